@@ -57,14 +57,19 @@ impl Wanted {
         let (program, usual) = match arguments.first().map(String::as_str) {
             None | Some("help" | "--help" | "-h") => return Err(USAGE.to_owned()),
             Some("quick" | "console" | "fanout" | "postgres") => ("packhorse-bench", "release"),
-            Some("bridge" | "client" | "openwire" | "perftest" | "tls") => ("packhorse-bench", "dist"),
+            Some("bridge" | "client" | "openwire" | "perftest" | "tls") => {
+                ("packhorse-bench", "dist")
+            }
             Some("instructions") => {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")
             }
             Some(word)
-                if ["b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow", "large", "keys"]
-                    .contains(&&*word.to_lowercase()) =>
+                if [
+                    "b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow", "large",
+                    "keys",
+                ]
+                .contains(&&*word.to_lowercase()) =>
             {
                 arguments.insert(0, "scale".to_owned());
                 ("packhorse-bench", "release")
@@ -74,7 +79,11 @@ impl Wanted {
                 ("packhorse-bench", "dist")
             }
         };
-        Ok(Wanted { program, profile: profile.unwrap_or_else(|| usual.to_owned()), arguments })
+        Ok(Wanted {
+            program,
+            profile: profile.unwrap_or_else(|| usual.to_owned()),
+            arguments,
+        })
     }
 }
 
@@ -84,19 +93,30 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let root = workspace::root();
     let programs = build(&root, &wanted)?;
     let mut bench = Command::new(programs.join(wanted.program));
-    bench.args(&wanted.arguments).env("PACKHORSE_BIN", programs.join("packhorse")).current_dir(&root);
+    bench
+        .args(&wanted.arguments)
+        .env("PACKHORSE_BIN", programs.join("packhorse"))
+        .current_dir(&root);
     command::watch(&mut bench)
 }
 
 /// Builds; where the programs are.
 fn build(root: &Path, wanted: &Wanted) -> Result<PathBuf, String> {
     let mut build = command::cargo(root);
-    build.args(["build", "--profile", &wanted.profile, "--package", wanted.program]);
+    build.args([
+        "build",
+        "--profile",
+        &wanted.profile,
+        "--package",
+        wanted.program,
+    ]);
     if wanted.program == "packhorse-bench" {
         build.args(["--package", "packhorse"]);
     }
     command::watch(&mut build)?;
-    Ok(workspace::Metadata::read(root)?.target.join(&wanted.profile))
+    Ok(workspace::Metadata::read(root)?
+        .target
+        .join(&wanted.profile))
 }
 
 #[cfg(test)]
@@ -104,7 +124,12 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Wanted, String> {
-        Wanted::parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+        Wanted::parse(
+            &line
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -114,12 +139,30 @@ mod tests {
             profile: profile.to_owned(),
             arguments: line.split_whitespace().map(str::to_owned).collect(),
         };
-        assert_eq!(parse("quick --count 5"), Ok(wanted("packhorse-bench", "release", "quick --count 5")));
-        assert_eq!(parse("B1 B2 --report"), Ok(wanted("packhorse-bench", "dist", "run B1 B2 --report")));
-        assert_eq!(parse("tx --rounds 3"), Ok(wanted("packhorse-bench", "dist", "run tx --rounds 3")));
-        assert_eq!(parse("B1 --profile release"), Ok(wanted("packhorse-bench", "release", "run B1")));
-        assert_eq!(parse("instructions --update"), Ok(wanted("packhorse-instructions", "release", "--update")));
-        assert_eq!(parse("B7 memory"), Ok(wanted("packhorse-bench", "release", "scale B7 memory")));
+        assert_eq!(
+            parse("quick --count 5"),
+            Ok(wanted("packhorse-bench", "release", "quick --count 5"))
+        );
+        assert_eq!(
+            parse("B1 B2 --report"),
+            Ok(wanted("packhorse-bench", "dist", "run B1 B2 --report"))
+        );
+        assert_eq!(
+            parse("tx --rounds 3"),
+            Ok(wanted("packhorse-bench", "dist", "run tx --rounds 3"))
+        );
+        assert_eq!(
+            parse("B1 --profile release"),
+            Ok(wanted("packhorse-bench", "release", "run B1"))
+        );
+        assert_eq!(
+            parse("instructions --update"),
+            Ok(wanted("packhorse-instructions", "release", "--update"))
+        );
+        assert_eq!(
+            parse("B7 memory"),
+            Ok(wanted("packhorse-bench", "release", "scale B7 memory"))
+        );
         assert!(parse("").is_err());
         assert!(parse("B1 --profile").is_err());
     }

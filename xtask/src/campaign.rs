@@ -22,8 +22,16 @@ const PARTS: &[Part] = &[
     ("semver", "test semver", false),
     ("interop", "test interop", false),
     ("openwire", "test openwire", false),
-    ("spring-xa", "test openwire -- --feature spring-xa --kills 20", false),
-    ("classic-drain", "test openwire -- --feature classic-drain", false),
+    (
+        "spring-xa",
+        "test openwire -- --feature spring-xa --kills 20",
+        false,
+    ),
+    (
+        "classic-drain",
+        "test openwire -- --feature classic-drain",
+        false,
+    ),
     ("console", "test console", false),
     ("monitoring", "test monitoring", false),
     ("client-peers", "test client-peers", false),
@@ -53,7 +61,11 @@ const PARTS: &[Part] = &[
     ("postgres", "crash --store postgres", true),
     ("postgres", "crash --patroni 100", true),
     ("migration", "bench bridge foreign --profile release", false),
-    ("snapshot", "bench postgres snapshot --snapshot-seconds 600", false),
+    (
+        "snapshot",
+        "bench postgres snapshot --snapshot-seconds 600",
+        false,
+    ),
     ("scenarios", "test scenarios", false),
     ("sim", "sim --seeds 20000", true),
     ("sim", "sim --network --seeds 2000", false),
@@ -73,7 +85,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let list = command::take_flag(&mut names, "--list");
     let parts = select(names)?;
     if list {
-        parts.iter().for_each(|(name, line)| println!("{name:<14}cargo xtask {line}"));
+        parts
+            .iter()
+            .for_each(|(name, line)| println!("{name:<14}cargo xtask {line}"));
         return Ok(());
     }
     let done = parts.iter().map(|(name, line)| {
@@ -87,12 +101,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
 /// The name and command line of each part that the arguments select.
 fn select(mut arguments: Vec<String>) -> Result<Vec<(&'static str, String)>, String> {
     let record = command::take_flag(&mut arguments, "--record");
-    if let Some(unknown) = arguments.iter().find(|word| PARTS.iter().all(|(name, ..)| name != word)) {
+    if let Some(unknown) = arguments
+        .iter()
+        .find(|word| PARTS.iter().all(|(name, ..)| name != word))
+    {
         return Err(format!("there is no part `{unknown}`\n\n{USAGE}"));
     }
-    let parts = PARTS.iter().filter(|(name, ..)| arguments.is_empty() || arguments.iter().any(|word| word == name));
+    let parts = PARTS
+        .iter()
+        .filter(|(name, ..)| arguments.is_empty() || arguments.iter().any(|word| word == name));
     let flag = |records: bool| if record && records { " --record" } else { "" };
-    Ok(parts.map(|&(name, line, records)| (name, format!("{line}{}", flag(records)))).collect())
+    Ok(parts
+        .map(|&(name, line, records)| (name, format!("{line}{}", flag(records))))
+        .collect())
 }
 
 #[cfg(test)]
@@ -103,7 +124,10 @@ mod tests {
     fn parts_are_selected_by_name_and_record_only_where_supported() {
         let select = |line: &str| select(line.split_whitespace().map(str::to_owned).collect());
         assert_eq!(select("").expect("all parts").len(), PARTS.len());
-        let expected = [("interop", "test interop".to_owned()), ("kills", "crash --kills 100 --record".to_owned())];
+        let expected = [
+            ("interop", "test interop".to_owned()),
+            ("kills", "crash --kills 100 --record".to_owned()),
+        ];
         assert_eq!(select("kills --record interop"), Ok(expected.to_vec()));
         assert!(select("kill").expect_err("unknown").contains("`kill`"));
     }

@@ -29,13 +29,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let packages = if names.is_empty() {
         changed_packages(&root, &metadata, since.as_deref())?
     } else {
-        names.iter().map(|name| package_named(&metadata, name)).collect::<Result<_, _>>()?
+        names
+            .iter()
+            .map(|name| package_named(&metadata, name))
+            .collect::<Result<_, _>>()?
     };
     let mut steps = vec!["fmt", "clippy"];
     if packages.is_empty() {
         println!("no crate has changed; name a crate to run its tests");
     } else {
-        println!("crates to test: {}", Vec::from_iter(packages.iter().cloned()).join(", "));
+        println!(
+            "crates to test: {}",
+            Vec::from_iter(packages.iter().cloned()).join(", ")
+        );
         steps.extend(["build", "unit"]);
     }
     if packages.contains("packhorse-crash") || packages.contains("packhorse") {
@@ -44,30 +50,74 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut context = Context::new(root, metadata, Vec::new());
     context.packages = Some(packages);
     let steps = STEPS.iter().filter(|step| steps.contains(&step.name));
-    test::conclude(&steps.map(|step| test::timed(step.name, step.what, || context.run(step))).collect::<Vec<_>>())
+    test::conclude(
+        &steps
+            .map(|step| test::timed(step.name, step.what, || context.run(step)))
+            .collect::<Vec<_>>(),
+    )
 }
 
 fn package_named(metadata: &Metadata, name: &str) -> Result<String, String> {
-    let found = metadata.members().find(|package| package.name == name || package.folder == name.trim_end_matches('/'));
-    found.map(|package| package.name.clone()).ok_or_else(|| format!("there is no crate `{name}`\n\n{USAGE}"))
+    let found = metadata
+        .members()
+        .find(|package| package.name == name || package.folder == name.trim_end_matches('/'));
+    found
+        .map(|package| package.name.clone())
+        .ok_or_else(|| format!("there is no crate `{name}`\n\n{USAGE}"))
 }
 
-fn changed_packages(root: &Path, metadata: &Metadata, since: Option<&str>) -> Result<BTreeSet<String>, String> {
-    let mut files = git(root, &["diff", "--name-only", "--no-renames", "-z", since.unwrap_or("HEAD"), "--"])?;
+fn changed_packages(
+    root: &Path,
+    metadata: &Metadata,
+    since: Option<&str>,
+) -> Result<BTreeSet<String>, String> {
+    let mut files = git(
+        root,
+        &[
+            "diff",
+            "--name-only",
+            "--no-renames",
+            "-z",
+            since.unwrap_or("HEAD"),
+            "--",
+        ],
+    )?;
     files += &git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
     if files.is_empty() && since.is_none() {
-        files = git(root, &["show", "--first-parent", "--format=", "--name-only", "--no-renames", "-z"])?;
+        files = git(
+            root,
+            &[
+                "show",
+                "--first-parent",
+                "--format=",
+                "--name-only",
+                "--no-renames",
+                "-z",
+            ],
+        )?;
     }
-    Ok(files.split_terminator('\0').flat_map(|file| affected(metadata, file)).collect())
+    Ok(files
+        .split_terminator('\0')
+        .flat_map(|file| affected(metadata, file))
+        .collect())
 }
 
 /// The packages whose tests a change of `file` selects. Of nested packages, the innermost owns the file.
 fn affected(metadata: &Metadata, file: &str) -> Vec<String> {
     if SHARED.contains(&file) {
-        return metadata.members().map(|package| package.name.clone()).collect();
+        return metadata
+            .members()
+            .map(|package| package.name.clone())
+            .collect();
     }
-    let enclosing = metadata.members().filter(|package| Path::new(file).starts_with(&package.folder));
-    enclosing.max_by_key(|package| package.folder.len()).map(|package| package.name.clone()).into_iter().collect()
+    let enclosing = metadata
+        .members()
+        .filter(|package| Path::new(file).starts_with(&package.folder));
+    enclosing
+        .max_by_key(|package| package.folder.len())
+        .map(|package| package.name.clone())
+        .into_iter()
+        .collect()
 }
 
 #[cfg(test)]
@@ -77,11 +127,27 @@ mod tests {
     #[test]
     fn files_and_names_select_their_crates() {
         let metadata = Metadata::read(&workspace::root()).expect("this workspace");
-        assert_eq!(affected(&metadata, "core/broker/src/lib.rs"), ["packhorse-broker"]);
-        assert_eq!(affected(&metadata, "testing/bench/instructions/src/main.rs"), ["packhorse-instructions"]);
+        assert_eq!(
+            affected(&metadata, "core/broker/src/lib.rs"),
+            ["packhorse-broker"]
+        );
+        assert_eq!(
+            affected(&metadata, "testing/bench/instructions/src/main.rs"),
+            ["packhorse-instructions"]
+        );
         assert!(affected(&metadata, "core/broker-notes.txt").is_empty());
-        assert_eq!(affected(&metadata, "Cargo.lock").len(), metadata.members().count());
-        assert_eq!(package_named(&metadata, "core/queue/").as_deref(), Ok("packhorse-queue"));
-        assert!(package_named(&metadata, "nothing").expect_err("unknown").contains("`nothing`"));
+        assert_eq!(
+            affected(&metadata, "Cargo.lock").len(),
+            metadata.members().count()
+        );
+        assert_eq!(
+            package_named(&metadata, "core/queue/").as_deref(),
+            Ok("packhorse-queue")
+        );
+        assert!(
+            package_named(&metadata, "nothing")
+                .expect_err("unknown")
+                .contains("`nothing`")
+        );
     }
 }

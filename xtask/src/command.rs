@@ -30,7 +30,10 @@ impl Finished {
         let hidden = lines.len().saturating_sub(SHOWN_LINES);
         let mut text = String::new();
         if hidden > 0 {
-            text.push_str(&format!("({hidden} lines more in {})\n", self.log.display()));
+            text.push_str(&format!(
+                "({hidden} lines more in {})\n",
+                self.log.display()
+            ));
         }
         text.push_str(&lines[hidden..].join("\n"));
         text
@@ -38,16 +41,23 @@ impl Finished {
 
     /// `Err` with the output unless the program ended with 0.
     pub(crate) fn succeeded(self) -> Result<Finished, String> {
-        if self.ok { Ok(self) } else { Err(format!("{}\n{}", self.tail(), self.status)) }
+        if self.ok {
+            Ok(self)
+        } else {
+            Err(format!("{}\n{}", self.tail(), self.status))
+        }
     }
 }
 
 /// The cargo that started this program, or the one in the path.
 pub(crate) fn cargo(root: &Path) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsStr::new("cargo").to_owned()));
+    let mut command =
+        Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsStr::new("cargo").to_owned()));
     command.current_dir(root);
     // Huge pages in rustc's allocator save about a tenth of its time. Other systems would warn about the options.
-    if Path::new("/sys/kernel/mm/transparent_hugepage").exists() && std::env::var_os("MALLOC_CONF").is_none() {
+    if Path::new("/sys/kernel/mm/transparent_hugepage").exists()
+        && std::env::var_os("MALLOC_CONF").is_none()
+    {
         command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     }
     command
@@ -71,7 +81,8 @@ pub(crate) fn low_priority(program: &Path) -> Command {
 /// Runs a program to its end; both its outputs go to `<logs>/<name>.log`.
 pub(crate) fn run(command: &mut Command, logs: &Path, name: &str) -> Result<Finished, String> {
     let program = command.get_program().to_string_lossy().into_owned();
-    fs::create_dir_all(logs).map_err(|error| format!("cannot create {}: {error}", logs.display()))?;
+    fs::create_dir_all(logs)
+        .map_err(|error| format!("cannot create {}: {error}", logs.display()))?;
     let log = logs.join(format!("{name}.log"));
     let describe = |error: std::io::Error| format!("cannot write {}: {error}", log.display());
     let out = File::create(&log).map_err(describe)?;
@@ -82,28 +93,50 @@ pub(crate) fn run(command: &mut Command, logs: &Path, name: &str) -> Result<Fini
         .stderr(err)
         .status()
         .map_err(|error| format!("`{program}` does not start: {error}"))?;
-    let bytes = fs::read(&log).map_err(|error| format!("cannot read {}: {error}", log.display()))?;
+    let bytes =
+        fs::read(&log).map_err(|error| format!("cannot read {}: {error}", log.display()))?;
     let output = String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Finished { ok: status.success(), status: format!("`{program}` ended with {status}"), output, log })
+    Ok(Finished {
+        ok: status.success(),
+        status: format!("`{program}` ended with {status}"),
+        output,
+        log,
+    })
 }
 
 /// Runs a program with this one's own terminal, for tasks that a person watches.
 pub(crate) fn watch(command: &mut Command) -> Result<(), String> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let status = command.status().map_err(|error| format!("`{program}` does not start: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("`{program}` ended with {status}")) }
+    let status = command
+        .status()
+        .map_err(|error| format!("`{program}` does not start: {error}"))?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(format!("`{program}` ended with {status}"))
+    }
 }
 
 /// Takes `--name VALUE` out of the arguments.
 pub(crate) fn take(arguments: &mut Vec<String>, name: &str) -> Result<Option<String>, String> {
-    let Some(at) = arguments.iter().position(|word| word == name) else { return Ok(None) };
+    let Some(at) = arguments.iter().position(|word| word == name) else {
+        return Ok(None);
+    };
     arguments.remove(at);
-    if at == arguments.len() { Err(format!("{name} needs a value")) } else { Ok(Some(arguments.remove(at))) }
+    if at == arguments.len() {
+        Err(format!("{name} needs a value"))
+    } else {
+        Ok(Some(arguments.remove(at)))
+    }
 }
 
 /// Removes `--name` from the arguments and returns whether it was there.
 pub(crate) fn take_flag(arguments: &mut Vec<String>, name: &str) -> bool {
-    arguments.iter().position(|word| word == name).map(|at| arguments.remove(at)).is_some()
+    arguments
+        .iter()
+        .position(|word| word == name)
+        .map(|at| arguments.remove(at))
+        .is_some()
 }
 
 #[cfg(test)]
@@ -117,23 +150,41 @@ mod tests {
         command.args(["-c", "echo one; echo two >&2; exit 3"]);
         let finished = run(&mut command, folder.path(), "step").expect("sh starts");
         assert_eq!(finished.output, "one\ntwo\n");
-        assert_eq!(fs::read_to_string(folder.path().join("step.log")).expect("the log"), "one\ntwo\n");
+        assert_eq!(
+            fs::read_to_string(folder.path().join("step.log")).expect("the log"),
+            "one\ntwo\n"
+        );
         let text = finished.succeeded().expect_err("3 is a failure");
         assert!(text.contains("two") && text.contains("3"), "{text}");
     }
 
     #[test]
     fn a_long_output_is_cut_at_its_beginning() {
-        let output = (0..SHOWN_LINES + 5).map(|n| format!("line {n}\n")).collect();
-        let finished = Finished { ok: false, status: String::new(), output, log: PathBuf::from("x.log") };
+        let output = (0..SHOWN_LINES + 5)
+            .map(|n| format!("line {n}\n"))
+            .collect();
+        let finished = Finished {
+            ok: false,
+            status: String::new(),
+            output,
+            log: PathBuf::from("x.log"),
+        };
         let tail = finished.tail();
-        assert!(tail.starts_with("(5 lines more in x.log)\nline 5\n"), "{tail}");
+        assert!(
+            tail.starts_with("(5 lines more in x.log)\nline 5\n"),
+            "{tail}"
+        );
     }
 
     #[test]
     fn a_missing_program_is_named() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let error = run(&mut Command::new("no-such-program-here"), folder.path(), "step").expect_err("not there");
+        let error = run(
+            &mut Command::new("no-such-program-here"),
+            folder.path(),
+            "step",
+        )
+        .expect_err("not there");
         assert!(error.contains("no-such-program-here"), "{error}");
     }
 }

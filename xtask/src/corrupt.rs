@@ -16,6 +16,16 @@ message without reporting it.
 /// Runs the example with its own output on the terminal.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut cargo = command::cargo(&workspace::root());
-    cargo.args(["run", "--quiet", "--package", "packhorse-journal", "--features", "sim", "--example", "corrupt", "--"]);
+    cargo.args([
+        "run",
+        "--quiet",
+        "--package",
+        "packhorse-journal",
+        "--features",
+        "sim",
+        "--example",
+        "corrupt",
+        "--",
+    ]);
     command::watch(cargo.args(arguments))
 }

@@ -76,7 +76,8 @@ struct Wanted {
 impl Wanted {
     fn parse(arguments: &[String]) -> Result<Wanted, String> {
         let mut rest = arguments.to_vec();
-        let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
+        let profile =
+            command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
         let record = command::take_flag(&mut rest, "--record");
         let bridges = rest.iter().any(|word| word == "--bridges");
         let store = command::take(&mut rest, "--store")?;
@@ -86,7 +87,8 @@ impl Wanted {
                 rest.push("--store=postgres".to_owned())
             }
             Some("postgres") => {
-                let faults = command::take(&mut rest, "--kills")?.unwrap_or_else(|| "50".to_owned());
+                let faults =
+                    command::take(&mut rest, "--kills")?.unwrap_or_else(|| "50".to_owned());
                 rest.extend(["--postgres".to_owned(), faults]);
             }
             Some("journal") | None => {}
@@ -97,7 +99,11 @@ impl Wanted {
             ("nodes", if bridges { "bridges" } else { "cluster" }),
             (
                 "balanced",
-                if on_postgres { "PostgreSQL cluster behind a balancer" } else { "cluster behind a balancer" },
+                if on_postgres {
+                    "PostgreSQL cluster behind a balancer"
+                } else {
+                    "cluster behind a balancer"
+                },
             ),
             ("upgrade", "rolling upgrade"),
             ("patroni", "take-overs with Patroni"),
@@ -113,8 +119,16 @@ impl Wanted {
         ] {
             if let Some(count) = command::take(&mut rest, &format!("--{verb}"))? {
                 let arguments = [vec![verb.to_owned(), "--count".to_owned(), count], rest].concat();
-                let faults = if arguments.iter().any(|word| word == FAULTS) { " with faults" } else { "" };
-                return Ok(Wanted { profile, record: record.then(|| format!("{kind}{faults}")), arguments });
+                let faults = if arguments.iter().any(|word| word == FAULTS) {
+                    " with faults"
+                } else {
+                    ""
+                };
+                return Ok(Wanted {
+                    profile,
+                    record: record.then(|| format!("{kind}{faults}")),
+                    arguments,
+                });
             }
         }
         match rest.iter().position(|word| word == "--planted") {
@@ -122,7 +136,11 @@ impl Wanted {
             Some(at) => {
                 rest[at] = PLANTED.to_owned();
                 rest[..=at].rotate_right(1);
-                Ok(Wanted { profile, record: None, arguments: rest })
+                Ok(Wanted {
+                    profile,
+                    record: None,
+                    arguments: rest,
+                })
             }
             None => Err(USAGE.to_owned()),
         }
@@ -135,20 +153,47 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let root = workspace::root();
     let mut build = command::cargo(&root);
     build.args(["build", "--profile", &wanted.profile]);
-    build.args(["--package", "packhorse", "--package", "packhorse-crash", "--package", "packhorse-interop"]);
+    build.args([
+        "--package",
+        "packhorse",
+        "--package",
+        "packhorse-crash",
+        "--package",
+        "packhorse-interop",
+    ]);
     command::watch(&mut build)?;
     let target = workspace::Metadata::read(&root)?.target;
-    let folder = if wanted.profile == "dev" { "debug" } else { &wanted.profile };
+    let folder = if wanted.profile == "dev" {
+        "debug"
+    } else {
+        &wanted.profile
+    };
     let mut broker = target.join(folder).join("packhorse");
     if wanted.arguments[0] == PLANTED {
         let mut build = planted_cargo("build", &root, &target);
-        command::watch(build.args(["--profile", &wanted.profile, "--package", "packhorse", "--features", "planted"]))?;
+        command::watch(build.args([
+            "--profile",
+            &wanted.profile,
+            "--package",
+            "packhorse",
+            "--features",
+            "planted",
+        ]))?;
         broker = planted_target(&target).join(folder).join("packhorse");
     }
     let mut harness = Command::new(target.join(folder).join("packhorse-crash"));
-    harness.args(&wanted.arguments).env("PACKHORSE_BIN", broker).current_dir(&root);
-    let Some(kind) = &wanted.record else { return command::watch(&mut harness) };
-    durability::watch(kind, &target.join("xtask").join("crash-report.json"), &mut harness)
+    harness
+        .args(&wanted.arguments)
+        .env("PACKHORSE_BIN", broker)
+        .current_dir(&root);
+    let Some(kind) = &wanted.record else {
+        return command::watch(&mut harness);
+    };
+    durability::watch(
+        kind,
+        &target.join("xtask").join("crash-report.json"),
+        &mut harness,
+    )
 }
 
 /// Where programs with planted faults are, so that nobody takes them for the ordinary ones.
@@ -159,27 +204,60 @@ pub(crate) fn planted_target(target: &Path) -> PathBuf {
 /// Cargo that puts programs there, and shares everything that is compiled on the way with the ordinary builds.
 pub(crate) fn planted_cargo(verb: &str, root: &Path, target: &Path) -> Command {
     let mut cargo = command::cargo(root);
-    cargo.arg(verb).arg("--target-dir").arg(planted_target(target)).env("CARGO_BUILD_BUILD_DIR", target);
+    cargo
+        .arg(verb)
+        .arg("--target-dir")
+        .arg(planted_target(target))
+        .env("CARGO_BUILD_BUILD_DIR", target);
     cargo
 }
 
 /// The harness's command line in the test command: the programs are built.
-pub(crate) fn deaths(verb: &str, harness: &Path, broker: &Path, root: &Path, count: u32) -> Command {
+pub(crate) fn deaths(
+    verb: &str,
+    harness: &Path,
+    broker: &Path,
+    root: &Path,
+    count: u32,
+) -> Command {
     let mut command = Command::new(harness);
-    command.args([verb, "--count", &count.to_string()]).arg("--bin").arg(broker).current_dir(root);
+    command
+        .args([verb, "--count", &count.to_string()])
+        .arg("--bin")
+        .arg(broker)
+        .current_dir(root);
     command
 }
 
 /// The counts of the harness's last line, `20 kills counted (21 made), …: 0 violations`. Where the system does not let it, it
 /// says `SKIPPED: …` alone; in CI it fails then.
 pub(crate) fn outcome(finished: command::Finished) -> Result<Outcome, String> {
-    let line = finished.output.lines().rev().find(|line| line.contains("s counted ("));
-    let counted = line.and_then(|line| line.split(' ').next()).and_then(|word| word.parse().ok()).unwrap_or(0);
+    let line = finished
+        .output
+        .lines()
+        .rev()
+        .find(|line| line.contains("s counted ("));
+    let counted = line
+        .and_then(|line| line.split(' ').next())
+        .and_then(|word| word.parse().ok())
+        .unwrap_or(0);
     if finished.ok && counted > 0 {
-        return Ok(Outcome { passed: counted, ..Outcome::default() });
+        return Ok(Outcome {
+            passed: counted,
+            ..Outcome::default()
+        });
     }
-    if finished.ok && line.is_none() && finished.output.lines().any(|line| line.starts_with("SKIPPED: ")) {
-        return Ok(Outcome { skipped: 1, ..Outcome::default() });
+    if finished.ok
+        && line.is_none()
+        && finished
+            .output
+            .lines()
+            .any(|line| line.starts_with("SKIPPED: "))
+    {
+        return Ok(Outcome {
+            skipped: 1,
+            ..Outcome::default()
+        });
     }
     Err(format!("{}\n{}", finished.tail(), finished.status))
 }
@@ -189,7 +267,12 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Wanted, String> {
-        Wanted::parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+        Wanted::parse(
+            &line
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -199,28 +282,49 @@ mod tests {
             record: None,
             arguments: line.split_whitespace().map(str::to_owned).collect(),
         };
-        assert_eq!(parse("--kills 100"), Ok(wanted("campaign", "kills --count 100")));
+        assert_eq!(
+            parse("--kills 100"),
+            Ok(wanted("campaign", "kills --count 100"))
+        );
         assert_eq!(
             parse("--seed 7 --kills 5 --profile dev --keep"),
             Ok(wanted("dev", "kills --count 5 --seed 7 --keep"))
         );
-        assert_eq!(parse("--power 60"), Ok(wanted("campaign", "power --count 60")));
-        assert_eq!(parse("--flushes 30"), Ok(wanted("campaign", "flushes --count 30")));
-        assert_eq!(parse("--seed 3 --planted --keep"), Ok(wanted("campaign", "planted --seed 3 --keep")));
+        assert_eq!(
+            parse("--power 60"),
+            Ok(wanted("campaign", "power --count 60"))
+        );
+        assert_eq!(
+            parse("--flushes 30"),
+            Ok(wanted("campaign", "flushes --count 30"))
+        );
+        assert_eq!(
+            parse("--seed 3 --planted --keep"),
+            Ok(wanted("campaign", "planted --seed 3 --keep"))
+        );
         let recorded = parse("--record --power 5").expect("a flag of ours");
         assert_eq!(recorded.record.as_deref(), Some("power cuts"));
         assert_eq!(recorded.arguments, ["power", "--count", "5"]);
         let recorded = parse("--kills 400 --faults --record").expect("flags of ours");
         assert_eq!(recorded.record.as_deref(), Some("kills with faults"));
         assert_eq!(recorded.arguments, ["kills", "--count", "400", "--faults"]);
-        assert_eq!(parse("--kills 9 --nodes 3"), Ok(wanted("campaign", "nodes --count 3 --kills 9")));
-        assert_eq!(parse("--store postgres"), Ok(wanted("campaign", "postgres --count 50")));
+        assert_eq!(
+            parse("--kills 9 --nodes 3"),
+            Ok(wanted("campaign", "nodes --count 3 --kills 9"))
+        );
+        assert_eq!(
+            parse("--store postgres"),
+            Ok(wanted("campaign", "postgres --count 50"))
+        );
         assert_eq!(
             parse("--store postgres --balanced 9"),
             Ok(wanted("campaign", "balanced --count 9 --store=postgres"))
         );
         assert_eq!(parse("--xa 20"), Ok(wanted("campaign", "xa --count 20")));
-        assert_eq!(parse("--pipeline 1000"), Ok(wanted("campaign", "pipeline --count 1000")));
+        assert_eq!(
+            parse("--pipeline 1000"),
+            Ok(wanted("campaign", "pipeline --count 1000"))
+        );
         assert!(parse("").is_err());
         assert!(parse("--kills").is_err());
         assert!(parse("--planted --record").is_err());
@@ -235,13 +339,23 @@ mod tests {
             log: PathBuf::new(),
         };
         let line = "run 1: fine\n20 kills counted (21 made), 5 confirmed: 0 violations\n";
-        assert_eq!(outcome(finished(true, line)).map(|outcome| outcome.passed), Ok(20));
+        assert_eq!(
+            outcome(finished(true, line)).map(|outcome| outcome.passed),
+            Ok(20)
+        );
         outcome(finished(false, line)).expect_err("it ended with a failure");
         outcome(finished(true, "0 kills counted (9 made)")).expect_err("nothing counted");
         outcome(finished(true, "nothing")).expect_err("nothing ran");
         let skipped = "SKIPPED: power cannot be cut: not as root\n";
-        assert_eq!(outcome(finished(true, skipped)).map(|outcome| outcome.skipped), Ok(1));
+        assert_eq!(
+            outcome(finished(true, skipped)).map(|outcome| outcome.skipped),
+            Ok(1)
+        );
         outcome(finished(false, skipped)).expect_err("in CI");
-        outcome(finished(true, &format!("{skipped}0 kills counted (9 made)"))).expect_err("nothing counted");
+        outcome(finished(
+            true,
+            &format!("{skipped}0 kills counted (9 made)"),
+        ))
+        .expect_err("nothing counted");
     }
 }

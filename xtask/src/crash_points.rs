@@ -12,5 +12,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
 }
 
 /// How cargo builds and starts the example by itself.
-const CARGO_RUN: [&str; 8] =
-    ["run", "--quiet", "--package", "packhorse-journal", "--features", "sim", "--example", "crash_points"];
+const CARGO_RUN: [&str; 8] = [
+    "run",
+    "--quiet",
+    "--package",
+    "packhorse-journal",
+    "--features",
+    "sim",
+    "--example",
+    "crash_points",
+];

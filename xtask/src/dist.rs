@@ -35,9 +35,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     }
     let root = workspace::root();
     let target = Metadata::read(&root)?.target;
-    command::watch(command::cargo(&root).args(["build", "--locked", "--package", "packhorse", "--profile", &profile]))?;
-    let binary = target.join(if profile == "dev" { "debug" } else { &profile }).join("packhorse");
-    let packages = Packages::build(&root, &binary, &target.join("packages")).map_err(|error| error.to_string())?;
+    command::watch(command::cargo(&root).args([
+        "build",
+        "--locked",
+        "--package",
+        "packhorse",
+        "--profile",
+        &profile,
+    ]))?;
+    let binary = target
+        .join(if profile == "dev" { "debug" } else { &profile })
+        .join("packhorse");
+    let packages = Packages::build(&root, &binary, &target.join("packages"))
+        .map_err(|error| error.to_string())?;
     println!("{}", packages.tarball.display());
     match &packages.debian {
         Some(path) => println!("{}", path.display()),
@@ -50,8 +60,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     report.packages(&packages);
     report.sources(&root, &target, &profile);
     let outcome = report.finish();
-    println!("{}{} passed, {} failed, {} skipped", outcome.text, outcome.passed, outcome.failed, outcome.skipped);
-    if outcome.failed == 0 { Ok(()) } else { Err("verification failed".to_owned()) }
+    println!(
+        "{}{} passed, {} failed, {} skipped",
+        outcome.text, outcome.passed, outcome.failed, outcome.skipped
+    );
+    if outcome.failed == 0 {
+        Ok(())
+    } else {
+        Err("verification failed".to_owned())
+    }
 }
 
 /// Packages a binary that is already built, and verifies those packages.
@@ -63,12 +80,22 @@ pub(crate) fn check_packages(root: &Path, binary: &Path) -> io::Result<crate::st
 
 /// Runs a program and returns its standard output. A failure includes the command line and both outputs.
 fn output(command: &mut Command) -> io::Result<String> {
-    let result = command.output().map_err(|error| io::Error::other(format!("cannot start {command:?}: {error}")))?;
-    let [stdout, stderr] = [&result.stdout, &result.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    ensure(result.status.success(), format!("{command:?} ended with {}\n{stdout}{stderr}", result.status))?;
+    let result = command
+        .output()
+        .map_err(|error| io::Error::other(format!("cannot start {command:?}: {error}")))?;
+    let [stdout, stderr] =
+        [&result.stdout, &result.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    ensure(
+        result.status.success(),
+        format!("{command:?} ended with {}\n{stdout}{stderr}", result.status),
+    )?;
     Ok(stdout.into_owned())
 }
 
 fn ensure(condition: bool, otherwise: impl Into<String>) -> io::Result<()> {
-    if condition { Ok(()) } else { Err(io::Error::other(otherwise.into())) }
+    if condition {
+        Ok(())
+    } else {
+        Err(io::Error::other(otherwise.into()))
+    }
 }

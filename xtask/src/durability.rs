@@ -18,8 +18,14 @@ type Generator = fn(&Path) -> Result<String, String>;
 
 /// Each page with the name of its generated part.
 const PAGES: [(&str, &str, Generator); 2] = [
-    ("docs/durability-report.md", "runs", |root| Ok(runs::render(&runs::read(root)?))),
-    ("docs/reference/fault-scenarios.md", "scenarios", scenarios::render),
+    ("docs/durability-report.md", "runs", |root| {
+        Ok(runs::render(&runs::read(root)?))
+    }),
+    (
+        "docs/reference/fault-scenarios.md",
+        "scenarios",
+        scenarios::render,
+    ),
 ];
 
 /// Writes the pages; with `--check`, fails when one is not what sources and data give.
@@ -42,8 +48,13 @@ pub(crate) fn record(run: &Run) -> Result<(), String> {
 /// Replaces the section of `docs/mutants.md` that is named by the kind of `run`.
 pub(crate) fn record_detection(root: &Path, run: &Run, result: &str) -> Result<(), String> {
     const DETECTION: &str = "docs/mutants.md";
-    let page = put(&read(root, DETECTION)?, &run.kind, &format!("{}.\n\n{result}", run.provenance()))?;
-    fs::write(root.join(DETECTION), page).map_err(|error| format!("cannot write {DETECTION}: {error}"))
+    let page = put(
+        &read(root, DETECTION)?,
+        &run.kind,
+        &format!("{}.\n\n{result}", run.provenance()),
+    )?;
+    fs::write(root.join(DETECTION), page)
+        .map_err(|error| format!("cannot write {DETECTION}: {error}"))
 }
 
 /// Fails when a page is not what sources and data give.
@@ -65,7 +76,8 @@ pub(crate) fn watch(kind: &str, report: &Path, program: &mut Command) -> Result<
     // The commit is what was run, whatever is committed meanwhile.
     let run = Run::of(kind);
     if let Some(folder) = report.parent() {
-        fs::create_dir_all(folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     }
     let _ = fs::remove_file(report);
     let ended = command::watch(program.arg("--report").arg(report));
@@ -87,9 +99,23 @@ fn filled(run: Run, report: &str) -> Result<Run, String> {
         violations: u64,
         found: Vec<String>,
     }
-    let report: Report = serde_json::from_str(report).map_err(|error| format!("the report of a run: {error}"))?;
-    let Report { seeds, counts, faults, violations, found } = report;
-    Ok(Run { seeds, counts, faults, violations, found, ..run })
+    let report: Report =
+        serde_json::from_str(report).map_err(|error| format!("the report of a run: {error}"))?;
+    let Report {
+        seeds,
+        counts,
+        faults,
+        violations,
+        found,
+    } = report;
+    Ok(Run {
+        seeds,
+        counts,
+        faults,
+        violations,
+        found,
+        ..run
+    })
 }
 
 /// Writes the pages.
@@ -103,9 +129,16 @@ pub(crate) fn write(root: &Path) -> Result<(), String> {
 /// Replaces what stands between the markers `<!-- name:begin -->` and `<!-- name:end -->`.
 fn put(page: &str, name: &str, text: &str) -> Result<String, String> {
     let [begin, end] = ["begin", "end"].map(|what| format!("<!-- {name}:{what} -->\n"));
-    let parts = page.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
-    let (before, after) =
-        parts.ok_or_else(|| format!("the report lacks the markers `{}` and `{}`", begin.trim(), end.trim()))?;
+    let parts = page
+        .split_once(&begin)
+        .and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
+    let (before, after) = parts.ok_or_else(|| {
+        format!(
+            "the report lacks the markers `{}` and `{}`",
+            begin.trim(),
+            end.trim()
+        )
+    })?;
     Ok(format!("{before}{begin}\n{}\n\n{end}{after}", text.trim()))
 }
 
@@ -115,7 +148,10 @@ fn read(root: &Path, path: &str) -> Result<String, String> {
 
 /// A row of a table.
 fn row(cells: impl IntoIterator<Item = String>) -> String {
-    format!("| {} |\n", cells.into_iter().collect::<Vec<_>>().join(" | "))
+    format!(
+        "| {} |\n",
+        cells.into_iter().collect::<Vec<_>>().join(" | ")
+    )
 }
 
 /// The header of a table.
@@ -133,19 +169,38 @@ mod tests {
     fn what_stands_between_markers_is_replaced_and_nothing_else() {
         let page = "a\n<!-- runs:begin -->\nold\n<!-- runs:end -->\nb\n";
         let new = put(page, "runs", "\nnew\n").expect("both markers are there");
-        assert_eq!(new, "a\n<!-- runs:begin -->\n\nnew\n\n<!-- runs:end -->\nb\n");
+        assert_eq!(
+            new,
+            "a\n<!-- runs:begin -->\n\nnew\n\n<!-- runs:end -->\nb\n"
+        );
         assert_eq!(put(&new, "runs", "new"), Ok(new.clone()), "again the same");
-        let error = put("a\n<!-- runs:begin -->\nold\n", "runs", "new").expect_err("the end is missing");
+        let error =
+            put("a\n<!-- runs:begin -->\nold\n", "runs", "new").expect_err("the end is missing");
         assert!(error.contains("markers"), "{error}");
     }
 
     #[test]
     fn a_report_becomes_a_run() {
-        let text =
-            r#"{"seeds":"1–2","counts":[["kills counted",9]],"faults":[["pause",3]],"violations":1,"found":["x"]}"#;
-        let run = filled(Run { kind: "kills".to_owned(), ..Run::default() }, text).expect("all is there");
-        assert_eq!((run.kind.as_str(), run.seeds.as_str(), run.violations), ("kills", "1–2", 1));
-        assert_eq!((run.counts, run.faults), (vec![("kills counted".to_owned(), 9)], vec![("pause".to_owned(), 3)]));
+        let text = r#"{"seeds":"1–2","counts":[["kills counted",9]],"faults":[["pause",3]],"violations":1,"found":["x"]}"#;
+        let run = filled(
+            Run {
+                kind: "kills".to_owned(),
+                ..Run::default()
+            },
+            text,
+        )
+        .expect("all is there");
+        assert_eq!(
+            (run.kind.as_str(), run.seeds.as_str(), run.violations),
+            ("kills", "1–2", 1)
+        );
+        assert_eq!(
+            (run.counts, run.faults),
+            (
+                vec![("kills counted".to_owned(), 9)],
+                vec![("pause".to_owned(), 3)]
+            )
+        );
         filled(Run::default(), "{}").expect_err("nothing is there");
     }
 

@@ -11,18 +11,35 @@ use std::process::Command;
 pub(crate) const CLIENTS: &str = "testing/interop/clients";
 
 /// The driver's command line: which broker to start, and where to report.
-pub(crate) fn command(driver: &Path, broker: &Path, report: &Path, root: &Path, arguments: &[String]) -> Command {
+pub(crate) fn command(
+    driver: &Path,
+    broker: &Path,
+    report: &Path,
+    root: &Path,
+    arguments: &[String],
+) -> Command {
     let mut command = Command::new(driver);
-    command.arg("--broker").arg(broker).arg("--report").arg(report).args(arguments).current_dir(root);
+    command
+        .arg("--broker")
+        .arg(broker)
+        .arg("--report")
+        .arg(report)
+        .args(arguments)
+        .current_dir(root);
     command
 }
 
 /// Client → `run`, or why it was skipped.
 pub(crate) fn clients(report: &str) -> Result<BTreeMap<String, String>, String> {
-    let value: Value =
-        serde_json::from_str(report).map_err(|error| format!("the interop report is not JSON: {error}"))?;
-    let clients = value["clients"].as_object().ok_or("the interop report has no `clients`")?;
-    Ok(clients.iter().map(|(name, how)| (name.clone(), how.as_str().unwrap_or("?").to_owned())).collect())
+    let value: Value = serde_json::from_str(report)
+        .map_err(|error| format!("the interop report is not JSON: {error}"))?;
+    let clients = value["clients"]
+        .as_object()
+        .ok_or("the interop report has no `clients`")?;
+    Ok(clients
+        .iter()
+        .map(|(name, how)| (name.clone(), how.as_str().unwrap_or("?").to_owned()))
+        .collect())
 }
 
 #[cfg(test)]

@@ -60,7 +60,11 @@ fn main() -> ExitCode {
         print!("{}", usage(task));
         return ExitCode::SUCCESS;
     }
-    let run = if rustc_wrapper::is_current_process() { rustc_wrapper::run } else { run_task };
+    let run = if rustc_wrapper::is_current_process() {
+        rustc_wrapper::run
+    } else {
+        run_task
+    };
     match run(task, rest) {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => {

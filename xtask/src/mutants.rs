@@ -36,7 +36,16 @@ const SUBJECTS: [Subject; 3] = [
         file: "core/queue/src/entry.rs",
         judges: &[
             &["--package", "packhorse-queue", "--test", "it", "states::"],
-            &["--package", "packhorse-queue", "--test", "it", "--", "scenarios::", "browse::", "poison::"],
+            &[
+                "--package",
+                "packhorse-queue",
+                "--test",
+                "it",
+                "--",
+                "scenarios::",
+                "browse::",
+                "poison::",
+            ],
             &["--package", "packhorse-queue", "--test", "it", "model::"],
         ],
     },
@@ -45,16 +54,43 @@ const SUBJECTS: [Subject; 3] = [
         file: "core/broker/src/storage/confirms.rs",
         judges: &[
             &["--package", "packhorse-broker", "--lib", "confirms"],
-            &["--package", "packhorse-broker", "--test", "broker", "confirms"],
+            &[
+                "--package",
+                "packhorse-broker",
+                "--test",
+                "broker",
+                "confirms",
+            ],
         ],
     },
     Subject {
         name: "settle",
         file: "core/queue/src/settle.rs",
         judges: &[
-            &["--package", "packhorse-queue", "--test", "it", "--", "outcomes::", "browse::", "poison::"],
-            &["--package", "packhorse-queue", "--test", "it", "scenarios::"],
-            &["--package", "packhorse-queue", "--test", "it", "transactions::"],
+            &[
+                "--package",
+                "packhorse-queue",
+                "--test",
+                "it",
+                "--",
+                "outcomes::",
+                "browse::",
+                "poison::",
+            ],
+            &[
+                "--package",
+                "packhorse-queue",
+                "--test",
+                "it",
+                "scenarios::",
+            ],
+            &[
+                "--package",
+                "packhorse-queue",
+                "--test",
+                "it",
+                "transactions::",
+            ],
             &["--package", "packhorse-queue", "--test", "it", "model::"],
         ],
     },
@@ -89,31 +125,64 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let only = command::take(&mut rest, "--only")?;
     let record = command::take_flag(&mut rest, "--record");
     if record && only.is_some() {
-        return Err("--record needs all mutants of a subject, so it cannot be combined with --only".to_owned());
+        return Err(
+            "--record needs all mutants of a subject, so it cannot be combined with --only"
+                .to_owned(),
+        );
     }
-    if let Some(wrong) = rest.iter().find(|name| SUBJECTS.iter().all(|subject| subject.name != *name)) {
+    if let Some(wrong) = rest
+        .iter()
+        .find(|name| SUBJECTS.iter().all(|subject| subject.name != *name))
+    {
         return Err(format!("there is no subject `{wrong}`\n\n{USAGE}"));
     }
     let root = workspace::root();
     let yard = Yard::open(&root)?;
     let mut table = Vec::new();
-    for subject in SUBJECTS.iter().filter(|one| rest.is_empty() || rest.iter().any(|name| name == one.name)) {
+    for subject in SUBJECTS
+        .iter()
+        .filter(|one| rest.is_empty() || rest.iter().any(|name| name == one.name))
+    {
         let run = durability::Run::of(subject.name);
         let counts = yard.judge_all(subject, seeds, only.as_deref())?;
         if record {
-            let Counts { killed, survived, void } = counts;
-            let result = format!("`{}`: {killed} killed, {survived} survived, {void} did not compile.", subject.file);
+            let Counts {
+                killed,
+                survived,
+                void,
+            } = counts;
+            let result = format!(
+                "`{}`: {killed} killed, {survived} survived, {void} did not compile.",
+                subject.file
+            );
             durability::record_detection(&root, &run, &result)?;
         }
         table.push((subject.file, counts));
     }
     println!("\n| file | mutants | killed | survive | do not compile |\n|---|---|---|---|---|");
-    for (file, Counts { killed, survived, void }) in &table {
-        println!("| `{file}` | {} | {killed} | {survived} | {void} |", killed + survived);
+    for (
+        file,
+        Counts {
+            killed,
+            survived,
+            void,
+        },
+    ) in &table
+    {
+        println!(
+            "| `{file}` | {} | {killed} | {survived} | {void} |",
+            killed + survived
+        );
     }
-    let (killed, all) = table.iter().fold((0, 0), |(k, a), (_, c)| (k + c.killed, a + c.killed + c.survived));
+    let (killed, all) = table.iter().fold((0, 0), |(k, a), (_, c)| {
+        (k + c.killed, a + c.killed + c.survived)
+    });
     println!("\n{killed} of {all} are killed");
-    if killed * 10 >= all * 9 { Ok(()) } else { Err("fewer than 90 % are killed".to_owned()) }
+    if killed * 10 >= all * 9 {
+        Ok(())
+    } else {
+        Err("fewer than 90 % are killed".to_owned())
+    }
 }
 
 /// A copy of the tree, with a target folder of its own.
@@ -125,7 +194,10 @@ struct Yard {
 impl Yard {
     fn open(root: &Path) -> Result<Yard, String> {
         let folder = workspace::Metadata::read(root)?.target.join("mutants");
-        let yard = Yard { tree: folder.join("tree"), target: folder.join("target") };
+        let yard = Yard {
+            tree: folder.join("tree"),
+            target: folder.join("target"),
+        };
         for file in workspace::files(root)? {
             let (from, to) = (root.join(&file), yard.tree.join(&file));
             let text = fs::read(&from).map_err(|error| format!("cannot read {file}: {error}"))?;
@@ -133,23 +205,39 @@ impl Yard {
             if fs::read(&to).is_ok_and(|known| known == text) {
                 continue;
             }
-            let made = to.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&to, text));
+            let made = to
+                .parent()
+                .map_or(Ok(()), fs::create_dir_all)
+                .and_then(|()| fs::write(&to, text));
             made.map_err(|error| format!("cannot write {}: {error}", to.display()))?;
         }
         Ok(yard)
     }
 
-    fn judge_all(&self, subject: &Subject, seeds: u64, only: Option<&str>) -> Result<Counts, String> {
+    fn judge_all(
+        &self,
+        subject: &Subject,
+        seeds: u64,
+        only: Option<&str>,
+    ) -> Result<Counts, String> {
         let path = self.tree.join(subject.file);
-        let write = |text: &str| fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()));
-        let original = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let write = |text: &str| {
+            fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
+        };
+        let original =
+            fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         let all: Vec<Change> = changes(&original);
-        let all: Vec<Change> =
-            all.into_iter().filter(|one| only.is_none_or(|text| one.before.contains(text))).collect();
+        let all: Vec<Change> = all
+            .into_iter()
+            .filter(|one| only.is_none_or(|text| one.before.contains(text)))
+            .collect();
         println!("── {}: {} mutants", subject.file, all.len());
         for judge in subject.judges {
             if self.judge(judge)? != Verdict::Passed {
-                return Err(format!("without a change `cargo test {}` fails", judge.join(" ")));
+                return Err(format!(
+                    "without a change `cargo test {}` fails",
+                    judge.join(" ")
+                ));
             }
         }
         let mut counts = Counts::default();
@@ -176,7 +264,9 @@ impl Yard {
         for judge in subject.judges {
             match self.judge(judge)? {
                 Verdict::DoesNotCompile => return Ok(Fate::DoesNotCompile),
-                Verdict::Failed => return Ok(Fate::KilledBy(judge[2..].join(" ").replace("--", ""))),
+                Verdict::Failed => {
+                    return Ok(Fate::KilledBy(judge[2..].join(" ").replace("--", "")));
+                }
                 Verdict::Passed => {}
             }
         }
@@ -188,17 +278,27 @@ impl Yard {
 
     fn judge(&self, arguments: &[&str]) -> Result<Verdict, String> {
         let mut build = self.cargo();
-        build.arg("test").args(&arguments[..arguments.len().min(4)]).arg("--no-run");
+        build
+            .arg("test")
+            .args(&arguments[..arguments.len().min(4)])
+            .arg("--no-run");
         if !within(&mut build, BUILD_TIMEOUT)? {
             return Ok(Verdict::DoesNotCompile);
         }
         let passed = within(self.cargo().arg("test").args(arguments), TEST_TIMEOUT)?;
-        Ok(if passed { Verdict::Passed } else { Verdict::Failed })
+        Ok(if passed {
+            Verdict::Passed
+        } else {
+            Verdict::Failed
+        })
     }
 
     /// Whether simulated worlds are clean.
     fn worlds(&self, seeds: u64) -> Result<bool, String> {
-        if !within(self.cargo().args(["build", "--package", "packhorse-sim"]), BUILD_TIMEOUT)? {
+        if !within(
+            self.cargo().args(["build", "--package", "packhorse-sim"]),
+            BUILD_TIMEOUT,
+        )? {
             return Err("the simulator does not build with a change that compiles".to_owned());
         }
         for seed in 1..=seeds {
@@ -212,7 +312,9 @@ impl Yard {
 
     fn cargo(&self) -> Command {
         let mut cargo = command::cargo(&self.tree);
-        cargo.env("CARGO_TARGET_DIR", &self.target).env("RUSTFLAGS", "-Awarnings");
+        cargo
+            .env("CARGO_TARGET_DIR", &self.target)
+            .env("RUSTFLAGS", "-Awarnings");
         // Nobody reads the failing case.
         cargo.env("PROPTEST_MAX_SHRINK_ITERS", "0");
         cargo
@@ -227,16 +329,27 @@ enum Verdict {
 }
 
 /// Whether a program ends well in time; what it says is dropped. One that does not end is killed with all that it has started.
-#[expect(clippy::disallowed_methods, reason = "it waits for another program, which tells nobody when it ends")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it waits for another program, which tells nobody when it ends"
+)]
 fn within(command: &mut Command, patience: Duration) -> Result<bool, String> {
-    let quiet = command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut process = quiet.spawn().map_err(|error| format!("it does not start: {error}"))?;
+    let quiet = command
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let mut process = quiet
+        .spawn()
+        .map_err(|error| format!("it does not start: {error}"))?;
     let begin = Instant::now();
     loop {
         match process.try_wait().map_err(|error| error.to_string())? {
             Some(status) => return Ok(status.success()),
             None if begin.elapsed() > patience => {
-                let _ = Command::new("kill").args(["-9", "--", &format!("-{}", process.id())]).status();
+                let _ = Command::new("kill")
+                    .args(["-9", "--", &format!("-{}", process.id())])
+                    .status();
                 let _ = process.wait();
                 return Ok(false);
             }
@@ -252,8 +365,13 @@ mod tests {
     #[test]
     fn every_subject_exists_and_yields_mutants() {
         for subject in SUBJECTS {
-            let source = fs::read_to_string(workspace::root().join(subject.file)).expect(subject.file);
-            assert!(changes(&source).len() >= source.lines().count() / 10, "{}", subject.file);
+            let source =
+                fs::read_to_string(workspace::root().join(subject.file)).expect(subject.file);
+            assert!(
+                changes(&source).len() >= source.lines().count() / 10,
+                "{}",
+                subject.file
+            );
         }
     }
 }

@@ -24,7 +24,8 @@ pub(crate) fn commands(text: &str) -> Vec<Vec<String>> {
             shell = !shell && language.trim() == "sh";
         } else if let Some(rest) = line.strip_prefix("packhorse ").filter(|_| shell) {
             commands.push(words(rest));
-        } else if let Some((_, rest)) = line.split_once("cargo run --release -- ").filter(|_| shell) {
+        } else if let Some((_, rest)) = line.split_once("cargo run --release -- ").filter(|_| shell)
+        {
             commands.push(words(rest));
         }
     }
@@ -65,7 +66,16 @@ mod tests {
     fn command_lines_are_taken_from_shell_blocks_only() {
         let text = "packhorse no\n```sh\npackhorse send q \"two words\" --count 3   # and a comment\ncurl x\n```\n\
                     ```text\npackhorse neither\n```\n```sh\ncargo run --release -- serve # starts\n```\n";
-        assert_eq!(commands(text), [vec!["send", "q", "two words", "--count", "3"], vec!["serve"]]);
-        assert_eq!(words("show \"X'aa',X'',7\" 'a \"b\"'"), ["show", "X'aa',X'',7", "a \"b\""]);
+        assert_eq!(
+            commands(text),
+            [
+                vec!["send", "q", "two words", "--count", "3"],
+                vec!["serve"]
+            ]
+        );
+        assert_eq!(
+            words("show \"X'aa',X'',7\" 'a \"b\"'"),
+            ["show", "X'aa',X'',7", "a \"b\""]
+        );
     }
 }

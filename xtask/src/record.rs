@@ -30,12 +30,16 @@ impl Record {
         if !path.exists() {
             return Ok(None);
         }
-        let text = fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let value: Value =
-            serde_json::from_str(&text).map_err(|error| format!("{} is not JSON: {error}", path.display()))?;
+        let text = fs::read_to_string(&path)
+            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        let value: Value = serde_json::from_str(&text)
+            .map_err(|error| format!("{} is not JSON: {error}", path.display()))?;
         let map = |key: &str| value[key].as_object().cloned().unwrap_or_default();
         Ok(Some(Record {
-            members: map("members").into_iter().map(|(name, tests)| (name, tests.as_u64().unwrap_or(0))).collect(),
+            members: map("members")
+                .into_iter()
+                .map(|(name, tests)| (name, tests.as_u64().unwrap_or(0)))
+                .collect(),
             started: value["started"]
                 .as_array()
                 .into_iter()
@@ -52,11 +56,14 @@ impl Record {
     /// Replaces the file.
     pub(crate) fn write(&self, target: &Path) -> Result<(), String> {
         let path = Record::path(target);
-        let value = json!({"members": self.members, "started": self.started, "clients": self.clients});
+        let value =
+            json!({"members": self.members, "started": self.started, "clients": self.clients});
         if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+            fs::create_dir_all(folder)
+                .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
         }
-        fs::write(&path, format!("{value:#}\n")).map_err(|error| format!("cannot write {}: {error}", path.display()))
+        fs::write(&path, format!("{value:#}\n"))
+            .map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 }
 
@@ -71,7 +78,9 @@ mod tests {
         let mut record = Record::default();
         record.members.insert("packhorse-model".to_owned(), 7);
         record.started.insert("packhorse-interop".to_owned());
-        record.clients.insert("java".to_owned(), "skipped: no mvn".to_owned());
+        record
+            .clients
+            .insert("java".to_owned(), "skipped: no mvn".to_owned());
         record.write(folder.path()).expect("the folder is writable");
         assert_eq!(Record::read(folder.path()), Ok(Some(record)));
     }

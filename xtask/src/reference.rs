@@ -22,15 +22,31 @@ pub(crate) fn write(root: &Path) -> Result<(), String> {
     for (subject, page) in PAGES {
         let describe = |error| format!("cannot generate {page}: {error}");
         let mut cargo = command::cargo(root);
-        cargo.args(["run", "--quiet", "--package", "packhorse", "--", "reference", subject]);
+        cargo.args([
+            "run",
+            "--quiet",
+            "--package",
+            "packhorse",
+            "--",
+            "reference",
+            subject,
+        ]);
         let output = cargo.stderr(Stdio::inherit()).output().map_err(describe)?;
         if !output.status.success() {
-            return Err(format!("`packhorse reference {subject}` ended with {}", output.status));
+            return Err(format!(
+                "`packhorse reference {subject}` ended with {}",
+                output.status
+            ));
         }
         let text = fs::read_to_string(root.join(page)).map_err(describe)?;
-        let (written, _) = text.split_once(MARKER).ok_or_else(|| format!("{page} lacks the line {MARKER}"))?;
-        fs::write(root.join(page), [written.as_bytes(), MARKER.as_bytes(), &output.stdout].concat())
-            .map_err(describe)?;
+        let (written, _) = text
+            .split_once(MARKER)
+            .ok_or_else(|| format!("{page} lacks the line {MARKER}"))?;
+        fs::write(
+            root.join(page),
+            [written.as_bytes(), MARKER.as_bytes(), &output.stdout].concat(),
+        )
+        .map_err(describe)?;
     }
     Ok(())
 }
@@ -39,11 +55,26 @@ pub(crate) fn write(root: &Path) -> Result<(), String> {
 fn write_openapi(root: &Path) -> Result<(), String> {
     let describe = |error| format!("cannot generate {OPENAPI}: {error}");
     let mut cargo = command::cargo(root);
-    cargo.args(["test", "--quiet", "--package", "packhorse-http", "--lib", "openapi::", "--", "--nocapture"]);
+    cargo.args([
+        "test",
+        "--quiet",
+        "--package",
+        "packhorse-http",
+        "--lib",
+        "openapi::",
+        "--",
+        "--nocapture",
+    ]);
     let output = cargo.output().map_err(describe)?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let Some((fields, _)) = text.split_once("\n{\n").and_then(|(_, rest)| rest.split_once("\n}\n")) else {
-        return Err(format!("the test printed no OpenAPI document:\n{}", String::from_utf8_lossy(&output.stderr)));
+    let Some((fields, _)) = text
+        .split_once("\n{\n")
+        .and_then(|(_, rest)| rest.split_once("\n}\n"))
+    else {
+        return Err(format!(
+            "the test printed no OpenAPI document:\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        ));
     };
     fs::write(root.join(OPENAPI), format!("{{\n{fields}\n}}\n")).map_err(describe)
 }

@@ -15,28 +15,46 @@ const PLAIN: &str = "rustc-wrapper";
 const LINTING: &str = "clippy-wrapper";
 
 /// Packages and test targets that stay optimized, because their test code (models, generic suites) dominates the run time.
-const OPTIMIZED: [&str; 5] = ["packhorse-amqp10", "packhorse-queue", "packhorse-store", "packhorse-disk", "broker"];
+const OPTIMIZED: [&str; 5] = [
+    "packhorse-amqp10",
+    "packhorse-queue",
+    "packhorse-store",
+    "packhorse-disk",
+    "broker",
+];
 
 /// Makes `cargo` use the wrapper for the members of the workspace.
 pub(crate) fn enable(cargo: &mut Command, target: &Path) -> Result<(), String> {
     // Copied once, before a build of the workspace replaces the running executable.
     static WRAPPER: OnceLock<io::Result<PathBuf>> = OnceLock::new();
-    let wrapper = WRAPPER.get_or_init(|| install(&target.join("xtask"))).as_ref();
-    let wrapper =
-        wrapper.map_err(|error| format!("cannot install the compiler wrapper under {}: {error}", target.display()))?;
+    let wrapper = WRAPPER
+        .get_or_init(|| install(&target.join("xtask")))
+        .as_ref();
+    let wrapper = wrapper.map_err(|error| {
+        format!(
+            "cannot install the compiler wrapper under {}: {error}",
+            target.display()
+        )
+    })?;
     cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
     Ok(())
 }
 
 /// Returns whether clippy is installed. Without it, rustup still has a program of this name, which fails.
 pub(crate) fn can_lint() -> bool {
-    Command::new("clippy-driver").arg("--version").output().is_ok_and(|output| output.status.success())
+    Command::new("clippy-driver")
+        .arg("--version")
+        .output()
+        .is_ok_and(|output| output.status.success())
 }
 
 fn install(folder: &Path) -> io::Result<PathBuf> {
     let name = if can_lint() { LINTING } else { PLAIN };
     // Another run may be executing the previous copy, so it is replaced and not overwritten.
-    let (copy, wrapper) = (folder.join(format!("{name}.{}", std::process::id())), folder.join(name));
+    let (copy, wrapper) = (
+        folder.join(format!("{name}.{}", std::process::id())),
+        folder.join(name),
+    );
     fs::create_dir_all(folder)?;
     fs::copy(env::current_exe()?, &copy)?;
     fs::rename(copy, &wrapper)?;
@@ -49,18 +67,30 @@ pub(crate) fn is_current_process() -> bool {
 }
 
 fn is_named(name: &str) -> bool {
-    env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(name))
+    env::args_os()
+        .next()
+        .is_some_and(|program| Path::new(&program).ends_with(name))
 }
 
 /// Replaces this process with the compiler. Returns only on failure.
 pub(crate) fn run(rustc: &str, arguments: &[String]) -> Result<(), String> {
     let is_test = arguments.iter().any(|argument| argument == "--test");
     let names = ["CARGO_PKG_NAME", "CARGO_CRATE_NAME"].map(env::var);
-    let optimized = !is_test || names.iter().flatten().any(|name| OPTIMIZED.contains(&name.as_str()));
+    let optimized = !is_test
+        || names
+            .iter()
+            .flatten()
+            .any(|name| OPTIMIZED.contains(&name.as_str()));
     // A lint fails the step `clippy`, and must not keep the tests from running.
-    let (program, linting) =
-        if is_named(LINTING) { ("clippy-driver", &[rustc, "--cap-lints=warn"][..]) } else { (rustc, &[][..]) };
-    let error =
-        Command::new(program).args(linting).args(arguments).args((!optimized).then_some("-Copt-level=0")).exec();
+    let (program, linting) = if is_named(LINTING) {
+        ("clippy-driver", &[rustc, "--cap-lints=warn"][..])
+    } else {
+        (rustc, &[][..])
+    };
+    let error = Command::new(program)
+        .args(linting)
+        .args(arguments)
+        .args((!optimized).then_some("-Copt-level=0"))
+        .exec();
     Err(format!("cannot start {program}: {error}"))
 }

@@ -31,8 +31,11 @@ pub(crate) const COUNTS: &str = "packhorse-sim/coverage";
 /// Where a campaign keeps its state, in the target folder.
 pub(crate) const FOLDER: &str = "sim";
 /// The same for the flags that select one kind of world, so that the totals count only that kind.
-const SELECTIONS: [(&str, &str); 3] =
-    [("--network", "sim-network"), ("--topics", "sim-topics"), ("--cluster", "sim-cluster")];
+const SELECTIONS: [(&str, &str); 3] = [
+    ("--network", "sim-network"),
+    ("--topics", "sim-topics"),
+    ("--cluster", "sim-cluster"),
+];
 
 /// Builds and starts what the arguments ask for.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
@@ -52,21 +55,43 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         return find_planted(&root, &profile, &rest, record);
     }
     let mut build = command::cargo(&root);
-    build.args(["build", "--profile", &profile, "--package", PROGRAM, "--features", COUNTS]);
+    build.args([
+        "build",
+        "--profile",
+        &profile,
+        "--package",
+        PROGRAM,
+        "--features",
+        COUNTS,
+    ]);
     command::watch(&mut build)?;
     let target = workspace::Metadata::read(&root)?.target;
     let folder = if profile == "dev" { "debug" } else { &profile };
     let program = target.join(folder).join(PROGRAM);
-    let mut sim = if many { campaign(&program, &root) } else { Command::new(&program) };
+    let mut sim = if many {
+        campaign(&program, &root)
+    } else {
+        Command::new(&program)
+    };
     if many && !rest.iter().any(|word| word == "--dir") {
-        let selection = SELECTIONS.iter().find(|(flag, _)| rest.iter().any(|word| word == flag));
-        sim.arg("--dir").arg(target.join(selection.map_or(FOLDER, |(_, folder)| folder)));
+        let selection = SELECTIONS
+            .iter()
+            .find(|(flag, _)| rest.iter().any(|word| word == flag));
+        sim.arg("--dir")
+            .arg(target.join(selection.map_or(FOLDER, |(_, folder)| folder)));
     }
     sim.args(&rest).current_dir(&root);
-    let kind =
-        if rest.iter().any(|word| word == "--cluster") { "simulated cluster behind a balancer" } else { "simulation" };
+    let kind = if rest.iter().any(|word| word == "--cluster") {
+        "simulated cluster behind a balancer"
+    } else {
+        "simulation"
+    };
     match many && record {
-        true => durability::watch(kind, &target.join("xtask").join("sim-report.json"), &mut sim),
+        true => durability::watch(
+            kind,
+            &target.join("xtask").join("sim-report.json"),
+            &mut sim,
+        ),
         false => command::watch(&mut sim),
     }
 }
@@ -74,12 +99,22 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
 /// Builds the simulator with planted faults, beside the ordinary one, and lets it look for them.
 fn find_planted(root: &Path, profile: &str, names: &[String], record: bool) -> Result<(), String> {
     if record && !names.is_empty() {
-        return Err("--record replaces the whole table, so it cannot be combined with a selection".to_owned());
+        return Err(
+            "--record replaces the whole table, so it cannot be combined with a selection"
+                .to_owned(),
+        );
     }
     let run = durability::Run::of("planted");
     let target = workspace::Metadata::read(root)?.target;
     let mut build = crash::planted_cargo("build", root, &target);
-    build.args(["--profile", profile, "--package", PROGRAM, "--features", "packhorse-sim/planted"]);
+    build.args([
+        "--profile",
+        profile,
+        "--package",
+        PROGRAM,
+        "--features",
+        "packhorse-sim/planted",
+    ]);
     command::watch(&mut build)?;
     let folder = if profile == "dev" { "debug" } else { profile };
     let mut sim = Command::new(crash::planted_target(&target).join(folder).join(PROGRAM));
@@ -87,15 +122,22 @@ fn find_planted(root: &Path, profile: &str, names: &[String], record: bool) -> R
     if !record {
         return command::watch(&mut sim);
     }
-    let finished = command::run(&mut sim, &target.join("xtask").join("logs"), "planted-sim")?.succeeded()?;
+    let finished =
+        command::run(&mut sim, &target.join("xtask").join("logs"), "planted-sim")?.succeeded()?;
     print!("{}", finished.output);
     durability::record_detection(root, &run, &planted_table(&finished.output))
 }
 
 /// The simulator's table of planted faults as a code block, without the columns from the duration onwards.
 fn planted_table(output: &str) -> String {
-    let lines: Vec<&str> = output.lines().skip_while(|line| !line.starts_with("planted fault ")).collect();
-    let width = lines.first().and_then(|head| head.split_once("took")).map_or(0, |(kept, _)| kept.trim_end().len());
+    let lines: Vec<&str> = output
+        .lines()
+        .skip_while(|line| !line.starts_with("planted fault "))
+        .collect();
+    let width = lines
+        .first()
+        .and_then(|head| head.split_once("took"))
+        .map_or(0, |(kept, _)| kept.trim_end().len());
     let lines: Vec<String> = lines.iter().map(|line| format!("{line:.width$}")).collect();
     format!("```text\n{}\n```", lines.join("\n"))
 }
@@ -104,7 +146,9 @@ fn planted_table(output: &str) -> String {
 pub(crate) fn campaign(program: &Path, root: &Path) -> Command {
     let commit = workspace::git(root, &["describe", "--always", "--dirty=, changed"]).ok();
     let mut command = Command::new(program);
-    command.arg("--commit").arg(commit.unwrap_or_else(|| "no commit".to_owned()));
+    command
+        .arg("--commit")
+        .arg(commit.unwrap_or_else(|| "no commit".to_owned()));
     command
 }
 
@@ -115,14 +159,18 @@ mod tests {
     #[test]
     fn the_recorded_table_of_planted_faults_omits_noise_and_durations() {
         let output = "noise\nplanted fault  seeds  took\nlose-mark          2   1 s\n1 passed\n";
-        assert_eq!(planted_table(output), "```text\nplanted fault  seeds\nlose-mark          2\n1 passed\n```");
+        assert_eq!(
+            planted_table(output),
+            "```text\nplanted fault  seeds\nlose-mark          2\n1 passed\n```"
+        );
     }
 
     #[test]
     fn without_seeds_there_is_nothing_to_run() {
         let error = run(&["--jobs".to_owned(), "2".to_owned()]).expect_err("no seeds");
         assert!(error.contains("--seeds N"), "{error}");
-        let error = run(&["--seed".to_owned(), "2".to_owned(), "--profile".to_owned()]).expect_err("no profile");
+        let error = run(&["--seed".to_owned(), "2".to_owned(), "--profile".to_owned()])
+            .expect_err("no profile");
         assert!(error.contains("--profile needs a value"), "{error}");
     }
 }

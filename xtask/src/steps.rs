@@ -33,37 +33,172 @@ pub(crate) struct Step {
 
 /// The steps of a complete run, in order.
 pub(crate) const STEPS: &[Step] = &[
-    Step { name: "fmt", what: "formatting", quick: true, run: fmt },
-    Step { name: "tidy", what: "repository rules: documents, dependencies, licenses", quick: true, run: tidy_rules },
-    Step { name: "codegen", what: "generated files are up to date", quick: true, run: generated },
-    Step { name: "shellcheck", what: "lints of the packaging scripts", quick: true, run: shellcheck },
-    Step { name: "build", what: "all crates with their tests and examples", quick: true, run: build_all },
-    Step { name: "clippy", what: "lints, with and without test features", quick: true, run: build::clippy },
-    Step { name: "unit", what: "unit, scenario and documentation tests", quick: true, run: unit::unit },
-    Step { name: "readme", what: "the binary accepts the documented commands", quick: true, run: command_lines },
-    Step { name: "crash-points", what: "journal recovery after crashes", quick: true, run: harnesses::crash_points },
-    Step { name: "packages", what: "the tarball and the Debian package install", quick: false, run: packages },
-    Step { name: "failpoints", what: "scenarios that inject faults", quick: false, run: unit::failpoints },
-    Step { name: "sim", what: "simulated brokers, clients and faults", quick: false, run: harnesses::simulate },
-    Step { name: "crash", what: "kills, power cuts and failed flushes", quick: false, run: harnesses::crashes },
-    Step { name: "selectors", what: "selectors agree with Artemis's", quick: false, run: harnesses::selectors },
-    Step { name: "interop", what: "foreign clients against the broker", quick: false, run: harnesses::interop },
-    Step { name: "openwire", what: "the ActiveMQ client against the broker", quick: false, run: harnesses::openwire },
-    Step { name: "differential", what: "RabbitMQ and Artemis agree", quick: false, run: harnesses::differential },
-    Step { name: "console", what: "the web console in Chromium, and its lints", quick: false, run: console::browser },
-    Step { name: "access", what: "OIDC, LDAP, one port and HAProxy", quick: false, run: console::access },
-    Step { name: "chart", what: "the Helm chart installs and its pods work", quick: false, run: console::chart },
+    Step {
+        name: "fmt",
+        what: "formatting",
+        quick: true,
+        run: fmt,
+    },
+    Step {
+        name: "tidy",
+        what: "repository rules: documents, dependencies, licenses",
+        quick: true,
+        run: tidy_rules,
+    },
+    Step {
+        name: "codegen",
+        what: "generated files are up to date",
+        quick: true,
+        run: generated,
+    },
+    Step {
+        name: "shellcheck",
+        what: "lints of the packaging scripts",
+        quick: true,
+        run: shellcheck,
+    },
+    Step {
+        name: "build",
+        what: "all crates with their tests and examples",
+        quick: true,
+        run: build_all,
+    },
+    Step {
+        name: "clippy",
+        what: "lints, with and without test features",
+        quick: true,
+        run: build::clippy,
+    },
+    Step {
+        name: "unit",
+        what: "unit, scenario and documentation tests",
+        quick: true,
+        run: unit::unit,
+    },
+    Step {
+        name: "readme",
+        what: "the binary accepts the documented commands",
+        quick: true,
+        run: command_lines,
+    },
+    Step {
+        name: "crash-points",
+        what: "journal recovery after crashes",
+        quick: true,
+        run: harnesses::crash_points,
+    },
+    Step {
+        name: "packages",
+        what: "the tarball and the Debian package install",
+        quick: false,
+        run: packages,
+    },
+    Step {
+        name: "failpoints",
+        what: "scenarios that inject faults",
+        quick: false,
+        run: unit::failpoints,
+    },
+    Step {
+        name: "sim",
+        what: "simulated brokers, clients and faults",
+        quick: false,
+        run: harnesses::simulate,
+    },
+    Step {
+        name: "crash",
+        what: "kills, power cuts and failed flushes",
+        quick: false,
+        run: harnesses::crashes,
+    },
+    Step {
+        name: "selectors",
+        what: "selectors agree with Artemis's",
+        quick: false,
+        run: harnesses::selectors,
+    },
+    Step {
+        name: "interop",
+        what: "foreign clients against the broker",
+        quick: false,
+        run: harnesses::interop,
+    },
+    Step {
+        name: "openwire",
+        what: "the ActiveMQ client against the broker",
+        quick: false,
+        run: harnesses::openwire,
+    },
+    Step {
+        name: "differential",
+        what: "RabbitMQ and Artemis agree",
+        quick: false,
+        run: harnesses::differential,
+    },
+    Step {
+        name: "console",
+        what: "the web console in Chromium, and its lints",
+        quick: false,
+        run: console::browser,
+    },
+    Step {
+        name: "access",
+        what: "OIDC, LDAP, one port and HAProxy",
+        quick: false,
+        run: console::access,
+    },
+    Step {
+        name: "chart",
+        what: "the Helm chart installs and its pods work",
+        quick: false,
+        run: console::chart,
+    },
 ];
 
 /// Steps that run only when named, as `cargo xtask campaign` does.
 pub(crate) const ON_REQUEST: &[Step] = &[
-    Step { name: "planted", what: "every planted fault is detected", quick: false, run: harnesses::planted },
-    Step { name: "client-peers", what: "the client on Artemis and RabbitMQ", quick: false, run: harnesses::client },
-    Step { name: "monitoring", what: "Prometheus, promtool and schemathesis", quick: false, run: console::monitoring },
-    Step { name: "postgres", what: "the PostgreSQL scenarios at full size", quick: false, run: unit::postgres },
-    Step { name: "scenarios", what: "the largest simulator scenarios", quick: false, run: unit::long_scenarios },
-    Step { name: "instructions", what: "instruction counts, within 3 %", quick: false, run: harnesses::instructions },
-    Step { name: "semver", what: "the publishable crates keep their released API", quick: false, run: semver::check },
+    Step {
+        name: "planted",
+        what: "every planted fault is detected",
+        quick: false,
+        run: harnesses::planted,
+    },
+    Step {
+        name: "client-peers",
+        what: "the client on Artemis and RabbitMQ",
+        quick: false,
+        run: harnesses::client,
+    },
+    Step {
+        name: "monitoring",
+        what: "Prometheus, promtool and schemathesis",
+        quick: false,
+        run: console::monitoring,
+    },
+    Step {
+        name: "postgres",
+        what: "the PostgreSQL scenarios at full size",
+        quick: false,
+        run: unit::postgres,
+    },
+    Step {
+        name: "scenarios",
+        what: "the largest simulator scenarios",
+        quick: false,
+        run: unit::long_scenarios,
+    },
+    Step {
+        name: "instructions",
+        what: "instruction counts, within 3 %",
+        quick: false,
+        run: harnesses::instructions,
+    },
+    Step {
+        name: "semver",
+        what: "the publishable crates keep their released API",
+        quick: false,
+        run: semver::check,
+    },
 ];
 
 /// Counts of a step.
@@ -86,7 +221,10 @@ pub(crate) struct Outcome {
 impl Outcome {
     /// A step that is one check.
     pub(crate) fn one() -> Outcome {
-        Outcome { passed: 1, ..Outcome::default() }
+        Outcome {
+            passed: 1,
+            ..Outcome::default()
+        }
     }
 
     /// The counts in words.
@@ -94,7 +232,9 @@ impl Outcome {
         match (self.failed, self.skipped) {
             (0, 0) => format!("{} passed", self.passed),
             (0, skipped) => format!("{} passed, {skipped} skipped", self.passed),
-            (failed, skipped) => format!("{} passed, {failed} failed, {skipped} skipped", self.passed),
+            (failed, skipped) => {
+                format!("{} passed, {failed} failed, {skipped} skipped", self.passed)
+            }
         }
     }
 }
@@ -139,9 +279,13 @@ impl Context {
     /// Runs a step. In CI, a step that skips anything fails.
     pub(crate) fn run(&mut self, step: &Step) -> Result<Outcome, String> {
         match (step.run)(self)? {
-            Outcome { skipped: skipped @ 1.., failed: 0, .. } if self.ci => {
-                Err(format!("{skipped} skipped, but nothing may be skipped with CI=true"))
-            }
+            Outcome {
+                skipped: skipped @ 1..,
+                failed: 0,
+                ..
+            } if self.ci => Err(format!(
+                "{skipped} skipped, but nothing may be skipped with CI=true"
+            )),
             outcome => Ok(outcome),
         }
     }
@@ -157,7 +301,10 @@ impl Context {
             return Err(text);
         }
         println!("   SKIPPED: {text}");
-        Ok(Outcome { skipped: 1, ..Outcome::default() })
+        Ok(Outcome {
+            skipped: 1,
+            ..Outcome::default()
+        })
     }
 
     /// Builds the workspace on first use. Only that first call returns the compiler's errors.
@@ -165,11 +312,16 @@ impl Context {
         if let Some(Err(_)) = self.built.get() {
             return Err("   not run, because the build failed".to_owned());
         }
-        self.built.get_or_init(|| Built::workspace(self)).as_ref().map_err(Clone::clone)
+        self.built
+            .get_or_init(|| Built::workspace(self))
+            .as_ref()
+            .map_err(Clone::clone)
     }
 
     fn is_selected(&self, package: &str) -> bool {
-        self.packages.as_ref().is_none_or(|packages| packages.contains(package))
+        self.packages
+            .as_ref()
+            .is_none_or(|packages| packages.contains(package))
     }
 }
 
@@ -177,19 +329,32 @@ fn fmt(context: &mut Context) -> Result<Outcome, String> {
     if !context.cargo("fmt-version", &["fmt", "--version"])?.ok {
         return context.missing("rustfmt", "rustup component add rustfmt");
     }
-    let finished = context.cargo("fmt", &["fmt", "--all", "--check", "--", "--color", "never"])?;
-    finished.succeeded().map_err(|text| format!("{text}\nRun `cargo fmt --all`."))?;
+    let finished = context.cargo(
+        "fmt",
+        &["fmt", "--all", "--check", "--", "--color", "never"],
+    )?;
+    finished
+        .succeeded()
+        .map_err(|text| format!("{text}\nRun `cargo fmt --all`."))?;
     Ok(Outcome::one())
 }
 
 fn tidy_rules(context: &mut Context) -> Result<Outcome, String> {
     if let Err(reason) = workspace::files(&context.root) {
         println!("   SKIPPED: tidy needs a git checkout: {reason}");
-        return Ok(Outcome { skipped: 1, ..Outcome::default() });
+        return Ok(Outcome {
+            skipped: 1,
+            ..Outcome::default()
+        });
     }
     let report = tidy::check(&context.root, &context.metadata)?;
     let failed = report.failed();
-    Ok(Outcome { passed: report.rules() - failed, failed, text: report.text(), ..Outcome::default() })
+    Ok(Outcome {
+        passed: report.rules() - failed,
+        failed,
+        text: report.text(),
+        ..Outcome::default()
+    })
 }
 
 fn generated(_: &mut Context) -> Result<Outcome, String> {
@@ -202,12 +367,17 @@ fn shellcheck(context: &mut Context) -> Result<Outcome, String> {
         return context.missing("shellcheck", "apt-get install shellcheck");
     }
     let mut shell = Command::new("sh");
-    shell.args(["-c", "shellcheck .ci/run packaging/debian/*.sh"]).current_dir(&context.root);
-    command::run(&mut shell, &context.logs, "shellcheck")?.succeeded().map(|_| Outcome::one())
+    shell
+        .args(["-c", "shellcheck .ci/run packaging/debian/*.sh"])
+        .current_dir(&context.root);
+    command::run(&mut shell, &context.logs, "shellcheck")?
+        .succeeded()
+        .map(|_| Outcome::one())
 }
 
 fn packages(context: &mut Context) -> Result<Outcome, String> {
-    dist::check_packages(&context.root, context.built()?.program("packhorse")?.0).map_err(|error| error.to_string())
+    dist::check_packages(&context.root, context.built()?.program("packhorse")?.0)
+        .map_err(|error| error.to_string())
 }
 
 fn build_all(context: &mut Context) -> Result<Outcome, String> {
@@ -220,15 +390,30 @@ fn build_all(context: &mut Context) -> Result<Outcome, String> {
 
 /// The number before a word, in `12 passed; 0 failed` and in `12 passed, 0 failed`; 0 if the word is not there.
 fn count_before(line: &str, word: &str) -> u64 {
-    let words: Vec<&str> = line.split([' ', ';', ',', '.']).filter(|part| !part.is_empty()).collect();
-    words.windows(2).find(|pair| pair[1] == word).and_then(|pair| pair[0].parse().ok()).unwrap_or(0)
+    let words: Vec<&str> = line
+        .split([' ', ';', ',', '.'])
+        .filter(|part| !part.is_empty())
+        .collect();
+    words
+        .windows(2)
+        .find(|pair| pair[1] == word)
+        .and_then(|pair| pair[0].parse().ok())
+        .unwrap_or(0)
 }
 
 /// The counts of a program whose last line that speaks of `passed` and `failed` is its summary.
 fn summary(finished: command::Finished) -> Result<Outcome, String> {
-    let line = finished.output.lines().rev().find(|line| line.contains(" passed, ") && line.contains(" failed"));
+    let line = finished
+        .output
+        .lines()
+        .rev()
+        .find(|line| line.contains(" passed, ") && line.contains(" failed"));
     let Some(line) = line else {
-        return Err(format!("{}\n{}, without its line `N passed, N failed`", finished.tail(), finished.status));
+        return Err(format!(
+            "{}\n{}, without its line `N passed, N failed`",
+            finished.tail(),
+            finished.status
+        ));
     };
     let count = |word: &str| count_before(line, word);
     let outcome = Outcome {
@@ -242,7 +427,11 @@ fn summary(finished: command::Finished) -> Result<Outcome, String> {
     if finished.ok == (outcome.failed == 0) && outcome.passed + outcome.failed > 0 {
         Ok(outcome)
     } else {
-        Err(format!("{}\n{}, which does not fit `{line}`", finished.tail(), finished.status))
+        Err(format!(
+            "{}\n{}, which does not fit `{line}`",
+            finished.tail(),
+            finished.status
+        ))
     }
 }
 
@@ -250,20 +439,27 @@ fn command_lines(context: &mut Context) -> Result<Outcome, String> {
     let binary = context.built()?.program("packhorse")?.0.to_owned();
     let mut outcome = Outcome::default();
     for page in readme::PAGES {
-        let text =
-            fs::read_to_string(context.root.join(page)).map_err(|error| format!("cannot read {page}: {error}"))?;
+        let text = fs::read_to_string(context.root.join(page))
+            .map_err(|error| format!("cannot read {page}: {error}"))?;
         let commands = readme::commands(&text);
         if commands.is_empty() {
             return Err(format!("{page} shows no command line any more"));
         }
         for arguments in commands {
-            let finished = command::run(Command::new(&binary).args(&arguments).arg("--help"), &context.logs, "readme")?;
+            let finished = command::run(
+                Command::new(&binary).args(&arguments).arg("--help"),
+                &context.logs,
+                "readme",
+            )?;
             if finished.ok {
                 outcome.passed += 1;
             } else {
                 outcome.failed += 1;
                 let line = arguments.join(" ");
-                outcome.text.push_str(&format!("{page} has `packhorse {line}`:\n{}\n", finished.tail()));
+                outcome.text.push_str(&format!(
+                    "{page} has `packhorse {line}`:\n{}\n",
+                    finished.tail()
+                ));
             }
         }
     }
@@ -294,14 +490,28 @@ fn joined(parts: Vec<Result<Outcome, String>>) -> Result<Outcome, String> {
     if judged {
         return Ok(sum);
     }
-    let Outcome { passed, failed, text, .. } = sum;
-    Err(format!("{text}\n{passed} passed, {failed} failed in the parts that could be judged"))
+    let Outcome {
+        passed,
+        failed,
+        text,
+        ..
+    } = sum;
+    Err(format!(
+        "{text}\n{passed} passed, {failed} failed in the parts that could be judged"
+    ))
 }
 
 /// Whether everything in the workspace took part in this run.
 pub(crate) fn coverage(context: &Context) -> Result<(), String> {
     let findings = tidy::coverage::check(&context.root, &context.metadata, &context.record)?;
-    if findings.is_empty() { Ok(()) } else { Err(findings.iter().map(|finding| format!("{finding}\n")).collect()) }
+    if findings.is_empty() {
+        Ok(())
+    } else {
+        Err(findings
+            .iter()
+            .map(|finding| format!("{finding}\n"))
+            .collect())
+    }
 }
 
 #[cfg(test)]
@@ -309,14 +519,28 @@ mod tests {
     use super::*;
 
     fn finished(ok: bool, output: &str) -> command::Finished {
-        command::Finished { ok, status: "it ended".to_owned(), output: output.to_owned(), log: PathBuf::new() }
+        command::Finished {
+            ok,
+            status: "it ended".to_owned(),
+            output: output.to_owned(),
+            log: PathBuf::new(),
+        }
     }
 
     #[test]
     fn a_summary_must_fit_the_exit_code() {
-        let outcome = summary(finished(true, "cell a\n12 passed, 0 failed, 3 skipped\n")).expect("it fits");
-        assert_eq!((outcome.passed, outcome.failed, outcome.skipped), (12, 0, 3));
-        assert_eq!(summary(finished(false, "11 passed, 1 failed")).expect("it fits").failed, 1);
+        let outcome =
+            summary(finished(true, "cell a\n12 passed, 0 failed, 3 skipped\n")).expect("it fits");
+        assert_eq!(
+            (outcome.passed, outcome.failed, outcome.skipped),
+            (12, 0, 3)
+        );
+        assert_eq!(
+            summary(finished(false, "11 passed, 1 failed"))
+                .expect("it fits")
+                .failed,
+            1
+        );
         summary(finished(false, "12 passed, 0 failed")).expect_err("it ended with a failure");
         summary(finished(true, "11 passed, 1 failed")).expect_err("it claims success");
         summary(finished(true, "0 passed, 0 failed")).expect_err("nothing ran");
@@ -325,21 +549,51 @@ mod tests {
 
     #[test]
     fn a_part_that_fails_hides_no_other() {
-        let part = |passed, failed, text: &str| Outcome { passed, failed, text: text.to_owned(), ..Outcome::default() };
-        let sum = joined(vec![Ok(part(1, 2, "the first")), Ok(part(30, 0, "the second"))]).expect("both are judged");
-        assert_eq!((sum.passed, sum.failed, sum.text.as_str()), (31, 2, "the first\nthe second"));
-        let text = joined(vec![Err("it does not start".to_owned()), Ok(part(30, 4, "the second"))]);
+        let part = |passed, failed, text: &str| Outcome {
+            passed,
+            failed,
+            text: text.to_owned(),
+            ..Outcome::default()
+        };
+        let sum = joined(vec![
+            Ok(part(1, 2, "the first")),
+            Ok(part(30, 0, "the second")),
+        ])
+        .expect("both are judged");
+        assert_eq!(
+            (sum.passed, sum.failed, sum.text.as_str()),
+            (31, 2, "the first\nthe second")
+        );
+        let text = joined(vec![
+            Err("it does not start".to_owned()),
+            Ok(part(30, 4, "the second")),
+        ]);
         let text = text.expect_err("one is not judged");
         assert!(
-            ["it does not start", "the second", "30 passed, 4 failed"].iter().all(|told| text.contains(told)),
+            ["it does not start", "the second", "30 passed, 4 failed"]
+                .iter()
+                .all(|told| text.contains(told)),
             "{text}"
         );
     }
 
     #[test]
     fn a_skip_fails_the_step_only_in_ci() {
-        let step = Step { name: "x", what: "", quick: true, run: |_| Ok(Outcome { skipped: 1, ..Outcome::one() }) };
-        let metadata = Metadata { packages: Vec::new(), target: PathBuf::new() };
+        let step = Step {
+            name: "x",
+            what: "",
+            quick: true,
+            run: |_| {
+                Ok(Outcome {
+                    skipped: 1,
+                    ..Outcome::one()
+                })
+            },
+        };
+        let metadata = Metadata {
+            packages: Vec::new(),
+            target: PathBuf::new(),
+        };
         let mut context = Context::new(PathBuf::new(), metadata, Vec::new());
         for ci in [false, true] {
             context.ci = ci;

@@ -27,8 +27,12 @@ Without STEP, runs every test and a short sample of each harness. A named step r
 /// Runs all steps, or those that are named.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if arguments.iter().any(|argument| argument == "--list") {
-        STEPS.iter().for_each(|step| println!("{:<14}{}", step.name, step.what));
-        ON_REQUEST.iter().for_each(|step| println!("{:<14}{} (only when named)", step.name, step.what));
+        STEPS
+            .iter()
+            .for_each(|step| println!("{:<14}{}", step.name, step.what));
+        ON_REQUEST
+            .iter()
+            .for_each(|step| println!("{:<14}{} (only when named)", step.name, step.what));
         return Ok(());
     }
     let plan = Plan::parse(arguments)?;
@@ -40,26 +44,45 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     context.sample = !plan.named;
     context.needs_clients = complete;
 
-    let mut done: Vec<Done> = plan.steps.iter().map(|step| timed(step.name, step.what, || context.run(step))).collect();
+    let mut done: Vec<Done> = plan
+        .steps
+        .iter()
+        .map(|step| timed(step.name, step.what, || context.run(step)))
+        .collect();
     if complete {
         context.record.write(&target)?;
         if let Err(text) = steps::coverage(&context) {
             println!("{text}");
-            done.push(Done { name: "coverage", took: Duration::ZERO, result: Err(text) });
+            done.push(Done {
+                name: "coverage",
+                took: Duration::ZERO,
+                result: Err(text),
+            });
         }
     }
     conclude(&done)
 }
 
 /// Announces a step, runs it, and prints its duration and result.
-pub(crate) fn timed(name: &'static str, what: &str, run: impl FnOnce() -> Result<Outcome, String>) -> Done {
+pub(crate) fn timed(
+    name: &'static str,
+    what: &str,
+    run: impl FnOnce() -> Result<Outcome, String>,
+) -> Done {
     println!("── {name}: {what}");
     let start = Instant::now();
     let result = run();
     let took = start.elapsed();
     match &result {
-        Ok(outcome) if outcome.failed == 0 => println!("   {:.1} s, {}", took.as_secs_f64(), outcome.describe()),
-        Ok(outcome) => println!("{}\n   {:.1} s, {}: FAILED", outcome.text, took.as_secs_f64(), outcome.describe()),
+        Ok(outcome) if outcome.failed == 0 => {
+            println!("   {:.1} s, {}", took.as_secs_f64(), outcome.describe())
+        }
+        Ok(outcome) => println!(
+            "{}\n   {:.1} s, {}: FAILED",
+            outcome.text,
+            took.as_secs_f64(),
+            outcome.describe()
+        ),
         Err(text) => println!("{text}\n   {:.1} s: FAILED", took.as_secs_f64()),
     }
     Done { name, took, result }
@@ -76,7 +99,11 @@ pub(crate) fn conclude(done: &[Done]) -> Result<(), String> {
         }
     }
     let failed = print_table(done, done.iter().map(|step| step.took).sum());
-    if failed == 0 { Ok(()) } else { Err("the run failed; see the failed steps above".to_owned()) }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err("the run failed; see the failed steps above".to_owned())
+    }
 }
 
 /// Which steps, and how.
@@ -89,17 +116,33 @@ struct Plan {
 
 impl Plan {
     fn parse(arguments: &[String]) -> Result<Plan, String> {
-        let mut plan = Plan { steps: Vec::new(), named: false, quick: false, passed_on: Vec::new() };
+        let mut plan = Plan {
+            steps: Vec::new(),
+            named: false,
+            quick: false,
+            passed_on: Vec::new(),
+        };
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             match argument.as_str() {
                 "--quick" => plan.quick = true,
                 "--" => plan.passed_on = rest.by_ref().cloned().collect(),
-                name => match STEPS.iter().chain(ON_REQUEST).find(|step| step.name == name) {
+                name => match STEPS
+                    .iter()
+                    .chain(ON_REQUEST)
+                    .find(|step| step.name == name)
+                {
                     Some(step) => plan.steps.push(step),
                     None => {
-                        let known: Vec<_> = STEPS.iter().chain(ON_REQUEST).map(|step| step.name).collect();
-                        return Err(format!("there is no step `{name}`; the steps are {}", known.join(", ")));
+                        let known: Vec<_> = STEPS
+                            .iter()
+                            .chain(ON_REQUEST)
+                            .map(|step| step.name)
+                            .collect();
+                        return Err(format!(
+                            "there is no step `{name}`; the steps are {}",
+                            known.join(", ")
+                        ));
                     }
                 },
             }
@@ -109,7 +152,10 @@ impl Plan {
         }
         plan.named = !plan.steps.is_empty();
         if !plan.named {
-            plan.steps = STEPS.iter().filter(|step| !plan.quick || step.quick).collect();
+            plan.steps = STEPS
+                .iter()
+                .filter(|step| !plan.quick || step.quick)
+                .collect();
         }
         Ok(plan)
     }
@@ -137,7 +183,11 @@ fn print_table(done: &[Done], total: Duration) -> u64 {
                 "FAILED".to_owned()
             }
         };
-        println!("{:<14}{:>9.1}  {result}", step.name, step.took.as_secs_f64());
+        println!(
+            "{:<14}{:>9.1}  {result}",
+            step.name,
+            step.took.as_secs_f64()
+        );
     }
     println!("{:<14}{:>9.1}\n", "all", total.as_secs_f64());
     // Once more at the end, where a reader looks first and nothing is cut off.
@@ -145,7 +195,11 @@ fn print_table(done: &[Done], total: Duration) -> u64 {
         for name in step.result.iter().flat_map(|outcome| &outcome.failures) {
             println!("failed: {}: {name}", step.name);
         }
-        step.result.iter().flat_map(|outcome| &outcome.panics).take(30).for_each(|panic| println!("  {panic}"));
+        step.result
+            .iter()
+            .flat_map(|outcome| &outcome.panics)
+            .take(30)
+            .for_each(|panic| println!("  {panic}"));
     }
     println!("{passed} passed, {failed} failed, {skipped} skipped");
     failed
@@ -156,7 +210,12 @@ mod tests {
     use super::*;
 
     fn plan(text: &str) -> Result<Plan, String> {
-        Plan::parse(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+        Plan::parse(
+            &text
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -175,7 +234,13 @@ mod tests {
 
     #[test]
     fn campaign_steps_can_be_named() {
-        assert_eq!(plan("planted instructions").expect("known steps").steps.len(), 2);
+        assert_eq!(
+            plan("planted instructions")
+                .expect("known steps")
+                .steps
+                .len(),
+            2
+        );
     }
 
     #[test]
@@ -189,8 +254,22 @@ mod tests {
 
     #[test]
     fn the_closing_counts_take_inner_counts_and_one_for_each_failed_step() {
-        let outcome = Outcome { passed: 5, skipped: 2, ..Outcome::default() };
-        let step = |result| Done { name: "x", took: Duration::ZERO, result };
-        assert_eq!(print_table(&[step(Ok(outcome)), step(Err("no".to_owned()))], Duration::ZERO), 1);
+        let outcome = Outcome {
+            passed: 5,
+            skipped: 2,
+            ..Outcome::default()
+        };
+        let step = |result| Done {
+            name: "x",
+            took: Duration::ZERO,
+            result,
+        };
+        assert_eq!(
+            print_table(
+                &[step(Ok(outcome)), step(Err("no".to_owned()))],
+                Duration::ZERO
+            ),
+            1
+        );
     }
 }

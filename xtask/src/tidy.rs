@@ -31,8 +31,16 @@ pub(crate) struct Finding {
 
 impl Finding {
     /// Place, what is wrong, what to do.
-    fn new(place: impl Into<String>, what: impl Into<String>, remedy: impl Into<String>) -> Finding {
-        Finding { place: place.into(), what: what.into(), remedy: remedy.into() }
+    fn new(
+        place: impl Into<String>,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        Finding {
+            place: place.into(),
+            what: what.into(),
+            remedy: remedy.into(),
+        }
     }
 }
 
@@ -52,32 +60,57 @@ struct Tree<'a> {
 impl Tree<'_> {
     /// A file's text; an unreadable or missing one is a finding of its own for the rule that needs it.
     fn read(&self, file: &str) -> Result<String, String> {
-        let bytes = fs::read(self.root.join(file)).map_err(|error| format!("cannot read {file}: {error}"))?;
+        let bytes = fs::read(self.root.join(file))
+            .map_err(|error| format!("cannot read {file}: {error}"))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// The files whose name ends so.
     fn ending<'t>(&'t self, end: &'t str) -> impl Iterator<Item = &'t str> {
-        self.files.iter().map(String::as_str).filter(move |file| file.ends_with(end))
+        self.files
+            .iter()
+            .map(String::as_str)
+            .filter(move |file| file.ends_with(end))
     }
 }
 
 type Check = fn(&Tree<'_>) -> Result<Vec<Finding>, String>;
 
 const RULES: &[(&str, Check)] = &[
-    ("edges between crates are those of ARCHITECTURE.md", edges::check),
-    ("broker modules import only downward, and only their own protocol", layers::check),
+    (
+        "edges between crates are those of ARCHITECTURE.md",
+        edges::check,
+    ),
+    (
+        "broker modules import only downward, and only their own protocol",
+        layers::check,
+    ),
     ("the large types keep their fields private", sealed::check),
     ("the functions of the walks exist", walks::check),
     ("every source file says what it owns", sources::headers),
-    ("crates without the standard library stay so", sources::without_std),
+    (
+        "crates without the standard library stay so",
+        sources::without_std,
+    ),
     ("no test is switched off", sources::ignored_tests),
-    ("no address of a registry or of this machine", sources::hosts),
-    ("licenses and duplicate versions are accepted ones", accepted::check),
-    ("external dependencies have their line in docs/decisions", external::check),
+    (
+        "no address of a registry or of this machine",
+        sources::hosts,
+    ),
+    (
+        "licenses and duplicate versions are accepted ones",
+        accepted::check,
+    ),
+    (
+        "external dependencies have their line in docs/decisions",
+        external::check,
+    ),
     ("paths in documents exist", links::check),
     ("cited pages are in the repository", citations::check),
-    ("the README's test command is what CI runs", testcommand::check),
+    (
+        "the README's test command is what CI runs",
+        testcommand::check,
+    ),
 ];
 
 /// The rules and what they found.
@@ -94,14 +127,20 @@ impl Report {
 
     /// How many are broken.
     pub(crate) fn failed(&self) -> u64 {
-        self.results.iter().filter(|(_, findings)| !findings.is_empty()).count() as u64
+        self.results
+            .iter()
+            .filter(|(_, findings)| !findings.is_empty())
+            .count() as u64
     }
 
     /// Rules, findings and notes for people.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         for (rule, findings) in &self.results {
-            text.push_str(&format!("{} {rule}\n", if findings.is_empty() { "ok  " } else { "FAIL" }));
+            text.push_str(&format!(
+                "{} {rule}\n",
+                if findings.is_empty() { "ok  " } else { "FAIL" }
+            ));
             for finding in findings {
                 text.push_str(&format!("{finding}\n"));
             }
@@ -113,13 +152,21 @@ impl Report {
 
 /// Looks at everything. `Err`: a rule could not be looked at.
 pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Report, String> {
-    let tree = Tree { root, files: workspace::files(root)?, metadata };
+    let tree = Tree {
+        root,
+        files: workspace::files(root)?,
+        metadata,
+    };
     let mut results = Vec::new();
     for (rule, check) in RULES {
-        let findings = check(&tree).unwrap_or_else(|error| vec![Finding::new("tidy", error, "Mend that first.")]);
+        let findings = check(&tree)
+            .unwrap_or_else(|error| vec![Finding::new("tidy", error, "Mend that first.")]);
         results.push((*rule, findings));
     }
-    Ok(Report { results, notes: String::new() })
+    Ok(Report {
+        results,
+        notes: String::new(),
+    })
 }
 
 /// The task: all rules, and the last complete test run if there was one.
@@ -131,15 +178,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let metadata = Metadata::read(&root)?;
     let mut report = check(&root, &metadata)?;
     match Record::read(&metadata.target)? {
-        Some(record) => report.results.push((coverage::RULE, coverage::check(&root, &metadata, &record)?)),
-        None => report
-            .notes
-            .push_str("note: no complete run of `cargo xtask test` yet, so it is not known what it covers\n"),
+        Some(record) => report
+            .results
+            .push((coverage::RULE, coverage::check(&root, &metadata, &record)?)),
+        None => report.notes.push_str(
+            "note: no complete run of `cargo xtask test` yet, so it is not known what it covers\n",
+        ),
     }
     print!("{}", report.text());
     match report.failed() {
         0 => Ok(()),
-        failed => Err(format!("{failed} rules of tidy are broken; each finding says what to do")),
+        failed => Err(format!(
+            "{failed} rules of tidy are broken; each finding says what to do"
+        )),
     }
 }
 
@@ -150,8 +201,14 @@ mod tests {
     #[test]
     fn a_broken_rule_is_counted_and_its_remedy_printed() {
         let finding = Finding::new("core/x", "is wrong", "Mend it.");
-        let report = Report { results: vec![("a", vec![]), ("b", vec![finding])], notes: String::new() };
+        let report = Report {
+            results: vec![("a", vec![]), ("b", vec![finding])],
+            notes: String::new(),
+        };
         assert_eq!((report.rules(), report.failed()), (2, 1));
-        assert_eq!(report.text(), "ok   a\nFAIL b\n  core/x: is wrong\n      Mend it.\n");
+        assert_eq!(
+            report.text(),
+            "ok   a\nFAIL b\n  core/x: is wrong\n      Mend it.\n"
+        );
     }
 }

@@ -16,13 +16,20 @@ pub(crate) fn root() -> PathBuf {
 /// `told`: a crate's folder, as cargo says; of another crate than this it counts for nothing.
 fn root_from(told: Option<PathBuf>) -> PathBuf {
     let compiled = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let here = told.filter(|told| told.file_name() == compiled.file_name()).unwrap_or_else(|| compiled.to_path_buf());
-    here.parent().expect("this crate lies in a folder of the repository").to_path_buf()
+    let here = told
+        .filter(|told| told.file_name() == compiled.file_name())
+        .unwrap_or_else(|| compiled.to_path_buf());
+    here.parent()
+        .expect("this crate lies in a folder of the repository")
+        .to_path_buf()
 }
 
 /// Runs git in `root` and returns its output without trailing whitespace.
 pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("git").args(arguments).current_dir(root).output();
+    let output = Command::new("git")
+        .args(arguments)
+        .current_dir(root)
+        .output();
     let output = output.map_err(|error| format!("cannot start git: {error}"))?;
     if !output.status.success() {
         return Err(format!(
@@ -31,16 +38,27 @@ pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
             String::from_utf8_lossy(&output.stderr).trim()
         ));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
+    Ok(String::from_utf8_lossy(&output.stdout)
+        .trim_end()
+        .to_owned())
 }
 
 /// Every file that git tracks or would track, as paths from the root with `/`.
 pub(crate) fn files(root: &Path) -> Result<Vec<String>, String> {
-    let mut files: Vec<String> = git(root, &["ls-files", "--cached", "--others", "--exclude-standard", "-z"])?
-        .split_terminator('\0')
-        .map(str::to_owned)
-        .filter(|name| root.join(name).is_file())
-        .collect();
+    let mut files: Vec<String> = git(
+        root,
+        &[
+            "ls-files",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+            "-z",
+        ],
+    )?
+    .split_terminator('\0')
+    .map(str::to_owned)
+    .filter(|name| root.join(name).is_file())
+    .collect();
     files.sort();
     files.dedup();
     Ok(files)
@@ -97,28 +115,47 @@ impl Metadata {
             .output()
             .map_err(|error| format!("cargo metadata does not start: {error}"))?;
         if !answer.status.success() {
-            return Err(format!("cargo metadata failed:\n{}", String::from_utf8_lossy(&answer.stderr).trim()));
+            return Err(format!(
+                "cargo metadata failed:\n{}",
+                String::from_utf8_lossy(&answer.stderr).trim()
+            ));
         }
-        let value: Value = serde_json::from_slice(&answer.stdout)
-            .map_err(|error| format!("cargo metadata answered something else than JSON: {error}"))?;
+        let value: Value = serde_json::from_slice(&answer.stdout).map_err(|error| {
+            format!("cargo metadata answered something else than JSON: {error}")
+        })?;
         Metadata::parse(&value)
     }
 
     /// Takes what is needed from the answer.
     pub(crate) fn parse(value: &Value) -> Result<Metadata, String> {
         let text = |value: &Value, key: &str| value[key].as_str().map(str::to_owned);
-        let missing = |what: &str| format!("cargo metadata has no `{what}`; its format has changed");
-        let root = PathBuf::from(text(value, "workspace_root").ok_or_else(|| missing("workspace_root"))?);
-        let target = PathBuf::from(text(value, "target_directory").ok_or_else(|| missing("target_directory"))?);
-        let members: Vec<&str> =
-            value["workspace_members"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        let missing =
+            |what: &str| format!("cargo metadata has no `{what}`; its format has changed");
+        let root =
+            PathBuf::from(text(value, "workspace_root").ok_or_else(|| missing("workspace_root"))?);
+        let target = PathBuf::from(
+            text(value, "target_directory").ok_or_else(|| missing("target_directory"))?,
+        );
+        let members: Vec<&str> = value["workspace_members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect();
         let links = links(&value["resolve"]);
         let mut packages = Vec::new();
-        for package in value["packages"].as_array().ok_or_else(|| missing("packages"))? {
+        for package in value["packages"]
+            .as_array()
+            .ok_or_else(|| missing("packages"))?
+        {
             let id = package["id"].as_str().ok_or_else(|| missing("id"))?;
             let member = members.contains(&id);
-            let manifest = text(package, "manifest_path").ok_or_else(|| missing("manifest_path"))?;
-            let folder = match Path::new(&manifest).parent().map(|folder| folder.strip_prefix(&root)) {
+            let manifest =
+                text(package, "manifest_path").ok_or_else(|| missing("manifest_path"))?;
+            let folder = match Path::new(&manifest)
+                .parent()
+                .map(|folder| folder.strip_prefix(&root))
+            {
                 Some(Ok(folder)) if member => folder.to_string_lossy().replace('\\', "/"),
                 _ => String::new(),
             };
@@ -128,7 +165,10 @@ impl Metadata {
                 .flatten()
                 .filter_map(|dependency| {
                     let name = text(dependency, "name")?;
-                    Some(Dependency { name, dev: dependency["kind"].as_str() == Some("dev") })
+                    Some(Dependency {
+                        name,
+                        dev: dependency["kind"].as_str() == Some("dev"),
+                    })
                 })
                 .collect();
             let linked = links.get(id).cloned().unwrap_or_default();
@@ -149,10 +189,15 @@ impl Metadata {
 
     /// Names of everything compiled into a package, directly or not.
     pub(crate) fn reach(&self, package: &Package) -> BTreeSet<&str> {
-        let by_id: BTreeMap<&str, &Package> = self.packages.iter().map(|p| (p.id.as_str(), p)).collect();
+        let by_id: BTreeMap<&str, &Package> =
+            self.packages.iter().map(|p| (p.id.as_str(), p)).collect();
         let (mut names, mut open) = (BTreeSet::new(), vec![package]);
         while let Some(package) = open.pop() {
-            for linked in package.linked.iter().filter_map(|id| by_id.get(id.as_str())) {
+            for linked in package
+                .linked
+                .iter()
+                .filter_map(|id| by_id.get(id.as_str()))
+            {
                 if names.insert(linked.name.as_str()) {
                     open.push(linked);
                 }
@@ -171,11 +216,21 @@ impl Metadata {
 fn links(resolve: &Value) -> BTreeMap<String, Vec<String>> {
     let mut links = BTreeMap::new();
     for node in resolve["nodes"].as_array().into_iter().flatten() {
-        let ids = node["deps"].as_array().into_iter().flatten().filter(|link| {
-            let kinds = link["dep_kinds"].as_array();
-            kinds.is_none_or(|kinds| kinds.iter().any(|kind| kind["kind"].as_str() != Some("dev")))
-        });
-        let ids = ids.filter_map(|link| link["pkg"].as_str().map(str::to_owned)).collect();
+        let ids = node["deps"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|link| {
+                let kinds = link["dep_kinds"].as_array();
+                kinds.is_none_or(|kinds| {
+                    kinds
+                        .iter()
+                        .any(|kind| kind["kind"].as_str() != Some("dev"))
+                })
+            });
+        let ids = ids
+            .filter_map(|link| link["pkg"].as_str().map(str::to_owned))
+            .collect();
         if let Some(id) = node["id"].as_str() {
             links.insert(id.to_owned(), ids);
         }
@@ -206,11 +261,20 @@ mod tests {
             ]},
         });
         let metadata = Metadata::parse(&value).expect("all fields are there");
-        assert_eq!(metadata.members().map(|package| package.name.as_str()).collect::<Vec<_>>(), ["a"]);
+        assert_eq!(
+            metadata
+                .members()
+                .map(|package| package.name.as_str())
+                .collect::<Vec<_>>(),
+            ["a"]
+        );
         let a = &metadata.packages[0];
         assert_eq!((a.folder.as_str(), a.license.as_deref()), ("core/a", None));
         assert_eq!(
-            a.dependencies.iter().map(|d| (d.name.as_str(), d.dev)).collect::<Vec<_>>(),
+            a.dependencies
+                .iter()
+                .map(|d| (d.name.as_str(), d.dev))
+                .collect::<Vec<_>>(),
             [("b", false), ("c", true)]
         );
         assert_eq!(metadata.packages[1].folder, "");
@@ -226,7 +290,14 @@ mod tests {
     fn the_root_is_that_of_the_tree_in_which_cargo_runs() {
         let compiled = root_from(None);
         assert!(compiled.join("xtask/Cargo.toml").is_file());
-        assert_eq!(root_from(Some("/another/tree/xtask".into())), Path::new("/another/tree"));
-        assert_eq!(root_from(Some("/another/tree/core/queue".into())), compiled, "who started it is another crate");
+        assert_eq!(
+            root_from(Some("/another/tree/xtask".into())),
+            Path::new("/another/tree")
+        );
+        assert_eq!(
+            root_from(Some("/another/tree/core/queue".into())),
+            compiled,
+            "who started it is another crate"
+        );
     }
 }

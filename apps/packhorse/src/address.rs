@@ -36,8 +36,14 @@ fn flag(setting: &'static PolicySetting) -> Arg {
     let arg = Arg::new(setting.name).long(long).help(setting.help);
     let arg = arg.value_parser(move |text: &str| parse_address_setting(setting, text));
     match setting.kind {
-        SettingKind::Flag => arg.value_name("BOOL").num_args(0..=1).default_missing_value("true"),
-        SettingKind::Millis => arg.value_name("DURATION").long(long.trim_end_matches("-ms")).alias(long),
+        SettingKind::Flag => arg
+            .value_name("BOOL")
+            .num_args(0..=1)
+            .default_missing_value("true"),
+        SettingKind::Millis => arg
+            .value_name("DURATION")
+            .long(long.trim_end_matches("-ms"))
+            .alias(long),
         SettingKind::Bytes => arg.value_name("SIZE"),
         SettingKind::Overflow => arg.value_name("POLICY"),
         SettingKind::Queue => arg.value_name("ADDRESS"),
@@ -49,7 +55,9 @@ fn flag(setting: &'static PolicySetting) -> Arg {
 
 /// Returns the settings that mean something for a queue that exists.
 fn queue_settings() -> impl Iterator<Item = &'static PolicySetting> {
-    PolicySetting::ALL.iter().filter(|setting| setting.name != "auto_create")
+    PolicySetting::ALL
+        .iter()
+        .filter(|setting| setting.name != "auto_create")
 }
 
 impl Args for QueueSettings {
@@ -71,7 +79,9 @@ impl FromArgMatches for QueueSettings {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         for setting in queue_settings() {
             if let Some(value) = matches.get_one::<String>(setting.name) {
-                self.0.set(setting.name, value).map_err(|why| clap::Error::raw(ErrorKind::InvalidValue, why))?;
+                self.0
+                    .set(setting.name, value)
+                    .map_err(|why| clap::Error::raw(ErrorKind::InvalidValue, why))?;
             }
         }
         Ok(())
@@ -94,37 +104,78 @@ pub(crate) struct Update {
 
 pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> CommandResult {
     let body = body(&Settings(settings_json(&settings.0)));
-    request(online, Method::PUT, &queue_path(name), &body, |queue: Answer<Queue>| {
-        let name = escape(&queue.name);
-        outln!("queue {name} {}", if queue.status == 201 { "created" } else { "already exists with these settings" });
-    })
+    request(
+        online,
+        Method::PUT,
+        &queue_path(name),
+        &body,
+        |queue: Answer<Queue>| {
+            let name = escape(&queue.name);
+            outln!(
+                "queue {name} {}",
+                if queue.status == 201 {
+                    "created"
+                } else {
+                    "already exists with these settings"
+                }
+            );
+        },
+    )
 }
 
-pub(crate) fn queue_update(Update { name, settings, unset, online }: &Update) -> CommandResult {
-    let mut changes: Map<_, _> = unset.iter().map(|setting| (setting.name.to_string(), Value::Null)).collect();
+pub(crate) fn queue_update(
+    Update {
+        name,
+        settings,
+        unset,
+        online,
+    }: &Update,
+) -> CommandResult {
+    let mut changes: Map<_, _> = unset
+        .iter()
+        .map(|setting| (setting.name.to_string(), Value::Null))
+        .collect();
     changes.extend(settings_json(&settings.0));
     if changes.is_empty() {
-        return Err(End::Usage("give a setting to change; see `packhorse queue update --help`".into()));
+        return Err(End::Usage(
+            "give a setting to change; see `packhorse queue update --help`".into(),
+        ));
     }
-    request(online, Method::PATCH, &queue_path(name), &body(&Settings(changes)), |queue: Answer<Queue>| {
-        outln!("queue {} updated", escape(&queue.name));
-    })
+    request(
+        online,
+        Method::PATCH,
+        &queue_path(name),
+        &body(&Settings(changes)),
+        |queue: Answer<Queue>| {
+            outln!("queue {} updated", escape(&queue.name));
+        },
+    )
 }
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::List(online) => get(online, "/api/v1/addresses", list),
-        Verb::Show { name, online } => get(online, &format!("/api/v1/addresses/{}", encode(name)), show),
+        Verb::Show { name, online } => {
+            get(online, &format!("/api/v1/addresses/{}", encode(name)), show)
+        }
     }
 }
 
 /// Puts settings on one line.
 pub(crate) fn summary(settings: &Map<String, Value>) -> String {
-    settings.iter().map(|(name, value)| format!("{name}={}", shown(value))).collect::<Vec<_>>().join(" ")
+    settings
+        .iter()
+        .map(|(name, value)| format!("{name}={}", shown(value)))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn shown(value: &Value) -> String {
-    if value.is_null() { "none".into() } else { text(value) }
+    if value.is_null() {
+        "none".into()
+    } else {
+        text(value)
+    }
 }
 
 fn list(answer: Answer<AddressPatterns>) {
@@ -138,10 +189,16 @@ fn list(answer: Answer<AddressPatterns>) {
 fn show(address: Answer<AddressSettings>) {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for (name, value) in &address.settings.0 {
-        let rule = address.matches.iter().rfind(|rule| rule.settings.0.get(name) == Some(value));
+        let rule = address
+            .matches
+            .iter()
+            .rfind(|rule| rule.settings.0.get(name) == Some(value));
         let origin = match (address.own.0.get(name), rule) {
             (Some(own), _) if own == value => "queue".into(),
-            (Some(own), _) => format!("default, because the user who chose {} may not send there", text(own)),
+            (Some(own), _) => format!(
+                "default, because the user who chose {} may not send there",
+                text(own)
+            ),
             (None, Some(rule)) => format!("[[address]] {}", rule.pattern),
             (None, None) => "default".into(),
         };

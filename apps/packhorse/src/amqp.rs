@@ -25,8 +25,11 @@ pub(crate) fn run(
     client_id: Option<String>,
     command: impl AsyncFnOnce(&Connection) -> Result<(), End>,
 ) -> Result<(), End> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| End::Unreachable(format!("cannot start the client: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime =
+        runtime.map_err(|error| End::Unreachable(format!("cannot start the client: {error}")))?;
     let result = runtime.block_on(async { command(&connect(amqp, client_id).await?).await });
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
@@ -53,21 +56,29 @@ async fn connect(amqp: &Amqp, client_id: Option<String>) -> Result<Connection, E
     if let Some((user, password)) = credentials(amqp, &endpoint).password {
         options = options.credentials(user, password);
     }
-    let connected = timeout(REPLY_TIMEOUT, options.connect()).await.map_err(|_| not_amqp(&endpoint))?;
-    connected.map_err(|error| match (error.kind(), error.condition(), cause(&error)) {
-        (ErrorKind::Tls, _, cause) => handshake_failed(&endpoint, "--amqp", cause),
-        (ErrorKind::Unreachable, None, cause) => no_broker(&endpoint, "--amqp", cause),
-        (ErrorKind::Unauthorized, None, cause) => login_refused(cause),
-        (_, _, cause) => End::Refused(cause),
-    })
+    let connected = timeout(REPLY_TIMEOUT, options.connect())
+        .await
+        .map_err(|_| not_amqp(&endpoint))?;
+    connected.map_err(
+        |error| match (error.kind(), error.condition(), cause(&error)) {
+            (ErrorKind::Tls, _, cause) => handshake_failed(&endpoint, "--amqp", cause),
+            (ErrorKind::Unreachable, None, cause) => no_broker(&endpoint, "--amqp", cause),
+            (ErrorKind::Unauthorized, None, cause) => login_refused(cause),
+            (_, _, cause) => End::Refused(cause),
+        },
+    )
 }
 
 async fn dial(host: String, port: u16) -> io::Result<TcpStream> {
-    let mut connected = Err(io::Error::new(io::ErrorKind::InvalidInput, "the host has no address"));
+    let mut connected = Err(io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "the host has no address",
+    ));
     for address in tokio::net::lookup_host((host, port)).await? {
         if connected.is_err() {
-            connected =
-                timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await.unwrap_or_else(|late| Err(late.into()));
+            connected = timeout(DIAL_TIMEOUT, TcpStream::connect(address))
+                .await
+                .unwrap_or_else(|late| Err(late.into()));
         }
     }
     connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
@@ -76,7 +87,9 @@ async fn dial(host: String, port: u16) -> io::Result<TcpStream> {
 /// Closes cleanly. All earlier settlements have reached the broker when this returns.
 pub(crate) async fn close(connection: &Connection) -> Result<(), End> {
     let silent = |_| End::Unreachable("the broker did not respond to the close".into());
-    Ok(timeout(REPLY_TIMEOUT, connection.close()).await.map_err(silent)??)
+    Ok(timeout(REPLY_TIMEOUT, connection.close())
+        .await
+        .map_err(silent)??)
 }
 
 pub(crate) fn container_id(purpose: &str) -> String {
@@ -86,8 +99,10 @@ pub(crate) fn container_id(purpose: &str) -> String {
 pub(crate) fn credentials(amqp: &Amqp, endpoint: &Endpoint) -> Credentials {
     let mut credentials = Credentials::default();
     credentials.certificate = endpoint.tls && amqp.tls.cert.is_some();
-    credentials.password =
-        amqp.login.resolve(endpoint).filter(|(_, password)| !(credentials.certificate && password.is_empty()));
+    credentials.password = amqp
+        .login
+        .resolve(endpoint)
+        .filter(|(_, password)| !(credentials.certificate && password.is_empty()));
     // Many other brokers offer nothing else. SCRAM is preferred wherever it is offered.
     credentials.allow_plain = true;
     credentials
@@ -95,7 +110,10 @@ pub(crate) fn credentials(amqp: &Amqp, endpoint: &Endpoint) -> Credentials {
 
 /// Returns options that fetch only what is asked for, and take any message, however large or malformed.
 pub(crate) fn consumer_options() -> ConsumerOptions {
-    ConsumerOptions::new().prefetch(0).max_message_bytes(usize::MAX).accept_undecodable(true)
+    ConsumerOptions::new()
+        .prefetch(0)
+        .max_message_bytes(usize::MAX)
+        .accept_undecodable(true)
 }
 
 pub(crate) fn encode(draft: &Draft<'_>) -> Result<Message, End> {
@@ -115,12 +133,18 @@ pub(crate) fn login_refused(cause: impl std::fmt::Display) -> End {
 /// Returns the text of an error without its outermost context.
 pub(crate) fn cause(error: &Error) -> String {
     let text = error.to_string();
-    text.split_once(": ").map_or(&*text, |(_, cause)| cause).into()
+    text.split_once(": ")
+        .map_or(&*text, |(_, cause)| cause)
+        .into()
 }
 
 impl From<Error> for End {
     fn from(error: Error) -> End {
-        let text = if error.kind() == ErrorKind::InDoubt { cause(&error) } else { error.to_string() };
+        let text = if error.kind() == ErrorKind::InDoubt {
+            cause(&error)
+        } else {
+            error.to_string()
+        };
         match (error.kind(), error.condition()) {
             (ErrorKind::InvalidArgument, _) => End::Usage(text),
             (ErrorKind::ConnectionLost | ErrorKind::InDoubt | ErrorKind::Tls, None) => {

@@ -4,11 +4,15 @@ use crate::endpoint::redact;
 use crate::output::escape;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use packhorse_http::values::{duration_caution, name_caution, parse_count, parse_millis, setting_caution};
+use packhorse_http::values::{
+    duration_caution, name_caution, parse_count, parse_millis, setting_caution,
+};
 use packhorse_model::PolicySetting;
 
 /// The value names of arguments that name something. Free text and secrets are not among them.
-const NAMES: &[&str] = &["ADDRESS", "DIR", "FILE", "ID", "KEY", "NAME", "QUEUE", "TO", "TOPIC", "USER"];
+const NAMES: &[&str] = &[
+    "ADDRESS", "DIR", "FILE", "ID", "KEY", "NAME", "QUEUE", "TO", "TOPIC", "USER",
+];
 
 /// Prints a warning for each doubtful argument of a command and its subcommands.
 pub(crate) fn warn(command: &Command, matches: &ArgMatches) {
@@ -16,9 +20,15 @@ pub(crate) fn warn(command: &Command, matches: &ArgMatches) {
         let id = arg.get_id().as_str();
         let values = matches.try_get_raw(id).ok().flatten();
         let given = values.filter(|_| matches.value_source(id) != Some(ValueSource::DefaultValue));
-        for caution in given.into_iter().flatten().filter_map(|value| caution(command.get_name(), arg, value.to_str()?))
+        for caution in given
+            .into_iter()
+            .flatten()
+            .filter_map(|value| caution(command.get_name(), arg, value.to_str()?))
         {
-            let flag = arg.get_long().map(|long| format!("--{long}: ")).unwrap_or_default();
+            let flag = arg
+                .get_long()
+                .map(|long| format!("--{long}: "))
+                .unwrap_or_default();
             errln!("packhorse: warning: {flag}{}", escape(&redact(&caution)));
         }
     }
@@ -31,12 +41,13 @@ pub(crate) fn warn(command: &Command, matches: &ArgMatches) {
 
 fn caution(command: &str, arg: &Arg, text: &str) -> Option<String> {
     let long = arg.get_long().unwrap_or_default();
-    if let Some(zero) =
-        meaning_of_zero(command, long).filter(|_| parse_count(text).or(parse_millis(text).ok()) == Some(0))
+    if let Some(zero) = meaning_of_zero(command, long)
+        .filter(|_| parse_count(text).or(parse_millis(text).ok()) == Some(0))
     {
         return Some(zero.into());
     }
-    if let Some(setting) = PolicySetting::find(arg.get_id().as_str()).filter(|_| matches!(command, "create" | "update"))
+    if let Some(setting) = PolicySetting::find(arg.get_id().as_str())
+        .filter(|_| matches!(command, "create" | "update"))
     {
         // Clap does not say whether the alias with the unit was used.
         let alias = format!("--{long}-ms");
@@ -50,7 +61,10 @@ fn caution(command: &str, arg: &Arg, text: &str) -> Option<String> {
             let (key, value) = text.split_once('=')?;
             let parts = [("key", key), ("value", value)]
                 .map(|(part, text)| Some(format!("the {part} {}", name_caution(text)?)));
-            parts.into_iter().flatten().reduce(|key, value| format!("{key}; {value}"))
+            parts
+                .into_iter()
+                .flatten()
+                .reduce(|key, value| format!("{key}; {value}"))
         }
         "ADDRESS=TEXT" => name_caution(text.split_once('=')?.0),
         name if NAMES.contains(&name) => name_caution(text),
@@ -66,7 +80,9 @@ fn meaning_of_zero(command: &str, flag: &str) -> Option<&'static str> {
         (_, "max-deliveries") => {
             "0 means no limit, so a message that keeps failing is never dead-lettered; write 1 for one attempt"
         }
-        ("send", "ttl") => "0 means that the message has no time to live of its own; it does not expire at once",
+        ("send", "ttl") => {
+            "0 means that the message has no time to live of its own; it does not expire at once"
+        }
         ("receive", "timeout") => "0 means not to wait at all; it does not mean no timeout",
         ("send" | "receive", "count") | ("move" | "retry" | "delete" | "export", "limit") => {
             "0 means no messages; it does not mean no limit"

@@ -12,10 +12,15 @@ use std::path::PathBuf;
 pub(crate) fn run(files: &[PathBuf], json: bool) -> CommandResult {
     let mut sources = Vec::with_capacity(files.len());
     for path in files {
-        let file = File::open(path).map_err(|error| End::Usage(format!("{}: {error}", path.display())))?;
-        sources.push((path.display().to_string(), BufReader::with_capacity(1 << 20, file)));
+        let file =
+            File::open(path).map_err(|error| End::Usage(format!("{}: {error}", path.display())))?;
+        sources.push((
+            path.display().to_string(),
+            BufReader::with_capacity(1 << 20, file),
+        ));
     }
-    let report = check_files(sources, &Options::default()).map_err(|error| End::Usage(error.to_string()))?;
+    let report =
+        check_files(sources, &Options::default()).map_err(|error| End::Usage(error.to_string()))?;
     if json {
         outln!("{}", report.to_json());
     } else {
@@ -23,5 +28,9 @@ pub(crate) fn run(files: &[PathBuf], json: bool) -> CommandResult {
             outln!("{}", crate::output::escape(line));
         }
     }
-    if report.is_clean() { Ok(()) } else { Err(End::Code(1)) }
+    if report.is_clean() {
+        Ok(())
+    } else {
+        Err(End::Code(1))
+    }
 }

@@ -328,7 +328,12 @@ pub(crate) struct Decision {
 #[derive(Args, Clone)]
 pub(crate) struct Online {
     /// Address of the management API: HOST:PORT or an http:// or https:// URL
-    #[arg(long, env = "PACKHORSE_URL", hide_env_values = true, default_value = "http://127.0.0.1:8672")]
+    #[arg(
+        long,
+        env = "PACKHORSE_URL",
+        hide_env_values = true,
+        default_value = "http://127.0.0.1:8672"
+    )]
     pub(crate) url: String,
     #[command(flatten)]
     pub(crate) tls: TlsFiles,
@@ -459,20 +464,33 @@ pub(crate) struct Receive {
 
 /// Parses the size of a body, which must fit in one AMQP data section.
 pub(crate) fn parse_body_size(text: &str) -> Result<usize, String> {
-    let size = u32::try_from(parse_size(text)?).map_err(|_| format!("must be at most {} bytes", u32::MAX))?;
+    let size = u32::try_from(parse_size(text)?)
+        .map_err(|_| format!("must be at most {} bytes", u32::MAX))?;
     Ok(size as usize)
 }
 
 pub(crate) fn parse_media_type(text: &str) -> Result<String, &'static str> {
-    if text.is_ascii() { Ok(text.into()) } else { Err("must be ASCII") }
+    if text.is_ascii() {
+        Ok(text.into())
+    } else {
+        Err("must be ASCII")
+    }
 }
 
 pub(crate) fn parse_ttl(text: &str) -> Result<u32, String> {
-    u32::try_from(parse_millis(text)?).map_err(|_| format!("must be at most {} ms (49 days)", u32::MAX))
+    u32::try_from(parse_millis(text)?)
+        .map_err(|_| format!("must be at most {} ms (49 days)", u32::MAX))
 }
 
 /// Splits each value of `--flag` at its first `=`. `form` describes a value for the error.
-pub(crate) fn pairs<'a>(flag: &str, form: &str, values: &'a [String]) -> Result<Vec<(&'a str, &'a str)>, End> {
+pub(crate) fn pairs<'a>(
+    flag: &str,
+    form: &str,
+    values: &'a [String],
+) -> Result<Vec<(&'a str, &'a str)>, End> {
     let invalid = |value| End::Usage(format!("--{flag} {value}: must have the form {form}"));
-    values.iter().map(|value| value.split_once('=').ok_or_else(|| invalid(value))).collect()
+    values
+        .iter()
+        .map(|value| value.split_once('=').ok_or_else(|| invalid(value)))
+        .collect()
 }

@@ -79,15 +79,48 @@ pub(crate) trait Resource: Response {
 impl Resource for Connection {
     const NOUN: &str = "connection";
     const ID_FIELD: &str = field!(Connection.id);
-    const HEADINGS: &[&str] = &["ID", "PEER", "USER", "CONTAINER", "ENCRYPTED", "AGE", "SESSIONS", "LINKS"];
+    const HEADINGS: &[&str] = &[
+        "ID",
+        "PEER",
+        "USER",
+        "CONTAINER",
+        "ENCRYPTED",
+        "AGE",
+        "SESSIONS",
+        "LINKS",
+    ];
 
     fn identity(&self) -> (&str, &Client) {
         (&self.id, &self.client)
     }
 
     fn row(&self) -> (Vec<String>, Option<String>) {
-        let Connection { id, client: Client { peer, user, container }, encrypted, sessions, links, .. } = self;
-        (cells![id, peer, user, container, encrypted, age(self.age_ms), sessions, links], cause(&self.blocked))
+        let Connection {
+            id,
+            client:
+                Client {
+                    peer,
+                    user,
+                    container,
+                },
+            encrypted,
+            sessions,
+            links,
+            ..
+        } = self;
+        (
+            cells![
+                id,
+                peer,
+                user,
+                container,
+                encrypted,
+                age(self.age_ms),
+                sessions,
+                links
+            ],
+            cause(&self.blocked),
+        )
     }
 }
 
@@ -101,55 +134,138 @@ impl Resource for Session {
     }
 
     fn row(&self) -> (Vec<String>, Option<String>) {
-        (cells![self.id, self.connection, self.client.user, self.client.container, self.links], None)
+        (
+            cells![
+                self.id,
+                self.connection,
+                self.client.user,
+                self.client.container,
+                self.links
+            ],
+            None,
+        )
     }
 }
 
 impl Resource for Link {
     const NOUN: &str = "link";
     const ID_FIELD: &str = field!(Link.id);
-    const HEADINGS: &[&str] =
-        &["ID", "ROLE", "ADDRESS", "CREDIT", "UNSETTLED", "USER", "CONTAINER", "SELECTOR", "NAME"];
+    const HEADINGS: &[&str] = &[
+        "ID",
+        "ROLE",
+        "ADDRESS",
+        "CREDIT",
+        "UNSETTLED",
+        "USER",
+        "CONTAINER",
+        "SELECTOR",
+        "NAME",
+    ];
 
     fn identity(&self) -> (&str, &Client) {
         (&self.id, &self.client)
     }
 
     fn row(&self) -> (Vec<String>, Option<String>) {
-        let Link { id, role, address, credit, unsettled, client: Client { user, container, .. }, selector, .. } = self;
-        (cells![id, role, address, credit, unsettled, user, container, selector, self.name], cause(&self.blocked))
+        let Link {
+            id,
+            role,
+            address,
+            credit,
+            unsettled,
+            client: Client {
+                user, container, ..
+            },
+            selector,
+            ..
+        } = self;
+        (
+            cells![
+                id, role, address, credit, unsettled, user, container, selector, self.name
+            ],
+            cause(&self.blocked),
+        )
     }
 }
 
-fn cause(BlockedState { blocked, blocked_by }: &BlockedState) -> Option<String> {
+fn cause(
+    BlockedState {
+        blocked,
+        blocked_by,
+    }: &BlockedState,
+) -> Option<String> {
     let addresses = Vec::from_iter(blocked_by.iter().map(String::as_str));
-    let cause = if addresses.is_empty() { "the full data disk".into() } else { addresses.join(", ") };
+    let cause = if addresses.is_empty() {
+        "the full data disk".into()
+    } else {
+        addresses.join(", ")
+    };
     blocked.then(|| format!("blocked by {cause}"))
 }
 
 /// `queue` returns the queue that the filters name.
-pub(crate) fn run<P: Page<Item: Resource>, F: Args>(verb: &Verb<F>, queue: fn(&F) -> Option<&str>) -> CommandResult {
+pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
+    verb: &Verb<F>,
+    queue: fn(&F) -> Option<&str>,
+) -> CommandResult {
     let noun = P::Item::NOUN;
     let path = format!("/api/v1/{noun}s");
     match verb {
-        Verb::List { filters, connection, of_user, limit, after, online } => {
-            let filters =
-                [("connection", connection.as_deref()), ("user", of_user.as_deref()), ("queue", queue(filters))];
+        Verb::List {
+            filters,
+            connection,
+            of_user,
+            limit,
+            after,
+            online,
+        } => {
+            let filters = [
+                ("connection", connection.as_deref()),
+                ("user", of_user.as_deref()),
+                ("queue", queue(filters)),
+            ];
             let mut rows = Vec::new();
-            let nodes = get_node_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
-                rows.extend(page.into_items().iter().map(Resource::row));
-            })?;
-            nodes.table(P::Item::HEADINGS, rows).print_unless_json(online)
+            let nodes = get_node_pages(
+                online,
+                &path,
+                &filters,
+                *limit,
+                after.as_deref(),
+                |page: P| {
+                    rows.extend(page.into_items().iter().map(Resource::row));
+                },
+            )?;
+            nodes
+                .table(P::Item::HEADINGS, rows)
+                .print_unless_json(online)
         }
-        Verb::Show { id, online } => get(online, &format!("{path}/{}", encode(id)), |item: Answer<P::Item>| {
-            print_fields("ID", P::Item::ID_FIELD, &item.json);
-        }),
+        Verb::Show { id, online } => get(
+            online,
+            &format!("{path}/{}", encode(id)),
+            |item: Answer<P::Item>| {
+                print_fields("ID", P::Item::ID_FIELD, &item.json);
+            },
+        ),
         Verb::Close { id, reason, online } => {
-            let path = format!("{path}/{}{}", encode(id), query(&[("reason", reason.as_deref())]));
-            request(online, Method::DELETE, &path, "", |closed: Answer<P::Item>| {
-                let (id, client) = closed.identity();
-                outln!("{noun} {} of {} closed", escape(id), escape(&client.container));
-            })
+            let path = format!(
+                "{path}/{}{}",
+                encode(id),
+                query(&[("reason", reason.as_deref())])
+            );
+            request(
+                online,
+                Method::DELETE,
+                &path,
+                "",
+                |closed: Answer<P::Item>| {
+                    let (id, client) = closed.identity();
+                    outln!(
+                        "{noun} {} of {} closed",
+                        escape(id),
+                        escape(&client.container)
+                    );
+                },
+            )
         }
     }
 }

@@ -6,7 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 
 /// What to do about a refused login.
-pub(crate) const ADVICE: &str = "use PACKHORSE_USER and PACKHORSE_PASSWORD, or --user and --password";
+pub(crate) const ADVICE: &str =
+    "use PACKHORSE_USER and PACKHORSE_PASSWORD, or --user and --password";
 
 /// A user name and password.
 #[derive(Args, Clone)]
@@ -26,19 +27,27 @@ fn variable(name: &str) -> Option<String> {
 impl UserLogin {
     pub(crate) fn resolve(&self, endpoint: &Endpoint) -> Option<(String, String)> {
         let choose = |flag: &Option<String>, url: &Option<String>, name| {
-            flag.clone().or_else(|| url.clone()).or_else(|| variable(name))
+            flag.clone()
+                .or_else(|| url.clone())
+                .or_else(|| variable(name))
         };
-        let password = choose(&self.password, &endpoint.password, "PACKHORSE_PASSWORD").unwrap_or_default();
-        Some((choose(&self.user, &endpoint.user, "PACKHORSE_USER")?, password))
+        let password =
+            choose(&self.password, &endpoint.password, "PACKHORSE_PASSWORD").unwrap_or_default();
+        Some((
+            choose(&self.user, &endpoint.user, "PACKHORSE_USER")?,
+            password,
+        ))
     }
 
     /// Returns the value of the `Authorization` header. A token takes precedence over a user from the environment.
     pub(crate) fn authorization(&self, endpoint: &Endpoint) -> Option<String> {
         match variable("PACKHORSE_TOKEN") {
-            Some(token) if self.user.is_none() && endpoint.user.is_none() => Some(format!("Bearer {}", token.trim())),
-            _ => self
-                .resolve(endpoint)
-                .map(|(user, password)| format!("Basic {}", STANDARD.encode(user + ":" + &password))),
+            Some(token) if self.user.is_none() && endpoint.user.is_none() => {
+                Some(format!("Bearer {}", token.trim()))
+            }
+            _ => self.resolve(endpoint).map(|(user, password)| {
+                format!("Basic {}", STANDARD.encode(user + ":" + &password))
+            }),
         }
     }
 }

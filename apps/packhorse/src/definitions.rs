@@ -37,25 +37,47 @@ pub(crate) enum Verb {
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
-        Verb::Export { destination, online } => {
-            let document = read_to_string(download(online, &Method::GET, PATH)?)
-                .map_err(|error| End::Unreachable(format!("the export was interrupted: {error}")))?;
+        Verb::Export {
+            destination,
+            online,
+        } => {
+            let document =
+                read_to_string(download(online, &Method::GET, PATH)?).map_err(|error| {
+                    End::Unreachable(format!("the export was interrupted: {error}"))
+                })?;
             let mut sink = destination.open()?;
             sink.write(&document)?;
             sink.finish()
         }
-        Verb::Import { file, dry_run, online } => {
+        Verb::Import {
+            file,
+            dry_run,
+            online,
+        } => {
             let mut document = input::read_text(file, input::Limit::DEFINITIONS)?;
             if packhorse_import::rabbitmq::is_json(document.as_bytes()) {
                 let translation = crate::import::from_rabbitmq(file, document.as_bytes())?;
-                translation.omissions.iter().for_each(|omission| errln!("packhorse: warning: {}", escape(omission)));
+                translation
+                    .omissions
+                    .iter()
+                    .for_each(|omission| errln!("packhorse: warning: {}", escape(omission)));
                 document = translation.definitions;
             }
-            let reply = operation::begin(online, Method::POST, &format!("{PATH}?dry_run={dry_run}"), &document)?;
-            let Answer::<Imported> { mut json, body: summary, .. } = reply.decode()?;
+            let reply = operation::begin(
+                online,
+                Method::POST,
+                &format!("{PATH}?dry_run={dry_run}"),
+                &document,
+            )?;
+            let Answer::<Imported> {
+                mut json,
+                body: summary,
+                ..
+            } = reply.decode()?;
             if let Some(id) = &summary.operation {
                 operation::complete(online, id)?;
-                json.as_object_mut().and_then(|fields| fields.remove(field!(Imported.operation)));
+                json.as_object_mut()
+                    .and_then(|fields| fields.remove(field!(Imported.operation)));
             }
             for warning in &summary.warnings {
                 errln!("packhorse: warning: {}", escape(warning));
@@ -67,9 +89,18 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             let mut changes = summary.changes.iter().peekable();
             for (action, names) in [("created", &summary.created), ("updated", &summary.updated)] {
                 for name in names {
-                    outln!("{} {}{action}", escape(name), if *dry_run { "would be " } else { "" });
+                    outln!(
+                        "{} {}{action}",
+                        escape(name),
+                        if *dry_run { "would be " } else { "" }
+                    );
                     while let Some(change) = changes.next_if(|change| change.definition == *name) {
-                        outln!("  {}: {} -> {}", escape(&change.setting), shown(&change.old), shown(&change.new));
+                        outln!(
+                            "  {}: {} -> {}",
+                            escape(&change.setting),
+                            shown(&change.old),
+                            shown(&change.new)
+                        );
                     }
                 }
             }

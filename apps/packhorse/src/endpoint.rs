@@ -24,7 +24,13 @@ impl Endpoint {
     /// Parses `--amqp`. A path is ignored: it names a virtual host, and the broker has only one.
     pub(crate) fn amqp(text: &str) -> Result<Endpoint, End> {
         let parsed = split_scheme(text, "amqp").and_then(|(scheme, rest)| {
-            parse(scheme, rest, |_| Some(if scheme == Scheme::Tls { AMQPS_PORT } else { AMQP_PORT }))
+            parse(scheme, rest, |_| {
+                Some(if scheme == Scheme::Tls {
+                    AMQPS_PORT
+                } else {
+                    AMQP_PORT
+                })
+            })
         });
         parsed.map(|(endpoint, _)| endpoint).map_err(|why| {
             End::Usage(format!("--amqp (PACKHORSE_AMQP): {why}; must be HOST:PORT or amqp://[USER:PASSWORD@]HOST:PORT, with amqps:// for TLS"))
@@ -61,7 +67,11 @@ impl Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Endpoint { host, port, .. } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
     }
 }
 
@@ -75,7 +85,10 @@ enum Scheme {
 /// Returns the scheme of `text` and what follows it.
 fn split_scheme<'t>(text: &'t str, expected: &str) -> Result<(Scheme, &'t str), String> {
     let text = text.trim();
-    let Some((scheme, rest)) = text.split_once("://").filter(|(scheme, _)| !scheme.contains(':')) else {
+    let Some((scheme, rest)) = text
+        .split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(':'))
+    else {
         return Ok((Scheme::Absent, text));
     };
     match scheme.to_ascii_lowercase() {
@@ -85,16 +98,26 @@ fn split_scheme<'t>(text: &'t str, expected: &str) -> Result<(Scheme, &'t str), 
     }
 }
 
-fn parse(scheme: Scheme, text: &str, default_port: impl Fn(&str) -> Option<u16>) -> Result<(Endpoint, Uri), String> {
+fn parse(
+    scheme: Scheme,
+    text: &str,
+    default_port: impl Fn(&str) -> Option<u16>,
+) -> Result<(Endpoint, Uri), String> {
     // Splitting at the last `@` accepts passwords whose special characters are not percent-encoded.
     let (credentials, location) = text.rsplit_once('@').unwrap_or(("", text));
-    let location = if location.trim_start_matches(':').parse::<u64>().is_ok() && !location.starts_with("::") {
-        format!("127.0.0.1:{}", location.trim_start_matches(':'))
-    } else {
-        location.into()
-    };
-    let uri: Uri = format!("tcp://{location}").parse().map_err(|_| "the host is invalid")?;
-    let authority = uri.authority().filter(|authority| !authority.host().is_empty()).ok_or("the host is missing")?;
+    let location =
+        if location.trim_start_matches(':').parse::<u64>().is_ok() && !location.starts_with("::") {
+            format!("127.0.0.1:{}", location.trim_start_matches(':'))
+        } else {
+            location.into()
+        };
+    let uri: Uri = format!("tcp://{location}")
+        .parse()
+        .map_err(|_| "the host is invalid")?;
+    let authority = uri
+        .authority()
+        .filter(|authority| !authority.host().is_empty())
+        .ok_or("the host is missing")?;
     if uri.query().is_some() {
         return Err("options after ? are not supported".into());
     }
@@ -102,32 +125,53 @@ fn parse(scheme: Scheme, text: &str, default_port: impl Fn(&str) -> Option<u16>)
     let port = if authority.as_str() == authority.host() {
         default_port(&host).ok_or("the port is missing")?
     } else {
-        authority.port_u16().ok_or("the port is not a number up to 65535")?
+        authority
+            .port_u16()
+            .ok_or("the port is not a number up to 65535")?
     };
-    let mut credentials =
-        credentials.splitn(2, ':').map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
-    let (user, password) = (credentials.next().filter(|user| !user.is_empty()), credentials.next());
-    Ok((Endpoint { host, port, tls: scheme == Scheme::Tls, user, password }, uri))
+    let mut credentials = credentials
+        .splitn(2, ':')
+        .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
+    let (user, password) = (
+        credentials.next().filter(|user| !user.is_empty()),
+        credentials.next(),
+    );
+    Ok((
+        Endpoint {
+            host,
+            port,
+            tls: scheme == Scheme::Tls,
+            user,
+            password,
+        },
+        uri,
+    ))
 }
 
 /// Returns the `USER:PASSWORD@` part of a URL.
 fn credentials(text: &str) -> Option<&str> {
-    let (_, rest) = text.split_once("://").filter(|(scheme, _)| !matches!(*scheme, "queue" | "topic"))?;
+    let (_, rest) = text
+        .split_once("://")
+        .filter(|(scheme, _)| !matches!(*scheme, "queue" | "topic"))?;
     Some(&rest[..=rest.rfind('@')?]).filter(|credentials| credentials.contains(':'))
 }
 
 /// Hides the credentials of every URL on the command line, for errors that quote a misplaced argument.
 pub(crate) fn redact(message: &str) -> String {
-    std::env::args_os().fold(message.into(), |message, argument| match credentials(&argument.to_string_lossy()) {
-        Some(secret) => message.replace(secret, "***@"),
-        None => message,
+    std::env::args_os().fold(message.into(), |message, argument| {
+        match credentials(&argument.to_string_lossy()) {
+            Some(secret) => message.replace(secret, "***@"),
+            None => message,
+        }
     })
 }
 
 /// Refuses a broker URL in place of a queue address, which would create a queue with a password in its name.
 pub(crate) fn queue_address(text: &str) -> Result<String, &'static str> {
     match credentials(text) {
-        Some(_) => Err("must be the name or address of a queue; pass the URL of the broker with --amqp"),
+        Some(_) => {
+            Err("must be the name or address of a queue; pass the URL of the broker with --amqp")
+        }
         None => Ok(text.into()),
     }
 }
@@ -147,21 +191,43 @@ mod tests {
             ("AMQP://[::1]/", "[::1]:5672", None, None),
             ("amqp://ann@h:1/%2f", "h:1", Some("ann"), None),
             ("amqp://a%40b:p%3Aw@h", "h:5672", Some("a@b"), Some("p:w")),
-            ("ann:p@s://#?@[::1]:2", "[::1]:2", Some("ann"), Some("p@s://#?")),
+            (
+                "ann:p@s://#?@[::1]:2",
+                "[::1]:2",
+                Some("ann"),
+                Some("p@s://#?"),
+            ),
         ] {
             let got = Endpoint::amqp(text).unwrap();
-            assert_eq!((&*got.to_string(), got.user.as_deref(), got.password.as_deref()), (location, user, password));
+            assert_eq!(
+                (
+                    &*got.to_string(),
+                    got.user.as_deref(),
+                    got.password.as_deref()
+                ),
+                (location, user, password)
+            );
         }
-        for (text, location) in
-            [("h:1", "h:1"), ("localhost", "localhost:8672"), ("http://h/", "h:80"), ("http://u:p@h:1/api/v1", "h:1")]
-        {
+        for (text, location) in [
+            ("h:1", "h:1"),
+            ("localhost", "localhost:8672"),
+            ("http://h/", "h:80"),
+            ("http://u:p@h:1/api/v1", "h:1"),
+        ] {
             assert_eq!(Endpoint::http(text).unwrap().to_string(), location);
         }
     }
 
     #[test]
     fn urls_that_make_no_sense_are_usage() {
-        for url in ["", "127.0.0.1:86720", "wss://x", "http://", "http://a/b", "ftp://a"] {
+        for url in [
+            "",
+            "127.0.0.1:86720",
+            "wss://x",
+            "http://",
+            "http://a/b",
+            "ftp://a",
+        ] {
             assert!(matches!(Endpoint::http(url), Err(End::Usage(_))), "{url}");
         }
     }
@@ -170,9 +236,11 @@ mod tests {
     fn no_combination_of_delimiters_panics_or_shows_the_password() {
         let parts = ["", ":", "@", "/", "://", "[", "]", "?", "%", "é", "h", "1"];
         for n in 0..parts.len().pow(4) {
-            let [a, b, c, d] = [0, 1, 2, 3].map(|digit| parts[n / parts.len().pow(digit) % parts.len()]);
+            let [a, b, c, d] =
+                [0, 1, 2, 3].map(|digit| parts[n / parts.len().pow(digit) % parts.len()]);
             let text = format!("amqp://u:{a}secret{b}@{c}{d}");
-            let shown = Endpoint::amqp(&text).map_or_else(|end| format!("{end:?}"), |endpoint| endpoint.to_string());
+            let shown = Endpoint::amqp(&text)
+                .map_or_else(|end| format!("{end:?}"), |endpoint| endpoint.to_string());
             assert!(!shown.contains("secret"), "{text}: {shown}");
         }
     }

@@ -6,7 +6,9 @@ use crate::http::{Answer, Method, body, encode, query, request, text};
 use crate::network::Paging;
 use crate::output::escape;
 use clap::{Args, Subcommand};
-use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route};
+use packhorse_api::routing::{
+    Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route,
+};
 
 const PATH: &str = "/api/v1/exchanges";
 
@@ -84,20 +86,41 @@ pub(crate) struct Bound {
 
 impl Named {
     fn change(&self, method: Method, body: &str, verb: &str) -> CommandResult {
-        request(&self.online, method, &format!("{PATH}/{}", encode(&self.name)), body, |it: Answer<Exchange>| {
-            outln!("exchange {} {}", escape(&it.name), if it.status == 201 { "created" } else { verb });
-        })
+        request(
+            &self.online,
+            method,
+            &format!("{PATH}/{}", encode(&self.name)),
+            body,
+            |it: Answer<Exchange>| {
+                outln!(
+                    "exchange {} {}",
+                    escape(&it.name),
+                    if it.status == 201 { "created" } else { verb }
+                );
+            },
+        )
     }
 }
 
 impl Bound {
     fn change(self, action: &str, done: &str) -> CommandResult {
-        let Bound { source: Named { name, online }, destination, to_exchange, routing_key, header } = self;
+        let Bound {
+            source: Named { name, online },
+            destination,
+            to_exchange,
+            routing_key,
+            header,
+        } = self;
         let binding = Binding {
             destination,
             to_exchange: Some(to_exchange),
             key: routing_key,
-            arguments: Some(header.into_iter().map(|(name, text)| (name, text.into())).collect()),
+            arguments: Some(
+                header
+                    .into_iter()
+                    .map(|(name, text)| (name, text.into()))
+                    .collect(),
+            ),
         };
         request(
             &online,
@@ -113,12 +136,19 @@ impl Bound {
 
 pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
     match verb {
-        ExchangeVerb::List(list) => {
-            list.print::<ExchangePage>(PATH, &[], &["EXCHANGE", "TYPE", "DELAYED", "INTERNAL", "ALTERNATE"], |it| {
-                cells![it.name, it.kind, it.delayed, it.internal, it.alternate]
-            })
-        }
-        ExchangeVerb::Create { exchange, kind, delayed, internal, alternate } => {
+        ExchangeVerb::List(list) => list.print::<ExchangePage>(
+            PATH,
+            &[],
+            &["EXCHANGE", "TYPE", "DELAYED", "INTERNAL", "ALTERNATE"],
+            |it| cells![it.name, it.kind, it.delayed, it.internal, it.alternate],
+        ),
+        ExchangeVerb::Create {
+            exchange,
+            kind,
+            delayed,
+            internal,
+            alternate,
+        } => {
             let arguments = ExchangeArguments {
                 kind: Some(kind),
                 delayed: Some(delayed),
@@ -136,17 +166,28 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             &["DESTINATION", "KIND", "KEY", "HEADERS"],
             |it| {
                 let headers = Vec::from_iter(
-                    it.arguments.iter().flatten().map(|(name, value)| format!("{name}={}", text(value))),
+                    it.arguments
+                        .iter()
+                        .flatten()
+                        .map(|(name, value)| format!("{name}={}", text(value))),
                 );
                 cells![
                     it.destination,
-                    if it.to_exchange == Some(true) { "exchange" } else { "queue" },
+                    if it.to_exchange == Some(true) {
+                        "exchange"
+                    } else {
+                        "queue"
+                    },
                     it.key,
                     headers.join(" ")
                 ]
             },
         ),
-        ExchangeVerb::Explain { exchange: Named { name, online }, routing_key, header } => {
+        ExchangeVerb::Explain {
+            exchange: Named { name, online },
+            routing_key,
+            header,
+        } => {
             let headers = serde_json::Value::from_iter(header).to_string();
             let query = query(&[("key", routing_key.as_deref()), ("headers", Some(&headers))]);
             request(
@@ -156,7 +197,10 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
                 "",
                 |it: Answer<Route>| {
                     outln!("{}", escape(&it.explanation));
-                    it.queues.iter().filter(|_| it.queues.len() > 1).for_each(|queue| outln!("  {}", escape(queue)));
+                    it.queues
+                        .iter()
+                        .filter(|_| it.queues.len() > 1)
+                        .for_each(|queue| outln!("  {}", escape(queue)));
                 },
             )
         }

@@ -47,22 +47,52 @@ pub(crate) struct Rule {
 
 impl Rule {
     fn change(&self, method: Method, body: &str, verb: &str) -> CommandResult {
-        request(&self.online, method, &format!("{PATH}/{}", encode(&self.name)), body, |rule: Answer<Forward>| {
-            outln!("forwarding rule {} {}", escape(&rule.name), if rule.status == 201 { "created" } else { verb });
-        })
+        request(
+            &self.online,
+            method,
+            &format!("{PATH}/{}", encode(&self.name)),
+            body,
+            |rule: Answer<Forward>| {
+                outln!(
+                    "forwarding rule {} {}",
+                    escape(&rule.name),
+                    if rule.status == 201 { "created" } else { verb }
+                );
+            },
+        )
     }
 }
 
 pub(crate) fn run(verb: ForwardVerb) -> CommandResult {
     match verb {
-        ForwardVerb::List(list) => {
-            list.print::<ForwardPage>(PATH, &[], &["RULE", "FROM", "TO", "REDIRECT", "SELECTOR"], |rule| {
-                cells![rule.name, rule.from, rule.to.join(","), rule.redirect, rule.selector]
-            })
-        }
-        ForwardVerb::Create { rule, from, to, selector, redirect } => rule.change(
+        ForwardVerb::List(list) => list.print::<ForwardPage>(
+            PATH,
+            &[],
+            &["RULE", "FROM", "TO", "REDIRECT", "SELECTOR"],
+            |rule| {
+                cells![
+                    rule.name,
+                    rule.from,
+                    rule.to.join(","),
+                    rule.redirect,
+                    rule.selector
+                ]
+            },
+        ),
+        ForwardVerb::Create {
+            rule,
+            from,
+            to,
+            selector,
+            redirect,
+        } => rule.change(
             Method::PUT,
-            &body(&ForwardArguments { from, to, selector, redirect: Some(redirect) }),
+            &body(&ForwardArguments {
+                from,
+                to,
+                selector,
+                redirect: Some(redirect),
+            }),
             "replaced",
         ),
         ForwardVerb::Delete(rule) => rule.change(Method::DELETE, "", "deleted"),

@@ -19,32 +19,57 @@ pub(crate) fn completions(shell: clap_complete::Shell) -> CommandResult {
 }
 
 pub(crate) fn man_pages(dir: &Path) -> CommandResult {
-    let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
-    written.map_err(|error| End::Refused(format!("cannot write man pages to {}: {error}", dir.display())))
+    let written =
+        std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
+    written.map_err(|error| {
+        End::Refused(format!(
+            "cannot write man pages to {}: {error}",
+            dir.display()
+        ))
+    })
 }
 
 /// Uses dotted keys, so that `[section]` tables can be appended to the file.
 pub(crate) fn config_template() -> CommandResult {
     outln!("{TEMPLATE_HEADER}");
     for setting in SETTINGS {
-        outln!("\n# {}.\n#{} = {}", setting.help, setting.name, default_with_unit(setting));
+        outln!(
+            "\n# {}.\n#{} = {}",
+            setting.help,
+            setting.name,
+            default_with_unit(setting)
+        );
     }
     Ok(())
 }
 
 fn default_with_unit(setting: &Setting) -> String {
     let value = (setting.default)();
-    let Value::Number(number) = value else { return value.to_string() };
+    let Value::Number(number) = value else {
+        return value.to_string();
+    };
     with_unit(setting.kind, number).map_or_else(|| value.to_string(), |text| format!("{text:?}"))
 }
 
 /// Writes a size or duration in the largest unit that divides it.
 pub(crate) fn with_unit(kind: Kind, number: u64) -> Option<String> {
     let units = match kind {
-        Kind::Bytes(..) => [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)],
-        Kind::Millis(..) => [("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000)],
+        Kind::Bytes(..) => [
+            ("TiB", 1 << 40),
+            ("GiB", 1 << 30),
+            ("MiB", 1 << 20),
+            ("KiB", 1 << 10),
+        ],
+        Kind::Millis(..) => [
+            ("d", 86_400_000),
+            ("h", 3_600_000),
+            ("min", 60_000),
+            ("s", 1000),
+        ],
         _ => return None,
     };
-    let (unit, size) = units.into_iter().find(|(_, size)| number > 0 && number.is_multiple_of(*size))?;
+    let (unit, size) = units
+        .into_iter()
+        .find(|(_, size)| number > 0 && number.is_multiple_of(*size))?;
     Some(format!("{}{unit}", number / size))
 }

@@ -27,24 +27,31 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The largest page that the API serves.
 const MAX_PAGE: u32 = 1000;
-const UNUSED_ADVICE: &str =
-    "its users apply only to a broker that is later started on it. To change an existing broker, check";
+const UNUSED_ADVICE: &str = "its users apply only to a broker that is later started on it. To change an existing broker, check";
 
 /// Percent-encodes a path segment or a query value.
 pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     utf8_percent_encode(text, RESERVED)
 }
 
 /// Builds a query string from the parameters that have a value.
 pub(crate) fn query(parameters: &[(&str, Option<&str>)]) -> String {
-    let pairs = parameters.iter().filter_map(|&(key, value)| Some(format!("&{key}={}", encode(value?))));
+    let pairs = parameters
+        .iter()
+        .filter_map(|&(key, value)| Some(format!("&{key}={}", encode(value?))));
     pairs.collect::<String>().replacen('&', "?", 1)
 }
 
 /// Returns a JSON value for display: a string without its quotes, anything else as JSON.
 pub(crate) fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), |text| output::escape(text).into())
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), |text| output::escape(text).into())
 }
 
 /// A successful response. It dereferences to the decoded body.
@@ -75,19 +82,29 @@ impl Reply {
 
     pub(crate) fn decode<T: Response>(self) -> Result<Answer<T>, End> {
         let body = T::from_json(&self.json).map_err(unexpected)?;
-        Ok(Answer { status: self.status, json: self.json, body })
+        Ok(Answer {
+            status: self.status,
+            json: self.json,
+            body,
+        })
     }
 }
 
 fn unexpected(error: serde_json::Error) -> End {
-    End::Unreachable(format!("the response cannot be read: {error}; --url must name the HTTP port of a broker"))
+    End::Unreachable(format!(
+        "the response cannot be read: {error}; --url must name the HTTP port of a broker"
+    ))
 }
 
 pub(crate) fn body(arguments: &impl Serialize) -> String {
     to_json(arguments).to_string()
 }
 
-pub(crate) fn get<T: Response>(online: &Online, path: &str, show: impl FnOnce(Answer<T>)) -> CommandResult {
+pub(crate) fn get<T: Response>(
+    online: &Online,
+    path: &str,
+    show: impl FnOnce(Answer<T>),
+) -> CommandResult {
     request(online, Method::GET, path, "", show)
 }
 
@@ -131,11 +148,21 @@ fn visit_pages(
     visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
 ) -> Result<NodeColumn, End> {
     let mut column = NodeColumn::default();
-    let size = limit.or((!online.json).then_some(MAX_PAGE)).map(|size| size.to_string());
+    let size = limit
+        .or((!online.json).then_some(MAX_PAGE))
+        .map(|size| size.to_string());
     let mut after = after.map(str::to_string);
     loop {
-        let query = query(&[filters, &[("limit", size.as_deref()), ("after", after.as_deref())]].concat());
-        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else { return Ok(column) };
+        let query = query(
+            &[
+                filters,
+                &[("limit", size.as_deref()), ("after", after.as_deref())],
+            ]
+            .concat(),
+        );
+        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else {
+            return Ok(column);
+        };
         let reply = reply.widened();
         column.add_page(&reply.json);
         after = visit(reply)?;
@@ -164,7 +191,9 @@ pub(crate) fn change<T: Response>(
     body: &str,
     show: impl FnOnce(Answer<T>),
 ) -> CommandResult {
-    let Some(reply) = fetch(online, &method, path, body)? else { return Ok(()) };
+    let Some(reply) = fetch(online, &method, path, body)? else {
+        return Ok(());
+    };
     let json = reply.json.clone();
     show(reply.widened().decode()?);
     nodes::print_reach(&json);
@@ -172,11 +201,17 @@ pub(crate) fn change<T: Response>(
 }
 
 /// Sends a request. With `--json` it prints the response body and returns none.
-pub(crate) fn fetch(online: &Online, method: &Method, path: &str, body: &str) -> Result<Option<Reply>, End> {
+pub(crate) fn fetch(
+    online: &Online,
+    method: &Method,
+    path: &str,
+    body: &str,
+) -> Result<Option<Reply>, End> {
     let (status, bytes) = match (&online.data, &online.store) {
         (Some(dir), _) => {
             let is_new = !UsersFile::new(dir).dir().exists();
-            offline(users_file(dir, path), method, path, body).inspect(|_| warn_if_unused(&UsersFile::new(dir), is_new))
+            offline(users_file(dir, path), method, path, body)
+                .inspect(|_| warn_if_unused(&UsersFile::new(dir), is_new))
         }
         (_, Some(url)) => offline(users_database(url), method, path, body),
         _ => exchange(online, method, path, body, TIMEOUT),
@@ -198,10 +233,17 @@ pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> R
 }
 
 /// Returns the body of a response that may have any size and take any time.
-pub(crate) fn download(online: &Online, method: &Method, path: &str) -> Result<impl Read + use<>, End> {
+pub(crate) fn download(
+    online: &Online,
+    method: &Method,
+    path: &str,
+) -> Result<impl Read + use<>, End> {
     let (head, mut body) = send(online, method, path, "", None, Ok)?.into_parts();
     if !head.status.is_success() {
-        parse(head.status.as_u16(), &body.read_to_vec().unwrap_or_default())?;
+        parse(
+            head.status.as_u16(),
+            &body.read_to_vec().unwrap_or_default(),
+        )?;
     }
     Ok(body.into_reader())
 }
@@ -218,9 +260,15 @@ fn parse(status: u16, bytes: &[u8]) -> Result<Reply, End> {
         }));
     }
     if !json.is_object() {
-        return Err(End::Unreachable("the response is not JSON; --url must name the HTTP port of a broker".into()));
+        return Err(End::Unreachable(
+            "the response is not JSON; --url must name the HTTP port of a broker".into(),
+        ));
     }
-    Ok(Reply { status, json, body: () })
+    Ok(Reply {
+        status,
+        json,
+        body: (),
+    })
 }
 
 fn users_database(url: &str) -> Result<UsersDatabase, End> {
@@ -239,7 +287,11 @@ fn warn_if_unused(users: &UsersFile, is_new: bool) {
     if let Ok(dir) = users.dir().canonicalize()
         && !users.is_used()
     {
-        let subject = if is_new { "created the new directory" } else { "this is the directory" };
+        let subject = if is_new {
+            "created the new directory"
+        } else {
+            "this is the directory"
+        };
         let dir = dir.to_string_lossy();
         errln!(
             "packhorse: warning: {subject} {}, which no broker has used; {UNUSED_ADVICE} --data",
@@ -250,12 +302,17 @@ fn warn_if_unused(users: &UsersFile, is_new: bool) {
 
 fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
     if Database::resembles_url(&dir.to_string_lossy()) {
-        errln!("packhorse: --data must be a directory, not a URL; give a PostgreSQL URL with --store");
+        errln!(
+            "packhorse: --data must be a directory, not a URL; give a PostgreSQL URL with --store"
+        );
         return Err(End::Code(crate::server::CONFIGURATION));
     }
     // Only adding a user may create the directory. For anything else, a missing one is a mistyped path.
     if !path.ends_with("?exists=false") && !UsersFile::new(dir).dir().is_dir() {
-        return Err(End::Refused(format!("--data {}: there is no such directory", dir.display())));
+        return Err(End::Refused(format!(
+            "--data {}: there is no such directory",
+            dir.display()
+        )));
     }
     Ok(UsersFile::new(dir))
 }
@@ -266,7 +323,8 @@ fn offline(
     path: &str,
     body: &str,
 ) -> Result<(u16, Vec<u8>), End> {
-    let accounts = Accounts::open(users?, Policy::default(), drop).map_err(|error| End::Refused(error.text))?;
+    let accounts = Accounts::open(users?, Policy::default(), drop)
+        .map_err(|error| End::Refused(error.text))?;
     packhorse_http::offline_request(accounts, method.as_str(), path, body)
         .map_err(|error| End::Refused(error.to_string()))
 }
@@ -279,9 +337,19 @@ pub(crate) fn exchange(
     body: &str,
     timeout: Duration,
 ) -> Result<(u16, Vec<u8>), End> {
-    let (status, bytes) = send(online, method, &online.scope.apply(path), body, Some(timeout), |response| {
-        Ok((response.status().as_u16(), response.into_body().into_with_config().read_to_vec()?))
-    })?;
+    let (status, bytes) = send(
+        online,
+        method,
+        &online.scope.apply(path),
+        body,
+        Some(timeout),
+        |response| {
+            Ok((
+                response.status().as_u16(),
+                response.into_body().into_with_config().read_to_vec()?,
+            ))
+        },
+    )?;
     // A change that has missed a node has still been made on the others.
     if status >= 400
         && !online.json
@@ -302,10 +370,19 @@ fn send<T>(
     read: impl FnOnce(http::Response<Body>) -> Result<T, ureq::Error>,
 ) -> Result<T, End> {
     let endpoint = Endpoint::http(&online.url)?;
-    let base = format!("{}://{endpoint}", if endpoint.tls { "https" } else { "http" });
+    let base = format!(
+        "{}://{endpoint}",
+        if endpoint.tls { "https" } else { "http" }
+    );
     // The API is on loopback or an internal network, which a proxy from the environment cannot reach.
-    let config = Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
-    let config = config.timeout_global(timeout).timeout_connect(Some(TIMEOUT)).build();
+    let config = Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false);
+    let config = config
+        .timeout_global(timeout)
+        .timeout_connect(Some(TIMEOUT))
+        .build();
     let agent = match online.tls.load(&endpoint)? {
         Some(tls) => tls.agent(config),
         None => config.new_agent(),
@@ -314,9 +391,11 @@ fn send<T>(
         ureq::Error::Protocol(_) if base.starts_with("http:") => End::Unreachable(format!(
             "no broker at {base}: the response is not HTTP; check the port in --url, or use https://"
         )),
-        error if endpoint.port == 443 => {
-            tls::unreachable(&base, "--url (the broker's usual HTTPS port is 8671)", &error.into_io())
-        }
+        error if endpoint.port == 443 => tls::unreachable(
+            &base,
+            "--url (the broker's usual HTTPS port is 8671)",
+            &error.into_io(),
+        ),
         error => tls::unreachable(&base, "--url", &error.into_io()),
     };
     let send = |authorization: Option<&str>, method: &Method, path: &str, body: &str| {
@@ -324,16 +403,36 @@ fn send<T>(
             .method(method)
             .uri(format!("{base}{path}"))
             .header(header::CONTENT_TYPE, "application/json");
-        let request =
-            authorization.into_iter().fold(request, |request, value| request.header(header::AUTHORIZATION, value));
-        let request = request.body(body).map_err(|error| End::Usage(format!("cannot build the request: {error}")))?;
-        if body.is_empty() { agent.run(request.map(|_| ())) } else { agent.run(request) }.map_err(unreachable)
+        let request = authorization.into_iter().fold(request, |request, value| {
+            request.header(header::AUTHORIZATION, value)
+        });
+        let request = request
+            .body(body)
+            .map_err(|error| End::Usage(format!("cannot build the request: {error}")))?;
+        if body.is_empty() {
+            agent.run(request.map(|_| ()))
+        } else {
+            agent.run(request)
+        }
+        .map_err(unreachable)
     };
     // Secrets cross a network unencrypted only if the broker asks for them, which takes auth.allow_plaintext.
     let is_exposed = !endpoint.tls && !endpoint.is_loopback();
-    let response = match is_exposed.then(|| send(None, &Method::GET, "/api/v1/status", "")).transpose()? {
-        Some(probe) if probe.status() == 401 && !probe.headers().contains_key(header::WWW_AUTHENTICATE) => probe,
-        _ => send(online.login.authorization(&endpoint).as_deref(), method, path, body)?,
+    let response = match is_exposed
+        .then(|| send(None, &Method::GET, "/api/v1/status", ""))
+        .transpose()?
+    {
+        Some(probe)
+            if probe.status() == 401 && !probe.headers().contains_key(header::WWW_AUTHENTICATE) =>
+        {
+            probe
+        }
+        _ => send(
+            online.login.authorization(&endpoint).as_deref(),
+            method,
+            path,
+            body,
+        )?,
     };
     read(response).map_err(unreachable)
 }

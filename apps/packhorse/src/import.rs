@@ -26,13 +26,16 @@ pub(crate) struct Import {
 }
 
 pub(crate) fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("must be NAME=VALUE")
+    text.split_once('=')
+        .map(|(name, value)| (name.into(), value.into()))
+        .ok_or("must be NAME=VALUE")
 }
 
 fn check(configuration: &str) -> Result<(), String> {
     let mut effective = Effective::defaults();
     let read = effective.file(Path::new("the result"), configuration);
-    read.and_then(|()| ServeConfig::check_ranges(&effective)).map_err(|mistake| mistake.0)
+    read.and_then(|()| ServeConfig::check_ranges(&effective))
+        .map_err(|mistake| mistake.0)
 }
 
 fn refused(file: &Path, why: &str) -> End {
@@ -40,12 +43,17 @@ fn refused(file: &Path, why: &str) -> End {
 }
 
 pub(crate) fn from_rabbitmq(file: &Path, content: &[u8]) -> Result<rabbitmq::Translation, End> {
-    rabbitmq::translate(content, &packhorse_http::check_definitions).map_err(|why| refused(file, &why))
+    rabbitmq::translate(content, &packhorse_http::check_definitions)
+        .map_err(|why| refused(file, &why))
 }
 
 impl Import {
     /// Writes files, given their names and texts, and returns their paths.
-    fn write<const N: usize>(&self, files: [(&str, &str); N], mode: u32) -> Result<[PathBuf; N], End> {
+    fn write<const N: usize>(
+        &self,
+        files: [(&str, &str); N],
+        mode: u32,
+    ) -> Result<[PathBuf; N], End> {
         let paths = files.map(|(name, _)| self.out.join(name));
         if let Some(path) = paths.iter().find(|path| path.exists() && !self.force) {
             return Err(End::Refused(format!(
@@ -56,9 +64,18 @@ impl Import {
         for (path, (_, text)) in paths.iter().zip(files) {
             // An existing file would keep its mode. If it stays, the creation fails.
             drop(fs::remove_file(path));
-            let create = || fs::File::options().write(true).create_new(true).mode(mode).open(path);
-            let written = fs::create_dir_all(&self.out).and_then(|()| create()?.write_all(text.as_bytes()));
-            written.map_err(|error| End::Refused(format!("cannot write {}: {error}", path.display())))?;
+            let create = || {
+                fs::File::options()
+                    .write(true)
+                    .create_new(true)
+                    .mode(mode)
+                    .open(path)
+            };
+            let written =
+                fs::create_dir_all(&self.out).and_then(|()| create()?.write_all(text.as_bytes()));
+            written.map_err(|error| {
+                End::Refused(format!("cannot write {}: {error}", path.display()))
+            })?;
         }
         Ok(paths)
     }
@@ -67,25 +84,41 @@ impl Import {
 pub(crate) fn run(import: &Import) -> CommandResult {
     let content = input::read(&import.file, input::Limit::CONFIGURATION)?;
     if rabbitmq::is_json(&content) {
-        let rabbitmq::Translation { definitions, omissions } = from_rabbitmq(&import.file, &content)?;
+        let rabbitmq::Translation {
+            definitions,
+            omissions,
+        } = from_rabbitmq(&import.file, &content)?;
         let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;
-        omissions.iter().for_each(|omission| outln!("{}", escape(omission)));
-        outln!("wrote {}; left out or changed: {}", path.display(), omissions.len());
+        omissions
+            .iter()
+            .for_each(|omission| outln!("{}", escape(omission)));
+        outln!(
+            "wrote {}; left out or changed: {}",
+            path.display(),
+            omissions.len()
+        );
         outln!("next: packhorse definitions import {}", path.display());
         return Ok(());
     }
     let properties = import.define.iter().cloned().collect();
-    let translation = translate(&content, &properties, &check).map_err(|why| refused(&import.file, &why))?;
+    let translation =
+        translate(&content, &properties, &check).map_err(|why| refused(&import.file, &why))?;
     check(&translation.configuration).map_err(|why| refused(&import.file, &why))?;
     let paths = import.write(
-        [("packhorse.toml", &translation.configuration), ("definitions.toml", &translation.definitions)],
+        [
+            ("packhorse.toml", &translation.configuration),
+            ("definitions.toml", &translation.definitions),
+        ],
         0o666,
     )?;
     for Omission { line, what, reason } in &translation.omissions {
         outln!("line {line}: {}: {}", escape(what), escape(reason));
     }
     let [configuration, definitions] = paths.each_ref().map(|path| path.display());
-    outln!("wrote {configuration} and {definitions}; not translated: {}", translation.omissions.len());
+    outln!(
+        "wrote {configuration} and {definitions}; not translated: {}",
+        translation.omissions.len()
+    );
     outln!("next: packhorse user add NAME --role admin, if the broker listens beyond loopback");
     outln!("      packhorse serve --config {configuration}");
     outln!("      packhorse definitions import {definitions}");

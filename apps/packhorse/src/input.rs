@@ -14,19 +14,46 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    pub(crate) const CONFIGURATION: Limit = Limit { what: "a configuration to import", bytes: 32 << 20 };
-    pub(crate) const DEFINITIONS: Limit = Limit { what: "a file of definitions", bytes: 32 << 20 };
-    pub(crate) const BODY: Limit = Limit { what: "a message body from a stream", bytes: 256 << 20 };
+    pub(crate) const CONFIGURATION: Limit = Limit {
+        what: "a configuration to import",
+        bytes: 32 << 20,
+    };
+    pub(crate) const DEFINITIONS: Limit = Limit {
+        what: "a file of definitions",
+        bytes: 32 << 20,
+    };
+    pub(crate) const BODY: Limit = Limit {
+        what: "a message body from a stream",
+        bytes: 256 << 20,
+    };
     /// What one AMQP data section holds.
-    pub(crate) const BODY_FILE: Limit = Limit { what: "a message body", bytes: u32::MAX as u64 };
-    pub(crate) const EDITED_BODY: Limit = Limit { what: "an edited message body", bytes: 64 << 20 };
-    pub(crate) const BRANCH_LOG: Limit = Limit { what: "a log of branches", bytes: 64 << 20 };
-    const UTF_16: Limit = Limit { what: "a file in UTF-16", bytes: 256 << 20 };
-    const LINE: Limit = Limit { what: "a line", bytes: packhorse_http::MAX_IMPORT_BYTES as u64 };
+    pub(crate) const BODY_FILE: Limit = Limit {
+        what: "a message body",
+        bytes: u32::MAX as u64,
+    };
+    pub(crate) const EDITED_BODY: Limit = Limit {
+        what: "an edited message body",
+        bytes: 64 << 20,
+    };
+    pub(crate) const BRANCH_LOG: Limit = Limit {
+        what: "a log of branches",
+        bytes: 64 << 20,
+    };
+    const UTF_16: Limit = Limit {
+        what: "a file in UTF-16",
+        bytes: 256 << 20,
+    };
+    const LINE: Limit = Limit {
+        what: "a line",
+        bytes: packhorse_http::MAX_IMPORT_BYTES as u64,
+    };
 
     fn exceeded(self, got: &str) -> io::Error {
         let Limit { what, bytes } = self;
-        io::Error::other(format!("{what} must have at most {bytes} bytes ({} MiB), got {got}", bytes >> 20))
+        io::Error::other(format!(
+            "{what} must have at most {bytes} bytes ({} MiB), got {got}",
+            bytes >> 20
+        ))
     }
 
     /// Reads to the end, but never more than one byte beyond the limit.
@@ -56,17 +83,30 @@ pub(crate) fn unreadable(path: &Path, error: &io::Error) -> End {
 
 /// Returns the length of a regular file. A pipe or a device has none.
 pub(crate) fn file_length(path: &Path) -> Option<u64> {
-    let metadata = if path == "-" { std::fs::metadata("/dev/stdin") } else { path.metadata() };
-    metadata.ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len())
+    let metadata = if path == "-" {
+        std::fs::metadata("/dev/stdin")
+    } else {
+        path.metadata()
+    };
+    metadata
+        .ok()
+        .filter(|metadata| metadata.is_file())
+        .map(|metadata| metadata.len())
 }
 
 fn source(path: &Path) -> io::Result<Box<dyn Read>> {
-    Ok(if path == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) })
+    Ok(if path == "-" {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(path)?)
+    })
 }
 
 /// Returns the content byte for byte.
 pub(crate) fn read(path: &Path, limit: Limit) -> Result<Vec<u8>, End> {
-    limit.read_path(path).map_err(|error| unreadable(path, &error))
+    limit
+        .read_path(path)
+        .map_err(|error| unreadable(path, &error))
 }
 
 pub(crate) fn read_text(path: &Path, limit: Limit) -> Result<String, End> {
@@ -76,7 +116,9 @@ pub(crate) fn read_text(path: &Path, limit: Limit) -> Result<String, End> {
     }
 
     String::from_utf8(bytes).map_err(|error| {
-        let line = error.as_bytes()[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();
+        let line = error.as_bytes()[..error.utf8_error().valid_up_to()]
+            .split(|byte| *byte == b'\n')
+            .count();
         End::Refused(format!("{}: line {line}: must be UTF-8", path.display()))
     })
 }
@@ -87,9 +129,15 @@ fn is_utf16(start: &[u8]) -> bool {
 }
 
 fn decode_utf16(bytes: &[u8]) -> io::Result<String> {
-    let unit = if bytes[0] == 0xff { u16::from_le_bytes } else { u16::from_be_bytes };
+    let unit = if bytes[0] == 0xff {
+        u16::from_le_bytes
+    } else {
+        u16::from_be_bytes
+    };
     let units = bytes.as_chunks().0.iter().copied().map(unit);
-    char::decode_utf16(units).collect::<Result<_, _>>().map_err(io::Error::other)
+    char::decode_utf16(units)
+        .collect::<Result<_, _>>()
+        .map_err(io::Error::other)
 }
 
 /// Opens lines of text as UTF-8, so that they can be read more than once. A pipe is copied to a temporary file.
@@ -119,7 +167,12 @@ fn temporary_copy(mut source: impl BufRead) -> io::Result<File> {
 
     let mut copy = io::BufWriter::new(tempfile::tempfile().map_err(failed)?);
     let mut line = Vec::new();
-    while source.by_ref().take(Limit::LINE.bytes + 1).read_until(b'\n', &mut line)? > 0 {
+    while source
+        .by_ref()
+        .take(Limit::LINE.bytes + 1)
+        .read_until(b'\n', &mut line)?
+        > 0
+    {
         if line.len() as u64 > Limit::LINE.bytes {
             return Err(Limit::LINE.exceeded("more"));
         }
@@ -127,7 +180,9 @@ fn temporary_copy(mut source: impl BufRead) -> io::Result<File> {
         line.clear();
     }
 
-    let mut copy = copy.into_inner().map_err(|error| failed(error.into_error()))?;
+    let mut copy = copy
+        .into_inner()
+        .map_err(|error| failed(error.into_error()))?;
     copy.rewind().map_err(failed)?;
     Ok(copy)
 }

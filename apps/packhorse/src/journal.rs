@@ -54,10 +54,18 @@ pub(crate) fn expand(dir: &Path) -> PathBuf {
 /// Returns a function that shows the progress of an inspection.
 pub(crate) fn progress() -> impl FnMut(Progress) {
     let mut meter = Meter::new();
-    move |Progress { read_bytes, messages, total_messages, .. }| {
+    move |Progress {
+              read_bytes,
+              messages,
+              total_messages,
+              ..
+          }| {
         meter.show(|| match total_messages {
             0 => format!("reading the journal: {} MiB", read_bytes >> 20),
-            total => format!("checking: {messages} of {total} messages, {} MiB read", read_bytes >> 20),
+            total => format!(
+                "checking: {messages} of {total} messages, {} MiB read",
+                read_bytes >> 20
+            ),
         });
     }
 }
@@ -66,25 +74,46 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
     let (Verb::Verify(source) | Verb::Dump { source, .. } | Verb::Salvage { source, .. }) = verb;
     let (dir, json) = (expand(&source.dir), source.json);
     if !dir.is_dir() {
-        return Err(End::Usage(format!("{} is not a directory; name the data directory of a broker", dir.display())));
+        return Err(End::Usage(format!(
+            "{} is not a directory; name the data directory of a broker",
+            dir.display()
+        )));
     }
-    let result = StoppedStore::open(&dir).map_err(CopyError::from).and_then(|mut store| match verb {
-        Verb::Verify(_) => verify(&mut store, &dir, json),
-        Verb::Dump { queue, .. } => Ok(dump::run(&mut store, queue.as_deref(), json)?),
-        Verb::Salvage { to, .. } => salvage(&mut store, &expand(to), json),
-    });
+    let result =
+        StoppedStore::open(&dir)
+            .map_err(CopyError::from)
+            .and_then(|mut store| match verb {
+                Verb::Verify(_) => verify(&mut store, &dir, json),
+                Verb::Dump { queue, .. } => Ok(dump::run(&mut store, queue.as_deref(), json)?),
+                Verb::Salvage { to, .. } => salvage(&mut store, &expand(to), json),
+            });
     let (code, text) = match result {
         Ok(end) => return end,
-        Err(CopyError::Journal(OpenError::InUse { dir })) => (66, format!("{dir} is in use; stop its broker first")),
-        Err(CopyError::Journal(OpenError::InUseBy { dir, pid })) => {
-            (66, format!("{dir} is in use by process {pid}; stop its broker first"))
+        Err(CopyError::Journal(OpenError::InUse { dir })) => {
+            (66, format!("{dir} is in use; stop its broker first"))
         }
-        Err(CopyError::Journal(OpenError::OtherFormat { file, .. })) if !dir.join(&file).exists() => {
-            (DAMAGED, format!("{} holds no Packhorse store; name the data directory of a broker", dir.display()))
+        Err(CopyError::Journal(OpenError::InUseBy { dir, pid })) => (
+            66,
+            format!("{dir} is in use by process {pid}; stop its broker first"),
+        ),
+        Err(CopyError::Journal(OpenError::OtherFormat { file, .. }))
+            if !dir.join(&file).exists() =>
+        {
+            (
+                DAMAGED,
+                format!(
+                    "{} holds no Packhorse store; name the data directory of a broker",
+                    dir.display()
+                ),
+            )
         }
-        Err(CopyError::Journal(OpenError::OtherFormat { file, found, known })) => {
-            (DAMAGED, format!("in {}: {file} holds {found}, but this version supports {known}", dir.display()))
-        }
+        Err(CopyError::Journal(OpenError::OtherFormat { file, found, known })) => (
+            DAMAGED,
+            format!(
+                "in {}: {file} holds {found}, but this version supports {known}",
+                dir.display()
+            ),
+        ),
         Err(ref error @ CopyError::Journal(ref cause)) => (cause.exit_code(), error.to_string()),
         Err(error) => (1, error.to_string()),
     };
@@ -93,15 +122,36 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
 
 fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.verify(&mut progress())?;
-    report::print(&findings, if findings.is_damaged() { "still intact" } else { "no damage" }, json);
+    report::print(
+        &findings,
+        if findings.is_damaged() {
+            "still intact"
+        } else {
+            "no damage"
+        },
+        json,
+    );
     let dir = dir.display();
-    let advice = format!("{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`");
-    Ok(if findings.is_damaged() { Err(fail(DAMAGED, &advice)) } else { Ok(()) })
+    let advice = format!(
+        "{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`"
+    );
+    Ok(if findings.is_damaged() {
+        Err(fail(DAMAGED, &advice))
+    } else {
+        Ok(())
+    })
 }
 
 fn salvage(store: &mut StoppedStore, to: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.salvage(to, uuid::Uuid::new_v4().as_u64_pair().0, &mut progress())?;
     report::print(&findings, "salvaged", json);
-    let advice = format!("not everything was saved; to accept that, run `packhorse serve --data {}`", to.display());
-    Ok(if findings.has_losses() { Err(fail(DAMAGED, &advice)) } else { Ok(()) })
+    let advice = format!(
+        "not everything was saved; to accept that, run `packhorse serve --data {}`",
+        to.display()
+    );
+    Ok(if findings.has_losses() {
+        Err(fail(DAMAGED, &advice))
+    } else {
+        Ok(())
+    })
 }

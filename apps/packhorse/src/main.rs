@@ -57,7 +57,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[cfg(not(feature = "planted"))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[cfg(feature = "planted")]
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " WITH PLANTED FAULTS, FOR TESTS ONLY");
+const VERSION: &str = concat!(
+    env!("CARGO_PKG_VERSION"),
+    " WITH PLANTED FAULTS, FOR TESTS ONLY"
+);
 
 /// The result of a command.
 type CommandResult = Result<(), End>;
@@ -81,7 +84,9 @@ enum End {
 
 fn main() -> ExitCode {
     let end = match parse() {
-        Ok((Cli { mut verb }, matches)) => target::resolve(&mut verb, &matches).and_then(|()| run(verb)),
+        Ok((Cli { mut verb }, matches)) => {
+            target::resolve(&mut verb, &matches).and_then(|()| run(verb))
+        }
         Err(error) => print_usage(&error),
     };
     if let Some(error) = output::failure() {
@@ -113,10 +118,15 @@ fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
 fn print_usage(error: &clap::Error) -> CommandResult {
     // A key that is given in place of its file looks like an unknown flag, which the error would quote.
     if error.to_string().contains("-----BEGIN") {
-        return Err(End::Usage("an argument contains PEM data; give the path of a file".into()));
+        return Err(End::Usage(
+            "an argument contains PEM data; give the path of a file".into(),
+        ));
     }
     if error.use_stderr() {
-        errln!("{}", output::escape_lines(&endpoint::redact(error.to_string().trim_end())));
+        errln!(
+            "{}",
+            output::escape_lines(&endpoint::redact(error.to_string().trim_end()))
+        );
         return Err(End::Code(2));
     }
     output::record(error.print());
@@ -143,15 +153,35 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Status(online) => online::status(&online),
         Verb::Queue(Queue::List(args)) => queue_list::run(&args),
         Verb::Queue(Queue::Show { name, online }) => online::queue_show(&name, &online),
-        Verb::Queue(Queue::Create { name, settings, online }) => address::queue_create(&name, &settings, &online),
+        Verb::Queue(Queue::Create {
+            name,
+            settings,
+            online,
+        }) => address::queue_create(&name, &settings, &online),
         Verb::Queue(Queue::Update(update)) => address::queue_update(&update),
         Verb::Address(verb) => address::run(&verb),
-        Verb::Queue(Queue::Delete { name, force, reason, who, online }) => {
-            online::queue_delete(&name, &online::forced(force, reason.as_deref(), who), &online)
-        }
-        Verb::Queue(Queue::Purge { name, force, reason, who, online }) => {
-            online::queue_purge(&name, &online::forced(force, reason.as_deref(), who), &online)
-        }
+        Verb::Queue(Queue::Delete {
+            name,
+            force,
+            reason,
+            who,
+            online,
+        }) => online::queue_delete(
+            &name,
+            &online::forced(force, reason.as_deref(), who),
+            &online,
+        ),
+        Verb::Queue(Queue::Purge {
+            name,
+            force,
+            reason,
+            who,
+            online,
+        }) => online::queue_purge(
+            &name,
+            &online::forced(force, reason.as_deref(), who),
+            &online,
+        ),
         Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb),
         Verb::Message(verb) => messages::run(verb),
         Verb::Definitions(verb) => definitions::run(&verb),
@@ -208,5 +238,7 @@ fn unknown(group: &str, words: &[String]) -> CommandResult {
     let verb = words.first().map_or("", String::as_str);
     let full = format!("{group} {verb}").trim().to_string();
     let help = format!("packhorse {group} --help").replace("  ", " ");
-    Err(End::Usage(format!("there is no verb `{full}`; see `{help}`")))
+    Err(End::Usage(format!(
+        "there is no verb `{full}`; see `{help}`"
+    )))
 }

@@ -155,13 +155,21 @@ pub(crate) struct Bulk {
 }
 
 fn not_empty(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() { Err("must not be empty") } else { Ok(text.into()) }
+    if text.is_empty() {
+        Err("must not be empty")
+    } else {
+        Ok(text.into())
+    }
 }
 
 pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
     match verb {
-        QueueVerb::Explain(queue) => fetch(&queue.online, &Method::GET, &queue.path("explain"), "")?
-            .map_or(Ok(()), |reply| reply.widened().decode().map(browse::print_explanation)),
+        QueueVerb::Explain(queue) => {
+            fetch(&queue.online, &Method::GET, &queue.path("explain"), "")?
+                .map_or(Ok(()), |reply| {
+                    reply.widened().decode().map(browse::print_explanation)
+                })
+        }
         QueueVerb::Browse(browse) => browse.run(),
         QueueVerb::Search { mut browse, text } => {
             browse.filter.search = Some(text);
@@ -182,15 +190,42 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
 
 pub(crate) fn run(verb: Verb) -> CommandResult {
     match verb {
-        Verb::Explain(message) => get(&message.queue.online, &(message.path() + "/explain"), browse::print_explanation),
-        Verb::Show(message) => get(&message.queue.online, &message.path(), browse::print_message),
-        Verb::Delete { bulk, mut messages, .. } if messages.len() == 1 => {
-            let message = Message { queue: bulk.queue, message: messages.remove(0) };
-            change(&message.queue.online, Method::DELETE, &message.path(), "", |removed: Answer<Removed>| {
-                outln!("{} deleted from {}", operation::count(removed.messages), escape(&removed.name));
-            })
+        Verb::Explain(message) => get(
+            &message.queue.online,
+            &(message.path() + "/explain"),
+            browse::print_explanation,
+        ),
+        Verb::Show(message) => get(
+            &message.queue.online,
+            &message.path(),
+            browse::print_message,
+        ),
+        Verb::Delete {
+            bulk, mut messages, ..
+        } if messages.len() == 1 => {
+            let message = Message {
+                queue: bulk.queue,
+                message: messages.remove(0),
+            };
+            change(
+                &message.queue.online,
+                Method::DELETE,
+                &message.path(),
+                "",
+                |removed: Answer<Removed>| {
+                    outln!(
+                        "{} deleted from {}",
+                        operation::count(removed.messages),
+                        escape(&removed.name)
+                    );
+                },
+            )
         }
-        Verb::Delete { mut bulk, messages, all } => {
+        Verb::Delete {
+            mut bulk,
+            messages,
+            all,
+        } => {
             bulk.sequence.extend(messages);
             bulk.run("delete", None, Some(all))
         }
@@ -206,37 +241,80 @@ impl Queue {
 
     fn change(&self, action: &str, done: &str) -> CommandResult {
         nodes::Scope::require_support(&self.online)?;
-        change(&self.online, Method::POST, &self.path(action), "{}", |queue: Answer<Paused>| {
-            outln!("queue {} {done}", escape(&queue.name))
-        })
+        change(
+            &self.online,
+            Method::POST,
+            &self.path(action),
+            "{}",
+            |queue: Answer<Paused>| outln!("queue {} {done}", escape(&queue.name)),
+        )
     }
 }
 
 impl Message {
     fn path(&self) -> String {
         // The prefix keeps an id such as `export` from naming another route.
-        let is_plain =
-            self.message.parse::<u64>().is_ok() || self.message.starts_with("id=") || split_id(&self.message).is_some();
-        self.queue.path(&format!("messages/{}{}", if is_plain { "" } else { "id=" }, encode(&self.message)))
+        let is_plain = self.message.parse::<u64>().is_ok()
+            || self.message.starts_with("id=")
+            || split_id(&self.message).is_some();
+        self.queue.path(&format!(
+            "messages/{}{}",
+            if is_plain { "" } else { "id=" },
+            encode(&self.message)
+        ))
     }
 }
 
 impl Filter {
     fn parameters(&self) -> [(&'static str, Option<&str>); 5] {
-        let Filter { state, selector, search, reason, origin } = self;
-        [("state", state), ("selector", selector), ("search", search), ("reason", reason), ("origin", origin)]
-            .map(|(name, value)| (name, value.as_deref()))
+        let Filter {
+            state,
+            selector,
+            search,
+            reason,
+            origin,
+        } = self;
+        [
+            ("state", state),
+            ("selector", selector),
+            ("search", search),
+            ("reason", reason),
+            ("origin", origin),
+        ]
+        .map(|(name, value)| (name, value.as_deref()))
     }
 }
 
 impl Bulk {
     fn run(self, action: &str, to: Option<String>, all: Option<bool>) -> CommandResult {
-        let Filter { state, selector, search, reason, origin } = self.filter;
-        let sequences =
-            (!self.sequence.is_empty()).then(|| self.sequence.into_iter().map(SequenceNumber::Text).collect());
-        let arguments =
-            BulkArguments { to, state, selector, search, reason, origin, sequences, limit: self.limit, all };
-        let (online, path) = (&self.queue.online, self.queue.path(&format!("messages/{action}")));
+        let Filter {
+            state,
+            selector,
+            search,
+            reason,
+            origin,
+        } = self.filter;
+        let sequences = (!self.sequence.is_empty()).then(|| {
+            self.sequence
+                .into_iter()
+                .map(SequenceNumber::Text)
+                .collect()
+        });
+        let arguments = BulkArguments {
+            to,
+            state,
+            selector,
+            search,
+            reason,
+            origin,
+            sequences,
+            limit: self.limit,
+            all,
+        };
+        let (online, path) = (
+            &self.queue.online,
+            self.queue.path(&format!("messages/{action}")),
+        );
         let reply = operation::begin(online, Method::POST, &path, &body(&arguments))?;
         if reply.json[CLUSTER].is_object() {
             return nodes::conclude(online, reply.json, !self.no_wait);

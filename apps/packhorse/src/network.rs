@@ -15,7 +15,15 @@ use packhorse_api::network::Progress;
 use std::time::Duration;
 
 /// The last columns of the tables of bridges, lanes and nodes.
-const PROGRESS: [&str; 7] = ["STATE", "BACKLOG", "MOVING", "SENT", "RECEIVED", "LAST PROGRESS", "REASON"];
+const PROGRESS: [&str; 7] = [
+    "STATE",
+    "BACKLOG",
+    "MOVING",
+    "SENT",
+    "RECEIVED",
+    "LAST PROGRESS",
+    "REASON",
+];
 
 /// The flags of a paged list.
 #[derive(Args)]
@@ -39,9 +47,16 @@ impl Paging {
         row: fn(&P::Item) -> Vec<String>,
     ) -> CommandResult {
         let mut rows = Vec::new();
-        let nodes = get_node_pages(&self.online, path, filters, self.limit, self.after.as_deref(), |page: P| {
-            rows.extend(page.into_items().iter().map(|item| (row(item), None)));
-        })?;
+        let nodes = get_node_pages(
+            &self.online,
+            path,
+            filters,
+            self.limit,
+            self.after.as_deref(),
+            |page: P| {
+                rows.extend(page.into_items().iter().map(|item| (row(item), None)));
+            },
+        )?;
         nodes.table(headings, rows).print_unless_json(&self.online)
     }
 }
@@ -53,12 +68,37 @@ fn progress_headings(first: &[&'static str]) -> Vec<&'static str> {
 
 /// Appends the cells of [`PROGRESS`].
 fn with_progress(first: Vec<String>, progress: &Progress) -> Vec<String> {
-    let Progress { state, backlog, moving, confirmed_total, received_total, reason, .. } = progress;
-    let last = progress.last_progress_ms.map(|ms| format!("{} ago", crate::tx::age(ms)));
-    [first, cells![state, backlog, moving, confirmed_total, received_total, last, reason]].concat()
+    let Progress {
+        state,
+        backlog,
+        moving,
+        confirmed_total,
+        received_total,
+        reason,
+        ..
+    } = progress;
+    let last = progress
+        .last_progress_ms
+        .map(|ms| format!("{} ago", crate::tx::age(ms)));
+    [
+        first,
+        cells![
+            state,
+            backlog,
+            moving,
+            confirmed_total,
+            received_total,
+            last,
+            reason
+        ],
+    ]
+    .concat()
 }
 
-#[expect(clippy::disallowed_methods, reason = "the API has no notifications, so commands poll it")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the API has no notifications, so commands poll it"
+)]
 fn pause() {
     std::thread::sleep(Duration::from_millis(50));
 }

@@ -22,18 +22,31 @@ pub(crate) struct Scope {
 }
 
 pub(crate) fn node_flag() -> Arg {
-    Arg::new(ONE).long("node").value_name("NODE").help("Only on this node of the cluster")
+    Arg::new(ONE)
+        .long("node")
+        .value_name("NODE")
+        .help("Only on this node of the cluster")
 }
 
 pub(crate) fn flags() -> [Arg; 2] {
     let help = "Act on every node of the cluster instead of one, and fail if any is missed";
-    [node_flag(), Arg::new(ALL).long("cluster").action(ArgAction::SetTrue).conflicts_with(ONE).help(help)]
+    [
+        node_flag(),
+        Arg::new(ALL)
+            .long("cluster")
+            .action(ArgAction::SetTrue)
+            .conflicts_with(ONE)
+            .help(help),
+    ]
 }
 
 impl FromArgMatches for Scope {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Scope, clap::Error> {
         let node = matches.try_get_one(ONE).ok().flatten().cloned();
-        Ok(Scope { node, is_cluster: matches!(matches.try_get_one(ALL), Ok(Some(&true))) })
+        Ok(Scope {
+            node,
+            is_cluster: matches!(matches.try_get_one(ALL), Ok(Some(&true))),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -66,8 +79,16 @@ impl Scope {
     /// Fails if a broker of an older version would ignore the flags and act on itself.
     pub(crate) fn require_support(online: &Online) -> CommandResult {
         if online.scope.node.is_some() || online.scope.is_cluster {
-            let plain = Online { scope: Scope::default(), ..online.clone() };
-            crate::http::call(&plain, crate::http::Method::GET, "/api/v1/queues?limit=1&cluster=false", "")?;
+            let plain = Online {
+                scope: Scope::default(),
+                ..online.clone()
+            };
+            crate::http::call(
+                &plain,
+                crate::http::Method::GET,
+                "/api/v1/queues?limit=1&cluster=false",
+                "",
+            )?;
         }
         Ok(())
     }
@@ -105,10 +126,23 @@ impl NodeColumn {
     }
 
     /// Returns the table with this column, as [`Table::blocked_first`] does. A sum that lacks a node ends in `+?`.
-    pub(crate) fn table(self, header: &[&str], mut rows: Vec<(Vec<String>, Option<String>)>) -> Table {
+    pub(crate) fn table(
+        self,
+        header: &[&str],
+        mut rows: Vec<(Vec<String>, Option<String>)>,
+    ) -> Table {
         let heading = self.heading.filter(|heading| !header.contains(heading));
-        for ((row, _), cell) in rows.iter_mut().zip(self.cells).filter(|_| heading.is_some()) {
-            for (value, title) in row.iter_mut().zip(header).skip(1).filter(|_| cell.contains("=unknown")) {
+        for ((row, _), cell) in rows
+            .iter_mut()
+            .zip(self.cells)
+            .filter(|_| heading.is_some())
+        {
+            for (value, title) in row
+                .iter_mut()
+                .zip(header)
+                .skip(1)
+                .filter(|_| cell.contains("=unknown"))
+            {
                 if value.parse::<u64>().is_ok() && !["NAME", "CLIENT ID"].contains(title) {
                     *value += "+?";
                 }
@@ -120,22 +154,41 @@ impl NodeColumn {
 }
 
 fn warn(node: &NodePart<'_>) {
-    errln!("packhorse: warning: the part of node {} is unknown: {}", escape(node.name), escape(node.error));
+    errln!(
+        "packhorse: warning: the part of node {} is unknown: {}",
+        escape(node.name),
+        escape(node.error)
+    );
 }
 
 /// Prints a row for each node, and for a status their sum. `paths` name the statistics; by default, all that a node has.
 pub(crate) fn print_figures(json: &Value, paths: &[&str]) {
     let nodes = parts(json);
-    let Some(first) = nodes.iter().find(|node| node.outcome == "ok") else { return };
-    let all = entries(first.json).map(|(field, _)| field.as_str()).filter(|field| ![NODE, "outcome"].contains(field));
-    let paths = if paths.is_empty() { Vec::from_iter(all) } else { paths.into() };
+    let Some(first) = nodes.iter().find(|node| node.outcome == "ok") else {
+        return;
+    };
+    let all = entries(first.json)
+        .map(|(field, _)| field.as_str())
+        .filter(|field| ![NODE, "outcome"].contains(field));
+    let paths = if paths.is_empty() {
+        Vec::from_iter(all)
+    } else {
+        paths.into()
+    };
     let title = |path: &&str| path.rsplit('/').next().unwrap_or_default().to_uppercase();
     let titles = Vec::from_iter([NODE].iter().chain(&paths).map(title));
     let mut table = Table::new(&Vec::from_iter(titles.iter().map(String::as_str)));
     for node in &nodes {
-        table.row(Vec::from_iter([node.name.into()].into_iter().chain(paths.iter().map(|path| node.figure(path)))));
+        table.row(Vec::from_iter(
+            [node.name.into()]
+                .into_iter()
+                .chain(paths.iter().map(|path| node.figure(path))),
+        ));
     }
-    let sums = NodePart { json: &json[CLUSTER], ..*first };
+    let sums = NodePart {
+        json: &json[CLUSTER],
+        ..*first
+    };
     if sums.json["totals"].is_object() {
         let sums = paths.iter().map(|path| partial(json, sums.figure(path)));
         table.row(Vec::from_iter(["(all)".into()].into_iter().chain(sums)));
@@ -146,7 +199,11 @@ pub(crate) fn print_figures(json: &Value, paths: &[&str]) {
 }
 
 fn partial(json: &Value, sum: String) -> String {
-    if json[CLUSTER]["complete"] == false && sum.parse::<u64>().is_ok() { sum + "+?" } else { sum }
+    if json[CLUSTER]["complete"] == false && sum.parse::<u64>().is_ok() {
+        sum + "+?"
+    } else {
+        sum
+    }
 }
 
 /// Returns a field for display: the sum over the cluster if there is one.
@@ -169,11 +226,19 @@ pub(crate) fn print_status(status: &Value) {
     print_figures(status, &paths);
     for node in parts(status).iter().skip(1) {
         for alarm in items(&node.json["alarms"]) {
-            outln!("node {}: alarm {}: {}", escape(node.name), text(&alarm["code"]), text(&alarm["text"]));
+            outln!(
+                "node {}: alarm {}: {}",
+                escape(node.name),
+                text(&alarm["code"]),
+                text(&alarm["text"])
+            );
         }
         for cause in items(&node.json["blocked"]) {
             let full = escape(cause["address"].as_str().unwrap_or("the data disk"));
-            outln!("node {}: producers are blocked because {full} is full", escape(node.name));
+            outln!(
+                "node {}: producers are blocked because {full} is full",
+                escape(node.name)
+            );
         }
     }
 }
@@ -184,7 +249,13 @@ pub(crate) fn print_reach(json: &Value) {
     if let Some(node) = json[NODE].as_str().filter(|_| nodes.is_empty()) {
         outln!("on node {} only; --cluster acts on all nodes", escape(node));
     }
-    for NodePart { name, outcome, json, .. } in nodes {
+    for NodePart {
+        name,
+        outcome,
+        json,
+        ..
+    } in nodes
+    {
         let result = &json["result"];
         let mut line = match outcome {
             "ok" => "done".into(),
@@ -192,22 +263,58 @@ pub(crate) fn print_reach(json: &Value) {
             "running" => format!("operation {} is running", text(&result["id"])),
             other => escape(other).into_owned(),
         };
-        line.extend(result["messages"].as_u64().map(|messages| format!(", {}", count(messages))));
-        line.extend(result["skipped"].as_u64().filter(|n| *n > 0).map(|skipped| format!(", {skipped} skipped")));
-        line.extend(result["detail"].as_str().map(|detail| format!(": {}", escape(detail))));
+        line.extend(
+            result["messages"]
+                .as_u64()
+                .map(|messages| format!(", {}", count(messages))),
+        );
+        line.extend(
+            result["skipped"]
+                .as_u64()
+                .filter(|n| *n > 0)
+                .map(|skipped| format!(", {skipped} skipped")),
+        );
+        line.extend(
+            result["detail"]
+                .as_str()
+                .map(|detail| format!(": {}", escape(detail))),
+        );
         outln!("node {}: {line}", escape(name));
     }
 }
 
 /// Follows the operations that `--cluster` has started, and prints each node's result.
 pub(crate) fn conclude(online: &Online, mut json: Value, waits: bool) -> CommandResult {
-    let (silent, shown) = (Online { json: false, ..online.clone() }, json[NODE].clone());
+    let (silent, shown) = (
+        Online {
+            json: false,
+            ..online.clone()
+        },
+        json[NODE].clone(),
+    );
     let (mut cluster, mut failed, mut messages) = (json[CLUSTER].take(), Vec::new(), 0);
-    for entry in cluster.get_mut(NODES).and_then(Value::as_array_mut).into_iter().flatten() {
+    for entry in cluster
+        .get_mut(NODES)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
         if waits && entry["outcome"] == "running" {
-            let started = Answer { status: 202, json: entry["result"].take(), body: () }.decode()?;
+            let started = Answer {
+                status: 202,
+                json: entry["result"].take(),
+                body: (),
+            }
+            .decode()?;
             let (outcome, result) = match operation::follow(&silent, started, &mut Meter::new()) {
-                Ok(ended) => (if ended.state == OperationState::Done { "ok" } else { "failed" }, ended.json),
+                Ok(ended) => (
+                    if ended.state == OperationState::Done {
+                        "ok"
+                    } else {
+                        "failed"
+                    },
+                    ended.json,
+                ),
                 Err(_) => ("unknown", Value::Null),
             };
             failed.extend((outcome != "ok").then(|| text(&entry[NODE])));
@@ -226,5 +333,12 @@ pub(crate) fn conclude(online: &Online, mut json: Value, waits: bool) -> Command
         print_reach(&json);
         outln!("{} in total", count(messages));
     }
-    if failed.is_empty() { Ok(()) } else { Err(End::Refused(format!("not completed on {}", failed.join(", ")))) }
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(End::Refused(format!(
+            "not completed on {}",
+            failed.join(", ")
+        )))
+    }
 }

@@ -18,10 +18,15 @@ pub(crate) fn status(online: &Online) -> CommandResult {
     get(online, "/api/v1/status", |status: Answer<Status>| {
         let mut table = Table::new(&["STATUS", &verdict(&status)]);
         for cause in &status.blocked {
-            let (producers, full) =
-                (blocked_producers(cause.producers), cause.address.as_deref().unwrap_or("the data disk"));
+            let (producers, full) = (
+                blocked_producers(cause.producers),
+                cause.address.as_deref().unwrap_or("the data disk"),
+            );
             let ids = cause.connections.join(", ");
-            table.row(cells!["BLOCKED", format!("{producers} because {full} is full (connections: {ids})")]);
+            table.row(cells![
+                "BLOCKED",
+                format!("{producers} because {full} is full (connections: {ids})")
+            ]);
         }
         // Each row has the name of its field.
         macro_rules! rows {
@@ -30,10 +35,28 @@ pub(crate) fn status(online: &Online) -> CommandResult {
             };
         }
         rows!(status, version, name);
-        table.row(cells![field!(Status.broker_id), status.broker_id.as_deref().unwrap_or("null")]);
-        rows!(status, state, uptime_ms, shards, connections, sessions, links, queues);
+        table.row(cells![
+            field!(Status.broker_id),
+            status.broker_id.as_deref().unwrap_or("null")
+        ]);
+        rows!(
+            status,
+            state,
+            uptime_ms,
+            shards,
+            connections,
+            sessions,
+            links,
+            queues
+        );
         rows!(status.totals, ready, scheduled, acquired, depth, bytes);
-        rows!(status.totals, enqueued_total, acknowledged_total, dead_lettered_total, expired_total);
+        rows!(
+            status.totals,
+            enqueued_total,
+            acknowledged_total,
+            dead_lettered_total,
+            expired_total
+        );
         for (reason, count) in status.discarded.iter().filter(|(_, count)| **count != 0) {
             table.row(cells![format!("discarded.{reason}"), count]);
         }
@@ -62,14 +85,25 @@ pub(crate) fn status(online: &Online) -> CommandResult {
 /// Says in one line whether the broker, or any node of its cluster, needs an operator.
 fn verdict(status: &Answer<Status>) -> String {
     let (nodes, mut concerns) = (parts(&status.json), Vec::new());
-    let all = Vec::from_iter([&status.json].into_iter().chain(nodes.iter().skip(1).map(|node| node.json)));
+    let all = Vec::from_iter(
+        [&status.json]
+            .into_iter()
+            .chain(nodes.iter().skip(1).map(|node| node.json)),
+    );
     let listed = |list: &'static str| all.iter().flat_map(move |node| items(&node[list]));
     if !matches!(status.state, BrokerState::Ready | BrokerState::Standby) {
         concerns.push(status.state.to_string());
     }
-    let blocked = listed("blocked").filter_map(|cause| cause["producers"].as_u64()).sum();
+    let blocked = listed("blocked")
+        .filter_map(|cause| cause["producers"].as_u64())
+        .sum();
     concerns.extend((blocked > 0).then(|| blocked_producers(blocked)));
-    concerns.extend(nodes.iter().filter(|node| node.is_unknown()).map(|node| format!("node {} unknown", node.name)));
+    concerns.extend(
+        nodes
+            .iter()
+            .filter(|node| node.is_unknown())
+            .map(|node| format!("node {} unknown", node.name)),
+    );
     let codes = SortedSet::from_iter(listed("alarms").filter_map(|alarm| alarm["code"].as_str()));
     concerns.extend(codes.iter().map(|code| format!("alarm {code}")));
     if concerns.is_empty() {
@@ -80,7 +114,10 @@ fn verdict(status: &Answer<Status>) -> String {
 }
 
 pub(crate) fn blocked_producers(count: u64) -> String {
-    format!("{count} {} blocked", if count == 1 { "producer" } else { "producers" })
+    format!(
+        "{count} {} blocked",
+        if count == 1 { "producer" } else { "producers" }
+    )
 }
 
 pub(crate) fn queue_show(name: &str, online: &Online) -> CommandResult {
@@ -98,7 +135,10 @@ fn show(queue: Answer<Queue>) {
                 }
             }
             _ if name == field!(Queue.name) => {}
-            _ => table.row([name.clone(), nodes::field_text(&queue.json, name).unwrap_or_else(|| text(value))]),
+            _ => table.row([
+                name.clone(),
+                nodes::field_text(&queue.json, name).unwrap_or_else(|| text(value)),
+            ]),
         }
     }
     table.print();
@@ -108,10 +148,16 @@ fn show(queue: Answer<Queue>) {
 /// `audit` is the query from [`forced`].
 pub(crate) fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandResult {
     let path = queue_path(name) + audit;
-    change(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
-        let name = escape(&answer.name);
-        outln!("queue {name} deleted with {}", count(answer.messages));
-    })
+    change(
+        online,
+        Method::DELETE,
+        &path,
+        "",
+        |answer: Answer<Removed>| {
+            let name = escape(&answer.name);
+            outln!("queue {name} deleted with {}", count(answer.messages));
+        },
+    )
 }
 
 pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
@@ -123,8 +169,15 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
     let node = reply.json.get(NODE).cloned();
     let mut answer: Answer<Removed> = if reply.status == 202 {
         let done = operation::complete(online, &reply.decode::<Operation>()?.id)?;
-        let body = Removed { name: done.queue, messages: done.messages };
-        Answer { status: 200, json: to_json(&body), body }
+        let body = Removed {
+            name: done.queue,
+            messages: done.messages,
+        };
+        Answer {
+            status: 200,
+            json: to_json(&body),
+            body,
+        }
     } else {
         reply.decode()?
     };
@@ -134,7 +187,11 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
     if online.json {
         outln!("{}", answer.json);
     } else {
-        outln!("{} of queue {} removed", count(answer.messages), escape(&answer.name));
+        outln!(
+            "{} of queue {} removed",
+            count(answer.messages),
+            escape(&answer.name)
+        );
         nodes::print_reach(&answer.json);
     }
     Ok(())
@@ -143,12 +200,18 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
 /// A query: whether it is forced, why, and by whom.
 pub(crate) fn forced(force: bool, reason: Option<&str>, who: Option<String>) -> String {
     let who = reason.and(who.or_else(operator));
-    query(&[("force", force.then_some("true")), ("reason", reason), ("who", who.as_deref())])
+    query(&[
+        ("force", force.then_some("true")),
+        ("reason", reason),
+        ("who", who.as_deref()),
+    ])
 }
 
 /// Who runs this, as far as the environment says it.
 pub(crate) fn operator() -> Option<String> {
-    ["PACKHORSE_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok().filter(|who| !who.is_empty()))
+    ["PACKHORSE_USER", "USER", "LOGNAME"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok().filter(|who| !who.is_empty()))
 }
 
 pub(crate) fn queue_path(name: &str) -> String {
@@ -161,7 +224,10 @@ mod tests {
 
     #[test]
     fn names_are_escaped_for_paths_and_queries() {
-        assert_eq!(queue_path("a/b ü&c=%"), "/api/v1/queues/a%2Fb%20%C3%BC%26c%3D%25");
+        assert_eq!(
+            queue_path("a/b ü&c=%"),
+            "/api/v1/queues/a%2Fb%20%C3%BC%26c%3D%25"
+        );
         assert_eq!(queue_path("plain-1._~"), "/api/v1/queues/plain-1._~");
     }
 }

@@ -43,7 +43,10 @@ pub(crate) struct Target {
 }
 
 fn parse_id(text: &str) -> Result<String, std::num::ParseIntError> {
-    text.split_once('@').map_or(text, |(number, _)| number).parse::<u64>().map(|_| text.into())
+    text.split_once('@')
+        .map_or(text, |(number, _)| number)
+        .parse::<u64>()
+        .map(|_| text.into())
 }
 
 fn path(id: &str) -> String {
@@ -53,24 +56,51 @@ fn path(id: &str) -> String {
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     let (method, Target { id, online }) = match verb {
         Verb::List(online) => {
-            let Some(reply) = fetch(online, &Method::GET, "/api/v1/operations", "")? else { return Ok(()) };
+            let Some(reply) = fetch(online, &Method::GET, "/api/v1/operations", "")? else {
+                return Ok(());
+            };
             crate::nodes::NodeColumn::default().add_page(&reply.json);
-            return reply.widened().decode().map(|list: Answer<OperationList>| print(&list.operations));
+            return reply
+                .widened()
+                .decode()
+                .map(|list: Answer<OperationList>| print(&list.operations));
         }
         Verb::Show(target) => (Method::GET, target),
         Verb::Cancel(target) => (Method::DELETE, target),
     };
-    request(online, method, &path(id), "", |operation: Answer<Operation>| print(&[operation.body]))
+    request(
+        online,
+        method,
+        &path(id),
+        "",
+        |operation: Answer<Operation>| print(&[operation.body]),
+    )
 }
 
 fn print(operations: &[Operation]) {
     let mut table = Table::new(&[
-        "ID", "KIND", "QUEUE", "TARGET", "USER", "STATE", "SCANNED", "TOTAL", "MESSAGES", "SKIPPED", "DETAIL",
+        "ID", "KIND", "QUEUE", "TARGET", "USER", "STATE", "SCANNED", "TOTAL", "MESSAGES",
+        "SKIPPED", "DETAIL",
     ]);
-    for Operation { id, kind, queue, target, user, state, scanned, total, messages, skipped, detail, .. } in operations
+    for Operation {
+        id,
+        kind,
+        queue,
+        target,
+        user,
+        state,
+        scanned,
+        total,
+        messages,
+        skipped,
+        detail,
+        ..
+    } in operations
     {
         let (kind, state) = (kind.as_str(), state.as_str());
-        table.row(cells![id, kind, queue, target, user, state, scanned, total, messages, skipped, detail]);
+        table.row(cells![
+            id, kind, queue, target, user, state, scanned, total, messages, skipped, detail
+        ]);
     }
     table.print();
 }
@@ -83,7 +113,10 @@ pub(crate) fn is_interrupted() -> bool {
 fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     LazyLock::force(&INTERRUPTED);
     std::thread::scope(|scope| {
-        scope.spawn(|| call(online, method, path, body)).join().expect("a request does not panic")
+        scope
+            .spawn(|| call(online, method, path, body))
+            .join()
+            .expect("a request does not panic")
     })
 }
 
@@ -96,7 +129,11 @@ pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> 
 /// Follows an operation, and fails unless it does all its work.
 pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
     let operation = call_shielded(online, Method::GET, &path(id), "")?.decode()?;
-    let Answer { json, body: operation, .. } = follow(online, operation, &mut Meter::new())?;
+    let Answer {
+        json,
+        body: operation,
+        ..
+    } = follow(online, operation, &mut Meter::new())?;
     if operation.state == OperationState::Done {
         return Ok(operation);
     }
@@ -104,7 +141,9 @@ pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
         outln!("{json}");
     }
     let canceled = || format!("operation {id} was canceled: {}", summary(&operation));
-    Err(End::Refused(operation.detail.clone().unwrap_or_else(canceled)))
+    Err(End::Refused(
+        operation.detail.clone().unwrap_or_else(canceled),
+    ))
 }
 
 /// Waits for the end of an operation, and cancels it on Ctrl-C.
@@ -115,19 +154,34 @@ pub(crate) fn follow(
 ) -> Result<Answer<Operation>, End> {
     while operation.state == OperationState::Running {
         let (id, Operation { scanned, total, .. }) = (escape(&operation.id), &*operation);
-        meter.show(|| format!("operation {id}: {scanned} of {total} scanned, {}", summary(&operation)));
-        let method = if is_interrupted() { Method::DELETE } else { Method::GET };
-        operation = call_shielded(online, method, &(path(&operation.id) + "?wait=100"), "")?.decode()?;
+        meter.show(|| {
+            format!(
+                "operation {id}: {scanned} of {total} scanned, {}",
+                summary(&operation)
+            )
+        });
+        let method = if is_interrupted() {
+            Method::DELETE
+        } else {
+            Method::GET
+        };
+        operation =
+            call_shielded(online, method, &(path(&operation.id) + "?wait=100"), "")?.decode()?;
     }
     Ok(operation)
 }
 
 /// Prints the result of an operation. One that has failed or was canceled fails the command.
 pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> CommandResult {
-    let (id, detail) = (escape(&operation.id), escape(operation.detail.as_deref().unwrap_or_default()));
+    let (id, detail) = (
+        escape(&operation.id),
+        escape(operation.detail.as_deref().unwrap_or_default()),
+    );
     match operation.state {
         _ if online.json => outln!("{}", operation.json),
-        OperationState::Running => outln!("operation {id} is running; see `packhorse operation show {id}`"),
+        OperationState::Running => {
+            outln!("operation {id} is running; see `packhorse operation show {id}`")
+        }
         _ => outln!("{}", summary(operation)),
     }
     if !online.json {
@@ -135,28 +189,49 @@ pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> Comman
     }
     match operation.state {
         OperationState::Failed => {
-            return Err(End::Refused(format!("the other messages stay where they are: {detail}")));
+            return Err(End::Refused(format!(
+                "the other messages stay where they are: {detail}"
+            )));
         }
         OperationState::Canceled => {
-            return Err(End::Refused(format!("operation {id} was canceled; the other messages stay where they are")));
+            return Err(End::Refused(format!(
+                "operation {id} was canceled; the other messages stay where they are"
+            )));
         }
-        _ if operation.skipped > 0 => errln!("packhorse: warning: {} skipped: {detail}", operation.skipped),
+        _ if operation.skipped > 0 => errln!(
+            "packhorse: warning: {} skipped: {detail}",
+            operation.skipped
+        ),
         _ => {}
     }
     Ok(())
 }
 
-fn summary(Operation { kind, state, queue, target, messages, .. }: &Operation) -> String {
+fn summary(
+    Operation {
+        kind,
+        state,
+        queue,
+        target,
+        messages,
+        ..
+    }: &Operation,
+) -> String {
     let action = match kind {
         OperationKind::Move => "moved from",
         OperationKind::Retry => "retried from",
         OperationKind::Definitions if *messages == 1 => return "1 definition imported".into(),
         OperationKind::Definitions => return format!("{messages} definitions imported"),
-        OperationKind::Purge if *state == OperationState::Running => return format!("purging {}", escape(queue)),
+        OperationKind::Purge if *state == OperationState::Running => {
+            return format!("purging {}", escape(queue));
+        }
         OperationKind::Import => "imported into",
         _ => "deleted from",
     };
-    let to = target.as_ref().map(|target| format!(" to {}", escape(target))).unwrap_or_default();
+    let to = target
+        .as_ref()
+        .map(|target| format!(" to {}", escape(target)))
+        .unwrap_or_default();
     format!("{} {action} {}{to}", count(*messages), escape(queue))
 }
 
@@ -166,7 +241,11 @@ pub(crate) fn count(messages: u64) -> String {
 
 /// Returns "1 message is" or "2 messages are".
 pub(crate) fn count_is(messages: u64) -> String {
-    format!("{} {}", count(messages), if messages == 1 { "is" } else { "are" })
+    format!(
+        "{} {}",
+        count(messages),
+        if messages == 1 { "is" } else { "are" }
+    )
 }
 
 /// Prints a line of progress to standard error once per second.
@@ -176,7 +255,9 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub(crate) fn new() -> Meter {
-        Meter { last: Some(Instant::now()) }
+        Meter {
+            last: Some(Instant::now()),
+        }
     }
 
     pub(crate) fn silent() -> Meter {
@@ -184,7 +265,11 @@ impl Meter {
     }
 
     pub(crate) fn show(&mut self, line: impl FnOnce() -> String) {
-        if let Some(last) = self.last.as_mut().filter(|last| last.elapsed() >= Duration::from_secs(1)) {
+        if let Some(last) = self
+            .last
+            .as_mut()
+            .filter(|last| last.elapsed() >= Duration::from_secs(1))
+        {
             *last = Instant::now();
             errln!("packhorse: {}", line());
         }

@@ -29,8 +29,13 @@ static FAILURE: OnceLock<io::Error> = OnceLock::new();
 pub(crate) fn write(bytes: &[u8]) {
     if FAILURE.get().is_none() {
         let mut out = io::stdout().lock();
-        let escaped = out.is_terminal().then(|| escape_document(&String::from_utf8_lossy(bytes)));
-        record(out.write_all(escaped.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| out.flush()));
+        let escaped = out
+            .is_terminal()
+            .then(|| escape_document(&String::from_utf8_lossy(bytes)));
+        record(
+            out.write_all(escaped.as_ref().map_or(bytes, String::as_bytes))
+                .and_then(|()| out.flush()),
+        );
     }
 }
 
@@ -48,7 +53,9 @@ pub(crate) fn is_open() -> bool {
 
 /// Returns the error that lost output, if any. A closed pipe is not an error: its reader has seen enough.
 pub(crate) fn failure() -> Option<&'static io::Error> {
-    FAILURE.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
+    FAILURE
+        .get()
+        .filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
 }
 
 /// Makes a peer's text safe to print within one line: a newline becomes `\n`, ESC becomes `\u{1b}`.
@@ -58,5 +65,8 @@ pub(crate) fn escape(text: &str) -> Cow<'_, str> {
 
 /// Like [`escape`], but keeps lines and tabs.
 pub(crate) fn escape_lines(text: &str) -> String {
-    escape_where(&text.replace("\r\n", "\n"), |c| is_unsafe(c) && !matches!(c, '\n' | '\t')).into()
+    escape_where(&text.replace("\r\n", "\n"), |c| {
+        is_unsafe(c) && !matches!(c, '\n' | '\t')
+    })
+    .into()
 }

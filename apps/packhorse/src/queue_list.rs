@@ -17,7 +17,16 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 const PATH: &str = "/api/v1/queues";
-const HEADER: [&str; 8] = ["QUEUE", "READY", "ACQUIRED", "DEPTH", "BYTES", "CONSUMERS", "ENQUEUED", "ACKNOWLEDGED"];
+const HEADER: [&str; 8] = [
+    "QUEUE",
+    "READY",
+    "ACQUIRED",
+    "DEPTH",
+    "BYTES",
+    "CONSUMERS",
+    "ENQUEUED",
+    "ACKNOWLEDGED",
+];
 const MIN_INTERVAL_MS: u64 = 100;
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
@@ -76,14 +85,19 @@ impl Column {
             Column::Acknowledged => "acknowledged_total",
             Column::Age => "oldest_age_ms",
         };
-        queue[CLUSTER][field].as_u64().or(queue[field].as_u64()).unwrap_or(0)
+        queue[CLUSTER][field]
+            .as_u64()
+            .or(queue[field].as_u64())
+            .unwrap_or(0)
     }
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     match parse_millis(text)? {
         ms @ MIN_INTERVAL_MS.. => Ok(Duration::from_millis(ms)),
-        ms => Err(format!("must be at least {MIN_INTERVAL_MS} ms, got {ms} ms; for seconds, write {ms}s")),
+        ms => Err(format!(
+            "must be at least {MIN_INTERVAL_MS} ms, got {ms} ms; for seconds, write {ms}s"
+        )),
     }
 }
 
@@ -95,7 +109,10 @@ pub(crate) fn run(args: &QueueList) -> CommandResult {
         std::thread::sleep(interval);
         match print(args) {
             // A watch outlasts a restart of the broker.
-            Err(End::Unreachable(why)) => errln!("packhorse: {}", output::escape(&crate::endpoint::redact(&why))),
+            Err(End::Unreachable(why)) => errln!(
+                "packhorse: {}",
+                output::escape(&crate::endpoint::redact(&why))
+            ),
             result => result?,
         }
     }
@@ -122,14 +139,41 @@ fn print(args: &QueueList) -> CommandResult {
         output::record(io::stdout().write_all(CLEAR_SCREEN));
     }
     // A table puts the rows with a state first, so in a chosen order all rows have one.
-    let pads = is_sorted && queues.iter().any(|queue| queue.counts.blocked_producers > 0);
+    let pads = is_sorted
+        && queues
+            .iter()
+            .any(|queue| queue.counts.blocked_producers > 0);
     let row = |Queue { name, counts, .. }| {
-        let Counts { ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total, .. } = counts;
-        let blocked = (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
+        let Counts {
+            ready,
+            acquired,
+            depth,
+            bytes,
+            consumers,
+            enqueued_total,
+            acknowledged_total,
+            ..
+        } = counts;
+        let blocked =
+            (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
         let state = blocked.or(pads.then(String::new));
-        (cells![name, ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total], state)
+        (
+            cells![
+                name,
+                ready,
+                acquired,
+                depth,
+                bytes,
+                consumers,
+                enqueued_total,
+                acknowledged_total
+            ],
+            state,
+        )
     };
-    nodes.table(&HEADER, queues.into_iter().map(row).collect()).print_unless_json(online)
+    nodes
+        .table(&HEADER, queues.into_iter().map(row).collect())
+        .print_unless_json(online)
 }
 
 /// Reads all pages, and returns the chosen queues as one page.
@@ -139,14 +183,22 @@ fn select(args: &QueueList) -> Result<Reply, End> {
     let mut last = loop {
         let query = query(&[("limit", Some("1000")), ("after", after.as_deref())]);
         let mut page = call(&args.online, Method::GET, &format!("{PATH}{query}"), "")?;
-        let Some(Value::Array(listed)) = page.json.get_mut("queues") else { return Ok(page) };
-        queues.extend(listed.drain(..).filter(|queue| filter.matches(queue["name"].as_str().unwrap_or_default())));
+        let Some(Value::Array(listed)) = page.json.get_mut("queues") else {
+            return Ok(page);
+        };
+        queues.extend(
+            listed
+                .drain(..)
+                .filter(|queue| filter.matches(queue["name"].as_str().unwrap_or_default())),
+        );
         after = page.json["next"].as_str().map(Into::into);
         if after.is_none() {
             break page;
         }
     };
-    sort_by_key(&mut queues, |queue| Reverse(args.sort.map(|column| column.of(queue))));
+    sort_by_key(&mut queues, |queue| {
+        Reverse(args.sort.map(|column| column.of(queue)))
+    });
     if args.reverse {
         queues.reverse();
     }

@@ -5,7 +5,9 @@ mod sink;
 
 use crate::cli::Receive;
 use crate::{End, amqp, output};
-use packhorse_client::{AckMode, Address, Confirm, Connection, Consumer, Delivery, ErrorKind, Outcome, Subscription};
+use packhorse_client::{
+    AckMode, Address, Confirm, Connection, Consumer, Delivery, ErrorKind, Outcome, Subscription,
+};
 use render::Format;
 use sink::Sink;
 use std::collections::VecDeque;
@@ -26,9 +28,14 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(args: &Receive) -> Result<(), End> {
-    let client_id =
-        if args.subscription.is_some() { args.client_id.clone() } else { Some(amqp::container_id("receive")) };
-    amqp::run(&args.amqp, client_id, async |connection| receive(connection, args).await)
+    let client_id = if args.subscription.is_some() {
+        args.client_id.clone()
+    } else {
+        Some(amqp::container_id("receive"))
+    };
+    amqp::run(&args.amqp, client_id, async |connection| {
+        receive(connection, args).await
+    })
 }
 
 async fn receive(connection: &Connection, args: &Receive) -> Result<(), End> {
@@ -90,16 +97,22 @@ struct Receiver<'a> {
 impl<'a> Receiver<'a> {
     async fn attach(connection: &'a Connection, args: &'a Receive) -> Result<Receiver<'a>, End> {
         let session = connection.session_with(AckMode::Individual).await?;
-        let options =
-            amqp::consumer_options().link_name("receive").selector(args.selector.as_deref().unwrap_or_default());
+        let options = amqp::consumer_options()
+            .link_name("receive")
+            .selector(args.selector.as_deref().unwrap_or_default());
         // Asking to share never takes a subscription away from its application.
         let options = match &args.subscription {
             Some(name) => options.subscription(Subscription::shared_durable(name)),
             None => options,
         };
-        let consumer = session.consumer_with(Address::verbatim(&args.address), options).await?;
+        let consumer = session
+            .consumer_with(Address::verbatim(&args.address), options)
+            .await?;
         if consumer.status().has_created {
-            errln!("packhorse: {} did not exist and has been created", output::escape(&args.address));
+            errln!(
+                "packhorse: {} did not exist and has been created",
+                output::escape(&args.address)
+            );
         }
         let sink = Sink::new();
         Ok(Receiver {
@@ -138,16 +151,25 @@ impl<'a> Receiver<'a> {
             self.consumer.set_credit(credit)?;
         }
         match timeout_ms(self.args) {
-            Some(ms) => Ok(self.wait(Duration::from_millis(ms), self.consumer.receive()).await?.transpose()?),
+            Some(ms) => Ok(self
+                .wait(Duration::from_millis(ms), self.consumer.receive())
+                .await?
+                .transpose()?),
             None => {
-                self.wait(DRAIN_TIMEOUT, self.consumer.drain()).await?.transpose()?;
+                self.wait(DRAIN_TIMEOUT, self.consumer.drain())
+                    .await?
+                    .transpose()?;
                 Ok(self.consumer.try_receive()?)
             }
         }
     }
 
     /// Awaits `future` while watching the reader. Returns `None` if no message has been arriving for `limit`.
-    async fn wait<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Result<Option<T>, Stop> {
+    async fn wait<T>(
+        &self,
+        limit: Duration,
+        future: impl Future<Output = T>,
+    ) -> Result<Option<T>, Stop> {
         let (mut future, mut last_progress) = (pin!(future), Instant::now());
         while let Some(left) = limit.checked_sub(last_progress.elapsed()) {
             if let Ok(output) = timeout(left.min(POLL_INTERVAL), &mut future).await {
@@ -162,7 +184,11 @@ impl<'a> Receiver<'a> {
     }
 
     fn check_reader(&self) -> Result<(), Stop> {
-        if self.sink.is_closed() { Err(Stop::Output(io::ErrorKind::BrokenPipe.into())) } else { Ok(()) }
+        if self.sink.is_closed() {
+            Err(Stop::Output(io::ErrorKind::BrokenPipe.into()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Prints a message, then acknowledges it or holds it for release.
@@ -188,11 +214,19 @@ impl<'a> Receiver<'a> {
     async fn print(&mut self, mut bytes: &[u8]) -> Result<(), Stop> {
         while !bytes.is_empty() {
             self.keep_alive().await?;
-            bytes = &bytes[self.sink.write(bytes, POLL_INTERVAL).map_err(Stop::Output)?..];
+            bytes = &bytes[self
+                .sink
+                .write(bytes, POLL_INTERVAL)
+                .map_err(Stop::Output)?..];
         }
         let written = Instant::now();
         // Pauses grow with the wait, so that a fast reader is not delayed and a slow one costs no CPU time.
-        while self.paced && !self.sink.is_consumed((written.elapsed() / 4).min(POLL_INTERVAL)).map_err(Stop::Output)? {
+        while self.paced
+            && !self
+                .sink
+                .is_consumed((written.elapsed() / 4).min(POLL_INTERVAL))
+                .map_err(Stop::Output)?
+        {
             self.keep_alive().await?;
         }
         Ok(())
@@ -219,7 +253,9 @@ impl<'a> Receiver<'a> {
                 ))
             })??;
         }
-        self.held.iter().try_for_each(|delivery| delivery.settle(Outcome::Release))?;
+        self.held
+            .iter()
+            .try_for_each(|delivery| delivery.settle(Outcome::Release))?;
         amqp::close(self.connection).await
     }
 }
@@ -231,7 +267,9 @@ fn timeout_ms(args: &Receive) -> Option<u64> {
 
 /// Running out of messages is an error only with `--count`.
 fn too_few(args: &Receive, printed: u64) -> Result<(), Stop> {
-    let Some((wanted, ms)) = args.count.zip(timeout_ms(args)) else { return Ok(()) };
+    let Some((wanted, ms)) = args.count.zip(timeout_ms(args)) else {
+        return Ok(());
+    };
     Err(Stop::TooFew(format!(
         "received {printed} of {}, then timed out after {ms} ms",
         crate::operation::count(wanted)

@@ -43,15 +43,27 @@ pub(crate) fn run(args: &Request) -> CommandResult {
     let properties = pairs("property", "KEY=VALUE", &args.property)?;
     let body = send::read_body(args.text.as_deref(), args.file.as_deref())?;
     let mut draft = send::draft(&body, args.raw);
-    (draft.durable, draft.ttl_ms, draft.application) = (Some(true), Some(args.timeout), &properties);
+    (draft.durable, draft.ttl_ms, draft.application) =
+        (Some(true), Some(args.timeout), &properties);
     draft.properties.content_type = args.content_type.as_deref();
     let message = amqp::encode(&draft)?;
-    amqp::run(&args.amqp, Some(amqp::container_id("request")), async |connection| {
-        let limit = Duration::from_millis(args.timeout.into());
-        let late = |_| End::Refused(format!("no reply from {} within {} ms", args.address, args.timeout));
-        tokio::time::timeout(limit, exchange(connection, args, message)).await.map_err(late)??;
-        amqp::close(connection).await
-    })
+    amqp::run(
+        &args.amqp,
+        Some(amqp::container_id("request")),
+        async |connection| {
+            let limit = Duration::from_millis(args.timeout.into());
+            let late = |_| {
+                End::Refused(format!(
+                    "no reply from {} within {} ms",
+                    args.address, args.timeout
+                ))
+            };
+            tokio::time::timeout(limit, exchange(connection, args, message))
+                .await
+                .map_err(late)??;
+            amqp::close(connection).await
+        },
+    )
 }
 
 /// The temporary queue serves one request, so any message in it is the reply.
@@ -60,8 +72,15 @@ async fn exchange(connection: &Connection, args: &Request, message: Message) -> 
     let replies = session.temporary_consumer().await?;
     // Responders copy either of the two ids.
     let id = format!("ID:{}", uuid::Uuid::new_v4());
-    let message = message.with_reply_to(&replies.address().await?).with_id(id.clone()).with_correlation_id(id);
-    session.producer(Address::verbatim(&args.address)).await?.send(message).await?;
+    let message = message
+        .with_reply_to(&replies.address().await?)
+        .with_id(id.clone())
+        .with_correlation_id(id);
+    session
+        .producer(Address::verbatim(&args.address))
+        .await?
+        .send(message)
+        .await?;
     output::write(&Format::choose(args.json, args.raw).render(replies.receive().await?.encoded()));
     Ok(())
 }

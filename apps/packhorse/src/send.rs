@@ -6,7 +6,9 @@ use crate::cli::{Send, pairs};
 use crate::input::{self, Limit};
 use crate::output::escape;
 use crate::{End, amqp};
-use packhorse_client::{Address, Confirm, Connection, Error, ErrorKind, Message, Producer, ProducerOptions};
+use packhorse_client::{
+    Address, Confirm, Connection, Error, ErrorKind, Message, Producer, ProducerOptions,
+};
 use packhorse_client_core::{Body, Draft};
 use stall::{Status, Watcher};
 use std::collections::VecDeque;
@@ -37,25 +39,41 @@ struct Progress {
 
 pub(crate) fn run(args: &Send) -> Result<(), End> {
     let (message, mut progress) = (message(args)?, Progress::default());
-    amqp::run(&args.amqp, Some(amqp::container_id("send")), async |connection| {
-        let result = progress.send_all(connection, args, &message).await;
-        match result.map_err(|error| connection.status().last_error.unwrap_or(error)) {
-            Ok(()) => amqp::close(connection).await,
-            Err(error) if error.kind() == ErrorKind::Timeout => Err(End::Refused(format!(
-                "{} not confirmed, and the broker has been silent for {} s",
-                crate::operation::count_is(args.count - progress.answered()),
-                amqp::IDLE_TIMEOUT.as_secs()
-            ))),
-            Err(error) => Err(error.into()),
-        }
-    })?;
-    let Progress { accepted, refused, last_refusal, .. } = progress;
+    amqp::run(
+        &args.amqp,
+        Some(amqp::container_id("send")),
+        async |connection| {
+            let result = progress.send_all(connection, args, &message).await;
+            match result.map_err(|error| connection.status().last_error.unwrap_or(error)) {
+                Ok(()) => amqp::close(connection).await,
+                Err(error) if error.kind() == ErrorKind::Timeout => Err(End::Refused(format!(
+                    "{} not confirmed, and the broker has been silent for {} s",
+                    crate::operation::count_is(args.count - progress.answered()),
+                    amqp::IDLE_TIMEOUT.as_secs()
+                ))),
+                Err(error) => Err(error.into()),
+            }
+        },
+    )?;
+    let Progress {
+        accepted,
+        refused,
+        last_refusal,
+        ..
+    } = progress;
     if args.json {
-        outln!("{}", serde_json::json!({ "address": args.address, "accepted": accepted, "refused": refused }));
+        outln!(
+            "{}",
+            serde_json::json!({ "address": args.address, "accepted": accepted, "refused": refused })
+        );
     } else {
         outln!("{accepted} sent to {}, confirmed", escape(&args.address));
     }
-    last_refusal.map_or(Ok(()), |why| Err(End::Refused(format!("{refused} refused, the last one: {why}"))))
+    last_refusal.map_or(Ok(()), |why| {
+        Err(End::Refused(format!(
+            "{refused} refused, the last one: {why}"
+        )))
+    })
 }
 
 impl Progress {
@@ -63,16 +81,29 @@ impl Progress {
         self.accepted + self.refused
     }
 
-    async fn send_all(&mut self, connection: &Connection, args: &Send, message: &Message) -> Result<(), Error> {
+    async fn send_all(
+        &mut self,
+        connection: &Connection,
+        args: &Send,
+        message: &Message,
+    ) -> Result<(), Error> {
         let mut watcher = Watcher::start(args);
         // All copies share one body, and the broker's credit limits their number.
-        let options = ProducerOptions::new().link_name("send").send_timeout(Duration::MAX).buffer_bytes(usize::MAX);
-        let producer = connection.session().await?.producer_with(Address::verbatim(&args.address), options).await?;
+        let options = ProducerOptions::new()
+            .link_name("send")
+            .send_timeout(Duration::MAX)
+            .buffer_bytes(usize::MAX);
+        let producer = connection
+            .session()
+            .await?
+            .producer_with(Address::verbatim(&args.address), options)
+            .await?;
         while self.answered() < args.count {
             let unsent = args.count - self.answered() - self.pending.len() as u64;
             self.retry_at.take_if(|at| *at <= Instant::now());
             for _ in 0..unsent.min(self.capacity(&producer, message) as u64) {
-                self.pending.push_back(producer.send_pipelined(message).await?);
+                self.pending
+                    .push_back(producer.send_pipelined(message).await?);
             }
             self.await_confirms(&producer).await?;
             watcher.update(self.status(&producer));
@@ -84,7 +115,11 @@ impl Progress {
     fn capacity(&self, producer: &Producer, message: &Message) -> usize {
         let status = producer.status();
         let limit = 1 + (QUEUED_BYTES / message.body().len().max(1024)).min(status.credit as usize);
-        if self.retry_at.is_some() { 0 } else { limit.saturating_sub(status.queued) }
+        if self.retry_at.is_some() {
+            0
+        } else {
+            limit.saturating_sub(status.queued)
+        }
     }
 
     async fn await_confirms(&mut self, producer: &Producer) -> Result<(), Error> {
@@ -109,10 +144,15 @@ impl Progress {
             self.deferred.take_if(|_| self.retry_at.is_none());
             return Ok(());
         };
-        if !producer.status().is_attached || (error.kind(), error.condition()) == (ErrorKind::TooLarge, None) {
+        if !producer.status().is_attached
+            || (error.kind(), error.condition()) == (ErrorKind::TooLarge, None)
+        {
             return Err(error);
         }
-        if let Some(description) = error.broker_description().filter(|text| text.starts_with(DISK_FULL)) {
+        if let Some(description) = error
+            .broker_description()
+            .filter(|text| text.starts_with(DISK_FULL))
+        {
             self.deferred = Some(description.into());
             self.retry_at = Some(Instant::now() + RETRY_DELAY);
         } else {
@@ -136,7 +176,11 @@ impl Progress {
 /// Returns the content of a file, of standard input or of the argument itself.
 pub(crate) fn read_body(text: Option<&str>, file: Option<&Path>) -> Result<Vec<u8>, End> {
     let read = |path: &Path| {
-        let limit = if input::file_length(path).is_some() { Limit::BODY_FILE } else { Limit::BODY };
+        let limit = if input::file_length(path).is_some() {
+            Limit::BODY_FILE
+        } else {
+            Limit::BODY
+        };
         input::read(path, limit)
     };
     match (text, file) {
@@ -144,14 +188,20 @@ pub(crate) fn read_body(text: Option<&str>, file: Option<&Path>) -> Result<Vec<u
         (Some("-"), _) => read(Path::new("-")),
         (Some(text), _) => Ok(text.into()),
         (None, None) => Err(End::Usage(
-            "a message body is required: a TEXT, - for standard input, --file PATH or --size BYTES".into(),
+            "a message body is required: a TEXT, - for standard input, --file PATH or --size BYTES"
+                .into(),
         )),
     }
 }
 
 /// Begins a message whose body is text if it can be, unless it is `raw`.
 pub(crate) fn draft(body: &[u8], raw: bool) -> Draft<'_> {
-    Draft::new(str::from_utf8(body).ok().filter(|_| !raw).map_or(Body::Data(body), Body::Text))
+    Draft::new(
+        str::from_utf8(body)
+            .ok()
+            .filter(|_| !raw)
+            .map_or(Body::Data(body), Body::Text),
+    )
 }
 
 fn message(args: &Send) -> Result<Message, End> {
@@ -167,12 +217,18 @@ fn message(args: &Send) -> Result<Message, End> {
     draft.priority = args.priority;
     draft.ttl_ms = args.ttl;
     draft.properties.group_id = args.group.as_deref();
-    draft.properties.correlation_id = args.correlation_id.as_deref().map(packhorse_client_core::MessageId::String);
+    draft.properties.correlation_id = args
+        .correlation_id
+        .as_deref()
+        .map(packhorse_client_core::MessageId::String);
     draft.application = &properties;
     let message = amqp::encode(&draft)?;
     // Unlike a delivery time, a delay does not depend on this machine's clock.
     Ok(match args.delay {
-        Some(delay_ms) => message.with_annotation("x-opt-delivery-delay", i64::try_from(delay_ms).unwrap_or(i64::MAX)),
+        Some(delay_ms) => message.with_annotation(
+            "x-opt-delivery-delay",
+            i64::try_from(delay_ms).unwrap_or(i64::MAX),
+        ),
         None => message,
     })
 }

@@ -125,7 +125,9 @@ pub(crate) fn serve(args: &Serve) -> CommandResult {
     #[cfg(feature = "planted")]
     crate::planted::choose().map_err(Mistake)?;
     packhorse_os::disable_huge_pages();
-    Err(End::Code(packhorse_runtime::serve(ServeConfig::new(effective(args)?)?).code()))
+    Err(End::Code(
+        packhorse_runtime::serve(ServeConfig::new(effective(args)?)?).code(),
+    ))
 }
 
 pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
@@ -136,15 +138,33 @@ pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
     } else {
         let mut table = Table::new(&["SETTING", "VALUE", "ORIGIN"]);
         for (setting, value, origin) in effective.iter() {
-            table.row([setting.name.to_string(), value.to_string(), origin.to_string()]);
+            table.row([
+                setting.name.to_string(),
+                value.to_string(),
+                origin.to_string(),
+            ]);
         }
         for (rule, origin) in effective.addresses() {
-            let summary = crate::address::summary(&packhorse_api::settings::settings_json(&rule.settings));
-            table.row([format!("[[address]] {}", rule.pattern), summary, origin.to_string()]);
+            let summary =
+                crate::address::summary(&packhorse_api::settings::settings_json(&rule.settings));
+            table.row([
+                format!("[[address]] {}", rule.pattern),
+                summary,
+                origin.to_string(),
+            ]);
         }
         for (bridge, origin) in effective.bridges() {
-            let summary = format!("{} {} {}", bridge.mode.as_str(), bridge.direction.as_str(), bridge.peer);
-            table.row([format!("[[bridge]] {}", bridge.name), summary, origin.to_string()]);
+            let summary = format!(
+                "{} {} {}",
+                bridge.mode.as_str(),
+                bridge.direction.as_str(),
+                bridge.peer
+            );
+            table.row([
+                format!("[[bridge]] {}", bridge.name),
+                summary,
+                origin.to_string(),
+            ]);
         }
         table.print();
     }
@@ -154,22 +174,39 @@ pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
 }
 
 pub(crate) fn config_check(file: &Path) -> CommandResult {
-    let flags = Flags { config: Some(file.into()), values: Vec::new() };
+    let flags = Flags {
+        config: Some(file.into()),
+        values: Vec::new(),
+    };
     // The file must be valid by itself, apart from secrets, and also under the environment that `serve` would apply.
-    let is_secret = |name: &str| ["__SECRET", "STORE__URL", "__ADMIN_"].iter().any(|part| name.contains(part));
-    ServeConfig::new(Effective::gather(&flags, environment().filter(|(name, _)| is_secret(name)))?)?;
-    ServeConfig::new(Effective::gather(&flags, environment()).inspect(print_warnings)?)?.check_paths()?;
+    let is_secret = |name: &str| {
+        ["__SECRET", "STORE__URL", "__ADMIN_"]
+            .iter()
+            .any(|part| name.contains(part))
+    };
+    ServeConfig::new(Effective::gather(
+        &flags,
+        environment().filter(|(name, _)| is_secret(name)),
+    )?)?;
+    ServeConfig::new(Effective::gather(&flags, environment()).inspect(print_warnings)?)?
+        .check_paths()?;
     outln!("{}: ok", file.display());
     Ok(())
 }
 
 pub(crate) fn config_reload(online: &Online) -> CommandResult {
-    http::request(online, Method::POST, "/api/v1/config/reload", "", |answer: Answer<Reloaded>| {
-        outln!("reloaded");
-        for setting in &answer.restart_required {
-            outln!("restart the broker to apply {}", escape(setting));
-        }
-    })
+    http::request(
+        online,
+        Method::POST,
+        "/api/v1/config/reload",
+        "",
+        |answer: Answer<Reloaded>| {
+            outln!("reloaded");
+            for setting in &answer.restart_required {
+                outln!("restart the broker to apply {}", escape(setting));
+            }
+        },
+    )
 }
 
 fn print_warnings(effective: &Effective) {
@@ -195,8 +232,14 @@ impl From<Mistake> for End {
 }
 
 pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
-    let mut flags = Flags { config: args.config.clone(), values: Vec::new() };
-    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
+    let mut flags = Flags {
+        config: args.config.clone(),
+        values: Vec::new(),
+    };
+    let path = |path: &Option<PathBuf>| {
+        path.as_ref()
+            .map(|path| path.to_string_lossy().into_owned())
+    };
     for (name, flag, value) in [
         ("data.dir", "--data", &path(&args.data)),
         ("http.listen", "--http", &args.http),
@@ -204,7 +247,11 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
         ("store.url", "--store", &args.store),
         ("broker.name", "--node", &args.node),
         ("cluster.name", "--cluster", &args.cluster),
-        ("cluster.join", "--join", &(!args.join.is_empty()).then(|| args.join.join(" "))),
+        (
+            "cluster.join",
+            "--join",
+            &(!args.join.is_empty()).then(|| args.join.join(" ")),
+        ),
         ("cluster.advertise", "--advertise", &args.advertise),
         ("log.format", "--log-format", &args.log_format),
         ("log.level", "--log-level", &args.log_level),
@@ -227,15 +274,27 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
         ("stomp.listen", "--stomp", &args.stomp),
         ("stomp.listen_tls", "--stomp-tls", &args.stomp_tls),
         ("auto.listen", "--listen-auto", &args.listen_auto),
-        ("auto.listen_tls", "--listen-auto-tls", &args.listen_auto_tls),
+        (
+            "auto.listen_tls",
+            "--listen-auto-tls",
+            &args.listen_auto_tls,
+        ),
     ] {
         if !addresses.is_empty() {
-            let written = addresses.iter().map(|address| format!("{flag} {address}")).collect::<Vec<_>>().join(" ");
+            let written = addresses
+                .iter()
+                .map(|address| format!("{flag} {address}"))
+                .collect::<Vec<_>>()
+                .join(" ");
             flags.set(name, Value::List(addresses.clone()), &written);
         }
     }
     if let Some(shards) = args.shards {
-        flags.set("broker.shards", Value::Number(shards), &format!("--shards {shards}"));
+        flags.set(
+            "broker.shards",
+            Value::Number(shards),
+            &format!("--shards {shards}"),
+        );
     }
     for assignment in &args.set {
         flags.set_text(assignment)?;

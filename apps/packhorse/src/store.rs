@@ -62,11 +62,18 @@ pub(crate) struct Target {
 impl Target {
     fn database(&self) -> Result<Database, Error> {
         let store = self.store.clone().or_else(|| self.url.clone());
-        let flags = Serve { store, config: self.config.clone(), node: self.node.clone(), ..Serve::default() };
+        let flags = Serve {
+            store,
+            config: self.config.clone(),
+            node: self.node.clone(),
+            ..Serve::default()
+        };
         server::effective(&flags)
             .and_then(|settings| packhorse_runtime::database(&settings))
             .map_err(|mistake| ErrorKind::Config.error(mistake.to_string()))?
-            .ok_or_else(|| ErrorKind::Config.error("no database is configured; give its URL with --store"))
+            .ok_or_else(|| {
+                ErrorKind::Config.error("no database is configured; give its URL with --store")
+            })
     }
 }
 
@@ -82,7 +89,9 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
 fn upgrade(target: &Target) -> Result<(), Error> {
     match packhorse_sql::upgrade(&target.database()?)? {
         (0, after) => outln!("created the schema at version {after}"),
-        (before, after) if before < after => outln!("upgraded the schema from version {before} to {after}"),
+        (before, after) if before < after => {
+            outln!("upgraded the schema from version {before} to {after}")
+        }
         (version, _) => outln!("the schema is up to date, at version {version}"),
     }
     Ok(())
@@ -97,7 +106,10 @@ fn accept_rewind(target: &Target) -> Result<(), Error> {
 }
 
 fn migrate(args: &Migrate) -> Result<(), Error> {
-    let (from, to) = (location("--from", &args.from, &args.node)?, location("--to", &args.to, &args.node)?);
+    let (from, to) = (
+        location("--from", &args.from, &args.node)?,
+        location("--to", &args.to, &args.node)?,
+    );
     if from.to_string() == to.to_string() {
         return Err(ErrorKind::Config.error("--from and --to must be different stores"));
     }
@@ -109,17 +121,32 @@ fn migrate(args: &Migrate) -> Result<(), Error> {
             errln!("{}", describe(progress));
         }
     })?;
-    let Tally { messages, bytes, .. } = copied.unwrap_or_default();
+    let Tally {
+        messages, bytes, ..
+    } = copied.unwrap_or_default();
     match copied {
-        _ if args.json => outln!("{}", json!({ "copied": copied.is_some(), "messages": messages, "bytes": bytes })),
-        Some(_) => outln!("migrated {} ({bytes} bytes) to {to}; the source is sealed", count(messages)),
+        _ if args.json => outln!(
+            "{}",
+            json!({ "copied": copied.is_some(), "messages": messages, "bytes": bytes })
+        ),
+        Some(_) => outln!(
+            "migrated {} ({bytes} bytes) to {to}; the source is sealed",
+            count(messages)
+        ),
         None => outln!("the migration to {to} is complete; the source was already sealed"),
     }
     Ok(())
 }
 
 fn describe(progress: Progress) -> String {
-    let amount = |tally: Tally| format!("{} of {}, {} MiB", tally.messages, count(tally.total), tally.bytes >> 20);
+    let amount = |tally: Tally| {
+        format!(
+            "{} of {}, {} MiB",
+            tally.messages,
+            count(tally.total),
+            tally.bytes >> 20
+        )
+    };
     match progress {
         Progress::Reading => "reading the source".into(),
         Progress::Copying(tally) => format!("copying: {}", amount(tally)),
@@ -136,10 +163,14 @@ fn location(flag: &str, text: &str, node: &str) -> Result<Location, Error> {
     }
     let path = text.strip_prefix("file://").unwrap_or(text);
     // A mistyped URL must not become a directory, and may contain a password.
-    if path.is_empty() || [":/", "password=", "host=", "dbname="].iter().any(|sign| path.contains(sign)) {
-        return Err(
-            ErrorKind::Config.error(format!("{flag} must be a data directory or a URL that begins with postgres://"))
-        );
+    if path.is_empty()
+        || [":/", "password=", "host=", "dbname="]
+            .iter()
+            .any(|sign| path.contains(sign))
+    {
+        return Err(ErrorKind::Config.error(format!(
+            "{flag} must be a data directory or a URL that begins with postgres://"
+        )));
     }
     Ok(Location::Journal(UsersFile::new(path).dir().into()))
 }

@@ -66,13 +66,22 @@ impl Table {
     pub(crate) fn new(header: &[&str]) -> Table {
         let mut rows = Builder::new();
         rows.push_record(header.iter().map(|cell| escape(cell)));
-        Table { rows, numeric: vec![true; header.len()] }
+        Table {
+            rows,
+            numeric: vec![true; header.len()],
+        }
     }
 
     /// Returns a table with the blocked rows first. If there are any, a last column says what blocks them.
-    pub(crate) fn blocked_first(header: &[&str], mut rows: Vec<(Vec<String>, Option<String>)>) -> Table {
+    pub(crate) fn blocked_first(
+        header: &[&str],
+        mut rows: Vec<(Vec<String>, Option<String>)>,
+    ) -> Table {
         rows.sort_by_cached_key(|(_, blocked)| blocked.is_none());
-        let column = rows.first().and_then(|(_, blocked)| blocked.as_ref()).map(|_| "STATE");
+        let column = rows
+            .first()
+            .and_then(|(_, blocked)| blocked.as_ref())
+            .map(|_| "STATE");
         let mut table = Table::new(&[header, column.as_slice()].concat());
         for (mut cells, blocked) in rows {
             cells.extend(column.map(|_| blocked.unwrap_or_default()));
@@ -112,7 +121,11 @@ impl Table {
         for column in (0..self.numeric.len()).filter(|&column| self.numeric[column]) {
             table.modify(Columns::one(column), Alignment::right());
         }
-        table.to_string().lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
+        table
+            .to_string()
+            .lines()
+            .flat_map(|line| [line.trim_end(), "\n"])
+            .collect()
     }
 }
 
@@ -125,6 +138,9 @@ mod tests {
         let mut table = Table::new(&["NAME", "READY"]);
         table.row(["a".into(), "7".into()]);
         table.row(["grüße".into(), "123456".into()]);
-        assert_eq!(table.render(), "NAME    READY\na           7\ngrüße  123456\n");
+        assert_eq!(
+            table.render(),
+            "NAME    READY\na           7\ngrüße  123456\n"
+        );
     }
 }

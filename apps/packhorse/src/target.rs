@@ -41,7 +41,11 @@ pub(crate) fn resolve(verb: &mut Verb, mut matches: &ArgMatches) -> CommandResul
 
 /// Returns where the value of an argument comes from, if the command has it. Sources are ordered by precedence.
 fn source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
-    if matches.ids().any(|known| known == id) { matches.value_source(id) } else { None }
+    if matches.ids().any(|known| known == id) {
+        matches.value_source(id)
+    } else {
+        None
+    }
 }
 
 fn check_http(matches: &ArgMatches) -> CommandResult {
@@ -61,8 +65,11 @@ fn check_http(matches: &ArgMatches) -> CommandResult {
 
 /// Returns whether the environment names an AMQP address other than the default.
 fn names_other_amqp() -> bool {
-    let Some(text) = std::env::var_os("PACKHORSE_AMQP").filter(|text| !text.is_empty()) else { return false };
-    let is_default = |amqp: Endpoint| matches!(&*amqp.host, "127.0.0.1" | "localhost") && amqp.port == AMQP_PORT;
+    let Some(text) = std::env::var_os("PACKHORSE_AMQP").filter(|text| !text.is_empty()) else {
+        return false;
+    };
+    let is_default =
+        |amqp: Endpoint| matches!(&*amqp.host, "127.0.0.1" | "localhost") && amqp.port == AMQP_PORT;
     !Endpoint::amqp(&text.to_string_lossy()).is_ok_and(is_default)
 }
 
@@ -80,9 +87,12 @@ fn find_amqp(given: &Amqp, url: &str, has_variable: bool) -> Result<String, End>
         scope: Default::default(),
         json: false,
     };
-    let listeners = call(&online, Method::GET, "/api/v1/listeners", "").and_then(|reply| reply.decode::<Listeners>());
+    let listeners = call(&online, Method::GET, "/api/v1/listeners", "")
+        .and_then(|reply| reply.decode::<Listeners>());
     let listeners = listeners.map_err(|end| match end {
-        End::Refused(why) => End::Refused(format!("the broker at {http} does not tell its listeners: {why}; {ADVICE}")),
+        End::Refused(why) => End::Refused(format!(
+            "the broker at {http} does not tell its listeners: {why}; {ADVICE}"
+        )),
         end => end,
     })?;
 
@@ -99,8 +109,11 @@ fn find_amqp(given: &Amqp, url: &str, has_variable: bool) -> Result<String, End>
             _ => {}
         }
     }
-    Err(refusal
-        .unwrap_or_else(|| End::Unreachable(format!("no AMQP listener of the broker at {http} answers; {ADVICE}"))))
+    Err(refusal.unwrap_or_else(|| {
+        End::Unreachable(format!(
+            "no AMQP listener of the broker at {http} answers; {ADVICE}"
+        ))
+    }))
 }
 
 /// Returns an address for each listener, on the host and with the credentials of the management API.
@@ -112,12 +125,24 @@ fn candidates(http: &Endpoint, listeners: &Listeners) -> Vec<String> {
     };
 
     // Whoever has asked for TLS does not get a connection without it.
-    let plain = if http.tls { &[][..] } else { &listeners.amqp[..] };
+    let plain = if http.tls {
+        &[][..]
+    } else {
+        &listeners.amqp[..]
+    };
     let mut candidates = Vec::new();
     for (scheme, addresses) in [("amqp", plain), ("amqps", &listeners.amqps[..])] {
-        for address in addresses.iter().filter_map(|text| text.parse::<SocketAddr>().ok()) {
-            let endpoint =
-                Endpoint { host: http.host.clone(), port: address.port(), tls: false, user: None, password: None };
+        for address in addresses
+            .iter()
+            .filter_map(|text| text.parse::<SocketAddr>().ok())
+        {
+            let endpoint = Endpoint {
+                host: http.host.clone(),
+                port: address.port(),
+                tls: false,
+                user: None,
+                password: None,
+            };
             candidates.push(format!("{scheme}://{credentials}{endpoint}"));
         }
     }
@@ -126,9 +151,16 @@ fn candidates(http: &Endpoint, listeners: &Listeners) -> Vec<String> {
 
 fn broker_id_at(given: &Amqp, address: &str) -> Result<Option<String>, End> {
     let mut id = None;
-    amqp::run(&Amqp { amqp: address.into(), ..given.clone() }, None, async |connection| {
-        id = connection.broker().id;
-        amqp::close(connection).await
-    })?;
+    amqp::run(
+        &Amqp {
+            amqp: address.into(),
+            ..given.clone()
+        },
+        None,
+        async |connection| {
+            id = connection.broker().id;
+            amqp::close(connection).await
+        },
+    )?;
     Ok(id.map(|id| uuid::Uuid::from_bytes(id).to_string()))
 }

@@ -18,19 +18,36 @@ pub(crate) struct TlsFiles {
     #[arg(long, value_name = "FILE", env = "PACKHORSE_CA_FILE", aliases = ["ca", "cacert", "tls-ca"])]
     pub(crate) ca_file: Option<PathBuf>,
     /// PEM file with a client certificate
-    #[arg(long, value_name = "FILE", env = "PACKHORSE_CERT", hide_env_values = true, alias = "tls-cert")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PACKHORSE_CERT",
+        hide_env_values = true,
+        alias = "tls-cert"
+    )]
     pub(crate) cert: Option<PathBuf>,
     /// PEM file with the client's private key, unless that is in the certificate file
-    #[arg(long, value_name = "FILE", env = "PACKHORSE_KEY", hide_env_values = true, alias = "tls-key")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PACKHORSE_KEY",
+        hide_env_values = true,
+        alias = "tls-key"
+    )]
     pub(crate) key: Option<PathBuf>,
 }
 
 impl TlsFiles {
     /// Returns whether a file comes from a flag. A variable may be meant for other commands.
     fn has_flag(&self) -> bool {
-        [(&self.ca_file, "PACKHORSE_CA_FILE"), (&self.cert, "PACKHORSE_CERT")]
-            .into_iter()
-            .any(|(file, variable)| file.is_some() && *file != std::env::var_os(variable).map(PathBuf::from))
+        [
+            (&self.ca_file, "PACKHORSE_CA_FILE"),
+            (&self.cert, "PACKHORSE_CERT"),
+        ]
+        .into_iter()
+        .any(|(file, variable)| {
+            file.is_some() && *file != std::env::var_os(variable).map(PathBuf::from)
+        })
     }
 
     /// Reads the files if the endpoint uses TLS.
@@ -40,15 +57,31 @@ impl TlsFiles {
             errln!("packhorse: warning: the connection to {endpoint} is not encrypted; {advice}");
         }
         let mut options = ClientOptions::default();
-        TlsFiles { ca_file: options.ca_file, cert: options.cert_file, key: options.key_file } = self.clone();
-        let load = || Ok(Tls { config: options.load()?, name: server_name(&endpoint.host)? });
-        endpoint.tls.then(load).transpose().map_err(|error: packhorse_tls::Error| End::Usage(error.to_string()))
+        TlsFiles {
+            ca_file: options.ca_file,
+            cert: options.cert_file,
+            key: options.key_file,
+        } = self.clone();
+        let load = || {
+            Ok(Tls {
+                config: options.load()?,
+                name: server_name(&endpoint.host)?,
+            })
+        };
+        endpoint
+            .tls
+            .then(load)
+            .transpose()
+            .map_err(|error: packhorse_tls::Error| End::Usage(error.to_string()))
     }
 }
 
 /// Describes a failure to reach `address`, which the user gave with `flag`.
 pub(crate) fn unreachable(address: impl Display, flag: &str, error: &io::Error) -> End {
-    if error.get_ref().is_some_and(|inner| inner.is::<packhorse_tls::rustls::Error>()) {
+    if error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<packhorse_tls::rustls::Error>())
+    {
         handshake_failed(address, flag, explain(error))
     } else {
         no_broker(address, flag, error)
@@ -56,7 +89,9 @@ pub(crate) fn unreachable(address: impl Display, flag: &str, error: &io::Error) 
 }
 
 pub(crate) fn handshake_failed(address: impl Display, flag: &str, cause: impl Display) -> End {
-    End::Unreachable(format!("TLS with {address} failed: {cause}; see {flag}, --ca-file and --cert"))
+    End::Unreachable(format!(
+        "TLS with {address} failed: {cause}; see {flag}, --ca-file and --cert"
+    ))
 }
 
 pub(crate) fn no_broker(address: impl Display, flag: &str, cause: impl Display) -> End {

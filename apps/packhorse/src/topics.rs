@@ -12,9 +12,24 @@ use packhorse_api::field;
 use packhorse_api::queues::Removed;
 use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
 
-const TOPIC_HEADINGS: [&str; 6] = ["TOPIC", "SUBSCRIPTIONS", "PUBLISHED", "UNROUTED", "PENDING", "FORWARDING"];
-const SUBSCRIPTION_HEADINGS: [&str; 8] =
-    ["QUEUE", "NAME", "CLIENT ID", "DURABLE", "SHARED", "CONSUMERS", "MESSAGES", "SELECTOR"];
+const TOPIC_HEADINGS: [&str; 6] = [
+    "TOPIC",
+    "SUBSCRIPTIONS",
+    "PUBLISHED",
+    "UNROUTED",
+    "PENDING",
+    "FORWARDING",
+];
+const SUBSCRIPTION_HEADINGS: [&str; 8] = [
+    "QUEUE",
+    "NAME",
+    "CLIENT ID",
+    "DURABLE",
+    "SHARED",
+    "CONSUMERS",
+    "MESSAGES",
+    "SELECTOR",
+];
 
 #[derive(Subcommand)]
 pub(crate) enum TopicVerb {
@@ -106,25 +121,52 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     fn path(&self) -> String {
-        let client = self.client_id.as_ref().map_or(String::new(), |client_id| format!("{client_id}/"));
-        format!("/api/v1/subscriptions/{}{}", encode(&client), encode(&self.name))
+        let client = self
+            .client_id
+            .as_ref()
+            .map_or(String::new(), |client_id| format!("{client_id}/"));
+        format!(
+            "/api/v1/subscriptions/{}{}",
+            encode(&client),
+            encode(&self.name)
+        )
     }
 }
 
 pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
     match verb {
-        TopicVerb::List(list) => list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, |topic| {
-            let api::Topic { name, subscriptions, published_total, unrouted_total, pending, forwarding } = topic;
-            cells![name, subscriptions, published_total, unrouted_total, pending, forwarding]
-        }),
+        TopicVerb::List(list) => {
+            list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, |topic| {
+                let api::Topic {
+                    name,
+                    subscriptions,
+                    published_total,
+                    unrouted_total,
+                    pending,
+                    forwarding,
+                } = topic;
+                cells![
+                    name,
+                    subscriptions,
+                    published_total,
+                    unrouted_total,
+                    pending,
+                    forwarding
+                ]
+            })
+        }
         TopicVerb::Show(topic) => get(&topic.online, &topic.path(), |topic: Answer<api::Topic>| {
             print_fields("TOPIC", field!(api::Topic.name), &topic.json)
         }),
-        TopicVerb::Create(topic) => {
-            request(&topic.online, Method::PUT, &topic.path(), "", |topic: Answer<api::Topic>| {
+        TopicVerb::Create(topic) => request(
+            &topic.online,
+            Method::PUT,
+            &topic.path(),
+            "",
+            |topic: Answer<api::Topic>| {
                 outln!("topic {} {}", escape(&topic.name), creation(topic.status));
-            })
-        }
+            },
+        ),
         TopicVerb::Delete { topic, force } => delete(&topic.online, "topic", topic.path(), *force),
     }
 }
@@ -133,15 +175,48 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
     match verb {
         SubscriptionVerb::List { topic, list } => {
             let filters = [("topic", topic.as_deref())];
-            list.print::<SubscriptionPage>("/api/v1/subscriptions", &filters, &SUBSCRIPTION_HEADINGS, |one| {
-                let api::Subscription { queue, name, client_id, durable, shared, consumers, messages, .. } = one;
-                cells![queue, name, client_id, durable, shared, consumers, messages, one.selector]
-            })
+            list.print::<SubscriptionPage>(
+                "/api/v1/subscriptions",
+                &filters,
+                &SUBSCRIPTION_HEADINGS,
+                |one| {
+                    let api::Subscription {
+                        queue,
+                        name,
+                        client_id,
+                        durable,
+                        shared,
+                        consumers,
+                        messages,
+                        ..
+                    } = one;
+                    cells![
+                        queue,
+                        name,
+                        client_id,
+                        durable,
+                        shared,
+                        consumers,
+                        messages,
+                        one.selector
+                    ]
+                },
+            )
         }
-        SubscriptionVerb::Show(named) => get(&named.online, &named.path(), |one: Answer<api::Subscription>| {
-            print_fields("SUBSCRIPTION", field!(api::Subscription.queue), &one.json)
-        }),
-        SubscriptionVerb::Create { subscription, topic, selector, shared, no_local } => {
+        SubscriptionVerb::Show(named) => get(
+            &named.online,
+            &named.path(),
+            |one: Answer<api::Subscription>| {
+                print_fields("SUBSCRIPTION", field!(api::Subscription.queue), &one.json)
+            },
+        ),
+        SubscriptionVerb::Create {
+            subscription,
+            topic,
+            selector,
+            shared,
+            no_local,
+        } => {
             let body = body(&SubscriptionArguments {
                 name: subscription.name.clone(),
                 client_id: subscription.client_id.clone(),
@@ -152,23 +227,53 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 ..SubscriptionArguments::default()
             });
             let show = |one: Answer<api::Subscription>| {
-                outln!("subscription {} {}", escape(&one.queue), creation(one.status));
+                outln!(
+                    "subscription {} {}",
+                    escape(&one.queue),
+                    creation(one.status)
+                );
             };
-            request(&subscription.online, Method::POST, "/api/v1/subscriptions", &body, show)
+            request(
+                &subscription.online,
+                Method::POST,
+                "/api/v1/subscriptions",
+                &body,
+                show,
+            )
         }
-        SubscriptionVerb::Delete { subscription, force } => {
-            delete(&subscription.online, "subscription", subscription.path(), *force)
-        }
+        SubscriptionVerb::Delete {
+            subscription,
+            force,
+        } => delete(
+            &subscription.online,
+            "subscription",
+            subscription.path(),
+            *force,
+        ),
     }
 }
 
 fn creation(status: u16) -> &'static str {
-    if status == 201 { "created" } else { "already exists" }
+    if status == 201 {
+        "created"
+    } else {
+        "already exists"
+    }
 }
 
 fn delete(online: &Online, noun: &str, path: String, force: bool) -> CommandResult {
     let path = path + &query(&[("force", force.then_some("true"))]);
-    change(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
-        outln!("{noun} {} deleted with {}", escape(&answer.name), count(answer.messages));
-    })
+    change(
+        online,
+        Method::DELETE,
+        &path,
+        "",
+        |answer: Answer<Removed>| {
+            outln!(
+                "{noun} {} deleted with {}",
+                escape(&answer.name),
+                count(answer.messages)
+            );
+        },
+    )
 }

@@ -9,25 +9,48 @@ use crate::output::escape;
 use crate::table::{Cell, Table};
 use crate::{CommandResult, End};
 use chrono::{DateTime, SecondsFormat};
-use packhorse_api::transactions::{Decided, DecisionArguments, ForgetArguments, Shown, Transaction, TransactionPage};
+use packhorse_api::transactions::{
+    Decided, DecisionArguments, ForgetArguments, Shown, Transaction, TransactionPage,
+};
 use serde_json::Value;
 
 pub(crate) fn run(verb: &Tx) -> CommandResult {
     match verb {
-        Tx::List { state, local, limit, after, online } => {
-            list(state.as_deref(), *local, *limit, after.as_deref(), online)
-        }
-        Tx::Show { xid, queue, limit, after, online } => show(xid, queue.as_deref(), *limit, after.as_deref(), online),
+        Tx::List {
+            state,
+            local,
+            limit,
+            after,
+            online,
+        } => list(state.as_deref(), *local, *limit, after.as_deref(), online),
+        Tx::Show {
+            xid,
+            queue,
+            limit,
+            after,
+            online,
+        } => show(xid, queue.as_deref(), *limit, after.as_deref(), online),
         Tx::Prepare(args) => prepare::run(args),
         Tx::Commit(decision) => decide("commit", decision),
         Tx::Rollback(decision) => decide("rollback", decision),
         Tx::Forget { xid, who, online } => {
-            let body = body(&ForgetArguments { reason: None, who: who.clone().or_else(operator) });
-            request(online, Method::POST, &path(xid, "/forget"), &body, |answer: Answer<Decided>| {
-                outln!("branch {} forgotten", escape(&answer.xid));
-            })
+            let body = body(&ForgetArguments {
+                reason: None,
+                who: who.clone().or_else(operator),
+            });
+            request(
+                online,
+                Method::POST,
+                &path(xid, "/forget"),
+                &body,
+                |answer: Answer<Decided>| {
+                    outln!("branch {} forgotten", escape(&answer.xid));
+                },
+            )
         }
-        Tx::Unknown(_) => Err(End::Usage("unknown subcommand; see `packhorse tx --help`".into())),
+        Tx::Unknown(_) => Err(End::Usage(
+            "unknown subcommand; see `packhorse tx --help`".into(),
+        )),
     }
 }
 
@@ -35,30 +58,83 @@ fn path(xid: &str, rest: &str) -> String {
     format!("/api/v1/transactions/{}{rest}", encode(xid))
 }
 
-fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
+fn list(
+    state: Option<&str>,
+    local: bool,
+    limit: Option<u32>,
+    after: Option<&str>,
+    online: &Online,
+) -> CommandResult {
     let name = if local { "TRANSACTION" } else { "XID" };
-    let (header, mut rows) = ([name, "STATE", "AGE", "CLIENT", "ADDS", "REMOVES", "DECIDED BY"], Vec::new());
+    let (header, mut rows) = (
+        [
+            name,
+            "STATE",
+            "AGE",
+            "CLIENT",
+            "ADDS",
+            "REMOVES",
+            "DECIDED BY",
+        ],
+        Vec::new(),
+    );
     let state = state.map(str::to_ascii_lowercase);
-    let filters = [("kind", local.then_some("local")), ("state", state.as_deref())];
+    let filters = [
+        ("kind", local.then_some("local")),
+        ("state", state.as_deref()),
+    ];
     let (mut next, mut more) = (None, false);
-    let nodes = get_node_pages(online, "/api/v1/transactions", &filters, limit, after, |page: TransactionPage| {
-        for tx in page.transactions {
-            let (name, who) = (if local { Some(tx.id) } else { tx.xid }, tx.decision.map(|decision| decision.who));
-            rows.push((cells![name, tx.state, age(tx.age_ms), tx.client, tx.adds, tx.removes, who], None));
-        }
-        (next, more) = (page.next, page.more);
-        for node in page.unavailable_nodes.into_iter().flatten().map(Value::String) {
-            errln!("packhorse: warning: node {node} does not answer, so its branches are not listed");
-        }
-        if let Some(error) = page.other_nodes_error {
-            errln!("packhorse: warning: only this node's branches are listed: {}", escape(&error));
-        }
-    })?;
+    let nodes = get_node_pages(
+        online,
+        "/api/v1/transactions",
+        &filters,
+        limit,
+        after,
+        |page: TransactionPage| {
+            for tx in page.transactions {
+                let (name, who) = (
+                    if local { Some(tx.id) } else { tx.xid },
+                    tx.decision.map(|decision| decision.who),
+                );
+                rows.push((
+                    cells![
+                        name,
+                        tx.state,
+                        age(tx.age_ms),
+                        tx.client,
+                        tx.adds,
+                        tx.removes,
+                        who
+                    ],
+                    None,
+                ));
+            }
+            (next, more) = (page.next, page.more);
+            for node in page
+                .unavailable_nodes
+                .into_iter()
+                .flatten()
+                .map(Value::String)
+            {
+                errln!(
+                    "packhorse: warning: node {node} does not answer, so its branches are not listed"
+                );
+            }
+            if let Some(error) = page.other_nodes_error {
+                errln!(
+                    "packhorse: warning: only this node's branches are listed: {}",
+                    escape(&error)
+                );
+            }
+        },
+    )?;
     if !online.json {
         nodes.table(&header, rows).print();
         match next {
             Some(next) => outln!("next page: packhorse tx list --after {}", quoted(&next)),
-            None if more && limit.is_some() => outln!("the list is truncated; raise --limit to see more"),
+            None if more && limit.is_some() => {
+                outln!("the list is truncated; raise --limit to see more")
+            }
             None if more => outln!("the list is truncated; `packhorse status` shows the total"),
             None => {}
         }
@@ -66,16 +142,43 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
     Ok(())
 }
 
-fn show(xid: &str, queue: Option<&str>, limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
-    let given = query(&[("queue", queue), ("limit", limit.map(|n| n.to_string()).as_deref()), ("after", after)]);
+fn show(
+    xid: &str,
+    queue: Option<&str>,
+    limit: Option<u32>,
+    after: Option<&str>,
+    online: &Online,
+) -> CommandResult {
+    let given = query(&[
+        ("queue", queue),
+        ("limit", limit.map(|n| n.to_string()).as_deref()),
+        ("after", after),
+    ]);
     get(online, &path(xid, &given), |shown: Answer<Shown>| {
         facts(&shown.transaction).print();
-        let mut table = Table::new(&["QUEUE", "DOES", "SEQUENCE", "BYTES", "PRIORITY", "PERSISTENT"]);
+        let mut table = Table::new(&[
+            "QUEUE",
+            "DOES",
+            "SEQUENCE",
+            "BYTES",
+            "PRIORITY",
+            "PERSISTENT",
+        ]);
         for contents in &shown.contents {
             for message in &contents.messages {
                 let queue = place(contents.queue.as_deref(), &contents.queue_id);
-                let (does, persistent) = (message.does.as_str(), if message.persistent { "yes" } else { "no" });
-                table.row(cells![queue, does, message.sequence, message.bytes, message.priority, persistent]);
+                let (does, persistent) = (
+                    message.does.as_str(),
+                    if message.persistent { "yes" } else { "no" },
+                );
+                table.row(cells![
+                    queue,
+                    does,
+                    message.sequence,
+                    message.bytes,
+                    message.priority,
+                    persistent
+                ]);
             }
         }
         if !table.is_empty() {
@@ -110,18 +213,36 @@ fn facts(tx: &Transaction) -> Table {
         row("rollback-only", cause.clone());
     }
     for part in &tx.queues {
-        let what = format!("adds {} ({} bytes), removes {}", part.adds, part.bytes, part.removes);
-        row(&format!("queue {}", place(part.queue.as_deref(), &part.queue_id)), what);
+        let what = format!(
+            "adds {} ({} bytes), removes {}",
+            part.adds, part.bytes, part.removes
+        );
+        row(
+            &format!("queue {}", place(part.queue.as_deref(), &part.queue_id)),
+            what,
+        );
     }
     if tx.volatile > 0 {
-        row("not persistent", format!("{} of these messages would not survive a broker restart", tx.volatile));
+        row(
+            "not persistent",
+            format!(
+                "{} of these messages would not survive a broker restart",
+                tx.volatile
+            ),
+        );
     }
     for lost in &tx.lost {
         let what = format!("rolled back separately by {}: {}", lost.who, lost.reason);
-        row(&format!("queue {}", place(lost.queue.as_deref(), &lost.queue_id)), what);
+        row(
+            &format!("queue {}", place(lost.queue.as_deref(), &lost.queue_id)),
+            what,
+        );
     }
     if let Some(decision) = &tx.decision {
-        row("decided", format!("{} by {}: {}", decision.act, decision.who, decision.reason));
+        row(
+            "decided",
+            format!("{} by {}: {}", decision.act, decision.who, decision.reason),
+        );
         row("decided at", utc(decision.at_unix_ms));
     }
     table
@@ -129,16 +250,28 @@ fn facts(tx: &Transaction) -> Table {
 
 fn decide(what: &str, decision: &Decision) -> CommandResult {
     let who = decision.who.clone().or_else(operator);
-    let body = body(&DecisionArguments { reason: Some(decision.reason.clone()), who });
+    let body = body(&DecisionArguments {
+        reason: Some(decision.reason.clone()),
+        who,
+    });
     let path = path(&decision.xid, &format!("/{what}"));
-    request(&decision.online, Method::POST, &path, &body, |answer: Answer<Decided>| {
-        let (xid, state) = (escape(&answer.xid), escape(answer.transaction.as_ref().map_or("null", |tx| &tx.state)));
-        outln!(
-            "branch {xid} is {state}, and the decision is durable; it stays listed until its transaction manager \
+    request(
+        &decision.online,
+        Method::POST,
+        &path,
+        &body,
+        |answer: Answer<Decided>| {
+            let (xid, state) = (
+                escape(&answer.xid),
+                escape(answer.transaction.as_ref().map_or("null", |tx| &tx.state)),
+            );
+            outln!(
+                "branch {xid} is {state}, and the decision is durable; it stays listed until its transaction manager \
              forgets it or you run: packhorse tx forget {}",
-            quoted(&xid)
-        );
-    })
+                quoted(&xid)
+            );
+        },
+    )
 }
 
 /// Returns the name of a queue, or the id of one that was deleted.
@@ -149,7 +282,11 @@ fn place(name: Option<&str>, id: &str) -> String {
 /// As a shell takes it.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._:/=+".contains(c);
-    if word.chars().all(plain) { word.to_string() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    if word.chars().all(plain) {
+        word.to_string()
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''"))
+    }
 }
 
 /// A time span in its two largest units.
@@ -165,8 +302,10 @@ pub(crate) fn age(ms: u64) -> String {
 
 /// Formats a Unix time as RFC 3339.
 pub(crate) fn utc(unix_ms: i64) -> String {
-    DateTime::from_timestamp_millis(unix_ms)
-        .map_or_else(|| format!("{unix_ms} ms"), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
+    DateTime::from_timestamp_millis(unix_ms).map_or_else(
+        || format!("{unix_ms} ms"),
+        |time| time.to_rfc3339_opts(SecondsFormat::Secs, true),
+    )
 }
 
 #[cfg(test)]
@@ -175,8 +314,13 @@ mod tests {
 
     #[test]
     fn times_are_as_people_read_them() {
-        let cases =
-            [(0, "0 s"), (59_999, "59 s"), (61_000, "1 min 1 s"), (7_260_000, "2 h 1 min"), (90_000_000, "1 d 1 h")];
+        let cases = [
+            (0, "0 s"),
+            (59_999, "59 s"),
+            (61_000, "1 min 1 s"),
+            (7_260_000, "2 h 1 min"),
+            (90_000_000, "1 d 1 h"),
+        ];
         for (ms, said) in cases {
             assert_eq!(age(ms), said);
         }

@@ -113,12 +113,23 @@ pub(crate) struct UserSettings {
 /// `None` means no limit. As an alias, this is a single value to clap.
 type Limit = Option<u32>;
 
-fn parse_permission(text: &str) -> Result<api::Permission, Box<dyn std::error::Error + Send + Sync>> {
-    let (pattern, rights) = text.rsplit_once('=').ok_or("must be PATTERN=RIGHTS, such as 'orders.#=send,create'")?;
-    if pattern.split(',').filter_map(|item| item.rsplit_once('=')).any(|(_, rights)| rights.parse::<Rights>().is_ok()) {
+fn parse_permission(
+    text: &str,
+) -> Result<api::Permission, Box<dyn std::error::Error + Send + Sync>> {
+    let (pattern, rights) = text
+        .rsplit_once('=')
+        .ok_or("must be PATTERN=RIGHTS, such as 'orders.#=send,create'")?;
+    if pattern
+        .split(',')
+        .filter_map(|item| item.rsplit_once('='))
+        .any(|(_, rights)| rights.parse::<Rights>().is_ok())
+    {
         return Err("must have one PATTERN=RIGHTS; repeat --allow for each".into());
     }
-    Ok(api::Permission { pattern: check_patterns(pattern)?, rights: rights.parse::<Rights>()?.names() })
+    Ok(api::Permission {
+        pattern: check_patterns(pattern)?,
+        rights: rights.parse::<Rights>()?.names(),
+    })
 }
 
 fn check_patterns(text: &str) -> Result<String, PatternError> {
@@ -128,31 +139,58 @@ fn check_patterns(text: &str) -> Result<String, PatternError> {
 fn parse_limit(text: &str) -> Result<Limit, &'static str> {
     match text {
         "none" | "unlimited" => Ok(None),
-        _ => text.parse::<u32>().map(Some).map_err(|_| "must be a whole number, or none for no limit"),
+        _ => text
+            .parse::<u32>()
+            .map(Some)
+            .map_err(|_| "must be a whole number, or none for no limit"),
     }
 }
 
 impl UserSettings {
     fn body(&self, password: Option<Option<String>>) -> String {
-        let UserSettings { role, ref allow, no_permissions, max_connections, max_links, max_queues } = *self;
-        let (role, permissions) =
-            (role.map(|role| role.to_string()), (no_permissions || !allow.is_empty()).then(|| allow.clone()));
-        body(&UserArguments { password, role, permissions, max_connections, max_links, max_queues })
+        let UserSettings {
+            role,
+            ref allow,
+            no_permissions,
+            max_connections,
+            max_links,
+            max_queues,
+        } = *self;
+        let (role, permissions) = (
+            role.map(|role| role.to_string()),
+            (no_permissions || !allow.is_empty()).then(|| allow.clone()),
+        );
+        body(&UserArguments {
+            password,
+            role,
+            permissions,
+            max_connections,
+            max_links,
+            max_queues,
+        })
     }
 }
 
 impl Target {
     fn run(&self, command: impl FnOnce(&Online) -> CommandResult) -> CommandResult {
-        match command(&Online { data: self.data.clone(), store: self.store.clone(), ..self.online.clone() }) {
-            Err(End::Unreachable(why)) => {
-                Err(End::Unreachable(format!("{why}; to work without a broker, add --data DIR")))
-            }
+        match command(&Online {
+            data: self.data.clone(),
+            store: self.store.clone(),
+            ..self.online.clone()
+        }) {
+            Err(End::Unreachable(why)) => Err(End::Unreachable(format!(
+                "{why}; to work without a broker, add --data DIR"
+            ))),
             end => end,
         }
     }
 
     /// Prints the table that `fill` fills, unless that fails or prints JSON.
-    fn list(&self, header: &[&str], fill: impl FnOnce(&Online, &mut Table) -> CommandResult) -> CommandResult {
+    fn list(
+        &self,
+        header: &[&str],
+        fill: impl FnOnce(&Online, &mut Table) -> CommandResult,
+    ) -> CommandResult {
         let mut table = Table::new(header);
         self.run(|online| fill(online, &mut table))?;
         table.print_unless_json(&self.online)
@@ -164,8 +202,18 @@ impl Subject {
         format!("/api/v1/{resource}/{}{rest}", encode(&self.name))
     }
 
-    fn request<T: Response>(&self, method: Method, path: &str, body: &str, show: impl FnOnce(&T)) -> CommandResult {
-        self.target.run(|online| request(online, method, path, body, |answer: Answer<T>| show(&answer)))
+    fn request<T: Response>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+        show: impl FnOnce(&T),
+    ) -> CommandResult {
+        self.target.run(|online| {
+            request(online, method, path, body, |answer: Answer<T>| {
+                show(&answer)
+            })
+        })
     }
 
     fn put(&self, rest: &str, body: &str, show: &dyn Fn(&api::User)) -> CommandResult {
@@ -175,36 +223,97 @@ impl Subject {
 
 pub(crate) fn run(verb: &User) -> CommandResult {
     match verb {
-        User::Add { subject, password, settings } => {
-            subject.put("?exists=false", &settings.body(Some(password.read()?)), &|user| describe("added", user))
-        }
+        User::Add {
+            subject,
+            password,
+            settings,
+        } => subject.put(
+            "?exists=false",
+            &settings.body(Some(password.read()?)),
+            &|user| describe("added", user),
+        ),
         User::Set { subject, settings } => {
-            subject.put("?exists=true", &settings.body(None), &|user| describe("updated", user))
+            subject.put("?exists=true", &settings.body(None), &|user| {
+                describe("updated", user)
+            })
         }
         User::Password { subject, password } => {
             let (rest, body, done) = match password.read()? {
-                Some(password) => ("/password", body(&PasswordArguments { password }), "changed"),
-                None => {
-                    ("?exists=true", body(&UserArguments { password: Some(None), ..Default::default() }), "removed")
-                }
+                Some(password) => (
+                    "/password",
+                    body(&PasswordArguments { password }),
+                    "changed",
+                ),
+                None => (
+                    "?exists=true",
+                    body(&UserArguments {
+                        password: Some(None),
+                        ..Default::default()
+                    }),
+                    "removed",
+                ),
             };
-            subject.put(rest, &body, &|user| outln!("password of user {} {done}", escape(&user.name)))
+            subject.put(rest, &body, &|user| {
+                outln!("password of user {} {done}", escape(&user.name))
+            })
         }
-        User::Remove(subject) => subject.request(Method::DELETE, &subject.path("users", ""), "", |user: &api::User| {
-            outln!("user {} removed", escape(&user.name));
-        }),
-        User::List { limit, after, target } => list(*limit, after.as_deref(), target),
+        User::Remove(subject) => subject.request(
+            Method::DELETE,
+            &subject.path("users", ""),
+            "",
+            |user: &api::User| {
+                outln!("user {} removed", escape(&user.name));
+            },
+        ),
+        User::List {
+            limit,
+            after,
+            target,
+        } => list(*limit, after.as_deref(), target),
     }
 }
 
 fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResult {
-    target.list(&["USER", "ROLE", "HAS_PASSWORD", "MAX_CONNECTIONS", "MAX_LINKS", "MAX_QUEUES"], |online, table| {
-        get_pages(online, "/api/v1/users", &[], limit, after, |page: UserPage| {
-            for api::User { name, role, has_password, max_connections, max_links, max_queues, .. } in page.users {
-                table.row(cells![name, role, has_password, max_connections, max_links, max_queues]);
-            }
-        })
-    })
+    target.list(
+        &[
+            "USER",
+            "ROLE",
+            "HAS_PASSWORD",
+            "MAX_CONNECTIONS",
+            "MAX_LINKS",
+            "MAX_QUEUES",
+        ],
+        |online, table| {
+            get_pages(
+                online,
+                "/api/v1/users",
+                &[],
+                limit,
+                after,
+                |page: UserPage| {
+                    for api::User {
+                        name,
+                        role,
+                        has_password,
+                        max_connections,
+                        max_links,
+                        max_queues,
+                        ..
+                    } in page.users
+                    {
+                        table.row(cells![
+                            name,
+                            role,
+                            has_password,
+                            max_connections,
+                            max_links,
+                            max_queues
+                        ]);
+                    }
+                },
+            )
+        },
+    )
 }
 
 /// Prints everything that a user may do after a change.
@@ -213,7 +322,10 @@ fn describe(done: &str, user: &api::User) {
     if role != "user" {
         return outln!("user {name} {done} with the role {role}");
     }
-    let grant = format!("`packhorse permission grant {} PATTERN RIGHTS`", shell_word(&name));
+    let grant = format!(
+        "`packhorse permission grant {} PATTERN RIGHTS`",
+        shell_word(&name)
+    );
     let all: Vec<_> = user
         .permissions
         .iter()
@@ -222,9 +334,15 @@ fn describe(done: &str, user: &api::User) {
     if all.is_empty() {
         outln!("user {name} {done} with no permissions; add some with {grant}");
     } else if user.default_permissions {
-        outln!("user {name} {done} with the default permissions: {} (every address)", all.join("; "));
+        outln!(
+            "user {name} {done} with the default permissions: {} (every address)",
+            all.join("; ")
+        );
         outln!("the first {grant} replaces them; managing the broker needs --role admin");
     } else {
-        outln!("user {name} {done} with only these permissions: {}", all.join("; "));
+        outln!(
+            "user {name} {done} with only these permissions: {}",
+            all.join("; ")
+        );
     }
 }

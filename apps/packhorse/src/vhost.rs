@@ -42,19 +42,49 @@ pub(crate) enum VhostVerb {
 
 pub(crate) fn run(verb: VhostVerb) -> CommandResult {
     match verb {
-        VhostVerb::List(list) => {
-            list.print::<VhostPage>(PATH, &[], &["VHOST", "PREFIX", "MAX CONNECTIONS", "MAX QUEUES"], |it| {
-                cells![it.name, it.prefix, it.max_connections, it.max_queues]
-            })
+        VhostVerb::List(list) => list.print::<VhostPage>(
+            PATH,
+            &[],
+            &["VHOST", "PREFIX", "MAX CONNECTIONS", "MAX QUEUES"],
+            |it| cells![it.name, it.prefix, it.max_connections, it.max_queues],
+        ),
+        VhostVerb::Create {
+            name,
+            max_connections,
+            max_queues,
+            online,
+        } => {
+            let limits = body(&VhostArguments {
+                max_connections,
+                max_queues,
+            });
+            request(
+                &online,
+                Method::PUT,
+                &format!("{PATH}/{}", encode(&name)),
+                &limits,
+                |it: Answer<Vhost>| {
+                    outln!(
+                        "virtual host {} {}",
+                        escape(&name),
+                        if it.status == 201 {
+                            "created"
+                        } else {
+                            "updated"
+                        }
+                    );
+                    outln!(
+                        "commands and permissions name its queues and exchanges as {}NAME",
+                        escape(&it.prefix)
+                    );
+                },
+            )
         }
-        VhostVerb::Create { name, max_connections, max_queues, online } => {
-            let limits = body(&VhostArguments { max_connections, max_queues });
-            request(&online, Method::PUT, &format!("{PATH}/{}", encode(&name)), &limits, |it: Answer<Vhost>| {
-                outln!("virtual host {} {}", escape(&name), if it.status == 201 { "created" } else { "updated" });
-                outln!("commands and permissions name its queues and exchanges as {}NAME", escape(&it.prefix));
-            })
-        }
-        VhostVerb::Delete { name, force, online } => request(
+        VhostVerb::Delete {
+            name,
+            force,
+            online,
+        } => request(
             &online,
             Method::DELETE,
             &format!("{PATH}/{}?force={force}", encode(&name)),

@@ -12,8 +12,13 @@ use tokio::task::spawn_blocking;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let url = std::env::args().nth(1).unwrap_or("amqp://localhost:5672,localhost:5673".into());
-    let connection = ConnectOptions::new(url)?.reconnect_timeout(Duration::MAX).connect().await?;
+    let url = std::env::args()
+        .nth(1)
+        .unwrap_or("amqp://localhost:5672,localhost:5673".into());
+    let connection = ConnectOptions::new(url)?
+        .reconnect_timeout(Duration::MAX)
+        .connect()
+        .await?;
     let events = connection.session().await?.producer("events").await?;
     while let Some(line) = spawn_blocking(|| std::io::stdin().lines().next()).await? {
         // If the connection is lost, this waits for the next one and sends the message again.

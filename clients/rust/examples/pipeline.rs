@@ -16,14 +16,19 @@ async fn main() -> Result<()> {
     let url = std::env::args().nth(1).unwrap_or("amqp://localhost".into());
     let connection = packhorse_client::connect(url).await?;
     let session = connection.session_with(AckMode::Transacted).await?;
-    let (orders, invoices) = (session.consumer("orders").await?, session.producer("invoices").await?);
+    let (orders, invoices) = (
+        session.consumer("orders").await?,
+        session.producer("invoices").await?,
+    );
     loop {
         let mut count = 0;
         while count < BATCH
             && let Some(order) = orders.receive_available().await?
         {
             // The confirm need not be awaited, because a failed send fails the commit.
-            invoices.send_pipelined(format!("invoice for {}", order.text()?)).await?;
+            invoices
+                .send_pipelined(format!("invoice for {}", order.text()?))
+                .await?;
             count += 1;
         }
         if count == 0 {

@@ -36,8 +36,12 @@ async fn main() -> Result {
     let (database, io) = tokio_postgres::connect(database_url, NoTls).await?;
     tokio::spawn(io);
     // Recovery must not overlap with another instance, or with the last statement of one that was killed.
-    database.execute("SELECT pg_advisory_lock(hashtext($1))", &[&PREFIX]).await?;
-    database.batch_execute("CREATE TABLE IF NOT EXISTS payments (id bigserial PRIMARY KEY, body text)").await?;
+    database
+        .execute("SELECT pg_advisory_lock(hashtext($1))", &[&PREFIX])
+        .await?;
+    database
+        .batch_execute("CREATE TABLE IF NOT EXISTS payments (id bigserial PRIMARY KEY, body text)")
+        .await?;
 
     let connection = packhorse_client::connect(broker_url).await?;
     let broker = connection.xa_session().await?;
@@ -48,7 +52,9 @@ async fn main() -> Result {
 
 /// Works until the queue is empty. Any error ends the program, and the next start recovers.
 async fn book_payments(broker: &XaSession, database: &Client) -> Result {
-    let payments = broker.consumer_with("payments", ConsumerOptions::new().prefetch(0)).await?;
+    let payments = broker
+        .consumer_with("payments", ConsumerOptions::new().prefetch(0))
+        .await?;
     let receipts = broker.producer("receipts").await?;
     loop {
         let id = format!("{PREFIX}{}", Uuid::new_v4());
@@ -59,19 +65,30 @@ async fn book_payments(broker: &XaSession, database: &Client) -> Result {
             return Ok(broker.rollback(&xid).await?);
         };
         database.batch_execute("BEGIN").await?;
-        database.execute("INSERT INTO payments (body) VALUES ($1)", &[&payment.text()?]).await?;
-        receipts.send(format!("received {}", payment.text()?)).await?;
+        database
+            .execute(
+                "INSERT INTO payments (body) VALUES ($1)",
+                &[&payment.text()?],
+            )
+            .await?;
+        receipts
+            .send(format!("received {}", payment.text()?))
+            .await?;
         broker.end(&xid).await?;
         step("work done").await?;
 
         broker.prepare(&xid).await?;
         step("broker prepared").await?;
-        database.batch_execute(&format!("PREPARE TRANSACTION '{id}'")).await?;
+        database
+            .batch_execute(&format!("PREPARE TRANSACTION '{id}'"))
+            .await?;
         step("database prepared").await?;
 
         broker.commit(&xid).await?;
         step("broker committed").await?;
-        database.batch_execute(&format!("COMMIT PREPARED '{id}'")).await?;
+        database
+            .batch_execute(&format!("COMMIT PREPARED '{id}'"))
+            .await?;
         step("database committed").await?;
     }
 }
@@ -84,8 +101,16 @@ async fn recover(broker: &XaSession, database: &Client) -> Result {
     let query = "SELECT gid, quote_literal(gid) FROM pg_prepared_xacts \
                  WHERE database = current_database() AND starts_with(gid, $1)";
     let decided = database.query(query, &[&PREFIX]).await?;
-    for xid in broker.recover().await?.iter().filter(|xid| xid.global_id().starts_with(PREFIX.as_bytes())) {
-        if decided.iter().any(|row| row.get::<_, &str>(0).as_bytes() == xid.global_id()) {
+    for xid in broker
+        .recover()
+        .await?
+        .iter()
+        .filter(|xid| xid.global_id().starts_with(PREFIX.as_bytes()))
+    {
+        if decided
+            .iter()
+            .any(|row| row.get::<_, &str>(0).as_bytes() == xid.global_id())
+        {
             broker.commit(xid).await?;
             step("recovery: broker committed").await?;
         } else {
@@ -94,7 +119,9 @@ async fn recover(broker: &XaSession, database: &Client) -> Result {
         }
     }
     for row in decided {
-        database.batch_execute(&format!("COMMIT PREPARED {}", row.get::<_, &str>(1))).await?;
+        database
+            .batch_execute(&format!("COMMIT PREPARED {}", row.get::<_, &str>(1)))
+            .await?;
         step("recovery: database committed").await?;
     }
     Ok(())

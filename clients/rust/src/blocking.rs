@@ -14,8 +14,8 @@
 //! ```
 
 use crate::{
-    AckMode, Address, ConnectOptions, ConsumerOptions, Delivery, Error, ErrorKind, HandlerResult, Message,
-    ProducerOptions, Result, Vote, Xid,
+    AckMode, Address, ConnectOptions, ConsumerOptions, Delivery, Error, ErrorKind, HandlerResult,
+    Message, ProducerOptions, Result, Vote, Xid,
 };
 use std::io::{self, Read, Write};
 use std::pin::{Pin, pin};
@@ -35,12 +35,14 @@ pub fn connect(url: impl AsRef<str>) -> Result<Connection> {
 
 /// Blocking form of [`ConnectOptions::connect`].
 pub fn connect_with(options: &ConnectOptions) -> Result<Connection> {
-    let runtime =
-        Runtime::start().map_err(|error| Error::new(ErrorKind::Io, format!("cannot start a thread: {error}")))?;
+    let runtime = Runtime::start()
+        .map_err(|error| Error::new(ErrorKind::Io, format!("cannot start a thread: {error}")))?;
     let inner = runtime.block_on(options.connect())?;
     // The thread must outlive the handles, to close the connection after they are dropped.
     let (closed, keep_alive) = (inner.closed(), runtime.clone());
-    runtime.handle.spawn(async move { drop((closed.await, keep_alive)) });
+    runtime
+        .handle
+        .spawn(async move { drop((closed.await, keep_alive)) });
     Ok(Connection { inner, runtime })
 }
 
@@ -53,17 +55,31 @@ struct Runtime {
 
 impl Runtime {
     fn start() -> io::Result<Runtime> {
-        let (runtime, (alive, dropped)) = (Builder::new_current_thread().enable_all().build()?, oneshot::channel());
+        let (runtime, (alive, dropped)) = (
+            Builder::new_current_thread().enable_all().build()?,
+            oneshot::channel(),
+        );
         let handle = runtime.handle().clone();
-        thread::Builder::new().name("packhorse-client".into()).spawn(move || runtime.block_on(dropped))?;
-        Ok(Runtime { handle, _alive: Arc::new(alive) })
+        thread::Builder::new()
+            .name("packhorse-client".into())
+            .spawn(move || runtime.block_on(dropped))?;
+        Ok(Runtime {
+            handle,
+            _alive: Arc::new(alive),
+        })
     }
 
     /// Unlike tokio's `block_on`, this may be nested, as it is when a listener commits.
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let _context = self.handle.enter();
-        let signal = Arc::new(Signal { thread: thread::current(), is_set: AtomicBool::new(false) });
-        let (waker, mut future) = (Waker::from(signal.clone()), pin!(tokio::task::coop::unconstrained(future)));
+        let signal = Arc::new(Signal {
+            thread: thread::current(),
+            is_set: AtomicBool::new(false),
+        });
+        let (waker, mut future) = (
+            Waker::from(signal.clone()),
+            pin!(tokio::task::coop::unconstrained(future)),
+        );
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return output;
@@ -239,14 +255,25 @@ impl Connection {
 impl XaSession {
     /// Returns the session, to open producers and consumers on it.
     pub fn session(&self) -> Session {
-        Session { inner: self.inner.0.clone(), runtime: self.runtime.clone() }
+        Session {
+            inner: self.inner.0.clone(),
+            runtime: self.runtime.clone(),
+        }
     }
 }
 
 impl Producer {
     /// See [`crate::Producer::send_stream`].
-    pub fn send_stream(&self, message: Message, mut source: impl Read, length: Option<u64>) -> Result<()> {
-        self.runtime.block_on(self.inner.send_stream(message, BlockingSource(&mut source), length))
+    pub fn send_stream(
+        &self,
+        message: Message,
+        mut source: impl Read,
+        length: Option<u64>,
+    ) -> Result<()> {
+        self.runtime.block_on(
+            self.inner
+                .send_stream(message, BlockingSource(&mut source), length),
+        )
     }
 }
 
@@ -254,7 +281,11 @@ impl Producer {
 struct BlockingSource<'a>(&'a mut dyn Read);
 
 impl AsyncRead for BlockingSource<'_> {
-    fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         loop {
             match self.0.read(out.initialize_unfilled()) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -267,7 +298,10 @@ impl AsyncRead for BlockingSource<'_> {
 impl Consumer {
     /// See [`crate::Consumer::listen`].
     pub fn listen(&self, mut handler: impl FnMut(Delivery) -> HandlerResult) -> Result<()> {
-        self.runtime.block_on(self.inner.listen(|delivery| std::future::ready(handler(delivery))))
+        self.runtime.block_on(
+            self.inner
+                .listen(|delivery| std::future::ready(handler(delivery))),
+        )
     }
 
     /// Copies a delivery's body to `out`, and returns its length. See [`crate::BodyReader`].

@@ -35,7 +35,11 @@ pub struct BodyReader<'a> {
 }
 
 impl AsyncRead for BodyReader<'_> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match &mut self.stream {
             Some(stream) => stream.poll_read(cx, out).map_err(io::Error::other),
             None => Pin::new(&mut self.whole).poll_read(cx, out),
@@ -66,13 +70,19 @@ impl StreamedBody {
     fn poll_read(&mut self, cx: &Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         let malformed = |why| Error::new(ErrorKind::Decode, format!("malformed message: {why}"));
         loop {
-            let data = self.decoder.decode(&mut self.undecoded, out.remaining()).map_err(malformed)?;
+            let data = self
+                .decoder
+                .decode(&mut self.undecoded, out.remaining())
+                .map_err(malformed)?;
             if !data.is_empty() || out.remaining() == 0 {
                 out.put_slice(&data);
                 return Poll::Ready(Ok(()));
             }
             match ready!(
-                self.waiter.poll(&self.shared, self.key.consumer(), cx, |state| state.machine.poll_body(self.key))
+                self.waiter
+                    .poll(&self.shared, self.key.consumer(), cx, |state| state
+                        .machine
+                        .poll_body(self.key))
             )? {
                 Some(chunk) => self.undecoded = chunk,
                 None => return Poll::Ready(self.decoder.finish().map_err(malformed)),
@@ -83,6 +93,7 @@ impl StreamedBody {
 
 impl Drop for StreamedBody {
     fn drop(&mut self) {
-        self.shared.with(|state| state.machine.discard_body(self.key));
+        self.shared
+            .with(|state| state.machine.discard_body(self.key));
     }
 }

@@ -3,7 +3,9 @@
 use crate::driver::Driver;
 use crate::failover::Failover;
 use crate::shared::{ConnectionKey, Owned, Shared};
-use crate::{AckMode, BrokerInfo, ConnectOptions, Error, ErrorKind, Result, Session, XaSession, listener};
+use crate::{
+    AckMode, BrokerInfo, ConnectOptions, Error, ErrorKind, Result, Session, XaSession, listener,
+};
 use packhorse_client_core::session::Machine;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,13 +48,18 @@ impl Connection {
         let shared = Shared::new(Machine::new(options.config.clone()));
         let (sender, status) = watch::channel(ConnectionStatus::default());
         let connection = Connection(Arc::new(ConnectionInner {
-            owned: Owned { shared: shared.clone(), key: ConnectionKey },
+            owned: Owned {
+                shared: shared.clone(),
+                key: ConnectionKey,
+            },
             status,
             listeners: RwLock::new(()),
             request_timeout: options.config.request_timeout,
         }));
         tokio::spawn(Failover::new(Driver::new(shared), options, sender).run());
-        connection.wait_for(|status| !status.address.is_empty()).await?;
+        connection
+            .wait_for(|status| !status.address.is_empty())
+            .await?;
         Ok(connection)
     }
 
@@ -70,7 +77,10 @@ impl Connection {
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) for a transacted session on a broker without transactions.
     pub async fn session_with(&self, mode: AckMode) -> Result<Session> {
-        let owned = self.shared().open(|machine, ticket| machine.open_session(mode, ticket)).await?;
+        let owned = self
+            .shared()
+            .open(|machine, ticket| machine.open_session(mode, ticket))
+            .await?;
         Ok(Session::new(self, owned, Some(mode)))
     }
 
@@ -79,7 +89,11 @@ impl Connection {
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) on brokers other than Packhorse.
     pub async fn xa_session(&self) -> Result<XaSession> {
-        Ok(XaSession(Session::new(self, self.shared().open(Machine::open_xa_session).await?, None)))
+        Ok(XaSession(Session::new(
+            self,
+            self.shared().open(Machine::open_xa_session).await?,
+            None,
+        )))
     }
 
     /// Returns what the current broker, or the last one, has said about itself.
@@ -96,7 +110,10 @@ impl Connection {
     ///
     /// # Errors
     /// The reason why the connection has ended for good, if that happens first.
-    pub async fn wait_for(&self, mut condition: impl FnMut(&ConnectionStatus) -> bool) -> Result<ConnectionStatus> {
+    pub async fn wait_for(
+        &self,
+        mut condition: impl FnMut(&ConnectionStatus) -> bool,
+    ) -> Result<ConnectionStatus> {
         let mut changes = self.0.status.clone();
         loop {
             let status = changes.borrow_and_update().clone();
@@ -114,7 +131,9 @@ impl Connection {
         let (mut changes, shared) = (self.0.status.clone(), self.shared().clone());
         async move {
             while changes.changed().await.is_ok() {}
-            shared.with(|state| state.machine.error().cloned()).expect("the task ends the machine before it ends")
+            shared
+                .with(|state| state.machine.error().cloned())
+                .expect("the task ends the machine before it ends")
         }
     }
 
@@ -138,13 +157,19 @@ impl Connection {
     /// [`IllegalState`](ErrorKind::IllegalState) from one of the connection's own listeners.
     /// [`InDoubt`](ErrorKind::InDoubt) if the connection is lost before the broker has confirmed the latest acknowledgements.
     pub async fn close(&self) -> Result<()> {
-        listener::forbid_inside("connection", |session| Arc::ptr_eq(&session.connection.0, &self.0))?;
+        listener::forbid_inside("connection", |session| {
+            Arc::ptr_eq(&session.connection.0, &self.0)
+        })?;
         let _exclusive = listener::exclude_connection(self).await?;
         self.0.owned.close().await
     }
 
     /// Drops the socket without closing, as a crash would. Pending calls fail.
     pub fn abort(&self) {
-        self.shared().with(|state| state.machine.fail(&Error::new(ErrorKind::Closed, "the connection was aborted")));
+        self.shared().with(|state| {
+            state
+                .machine
+                .fail(&Error::new(ErrorKind::Closed, "the connection was aborted"))
+        });
     }
 }

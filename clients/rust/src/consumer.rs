@@ -56,16 +56,25 @@ pub(crate) struct Receive {
 }
 
 impl Receive {
-    pub(crate) fn poll(&mut self, link: &Arc<Link>, ack: AutoAck, cx: &mut Context<'_>) -> Poll<Result<Delivery>> {
+    pub(crate) fn poll(
+        &mut self,
+        link: &Arc<Link>,
+        ack: AutoAck,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Delivery>> {
         // A loop over a full buffer must let the connection's task send acknowledgements and credit.
         let budget = ready!(tokio::task::coop::poll_proceed(cx));
-        let incoming = ready!(self.waiter.poll(&link.owned.shared, link.owned.key, cx, |state| {
-            let poll = take(state, link, ack);
-            if poll.is_pending() && !state.is_stopped && state.machine.pull(link.owned.key) {
-                self.pulled.get_or_insert_with(|| link.clone());
-            }
-            poll
-        }));
+        let incoming = ready!(
+            self.waiter
+                .poll(&link.owned.shared, link.owned.key, cx, |state| {
+                    let poll = take(state, link, ack);
+                    if poll.is_pending() && !state.is_stopped && state.machine.pull(link.owned.key)
+                    {
+                        self.pulled.get_or_insert_with(|| link.clone());
+                    }
+                    poll
+                })
+        );
         budget.made_progress();
         self.pulled = None;
         Poll::Ready(incoming.map(|incoming| Delivery::new(incoming, &link.session)))
@@ -76,7 +85,10 @@ impl Drop for Receive {
     fn drop(&mut self) {
         if let Some(link) = &self.pulled {
             // Unused credit would keep a later message from other consumers.
-            let _ = link.owned.shared.with(|state| state.machine.drain(link.owned.key, DETACHED));
+            let _ = link
+                .owned
+                .shared
+                .with(|state| state.machine.drain(link.owned.key, DETACHED));
         }
     }
 }
@@ -95,7 +107,10 @@ fn take(state: &mut State, link: &Link, ack: AutoAck) -> Poll<Result<Incoming>> 
 
 impl Consumer {
     pub(crate) fn new(link: Arc<Link>) -> Consumer {
-        Consumer { link, stream: Some(Receive::default()) }
+        Consumer {
+            link,
+            stream: Some(Receive::default()),
+        }
     }
 
     /// Waits for the next message, also across reconnects.
@@ -125,8 +140,14 @@ impl Consumer {
             return Ok(Some(delivery));
         }
         let next = self.receive_after_drain().await?;
-        let is_artemis =
-            |state: &mut State| state.machine.broker().product.as_ref().is_some_and(|name| name.contains("artemis"));
+        let is_artemis = |state: &mut State| {
+            state
+                .machine
+                .broker()
+                .product
+                .as_ref()
+                .is_some_and(|name| name.contains("artemis"))
+        };
         if next.is_some() || !self.link.owned.shared.with(is_artemis) {
             return Ok(next);
         }
@@ -135,19 +156,36 @@ impl Consumer {
     }
 
     async fn receive_after_drain(&self) -> Result<Option<Delivery>> {
-        self.link.owned.shared.with(|state| state.machine.pull(self.link.owned.key));
+        self.link
+            .owned
+            .shared
+            .with(|state| state.machine.pull(self.link.owned.key));
         self.drain().await?;
         // A buffered message is held back while the connection is stopped or the session commits.
-        let next = self.link.owned.until(|state| match take(state, &self.link, AutoAck::Now) {
-            Poll::Pending if state.machine.consumer_status(self.link.owned.key).buffered == 0 => Poll::Ready(Ok(None)),
-            poll => poll.map_ok(Some),
-        });
-        Ok(next.await?.map(|incoming| Delivery::new(incoming, &self.link.session)))
+        let next = self
+            .link
+            .owned
+            .until(|state| match take(state, &self.link, AutoAck::Now) {
+                Poll::Pending
+                    if state.machine.consumer_status(self.link.owned.key).buffered == 0 =>
+                {
+                    Poll::Ready(Ok(None))
+                }
+                poll => poll.map_ok(Some),
+            });
+        Ok(next
+            .await?
+            .map(|incoming| Delivery::new(incoming, &self.link.session)))
     }
 
     /// As [`Consumer::receive`], but returns `None` at once if no message is buffered.
     pub fn try_receive(&self) -> Result<Option<Delivery>> {
-        match self.link.owned.shared.with(|state| take(state, &self.link, AutoAck::Now))? {
+        match self
+            .link
+            .owned
+            .shared
+            .with(|state| take(state, &self.link, AutoAck::Now))?
+        {
             Poll::Ready(incoming) => Ok(Some(Delivery::new(incoming, &self.link.session))),
             Poll::Pending => Ok(None),
         }
@@ -158,24 +196,43 @@ impl Consumer {
     /// # Errors
     /// [`IllegalState`](ErrorKind::IllegalState) unless the consumer's prefetch is 0.
     pub fn set_credit(&self, count: u32) -> Result<()> {
-        self.link.owned.shared.with(|state| state.machine.set_credit(self.link.owned.key, count))
+        self.link
+            .owned
+            .shared
+            .with(|state| state.machine.set_credit(self.link.owned.key, count))
     }
 
     /// Waits until the messages that the broker has ready are buffered, as far as credit and buffer allow.
     ///
     /// The rest of the credit from [`Consumer::set_credit`] expires.
     pub async fn drain(&self) -> Result<()> {
-        self.link.owned.shared.call(|machine, ticket| machine.drain(self.link.owned.key, ticket)).await.map(drop)
+        self.link
+            .owned
+            .shared
+            .call(|machine, ticket| machine.drain(self.link.owned.key, ticket))
+            .await
+            .map(drop)
     }
 
     /// Returns the credit and the state of the buffer.
     pub fn status(&self) -> ConsumerStatus {
-        self.link.owned.shared.with(|state| state.machine.consumer_status(self.link.owned.key))
+        self.link
+            .owned
+            .shared
+            .with(|state| state.machine.consumer_status(self.link.owned.key))
     }
 
     /// Returns the address as the broker names it. That of a temporary queue changes with each reconnect.
     pub async fn address(&self) -> Result<String> {
-        self.link.owned.until(|state| state.machine.poll_address(self.link.owned.key).map_ok(String::from)).await
+        self.link
+            .owned
+            .until(|state| {
+                state
+                    .machine
+                    .poll_address(self.link.owned.key)
+                    .map_ok(String::from)
+            })
+            .await
     }
 
     /// Closes the consumer, and returns its prefetched messages to the queue.
@@ -202,7 +259,9 @@ impl Stream for Consumer {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Consumer { link, stream } = self.get_mut();
-        let Some(receive) = stream else { return Poll::Ready(None) };
+        let Some(receive) = stream else {
+            return Poll::Ready(None);
+        };
         let result = ready!(receive.poll(link, AutoAck::Now, cx));
         let kind = result.as_ref().err().map(crate::Error::kind);
         stream.take_if(|_| kind.is_some_and(|kind| kind != ErrorKind::Decode));

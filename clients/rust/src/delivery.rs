@@ -23,16 +23,27 @@ pub struct Delivery {
 
 impl Delivery {
     pub(crate) fn new(
-        Incoming { key, bytes, layout, is_streamed, .. }: Incoming,
+        Incoming {
+            key,
+            bytes,
+            layout,
+            is_streamed,
+            ..
+        }: Incoming,
         session: &Arc<SessionInner>,
     ) -> Delivery {
-        let body = layout.filter(|_| is_streamed).map(|layout| bytes.slice(layout.body_start()..));
+        let body = layout
+            .filter(|_| is_streamed)
+            .map(|layout| bytes.slice(layout.body_start()..));
         Delivery {
-            message: layout
-                .as_ref()
-                .map_or_else(|| bytes.clone().into(), |layout| Message::from_layout(&bytes, layout)),
+            message: layout.as_ref().map_or_else(
+                || bytes.clone().into(),
+                |layout| Message::from_layout(&bytes, layout),
+            ),
             encoded: bytes,
-            earlier_deliveries: layout.and_then(|layout| layout.header.delivery_count).unwrap_or(0),
+            earlier_deliveries: layout
+                .and_then(|layout| layout.header.delivery_count)
+                .unwrap_or(0),
             stream: body.map(|start| Box::new(StreamedBody::new(session.shared(), key, start))),
             key,
             session: session.clone(),
@@ -61,7 +72,10 @@ impl Delivery {
 
     /// Returns a reader of the body, whether that is [streamed](crate::ConsumerOptions::stream_above) or not.
     pub fn body_reader(&mut self) -> BodyReader<'_> {
-        BodyReader { whole: self.message.body(), stream: self.stream.as_deref_mut() }
+        BodyReader {
+            whole: self.message.body(),
+            stream: self.stream.as_deref_mut(),
+        }
     }
 
     /// Returns the message, which can then no longer be settled individually.
@@ -98,7 +112,9 @@ impl Delivery {
     /// [`IllegalState`](crate::ErrorKind::IllegalState) if the message already has an outcome. A transaction
     /// acknowledges its messages early when a send waits for a full queue, or when a consumer holds over 4,096.
     pub fn settle(&self, outcome: Outcome) -> Result<()> {
-        self.session.shared().with(|state| state.machine.settle(self.key, outcome, None))
+        self.session
+            .shared()
+            .with(|state| state.machine.settle(self.key, outcome, None))
     }
 
     /// As [`Delivery::settle`], and returns a future that resolves when the broker has made the outcome durable.
@@ -108,8 +124,10 @@ impl Delivery {
     /// [`Unsupported`](crate::ErrorKind::Unsupported) on brokers other than Packhorse. The future has the errors of
     /// [`Delivery::settle`], and [`InDoubt`](crate::ErrorKind::InDoubt) if the connection is lost first.
     pub fn settle_confirmed(&self, outcome: Outcome) -> Result<Confirm> {
-        let ((), confirm) =
-            self.session.shared().start(|machine, ticket| machine.settle(self.key, outcome, Some(ticket)))?;
+        let ((), confirm) = self
+            .session
+            .shared()
+            .start(|machine, ticket| machine.settle(self.key, outcome, Some(ticket)))?;
         Ok(confirm)
     }
 }
@@ -130,6 +148,9 @@ impl From<&Delivery> for Message {
 
 impl fmt::Debug for Delivery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Delivery").field("count", &self.delivery_count()).field("message", &self.message).finish()
+        f.debug_struct("Delivery")
+            .field("count", &self.delivery_count())
+            .field("message", &self.message)
+            .finish()
     }
 }

@@ -33,7 +33,9 @@ impl Socket {
     /// Returns the number of bytes in `input`, which is 0 if the stream is not ready.
     fn read(&mut self, cx: &mut Context<'_>) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(&mut self.input);
-        if self.wants_read && self.stream.as_mut().poll_read(cx, &mut buffer)?.is_ready() && buffer.filled().is_empty()
+        if self.wants_read
+            && self.stream.as_mut().poll_read(cx, &mut buffer)?.is_ready()
+            && buffer.filled().is_empty()
         {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -42,7 +44,11 @@ impl Socket {
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.output.len() {
-            match ready!(self.stream.as_mut().poll_write(cx, &self.output[self.written..]))? {
+            match ready!(
+                self.stream
+                    .as_mut()
+                    .poll_write(cx, &self.output[self.written..])
+            )? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
@@ -58,7 +64,10 @@ impl Socket {
         machine.read(&self.input[..count], now_ms)?;
         machine.advance(now_ms)?;
         let is_writable = self.output.is_empty();
-        while is_writable && machine.take_output(&mut self.output) > 0 && self.output.len() < WRITE_BYTES {
+        while is_writable
+            && machine.take_output(&mut self.output) > 0
+            && self.output.len() < WRITE_BYTES
+        {
             machine.advance(now_ms)?;
         }
         self.wants_read = machine.wants_read();
@@ -75,7 +84,12 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(shared: Shared) -> Driver {
-        Driver { shared, origin: Instant::now(), timer: Box::pin(tokio::time::sleep(Duration::ZERO)), timer_ms: 0 }
+        Driver {
+            shared,
+            origin: Instant::now(),
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            timer_ms: 0,
+        }
     }
 
     fn now_ms(&self) -> u64 {
@@ -91,13 +105,26 @@ impl Driver {
     ) -> Result<T> {
         let (result, deadline_ms) = self.shared.with(|state| {
             state.driver = Some(cx.waker().clone());
-            let result = state.machine.error().cloned().map_or_else(|| action(&mut state.machine), Err);
-            (result, state.machine.next_deadline().unwrap_or(u64::MAX).min(now_ms + MAX_SLEEP_MS))
+            let result = state
+                .machine
+                .error()
+                .cloned()
+                .map_or_else(|| action(&mut state.machine), Err);
+            (
+                result,
+                state
+                    .machine
+                    .next_deadline()
+                    .unwrap_or(u64::MAX)
+                    .min(now_ms + MAX_SLEEP_MS),
+            )
         });
         // Traffic keeps postponing the deadline. Waking too early once is cheaper than moving the timer each time.
         if deadline_ms < self.timer_ms || self.timer_ms <= now_ms {
             self.timer_ms = deadline_ms;
-            self.timer.as_mut().reset(self.origin + Duration::from_millis(deadline_ms));
+            self.timer
+                .as_mut()
+                .reset(self.origin + Duration::from_millis(deadline_ms));
         }
         if self.timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
@@ -117,12 +144,23 @@ impl Driver {
     }
 
     pub(crate) fn connect(&self, stream: Stream, login: Login, hostname: String) -> Socket {
-        self.shared.with(|state| state.machine.connect(login, Some(hostname), self.now_ms()));
-        Socket { stream, input: vec![0; READ_BYTES], output: Vec::new(), written: 0, wants_read: true }
+        self.shared
+            .with(|state| state.machine.connect(login, Some(hostname), self.now_ms()));
+        Socket {
+            stream,
+            input: vec![0; READ_BYTES],
+            output: Vec::new(),
+            written: 0,
+            wants_read: true,
+        }
     }
 
     /// Serves the connection until the machine reaches `goal`, or the connection ends.
-    pub(crate) async fn serve(&mut self, socket: &mut Socket, goal: fn(&Machine) -> bool) -> Result<()> {
+    pub(crate) async fn serve(
+        &mut self,
+        socket: &mut Socket,
+        goal: fn(&Machine) -> bool,
+    ) -> Result<()> {
         loop {
             let mut has_yielded = true;
             let poll = |cx: &mut Context<'_>| {
@@ -150,14 +188,19 @@ impl Driver {
         loop {
             let count = socket.read(cx).map_err(io_error)?;
             let was_blocked = !socket.output.is_empty() || !socket.wants_read;
-            if self.step(cx, now_ms, |machine| socket.exchange(machine, count, now_ms).map(|()| goal(machine)))? {
+            if self.step(cx, now_ms, |machine| {
+                socket
+                    .exchange(machine, count, now_ms)
+                    .map(|()| goal(machine))
+            })? {
                 return Poll::Ready(Ok(()));
             }
             let may_have_more = was_blocked || socket.output.len() >= WRITE_BYTES;
             let is_written = match socket.poll_write(cx) {
                 // The broker's last confirms and its reason for closing may be unread. Reading reports the end after them.
                 Poll::Ready(Err(error))
-                    if socket.wants_read && matches!(error.kind(), BrokenPipe | ConnectionReset) =>
+                    if socket.wants_read
+                        && matches!(error.kind(), BrokenPipe | ConnectionReset) =>
                 {
                     false
                 }
@@ -172,14 +215,21 @@ impl Driver {
     /// Writes a final `close` if the stream takes it at once, and drops the stream.
     pub(crate) fn hang_up(&self, mut socket: Socket) {
         let cx = &mut Context::from_waker(Waker::noop());
-        self.shared.with(|state| state.machine.take_output(&mut socket.output));
-        let _ = (socket.poll_write(cx), socket.stream.as_mut().poll_shutdown(cx));
+        self.shared
+            .with(|state| state.machine.take_output(&mut socket.output));
+        let _ = (
+            socket.poll_write(cx),
+            socket.stream.as_mut().poll_shutdown(cx),
+        );
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        let error = Error::new(ErrorKind::ConnectionLost, "the connection's task has ended, usually with its runtime");
+        let error = Error::new(
+            ErrorKind::ConnectionLost,
+            "the connection's task has ended, usually with its runtime",
+        );
         self.shared.with(|state| state.machine.fail(&error));
     }
 }
@@ -196,7 +246,12 @@ mod tests {
             tokio::spawn(async move { peer.write_all(b"HTTP/1.1 400 Bad Request").await });
             Ok(join(input, broken_output))
         };
-        let error = ConnectOptions::new("localhost").unwrap().dialer(dial).connect().await.unwrap_err();
+        let error = ConnectOptions::new("localhost")
+            .unwrap()
+            .dialer(dial)
+            .connect()
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Protocol, "{error}");
     }
 }

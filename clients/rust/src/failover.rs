@@ -3,7 +3,9 @@
 use crate::driver::{Driver, Socket};
 use crate::options::hostname;
 use crate::url::{Endpoint, scheme_uses_tls};
-use crate::{ConnectOptions, ConnectionStatus, Error, ErrorKind, FailoverServer, Result, transport};
+use crate::{
+    ConnectOptions, ConnectionStatus, Error, ErrorKind, FailoverServer, Result, transport,
+};
 use packhorse_client_core::session::Machine;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,8 +24,17 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    pub(crate) fn new(driver: Driver, options: ConnectOptions, status: watch::Sender<ConnectionStatus>) -> Failover {
-        Failover { driver, candidates: options.endpoints.clone(), options, status }
+    pub(crate) fn new(
+        driver: Driver,
+        options: ConnectOptions,
+        status: watch::Sender<ConnectionStatus>,
+    ) -> Failover {
+        Failover {
+            driver,
+            candidates: options.endpoints.clone(),
+            options,
+            status,
+        }
     }
 
     pub(crate) async fn run(mut self) {
@@ -42,26 +53,48 @@ impl Failover {
         }?;
         loop {
             let connected_at = Instant::now();
-            let Err(error) = self.driver.serve(&mut socket, |_| false).await else { continue };
+            let Err(error) = self.driver.serve(&mut socket, |_| false).await else {
+                continue;
+            };
             self.driver.hang_up(socket);
-            self.status.send_modify(|status| (status.is_connected, status.last_error) = (false, Some(error.clone())));
-            if !self.options.config.reconnects || !error.is_retry_safe() && error.kind() != ErrorKind::Tls {
+            self.status.send_modify(|status| {
+                (status.is_connected, status.last_error) = (false, Some(error.clone()))
+            });
+            if !self.options.config.reconnects
+                || !error.is_retry_safe() && error.kind() != ErrorKind::Tls
+            {
                 return Err(error);
             }
             event!(warn, broker = %self.candidates[0], %error, "connection lost; reconnecting");
-            self.driver.shared.with(|state| state.machine.disconnect(&error));
-            backoff =
-                if connected_at.elapsed() < FLAPPING { backoff.saturating_mul(2) } else { self.options.min_backoff };
+            self.driver
+                .shared
+                .with(|state| state.machine.disconnect(&error));
+            backoff = if connected_at.elapsed() < FLAPPING {
+                backoff.saturating_mul(2)
+            } else {
+                self.options.min_backoff
+            };
             socket = self.retry(error, backoff).await.map_err(|error| {
-                let kind = if error.is_retry_safe() { ErrorKind::ConnectionLost } else { error.kind() };
-                error.context(kind, "the connection was lost and could not be reestablished")
+                let kind = if error.is_retry_safe() {
+                    ErrorKind::ConnectionLost
+                } else {
+                    error.kind()
+                };
+                error.context(
+                    kind,
+                    "the connection was lost and could not be reestablished",
+                )
             })?;
         }
     }
 
     /// Tries all brokers in rounds, until the reconnect timeout or until all refuse for good.
     async fn retry(&mut self, mut error: Error, mut backoff: Duration) -> Result<Socket> {
-        let ConnectOptions { max_backoff, reconnect_timeout, .. } = self.options;
+        let ConnectOptions {
+            max_backoff,
+            reconnect_timeout,
+            ..
+        } = self.options;
         let rounds = async {
             loop {
                 backoff = backoff.min(max_backoff).max(Duration::from_millis(1));
@@ -74,7 +107,9 @@ impl Failover {
                 backoff = backoff.saturating_mul(2);
             }
         };
-        timeout(reconnect_timeout, rounds).await.unwrap_or(Err(error))
+        timeout(reconnect_timeout, rounds)
+            .await
+            .unwrap_or(Err(error))
     }
 
     /// Tries each broker once. The error names them all, and is retryable if one of them may yet accept.
@@ -88,34 +123,65 @@ impl Failover {
                 }
                 Err(error) => {
                     event!(debug, broker = %endpoint, %error, "connection attempt failed");
-                    self.driver.shared.with(|state| state.machine.disconnect(&error));
-                    let kind = if error.is_retry_safe() { ErrorKind::Unreachable } else { error.kind() };
+                    self.driver
+                        .shared
+                        .with(|state| state.machine.disconnect(&error));
+                    let kind = if error.is_retry_safe() {
+                        ErrorKind::Unreachable
+                    } else {
+                        error.kind()
+                    };
                     errors.push(error.context(kind, &format!("cannot connect to {endpoint}")));
                 }
             }
         }
-        let join =
-            |a: Error, b: Error| Error::new(if b.is_retry_safe() { b.kind() } else { a.kind() }, format!("{a}; {b}"));
-        Err(errors.into_iter().reduce(join).expect("a URL names at least one broker"))
+        let join = |a: Error, b: Error| {
+            Error::new(
+                if b.is_retry_safe() {
+                    b.kind()
+                } else {
+                    a.kind()
+                },
+                format!("{a}; {b}"),
+            )
+        };
+        Err(errors
+            .into_iter()
+            .reduce(join)
+            .expect("a URL names at least one broker"))
     }
 
     /// Connects, logs in, and restores all sessions and links.
     async fn attempt(&mut self, endpoint: &Endpoint) -> Result<Socket> {
-        let Failover { driver, options, .. } = self;
+        let Failover {
+            driver, options, ..
+        } = self;
         let login = async {
             let stream = driver.offline(transport::dial(options, endpoint)).await??;
             let mut socket = driver.connect(stream, options.login(endpoint), hostname(endpoint));
-            driver.serve(&mut socket, Machine::is_online).await.map(|()| socket)
+            driver
+                .serve(&mut socket, Machine::is_online)
+                .await
+                .map(|()| socket)
         };
         let mut socket = within(options.connect_timeout, login).await?;
-        within(options.config.request_timeout, driver.serve(&mut socket, Machine::is_restored)).await?;
+        within(
+            options.config.request_timeout,
+            driver.serve(&mut socket, Machine::is_restored),
+        )
+        .await?;
         Ok(socket)
     }
 
     fn on_connected(&mut self, endpoint: Endpoint) {
         event!(info, broker = %endpoint, "connected");
-        let servers = self.driver.shared.with(|state| state.machine.broker().failover_servers.clone());
-        let advertised = servers.into_iter().filter_map(|server| advertised(server, &endpoint));
+        let servers = self
+            .driver
+            .shared
+            .with(|state| state.machine.broker().failover_servers.clone());
+        let advertised = servers
+            .into_iter()
+            .filter_map(|server| advertised(server, &endpoint));
         self.candidates = vec![endpoint.clone()];
         for candidate in advertised.chain(self.options.endpoints.iter().cloned()) {
             if !self.candidates.contains(&candidate) {
@@ -131,7 +197,10 @@ impl Failover {
 
 /// Returns the endpoint for an entry of `failover-server-list`. A connection never falls back from TLS to plain TCP.
 fn advertised(server: FailoverServer, current: &Endpoint) -> Option<Endpoint> {
-    let uses_tls = server.scheme.as_deref().map_or(Some(current.uses_tls), scheme_uses_tls)?;
+    let uses_tls = server
+        .scheme
+        .as_deref()
+        .map_or(Some(current.uses_tls), scheme_uses_tls)?;
     (uses_tls || !current.uses_tls).then(|| Endpoint {
         host: server.host,
         port: server.port,
@@ -141,5 +210,7 @@ fn advertised(server: FailoverServer, current: &Endpoint) -> Option<Endpoint> {
 }
 
 async fn within<T>(limit: Duration, future: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(limit, future).await.map_err(|_| Error::new(ErrorKind::Timeout, format!("no answer within {limit:?}")))?
+    timeout(limit, future)
+        .await
+        .map_err(|_| Error::new(ErrorKind::Timeout, format!("no answer within {limit:?}")))?
 }

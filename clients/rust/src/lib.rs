@@ -69,8 +69,8 @@ pub use listener::HandlerResult;
 pub use message::Message;
 pub use options::ConnectOptions;
 pub use packhorse_client_core::session::{
-    AckMode, Address, BrokerInfo, ConsumerOptions, ConsumerStatus, Error, ErrorKind, FailoverServer, Outcome,
-    ProducerOptions, ProducerStatus, Subscription, Xid,
+    AckMode, Address, BrokerInfo, ConsumerOptions, ConsumerStatus, Error, ErrorKind,
+    FailoverServer, Outcome, ProducerOptions, ProducerStatus, Subscription, Xid,
 };
 pub use packhorse_client_core::{Mechanism, Numbering};
 #[cfg(feature = "tls")]

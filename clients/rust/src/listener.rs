@@ -58,14 +58,27 @@ impl Consumer {
         }
         let mut receive = Receive::default();
         loop {
-            let turn = (session.connection.0.listeners.read().await, session.turn.lock().await);
+            let turn = (
+                session.connection.0.listeners.read().await,
+                session.turn.lock().await,
+            );
             match poll_fn(|cx| Poll::Ready(receive.poll(&self.link, AutoAck::Later, cx))).await {
                 Poll::Ready(Ok(delivery)) => {
-                    let mut attempt = Attempt { session, key: delivery.key, has_succeeded: false };
-                    let result = HANDLING.scope(session.clone(), async { handler(delivery).await }).await;
+                    let mut attempt = Attempt {
+                        session,
+                        key: delivery.key,
+                        has_succeeded: false,
+                    };
+                    let result = HANDLING
+                        .scope(session.clone(), async { handler(delivery).await })
+                        .await;
                     attempt.has_succeeded = result.is_ok();
                     if !attempt.has_succeeded {
-                        event!(warn, ?result, "a listener failed; its message will be redelivered");
+                        event!(
+                            warn,
+                            ?result,
+                            "a listener failed; its message will be redelivered"
+                        );
                     }
                 }
                 Poll::Ready(Err(error)) => match error.kind() {
@@ -85,7 +98,14 @@ impl Consumer {
 /// Returns when the task is polled again. The caller has registered its waker.
 async fn next_wake() {
     let mut was_polled = false;
-    poll_fn(|_| if std::mem::replace(&mut was_polled, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+    poll_fn(|_| {
+        if std::mem::replace(&mut was_polled, true) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
 }
 
 /// One call of a handler. Dropping it settles the message, so that panics and cancellation count as failures.
@@ -99,13 +119,20 @@ impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let session = self.session.owned.key;
         // An error means that the broker has already taken the message back, or that the handler has settled it.
-        let _ = self.session.shared().with(|state| match (self.session.mode, self.has_succeeded) {
-            (Some(AckMode::Auto), true) => state.machine.settle(self.key, Outcome::Accept, None),
-            (_, true) => Ok(()),
-            (Some(AckMode::Transacted), false) => state.machine.rollback(session, DETACHED),
-            (Some(AckMode::Individual), false) => state.machine.settle(self.key, Outcome::RETRY, None),
-            (_, false) => state.machine.recover(session, DETACHED),
-        });
+        let _ = self
+            .session
+            .shared()
+            .with(|state| match (self.session.mode, self.has_succeeded) {
+                (Some(AckMode::Auto), true) => {
+                    state.machine.settle(self.key, Outcome::Accept, None)
+                }
+                (_, true) => Ok(()),
+                (Some(AckMode::Transacted), false) => state.machine.rollback(session, DETACHED),
+                (Some(AckMode::Individual), false) => {
+                    state.machine.settle(self.key, Outcome::RETRY, None)
+                }
+                (_, false) => state.machine.recover(session, DETACHED),
+            });
     }
 }
 
@@ -114,31 +141,60 @@ fn is_inside(is_own: impl FnOnce(&Arc<SessionInner>) -> bool) -> bool {
 }
 
 /// Refuses a close that would take the current message away from the calling handler.
-pub(crate) fn forbid_inside(what: &str, is_own: impl FnOnce(&Arc<SessionInner>) -> bool) -> Result<()> {
+pub(crate) fn forbid_inside(
+    what: &str,
+    is_own: impl FnOnce(&Arc<SessionInner>) -> bool,
+) -> Result<()> {
     if !is_inside(is_own) {
         return Ok(());
     }
-    let text =
-        format!("a listener must not close its own {what}; close the consumer, and the {what} once listen returns");
+    let text = format!(
+        "a listener must not close its own {what}; close the consumer, and the {what} once listen returns"
+    );
     Err(Error::new(ErrorKind::IllegalState, text))
 }
 
 /// Waits until no handler of the session runs, unless the caller is one.
-pub(crate) async fn exclude_session(session: &Arc<SessionInner>) -> Result<Option<MutexGuard<'_, ()>>> {
-    exclude(&session.connection, is_inside(|own| Arc::ptr_eq(own, session)), session.turn.lock()).await
+pub(crate) async fn exclude_session(
+    session: &Arc<SessionInner>,
+) -> Result<Option<MutexGuard<'_, ()>>> {
+    exclude(
+        &session.connection,
+        is_inside(|own| Arc::ptr_eq(own, session)),
+        session.turn.lock(),
+    )
+    .await
 }
 
 /// Waits until no handler of the connection runs, unless the caller is one.
-pub(crate) async fn exclude_connection(connection: &Connection) -> Result<Option<RwLockWriteGuard<'_, ()>>> {
-    exclude(connection, is_inside(|own| Arc::ptr_eq(&own.connection.0, &connection.0)), connection.0.listeners.write())
-        .await
+pub(crate) async fn exclude_connection(
+    connection: &Connection,
+) -> Result<Option<RwLockWriteGuard<'_, ()>>> {
+    exclude(
+        connection,
+        is_inside(|own| Arc::ptr_eq(&own.connection.0, &connection.0)),
+        connection.0.listeners.write(),
+    )
+    .await
 }
 
-async fn exclude<G>(connection: &Connection, is_held: bool, lock: impl Future<Output = G>) -> Result<Option<G>> {
+async fn exclude<G>(
+    connection: &Connection,
+    is_held: bool,
+    lock: impl Future<Output = G>,
+) -> Result<Option<G>> {
     if is_held {
         return Ok(None);
     }
     let limit = connection.0.request_timeout;
-    let timed_out = |_| Error::new(ErrorKind::Timeout, format!("a listener has not returned within {limit:?}"));
-    tokio::time::timeout(limit, lock).await.map(Some).map_err(timed_out)
+    let timed_out = |_| {
+        Error::new(
+            ErrorKind::Timeout,
+            format!("a listener has not returned within {limit:?}"),
+        )
+    };
+    tokio::time::timeout(limit, lock)
+        .await
+        .map(Some)
+        .map_err(timed_out)
 }

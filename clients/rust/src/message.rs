@@ -66,9 +66,21 @@ impl Message {
     }
 
     fn with_payload(payload: Bytes, encoding: Encoding) -> Message {
-        let header = Header { durable: Some(true), ..Header::default() };
+        let header = Header {
+            durable: Some(true),
+            ..Header::default()
+        };
         let (annotations, fields, properties) = Default::default();
-        Message { header, annotations, fields, properties, payload, encoding, delay: Duration::ZERO, problem: None }
+        Message {
+            header,
+            annotations,
+            fields,
+            properties,
+            payload,
+            encoding,
+            delay: Duration::ZERO,
+            problem: None,
+        }
     }
 
     /// Decodes AMQP message sections. Sending the result reproduces them, except for what concerns one delivery.
@@ -77,20 +89,28 @@ impl Message {
     /// [`Decode`](ErrorKind::Decode) if they are malformed.
     pub fn from_encoded(bytes: impl Into<Bytes>) -> Result<Message> {
         let bytes = bytes.into();
-        let view =
-            MessageView::parse(&bytes, &Limits::default()).map_err(|why| undecodable("malformed message", why))?;
+        let view = MessageView::parse(&bytes, &Limits::default())
+            .map_err(|why| undecodable("malformed message", why))?;
         Ok(Message::from_layout(&bytes, view.layout()))
     }
 
     pub(crate) fn from_layout(bytes: &Bytes, layout: &Layout) -> Message {
         let bare = &bytes[layout.bare_start()..layout.body_start()];
-        let properties = Properties::decode(bare, &Limits::default()).map_or(bare, |(_, rest)| rest);
+        let properties =
+            Properties::decode(bare, &Limits::default()).map_or(bare, |(_, rest)| rest);
         let (payload, encoding) = match layout.is_whole() {
-            true => (payload(bytes, layout), Encoding::Sections(bytes.slice(layout.body_start()..))),
+            true => (
+                payload(bytes, layout),
+                Encoding::Sections(bytes.slice(layout.body_start()..)),
+            ),
             false => (Bytes::new(), Encoding::Streamed),
         };
         Message {
-            header: Header { delivery_count: None, first_acquirer: None, ..layout.header },
+            header: Header {
+                delivery_count: None,
+                first_acquirer: None,
+                ..layout.header
+            },
             annotations: bytes.slice(layout.message_annotations()),
             fields: bytes.slice_ref(&bare[..bare.len() - properties.len()]),
             properties: bytes.slice_ref(properties),
@@ -104,8 +124,18 @@ impl Message {
     /// Replaces the body, and keeps the metadata.
     #[must_use]
     pub fn with_body(self, body: impl Into<Message>) -> Message {
-        let Message { payload, encoding, problem, .. } = body.into();
-        Message { payload, encoding, problem: self.problem.or(problem), ..self }
+        let Message {
+            payload,
+            encoding,
+            problem,
+            ..
+        } = body.into();
+        Message {
+            payload,
+            encoding,
+            problem: self.problem.or(problem),
+            ..self
+        }
     }
 
     /// Returns the bytes of a binary or text body. They are empty for a [structured](Message::value) or streamed body.
@@ -118,8 +148,16 @@ impl Message {
     /// # Errors
     /// [`Decode`](ErrorKind::Decode) if the body is structured, streamed or not UTF-8.
     pub fn text(&self) -> Result<&str> {
-        if self.payload.is_empty() && !matches!(self.value()?, Value::Null | Value::String(_) | Value::Binary(_)) {
-            return Err(undecodable("the body is not text", "read it with Message::value"));
+        if self.payload.is_empty()
+            && !matches!(
+                self.value()?,
+                Value::Null | Value::String(_) | Value::Binary(_)
+            )
+        {
+            return Err(undecodable(
+                "the body is not text",
+                "read it with Message::value",
+            ));
         }
         std::str::from_utf8(&self.payload).map_err(|why| undecodable("the body is not text", why))
     }
@@ -131,19 +169,29 @@ impl Message {
     pub fn value(&self) -> Result<Value> {
         let encoded = match &self.encoding {
             Encoding::Data => return Ok(self.payload.to_vec().into()),
-            Encoding::Text => return Ok(String::from_utf8_lossy(&self.payload).into_owned().into()),
+            Encoding::Text => {
+                return Ok(String::from_utf8_lossy(&self.payload).into_owned().into());
+            }
             Encoding::Streamed => {
-                return Err(undecodable("the body is streamed", "read it with Delivery::body_reader"));
+                return Err(undecodable(
+                    "the body is streamed",
+                    "read it with Delivery::body_reader",
+                ));
             }
             Encoding::Sections(encoded) => encoded,
         };
         let mut items = None;
-        for section in MessageView::parse(encoded, &Limits::default()).iter().flat_map(MessageView::body) {
+        for section in MessageView::parse(encoded, &Limits::default())
+            .iter()
+            .flat_map(MessageView::body)
+        {
             match section {
                 BodySection::Data(_) => return Ok(self.payload.to_vec().into()),
                 BodySection::Value(value) => return Ok(Value::decode(value.data())),
                 BodySection::Sequence(list) => {
-                    items.get_or_insert_with(Vec::new).extend(list.iter().map(|item| Value::decode(item.data())));
+                    items
+                        .get_or_insert_with(Vec::new)
+                        .extend(list.iter().map(|item| Value::decode(item.data())));
                 }
             }
         }
@@ -162,8 +210,8 @@ impl Message {
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if JSON cannot represent the value.
     #[cfg(feature = "serde")]
     pub fn from_json(value: &(impl serde::Serialize + ?Sized)) -> Result<Message> {
-        let body =
-            serde_json::to_vec(value).map_err(|why| invalid(format!("cannot encode the body as JSON: {why}")))?;
+        let body = serde_json::to_vec(value)
+            .map_err(|why| invalid(format!("cannot encode the body as JSON: {why}")))?;
         Ok(Message::new(body).with_content_type("application/json"))
     }
 
@@ -173,21 +221,32 @@ impl Message {
     /// [`Decode`](ErrorKind::Decode) if the body is not JSON of that shape.
     #[cfg(feature = "serde")]
     pub fn json<'a, T: serde::Deserialize<'a>>(&'a self) -> Result<T> {
-        serde_json::from_str(self.text()?).map_err(|why| undecodable("cannot decode the body as JSON", why))
+        serde_json::from_str(self.text()?)
+            .map_err(|why| undecodable("cannot decode the body as JSON", why))
     }
 
     pub(crate) fn into_outgoing(mut self) -> Outgoing {
         let mut body = std::mem::take(&mut self.payload);
-        let mut outgoing = match (std::mem::replace(&mut self.encoding, Encoding::Data), body.len().try_into()) {
+        let mut outgoing = match (
+            std::mem::replace(&mut self.encoding, Encoding::Data),
+            body.len().try_into(),
+        ) {
             (Encoding::Sections(sections), _) if !sections.is_empty() => {
                 body = sections;
-                self.into_head(|out| out.extend_from_slice(&body.split_to(body.len().min(DESCRIPTOR_BYTES))))
+                self.into_head(|out| {
+                    out.extend_from_slice(&body.split_to(body.len().min(DESCRIPTOR_BYTES)))
+                })
             }
-            (Encoding::Data | Encoding::Sections(_), Ok(length)) => self.into_head(|out| put_data_prefix(out, length)),
-            (Encoding::Text, Ok(length)) => self.into_head(|out| put_prefix(out, Section::Value, STRING32, length)),
+            (Encoding::Data | Encoding::Sections(_), Ok(length)) => {
+                self.into_head(|out| put_data_prefix(out, length))
+            }
+            (Encoding::Text, Ok(length)) => {
+                self.into_head(|out| put_prefix(out, Section::Value, STRING32, length))
+            }
             (Encoding::Streamed, _) | (_, Err(_)) => {
-                self.problem =
-                    Some(invalid("a body that is streamed or has 4 GiB or more must be sent with send_stream"));
+                self.problem = Some(invalid(
+                    "a body that is streamed or has 4 GiB or more must be sent with send_stream",
+                ));
                 self.into_head(|_| {})
             }
         };
@@ -201,13 +260,23 @@ impl Message {
         outgoing.has_duplicate_id = self.property(DUPLICATE_ID).is_some();
         outgoing.is_delayed = !self.delay.is_zero();
         if outgoing.is_delayed {
-            let due = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(self.delay);
-            self = self.with_annotation(DELIVERY_TIME, i64::try_from(due.as_millis()).unwrap_or(i64::MAX));
+            let due = SystemTime::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .saturating_add(self.delay);
+            self = self.with_annotation(
+                DELIVERY_TIME,
+                i64::try_from(due.as_millis()).unwrap_or(i64::MAX),
+            );
         }
         let sections = [&self.annotations, &self.fields, &self.properties];
-        let mut head = Vec::with_capacity(FRAMING_BYTES + sections.iter().map(|section| section.len()).sum::<usize>());
+        let mut head = Vec::with_capacity(
+            FRAMING_BYTES + sections.iter().map(|section| section.len()).sum::<usize>(),
+        );
         self.header.encode(&mut head);
-        sections.iter().for_each(|section| head.extend_from_slice(section));
+        sections
+            .iter()
+            .for_each(|section| head.extend_from_slice(section));
         begin_body(&mut head);
         (outgoing.head, outgoing.problem) = (head, self.problem);
         outgoing
@@ -215,18 +284,26 @@ impl Message {
 }
 
 fn payload(bytes: &Bytes, layout: &Layout) -> Bytes {
-    let mut parts = layout.view(bytes).body().filter_map(|section| match section {
-        BodySection::Data(data) => Some(data),
-        BodySection::Value(value) => match value.data() {
-            Data::Binary(data) => Some(data),
-            Data::String(text) | Data::Symbol(text) => Some(text.as_bytes()),
-            _ => None,
-        },
-        BodySection::Sequence(_) => None,
-    });
+    let mut parts = layout
+        .view(bytes)
+        .body()
+        .filter_map(|section| match section {
+            BodySection::Data(data) => Some(data),
+            BodySection::Value(value) => match value.data() {
+                Data::Binary(data) => Some(data),
+                Data::String(text) | Data::Symbol(text) => Some(text.as_bytes()),
+                _ => None,
+            },
+            BodySection::Sequence(_) => None,
+        });
     match (parts.next().unwrap_or_default(), parts.next()) {
         (only, None) => bytes.slice_ref(only),
-        (first, Some(second)) => [first, second].into_iter().chain(parts).collect::<Vec<_>>().concat().into(),
+        (first, Some(second)) => [first, second]
+            .into_iter()
+            .chain(parts)
+            .collect::<Vec<_>>()
+            .concat()
+            .into(),
     }
 }
 
@@ -292,7 +369,10 @@ impl From<Value> for Message {
         write_value(&mut body, |out| value.encode(out));
         match Message::from_encoded(body) {
             Ok(message) => message.with_durable(true),
-            Err(error) => Message { problem: Some(invalid(error.to_string())), ..Message::default() },
+            Err(error) => Message {
+                problem: Some(invalid(error.to_string())),
+                ..Message::default()
+            },
         }
     }
 }
@@ -303,7 +383,10 @@ impl fmt::Debug for Message {
             .field("id", &self.id())
             .field("properties", &self.properties().collect::<Vec<_>>())
             .field("body_bytes", &self.payload.len())
-            .field("body_start", &self.payload.slice(..self.payload.len().min(64)))
+            .field(
+                "body_start",
+                &self.payload.slice(..self.payload.len().min(64)),
+            )
             .finish_non_exhaustive()
     }
 }

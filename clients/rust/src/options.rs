@@ -70,11 +70,17 @@ impl ConnectOptions {
             mechanism: None,
             allow_plaintext: true,
         };
-        options.iter().try_fold(defaults, |options, (name, value)| options.set(name, value))
+        options
+            .iter()
+            .try_fold(defaults, |options, (name, value)| options.set(name, value))
     }
 
     fn set(self, name: &str, value: &str) -> Result<Self> {
-        let bad = |expected| invalid(format!("the URL option {name} must be {expected}, got {value:?}"));
+        let bad = |expected| {
+            invalid(format!(
+                "the URL option {name} must be {expected}, got {value:?}"
+            ))
+        };
         let flag = || match value.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => Ok(true),
             "false" | "no" | "off" | "0" => Ok(false),
@@ -82,7 +88,8 @@ impl ConnectOptions {
         };
         let duration = || match value {
             "never" => Ok(Duration::MAX),
-            _ => humantime::parse_duration(value).map_err(|_| bad("a duration such as 500ms or 30s, or never")),
+            _ => humantime::parse_duration(value)
+                .map_err(|_| bad("a duration such as 500ms or 30s, or never")),
         };
         Ok(match name.replace('-', "_").as_str() {
             "client_id" => self.client_id(value),
@@ -97,12 +104,18 @@ impl ConnectOptions {
             "allow_plaintext" => self.allow_plaintext(flag()?),
             "mechanism" => {
                 let mechanism = Mechanism::by_name(&value.to_ascii_uppercase());
-                self.mechanism(mechanism.ok_or_else(|| bad("SCRAM-SHA-256, PLAIN, EXTERNAL or ANONYMOUS"))?)
+                self.mechanism(
+                    mechanism.ok_or_else(|| bad("SCRAM-SHA-256, PLAIN, EXTERNAL or ANONYMOUS"))?,
+                )
             }
             "ca_file" => self.ca_file(value),
             "cert_file" => self.cert_file(value),
             "key_file" => self.key_file(value),
-            _ => return Err(invalid(format!("a URL option must be {URL_OPTIONS}, got {name:?}"))),
+            _ => {
+                return Err(invalid(format!(
+                    "a URL option must be {URL_OPTIONS}, got {name:?}"
+                )));
+            }
         })
     }
 
@@ -113,7 +126,12 @@ impl ConnectOptions {
     /// [`Unauthorized`](crate::ErrorKind::Unauthorized), or [`Protocol`](crate::ErrorKind::Protocol) if the peer does not
     /// speak AMQP 1.0.
     pub async fn connect(&self) -> Result<Connection> {
-        let longest_host = self.endpoints.iter().map(|endpoint| hostname(endpoint).len()).max().unwrap_or(0);
+        let longest_host = self
+            .endpoints
+            .iter()
+            .map(|endpoint| hostname(endpoint).len())
+            .max()
+            .unwrap_or(0);
         let bytes = longest_host + self.config.client_id.as_ref().map_or(40, String::len);
         if bytes > MAX_NAME_BYTES {
             return Err(invalid(format!(
@@ -128,18 +146,26 @@ impl ConnectOptions {
     /// Sets the user and password, in place of those in the URL.
     pub fn credentials(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         let credentials = Some((user.into(), password.into()));
-        self.endpoints.iter_mut().for_each(|endpoint| endpoint.credentials = credentials.clone());
+        self.endpoints
+            .iter_mut()
+            .for_each(|endpoint| endpoint.credentials = credentials.clone());
         self
     }
 
     /// Allows only this SASL mechanism. By default the strongest one that both sides support is used.
     pub fn mechanism(self, mechanism: Mechanism) -> Self {
-        Self { mechanism: Some(mechanism), ..self }
+        Self {
+            mechanism: Some(mechanism),
+            ..self
+        }
     }
 
     /// Sets whether a remote broker without SCRAM may be sent the password without TLS. The default is true.
     pub fn allow_plaintext(self, allow_plaintext: bool) -> Self {
-        Self { allow_plaintext, ..self }
+        Self {
+            allow_plaintext,
+            ..self
+        }
     }
 
     /// Sets the AMQP container id, which owns durable subscriptions. The default is random.
@@ -150,7 +176,10 @@ impl ConnectOptions {
 
     /// Sets the time for one attempt to connect and log in. The default is 10 s.
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
-        Self { connect_timeout, ..self }
+        Self {
+            connect_timeout,
+            ..self
+        }
     }
 
     /// Sets the time for an open, close, commit or rollback, including any reconnect. The default is 60 s.
@@ -162,7 +191,11 @@ impl ConnectOptions {
     /// Sets the silence after which the connection counts as lost. The default is 30 s and the minimum 2 s.
     /// Zero disables the check.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
-        self.config.idle_timeout = if timeout.is_zero() { timeout } else { timeout.max(MIN_IDLE_TIMEOUT) };
+        self.config.idle_timeout = if timeout.is_zero() {
+            timeout
+        } else {
+            timeout.max(MIN_IDLE_TIMEOUT)
+        };
         self
     }
 
@@ -174,24 +207,36 @@ impl ConnectOptions {
 
     /// Sets how long an outage may last before the connection fails. The default is 60 s; [`Duration::MAX`] never gives up.
     pub fn reconnect_timeout(self, reconnect_timeout: Duration) -> Self {
-        Self { reconnect_timeout, ..self }
+        Self {
+            reconnect_timeout,
+            ..self
+        }
     }
 
     /// Sets whether `connect` keeps trying for the reconnect timeout. By default it tries each broker once.
     pub fn retry_initial_connect(self, retry_initial_connect: bool) -> Self {
-        Self { retry_initial_connect, ..self }
+        Self {
+            retry_initial_connect,
+            ..self
+        }
     }
 
     /// Sets the pause before the first round of reconnect attempts. The default is 50 ms.
     ///
     /// The pause doubles with each round, and is shortened by a random amount of up to half.
     pub fn min_backoff(self, min_backoff: Duration) -> Self {
-        Self { min_backoff, ..self }
+        Self {
+            min_backoff,
+            ..self
+        }
     }
 
     /// Sets the longest pause between rounds of reconnect attempts. The default is 2 s.
     pub fn max_backoff(self, max_backoff: Duration) -> Self {
-        Self { max_backoff, ..self }
+        Self {
+            max_backoff,
+            ..self
+        }
     }
 
     /// Opens connections by calling `dial` with a host and port, for proxies and tests. TLS is added on top.
@@ -204,7 +249,10 @@ impl ConnectOptions {
             let stream = dial(host, port);
             Box::pin(async { Ok(Box::pin(stream.await?) as Stream) })
         });
-        Self { dialer: Some(dialer), ..self }
+        Self {
+            dialer: Some(dialer),
+            ..self
+        }
     }
 
     /// Sets where the counters of the rollback extension start, to test their wrap-around.
@@ -218,15 +266,22 @@ impl ConnectOptions {
         let mut credentials = Credentials::default();
         credentials.password = endpoint.credentials.clone();
         credentials.certificate = endpoint.uses_tls && self.tls.has_certificate();
-        credentials.allow_plain = self.allow_plaintext || endpoint.uses_tls || endpoint.is_loopback();
+        credentials.allow_plain =
+            self.allow_plaintext || endpoint.uses_tls || endpoint.is_loopback();
         credentials.mechanism = self.mechanism;
-        Login::Negotiate { credentials, nonce: Uuid::new_v4().into_bytes() }
+        Login::Negotiate {
+            credentials,
+            nonce: Uuid::new_v4().into_bytes(),
+        }
     }
 }
 
 /// Returns the `hostname` of the `open` frame, which is how RabbitMQ takes a virtual host.
 pub(crate) fn hostname(endpoint: &Endpoint) -> String {
-    endpoint.virtual_host.as_ref().map_or_else(|| endpoint.host.clone(), |name| format!("vhost:{name}"))
+    endpoint
+        .virtual_host
+        .as_ref()
+        .map_or_else(|| endpoint.host.clone(), |name| format!("vhost:{name}"))
 }
 
 impl FromStr for ConnectOptions {
@@ -240,6 +295,8 @@ impl FromStr for ConnectOptions {
 impl fmt::Debug for ConnectOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let brokers: Vec<_> = self.endpoints.iter().map(Endpoint::to_string).collect();
-        f.debug_struct("ConnectOptions").field("brokers", &brokers).finish_non_exhaustive()
+        f.debug_struct("ConnectOptions")
+            .field("brokers", &brokers)
+            .finish_non_exhaustive()
     }
 }

@@ -60,7 +60,10 @@ impl Producer {
         tokio::task::coop::consume_budget().await;
         link.until(|state| {
             let ticket = state.next_ticket();
-            state.machine.poll_send(link.key, &mut message, ticket).map_ok(|()| link.shared.issue_ticket(state))
+            state
+                .machine
+                .poll_send(link.key, &mut message, ticket)
+                .map_ok(|()| link.shared.issue_ticket(state))
         })
         .await
     }
@@ -86,8 +89,13 @@ impl Producer {
             Ok::<(), Error>(())
         };
         match send.await {
-            Err(error) if error.is_retry_safe() && queued > 0 && !self.0.session.is_transactional() => {
-                Err(error.context(ErrorKind::InDoubt, "some of the messages may have been stored"))
+            Err(error)
+                if error.is_retry_safe() && queued > 0 && !self.0.session.is_transactional() =>
+            {
+                Err(error.context(
+                    ErrorKind::InDoubt,
+                    "some of the messages may have been stored",
+                ))
             }
             result => result,
         }
@@ -101,19 +109,39 @@ impl Producer {
     /// # Errors
     /// As [`Producer::send`]; [`Io`](ErrorKind::Io) if `source` fails or does not have that length; and
     /// [`ConnectionLost`](ErrorKind::ConnectionLost), because a streamed message cannot be resent.
-    pub async fn send_stream(&self, message: Message, source: impl AsyncRead, length: Option<u64>) -> Result<()> {
+    pub async fn send_stream(
+        &self,
+        message: Message,
+        source: impl AsyncRead,
+        length: Option<u64>,
+    ) -> Result<()> {
         let section = length.and_then(|length| u32::try_from(length).ok());
-        let mut head = message.into_head(|out| section.into_iter().for_each(|length| put_data_prefix(out, length)));
+        let mut head = message.into_head(|out| {
+            section
+                .into_iter()
+                .for_each(|length| put_data_prefix(out, length))
+        });
         head.is_streamed = true;
-        let mut upload = Upload { link: &self.0, confirm: self.queue(head).await? };
+        let mut upload = Upload {
+            link: &self.0,
+            confirm: self.queue(head).await?,
+        };
         let (mut source, mut total) = (pin!(source), 0);
-        let unreadable = |error: io::Error| Error::new(ErrorKind::Io, format!("cannot read the body: {error}"));
+        let unreadable =
+            |error: io::Error| Error::new(ErrorKind::Io, format!("cannot read the body: {error}"));
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
-            let count = source.as_mut().take(CHUNK_BYTES).read_to_end(&mut chunk).await.map_err(unreadable)? as u64;
+            let count = source
+                .as_mut()
+                .take(CHUNK_BYTES)
+                .read_to_end(&mut chunk)
+                .await
+                .map_err(unreadable)? as u64;
             let is_last = count < CHUNK_BYTES;
             total += count;
-            if let Some(length) = length.filter(|length| total > *length || is_last && total < *length) {
+            if let Some(length) =
+                length.filter(|length| total > *length || is_last && total < *length)
+            {
                 return Err(Error::new(
                     ErrorKind::Io,
                     format!("the body must have {length} bytes, but {total} were read"),
@@ -131,7 +159,10 @@ impl Producer {
 
     /// Returns the credit and the number of pending messages.
     pub fn status(&self) -> ProducerStatus {
-        self.0.owned.shared.with(|state| state.machine.producer_status(self.0.owned.key))
+        self.0
+            .owned
+            .shared
+            .with(|state| state.machine.producer_status(self.0.owned.key))
     }
 
     /// Waits for the pending sends, whose results go to their confirms, and closes the producer.
@@ -150,13 +181,19 @@ impl Upload<'_> {
     /// Returns false if the send has already finished.
     async fn write(&self, chunk: Bytes, is_last: bool) -> bool {
         let link = &self.link.owned;
-        link.until(|state| state.machine.poll_upload(link.key, self.confirm.ticket(), &chunk, is_last)).await
+        link.until(|state| {
+            state
+                .machine
+                .poll_upload(link.key, self.confirm.ticket(), &chunk, is_last)
+        })
+        .await
     }
 }
 
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
         let link = &self.link.owned;
-        link.shared.with(|state| state.machine.abort_upload(link.key, self.confirm.ticket()));
+        link.shared
+            .with(|state| state.machine.abort_upload(link.key, self.confirm.ticket()));
     }
 }

@@ -1,6 +1,9 @@
 //! Request and reply, matched by correlation id.
 
-use crate::{Address, Connection, Consumer, Error, ErrorKind, Message, MessageId, Producer, Result, Session, invalid};
+use crate::{
+    Address, Connection, Consumer, Error, ErrorKind, Message, MessageId, Producer, Result, Session,
+    invalid,
+};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -42,22 +45,37 @@ impl Connection {
     /// As [`Session::temporary_consumer`] and [`Session::producer_with`].
     pub async fn requester(&self, address: impl Into<Address>) -> Result<Requester> {
         let session = self.session().await?;
-        Ok(Requester::new(session.producer(address).await?, session.temporary_consumer().await?))
+        Ok(Requester::new(
+            session.producer(address).await?,
+            session.temporary_consumer().await?,
+        ))
     }
 
     /// Opens a requester whose replies come through a named queue, which must have no other consumer.
     ///
     /// # Errors
     /// As [`Session::producer_with`].
-    pub async fn requester_with(&self, address: impl Into<Address>, reply_queue: &str) -> Result<Requester> {
+    pub async fn requester_with(
+        &self,
+        address: impl Into<Address>,
+        reply_queue: &str,
+    ) -> Result<Requester> {
         let session = self.session().await?;
-        Ok(Requester::new(session.producer(address).await?, session.consumer(reply_queue).await?))
+        Ok(Requester::new(
+            session.producer(address).await?,
+            session.consumer(reply_queue).await?,
+        ))
     }
 }
 
 impl Requester {
     fn new(producer: Producer, replies: Consumer) -> Requester {
-        Requester { producer, replies, waiting: Arc::default(), receiving: Arc::default() }
+        Requester {
+            producer,
+            replies,
+            waiting: Arc::default(),
+            receiving: Arc::default(),
+        }
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<MessageId, oneshot::Sender<Message>>> {
@@ -71,11 +89,19 @@ impl Requester {
     /// may still be carried out. A late reply is discarded.
     pub async fn request(&self, message: impl Into<Message>, timeout: Duration) -> Result<Message> {
         let (sender, reply) = oneshot::channel();
-        let pending = PendingRequest { requester: self, id: format!("ID:{}", uuid::Uuid::new_v4()).into() };
+        let pending = PendingRequest {
+            requester: self,
+            id: format!("ID:{}", uuid::Uuid::new_v4()).into(),
+        };
         self.waiting().insert(pending.id.clone(), sender);
-        let message = message.into().with_id(pending.id.clone()).with_correlation_id(pending.id.clone());
+        let message = message
+            .into()
+            .with_id(pending.id.clone())
+            .with_correlation_id(pending.id.clone());
         let exchange = async {
-            self.producer.send(message.with_reply_to(&self.replies.address().await?)).await?;
+            self.producer
+                .send(message.with_reply_to(&self.replies.address().await?))
+                .await?;
             tokio::select! {
                 biased;
                 Ok(reply) = reply => Ok(reply),
@@ -83,7 +109,9 @@ impl Requester {
             }
         };
         let timed_out = |_| Error::new(ErrorKind::InDoubt, format!("no reply within {timeout:?}"));
-        tokio::time::timeout(timeout, exchange).await.map_err(timed_out)?
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .map_err(timed_out)?
     }
 
     async fn distribute_replies(&self) -> Error {
@@ -91,7 +119,10 @@ impl Requester {
         loop {
             match self.replies.receive().await {
                 Ok(reply) => {
-                    if let Some(sender) = reply.correlation_id().and_then(|id| self.waiting().remove(&id)) {
+                    if let Some(sender) = reply
+                        .correlation_id()
+                        .and_then(|id| self.waiting().remove(&id))
+                    {
                         let _ = sender.send(reply.into_message());
                     }
                 }
@@ -125,7 +156,10 @@ pub struct Responder {
 impl Session {
     /// Returns a responder that sends in this session.
     pub fn responder(&self) -> Responder {
-        Responder { session: self.clone(), producers: VecDeque::new() }
+        Responder {
+            session: self.clone(),
+            producers: VecDeque::new(),
+        }
     }
 }
 
@@ -135,12 +169,17 @@ impl Responder {
     /// # Errors
     /// As [`Producer::send`], and [`InvalidArgument`](ErrorKind::InvalidArgument) if the request has no reply address.
     pub async fn reply(&mut self, request: &Message, reply: impl Into<Message>) -> Result<()> {
-        let address = request.reply_to().ok_or_else(|| invalid("the request has no reply-to address"))?;
+        let address = request
+            .reply_to()
+            .ok_or_else(|| invalid("the request has no reply-to address"))?;
         let mut reply = reply.into();
         if let Some(id) = request.correlation_id().or_else(|| request.id()) {
             reply = reply.with_correlation_id(id);
         }
-        let cached = self.producers.iter().position(|(cached, _)| cached == address);
+        let cached = self
+            .producers
+            .iter()
+            .position(|(cached, _)| cached == address);
         let (address, producer) = match cached.and_then(|index| self.producers.remove(index)) {
             Some(entry) => entry,
             None => (address.into(), self.session.producer(address).await?),

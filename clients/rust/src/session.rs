@@ -2,7 +2,8 @@
 
 use crate::shared::{Owned, Shared};
 use crate::{
-    AckMode, Address, Browser, Connection, Consumer, ConsumerOptions, Producer, ProducerOptions, Result, listener,
+    AckMode, Address, Browser, Connection, Consumer, ConsumerOptions, Producer, ProducerOptions,
+    Result, listener,
 };
 use packhorse_client_core::session::{LinkKey, Machine, Origin, SessionKey};
 use std::sync::Arc;
@@ -61,23 +62,56 @@ pub(crate) struct Link {
 }
 
 impl Session {
-    pub(crate) fn new(connection: &Connection, owned: Owned<SessionKey>, mode: Option<AckMode>) -> Session {
-        let inner = Arc::new(SessionInner { owned, connection: connection.clone(), mode, turn: Mutex::new(()) });
-        let guard = || Arc::new(Owned { shared: inner.shared().clone(), key: inner.owned.key });
-        Session { _rollback_on_drop: inner.is_transactional().then(guard), inner }
+    pub(crate) fn new(
+        connection: &Connection,
+        owned: Owned<SessionKey>,
+        mode: Option<AckMode>,
+    ) -> Session {
+        let inner = Arc::new(SessionInner {
+            owned,
+            connection: connection.clone(),
+            mode,
+            turn: Mutex::new(()),
+        });
+        let guard = || {
+            Arc::new(Owned {
+                shared: inner.shared().clone(),
+                key: inner.owned.key,
+            })
+        };
+        Session {
+            _rollback_on_drop: inner.is_transactional().then(guard),
+            inner,
+        }
     }
 
-    async fn link(&self, open: impl FnOnce(&mut Machine, SessionKey, u64) -> Result<LinkKey>) -> Result<Arc<Link>> {
-        let owned = self.inner.shared().open(|machine, ticket| open(machine, self.inner.owned.key, ticket)).await?;
-        Ok(Arc::new(Link { owned, session: self.inner.clone() }))
+    async fn link(
+        &self,
+        open: impl FnOnce(&mut Machine, SessionKey, u64) -> Result<LinkKey>,
+    ) -> Result<Arc<Link>> {
+        let owned = self
+            .inner
+            .shared()
+            .open(|machine, ticket| open(machine, self.inner.owned.key, ticket))
+            .await?;
+        Ok(Arc::new(Link {
+            owned,
+            session: self.inner.clone(),
+        }))
     }
 
     async fn receiver(&self, origin: Origin, options: ConsumerOptions) -> Result<Consumer> {
-        self.link(|machine, key, ticket| machine.open_consumer(key, origin, options, ticket)).await.map(Consumer::new)
+        self.link(|machine, key, ticket| machine.open_consumer(key, origin, options, ticket))
+            .await
+            .map(Consumer::new)
     }
 
     async fn call(&self, command: fn(&mut Machine, SessionKey, u64) -> Result<()>) -> Result<()> {
-        self.inner.shared().call(|machine, ticket| command(machine, self.inner.owned.key, ticket)).await.map(drop)
+        self.inner
+            .shared()
+            .call(|machine, ticket| command(machine, self.inner.owned.key, ticket))
+            .await
+            .map(drop)
     }
 
     /// Opens a producer with default options. See [`Session::producer_with`].
@@ -90,9 +124,15 @@ impl Session {
     /// # Errors
     /// The broker's refusal, such as [`NotFound`](crate::ErrorKind::NotFound) or
     /// [`Unauthorized`](crate::ErrorKind::Unauthorized).
-    pub async fn producer_with(&self, address: impl Into<Address>, options: ProducerOptions) -> Result<Producer> {
+    pub async fn producer_with(
+        &self,
+        address: impl Into<Address>,
+        options: ProducerOptions,
+    ) -> Result<Producer> {
         let address = address.into();
-        self.link(|machine, key, ticket| machine.open_producer(key, address, options, ticket)).await.map(Producer)
+        self.link(|machine, key, ticket| machine.open_producer(key, address, options, ticket))
+            .await
+            .map(Producer)
     }
 
     /// Opens a consumer with default options. See [`Session::consumer_with`].
@@ -105,8 +145,13 @@ impl Session {
     /// # Errors
     /// As [`Session::producer_with`], and [`Unsupported`](crate::ErrorKind::Unsupported) if the broker lacks selectors or
     /// the kind of subscription.
-    pub async fn consumer_with(&self, address: impl Into<Address>, options: ConsumerOptions) -> Result<Consumer> {
-        self.receiver(Origin::Consume(address.into()), options).await
+    pub async fn consumer_with(
+        &self,
+        address: impl Into<Address>,
+        options: ConsumerOptions,
+    ) -> Result<Consumer> {
+        self.receiver(Origin::Consume(address.into()), options)
+            .await
     }
 
     /// Opens a consumer on a new queue that ends with it. [`Consumer::address`] returns the queue's name.
@@ -114,7 +159,8 @@ impl Session {
     /// # Errors
     /// [`Unsupported`](crate::ErrorKind::Unsupported) if the broker has no temporary queues.
     pub async fn temporary_consumer(&self) -> Result<Consumer> {
-        self.receiver(Origin::Temporary, ConsumerOptions::new()).await
+        self.receiver(Origin::Temporary, ConsumerOptions::new())
+            .await
     }
 
     /// Opens a browser with default options. See [`Session::browser_with`].
@@ -123,8 +169,14 @@ impl Session {
     }
 
     /// Opens a browser, which reads a queue without removing messages. Errors are as for [`Session::consumer_with`].
-    pub async fn browser_with(&self, queue: impl Into<Address>, options: ConsumerOptions) -> Result<Browser> {
-        self.receiver(Origin::Browse(queue.into()), options).await.map(Browser)
+    pub async fn browser_with(
+        &self,
+        queue: impl Into<Address>,
+        options: ConsumerOptions,
+    ) -> Result<Browser> {
+        self.receiver(Origin::Browse(queue.into()), options)
+            .await
+            .map(Browser)
     }
 
     /// Deletes a durable subscription and its messages. Close its consumers first.
@@ -132,12 +184,15 @@ impl Session {
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the connection's client id has no such subscription.
     pub async fn unsubscribe(&self, name: &str) -> Result<()> {
-        self.receiver(Origin::Unsubscribe(name.into()), ConsumerOptions::new().prefetch(0))
-            .await?
-            .link
-            .owned
-            .close()
-            .await
+        self.receiver(
+            Origin::Unsubscribe(name.into()),
+            ConsumerOptions::new().prefetch(0),
+        )
+        .await?
+        .link
+        .owned
+        .close()
+        .await
     }
 
     /// Commits all sends and receives since the last commit or rollback. Once started, it proceeds even if cancelled;
@@ -150,7 +205,9 @@ impl Session {
     /// * [`IllegalState`](crate::ErrorKind::IllegalState) if the session is not transacted.
     pub async fn commit(&self) -> Result<()> {
         let result = self.call(Machine::commit).await;
-        self.inner.shared().with(|state| state.machine.clear_commit_error(self.inner.owned.key));
+        self.inner
+            .shared()
+            .with(|state| state.machine.clear_commit_error(self.inner.owned.key));
         event!(debug, session = ?self.inner.owned.key, ?result, "commit");
         result
     }

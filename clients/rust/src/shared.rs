@@ -42,14 +42,17 @@ impl State {
         while let Some(notice) = self.machine.next_notice() {
             match notice {
                 Notice::Done(ticket, result) if ticket != DETACHED => {
-                    match std::mem::replace(&mut self.tickets[ticket as usize], Slot::Done(result)) {
+                    match std::mem::replace(&mut self.tickets[ticket as usize], Slot::Done(result))
+                    {
                         Slot::Waiting(waker) => wakers.extend(waker),
                         _ => drop(self.tickets.remove(ticket as usize)),
                     }
                 }
                 Notice::Ready(link) => {
                     wakers.extend(
-                        self.waiters.extract_if((link, 0)..=(link, u64::MAX), |_, _| true).map(|(_, waker)| waker),
+                        self.waiters
+                            .extract_if((link, 0)..=(link, u64::MAX), |_, _| true)
+                            .map(|(_, waker)| waker),
                     );
                 }
                 _ => {}
@@ -80,31 +83,49 @@ impl Shared {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let result = action(&mut state);
         let wakers = state.dispatch_notices();
-        let driver = if state.machine.needs_advance() { state.driver.take() } else { None };
+        let driver = if state.machine.needs_advance() {
+            state.driver.take()
+        } else {
+            None
+        };
         drop(state);
         wakers.into_iter().chain(driver).for_each(Waker::wake);
         result
     }
 
     pub(crate) fn wake_all(&self) {
-        self.with(|state| std::mem::take(&mut state.waiters)).into_values().for_each(Waker::wake);
+        self.with(|state| std::mem::take(&mut state.waiters))
+            .into_values()
+            .for_each(Waker::wake);
     }
 
     /// Returns the future for [`State::next_ticket`], which a command has just used.
     pub(crate) fn issue_ticket(&self, state: &mut State) -> Confirm {
-        Confirm { shared: self.clone(), ticket: Some(state.tickets.insert(Slot::Waiting(None))) }
+        Confirm {
+            shared: self.clone(),
+            ticket: Some(state.tickets.insert(Slot::Waiting(None))),
+        }
     }
 
     /// Gives a command a ticket.
-    pub(crate) fn start<T>(&self, command: impl FnOnce(&mut Machine, u64) -> Result<T>) -> Result<(T, Confirm)> {
+    pub(crate) fn start<T>(
+        &self,
+        command: impl FnOnce(&mut Machine, u64) -> Result<T>,
+    ) -> Result<(T, Confirm)> {
         self.with(|state| {
             let ticket = state.next_ticket();
-            Ok((command(&mut state.machine, ticket)?, self.issue_ticket(state)))
+            Ok((
+                command(&mut state.machine, ticket)?,
+                self.issue_ticket(state),
+            ))
         })
     }
 
     /// Runs a command to its end.
-    pub(crate) async fn call(&self, command: impl FnOnce(&mut Machine, u64) -> Result<()>) -> Result<Reply> {
+    pub(crate) async fn call(
+        &self,
+        command: impl FnOnce(&mut Machine, u64) -> Result<()>,
+    ) -> Result<Reply> {
         let ((), mut confirm) = self.start(command)?;
         std::future::poll_fn(|cx| confirm.poll_reply(cx)).await
     }
@@ -115,7 +136,10 @@ impl Shared {
         command: impl FnOnce(&mut Machine, u64) -> Result<K>,
     ) -> Result<Owned<K>> {
         let (key, opened) = self.start(command)?;
-        let owned = Owned { shared: self.clone(), key };
+        let owned = Owned {
+            shared: self.clone(),
+            key,
+        };
         opened.await.map(|()| owned)
     }
 }
@@ -140,11 +164,16 @@ impl Confirm {
 
     /// Returns whether awaiting this would return at once.
     pub fn is_done(&self) -> bool {
-        self.ticket.is_none_or(|ticket| self.shared.with(|state| matches!(state.tickets[ticket], Slot::Done(_))))
+        self.ticket.is_none_or(|ticket| {
+            self.shared
+                .with(|state| matches!(state.tickets[ticket], Slot::Done(_)))
+        })
     }
 
     fn poll_reply(&mut self, cx: &Context<'_>) -> Poll<Result<Reply>> {
-        let ticket = self.ticket.expect("a Confirm must not be polled after it has resolved");
+        let ticket = self
+            .ticket
+            .expect("a Confirm must not be polled after it has resolved");
         let slot = ready!(self.shared.with(|state| match &mut state.tickets[ticket] {
             Slot::Waiting(waker) => {
                 *waker = Some(cx.waker().clone());
@@ -153,7 +182,9 @@ impl Confirm {
             _ => Poll::Ready(state.tickets.remove(ticket)),
         }));
         self.ticket = None;
-        let Slot::Done(result) = slot else { unreachable!("only a dropped Confirm abandons its slot") };
+        let Slot::Done(result) = slot else {
+            unreachable!("only a dropped Confirm abandons its slot")
+        };
         Poll::Ready(result)
     }
 }
@@ -196,7 +227,9 @@ impl Waiter {
             let poll = action(state);
             if poll.is_pending() {
                 state.last_waiter += 1;
-                state.waiters.insert((link, state.last_waiter), cx.waker().clone());
+                state
+                    .waiters
+                    .insert((link, state.last_waiter), cx.waker().clone());
                 self.0 = Some((shared.clone(), (link, state.last_waiter)));
             }
             poll
@@ -265,6 +298,7 @@ impl Owned<LinkKey> {
 
 impl<K: Close> Drop for Owned<K> {
     fn drop(&mut self) {
-        self.shared.with(|state| self.key.close(&mut state.machine, DETACHED));
+        self.shared
+            .with(|state| self.key.close(&mut state.machine, DETACHED));
     }
 }

@@ -14,8 +14,9 @@ pub(crate) trait Io: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Io for T {}
 
 pub(crate) type Stream = Pin<Box<dyn Io>>;
-pub(crate) type Dialer =
-    Arc<dyn Fn(String, u16) -> Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>> + Send + Sync>;
+pub(crate) type Dialer = Arc<
+    dyn Fn(String, u16) -> Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>> + Send + Sync,
+>;
 
 #[derive(Clone, Default)]
 pub(crate) struct Tls {
@@ -64,30 +65,57 @@ impl Tls {
     }
 
     #[cfg(feature = "tls")]
-    async fn secure(&self, host: &str, stream: impl Future<Output = Result<Stream>>) -> Result<Stream> {
+    async fn secure(
+        &self,
+        host: &str,
+        stream: impl Future<Output = Result<Stream>>,
+    ) -> Result<Stream> {
         let unusable = |error: packhorse_tls::Error| Error::new(ErrorKind::Tls, error.to_string());
-        let (Tls { ca_file, cert_file, key_file, config }, mut files) =
-            (self.clone(), packhorse_tls::ClientOptions::default());
+        let (
+            Tls {
+                ca_file,
+                cert_file,
+                key_file,
+                config,
+            },
+            mut files,
+        ) = (self.clone(), packhorse_tls::ClientOptions::default());
         (files.ca_file, files.cert_file, files.key_file) = (ca_file, cert_file, key_file);
-        let connector = tokio_rustls::TlsConnector::from(config.map_or_else(|| files.load(), Ok).map_err(unusable)?);
+        let connector = tokio_rustls::TlsConnector::from(
+            config.map_or_else(|| files.load(), Ok).map_err(unusable)?,
+        );
         let name = packhorse_tls::server_name(host).map_err(unusable)?;
-        Ok(Box::pin(connector.connect(name, stream.await?).await.map_err(io_error)?))
+        Ok(Box::pin(
+            connector
+                .connect(name, stream.await?)
+                .await
+                .map_err(io_error)?,
+        ))
     }
 
     #[cfg(not(feature = "tls"))]
     async fn secure(&self, _: &str, _: impl Future<Output = Result<Stream>>) -> Result<Stream> {
-        Err(Error::new(ErrorKind::Tls, "amqps:// needs the feature `tls` of packhorse-client"))
+        Err(Error::new(
+            ErrorKind::Tls,
+            "amqps:// needs the feature `tls` of packhorse-client",
+        ))
     }
 }
 
 pub(crate) async fn dial(options: &ConnectOptions, endpoint: &Endpoint) -> Result<Stream> {
     let stream = async {
         match &options.dialer {
-            Some(dial) => dial(endpoint.host.clone(), endpoint.port).await.map_err(io_error),
+            Some(dial) => dial(endpoint.host.clone(), endpoint.port)
+                .await
+                .map_err(io_error),
             None => tcp(endpoint).await.map_err(io_error),
         }
     };
-    if endpoint.uses_tls { options.tls.secure(&endpoint.host, stream).await } else { stream.await }
+    if endpoint.uses_tls {
+        options.tls.secure(&endpoint.host, stream).await
+    } else {
+        stream.await
+    }
 }
 
 async fn tcp(endpoint: &Endpoint) -> io::Result<Stream> {
@@ -102,11 +130,17 @@ async fn tcp(endpoint: &Endpoint) -> io::Result<Stream> {
 
 pub(crate) fn io_error(error: io::Error) -> Error {
     #[cfg(feature = "tls")]
-    if error.get_ref().is_some_and(|inner| inner.is::<crate::rustls::Error>()) {
+    if error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<crate::rustls::Error>())
+    {
         return Error::new(ErrorKind::Tls, packhorse_tls::explain(&error));
     }
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => Error::new(ErrorKind::ConnectionLost, "the broker closed the connection"),
+        io::ErrorKind::UnexpectedEof => Error::new(
+            ErrorKind::ConnectionLost,
+            "the broker closed the connection",
+        ),
         _ => Error::new(ErrorKind::ConnectionLost, error.to_string()),
     }
 }

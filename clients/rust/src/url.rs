@@ -25,7 +25,11 @@ impl Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (host, port) = (self.host.escape_debug(), self.port);
-        if self.host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        if self.host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
     }
 }
 
@@ -38,16 +42,21 @@ pub(crate) struct Url {
 impl Url {
     pub(crate) fn parse(text: &str) -> Result<Url> {
         let (mut url, text) = (Url::default(), text.trim());
-        let mut list = text.strip_prefix("failover:").map_or(text, |rest| rest.trim_start_matches('/'));
+        let mut list = text
+            .strip_prefix("failover:")
+            .map_or(text, |rest| rest.trim_start_matches('/'));
         if let Some(inner) = list.strip_prefix('(') {
-            let (inner, query) =
-                inner.rsplit_once(')').ok_or_else(|| invalid("the failover URL lacks its closing )"))?;
+            let (inner, query) = inner
+                .rsplit_once(')')
+                .ok_or_else(|| invalid("the failover URL lacks its closing )"))?;
             url.add_options(query.trim_start_matches('?'));
             list = inner;
         }
         // A comma may also be part of a password, so only one before a scheme starts another URL.
         let mut start = 0;
-        for (comma, _) in list.match_indices(',').filter(|(at, _)| split_scheme(list[at + 1..].trim_start()).is_some())
+        for (comma, _) in list
+            .match_indices(',')
+            .filter(|(at, _)| split_scheme(list[at + 1..].trim_start()).is_some())
         {
             url.add(&list[start..comma])?;
             start = comma + 1;
@@ -58,22 +67,39 @@ impl Url {
 
     fn add(&mut self, text: &str) -> Result<()> {
         let (scheme, rest) = split_scheme(text.trim()).unwrap_or(("amqp", text.trim()));
-        let uses_tls = scheme_uses_tls(scheme)
-            .ok_or_else(|| invalid(format!("the URL's scheme must be amqp or amqps, got {scheme}")))?;
+        let uses_tls = scheme_uses_tls(scheme).ok_or_else(|| {
+            invalid(format!(
+                "the URL's scheme must be amqp or amqps, got {scheme}"
+            ))
+        })?;
         // An `@` in an option's value must not make the text behind it the host, which would be sent the password.
         let starts_option = |at: &usize| {
-            rest[at + 1..].trim_start_matches(|c: char| c.is_alphanumeric() || "-._".contains(c)).starts_with('=')
+            rest[at + 1..]
+                .trim_start_matches(|c: char| c.is_alphanumeric() || "-._".contains(c))
+                .starts_with('=')
         };
-        let query_at = rest.match_indices('?').map(|(at, _)| at).find(starts_option);
-        let (rest, query) = query_at.map_or((rest.trim_end_matches('?'), ""), |at| (&rest[..at], &rest[at + 1..]));
+        let query_at = rest
+            .match_indices('?')
+            .map(|(at, _)| at)
+            .find(starts_option);
+        let (rest, query) = query_at.map_or((rest.trim_end_matches('?'), ""), |at| {
+            (&rest[..at], &rest[at + 1..])
+        });
         // Splitting at the last `@` accepts passwords that are not percent-encoded.
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let between = credentials.split_once('@').and_then(|(_, between)| between.split_once(','));
+        let between = credentials
+            .split_once('@')
+            .and_then(|(_, between)| between.split_once(','));
         if between.is_some_and(|(host, _)| split_port(host, 0).is_ok()) {
-            return Err(invalid("each broker with its own user needs a scheme; in a password, write @ as %40"));
+            return Err(invalid(
+                "each broker with its own user needs a scheme; in a password, write @ as %40",
+            ));
         }
         let credentials = match credentials.split_once(':').unwrap_or((credentials, "")) {
-            ("", _) => self.endpoints.last().and_then(|previous| previous.credentials.clone()),
+            ("", _) => self
+                .endpoints
+                .last()
+                .and_then(|previous| previous.credentials.clone()),
             (user, password) => Some((decode(user), decode(password))),
         };
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -81,16 +107,25 @@ impl Url {
         for authority in hosts.split(',') {
             let (host, port) = split_port(authority.trim(), if uses_tls { 5671 } else { 5672 })?;
             let (credentials, virtual_host) = (credentials.clone(), virtual_host.clone());
-            self.endpoints.push(Endpoint { host: host.into(), port, uses_tls, credentials, virtual_host });
+            self.endpoints.push(Endpoint {
+                host: host.into(),
+                port,
+                uses_tls,
+                credentials,
+                virtual_host,
+            });
         }
         self.add_options(query);
         Ok(())
     }
 
     fn add_options(&mut self, query: &str) {
-        let pairs =
-            query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        self.options.extend(pairs.map(|(name, value)| (decode(name), decode(value))));
+        let pairs = query
+            .split('&')
+            .filter(|pair| !pair.is_empty())
+            .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        self.options
+            .extend(pairs.map(|(name, value)| (decode(name), decode(value))));
     }
 }
 
@@ -109,14 +144,32 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
 }
 
 fn split_port(authority: &str, default_port: u16) -> Result<(&str, u16)> {
-    let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-        Some((host, port)) => (host, port.parse().map_err(|_| invalid("the URL's port must be a number up to 65535"))?),
+    let (host, port) = match authority
+        .rsplit_once(':')
+        .filter(|_| !authority.ends_with(']'))
+    {
+        Some((host, port)) => (
+            host,
+            port.parse()
+                .map_err(|_| invalid("the URL's port must be a number up to 65535"))?,
+        ),
         None => (authority, default_port),
     };
-    match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    match host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+    {
         Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
-        None if !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c)) => Ok((host, port)),
-        _ => Err(invalid("the URL must name a host, as in amqp://localhost:5672 or amqp://[::1]")),
+        None if !host.is_empty()
+            && host
+                .chars()
+                .all(|c| c.is_alphanumeric() || "-._".contains(c)) =>
+        {
+            Ok((host, port))
+        }
+        _ => Err(invalid(
+            "the URL must name a host, as in amqp://localhost:5672 or amqp://[::1]",
+        )),
     }
 }
 
@@ -131,9 +184,18 @@ mod tests {
     fn endpoints(url: &str) -> String {
         let describe = |endpoint: &Endpoint| {
             let (user, password) = endpoint.credentials.clone().unwrap_or_default();
-            format!("{user}|{password}|{endpoint}|{}", endpoint.virtual_host.as_deref().unwrap_or_default())
+            format!(
+                "{user}|{password}|{endpoint}|{}",
+                endpoint.virtual_host.as_deref().unwrap_or_default()
+            )
         };
-        Url::parse(url).unwrap().endpoints.iter().map(describe).collect::<Vec<_>>().join(" ")
+        Url::parse(url)
+            .unwrap()
+            .endpoints
+            .iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
@@ -145,8 +207,14 @@ mod tests {
             ("amqp://ann:p%40ss@a:1/%2f", "ann|p@ss|a:1|"),
             ("amqp://ann:p@,/?:)@a/shop", "ann|p@,/?:)|a:5672|shop"),
             ("amqp://ann:x@a:1,b", "ann|x|a:1| ann|x|b:5672|"),
-            ("amqp://ann:x@a, amqps://bo:y@b", "ann|x|a:5672| bo|y|b:5671|"),
-            ("failover:(amqp://ann:x@a:1,tcp://b:2)?reconnect=false", "ann|x|a:1| ann|x|b:2|"),
+            (
+                "amqp://ann:x@a, amqps://bo:y@b",
+                "ann|x|a:5672| bo|y|b:5671|",
+            ),
+            (
+                "failover:(amqp://ann:x@a:1,tcp://b:2)?reconnect=false",
+                "ann|x|a:1| ann|x|b:2|",
+            ),
         ] {
             assert_eq!(endpoints(url), expected, "{url}");
         }

@@ -114,7 +114,11 @@ codec! {
 impl Value {
     /// Returns the text of a string or a symbol.
     pub fn as_str(&self) -> Option<&str> {
-        if let Value::String(text) | Value::Symbol(text) = self { Some(text) } else { None }
+        if let Value::String(text) | Value::Symbol(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     fn as_integer(&self) -> Option<i128> {
@@ -132,7 +136,10 @@ impl Value {
     }
 
     fn mismatch(&self, expected: &str) -> Error {
-        Error::new(ErrorKind::Decode, format!("expected {expected}, got {self:?}"))
+        Error::new(
+            ErrorKind::Decode,
+            format!("expected {expected}, got {self:?}"),
+        )
     }
 }
 

@@ -43,7 +43,10 @@ pub struct XaSession(pub(crate) Session);
 impl XaSession {
     async fn apply(&self, verb: XaVerb, xid: &Xid) -> Result<Reply> {
         event!(debug, ?verb, ?xid, "XA");
-        self.inner.shared().call(|machine, ticket| machine.xa(self.inner.owned.key, verb, xid.clone(), ticket)).await
+        self.inner
+            .shared()
+            .call(|machine, ticket| machine.xa(self.inner.owned.key, verb, xid.clone(), ticket))
+            .await
     }
 
     /// Starts a branch with the broker's default timeout.
@@ -83,7 +86,13 @@ impl XaSession {
 
     /// Makes an ended branch durable, so that it can be decided after any crash.
     pub async fn prepare(&self, xid: &Xid) -> Result<Vote> {
-        Ok(if self.apply(XaVerb::Prepare, xid).await? == Reply::ReadOnly { Vote::ReadOnly } else { Vote::Prepared })
+        Ok(
+            if self.apply(XaVerb::Prepare, xid).await? == Reply::ReadOnly {
+                Vote::ReadOnly
+            } else {
+                Vote::Prepared
+            },
+        )
     }
 
     /// Commits a prepared branch.
@@ -110,7 +119,12 @@ impl XaSession {
 
     /// Lists all branches that are prepared or were decided by an operator.
     pub async fn recover(&self) -> Result<Vec<Xid>> {
-        match self.inner.shared().call(|machine, ticket| machine.xa_recover(self.inner.owned.key, ticket)).await? {
+        match self
+            .inner
+            .shared()
+            .call(|machine, ticket| machine.xa_recover(self.inner.owned.key, ticket))
+            .await?
+        {
             Reply::Branches(xids) => Ok(xids),
             other => unreachable!("recover is answered with branches, got {other:?}"),
         }

@@ -42,7 +42,11 @@ fn a_close_succeeds_once_the_connection_is_back() {
     Setup::default().simulated(async |world| {
         world.fill(0..1).await?;
         let connection = world.connect().await?;
-        let consumer = connection.session_with(AckMode::Client).await?.consumer(QUEUE).await?;
+        let consumer = connection
+            .session_with(AckMode::Client)
+            .await?
+            .consumer(QUEUE)
+            .await?;
         consumer.receive().await?.ack()?;
         world.restart(&connection).await?;
         connection.close().await

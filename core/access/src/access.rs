@@ -1,7 +1,8 @@
 //! A snapshot of the users that decides what a principal may do.
 
 use crate::{
-    Error, ErrorKind, PasswordHash, Policy, Principal, Provider, Right, Rights, Role, User, Users, shell_word,
+    Error, ErrorKind, PasswordHash, Policy, Principal, Provider, Right, Rights, Role, User, Users,
+    shell_word,
 };
 use packhorse_model::{host_of, split_host};
 use std::collections::BTreeMap;
@@ -49,11 +50,28 @@ impl Access {
     pub fn updated(&self, users: Option<Users>, policy: Policy) -> Access {
         let users = users.or_else(|| self.users.clone());
         let names = users.iter().flat_map(Users::iter).map(|(name, _)| name);
-        let usage = names.map(|name| (name.into(), self.usage.get(name).cloned().unwrap_or_default())).collect();
-        let hashes = || users.iter().flat_map(Users::iter).flat_map(|(_, user)| &user.password);
-        let needs_passwords =
-            !policy.providers.is_empty() || hashes().any(|hash| hash.argon2id.starts_with(PasswordHash::IMPORTED));
-        Access { users, policy, usage, needs_passwords }
+        let usage = names
+            .map(|name| {
+                (
+                    name.into(),
+                    self.usage.get(name).cloned().unwrap_or_default(),
+                )
+            })
+            .collect();
+        let hashes = || {
+            users
+                .iter()
+                .flat_map(Users::iter)
+                .flat_map(|(_, user)| &user.password)
+        };
+        let needs_passwords = !policy.providers.is_empty()
+            || hashes().any(|hash| hash.argon2id.starts_with(PasswordHash::IMPORTED));
+        Access {
+            users,
+            policy,
+            usage,
+            needs_passwords,
+        }
     }
 
     /// Returns whether no user was ever configured, so that loopback peers may do everything.
@@ -79,7 +97,10 @@ impl Access {
 
     /// Returns the principal of a user whose identity the caller has verified.
     pub fn principal(&self, name: &str) -> Option<Principal> {
-        self.user(name).map(|user| Principal::User { name: name.into(), id: user.id })
+        self.user(name).map(|user| Principal::User {
+            name: name.into(),
+            id: user.id,
+        })
     }
 
     pub(crate) fn has_guests(&self) -> bool {
@@ -87,7 +108,10 @@ impl Access {
     }
 
     /// As [`Access::account`], and also for a user of an identity provider.
-    pub fn effective_account<'a>(&'a self, principal: &'a Principal) -> Result<Option<&'a User>, Error> {
+    pub fn effective_account<'a>(
+        &'a self,
+        principal: &'a Principal,
+    ) -> Result<Option<&'a User>, Error> {
         if let Principal::External(user) = principal {
             user.account(&self.policy.groups).map(Some)
         } else {
@@ -100,7 +124,9 @@ impl Access {
         match principal {
             Principal::System => Ok(None),
             Principal::Guest(_) if self.has_guests() => Ok(None),
-            Principal::Guest(_) => Err(ErrorKind::Denied.error("the broker now requires a login as a configured user")),
+            Principal::Guest(_) => {
+                Err(ErrorKind::Denied.error("the broker now requires a login as a configured user"))
+            }
             Principal::External(_) => {
                 Err(ErrorKind::Denied.error("a user of an identity provider has no stored account"))
             }
@@ -117,25 +143,41 @@ impl Access {
         if self.is_open() || *principal == Principal::System {
             return Some(Role::Admin);
         }
-        Some(self.effective_account(principal).ok()?.map_or(Role::User, |user| user.role))
+        Some(
+            self.effective_account(principal)
+                .ok()?
+                .map_or(Role::User, |user| user.role),
+        )
     }
 
     /// Returns the principal's rights on an address. Beside configured users, a guest has the default permissions.
     pub fn rights(&self, principal: &Principal, address: &str) -> Rights {
         match (self.effective_account(principal), self.role(principal)) {
             (Ok(Some(user)), _) => user.rights(address),
-            (Ok(None), Some(role)) => User { role, ..User::default() }.rights(address),
+            (Ok(None), Some(role)) => User {
+                role,
+                ..User::default()
+            }
+            .rights(address),
             _ => Rights::default(),
         }
     }
 
     /// Checks one right. The error says how to grant it.
-    pub fn authorize(&self, principal: &Principal, right: Right, address: &str) -> Result<(), Error> {
+    pub fn authorize(
+        &self,
+        principal: &Principal,
+        right: Right,
+        address: &str,
+    ) -> Result<(), Error> {
         if self.rights(principal, address).contains(right) {
             return Ok(());
         }
         let (name, right) = (principal.name(), right.name());
-        let grant = format!("an administrator can run: packhorse permission grant {}", shell_word(name));
+        let grant = format!(
+            "an administrator can run: packhorse permission grant {}",
+            shell_word(name)
+        );
         let advice = match self.effective_account(principal)? {
             None => "log in as a user who has it".into(),
             Some(user) if user.role == Role::Viewer => "the role viewer is read-only".into(),
@@ -148,12 +190,16 @@ impl Access {
             }
             Some(_) => format!("{grant} {} {right}", shell_word(address)),
         };
-        Err(ErrorKind::Denied.error(format!("user {name:?} lacks the {right} permission on {address:?}; {advice}")))
+        Err(ErrorKind::Denied.error(format!(
+            "user {name:?} lacks the {right} permission on {address:?}; {advice}"
+        )))
     }
 
     /// Checks that the principal may publish to the exchange `name`, or make `name` the destination of a binding.
     pub fn authorize_route(&self, principal: &Principal, name: &str) -> Result<(), Error> {
-        if self.is_granted(principal, Right::Send, name) || self.is_granted(principal, Right::Route, name) {
+        if self.is_granted(principal, Right::Send, name)
+            || self.is_granted(principal, Right::Route, name)
+        {
             return Ok(());
         }
         self.authorize_send(principal, name, || true)
@@ -190,26 +236,44 @@ impl Access {
 
     /// Checks that the principal has any right in the virtual host with this prefix.
     pub fn authorize_host(&self, principal: &Principal, prefix: &str) -> Result<(), Error> {
-        let mut granted =
-            self.effective_account(principal)?.into_iter().flat_map(|user| user.permissions.iter().flatten());
-        if !self.rights(principal, prefix).is_empty() || granted.any(|(it, _)| split_host(it.as_str()).0 == prefix) {
+        let mut granted = self
+            .effective_account(principal)?
+            .into_iter()
+            .flat_map(|user| user.permissions.iter().flatten());
+        if !self.rights(principal, prefix).is_empty()
+            || granted.any(|(it, _)| split_host(it.as_str()).0 == prefix)
+        {
             return Ok(());
         }
-        let (name, host, pattern) = (principal.name(), host_of(prefix), shell_word(&format!("{prefix}#")));
-        let grant = format!("packhorse permission grant {} {pattern} all", shell_word(name));
-        Err(ErrorKind::Denied
-            .error(format!("access to vhost '{host}' refused for user '{name}'; an administrator can run: {grant}")))
+        let (name, host, pattern) = (
+            principal.name(),
+            host_of(prefix),
+            shell_word(&format!("{prefix}#")),
+        );
+        let grant = format!(
+            "packhorse permission grant {} {pattern} all",
+            shell_word(name)
+        );
+        Err(ErrorKind::Denied.error(format!(
+            "access to vhost '{host}' refused for user '{name}'; an administrator can run: {grant}"
+        )))
     }
 
     /// Checks the sender that a message names: a user may name only itself, and a guest may name no user.
     pub fn check_user_id(&self, principal: &Principal, user_id: &[u8]) -> Result<(), Error> {
         let has_prefix = |name: &str| {
-            let provider = name.split_once(':').and_then(|(prefix, _)| Provider::by_name(prefix));
+            let provider = name
+                .split_once(':')
+                .and_then(|(prefix, _)| Provider::by_name(prefix));
             provider.is_some_and(|provider| self.policy.providers.contains(&provider))
         };
-        let is_reserved = || str::from_utf8(user_id).is_ok_and(|name| self.user(name).is_some() || has_prefix(name));
+        let is_reserved = || {
+            str::from_utf8(user_id).is_ok_and(|name| self.user(name).is_some() || has_prefix(name))
+        };
         let rule = match principal {
-            Principal::External(user) if user_id == user.name_at_provider().as_bytes() && !is_reserved() => {
+            Principal::External(user)
+                if user_id == user.name_at_provider().as_bytes() && !is_reserved() =>
+            {
                 return Ok(());
             }
             _ if let Some(name) = principal.user()
@@ -218,7 +282,9 @@ impl Access {
             {
                 format!("must be absent or the authenticated user {name:?}")
             }
-            Principal::Guest(_) if is_reserved() => "must not name a user without that user's login".into(),
+            Principal::Guest(_) if is_reserved() => {
+                "must not name a user without that user's login".into()
+            }
             _ => return Ok(()),
         };
         let shown = String::from_utf8_lossy(&user_id[..user_id.len().min(64)]);
@@ -227,7 +293,10 @@ impl Access {
 
     /// Counts one more resource for the principal. Fails at the user's limit.
     pub fn acquire(&self, principal: &Principal, resource: Resource) -> Result<Permit, Error> {
-        let Some((user, usage)) = self.effective_account(principal)?.zip(self.usage.get(principal.name())) else {
+        let Some((user, usage)) = self
+            .effective_account(principal)?
+            .zip(self.usage.get(principal.name()))
+        else {
             return Ok(Permit(None));
         };
         let (what, limit) = match resource {
@@ -236,7 +305,9 @@ impl Access {
         };
         let limit = limit.unwrap_or(u32::MAX);
         usage[resource as usize]
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit).then(|| count + 1))
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+                (count < limit).then(|| count + 1)
+            })
             .map_err(|count| limit_reached(principal.name(), what, count, limit))?;
         Ok(Permit(Some((usage.clone(), resource))))
     }

@@ -30,7 +30,9 @@ impl Provider {
 
     /// The inverse of [`Provider::name`], in any case.
     pub fn by_name(name: &str) -> Option<Provider> {
-        [Provider::Oidc, Provider::Ldap].into_iter().find(|provider| provider.name().eq_ignore_ascii_case(name))
+        [Provider::Oidc, Provider::Ldap]
+            .into_iter()
+            .find(|provider| provider.name().eq_ignore_ascii_case(name))
     }
 }
 
@@ -59,9 +61,12 @@ pub struct Group {
 
 impl Group {
     fn includes(&self, provider: Provider, groups: &[String]) -> bool {
-        let is_named =
-            |name: &String| *name == self.name || provider == Provider::Ldap && name.eq_ignore_ascii_case(&self.name);
-        self.provider.is_none_or(|only| only == provider) && (self.name == "*" || groups.iter().any(is_named))
+        let is_named = |name: &String| {
+            *name == self.name
+                || provider == Provider::Ldap && name.eq_ignore_ascii_case(&self.name)
+        };
+        self.provider.is_none_or(|only| only == provider)
+            && (self.name == "*" || groups.iter().any(is_named))
     }
 }
 
@@ -79,7 +84,8 @@ impl ExternalUser {
     /// Returns the sum of the groups' grants, unless one of them has changed since the login.
     pub(crate) fn account(&self, current: &[Group]) -> Result<&User, Error> {
         match self.groups.iter().find(|group| !current.contains(group)) {
-            Some(group) => Err(ErrorKind::Denied.error(format!("group {:?} was changed; log in again", group.name))),
+            Some(group) => Err(ErrorKind::Denied
+                .error(format!("group {:?} was changed; log in again", group.name))),
             None => Ok(&self.account),
         }
     }
@@ -89,7 +95,11 @@ impl ExternalUser {
     }
 
     pub(crate) fn with_groups(&self) -> String {
-        self.groups.iter().fold(self.name.to_string(), |text, group| text + SEPARATOR + &group.name)
+        self.groups
+            .iter()
+            .fold(self.name.to_string(), |text, group| {
+                text + SEPARATOR + &group.name
+            })
     }
 }
 
@@ -116,7 +126,8 @@ impl Eq for ExternalUser {}
 impl Access {
     /// Returns the provider that must check a password. An account takes precedence over the directory.
     pub fn provider_for(&self, user: &str, password: &str) -> Option<Provider> {
-        let is_token = password.starts_with("ey") && password.len() > 32 && password.split('.').count() == 3;
+        let is_token =
+            password.starts_with("ey") && password.len() > 32 && password.split('.').count() == 3;
         if is_token && self.has_provider(Provider::Oidc) {
             return Some(Provider::Oidc);
         }
@@ -128,28 +139,45 @@ impl Access {
     }
 
     /// Returns the principal for a verified identity, which must be in a configured group.
-    pub fn admit_identity(&self, provider: Provider, identity: &Identity) -> Result<Principal, Error> {
+    pub fn admit_identity(
+        &self,
+        provider: Provider,
+        identity: &Identity,
+    ) -> Result<Principal, Error> {
         // Subjects such as those of Kubernetes contain colons.
         check_name("user", &identity.name.replace(':', "."))?;
         let name = format!("{}:{}", provider.name(), identity.name);
         if name.len() > NAME_LIMIT_BYTES {
             let length = name.len();
-            return Err(ErrorKind::Invalid
-                .error(format!("a user name must have at most {NAME_LIMIT_BYTES} bytes, got {length}")));
+            return Err(ErrorKind::Invalid.error(format!(
+                "a user name must have at most {NAME_LIMIT_BYTES} bytes, got {length}"
+            )));
         }
-        let applies = |group: &&Group| self.has_provider(provider) && group.includes(provider, &identity.groups);
+        let applies = |group: &&Group| {
+            self.has_provider(provider) && group.includes(provider, &identity.groups)
+        };
         let groups = Vec::from_iter(self.policy().groups.iter().filter(applies).cloned());
         let is_given = |role: &Role| groups.iter().any(|group| group.grants.role == *role);
-        let Some(role) = [Role::Admin, Role::User, Role::Viewer].into_iter().find(is_given) else {
+        let Some(role) = [Role::Admin, Role::User, Role::Viewer]
+            .into_iter()
+            .find(is_given)
+        else {
             let groups = format!("{:?}", identity.groups);
-            return Err(
-                ErrorKind::Denied.error(format!("no [[group]] includes user {name:?}, whose groups are {groups:.500}"))
-            );
+            return Err(ErrorKind::Denied.error(format!(
+                "no [[group]] includes user {name:?}, whose groups are {groups:.500}"
+            )));
         };
-        let mut account = User { role, permissions: Some(Default::default()), ..User::default() };
+        let mut account = User {
+            role,
+            permissions: Some(Default::default()),
+            ..User::default()
+        };
         if role == Role::User {
-            let mut permissions = groups.iter().flat_map(|group| group.grants.effective_permissions());
-            permissions.try_for_each(|(pattern, rights): (Pattern, _)| account.grant(pattern, rights))?;
+            let mut permissions = groups
+                .iter()
+                .flat_map(|group| group.grants.effective_permissions());
+            permissions
+                .try_for_each(|(pattern, rights): (Pattern, _)| account.grant(pattern, rights))?;
         }
         Ok(Principal::External(Arc::new(ExternalUser {
             name: name.into(),
@@ -161,10 +189,17 @@ impl Access {
 
     /// Reads the result of [`Principal::for_other_node`]. Groups give what they give on this node.
     pub fn principal_from_node(&self, text: &str) -> Option<Principal> {
-        let Some((provider, rest)) = text.split_once(':') else { return self.principal(text) };
+        let Some((provider, rest)) = text.split_once(':') else {
+            return self.principal(text);
+        };
         let mut parts = rest.split(SEPARATOR).map(String::from);
-        let identity = Identity { name: parts.next()?, groups: parts.collect(), expires_ms: None };
-        self.admit_identity(Provider::by_name(provider)?, &identity).ok()
+        let identity = Identity {
+            name: parts.next()?,
+            groups: parts.collect(),
+            expires_ms: None,
+        };
+        self.admit_identity(Provider::by_name(provider)?, &identity)
+            .ok()
     }
 }
 
@@ -174,48 +209,84 @@ mod tests {
     use crate::{Policy, Users};
 
     fn access(rights: &str) -> Access {
-        let mut shop = Group { name: "shop".into(), ..Group::default() };
-        shop.grants.grant(Pattern::new("orders.#").unwrap(), rights.parse().unwrap()).unwrap();
+        let mut shop = Group {
+            name: "shop".into(),
+            ..Group::default()
+        };
+        shop.grants
+            .grant(Pattern::new("orders.#").unwrap(), rights.parse().unwrap())
+            .unwrap();
         let with_role = |name: &str, provider, role| Group {
             name: name.into(),
             provider,
-            grants: User { role, ..User::default() },
+            grants: User {
+                role,
+                ..User::default()
+            },
         };
-        let groups =
-            vec![shop, with_role("ops", Some(Provider::Ldap), Role::Admin), with_role("support", None, Role::Viewer)];
+        let groups = vec![
+            shop,
+            with_role("ops", Some(Provider::Ldap), Role::Admin),
+            with_role("support", None, Role::Viewer),
+        ];
         let mut users = Users::new([0; 32]);
         users.add("admin", 1).unwrap().role = Role::Admin;
         Access::default().updated(
             Some(users),
-            Policy { providers: vec![Provider::Oidc, Provider::Ldap], groups, ..Policy::default() },
+            Policy {
+                providers: vec![Provider::Oidc, Provider::Ldap],
+                groups,
+                ..Policy::default()
+            },
         )
     }
 
     #[test]
     fn groups_add_up_and_apply_only_to_their_provider() {
         let access = access("send");
-        let user = access.principal_from_node("oidc:a:b\nshop\nsupport\nops").unwrap();
+        let user = access
+            .principal_from_node("oidc:a:b\nshop\nsupport\nops")
+            .unwrap();
         assert_eq!(
             ["orders.eu", "other"].map(|name| access.rights(&user, name).to_string()),
             ["send,browse", "browse"]
         );
         assert_eq!(user.for_other_node().unwrap(), "oidc:a:b\nshop\nsupport");
-        assert_eq!(access.role(&access.principal_from_node("ldap:a\nOPS").unwrap()), Some(Role::Admin));
-        for refused in ["oidc:a", "oidc:a\nops", "oidc:a\nSHOP", "oidc:\nshop", "other:a\nshop"] {
+        assert_eq!(
+            access.role(&access.principal_from_node("ldap:a\nOPS").unwrap()),
+            Some(Role::Admin)
+        );
+        for refused in [
+            "oidc:a",
+            "oidc:a\nops",
+            "oidc:a\nSHOP",
+            "oidc:\nshop",
+            "other:a\nshop",
+        ] {
             assert_eq!(access.principal_from_node(refused), None, "{refused}");
         }
-        let forged = Identity { name: "a\nops".into(), groups: vec!["shop".into()], expires_ms: None };
+        let forged = Identity {
+            name: "a\nops".into(),
+            groups: vec!["shop".into()],
+            expires_ms: None,
+        };
         assert!(access.admit_identity(Provider::Ldap, &forged).is_err());
     }
 
     #[test]
     fn a_namesake_is_not_the_account_and_a_changed_group_ends_the_login() {
         let before = access("send");
-        let [namesake, other] =
-            ["oidc:admin\nshop", "oidc:app\nshop"].map(|text| before.principal_from_node(text).unwrap());
+        let [namesake, other] = ["oidc:admin\nshop", "oidc:app\nshop"]
+            .map(|text| before.principal_from_node(text).unwrap());
         assert_eq!(before.role(&namesake), Some(Role::User));
-        assert!(before.check_user_id(&namesake, b"admin").is_err() && before.check_user_id(&other, b"x").is_err());
+        assert!(
+            before.check_user_id(&namesake, b"admin").is_err()
+                && before.check_user_id(&other, b"x").is_err()
+        );
         assert!(before.check_user_id(&other, b"app").is_ok());
-        assert_eq!((access("send").role(&other), access("receive").role(&other)), (Some(Role::User), None));
+        assert_eq!(
+            (access("send").role(&other), access("receive").role(&other)),
+            (Some(Role::User), None)
+        );
     }
 }

@@ -53,13 +53,19 @@ pub struct Error {
 impl ErrorKind {
     /// Returns an error of this kind.
     pub fn error(self, text: impl Into<String>) -> Error {
-        Error { kind: self, text: text.into() }
+        Error {
+            kind: self,
+            text: text.into(),
+        }
     }
 }
 
 /// Quotes a word of a suggested command, so that pasting the command into a shell runs nothing else.
 pub fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_alphanumeric() || "._-/@".contains(c)) {
+    if text
+        .chars()
+        .all(|c| c.is_alphanumeric() || "._-/@".contains(c))
+    {
         text.into()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

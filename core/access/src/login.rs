@@ -25,7 +25,11 @@ pub struct Policy {
 
 impl Default for Policy {
     fn default() -> Policy {
-        let mechanisms = vec![Mechanism::External, Mechanism::ScramSha256, Mechanism::Plain];
+        let mechanisms = vec![
+            Mechanism::External,
+            Mechanism::ScramSha256,
+            Mechanism::Plain,
+        ];
         Policy {
             loopback_guests: false,
             allow_plaintext: false,
@@ -79,7 +83,11 @@ pub struct Attempt {
 impl Attempt {
     /// Explains [`Verdict::Busy`] to a client.
     pub fn why_unchecked(&self) -> &'static str {
-        if self.provider.is_some() { "the identity provider is unavailable" } else { "too many logins are waiting" }
+        if self.provider.is_some() {
+            "the identity provider is unavailable"
+        } else {
+            "too many logins are waiting"
+        }
     }
 }
 
@@ -111,10 +119,22 @@ impl Access {
     pub fn offers(&self, mechanism: Mechanism, channel: &Channel) -> bool {
         let enabled = !self.is_open() && self.policy().mechanisms.contains(&mechanism);
         match mechanism {
-            Mechanism::External => enabled && channel.identity.as_deref().is_some_and(|name| self.user(name).is_some()),
-            Mechanism::ScramSha256 if self.needs_passwords && self.offers(Mechanism::Plain, channel) => false,
+            Mechanism::External => {
+                enabled
+                    && channel
+                        .identity
+                        .as_deref()
+                        .is_some_and(|name| self.user(name).is_some())
+            }
+            Mechanism::ScramSha256
+                if self.needs_passwords && self.offers(Mechanism::Plain, channel) =>
+            {
+                false
+            }
             Mechanism::ScramSha256 => enabled && !self.admits_guest(channel),
-            Mechanism::Plain => enabled && self.admits_secrets(channel) || self.admits_guest(channel),
+            Mechanism::Plain => {
+                enabled && self.admits_secrets(channel) || self.admits_guest(channel)
+            }
             Mechanism::Anonymous => self.admits_guest(channel),
         }
     }
@@ -123,24 +143,50 @@ impl Access {
     pub fn attempt(&self, channel: &Channel, user: &str, proof: Proof) -> Attempt {
         let user = scram::normalize(user).into_owned();
         let secret = self.users().map_or(&[0; 32], |users| users.secret());
-        let decoy = PasswordHash { argon2id: String::new(), scram: Verifier::decoy(secret, &user) };
-        let hash = self.user(&user).and_then(|user| user.password.as_ref()).unwrap_or(&decoy).clone();
-        let provider = if let Proof::Password(password) = &proof { self.provider_for(&user, password) } else { None };
-        Attempt { peer: channel.peer.clone(), user, hash, proof, provider, identity: OnceLock::new() }
+        let decoy = PasswordHash {
+            argon2id: String::new(),
+            scram: Verifier::decoy(secret, &user),
+        };
+        let hash = self
+            .user(&user)
+            .and_then(|user| user.password.as_ref())
+            .unwrap_or(&decoy)
+            .clone();
+        let provider = if let Proof::Password(password) = &proof {
+            self.provider_for(&user, password)
+        } else {
+            None
+        };
+        Attempt {
+            peer: channel.peer.clone(),
+            user,
+            hash,
+            proof,
+            provider,
+            identity: OnceLock::new(),
+        }
     }
 
     /// Returns who has logged in. An attempt fails if the password was changed while it waited.
     pub fn conclude(&self, attempt: &Attempt, verdict: Verdict) -> Option<Principal> {
         if attempt.provider.is_some() {
-            return self.conclude_external(attempt)?.ok().filter(|_| verdict == Verdict::Right);
+            return self
+                .conclude_external(attempt)?
+                .ok()
+                .filter(|_| verdict == Verdict::Right);
         }
         let is_current = self.user(&attempt.user)?.password.as_ref() == Some(&attempt.hash);
-        self.principal(&attempt.user).filter(|_| verdict == Verdict::Right && is_current)
+        self.principal(&attempt.user)
+            .filter(|_| verdict == Verdict::Right && is_current)
     }
 
     fn conclude_external(&self, attempt: &Attempt) -> Option<Result<Principal, Error>> {
         let (provider, identity) = attempt.provider.zip(attempt.identity.get())?;
-        Some(identity.clone().and_then(|identity| self.admit_identity(provider, &identity)))
+        Some(
+            identity
+                .clone()
+                .and_then(|identity| self.admit_identity(provider, &identity)),
+        )
     }
 
     /// Describes a failed attempt for the log. An unknown name is omitted, because it may be a misplaced password.
@@ -155,8 +201,15 @@ impl Access {
     /// Returns the owner of an unexpired bearer token.
     pub fn token_owner(&self, token: &str, wall_ms: i64) -> Option<Principal> {
         let digest = Token::digest(token);
-        let matches =
-            |token: &Token| scram::keys_equal(&token.digest, &digest) && token.expires_ms.is_none_or(|at| wall_ms < at);
-        self.principal(self.users()?.iter().find(|(_, user)| user.tokens.values().any(matches))?.0)
+        let matches = |token: &Token| {
+            scram::keys_equal(&token.digest, &digest)
+                && token.expires_ms.is_none_or(|at| wall_ms < at)
+        };
+        self.principal(
+            self.users()?
+                .iter()
+                .find(|(_, user)| user.tokens.values().any(matches))?
+                .0,
+        )
     }
 }

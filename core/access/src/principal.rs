@@ -49,12 +49,20 @@ impl Principal {
 
     /// Returns the verified user name, with what [`crate::Access::principal_from_node`] needs besides.
     pub fn for_other_node(&self) -> Option<String> {
-        if let Principal::External(user) = self { Some(user.with_groups()) } else { self.user().map(Arc::to_string) }
+        if let Principal::External(user) = self {
+            Some(user.with_groups())
+        } else {
+            self.user().map(Arc::to_string)
+        }
     }
 
     /// Returns when the login ends, in milliseconds since 1970. Whoever keeps a principal must enforce that.
     pub fn expires_ms(&self) -> Option<i64> {
-        if let Principal::External(user) = self { user.expires_ms } else { None }
+        if let Principal::External(user) = self {
+            user.expires_ms
+        } else {
+            None
+        }
     }
 
     /// Maps an id that a client chose into its user's namespace, which no other user can reach.
@@ -70,14 +78,21 @@ impl Principal {
     pub fn client_name(&self, client_id: &Arc<str>) -> Arc<str> {
         match self.user() {
             None if !client_id.starts_with(OWNER_MARK) => client_id.clone(),
-            owner => format!("{OWNER_MARK}{}{OWNER_MARK}{client_id}", owner.map_or("", |name| name)).into(),
+            owner => format!(
+                "{OWNER_MARK}{}{OWNER_MARK}{client_id}",
+                owner.map_or("", |name| name)
+            )
+            .into(),
         }
     }
 }
 
 /// Splits the result of [`Principal::client_name`] into the owner and the client id.
 pub fn split_client(client_name: &str) -> (Option<&str>, &str) {
-    match client_name.strip_prefix(OWNER_MARK).and_then(|rest| rest.split_once(OWNER_MARK)) {
+    match client_name
+        .strip_prefix(OWNER_MARK)
+        .and_then(|rest| rest.split_once(OWNER_MARK))
+    {
         Some((owner, client_id)) => (Some(owner).filter(|owner| !owner.is_empty()), client_id),
         None => (None, client_name),
     }
@@ -89,13 +104,28 @@ mod tests {
 
     #[test]
     fn stored_forms_are_stable_and_a_client_id_cannot_forge_an_owner() {
-        let (ann, guest) = (Principal::User { name: "ann".into(), id: 1 }, Principal::Guest(Some("ann".into())));
-        assert_eq!(u128::from_be_bytes(ann.scope([7; 16])), 0xbf50_24bb_8e45_a886_abc4_fb94_0521_f117);
+        let (ann, guest) = (
+            Principal::User {
+                name: "ann".into(),
+                id: 1,
+            },
+            Principal::Guest(Some("ann".into())),
+        );
+        assert_eq!(
+            u128::from_be_bytes(ann.scope([7; 16])),
+            0xbf50_24bb_8e45_a886_abc4_fb94_0521_f117
+        );
         assert_eq!(guest.scope([7; 16]), [7; 16]);
         assert_eq!(&*ann.client_name(&"app".into()), "\0ann\0app");
         for client_id in ["app", "", "\0bob\0app"] {
-            assert_eq!(split_client(&ann.client_name(&client_id.into())), (Some("ann"), client_id));
-            assert_eq!(split_client(&guest.client_name(&client_id.into())), (None, client_id));
+            assert_eq!(
+                split_client(&ann.client_name(&client_id.into())),
+                (Some("ann"), client_id)
+            );
+            assert_eq!(
+                split_client(&guest.client_name(&client_id.into())),
+                (None, client_id)
+            );
         }
     }
 }

@@ -35,7 +35,9 @@ impl FromStr for Role {
             "user" => Ok(Role::User),
             "viewer" => Ok(Role::Viewer),
             "admin" | "administrator" => Ok(Role::Admin),
-            _ => Err(ErrorKind::Invalid.error(format!("a role must be admin, viewer or user, got {text:?}"))),
+            _ => Err(ErrorKind::Invalid.error(format!(
+                "a role must be admin, viewer or user, got {text:?}"
+            ))),
         }
     }
 }
@@ -62,8 +64,14 @@ pub enum Right {
 
 impl Right {
     /// The rights that `all` stands for. They allow everything, so they need not include [`Right::Route`].
-    pub const ALL: &[Right] =
-        &[Right::Send, Right::Receive, Right::Browse, Right::Create, Right::Delete, Right::Manage];
+    pub const ALL: &[Right] = &[
+        Right::Send,
+        Right::Receive,
+        Right::Browse,
+        Right::Create,
+        Right::Delete,
+        Right::Manage,
+    ];
 
     fn known() -> impl Iterator<Item = Right> {
         Right::ALL.iter().copied().chain([Right::Route])
@@ -105,7 +113,10 @@ impl Rights {
 
     /// Returns the names of the rights.
     pub fn names(self) -> Vec<String> {
-        Right::known().filter(|right| self.contains(*right)).map(|right| right.name().into()).collect()
+        Right::known()
+            .filter(|right| self.contains(*right))
+            .map(|right| right.name().into())
+            .collect()
     }
 
     pub(crate) fn with(self, other: Rights) -> Rights {
@@ -129,7 +140,11 @@ impl FromStr for Rights {
     /// Parses one or more names, separated by commas or spaces. `all` stands for every right.
     fn from_str(text: &str) -> Result<Rights, Error> {
         let all = Rights::of(Right::ALL);
-        let invalid = |word| ErrorKind::Invalid.error(format!("rights must be among {all},route or all, got {word:?}"));
+        let invalid = |word| {
+            ErrorKind::Invalid.error(format!(
+                "rights must be among {all},route or all, got {word:?}"
+            ))
+        };
         let mut rights = Rights::default();
         for word in text.split(',').flat_map(str::split_whitespace) {
             rights = match Right::known().find(|right| word.eq_ignore_ascii_case(right.name())) {
@@ -138,6 +153,10 @@ impl FromStr for Rights {
                 None => return Err(invalid(word)),
             };
         }
-        if rights.is_empty() { Err(invalid(text)) } else { Ok(rights) }
+        if rights.is_empty() {
+            Err(invalid(text))
+        } else {
+            Ok(rights)
+        }
     }
 }

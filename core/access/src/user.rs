@@ -102,11 +102,13 @@ impl User {
     }
 
     fn sends_by_default_exchange(&self, address: &str) -> bool {
-        let (Role::User, Some(permissions)) = (self.role, &self.permissions) else { return false };
+        let (Role::User, Some(permissions)) = (self.role, &self.permissions) else {
+            return false;
+        };
         let default_exchange = (split_host(address).0, DEFAULT_EXCHANGE);
-        let is_granted = permissions
-            .iter()
-            .any(|(pattern, rights)| rights.contains(Right::Send) && split_host(pattern.as_str()) == default_exchange);
+        let is_granted = permissions.iter().any(|(pattern, rights)| {
+            rights.contains(Right::Send) && split_host(pattern.as_str()) == default_exchange
+        });
         is_granted && !packhorse_model::is_system_queue(address)
     }
 
@@ -118,14 +120,19 @@ impl User {
             return Rights::default();
         }
         let (everywhere, permissions) = self.sources();
-        let matching = permissions.into_iter().flatten().filter(|(pattern, _)| pattern.covers(address));
+        let matching = permissions
+            .into_iter()
+            .flatten()
+            .filter(|(pattern, _)| pattern.covers(address));
         matching.fold(everywhere, |sum, (_, rights)| sum.with(*rights))
     }
 
     /// Returns the permissions in force, including those that come from the role.
     pub fn effective_permissions(&self) -> BTreeMap<Pattern, Rights> {
         let (everywhere, permissions) = self.sources();
-        permissions.cloned().unwrap_or_else(|| [(Pattern::any(), everywhere)].into())
+        permissions
+            .cloned()
+            .unwrap_or_else(|| [(Pattern::any(), everywhere)].into())
     }
 
     /// Returns whether the default permissions are in force.
@@ -136,7 +143,11 @@ impl User {
     /// Adds rights. The first grant replaces the default permissions, which would otherwise make it meaningless.
     pub fn grant(&mut self, pattern: Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
-        let granted = self.permissions.get_or_insert_default().entry(pattern).or_default();
+        let granted = self
+            .permissions
+            .get_or_insert_default()
+            .entry(pattern)
+            .or_default();
         *granted = granted.with(rights);
         Ok(())
     }
@@ -145,9 +156,16 @@ impl User {
     pub fn revoke(&mut self, pattern: &Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
         // `send` allows all that `route` does, so revoking it leaves neither.
-        let revoked = if rights.contains(Right::Send) { rights.with(Rights::of(&[Right::Route])) } else { rights };
+        let revoked = if rights.contains(Right::Send) {
+            rights.with(Rights::of(&[Right::Route]))
+        } else {
+            rights
+        };
         let mut permissions = self.effective_permissions();
-        let Some(granted) = permissions.get_mut(pattern).filter(|granted| granted.without(revoked) != **granted) else {
+        let Some(granted) = permissions
+            .get_mut(pattern)
+            .filter(|granted| granted.without(revoked) != **granted)
+        else {
             return Err(ErrorKind::NotFound.error(format!(
                 "none of {rights} is granted under the pattern \"{pattern}\"; use a pattern that \
                  `packhorse permission list` shows"
@@ -172,10 +190,14 @@ impl User {
     pub fn add_token(&mut self, name: &str, token: Token) -> Result<(), Error> {
         check_name("token", name)?;
         if self.tokens.contains_key(name) {
-            return Err(ErrorKind::Conflict.error(format!("token {name:?} exists; revoke it or choose another name")));
+            return Err(ErrorKind::Conflict.error(format!(
+                "token {name:?} exists; revoke it or choose another name"
+            )));
         }
         if self.tokens.len() >= MAX_TOKENS {
-            return Err(ErrorKind::Limit.error(format!("a user can have at most {MAX_TOKENS} tokens; revoke one")));
+            return Err(ErrorKind::Limit.error(format!(
+                "a user can have at most {MAX_TOKENS} tokens; revoke one"
+            )));
         }
         self.tokens.insert(name.into(), token);
         Ok(())
@@ -205,9 +227,18 @@ mod tests {
     #[test]
     fn the_first_grant_replaces_the_default_and_the_last_revocation_does_not_restore_it() {
         let (mut user, orders) = (User::default(), Pattern::new("orders.#").unwrap());
-        assert_eq!(user.rights("other").to_string(), "send,receive,browse,create");
-        assert_eq!(user.revoke(&orders, "send".parse().unwrap()).unwrap_err().kind, ErrorKind::NotFound);
-        user.grant(orders.clone(), "Send, create".parse().unwrap()).unwrap();
+        assert_eq!(
+            user.rights("other").to_string(),
+            "send,receive,browse,create"
+        );
+        assert_eq!(
+            user.revoke(&orders, "send".parse().unwrap())
+                .unwrap_err()
+                .kind,
+            ErrorKind::NotFound
+        );
+        user.grant(orders.clone(), "Send, create".parse().unwrap())
+            .unwrap();
         assert_eq!(user.rights("orders.eu").to_string(), "send,create");
         assert!(user.rights("other").is_empty());
         user.revoke(&orders, "all".parse().unwrap()).unwrap();

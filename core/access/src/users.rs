@@ -16,7 +16,10 @@ pub struct Users {
 impl Users {
     /// Returns an empty set. `secret` must be random, and be stored with the users.
     pub fn new(secret: Key) -> Users {
-        Users { secret, by_name: BTreeMap::new() }
+        Users {
+            secret,
+            by_name: BTreeMap::new(),
+        }
     }
 
     /// Returns the key from which the SCRAM salts of unknown users derive, so that they survive a restart.
@@ -26,7 +29,9 @@ impl Users {
 
     /// Returns the users in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &User)> {
-        self.by_name.iter().map(|(name, user)| (name.as_str(), user))
+        self.by_name
+            .iter()
+            .map(|(name, user)| (name.as_str(), user))
     }
 
     /// Returns whether there is no user.
@@ -46,7 +51,9 @@ impl Users {
 
     /// Looks up a user who must exist.
     pub fn get_mut(&mut self, name: &str) -> Result<&mut User, Error> {
-        self.by_name.get_mut(name).ok_or_else(|| Users::not_found(name))
+        self.by_name
+            .get_mut(name)
+            .ok_or_else(|| Users::not_found(name))
     }
 
     /// Adds a user with default settings. `id` must be random.
@@ -54,19 +61,28 @@ impl Users {
         check_name("user", name)?;
         if self.by_name.contains_key(name) {
             let advice = "change it with `packhorse user password` or `packhorse user set`";
-            return Err(ErrorKind::Conflict.error(format!("user {name:?} already exists; {advice}")));
+            return Err(
+                ErrorKind::Conflict.error(format!("user {name:?} already exists; {advice}"))
+            );
         }
-        Ok(self.by_name.entry(name.into()).or_insert(User { id, ..User::default() }))
+        Ok(self.by_name.entry(name.into()).or_insert(User {
+            id,
+            ..User::default()
+        }))
     }
 
     /// Removes a user who must exist.
     pub fn remove(&mut self, name: &str) -> Result<User, Error> {
-        self.by_name.remove(name).ok_or_else(|| Users::not_found(name))
+        self.by_name
+            .remove(name)
+            .ok_or_else(|| Users::not_found(name))
     }
 
     /// Returns the error for a user who does not exist.
     pub fn not_found(name: &str) -> Error {
-        ErrorKind::NotFound.error(format!("there is no user {name:?}; see `packhorse user list`"))
+        ErrorKind::NotFound.error(format!(
+            "there is no user {name:?}; see `packhorse user list`"
+        ))
     }
 }
 

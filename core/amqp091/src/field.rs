@@ -48,7 +48,10 @@ impl<'a> Field<'a> for &'a str {
     }
 
     fn write(&self, out: &mut Vec<u8>) {
-        write_short(&self.as_bytes()[..self.floor_char_boundary(u8::MAX.into())], out);
+        write_short(
+            &self.as_bytes()[..self.floor_char_boundary(u8::MAX.into())],
+            out,
+        );
     }
 }
 

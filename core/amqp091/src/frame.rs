@@ -33,22 +33,33 @@ impl<'a> Frame<'a> {
     /// If the frame is malformed, or as soon as its payload is known to exceed `max_bytes`. Like RabbitMQ, this does not
     /// count the overhead, because some clients do not.
     #[inline]
-    pub fn decode(input: &mut &'a [u8], max_bytes: usize) -> Result<Option<(u16, Frame<'a>)>, Error> {
+    pub fn decode(
+        input: &mut &'a [u8],
+        max_bytes: usize,
+    ) -> Result<Option<(u16, Frame<'a>)>, Error> {
         if input.len() < FRAME_OVERHEAD {
             return Ok(None);
         }
         let rest = &mut &**input;
-        let (kind, channel, length) = (u8::read(rest)?, u16::read(rest)?, u32::read(rest)? as usize);
+        let (kind, channel, length) =
+            (u8::read(rest)?, u16::read(rest)?, u32::read(rest)? as usize);
         if length > max_bytes {
-            return Err(Error::FrameTooLarge(length.saturating_add(FRAME_OVERHEAD), max_bytes));
+            return Err(Error::FrameTooLarge(
+                length.saturating_add(FRAME_OVERHEAD),
+                max_bytes,
+            ));
         }
-        let Some((mut payload, [end, rest @ ..])) = rest.split_at_checked(length) else { return Ok(None) };
+        let Some((mut payload, [end, rest @ ..])) = rest.split_at_checked(length) else {
+            return Ok(None);
+        };
         let payload = &mut payload;
         let frame = match kind {
             _ if *end != END => return Err(Error::FrameEnd(*end)),
             1 => Frame::Method(Method::read(payload)?),
             2 => match (u16::read(payload)?, u16::read(payload)?) {
-                (BASIC_CLASS, _weight) => Frame::Header(u64::read(payload)?, Properties::decode(payload)?),
+                (BASIC_CLASS, _weight) => {
+                    Frame::Header(u64::read(payload)?, Properties::decode(payload)?)
+                }
                 (class, _) => return Err(Error::Class(class)),
             },
             3 => Frame::Body(std::mem::take(payload)),
@@ -56,7 +67,11 @@ impl<'a> Frame<'a> {
             _ => return Err(Error::FrameType(kind)),
         };
         *input = rest;
-        if payload.is_empty() { Ok(Some((channel, frame))) } else { Err(Error::Length) }
+        if payload.is_empty() {
+            Ok(Some((channel, frame)))
+        } else {
+            Err(Error::Length)
+        }
     }
 
     /// Appends the frame, and returns its size.
@@ -89,6 +104,7 @@ impl<'a> Frame<'a> {
 
     /// Appends a body as frames of at most `max_bytes`.
     pub fn encode_body(body: &[u8], max_bytes: usize, channel: u16, out: &mut Vec<u8>) {
-        body.chunks(max_bytes - FRAME_OVERHEAD).for_each(|part| _ = Frame::Body(part).encode(channel, out));
+        body.chunks(max_bytes - FRAME_OVERHEAD)
+            .for_each(|part| _ = Frame::Body(part).encode(channel, out));
     }
 }

@@ -66,6 +66,9 @@ pub fn fuzz(mut input: &[u8]) {
     while let Ok(Some((channel, frame))) = Frame::decode(&mut input, MIN_FRAME_BYTES) {
         let mut again = Vec::new();
         frame.encode(channel, &mut again);
-        assert_eq!(Frame::decode(&mut &again[..], MIN_FRAME_BYTES), Ok(Some((channel, frame))));
+        assert_eq!(
+            Frame::decode(&mut &again[..], MIN_FRAME_BYTES),
+            Ok(Some((channel, frame)))
+        );
     }
 }

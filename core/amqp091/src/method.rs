@@ -56,7 +56,9 @@ fn unpack<const N: usize>(bits: u8) -> [bool; N] {
 }
 
 fn pack(flags: &[bool]) -> u8 {
-    flags.iter().rfold(0, |bits, flag| bits << 1 | u8::from(*flag))
+    flags
+        .iter()
+        .rfold(0, |bits, flag| bits << 1 | u8::from(*flag))
 }
 
 methods! {

@@ -97,7 +97,11 @@ impl<'a> Value<'a> {
 
     /// Returns a string that is UTF-8.
     pub fn as_text(self) -> Option<&'a str> {
-        if let Value::String(bytes) = self { str::from_utf8(bytes).ok() } else { None }
+        if let Value::String(bytes) = self {
+            str::from_utf8(bytes).ok()
+        } else {
+            None
+        }
     }
 
     /// Returns an integer of any width.
@@ -116,12 +120,18 @@ impl<'a> Value<'a> {
 
     /// Returns the values of an array. Anything else has none.
     pub fn items(self) -> impl Iterator<Item = Value<'a>> {
-        let mut rest = if let Value::Array(array) = self { array.0 } else { &[] };
+        let mut rest = if let Value::Array(array) = self {
+            array.0
+        } else {
+            &[]
+        };
         std::iter::from_fn(move || Value::read(&mut rest).ok())
     }
 
     fn check(self, depth: usize) -> Result<(), Error> {
-        let (Value::Table(Table(mut rest)) | Value::Array(Array(mut rest))) = self else { return Ok(()) };
+        let (Value::Table(Table(mut rest)) | Value::Array(Array(mut rest))) = self else {
+            return Ok(());
+        };
         let depth = depth.checked_sub(1).ok_or(Error::Depth)?;
         while !rest.is_empty() {
             if let Value::Table(_) = self {
@@ -136,18 +146,27 @@ impl<'a> Value<'a> {
 impl<'a> Table<'a> {
     /// Returns the entries in their order.
     pub fn iter(mut self) -> impl Iterator<Item = (&'a str, Value<'a>)> {
-        std::iter::from_fn(move || Some((Field::read(&mut self.0).ok()?, Value::read(&mut self.0).ok()?)))
+        std::iter::from_fn(move || {
+            Some((
+                Field::read(&mut self.0).ok()?,
+                Value::read(&mut self.0).ok()?,
+            ))
+        })
     }
 
     /// Returns the first value with this name.
     pub fn get(self, name: &str) -> Option<Value<'a>> {
-        self.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
+        self.iter()
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value)
     }
 
     /// Returns the bytes of a table with these entries.
     pub fn encode(entries: impl IntoIterator<Item = (&'a str, Value<'a>)>) -> Vec<u8> {
         let mut out = Vec::new();
-        entries.into_iter().for_each(|(name, value)| value.put_entry(name, &mut out));
+        entries
+            .into_iter()
+            .for_each(|(name, value)| value.put_entry(name, &mut out));
         out
     }
 }

@@ -27,16 +27,32 @@ fn error_of(bytes: &[u8]) -> Option<Error> {
 fn a_method_has_the_layout_of_the_specification() {
     let expected = b"\x01\0\x07\0\0\0\x12\0\x32\0\x0a\0\0\x01q\x0a\0\0\0\x05\x01ns\xff\xfe\xce";
     assert_eq!(declare(&Table::encode([("n", Value::I16(-2))])), expected);
-    assert!((0..expected.len()).all(|end| Frame::decode(&mut &expected[..end], MIN_FRAME_BYTES) == Ok(None)));
+    assert!(
+        (0..expected.len())
+            .all(|end| Frame::decode(&mut &expected[..end], MIN_FRAME_BYTES) == Ok(None))
+    );
 }
 
 #[test]
 fn sizes_and_nesting_are_limited() {
-    let nested = |depth| (1..depth).fold(Vec::new(), |inner, _| Table::encode([("t", Value::Table(Table(&inner)))]));
-    assert_eq!([MAX_DEPTH, MAX_DEPTH + 1].map(|depth| error_of(&declare(&nested(depth)))), [None, Some(Error::Depth)]);
-    assert_eq!(error_of(b"\x03\0\x01\0\0\x10\x01x"), Some(Error::FrameTooLarge(4105, MIN_FRAME_BYTES)));
+    let nested = |depth| {
+        (1..depth).fold(Vec::new(), |inner, _| {
+            Table::encode([("t", Value::Table(Table(&inner)))])
+        })
+    };
+    assert_eq!(
+        [MAX_DEPTH, MAX_DEPTH + 1].map(|depth| error_of(&declare(&nested(depth)))),
+        [None, Some(Error::Depth)]
+    );
+    assert_eq!(
+        error_of(b"\x03\0\x01\0\0\x10\x01x"),
+        Some(Error::FrameTooLarge(4105, MIN_FRAME_BYTES))
+    );
     assert_eq!(error_of(&declare(b"\x01n?")), Some(Error::FieldType(b'?')));
-    assert_eq!(error_of(&declare(b"\x01nS\xff\xff\xff\xff")), Some(Error::Length));
+    assert_eq!(
+        error_of(&declare(b"\x01nS\xff\xff\xff\xff")),
+        Some(Error::Length)
+    );
 }
 
 proptest! {

@@ -33,7 +33,9 @@ fn count_leaves(data: Data<'_>, levels: u8) -> u64 {
         }
         Data::Map(map) => {
             assert_eq!(map.iter().count(), map.len() as usize);
-            map.iter().map(|(k, v)| inside(k.data()) + inside(v.data())).sum()
+            map.iter()
+                .map(|(k, v)| inside(k.data()) + inside(v.data()))
+                .sum()
         }
         Data::Array(array) => {
             assert_eq!(array.iter().count(), array.len() as usize);
@@ -47,19 +49,28 @@ fn count_leaves(data: Data<'_>, levels: u8) -> u64 {
 /// A whole AMQP frame, header included.
 pub fn frame(bytes: &[u8]) {
     let limits = Limits::default();
-    let Ok(Some(header)) = FrameHeader::parse(bytes, limits.frame_bytes, FrameKind::Amqp) else { return };
-    let Some(frame) = bytes.get(..header.size as usize) else { return };
+    let Ok(Some(header)) = FrameHeader::parse(bytes, limits.frame_bytes, FrameKind::Amqp) else {
+        return;
+    };
+    let Some(frame) = bytes.get(..header.size as usize) else {
+        return;
+    };
     performative(header.body(frame));
 }
 
 /// The body of an AMQP frame.
 pub fn performative(body: &[u8]) {
     let limits = Limits::default();
-    let Ok(Some((performative, payload))) = Performative::decode(body, &limits) else { return };
+    let Ok(Some((performative, payload))) = Performative::decode(body, &limits) else {
+        return;
+    };
     let mut again = Vec::new();
     performative.encode(&mut again);
     again.extend_from_slice(payload);
-    assert_eq!(Performative::decode(&again, &limits), Ok(Some((performative, payload))));
+    assert_eq!(
+        Performative::decode(&again, &limits),
+        Ok(Some((performative, payload)))
+    );
     if let Performative::Transfer(_) = performative {
         message(payload);
     }
@@ -68,7 +79,9 @@ pub fn performative(body: &[u8]) {
 /// The body of a SASL frame.
 pub fn sasl(body: &[u8]) {
     let limits = Limits::default();
-    let Ok(performative) = SaslPerformative::decode(body, &limits) else { return };
+    let Ok(performative) = SaslPerformative::decode(body, &limits) else {
+        return;
+    };
     let mut again = Vec::new();
     performative.encode(&mut again);
     assert_eq!(SaslPerformative::decode(&again, &limits), Ok(performative));
@@ -81,12 +94,18 @@ pub fn message(bytes: &[u8]) {
     let Ok(view) = MessageView::parse(bytes, &limits) else {
         // A prefix of an invalid message may parse, but must not cause a panic.
         let _ = MessageView::parse_prefix(bytes, None, &limits).map(|view| {
-            view.map(|view| view.body_scan(&limits).push(bytes.get(view.layout().body_start()..).unwrap_or_default()))
+            view.map(|view| {
+                view.body_scan(&limits)
+                    .push(bytes.get(view.layout().body_start()..).unwrap_or_default())
+            })
         });
         return;
     };
     let layout = *view.layout();
-    assert_eq!(view.bare_and_footer().len() + layout.bare_start(), bytes.len());
+    assert_eq!(
+        view.bare_and_footer().len() + layout.bare_start(),
+        bytes.len()
+    );
     assert!(view.bare_and_footer().starts_with(view.bare()));
     for body in view.body() {
         match body {
@@ -99,7 +118,12 @@ pub fn message(bytes: &[u8]) {
             }
         }
     }
-    for map in [view.delivery_annotations(), view.message_annotations(), view.application_properties(), view.footer()] {
+    for map in [
+        view.delivery_annotations(),
+        view.message_annotations(),
+        view.application_properties(),
+        view.footer(),
+    ] {
         count_leaves(map.map_or(Data::Null, Data::Map), Limits::MAX_DEPTH);
     }
     let properties = view.properties();
@@ -108,19 +132,41 @@ pub fn message(bytes: &[u8]) {
         // Merging annotations into themselves changes nothing.
         let mut merged = Vec::new();
         merge_annotations(&mut merged, Some(map), &map);
-        let merged = MessageView::parse(&merged, &limits).map(|view| view.message_annotations() == Some(map));
+        let merged = MessageView::parse(&merged, &limits)
+            .map(|view| view.message_annotations() == Some(map));
         assert_eq!(merged, Ok(true));
     }
     let body = layout.body_start();
-    for cut in [0, 1, body / 2, body.saturating_sub(1), body, body + 1, body + 3, bytes.len().saturating_sub(1)] {
-        let Some(prefix) = bytes.get(..cut) else { continue };
+    for cut in [
+        0,
+        1,
+        body / 2,
+        body.saturating_sub(1),
+        body,
+        body + 1,
+        body + 3,
+        bytes.len().saturating_sub(1),
+    ] {
+        let Some(prefix) = bytes.get(..cut) else {
+            continue;
+        };
         match MessageView::parse_prefix(prefix, Some(total), &limits) {
             Ok(None) => {}
             Ok(Some(part)) => {
                 let part = part.layout();
                 assert_eq!(
-                    (part.header, part.bare_start(), part.body_start(), part.message_annotations()),
-                    (layout.header, layout.bare_start(), body, layout.message_annotations())
+                    (
+                        part.header,
+                        part.bare_start(),
+                        part.body_start(),
+                        part.message_annotations()
+                    ),
+                    (
+                        layout.header,
+                        layout.bare_start(),
+                        body,
+                        layout.message_annotations()
+                    )
                 );
             }
             Err(error) => panic!("a prefix of a message that is fine: {error}"),
@@ -128,7 +174,13 @@ pub fn message(bytes: &[u8]) {
         let mut scan = view.body_scan(&limits);
         let rest = bytes.get(body..).unwrap_or_default();
         let (first, second) = rest.split_at(cut.min(rest.len()));
-        let scanned = scan.push(first).and_then(|()| scan.push(second)).and_then(|()| scan.finish());
-        assert_eq!(scanned, Ok((layout.bare_start() + view.bare().len()) as u64));
+        let scanned = scan
+            .push(first)
+            .and_then(|()| scan.push(second))
+            .and_then(|()| scan.finish());
+        assert_eq!(
+            scanned,
+            Ok((layout.bare_start() + view.bare().len()) as u64)
+        );
     }
 }

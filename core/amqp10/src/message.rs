@@ -73,7 +73,9 @@ impl Section {
     /// Recognizes the usual encoding of a section's descriptor: `0x00 0x53 code`.
     #[inline]
     fn of_short(bytes: &[u8]) -> Option<Self> {
-        let &[cursor::DESCRIBED, cursor::ULONG8, code, ..] = bytes else { return None };
+        let &[cursor::DESCRIBED, cursor::ULONG8, code, ..] = bytes else {
+            return None;
+        };
         Some(match code {
             0x70 => Self::Header,
             0x71 => Self::DeliveryAnnotations,
@@ -93,17 +95,27 @@ impl Section {
     fn of(descriptor: Descriptor<'_>) -> Result<Self, DecodeError> {
         Ok(match descriptor {
             Descriptor::Code(0x70) | Descriptor::Symbol("amqp:header:list") => Self::Header,
-            Descriptor::Code(0x71) | Descriptor::Symbol("amqp:delivery-annotations:map") => Self::DeliveryAnnotations,
-            Descriptor::Code(0x72) | Descriptor::Symbol("amqp:message-annotations:map") => Self::MessageAnnotations,
+            Descriptor::Code(0x71) | Descriptor::Symbol("amqp:delivery-annotations:map") => {
+                Self::DeliveryAnnotations
+            }
+            Descriptor::Code(0x72) | Descriptor::Symbol("amqp:message-annotations:map") => {
+                Self::MessageAnnotations
+            }
             Descriptor::Code(0x73) | Descriptor::Symbol("amqp:properties:list") => Self::Properties,
             Descriptor::Code(0x74) | Descriptor::Symbol("amqp:application-properties:map") => {
                 Self::ApplicationProperties
             }
             Descriptor::Code(0x75) | Descriptor::Symbol("amqp:data:binary") => Self::Data,
-            Descriptor::Code(0x76) | Descriptor::Symbol("amqp:amqp-sequence:list") => Self::Sequence,
+            Descriptor::Code(0x76) | Descriptor::Symbol("amqp:amqp-sequence:list") => {
+                Self::Sequence
+            }
             Descriptor::Code(0x77) | Descriptor::Symbol("amqp:amqp-value:*") => Self::Value,
             Descriptor::Code(0x78) | Descriptor::Symbol("amqp:footer:map") => Self::Footer,
-            _ => return Err(DecodeError::UnknownSection { code: descriptor.code() }),
+            _ => {
+                return Err(DecodeError::UnknownSection {
+                    code: descriptor.code(),
+                });
+            }
         })
     }
 
@@ -120,7 +132,14 @@ impl Section {
             (Self::Data, Self::Data) | (Self::Sequence, Self::Sequence) => true,
             _ => last < self && !(last.is_body() && self.is_body()),
         };
-        if fits { Ok(()) } else { Err(DecodeError::SectionOrder { section: self.name(), after: last.name() }) }
+        if fits {
+            Ok(())
+        } else {
+            Err(DecodeError::SectionOrder {
+                section: self.name(),
+                after: last.name(),
+            })
+        }
     }
 }
 
@@ -171,7 +190,10 @@ impl Layout {
     /// The view of the bytes that this layout was made from.
     #[must_use]
     pub fn view<'a>(&self, bytes: &'a [u8]) -> MessageView<'a> {
-        MessageView { bytes, layout: *self }
+        MessageView {
+            bytes,
+            layout: *self,
+        }
     }
 
     /// Returns the offset at which the forwarded part begins: the message-annotations, or whatever follows them. The
@@ -179,7 +201,11 @@ impl Layout {
     #[must_use]
     pub fn content_start(&self) -> usize {
         let annotations = self.message_annotations();
-        if annotations.is_empty() { self.bare as usize } else { annotations.start }
+        if annotations.is_empty() {
+            self.bare as usize
+        } else {
+            annotations.start
+        }
     }
 
     /// Where the bare message begins: offset from the start of the message.
@@ -257,7 +283,10 @@ impl<'a> MessageView<'a> {
         match Self::parse_prefix(bytes, Some(bytes.len() as u64), limits)? {
             Some(view) => Ok(view),
             // The message is complete, so truncation is an error and not a reason to wait.
-            None => Err(DecodeError::Value { what: "message", fault: Fault::Truncated { needed: 1, left: 0 } }),
+            None => Err(DecodeError::Value {
+                what: "message",
+                fault: Fault::Truncated { needed: 1, left: 0 },
+            }),
         }
     }
 
@@ -267,7 +296,11 @@ impl<'a> MessageView<'a> {
     ///
     /// # Errors
     /// As [`MessageView::parse`].
-    pub fn parse_prefix(bytes: &'a [u8], total: Option<u64>, limits: &Limits) -> Result<Option<Self>, DecodeError> {
+    pub fn parse_prefix(
+        bytes: &'a [u8],
+        total: Option<u64>,
+        limits: &Limits,
+    ) -> Result<Option<Self>, DecodeError> {
         let whole = total.is_some_and(|total| total <= bytes.len() as u64);
         if whole && bytes.is_empty() {
             return Err(DecodeError::EmptyMessage);
@@ -283,27 +316,39 @@ impl<'a> MessageView<'a> {
                 }
                 return Self::wait(bytes, limits);
             }
-            let Some(next) = Self::next_section(bytes, at, whole)? else { return Self::wait(bytes, limits) };
+            let Some(next) = Self::next_section(bytes, at, whole)? else {
+                return Self::wait(bytes, limits);
+            };
             next.section.follows(last)?;
             if next.section >= Section::Properties && bare.is_none() {
                 bare = Some(at);
             }
             if next.section >= Section::Data {
                 layout.body_kind = match next.section {
-                    Section::Footer => body::kind_after_footer(bytes.get(at..).unwrap_or_default(), limits),
+                    Section::Footer => {
+                        body::kind_after_footer(bytes.get(at..).unwrap_or_default(), limits)
+                    }
                     section => Some(section),
                 };
                 break;
             }
-            let Some(end) = Self::section_end(bytes, &next, whole, limits)? else { return Self::wait(bytes, limits) };
-            let span = Span { start: at as u32, end: end as u32, value: next.value as u32 };
+            let Some(end) = Self::section_end(bytes, &next, whole, limits)? else {
+                return Self::wait(bytes, limits);
+            };
+            let span = Span {
+                start: at as u32,
+                end: end as u32,
+                value: next.value as u32,
+            };
             let value = bytes.get(span.value()).unwrap_or_default();
             layout.check_head_section(next.section, span, value, limits)?;
             last = Some(next.section);
             at = end;
         }
         if at > limits.message_head_bytes as usize {
-            return Err(DecodeError::HeadTooLarge { limit: limits.message_head_bytes });
+            return Err(DecodeError::HeadTooLarge {
+                limit: limits.message_head_bytes,
+            });
         }
         layout.body = at as u32;
         layout.bare = bare.unwrap_or(at) as u32;
@@ -323,7 +368,8 @@ impl<'a> MessageView<'a> {
         if view.layout.body_kind.is_none() {
             return Self::parse(bytes, limits);
         }
-        view.layout.footer = Some(body::check(bytes, view.layout.body as usize, None, limits)? as u64);
+        view.layout.footer =
+            Some(body::check(bytes, view.layout.body as usize, None, limits)? as u64);
         Ok(view)
     }
 
@@ -331,7 +377,13 @@ impl<'a> MessageView<'a> {
     /// A section that is cut short is left out, with all that follows it. The header is not read.
     #[must_use]
     pub fn stored(bytes: &'a [u8]) -> Self {
-        let (mut layout, limits) = (Layout::default(), Limits { message_head_bytes: u32::MAX, ..Limits::default() });
+        let (mut layout, limits) = (
+            Layout::default(),
+            Limits {
+                message_head_bytes: u32::MAX,
+                ..Limits::default()
+            },
+        );
         while let Ok(Some(next)) = Self::next_section(bytes, layout.body as usize, false) {
             let span = match next.section {
                 Section::Header => &mut Span::default(),
@@ -344,8 +396,14 @@ impl<'a> MessageView<'a> {
                     break;
                 }
             };
-            let Ok(Some(end)) = Self::section_end(bytes, &next, false, &limits) else { break };
-            *span = Span { start: layout.body, end: end as u32, value: next.value as u32 };
+            let Ok(Some(end)) = Self::section_end(bytes, &next, false, &limits) else {
+                break;
+            };
+            *span = Span {
+                start: layout.body,
+                end: end as u32,
+                value: next.value as u32,
+            };
             layout.body = end as u32;
             if next.section < Section::Properties {
                 layout.bare = layout.body;
@@ -357,17 +415,25 @@ impl<'a> MessageView<'a> {
     /// Asks for more bytes, or fails if the size limit for the sections before the body is already reached.
     fn wait(bytes: &[u8], limits: &Limits) -> Result<Option<Self>, DecodeError> {
         if bytes.len() > limits.message_head_bytes as usize {
-            return Err(DecodeError::HeadTooLarge { limit: limits.message_head_bytes });
+            return Err(DecodeError::HeadTooLarge {
+                limit: limits.message_head_bytes,
+            });
         }
         Ok(None)
     }
 
     /// Reads a section's descriptor. Returns `None` if it is incomplete.
     fn next_section(bytes: &[u8], at: usize, whole: bool) -> Result<Option<Next>, DecodeError> {
-        let of = |fault| DecodeError::Value { what: "message section", fault };
+        let of = |fault| DecodeError::Value {
+            what: "message section",
+            fault,
+        };
         let rest = bytes.get(at..).unwrap_or_default();
         if let Some(section) = Section::of_short(rest) {
-            return Ok(Some(Next { section, value: at + 3 }));
+            return Ok(Some(Next {
+                section,
+                value: at + 3,
+            }));
         }
         let mut cursor = Cursor::new(rest);
         let descriptor = match section_descriptor(&mut cursor) {
@@ -375,19 +441,33 @@ impl<'a> MessageView<'a> {
             Err(Fault::Truncated { .. }) if !whole => return Ok(None),
             Err(fault) => return Err(of(fault)),
         };
-        Ok(Some(Next { section: Section::of(descriptor)?, value: bytes.len() - cursor.rest().len() }))
+        Ok(Some(Next {
+            section: Section::of(descriptor)?,
+            value: bytes.len() - cursor.rest().len(),
+        }))
     }
 
     /// Returns the end of a list or map section, from its size field alone, or `None` if that end has not arrived.
-    fn section_end(bytes: &[u8], next: &Next, whole: bool, limits: &Limits) -> Result<Option<usize>, DecodeError> {
-        let of = |fault| DecodeError::Value { what: next.section.name(), fault };
+    fn section_end(
+        bytes: &[u8],
+        next: &Next,
+        whole: bool,
+        limits: &Limits,
+    ) -> Result<Option<usize>, DecodeError> {
+        let of = |fault| DecodeError::Value {
+            what: next.section.name(),
+            fault,
+        };
         let mut cursor = Cursor::new(bytes.get(next.value..).unwrap_or_default());
         let size = (|| match cursor.u8()? {
             cursor::LIST0 => Ok(0),
             code @ (cursor::LIST8 | cursor::MAP8 | cursor::LIST32 | cursor::MAP32) => {
                 cursor.length(code & 0x10 != 0).map(u64::from)
             }
-            constructor => Err(Fault::WrongType { expected: "list or map", constructor }),
+            constructor => Err(Fault::WrongType {
+                expected: "list or map",
+                constructor,
+            }),
         })();
         let size = match size {
             Ok(size) => size,
@@ -397,12 +477,17 @@ impl<'a> MessageView<'a> {
         let start = (bytes.len() - cursor.rest().len()) as u64;
         let end = start + size;
         if end > u64::from(limits.message_head_bytes) {
-            return Err(DecodeError::HeadTooLarge { limit: limits.message_head_bytes });
+            return Err(DecodeError::HeadTooLarge {
+                limit: limits.message_head_bytes,
+            });
         }
         if end <= bytes.len() as u64 {
             Ok(Some(end as usize))
         } else if whole {
-            Err(of(Fault::Truncated { needed: size, left: bytes.len() as u64 - start }))
+            Err(of(Fault::Truncated {
+                needed: size,
+                left: bytes.len() as u64 - start,
+            }))
         } else {
             Ok(None)
         }
@@ -447,11 +532,15 @@ impl<'a> MessageView<'a> {
     /// The footer, if there is one and the message is whole.
     #[must_use]
     pub fn footer(&self) -> Option<Map<'a>> {
-        [self.layout.footer? as usize, self.layout.body as usize].into_iter().find_map(|start| {
-            let mut cursor = Cursor::new(self.bytes.get(start..)?);
-            Section::of(section_descriptor(&mut cursor).ok()?).ok().filter(|section| *section == Section::Footer)?;
-            trusted(cursor.rest())?.as_map()
-        })
+        [self.layout.footer? as usize, self.layout.body as usize]
+            .into_iter()
+            .find_map(|start| {
+                let mut cursor = Cursor::new(self.bytes.get(start..)?);
+                Section::of(section_descriptor(&mut cursor).ok()?)
+                    .ok()
+                    .filter(|section| *section == Section::Footer)?;
+                trusted(cursor.rest())?.as_map()
+            })
     }
 
     /// Decodes the properties, again on each call. All fields are `None` if there is no such section.
@@ -460,7 +549,9 @@ impl<'a> MessageView<'a> {
         self.bytes
             .get(self.layout.properties.value())
             .filter(|bytes| !bytes.is_empty())
-            .and_then(|bytes| Properties::read_fields(&mut Cursor::new(bytes), Bounds::TRUSTED).ok())
+            .and_then(|bytes| {
+                Properties::read_fields(&mut Cursor::new(bytes), Bounds::TRUSTED).ok()
+            })
             .unwrap_or_default()
     }
 
@@ -479,36 +570,55 @@ impl<'a> MessageView<'a> {
     /// Returns the encoded message-annotations section with its descriptor, which is empty if there is none.
     #[must_use]
     pub fn message_annotations_bytes(&self) -> &'a [u8] {
-        self.bytes.get(self.layout.message_annotations.range()).unwrap_or_default()
+        self.bytes
+            .get(self.layout.message_annotations.range())
+            .unwrap_or_default()
     }
 
     /// Returns the bare message, from the properties to the body. For a prefix, that is the part which has arrived, and
     /// may include part of the footer. A footer that was sent before the body is included.
     #[must_use]
     pub fn bare(&self) -> &'a [u8] {
-        let end = self.layout.footer.map_or(self.bytes.len(), |footer| footer as usize);
-        self.bytes.get(self.layout.bare as usize..end).unwrap_or_default()
+        let end = self
+            .layout
+            .footer
+            .map_or(self.bytes.len(), |footer| footer as usize);
+        self.bytes
+            .get(self.layout.bare as usize..end)
+            .unwrap_or_default()
     }
 
     /// Returns the bare message and the footer, which are forwarded unchanged.
     #[must_use]
     pub fn bare_and_footer(&self) -> &'a [u8] {
-        self.bytes.get(self.layout.bare as usize..).unwrap_or_default()
+        self.bytes
+            .get(self.layout.bare as usize..)
+            .unwrap_or_default()
     }
 
     /// Returns the body sections in order. For a prefix, these are the complete ones.
     pub fn body(&self) -> impl Iterator<Item = BodySection<'a>> + use<'a> {
-        body::sections(self.bytes.get(self.layout.body as usize..).unwrap_or_default())
+        body::sections(
+            self.bytes
+                .get(self.layout.body as usize..)
+                .unwrap_or_default(),
+        )
     }
 
     /// Returns a scanner that checks the body of an incomplete message as it streams in.
     #[must_use]
     pub fn body_scan(&self, limits: &Limits) -> BodyScan {
         let last = [
-            (self.layout.application_properties, Section::ApplicationProperties),
+            (
+                self.layout.application_properties,
+                Section::ApplicationProperties,
+            ),
             (self.layout.properties, Section::Properties),
             (self.layout.message_annotations, Section::MessageAnnotations),
-            (self.layout.delivery_annotations, Section::DeliveryAnnotations),
+            (
+                self.layout.delivery_annotations,
+                Section::DeliveryAnnotations,
+            ),
         ]
         .into_iter()
         .find(|(span, _)| span.end > 0)
@@ -534,7 +644,8 @@ impl Layout {
         let parsed = Bounds::parsed(limits);
         match section {
             Section::Header => {
-                self.header = exactly(value, section, |cursor| Header::read_fields(cursor, parsed))?;
+                self.header =
+                    exactly(value, section, |cursor| Header::read_fields(cursor, parsed))?;
                 self.has_header = true;
             }
             Section::DeliveryAnnotations => {
@@ -546,7 +657,9 @@ impl Layout {
                 self.message_annotations = span;
             }
             Section::Properties => {
-                let properties = exactly(value, section, |cursor| Properties::read_fields(cursor, parsed))?;
+                let properties = exactly(value, section, |cursor| {
+                    Properties::read_fields(cursor, parsed)
+                })?;
                 self.has_expiry_time = properties.absolute_expiry_time.is_some();
                 self.has_group = properties.group_id.is_some();
                 self.properties = span;
@@ -571,7 +684,10 @@ fn exactly<'a, T>(
     if cursor.is_empty() {
         Ok(read)
     } else {
-        Err(DecodeError::Value { what: section.name(), fault: Fault::SizeMismatch })
+        Err(DecodeError::Value {
+            what: section.name(),
+            fault: Fault::SizeMismatch,
+        })
     }
 }
 
@@ -579,7 +695,10 @@ fn exactly<'a, T>(
 fn section_descriptor<'a>(cursor: &mut Cursor<'a>) -> Result<Descriptor<'a>, Fault> {
     match cursor.u8()? {
         cursor::DESCRIBED => cursor.descriptor(),
-        constructor => Err(Fault::WrongType { expected: "described", constructor }),
+        constructor => Err(Fault::WrongType {
+            expected: "described",
+            constructor,
+        }),
     }
 }
 
@@ -602,7 +721,13 @@ pub fn write_header(
     first_acquirer: Option<bool>,
     delivery_count: Option<u32>,
 ) {
-    let header = Header { durable, priority, ttl, first_acquirer, delivery_count };
+    let header = Header {
+        durable,
+        priority,
+        ttl,
+        first_acquirer,
+        delivery_count,
+    };
     if header != Header::default() {
         header.encode(out);
     }

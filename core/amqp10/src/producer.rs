@@ -45,9 +45,15 @@ impl Opening {
     ///
     /// A description of the problem, if the properties name a producer but are malformed.
     pub fn read(properties: Option<Map<'_>>) -> Result<Option<Opening>, String> {
-        let Some(properties) = properties else { return Ok(None) };
-        let Some(producer) = properties.get(PRODUCER_PROPERTY) else { return Ok(None) };
-        let Data::Uuid(producer) = producer.data() else { return Err(format!("{PRODUCER_PROPERTY} must be a uuid")) };
+        let Some(properties) = properties else {
+            return Ok(None);
+        };
+        let Some(producer) = properties.get(PRODUCER_PROPERTY) else {
+            return Ok(None);
+        };
+        let Data::Uuid(producer) = producer.data() else {
+            return Err(format!("{PRODUCER_PROPERTY} must be a uuid"));
+        };
         let number = |key| properties.get(key).and_then(|value| value.as_u64());
         let (Some(lowest), Some(next)) = (number(LOWEST_PROPERTY), number(NEXT_PROPERTY)) else {
             return Err(format!(
@@ -55,9 +61,15 @@ impl Opening {
             ));
         };
         if lowest > next {
-            return Err(format!("{LOWEST_PROPERTY} ({lowest}) must not exceed {NEXT_PROPERTY} ({next})"));
+            return Err(format!(
+                "{LOWEST_PROPERTY} ({lowest}) must not exceed {NEXT_PROPERTY} ({next})"
+            ));
         }
-        Ok(Some(Opening { producer, lowest, next }))
+        Ok(Some(Opening {
+            producer,
+            lowest,
+            next,
+        }))
     }
 
     /// The properties of an `attach`, encoded.
@@ -109,7 +121,10 @@ impl Tag {
     #[must_use]
     pub fn read(tag: &[u8]) -> Option<Tag> {
         let (number, lowest) = tag.split_first_chunk::<8>()?;
-        let (number, lowest) = (u64::from_be_bytes(*number), u64::from_be_bytes(lowest.try_into().ok()?));
+        let (number, lowest) = (
+            u64::from_be_bytes(*number),
+            u64::from_be_bytes(lowest.try_into().ok()?),
+        );
         (lowest <= number).then_some(Tag { number, lowest })
     }
 
@@ -134,7 +149,11 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        let opening = Opening { producer: [7; 16], lowest: 3, next: u64::MAX };
+        let opening = Opening {
+            producer: [7; 16],
+            lowest: 3,
+            next: u64::MAX,
+        };
         assert_eq!(Opening::read(map(&opening.encoded())), Ok(Some(opening)));
         assert_eq!(floor(map(&answer([7; 16], 1 << 40))), Some(1 << 40));
         for (number, lowest) in [(0, 0), (u64::MAX, 1), (1 << 40, 1 << 40)] {
@@ -146,22 +165,50 @@ mod tests {
     #[test]
     fn plain_producers_are_ignored_and_malformed_properties_are_reported() {
         assert_eq!(Opening::read(None), Ok(None));
-        assert_eq!(Opening::read(map(&answer([7; 16], 1)[..]).filter(|_| false)), Ok(None));
         assert_eq!(
-            (floor(None), floor(map(&Opening { producer: [7; 16], lowest: 1, next: 1 }.encoded()))),
+            Opening::read(map(&answer([7; 16], 1)[..]).filter(|_| false)),
+            Ok(None)
+        );
+        assert_eq!(
+            (
+                floor(None),
+                floor(map(&Opening {
+                    producer: [7; 16],
+                    lowest: 1,
+                    next: 1
+                }
+                .encoded()))
+            ),
             (None, None)
         );
         // Invalid: the reply's properties, which lack the numbers; numbers in the wrong order; an id that is not a
         // UUID.
         assert!(Opening::read(map(&answer([7; 16], 1))).is_err());
-        assert!(Opening::read(map(&Opening { producer: [7; 16], lowest: 2, next: 1 }.encoded())).is_err());
+        assert!(
+            Opening::read(map(&Opening {
+                producer: [7; 16],
+                lowest: 2,
+                next: 1
+            }
+            .encoded()))
+            .is_err()
+        );
         let mut text = Vec::new();
         ValueWriter::map(&mut text, |map| {
             put_symbol(map.next(), PRODUCER_PROPERTY);
             put_ulong(map.next(), 1);
         });
         assert!(Opening::read(map(&text)).is_err());
-        for tag in [&[0; 15][..], &[0; 17], &[], &Tag { number: 1, lowest: 2 }.bytes()] {
+        for tag in [
+            &[0; 15][..],
+            &[0; 17],
+            &[],
+            &Tag {
+                number: 1,
+                lowest: 2,
+            }
+            .bytes(),
+        ] {
             assert_eq!(Tag::read(tag), None);
         }
     }

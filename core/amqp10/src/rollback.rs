@@ -3,7 +3,8 @@
 use alloc::vec::Vec;
 
 use crate::codec::{
-    DeliveryState, Map, Value, ValueWriter, put_binary, put_descriptor, put_null, put_symbol, put_uint, put_ulong,
+    DeliveryState, Map, Value, ValueWriter, put_binary, put_descriptor, put_null, put_symbol,
+    put_uint, put_ulong,
 };
 use crate::message::{BodySection, MessageView, write_value};
 
@@ -31,7 +32,10 @@ impl Tag {
     #[must_use]
     pub fn read(tag: &[u8]) -> Option<Tag> {
         let (epoch, id) = tag.split_first_chunk()?;
-        Some(Tag { epoch: u32::from_be_bytes(*epoch), id: u64::from_be_bytes(id.try_into().ok()?) })
+        Some(Tag {
+            epoch: u32::from_be_bytes(*epoch),
+            id: u64::from_be_bytes(id.try_into().ok()?),
+        })
     }
 
     /// Encodes the delivery tag.
@@ -59,7 +63,13 @@ impl Enrollment {
     pub fn read(properties: Option<Map<'_>>) -> Option<Enrollment> {
         let mut fields = properties?.get(PROPERTY)?.as_list()?.iter();
         let consumer = fields.next()?.as_u32()?;
-        Some(Enrollment { consumer, first: Tag { epoch: fields.next()?.as_u32()?, id: fields.next()?.as_u64()? } })
+        Some(Enrollment {
+            consumer,
+            first: Tag {
+                epoch: fields.next()?.as_u32()?,
+                id: fields.next()?.as_u64()?,
+            },
+        })
     }
 
     /// Appends the properties of an `attach`.
@@ -90,13 +100,18 @@ impl Position {
     /// Returns whether the delivery `id` reached the application.
     #[must_use]
     pub fn has_seen(&self, id: u64) -> bool {
-        self.last_seen.is_some_and(|last| last.wrapping_sub(id).cast_signed() >= 0)
+        self.last_seen
+            .is_some_and(|last| last.wrapping_sub(id).cast_signed() >= 0)
     }
 
     fn read(value: Value<'_>) -> Option<Position> {
         let mut fields = value.as_list()?.iter();
         let (consumer, credit) = (fields.next()?.as_u32()?, fields.next()?.as_u32()?);
-        Some(Position { consumer, credit, last_seen: optional(fields.next(), Value::as_u64)? })
+        Some(Position {
+            consumer,
+            credit,
+            last_seen: optional(fields.next(), Value::as_u64)?,
+        })
     }
 }
 
@@ -117,16 +132,25 @@ impl<'a> Rollback<'a> {
     /// # Errors
     /// The request's fields are malformed.
     pub fn read(message: &MessageView<'a>) -> Result<Option<Self>, &'static str> {
-        let Some(BodySection::Value(value)) = message.body().next() else { return Ok(None) };
+        let Some(BodySection::Value(value)) = message.body().next() else {
+            return Ok(None);
+        };
         let why = "a rollback must be a list of an epoch, a list of [consumer, credit, last-seen] and a txn-id";
-        described(value, REQUEST).map(|fields| Self::from_fields(fields).ok_or(why)).transpose()
+        described(value, REQUEST)
+            .map(|fields| Self::from_fields(fields).ok_or(why))
+            .transpose()
     }
 
     fn from_fields(fields: Value<'a>) -> Option<Self> {
         let mut fields = fields.as_list()?.iter();
         Some(Rollback {
             epoch: fields.next()?.as_u32()?,
-            consumers: fields.next()?.as_list()?.iter().map(Position::read).collect::<Option<_>>()?,
+            consumers: fields
+                .next()?
+                .as_list()?
+                .iter()
+                .map(Position::read)
+                .collect::<Option<_>>()?,
             txn_id: optional(fields.next(), Value::as_binary)?,
         })
     }
@@ -161,9 +185,18 @@ impl RollbackResult {
     /// Reads the state of the request's delivery. Returns `None` for any other state.
     #[must_use]
     pub fn read(state: &DeliveryState<'_>) -> Option<RollbackResult> {
-        let DeliveryState::Other(value) = state else { return None };
-        let counts = described(*value, RESULT)?.as_list()?.iter().next()?.as_list()?;
-        let delivery_counts = counts.iter().map(|count| optional(Some(count), Value::as_u32)).collect::<Option<_>>()?;
+        let DeliveryState::Other(value) = state else {
+            return None;
+        };
+        let counts = described(*value, RESULT)?
+            .as_list()?
+            .iter()
+            .next()?
+            .as_list()?;
+        let delivery_counts = counts
+            .iter()
+            .map(|count| optional(Some(count), Value::as_u32))
+            .collect::<Option<_>>()?;
         Some(RollbackResult { delivery_counts })
     }
 
@@ -172,19 +205,29 @@ impl RollbackResult {
         put_descriptor(out, RESULT.0);
         ValueWriter::list(out, |fields| {
             ValueWriter::list(fields.next(), |counts| {
-                self.delivery_counts.iter().for_each(|count| put_optional(counts.next(), *count, put_uint));
+                self.delivery_counts
+                    .iter()
+                    .for_each(|count| put_optional(counts.next(), *count, put_uint));
             });
         });
     }
 }
 
 fn described<'a>(value: Value<'a>, (code, symbol): (u64, &str)) -> Option<Value<'a>> {
-    value.as_described().filter(|(descriptor, _)| descriptor.is(code, symbol)).map(|(_, value)| value)
+    value
+        .as_described()
+        .filter(|(descriptor, _)| descriptor.is(code, symbol))
+        .map(|(_, value)| value)
 }
 
 /// Reads a field that may be absent or null. The outer `None` means that it has the wrong type.
-fn optional<'a, T>(field: Option<Value<'a>>, read: fn(&Value<'a>) -> Option<T>) -> Option<Option<T>> {
-    field.filter(|value| !value.is_null()).map_or(Some(None), |value| read(&value).map(Some))
+fn optional<'a, T>(
+    field: Option<Value<'a>>,
+    read: fn(&Value<'a>) -> Option<T>,
+) -> Option<Option<T>> {
+    field
+        .filter(|value| !value.is_null())
+        .map_or(Some(None), |value| read(&value).map(Some))
 }
 
 fn put_optional<T>(out: &mut Vec<u8>, value: Option<T>, put: fn(&mut Vec<u8>, T)) {

@@ -30,7 +30,14 @@ fn words(mut text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn translate(text: &str, pairs: &[[&'static str; 2]], from: usize) -> String {
-    words(text).map(|word| pairs.iter().find(|pair| pair[from] == word).map_or(word, |pair| pair[1 - from])).collect()
+    words(text)
+        .map(|word| {
+            pairs
+                .iter()
+                .find(|pair| pair[from] == word)
+                .map_or(word, |pair| pair[1 - from])
+        })
+        .collect()
 }
 
 /// What a filter says in the terms of JMS.
@@ -51,13 +58,27 @@ impl Filter {
     /// Reads a filter. The selector is not checked.
     pub fn parse(text: &str) -> Filter {
         let split = text.rsplit_once(NO_LOCAL).and_then(|(before, id)| {
-            let selector = if before.is_empty() { before } else { before.strip_suffix(AND)? };
-            Some((selector, id.strip_suffix('\'').filter(|id| !id.contains('\''))?))
+            let selector = if before.is_empty() {
+                before
+            } else {
+                before.strip_suffix(AND)?
+            };
+            Some((
+                selector,
+                id.strip_suffix('\'').filter(|id| !id.contains('\''))?,
+            ))
         });
         let selector = split.map_or(text, |(selector, _)| selector);
         // The literals may also be the values of a property.
-        let pairs = if words(selector).any(|word| word == WORDS[0][0]) { &WORDS[..] } else { &WORDS[..6] };
-        Filter { selector: translate(selector, pairs, 0), no_local: split.map(|(_, id)| id.into()) }
+        let pairs = if words(selector).any(|word| word == WORDS[0][0]) {
+            &WORDS[..]
+        } else {
+            &WORDS[..6]
+        };
+        Filter {
+            selector: translate(selector, pairs, 0),
+            no_local: split.map(|(_, id)| id.into()),
+        }
     }
 
     /// Returns the text as the resource adapter writes it, which leaves a selector untranslated.
@@ -87,7 +108,8 @@ impl Filter {
 
     /// Returns a word that only Artemis gives a meaning.
     pub fn unsupported(&self) -> Option<&str> {
-        words(&self.selector).find(|word| ["AMQSize", "AMQFullSize", "AMQAddress", "__AMQ_CID"].contains(word))
+        words(&self.selector)
+            .find(|word| ["AMQSize", "AMQFullSize", "AMQAddress", "__AMQ_CID"].contains(word))
     }
 }
 
@@ -109,12 +131,24 @@ pub struct SubscriptionName {
 impl SubscriptionName {
     /// Reads `[CLIENT.]NAME`, with dots escaped by a backslash. Any other text is a name as a whole.
     pub fn parse(queue: &str, durable: bool) -> SubscriptionName {
-        let (mut characters, mut client_id, mut name) =
-            (queue.strip_prefix("nonDurable.").filter(|_| !durable).unwrap_or(queue).chars(), None, String::new());
+        let (mut characters, mut client_id, mut name) = (
+            queue
+                .strip_prefix("nonDurable.")
+                .filter(|_| !durable)
+                .unwrap_or(queue)
+                .chars(),
+            None,
+            String::new(),
+        );
         while let Some(character) = characters.next() {
             match character {
                 '\\' => name.extend(characters.next()),
-                '.' if client_id.is_some() => return SubscriptionName { client_id: None, name: queue.into() },
+                '.' if client_id.is_some() => {
+                    return SubscriptionName {
+                        client_id: None,
+                        name: queue.into(),
+                    };
+                }
                 '.' => client_id = Some(std::mem::take(&mut name)),
                 _ => name.push(character),
             }

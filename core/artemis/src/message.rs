@@ -77,8 +77,13 @@ pub(crate) const FRAME_HEADER_BYTES: u32 = 13;
 
 impl<'a> Wire<'a> for Message<'a> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        let length = u32::get(input)?.checked_sub(FRAME_HEADER_BYTES).ok_or(Error::Truncated)?;
-        Ok(Message { body: take(input, length as usize)?, header: Header::get(input)? })
+        let length = u32::get(input)?
+            .checked_sub(FRAME_HEADER_BYTES)
+            .ok_or(Error::Truncated)?;
+        Ok(Message {
+            body: take(input, length as usize)?,
+            header: Header::get(input)?,
+        })
     }
 
     fn put(&self, out: &mut Vec<u8>) {

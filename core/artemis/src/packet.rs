@@ -76,11 +76,22 @@ impl Connector {
     /// Returns a TCP connector.
     pub fn new(host: &str, port: u16, tls: bool) -> Connector {
         const STRING: u8 = 3;
-        let parameters = [("host", host.into()), ("port", port.to_string()), ("sslEnabled", tls.to_string())];
+        let parameters = [
+            ("host", host.into()),
+            ("port", port.to_string()),
+            ("sslEnabled", tls.to_string()),
+        ];
         Connector {
             name: host.into(),
-            factory: "org.apache.activemq.artemis.core.remoting.impl.netty.NettyConnectorFactory".into(),
-            parameters: parameters.map(|(name, value)| Parameter { name: name.into(), kind: STRING, value }).into(),
+            factory: "org.apache.activemq.artemis.core.remoting.impl.netty.NettyConnectorFactory"
+                .into(),
+            parameters: parameters
+                .map(|(name, value)| Parameter {
+                    name: name.into(),
+                    kind: STRING,
+                    value,
+                })
+                .into(),
         }
     }
 }
@@ -93,7 +104,10 @@ impl QueueAttributes<'_> {
             ("last-value", self.last_value == Some(true)),
             ("last-value-key", self.last_value_key.is_some()),
             ("non-destructive", self.non_destructive == Some(true)),
-            ("consumers-before-dispatch", self.consumers_before_dispatch > Some(0)),
+            (
+                "consumers-before-dispatch",
+                self.consumers_before_dispatch > Some(0),
+            ),
             ("group-rebalance", self.group_rebalance == Some(true)),
             ("group-buckets", self.group_buckets > Some(-1)),
             ("group-first-key", self.group_first_key.is_some()),
@@ -101,7 +115,9 @@ impl QueueAttributes<'_> {
             ("ring-size", self.ring_size > Some(-1)),
             ("enabled", self.enabled == Some(false)),
         ];
-        all.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
+        all.into_iter()
+            .find(|(_, is_set)| *is_set)
+            .map(|(name, _)| name)
     }
 }
 
@@ -111,7 +127,10 @@ pub struct BodyEnd(pub Option<i64>);
 
 impl Wire<'_> for BodyEnd {
     fn get(input: &mut &[u8]) -> Result<Self, Error> {
-        (!bool::get(input)?).then(|| i64::get(input)).transpose().map(BodyEnd)
+        (!bool::get(input)?)
+            .then(|| i64::get(input))
+            .transpose()
+            .map(BodyEnd)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -249,15 +268,24 @@ impl Packet<'_> {
     pub fn correlation(&self) -> Option<i64> {
         use Packet::*;
         match *self {
-            Send { responds, correlation, .. } | SendChunk { responds, correlation, .. } => {
-                responds.then_some(correlation)
+            Send {
+                responds,
+                correlation,
+                ..
             }
+            | SendChunk {
+                responds,
+                correlation,
+                ..
+            } => responds.then_some(correlation),
             Commit { correlation } => correlation.0,
             Metadata { responds, .. }
             | CreateAddress { responds, .. }
             | CreateQueue { responds, .. }
             | CreateSharedQueue { responds, .. }
-            | CreateConsumer { consumer: NewConsumer { responds, .. } }
+            | CreateConsumer {
+                consumer: NewConsumer { responds, .. },
+            }
             | Acknowledge { responds, .. }
             | AcknowledgeOne { responds, .. } => responds.then_some(UNCORRELATED),
             Confirmed { .. }
@@ -290,12 +318,20 @@ impl<'a> Frame<'a> {
     /// # Errors
     /// The frame is malformed, or states a length above `limit`.
     pub fn decode(mut input: &'a [u8], limit: usize) -> Result<Option<Frame<'a>>, Error> {
-        let Ok(length) = u32::get(&mut input).map(|length| length as usize) else { return Ok(None) };
+        let Ok(length) = u32::get(&mut input).map(|length| length as usize) else {
+            return Ok(None);
+        };
         if length > limit {
             return Err(Error::TooLarge { length, limit });
         }
-        let Some(mut fields) = input.split_off(..length) else { return Ok(None) };
+        let Some(mut fields) = input.split_off(..length) else {
+            return Ok(None);
+        };
         let (code, channel) = (i8::get(&mut fields)?, i64::get(&mut fields)?);
-        Ok(Some(Frame { channel, packet: Packet::get(code, &mut fields)?, size: 4 + length }))
+        Ok(Some(Frame {
+            channel,
+            packet: Packet::get(code, &mut fields)?,
+            size: 4 + length,
+        }))
     }
 }

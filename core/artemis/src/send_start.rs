@@ -44,6 +44,11 @@ impl SendStart {
             _ => return None,
         };
         let fields_length = frame_length.checked_sub(SendStart::BYTES + body_length)?;
-        Some(SendStart { channel, is_chunk: code == SEND_CHUNK, body_length, fields_length })
+        Some(SendStart {
+            channel,
+            is_chunk: code == SEND_CHUNK,
+            body_length,
+            fields_length,
+        })
     }
 }

@@ -39,29 +39,58 @@ proptest! {
 
 #[test]
 fn limits_apply_before_the_input_arrives() {
-    assert_eq!(Frame::decode(&[0, 0, 1, 0], 255), Err(Error::TooLarge { length: 256, limit: 255 }));
-    assert_eq!(<Vec<i8> as Wire>::get(&mut &[0xff; 4][..]), Err(Error::TooMany(u32::MAX)));
+    assert_eq!(
+        Frame::decode(&[0, 0, 1, 0], 255),
+        Err(Error::TooLarge {
+            length: 256,
+            limit: 255
+        })
+    );
+    assert_eq!(
+        <Vec<i8> as Wire>::get(&mut &[0xff; 4][..]),
+        Err(Error::TooMany(u32::MAX))
+    );
 }
 
 #[test]
 fn a_filter_becomes_a_selector_and_displays_unchanged() {
     for (text, selector, no_local) in [
-        (" AMQPriority>4 OR x='AMQPriority' ", " JMSPriority>4 OR x='AMQPriority' ", None),
-        ("AMQDurable='DURABLE' AND __AMQ_CID<>'a b'", "JMSDeliveryMode='PERSISTENT'", Some("a b")),
+        (
+            " AMQPriority>4 OR x='AMQPriority' ",
+            " JMSPriority>4 OR x='AMQPriority' ",
+            None,
+        ),
+        (
+            "AMQDurable='DURABLE' AND __AMQ_CID<>'a b'",
+            "JMSDeliveryMode='PERSISTENT'",
+            Some("a b"),
+        ),
         ("myAMQUserID='DURABLE'", "myAMQUserID='DURABLE'", None),
         ("__AMQ_CID<>'c'", "", Some("c")),
     ] {
         let filter = Filter::parse(text);
-        assert_eq!((&*filter.selector, filter.no_local.as_deref(), &*filter.to_string()), (selector, no_local, text));
+        assert_eq!(
+            (
+                &*filter.selector,
+                filter.no_local.as_deref(),
+                &*filter.to_string()
+            ),
+            (selector, no_local, text)
+        );
     }
 }
 
 #[test]
 fn a_queue_name_gives_the_client_and_the_subscription() {
-    for (queue, durable, client_id, name) in
-        [(r"a\.b.c\\", true, Some("a.b"), r"c\"), ("nonDurable.s", false, None, "s"), ("a.b.c", true, None, "a.b.c")]
-    {
+    for (queue, durable, client_id, name) in [
+        (r"a\.b.c\\", true, Some("a.b"), r"c\"),
+        ("nonDurable.s", false, None, "s"),
+        ("a.b.c", true, None, "a.b.c"),
+    ] {
         let parsed = SubscriptionName::parse(queue, durable);
-        assert_eq!((parsed.client_id.as_deref(), &*parsed.name), (client_id, name));
+        assert_eq!(
+            (parsed.client_id.as_deref(), &*parsed.name),
+            (client_id, name)
+        );
     }
 }

@@ -46,7 +46,11 @@ impl<'a> Value<'a> {
 
     /// Returns the value if it is a string.
     pub fn as_text(self) -> Option<Text<'a>> {
-        if let Value::Text(text) = self { Some(text) } else { None }
+        if let Value::Text(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// Returns an integer, or the one that a string spells.
@@ -77,7 +81,9 @@ impl<'a> Properties<'a> {
 
     /// Returns the value under an ASCII name.
     pub fn find(self, name: &str) -> Option<Value<'a>> {
-        self.iter().find(|(key, _)| key.is(name)).map(|(_, value)| value)
+        self.iter()
+            .find(|(key, _)| key.is(name))
+            .map(|(_, value)| value)
     }
 }
 
@@ -85,7 +91,10 @@ impl<'a> Wire<'a> for Properties<'a> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
         let (count, start) = (Option::<u32>::get(input)?.unwrap_or(0), *input);
         (0..count).try_for_each(|_| Text::get(input).and_then(|_| Value::get(input)).map(drop))?;
-        Ok(Properties { count, entries: &start[..start.len() - input.len()] })
+        Ok(Properties {
+            count,
+            entries: &start[..start.len() - input.len()],
+        })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -126,6 +135,9 @@ impl<'a> PropertyWriter<'a> {
 
     /// Returns the map.
     pub fn finish(self) -> Properties<'a> {
-        Properties { count: self.count, entries: self.buffer }
+        Properties {
+            count: self.count,
+            entries: self.buffer,
+        }
     }
 }

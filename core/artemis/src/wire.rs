@@ -113,7 +113,13 @@ impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
 }
 
 fn count(input: &mut &[u8]) -> Result<u32, Error> {
-    u32::get(input).and_then(|count| if count > MAX_ITEMS { Err(Error::TooMany(count)) } else { Ok(count) })
+    u32::get(input).and_then(|count| {
+        if count > MAX_ITEMS {
+            Err(Error::TooMany(count))
+        } else {
+            Ok(count)
+        }
+    })
 }
 
 impl<'a, T: Wire<'a>> Wire<'a> for Vec<T> {
@@ -133,7 +139,10 @@ pub struct Trailing<T>(pub Option<T>);
 
 impl<'a, T: Wire<'a>> Wire<'a> for Trailing<T> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        (!input.is_empty()).then(|| T::get(input)).transpose().map(Trailing)
+        (!input.is_empty())
+            .then(|| T::get(input))
+            .transpose()
+            .map(Trailing)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -167,7 +176,12 @@ impl<'a> Text<'a> {
         }
         let start = out.len();
         out.resize(start + 2 * text.len(), 0);
-        out[start..].as_chunks_mut().0.iter_mut().zip(text.bytes()).for_each(|(unit, byte)| *unit = [byte, 0]);
+        out[start..]
+            .as_chunks_mut()
+            .0
+            .iter_mut()
+            .zip(text.bytes())
+            .for_each(|(unit, byte)| *unit = [byte, 0]);
     }
 
     fn units(self) -> impl Iterator<Item = u16> + 'a {
@@ -232,7 +246,9 @@ impl<'a> Wire<'a> for Text<'a> {
 
 /// Appends the concatenation of `parts` as a [`Text`].
 pub fn put_text(out: &mut Vec<u8>, parts: &[&str]) {
-    put_sized(out, |out| parts.iter().for_each(|part| Text::encode(part, out)));
+    put_sized(out, |out| {
+        parts.iter().for_each(|part| Text::encode(part, out))
+    });
 }
 
 /// A Java `String` has one of three encodings, depending on its number of code units.
@@ -245,7 +261,8 @@ impl Wire<'_> for String {
             count @ ..MODIFIED_UTF8_FROM => (0..count).map(|_| u16::get(input)).collect(),
             MODIFIED_UTF8_FROM..TEXT_FROM => {
                 let mut bytes = u16::get(input).and_then(|length| take(input, length.into()))?;
-                std::iter::from_fn(|| (!bytes.is_empty()).then(|| modified_unit(&mut bytes))).collect()
+                std::iter::from_fn(|| (!bytes.is_empty()).then(|| modified_unit(&mut bytes)))
+                    .collect()
             }
             _ => Ok(Text::get(input)?.units().collect()),
         };
@@ -282,7 +299,9 @@ fn modified_unit(input: &mut &[u8]) -> Result<u16, Error> {
         byte @ 0xe0..0xf0 => (byte & 0x0f, 2),
         _ => return Err(Error::InvalidText),
     };
-    Ok(take(input, more)?.iter().fold(first.into(), |unit, byte| unit << 6 | u16::from(byte & 0x3f)))
+    Ok(take(input, more)?.iter().fold(first.into(), |unit, byte| {
+        unit << 6 | u16::from(byte & 0x3f)
+    }))
 }
 
 /// Defines structs whose encoding is that of their fields in order.

@@ -16,13 +16,15 @@ mod survey;
 mod topics;
 
 use crate::command::{
-    Command, MessageCommand, NetworkCommand, Refusal, RefusalKind, Reply, SettingsCommand, conflict, invalid, missing,
+    Command, MessageCommand, NetworkCommand, Refusal, RefusalKind, Reply, SettingsCommand,
+    conflict, invalid, missing,
 };
 use crate::context::Context;
 use crate::definitions;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY, Receipt, ReportAs,
+    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY,
+    Receipt, ReportAs,
 };
 use crate::queues::QueueSet;
 use crate::topology::Topology;
@@ -62,15 +64,24 @@ impl Admin {
     pub(crate) fn can_resume(&self, queues: &QueueSet) -> bool {
         let commanded = self.deletions.values().map(|(queue, _)| *queue);
         let requested = self.client_deletions.iter().map(|(queue, _)| *queue);
-        commanded.chain(requested).any(|queue| may_delete(queues, queue))
+        commanded
+            .chain(requested)
+            .any(|queue| may_delete(queues, queue))
     }
 
     pub(crate) fn resume_deletions(&mut self, cx: &mut Context, queues: &QueueSet) {
-        for (id, (_, command)) in self.deletions.extract_if(.., |_, (queue, _)| may_delete(queues, *queue)) {
+        for (id, (_, command)) in self
+            .deletions
+            .extract_if(.., |_, (queue, _)| may_delete(queues, *queue))
+        {
             cx.outbox.post(CommandStep::Run(command).of(id));
         }
-        for (queue, receipt) in self.client_deletions.extract_if(.., |(queue, _)| may_delete(queues, *queue)) {
-            cx.outbox.post(Body::Admin(AdminMail::DeleteUnused { queue, receipt }));
+        for (queue, receipt) in self
+            .client_deletions
+            .extract_if(.., |(queue, _)| may_delete(queues, *queue))
+        {
+            cx.outbox
+                .post(Body::Admin(AdminMail::DeleteUnused { queue, receipt }));
         }
     }
 
@@ -79,18 +90,41 @@ impl Admin {
         use std::mem::take;
         self.stopping = true;
         let questions = take(&mut self.questions).into_values();
-        let decisions = questions.filter(|asked| !matches!(asked.act, Act::Force(_))).map(|asked| asked.id);
-        let waiting = Vec::from_iter(take(&mut self.deletions).keys().chain(take(&mut self.forced).keys()).copied());
+        let decisions = questions
+            .filter(|asked| !matches!(asked.act, Act::Force(_)))
+            .map(|asked| asked.id);
+        let waiting = Vec::from_iter(
+            take(&mut self.deletions)
+                .keys()
+                .chain(take(&mut self.forced).keys())
+                .copied(),
+        );
         let purges = self.emptying.iter().filter_map(|(&id, &queue)| {
-            queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true))?.map(|purged| (id, purged))
+            queues
+                .lend(cx, queue, |queue, _, _| queue.purge_progress(id, true))?
+                .map(|purged| (id, purged))
         });
         for (id, purged) in purges.collect::<Vec<_>>() {
             self.emptying.remove(&id);
             let detail = format!("the broker is stopping; {purged} messages were purged");
-            cx.outbox.reply(id, Reply::Refused(Refusal { detail, ..stopping(None) }));
+            cx.outbox.reply(
+                id,
+                Reply::Refused(Refusal {
+                    detail,
+                    ..stopping(None)
+                }),
+            );
         }
-        for id in take(&mut self.emptying).keys().copied().chain(waiting).chain(decisions) {
-            let moved = queues.operator(cx).end_move(id).map(|progress| progress.moved);
+        for id in take(&mut self.emptying)
+            .keys()
+            .copied()
+            .chain(waiting)
+            .chain(decisions)
+        {
+            let moved = queues
+                .operator(cx)
+                .end_move(id)
+                .map(|progress| progress.moved);
             cx.outbox.reply(id, Reply::Refused(stopping(moved)));
         }
     }
@@ -99,7 +133,10 @@ impl Admin {
         let deletions = self.deletions.len() + self.client_deletions.len();
         let queue_commands = self.awaiting_queue.len() + self.emptying.len() + deletions;
         let message_commands = self.readings.len() + self.insertions.len();
-        [("running commands", queue_commands + message_commands + self.forced.len() + self.questions.len())]
+        [(
+            "running commands",
+            queue_commands + message_commands + self.forced.len() + self.questions.len(),
+        )]
     }
 }
 
@@ -121,15 +158,22 @@ type Step = Result<Option<Reply>, Refusal>;
 
 impl Executor<'_> {
     pub(crate) fn on_mail(&mut self, mail: AdminMail) {
-        self.admin.serves_agent = matches!(&mail, AdminMail::Step(id, _) if AGENT_COMMANDS.contains(id));
+        self.admin.serves_agent =
+            matches!(&mail, AdminMail::Step(id, _) if AGENT_COMMANDS.contains(id));
         let (id, step) = match mail {
             AdminMail::Step(id, step) => (id, self.advance(id, step)),
             AdminMail::Decided { question, code } => match self.admin.questions.remove(&question) {
-                Some(Question { id, xid, act: Act::Force(_) }) => (id, self.on_forced(id, xid, code)),
+                Some(Question {
+                    id,
+                    xid,
+                    act: Act::Force(_),
+                }) => (id, self.on_forced(id, xid, code)),
                 Some(Question { id, xid, act }) => (id, self.on_decided(&xid, act, code)),
                 None => return,
             },
-            AdminMail::DeleteUnused { queue, receipt } => return self.delete_unused(queue, receipt),
+            AdminMail::DeleteUnused { queue, receipt } => {
+                return self.delete_unused(queue, receipt);
+            }
             AdminMail::QueueDeleted(queue, purges) => return self.on_queue_deleted(queue, &purges),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
         };
@@ -165,7 +209,10 @@ impl Executor<'_> {
             Command::QueuePurge { .. }
                 | Command::Publish { .. }
                 | Command::QueueMove { .. }
-                | Command::Messages { command: MessageCommand::Remove { .. } | MessageCommand::Insert(_), .. }
+                | Command::Messages {
+                    command: MessageCommand::Remove { .. } | MessageCommand::Insert(_),
+                    ..
+                }
                 | Command::QueueChange { .. }
                 | Command::Settings(SettingsCommand::Update { .. })
                 | Command::TxDecide { .. }
@@ -174,19 +221,35 @@ impl Executor<'_> {
             return Err(stopping(None));
         }
         // The routes of other commands ask all nodes, or say that they have asked only one.
-        let is_update =
-            matches!(command, Command::QueueChange { .. } | Command::Settings(SettingsCommand::Update { .. }));
-        let shard = self.shard_of(&command).map_err(|it| if is_update { self.qualify_absence(it) } else { it })?;
+        let is_update = matches!(
+            command,
+            Command::QueueChange { .. } | Command::Settings(SettingsCommand::Update { .. })
+        );
+        let shard = self.shard_of(&command).map_err(|it| {
+            if is_update {
+                self.qualify_absence(it)
+            } else {
+                it
+            }
+        })?;
         if shard != self.cx.shard() {
-            let command = Command::As { user, command: Box::new(command) };
+            let command = Command::As {
+                user,
+                command: Box::new(command),
+            };
             return self.continue_on(shard, CommandStep::Run(command).of(id));
         }
         match command {
             // The shard answers a plain `Status`, `Blocked` and `Clients`, because it owns the connections.
             Command::Status | Command::Blocked | Command::Clients(_) | Command::As { .. } => {
-                Err(conflict("invalid-command", "only queue commands can run as a user".into()))
+                Err(conflict(
+                    "invalid-command",
+                    "only queue commands can run as a user".into(),
+                ))
             }
-            Command::Network(NetworkCommand::Catalog) => self.continue_on(REGISTRY, ClusterMail::Report(id).into()),
+            Command::Network(NetworkCommand::Catalog) => {
+                self.continue_on(REGISTRY, ClusterMail::Report(id).into())
+            }
             Command::Network(NetworkCommand::ResolveConflicts { from, name }) => {
                 definitions::resolve(self.cx, &from, name.as_deref())?;
                 self.continue_when_defined(ClusterMail::Report(id).into())
@@ -196,35 +259,58 @@ impl Executor<'_> {
                 Ok(None)
             }
             Command::Network(command) => {
-                self.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Command(id, Box::new(command))));
+                self.cx.outbox.send(
+                    REGISTRY,
+                    Body::Peers(PeersMail::Command(id, Box::new(command))),
+                );
                 Ok(None)
             }
             Command::Topics(command) => self.run_topic_command(id, &user, command),
-            Command::QueueList { after, limit } => Ok(Some(self.list_queues(&user, after.as_deref(), limit))),
+            Command::QueueList { after, limit } => {
+                Ok(Some(self.list_queues(&user, after.as_deref(), limit)))
+            }
             Command::QueueGet { name } => self.report_queue(id, self.find(&name)?, ReportAs::Queue),
             Command::QueuePut { name, patch } => self.put_queue(id, &user, &name, patch),
             Command::Settings(command) => self.run_settings(id, &user, command),
             Command::QueueDelete { name, force, by } => self.delete(id, name, force, by),
             Command::QueuePurge { name, by } => self.purge(id, name, by),
-            Command::QueueMove { from, to, limit } => self.move_messages(id, &user, from, to, limit),
+            Command::QueueMove { from, to, limit } => {
+                self.move_messages(id, &user, from, to, limit)
+            }
             Command::QueueChange { name, limits } => self.change_limits(id, &name, limits),
-            Command::TxList { after, states, limit } => {
-                Ok(Some(Reply::Transactions(self.list_branches(after, &states, limit))))
-            }
+            Command::TxList {
+                after,
+                states,
+                limit,
+            } => Ok(Some(Reply::Transactions(
+                self.list_branches(after, &states, limit),
+            ))),
             Command::TxLocals { limit } => Ok(Some(Reply::Transactions(self.list_locals(limit)))),
-            Command::Messages { queue, command } => self.on_message_command(id, &user, queue, command),
-            Command::Publish { to, message } => {
-                self.continue_on(REGISTRY, crate::mail::AgentMail::Publish(id, user, to, message).into())
+            Command::Messages { queue, command } => {
+                self.on_message_command(id, &user, queue, command)
             }
+            Command::Publish { to, message } => self.continue_on(
+                REGISTRY,
+                crate::mail::AgentMail::Publish(id, user, to, message).into(),
+            ),
             Command::QueuesPaused(queues) => Ok(Some(self.list_paused(queues))),
             Command::DeadLetterQueues => Ok(Some(self.list_dead_letter_queues(&user))),
             Command::TxFind(txn) => Ok(Some(Reply::Transactions(self.find_transaction(txn)))),
             Command::Survey(query) => Ok(Some(Reply::Survey(Box::new(self.survey(&query))))),
-            Command::TakeSpans => {
-                Ok(Some(Reply::Spans(self.cx.spans.as_mut().map(std::mem::take).unwrap_or_default())))
-            }
+            Command::TakeSpans => Ok(Some(Reply::Spans(
+                self.cx
+                    .spans
+                    .as_mut()
+                    .map(std::mem::take)
+                    .unwrap_or_default(),
+            ))),
             Command::TxShow { xid } => self.show_branch(&xid),
-            Command::TxPart { txn, queue, from, limit } => self.show_part(txn, queue, from, limit),
+            Command::TxPart {
+                txn,
+                queue,
+                from,
+                limit,
+            } => self.show_part(txn, queue, from, limit),
             Command::TxDecide { xid, act, by } => self.decide(id, xid, act, by),
         }
     }
@@ -233,17 +319,30 @@ impl Executor<'_> {
         let here = self.cx.shard();
         Ok(match command {
             Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
-            Command::Network(NetworkCommand::ResolveConflicts { .. } | NetworkCommand::Management(_)) => REGISTRY,
-            Command::QueueDelete { name, .. } if self.cx.has_catalog() && self.find(name).is_err() => REGISTRY,
+            Command::Network(
+                NetworkCommand::ResolveConflicts { .. } | NetworkCommand::Management(_),
+            ) => REGISTRY,
+            Command::QueueDelete { name, .. }
+                if self.cx.has_catalog() && self.find(name).is_err() =>
+            {
+                REGISTRY
+            }
             Command::Network(_) | Command::Survey(_) | Command::TakeSpans => here,
-            Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => here,
+            Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => {
+                here
+            }
             Command::TxLocals { .. } | Command::TxFind(_) => here,
             Command::TxList { .. } | Command::TxShow { .. } | Command::TxDecide { .. } => REGISTRY,
-            Command::QueuePut { .. } | Command::Settings(SettingsCommand::Declare { .. }) => REGISTRY,
+            Command::QueuePut { .. } | Command::Settings(SettingsCommand::Declare { .. }) => {
+                REGISTRY
+            }
             Command::Topics(_) | Command::Publish { .. } => REGISTRY,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
             // Any shard can have the queue created.
-            Command::Messages { queue, command: MessageCommand::Insert(_) } if self.find(queue).is_err() => here,
+            Command::Messages {
+                queue,
+                command: MessageCommand::Insert(_),
+            } if self.find(queue).is_err() => here,
             Command::Messages { queue: name, .. }
             | Command::Settings(SettingsCommand::Update { name, .. })
             | Command::QueueGet { name }
@@ -258,11 +357,20 @@ impl Executor<'_> {
     /// Looks up a queue by name or address.
     fn find(&self, text: &str) -> Result<QueueId, Refusal> {
         if self.admin.serves_agent {
-            let queue = Address::parse(text).ok().and_then(|it| self.topology.directory().by_address(&it));
+            let queue = Address::parse(text)
+                .ok()
+                .and_then(|it| self.topology.directory().by_address(&it));
             return queue.map(|queue| queue.id).ok_or_else(|| not_found(text));
         }
-        let name = self.topology.queue_name(text).map_err(|_| not_found(text))?;
-        self.topology.directory().by_name(name.as_str()).map(|queue| queue.id).ok_or_else(|| not_found(name.as_str()))
+        let name = self
+            .topology
+            .queue_name(text)
+            .map_err(|_| not_found(text))?;
+        self.topology
+            .directory()
+            .by_name(name.as_str())
+            .map(|queue| queue.id)
+            .ok_or_else(|| not_found(name.as_str()))
     }
 
     /// Names a queue in a message, even if it was deleted.
@@ -294,7 +402,11 @@ impl From<Error> for Refusal {
             ErrorKind::DiskFull => (RefusalKind::Unavailable, "disk-full"),
             _ => (RefusalKind::Invalid, "invalid-name"),
         };
-        Refusal { kind, code, detail: error.text }
+        Refusal {
+            kind,
+            code,
+            detail: error.text,
+        }
     }
 }
 
@@ -307,7 +419,10 @@ fn not_found(name: &str) -> Refusal {
 }
 
 fn same_queue(name: &str) -> Refusal {
-    invalid("same-queue", format!("queue \"{name}\" cannot be moved to itself; name another queue"))
+    invalid(
+        "same-queue",
+        format!("queue \"{name}\" cannot be moved to itself; name another queue"),
+    )
 }
 
 fn stopping(moved: Option<u64>) -> Refusal {
@@ -315,5 +430,9 @@ fn stopping(moved: Option<u64>) -> Refusal {
         Some(moved) => format!("the broker is stopping; {moved} messages were moved"),
         None => "the broker is stopping; check the result after its next start".into(),
     };
-    Refusal { kind: RefusalKind::Unavailable, code: "broker-stopping", detail }
+    Refusal {
+        kind: RefusalKind::Unavailable,
+        code: "broker-stopping",
+        detail,
+    }
 }

@@ -122,7 +122,9 @@ impl Catalog {
 
     /// Returns a record, which may be a tombstone.
     pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Definition> {
-        self.positions.get(&(kind as u8, name.to_owned())).map(|at| &self.entries[at].definition)
+        self.positions
+            .get(&(kind as u8, name.to_owned()))
+            .map(|at| &self.entries[at].definition)
     }
 
     /// Returns the value that applies on this node, unless there is no record or a tombstone.
@@ -131,25 +133,46 @@ impl Catalog {
     }
 
     /// Of imported values, this node's own applies, or else that of the lowest broker id.
-    pub(crate) fn value_of<'a>(&self, Definition { values, .. }: &'a Definition) -> Option<&'a Bytes> {
-        values.iter().find(|(node, _)| *node == self.own).or(values.first())?.1.as_ref()
+    pub(crate) fn value_of<'a>(
+        &self,
+        Definition { values, .. }: &'a Definition,
+    ) -> Option<&'a Bytes> {
+        values
+            .iter()
+            .find(|(node, _)| *node == self.own)
+            .or(values.first())?
+            .1
+            .as_ref()
     }
 
     /// Returns the records whose names start with `prefix`, in name order and including tombstones.
-    pub(crate) fn list<'a>(&'a self, kind: Kind, prefix: &'a str) -> impl Iterator<Item = &'a Definition> {
+    pub(crate) fn list<'a>(
+        &'a self,
+        kind: Kind,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Definition> {
         let rest = self.positions.range((kind as u8, prefix.to_owned())..);
-        let wanted = rest.take_while(move |((of, name), _)| *of == kind as u8 && name.starts_with(prefix));
+        let wanted =
+            rest.take_while(move |((of, name), _)| *of == kind as u8 && name.starts_with(prefix));
         wanted.map(|(_, at)| &self.entries[at].definition)
     }
 
     pub(crate) fn conflicts(&self) -> impl Iterator<Item = &Definition> {
-        self.conflicts.iter().map(|key| &self.entries[&self.positions[key]].definition)
+        self.conflicts
+            .iter()
+            .map(|key| &self.entries[&self.positions[key]].definition)
     }
 
     /// Returns the number of definitions, and a hash of them that does not depend on their positions.
     pub(crate) fn digest(&self) -> (u64, u64) {
-        let live = self.entries.values().map(|entry| &entry.definition).filter(|it| !is_tombstone(it));
-        live.fold((0, 0), |(count, hash), definition| (count + 1, hash ^ stable_hash(&definition.encode())))
+        let live = self
+            .entries
+            .values()
+            .map(|entry| &entry.definition)
+            .filter(|it| !is_tombstone(it));
+        live.fold((0, 0), |(count, hash), definition| {
+            (count + 1, hash ^ stable_hash(&definition.encode()))
+        })
     }
 
     /// Returns the position of the latest change.
@@ -163,9 +186,16 @@ impl Catalog {
         let mut definitions = Vec::new();
         let mut through = after;
         let mut bytes = 0;
-        for (&position, entry) in self.entries.range(after.saturating_add(1)..).take(PAGE_DEFINITIONS) {
+        for (&position, entry) in self
+            .entries
+            .range(after.saturating_add(1)..)
+            .take(PAGE_DEFINITIONS)
+        {
             through = position;
-            if entry.source.is_some_and(|source| is_known(position, source)) {
+            if entry
+                .source
+                .is_some_and(|source| is_known(position, source))
+            {
                 continue;
             }
 
@@ -175,7 +205,11 @@ impl Catalog {
                 break;
             }
         }
-        Page { definitions, through, is_last: through == self.position() }
+        Page {
+            definitions,
+            through,
+            is_last: through == self.position(),
+        }
     }
 
     /// Returns the record for a change that this node makes.
@@ -187,23 +221,45 @@ impl Catalog {
         value: Option<Bytes>,
         change: Change,
     ) -> Definition {
-        let previous = self.get(kind, name).into_iter().chain(self.seal_of(kind as u8, name));
-        let next = previous.map(|old| old.version.saturating_add(1)).max().unwrap_or(0);
+        let previous = self
+            .get(kind, name)
+            .into_iter()
+            .chain(self.seal_of(kind as u8, name));
+        let next = previous
+            .map(|old| old.version.saturating_add(1))
+            .max()
+            .unwrap_or(0);
         let version = match change {
             Change::Explicit => (wall_ms.max((next >> COUNTER_BITS) + 1) << COUNTER_BITS).max(next),
             Change::Implicit => next + u64::from(next == IMPORTED),
             Change::Imported => IMPORTED,
         };
-        Definition { kind: kind as u8, name: name.into(), version, values: vec![(self.own, value)] }
+        Definition {
+            kind: kind as u8,
+            name: name.into(),
+            version,
+            values: vec![(self.own, value)],
+        }
     }
 
     /// Merges and stores a record. If it comes from elsewhere and changes anything, its service is told.
-    pub(crate) fn merge(&mut self, storage: &mut Storage, wall_ms: u64, new: Definition, source: Option<BrokerId>) {
+    pub(crate) fn merge(
+        &mut self,
+        storage: &mut Storage,
+        wall_ms: u64,
+        new: Definition,
+        source: Option<BrokerId>,
+    ) {
         let key = (new.kind, new.name.clone());
-        let old = self.positions.get(&key).map(|at| &self.entries[at].definition);
+        let old = self
+            .positions
+            .get(&key)
+            .map(|at| &self.entries[at].definition);
         let definition = old.map_or_else(|| new.clone(), |old| merged(old, &new));
         // A node that has forgotten a tombstone starts again at version 0, and must be sent it once more.
-        let is_forgotten = new.version == 0 && is_tombstone(&definition) && source == new.values.first().map(|it| it.0);
+        let is_forgotten = new.version == 0
+            && is_tombstone(&definition)
+            && source == new.values.first().map(|it| it.0);
         if old == Some(&definition) && !is_forgotten || definition.values.is_empty() {
             return;
         }
@@ -214,15 +270,27 @@ impl Catalog {
             self.tombstones.remove(old);
             storage.set_meta(MetaKind::Catalog, old.encode(), None);
         }
-        storage.set_meta(MetaKind::Catalog, position.encode(), Some(definition.encode()));
+        storage.set_meta(
+            MetaKind::Catalog,
+            position.encode(),
+            Some(definition.encode()),
+        );
         self.unapplied.extend(source.map(|_| key));
-        self.insert(position, Entry { source: source.filter(|_| definition == new), definition });
+        self.insert(
+            position,
+            Entry {
+                source: source.filter(|_| definition == new),
+                definition,
+            },
+        );
     }
 
     /// Removes a record without a tombstone.
     pub(crate) fn forget(&mut self, storage: &mut Storage, kind: u8, name: &str) {
         let key = (kind, name.to_owned());
-        let Some(position) = self.positions.remove(&key) else { return };
+        let Some(position) = self.positions.remove(&key) else {
+            return;
+        };
         self.entries.remove(&position);
         self.tombstones.remove(&position);
         self.conflicts.remove(&key);
@@ -231,7 +299,13 @@ impl Catalog {
 
     /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to `position`, and this
     /// node must have caught up with them.
-    pub(crate) fn forget_tombstones(&mut self, storage: &mut Storage, wall_ms: u64, position: u64, is_alone: bool) {
+    pub(crate) fn forget_tombstones(
+        &mut self,
+        storage: &mut Storage,
+        wall_ms: u64,
+        position: u64,
+        is_alone: bool,
+    ) {
         let old_enough = wall_ms.saturating_sub(TOMBSTONE_MS) << COUNTER_BITS;
         if self.tombstones.len() >= MAX_TOMBSTONES && !is_alone && !self.has_sealed_accounts {
             self.has_sealed_accounts = true;
@@ -239,7 +313,11 @@ impl Catalog {
         }
 
         let excess = self.tombstones.len().saturating_sub(MAX_TOMBSTONES);
-        let due = self.tombstones.iter().take(excess).take_while(|at| **at <= position.min(old_enough));
+        let due = self
+            .tombstones
+            .iter()
+            .take(excess)
+            .take_while(|at| **at <= position.min(old_enough));
         let due = Vec::from_iter(due.map(|at| self.entries[at].definition.clone()));
 
         self.seal_revoked_tokens(storage, wall_ms, &due);
@@ -249,22 +327,47 @@ impl Catalog {
     }
 
     /// Takes in a stored record, which only the registry keeps. Returns it if it is of a routing kind.
-    pub(crate) fn recover(&mut self, meta: &Meta, is_registry: bool) -> Option<(Kind, String, Option<Bytes>)> {
+    pub(crate) fn recover(
+        &mut self,
+        meta: &Meta,
+        is_registry: bool,
+    ) -> Option<(Kind, String, Option<Bytes>)> {
         let definition = Definition::decode(meta.value.as_deref().unwrap_or_default());
         // Continuing without a record could bring back a right that was revoked.
-        let (position, definition) = u64::decode(&meta.key).ok().zip(definition.ok()).expect("the catalog is valid");
+        let (position, definition) = u64::decode(&meta.key)
+            .ok()
+            .zip(definition.ok())
+            .expect("the catalog is valid");
         let routing = Kind::from_number(definition.kind).filter(|kind| kind.is_routing());
-        let route = routing.map(|kind| (kind, definition.name.clone(), self.value_of(&definition).cloned()));
+        let route = routing.map(|kind| {
+            (
+                kind,
+                definition.name.clone(),
+                self.value_of(&definition).cloned(),
+            )
+        });
         self.is_stored |= route.is_none();
         if is_registry {
-            self.unapplied.extend(route.is_none().then(|| (definition.kind, definition.name.clone())));
-            self.insert(position, Entry { definition, source: None });
+            self.unapplied.extend(
+                route
+                    .is_none()
+                    .then(|| (definition.kind, definition.name.clone())),
+            );
+            self.insert(
+                position,
+                Entry {
+                    definition,
+                    source: None,
+                },
+            );
         }
         route
     }
 
     fn insert(&mut self, position: u64, entry: Entry) {
-        let Definition { kind, name, values, .. } = &entry.definition;
+        let Definition {
+            kind, name, values, ..
+        } = &entry.definition;
         let key = (*kind, name.clone());
         if values.iter().any(|(_, value)| *value != values[0].1) {
             self.conflicts.insert(key.clone());
@@ -274,9 +377,13 @@ impl Catalog {
         let is_routing = Kind::from_number(*kind).is_some_and(Kind::is_routing);
         // The tombstone of a virtual host gives the next one of that name its generation.
         let is_frequent = is_routing && *kind != Kind::VirtualHost as u8
-            || matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription))
+            || matches!(
+                Kind::from_number(*kind),
+                Some(Kind::Queue | Kind::Topic | Kind::Subscription)
+            )
             || token_seals::account_of_token(*kind, name).is_some();
-        self.tombstones.extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
+        self.tombstones
+            .extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
         self.positions.insert(key, position);
         self.entries.insert(position, entry);
         (self.has_changed, self.is_stored) = (true, self.is_stored || !is_routing);
@@ -351,8 +458,15 @@ fn merged(old: &Definition, new: &Definition) -> Definition {
         let all = SortedSet::from_iter(old.values.iter().chain(&new.values).cloned());
         let mut values = Vec::from_iter(all);
         values.dedup_by_key(|(node, _)| *node);
-        return Definition { values, ..new.clone() };
+        return Definition {
+            values,
+            ..new.clone()
+        };
     }
     let rank = |of: &Definition| (of.version, !is_tombstone(of));
-    if (rank(new), &new.values) > (rank(old), &old.values) { new.clone() } else { old.clone() }
+    if (rank(new), &new.values) > (rank(old), &old.values) {
+        new.clone()
+    } else {
+        old.clone()
+    }
 }

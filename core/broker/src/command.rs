@@ -16,25 +16,31 @@ mod users;
 pub use crate::content::{NewMessage, TraceParent};
 pub use catalog::{CatalogConflict, CatalogReport};
 pub use clients::{
-    Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
+    Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
+    LinkReport,
 };
 pub use management::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use messages::{
-    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates, Removal, Scan, Slice,
+    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates, Removal, Scan,
+    Slice,
 };
 pub use network::{
-    BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
-    Traffic,
+    BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
+    PeerReport, Stall, Traffic,
 };
 pub use routing::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, RoutingCommand,
-    RoutingReply, VirtualHost,
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
+    RoutingCommand, RoutingReply, VirtualHost,
 };
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};
 pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
-pub use topics::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
-pub use transactions::{By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport};
+pub use topics::{
+    SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
+};
+pub use transactions::{
+    By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport,
+};
 pub use users::{StoredUsers, UserCommand};
 
 use packhorse_access::Principal;
@@ -306,15 +312,27 @@ pub struct Refusal {
 }
 
 pub(crate) fn missing(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::NotFound, code, detail }
+    Refusal {
+        kind: RefusalKind::NotFound,
+        code,
+        detail,
+    }
 }
 
 pub(crate) fn conflict(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Conflict, code, detail }
+    Refusal {
+        kind: RefusalKind::Conflict,
+        code,
+        detail,
+    }
 }
 
 pub(crate) fn invalid(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Invalid, code, detail }
+    Refusal {
+        kind: RefusalKind::Invalid,
+        code,
+        detail,
+    }
 }
 
 /// Counts of one queue, each derived from its entries' states (`docs/queues.md`).

@@ -157,34 +157,94 @@ pub struct ConfigError {
     pub rule: String,
 }
 
-pub(crate) fn invalid(setting: &'static str, value: impl Display, rule: impl Display) -> ConfigError {
-    ConfigError { setting, value: value.to_string(), rule: rule.to_string() }
+pub(crate) fn invalid(
+    setting: &'static str,
+    value: impl Display,
+    rule: impl Display,
+) -> ConfigError {
+    ConfigError {
+        setting,
+        value: value.to_string(),
+        rule: rule.to_string(),
+    }
 }
 
-pub(crate) fn check_range(setting: &'static str, value: u64, range: RangeInclusive<u64>) -> Result<(), ConfigError> {
+pub(crate) fn check_range(
+    setting: &'static str,
+    value: u64,
+    range: RangeInclusive<u64>,
+) -> Result<(), ConfigError> {
     if range.contains(&value) {
         return Ok(());
     }
-    Err(invalid(setting, value, format!("must be {} to {}", range.start(), range.end())))
+    Err(invalid(
+        setting,
+        value,
+        format!("must be {} to {}", range.start(), range.end()),
+    ))
 }
 
 impl Config {
     /// Checks every bound.
     pub fn check(&self) -> Result<(), ConfigError> {
         check_range("broker.shards", u64::from(self.shards), 1..=64)?;
-        check_range("limits.max_message_bytes", self.max_message_bytes, 1..=1 << 40)?;
-        check_range("limits.max_frame_bytes", u64::from(self.max_frame_bytes), 512..=16 << 20)?;
-        check_range("limits.max_frame_before_open_bytes", u64::from(self.max_frame_before_open_bytes), 512..=1 << 20)?;
+        check_range(
+            "limits.max_message_bytes",
+            self.max_message_bytes,
+            1..=1 << 40,
+        )?;
+        check_range(
+            "limits.max_frame_bytes",
+            u64::from(self.max_frame_bytes),
+            512..=16 << 20,
+        )?;
+        check_range(
+            "limits.max_frame_before_open_bytes",
+            u64::from(self.max_frame_before_open_bytes),
+            512..=1 << 20,
+        )?;
         check_range("limits.max_links", u64::from(self.max_links), 1..=1 << 20)?;
-        check_range("limits.max_sessions", u64::from(self.max_sessions), 1..=65_535)?;
-        check_range("limits.link_credit_max", u64::from(self.link_credit_max), 1..=1 << 20)?;
-        check_range("limits.link_credit_bytes", self.link_credit_bytes, 1..=1 << 40)?;
+        check_range(
+            "limits.max_sessions",
+            u64::from(self.max_sessions),
+            1..=65_535,
+        )?;
+        check_range(
+            "limits.link_credit_max",
+            u64::from(self.link_credit_max),
+            1..=1 << 20,
+        )?;
+        check_range(
+            "limits.link_credit_bytes",
+            self.link_credit_bytes,
+            1..=1 << 40,
+        )?;
         check_range("limits.memory_bytes", self.memory_bytes, 16 << 20..=1 << 50)?;
-        check_range("limits.max_output_bytes", self.max_output_bytes as u64, 64 << 10..=1 << 30)?;
-        check_range("limits.idle_timeout_ms", u64::from(self.idle_timeout_ms), 0..=86_400_000)?;
-        check_range("limits.first_byte_timeout_ms", u64::from(self.first_byte_timeout_ms), 10..=3_600_000)?;
-        check_range("limits.sasl_timeout_ms", u64::from(self.sasl_timeout_ms), 10..=3_600_000)?;
-        check_range("limits.open_timeout_ms", u64::from(self.open_timeout_ms), 0..=3_600_000)?;
+        check_range(
+            "limits.max_output_bytes",
+            self.max_output_bytes as u64,
+            64 << 10..=1 << 30,
+        )?;
+        check_range(
+            "limits.idle_timeout_ms",
+            u64::from(self.idle_timeout_ms),
+            0..=86_400_000,
+        )?;
+        check_range(
+            "limits.first_byte_timeout_ms",
+            u64::from(self.first_byte_timeout_ms),
+            10..=3_600_000,
+        )?;
+        check_range(
+            "limits.sasl_timeout_ms",
+            u64::from(self.sasl_timeout_ms),
+            10..=3_600_000,
+        )?;
+        check_range(
+            "limits.open_timeout_ms",
+            u64::from(self.open_timeout_ms),
+            0..=3_600_000,
+        )?;
         QueueName::new(&self.dead_letter_queue)
             .map_err(|why| invalid("queues.dead_letter", &self.dead_letter_queue, why))?;
         let tx = &self.transactions;
@@ -193,18 +253,58 @@ impl Config {
         check_range("queues.duplicate_ids", u64::from(max), 0..=500_000)?;
         // The store keeps none for longer.
         check_range("queues.duplicate_ids_keep_ms", keep_ms, 1_000..=day_ms)?;
-        check_range("transactions.max_staged_bytes", tx.max_staged_bytes, 64 << 10..=1 << 40)?;
+        check_range(
+            "transactions.max_staged_bytes",
+            tx.max_staged_bytes,
+            64 << 10..=1 << 40,
+        )?;
         // The largest message that is not a file must fit, wherever its queue is.
         let least = u64::from(self.shards) << 20;
-        check_range("transactions.max_memory_bytes", tx.max_memory_bytes, least..=1 << 40)?;
-        check_range("transactions.max_open_per_connection", u64::from(tx.max_open_per_connection), 1..=1 << 20)?;
-        check_range("transactions.max_branches", u64::from(tx.max_branches), 1..=1 << 24)?;
-        check_range("transactions.local_timeout_ms", tx.local_timeout_ms, 0..=365 * day_ms)?;
-        check_range("transactions.branch_timeout_ms", tx.branch_timeout_ms, 0..=365 * day_ms)?;
-        check_range("transactions.max_branch_timeout_ms", tx.max_branch_timeout_ms, 0..=365 * day_ms)?;
-        check_range("transactions.remember_ms", tx.remember_ms, 1_000..=7 * day_ms)?;
-        check_range("transactions.max_remembered", u64::from(tx.max_remembered), 1..=1 << 24)?;
-        check_range("transactions.in_doubt_alarm_ms", tx.in_doubt_alarm_ms, 0..=365 * day_ms)?;
+        check_range(
+            "transactions.max_memory_bytes",
+            tx.max_memory_bytes,
+            least..=1 << 40,
+        )?;
+        check_range(
+            "transactions.max_open_per_connection",
+            u64::from(tx.max_open_per_connection),
+            1..=1 << 20,
+        )?;
+        check_range(
+            "transactions.max_branches",
+            u64::from(tx.max_branches),
+            1..=1 << 24,
+        )?;
+        check_range(
+            "transactions.local_timeout_ms",
+            tx.local_timeout_ms,
+            0..=365 * day_ms,
+        )?;
+        check_range(
+            "transactions.branch_timeout_ms",
+            tx.branch_timeout_ms,
+            0..=365 * day_ms,
+        )?;
+        check_range(
+            "transactions.max_branch_timeout_ms",
+            tx.max_branch_timeout_ms,
+            0..=365 * day_ms,
+        )?;
+        check_range(
+            "transactions.remember_ms",
+            tx.remember_ms,
+            1_000..=7 * day_ms,
+        )?;
+        check_range(
+            "transactions.max_remembered",
+            u64::from(tx.max_remembered),
+            1..=1 << 24,
+        )?;
+        check_range(
+            "transactions.in_doubt_alarm_ms",
+            tx.in_doubt_alarm_ms,
+            0..=365 * day_ms,
+        )?;
         Ok(())
     }
 }
@@ -220,11 +320,29 @@ mod tests {
 
     #[test]
     fn a_value_outside_its_bounds_is_named_with_the_rule() {
-        let error = Config { max_frame_bytes: 511, ..Config::default() }.check().unwrap_err();
-        assert_eq!(error.to_string(), "limits.max_frame_bytes = 511: must be 512 to 16777216");
-        let error = Config { shards: 0, ..Config::default() }.check().unwrap_err();
+        let error = Config {
+            max_frame_bytes: 511,
+            ..Config::default()
+        }
+        .check()
+        .unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "limits.max_frame_bytes = 511: must be 512 to 16777216"
+        );
+        let error = Config {
+            shards: 0,
+            ..Config::default()
+        }
+        .check()
+        .unwrap_err();
         assert_eq!(error.setting, "broker.shards");
-        let error = Config { dead_letter_queue: "a\nb".into(), ..Config::default() }.check().unwrap_err();
+        let error = Config {
+            dead_letter_queue: "a\nb".into(),
+            ..Config::default()
+        }
+        .check()
+        .unwrap_err();
         assert_eq!(error.setting, "queues.dead_letter");
     }
 }

@@ -65,30 +65,45 @@ impl Context {
     /// Returns a number that cannot be predicted without the node's seed.
     pub(crate) fn random(&mut self) -> u64 {
         self.entropy.1 += 1;
-        self.entropy.0.hash_one((self.incarnation, self.shard(), self.entropy.1))
+        self.entropy
+            .0
+            .hash_one((self.incarnation, self.shard(), self.entropy.1))
     }
 
     /// Returns whether `name` is temporary, and `user` needs no permission for it. Such a name cannot be guessed, so
     /// whoever was told it may reply there.
     pub(crate) fn may_use_temporary(&self, user: &Principal, name: &QueueName) -> bool {
-        name.is_temporary() && self.access.role(user).is_some_and(|role| role != Role::Viewer)
+        name.is_temporary()
+            && self
+                .access
+                .role(user)
+                .is_some_and(|role| role != Role::Viewer)
     }
 
     /// Returns whether `user` must not learn if a destination exists: it has no right on the name, and that is in a virtual
     /// host other than `/`, or the user has no right in `/` either.
     pub(crate) fn hides(&self, user: &Principal, name: &str) -> bool {
         let is_in_root = split_host(name).0.is_empty();
-        self.access.rights(user, name).is_empty() && (!is_in_root || self.access.authorize_host(user, "").is_err())
+        self.access.rights(user, name).is_empty()
+            && (!is_in_root || self.access.authorize_host(user, "").is_err())
     }
 
     /// Returns whether other nodes must know of a queue, because it gets the topic messages that are published there.
     pub(crate) fn must_propagate(&self, queue: QueueId) -> bool {
-        self.network.cluster.is_some() && (queue.has_virtual_topic() || queue.kind() == QueueKind::Subscription)
+        self.network.cluster.is_some()
+            && (queue.has_virtual_topic() || queue.kind() == QueueKind::Subscription)
     }
 
     /// Like [`Context::when_durable`], but also waits until the connected nodes have stored the subscription.
     pub(crate) fn when_propagated(&mut self, queue: QueueId, link: Option<LinkRef>, due: Due) {
-        self.outbox.send(REGISTRY, Body::Lanes(LanesMail::Propagate(Box::new(Acknowledgement { queue, link, due }))));
+        self.outbox.send(
+            REGISTRY,
+            Body::Lanes(LanesMail::Propagate(Box::new(Acknowledgement {
+                queue,
+                link,
+                due,
+            }))),
+        );
     }
 
     /// Sends mail once everything that this shard has written so far is durable.

@@ -49,7 +49,10 @@ pub(crate) struct Error {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, text: impl Into<String>) -> Error {
-        Error { kind, text: text.into() }
+        Error {
+            kind,
+            text: text.into(),
+        }
     }
 
     /// The queue of an open link was deleted.
@@ -58,18 +61,29 @@ impl Error {
     }
 
     pub(crate) fn deleted_queue(id: QueueId) -> Error {
-        Error { kind: if id.is_transient() { ErrorKind::Lapsed } else { ErrorKind::Deleted }, ..Error::deleted() }
+        Error {
+            kind: if id.is_transient() {
+                ErrorKind::Lapsed
+            } else {
+                ErrorKind::Deleted
+            },
+            ..Error::deleted()
+        }
     }
 
     pub(crate) fn temporary_missing(name: &QueueName) -> Error {
-        let text =
-            format!("the temporary destination \"{name}\" does not exist; it ends with the link that created it");
+        let text = format!(
+            "the temporary destination \"{name}\" does not exist; it ends with the link that created it"
+        );
         Error::new(ErrorKind::NotFound, text)
     }
 
     /// The queue was deleted while a link to it was opening.
     pub(crate) fn deleted_while_opening() -> Error {
-        Error { kind: ErrorKind::NotFound, ..Error::deleted() }
+        Error {
+            kind: ErrorKind::NotFound,
+            ..Error::deleted()
+        }
     }
 
     pub(crate) fn disk_full() -> Error {
@@ -84,7 +98,11 @@ impl From<AddressError> for Error {
     fn from(error: AddressError) -> Error {
         let unsupported = matches!(error, AddressError::Unsupported { .. });
         Error::new(
-            if unsupported { ErrorKind::NotImplemented } else { ErrorKind::Invalid },
+            if unsupported {
+                ErrorKind::NotImplemented
+            } else {
+                ErrorKind::Invalid
+            },
             format!("address: {error}"),
         )
     }
@@ -93,7 +111,14 @@ impl From<AddressError> for Error {
 impl From<packhorse_access::Error> for Error {
     fn from(error: packhorse_access::Error) -> Error {
         let is_limit = error.kind == packhorse_access::ErrorKind::Limit;
-        Error::new(if is_limit { ErrorKind::Limit } else { ErrorKind::Unauthorized }, error.text)
+        Error::new(
+            if is_limit {
+                ErrorKind::Limit
+            } else {
+                ErrorKind::Unauthorized
+            },
+            error.text,
+        )
     }
 }
 
@@ -134,7 +159,10 @@ impl From<Cause> for Error {
 impl From<NoWork> for Error {
     fn from(why: NoWork) -> Error {
         match why {
-            NoWork::Unknown => Error::new(ErrorKind::UnknownTransaction, "there is no such transaction"),
+            NoWork::Unknown => Error::new(
+                ErrorKind::UnknownTransaction,
+                "there is no such transaction",
+            ),
             NoWork::RolledBack(cause) => cause.into(),
             NoWork::Limit(refusal) => Error::new(ErrorKind::Limit, refusal.to_string()),
         }

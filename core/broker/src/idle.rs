@@ -49,7 +49,11 @@ impl IdleSlots {
         }
         self.active.retain(|&slot| {
             let was_used = self.states[slot] == State::Used;
-            self.states[slot] = if was_used { State::UnusedSinceSweep } else { State::Idle };
+            self.states[slot] = if was_used {
+                State::UnusedSinceSweep
+            } else {
+                State::Idle
+            };
             if !was_used {
                 on_idle(slot);
             }

@@ -65,7 +65,11 @@ pub struct Security {
 impl Security {
     /// Describes a completed TLS handshake.
     pub fn tls(identity: Option<String>) -> Security {
-        Security { encrypted: true, identity, ..Security::default() }
+        Security {
+            encrypted: true,
+            identity,
+            ..Security::default()
+        }
     }
 }
 
@@ -148,7 +152,10 @@ pub struct Mail(pub(crate) Body);
 impl Mail {
     /// Returns mail for shard 0 with records that another node has stored in a shared database.
     pub fn definitions(node: BrokerId, records: &[Vec<u8>]) -> Box<Mail> {
-        let definitions = records.iter().filter_map(|record| Wire::decode(record).ok()).collect();
+        let definitions = records
+            .iter()
+            .filter_map(|record| Wire::decode(record).ok())
+            .collect();
         Box::new(Mail(ClusterMail::Stored(node, definitions).into()))
     }
 
@@ -169,7 +176,10 @@ pub struct LoginCheck {
 impl LoginCheck {
     /// Returns the mail that tells the asking shard the result.
     pub fn answer(self, verdict: Verdict) -> Box<Mail> {
-        Box::new(Mail(Body::Links(LinksMail::Login { connection: self.connection, verdict })))
+        Box::new(Mail(Body::Links(LinksMail::Login {
+            connection: self.connection,
+            verdict,
+        })))
     }
 }
 

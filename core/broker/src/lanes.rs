@@ -37,7 +37,8 @@ pub(crate) use reports::outgoing_lane_id;
 use crate::command::Traffic;
 use crate::context::Context;
 use crate::mail::{
-    AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, ServiceEvent, Session, SessionRef,
+    AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, ServiceEvent, Session,
+    SessionRef,
 };
 use crate::queues::{QueueSet, Subscriptions};
 use crate::storage::{Due, Pressure};
@@ -147,12 +148,19 @@ impl Env<'_> {
 
     fn report_conflict(&mut self, peer: BrokerId, conflict: Conflict) {
         self.warn(&reports::describe_conflict(conflict).text);
-        self.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Conflict(peer)));
+        self.cx
+            .outbox
+            .send(REGISTRY, Body::Peers(PeersMail::Conflict(peer)));
     }
 
     fn warn(&mut self, text: &str) {
-        let name = self.queue().map_or_else(|| format!("with id {}", self.id), |queue| format!("\"{}\"", queue.name()));
-        self.cx.outbox.warn(format!("{} {name}: {text}", self.id.kind()));
+        let name = self.queue().map_or_else(
+            || format!("with id {}", self.id),
+            |queue| format!("\"{}\"", queue.name()),
+        );
+        self.cx
+            .outbox
+            .warn(format!("{} {name}: {text}", self.id.kind()));
     }
 }
 
@@ -167,24 +175,43 @@ struct Meter {
 
 impl Meter {
     fn retire(&self, env: &mut Env<'_>) {
-        if let Some(label) = self.label.clone().filter(|_| self.totals != Traffic::default()) {
-            env.shared.retired.entry(label).or_default().add(&self.totals);
+        if let Some(label) = self
+            .label
+            .clone()
+            .filter(|_| self.totals != Traffic::default())
+        {
+            env.shared
+                .retired
+                .entry(label)
+                .or_default()
+                .add(&self.totals);
         }
     }
 }
 
 impl Lanes {
     pub(crate) fn recover(&mut self, host: &mut Host<'_>, lane: &RecoveredLane) {
-        host.queues.change(host.cx, lane.id.queue, |queue, turn, _| queue.recover_lane(lane, turn));
-        self.at(host, lane.id.queue, |station, env| station.recover(env, lane));
+        host.queues
+            .change(host.cx, lane.id.queue, |queue, turn, _| {
+                queue.recover_lane(lane, turn)
+            });
+        self.at(host, lane.id.queue, |station, env| {
+            station.recover(env, lane)
+        });
     }
 
     pub(crate) fn on_mail(&mut self, host: &mut Host<'_>, mail: LanesMail) {
-        let Host { cx, topology, queues } = host;
+        let Host {
+            cx,
+            topology,
+            queues,
+        } = host;
         match mail {
             LanesMail::Configure(options) => {
                 let before = std::mem::replace(&mut cx.network, options);
-                if (&before.other_nodes, &before.cluster) != (&cx.network.other_nodes, &cx.network.cluster) {
+                if (&before.other_nodes, &before.cluster)
+                    != (&cx.network.other_nodes, &cx.network.cluster)
+                {
                     self.configure_topics(cx, topology);
                 }
                 self.review();
@@ -206,9 +233,13 @@ impl Lanes {
                 self.topics.set_standing(standing);
                 queues.publisher().set_routing(cx, routing);
             }
-            LanesMail::Propagate(acknowledgement) => self.topics.propagation.hold(cx, queues, acknowledgement),
+            LanesMail::Propagate(acknowledgement) => {
+                self.topics.propagation.hold(cx, queues, acknowledgement)
+            }
             LanesMail::OpenCancelled(link) => self.topics.propagation.cancel(cx, link),
-            LanesMail::Connecting(is_connecting) => self.topics.propagation.is_connecting = is_connecting,
+            LanesMail::Connecting(is_connecting) => {
+                self.topics.propagation.is_connecting = is_connecting
+            }
             LanesMail::SyncReceived { from, relay } => {
                 cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay }))
             }
@@ -217,9 +248,10 @@ impl Lanes {
             LanesMail::TopicsChanged(pattern) => self.route_topics(host, &pattern),
             LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
             LanesMail::Unsubscribed(key) => self.on_unsubscribed(key),
-            LanesMail::BridgeRemoved { name, may_be_renamed } => {
-                self.on_bridge_removed(cx, queues, &name, may_be_renamed)
-            }
+            LanesMail::BridgeRemoved {
+                name,
+                may_be_renamed,
+            } => self.on_bridge_removed(cx, queues, &name, may_be_renamed),
             LanesMail::RemoveBridge(removal) => self.remove_bridge(cx, queues, *removal),
             LanesMail::Defined(defined) => self.topics.defined = Some(defined),
             LanesMail::DiscardStranded(id) => self.discard_stranded(cx, queues, id),
@@ -238,7 +270,12 @@ impl Lanes {
             }
             LanesMail::Ending(session) => {
                 // Sessions to nodes end only at a shutdown, during which the others must still be able to assign homes.
-                if self.shared.outlets.session(session).is_some_and(|session| session.is_cluster()) {
+                if self
+                    .shared
+                    .outlets
+                    .session(session)
+                    .is_some_and(|session| session.is_cluster())
+                {
                     self.shared.homes.maintain_arbiter(cx, true);
                 }
                 self.shared.outlets.end(cx, session, self.stations.keys());
@@ -246,15 +283,21 @@ impl Lanes {
             }
             LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
             LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
-            LanesMail::Large(id, event) => self.at(host, id, |station, env| station.on_large(env, event)),
-            LanesMail::Plain(session, id, role, status) => {
-                self.at(host, id, |station, env| station.on_plain_status(env, session, role, *status))
+            LanesMail::Large(id, event) => {
+                self.at(host, id, |station, env| station.on_large(env, event))
             }
+            LanesMail::Plain(session, id, role, status) => self.at(host, id, |station, env| {
+                station.on_plain_status(env, session, role, *status)
+            }),
             LanesMail::Survey(mut survey) => {
                 self.survey(cx, queues, &mut survey);
                 match next_shard(cx) {
-                    Some(shard) => cx.outbox.send(shard, Body::Lanes(LanesMail::Survey(survey))),
-                    None => cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Surveyed(survey))),
+                    Some(shard) => cx
+                        .outbox
+                        .send(shard, Body::Lanes(LanesMail::Survey(survey))),
+                    None => cx
+                        .outbox
+                        .send(REGISTRY, Body::Peers(PeersMail::Surveyed(survey))),
                 }
             }
             LanesMail::Abandon(abandonment) => self.abandon(host, abandonment),
@@ -263,7 +306,9 @@ impl Lanes {
 
     fn on_up(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
         cx.has_peers |= !session.plain;
-        queues.iter().for_each(|queue| self.shared.agenda.push(queue.id()));
+        queues
+            .iter()
+            .for_each(|queue| self.shared.agenda.push(queue.id()));
         self.shared.outlets.insert(session);
         self.review();
     }
@@ -275,25 +320,37 @@ impl Lanes {
         if let ServiceEvent::Timer(queue @ 1..) = event {
             self.shared.agenda.push(QueueId(queue));
         }
-        self.shared.homes.on_event(host.cx, event, self.shared.draining);
+        self.shared
+            .homes
+            .on_event(host.cx, event, self.shared.draining);
     }
 
     /// Makes every station reconsider its sessions and their permissions.
     pub(crate) fn review(&mut self) {
         self.shared.generation += 1;
-        self.stations.keys().for_each(|id| self.shared.agenda.push(*id));
+        self.stations
+            .keys()
+            .for_each(|id| self.shared.agenda.push(*id));
     }
 
     fn abandon(&mut self, host: &mut Host<'_>, mut abandonment: Box<Abandonment>) {
-        self.shared.outlets.remove(|session| session.peer() == abandonment.peer);
+        self.shared
+            .outlets
+            .remove(|session| session.peer() == abandonment.peer);
         if let AbandonCause::Command(_) = abandonment.cause {
-            self.keep_messages_for(host.cx, host.queues, &|neighbor| neighbor.peer == abandonment.peer);
-            self.topics.interests.forget(host.cx, &|neighbor| neighbor.peer == abandonment.peer);
+            self.keep_messages_for(host.cx, host.queues, &|neighbor| {
+                neighbor.peer == abandonment.peer
+            });
+            self.topics
+                .interests
+                .forget(host.cx, &|neighbor| neighbor.peer == abandonment.peer);
             self.topics.hearsay.abandon(abandonment.peer);
         }
         self.review();
         for id in self.stations.keys().copied().collect::<Vec<_>>() {
-            self.at(host, id, |station, env| station.abandon(env, &mut abandonment));
+            self.at(host, id, |station, env| {
+                station.abandon(env, &mut abandonment)
+            });
         }
         host.cx.when_durable(match next_shard(host.cx) {
             Some(shard) => Due::mail(shard, Body::Lanes(LanesMail::Abandon(abandonment))),
@@ -302,9 +359,19 @@ impl Lanes {
     }
 
     /// Acts on the lanes of a queue, and puts it on the agenda.
-    fn at(&mut self, host: &mut Host<'_>, id: QueueId, act: impl FnOnce(&mut Station, &mut Env<'_>)) {
+    fn at(
+        &mut self,
+        host: &mut Host<'_>,
+        id: QueueId,
+        act: impl FnOnce(&mut Station, &mut Env<'_>),
+    ) {
         let station = self.stations.entry(id).or_default();
-        let mut env = Env { id, cx: host.cx, queues: host.queues, shared: &mut self.shared };
+        let mut env = Env {
+            id,
+            cx: host.cx,
+            queues: host.queues,
+            shared: &mut self.shared,
+        };
         station.renew_pairings(&mut env);
         act(station, &mut env);
         env.revisit();
@@ -328,23 +395,50 @@ impl Lanes {
 
     fn visit_all(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         for (id, reply) in cx.remote_homes.take_replies() {
-            let mut env = Env { id, cx, queues, shared: &mut self.shared };
-            self.stations.entry(id).or_default().custody.get_or_insert_default().confirms.hold(&env, reply);
+            let mut env = Env {
+                id,
+                cx,
+                queues,
+                shared: &mut self.shared,
+            };
+            self.stations
+                .entry(id)
+                .or_default()
+                .custody
+                .get_or_insert_default()
+                .confirms
+                .hold(&env, reply);
             env.revisit();
         }
-        let Shared { agenda, starved, .. } = &mut self.shared;
+        let Shared {
+            agenda, starved, ..
+        } = &mut self.shared;
         queues.take_changed().for_each(|id| agenda.push(id));
         if std::mem::replace(&mut self.pressure, cx.storage.pressure()) != self.pressure {
-            std::mem::take(starved).into_iter().for_each(|id| agenda.push(id));
+            std::mem::take(starved)
+                .into_iter()
+                .for_each(|id| agenda.push(id));
         }
         cx.storage.seal_volatile();
         let mut due = 0..agenda.count_due(cx.now.mono_ms());
         for _ in 0..VISITS_PER_TURN {
-            let Shared { outlets, agenda, .. } = &mut self.shared;
-            let Some(id) = outlets.pop_waiting().or_else(|| due.next().and_then(|_| agenda.pop())) else { break };
+            let Shared {
+                outlets, agenda, ..
+            } = &mut self.shared;
+            let Some(id) = outlets
+                .pop_waiting()
+                .or_else(|| due.next().and_then(|_| agenda.pop()))
+            else {
+                break;
+            };
             agenda.cancel_timer(id);
             let station = self.stations.entry(id).or_default();
-            station.visit(&mut Env { id, cx, queues, shared: &mut self.shared });
+            station.visit(&mut Env {
+                id,
+                cx,
+                queues,
+                shared: &mut self.shared,
+            });
             if station.is_empty() {
                 self.stations.remove(&id);
             }
@@ -357,17 +451,42 @@ impl Lanes {
 
     /// Returns when [`Lanes::end_turn`] has work, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let Shared { outlets, agenda, forwarders, .. } = &self.shared;
-        let due_ms = [agenda.next_due_ms(), forwarders.next_due_ms(), self.topics.next_due_ms()];
-        if outlets.has_work() { Some(0) } else { due_ms.into_iter().flatten().min().map(|ms| ms * 1000) }
+        let Shared {
+            outlets,
+            agenda,
+            forwarders,
+            ..
+        } = &self.shared;
+        let due_ms = [
+            agenda.next_due_ms(),
+            forwarders.next_due_ms(),
+            self.topics.next_due_ms(),
+        ];
+        if outlets.has_work() {
+            Some(0)
+        } else {
+            due_ms.into_iter().flatten().min().map(|ms| ms * 1000)
+        }
     }
 
     /// The ends of lanes are left out: they are durable state, like queues.
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
         [
-            ("peer sessions", self.inlets.len() + self.shared.outlets.sessions().count()),
-            ("paired queues", self.stations.values().map(|station| station.pairings.len()).sum()),
-            ("lane agenda", self.shared.agenda.len() + self.shared.starved.len()),
+            (
+                "peer sessions",
+                self.inlets.len() + self.shared.outlets.sessions().count(),
+            ),
+            (
+                "paired queues",
+                self.stations
+                    .values()
+                    .map(|station| station.pairings.len())
+                    .sum(),
+            ),
+            (
+                "lane agenda",
+                self.shared.agenda.len() + self.shared.starved.len(),
+            ),
             ("propagation waiters", self.topics.propagation.len()),
         ]
     }
@@ -376,9 +495,18 @@ impl Lanes {
 /// Returns the size and the limit, if a message or what was added to it is too large for a lane.
 fn oversize(length: u64, overlay: Option<&Overlay>, credit: &Credit) -> Option<(u64, u64)> {
     let added = overlay.map_or(0, |added| {
-        added.annotations.len() + added.dead_letter.as_ref().map_or(0, |letter| letter.detail.len())
+        added.annotations.len()
+            + added
+                .dead_letter
+                .as_ref()
+                .map_or(0, |letter| letter.detail.len())
     });
-    [(length, credit.max_message_bytes), (added as u64, INLINE_BYTES)].into_iter().find(|(bytes, max)| bytes > max)
+    [
+        (length, credit.max_message_bytes),
+        (added as u64, INLINE_BYTES),
+    ]
+    .into_iter()
+    .find(|(bytes, max)| bytes > max)
 }
 
 fn next_shard(cx: &Context) -> Option<ShardId> {

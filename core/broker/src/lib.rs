@@ -34,46 +34,53 @@ mod transactions;
 use packhorse_content as content;
 
 pub use command::{
-    Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport, Refusal,
-    RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport,
+    Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport,
+    Refusal, RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage,
+    TxPage, TxPart, TxReport,
 };
 pub use command::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, RoutingCommand,
-    RoutingReply, VirtualHost,
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
+    RoutingCommand, RoutingReply, VirtualHost,
 };
 pub use command::{
-    Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
+    Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
+    LinkReport,
 };
 pub use command::{
-    BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
-    Traffic,
+    BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
+    PeerReport, Stall, Traffic,
 };
 pub use command::{CatalogConflict, CatalogReport};
 pub use command::{
-    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates, Removal, Scan, Slice,
+    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates,
+    Removal, Scan, Slice,
 };
 pub use command::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use command::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
 pub use command::{SettingsCommand, SettingsReport};
 pub use command::{Span, SpanEvent, Spans, TraceParent};
 pub use command::{StoredUsers, UserCommand};
-pub use command::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
+pub use command::{
+    SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
+};
 pub use config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
 pub use greeting::{GREETING_BYTES, Greeting};
 pub use io::{
-    BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail, Protocol, Security,
-    TxnOwner,
+    BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail,
+    Protocol, Security, TxnOwner,
 };
 pub use node::Node;
 pub use options::Options;
 pub use options::{
-    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer, HostPort, LaneOptions,
-    NetworkOptions, RestoreOptions, Secret, Window,
+    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
+    HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret, Window,
 };
 pub use packhorse_access::Verdict;
 pub use packhorse_model::{OnFull, QueueLimits};
 pub use packhorse_queue::entry::State as MessageState;
-pub use packhorse_queue::{DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats};
+pub use packhorse_queue::{
+    DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats,
+};
 pub use packhorse_selector::Selector;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};

@@ -66,8 +66,8 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::io::{Effect, Level};
 use crate::mail::{
-    Advice, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent, ProducerSignal, QueuesMail,
-    REGISTRY, Request, TransactionsMail, TxnAnswer,
+    Advice, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent,
+    ProducerSignal, QueuesMail, REGISTRY, Request, TransactionsMail, TxnAnswer,
 };
 use crate::options::NetworkOptions;
 use crate::queues::QueueSet;
@@ -79,7 +79,9 @@ use directory::DirectoryWatch;
 use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
-use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet, is_system_queue};
+use packhorse_model::{
+    BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet, is_system_queue,
+};
 use temporary::Temporaries;
 
 /// Something that the broker tells a front end.
@@ -146,16 +148,27 @@ impl Links {
         if !pressure.low_space {
             self.pauses.on_space_freed(cx);
         }
-        let signal = |link| cx.outbox.answer(link, Answer::Producer(ProducerSignal::StoreChanged));
+        let signal = |link| {
+            cx.outbox
+                .answer(link, Answer::Producer(ProducerSignal::StoreChanged))
+        };
         if pressure.low_space {
-            self.producers.iter().map(|(_, link)| *link).for_each(signal);
+            self.producers
+                .iter()
+                .map(|(_, link)| *link)
+                .for_each(signal);
         } else if !pressure.withholds_credit {
-            std::mem::take(&mut self.starved).into_iter().for_each(signal);
+            std::mem::take(&mut self.starved)
+                .into_iter()
+                .for_each(signal);
         }
     }
 
     pub(crate) fn has_producer(&self, queue: QueueId) -> bool {
-        self.producers.range(LinkRef::all_under(queue)).next().is_some()
+        self.producers
+            .range(LinkRef::all_under(queue))
+            .next()
+            .is_some()
     }
 
     /// Passes the search for a queue's producers on, unless this shard has one.
@@ -164,13 +177,20 @@ impl Links {
             return;
         }
         match cx.shard().0 + 1 {
-            next if next < cx.config.shards => cx.outbox.send(ShardId(next), Body::Links(LinksMail::Probe(queue))),
-            _ => cx.outbox.send(cx.outbox.owner(queue), Body::Queues(QueuesMail::NoProducers(queue))),
+            next if next < cx.config.shards => cx
+                .outbox
+                .send(ShardId(next), Body::Links(LinksMail::Probe(queue))),
+            _ => cx.outbox.send(
+                cx.outbox.owner(queue),
+                Body::Queues(QueuesMail::NoProducers(queue)),
+            ),
         }
     }
 
     fn tell_producers(&self, cx: &mut Context, queue: QueueId, answer: impl Fn() -> Answer) {
-        self.producers.range(LinkRef::all_under(queue)).for_each(|(_, link)| cx.outbox.answer(*link, answer()));
+        self.producers
+            .range(LinkRef::all_under(queue))
+            .for_each(|(_, link)| cx.outbox.answer(*link, answer()));
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 14] {
@@ -181,8 +201,14 @@ impl Links {
             ("starved producers", self.starved.len()),
             ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
-            ("directory watches", self.directory.len() + self.presence.len()),
-            ("forwarded messages", self.own_txns.len() + self.tallies.len()),
+            (
+                "directory watches",
+                self.directory.len() + self.presence.len(),
+            ),
+            (
+                "forwarded messages",
+                self.own_txns.len() + self.tallies.len(),
+            ),
             ("large frames", self.whole_reads.len()),
             ("XA requests across nodes", self.searches.len()),
             ("client ids", self.client_ids.len()),
@@ -259,16 +285,31 @@ impl<'a> Broker<'a> {
         transactions: &'a mut Transactions,
         links: &'a mut Links,
     ) -> Broker<'a> {
-        Broker { cx, topology, queues, transactions, links }
+        Broker {
+            cx,
+            topology,
+            queues,
+            transactions,
+            links,
+        }
     }
 
     pub(crate) fn branches(&mut self) -> Branches<'_> {
-        Branches { cx: self.cx, topology: self.topology, queues: self.queues, transactions: self.transactions }
+        Branches {
+            cx: self.cx,
+            topology: self.topology,
+            queues: self.queues,
+            transactions: self.transactions,
+        }
     }
 
     #[inline]
     pub(crate) fn addresses(&self) -> Addresses<'_> {
-        Addresses { cx: self.cx, topology: self.topology, temporaries: &self.links.temporaries }
+        Addresses {
+            cx: self.cx,
+            topology: self.topology,
+            temporaries: &self.links.temporaries,
+        }
     }
 
     #[inline]
@@ -321,11 +362,18 @@ impl<'a> Broker<'a> {
     }
 
     /// Handles mail for the link layer. `deliver` passes an event to a connection's front end.
-    pub(crate) fn on_mail(&mut self, mail: LinksMail, mut deliver: impl FnMut(&mut Self, ConnectionId, Event)) {
+    pub(crate) fn on_mail(
+        &mut self,
+        mail: LinksMail,
+        mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
+    ) {
         match mail {
             LinksMail::Answer { to, answer } => self.cx.outbox.answer(to, answer),
             LinksMail::Transaction(answer) => self.cx.outbox.answer_txn(answer),
-            LinksMail::Login { connection, verdict } => deliver(self, connection, Event::Login(verdict)),
+            LinksMail::Login {
+                connection,
+                verdict,
+            } => deliver(self, connection, Event::Login(verdict)),
             LinksMail::Forwarded { id, request } => self.branches().on_forwarded(id, &request),
             LinksMail::Restricted { user, input } => self.branches().on_restricted(&user, *input),
             LinksMail::Opening { link, step } => {
@@ -337,13 +385,23 @@ impl<'a> Broker<'a> {
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }
-            LinksMail::Served(link, error) => self.resume_backlog(link, ProducerSignal::Committed(error), deliver),
-            LinksMail::Declared(link, result) => deliver(self, link.connection, Event::Declared(result)),
-            LinksMail::Advice(connection, advice) => deliver(self, connection, Event::Advice(advice)),
-            LinksMail::ClientIds(client_id, mail) => self.links.client_ids.on_mail(self.cx, client_id, mail),
+            LinksMail::Served(link, error) => {
+                self.resume_backlog(link, ProducerSignal::Committed(error), deliver)
+            }
+            LinksMail::Declared(link, result) => {
+                deliver(self, link.connection, Event::Declared(result))
+            }
+            LinksMail::Advice(connection, advice) => {
+                deliver(self, connection, Event::Advice(advice))
+            }
+            LinksMail::ClientIds(client_id, mail) => {
+                self.links.client_ids.on_mail(self.cx, client_id, mail)
+            }
             LinksMail::NodeStopped(node) => self.links.client_ids.on_node_stopped(node),
             LinksMail::Xa(mail) => ClusterXa::of(self).on_mail(*mail),
-            LinksMail::ClientId { connection, event } => deliver(self, connection, Event::ClientId(event)),
+            LinksMail::ClientId { connection, event } => {
+                deliver(self, connection, Event::ClientId(event))
+            }
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),
             LinksMail::Resume(link, reason) => self.links.pauses.remove(self.cx, link, reason),
@@ -351,10 +409,19 @@ impl<'a> Broker<'a> {
                 let resume = LinksMail::Resume(link, Pause::Shard(self.cx.shard()));
                 self.cx.outbox.send(link.shard, Body::Links(resume));
             }
-            LinksMail::ImplicitXa { user, input, replays } => self.branches().on_implicit(&user, *input, replays),
+            LinksMail::ImplicitXa {
+                user,
+                input,
+                replays,
+            } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
             LinksMail::QueueCreated(queue) => {
-                if self.topology.directory().by_id(queue).is_some_and(|it| is_system_queue(it.name.as_str())) {
+                if self
+                    .topology
+                    .directory()
+                    .by_id(queue)
+                    .is_some_and(|it| is_system_queue(it.name.as_str()))
+                {
                     self.cx.outbox.post(AgentMail::Start.into());
                 }
                 self.announce(self.on_queue_created(queue), deliver)
@@ -367,18 +434,30 @@ impl<'a> Broker<'a> {
                 self.links.browsers.on_queue_deleted(self.cx, queue);
                 let event = self.on_queue_deleted(queue, &name);
                 self.announce(event, deliver);
-                self.links.tell_producers(self.cx, queue, || Answer::Ended(Error::deleted_queue(queue)))
+                self.links.tell_producers(self.cx, queue, || {
+                    Answer::Ended(Error::deleted_queue(queue))
+                })
             }
-            LinksMail::QueueChanged(queue) => {
-                self.links.tell_producers(self.cx, queue, || Answer::Producer(ProducerSignal::SettingsChanged))
-            }
+            LinksMail::QueueChanged(queue) => self.links.tell_producers(self.cx, queue, || {
+                Answer::Producer(ProducerSignal::SettingsChanged)
+            }),
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
             LinksMail::CloseOthers { session, but } => {
-                let all =
-                    self.links.client_sessions.range((session, ConnectionId(0))..=(session, ConnectionId(u64::MAX)));
-                let others: Vec<_> = all.map(|(_, id)| *id).filter(|id| *id != but.control.connection).collect();
-                others.into_iter().for_each(|id| deliver(self, id, Event::Superseded));
-                self.cx.outbox.send(REGISTRY, Body::Transactions(TransactionsMail::OthersClosed { but }));
+                let all = self
+                    .links
+                    .client_sessions
+                    .range((session, ConnectionId(0))..=(session, ConnectionId(u64::MAX)));
+                let others: Vec<_> = all
+                    .map(|(_, id)| *id)
+                    .filter(|id| *id != but.control.connection)
+                    .collect();
+                others
+                    .into_iter()
+                    .for_each(|id| deliver(self, id, Event::Superseded));
+                self.cx.outbox.send(
+                    REGISTRY,
+                    Body::Transactions(TransactionsMail::OthersClosed { but }),
+                );
             }
         }
     }

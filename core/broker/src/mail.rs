@@ -16,37 +16,38 @@ mod topics;
 mod xa;
 
 pub(crate) use agent::{
-    AGENT, AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, ConsumerKey, Interest, Inventory, Query, Row,
-    ServiceRequest, Watcher,
+    AGENT, AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, ConsumerKey, Interest,
+    Inventory, Query, Row, ServiceRequest, Watcher,
 };
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub(crate) use closure::Closure;
 pub(crate) use cluster::{
-    Call, CallError, Caller, ClusterMail, Kind, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession, Path,
-    Service, ServiceEvent, hex, parse_hex,
+    Call, CallError, Caller, ClusterMail, Kind, KnownNodes, MAX_CALL_BYTES, Member, Members,
+    NodeSession, Path, Service, ServiceEvent, hex, parse_hex,
 };
 pub(crate) use declarations::{
-    Census, ConsumerRole, Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, ExchangeKind,
-    HostLimits, QueueAction, Requester,
+    Census, ConsumerRole, Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange,
+    ExchangeKind, HostLimits, QueueAction, Requester,
 };
 pub(crate) use definitions::{DefinitionsMail, UseCheck};
 pub(crate) use link::{
-    Answer, DecidedBy, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause, ProducerSignal, TxnAnswer,
-    TxnHandle,
+    Answer, DecidedBy, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,
+    ProducerSignal, TxnAnswer, TxnHandle,
 };
 pub(crate) use network::{
-    AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, HEARTBEAT_MS, Label, LanesMail,
-    LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session, SessionRef, Subject, Survey,
-    cluster_terms,
+    AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, HEARTBEAT_MS,
+    Label, LanesMail, LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session,
+    SessionRef, Subject, Survey, cluster_terms,
 };
 pub(crate) use packhorse_access::Principal;
 pub(crate) use queue::{
-    Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt, RelocatedEntry, Request,
-    Subscription,
+    Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt,
+    RelocatedEntry, Request, Subscription,
 };
 pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
 pub(crate) use topics::{
-    Binding, ClientKey, Definer, Join, MAX_MEMBERS, Origin, SubscriptionKey, TopicsMail, stable_hash,
+    Binding, ClientKey, Definer, Join, MAX_MEMBERS, Origin, SubscriptionKey, TopicsMail,
+    stable_hash,
 };
 pub(crate) use xa::{XaMail, XaMode, XaQuery, XaRequest};
 
@@ -55,8 +56,8 @@ use crate::error::Error;
 use bytes::Bytes;
 use packhorse_access::{Access, Verdict};
 use packhorse_model::{
-    Address, ClientSession, ConnectionId, EntryKey, LargeId, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings,
-    ShardId, SortedMap, TxnId,
+    Address, ClientSession, ConnectionId, EntryKey, LargeId, PolicyPatch, QueueId, QueueKind,
+    QueueName, QueueSettings, ShardId, SortedMap, TxnId,
 };
 use packhorse_store::{Loaded, TxnPart};
 use packhorse_txn::{Audit, Code, Control, ReplyTo, SessionInput};
@@ -123,20 +124,34 @@ impl QueueDefinition {
     /// Returns the name that permissions and address settings apply to. For a subscription, that is its topic.
     pub(crate) fn address(&self) -> &str {
         let name = self.name.as_str();
-        name.rsplit_once("::").filter(|_| self.id.kind() == QueueKind::Subscription).map_or(name, |(topic, _)| topic)
+        name.rsplit_once("::")
+            .filter(|_| self.id.kind() == QueueKind::Subscription)
+            .map_or(name, |(topic, _)| topic)
     }
 }
 
 #[derive(Debug)]
 pub(crate) enum TopologyMail {
     /// From the registry: a definition of a [routing](Kind::is_routing) kind has changed.
-    Route { kind: Kind, name: String, value: Option<Bytes> },
+    Route {
+        kind: Kind,
+        name: String,
+        value: Option<Bytes>,
+    },
     /// To the registry: shard `from` needs this queue.
-    Create { address: Address, from: ShardId, user: Option<Arc<str>> },
+    Create {
+        address: Address,
+        from: ShardId,
+        user: Option<Arc<str>>,
+    },
     /// From the registry: a user is creating this queue.
     Creator { id: QueueId, user: Arc<str> },
     /// From the registry: the queue cannot be created for this user.
-    Refused { address: Address, user: Option<Arc<str>>, error: Error },
+    Refused {
+        address: Address,
+        user: Option<Arc<str>>,
+        error: Error,
+    },
     /// From the queue's shard: the queue is ready for use.
     Created(QueueDefinition),
     /// From the registry: the definition of a durable subscription, or its end.
@@ -144,9 +159,16 @@ pub(crate) enum TopologyMail {
     /// The deletion is durable.
     Deleted(QueueId),
     /// An operator has declared or updated the queue.
-    OwnSettings { id: QueueId, own: PolicyPatch, choosers: Choosers },
+    OwnSettings {
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    },
     /// From the queue's shard: its record has new settings.
-    Changed { id: QueueId, settings: QueueSettings },
+    Changed {
+        id: QueueId,
+        settings: QueueSettings,
+    },
 }
 
 #[derive(Debug)]
@@ -353,15 +375,27 @@ pub(crate) enum ReportAs {
 #[derive(Debug)]
 pub(crate) enum FrontendMail {
     /// A link of this shard wants the name. Answered by [`OpenStep::Resolve`].
-    Claim { name: Arc<LinkName>, link: LinkRef, peer: Arc<str> },
+    Claim {
+        name: Arc<LinkName>,
+        link: LinkRef,
+        peer: Arc<str>,
+    },
     /// A link of this shard has ended and returned its deliveries.
     Release(LinkRef),
     /// A link of another shard wants the name. Answered by [`FrontendMail::Vacated`].
-    Steal { name: Arc<LinkName>, by: LinkRef, peer: Arc<str> },
+    Steal {
+        name: Arc<LinkName>,
+        by: LinkRef,
+        peer: Arc<str>,
+    },
     /// Shard `from` has no older link of the name that `by` wants.
     Vacated { by: LinkRef, from: ShardId },
     /// To the registry, which counts takeovers.
-    Takeover { name: Arc<LinkName>, old_peer: Arc<str>, new_peer: Arc<str> },
+    Takeover {
+        name: Arc<LinkName>,
+        old_peer: Arc<str>,
+        new_peer: Arc<str>,
+    },
 }
 
 /// Who chose a queue's dead-letter or expiry queue, by setting. The name is empty for the broker itself.

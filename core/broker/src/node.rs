@@ -29,7 +29,12 @@ pub struct Node<S> {
 
 impl<S: Store> Node<S> {
     /// A node with one shard per handle, recovered.
-    pub fn new(config: Config, seed: Seed, stores: impl IntoIterator<Item = S>, now: Now) -> Node<S> {
+    pub fn new(
+        config: Config,
+        seed: Seed,
+        stores: impl IntoIterator<Item = S>,
+        now: Now,
+    ) -> Node<S> {
         let config = Arc::new(config);
         let shards: Vec<_> = stores
             .into_iter()
@@ -40,15 +45,31 @@ impl<S: Store> Node<S> {
                 shard
             })
             .collect();
-        assert_eq!(shards.len(), usize::from(config.shards), "one handle per shard");
-        let waiting = (0..shards.len() * shards.len()).map(|_| VecDeque::new()).collect();
-        Node { mailed: vec![false; shards.len()], shards, postman: None, waiting, scratch: Vec::new() }
+        assert_eq!(
+            shards.len(),
+            usize::from(config.shards),
+            "one handle per shard"
+        );
+        let waiting = (0..shards.len() * shards.len())
+            .map(|_| VecDeque::new())
+            .collect();
+        Node {
+            mailed: vec![false; shards.len()],
+            shards,
+            postman: None,
+            waiting,
+            scratch: Vec::new(),
+        }
     }
 
     /// Applies `options` to every shard.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Node<S> {
-        self.shards = self.shards.into_iter().map(|shard| shard.with_options(options.clone())).collect();
+        self.shards = self
+            .shards
+            .into_iter()
+            .map(|shard| shard.with_options(options.clone()))
+            .collect();
         self
     }
 
@@ -84,18 +105,32 @@ impl<S: Store> Node<S> {
 
     /// Delivers the delayed mail that is due.
     fn hand_over(&mut self, now: Now, out: &mut Vec<(ShardId, Effect)>) {
-        let Some(postman) = &mut self.postman else { return };
+        let Some(postman) = &mut self.postman else {
+            return;
+        };
         let mut come = Vec::new();
-        for (pair, waiting) in self.waiting.iter_mut().enumerate().filter(|(_, waiting)| !waiting.is_empty()) {
+        for (pair, waiting) in self
+            .waiting
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, waiting)| !waiting.is_empty())
+        {
             let to = ShardId((pair % self.shards.len()) as u16);
             let many = postman(waiting.len()).min(waiting.len());
             come.extend(waiting.drain(..many).map(|mail| (to, mail)));
         }
-        come.into_iter().for_each(|(to, mail)| self.deliver(to, mail, now, out));
+        come.into_iter()
+            .for_each(|(to, mail)| self.deliver(to, mail, now, out));
     }
 
     /// Delivers or delays the mail among `effects`, and any mail that this causes.
-    fn route(&mut self, from: ShardId, effects: &mut Vec<Effect>, now: Now, out: &mut Vec<(ShardId, Effect)>) {
+    fn route(
+        &mut self,
+        from: ShardId,
+        effects: &mut Vec<Effect>,
+        now: Now,
+        out: &mut Vec<(ShardId, Effect)>,
+    ) {
         let mut mailed = Vec::new();
         for effect in effects.drain(..) {
             match effect {
@@ -113,7 +148,13 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn deliver(&mut self, to: ShardId, mail: Box<Mail>, now: Now, out: &mut Vec<(ShardId, Effect)>) {
+    fn deliver(
+        &mut self,
+        to: ShardId,
+        mail: Box<Mail>,
+        now: Now,
+        out: &mut Vec<(ShardId, Effect)>,
+    ) {
         let mut effects = Vec::new();
         self.mailed[usize::from(to.0)] = true;
         self.shards[usize::from(to.0)].handle(Input::Mail(mail), now, &mut effects);
@@ -155,8 +196,14 @@ mod tests {
     #[test]
     fn mail_that_takes_its_time_is_handed_over_as_the_postman_says() {
         let memory = Memory::new(2, true);
-        let config = Config { shards: 2, ..Config::default() };
-        let now = Now { mono_us: 1, wall_ms: 1 };
+        let config = Config {
+            shards: 2,
+            ..Config::default()
+        };
+        let now = Now {
+            mono_us: 1,
+            wall_ms: 1,
+        };
         let handles = (0..2).map(|shard| memory.handle(ShardId(shard)));
         let mut node = Node::new(config, Seed::fixed(1), handles, now);
         // Nothing comes at first, then one piece of mail in each turn.
@@ -168,14 +215,19 @@ mod tests {
         });
         let mut effects = Vec::new();
         let commands = (1..=8).map(|n| {
-            let command = Command::QueuePut { name: format!("q{n}"), patch: QueuePatch::default() };
+            let command = Command::QueuePut {
+                name: format!("q{n}"),
+                patch: QueuePatch::default(),
+            };
             (ShardId(0), Input::Admin { id: n, command })
         });
         node.turn(commands, now, &mut effects);
         node.turn([], now, &mut effects);
         let created = |effects: &[(ShardId, Effect)]| {
             let of = |effect: &(ShardId, Effect)| match &effect.1 {
-                Effect::AdminReply { id, reply } if matches!(**reply, Reply::Created { .. }) => Some(*id),
+                Effect::AdminReply { id, reply } if matches!(**reply, Reply::Created { .. }) => {
+                    Some(*id)
+                }
                 _ => None,
             };
             effects.iter().filter_map(of).collect::<Vec<_>>()
@@ -204,23 +256,39 @@ mod tests {
     #[test]
     fn mail_to_a_shard_that_has_ended_its_turn_makes_another_one_due() {
         let memory = Memory::new(2, false);
-        let config = Config { shards: 2, ..Config::default() };
-        let now = Now { mono_us: 1, wall_ms: 1 };
+        let config = Config {
+            shards: 2,
+            ..Config::default()
+        };
+        let now = Now {
+            mono_us: 1,
+            wall_ms: 1,
+        };
         let handles = (0..2).map(|shard| memory.handle(ShardId(shard)));
         let mut node = Node::new(config, Seed::fixed(1), handles, now);
         let mut effects = Vec::new();
         let mut due = Vec::new();
         // The second shard learns at the end of its turn that its queues are durable, and tells the first.
         for (id, name) in (1..=8).map(|n| (n, format!("q{n}"))) {
-            let command = Command::QueuePut { name, patch: QueuePatch::default() };
-            node.turn([(ShardId(0), Input::Admin { id, command })], now, &mut effects);
+            let command = Command::QueuePut {
+                name,
+                patch: QueuePatch::default(),
+            };
+            node.turn(
+                [(ShardId(0), Input::Admin { id, command })],
+                now,
+                &mut effects,
+            );
             memory.flush_all();
             node.turn([], now, &mut effects);
             due.push(node.next_deadline() == Some(0));
             node.turn([], now, &mut effects);
             assert_ne!(node.next_deadline(), Some(0), "there is nothing more to do");
         }
-        assert!(due.contains(&true) && due.contains(&false), "the owner is the one or the other: {due:?}");
+        assert!(
+            due.contains(&true) && due.contains(&false),
+            "the owner is the one or the other: {due:?}"
+        );
         let made = |effect: &&(ShardId, Effect)| matches!(&effect.1, Effect::AdminReply { reply, .. } if matches!(**reply, Reply::Created { .. }));
         assert_eq!(effects.iter().filter(made).count(), 8);
     }

@@ -3,8 +3,8 @@
 mod network;
 
 pub use network::{
-    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer, HostPort, LaneOptions,
-    NetworkOptions, RestoreOptions, Secret,
+    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
+    HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret,
 };
 
 pub use packhorse_queue::Window;
@@ -61,7 +61,11 @@ impl Default for Options {
 impl Options {
     /// Checks the range of every setting.
     pub fn check(&self) -> Result<(), ConfigError> {
-        check_range("limits.max_queues", self.max_queues.into(), 1..=u32::MAX.into())?;
+        check_range(
+            "limits.max_queues",
+            self.max_queues.into(),
+            1..=u32::MAX.into(),
+        )?;
         self.network.check()
     }
 }

@@ -4,7 +4,9 @@
 
 use crate::command::Reply;
 use crate::io::{Effect, Level, Mail};
-use crate::mail::{AGENT_COMMANDS, AgentMail, Answer, Body, HomeInput, LinkRef, LinksMail, REGISTRY, TxnAnswer};
+use crate::mail::{
+    AGENT_COMMANDS, AgentMail, Answer, Body, HomeInput, LinkRef, LinksMail, REGISTRY, TxnAnswer,
+};
 use packhorse_model::{ConnectionId, QueueId, ShardId};
 use std::collections::VecDeque;
 
@@ -50,7 +52,11 @@ impl Outbox {
     }
 
     pub(crate) fn log(&mut self, level: Level, connection: Option<ConnectionId>, text: String) {
-        self.effect(Effect::Log { level, connection, text });
+        self.effect(Effect::Log {
+            level,
+            connection,
+            text,
+        });
     }
 
     pub(crate) fn info(&mut self, text: String) {
@@ -66,7 +72,10 @@ impl Outbox {
         if AGENT_COMMANDS.contains(&id) {
             return self.send(REGISTRY, AgentMail::CommandReply(id, reply).into());
         }
-        self.effect(Effect::AdminReply { id, reply: Box::new(reply) });
+        self.effect(Effect::AdminReply {
+            id,
+            reply: Box::new(reply),
+        });
     }
 
     /// Sends an event to an owner of this shard.
@@ -79,7 +88,10 @@ impl Outbox {
         if to == self.shard {
             self.post(body);
         } else {
-            self.effect(Effect::Mail { to, mail: Box::new(Mail(body)) });
+            self.effect(Effect::Mail {
+                to,
+                mail: Box::new(Mail(body)),
+            });
         }
     }
 

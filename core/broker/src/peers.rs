@@ -26,8 +26,8 @@ use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{
-    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail, REGISTRY, Service,
-    ServiceEvent, SessionRef, hex,
+    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail,
+    REGISTRY, Service, ServiceEvent, SessionRef, hex,
 };
 use crate::options::HostPort;
 use bridges::Bridges;
@@ -97,10 +97,16 @@ impl Peers {
                 }
             }
             PeersMail::CaughtUp(session, is_caught_up) => {
-                self.connections.entry(session).and_modify(|connection| connection.is_caught_up = is_caught_up);
+                self.connections
+                    .entry(session)
+                    .and_modify(|connection| connection.is_caught_up = is_caught_up);
             }
             PeersMail::Quiet(session) => {
-                if let Some(Connection { stage: Stage::Ending { shards }, .. }) = self.connections.get_mut(&session) {
+                if let Some(Connection {
+                    stage: Stage::Ending { shards },
+                    ..
+                }) = self.connections.get_mut(&session)
+                {
                     *shards -= 1;
                 }
             }
@@ -108,7 +114,9 @@ impl Peers {
             PeersMail::InForce => {}
             PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
-            PeersMail::BridgeReleased(removal, discarded) => self.on_bridge_released(cx, &removal, discarded),
+            PeersMail::BridgeReleased(removal, discarded) => {
+                self.on_bridge_released(cx, &removal, discarded)
+            }
             PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),
             PeersMail::Surveyed(survey) => self.on_surveyed(cx, *survey),
             PeersMail::Abandoned(done) => self.on_abandoned(cx, &done),
@@ -129,7 +137,10 @@ impl Peers {
 
     /// Returns what a socket that has just connected is for, unless it is no longer wanted.
     pub(crate) fn plan(&self, token: u64) -> Option<DialPlan> {
-        self.dials.by_token(token).filter(|_| !self.stopping).map(|(_, dial)| dial.plan.clone())
+        self.dials
+            .by_token(token)
+            .filter(|_| !self.stopping)
+            .map(|(_, dial)| dial.plan.clone())
     }
 
     pub(crate) fn on_connect_failed(&mut self, cx: &mut Context, token: u64, error: &str) {
@@ -157,18 +168,27 @@ impl Peers {
 
     fn update(&mut self, cx: &mut Context) {
         self.bridges.prune(cx);
-        let verification_deadline = if cx.shard() == REGISTRY { self.update_life_cycle(cx) } else { None };
+        let verification_deadline = if cx.shard() == REGISTRY {
+            self.update_life_cycle(cx)
+        } else {
+            None
+        };
         self.plan_dials(cx);
         self.report_defined(cx);
         for session in self.select(&|_| true) {
             self.update_connection(cx, session);
         }
         self.compare_bridges(cx);
-        let in_use = SortedSet::from_iter(self.connections.values().filter_map(|c| c.dial.as_ref()));
-        let direct = self.connections.values().filter(|c| !c.opened.session.is_circuit());
+        let in_use =
+            SortedSet::from_iter(self.connections.values().filter_map(|c| c.dial.as_ref()));
+        let direct = self
+            .connections
+            .values()
+            .filter(|c| !c.opened.session.is_circuit());
         let members = SortedSet::from_iter(direct.filter_map(|c| c.opened.member));
         let next_dial = self.dials.connect(cx, |key, broker| {
-            in_use.contains(&key) || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
+            in_use.contains(&key)
+                || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
         });
         let join_deadline = self.update_join(cx);
         self.report_connecting(cx);
@@ -193,10 +213,17 @@ impl Peers {
     }
 
     fn report_defined(&mut self, cx: &mut Context) {
-        let met = self.known.iter().filter(|(_, peer)| peer.cluster.is_some()).map(|(id, _)| *id);
+        let met = self
+            .known
+            .iter()
+            .filter(|(_, peer)| peer.cluster.is_some())
+            .map(|(id, _)| *id);
         let nodes = met.chain(cx.network.other_nodes.iter().map(|node| node.broker));
         let nodes = SortedSet::from_iter(nodes.filter(|_| cx.network.cluster.is_some()));
-        let defined = Arc::new(Defined { bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()), nodes });
+        let defined = Arc::new(Defined {
+            bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()),
+            nodes,
+        });
         if self.defined.replace(defined.clone()).as_ref() != Some(&defined) {
             cx.outbox.post(Body::Lanes(LanesMail::Defined(defined)));
         }
@@ -204,62 +231,114 @@ impl Peers {
 
     fn plan_dials(&mut self, cx: &Context) {
         let mut bridges = self.bridges.all(cx);
-        bridges.retain(|_, bridge| bridge.enabled && !self.is_held(bridge) && self.readiness.may_run_bridges());
+        bridges.retain(|_, bridge| {
+            bridge.enabled && !self.is_held(bridge) && self.readiness.may_run_bridges()
+        });
 
-        let bridges = bridges.into_values().map(|bridge| (DialPlan::Bridge(bridge.into()), None));
-        let wanted = bridges.chain(self.nodes_to_dial(cx)).filter(|_| !self.stopping);
+        let bridges = bridges
+            .into_values()
+            .map(|bridge| (DialPlan::Bridge(bridge.into()), None));
+        let wanted = bridges
+            .chain(self.nodes_to_dial(cx))
+            .filter(|_| !self.stopping);
         self.dials.replace(wanted);
     }
 
     fn update_connection(&mut self, cx: &mut Context, session: SessionRef) {
         self.send_comparison_frames(cx, session);
-        let Some(connection) = self.connections.get(&session) else { return };
-        let is_late = connection.deadline_ms.is_some_and(|deadline| deadline <= cx.now.mono_ms());
+        let Some(connection) = self.connections.get(&session) else {
+            return;
+        };
+        let is_late = connection
+            .deadline_ms
+            .is_some_and(|deadline| deadline <= cx.now.mono_ms());
         let is_bridge = connection.opened.member.is_none();
-        let is_dropped = is_bridge && connection.opened.dial.is_some_and(|token| self.dials.by_token(token).is_none());
+        let is_dropped = is_bridge
+            && connection
+                .opened
+                .dial
+                .is_some_and(|token| self.dials.by_token(token).is_none());
         // A circuit closes its lanes before the sessions that may carry it end.
-        let may_carry = || self.stopping && self.connections.keys().any(|other| other.is_circuit() && *other > session);
+        let may_carry = || {
+            self.stopping
+                && self
+                    .connections
+                    .keys()
+                    .any(|other| other.is_circuit() && *other > session)
+        };
         match connection.stage {
             Stage::Ending { shards } if shards == 0 && !may_carry() || is_late => {
                 self.close(cx, session, self.ending_reason())
             }
             _ if self.stopping || is_dropped => self.end(cx, session),
             Stage::Contested => self.resolve_contest(cx, session, is_late),
-            _ if is_late => self.close(cx, session, Stall::new("connection-lost", "the handshake timed out")),
+            _ if is_late => self.close(
+                cx,
+                session,
+                Stall::new("connection-lost", "the handshake timed out"),
+            ),
             _ => {}
         }
     }
 
     fn ending_reason(&self) -> Stall {
-        let text = if self.stopping { STOPPING } else { "an operator stopped or changed the connection" };
+        let text = if self.stopping {
+            STOPPING
+        } else {
+            "an operator stopped or changed the connection"
+        };
         Stall::new("closing", text)
     }
 
     /// Closes a session's lanes and then the session, so that no message stays in doubt.
     fn end(&mut self, cx: &mut Context, session: SessionRef) {
-        let Some(connection) = self.connections.get_mut(&session) else { return };
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return;
+        };
         match connection.stage {
             Stage::Ending { .. } => {}
             Stage::Up => {
-                connection.stage = Stage::Ending { shards: cx.config.shards };
-                let timeout_ms = if self.stopping { SHUTDOWN_ENDING_MS } else { ENDING_MS };
+                connection.stage = Stage::Ending {
+                    shards: cx.config.shards,
+                };
+                let timeout_ms = if self.stopping {
+                    SHUTDOWN_ENDING_MS
+                } else {
+                    ENDING_MS
+                };
                 connection.deadline_ms = Some(cx.now.mono_ms() + timeout_ms);
-                cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Ending(session)));
+                cx.outbox
+                    .send_to_all(|| Body::Lanes(LanesMail::Ending(session)));
             }
             _ => self.close(cx, session, self.ending_reason()),
         }
     }
 
     fn close(&mut self, cx: &mut Context, session: SessionRef, why: Stall) {
-        cx.outbox.send(session.shard, session.event(PeerEvent::Close(Box::new(why.clone()))));
-        let dial = self.connections.get(&session).and_then(|connection| connection.opened.dial);
+        cx.outbox.send(
+            session.shard,
+            session.event(PeerEvent::Close(Box::new(why.clone()))),
+        );
+        let dial = self
+            .connections
+            .get(&session)
+            .and_then(|connection| connection.opened.dial);
         self.on_closed(cx, session, dial, why);
     }
 
     fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
         let connection = self.connections.remove(&session);
-        self.note_refusal(cx, connection.as_ref().is_some_and(|it| it.opened.member.is_some()), &why);
-        if let Some(node) = connection.as_ref().and_then(|connection| connection.opened.member) {
+        self.note_refusal(
+            cx,
+            connection
+                .as_ref()
+                .is_some_and(|it| it.opened.member.is_some()),
+            &why,
+        );
+        if let Some(node) = connection
+            .as_ref()
+            .and_then(|connection| connection.opened.member)
+        {
             if why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING) {
                 cx.outbox.post(Body::Links(LinksMail::NodeStopped(node)));
             }
@@ -283,11 +362,18 @@ impl Peers {
     }
 
     fn select(&self, wanted: &dyn Fn(&Connection) -> bool) -> Vec<SessionRef> {
-        self.connections.iter().filter(|(_, connection)| wanted(connection)).map(|(session, _)| *session).collect()
+        self.connections
+            .iter()
+            .filter(|(_, connection)| wanted(connection))
+            .map(|(session, _)| *session)
+            .collect()
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 1] {
-        [("peer connections", self.connections.len() + self.abandoning.len())]
+        [(
+            "peer connections",
+            self.connections.len() + self.abandoning.len(),
+        )]
     }
 }
 

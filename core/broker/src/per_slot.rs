@@ -42,11 +42,17 @@ impl<T: Default> PerSlot<T> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &T)> {
-        self.0.iter().enumerate().filter_map(|(slot, value)| Some((slot, value.as_deref()?)))
+        self.0
+            .iter()
+            .enumerate()
+            .filter_map(|(slot, value)| Some((slot, value.as_deref()?)))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (usize, &mut T)> {
-        self.0.iter_mut().enumerate().filter_map(|(slot, value)| Some((slot, value.as_deref_mut()?)))
+        self.0
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(slot, value)| Some((slot, value.as_deref_mut()?)))
     }
 
     #[inline]

@@ -39,8 +39,8 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
-    AdminMail, Answer, Body, DefinitionsMail, LinkRef, LinksMail, Message, NewTemporary, OpenStep, QueueDefinition,
-    QueuesMail, REGISTRY, Request, TopologyMail,
+    AdminMail, Answer, Body, DefinitionsMail, LinkRef, LinksMail, Message, NewTemporary, OpenStep,
+    QueueDefinition, QueuesMail, REGISTRY, Request, TopologyMail,
 };
 use crate::options::Options;
 use crate::topology::{FIRST_RESERVE, Topology};
@@ -53,7 +53,9 @@ use endings::Endings;
 use memory::Memory;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
-use packhorse_queue::{Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window};
+use packhorse_queue::{
+    Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
+};
 use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
 use paging::Paging;
 use publish::Publisher;
@@ -98,14 +100,21 @@ pub(crate) struct QueueSet {
 
 impl QueueSet {
     pub(crate) fn new(seed: Seed) -> QueueSet {
-        let mut queues = QueueSet { driver: Driver::new(seed), ..QueueSet::default() };
+        let mut queues = QueueSet {
+            driver: Driver::new(seed),
+            ..QueueSet::default()
+        };
         queues.set_options(&Options::default());
         queues
     }
 
     pub(crate) fn set_options(&mut self, options: &Options) {
-        self.backpressure.waiting.set_relay_timeout(options.block_timeout_ms);
-        self.backpressure.overflows.set_allowance(options.overflow_bytes);
+        self.backpressure
+            .waiting
+            .set_relay_timeout(options.block_timeout_ms);
+        self.backpressure
+            .overflows
+            .set_allowance(options.overflow_bytes);
     }
 
     pub(crate) fn configure_paging(&mut self, cx: &Context, window: Option<Window>) {
@@ -114,21 +123,45 @@ impl QueueSet {
 
     #[inline]
     pub(crate) fn publisher(&mut self) -> Publisher<'_> {
-        let QueueSet { driver, id_budget, backpressure, topics, auto_delete, .. } = self;
-        Publisher { driver, id_budget, backpressure, topics, auto_delete }
+        let QueueSet {
+            driver,
+            id_budget,
+            backpressure,
+            topics,
+            auto_delete,
+            ..
+        } = self;
+        Publisher {
+            driver,
+            id_budget,
+            backpressure,
+            topics,
+            auto_delete,
+        }
     }
 
     #[inline]
     pub(crate) fn consumers<'a>(&'a mut self, cx: &'a mut Context) -> Consumers<'a> {
-        Consumers { cx, driver: &mut self.driver, watches: &mut self.watches, topics: &mut self.topics }
+        Consumers {
+            cx,
+            driver: &mut self.driver,
+            watches: &mut self.watches,
+            topics: &mut self.topics,
+        }
     }
 
     pub(crate) fn topics(&self) -> TopicView<'_> {
-        TopicView { topics: &self.topics, driver: &self.driver }
+        TopicView {
+            topics: &self.topics,
+            driver: &self.driver,
+        }
     }
 
     pub(crate) fn topics_mut(&mut self) -> TopicsMut<'_> {
-        TopicsMut { topics: &mut self.topics, driver: &mut self.driver }
+        TopicsMut {
+            topics: &mut self.topics,
+            driver: &mut self.driver,
+        }
     }
 
     pub(crate) fn subscriptions<'a>(
@@ -136,11 +169,18 @@ impl QueueSet {
         cx: &'a mut Context,
         topology: &'a mut Topology,
     ) -> Subscriptions<'a> {
-        Subscriptions { queues: self, cx, topology }
+        Subscriptions {
+            queues: self,
+            cx,
+            topology,
+        }
     }
 
     pub(crate) fn operator<'a>(&'a mut self, cx: &'a mut Context) -> Operator<'a> {
-        Operator { driver: &mut self.driver, cx }
+        Operator {
+            driver: &mut self.driver,
+            cx,
+        }
     }
 
     /// Returns a queue of this shard, unless its deletion has begun.
@@ -176,12 +216,15 @@ impl QueueSet {
 
     /// Returns `None` unless consumers are working steadily on a backlog.
     pub(crate) fn rates(&self, queue: &Queue, now_us: u64) -> Option<Rates> {
-        self.meters.rates(self.driver.slots.find(queue.id())?, queue, now_us)
+        self.meters
+            .rates(self.driver.slots.find(queue.id())?, queue, now_us)
     }
 
     /// Estimates the memory that the queues use outside the body cache.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.memory.estimate(self.iter().len(), self.id_budget.estimate()) + self.backpressure.waiting.bytes()
+        self.memory
+            .estimate(self.iter().len(), self.id_budget.estimate())
+            + self.backpressure.waiting.bytes()
     }
 
     /// Lists the queues and topics of this shard that have blocked producers.
@@ -191,10 +234,20 @@ impl QueueSet {
 
     /// Counts the producers that wait for a queue. A topic's producers wait for its fullest subscriptions.
     pub(crate) fn count_blocked(&self, id: QueueId) -> u64 {
-        let Some(slot) = self.driver.slots.find(id) else { return 0 };
-        let is_held_up = |source: &usize| self.driver.slots[*source].is_filled_by(self.driver.slots[slot].occupancy());
-        let slots = self.topics.sources_feeding(id).filter(is_held_up).chain([slot]);
-        slots.map(|slot| self.backpressure.blocked_links(slot).len() as u64).sum::<u64>()
+        let Some(slot) = self.driver.slots.find(id) else {
+            return 0;
+        };
+        let is_held_up = |source: &usize| {
+            self.driver.slots[*source].is_filled_by(self.driver.slots[slot].occupancy())
+        };
+        let slots = self
+            .topics
+            .sources_feeding(id)
+            .filter(is_held_up)
+            .chain([slot]);
+        slots
+            .map(|slot| self.backpressure.blocked_links(slot).len() as u64)
+            .sum::<u64>()
             + self.topics.count_blocked_elsewhere(id)
     }
 
@@ -203,7 +256,10 @@ impl QueueSet {
     }
 
     pub(crate) fn demand(&self, id: QueueId) -> Option<Demand> {
-        self.driver.slots.find(id).map(|slot| self.watches.demand(slot, &self.driver.slots[slot]))
+        self.driver
+            .slots
+            .find(id)
+            .map(|slot| self.watches.demand(slot, &self.driver.slots[slot]))
     }
 
     pub(crate) fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
@@ -218,12 +274,25 @@ impl QueueSet {
     }
 
     /// Lends a queue for something that its consumers and producers cannot notice.
-    pub(crate) fn lend<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
-        self.driver.slots.find(id).map(|slot| self.driver.lend(cx, slot, act))
+    pub(crate) fn lend<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl Action<R>,
+    ) -> Option<R> {
+        self.driver
+            .slots
+            .find(id)
+            .map(|slot| self.driver.lend(cx, slot, act))
     }
 
     /// Lends a queue, and schedules its dispatch.
-    pub(crate) fn change<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
+    pub(crate) fn change<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl Action<R>,
+    ) -> Option<R> {
         self.driver.change(cx, id, act)
     }
 
@@ -234,7 +303,10 @@ impl QueueSet {
         id: QueueId,
         act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
     ) -> Option<R> {
-        self.driver.slots.find(id).map(|slot| self.driver.lend_with_contents(cx, slot, act))
+        self.driver
+            .slots
+            .find(id)
+            .map(|slot| self.driver.lend_with_contents(cx, slot, act))
     }
 
     /// Keeps entries in memory until [`QueueSet::unpin`]. Returns whether they are there. If not, the command is
@@ -247,13 +319,22 @@ impl QueueSet {
         sequences: impl IntoIterator<Item = Sequence>,
         retry: impl FnOnce() -> Command,
     ) -> bool {
-        let (Some(slot), Some(paging)) = (self.driver.slots.find(id), &mut self.driver.paging) else { return true };
+        let (Some(slot), Some(paging)) = (self.driver.slots.find(id), &mut self.driver.paging)
+        else {
+            return true;
+        };
         paging.pin(cx, command, &mut self.driver.slots[slot], sequences, retry)
     }
 
     pub(crate) fn unpin(&mut self, cx: &mut Context, command: u64) {
-        if let Some(id) = self.driver.paging.as_mut().and_then(|paging| paging.unpin(command)) {
-            self.driver.change(cx, id, |queue, _, _| queue.unpin(command));
+        if let Some(id) = self
+            .driver
+            .paging
+            .as_mut()
+            .and_then(|paging| paging.unpin(command))
+        {
+            self.driver
+                .change(cx, id, |queue, _, _| queue.unpin(command));
         }
     }
 
@@ -268,12 +349,20 @@ impl QueueSet {
     ) {
         let policy = topology.initial_policy(&cx.config, &queue);
         let QueueDefinition { id, name, settings } = queue;
-        let is_dead_letter_queue = id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
+        let is_dead_letter_queue =
+            id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
         if id.kind() == QueueKind::Queue && topology.exchanges().is_exclusive(name.as_str()) {
             self.exclusive.insert(id);
         }
 
-        let mut queue = Queue::new(id, name, (*settings).clone(), next, reserved, is_dead_letter_queue);
+        let mut queue = Queue::new(
+            id,
+            name,
+            (*settings).clone(),
+            next,
+            reserved,
+            is_dead_letter_queue,
+        );
         queue.set_policy(policy);
         queue.remember_ids(cx.config.duplicate_ids);
         let slot = self.driver.slots.insert(queue);
@@ -287,15 +376,26 @@ impl QueueSet {
     }
 
     /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record must be durable.
-    pub(crate) fn create(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
-        let reserved = if queue.id.is_transient() { Sequence::MAX } else { FIRST_RESERVE };
+    pub(crate) fn create(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        queue: QueueDefinition,
+    ) {
+        let reserved = if queue.id.is_transient() {
+            Sequence::MAX
+        } else {
+            FIRST_RESERVE
+        };
         self.insert(cx, topology, queue.clone(), 1, reserved);
         topology.announce(cx, &queue);
     }
 
     /// Makes room for the queues among recovered items.
     pub(crate) fn reserve_for(&mut self, cx: &Context, items: &[Recovered]) {
-        let own = items.iter().filter(|item| matches!(item, Recovered::Queue { id, .. } if cx.owns(*id)));
+        let own = items
+            .iter()
+            .filter(|item| matches!(item, Recovered::Queue { id, .. } if cx.owns(*id)));
         self.driver.slots.reserve(own.count());
     }
 
@@ -303,23 +403,35 @@ impl QueueSet {
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
             Recovered::Entry(entry) => {
-                self.memory.on_recovered(&mut self.driver.slots, entry.key.queue);
-                self.driver.apply_to(cx, entry.key.queue, Input::Recovered(entry))
+                self.memory
+                    .on_recovered(&mut self.driver.slots, entry.key.queue);
+                self.driver
+                    .apply_to(cx, entry.key.queue, Input::Recovered(entry))
             }
             Recovered::Page(page) => {
                 self.memory.on_recovered(&mut self.driver.slots, page.queue);
-                let joined = self.driver.paging.as_ref().map_or(0, Paging::short_page_entries);
-                self.driver.change(cx, page.queue, |queue, turn, _| queue.recover_joined_page(*page, joined, turn));
+                let joined = self
+                    .driver
+                    .paging
+                    .as_ref()
+                    .map_or(0, Paging::short_page_entries);
+                self.driver.change(cx, page.queue, |queue, turn, _| {
+                    queue.recover_joined_page(*page, joined, turn)
+                });
             }
             Recovered::Producer(producer) => {
-                self.driver.apply_to(cx, producer.queue, Input::RecoveredProducer(producer))
+                self.driver
+                    .apply_to(cx, producer.queue, Input::RecoveredProducer(producer))
             }
             Recovered::DuplicateId { queue, id, at_ms } => {
                 self.id_budget.track(queue);
-                self.driver.apply_to(cx, queue, Input::RecoveredId(id, at_ms));
+                self.driver
+                    .apply_to(cx, queue, Input::RecoveredId(id, at_ms));
             }
             Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
-            Recovered::Origins { queue, run } => drop(self.lend(cx, queue, |queue, _, _| queue.recover_origins(run))),
+            Recovered::Origins { queue, run } => {
+                drop(self.lend(cx, queue, |queue, _, _| queue.recover_origins(run)))
+            }
             other => unreachable!("not the content of a queue: {other:?}"),
         }
     }
@@ -331,9 +443,17 @@ impl QueueSet {
     }
 
     /// As [`QueueSet::delete`], with a more specific explanation for the log.
-    fn delete_explained(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason, why: &str) {
+    fn delete_explained(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        reason: DiscardReason,
+        why: &str,
+    ) {
         self.operator(cx).set_paused(id, false);
-        let Some(slot) = self.driver.slots.begin_deletion(id) else { return };
+        let Some(slot) = self.driver.slots.begin_deletion(id) else {
+            return;
+        };
         cx.report_deletion(&mut self.driver.slots[slot], reason, why);
         if id.belongs_to_topics() {
             self.topics_mut().remove_from_topics(cx, slot);
@@ -344,7 +464,10 @@ impl QueueSet {
         if let Some(paging) = &mut self.driver.paging {
             paging.remove_queue(cx, slot, id);
         }
-        cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(id, self.driver.slots[slot].purges().collect())));
+        cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(
+            id,
+            self.driver.slots[slot].purges().collect(),
+        )));
         self.retired.add(&self.driver.slots[slot]);
         self.driver.slots.remove(slot);
         self.memory.remove_queue(cx, slot);
@@ -354,12 +477,15 @@ impl QueueSet {
         self.exclusive.remove(&id);
         self.watches.remove_queue(slot, id);
         self.backpressure.capacity.remove_queue(slot);
-        self.backpressure.waiting.remove_queue(cx, &mut self.driver, slot, id);
+        self.backpressure
+            .waiting
+            .remove_queue(cx, &mut self.driver, slot, id);
         self.driver.subscribers.remove_queue(cx, slot, id);
         self.driver.relocations.remove_queue(cx, id);
         self.driver.staged.remove_queue(cx, id);
         if id.is_transient() {
-            cx.outbox.send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
+            cx.outbox
+                .send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
         } else {
             cx.send_when_durable(cx.shard(), Body::Topology(TopologyMail::Deleted(id)));
         }
@@ -367,35 +493,60 @@ impl QueueSet {
 
     /// Handles a probe that has found no producer.
     fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
-        let Some(queue) = self.get(id).filter(|_| self.is_idle(id)) else { return };
+        let Some(queue) = self.get(id).filter(|_| self.is_idle(id)) else {
+            return;
+        };
         if cx.network.cluster.is_some() {
             return cx.outbox.send(REGISTRY, DefinitionsMail::Idle(id).into());
         }
-        cx.outbox.info(format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
+        cx.outbox.info(format!(
+            "queue \"{}\" is unused and has auto_delete set",
+            queue.name()
+        ));
         self.delete(cx, id, DiscardReason::QueueDeleted);
     }
 
     /// Returns whether only a producer could keep a queue from its automatic deletion.
     pub(crate) fn is_idle(&self, id: QueueId) -> bool {
-        let Some(slot) = self.driver.slots.find(id) else { return false };
-        self.auto_delete.is_due(slot, &self.driver.slots[slot]) && !self.is_referenced(&self.driver.slots[slot])
+        let Some(slot) = self.driver.slots.find(id) else {
+            return false;
+        };
+        self.auto_delete.is_due(slot, &self.driver.slots[slot])
+            && !self.is_referenced(&self.driver.slots[slot])
     }
 
     /// Returns whether a subscription or an unflushed transaction record names a queue or topic.
     pub(crate) fn is_referenced(&self, queue: &Queue) -> bool {
-        queue.id().kind() == QueueKind::Topic && self.topics().exact_subscriptions(queue.name()).next().is_some()
+        queue.id().kind() == QueueKind::Topic
+            && self
+                .topics()
+                .exact_subscriptions(queue.name())
+                .next()
+                .is_some()
             || self.has_record_in_flight(queue.id())
     }
 
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
-        let NewTemporary { name, alias, creator, user } = new;
+        let NewTemporary {
+            name,
+            alias,
+            creator,
+            user,
+        } = new;
         if let Some(predecessor) = topology.temporary(&name) {
             self.complete_temporary_deletion(cx, predecessor);
         }
 
         let reserved = match &alias {
-            Some(alias) if topology.temporary(&name).is_some_and(|id| self.get(id).is_some()) => {
-                Err(Error::new(ErrorKind::Locked, format!("the temporary destination {alias:?} exists")))
+            Some(alias)
+                if topology
+                    .temporary(&name)
+                    .is_some_and(|id| self.get(id).is_some()) =>
+            {
+                Err(Error::new(
+                    ErrorKind::Locked,
+                    format!("the temporary destination {alias:?} exists"),
+                ))
             }
             Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user.as_ref()),
             _ => Ok(None),
@@ -412,7 +563,8 @@ impl QueueSet {
             Ok(queue) => {
                 let id = queue.id;
                 self.create(cx, topology, queue);
-                cx.outbox.send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
+                cx.outbox
+                    .send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
                 let created = OpenStep::TemporaryCreated.of(creator);
                 if awaits_store {
                     cx.send_when_durable(creator.shard, created);
@@ -428,7 +580,12 @@ impl QueueSet {
     }
 
     /// Reserves the connection id of a destination on another node, unless another user has that id here.
-    pub(crate) fn reserve_alias(&mut self, cx: &mut Context, alias: &str, user: Option<&std::sync::Arc<str>>) {
+    pub(crate) fn reserve_alias(
+        &mut self,
+        cx: &mut Context,
+        alias: &str,
+        user: Option<&std::sync::Arc<str>>,
+    ) {
         if let Ok(Some(reservation)) = self.reserved_ids.reserve(alias, user) {
             reservation.store(&mut cx.storage);
         }
@@ -441,19 +598,25 @@ impl QueueSet {
     /// Restores a redelivery delay, if its queue is on this shard.
     pub(crate) fn recover_backoff(&mut self, cx: &mut Context, meta: &Meta) {
         if let Some(backoff) = Backoff::decode(meta) {
-            self.driver.change(cx, backoff.entry.queue, |queue, turn, _| queue.recover_backoff(backoff, turn));
+            self.driver
+                .change(cx, backoff.entry.queue, |queue, turn, _| {
+                    queue.recover_backoff(backoff, turn)
+                });
         }
     }
 
     pub(crate) fn recover_commit_time(&mut self, cx: &mut Context, meta: &Meta) {
         if let Some(id) = meta.key.first_chunk().copied().map(u64::from_be_bytes) {
-            self.driver.change(cx, QueueId(id), |queue, turn, _| queue.recover_commit_time(meta, turn));
+            self.driver.change(cx, QueueId(id), |queue, turn, _| {
+                queue.recover_commit_time(meta, turn)
+            });
         }
     }
 
     /// Begins a purge, which ends with `CommandStep::Purged`.
     pub(crate) fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
-        self.driver.apply_to(cx, id, Input::Purge { token: command });
+        self.driver
+            .apply_to(cx, id, Input::Purge { token: command });
     }
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: QueuesMail) {
@@ -463,26 +626,38 @@ impl QueueSet {
             QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
-            QueuesMail::DeleteTemporary(_, Some(creator)) if self.refused_creators.remove(&creator) => {}
+            QueuesMail::DeleteTemporary(_, Some(creator))
+                if self.refused_creators.remove(&creator) => {}
             QueuesMail::DeleteTemporary(name, _) => {
                 if let Some(id) = topology.temporary(&name) {
-                    self.delete_temporary(cx, id, "the link that created the temporary destination has closed");
+                    self.delete_temporary(
+                        cx,
+                        id,
+                        "the link that created the temporary destination has closed",
+                    );
                 }
             }
-            QueuesMail::DeadLetterRole { queue, is_dead_letter_queue } => {
-                let Some(slot) = self.driver.slots.find(queue) else { return };
+            QueuesMail::DeadLetterRole {
+                queue,
+                is_dead_letter_queue,
+            } => {
+                let Some(slot) = self.driver.slots.find(queue) else {
+                    return;
+                };
                 self.driver.slots[slot].set_dead_letters(is_dead_letter_queue);
                 self.driver.slots.wake(slot);
             }
             QueuesMail::PolicyChanged(id) => {
                 if let Some(policy) = topology.policy(id) {
-                    self.driver.change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
+                    self.driver
+                        .change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
                 }
             }
             QueuesMail::NoProducers(id) => self.delete_if_unused(cx, id),
-            QueuesMail::ConnectionClosed(connection) => {
-                self.backpressure.overflows.release_connection(cx, &mut self.driver.slots, connection)
-            }
+            QueuesMail::ConnectionClosed(connection) => self
+                .backpressure
+                .overflows
+                .release_connection(cx, &mut self.driver.slots, connection),
             QueuesMail::PrefixRead(key, start) => {
                 if let Some(is_read) = self.driver.prefixes.on_read(cx, key, start) {
                     self.driver.change(cx, key.queue, |queue, turn, out| {
@@ -491,8 +666,12 @@ impl QueueSet {
                 }
             }
             QueuesMail::Route(from) => self.driver.route_relocation(cx, topology, from),
-            QueuesMail::Reserve { from, to, entry } => self.driver.reserve_position(cx, from, to, entry),
-            QueuesMail::Reserved { from, to, level } => self.driver.write_relocation(cx, from, to, level),
+            QueuesMail::Reserve { from, to, entry } => {
+                self.driver.reserve_position(cx, from, to, entry)
+            }
+            QueuesMail::Reserved { from, to, level } => {
+                self.driver.write_relocation(cx, from, to, level)
+            }
             QueuesMail::NotReserved(from) => self.driver.postpone_relocation(cx, from),
         }
     }
@@ -504,55 +683,112 @@ impl QueueSet {
         }
         match request {
             Request::Publish(message) => self.publish(cx, id, message),
-            Request::OpenProducer { from, numbering } => {
-                self.publisher().open_numbered_producer(cx, id, from, numbering)
+            Request::OpenProducer { from, numbering } => self
+                .publisher()
+                .open_numbered_producer(cx, id, from, numbering),
+            Request::Capacity(claim) => {
+                self.backpressure
+                    .request_capacity(cx, &mut self.driver.slots, id, claim)
             }
-            Request::Capacity(claim) => self.backpressure.request_capacity(cx, &mut self.driver.slots, id, claim),
             Request::OpenRelay { from } => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     self.backpressure.waiting.open_relay(slot, from);
                 }
             }
-            Request::CloseProducer { from } => self.backpressure.close_producer(cx, &mut self.driver, id, from),
-            Request::WithholdCommit(answer) => {
-                self.backpressure.overflows.withhold(cx, &mut self.driver.slots, id, overflow::Withheld::Commit(answer))
+            Request::CloseProducer { from } => {
+                self.backpressure
+                    .close_producer(cx, &mut self.driver, id, from)
             }
+            Request::WithholdCommit(answer) => self.backpressure.overflows.withhold(
+                cx,
+                &mut self.driver.slots,
+                id,
+                overflow::Withheld::Commit(answer),
+            ),
             Request::AwaitCapacity(to) => self.backpressure.overflows.withhold(
                 cx,
                 &mut self.driver.slots,
                 id,
                 overflow::Withheld::Confirm(to.link, to.tag),
             ),
-            Request::AwaitCredit(receipt) => self.backpressure.await_credit(cx, &mut self.driver.slots, id, receipt),
+            Request::AwaitCredit(receipt) => {
+                self.backpressure
+                    .await_credit(cx, &mut self.driver.slots, id, receipt)
+            }
             Request::PauseIfExhausted(link) => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     let queue = &self.driver.slots[slot];
-                    self.backpressure.overflows.pause_if_exhausted(cx, slot, queue, link);
+                    self.backpressure
+                        .overflows
+                        .pause_if_exhausted(cx, slot, queue, link);
                 }
             }
-            Request::Subscribe { from, subscription, options } => {
-                self.consumers(cx).subscribe(id, from, subscription, *options)
-            }
-            Request::Credit { consumer, limit, further, drain } => {
-                self.consumers(cx).set_credit(consumer, limit, further, drain)
-            }
+            Request::Subscribe {
+                from,
+                subscription,
+                options,
+            } => self
+                .consumers(cx)
+                .subscribe(id, from, subscription, *options),
+            Request::Credit {
+                consumer,
+                limit,
+                further,
+                drain,
+            } => self
+                .consumers(cx)
+                .set_credit(consumer, limit, further, drain),
             Request::SetRole(consumer, role) => self.consumers(cx).set_role(consumer, role),
-            Request::Halt { consumer, answer_to } => self.consumers(cx).halt(consumer, answer_to),
-            Request::Settle { key, outcome, receipt } => self.consumers(cx).settle(id, key, outcome, receipt),
+            Request::Halt {
+                consumer,
+                answer_to,
+            } => self.consumers(cx).halt(consumer, answer_to),
+            Request::Settle {
+                key,
+                outcome,
+                receipt,
+            } => self.consumers(cx).settle(id, key, outcome, receipt),
             Request::Input(input) => self.driver.apply_to(cx, id, input),
-            Request::Unsubscribe { consumer, reason } => self.consumers(cx).unsubscribe(consumer, reason),
-            Request::StageSettle { txn, key, outcome } => self.driver.stage_settle(cx, id, txn, key, outcome),
+            Request::Unsubscribe { consumer, reason } => {
+                self.consumers(cx).unsubscribe(consumer, reason)
+            }
+            Request::StageSettle { txn, key, outcome } => {
+                self.driver.stage_settle(cx, id, txn, key, outcome)
+            }
             Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),
-            Request::Gather { txn, operations, purpose } => {
-                let Some(slot) = self.driver.slots.find(id) else { return staged::hand_over_deleted(cx, id, txn) };
-                self.backpressure.waiting.remember_fillers(slot, &self.driver.slots[slot]);
+            Request::Gather {
+                txn,
+                operations,
+                purpose,
+            } => {
+                let Some(slot) = self.driver.slots.find(id) else {
+                    return staged::hand_over_deleted(cx, id, txn);
+                };
+                self.backpressure
+                    .waiting
+                    .remember_fillers(slot, &self.driver.slots[slot]);
                 self.driver.gather(cx, slot, txn, operations, purpose);
             }
-            Request::Apply { txn, operations, resolution } => {
+            Request::Apply {
+                txn,
+                operations,
+                resolution,
+            } => {
                 let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
-                self.driver.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
+                self.driver.apply_to(
+                    cx,
+                    id,
+                    Input::Apply {
+                        txn,
+                        operations,
+                        resolution,
+                        buffers: &buffers,
+                    },
+                );
             }
-            Request::DropRefused { txn, operations } => self.driver.drop_refused(cx, id, txn, operations),
+            Request::DropRefused { txn, operations } => {
+                self.driver.drop_refused(cx, id, txn, operations)
+            }
         }
     }
 
@@ -563,7 +799,13 @@ impl QueueSet {
     }
 
     /// Stages the acknowledgement of several deliveries from a queue of any shard.
-    pub(crate) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
+    pub(crate) fn stage_accept(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        txn: TxnId,
+        keys: &[DeliveryKey],
+    ) {
         self.driver.stage_accept(cx, id, txn, keys);
     }
 
@@ -576,14 +818,25 @@ impl QueueSet {
             }
             let queue = &self.driver.slots[slot];
             if queue.on_full() == OnFull::DropOldest {
-                self.backpressure.waiting.check_dead_letter_queue(cx, topology, slot, queue);
+                self.backpressure
+                    .waiting
+                    .check_dead_letter_queue(cx, topology, slot, queue);
             }
             let mut has_more = self.driver.dispatch(cx, slot);
             let is_ordinary = !self.driver.slots[slot].id().belongs_to_topics();
-            let retry_us = if is_ordinary { None } else { self.topics_mut().serve_topics(cx, slot) };
-            self.backpressure.overflows.serve(cx, slot, &self.driver.slots[slot]);
-            self.backpressure.refusals.on_dispatched(slot, &self.driver.slots[slot]);
-            has_more |= self.backpressure.wants_capacity(slot) && self.publisher().serve_producers(cx, slot);
+            let retry_us = if is_ordinary {
+                None
+            } else {
+                self.topics_mut().serve_topics(cx, slot)
+            };
+            self.backpressure
+                .overflows
+                .serve(cx, slot, &self.driver.slots[slot]);
+            self.backpressure
+                .refusals
+                .on_dispatched(slot, &self.driver.slots[slot]);
+            has_more |= self.backpressure.wants_capacity(slot)
+                && self.publisher().serve_producers(cx, slot);
             if !is_ordinary {
                 // A fan-out may have given bodies to queues that follow in this round.
                 cx.storage.seal_volatile();
@@ -622,7 +875,12 @@ impl QueueSet {
     /// Mails the turn's copies of topic messages, and the reports on those received. The batch must be submitted next.
     pub(crate) fn send_to_shards(&mut self, cx: &mut Context) {
         if cx.config.shards > 1 {
-            let QueueSet { topics, driver, backpressure, .. } = self;
+            let QueueSet {
+                topics,
+                driver,
+                backpressure,
+                ..
+            } = self;
             let count_blocked = |slot| backpressure.blocked_links(slot).len() as u64;
             TopicsMut { topics, driver }.send_to_shards(cx, count_blocked);
         }
@@ -645,14 +903,17 @@ impl QueueSet {
         let buffer = cx.storage.on_loaded(loaded);
         if let Some(slot) = self.driver.slots.find(loaded.load.queue) {
             self.memory.claim_loaded(cx, slot, loaded);
-            self.driver.apply(cx, slot, Input::Loaded { buffer, loaded });
+            self.driver
+                .apply(cx, slot, Input::Loaded { buffer, loaded });
         }
     }
 
     pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
         cx.storage.on_entries_loaded();
         let load = loaded.load;
-        let missing = self.driver.change(cx, load.queue, |queue, turn, _| queue.on_page_loaded(loaded, turn));
+        let missing = self.driver.change(cx, load.queue, |queue, turn, _| {
+            queue.on_page_loaded(loaded, turn)
+        });
         if let (Some(missing @ 1..), Some(queue)) = (missing, self.driver.slots.get(load.queue)) {
             let text = format!(
                 "queue \"{}\": the store is damaged: {missing} messages with sequence numbers up to {} are missing",
@@ -666,10 +927,9 @@ impl QueueSet {
     /// Brings the body cache back within its budget.
     pub(crate) fn evict_bodies(&mut self, cx: &mut Context) {
         cx.storage.release_unclaimed(|level, key, buffer, copy| {
-            self.driver
-                .slots
-                .find(key.queue)
-                .is_none_or(|slot| self.driver.slots[slot].vacate(level, key.sequence, buffer, copy))
+            self.driver.slots.find(key.queue).is_none_or(|slot| {
+                self.driver.slots[slot].vacate(level, key.sequence, buffer, copy)
+            })
         });
         cx.storage.evict(|level, key, buffer, batch| {
             let slot = self.driver.slots.find(key.queue)?;
@@ -685,21 +945,27 @@ impl QueueSet {
 
     /// Returns when [`QueueSet::tick`] next has work, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let timer = self.driver.slots.next_deadline().map(|at_us| self.clock.limit(at_us));
+        let timer = self
+            .driver
+            .slots
+            .next_deadline()
+            .map(|at_us| self.clock.limit(at_us));
         timer.into_iter().chain(self.memory.next_deadline()).min()
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.topics.begin_turn();
-        self.clock.check(cx, self.driver.slots.next_deadline().is_some());
+        self.clock
+            .check(cx, self.driver.slots.next_deadline().is_some());
         self.driver.slots.wake_expired(cx.now.mono_us);
         cx.tick_notices();
-        self.memory.shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
-            self.backpressure.capacity.shrink(slot);
-            self.backpressure.waiting.shrink(slot);
-            self.meters.shrink(slot);
-            self.watches.shrink(slot);
-        });
+        self.memory
+            .shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
+                self.backpressure.capacity.shrink(slot);
+                self.backpressure.waiting.shrink(slot);
+                self.meters.shrink(slot);
+                self.watches.shrink(slot);
+            });
     }
 
     pub(crate) fn excuse_rollbacks(&mut self) {
@@ -711,18 +977,28 @@ impl QueueSet {
     /// Ends the dispatch marks of all queues, as the last step of a graceful shutdown.
     pub(crate) fn clear_marks(&mut self, cx: &mut Context) {
         for slot in self.driver.slots.occupied() {
-            self.driver.lend(cx, slot, |queue, turn, _| queue.clear_marks(turn));
+            self.driver
+                .lend(cx, slot, |queue, turn, _| queue.clear_marks(turn));
         }
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
         [
-            ("subscribers", self.driver.subscribers.len() + self.topics.transient_len() + self.refused_creators.len()),
-            ("bytes that wait for capacity", self.backpressure.waiting.bytes() as usize),
+            (
+                "subscribers",
+                self.driver.subscribers.len()
+                    + self.topics.transient_len()
+                    + self.refused_creators.len(),
+            ),
+            (
+                "bytes that wait for capacity",
+                self.backpressure.waiting.bytes() as usize,
+            ),
             ("staged parts", self.driver.staged.len()),
             (
                 "producers of limited queues",
-                self.backpressure.capacity.count_producers() + self.backpressure.waiting.count_relays(),
+                self.backpressure.capacity.count_producers()
+                    + self.backpressure.waiting.count_relays(),
             ),
         ]
     }
@@ -730,7 +1006,10 @@ impl QueueSet {
 
 /// Mails a request to the shard that owns `queue`.
 fn forward(cx: &mut Context, queue: QueueId, request: Request) {
-    cx.outbox.send(cx.outbox.owner(queue), Body::Queues(QueuesMail::Request { queue, request }));
+    cx.outbox.send(
+        cx.outbox.owner(queue),
+        Body::Queues(QueuesMail::Request { queue, request }),
+    );
 }
 
 /// Deletions that wait for dead letters.

@@ -24,8 +24,8 @@ mod transactions;
 
 pub(crate) use admission::{Credentials, Introduction};
 pub(crate) use channel::{
-    AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Member, Reply, Sources,
-    SubscriberTarget, Temporaries, Terms,
+    AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Member, Reply,
+    Sources, SubscriberTarget, Temporaries, Terms,
 };
 pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
@@ -68,9 +68,19 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Describes a link of this peer.
-    pub(crate) fn link_to<'a>(&self, address: Option<&'a str>, link_name: String) -> Destination<'a> {
+    pub(crate) fn link_to<'a>(
+        &self,
+        address: Option<&'a str>,
+        link_name: String,
+    ) -> Destination<'a> {
         let (client_id, peer) = (self.client_id.clone(), self.address.clone());
-        Destination { address, bare_is_topic: false, client_id, link_name: link_name.into(), peer }
+        Destination {
+            address,
+            bare_is_topic: false,
+            client_id,
+            link_name: link_name.into(),
+            peer,
+        }
     }
 
     /// Begins to open a link that has no name in its protocol. `client_id` replaces the peer's own.
@@ -184,14 +194,25 @@ impl Session {
         security: &Security,
         secret: u64,
     ) -> Session {
-        let (config, now_ms, address) = (broker.config(), broker.mono_ms(), Arc::<str>::from(&*endpoint.peer));
+        let (config, now_ms, address) = (
+            broker.config(),
+            broker.mono_ms(),
+            Arc::<str>::from(&*endpoint.peer),
+        );
         let (encrypted, identity) = (security.encrypted, security.identity.clone());
-        let channel =
-            packhorse_access::Channel { peer: address.clone(), loopback: endpoint.loopback, encrypted, identity };
+        let channel = packhorse_access::Channel {
+            peer: address.clone(),
+            loopback: endpoint.loopback,
+            encrypted,
+            identity,
+        };
         let (uses_credit, handshake_ms) = match security.protocol {
             // The engine times each step of its handshake.
             Protocol::Amqp10 => (true, None),
-            Protocol::OpenWire => (false, Some(config.first_byte_timeout_ms).filter(|ms| *ms > 0)),
+            Protocol::OpenWire => (
+                false,
+                Some(config.first_byte_timeout_ms).filter(|ms| *ms > 0),
+            ),
             Protocol::Stomp => (false, Some(config.sasl_timeout_ms)),
         };
         Session {
@@ -218,11 +239,33 @@ impl Session {
 
     /// Returns a session for a socket whose first bytes call for a protocol like STOMP, and whether that is encrypted.
     pub(crate) fn restart_without_credit(&self, broker: &Broker<'_>) -> (Session, bool) {
-        let packhorse_access::Channel { ref peer, loopback, encrypted, ref identity } = self.login.channel;
-        let endpoint = Endpoint { peer: peer.to_string(), local: String::new(), loopback };
-        let security =
-            Security { encrypted, identity: identity.clone(), protocol: Protocol::Stomp, ..Security::default() };
-        (Session::new(broker, self.peer.origin, &endpoint, &security, self.login.secret), encrypted)
+        let packhorse_access::Channel {
+            ref peer,
+            loopback,
+            encrypted,
+            ref identity,
+        } = self.login.channel;
+        let endpoint = Endpoint {
+            peer: peer.to_string(),
+            local: String::new(),
+            loopback,
+        };
+        let security = Security {
+            encrypted,
+            identity: identity.clone(),
+            protocol: Protocol::Stomp,
+            ..Security::default()
+        };
+        (
+            Session::new(
+                broker,
+                self.peer.origin,
+                &endpoint,
+                &security,
+                self.login.secret,
+            ),
+            encrypted,
+        )
     }
 
     pub(crate) fn on_received(&mut self, broker: &Broker<'_>) {
@@ -230,12 +273,17 @@ impl Session {
     }
 
     /// Takes in the part of an event that concerns the session.
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: &mut Event) -> Option<Notice> {
+    pub(crate) fn on_event(
+        &mut self,
+        broker: &mut Broker<'_>,
+        event: &mut Event,
+    ) -> Option<Notice> {
         match event {
             Event::Login(verdict) => self.on_verdict(broker, *verdict),
-            Event::AccessChanged if self.peer.is_authenticated => {
-                broker.check_login(&self.peer.user).err().map(Notice::Revoked)
-            }
+            Event::AccessChanged if self.peer.is_authenticated => broker
+                .check_login(&self.peer.user)
+                .err()
+                .map(Notice::Revoked),
             Event::ClientId(event) => self.admission.on_client_id(*event, broker.mono_ms()),
             Event::ProducerOpened { producer, .. } => {
                 if self.uses_credit {
@@ -252,7 +300,9 @@ impl Session {
     /// Returns the timeout that has expired, if any.
     pub(crate) fn poll_timeout(&mut self, broker: &Broker<'_>) -> Option<Notice> {
         let now_ms = broker.mono_ms();
-        self.admission.poll_timeout(now_ms).or_else(|| self.heartbeats.poll_timeout(&self.peer, now_ms))
+        self.admission
+            .poll_timeout(now_ms)
+            .or_else(|| self.heartbeats.poll_timeout(&self.peer, now_ms))
     }
 
     /// Ends the timeout of the handshake, and begins to send and expect heartbeats.
@@ -276,7 +326,8 @@ impl Session {
             Link::Producer(producer) => {
                 let link = producer.producer_state().link;
                 let kept = broker.end_producer(producer, &mut self.txns, reason);
-                self.reading.remove_producer(link, self.uses_credit && kept.is_none());
+                self.reading
+                    .remove_producer(link, self.uses_credit && kept.is_none());
                 return kept;
             }
         }
@@ -285,7 +336,11 @@ impl Session {
 
     /// Tells the shell what to do with the socket.
     pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>, turn: Turn) -> Status {
-        let (connection, now_ms, has_socket) = (self.peer.origin.connection, broker.mono_ms(), !self.peer.is_lost);
+        let (connection, now_ms, has_socket) = (
+            self.peer.origin.connection,
+            broker.mono_ms(),
+            !self.peer.is_lost,
+        );
         let mut retry_ms = None;
         if !turn.is_finished && has_socket {
             let previous = self.peer.pause;
@@ -294,7 +349,10 @@ impl Session {
                 self.heartbeats.on_received(now_ms);
             }
             if previous.is_some() != self.peer.pause.is_some() {
-                broker.effect(Effect::Reading { connection, paused: previous.is_none() });
+                broker.effect(Effect::Reading {
+                    connection,
+                    paused: previous.is_none(),
+                });
             }
         }
         if turn.has_output && has_socket {
@@ -309,8 +367,13 @@ impl Session {
             }
             return Status::Closed;
         }
-        let own_ms = earliest(self.admission.deadline_ms(), self.heartbeats.deadline_ms(&self.peer));
-        Status::Open { deadline_ms: earliest(earliest(own_ms, retry_ms), turn.deadline_ms) }
+        let own_ms = earliest(
+            self.admission.deadline_ms(),
+            self.heartbeats.deadline_ms(&self.peer),
+        );
+        Status::Open {
+            deadline_ms: earliest(earliest(own_ms, retry_ms), turn.deadline_ms),
+        }
     }
 }
 

@@ -84,9 +84,13 @@ impl<S: Store> Shard<S> {
     /// Replaces the default options. All shards of a node must get the same.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Shard<S> {
-        self.owners.topology.set_options(&mut self.owners.cx, &options);
+        self.owners
+            .topology
+            .set_options(&mut self.owners.cx, &options);
         self.owners.queues.set_options(&options);
-        self.owners.queues.configure_paging(&self.owners.cx, options.window);
+        self.owners
+            .queues
+            .configure_paging(&self.owners.cx, options.window);
         if self.id() == REGISTRY && *self.owners.cx.network != options.network {
             self.owners.peers.wake();
         }
@@ -117,49 +121,86 @@ impl<S: Store> Shard<S> {
         self.owners.cx.now = now;
         let mut page = Vec::new();
         self.recovery.done = !self.store.recover(RECOVER_PAGE, &mut page);
-        self.recovery.restore(&mut self.owners, &mut self.connections, page);
+        self.recovery
+            .restore(&mut self.owners, &mut self.connections, page);
         self.recovery
     }
 
     /// Handles one input.
     pub fn handle(&mut self, input: Input<'_>, now: Now, out: &mut Vec<Effect>) {
-        let Shard { owners, connections, .. } = self;
+        let Shard {
+            owners,
+            connections,
+            ..
+        } = self;
         owners.cx.now = now;
         match input {
-            Input::Received { connection, bytes } => connections.receive(&mut owners.broker(), connection, bytes),
+            Input::Received { connection, bytes } => {
+                connections.receive(&mut owners.broker(), connection, bytes)
+            }
             Input::Accepted { connection, .. } | Input::Established { connection, .. }
                 if self.phase != Phase::Running =>
             {
                 out.push(Effect::Close { connection })
             }
-            Input::Accepted { connection, endpoint } => self.accept(connection, endpoint, Security::default()),
-            Input::Established { connection, endpoint, security } => self.accept(connection, endpoint, security),
-            Input::Connected { token, connection, endpoint } => match owners.peers.plan(token) {
+            Input::Accepted {
+                connection,
+                endpoint,
+            } => self.accept(connection, endpoint, Security::default()),
+            Input::Established {
+                connection,
+                endpoint,
+                security,
+            } => self.accept(connection, endpoint, security),
+            Input::Connected {
+                token,
+                connection,
+                endpoint,
+            } => match owners.peers.plan(token) {
                 Some(plan) => connections.insert(connection, |origin, secret| {
                     Frontend::dialed(&owners.broker(), origin, endpoint, token, plan, secret)
                 }),
                 None => out.push(Effect::Close { connection }),
             },
-            Input::ConnectFailed { token, error } => owners.peers.on_connect_failed(&mut owners.cx, token, &error),
+            Input::ConnectFailed { token, error } => {
+                owners
+                    .peers
+                    .on_connect_failed(&mut owners.cx, token, &error)
+            }
             Input::Lost { connection, how } => {
-                let how = if let Lost::Error(text) = &how { text } else { "the peer closed its socket" };
+                let how = if let Lost::Error(text) = &how {
+                    text
+                } else {
+                    "the peer closed its socket"
+                };
                 if let Some(frontend) = connections.by_id(connection) {
                     frontend.close(&mut owners.broker(), Closing::Lost(how));
                 }
             }
-            Input::Admin { id, command: Command::Status } => {
+            Input::Admin {
+                id,
+                command: Command::Status,
+            } => {
                 let report = Reply::Shard(Box::new(self.report()));
                 self.owners.cx.outbox.reply(id, report);
             }
-            Input::Admin { id, command: Command::Blocked } => {
+            Input::Admin {
+                id,
+                command: Command::Blocked,
+            } => {
                 let blocked = owners.broker().blocked();
                 owners.cx.outbox.reply(id, Reply::Blocked(blocked));
             }
-            Input::Admin { id, command: Command::Clients(command) } => {
+            Input::Admin {
+                id,
+                command: Command::Clients(command),
+            } => {
                 let reports = clients::execute(connections, &mut owners.broker(), command);
                 owners.cx.outbox.reply(id, Reply::Clients(reports));
             }
-            Input::Admin { id, command } => owners.deliver(connections, CommandStep::Run(command).of(id)),
+            Input::Admin { id, command } => {
+                owners.deliver(connections, CommandStep::Run(command).of(id))
+            }
             Input::Mail(mail) => {
                 let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
                 owners.deliver(connections, mail.0);
@@ -170,14 +211,18 @@ impl<S: Store> Shard<S> {
             }
             Input::Stop => {
                 if self.phase == Phase::Running {
-                    self.phase = Phase::Closing { until_us: now.mono_us + CLOSE_TIMEOUT_US };
+                    self.phase = Phase::Closing {
+                        until_us: now.mono_us + CLOSE_TIMEOUT_US,
+                    };
                     owners.peers.stop();
                     owners.queues.excuse_rollbacks();
                     connections.store_outbox.stop();
                     connections.agent.stop(&mut owners.broker());
                     owners.admin.stop(&mut owners.cx, &mut owners.queues);
                 }
-                connections.for_each(|_, frontend| frontend.close(&mut owners.broker(), Closing::Shutdown));
+                connections.for_each(|_, frontend| {
+                    frontend.close(&mut owners.broker(), Closing::Shutdown)
+                });
             }
         }
         self.owners.deliver_events(&mut self.connections);
@@ -186,25 +231,36 @@ impl<S: Store> Shard<S> {
 
     fn accept(&mut self, connection: ConnectionId, endpoint: Endpoint, security: Security) {
         let broker = self.owners.broker();
-        self.connections
-            .insert(connection, |origin, secret| Frontend::accept(&broker, origin, endpoint, security, secret));
+        self.connections.insert(connection, |origin, secret| {
+            Frontend::accept(&broker, origin, endpoint, security, secret)
+        });
     }
 
     /// Returns whether the peer of a connection has logged in.
     pub fn is_authenticated(&self, connection: ConnectionId) -> bool {
-        self.connections.get(connection).is_some_and(Frontend::is_authenticated)
+        self.connections
+            .get(connection)
+            .is_some_and(Frontend::is_authenticated)
     }
 
     /// Ends a turn: runs timers, takes the store's news, dispatches queues, submits one batch and completes the output.
     pub fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let Shard { store, store_events, owners, connections, .. } = self;
+        let Shard {
+            store,
+            store_events,
+            owners,
+            connections,
+            ..
+        } = self;
         owners.cx.now = now;
         connections.tick(&mut owners.broker());
         owners.transactions.tick(&mut owners.cx, &mut owners.queues);
         owners.peers.tick(&mut owners.cx);
         owners.queues.tick(&mut owners.cx);
         store_events.poll(store, owners, connections);
-        owners.admin.resume_deletions(&mut owners.cx, &owners.queues);
+        owners
+            .admin
+            .resume_deletions(&mut owners.cx, &owners.queues);
         for _ in 0..ROUNDS {
             owners.deliver_all(connections);
             owners.queues.dispatch(&mut owners.cx, &owners.topology);
@@ -214,13 +270,27 @@ impl<S: Store> Shard<S> {
             }
         }
         owners.deliver_all(connections);
-        let Owners { cx, topology, queues, lanes, cluster, .. } = owners;
+        let Owners {
+            cx,
+            topology,
+            queues,
+            lanes,
+            cluster,
+            ..
+        } = owners;
         cluster.tick(cx);
-        lanes.update_topics(&mut Host { cx, topology, queues });
+        lanes.update_topics(&mut Host {
+            cx,
+            topology,
+            queues,
+        });
         lanes.end_turn(cx, queues);
         queues.consumers(cx).answer_drains();
         owners.deliver_all(connections);
-        owners.cx.storage.set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
+        owners
+            .cx
+            .storage
+            .set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
         owners.queues.evict_bodies(&mut owners.cx);
         owners.queues.send_to_shards(&mut owners.cx);
@@ -233,15 +303,25 @@ impl<S: Store> Shard<S> {
     }
 
     fn continue_shutdown(&mut self) {
-        let Owners { cx, queues, transactions, links, .. } = &mut self.owners;
+        let Owners {
+            cx,
+            queues,
+            transactions,
+            links,
+            ..
+        } = &mut self.owners;
         if let Phase::Closing { until_us } = self.phase
             && (!self.connections.any_open() || cx.now.mono_us >= until_us)
         {
             self.phase = Phase::Returning { until_us };
-            self.connections.for_each(|id, _| transactions.on_connection_closed(cx, queues, id));
+            self.connections
+                .for_each(|id, _| transactions.on_connection_closed(cx, queues, id));
         }
         // Messages may still arrive from other shards and from the backlogs of lost producers.
-        if matches!(self.phase, Phase::Returning { .. } | Phase::Flushing | Phase::Stopped) {
+        if matches!(
+            self.phase,
+            Phase::Returning { .. } | Phase::Flushing | Phase::Stopped
+        ) {
             queues.publisher().store_waiting(cx);
         }
         if let Phase::Returning { until_us } = self.phase
@@ -252,7 +332,11 @@ impl<S: Store> Shard<S> {
             queues.clear_marks(cx);
         }
         // Ready queues may still write what rolled-back transactions return.
-        if self.phase == Phase::Flushing && !queues.has_ready() && cx.storage.is_all_durable() && !links.has_orphans() {
+        if self.phase == Phase::Flushing
+            && !queues.has_ready()
+            && cx.storage.is_all_durable()
+            && !links.has_orphans()
+        {
             self.phase = Phase::Stopped;
             cx.flush_notices();
             cx.outbox.effect(Effect::Stopped);
@@ -268,7 +352,13 @@ impl<S: Store> Shard<S> {
             Phase::Closing { until_us } | Phase::Returning { until_us } => Some(until_us),
             _ => None,
         };
-        let Owners { queues, transactions, lanes, peers, .. } = &self.owners;
+        let Owners {
+            queues,
+            transactions,
+            lanes,
+            peers,
+            ..
+        } = &self.owners;
         [
             shutdown,
             self.connections.next_deadline(),
@@ -291,12 +381,17 @@ impl<S: Store> Shard<S> {
 
     /// Reports that the first `count` bytes of the output were written.
     pub fn written(&mut self, connection: ConnectionId, count: usize) {
-        self.connections.written(&mut self.owners.broker(), connection, count);
+        self.connections
+            .written(&mut self.owners.broker(), connection, count);
     }
 
     /// Returns how many waiting entries this shard's queues have in memory.
     pub fn resident_entries(&self) -> u64 {
-        self.owners.queues.iter().map(|queue| queue.resident()).sum()
+        self.owners
+            .queues
+            .iter()
+            .map(|queue| queue.resident())
+            .sum()
     }
 
     /// Returns the sums over this shard's queues.
@@ -308,14 +403,30 @@ impl<S: Store> Shard<S> {
         let mut report = self.owners.executor().shard_report();
         report.store = self.store.status();
         report.blocked = self.owners.broker().blocked();
-        report.totals.blocked_producers = report.blocked.iter().map(|blocked| blocked.links.len() as u64).sum();
-        report.alarms.splice(..0, self.store_events.alarm(&self.owners.cx));
+        report.totals.blocked_producers = report
+            .blocked
+            .iter()
+            .map(|blocked| blocked.links.len() as u64)
+            .sum();
+        report
+            .alarms
+            .splice(..0, self.store_events.alarm(&self.owners.cx));
         report.alarms.extend(self.owners.queues.overflow_alarms());
-        report.alarms.extend(self.owners.names.alarms(self.owners.cx.now.mono_ms()));
-        report.alarms.extend(self.owners.peers.alarms(&self.owners.cx));
-        report.alarms.extend(self.owners.lanes.alarms(&self.owners.cx, &self.owners.queues));
+        report
+            .alarms
+            .extend(self.owners.names.alarms(self.owners.cx.now.mono_ms()));
+        report
+            .alarms
+            .extend(self.owners.peers.alarms(&self.owners.cx));
+        report.alarms.extend(
+            self.owners
+                .lanes
+                .alarms(&self.owners.cx, &self.owners.queues),
+        );
         report.alarms.extend(self.owners.cluster.alarms());
-        report.alarms.extend(crate::definitions::alarm(&self.owners.cx));
+        report
+            .alarms
+            .extend(crate::definitions::alarm(&self.owners.cx));
         for connection in self.connections.reports() {
             report.connections += 1;
             report.sessions += connection.sessions as u64;
@@ -326,18 +437,30 @@ impl<S: Store> Shard<S> {
 
     /// Checks the invariants of every queue, for tests and simulations.
     pub fn audit(&self) -> Result<(), String> {
-        self.owners
-            .queues
-            .iter()
-            .try_for_each(|queue| queue.audit().map_err(|why| format!("queue {}: {why}", queue.name())))
+        self.owners.queues.iter().try_for_each(|queue| {
+            queue
+                .audit()
+                .map_err(|why| format!("queue {}: {why}", queue.name()))
+        })
     }
 
     /// Returns the sizes of internal tables, for leak checks.
     ///
     /// All are 0 on an idle shard of a node without connections, transactions and full queues.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
-        let Owners { cx, topology, queues, transactions, lanes, peers, cluster, links, admin, names, .. } =
-            &self.owners;
+        let Owners {
+            cx,
+            topology,
+            queues,
+            transactions,
+            lanes,
+            peers,
+            cluster,
+            links,
+            admin,
+            names,
+            ..
+        } = &self.owners;
         [
             &self.connections.table_sizes()[..],
             &self.connections.store_outbox.table_sizes(),
@@ -359,10 +482,25 @@ impl<S: Store> Shard<S> {
 
 impl Recovery {
     /// Gives a page of recovered items to their owners, and completes their state after the last page.
-    fn restore(&mut self, owners: &mut Owners, connections: &mut Connections, page: Vec<Recovered>) {
+    fn restore(
+        &mut self,
+        owners: &mut Owners,
+        connections: &mut Connections,
+        page: Vec<Recovered>,
+    ) {
         owners.queues.reserve_for(&owners.cx, &page);
         for item in page {
-            let Owners { cx, topology, queues, transactions, lanes, peers, cluster, links, .. } = owners;
+            let Owners {
+                cx,
+                topology,
+                queues,
+                transactions,
+                lanes,
+                peers,
+                cluster,
+                links,
+                ..
+            } = owners;
             self.entries += match &item {
                 Recovered::Entry(_) => 1,
                 Recovered::Page(page) => page.count(),
@@ -374,9 +512,19 @@ impl Recovery {
                         cx.storage.batch().push(Op::QueueDelete { id });
                     }
                 }
-                Recovered::Queue { id, name, settings, next, reserved } => {
+                Recovered::Queue {
+                    id,
+                    name,
+                    settings,
+                    next,
+                    reserved,
+                } => {
                     self.queues += 1;
-                    let queue = QueueDefinition { id, name, settings: settings.into() };
+                    let queue = QueueDefinition {
+                        id,
+                        name,
+                        settings: settings.into(),
+                    };
                     topology.insert(cx, &queue);
                     if cx.owns(id) {
                         queues.insert(cx, topology, queue, next, reserved);
@@ -391,25 +539,40 @@ impl Recovery {
                     Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, &meta),
                     Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
                     Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
-                    Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
+                    Some(MetaKind::Interests | MetaKind::Forwarder) => {
+                        lanes.recover_topics(cx, queues, &meta)
+                    }
                     Some(MetaKind::Loan) => lanes.recover_loan(cx, &meta),
                     Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
                     Some(MetaKind::Catalog) => {
-                        if let Some((kind, name, value)) = cx.catalog.recover(&meta, cx.shard() == REGISTRY) {
+                        if let Some((kind, name, value)) =
+                            cx.catalog.recover(&meta, cx.shard() == REGISTRY)
+                        {
                             topology.apply_route(kind, &name, value.as_deref());
                             if kind == crate::mail::Kind::DeclaredQueue {
                                 topology.on_redeclared(cx, &name);
                             }
                         }
                     }
-                    Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => cx.catalog.recover_kept_route(&meta),
-                    Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => queues.recover_reserved_id(&meta),
+                    Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => {
+                        cx.catalog.recover_kept_route(&meta)
+                    }
+                    Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => {
+                        queues.recover_reserved_id(&meta)
+                    }
                     Some(MetaKind::CatalogCursor) => cluster.recover_cursor(&meta),
                     Some(kind) => peers.recover(cx, kind, &meta),
                     None => {}
                 },
                 Recovered::NextQueueId(id) => topology.recover_next_id(id),
-                Recovered::Lane(lane) => lanes.recover(&mut Host { cx, topology, queues }, &lane),
+                Recovered::Lane(lane) => lanes.recover(
+                    &mut Host {
+                        cx,
+                        topology,
+                        queues,
+                    },
+                    &lane,
+                ),
                 Recovered::Entry(_)
                 | Recovered::Page(_)
                 | Recovered::BranchOp(_)
@@ -422,14 +585,31 @@ impl Recovery {
             }
         }
         if self.done {
-            let Owners { cx, topology, queues, lanes, .. } = owners;
+            let Owners {
+                cx,
+                topology,
+                queues,
+                lanes,
+                ..
+            } = owners;
             lanes.configure_topics(cx, topology);
             topology.resolve_default_dead_letter_queue(cx);
             queues.subscriptions(cx, topology).restore_subscriptions();
-            lanes.route_topics(&mut Host { cx, topology, queues }, &Pattern::any());
+            lanes.route_topics(
+                &mut Host {
+                    cx,
+                    topology,
+                    queues,
+                },
+                &Pattern::any(),
+            );
             owners.deliver_events(connections);
-            connections.agent.on_mail(&mut owners.broker(), AgentMail::Start);
-            connections.agent.on_mail(&mut owners.broker(), AgentMail::Recovered);
+            connections
+                .agent
+                .on_mail(&mut owners.broker(), AgentMail::Start);
+            connections
+                .agent
+                .on_mail(&mut owners.broker(), AgentMail::Recovered);
             owners.peers.update_join(&mut owners.cx);
             owners.deliver_events(connections);
         }

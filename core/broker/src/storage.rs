@@ -45,7 +45,9 @@ const FULL_BATCH_BYTES: u64 = 8 << 20;
 impl Due {
     pub(crate) fn send(self, outbox: &mut Outbox) {
         match self {
-            Due::Confirm { link, first, last } => outbox.answer(link, Answer::Confirmed { first, last }),
+            Due::Confirm { link, first, last } => {
+                outbox.answer(link, Answer::Confirmed { first, last })
+            }
             Due::Settled(Receipt { link, tag }) => outbox.answer(link, Answer::Settled { tag }),
             Due::Mail(to, body) => outbox.send(to, *body),
         }
@@ -105,7 +107,10 @@ impl Storage {
             ticket: store.next_ticket(),
             held: HeldBatches::default(),
             waiters: Confirms::new(),
-            ring: Ring::new(config.memory_bytes / shards, config.transactions.max_memory_bytes / shards),
+            ring: Ring::new(
+                config.memory_bytes / shards,
+                config.transactions.max_memory_bytes / shards,
+            ),
             piece_buffers: Vec::new(),
             volatile: VolatileBuffer::default(),
             loads: VecDeque::new(),
@@ -171,7 +176,8 @@ impl Storage {
 
     /// Sets or deletes a keyed value.
     pub(crate) fn set_meta(&mut self, kind: MetaKind, key: Vec<u8>, value: Option<Vec<u8>>) {
-        self.batch.push(Op::meta(kind, key.into(), value.map(Into::into)));
+        self.batch
+            .push(Op::meta(kind, key.into(), value.map(Into::into)));
     }
 
     pub(crate) fn cache(&self) -> &Ring {
@@ -228,10 +234,17 @@ impl Storage {
             self.take_outbox_row(tag);
         }
         match self.waiters.last_mut(self.ticket) {
-            Some(Due::Confirm { link: same, last, .. }) if *same == link && last.checked_add(1) == Some(tag) => {
-                *last = tag
-            }
-            _ => self.when_durable(Due::Confirm { link, first: tag, last: tag }, outbox),
+            Some(Due::Confirm {
+                link: same, last, ..
+            }) if *same == link && last.checked_add(1) == Some(tag) => *last = tag,
+            _ => self.when_durable(
+                Due::Confirm {
+                    link,
+                    first: tag,
+                    last: tag,
+                },
+                outbox,
+            ),
         }
     }
 
@@ -279,12 +292,20 @@ impl Storage {
 
     /// Reads the store's backlog and capacity.
     pub(crate) fn update_pressure(&mut self, store: &impl Store) {
-        (self.unflushed_bytes, self.capacity) = (store.unflushed_bytes() + self.held.bytes(), store.capacity());
+        (self.unflushed_bytes, self.capacity) = (
+            store.unflushed_bytes() + self.held.bytes(),
+            store.capacity(),
+        );
         self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(self.held.bytes());
         let limit = PAUSE_READING_BYTES.min(self.capacity.unflushed_bytes);
-        self.pressure.pauses_reading =
-            self.unflushed_bytes > if self.pressure.pauses_reading { limit / 2 } else { limit };
-        self.pressure.withholds_credit = self.unflushed_bytes >= WITHHOLD_CREDIT_BYTES.min(limit / 2);
+        self.pressure.pauses_reading = self.unflushed_bytes
+            > if self.pressure.pauses_reading {
+                limit / 2
+            } else {
+                limit
+            };
+        self.pressure.withholds_credit =
+            self.unflushed_bytes >= WITHHOLD_CREDIT_BYTES.min(limit / 2);
     }
 
     pub(crate) fn set_low_space(&mut self, low: bool) {
@@ -294,7 +315,10 @@ impl Storage {
     /// Hands the turn's writes and reads to the store.
     pub(crate) fn submit(&mut self, store: &mut impl Store) {
         if let Some(batch) = self.take_batch() {
-            self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(batch.content_bytes() as u64);
+            self.capacity.body_bytes = self
+                .capacity
+                .body_bytes
+                .saturating_sub(batch.content_bytes() as u64);
             if let Some(batch) = self.held.pass(self.ticket, batch) {
                 assert_eq!(store.submit(batch), self.ticket, "tickets are consecutive");
             }
@@ -306,7 +330,10 @@ impl Storage {
         self.large.submit(store);
         self.page_loads.submit(self.waiters.durable(), store);
         // A load that does not fit waits for the next flush, which frees memory and starts a turn.
-        while let Some(load) = self.loads.pop_front_if(|_| self.ring.has_room_for_load(self.loads_in_flight)) {
+        while let Some(load) = self
+            .loads
+            .pop_front_if(|_| self.ring.has_room_for_load(self.loads_in_flight))
+        {
             self.loads_in_flight += 1;
             store.load(load);
         }
@@ -315,7 +342,10 @@ impl Storage {
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
         [
             ("durability waiters", self.waiters.len()),
-            ("loads", self.loads.len() + self.peeks.len() + self.page_loads.len()),
+            (
+                "loads",
+                self.loads.len() + self.peeks.len() + self.page_loads.len(),
+            ),
             ("large transfers", self.large.transfers()),
         ]
     }

@@ -31,8 +31,9 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Body, Choosers, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep, Principal,
-    QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
+    Answer, Body, Choosers, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep,
+    Principal, QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail,
+    TopologyMail,
 };
 use crate::options::Options;
 use crate::storage::Due;
@@ -40,8 +41,8 @@ use creators::Creators;
 use directory::Directory;
 use packhorse_lane::wire::Advert;
 use packhorse_model::{
-    Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence, SortedMap, SortedSet,
-    split_host,
+    Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence,
+    SortedMap, SortedSet, split_host,
 };
 use packhorse_store::{Meta, Op};
 use policies::{Policies, stored_settings};
@@ -91,7 +92,10 @@ type WaitersByUser = SortedMap<Option<Arc<str>>, Vec<Waiter>>;
 
 /// Returns the settings of a queue that is created on first use.
 pub(crate) fn default_settings(config: &Config) -> QueueSettings {
-    QueueSettings { delivery_limit: config.delivery_limit, ..QueueSettings::default() }
+    QueueSettings {
+        delivery_limit: config.delivery_limit,
+        ..QueueSettings::default()
+    }
 }
 
 impl Topology {
@@ -124,7 +128,11 @@ impl Topology {
 
     /// Takes in the creator of a queue, after all queues. A crash during a deletion can leave one without its queue.
     pub(crate) fn recover_creator(&mut self, cx: &mut Context, meta: &Meta) {
-        if let Some(deleted) = self.creators.recover(meta).filter(|id| self.directory.by_id(*id).is_none()) {
+        if let Some(deleted) = self
+            .creators
+            .recover(meta)
+            .filter(|id| self.directory.by_id(*id).is_none())
+        {
             self.creators.remove(cx, deleted);
         }
     }
@@ -143,7 +151,13 @@ impl Topology {
     }
 
     /// Like [`Topology::require`], for a queue or a topic, and within the queue limit of `user`.
-    pub(crate) fn require_address(&mut self, cx: &mut Context, user: &Principal, address: Address, waiter: Waiter) {
+    pub(crate) fn require_address(
+        &mut self,
+        cx: &mut Context,
+        user: &Principal,
+        address: Address,
+        waiter: Waiter,
+    ) {
         // A name that another broker or a stored setting already has is not checked.
         if let Waiter::Command(_) = waiter
             && self.directory.by_address(&address).is_none()
@@ -152,10 +166,22 @@ impl Topology {
             return Topology::notify(cx, vec![waiter], Err(&error));
         }
         let user = user.user().cloned();
-        let waiters = self.waiters.entry(address.clone()).or_default().entry(user.clone()).or_default();
+        let waiters = self
+            .waiters
+            .entry(address.clone())
+            .or_default()
+            .entry(user.clone())
+            .or_default();
         waiters.push(waiter);
         if waiters.len() == 1 {
-            cx.outbox.send(REGISTRY, Body::Topology(TopologyMail::Create { address, from: cx.shard(), user }));
+            cx.outbox.send(
+                REGISTRY,
+                Body::Topology(TopologyMail::Create {
+                    address,
+                    from: cx.shard(),
+                    user,
+                }),
+            );
         }
     }
 
@@ -172,7 +198,10 @@ impl Topology {
         let address = Address::Queue(name);
         let new = self.create(cx, user.user(), &address, Some(own))?;
         let waiters = self.waiters.entry(address).or_default();
-        waiters.entry(user.user().cloned()).or_default().push(waiter);
+        waiters
+            .entry(user.user().cloned())
+            .or_default()
+            .push(waiter);
         Ok(new)
     }
 
@@ -204,12 +233,25 @@ impl Topology {
 
     /// Registry only: returns the queue behind an address, also while it is being created.
     pub(crate) fn id_of(&self, address: &Address) -> Option<QueueId> {
-        self.directory.by_address(address).map(|queue| queue.id).or_else(|| self.creating.get(address).copied())
+        self.directory
+            .by_address(address)
+            .map(|queue| queue.id)
+            .or_else(|| self.creating.get(address).copied())
     }
 
     /// Registry only: creates a missing queue of the catalog. The node that defined it has checked the limits.
-    pub(crate) fn copy_queue(&mut self, cx: &mut Context, address: &Address, record: &Record) -> QueueId {
-        self.begin_creation(cx, record.creator.as_deref().map(Arc::from).as_ref(), address, record.settings())
+    pub(crate) fn copy_queue(
+        &mut self,
+        cx: &mut Context,
+        address: &Address,
+        record: &Record,
+    ) -> QueueId {
+        self.begin_creation(
+            cx,
+            record.creator.as_deref().map(Arc::from).as_ref(),
+            address,
+            record.settings(),
+        )
     }
 
     fn begin_creation(
@@ -229,9 +271,23 @@ impl Topology {
             id = id.for_virtual_topic();
         }
         self.creating.insert(address.clone(), id);
-        let settings = stored_settings(&cx.config, declared.as_ref().map_or(&PolicyPatch::default(), |(own, _)| own));
-        let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
-        cx.storage.batch().push(Op::QueueCreate { id, name: name.clone(), settings, reserved: FIRST_RESERVE });
+        let settings = stored_settings(
+            &cx.config,
+            declared
+                .as_ref()
+                .map_or(&PolicyPatch::default(), |(own, _)| own),
+        );
+        let queue = QueueDefinition {
+            id,
+            name: name.clone(),
+            settings: settings.clone().into(),
+        };
+        cx.storage.batch().push(Op::QueueCreate {
+            id,
+            name: name.clone(),
+            settings,
+            reserved: FIRST_RESERVE,
+        });
         if let Some((own, choosers)) = declared {
             self.record_own_settings(cx, id, own, choosers);
         }
@@ -255,12 +311,18 @@ impl Topology {
         name: &QueueName,
     ) -> Result<(), Error> {
         if let Some(user) = user {
-            cx.access.check_queue_limit(user, self.creators.count(user))?;
+            cx.access
+                .check_queue_limit(user, self.creators.count(user))?;
         }
         if kind != QueueKind::Queue || !self.is_dead_letter_queue(&cx.config, name) {
-            self.hosts.check_creation(cx, kind, name, || self.count_in_host(split_host(name.as_str()).0))?;
+            self.hosts.check_creation(cx, kind, name, || {
+                self.count_in_host(split_host(name.as_str()).0)
+            })?;
             if let Some(limit) = self.describe_limit() {
-                return Err(Error::new(ErrorKind::Limit, format!("cannot create {kind} \"{name}\": {limit}")));
+                return Err(Error::new(
+                    ErrorKind::Limit,
+                    format!("cannot create {kind} \"{name}\": {limit}"),
+                ));
             }
             if cx.storage.pressure().low_space {
                 return Err(Error::disk_full());
@@ -271,7 +333,10 @@ impl Topology {
 
     /// Registry only: counts the queues of the virtual host with this prefix, and those that are being created there.
     pub(crate) fn count_in_host(&self, prefix: &str) -> usize {
-        let creating = self.creating.keys().filter(|it| split_host(it.name().as_str()).0 == prefix);
+        let creating = self
+            .creating
+            .keys()
+            .filter(|it| split_host(it.name().as_str()).0 == prefix);
         self.directory.count_in_host(prefix) + creating.count()
     }
 
@@ -290,8 +355,10 @@ impl Topology {
     }
 
     pub(crate) fn alarm(&self) -> Option<Alarm> {
-        self.describe_limit()
-            .map(|limit| Alarm { code: "queue-limit", text: format!("new queues are refused: {limit}") })
+        self.describe_limit().map(|limit| Alarm {
+            code: "queue-limit",
+            text: format!("new queues are refused: {limit}"),
+        })
     }
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, mail: TopologyMail) {
@@ -302,12 +369,27 @@ impl Topology {
                     self.on_redeclared(cx, &name);
                 }
             }
-            TopologyMail::Create { address, from, user } => {
+            TopologyMail::Create {
+                address,
+                from,
+                user,
+            } => {
                 if let Err(error) = self.create(cx, user.as_ref(), &address, None) {
-                    cx.outbox.send(from, Body::Topology(TopologyMail::Refused { address, user, error }));
+                    cx.outbox.send(
+                        from,
+                        Body::Topology(TopologyMail::Refused {
+                            address,
+                            user,
+                            error,
+                        }),
+                    );
                 }
             }
-            TopologyMail::Refused { address, user, error } => {
+            TopologyMail::Refused {
+                address,
+                user,
+                error,
+            } => {
                 let mut waiters = self.waiters.remove(&address).unwrap_or_default();
                 Topology::notify(cx, waiters.remove(&user).unwrap_or_default(), Err(&error));
                 if !waiters.is_empty() {
@@ -318,16 +400,32 @@ impl Topology {
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),
             TopologyMail::Deleted(id) => self.remove(cx, id),
-            TopologyMail::OwnSettings { id, own, choosers } => self.set_own_settings(cx, id, own, choosers),
+            TopologyMail::OwnSettings { id, own, choosers } => {
+                self.set_own_settings(cx, id, own, choosers)
+            }
             TopologyMail::Changed { id, settings } => self.directory.change(id, settings),
         }
     }
 
     /// Replaces the own settings of a queue of this shard. They apply at once, before they are durable.
-    pub(crate) fn change_settings(&mut self, cx: &mut Context, id: QueueId, own: PolicyPatch, choosers: Choosers) {
+    pub(crate) fn change_settings(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    ) {
         let settings = stored_settings(&cx.config, &own);
-        cx.storage.batch().push(Op::QueueChange { id, settings: settings.clone() });
-        cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Changed { id, settings: settings.clone() }));
+        cx.storage.batch().push(Op::QueueChange {
+            id,
+            settings: settings.clone(),
+        });
+        cx.outbox.send_to_others(|| {
+            Body::Topology(TopologyMail::Changed {
+                id,
+                settings: settings.clone(),
+            })
+        });
         self.directory.change(id, settings);
         self.record_own_settings(cx, id, own, choosers);
     }
@@ -335,15 +433,22 @@ impl Topology {
     /// Tells all shards that a new queue of this shard is ready for use.
     pub(crate) fn announce(&mut self, cx: &mut Context, queue: &QueueDefinition) {
         if !queue.id.is_transient() {
-            cx.outbox.info(format!("{} \"{}\" created (id {})", queue.id.kind(), queue.name, queue.id));
+            cx.outbox.info(format!(
+                "{} \"{}\" created (id {})",
+                queue.id.kind(),
+                queue.name,
+                queue.id
+            ));
         }
-        cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Created(queue.clone())));
+        cx.outbox
+            .send_to_others(|| Body::Topology(TopologyMail::Created(queue.clone())));
         self.insert(cx, queue);
     }
 
     /// Adds a new or recovered queue to this shard's directory.
     pub(crate) fn insert(&mut self, cx: &mut Context, queue: &QueueDefinition) {
-        self.directory.insert(queue.id, queue.name.clone(), queue.settings.clone());
+        self.directory
+            .insert(queue.id, queue.name.clone(), queue.settings.clone());
         self.refresh_policy(cx, queue.id);
         let address = match queue.id.kind() {
             QueueKind::Forwarder => return,
@@ -352,9 +457,12 @@ impl Topology {
         };
         self.creating.remove(&address);
         Topology::settle(cx, queue.id);
-        cx.outbox.post(Body::Links(LinksMail::QueueCreated(queue.id)));
+        cx.outbox
+            .post(Body::Links(LinksMail::QueueCreated(queue.id)));
         let by_user = self.waiters.remove(&address).unwrap_or_default();
-        by_user.into_values().for_each(|waiters| Topology::notify(cx, waiters, Ok(queue)));
+        by_user
+            .into_values()
+            .for_each(|waiters| Topology::notify(cx, waiters, Ok(queue)));
     }
 
     /// Other shards hear of a deletion from the registry, so that the name is free there when they ask for it again.
@@ -362,9 +470,12 @@ impl Topology {
         self.creators.remove(cx, id);
         self.remove_policy(cx, id);
         self.define_subscription(cx, id, None);
-        let Some(queue) = self.directory.remove(id) else { return };
+        let Some(queue) = self.directory.remove(id) else {
+            return;
+        };
         // The node that deleted the queue has removed its bindings, and later ones belong to a successor.
-        let has_bindings = cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
+        let has_bindings =
+            cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
         if id.kind() == QueueKind::Queue {
             cx.catalog.drop_routes(&mut cx.storage, queue.name.as_str());
         }
@@ -376,17 +487,26 @@ impl Topology {
         Topology::settle(cx, id);
         if id.is_transient() {
             // Its shard tells all others directly.
-            return cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
+            return cx
+                .outbox
+                .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
         }
         if cx.shard() == REGISTRY {
-            cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Deleted(id)));
+            cx.outbox
+                .send_to_others(|| Body::Topology(TopologyMail::Deleted(id)));
         } else if cx.owns(id) {
-            cx.outbox.send(REGISTRY, Body::Topology(TopologyMail::Deleted(id)));
+            cx.outbox
+                .send(REGISTRY, Body::Topology(TopologyMail::Deleted(id)));
         }
         if cx.owns(id) {
-            cx.outbox.info(format!("{} \"{}\" deleted (id {id})", id.kind(), queue.name));
+            cx.outbox.info(format!(
+                "{} \"{}\" deleted (id {id})",
+                id.kind(),
+                queue.name
+            ));
         }
-        cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
+        cx.outbox
+            .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
     }
 
     fn settle(cx: &mut Context, id: QueueId) {
@@ -397,9 +517,16 @@ impl Topology {
 
     /// Tells the named queue whether it is a dead-letter queue now.
     fn update_dead_letter_role(&self, cx: &mut Context, name: &str) {
-        if let Some(target) = self.directory.by_name(name).filter(|queue| queue.id.kind() == QueueKind::Queue) {
+        if let Some(target) = self
+            .directory
+            .by_name(name)
+            .filter(|queue| queue.id.kind() == QueueKind::Queue)
+        {
             let is_dead_letter_queue = self.is_dead_letter_queue(&cx.config, &target.name);
-            cx.outbox.post(Body::Queues(QueuesMail::DeadLetterRole { queue: target.id, is_dead_letter_queue }));
+            cx.outbox.post(Body::Queues(QueuesMail::DeadLetterRole {
+                queue: target.id,
+                is_dead_letter_queue,
+            }));
         }
     }
 
@@ -407,22 +534,30 @@ impl Topology {
         for waiter in waiters {
             match (waiter, result) {
                 (Waiter::Link(link), Ok(_)) => cx.outbox.post(OpenStep::Resolve.of(link)),
-                (Waiter::Link(link), Err(error)) => cx.outbox.answer(link, Answer::Ended(error.clone())),
-                (Waiter::DeadLetter(entry), Ok(_)) => cx.outbox.post(Body::Queues(QueuesMail::Route(entry))),
-                (Waiter::DeadLetter(entry), Err(_)) => cx.outbox.post(Body::Queues(QueuesMail::NotReserved(entry))),
-                (Waiter::Advert(session, advert), _) => {
-                    cx.outbox.post(Body::Lanes(LanesMail::Resolved(session, advert)))
+                (Waiter::Link(link), Err(error)) => {
+                    cx.outbox.answer(link, Answer::Ended(error.clone()))
                 }
-                (Waiter::Relay(link), _) => cx
+                (Waiter::DeadLetter(entry), Ok(_)) => {
+                    cx.outbox.post(Body::Queues(QueuesMail::Route(entry)))
+                }
+                (Waiter::DeadLetter(entry), Err(_)) => {
+                    cx.outbox.post(Body::Queues(QueuesMail::NotReserved(entry)))
+                }
+                (Waiter::Advert(session, advert), _) => cx
                     .outbox
-                    .post(Body::Links(LinksMail::DestinationCreated(link, result.err().cloned().map(Box::new)))),
+                    .post(Body::Lanes(LanesMail::Resolved(session, advert))),
+                (Waiter::Relay(link), _) => cx.outbox.post(Body::Links(
+                    LinksMail::DestinationCreated(link, result.err().cloned().map(Box::new)),
+                )),
                 (Waiter::Receipt(receipt), Ok(queue)) if cx.must_propagate(queue.id) => {
                     cx.when_propagated(queue.id, None, Due::Settled(receipt))
                 }
-                (Waiter::Receipt(Receipt { link, tag }), Ok(_)) => cx.outbox.answer(link, Answer::Settled { tag }),
-                (Waiter::Receipt(receipt), Err(error)) => {
-                    cx.outbox.answer(receipt.link, receipt.refusal(error.clone()))
+                (Waiter::Receipt(Receipt { link, tag }), Ok(_)) => {
+                    cx.outbox.answer(link, Answer::Settled { tag })
                 }
+                (Waiter::Receipt(receipt), Err(error)) => cx
+                    .outbox
+                    .answer(receipt.link, receipt.refusal(error.clone())),
                 (Waiter::Nobody, _) => {}
                 (Waiter::Command(id), _) => {
                     let result = result.cloned().map_err(Error::clone);

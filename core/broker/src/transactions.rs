@@ -8,16 +8,23 @@ mod sessions;
 
 use crate::context::Context;
 use crate::mail::{
-    AdminMail, Body, DecidedBy, Due, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle,
+    AdminMail, Body, DecidedBy, Due, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer,
+    TxnHandle,
 };
 use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
-use packhorse_txn::{Control, Decision, Effect, Home, Input, NoWork, Part, Resolution, SessionInput, Turn, Work};
+use packhorse_txn::{
+    Control, Decision, Effect, Home, Input, NoWork, Part, Resolution, SessionInput, Turn, Work,
+};
 use sessions::ClientSessions;
 
 /// The name under which operators ask the home. No connection has this id.
-pub(crate) const OPERATORS: Control = Control { connection: ConnectionId(u64::MAX), number: 0, shard: REGISTRY };
+pub(crate) const OPERATORS: Control = Control {
+    connection: ConnectionId(u64::MAX),
+    number: 0,
+    shard: REGISTRY,
+};
 
 #[derive(Debug)]
 pub(crate) struct Transactions {
@@ -53,16 +60,48 @@ impl Transactions {
         &self.home
     }
 
-    pub(crate) fn recover(&mut self, cx: &mut Context, queues: &mut QueueSet, recovered: Recovered) {
+    pub(crate) fn recover(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        recovered: Recovered,
+    ) {
         let branch = match recovered {
-            Recovered::Branch(branch) => packhorse_txn::Recovered::Branch(records::recovered_branch(*branch)),
-            Recovered::Completed { xid, committed, at_ms } => {
-                let decision = if committed { Decision::Commit } else { Decision::Rollback };
-                packhorse_txn::Recovered::Completed { xid, decision, at_ms }
+            Recovered::Branch(branch) => {
+                packhorse_txn::Recovered::Branch(records::recovered_branch(*branch))
+            }
+            Recovered::Completed {
+                xid,
+                committed,
+                at_ms,
+            } => {
+                let decision = if committed {
+                    Decision::Commit
+                } else {
+                    Decision::Rollback
+                };
+                packhorse_txn::Recovered::Completed {
+                    xid,
+                    decision,
+                    at_ms,
+                }
             }
             Recovered::Session(session) => {
-                let RecoveredSession { session, floor, runs, used_ms } = *session;
-                return self.sessions.handle(cx, SessionInput::Recovered { session, floor, runs, used_ms });
+                let RecoveredSession {
+                    session,
+                    floor,
+                    runs,
+                    used_ms,
+                } = *session;
+                return self.sessions.handle(
+                    cx,
+                    SessionInput::Recovered {
+                        session,
+                        floor,
+                        runs,
+                        used_ms,
+                    },
+                );
             }
             _ => return,
         };
@@ -71,12 +110,17 @@ impl Transactions {
 
     /// Takes an input from this shard to the home that it concerns.
     pub(crate) fn submit(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
-        if let Input::Declare { to, .. } | Input::Xa { to, .. } | Input::Recover { to, .. } = &input {
+        if let Input::Declare { to, .. } | Input::Xa { to, .. } | Input::Recover { to, .. } = &input
+        {
             self.involved.insert(to.control.connection);
         }
         self.run(cx, queues);
         // A connection can have both local transactions here and branches at the registry.
-        if matches!(input, Input::ConnectionLost { .. } | Input::ControlLost { .. }) && cx.shard() != REGISTRY {
+        if matches!(
+            input,
+            Input::ConnectionLost { .. } | Input::ControlLost { .. }
+        ) && cx.shard() != REGISTRY
+        {
             self.mail_home(cx, REGISTRY, input.clone());
         }
         self.route(cx, queues, input);
@@ -92,16 +136,35 @@ impl Transactions {
         client: &str,
     ) -> packhorse_txn::Reply {
         self.run(cx, queues);
-        self.home.handle(Input::Declare { to, client: client.into() }, &turn(cx), &mut self.effects);
-        let answer =
-            self.effects.extract_if(.., |it| matches!(it, Effect::Reply { to: other, .. } if *other == to)).next();
+        self.home.handle(
+            Input::Declare {
+                to,
+                client: client.into(),
+            },
+            &turn(cx),
+            &mut self.effects,
+        );
+        let answer = self
+            .effects
+            .extract_if(
+                ..,
+                |it| matches!(it, Effect::Reply { to: other, .. } if *other == to),
+            )
+            .next();
         self.run_effects(cx, queues);
-        let Some(Effect::Reply { reply, .. }) = answer else { unreachable!("a home answers a declare at once") };
+        let Some(Effect::Reply { reply, .. }) = answer else {
+            unreachable!("a home answers a declare at once")
+        };
         reply
     }
 
     /// Sends everything that must precede a request which reaches its home without [`Transactions::submit`].
-    pub(crate) fn prepare_request(&mut self, cx: &mut Context, queues: &mut QueueSet, connection: ConnectionId) {
+    pub(crate) fn prepare_request(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        connection: ConnectionId,
+    ) {
         self.involved.insert(connection);
         self.run(cx, queues);
         self.flush_remote_work(cx);
@@ -134,16 +197,28 @@ impl Transactions {
     fn mail_home(&mut self, cx: &mut Context, home: ShardId, input: HomeInput) {
         // A home must learn of work before a queue's reply to it, and before a request to end the transaction.
         self.flush_remote_work(cx);
-        cx.outbox.send(home, Body::Transactions(TransactionsMail::Home(input)));
+        cx.outbox
+            .send(home, Body::Transactions(TransactionsMail::Home(input)));
     }
 
-    pub(crate) fn on_mail(&mut self, cx: &mut Context, queues: &mut QueueSet, mail: TransactionsMail) {
+    pub(crate) fn on_mail(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        mail: TransactionsMail,
+    ) {
         match mail {
             TransactionsMail::Home(input) => self.route(cx, queues, input),
-            TransactionsMail::AfterHomeNodes(reply) => answer_after_home_nodes(cx, reply.0, reply.1),
+            TransactionsMail::AfterHomeNodes(reply) => {
+                answer_after_home_nodes(cx, reply.0, reply.1)
+            }
             TransactionsMail::Session(input) => self.sessions.handle(cx, input),
             TransactionsMail::OthersClosed { but } => self.sessions.on_others_closed(cx, but),
-            TransactionsMail::Watch { txn, control, handle } => self.watch(cx, txn, control, handle),
+            TransactionsMail::Watch {
+                txn,
+                control,
+                handle,
+            } => self.watch(cx, txn, control, handle),
         }
     }
 
@@ -153,18 +228,44 @@ impl Transactions {
     }
 
     /// Sends [`TxnAnswer::Decided`] when a branch has an outcome. Call it before ending the work in the branch.
-    pub(crate) fn watch(&mut self, cx: &mut Context, txn: TxnId, control: Control, handle: TxnHandle) {
+    pub(crate) fn watch(
+        &mut self,
+        cx: &mut Context,
+        txn: TxnId,
+        control: Control,
+        handle: TxnHandle,
+    ) {
         if cx.shard() != home_of(cx, txn) {
-            cx.outbox.send(txn.home, Body::Transactions(TransactionsMail::Watch { txn, control, handle }));
+            cx.outbox.send(
+                txn.home,
+                Body::Transactions(TransactionsMail::Watch {
+                    txn,
+                    control,
+                    handle,
+                }),
+            );
         } else if self.home.watch(txn) {
-            self.watchers.entry(txn).or_default().push((control, handle));
+            self.watchers
+                .entry(txn)
+                .or_default()
+                .push((control, handle));
         } else {
-            cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed: false, by: DecidedBy::Earlier });
+            cx.outbox.answer_txn(TxnAnswer::Decided {
+                control,
+                handle,
+                committed: false,
+                by: DecidedBy::Earlier,
+            });
         }
     }
 
     /// Rolls back the unprepared work of a closed connection.
-    pub(crate) fn on_connection_closed(&mut self, cx: &mut Context, queues: &mut QueueSet, connection: ConnectionId) {
+    pub(crate) fn on_connection_closed(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        connection: ConnectionId,
+    ) {
         if self.involved.remove(&connection) {
             self.submit(cx, queues, Input::ConnectionLost { connection });
         }
@@ -183,10 +284,18 @@ impl Transactions {
         queue: QueueId,
         part: Part,
     ) -> Result<(), NoWork> {
-        let work = Work { txn, control, queue, part, sent: home_of(cx, txn) != cx.shard() };
+        let work = Work {
+            txn,
+            control,
+            queue,
+            part,
+            sent: home_of(cx, txn) != cx.shard(),
+        };
         if work.sent {
             match self.remote_work.last_mut() {
-                Some(last) if (last.txn, last.control, last.queue) == (txn, control, queue) => last.part += part,
+                Some(last) if (last.txn, last.control, last.queue) == (txn, control, queue) => {
+                    last.part += part
+                }
                 _ => self.remote_work.push(work),
             }
         } else if !self.home.takes(&work, cx.now.mono_us) {
@@ -196,9 +305,18 @@ impl Transactions {
     }
 
     #[cold]
-    fn add_work_with_effects(&mut self, cx: &mut Context, queues: &mut QueueSet, work: Work) -> Result<(), NoWork> {
-        self.home.handle(Input::Work(work), &turn(cx), &mut self.effects);
-        let refusal = self.effects.extract_if(.., |effect| matches!(effect, Effect::Refused { .. })).next();
+    fn add_work_with_effects(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        work: Work,
+    ) -> Result<(), NoWork> {
+        self.home
+            .handle(Input::Work(work), &turn(cx), &mut self.effects);
+        let refusal = self
+            .effects
+            .extract_if(.., |effect| matches!(effect, Effect::Refused { .. }))
+            .next();
         self.run_effects(cx, queues);
         match refusal {
             Some(Effect::Refused { why, .. }) => Err(why),
@@ -208,7 +326,10 @@ impl Transactions {
 
     pub(crate) fn flush_remote_work(&mut self, cx: &mut Context) {
         for work in self.remote_work.drain(..) {
-            cx.outbox.send(work.txn.home, Body::Transactions(TransactionsMail::Home(Input::Work(work))));
+            cx.outbox.send(
+                work.txn.home,
+                Body::Transactions(TransactionsMail::Home(Input::Work(work))),
+            );
         }
     }
 
@@ -221,7 +342,11 @@ impl Transactions {
 
     /// Rolls back transactions that have timed out.
     pub(crate) fn tick(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        if self.home.next_deadline().is_some_and(|at| at <= cx.now.mono_us) {
+        if self
+            .home
+            .next_deadline()
+            .is_some_and(|at| at <= cx.now.mono_us)
+        {
             self.submit(cx, queues, Input::Tick);
         }
     }
@@ -229,9 +354,18 @@ impl Transactions {
     fn run_effects(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         // Watchers come first, so that a peer's deliveries are settled before its decision is answered.
         for (txn, committed) in self.home.take_outcomes() {
-            let by = if self.home.was_overruled(txn) { DecidedBy::Broker } else { DecidedBy::Client };
+            let by = if self.home.was_overruled(txn) {
+                DecidedBy::Broker
+            } else {
+                DecidedBy::Client
+            };
             for (control, handle) in self.watchers.remove(&txn).unwrap_or_default() {
-                cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed, by });
+                cx.outbox.answer_txn(TxnAnswer::Decided {
+                    control,
+                    handle,
+                    committed,
+                    by,
+                });
             }
         }
         // A transaction's parts are applied before its reply.
@@ -239,31 +373,83 @@ impl Transactions {
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Reply { to, reply } if to.control == OPERATORS => {
-                    cx.outbox.post(Body::Admin(AdminMail::Decided { question: to.question, code: reply.code() }));
+                    cx.outbox.post(Body::Admin(AdminMail::Decided {
+                        question: to.question,
+                        code: reply.code(),
+                    }));
                 }
-                Effect::Reply { to, reply } if !forwarding.is_empty() => {
-                    answer_after_home_nodes(cx, std::mem::take(&mut forwarding), TxnAnswer::Reply { to, reply })
-                }
+                Effect::Reply { to, reply } if !forwarding.is_empty() => answer_after_home_nodes(
+                    cx,
+                    std::mem::take(&mut forwarding),
+                    TxnAnswer::Reply { to, reply },
+                ),
                 Effect::Reply { to, reply } => cx.outbox.answer_txn(TxnAnswer::Reply { to, reply }),
-                Effect::Refused { control, txn, why } => cx.outbox.answer_txn(TxnAnswer::Refused { control, txn, why }),
-                Effect::Gather { txn, queue, operations, purpose } => {
-                    queues.request(cx, queue, Request::Gather { txn, operations, purpose })
+                Effect::Refused { control, txn, why } => {
+                    cx.outbox
+                        .answer_txn(TxnAnswer::Refused { control, txn, why })
                 }
-                Effect::Apply { txn, queue, operations, resolution } => {
+                Effect::Gather {
+                    txn,
+                    queue,
+                    operations,
+                    purpose,
+                } => queues.request(
+                    cx,
+                    queue,
+                    Request::Gather {
+                        txn,
+                        operations,
+                        purpose,
+                    },
+                ),
+                Effect::Apply {
+                    txn,
+                    queue,
+                    operations,
+                    resolution,
+                } => {
                     if cx.remote_homes.contains(queue) && resolution == Resolution::Commit {
                         forwarding.push(queue);
                     }
-                    queues.request(cx, queue, Request::Apply { txn, operations, resolution })
+                    queues.request(
+                        cx,
+                        queue,
+                        Request::Apply {
+                            txn,
+                            operations,
+                            resolution,
+                        },
+                    )
                 }
-                Effect::Drop { txn, queue, operations } => {
-                    queues.request(cx, queue, Request::DropRefused { txn, operations })
-                }
-                Effect::Admit { txn, session, counter } => {
-                    self.sessions.handle(cx, SessionInput::Admit { txn, session, counter })
-                }
-                Effect::Ended { session, counter, committed } => {
-                    self.sessions.handle(cx, SessionInput::Ended { session, counter, committed })
-                }
+                Effect::Drop {
+                    txn,
+                    queue,
+                    operations,
+                } => queues.request(cx, queue, Request::DropRefused { txn, operations }),
+                Effect::Admit {
+                    txn,
+                    session,
+                    counter,
+                } => self.sessions.handle(
+                    cx,
+                    SessionInput::Admit {
+                        txn,
+                        session,
+                        counter,
+                    },
+                ),
+                Effect::Ended {
+                    session,
+                    counter,
+                    committed,
+                } => self.sessions.handle(
+                    cx,
+                    SessionInput::Ended {
+                        session,
+                        counter,
+                        committed,
+                    },
+                ),
                 Effect::Write(record) => {
                     self.unflushed = Some(cx.storage.ticket());
                     let op = records::operation(*record, cx.storage.batch());
@@ -293,18 +479,35 @@ impl Transactions {
 /// Answers once the home node of each of these queues has the messages that were committed to it here.
 #[cold]
 fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: TxnAnswer) {
-    let Some(&queue) = queues.last() else { return cx.outbox.answer_txn(answer) };
+    let Some(&queue) = queues.last() else {
+        return cx.outbox.answer_txn(answer);
+    };
     let is_local = queues.pop_if(|_| cx.owns(queue)).is_some();
-    let (shard, next) = (cx.outbox.owner(queue), TransactionsMail::AfterHomeNodes(Box::new((queues, answer))));
+    let (shard, next) = (
+        cx.outbox.owner(queue),
+        TransactionsMail::AfterHomeNodes(Box::new((queues, answer))),
+    );
     let next = Body::Transactions(next);
-    if is_local { cx.remote_homes.hold(queue, Due::mail(shard, next)) } else { cx.outbox.send(shard, next) }
+    if is_local {
+        cx.remote_homes.hold(queue, Due::mail(shard, next))
+    } else {
+        cx.outbox.send(shard, next)
+    }
 }
 
 /// Returns the shard that is the home of `txn`. An impossible id goes to this shard, which does not know it.
 fn home_of(cx: &Context, txn: TxnId) -> ShardId {
-    if txn.home.0 < cx.config.shards { txn.home } else { cx.shard() }
+    if txn.home.0 < cx.config.shards {
+        txn.home
+    } else {
+        cx.shard()
+    }
 }
 
 fn turn(cx: &Context) -> Turn {
-    Turn { now: cx.now, broker_ms: cx.broker_ms(), ticket: cx.storage.ticket() }
+    Turn {
+        now: cx.now,
+        broker_ms: cx.broker_ms(),
+        ticket: cx.storage.ticket(),
+    }
 }

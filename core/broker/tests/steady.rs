@@ -2,20 +2,28 @@
 //! acknowledgements in, over the journal. Shown with an allocator that counts while the shard is at work.
 //!
 //! Its own test binary, with one test, so that no other test's allocations are counted.
-#![expect(unsafe_code, reason = "only an implementation of GlobalAlloc can count allocations")]
+#![expect(
+    unsafe_code,
+    reason = "only an implementation of GlobalAlloc can count allocations"
+)]
 
 use bytes::Bytes;
 use packhorse_amqp10::codec::{
     Attach, AttachTarget, DeliveryState, Open, Role, SaslCode, SenderSettleMode, Source, Target,
 };
-use packhorse_amqp10::engine::{ClientConfig, Connection, Event, Input as Bytes10, LinkId, Piece, SendParams};
+use packhorse_amqp10::engine::{
+    ClientConfig, Connection, Event, Input as Bytes10, LinkId, Piece, SendParams,
+};
 use packhorse_amqp10::message::{write_data, write_header};
 use packhorse_broker::{Config, Effect, Endpoint, Input, Shard};
 use packhorse_journal::{
-    BlockingDisk, Dir, DiskOp, Encoded, FileName, IoDone, IoError, IoErrorKind, IoResult, Lane, Log, Options, recover,
+    BlockingDisk, Dir, DiskOp, Encoded, FileName, IoDone, IoError, IoErrorKind, IoResult, Lane,
+    Log, Options, recover,
 };
 use packhorse_model::{BrokerId, ConnectionId, Now, Seed, ShardId};
-use packhorse_store::{Batch, Event as Told, LargeOp, Load, LoadLarge, Recovered, Store, StoreStatus, Ticket};
+use packhorse_store::{
+    Batch, Event as Told, LargeOp, Load, LoadLarge, Recovered, Store, StoreStatus, Ticket,
+};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -87,11 +95,23 @@ impl BlockingDisk for Nowhere {
 
     fn run(&mut self, op: DiskOp) -> IoResult {
         match op {
-            DiskOp::Write { name: FileName::Store, pieces, .. } => {
-                self.files.insert(FileName::Store.to_string(), pieces.concat());
+            DiskOp::Write {
+                name: FileName::Store,
+                pieces,
+                ..
+            } => {
+                self.files
+                    .insert(FileName::Store.to_string(), pieces.concat());
             }
-            DiskOp::Read { name, offset, length } => {
-                let missing = || IoError { kind: IoErrorKind::NotFound, text: format!("{name} is not kept here") };
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } => {
+                let missing = || IoError {
+                    kind: IoErrorKind::NotFound,
+                    text: format!("{name} is not kept here"),
+                };
                 let content = self.files.get(&name.to_string()).ok_or_else(missing)?;
                 let from = (offset as usize).min(content.len());
                 let to = (from + length as usize).min(content.len());
@@ -115,8 +135,12 @@ const ONE: ShardId = ShardId(0);
 impl Journal {
     fn new() -> Journal {
         let mut disk = Nowhere::default();
-        let now = Now { mono_us: 0, wall_ms: 1_800_000_000_000 };
-        let log = recover(&mut disk, &Options::new(1, 2026), now).map_or_else(|e| panic!("{e}"), |r| r.log);
+        let now = Now {
+            mono_us: 0,
+            wall_ms: 1_800_000_000_000,
+        };
+        let log = recover(&mut disk, &Options::new(1, 2026), now)
+            .map_or_else(|e| panic!("{e}"), |r| r.log);
         Journal { log, disk, now }
     }
 }
@@ -127,7 +151,9 @@ impl Store for Journal {
     }
 
     fn submit(&mut self, batch: Batch) -> Ticket {
-        working(STORE, || self.log.submit(ONE, Encoded::new(batch), self.now))
+        working(STORE, || {
+            self.log.submit(ONE, Encoded::new(batch), self.now)
+        })
     }
 
     fn large(&mut self, op: LargeOp) {
@@ -199,7 +225,10 @@ const QUEUE: &str = "q";
 
 impl Client {
     fn new(id: u64, role: Role) -> Client {
-        let config = ClientConfig { container_id: format!("client-{id}").into(), ..ClientConfig::default() };
+        let config = ClientConfig {
+            container_id: format!("client-{id}").into(),
+            ..ClientConfig::default()
+        };
         Client {
             id: ConnectionId(id),
             engine: Connection::client(config, 0),
@@ -218,8 +247,20 @@ impl Client {
         let session = self.engine.begin(0).unwrap();
         let address = Some(QUEUE);
         let (source, target) = match self.role {
-            Role::Sender => (Source::default(), Target { address, ..Target::default() }),
-            Role::Receiver => (Source { address, ..Source::default() }, Target::default()),
+            Role::Sender => (
+                Source::default(),
+                Target {
+                    address,
+                    ..Target::default()
+                },
+            ),
+            Role::Receiver => (
+                Source {
+                    address,
+                    ..Source::default()
+                },
+                Target::default(),
+            ),
         };
         let attach = Attach {
             name: "link",
@@ -235,12 +276,25 @@ impl Client {
     fn read(&mut self) {
         let fresh = std::mem::take(&mut self.from_broker);
         let mut partial = std::mem::take(&mut self.partial);
-        let mut input = Bytes10 { partial: &mut partial, fresh: &fresh };
+        let mut input = Bytes10 {
+            partial: &mut partial,
+            fresh: &fresh,
+        };
         while let Some(event) = self.engine.next(&mut input, 0).unwrap() {
             match event {
                 Event::SaslMechanisms(_) => self.engine.sasl_init("ANONYMOUS", None, None).unwrap(),
-                Event::SaslOutcome { code: SaslCode::Ok, .. } => {
-                    self.engine.open(&Open { container_id: "c", ..Open::default() }, 0).unwrap();
+                Event::SaslOutcome {
+                    code: SaslCode::Ok, ..
+                } => {
+                    self.engine
+                        .open(
+                            &Open {
+                                container_id: "c",
+                                ..Open::default()
+                            },
+                            0,
+                        )
+                        .unwrap();
                 }
                 Event::Transfer(transfer) => {
                     assert!(transfer.first && transfer.last);
@@ -251,7 +305,9 @@ impl Client {
                     for outcome in self.scratch.drain(..) {
                         self.confirmed += 1;
                         if !outcome.settled {
-                            self.engine.settle_outgoing(session, outcome.delivery_id).unwrap();
+                            self.engine
+                                .settle_outgoing(session, outcome.delivery_id)
+                                .unwrap();
                         }
                     }
                 }
@@ -289,8 +345,14 @@ struct World {
 impl World {
     fn new() -> World {
         // Little memory, so that it is full soon and buffers are used again.
-        let config = Config { memory_bytes: 16 << 20, ..Config::default() };
-        let now = Now { mono_us: 1, wall_ms: 1_800_000_000_000 };
+        let config = Config {
+            memory_bytes: 16 << 20,
+            ..Config::default()
+        };
+        let now = Now {
+            mono_us: 1,
+            wall_ms: 1_800_000_000_000,
+        };
         let mut shard = Shard::new(Arc::new(config), ONE, Seed::fixed(7), Journal::new());
         while !shard.recover_step(now).done {}
         let mut message = Vec::new();
@@ -306,9 +368,16 @@ impl World {
             sent: 0,
             acknowledged: 0,
         };
-        let endpoint = Endpoint { peer: "peer".into(), local: "here".into(), loopback: true };
+        let endpoint = Endpoint {
+            peer: "peer".into(),
+            local: "here".into(),
+            loopback: true,
+        };
         for id in [1, 2] {
-            let input = Input::Accepted { connection: ConnectionId(id), endpoint: endpoint.clone() };
+            let input = Input::Accepted {
+                connection: ConnectionId(id),
+                endpoint: endpoint.clone(),
+            };
             world.shard.handle(input, now, &mut world.out);
         }
         for _ in 0..8 {
@@ -328,10 +397,20 @@ impl World {
     /// What the clients have said goes in, a turn ends, and they hear what comes of it.
     fn turn(&mut self) {
         self.now.mono_us += 1000;
-        let World { shard, producer, consumer, now, out, .. } = self;
+        let World {
+            shard,
+            producer,
+            consumer,
+            now,
+            out,
+            ..
+        } = self;
         for client in [producer, consumer] {
             client.write();
-            let input = Input::Received { connection: client.id, bytes: &client.to_broker };
+            let input = Input::Received {
+                connection: client.id,
+                bytes: &client.to_broker,
+            };
             working(SHARD, || shard.handle(input, *now, out));
             client.to_broker.clear();
         }
@@ -346,7 +425,10 @@ impl World {
             client.read();
         }
         for effect in out.drain(..) {
-            assert!(!matches!(effect, Effect::Close { .. } | Effect::StoreFailed { .. }), "{effect:?}");
+            assert!(
+                !matches!(effect, Effect::Close { .. } | Effect::StoreFailed { .. }),
+                "{effect:?}"
+            );
         }
     }
 
@@ -357,13 +439,22 @@ impl World {
             if !self.producer.engine.sendable(link) {
                 break;
             }
-            let params = SendParams { token: self.sent, ..SendParams::default() };
-            self.producer.engine.send(link, &params, &[Piece::Copy(&self.message)]).unwrap();
+            let params = SendParams {
+                token: self.sent,
+                ..SendParams::default()
+            };
+            self.producer
+                .engine
+                .send(link, &params, &[Piece::Copy(&self.message)])
+                .unwrap();
             self.sent += 1;
         }
         let link = self.consumer.link.unwrap();
         for delivery in self.consumer.came.drain(..) {
-            self.consumer.engine.settle_incoming(link, delivery, Some(&DeliveryState::Accepted), true).unwrap();
+            self.consumer
+                .engine
+                .settle_incoming(link, delivery, Some(&DeliveryState::Accepted), true)
+                .unwrap();
             self.acknowledged += 1;
         }
         self.consumer.engine.grant(link, 1000).unwrap();
@@ -381,8 +472,15 @@ fn hundred_turns(world: &mut World, messages: u64) -> [u64; 2] {
     for _ in 0..100 {
         world.flow(messages);
     }
-    assert_eq!(world.acknowledged - acknowledged, 100 * messages, "the flow flows");
-    assert!(world.producer.confirmed >= world.sent - 2 * messages, "and it is confirmed");
+    assert_eq!(
+        world.acknowledged - acknowledged,
+        100 * messages,
+        "the flow flows"
+    );
+    assert!(
+        world.producer.confirmed >= world.sent - 2 * messages,
+        "and it is confirmed"
+    );
     let [shard, store] = [SHARD, STORE].map(allocations);
     [shard - before[0], store - before[1]]
 }
@@ -392,13 +490,18 @@ fn a_message_from_its_bytes_to_its_acknowledgement_costs_no_allocation_of_its_ow
     let mut world = World::new();
     let few = hundred_turns(&mut world, 64);
     let many = hundred_turns(&mut world, 256);
-    let said = format!("allocations in 100 turns of shard, store: {few:?} with 64 messages each, {many:?} with 256");
+    let said = format!(
+        "allocations in 100 turns of shard, store: {few:?} with 64 messages each, {many:?} with 256"
+    );
     // What a turn costs, however much it brings. The shard: the batch's operations, its vectors of pieces, their shared
     // counts, the list of connections to write to, answers; a link's output, which grows step by step to what a turn puts
     // out. The store: the encoded batch, the block's head, its list of pieces, its tickets. Now and then a dispatch mark, a
     // chunk of the index, a segment, a checkpoint.
     assert!(many[0] <= 100 * 20 && many[1] <= 100 * 8, "{said}");
     // A message costs nothing more: 192 more of them in a turn no more than the doublings of the output, from 16 KiB on.
-    assert!(many[0] <= few[0] + 100 * 7 && many[1] <= few[1] + 50, "{said}");
+    assert!(
+        many[0] <= few[0] + 100 * 7 && many[1] <= few[1] + 50,
+        "{said}"
+    );
     assert!(world.shard.audit().is_ok());
 }

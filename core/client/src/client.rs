@@ -6,11 +6,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    Attach, AttachTarget, DeliveryState, Error, Map, Modified, Open, ReceiverSettleMode, Rejected, Role, SaslCode,
-    SenderSettleMode, Source, Symbols, Target, ValueWriter, put_binary, put_symbol, put_ulong, put_uuid,
+    Attach, AttachTarget, DeliveryState, Error, Map, Modified, Open, ReceiverSettleMode, Rejected,
+    Role, SaslCode, SenderSettleMode, Source, Symbols, Target, ValueWriter, put_binary, put_symbol,
+    put_ulong, put_uuid,
 };
 use packhorse_amqp10::engine::{
-    self, ClientConfig, Connection, DeliveryOutcome, Input, LinkId, Misuse, Phase, Piece, SendParams, Sent, SessionId,
+    self, ClientConfig, Connection, DeliveryOutcome, Input, LinkId, Misuse, Phase, Piece,
+    SendParams, Sent, SessionId,
 };
 use packhorse_amqp10::transaction;
 use packhorse_sasl::{Credentials, Negotiator};
@@ -151,15 +153,29 @@ impl<'a> Verdict<'a> {
         match self {
             Verdict::Accept => DeliveryState::Accepted,
             Verdict::Release => DeliveryState::Released,
-            Verdict::Reject { condition, description } => DeliveryState::Rejected(Rejected {
-                error: Some(Error { condition, description: Some(description), info: None }),
+            Verdict::Reject {
+                condition,
+                description,
+            } => DeliveryState::Rejected(Rejected {
+                error: Some(Error {
+                    condition,
+                    description: Some(description),
+                    info: None,
+                }),
             }),
-            Verdict::Modify { failed, undeliverable_here } => DeliveryState::Modified(Modified {
+            Verdict::Modify {
+                failed,
+                undeliverable_here,
+            } => DeliveryState::Modified(Modified {
                 delivery_failed: failed,
                 undeliverable_here,
                 message_annotations: None,
             }),
-            Verdict::Annotate { failed, undeliverable_here, annotations } => DeliveryState::Modified(Modified {
+            Verdict::Annotate {
+                failed,
+                undeliverable_here,
+                annotations,
+            } => DeliveryState::Modified(Modified {
                 delivery_failed: failed,
                 undeliverable_here,
                 message_annotations: Some(annotations),
@@ -221,7 +237,11 @@ impl Client {
     /// # Errors
     ///
     /// The connection cannot go on: see [`Failure`].
-    pub fn next<'i>(&mut self, input: &'i mut Input<'_>, now_ms: u64) -> Result<Option<Event<'i>>, Failure> {
+    pub fn next<'i>(
+        &mut self,
+        input: &'i mut Input<'_>,
+        now_ms: u64,
+    ) -> Result<Option<Event<'i>>, Failure> {
         self.outcomes.clear();
         let event = match self.connection.next(input, now_ms) {
             Ok(Some(event)) => event,
@@ -239,9 +259,14 @@ impl Client {
                 self.log_in(frame.decode().sasl_server_mechanisms)?;
                 Event::Other
             }
-            E::SaslOutcome { code: SaslCode::Ok, additional_data } => {
+            E::SaslOutcome {
+                code: SaslCode::Ok,
+                additional_data,
+            } => {
                 if let Some(negotiator) = self.negotiator.take() {
-                    negotiator.finish(additional_data).map_err(|error| self.fail(Failure::Sasl(error)))?;
+                    negotiator
+                        .finish(additional_data)
+                        .map_err(|error| self.fail(Failure::Sasl(error)))?;
                 }
                 self.open(now_ms);
                 Event::Other
@@ -249,30 +274,58 @@ impl Client {
             E::SaslOutcome { code, .. } => return Err(self.fail(Failure::LoginRefused { code })),
             E::SaslChallenge(challenge) => {
                 let Some(negotiator) = &mut self.negotiator else {
-                    return Err(self.fail(Failure::LoginRefused { code: SaslCode::Sys }));
+                    return Err(self.fail(Failure::LoginRefused {
+                        code: SaslCode::Sys,
+                    }));
                 };
-                let response = negotiator.respond(challenge).map_err(|error| self.fail(Failure::Sasl(error)))?;
+                let response = negotiator
+                    .respond(challenge)
+                    .map_err(|error| self.fail(Failure::Sasl(error)))?;
                 let _ = self.connection.sasl_response(&response);
                 Event::Other
             }
             E::Opened(frame) => Event::Opened(frame),
-            E::SessionBegun { session, by_peer: false, .. } => {
-                Event::Begun { session, token: self.connection.session_token(session).unwrap_or(0) }
-            }
-            E::SessionBegun { session, by_peer: true, .. } => {
+            E::SessionBegun {
+                session,
+                by_peer: false,
+                ..
+            } => Event::Begun {
+                session,
+                token: self.connection.session_token(session).unwrap_or(0),
+            },
+            E::SessionBegun {
+                session,
+                by_peer: true,
+                ..
+            } => {
                 // Nothing of ours happens on a session of the broker's.
                 let _ = self.connection.end(session, Some(&NOT_WANTED));
                 Event::Other
             }
-            E::SessionEnded { session, token, error, answered } => {
+            E::SessionEnded {
+                session,
+                token,
+                error,
+                answered,
+            } => {
                 if !answered {
                     let _ = self.connection.end(session, None);
                 }
-                Event::SessionLost { session, token, reason: Reason::of(error) }
+                Event::SessionLost {
+                    session,
+                    token,
+                    reason: Reason::of(error),
+                }
             }
-            E::SessionFailed { session, token, fault } => {
-                Event::SessionLost { session, token, reason: Reason::Fault(fault) }
-            }
+            E::SessionFailed {
+                session,
+                token,
+                fault,
+            } => Event::SessionLost {
+                session,
+                token,
+                reason: Reason::Fault(fault),
+            },
             E::Attach(attach) if !attach.answer => {
                 let _ = self.connection.refuse_link(attach.link, &NOT_WANTED);
                 Event::Other
@@ -281,8 +334,19 @@ impl Client {
                 self.refused.push(attach.link);
                 Event::Other
             }
-            E::Attach(attach) => Event::Attached { link: attach.link, token: attach.token, frame: attach.frame },
-            E::Detached { link, token, closed, error, answered, .. } => {
+            E::Attach(attach) => Event::Attached {
+                link: attach.link,
+                token: attach.token,
+                frame: attach.frame,
+            },
+            E::Detached {
+                link,
+                token,
+                closed,
+                error,
+                answered,
+                ..
+            } => {
                 if !answered {
                     let _ = self.connection.detach(link, closed, None);
                 }
@@ -290,25 +354,69 @@ impl Client {
                 if let Some(at) = refused {
                     self.refused.swap_remove(at);
                 }
-                Event::LinkLost(LinkLost { link, token, refused: refused.is_some(), reason: Reason::of(error) })
+                Event::LinkLost(LinkLost {
+                    link,
+                    token,
+                    refused: refused.is_some(),
+                    reason: Reason::of(error),
+                })
             }
             E::LinkFailed { link, token, fault } => {
                 self.refused.retain(|l| *l != link);
-                Event::LinkLost(LinkLost { link, token, refused: false, reason: Reason::Fault(fault) })
+                Event::LinkLost(LinkLost {
+                    link,
+                    token,
+                    refused: false,
+                    reason: Reason::Fault(fault),
+                })
             }
-            E::Credit { link, token, credit, drain, .. } => Event::Credit { link, token, credit, drain },
-            E::SenderFlow { link, token, drained: true, .. } | E::Drained { link, token } => {
-                Event::Drained { link, token }
+            E::Credit {
+                link,
+                token,
+                credit,
+                drain,
+                ..
+            } => Event::Credit {
+                link,
+                token,
+                credit,
+                drain,
+            },
+            E::SenderFlow {
+                link,
+                token,
+                drained: true,
+                ..
             }
-            E::SenderFlow { window_opened: true, .. } => Event::Room { session: None },
-            E::SessionFlow { session, window_opened: true, .. } => Event::Room { session: Some(session) },
+            | E::Drained { link, token } => Event::Drained { link, token },
+            E::SenderFlow {
+                window_opened: true,
+                ..
+            } => Event::Room { session: None },
+            E::SessionFlow {
+                session,
+                window_opened: true,
+                ..
+            } => Event::Room {
+                session: Some(session),
+            },
             E::Transfer(transfer) => Event::Message(transfer),
-            E::Disposition { session, ours: true, state, .. } => {
+            E::Disposition {
+                session,
+                ours: true,
+                state,
+                ..
+            } => {
                 self.connection.take_outcomes(&mut self.outcomes);
                 for outcome in self.outcomes.iter().filter(|o| !o.settled) {
                     // In a transaction it is what will be; the broker settles, or we do when the transaction has ended.
-                    if !matches!(outcome.state, engine::Decision::Received | engine::Decision::Transactional) {
-                        let _ = self.connection.settle_outgoing(session, outcome.delivery_id);
+                    if !matches!(
+                        outcome.state,
+                        engine::Decision::Received | engine::Decision::Transactional
+                    ) {
+                        let _ = self
+                            .connection
+                            .settle_outgoing(session, outcome.delivery_id);
                     }
                 }
                 Event::Outcomes { state }
@@ -321,7 +429,9 @@ impl Client {
                 if !answered {
                     let _ = self.connection.close(None, now_ms);
                 }
-                Event::Closed { reason: Reason::of(error) }
+                Event::Closed {
+                    reason: Reason::of(error),
+                }
             }
             _ => Event::Other,
         })
@@ -330,11 +440,17 @@ impl Client {
     fn log_in(&mut self, offered: Symbols<'_>) -> Result<(), Failure> {
         let (wanted, response) = match &self.login {
             Login::Anonymous | Login::Bare => ("ANONYMOUS", Vec::new()),
-            Login::Plain { user, password } => ("PLAIN", [b"\0", user.as_bytes(), b"\0", password.as_bytes()].concat()),
+            Login::Plain { user, password } => (
+                "PLAIN",
+                [b"\0", user.as_bytes(), b"\0", password.as_bytes()].concat(),
+            ),
             Login::Negotiate { credentials, nonce } => {
                 let (negotiator, response) = Negotiator::start(credentials, offered.iter(), *nonce)
                     .map_err(|error| self.fail(Failure::Sasl(error)))?;
-                (self.negotiator.insert(negotiator).mechanism().name(), response)
+                (
+                    self.negotiator.insert(negotiator).mechanism().name(),
+                    response,
+                )
             }
         };
         if !offered.contains(wanted) {
@@ -342,7 +458,9 @@ impl Client {
             return Err(self.fail(Failure::NoMechanism { wanted, offered }));
         }
         // Cannot be the wrong moment: the engine just asked.
-        let _ = self.connection.sasl_init(wanted, Some(&response), self.hostname.as_deref());
+        let _ = self
+            .connection
+            .sasl_init(wanted, Some(&response), self.hostname.as_deref());
         Ok(())
     }
 
@@ -362,7 +480,12 @@ impl Client {
         }
         let properties = Map::from_encoded(&properties, &Limits::default()).ok();
         let hostname = self.hostname.as_deref();
-        let open = Open { container_id: &self.container_id, hostname, properties, ..Open::default() };
+        let open = Open {
+            container_id: &self.container_id,
+            hostname,
+            properties,
+            ..Open::default()
+        };
         if self.connection.open(&open, now_ms).is_err() {
             // Names of more than 512 bytes: the peer then sees one without.
             let _ = self.connection.open(&Open::default(), now_ms);
@@ -388,7 +511,11 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::attach`].
-    pub fn sender(&mut self, session: SessionId, options: &SenderOptions<'_>) -> Result<LinkId, Misuse> {
+    pub fn sender(
+        &mut self,
+        session: SessionId,
+        options: &SenderOptions<'_>,
+    ) -> Result<LinkId, Misuse> {
         self.attach_sender(session, options, None)
     }
 
@@ -403,8 +530,14 @@ impl Client {
             role: Role::Sender,
             snd_settle_mode: options.settle,
             rcv_settle_mode: ReceiverSettleMode::First,
-            source: Some(Source { outcomes: OUTCOMES, ..Source::default() }),
-            target: Some(AttachTarget::Target(Target { address: options.address, ..Target::default() })),
+            source: Some(Source {
+                outcomes: OUTCOMES,
+                ..Source::default()
+            }),
+            target: Some(AttachTarget::Target(Target {
+                address: options.address,
+                ..Target::default()
+            })),
             properties,
             ..Attach::default()
         };
@@ -416,7 +549,11 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::attach`].
-    pub fn receiver(&mut self, session: SessionId, options: &ReceiverOptions<'_>) -> Result<LinkId, Misuse> {
+    pub fn receiver(
+        &mut self,
+        session: SessionId,
+        options: &ReceiverOptions<'_>,
+    ) -> Result<LinkId, Misuse> {
         self.attach_receiver(session, options, ReceiverSettleMode::First)
     }
 
@@ -426,7 +563,11 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::attach`].
-    pub fn careful_receiver(&mut self, session: SessionId, options: &ReceiverOptions<'_>) -> Result<LinkId, Misuse> {
+    pub fn careful_receiver(
+        &mut self,
+        session: SessionId,
+        options: &ReceiverOptions<'_>,
+    ) -> Result<LinkId, Misuse> {
         self.attach_receiver(session, options, ReceiverSettleMode::Second)
     }
 
@@ -439,9 +580,17 @@ impl Client {
         let attach = Attach {
             name: options.name,
             role: Role::Receiver,
-            snd_settle_mode: if options.presettled { SenderSettleMode::Settled } else { SenderSettleMode::Unsettled },
+            snd_settle_mode: if options.presettled {
+                SenderSettleMode::Settled
+            } else {
+                SenderSettleMode::Unsettled
+            },
             rcv_settle_mode: settles,
-            source: Some(Source { address: Some(options.address), outcomes: OUTCOMES, ..Source::default() }),
+            source: Some(Source {
+                address: Some(options.address),
+                outcomes: OUTCOMES,
+                ..Source::default()
+            }),
             target: Some(AttachTarget::Target(Target::default())),
             ..Attach::default()
         };
@@ -457,7 +606,12 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::attach`].
-    pub fn attach(&mut self, session: SessionId, attach: &Attach<'_>, token: u64) -> Result<LinkId, Misuse> {
+    pub fn attach(
+        &mut self,
+        session: SessionId,
+        attach: &Attach<'_>,
+        token: u64,
+    ) -> Result<LinkId, Misuse> {
         self.connection.attach(session, attach, token)
     }
 
@@ -476,8 +630,22 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::send`]; [`Misuse::NotSendable`] passes.
-    pub fn send(&mut self, link: LinkId, token: u64, settled: bool, pieces: &[Piece<'_>]) -> Result<u32, Misuse> {
-        self.connection.send(link, &SendParams { token, settled, ..SendParams::default() }, pieces)
+    pub fn send(
+        &mut self,
+        link: LinkId,
+        token: u64,
+        settled: bool,
+        pieces: &[Piece<'_>],
+    ) -> Result<u32, Misuse> {
+        self.connection.send(
+            link,
+            &SendParams {
+                token,
+                settled,
+                ..SendParams::default()
+            },
+            pieces,
+        )
     }
 
     /// Begins a message that comes by [`Client::send_part`]: one that does not fit the window, or is made as it is sent.
@@ -486,7 +654,14 @@ impl Client {
     ///
     /// As [`Connection::begin_delivery`].
     pub fn begin_message(&mut self, link: LinkId, token: u64, settled: bool) -> Result<(), Misuse> {
-        self.connection.begin_delivery(link, &SendParams { token, settled, ..SendParams::default() })
+        self.connection.begin_delivery(
+            link,
+            &SendParams {
+                token,
+                settled,
+                ..SendParams::default()
+            },
+        )
     }
 
     /// Sends a part of the message begun, as far as there is room; give the rest again later.
@@ -549,8 +724,14 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::settle_incoming`].
-    pub fn settle(&mut self, link: LinkId, delivery_id: u32, verdict: Verdict<'_>) -> Result<bool, Misuse> {
-        self.connection.settle_incoming(link, delivery_id, Some(&verdict.state()), true)
+    pub fn settle(
+        &mut self,
+        link: LinkId,
+        delivery_id: u32,
+        verdict: Verdict<'_>,
+    ) -> Result<bool, Misuse> {
+        self.connection
+            .settle_incoming(link, delivery_id, Some(&verdict.state()), true)
     }
 
     /// Says what became of a message that came unsettled, and asks for an answer: [`Event::Confirmed`] when it is safe.
@@ -559,8 +740,14 @@ impl Client {
     /// # Errors
     ///
     /// As [`Connection::settle_incoming`].
-    pub fn decide(&mut self, link: LinkId, delivery_id: u32, verdict: Verdict<'_>) -> Result<bool, Misuse> {
-        self.connection.settle_incoming(link, delivery_id, Some(&verdict.state()), false)
+    pub fn decide(
+        &mut self,
+        link: LinkId,
+        delivery_id: u32,
+        verdict: Verdict<'_>,
+    ) -> Result<bool, Misuse> {
+        self.connection
+            .settle_incoming(link, delivery_id, Some(&verdict.state()), false)
     }
 
     /// Ends a link for good. [`Event::LinkLost`] follows when the peer has answered.
@@ -643,5 +830,9 @@ const NOT_WANTED: Error<'static> = Error {
 };
 
 /// Outcomes that we understand.
-pub(crate) const OUTCOMES: Symbols<'static> =
-    Symbols::from_slice(&["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"]);
+pub(crate) const OUTCOMES: Symbols<'static> = Symbols::from_slice(&[
+    "amqp:accepted:list",
+    "amqp:rejected:list",
+    "amqp:released:list",
+    "amqp:modified:list",
+]);

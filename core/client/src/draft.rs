@@ -33,7 +33,14 @@ pub struct Draft<'a> {
 impl<'a> Draft<'a> {
     /// A message with this body and nothing else.
     pub fn new(body: Body<'a>) -> Draft<'a> {
-        Draft { durable: None, priority: None, ttl_ms: None, properties: Properties::default(), application: &[], body }
+        Draft {
+            durable: None,
+            priority: None,
+            ttl_ms: None,
+            properties: Properties::default(),
+            application: &[],
+            body,
+        }
     }
 
     /// The same with a message-id.
@@ -87,11 +94,18 @@ mod tests {
         draft.encode(&mut bytes);
         let view = MessageView::parse(&bytes, &Limits::default()).unwrap();
         assert_eq!(
-            (view.header().durable, view.header().priority, view.header().ttl),
+            (
+                view.header().durable,
+                view.header().priority,
+                view.header().ttl
+            ),
             (Some(true), Some(9), Some(1000))
         );
         assert_eq!(view.properties().message_id, Some(MessageId::Ulong(7)));
-        assert_eq!(view.application_property("size").and_then(|v| v.as_str()), Some("4"));
+        assert_eq!(
+            view.application_property("size").and_then(|v| v.as_str()),
+            Some("4")
+        );
         assert_eq!(view.layout().body_kind(), Some(Section::Value));
     }
 

@@ -42,8 +42,8 @@ pub use transactions::{ControllerOptions, broker_id, response};
 
 pub use packhorse_amqp10::codec::{MessageId, SenderSettleMode};
 pub use packhorse_amqp10::engine::{
-    AttachFrame, Decision, DeliveryOutcome, Input, LinkId, Misuse, OpenFrame, Phase, Piece, Sent, SessionId,
-    TransferEvent,
+    AttachFrame, Decision, DeliveryOutcome, Input, LinkId, Misuse, OpenFrame, Phase, Piece, Sent,
+    SessionId, TransferEvent,
 };
 pub use packhorse_amqp10::message::{BodySection, MessageView};
 pub use packhorse_amqp10::{Limits, codec, message, producer, rollback, transaction};

@@ -24,7 +24,11 @@ impl Numbering {
     /// A producer of this name, a UUID that nobody else has, and that has sent nothing.
     #[must_use]
     pub fn new(producer: [u8; 16]) -> Numbering {
-        Numbering { producer, next: 0, unconfirmed: BTreeSet::new() }
+        Numbering {
+            producer,
+            next: 0,
+            unconfirmed: BTreeSet::new(),
+        }
     }
 
     /// The number of a message that is to be sent for the first time.
@@ -50,12 +54,20 @@ impl Numbering {
     }
 
     pub(crate) fn opening(&self) -> Opening {
-        Opening { producer: self.producer, lowest: self.lowest(), next: self.next }
+        Opening {
+            producer: self.producer,
+            lowest: self.lowest(),
+            next: self.next,
+        }
     }
 
     /// The delivery-tag of a message of this number.
     fn tag(&self, number: u64) -> [u8; 16] {
-        Tag { number, lowest: self.lowest().min(number) }.bytes()
+        Tag {
+            number,
+            lowest: self.lowest().min(number),
+        }
+        .bytes()
     }
 }
 
@@ -90,7 +102,8 @@ impl Client {
         number: u64,
         pieces: &[Piece<'_>],
     ) -> Result<u32, Misuse> {
-        self.connection.send(link, &params(token, &numbering.tag(number)), pieces)
+        self.connection
+            .send(link, &params(token, &numbering.tag(number)), pieces)
     }
 
     /// As [`Client::begin_message`], under a number that [`Numbering::draw`] gave.
@@ -105,7 +118,8 @@ impl Client {
         numbering: &Numbering,
         number: u64,
     ) -> Result<(), Misuse> {
-        self.connection.begin_delivery(link, &params(token, &numbering.tag(number)))
+        self.connection
+            .begin_delivery(link, &params(token, &numbering.tag(number)))
     }
 
     /// As [`Client::send_numbered`], in the transaction that was declared as `txn`. The message is [`Numbering::done`] once that is committed,
@@ -124,13 +138,27 @@ impl Client {
         pieces: &[Piece<'_>],
     ) -> Result<u32, Misuse> {
         let tag = numbering.tag(number);
-        let state = DeliveryState::Transactional(TransactionalState { txn_id: txn, outcome: None });
-        self.connection.send(link, &SendParams { state: Some(&state), ..params(token, &tag) }, pieces)
+        let state = DeliveryState::Transactional(TransactionalState {
+            txn_id: txn,
+            outcome: None,
+        });
+        self.connection.send(
+            link,
+            &SendParams {
+                state: Some(&state),
+                ..params(token, &tag)
+            },
+            pieces,
+        )
     }
 }
 
 fn params(token: u64, tag: &[u8; 16]) -> SendParams<'_> {
-    SendParams { token, tag: Some(tag), ..SendParams::default() }
+    SendParams {
+        token,
+        tag: Some(tag),
+        ..SendParams::default()
+    }
 }
 
 /// The number below which the broker knows nothing of the producer. `None`: it does not know of numbers.
@@ -146,16 +174,52 @@ mod tests {
     #[test]
     fn what_is_not_confirmed_keeps_its_number_and_holds_the_lowest() {
         let mut numbering = Numbering::new([1; 16]);
-        assert_eq!(numbering.opening(), Opening { producer: [1; 16], lowest: 0, next: 0 });
-        assert_eq!([numbering.draw(), numbering.draw(), numbering.draw()], [0, 1, 2]);
+        assert_eq!(
+            numbering.opening(),
+            Opening {
+                producer: [1; 16],
+                lowest: 0,
+                next: 0
+            }
+        );
+        assert_eq!(
+            [numbering.draw(), numbering.draw(), numbering.draw()],
+            [0, 1, 2]
+        );
         numbering.done(1);
-        assert_eq!(Tag::read(&numbering.tag(2)), Some(Tag { number: 2, lowest: 0 }));
+        assert_eq!(
+            Tag::read(&numbering.tag(2)),
+            Some(Tag {
+                number: 2,
+                lowest: 0
+            })
+        );
         numbering.done(0);
-        assert_eq!(numbering.opening(), Opening { producer: [1; 16], lowest: 2, next: 3 });
+        assert_eq!(
+            numbering.opening(),
+            Opening {
+                producer: [1; 16],
+                lowest: 2,
+                next: 3
+            }
+        );
         assert_eq!(numbering.unconfirmed().collect::<alloc::vec::Vec<_>>(), [2]);
         numbering.done(2);
-        assert_eq!(numbering.opening(), Opening { producer: [1; 16], lowest: 3, next: 3 });
+        assert_eq!(
+            numbering.opening(),
+            Opening {
+                producer: [1; 16],
+                lowest: 3,
+                next: 3
+            }
+        );
         // One that was given up is sent all the same.
-        assert_eq!(Tag::read(&numbering.tag(1)), Some(Tag { number: 1, lowest: 1 }));
+        assert_eq!(
+            Tag::read(&numbering.tag(1)),
+            Some(Tag {
+                number: 1,
+                lowest: 1
+            })
+        );
     }
 }

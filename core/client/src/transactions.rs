@@ -6,8 +6,8 @@ use crate::client::{Client, Verdict};
 use alloc::vec::Vec;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    self, Attach, AttachTarget, Coordinator, DeliveryState, Discharge, ReceiverSettleMode, Role, SenderSettleMode,
-    Source, Symbols, TransactionalState, ValueWriter,
+    self, Attach, AttachTarget, Coordinator, DeliveryState, Discharge, ReceiverSettleMode, Role,
+    SenderSettleMode, Source, Symbols, TransactionalState, ValueWriter,
 };
 use packhorse_amqp10::engine::{LinkId, Misuse, OpenFrame, Piece, SendParams, SessionId};
 use packhorse_amqp10::message::write_value;
@@ -42,15 +42,28 @@ impl Client {
     /// # Errors
     ///
     /// As [`packhorse_amqp10::engine::Connection::attach`].
-    pub fn controller(&mut self, session: SessionId, options: &ControllerOptions<'_>) -> Result<LinkId, Misuse> {
-        let wanted: &[&str] = if options.xa { &[LOCAL, DISTRIBUTED] } else { &[LOCAL] };
-        let coordinator = Coordinator { capabilities: Symbols::from_slice(wanted) };
+    pub fn controller(
+        &mut self,
+        session: SessionId,
+        options: &ControllerOptions<'_>,
+    ) -> Result<LinkId, Misuse> {
+        let wanted: &[&str] = if options.xa {
+            &[LOCAL, DISTRIBUTED]
+        } else {
+            &[LOCAL]
+        };
+        let coordinator = Coordinator {
+            capabilities: Symbols::from_slice(wanted),
+        };
         let attach = Attach {
             name: options.name,
             role: Role::Sender,
             snd_settle_mode: SenderSettleMode::Unsettled,
             rcv_settle_mode: ReceiverSettleMode::First,
-            source: Some(Source { outcomes: OUTCOMES, ..Source::default() }),
+            source: Some(Source {
+                outcomes: OUTCOMES,
+                ..Source::default()
+            }),
             target: Some(AttachTarget::Coordinator(coordinator)),
             ..Attach::default()
         };
@@ -63,10 +76,18 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::send`].
-    pub fn request(&mut self, controller: LinkId, token: u64, request: &Request<'_>) -> Result<u32, Misuse> {
+    pub fn request(
+        &mut self,
+        controller: LinkId,
+        token: u64,
+        request: &Request<'_>,
+    ) -> Result<u32, Misuse> {
         let mut message = Vec::new();
         match request {
-            Request::Discharge(Discharge { txn_id, fail: false }) => encode_commit(&mut message, txn_id),
+            Request::Discharge(Discharge {
+                txn_id,
+                fail: false,
+            }) => encode_commit(&mut message, txn_id),
             _ => request.encode(&mut message),
         }
         self.connection.settle_now();
@@ -87,8 +108,16 @@ impl Client {
         settled: bool,
         pieces: &[Piece<'_>],
     ) -> Result<u32, Misuse> {
-        let state = DeliveryState::Transactional(TransactionalState { txn_id: txn, outcome: None });
-        let params = SendParams { token, settled, state: Some(&state), ..SendParams::default() };
+        let state = DeliveryState::Transactional(TransactionalState {
+            txn_id: txn,
+            outcome: None,
+        });
+        let params = SendParams {
+            token,
+            settled,
+            state: Some(&state),
+            ..SendParams::default()
+        };
         self.connection.send(link, &params, pieces)
     }
 
@@ -97,9 +126,23 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::begin_message`].
-    pub fn begin_message_in(&mut self, txn: &[u8], link: LinkId, token: u64, settled: bool) -> Result<(), Misuse> {
-        let state = DeliveryState::Transactional(TransactionalState { txn_id: txn, outcome: None });
-        let params = SendParams { token, settled, state: Some(&state), ..SendParams::default() };
+    pub fn begin_message_in(
+        &mut self,
+        txn: &[u8],
+        link: LinkId,
+        token: u64,
+        settled: bool,
+    ) -> Result<(), Misuse> {
+        let state = DeliveryState::Transactional(TransactionalState {
+            txn_id: txn,
+            outcome: None,
+        });
+        let params = SendParams {
+            token,
+            settled,
+            state: Some(&state),
+            ..SendParams::default()
+        };
         self.connection.begin_delivery(link, &params)
     }
 
@@ -108,8 +151,15 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::settle`].
-    pub fn settle_in(&mut self, txn: &[u8], link: LinkId, delivery: u32, verdict: Verdict<'_>) -> Result<bool, Misuse> {
-        self.connection.settle_incoming(link, delivery, Some(&in_transaction(txn, verdict)), true)
+    pub fn settle_in(
+        &mut self,
+        txn: &[u8],
+        link: LinkId,
+        delivery: u32,
+        verdict: Verdict<'_>,
+    ) -> Result<bool, Misuse> {
+        self.connection
+            .settle_incoming(link, delivery, Some(&in_transaction(txn, verdict)), true)
     }
 
     /// As [`Client::decide`], in a transaction: [`crate::Event::Confirmed`] comes when that has ended.
@@ -117,19 +167,31 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::decide`].
-    pub fn decide_in(&mut self, txn: &[u8], link: LinkId, delivery: u32, verdict: Verdict<'_>) -> Result<bool, Misuse> {
-        self.connection.settle_incoming(link, delivery, Some(&in_transaction(txn, verdict)), false)
+    pub fn decide_in(
+        &mut self,
+        txn: &[u8],
+        link: LinkId,
+        delivery: u32,
+        verdict: Verdict<'_>,
+    ) -> Result<bool, Misuse> {
+        self.connection
+            .settle_incoming(link, delivery, Some(&in_transaction(txn, verdict)), false)
     }
 }
 
 fn in_transaction<'a>(txn: &'a [u8], verdict: Verdict<'a>) -> DeliveryState<'a> {
-    DeliveryState::Transactional(TransactionalState { txn_id: txn, outcome: verdict.state().outcome() })
+    DeliveryState::Transactional(TransactionalState {
+        txn_id: txn,
+        outcome: verdict.state().outcome(),
+    })
 }
 
 /// Reads the state of an [`crate::Event::Outcomes`] as the coordinator's answer. What is damaged is [`Response::Other`].
 #[must_use]
 pub fn response<'a>(state: Option<&DeliveryState<'a>>) -> Response<'a> {
-    state.and_then(|state| Response::read(state, &Limits::default()).ok()).unwrap_or(Response::Other)
+    state
+        .and_then(|state| Response::read(state, &Limits::default()).ok())
+        .unwrap_or(Response::Other)
 }
 
 /// Which broker it is, by its `open`; `None`: it does not say. Two connections with the same are to one resource manager of XA.

@@ -32,13 +32,19 @@ pub struct Envelope<'a> {
 
 /// Returns the queue that the default exchange has for a routing key.
 pub fn queue_of(key: &str) -> &str {
-    key.strip_prefix(DIRECT_REPLY_TO).and_then(|rest| rest.strip_prefix('.')).unwrap_or(key)
+    key.strip_prefix(DIRECT_REPLY_TO)
+        .and_then(|rest| rest.strip_prefix('.'))
+        .unwrap_or(key)
 }
 
 /// Returns the further routing keys in the headers `CC` and `BCC`.
 pub fn routing_keys(headers: Table<'_>) -> impl Iterator<Item = &str> {
-    let lists = headers.iter().filter(|(name, _)| matches!(*name, "CC" | "BCC"));
-    lists.flat_map(|(_, list)| list.items()).filter_map(Value::as_text)
+    let lists = headers
+        .iter()
+        .filter(|(name, _)| matches!(*name, "CC" | "BCC"));
+    lists
+        .flat_map(|(_, list)| list.items())
+        .filter_map(Value::as_text)
 }
 
 fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
@@ -61,9 +67,11 @@ mod tests {
             ("t", Value::Table(Table(&nested))),
         ];
         let (mixed, repeated) = (Table::encode(mixed), nested.repeat(2));
-        for (headers, text, timestamp) in
-            [(&mixed, &b"a"[..], 7), (&repeated, b"\xff", u64::MAX), (&Vec::new(), b"", 0)]
-        {
+        for (headers, text, timestamp) in [
+            (&mixed, &b"a"[..], 7),
+            (&repeated, b"\xff", u64::MAX),
+            (&Vec::new(), b"", 0),
+        ] {
             let text = Some(text);
             let all = Properties {
                 content_type: text,
@@ -82,12 +90,30 @@ mod tests {
                 cluster_id: text,
             };
             for properties in [all, Properties::default()] {
-                let (envelope, mut buffers, mut content) =
-                    (Envelope { exchange: "e", key: "k" }, Buffers::default(), Vec::new());
-                let incoming = Incoming { envelope, properties, length: 1, broker_ms: 0 };
+                let (envelope, mut buffers, mut content) = (
+                    Envelope {
+                        exchange: "e",
+                        key: "k",
+                    },
+                    Buffers::default(),
+                    Vec::new(),
+                );
+                let incoming = Incoming {
+                    envelope,
+                    properties,
+                    length: 1,
+                    broker_ms: 0,
+                };
                 let head = incoming.encode(&mut buffers, &mut content).unwrap().head;
                 content.push(b'x');
-                let message = Outgoing::whole(Delivery { head: &head, deliveries: 0, overlay: None }, &content);
+                let message = Outgoing::whole(
+                    Delivery {
+                        head: &head,
+                        deliveries: 0,
+                        overlay: None,
+                    },
+                    &content,
+                );
                 assert_eq!(
                     (describe(&message, "q", &mut buffers), &*message.body),
                     ((envelope, properties), &b"x"[..])

@@ -8,7 +8,9 @@ mod stamp;
 mod times;
 
 pub use fields::FIELDS_BYTES;
-pub(crate) use fields::{added_annotation, field, jms_correlation_id, jms_message_id, typed_id, uuid};
+pub(crate) use fields::{
+    added_annotation, field, jms_correlation_id, jms_message_id, typed_id, uuid,
+};
 pub use stamp::Stamp;
 pub use times::read_times;
 pub(crate) use times::{DELIVERY_TIME, delivery_time, expire_at, has_stale_expiry};
@@ -45,7 +47,9 @@ pub fn read(view: &MessageView<'_>, default_durable: bool, arrived_ms: u64) -> (
     let (header, layout) = (view.header(), view.layout());
     // The JMS mapping omits a header of defaults, so there a missing header means non-persistent.
     let is_jms = || view.message_annotation("x-opt-jms-msg-type").is_some();
-    let persistent = header.durable.unwrap_or_else(|| default_durable && (layout.has_header || !is_jms()));
+    let persistent = header
+        .durable
+        .unwrap_or_else(|| default_durable && (layout.has_header || !is_jms()));
     let mut head = opaque_head(0, persistent, arrived_ms);
     head.ttl_ms = header.ttl.unwrap_or(0);
     if header.durable == Some(true) {
@@ -58,44 +62,79 @@ pub fn read(view: &MessageView<'_>, default_durable: bool, arrived_ms: u64) -> (
         (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
     }
     let annotations = layout.message_annotations();
-    (head, if annotations.is_empty() { layout.bare_start() } else { annotations.start })
+    (
+        head,
+        if annotations.is_empty() {
+            layout.bare_start()
+        } else {
+            annotations.start
+        },
+    )
 }
 
 /// Returns whether a JMS client says that the message's `to` is a topic or a temporary topic, if it says anything.
 #[inline]
 pub fn is_for_topic(view: &MessageView<'_>) -> Option<bool> {
-    Some(matches!(view.message_annotation("x-opt-jms-dest")?.as_integer()?, 1 | 3))
+    Some(matches!(
+        view.message_annotation("x-opt-jms-dest")?.as_integer()?,
+        1 | 3
+    ))
 }
 
 /// Returns what the message's `to` names.
 pub(crate) fn destination<'m>(view: &MessageView<'m>) -> Option<Target<'m>> {
-    Some(Target::parse(view.properties().to.filter(|to| !to.is_empty())?, is_for_topic(view) == Some(true)))
+    Some(Target::parse(
+        view.properties().to.filter(|to| !to.is_empty())?,
+        is_for_topic(view) == Some(true),
+    ))
 }
 
 pub(crate) fn reply_to<'m>(view: &MessageView<'m>) -> Option<Target<'m>> {
-    Some(Target::parse(view.properties().reply_to.filter(|to| !to.is_empty())?, replies_to_topic(view)))
+    Some(Target::parse(
+        view.properties().reply_to.filter(|to| !to.is_empty())?,
+        replies_to_topic(view),
+    ))
 }
 
 fn replies_to_topic(view: &MessageView<'_>) -> bool {
-    view.message_annotation("x-opt-jms-reply-to").and_then(|kind| kind.as_integer()) == Some(1)
+    view.message_annotation("x-opt-jms-reply-to")
+        .and_then(|kind| kind.as_integer())
+        == Some(1)
 }
 
 /// Returns the content type, unless it only repeats the JMS type of the message.
 pub(crate) fn shown_content_type<'m>(view: &MessageView<'m>) -> Option<&'m str> {
-    view.properties().content_type.filter(|text| ![OCTET_STREAM, JAVA_OBJECT].contains(text))
+    view.properties()
+        .content_type
+        .filter(|text| ![OCTET_STREAM, JAVA_OBJECT].contains(text))
 }
 
 /// Returns the head of a message whose bytes the broker does not interpret.
 #[inline]
 pub fn opaque_head(message_format: u32, persistent: bool, arrived_ms: u64) -> Head {
-    let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
-    Head { arrived_ms, ttl_ms: 0, message_format, priority: DEFAULT_PRIORITY, flags, format: ContentFormat::Amqp10 }
+    let flags = if persistent {
+        HeadFlags::PERSISTENT
+    } else {
+        HeadFlags::default()
+    };
+    Head {
+        arrived_ms,
+        ttl_ms: 0,
+        message_format,
+        priority: DEFAULT_PRIORITY,
+        flags,
+        format: ContentFormat::Amqp10,
+    }
 }
 
 /// Returns the `user-id` in a message of another format, or in its first part, if it reads like a standard message.
 pub fn opaque_user_id<'m>(bytes: &'m [u8], limits: &Limits) -> Option<&'m [u8]> {
     let prefix = || MessageView::parse_prefix(bytes, None, limits).ok()?;
-    MessageView::parse(bytes, limits).ok().or_else(prefix)?.properties().user_id
+    MessageView::parse(bytes, limits)
+        .ok()
+        .or_else(prefix)?
+        .properties()
+        .user_id
 }
 
 /// Returns the id under which duplicates of the message are recognized. Fails if the id that it states has the wrong type
@@ -110,12 +149,18 @@ pub fn duplicate_id(view: &MessageView<'_>) -> Result<Option<DuplicateId>, Error
 /// The new id differs for each death: an AMQP client keeps the annotation, and other clients send a new message id.
 #[inline(never)]
 fn renew_for_dead_letter(view: &MessageView<'_>, stated: DuplicateId) -> DuplicateId {
-    let sequence = view.message_annotation(ORIGINAL_SEQUENCE).and_then(|value| value.as_integer());
+    let sequence = view
+        .message_annotation(ORIGINAL_SEQUENCE)
+        .and_then(|value| value.as_integer());
     if sequence.is_none() && view.application_property(FAILURE_CAUSE).is_none() {
         return stated;
     }
 
-    let message_id = view.properties().message_id.map(jms_correlation_id).unwrap_or_default();
+    let message_id = view
+        .properties()
+        .message_id
+        .map(jms_correlation_id)
+        .unwrap_or_default();
     let sequence = sequence.unwrap_or_default().to_be_bytes();
     DuplicateId::of(&[&stated.0[..], &sequence, message_id.as_bytes()].concat())
 }
@@ -123,7 +168,10 @@ fn renew_for_dead_letter(view: &MessageView<'_>, stated: DuplicateId) -> Duplica
 /// Returns the duplicate id that the application gave the message. Fails if that has the wrong type or is too long.
 #[inline]
 pub(crate) fn stated_duplicate_id(view: &MessageView<'_>) -> Result<Option<DuplicateId>, Error> {
-    let Some(value) = view.application_properties().and_then(|properties| properties.get(DUPLICATE_ID)) else {
+    let Some(value) = view
+        .application_properties()
+        .and_then(|properties| properties.get(DUPLICATE_ID))
+    else {
         return Ok(None);
     };
     match value.data() {
@@ -136,11 +184,18 @@ pub(crate) fn stated_duplicate_id(view: &MessageView<'_>) -> Result<Option<Dupli
 /// Makes a duplicate id from the property's bytes. `None` stands for a value of the wrong type.
 #[inline]
 pub(crate) fn checked_duplicate_id(bytes: Option<&[u8]>) -> Result<Option<DuplicateId>, Error> {
-    let invalid =
-        |rule: &str| Error::new(ErrorKind::Invalid, format!("application property {DUPLICATE_ID} must {rule}"));
+    let invalid = |rule: &str| {
+        Error::new(
+            ErrorKind::Invalid,
+            format!("application property {DUPLICATE_ID} must {rule}"),
+        )
+    };
     let bytes = bytes.ok_or_else(|| invalid("be a string or a binary"))?;
     if bytes.len() > DUPLICATE_ID_BYTES {
-        return Err(invalid(&format!("have at most {DUPLICATE_ID_BYTES} bytes, got {} bytes", bytes.len())));
+        return Err(invalid(&format!(
+            "have at most {DUPLICATE_ID_BYTES} bytes, got {} bytes",
+            bytes.len()
+        )));
     }
     Ok(Some(DuplicateId::of(bytes)))
 }
@@ -166,7 +221,13 @@ pub struct Front {
 #[inline]
 pub fn put_front(
     out: &mut Vec<u8>,
-    front @ Front { head, deliveries, overlay, stamp, qualifies_reply_to }: &Front,
+    front @ Front {
+        head,
+        deliveries,
+        overlay,
+        stamp,
+        qualifies_reply_to,
+    }: &Front,
     content: &[u8],
     whole: u64,
     now_ms: u64,
@@ -186,10 +247,19 @@ pub fn put_front(
         first_acquirer: None,
         delivery_count: (deliveries > 0).then_some(deliveries),
     };
-    let added = overlay.as_deref().map(overlay_annotations).filter(|map| !map.is_empty());
-    let added = added.as_ref().and_then(|map| Map::from_encoded(map, limits).ok());
+    let added = overlay
+        .as_deref()
+        .map(overlay_annotations)
+        .filter(|map| !map.is_empty());
+    let added = added
+        .as_ref()
+        .and_then(|map| Map::from_encoded(map, limits).ok());
     let has_annotations = || matches!(content, [0x00, 0x53, 0x72, ..]);
-    let reply_to = if *qualifies_reply_to && has_annotations() { qualified_reply_to(content) } else { None };
+    let reply_to = if *qualifies_reply_to && has_annotations() {
+        qualified_reply_to(content)
+    } else {
+        None
+    };
     if added.is_none() && !has_stale_expiry(head) && reply_to.is_none() {
         // A message of nothing but a header has no content; its payload must not be empty.
         if whole == 0 || header != Header::default() {
@@ -206,16 +276,30 @@ pub fn put_front(
         header.encode(out);
     }
     match added {
-        Some(added) => message::merge_annotations(out, current.and_then(|view| view.message_annotations()), &added),
+        Some(added) => message::merge_annotations(
+            out,
+            current.and_then(|view| view.message_annotations()),
+            &added,
+        ),
         None => out.extend_from_slice(current.map_or(&[], |view| view.message_annotations_bytes())),
     }
-    let drops_expiry = |view: &MessageView<'_>| has_stale_expiry(head) && view.layout().has_expiry_time();
+    let drops_expiry =
+        |view: &MessageView<'_>| has_stale_expiry(head) && view.layout().has_expiry_time();
     if let Some(view) = current.filter(|view| drops_expiry(view) || reply_to.is_some()) {
         let stored = view.properties();
         let absolute_expiry_time = stored.absolute_expiry_time.filter(|_| !drops_expiry(&view));
-        Properties { absolute_expiry_time, reply_to: reply_to.as_deref().or(stored.reply_to), ..stored }.encode(out);
+        Properties {
+            absolute_expiry_time,
+            reply_to: reply_to.as_deref().or(stored.reply_to),
+            ..stored
+        }
+        .encode(out);
         let next = view.layout().application_properties();
-        return Some(if next.is_empty() { view.layout().body_start() } else { next.start });
+        return Some(if next.is_empty() {
+            view.layout().body_start()
+        } else {
+            next.start
+        });
     }
     Some(current.map_or(0, |view| view.layout().message_annotations().end))
 }
@@ -224,7 +308,10 @@ pub fn put_front(
 #[inline(never)]
 fn qualified_reply_to(content: &[u8]) -> Option<String> {
     let view = Some(MessageView::stored(content)).filter(replies_to_topic)?;
-    let name = view.properties().reply_to.filter(|text| !text.is_empty() && Target::parse(text, true).name == *text)?;
+    let name = view
+        .properties()
+        .reply_to
+        .filter(|text| !text.is_empty() && Target::parse(text, true).name == *text)?;
     Some(format!("topic://{name}"))
 }
 
@@ -243,33 +330,51 @@ pub(crate) fn letter_annotation<'a>(letter: &'a DeadLetter, name: &str) -> Optio
 /// Annotations added before, with later ones merged over them: both and the answer are encoded maps.
 pub fn merge_annotations(earlier: &[u8], later: &[u8]) -> Bytes {
     let limits = Limits::default();
-    let (Ok(old), Ok(new)) = (Map::from_encoded(earlier, &limits), Map::from_encoded(later, &limits)) else {
+    let (Ok(old), Ok(new)) = (
+        Map::from_encoded(earlier, &limits),
+        Map::from_encoded(later, &limits),
+    ) else {
         return Bytes::copy_from_slice(later);
     };
     let mut section = Vec::new();
     message::merge_annotations(&mut section, Some(old), &new);
     // The section's descriptor is not part of the map.
     let mut descriptor = Vec::new();
-    codec::put_descriptor(&mut descriptor, u64::from(message::Section::MessageAnnotations.code()));
+    codec::put_descriptor(
+        &mut descriptor,
+        u64::from(message::Section::MessageAnnotations.code()),
+    );
     Bytes::from(section).slice(descriptor.len()..)
 }
 
 /// The annotations that an overlay adds, as an encoded map; empty = none.
 fn overlay_annotations(overlay: &Overlay) -> Bytes {
-    let Some(letter) = &overlay.dead_letter else { return overlay.annotations.clone() };
+    let Some(letter) = &overlay.dead_letter else {
+        return overlay.annotations.clone();
+    };
     let mut out = Vec::new();
     ValueWriter::map(&mut out, |map| {
         let mut pair = |key: &str, put: &dyn Fn(&mut Vec<u8>)| {
             codec::put_symbol(map.next(), key);
             put(map.next());
         };
-        pair(REASON, &|out| codec::put_string(out, letter.reason.as_str()));
+        pair(REASON, &|out| {
+            codec::put_string(out, letter.reason.as_str())
+        });
         if !letter.detail.is_empty() {
             pair(DETAIL, &|out| codec::put_string(out, &letter.detail));
         }
-        pair(ORIGINAL_ADDRESS, &|out| codec::put_string(out, letter.address.as_str()));
-        pair(ORIGINAL_SEQUENCE, &|out| codec::put_ulong(out, letter.sequence));
+        pair(ORIGINAL_ADDRESS, &|out| {
+            codec::put_string(out, letter.address.as_str())
+        });
+        pair(ORIGINAL_SEQUENCE, &|out| {
+            codec::put_ulong(out, letter.sequence)
+        });
         pair(DELIVERIES, &|out| codec::put_uint(out, letter.deliveries));
     });
-    if overlay.annotations.is_empty() { Bytes::from(out) } else { merge_annotations(&overlay.annotations, &out) }
+    if overlay.annotations.is_empty() {
+        Bytes::from(out)
+    } else {
+        merge_annotations(&overlay.annotations, &out)
+    }
 }

@@ -15,7 +15,14 @@ use packhorse_artemis::kind;
 const RAW_KIND: &str = "x-opt-packhorse-core-type";
 const MESSAGE_TYPE: &str = "x-opt-jms-msg-type";
 /// The index is the value of [`MESSAGE_TYPE`].
-const KINDS: [u8; 6] = [kind::PLAIN, kind::OBJECT, kind::MAP, kind::BYTES, kind::STREAM, kind::TEXT];
+const KINDS: [u8; 6] = [
+    kind::PLAIN,
+    kind::OBJECT,
+    kind::MAP,
+    kind::BYTES,
+    kind::STREAM,
+    kind::TEXT,
+];
 /// The index is the value of `x-opt-jms-reply-to`.
 const PREFIXES: [&str; 4] = ["queue://", "topic://", "temp-queue://", "temp-topic://"];
 

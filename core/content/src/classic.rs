@@ -7,7 +7,9 @@ use crate::stomp::Target;
 use packhorse_amqp10::codec::{self, Properties, ValueWriter};
 use packhorse_amqp10::message::{self, BodySection, MessageView, Section};
 use packhorse_model::{ContentFormat, Head, HeadFlags};
-use packhorse_openwire::{Destination, DestinationKind, MapWriter, Message, MessageId, MessageKind, ProducerId};
+use packhorse_openwire::{
+    Destination, DestinationKind, MapWriter, Message, MessageId, MessageKind, ProducerId,
+};
 
 pub use packhorse_openwire::Primitive;
 
@@ -30,9 +32,20 @@ pub struct Stamp<'a> {
 impl<'a> Stamp<'a> {
     /// Returns the message id. The Java client's duplicate detection needs sequence numbers below 2^31.
     pub fn message_id(&self) -> MessageId<'a> {
-        let (high, low) = ((self.number >> 30).cast_signed(), (self.number % (1 << 30)).cast_signed());
-        let producer_id = ProducerId { connection_id: self.sender.into(), session_id: 1, value: high };
-        MessageId { producer_id, producer_sequence_id: low + 1, ..MessageId::default() }
+        let (high, low) = (
+            (self.number >> 30).cast_signed(),
+            (self.number % (1 << 30)).cast_signed(),
+        );
+        let producer_id = ProducerId {
+            connection_id: self.sender.into(),
+            session_id: 1,
+            value: high,
+        };
+        MessageId {
+            producer_id,
+            producer_sequence_id: low + 1,
+            ..MessageId::default()
+        }
     }
 }
 
@@ -59,14 +72,24 @@ pub fn copy_scheduled(
     let mut kept_flags = HeadFlags::PRIORITY_SAID.with(HeadFlags::GROUPED);
     let (expiration, browsed) = match purpose {
         Purpose::Delivery { ttl_ms } => {
-            kept_flags = kept_flags.with(HeadFlags::PERSISTENT).with(HeadFlags::DURABLE_SAID);
-            ((ttl_ms > 0).then(|| stamp.wall_ms.saturating_add_unsigned(ttl_ms)), None)
+            kept_flags = kept_flags
+                .with(HeadFlags::PERSISTENT)
+                .with(HeadFlags::DURABLE_SAID);
+            (
+                (ttl_ms > 0).then(|| stamp.wall_ms.saturating_add_unsigned(ttl_ms)),
+                None,
+            )
         }
         Purpose::Browse(target) => (None, Some(target)),
     };
-    let is_kept =
-        |name: &str| ![JOB_ID, DUPLICATE_ID].contains(&name) && (browsed.is_some() || !name.starts_with(PREFIX));
-    let (message_id, timestamp, mut out) = (stamp.message_id(), expiration.map(|_| stamp.wall_ms), Vec::new());
+    let is_kept = |name: &str| {
+        ![JOB_ID, DUPLICATE_ID].contains(&name) && (browsed.is_some() || !name.starts_with(PREFIX))
+    };
+    let (message_id, timestamp, mut out) = (
+        stamp.message_id(),
+        expiration.map(|_| stamp.wall_ms),
+        Vec::new(),
+    );
     match head.format {
         ContentFormat::OpenWire => {
             let (message, mut properties) = (Message::from_stored(content).ok()?, Vec::new());
@@ -89,28 +112,54 @@ pub fn copy_scheduled(
         ContentFormat::Amqp10 => {
             let (view, id) = (MessageView::stored(content), message_id.to_string());
             message::write_annotations(&mut out, |map| {
-                copy_entries(map, view.message_annotations(), |name| !name.starts_with(ANNOTATION_PREFIX))
+                copy_entries(map, view.message_annotations(), |name| {
+                    !name.starts_with(ANNOTATION_PREFIX)
+                })
             });
             let old = view.properties();
-            let (to, creation_time) = (old.to.or(browsed.map(|it| it.name)), timestamp.or(old.creation_time));
+            let (to, creation_time) = (
+                old.to.or(browsed.map(|it| it.name)),
+                timestamp.or(old.creation_time),
+            );
             let message_id = Some(codec::MessageId::String(&id));
-            Properties { message_id, to, creation_time, absolute_expiry_time: expiration, ..old }.encode(&mut out);
+            Properties {
+                message_id,
+                to,
+                creation_time,
+                absolute_expiry_time: expiration,
+                ..old
+            }
+            .encode(&mut out);
             codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
             ValueWriter::map(&mut out, |map| {
                 copy_entries(map, view.application_properties(), is_kept);
-                [JOB_ID, job].iter().for_each(|text| codec::put_string(map.next(), text));
+                [JOB_ID, job]
+                    .iter()
+                    .for_each(|text| codec::put_string(map.next(), text));
             });
             out.extend_from_slice(content.get(view.layout().body_start()..)?);
         }
     }
-    let mut head =
-        Head { arrived_ms: stamp.broker_ms, ttl_ms: 0, flags: HeadFlags(head.flags.0 & kept_flags.0), ..*head };
+    let mut head = Head {
+        arrived_ms: stamp.broker_ms,
+        ttl_ms: 0,
+        flags: HeadFlags(head.flags.0 & kept_flags.0),
+        ..*head
+    };
     amqp10::expire_at(&mut head, expiration.unwrap_or(0), stamp.wall_ms);
     Some((head, out))
 }
 
-pub(crate) fn copy_entries(to: &mut ValueWriter<'_>, from: Option<codec::Map<'_>>, is_kept: impl Fn(&str) -> bool) {
-    for (key, value) in from.unwrap_or_default().iter().filter(|(key, _)| key.as_text().is_none_or(&is_kept)) {
+pub(crate) fn copy_entries(
+    to: &mut ValueWriter<'_>,
+    from: Option<codec::Map<'_>>,
+    is_kept: impl Fn(&str) -> bool,
+) {
+    for (key, value) in from
+        .unwrap_or_default()
+        .iter()
+        .filter(|(key, _)| key.as_text().is_none_or(&is_kept))
+    {
         codec::put_value(to.next(), &key);
         codec::put_value(to.next(), &value);
     }
@@ -122,13 +171,21 @@ pub fn states_delay(head: &Head, start: &[u8]) -> bool {
         ContentFormat::OpenWire => {
             Message::from_stored(start).is_ok_and(|it| openwire::delivery_time(&it) > it.timestamp)
         }
-        ContentFormat::Amqp10 => head.message_format == 0 && amqp10::delivery_time(&MessageView::stored(start), 0) > 0,
+        ContentFormat::Amqp10 => {
+            head.message_format == 0 && amqp10::delivery_time(&MessageView::stored(start), 0) > 0
+        }
     }
 }
 
 /// Returns the address of a stored message's reply-to.
 pub fn reply_address(head: &Head, start: &[u8]) -> Option<String> {
-    let address = |to: Target<'_>| format!("{}://{}", if to.is_topic { "topic" } else { "queue" }, to.name);
+    let address = |to: Target<'_>| {
+        format!(
+            "{}://{}",
+            if to.is_topic { "topic" } else { "queue" },
+            to.name
+        )
+    };
     match head.format {
         ContentFormat::Amqp10 => amqp10::reply_to(&MessageView::stored(start)).map(address),
         ContentFormat::OpenWire => {
@@ -153,7 +210,10 @@ pub fn map_message<'a>(
         kind: MessageKind::Map,
         message_id,
         producer_id: message_id.producer_id,
-        destination: Destination { kind: DestinationKind::Queue, name: Target::parse(to, false).name.into() },
+        destination: Destination {
+            kind: DestinationKind::Queue,
+            name: Target::parse(to, false).name.into(),
+        },
         correlation_id: correlation_id.map(Into::into),
         jms_type: Some(ADVISORY_TYPE.into()),
         priority: 4,
@@ -162,7 +222,10 @@ pub fn map_message<'a>(
         ..Message::default()
     };
     message.store(&mut out);
-    (openwire::head(&message, stamp.broker_ms, stamp.wall_ms), out)
+    (
+        openwire::head(&message, stamp.broker_ms, stamp.wall_ms),
+        out,
+    )
 }
 
 /// Returns AMQP content with these properties for operators, and `data` as its body.
@@ -170,7 +233,10 @@ pub fn envelope(properties: &[(&str, &str)], data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut out, |map| {
-        properties.iter().flat_map(|(name, value)| [name, value]).for_each(|text| codec::put_string(map.next(), text))
+        properties
+            .iter()
+            .flat_map(|(name, value)| [name, value])
+            .for_each(|text| codec::put_string(map.next(), text))
     });
     codec::put_descriptor(&mut out, Section::Data.code().into());
     codec::put_binary(&mut out, data);
@@ -179,6 +245,13 @@ pub fn envelope(properties: &[(&str, &str)], data: &[u8]) -> Vec<u8> {
 
 /// Returns the data of an [`envelope`].
 pub fn open_envelope(content: &[u8]) -> Option<&[u8]> {
-    let body = MessageView::parse(content, &crate::lenient_limits()).ok()?.body().next();
-    if let BodySection::Data(data) = body? { Some(data) } else { None }
+    let body = MessageView::parse(content, &crate::lenient_limits())
+        .ok()?
+        .body()
+        .next();
+    if let BodySection::Data(data) = body? {
+        Some(data)
+    } else {
+        None
+    }
 }

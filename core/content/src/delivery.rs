@@ -31,8 +31,7 @@ pub fn to_amqp10(head: &Head, content: &[u8]) -> Result<Option<Bytes>, Error> {
 pub fn peer_refusal(head: &Head, lane_version: u16) -> Option<&'static str> {
     match head.format {
         ContentFormat::Amqp10 => None,
-        ContentFormat::OpenWire => {
-            (lane_version < OPENWIRE_VERSION).then_some("the other broker must be upgraded to store OpenWire messages")
-        }
+        ContentFormat::OpenWire => (lane_version < OPENWIRE_VERSION)
+            .then_some("the other broker must be upgraded to store OpenWire messages"),
     }
 }

@@ -5,7 +5,9 @@ use super::stomp::Target;
 use bytes::Bytes;
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_amqp10::message::MessageView;
-use packhorse_model::{BrokerId, ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, Overlay, QueueName};
+use packhorse_model::{
+    BrokerId, ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, Overlay, QueueName,
+};
 use packhorse_openwire::{MessageId, ProducerId};
 use packhorse_selector::Value;
 use std::borrow::Cow;
@@ -24,16 +26,30 @@ const SEQUENCE_BITS: u32 = 31;
 /// An OpenWire client discards a message whose id it has seen. Sequence numbers can recur after a restore, and those of
 /// non-persistent messages after any restart, so the id includes the arrival time. Whole minutes suffice for a restore,
 /// and let the client, which tracks few producers, still recognize real duplicates.
-pub fn generated_id<'a>(broker: BrokerId, entry: EntryKey, head: &Head, buffer: &'a mut String) -> MessageId<'a> {
+pub fn generated_id<'a>(
+    broker: BrokerId,
+    entry: EntryKey,
+    head: &Head,
+    buffer: &'a mut String,
+) -> MessageId<'a> {
     buffer.clear();
-    let _ = write!(buffer, "ID:packhorse-{:032x}-{:x}", u128::from_be_bytes(broker.0), entry.queue.0);
+    let _ = write!(
+        buffer,
+        "ID:packhorse-{:032x}-{:x}",
+        u128::from_be_bytes(broker.0),
+        entry.queue.0
+    );
     let producer_id = ProducerId {
         connection_id: buffer.as_str().into(),
         session_id: (head.arrived_ms / if head.persistent() { 60_000 } else { 1 }).cast_signed(),
         value: (entry.sequence >> SEQUENCE_BITS).cast_signed(),
     };
     let producer_sequence_id = (entry.sequence % (1 << SEQUENCE_BITS)).cast_signed();
-    MessageId { producer_id, producer_sequence_id, ..MessageId::default() }
+    MessageId {
+        producer_id,
+        producer_sequence_id,
+        ..MessageId::default()
+    }
 }
 
 /// Returns `JMSExpiration`, given the time that the content states or 0. `wall_offset_ms` turns broker time into
@@ -41,21 +57,33 @@ pub fn generated_id<'a>(broker: BrokerId, entry: EntryKey, head: &Head, buffer: 
 pub(crate) fn expiration(head: &Head, stated_ms: i64, wall_offset_ms: i64) -> i64 {
     match head.expires_ms() {
         Some(_) if stated_ms > 0 => stated_ms,
-        Some(at_ms) if !head.flags.has(HeadFlags::TTL_IMPLIED) => wall_offset_ms.saturating_add_unsigned(at_ms),
+        Some(at_ms) if !head.flags.has(HeadFlags::TTL_IMPLIED) => {
+            wall_offset_ms.saturating_add_unsigned(at_ms)
+        }
         _ => 0,
     }
 }
 
 /// Returns the value of a dead letter's [`FAILURE_CAUSE`].
 pub(crate) fn failure_cause(letter: &DeadLetter) -> &str {
-    if letter.detail.is_empty() { letter.reason.as_str() } else { &letter.detail }
+    if letter.detail.is_empty() {
+        letter.reason.as_str()
+    } else {
+        &letter.detail
+    }
 }
 
 /// Returns the annotations that tell a wildcard subscriber the topic, unless the message names it. `start` is the first
 /// part of the content.
 pub fn topic_annotation(head: &Head, start: &[u8], topic: &QueueName) -> Option<Bytes> {
-    let to = || MessageView::stored(if head.message_format == 0 { start } else { &[] }).properties().to;
-    if head.format == ContentFormat::OpenWire || to().is_some_and(|to| Target::parse(to, true).name == topic.as_str()) {
+    let to = || {
+        MessageView::stored(if head.message_format == 0 { start } else { &[] })
+            .properties()
+            .to
+    };
+    if head.format == ContentFormat::OpenWire
+        || to().is_some_and(|to| Target::parse(to, true).name == topic.as_str())
+    {
         return None;
     }
     let mut out = Vec::new();
@@ -68,20 +96,38 @@ pub fn topic_annotation(head: &Head, start: &[u8], topic: &QueueName) -> Option<
 
 /// Returns the topic that [`topic_annotation`] has recorded.
 pub(crate) fn annotated_topic(overlay: Option<&Overlay>) -> Option<Target<'_>> {
-    let Value::Text(Cow::Borrowed(name)) = added_annotation(overlay, TOPIC)? else { return None };
-    Some(Target { name, is_topic: true })
+    let Value::Text(Cow::Borrowed(name)) = added_annotation(overlay, TOPIC)? else {
+        return None;
+    };
+    Some(Target {
+        name,
+        is_topic: true,
+    })
 }
 
 /// Returns where a message in the queue of this name was sent, given the destination that the message states.
 ///
 /// The queue of a subscription is named `TOPIC::…`, and the topic may be a pattern.
 pub(crate) fn sent_to<'a>(queue: &'a str, stated: Option<Target<'a>>) -> Target<'a> {
-    let is_pattern = |topic: &str| topic.split('.').any(|segment| matches!(segment, "*" | ">" | "#"));
+    let is_pattern = |topic: &str| {
+        topic
+            .split('.')
+            .any(|segment| matches!(segment, "*" | ">" | "#"))
+    };
     match (queue.rsplit_once("::"), stated) {
         (_, Some(stated)) if stated.name == queue => stated,
-        (Some((topic, _)), Some(stated)) if is_pattern(topic) => Target { is_topic: true, ..stated },
-        (Some((topic, _)), _) => Target { name: topic, is_topic: true },
+        (Some((topic, _)), Some(stated)) if is_pattern(topic) => Target {
+            is_topic: true,
+            ..stated
+        },
+        (Some((topic, _)), _) => Target {
+            name: topic,
+            is_topic: true,
+        },
         (None, Some(stated)) if stated.is_topic => stated,
-        (None, _) => Target { name: queue, is_topic: false },
+        (None, _) => Target {
+            name: queue,
+            is_topic: false,
+        },
     }
 }

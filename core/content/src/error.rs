@@ -22,7 +22,10 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, text: impl Into<String>) -> Error {
-        Error { kind, text: text.into() }
+        Error {
+            kind,
+            text: text.into(),
+        }
     }
 }
 

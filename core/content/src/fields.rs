@@ -5,7 +5,9 @@ use super::stomp::Target;
 use super::{amqp10, openwire};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
-use packhorse_model::{BrokerId, ContentFormat, DuplicateId, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName};
+use packhorse_model::{
+    BrokerId, ContentFormat, DuplicateId, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName,
+};
 use packhorse_openwire::Message;
 use packhorse_selector::{Field, Fields, Value};
 
@@ -41,24 +43,41 @@ impl<'a> MessageFields<'a> {
     #[inline]
     pub fn new(head: &Head, start: &'a [u8], whole: u64) -> Self {
         let stored = match head.format {
-            ContentFormat::Amqp10 => {
-                Stored::Amqp10(MessageView::stored(if head.message_format == 0 && whole > 0 { start } else { &[] }))
-            }
+            ContentFormat::Amqp10 => Stored::Amqp10(MessageView::stored(
+                if head.message_format == 0 && whole > 0 {
+                    start
+                } else {
+                    &[]
+                },
+            )),
             ContentFormat::OpenWire => Stored::OpenWire(openwire::MessageFields::new(start)),
         };
-        MessageFields { stored, head: *head, deliveries: 0, overlay: None, location: None }
+        MessageFields {
+            stored,
+            head: *head,
+            deliveries: 0,
+            overlay: None,
+            location: None,
+        }
     }
 
     /// Adds the number of earlier deliveries, and what was added to the message since it was stored.
     #[inline]
     pub fn with_history(self, deliveries: u32, overlay: Option<&'a Overlay>) -> Self {
-        MessageFields { deliveries, overlay, ..self }
+        MessageFields {
+            deliveries,
+            overlay,
+            ..self
+        }
     }
 
     /// Adds the fields that a consumer sees although the content lacks them.
     #[inline]
     pub fn at(self, location: Location<'a>) -> Self {
-        MessageFields { location: Some(location), ..self }
+        MessageFields {
+            location: Some(location),
+            ..self
+        }
     }
 
     #[inline]
@@ -70,34 +89,50 @@ impl<'a> MessageFields<'a> {
     }
 
     fn stated_expiration(&self) -> i64 {
-        if let Value::Integer(at_ms) = self.stored(Field::Expiration) { at_ms } else { 0 }
+        if let Value::Integer(at_ms) = self.stored(Field::Expiration) {
+            at_ms
+        } else {
+            0
+        }
     }
 
     /// A dead letter has its history under the names of both OpenWire and AMQP.
     #[cold]
     fn added_property(&self, overlay: &'a Overlay, name: &str) -> Option<Value<'a>> {
-        let of_letter = overlay.dead_letter.as_deref().and_then(|letter| match name {
-            FAILURE_CAUSE => Some(Value::Text(derived::failure_cause(letter).into())),
-            ORIGINAL_EXPIRATION => Some(Value::Integer(self.stated_expiration())),
-            _ => amqp10::letter_annotation(letter, name),
-        });
-        of_letter.or_else(|| amqp10::added_annotation(Some(overlay), name).filter(|_| name.starts_with("x-")))
+        let of_letter = overlay
+            .dead_letter
+            .as_deref()
+            .and_then(|letter| match name {
+                FAILURE_CAUSE => Some(Value::Text(derived::failure_cause(letter).into())),
+                ORIGINAL_EXPIRATION => Some(Value::Integer(self.stated_expiration())),
+                _ => amqp10::letter_annotation(letter, name),
+            });
+        of_letter.or_else(|| {
+            amqp10::added_annotation(Some(overlay), name).filter(|_| name.starts_with("x-"))
+        })
     }
 
     /// As in ActiveMQ Classic, this is where the message was first sent, also for a dead letter.
     fn destination(&self) -> Value<'_> {
         let stated = match &self.stored {
-            Stored::Amqp10(view) => derived::annotated_topic(self.overlay).or(amqp10::destination(view)),
+            Stored::Amqp10(view) => {
+                derived::annotated_topic(self.overlay).or(amqp10::destination(view))
+            }
             Stored::OpenWire(fields) => match fields.destination() {
                 None => return self.stored(Field::Destination),
                 stated => stated,
             },
         };
-        let letter = self.overlay.and_then(|overlay| overlay.dead_letter.as_deref());
+        let letter = self
+            .overlay
+            .and_then(|overlay| overlay.dead_letter.as_deref());
         let target = match (letter, self.location) {
             (Some(letter), _) => Some(derived::sent_to(letter.address.as_str(), stated)),
             (None, Some(Location { entry, queue, .. })) => match entry.queue.kind() {
-                QueueKind::Topic | QueueKind::Forwarder => Some(Target { name: queue.as_str(), is_topic: true }),
+                QueueKind::Topic | QueueKind::Forwarder => Some(Target {
+                    name: queue.as_str(),
+                    is_topic: true,
+                }),
                 _ => Some(derived::sent_to(queue.as_str(), stated)),
             },
             (None, None) => stated,
@@ -114,20 +149,34 @@ impl Fields for MessageFields<'_> {
                 .and_then(|overlay| self.added_property(overlay, name))
                 .unwrap_or_else(|| self.stored(field)),
             Field::DeliveryMode => {
-                let is_persistent = self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
-                Value::Text(if is_persistent { "PERSISTENT" } else { "NON_PERSISTENT" }.into())
+                let is_persistent =
+                    self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
+                Value::Text(
+                    if is_persistent {
+                        "PERSISTENT"
+                    } else {
+                        "NON_PERSISTENT"
+                    }
+                    .into(),
+                )
             }
             Field::Priority => Value::Integer(self.head.shown_priority().min(9).into()),
             Field::Redelivered => Value::Bool(self.deliveries > 0),
             Field::DeliveryCount => Value::Integer(i64::from(self.deliveries) + 1),
             Field::Destination => self.destination(),
             Field::Expiration if let Some(location) = self.location => {
-                Value::Integer(derived::expiration(&self.head, self.stated_expiration(), location.wall_offset_ms))
+                Value::Integer(derived::expiration(
+                    &self.head,
+                    self.stated_expiration(),
+                    location.wall_offset_ms,
+                ))
             }
             Field::MessageId => match (self.stored(field), self.location) {
-                (Value::Null, Some(Location { broker, entry, .. })) => {
-                    Value::Text(derived::generated_id(broker, entry, &self.head, &mut String::new()).to_string().into())
-                }
+                (Value::Null, Some(Location { broker, entry, .. })) => Value::Text(
+                    derived::generated_id(broker, entry, &self.head, &mut String::new())
+                        .to_string()
+                        .into(),
+                ),
                 (id, _) => id,
             },
             _ => self.stored(field),
@@ -150,15 +199,21 @@ pub fn fields_length(start: &[u8]) -> Option<usize> {
 pub fn stored_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
     match head.format {
         ContentFormat::Amqp10 => amqp10::duplicate_id(&standard_view(head, start, whole)?).ok()?,
-        ContentFormat::OpenWire => openwire::duplicate_id(&Message::from_stored(start).ok()?).ok()?,
+        ContentFormat::OpenWire => {
+            openwire::duplicate_id(&Message::from_stored(start).ok()?).ok()?
+        }
     }
 }
 
 /// Returns the duplicate id that the application gave a stored message. `start` is the first part of `whole` bytes.
 pub fn stated_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
     match head.format {
-        ContentFormat::Amqp10 => amqp10::stated_duplicate_id(&standard_view(head, start, whole)?).ok()?,
-        ContentFormat::OpenWire => openwire::stated_duplicate_id(&Message::from_stored(start).ok()?).ok()?,
+        ContentFormat::Amqp10 => {
+            amqp10::stated_duplicate_id(&standard_view(head, start, whole)?).ok()?
+        }
+        ContentFormat::OpenWire => {
+            openwire::stated_duplicate_id(&Message::from_stored(start).ok()?).ok()?
+        }
     }
 }
 
@@ -175,8 +230,15 @@ fn standard_view<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<Message
 pub fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
     let limits = &Limits::default();
     let user_id = match head.format {
-        ContentFormat::Amqp10 if head.message_format != 0 || whole == 0 => amqp10::opaque_user_id(start, limits),
-        ContentFormat::Amqp10 => MessageView::parse_prefix(start, Some(whole), limits).ok()??.properties().user_id,
+        ContentFormat::Amqp10 if head.message_format != 0 || whole == 0 => {
+            amqp10::opaque_user_id(start, limits)
+        }
+        ContentFormat::Amqp10 => {
+            MessageView::parse_prefix(start, Some(whole), limits)
+                .ok()??
+                .properties()
+                .user_id
+        }
         ContentFormat::OpenWire => openwire::user_id(&Message::from_stored(start).ok()?),
     };
     Some(user_id.unwrap_or_default())

@@ -22,7 +22,10 @@ pub use amqp10::{FIELDS_BYTES, merge_annotations};
 pub use delivery::{is_standard, needs_conversion, peer_refusal, to_amqp10};
 pub use derived::{generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
-pub use fields::{Location, MessageFields, fields_length, stated_duplicate_id, stored_duplicate_id, stored_user_id};
+pub use fields::{
+    Location, MessageFields, fields_length, stated_duplicate_id, stored_duplicate_id,
+    stored_user_id,
+};
 pub use operator::{NewMessage, Original, StoredMessage, lenient_limits, parse_stored};
 pub use trace::{TraceParent, trace_parent};
 

@@ -22,8 +22,12 @@ use super::derived::FAILURE_CAUSE;
 use super::stomp::Target;
 use super::{FIELDS_BYTES, schedule};
 use crate::{Error, ErrorKind};
-use packhorse_model::{BrokerId, ContentFormat, DuplicateId, Head, HeadFlags, QueueName, Temporary};
-use packhorse_openwire::{self as wire, Array, Destination, DestinationKind, Map, MapWriter, Message, Primitive, Text};
+use packhorse_model::{
+    BrokerId, ContentFormat, DuplicateId, Head, HeadFlags, QueueName, Temporary,
+};
+use packhorse_openwire::{
+    self as wire, Array, Destination, DestinationKind, Map, MapWriter, Message, Primitive, Text,
+};
 
 const USER_ID: &str = "JMSXUserID";
 const ORIGINAL_USER_ID: &str = "originalUserID";
@@ -31,7 +35,10 @@ const ORIGINAL_USER_ID: &str = "originalUserID";
 /// Validates a message that arrives now, and returns its head. The body is not examined.
 pub fn read(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Result<Head, Error> {
     let advised = message.data_structure.map(|info| info.destination);
-    [message.reply_to, message.original_destination, advised].into_iter().flatten().try_for_each(check_destination)?;
+    [message.reply_to, message.original_destination, advised]
+        .into_iter()
+        .flatten()
+        .try_for_each(check_destination)?;
     let mut head = head(message, broker_ms, wall_ms);
     head.delay_by(delay_ms(message.properties()?)?);
     Ok(head)
@@ -39,7 +46,10 @@ pub fn read(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Result<Head,
 
 /// Returns the head of a message without its delay.
 pub(crate) fn head(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Head {
-    let mut head = Head { format: ContentFormat::OpenWire, ..amqp10::opaque_head(0, message.persistent, broker_ms) };
+    let mut head = Head {
+        format: ContentFormat::OpenWire,
+        ..amqp10::opaque_head(0, message.persistent, broker_ms)
+    };
     if message.persistent {
         head.flags = head.flags.with(HeadFlags::DURABLE_SAID);
     }
@@ -55,7 +65,10 @@ pub(crate) fn head(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Head 
 }
 
 fn delay_ms(properties: Map<'_>) -> Result<u64, Error> {
-    if !properties.iter().any(|(name, _)| name.as_bytes().starts_with(schedule::PREFIX.as_bytes())) {
+    if !properties
+        .iter()
+        .any(|(name, _)| name.as_bytes().starts_with(schedule::PREFIX.as_bytes()))
+    {
         return Ok(0);
     }
     Ok(schedule::Schedule::of_openwire(properties)?.head_delay_ms())
@@ -63,23 +76,38 @@ fn delay_ms(properties: Map<'_>) -> Result<u64, Error> {
 
 /// Returns `JMSDeliveryTime`, which OpenWire does not transmit.
 pub(crate) fn delivery_time(message: &Message<'_>) -> i64 {
-    message.timestamp.saturating_add_unsigned(delay_ms(message.properties().unwrap_or_default()).unwrap_or(0))
+    message
+        .timestamp
+        .saturating_add_unsigned(delay_ms(message.properties().unwrap_or_default()).unwrap_or(0))
 }
 
 /// Returns a destination that is neither temporary nor named in modified UTF-8.
 pub(crate) fn target(destination: Destination<'_>) -> Option<Target<'_>> {
-    let name = str::from_utf8(destination.name.as_bytes()).ok().filter(|_| !is_temporary(destination.kind))?;
-    Some(Target { name, is_topic: destination.kind == DestinationKind::Topic })
+    let name = str::from_utf8(destination.name.as_bytes())
+        .ok()
+        .filter(|_| !is_temporary(destination.kind))?;
+    Some(Target {
+        name,
+        is_topic: destination.kind == DestinationKind::Topic,
+    })
 }
 
 /// Refuses a name that makes a Java consumer fail while it decodes the frame, and so lose its connection.
 fn check_destination(destination: Destination<'_>) -> Result<(), Error> {
     let name = destination.name.to_str();
     let is_blank = |name: &str| name.bytes().all(|byte| byte <= b' ');
-    let has_blank_part = name.split(',').any(|part| part.split_once("://").is_some_and(|(_, name)| is_blank(name)));
-    let has_escaped_options = name.split_once('?').is_some_and(|(_, options)| options.contains('%'));
+    let has_blank_part = name.split(',').any(|part| {
+        part.split_once("://")
+            .is_some_and(|(_, name)| is_blank(name))
+    });
+    let has_escaped_options = name
+        .split_once('?')
+        .is_some_and(|(_, options)| options.contains('%'));
     if is_blank(&name) || has_blank_part || has_escaped_options {
-        return Err(invalid(format!("{:?} is not a valid OpenWire destination", format!("{name:.60}"))));
+        return Err(invalid(format!(
+            "{:?} is not a valid OpenWire destination",
+            format!("{name:.60}")
+        )));
     }
     Ok(())
 }
@@ -100,7 +128,9 @@ pub fn duplicate_id(message: &Message<'_>) -> Result<Option<DuplicateId>, Error>
 pub(crate) fn stated_duplicate_id(message: &Message<'_>) -> Result<Option<DuplicateId>, Error> {
     match message.properties()?.get(DUPLICATE_ID) {
         None | Some(Primitive::Null) => Ok(None),
-        Some(Primitive::String(text)) => amqp10::checked_duplicate_id(Some(text.to_str().as_bytes())),
+        Some(Primitive::String(text)) => {
+            amqp10::checked_duplicate_id(Some(text.to_str().as_bytes()))
+        }
         Some(Primitive::Bytes(bytes)) => amqp10::checked_duplicate_id(Some(bytes)),
         Some(_) => amqp10::checked_duplicate_id(None),
     }
@@ -108,30 +138,61 @@ pub(crate) fn stated_duplicate_id(message: &Message<'_>) -> Result<Option<Duplic
 
 /// Returns what a consumer would read as `JMSXUserID`.
 pub fn user_id<'m>(message: &Message<'m>) -> Option<&'m [u8]> {
-    message.user_id.or_else(|| message.properties().ok()?.get(USER_ID)?.as_text()).map(Text::as_bytes)
+    message
+        .user_id
+        .or_else(|| message.properties().ok()?.get(USER_ID)?.as_text())
+        .map(Text::as_bytes)
 }
 
 /// Returns the message with its user id moved to an ordinary property, for which the broker does not vouch.
 #[cold]
-pub fn with_unverified_user_id<'m>(message: &Message<'m>, out: &'m mut Vec<u8>) -> Result<Message<'m>, Error> {
+pub fn with_unverified_user_id<'m>(
+    message: &Message<'m>,
+    out: &'m mut Vec<u8>,
+) -> Result<Message<'m>, Error> {
     let mut properties = MapWriter::new(out);
-    properties.copy_from(message.properties()?, |name| name != USER_ID && name != ORIGINAL_USER_ID);
+    properties.copy_from(message.properties()?, |name| {
+        name != USER_ID && name != ORIGINAL_USER_ID
+    });
     if let Some(user) = user_id(message) {
         properties.put(ORIGINAL_USER_ID, Primitive::String(Text::from_bytes(user)?));
     }
-    Ok(Message { user_id: None, marshalled_properties: Some(out), ..*message })
+    Ok(Message {
+        user_id: None,
+        marshalled_properties: Some(out),
+        ..*message
+    })
 }
 
 /// Appends the part of the stored form that precedes `message.content`. Fails if that part is too large.
 ///
 /// A client's name for a temporary destination means something only at its broker. If the message has such a reply-to,
 /// the unused field `cluster` records that broker.
-pub fn store_fields(message: &Message<'_>, broker: BrokerId, out: &mut Vec<u8>) -> Result<(), Error> {
+pub fn store_fields(
+    message: &Message<'_>,
+    broker: BrokerId,
+    out: &mut Vec<u8>,
+) -> Result<(), Error> {
     let start = out.len();
-    if message.reply_to.is_some_and(|reply_to| is_temporary(reply_to.kind)) {
-        let (home, mut buffer) = (format!("{:032x}", u128::from_be_bytes(broker.0)), Vec::new());
-        let cluster = Array::new(&mut buffer, [wire::BrokerId { value: home.as_str().into() }]);
-        Message { cluster: Some(cluster), ..*message }.store_fields(out);
+    if message
+        .reply_to
+        .is_some_and(|reply_to| is_temporary(reply_to.kind))
+    {
+        let (home, mut buffer) = (
+            format!("{:032x}", u128::from_be_bytes(broker.0)),
+            Vec::new(),
+        );
+        let cluster = Array::new(
+            &mut buffer,
+            [wire::BrokerId {
+                value: home.as_str().into(),
+            }],
+        );
+        Message {
+            cluster: Some(cluster),
+            ..*message
+        }
+        .store_fields(out);
     } else {
         message.store_fields(out);
     }
@@ -140,7 +201,9 @@ pub fn store_fields(message: &Message<'_>, broker: BrokerId, out: &mut Vec<u8>) 
 
 fn check_fields_length(bytes: usize) -> Result<(), Error> {
     if bytes > FIELDS_BYTES as usize {
-        return Err(invalid(format!("headers and properties must have at most {FIELDS_BYTES} bytes, got {bytes}")));
+        return Err(invalid(format!(
+            "headers and properties must have at most {FIELDS_BYTES} bytes, got {bytes}"
+        )));
     }
     Ok(())
 }
@@ -158,11 +221,18 @@ pub fn temporary_name(destination: Destination<'_>, home: BrokerId) -> Option<Qu
         return QueueName::new(&name).ok();
     }
     let nonce = u128::from_be_bytes(DuplicateId::of(name.as_bytes()).0);
-    Some(Temporary::name(destination.kind == DestinationKind::TempTopic, home, nonce))
+    Some(Temporary::name(
+        destination.kind == DestinationKind::TempTopic,
+        home,
+        nonce,
+    ))
 }
 
 fn is_temporary(kind: DestinationKind) -> bool {
-    matches!(kind, DestinationKind::TempQueue | DestinationKind::TempTopic)
+    matches!(
+        kind,
+        DestinationKind::TempQueue | DestinationKind::TempTopic
+    )
 }
 
 fn invalid(text: String) -> Error {

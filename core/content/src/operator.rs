@@ -28,14 +28,18 @@ pub struct StoredMessage<'a> {
 impl StoredMessage<'_> {
     /// Returns whether all of the content was read.
     pub fn is_complete(&self) -> bool {
-        self.content.as_ref().is_some_and(|content| content.len() as u64 == self.bytes)
+        self.content
+            .as_ref()
+            .is_some_and(|content| content.len() as u64 == self.bytes)
     }
 
     /// Returns the sections as far as they were read. A message that [`needs_conversion`] has none before
     /// [`StoredMessage::as_amqp10`], and one in a vendor's format has none at all.
     pub fn view(&self) -> Option<MessageView<'_>> {
-        let content =
-            self.content.as_ref().filter(|_| !needs_conversion(&self.head) && self.head.message_format == 0)?;
+        let content = self
+            .content
+            .as_ref()
+            .filter(|_| !needs_conversion(&self.head) && self.head.message_format == 0)?;
         MessageView::parse_prefix(content, Some(self.bytes), &lenient_limits()).ok()?
     }
 
@@ -50,24 +54,38 @@ impl StoredMessage<'_> {
     }
 
     fn text(&self, field: Field<'_>) -> Option<String> {
-        if let Value::Text(text) = self.fields().get(field) { Some(text.into()) } else { None }
+        if let Value::Text(text) = self.fields().get(field) {
+            Some(text.into())
+        } else {
+            None
+        }
     }
 
     /// Returns the fields that a selector sees.
     pub fn fields(&self) -> MessageFields<'_> {
-        MessageFields::new(&self.head, self.content.as_deref().unwrap_or_default(), self.bytes)
-            .with_history(self.deliveries, Some(self.overlay))
+        MessageFields::new(
+            &self.head,
+            self.content.as_deref().unwrap_or_default(),
+            self.bytes,
+        )
+        .with_history(self.deliveries, Some(self.overlay))
     }
 }
 
 /// Returns the limits for reading a message for an operator. Annotations that the broker adds may take it beyond the limit
 /// that applied on arrival.
 pub fn lenient_limits() -> Limits {
-    Limits { message_head_bytes: u32::MAX, ..Limits::default() }
+    Limits {
+        message_head_bytes: u32::MAX,
+        ..Limits::default()
+    }
 }
 
 /// Parses all of a message's content, unless it [`needs_conversion`].
-pub fn parse_stored<'a>(head: &Head, content: &'a [u8]) -> Option<Result<MessageView<'a>, DecodeError>> {
+pub fn parse_stored<'a>(
+    head: &Head,
+    content: &'a [u8],
+) -> Option<Result<MessageView<'a>, DecodeError>> {
     (!needs_conversion(head)).then(|| MessageView::parse(content, &lenient_limits()))
 }
 
@@ -94,7 +112,9 @@ impl Original {
 
     /// Returns the one that a message has, if any.
     pub fn of(head: &Head) -> Option<&'static Original> {
-        Original::ALL.iter().find(|original| original.format == head.format)
+        Original::ALL
+            .iter()
+            .find(|original| original.format == head.format)
     }
 }
 

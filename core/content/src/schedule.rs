@@ -42,35 +42,55 @@ packhorse_lane::wire_struct! {
 impl Schedule {
     /// `get` reads a value as text, and `noun` is the protocol's word for one.
     #[cold]
-    pub(crate) fn read<'a>(noun: &str, get: impl Fn(&str) -> Option<Cow<'a, str>>) -> Result<Schedule, Error> {
+    pub(crate) fn read<'a>(
+        noun: &str,
+        get: impl Fn(&str) -> Option<Cow<'a, str>>,
+    ) -> Result<Schedule, Error> {
         if get(JOB_ID).is_some() {
             return Ok(Schedule::default());
         }
         let get = |name| get(name).filter(|text| !text.trim().is_empty());
         let invalid = |name, rule: &str| {
             let value = format!("{:.60}", get(name).unwrap_or_default());
-            Error::new(ErrorKind::Invalid, format!("{noun} {name} must be {rule}, got {value:?}"))
+            Error::new(
+                ErrorKind::Invalid,
+                format!("{noun} {name} must be {rule}, got {value:?}"),
+            )
         };
         let number = |name, rule| match get(name).map(|text| text.trim().parse::<f64>()) {
             None => Ok(0.0),
             Some(Ok(number)) if number.is_finite() => Ok(number.ceil()),
             _ => Err(invalid(name, rule)),
         };
-        let millis = |name| number(name, "a number of milliseconds").map(|ms| (ms as u64).min(MAX_DURATION_MS));
+        let millis = |name| {
+            number(name, "a number of milliseconds").map(|ms| (ms as u64).min(MAX_DURATION_MS))
+        };
         let (delay_ms, period_ms) = (millis(DELAY)?, millis(PERIOD)?);
         let repeat = match number(REPEAT, "a number")? {
-            ..0.0 if period_ms == 0 => return Err(invalid(PERIOD, "above 0 for an endless repetition")),
+            ..0.0 if period_ms == 0 => {
+                return Err(invalid(PERIOD, "above 0 for an endless repetition"));
+            }
             ..0.0 => u32::MAX,
             repeat if repeat <= MAX_REPEAT.into() => repeat as u32,
             _ => {
                 let error = invalid(REPEAT, &format!("at most {MAX_REPEAT}, or -1 for no end"));
-                return Err(Error { text: format!("{REPEAT_TOO_LARGE}: {}", error.text), ..error });
+                return Err(Error {
+                    text: format!("{REPEAT_TOO_LARGE}: {}", error.text),
+                    ..error
+                });
             }
         };
-        let cron = get(CRON).filter(|text| text.trim() != "0").map(Cow::into_owned);
+        let cron = get(CRON)
+            .filter(|text| text.trim() != "0")
+            .map(Cow::into_owned);
         // Without a delay, the first delivery comes after one period.
         let uses_period = delay_ms == 0 && cron.is_none() && (repeat > 0 || get(REPEAT).is_none());
-        let schedule = Schedule { delay_ms: if uses_period { period_ms } else { delay_ms }, period_ms, repeat, cron };
+        let schedule = Schedule {
+            delay_ms: if uses_period { period_ms } else { delay_ms },
+            period_ms,
+            repeat,
+            cron,
+        };
         if schedule.cron.is_some() && schedule.next_series_ms(0).is_none() {
             return Err(invalid(
                 CRON,
@@ -84,14 +104,24 @@ impl Schedule {
     pub(crate) fn of_amqp10(view: &MessageView<'_>) -> Result<Schedule, Error> {
         Schedule::read("application property", |name| {
             let annotation = name.strip_prefix(PREFIX).filter(|_| name != DELAY);
-            let annotation =
-                annotation.and_then(|it| view.message_annotation(&[ANNOTATION_PREFIX, &it.to_lowercase()].concat()));
-            property_text(annotation.or_else(|| view.application_property(name))?.data())
+            let annotation = annotation.and_then(|it| {
+                view.message_annotation(&[ANNOTATION_PREFIX, &it.to_lowercase()].concat())
+            });
+            property_text(
+                annotation
+                    .or_else(|| view.application_property(name))?
+                    .data(),
+            )
         })
     }
 
     pub(crate) fn of_openwire(properties: packhorse_openwire::Map<'_>) -> Result<Schedule, Error> {
-        Schedule::read("property", |name| properties.get(name).filter(|value| *value != Primitive::Null).map(display))
+        Schedule::read("property", |name| {
+            properties
+                .get(name)
+                .filter(|value| *value != Primitive::Null)
+                .map(display)
+        })
     }
 
     /// Returns the schedule of a message that arrives at `wall_ms`, if it repeats. `start` is the first part of the content.
@@ -102,7 +132,10 @@ impl Schedule {
                 let view = Some(MessageView::stored(start)).filter(|_| head.message_format == 0)?;
                 let schedule = Schedule::of_amqp10(&view).ok().filter(Schedule::repeats)?;
                 let delay_ms = crate::amqp10::delivery_time(&view, wall_ms).saturating_sub(wall_ms);
-                Schedule { delay_ms: u64::try_from(delay_ms).unwrap_or(0).min(MAX_DURATION_MS), ..schedule }
+                Schedule {
+                    delay_ms: u64::try_from(delay_ms).unwrap_or(0).min(MAX_DURATION_MS),
+                    ..schedule
+                }
             }
             ContentFormat::OpenWire => {
                 Schedule::of_openwire(Message::from_stored(start).ok()?.properties().ok()?).ok()?
@@ -122,9 +155,21 @@ impl Schedule {
 
     /// Returns the first time of `cron` after `after_ms`, in milliseconds since 1970.
     pub fn next_series_ms(&self, after_ms: u64) -> Option<u64> {
-        let text = self.cron.as_ref().filter(|text| text.len() <= MAX_CRON_BYTES && text.is_ascii())?;
-        let cron = CronParser::builder().seconds(Seconds::Disallowed).sloppy_ranges(true).build().parse(text).ok()?;
+        let text = self
+            .cron
+            .as_ref()
+            .filter(|text| text.len() <= MAX_CRON_BYTES && text.is_ascii())?;
+        let cron = CronParser::builder()
+            .seconds(Seconds::Disallowed)
+            .sloppy_ranges(true)
+            .build()
+            .parse(text)
+            .ok()?;
         let after = DateTime::from_timestamp((after_ms / 1000).try_into().ok()?, 0)?;
-        cron.find_next_occurrence(&after, false).ok()?.timestamp_millis().try_into().ok()
+        cron.find_next_occurrence(&after, false)
+            .ok()?
+            .timestamp_millis()
+            .try_into()
+            .ok()
     }
 }

@@ -54,30 +54,54 @@ pub struct Target<'a> {
 impl<'a> Target<'a> {
     /// What precedes the name of another connection's temporary queue and topic, as in ActiveMQ Classic.
     const REMOTE: [&'static str; 2] = ["/remote-temp-queue/", "/remote-temp-topic/"];
-    const PREFIXES: [[&'static str; 2]; 4] =
-        [["/queue/", "/topic/"], ["queue://", "topic://"], ["/queues/", "/topics/"], Target::REMOTE];
+    const PREFIXES: [[&'static str; 2]; 4] = [
+        ["/queue/", "/topic/"],
+        ["queue://", "topic://"],
+        ["/queues/", "/topics/"],
+        Target::REMOTE,
+    ];
 
     /// Parses a destination. A name without a prefix is a topic if `bare_is_topic`.
     pub fn parse(text: &'a str, bare_is_topic: bool) -> Target<'a> {
-        let strip = |prefix: &str, is_topic| Some(Target { name: text.strip_prefix(prefix)?, is_topic });
-        let prefixed = Target::PREFIXES.iter().find_map(|[queue, topic]| strip(queue, false).or(strip(topic, true)));
-        prefixed.unwrap_or(Target { name: text, is_topic: bare_is_topic })
+        let strip = |prefix: &str, is_topic| {
+            Some(Target {
+                name: text.strip_prefix(prefix)?,
+                is_topic,
+            })
+        };
+        let prefixed = Target::PREFIXES
+            .iter()
+            .find_map(|[queue, topic]| strip(queue, false).or(strip(topic, true)));
+        prefixed.unwrap_or(Target {
+            name: text,
+            is_topic: bare_is_topic,
+        })
     }
 
     /// Returns the destination as an OpenWire client prints it, which is how selectors see it.
     pub(crate) fn jms_name(self) -> String {
-        [["queue://", "topic://", "temp-queue://", "temp-topic://"][self.jms_kind() as usize], self.name].concat()
+        [
+            ["queue://", "topic://", "temp-queue://", "temp-topic://"][self.jms_kind() as usize],
+            self.name,
+        ]
+        .concat()
     }
 
     /// Returns the value of `x-opt-jms-dest` and `x-opt-jms-reply-to`.
     pub(crate) fn jms_kind(self) -> i8 {
-        Temporary::parse(self.name).map_or(self.is_topic.into(), |parts| 2 + i8::from(parts.is_topic))
+        Temporary::parse(self.name)
+            .map_or(self.is_topic.into(), |parts| 2 + i8::from(parts.is_topic))
     }
 }
 
 impl std::fmt::Display for Target<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let prefixes = [Target::PREFIXES[0], Target::REMOTE];
-        write!(f, "{}{}", prefixes.as_flattened()[self.jms_kind() as usize], self.name)
+        write!(
+            f,
+            "{}{}",
+            prefixes.as_flattened()[self.jms_kind() as usize],
+            self.name
+        )
     }
 }

@@ -77,17 +77,30 @@ struct Plan {
 
 impl Plan {
     fn new(kind: MessageKind, start: u64, parts: Vec<Part>) -> Plan {
-        Plan { kind, start, is_compressed: false, parts, length: None, fallback: None }
+        Plan {
+            kind,
+            start,
+            is_compressed: false,
+            parts,
+            length: None,
+            fallback: None,
+        }
     }
 
     /// Passes a range of the stored content on unchanged.
     fn verbatim(kind: MessageKind, range: Range<u64>) -> Plan {
         let length = Some(range.end - range.start);
-        Plan { length, ..Plan::new(kind, range.start, vec![Part::Run(length, Coding::Copy)]) }
+        Plan {
+            length,
+            ..Plan::new(kind, range.start, vec![Part::Run(length, Coding::Copy)])
+        }
     }
 
     fn or(self, fallback: Plan) -> Plan {
-        Plan { fallback: Some(Box::new(fallback)), ..self }
+        Plan {
+            fallback: Some(Box::new(fallback)),
+            ..self
+        }
     }
 }
 
@@ -144,7 +157,14 @@ pub struct Converter {
 impl Converter {
     /// Begins to convert `total` bytes of stored content.
     pub fn new(head: &Head, total: u64, target: Target) -> Converter {
-        Converter { head: *head, target, total, offset: 0, skip: 0, stage: Stage::Fields(Vec::new()) }
+        Converter {
+            head: *head,
+            target,
+            total,
+            offset: 0,
+            skip: 0,
+            stage: Stage::Fields(Vec::new()),
+        }
     }
 
     /// Returns whether the last chunk was produced.
@@ -156,20 +176,33 @@ impl Converter {
     pub fn next_read(&self) -> Range<u64> {
         let has_backlog = match &self.stage {
             Stage::Measuring { pass, .. } | Stage::Sending(pass) => pass.has_backlog(),
-            Stage::MeasuringRecoded(recoding) | Stage::SendingRecoded(recoding) => recoding.first.has_backlog(),
+            Stage::MeasuringRecoded(recoding) | Stage::SendingRecoded(recoding) => {
+                recoding.first.has_backlog()
+            }
             Stage::Fields(_) | Stage::Done => false,
         };
-        if has_backlog { self.offset..self.offset } else { self.offset..self.total.min(self.offset + CHUNK_BYTES) }
+        if has_backlog {
+            self.offset..self.offset
+        } else {
+            self.offset..self.total.min(self.offset + CHUNK_BYTES)
+        }
     }
 
     /// Takes the bytes of [`Converter::next_read`]. Fails, before anything is sent, if the message cannot be converted.
     pub fn push(&mut self, chunk: &Bytes) -> Result<Progress, Error> {
         self.offset += chunk.len() as u64;
-        let (chunk, is_last) = (chunk.slice(std::mem::take(&mut self.skip)..), self.offset == self.total);
+        let (chunk, is_last) = (
+            chunk.slice(std::mem::take(&mut self.skip)..),
+            self.offset == self.total,
+        );
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Fields(mut start) => {
                 start.extend_from_slice(&chunk);
-                let target = if self.target == Target::Core { Target::Stomp } else { self.target };
+                let target = if self.target == Target::Core {
+                    Target::Stomp
+                } else {
+                    self.target
+                };
                 let planned = match self.head.format {
                     ContentFormat::Amqp10 => amqp10::plan(&self.head, &start, self.total, target),
                     ContentFormat::OpenWire => openwire::plan(&start, self.total, target)?,
@@ -183,8 +216,14 @@ impl Converter {
                     None => self.stage = Stage::Fields(start),
                 }
             }
-            Stage::Measuring { fields, plan, mut pass } => match pass.push(chunk, is_last) {
-                Ok(_) if pass.is_done() => return self.send(fields, plan, pass.written(), pass.into_lengths()),
+            Stage::Measuring {
+                fields,
+                plan,
+                mut pass,
+            } => match pass.push(chunk, is_last) {
+                Ok(_) if pass.is_done() => {
+                    return self.send(fields, plan, pass.written(), pass.into_lengths());
+                }
                 Ok(_) => self.stage = Stage::Measuring { fields, plan, pass },
                 Err(error) => return self.follow(fields, *plan.fallback.ok_or(error)?),
             },
@@ -195,7 +234,9 @@ impl Converter {
                 }
                 return Ok(Progress::Chunk(converted.into()));
             }
-            Stage::MeasuringRecoded(recoding) => return Ok(self.measure_recoded(recoding, chunk, is_last)),
+            Stage::MeasuringRecoded(recoding) => {
+                return Ok(self.measure_recoded(recoding, chunk, is_last));
+            }
             Stage::SendingRecoded(mut recoding) => {
                 let converted = recoding.push(chunk, is_last)?;
                 if !recoding.second.is_done() {
@@ -217,26 +258,51 @@ impl Converter {
         Ok(Progress::Preparing)
     }
 
-    fn send(&mut self, fields: Bytes, plan: Plan, length: u64, lengths: Vec<u32>) -> Result<Progress, Error> {
+    fn send(
+        &mut self,
+        fields: Bytes,
+        plan: Plan,
+        length: u64,
+        lengths: Vec<u32>,
+    ) -> Result<Progress, Error> {
         if self.target != Target::Stomp {
             pass::check_length(length)?;
         }
 
         let first = self.begin_pass(&plan, Some(lengths.clone()));
-        if self.target == Target::Core && matches!(plan.kind, MessageKind::Map | MessageKind::Stream) {
+        if self.target == Target::Core
+            && matches!(plan.kind, MessageKind::Map | MessageKind::Stream)
+        {
             let kind = MessageKind::Map;
             let second = Pass::new(&[artemis::recoder(kind, &fields)], false, None);
-            let recoding = Recoding { fields, plan, length, lengths, kind, first, second };
+            let recoding = Recoding {
+                fields,
+                plan,
+                length,
+                lengths,
+                kind,
+                first,
+                second,
+            };
             self.stage = Stage::MeasuringRecoded(Box::new(recoding));
             return Ok(Progress::Preparing);
         }
 
         self.stage = Stage::Sending(first);
-        Ok(Progress::Ready(Outline { fields, kind: plan.kind, length }))
+        Ok(Progress::Ready(Outline {
+            fields,
+            kind: plan.kind,
+            length,
+        }))
     }
 
     /// Tries the body as a map, and then as a stream. One that is neither arrives as bytes, in its AMQP encoding.
-    fn measure_recoded(&mut self, mut recoding: Box<Recoding>, chunk: Bytes, is_last: bool) -> Progress {
+    fn measure_recoded(
+        &mut self,
+        mut recoding: Box<Recoding>,
+        chunk: Bytes,
+        is_last: bool,
+    ) -> Progress {
         let fits = recoding.push(chunk, is_last).is_ok();
         if fits && !recoding.second.is_done() {
             self.stage = Stage::MeasuringRecoded(recoding);
@@ -246,7 +312,11 @@ impl Converter {
         recoding.first = self.begin_pass(&recoding.plan, Some(recoding.lengths.clone()));
         let fields = recoding.fields.clone();
         if fits {
-            let outline = Outline { fields, kind: recoding.kind, length: recoding.second.written() };
+            let outline = Outline {
+                fields,
+                kind: recoding.kind,
+                length: recoding.second.written(),
+            };
             let recoder = artemis::recoder(recoding.kind, &recoding.fields);
             recoding.second = Pass::new(&[recoder], false, Some(recoding.second.into_lengths()));
             self.stage = Stage::SendingRecoded(recoding);
@@ -260,7 +330,11 @@ impl Converter {
         }
 
         self.stage = Stage::Sending(recoding.first);
-        Progress::Ready(Outline { fields, kind: MessageKind::Bytes, length: recoding.length })
+        Progress::Ready(Outline {
+            fields,
+            kind: MessageKind::Bytes,
+            length: recoding.length,
+        })
     }
 
     fn begin_pass(&mut self, plan: &Plan, lengths: Option<Vec<u32>>) -> Pass {

@@ -21,12 +21,17 @@ impl TraceParent {
     pub fn parse(text: &str) -> Option<TraceParent> {
         let mut fields = text.trim().split('-');
         let mut hex = |digits| {
-            let field = fields.next().filter(|f| f.len() == digits && f.bytes().all(|b| b.is_ascii_hexdigit()))?;
+            let field = fields
+                .next()
+                .filter(|f| f.len() == digits && f.bytes().all(|b| b.is_ascii_hexdigit()))?;
             u128::from_str_radix(field, 16).ok()
         };
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
         // Later versions may append fields.
-        let is_valid = version != 0xff && (version > 0 || fields.next().is_none()) && trace_id != 0 && span_id != 0;
+        let is_valid = version != 0xff
+            && (version > 0 || fields.next().is_none())
+            && trace_id != 0
+            && span_id != 0;
         (is_valid && flags & 1 == 1).then_some(TraceParent { trace_id, span_id })
     }
 }
@@ -37,7 +42,9 @@ pub fn trace_parent(head: &Head, content: &[u8]) -> Option<TraceParent> {
         let properties = Message::from_stored(content).ok()?.properties().ok()?;
         return TraceParent::parse(&properties.get("traceparent")?.as_text()?.to_str());
     }
-    let view = MessageView::parse(content, &Limits::default()).ok().filter(|_| head.message_format == 0)?;
+    let view = MessageView::parse(content, &Limits::default())
+        .ok()
+        .filter(|_| head.message_format == 0)?;
     let property = |name| view.application_properties()?.get(name);
     let value = property("traceparent").or_else(|| view.message_annotation("traceparent"));
     match value.or_else(|| property("Diagnostic-Id"))?.data() {
@@ -54,10 +61,19 @@ mod tests {
     #[test]
     fn only_a_valid_and_sampled_context_is_continued() {
         let (trace, span) = (format!("{:032x}", 0xabc), format!("{:016x}", 0xde));
-        for text in
-            [format!("00-{trace}-{span}-01"), format!(" 00-{trace}-{span}-03"), format!("01-{trace}-{span}-01-x")]
-        {
-            assert_eq!(TraceParent::parse(&text), Some(TraceParent { trace_id: 0xabc, span_id: 0xde }), "{text}");
+        for text in [
+            format!("00-{trace}-{span}-01"),
+            format!(" 00-{trace}-{span}-03"),
+            format!("01-{trace}-{span}-01-x"),
+        ] {
+            assert_eq!(
+                TraceParent::parse(&text),
+                Some(TraceParent {
+                    trace_id: 0xabc,
+                    span_id: 0xde
+                }),
+                "{text}"
+            );
         }
         for text in [
             format!("00-{trace}-{span}-00"),

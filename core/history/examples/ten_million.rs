@@ -4,15 +4,22 @@
 //! read, so no disk I/O is measured, and the cost of generating them is printed separately. The run fails unless the
 //! checker reports exactly the one planted violation.
 
-use packhorse_history::{BinaryWriter, Event, Header, Invariant, JsonlWriter, MessageId, Options, check_files};
+use packhorse_history::{
+    BinaryWriter, Event, Header, Invariant, JsonlWriter, MessageId, Options, check_files,
+};
 use std::io::{self, BufReader, Read};
-#[expect(clippy::disallowed_types, reason = "the example measures how long it takes")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "the example measures how long it takes"
+)]
 use std::time::Instant;
 
 const PRODUCERS: u32 = 8;
 const MESSAGES: u64 = 250_000;
-const QUEUES: [&str; 16] =
-    ["q00", "q01", "q02", "q03", "q04", "q05", "q06", "q07", "q08", "q09", "q10", "q11", "q12", "q13", "q14", "q15"];
+const QUEUES: [&str; 16] = [
+    "q00", "q01", "q02", "q03", "q04", "q05", "q06", "q07", "q08", "q09", "q10", "q11", "q12",
+    "q13", "q14", "q15",
+];
 
 fn queue(sequence: u64) -> &'static str {
     QUEUES[sequence as usize % QUEUES.len()]
@@ -68,7 +75,13 @@ impl Client {
             true => Writer::Binary(BinaryWriter::new(Vec::new(), &header)?),
             false => Writer::Json(JsonlWriter::new(Vec::new(), &header)?),
         };
-        Ok(Client { process, next: 0, writer, ready: Vec::new(), taken: 0 })
+        Ok(Client {
+            process,
+            next: 0,
+            writer,
+            ready: Vec::new(),
+            taken: 0,
+        })
     }
 
     /// Writes the events of one message: two for a producer, or three for a consumer.
@@ -93,11 +106,34 @@ impl Client {
             w.put(at + 1_000_000, &Event::SentOk { message })?;
         } else {
             let consumer = self.process * 100 + (self.next % 16) as u32;
-            let recv =
-                Event::Recv { message, consumer, queue, delivery_count: 0, redelivered: false, crc_ok: true, tx: None };
+            let recv = Event::Recv {
+                message,
+                consumer,
+                queue,
+                delivery_count: 0,
+                redelivered: false,
+                crc_ok: true,
+                tx: None,
+            };
             w.put(at + 1_200_000, &recv)?;
-            w.put(at + 1_300_000, &Event::Ack { message, consumer, confirmed: false, tx: None })?;
-            w.put(at + 2_300_000, &Event::Ack { message, consumer, confirmed: true, tx: None })?;
+            w.put(
+                at + 1_300_000,
+                &Event::Ack {
+                    message,
+                    consumer,
+                    confirmed: false,
+                    tx: None,
+                },
+            )?;
+            w.put(
+                at + 2_300_000,
+                &Event::Ack {
+                    message,
+                    consumer,
+                    confirmed: true,
+                    tx: None,
+                },
+            )?;
             if self.process == 15 && self.next == MESSAGES - 1 {
                 // The planted violation: a redelivery after a confirmed acknowledgement.
                 let again = MessageId::new(7, 5);
@@ -139,7 +175,9 @@ impl Read for Client {
 }
 
 fn clients(binary: bool) -> io::Result<Vec<(String, Client)>> {
-    (0..PRODUCERS * 2).map(|process| Ok((format!("client-{process}"), Client::new(process, binary)?))).collect()
+    (0..PRODUCERS * 2)
+        .map(|process| Ok((format!("client-{process}"), Client::new(process, binary)?)))
+        .collect()
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -150,7 +188,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-#[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "the example measures how long it takes")]
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the example measures how long it takes"
+)]
 fn judge(binary: bool) -> Result<(), Box<dyn std::error::Error>> {
     let begin = Instant::now();
     let mut bytes = 0;
@@ -160,16 +202,28 @@ fn judge(binary: bool) -> Result<(), Box<dyn std::error::Error>> {
     let making = begin.elapsed().as_secs_f64();
 
     let begin = Instant::now();
-    let sources = clients(binary)?.into_iter().map(|(name, client)| (name, BufReader::with_capacity(64 << 10, client)));
+    let sources = clients(binary)?
+        .into_iter()
+        .map(|(name, client)| (name, BufReader::with_capacity(64 << 10, client)));
     let report = check_files(sources, &Options::default())?;
     let seconds = begin.elapsed().as_secs_f64();
 
     let events = report.totals.events;
     let form = if binary { "binary" } else { "JSON lines" };
     println!("{report}");
-    println!("{events} events in {} files, {} MB of {form}", report.totals.files, bytes / 1_000_000);
-    println!("written in {making:.1} s: {:.0} ns an event", making * 1e9 / events as f64);
-    println!("written and checked in {seconds:.1} s: {:.0} ns an event", seconds * 1e9 / events as f64);
+    println!(
+        "{events} events in {} files, {} MB of {form}",
+        report.totals.files,
+        bytes / 1_000_000
+    );
+    println!(
+        "written in {making:.1} s: {:.0} ns an event",
+        making * 1e9 / events as f64
+    );
+    println!(
+        "written and checked in {seconds:.1} s: {:.0} ns an event",
+        seconds * 1e9 / events as f64
+    );
     if report.violation_count() != 1 || report.count(Invariant::Duplicate) != 1 {
         return Err("the history holds one duplicate, and the checker found something else".into());
     }
@@ -177,10 +231,15 @@ fn judge(binary: bool) -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// Returns the peak resident memory of this process, as reported by the kernel.
-#[expect(clippy::disallowed_methods, reason = "the example measures its own memory")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the example measures its own memory"
+)]
 fn peak_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib / 1024)
 }

@@ -40,7 +40,12 @@ impl<W: Write> BinaryWriter<W> {
             last: (String::with_capacity(NAME_BYTES), 0),
         };
         let buffer = Vec::with_capacity(BUFFER_BYTES + (4 << 10));
-        let mut writer = BinaryWriter { out, buffer, record, last_ns: header.mono_ns };
+        let mut writer = BinaryWriter {
+            out,
+            buffer,
+            record,
+            last_ns: header.mono_ns,
+        };
         writer.buffer.extend_from_slice(MAGIC);
         encode::header(&mut writer.record, header);
         writer.end_record();
@@ -52,11 +57,18 @@ impl<W: Write> BinaryWriter<W> {
     pub fn put(&mut self, at_ns: u64, event: &Event<'_>) -> io::Result<()> {
         let bytes = &mut self.record.bytes;
         bytes.push(encode::kind(event) as u8);
-        put_number(bytes, zigzag(at_ns.wrapping_sub(self.last_ns).cast_signed()));
+        put_number(
+            bytes,
+            zigzag(at_ns.wrapping_sub(self.last_ns).cast_signed()),
+        );
         self.last_ns = at_ns;
         encode::fields(&mut self.record, event);
         self.end_record();
-        if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     fn end_record(&mut self) {
@@ -160,7 +172,11 @@ pub(crate) struct Decoder {
 
 impl Decoder {
     /// Decodes the header record into `fields`.
-    pub(crate) fn header(&mut self, record: &mut Vec<u8>, fields: &mut Fields) -> Result<(), String> {
+    pub(crate) fn header(
+        &mut self,
+        record: &mut Vec<u8>,
+        fields: &mut Fields,
+    ) -> Result<(), String> {
         fields.clear();
         self.fields(record, 0, fields)
     }
@@ -171,32 +187,57 @@ impl Decoder {
     }
 
     /// Decodes an event record into `fields`.
-    pub(crate) fn event(&mut self, record: &mut Vec<u8>, fields: &mut Fields) -> Result<(), String> {
+    pub(crate) fn event(
+        &mut self,
+        record: &mut Vec<u8>,
+        fields: &mut Fields,
+    ) -> Result<(), String> {
         fields.clear();
         let kind = *record.first().ok_or("an empty record")?;
-        let kind = Kind::from_number(kind).ok_or_else(|| format!("unknown kind of event, number {kind}"))?;
+        let kind = Kind::from_number(kind)
+            .ok_or_else(|| format!("unknown kind of event, number {kind}"))?;
         let mut at = 1;
         let passed = unzigzag(take_number(record, &mut at)?);
         self.last_ns = self.last_ns.wrapping_add(passed.cast_unsigned());
-        fields.push(Key::At, Value::Number { negative: false, magnitude: self.last_ns })?;
+        fields.push(
+            Key::At,
+            Value::Number {
+                negative: false,
+                magnitude: self.last_ns,
+            },
+        )?;
         fields.push(Key::Event, Value::Word(kind.name()))?;
         self.fields(record, at, fields)
     }
 
-    fn fields(&mut self, record: &mut Vec<u8>, mut at: usize, fields: &mut Fields) -> Result<(), String> {
+    fn fields(
+        &mut self,
+        record: &mut Vec<u8>,
+        mut at: usize,
+        fields: &mut Fields,
+    ) -> Result<(), String> {
         // Known queue names are appended to the record, so that every string field can refer to this one buffer.
         let end = record.len();
         while at < end {
             let byte = record[at];
             at += 1;
-            let key = Key::from_number(byte & !SET).ok_or_else(|| format!("unknown field, number {}", byte & !SET))?;
+            let key = Key::from_number(byte & !SET)
+                .ok_or_else(|| format!("unknown field, number {}", byte & !SET))?;
             let value = match shape(key) {
                 Shape::Flag => Value::Flag(byte & SET != 0),
-                _ if byte & SET != 0 => return Err(format!("field `{}` is not a boolean", key.name())),
-                Shape::Number => Value::Number { negative: false, magnitude: take_number(&record[..end], &mut at)? },
+                _ if byte & SET != 0 => {
+                    return Err(format!("field `{}` is not a boolean", key.name()));
+                }
+                Shape::Number => Value::Number {
+                    negative: false,
+                    magnitude: take_number(&record[..end], &mut at)?,
+                },
                 Shape::Signed => {
                     let number = unzigzag(take_number(&record[..end], &mut at)?);
-                    Value::Number { negative: number < 0, magnitude: number.unsigned_abs() }
+                    Value::Number {
+                        negative: number < 0,
+                        magnitude: number.unsigned_abs(),
+                    }
                 }
                 Shape::Text => take_text(&record[..end], &mut at)?,
                 Shape::Name => self.name(record, end, &mut at)?,
@@ -215,7 +256,9 @@ impl Decoder {
             }
             return Ok(value);
         }
-        let name = usize::try_from(number).ok().and_then(|number| self.names.get(number));
+        let name = usize::try_from(number)
+            .ok()
+            .and_then(|number| self.names.get(number));
         let name = name.ok_or_else(|| format!("queue number {number} has no name yet"))?;
         let from = record.len() as u32;
         record.extend_from_slice(name);
@@ -235,19 +278,41 @@ enum Shape {
 fn shape(key: Key) -> Shape {
     match key {
         Key::Queue => Shape::Name,
-        Key::Run | Key::Process | Key::Clock | Key::Event | Key::Reason | Key::Change => Shape::Text,
-        Key::Kind | Key::Target | Key::Xid | Key::Xids | Key::Broker | Key::Reasons | Key::Topic => Shape::Text,
-        Key::Persistent | Key::Presettled | Key::Filtered | Key::Redelivered | Key::CrcOk => Shape::Flag,
+        Key::Run | Key::Process | Key::Clock | Key::Event | Key::Reason | Key::Change => {
+            Shape::Text
+        }
+        Key::Kind
+        | Key::Target
+        | Key::Xid
+        | Key::Xids
+        | Key::Broker
+        | Key::Reasons
+        | Key::Topic => Shape::Text,
+        Key::Persistent | Key::Presettled | Key::Filtered | Key::Redelivered | Key::CrcOk => {
+            Shape::Flag
+        }
         Key::Confirmed | Key::DeliveryFailed | Key::UndeliverableHere | Key::Orderly => Shape::Flag,
         Key::Quiet | Key::Start | Key::Deletes | Key::Commit => Shape::Flag,
-        Key::Depth | Key::Ready | Key::Acquired | Key::Enqueued | Key::Acknowledged => Shape::Signed,
+        Key::Depth | Key::Ready | Key::Acquired | Key::Enqueued | Key::Acknowledged => {
+            Shape::Signed
+        }
         Key::DeadLettered | Key::Code => Shape::Signed,
-        Key::PackhorseHistory | Key::Pid | Key::Incarnation | Key::MonoNs | Key::WallNs | Key::At => Shape::Number,
-        Key::Producer | Key::Sequence | Key::SizeBytes | Key::Crc | Key::TtlMs | Key::DelayMs => Shape::Number,
-        Key::Priority | Key::Tx | Key::Consumer | Key::Credit | Key::DeliveryCount => Shape::Number,
-        Key::Value | Key::Most | Key::Operation | Key::Messages | Key::DeliveryLimit | Key::ClientLimit => {
+        Key::PackhorseHistory
+        | Key::Pid
+        | Key::Incarnation
+        | Key::MonoNs
+        | Key::WallNs
+        | Key::At => Shape::Number,
+        Key::Producer | Key::Sequence | Key::SizeBytes | Key::Crc | Key::TtlMs | Key::DelayMs => {
             Shape::Number
         }
+        Key::Priority | Key::Tx | Key::Consumer | Key::Credit | Key::DeliveryCount => Shape::Number,
+        Key::Value
+        | Key::Most
+        | Key::Operation
+        | Key::Messages
+        | Key::DeliveryLimit
+        | Key::ClientLimit => Shape::Number,
     }
 }
 
@@ -270,7 +335,10 @@ fn take_number(bytes: &[u8], at: &mut usize) -> Result<u64, String> {
 fn take_text(bytes: &[u8], at: &mut usize) -> Result<Value, String> {
     let length = take_number(bytes, at)?;
     let from = *at;
-    let to = usize::try_from(length).ok().and_then(|length| from.checked_add(length)).filter(|to| *to <= bytes.len());
+    let to = usize::try_from(length)
+        .ok()
+        .and_then(|length| from.checked_add(length))
+        .filter(|to| *to <= bytes.len());
     *at = to.ok_or("a record that ends in a text")?;
     Ok(Value::Text(from as u32, *at as u32))
 }

@@ -103,8 +103,13 @@ pub fn check(run: u64, body: &[u8]) -> Checked {
         return Checked::OtherRun(of_run);
     }
     let message = MessageId::new(u32_at(head, 16), u64_at(head, 20));
-    let intact = filler.len() as u64 == u64_at(head, 28) && crc32c::crc32c(filler) == u32_at(head, 36);
-    if intact { Checked::Intact(message) } else { Checked::Corrupt(message) }
+    let intact =
+        filler.len() as u64 == u64_at(head, 28) && crc32c::crc32c(filler) == u32_at(head, 36);
+    if intact {
+        Checked::Intact(message)
+    } else {
+        Checked::Corrupt(message)
+    }
 }
 
 fn stamp_long(run: u64, message: MessageId, crc: u32, body: &mut [u8]) {
@@ -142,14 +147,17 @@ fn check_short(run: u64, body: &[u8]) -> Checked {
         return Checked::Unreadable;
     }
     if body[1..4] != run.to_le_bytes()[..3] {
-        return Checked::OtherRun(u64::from(u32::from_le_bytes([body[1], body[2], body[3], 0])));
+        return Checked::OtherRun(u64::from(u32::from_le_bytes([
+            body[1], body[2], body[3], 0,
+        ])));
     }
     let sequence = u64::from_le_bytes([body[8], body[9], body[10], body[11], body[12], 0, 0, 0]);
     Checked::Intact(MessageId::new(u32_at(body, 4), sequence))
 }
 
 fn short_sum(body: &[u8]) -> [u8; 3] {
-    let sum = crc32c::crc32c_append(crc32c::crc32c(&body[..13]), &body[LEAST_BYTES..]).to_le_bytes();
+    let sum =
+        crc32c::crc32c_append(crc32c::crc32c(&body[..13]), &body[LEAST_BYTES..]).to_le_bytes();
     [sum[0], sum[1], sum[2]]
 }
 
@@ -159,7 +167,9 @@ fn fill_filler(message: MessageId, filler: &mut [u8]) {
     let mut word = (message.sequence << 20) ^ u64::from(message.producer) ^ 0x9e37_79b9_7f4a_7c15;
     let mut chunks = filler.chunks_exact_mut(8);
     for chunk in &mut chunks {
-        word = word.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        word = word
+            .wrapping_mul(0x5851_f42d_4c95_7f2d)
+            .wrapping_add(0x1405_7b7e_f767_814f);
         chunk.copy_from_slice(&word.to_le_bytes());
     }
     let rest = chunks.into_remainder();
@@ -190,11 +200,19 @@ mod tests {
             assert_eq!(check(RUN, &body), Checked::Intact(message), "{size}");
             for at in 0..size {
                 body[at] ^= 0x10;
-                assert_ne!(check(RUN, &body), Checked::Intact(message), "{size} bytes, byte {at}");
+                assert_ne!(
+                    check(RUN, &body),
+                    Checked::Intact(message),
+                    "{size} bytes, byte {at}"
+                );
                 body[at] ^= 0x10;
             }
             for shorter in 0..size {
-                assert_ne!(check(RUN, &body[..shorter]), Checked::Intact(message), "{size} bytes cut to {shorter}");
+                assert_ne!(
+                    check(RUN, &body[..shorter]),
+                    Checked::Intact(message),
+                    "{size} bytes cut to {shorter}"
+                );
             }
         }
     }
@@ -236,8 +254,14 @@ mod tests {
 
     #[test]
     fn values_that_do_not_fit_are_refused() {
-        assert_eq!(fill(RUN, MessageId::new(1, 2), &mut [0; 15]), Err(BodyError::TooShort(15)));
-        assert_eq!(fill(RUN, MessageId::new(1, 1 << 40), &mut [0; 16]), Err(BodyError::SequenceTooLarge(1 << 40)));
+        assert_eq!(
+            fill(RUN, MessageId::new(1, 2), &mut [0; 15]),
+            Err(BodyError::TooShort(15))
+        );
+        assert_eq!(
+            fill(RUN, MessageId::new(1, 1 << 40), &mut [0; 16]),
+            Err(BodyError::SequenceTooLarge(1 << 40))
+        );
         assert!(Template::new(RUN, 3).is_err());
     }
 }

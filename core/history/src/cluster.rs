@@ -68,7 +68,12 @@ impl ClusterOracle {
     /// order; an exclusive queue is one group. A message without a group has a bounded wait instead.
     pub fn send(&mut self, queue: &'static str, group: Option<&str>, sender: u32) -> u64 {
         let group = group.map(|group| format!("group {group} of {queue}"));
-        self.messages.push(Message { queue, sender, group, ..Message::default() });
+        self.messages.push(Message {
+            queue,
+            sender,
+            group,
+            ..Message::default()
+        });
         self.messages.len() as u64 - 1
     }
 
@@ -86,14 +91,21 @@ impl ClusterOracle {
     /// Records a delivery to the connection `consumer`. Returns false if there is no such message.
     pub fn deliver(&mut self, number: u64, consumer: u32, now: u64) -> bool {
         if number >= self.messages.len() as u64 {
-            self.violations.push(format!("phantom: message {number} was delivered, but never sent"));
+            self.violations.push(format!(
+                "phantom: message {number} was delivered, but never sent"
+            ));
             return false;
         }
         self.check_wait(number, now);
         let message = &mut self.messages[number as usize];
         let is_first = !std::mem::replace(&mut message.is_delivered, true);
-        let Some(group) = &message.group else { return true };
-        let progress = self.progress.entry((message.sender, group.clone())).or_default();
+        let Some(group) = &message.group else {
+            return true;
+        };
+        let progress = self
+            .progress
+            .entry((message.sender, group.clone()))
+            .or_default();
         // A new owner may get messages again, beginning with the oldest one that is not acknowledged.
         let ahead = [
             progress.by_consumer.insert(consumer, number),
@@ -101,7 +113,9 @@ impl ClusterOracle {
             (!message.is_acknowledged).then_some(progress.acknowledged),
         ];
         if let Some(later) = ahead.into_iter().flatten().find(|other| *other > number) {
-            self.violations.push(format!("order: in {group}, message {number} came after {later}, at {now} µs"));
+            self.violations.push(format!(
+                "order: in {group}, message {number} came after {later}, at {now} µs"
+            ));
         }
         progress.delivered = progress.delivered.max(number);
         self.checks.ordered += 1;
@@ -113,7 +127,10 @@ impl ClusterOracle {
         let message = &mut self.messages[number as usize];
         message.is_acknowledged = true;
         if let Some(group) = &message.group {
-            let progress = self.progress.entry((message.sender, group.clone())).or_default();
+            let progress = self
+                .progress
+                .entry((message.sender, group.clone()))
+                .or_default();
             progress.acknowledged = progress.acknowledged.max(number);
         }
     }
@@ -123,16 +140,25 @@ impl ClusterOracle {
     pub fn consume(&mut self, number: u64, consumer: u32, held: Range<u64>) {
         let message = &mut self.messages[number as usize];
         if std::mem::replace(&mut message.is_consumed, true) {
-            self.violations.push(format!("duplicate: message {number} of {} was consumed twice", message.queue));
+            self.violations.push(format!(
+                "duplicate: message {number} of {} was consumed twice",
+                message.queue
+            ));
         }
         if let Some(group) = &message.group {
-            self.owners.entry(group.clone()).or_default().push((held, consumer));
+            self.owners
+                .entry(group.clone())
+                .or_default()
+                .push((held, consumer));
         }
     }
 
     /// Records that a connection had an exclusive client id, from its login until it sent a request that succeeded.
     pub fn use_client_id(&mut self, id: &str, connection: u32, period: Range<u64>) {
-        self.owners.entry(format!("client id {id}")).or_default().push((period, connection));
+        self.owners
+            .entry(format!("client id {id}"))
+            .or_default()
+            .push((period, connection));
         self.checks.client_ids += 1;
     }
 
@@ -152,8 +178,16 @@ impl ClusterOracle {
     }
 
     fn check_wait(&mut self, number: u64, now: u64) {
-        let Some(Calm { since, limit }) = self.calm else { return };
-        let Message { queue, group: None, is_delivered: false, confirmed_at, .. } = self.messages[number as usize]
+        let Some(Calm { since, limit }) = self.calm else {
+            return;
+        };
+        let Message {
+            queue,
+            group: None,
+            is_delivered: false,
+            confirmed_at,
+            ..
+        } = self.messages[number as usize]
         else {
             return;
         };
@@ -176,11 +210,16 @@ impl ClusterOracle {
 
     /// Describes a definition that differs between the nodes, or that they have all lost.
     pub fn catalog_difference(&self, nodes: &[Definitions]) -> Option<String> {
-        self.defined.iter().chain(nodes.iter().flat_map(|node| node.keys())).find_map(|name| {
-            let values: Vec<_> = nodes.iter().map(|node| node.get(name)).collect();
-            let differs = values.iter().any(|value| value.is_none() || *value != values[0]);
-            differs.then(|| format!("catalog: the nodes have {name} as {values:?}"))
-        })
+        self.defined
+            .iter()
+            .chain(nodes.iter().flat_map(|node| node.keys()))
+            .find_map(|name| {
+                let values: Vec<_> = nodes.iter().map(|node| node.get(name)).collect();
+                let differs = values
+                    .iter()
+                    .any(|value| value.is_none() || *value != values[0]);
+                differs.then(|| format!("catalog: the nodes have {name} as {values:?}"))
+            })
     }
 
     /// Returns how much has been checked.
@@ -190,20 +229,38 @@ impl ClusterOracle {
 
     /// Returns the first violations, once all queues have been drained.
     pub fn violations(&self) -> Vec<String> {
-        let rivals = self.owners.iter().filter_map(|(name, periods)| find_rivals(name, periods.clone()));
-        let lost =
-            self.messages.iter().enumerate().filter(|(_, one)| one.confirmed_at.is_some() && !one.is_acknowledged);
-        let lost = lost.map(|(number, one)| format!("loss: message {number} of {} was never consumed", one.queue));
-        self.violations.iter().take(5).cloned().chain(rivals.take(5)).chain(lost.take(5)).collect()
+        let rivals = self
+            .owners
+            .iter()
+            .filter_map(|(name, periods)| find_rivals(name, periods.clone()));
+        let lost = self
+            .messages
+            .iter()
+            .enumerate()
+            .filter(|(_, one)| one.confirmed_at.is_some() && !one.is_acknowledged);
+        let lost = lost.map(|(number, one)| {
+            format!("loss: message {number} of {} was never consumed", one.queue)
+        });
+        self.violations
+            .iter()
+            .take(5)
+            .cloned()
+            .chain(rivals.take(5))
+            .chain(lost.take(5))
+            .collect()
     }
 }
 
 fn find_rivals(name: &str, mut periods: Vec<(Range<u64>, u32)>) -> Option<String> {
-    sort_by(&mut periods, |a, b| (a.0.start, a.0.end).cmp(&(b.0.start, b.0.end)));
+    sort_by(&mut periods, |a, b| {
+        (a.0.start, a.0.end).cmp(&(b.0.start, b.0.end))
+    });
     let (mut owner, mut until) = (0, 0);
     for (Range { start, end }, connection) in periods {
         if connection != owner && start < until {
-            return Some(format!("owner: connections {owner} and {connection} both had {name} at {start} µs"));
+            return Some(format!(
+                "owner: connections {owner} and {connection} both had {name} at {start} µs"
+            ));
         }
         (owner, until) = (connection, until.max(end));
     }

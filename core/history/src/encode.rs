@@ -49,7 +49,17 @@ pub(crate) fn header(out: &mut impl Encoder, header: &Header) {
 /// Writes the fields of an event in their fixed order.
 pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
     match *event {
-        Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, delay_ms, priority, tx } => {
+        Event::Send {
+            message,
+            queue,
+            size_bytes,
+            crc,
+            persistent,
+            ttl_ms,
+            delay_ms,
+            priority,
+            tx,
+        } => {
             put_message(out, message);
             out.text(Key::Queue, queue);
             out.number(Key::SizeBytes, u64::from(size_bytes));
@@ -69,7 +79,12 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             put_message(out, message);
             out.text(Key::Reason, reason);
         }
-        Event::Attach { consumer, queue, presettled, filtered } => {
+        Event::Attach {
+            consumer,
+            queue,
+            presettled,
+            filtered,
+        } => {
             out.number(Key::Consumer, u64::from(consumer));
             out.text(Key::Queue, queue);
             out.flag_if(Key::Presettled, presettled);
@@ -79,7 +94,15 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::Consumer, u64::from(consumer));
             out.number(Key::Credit, u64::from(credit));
         }
-        Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok, tx } => {
+        Event::Recv {
+            message,
+            consumer,
+            queue,
+            delivery_count,
+            redelivered,
+            crc_ok,
+            tx,
+        } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.text(Key::Queue, queue);
@@ -88,25 +111,49 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.flag(Key::CrcOk, crc_ok);
             out.optional_number(Key::Tx, tx);
         }
-        Event::Ack { message, consumer, confirmed, tx } => {
+        Event::Ack {
+            message,
+            consumer,
+            confirmed,
+            tx,
+        } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.flag_if(Key::Confirmed, confirmed);
             out.optional_number(Key::Tx, tx);
         }
-        Event::Release { message, consumer, tx } | Event::Reject { message, consumer, tx } => {
+        Event::Release {
+            message,
+            consumer,
+            tx,
+        }
+        | Event::Reject {
+            message,
+            consumer,
+            tx,
+        } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.optional_number(Key::Tx, tx);
         }
-        Event::Modified { message, consumer, delivery_failed, undeliverable_here, tx } => {
+        Event::Modified {
+            message,
+            consumer,
+            delivery_failed,
+            undeliverable_here,
+            tx,
+        } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.flag_if(Key::DeliveryFailed, delivery_failed);
             out.flag_if(Key::UndeliverableHere, undeliverable_here);
             out.optional_number(Key::Tx, tx);
         }
-        Event::Detach { consumer, orderly, confirmed } => {
+        Event::Detach {
+            consumer,
+            orderly,
+            confirmed,
+        } => {
             out.number(Key::Consumer, u64::from(consumer));
             out.flag(Key::Orderly, orderly);
             out.flag_if(Key::Confirmed, confirmed);
@@ -137,19 +184,34 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             put_message(out, message);
             out.text(Key::Queue, queue);
         }
-        Event::Gauge { kind, target, value, most } => {
+        Event::Gauge {
+            kind,
+            target,
+            value,
+            most,
+        } => {
             out.text(Key::Kind, kind);
             out.text(Key::Target, target);
             out.number(Key::Value, value);
             out.number(Key::Most, most);
         }
-        Event::Purge { operation, queue, deletes, messages } => {
+        Event::Purge {
+            operation,
+            queue,
+            deletes,
+            messages,
+        } => {
             out.number(Key::Operation, operation);
             out.text(Key::Queue, queue);
             out.flag_if(Key::Deletes, deletes);
             out.optional_number(Key::Messages, messages);
         }
-        Event::Move { operation, queue, target, messages } => {
+        Event::Move {
+            operation,
+            queue,
+            target,
+            messages,
+        } => {
             out.number(Key::Operation, operation);
             out.text(Key::Queue, queue);
             out.text(Key::Target, target);
@@ -159,12 +221,20 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::Consumer, u64::from(consumer));
             out.text(Key::Queue, queue);
         }
-        Event::Browsed { message, consumer, crc_ok } => {
+        Event::Browsed {
+            message,
+            consumer,
+            crc_ok,
+        } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.flag(Key::CrcOk, crc_ok);
         }
-        Event::Fault { kind, target, start } => {
+        Event::Fault {
+            kind,
+            target,
+            start,
+        } => {
             out.text(Key::Kind, kind);
             out.text(Key::Target, target);
             out.flag(Key::Start, start);
@@ -176,9 +246,10 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.optional_text(Key::Xid, xid);
             out.optional_text(Key::Broker, broker);
         }
-        Event::CommitSent { tx } | Event::CommitOk { tx } | Event::CommitUnknown { tx } | Event::RollbackOk { tx } => {
-            out.number(Key::Tx, tx)
-        }
+        Event::CommitSent { tx }
+        | Event::CommitOk { tx }
+        | Event::CommitUnknown { tx }
+        | Event::RollbackOk { tx } => out.number(Key::Tx, tx),
         Event::Xa { xid, code, .. } => {
             out.text(Key::Xid, xid);
             out.signed(Key::Code, code.map(i64::from));
@@ -187,17 +258,29 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.optional_text(Key::Xids, xids);
             out.optional_text(Key::Broker, broker);
         }
-        Event::Policy { delivery_limit, client_limit, reasons } => {
+        Event::Policy {
+            delivery_limit,
+            client_limit,
+            reasons,
+        } => {
             out.number(Key::DeliveryLimit, u64::from(delivery_limit));
             out.number(Key::ClientLimit, u64::from(client_limit));
             out.text(Key::Reasons, reasons);
         }
-        Event::Subscribed { queue, topic, priority } => {
+        Event::Subscribed {
+            queue,
+            topic,
+            priority,
+        } => {
             out.text(Key::Queue, queue);
             out.text(Key::Topic, topic);
             out.number(Key::Priority, u64::from(priority));
         }
-        Event::Publish { message, topic, priority } => {
+        Event::Publish {
+            message,
+            topic,
+            priority,
+        } => {
             put_message(out, message);
             out.text(Key::Topic, topic);
             out.number(Key::Priority, u64::from(priority));

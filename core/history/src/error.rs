@@ -14,6 +14,10 @@ pub struct HistoryError {
 
 impl HistoryError {
     pub(crate) fn new(file: &str, line: u64, what: impl Into<String>) -> HistoryError {
-        HistoryError { file: file.to_owned(), line, what: what.into() }
+        HistoryError {
+            file: file.to_owned(),
+            line,
+            what: what.into(),
+        }
     }
 }

@@ -19,7 +19,10 @@ pub struct MessageId {
 
 impl MessageId {
     /// The id recorded for a body that is unreadable or belongs to another run.
-    pub const NONE: MessageId = MessageId { producer: u32::MAX, sequence: u64::MAX };
+    pub const NONE: MessageId = MessageId {
+        producer: u32::MAX,
+        sequence: u64::MAX,
+    };
 
     /// Creates a message id.
     pub fn new(producer: u32, sequence: u64) -> MessageId {
@@ -29,7 +32,11 @@ impl MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == MessageId::NONE { f.write_str("unknown") } else { write!(f, "{}/{}", self.producer, self.sequence) }
+        if *self == MessageId::NONE {
+            f.write_str("unknown")
+        } else {
+            write!(f, "{}/{}", self.producer, self.sequence)
+        }
     }
 }
 

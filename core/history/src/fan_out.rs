@@ -41,7 +41,8 @@ impl FanOut {
 
     /// Returns the number of the message with this body.
     pub fn number(body: &[u8]) -> u64 {
-        body.first_chunk().map_or(u64::MAX, |bytes| u64::from_be_bytes(*bytes))
+        body.first_chunk()
+            .map_or(u64::MAX, |bytes| u64::from_be_bytes(*bytes))
     }
 
     /// Returns the priority that a message must be sent with.
@@ -71,33 +72,52 @@ impl FanOut {
 
     /// Adds a subscription that exists before the first send, and returns its index.
     pub fn subscribe(&mut self, is_selective: bool) -> usize {
-        self.subscriptions.push(Subscription { is_selective, ..Subscription::default() });
+        self.subscriptions.push(Subscription {
+            is_selective,
+            ..Subscription::default()
+        });
         self.subscriptions.len() - 1
     }
 
     /// Returns how many messages have been sent.
     pub fn sent(&self) -> u64 {
-        self.groups.last_key_value().map_or(0, |(_, group)| group.end)
+        self.groups
+            .last_key_value()
+            .map_or(0, |(_, group)| group.end)
     }
 
     /// Returns the numbers of a group that is about to be sent.
     pub fn send(&mut self, link: u32, count: u64) -> Range<u64> {
         let first = self.sent();
-        self.groups.insert(first, Group { end: first + count, link, stored: None });
+        self.groups.insert(
+            first,
+            Group {
+                end: first + count,
+                link,
+                stored: None,
+            },
+        );
         first..first + count
     }
 
     /// Records the broker's answer for the group that begins with `first`.
     pub fn answer(&mut self, first: u64, stored: bool) {
-        self.groups.entry(first).and_modify(|group| group.stored = Some(stored));
+        self.groups
+            .entry(first)
+            .and_modify(|group| group.stored = Some(stored));
     }
 
     /// Records a delivery.
     pub fn receive(&mut self, index: usize, body: &[u8], is_redelivered: bool) {
         let number = FanOut::number(body);
-        let group = self.groups.range(..=number).next_back().map(|(_, group)| group);
+        let group = self
+            .groups
+            .range(..=number)
+            .next_back()
+            .map(|(_, group)| group);
         let subscription = &mut self.subscriptions[index];
-        let problem = match group.filter(|group| number < group.end && body == FanOut::body(number)) {
+        let problem = match group.filter(|group| number < group.end && body == FanOut::body(number))
+        {
             None => Some("was never sent, or is damaged"),
             Some(_) if !subscription.takes(number) => Some("does not match the selector"),
             Some(_) if !subscription.received.insert(number) => {
@@ -105,38 +125,78 @@ impl FanOut {
             }
             Some(_) if is_redelivered || self.is_unordered => None,
             Some(group) => {
-                let latest = subscription.latest.entry((group.link, FanOut::priority(number))).or_default();
+                let latest = subscription
+                    .latest
+                    .entry((group.link, FanOut::priority(number)))
+                    .or_default();
                 *latest = number.max(*latest);
                 // A message that could not be read is set aside, and may be readable after a restart. So it may come
                 // late, but never early.
-                (*latest > number && !self.damaged.contains(&number)).then_some("was delivered out of order")
+                (*latest > number && !self.damaged.contains(&number))
+                    .then_some("was delivered out of order")
             }
         };
-        self.violations.extend(problem.map(|problem| format!("subscription {index}: message {number} {problem}")));
+        self.violations.extend(
+            problem.map(|problem| format!("subscription {index}: message {number} {problem}")),
+        );
     }
 
     /// Returns how many different messages each subscription has received.
     pub fn received(&self) -> Vec<usize> {
-        self.subscriptions.iter().map(|subscription| subscription.received.len()).collect()
+        self.subscriptions
+            .iter()
+            .map(|subscription| subscription.received.len())
+            .collect()
     }
 
     /// Returns the first violations, once all subscriptions have been drained.
     pub fn violations(&self) -> Vec<String> {
-        let judged = self.groups.iter().filter_map(|(first, group)| self.judge(*first..group.end, group.stored));
-        self.violations.iter().cloned().chain(judged).take(5).collect()
+        let judged = self
+            .groups
+            .iter()
+            .filter_map(|(first, group)| self.judge(*first..group.end, group.stored));
+        self.violations
+            .iter()
+            .cloned()
+            .chain(judged)
+            .take(5)
+            .collect()
     }
 
     fn judge(&self, numbers: Range<u64>, stored: Option<bool>) -> Option<String> {
         let all = self.subscriptions.iter();
-        let intact = numbers.clone().filter(|number| !self.damaged.contains(number));
-        let owed: Vec<_> = all.clone().map(|of| intact.clone().filter(|number| of.takes(*number)).count()).collect();
-        let got: Vec<_> = all.map(|of| intact.clone().filter(|number| of.received.contains(number)).count()).collect();
-        let is_open = self.has_separate_copies && stored.is_none() && numbers.end - numbers.start == 1;
-        let is_right =
-            is_open || stored != Some(false) && got == owed || stored != Some(true) && got.iter().all(|n| *n == 0);
-        let answer = stored.map_or("unanswered", |stored| if stored { "confirmed" } else { "refused or rolled back" });
-        (!is_right)
-            .then(|| format!("messages {numbers:?} were {answer}, and the subscriptions got {got:?} of {owed:?}"))
+        let intact = numbers
+            .clone()
+            .filter(|number| !self.damaged.contains(number));
+        let owed: Vec<_> = all
+            .clone()
+            .map(|of| intact.clone().filter(|number| of.takes(*number)).count())
+            .collect();
+        let got: Vec<_> = all
+            .map(|of| {
+                intact
+                    .clone()
+                    .filter(|number| of.received.contains(number))
+                    .count()
+            })
+            .collect();
+        let is_open =
+            self.has_separate_copies && stored.is_none() && numbers.end - numbers.start == 1;
+        let is_right = is_open
+            || stored != Some(false) && got == owed
+            || stored != Some(true) && got.iter().all(|n| *n == 0);
+        let answer = stored.map_or("unanswered", |stored| {
+            if stored {
+                "confirmed"
+            } else {
+                "refused or rolled back"
+            }
+        });
+        (!is_right).then(|| {
+            format!(
+                "messages {numbers:?} were {answer}, and the subscriptions got {got:?} of {owed:?}"
+            )
+        })
     }
 }
 
@@ -153,10 +213,14 @@ mod tests {
     fn violations(stored: Option<bool>, deliveries: [&[u64]; 2]) -> usize {
         let mut oracle = FanOut::default();
         let first = oracle.send(0, 3).start;
-        stored.into_iter().for_each(|stored| oracle.answer(first, stored));
+        stored
+            .into_iter()
+            .for_each(|stored| oracle.answer(first, stored));
         for (is_selective, numbers) in [false, true].into_iter().zip(deliveries) {
             let index = oracle.subscribe(is_selective);
-            numbers.iter().for_each(|number| oracle.receive(index, &FanOut::body(*number), false));
+            numbers
+                .iter()
+                .for_each(|number| oracle.receive(index, &FanOut::body(*number), false));
         }
         oracle.violations().len()
     }
@@ -164,9 +228,18 @@ mod tests {
     #[test]
     fn a_group_must_reach_all_subscriptions_or_none_as_answered() {
         let answers = [Some(true), None, Some(false)];
-        assert_eq!(answers.map(|stored| violations(stored, [&[0, 1, 2], &[0]])), [0, 0, 1]);
-        assert_eq!(answers.map(|stored| violations(stored, [&[], &[]])), [1, 0, 0]);
-        assert_eq!(answers.map(|stored| violations(stored, [&[0, 1, 2], &[]])), [1, 1, 1]);
+        assert_eq!(
+            answers.map(|stored| violations(stored, [&[0, 1, 2], &[0]])),
+            [0, 0, 1]
+        );
+        assert_eq!(
+            answers.map(|stored| violations(stored, [&[], &[]])),
+            [1, 0, 0]
+        );
+        assert_eq!(
+            answers.map(|stored| violations(stored, [&[0, 1, 2], &[]])),
+            [1, 1, 1]
+        );
     }
 
     #[test]
@@ -183,7 +256,9 @@ mod tests {
         let index = oracle.subscribe(false);
         oracle.send(0, 3);
         oracle.note_damaged(1);
-        [0, 2, 1].into_iter().for_each(|number| oracle.receive(index, &FanOut::body(number), false));
+        [0, 2, 1]
+            .into_iter()
+            .for_each(|number| oracle.receive(index, &FanOut::body(number), false));
         assert_eq!(oracle.violations(), [""; 0]);
     }
 
@@ -193,7 +268,12 @@ mod tests {
         let index = oracle.subscribe(false);
         oracle.send(0, 3);
         oracle.note_damaged(2);
-        [0, 2, 1].into_iter().for_each(|number| oracle.receive(index, &FanOut::body(number), false));
-        assert_eq!(oracle.violations(), ["subscription 0: message 1 was delivered out of order"]);
+        [0, 2, 1]
+            .into_iter()
+            .for_each(|number| oracle.receive(index, &FanOut::body(number), false));
+        assert_eq!(
+            oracle.violations(),
+            ["subscription 0: message 1 was delivered out of order"]
+        );
     }
 }

@@ -25,7 +25,12 @@ pub struct JsonlWriter<W: Write> {
 impl<W: Write> JsonlWriter<W> {
     /// Starts a file and writes its header.
     pub fn new(out: W, header: &Header) -> io::Result<JsonlWriter<W>> {
-        let mut writer = JsonlWriter { out, line: Line { bytes: Vec::with_capacity(BUFFER_BYTES + (4 << 10)) } };
+        let mut writer = JsonlWriter {
+            out,
+            line: Line {
+                bytes: Vec::with_capacity(BUFFER_BYTES + (4 << 10)),
+            },
+        };
         writer.line.header(header);
         writer.flush()?;
         Ok(writer)
@@ -34,7 +39,11 @@ impl<W: Write> JsonlWriter<W> {
     /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next `flush`.
     pub fn put(&mut self, at_ns: u64, event: &Event<'_>) -> io::Result<()> {
         self.line.event(at_ns, event);
-        if self.line.bytes.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+        if self.line.bytes.len() >= BUFFER_BYTES {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes all buffered events to the file.
@@ -77,7 +86,8 @@ impl Line {
         self.bytes.extend_from_slice(b"{\"at\":");
         self.digits(at_ns);
         self.bytes.extend_from_slice(b",\"event\":\"");
-        self.bytes.extend_from_slice(encode::kind(event).name().as_bytes());
+        self.bytes
+            .extend_from_slice(encode::kind(event).name().as_bytes());
         self.bytes.push(b'"');
         encode::fields(self, event);
         self.bytes.extend_from_slice(b"}\n");
@@ -121,7 +131,8 @@ impl Encoder for Line {
 
     fn flag(&mut self, key: Key, flag: bool) {
         self.key(key);
-        self.bytes.extend_from_slice(if flag { b"true" } else { b"false" });
+        self.bytes
+            .extend_from_slice(if flag { b"true" } else { b"false" });
     }
 
     fn text(&mut self, key: Key, text: &str) {
@@ -138,7 +149,13 @@ pub(crate) fn put_json_string(out: &mut Vec<u8>, text: &str) {
             b'"' | b'\\' => out.extend_from_slice(&[b'\\', byte]),
             b'\n' => out.extend_from_slice(b"\\n"),
             0..=0x1f => {
-                let hex = |digit: u8| if digit < 10 { b'0' + digit } else { b'a' + digit - 10 };
+                let hex = |digit: u8| {
+                    if digit < 10 {
+                        b'0' + digit
+                    } else {
+                        b'a' + digit - 10
+                    }
+                };
                 out.extend_from_slice(&[b'\\', b'u', b'0', b'0', hex(byte >> 4), hex(byte & 15)]);
             }
             _ => out.push(byte),

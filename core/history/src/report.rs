@@ -127,7 +127,11 @@ impl fmt::Display for Violation {
             write!(f, " message {message}")?;
         }
         if let Some(queue) = &self.queue {
-            write!(f, "{} queue {queue}", if self.message.is_some() { "," } else { "" })?;
+            write!(
+                f,
+                "{} queue {queue}",
+                if self.message.is_some() { "," } else { "" }
+            )?;
         }
         write!(f, ": {}", self.sentence)?;
         for event in &self.events {
@@ -190,7 +194,10 @@ pub struct Report {
 
 impl Report {
     pub(crate) fn new(shown_most: u64) -> Report {
-        Report { shown_most, ..Report::default() }
+        Report {
+            shown_most,
+            ..Report::default()
+        }
     }
 
     /// Returns the number of violations of one invariant. Each affected message, queue or instant counts as one.
@@ -261,14 +268,31 @@ impl Report {
     /// The report as one JSON object: `violations_total`, `invariants` and `judged` (code → count), `totals`, `violations`, `notes`.
     pub fn to_json(&self) -> String {
         let by_code = |counts: &[u64]| {
-            json_list(Invariant::ALL.iter().zip(counts).map(|(invariant, n)| format!(r#""{}":{n}"#, invariant.code())))
+            json_list(
+                Invariant::ALL
+                    .iter()
+                    .zip(counts)
+                    .map(|(invariant, n)| format!(r#""{}":{n}"#, invariant.code())),
+            )
         };
-        let (total, invariants, judged) = (self.violation_count(), by_code(&self.counts), by_code(&self.judged));
-        let totals = json_list(self.totals.rows().iter().map(|(name, _, number)| format!(r#""{name}":{number}"#)));
+        let (total, invariants, judged) = (
+            self.violation_count(),
+            by_code(&self.counts),
+            by_code(&self.judged),
+        );
+        let totals = json_list(
+            self.totals
+                .rows()
+                .iter()
+                .map(|(name, _, number)| format!(r#""{name}":{number}"#)),
+        );
         let violations = json_list(self.violations.iter().map(Violation::to_json));
         let notes = json_list(self.notes.iter().map(|note| json_string(note)));
-        let counts = format!(r#""invariants":{{{invariants}}},"judged":{{{judged}}},"totals":{{{totals}}}"#);
-        format!(r#"{{"violations_total":{total},{counts},"violations":[{violations}],"notes":[{notes}]}}"#)
+        let counts =
+            format!(r#""invariants":{{{invariants}}},"judged":{{{judged}}},"totals":{{{totals}}}"#);
+        format!(
+            r#"{{"violations_total":{total},{counts},"violations":[{violations}],"notes":[{notes}]}}"#
+        )
     }
 }
 
@@ -280,18 +304,38 @@ impl Totals {
             ("sent", "sent", self.sent),
             ("confirmed", "confirmed", self.confirmed),
             ("refused", "refused", self.refused),
-            ("rolled_back", "sent in transactions that were not committed", self.rolled_back),
+            (
+                "rolled_back",
+                "sent in transactions that were not committed",
+                self.rolled_back,
+            ),
             ("unknown", "sent without a reply", self.unknown),
             ("received", "deliveries", self.received),
             ("acknowledged", "acknowledged", self.acknowledged),
-            ("acknowledged_confirmed", "acknowledged and confirmed", self.acknowledged_confirmed),
+            (
+                "acknowledged_confirmed",
+                "acknowledged and confirmed",
+                self.acknowledged_confirmed,
+            ),
             ("dead_lettered", "dead letters", self.dead_lettered),
             ("expired", "expired", self.expired),
             ("transactions", "transactions", self.transactions),
-            ("transactions_committed", "transactions committed", self.transactions_committed),
-            ("transactions_unknown", "transactions with an unknown outcome", self.transactions_unknown),
+            (
+                "transactions_committed",
+                "transactions committed",
+                self.transactions_committed,
+            ),
+            (
+                "transactions_unknown",
+                "transactions with an unknown outcome",
+                self.transactions_unknown,
+            ),
             ("broker_ends", "broker exits and kills", self.broker_ends),
-            ("not_judged_for_loss", "confirmed, but not checked for loss", self.not_judged_for_loss),
+            (
+                "not_judged_for_loss",
+                "confirmed, but not checked for loss",
+                self.not_judged_for_loss,
+            ),
         ]
     }
 }
@@ -304,13 +348,23 @@ impl fmt::Display for Report {
         for invariant in Invariant::ALL {
             let count = self.count(invariant);
             let judged = self.judged(invariant);
-            writeln!(f, "{:>12}  {:<3} {}, of {judged} checked", count, invariant.code(), invariant.title())?;
+            writeln!(
+                f,
+                "{:>12}  {:<3} {}, of {judged} checked",
+                count,
+                invariant.code(),
+                invariant.title()
+            )?;
         }
         for violation in &self.violations {
             writeln!(f, "  {violation}")?;
         }
         if (self.violations.len() as u64) < self.violation_count() {
-            writeln!(f, "  … and {} more", self.violation_count() - self.violations.len() as u64)?;
+            writeln!(
+                f,
+                "  … and {} more",
+                self.violation_count() - self.violations.len() as u64
+            )?;
         }
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
@@ -333,9 +387,16 @@ impl Violation {
             json += &format!(r#","queue":{}"#, json_string(queue));
         }
         let events = json_list(self.events.iter().map(|Evidence { what, file, line }| {
-            format!(r#"{{"what":{},"file":{},"line":{line}}}"#, json_string(what), json_string(file))
+            format!(
+                r#"{{"what":{},"file":{},"line":{line}}}"#,
+                json_string(what),
+                json_string(file)
+            )
         }));
-        json + &format!(r#","sentence":{},"events":[{events}]}}"#, json_string(&self.sentence))
+        json + &format!(
+            r#","sentence":{},"events":[{events}]}}"#,
+            json_string(&self.sentence)
+        )
     }
 }
 

@@ -67,7 +67,10 @@ impl Fields {
             let Range { start, end } = scanner.text()?;
             scanner.expect(b':')?;
             let value = scanner.value()?;
-            self.add(Field { key: Name::At(start, end), value })?;
+            self.add(Field {
+                key: Name::At(start, end),
+                value,
+            })?;
             match scanner.next() {
                 Some(b',') => {}
                 Some(b'}') => return scanner.end(),
@@ -83,7 +86,10 @@ impl Fields {
 
     /// Adds a field that is already decoded.
     pub(crate) fn push(&mut self, key: Key, value: Value) -> Result<(), String> {
-        self.add(Field { key: Name::Key(key), value })
+        self.add(Field {
+            key: Name::Key(key),
+            value,
+        })
     }
 
     fn add(&mut self, field: Field) -> Result<(), String> {
@@ -111,8 +117,8 @@ impl Fields {
             ));
         }
         let run = take.text("run")?;
-        let run =
-            u64::from_str_radix(run, 16).map_err(|_| format!("field `run`: `{run}` is not a number in hexadecimal"))?;
+        let run = u64::from_str_radix(run, 16)
+            .map_err(|_| format!("field `run`: `{run}` is not a number in hexadecimal"))?;
         let header = Header {
             run,
             process: take.text("process")?.to_owned(),
@@ -150,16 +156,26 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             priority: take.priority()?,
             tx: take.optional_number("tx")?,
         },
-        "sent_ok" => Event::SentOk { message: take.message()? },
-        "sent_rejected" => Event::SentRejected { message: take.message()?, reason: take.text("reason")? },
-        "sent_unknown" => Event::SentUnknown { message: take.message()? },
+        "sent_ok" => Event::SentOk {
+            message: take.message()?,
+        },
+        "sent_rejected" => Event::SentRejected {
+            message: take.message()?,
+            reason: take.text("reason")?,
+        },
+        "sent_unknown" => Event::SentUnknown {
+            message: take.message()?,
+        },
         "attach" => Event::Attach {
             consumer: take.small("consumer")?,
             queue: take.text("queue")?,
             presettled: take.optional_flag("presettled")?,
             filtered: take.optional_flag("filtered")?,
         },
-        "credit" => Event::Credit { consumer: take.small("consumer")?, credit: take.small("credit")? },
+        "credit" => Event::Credit {
+            consumer: take.small("consumer")?,
+            credit: take.small("credit")?,
+        },
         "recv" => Event::Recv {
             message: take.message()?,
             consumer: take.small("consumer")?,
@@ -197,10 +213,19 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             orderly: take.flag("orderly")?,
             confirmed: take.optional_flag("confirmed")?,
         },
-        "detached" => Event::Detached { consumer: take.small("consumer")? },
-        "expired" => Event::Expired { message: take.message()? },
-        "dlq" => Event::Dlq { message: take.message()?, reason: take.text("reason")? },
-        "drained" => Event::Drained { queue: take.text("queue")? },
+        "detached" => Event::Detached {
+            consumer: take.small("consumer")?,
+        },
+        "expired" => Event::Expired {
+            message: take.message()?,
+        },
+        "dlq" => Event::Dlq {
+            message: take.message()?,
+            reason: take.text("reason")?,
+        },
+        "drained" => Event::Drained {
+            queue: take.text("queue")?,
+        },
         "counters" => Event::Counters {
             queue: take.text("queue")?,
             counters: Counters {
@@ -213,12 +238,27 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
                 dead_lettered: take.signed("dead_lettered")?,
             },
         },
-        "broker" => Event::Broker { change: take.change()? },
-        "node" => Event::Node { broker: take.text("broker")?, change: take.change()? },
-        "host" => Event::Host { queue: take.text("queue")?, broker: take.text("broker")? },
-        "damaged" => Event::Damaged { message: take.message()? },
-        "survey" => Event::Survey { start: take.flag("start")? },
-        "present" => Event::Present { message: take.message()?, queue: take.text("queue")? },
+        "broker" => Event::Broker {
+            change: take.change()?,
+        },
+        "node" => Event::Node {
+            broker: take.text("broker")?,
+            change: take.change()?,
+        },
+        "host" => Event::Host {
+            queue: take.text("queue")?,
+            broker: take.text("broker")?,
+        },
+        "damaged" => Event::Damaged {
+            message: take.message()?,
+        },
+        "survey" => Event::Survey {
+            start: take.flag("start")?,
+        },
+        "present" => Event::Present {
+            message: take.message()?,
+            queue: take.text("queue")?,
+        },
         "gauge" => Event::Gauge {
             kind: take.text("kind")?,
             target: take.text("target")?,
@@ -237,46 +277,79 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             target: take.text("target")?,
             messages: take.optional_number("messages")?,
         },
-        "browser" => Event::Browser { consumer: take.small("consumer")?, queue: take.text("queue")? },
-        "browsed" => {
-            Event::Browsed { message: take.message()?, consumer: take.small("consumer")?, crc_ok: take.flag("crc_ok")? }
-        }
-        "fault" => Event::Fault { kind: take.text("kind")?, target: take.text("target")?, start: take.flag("start")? },
+        "browser" => Event::Browser {
+            consumer: take.small("consumer")?,
+            queue: take.text("queue")?,
+        },
+        "browsed" => Event::Browsed {
+            message: take.message()?,
+            consumer: take.small("consumer")?,
+            crc_ok: take.flag("crc_ok")?,
+        },
+        "fault" => Event::Fault {
+            kind: take.text("kind")?,
+            target: take.text("target")?,
+            start: take.flag("start")?,
+        },
         "tick" => Event::Tick,
-        "clock" => Event::Clock { wall_ns: take.number("wall_ns")? },
+        "clock" => Event::Clock {
+            wall_ns: take.number("wall_ns")?,
+        },
         "end" => Event::End,
         "tx_begin" => Event::TxBegin {
             tx: take.number("tx")?,
             xid: take.optional_text("xid")?,
             broker: take.optional_text("broker")?,
         },
-        "commit_sent" => Event::CommitSent { tx: take.number("tx")? },
-        "commit_ok" => Event::CommitOk { tx: take.number("tx")? },
-        "commit_unknown" => Event::CommitUnknown { tx: take.number("tx")? },
-        "rollback_ok" => Event::RollbackOk { tx: take.number("tx")? },
+        "commit_sent" => Event::CommitSent {
+            tx: take.number("tx")?,
+        },
+        "commit_ok" => Event::CommitOk {
+            tx: take.number("tx")?,
+        },
+        "commit_unknown" => Event::CommitUnknown {
+            tx: take.number("tx")?,
+        },
+        "rollback_ok" => Event::RollbackOk {
+            tx: take.number("tx")?,
+        },
         "xa_start" => take.xa(XaVerb::Start)?,
         "xa_end" => take.xa(XaVerb::End)?,
         "xa_prepare" => take.xa(XaVerb::Prepare)?,
         "xa_commit" => take.xa(XaVerb::Commit)?,
         "xa_rollback" => take.xa(XaVerb::Rollback)?,
         "xa_forget" => take.xa(XaVerb::Forget)?,
-        "recover_list" => {
-            Event::RecoverList { xids: take.optional_text("xids")?, broker: take.optional_text("broker")? }
-        }
-        "decide" => Event::Decide { xid: take.text("xid")?, commit: take.flag("commit")?, code: take.code()? },
+        "recover_list" => Event::RecoverList {
+            xids: take.optional_text("xids")?,
+            broker: take.optional_text("broker")?,
+        },
+        "decide" => Event::Decide {
+            xid: take.text("xid")?,
+            commit: take.flag("commit")?,
+            code: take.code()?,
+        },
         "policy" => Event::Policy {
             delivery_limit: take.small("delivery_limit")?,
             client_limit: take.small("client_limit")?,
             reasons: take.text("reasons")?,
         },
-        "subscribed" => {
-            Event::Subscribed { queue: take.text("queue")?, topic: take.text("topic")?, priority: take.priority()? }
-        }
-        "publish" => {
-            Event::Publish { message: take.message()?, topic: take.text("topic")?, priority: take.priority()? }
-        }
-        "published" => Event::Published { message: take.message()? },
-        "copy" => Event::Copy { message: take.message()?, queue: take.text("queue")? },
+        "subscribed" => Event::Subscribed {
+            queue: take.text("queue")?,
+            topic: take.text("topic")?,
+            priority: take.priority()?,
+        },
+        "publish" => Event::Publish {
+            message: take.message()?,
+            topic: take.text("topic")?,
+            priority: take.priority()?,
+        },
+        "published" => Event::Published {
+            message: take.message()?,
+        },
+        "copy" => Event::Copy {
+            message: take.message()?,
+            queue: take.text("queue")?,
+        },
         other => return Err(format!("unknown kind of event `{other}`")),
     })
 }
@@ -291,7 +364,12 @@ struct FieldReader<'f, 'l> {
 
 impl<'f, 'l> FieldReader<'f, 'l> {
     fn new(fields: &'f Fields, line: &'l [u8]) -> FieldReader<'f, 'l> {
-        FieldReader { fields: &fields.fields, line, next: 0, taken: 0 }
+        FieldReader {
+            fields: &fields.fields,
+            line,
+            next: 0,
+            taken: 0,
+        }
     }
 
     fn optional(&mut self, key: &str) -> Value {
@@ -308,7 +386,10 @@ impl<'f, 'l> FieldReader<'f, 'l> {
     fn optional_number(&mut self, key: &str) -> Result<Option<u64>, String> {
         match self.optional(key) {
             Value::None => Ok(None),
-            Value::Number { negative: false, magnitude } => Ok(Some(magnitude)),
+            Value::Number {
+                negative: false,
+                magnitude,
+            } => Ok(Some(magnitude)),
             _ => Err(format!("field `{key}` is not a number from 0")),
         }
     }
@@ -324,10 +405,18 @@ impl<'f, 'l> FieldReader<'f, 'l> {
     fn signed(&mut self, key: &str) -> Result<Option<i64>, String> {
         match self.optional(key) {
             Value::None => Ok(None),
-            Value::Number { negative, magnitude } => {
-                let number =
-                    if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() };
-                Ok(Some(number.ok_or_else(|| format!("field `{key}` does not fit 64 bits"))?))
+            Value::Number {
+                negative,
+                magnitude,
+            } => {
+                let number = if negative {
+                    0i64.checked_sub_unsigned(magnitude)
+                } else {
+                    i64::try_from(magnitude).ok()
+                };
+                Ok(Some(number.ok_or_else(|| {
+                    format!("field `{key}` does not fit 64 bits")
+                })?))
             }
             _ => Err(format!("field `{key}` is not a number")),
         }
@@ -335,7 +424,10 @@ impl<'f, 'l> FieldReader<'f, 'l> {
 
     fn code(&mut self) -> Result<Option<i32>, String> {
         let code = self.signed("code")?;
-        code.map(|code| i32::try_from(code).map_err(|_| "field `code` does not fit 32 bits".to_owned())).transpose()
+        code.map(|code| {
+            i32::try_from(code).map_err(|_| "field `code` does not fit 32 bits".to_owned())
+        })
+        .transpose()
     }
 
     fn change(&mut self) -> Result<BrokerChange, String> {
@@ -343,7 +435,11 @@ impl<'f, 'l> FieldReader<'f, 'l> {
             "start" => BrokerChange::Start,
             "kill" => BrokerChange::Kill,
             "exit" => BrokerChange::Exit(self.code()?),
-            other => return Err(format!("field `change`: `{other}` is none of start, kill, exit")),
+            other => {
+                return Err(format!(
+                    "field `change`: `{other}` is none of start, kill, exit"
+                ));
+            }
         })
     }
 
@@ -379,7 +475,10 @@ impl<'f, 'l> FieldReader<'f, 'l> {
     }
 
     fn message(&mut self) -> Result<MessageId, String> {
-        Ok(MessageId { producer: self.small("producer")?, sequence: self.number("sequence")? })
+        Ok(MessageId {
+            producer: self.small("producer")?,
+            sequence: self.number("sequence")?,
+        })
     }
 
     fn priority(&mut self) -> Result<u8, String> {
@@ -390,13 +489,22 @@ impl<'f, 'l> FieldReader<'f, 'l> {
     }
 
     fn xa(&mut self, verb: XaVerb) -> Result<Event<'l>, String> {
-        Ok(Event::Xa { verb, xid: self.text("xid")?, code: self.code()? })
+        Ok(Event::Xa {
+            verb,
+            xid: self.text("xid")?,
+            code: self.code()?,
+        })
     }
 
     /// Fails if any field was not read, because an unknown field may change the meaning of the others.
     fn nothing_left(&self) -> Result<(), String> {
-        let Some(index) = (0..self.fields.len()).find(|index| self.taken & 1 << index == 0) else { return Ok(()) };
-        Err(format!("unknown field `{}`", String::from_utf8_lossy(self.fields[index].key.bytes(self.line))))
+        let Some(index) = (0..self.fields.len()).find(|index| self.taken & 1 << index == 0) else {
+            return Ok(());
+        };
+        Err(format!(
+            "unknown field `{}`",
+            String::from_utf8_lossy(self.fields[index].key.bytes(self.line))
+        ))
     }
 }
 
@@ -433,7 +541,10 @@ impl Scanner<'_> {
     fn end(&mut self) -> Result<(), String> {
         match self.peek() {
             None => Ok(()),
-            Some(_) => Err(format!("something follows the object, from byte {}", self.at + 1)),
+            Some(_) => Err(format!(
+                "something follows the object, from byte {}",
+                self.at + 1
+            )),
         }
     }
 
@@ -443,7 +554,9 @@ impl Scanner<'_> {
 
     fn value(&mut self) -> Result<Value, String> {
         match self.peek() {
-            Some(b'"') => self.text().map(|Range { start, end }| Value::Text(start, end)),
+            Some(b'"') => self
+                .text()
+                .map(|Range { start, end }| Value::Text(start, end)),
             Some(b'-' | b'0'..=b'9') => self.number(),
             Some(b't') => self.word(b"true", Value::Flag(true)),
             Some(b'f') => self.word(b"false", Value::Flag(false)),
@@ -474,7 +587,10 @@ impl Scanner<'_> {
         if self.at == first || matches!(self.line.get(self.at), Some(b'.' | b'e' | b'E')) {
             return Err(self.wanted("a whole number"));
         }
-        Ok(Value::Number { negative, magnitude })
+        Ok(Value::Number {
+            negative,
+            magnitude,
+        })
     }
 
     /// Parses a string. Escapes are resolved in place, which never makes the string longer.
@@ -483,7 +599,9 @@ impl Scanner<'_> {
         let start = self.at;
         let mut to = start;
         loop {
-            let Some(&byte) = self.line.get(self.at) else { return Err(self.wanted("the end of a string")) };
+            let Some(&byte) = self.line.get(self.at) else {
+                return Err(self.wanted("the end of a string"));
+            };
             self.at += 1;
             match byte {
                 b'"' => return Ok(start as u32..to as u32),
@@ -497,7 +615,9 @@ impl Scanner<'_> {
     }
 
     fn escape(&mut self, to: usize) -> Result<usize, String> {
-        let Some(&byte) = self.line.get(self.at) else { return Err(self.wanted("an escape")) };
+        let Some(&byte) = self.line.get(self.at) else {
+            return Err(self.wanted("an escape"));
+        };
         self.at += 1;
         let character = match byte {
             b'"' | b'\\' | b'/' => char::from(byte),
@@ -525,13 +645,19 @@ impl Scanner<'_> {
         if !(0xdc00..0xe000).contains(&low) {
             return Err(self.wanted("the second half of a surrogate pair"));
         }
-        char::from_u32(0x1_0000 + ((high - 0xd800) << 10) + (low - 0xdc00)).ok_or_else(|| self.wanted("a character"))
+        char::from_u32(0x1_0000 + ((high - 0xd800) << 10) + (low - 0xdc00))
+            .ok_or_else(|| self.wanted("a character"))
     }
 
     fn hex4(&mut self) -> Result<u32, String> {
-        let digits = self.line.get(self.at..self.at + 4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+        let digits = self
+            .line
+            .get(self.at..self.at + 4)
+            .filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let digits = digits.ok_or_else(|| self.wanted("four hexadecimal digits"))?;
-        let code = digits.iter().fold(0, |code, digit| code * 16 + char::from(*digit).to_digit(16).unwrap_or(0));
+        let code = digits.iter().fold(0, |code, digit| {
+            code * 16 + char::from(*digit).to_digit(16).unwrap_or(0)
+        });
         self.at += 4;
         Ok(code)
     }

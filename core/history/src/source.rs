@@ -59,9 +59,16 @@ impl<R: BufRead> Source<R> {
         if !source.read_line()? {
             let begins = source.line.len().min(BEGINNING.len());
             let cut = source.line[..begins] == BEGINNING[..begins];
-            return if cut { Ok(None) } else { Err(source.error("not a history: it has no first line")) };
+            return if cut {
+                Ok(None)
+            } else {
+                Err(source.error("not a history: it has no first line"))
+            };
         }
-        source.header = source.fields.header(&source.line).map_err(|what| source.error(what))?;
+        source.header = source
+            .fields
+            .header(&source.line)
+            .map_err(|what| source.error(what))?;
         Ok(Some(source))
     }
 
@@ -78,14 +85,21 @@ impl<R: BufRead> Source<R> {
             return Ok(None);
         }
         if self.line != MAGIC {
-            return Err(self.error("not a history of this version: the file must begin with `phHIST1`"));
+            return Err(
+                self.error("not a history of this version: the file must begin with `phHIST1`")
+            );
         }
         if !self.read_record()? {
             return Ok(None);
         }
         let mut decoder = Decoder::default();
-        decoder.header(&mut self.line, &mut self.fields).map_err(|what| self.error(what))?;
-        self.header = self.fields.header(&self.line).map_err(|what| self.error(what))?;
+        decoder
+            .header(&mut self.line, &mut self.fields)
+            .map_err(|what| self.error(what))?;
+        self.header = self
+            .fields
+            .header(&self.line)
+            .map_err(|what| self.error(what))?;
         decoder.begin(self.header.mono_ns);
         self.decoder = Some(decoder);
         Ok(Some(self))
@@ -142,15 +156,22 @@ impl<R: BufRead> Source<R> {
             return Ok(false);
         }
         if let Some(decoder) = &mut self.decoder {
-            decoder.event(&mut self.line, &mut self.fields).map_err(|what| self.error(what))?;
+            decoder
+                .event(&mut self.line, &mut self.fields)
+                .map_err(|what| self.error(what))?;
         }
-        self.at_ns = self.fields.at_ns(&self.line).map_err(|what| self.error(what))?;
+        self.at_ns = self
+            .fields
+            .at_ns(&self.line)
+            .map_err(|what| self.error(what))?;
         Ok(true)
     }
 
     /// Returns the current event.
     pub fn event(&self) -> Result<Event<'_>, HistoryError> {
-        self.fields.event(&self.line).map_err(|what| self.error(what))
+        self.fields
+            .event(&self.line)
+            .map_err(|what| self.error(what))
     }
 
     /// Returns the monotonic time of the current event.
@@ -186,8 +207,9 @@ impl<R: BufRead> Source<R> {
         self.line.clear();
         self.number += 1;
         let mut limited = std::io::Read::take(&mut self.reader, LINE_BYTES as u64);
-        let read =
-            limited.read_until(b'\n', &mut self.line).map_err(|error| self.error(format!("cannot read: {error}")))?;
+        let read = limited
+            .read_until(b'\n', &mut self.line)
+            .map_err(|error| self.error(format!("cannot read: {error}")))?;
         if read == 0 {
             return Ok(false);
         }
@@ -199,7 +221,9 @@ impl<R: BufRead> Source<R> {
             self.cut = true;
             return Ok(false);
         }
-        self.fields.scan(&mut self.line).map_err(|what| HistoryError::new(&self.name, self.number, what))?;
+        self.fields
+            .scan(&mut self.line)
+            .map_err(|what| HistoryError::new(&self.name, self.number, what))?;
         Ok(true)
     }
 }

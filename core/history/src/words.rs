@@ -149,7 +149,17 @@ mod tests {
 
     #[test]
     fn each_name_is_at_the_index_of_its_number() {
-        assert!(Key::ALL.iter().enumerate().all(|(number, (key, _))| *key as usize == number));
-        assert!(Kind::ALL.iter().enumerate().all(|(number, (kind, _))| *kind as usize == number));
+        assert!(
+            Key::ALL
+                .iter()
+                .enumerate()
+                .all(|(number, (key, _))| *key as usize == number)
+        );
+        assert!(
+            Kind::ALL
+                .iter()
+                .enumerate()
+                .all(|(number, (kind, _))| *kind as usize == number)
+        );
     }
 }

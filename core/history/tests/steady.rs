@@ -1,7 +1,10 @@
 //! Checks with a counting allocator that recording a history does not allocate per message.
 //!
 //! Only the test's own thread is counted, because the test runner's thread allocates at arbitrary times.
-#![expect(unsafe_code, reason = "only an implementation of GlobalAlloc can count allocations")]
+#![expect(
+    unsafe_code,
+    reason = "only an implementation of GlobalAlloc can count allocations"
+)]
 
 use packhorse_history::body::{self, Checked, Template};
 use packhorse_history::{BinaryWriter, Event, Header, JsonlWriter, MessageId};
@@ -57,7 +60,9 @@ fn a_message_from_body_to_acknowledgement_allocates_nothing() {
     };
     let mut writer = JsonlWriter::new(std::io::sink(), &header).expect("a sink takes everything");
     let mut binary = BinaryWriter::new(std::io::sink(), &header).expect("a sink takes everything");
-    binary.put(0, &Event::Drained { queue: QUEUE }).expect("a sink takes everything");
+    binary
+        .put(0, &Event::Drained { queue: QUEUE })
+        .expect("a sink takes everything");
     let mut template = Template::new(7, 1024).expect("long enough");
     let mut other = [0; 100];
     let mut intact = 0;
@@ -90,12 +95,26 @@ fn a_message_from_body_to_acknowledgement_allocates_nothing() {
                     crc_ok: true,
                     tx: None,
                 },
-                Event::Ack { message, consumer: 1, confirmed: false, tx: None },
-                Event::Ack { message, consumer: 1, confirmed: true, tx: None },
+                Event::Ack {
+                    message,
+                    consumer: 1,
+                    confirmed: false,
+                    tx: None,
+                },
+                Event::Ack {
+                    message,
+                    consumer: 1,
+                    confirmed: true,
+                    tx: None,
+                },
             ];
             for (step, event) in events.iter().enumerate() {
-                writer.put(sequence * 10 + step as u64, event).expect("a sink takes everything");
-                binary.put(sequence * 10 + step as u64, event).expect("a sink takes everything");
+                writer
+                    .put(sequence * 10 + step as u64, event)
+                    .expect("a sink takes everything");
+                binary
+                    .put(sequence * 10 + step as u64, event)
+                    .expect("a sink takes everything");
             }
         }
         Ok::<(), body::BodyError>(())

@@ -5,11 +5,17 @@
 use packhorse_journal::sim::{DAMAGE_KINDS, Outcomes, corrupt};
 use std::process::ExitCode;
 
-#[expect(clippy::disallowed_methods, reason = "this is a program: its arguments come from the command line")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this is a program: its arguments come from the command line"
+)]
 fn main() -> ExitCode {
     let (mut args, mut first, mut count) = (std::env::args().skip(1), None, None);
     while let Some(name) = args.next() {
-        match (name.as_str(), args.next().and_then(|value| value.parse::<u64>().ok())) {
+        match (
+            name.as_str(),
+            args.next().and_then(|value| value.parse::<u64>().ok()),
+        ) {
             ("--cases", Some(n)) => count = Some(n),
             ("--seed", Some(n)) => first = Some(n),
             _ => {
@@ -21,24 +27,62 @@ fn main() -> ExitCode {
     let count = count.unwrap_or(if first.is_some() { 1 } else { 10_000 });
     let first = first.unwrap_or(0);
     let mut all = corrupt(first..first + count);
-    let row =
-        |name: &str, cells: [String; 8]| println!("{name:14}{}", cells.map(|cell| format!("{cell:>11}")).concat());
+    let row = |name: &str, cells: [String; 8]| {
+        println!(
+            "{name:14}{}",
+            cells.map(|cell| format!("{cell:>11}")).concat()
+        )
+    };
     row(
         "damage",
-        ["intact", "refused", "reported", "saved all", "rebuilt", "gaps", "compacted", "failed"].map(String::from),
+        [
+            "intact",
+            "refused",
+            "reported",
+            "saved all",
+            "rebuilt",
+            "gaps",
+            "compacted",
+            "failed",
+        ]
+        .map(String::from),
     );
     let mut failed = 0;
     for kind in DAMAGE_KINDS {
-        let Outcomes { intact, refused, reported, saved_all, rebuilt, gaps, compacted, failures } =
-            all.remove(kind).unwrap_or_default();
+        let Outcomes {
+            intact,
+            refused,
+            reported,
+            saved_all,
+            rebuilt,
+            gaps,
+            compacted,
+            failures,
+        } = all.remove(kind).unwrap_or_default();
         row(
             kind,
-            [intact, refused, reported, saved_all, rebuilt, gaps, compacted, failures.len() as u64]
-                .map(|n| n.to_string()),
+            [
+                intact,
+                refused,
+                reported,
+                saved_all,
+                rebuilt,
+                gaps,
+                compacted,
+                failures.len() as u64,
+            ]
+            .map(|n| n.to_string()),
         );
-        failures.iter().take(3).for_each(|failure| println!("  {failure}"));
+        failures
+            .iter()
+            .take(3)
+            .for_each(|failure| println!("  {failure}"));
         failed += failures.len() as u64;
     }
     println!("{} passed, {failed} failed", count - failed);
-    if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    if failed > 0 {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    }
 }

@@ -62,13 +62,16 @@ impl BlockHeader {
         };
         let _meta_crc = r.u32().ok()?;
         let sum = r.u32().ok()?;
-        let fits = u64::from(header.length) >= HEADER as u64 + u64::from(header.meta) && header.meta.is_multiple_of(8);
+        let fits = u64::from(header.length) >= HEADER as u64 + u64::from(header.meta)
+            && header.meta.is_multiple_of(8);
         (sum == crc(salt, &bytes[..HEADER - 4]) && fits).then_some((header, sum))
     }
 
     /// Returns whether `meta` matches the metadata CRC in the encoded header `bytes`.
     pub(crate) fn meta_holds(bytes: &[u8], meta: &[u8], salt: u32) -> bool {
-        bytes.get(56..60).is_some_and(|sum| sum == crc(salt, meta).to_le_bytes())
+        bytes
+            .get(56..60)
+            .is_some_and(|sum| sum == crc(salt, meta).to_le_bytes())
     }
 }
 

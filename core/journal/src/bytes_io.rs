@@ -158,14 +158,26 @@ mod tests {
 
     #[test]
     fn varints_are_read_back_and_overlong_ones_refused() {
-        for value in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX - 1, u64::MAX] {
+        for value in [
+            0,
+            1,
+            127,
+            128,
+            300,
+            u64::from(u32::MAX),
+            u64::MAX - 1,
+            u64::MAX,
+        ] {
             let mut out = Vec::new();
             put_varint(&mut out, value);
             assert_eq!(Reader::new(&out).varint(), Ok(value));
             assert_eq!(Reader::new(&out[..out.len() - 1]).varint(), Err(Malformed));
         }
         assert_eq!(Reader::new(&[0xff; 11]).varint(), Err(Malformed));
-        assert_eq!(Reader::new(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 2]).varint(), Err(Malformed));
+        assert_eq!(
+            Reader::new(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 2]).varint(),
+            Err(Malformed)
+        );
     }
 
     #[test]

@@ -34,14 +34,24 @@ pub struct Checkpoints {
 
 impl Default for Checkpoints {
     fn default() -> Checkpoints {
-        Checkpoints { every_bytes: 256 << 20, every_us: 60_000_000, at_stop: true, slice_entries: 8192 }
+        Checkpoints {
+            every_bytes: 256 << 20,
+            every_us: 60_000_000,
+            at_stop: true,
+            slice_entries: 8192,
+        }
     }
 }
 
 impl Checkpoints {
     /// Disables checkpoints, so that no segment is ever reused. For tests that inspect a whole log.
     pub fn never() -> Checkpoints {
-        Checkpoints { every_bytes: u64::MAX, every_us: u64::MAX, at_stop: false, ..Checkpoints::default() }
+        Checkpoints {
+            every_bytes: u64::MAX,
+            every_us: u64::MAX,
+            at_stop: false,
+            ..Checkpoints::default()
+        }
     }
 }
 
@@ -68,8 +78,18 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn new(&Header { number, moment, .. }: &Header, slot: Slot, held: SortedSet<u32>) -> Summary {
-        Summary { number, slot, segment: moment.place.segment, block: moment.block, held }
+    pub(crate) fn new(
+        &Header { number, moment, .. }: &Header,
+        slot: Slot,
+        held: SortedSet<u32>,
+    ) -> Summary {
+        Summary {
+            number,
+            slot,
+            segment: moment.place.segment,
+            block: moment.block,
+            held,
+        }
     }
 
     /// Returns whether a start from this checkpoint reads the segment.
@@ -191,7 +211,8 @@ impl Checkpointer {
 
     /// Makes a checkpoint due unless one is running. Returns false if checkpoints are disabled or have just found the disk full.
     pub(crate) fn request(&mut self, now_us: u64) -> bool {
-        let failed_recently = self.not_before_us > 0 && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
+        let failed_recently =
+            self.not_before_us > 0 && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
         let possible = self.is_enabled() && !failed_recently;
         self.requested |= possible && self.job.is_none();
         possible
@@ -205,8 +226,16 @@ impl Checkpointer {
     /// Returns whether a checkpoint should begin because flushes wait for space. It can free segments in two ways: it
     /// records changes, or it makes the newest checkpoint the older one, which needs fewer `segments` than its
     /// predecessor.
-    pub(crate) fn is_due_for_space(&self, now_us: u64, segments: &SortedMap<u32, SegmentInfo>) -> bool {
-        let waiting = || self.newest.as_ref().is_some_and(|newest| segments.keys().any(|id| !newest.needs(*id)));
+    pub(crate) fn is_due_for_space(
+        &self,
+        now_us: u64,
+        segments: &SortedMap<u32, SegmentInfo>,
+    ) -> bool {
+        let waiting = || {
+            self.newest
+                .as_ref()
+                .is_some_and(|newest| segments.keys().any(|id| !newest.needs(*id)))
+        };
         self.job.is_none()
             && now_us >= self.begun_us.saturating_add(FULL_DISK_INTERVAL_US)
             && self.is_enabled()
@@ -231,8 +260,13 @@ impl Checkpointer {
     /// When a checkpoint becomes due if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let full = self.bytes >= self.rules.every_bytes;
-        let at = if full { 0 } else { self.begun_us.saturating_add(self.rules.every_us) };
-        (self.job.is_none() && self.changed && (full || self.is_enabled())).then(|| at.max(self.not_before_us))
+        let at = if full {
+            0
+        } else {
+            self.begun_us.saturating_add(self.rules.every_us)
+        };
+        (self.job.is_none() && self.changed && (full || self.is_enabled()))
+            .then(|| at.max(self.not_before_us))
     }
 
     /// Returns whether a checkpoint is being written.
@@ -241,7 +275,10 @@ impl Checkpointer {
     }
 
     pub(crate) fn begin(&mut self, moment: Moment, index: &mut Index, now_us: u64) {
-        let slot = self.newest.as_ref().map_or(Slot::A, |newest| newest.slot.other());
+        let slot = self
+            .newest
+            .as_ref()
+            .map_or(Slot::A, |newest| newest.slot.other());
         self.number += 1;
         self.bytes = 0;
         self.changed = false;
@@ -250,10 +287,22 @@ impl Checkpointer {
         let (number, salt) = (self.number, self.draw.next() as u32);
         self.job = Some(Job {
             slot,
-            stage: if self.exist[slot as usize] { Stage::Slices } else { Stage::Create },
+            stage: if self.exist[slot as usize] {
+                Stage::Slices
+            } else {
+                Stage::Create
+            },
             running: false,
             walk: Walk::new(index, moment.place),
-            header: Header { moment, number, salt, seen: moment.block, next_queue: 0, length: 0, sum: salt },
+            header: Header {
+                moment,
+                number,
+                salt,
+                seen: moment.block,
+                next_queue: 0,
+                length: 0,
+                sum: salt,
+            },
             held: SortedSet::new(),
         });
     }
@@ -270,15 +319,17 @@ impl Checkpointer {
         let job = self.job.as_mut().filter(|job| !job.running)?;
         let name = FileName::Checkpoint(job.slot);
         let op = match job.stage {
-            Stage::Create if self.preallocated[job.slot as usize] => {
-                DiskOp::Rename { from: FileName::SpareCheckpoint(job.slot), to: name }
-            }
+            Stage::Create if self.preallocated[job.slot as usize] => DiskOp::Rename {
+                from: FileName::SpareCheckpoint(job.slot),
+                to: name,
+            },
             Stage::Create => DiskOp::Create { name, length: 0 },
             Stage::SyncDir => DiskOp::SyncDir { dir: Dir::Root },
             Stage::Slices => {
                 let mut section = vec![0; SECTION_HEADER];
                 if !job.walk.done() {
-                    job.walk.slice(index, &mut section, self.rules.slice_entries.max(1));
+                    job.walk
+                        .slice(index, &mut section, self.rules.slice_entries.max(1));
                 }
                 if job.walk.done() {
                     job.walk.moved(index, &mut section);
@@ -289,7 +340,13 @@ impl Checkpointer {
                         // An unknown segment can only be that of a body in a block that is not covered.
                         let kept = segments.get(&id)?;
                         let end = kept.end.min(job.header.moment.block + 1);
-                        Some(Held { id, salt: kept.salt, end, listed: 0, whole: job.walk.held(id) })
+                        Some(Held {
+                            id,
+                            salt: kept.salt,
+                            end,
+                            listed: 0,
+                            whole: job.walk.held(id),
+                        })
                     });
                     let held: Vec<Held> = held.collect();
                     job.held = held.iter().map(|held| held.id).collect();
@@ -298,14 +355,22 @@ impl Checkpointer {
                 job.header.sum = finish_section(&mut section, job.header.sum);
                 let offset = UNIT + job.header.length;
                 job.header.length += section.len() as u64;
-                DiskOp::Write { name, offset, pieces: vec![Bytes::from(section)], sync: false }
+                DiskOp::Write {
+                    name,
+                    offset,
+                    pieces: vec![Bytes::from(section)],
+                    sync: false,
+                }
             }
             Stage::Sync => DiskOp::Sync { name },
             // The header makes the checkpoint valid, so all blocks that it reflects must be durable first.
             Stage::Header if job.header.seen > durable => return None,
-            Stage::Header => {
-                DiskOp::Write { name, offset: 0, pieces: vec![Bytes::from(job.header.encode())], sync: true }
-            }
+            Stage::Header => DiskOp::Write {
+                name,
+                offset: 0,
+                pieces: vec![Bytes::from(job.header.encode())],
+                sync: true,
+            },
         };
         job.running = true;
         Some(op)
@@ -352,7 +417,9 @@ impl Checkpointer {
             Stage::Slices => Stage::Sync,
             Stage::Sync => Stage::Header,
             Stage::Header => {
-                let Job { slot, header, held, .. } = self.job.take().expect("it was just used");
+                let Job {
+                    slot, header, held, ..
+                } = self.job.take().expect("it was just used");
                 self.last_bytes = header.length;
                 self.not_before_us = 0;
                 return Ok(self.newest.replace(Summary::new(&header, slot, held)));

@@ -69,21 +69,37 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    pub(crate) fn new(victims: SortedSet<u32>, segment_capacity: u64, slice_entries: usize) -> Pass {
-        Pass { victims, segment_capacity, slice_entries, ..Pass::default() }
+    pub(crate) fn new(
+        victims: SortedSet<u32>,
+        segment_capacity: u64,
+        slice_entries: usize,
+    ) -> Pass {
+        Pass {
+            victims,
+            segment_capacity,
+            slice_entries,
+            ..Pass::default()
+        }
     }
 
     /// Continues the pass. No operation of it may be running, and `cold` may change only after [`Next::NeedsSegment`].
     pub(crate) fn next(&mut self, index: &mut Index, cold: Option<&mut ColdSegment>) -> Next {
         if self.step.is_open() {
-            self.step.set_capacity(cold.as_ref().map_or(0, |cold| cold.free_bytes()), self.segment_capacity);
+            self.step.set_capacity(
+                cold.as_ref().map_or(0, |cold| cold.free_bytes()),
+                self.segment_capacity,
+            );
             if let Some(next) = self.gather(index) {
                 return next;
             }
         }
         if self.step.is_empty() {
             self.step = Step::default();
-            return if self.pending.is_empty() { Next::Done } else { Next::NeedsSegment };
+            return if self.pending.is_empty() {
+                Next::Done
+            } else {
+                Next::NeedsSegment
+            };
         }
         if let Some(read) = self.step.next_read() {
             return Next::Io(read);
@@ -107,7 +123,11 @@ impl Pass {
     /// Fills the step. Returns `None` when it is full or the search has ended.
     fn gather(&mut self, index: &Index) -> Option<Next> {
         if self.pending.is_empty() && self.step.is_open() {
-            self.pending.extend(index.find_pinned(&mut self.cursor, &self.victims, self.slice_entries));
+            self.pending.extend(index.find_pinned(
+                &mut self.cursor,
+                &self.victims,
+                self.slice_entries,
+            ));
         }
         while self.step.is_open() {
             match self.pending.front() {
@@ -128,7 +148,9 @@ impl Pass {
                     Some(page) if page.pins().any(|used| self.victims.contains(&used.segment)) => {
                         let read = self.step.read_page(page)?;
                         // A page that is not durable yet can only be read from the cache.
-                        let Some(bytes) = index.pager.cached(page.extent.place) else { return Some(Next::Io(read)) };
+                        let Some(bytes) = index.pager.cached(page.extent.place) else {
+                            return Some(Next::Io(read));
+                        };
                         self.on_page(bytes, index);
                     }
                     _ => drop(self.pending.pop_front()),
@@ -141,9 +163,16 @@ impl Pass {
     /// Takes the result of a read. What cannot be verified is not copied.
     pub(crate) fn on_read(&mut self, result: IoResult, index: &Index, statistics: &mut Compaction) {
         let bytes = result.ok().and_then(IoDone::into_bytes).unwrap_or_default();
-        let failed = if self.step.is_open() { self.on_page(&bytes, index) } else { self.step.on_bodies(&bytes) };
+        let failed = if self.step.is_open() {
+            self.on_page(&bytes, index)
+        } else {
+            self.step.on_bodies(&bytes)
+        };
         // A segment with nothing live may have been recycled since the search.
-        for segment in failed.into_iter().filter(|segment| index.live_in(*segment) > 0) {
+        for segment in failed
+            .into_iter()
+            .filter(|segment| index.live_in(*segment) > 0)
+        {
             statistics.read_errors += 1;
             self.stuck.insert(segment);
         }
@@ -151,16 +180,30 @@ impl Pass {
 
     /// Adds the page at the front to the step. Returns its segment if it is damaged.
     fn on_page(&mut self, bytes: &[u8], index: &Index) -> Vec<u32> {
-        let Some(Pinned::Page { queue, key, from }) = self.pending.pop_front() else { unreachable!("a page was read") };
-        let Some(page) = index.page(queue, key).filter(|page| self.step.has_read(page)) else { return Vec::new() };
+        let Some(Pinned::Page { queue, key, from }) = self.pending.pop_front() else {
+            unreachable!("a page was read")
+        };
+        let Some(page) = index
+            .page(queue, key)
+            .filter(|page| self.step.has_read(page))
+        else {
+            return Vec::new();
+        };
         let Ok(entries) = page.read_stored(bytes) else {
             self.stuck.extend(page.usage().map(|used| used.segment));
             return vec![page.extent.place.segment];
         };
         let wanted = |sequence, segment| sequence >= from && self.victims.contains(&segment);
-        match self.step.add_page((queue, key), page, entries, wanted, &self.copies) {
+        match self
+            .step
+            .add_page((queue, key), page, entries, wanted, &self.copies)
+        {
             (Admission::Added, _) => {}
-            (Admission::Full, next) => self.pending.push_front(Pinned::Page { queue, key, from: from.max(next) }),
+            (Admission::Full, next) => self.pending.push_front(Pinned::Page {
+                queue,
+                key,
+                from: from.max(next),
+            }),
             (Admission::TooLarge, _) => self.stuck.extend(page.pins().map(|used| used.segment)),
         }
         Vec::new()

@@ -59,7 +59,9 @@ pub enum JournalError {
         covers: u64,
     },
     /// A disk operation failed (exit code 70).
-    #[error("the disk failed to {op} {path}: {error}; check the disk and the permissions, then start again")]
+    #[error(
+        "the disk failed to {op} {path}: {error}; check the disk and the permissions, then start again"
+    )]
     Fault {
         /// The operation, such as "write" or "sync".
         op: &'static str,
@@ -69,7 +71,9 @@ pub enum JournalError {
         error: String,
     },
     /// There is not enough disk space to start (exit code 70).
-    #[error("no space for {path}, which needs {needed} bytes; free some space on that file system, then start again")]
+    #[error(
+        "no space for {path}, which needs {needed} bytes; free some space on that file system, then start again"
+    )]
     NoSpace {
         /// Bytes needed.
         needed: u64,
@@ -109,7 +113,9 @@ pub enum JournalError {
         sealed: bool,
     },
     /// The directory is a backup or a salvage that was interrupted (exit code 65).
-    #[error("the directory holds an unfinished backup or salvage; delete it and run that command again")]
+    #[error(
+        "the directory holds an unfinished backup or salvage; delete it and run that command again"
+    )]
     Unfinished,
 }
 
@@ -130,7 +136,11 @@ impl JournalError {
 
     /// The error for a file that holds `found` instead of a supported format.
     pub(crate) fn other_format(name: FileName, found: String) -> JournalError {
-        JournalError::OtherFormat { file: name.to_string(), found, known: KNOWN.into() }
+        JournalError::OtherFormat {
+            file: name.to_string(),
+            found,
+            known: KNOWN.into(),
+        }
     }
 }
 
@@ -144,7 +154,12 @@ fn migration_state(sealed: bool) -> &'static str {
 
 /// Names the first 20 queues and counts the rest.
 fn queue_list(queues: &[QueueName]) -> String {
-    let names = queues.iter().take(20).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let names = queues
+        .iter()
+        .take(20)
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
     match queues.len() {
         0 => "none known".to_owned(),
         1..=20 => names,

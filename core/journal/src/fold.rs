@@ -45,29 +45,56 @@ impl Fold {
     /// Returns the fold of an empty log.
     pub(crate) fn new(remember: Remember) -> Fold {
         let (listed, paged_bodies, paged) = Default::default();
-        Fold { index: Index::for_replay(remember), listed, paged_bodies, paged, summarize: false }
+        Fold {
+            index: Index::for_replay(remember),
+            listed,
+            paged_bodies,
+            paged,
+            summarize: false,
+        }
     }
 
     /// Returns the place, length and checksum of each body in a block, without applying the block.
-    pub(crate) fn bodies_of(meta: &[u8], content: Place) -> Result<Vec<(Place, u32, u32)>, Malformed> {
+    pub(crate) fn bodies_of(
+        meta: &[u8],
+        content: Place,
+    ) -> Result<Vec<(Place, u32, u32)>, Malformed> {
         let mut records = Records::new(meta);
         let mut batch = BatchSpan::new(content);
         let mut bodies = Vec::new();
         while let Some(record) = records.next()? {
             let mut add = |body: Where| {
-                let Where::Body { offset, length, crc } = body else { return Ok(()) };
-                if u64::from(batch.start.offset) + u64::from(offset) + u64::from(length) > u64::from(batch.end) {
+                let Where::Body {
+                    offset,
+                    length,
+                    crc,
+                } = body
+                else {
+                    return Ok(());
+                };
+                if u64::from(batch.start.offset) + u64::from(offset) + u64::from(length)
+                    > u64::from(batch.end)
+                {
                     return Err(Malformed);
                 }
-                bodies.push((Place { offset: batch.start.offset + offset, ..content }, length, crc));
+                bodies.push((
+                    Place {
+                        offset: batch.start.offset + offset,
+                        ..content
+                    },
+                    length,
+                    crc,
+                ));
                 Ok(())
             };
             match record {
                 Record::Batch { content } => batch.advance(content)?,
-                Record::Enqueue { content, .. } | Record::Reinsert { content, .. } | Record::Page { content } => {
-                    add(content)?
+                Record::Enqueue { content, .. }
+                | Record::Reinsert { content, .. }
+                | Record::Page { content } => add(content)?,
+                Record::Transaction(record) => {
+                    record.works().filter_map(Work::content).try_for_each(add)?
                 }
-                Record::Transaction(record) => record.works().filter_map(Work::content).try_for_each(add)?,
                 _ => {}
             }
         }
@@ -81,7 +108,12 @@ impl Fold {
     }
 
     /// Replays the metadata of a block whose content begins at `content`.
-    pub(crate) fn apply_with(&mut self, meta: &[u8], content: Place, read: ReadPage<'_>) -> Result<(), Refused> {
+    pub(crate) fn apply_with(
+        &mut self,
+        meta: &[u8],
+        content: Place,
+        read: ReadPage<'_>,
+    ) -> Result<(), Refused> {
         let (mut records, mut batch) = (Records::new(meta), BatchSpan::new(content));
         while let Some(record) = records.next()? {
             self.replay(record, &mut batch, read)?;
@@ -89,27 +121,40 @@ impl Fold {
         Ok(())
     }
 
-    fn replay(&mut self, record: Record<'_>, batch: &mut BatchSpan, read: ReadPage<'_>) -> Result<(), Refused> {
+    fn replay(
+        &mut self,
+        record: Record<'_>,
+        batch: &mut BatchSpan,
+        read: ReadPage<'_>,
+    ) -> Result<(), Refused> {
         match record {
             Record::Enqueue { volatile: true, .. } => return Ok(()),
             Record::Start { jump, before } => return self.restart(before, jump, read),
             Record::Relocate { from, .. } => {
                 if let Some(stored) = self.paged_bodies.find(&self.index, from, read)? {
                     self.index.record_source(from, stored);
-                    self.index.remove_entries(from.queue, from.sequence, from.sequence);
+                    self.index
+                        .remove_entries(from.queue, from.sequence, from.sequence);
                 }
             }
             // The key's previous entry may not have been removed, if that record is in a gap.
             Record::Reinsert { entry, .. } => {
-                if let Some(contents) = self.index.queue(entry.queue).and_then(|queue| queue.contents()) {
-                    contents.origins.remove(entry.sequence..entry.sequence.saturating_add(1));
+                if let Some(contents) = self
+                    .index
+                    .queue(entry.queue)
+                    .and_then(|queue| queue.contents())
+                {
+                    contents
+                        .origins
+                        .remove(entry.sequence..entry.sequence.saturating_add(1));
                 }
             }
             _ => {}
         }
         // Recovery finds unreferenced files of large messages by listing their directory.
         let (mut slice, unlinks) = (usize::MAX, &mut Vec::new());
-        self.index.apply_record(record, batch, &mut slice, unlinks)?;
+        self.index
+            .apply_record(record, batch, &mut slice, unlinks)?;
         if self.index.is_behind() {
             self.index.catch_up(slice, unlinks)?;
         }

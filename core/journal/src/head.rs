@@ -29,7 +29,12 @@ impl LogHead {
 
     /// The unsynced write that records this position. Its failure is harmless.
     pub fn write(&self) -> DiskOp {
-        DiskOp::Write { name: FileName::Head, offset: 0, pieces: vec![Bytes::from(self.encode())], sync: false }
+        DiskOp::Write {
+            name: FileName::Head,
+            offset: 0,
+            pieces: vec![Bytes::from(self.encode())],
+            sync: false,
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -45,7 +50,11 @@ impl LogHead {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<LogHead> {
         let mut r = Reader::new(bytes.strip_prefix(MAGIC)?);
-        let head = LogHead { store: r.take(16).ok()?.try_into().ok()?, block: r.u64().ok()?, segment: r.u32().ok()? };
+        let head = LogHead {
+            store: r.take(16).ok()?.try_into().ok()?,
+            block: r.u64().ok()?,
+            segment: r.u32().ok()?,
+        };
         (r.u32().ok()? == crc(0, &bytes[..LogHead::BYTES - 4])).then_some(head)
     }
 }
@@ -56,15 +65,26 @@ mod tests {
 
     #[test]
     fn the_layout_is_fixed_and_every_flip_or_truncation_is_detected() {
-        let head = LogHead { store: *b"0123456789abcdef", block: 0x0102, segment: 7 };
+        let head = LogHead {
+            store: *b"0123456789abcdef",
+            block: 0x0102,
+            segment: 7,
+        };
         let bytes = head.encode();
-        assert_eq!(bytes[..36], *b"phHEAD1\n0123456789abcdef\x02\x01\0\0\0\0\0\0\x07\0\0\0");
+        assert_eq!(
+            bytes[..36],
+            *b"phHEAD1\n0123456789abcdef\x02\x01\0\0\0\0\0\0\x07\0\0\0"
+        );
         assert_eq!(bytes[36..], crc32c::crc32c(&bytes[..36]).to_le_bytes());
         assert_eq!(LogHead::decode(&bytes), Some(head));
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!((LogHead::decode(&bad), LogHead::decode(&bytes[..bit / 8])), (None, None), "bit {bit}");
+            assert_eq!(
+                (LogHead::decode(&bad), LogHead::decode(&bytes[..bit / 8])),
+                (None, None),
+                "bit {bit}"
+            );
         }
     }
 }

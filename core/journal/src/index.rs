@@ -29,8 +29,8 @@ use crate::transactions::{Refused, Transactions};
 use crate::values::Values;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings, Resident, Seed,
-    Sequence, SortedMap, SortedSet, planted,
+    Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings,
+    Resident, Seed, Sequence, SortedMap, SortedSet, planted,
 };
 use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs};
 use pages::Pager;
@@ -68,7 +68,10 @@ pub(crate) struct BatchSpan {
 impl BatchSpan {
     /// Begins before the first batch of a block whose content begins at `content`.
     pub(crate) fn new(content: Place) -> BatchSpan {
-        BatchSpan { start: content, end: content.offset }
+        BatchSpan {
+            start: content,
+            end: content.offset,
+        }
     }
 
     /// Moves to the next batch, which has `length` bytes of content.
@@ -89,7 +92,11 @@ impl Stored {
     /// Describes the content for a shard, as not resident in memory.
     pub(crate) fn content(self) -> Content {
         match self {
-            Stored::Body { length, .. } => Content::Body(Resident { buffer: 0, offset: 0, length }),
+            Stored::Body { length, .. } => Content::Body(Resident {
+                buffer: 0,
+                offset: 0,
+                length,
+            }),
             Stored::Large { id, length } => Content::Large { id, length },
         }
     }
@@ -123,7 +130,11 @@ impl Entry {
     pub(crate) fn stored(&self, note: Option<&Note>) -> Stored {
         match note.and_then(|note| note.large) {
             Some((id, length)) => Stored::Large { id, length },
-            None => Stored::Body { place: self.place, length: self.without_flags().length, crc: self.crc },
+            None => Stored::Body {
+                place: self.place,
+                length: self.without_flags().length,
+                crc: self.crc,
+            },
         }
     }
 
@@ -155,7 +166,16 @@ pub(crate) struct Note {
 impl Note {
     /// Returns whether the entry would be the same without this note.
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(self, Note { deliveries: 0, attempts: 0, overlay: None, large: None, suspect: None })
+        matches!(
+            self,
+            Note {
+                deliveries: 0,
+                attempts: 0,
+                overlay: None,
+                large: None,
+                suspect: None
+            }
+        )
     }
 
     pub(crate) fn redeliver(&mut self, back: Redelivery) {
@@ -167,23 +187,64 @@ impl Note {
 }
 
 impl Paged {
-    pub(crate) fn new(sequence: Sequence, head: Head, stored: Stored, mut note: Option<Box<Note>>) -> Paged {
+    pub(crate) fn new(
+        sequence: Sequence,
+        head: Head,
+        stored: Stored,
+        mut note: Option<Box<Note>>,
+    ) -> Paged {
         let (place, length, crc) = match stored {
             Stored::Body { place, length, crc } => (place, length, crc),
             Stored::Large { id, length } => {
                 note.get_or_insert_default().large = Some((id, length));
-                (Place { segment: LARGE, offset: 0 }, 0, 0)
+                (
+                    Place {
+                        segment: LARGE,
+                        offset: 0,
+                    },
+                    0,
+                    0,
+                )
             }
         };
-        Paged { entry: Entry { sequence, place, length, crc, head }, note }
+        Paged {
+            entry: Entry {
+                sequence,
+                place,
+                length,
+                crc,
+                head,
+            },
+            note,
+        }
     }
 
     /// Describes the entry for its shard.
     pub(crate) fn recovered(self, queue: QueueId) -> RecoveredEntry {
-        let (key, head) = (EntryKey { queue, sequence: self.entry.sequence }, self.entry.head);
+        let (key, head) = (
+            EntryKey {
+                queue,
+                sequence: self.entry.sequence,
+            },
+            self.entry.head,
+        );
         let content = self.entry.stored(self.note.as_deref()).content();
-        let Note { deliveries, attempts, overlay, suspect, .. } = self.note.map(|note| *note).unwrap_or_default();
-        RecoveredEntry { key, head, content, deliveries, attempts, suspect: suspect.map(|s| s.blame), overlay }
+        let Note {
+            deliveries,
+            attempts,
+            overlay,
+            suspect,
+            ..
+        } = self.note.map(|note| *note).unwrap_or_default();
+        RecoveredEntry {
+            key,
+            head,
+            content,
+            deliveries,
+            attempts,
+            suspect: suspect.map(|s| s.blame),
+            overlay,
+        }
     }
 }
 
@@ -218,10 +279,14 @@ pub(crate) struct Marks {
 impl Marks {
     /// Marks `count` sequences, beginning with `first`.
     pub(crate) fn add(&mut self, first: Sequence, count: u64) {
-        let Some(more) = count.checked_sub(1) else { return };
+        let Some(more) = count.checked_sub(1) else {
+            return;
+        };
         let last = first.saturating_add(more);
         match self.ranges.last_mut() {
-            Some(before) if before.0 <= first && first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
+            Some(before) if before.0 <= first && first <= before.1.saturating_add(1) => {
+                before.1 = before.1.max(last)
+            }
             Some(_) => self.ranges.push((first, last)),
             // Most queues never have a second range.
             None => {
@@ -240,7 +305,8 @@ impl Marks {
     ///
     /// Those just below it stay, because another shard may yet record an entry whose sequence was drawn earlier.
     pub(crate) fn normalize(&mut self, floor: Sequence) {
-        self.ranges.retain(|range| range.1 >= floor.saturating_sub(packhorse_store::RESERVE));
+        self.ranges
+            .retain(|range| range.1 >= floor.saturating_sub(packhorse_store::RESERVE));
         self.ranges.sort_unstable();
         self.ranges.dedup_by(|next, kept| {
             let joined = next.0 <= kept.1.saturating_add(1);
@@ -298,7 +364,9 @@ impl RecentMarks {
 
     fn add(&mut self, at_ms: u64) {
         match self.0.back_mut() {
-            Some(last) if at_ms <= last.saturating_add(RecentMarks::CLOSE_MS) => *last = at_ms.max(*last),
+            Some(last) if at_ms <= last.saturating_add(RecentMarks::CLOSE_MS) => {
+                *last = at_ms.max(*last)
+            }
             _ => self.0.push_back(at_ms),
         }
     }
@@ -306,12 +374,21 @@ impl RecentMarks {
 
 impl Index {
     pub(crate) fn new(seed: u64) -> Index {
-        Index { slice: SLICE_OPERATIONS, queues: Seed::fixed(seed).map(), ..Index::default() }
+        Index {
+            slice: SLICE_OPERATIONS,
+            queues: Seed::fixed(seed).map(),
+            ..Index::default()
+        }
     }
 
     /// Applies the metadata of a block whose content begins at `content`. Appends to `unlinks` the files of large
     /// messages that lose their last reference.
-    pub(crate) fn apply(&mut self, meta: &[u8], content: Place, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
+    pub(crate) fn apply(
+        &mut self,
+        meta: &[u8],
+        content: Place,
+        unlinks: &mut Vec<LargeId>,
+    ) -> Result<(), Refused> {
         let mut records = Records::new(meta);
         let (mut batch, mut slice) = (BatchSpan::new(content), self.slice);
         while let Some(record) = records.next()? {
@@ -333,7 +410,13 @@ impl Index {
     ) -> Result<(), Refused> {
         match record {
             Record::Batch { content } => batch.advance(content)?,
-            Record::Enqueue { queue: id, sequence, head, content, volatile } => {
+            Record::Enqueue {
+                queue: id,
+                sequence,
+                head,
+                content,
+                volatile,
+            } => {
                 // A message that arrives after its queue was deleted is dropped.
                 let Some(queue) = self.queues.get_mut(&id) else {
                     if let Where::Large { id, .. } = content {
@@ -352,11 +435,34 @@ impl Index {
                         self.live.add_sized(place.segment, 1, length.into());
                         (place, length, crc)
                     }
-                    Stored::Large { .. } => (Place { segment: LARGE, offset: 0 }, 0, 0),
+                    Stored::Large { .. } => (
+                        Place {
+                            segment: LARGE,
+                            offset: 0,
+                        },
+                        0,
+                        0,
+                    ),
                 };
-                self.pager.insert(id, queue, Entry { sequence, place, length: length | flag, crc, head });
+                self.pager.insert(
+                    id,
+                    queue,
+                    Entry {
+                        sequence,
+                        place,
+                        length: length | flag,
+                        crc,
+                        head,
+                    },
+                );
                 if let Stored::Large { id, length } = stored {
-                    queue.notes.insert(sequence, Box::new(Note { large: Some((id, length)), ..Note::default() }));
+                    queue.notes.insert(
+                        sequence,
+                        Box::new(Note {
+                            large: Some((id, length)),
+                            ..Note::default()
+                        }),
+                    );
                     refer(&mut self.references, id);
                 }
             }
@@ -368,16 +474,53 @@ impl Index {
                     self.acknowledge(queue, ranges, unlinks);
                 }
             }
-            Record::Redeliver { entry, deliveries, attempts, overlay } => {
-                self.catch_up_for_entries(entry.queue, once((entry.sequence, entry.sequence)), unlinks)?;
-                self.redeliver(entry.queue, entry.sequence, Redelivery { deliveries, attempts, overlay });
+            Record::Redeliver {
+                entry,
+                deliveries,
+                attempts,
+                overlay,
+            } => {
+                self.catch_up_for_entries(
+                    entry.queue,
+                    once((entry.sequence, entry.sequence)),
+                    unlinks,
+                )?;
+                self.redeliver(
+                    entry.queue,
+                    entry.sequence,
+                    Redelivery {
+                        deliveries,
+                        attempts,
+                        overlay,
+                    },
+                );
             }
-            Record::Relocate { from, to, head, deliveries, attempts, overlay } => {
-                self.catch_up_for_entries(from.queue, once((from.sequence, from.sequence)), unlinks)?;
-                let note = Note { deliveries, attempts, overlay: Some(overlay), ..Note::default() };
+            Record::Relocate {
+                from,
+                to,
+                head,
+                deliveries,
+                attempts,
+                overlay,
+            } => {
+                self.catch_up_for_entries(
+                    from.queue,
+                    once((from.sequence, from.sequence)),
+                    unlinks,
+                )?;
+                let note = Note {
+                    deliveries,
+                    attempts,
+                    overlay: Some(overlay),
+                    ..Note::default()
+                };
                 self.relocate(from, to, head, note, unlinks);
             }
-            Record::DispatchMark { queue, first, count } => {
+            Record::DispatchMark {
+                queue,
+                first,
+                count,
+            } => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
                     queue.facts.marks.add(first, u64::from(count));
                     // A replay may still add entries below the lowest one that its checkpoint holds.
@@ -391,21 +534,45 @@ impl Index {
                     queue.facts.marks = Marks::default();
                 }
             }
-            Record::ExactMark { queue, first, last, at_ms } => {
+            Record::ExactMark {
+                queue,
+                first,
+                last,
+                at_ms,
+            } => {
                 self.recent_marks.add(at_ms & !PASSED);
-                let contents = self.queues.get_mut(&queue).and_then(|queue| queue.contents());
-                let notes = contents.into_iter().flat_map(|contents| contents.notes.iter_mut_from(first));
-                for suspect in notes.take_while(|(at, _)| **at <= last).filter_map(|(_, note)| note.suspect.as_mut()) {
+                let contents = self
+                    .queues
+                    .get_mut(&queue)
+                    .and_then(|queue| queue.contents());
+                let notes = contents
+                    .into_iter()
+                    .flat_map(|contents| contents.notes.iter_mut_from(first));
+                for suspect in notes
+                    .take_while(|(at, _)| **at <= last)
+                    .filter_map(|(_, note)| note.suspect.as_mut())
+                {
                     suspect.marked_ms = Some(at_ms);
                 }
             }
-            Record::QueueCreate { id, name, settings, reserved } => {
+            Record::QueueCreate {
+                id,
+                name,
+                settings,
+                reserved,
+            } => {
                 if !id.is_transient() {
                     self.next_queue = self.next_queue.max(id.serial() + 1);
                 }
                 self.restore_queue(
                     id,
-                    Facts { name, settings: settings.into(), next: 0, reserved, marks: Marks::default() },
+                    Facts {
+                        name,
+                        settings: settings.into(),
+                        next: 0,
+                        reserved,
+                        marks: Marks::default(),
+                    },
                     Runs::default(),
                 );
             }
@@ -441,7 +608,11 @@ impl Index {
                 let exists = self.queues.contains_key(&key.0);
                 self.transactions.record_duplicate_id(key, at_ms, exists);
             }
-            Record::Reinsert { entry, head, content: body } => {
+            Record::Reinsert {
+                entry,
+                head,
+                content: body,
+            } => {
                 self.reinsert(entry, head, body.at(batch.start)?, unlinks)?;
             }
             Record::Lane(op) => self.apply_lane(op.0, op.1),
@@ -472,12 +643,22 @@ impl Index {
         ranges: impl Iterator<Item = (Sequence, Sequence)>,
         unlinks: &mut Vec<LargeId>,
     ) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return;
+        };
         for (first, last) in ranges {
             if !queue.pages.is_empty() {
                 self.pager.remove(id, queue, (first, last), &mut self.live);
             }
-            let Some(Contents { levels, notes, origins, .. }) = queue.contents() else { return };
+            let Some(Contents {
+                levels,
+                notes,
+                origins,
+                ..
+            }) = queue.contents()
+            else {
+                return;
+            };
             if !origins.is_empty() {
                 origins.remove(first..last.saturating_add(1));
             }
@@ -490,7 +671,8 @@ impl Index {
                         release(&mut self.references, id, unlinks);
                     }
                     if !entry.large() {
-                        self.live.take(entry.place.segment, 1, entry.without_flags().length.into());
+                        self.live
+                            .take(entry.place.segment, 1, entry.without_flags().length.into());
                     }
                     self.pager.resident -= 1;
                 });
@@ -501,7 +683,9 @@ impl Index {
 
     /// Records that an entry has returned from a delivery.
     fn redeliver(&mut self, id: QueueId, sequence: Sequence, back: Redelivery) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return;
+        };
         if queue.is_resident(sequence) {
             queue.notes.entry(sequence).or_default().redeliver(back);
         } else if let Some(key) = queue.pages.redeliver(sequence, back) {
@@ -512,22 +696,51 @@ impl Index {
     /// Takes an entry out of its queue. Its body stays counted.
     fn take(&mut self, key: EntryKey) -> Option<Paged> {
         let queue = self.queues.get_mut(&key.queue)?;
-        queue.contents()?.origins.remove(key.sequence..key.sequence.saturating_add(1));
+        queue
+            .contents()?
+            .origins
+            .remove(key.sequence..key.sequence.saturating_add(1));
         if let Some(taken) = queue.take(key.sequence) {
             self.pager.resident -= 1;
             self.pager.spares.reclaim(queue);
             return Some(taken);
         }
         queue.pages.find(key.sequence)?;
-        let entry = self.pager.sources.remove(&key).expect("sources are resolved before their block is built");
-        self.live.add_sized(entry.place.segment, 1, entry.without_flags().length.into());
-        self.pager.remove(key.queue, queue, (key.sequence, key.sequence), &mut self.live);
+        let entry = self
+            .pager
+            .sources
+            .remove(&key)
+            .expect("sources are resolved before their block is built");
+        self.live
+            .add_sized(entry.place.segment, 1, entry.without_flags().length.into());
+        self.pager.remove(
+            key.queue,
+            queue,
+            (key.sequence, key.sequence),
+            &mut self.live,
+        );
         Some(Paged { entry, note: None })
     }
 
-    fn relocate(&mut self, from: EntryKey, to: EntryKey, head: Head, mut note: Note, unlinks: &mut Vec<LargeId>) {
-        let recorded = self.recorded_sources.remove(&from).map(|stored| Paged::new(from.sequence, head, stored, None));
-        let Some(Paged { entry, note: before }) = recorded.or(self.take(from)) else { return };
+    fn relocate(
+        &mut self,
+        from: EntryKey,
+        to: EntryKey,
+        head: Head,
+        mut note: Note,
+        unlinks: &mut Vec<LargeId>,
+    ) {
+        let recorded = self
+            .recorded_sources
+            .remove(&from)
+            .map(|stored| Paged::new(from.sequence, head, stored, None));
+        let Some(Paged {
+            entry,
+            note: before,
+        }) = recorded.or(self.take(from))
+        else {
+            return;
+        };
         note.large = before.and_then(|note| note.large);
         if let Some(moved) = &mut self.moved
             && !entry.volatile()
@@ -537,14 +750,24 @@ impl Index {
         let Some(queue) = self.queues.get_mut(&to.queue) else {
             match note.large {
                 Some((id, _)) => release(&mut self.references, id, unlinks),
-                None => self.live.take(entry.place.segment, 1, entry.without_flags().length.into()),
+                None => self
+                    .live
+                    .take(entry.place.segment, 1, entry.without_flags().length.into()),
             }
             return;
         };
         if !entry.volatile() {
             queue.facts.reserved = queue.facts.reserved.max(to.sequence.saturating_add(1));
         }
-        self.pager.insert(to.queue, queue, Entry { sequence: to.sequence, head, ..entry });
+        self.pager.insert(
+            to.queue,
+            queue,
+            Entry {
+                sequence: to.sequence,
+                head,
+                ..entry
+            },
+        );
         queue.notes.insert(to.sequence, Box::new(note));
     }
 
@@ -570,9 +793,13 @@ impl Index {
 
     /// Adds an entry to a queue, if the queue exists.
     pub(crate) fn restore(&mut self, id: QueueId, Paged { entry, note }: Paged) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return;
+        };
         match entry.stored(note.as_deref()) {
-            Stored::Body { place, length, .. } => self.live.add_sized(place.segment, 1, length.into()),
+            Stored::Body { place, length, .. } => {
+                self.live.add_sized(place.segment, 1, length.into())
+            }
             Stored::Large { id, .. } => refer(&mut self.references, id),
         }
         self.pager.insert(id, queue, entry);
@@ -622,7 +849,10 @@ impl Index {
     /// older.
     pub(crate) fn expire_marks(&mut self, block_ms: u64) {
         let marks = &mut self.recent_marks.0;
-        while marks.pop_front_if(|at_ms| at_ms.saturating_add(BLAME_MS) <= block_ms).is_some() {}
+        while marks
+            .pop_front_if(|at_ms| at_ms.saturating_add(BLAME_MS) <= block_ms)
+            .is_some()
+        {}
     }
 
     /// The broker time in ms at which a block should be written so that the oldest recent mark expires.

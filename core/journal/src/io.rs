@@ -112,7 +112,10 @@ impl FileName {
 
     /// Parses the base name of a file in `dir`. Returns `None` for a file that does not belong to the journal.
     pub fn parse(dir: Dir, base: &str) -> Option<FileName> {
-        let number = |suffix: &str| base.strip_suffix(suffix).and_then(|n| n.parse::<u32>().ok());
+        let number = |suffix: &str| {
+            base.strip_suffix(suffix)
+                .and_then(|n| n.parse::<u32>().ok())
+        };
         let name = match dir {
             Dir::Root => match base {
                 "STORE" => FileName::Store,
@@ -247,7 +250,11 @@ pub enum DiskOp {
 impl DiskOp {
     /// Returns the read of `length` bytes at a place in the journal.
     pub(crate) fn read_at(place: Place, length: u32) -> DiskOp {
-        DiskOp::Read { name: FileName::Segment(place.segment), offset: place.offset.into(), length }
+        DiskOp::Read {
+            name: FileName::Segment(place.segment),
+            offset: place.offset.into(),
+            length,
+        }
     }
 
     /// Returns the operation as a verb, for error messages.
@@ -314,11 +321,19 @@ pub enum IoDone {
 
 impl IoDone {
     pub(crate) fn into_bytes(self) -> Option<Bytes> {
-        if let IoDone::Read(bytes) = self { Some(bytes) } else { None }
+        if let IoDone::Read(bytes) = self {
+            Some(bytes)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn volume(&self) -> Option<Volume> {
-        if let IoDone::Measured(volume) = self { Some(*volume) } else { None }
+        if let IoDone::Measured(volume) = self {
+            Some(*volume)
+        } else {
+            None
+        }
     }
 }
 
@@ -390,9 +405,12 @@ mod tests {
             let base = path.rsplit('/').next().unwrap();
             assert_eq!(FileName::parse(name.dir(), base), Some(name), "{path}");
         }
-        for (dir, base) in
-            [(Dir::Journal, "1.seg"), (Dir::Journal, "00000001.free"), (Dir::Large, "attic"), (Dir::Root, "LOCK")]
-        {
+        for (dir, base) in [
+            (Dir::Journal, "1.seg"),
+            (Dir::Journal, "00000001.free"),
+            (Dir::Large, "attic"),
+            (Dir::Root, "LOCK"),
+        ] {
             assert_eq!(FileName::parse(dir, base), None, "{base}");
         }
     }

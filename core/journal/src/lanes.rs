@@ -36,10 +36,20 @@ impl Lanes {
                 let lane = self.lanes.entry(id).or_default();
                 (lane.epoch, lane.label) = (epoch, label);
                 if let Err(at) = lane.open.binary_search_by_key(&epoch, |open| open.epoch) {
-                    lane.open.insert(at, Epoch { epoch, ..Epoch::default() });
+                    lane.open.insert(
+                        at,
+                        Epoch {
+                            epoch,
+                            ..Epoch::default()
+                        },
+                    );
                 }
             }
-            LaneOp::Leave { epoch, floor, handovers } => {
+            LaneOp::Leave {
+                epoch,
+                floor,
+                handovers,
+            } => {
                 if let Some(open) = self.open_epoch(id, epoch) {
                     open.floor = open.floor.max(floor);
                     open.handovers.extend(handovers);
@@ -50,7 +60,11 @@ impl Lanes {
                     open.handovers.remove(numbers);
                 }
             }
-            LaneOp::Arrive { epoch, floor, origins } => {
+            LaneOp::Arrive {
+                epoch,
+                floor,
+                origins,
+            } => {
                 if let Some(open) = self.open_epoch(id, epoch) {
                     open.floor = open.floor.max(floor);
                 }
@@ -67,32 +81,58 @@ impl Lanes {
     }
 
     fn open_epoch(&mut self, id: LaneId, epoch: u64) -> Option<&mut Epoch> {
-        self.lanes.get_mut(&id)?.open.iter_mut().rfind(|open| open.epoch == epoch)
+        self.lanes
+            .get_mut(&id)?
+            .open
+            .iter_mut()
+            .rfind(|open| open.epoch == epoch)
     }
 
     /// Ends the handovers of a deleted queue. Its lanes keep their epochs and floors.
     pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) {
-        let lanes = self.lanes.iter_mut_from(LaneId::first_of(queue)).take_while(|(id, _)| id.queue == queue);
-        lanes.flat_map(|(_, lane)| &mut lane.open).for_each(|open| open.handovers = Runs::default());
+        let lanes = self
+            .lanes
+            .iter_mut_from(LaneId::first_of(queue))
+            .take_while(|(id, _)| id.queue == queue);
+        lanes
+            .flat_map(|(_, lane)| &mut lane.open)
+            .for_each(|open| open.handovers = Runs::default());
     }
 
     /// The moving entries of a queue.
     pub(crate) fn moving(&self, queue: QueueId) -> SortedSet<Sequence> {
-        let lanes = self.lanes.range(LaneId::first_of(queue)..).take_while(|(id, _)| id.queue == queue);
-        let runs = lanes.flat_map(|(_, lane)| &lane.open).flat_map(|open| open.handovers.iter_from(0));
+        let lanes = self
+            .lanes
+            .range(LaneId::first_of(queue)..)
+            .take_while(|(id, _)| id.queue == queue);
+        let runs = lanes
+            .flat_map(|(_, lane)| &lane.open)
+            .flat_map(|open| open.handovers.iter_from(0));
         let moving = runs.filter(|run| run.tag == Handover::Moving);
-        moving.flat_map(|run| run.keys().map(|number| run.value_of(number))).collect()
+        moving
+            .flat_map(|run| run.keys().map(|number| run.value_of(number)))
+            .collect()
     }
 
     /// Copies of the lanes that follow `after`, or of all lanes.
     pub(crate) fn iter_after(&self, after: Option<LaneId>) -> impl Iterator<Item = RecoveredLane> {
-        self.lanes.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(&id, lane)| {
-            let open = lane.open.iter().map(|open| RecoveredEpoch {
-                epoch: open.epoch,
-                floor: open.floor,
-                handovers: open.handovers.iter_from(0).cloned().collect(),
-            });
-            RecoveredLane { id, epoch: lane.epoch, label: lane.label.clone(), open: open.collect() }
-        })
+        self.lanes
+            .range((
+                after.map_or(Bound::Unbounded, Bound::Excluded),
+                Bound::Unbounded,
+            ))
+            .map(|(&id, lane)| {
+                let open = lane.open.iter().map(|open| RecoveredEpoch {
+                    epoch: open.epoch,
+                    floor: open.floor,
+                    handovers: open.handovers.iter_from(0).cloned().collect(),
+                });
+                RecoveredLane {
+                    id,
+                    epoch: lane.epoch,
+                    label: lane.label.clone(),
+                    open: open.collect(),
+                }
+            })
     }
 }

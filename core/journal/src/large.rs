@@ -75,18 +75,30 @@ impl LargeFiles {
     /// # Panics
     /// If the file was not begun or is begun twice, because its content would be lost.
     pub(crate) fn step(&mut self, shard: u16, op: LargeOp) {
-        let (LargeOp::Begin { id } | LargeOp::Chunk { id, .. } | LargeOp::End { id } | LargeOp::Abort { id }) = op;
+        let (LargeOp::Begin { id }
+        | LargeOp::Chunk { id, .. }
+        | LargeOp::End { id }
+        | LargeOp::Abort { id }) = op;
         match op {
             LargeOp::Begin { .. } => {
-                let before = self.files.insert(id, File { shard, ..File::default() });
+                let before = self.files.insert(
+                    id,
+                    File {
+                        shard,
+                        ..File::default()
+                    },
+                );
                 assert!(before.is_none(), "large message {} was begun twice", id.0);
             }
             LargeOp::Chunk { bytes, .. } => self.file(id).waiting.push_back(bytes),
             LargeOp::End { .. } => self.file(id).ended = true,
             LargeOp::Abort { .. } => {
                 // A complete file is no longer in `files`.
-                let file =
-                    self.files.entry(id).or_insert_with(|| File { shard, stage: Stage::Synced, ..File::default() });
+                let file = self.files.entry(id).or_insert_with(|| File {
+                    shard,
+                    stage: Stage::Synced,
+                    ..File::default()
+                });
                 file.aborted = true;
                 file.waiting.clear();
             }
@@ -95,7 +107,9 @@ impl LargeFiles {
     }
 
     fn file(&mut self, id: LargeId) -> &mut File {
-        self.files.get_mut(&id).unwrap_or_else(|| panic!("large message {} was not begun", id.0))
+        self.files
+            .get_mut(&id)
+            .unwrap_or_else(|| panic!("large message {} was not begun", id.0))
     }
 
     /// Returns whether this file is not yet durable, or is being aborted.
@@ -105,17 +119,24 @@ impl LargeFiles {
 
     /// Returns whether no file has work.
     pub(crate) fn is_idle(&self) -> bool {
-        self.ready.is_empty() && self.files.values().all(|f| f.running.is_none() && f.retry.is_none())
+        self.ready.is_empty()
+            && self
+                .files
+                .values()
+                .all(|f| f.running.is_none() && f.retry.is_none())
     }
 
     /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, store: &[u8; 16], now_us: u64) -> Option<(LargeId, DiskOp)> {
         if self.full > 0 {
             let due = |f: &File| f.retry.as_ref().is_some_and(|(_, at)| *at <= now_us);
-            self.ready.extend(self.files.iter().filter(|(_, f)| due(f)).map(|(id, _)| *id));
+            self.ready
+                .extend(self.files.iter().filter(|(_, f)| due(f)).map(|(id, _)| *id));
         }
         while let Some(id) = self.ready.pop_front() {
-            let Some(file) = self.files.get_mut(&id) else { continue };
+            let Some(file) = self.files.get_mut(&id) else {
+                continue;
+            };
             if file.running.is_some() {
                 continue;
             }
@@ -139,9 +160,12 @@ impl LargeFiles {
                 _ if file.aborted => DiskOp::Unlink { name },
                 Stage::New => DiskOp::Create { name, length: 0 },
                 Stage::Open if !file.waiting.is_empty() => file.write(id, store),
-                Stage::Open if file.ended && file.written == 0 => {
-                    DiskOp::Write { name, offset: 0, pieces: vec![header(id, store)], sync: true }
-                }
+                Stage::Open if file.ended && file.written == 0 => DiskOp::Write {
+                    name,
+                    offset: 0,
+                    pieces: vec![header(id, store)],
+                    sync: true,
+                },
                 Stage::Open if file.ended => DiskOp::Sync { name },
                 Stage::Open => continue,
                 Stage::Synced => DiskOp::SyncDir { dir: Dir::Large },
@@ -153,7 +177,11 @@ impl LargeFiles {
 
     /// Bytes that have arrived and have not been handed to the disk.
     pub(crate) fn unwritten_bytes(&self) -> u64 {
-        self.files.values().flat_map(|file| &file.waiting).map(|bytes| bytes.len() as u64).sum()
+        self.files
+            .values()
+            .flat_map(|file| &file.waiting)
+            .map(|bytes| bytes.len() as u64)
+            .sum()
     }
 
     /// Returns whether a file waits for space.
@@ -166,7 +194,10 @@ impl LargeFiles {
         if self.full == 0 {
             return None;
         }
-        self.files.values().filter_map(|f| f.retry.as_ref().map(|(_, at)| *at)).min()
+        self.files
+            .values()
+            .filter_map(|f| f.retry.as_ref().map(|(_, at)| *at))
+            .min()
     }
 
     /// Takes the result of an operation. Returns the event for the file's shard, if any. An error ends the log.
@@ -176,7 +207,10 @@ impl LargeFiles {
         result: IoResult,
         now_us: u64,
     ) -> Result<Option<(u16, Event)>, IoError> {
-        let file = self.files.get_mut(&id).expect("a file with a running step is kept");
+        let file = self
+            .files
+            .get_mut(&id)
+            .expect("a file with a running step is kept");
         let running = file.running.take().expect("its step was running");
         match result {
             // A failed sync may have dropped the pages, and a second one would report success.
@@ -205,7 +239,10 @@ impl LargeFiles {
                 file.stage = Stage::Open;
                 None
             }
-            DiskOp::Write { sync: false, .. } => Some(Event::LargeWritten { id, written: file.written }),
+            DiskOp::Write { sync: false, .. } => Some(Event::LargeWritten {
+                id,
+                written: file.written,
+            }),
             DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. } => {
                 file.stage = Stage::Synced;
                 None
@@ -231,7 +268,11 @@ impl File {
         if first {
             pieces.push(header(id, store));
         }
-        let offset = if first { 0 } else { HEADER + self.unit * (UNIT as u64 + UNIT_HEADER) };
+        let offset = if first {
+            0
+        } else {
+            HEADER + self.unit * (UNIT as u64 + UNIT_HEADER)
+        };
         for _ in 0..WRITE_UNITS {
             while self.tail_bytes < UNIT
                 && let Some(mut bytes) = self.waiting.pop_front()
@@ -249,7 +290,10 @@ impl File {
             if self.tail_bytes == 0 {
                 break;
             }
-            let sum = self.tail.iter().fold(unit_seed(id, self.unit), |sum, part| crc(sum, part));
+            let sum = self
+                .tail
+                .iter()
+                .fold(unit_seed(id, self.unit), |sum, part| crc(sum, part));
             let mut head = Vec::with_capacity(UNIT_HEADER as usize);
             put_u32(&mut head, self.tail_bytes as u32);
             put_u32(&mut head, sum);
@@ -262,7 +306,12 @@ impl File {
             self.tail_bytes = 0;
             self.unit += 1;
         }
-        DiskOp::Write { name: FileName::Large(id.0), offset, pieces, sync: false }
+        DiskOp::Write {
+            name: FileName::Large(id.0),
+            offset,
+            pieces,
+            sync: false,
+        }
     }
 }
 
@@ -304,7 +353,8 @@ pub(crate) fn read_op(id: LargeId, offset: u64, length: u32) -> DiskOp {
     DiskOp::Read {
         name: FileName::Large(id.0),
         offset: HEADER + first * span,
-        length: u32::try_from((last - first + 1) * span).expect("a part of a large message is less than 4 GiB"),
+        length: u32::try_from((last - first + 1) * span)
+            .expect("a part of a large message is less than 4 GiB"),
     }
 }
 
@@ -353,13 +403,25 @@ mod tests {
                 disk.resize(disk.len().max(end), 0);
                 disk[*offset as usize..end].copy_from_slice(&bytes);
             }
-            events.extend(files.on_io(id, Ok(IoDone::Done), 0).unwrap().map(|(_, event)| event));
+            events.extend(
+                files
+                    .on_io(id, Ok(IoDone::Done), 0)
+                    .unwrap()
+                    .map(|(_, event)| event),
+            );
         }
         events
     }
 
     fn read(id: LargeId, disk: &[u8], offset: u64, length: u32) -> Option<Bytes> {
-        let DiskOp::Read { offset: from, length: n, .. } = read_op(id, offset, length) else { panic!("it is a read") };
+        let DiskOp::Read {
+            offset: from,
+            length: n,
+            ..
+        } = read_op(id, offset, length)
+        else {
+            panic!("it is a read")
+        };
         let from = disk.len().min(from as usize);
         let to = disk.len().min(from + n as usize);
         extract(id, offset, length, Bytes::copy_from_slice(&disk[from..to]))
@@ -373,7 +435,13 @@ mod tests {
         for (n, length) in chunks.iter().enumerate() {
             let chunk: Vec<u8> = (0..*length).map(|i| (i / 5 + n) as u8).collect();
             content.extend_from_slice(&chunk);
-            files.step(0, LargeOp::Chunk { id, bytes: Bytes::from(chunk) });
+            files.step(
+                0,
+                LargeOp::Chunk {
+                    id,
+                    bytes: Bytes::from(chunk),
+                },
+            );
             if n % 3 != 1 {
                 events.extend(run(&mut files, &mut disk));
             }
@@ -386,19 +454,40 @@ mod tests {
 
     #[test]
     fn any_chunks_make_the_same_file_and_any_part_reads_back() {
-        for chunks in
-            [&[][..], &[1], &[UNIT], &[UNIT - 1, 1, 1], &[10, 0, 100_000, 5, 200_000, 1], &[3 * UNIT, 1_200_000]]
-        {
+        for chunks in [
+            &[][..],
+            &[1],
+            &[UNIT],
+            &[UNIT - 1, 1, 1],
+            &[10, 0, 100_000, 5, 200_000, 1],
+            &[3 * UNIT, 1_200_000],
+        ] {
             let (content, disk, events) = file(chunks);
             let id = LargeId(7);
             let length = content.len() as u64;
             assert_eq!(events.last(), Some(&Event::LargeSynced { id, length }));
             let units = content.len().div_ceil(UNIT);
-            assert_eq!(disk.len(), HEADER as usize + content.len() + units * UNIT_HEADER as usize);
-            for (offset, n) in [(0, 1), (0, 70_000), (UNIT - 1, 2), (UNIT, UNIT), (90_000, 1_000_000), (0, 2_000_000)] {
-                let expected = content.get(offset..content.len().min(offset + n)).unwrap_or_default();
+            assert_eq!(
+                disk.len(),
+                HEADER as usize + content.len() + units * UNIT_HEADER as usize
+            );
+            for (offset, n) in [
+                (0, 1),
+                (0, 70_000),
+                (UNIT - 1, 2),
+                (UNIT, UNIT),
+                (90_000, 1_000_000),
+                (0, 2_000_000),
+            ] {
+                let expected = content
+                    .get(offset..content.len().min(offset + n))
+                    .unwrap_or_default();
                 let found = read(id, &disk, offset as u64, n as u32).unwrap();
-                assert!(found == expected, "{chunks:?} {offset} {n}: {} bytes", found.len());
+                assert!(
+                    found == expected,
+                    "{chunks:?} {offset} {n}: {} bytes",
+                    found.len()
+                );
             }
         }
     }
@@ -409,25 +498,57 @@ mod tests {
         let (mut files, mut disk) = (LargeFiles::default(), Vec::new());
         files.step(3, LargeOp::Begin { id });
         for written in [10, 20, 30] {
-            files.step(3, LargeOp::Chunk { id, bytes: Bytes::from_static(b"0123456789") });
-            assert_eq!(run(&mut files, &mut disk), [Event::LargeWritten { id, written }]);
+            files.step(
+                3,
+                LargeOp::Chunk {
+                    id,
+                    bytes: Bytes::from_static(b"0123456789"),
+                },
+            );
+            assert_eq!(
+                run(&mut files, &mut disk),
+                [Event::LargeWritten { id, written }]
+            );
         }
     }
 
     #[test]
     fn damaged_and_foreign_units_are_detected() {
         let (_, disk, _) = file(&[200_000]);
-        for at in [HEADER as usize, HEADER as usize + 5, HEADER as usize + 100, HEADER as usize + UNIT + 7] {
+        for at in [
+            HEADER as usize,
+            HEADER as usize + 5,
+            HEADER as usize + 100,
+            HEADER as usize + UNIT + 7,
+        ] {
             let mut bad = disk.clone();
             bad[at] ^= 1;
             assert_eq!(read(LargeId(7), &bad, 0, 65_536), None, "byte {at}");
-            assert!(read(LargeId(7), &bad, 2 * UNIT as u64, 10).is_some(), "other units are intact");
+            assert!(
+                read(LargeId(7), &bad, 2 * UNIT as u64, 10).is_some(),
+                "other units are intact"
+            );
         }
-        assert_eq!(read(LargeId(8), &disk, 0, 10), None, "a unit of another message");
+        assert_eq!(
+            read(LargeId(8), &disk, 0, 10),
+            None,
+            "a unit of another message"
+        );
         let mut swapped = disk.clone();
         let span = UNIT + UNIT_HEADER as usize;
-        swapped.copy_within(HEADER as usize + span..HEADER as usize + 2 * span, HEADER as usize);
-        assert_eq!(read(LargeId(7), &swapped, 0, 10), None, "a unit at another place");
-        assert_eq!(read(LargeId(7), &disk[..1000], 0, 10), None, "a file cut off");
+        swapped.copy_within(
+            HEADER as usize + span..HEADER as usize + 2 * span,
+            HEADER as usize,
+        );
+        assert_eq!(
+            read(LargeId(7), &swapped, 0, 10),
+            None,
+            "a unit at another place"
+        );
+        assert_eq!(
+            read(LargeId(7), &disk[..1000], 0, 10),
+            None,
+            "a file cut off"
+        );
     }
 }

@@ -46,7 +46,8 @@ pub use compaction::Compaction;
 pub use error::JournalError;
 pub use head::LogHead;
 pub use io::{
-    BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Slot, Subject, Volume,
+    BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Slot,
+    Subject, Volume,
 };
 pub use log::Log;
 pub use options::Options;

@@ -44,7 +44,11 @@ impl Line {
     /// Inserts an item in order, replacing one with the same sequence.
     pub(crate) fn insert(&mut self, item: Entry) {
         let sequence = item.sequence;
-        if self.items.back().is_none_or(|last| last.sequence < sequence) {
+        if self
+            .items
+            .back()
+            .is_none_or(|last| last.sequence < sequence)
+        {
             if self.items.len() == self.items.capacity() && self.items.len() < SHORT {
                 self.items.reserve_exact(2 + self.items.len() / 8);
             }
@@ -71,28 +75,48 @@ impl Line {
         while following.len() < length
             && let Some(next) = self.items.pop_front()
         {
-            let gap = (next.sequence - previous).saturating_sub(1).min(length as u64) as usize;
-            let place = Place { segment: DEAD, offset: 0 };
-            following.extend((0..gap).map(|_| Entry { sequence: next.sequence - 1, place, ..item }));
+            let gap = (next.sequence - previous)
+                .saturating_sub(1)
+                .min(length as u64) as usize;
+            let place = Place {
+                segment: DEAD,
+                offset: 0,
+            };
+            following.extend((0..gap).map(|_| Entry {
+                sequence: next.sequence - 1,
+                place,
+                ..item
+            }));
             self.dead += gap;
             previous = next.sequence;
             following.push(next);
         }
-        following.into_iter().rev().chain([item]).for_each(|item| self.items.push_front(item));
+        following
+            .into_iter()
+            .rev()
+            .chain([item])
+            .for_each(|item| self.items.push_front(item));
         self.items.rotate_right(at);
     }
 
     /// Position of the first item at or after `sequence`.
     fn position(&self, sequence: Sequence) -> usize {
         match self.items.front() {
-            Some(front) if front.sequence < sequence => self.items.partition_point(|i| i.sequence < sequence),
+            Some(front) if front.sequence < sequence => {
+                self.items.partition_point(|i| i.sequence < sequence)
+            }
             _ => 0,
         }
     }
 
     /// Removes the live items from `first` to `last`, and shows each to `on_removed` before that.
     #[inline(always)]
-    pub(crate) fn remove(&mut self, first: Sequence, last: Sequence, mut on_removed: impl FnMut(&Entry)) {
+    pub(crate) fn remove(
+        &mut self,
+        first: Sequence,
+        last: Sequence,
+        mut on_removed: impl FnMut(&Entry),
+    ) {
         let mut at = self.position(first);
         while let Some(item) = self.items.get_mut(at)
             && item.sequence <= last
@@ -120,16 +144,22 @@ impl Line {
     /// The live item of this sequence.
     pub(crate) fn get_mut(&mut self, sequence: Sequence) -> Option<&mut Entry> {
         let at = self.position(sequence);
-        self.items.get_mut(at).filter(|item| item.sequence == sequence && item.live())
+        self.items
+            .get_mut(at)
+            .filter(|item| item.sequence == sequence && item.live())
     }
 
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
-        self.items.get(self.position(sequence)).is_some_and(|item| item.sequence == sequence && item.live())
+        self.items
+            .get(self.position(sequence))
+            .is_some_and(|item| item.sequence == sequence && item.live())
     }
 
     /// The live items from `sequence` on.
     pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &Entry> {
-        self.items.range(self.position(sequence)..).filter(|item| item.live())
+        self.items
+            .range(self.position(sequence)..)
+            .filter(|item| item.live())
     }
 }
 
@@ -138,7 +168,10 @@ mod tests {
     use super::*;
 
     fn entry(sequence: u64) -> Entry {
-        Entry { sequence, ..crate::page::tests::entry(0) }
+        Entry {
+            sequence,
+            ..crate::page::tests::entry(0)
+        }
     }
 
     fn line(numbers: impl IntoIterator<Item = u64>) -> Line {
@@ -161,14 +194,19 @@ mod tests {
     #[test]
     fn a_long_run_enters_the_middle_with_few_moves() {
         let (mut line, mut moves) = (line((0..10_000).chain(30_000..40_000)), 0);
-        for n in (10_000..30_000).step_by(2).chain((10_001..30_000).step_by(4)) {
+        for n in (10_000..30_000)
+            .step_by(2)
+            .chain((10_001..30_000).step_by(4))
+        {
             let before = line.items.len();
             line.insert(entry(n));
             moves += usize::from(line.items.len() > before);
         }
         assert!(moves < 200, "{moves}");
         (10_000..30_000).rev().for_each(|n| line.insert(entry(n)));
-        assert!(live(&line).into_iter().eq(0..40_000) && (0..40_000).all(|n| line.get_mut(n).is_some()));
+        assert!(
+            live(&line).into_iter().eq(0..40_000) && (0..40_000).all(|n| line.get_mut(n).is_some())
+        );
         assert_eq!(line.dead, line.items.len() - 40_000);
     }
 

@@ -36,7 +36,10 @@ impl LoadJob {
             if let Some((place, length, _)) = reads.last_mut() {
                 let end = u64::from(place.offset) + u64::from(*length);
                 let total = to.saturating_sub(u64::from(place.offset));
-                if place.segment == entry.place.segment && from >= end && from - end <= GAP_BYTES && total <= READ_BYTES
+                if place.segment == entry.place.segment
+                    && from >= end
+                    && from - end <= GAP_BYTES
+                    && total <= READ_BYTES
                 {
                     *length = total as u32;
                     continue;
@@ -44,8 +47,20 @@ impl LoadJob {
             }
             reads.push((entry.place, entry.length, None));
         }
-        let ops = reads.iter().map(|(place, length, _)| DiskOp::read_at(*place, *length)).collect();
-        (LoadJob { shard, load, entries, left: reads.len(), reads }, ops)
+        let ops = reads
+            .iter()
+            .map(|(place, length, _)| DiskOp::read_at(*place, *length))
+            .collect();
+        (
+            LoadJob {
+                shard,
+                load,
+                entries,
+                left: reads.len(),
+                reads,
+            },
+            ops,
+        )
     }
 
     /// Takes the bytes of a read, or `None` if it failed. Returns whether all reads are complete.
@@ -57,7 +72,9 @@ impl LoadJob {
 
     /// Returns whether the load reads from this segment.
     pub(crate) fn reads_from(&self, segment: u32) -> bool {
-        self.reads.iter().any(|(place, ..)| place.segment == segment)
+        self.reads
+            .iter()
+            .any(|(place, ..)| place.segment == segment)
     }
 
     /// Returns whether all reads are complete.
@@ -75,11 +92,17 @@ impl LoadJob {
         let mut reads = self.reads.iter().peekable();
         for entry in &self.entries {
             if entry.length == 0 {
-                bodies.push(LoadedBody { sequence: entry.sequence, range: Some((0, 0)) });
+                bodies.push(LoadedBody {
+                    sequence: entry.sequence,
+                    range: Some((0, 0)),
+                });
                 continue;
             }
             // Entries lie in the reads in the order in which they were planned.
-            while reads.next_if(|(place, length, _)| !within(entry, *place, *length)).is_some() {}
+            while reads
+                .next_if(|(place, length, _)| !within(entry, *place, *length))
+                .is_some()
+            {}
             let found = reads.peek().and_then(|(place, _, bytes)| {
                 let at = (entry.place.offset - place.offset) as usize;
                 let body = bytes.as_ref()?.get(at..at + entry.length as usize)?;
@@ -93,12 +116,22 @@ impl LoadJob {
                 copies.extend_from_slice(body);
                 (at, entry.length)
             });
-            bodies.push(LoadedBody { sequence: entry.sequence, range });
+            bodies.push(LoadedBody {
+                sequence: entry.sequence,
+                range,
+            });
         }
-        let mut reads = self.reads.into_iter().map(|(_, _, bytes)| bytes.unwrap_or_default());
+        let mut reads = self
+            .reads
+            .into_iter()
+            .map(|(_, _, bytes)| bytes.unwrap_or_default());
         let one = reads.next().filter(|_| is_zero_copy);
         let buffer = one.unwrap_or_else(|| Bytes::from(copies));
-        Event::Loaded(Box::new(Loaded { load: self.load, buffer, bodies }))
+        Event::Loaded(Box::new(Loaded {
+            load: self.load,
+            buffer,
+            bodies,
+        }))
     }
 }
 
@@ -131,16 +164,27 @@ mod tests {
     }
 
     fn load() -> Load {
-        Load { queue: QueueId(1), level: 4, from: 0, count: 100, bytes: 1 << 20 }
+        Load {
+            queue: QueueId(1),
+            level: 4,
+            from: 0,
+            count: 100,
+            bytes: 1 << 20,
+        }
     }
 
     fn answer(job: LoadJob) -> (Vec<Option<Vec<u8>>>, usize) {
-        let Event::Loaded(loaded) = job.finish() else { panic!("a load is answered") };
+        let Event::Loaded(loaded) = job.finish() else {
+            panic!("a load is answered")
+        };
         let body = |range: Option<(u32, u32)>| {
             let (at, n) = range?;
             Some(loaded.buffer[at as usize..(at + n) as usize].to_vec())
         };
-        (loaded.bodies.iter().map(|b| body(b.range)).collect(), loaded.buffer.len())
+        (
+            loaded.bodies.iter().map(|b| body(b.range)).collect(),
+            loaded.buffer.len(),
+        )
     }
 
     #[test]
@@ -158,7 +202,11 @@ mod tests {
         let reads: Vec<(String, u64, u32)> = ops
             .iter()
             .map(|op| match op {
-                DiskOp::Read { name, offset, length } => (name.to_string(), *offset, *length),
+                DiskOp::Read {
+                    name,
+                    offset,
+                    length,
+                } => (name.to_string(), *offset, *length),
                 other => panic!("a load only reads: {other:?}"),
             })
             .collect();
@@ -180,10 +228,22 @@ mod tests {
         assert!(!job.on_read(0, Some(Bytes::from(together))));
         assert!(job.on_read(1, Some(Bytes::from_static(b"four"))));
         let (bodies, bytes) = answer(job);
-        let expected: Vec<Option<Vec<u8>>> =
-            [Some("one"), Some("two"), Some(""), Some("four"), None, Some("six")].map(|b| b.map(|b| b.into())).into();
+        let expected: Vec<Option<Vec<u8>>> = [
+            Some("one"),
+            Some("two"),
+            Some(""),
+            Some("four"),
+            None,
+            Some("six"),
+        ]
+        .map(|b| b.map(|b| b.into()))
+        .into();
         assert_eq!(bodies, expected);
-        assert_eq!(bytes, 3 + 3 + 4 + 3, "of several reads the bodies are copied, and nothing else");
+        assert_eq!(
+            bytes,
+            3 + 3 + 4 + 3,
+            "of several reads the bodies are copied, and nothing else"
+        );
     }
 
     #[test]
@@ -206,34 +266,68 @@ mod tests {
         job.on_read(1, Some(Bytes::from_static(b"five")));
         assert!(job.on_read(2, None));
         let (bodies, bytes) = answer(job);
-        let expected: Vec<Option<Vec<u8>>> =
-            [Some("one"), Some(""), Some("three"), None, Some("five"), None].map(|b| b.map(|b| b.into())).into();
+        let expected: Vec<Option<Vec<u8>>> = [
+            Some("one"),
+            Some(""),
+            Some("three"),
+            None,
+            Some("five"),
+            None,
+        ]
+        .map(|b| b.map(|b| b.into()))
+        .into();
         assert_eq!((bodies, bytes), (expected, 3 + 5 + 4));
     }
 
     #[test]
     fn a_single_read_is_not_copied_unless_its_gaps_are_large() {
-        for (gap, is_zero_copy) in [(0, true), (GAPS_KEPT_BYTES as u32, true), (GAPS_KEPT_BYTES as u32 + 1, false)] {
-            let entries = vec![entry(1, 1, 8, b"one"), entry(2, 1, 11, b""), entry(3, 1, 11 + gap, b"two")];
+        for (gap, is_zero_copy) in [
+            (0, true),
+            (GAPS_KEPT_BYTES as u32, true),
+            (GAPS_KEPT_BYTES as u32 + 1, false),
+        ] {
+            let entries = vec![
+                entry(1, 1, 8, b"one"),
+                entry(2, 1, 11, b""),
+                entry(3, 1, 11 + gap, b"two"),
+            ];
             let (mut job, ops) = LoadJob::new(0, load(), entries);
             assert_eq!(ops.len(), 1);
             let read = Bytes::from([&b"one"[..], &vec![9; gap as usize], b"two"].concat());
             assert!(job.on_read(0, Some(read.clone())));
-            let Event::Loaded(loaded) = job.finish() else { panic!("a load is answered") };
+            let Event::Loaded(loaded) = job.finish() else {
+                panic!("a load is answered")
+            };
             let body = |n: usize| {
                 let (at, length) = loaded.bodies[n].range.unwrap();
                 &loaded.buffer[at as usize..(at + length) as usize]
             };
-            assert_eq!((body(0), body(1), body(2)), (&b"one"[..], &b""[..], &b"two"[..]), "{gap}");
+            assert_eq!(
+                (body(0), body(1), body(2)),
+                (&b"one"[..], &b""[..], &b"two"[..]),
+                "{gap}"
+            );
             // Without a copy: it is the same memory.
-            assert_eq!(loaded.buffer.as_ptr() == read.as_ptr(), is_zero_copy, "{gap}");
-            assert_eq!(loaded.buffer.len(), if is_zero_copy { read.len() } else { 6 }, "{gap}");
+            assert_eq!(
+                loaded.buffer.as_ptr() == read.as_ptr(),
+                is_zero_copy,
+                "{gap}"
+            );
+            assert_eq!(
+                loaded.buffer.len(),
+                if is_zero_copy { read.len() } else { 6 },
+                "{gap}"
+            );
         }
     }
 
     #[test]
     fn a_changed_body_is_reported_as_damaged() {
-        let entries = vec![entry(1, 1, 0, b"good"), entry(2, 1, 4, b"evil"), entry(3, 1, 8, b"cut off")];
+        let entries = vec![
+            entry(1, 1, 0, b"good"),
+            entry(2, 1, 4, b"evil"),
+            entry(3, 1, 8, b"cut off"),
+        ];
         let (mut job, ops) = LoadJob::new(0, load(), entries);
         assert_eq!(ops.len(), 1);
         assert!(job.on_read(0, Some(Bytes::from_static(b"goodEvilcut"))));

@@ -20,7 +20,9 @@ use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::compaction::Compaction;
 use crate::head::LogHead;
 use crate::index::{Index, Lookup, Request};
-use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume};
+use crate::io::{
+    DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume,
+};
 use crate::large::{self, LargeFiles};
 use crate::page::{Extent, Outline};
 use crate::record::Encoded;
@@ -32,7 +34,9 @@ use blocks::Writer;
 use bytes::Bytes;
 use compaction::{CompactionContext, Compactor, Progress};
 use loads::{LoadContext, Loads};
-use packhorse_model::{BrokerClock, LargeId, Now, Planted, QueueId, ShardId, SortedMap, TxnId, planted};
+use packhorse_model::{
+    BrokerClock, LargeId, Now, Planted, QueueId, ShardId, SortedMap, TxnId, planted,
+};
 use packhorse_store::{
     Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Recovered, StoreStatus, Ticket,
 };
@@ -208,21 +212,31 @@ impl Log {
     /// Requests bodies.
     pub fn load(&mut self, shard: ShardId, load: Load) {
         if self.failed.is_none() {
-            self.with_loads(|loads, cx| loads.search(shard.0, Lookup::new(Request::Bodies(load)), cx));
+            self.with_loads(|loads, cx| {
+                loads.search(shard.0, Lookup::new(Request::Bodies(load)), cx)
+            });
         }
     }
 
     /// Requests entries.
     pub fn load_entries(&mut self, shard: ShardId, load: LoadEntries) {
         if self.failed.is_none() {
-            self.with_loads(|loads, cx| loads.search(shard.0, Lookup::new(Request::Entries(load)), cx));
+            self.with_loads(|loads, cx| {
+                loads.search(shard.0, Lookup::new(Request::Entries(load)), cx)
+            });
         }
     }
 
     /// Requests a part of a large message.
     pub fn load_large(&mut self, shard: ShardId, load: LoadLarge) {
         if self.failed.is_none() {
-            self.reads.push(Purpose::Large { shard: shard.0, load }, large::read_op(load.id, load.offset, load.length));
+            self.reads.push(
+                Purpose::Large {
+                    shard: shard.0,
+                    load,
+                },
+                large::read_op(load.id, load.offset, load.length),
+            );
         }
     }
 
@@ -241,8 +255,25 @@ impl Log {
     }
 
     fn with_loads(&mut self, call: impl FnOnce(&mut Loads, &mut LoadContext<'_>)) {
-        let Log { loads, index, writer, segments, reads, shards, .. } = self;
-        call(loads, &mut LoadContext { index, writer, segments, reads, shards });
+        let Log {
+            loads,
+            index,
+            writer,
+            segments,
+            reads,
+            shards,
+            ..
+        } = self;
+        call(
+            loads,
+            &mut LoadContext {
+                index,
+                writer,
+                segments,
+                reads,
+                shards,
+            },
+        );
     }
 }
 
@@ -268,14 +299,26 @@ impl Log {
         };
         self.last_io += 1;
         let id = IoId(self.last_io);
-        self.running.push(Running { id, work, verb: op.verb(), subject: op.subject() });
+        self.running.push(Running {
+            id,
+            work,
+            verb: op.verb(),
+            subject: op.subject(),
+        });
         Some((id, op))
     }
 
     /// Takes the result of an operation.
     pub fn on_io(&mut self, id: IoId, result: IoResult, now: Now) {
-        let Some(at) = self.running.iter().position(|running| running.id == id) else { return };
-        let Running { work, verb, subject, .. } = self.running.swap_remove(at);
+        let Some(at) = self.running.iter().position(|running| running.id == id) else {
+            return;
+        };
+        let Running {
+            work,
+            verb,
+            subject,
+            ..
+        } = self.running.swap_remove(at);
         if self.failed.is_some() {
             return;
         }
@@ -297,7 +340,9 @@ impl Log {
             Work::Read(read) => self.on_read(read, result, now_us),
         };
         if let Err(error) = outcome {
-            self.fail(Failure { what: format!("the disk failed to {verb} {subject}: {}", error.text) });
+            self.fail(Failure {
+                what: format!("the disk failed to {verb} {subject}: {}", error.text),
+            });
         }
     }
 
@@ -308,13 +353,19 @@ impl Log {
 
     /// Returns whether the flush lane has work now.
     pub fn flush_due(&self, now: Now) -> bool {
-        if self.failed.is_some() || self.segments.is_blocked() || self.index.is_behind() || self.reads.is_blocking() {
+        if self.failed.is_some()
+            || self.segments.is_blocked()
+            || self.index.is_behind()
+            || self.reads.is_blocking()
+        {
             return false;
         }
         self.writer.is_due(now.mono_us, self.space.lazy_us(), || {
             self.pages_due()
                 || self.is_roll_due(UNIT)
-                || self.mark_expiry_us().is_some_and(|at_us| at_us <= now.mono_us)
+                || self
+                    .mark_expiry_us()
+                    .is_some_and(|at_us| at_us <= now.mono_us)
         })
     }
 
@@ -338,7 +389,9 @@ impl Log {
                 let deadlines = [
                     self.supply.next_deadline(),
                     self.large.next_deadline(),
-                    self.checkpoints.next_deadline().filter(|_| !self.pages_due()),
+                    self.checkpoints
+                        .next_deadline()
+                        .filter(|_| !self.pages_due()),
                     self.refresher.next_deadline(),
                     self.next_review_us(),
                     self.compactor.next_deadline(),
@@ -350,7 +403,11 @@ impl Log {
             Lane::Flush if self.segments.is_blocked() || self.reads.is_blocking() => None,
             Lane::Flush => {
                 let mark_expiry = self.mark_expiry_us().filter(|_| self.writer.is_drained());
-                self.writer.next_deadline(self.space.lazy_us()).into_iter().chain(mark_expiry).min()
+                self.writer
+                    .next_deadline(self.space.lazy_us())
+                    .into_iter()
+                    .chain(mark_expiry)
+                    .min()
             }
         }
     }
@@ -367,7 +424,9 @@ impl Log {
             return;
         }
         let mut unlinks = Vec::new();
-        self.index.catch_up(self.index.slice(), &mut unlinks).expect("what was just encoded can be read");
+        self.index
+            .catch_up(self.index.slice(), &mut unlinks)
+            .expect("what was just encoded can be read");
         self.remove_when_durable(unlinks);
         if !self.index.is_behind() {
             self.side_due = true;
@@ -393,7 +452,10 @@ impl Log {
             return None;
         }
         // Use the rest of the active segment: on a small volume, skipping it could waste half of the space.
-        let rest = self.space.is_monitored().then(|| self.segments.active().free_bytes());
+        let rest = self
+            .space
+            .is_monitored()
+            .then(|| self.segments.active().free_bytes());
         let plan = self.writer.plan(self.supply.max_block_bytes(), rest);
         if !self.reads.resolve_sources(&plan.relocated, &mut self.index)
             || !self.roll_if_due(block::padded(plan.length), now.mono_us)
@@ -401,33 +463,53 @@ impl Log {
             return None;
         }
         let pages = if self.may_write_pages() {
-            PageBatch::draft(&mut self.index, &plan, self.segments.active().free_bytes(), self.supply.max_block_bytes())
+            PageBatch::draft(
+                &mut self.index,
+                &plan,
+                self.segments.active().free_bytes(),
+                self.supply.max_block_bytes(),
+            )
         } else {
             PageBatch::default()
         };
-        let block = self.writer.build(&plan, &pages, self.segments.active(), now);
+        let block = self
+            .writer
+            .build(&plan, &pages, self.segments.active(), now);
         let offset = self.segments.append(block.header.padded());
 
         self.index.place_pages(pages.drafts, block.pages);
         // Some of the entries may have been paged just now.
         self.reads.resolve_sources(&plan.relocated, &mut self.index);
         let mut unlinks = Vec::new();
-        self.index.apply(block.meta(), block.content, &mut unlinks).expect("what was just encoded can be read");
+        self.index
+            .apply(block.meta(), block.content, &mut unlinks)
+            .expect("what was just encoded can be read");
         self.index.expire_marks(block.header.broker_ms);
         self.remove_when_durable(unlinks);
 
         self.side_due |= self.space.consume(block.overhead_bytes, &mut self.shards);
-        self.checkpoints.on_block(block.header.padded(), block.header.count > 0);
+        self.checkpoints
+            .on_block(block.header.padded(), block.header.count > 0);
         self.maintain_pages(now.mono_us);
         if plan.batches > 0 {
             self.reclaimer.on_batch(now.mono_us);
             self.review_soon(now.mono_us);
         }
         let active = self.segments.active();
-        self.side_due |=
-            (active.is_half_full() && self.supply.is_idle()) || self.checkpoints.is_due(now.mono_us, false);
-        let write = DiskOp::Write { name: FileName::Segment(active.id), offset, pieces: block.pieces, sync: true };
-        Some((Work::Block { number: block.header.number }, write))
+        self.side_due |= (active.is_half_full() && self.supply.is_idle())
+            || self.checkpoints.is_due(now.mono_us, false);
+        let write = DiskOp::Write {
+            name: FileName::Segment(active.id),
+            offset,
+            pieces: block.pieces,
+            sync: true,
+        };
+        Some((
+            Work::Block {
+                number: block.header.number,
+            },
+            write,
+        ))
     }
 
     fn on_flushed(&mut self, number: u64, now_us: u64) {
@@ -436,7 +518,9 @@ impl Log {
             self.shards.wake_all();
         }
         let unlinks = self.writer.on_flushed(number, now_us, &mut self.shards);
-        self.side_due |= self.retention.remove(unlinks) || self.checkpoints.is_running() || self.writer.is_closed();
+        self.side_due |= self.retention.remove(unlinks)
+            || self.checkpoints.is_running()
+            || self.writer.is_closed();
         self.with_loads(Loads::unpark);
     }
 
@@ -458,7 +542,10 @@ impl Log {
             return true;
         }
         let was_requested = self.segments.wants_roll();
-        if !self.segments.roll(self.writer.last_block() + 1, bytes, &mut self.supply) {
+        if !self
+            .segments
+            .roll(self.writer.last_block() + 1, bytes, &mut self.supply)
+        {
             self.side_due = true;
             return false;
         }
@@ -473,7 +560,8 @@ impl Log {
     /// When an idle log writes a block only to record the time, in monotonic µs. Recovery takes the time of a crash from
     /// the last block, and does not blame a suspect for a crash that comes this long after its exact mark.
     fn mark_expiry_us(&self) -> Option<u64> {
-        Some(self.writer.clock().mono_us(self.index.mark_expiry_ms()?)).filter(|at_us| *at_us < u64::MAX)
+        Some(self.writer.clock().mono_us(self.index.mark_expiry_ms()?))
+            .filter(|at_us| *at_us < u64::MAX)
     }
 
     fn may_write_pages(&self) -> bool {
@@ -489,7 +577,11 @@ impl Log {
     fn maintain_pages(&mut self, now_us: u64) {
         self.index.pager.trim_cache(self.writer.durable_end());
         self.side_due |= self.refresher.schedule(&self.index, now_us);
-        if self.index.pager.wants_checkpoint(self.checkpoints.every_entries()) {
+        if self
+            .index
+            .pager
+            .wants_checkpoint(self.checkpoints.every_entries())
+        {
             self.checkpoints.make_due();
         }
     }
@@ -508,25 +600,43 @@ impl Log {
         }
         let bytes = |result: IoResult| result.ok()?.into_bytes();
         match read.purpose {
-            Purpose::Bodies { job, read } => self.loads.on_read(job, read, bytes(result), &mut self.shards),
+            Purpose::Bodies { job, read } => {
+                self.loads
+                    .on_read(job, read, bytes(result), &mut self.shards)
+            }
             Purpose::Page { queue, extent } => self.on_page_read(queue, extent, result)?,
             Purpose::Large { shard, load } => {
-                let bytes = bytes(result).and_then(|bytes| large::extract(load.id, load.offset, load.length, bytes));
-                self.shards.send(shard, Event::LargeLoaded { token: load.token, bytes });
+                let bytes = bytes(result)
+                    .and_then(|bytes| large::extract(load.id, load.offset, load.length, bytes));
+                self.shards.send(
+                    shard,
+                    Event::LargeLoaded {
+                        token: load.token,
+                        bytes,
+                    },
+                );
             }
         }
         Ok(())
     }
 
     /// Continues what waited for a page. An error ends the log, which cannot tell what the page's entries were.
-    fn on_page_read(&mut self, queue: QueueId, extent: Extent, result: IoResult) -> Result<(), IoError> {
+    fn on_page_read(
+        &mut self,
+        queue: QueueId,
+        extent: Extent,
+        result: IoResult,
+    ) -> Result<(), IoError> {
         let bytes = match result {
             Ok(IoDone::Read(bytes)) if extent.matches(&bytes) => {
                 self.index.pager.cache(extent.place, bytes.clone());
                 bytes
             }
             other => {
-                let cause = other.as_ref().err().map_or("wrong checksum", |error| &error.text);
+                let cause = other
+                    .as_ref()
+                    .err()
+                    .map_or("wrong checksum", |error| &error.text);
                 check_unneeded(&self.index, queue, extent, cause)?;
                 Bytes::new()
             }
@@ -540,11 +650,15 @@ impl Log {
                 Waiter::Relocation(keys) => _ = self.reads.resolve_sources(&keys, &mut self.index),
                 Waiter::Refresh(key) => {
                     self.side_due = true;
-                    if !self.writer.is_closing() && self.refresher.on_read(queue, key, extent, &self.index) {
+                    if !self.writer.is_closing()
+                        && self.refresher.on_read(queue, key, extent, &self.index)
+                    {
                         // Only a checkpoint frees the segments that the page releases.
                         self.checkpoints.on_block(0, true);
                         let refreshed = self.index.refresh_page(queue, key, &bytes);
-                        refreshed.or_else(|_| check_unneeded(&self.index, queue, extent, "wrong content"))?;
+                        refreshed.or_else(|_| {
+                            check_unneeded(&self.index, queue, extent, "wrong content")
+                        })?;
                     }
                 }
             }
@@ -560,7 +674,9 @@ impl Log {
         let now_us = now.mono_us;
         self.refresher.begin_round_if_due(&mut self.index, now_us);
         if !self.writer.is_closing()
-            && self.refresher.read_next(&mut self.index, self.writer.durable_end(), &mut self.reads)
+            && self
+                .refresher
+                .read_next(&mut self.index, self.writer.durable_end(), &mut self.reads)
         {
             self.maintain_pages(now_us);
         }
@@ -570,10 +686,13 @@ impl Log {
         if self.space.begin_measurement(now_us) {
             return Some((Work::Measure, DiskOp::Measure));
         }
-        if let Some(bytes) = self.segments.wanted_bytes(self.compactor.wants_segment() || self.supply.is_full())
+        if let Some(bytes) = self
+            .segments
+            .wanted_bytes(self.compactor.wants_segment() || self.supply.is_full())
             && !self.must_reclaim_first(now_us)
         {
-            self.supply.prepare(bytes, self.writer.last_block() + 1, now_us);
+            self.supply
+                .prepare(bytes, self.writer.last_block() + 1, now_us);
         }
         // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all other work.
         if !self.segments.is_blocked()
@@ -590,10 +709,21 @@ impl Log {
             return Some((Work::Supply(part), op));
         }
         if let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) {
-            return Some((Work::Large { id, is_unlink: matches!(op, DiskOp::Unlink { .. }) }, op));
+            return Some((
+                Work::Large {
+                    id,
+                    is_unlink: matches!(op, DiskOp::Unlink { .. }),
+                },
+                op,
+            ));
         }
         if let Some(id) = self.retention.next_removal(self.space.stops_producers()) {
-            return Some((Work::Remove, DiskOp::Unlink { name: FileName::Large(id.0) }));
+            return Some((
+                Work::Remove,
+                DiskOp::Unlink {
+                    name: FileName::Large(id.0),
+                },
+            ));
         }
         if let Some((part, op)) = self.supply.next_io(now_us) {
             return Some((Work::Supply(part), op));
@@ -602,7 +732,8 @@ impl Log {
         if let Some(op) = self.on_compaction(progress, now_us) {
             return Some((Work::Compaction, op));
         }
-        self.next_checkpoint_io(now).map(|op| (Work::Checkpoint, op))
+        self.next_checkpoint_io(now)
+            .map(|op| (Work::Checkpoint, op))
     }
 
     fn on_supply_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), IoError> {
@@ -617,12 +748,22 @@ impl Log {
         if self.supply.is_full() || self.supply.is_ready() {
             // A segment that only compaction wants is no reason to stop producers.
             let is_needed = self.segments.is_blocked() || self.segments.active().is_half_full();
-            self.space.set_full(Allocation::Segment, self.supply.is_full() && is_needed, &mut self.shards);
+            self.space.set_full(
+                Allocation::Segment,
+                self.supply.is_full() && is_needed,
+                &mut self.shards,
+            );
         }
         outcome
     }
 
-    fn on_large_io(&mut self, file: LargeId, is_unlink: bool, result: IoResult, now_us: u64) -> Result<(), IoError> {
+    fn on_large_io(
+        &mut self,
+        file: LargeId,
+        is_unlink: bool,
+        result: IoResult,
+        now_us: u64,
+    ) -> Result<(), IoError> {
         let no_space = is_no_space(&result);
         let event = self.large.on_io(file, result, now_us)?;
         if no_space {
@@ -632,7 +773,11 @@ impl Log {
         // successful write or an abort ends the shortage.
         let ends_wait = is_unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
         if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
-            self.space.set_full(Allocation::LargeFile, self.large.is_waiting_for_space(), &mut self.shards);
+            self.space.set_full(
+                Allocation::LargeFile,
+                self.large.is_waiting_for_space(),
+                &mut self.shards,
+            );
         }
         if let Some((shard, event)) = event {
             self.shards.send(shard, event);
@@ -642,15 +787,21 @@ impl Log {
 
     fn next_checkpoint_io(&mut self, now: Now) -> Option<DiskOp> {
         let needs_space = self.segments.is_blocked() && self.supply.is_full();
-        let is_due = self.checkpoints.is_due(now.mono_us, self.writer.is_closed())
-            || (needs_space && self.checkpoints.is_due_for_space(now.mono_us, self.segments.all()));
+        let is_due = self
+            .checkpoints
+            .is_due(now.mono_us, self.writer.is_closed())
+            || (needs_space
+                && self
+                    .checkpoints
+                    .is_due_for_space(now.mono_us, self.segments.all()));
         // A checkpoint covers whole blocks, and would have to copy the entries that are about to be paged.
         if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
             let moment = self.writer.moment(self.segments.active().end(), now);
             self.checkpoints.begin(moment, &mut self.index, now.mono_us);
         }
         let (next_block, durable) = (self.writer.last_block() + 1, self.writer.durable_block());
-        self.checkpoints.next_io(&mut self.index, self.segments.all(), next_block, durable)
+        self.checkpoints
+            .next_io(&mut self.index, self.segments.all(), next_block, durable)
     }
 
     fn on_checkpoint_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
@@ -670,9 +821,29 @@ impl Log {
         Ok(())
     }
 
-    fn with_compactor<T>(&mut self, call: impl FnOnce(&mut Compactor, &mut CompactionContext<'_>) -> T) -> T {
-        let Log { compactor, index, segments, supply, writer, space, .. } = self;
-        call(compactor, &mut CompactionContext { index, segments, supply, writer, space })
+    fn with_compactor<T>(
+        &mut self,
+        call: impl FnOnce(&mut Compactor, &mut CompactionContext<'_>) -> T,
+    ) -> T {
+        let Log {
+            compactor,
+            index,
+            segments,
+            supply,
+            writer,
+            space,
+            ..
+        } = self;
+        call(
+            compactor,
+            &mut CompactionContext {
+                index,
+                segments,
+                supply,
+                writer,
+                space,
+            },
+        )
     }
 
     /// Reacts to the compactor's progress. Returns the operation that it asks for, if any.
@@ -682,7 +853,8 @@ impl Log {
             Progress::Io(op) => return Some(op),
             Progress::Moved => {
                 self.checkpoints.on_block(0, true);
-                self.compactor.pause(&self.reclaimer, self.space.is_tight(), now_us);
+                self.compactor
+                    .pause(&self.reclaimer, self.space.is_tight(), now_us);
             }
             Progress::Ended => self.review_soon(now_us),
         }
@@ -699,11 +871,17 @@ impl Log {
             let free = self.supply.bytes_beyond_reserve() + self.segments.active().free_bytes();
             let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
             // A quota can refuse writes while the volume shows free space.
-            if self.large.is_waiting_for_space() { 0 } else { free.saturating_sub(unwritten) }
+            if self.large.is_waiting_for_space() {
+                0
+            } else {
+                free.saturating_sub(unwritten)
+            }
         });
-        self.space.on_measured(available, now_us, &mut self.supply, &mut self.shards);
+        self.space
+            .on_measured(available, now_us, &mut self.supply, &mut self.shards);
         // With less than the empty segments hold, producers could reach the watermark before two checkpoints free them.
-        let is_scarce = |available| available < self.empty_segments().iter().map(|(_, size)| size).sum();
+        let is_scarce =
+            |available| available < self.empty_segments().iter().map(|(_, size)| size).sum();
         if self.space.is_tight() || available.is_some_and(is_scarce) {
             self.reclaim_segments(now_us);
         }
@@ -727,7 +905,8 @@ impl Log {
         if is_idle {
             let active = self.segments.active();
             // After a half-full segment the next one is ready. Moving on to it frees one of the two.
-            let has_next = active.is_half_full() || (self.supply.is_ready() && !self.compactor.wants_segment());
+            let has_next = active.is_half_full()
+                || (self.supply.is_ready() && !self.compactor.wants_segment());
             // The smallest segment is half full with the block that began it.
             let is_used = active.offset > 2 * UNIT;
             if has_next && is_used && self.index.live_in(active.id) == 0 {
@@ -746,24 +925,40 @@ impl Log {
 
     /// The id and size of each segment before the active one that the index does not refer to and never will.
     fn empty_segments(&self) -> Vec<(u32, u64)> {
-        let full = self.segments.all().range(..self.segments.active().id).map(|(id, kept)| (*id, kept.size));
-        full.filter(|(id, _)| self.index.live_in(*id) == 0 && !self.compactor.pins(*id)).collect()
+        let full = self
+            .segments
+            .all()
+            .range(..self.segments.active().id)
+            .map(|(id, kept)| (*id, kept.size));
+        full.filter(|(id, _)| self.index.live_in(*id) == 0 && !self.compactor.pins(*id))
+            .collect()
     }
 
     /// Frees the empty segments that no checkpoint, load or snapshot needs.
     fn free_segments(&mut self) {
-        let Some(covered) = self.reclaimer.covered_block(&self.checkpoints) else { return };
-        let free = self.empty_segments().into_iter().map(|(id, _)| id).filter(|&id| {
-            !self.reclaimer.is_checkpointed(id, &self.checkpoints)
-                && !self.loads.reads_from(id)
-                && !self.retention.must_keep(FileName::Segment(id), self.space.stops_producers())
-        });
-        self.segments.free(&free.collect::<Vec<_>>(), covered, &mut self.supply);
+        let Some(covered) = self.reclaimer.covered_block(&self.checkpoints) else {
+            return;
+        };
+        let free = self
+            .empty_segments()
+            .into_iter()
+            .map(|(id, _)| id)
+            .filter(|&id| {
+                !self.reclaimer.is_checkpointed(id, &self.checkpoints)
+                    && !self.loads.reads_from(id)
+                    && !self
+                        .retention
+                        .must_keep(FileName::Segment(id), self.space.stops_producers())
+            });
+        self.segments
+            .free(&free.collect::<Vec<_>>(), covered, &mut self.supply);
     }
 
     fn request_early_checkpoint(&mut self, now_us: u64) {
         if !self.writer.is_closing()
-            && self.reclaimer.wants_checkpoint(&self.empty_segments(), &self.checkpoints, now_us)
+            && self
+                .reclaimer
+                .wants_checkpoint(&self.empty_segments(), &self.checkpoints, now_us)
         {
             self.checkpoints.request(now_us);
         }
@@ -794,7 +989,12 @@ impl Log {
 
     /// Pins everything that is durable now, until [`Log::end_snapshot`]. Returns `None` if a snapshot exists already.
     pub fn begin_snapshot(&mut self) -> Option<Snapshot> {
-        self.retention.begin_snapshot(self.head(), self.writer.durable_end(), self.checkpoints.newest(), &self.segments)
+        self.retention.begin_snapshot(
+            self.head(),
+            self.writer.durable_end(),
+            self.checkpoints.newest(),
+            &self.segments,
+        )
     }
 
     /// Releases a file that was copied, in the order of [`Snapshot::files`]. Returns false if the snapshot was revoked because
@@ -817,8 +1017,14 @@ impl Log {
     pub fn next_scrub_step(&mut self, cursor: &mut ScrubCursor) -> Option<ScrubStep> {
         let durable_end = self.writer.durable_end();
         let work = self.index.scrub(&mut cursor.0, durable_end)?;
-        let work = work.and_then(|(id, subject)| Some((id, self.index.queue(id)?.facts.name.clone(), subject)));
-        Some(ScrubStep { store: self.store(), durable_end, work })
+        let work = work.and_then(|(id, subject)| {
+            Some((id, self.index.queue(id)?.facts.name.clone(), subject))
+        });
+        Some(ScrubStep {
+            store: self.store(),
+            durable_end,
+            work,
+        })
     }
 
     /// Returns whether the log still needs what failed its check.
@@ -883,8 +1089,15 @@ impl Log {
 
     /// Returns statistics for operators.
     pub fn status(&self) -> StoreStatus {
-        let (segments, segment_bytes) = (self.segments.all().len() as u64, self.segments.total_bytes());
-        StoreStatus { segments, segment_bytes, ..self.writer.status() }
+        let (segments, segment_bytes) = (
+            self.segments.all().len() as u64,
+            self.segments.total_bytes(),
+        );
+        StoreStatus {
+            segments,
+            segment_bytes,
+            ..self.writer.status()
+        }
     }
 
     /// Returns what compaction has done since the start.
@@ -895,8 +1108,16 @@ impl Log {
     /// The durable end of the log. The driver records it with [`LogHead::write`] after each flush, before it wakes the shards.
     pub fn head(&self) -> LogHead {
         // A skipped flush must reach the harnesses as lost messages, not as a refused start.
-        let block = if planted(Planted::SkipFlush) { 0 } else { self.writer.durable_block() };
-        LogHead { store: self.store(), block, segment: self.writer.durable_end().segment }
+        let block = if planted(Planted::SkipFlush) {
+            0
+        } else {
+            self.writer.durable_block()
+        };
+        LogHead {
+            store: self.store(),
+            block,
+            segment: self.writer.durable_end().segment,
+        }
     }
 
     /// Returns the failure that ended the log, if one has.
@@ -913,19 +1134,30 @@ impl Log {
     /// checkpoint must be written too.
     pub fn settled(&self) -> bool {
         let is_closed = self.writer.is_closed() && !self.checkpoints.delays_shutdown();
-        is_closed || (!self.writer.is_closing() && self.writer.is_drained()) || self.failed.is_some()
+        is_closed
+            || (!self.writer.is_closing() && self.writer.is_drained())
+            || self.failed.is_some()
     }
 
     /// Returns whether all batches, loads and operations on large messages are complete, or the log has failed.
     pub fn quiet(&self) -> bool {
-        let is_request = |running: &Running| matches!(running.work, Work::Large { .. } | Work::Remove | Work::Read(_));
+        let is_request = |running: &Running| {
+            matches!(
+                running.work,
+                Work::Large { .. } | Work::Remove | Work::Read(_)
+            )
+        };
         let is_reading = !self.loads.is_empty() || !self.reads.is_empty();
-        let is_writing =
-            !self.idle() || self.index.is_behind() || !self.large.is_idle() || self.retention.has_removals();
+        let is_writing = !self.idle()
+            || self.index.is_behind()
+            || !self.large.is_idle()
+            || self.retention.has_removals();
         !(is_reading || is_writing || self.running.iter().any(is_request)) || self.failed.is_some()
     }
 }
 
 fn is_no_space(result: &IoResult) -> bool {
-    result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NoSpace)
+    result
+        .as_ref()
+        .is_err_and(|error| error.kind == IoErrorKind::NoSpace)
 }

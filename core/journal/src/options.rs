@@ -28,6 +28,14 @@ impl Options {
     pub fn new(shards: u16, seed: u64) -> Options {
         let (checkpoints, remember) = (Checkpoints::default(), Remember::default());
         let slice_operations = SLICE_OPERATIONS;
-        Options { shards, segment_bytes: 64 << 20, spare_segments: 2, seed, checkpoints, remember, slice_operations }
+        Options {
+            shards,
+            segment_bytes: 64 << 20,
+            spare_segments: 2,
+            seed,
+            checkpoints,
+            remember,
+            slice_operations,
+        }
     }
 }

@@ -39,12 +39,18 @@ impl Paging {
     /// Pages hold up to `page_entries` entries. Full pages are written once all queues together have an eighth of
     /// `resident_entries` in memory, and partial pages above `resident_entries`.
     pub fn new(page_entries: usize, resident_entries: usize) -> Paging {
-        Paging { page_entries: page_entries.clamp(2, MAX_ENTRIES), resident_entries }
+        Paging {
+            page_entries: page_entries.clamp(2, MAX_ENTRIES),
+            resident_entries,
+        }
     }
 
     /// The defaults. They shrink with the segments, so that checkpoints fit the reserve of a small volume.
     pub(crate) fn for_segments(bytes: u64) -> Paging {
-        Paging::new((bytes / 4096).clamp(4, 1024) as usize, (bytes / 256).min(1 << 18) as usize)
+        Paging::new(
+            (bytes / 4096).clamp(4, 1024) as usize,
+            (bytes / 256).min(1 << 18) as usize,
+        )
     }
 
     /// The size of the smallest page that is worth its directory entry.
@@ -136,7 +142,11 @@ impl Page {
             summaries[usize::from(entry.head.level())].add(entry.sequence, &entry.head, bytes);
             match usage.iter_mut().rfind(|used| used.segment == segment) {
                 Some(used) => (used.bodies, used.bytes) = (used.bodies + 1, used.bytes + bytes),
-                None => usage.push(Usage { segment, bodies: 1, bytes }),
+                None => usage.push(Usage {
+                    segment,
+                    bodies: 1,
+                    bytes,
+                }),
             }
         }
         Page {
@@ -152,12 +162,18 @@ impl Page {
     }
 
     pub(crate) fn has_level(&self, level: u8) -> bool {
-        self.levels.checked_shr(level.into()).is_some_and(|bits| bits & 1 == 1)
+        self.levels
+            .checked_shr(level.into())
+            .is_some_and(|bits| bits & 1 == 1)
     }
 
     /// Everything that the page keeps alive: the bodies and its own bytes.
     pub(crate) fn pins(&self) -> impl Iterator<Item = Usage> {
-        let own = Usage { segment: self.extent.place.segment, bodies: 1, bytes: self.extent.length.into() };
+        let own = Usage {
+            segment: self.extent.place.segment,
+            bodies: 1,
+            bytes: self.extent.length.into(),
+        };
         self.usage().chain([own])
     }
 
@@ -167,24 +183,42 @@ impl Page {
             return Err(Malformed);
         }
         let entries = self.select(bytes, |_| true)?;
-        if entries.len() == self.members.len() { Ok(entries) } else { Err(Malformed) }
+        if entries.len() == self.members.len() {
+            Ok(entries)
+        } else {
+            Err(Malformed)
+        }
     }
 
     /// Like [`Page::read`], with the counts that the bytes state instead of the current ones.
     pub(crate) fn read_stored(&self, bytes: &[u8]) -> Result<Vec<Paged>, Malformed> {
-        Page { changes: None, ..self.clone() }.read(bytes)
+        Page {
+            changes: None,
+            ..self.clone()
+        }
+        .read(bytes)
     }
 
     /// Makes the page refer to new bytes. These hold `entries`: an earlier result of [`Page::read_stored`] with other places.
     pub(crate) fn replace_bytes(&mut self, extent: Extent, entries: &[Paged]) {
-        let live: Vec<Entry> = entries.iter().map(|p| p.entry).filter(|e| self.members.contains(e.sequence)).collect();
+        let live: Vec<Entry> = entries
+            .iter()
+            .map(|p| p.entry)
+            .filter(|e| self.members.contains(e.sequence))
+            .collect();
         assert_eq!(live.len(), self.members.len(), "a page only loses entries");
         (self.extent, self.usage) = (extent, Page::new(extent, &live).usage);
     }
 
     /// Returns the live entries that are `wanted`, from bytes that were verified before.
-    pub(crate) fn select(&self, bytes: &[u8], wanted: impl Fn(&Entry) -> bool) -> Result<Vec<Paged>, Malformed> {
-        let mut entries = decode(bytes, |entry| wanted(entry) && self.members.contains(entry.sequence))?;
+    pub(crate) fn select(
+        &self,
+        bytes: &[u8],
+        wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<Vec<Paged>, Malformed> {
+        let mut entries = decode(bytes, |entry| {
+            wanted(entry) && self.members.contains(entry.sequence)
+        })?;
         for paged in &mut entries {
             if self.volatile {
                 paged.entry.set_volatile();
@@ -198,7 +232,10 @@ impl Page {
 
     /// Counts a delivery for the entries in this inclusive range. The page must not be stale.
     pub(crate) fn count_delivery(&mut self, first: Sequence, last: Sequence) {
-        let range = (first.max(self.members.first()), last.min(self.members.last()));
+        let range = (
+            first.max(self.members.first()),
+            last.min(self.members.last()),
+        );
         let marks = &mut self.changes.get_or_insert_default().marks;
         match marks.iter_mut().find(|mark| (mark.0, mark.1) == range) {
             Some(mark) => mark.2 = mark.2.saturating_add(1),
@@ -208,7 +245,9 @@ impl Page {
 
     fn redeliver(&mut self, sequence: Sequence, mut back: Redelivery) {
         let returns = &mut self.changes.get_or_insert_default().returns;
-        back.overlay = back.overlay.or(returns.remove(&sequence).and_then(|before| before.overlay));
+        back.overlay = back
+            .overlay
+            .or(returns.remove(&sequence).and_then(|before| before.overlay));
         returns.insert(sequence, back);
     }
 
@@ -229,13 +268,28 @@ impl Page {
                 kept.push(paged.entry);
             }
         }
-        let changes = (!marks.is_empty()).then(|| Box::new(Changes { marks, ..Changes::default() }));
-        Ok(((!kept.is_empty()).then(|| Page { changes, ..Page::new(self.extent, &kept) }), extracted))
+        let changes = (!marks.is_empty()).then(|| {
+            Box::new(Changes {
+                marks,
+                ..Changes::default()
+            })
+        });
+        Ok((
+            (!kept.is_empty()).then(|| Page {
+                changes,
+                ..Page::new(self.extent, &kept)
+            }),
+            extracted,
+        ))
     }
 
     /// Returns what recovery reports to the queue. The page must not be stale.
     pub(crate) fn outline(&self, queue: QueueId) -> Outline {
-        Outline { queue, members: self.members.clone(), summaries: Arc::clone(&self.summaries) }
+        Outline {
+            queue,
+            members: self.members.clone(),
+            summaries: Arc::clone(&self.summaries),
+        }
     }
 
     /// Describes the loss of this page for an operator.
@@ -261,8 +315,13 @@ pub(crate) struct Outline {
 impl Outline {
     pub(crate) fn recovered(&self) -> RecoveredPage {
         let mut page = RecoveredPage::new(self.queue);
-        page.sequences = self.members.ranges().map(|(first, last)| first..last + 1).collect();
-        page.levels = item::decode_summaries(&self.summaries).expect("summaries are verified when they are loaded");
+        page.sequences = self
+            .members
+            .ranges()
+            .map(|(first, last)| first..last + 1)
+            .collect();
+        page.levels = item::decode_summaries(&self.summaries)
+            .expect("summaries are verified when they are loaded");
         page
     }
 }
@@ -270,7 +329,11 @@ impl Outline {
 impl Changes {
     fn apply(&self, paged: &mut Paged) {
         let sequence = paged.entry.sequence;
-        if self.marks.iter().any(|mark| (mark.0..=mark.1).contains(&sequence)) {
+        if self
+            .marks
+            .iter()
+            .any(|mark| (mark.0..=mark.1).contains(&sequence))
+        {
             let note = paged.note.get_or_insert_default();
             note.deliveries = packhorse_store::after_interruption(note.deliveries, note.attempts);
         }

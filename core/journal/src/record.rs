@@ -6,14 +6,17 @@
 pub(crate) mod lanes;
 pub(crate) mod transactions;
 
-use crate::bytes_io::{Malformed, Reader, pad_to, put_bytes, put_u32, put_u32s, put_u64, put_u64s, put_varint};
+use crate::bytes_io::{
+    Malformed, Reader, pad_to, put_bytes, put_u32, put_u32s, put_u64, put_u64s, put_varint,
+};
 use crate::index::Entry;
 use crate::page::Extent;
 use crate::transactions::{IdKey, Numbering};
 use bytes::Bytes;
 use packhorse_model::{
-    ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LaneId, LargeId, OnFull, Overlay, Planted,
-    ProducerId, QueueId, QueueLimits, QueueName, QueueSettings, Reason, Sequence, planted,
+    ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LaneId, LargeId, OnFull,
+    Overlay, Planted, ProducerId, QueueId, QueueLimits, QueueName, QueueSettings, Reason, Sequence,
+    planted,
 };
 use packhorse_store::{Batch, LaneOp, Meta, Op, Stored};
 use transactions::{Content, Transactional, within};
@@ -105,14 +108,24 @@ impl Encoded {
             starts.push(content);
             content += piece.len();
         }
-        assert!(content < 1 << 31, "a batch of {content} bytes; the limit is 2 GiB");
+        assert!(
+            content < 1 << 31,
+            "a batch of {content} bytes; the limit is 2 GiB"
+        );
         let mut out = begin_batch(content as u32, ops.len() * ENQUEUE_BYTES);
         let large = ops.iter().filter_map(|op| match op {
-            Op::Enqueue { content: Stored::Large { id, .. }, .. } => Some(*id),
+            Op::Enqueue {
+                content: Stored::Large { id, .. },
+                ..
+            } => Some(*id),
             _ => None,
         });
         let mut large: Vec<LargeId> = large.collect();
-        let bodies = Content { pieces: &pieces, starts: &starts, latest: None.into() };
+        let bodies = Content {
+            pieces: &pieces,
+            starts: &starts,
+            latest: None.into(),
+        };
         let mut relocated = Vec::new();
         let mut ops = ops.iter().peekable();
         while let Some(op) = ops.next() {
@@ -121,7 +134,9 @@ impl Encoded {
                     let start = open(&mut out, code::ACKNOWLEDGE, 0);
                     put_u64(&mut out, queue.0);
                     let more = std::iter::from_fn(|| {
-                        match ops.next_if(|op| matches!(op, Op::Acknowledge { queue: q, .. } if q == queue)) {
+                        match ops.next_if(
+                            |op| matches!(op, Op::Acknowledge { queue: q, .. } if q == queue),
+                        ) {
                             Some(Op::Acknowledge { first, last, .. }) => Some((*first, *last)),
                             _ => None,
                         }
@@ -137,7 +152,14 @@ impl Encoded {
                 }
             }
         }
-        Encoded { meta: out, pieces, content: content as u32, urgent, large, relocated }
+        Encoded {
+            meta: out,
+            pieces,
+            content: content as u32,
+            urgent,
+            large,
+            relocated,
+        }
     }
 
     /// Writes shard and ticket into the batch's header.
@@ -176,21 +198,43 @@ pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
         End::Crash(at_ms) => (1, at_ms),
     };
     let mut out = begin_batch(0, 0);
-    put_record(&mut out, code::META, meta::START, |out| put_u64s(out, &[run.into(), jump, crashed, at_ms]));
+    put_record(&mut out, code::META, meta::START, |out| {
+        put_u64s(out, &[run.into(), jump, crashed, at_ms])
+    });
     out
 }
 
 /// The metadata of a batch whose content is the bodies of these entries, followed by these index pages.
 pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
-    let bodies = entries.iter().map(|(_, entry)| entry.without_flags().length);
-    let content = bodies.chain(pages.iter().map(|(_, extent)| extent.length)).sum();
-    let mut out = begin_batch(content, entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);
+    let bodies = entries
+        .iter()
+        .map(|(_, entry)| entry.without_flags().length);
+    let content = bodies
+        .chain(pages.iter().map(|(_, extent)| extent.length))
+        .sum();
+    let mut out = begin_batch(
+        content,
+        entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES,
+    );
     let mut offset = 0;
     for (queue, entry) in entries {
-        let start = open(&mut out, code::ENQUEUE, if entry.volatile() { VOLATILE } else { 0 });
-        put_key(&mut out, EntryKey { queue: *queue, sequence: entry.sequence });
+        let start = open(
+            &mut out,
+            code::ENQUEUE,
+            if entry.volatile() { VOLATILE } else { 0 },
+        );
+        put_key(
+            &mut out,
+            EntryKey {
+                queue: *queue,
+                sequence: entry.sequence,
+            },
+        );
         put_head(&mut out, &entry.head);
-        put_u32s(&mut out, &[offset, entry.without_flags().length, entry.crc, 0]);
+        put_u32s(
+            &mut out,
+            &[offset, entry.without_flags().length, entry.crc, 0],
+        );
         close(&mut out, start);
         offset += entry.without_flags().length;
     }
@@ -246,17 +290,43 @@ pub(crate) fn unzigzag(value: u64) -> i64 {
 /// Returns whether the planted fault drops the last operation. It applies only to a message operation in a batch of
 /// several.
 fn planted_at(ops: &[Op]) -> bool {
-    let message = |op: &Op| matches!(op, Op::Enqueue { .. } | Op::Acknowledge { .. } | Op::Redeliver { .. });
+    let message = |op: &Op| {
+        matches!(
+            op,
+            Op::Enqueue { .. } | Op::Acknowledge { .. } | Op::Redeliver { .. }
+        )
+    };
     ops.len() > 1 && ops.last().is_some_and(message) && planted(Planted::DropLastRecord)
 }
 
 fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<LargeId>) {
     match op {
-        Op::Enqueue { queue, sequence, head, content, volatile } => {
-            let key = EntryKey { queue: *queue, sequence: *sequence };
-            put_message(out, code::ENQUEUE, if *volatile { VOLATILE } else { 0 }, key, head, content, bodies);
+        Op::Enqueue {
+            queue,
+            sequence,
+            head,
+            content,
+            volatile,
+        } => {
+            let key = EntryKey {
+                queue: *queue,
+                sequence: *sequence,
+            };
+            put_message(
+                out,
+                code::ENQUEUE,
+                if *volatile { VOLATILE } else { 0 },
+                key,
+                head,
+                content,
+                bodies,
+            );
         }
-        Op::Reinsert { entry, head, content } => {
+        Op::Reinsert {
+            entry,
+            head,
+            content,
+        } => {
             if let Stored::Large { id, .. } = content {
                 large.push(*id);
             }
@@ -265,7 +335,12 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
         Op::Lane(op) => lanes::put_lane(out, op.0, &op.1),
         Op::Meta(meta) => lanes::put_value(out, meta),
         Op::Acknowledge { .. } => unreachable!("acknowledgements are encoded in runs"),
-        Op::Redeliver { entry, deliveries, attempts, overlay } => {
+        Op::Redeliver {
+            entry,
+            deliveries,
+            attempts,
+            overlay,
+        } => {
             let flags = if overlay.is_some() { OVERLAY } else { 0 };
             let start = open(out, code::REDELIVER, flags);
             put_key(out, *entry);
@@ -276,17 +351,26 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             }
             close(out, start);
         }
-        Op::Relocate { from, to, head, deliveries, attempts, overlay } => {
-            put_record(out, code::RELOCATE, OVERLAY, |out| {
-                put_key(out, *from);
-                put_key(out, *to);
-                put_head(out, head);
-                put_u32(out, *deliveries);
-                put_u32(out, *attempts);
-                put_overlay(out, overlay);
-            })
-        }
-        Op::DispatchMark { queue, first, count } => put_record(out, code::DISPATCH_MARK, 0, |out| {
+        Op::Relocate {
+            from,
+            to,
+            head,
+            deliveries,
+            attempts,
+            overlay,
+        } => put_record(out, code::RELOCATE, OVERLAY, |out| {
+            put_key(out, *from);
+            put_key(out, *to);
+            put_head(out, head);
+            put_u32(out, *deliveries);
+            put_u32(out, *attempts);
+            put_overlay(out, overlay);
+        }),
+        Op::DispatchMark {
+            queue,
+            first,
+            count,
+        } => put_record(out, code::DISPATCH_MARK, 0, |out| {
             put_u64(out, queue.0);
             put_u64(out, *first);
             put_u32(out, *count);
@@ -296,25 +380,48 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             put_u64(out, 0);
             put_u32(out, 0);
         }),
-        Op::ExactMark { queue, first, last, at_ms } => {
-            put_record(out, code::EXACT_MARK, 0, |out| put_u64s(out, &[queue.0, *first, *last, *at_ms]))
-        }
-        Op::QueueCreate { id, name, settings, reserved } => put_record(out, code::META, meta::QUEUE_CREATE, |out| {
+        Op::ExactMark {
+            queue,
+            first,
+            last,
+            at_ms,
+        } => put_record(out, code::EXACT_MARK, 0, |out| {
+            put_u64s(out, &[queue.0, *first, *last, *at_ms])
+        }),
+        Op::QueueCreate {
+            id,
+            name,
+            settings,
+            reserved,
+        } => put_record(out, code::META, meta::QUEUE_CREATE, |out| {
             put_u64(out, id.0);
             put_u64(out, *reserved);
             put_bytes(out, name.as_str().as_bytes());
             put_settings(out, settings);
         }),
-        Op::QueueChange { id, settings } => put_record(out, code::META, meta::QUEUE_CHANGE, |out| {
-            put_u64(out, id.0);
-            put_settings(out, settings);
-        }),
-        Op::QueueDelete { id } => put_record(out, code::META, meta::QUEUE_DELETE, |out| put_u64(out, id.0)),
-        Op::Reserve { queue, up_to } => {
-            put_record(out, code::META, meta::RESERVE, |out| put_u64s(out, &[queue.0, *up_to]))
+        Op::QueueChange { id, settings } => {
+            put_record(out, code::META, meta::QUEUE_CHANGE, |out| {
+                put_u64(out, id.0);
+                put_settings(out, settings);
+            })
         }
-        Op::Producer { queue, producer, floor, stored, at_ms } => {
-            put_record(out, code::PRODUCER, if stored.is_some() { STORED } else { 0 }, |out| {
+        Op::QueueDelete { id } => put_record(out, code::META, meta::QUEUE_DELETE, |out| {
+            put_u64(out, id.0)
+        }),
+        Op::Reserve { queue, up_to } => put_record(out, code::META, meta::RESERVE, |out| {
+            put_u64s(out, &[queue.0, *up_to])
+        }),
+        Op::Producer {
+            queue,
+            producer,
+            floor,
+            stored,
+            at_ms,
+        } => put_record(
+            out,
+            code::PRODUCER,
+            if stored.is_some() { STORED } else { 0 },
+            |out| {
                 put_u64(out, queue.0);
                 out.extend_from_slice(&producer.0);
                 put_u64(out, *floor);
@@ -322,8 +429,8 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
                 if let Some(number) = stored {
                     put_u64(out, *number);
                 }
-            })
-        }
+            },
+        ),
         Op::DuplicateId { queue, id, at_ms } => put_record(out, code::DUPLICATE_ID, 0, |out| {
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
@@ -395,7 +502,14 @@ pub(crate) fn put_settings(out: &mut Vec<u8>, settings: &QueueSettings) {
     let limited = limits != QueueLimits::default();
     out.push(u8::from(settings.default_durable) | if limited { LIMITED } else { 0 });
     put_u32(out, settings.delivery_limit);
-    put_bytes(out, settings.dead_letter.as_ref().map_or("", QueueName::as_str).as_bytes());
+    put_bytes(
+        out,
+        settings
+            .dead_letter
+            .as_ref()
+            .map_or("", QueueName::as_str)
+            .as_bytes(),
+    );
     if limited {
         put_u64(out, limits.max_messages.unwrap_or(NO_LIMIT));
         put_u64(out, limits.max_bytes.unwrap_or(NO_LIMIT));
@@ -540,7 +654,11 @@ impl<'a> Ranges<'a> {
     /// Starts reading the ranges that [`put_ranges`] wrote.
     pub(crate) fn new(mut reader: Reader<'a>) -> Result<Ranges<'a>, Malformed> {
         let left = reader.u32()?;
-        Ok(Ranges { reader, left, before: 0 })
+        Ok(Ranges {
+            reader,
+            left,
+            before: 0,
+        })
     }
 }
 
@@ -550,7 +668,9 @@ impl Iterator for Ranges<'_> {
     #[inline(always)]
     fn next(&mut self) -> Option<(Sequence, Sequence)> {
         self.left = self.left.checked_sub(1)?;
-        let first = self.before.wrapping_add(unzigzag(self.reader.varint().ok()?) as u64);
+        let first = self
+            .before
+            .wrapping_add(unzigzag(self.reader.varint().ok()?) as u64);
         let last = first.wrapping_add(self.reader.varint().ok()?);
         self.before = last;
         Some((first, last))
@@ -601,16 +721,33 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             let (queue, sequence, head) = (QueueId(r.u64()?), r.u64()?, head(&mut r)?);
             let content = within(&mut r, flags & LARGE != 0)?;
             if code == code::REINSERT {
-                return Ok(Record::Reinsert { entry: EntryKey { queue, sequence }, head, content });
+                return Ok(Record::Reinsert {
+                    entry: EntryKey { queue, sequence },
+                    head,
+                    content,
+                });
             }
-            Record::Enqueue { queue, sequence, head, content, volatile: flags & VOLATILE != 0 }
+            Record::Enqueue {
+                queue,
+                sequence,
+                head,
+                content,
+                volatile: flags & VOLATILE != 0,
+            }
         }
-        code::ACKNOWLEDGE => Record::Acknowledge { queue: QueueId(r.u64()?), ranges: Ranges::new(r)? },
+        code::ACKNOWLEDGE => Record::Acknowledge {
+            queue: QueueId(r.u64()?),
+            ranges: Ranges::new(r)?,
+        },
         code::REDELIVER => Record::Redeliver {
             entry: key(&mut r)?,
             deliveries: r.u32()?,
             attempts: r.u32()?,
-            overlay: if flags & OVERLAY != 0 { Some(Box::new(overlay(&mut r)?)) } else { None },
+            overlay: if flags & OVERLAY != 0 {
+                Some(Box::new(overlay(&mut r)?))
+            } else {
+                None
+            },
         },
         code::RELOCATE => Record::Relocate {
             from: key(&mut r)?,
@@ -620,25 +757,58 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             attempts: r.u32()?,
             overlay: Box::new(overlay(&mut r)?),
         },
-        code::DISPATCH_MARK if flags & CLEARS_MARKS != 0 => Record::ClearMarks { queue: QueueId(r.u64()?) },
-        code::DISPATCH_MARK => Record::DispatchMark { queue: QueueId(r.u64()?), first: r.u64()?, count: r.u32()? },
-        code::EXACT_MARK => {
-            Record::ExactMark { queue: QueueId(r.u64()?), first: r.u64()?, last: r.u64()?, at_ms: r.u64()? }
-        }
+        code::DISPATCH_MARK if flags & CLEARS_MARKS != 0 => Record::ClearMarks {
+            queue: QueueId(r.u64()?),
+        },
+        code::DISPATCH_MARK => Record::DispatchMark {
+            queue: QueueId(r.u64()?),
+            first: r.u64()?,
+            count: r.u32()?,
+        },
+        code::EXACT_MARK => Record::ExactMark {
+            queue: QueueId(r.u64()?),
+            first: r.u64()?,
+            last: r.u64()?,
+            at_ms: r.u64()?,
+        },
         code::META => match flags {
             meta::QUEUE_CREATE => {
                 let (id, reserved) = (QueueId(r.u64()?), r.u64()?);
-                Record::QueueCreate { id, reserved, name: name(r.text()?)?, settings: settings(&mut r)? }
+                Record::QueueCreate {
+                    id,
+                    reserved,
+                    name: name(r.text()?)?,
+                    settings: settings(&mut r)?,
+                }
             }
-            meta::QUEUE_CHANGE => Record::QueueChange { id: QueueId(r.u64()?), settings: settings(&mut r)? },
-            meta::QUEUE_DELETE => Record::QueueDelete { id: QueueId(r.u64()?) },
-            meta::RESERVE => Record::Reserve { queue: QueueId(r.u64()?), up_to: r.u64()? },
+            meta::QUEUE_CHANGE => Record::QueueChange {
+                id: QueueId(r.u64()?),
+                settings: settings(&mut r)?,
+            },
+            meta::QUEUE_DELETE => Record::QueueDelete {
+                id: QueueId(r.u64()?),
+            },
+            meta::RESERVE => Record::Reserve {
+                queue: QueueId(r.u64()?),
+                up_to: r.u64()?,
+            },
             meta::START => {
                 let _run = r.u64()?;
                 let jump = r.u64()?;
                 // Version 1 did not record how the previous run ended.
-                let (crashed, at_ms) = if r.is_empty() { (1, 0) } else { (r.u64()?, r.u64()?) };
-                Record::Start { jump, before: if crashed == 0 { End::Stop } else { End::Crash(at_ms) } }
+                let (crashed, at_ms) = if r.is_empty() {
+                    (1, 0)
+                } else {
+                    (r.u64()?, r.u64()?)
+                };
+                Record::Start {
+                    jump,
+                    before: if crashed == 0 {
+                        End::Stop
+                    } else {
+                        End::Crash(at_ms)
+                    },
+                }
             }
             meta::STOP => Record::Stop,
             _ => return Err(Malformed),
@@ -646,20 +816,36 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(&mut r)?));
             let (floor, at_ms) = (r.u64()?, r.u64()?);
-            let stored = if flags & STORED == 0 { None } else { Some(r.u64()?) };
-            Record::Producer(Numbering { key, floor, stored, at_ms })
+            let stored = if flags & STORED == 0 {
+                None
+            } else {
+                Some(r.u64()?)
+            };
+            Record::Producer(Numbering {
+                key,
+                floor,
+                stored,
+                at_ms,
+            })
         }
         code::DUPLICATE_ID => {
             let key = (QueueId(r.u64()?), DuplicateId(transactions::id(&mut r)?));
-            Record::DuplicateId { key, at_ms: r.u64()? }
+            Record::DuplicateId {
+                key,
+                at_ms: r.u64()?,
+            }
         }
         code::LANE_OPEN..=code::LANE_FORGET => Record::Lane(lanes::lane(code, flags, &mut r)?),
         code::PAGE => {
             let _queue = r.u64()?;
-            Record::Page { content: within(&mut r, false)? }
+            Record::Page {
+                content: within(&mut r, false)?,
+            }
         }
         code::VALUE => Record::Value(lanes::value(flags, &mut r)?),
-        code::COMMIT..=code::FORGET | code::TX_DROP => Record::Transaction(transactions::decode(code, flags, &mut r)?),
+        code::COMMIT..=code::FORGET | code::TX_DROP => {
+            Record::Transaction(transactions::decode(code, flags, &mut r)?)
+        }
         _ => return Err(Malformed),
     })
 }
@@ -669,7 +855,10 @@ pub(crate) fn name(text: &str) -> Result<QueueName, Malformed> {
 }
 
 pub(crate) fn key(r: &mut Reader<'_>) -> Result<EntryKey, Malformed> {
-    Ok(EntryKey { queue: QueueId(r.u64()?), sequence: r.u64()? })
+    Ok(EntryKey {
+        queue: QueueId(r.u64()?),
+        sequence: r.u64()?,
+    })
 }
 
 pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
@@ -677,7 +866,14 @@ pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
     let (priority, flags, format) = (r.u8()?, r.u8()?, r.u8()?);
     r.take(5)?;
     let format = ContentFormat::from_code(format).ok_or(Malformed)?;
-    Ok(Head { arrived_ms, ttl_ms, message_format, priority, flags: HeadFlags(flags), format })
+    Ok(Head {
+        arrived_ms,
+        ttl_ms,
+        message_format,
+        priority,
+        flags: HeadFlags(flags),
+        format,
+    })
 }
 
 pub(crate) fn settings(r: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
@@ -705,7 +901,12 @@ pub(crate) fn settings(r: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
             },
         }
     };
-    Ok(QueueSettings { default_durable: bits & DURABLE != 0, delivery_limit, dead_letter, limits })
+    Ok(QueueSettings {
+        default_durable: bits & DURABLE != 0,
+        delivery_limit,
+        dead_letter,
+        limits,
+    })
 }
 
 pub(crate) fn overlay(r: &mut Reader<'_>) -> Result<Overlay, Malformed> {
@@ -729,7 +930,10 @@ pub(crate) fn overlay(r: &mut Reader<'_>) -> Result<Overlay, Malformed> {
             leaving: reason & LEAVING != 0,
         })),
     };
-    Ok(Overlay { annotations, dead_letter })
+    Ok(Overlay {
+        annotations,
+        dead_letter,
+    })
 }
 
 #[cfg(test)]

@@ -106,8 +106,18 @@ pub struct Safeguards {
 ///
 /// # Errors
 /// See [`JournalError`]. After an error nothing has been changed that another start would need.
-pub fn recover(disk: &mut dyn BlockingDisk, options: &Options, now: Now) -> Result<Recovery, JournalError> {
-    recover_with(disk, options, Safeguards::default(), now, UncleanExit::Crash)
+pub fn recover(
+    disk: &mut dyn BlockingDisk,
+    options: &Options,
+    now: Now,
+) -> Result<Recovery, JournalError> {
+    recover_with(
+        disk,
+        options,
+        Safeguards::default(),
+        now,
+        UncleanExit::Crash,
+    )
 }
 
 /// Like [`recover()`], with explicit safeguards. `exit` says how the previous run ended if it did not shut down gracefully.
@@ -142,7 +152,10 @@ pub fn recover_after(
     if let Err(rule) = check_segment_bytes(options.segment_bytes) {
         panic!("the segment size {rule}, got {}", options.segment_bytes);
     }
-    let mut disk = Disk { inner: disk, misnamed: SortedMap::new() };
+    let mut disk = Disk {
+        inner: disk,
+        misnamed: SortedMap::new(),
+    };
     let mut draw = Draw::new(options.seed);
     let store = find_store(&mut disk, &mut draw, predecessor)?;
     // An earlier process may have died between creating a file and syncing its name. Recovery relies only on durable
@@ -150,16 +163,37 @@ pub fn recover_after(
     for dir in [Dir::Root, Dir::Journal] {
         disk.run(DiskOp::SyncDir { dir })?;
     }
-    let Replay { kept, summary, mut found, held, covered, tail_at, log_head, mut fold, end } =
-        replay(&mut disk, store, options.remember, CHECKED_BYTES)?;
-    let LogEnd { number, chain, time, stopped, torn, corrected, blocks, ends } = end;
+    let Replay {
+        kept,
+        summary,
+        mut found,
+        held,
+        covered,
+        tail_at,
+        log_head,
+        mut fold,
+        end,
+    } = replay(&mut disk, store, options.remember, CHECKED_BYTES)?;
+    let LogEnd {
+        number,
+        chain,
+        time,
+        stopped,
+        torn,
+        corrected,
+        blocks,
+        ends,
+    } = end;
 
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
-    let run = found.run.max(covered.map_or(0, |h| h.moment.run)).max(inherited_runs) + 1;
+    let run = found
+        .run
+        .max(covered.map_or(0, |h| h.moment.run))
+        .max(inherited_runs)
+        + 1;
     let started_at_ms = match time {
-        Some((broker_ms, wall_ms)) => {
-            broker_ms.saturating_add(u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0))
-        }
+        Some((broker_ms, wall_ms)) => broker_ms
+            .saturating_add(u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0)),
         None => predecessor.map_or(0, |store| store.broker_ms),
     };
     let before = match (stopped || exit == UncleanExit::Kill, time) {
@@ -169,7 +203,13 @@ pub fn recover_after(
     let meta = start_meta(run, RESERVE, before);
     let read = &mut |extent| disk.read_page(extent);
     fold.apply_with(&meta, Place::default(), read)
-        .and_then(|()| if safeguards.paged { Ok(()) } else { fold.list_pages(read) })
+        .and_then(|()| {
+            if safeguards.paged {
+                Ok(())
+            } else {
+                fold.list_pages(read)
+            }
+        })
         .map_err(|refused| apply_error(refused, found.next_id, 0, number, &fold))?;
     verify::check_large_files(&mut disk, &fold, store, safeguards.verify_large_files)?;
 
@@ -177,9 +217,17 @@ pub fn recover_after(
     disk.restore_names()?;
     let volume = disk.measure()?;
     let options = &volume.map_or_else(|| options.clone(), |volume| fit_to_volume(options, volume));
-    let monitor = volume.map(|volume| SpaceMonitor::new(options, volume, safeguards.min_free_bytes));
+    let monitor =
+        volume.map(|volume| SpaceMonitor::new(options, volume, safeguards.min_free_bytes));
     let next = (found.next_id, found.next_pool);
-    let mut supply = Supply::new(store, run, draw.next(), options.segment_bytes, options.spare_segments, next);
+    let mut supply = Supply::new(
+        store,
+        run,
+        draw.next(),
+        options.segment_bytes,
+        options.spare_segments,
+        next,
+    );
     supply.set_covered_block(found.covers());
     if let Some(volume) = volume {
         if run == inherited_runs + 1 {
@@ -187,7 +235,10 @@ pub fn recover_after(
         }
         supply.set_free_bytes(volume.free_bytes);
     }
-    found.spares.iter().for_each(|(name, size)| supply.adopt_spare(*name, *size));
+    found
+        .spares
+        .iter()
+        .for_each(|(name, size)| supply.adopt_spare(*name, *size));
     let is_used = |segment: &Found| {
         let id = segment.header.id;
         segment.blocks
@@ -197,14 +248,20 @@ pub fn recover_after(
             || covered.is_some_and(|header| header.moment.place.segment == id)
     };
     // An empty cut stays until this start's cut replaces it.
-    let is_recycled_early = |segment: &Found| volume.is_some() && !is_used(segment) && !segment.header.cut;
+    let is_recycled_early =
+        |segment: &Found| volume.is_some() && !is_used(segment) && !segment.header.cut;
     if let Some(monitor) = &monitor {
-        found.segments.iter().filter(|s| is_recycled_early(s)).for_each(|s| supply.recycle(s.header.id, s.size));
+        found
+            .segments
+            .iter()
+            .filter(|s| is_recycled_early(s))
+            .for_each(|s| supply.recycle(s.header.id, s.size));
         found.recycle_unused(&mut supply);
         let is_end_certain = log_head.is_some() && torn.is_none();
-        let tail = found.segments[tail_at..]
-            .iter_mut()
-            .zip(ends.iter().map(|end| (end.offset, is_end_certain || end.block < number)));
+        let tail = found.segments[tail_at..].iter_mut().zip(
+            ends.iter()
+                .map(|end| (end.offset, is_end_certain || end.block < number)),
+        );
         space::make_space(&mut disk, &mut supply, monitor, options.segment_bytes, tail)?;
     }
 
@@ -231,19 +288,41 @@ pub fn recover_after(
     let mut pieces = vec![Bytes::from(head)];
     pieces.extend(block::padding(length));
     let name = FileName::Segment(active.id);
-    disk.run(DiskOp::Write { name, offset: active.offset, pieces, sync: true })?;
+    disk.run(DiskOp::Write {
+        name,
+        offset: active.offset,
+        pieces,
+        sync: true,
+    })?;
     active.offset += header.padded();
-    space::write_head(&mut disk, LogHead { store, block: number, segment: active.id })?;
+    space::write_head(
+        &mut disk,
+        LogHead {
+            store,
+            block: number,
+            segment: active.id,
+        },
+    )?;
 
     let mut segments = SortedMap::new();
-    segments.insert(active.id, SegmentInfo { size: active.size, salt: active.salt, end: u64::MAX });
+    segments.insert(
+        active.id,
+        SegmentInfo {
+            size: active.size,
+            salt: active.salt,
+            end: u64::MAX,
+        },
+    );
     for (at, segment) in found.segments.iter().enumerate() {
         let SegmentHeader { id, salt, .. } = segment.header;
         let size = segment.size;
         if is_used(segment) {
             let end = match at.checked_sub(tail_at) {
                 Some(at) => ends.get(at).map_or(number, |end| number.min(end.block)),
-                None => held.iter().find(|held| held.id == id).map_or(0, |held| held.end),
+                None => held
+                    .iter()
+                    .find(|held| held.id == id)
+                    .map_or(0, |held| held.end),
             };
             segments.insert(id, SegmentInfo { size, salt, end });
         } else if !is_recycled_early(segment) {
@@ -252,28 +331,64 @@ pub fn recover_after(
     }
     let bytes = segments.values().map(|kept| kept.size).sum();
     // Untrimmed sizes, so that many short runs also bring on the checkpoint that frees their files.
-    let tail_bytes = found.segments[tail_at..].iter().filter(|s| is_used(s)).map(|s| s.header.size).sum();
+    let tail_bytes = found.segments[tail_at..]
+        .iter()
+        .filter(|s| is_used(s))
+        .map(|s| s.header.size)
+        .sum();
     found.recycle_unused(&mut supply);
     supply.end_recycling();
     let orphans = set_aside_orphans(&mut disk, &fold)?;
-    let attic = disk.list(Dir::Attic)?.into_iter().map(|(name, _)| name).collect();
+    let attic = disk
+        .list(Dir::Attic)?
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     let (preallocated, volume) = match volume {
-        Some(_) => (space::preallocate(&mut disk, options.segment_bytes, kept.exist)?, disk.measure()?),
+        Some(_) => (
+            space::preallocate(&mut disk, options.segment_bytes, kept.exist)?,
+            disk.measure()?,
+        ),
         None => ([false; 2], None),
     };
 
     let mut index = Index::new(options.seed);
     index.set_slice(options.slice_operations);
-    index.pager.rules = safeguards.paging.unwrap_or(Paging::for_segments(options.segment_bytes));
+    index.pager.rules = safeguards
+        .paging
+        .unwrap_or(Paging::for_segments(options.segment_bytes));
     fold.summarize = safeguards.paged;
-    let pages = safeguards.paged.then(|| fold.pages().map(|(queue, page)| page.outline(queue)).collect());
+    let pages = safeguards.paged.then(|| {
+        fold.pages()
+            .map(|(queue, page)| page.outline(queue))
+            .collect()
+    });
     let (queues, suspects) = (fold.names().len() as u64, fold.suspects());
     let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
-    let corrected = corrected.iter().map(|(id, at)| (FileName::Segment(*id).to_string(), *at)).collect();
-    let report = Report { messages, suspects, queues, blocks, bytes, torn, mended: corrected, orphans };
+    let corrected = corrected
+        .iter()
+        .map(|(id, at)| (FileName::Segment(*id).to_string(), *at))
+        .collect();
+    let report = Report {
+        messages,
+        suspects,
+        queues,
+        blocks,
+        bytes,
+        torn,
+        mended: corrected,
+        orphans,
+    };
     let seed = draw.next();
-    let checkpoints =
-        Checkpointer::new(options.checkpoints, seed, summary, kept.exist, preallocated, tail_bytes, now.mono_us);
+    let checkpoints = Checkpointer::new(
+        options.checkpoints,
+        seed,
+        summary,
+        kept.exist,
+        preallocated,
+        tail_bytes,
+        now.mono_us,
+    );
     let mut log = Log::new(Beginning {
         store,
         run,
@@ -324,25 +439,60 @@ fn replay(
     let found = Files::find(disk, store, summary.as_ref())?;
     kept.check_coverage(&found, summary.as_ref())?;
     let (mut fold, held, covered) = match newest {
-        Some(Newest { fold, held, header, .. }) => (fold, held, Some(header)),
+        Some(Newest {
+            fold, held, header, ..
+        }) => (fold, held, Some(header)),
         None => (Fold::new(remember), Vec::new(), None),
     };
-    let is_held = |segment: &&Found| summary.as_ref().is_some_and(|summary| summary.held.contains(&segment.header.id));
-    let is_small = found.segments.iter().filter(is_held).map(|segment| segment.size).sum::<u64>() <= checked_bytes;
+    let is_held = |segment: &&Found| {
+        summary
+            .as_ref()
+            .is_some_and(|summary| summary.held.contains(&segment.header.id))
+    };
+    let is_small = found
+        .segments
+        .iter()
+        .filter(is_held)
+        .map(|segment| segment.size)
+        .sum::<u64>()
+        <= checked_bytes;
     for segment in &held {
-        let has_covered_blocks = covered.is_some_and(|header| segment.id <= header.moment.place.segment);
-        find_listed(disk, &found.segments, segment, has_covered_blocks, is_small, &mut fold)?;
+        let has_covered_blocks =
+            covered.is_some_and(|header| segment.id <= header.moment.place.segment);
+        find_listed(
+            disk,
+            &found.segments,
+            segment,
+            has_covered_blocks,
+            is_small,
+            &mut fold,
+        )?;
     }
     // Segments before the checkpoint's place are needed only for their bodies.
-    let tail_at = covered.map_or(0, |h| found.segments.partition_point(|s| s.header.id < h.moment.place.segment));
+    let tail_at = covered.map_or(0, |h| {
+        found
+            .segments
+            .partition_point(|s| s.header.id < h.moment.place.segment)
+    });
     if let Some(Moment { place, .. }) = covered.map(|header| header.moment)
-        && found.segments.get(tail_at).is_none_or(|s| s.header.id != place.segment)
+        && found
+            .segments
+            .get(tail_at)
+            .is_none_or(|s| s.header.id != place.segment)
     {
-        let what = "the segment is missing or blank, but the checkpoint says that the log continues in it".into();
+        let what =
+            "the segment is missing or blank, but the checkpoint says that the log continues in it"
+                .into();
         return Err(damaged(FileName::Segment(place.segment), 0, what, &fold));
     }
     let log_head = verify::read_head(disk, store)?;
-    let mut scan = Scan::new(disk, &found.segments[tail_at..], fold, covered.as_ref(), log_head);
+    let mut scan = Scan::new(
+        disk,
+        &found.segments[tail_at..],
+        fold,
+        covered.as_ref(),
+        log_head,
+    );
     scan.run()?;
     let Scan { fold, end, .. } = scan;
     if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
@@ -351,10 +501,33 @@ fn replay(
     {
         // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
         let salt = found.segments[tail_at].header.salt;
-        let segment = Held { id: place.segment, salt, end: block + 1, listed: 0, whole: 0 };
-        find_listed(disk, &found.segments, &segment, true, is_small, &mut Fold::default())?;
+        let segment = Held {
+            id: place.segment,
+            salt,
+            end: block + 1,
+            listed: 0,
+            whole: 0,
+        };
+        find_listed(
+            disk,
+            &found.segments,
+            &segment,
+            true,
+            is_small,
+            &mut Fold::default(),
+        )?;
     }
-    Ok(Replay { kept, summary, found, held, covered, tail_at, log_head, fold, end })
+    Ok(Replay {
+        kept,
+        summary,
+        found,
+        held,
+        covered,
+        tail_at,
+        log_head,
+        fold,
+        end,
+    })
 }
 
 /// Wraps the disk, so that errors name the operation and the file.
@@ -373,11 +546,23 @@ impl Disk<'_> {
     }
 
     fn read(&mut self, name: FileName, offset: u64, length: u32) -> Result<Bytes, JournalError> {
-        Ok(self.run(DiskOp::Read { name, offset, length })?.into_bytes().unwrap_or_default())
+        Ok(self
+            .run(DiskOp::Read {
+                name,
+                offset,
+                length,
+            })?
+            .into_bytes()
+            .unwrap_or_default())
     }
 
     fn read_page(&mut self, Extent { place, length, .. }: Extent) -> Option<Bytes> {
-        self.read(FileName::Segment(place.segment), place.offset.into(), length).ok()
+        self.read(
+            FileName::Segment(place.segment),
+            place.offset.into(),
+            length,
+        )
+        .ok()
     }
 
     fn restore_names(&mut self) -> Result<(), JournalError> {
@@ -390,15 +575,21 @@ impl Disk<'_> {
     }
 
     fn exists(&mut self, name: FileName) -> Result<bool, JournalError> {
-        Ok(self.list(name.dir())?.iter().any(|(found, _)| *found == name))
+        Ok(self
+            .list(name.dir())?
+            .iter()
+            .any(|(found, _)| *found == name))
     }
 
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, JournalError> {
-        let mut names = self.inner.list(dir).map_err(|IoError { text, .. }| JournalError::Fault {
-            op: "list",
-            path: crate::io::Subject::Dir(dir).to_string(),
-            error: text,
-        })?;
+        let mut names =
+            self.inner
+                .list(dir)
+                .map_err(|IoError { text, .. }| JournalError::Fault {
+                    op: "list",
+                    path: crate::io::Subject::Dir(dir).to_string(),
+                    error: text,
+                })?;
         names.sort_unstable();
         Ok(names)
     }
@@ -419,11 +610,18 @@ fn find_store(
         if crate::repair::is_unfinished(&bytes) {
             return Err(JournalError::Unfinished);
         }
-        return decode_store(&bytes).map_err(|found| JournalError::other_format(FileName::Store, found));
+        return decode_store(&bytes)
+            .map_err(|found| JournalError::other_format(FileName::Store, found));
     }
     let remains = [disk.list(Dir::Journal)?, disk.list(Dir::Large)?, root].concat();
-    if let Some((name, _)) = remains.iter().find(|(name, _)| *name != FileName::StoreTemp) {
-        return Err(JournalError::other_format(*name, "data without its STORE file".into()));
+    if let Some((name, _)) = remains
+        .iter()
+        .find(|(name, _)| *name != FileName::StoreTemp)
+    {
+        return Err(JournalError::other_format(
+            *name,
+            "data without its STORE file".into(),
+        ));
     }
     let mut store = [0; 16];
     store[..8].copy_from_slice(&draw.next().to_le_bytes());
@@ -432,8 +630,16 @@ fn find_store(
     let name = FileName::StoreTemp;
     disk.run(DiskOp::Unlink { name })?;
     disk.run(DiskOp::Create { name, length: 0 })?;
-    disk.run(DiskOp::Write { name, offset: 0, pieces: vec![Bytes::from(encode_store(store))], sync: true })?;
-    disk.run(DiskOp::Rename { from: name, to: FileName::Store })?;
+    disk.run(DiskOp::Write {
+        name,
+        offset: 0,
+        pieces: vec![Bytes::from(encode_store(store))],
+        sync: true,
+    })?;
+    disk.run(DiskOp::Rename {
+        from: name,
+        to: FileName::Store,
+    })?;
     disk.run(DiskOp::SyncDir { dir: Dir::Large })?;
     disk.run(DiskOp::SyncDir { dir: Dir::Root })?;
     Ok(store)
@@ -456,8 +662,15 @@ struct Checkpoint {
 
 impl Checkpoint {
     /// Finds and loads the newest intact checkpoint.
-    fn find(disk: &mut Disk<'_>, store: [u8; 16], remember: Remember) -> Result<Checkpoint, JournalError> {
-        let mut found = Checkpoint { newest: None, exist: [false; 2] };
+    fn find(
+        disk: &mut Disk<'_>,
+        store: [u8; 16],
+        remember: Remember,
+    ) -> Result<Checkpoint, JournalError> {
+        let mut found = Checkpoint {
+            newest: None,
+            exist: [false; 2],
+        };
         let mut headers = Vec::new();
         // A read error counts like a damaged checkpoint, provided that the other one is usable.
         let mut unread = None;
@@ -469,9 +682,13 @@ impl Checkpoint {
             other => other.map(Some),
         };
         for (name, size) in disk.list(Dir::Root)? {
-            let FileName::Checkpoint(slot) = name else { continue };
+            let FileName::Checkpoint(slot) = name else {
+                continue;
+            };
             found.exist[slot as usize] = true;
-            let Some(bytes) = if_readable(read_header(disk, name))? else { continue };
+            let Some(bytes) = if_readable(read_header(disk, name))? else {
+                continue;
+            };
             let other = |found| JournalError::other_format(name, found);
             match Header::decode(&bytes) {
                 None => {}
@@ -482,19 +699,31 @@ impl Checkpoint {
                 Some(Ok(header)) => headers.push((header, slot, size)),
             }
         }
-        sort_by_key(&mut headers, |(header, ..)| std::cmp::Reverse(header.number));
+        sort_by_key(&mut headers, |(header, ..)| {
+            std::cmp::Reverse(header.number)
+        });
         for (header, slot, size) in headers {
             // Do not allocate or read more than the file holds.
             if header.length > size.saturating_sub(UNIT) {
                 continue;
             }
             let bytes = read_all(disk, FileName::Checkpoint(slot), UNIT, header.length);
-            let Some(bytes) = if_readable(bytes.map(Bytes::from))? else { continue };
-            let Some(sections) = checkpoint::sections(&header, &bytes) else { continue };
+            let Some(bytes) = if_readable(bytes.map(Bytes::from))? else {
+                continue;
+            };
+            let Some(sections) = checkpoint::sections(&header, &bytes) else {
+                continue;
+            };
             let mut fold = Fold::new(remember);
             if let Ok(held) = fold.load(header.next_queue, &sections) {
-                let summary = Summary::new(&header, slot, held.iter().map(|held| held.id).collect());
-                found.newest = Some(Newest { header, summary, held, fold });
+                let summary =
+                    Summary::new(&header, slot, held.iter().map(|held| held.id).collect());
+                found.newest = Some(Newest {
+                    header,
+                    summary,
+                    held,
+                    fold,
+                });
                 break;
             }
         }
@@ -511,7 +740,9 @@ impl Checkpoint {
         let lost = match newest {
             Some(newest) => newest.block < covers,
             // The first segment is gone, and a checkpoint file exists that may have replaced it.
-            None => covers > 1 || (self.exist.contains(&true) && first.is_some_and(|h| h.first > 1)),
+            None => {
+                covers > 1 || (self.exist.contains(&true) && first.is_some_and(|h| h.first > 1))
+            }
         };
         if lost {
             let covers = covers.max(first.map_or(1, |h| h.first));
@@ -530,7 +761,12 @@ fn read_header(disk: &mut Disk<'_>, name: FileName) -> Result<Bytes, JournalErro
 }
 
 /// Reads up to `length` bytes of a file, in several reads if necessary.
-fn read_all(disk: &mut Disk<'_>, name: FileName, from: u64, length: u64) -> Result<Vec<u8>, JournalError> {
+fn read_all(
+    disk: &mut Disk<'_>,
+    name: FileName,
+    from: u64,
+    length: u64,
+) -> Result<Vec<u8>, JournalError> {
     let mut bytes = Vec::with_capacity(length as usize);
     while (bytes.len() as u64) < length {
         let step = (length - bytes.len() as u64).min(u64::from(READ_BYTES)) as u32;
@@ -556,7 +792,11 @@ fn find_listed(
     let name = FileName::Segment(held.id);
     let damage = |offset, what: &str, fold: &Fold| Err(damaged(name, offset, what.into(), fold));
     let Some(segment) = segments.iter().find(|s| s.header.id == held.id) else {
-        return damage(0, "the segment is missing or blank, but the checkpoint references messages in it", fold);
+        return damage(
+            0,
+            "the segment is missing or blank, but the checkpoint references messages in it",
+            fold,
+        );
     };
     let SegmentHeader { salt, run, .. } = segment.header;
     if salt != held.salt {
@@ -565,34 +805,62 @@ fn find_listed(
     // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are read.
     if held.end == COLD_END {
         let what = "the segment is truncated, but the checkpoint references messages in it";
-        return if segment.is_truncated() { damage(segment.size, what, fold) } else { Ok(()) };
+        return if segment.is_truncated() {
+            damage(segment.size, what, fold)
+        } else {
+            Ok(())
+        };
     }
     let (mut offset, mut found, mut next) = (UNIT, 0, None);
     let mut window = Window::default();
-    let must_read = has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());
+    let must_read =
+        has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());
     // Blocks follow one another without a gap.
     while must_read && next.is_none_or(|next| next < held.end) {
         let bytes = window.bytes(disk, name, offset, HEADER as u32)?;
         let Some((header, _)) = BlockHeader::decode(&bytes, salt) else {
-            return damage(offset, "a block that the checkpoint covers cannot be read", fold);
+            return damage(
+                offset,
+                "a block that the checkpoint covers cannot be read",
+                fold,
+            );
         };
-        if header.run != run || header.number != next.unwrap_or(header.number) || header.number >= held.end {
-            return damage(offset, "a block that the checkpoint covers is missing", fold);
+        if header.run != run
+            || header.number != next.unwrap_or(header.number)
+            || header.number >= held.end
+        {
+            return damage(
+                offset,
+                "a block that the checkpoint covers is missing",
+                fold,
+            );
         }
         let meta = window.bytes(disk, name, offset + HEADER as u64, header.meta)?;
-        if !BlockHeader::meta_holds(&bytes, &meta, salt) || offset + u64::from(header.length) > segment.size {
-            return damage(offset, "a block that the checkpoint covers cannot be read", fold);
+        if !BlockHeader::meta_holds(&bytes, &meta, salt)
+            || offset + u64::from(header.length) > segment.size
+        {
+            return damage(
+                offset,
+                "a block that the checkpoint covers cannot be read",
+                fold,
+            );
         }
         window.adapt_to(&header);
         let content = content_at(held.id, offset, &header);
         if held.listed > 0 {
-            found += fold.fill(&meta, content).map_err(|_| unknown_record(held.id, header.number))?;
+            found += fold
+                .fill(&meta, content)
+                .map_err(|_| unknown_record(held.id, header.number))?;
         }
         next = Some(header.number + 1);
         offset += header.padded();
     }
     if found != held.listed {
-        return damage(offset, "the segment lacks messages that the checkpoint references", fold);
+        return damage(
+            offset,
+            "the segment lacks messages that the checkpoint references",
+            fold,
+        );
     }
     Ok(())
 }
@@ -609,7 +877,12 @@ struct Found {
 }
 
 fn damaged(name: FileName, offset: u64, what: String, fold: &Fold) -> JournalError {
-    JournalError::Damaged { segment: name.to_string(), offset, what, queues: fold.names() }
+    JournalError::Damaged {
+        segment: name.to_string(),
+        offset,
+        what,
+        queues: fold.names(),
+    }
 }
 
 /// Moves the files of large messages that no entry refers to into the attic, where an operator can inspect them.
@@ -619,7 +892,10 @@ fn set_aside_orphans(disk: &mut Disk<'_>, fold: &Fold) -> Result<u64, JournalErr
     for (name, _) in disk.list(Dir::Large)? {
         if let FileName::Large(id) = name
             && !wanted.contains_key(&LargeId(id))
-            && disk.try_allocate(DiskOp::Rename { from: name, to: FileName::Attic(id) })?
+            && disk.try_allocate(DiskOp::Rename {
+                from: name,
+                to: FileName::Attic(id),
+            })?
         {
             orphans += 1;
         }

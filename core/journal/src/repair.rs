@@ -75,35 +75,54 @@ impl<'a> Inspection<'a> {
             }
         };
         strict.take_if(|replayed| {
-            !replayed.fold.take_damaged_pages(&mut |extent| layout.read_page(&mut source, extent)).is_empty()
+            !replayed
+                .fold
+                .take_damaged_pages(&mut |extent| layout.read_page(&mut source, extent))
+                .is_empty()
         });
-        let Replayed { mut fold, time, torn, corrected } = match strict {
+        let Replayed {
+            mut fold,
+            time,
+            torn,
+            corrected,
+        } = match strict {
             Some(replayed) => replayed,
             None => replay::replay(&mut source, &layout, &mut findings)?,
         };
         if let Some((file, offset)) = torn {
-            findings
-                .warnings
-                .push(format!("{file} ends with an incomplete write at byte {offset}, which recovery discards"));
+            findings.warnings.push(format!(
+                "{file} ends with an incomplete write at byte {offset}, which recovery discards"
+            ));
         }
         for (id, offset) in corrected {
             let file = FileName::Segment(id);
-            findings
-                .problems
-                .push(format!("{file} has one wrong bit in the block at byte {offset}, which is correctable"));
+            findings.problems.push(format!(
+                "{file} has one wrong bit in the block at byte {offset}, which is correctable"
+            ));
         }
         replay::end_run(&mut fold, &mut source, &layout)?;
         findings.queues = fold.queue_ids().count() as u64;
         findings.branches = fold.branches_in_doubt();
         source.progress.total_messages = fold.message_count();
         let mut work: Map<QueueId, Vec<_>> = Map::default();
-        fold.branch_ops().into_iter().for_each(|op| work.entry(op.0.queue).or_default().push(op));
-        Ok(Inspection { source, layout, fold, time, work, findings })
+        fold.branch_ops()
+            .into_iter()
+            .for_each(|op| work.entry(op.0.queue).or_default().push(op));
+        Ok(Inspection {
+            source,
+            layout,
+            fold,
+            time,
+            work,
+            findings,
+        })
     }
 
     /// Returns whether a queue, topic or subscription has this name.
     pub fn has_queue(&self, name: &str) -> bool {
-        self.fold.queue_ids().any(|id| self.fold.queue_name(id).as_str() == name)
+        self.fold
+            .queue_ids()
+            .any(|id| self.fold.queue_name(id).as_str() == name)
     }
 
     /// Checks the content of every message.
@@ -125,16 +144,25 @@ impl<'a> Inspection<'a> {
         only: Option<&str>,
         visit: &mut dyn FnMut(Message<'_>) -> bool,
     ) -> Result<Findings, JournalError> {
-        let is_wanted = |id: &QueueId| only.is_none_or(|name| self.fold.queue_name(*id).as_str() == name);
+        let is_wanted =
+            |id: &QueueId| only.is_none_or(|name| self.fold.queue_name(*id).as_str() == name);
         for id in self.fold.queue_ids().filter(is_wanted).collect::<Vec<_>>() {
             let is_complete = self.walk(&[id], &mut |fold, item| {
                 let queue = fold.queue_name(id);
                 Ok(match item {
-                    Item::Entry(entry, body) => {
-                        visit(Message { queue, branch: None, entry: &entry, body: body.as_ref() })
-                    }
+                    Item::Entry(entry, body) => visit(Message {
+                        queue,
+                        branch: None,
+                        entry: &entry,
+                        body: body.as_ref(),
+                    }),
                     Item::Work(op, body) => walk::added_entry(&op).is_none_or(|entry| {
-                        visit(Message { queue, branch: fold.xid(op.txn), entry: &entry, body: body.as_ref() })
+                        visit(Message {
+                            queue,
+                            branch: fold.xid(op.txn),
+                            entry: &entry,
+                            body: body.as_ref(),
+                        })
                     }),
                     Item::Large(_) => true,
                 })
@@ -148,7 +176,9 @@ impl<'a> Inspection<'a> {
 
     fn finish(mut self) -> Findings {
         for (file, (offset, error)) in self.source.unreadable {
-            self.findings.problems.push(format!("{file} cannot be read at byte {offset}: {error}"));
+            self.findings
+                .problems
+                .push(format!("{file} cannot be read at byte {offset}: {error}"));
         }
         self.findings
     }
@@ -157,7 +187,12 @@ impl<'a> Inspection<'a> {
 /// Describes why a start fails, without the advice.
 fn describe(error: JournalError) -> String {
     match error {
-        JournalError::Damaged { segment, offset, what, .. } => format!("{segment} is damaged at byte {offset}: {what}"),
+        JournalError::Damaged {
+            segment,
+            offset,
+            what,
+            ..
+        } => format!("{segment} is damaged at byte {offset}: {what}"),
         JournalError::OtherFormat { file, found, .. } => format!("{file} holds {found}"),
         JournalError::CheckpointLost { covers } => {
             format!("no usable checkpoint replaces the log before block {covers}")

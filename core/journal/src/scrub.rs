@@ -78,45 +78,80 @@ impl ScrubDamage {
 impl ScrubStep {
     /// Reads and checks the messages.
     pub fn check(self, disk: &mut dyn BlockingDisk) -> Vec<ScrubDamage> {
-        let Some((id, queue, subject)) = self.work else { return Vec::new() };
-        let read = &mut |name, offset, length| content::read_around_errors(disk, name, offset, length).0;
+        let Some((id, queue, subject)) = self.work else {
+            return Vec::new();
+        };
+        let read =
+            &mut |name, offset, length| content::read_around_errors(disk, name, offset, length).0;
         let (branch, mut messages) = match subject {
             Subject::Entries(entries) => (None, entries),
             Subject::Page(page) => {
-                let (file, Extent { place, length, .. }) = (FileName::Segment(page.extent.place.segment), page.extent);
+                let (file, Extent { place, length, .. }) =
+                    (FileName::Segment(page.extent.place.segment), page.extent);
                 let Ok(entries) = page.read(&read(file, place.offset.into(), length)) else {
-                    let (sequences, messages) =
-                        ((page.members.first(), page.members.last()), page.members.len() as u64);
+                    let (sequences, messages) = (
+                        (page.members.first(), page.members.last()),
+                        page.members.len() as u64,
+                    );
                     let page = Some(page.extent);
-                    return vec![ScrubDamage { queue, file, sequences, messages, branch: None, id, page }];
+                    return vec![ScrubDamage {
+                        queue,
+                        file,
+                        sequences,
+                        messages,
+                        branch: None,
+                        id,
+                        page,
+                    }];
                 };
-                (None, entries.iter().map(|paged| (paged.entry.sequence, paged.entry.stored(None))).collect())
+                (
+                    None,
+                    entries
+                        .iter()
+                        .map(|paged| (paged.entry.sequence, paged.entry.stored(None)))
+                        .collect(),
+                )
             }
             Subject::Branch(txn, lists) => {
-                let added = lists.iter().flat_map(|list| list.iter()).filter_map(|work| match *work {
-                    StoredWork::Add { index, content, .. } => Some((index.into(), content)),
-                    _ => None,
-                });
+                let added =
+                    lists
+                        .iter()
+                        .flat_map(|list| list.iter())
+                        .filter_map(|work| match *work {
+                            StoredWork::Add { index, content, .. } => Some((index.into(), content)),
+                            _ => None,
+                        });
                 (Some(txn), added.collect())
             }
         };
         messages.retain(|message| !matches!(message.1, Stored::Body { place, .. } if !self.durable_end.covers(place)));
         let contents: Vec<Stored> = messages.iter().map(|message| message.1).collect();
         let mut is_intact = vec![true; contents.len()];
-        content::read_bodies(read, &contents, |position, body| is_intact[position] = body.is_some());
+        content::read_bodies(read, &contents, |position, body| {
+            is_intact[position] = body.is_some()
+        });
         let mut damage = Vec::new();
         for ((sequence, stored), is_intact) in messages.into_iter().zip(is_intact) {
             let (file, is_intact) = match stored {
                 Stored::Body { place, .. } => (FileName::Segment(place.segment), is_intact),
                 Stored::Large { id, length } => {
-                    let is_intact = content::large_header(read, id, &self.store) == LargeHeader::Intact
+                    let is_intact = content::large_header(read, id, &self.store)
+                        == LargeHeader::Intact
                         && content::large_parts(read, id, length).all(|part| part.is_some());
                     (FileName::Large(id.0), is_intact)
                 }
             };
             if !is_intact {
                 let (queue, sequences) = (queue.clone(), (sequence, sequence));
-                damage.push(ScrubDamage { queue, file, sequences, messages: 1, branch, id, page: None });
+                damage.push(ScrubDamage {
+                    queue,
+                    file,
+                    sequences,
+                    messages: 1,
+                    branch,
+                    id,
+                    page: None,
+                });
             }
         }
         damage

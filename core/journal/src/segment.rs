@@ -9,7 +9,10 @@ pub(crate) const VERSION: u32 = 8;
 pub(crate) const READS: core::ops::RangeInclusive<u32> = 1..=VERSION;
 /// [`READS`] as text, for error messages.
 pub(crate) const KNOWN: &str = "formats 1 to 8";
-const _: () = assert!((KNOWN.as_bytes()[KNOWN.len() - 1] - b'0') as u32 == VERSION, "KNOWN names the current version");
+const _: () = assert!(
+    (KNOWN.as_bytes()[KNOWN.len() - 1] - b'0') as u32 == VERSION,
+    "KNOWN names the current version"
+);
 
 const SEGMENT_MAGIC: &[u8; 8] = b"phSEGMNT";
 const STORE_MAGIC: &[u8; 8] = b"phSTORE\n";
@@ -92,7 +95,16 @@ impl SegmentHeader {
         if !READS.contains(&version) || u64::from(unit) != UNIT {
             return Some(HeaderState::Version(version));
         }
-        Some(HeaderState::Valid(SegmentHeader { store, id, salt, run, cut: flags & 1 != 0, first, size, covers }))
+        Some(HeaderState::Valid(SegmentHeader {
+            store,
+            id,
+            salt,
+            run,
+            cut: flags & 1 != 0,
+            first,
+            size,
+            covers,
+        }))
     }
 }
 
@@ -131,7 +143,16 @@ mod tests {
     use super::*;
 
     fn sample() -> SegmentHeader {
-        SegmentHeader { store: [7; 16], id: 9, salt: 1, run: 2, cut: true, first: 3, size: 4, covers: 1 }
+        SegmentHeader {
+            store: [7; 16],
+            id: 9,
+            salt: 1,
+            run: 2,
+            cut: true,
+            first: 3,
+            size: 4,
+            covers: 1,
+        }
     }
 
     #[test]
@@ -143,7 +164,11 @@ mod tests {
         for bit in 0..(SUMMED + 4) * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(SegmentHeader::decode(&bad), HeaderState::Damaged, "bit {bit}");
+            assert_eq!(
+                SegmentHeader::decode(&bad),
+                HeaderState::Damaged,
+                "bit {bit}"
+            );
         }
     }
 

@@ -37,7 +37,10 @@ pub struct SnapshotFile {
 }
 
 fn error(text: String) -> IoError {
-    IoError { kind: IoErrorKind::Other, text }
+    IoError {
+        kind: IoErrorKind::Other,
+        text,
+    }
 }
 
 impl Snapshot {
@@ -47,38 +50,83 @@ impl Snapshot {
     /// # Errors
     /// A file is missing or unreadable, or a later checkpoint has already overwritten that of the snapshot.
     pub fn files(&self, disk: &mut dyn BlockingDisk) -> Result<Vec<SnapshotFile>, IoError> {
-        let checkpoint = self.checkpoint.map(|(slot, number)| read_checkpoint(disk, slot, number)).transpose()?;
-        let copied = |(name, copied_bytes)| SnapshotFile { name, copied_bytes, suffix: Bytes::new() };
-        let given = |name, suffix| SnapshotFile { name, copied_bytes: 0, suffix };
+        let checkpoint = self
+            .checkpoint
+            .map(|(slot, number)| read_checkpoint(disk, slot, number))
+            .transpose()?;
+        let copied = |(name, copied_bytes)| SnapshotFile {
+            name,
+            copied_bytes,
+            suffix: Bytes::new(),
+        };
+        let given = |name, suffix| SnapshotFile {
+            name,
+            copied_bytes: 0,
+            suffix,
+        };
         let mut files: Vec<SnapshotFile> = disk.list(Dir::Large)?.into_iter().map(copied).collect();
         let sizes: Map<FileName, u64> = disk.list(Dir::Journal)?.into_iter().collect();
-        for name in self.segments.iter().filter(|id| **id != self.head.segment).map(|id| FileName::Segment(*id)) {
-            files.push(copied((name, *sizes.get(&name).ok_or_else(|| error(format!("{name} is missing")))?)));
+        for name in self
+            .segments
+            .iter()
+            .filter(|id| **id != self.head.segment)
+            .map(|id| FileName::Segment(*id))
+        {
+            files.push(copied((
+                name,
+                *sizes
+                    .get(&name)
+                    .ok_or_else(|| error(format!("{name} is missing")))?,
+            )));
         }
         // End the last segment as recovery would after trimming it.
         let name = FileName::Segment(self.head.segment);
-        files.push(SnapshotFile { name, copied_bytes: self.end, suffix: zeros(TRIM_MARGIN as usize) });
+        files.push(SnapshotFile {
+            name,
+            copied_bytes: self.end,
+            suffix: zeros(TRIM_MARGIN as usize),
+        });
         if let Some(bytes) = checkpoint {
             // With both files, the backup survives damage to one of them.
             files.extend(Slot::ALL.map(|slot| given(FileName::Checkpoint(slot), bytes.clone())));
         }
         files.push(given(FileName::Head, self.head.encode().into()));
-        files.push(given(FileName::StoreTemp, encode_store(self.head.store).into()));
+        files.push(given(
+            FileName::StoreTemp,
+            encode_store(self.head.store).into(),
+        ));
         Ok(files)
     }
 }
 
 fn read_checkpoint(disk: &mut dyn BlockingDisk, slot: Slot, number: u64) -> Result<Bytes, IoError> {
     let name = FileName::Checkpoint(slot);
-    let unusable = || error(format!("{name} is damaged or was just replaced; try again after the next checkpoint"));
-    let mut read = |length: u64| match disk.run(DiskOp::Read { name, offset: 0, length: length as u32 }) {
+    let unusable = || {
+        error(format!(
+            "{name} is damaged or was just replaced; try again after the next checkpoint"
+        ))
+    };
+    let mut read = |length: u64| match disk.run(DiskOp::Read {
+        name,
+        offset: 0,
+        length: length as u32,
+    }) {
         Ok(IoDone::Read(bytes)) if bytes.len() as u64 == length => Ok(bytes),
         Ok(_) => Err(unusable()),
         Err(cause) => Err(error(format!("cannot read {name}: {}", cause.text))),
     };
-    let decode = |bytes: &[u8]| Header::decode(bytes)?.ok().filter(|header| header.number == number);
+    let decode = |bytes: &[u8]| {
+        Header::decode(bytes)?
+            .ok()
+            .filter(|header| header.number == number)
+    };
     let header = decode(&read(UNIT)?).ok_or_else(unusable)?;
     let bytes = read(UNIT + header.length)?;
-    let is_intact = decode(&bytes).is_some() && checkpoint::sections(&header, &bytes[UNIT as usize..]).is_some();
-    if is_intact { Ok(bytes) } else { Err(unusable()) }
+    let is_intact = decode(&bytes).is_some()
+        && checkpoint::sections(&header, &bytes[UNIT as usize..]).is_some();
+    if is_intact {
+        Ok(bytes)
+    } else {
+        Err(unusable())
+    }
 }

@@ -37,10 +37,15 @@ pub fn check_segment_bytes(bytes: u64) -> Result<(), String> {
 /// Returns the options with segment size, reserve and checkpoint interval fitted to the volume.
 pub(crate) fn fit_to_volume(options: &Options, volume: Volume) -> Options {
     let mut fitted = options.clone();
-    let largest = 1 << (volume.total_bytes / SEGMENTS_PER_VOLUME).max(MIN_SCALED_SEGMENT_BYTES).ilog2();
+    let largest = 1
+        << (volume.total_bytes / SEGMENTS_PER_VOLUME)
+            .max(MIN_SCALED_SEGMENT_BYTES)
+            .ilog2();
     fitted.segment_bytes = options.segment_bytes.min(largest);
     if options.spare_segments > 0 {
-        fitted.spare_segments = options.spare_segments.max((RESERVE_BYTES / fitted.segment_bytes).clamp(2, 4) as u32);
+        fitted.spare_segments = options
+            .spare_segments
+            .max((RESERVE_BYTES / fitted.segment_bytes).clamp(2, 4) as u32);
     }
     if options.checkpoints.every_bytes < u64::MAX {
         fitted.checkpoints.every_bytes = options.checkpoints.every_bytes.min(4 * largest);
@@ -77,13 +82,22 @@ pub(crate) struct SpaceMonitor {
 
 impl SpaceMonitor {
     /// `options` must be fitted to the volume.
-    pub(crate) fn new(options: &Options, volume: Volume, min_free_bytes: Option<u64>) -> SpaceMonitor {
+    pub(crate) fn new(
+        options: &Options,
+        volume: Volume,
+        min_free_bytes: Option<u64>,
+    ) -> SpaceMonitor {
         let segment_bytes = options.segment_bytes;
-        let watermark = min_free_bytes.unwrap_or((volume.total_bytes / 10).min(MAX_DEFAULT_WATERMARK));
+        let watermark =
+            min_free_bytes.unwrap_or((volume.total_bytes / 10).min(MAX_DEFAULT_WATERMARK));
         SpaceMonitor {
             segment_bytes,
             // If another process takes all free space, what is unflushed must leave two spare segments without bodies.
-            max_unflushed_bytes: if options.spare_segments >= 4 { segment_bytes } else { segment_bytes / 2 },
+            max_unflushed_bytes: if options.spare_segments >= 4 {
+                segment_bytes
+            } else {
+                segment_bytes / 2
+            },
             watermark: watermark.max(3 * segment_bytes),
             available: volume.free_bytes,
             consumed: 0,
@@ -113,7 +127,10 @@ impl SpaceMonitor {
     pub(crate) fn capacity(&self) -> Capacity {
         // Up to one and a half segments of `available` lie inside journal files, where a large message cannot go.
         let body_bytes = self.available.saturating_sub(self.segment_bytes * 3 / 2);
-        Capacity { body_bytes, unflushed_bytes: self.max_unflushed_bytes }
+        Capacity {
+            body_bytes,
+            unflushed_bytes: self.max_unflushed_bytes,
+        }
     }
 
     /// Accounts for bytes that will be written. Returns whether that made a measurement due.
@@ -138,7 +155,9 @@ impl SpaceMonitor {
 
     /// Returns whether a measurement must begin now.
     pub(crate) fn begin_measurement(&mut self, now_us: u64) -> bool {
-        self.measure_at_us.take_if(|at_us| *at_us <= now_us).is_some()
+        self.measure_at_us
+            .take_if(|at_us| *at_us <= now_us)
+            .is_some()
     }
 
     /// Ends a measurement. With `None` the previous estimate stands.
@@ -147,7 +166,14 @@ impl SpaceMonitor {
         self.consumed = 0;
         let hysteresis = if self.low { self.segment_bytes } else { 0 };
         self.low = self.available < self.watermark.saturating_add(hysteresis);
-        self.measure_at_us = Some(now_us + if self.is_tight() { MEASURE_TIGHT_US } else { MEASURE_US });
+        self.measure_at_us = Some(
+            now_us
+                + if self.is_tight() {
+                    MEASURE_TIGHT_US
+                } else {
+                    MEASURE_US
+                },
+        );
     }
 }
 
@@ -158,19 +184,42 @@ mod tests {
     #[test]
     fn defaults_scale_with_the_volume() {
         // Volume in MiB; segment and watermark in KiB.
-        for (mib, expected) in [(10, (256, 4, 1024)), (200, (4096, 4, 20_480)), (1 << 20, (65_536, 2, 1 << 20))] {
-            let volume = Volume { total_bytes: mib << 20, free_bytes: 0 };
+        for (mib, expected) in [
+            (10, (256, 4, 1024)),
+            (200, (4096, 4, 20_480)),
+            (1 << 20, (65_536, 2, 1 << 20)),
+        ] {
+            let volume = Volume {
+                total_bytes: mib << 20,
+                free_bytes: 0,
+            };
             let options = fit_to_volume(&Options::new(1, 1), volume);
             let watermark = SpaceMonitor::new(&options, volume, None).watermark;
-            assert_eq!((options.segment_bytes >> 10, options.spare_segments, watermark >> 10), expected);
+            assert_eq!(
+                (
+                    options.segment_bytes >> 10,
+                    options.spare_segments,
+                    watermark >> 10
+                ),
+                expected
+            );
         }
     }
 
     #[test]
     fn segment_sizes_are_checked_against_the_true_range() {
-        assert_eq!((check_segment_bytes(16_384), check_segment_bytes(4_294_963_200)), (Ok(()), Ok(())));
+        assert_eq!(
+            (
+                check_segment_bytes(16_384),
+                check_segment_bytes(4_294_963_200)
+            ),
+            (Ok(()), Ok(()))
+        );
         for bytes in [0, 12_288, 10_000_000, 1 << 32] {
-            assert_eq!(check_segment_bytes(bytes).unwrap_err(), "must be a multiple of 4096 from 16384 to 4294963200");
+            assert_eq!(
+                check_segment_bytes(bytes).unwrap_err(),
+                "must be a multiple of 4096 from 16384 to 4294963200"
+            );
         }
     }
 }

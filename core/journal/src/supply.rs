@@ -42,7 +42,10 @@ pub(crate) struct Segment {
 impl Segment {
     /// The place after its last block.
     pub(crate) fn end(&self) -> Place {
-        Place { segment: self.id, offset: self.offset as u32 }
+        Place {
+            segment: self.id,
+            offset: self.offset as u32,
+        }
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -169,7 +172,9 @@ impl Supply {
         match name {
             _ if size != self.segment_bytes => self.discard(name),
             FileName::Pool(number) => self.pool.push_back(number),
-            FileName::PoolTemp(number) if self.reserve.is_some() => self.unwritten.push_back(number),
+            FileName::PoolTemp(number) if self.reserve.is_some() => {
+                self.unwritten.push_back(number)
+            }
             _ => self.discard(name),
         }
     }
@@ -186,7 +191,10 @@ impl Supply {
         if size == self.segment_bytes && self.pool.len() + self.recycled.len() < max_spares {
             let number = self.next_pool;
             self.next_pool += 1;
-            self.recycling.steps.push_back(DiskOp::Rename { from: FileName::Segment(id), to: FileName::Pool(number) });
+            self.recycling.steps.push_back(DiskOp::Rename {
+                from: FileName::Segment(id),
+                to: FileName::Pool(number),
+            });
             self.recycled.push(number);
         } else {
             self.discard(FileName::Segment(id));
@@ -196,8 +204,12 @@ impl Supply {
     /// Syncs the renames before the files are reused. Otherwise a file could have two names after a crash.
     pub(crate) fn end_recycling(&mut self) {
         if !self.recycled.is_empty() {
-            self.recycling.steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
-            self.recycling.steps.push_back(DiskOp::SyncDir { dir: Dir::Journal });
+            self.recycling
+                .steps
+                .push_back(DiskOp::SyncDir { dir: Dir::Pool });
+            self.recycling
+                .steps
+                .push_back(DiskOp::SyncDir { dir: Dir::Journal });
         }
     }
 
@@ -227,7 +239,11 @@ impl Supply {
         let least = UNIT + bytes;
         let mut steps = VecDeque::new();
         let name = FileName::Segment(id);
-        let spare = if least <= self.segment_bytes { self.take_spare() } else { None };
+        let spare = if least <= self.segment_bytes {
+            self.take_spare()
+        } else {
+            None
+        };
         let size = match (spare, pre_write) {
             (Some(_), _) => self.segment_bytes,
             (None, Some(size)) => size.min(self.affordable_bytes()).max(least),
@@ -240,24 +256,52 @@ impl Supply {
         if spare.is_none() && pre_write.is_some() {
             for offset in (0..size).step_by(ZERO_STEP as usize) {
                 let pieces = zero_pieces(ZERO_STEP.min(size - offset));
-                steps.push_back(DiskOp::Write { name, offset, pieces, sync: false });
+                steps.push_back(DiskOp::Write {
+                    name,
+                    offset,
+                    pieces,
+                    sync: false,
+                });
             }
         }
         let salt = self.draw.next() as u32;
-        let header =
-            SegmentHeader { store: self.store, id, salt, run: self.run, cut, first, size, covers: self.covers };
-        steps.push_back(DiskOp::Write { name, offset: 0, pieces: vec![Bytes::from(header.encode())], sync: true });
+        let header = SegmentHeader {
+            store: self.store,
+            id,
+            salt,
+            run: self.run,
+            cut,
+            first,
+            size,
+            covers: self.covers,
+        };
+        steps.push_back(DiskOp::Write {
+            name,
+            offset: 0,
+            pieces: vec![Bytes::from(header.encode())],
+            sync: true,
+        });
         steps.push_back(DiskOp::SyncDir { dir: Dir::Journal });
         if spare.is_some() {
             steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
         }
-        (Segment { id, salt, size, offset: UNIT }, steps)
+        (
+            Segment {
+                id,
+                salt,
+                size,
+                offset: UNIT,
+            },
+            steps,
+        )
     }
 
     /// Takes the ready segment if a block of `bytes` fits in it. One that is too small is recycled, so that a larger
     /// one can be prepared.
     pub(crate) fn take(&mut self, bytes: u64) -> Option<Segment> {
-        let Next::Ready(segment) = self.next else { return None };
+        let Next::Ready(segment) = self.next else {
+            return None;
+        };
         self.next = Next::Idle;
         if segment.free_bytes() >= bytes {
             return Some(segment);
@@ -288,7 +332,8 @@ impl Supply {
     /// Begins to prepare a segment for a block of `bytes` with the number `first`, unless one is ready or being
     /// prepared.
     pub(crate) fn prepare(&mut self, bytes: u64, first: u64, now_us: u64) {
-        let spare_fits = self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
+        let spare_fits =
+            self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
         let due = match &self.next {
             Next::Idle => true,
             Next::Full { job, retry_at_us } => {
@@ -302,7 +347,14 @@ impl Supply {
                 Some(DiskOp::Rename { from, .. }) => Some(*from),
                 _ => None,
             };
-            self.next = Next::Making { segment, source, job: Job { steps, running: false } };
+            self.next = Next::Making {
+                segment,
+                source,
+                job: Job {
+                    steps,
+                    running: false,
+                },
+            };
         }
     }
 
@@ -323,7 +375,8 @@ impl Supply {
 
     /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, now_us: u64) -> Option<(Part, DiskOp)> {
-        self.next_urgent_io(now_us).or_else(|| self.fill_io(now_us).map(|op| (Part::Fill, op)))
+        self.next_urgent_io(now_us)
+            .or_else(|| self.fill_io(now_us).map(|op| (Part::Fill, op)))
     }
 
     /// Like [`Supply::next_io`], without pre-writing.
@@ -353,14 +406,27 @@ impl Supply {
         {
             let allocated = self.unwritten.pop_front();
             let number = allocated.unwrap_or(self.next_pool);
-            self.fill = Fill::Filling { number, written: 0, running: allocated.is_none(), next_at_us: now_us };
+            self.fill = Fill::Filling {
+                number,
+                written: 0,
+                running: allocated.is_none(),
+                next_at_us: now_us,
+            };
             if allocated.is_none() {
                 self.next_pool += 1;
-                return Some(DiskOp::Create { name: FileName::PoolTemp(number), length: self.segment_bytes });
+                return Some(DiskOp::Create {
+                    name: FileName::PoolTemp(number),
+                    length: self.segment_bytes,
+                });
             }
         }
         match &mut self.fill {
-            Fill::Filling { number, written, running, next_at_us } if !*running && *next_at_us <= now_us => {
+            Fill::Filling {
+                number,
+                written,
+                running,
+                next_at_us,
+            } if !*running && *next_at_us <= now_us => {
                 *running = true;
                 *next_at_us = now_us;
                 let offset = *written;
@@ -383,7 +449,11 @@ impl Supply {
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let fill = match self.fill {
             Fill::Idle { not_before_us } if self.has_spare_to_fill() => Some(not_before_us),
-            Fill::Filling { running: false, next_at_us, .. } => Some(next_at_us),
+            Fill::Filling {
+                running: false,
+                next_at_us,
+                ..
+            } => Some(next_at_us),
             _ => None,
         };
         let next = match self.next {
@@ -394,7 +464,12 @@ impl Supply {
     }
 
     /// Takes the result of an operation. An error ends the log.
-    pub(crate) fn on_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), IoError> {
+    pub(crate) fn on_io(
+        &mut self,
+        part: Part,
+        result: IoResult,
+        now_us: u64,
+    ) -> Result<(), IoError> {
         match part {
             Part::Next => self.next_done(result, now_us),
             Part::Fill => self.fill_done(result, now_us),
@@ -412,21 +487,44 @@ impl Supply {
 
     fn next_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         match &mut self.next {
-            Next::Making { segment, source, job } => {
+            Next::Making {
+                segment,
+                source,
+                job,
+            } => {
                 job.running = false;
                 match result {
                     Ok(_) if job.steps.is_empty() => self.next = Next::Ready(*segment),
                     Ok(_) => {}
                     // Somebody has deleted the spare.
-                    Err(error) if error.kind == IoErrorKind::NotFound && source.is_some() => self.next = Next::Idle,
+                    Err(error) if error.kind == IoErrorKind::NotFound && source.is_some() => {
+                        self.next = Next::Idle
+                    }
                     // No block is in the file yet, so it is deleted under whichever name it has.
                     Err(error) if error.kind == IoErrorKind::NoSpace && job.steps.len() >= 2 => {
                         let (segment, source) = (*segment, *source);
-                        let released = self.spares_can_make_space(segment.size).then(|| self.take_spare()).flatten();
+                        let released = self
+                            .spares_can_make_space(segment.size)
+                            .then(|| self.take_spare())
+                            .flatten();
                         let names = [Some(FileName::Segment(segment.id)), source, released];
-                        let steps = names.into_iter().flatten().map(|name| DiskOp::Unlink { name }).collect();
-                        let retry_at_us = if released.is_some() { now_us } else { now_us + RETRY_US };
-                        self.next = Next::Full { job: Job { steps, running: false }, retry_at_us };
+                        let steps = names
+                            .into_iter()
+                            .flatten()
+                            .map(|name| DiskOp::Unlink { name })
+                            .collect();
+                        let retry_at_us = if released.is_some() {
+                            now_us
+                        } else {
+                            now_us + RETRY_US
+                        };
+                        self.next = Next::Full {
+                            job: Job {
+                                steps,
+                                running: false,
+                            },
+                            retry_at_us,
+                        };
                     }
                     Err(error) => return Err(error),
                 }
@@ -441,30 +539,57 @@ impl Supply {
     }
 
     fn fill_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
-        if result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NotFound) {
+        if result
+            .as_ref()
+            .is_err_and(|error| error.kind == IoErrorKind::NotFound)
+        {
             // Somebody has deleted the spare.
-            self.fill = Fill::Idle { not_before_us: now_us + FILL_PACE_US };
+            self.fill = Fill::Idle {
+                not_before_us: now_us + FILL_PACE_US,
+            };
             return Ok(());
         }
         match &mut self.fill {
-            Fill::Filling { number, written, running, next_at_us } => {
+            Fill::Filling {
+                number,
+                written,
+                running,
+                next_at_us,
+            } => {
                 *running = false;
                 if *written > 0 {
-                    *next_at_us += FILL_PACE_US.max(FILL_DUTY_FACTOR * now_us.saturating_sub(*next_at_us));
+                    *next_at_us +=
+                        FILL_PACE_US.max(FILL_DUTY_FACTOR * now_us.saturating_sub(*next_at_us));
                 }
                 let number = *number;
                 match result {
                     Err(error) if error.kind == IoErrorKind::NoSpace => {
-                        let steps = VecDeque::from([DiskOp::Unlink { name: FileName::PoolTemp(number) }]);
-                        self.fill = Fill::Discarding { job: Job { steps, running: false } };
+                        let steps = VecDeque::from([DiskOp::Unlink {
+                            name: FileName::PoolTemp(number),
+                        }]);
+                        self.fill = Fill::Discarding {
+                            job: Job {
+                                steps,
+                                running: false,
+                            },
+                        };
                     }
                     Err(error) => return Err(error),
                     Ok(_) if *written == self.segment_bytes => {
                         let steps = VecDeque::from([
-                            DiskOp::Rename { from: FileName::PoolTemp(number), to: FileName::Pool(number) },
+                            DiskOp::Rename {
+                                from: FileName::PoolTemp(number),
+                                to: FileName::Pool(number),
+                            },
                             DiskOp::SyncDir { dir: Dir::Pool },
                         ]);
-                        self.fill = Fill::Renaming { number, job: Job { steps, running: false } };
+                        self.fill = Fill::Renaming {
+                            number,
+                            job: Job {
+                                steps,
+                                running: false,
+                            },
+                        };
                     }
                     Ok(_) => {}
                 }
@@ -474,13 +599,17 @@ impl Supply {
                 result?;
                 if job.steps.is_empty() {
                     self.pool.push_back(*number);
-                    self.fill = Fill::Idle { not_before_us: now_us };
+                    self.fill = Fill::Idle {
+                        not_before_us: now_us,
+                    };
                 }
             }
             Fill::Discarding { job } => {
                 job.running = false;
                 result?;
-                self.fill = Fill::Idle { not_before_us: now_us + 10 * RETRY_US };
+                self.fill = Fill::Idle {
+                    not_before_us: now_us + 10 * RETRY_US,
+                };
             }
             Fill::Idle { .. } => unreachable!("nothing was running for the pool"),
         }
@@ -490,13 +619,18 @@ impl Supply {
 
 impl Job {
     fn start(&mut self) -> Option<DiskOp> {
-        self.steps.pop_front_if(|_| !self.running).inspect(|_| self.running = true)
+        self.steps
+            .pop_front_if(|_| !self.running)
+            .inspect(|_| self.running = true)
     }
 }
 
 /// `length` zeros in shared pieces.
 fn zero_pieces(length: u64) -> Vec<Bytes> {
-    (0..length as usize).step_by(ZEROS).map(|at| zeros(ZEROS.min(length as usize - at))).collect()
+    (0..length as usize)
+        .step_by(ZEROS)
+        .map(|at| zeros(ZEROS.min(length as usize - at)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -527,16 +661,30 @@ mod tests {
     fn spares_are_pre_written_at_50_mb_a_second_and_then_no_more() {
         let mut supply = supply(8 << 20, 2);
         let done = run(&mut supply, 0, 10_000_000);
-        let written: Vec<u64> =
-            done.iter().filter(|(_, op)| matches!(op, DiskOp::Write { .. })).map(|(at, _)| *at).collect();
+        let written: Vec<u64> = done
+            .iter()
+            .filter(|(_, op)| matches!(op, DiskOp::Write { .. }))
+            .map(|(at, _)| *at)
+            .collect();
         assert_eq!(written.len(), 64);
-        assert!(written.windows(2).all(|w| w[0] == w[1] || w[1] - w[0] == FILL_PACE_US), "{written:?}");
+        assert!(
+            written
+                .windows(2)
+                .all(|w| w[0] == w[1] || w[1] - w[0] == FILL_PACE_US),
+            "{written:?}"
+        );
         assert!(*written.last().unwrap() >= 62 * FILL_PACE_US);
         assert_eq!(supply.pool.len(), 2);
         // A spare that is used is replaced, and the segment made from it needs no allocation.
         let (segment, steps) = supply.plan(UNIT, 7, false, None);
         assert_eq!((segment.size, supply.pool.len()), (8 << 20, 1));
-        assert!(matches!(steps[0], DiskOp::Rename { from: FileName::Pool(_), to: FileName::Segment(1) }));
+        assert!(matches!(
+            steps[0],
+            DiskOp::Rename {
+                from: FileName::Pool(_),
+                to: FileName::Segment(1)
+            }
+        ));
         assert!(steps.iter().all(|op| !matches!(op, DiskOp::Create { .. })));
         run(&mut supply, 20_000_000, 30_000_000);
         assert_eq!(supply.pool.len(), 2);
@@ -547,7 +695,9 @@ mod tests {
         let mut supply = supply(8 << 20, 1);
         run(&mut supply, 0, 0);
         let (part, _) = supply.next_io(FILL_PACE_US).expect("the second write");
-        supply.on_io(part, Ok(IoDone::Done), FILL_PACE_US + 10_000).unwrap();
+        supply
+            .on_io(part, Ok(IoDone::Done), FILL_PACE_US + 10_000)
+            .unwrap();
         assert_eq!(supply.next_deadline(), Some(FILL_PACE_US + 30_000));
     }
 
@@ -565,26 +715,47 @@ mod tests {
         }
         assert_eq!(kinds, ["create", "write", "sync"]);
         let segment = supply.take(UNIT).expect("it is ready");
-        assert_eq!((segment.id, segment.offset, segment.size), (1, UNIT, 1 << 20));
+        assert_eq!(
+            (segment.id, segment.offset, segment.size),
+            (1, UNIT, 1 << 20)
+        );
         assert!(supply.is_idle());
     }
 
     #[test]
     fn a_full_disk_is_retried_and_other_errors_are_final() {
-        let error = |kind| Err(IoError { kind, text: "error".into() });
+        let error = |kind| {
+            Err(IoError {
+                kind,
+                text: "error".into(),
+            })
+        };
         let mut supply = supply(1 << 20, 0);
         supply.prepare(UNIT, 5, 0);
         let (part, _) = supply.next_io(0).unwrap();
-        supply.on_io(part, error(IoErrorKind::NoSpace), 100).unwrap();
+        supply
+            .on_io(part, error(IoErrorKind::NoSpace), 100)
+            .unwrap();
         let (part, op) = supply.next_io(100).unwrap();
-        assert!(matches!(op, DiskOp::Unlink { name: FileName::Segment(1) }));
+        assert!(matches!(
+            op,
+            DiskOp::Unlink {
+                name: FileName::Segment(1)
+            }
+        ));
         supply.on_io(part, Ok(IoDone::Done), 100).unwrap();
         supply.prepare(UNIT, 5, 101);
         assert!(supply.next_io(101).is_none(), "not at once");
         let at = supply.next_deadline().unwrap();
         supply.prepare(UNIT, 5, at);
         let (part, op) = supply.next_io(at).unwrap();
-        assert!(matches!(op, DiskOp::Create { name: FileName::Segment(2), .. }));
+        assert!(matches!(
+            op,
+            DiskOp::Create {
+                name: FileName::Segment(2),
+                ..
+            }
+        ));
         assert!(supply.on_io(part, error(IoErrorKind::Other), at).is_err());
     }
 
@@ -593,6 +764,9 @@ mod tests {
         let mut supply = supply(1 << 20, 0);
         supply.prepare(5 << 20, 1, 0);
         run(&mut supply, 0, 0);
-        assert_eq!(supply.take(5 << 20).map(|s| s.size - s.offset), Some(5 << 20));
+        assert_eq!(
+            supply.take(5 << 20).map(|s| s.size - s.offset),
+            Some(5 << 20)
+        );
     }
 }

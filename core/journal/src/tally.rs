@@ -14,7 +14,10 @@ pub(crate) struct Tally {
 impl Tally {
     /// Returns a tally that ignores all changes.
     pub(crate) fn disabled() -> Tally {
-        Tally { is_disabled: true, ..Tally::default() }
+        Tally {
+            is_disabled: true,
+            ..Tally::default()
+        }
     }
 
     pub(crate) fn add(&mut self, segment: u32, n: u64) {
@@ -46,7 +49,9 @@ impl Tally {
         if self.is_disabled {
             return;
         }
-        let count = segment.checked_sub(self.first).and_then(|at| self.counts.get_mut(at as usize));
+        let count = segment
+            .checked_sub(self.first)
+            .and_then(|at| self.counts.get_mut(at as usize));
         let count = count.unwrap_or_else(|| panic!("segment {segment} was never counted"));
         *count = (count.0 - n, count.1 - bytes);
         while self.counts.front() == Some(&(0, 0)) {
@@ -61,12 +66,20 @@ impl Tally {
 
     /// The count and its bytes.
     pub(crate) fn sized(&self, segment: u32) -> (u64, u64) {
-        segment.checked_sub(self.first).and_then(|at| self.counts.get(at as usize)).copied().unwrap_or_default()
+        segment
+            .checked_sub(self.first)
+            .and_then(|at| self.counts.get(at as usize))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Segments whose count is not 0.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        self.counts.iter().enumerate().filter(|(_, n)| n.0 > 0).map(|(at, n)| (self.first + at as u32, n.0))
+        self.counts
+            .iter()
+            .enumerate()
+            .filter(|(_, n)| n.0 > 0)
+            .map(|(at, n)| (self.first + at as u32, n.0))
     }
 }
 
@@ -84,7 +97,16 @@ mod tests {
         assert_eq!(tally.iter().collect::<Vec<_>>(), [(3, 2), (7, 2), (9, 4)]);
         tally.take(3, 2, 0);
         tally.take(9, 1, 0);
-        assert_eq!((tally.get(3), tally.get(7), tally.get(8), tally.get(9), tally.get(100)), (0, 2, 0, 3, 0));
+        assert_eq!(
+            (
+                tally.get(3),
+                tally.get(7),
+                tally.get(8),
+                tally.get(9),
+                tally.get(100)
+            ),
+            (0, 2, 0, 3, 0)
+        );
         assert_eq!(tally.first, 7, "leading empty counts are dropped");
         tally.take(7, 2, 0);
         tally.take(9, 3, 0);

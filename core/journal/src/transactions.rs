@@ -33,7 +33,11 @@ pub(crate) enum Refused {
     /// It depends on something that is missing. The text says what.
     Missing(String),
     /// An index page that it needs cannot be read.
-    Page { place: Place, queue: QueueName, what: String },
+    Page {
+        place: Place,
+        queue: QueueName,
+        what: String,
+    },
 }
 
 impl From<Malformed> for Refused {
@@ -50,11 +54,35 @@ impl Work<Where> {
     #[inline]
     pub(crate) fn at(self, batch: Place) -> Result<StoredWork, Malformed> {
         Ok(match self {
-            Work::Add { index, head, content } => Work::Add { index, head, content: content.at(batch)? },
-            Work::Remove { sequence, deliveries, attempts, redelivery } => {
-                Work::Remove { sequence, deliveries, attempts, redelivery }
-            }
-            Work::Number { producer, number, floor } => Work::Number { producer, number, floor },
+            Work::Add {
+                index,
+                head,
+                content,
+            } => Work::Add {
+                index,
+                head,
+                content: content.at(batch)?,
+            },
+            Work::Remove {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            } => Work::Remove {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            },
+            Work::Number {
+                producer,
+                number,
+                floor,
+            } => Work::Number {
+                producer,
+                number,
+                floor,
+            },
             Work::DuplicateId(id) => Work::DuplicateId(id),
         })
     }
@@ -65,9 +93,20 @@ impl Where {
     #[inline]
     pub(crate) fn at(self, batch: Place) -> Result<Stored, Malformed> {
         Ok(match self {
-            Where::Body { offset, length, crc } => {
+            Where::Body {
+                offset,
+                length,
+                crc,
+            } => {
                 let offset = batch.offset.checked_add(offset).ok_or(Malformed)?;
-                Stored::Body { place: Place { segment: batch.segment, offset }, length, crc }
+                Stored::Body {
+                    place: Place {
+                        segment: batch.segment,
+                        offset,
+                    },
+                    length,
+                    crc,
+                }
             }
             Where::Large { id, length } => Stored::Large { id, length },
         })
@@ -95,7 +134,11 @@ impl Part {
             for work in &works {
                 match work {
                     Work::Number { .. } | Work::DuplicateId(_) => self.numbered = true,
-                    Work::Remove { sequence, redelivery: Some(_), .. } => {
+                    Work::Remove {
+                        sequence,
+                        redelivery: Some(_),
+                        ..
+                    } => {
                         let (first, last) = self.returned.unwrap_or((*sequence, *sequence));
                         self.returned = Some((first.min(*sequence), last.max(*sequence)));
                     }
@@ -165,7 +208,10 @@ pub(crate) struct EndedPart {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Resolution {
     /// They are committed at this broker time in ms. Added messages get the sequences in `numbers`.
-    Commit { numbers: Option<Numbers>, at_ms: u64 },
+    Commit {
+        numbers: Option<Numbers>,
+        at_ms: u64,
+    },
     /// A prepared branch is rolled back: added messages are dropped, and removed entries return.
     Rollback,
     /// A transaction that was never prepared is discarded: added messages are dropped.
@@ -202,7 +248,10 @@ pub(crate) struct Transactions {
 
 impl Transactions {
     pub(crate) fn new(remember: Remember) -> Transactions {
-        Transactions { remember, ..Transactions::default() }
+        Transactions {
+            remember,
+            ..Transactions::default()
+        }
     }
 
     /// Begins or ends a snapshot of all maps, for a checkpoint.
@@ -238,17 +287,27 @@ impl Transactions {
         commit: Commit,
         exists: impl Fn(QueueId) -> bool,
     ) -> Result<(Vec<Committed>, Vec<EndedPart>), Refused> {
-        let Commit { txn, parts, token, xid, at_ms } = commit;
+        let Commit {
+            txn,
+            parts,
+            token,
+            xid,
+            at_ms,
+        } = commit;
         let mut committed = Vec::with_capacity(parts.len());
         for recorded in parts {
-            committed.push((self.close(txn, &recorded, "commit", exists(recorded.queue))?, recorded));
+            committed.push((
+                self.close(txn, &recorded, "commit", exists(recorded.queue))?,
+                recorded,
+            ));
         }
         if let Some(xid) = xid {
             self.complete(xid, true, at_ms);
         }
         if let Some(token) = token {
             self.expire(at_ms);
-            self.sessions.commit(token.session, token.counter, at_ms, &self.remember);
+            self.sessions
+                .commit(token.session, token.counter, at_ms, &self.remember);
         }
         Ok((committed, self.take_unreferenced(txn)))
     }
@@ -261,9 +320,18 @@ impl Transactions {
         batch: Place,
         exists: impl Fn(QueueId) -> bool,
     ) -> Result<Vec<EndedPart>, Refused> {
-        let Prepare { txn, xid, client, parts, wall_ms, at_ms } = prepare;
+        let Prepare {
+            txn,
+            xid,
+            client,
+            parts,
+            wall_ms,
+            at_ms,
+        } = prepare;
         if let Some(before) = self.names.get(&xid) {
-            return Err(Refused::Missing(format!("branch {xid} is already prepared as transaction {before}")));
+            return Err(Refused::Missing(format!(
+                "branch {xid} is already prepared as transaction {before}"
+            )));
         }
         let (mut volatile, mut kept) = (0, SortedMap::new());
         for mut recorded in parts {
@@ -277,15 +345,38 @@ impl Transactions {
                 kept.insert(recorded.queue, part);
             }
         }
-        let facts = Arc::new(Facts { xid, client, wall_ms, at_ms });
-        self.restore(txn, Branch { facts, parts: kept, lost: Vec::new(), volatile, decided: None });
+        let facts = Arc::new(Facts {
+            xid,
+            client,
+            wall_ms,
+            at_ms,
+        });
+        self.restore(
+            txn,
+            Branch {
+                facts,
+                parts: kept,
+                lost: Vec::new(),
+                volatile,
+                decided: None,
+            },
+        );
         Ok(self.take_unreferenced(txn))
     }
 
     /// Removes and returns the operations written ahead of `part`. They must be those that `part` expects.
-    fn close(&mut self, txn: TxnId, part: &Recorded, what: &str, exists: bool) -> Result<Part, Refused> {
+    fn close(
+        &mut self,
+        txn: TxnId,
+        part: &Recorded,
+        what: &str,
+        exists: bool,
+    ) -> Result<Part, Refused> {
         let key = (txn, part.queue);
-        let found = self.open.get(&key).map_or((0, 0), |open| (open.records, open.ops));
+        let found = self
+            .open
+            .get(&key)
+            .map_or((0, 0), |open| (open.records, open.ops));
         let expected = (part.ahead.records, part.ahead.ops);
         // Deleting a queue has also deleted the operations written ahead in it.
         if found != expected && exists {
@@ -295,19 +386,33 @@ impl Transactions {
                 expected.0, expected.1, part.queue, found.0, found.1
             )));
         }
-        Ok(self.open.remove(&key).map(|open| open.part).unwrap_or_default())
+        Ok(self
+            .open
+            .remove(&key)
+            .map(|open| open.part)
+            .unwrap_or_default())
     }
 
     /// Removes the parts written ahead that the transaction's commit or prepare did not refer to.
     fn take_unreferenced(&mut self, txn: TxnId) -> Vec<EndedPart> {
-        let left = self.open.keys_from((txn, QueueId(0))).take_while(|(t, _)| *t == txn).copied();
+        let left = self
+            .open
+            .keys_from((txn, QueueId(0)))
+            .take_while(|(t, _)| *t == txn)
+            .copied();
         let left: Vec<(TxnId, QueueId)> = left.collect();
-        left.into_iter().filter_map(|key| self.drop_open(&key)).collect()
+        left.into_iter()
+            .filter_map(|key| self.drop_open(&key))
+            .collect()
     }
 
     /// Removes a part that was written ahead, as a rollback.
     pub(crate) fn drop_open(&mut self, key: &(TxnId, QueueId)) -> Option<EndedPart> {
-        Some(EndedPart { queue: key.1, part: self.open.remove(key)?.part, resolution: Resolution::Drop })
+        Some(EndedPart {
+            queue: key.1,
+            part: self.open.remove(key)?.part,
+            resolution: Resolution::Drop,
+        })
     }
 
     /// Applies the start of a run. Drops the open parts, which can never be committed now, and the removals of entries
@@ -317,12 +422,16 @@ impl Transactions {
         open.iter().for_each(|key| drop(self.open.remove(key)));
         let branches: Vec<TxnId> = self.branches.iter().map(|(txn, _)| *txn).collect();
         for txn in branches {
-            let Some(branch) = self.branches.get_mut(&txn) else { continue };
+            let Some(branch) = self.branches.get_mut(&txn) else {
+                continue;
+            };
             let mut lost = 0;
-            for (queue, list) in branch.parts.iter_mut().flat_map(|(id, part)| part.lists.iter_mut().map(|l| (*id, l)))
+            for (queue, list) in branch
+                .parts
+                .iter_mut()
+                .flat_map(|(id, part)| part.lists.iter_mut().map(|l| (*id, l)))
             {
-                let gone =
-                    |work: &StoredWork| matches!(work, Work::Remove { sequence, .. } if !exists(queue, *sequence));
+                let gone = |work: &StoredWork| matches!(work, Work::Remove { sequence, .. } if !exists(queue, *sequence));
                 if list.iter().any(gone) {
                     let before = list.len();
                     Arc::make_mut(list).retain(|work| !gone(work));
@@ -335,28 +444,55 @@ impl Transactions {
 
     /// Applies the transaction manager's decision of a branch. Returns the branch's parts.
     pub(crate) fn decide(&mut self, decide: Decide) -> Result<Vec<EndedPart>, Refused> {
-        let Decide { xid, commit, numbers, at_ms } = decide;
+        let Decide {
+            xid,
+            commit,
+            numbers,
+            at_ms,
+        } = decide;
         let txn = self.in_doubt(&xid, "decision")?;
         self.names.remove(&xid);
         let parts = self.branches.remove(&txn).map(|branch| branch.parts);
         self.complete(xid, commit, at_ms);
-        Ok(ended_parts(parts.unwrap_or_default(), commit, &numbers, at_ms))
+        Ok(ended_parts(
+            parts.unwrap_or_default(),
+            commit,
+            &numbers,
+            at_ms,
+        ))
     }
 
     /// Applies an operator's decision of a branch or of one part. Returns the parts that it decides.
     pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<EndedPart>, Refused> {
         let txn = self.in_doubt(&heuristic.xid, "heuristic decision")?;
-        let Some(branch) = self.branches.get_mut(&txn) else { return Ok(Vec::new()) };
+        let Some(branch) = self.branches.get_mut(&txn) else {
+            return Ok(Vec::new());
+        };
         Ok(match heuristic.outcome {
             HeuristicOutcome::PartRolledBack(queue) => {
-                let Heuristic { who, reason, wall_ms, .. } = heuristic;
-                branch.lost.push(LostPart { queue, who, reason, wall_ms });
+                let Heuristic {
+                    who,
+                    reason,
+                    wall_ms,
+                    ..
+                } = heuristic;
+                branch.lost.push(LostPart {
+                    queue,
+                    who,
+                    reason,
+                    wall_ms,
+                });
                 let resolution = Resolution::Rollback;
-                Vec::from_iter(branch.parts.remove(&queue).map(|part| EndedPart { queue, part, resolution }))
+                Vec::from_iter(branch.parts.remove(&queue).map(|part| EndedPart {
+                    queue,
+                    part,
+                    resolution,
+                }))
             }
             _ => {
                 let parts = std::mem::take(&mut branch.parts);
-                let left = ended_parts(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
+                let left =
+                    ended_parts(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
                 branch.decided = Some(Box::new(heuristic));
                 left
             }
@@ -366,9 +502,17 @@ impl Transactions {
     /// Drops all state of a branch that is decided.
     pub(crate) fn forget(&mut self, xid: &Xid) -> Result<(), Refused> {
         self.completed.remove(xid);
-        let Some(txn) = self.names.get(xid) else { return Ok(()) };
-        if self.branches.get(txn).is_some_and(|branch| branch.decided.is_none()) {
-            return Err(Refused::Missing(format!("a record forgets branch {xid}, which has no recorded decision")));
+        let Some(txn) = self.names.get(xid) else {
+            return Ok(());
+        };
+        if self
+            .branches
+            .get(txn)
+            .is_some_and(|branch| branch.decided.is_none())
+        {
+            return Err(Refused::Missing(format!(
+                "a record forgets branch {xid}, which has no recorded decision"
+            )));
         }
         self.branches.remove(txn);
         self.names.remove(xid);
@@ -378,14 +522,32 @@ impl Transactions {
     /// Drops the producers, duplicate ids and parts of a deleted queue. Returns the parts.
     pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) -> Vec<EndedPart> {
         self.producers.on_queue_deleted(queue);
-        self.ids.remove_range((queue, DuplicateId([0; 16])), (queue, DuplicateId([u8::MAX; 16])));
-        let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).filter(|key| key.1 == queue).collect();
+        self.ids.remove_range(
+            (queue, DuplicateId([0; 16])),
+            (queue, DuplicateId([u8::MAX; 16])),
+        );
+        let open: Vec<(TxnId, QueueId)> = self
+            .open
+            .iter()
+            .map(|(key, _)| *key)
+            .filter(|key| key.1 == queue)
+            .collect();
         let mut gone: Vec<EndedPart> = open.iter().filter_map(|key| self.drop_open(key)).collect();
-        let with = self.branches.iter().filter(|(_, branch)| branch.parts.contains_key(&queue));
+        let with = self
+            .branches
+            .iter()
+            .filter(|(_, branch)| branch.parts.contains_key(&queue));
         let with: Vec<TxnId> = with.map(|(txn, _)| *txn).collect();
         for txn in with {
-            let part = self.branches.get_mut(&txn).and_then(|branch| branch.parts.remove(&queue));
-            gone.extend(part.map(|part| EndedPart { queue, part, resolution: Resolution::Drop }));
+            let part = self
+                .branches
+                .get_mut(&txn)
+                .and_then(|branch| branch.parts.remove(&queue));
+            gone.extend(part.map(|part| EndedPart {
+                queue,
+                part,
+                resolution: Resolution::Drop,
+            }));
         }
         gone
     }
@@ -393,8 +555,16 @@ impl Transactions {
     /// Finds the undecided branch with this XID. `what` names the record in the error.
     fn in_doubt(&self, xid: &Xid, what: &str) -> Result<TxnId, Refused> {
         let txn = self.names.get(xid);
-        let txn = txn.filter(|txn| self.branches.get(txn).is_some_and(|branch| branch.decided.is_none()));
-        let missing = || Refused::Missing(format!("a {what} refers to branch {xid}, which is not in doubt"));
+        let txn = txn.filter(|txn| {
+            self.branches
+                .get(txn)
+                .is_some_and(|branch| branch.decided.is_none())
+        });
+        let missing = || {
+            Refused::Missing(format!(
+                "a {what} refers to branch {xid}, which is not in doubt"
+            ))
+        };
         txn.copied().ok_or_else(missing)
     }
 
@@ -417,12 +587,29 @@ impl Transactions {
     }
 
     /// Records the producer numbers and duplicate ids among committed operations. The queue must exist.
-    pub(crate) fn record_deduplication(&mut self, queue: QueueId, works: &[StoredWork], at_ms: u64) {
+    pub(crate) fn record_deduplication(
+        &mut self,
+        queue: QueueId,
+        works: &[StoredWork],
+        at_ms: u64,
+    ) {
         for work in works {
             match *work {
-                Work::Number { producer, number, floor } => {
+                Work::Number {
+                    producer,
+                    number,
+                    floor,
+                } => {
                     let key = (queue, producer);
-                    self.record_producer(Numbering { key, floor, stored: Some(number), at_ms }, true);
+                    self.record_producer(
+                        Numbering {
+                            key,
+                            floor,
+                            stored: Some(number),
+                            at_ms,
+                        },
+                        true,
+                    );
                 }
                 Work::DuplicateId(id) => self.record_duplicate_id((queue, id), at_ms, true),
                 Work::Add { .. } | Work::Remove { .. } => {}
@@ -433,10 +620,16 @@ impl Transactions {
     /// Records a producer's floor and number if its queue `exists`. Expires old producers in any case.
     #[cold]
     pub(crate) fn record_producer(&mut self, numbering: Numbering, exists: bool) {
-        let Numbering { key, floor, stored, at_ms } = numbering;
+        let Numbering {
+            key,
+            floor,
+            stored,
+            at_ms,
+        } = numbering;
         self.producers.expire(at_ms, self.remember.producers_ms);
         if exists {
-            self.producers.record(key, floor, stored, at_ms, &self.remember);
+            self.producers
+                .record(key, floor, stored, at_ms, &self.remember);
         }
     }
 
@@ -452,14 +645,19 @@ impl Transactions {
 
     /// The parts of open transactions and then those of branches, each with whether it belongs to a branch.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (QueueId, &Part, bool)> {
-        let open = self.open.iter().map(|((_, queue), open)| (*queue, &open.part, false));
+        let open = self
+            .open
+            .iter()
+            .map(|((_, queue), open)| (*queue, &open.part, false));
         let branches = self.branches.iter().flat_map(|(_, branch)| &branch.parts);
         open.chain(branches.map(|(queue, part)| (*queue, part, true)))
     }
 
     /// The content of the messages that transactions add.
     pub(crate) fn added(&self) -> impl Iterator<Item = Stored> {
-        self.parts().flat_map(|(_, part, _)| part.works()).filter_map(Work::content)
+        self.parts()
+            .flat_map(|(_, part, _)| part.works())
+            .filter_map(Work::content)
     }
 }
 
@@ -469,14 +667,37 @@ fn ended_parts(
     numbers: &[(QueueId, Numbers)],
     at_ms: u64,
 ) -> Vec<EndedPart> {
-    let of = |queue| numbers.iter().find(|(q, _)| *q == queue).map(|(_, numbers)| *numbers);
-    let resolve = |queue| if commit { Resolution::Commit { numbers: of(queue), at_ms } } else { Resolution::Rollback };
-    parts.into_iter().map(|(queue, part)| EndedPart { queue, part, resolution: resolve(queue) }).collect()
+    let of = |queue| {
+        numbers
+            .iter()
+            .find(|(q, _)| *q == queue)
+            .map(|(_, numbers)| *numbers)
+    };
+    let resolve = |queue| {
+        if commit {
+            Resolution::Commit {
+                numbers: of(queue),
+                at_ms,
+            }
+        } else {
+            Resolution::Rollback
+        }
+    };
+    parts
+        .into_iter()
+        .map(|(queue, part)| EndedPart {
+            queue,
+            part,
+            resolution: resolve(queue),
+        })
+        .collect()
 }
 
 /// The sequence of the message that a commit adds at this index.
 pub(crate) fn number(queue: QueueId, numbers: Option<Numbers>, index: u32) -> Result<u64, Refused> {
-    let number = numbers.filter(|n| index < n.count).and_then(|n| n.first.checked_add(u64::from(index)));
+    let number = numbers
+        .filter(|n| index < n.count)
+        .and_then(|n| n.first.checked_add(u64::from(index)));
     number.ok_or_else(|| {
         Refused::Missing(format!(
             "a commit has no sequence number for its message {index} in queue {queue}: {numbers:?}"

@@ -22,6 +22,11 @@ impl Values {
 
     /// The values that follow `after`, or all values.
     pub(crate) fn iter_after(&self, after: Option<ValueKey>) -> impl Iterator<Item = &Meta> {
-        self.0.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, meta)| meta)
+        self.0
+            .range((
+                after.map_or(Bound::Unbounded, Bound::Excluded),
+                Bound::Unbounded,
+            ))
+            .map(|(_, meta)| meta)
     }
 }

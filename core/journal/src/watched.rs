@@ -27,7 +27,11 @@ struct Watch<K, V> {
 
 impl<K, V> Default for Watched<K, V> {
     fn default() -> Watched<K, V> {
-        Watched { entries: SortedMap::new(), generation: 0, watch: None }
+        Watched {
+            entries: SortedMap::new(),
+            generation: 0,
+            watch: None,
+        }
     }
 }
 
@@ -43,7 +47,9 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
     /// The entries from this key on, or all entries.
     pub(crate) fn iter_from(&self, from: Option<K>) -> impl Iterator<Item = (&K, &V)> {
         let from = from.as_ref().map_or(Bound::Unbounded, Bound::Included);
-        self.entries.range((from, Bound::Unbounded)).map(|(key, (_, value))| (key, value))
+        self.entries
+            .range((from, Bound::Unbounded))
+            .map(|(key, (_, value))| (key, value))
     }
 
     /// Keys from this one on.
@@ -85,7 +91,10 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
     /// Begins a snapshot for [`Watched::next_in_snapshot`], or ends it.
     pub(crate) fn watch(&mut self, watch: bool) {
         self.generation += u64::from(watch);
-        self.watch = watch.then_some(Watch { after: None, saved: Vec::new() });
+        self.watch = watch.then_some(Watch {
+            after: None,
+            saved: Vec::new(),
+        });
     }
 
     /// Returns the snapshot's next entry. Each entry that is visited decrements `budget`. `None` means that the snapshot
@@ -97,8 +106,12 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
             if let Some(saved) = watch.saved.pop() {
                 return Some(saved);
             }
-            let from = watch.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let Some((key, (changed, value))) = self.entries.range((from, Bound::Unbounded)).next() else {
+            let from = watch
+                .after
+                .as_ref()
+                .map_or(Bound::Unbounded, Bound::Excluded);
+            let Some((key, (changed, value))) = self.entries.range((from, Bound::Unbounded)).next()
+            else {
                 self.watch = None;
                 // This step visited nothing. The refund also keeps `budget` positive for a complete snapshot.
                 *budget += 1;
@@ -142,7 +155,9 @@ mod tests {
                     let mut all = false;
                     while budget > 0 && !all {
                         match map.next_in_snapshot(&mut budget) {
-                            Some((key, value)) => assert_eq!(returned.insert(key, value), None, "returned once"),
+                            Some((key, value)) => {
+                                assert_eq!(returned.insert(key, value), None, "returned once")
+                            }
                             None => all = budget > 0,
                         }
                     }

@@ -4,13 +4,28 @@
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Options};
 use packhorse_model::{
-    ContentFormat, Head, HeadFlags, Now, Planted, QueueId, QueueName, QueueSettings, ShardId, choose_planted,
+    ContentFormat, Head, HeadFlags, Now, Planted, QueueId, QueueName, QueueSettings, ShardId,
+    choose_planted,
 };
 use packhorse_store::{Batch, Event, Op, RESERVE, Recovered, Store, Stored, Ticket};
 
 fn start(disk: SimDisk) -> Sim {
-    let options = Options { segment_bytes: 64 * 1024, checkpoints: Checkpoints::never(), ..Options::new(1, 7) };
-    Sim::open(disk, &options, Now { mono_us: 0, wall_ms: 1 }).map_err(|(error, _)| error).unwrap().0
+    let options = Options {
+        segment_bytes: 64 * 1024,
+        checkpoints: Checkpoints::never(),
+        ..Options::new(1, 7)
+    };
+    Sim::open(
+        disk,
+        &options,
+        Now {
+            mono_us: 0,
+            wall_ms: 1,
+        },
+    )
+    .map_err(|(error, _)| error)
+    .unwrap()
+    .0
 }
 
 #[test]
@@ -22,7 +37,12 @@ fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_
     let mut batch = Batch::default();
     // The fault does not affect a batch with a single operation.
     let name = QueueName::new("q").unwrap();
-    batch.push(Op::QueueCreate { id: queue, name, settings: QueueSettings::default(), reserved: RESERVE });
+    batch.push(Op::QueueCreate {
+        id: queue,
+        name,
+        settings: QueueSettings::default(),
+        reserved: RESERVE,
+    });
     handle.submit(batch);
     for first in [0, 3, 6, 9] {
         let mut batch = Batch::default();
@@ -36,14 +56,23 @@ fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_
                 format: ContentFormat::Amqp10,
             };
             let content = Stored::Body(batch.copy_body(b"body"));
-            batch.push(Op::Enqueue { queue, sequence, head, content, volatile: false });
+            batch.push(Op::Enqueue {
+                queue,
+                sequence,
+                head,
+                content,
+                volatile: false,
+            });
         }
         handle.submit(batch);
     }
     sim.settle();
     let mut events = Vec::new();
     handle.poll(&mut events);
-    assert!(matches!(events.last(), Some(Event::Durable { up_to: Ticket(5) })), "{events:?}");
+    assert!(
+        matches!(events.last(), Some(Event::Durable { up_to: Ticket(5) })),
+        "{events:?}"
+    );
     choose_planted(None, 1);
     let sim = start(sim.disk().crash(CrashMode::Kill, 1));
     let mut all = Vec::new();

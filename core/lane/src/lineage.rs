@@ -20,7 +20,8 @@ impl Lineage {
     /// Adds the incarnation of this run. It must be durable before a peer hears of it.
     pub fn begin(&mut self, incarnation: u64) {
         self.oldest_first.push(incarnation);
-        self.oldest_first.drain(..self.oldest_first.len().saturating_sub(LENGTH));
+        self.oldest_first
+            .drain(..self.oldest_first.len().saturating_sub(LENGTH));
     }
 
     /// Returns the latest incarnation, or 0 if there is none.

@@ -20,7 +20,9 @@ wire_struct! {
 impl From<BrokerId> for Tag {
     fn from(broker: BrokerId) -> Tag {
         let id = u128::from_be_bytes(broker.0);
-        Tag { value: ((id >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ id as u64 }
+        Tag {
+            value: ((id >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ id as u64,
+        }
     }
 }
 
@@ -41,7 +43,12 @@ impl Route {
 
     /// Returns the route of a message that has never left.
     pub fn new(home_broker: BrokerId, home_queue: QueueId) -> Route {
-        Route { home_broker, home_queue, transfers: 0, visited: vec![] }
+        Route {
+            home_broker,
+            home_queue,
+            transfers: 0,
+            visited: vec![],
+        }
     }
 
     /// Returns whether the message was published to this queue.
@@ -70,14 +77,17 @@ impl Route {
     /// Forgets the visits to the other nodes of `broker`'s cluster, which are all equally far from home.
     pub fn forget_other_nodes(&mut self, broker: BrokerId) {
         let own_hops = self.hops_to(broker);
-        self.visited.retain(|(tag, hops)| *tag == broker.into() || Some(*hops) != own_hops);
+        self.visited
+            .retain(|(tag, hops)| *tag == broker.into() || Some(*hops) != own_hops);
         self.forgive_transfers();
     }
 
     /// Returns the hops from home to `broker`, if the message has been there.
     pub fn hops_to(&self, broker: BrokerId) -> Option<u8> {
         let visit = self.visited.iter().find(|(tag, _)| *tag == broker.into());
-        visit.map(|(_, hops)| *hops).or((broker == self.home_broker).then_some(0))
+        visit
+            .map(|(_, hops)| *hops)
+            .or((broker == self.home_broker).then_some(0))
     }
 
     /// Adds a transfer to `broker`, which is `hops` from home unless the message has been there before.
@@ -85,7 +95,8 @@ impl Route {
         self.transfers = self.transfers.saturating_add(1);
         if self.hops_to(broker).is_none() {
             self.visited.push((broker.into(), hops));
-            self.visited.drain(..self.visited.len().saturating_sub(LENGTH));
+            self.visited
+                .drain(..self.visited.len().saturating_sub(LENGTH));
         }
     }
 }

@@ -50,7 +50,12 @@ pub struct Source {
 impl Source {
     /// Restores a source from its log: its highest epoch, and the unresolved numbers of the latest that issued any.
     pub fn recover(epoch: u64, used: u64, moving: Range<u64>) -> Source {
-        Source { phase: Phase::Detached, epoch, used, moving }
+        Source {
+            phase: Phase::Detached,
+            epoch,
+            used,
+            moving,
+        }
     }
 
     /// Returns the state.
@@ -75,14 +80,22 @@ impl Source {
 
     /// Returns the number of the next message in the current epoch.
     pub fn next_number(&self) -> u64 {
-        if self.used == self.epoch { self.moving.end } else { 0 }
+        if self.used == self.epoch {
+            self.moving.end
+        } else {
+            0
+        }
     }
 
     /// Begins a new epoch. Its answer resolves all moving messages.
     pub fn attach(&mut self, out: &mut Vec<SourceAction>) {
         (self.epoch, self.phase) = (self.epoch + 1, Phase::Proposed);
         out.push(Write(SourceRecord::Epoch(self.epoch)));
-        out.push(Send(Request::Propose { epoch: self.epoch, used: self.used, issued: self.moving.end }));
+        out.push(Send(Request::Propose {
+            epoch: self.epoch,
+            used: self.used,
+            issued: self.moving.end,
+        }));
     }
 
     /// Notes that the connection is lost.
@@ -94,7 +107,10 @@ impl Source {
 
     /// Issues the next `count` numbers. The host records which messages have them, and then sends those.
     pub fn leave(&mut self, count: u64) -> Range<u64> {
-        assert!(self.phase == Phase::Active && count > 0, "messages leave on an active lane");
+        assert!(
+            self.phase == Phase::Active && count > 0,
+            "messages leave on an active lane"
+        );
         if self.used != self.epoch {
             (self.used, self.moving) = (self.epoch, 0..0);
         }
@@ -105,7 +121,11 @@ impl Source {
     /// Takes back numbers of the current epoch that were refused or never sent, and lets the target skip them.
     pub fn withdraw(&self, numbers: Range<u64>, out: &mut Vec<SourceAction>) {
         out.push(Write(SourceRecord::Reclaim(self.epoch, numbers.clone())));
-        out.push(Send(Request::Void { epoch: self.epoch, from: numbers.start, to: numbers.end }));
+        out.push(Send(Request::Void {
+            epoch: self.epoch,
+            from: numbers.start,
+            to: numbers.end,
+        }));
     }
 
     /// Takes a step towards [`Phase::Closed`]. If messages are moving, call it again after the answer.
@@ -126,7 +146,9 @@ impl Source {
         let is_sending = self.phase == Phase::Active && self.used == self.epoch;
         match response {
             _ if response.epoch() != self.epoch => {}
-            Response::Answer { floor, .. } if self.phase == Phase::Proposed => self.reconcile(floor, out),
+            Response::Answer { floor, .. } if self.phase == Phase::Proposed => {
+                self.reconcile(floor, out)
+            }
             Response::Conflict { conflict, .. } if self.phase == Phase::Proposed => {
                 self.phase = Phase::Conflict(conflict)
             }
@@ -146,10 +168,15 @@ impl Source {
             self.delete_below(floor, out);
         }
         if !self.moving.is_empty() {
-            out.push(Write(SourceRecord::Reclaim(self.used, self.take_below(u64::MAX))));
+            out.push(Write(SourceRecord::Reclaim(
+                self.used,
+                self.take_below(u64::MAX),
+            )));
         }
         self.phase = Phase::Active;
-        out.push(Send(Request::Close { epoch: self.epoch - 1 }));
+        out.push(Send(Request::Close {
+            epoch: self.epoch - 1,
+        }));
     }
 
     fn delete_below(&mut self, floor: u64, out: &mut Vec<SourceAction>) {

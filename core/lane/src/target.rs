@@ -37,7 +37,11 @@ pub struct Target {
 impl Target {
     /// Restores a target from its log: its highest epoch, and the floors of the open ones in ascending order.
     pub fn recover(epoch: u64, floors: Vec<(u64, u64)>) -> Target {
-        Target { epoch, floors, ..Target::default() }
+        Target {
+            epoch,
+            floors,
+            ..Target::default()
+        }
     }
 
     /// Returns the current epoch.
@@ -68,27 +72,41 @@ impl Target {
     /// Refuses the expected message, and with it all that the source has sent behind it.
     pub fn refuse(&mut self, reason: MessageRefusal, out: &mut Vec<TargetAction>) {
         self.intake = Intake::Refused;
-        out.push(Send(Response::Refuse { epoch: self.epoch, number: self.floor(), reason }));
+        out.push(Send(Response::Refuse {
+            epoch: self.epoch,
+            number: self.floor(),
+            reason,
+        }));
     }
 
     /// Confirms all arrivals since the last call.
     pub fn confirm(&mut self, out: &mut Vec<TargetAction>) {
         if self.intake != Intake::Detached && self.confirmed < self.floor() {
             self.confirmed = self.floor();
-            out.push(Send(Response::Confirm { epoch: self.epoch, floor: self.confirmed }));
+            out.push(Send(Response::Confirm {
+                epoch: self.epoch,
+                floor: self.confirmed,
+            }));
         }
     }
 
     /// Handles a frame from the source.
     pub fn handle(&mut self, request: Request, out: &mut Vec<TargetAction>) {
         match request {
-            Request::Propose { epoch, used, issued } => match self.check(epoch, used, issued) {
+            Request::Propose {
+                epoch,
+                used,
+                issued,
+            } => match self.check(epoch, used, issued) {
                 Ok(()) => self.fence(epoch, used, out),
                 Err(conflict) => out.push(Send(Response::Conflict { epoch, conflict })),
             },
             // No record is needed: the source has reclaimed these numbers durably, so an answer may count them or not.
             Request::Void { epoch, from, to } => {
-                if self.intake != Intake::Detached && epoch == self.epoch && (from..to).contains(&self.floor()) {
+                if self.intake != Intake::Detached
+                    && epoch == self.epoch
+                    && (from..to).contains(&self.floor())
+                {
                     self.intake = Intake::Open;
                     self.raise_floor(to);
                 }
@@ -98,7 +116,8 @@ impl Target {
     }
 
     fn check(&self, epoch: u64, used: u64, issued: u64) -> Result<(), Conflict> {
-        let never_issued = |&(open, floor): &(u64, u64)| floor > 0 && (open, floor) > (used, issued);
+        let never_issued =
+            |&(open, floor): &(u64, u64)| floor > 0 && (open, floor) > (used, issued);
         if epoch <= self.epoch || self.floors.iter().any(never_issued) {
             Err(Conflict::SourceOlder)
         } else if self.epoch < used {
@@ -115,7 +134,10 @@ impl Target {
         self.floors.push((epoch, 0));
         (self.epoch, self.intake, self.confirmed) = (epoch, Intake::Open, 0);
         out.push(Write(TargetRecord::Fence(epoch)));
-        out.push(Send(Response::Answer { epoch, floor: self.floor_of(used) }));
+        out.push(Send(Response::Answer {
+            epoch,
+            floor: self.floor_of(used),
+        }));
     }
 
     fn close(&mut self, epoch: u64, out: &mut Vec<TargetAction>) {
@@ -129,10 +151,16 @@ impl Target {
     }
 
     fn floor_of(&self, epoch: u64) -> u64 {
-        self.floors.iter().find(|(open, _)| *open == epoch).map_or(0, |(_, floor)| *floor)
+        self.floors
+            .iter()
+            .find(|(open, _)| *open == epoch)
+            .map_or(0, |(_, floor)| *floor)
     }
 
     fn raise_floor(&mut self, to: u64) {
-        self.floors.last_mut().expect("an attached target has an open epoch").1 = to;
+        self.floors
+            .last_mut()
+            .expect("an attached target has an open epoch")
+            .1 = to;
     }
 }

@@ -12,7 +12,9 @@ mod topics;
 pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor, Segment};
 pub use codec::{Malformed, Wire};
 pub use custody::CustodyReport;
-pub use lane::{Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget};
+pub use lane::{
+    Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget,
+};
 pub use message::Transfer;
 pub use patterns::Patterns;
 pub use session::{Advert, Control, Hello, Member, QueueState, Terms};
@@ -85,11 +87,15 @@ impl<'a> Frame<'a> {
 
     /// Takes the next frame off a stream, and returns it with its bytes. `None` means that it is incomplete.
     pub fn read(stream: &mut &'a [u8]) -> Result<Option<(Frame<'a>, &'a [u8])>, Malformed> {
-        let Ok(length) = u32::decode(stream) else { return Ok(None) };
+        let Ok(length) = u32::decode(stream) else {
+            return Ok(None);
+        };
         if length as usize > MAX_FRAME_BYTES {
             return Err(Malformed("frame length"));
         }
-        let Some(bytes) = stream.split_off(..4 + length as usize) else { return Ok(None) };
+        let Some(bytes) = stream.split_off(..4 + length as usize) else {
+            return Ok(None);
+        };
         Ok(Some((Frame::decode(&bytes[4..])?, bytes)))
     }
 
@@ -108,10 +114,19 @@ pub fn fuzz(mut stream: &[u8]) {
     while let Ok(Some((frame, _))) = Frame::read(&mut stream) {
         assert_eq!(Frame::decode(&frame.encode()).as_ref(), Ok(&frame));
         match frame {
-            Frame::ToSource { body: ToSource::Response(response), .. } => source.handle(response, &mut Vec::new()),
-            Frame::ToTarget { body: ToTarget::Request(request), .. } => target.handle(request, &mut Vec::new()),
-            Frame::ToTarget { body: ToTarget::Transfer(transfer), .. }
-                if crate::Route::decode(transfer.route).is_ok() && target.expects(transfer.epoch, transfer.number) =>
+            Frame::ToSource {
+                body: ToSource::Response(response),
+                ..
+            } => source.handle(response, &mut Vec::new()),
+            Frame::ToTarget {
+                body: ToTarget::Request(request),
+                ..
+            } => target.handle(request, &mut Vec::new()),
+            Frame::ToTarget {
+                body: ToTarget::Transfer(transfer),
+                ..
+            } if crate::Route::decode(transfer.route).is_ok()
+                && target.expects(transfer.epoch, transfer.number) =>
             {
                 target.arrive()
             }

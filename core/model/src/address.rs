@@ -33,7 +33,9 @@ pub enum AddressError {
     #[error("the name is empty; a name must have 1 to {NAME_LIMIT_BYTES} bytes")]
     Empty,
     /// More bytes than [`NAME_LIMIT_BYTES`].
-    #[error("the name has {bytes} bytes; a name must have at most {NAME_LIMIT_BYTES} bytes of UTF-8")]
+    #[error(
+        "the name has {bytes} bytes; a name must have at most {NAME_LIMIT_BYTES} bytes of UTF-8"
+    )]
     TooLong {
         /// Bytes of the refused name.
         bytes: usize,
@@ -139,7 +141,8 @@ impl Address {
         if let Some(name) = text.strip_prefix("topic://") {
             return Ok(Address::Topic(QueueName::new(name)?));
         }
-        let after = |prefixes: &[&str]| prefixes.iter().find_map(|prefix| text.strip_prefix(prefix));
+        let after =
+            |prefixes: &[&str]| prefixes.iter().find_map(|prefix| text.strip_prefix(prefix));
         if let Some(name) = after(&["/queues/", "/queue/", "/amq/queue/"]) {
             return Ok(Address::Queue(QueueName::new(&unescape(name)?)?));
         }
@@ -152,7 +155,10 @@ impl Address {
             _ => text,
         })?;
         match unsupported_meaning(name.as_str()) {
-            Some(meaning) => Err(AddressError::Unsupported { address: text.into(), meaning }),
+            Some(meaning) => Err(AddressError::Unsupported {
+                address: text.into(),
+                meaning,
+            }),
             None => Ok(Address::Queue(name)),
         }
     }
@@ -162,18 +168,46 @@ impl Address {
 ///
 /// Options begin at the first question mark that an equals sign follows. Any other is part of the name.
 pub fn split_options(address: &str) -> (&str, &str) {
-    let has_pair = |at: &usize| address[at + 1..].split('?').next().is_some_and(|query| query.contains('='));
-    address.split_at(address.match_indices('?').map(|(at, _)| at).find(has_pair).unwrap_or(address.len()))
+    let has_pair = |at: &usize| {
+        address[at + 1..]
+            .split('?')
+            .next()
+            .is_some_and(|query| query.contains('='))
+    };
+    address.split_at(
+        address
+            .match_indices('?')
+            .map(|(at, _)| at)
+            .find(has_pair)
+            .unwrap_or(address.len()),
+    )
 }
 
 /// Returns what `text` names on other brokers, if that is neither a plain queue nor a topic.
 fn unsupported_meaning(text: &str) -> Option<&'static str> {
     let is_under = |roots: &[&str]| {
-        roots.iter().filter_map(|root| text.strip_prefix(root)).any(|rest| rest.is_empty() || rest.starts_with('/'))
+        roots
+            .iter()
+            .filter_map(|root| text.strip_prefix(root))
+            .any(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    if is_under(&["/exchanges", "/exchange", "amq.direct", "amq.topic", "amq.fanout", "amq.headers", "amq.match"]) {
+    if is_under(&[
+        "/exchanges",
+        "/exchange",
+        "amq.direct",
+        "amq.topic",
+        "amq.fanout",
+        "amq.headers",
+        "amq.match",
+    ]) {
         Some("an exchange")
-    } else if is_under(&["/temp-queue", "/temp-topic", "/reply-queue", "temp-queue:/", "temp-topic:/"]) {
+    } else if is_under(&[
+        "/temp-queue",
+        "/temp-topic",
+        "/reply-queue",
+        "temp-queue:/",
+        "temp-topic:/",
+    ]) {
         Some("a temporary destination")
     } else if matches!(text, "$management" | "/management") || text.ends_with("/$management") {
         Some("a node for management over AMQP")
@@ -189,12 +223,19 @@ fn unsupported_meaning(text: &str) -> Option<&'static str> {
 /// Decodes the percent escapes in a part of an address.
 pub fn unescape(text: &str) -> Result<Cow<'_, str>, AddressError> {
     // The decoder passes a malformed escape through, which would turn a typo into another queue's name.
-    let is_escape =
-        |at: usize| text.as_bytes().get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
+    let is_escape = |at: usize| {
+        text.as_bytes()
+            .get(at + 1..at + 3)
+            .is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit))
+    };
     if let Some((at, _)) = text.match_indices('%').find(|(at, _)| !is_escape(*at)) {
         return Err(AddressError::Escape { at });
     }
-    percent_decode_str(text).decode_utf8().map_err(|error| AddressError::Escape { at: error.valid_up_to() })
+    percent_decode_str(text)
+        .decode_utf8()
+        .map_err(|error| AddressError::Escape {
+            at: error.valid_up_to(),
+        })
 }
 
 #[cfg(test)]
@@ -205,9 +246,18 @@ mod tests {
     fn names_have_1_to_255_bytes_without_control_characters() {
         assert_eq!(QueueName::new(""), Err(AddressError::Empty));
         assert!(QueueName::new(&"é".repeat(127)).is_ok());
-        assert_eq!(QueueName::new(&"é".repeat(128)), Err(AddressError::TooLong { bytes: 256 }));
-        assert_eq!(QueueName::new("a\nb"), Err(AddressError::Control { at: 1, code: 10 }));
-        assert_eq!(QueueName::new("a\u{85}"), Err(AddressError::Control { at: 1, code: 0x85 }));
+        assert_eq!(
+            QueueName::new(&"é".repeat(128)),
+            Err(AddressError::TooLong { bytes: 256 })
+        );
+        assert_eq!(
+            QueueName::new("a\nb"),
+            Err(AddressError::Control { at: 1, code: 10 })
+        );
+        assert_eq!(
+            QueueName::new("a\u{85}"),
+            Err(AddressError::Control { at: 1, code: 0x85 })
+        );
         assert!(QueueName::new("grüße/€ 😀").is_ok());
     }
 
@@ -217,52 +267,115 @@ mod tests {
         for text in ["or ders", "queue://or ders", "/queues/or%20ders"] {
             assert_eq!(Address::parse(text).unwrap(), queue);
         }
-        assert_eq!(Address::parse("topic://p").unwrap(), Address::Topic(QueueName::new("p").unwrap()));
-        assert_eq!(Address::parse("/topics/p").unwrap(), Address::Topic(QueueName::new("p").unwrap()));
+        assert_eq!(
+            Address::parse("topic://p").unwrap(),
+            Address::Topic(QueueName::new("p").unwrap())
+        );
+        assert_eq!(
+            Address::parse("/topics/p").unwrap(),
+            Address::Topic(QueueName::new("p").unwrap())
+        );
         // Elsewhere a percent sign is an ordinary character.
-        assert_eq!(Address::parse("50%").unwrap(), Address::Queue(QueueName::new("50%").unwrap()));
+        assert_eq!(
+            Address::parse("50%").unwrap(),
+            Address::Queue(QueueName::new("50%").unwrap())
+        );
     }
 
     #[test]
     fn queue_addresses_of_other_brokers_name_the_same_queue() {
         let name = QueueName::new("a/b").unwrap();
         for text in ["/queue/a/b", "/queue/a%2Fb", "/amq/queue/a%2fb", "a/b::a/b"] {
-            assert_eq!(Address::parse(text), Ok(Address::Queue(name.clone())), "{text}");
+            assert_eq!(
+                Address::parse(text),
+                Ok(Address::Queue(name.clone())),
+                "{text}"
+            );
         }
         assert_eq!(Address::parse("/topic/a%2Fb"), Ok(Address::Topic(name)));
         for text in ["/queue/", "/amq/queue/", "::"] {
             assert_eq!(Address::parse(text), Err(AddressError::Empty), "{text}");
         }
         let longest = "n".repeat(NAME_LIMIT_BYTES);
-        assert_eq!(Address::parse(&[&*longest; 2].join("::")), Address::parse(&longest));
+        assert_eq!(
+            Address::parse(&[&*longest; 2].join("::")),
+            Address::parse(&longest)
+        );
     }
 
     #[test]
     fn addresses_of_unsupported_nodes_are_refused_by_name() {
-        let exchanges = ["/exchanges/amq.direct/orders", "/exchange/x", "/exchanges", "amq.topic", "amq.direct/key"];
+        let exchanges = [
+            "/exchanges/amq.direct/orders",
+            "/exchange/x",
+            "/exchanges",
+            "amq.topic",
+            "amq.direct/key",
+        ];
         let services = ["$management", "orders/$management", "/management", "$cbs"];
-        let others = ["/temp-queue/a", "temp-topic://a", "/reply-queue/a", "prices::mine", "::a", "a::", "a::a::a"];
+        let others = [
+            "/temp-queue/a",
+            "temp-topic://a",
+            "/reply-queue/a",
+            "prices::mine",
+            "::a",
+            "a::",
+            "a::a::a",
+        ];
         for text in exchanges.into_iter().chain(services).chain(others) {
             let error = alloc::format!("{}", Address::parse(text).expect_err(text));
             let literal = alloc::format!("queue://{text}");
-            assert!(error.starts_with(&alloc::format!("\"{text}\" names ")) && error.contains(&literal), "{error}");
-            assert_eq!(Address::parse(&literal), Ok(Address::Queue(QueueName::new(text).unwrap())));
+            assert!(
+                error.starts_with(&alloc::format!("\"{text}\" names ")) && error.contains(&literal),
+                "{error}"
+            );
+            assert_eq!(
+                Address::parse(&literal),
+                Ok(Address::Queue(QueueName::new(text).unwrap()))
+            );
         }
-        assert_eq!(Address::parse("/exchange/\n"), Err(AddressError::Control { at: 10, code: 10 }));
+        assert_eq!(
+            Address::parse("/exchange/\n"),
+            Err(AddressError::Control { at: 10, code: 10 })
+        );
     }
 
     #[test]
     fn similar_names_are_ordinary_queues() {
-        for text in ["queue/a", "/a/b", "exchanges/nyse", "/exchange-rates", "management", "$x", "a:b", "amq.topics"] {
-            assert_eq!(Address::parse(text), Ok(Address::Queue(QueueName::new(text).unwrap())));
+        for text in [
+            "queue/a",
+            "/a/b",
+            "exchanges/nyse",
+            "/exchange-rates",
+            "management",
+            "$x",
+            "a:b",
+            "amq.topics",
+        ] {
+            assert_eq!(
+                Address::parse(text),
+                Ok(Address::Queue(QueueName::new(text).unwrap()))
+            );
         }
     }
 
     #[test]
     fn broken_escapes_are_refused_with_their_place() {
-        assert_eq!(Address::parse("/queues/a%2"), Err(AddressError::Escape { at: 1 }));
-        assert_eq!(Address::parse("/queues/%+1"), Err(AddressError::Escape { at: 0 }));
-        assert_eq!(Address::parse("/queues/%ff"), Err(AddressError::Escape { at: 0 }));
-        assert_eq!(Address::parse("/queues/%00"), Err(AddressError::Control { at: 0, code: 0 }));
+        assert_eq!(
+            Address::parse("/queues/a%2"),
+            Err(AddressError::Escape { at: 1 })
+        );
+        assert_eq!(
+            Address::parse("/queues/%+1"),
+            Err(AddressError::Escape { at: 0 })
+        );
+        assert_eq!(
+            Address::parse("/queues/%ff"),
+            Err(AddressError::Escape { at: 0 })
+        );
+        assert_eq!(
+            Address::parse("/queues/%00"),
+            Err(AddressError::Control { at: 0, code: 0 })
+        );
     }
 }

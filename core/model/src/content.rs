@@ -34,7 +34,9 @@ impl ContentFormat {
 
     /// Returns the format that is stored as `code`.
     pub fn from_code(code: u8) -> Option<ContentFormat> {
-        [ContentFormat::Amqp10, ContentFormat::OpenWire].into_iter().find(|format| *format as u8 == code)
+        [ContentFormat::Amqp10, ContentFormat::OpenWire]
+            .into_iter()
+            .find(|format| *format as u8 == code)
     }
 }
 
@@ -84,7 +86,11 @@ impl Head {
     /// Maps a priority from 0 to `max` to the levels. If they are too few, priorities from 7 on share the highest three.
     pub fn scale_priority(&mut self, max: u32) {
         let priority = u32::from(self.stated_priority().unwrap_or(0)).min(max);
-        self.priority = if priority > 7 && max > 9 { 7 + (priority - 7) * 2 / (max - 7) } else { priority } as u8;
+        self.priority = if priority > 7 && max > 9 {
+            7 + (priority - 7) * 2 / (max - 7)
+        } else {
+            priority
+        } as u8;
         self.flags = self.flags.with(HeadFlags::PRIORITY_SAID);
     }
 
@@ -106,7 +112,11 @@ impl Head {
     /// Returns the priority that the producer gave, if any.
     #[inline]
     pub fn stated_priority(&self) -> Option<u8> {
-        if self.flags.has(HeadFlags::PRIORITY_SAID) { Some(self.priority) } else { self.priority.checked_sub(LEVELS) }
+        if self.flags.has(HeadFlags::PRIORITY_SAID) {
+            Some(self.priority)
+        } else {
+            self.priority.checked_sub(LEVELS)
+        }
     }
 
     /// Returns the head that the message has in `queue`. Nothing in a transient queue is persistent.
@@ -272,7 +282,9 @@ pub struct Overlay {
 impl Overlay {
     /// Whether its message leaves its queue for a dead-letter queue, and nobody gets it any more.
     pub fn leaves(&self) -> bool {
-        self.dead_letter.as_ref().is_some_and(|letter| letter.leaving)
+        self.dead_letter
+            .as_ref()
+            .is_some_and(|letter| letter.leaving)
     }
 }
 

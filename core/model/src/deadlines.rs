@@ -11,13 +11,22 @@ pub const MAX_DURATION_MS: u64 = 36_525 * 86_400_000;
 impl Head {
     /// Returns the time from which a delayed message may be delivered.
     pub fn due_ms(&self) -> Option<u64> {
-        self.flags.has(HeadFlags::DELAYED).then(|| self.arrived_ms.saturating_add(1))
+        self.flags
+            .has(HeadFlags::DELAYED)
+            .then(|| self.arrived_ms.saturating_add(1))
     }
 
     /// Returns the time from which the message is expired.
     pub fn expires_ms(&self) -> Option<u64> {
-        let unit = if self.flags.has(HeadFlags::TTL_IN_SECONDS) { 1000 } else { 1 };
-        (self.ttl_ms != 0).then(|| self.arrived_ms.saturating_add(u64::from(self.ttl_ms) * unit))
+        let unit = if self.flags.has(HeadFlags::TTL_IN_SECONDS) {
+            1000
+        } else {
+            1
+        };
+        (self.ttl_ms != 0).then(|| {
+            self.arrived_ms
+                .saturating_add(u64::from(self.ttl_ms) * unit)
+        })
     }
 
     /// Sets the expiry time. More than 49 days after the arrival it is rounded up to a second, and beyond
@@ -29,7 +38,10 @@ impl Head {
         (self.ttl_ms, self.flags) = match u32::try_from(ttl_ms) {
             Ok(ttl_ms) => (ttl_ms, flags),
             Err(_) if ttl_ms > MAX_DURATION_MS => (0, flags.without(HeadFlags::ABSOLUTE_EXPIRY)),
-            Err(_) => (ttl_ms.div_ceil(1000) as u32, flags.with(HeadFlags::TTL_IN_SECONDS)),
+            Err(_) => (
+                ttl_ms.div_ceil(1000) as u32,
+                flags.with(HeadFlags::TTL_IN_SECONDS),
+            ),
         };
     }
 
@@ -68,7 +80,14 @@ mod tests {
 
     fn times(expires_ms: u64, delay_ms: u64) -> (Option<u64>, Option<u64>) {
         let (flags, format) = (HeadFlags::default(), ContentFormat::Amqp10);
-        let mut head = Head { arrived_ms: 1_000, ttl_ms: 0, message_format: 0, priority: 4, flags, format };
+        let mut head = Head {
+            arrived_ms: 1_000,
+            ttl_ms: 0,
+            message_format: 0,
+            priority: 4,
+            flags,
+            format,
+        };
         head.expire_at(expires_ms);
         head.delay_by(delay_ms);
         (head.due_ms(), head.expires_ms())
@@ -85,6 +104,9 @@ mod tests {
     #[test]
     fn distant_times_neither_overflow_nor_expire_early() {
         assert_eq!(times(9_000_000_001, 0), (None, Some(9_000_001_000)));
-        assert_eq!(times(u64::MAX, u64::MAX), (Some(1_001 + MAX_DURATION_MS), None));
+        assert_eq!(
+            times(u64::MAX, u64::MAX),
+            (Some(1_001 + MAX_DURATION_MS), None)
+        );
     }
 }

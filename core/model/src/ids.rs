@@ -106,7 +106,9 @@ impl QueueId {
     pub fn owner(self, shards: u16) -> ShardId {
         match self.kind() {
             QueueKind::Topic | QueueKind::Forwarder => ShardId(0),
-            QueueKind::Queue | QueueKind::Subscription => ShardId((self.serial() % u64::from(shards.max(1))) as u16),
+            QueueKind::Queue | QueueKind::Subscription => {
+                ShardId((self.serial() % u64::from(shards.max(1))) as u16)
+            }
         }
     }
 }

@@ -28,7 +28,12 @@ pub struct LaneId {
 impl LaneId {
     /// The lowest id that a lane of `queue` can have, for range queries.
     pub fn first_of(queue: QueueId) -> LaneId {
-        LaneId { queue, role: LaneRole::Source, peer: BrokerId([0; 16]), peer_queue: QueueId(0) }
+        LaneId {
+            queue,
+            role: LaneRole::Source,
+            peer: BrokerId([0; 16]),
+            peer_queue: QueueId(0),
+        }
     }
 }
 
@@ -48,6 +53,9 @@ impl Origin {
         const HEADER_BYTES: usize = 29;
         const VISIT_BYTES: usize = 9;
         let is_lent = route.len().checked_sub(HEADER_BYTES)? % VISIT_BYTES == 1;
-        route.first_chunk().filter(|_| is_lent).map(|id| crate::BrokerId(*id))
+        route
+            .first_chunk()
+            .filter(|_| is_lent)
+            .map(|id| crate::BrokerId(*id))
     }
 }

@@ -31,7 +31,8 @@ impl Pattern {
     /// Parses a pattern.
     pub fn new(text: &str) -> Result<Pattern, PatternError> {
         let name = QueueName::new(text).map_err(PatternError::Name)?;
-        let is_foreign = |segment: &str| segment == ">" || segment.len() > 1 && segment.contains(['*', '#']);
+        let is_foreign =
+            |segment: &str| segment == ">" || segment.len() > 1 && segment.contains(['*', '#']);
         if text == ".*" || text.split('.').any(is_foreign) {
             return Err(PatternError::Wildcard(text.into()));
         }
@@ -50,7 +51,8 @@ impl Pattern {
 
     /// Returns a text that [`Pattern::parse_list`] reads as exactly this pattern.
     pub fn spelling(&self) -> String {
-        if Pattern::parse_list(self.as_str()).is_ok_and(|list| list == core::slice::from_ref(self)) {
+        if Pattern::parse_list(self.as_str()).is_ok_and(|list| list == core::slice::from_ref(self))
+        {
             return self.as_str().into();
         }
         const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',').add(b' ');
@@ -64,17 +66,23 @@ impl Pattern {
         while text == ">.>" || text.ends_with(".>.>") {
             text = &text[..text.len() - 2];
         }
-        match text.strip_suffix('>').filter(|start| start.is_empty() || start.ends_with('.')) {
-            Some(start) => {
-                Pattern(QueueName::new(&alloc::format!("{start}#")).expect("the name is no longer than before"))
-            }
+        match text
+            .strip_suffix('>')
+            .filter(|start| start.is_empty() || start.ends_with('.'))
+        {
+            Some(start) => Pattern(
+                QueueName::new(&alloc::format!("{start}#"))
+                    .expect("the name is no longer than before"),
+            ),
             None => Pattern(topic.clone()),
         }
     }
 
     /// Returns whether the pattern matches more than its own text.
     pub fn has_wildcards(&self) -> bool {
-        self.as_str().split('.').any(|segment| matches!(segment, "*" | "#"))
+        self.as_str()
+            .split('.')
+            .any(|segment| matches!(segment, "*" | "#"))
     }
 
     /// Returns the pattern's text as a name.
@@ -100,7 +108,9 @@ impl Pattern {
     /// Returns whether all that `address` stands for matches. It may be a name, the pattern of a subscription, or the
     /// name of that subscription's queue, which continues with `::`.
     pub fn covers(&self, address: &str) -> bool {
-        self.matches_where(address, |segment| segment != "#" && !segment.starts_with("#::"))
+        self.matches_where(address, |segment| {
+            segment != "#" && !segment.starts_with("#::")
+        })
     }
 
     fn matches_where(&self, name: &str, is_single: impl Fn(&str) -> bool) -> bool {
@@ -118,7 +128,8 @@ impl Pattern {
             }
             match (expected, name.next(), &mut retry) {
                 (expected, None, _) => return expected.is_none(),
-                (Some(expected), Some(segment), _) if expected == "*" && is_single(segment) || expected == segment => {}
+                (Some(expected), Some(segment), _)
+                    if expected == "*" && is_single(segment) || expected == segment => {}
                 (_, _, None) => return false,
                 (_, _, Some((after_wildcard, rest))) => {
                     rest.next();
@@ -149,7 +160,9 @@ mod tests {
 
     fn by_definition(pattern: &[&str], name: &[&str]) -> bool {
         match (pattern, name) {
-            (["#", rest @ ..], _) => (0..=name.len()).any(|skipped| by_definition(rest, &name[skipped..])),
+            (["#", rest @ ..], _) => {
+                (0..=name.len()).any(|skipped| by_definition(rest, &name[skipped..]))
+            }
             ([first, rest @ ..], [segment, name @ ..]) => {
                 (*first == "*" || first == segment) && by_definition(rest, name)
             }
@@ -160,7 +173,8 @@ mod tests {
     fn sequences(of: &'static [&str]) -> impl Iterator<Item = Vec<&'static str>> {
         let base = of.len();
         (1..=5).flat_map(move |length| {
-            (0..base.pow(length)).map(move |n| (0..length).map(|at| of[n / base.pow(at) % base]).collect())
+            (0..base.pow(length))
+                .map(move |n| (0..length).map(|at| of[n / base.pow(at) % base]).collect())
         })
     }
 
@@ -169,7 +183,11 @@ mod tests {
         for segments in sequences(&["a", "ab", "*", "#"]) {
             let pattern = Pattern::new(&segments.join(".")).unwrap();
             for name in sequences(&["a", "ab"]) {
-                assert_eq!(pattern.matches(&name.join(".")), by_definition(&segments, &name), "{pattern} {name:?}");
+                assert_eq!(
+                    pattern.matches(&name.join(".")),
+                    by_definition(&segments, &name),
+                    "{pattern} {name:?}"
+                );
             }
         }
     }
@@ -186,21 +204,38 @@ mod tests {
         for text in ["orders*", "a.**", "a/#", "orders.>", ".*"] {
             assert_eq!(Pattern::new(text), Err(PatternError::Wildcard(text.into())));
         }
-        assert_eq!(Pattern::new(""), Err(PatternError::Name(AddressError::Empty)));
+        assert_eq!(
+            Pattern::new(""),
+            Err(PatternError::Name(AddressError::Empty))
+        );
     }
 
     #[test]
     fn every_pattern_has_a_spelling_in_a_list() {
-        for text in ["a.#", "a,b", " a\u{a0}", "topic://a", "/queues/50%", "a::a", "a::b"] {
+        for text in [
+            "a.#",
+            "a,b",
+            " a\u{a0}",
+            "topic://a",
+            "/queues/50%",
+            "a::a",
+            "a::b",
+        ] {
             let pattern = Pattern::new(text).unwrap();
-            assert_eq!(Pattern::parse_list(&pattern.spelling()), Ok(alloc::vec![pattern]));
+            assert_eq!(
+                Pattern::parse_list(&pattern.spelling()),
+                Ok(alloc::vec![pattern])
+            );
         }
     }
 
     #[test]
     fn repeated_final_wildcards_count_once() {
         for (topic, pattern) in [("a.*.>.>", "a.*.#"), (">.>.>", "#"), ("a>.>", "a>.#")] {
-            assert_eq!(Pattern::of_topic(&QueueName::new(topic).unwrap()).as_str(), pattern);
+            assert_eq!(
+                Pattern::of_topic(&QueueName::new(topic).unwrap()).as_str(),
+                pattern
+            );
         }
     }
 }

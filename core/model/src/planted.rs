@@ -102,7 +102,11 @@ mod choice {
         (Planted::SkipFlush, "skip-flush", 1),
         (Planted::ConfirmEarly, "confirm-early", 100),
         (Planted::DropLastRecord, "drop-last-record", 20),
-        (Planted::ForgetAcknowledgement, "forget-acknowledgement", 500),
+        (
+            Planted::ForgetAcknowledgement,
+            "forget-acknowledgement",
+            500,
+        ),
         (Planted::SwapMessages, "swap-messages", 500),
         (Planted::RedeliverUnflagged, "redeliver-unflagged", 50),
         (Planted::DeliverTwice, "deliver-twice", 500),
@@ -111,7 +115,11 @@ mod choice {
         (Planted::CountTwice, "count-twice", 20),
         (Planted::DeliverToTwo, "deliver-to-two", 500),
         (Planted::LeakCredit, "leak-credit", 4),
-        (Planted::ResurrectAcknowledged, "resurrect-acknowledged", 100),
+        (
+            Planted::ResurrectAcknowledged,
+            "resurrect-acknowledged",
+            100,
+        ),
         (Planted::ShowEarly, "show-early", 1),
         (Planted::ForgetDeadLetterHalf, "forget-dead-letter-half", 4),
         (Planted::ReturnToTail, "return-to-tail", 1),
@@ -136,14 +144,19 @@ mod choice {
 
     impl Planted {
         /// The first 26 faults. See [`Planted::VARIANTS`].
-        pub const ALL: [Planted; 26] = *Planted::VARIANTS.first_chunk().expect("there are more variants");
+        pub const ALL: [Planted; 26] = *Planted::VARIANTS
+            .first_chunk()
+            .expect("there are more variants");
 
         /// All faults.
         pub const VARIANTS: &[Planted] = &{
             let (mut all, mut index) = ([Planted::SkipFlush; TABLE.len()], 0);
             while index < all.len() {
                 all[index] = TABLE[index].0;
-                assert!(all[index] as usize == index + 1, "the table must follow the order of the enum");
+                assert!(
+                    all[index] as usize == index + 1,
+                    "the table must follow the order of the enum"
+                );
                 index += 1;
             }
             all
@@ -158,7 +171,10 @@ mod choice {
         /// The fault of this name.
         #[must_use]
         pub fn named(name: &str) -> Option<Planted> {
-            Planted::VARIANTS.iter().copied().find(|fault| fault.name() == name)
+            Planted::VARIANTS
+                .iter()
+                .copied()
+                .find(|fault| fault.name() == name)
         }
 
         /// Occasions for each time that it happens, unless another number is asked for. An occasion is what the place that asks

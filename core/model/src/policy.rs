@@ -97,15 +97,23 @@ impl Default for Policy {
 
 impl From<QueueSettings> for Policy {
     fn from(queue: QueueSettings) -> Policy {
-        Policy { queue, ..Policy::default() }
+        Policy {
+            queue,
+            ..Policy::default()
+        }
     }
 }
 
 impl Policy {
     /// Returns how long a message waits after `attempts` failed deliveries.
     pub fn backoff_ms(&self, attempts: u32) -> u64 {
-        let (mut delay, percent) = (self.redelivery_delay_ms, u64::from(self.redelivery_multiplier_percent));
-        let max = self.max_redelivery_delay_ms.unwrap_or(delay.saturating_mul(DEFAULT_MAX_BACKOFF_FACTOR));
+        let (mut delay, percent) = (
+            self.redelivery_delay_ms,
+            u64::from(self.redelivery_multiplier_percent),
+        );
+        let max = self
+            .max_redelivery_delay_ms
+            .unwrap_or(delay.saturating_mul(DEFAULT_MAX_BACKOFF_FACTOR));
         for _ in 1..attempts {
             let next = delay.saturating_mul(percent).div_ceil(100).min(max);
             if next <= delay {
@@ -124,8 +132,14 @@ pub struct PolicyPatch(BTreeMap<&'static str, String>);
 impl PolicyPatch {
     /// Returns the values of `policy` that differ from those of `base`.
     pub fn difference(policy: &Policy, base: &Policy) -> PolicyPatch {
-        let changed = PolicySetting::ALL.iter().filter(|setting| setting.get(policy) != setting.get(base));
-        PolicyPatch(changed.map(|setting| (setting.name, setting.get(policy).unwrap_or_default())).collect())
+        let changed = PolicySetting::ALL
+            .iter()
+            .filter(|setting| setting.get(policy) != setting.get(base));
+        PolicyPatch(
+            changed
+                .map(|setting| (setting.name, setting.get(policy).unwrap_or_default()))
+                .collect(),
+        )
     }
 
     /// Sets a value. Numbers have no units.
@@ -138,7 +152,8 @@ impl PolicyPatch {
         setting
             .set(&mut scratch, value)
             .ok_or_else(|| format!("{name} = {value:?}: must be {}", setting.kind.rule()))?;
-        self.0.insert(setting.name, setting.get(&scratch).unwrap_or_default());
+        self.0
+            .insert(setting.name, setting.get(&scratch).unwrap_or_default());
         Ok(())
     }
 
@@ -149,7 +164,9 @@ impl PolicyPatch {
 
     /// Returns the values in the order of the table.
     pub fn iter(&self) -> impl Iterator<Item = (&'static PolicySetting, &str)> {
-        PolicySetting::ALL.iter().filter_map(|setting| Some((setting, self.get(setting.name)?)))
+        PolicySetting::ALL
+            .iter()
+            .filter_map(|setting| Some((setting, self.get(setting.name)?)))
     }
 
     /// Returns the dead-letter and expiry queues that the patch names.
@@ -167,7 +184,9 @@ impl PolicyPatch {
     /// Overrides the settings of `policy`.
     pub fn apply(&self, policy: &mut Policy) {
         for (setting, value) in self.iter() {
-            setting.set(policy, value).expect("a patch holds valid values");
+            setting
+                .set(policy, value)
+                .expect("a patch holds valid values");
         }
     }
 }
@@ -190,15 +209,18 @@ impl AddressRule {
 
     /// Returns the rules that match `name`, each overriding those before it. One for `#` applies to all virtual hosts.
     pub fn matching<'r>(rules: &'r [AddressRule], name: &str) -> Vec<&'r AddressRule> {
-        let mut matching: Vec<_> =
-            rules.iter().filter(|rule| rule.pattern.as_str() == "#" || rule.pattern.matches(name)).collect();
+        let mut matching: Vec<_> = rules
+            .iter()
+            .filter(|rule| rule.pattern.as_str() == "#" || rule.pattern.matches(name))
+            .collect();
         matching.sort_by_key(|rule| rule.specificity());
         matching
     }
 
     fn specificity(&self) -> (usize, bool, usize) {
         let segments = || self.pattern.as_str().split('.');
-        let [one, any] = ["*", "#"].map(|wildcard| segments().filter(|segment| *segment == wildcard).count());
+        let [one, any] =
+            ["*", "#"].map(|wildcard| segments().filter(|segment| *segment == wildcard).count());
         (segments().count() - one - any, any == 0, one)
     }
 }
@@ -209,35 +231,59 @@ mod tests {
 
     #[test]
     fn the_backoff_grows_to_its_maximum() {
-        let mut policy = Policy { redelivery_delay_ms: 100, ..Policy::default() };
-        assert_eq!([1, 2, u32::MAX].map(|attempts| policy.backoff_ms(attempts)), [100; 3]);
+        let mut policy = Policy {
+            redelivery_delay_ms: 100,
+            ..Policy::default()
+        };
+        assert_eq!(
+            [1, 2, u32::MAX].map(|attempts| policy.backoff_ms(attempts)),
+            [100; 3]
+        );
         policy.redelivery_multiplier_percent = 150;
-        assert_eq!([1, 2, 3, u32::MAX].map(|attempts| policy.backoff_ms(attempts)), [100, 150, 225, 1_000]);
+        assert_eq!(
+            [1, 2, 3, u32::MAX].map(|attempts| policy.backoff_ms(attempts)),
+            [100, 150, 225, 1_000]
+        );
         policy.max_redelivery_delay_ms = Some(200);
-        assert_eq!([2, 3].map(|attempts| policy.backoff_ms(attempts)), [150, 200]);
+        assert_eq!(
+            [2, 3].map(|attempts| policy.backoff_ms(attempts)),
+            [150, 200]
+        );
     }
 
     #[test]
     fn more_specific_and_later_rules_come_last() {
         let rules = ["a.b", "a.b.#", "a.*", "*.b", "c.#", "a.#", "#"]
             .map(|text| AddressRule::new(Pattern::new(text).unwrap(), PolicyPatch::default()));
-        let order = AddressRule::matching(&rules, "a.b").into_iter().map(|rule| rule.pattern.as_str());
+        let order = AddressRule::matching(&rules, "a.b")
+            .into_iter()
+            .map(|rule| rule.pattern.as_str());
         assert!(order.eq(["#", "a.#", "a.*", "*.b", "a.b.#", "a.b"]));
     }
 
     #[test]
     fn a_patch_holds_only_valid_values() {
         let mut patch = PolicyPatch::default();
-        for (name, value) in
-            [("ttl", "1"), ("ttl_ms", "-1"), ("redelivery_multiplier", "NaN"), ("expiry", ""), ("full", "drop")]
-        {
+        for (name, value) in [
+            ("ttl", "1"),
+            ("ttl_ms", "-1"),
+            ("redelivery_multiplier", "NaN"),
+            ("expiry", ""),
+            ("full", "drop"),
+        ] {
             assert!(patch.set(name, value).unwrap_err().contains(name));
         }
         patch.set("redelivery_multiplier", "1.150").unwrap();
         patch.set("max_messages", "7").unwrap();
         let mut policy = Policy::default();
         patch.apply(&mut policy);
-        assert_eq!((policy.redelivery_multiplier_percent, policy.queue.limits.max_messages), (115, Some(7)));
+        assert_eq!(
+            (
+                policy.redelivery_multiplier_percent,
+                policy.queue.limits.max_messages
+            ),
+            (115, Some(7))
+        );
         assert_eq!(PolicyPatch::difference(&policy, &Policy::default()), patch);
     }
 }

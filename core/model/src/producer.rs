@@ -57,7 +57,9 @@ impl Identity {
     #[must_use]
     pub fn key(&self) -> IdentityKey {
         match self {
-            Identity::Number(Numbered { producer, number, .. }) => IdentityKey::Number(*producer, *number),
+            Identity::Number(Numbered {
+                producer, number, ..
+            }) => IdentityKey::Number(*producer, *number),
             Identity::Id(id) => IdentityKey::Id(*id),
         }
     }
@@ -72,7 +74,10 @@ mod tests {
         let known: [(&[u8], u128); 3] = [
             (b"", 0x5049_d747_80a3_e07d_4202_ab47_d4ce_f2f4),
             (b"order 1", 0x647b_215f_e539_f98c_00ac_9cf5_9ed1_9801),
-            (b"0123456789abcdefgh", 0xed52_e12c_bbd0_424f_34a7_b73c_745a_523b),
+            (
+                b"0123456789abcdefgh",
+                0xed52_e12c_bbd0_424f_34a7_b73c_745a_523b,
+            ),
         ];
         for (id, hash) in known {
             assert_eq!(DuplicateId::of(id).0, hash.to_be_bytes());

@@ -19,7 +19,11 @@ pub struct Recent<K, V> {
 
 impl<K, V> Default for Recent<K, V> {
     fn default() -> Recent<K, V> {
-        Recent { places: BTreeMap::new(), values: Slab::new(), last: None }
+        Recent {
+            places: BTreeMap::new(),
+            values: Slab::new(),
+            last: None,
+        }
     }
 }
 
@@ -27,7 +31,11 @@ impl<K: Copy + Ord, V> Recent<K, V> {
     /// An empty one.
     #[must_use]
     pub const fn new() -> Recent<K, V> {
-        Recent { places: BTreeMap::new(), values: Slab::new(), last: None }
+        Recent {
+            places: BTreeMap::new(),
+            values: Slab::new(),
+            last: None,
+        }
     }
 
     /// How many there are.
@@ -122,7 +130,9 @@ impl<K: Copy + Ord, V> Recent<K, V> {
 
     /// Keys and values, ascending.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.places.iter().map(|(key, place)| (key, &self.values[*place]))
+        self.places
+            .iter()
+            .map(|(key, place)| (key, &self.values[*place]))
     }
 
     /// Keys of this range with their values, ascending.
@@ -148,17 +158,33 @@ mod tests {
             match (dice >> 16) % 5 {
                 0 => assert_eq!(recent.insert(key, step), map.insert(key, step)),
                 1 => assert_eq!(recent.remove(&key), map.remove(&key)),
-                2 => assert_eq!(recent.get_or_insert_with(key, || step), map.entry(key).or_insert(step)),
+                2 => assert_eq!(
+                    recent.get_or_insert_with(key, || step),
+                    map.entry(key).or_insert(step)
+                ),
                 _ => {
                     // Twice: the second time it is the last one.
                     assert_eq!(recent.get_mut(&key), map.get_mut(&key));
                     assert_eq!(recent.get_mut(&key), map.get_mut(&key));
                 }
             }
-            assert_eq!((recent.get(&key), recent.contains_key(&key)), (map.get(&key), map.contains_key(&key)));
-            assert_eq!((recent.len(), recent.is_empty()), (map.len(), map.is_empty()));
-            assert!(recent.iter().eq(map.iter()) && recent.keys().eq(map.keys()) && recent.values().eq(map.values()));
-            assert_eq!(recent.range(key..).collect::<Vec<_>>(), map.range(key..).collect::<Vec<_>>());
+            assert_eq!(
+                (recent.get(&key), recent.contains_key(&key)),
+                (map.get(&key), map.contains_key(&key))
+            );
+            assert_eq!(
+                (recent.len(), recent.is_empty()),
+                (map.len(), map.is_empty())
+            );
+            assert!(
+                recent.iter().eq(map.iter())
+                    && recent.keys().eq(map.keys())
+                    && recent.values().eq(map.values())
+            );
+            assert_eq!(
+                recent.range(key..).collect::<Vec<_>>(),
+                map.range(key..).collect::<Vec<_>>()
+            );
         }
     }
 }

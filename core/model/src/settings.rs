@@ -58,12 +58,19 @@ impl OnFull {
 
     /// The policy with this word.
     pub fn parse(word: &str) -> Option<OnFull> {
-        [OnFull::Block, OnFull::Reject, OnFull::DropOldest].into_iter().find(|p| p.as_str() == word)
+        [OnFull::Block, OnFull::Reject, OnFull::DropOldest]
+            .into_iter()
+            .find(|p| p.as_str() == word)
     }
 }
 
 impl Default for QueueSettings {
     fn default() -> QueueSettings {
-        QueueSettings { default_durable: true, delivery_limit: 10, dead_letter: None, limits: QueueLimits::default() }
+        QueueSettings {
+            default_durable: true,
+            delivery_limit: 10,
+            dead_letter: None,
+            limits: QueueLimits::default(),
+        }
     }
 }

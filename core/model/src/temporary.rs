@@ -16,17 +16,28 @@ pub struct Temporary {
 impl Temporary {
     /// Makes a name. Whoever knows it may send to it, so `nonce` must be unpredictable.
     pub fn name(is_topic: bool, home: BrokerId, nonce: u128) -> QueueName {
-        let (kind, home) = (if is_topic { "topic" } else { "queue" }, u128::from_be_bytes(home.0));
-        QueueName::new(&format!("$temp.{kind}.{home:032x}.{nonce:032x}")).expect("the name is short and printable")
+        let (kind, home) = (
+            if is_topic { "topic" } else { "queue" },
+            u128::from_be_bytes(home.0),
+        );
+        QueueName::new(&format!("$temp.{kind}.{home:032x}.{nonce:032x}"))
+            .expect("the name is short and printable")
     }
 
     /// Returns `None` for an ordinary name.
     pub fn parse(name: &str) -> Option<Temporary> {
         let (kind, rest) = name.strip_prefix("$temp.")?.split_once('.')?;
         let (home, nonce) = rest.split_once('.')?;
-        let number = |hex: &str| u128::from_str_radix(hex, 16).ok().filter(|_| hex.len() == 32);
+        let number = |hex: &str| {
+            u128::from_str_radix(hex, 16)
+                .ok()
+                .filter(|_| hex.len() == 32)
+        };
         let home = BrokerId(number(nonce).and(number(home))?.to_be_bytes());
-        matches!(kind, "queue" | "topic").then_some(Temporary { is_topic: kind == "topic", home })
+        matches!(kind, "queue" | "topic").then_some(Temporary {
+            is_topic: kind == "topic",
+            home,
+        })
     }
 }
 
@@ -46,7 +57,10 @@ mod tests {
         for is_topic in [false, true] {
             let home = BrokerId([7; 16]);
             let name = Temporary::name(is_topic, home, 1);
-            assert_eq!(Temporary::parse(name.as_str()), Some(Temporary { is_topic, home }));
+            assert_eq!(
+                Temporary::parse(name.as_str()),
+                Some(Temporary { is_topic, home })
+            );
             assert_eq!(Temporary::parse(&format!("{name}0")), None);
         }
         for name in ["$temp", "$temp.queue.1.2", "temp.queue"] {

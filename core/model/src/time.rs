@@ -30,7 +30,10 @@ impl BrokerClock {
     /// Returns a clock that shows `broker_ms` at the monotonic time `mono_us`.
     pub fn new(broker_ms: u64, mono_us: u64) -> BrokerClock {
         // Rounded up, so that the clock is never ahead.
-        BrokerClock { started_at_ms: broker_ms, started_mono_ms: mono_us.div_ceil(1000) }
+        BrokerClock {
+            started_at_ms: broker_ms,
+            started_mono_ms: mono_us.div_ceil(1000),
+        }
     }
 
     /// Returns the broker time at which the clock was set.
@@ -46,6 +49,9 @@ impl BrokerClock {
 
     /// Returns the monotonic time, in microseconds, at which the clock reaches `broker_ms`.
     pub fn mono_us(self, broker_ms: u64) -> u64 {
-        broker_ms.saturating_sub(self.started_at_ms).saturating_add(self.started_mono_ms).saturating_mul(1000)
+        broker_ms
+            .saturating_sub(self.started_at_ms)
+            .saturating_add(self.started_mono_ms)
+            .saturating_mul(1000)
     }
 }

@@ -7,22 +7,40 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 
 const MARK: &str = "vhost:";
 /// What has a meaning in patterns and addresses.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'.').add(b'*').add(b'#').add(b',').add(b'?').add(b':');
+const ESCAPED: &AsciiSet = &CONTROLS
+    .add(b'%')
+    .add(b'.')
+    .add(b'*')
+    .add(b'#')
+    .add(b',')
+    .add(b'?')
+    .add(b':');
 
 /// Returns what the full names in a virtual host begin with.
 pub fn host_prefix(host: &str) -> String {
-    if host == "/" { String::new() } else { format!("{MARK}{}.", utf8_percent_encode(host, ESCAPED)) }
+    if host == "/" {
+        String::new()
+    } else {
+        format!("{MARK}{}.", utf8_percent_encode(host, ESCAPED))
+    }
 }
 
 /// Splits a full name into the prefix of its virtual host and its name there.
 #[inline]
 pub fn split_host(name: &str) -> (&str, &str) {
-    name.split_at(if name.starts_with(MARK) { name.find('.').map_or(0, |dot| dot + 1) } else { 0 })
+    name.split_at(if name.starts_with(MARK) {
+        name.find('.').map_or(0, |dot| dot + 1)
+    } else {
+        0
+    })
 }
 
 /// Returns the virtual host of a full name.
 pub fn host_of(name: &str) -> Cow<'_, str> {
-    let escaped = split_host(name).0.strip_prefix(MARK).and_then(|rest| rest.strip_suffix('.'));
+    let escaped = split_host(name)
+        .0
+        .strip_prefix(MARK)
+        .and_then(|rest| rest.strip_suffix('.'));
     percent_decode_str(escaped.unwrap_or("/")).decode_utf8_lossy()
 }
 
@@ -35,9 +53,16 @@ mod tests {
     fn only_a_pattern_with_its_prefix_reaches_into_a_host() {
         for host in ["a", "/a.b", "#", "*", "%2E", "é :,"] {
             let (prefix, name) = (host_prefix(host), host_prefix(host) + "q.r");
-            assert_eq!((split_host(&name), &*host_of(&name)), ((&*prefix, "q.r"), host));
+            assert_eq!(
+                (split_host(&name), &*host_of(&name)),
+                ((&*prefix, "q.r"), host)
+            );
             assert!(Pattern::parse_list(&(prefix + "#")).unwrap()[0].covers(&name));
-            assert!(!["#", "*.#", "#.r", "vhost:b.#"].iter().any(|it| Pattern::new(it).unwrap().covers(&name)));
+            assert!(
+                !["#", "*.#", "#.r", "vhost:b.#"]
+                    .iter()
+                    .any(|it| Pattern::new(it).unwrap().covers(&name))
+            );
         }
         assert_eq!(host_of("q.vhost:a.r"), "/");
     }

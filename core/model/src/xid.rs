@@ -48,14 +48,21 @@ impl Xid {
     pub fn new(format_id: i32, global: &[u8], qualifier: &[u8]) -> Result<Xid, XidError> {
         for (part, bytes) in [("global id", global), ("branch qualifier", qualifier)] {
             if bytes.len() > PART_LIMIT_BYTES {
-                return Err(XidError::TooLong { part, bytes: bytes.len() });
+                return Err(XidError::TooLong {
+                    part,
+                    bytes: bytes.len(),
+                });
             }
         }
         if format_id == -1 {
             return Err(XidError::Null);
         }
         let bytes = [global, qualifier].concat().into_boxed_slice();
-        Ok(Xid { format_id, global: global.len() as u8, bytes })
+        Ok(Xid {
+            format_id,
+            global: global.len() as u8,
+            bytes,
+        })
     }
 
     /// The format id.
@@ -79,7 +86,12 @@ impl Xid {
     /// `format_base64(global)_base64(qualifier)`, as JDBC drivers name prepared transactions.
     #[must_use]
     pub fn base64(&self) -> String {
-        alloc::format!("{}_{}_{}", self.format_id, BASE64.encode(self.global()), BASE64.encode(self.qualifier()))
+        alloc::format!(
+            "{}_{}_{}",
+            self.format_id,
+            BASE64.encode(self.global()),
+            BASE64.encode(self.qualifier())
+        )
     }
 
     /// `X'global',X'qualifier',format` in hexadecimal, as SQL databases write it.
@@ -99,11 +111,18 @@ impl Xid {
         let (format, global, qualifier, read): (_, _, _, Read) =
             if let Some(rest) = text.strip_prefix("X'").or_else(|| text.strip_prefix("x'")) {
                 let (global, rest) = rest.split_once("',").ok_or(XidError::Notation)?;
-                let rest = rest.strip_prefix("X'").or_else(|| rest.strip_prefix("x'")).ok_or(XidError::Notation)?;
+                let rest = rest
+                    .strip_prefix("X'")
+                    .or_else(|| rest.strip_prefix("x'"))
+                    .ok_or(XidError::Notation)?;
                 let (qualifier, format) = rest.split_once("',").ok_or(XidError::Notation)?;
                 (format, global, qualifier, hex)
             } else {
-                let (separator, read): (_, Read) = if text.contains(':') { (':', hex) } else { ('_', base64) };
+                let (separator, read): (_, Read) = if text.contains(':') {
+                    (':', hex)
+                } else {
+                    ('_', base64)
+                };
                 let mut parts = text.splitn(3, separator);
                 let mut part = || parts.next().ok_or(XidError::Notation);
                 (part()?, part()?, part()?, read)
@@ -139,9 +158,17 @@ fn put_hex(out: &mut String, bytes: &[u8]) {
 }
 
 fn hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
+    let digits: Option<Vec<u8>> = text
+        .chars()
+        .map(|c| c.to_digit(16).map(|d| d as u8))
+        .collect();
     let digits = digits.filter(|d| d.len() % 2 == 0)?;
-    Some(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    Some(
+        digits
+            .chunks(2)
+            .map(|pair| pair[0] << 4 | pair[1])
+            .collect(),
+    )
 }
 
 /// Standard base64 that writes padding and does not require it.
@@ -154,7 +181,10 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 fn base64(text: &str) -> Option<Vec<u8>> {
     let digits = text.trim_end_matches('=');
-    BASE64.decode(digits).ok().filter(|_| text.len() - digits.len() <= 2)
+    BASE64
+        .decode(digits)
+        .ok()
+        .filter(|_| text.len() - digits.len() <= 2)
 }
 
 #[cfg(test)]
@@ -171,7 +201,10 @@ mod tests {
         for length in 0..=PART_LIMIT_BYTES {
             let bytes: Vec<u8> = (0..length).map(|n| (n * 37 + length) as u8).collect();
             let x = Xid::new(-7, &bytes, &bytes[length / 3..]).unwrap();
-            assert_eq!((x.global(), x.qualifier(), x.format_id()), (&*bytes, &bytes[length / 3..], -7));
+            assert_eq!(
+                (x.global(), x.qualifier(), x.format_id()),
+                (&*bytes, &bytes[length / 3..], -7)
+            );
             for text in [x.to_string(), x.base64(), x.sql()] {
                 assert_eq!(Xid::parse(&text), Ok(x.clone()), "{text}");
             }
@@ -197,7 +230,10 @@ mod tests {
         }
         assert_eq!(Xid::parse("-1:00:00"), Err(XidError::Null));
         let long = "00".repeat(65);
-        let wrong = XidError::TooLong { part: "branch qualifier", bytes: 65 };
+        let wrong = XidError::TooLong {
+            part: "branch qualifier",
+            bytes: 65,
+        };
         assert_eq!(Xid::parse(&alloc::format!("1::{long}")), Err(wrong));
     }
 }

@@ -12,7 +12,12 @@ fn a_fault_happens_once_in_so_many_occasions_and_no_other_does() {
     assert_eq!(happened, [false, false, true, false, false, true, false]);
     for &fault in Planted::VARIANTS {
         choose_planted(Some(fault), 0);
-        assert_eq!(all(), Planted::ALL.map(|other| other == fault), "{}", fault.name());
+        assert_eq!(
+            all(),
+            Planted::ALL.map(|other| other == fault),
+            "{}",
+            fault.name()
+        );
         assert_eq!(Planted::named(fault.name()), Some(fault));
     }
     choose_planted(None, 1);

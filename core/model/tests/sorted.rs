@@ -10,7 +10,8 @@ const KEYS: u32 = 600;
 fn range(rng: &mut Rng) -> (Bound<u32>, Bound<u32>) {
     let start = rng.u32(..KEYS);
     let end = start + rng.u32(1..80);
-    let mut bound = |key| [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded][rng.usize(..9) / 4];
+    let mut bound =
+        |key| [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded][rng.usize(..9) / 4];
     (bound(start), bound(end))
 }
 
@@ -26,8 +27,12 @@ fn compare_maps<const N: usize>(seed: u64) {
         match rng.u8(..if grows { 4 } else { 9 }) {
             0 => assert_eq!(map.insert(key, value), tree.insert(key, value)),
             1 => assert_eq!(
-                map.entry(key).and_modify(|value| value[0] += 1).or_insert(value),
-                tree.entry(key).and_modify(|value| value[0] += 1).or_insert(value)
+                map.entry(key)
+                    .and_modify(|value| value[0] += 1)
+                    .or_insert(value),
+                tree.entry(key)
+                    .and_modify(|value| value[0] += 1)
+                    .or_insert(value)
             ),
             2 => {
                 let (mut ours, mut theirs) = (map.range(range), tree.range(range));
@@ -42,7 +47,9 @@ fn compare_maps<const N: usize>(seed: u64) {
             4 | 5 => assert_eq!(map.remove(&key), tree.remove(&key)),
             6 => assert_eq!(
                 map.pop_first_if(|first, _| *first < key),
-                tree.first_entry().filter(|first| *first.key() < key).map(|first| first.remove_entry())
+                tree.first_entry()
+                    .filter(|first| *first.key() < key)
+                    .map(|first| first.remove_entry())
             ),
             7 => {
                 let (divisor, most) = (rng.u32(1..4), rng.usize(..40));
@@ -51,15 +58,26 @@ fn compare_maps<const N: usize>(seed: u64) {
                     value[0] += 1;
                     key.is_multiple_of(divisor)
                 };
-                assert!(map.extract_if(range, matches).take(most).eq(tree.extract_if(range, matches).take(most)));
+                assert!(
+                    map.extract_if(range, matches)
+                        .take(most)
+                        .eq(tree.extract_if(range, matches).take(most))
+                );
             }
             _ => {
                 map.retain(|other, _| other % 50 != key % 50);
                 tree.retain(|other, _| other % 50 != key % 50);
             }
         }
-        assert_eq!((map.len(), map.get(&key)), (tree.len(), tree.get(&key)), "seed {seed}");
-        assert_eq!((map.first_key_value(), map.last_key_value()), (tree.first_key_value(), tree.last_key_value()));
+        assert_eq!(
+            (map.len(), map.get(&key)),
+            (tree.len(), tree.get(&key)),
+            "seed {seed}"
+        );
+        assert_eq!(
+            (map.first_key_value(), map.last_key_value()),
+            (tree.first_key_value(), tree.last_key_value())
+        );
         assert!(map.iter().eq(&tree), "seed {seed}, step {step}");
     }
     assert!(map == tree.clone().into_iter().collect() && map.into_iter().eq(tree));
@@ -77,13 +95,23 @@ fn a_map_behaves_like_a_b_tree() {
 fn a_set_behaves_like_a_b_tree() {
     let mut rng = Rng::with_seed(1);
     for _ in 0..500 {
-        let mut draw = || (0..rng.usize(..60)).map(|_| rng.u32(..KEYS)).collect::<BTreeSet<_>>();
+        let mut draw = || {
+            (0..rng.usize(..60))
+                .map(|_| rng.u32(..KEYS))
+                .collect::<BTreeSet<_>>()
+        };
         let (mut tree, other_tree) = (draw(), draw());
-        let (mut set, other) = (SortedSet::from_iter(tree.clone()), SortedSet::from_iter(other_tree.clone()));
+        let (mut set, other) = (
+            SortedSet::from_iter(tree.clone()),
+            SortedSet::from_iter(other_tree.clone()),
+        );
         let (item, range) = (rng.u32(..KEYS), range(&mut rng));
         assert!(set.difference(&other).eq(tree.difference(&other_tree)));
         assert_eq!(set.is_disjoint(&other), tree.is_disjoint(&other_tree));
-        assert_eq!((set.insert(item), set.remove(&(item + 1))), (tree.insert(item), tree.remove(&(item + 1))));
+        assert_eq!(
+            (set.insert(item), set.remove(&(item + 1))),
+            (tree.insert(item), tree.remove(&(item + 1)))
+        );
         assert!(set.range(range).rev().eq(tree.range(range).rev()));
         assert!(set.extract(range).eq(tree.extract_if(range, |_| true)));
         assert_eq!(set.pop_first(), tree.pop_first());

@@ -31,7 +31,11 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// Why the content is malformed or too large.
-    pub fn body(&self, buffer: &'a mut Vec<u8>, max_inflated_bytes: usize) -> Result<Body<'a>, Error> {
+    pub fn body(
+        &self,
+        buffer: &'a mut Vec<u8>,
+        max_inflated_bytes: usize,
+    ) -> Result<Body<'a>, Error> {
         let mut content = self.content.unwrap_or_default();
         if self.compressed && !content.is_empty() {
             *buffer = inflate(self.kind, content, max_inflated_bytes)?;
@@ -44,7 +48,9 @@ impl<'a> Message<'a> {
             (MessageKind::Object, _) => Body::Object((!content.is_empty()).then_some(content)),
             (MessageKind::Stream, _) => Body::Stream(List::decode(content)?),
             (MessageKind::Text, [] | [0xff, 0xff, 0xff, 0xff]) => Body::Text(None),
-            (MessageKind::Text, _) => Body::Text(Some(Text::from_bytes(Reader::new(content).sized()?)?)),
+            (MessageKind::Text, _) => {
+                Body::Text(Some(Text::from_bytes(Reader::new(content).sized()?)?))
+            }
             (MessageKind::Blob, _) => Body::Blob(self.blob),
         })
     }
@@ -52,18 +58,26 @@ impl<'a> Message<'a> {
 
 fn inflate(kind: MessageKind, content: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
     let mut reader = Reader::new(content);
-    let stated = (kind == MessageKind::Bytes).then(|| crate::wire::length(reader.read()?)).transpose()?;
+    let stated = (kind == MessageKind::Bytes)
+        .then(|| crate::wire::length(reader.read()?))
+        .transpose()?;
     if stated.is_some_and(|length| length > limit) {
         return Err(Error::InflatedTooLarge(limit));
     }
     // The Java client compresses the spare capacity of a bytes message too, so the stream can exceed the stated length.
     let inflated = match decompress_to_vec_zlib_with_limit(reader.rest(), stated.unwrap_or(limit)) {
         Ok(inflated) => inflated,
-        Err(error) if error.status != TINFLStatus::HasMoreOutput => return Err(Error::InvalidCompression),
+        Err(error) if error.status != TINFLStatus::HasMoreOutput => {
+            return Err(Error::InvalidCompression);
+        }
         Err(error) if stated.is_some() => error.output,
         Err(_) => return Err(Error::InflatedTooLarge(limit)),
     };
-    if stated.is_none_or(|length| length == inflated.len()) { Ok(inflated) } else { Err(Error::InvalidCompression) }
+    if stated.is_none_or(|length| length == inflated.len()) {
+        Ok(inflated)
+    } else {
+        Err(Error::InvalidCompression)
+    }
 }
 
 /// Decompresses a body piece by piece. In a bytes message, the stream follows a 32-bit length.
@@ -74,7 +88,12 @@ impl Inflater {
     ///
     /// # Errors
     /// [`Error::InvalidCompression`].
-    pub fn inflate(&mut self, input: &mut &[u8], out: &mut Vec<u8>, limit: usize) -> Result<bool, Error> {
+    pub fn inflate(
+        &mut self,
+        input: &mut &[u8],
+        out: &mut Vec<u8>,
+        limit: usize,
+    ) -> Result<bool, Error> {
         let start = out.len();
         out.resize(start + limit, 0);
         let result = stream::inflate(&mut self.0, input, &mut out[start..], MZFlush::None);

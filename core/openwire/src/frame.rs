@@ -17,7 +17,10 @@ const FLUSH_COMMAND: u8 = 15;
 /// [`Error::NegativeLength`].
 #[inline]
 pub fn frame_length(input: &[u8]) -> Result<Option<usize>, Error> {
-    input.first_chunk().map(|prefix| Ok(prefix.len() + length(i32::from_be_bytes(*prefix))?)).transpose()
+    input
+        .first_chunk()
+        .map(|prefix| Ok(prefix.len() + length(i32::from_be_bytes(*prefix))?))
+        .transpose()
 }
 
 /// A command with its header.
@@ -35,12 +38,20 @@ impl<'a> Frame<'a> {
     /// Returns a frame that asks for no response.
     #[inline]
     pub fn new(command: impl Into<Command<'a>>) -> Self {
-        Frame { command_id: 0, response_required: false, command: command.into() }
+        Frame {
+            command_id: 0,
+            response_required: false,
+            command: command.into(),
+        }
     }
 
     /// Returns a frame that asks for a response.
     pub fn request(command_id: i32, command: impl Into<Command<'a>>) -> Self {
-        Frame { command_id, response_required: true, command: command.into() }
+        Frame {
+            command_id,
+            response_required: true,
+            command: command.into(),
+        }
     }
 
     /// Decodes the first frame in `input`, which starts with the size prefix.
@@ -83,14 +94,33 @@ impl MessageDispatch<'_> {
     /// # Panics
     /// If there is no message, or if the frame has 2 GiB or more.
     pub fn encode_advisory(&self, subject: Command<'_>, out: &mut Vec<u8>) {
-        let (message, mut plain) = (Message { data_structure: None, ..self.message.expect("a message") }, Vec::new());
-        Frame::new(MessageDispatch { message: Some(message), ..*self }).encode(&mut plain);
+        let (message, mut plain) = (
+            Message {
+                data_structure: None,
+                ..self.message.expect("a message")
+            },
+            Vec::new(),
+        );
+        Frame::new(MessageDispatch {
+            message: Some(message),
+            ..*self
+        })
+        .encode(&mut plain);
         // The content is followed by the properties and the data structure, which take one byte each if absent.
-        let after = Message { marshalled_properties: None, ..message }.length_after_content() - 2;
+        let after = Message {
+            marshalled_properties: None,
+            ..message
+        }
+        .length_after_content()
+            - 2;
         let end = plain.len() - size_of_val(&self.redelivery_counter) - after;
         write_sized(out, |out| {
             out.extend_from_slice(&plain[size_of::<i32>()..end - 1]);
-            out.extend([1, subject.code()].iter().chain(&crate::wire::NESTED_HEADER));
+            out.extend(
+                [1, subject.code()]
+                    .iter()
+                    .chain(&crate::wire::NESTED_HEADER),
+            );
             subject.write_fields(out);
             out.extend_from_slice(&plain[end..]);
         });
@@ -102,10 +132,22 @@ impl MessageDispatch<'_> {
     /// # Panics
     /// If there is no message, or if the frame has 2 GiB or more.
     pub fn encode_around(&self, length: usize, out: &mut Vec<u8>) -> Vec<u8> {
-        let (message, start) = (Message { content: Some(&[]), ..self.message.expect("a message") }, out.len());
-        Frame::new(MessageDispatch { message: Some(message), ..*self }).encode(out);
+        let (message, start) = (
+            Message {
+                content: Some(&[]),
+                ..self.message.expect("a message")
+            },
+            out.len(),
+        );
+        Frame::new(MessageDispatch {
+            message: Some(message),
+            ..*self
+        })
+        .encode(out);
         let size = out.len() - start - size_of::<i32>() + length;
-        let after = out.split_off(out.len() - message.length_after_content() - size_of_val(&self.redelivery_counter));
+        let after = out.split_off(
+            out.len() - message.length_after_content() - size_of_val(&self.redelivery_counter),
+        );
         for (at, number) in [(start, size), (out.len() - size_of::<i32>(), length)] {
             let number = i32::try_from(number).expect("callers limit sizes to less than 2 GiB");
             out[at..at + size_of::<i32>()].copy_from_slice(&number.to_be_bytes());

@@ -8,12 +8,19 @@ use crate::{Body, Command, Frame, Message, MessageStart, Primitive};
 /// If the frame decodes, but changes when it is encoded or stored.
 pub fn frame(input: &[u8]) {
     let start = MessageStart::decode(input);
-    let Ok(frame) = Frame::decode(input) else { return };
+    let Ok(frame) = Frame::decode(input) else {
+        return;
+    };
     let (mut encoded, mut stored) = (Vec::new(), Vec::new());
     frame.encode(&mut encoded);
     assert_eq!(Frame::decode(&encoded), Ok(frame));
-    let Command::Message(message) = frame.command else { return };
-    assert_eq!(start.map(|start| start.destination), Ok(message.destination));
+    let Command::Message(message) = frame.command else {
+        return;
+    };
+    assert_eq!(
+        start.map(|start| start.destination),
+        Ok(message.destination)
+    );
     message.store(&mut stored);
     assert_eq!(Message::from_stored(&stored), Ok(message));
     visit(Primitive::Map(message.properties().unwrap_or_default()));

@@ -90,11 +90,19 @@ structures! {
 
 impl fmt::Display for MessageId<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ProducerId { connection_id, session_id, value } = self.producer_id;
+        let ProducerId {
+            connection_id,
+            session_id,
+            value,
+        } = self.producer_id;
         match self.text_view {
             Some(text) if text.as_bytes().starts_with(b"ID:") => write!(f, "{text}"),
             Some(text) => write!(f, "ID:{text}"),
-            None => write!(f, "{connection_id}:{session_id}:{value}:{}", self.producer_sequence_id),
+            None => write!(
+                f,
+                "{connection_id}:{session_id}:{value}:{}",
+                self.producer_sequence_id
+            ),
         }
     }
 }
@@ -170,7 +178,10 @@ impl<'a> Nullable<'a> for Destination<'a> {
 
     #[inline]
     fn read_value(reader: &mut Reader<'a>) -> Result<Self, Error> {
-        Ok(Destination { kind: reader.read()?, name: reader.read()? })
+        Ok(Destination {
+            kind: reader.read()?,
+            name: reader.read()?,
+        })
     }
 
     #[inline]
@@ -193,7 +204,10 @@ impl<'a> Nullable<'a> for Throwable<'a> {
     const NAME: &'static str = "Throwable";
 
     fn read_value(reader: &mut Reader<'a>) -> Result<Self, Error> {
-        Ok(Throwable { class: reader.read()?, message: reader.read()? })
+        Ok(Throwable {
+            class: reader.read()?,
+            message: reader.read()?,
+        })
     }
 
     fn write_value(&self, out: &mut Vec<u8>) {

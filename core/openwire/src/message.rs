@@ -161,7 +161,8 @@ impl<'a> Message<'a> {
     /// Returns how many bytes of its producer's window the message takes.
     pub fn window_size(&self) -> i32 {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let size = WINDOW_OVERHEAD_BYTES + length(self.content) + length(self.marshalled_properties);
+        let size =
+            WINDOW_OVERHEAD_BYTES + length(self.content) + length(self.marshalled_properties);
         size.try_into().unwrap_or(i32::MAX)
     }
 
@@ -176,7 +177,11 @@ impl<'a> Message<'a> {
     /// Appends the part of the stored form that precedes the content.
     pub fn store_fields(&self, out: &mut Vec<u8>) {
         self.kind.write(out);
-        Message { content: self.content.map(|_| &[][..]), ..*self }.write_fields(out);
+        Message {
+            content: self.content.map(|_| &[][..]),
+            ..*self
+        }
+        .write_fields(out);
     }
 
     /// Decodes the stored form. If `bytes` end within the content, the message has that part of it.
@@ -220,7 +225,11 @@ pub struct Blob<'a> {
 
 impl<'a> Field<'a> for Blob<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Error> {
-        Ok(Blob { url: reader.read()?, mime_type: reader.read()?, deleted_by_broker: reader.read()? })
+        Ok(Blob {
+            url: reader.read()?,
+            mime_type: reader.read()?,
+            deleted_by_broker: reader.read()?,
+        })
     }
 
     fn write(&self, out: &mut Vec<u8>) {

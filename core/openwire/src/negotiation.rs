@@ -10,7 +10,12 @@ pub const MIN_VERSION: i32 = 10;
 
 const MAGIC: &[u8] = b"ActiveMQ";
 /// An option takes effect only if both sides enable it.
-const DISABLED_OPTIONS: [&str; 4] = ["TightEncodingEnabled", "CacheEnabled", "StackTraceEnabled", "SizePrefixDisabled"];
+const DISABLED_OPTIONS: [&str; 4] = [
+    "TightEncodingEnabled",
+    "CacheEnabled",
+    "StackTraceEnabled",
+    "SizePrefixDisabled",
+];
 
 /// One side's offer. When encoded, it turns off the options that this codec does not implement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,7 +41,12 @@ impl<'a> WireFormatInfo<'a> {
         }
         let version = reader.read()?;
         let options = Map::decode(reader.read::<Option<&[u8]>>()?.unwrap_or_default())?;
-        let number = |name| options.get(name).and_then(Primitive::as_integer).unwrap_or(0);
+        let number = |name| {
+            options
+                .get(name)
+                .and_then(Primitive::as_integer)
+                .unwrap_or(0)
+        };
         let text = |name| options.get(name).and_then(Primitive::as_text);
         Ok(WireFormatInfo {
             version,
@@ -59,11 +69,25 @@ impl<'a> WireFormatInfo<'a> {
                 options.put(name, Primitive::Boolean(false));
             }
             options.put("TcpNoDelayEnabled", Primitive::Boolean(true));
-            options.put("MaxInactivityDuration", Primitive::Long(self.max_inactivity_duration));
-            options.put("MaxInactivityDurationInitalDelay", Primitive::Long(self.max_inactivity_initial_delay));
+            options.put(
+                "MaxInactivityDuration",
+                Primitive::Long(self.max_inactivity_duration),
+            );
+            options.put(
+                "MaxInactivityDurationInitalDelay",
+                Primitive::Long(self.max_inactivity_initial_delay),
+            );
             options.put("MaxFrameSize", Primitive::Long(self.max_frame_size));
-            options.put("ProviderName", self.provider_name.map_or(Primitive::Null, Primitive::String));
-            options.put("ProviderVersion", self.provider_version.map_or(Primitive::Null, Primitive::String));
+            options.put(
+                "ProviderName",
+                self.provider_name
+                    .map_or(Primitive::Null, Primitive::String),
+            );
+            options.put(
+                "ProviderVersion",
+                self.provider_version
+                    .map_or(Primitive::Null, Primitive::String),
+            );
         });
     }
 }

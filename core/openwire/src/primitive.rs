@@ -54,7 +54,11 @@ impl<'a> Primitive<'a> {
 
     /// Returns the value of a string.
     pub fn as_text(self) -> Option<Text<'a>> {
-        if let Primitive::String(text) = self { Some(text) } else { None }
+        if let Primitive::String(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// Decodes the value at the start of `bytes`. Also returns its encoded length.
@@ -63,7 +67,10 @@ impl<'a> Primitive<'a> {
     /// Why the value is malformed or incomplete.
     pub fn decode_first(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
         let mut reader = Reader::new(bytes);
-        Ok((Primitive::decode(&mut reader)?, bytes.len() - reader.rest().len()))
+        Ok((
+            Primitive::decode(&mut reader)?,
+            bytes.len() - reader.rest().len(),
+        ))
     }
 
     /// Appends a string value in standard UTF-8, which is how the Java client reads the values of an outermost map.
@@ -74,7 +81,9 @@ impl<'a> Primitive<'a> {
             (value.len() as u16).write(tagged(out, STRING));
             out.extend_from_slice(value.as_bytes());
         } else {
-            write_sized(tagged(out, LONG_STRING), |out| out.extend_from_slice(value.as_bytes()));
+            write_sized(tagged(out, LONG_STRING), |out| {
+                out.extend_from_slice(value.as_bytes())
+            });
         }
     }
 
@@ -95,7 +104,10 @@ impl<'a> Primitive<'a> {
             MAP => Primitive::Map(Map::read(reader)?),
             LIST => {
                 let count = reader.read()?;
-                Primitive::List(List { count, bytes: reader.items(count, Primitive::skip)? })
+                Primitive::List(List {
+                    count,
+                    bytes: reader.items(count, Primitive::skip)?,
+                })
             }
             code => return Err(Error::UnknownCode("value type", code)),
         })
@@ -193,12 +205,18 @@ impl<'a> Map<'a> {
     /// Why the map is malformed.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
-        if bytes.is_empty() { Ok(Map::default()) } else { Map::read(&mut Reader::new(bytes)) }
+        if bytes.is_empty() {
+            Ok(Map::default())
+        } else {
+            Map::read(&mut Reader::new(bytes))
+        }
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Error> {
         let count = reader.read::<i32>()?.max(0);
-        let bytes = reader.items(count, |reader| Text::read_value(reader).and_then(|_| Primitive::skip(reader)))?;
+        let bytes = reader.items(count, |reader| {
+            Text::read_value(reader).and_then(|_| Primitive::skip(reader))
+        })?;
         Ok(Map { count, bytes })
     }
 
@@ -210,12 +228,19 @@ impl<'a> Map<'a> {
     /// Returns the entries in wire order.
     pub fn iter(&self) -> impl Iterator<Item = (Text<'a>, Primitive<'a>)> + use<'a> {
         let mut reader = Reader::new(self.bytes);
-        (0..self.count).map_while(move |_| Text::read_value(&mut reader).ok().zip(Primitive::decode(&mut reader).ok()))
+        (0..self.count).map_while(move |_| {
+            Text::read_value(&mut reader)
+                .ok()
+                .zip(Primitive::decode(&mut reader).ok())
+        })
     }
 
     /// Returns the value of a key. Of repeated keys the last one counts, as it does for a Java consumer.
     pub fn get(&self, key: &str) -> Option<Primitive<'a>> {
-        self.iter().filter(|(name, _)| *name == key).last().map(|(_, value)| value)
+        self.iter()
+            .filter(|(name, _)| *name == key)
+            .last()
+            .map(|(_, value)| value)
     }
 }
 
@@ -232,7 +257,11 @@ impl<'o> MapWriter<'o> {
     pub fn new(out: &'o mut Vec<u8>) -> Self {
         let start = out.len();
         0i32.write(out);
-        MapWriter { out, start, count: 0 }
+        MapWriter {
+            out,
+            start,
+            count: 0,
+        }
     }
 
     /// Adds an entry.
@@ -248,7 +277,10 @@ impl<'o> MapWriter<'o> {
     /// Adds the entries of `map` whose keys pass `filter`. Their values keep their encoding.
     pub fn copy_from(&mut self, map: Map<'_>, filter: impl Fn(Text<'_>) -> bool) {
         let mut reader = Reader::new(map.bytes);
-        while let (Ok(key), Ok(value)) = (Text::read_value(&mut reader), reader.items(1, Primitive::skip)) {
+        while let (Ok(key), Ok(value)) = (
+            Text::read_value(&mut reader),
+            reader.items(1, Primitive::skip),
+        ) {
             if filter(key) {
                 self.entry(key).extend_from_slice(value);
             }

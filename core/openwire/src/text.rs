@@ -18,8 +18,14 @@ impl<'a> Text<'a> {
     /// [`Error::InvalidText`] if the bytes are neither.
     #[inline]
     pub fn from_bytes(bytes: &'a [u8]) -> Result<Self, Error> {
-        let is_valid = bytes.is_ascii() || str::from_utf8(bytes).is_ok() || units(bytes).all(|unit| unit.is_some());
-        if is_valid { Ok(Text(bytes)) } else { Err(Error::InvalidText) }
+        let is_valid = bytes.is_ascii()
+            || str::from_utf8(bytes).is_ok()
+            || units(bytes).all(|unit| unit.is_some());
+        if is_valid {
+            Ok(Text(bytes))
+        } else {
+            Err(Error::InvalidText)
+        }
     }
 
     /// Returns the bytes as they were given.
@@ -29,7 +35,8 @@ impl<'a> Text<'a> {
 
     /// Returns the string. An unpaired surrogate becomes U+FFFD.
     pub fn to_str(self) -> Cow<'a, str> {
-        let decoded = char::decode_utf16(units(self.0).flatten()).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER));
+        let decoded = char::decode_utf16(units(self.0).flatten())
+            .map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER));
         str::from_utf8(self.0).map_or_else(|_| decoded.collect(), Cow::Borrowed)
     }
 
@@ -53,7 +60,11 @@ impl<'a> Text<'a> {
     #[inline]
     pub fn encode_modified(self, out: &mut Vec<u8>) {
         // Without an early exit, the compiler vectorizes the scan.
-        if self.0.iter().fold(true, |same, byte| same & matches!(byte, 1..0xf0)) {
+        if self
+            .0
+            .iter()
+            .fold(true, |same, byte| same & matches!(byte, 1..0xf0))
+        {
             return out.extend_from_slice(self.0);
         }
         let tail = |bits: u16| 0x80 | (bits & 0x3f) as u8;
@@ -75,9 +86,10 @@ fn units(mut bytes: &[u8]) -> impl Iterator<Item = Option<u16>> {
             [] => return None,
             [a @ ..0x80, ..] => (Some(a.into()), 1),
             [a @ 0xc0..0xe0, b @ 0x80..0xc0, ..] => (Some((bits(a, 0x1f) << 6) | bits(b, 0x3f)), 2),
-            [a @ 0xe0..0xf0, b @ 0x80..0xc0, c @ 0x80..0xc0, ..] => {
-                (Some((bits(a, 0x0f) << 12) | (bits(b, 0x3f) << 6) | bits(c, 0x3f)), 3)
-            }
+            [a @ 0xe0..0xf0, b @ 0x80..0xc0, c @ 0x80..0xc0, ..] => (
+                Some((bits(a, 0x0f) << 12) | (bits(b, 0x3f) << 6) | bits(c, 0x3f)),
+                3,
+            ),
             _ => (None, 1),
         };
         bytes = &bytes[length..];
@@ -93,7 +105,11 @@ impl<'a> Nullable<'a> for Text<'a> {
         let length: u16 = reader.read()?;
         let text = Text::from_bytes(reader.take(length.into())?)?;
         // Standard UTF-8 can double in length when it is passed on.
-        if length <= u16::MAX / 2 || text.fits_field() { Ok(text) } else { Err(Error::InvalidText) }
+        if length <= u16::MAX / 2 || text.fits_field() {
+            Ok(text)
+        } else {
+            Err(Error::InvalidText)
+        }
     }
 
     #[inline]
@@ -119,7 +135,8 @@ impl<'a> From<&'a str> for Text<'a> {
 impl PartialEq for Text<'_> {
     #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0 || (!(self.0.is_ascii() && other.0.is_ascii()) && self.to_str() == other.to_str())
+        self.0 == other.0
+            || (!(self.0.is_ascii() && other.0.is_ascii()) && self.to_str() == other.to_str())
     }
 }
 

@@ -14,7 +14,10 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Reader { rest: bytes, depth: 0 }
+        Reader {
+            rest: bytes,
+            depth: 0,
+        }
     }
 
     pub(crate) fn rest(&self) -> &'a [u8] {
@@ -39,17 +42,28 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `count` items one level deeper, and returns their bytes. Each item must consume input.
-    pub(crate) fn items(&mut self, count: i32, item: fn(&mut Self) -> Result<(), Error>) -> Result<&'a [u8], Error> {
+    pub(crate) fn items(
+        &mut self,
+        count: i32,
+        item: fn(&mut Self) -> Result<(), Error>,
+    ) -> Result<&'a [u8], Error> {
         if self.depth == MAX_DEPTH {
             return Err(Error::TooDeep);
         }
-        let mut inner = Reader { rest: self.rest, depth: self.depth + 1 };
+        let mut inner = Reader {
+            rest: self.rest,
+            depth: self.depth + 1,
+        };
         (0..length(count)?).try_for_each(|_| item(&mut inner))?;
         self.take(self.rest.len() - inner.rest.len())
     }
 
     pub(crate) fn finish(&self) -> Result<(), Error> {
-        if self.rest.is_empty() { Ok(()) } else { Err(Error::TrailingBytes(self.rest.len())) }
+        if self.rest.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::TrailingBytes(self.rest.len()))
+        }
     }
 }
 
@@ -83,7 +97,11 @@ pub trait Nullable<'a>: Sized {
 impl<'a, T: Nullable<'a>> Field<'a> for T {
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<T, Error> {
-        if reader.read()? { T::read_value(reader) } else { Err(Error::Missing(T::NAME)) }
+        if reader.read()? {
+            T::read_value(reader)
+        } else {
+            Err(Error::Missing(T::NAME))
+        }
     }
 
     #[inline]
@@ -96,7 +114,11 @@ impl<'a, T: Nullable<'a>> Field<'a> for T {
 impl<'a, T: Nullable<'a>> Field<'a> for Option<T> {
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Self, Error> {
-        if reader.read()? { T::read_value(reader).map(Some) } else { Ok(None) }
+        if reader.read()? {
+            T::read_value(reader).map(Some)
+        } else {
+            Ok(None)
+        }
     }
 
     #[inline]
@@ -170,7 +192,11 @@ impl<'a, T: Field<'a>> Array<'a, T> {
             item.write(buffer);
             count += 1;
         }
-        Array { count, bytes: buffer, item: PhantomData }
+        Array {
+            count,
+            bytes: buffer,
+            item: PhantomData,
+        }
     }
 
     /// Returns the items in order.
@@ -186,7 +212,11 @@ impl<'a, T: Field<'a>> Nullable<'a> for Array<'a, T> {
     fn read_value(reader: &mut Reader<'a>) -> Result<Self, Error> {
         let count: i16 = reader.read()?;
         let bytes = reader.items(count.into(), |reader| reader.read::<T>().map(drop))?;
-        Ok(Array { count, bytes, item: PhantomData })
+        Ok(Array {
+            count,
+            bytes,
+            item: PhantomData,
+        })
     }
 
     fn write_value(&self, out: &mut Vec<u8>) {

@@ -36,38 +36,59 @@ impl BacklogView<'_> {
             return None;
         }
 
-        let length = if self.entries.limits_bodies() { body_length() } else { length };
+        let length = if self.entries.limits_bodies() {
+            body_length()
+        } else {
+            length
+        };
         let load = self.entries.ready_and_staged();
         self.entries.backlog_refuses(load, length)?;
 
         // A transaction has no effect on other producers before its commit.
-        let uncommitted = if is_transacted { 0 } else { self.transactions.uncommitted() };
+        let uncommitted = if is_transacted {
+            0
+        } else {
+            self.transactions.uncommitted()
+        };
         let backlog = load.without(uncommitted + self.entries.counts().unflushed_delayed);
-        self.entries.backlog_refuses(backlog.without(self.demand_for_new_message()), length)
+        self.entries
+            .backlog_refuses(backlog.without(self.demand_for_new_message()), length)
     }
 
     /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready messages.
     pub(crate) fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
-        let below_limits = self.entries.rejects_by_backlog().then(|| self.entries.backlog_capacity(mean_bytes))?;
+        let below_limits = self
+            .entries
+            .rejects_by_backlog()
+            .then(|| self.entries.backlog_capacity(mean_bytes))?;
         let waiting = self.entries.ready_and_staged().messages;
-        Some(below_limits.saturating_add(self.local_demand()).saturating_sub(waiting))
+        Some(
+            below_limits
+                .saturating_add(self.local_demand())
+                .saturating_sub(waiting),
+        )
     }
 
     /// Returns how many messages the consumers would take, whatever is in them.
     fn demand_for_new_message(&self) -> u64 {
-        self.local_demand().saturating_add(self.entries.peer_credit().into())
+        self.local_demand()
+            .saturating_add(self.entries.peer_credit().into())
     }
 
     fn local_demand(&self) -> u64 {
         if self.paused {
             return 0;
         }
-        self.entries.consumers().demand(|id, _| self.entries.matching().takes_any_message(id)).total()
+        self.entries
+            .consumers()
+            .demand(|id, _| self.entries.matching().takes_any_message(id))
+            .total()
     }
 
     /// Returns whether a consumer, here or on another node, may be about to take a ready entry.
     pub(crate) fn may_have_demand(&self) -> bool {
-        !self.paused && (self.entries.consumers().max_demand() > 0 || self.entries.peer_credit() > 0)
+        !self.paused
+            && (self.entries.consumers().max_demand() > 0 || self.entries.peer_credit() > 0)
     }
 
     /// Returns the demand for the entries that are still ready after a round of deliveries.
@@ -76,7 +97,10 @@ impl BacklogView<'_> {
             return Demand::default();
         }
 
-        let mut demand = self.entries.consumers().demand(|id, index| !self.entries.has_nothing_for(id, index));
+        let mut demand = self
+            .entries
+            .consumers()
+            .demand(|id, index| !self.entries.has_nothing_for(id, index));
         if self.entries.peer_credit() > 0 {
             // A lane renews its credit as its messages are confirmed, unless the other node stalls.
             demand.blocked += MAX_BLOCKED_CREDIT;

@@ -47,7 +47,10 @@ pub(crate) struct Browsers {
 }
 
 impl Empty for Browsers {
-    const EMPTY: &'static Browsers = &Browsers { all: SortedMap::new(), with_credit: SortedSet::new() };
+    const EMPTY: &'static Browsers = &Browsers {
+        all: SortedMap::new(),
+        with_credit: SortedSet::new(),
+    };
 }
 
 impl Browsers {
@@ -65,7 +68,9 @@ impl Browsers {
     }
 
     pub(crate) fn set_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
-        self.all.entry(id).and_modify(|browser| browser.options = options);
+        self.all
+            .entry(id)
+            .and_modify(|browser| browser.options = options);
     }
 
     pub(crate) fn credit_of(&self, id: ConsumerId) -> u64 {
@@ -74,8 +79,13 @@ impl Browsers {
 
     /// Moves the browsers that wait for an unreadable entry past it. Only a ready one can be set aside as damaged.
     pub(crate) fn skip(&mut self, level: u8, sequence: Sequence) {
-        let positions = self.all.values_mut().map(|browser| &mut browser.from[usize::from(level)]);
-        positions.filter(|from| **from == sequence).for_each(|from| *from += 1);
+        let positions = self
+            .all
+            .values_mut()
+            .map(|browser| &mut browser.from[usize::from(level)]);
+        positions
+            .filter(|from| **from == sequence)
+            .for_each(|from| *from += 1);
     }
 
     /// Whether there is nothing for this one; also when there is no such browser.
@@ -91,7 +101,9 @@ impl Browsers {
     /// Returns whether `id` is a browser.
     #[cold]
     pub(crate) fn set_limit(&mut self, id: ConsumerId, limit: u64) -> bool {
-        let Some(browser) = self.all.get_mut(&id) else { return false };
+        let Some(browser) = self.all.get_mut(&id) else {
+            return false;
+        };
         browser.limit = limit;
         self.with_credit.insert(id);
         true
@@ -130,7 +142,10 @@ impl Browsing<'_, '_> {
     pub(crate) fn show_all(&mut self, browsers: &mut Browsers) -> bool {
         let mut more = false;
         browsers.with_credit.retain(|&id| {
-            let browser = browsers.all.get_mut(&id).expect("a browser with credit is attached");
+            let browser = browsers
+                .all
+                .get_mut(&id)
+                .expect("a browser with credit is attached");
             let mut steps = STEPS;
             while browser.credit() > 0 {
                 let next = self.show(id, browser, &mut steps);
@@ -149,10 +164,15 @@ impl Browsing<'_, '_> {
         // What a transaction adds is seen in its place, as soon as it is there.
         let below = self.first_drawn.unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
-            let Some(list) = self.cx.entries.reader().list(level) else { continue };
+            let Some(list) = self.cx.entries.reader().list(level) else {
+                continue;
+            };
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| match slot.packed.state() {
-                State::Acquired => !browser.options.skips_acquired && !self.relocations.contains(level, slot.sequence),
+                State::Acquired => {
+                    !browser.options.skips_acquired
+                        && !self.relocations.contains(level, slot.sequence)
+                }
                 State::Moving => browser.options.sees_moving,
                 _ => false,
             };
@@ -176,8 +196,19 @@ impl Browsing<'_, '_> {
                 self.cx.entries.load(level, sequence, self.cx.out);
                 return Next::Nothing { quiet: false };
             }
-            let evaluate = |selector| self.cx.entries.scan(self.contents, 0, steps).1.evaluate(selector, &slot);
-            let Some(is_match) = browser.options.selector.as_deref().map_or(Some(true), evaluate) else {
+            let evaluate = |selector| {
+                self.cx
+                    .entries
+                    .scan(self.contents, 0, steps)
+                    .1
+                    .evaluate(selector, &slot)
+            };
+            let Some(is_match) = browser
+                .options
+                .selector
+                .as_deref()
+                .map_or(Some(true), evaluate)
+            else {
                 return Next::Nothing { quiet: false };
             };
             *from = sequence + 1;
@@ -185,11 +216,21 @@ impl Browsing<'_, '_> {
                 return Next::Passed;
             }
             browser.given += 1;
-            let deliveries =
-                planted::hide_redelivery(self.cx.entries.history_of(&slot).map_or(0, |history| history.deliveries));
+            let deliveries = planted::hide_redelivery(
+                self.cx
+                    .entries
+                    .history_of(&slot)
+                    .map_or(0, |history| history.deliveries),
+            );
             // A number of its own, so that no word on it can be taken for one on a delivery.
             let (epoch, packed) = (self.cx.entries.next_epoch(), slot.packed);
-            self.cx.out.push(Effect::Deliver(Deliver { consumer: id, sequence, epoch, deliveries, packed }));
+            self.cx.out.push(Effect::Deliver(Deliver {
+                consumer: id,
+                sequence,
+                epoch,
+                deliveries,
+                packed,
+            }));
             return Next::Passed;
         }
         Next::Nothing { quiet: true }

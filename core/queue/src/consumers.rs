@@ -57,7 +57,11 @@ pub(crate) struct Leaving {
 
 impl Consumer {
     pub(crate) fn credit(&self) -> u64 {
-        if self.leaving.is_some() { 0 } else { self.limit.saturating_sub(self.given) }
+        if self.leaving.is_some() {
+            0
+        } else {
+            self.limit.saturating_sub(self.given)
+        }
     }
 }
 
@@ -99,7 +103,11 @@ impl Empty for Consumers {
 impl Consumers {
     /// Returns its index.
     pub(crate) fn add(&mut self, id: ConsumerId, pre_settled: bool) -> u32 {
-        let index = self.all.insert(Consumer { id, pre_settled, ..Consumer::default() });
+        let index = self.all.insert(Consumer {
+            id,
+            pre_settled,
+            ..Consumer::default()
+        });
         let before = self.by_id.insert(id, index as u32);
         assert!(before.is_none(), "a consumer's id is used once");
         index as u32
@@ -164,7 +172,9 @@ impl Consumers {
 
     /// One more entry was given to it.
     pub(crate) fn took(&mut self, index: u32) {
-        self.change(index, |c| c.given += 1 + u64::from(planted(Planted::LeakCredit)));
+        self.change(index, |c| {
+            c.given += 1 + u64::from(planted(Planted::LeakCredit))
+        });
     }
 
     /// Whose turn it is.
@@ -189,7 +199,10 @@ impl Consumers {
 
     /// Returns the other consumers that have credit, in the order of their turns.
     pub(crate) fn others(&self, index: u32) -> impl Iterator<Item = u32> {
-        self.ring.iter().copied().filter(move |other| *other != index && self.get(*other).credit() > 0)
+        self.ring
+            .iter()
+            .copied()
+            .filter(move |other| *other != index && self.get(*other).credit() > 0)
     }
 
     /// Consumers that wait for their turn.
@@ -199,7 +212,9 @@ impl Consumers {
 
     /// It gets nothing from now on; what it holds comes back by and by, and then [`Consumers::left`] forgets it.
     pub(crate) fn leave(&mut self, id: ConsumerId, leaving: Leaving) {
-        let Some(index) = self.by_id.remove(&id) else { return };
+        let Some(index) = self.by_id.remove(&id) else {
+            return;
+        };
         self.change(index, |c| c.leaving = Some(leaving));
         let consumer = &self.all[index as usize];
         if consumer.chain.first == NONE && consumer.refused_below.is_none() {
@@ -236,7 +251,8 @@ impl Consumers {
     /// Records that no ready entry may go to this consumer.
     pub(crate) fn found_nothing(&mut self, index: u32) {
         let consumer = &mut self.all[index as usize];
-        if consumer.refused_below.is_some() && !core::mem::replace(&mut consumer.refuses_all, true) {
+        if consumer.refused_below.is_some() && !core::mem::replace(&mut consumer.refuses_all, true)
+        {
             self.refusing_credit += consumer.credit();
         }
     }
@@ -256,7 +272,12 @@ impl Consumers {
     }
 
     /// A restricted entry became ready: those that may get it must look at it again.
-    pub(crate) fn look_again(&mut self, level: u8, sequence: Sequence, excluded: impl Fn(ConsumerId) -> bool) {
+    pub(crate) fn look_again(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        excluded: impl Fn(ConsumerId) -> bool,
+    ) {
         if self.with_refusals == 0 {
             return;
         }
@@ -278,12 +299,20 @@ impl Consumers {
         if self.credit != self.all.iter().map(|(_, c)| c.credit()).sum::<u64>() {
             return Err("the sum of credit is wrong");
         }
-        if self.refusing_credit != self.all.iter().filter(|(_, c)| c.refuses_all).map(|(_, c)| c.credit()).sum::<u64>()
+        if self.refusing_credit
+            != self
+                .all
+                .iter()
+                .filter(|(_, c)| c.refuses_all)
+                .map(|(_, c)| c.credit())
+                .sum::<u64>()
         {
             return Err("the credit of consumers that refuse all ready entries is miscounted");
         }
         for (index, consumer) in &self.all {
-            if consumer.queued != self.ring.contains(&(index as u32)) || (consumer.credit() > 0 && !consumer.queued) {
+            if consumer.queued != self.ring.contains(&(index as u32))
+                || (consumer.credit() > 0 && !consumer.queued)
+            {
                 return Err("a consumer with credit does not stand in the ring once");
             }
         }
@@ -333,16 +362,25 @@ impl Consumers {
         list: &mut List,
         exclusions: &Lazy<Exclusions>,
     ) -> Option<(Sequence, Place)> {
-        let Consumer { id, refused_below, .. } = self.get_mut(index);
+        let Consumer {
+            id, refused_below, ..
+        } = self.get_mut(index);
         match refused_below {
-            Some(below) => list.first_ready(&mut below[usize::from(level)], |s| !exclusions.contains(*id, level, s)),
+            Some(below) => list.first_ready(&mut below[usize::from(level)], |s| {
+                !exclusions.contains(*id, level, s)
+            }),
             None => list.first_ready(&mut 0, |_| true),
         }
     }
 
     pub(crate) fn oldest_delivery<'a>(&self, histories: &'a Histories) -> Option<&'a History> {
-        let firsts = self.attached().map(|consumer| consumer.chain.first).filter(|first| *first != NONE);
-        firsts.map(|first| histories.get(first)).min_by_key(|history| (history.acquired_ms, history.sequence))
+        let firsts = self
+            .attached()
+            .map(|consumer| consumer.chain.first)
+            .filter(|first| *first != NONE);
+        firsts
+            .map(|first| histories.get(first))
+            .min_by_key(|history| (history.acquired_ms, history.sequence))
     }
 }
 
@@ -360,10 +398,27 @@ mod tests {
         let mut scanned = 0;
         for id in (0..1_000).map(ConsumerId) {
             let before = consumers.ring.len();
-            consumers.leave(id, Leaving { lost: false, oldest_is_back: false });
-            scanned += if consumers.ring.len() < before { before } else { 0 };
+            consumers.leave(
+                id,
+                Leaving {
+                    lost: false,
+                    oldest_is_back: false,
+                },
+            );
+            scanned += if consumers.ring.len() < before {
+                before
+            } else {
+                0
+            };
         }
         assert!(scanned <= 2_000, "{scanned}");
-        assert_eq!((consumers.all.len(), consumers.ring.len(), consumers.departed.len()), (0, 0, 0));
+        assert_eq!(
+            (
+                consumers.all.len(),
+                consumers.ring.len(),
+                consumers.departed.len()
+            ),
+            (0, 0, 0)
+        );
     }
 }

@@ -15,13 +15,18 @@ pub(crate) struct Context<'a, 't> {
 
 impl<'a, 't> Context<'a, 't> {
     #[inline(always)]
-    pub(crate) fn new(entries: &'a mut IndexedEntries, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Self {
+    pub(crate) fn new(
+        entries: &'a mut IndexedEntries,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> Self {
         Context { entries, turn, out }
     }
 
     /// Shorthand for [`IndexedEntries::transition_or_panic`].
     #[inline(always)]
     pub(crate) fn transition(&mut self, level: u8, place: Place, event: Event) {
-        self.entries.transition_or_panic(level, place, event, self.turn);
+        self.entries
+            .transition_or_panic(level, place, event, self.turn);
     }
 }

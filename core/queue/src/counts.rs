@@ -133,7 +133,15 @@ impl Counts {
             unreported,
             latency,
         } = self;
-        let others = [enqueued, recovered, redelivered, duplicates, examined, superseded, unreported];
+        let others = [
+            enqueued,
+            recovered,
+            redelivered,
+            duplicates,
+            examined,
+            superseded,
+            unreported,
+        ];
         others.into_iter().chain(gone).chain(latency.counters())
     }
 
@@ -169,12 +177,16 @@ impl Counts {
             State::Staged | State::Available | State::Gone => {}
             State::Scheduled if self.of(State::Scheduled) == 0 => self.scheduled_bytes = 0,
             State::Scheduled => self.scheduled_bytes = self.scheduled_bytes.saturating_sub(bytes),
-            State::Acquired | State::Removing | State::Moving | State::Damaged => self.held_bytes -= bytes,
+            State::Acquired | State::Removing | State::Moving | State::Damaged => {
+                self.held_bytes -= bytes
+            }
         }
         match to {
             State::Staged | State::Available | State::Gone => {}
             State::Scheduled => self.scheduled_bytes += bytes,
-            State::Acquired | State::Removing | State::Moving | State::Damaged => self.held_bytes += bytes,
+            State::Acquired | State::Removing | State::Moving | State::Damaged => {
+                self.held_bytes += bytes
+            }
         }
     }
 
@@ -189,7 +201,9 @@ impl Counts {
     /// An entry changed its state; `deliveries` are those before.
     pub(crate) fn changed(&mut self, transition: &Transition, length: u64, deliveries: u32) {
         let from = transition.from as usize;
-        self.states[from] = self.states[from].checked_sub(1).expect("an entry leaves a state that it was in");
+        self.states[from] = self.states[from]
+            .checked_sub(1)
+            .expect("an entry leaves a state that it was in");
         self.move_bytes(transition.from, transition.to, length);
         if transition.from == State::Staged {
             self.staged_bytes -= length;
@@ -201,14 +215,18 @@ impl Counts {
             self.bytes -= length;
         }
         if transition.to == State::Gone {
-            if let Some(reason) = transition.reason.filter(|reason| *reason != Reason::Abandoned) {
+            if let Some(reason) = transition
+                .reason
+                .filter(|reason| *reason != Reason::Abandoned)
+            {
                 self.gone[reason as usize] += 1;
                 let is_discarded = matches!(reason, Reason::Purged | Reason::Expired);
                 self.unreported += u64::from(is_discarded && transition.record != Record::Relocate);
             }
             return;
         }
-        let again = transition.to == State::Acquired && (deliveries > 0 || transition.deliveries > 0);
+        let again =
+            transition.to == State::Acquired && (deliveries > 0 || transition.deliveries > 0);
         self.states[transition.to as usize] += 1 + u64::from(again && planted(Planted::CountTwice));
         self.redelivered += u64::from(again);
     }
@@ -232,13 +250,18 @@ impl Counts {
 
     /// Entries in depth.
     pub(crate) fn depth(&self) -> u64 {
-        State::ALL.iter().filter(|s| s.in_depth()).map(|s| self.of(*s)).sum()
+        State::ALL
+            .iter()
+            .filter(|s| s.in_depth())
+            .map(|s| self.of(*s))
+            .sum()
     }
 
     /// Returns the totals of enqueued and acknowledged entries, unless consumers have nothing to do.
     #[inline]
     pub(crate) fn totals_during_backlog(&self) -> Option<(u64, u64)> {
-        let backlog = self.of(State::Available) + self.of(State::Acquired) + self.of(State::Removing);
+        let backlog =
+            self.of(State::Available) + self.of(State::Acquired) + self.of(State::Removing);
         (backlog > 0).then_some((self.enqueued, self.gone[Reason::Acknowledged as usize]))
     }
 

@@ -73,18 +73,29 @@ impl DiscardReason {
             Self::QueueDeleted => ("queue-deleted", "the queue was deleted"),
             Self::TopicDeleted => ("topic-deleted", "the topic was deleted"),
             Self::Unsubscribed => ("unsubscribed", "the durable subscription was deleted"),
-            Self::SubscriptionReplaced => {
-                ("subscription-replaced", "a client subscribed under the same name with another topic or filter")
-            }
-            Self::Expired => ("expired", "they expired, and discard_expired is set or the destination is temporary"),
+            Self::SubscriptionReplaced => (
+                "subscription-replaced",
+                "a client subscribed under the same name with another topic or filter",
+            ),
+            Self::Expired => (
+                "expired",
+                "they expired, and discard_expired is set or the destination is temporary",
+            ),
             Self::Superseded => ("superseded", "newer messages have the same last-value key"),
             Self::Unrouted => ("unrouted", "no subscription matches them"),
-            Self::SubscriberLeft => ("subscriber-left", "the last consumer of the non-durable subscription left"),
+            Self::SubscriberLeft => (
+                "subscriber-left",
+                "the last consumer of the non-durable subscription left",
+            ),
             Self::TemporaryEnded => ("temporary-ended", "the temporary destination ended"),
-            Self::PrivateReply => {
-                ("private-reply", "they failed in a temporary destination, and no rule for $temp.# sets dead_letter")
-            }
-            Self::RemoteUnsubscribed => ("remote-unsubscribed", "their subscriptions at another broker are gone"),
+            Self::PrivateReply => (
+                "private-reply",
+                "they failed in a temporary destination, and no rule for $temp.# sets dead_letter",
+            ),
+            Self::RemoteUnsubscribed => (
+                "remote-unsubscribed",
+                "their subscriptions at another broker are gone",
+            ),
             Self::Missing => ("missing", "the store is damaged and does not have them"),
         }
     }

@@ -55,9 +55,16 @@ impl Dispatcher<'_, '_> {
     pub(crate) fn take_turns(&mut self, mut work: u32) -> bool {
         let (mut idle, mut delivered) = (0, false);
         while idle < self.cx.entries.consumers().waiting() && self.cx.entries.has_deliverable() {
-            let Some(index) = self.cx.entries.consumers_mut().turn() else { break };
-            let plenty = self.cx.entries.counts().of(State::Available) > self.cx.entries.consumers().credit();
-            let run = if plenty { self.cx.entries.consumers().get(index).credit().min(RUN) } else { 1 };
+            let Some(index) = self.cx.entries.consumers_mut().turn() else {
+                break;
+            };
+            let plenty = self.cx.entries.counts().of(State::Available)
+                > self.cx.entries.consumers().credit();
+            let run = if plenty {
+                self.cx.entries.consumers().get(index).credit().min(RUN)
+            } else {
+                1
+            };
             let mut given = 0;
             while given < run {
                 if work == 0 {
@@ -91,14 +98,20 @@ impl Dispatcher<'_, '_> {
             let level = rest.ilog2() as u8;
             rest &= !(1 << level);
             let Some((sequence, place)) = self.cx.entries.candidate(index, level) else {
-                let Some(barrier) = self.cx.entries.list(level).pages.barrier() else { continue };
+                let Some(barrier) = self.cx.entries.list(level).pages.barrier() else {
+                    continue;
+                };
                 self.cx.entries.want_page(level, barrier);
                 return Offer::Nothing;
             };
             if self.cx.entries.consumers().guests.is_some() {
                 return self.offer_in_turn(index, level, place);
             }
-            return self.offer_entry(index, level, planted::swap_messages(self.cx.entries, level, sequence, place));
+            return self.offer_entry(
+                index,
+                level,
+                planted::swap_messages(self.cx.entries, level, sequence, place),
+            );
         }
         self.cx.entries.consumers_mut().found_nothing(index);
         Offer::Nothing
@@ -118,9 +131,18 @@ impl Dispatcher<'_, '_> {
     #[inline(always)]
     pub(crate) fn offer_entry(&mut self, index: u32, level: u8, place: Place) -> Offer {
         let slot @ Slot { sequence, packed } = *self.cx.entries.slot(level, place);
-        let (persistent, resident) = (packed.persistent(), packed.resident(self.cx.turn.oldest_resident));
-        let suspect = self.suspects.is_suspect(self.cx.entries, sequence, packed.history);
-        if self.suspects.wait() && self.suspects.waits_for_probation(&mut self.cx, &slot, suspect) {
+        let (persistent, resident) = (
+            packed.persistent(),
+            packed.resident(self.cx.turn.oldest_resident),
+        );
+        let suspect = self
+            .suspects
+            .is_suspect(self.cx.entries, sequence, packed.history);
+        if self.suspects.wait()
+            && self
+                .suspects
+                .waits_for_probation(&mut self.cx, &slot, suspect)
+        {
             return Offer::Nothing;
         }
         if packed.has(Flag::Held) {
@@ -156,9 +178,12 @@ impl Dispatcher<'_, '_> {
         if suspect && settles {
             self.suspects.begin_probation(&mut self.cx, &slot);
         }
-        self.cx.entries.load_ahead(level, sequence, self.cx.turn.oldest_resident, self.cx.out);
+        self.cx
+            .entries
+            .load_ahead(level, sequence, self.cx.turn.oldest_resident, self.cx.out);
         if persistent && !suspect {
-            self.marks.mark_ahead(self.cx.entries, sequence, self.cx.turn);
+            self.marks
+                .mark_ahead(self.cx.entries, sequence, self.cx.turn);
         }
         Offer::Given
     }
@@ -166,12 +191,24 @@ impl Dispatcher<'_, '_> {
 
 /// Gives an entry to a consumer; true: it is to be settled.
 fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
-    let &Consumer { id: consumer, pre_settled, .. } = cx.entries.consumers().get(index);
+    let &Consumer {
+        id: consumer,
+        pre_settled,
+        ..
+    } = cx.entries.consumers().get(index);
     cx.entries.consumers_mut().took(index);
     cx.transition(level, place, Event::Dispatch);
     let epoch = cx.entries.next_epoch();
     let Slot { sequence, packed } = *cx.entries.slot(level, place);
-    let deliver = |deliveries| Effect::Deliver(Deliver { consumer, sequence, epoch, deliveries, packed });
+    let deliver = |deliveries| {
+        Effect::Deliver(Deliver {
+            consumer,
+            sequence,
+            epoch,
+            deliveries,
+            packed,
+        })
+    };
     let mut history = packed.history;
     // The file of a large message is removed with its entry, so the entry stays until all of it is sent. A message in
     // any format but the default stays until the link has converted it, which may fail.
@@ -192,7 +229,8 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
     }
     let past = cx.entries.histories_mut().get_mut(history);
     (past.epoch, past.acquired_ms) = (epoch, cx.turn.broker_ms);
-    cx.out.push(deliver(planted::hide_redelivery(past.deliveries)));
+    cx.out
+        .push(deliver(planted::hide_redelivery(past.deliveries)));
     let (consumers, histories) = cx.entries.split_consumers();
     consumers.attach(histories, index, history);
     true

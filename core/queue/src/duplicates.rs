@@ -11,7 +11,9 @@ pub use producers::Known;
 use crate::footprint::{Empty, Lazy};
 use crate::input::Turn;
 use ids::Ids;
-use packhorse_model::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId, QueueId, SortedMap, TxnId};
+use packhorse_model::{
+    DuplicateId, Identity, IdentityKey, Numbered, ProducerId, QueueId, SortedMap, TxnId,
+};
 use packhorse_store::{Op, RecoveredProducer, Ticket};
 use producers::Producers;
 
@@ -26,8 +28,12 @@ pub(crate) struct Duplicates {
 }
 
 impl Empty for Duplicates {
-    const EMPTY: &'static Duplicates =
-        &Duplicates { producers: Producers::NONE, ids: Ids::NONE, ids_stored_by: Ticket(0), claims: SortedMap::new() };
+    const EMPTY: &'static Duplicates = &Duplicates {
+        producers: Producers::NONE,
+        ids: Ids::NONE,
+        ids_stored_by: Ticket(0),
+        claims: SortedMap::new(),
+    };
 }
 
 /// A queue's duplicate ids, for moving them to another broker. Ages are in milliseconds.
@@ -37,14 +43,19 @@ pub struct KnownIds<'a>(pub(crate) QueueId, pub(crate) &'a mut Lazy<Duplicates>)
 impl KnownIds<'_> {
     /// Returns the ids with their ages at this broker time, the oldest first.
     pub fn export(&self, now_ms: u64) -> impl Iterator<Item = (DuplicateId, u64)> {
-        self.1.ids.iter().map(move |(id, at_ms)| (id, now_ms.saturating_sub(at_ms)))
+        self.1
+            .ids
+            .iter()
+            .map(move |(id, at_ms)| (id, now_ms.saturating_sub(at_ms)))
     }
 
     /// Stores an id for the rest of its retention time, unless it is known or a transaction claims it.
     pub fn import(&mut self, id: DuplicateId, age_ms: u64, turn: &mut Turn<'_>) {
-        if age_ms < self.1.ids.bounds().keep_ms && self.1.look_up(&Identity::Id(id), None, turn.broker_ms) == Known::New
+        if age_ms < self.1.ids.bounds().keep_ms
+            && self.1.look_up(&Identity::Id(id), None, turn.broker_ms) == Known::New
         {
-            self.1.store_id(self.0, id, turn.broker_ms.saturating_sub(age_ms), turn);
+            self.1
+                .store_id(self.0, id, turn.broker_ms.saturating_sub(age_ms), turn);
         }
     }
 }
@@ -71,13 +82,24 @@ impl Duplicates {
         let at_ms = turn.broker_ms;
         let (floor, new) = self.producers.open(producer, lowest, next, at_ms);
         if new {
-            turn.batch.push(Op::Producer { queue, producer, floor, stored: None, at_ms });
+            turn.batch.push(Op::Producer {
+                queue,
+                producer,
+                floor,
+                stored: None,
+                at_ms,
+            });
         }
         floor
     }
 
     #[cold]
-    pub(crate) fn look_up(&mut self, identity: &Identity, txn: Option<TxnId>, now_ms: u64) -> Known {
+    pub(crate) fn look_up(
+        &mut self,
+        identity: &Identity,
+        txn: Option<TxnId>,
+        now_ms: u64,
+    ) -> Known {
         match (self.claims.get(&identity.key()), identity) {
             // Both messages commit or roll back together.
             (Some(claimed), _) if txn == Some(*claimed) => Known::Stored,
@@ -90,15 +112,32 @@ impl Duplicates {
 
     /// Records the new identity of the message that was enqueued last.
     #[cold]
-    pub(crate) fn identify(&mut self, queue: QueueId, identity: &Identity, persistent: bool, turn: &mut Turn<'_>) {
+    pub(crate) fn identify(
+        &mut self,
+        queue: QueueId,
+        identity: &Identity,
+        persistent: bool,
+        turn: &mut Turn<'_>,
+    ) {
         let at_ms = turn.broker_ms;
         match identity {
             Identity::Number(numbered) => {
                 self.ensure_known(queue, numbered, turn);
-                let Numbered { producer, number, .. } = *numbered;
-                let Some(floor) = self.producers.take(numbered, at_ms).filter(|_| persistent) else { return };
+                let Numbered {
+                    producer, number, ..
+                } = *numbered;
+                let Some(floor) = self.producers.take(numbered, at_ms).filter(|_| persistent)
+                else {
+                    return;
+                };
                 self.producers.set_taken(producer, turn.ticket);
-                turn.batch.push(Op::Producer { queue, producer, floor, stored: Some(number), at_ms });
+                turn.batch.push(Op::Producer {
+                    queue,
+                    producer,
+                    floor,
+                    stored: Some(number),
+                    at_ms,
+                });
             }
             Identity::Id(id) if persistent => self.store_id(queue, *id, at_ms, turn),
             Identity::Id(id) => self.ids.take(*id, at_ms),
@@ -160,7 +199,13 @@ impl Duplicates {
     /// Reopens a producer that was forgotten. Its new number is the highest that it has sent.
     fn ensure_known(&mut self, queue: QueueId, numbered: &Numbered, turn: &mut Turn<'_>) {
         if !self.producers.knows(numbered.producer) {
-            self.open_producer(queue, numbered.producer, numbered.lowest, numbered.number, turn);
+            self.open_producer(
+                queue,
+                numbered.producer,
+                numbered.lowest,
+                numbered.number,
+                turn,
+            );
         }
     }
 }

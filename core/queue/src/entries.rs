@@ -19,10 +19,12 @@ use bytes::Bytes;
 use core::num::NonZeroU64;
 use core::ops::{Deref, DerefMut};
 use packhorse_model::{
-    Content, EntryKey, Head, HeadFlags, Origin, Overlay, Planted, Policy, QueueId, QueueKind, QueueName, QueueSettings,
-    QueueType, Sequence, SortedSet, planted,
+    Content, EntryKey, Head, HeadFlags, Origin, Overlay, Planted, Policy, QueueId, QueueKind,
+    QueueName, QueueSettings, QueueType, Sequence, SortedSet, planted,
 };
-use packhorse_store::{Batch, Load, Loaded, Op, OriginRun, RESERVE, RecoveredEntry, Runs, Stored, Summary, Ticket};
+use packhorse_store::{
+    Batch, Load, Loaded, Op, OriginRun, RESERVE, RecoveredEntry, Runs, Stored, Summary, Ticket,
+};
 
 /// The level of messages that say nothing of their priority.
 const USUAL_LEVEL: u8 = 4;
@@ -58,8 +60,12 @@ struct Rare {
 }
 
 impl Empty for Rare {
-    const EMPTY: &'static Rare =
-        &Rare { held: VecDeque::new(), damaged: SortedSet::new(), discards: Discards::NONE, origins: Runs::new() };
+    const EMPTY: &'static Rare = &Rare {
+        held: VecDeque::new(),
+        damaged: SortedSet::new(),
+        discards: Discards::NONE,
+        origins: Runs::new(),
+    };
 }
 
 /// Estimates the length of a page's delayed entries.
@@ -91,7 +97,10 @@ pub(crate) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(crate) fn list(self, level: u8) -> Option<&'a List> {
-        self.levels.get(usize::from(level))?.as_ref().map(|level| &level.list)
+        self.levels
+            .get(usize::from(level))?
+            .as_ref()
+            .map(|level| &level.list)
     }
 
     pub(crate) fn history_of(self, slot: &Slot) -> Option<&'a History> {
@@ -99,7 +108,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn origin(self, sequence: Sequence) -> Option<Origin> {
-        self.origins.get(sequence).map(|(sequence, route)| Origin { route: route.clone(), sequence })
+        self.origins.get(sequence).map(|(sequence, route)| Origin {
+            route: route.clone(),
+            sequence,
+        })
     }
 }
 
@@ -230,13 +242,21 @@ impl Entries {
     /// from the send, as in JMS, and also runs during a transaction or a flush.
     #[inline]
     pub(crate) fn ttl_starts_when_ready(&self, head: &Head) -> bool {
-        head.has_relative_ttl() && (head.flags.has(HeadFlags::TTL_IMPLIED) || self.policy.queue_type.is_some())
+        head.has_relative_ttl()
+            && (head.flags.has(HeadFlags::TTL_IMPLIED) || self.policy.queue_type.is_some())
     }
 
     /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
-        let Policy { ttl_ms, delivery_delay_ms, prioritized, max_ttl_ms, max_priority, .. } = *self.policy;
+        let Policy {
+            ttl_ms,
+            delivery_delay_ms,
+            prioritized,
+            max_ttl_ms,
+            max_priority,
+            ..
+        } = *self.policy;
         if !prioritized {
             head.ignore_priority();
         } else if max_priority != 0 {
@@ -255,7 +275,11 @@ impl Entries {
             head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
             head.expire_at(head.arrived_ms + ttl_ms);
         }
-        if max_ttl_ms != 0 && head.expires_ms().is_none_or(|at_ms| at_ms > head.arrived_ms + max_ttl_ms) {
+        if max_ttl_ms != 0
+            && head
+                .expires_ms()
+                .is_none_or(|at_ms| at_ms > head.arrived_ms + max_ttl_ms)
+        {
             head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
             head.expire_at(head.arrived_ms + max_ttl_ms);
         }
@@ -281,9 +305,14 @@ impl Entries {
     pub fn register(&mut self, batch: &mut Batch) {
         if !core::mem::replace(&mut self.registered, true) {
             // The real name may be used again before the deletion of this queue is stored.
-            let name =
-                QueueName::new(&alloc::format!("$transient.{}", self.id)).expect("the name is short and printable");
-            batch.push(Op::QueueCreate { id: self.id, name, settings: QueueSettings::default(), reserved: 0 });
+            let name = QueueName::new(&alloc::format!("$transient.{}", self.id))
+                .expect("the name is short and printable");
+            batch.push(Op::QueueCreate {
+                id: self.id,
+                name,
+                settings: QueueSettings::default(),
+                reserved: 0,
+            });
         }
     }
 
@@ -299,26 +328,48 @@ impl Entries {
 
     /// Returns what was discarded since the last call.
     pub fn take_discards(&mut self) -> Discards {
-        let discards = self.rare.allocated().map(|rare| core::mem::take(&mut rare.discards)).unwrap_or_default();
+        let discards = self
+            .rare
+            .allocated()
+            .map(|rare| core::mem::take(&mut rare.discards))
+            .unwrap_or_default();
         let removed = core::mem::take(&mut self.capacity.counts_mut().unreported);
-        assert_eq!(removed, discards.total(), "queue {}: every discarded message has a reason", self.name);
+        assert_eq!(
+            removed,
+            discards.total(),
+            "queue {}: every discarded message has a reason",
+            self.name
+        );
         discards
     }
 
     /// What was added to an entry since it was stored.
     pub fn overlay(&self, level: u8, sequence: Sequence) -> Option<&Overlay> {
-        self.history_of(self.slot_at(level, sequence)?)?.overlay.as_deref()
+        self.history_of(self.slot_at(level, sequence)?)?
+            .overlay
+            .as_deref()
     }
 
     /// Returns the past of a delivery, or the default if the entry has left the queue.
     #[cold]
     pub fn past(&self, key: DeliveryKey) -> Past {
-        let Some(history) = self.slot_at(key.level, key.sequence).and_then(|slot| self.history_of(slot)) else {
+        let Some(history) = self
+            .slot_at(key.level, key.sequence)
+            .and_then(|slot| self.history_of(slot))
+        else {
             return Past::default();
         };
         let has_failed = history.attempts > 0;
-        let delay_ms = if has_failed { self.policy.backoff_ms(history.attempts) } else { 0 };
-        Past { has_failed, is_recovered: history.is_recovered, delay_ms: delay_ms.try_into().unwrap_or(u32::MAX) }
+        let delay_ms = if has_failed {
+            self.policy.backoff_ms(history.attempts)
+        } else {
+            0
+        };
+        Past {
+            has_failed,
+            is_recovered: history.is_recovered,
+            delay_ms: delay_ms.try_into().unwrap_or(u32::MAX),
+        }
     }
 
     /// Sets the delivery count and the overlay of an entry that was enqueued in this turn.
@@ -329,12 +380,22 @@ impl Entries {
         overlay: Option<Box<Overlay>>,
         turn: &mut Turn<'_>,
     ) {
-        let Some((level, place, _)) = self.find_live(sequence) else { return };
+        let Some((level, place, _)) = self.find_live(sequence) else {
+            return;
+        };
         let packed = &mut self.slot_mut(level, place).packed;
         packed.set(Flag::Overlay, overlay.is_some());
         if packed.persistent() {
-            let entry = EntryKey { queue: self.id, sequence };
-            turn.batch.push(Op::Redeliver { entry, deliveries, attempts: 0, overlay: overlay.clone() });
+            let entry = EntryKey {
+                queue: self.id,
+                sequence,
+            };
+            turn.batch.push(Op::Redeliver {
+                entry,
+                deliveries,
+                attempts: 0,
+                overlay: overlay.clone(),
+            });
         }
         let history = self.ensure_history(level, place);
         (history.deliveries, history.overlay) = (deliveries, overlay);
@@ -353,7 +414,8 @@ impl Entries {
                 self.capacity.set_downstream((0, 0));
             }
         }
-        self.capacity.set_limits(&self.policy, self.dead_letters, self.fans_out);
+        self.capacity
+            .set_limits(&self.policy, self.dead_letters, self.fans_out);
     }
 
     /// A topic passes a message on with its times. A transient one may feed a lane, which carries no delay.
@@ -388,25 +450,37 @@ impl Entries {
 
     /// The list of a level that holds an entry.
     pub(crate) fn list(&self, level: u8) -> &List {
-        &self.levels[usize::from(level)].as_ref().expect("a level with an entry").list
+        &self.levels[usize::from(level)]
+            .as_ref()
+            .expect("a level with an entry")
+            .list
     }
 
     /// The list of a level that holds an entry.
     pub(crate) fn list_mut(&mut self, level: u8) -> &mut List {
-        &mut self.levels[usize::from(level)].as_mut().expect("a level with an entry").list
+        &mut self.levels[usize::from(level)]
+            .as_mut()
+            .expect("a level with an entry")
+            .list
     }
 
     pub(crate) fn find(&self, level: u8, sequence: Sequence) -> Option<Place> {
-        self.levels.get(usize::from(level))?.as_ref()?.list.find(sequence)
+        self.levels
+            .get(usize::from(level))?
+            .as_ref()?
+            .list
+            .find(sequence)
     }
 
     /// Returns the level, place and state of the entry with this sequence number, unless it is gone.
     pub(crate) fn find_live(&self, sequence: Sequence) -> Option<(u8, Place, State)> {
-        (0..10).filter(|level| self.used & (1 << level) != 0).find_map(|level| {
-            let place = self.find(level, sequence)?;
-            let state = self.slot(level, place).packed.state();
-            (state != State::Gone).then_some((level, place, state))
-        })
+        (0..10)
+            .filter(|level| self.used & (1 << level) != 0)
+            .find_map(|level| {
+                let place = self.find(level, sequence)?;
+                let state = self.slot(level, place).packed.state();
+                (state != State::Gone).then_some((level, place, state))
+            })
     }
 
     /// One bit for each level that exists.
@@ -427,7 +501,9 @@ impl Entries {
 
     #[inline]
     pub(crate) fn try_list_mut(&mut self, level: u8) -> Option<&mut List> {
-        self.levels[usize::from(level)].as_mut().map(|level| &mut level.list)
+        self.levels[usize::from(level)]
+            .as_mut()
+            .map(|level| &mut level.list)
     }
 
     #[inline]
@@ -442,16 +518,25 @@ impl Entries {
 
     /// The slot with this number, which may be a tombstone.
     pub(crate) fn slot_at(&self, level: u8, sequence: Sequence) -> Option<&Slot> {
-        self.find(level, sequence).map(|place| self.slot(level, place))
+        self.find(level, sequence)
+            .map(|place| self.slot(level, place))
     }
 
     pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader { levels: &self.levels, histories: &self.histories, origins: &self.rare.origins }
+        Reader {
+            levels: &self.levels,
+            histories: &self.histories,
+            origins: &self.rare.origins,
+        }
     }
 
     /// Returns a reader, and the total of messages whose fields were read.
     pub(crate) fn counting_reader(&mut self) -> (Reader<'_>, &mut u64) {
-        let reader = Reader { levels: &self.levels, histories: &self.histories, origins: &self.rare.origins };
+        let reader = Reader {
+            levels: &self.levels,
+            histories: &self.histories,
+            origins: &self.rare.origins,
+        };
         (reader, &mut self.capacity.counts_mut().examined)
     }
 
@@ -461,7 +546,13 @@ impl Entries {
 
     /// Returns a damaged entry with a sequence number below `below`.
     pub(crate) fn damaged_below(&self, below: Sequence) -> Option<(u8, Sequence)> {
-        (0..10).find_map(|level| self.rare.damaged.range((level, 0)..(level, below)).next().copied())
+        (0..10).find_map(|level| {
+            self.rare
+                .damaged
+                .range((level, 0)..(level, below))
+                .next()
+                .copied()
+        })
     }
 
     // Histories.
@@ -482,8 +573,11 @@ impl Entries {
 
     /// Returns the history of an entry, which is created if necessary.
     pub(crate) fn ensure_history(&mut self, level: u8, place: Place) -> &mut History {
-        let Slot { sequence, packed } =
-            self.levels[usize::from(level)].as_mut().expect("a level with an entry").list.slot_mut(place);
+        let Slot { sequence, packed } = self.levels[usize::from(level)]
+            .as_mut()
+            .expect("a level with an entry")
+            .list
+            .slot_mut(place);
         if packed.history == NONE {
             packed.history = self.histories.add(level, *sequence);
         }
@@ -503,7 +597,8 @@ impl Entries {
             slot.packed.set(Flag::Overlay, overlay.is_some());
             slot.packed.history = self.histories.add(slot.packed.level(), slot.sequence);
             let history = self.histories.get_mut(slot.packed.history);
-            (history.deliveries, history.attempts, history.overlay) = (deliveries, attempts, overlay);
+            (history.deliveries, history.attempts, history.overlay) =
+                (deliveries, attempts, overlay);
         }
     }
 
@@ -533,40 +628,85 @@ impl Entries {
         };
         if !enough {
             let up_to = self.reserved.max(self.next) + RESERVE;
-            turn.batch.push(Op::Reserve { queue: self.id, up_to });
-            self.reserving = Some((turn.ticket, NonZeroU64::new(up_to).expect("a reservation is not empty")));
+            turn.batch.push(Op::Reserve {
+                queue: self.id,
+                up_to,
+            });
+            self.reserving = Some((
+                turn.ticket,
+                NonZeroU64::new(up_to).expect("a reservation is not empty"),
+            ));
         }
-        let reservation = self.reserving.filter(|_| self.next > self.reserved).map(|(ticket, _)| ticket);
+        let reservation = self
+            .reserving
+            .filter(|_| self.next > self.reserved)
+            .map(|(ticket, _)| ticket);
         (first, reservation)
     }
 
     /// The lowest number that waits for a flush.
     pub(crate) fn first_staged(&self) -> Option<Sequence> {
-        self.levels.iter().flatten().filter_map(|l| l.staged.front()).map(|(_, sequence)| *sequence).min()
+        self.levels
+            .iter()
+            .flatten()
+            .filter_map(|l| l.staged.front())
+            .map(|(_, sequence)| *sequence)
+            .min()
     }
 
-    pub(crate) fn store(&mut self, sequence: Sequence, head: Head, content: Stored, turn: &mut Turn<'_>) {
+    pub(crate) fn store(
+        &mut self,
+        sequence: Sequence,
+        head: Head,
+        content: Stored,
+        turn: &mut Turn<'_>,
+    ) {
         let volatile = !head.persistent();
         if volatile {
             self.volatile = turn.ticket;
             self.register(turn.batch);
         }
-        turn.batch.push(Op::Enqueue { queue: self.id, sequence, head, content, volatile });
+        turn.batch.push(Op::Enqueue {
+            queue: self.id,
+            sequence,
+            head,
+            content,
+            volatile,
+        });
     }
 
     /// Adds a message at the tail. Returns its slot, which is staged or ready.
     #[inline(always)]
     pub(crate) fn append(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Slot {
-        let Enqueue { head, content, stored, overlay } = message;
+        let Enqueue {
+            head,
+            content,
+            stored,
+            overlay,
+        } = message;
         let persistent = head.persistent();
-        assert!(!persistent || stored.is_some(), "a persistent message is in the batch");
+        assert!(
+            !persistent || stored.is_some(),
+            "a persistent message is in the batch"
+        );
         let (sequence, reservation) = self.draw(1, turn);
         let level = head.level();
         // A non-persistent entry does not overtake a persistent one that waits for its flush (invariant 4).
-        let before = self.level_mut(level).staged.back().map(|(ticket, _)| *ticket);
-        let until = if persistent { Some(turn.ticket) } else { before.max(reservation) };
+        let before = self
+            .level_mut(level)
+            .staged
+            .back()
+            .map(|(ticket, _)| *ticket);
+        let until = if persistent {
+            Some(turn.ticket)
+        } else {
+            before.max(reservation)
+        };
         let state = State::birth(until.is_some());
-        let mut slot = Slot { sequence, packed: Packed::new(head, content, state) };
+        let mut slot = Slot {
+            sequence,
+            packed: Packed::new(head, content, state),
+        };
         if let Some(stored) = stored {
             slot.packed.set(Flag::Stored, true);
             self.store(sequence, head, stored, turn);
@@ -594,9 +734,17 @@ impl Entries {
         overlay: Option<Box<Overlay>>,
         turn: &mut Turn<'_>,
     ) -> Sequence {
-        let mut slot = Slot { sequence: self.draw(1, turn).0, packed: Packed::new(head, content, State::birth(true)) };
+        let mut slot = Slot {
+            sequence: self.draw(1, turn).0,
+            packed: Packed::new(head, content, State::birth(true)),
+        };
         slot.packed.set(Flag::Stored, stored);
-        self.init_history(&mut slot, deliveries, 0, overlay.filter(|overlay| **overlay != Overlay::default()));
+        self.init_history(
+            &mut slot,
+            deliveries,
+            0,
+            overlay.filter(|overlay| **overlay != Overlay::default()),
+        );
         self.counts_mut().born(State::Staged, slot.packed.length());
         self.ensure_list(head.level()).push(slot);
         slot.sequence
@@ -604,10 +752,26 @@ impl Entries {
 
     /// Converts a stored entry, and registers its history.
     pub(crate) fn unpack(&mut self, entry: RecoveredEntry, state: State) -> Slot {
-        let RecoveredEntry { key, head, content, deliveries, attempts, suspect, overlay } = entry;
-        let mut slot = Slot { sequence: key.sequence, packed: Packed::new(head, content, state) };
+        let RecoveredEntry {
+            key,
+            head,
+            content,
+            deliveries,
+            attempts,
+            suspect,
+            overlay,
+        } = entry;
+        let mut slot = Slot {
+            sequence: key.sequence,
+            packed: Packed::new(head, content, state),
+        };
         slot.packed.set(Flag::Stored, true);
-        self.init_history(&mut slot, deliveries, attempts, overlay.filter(|overlay| **overlay != Overlay::default()));
+        self.init_history(
+            &mut slot,
+            deliveries,
+            attempts,
+            overlay.filter(|overlay| **overlay != Overlay::default()),
+        );
         if suspect.is_some() && slot.packed.history == NONE {
             slot.packed.history = self.histories.add(head.level(), key.sequence);
         }
@@ -633,7 +797,12 @@ impl Entries {
     /// Counts the entries of a page from before this start.
     pub(crate) fn recover_summary(&mut self, page: &Summary) {
         self.counts_mut().recovered(page.count, page.bytes);
-        self.counts_mut().shift(State::Available, State::Scheduled, page.delayed, delayed_bytes(page));
+        self.counts_mut().shift(
+            State::Available,
+            State::Scheduled,
+            page.delayed,
+            delayed_bytes(page),
+        );
         self.next = self.next.max(page.last + 1);
     }
 
@@ -641,8 +810,13 @@ impl Entries {
 
     /// The lowest ticket that an entry or a reservation waits for.
     pub(crate) fn awaited_ticket(&self) -> Option<Ticket> {
-        let staged = self.used_levels().filter_map(|level| level.staged.front().map(|staged| staged.0));
-        staged.chain(self.reserving.map(|reserving| reserving.0)).chain(self.rare.held.front().map(|held| held.0)).min()
+        let staged = self
+            .used_levels()
+            .filter_map(|level| level.staged.front().map(|staged| staged.0));
+        staged
+            .chain(self.reserving.map(|reserving| reserving.0))
+            .chain(self.rare.held.front().map(|held| held.0))
+            .min()
     }
 
     #[inline]
@@ -664,15 +838,24 @@ impl Entries {
 
     /// Makes the newest entry of a level wait for this turn's batch.
     pub(crate) fn stage(&mut self, level: u8, sequence: Sequence, turn: &Turn<'_>) {
-        self.level_mut(level).staged.push_back((turn.ticket, sequence));
+        self.level_mut(level)
+            .staged
+            .push_back((turn.ticket, sequence));
     }
 
     /// Returns the first entry of a level that waits for a flush, and stops tracking it, if its ticket `is_due`.
     #[inline(always)]
-    pub(crate) fn pop_staged(&mut self, level: u8, is_due: impl Fn(Ticket) -> bool) -> Option<Place> {
+    pub(crate) fn pop_staged(
+        &mut self,
+        level: u8,
+        is_due: impl Fn(Ticket) -> bool,
+    ) -> Option<Place> {
         let level = self.levels[usize::from(level)].as_mut()?;
         let (_, sequence) = level.staged.pop_front_if(|(ticket, _)| is_due(*ticket))?;
-        let place = level.list.find(sequence).expect("a staged entry is in its list");
+        let place = level
+            .list
+            .find(sequence)
+            .expect("a staged entry is in its list");
 
         if level.list.slot(place).packed.head().due_ms().is_some() {
             let delayed = &mut self.counts_mut().unflushed_delayed;
@@ -683,7 +866,9 @@ impl Entries {
 
     /// Keeps an entry that is ready, or has come home, from consumers until this turn's batch is durable.
     pub(crate) fn hold(&mut self, level: u8, sequence: Sequence, turn: &Turn<'_>) {
-        let place = self.find(level, sequence).expect("what is ready is in its list");
+        let place = self
+            .find(level, sequence)
+            .expect("what is ready is in its list");
         self.slot_mut(level, place).packed.set(Flag::Held, true);
         self.rare.held.push_back((turn.ticket, level, sequence));
     }
@@ -702,7 +887,11 @@ impl Entries {
     #[inline]
     pub(crate) fn pop_held(&mut self) -> Option<(u8, Place)> {
         loop {
-            let (_, level, sequence) = self.rare.allocated()?.held.pop_front_if(|held| held.0 <= self.durable)?;
+            let (_, level, sequence) = self
+                .rare
+                .allocated()?
+                .held
+                .pop_front_if(|held| held.0 <= self.durable)?;
             // It may have been purged meanwhile.
             if let Some(place) = self.find(level, sequence) {
                 self.slot_mut(level, place).packed.set(Flag::Held, false);
@@ -724,19 +913,34 @@ impl Entries {
     pub(crate) fn end_load(&mut self, Loaded { load, bodies, .. }: &Loaded) {
         let level = self.level_mut(load.level);
         level.loading.take_if(|loading| loading == load);
-        level.ahead =
-            bodies.get(bodies.len() / 2).zip(bodies.last()).map(|(middle, last)| (middle.sequence, last.sequence));
+        level.ahead = bodies
+            .get(bodies.len() / 2)
+            .zip(bodies.last())
+            .map(|(middle, last)| (middle.sequence, last.sequence));
     }
 
     /// Returns the entry behind the bodies that came last, once half of those are given, if its body must be loaded.
     #[inline(always)]
-    pub(crate) fn take_read_ahead(&mut self, level: u8, given: Sequence, oldest_resident: u64) -> Option<Sequence> {
-        let Level { list, loading, ahead, .. } = self.level_mut(level);
+    pub(crate) fn take_read_ahead(
+        &mut self,
+        level: u8,
+        given: Sequence,
+        oldest_resident: u64,
+    ) -> Option<Sequence> {
+        let Level {
+            list,
+            loading,
+            ahead,
+            ..
+        } = self.level_mut(level);
         let (_, last) = ahead.take_if(|(middle, _)| given >= *middle && loading.is_none())?;
         let slot = list.after(last)?;
         let is_needed = slot.packed.state() == State::Available
             && !slot.packed.resident(oldest_resident)
-            && list.pages.barrier_from(last).is_none_or(|barrier| barrier > slot.sequence);
+            && list
+                .pages
+                .barrier_from(last)
+                .is_none_or(|barrier| barrier > slot.sequence);
         is_needed.then_some(slot.sequence)
     }
 
@@ -755,7 +959,10 @@ impl Entries {
         timers: &mut Lazy<Timers>,
         turn: &mut Turn<'_>,
     ) -> Change {
-        let list = &mut self.levels[usize::from(level)].as_mut().expect("a level with an entry").list;
+        let list = &mut self.levels[usize::from(level)]
+            .as_mut()
+            .expect("a level with an entry")
+            .list;
         let slot = list.slot_mut(place);
         let transition = match slot.apply(event) {
             Ok(transition) => transition,
@@ -767,11 +974,21 @@ impl Entries {
         }
         let (is_restricted, flags) = (slot.packed.has(Flag::Restricted), slot.packed.head().flags);
         let (stored, persistent) = (slot.packed.has(Flag::Stored), slot.packed.persistent());
-        let (sequence, length, history) = (slot.sequence, slot.packed.length(), slot.packed.history);
-        let deliveries = if history == NONE { 0 } else { self.histories.get(history).deliveries };
+        let (sequence, length, history) =
+            (slot.sequence, slot.packed.length(), slot.packed.history);
+        let deliveries = if history == NONE {
+            0
+        } else {
+            self.histories.get(history).deliveries
+        };
         let counts = &mut **self.capacity.counts_mut();
         counts.changed(&transition, length, deliveries);
-        counts.latency.observe(&transition, deliveries, slot.packed.arrived_ms, turn.broker_ms);
+        counts.latency.observe(
+            &transition,
+            deliveries,
+            slot.packed.arrived_ms,
+            turn.broker_ms,
+        );
         let (mut is_held, mut owes_backoff) = (false, false);
         match transition.record {
             Record::Acknowledge if stored && !planted(Planted::ForgetAcknowledgement) => {
@@ -792,7 +1009,10 @@ impl Entries {
                     let forgets = h.deliveries > 1 && planted(Planted::ForgetCount);
                     let recorded = h.deliveries - u32::from(forgets);
                     turn.batch.push(Op::Redeliver {
-                        entry: EntryKey { queue: self.id, sequence },
+                        entry: EntryKey {
+                            queue: self.id,
+                            sequence,
+                        },
                         deliveries: recorded,
                         attempts: h.attempts.saturating_sub(u32::from(forgets)),
                         overlay: h.overlay.clone(),
@@ -809,13 +1029,18 @@ impl Entries {
         match to {
             State::Available => {
                 list.add_ready(sequence, is_restricted);
-                owes_backoff = history != NONE && core::mem::take(&mut self.histories.get_mut(history).owes_backoff);
+                owes_backoff = history != NONE
+                    && core::mem::take(&mut self.histories.get_mut(history).owes_backoff);
             }
             State::Gone => {
                 // Lookups still find the tombstone, whereas its history is freed or reused.
                 list.slot_mut(place).packed.history = NONE;
                 list.bury(place);
-                if let Some(rare) = self.rare.allocated().filter(|rare| !rare.origins.is_empty()) {
+                if let Some(rare) = self
+                    .rare
+                    .allocated()
+                    .filter(|rare| !rare.origins.is_empty())
+                {
                     rare.origins.remove(sequence..sequence + 1);
                 }
                 if history != NONE {
@@ -824,7 +1049,16 @@ impl Entries {
             }
             _ => {}
         }
-        Change { from, to, sequence, flags, is_restricted, is_timed, is_held, owes_backoff }
+        Change {
+            from,
+            to,
+            sequence,
+            flags,
+            is_restricted,
+            is_timed,
+            is_held,
+            owes_backoff,
+        }
     }
 
     pub(crate) fn on_damaged(&mut self, level: u8, sequence: Sequence) {
@@ -838,7 +1072,12 @@ impl Entries {
 
     /// Counts the entries of a page that the store does not have as discarded.
     pub(crate) fn on_missing(&mut self, page: &Summary) {
-        self.counts_mut().shift(State::Scheduled, State::Available, page.delayed, delayed_bytes(page));
+        self.counts_mut().shift(
+            State::Scheduled,
+            State::Available,
+            page.delayed,
+            delayed_bytes(page),
+        );
         self.counts_mut().lost(page.count, page.bytes);
         self.rare.discards.add(DiscardReason::Missing, page.count);
     }
@@ -848,7 +1087,11 @@ impl Entries {
     /// Frees the memory that is kept for reuse. `is_empty` says that the queue has no entries and no pager.
     pub(crate) fn release_memory(&mut self, is_empty: bool) {
         for (level, lists) in self.levels.allocated().into_iter().flatten().enumerate() {
-            if lists.take_if(|lists| is_empty && lists.loading.is_none() && !lists.list.returns.has_cursors()).is_some()
+            if lists
+                .take_if(|lists| {
+                    is_empty && lists.loading.is_none() && !lists.list.returns.has_cursors()
+                })
+                .is_some()
             {
                 self.used &= !(1 << level);
             } else if let Some(lists) = lists {
@@ -858,9 +1101,16 @@ impl Entries {
         }
         self.counts_mut().pack();
         self.histories.release_if(|histories| histories.len() == 0);
-        self.rare.release_if(|Rare { held, damaged, discards, origins }| {
-            held.is_empty() && damaged.is_empty() && discards.total() == 0 && origins.is_empty()
-        });
+        self.rare.release_if(
+            |Rare {
+                 held,
+                 damaged,
+                 discards,
+                 origins,
+             }| {
+                held.is_empty() && damaged.is_empty() && discards.total() == 0 && origins.is_empty()
+            },
+        );
         self.levels.release_if(|_| self.used == 0);
     }
 
@@ -875,7 +1125,11 @@ impl Entries {
             l.list.audit()?;
             for slot in l.list.live() {
                 counted[slot.packed.state() as usize] += 1;
-                bytes += if slot.packed.state().in_depth() { slot.packed.length() } else { 0 };
+                bytes += if slot.packed.state().in_depth() {
+                    slot.packed.length()
+                } else {
+                    0
+                };
                 if slot.packed.history == NONE {
                     continue;
                 }
@@ -886,7 +1140,10 @@ impl Entries {
                 }
             }
         }
-        if State::ALL.iter().any(|s| counted[*s as usize] != self.counts().of(*s)) {
+        if State::ALL
+            .iter()
+            .any(|s| counted[*s as usize] != self.counts().of(*s))
+        {
             return Err("a state is miscounted");
         }
         if bytes != self.counts().stats().bytes {

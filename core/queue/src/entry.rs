@@ -173,13 +173,19 @@ impl State {
 
     /// The state an entry is born in: `waits` when something must be durable before anyone may see it.
     pub fn birth(waits: bool) -> State {
-        if waits { State::Staged } else { State::Available }
+        if waits {
+            State::Staged
+        } else {
+            State::Available
+        }
     }
 }
 
 impl Event {
     /// The events other than those of lanes and timers. See [`Event::VARIANTS`].
-    pub const ALL: [Event; 21] = *Event::VARIANTS.first_chunk().expect("there are more variants");
+    pub const ALL: [Event; 21] = *Event::VARIANTS
+        .first_chunk()
+        .expect("there are more variants");
 
     /// All events.
     pub const VARIANTS: &[Event] = &[
@@ -256,20 +262,37 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Scheduled, E::Stay) => to(state, S::Available),
         (S::Scheduled, E::Move) => gone(state, Reason::Moved, Record::Relocate),
         (S::Acquired, E::Postpone) => to(state, S::Scheduled),
-        (S::Acquired | S::Scheduled, E::DeadLetter) => gone(state, Reason::DeadLettered, Record::Relocate),
+        (S::Acquired | S::Scheduled, E::DeadLetter) => {
+            gone(state, Reason::DeadLettered, Record::Relocate)
+        }
         // Found by reading ahead, or, of a large one, by its consumer's reading. Nobody reads what is on its way to another queue: that is
         // found there.
         (S::Available | S::Acquired, E::Damage) => to(state, S::Damaged),
-        (S::Available | S::Scheduled | S::Damaged, E::Purge) => gone(state, Reason::Purged, Record::Acknowledge),
+        (S::Available | S::Scheduled | S::Damaged, E::Purge) => {
+            gone(state, Reason::Purged, Record::Acknowledge)
+        }
         (S::Available | S::Acquired, E::Remove) => to(state, S::Removing),
         (S::Staged, E::Commit) => to(state, S::Available),
         (S::Staged, E::Rollback) => gone(state, Reason::Abandoned, Record::None),
         (S::Removing, E::Commit) => gone(state, Reason::Acknowledged, Record::Decided),
-        (S::Removing, E::CommitUnseen) => Transition { record: Record::Decided, ..back(state, 0, 0) },
-        (S::Removing, E::CommitSeen | E::DecideRollback) => Transition { record: Record::Decided, ..back(state, 1, 1) },
+        (S::Removing, E::CommitUnseen) => Transition {
+            record: Record::Decided,
+            ..back(state, 0, 0)
+        },
+        (S::Removing, E::CommitSeen | E::DecideRollback) => Transition {
+            record: Record::Decided,
+            ..back(state, 1, 1)
+        },
         (S::Removing, E::Rollback) => back(state, 1, 1),
-        (S::Acquired | S::Removing, E::Retain) => Transition { to: S::Acquired, ..back(state, 1, 1) },
-        (S::Removing, E::DecideRetain) => Transition { to: S::Acquired, record: Record::Decided, ..back(state, 1, 1) },
+        (S::Acquired | S::Removing, E::Retain) => Transition {
+            to: S::Acquired,
+            ..back(state, 1, 1)
+        },
+        (S::Removing, E::DecideRetain) => Transition {
+            to: S::Acquired,
+            record: Record::Decided,
+            ..back(state, 1, 1)
+        },
         (S::Available, E::Leave) => to(state, S::Moving),
         (S::Moving, E::Left) => gone(state, Reason::Moved, Record::Acknowledge),
         (S::Moving, E::Reclaim) => to(state, S::Available),
@@ -277,21 +300,49 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Available, E::Delay) => to(state, S::Scheduled),
         (S::Scheduled, E::Due) => to(state, S::Available),
         (S::Scheduled, E::Expire) => gone(state, Reason::Expired, Record::Relocate),
-        (S::Available | S::Scheduled, E::Discard) => gone(state, Reason::Expired, Record::Acknowledge),
-        (S::Staged | S::Available | S::Scheduled | S::Acquired | S::Removing | S::Moving | S::Damaged | S::Gone, _) => {
+        (S::Available | S::Scheduled, E::Discard) => {
+            gone(state, Reason::Expired, Record::Acknowledge)
+        }
+        (
+            S::Staged
+            | S::Available
+            | S::Scheduled
+            | S::Acquired
+            | S::Removing
+            | S::Moving
+            | S::Damaged
+            | S::Gone,
+            _,
+        ) => {
             return None;
         }
     })
 }
 
 const fn to(from: State, to: State) -> Transition {
-    Transition { from, to, reason: None, deliveries: 0, attempts: 0, record: Record::None }
+    Transition {
+        from,
+        to,
+        reason: None,
+        deliveries: 0,
+        attempts: 0,
+        record: Record::None,
+    }
 }
 
 const fn gone(from: State, reason: Reason, record: Record) -> Transition {
-    Transition { reason: Some(reason), record, ..to(from, State::Gone) }
+    Transition {
+        reason: Some(reason),
+        record,
+        ..to(from, State::Gone)
+    }
 }
 
 const fn back(from: State, deliveries: u32, attempts: u32) -> Transition {
-    Transition { deliveries, attempts, record: Record::Redeliver, ..to(from, State::Available) }
+    Transition {
+        deliveries,
+        attempts,
+        record: Record::Redeliver,
+        ..to(from, State::Available)
+    }
 }

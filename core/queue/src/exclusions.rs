@@ -15,7 +15,10 @@ pub(crate) struct Exclusions {
 }
 
 impl Empty for Exclusions {
-    const EMPTY: &'static Exclusions = &Exclusions { by_entry: SortedSet::new(), by_consumer: SortedSet::new() };
+    const EMPTY: &'static Exclusions = &Exclusions {
+        by_entry: SortedSet::new(),
+        by_consumer: SortedSet::new(),
+    };
 }
 
 impl Exclusions {
@@ -35,8 +38,10 @@ impl Exclusions {
     /// The entry is gone.
     pub(crate) fn remove_entry(&mut self, level: u8, sequence: Sequence) {
         let entry = (level, sequence);
-        while let Some(&(_, consumer)) =
-            self.by_entry.range((entry, ConsumerId(0))..=(entry, ConsumerId(u64::MAX))).next()
+        while let Some(&(_, consumer)) = self
+            .by_entry
+            .range((entry, ConsumerId(0))..=(entry, ConsumerId(u64::MAX)))
+            .next()
         {
             self.by_entry.remove(&(entry, consumer));
             self.by_consumer.remove(&(consumer, entry));
@@ -45,8 +50,12 @@ impl Exclusions {
 
     /// Forgets one of the entries that a consumer that left must not get; false when there was none.
     pub(crate) fn forget_one_of(&mut self, consumer: ConsumerId) -> bool {
-        let mut all = self.by_consumer.range((consumer, (0, 0))..=(consumer, (u8::MAX, u64::MAX)));
-        let Some(&(_, entry)) = all.next() else { return false };
+        let mut all = self
+            .by_consumer
+            .range((consumer, (0, 0))..=(consumer, (u8::MAX, u64::MAX)));
+        let Some(&(_, entry)) = all.next() else {
+            return false;
+        };
         self.by_consumer.remove(&(consumer, entry));
         self.by_entry.remove(&(entry, consumer));
         true

@@ -62,7 +62,10 @@ impl History {
 
     /// Whether it says more than "never delivered".
     pub(crate) fn matters(&self) -> bool {
-        self.deliveries != 0 || self.attempts != 0 || self.overlay.is_some() || self.doubt != Doubt::No
+        self.deliveries != 0
+            || self.attempts != 0
+            || self.overlay.is_some()
+            || self.doubt != Doubt::No
     }
 }
 
@@ -82,14 +85,23 @@ pub(crate) struct Histories {
 }
 
 impl Empty for Histories {
-    const EMPTY: &'static Histories = &Histories { chunks: Vec::new(), free: 0, live: 0 };
+    const EMPTY: &'static Histories = &Histories {
+        chunks: Vec::new(),
+        free: 0,
+        live: 0,
+    };
 }
 
 impl Histories {
     /// A new history for an entry, with nobody.
     pub(crate) fn add(&mut self, level: u8, sequence: Sequence) -> u32 {
         self.live += 1;
-        let fresh = History { sequence, level, consumer: NOBODY, ..History::default() };
+        let fresh = History {
+            sequence,
+            level,
+            consumer: NOBODY,
+            ..History::default()
+        };
         if self.free != NONE {
             let index = self.free;
             self.free = core::mem::replace(self.get_mut(index), fresh).next;
@@ -97,7 +109,12 @@ impl Histories {
         }
         if self.chunks.last().is_none_or(|c| c.len() == CHUNK) {
             // The first chunk grows with the queue, for most queues hold little; the others are made whole.
-            self.chunks.push(Vec::with_capacity(if self.chunks.is_empty() { 0 } else { CHUNK }));
+            self.chunks
+                .push(Vec::with_capacity(if self.chunks.is_empty() {
+                    0
+                } else {
+                    CHUNK
+                }));
         }
         let chunk = self.chunks.len() - 1;
         self.chunks[chunk].push(fresh);
@@ -109,7 +126,11 @@ impl Histories {
     pub(crate) fn remove(&mut self, index: u32) -> Option<Box<Overlay>> {
         let free = self.free;
         let history = self.get_mut(index);
-        debug_assert_eq!((history.previous, history.next), (NONE, NONE), "a freed history is in no chain");
+        debug_assert_eq!(
+            (history.previous, history.next),
+            (NONE, NONE),
+            "a freed history is in no chain"
+        );
         let overlay = history.overlay.take();
         history.consumer = NOBODY;
         history.next = free;
@@ -203,7 +224,10 @@ mod tests {
         assert_eq!(chained(&all, &chain), left);
         assert_eq!(all.len(), left.len());
         let again = all.add(4, 7);
-        assert!(again % 3 != 0 && again <= 3000, "a freed place is used first");
+        assert!(
+            again % 3 != 0 && again <= 3000,
+            "a freed place is used first"
+        );
         assert_eq!(all.get(again).sequence, 7);
         for index in left {
             all.unlink(&mut chain, index);
@@ -214,9 +238,15 @@ mod tests {
     #[test]
     fn the_memory_of_a_burst_is_released() {
         let mut histories = Histories::default();
-        let all: Vec<u32> = (0..20_000).map(|sequence| histories.add(4, sequence)).collect();
-        all.into_iter().for_each(|index| drop(histories.remove(index)));
+        let all: Vec<u32> = (0..20_000)
+            .map(|sequence| histories.add(4, sequence))
+            .collect();
+        all.into_iter()
+            .for_each(|index| drop(histories.remove(index)));
         let index = histories.add(4, 7);
-        assert_eq!((histories.chunks.len(), histories.get(index).sequence), (1, 7));
+        assert_eq!(
+            (histories.chunks.len(), histories.get(index).sequence),
+            (1, 7)
+        );
     }
 }

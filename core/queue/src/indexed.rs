@@ -66,7 +66,14 @@ impl DerefMut for IndexedEntries {
 impl IndexedEntries {
     pub(crate) fn new(entries: Entries) -> IndexedEntries {
         let (consumers, exclusions, timers, matching, pager) = Default::default();
-        IndexedEntries { entries, consumers, exclusions, timers, matching, pager }
+        IndexedEntries {
+            entries,
+            consumers,
+            exclusions,
+            timers,
+            matching,
+            pager,
+        }
     }
 
     /// Returns the broker time at which the next delay or back-off ends. Visits every page.
@@ -82,7 +89,10 @@ impl IndexedEntries {
     /// Restores a redelivery delay, after all entries, branches and lanes.
     pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
         self.end_delay(backoff.entry.sequence, turn);
-        if let Some((timer, place)) = self.timers.recover_backoff(&self.entries, &mut self.pager, backoff, turn) {
+        if let Some((timer, place)) =
+            self.timers
+                .recover_backoff(&self.entries, &mut self.pager, backoff, turn)
+        {
             self.schedule(timer, place, turn);
         }
     }
@@ -110,7 +120,9 @@ impl IndexedEntries {
 
     /// Loads entries, and keeps them in memory until [`IndexedEntries::unpin`].
     pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
-        sequences.into_iter().for_each(|sequence| self.pager.pin(token, sequence));
+        sequences
+            .into_iter()
+            .for_each(|sequence| self.pager.pin(token, sequence));
     }
 
     /// Releases the entries that were pinned with this token.
@@ -155,9 +167,15 @@ impl IndexedEntries {
     /// Returns the resident entries of all priorities in sequence order, beginning at `from`.
     pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
         let is_live = |slot: &&Slot| slot.packed.state() != State::Gone;
-        let mut levels: Vec<_> = self.entries.lists().map(|list| list.from(from).filter(is_live).peekable()).collect();
+        let mut levels: Vec<_> = self
+            .entries
+            .lists()
+            .map(|list| list.from(from).filter(is_live).peekable())
+            .collect();
         core::iter::from_fn(move || {
-            let fronts = levels.iter_mut().filter_map(|slots| Some((slots.peek()?.sequence, slots)));
+            let fronts = levels
+                .iter_mut()
+                .filter_map(|slots| Some((slots.peek()?.sequence, slots)));
             let slot = fronts.min_by_key(|(sequence, _)| *sequence)?.1.next()?;
             Some(EntryView::new(&self.entries, &self.consumers, slot))
         })
@@ -166,22 +184,34 @@ impl IndexedEntries {
     /// Returns the entry with this sequence number, unless it is gone or paged.
     pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
         let (level, place, _) = self.entries.find_live(sequence)?;
-        Some(EntryView::new(&self.entries, &self.consumers, self.entries.slot(level, place)))
+        Some(EntryView::new(
+            &self.entries,
+            &self.consumers,
+            self.entries.slot(level, place),
+        ))
     }
 
     /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.
     pub fn first_ready(&mut self) -> Option<Sequence> {
-        self.oldest_ready().map(|(_, sequence, _)| sequence).or(self.first_barrier().map(|(barrier, _)| barrier))
+        self.oldest_ready()
+            .map(|(_, sequence, _)| sequence)
+            .or(self.first_barrier().map(|(barrier, _)| barrier))
     }
 
     /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.
     pub fn oldest_acquired_ms(&self) -> Option<u64> {
-        self.consumers.oldest_delivery(self.entries.histories()).map(|history| history.acquired_ms)
+        self.consumers
+            .oldest_delivery(self.entries.histories())
+            .map(|history| history.acquired_ms)
     }
 
     /// Returns the entry that has been unsettled for the longest time. Visits every consumer.
     pub fn longest_held(&self) -> Option<EntryView<'_>> {
-        self.entry(self.consumers.oldest_delivery(self.entries.histories())?.sequence)
+        self.entry(
+            self.consumers
+                .oldest_delivery(self.entries.histories())?
+                .sequence,
+        )
     }
 
     /// Returns the attached consumers, without browsers.
@@ -191,7 +221,8 @@ impl IndexedEntries {
 
     /// Returns whether a consumer has asked not to get an entry again.
     pub fn has_refused(&self, consumer: ConsumerId, entry: &EntryView<'_>) -> bool {
-        self.exclusions.contains(consumer, entry.head.level(), entry.sequence)
+        self.exclusions
+            .contains(consumer, entry.head.level(), entry.sequence)
     }
 
     /// The number of consumers and the sum of their credit, without browsers.
@@ -201,7 +232,9 @@ impl IndexedEntries {
 
     /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
     pub fn unwanted(&self) -> u64 {
-        if self.matching.is_selective(&self.exclusions) || self.consumers.credit() > 0 && !self.has_deliverable() {
+        if self.matching.is_selective(&self.exclusions)
+            || self.consumers.credit() > 0 && !self.has_deliverable()
+        {
             self.entries.counts().of(State::Available)
         } else {
             0
@@ -216,7 +249,11 @@ impl IndexedEntries {
     }
 
     /// Returns the oldest ready entry. If its body is not resident, requests that and returns `None`.
-    pub fn next_to_pass_on(&mut self, turn: &Turn<'_>, out: &mut Vec<Effect>) -> Option<(Sequence, Head, Content)> {
+    pub fn next_to_pass_on(
+        &mut self,
+        turn: &Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Option<(Sequence, Head, Content)> {
         let (level, sequence, place) = self.oldest_ready()?;
         let packed = self.entries.slot(level, place).packed;
         if !packed.resident(turn.oldest_resident) {
@@ -229,7 +266,10 @@ impl IndexedEntries {
 
     /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
     pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
+        let place = self
+            .entries
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
         self.transition_or_panic(level, place, Event::Purge, turn);
         // The message lives on in its copies. The caller reports one that has none.
         self.entries.counts_mut().unreported -= 1;
@@ -238,7 +278,12 @@ impl IndexedEntries {
     /// Estimates the memory of the entries and their indexes, without bodies.
     #[inline]
     pub fn index_bytes(&self) -> u64 {
-        let each = size_of::<Slot>() as u64 + if self.matching.has_matcher() { MATCHER_BYTES } else { 0 };
+        let each = size_of::<Slot>() as u64
+            + if self.matching.has_matcher() {
+                MATCHER_BYTES
+            } else {
+                0
+            };
         let paged = self.paged().0;
         (self.entries.counts().live().0 - paged) * each
             + paged / 2
@@ -250,9 +295,19 @@ impl IndexedEntries {
     // Transitions.
 
     /// Applies `event` to an entry, and updates every index. The caller has checked that the event fits the state.
-    pub(crate) fn transition_or_panic(&mut self, level: u8, place: Place, event: Event, turn: &mut Turn<'_>) {
-        let change = self.entries.apply(level, place, event, &mut self.timers, turn);
-        let Change { sequence, flags, .. } = change;
+    pub(crate) fn transition_or_panic(
+        &mut self,
+        level: u8,
+        place: Place,
+        event: Event,
+        turn: &mut Turn<'_>,
+    ) {
+        let change = self
+            .entries
+            .apply(level, place, event, &mut self.timers, turn);
+        let Change {
+            sequence, flags, ..
+        } = change;
         if change.is_held && self.consumers.credit() > 0 {
             turn.batch.require_flush();
         }
@@ -263,9 +318,12 @@ impl IndexedEntries {
         }
         match change.to {
             State::Available => {
-                self.matching.on_ready(&self.entries, &self.consumers, level, sequence, flags);
+                self.matching
+                    .on_ready(&self.entries, &self.consumers, level, sequence, flags);
                 if change.is_restricted {
-                    self.consumers.look_again(level, sequence, |id| self.exclusions.contains(id, level, sequence));
+                    self.consumers.look_again(level, sequence, |id| {
+                        self.exclusions.contains(id, level, sequence)
+                    });
                 }
                 if change.owes_backoff {
                     self.back_off(level, place, turn);
@@ -282,8 +340,21 @@ impl IndexedEntries {
 
     /// Adds an entry to the indexes that has entered its list as ready.
     #[inline(always)]
-    pub(crate) fn index_new(&mut self, &Slot { sequence, ref packed }: &Slot, turn: &mut Turn<'_>) {
-        self.matching.on_ready(&self.entries, &self.consumers, packed.level(), sequence, packed.head().flags);
+    pub(crate) fn index_new(
+        &mut self,
+        &Slot {
+            sequence,
+            ref packed,
+        }: &Slot,
+        turn: &mut Turn<'_>,
+    ) {
+        self.matching.on_ready(
+            &self.entries,
+            &self.consumers,
+            packed.level(),
+            sequence,
+            packed.head().flags,
+        );
         if packed.is_timed() {
             self.start_first_timers(packed.level(), sequence, turn);
         }
@@ -303,14 +374,30 @@ impl IndexedEntries {
     }
 
     /// Removes an entry that nobody holds.
-    pub(crate) fn discard(&mut self, level: u8, place: Place, reason: DiscardReason, turn: &mut Turn<'_>) {
-        let event = if reason == DiscardReason::Expired { Event::Discard } else { Event::Purge };
+    pub(crate) fn discard(
+        &mut self,
+        level: u8,
+        place: Place,
+        reason: DiscardReason,
+        turn: &mut Turn<'_>,
+    ) {
+        let event = if reason == DiscardReason::Expired {
+            Event::Discard
+        } else {
+            Event::Purge
+        };
         let sequence = self.entries.slot(level, place).sequence;
         self.transition_or_panic(level, place, event, turn);
         self.entries.on_discarded(level, sequence, reason);
     }
 
-    pub(crate) fn set_aside(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    pub(crate) fn set_aside(
+        &mut self,
+        level: u8,
+        place: Place,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
         let sequence = self.entries.slot(level, place).sequence;
         self.transition_or_panic(level, place, Event::Damage, turn);
         self.entries.on_damaged(level, sequence);
@@ -320,12 +407,24 @@ impl IndexedEntries {
     /// Adds an entry from before this start. The caller starts its timers, or sends it on its way.
     pub(crate) fn recover_entry(&mut self, entry: RecoveredEntry) -> Slot {
         let slot @ Slot { sequence, packed } = self.entries.recover(entry);
-        self.matching.on_ready(&self.entries, &self.consumers, packed.level(), sequence, packed.head().flags);
+        self.matching.on_ready(
+            &self.entries,
+            &self.consumers,
+            packed.level(),
+            sequence,
+            packed.head().flags,
+        );
         slot
     }
 
     /// Ends a reservation with [`Event::Durable`] or [`Event::Abandon`].
-    pub(crate) fn end_reservation(&mut self, level: u8, sequence: Sequence, event: Event, turn: &mut Turn<'_>) {
+    pub(crate) fn end_reservation(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        event: Event,
+        turn: &mut Turn<'_>,
+    ) {
         // Only a reservation may be ended so: what waits for a flush of its own has a ticket.
         if let Some(place) = self.entries.find(level, sequence)
             && self.entries.slot(level, place).packed.state() == State::Staged
@@ -340,7 +439,10 @@ impl IndexedEntries {
     pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
         let mut oldest: Option<(u8, Sequence, Place)> = None;
         for level in 0..10u8 {
-            let first = self.entries.try_list_mut(level).and_then(|list| list.first_ready(&mut 0, |_| true));
+            let first = self
+                .entries
+                .try_list_mut(level)
+                .and_then(|list| list.first_ready(&mut 0, |_| true));
             if let Some((sequence, place)) = first
                 && oldest.is_none_or(|(_, before, _)| sequence < before)
             {
@@ -359,7 +461,9 @@ impl IndexedEntries {
     /// The lowest number that may belong to a paged, ready entry, and its level.
     pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
         self.pager.if_allocated()?;
-        (0..10).filter_map(|level| Some((self.entries.reader().list(level)?.pages.barrier()?, level))).min()
+        (0..10)
+            .filter_map(|level| Some((self.entries.reader().list(level)?.pages.barrier()?, level)))
+            .min()
     }
 
     /// Returns whether an entry is ready that some consumer with credit is not known to have refused.
@@ -372,8 +476,12 @@ impl IndexedEntries {
     /// Returns the first ready entry of a level that a consumer may get.
     #[inline]
     pub(crate) fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
-        let list = self.entries.try_list_mut(level).filter(|list| list.ready() > 0)?;
-        self.consumers.first_ready(index, level, list, &self.exclusions)
+        let list = self
+            .entries
+            .try_list_mut(level)
+            .filter(|list| list.ready() > 0)?;
+        self.consumers
+            .first_ready(index, level, list, &self.exclusions)
     }
 
     /// Returns whether no ready entry is left for a consumer.
@@ -381,10 +489,17 @@ impl IndexedEntries {
         if self.is_matching() {
             return self.matching.is_quiet_for(id);
         }
-        let Some(below) = &self.consumers.get(index).refused_below else { return false };
+        let Some(below) = &self.consumers.get(index).refused_below else {
+            return false;
+        };
         (0..10).zip(**below).all(|(level, below)| {
-            let Some(list) = self.entries.reader().list(level) else { return true };
-            !list.unrestricted_ready() && list.restricted_from(below).all(|s| self.exclusions.contains(id, level, s))
+            let Some(list) = self.entries.reader().list(level) else {
+                return true;
+            };
+            !list.unrestricted_ready()
+                && list
+                    .restricted_from(below)
+                    .all(|s| self.exclusions.contains(id, level, s))
         })
     }
 
@@ -407,11 +522,13 @@ impl IndexedEntries {
 
     pub(crate) fn subscribe(&mut self, id: ConsumerId, pre_settled: bool) {
         let index = self.consumers.add(id, pre_settled);
-        self.matching.add_member(&self.entries, id, index, ConsumerOptions::default());
+        self.matching
+            .add_member(&self.entries, id, index, ConsumerOptions::default());
     }
 
     pub(crate) fn set_options(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions) {
-        self.matching.require_matcher(&self.entries, &self.consumers);
+        self.matching
+            .require_matcher(&self.entries, &self.consumers);
         self.matching.remove_member(&self.entries, id);
         self.matching.add_member(&self.entries, id, index, options);
     }
@@ -429,7 +546,8 @@ impl IndexedEntries {
     pub(crate) fn exclude(&mut self, consumer: u32, level: u8, place: Place) {
         let slot = self.entries.slot_mut(level, place);
         slot.packed.set(Flag::Restricted, true);
-        self.exclusions.add(self.consumers.get(consumer).id, level, slot.sequence);
+        self.exclusions
+            .add(self.consumers.get(consumer).id, level, slot.sequence);
         self.consumers.track_refusals(consumer);
     }
 
@@ -454,7 +572,10 @@ impl IndexedEntries {
         let (kind, (_, sequence, level)) = self.timers.take_due(turn)?;
         match kind {
             TimerKind::Delay => {
-                let place = self.entries.find(level, sequence).expect("a scheduled entry is in its list");
+                let place = self
+                    .entries
+                    .find(level, sequence)
+                    .expect("a scheduled entry is in its list");
                 self.transition_or_panic(level, place, Event::Due, turn);
             }
             TimerKind::Page => self.paging().on_page_timer(level, sequence, turn),
@@ -469,18 +590,25 @@ impl IndexedEntries {
         if !self.entries.runs_timers() {
             return;
         }
-        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
+        let place = self
+            .entries
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
         let head = self.entries.slot(level, place).packed.head();
         if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
             return self.schedule((due_ms, sequence, level), place, turn);
         }
-        self.timers.watch_expiry(&mut self.entries, level, place, turn);
+        self.timers
+            .watch_expiry(&mut self.entries, level, place, turn);
     }
 
     /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is waiting for it.
     #[inline(never)]
     fn start_first_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        let demand = self.consumers.max_demand().saturating_add(self.entries.peer_credit().into());
+        let demand = self
+            .consumers
+            .max_demand()
+            .saturating_add(self.entries.peer_credit().into());
         let is_awaited = self.entries.counts().of(State::Available) <= demand
             && self.entries.runs_timers()
             && self.entries.slot_at(level, sequence).is_some_and(|slot| {
@@ -496,14 +624,33 @@ impl IndexedEntries {
     }
 
     /// See [`Timers::start_deferred`].
-    pub(crate) fn start_deferred_expiry(&mut self, awaited: u64, work: &mut u32, turn: &Turn<'_>) -> bool {
-        !self.timers.has_deferred() || self.timers.start_deferred(&mut self.entries, awaited, work, turn)
+    pub(crate) fn start_deferred_expiry(
+        &mut self,
+        awaited: u64,
+        work: &mut u32,
+        turn: &Turn<'_>,
+    ) -> bool {
+        !self.timers.has_deferred()
+            || self
+                .timers
+                .start_deferred(&mut self.entries, awaited, work, turn)
     }
 
     /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below `first_drawn`.
-    pub(crate) fn store_commit_time(&mut self, commit: Commit, first_drawn: Sequence, turn: &mut Turn<'_>) {
-        let floor = self.entries.lists().filter_map(List::floor).fold(first_drawn, Sequence::min);
-        self.timers.commits.store(self.entries.id(), commit, floor, turn.batch);
+    pub(crate) fn store_commit_time(
+        &mut self,
+        commit: Commit,
+        first_drawn: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
+        let floor = self
+            .entries
+            .lists()
+            .filter_map(List::floor)
+            .fold(first_drawn, Sequence::min);
+        self.timers
+            .commits
+            .store(self.entries.id(), commit, floor, turn.batch);
     }
 
     /// Restores a keyed value of the kind `CommitTime`, after all entries.
@@ -560,9 +707,26 @@ impl IndexedEntries {
         oldest_resident: u64,
         steps: &'a mut u32,
     ) -> (Option<&'a mut Matcher>, Scan<'a>) {
-        let IndexedEntries { entries, exclusions, matching, pager, .. } = self;
-        let (queue, seed, (entries, examined)) = (entries.id(), matching.seed(), entries.counting_reader());
-        let scan = Scan { queue, seed, exclusions, entries, contents, steps, oldest_resident, pager, examined };
+        let IndexedEntries {
+            entries,
+            exclusions,
+            matching,
+            pager,
+            ..
+        } = self;
+        let (queue, seed, (entries, examined)) =
+            (entries.id(), matching.seed(), entries.counting_reader());
+        let scan = Scan {
+            queue,
+            seed,
+            exclusions,
+            entries,
+            contents,
+            steps,
+            oldest_resident,
+            pager,
+            examined,
+        };
         (matching.matcher_mut(), scan)
     }
 
@@ -578,8 +742,21 @@ impl IndexedEntries {
     }
 
     pub(crate) fn paging(&mut self) -> Paging<'_> {
-        let IndexedEntries { entries, consumers, timers, matching, pager, .. } = self;
-        Paging { pager, entries, timers, matching, consumers }
+        let IndexedEntries {
+            entries,
+            consumers,
+            timers,
+            matching,
+            pager,
+            ..
+        } = self;
+        Paging {
+            pager,
+            entries,
+            timers,
+            matching,
+            consumers,
+        }
     }
 
     /// Asks for the page that covers a position.
@@ -589,10 +766,20 @@ impl IndexedEntries {
 
     /// Asks for a page that begins below `below`. Returns whether there is one.
     pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
-        let Some(pager) = self.pager.allocated() else { return false };
-        let firsts = self.entries.lists().filter_map(|list| list.pages.summaries().next());
-        let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
-        first.inspect(|&(first, level)| pager.want(level, first)).is_some()
+        let Some(pager) = self.pager.allocated() else {
+            return false;
+        };
+        let firsts = self
+            .entries
+            .lists()
+            .filter_map(|list| list.pages.summaries().next());
+        let first = firsts
+            .map(|page| (page.first, page.level))
+            .min()
+            .filter(|(first, _)| *first < below);
+        first
+            .inspect(|&(first, level)| pager.want(level, first))
+            .is_some()
     }
 
     /// The pager, if the queue has one.
@@ -603,13 +790,18 @@ impl IndexedEntries {
     /// Asks for the bodies from a ready or acquired entry on, or first for its page.
     pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
         if !self.entries.is_loading(level)
-            && let Some(count) = self
-                .pager
-                .allocated()
-                .map_or(Some(LOAD_COUNT), |pager| pager.resident_run(&mut self.entries, level, from, LOAD_COUNT))
+            && let Some(count) = self.pager.allocated().map_or(Some(LOAD_COUNT), |pager| {
+                pager.resident_run(&mut self.entries, level, from, LOAD_COUNT)
+            })
         {
             let count = self.timers.useful_load(&self.entries, level, from, count);
-            let load = Load { queue: self.entries.id(), level, from, count, bytes: LOAD_BYTES };
+            let load = Load {
+                queue: self.entries.id(),
+                level,
+                from,
+                count,
+                bytes: LOAD_BYTES,
+            };
             self.entries.begin_load(load);
             out.push(Effect::Load(load));
         }
@@ -617,7 +809,13 @@ impl IndexedEntries {
 
     /// Asks for the bodies behind those that came last, once half of these are given.
     #[inline(always)]
-    pub(crate) fn load_ahead(&mut self, level: u8, given: Sequence, oldest_resident: u64, out: &mut Vec<Effect>) {
+    pub(crate) fn load_ahead(
+        &mut self,
+        level: u8,
+        given: Sequence,
+        oldest_resident: u64,
+        out: &mut Vec<Effect>,
+    ) {
         if let Some(from) = self.entries.take_read_ahead(level, given, oldest_resident) {
             self.load(level, from, out);
         }
@@ -647,7 +845,9 @@ impl IndexedEntries {
             match slot.packed.state() {
                 _ if slot.packed.resident(oldest_resident) => {}
                 State::Available => entries.set_aside(level, place, turn, out),
-                State::Scheduled if slot.sequence == from && entries.due_ms(level, from).is_some() => {
+                State::Scheduled
+                    if slot.sequence == from && entries.due_ms(level, from).is_some() =>
+                {
                     entries.end_delay(from, turn);
                     entries.set_aside(level, place, turn, out);
                 }
@@ -657,7 +857,9 @@ impl IndexedEntries {
         };
         for body in &loaded.bodies {
             // Some have gone meanwhile.
-            let Some(place) = self.entries.find(level, body.sequence) else { continue };
+            let Some(place) = self.entries.find(level, body.sequence) else {
+                continue;
+            };
             match body.range {
                 Some((offset, length)) => {
                     let packed = &mut self.entries.slot_mut(level, place).packed;
@@ -683,12 +885,18 @@ impl IndexedEntries {
     pub(crate) fn release_memory(&mut self) -> bool {
         let is_empty = self.entries.counts().live().0 == 0 && !self.has_pager();
         self.entries.release_memory(is_empty);
-        self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
-        self.exclusions.release_if(|exclusions| exclusions.is_empty());
+        self.consumers
+            .release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
+        self.exclusions
+            .release_if(|exclusions| exclusions.is_empty());
         self.timers.release_if(|timers| {
-            timers.commits.is_empty() && (is_empty || timers.is_unused() && !self.pager.has_overdue_pages())
+            timers.commits.is_empty()
+                && (is_empty || timers.is_unused() && !self.pager.has_overdue_pages())
         });
-        self.pager.allocated().into_iter().for_each(Pager::shrink_to_fit);
+        self.pager
+            .allocated()
+            .into_iter()
+            .for_each(Pager::shrink_to_fit);
         is_empty
     }
 
@@ -699,7 +907,10 @@ impl IndexedEntries {
         let ((paged, bytes), delayed) = (self.paged(), Pager::delayed(&self.entries));
         let mut counted = [0; State::ALL.len()];
         counted[State::Staged as usize] = staged;
-        (counted[State::Available as usize], counted[State::Scheduled as usize]) = (paged - delayed, delayed);
+        (
+            counted[State::Available as usize],
+            counted[State::Scheduled as usize],
+        ) = (paged - delayed, delayed);
         self.entries.audit_counts(counted, bytes)?;
         self.timers.audit(&self.entries, &self.pager, relocating)?;
         self.consumers.audit()

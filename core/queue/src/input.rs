@@ -7,11 +7,12 @@ use crate::duplicates::Known;
 use crate::slot::{Flag, Packed};
 use alloc::boxed::Box;
 use packhorse_model::{
-    Content, DuplicateId, EntryKey, Head, Identity, LargeId, Now, Outcome, Overlay, ProducerId, Purpose, QueueSettings,
-    Resolution, Sequence, TxnId,
+    Content, DuplicateId, EntryKey, Head, Identity, LargeId, Now, Outcome, Overlay, ProducerId,
+    Purpose, QueueSettings, Resolution, Sequence, TxnId,
 };
 use packhorse_store::{
-    Batch, Load, Loaded, RecoveredEntry, RecoveredOp, RecoveredProducer, Stored, Ticket, TxOps, TxnPart,
+    Batch, Load, Loaded, RecoveredEntry, RecoveredOp, RecoveredProducer, Stored, Ticket, TxOps,
+    TxnPart,
 };
 
 /// What one turn of the shard lends to its queues.
@@ -391,7 +392,11 @@ pub struct Deliver {
 impl Deliver {
     /// The delivery's identity.
     pub fn key(&self) -> DeliveryKey {
-        DeliveryKey { sequence: self.sequence, epoch: self.epoch, level: self.packed.level() }
+        DeliveryKey {
+            sequence: self.sequence,
+            epoch: self.epoch,
+            level: self.packed.level(),
+        }
     }
 
     /// The message's head.
@@ -485,4 +490,7 @@ pub enum Effect {
     },
 }
 
-const _: () = assert!(core::mem::size_of::<Effect>() <= 64, "an effect is at most 64 bytes");
+const _: () = assert!(
+    core::mem::size_of::<Effect>() <= 64,
+    "an effect is at most 64 bytes"
+);

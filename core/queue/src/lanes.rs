@@ -32,7 +32,9 @@ pub(crate) struct Lanes {
 }
 
 impl Empty for Lanes {
-    const EMPTY: &'static Lanes = &Lanes { handovers: SortedMap::new() };
+    const EMPTY: &'static Lanes = &Lanes {
+        handovers: SortedMap::new(),
+    };
 }
 
 impl Lanes {
@@ -46,7 +48,9 @@ impl Lanes {
 
     pub(crate) fn handover_of(&self, sequence: Sequence) -> Option<(LaneId, u64, u64)> {
         self.handovers.iter().find_map(|(&(lane, epoch), runs)| {
-            runs.iter_from(0).find_map(|run| run.key_of(sequence)).map(|number| (lane, epoch, number))
+            runs.iter_from(0)
+                .find_map(|run| run.key_of(sequence))
+                .map(|number| (lane, epoch, number))
         })
     }
 
@@ -56,27 +60,44 @@ impl Lanes {
     }
 
     pub(crate) fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
-        let has_it =
-            |run: &HandoverRun| run.tag == Handover::Moving && sequence.is_none_or(|at| run.key_of(at).is_some());
-        self.handovers.iter().find(|(_, runs)| runs.iter_from(0).any(has_it)).map(|((lane, _), _)| *lane)
+        let has_it = |run: &HandoverRun| {
+            run.tag == Handover::Moving && sequence.is_none_or(|at| run.key_of(at).is_some())
+        };
+        self.handovers
+            .iter()
+            .find(|(_, runs)| runs.iter_from(0).any(has_it))
+            .map(|((lane, _), _)| *lane)
     }
 
     pub(crate) fn moving_on(&self, lane: LaneId) -> u64 {
-        self.handovers(lane).filter(|(_, run)| run.tag == Handover::Moving).map(|(_, run)| run.count).sum()
+        self.handovers(lane)
+            .filter(|(_, run)| run.tag == Handover::Moving)
+            .map(|(_, run)| run.count)
+            .sum()
     }
 
-    pub(crate) fn recover_lane(&mut self, entries: &mut IndexedEntries, lane: &RecoveredLane, turn: &mut Turn<'_>) {
+    pub(crate) fn recover_lane(
+        &mut self,
+        entries: &mut IndexedEntries,
+        lane: &RecoveredLane,
+        turn: &mut Turn<'_>,
+    ) {
         for open in &lane.open {
             for run in &open.handovers {
                 self.add_handover(lane.id, open.epoch, run.clone());
                 if let Some(pager) = entries.pager_mut() {
-                    run.keys().for_each(|number| pager.need(run.value_of(number)));
+                    run.keys()
+                        .for_each(|number| pager.need(run.value_of(number)));
                 }
                 for number in run.keys().filter(|_| run.tag == Handover::Moving) {
-                    let was_delayed = matches!(entries.find_live(run.value_of(number)), Some((.., State::Scheduled)));
+                    let was_delayed = matches!(
+                        entries.find_live(run.value_of(number)),
+                        Some((.., State::Scheduled))
+                    );
                     entries.end_delay(run.value_of(number), turn);
-                    let (level, place, _) =
-                        entries.find_live(run.value_of(number)).expect("a moving entry is recovered");
+                    let (level, place, _) = entries
+                        .find_live(run.value_of(number))
+                        .expect("a moving entry is recovered");
                     entries.transition_or_panic(level, place, Event::Leave, turn);
                     leave::keep_delay(entries, level, place, was_delayed);
                 }
@@ -89,7 +110,12 @@ impl Lanes {
         let mut moving = 0;
         for run in runs.filter(|run| run.tag == Handover::Moving) {
             moving += run.count;
-            if !run.keys().all(|number| matches!(entries.find_live(run.value_of(number)), Some((.., State::Moving)))) {
+            if !run.keys().all(|number| {
+                matches!(
+                    entries.find_live(run.value_of(number)),
+                    Some((.., State::Moving))
+                )
+            }) {
                 return Err("a handover names an entry that is not moving");
             }
         }

@@ -16,19 +16,29 @@ pub struct Histogram {
 impl Histogram {
     #[inline]
     fn record(&mut self, ms: u64) {
-        let bucket = if ms <= 1 { 0 } else { (ms - 1).ilog2() as usize / 2 + 1 };
+        let bucket = if ms <= 1 {
+            0
+        } else {
+            (ms - 1).ilog2() as usize / 2 + 1
+        };
         self.counts[bucket.min(BUCKETS - 1)] += 1;
         self.sum_ms = self.sum_ms.wrapping_add(ms);
     }
 
     fn add(&mut self, other: &Histogram) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
+        self.counts
+            .iter_mut()
+            .zip(other.counts)
+            .for_each(|(sum, count)| *sum += count);
         self.sum_ms = self.sum_ms.wrapping_add(other.sum_ms);
     }
 
     /// Returns each bucket's inclusive upper bound in milliseconds, and its own count. The last has no bound.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
-        self.counts.iter().enumerate().map(|(n, count)| ((n < BUCKETS - 1).then_some(1 << (2 * n)), *count))
+        self.counts
+            .iter()
+            .enumerate()
+            .map(|(n, count)| ((n < BUCKETS - 1).then_some(1 << (2 * n)), *count))
     }
 
     /// Returns the sum of all durations, in milliseconds.
@@ -49,14 +59,23 @@ pub struct Latency {
 
 impl Empty for Latency {
     const EMPTY: &'static Latency = &Latency {
-        delivery: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
-        acknowledgement: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
+        delivery: Histogram {
+            counts: [0; BUCKETS],
+            sum_ms: 0,
+        },
+        acknowledgement: Histogram {
+            counts: [0; BUCKETS],
+            sum_ms: 0,
+        },
     };
 }
 
 impl Latency {
     pub(crate) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
-        let Latency { delivery, acknowledgement } = self;
+        let Latency {
+            delivery,
+            acknowledgement,
+        } = self;
         [delivery, acknowledgement]
             .into_iter()
             .flat_map(|Histogram { counts, sum_ms }| counts.iter_mut().chain([sum_ms]))
@@ -72,11 +91,18 @@ impl Latency {
 impl Lazy<Latency> {
     /// Notes a change of state. `deliveries` counts the entry's earlier deliveries.
     #[inline]
-    pub(crate) fn observe(&mut self, transition: &Transition, deliveries: u32, arrived_ms: u64, now_ms: u64) {
+    pub(crate) fn observe(
+        &mut self,
+        transition: &Transition,
+        deliveries: u32,
+        arrived_ms: u64,
+        now_ms: u64,
+    ) {
         if transition.to == State::Acquired && deliveries == 0 && transition.deliveries == 0 {
             self.delivery.record(now_ms.saturating_sub(arrived_ms));
         } else if transition.reason == Some(Reason::Acknowledged) {
-            self.acknowledgement.record(now_ms.saturating_sub(arrived_ms));
+            self.acknowledgement
+                .record(now_ms.saturating_sub(arrived_ms));
         }
     }
 }
@@ -90,7 +116,10 @@ mod tests {
         for ms in (0..40).flat_map(|bit| [(1 << bit) - 1, 1 << bit, (1 << bit) + 1]) {
             let mut histogram = Histogram::default();
             histogram.record(ms);
-            let (_, count) = histogram.buckets().find(|(bound, _)| bound.is_none_or(|bound| ms <= bound)).unwrap();
+            let (_, count) = histogram
+                .buckets()
+                .find(|(bound, _)| bound.is_none_or(|bound| ms <= bound))
+                .unwrap();
             assert_eq!((count, histogram.sum_ms()), (1, ms));
         }
     }

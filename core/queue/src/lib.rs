@@ -58,7 +58,9 @@ pub use footprint::{Empty, Lazy};
 pub use indexed::IndexedEntries;
 pub use input::{Answer, Deliver, DeliveryKey, Effect, Enqueue, Gathered, Input, Relocation, Turn};
 pub use inspect::EntryView;
-pub use lanes::{Arrival, Arrived, Backlog, Departed, Departure, Interleaving, LaneCursor, Reclaim, Resolved};
+pub use lanes::{
+    Arrival, Arrived, Backlog, Departed, Departure, Interleaving, LaneCursor, Reclaim, Resolved,
+};
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork};
 pub use matching::{Borrowed, Claimant, Contents, Gate, Inspected, MatchingStats, Serving};

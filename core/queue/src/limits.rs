@@ -49,8 +49,12 @@ impl Load {
     /// Returns the load that remains without so many messages, taking all to be of the same size.
     pub(crate) fn without(self, messages: u64) -> Load {
         let messages = self.messages.saturating_sub(messages);
-        let bytes = u128::from(self.bytes) * u128::from(messages) / u128::from(self.messages.max(1));
-        Load { messages, bytes: bytes as u64 }
+        let bytes =
+            u128::from(self.bytes) * u128::from(messages) / u128::from(self.messages.max(1));
+        Load {
+            messages,
+            bytes: bytes as u64,
+        }
     }
 }
 
@@ -72,14 +76,24 @@ struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { messages: u64::MAX, bytes: u64::MAX, on_full: OnFull::Block, is_ready_only: false, overshoots: false }
+        Limits {
+            messages: u64::MAX,
+            bytes: u64::MAX,
+            on_full: OnFull::Block,
+            is_ready_only: false,
+            overshoots: false,
+        }
     }
 }
 
 impl Limits {
     fn ceiling(self) -> Limits {
         let raise = |limit: u64| limit.saturating_mul(CEILING_FACTOR);
-        Limits { messages: raise(self.messages), bytes: raise(self.bytes), ..self }
+        Limits {
+            messages: raise(self.messages),
+            bytes: raise(self.bytes),
+            ..self
+        }
     }
 
     /// Returns the limit that one more message of `length` bytes would exceed, given what is stored already.
@@ -125,7 +139,10 @@ impl Capacity {
     /// Returns the limit that a message of `length` bytes would exceed. An empty message counts as one byte.
     fn full_for(&self, length: u64) -> Option<Limit> {
         if self.limits.is_ready_only {
-            return self.backlog_refuses(self.ready_and_staged(), self.without_headers(0, 1, length).bytes);
+            return self.backlog_refuses(
+                self.ready_and_staged(),
+                self.without_headers(0, 1, length).bytes,
+            );
         }
         self.limits.exceeded_by(self.occupancy(), length)
     }
@@ -134,13 +151,20 @@ impl Capacity {
     /// header was measured, all bytes are deducted, so that a restart drops nothing.
     fn without_headers(&self, skipped: u64, messages: u64, bytes: u64) -> Load {
         let headers = self.counts.headers.sum(skipped, messages).unwrap_or(bytes);
-        Load { messages, bytes: bytes.saturating_sub(headers) }
+        Load {
+            messages,
+            bytes: bytes.saturating_sub(headers),
+        }
     }
 
     /// Returns the load of the entries that are ready, or that will be after a flush or a commit.
     pub(crate) fn ready_and_staged(&self) -> Load {
         let messages = self.counts.of(State::Available) + self.counts.of(State::Staged);
-        self.without_headers(0, messages, self.counts.ready_bytes() + self.counts.staged_bytes())
+        self.without_headers(
+            0,
+            messages,
+            self.counts.ready_bytes() + self.counts.staged_bytes(),
+        )
     }
 
     pub(crate) fn rejects_by_backlog(&self) -> bool {
@@ -149,15 +173,19 @@ impl Capacity {
 
     /// Returns how many messages of `mean_bytes` a backlog may have.
     pub(crate) fn backlog_capacity(&self, mean_bytes: u64) -> u64 {
-        let by_bytes =
-            if self.limits.bytes == u64::MAX { u64::MAX } else { self.limits.bytes.div_ceil(mean_bytes.max(1)) };
+        let by_bytes = if self.limits.bytes == u64::MAX {
+            u64::MAX
+        } else {
+            self.limits.bytes.div_ceil(mean_bytes.max(1))
+        };
         self.limits.messages.min(by_bytes)
     }
 
     /// Returns the limit that keeps a body of `length` bytes from joining a backlog.
     pub(crate) fn backlog_refuses(&self, backlog: Load, length: u64) -> Option<Limit> {
         if !self.limits.overshoots {
-            self.limits.exceeded_by((backlog.messages, backlog.bytes), length)
+            self.limits
+                .exceeded_by((backlog.messages, backlog.bytes), length)
         } else if backlog.messages > self.limits.messages {
             Some(Limit::Messages)
         } else {
@@ -199,18 +227,33 @@ impl Capacity {
     /// Returns the messages and the bytes that the queue holds above its limits.
     pub fn excess(&self) -> (u64, u64) {
         let (messages, bytes) = self.occupancy();
-        (messages.saturating_sub(self.limits.messages), bytes.saturating_sub(self.limits.bytes))
+        (
+            messages.saturating_sub(self.limits.messages),
+            bytes.saturating_sub(self.limits.bytes),
+        )
     }
 
     /// Returns whether the queue would still be full with so many fewer messages and bytes.
     pub fn is_full_without(&self, messages: u64, bytes: u64) -> bool {
         let held = self.occupancy();
-        self.limits.exceeded_by((held.0.saturating_sub(messages), held.1.saturating_sub(bytes)), 1).is_some()
+        self.limits
+            .exceeded_by(
+                (
+                    held.0.saturating_sub(messages),
+                    held.1.saturating_sub(bytes),
+                ),
+                1,
+            )
+            .is_some()
     }
 
     /// Returns the limit for which a message of `length` bytes must be rejected, if any.
     pub fn refuses(&self, length: u64) -> Option<Limit> {
-        if self.limits.on_full == OnFull::Reject { self.full_for(length) } else { None }
+        if self.limits.on_full == OnFull::Reject {
+            self.full_for(length)
+        } else {
+            None
+        }
     }
 
     /// Returns whether the queue needs [`Capacity::measure_header`] for each arriving message.
@@ -286,12 +329,23 @@ impl Capacity {
             (configured.max_messages, configured.max_bytes) = (None, None);
         }
         self.limits = Limits {
-            messages: configured.max_messages.filter(|_| !dead_letters).unwrap_or(u64::MAX),
+            messages: configured
+                .max_messages
+                .filter(|_| !dead_letters)
+                .unwrap_or(u64::MAX),
             bytes: configured.max_bytes.unwrap_or(u64::MAX),
             // There is nowhere further to drop to.
-            on_full: if dead_letters && drops { OnFull::Block } else { configured.on_full },
-            is_ready_only: policy.limit_ready_only && configured.on_full != OnFull::Block && !dead_letters && !fans_out,
-            overshoots: policy.queue_type == Some(QueueType::Quorum) && configured.on_full == OnFull::Reject,
+            on_full: if dead_letters && drops {
+                OnFull::Block
+            } else {
+                configured.on_full
+            },
+            is_ready_only: policy.limit_ready_only
+                && configured.on_full != OnFull::Block
+                && !dead_letters
+                && !fans_out,
+            overshoots: policy.queue_type == Some(QueueType::Quorum)
+                && configured.on_full == OnFull::Reject,
         };
     }
 
@@ -309,10 +363,18 @@ impl Capacity {
 
         let load = if self.limits.is_ready_only {
             let staged = self.counts.of(State::Staged);
-            self.without_headers(staged, self.counts.of(State::Available), self.counts.ready_bytes()).without(awaited)
+            self.without_headers(
+                staged,
+                self.counts.of(State::Available),
+                self.counts.ready_bytes(),
+            )
+            .without(awaited)
         } else {
             let (messages, bytes) = self.counts.live();
-            Load { messages: messages - leaving.0, bytes: bytes - leaving.1 }
+            Load {
+                messages: messages - leaving.0,
+                bytes: bytes - leaving.1,
+            }
         };
         load.messages > self.limits.messages || load.bytes > self.limits.bytes
     }
@@ -323,7 +385,12 @@ impl Capacity {
     }
 
     /// See [`crate::Queue::share`]. `is_target_full` says that dropped or expired entries cannot leave.
-    pub(crate) fn credit_share(&self, producers: u64, mean_bytes: u64, is_target_full: bool) -> Option<u64> {
+    pub(crate) fn credit_share(
+        &self,
+        producers: u64,
+        mean_bytes: u64,
+        is_target_full: bool,
+    ) -> Option<u64> {
         match self.limits.on_full {
             OnFull::Reject => return Some(u64::MAX),
             OnFull::DropOldest if is_target_full && self.full().is_some() => return None,
@@ -334,7 +401,9 @@ impl Capacity {
             return None;
         }
         let (messages, bytes) = self.free_capacity();
-        let free = messages.unwrap_or(u64::MAX).min(bytes.map_or(u64::MAX, |bytes| bytes / mean_bytes.max(1)));
+        let free = messages
+            .unwrap_or(u64::MAX)
+            .min(bytes.map_or(u64::MAX, |bytes| bytes / mean_bytes.max(1)));
         Some((free / producers.max(1)).max(1))
     }
 }

@@ -60,7 +60,9 @@ impl Chunk {
 
     fn lower_bound(&self, sequence: Sequence) -> usize {
         // Without gaps the difference of the numbers is the distance.
-        let guess = sequence.saturating_sub(self.first()).min(self.slots.len() as u64 - 1) as usize;
+        let guess = sequence
+            .saturating_sub(self.first())
+            .min(self.slots.len() as u64 - 1) as usize;
         if self.slots[guess].sequence == sequence {
             return guess;
         }
@@ -90,7 +92,10 @@ pub(crate) struct List {
 impl List {
     /// Appends an entry, above all others.
     pub(crate) fn push(&mut self, slot: Slot) {
-        assert!(self.last.is_none_or(|l| l < slot.sequence), "entries enter in ascending order");
+        assert!(
+            self.last.is_none_or(|l| l < slot.sequence),
+            "entries enter in ascending order"
+        );
         self.last = Some(slot.sequence);
         if slot.packed.state() == State::Available {
             self.ready += 1;
@@ -98,7 +103,11 @@ impl List {
         if self.chunks.back().is_none_or(|c| c.slots.len() >= CHUNK) {
             self.new_chunk(self.chunks.len());
         }
-        self.chunks.back_mut().expect("there is one now").slots.push(slot);
+        self.chunks
+            .back_mut()
+            .expect("there is one now")
+            .slots
+            .push(slot);
     }
 
     /// Puts an entry in, wherever its number belongs, and tells where it is. Other places are void afterwards.
@@ -106,7 +115,10 @@ impl List {
         if self.last.is_none_or(|last| last < slot.sequence) {
             self.push(slot);
             let chunk = self.chunks.len() - 1;
-            return Place { chunk, slot: self.chunks[chunk].slots.len() - 1 };
+            return Place {
+                chunk,
+                slot: self.chunks[chunk].slots.len() - 1,
+            };
         }
         let place = self.place_for(slot.sequence);
         if slot.packed.state() == State::Available {
@@ -123,13 +135,19 @@ impl List {
             return;
         };
         let before = core::mem::replace(self.slot_mut(place), slot);
-        assert_eq!(before.packed.state(), State::Gone, "only a tombstone is replaced");
+        assert_eq!(
+            before.packed.state(),
+            State::Gone,
+            "only a tombstone is replaced"
+        );
         self.chunks[place.chunk].dead -= 1;
     }
 
     /// Drops the slot of a ready or scheduled entry that no consumer has refused.
     pub(crate) fn page_out(&mut self, sequence: Sequence) {
-        let place = self.find(sequence).expect("a resident entry is in its list");
+        let place = self
+            .find(sequence)
+            .expect("a resident entry is in its list");
         if self.slot(place).packed.state() == State::Available {
             self.remove_ready(sequence, false);
         }
@@ -148,7 +166,8 @@ impl List {
         }
         if slot.packed.state() == State::Available {
             self.ready += 1;
-            self.returned.extend(Some(slot.sequence).filter(|sequence| *sequence < self.fresh));
+            self.returned
+                .extend(Some(slot.sequence).filter(|sequence| *sequence < self.fresh));
         }
     }
 
@@ -159,7 +178,8 @@ impl List {
 
     /// The place of the entry with this number, if it is resident and ready.
     pub(crate) fn ready_at(&self, sequence: Sequence) -> Option<Place> {
-        self.find(sequence).filter(|place| self.slot(*place).packed.state() == State::Available)
+        self.find(sequence)
+            .filter(|place| self.slot(*place).packed.state() == State::Available)
     }
 
     /// The place for a number that is below others, in a chunk with room.
@@ -176,15 +196,24 @@ impl List {
             slots.retain(|s| s.packed.state() != State::Gone);
             self.chunks[chunk].dead = 0;
         }
-        let at = self.chunks[chunk].slots.partition_point(|s| s.sequence < sequence);
+        let at = self.chunks[chunk]
+            .slots
+            .partition_point(|s| s.sequence < sequence);
         if self.chunks[chunk].slots.len() < CHUNK {
             return Place { chunk, slot: at };
         }
         if at == CHUNK {
-            if self.chunks.get(chunk + 1).is_none_or(|next| next.slots.len() > WELL_FILLED) {
+            if self
+                .chunks
+                .get(chunk + 1)
+                .is_none_or(|next| next.slots.len() > WELL_FILLED)
+            {
                 self.new_chunk(chunk + 1);
             }
-            return Place { chunk: chunk + 1, slot: 0 };
+            return Place {
+                chunk: chunk + 1,
+                slot: 0,
+            };
         }
         // What comes next probably belongs right behind it, so it is the last of its chunk.
         self.new_chunk(chunk + 1);
@@ -208,7 +237,12 @@ impl List {
                 // A copy, because the allocator may ignore a request to shrink by half.
                 if chunk.slots.capacity() > chunk.live() {
                     let mut slots = Vec::with_capacity(chunk.live());
-                    slots.extend(chunk.slots.iter().filter(|slot| slot.packed.state() != State::Gone));
+                    slots.extend(
+                        chunk
+                            .slots
+                            .iter()
+                            .filter(|slot| slot.packed.state() != State::Gone),
+                    );
                     *chunk = Chunk { slots, dead: 0 };
                 }
             }
@@ -247,7 +281,10 @@ impl List {
     /// The entries at and above `sequence`, gone or not, in order.
     pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &Slot> {
         let Place { chunk, slot } = self.lower_bound(sequence);
-        self.chunks.range(chunk.min(self.chunks.len())..).flat_map(|c| &c.slots).skip(slot)
+        self.chunks
+            .range(chunk.min(self.chunks.len())..)
+            .flat_map(|c| &c.slots)
+            .skip(slot)
     }
 
     /// Returns the first entry at or above `*from` that is ready, `also_shown` or still to come. Moves `*from` past the
@@ -260,15 +297,25 @@ impl List {
         also_shown: impl Fn(&Slot) -> bool,
     ) -> Option<Seen> {
         let mut place = self.lower_bound(*from);
-        let barrier = self.pages.barrier_from(*from).filter(|barrier| *barrier < below);
+        let barrier = self
+            .pages
+            .barrier_from(*from)
+            .filter(|barrier| *barrier < below);
         loop {
-            let Some(chunk) = self.chunks.get(place.chunk) else { return Some(barrier.map_or(Seen::End, Seen::Paged)) };
+            let Some(chunk) = self.chunks.get(place.chunk) else {
+                return Some(barrier.map_or(Seen::End, Seen::Paged));
+            };
             let Some(slot) = chunk.slots.get(place.slot) else {
-                place = Place { chunk: place.chunk + 1, slot: 0 };
+                place = Place {
+                    chunk: place.chunk + 1,
+                    slot: 0,
+                };
                 continue;
             };
             match slot.packed.state() {
-                _ if barrier.is_some_and(|barrier| barrier <= slot.sequence) => return barrier.map(Seen::Paged),
+                _ if barrier.is_some_and(|barrier| barrier <= slot.sequence) => {
+                    return barrier.map(Seen::Paged);
+                }
                 _ if slot.sequence >= below => return Some(Seen::Waits),
                 State::Available => return Some(Seen::Ready(slot.sequence, place)),
                 State::Staged => return Some(Seen::Waits),
@@ -285,13 +332,25 @@ impl List {
 
     /// All entries that are not gone, in order.
     pub(crate) fn live(&self) -> impl Iterator<Item = &Slot> {
-        self.chunks.iter().flat_map(|c| &c.slots).filter(|s| s.packed.state() != State::Gone)
+        self.chunks
+            .iter()
+            .flat_map(|c| &c.slots)
+            .filter(|s| s.packed.state() != State::Gone)
     }
 
     /// The ready entry with the lowest number.
     pub(crate) fn peek_ready(&self) -> Option<&Slot> {
-        let first = self.returned.first().into_iter().chain(self.restricted.first()).min().unwrap_or(&self.fresh);
-        (self.ready > 0).then(|| self.from(*first).find(|slot| slot.packed.state() == State::Available))?
+        let first = self
+            .returned
+            .first()
+            .into_iter()
+            .chain(self.restricted.first())
+            .min()
+            .unwrap_or(&self.fresh);
+        (self.ready > 0).then(|| {
+            self.from(*first)
+                .find(|slot| slot.packed.state() == State::Available)
+        })?
     }
 
     /// A number that no live entry is below.
@@ -319,7 +378,11 @@ impl List {
         self.ready += 1;
         self.returns.on_ready(sequence, self.ready);
         if sequence < self.fresh {
-            let set = if restricted { &mut self.restricted } else { &mut self.returned };
+            let set = if restricted {
+                &mut self.restricted
+            } else {
+                &mut self.returned
+            };
             set.insert(sequence);
         }
     }
@@ -328,7 +391,11 @@ impl List {
     pub(crate) fn remove_ready(&mut self, sequence: Sequence, restricted: bool) {
         self.ready -= 1;
         if sequence < self.fresh {
-            let set = if restricted { &mut self.restricted } else { &mut self.returned };
+            let set = if restricted {
+                &mut self.restricted
+            } else {
+                &mut self.returned
+            };
             let there = set.remove(&sequence);
             debug_assert!(there, "a ready entry below the walk stands in a set");
         } else if sequence == self.fresh {
@@ -347,7 +414,11 @@ impl List {
         let returned = self.returned.first().copied();
         let mut restricted = None;
         if !self.restricted.is_empty() {
-            restricted = self.restricted.range(*from..).copied().find(|s| allowed(*s));
+            restricted = self
+                .restricted
+                .range(*from..)
+                .copied()
+                .find(|s| allowed(*s));
             *from = restricted.unwrap_or(self.fresh);
         }
         if returned.is_some()
@@ -362,7 +433,10 @@ impl List {
             (None, None) => return self.next_fresh(),
         };
         let place = self.find(sequence).expect("a ready entry is in its list");
-        self.pages.barrier().is_none_or(|barrier| sequence <= barrier).then_some((sequence, place))
+        self.pages
+            .barrier()
+            .is_none_or(|barrier| sequence <= barrier)
+            .then_some((sequence, place))
     }
 
     /// Whether there is a ready entry that anyone may get.
@@ -380,14 +454,21 @@ impl List {
             return None;
         }
         let mut place = self.hint;
-        let known = self.chunks.get(place.chunk).and_then(|c| c.slots.get(place.slot));
+        let known = self
+            .chunks
+            .get(place.chunk)
+            .and_then(|c| c.slots.get(place.slot));
         if known.is_none_or(|s| s.sequence != self.fresh) {
             place = self.lower_bound(self.fresh);
         }
         loop {
             match self.chunks[place.chunk].slots.get(place.slot) {
                 Some(slot) if slot.packed.state() == State::Available => {
-                    if let Some(barrier) = self.pages.barrier().filter(|barrier| *barrier < slot.sequence) {
+                    if let Some(barrier) = self
+                        .pages
+                        .barrier()
+                        .filter(|barrier| *barrier < slot.sequence)
+                    {
                         self.fresh = self.fresh.max(barrier);
                         return None;
                     }
@@ -396,7 +477,12 @@ impl List {
                     return Some((slot.sequence, place));
                 }
                 Some(_) => place.slot += 1,
-                None => place = Place { chunk: place.chunk + 1, slot: 0 },
+                None => {
+                    place = Place {
+                        chunk: place.chunk + 1,
+                        slot: 0,
+                    }
+                }
             }
         }
     }
@@ -404,7 +490,11 @@ impl List {
     /// The entry at `place` is gone: a tombstone from now on. Places are void afterwards.
     pub(crate) fn bury(&mut self, place: Place) {
         let chunk = &mut self.chunks[place.chunk];
-        debug_assert_eq!(chunk.slots[place.slot].packed.state(), State::Gone, "only what is gone is buried");
+        debug_assert_eq!(
+            chunk.slots[place.slot].packed.state(),
+            State::Gone,
+            "only what is gone is buried"
+        );
         chunk.dead += 1;
         let live = chunk.live();
         if live == 0 {
@@ -443,7 +533,9 @@ impl List {
         let mut right = core::mem::take(&mut self.chunks[left + 1].slots);
         let chunk = &mut self.chunks[left];
         chunk.slots.retain(|s| s.packed.state() != State::Gone);
-        chunk.slots.extend(right.drain(..).filter(|s| s.packed.state() != State::Gone));
+        chunk
+            .slots
+            .extend(right.drain(..).filter(|s| s.packed.state() != State::Gone));
         chunk.dead = 0;
         self.chunks[left + 1].slots = right;
         self.remove_chunk(left + 1);
@@ -451,9 +543,18 @@ impl List {
 
     /// The first entry at or above `sequence`, gone or not; past the end if there is none.
     fn lower_bound(&self, sequence: Sequence) -> Place {
-        let Some(at) = self.chunk_of(sequence) else { return Place::default() };
+        let Some(at) = self.chunk_of(sequence) else {
+            return Place::default();
+        };
         let slot = self.chunks[at].lower_bound(sequence);
-        if slot == self.chunks[at].slots.len() { Place { chunk: at + 1, slot: 0 } } else { Place { chunk: at, slot } }
+        if slot == self.chunks[at].slots.len() {
+            Place {
+                chunk: at + 1,
+                slot: 0,
+            }
+        } else {
+            Place { chunk: at, slot }
+        }
     }
 
     /// The last chunk that begins at or below `sequence`.
@@ -501,7 +602,13 @@ impl List {
             if chunk.slots.is_empty() {
                 return Err("a chunk is empty");
             }
-            if chunk.dead != chunk.slots.iter().filter(|s| s.packed.state() == State::Gone).count() {
+            if chunk.dead
+                != chunk
+                    .slots
+                    .iter()
+                    .filter(|s| s.packed.state() == State::Gone)
+                    .count()
+            {
                 return Err("a chunk miscounts its tombstones");
             }
             for slot in &chunk.slots {
@@ -514,7 +621,12 @@ impl List {
                 let in_returned = self.returned.contains(&slot.sequence);
                 let in_restricted = self.restricted.contains(&slot.sequence);
                 let below = slot.sequence < self.fresh;
-                if (in_returned, in_restricted) != (is_ready && below && !restricted, is_ready && below && restricted) {
+                if (in_returned, in_restricted)
+                    != (
+                        is_ready && below && !restricted,
+                        is_ready && below && restricted,
+                    )
+                {
                     return Err("an entry stands in the wrong set");
                 }
                 ready += u64::from(is_ready);
@@ -549,7 +661,15 @@ mod tests {
             flags: HeadFlags::default(),
             format: ContentFormat::default(),
         };
-        Packed::new(head, Content::Body(Resident { buffer: 1, offset: 0, length: 1 }), state)
+        Packed::new(
+            head,
+            Content::Body(Resident {
+                buffer: 1,
+                offset: 0,
+                length: 1,
+            }),
+            state,
+        )
     }
 
     /// A list beside a map of what it should hold.
@@ -563,7 +683,10 @@ mod tests {
     impl Pair {
         fn push(&mut self, gap: u64, state: State) {
             self.next += gap;
-            self.list.push(Slot { sequence: self.next, packed: packed(state) });
+            self.list.push(Slot {
+                sequence: self.next,
+                packed: packed(state),
+            });
             self.model.insert(self.next, state);
             self.next += 1;
         }
@@ -574,8 +697,14 @@ mod tests {
                 // Numbers are drawn once: this one was there.
                 return;
             }
-            let place = self.list.insert(Slot { sequence, packed: packed(state) });
-            assert_eq!((self.list.find(sequence), self.list.slot(place).sequence), (Some(place), sequence));
+            let place = self.list.insert(Slot {
+                sequence,
+                packed: packed(state),
+            });
+            assert_eq!(
+                (self.list.find(sequence), self.list.slot(place).sequence),
+                (Some(place), sequence)
+            );
             self.model.insert(sequence, state);
             self.next = self.next.max(sequence + 1);
         }
@@ -600,21 +729,39 @@ mod tests {
         }
 
         fn first(&mut self) -> Option<Sequence> {
-            let first = self.list.first_ready(&mut 0, |_| true).map(|(sequence, place)| {
-                assert_eq!(self.list.find(sequence), Some(place));
-                sequence
-            });
-            let expected = self.model.iter().find(|(_, s)| **s == State::Available).map(|(n, _)| *n);
+            let first = self
+                .list
+                .first_ready(&mut 0, |_| true)
+                .map(|(sequence, place)| {
+                    assert_eq!(self.list.find(sequence), Some(place));
+                    sequence
+                });
+            let expected = self
+                .model
+                .iter()
+                .find(|(_, s)| **s == State::Available)
+                .map(|(n, _)| *n);
             assert_eq!(first, expected, "the first ready entry");
             first
         }
 
         fn check(&self) {
             assert_eq!(self.list.audit(), Ok(()));
-            let live: Vec<_> = self.list.live().map(|s| (s.sequence, s.packed.state())).collect();
-            assert_eq!(live, self.model.iter().map(|(n, s)| (*n, *s)).collect::<Vec<_>>());
+            let live: Vec<_> = self
+                .list
+                .live()
+                .map(|s| (s.sequence, s.packed.state()))
+                .collect();
+            assert_eq!(
+                live,
+                self.model.iter().map(|(n, s)| (*n, *s)).collect::<Vec<_>>()
+            );
             let chunks = self.list.chunks.len();
-            assert!(chunks <= 3 + self.model.len() * 3 / CHUNK, "{chunks} chunks for {} entries", self.model.len());
+            assert!(
+                chunks <= 3 + self.model.len() * 3 / CHUNK,
+                "{chunks} chunks for {} entries",
+                self.model.len()
+            );
             assert!(self.list.spare.len() <= chunks + 2);
         }
     }
@@ -717,7 +864,10 @@ mod tests {
     fn entries_kept_from_some_are_asked_for_from_the_hint_on() {
         let mut list = List::default();
         for sequence in 0..10 {
-            list.push(Slot { sequence, packed: packed(State::Available) });
+            list.push(Slot {
+                sequence,
+                packed: packed(State::Available),
+            });
         }
         for sequence in 0..6 {
             let place = list.find(sequence).unwrap();
@@ -735,9 +885,16 @@ mod tests {
             asked.push(s);
             s == 4
         });
-        assert_eq!((first.map(|f| f.0), from, asked), (Some(4), 4, std::vec![1, 3, 4]));
+        assert_eq!(
+            (first.map(|f| f.0), from, asked),
+            (Some(4), 4, std::vec![1, 3, 4])
+        );
         let first = list.first_ready(&mut from, |_| false);
-        assert_eq!((first.map(|f| f.0), from), (Some(6), 6), "all are refused: the next is one that nobody had");
+        assert_eq!(
+            (first.map(|f| f.0), from),
+            (Some(6), 6),
+            "all are refused: the next is one that nobody had"
+        );
         assert_eq!(list.first_ready(&mut 0, |_| true).map(|f| f.0), Some(1));
         assert_eq!(list.audit(), Ok(()));
     }
@@ -746,7 +903,13 @@ mod tests {
     #[should_panic(expected = "ascending")]
     fn entries_enter_in_order() {
         let mut list = List::default();
-        list.push(Slot { sequence: 5, packed: packed(State::Available) });
-        list.push(Slot { sequence: 5, packed: packed(State::Available) });
+        list.push(Slot {
+            sequence: 5,
+            packed: packed(State::Available),
+        });
+        list.push(Slot {
+            sequence: 5,
+            packed: packed(State::Available),
+        });
     }
 }

@@ -49,9 +49,22 @@ impl Pace {
     fn observe(&mut self, now_us: u64) -> u64 {
         let interval = (now_us / PACE_INTERVAL_US) as u32;
         if interval != self.interval {
-            let previous = if interval == self.interval.wrapping_add(1) { self.current } else { 0 };
-            let idle = interval.wrapping_sub(self.interval).try_into().unwrap_or(u8::MAX);
-            *self = Pace { interval, current: 0, previous, lateness: self.lateness.saturating_sub(idle), ..*self };
+            let previous = if interval == self.interval.wrapping_add(1) {
+                self.current
+            } else {
+                0
+            };
+            let idle = interval
+                .wrapping_sub(self.interval)
+                .try_into()
+                .unwrap_or(u8::MAX);
+            *self = Pace {
+                interval,
+                current: 0,
+                previous,
+                lateness: self.lateness.saturating_sub(idle),
+                ..*self
+            };
         }
         self.current = self.current.saturating_add(1);
         if core::mem::take(&mut self.is_late) {
@@ -59,7 +72,9 @@ impl Pace {
         }
         // Every consumer waits for its first marks.
         let lateness = self.lateness.saturating_sub(2 * LATENESS_STEP);
-        u64::from(self.previous / 4).max(lateness.into()).min(RANGES_AT_ONCE / 2 - 1)
+        u64::from(self.previous / 4)
+            .max(lateness.into())
+            .min(RANGES_AT_ONCE / 2 - 1)
     }
 }
 
@@ -83,7 +98,13 @@ impl Empty for Ranges {
         pending: VecDeque::new(),
         current: None,
         ahead_of: None,
-        pace: Pace { interval: 0, current: 0, previous: 0, lateness: 0, is_late: false },
+        pace: Pace {
+            interval: 0,
+            current: 0,
+            previous: 0,
+            lateness: 0,
+            is_late: false,
+        },
     };
 }
 
@@ -103,7 +124,14 @@ impl Ranges {
 
     /// Marks the range of `sequence` in this turn's batch, unless that has been done, and as many after it as `soon`
     /// entries need. `floor`: no entry lives below it. Answer: the mark is in this turn's batch.
-    fn write(&mut self, queue: QueueId, sequence: Sequence, soon: u64, floor: Sequence, turn: &mut Turn<'_>) -> bool {
+    fn write(
+        &mut self,
+        queue: QueueId,
+        sequence: Sequence,
+        soon: u64,
+        floor: Sequence,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         let range = sequence / RANGE;
         if let Some(ticket) = self.pending_in(range) {
             return ticket == turn.ticket;
@@ -111,12 +139,24 @@ impl Ranges {
         if self.is_durable(range) {
             return false;
         }
-        while self.durable.first_key_value().is_some_and(|(_, end)| *end <= floor / RANGE) {
+        while self
+            .durable
+            .first_key_value()
+            .is_some_and(|(_, end)| *end <= floor / RANGE)
+        {
             self.durable.pop_first();
         }
         let count = (soon / RANGE + 1).min(RANGES_AT_ONCE);
-        let marked = if planted(Planted::LoseMark) { 0 } else { (count * RANGE) as u32 };
-        turn.batch.push(Op::DispatchMark { queue, first: range * RANGE, count: marked });
+        let marked = if planted(Planted::LoseMark) {
+            0
+        } else {
+            (count * RANGE) as u32
+        };
+        turn.batch.push(Op::DispatchMark {
+            queue,
+            first: range * RANGE,
+            count: marked,
+        });
         self.pending.push_back((turn.ticket, range, count));
         true
     }
@@ -124,7 +164,8 @@ impl Ranges {
     /// Returns whether `sequence`, dispatched now, is the first past the middle of its range.
     #[inline]
     fn passes_middle(&mut self, sequence: Sequence) -> bool {
-        sequence % RANGE >= RANGE / 2 && self.ahead_of.replace(sequence / RANGE) != Some(sequence / RANGE)
+        sequence % RANGE >= RANGE / 2
+            && self.ahead_of.replace(sequence / RANGE) != Some(sequence / RANGE)
     }
 
     /// Call this once per range. Returns the next number to mark, and how many after it will be needed soon.
@@ -133,7 +174,8 @@ impl Ranges {
     fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
         let (next, lead) = (sequence / RANGE + 1, self.pace.observe(now_us));
         let mut soon = next..=(next + lead).min(end / RANGE);
-        let unmarked = soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
+        let unmarked =
+            soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
         let first = unmarked.unwrap_or(next) * RANGE;
         (first, (lead * RANGE).min(end.saturating_sub(first)))
     }
@@ -155,11 +197,17 @@ impl Ranges {
     }
 
     fn pending_in(&self, range: u64) -> Option<Ticket> {
-        self.pending.iter().find(|(_, first, count)| (*first..first + count).contains(&range)).map(|mark| mark.0)
+        self.pending
+            .iter()
+            .find(|(_, first, count)| (*first..first + count).contains(&range))
+            .map(|mark| mark.0)
     }
 
     fn is_durable(&self, range: u64) -> bool {
-        self.durable.range(..=range).next_back().is_some_and(|(_, end)| range < *end)
+        self.durable
+            .range(..=range)
+            .next_back()
+            .is_some_and(|(_, end)| range < *end)
     }
 
     /// The lowest ticket waited for.
@@ -197,26 +245,47 @@ impl Marks {
 
     /// Marks a new persistent entry along with its message, if a consumer is waiting for it.
     #[inline]
-    pub(crate) fn on_stored(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
+    pub(crate) fn on_stored(
+        &mut self,
+        entries: &IndexedEntries,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
         if entries.counts().of(State::Available) == 0 && entries.consumers().credit() > 0 {
             self.mark_many(entries, sequence, 0, turn);
         }
     }
 
     /// Follows the return of a persistent entry to its old position.
-    pub(crate) fn on_reinserted(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
+    pub(crate) fn on_reinserted(
+        &mut self,
+        queue: QueueId,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
         self.single = None;
         // The store drops marks below its oldest entry, so a range that counts as marked here may not be marked there.
         if self.cover(sequence) || self.ranges.pending_in(sequence / RANGE).is_some() {
-            turn.batch.push(Op::DispatchMark { queue, first: sequence, count: 1 });
+            turn.batch.push(Op::DispatchMark {
+                queue,
+                first: sequence,
+                count: 1,
+            });
         }
     }
 
     /// Marks the next ranges when a dispatched entry passes the middle of its own.
     #[inline(always)]
-    pub(crate) fn mark_ahead(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
+    pub(crate) fn mark_ahead(
+        &mut self,
+        entries: &IndexedEntries,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
         if self.ranges.passes_middle(sequence)
-            && let (next, soon) = self.ranges.look_ahead(sequence, entries.next_sequence(), turn.now.mono_us)
+            && let (next, soon) =
+                self.ranges
+                    .look_ahead(sequence, entries.next_sequence(), turn.now.mono_us)
             && entries.counts().of(State::Available) > 0
             && !self.cover(next)
             && self.mark_many(entries, next, soon.max(entries.consumers().credit()), turn)
@@ -228,13 +297,28 @@ impl Marks {
     }
 
     /// Marks the range of an entry that a consumer is waiting for. Returns whether the mark is in this turn's batch.
-    pub(crate) fn mark(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
+    pub(crate) fn mark(
+        &mut self,
+        entries: &IndexedEntries,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         self.ranges.pace.is_late = true;
         self.mark_many(entries, sequence, entries.consumers().credit(), turn)
     }
 
-    fn mark_many(&mut self, entries: &IndexedEntries, sequence: Sequence, soon: u64, turn: &mut Turn<'_>) -> bool {
-        let floor = entries.lists().filter_map(List::floor).min().unwrap_or(sequence);
+    fn mark_many(
+        &mut self,
+        entries: &IndexedEntries,
+        sequence: Sequence,
+        soon: u64,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let floor = entries
+            .lists()
+            .filter_map(List::floor)
+            .min()
+            .unwrap_or(sequence);
         let soon = entries.counts().of(State::Available).min(soon);
         self.ranges.write(entries.id(), sequence, soon, floor, turn)
     }
@@ -242,8 +326,16 @@ impl Marks {
     /// Returns whether an operator or an overflow may remove a ready entry now. A crash can undo the removal after later
     /// entries were delivered, so the entry needs a mark like a delivered one. If it has none, marks its range, and further
     /// ones for the entries that will follow `soon`.
-    pub(crate) fn may_leave(&mut self, entries: &IndexedEntries, slot: &Slot, soon: u64, turn: &mut Turn<'_>) -> bool {
-        let was_delivered = entries.history_of(slot).is_some_and(|history| history.deliveries > 0);
+    pub(crate) fn may_leave(
+        &mut self,
+        entries: &IndexedEntries,
+        slot: &Slot,
+        soon: u64,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let was_delivered = entries
+            .history_of(slot)
+            .is_some_and(|history| history.deliveries > 0);
         if was_delivered || !slot.packed.persistent() || self.ranges.cover(slot.sequence) {
             return true;
         }
@@ -253,14 +345,28 @@ impl Marks {
         false
     }
 
-    pub(crate) fn clear(&mut self, entries: &Entries, relocations: &Relocations, turn: &mut Turn<'_>) {
-        if entries.id().is_transient() || entries.counts().live().0 == 0 || planted(Planted::CountRestarts) {
+    pub(crate) fn clear(
+        &mut self,
+        entries: &Entries,
+        relocations: &Relocations,
+        turn: &mut Turn<'_>,
+    ) {
+        if entries.id().is_transient()
+            || entries.counts().live().0 == 0
+            || planted(Planted::CountRestarts)
+        {
             return;
         }
-        turn.batch.push(Op::ClearMarks { queue: entries.id() });
+        turn.batch.push(Op::ClearMarks {
+            queue: entries.id(),
+        });
         let mut marks = core::mem::take(&mut self.ranges);
         self.single = None;
-        for slot in entries.lists().flat_map(List::live).filter(|slot| slot.packed.persistent()) {
+        for slot in entries
+            .lists()
+            .flat_map(List::live)
+            .filter(|slot| slot.packed.persistent())
+        {
             let is_unrecorded = match slot.packed.state() {
                 State::Acquired | State::Removing => true,
                 // It is on its way to another queue, and a start returns it to this one.
@@ -270,7 +376,11 @@ impl Marks {
                 _ => false,
             };
             if is_unrecorded {
-                turn.batch.push(Op::DispatchMark { queue: entries.id(), first: slot.sequence, count: 1 });
+                turn.batch.push(Op::DispatchMark {
+                    queue: entries.id(),
+                    first: slot.sequence,
+                    count: 1,
+                });
             }
         }
     }
@@ -313,10 +423,19 @@ mod tests {
     #[test]
     fn adjacent_and_overlapping_marks_share_one_entry() {
         let mut marks = Ranges::default();
-        let written = (10..1_000).map(|range| (range, 1)).chain([(1, 1), (4, 1), (3, 3), (6, 4), (20, 2)]);
-        marks.pending.extend(written.map(|(first, count)| (Ticket(1), first, count)));
+        let written =
+            (10..1_000)
+                .map(|range| (range, 1))
+                .chain([(1, 1), (4, 1), (3, 3), (6, 4), (20, 2)]);
+        marks
+            .pending
+            .extend(written.map(|(first, count)| (Ticket(1), first, count)));
         marks.durable(Ticket(1));
         assert_eq!(marks.durable.len(), 2);
-        assert!((0..=1_000).filter(|range| !marks.cover(range * RANGE)).eq([0, 2, 1_000]));
+        assert!(
+            (0..=1_000)
+                .filter(|range| !marks.cover(range * RANGE))
+                .eq([0, 2, 1_000])
+        );
     }
 }

@@ -91,7 +91,9 @@ impl Matcher {
     #[inline(never)]
     pub(crate) fn on_unready(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
         let position = Position::new(level, sequence);
-        self.searches.indexes_mut().for_each(|index| index.remove(position));
+        self.searches
+            .indexes_mut()
+            .for_each(|index| index.remove(position));
         if let Some(last_values) = &mut self.last_values {
             last_values.index.remove(position);
         }
@@ -103,13 +105,17 @@ impl Matcher {
 
     pub(crate) fn recall(&mut self, level: u8, sequence: Sequence, depth: u64) {
         self.announce(Position::new(level, sequence), depth);
-        self.last_values.iter_mut().for_each(|last_values| last_values.index.invalidate());
+        self.last_values
+            .iter_mut()
+            .for_each(|last_values| last_values.index.invalidate());
     }
 
     pub(crate) fn on_paged_out(&mut self, slot: &Slot, window: Window) {
         let position = Position::new(slot.packed.level(), slot.sequence);
         self.grouped -= u64::from(slot.packed.head().flags.has(HeadFlags::GROUPED));
-        self.searches.indexes_mut().for_each(|index| index.page_out(position, window));
+        self.searches
+            .indexes_mut()
+            .for_each(|index| index.page_out(position, window));
         if let Some(last_values) = &mut self.last_values {
             last_values.page_out(position, slot.packed.length() as u32);
         }
@@ -123,8 +129,12 @@ impl Matcher {
     /// Bodies have arrived, or with `None` the start of a large one.
     pub(crate) fn on_loaded(&mut self, load: Option<Load>) {
         self.members.resume_stalled();
-        self.searches.indexes_mut().for_each(|index| index.on_loaded(load));
-        self.last_values.iter_mut().for_each(|last_values| last_values.index.on_loaded(load));
+        self.searches
+            .indexes_mut()
+            .for_each(|index| index.on_loaded(load));
+        self.last_values
+            .iter_mut()
+            .for_each(|last_values| last_values.index.on_loaded(load));
     }
 }
 
@@ -160,25 +170,32 @@ impl Matching {
     }
 
     pub(crate) fn is_quiet_for(&self, id: ConsumerId) -> bool {
-        self.matcher.as_ref().is_none_or(|matcher| matcher.is_quiet_for(id))
+        self.matcher
+            .as_ref()
+            .is_none_or(|matcher| matcher.is_quiet_for(id))
     }
 
     pub(crate) fn has_groups(&self) -> bool {
-        self.matcher.as_ref().is_some_and(|matcher| matcher.grouped > 0 || matcher.groups.len() > 0)
+        self.matcher
+            .as_ref()
+            .is_some_and(|matcher| matcher.grouped > 0 || matcher.groups.len() > 0)
     }
 
     #[inline]
     pub(crate) fn is_matching(&self, exclusions: &Exclusions) -> bool {
         // Plain dispatch knows only of refusals among the entries that it has passed itself.
-        self.matcher
-            .as_ref()
-            .is_some_and(|m| m.grouped > 0 || !m.members.are_alike() || m.is_gated() || !exclusions.is_empty())
+        self.matcher.as_ref().is_some_and(|m| {
+            m.grouped > 0 || !m.members.are_alike() || m.is_gated() || !exclusions.is_empty()
+        })
     }
 
     /// Returns whether ready entries may be left over although a consumer has credit.
     pub(crate) fn is_selective(&self, exclusions: &Exclusions) -> bool {
-        let has_leftovers = |m: &Matcher| m.members.with_selector() > 0 || m.groups.has_parked() || m.is_gated();
-        self.matcher.as_deref().is_some_and(|matcher| has_leftovers(matcher) || !exclusions.is_empty())
+        let has_leftovers =
+            |m: &Matcher| m.members.with_selector() > 0 || m.groups.has_parked() || m.is_gated();
+        self.matcher
+            .as_deref()
+            .is_some_and(|matcher| has_leftovers(matcher) || !exclusions.is_empty())
     }
 
     /// Must be called whenever an entry has become available.
@@ -197,15 +214,29 @@ impl Matching {
     }
 
     /// Must be called for each ready entry that is loaded.
-    pub(crate) fn on_paged_in(&mut self, entries: &Entries, consumers: &Consumers, flags: HeadFlags) {
+    pub(crate) fn on_paged_in(
+        &mut self,
+        entries: &Entries,
+        consumers: &Consumers,
+        flags: HeadFlags,
+    ) {
         if flags.has(HeadFlags::GROUPED) {
             self.require_matcher(entries, consumers).grouped += 1;
         }
     }
 
     #[inline(never)]
-    fn announce_ready(&mut self, entries: &Entries, consumers: &Consumers, position: Position, flags: HeadFlags) {
-        let (depth, matcher) = (entries.counts().live().0, self.require_matcher(entries, consumers));
+    fn announce_ready(
+        &mut self,
+        entries: &Entries,
+        consumers: &Consumers,
+        position: Position,
+        flags: HeadFlags,
+    ) {
+        let (depth, matcher) = (
+            entries.counts().live().0,
+            self.require_matcher(entries, consumers),
+        );
         matcher.announce(position, depth);
         matcher.grouped += u64::from(flags.has(HeadFlags::GROUPED));
         if let Some(last_values) = &mut matcher.last_values {
@@ -222,8 +253,16 @@ impl Matching {
         self.elect_exclusive(entries);
     }
 
-    pub(crate) fn add_member(&mut self, entries: &Entries, id: ConsumerId, index: u32, options: ConsumerOptions) {
-        let Some(matcher) = &mut self.matcher else { return };
+    pub(crate) fn add_member(
+        &mut self,
+        entries: &Entries,
+        id: ConsumerId,
+        index: u32,
+        options: ConsumerOptions,
+    ) {
+        let Some(matcher) = &mut self.matcher else {
+            return;
+        };
         let search = matcher.searches.share(options.selector.as_ref(), self.seed);
         matcher.members.add(id, index, options, search);
         matcher.has_news = true;
@@ -231,7 +270,9 @@ impl Matching {
     }
 
     pub(crate) fn remove_member(&mut self, entries: &Entries, id: ConsumerId) {
-        let Some(matcher) = &mut self.matcher else { return };
+        let Some(matcher) = &mut self.matcher else {
+            return;
+        };
         if let Some(search) = matcher.members.remove(id) {
             matcher.searches.release(search);
             matcher.groups.disown(Owner::Consumer(id));
@@ -241,17 +282,40 @@ impl Matching {
 
     fn elect_exclusive(&mut self, entries: &Entries) {
         let is_exclusive_queue = entries.policy().exclusive;
-        let Some(Matcher { members, groups, .. }) = self.matcher.as_deref_mut() else { return };
-        if let Some(elected) = members.elect(is_exclusive_queue).filter(|_| groups.len() > 0) {
-            members.iter().filter(|(id, _)| *id != elected).for_each(|(id, _)| groups.disown(Owner::Consumer(id)));
+        let Some(Matcher {
+            members, groups, ..
+        }) = self.matcher.as_deref_mut()
+        else {
+            return;
+        };
+        if let Some(elected) = members
+            .elect(is_exclusive_queue)
+            .filter(|_| groups.len() > 0)
+        {
+            members
+                .iter()
+                .filter(|(id, _)| *id != elected)
+                .for_each(|(id, _)| groups.disown(Owner::Consumer(id)));
         }
     }
 
-    pub(crate) fn require_matcher(&mut self, entries: &Entries, consumers: &Consumers) -> &mut Matcher {
+    pub(crate) fn require_matcher(
+        &mut self,
+        entries: &Entries,
+        consumers: &Consumers,
+    ) -> &mut Matcher {
         self.matcher.get_or_insert_with(|| {
-            let mut matcher = Box::new(Matcher { log: ReadyLog::new(entries.next_sequence()), ..Matcher::default() });
+            let mut matcher = Box::new(Matcher {
+                log: ReadyLog::new(entries.next_sequence()),
+                ..Matcher::default()
+            });
             for (id, index) in consumers.indexes() {
-                matcher.members.add(id, index, ConsumerOptions::default(), matcher.searches.share(None, self.seed));
+                matcher.members.add(
+                    id,
+                    index,
+                    ConsumerOptions::default(),
+                    matcher.searches.share(None, self.seed),
+                );
             }
             matcher
         })
@@ -290,20 +354,38 @@ impl IndexedEntries {
 
     /// Returns the consumer that gets the messages of a group.
     pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
-        self.matching().matcher.as_ref()?.groups.owner(self.matching().seed.digest(group))?.consumer()
+        self.matching()
+            .matcher
+            .as_ref()?
+            .groups
+            .owner(self.matching().seed.digest(group))?
+            .consumer()
     }
 
     /// Returns the broker that a group has moved to.
     pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
-        self.matching().matcher.as_ref()?.groups.owner(self.matching().seed.digest(group))?.peer()
+        self.matching()
+            .matcher
+            .as_ref()?
+            .groups
+            .owner(self.matching().seed.digest(group))?
+            .peer()
     }
 
     /// Returns the statistics of selectors, groups and last values.
     pub fn matching_stats(&self) -> MatchingStats {
         let counts = self.counts().with_totals();
         MatchingStats {
-            selector_consumers: self.matching().matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
-            groups: self.matching().matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
+            selector_consumers: self
+                .matching()
+                .matcher
+                .as_ref()
+                .map_or(0, |matcher| matcher.members.with_selector()),
+            groups: self
+                .matching()
+                .matcher
+                .as_ref()
+                .map_or(0, |matcher| matcher.groups.len() as u64),
             examined_total: counts.examined,
             superseded_total: counts.superseded,
         }

@@ -18,7 +18,10 @@ pub(crate) struct Commands {
 }
 
 impl Empty for Commands {
-    const EMPTY: &'static Commands = &Commands { purges: VecDeque::new(), moves: VecDeque::new() };
+    const EMPTY: &'static Commands = &Commands {
+        purges: VecDeque::new(),
+        moves: VecDeque::new(),
+    };
 }
 
 impl Commands {

@@ -39,7 +39,10 @@ pub struct Window {
 impl Window {
     /// Returns a window. Both sizes are at least 1.
     pub fn new(entries: u64, page_entries: u64) -> Window {
-        Window { entries: entries.max(1), page_entries: page_entries.clamp(1, u32::MAX.into()) }
+        Window {
+            entries: entries.max(1),
+            page_entries: page_entries.clamp(1, u32::MAX.into()),
+        }
     }
 
     /// The depth above which a queue begins to page. For fewer entries, a page takes more memory than it frees.
@@ -54,7 +57,8 @@ impl Window {
     }
 
     fn load_entries(self) -> u64 {
-        self.part().clamp(self.page_entries.div_ceil(8), self.page_entries)
+        self.part()
+            .clamp(self.page_entries.div_ceil(8), self.page_entries)
     }
 }
 
@@ -129,7 +133,11 @@ impl Pager {
 
     /// Returns the number of paged entries that count as scheduled. Visits every page.
     pub(crate) fn delayed(entries: &Entries) -> u64 {
-        entries.lists().flat_map(|list| list.pages.summaries()).map(|page| page.delayed).sum()
+        entries
+            .lists()
+            .flat_map(|list| list.pages.summaries())
+            .map(|page| page.delayed)
+            .sum()
     }
 
     pub(crate) fn window_entries(&self) -> u64 {
@@ -145,12 +153,17 @@ impl Pager {
     }
 
     pub(crate) fn pin(&mut self, token: u64, sequence: Sequence) {
-        self.pins.entry(token).or_default().insert(sequence..sequence.saturating_add(1));
+        self.pins
+            .entry(token)
+            .or_default()
+            .insert(sequence..sequence.saturating_add(1));
         self.need(sequence);
     }
 
     pub(crate) fn unpin(&mut self, token: u64) {
-        self.left = self.left.saturating_sub(self.pins.remove(&token).map_or(0, |pinned| pinned.len()));
+        self.left = self
+            .left
+            .saturating_sub(self.pins.remove(&token).map_or(0, |pinned| pinned.len()));
     }
 
     /// Has an entry loaded if it is paged.
@@ -183,14 +196,24 @@ impl Pager {
     pub(crate) fn audit(&self, entries: &Entries) -> Result<(), &'static str> {
         let lists = || entries.lists();
         let pages = lists().flat_map(|list| list.pages.summaries());
-        let sums = pages.fold((0, 0), |(count, bytes), page| (count + page.count, bytes + page.bytes));
+        let sums = pages.fold((0, 0), |(count, bytes), page| {
+            (count + page.count, bytes + page.bytes)
+        });
         if sums != self.totals() || sums.0 != self.paged.len() {
             return Err("the paged entries are miscounted");
         }
-        if !lists().all(|list| list.pages.summaries().is_sorted_by(|page, next| page.last < next.first)) {
+        if !lists().all(|list| {
+            list.pages
+                .summaries()
+                .is_sorted_by(|page, next| page.last < next.first)
+        }) {
             return Err("pages overlap");
         }
-        if sums.0 > 0 && lists().flat_map(|list| list.live()).any(|slot| self.contains(slot.sequence)) {
+        if sums.0 > 0
+            && lists()
+                .flat_map(|list| list.live())
+                .any(|slot| self.contains(slot.sequence))
+        {
             return Err("an entry is both paged and resident");
         }
         Ok(())
@@ -210,7 +233,13 @@ impl Paging<'_> {
     /// Follows the end of the first delay or time to live in a page.
     pub(crate) fn on_page_timer(&mut self, level: u8, last: Sequence, turn: &Turn<'_>) {
         let page = self.take_page(level, last);
-        self.put_page(Page { is_overdue: true, ..page }, turn);
+        self.put_page(
+            Page {
+                is_overdue: true,
+                ..page
+            },
+            turn,
+        );
     }
 
     fn take_page(&mut self, level: u8, last: Sequence) -> Page {
@@ -219,7 +248,9 @@ impl Paging<'_> {
             self.timers.remove_page(timer);
         }
         let pager = &mut **self.pager;
-        pager.overdue.remove(&(page.summary.delayed == 0, last, level));
+        pager
+            .overdue
+            .remove(&(page.summary.delayed == 0, last, level));
         pager.count -= page.summary.count;
         pager.bytes -= page.summary.bytes;
         page
@@ -229,7 +260,11 @@ impl Paging<'_> {
         let (summary, pager) = (page.summary, &mut **self.pager);
         pager.count += summary.count;
         pager.bytes += summary.bytes;
-        pager.overdue.extend(page.is_overdue.then_some((summary.delayed == 0, summary.last, summary.level)));
+        pager.overdue.extend(page.is_overdue.then_some((
+            summary.delayed == 0,
+            summary.last,
+            summary.level,
+        )));
         self.entries.list_mut(summary.level).pages.insert(page);
         if let Some(timer) = page.timer() {
             self.timers.add_page(timer, turn);
@@ -247,7 +282,9 @@ impl Paging<'_> {
     }
 
     pub(crate) fn recover_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
-        page.sequences.into_iter().for_each(|range| self.pager.paged.insert(range));
+        page.sequences
+            .into_iter()
+            .for_each(|range| self.pager.paged.insert(range));
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
             if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
                 (summary.delayed, summary.first_due_ms) = (0, u64::MAX);
@@ -257,18 +294,37 @@ impl Paging<'_> {
             }
             summary.delayed = summary.delayed.min(summary.count);
             self.entries.recover_summary(&summary);
-            while let Some(other) = self.entries.ensure_list(summary.level).pages.at_or_after(summary.first).copied()
+            while let Some(other) = self
+                .entries
+                .ensure_list(summary.level)
+                .pages
+                .at_or_after(summary.first)
+                .copied()
                 && other.summary.first <= summary.last
             {
                 summary.merge(&self.take_page(summary.level, other.summary.last).summary);
             }
-            let joins = |page: &&Page| page.summary.count + summary.count <= joined && page.timer().is_none();
-            if let Some(before) = self.entries.list(summary.level).pages.before(summary.first).filter(joins)
+            let joins = |page: &&Page| {
+                page.summary.count + summary.count <= joined && page.timer().is_none()
+            };
+            if let Some(before) = self
+                .entries
+                .list(summary.level)
+                .pages
+                .before(summary.first)
+                .filter(joins)
                 && summary.first_due_ms.min(summary.expires_ms) == u64::MAX
             {
                 summary.merge(&self.take_page(summary.level, before.summary.last).summary);
             }
-            self.put_page(Page { summary, stored_by: Ticket(0), is_overdue: false }, turn);
+            self.put_page(
+                Page {
+                    summary,
+                    stored_by: Ticket(0),
+                    is_overdue: false,
+                },
+                turn,
+            );
         }
     }
 }

@@ -12,12 +12,21 @@ use packhorse_model::{Planted, Sequence, planted};
 /// Earlier deliveries as the consumer is told.
 #[inline]
 pub(crate) fn hide_redelivery(deliveries: u32) -> u32 {
-    if deliveries > 0 && planted(Planted::RedeliverUnflagged) { 0 } else { deliveries }
+    if deliveries > 0 && planted(Planted::RedeliverUnflagged) {
+        0
+    } else {
+        deliveries
+    }
 }
 
 /// The entry to hand out, or its neighbor, if that may go to anyone and somebody is there for both.
 #[inline]
-pub(crate) fn swap_messages(entries: &IndexedEntries, level: u8, sequence: Sequence, place: Place) -> Place {
+pub(crate) fn swap_messages(
+    entries: &IndexedEntries,
+    level: u8,
+    sequence: Sequence,
+    place: Place,
+) -> Place {
     if planted(Planted::SwapMessages)
         && entries.consumers().credit() > 1
         && let Some(next) = entries.list(level).after(sequence)
@@ -32,10 +41,18 @@ pub(crate) fn swap_messages(entries: &IndexedEntries, level: u8, sequence: Seque
 
 /// The last delivery once more, if its consumer has credit for it: how often.
 #[inline]
-pub(crate) fn deliver_twice(entries: &mut IndexedEntries, index: u32, out: &mut Vec<Effect>) -> u64 {
+pub(crate) fn deliver_twice(
+    entries: &mut IndexedEntries,
+    index: u32,
+    out: &mut Vec<Effect>,
+) -> u64 {
     if planted(Planted::DeliverTwice)
         && entries.consumers().get(index).credit() > 0
-        && let Some(last) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_))).cloned()
+        && let Some(last) = out
+            .iter()
+            .rev()
+            .find(|effect| matches!(effect, Effect::Deliver(_)))
+            .cloned()
     {
         entries.consumers_mut().took(index);
         out.push(last);
@@ -49,9 +66,15 @@ pub(crate) fn deliver_twice(entries: &mut IndexedEntries, index: u32, out: &mut 
 pub(crate) fn deliver_to_two(entries: &mut IndexedEntries, index: u32, out: &mut Vec<Effect>) {
     if planted(Planted::DeliverToTwo)
         && let Some(other) = { entries.consumers().others(index).next() }
-        && let Some(Effect::Deliver(last)) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_)))
+        && let Some(Effect::Deliver(last)) = out
+            .iter()
+            .rev()
+            .find(|effect| matches!(effect, Effect::Deliver(_)))
     {
-        let second = Deliver { consumer: entries.consumers().get(other).id, ..*last };
+        let second = Deliver {
+            consumer: entries.consumers().get(other).id,
+            ..*last
+        };
         entries.consumers_mut().took(other);
         out.push(Effect::Deliver(second));
     }

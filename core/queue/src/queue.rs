@@ -18,7 +18,8 @@ use crate::indexed::IndexedEntries;
 use crate::input::{Answer, DeliveryKey, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
 use crate::lanes::{
-    Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes, Reclaim, Resolved,
+    Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes,
+    Reclaim, Resolved,
 };
 use crate::limits::{Limit, OpenWork};
 use crate::list::List;
@@ -37,10 +38,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{ControlFlow, Deref, DerefMut, Range};
 use packhorse_model::{
-    BrokerId, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason, Resident, Sequence,
-    TxnId, planted,
+    BrokerId, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason,
+    Resident, Sequence, TxnId, planted,
 };
-use packhorse_store::{HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntry, RecoveredLane, Ticket};
+use packhorse_store::{
+    HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntry, RecoveredLane, Ticket,
+};
 
 /// A queue: a state machine without I/O, owned by one shard.
 ///
@@ -201,7 +204,9 @@ impl Queue {
         if options == ConsumerOptions::default() {
             return;
         }
-        let Some(index) = self.entries.consumers().index(id) else { return self.browsers.set_options(id, options) };
+        let Some(index) = self.entries.consumers().index(id) else {
+            return self.browsers.set_options(id, options);
+        };
         self.entries.set_options(id, index, options);
     }
 
@@ -222,24 +227,43 @@ impl Queue {
         self.lanes.recover_lane(&mut self.entries, lane, turn);
     }
 
-    fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let letter = entry.overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
+    fn on_recovered(
+        &mut self,
+        mut entry: RecoveredEntry,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let letter = entry
+            .overlay
+            .as_mut()
+            .filter(|overlay| overlay.leaves())
+            .and_then(|o| o.dead_letter.take());
         let blame = entry.suspect;
         let slot = self.entries.recover_entry(entry);
         if let Some(blame) = blame {
             self.suspects.recover(&mut self.entries, &slot, blame);
         }
         if let Some(letter) = letter {
-            self.relocations.resume_dead_letter(&mut Context::new(&mut self.entries, turn, out), &slot, *letter);
+            self.relocations.resume_dead_letter(
+                &mut Context::new(&mut self.entries, turn, out),
+                &slot,
+                *letter,
+            );
         } else if slot.packed.is_timed() {
-            self.entries.start_timers(slot.packed.level(), slot.sequence, turn);
+            self.entries
+                .start_timers(slot.packed.level(), slot.sequence, turn);
         }
     }
 
     // Inputs.
 
     /// Applies an input. Work that it leaves is done by the next dispatch.
-    pub fn handle(&mut self, input: Input<'_>, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Answer {
+    pub fn handle(
+        &mut self,
+        input: Input<'_>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Answer {
         match input {
             Input::Enqueue(message) => return Answer::Entered(self.enqueue(message, turn)),
             Input::Durable { up_to } => {
@@ -248,57 +272,115 @@ impl Queue {
                     self.parts(turn, out).parts_durable(up_to);
                 }
             }
-            Input::Subscribe { consumer, pre_settled } => self.entries.subscribe(consumer, pre_settled),
+            Input::Subscribe {
+                consumer,
+                pre_settled,
+            } => self.entries.subscribe(consumer, pre_settled),
             Input::Browse { consumer } => {
                 self.browsers.add(consumer);
                 self.has_pending_work = true;
             }
-            Input::Unsubscribe { consumer, lost } => {
-                self.unsubscribe(consumer, Leaving { lost, oldest_is_back: false })
-            }
+            Input::Unsubscribe { consumer, lost } => self.unsubscribe(
+                consumer,
+                Leaving {
+                    lost,
+                    oldest_is_back: false,
+                },
+            ),
             // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest here.
-            Input::Evict { consumer } => self.unsubscribe(consumer, Leaving { lost: true, oldest_is_back: true }),
+            Input::Evict { consumer } => self.unsubscribe(
+                consumer,
+                Leaving {
+                    lost: true,
+                    oldest_is_back: true,
+                },
+            ),
             Input::Credit { consumer, limit } => {
                 if self.browsers.len() == 0 || !self.browsers.set_limit(consumer, limit) {
                     self.entries.consumers_mut().set_limit(consumer, limit);
                     self.entries.expect_credit(consumer, 0);
                 }
             }
-            Input::BlockedCredit { consumer, credit } => self.entries.consumers_mut().set_blocked(consumer, credit),
-            Input::Settle { key, outcome } => return Answer::Settled(self.settlement(turn, out).settle(key, outcome)),
-            Input::MarkExactly { consumer } => self.entries.consumers_mut().set_marks_exactly(consumer),
+            Input::BlockedCredit { consumer, credit } => {
+                self.entries.consumers_mut().set_blocked(consumer, credit)
+            }
+            Input::Settle { key, outcome } => {
+                return Answer::Settled(self.settlement(turn, out).settle(key, outcome));
+            }
+            Input::MarkExactly { consumer } => {
+                self.entries.consumers_mut().set_marks_exactly(consumer)
+            }
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
             Input::Redelivered { key } => self.settlement(turn, out).count_redelivery(key),
             Input::Expire { key } => self.settlement(turn, out).expire_delivery(key),
-            Input::Unreadable { key } => return Answer::Settled(self.settlement(turn, out).unreadable(key)),
+            Input::Unreadable { key } => {
+                return Answer::Settled(self.settlement(turn, out).unreadable(key));
+            }
             Input::Loaded { buffer, loaded } => {
                 let skip = |sequence| {
-                    self.browsers.allocated().into_iter().for_each(|all| all.skip(loaded.load.level, sequence))
+                    self.browsers
+                        .allocated()
+                        .into_iter()
+                        .for_each(|all| all.skip(loaded.load.level, sequence))
                 };
                 self.entries.on_loaded(buffer, loaded, skip, turn, out);
             }
             Input::Recovered(entry) => self.on_recovered(*entry, turn, out),
-            Input::Reserve { head, content, stored, deliveries, overlay } => {
-                return Answer::Entered(self.entries.reserve(head, content, stored, deliveries, Some(overlay), turn));
+            Input::Reserve {
+                head,
+                content,
+                stored,
+                deliveries,
+                overlay,
+            } => {
+                return Answer::Entered(self.entries.reserve(
+                    head,
+                    content,
+                    stored,
+                    deliveries,
+                    Some(overlay),
+                    turn,
+                ));
             }
-            Input::ReserveCopy { head, content, stored, overlay } => {
-                let sequence = self.entries.reserve(head, content, stored, 0, overlay, turn);
+            Input::ReserveCopy {
+                head,
+                content,
+                stored,
+                overlay,
+            } => {
+                let sequence = self
+                    .entries
+                    .reserve(head, content, stored, 0, overlay, turn);
                 if head.persistent() && head.due_ms().is_none() {
                     self.marks.on_stored(&self.entries, sequence, turn);
                 }
                 return Answer::Entered(sequence);
             }
-            Input::Arrived { level, sequence } => self.entries.end_reservation(level, sequence, Event::Durable, turn),
-            Input::Abandon { level, sequence } => self.entries.end_reservation(level, sequence, Event::Abandon, turn),
+            Input::Arrived { level, sequence } => {
+                self.entries
+                    .end_reservation(level, sequence, Event::Durable, turn)
+            }
+            Input::Abandon { level, sequence } => {
+                self.entries
+                    .end_reservation(level, sequence, Event::Abandon, turn)
+            }
             Input::Relocate { key, to, stored } => {
-                let cause = self.relocations.relocate(&mut Context::new(&mut self.entries, turn, out), key, to, stored);
+                let cause = self.relocations.relocate(
+                    &mut Context::new(&mut self.entries, turn, out),
+                    key,
+                    to,
+                    stored,
+                );
                 if let Some(Cause::Move { token, .. }) = cause {
                     self.commands.move_answered(token, true);
                 }
                 return Answer::Settled(cause.is_some());
             }
             Input::RelocateFailed { key } => {
-                if let Some(token) = self.relocations.postpone(&mut Context::new(&mut self.entries, turn, out), key) {
+                if let Some(token) = self
+                    .relocations
+                    .postpone(&mut Context::new(&mut self.entries, turn, out), key)
+                {
                     self.commands.move_answered(token, false);
                 }
             }
@@ -306,26 +388,53 @@ impl Queue {
                 self.commands.begin_purge(&self.entries, token);
                 self.has_pending_work = true;
             }
-            Input::Move { token, limit, strip_ttl } => {
+            Input::Move {
+                token,
+                limit,
+                strip_ttl,
+            } => {
                 let (below, count) = (self.entries.next_sequence(), limit.min(self.ready()));
-                self.commands.begin_move(token, below, count, MoveKind::Plain { strip_ttl });
+                self.commands
+                    .begin_move(token, below, count, MoveKind::Plain { strip_ttl });
                 self.has_pending_work = true;
             }
-            Input::StageEnqueue { txn, head, content, identity } => {
-                return Answer::Settled(self.parts(turn, out).stage_add(txn, head, content, identity));
+            Input::StageEnqueue {
+                txn,
+                head,
+                content,
+                identity,
+            } => {
+                return Answer::Settled(
+                    self.parts(turn, out)
+                        .stage_add(txn, head, content, identity),
+                );
             }
             Input::StageSettle { txn, key, outcome } => {
                 return Answer::Settled(self.parts(turn, out).stage_settle(txn, key, outcome));
             }
-            Input::StageAccept { txn, keys } => return Answer::Settled(self.parts(turn, out).stage_accept(txn, keys)),
+            Input::StageAccept { txn, keys } => {
+                return Answer::Settled(self.parts(turn, out).stage_accept(txn, keys));
+            }
             Input::ReturnUnstaged { key } => self.parts(turn, out).return_unstaged(key),
             Input::StageRefused { txn } => self.parts(turn, out).stage_refused(txn),
-            Input::StageDuplicate { txn, identity, bytes } => {
-                self.parts(turn, out).stage_duplicate(txn, &identity, bytes)
-            }
-            Input::Gather { txn, operations, purpose } => self.parts(turn, out).gather(txn, operations, purpose),
-            Input::Apply { txn, operations, resolution, buffers } => {
-                self.parts(turn, out).apply(txn, operations, resolution, buffers);
+            Input::StageDuplicate {
+                txn,
+                identity,
+                bytes,
+            } => self.parts(turn, out).stage_duplicate(txn, &identity, bytes),
+            Input::Gather {
+                txn,
+                operations,
+                purpose,
+            } => self.parts(turn, out).gather(txn, operations, purpose),
+            Input::Apply {
+                txn,
+                operations,
+                resolution,
+                buffers,
+            } => {
+                self.parts(turn, out)
+                    .apply(txn, operations, resolution, buffers);
                 self.has_pending_work |= self.transactions.has_decided();
             }
             Input::DropRefused { txn, operations } => {
@@ -333,8 +442,18 @@ impl Queue {
                 self.has_pending_work |= self.transactions.has_decided();
                 return Answer::Settled(rolled_back);
             }
-            Input::OpenProducer { producer, lowest, next } => {
-                return Answer::Floor(self.duplicates.open_producer(self.entries.id(), producer, lowest, next, turn));
+            Input::OpenProducer {
+                producer,
+                lowest,
+                next,
+            } => {
+                return Answer::Floor(self.duplicates.open_producer(
+                    self.entries.id(),
+                    producer,
+                    lowest,
+                    next,
+                    turn,
+                ));
             }
             Input::Look { identity, txn } => {
                 let known = self.duplicates.look_up(&identity, txn, turn.broker_ms);
@@ -344,23 +463,34 @@ impl Queue {
                 }
                 return Answer::Known(known);
             }
-            Input::Identify { identity, persistent } => {
-                self.duplicates.identify(self.entries.id(), &identity, persistent, turn)
-            }
+            Input::Identify {
+                identity,
+                persistent,
+            } => self
+                .duplicates
+                .identify(self.entries.id(), &identity, persistent, turn),
             Input::RecoveredId(id, at_ms) => self.duplicates.ids.take(id, at_ms),
             Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
             Input::RecoveredOp(op) => self.parts(turn, out).recovered_op(*op),
             Input::Delete => {
                 self.transactions.discard_files(out);
                 self.entries.timers().delete_backoffs(&self.entries, turn);
-                self.entries.timers().commits.delete_all(self.entries.id(), turn.batch);
+                self.entries
+                    .timers()
+                    .commits
+                    .delete_all(self.entries.id(), turn.batch);
                 if self.entries.is_registered() {
-                    turn.batch.push(Op::QueueDelete { id: self.entries.id() });
+                    turn.batch.push(Op::QueueDelete {
+                        id: self.entries.id(),
+                    });
                 }
             }
             Input::Settings(settings) => {
                 self.configure(Setting::Own(settings.clone()));
-                turn.batch.push(Op::QueueChange { id: self.entries.id(), settings });
+                turn.batch.push(Op::QueueChange {
+                    id: self.entries.id(),
+                    settings,
+                });
             }
         }
         Answer::Nothing
@@ -368,16 +498,31 @@ impl Queue {
 
     /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
-        let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else { return 0 };
-        self.commands.allocated().into_iter().for_each(Commands::restart_purge_of_delayed);
+        let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else {
+            return 0;
+        };
+        self.commands
+            .allocated()
+            .into_iter()
+            .for_each(Commands::restart_purge_of_delayed);
         missing
     }
 
     /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable one is set aside.
-    pub fn on_prefix_loaded(&mut self, sequence: Sequence, readable: bool, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    pub fn on_prefix_loaded(
+        &mut self,
+        sequence: Sequence,
+        readable: bool,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
         match self.entries.find_live(sequence).filter(|_| !readable) {
-            Some((level, place, State::Available)) => self.entries.set_aside(level, place, turn, out),
-            Some((level, _, State::Acquired | State::Moving)) => self.browsers.skip(level, sequence),
+            Some((level, place, State::Available)) => {
+                self.entries.set_aside(level, place, turn, out)
+            }
+            Some((level, _, State::Acquired | State::Moving)) => {
+                self.browsers.skip(level, sequence)
+            }
             _ => {}
         }
         if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
@@ -403,16 +548,22 @@ impl Queue {
         while let Some((level, place)) = self.entries.pop_held() {
             // It came home over a lane.
             if self.entries.slot(level, place).packed.state() == State::Staged {
-                self.entries.transition_or_panic(level, place, Event::Durable, turn);
+                self.entries
+                    .transition_or_panic(level, place, Event::Durable, turn);
             }
             if self.suspects.any() {
-                self.suspects.on_hold_ended(&mut self.entries, level, place, turn);
+                self.suspects
+                    .on_hold_ended(&mut self.entries, level, place, turn);
             }
         }
     }
 
     fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
-        if self.browsers.allocated().is_some_and(|browsers| browsers.remove(consumer)) {
+        if self
+            .browsers
+            .allocated()
+            .is_some_and(|browsers| browsers.remove(consumer))
+        {
             self.has_pending_work = self.compute_pending_work();
         } else {
             self.entries.unsubscribe(consumer, leaving);
@@ -441,18 +592,24 @@ impl Queue {
             self.on_durable(Ticket(turn.ticket.0 - 1), turn);
         }
         if self.suspects.any() {
-            self.suspects.before_dispatch(&mut Context::new(&mut self.entries, turn, out), &mut self.relocations);
+            self.suspects.before_dispatch(
+                &mut Context::new(&mut self.entries, turn, out),
+                &mut self.relocations,
+            );
         }
         if let Some(relocations) = self.relocations.allocated() {
             relocations.retry_dead_letters(&mut Context::new(&mut self.entries, turn, out));
         }
-        if self.entries.consumers().leaving().is_some() && !self.settlement(turn, out).return_abandoned(&mut work) {
+        if self.entries.consumers().leaving().is_some()
+            && !self.settlement(turn, out).return_abandoned(&mut work)
+        {
             return true;
         }
         let mut more = false;
         // Waiting consumers get their messages before any is dropped or superseded.
         let trims_last = self.has_pending_work && self.backlog_view().may_have_demand();
-        let is_due = |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
+        let is_due =
+            |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
         if self.has_pending_work
             || is_due(self.entries.timers().next_deadline())
             || is_due(self.relocations.expiry_queue().next_deadline())
@@ -472,12 +629,20 @@ impl Queue {
 
     /// Makes up to `work` deliveries. Returns whether more can be done at once.
     #[inline(always)]
-    fn deliver(&mut self, work: u32, contents: &mut dyn Contents, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+    fn deliver(
+        &mut self,
+        work: u32,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
         let mut more = false;
         if self.entries.matching().has_matcher() {
             let is_matching = self.entries.is_matching();
             let is_paused = self.paused;
-            more = self.dispatcher(turn, out).run_searches(work, is_paused, contents);
+            more = self
+                .dispatcher(turn, out)
+                .run_searches(work, is_paused, contents);
             if is_matching {
                 // The last grouped message may have gone, which leaves the rest to plain dispatch.
                 return more || !self.entries.is_matching();
@@ -503,7 +668,13 @@ impl Queue {
         if self.transactions.has_decided() && !self.parts(turn, out).end_parts(work) {
             return ControlFlow::Break(true);
         }
-        let Queue { entries, marks, relocations, commands, .. } = self;
+        let Queue {
+            entries,
+            marks,
+            relocations,
+            commands,
+            ..
+        } = self;
         let cx = &mut Context::new(entries, turn, out);
         if !run_timers(cx, relocations, work) {
             return ControlFlow::Break(true);
@@ -513,7 +684,9 @@ impl Queue {
             match supersede(cx, contents) {
                 Progress::OutOfBudget => return ControlFlow::Break(true),
                 Progress::Blocked => return ControlFlow::Break(false),
-                Progress::Done | Progress::Yielded => cx.entries.matching_mut().set_passes_values(trims_last),
+                Progress::Done | Progress::Yielded => {
+                    cx.entries.matching_mut().set_passes_values(trims_last)
+                }
             }
         }
         let progress = commands.allocated().map_or(Progress::Done, |commands| {
@@ -523,14 +696,27 @@ impl Queue {
             }
         });
         if progress == Progress::OutOfBudget
-            || !trims_last && relocations.may_drop(cx.entries, 0) && !relocations.drop_overflow(cx, marks, 0, work)
+            || !trims_last
+                && relocations.may_drop(cx.entries, 0)
+                && !relocations.drop_overflow(cx, marks, 0, work)
         {
             return ControlFlow::Break(true);
         }
         self.has_pending_work = self.compute_pending_work();
-        let (cx, first_drawn) = (Context::new(&mut self.entries, turn, out), self.transactions.first_drawn());
-        let mut browsing = Browsing { cx, contents, relocations: &self.relocations, first_drawn };
-        let more = self.browsers.allocated().is_some_and(|browsers| browsing.show_all(browsers));
+        let (cx, first_drawn) = (
+            Context::new(&mut self.entries, turn, out),
+            self.transactions.first_drawn(),
+        );
+        let mut browsing = Browsing {
+            cx,
+            contents,
+            relocations: &self.relocations,
+            first_drawn,
+        };
+        let more = self
+            .browsers
+            .allocated()
+            .is_some_and(|browsers| browsing.show_all(browsers));
         if self.commands.move_is_open() {
             return ControlFlow::Break(more);
         }
@@ -550,18 +736,30 @@ impl Queue {
 
     /// Returns the lowest ticket that the queue waits for.
     pub fn awaits(&self) -> Option<Ticket> {
-        [self.entries.awaited_ticket(), self.marks.awaits(), self.transactions.awaits()].into_iter().flatten().min()
+        [
+            self.entries.awaited_ticket(),
+            self.marks.awaits(),
+            self.transactions.awaits(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns whether [`Queue::awaits`] has a ticket. It is cheaper, because it is called after each message.
     #[inline]
     pub fn waits(&self) -> bool {
-        self.entries.awaits_any_ticket() || self.marks.awaits().is_some() || self.transactions.awaits().is_some()
+        self.entries.awaits_any_ticket()
+            || self.marks.awaits().is_some()
+            || self.transactions.awaits().is_some()
     }
 
     /// Returns when [`Queue::dispatch`] has work even without an input, in monotonic microseconds.
     pub fn next_deadline(&self) -> Option<u64> {
-        let (dead_letters, expired) = (self.relocations.dead_letter_queue(), self.relocations.expiry_queue());
+        let (dead_letters, expired) = (
+            self.relocations.dead_letter_queue(),
+            self.relocations.expiry_queue(),
+        );
         [
             self.suspects.next_deadline(),
             dead_letters.next_deadline(),
@@ -578,12 +776,18 @@ impl Queue {
     /// Call it after each dispatch, and after every other call that searches or pins entries.
     #[inline]
     pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
-        if self.entries.has_pager() { self.begin_page_load(window) } else { None }
+        if self.entries.has_pager() {
+            self.begin_page_load(window)
+        } else {
+            None
+        }
     }
 
     #[inline(never)]
     fn begin_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
-        self.entries.paging().begin_load(window, self.relocations.expiry_queue())
+        self.entries
+            .paging()
+            .begin_load(window, self.relocations.expiry_queue())
     }
 
     /// Drops entries that exceed `window` from memory. Returns whether more can be done at once.
@@ -591,13 +795,19 @@ impl Queue {
     /// Call it after the effects of each dispatch have run, and only with a paged store.
     #[inline]
     pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        (self.entries.has_pager() || self.resident() > window.threshold()) && self.sweep(window, turn)
+        (self.entries.has_pager() || self.resident() > window.threshold())
+            && self.sweep(window, turn)
     }
 
     #[inline(never)]
     fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        let is_in_use = |entries: &Entries, &Slot { sequence, ref packed }: &Slot| {
-            packed.state() == State::Scheduled && self.relocations.contains(packed.level(), sequence)
+        let is_in_use = |entries: &Entries,
+                         &Slot {
+                             sequence,
+                             ref packed,
+                         }: &Slot| {
+            packed.state() == State::Scheduled
+                && self.relocations.contains(packed.level(), sequence)
                 || self.suspects.is_suspect(entries, sequence, packed.history)
                 || packed.history != NONE && self.lanes.handover_of(sequence).is_some()
         };
@@ -610,8 +820,21 @@ impl Queue {
     ///
     /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
     pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
-        let Queue { lanes, entries, marks, transactions, .. } = self;
-        Arrivals { lanes, entries, marks, turn, first_drawn: transactions.first_drawn() }.arrive(arrival)
+        let Queue {
+            lanes,
+            entries,
+            marks,
+            transactions,
+            ..
+        } = self;
+        Arrivals {
+            lanes,
+            entries,
+            marks,
+            turn,
+            first_drawn: transactions.first_drawn(),
+        }
+        .arrive(arrival)
     }
 
     /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`packhorse_store::LaneOp::Leave`].
@@ -627,7 +850,8 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Backlog {
-        self.departures(turn, out).leave(departure, cursor, eligible, departed)
+        self.departures(turn, out)
+            .leave(departure, cursor, eligible, departed)
     }
 
     /// As [`Queue::leave`], within the [demand](IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
@@ -643,10 +867,18 @@ impl Queue {
         let mut departed = Vec::new();
         if !self.entries.matching().restricts(departure.lane.peer) {
             self.leave(departure, cursor, eligible, &mut departed, turn, out);
-        } else if let Some(mut merge) =
-            Merge::begin(&mut self.entries, departure.lane.peer, cursor, eligible, contents, turn)
-        {
-            self.departures(turn, out).leave_each(departure, &mut departed, |entries, _, out| merge.next(entries, out));
+        } else if let Some(mut merge) = Merge::begin(
+            &mut self.entries,
+            departure.lane.peer,
+            cursor,
+            eligible,
+            contents,
+            turn,
+        ) {
+            self.departures(turn, out)
+                .leave_each(departure, &mut departed, |entries, _, out| {
+                    merge.next(entries, out)
+                });
         }
         departed
     }
@@ -659,7 +891,8 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Vec<Departed> {
-        self.departures(turn, out).leave_delayed(departure, eligible)
+        self.departures(turn, out)
+            .leave_delayed(departure, eligible)
     }
 
     /// As [`Queue::leave`], for entries that came over lanes, the newest first. Each call looks at all of them.
@@ -696,12 +929,21 @@ impl Queue {
             return self.backlog(cursor, eligible);
         }
         let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
-        merge.and_then(|mut merge| merge.next(&mut self.entries, out).err()).unwrap_or(Backlog::Ready)
+        merge
+            .and_then(|mut merge| merge.next(&mut self.entries, out).err())
+            .unwrap_or(Backlog::Ready)
     }
 
     /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
-    pub fn left(&mut self, lane: LaneId, epoch: u64, numbers: Range<u64>, turn: &mut Turn<'_>) -> Resolved {
-        self.lanes.left(&mut self.entries, lane, epoch, numbers, turn)
+    pub fn left(
+        &mut self,
+        lane: LaneId,
+        epoch: u64,
+        numbers: Range<u64>,
+        turn: &mut Turn<'_>,
+    ) -> Resolved {
+        self.lanes
+            .left(&mut self.entries, lane, epoch, numbers, turn)
     }
 
     /// Takes entries back at their original positions, and returns their sequence numbers.
@@ -715,7 +957,8 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Vec<Sequence> {
         let cx = &mut Context::new(&mut self.entries, turn, out);
-        self.lanes.reclaim(cx, &mut self.relocations, (lane, epoch, numbers), how)
+        self.lanes
+            .reclaim(cx, &mut self.relocations, (lane, epoch, numbers), how)
     }
 
     /// The unanswered handovers of a lane with their epochs, ascending.
@@ -736,7 +979,11 @@ impl Queue {
     /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
     /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
     pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
-        self.has_selector_demand().then(|| self.entries.matching().selector_demand(&self.entries, prefetches))?
+        self.has_selector_demand().then(|| {
+            self.entries
+                .matching()
+                .selector_demand(&self.entries, prefetches)
+        })?
     }
 
     /// Returns whether [`Queue::selector_demand`] has an answer.
@@ -751,7 +998,9 @@ impl Queue {
     /// A crash can undo a removal after later entries were delivered, so the entries need a dispatch mark first.
     /// A mark also flags their neighbors as redelivered after a restart, so a queue that delivers nothing gets none.
     pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
-        self.paused || self.entries.consumers().len() == 0 || self.marks.prepare_removal(&self.entries, sequences, turn)
+        self.paused
+            || self.entries.consumers().len() == 0
+            || self.marks.prepare_removal(&self.entries, sequences, turn)
     }
 
     /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether it did.
@@ -761,16 +1010,30 @@ impl Queue {
         else {
             return false;
         };
-        if self.relocations.contains(level, sequence) && self.relocations.reason(level, sequence).is_none() {
+        if self.relocations.contains(level, sequence)
+            && self.relocations.reason(level, sequence).is_none()
+        {
             return false;
         }
-        self.relocations.discard(&mut self.entries, level, place, DiscardReason::MessageDeleted, turn);
+        self.relocations.discard(
+            &mut self.entries,
+            level,
+            place,
+            DiscardReason::MessageDeleted,
+            turn,
+        );
         true
     }
 
     /// Answers [`Effect::Relocate`] for a dead letter or an expired message that no other queue may show: it is discarded.
-    pub fn discard_private(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        self.relocations.discard_private(&mut Context::new(&mut self.entries, turn, out), key);
+    pub fn discard_private(
+        &mut self,
+        key: DeliveryKey,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.relocations
+            .discard_private(&mut Context::new(&mut self.entries, turn, out), key);
     }
 
     /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
@@ -788,7 +1051,8 @@ impl Queue {
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
                 self.commands.on_offered(token);
-                self.relocations.divert(cx, level, place, Cause::Move { token, kind });
+                self.relocations
+                    .divert(cx, level, place, Cause::Move { token, kind });
             }
         }
     }
@@ -820,7 +1084,12 @@ impl Queue {
 
     /// Returns an entry's head and body if `buffer`, which the shard is about to evict, has the only copy. The caller
     /// must then write a volatile `Enqueue` in the turn's batch, because the entry now counts as stored.
-    pub fn spill(&mut self, level: u8, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
+    pub fn spill(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        buffer: u64,
+    ) -> Option<(Head, Resident)> {
         let Some(place) = self.entries.find(level, sequence) else {
             return self.transactions.spill_ending(sequence, buffer);
         };
@@ -843,13 +1112,19 @@ impl Queue {
         buffer: u64,
         copy: &mut dyn FnMut(Resident) -> Resident,
     ) -> bool {
-        let Some(place) = self.entries.find(level, sequence) else { return !self.transactions.has_decided() };
+        let Some(place) = self.entries.find(level, sequence) else {
+            return !self.transactions.has_decided();
+        };
         if self.relocations.contains(level, sequence) {
             return false;
         }
         let packed = &mut self.entries.slot_mut(level, place).packed;
         if let Some(body) = packed.only_copy_in(buffer) {
-            let Resident { buffer, offset, length } = copy(body);
+            let Resident {
+                buffer,
+                offset,
+                length,
+            } = copy(body);
             packed.place(buffer, offset, length);
         }
         true
@@ -857,19 +1132,27 @@ impl Queue {
 
     /// Forgets the older half of the duplicate ids.
     pub fn forget_half_of_ids(&mut self) {
-        self.duplicates.allocated().into_iter().for_each(|duplicates| duplicates.ids.forget_half());
+        self.duplicates
+            .allocated()
+            .into_iter()
+            .for_each(|duplicates| duplicates.ids.forget_half());
     }
 
     /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
     pub fn shrink_to_fit(&mut self) {
         let is_empty = self.entries.release_memory();
         self.browsers.release_if(|browsers| browsers.len() == 0);
-        self.transactions.release_if(|transactions| transactions.is_empty());
+        self.transactions
+            .release_if(|transactions| transactions.is_empty());
         self.lanes.release_if(|lanes| lanes.is_empty());
         if is_empty && self.entries.consumers().len() == 0 {
             self.marks.release_memory();
         }
-        if self.relocations.allocated().is_some_and(|relocations| relocations.prepare_release(is_empty)) {
+        if self
+            .relocations
+            .allocated()
+            .is_some_and(|relocations| relocations.prepare_release(is_empty))
+        {
             self.relocations = Lazy::default();
         }
         self.suspects.release_if(|_| is_empty);
@@ -882,9 +1165,13 @@ impl Queue {
     pub fn stats(&self) -> Stats {
         let lists = || self.entries.lists();
         // A delayed entry has no age yet, and may stand before older ones.
-        let ready = lists().filter(|_| self.entries.timers().has_delayed()).filter_map(List::peek_ready);
+        let ready = lists()
+            .filter(|_| self.entries.timers().has_delayed())
+            .filter_map(List::peek_ready);
         let paged = lists().filter_map(|list| list.pages.arrived_ms());
-        let oldest = lists().filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged)).chain(ready);
+        let oldest = lists()
+            .filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged))
+            .chain(ready);
         let (prepared_in, prepared_out) = self.transactions.prepared_counts();
         Stats {
             prepared_in,
@@ -904,7 +1191,8 @@ impl Queue {
     /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at least one, or `None`
     /// until the queue has capacity.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
-        self.entries.credit_share(producers, mean_bytes, self.relocations.is_target_full())
+        self.entries
+            .credit_share(producers, mean_bytes, self.relocations.is_target_full())
     }
 
     /// Returns whether a message that bypassed the queue would overtake one in it.
@@ -917,7 +1205,11 @@ impl Queue {
     pub fn backlog_floor(&mut self) -> Sequence {
         let ready = self.entries.first_ready();
         let drawn = self.transactions.first_drawn();
-        [ready, drawn, self.entries.first_staged()].into_iter().flatten().min().unwrap_or(self.entries.next_sequence())
+        [ready, drawn, self.entries.first_staged()]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(self.entries.next_sequence())
     }
 
     /// Returns whether the queue has no messages, consumers, browsers, transactions or running operations.
@@ -938,13 +1230,17 @@ impl Queue {
 
     /// Returns how many duplicate ids are known at this broker time, in milliseconds.
     pub fn ids_known(&mut self, now_ms: u64) -> usize {
-        self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids.known(now_ms))
+        self.duplicates
+            .allocated()
+            .map_or(0, |duplicates| duplicates.ids.known(now_ms))
     }
 
     /// Checks the invariants by visiting every entry, and describes a violation. For tests and simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
-        let (staged, relocating) =
-            (self.transactions.audit(&self.entries, &self.duplicates)?, self.relocations.audit(&self.entries)?);
+        let (staged, relocating) = (
+            self.transactions.audit(&self.entries, &self.duplicates)?,
+            self.relocations.audit(&self.entries)?,
+        );
         self.entries.audit_indexes(staged, relocating)?;
         if self.waits() != self.awaits().is_some() {
             return Err("whether it waits is not what it waits for");
@@ -986,7 +1282,9 @@ impl Queue {
 
     /// Returns the options of a consumer or browser. `None` stands for the defaults.
     pub fn consumer_options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
-        self.browsers.options(id).or_else(|| self.entries.matching().options(id))
+        self.browsers
+            .options(id)
+            .or_else(|| self.entries.matching().options(id))
     }
 
     // Queries: entries on their way to other queues.
@@ -1010,7 +1308,8 @@ impl Queue {
     /// that wait for a full target do not count.
     pub fn has_dead_letters_below(&self, below: Sequence) -> bool {
         // A committed transaction may have rejected entries.
-        self.transactions.is_ending_part(&self.entries) || self.relocations.has_dead_letters_below(below)
+        self.transactions.is_ending_part(&self.entries)
+            || self.relocations.has_dead_letters_below(below)
     }
 
     /// Sets the annotations of the overlay that an entry on its way to another queue is stored with there.
@@ -1039,7 +1338,9 @@ impl Queue {
 
     /// Returns the prepared transactions, which are in doubt. No record names a part in a transient queue.
     pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions.prepared().filter(|_| !self.entries.id().is_transient())
+        self.transactions
+            .prepared()
+            .filter(|_| !self.entries.id().is_transient())
     }
 
     /// Returns whether a transaction is in doubt here, so that the queue must not be deleted or emptied as a whole.
@@ -1085,24 +1386,71 @@ impl Queue {
     // Borrowed views.
 
     #[inline]
-    fn dispatcher<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Dispatcher<'a, 't> {
-        let Queue { entries, marks, suspects, .. } = self;
-        Dispatcher { cx: Context { entries, turn, out }, marks, suspects }
+    fn dispatcher<'a, 't>(
+        &'a mut self,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> Dispatcher<'a, 't> {
+        let Queue {
+            entries,
+            marks,
+            suspects,
+            ..
+        } = self;
+        Dispatcher {
+            cx: Context { entries, turn, out },
+            marks,
+            suspects,
+        }
     }
 
     #[inline]
-    fn settlement<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Settlement<'a, 't> {
-        let Queue { entries, suspects, relocations, .. } = self;
-        Settlement { cx: Context { entries, turn, out }, suspects, relocations }
+    fn settlement<'a, 't>(
+        &'a mut self,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> Settlement<'a, 't> {
+        let Queue {
+            entries,
+            suspects,
+            relocations,
+            ..
+        } = self;
+        Settlement {
+            cx: Context { entries, turn, out },
+            suspects,
+            relocations,
+        }
     }
 
     #[inline]
-    fn parts<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Parts<'a, 't> {
-        let Queue { transactions, entries, duplicates, suspects, relocations, .. } = self;
-        Parts { cx: Context { entries, turn, out }, transactions, duplicates, suspects, relocations }
+    fn parts<'a, 't>(
+        &'a mut self,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> Parts<'a, 't> {
+        let Queue {
+            transactions,
+            entries,
+            duplicates,
+            suspects,
+            relocations,
+            ..
+        } = self;
+        Parts {
+            cx: Context { entries, turn, out },
+            transactions,
+            duplicates,
+            suspects,
+            relocations,
+        }
     }
 
-    fn departures<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Departures<'a, 't> {
+    fn departures<'a, 't>(
+        &'a mut self,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> Departures<'a, 't> {
         // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
         let is_blocked = self.paused
             || self.entries.consumers().leaving().is_some()
@@ -1110,12 +1458,20 @@ impl Queue {
             || self.commands.move_is_open()
             || self.entries.matching().may_supersede()
             || self.entries.timers().is_due(turn);
-        Departures { lanes: &mut self.lanes, cx: Context::new(&mut self.entries, turn, out), is_blocked }
+        Departures {
+            lanes: &mut self.lanes,
+            cx: Context::new(&mut self.entries, turn, out),
+            is_blocked,
+        }
     }
 }
 
 /// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
-fn run_timers(cx: &mut Context<'_, '_>, relocations: &mut Lazy<Relocations>, work: &mut u32) -> bool {
+fn run_timers(
+    cx: &mut Context<'_, '_>,
+    relocations: &mut Lazy<Relocations>,
+    work: &mut u32,
+) -> bool {
     cx.entries.set_timer_clock(cx.turn);
     while cx.entries.timers().is_due(cx.turn) {
         if *work == 0 {
@@ -1162,7 +1518,8 @@ impl Queue {
         body_length: impl FnOnce() -> u64,
         is_transacted: bool,
     ) -> Option<Limit> {
-        self.backlog_view().refuses_publish(head, length, body_length, is_transacted)
+        self.backlog_view()
+            .refuses_publish(head, length, body_length, is_transacted)
     }
 
     /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready messages.
@@ -1180,7 +1537,10 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> bool {
         let demand = self.backlog_view().unserved_demand();
-        if !self.entries.start_deferred_expiry(demand.total(), &mut work, turn) {
+        if !self
+            .entries
+            .start_deferred_expiry(demand.total(), &mut work, turn)
+        {
             return true;
         }
         // Expired entries leave first, which may bring the queue within its limits.
@@ -1192,11 +1552,18 @@ impl Queue {
         }
 
         let ready_before = self.ready();
-        let Queue { entries, marks, relocations, .. } = self;
+        let Queue {
+            entries,
+            marks,
+            relocations,
+            ..
+        } = self;
         let cx = &mut Context::new(entries, turn, out);
         let progress = supersede(cx, contents);
         let has_credit = cx.entries.consumers().credit() > 0;
-        cx.entries.matching_mut().set_passes_values(progress == Progress::Done && has_credit);
+        cx.entries
+            .matching_mut()
+            .set_passes_values(progress == Progress::Done && has_credit);
         if progress != Progress::Done {
             return progress == Progress::OutOfBudget;
         }

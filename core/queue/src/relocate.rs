@@ -32,7 +32,8 @@ use packhorse_store::Op;
 pub const RETRY_US: u64 = 1_000_000;
 
 /// The detail of a dead letter whose reason is `broker-crash`.
-pub(crate) const CRASH_DETAIL: &str = "the broker crashed right after delivering the message, three times in a row";
+pub(crate) const CRASH_DETAIL: &str =
+    "the broker crashed right after delivering the message, three times in a row";
 
 /// Why an entry leaves for another queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,27 +65,57 @@ pub(crate) struct Relocations {
 }
 
 impl Empty for Relocations {
-    const EMPTY: &'static Relocations =
-        &Relocations { pending: SortedMap::new(), bytes: 0, dead_letters: Target::EMPTY, expired: Target::EMPTY };
+    const EMPTY: &'static Relocations = &Relocations {
+        pending: SortedMap::new(),
+        bytes: 0,
+        dead_letters: Target::EMPTY,
+        expired: Target::EMPTY,
+    };
 }
 
 impl Relocations {
     /// Sends a ready entry on its way to another queue.
-    pub(crate) fn divert(&mut self, cx: &mut Context<'_, '_>, level: u8, place: Place, cause: Cause) {
+    pub(crate) fn divert(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        level: u8,
+        place: Place,
+        cause: Cause,
+    ) {
         cx.transition(level, place, Event::Divert);
-        let key =
-            DeliveryKey { sequence: cx.entries.slot(level, place).sequence, epoch: cx.entries.next_epoch(), level };
+        let key = DeliveryKey {
+            sequence: cx.entries.slot(level, place).sequence,
+            epoch: cx.entries.next_epoch(),
+            level,
+        };
         self.begin_relocation(cx, key, place, cause);
     }
 
     /// A start found an entry that was on its way to the dead-letter queue: the way begins again with the first dispatch.
     #[cold]
-    pub(crate) fn resume_dead_letter(&mut self, cx: &mut Context<'_, '_>, slot: &Slot, letter: DeadLetter) {
+    pub(crate) fn resume_dead_letter(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        slot: &Slot,
+        letter: DeadLetter,
+    ) {
         let (level, sequence) = (slot.packed.level(), slot.sequence);
-        let place = cx.entries.find(level, sequence).expect("it was just put in");
+        let place = cx
+            .entries
+            .find(level, sequence)
+            .expect("it was just put in");
         cx.entries.slot_mut(level, place).packed.set_delayed(false);
-        self.divert_later(cx, level, place, Cause::Letter { reason: letter.reason, detail: letter.detail });
-        self.dead_letters.schedule((sequence, level), cx.turn.now.mono_us);
+        self.divert_later(
+            cx,
+            level,
+            place,
+            Cause::Letter {
+                reason: letter.reason,
+                detail: letter.detail,
+            },
+        );
+        self.dead_letters
+            .schedule((sequence, level), cx.turn.now.mono_us);
     }
 
     /// As [`Relocations::divert`], but the caller schedules the offer.
@@ -92,15 +123,31 @@ impl Relocations {
         cx.transition(level, place, Event::Divert);
         let Slot { sequence, packed } = *cx.entries.slot(level, place);
         self.bytes += packed.length();
-        let pending = PendingRelocation { epoch: cx.entries.next_epoch(), cause, annotations: None };
+        let pending = PendingRelocation {
+            epoch: cx.entries.next_epoch(),
+            cause,
+            annotations: None,
+        };
         self.pending.insert((level, sequence), pending);
     }
 
     /// Begins the way to another queue of an entry that nobody holds.
-    pub(crate) fn begin_relocation(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey, place: Place, cause: Cause) {
+    pub(crate) fn begin_relocation(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        key: DeliveryKey,
+        place: Place,
+        cause: Cause,
+    ) {
         let relocation = relocation(cx.entries, key, place, &cause);
-        self.pending
-            .insert((key.level, key.sequence), PendingRelocation { epoch: key.epoch, cause, annotations: None });
+        self.pending.insert(
+            (key.level, key.sequence),
+            PendingRelocation {
+                epoch: key.epoch,
+                cause,
+                annotations: None,
+            },
+        );
         self.bytes += relocation.content.length();
         cx.out.push(Effect::Relocate(Box::new(relocation)));
     }
@@ -129,7 +176,9 @@ impl Relocations {
     }
 
     fn pending_place(&self, entries: &Entries, key: DeliveryKey) -> Option<Place> {
-        self.pending.get(&(key.level, key.sequence)).filter(|pending| pending.epoch == key.epoch)?;
+        self.pending
+            .get(&(key.level, key.sequence))
+            .filter(|pending| pending.epoch == key.epoch)?;
         entries.find(key.level, key.sequence)
     }
 
@@ -142,8 +191,11 @@ impl Relocations {
         stored: bool,
     ) -> Option<Cause> {
         let place = self.pending_place(cx.entries, key)?;
-        let PendingRelocation { cause, annotations, .. } =
-            self.end_relocation(cx.entries, key.level, key.sequence, place).expect("it was just found");
+        let PendingRelocation {
+            cause, annotations, ..
+        } = self
+            .end_relocation(cx.entries, key.level, key.sequence, place)
+            .expect("it was just found");
         let mut relocation = relocation(cx.entries, key, place, &cause);
         if let Some(annotations) = annotations {
             relocation.overlay.annotations = annotations;
@@ -154,7 +206,10 @@ impl Relocations {
             cx.turn.batch.acknowledge(cx.entries.id(), key.sequence);
         } else if relocation.stored {
             cx.turn.batch.push(Op::Relocate {
-                from: EntryKey { queue: cx.entries.id(), sequence: key.sequence },
+                from: EntryKey {
+                    queue: cx.entries.id(),
+                    sequence: key.sequence,
+                },
                 to,
                 head: relocation.head,
                 deliveries: relocation.deliveries,
@@ -163,14 +218,21 @@ impl Relocations {
             });
         }
         match cause {
-            Cause::Letter { reason: Reason::Expired, .. } => {
+            Cause::Letter {
+                reason: Reason::Expired,
+                ..
+            } => {
                 self.expired.is_full = false;
                 cx.transition(key.level, place, Event::Expire);
             }
             Cause::Letter { .. } => {
                 self.dead_letters.is_full = false;
                 let held = cx.entries.slot(key.level, place).packed.state() == State::Acquired;
-                let event = if held && planted(Planted::KeepSource) { Event::ReturnSeen } else { Event::DeadLetter };
+                let event = if held && planted(Planted::KeepSource) {
+                    Event::ReturnSeen
+                } else {
+                    Event::DeadLetter
+                };
                 cx.transition(key.level, place, event);
             }
             Cause::Move { .. } => cx.transition(key.level, place, Event::Move),
@@ -190,14 +252,20 @@ impl Relocations {
             cx.transition(key.level, place, Event::Postpone);
         }
         let is_expired = self.reason(key.level, key.sequence) == Some(Reason::Expired);
-        let target = if is_expired { &mut self.expired } else { &mut self.dead_letters };
+        let target = if is_expired {
+            &mut self.expired
+        } else {
+            &mut self.dead_letters
+        };
         target.schedule((key.sequence, key.level), cx.turn.now.mono_us + RETRY_US);
         target.is_full = true;
         None
     }
 
     pub(crate) fn discard_private(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey) {
-        let Some(place) = self.pending_place(cx.entries, key) else { return };
+        let Some(place) = self.pending_place(cx.entries, key) else {
+            return;
+        };
         let reason = match self.reason(key.level, key.sequence) {
             Some(Reason::Expired) => DiscardReason::Expired,
             _ => DiscardReason::PrivateReply,
@@ -218,9 +286,21 @@ impl Relocations {
 
     fn offer_relocation(&self, cx: &mut Context<'_, '_>, level: u8, sequence: Sequence) {
         let pending = &self.pending[&(level, sequence)];
-        let key = DeliveryKey { sequence, epoch: pending.epoch, level };
-        let place = cx.entries.find(level, sequence).expect("a postponed entry is in its list");
-        cx.out.push(Effect::Relocate(Box::new(relocation(cx.entries, key, place, &pending.cause))));
+        let key = DeliveryKey {
+            sequence,
+            epoch: pending.epoch,
+            level,
+        };
+        let place = cx
+            .entries
+            .find(level, sequence)
+            .expect("a postponed entry is in its list");
+        cx.out.push(Effect::Relocate(Box::new(relocation(
+            cx.entries,
+            key,
+            place,
+            &pending.cause,
+        ))));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -230,11 +310,16 @@ impl Relocations {
     /// Returns whether an entry below `below` is on its way to a dead-letter or expiry queue that is not full.
     pub(crate) fn has_dead_letters_below(&self, below: Sequence) -> bool {
         let can_leave = |cause: &Cause| match cause {
-            Cause::Letter { reason: Reason::Expired, .. } => !self.expired.is_full,
+            Cause::Letter {
+                reason: Reason::Expired,
+                ..
+            } => !self.expired.is_full,
             Cause::Letter { .. } => !self.dead_letters.is_full,
             Cause::Move { .. } => false,
         };
-        self.pending.iter().any(|((_, sequence), pending)| *sequence < below && can_leave(&pending.cause))
+        self.pending
+            .iter()
+            .any(|((_, sequence), pending)| *sequence < below && can_leave(&pending.cause))
     }
 
     pub(crate) fn contains(&self, level: u8, sequence: Sequence) -> bool {
@@ -243,7 +328,11 @@ impl Relocations {
 
     /// Returns why an entry is on its way to the dead-letter or expiry queue. An operator's move has no reason.
     pub(crate) fn reason(&self, level: u8, sequence: Sequence) -> Option<Reason> {
-        if let Cause::Letter { reason, .. } = self.pending.get(&(level, sequence))?.cause { Some(reason) } else { None }
+        if let Cause::Letter { reason, .. } = self.pending.get(&(level, sequence))?.cause {
+            Some(reason)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn dead_letter_queue(&self) -> &Target {
@@ -261,12 +350,15 @@ impl Relocations {
 
     /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited` entries.
     pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
-        entries.overflows((self.pending.len() as u64, self.bytes), awaited) && !self.is_target_full()
+        entries.overflows((self.pending.len() as u64, self.bytes), awaited)
+            && !self.is_target_full()
     }
 
     /// Returns an entry below `below` that waits for an offer.
     pub(crate) fn waiting_below(&self, below: Sequence) -> Option<(Sequence, u8)> {
-        [&self.dead_letters, &self.expired].iter().find_map(|target| target.waiting_below(below))
+        [&self.dead_letters, &self.expired]
+            .iter()
+            .find_map(|target| target.waiting_below(below))
     }
 
     /// Returns whether nothing is left to remember. An empty queue forgets that its expiry queue was full.
@@ -277,11 +369,17 @@ impl Relocations {
 
     /// Checks the sum of bytes. Returns how many of the entries are scheduled.
     pub(crate) fn audit(&self, entries: &Entries) -> Result<usize, &'static str> {
-        let slots = || self.pending.keys().filter_map(|&(level, sequence)| entries.slot_at(level, sequence));
+        let slots = || {
+            self.pending
+                .keys()
+                .filter_map(|&(level, sequence)| entries.slot_at(level, sequence))
+        };
         if self.bytes != slots().map(|slot| slot.packed.length()).sum::<u64>() {
             return Err("the bytes on their way to other queues are miscounted");
         }
-        Ok(slots().filter(|slot| slot.packed.state() == State::Scheduled).count())
+        Ok(slots()
+            .filter(|slot| slot.packed.state() == State::Scheduled)
+            .count())
     }
 
     /// Discards an entry that nobody holds, although it may be on its way to another queue.
@@ -306,7 +404,9 @@ impl Relocations {
         work: &mut u32,
     ) -> bool {
         while self.may_drop(cx.entries, awaited) {
-            let Some((level, _, place)) = cx.entries.oldest_ready() else { break };
+            let Some((level, _, place)) = cx.entries.oldest_ready() else {
+                break;
+            };
             if !marks.may_leave(cx.entries, cx.entries.slot(level, place), 0, cx.turn) {
                 break;
             }
@@ -314,7 +414,10 @@ impl Relocations {
                 return false;
             }
             *work -= 1;
-            let cause = Cause::Letter { reason: Reason::Overflow, detail: String::new() };
+            let cause = Cause::Letter {
+                reason: Reason::Overflow,
+                detail: String::new(),
+            };
             self.divert(cx, level, place, cause);
         }
         true
@@ -333,7 +436,10 @@ fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) 
     match cause {
         Cause::Letter { reason, detail } => {
             // The delivery that ended here counts; those that ended in a crash are counted, and who overflows had none.
-            let ended = !matches!(reason, Reason::BrokerCrash | Reason::Overflow | Reason::Refused | Reason::Expired);
+            let ended = !matches!(
+                reason,
+                Reason::BrokerCrash | Reason::Overflow | Reason::Refused | Reason::Expired
+            );
             overlay.dead_letter = Some(Box::new(DeadLetter {
                 reason: *reason,
                 detail: detail.clone(),
@@ -350,9 +456,19 @@ fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) 
             match *kind {
                 MoveKind::Plain { strip_ttl: false } => {}
                 MoveKind::Plain { strip_ttl: true } => head.ttl_ms = 0,
-                MoveKind::Retry { at_ms } => (head.arrived_ms, deliveries, overlay.dead_letter) = (at_ms, 0, None),
+                MoveKind::Retry { at_ms } => {
+                    (head.arrived_ms, deliveries, overlay.dead_letter) = (at_ms, 0, None)
+                }
             }
         }
     }
-    Relocation { key, token, head, content: packed.content(), stored: packed.has(Flag::Stored), deliveries, overlay }
+    Relocation {
+        key,
+        token,
+        head,
+        content: packed.content(),
+        stored: packed.has(Flag::Stored),
+        deliveries,
+        overlay,
+    }
 }

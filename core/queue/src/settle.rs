@@ -32,7 +32,12 @@ struct Return {
 
 impl Return {
     fn plain(event: Event) -> Return {
-        Return { event, undeliverable_here: false, annotations: Bytes::new(), detail: String::new() }
+        Return {
+            event,
+            undeliverable_here: false,
+            annotations: Bytes::new(),
+            detail: String::new(),
+        }
     }
 }
 
@@ -54,7 +59,9 @@ pub(crate) struct Settlement<'a, 't> {
 impl Settlement<'_, '_> {
     #[inline]
     pub(crate) fn settle(&mut self, key: DeliveryKey, outcome: Outcome) -> bool {
-        let Some(place) = self.delivery(key) else { return false };
+        let Some(place) = self.delivery(key) else {
+            return false;
+        };
         match self.verdict(outcome) {
             Verdict::Acknowledged => {
                 self.release_delivery(key.level, place);
@@ -63,8 +70,12 @@ impl Settlement<'_, '_> {
             Verdict::Back(back) => self.return_delivery(key, place, back),
             Verdict::Rejected(detail) => {
                 self.release_delivery(key.level, place);
-                let cause = Cause::Letter { reason: Reason::Rejected, detail };
-                self.relocations.begin_relocation(&mut self.cx, key, place, cause);
+                let cause = Cause::Letter {
+                    reason: Reason::Rejected,
+                    detail,
+                };
+                self.relocations
+                    .begin_relocation(&mut self.cx, key, place, cause);
             }
         }
         true
@@ -77,29 +88,63 @@ impl Settlement<'_, '_> {
             Outcome::ReturnUnseen => Return::plain(Event::ReturnUnseen),
             Outcome::ReturnLost { attempted: true } => Return::plain(Event::ReturnSeen),
             Outcome::ReturnLost { attempted: false } => Return::plain(Event::ReturnLost),
-            Outcome::ReturnSeen { undeliverable_here, annotations } => {
-                Return { undeliverable_here, annotations, ..Return::plain(Event::ReturnSeen) }
-            }
-            Outcome::ReturnModified { undeliverable_here, annotations } => {
-                let event = if annotations.is_empty() { Event::ReturnUnseen } else { Event::ReturnModified };
-                Return { undeliverable_here, annotations, ..Return::plain(event) }
+            Outcome::ReturnSeen {
+                undeliverable_here,
+                annotations,
+            } => Return {
+                undeliverable_here,
+                annotations,
+                ..Return::plain(Event::ReturnSeen)
+            },
+            Outcome::ReturnModified {
+                undeliverable_here,
+                annotations,
+            } => {
+                let event = if annotations.is_empty() {
+                    Event::ReturnUnseen
+                } else {
+                    Event::ReturnModified
+                };
+                Return {
+                    undeliverable_here,
+                    annotations,
+                    ..Return::plain(event)
+                }
             }
             Outcome::Fail { detail, is_charged }
-                if self.cx.entries.policy().redelivery_delay_ms > 0 && !self.cx.entries.dead_letters() =>
+                if self.cx.entries.policy().redelivery_delay_ms > 0
+                    && !self.cx.entries.dead_letters() =>
             {
-                Return { detail, ..Return::plain(if is_charged { Event::ReturnUnseen } else { Event::ReturnSeen }) }
+                Return {
+                    detail,
+                    ..Return::plain(if is_charged {
+                        Event::ReturnUnseen
+                    } else {
+                        Event::ReturnSeen
+                    })
+                }
             }
             // There is nowhere further to go. It stays, and this consumer does not get it again, or it would be given to it
             // and rejected for ever.
             Outcome::Reject { .. } | Outcome::Fail { .. } if self.cx.entries.dead_letters() => {
-                Return { undeliverable_here: true, ..Return::plain(Event::ReturnSeen) }
+                Return {
+                    undeliverable_here: true,
+                    ..Return::plain(Event::ReturnSeen)
+                }
             }
-            Outcome::Reject { detail } | Outcome::Fail { detail, .. } => return Verdict::Rejected(detail),
+            Outcome::Reject { detail } | Outcome::Fail { detail, .. } => {
+                return Verdict::Rejected(detail);
+            }
         })
     }
 
     /// What the commit of a transaction makes of a delivery that has ended in it; `None`: it is acknowledged, and gone.
-    pub(crate) fn on_commit(&self, key: DeliveryKey, place: Place, outcome: Outcome) -> Option<Box<OnCommit>> {
+    pub(crate) fn on_commit(
+        &self,
+        key: DeliveryKey,
+        place: Place,
+        outcome: Outcome,
+    ) -> Option<Box<OnCommit>> {
         let index = self.cx.entries.slot(key.level, place).packed.history;
         let history = self.cx.entries.histories().get(index);
         let letter = |reason, detail, overlay| OnCommit {
@@ -110,10 +155,18 @@ impl Settlement<'_, '_> {
         Some(Box::new(match self.verdict(outcome) {
             Verdict::Acknowledged => return None,
             Verdict::Rejected(detail) => letter(Reason::Rejected, detail, None),
-            Verdict::Back(Return { event, undeliverable_here, annotations, detail }) => {
+            Verdict::Back(Return {
+                event,
+                undeliverable_here,
+                annotations,
+                detail,
+            }) => {
                 let overlay = (!annotations.is_empty()).then(|| {
                     let before = history.overlay.as_deref().cloned().unwrap_or_default();
-                    Box::new(Overlay { annotations, ..before })
+                    Box::new(Overlay {
+                        annotations,
+                        ..before
+                    })
                 });
                 let event = match event {
                     Event::ReturnUnseen | Event::ReturnModified => Event::CommitUnseen,
@@ -122,23 +175,41 @@ impl Settlement<'_, '_> {
                     }
                     _ => Event::CommitSeen,
                 };
-                let refused_by = undeliverable_here.then(|| self.cx.entries.consumers().get(history.consumer).id);
-                OnCommit { destination: Destination::Back(event), overlay, refused_by }
+                let refused_by = undeliverable_here
+                    .then(|| self.cx.entries.consumers().get(history.consumer).id);
+                OnCommit {
+                    destination: Destination::Back(event),
+                    overlay,
+                    refused_by,
+                }
             }
         }))
     }
 
     /// A transaction is committed in which this delivery ended otherwise than acknowledged.
     pub(crate) fn commit_outcome(&mut self, level: u8, place: Place, on_commit: OnCommit) {
-        let OnCommit { destination, overlay, refused_by } = on_commit;
+        let OnCommit {
+            destination,
+            overlay,
+            refused_by,
+        } = on_commit;
         let index = self.cx.entries.slot(level, place).packed.history;
         if overlay.is_some() {
             self.cx.entries.histories_mut().get_mut(index).overlay = overlay;
-            self.cx.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
+            self.cx
+                .entries
+                .slot_mut(level, place)
+                .packed
+                .set(Flag::Overlay, true);
         }
         let event = match destination {
             Destination::Letter { reason, detail } => {
-                self.relocations.divert(&mut self.cx, level, place, Cause::Letter { reason, detail });
+                self.relocations.divert(
+                    &mut self.cx,
+                    level,
+                    place,
+                    Cause::Letter { reason, detail },
+                );
                 return;
             }
             Destination::Back(event) => event,
@@ -155,9 +226,13 @@ impl Settlement<'_, '_> {
 
     /// Sets an entry aside whose consumer could not be sent all of it.
     pub(crate) fn unreadable(&mut self, key: DeliveryKey) -> bool {
-        let Some(place) = self.delivery(key) else { return false };
+        let Some(place) = self.delivery(key) else {
+            return false;
+        };
         self.release_delivery(key.level, place);
-        self.cx.entries.set_aside(key.level, place, self.cx.turn, self.cx.out);
+        self.cx
+            .entries
+            .set_aside(key.level, place, self.cx.turn, self.cx.out);
         true
     }
 
@@ -192,27 +267,48 @@ impl Settlement<'_, '_> {
         self.release_delivery(level, place);
         let changed = !back.annotations.is_empty();
         if changed {
-            let overlay = self.cx.entries.histories_mut().get_mut(index).overlay.get_or_insert_default();
+            let overlay = self
+                .cx
+                .entries
+                .histories_mut()
+                .get_mut(index)
+                .overlay
+                .get_or_insert_default();
             overlay.annotations = back.annotations;
         }
-        if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
-            let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: back.detail };
-            self.relocations.begin_relocation(&mut self.cx, key, place, cause);
+        if back.event == Event::ReturnSeen && self.is_exhausted(index)
+            || self.is_spent(consumer, index)
+        {
+            let cause = Cause::Letter {
+                reason: Reason::DeliveryLimit,
+                detail: back.detail,
+            };
+            self.relocations
+                .begin_relocation(&mut self.cx, key, place, cause);
             return;
         }
         if back.undeliverable_here {
             self.cx.entries.exclude(consumer, level, place);
         }
-        let matters = back.event != Event::ReturnUnseen || self.cx.entries.histories().get(index).matters();
+        let matters =
+            back.event != Event::ReturnUnseen || self.cx.entries.histories().get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
         let event = match back.event {
-            Event::ReturnUnseen if self.suspects.is_suspect(self.cx.entries, key.sequence, index) => {
+            Event::ReturnUnseen
+                if self
+                    .suspects
+                    .is_suspect(self.cx.entries, key.sequence, index) =>
+            {
                 Event::ReturnModified
             }
             event => event,
         };
         if changed {
-            self.cx.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
+            self.cx
+                .entries
+                .slot_mut(level, place)
+                .packed
+                .set(Flag::Overlay, true);
         }
         if !matters {
             self.cx.entries.drop_history(level, place);
@@ -224,7 +320,14 @@ impl Settlement<'_, '_> {
     pub(crate) fn is_exhausted(&self, history: u32) -> bool {
         let limit = self.cx.entries.settings().delivery_limit;
         limit > 0
-            && self.cx.entries.histories().get(history).attempts.saturating_add(1) >= limit
+            && self
+                .cx
+                .entries
+                .histories()
+                .get(history)
+                .attempts
+                .saturating_add(1)
+                >= limit
             && !self.cx.entries.dead_letters()
     }
 
@@ -247,13 +350,19 @@ impl Settlement<'_, '_> {
                 }
                 *work -= 1;
                 let history = self.cx.entries.histories().get(consumer.chain.first);
-                let key = DeliveryKey { sequence: history.sequence, epoch: history.epoch, level: history.level };
+                let key = DeliveryKey {
+                    sequence: history.sequence,
+                    epoch: history.epoch,
+                    level: history.level,
+                };
                 let event = match (leaving.lost, leaving.oldest_is_back) {
                     (false, _) => Event::ReturnUnseen,
                     (true, false) => Event::ReturnSeen,
                     (true, true) => Event::ReturnLost,
                 };
-                let place = self.delivery(key).expect("what a consumer holds is acquired");
+                let place = self
+                    .delivery(key)
+                    .expect("what a consumer holds is acquired");
                 self.return_delivery(key, place, Return::plain(event));
                 self.cx.entries.consumers_mut().on_oldest_returned(index);
             }

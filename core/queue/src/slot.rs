@@ -48,8 +48,17 @@ pub(crate) enum Flag {
 impl Packed {
     pub(crate) fn new(head: Head, content: Content, state: State) -> Packed {
         let (place, low, high, large) = match content {
-            Content::Body(Resident { buffer, offset, length }) => (buffer, offset, length, 0),
-            Content::Large { id, length } => (id.0, length as u32, (length >> 32) as u32, Flag::Large as u8),
+            Content::Body(Resident {
+                buffer,
+                offset,
+                length,
+            }) => (buffer, offset, length, 0),
+            Content::Large { id, length } => (
+                id.0,
+                length as u32,
+                (length >> 32) as u32,
+                Flag::Large as u8,
+            ),
         };
         Packed {
             arrived_ms: head.arrived_ms,
@@ -79,15 +88,26 @@ impl Packed {
 
     pub(crate) fn content(&self) -> Content {
         if self.has(Flag::Large) {
-            Content::Large { id: LargeId(self.place), length: self.length() }
+            Content::Large {
+                id: LargeId(self.place),
+                length: self.length(),
+            }
         } else {
-            Content::Body(Resident { buffer: self.place, offset: self.low, length: self.high })
+            Content::Body(Resident {
+                buffer: self.place,
+                offset: self.low,
+                length: self.high,
+            })
         }
     }
 
     /// Length of the content, bytes.
     pub(crate) fn length(&self) -> u64 {
-        if self.has(Flag::Large) { u64::from(self.low) | u64::from(self.high) << 32 } else { u64::from(self.high) }
+        if self.has(Flag::Large) {
+            u64::from(self.low) | u64::from(self.high) << 32
+        } else {
+            u64::from(self.high)
+        }
     }
 
     /// Whether the content can be sent now.
@@ -97,7 +117,10 @@ impl Packed {
 
     /// Notes where the body was loaded to.
     pub(crate) fn place(&mut self, buffer: u64, offset: u32, length: u32) {
-        debug_assert!(!self.has(Flag::Large), "a large message is not loaded into a buffer");
+        debug_assert!(
+            !self.has(Flag::Large),
+            "a large message is not loaded into a buffer"
+        );
         (self.place, self.low, self.high) = (buffer, offset, length);
     }
 
@@ -112,7 +135,11 @@ impl Packed {
 
     pub(crate) fn set_delayed(&mut self, delayed: bool) {
         let flags = self.head_flags;
-        self.head_flags = if delayed { flags.with(HeadFlags::DELAYED) } else { flags.without(HeadFlags::DELAYED) };
+        self.head_flags = if delayed {
+            flags.with(HeadFlags::DELAYED)
+        } else {
+            flags.without(HeadFlags::DELAYED)
+        };
     }
 
     /// See [`Head::restart_ttl`].
@@ -149,8 +176,11 @@ impl Packed {
 
     /// Returns the body of a live entry if `buffer` has its only copy.
     pub(crate) fn only_copy_in(&self, buffer: u64) -> Option<Resident> {
-        let Content::Body(body) = self.content() else { return None };
-        (body.buffer == buffer && self.state() != State::Gone && !self.has(Flag::Stored)).then_some(body)
+        let Content::Body(body) = self.content() else {
+            return None;
+        };
+        (body.buffer == buffer && self.state() != State::Gone && !self.has(Flag::Stored))
+            .then_some(body)
     }
 }
 
@@ -178,7 +208,10 @@ impl Slot {
     }
 }
 
-const _: () = assert!(core::mem::size_of::<Slot>() <= 48, "an entry at rest costs at most 48 bytes");
+const _: () = assert!(
+    core::mem::size_of::<Slot>() <= 48,
+    "an entry at rest costs at most 48 bytes"
+);
 
 #[cfg(test)]
 mod tests {
@@ -195,12 +228,22 @@ mod tests {
             format: ContentFormat::default(),
         };
         for content in [
-            Content::Body(Resident { buffer: u64::MAX, offset: u32::MAX, length: 5 }),
-            Content::Large { id: LargeId(9), length: (7 << 32) | 3 },
+            Content::Body(Resident {
+                buffer: u64::MAX,
+                offset: u32::MAX,
+                length: 5,
+            }),
+            Content::Large {
+                id: LargeId(9),
+                length: (7 << 32) | 3,
+            },
         ] {
             for state in State::ALL {
                 let packed = Packed::new(head, content, state);
-                assert_eq!((packed.head(), packed.content(), packed.state()), (head, content, state));
+                assert_eq!(
+                    (packed.head(), packed.content(), packed.state()),
+                    (head, content, state)
+                );
                 assert_eq!(packed.length(), content.length());
                 assert_eq!(packed.level(), 9);
             }
@@ -217,10 +260,26 @@ mod tests {
             flags: HeadFlags::default(),
             format: ContentFormat::default(),
         };
-        let body = |buffer| Content::Body(Resident { buffer, offset: 0, length: 1 });
+        let body = |buffer| {
+            Content::Body(Resident {
+                buffer,
+                offset: 0,
+                length: 1,
+            })
+        };
         assert!(!Packed::new(head, body(0), State::Available).resident(0));
         assert!(!Packed::new(head, body(4), State::Available).resident(5));
         assert!(Packed::new(head, body(5), State::Available).resident(5));
-        assert!(Packed::new(head, Content::Large { id: LargeId(1), length: 1 }, State::Available).resident(5));
+        assert!(
+            Packed::new(
+                head,
+                Content::Large {
+                    id: LargeId(1),
+                    length: 1
+                },
+                State::Available
+            )
+            .resident(5)
+        );
     }
 }

@@ -78,8 +78,14 @@ pub(crate) struct Suspects {
 }
 
 impl Empty for Suspects {
-    const EMPTY: &'static Suspects =
-        &Suspects { below: 0, to_quarantine: Vec::new(), group: Vec::new(), out: Vec::new(), until_us: 0, over: false };
+    const EMPTY: &'static Suspects = &Suspects {
+        below: 0,
+        to_quarantine: Vec::new(),
+        group: Vec::new(),
+        out: Vec::new(),
+        until_us: 0,
+        over: false,
+    };
 }
 
 impl Suspects {
@@ -114,7 +120,12 @@ impl Suspects {
     }
 
     /// A suspect is there again.
-    pub(crate) fn recover(&mut self, entries: &mut Entries, &Slot { sequence, packed }: &Slot, blame: Blame) {
+    pub(crate) fn recover(
+        &mut self,
+        entries: &mut Entries,
+        &Slot { sequence, packed }: &Slot,
+        blame: Blame,
+    ) {
         let h = entries.histories_mut().get_mut(packed.history);
         h.doubt = Doubt::Suspect;
         h.crashes = blame.crashes().min(u32::from(u8::MAX)) as u8;
@@ -128,21 +139,37 @@ impl Suspects {
     /// Precedes each dispatch of a queue that has or had suspects. Dead-letters those that have killed the process too
     /// often. In a dead-letter queue they stay: there is nowhere further to go, and its consumers know what it holds.
     #[cold]
-    pub(crate) fn before_dispatch(&mut self, cx: &mut Context<'_, '_>, relocations: &mut Lazy<Relocations>) {
+    pub(crate) fn before_dispatch(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        relocations: &mut Lazy<Relocations>,
+    ) {
         self.over = self.until_us <= cx.turn.now.mono_us;
         for (level, sequence) in core::mem::take(&mut self.to_quarantine) {
-            let Some(place) = cx.entries.find(level, sequence) else { continue };
-            if cx.entries.dead_letters() || cx.entries.slot(level, place).packed.state() != State::Available {
+            let Some(place) = cx.entries.find(level, sequence) else {
+                continue;
+            };
+            if cx.entries.dead_letters()
+                || cx.entries.slot(level, place).packed.state() != State::Available
+            {
                 continue;
             }
-            let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };
+            let cause = Cause::Letter {
+                reason: Reason::BrokerCrash,
+                detail: CRASH_DETAIL.into(),
+            };
             relocations.divert(cx, level, place, cause);
         }
     }
 
     /// Whether one that is next must wait because others are on probation. If their time is over, they pass now.
     #[cold]
-    pub(crate) fn waits_for_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot, suspect: bool) -> bool {
+    pub(crate) fn waits_for_probation(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        slot: &Slot,
+        suspect: bool,
+    ) -> bool {
         if suspect && self.belongs(slot) {
             return false;
         }
@@ -158,11 +185,16 @@ impl Suspects {
         let mut out = core::mem::take(&mut self.out);
         out.sort_unstable();
         out.retain(|(level, sequence, _)| {
-            let place = entries.find(*level, *sequence).expect("what a consumer holds is in its list");
+            let place = entries
+                .find(*level, *sequence)
+                .expect("what a consumer holds is in its list");
             let history = entries.slot(*level, place).packed.history;
             u32::from(entries.histories().get(history).passed) < PASSES
         });
-        let passed = Vec::from_iter(out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)));
+        let passed = Vec::from_iter(
+            out.into_iter()
+                .map(|(_, sequence, given_ms)| (sequence, given_ms)),
+        );
         push_marks(entries.id(), &passed, PASSED, turn);
     }
 
@@ -170,7 +202,8 @@ impl Suspects {
     #[cold]
     pub(crate) fn try_release_suspect(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) -> bool {
         let h = cx.entries.histories().get(slot.packed.history);
-        let fresh = h.doubt == Doubt::Marked && seconds(cx.turn).wrapping_sub(h.marked_s) <= FRESH_S;
+        let fresh =
+            h.doubt == Doubt::Marked && seconds(cx.turn).wrapping_sub(h.marked_s) <= FRESH_S;
         if fresh && (h.crashes == 0 || self.belongs(slot)) {
             return true;
         }
@@ -186,19 +219,33 @@ impl Suspects {
     /// Whether the mark of a group is on its way.
     fn marking_group(&self, entries: &IndexedEntries) -> bool {
         // One that went meanwhile, purged or moved, keeps nobody waiting.
-        let mut slots = self.group.iter().filter_map(|&(level, sequence)| entries.slot_at(level, sequence));
+        let mut slots = self
+            .group
+            .iter()
+            .filter_map(|&(level, sequence)| entries.slot_at(level, sequence));
         slots.any(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
     }
 
     /// Marks the suspects from this one on, as many as there is credit for: those that were never blamed, or a group of those that
     /// were blamed once, or one that was blamed more often.
-    fn mark_suspects(&mut self, entries: &mut IndexedEntries, level: u8, from: Sequence, turn: &mut Turn<'_>) {
+    fn mark_suspects(
+        &mut self,
+        entries: &mut IndexedEntries,
+        level: u8,
+        from: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
         let window = entries.consumers().credit().clamp(1, WINDOW) as usize;
         let mut chosen = Vec::new();
         let mut alike = None;
-        let ready = entries.list(level).from(from).filter(|s| s.packed.state() == State::Available);
+        let ready = entries
+            .list(level)
+            .from(from)
+            .filter(|s| s.packed.state() == State::Available);
         for slot in ready.take(window) {
-            if slot.packed.has(Flag::Held) || !self.is_suspect(entries, slot.sequence, slot.packed.history) {
+            if slot.packed.has(Flag::Held)
+                || !self.is_suspect(entries, slot.sequence, slot.packed.history)
+            {
                 continue;
             }
             let h = entries.histories().get(slot.packed.history);
@@ -215,10 +262,15 @@ impl Suspects {
         }
         if alike.is_some_and(|(crashes, _)| crashes > 0) {
             self.group.clear();
-            self.group.extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
+            self.group
+                .extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
         }
         for &(sequence, _) in &chosen {
-            let history = entries.slot_at(level, sequence).expect("a ready entry is in its list").packed.history;
+            let history = entries
+                .slot_at(level, sequence)
+                .expect("a ready entry is in its list")
+                .packed
+                .history;
             entries.histories_mut().get_mut(history).doubt = Doubt::Marked;
             entries.hold(level, sequence, turn);
         }
@@ -227,8 +279,17 @@ impl Suspects {
 
     /// What held a suspect back is durable: from now on its mark is fresh, for a while.
     #[cold]
-    pub(crate) fn on_hold_ended(&self, entries: &mut IndexedEntries, level: u8, place: Place, turn: &Turn<'_>) {
-        let Slot { sequence, packed: Packed { history, .. } } = *entries.slot(level, place);
+    pub(crate) fn on_hold_ended(
+        &self,
+        entries: &mut IndexedEntries,
+        level: u8,
+        place: Place,
+        turn: &Turn<'_>,
+    ) {
+        let Slot {
+            sequence,
+            packed: Packed { history, .. },
+        } = *entries.slot(level, place);
         if sequence < self.below && history != NONE {
             entries.histories_mut().get_mut(history).marked_s = seconds(turn);
         }
@@ -239,9 +300,15 @@ impl Suspects {
     pub(crate) fn begin_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) {
         let h = cx.entries.histories().get(slot.packed.history);
         if h.crashes > 0 {
-            let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
-            let share_us = ROUND_US / (1 + cx.entries.consumers().others(h.consumer).count() as u64);
-            self.out.push((slot.packed.level(), slot.sequence, cx.turn.broker_ms));
+            let probation_us = if h.passed == 1 {
+                LONG_PROBATION_US
+            } else {
+                PROBATION_US
+            };
+            let share_us =
+                ROUND_US / (1 + cx.entries.consumers().others(h.consumer).count() as u64);
+            self.out
+                .push((slot.packed.level(), slot.sequence, cx.turn.broker_ms));
             self.until_us = cx.turn.now.mono_us + probation_us.min(share_us);
             self.over = false;
         }
@@ -253,7 +320,12 @@ impl Suspects {
 fn push_marks(queue: QueueId, suspects: &[(Sequence, u64)], passed: u64, turn: &mut Turn<'_>) {
     for run in suspects.chunk_by(|(before, _), (next, _)| before + 1 == *next) {
         let at_ms = run.iter().fold(0, |latest, (_, at_ms)| latest.max(*at_ms)) | passed;
-        turn.batch.push(Op::ExactMark { queue, first: run[0].0, last: run[run.len() - 1].0, at_ms });
+        turn.batch.push(Op::ExactMark {
+            queue,
+            first: run[0].0,
+            last: run[run.len() - 1].0,
+            at_ms,
+        });
     }
 }
 

@@ -91,7 +91,11 @@ impl Timers {
 
     /// Returns the monotonic time of the next work, in microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.next_ms().map(|at_ms| at_ms.saturating_add_signed(self.offset_ms).saturating_mul(1000))
+        self.next_ms().map(|at_ms| {
+            at_ms
+                .saturating_add_signed(self.offset_ms)
+                .saturating_mul(1000)
+        })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -103,23 +107,44 @@ impl Timers {
     }
 
     /// Returns the next delayed entry with a sequence number below `below`, and moves `cursor` to it.
-    pub(crate) fn delayed_below(&self, below: Sequence, cursor: &mut Timer) -> Option<(Sequence, u8)> {
-        *cursor = *self.delayed.range(*cursor..).find(|(_, sequence, _)| *sequence < below)?;
+    pub(crate) fn delayed_below(
+        &self,
+        below: Sequence,
+        cursor: &mut Timer,
+    ) -> Option<(Sequence, u8)> {
+        *cursor = *self
+            .delayed
+            .range(*cursor..)
+            .find(|(_, sequence, _)| *sequence < below)?;
         Some((cursor.1, cursor.2))
     }
 
     pub(crate) fn set_time(&mut self, turn: &Turn<'_>) {
-        (self.offset_ms, self.now_ms) = (turn.now.mono_ms().wrapping_sub(turn.broker_ms) as i64, turn.broker_ms);
+        (self.offset_ms, self.now_ms) = (
+            turn.now.mono_ms().wrapping_sub(turn.broker_ms) as i64,
+            turn.broker_ms,
+        );
     }
 
     fn delay_end(&self, slot: &Slot) -> Option<u64> {
         let from_head = slot.packed.head().due_ms()?;
-        Some(self.backoffs.get(&slot.sequence).copied().unwrap_or(from_head))
+        Some(
+            self.backoffs
+                .get(&slot.sequence)
+                .copied()
+                .unwrap_or(from_head),
+        )
     }
 
     /// Removes the timer of an entry that has just left the state `from`.
     #[inline(never)]
-    pub(crate) fn stop(&mut self, queue: QueueId, slot: &mut Slot, from: State, turn: &mut Turn<'_>) {
+    pub(crate) fn stop(
+        &mut self,
+        queue: QueueId,
+        slot: &mut Slot,
+        from: State,
+        turn: &mut Turn<'_>,
+    ) {
         let (sequence, level) = (slot.sequence, slot.packed.level());
         if from == State::Available
             && let Some(at_ms) = slot.packed.head().expires_ms()
@@ -142,7 +167,13 @@ impl Timers {
     }
 
     /// Starts the expiry timer of a ready entry whose delay, if it had one, is over.
-    pub(crate) fn watch_expiry(&mut self, entries: &mut Entries, level: u8, place: Place, turn: &Turn<'_>) {
+    pub(crate) fn watch_expiry(
+        &mut self,
+        entries: &mut Entries,
+        level: u8,
+        place: Place,
+        turn: &Turn<'_>,
+    ) {
         let expires = entries.policy().expiry.is_some();
         let Slot { sequence, packed } = entries.slot_mut(level, place);
         packed.set_delayed(false);
@@ -192,21 +223,42 @@ impl Timers {
     }
 
     /// Returns the time from which an entry's time to live counts, if `stored`, its head in the store, lacks that.
-    pub(crate) fn commit_time(&self, entries: &Entries, sequence: Sequence, stored: &Head) -> Option<u64> {
-        if stored.persistent() && entries.ttl_starts_when_ready(stored) { self.commits.time_of(sequence) } else { None }
+    pub(crate) fn commit_time(
+        &self,
+        entries: &Entries,
+        sequence: Sequence,
+        stored: &Head,
+    ) -> Option<u64> {
+        if stored.persistent() && entries.ttl_starts_when_ready(stored) {
+            self.commits.time_of(sequence)
+        } else {
+            None
+        }
     }
 
     /// Restores the time of a commit, and corrects the entries that are in memory.
-    pub(crate) fn recover_commit(&mut self, entries: &mut Entries, commit: Commit, turn: &Turn<'_>) {
+    pub(crate) fn recover_commit(
+        &mut self,
+        entries: &mut Entries,
+        commit: Commit,
+        turn: &Turn<'_>,
+    ) {
         self.commits.recover(commit);
 
         for sequence in commit.first..commit.end {
-            let Some((level, place, _)) = entries.find_live(sequence) else { continue };
+            let Some((level, place, _)) = entries.find_live(sequence) else {
+                continue;
+            };
             let head = entries.slot(level, place).packed.head();
-            let Some(at_ms) = self.commit_time(entries, sequence, &head) else { continue };
+            let Some(at_ms) = self.commit_time(entries, sequence, &head) else {
+                continue;
+            };
 
             entries.slot_mut(level, place).packed.restart_ttl(at_ms);
-            if head.expires_ms().is_some_and(|old_ms| self.expiring.remove(&(old_ms, sequence, level))) {
+            if head
+                .expires_ms()
+                .is_some_and(|old_ms| self.expiring.remove(&(old_ms, sequence, level)))
+            {
                 self.watch_expiry(entries, level, place, turn);
             }
         }
@@ -215,7 +267,12 @@ impl Timers {
     /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay until the caller
     /// has handled them.
     pub(crate) fn take_due(&mut self, turn: &Turn<'_>) -> Option<(TimerKind, Timer)> {
-        let due = |timers: &SortedSet<Timer>| timers.first().copied().filter(|timer| timer.0 <= turn.broker_ms);
+        let due = |timers: &SortedSet<Timer>| {
+            timers
+                .first()
+                .copied()
+                .filter(|timer| timer.0 <= turn.broker_ms)
+        };
         match (due(&self.delayed), due(&self.pages)) {
             (Some(timer), _) => Some((TimerKind::Delay, timer)),
             (None, Some(timer)) => Some((TimerKind::Page, timer)),
@@ -224,50 +281,100 @@ impl Timers {
     }
 
     pub(crate) fn next_due_ms(&self, entries: &Entries) -> Option<u64> {
-        let pages = entries.lists().flat_map(|list| list.pages.summaries()).filter(|page| page.delayed > 0);
-        pages.map(|page| page.first_due_ms).chain(self.delayed.first().map(|timer| timer.0)).min()
+        let pages = entries
+            .lists()
+            .flat_map(|list| list.pages.summaries())
+            .filter(|page| page.delayed > 0);
+        pages
+            .map(|page| page.first_due_ms)
+            .chain(self.delayed.first().map(|timer| timer.0))
+            .min()
     }
 
     pub(crate) fn due_ms(&self, entries: &Entries, level: u8, sequence: Sequence) -> Option<u64> {
         let slot = entries.slot_at(level, sequence)?;
-        self.delay_end(slot).filter(|_| slot.packed.state() == State::Scheduled)
+        self.delay_end(slot)
+            .filter(|_| slot.packed.state() == State::Scheduled)
     }
 
     /// Returns how many bodies to load at `from`, up to `max`. Entries that become due in random order would otherwise
     /// cost a full load each.
-    pub(crate) fn useful_load(&self, entries: &Entries, level: u8, from: Sequence, max: u32) -> u32 {
+    pub(crate) fn useful_load(
+        &self,
+        entries: &Entries,
+        level: u8,
+        from: Sequence,
+        max: u32,
+    ) -> u32 {
         if !self.has_delayed() {
             return max;
         }
-        let live = entries.list(level).from(from).filter(|slot| slot.packed.state() != State::Gone);
+        let live = entries
+            .list(level)
+            .from(from)
+            .filter(|slot| slot.packed.state() != State::Gone);
         let (mut needed, mut useful) = (0, 1);
         for (count, slot) in (1..=max).zip(live) {
-            if self.delay_end(slot).is_none_or(|due_ms| due_ms <= self.now_ms + LOAD_AHEAD_MS) {
+            if self
+                .delay_end(slot)
+                .is_none_or(|due_ms| due_ms <= self.now_ms + LOAD_AHEAD_MS)
+            {
                 needed += 1;
-                useful = if count <= needed * MAX_READ_AMPLIFICATION { count } else { useful };
+                useful = if count <= needed * MAX_READ_AMPLIFICATION {
+                    count
+                } else {
+                    useful
+                };
             }
         }
         useful
     }
 
     /// `relocating` counts the scheduled entries that are on their way to other queues.
-    pub(crate) fn audit(&self, entries: &Entries, pager: &Pager, relocating: usize) -> Result<(), &'static str> {
-        let Timers { delayed, backoffs, expiring, .. } = self;
+    pub(crate) fn audit(
+        &self,
+        entries: &Entries,
+        pager: &Pager,
+        relocating: usize,
+    ) -> Result<(), &'static str> {
+        let Timers {
+            delayed,
+            backoffs,
+            expiring,
+            ..
+        } = self;
         let slot = |level, sequence| entries.slot_at(level, sequence).map(|slot| slot.packed);
-        if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(entries, level, sequence) != Some(at_ms))
-            || (delayed.len() + relocating) as u64 + Pager::delayed(entries) != entries.counts().of(State::Scheduled)
-            || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count()
-                != backoffs.keys().filter(|sequence| !pager.contains(**sequence)).count()
+        if delayed
+            .iter()
+            .any(|&(at_ms, sequence, level)| self.due_ms(entries, level, sequence) != Some(at_ms))
+            || (delayed.len() + relocating) as u64 + Pager::delayed(entries)
+                != entries.counts().of(State::Scheduled)
+            || delayed
+                .iter()
+                .filter(|timer| backoffs.contains_key(&timer.1))
+                .count()
+                != backoffs
+                    .keys()
+                    .filter(|sequence| !pager.contains(**sequence))
+                    .count()
         {
             return Err("scheduled entries and their timers differ");
         }
         let is_valid = |&(at_ms, sequence, level): &Timer| {
-            slot(level, sequence).is_some_and(|s| (s.state(), s.head().expires_ms()) == (State::Available, Some(at_ms)))
+            slot(level, sequence).is_some_and(|s| {
+                (s.state(), s.head().expires_ms()) == (State::Available, Some(at_ms))
+            })
         };
-        if expiring.iter().all(is_valid) { Ok(()) } else { Err("an expiry timer has no ready entry") }
+        if expiring.iter().all(is_valid) {
+            Ok(())
+        } else {
+            Err("an expiry timer has no ready entry")
+        }
     }
 }
 
 fn find_ready(entries: &Entries, level: u8, sequence: Sequence) -> Option<Place> {
-    entries.find(level, sequence).filter(|place| entries.slot(level, *place).packed.state() == State::Available)
+    entries
+        .find(level, sequence)
+        .filter(|place| entries.slot(level, *place).packed.state() == State::Available)
 }

@@ -25,8 +25,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ending::Ending;
 use packhorse_model::{
-    Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence, SortedMap, SortedSet,
-    TxnId, planted,
+    Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence,
+    SortedMap, SortedSet, TxnId, planted,
 };
 use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Ticket, TxnOp};
 use part::{Part, Question, Remove};
@@ -110,8 +110,14 @@ impl Transactions {
             return None;
         }
         // Not where many are open, for most of them may be small.
-        let (adds, removes) = if self.parts.len() < PREALLOCATED_PARTS { self.usual } else { (0, 0) };
-        let part = self.parts.get_or_insert_with(txn, || Part::with_capacity(adds, removes));
+        let (adds, removes) = if self.parts.len() < PREALLOCATED_PARTS {
+            self.usual
+        } else {
+            (0, 0)
+        };
+        let part = self
+            .parts
+            .get_or_insert_with(txn, || Part::with_capacity(adds, removes));
         part.received += operations;
         Some(part)
     }
@@ -128,7 +134,9 @@ impl Transactions {
 
     /// A part's answer waits for this ticket, if not for a later one.
     fn wait(&mut self, txn: TxnId, ticket: Ticket) {
-        let Some(part) = self.parts.get_mut(&txn) else { return };
+        let Some(part) = self.parts.get_mut(&txn) else {
+            return;
+        };
         if let Some(before) = part.until {
             self.waits.remove(&(before, txn));
         }
@@ -146,22 +154,50 @@ impl Transactions {
     }
 
     pub(crate) fn rolling_back(&self) -> u64 {
-        self.ending.iter().map(|ending| ending.rolling_back() as u64).sum()
+        self.ending
+            .iter()
+            .map(|ending| ending.rolling_back() as u64)
+            .sum()
     }
 
-    pub(crate) fn part(&self, entries: &Entries, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
-        let Some(part) = self.parts.get(&txn) else { return Vec::new() };
-        let adds = part.adds.iter().map(|add| PartItem::Add { head: add.packed.head(), length: add.packed.length() });
-        let removes = part.removes.iter().skip(from.saturating_sub(part.adds.len()));
-        let removes = removes.filter_map(|Remove { level, sequence, .. }| {
-            let packed = &entries.slot_at(*level, *sequence)?.packed;
-            Some(PartItem::Remove { sequence: *sequence, head: packed.head(), length: packed.length() })
+    pub(crate) fn part(
+        &self,
+        entries: &Entries,
+        txn: TxnId,
+        from: usize,
+        max: usize,
+    ) -> Vec<PartItem> {
+        let Some(part) = self.parts.get(&txn) else {
+            return Vec::new();
+        };
+        let adds = part.adds.iter().map(|add| PartItem::Add {
+            head: add.packed.head(),
+            length: add.packed.length(),
         });
+        let removes = part
+            .removes
+            .iter()
+            .skip(from.saturating_sub(part.adds.len()));
+        let removes = removes.filter_map(
+            |Remove {
+                 level, sequence, ..
+             }| {
+                let packed = &entries.slot_at(*level, *sequence)?.packed;
+                Some(PartItem::Remove {
+                    sequence: *sequence,
+                    head: packed.head(),
+                    length: packed.length(),
+                })
+            },
+        );
         adds.skip(from).chain(removes).take(max).collect()
     }
 
     pub(crate) fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.parts.iter().filter(|(_, part)| part.prepared).map(|(txn, _)| *txn)
+        self.parts
+            .iter()
+            .filter(|(_, part)| part.prepared)
+            .map(|(txn, _)| *txn)
     }
 
     /// Returns whether a decided part is still to be carried out.
@@ -186,7 +222,10 @@ impl Transactions {
             bytes += part.added_bytes;
             consumes |= !part.removes.is_empty();
         }
-        OpenWork { fills: messages > 0 && capacity.is_filled_with((messages, bytes), length), consumes }
+        OpenWork {
+            fills: messages > 0 && capacity.is_filled_with((messages, bytes), length),
+            consumes,
+        }
     }
 
     /// Returns how many messages the undecided transactions add.
@@ -199,38 +238,74 @@ impl Transactions {
     }
 
     pub(crate) fn has_consumed(&self, txn: TxnId) -> bool {
-        self.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
+        self.parts
+            .get(&txn)
+            .is_some_and(|part| !part.removes.is_empty())
     }
 
     pub(crate) fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
         let mut parts = self.parts.iter();
-        parts.find(|(_, part)| part.removes.iter().any(|remove| remove.sequence == sequence)).map(|(txn, _)| *txn)
+        parts
+            .find(|(_, part)| {
+                part.removes
+                    .iter()
+                    .any(|remove| remove.sequence == sequence)
+            })
+            .map(|(txn, _)| *txn)
     }
 
     /// What is prepared: messages added, and messages removed.
     pub(crate) fn prepared_counts(&self) -> (u64, u64) {
-        let undecided = self.parts.values().filter(|p| p.prepared).map(|p| (p.adds.len(), p.removes.len()));
-        let ending = self.ending.iter().filter(|e| e.part.prepared).map(Ending::left);
-        undecided.chain(ending).fold((0, 0), |(a, b), (adds, removes)| (a + adds as u64, b + removes as u64))
+        let undecided = self
+            .parts
+            .values()
+            .filter(|p| p.prepared)
+            .map(|p| (p.adds.len(), p.removes.len()));
+        let ending = self
+            .ending
+            .iter()
+            .filter(|e| e.part.prepared)
+            .map(Ending::left);
+        undecided
+            .chain(ending)
+            .fold((0, 0), |(a, b), (adds, removes)| {
+                (a + adds as u64, b + removes as u64)
+            })
     }
 
     /// Files that nobody knows when the queue is gone.
     pub(crate) fn discard_files(&self, out: &mut Vec<Effect>) {
-        let undecided = self.parts.values().flat_map(|part| part.adds.iter().filter_map(|add| part.unknown_file(add)));
+        let undecided = self
+            .parts
+            .values()
+            .flat_map(|part| part.adds.iter().filter_map(|add| part.unknown_file(add)));
         let ending = self.ending.iter().flat_map(Ending::unknown_files);
         out.extend(undecided.chain(ending).map(Effect::Discard));
     }
 
     /// Checks the parts against the lists; a sentence if they differ. Answer: how many are staged here.
-    pub(crate) fn audit(&self, entries: &Entries, duplicates: &Duplicates) -> Result<u64, &'static str> {
+    pub(crate) fn audit(
+        &self,
+        entries: &Entries,
+        duplicates: &Duplicates,
+    ) -> Result<u64, &'static str> {
         let (mut staged, mut removing) = (0, 0);
-        let undecided = self.parts.values().map(|part| (part, (part.adds.len(), part.removes.len())));
-        let ending = self.ending.iter().map(|ending| (&ending.part, ending.left()));
+        let undecided = self
+            .parts
+            .values()
+            .map(|part| (part, (part.adds.len(), part.removes.len())));
+        let ending = self
+            .ending
+            .iter()
+            .map(|ending| (&ending.part, ending.left()));
         let mut firsts = SortedSet::new();
         for (part, (adds, removes)) in undecided.chain(ending) {
             firsts.extend(part.numbers.map(|numbers| numbers.first));
             staged += adds as u64;
-            for Remove { level, sequence, .. } in &part.removes[part.removes.len() - removes..] {
+            for Remove {
+                level, sequence, ..
+            } in &part.removes[part.removes.len() - removes..]
+            {
                 let slot = entries.slot_at(*level, *sequence);
                 if slot.is_none_or(|slot| slot.packed.state() != State::Removing) {
                     return Err("a transaction removes an entry that is not being removed");
@@ -241,7 +316,10 @@ impl Transactions {
         if removing != entries.counts().of(State::Removing) {
             return Err("an entry is being removed by no transaction, or by two");
         }
-        let names = self.parts.iter().flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));
+        let names = self
+            .parts
+            .iter()
+            .flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));
         if !duplicates.are_claimed(names) {
             return Err("what transactions claim is not what their messages are");
         }
@@ -269,10 +347,20 @@ impl<'t> Parts<'_, 't> {
     #[inline]
     fn settlement(&mut self) -> Settlement<'_, 't> {
         let cx = Context::new(self.cx.entries, self.cx.turn, self.cx.out);
-        Settlement { cx, suspects: self.suspects, relocations: self.relocations }
+        Settlement {
+            cx,
+            suspects: self.suspects,
+            relocations: self.relocations,
+        }
     }
 
-    pub(crate) fn stage_add(&mut self, txn: TxnId, head: Head, content: Content, identity: Option<&Identity>) -> bool {
+    pub(crate) fn stage_add(
+        &mut self,
+        txn: TxnId,
+        head: Head,
+        content: Content,
+        identity: Option<&Identity>,
+    ) -> bool {
         let Some(part) = self.transactions.open(txn, 1) else {
             if let Content::Large { id, .. } = content {
                 self.cx.out.push(Effect::Discard(id));
@@ -281,10 +369,17 @@ impl<'t> Parts<'_, 't> {
         };
         part.add(head, content);
         let due = part.is_due(self.cx.turn.short);
-        self.cx.entries.counts_mut().born(State::birth(true), content.length());
+        self.cx
+            .entries
+            .counts_mut()
+            .born(State::birth(true), content.length());
         if let Some(identity) = identity {
-            let identity = self.duplicates.claim(self.cx.entries.id(), *identity, txn, self.cx.turn);
-            self.transactions.part_of(txn).identify(identity, head.persistent());
+            let identity =
+                self.duplicates
+                    .claim(self.cx.entries.id(), *identity, txn, self.cx.turn);
+            self.transactions
+                .part_of(txn)
+                .identify(identity, head.persistent());
         }
         if due || identity.is_some() {
             self.advance_part(txn);
@@ -316,10 +411,18 @@ impl<'t> Parts<'_, 't> {
 
     #[cold]
     pub(crate) fn return_unstaged(&mut self, key: DeliveryKey) {
-        let Some(place) = self.settlement().delivery(key) else { return };
-        let history = self.cx.entries.histories().get(self.cx.entries.slot(key.level, place).packed.history);
+        let Some(place) = self.settlement().delivery(key) else {
+            return;
+        };
+        let history = self
+            .cx
+            .entries
+            .histories()
+            .get(self.cx.entries.slot(key.level, place).packed.history);
         if !self.cx.entries.consumers().get(history.consumer).retains {
-            let outcome = Outcome::ReturnLost { attempted: !self.transactions.is_stopping };
+            let outcome = Outcome::ReturnLost {
+                attempted: !self.transactions.is_stopping,
+            };
             self.settlement().settle(key, outcome);
         }
     }
@@ -327,11 +430,19 @@ impl<'t> Parts<'_, 't> {
     /// A delivery ends in an open part; false: there is none such.
     #[inline]
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome) -> bool {
-        let Some(place) = self.settlement().delivery(key) else { return false };
-        let DeliveryKey { sequence, level, .. } = key;
+        let Some(place) = self.settlement().delivery(key) else {
+            return false;
+        };
+        let DeliveryKey {
+            sequence, level, ..
+        } = key;
         let packed = self.cx.entries.slot(level, place).packed;
         let on_commit = self.settlement().on_commit(key, place, outcome);
-        let consumer = self.cx.entries.consumers().get(self.cx.entries.histories().get(packed.history).consumer);
+        let consumer = self
+            .cx
+            .entries
+            .consumers()
+            .get(self.cx.entries.histories().get(packed.history).consumer);
         let holder = consumer.retains.then_some(consumer.id);
         self.settlement().release_delivery(level, place);
         self.cx.transition(level, place, Event::Remove);
@@ -347,16 +458,35 @@ impl<'t> Parts<'_, 't> {
             sequence,
             deliveries: history.deliveries.saturating_add(1),
             attempts: history.attempts.saturating_add(1),
-            redelivery: on_commit.as_ref().map(|it| Arc::new(it.to_record(self.cx.entries.name(), history))),
+            redelivery: on_commit
+                .as_ref()
+                .map(|it| Arc::new(it.to_record(self.cx.entries.name(), history))),
         });
-        let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
-        part.remove(Remove { level, sequence, on_commit, holder }, op);
+        let part = self
+            .transactions
+            .parts
+            .get_mut(&txn)
+            .expect("it was opened");
+        part.remove(
+            Remove {
+                level,
+                sequence,
+                on_commit,
+                holder,
+            },
+            op,
+        );
         true
     }
 
     #[inline]
     fn advance_if_due(&mut self, txn: TxnId) {
-        if self.transactions.parts.get_mut(&txn).is_some_and(|part| part.is_due(self.cx.turn.short)) {
+        if self
+            .transactions
+            .parts
+            .get_mut(&txn)
+            .is_some_and(|part| part.is_due(self.cx.turn.short))
+        {
             self.advance_part(txn);
         }
     }
@@ -370,7 +500,9 @@ impl<'t> Parts<'_, 't> {
 
     #[cold]
     pub(crate) fn stage_duplicate(&mut self, txn: TxnId, identity: &Identity, bytes: u64) {
-        let Some(part) = self.transactions.open(txn, 1) else { return };
+        let Some(part) = self.transactions.open(txn, 1) else {
+            return;
+        };
         part.duplicates.adds += 1;
         part.duplicates.bytes += bytes;
         // Its record is in another shard's batch, and says that the message is there.
@@ -384,7 +516,11 @@ impl<'t> Parts<'_, 't> {
     /// An operation has come, and the part is due: perhaps some go ahead, perhaps it was the last.
     #[cold]
     fn advance_part(&mut self, txn: TxnId) {
-        let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
+        let part = self
+            .transactions
+            .parts
+            .get_mut(&txn)
+            .expect("it was opened");
         if let Some(ahead) = part.take_ahead(txn, self.cx.entries.id(), self.cx.turn.short) {
             self.cx.out.push(Effect::Ahead(ahead));
             self.transactions.wait(txn, self.cx.turn.ticket);
@@ -397,17 +533,33 @@ impl<'t> Parts<'_, 't> {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {
             // Nothing of it survived.
             let part = Part::default().take_record(purpose);
-            self.cx.out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
+            self.cx.out.push(Effect::Gathered(Box::new(Gathered {
+                txn,
+                part,
+                persistent: false,
+                volatile: 0,
+            })));
             return;
         }
-        self.transactions.part_of(txn).question = Some(Question { operations, purpose });
+        self.transactions.part_of(txn).question = Some(Question {
+            operations,
+            purpose,
+        });
         self.answer(txn);
     }
 
     /// Answers the question for a part, if there is one, and all has come, and what it rests on is durable.
     fn answer(&mut self, txn: TxnId) {
-        let Some(part) = self.transactions.parts.get_mut(&txn) else { return };
-        let Some(Question { operations, purpose }) = part.question else { return };
+        let Some(part) = self.transactions.parts.get_mut(&txn) else {
+            return;
+        };
+        let Some(Question {
+            operations,
+            purpose,
+        }) = part.question
+        else {
+            return;
+        };
         if !part.closed && part.received < operations {
             return;
         }
@@ -423,24 +575,45 @@ impl<'t> Parts<'_, 't> {
             }
             self.restart_ttls(txn, Numbers { first, count });
         }
-        let Some(part) = self.transactions.parts.get_mut(&txn).filter(|part| part.until.is_none()) else { return };
+        let Some(part) = self
+            .transactions
+            .parts
+            .get_mut(&txn)
+            .filter(|part| part.until.is_none())
+        else {
+            return;
+        };
         part.question = None;
         let (persistent, volatile) = (part.persistent, part.volatile);
         let part = part.take_record(purpose);
-        self.cx.out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent, volatile })));
+        self.cx.out.push(Effect::Gathered(Box::new(Gathered {
+            txn,
+            part,
+            persistent,
+            volatile,
+        })));
     }
 
     /// Makes the time to live of a part's messages count from now, when it is about to commit.
     fn restart_ttls(&mut self, txn: TxnId, numbers: Numbers) {
         let at_ms = self.cx.turn.broker_ms;
         let part = self.transactions.part_of(txn);
-        let Some(until_ms) = part.restart_ttls(at_ms, |head| self.cx.entries.ttl_starts_when_ready(head)) else {
+        let Some(until_ms) =
+            part.restart_ttls(at_ms, |head| self.cx.entries.ttl_starts_when_ready(head))
+        else {
             return;
         };
 
-        let commit = Commit { first: numbers.first, end: numbers.first + u64::from(numbers.count), at_ms, until_ms };
+        let commit = Commit {
+            first: numbers.first,
+            end: numbers.first + u64::from(numbers.count),
+            at_ms,
+            until_ms,
+        };
         let first_drawn = self.transactions.first_drawn().unwrap_or(numbers.first);
-        self.cx.entries.store_commit_time(commit, first_drawn, self.cx.turn);
+        self.cx
+            .entries
+            .store_commit_time(commit, first_drawn, self.cx.turn);
 
         // The transaction's record may be in another shard's batch, and must not be durable first.
         self.cx.turn.batch.require_flush();
@@ -462,7 +635,13 @@ impl<'t> Parts<'_, 't> {
     }
 
     #[cold]
-    pub(crate) fn apply(&mut self, txn: TxnId, operations: u64, resolution: Resolution, buffers: &[u64]) {
+    pub(crate) fn apply(
+        &mut self,
+        txn: TxnId,
+        operations: u64,
+        resolution: Resolution,
+        buffers: &[u64],
+    ) {
         let transactions = &mut self.transactions;
         if resolution == Resolution::Prepared {
             if let Some(part) = transactions.parts.get_mut(&txn) {
@@ -479,7 +658,13 @@ impl<'t> Parts<'_, 't> {
         let part = transactions.parts.remove(&txn);
         if resolution == Resolution::Rollback {
             // What is prepared is whole; of one from before this start nothing came.
-            let received = part.as_ref().map_or(0, |part| if part.prepared { operations } else { part.received });
+            let received = part.as_ref().map_or(0, |part| {
+                if part.prepared {
+                    operations
+                } else {
+                    part.received
+                }
+            });
             transactions.expect_drops(txn, operations as i64 - received as i64);
         }
         let Some(mut part) = part else { return };
@@ -491,10 +676,14 @@ impl<'t> Parts<'_, 't> {
             self.restore_retained(&mut part);
         }
         for identity in core::mem::take(&mut part.identities) {
-            self.duplicates.end_claim(&identity, commit, self.cx.turn.broker_ms);
+            self.duplicates
+                .end_claim(&identity, commit, self.cx.turn.broker_ms);
         }
         if !commit && part.leaves_ahead() {
-            self.cx.turn.batch.push(Op::TxDrop { txn, queue: self.cx.entries.id() });
+            self.cx.turn.batch.push(Op::TxDrop {
+                txn,
+                queue: self.cx.entries.id(),
+            });
         }
         if let Some(ticket) = part.until {
             self.transactions.waits.remove(&(ticket, txn));
@@ -502,13 +691,20 @@ impl<'t> Parts<'_, 't> {
         if commit {
             part.commit(buffers);
         }
-        self.transactions.ending.push_back(Ending::new(part, commit));
+        self.transactions
+            .ending
+            .push_back(Ending::new(part, commit));
     }
 
     /// Whether a part was rolled back.
     #[cold]
     pub(crate) fn drop_refused(&mut self, txn: TxnId, operations: u64) -> bool {
-        if self.transactions.parts.get(&txn).is_some_and(|part| part.closed) {
+        if self
+            .transactions
+            .parts
+            .get(&txn)
+            .is_some_and(|part| part.closed)
+        {
             self.transactions.expect_drops(txn, operations as i64);
             return false;
         }
@@ -524,12 +720,28 @@ impl<'t> Parts<'_, 't> {
         let part = self.transactions.part_of(txn);
         part.set_recovered();
         match op {
-            RecoveredWork::Enqueue { index, head, content } => {
+            RecoveredWork::Enqueue {
+                index,
+                head,
+                content,
+            } => {
                 part.recovered_add(index, head, content);
-                self.cx.entries.counts_mut().born(State::birth(true), content.length());
+                self.cx
+                    .entries
+                    .counts_mut()
+                    .born(State::birth(true), content.length());
             }
-            RecoveredWork::Number { producer, number, floor } => {
-                let identity = Identity::Number(Numbered { producer, number, lowest: floor, fresh: false });
+            RecoveredWork::Number {
+                producer,
+                number,
+                floor,
+            } => {
+                let identity = Identity::Number(Numbered {
+                    producer,
+                    number,
+                    lowest: floor,
+                    fresh: false,
+                });
                 self.duplicates.recover_claim(&identity, txn);
                 part.identities.push(identity);
             }
@@ -537,13 +749,27 @@ impl<'t> Parts<'_, 't> {
                 self.duplicates.recover_claim(&Identity::Id(id), txn);
                 part.identities.push(Identity::Id(id));
             }
-            RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {
+            RecoveredWork::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            } => {
                 self.cx.entries.end_delay(sequence, self.cx.turn);
                 // One that is not there did not survive, and the branch has nothing to do with it.
-                let Some((level, place, State::Available)) = self.cx.entries.find_live(sequence) else { return };
+                let Some((level, place, State::Available)) = self.cx.entries.find_live(sequence)
+                else {
+                    return;
+                };
                 let before = deliveries.saturating_sub(1);
-                let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
-                self.transactions.part_of(txn).removes.push(Remove { level, sequence, on_commit, holder: None });
+                let on_commit =
+                    redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
+                self.transactions.part_of(txn).removes.push(Remove {
+                    level,
+                    sequence,
+                    on_commit,
+                    holder: None,
+                });
                 // They rise again when it comes back.
                 let history = self.cx.entries.ensure_history(level, place);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));

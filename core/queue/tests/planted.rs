@@ -55,7 +55,9 @@ fn a_returned_message_comes_without_its_count_and_keeps_it() {
         for got in &got {
             rig.settle(got, seen());
         }
-        got.iter().map(|g| (g.number(), g.deliveries)).collect::<Vec<_>>()
+        got.iter()
+            .map(|g| (g.number(), g.deliveries))
+            .collect::<Vec<_>>()
     };
     assert_eq!(told(), [(0, 0), (1, 0), (2, 0), (3, 0)]);
     assert_eq!(told(), [(0, 1), (1, 0), (2, 1), (3, 0)]);
@@ -79,7 +81,12 @@ fn an_acknowledged_message_is_gone_until_the_next_start() {
     rig.flush();
     assert_eq!(rig.queue(Q).stats().depth, 0);
     choose_planted(None, 1);
-    let back: Vec<u64> = rig.crash(1).drain(Q, 2).iter().map(|(number, _)| *number).collect();
+    let back: Vec<u64> = rig
+        .crash(1)
+        .drain(Q, 2)
+        .iter()
+        .map(|(number, _)| *number)
+        .collect();
     assert_eq!(back, [2, 5, 8]);
 }
 
@@ -89,16 +96,24 @@ fn a_delivery_goes_to_a_second_consumer_that_has_credit() {
         let mut rig = Rig::new(10);
         rig.send_all(4);
         let both = [1, 2].map(|consumer| rig.subscribe(Q, consumer));
-        both.iter().for_each(|consumer| rig.credit(Q, *consumer, 10));
+        both.iter()
+            .for_each(|consumer| rig.credit(Q, *consumer, 10));
         rig.flush();
-        let mut all: Vec<u64> = both.iter().flat_map(|consumer| numbers(&rig.take(*consumer))).collect();
+        let mut all: Vec<u64> = both
+            .iter()
+            .flat_map(|consumer| numbers(&rig.take(*consumer)))
+            .collect();
         all.sort_unstable();
         all
     };
     assert_eq!(two(Some(Planted::DeliverToTwo)), [0, 1, 2, 2, 3]);
     assert_eq!(two(None), [0, 1, 2, 3]);
     choose_planted(Some(Planted::DeliverToTwo), 1);
-    assert_eq!(numbers(&taken().1), (0..10).collect::<Vec<_>>(), "nobody else is there");
+    assert_eq!(
+        numbers(&taken().1),
+        (0..10).collect::<Vec<_>>(),
+        "nobody else is there"
+    );
 }
 
 fn credit_leaks() {
@@ -168,12 +183,22 @@ fn rejected(fault: Option<Planted>) -> [usize; 4] {
         rig.send_all(1);
         let consumer = rig.subscribe(Q, 1);
         let got = rig.receive(Q, consumer, 1);
-        assert!(rig.settle(&got[0], Outcome::Reject { detail: String::new() }));
+        assert!(rig.settle(
+            &got[0],
+            Outcome::Reject {
+                detail: String::new()
+            }
+        ));
         rig.flush();
         rig
     };
     let (mut now, mut later) = (rejected(), rejected().crash(1));
-    [now.drain(Q, 2).len(), now.drain(DLQ, 3).len(), later.drain(Q, 2).len(), later.drain(DLQ, 3).len()]
+    [
+        now.drain(Q, 2).len(),
+        now.drain(DLQ, 3).len(),
+        later.drain(Q, 2).len(),
+        later.drain(DLQ, 3).len(),
+    ]
 }
 
 fn a_dead_letter_is_in_two_places_or_in_none() {
@@ -237,11 +262,18 @@ fn a_commit_of_several_brings_all_but_one() {
         (0..count).for_each(|number| rig.stage_number(txn(1), number));
         rig.commit(txn(1));
         rig.flush();
-        rig.drain(Q, 1).iter().map(|(number, _)| *number).collect::<Vec<_>>()
+        rig.drain(Q, 1)
+            .iter()
+            .map(|(number, _)| *number)
+            .collect::<Vec<_>>()
     };
     assert_eq!(there(Some(Planted::HalveCommit), 3, 4), [0, 1, 3]);
     assert_eq!(there(None, 1, 4), [0, 1, 2, 3]);
-    assert_eq!(there(Some(Planted::HalveCommit), 1, 1), [0], "one has no half");
+    assert_eq!(
+        there(Some(Planted::HalveCommit), 1, 1),
+        [0],
+        "one has no half"
+    );
 }
 
 fn what_a_branch_in_doubt_has_acknowledged_is_ready_again() {
@@ -258,7 +290,10 @@ fn what_a_branch_in_doubt_has_acknowledged_is_ready_again() {
         rig.flush();
         rig.drain(Q, 2)
     };
-    assert_eq!(there(Some(Planted::ReleaseRemove)), [(1, 1), (2, 0), (3, 0)]);
+    assert_eq!(
+        there(Some(Planted::ReleaseRemove)),
+        [(1, 1), (2, 0), (3, 0)]
+    );
     assert_eq!(there(None), [(2, 0), (3, 0)]);
 }
 

@@ -1,10 +1,14 @@
 //! A steady flow allocates nothing in the queue: shown with an allocator that counts.
 //!
 //! Its own test binary, with one test, so that no other test's allocations are counted.
-#![expect(unsafe_code, reason = "only an implementation of GlobalAlloc can count allocations")]
+#![expect(
+    unsafe_code,
+    reason = "only an implementation of GlobalAlloc can count allocations"
+)]
 
 use packhorse_model::{
-    Content, ContentFormat, Head, HeadFlags, Now, Outcome, QueueId, QueueName, QueueSettings, Resident,
+    Content, ContentFormat, Head, HeadFlags, Now, Outcome, QueueId, QueueName, QueueSettings,
+    Resident,
 };
 use packhorse_queue::{ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Turn};
 use packhorse_store::{Batch, Body, Op, Stored, Ticket};
@@ -71,12 +75,20 @@ impl Flow {
         self.inside += after - before;
         let room = batch.ops().len();
         assert!(room <= 1_024, "the room suffices: {room}");
-        self.marks += batch.ops().iter().filter(|op| matches!(op, Op::DispatchMark { .. })).count() as u64;
+        self.marks += batch
+            .ops()
+            .iter()
+            .filter(|op| matches!(op, Op::DispatchMark { .. }))
+            .count() as u64;
         self.ticket += 1;
     }
 
     fn round(&mut self, messages: u64, depth: u64, persistent: bool) {
-        let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+        let flags = if persistent {
+            HeadFlags::PERSISTENT
+        } else {
+            HeadFlags::default()
+        };
         self.turn(|queue, turn, out| {
             for _ in 0..messages {
                 let head = Head {
@@ -87,16 +99,40 @@ impl Flow {
                     flags,
                     format: ContentFormat::Amqp10,
                 };
-                let content = Content::Body(Resident { buffer: turn.ticket.0, offset: 0, length: 100 });
-                let stored = Some(Stored::Body(Body { piece: 0, offset: 0, length: 100 }));
-                queue.handle(Input::Enqueue(Enqueue { head, content, stored, overlay: None }), turn, out);
+                let content = Content::Body(Resident {
+                    buffer: turn.ticket.0,
+                    offset: 0,
+                    length: 100,
+                });
+                let stored = Some(Stored::Body(Body {
+                    piece: 0,
+                    offset: 0,
+                    length: 100,
+                }));
+                queue.handle(
+                    Input::Enqueue(Enqueue {
+                        head,
+                        content,
+                        stored,
+                        overlay: None,
+                    }),
+                    turn,
+                    out,
+                );
             }
         });
         let up_to = Ticket(self.ticket - 1);
         let limit = self.given + messages;
         self.turn(|queue, turn, out| {
             queue.handle(Input::Durable { up_to }, turn, out);
-            queue.handle(Input::Credit { consumer: ConsumerId(1), limit }, turn, out);
+            queue.handle(
+                Input::Credit {
+                    consumer: ConsumerId(1),
+                    limit,
+                },
+                turn,
+                out,
+            );
             while queue.dispatch(turn, 64, out) {}
         });
         for effect in self.out.drain(..) {
@@ -110,7 +146,14 @@ impl Flow {
         let (done, keep) = held.split_at(acknowledge);
         self.turn(|queue, turn, out| {
             for key in done {
-                let answer = queue.handle(Input::Settle { key: *key, outcome: Outcome::Acknowledge }, turn, out);
+                let answer = queue.handle(
+                    Input::Settle {
+                        key: *key,
+                        outcome: Outcome::Acknowledge,
+                    },
+                    turn,
+                    out,
+                );
                 assert!(answer.settled());
             }
         });
@@ -122,11 +165,33 @@ impl Flow {
 fn a_steady_flow_allocates_nothing_in_the_queue() {
     for (persistent, depth) in [(false, 0), (true, 0), (true, 300)] {
         let name = QueueName::new("q").unwrap();
-        let queue = Queue::new(QueueId(1), name, QueueSettings::default(), 0, 1 << 40, false);
+        let queue = Queue::new(
+            QueueId(1),
+            name,
+            QueueSettings::default(),
+            0,
+            1 << 40,
+            false,
+        );
         let (out, held) = (Vec::with_capacity(1_024), Vec::new());
-        let mut flow = Flow { queue, ticket: 1, out, held, given: 0, inside: 0, marks: 0 };
+        let mut flow = Flow {
+            queue,
+            ticket: 1,
+            out,
+            held,
+            given: 0,
+            inside: 0,
+            marks: 0,
+        };
         flow.turn(|queue, turn, out| {
-            queue.handle(Input::Subscribe { consumer: ConsumerId(1), pre_settled: false }, turn, out);
+            queue.handle(
+                Input::Subscribe {
+                    consumer: ConsumerId(1),
+                    pre_settled: false,
+                },
+                turn,
+                out,
+            );
         });
         for _ in 0..200 {
             flow.round(100, depth, persistent);
@@ -145,7 +210,11 @@ fn a_steady_flow_allocates_nothing_in_the_queue() {
             "{allocations} allocations for {messages} messages, persistent: {persistent}, depth {depth}, marks {}",
             flow.marks
         );
-        assert_eq!(flow.marks > 0, persistent, "only persistent messages are marked");
+        assert_eq!(
+            flow.marks > 0,
+            persistent,
+            "only persistent messages are marked"
+        );
         assert!(flow.queue.audit().is_ok());
     }
 }

@@ -28,23 +28,35 @@ struct Edge {
 
 impl<V> Default for Bindings<V> {
     fn default() -> Self {
-        Bindings { edges: BTreeMap::new(), values: BTreeMap::new(), last_node: ROOT }
+        Bindings {
+            edges: BTreeMap::new(),
+            values: BTreeMap::new(),
+            last_node: ROOT,
+        }
     }
 }
 
 impl<V: Copy + Ord> Bindings<V> {
     /// Binds `value` to `pattern`, unless it is bound to it already.
     pub fn insert(&mut self, pattern: &Pattern, value: V) {
-        let values = self.find(pattern.as_str()).and_then(|node| self.values.get(&node));
+        let values = self
+            .find(pattern.as_str())
+            .and_then(|node| self.values.get(&node));
         if values.is_some_and(|values| values.contains(&value)) {
             return;
         }
         let mut node = ROOT;
         for segment in pattern.as_str().split('.') {
-            let edge = self.edges.entry((node, Cow::Owned(segment.into()))).or_insert_with(|| {
-                self.last_node += 1;
-                Edge { child: self.last_node, uses: 0 }
-            });
+            let edge = self
+                .edges
+                .entry((node, Cow::Owned(segment.into())))
+                .or_insert_with(|| {
+                    self.last_node += 1;
+                    Edge {
+                        child: self.last_node,
+                        uses: 0,
+                    }
+                });
             edge.uses += 1;
             node = edge.child;
         }
@@ -53,8 +65,12 @@ impl<V: Copy + Ord> Bindings<V> {
 
     /// Removes a binding, and the nodes that only it has used.
     pub fn remove(&mut self, pattern: &Pattern, value: V) {
-        let Some(end) = self.find(pattern.as_str()) else { return };
-        let Some(values) = self.values.get_mut(&end) else { return };
+        let Some(end) = self.find(pattern.as_str()) else {
+            return;
+        };
+        let Some(values) = self.values.get_mut(&end) else {
+            return;
+        };
         if !values.remove(&value) {
             return;
         }
@@ -75,7 +91,11 @@ impl<V: Copy + Ord> Bindings<V> {
 
     /// Returns the values of the pattern that is spelled `name`.
     pub fn exact(&self, name: &QueueName) -> impl Iterator<Item = V> + use<'_, V> {
-        self.find(name.as_str()).and_then(|node| self.values.get(&node)).into_iter().flatten().copied()
+        self.find(name.as_str())
+            .and_then(|node| self.values.get(&node))
+            .into_iter()
+            .flatten()
+            .copied()
     }
 
     /// Returns the values of all patterns that match `name`.
@@ -92,11 +112,18 @@ impl<V: Copy + Ord> Bindings<V> {
             for (node, repeats) in core::mem::take(&mut states) {
                 states.extend(repeats.then_some((node, true)));
                 let literal = self.child(node, segment).filter(|_| segment != "#");
-                literal.into_iter().chain(self.child(node, "*")).for_each(|child| self.enter(child, &mut states));
+                literal
+                    .into_iter()
+                    .chain(self.child(node, "*"))
+                    .for_each(|child| self.enter(child, &mut states));
             }
         }
-        let mut values: Vec<_> =
-            states.iter().filter_map(|(node, _)| self.values.get(node)).flatten().copied().collect();
+        let mut values: Vec<_> = states
+            .iter()
+            .filter_map(|(node, _)| self.values.get(node))
+            .flatten()
+            .copied()
+            .collect();
         values.sort_unstable();
         values
     }
@@ -111,13 +138,17 @@ impl<V: Copy + Ord> Bindings<V> {
     }
 
     fn find(&self, pattern: &str) -> Option<Node> {
-        pattern.split('.').try_fold(ROOT, |node, segment| self.child(node, segment))
+        pattern
+            .split('.')
+            .try_fold(ROOT, |node, segment| self.child(node, segment))
     }
 
     fn child(&self, node: Node, segment: &str) -> Option<Node> {
         // The map is covariant, so a key that borrows its segment can be compared with the stored ones.
         let edges: &BTreeMap<(Node, Cow<'_, str>), Edge> = &self.edges;
-        edges.get(&(node, Cow::Borrowed(segment))).map(|edge| edge.child)
+        edges
+            .get(&(node, Cow::Borrowed(segment)))
+            .map(|edge| edge.child)
     }
 }
 
@@ -130,11 +161,17 @@ mod tests {
         let mut bindings = Bindings::default();
         let patterns = ["a.b", "a.b", "a.*.c", "#"].map(|text| Pattern::new(text).unwrap());
         for _ in 0..2 {
-            patterns.iter().zip(0..).for_each(|(pattern, value)| bindings.insert(pattern, value));
+            patterns
+                .iter()
+                .zip(0..)
+                .for_each(|(pattern, value)| bindings.insert(pattern, value));
         }
         bindings.remove(&patterns[0], 9);
         assert_eq!(bindings.matching(patterns[0].as_name()), [0, 1, 3]);
-        patterns.iter().zip(0..).for_each(|(pattern, value)| bindings.remove(pattern, value));
+        patterns
+            .iter()
+            .zip(0..)
+            .for_each(|(pattern, value)| bindings.remove(pattern, value));
         assert!(bindings.edges.is_empty() && bindings.values.is_empty());
     }
 
@@ -142,7 +179,11 @@ mod tests {
     fn many_wildcards_do_not_cause_exponential_backtracking() {
         let mut bindings = Bindings::default();
         bindings.insert(&Pattern::new(&("#.a.".repeat(60) + "b")).unwrap(), ());
-        let matches = |last| bindings.matching(&QueueName::new(&("a.".repeat(127) + last)).unwrap()).len();
+        let matches = |last| {
+            bindings
+                .matching(&QueueName::new(&("a.".repeat(127) + last)).unwrap())
+                .len()
+        };
         assert_eq!((matches("b"), matches("c")), (1, 0));
     }
 }

@@ -38,7 +38,10 @@ fn segments(key: &str) -> impl Iterator<Item = &str> {
 impl<V: Ord> Keys<V> {
     /// Returns an empty index.
     pub fn new(seed: Seed) -> Keys<V> {
-        Keys { seed, nodes: seed.map() }
+        Keys {
+            seed,
+            nodes: seed.map(),
+        }
     }
 
     /// Adds a binding that is not there yet.
@@ -79,12 +82,23 @@ impl<V: Ord> Keys<V> {
 
     /// Returns the values whose key equals `key`.
     pub fn exact(&self, exchange: &str, key: &str) -> impl Iterator<Item = &V> + use<'_, V> {
-        let id = segments(key).fold(self.seed.digest(exchange), |id, segment| self.seed.digest((id, segment)));
-        self.nodes.get(&id).into_iter().flat_map(|node| node.values.iter())
+        let id = segments(key).fold(self.seed.digest(exchange), |id, segment| {
+            self.seed.digest((id, segment))
+        });
+        self.nodes
+            .get(&id)
+            .into_iter()
+            .flat_map(|node| node.values.iter())
     }
 
     /// Visits the values whose key matches `key` as a pattern. All partial matches advance together, without backtracking.
-    pub fn matching<'k>(&'k self, exchange: &str, key: &str, search: &mut KeySearch, visit: impl FnMut(&'k V)) {
+    pub fn matching<'k>(
+        &'k self,
+        exchange: &str,
+        key: &str,
+        search: &mut KeySearch,
+        visit: impl FnMut(&'k V),
+    ) {
         let KeySearch { current, next } = search;
         self.enter(self.seed.digest(exchange), current);
         for segment in segments(key) {
@@ -100,13 +114,20 @@ impl<V: Ord> Keys<V> {
             next.dedup();
             core::mem::swap(current, next);
         }
-        current.drain(..).flat_map(|(id, ..)| self.nodes[&id].values.iter()).for_each(visit);
+        current
+            .drain(..)
+            .flat_map(|(id, ..)| self.nodes[&id].values.iter())
+            .for_each(visit);
     }
 
     /// Adds a node if it exists, with those that a `#` reaches without taking a segment.
     fn enter(&self, mut id: NodeId, states: &mut Vec<(NodeId, bool, bool)>) {
         let mut repeats = false;
-        while let Some(&Node { has_wildcard: [has_star, has_hash], .. }) = self.nodes.get(&id) {
+        while let Some(&Node {
+            has_wildcard: [has_star, has_hash],
+            ..
+        }) = self.nodes.get(&id)
+        {
             states.push((id, repeats, has_star));
             if !has_hash {
                 break;
@@ -124,7 +145,9 @@ mod tests {
     fn matches(pattern: &[&str], key: &[&str]) -> bool {
         match (pattern, key) {
             (["#", rest @ ..], _) => (0..=key.len()).any(|taken| matches(rest, &key[taken..])),
-            ([first, rest @ ..], [word, words @ ..]) => (*first == "*" || first == word) && matches(rest, words),
+            ([first, rest @ ..], [word, words @ ..]) => {
+                (*first == "*" || first == word) && matches(rest, words)
+            }
             _ => pattern.is_empty() && key.is_empty(),
         }
     }
@@ -132,26 +155,39 @@ mod tests {
     #[test]
     fn searches_agree_with_the_definition_before_and_after_removals() {
         let key = |length, number: usize| {
-            Vec::from_iter((0..length).map(|at| ["a", "", "*", "#"][number >> (2 * at) & 3])).join(".")
+            Vec::from_iter((0..length).map(|at| ["a", "", "*", "#"][number >> (2 * at) & 3]))
+                .join(".")
         };
-        let all: Vec<String> =
-            (1..=4).flat_map(|length| (0..1 << (2 * length)).map(move |number| key(length, number))).collect();
+        let all: Vec<String> = (1..=4)
+            .flat_map(|length| (0..1 << (2 * length)).map(move |number| key(length, number)))
+            .collect();
         let words = Vec::from_iter(all.iter().map(|key| Vec::from_iter(segments(key))));
         let mut keys = Keys::new(Seed::fixed(1));
-        all.iter().enumerate().for_each(|(value, key)| keys.insert("x", key, value));
+        all.iter()
+            .enumerate()
+            .for_each(|(value, key)| keys.insert("x", key, value));
         for kept in [0..all.len(), all.len() / 2..all.len()] {
             for (index, key) in all.iter().enumerate() {
                 let mut found = Vec::new();
-                keys.matching("x", key, &mut KeySearch::default(), |value| found.push(*value));
+                keys.matching("x", key, &mut KeySearch::default(), |value| {
+                    found.push(*value)
+                });
                 found.sort_unstable();
                 assert_eq!(
                     found,
-                    Vec::from_iter(kept.clone().filter(|at| matches(&words[*at], &words[index]))),
+                    Vec::from_iter(
+                        kept.clone()
+                            .filter(|at| matches(&words[*at], &words[index]))
+                    ),
                     "{key}"
                 );
-                assert!(keys.exact("x", key).eq(kept.contains(&index).then_some(&index)));
+                assert!(
+                    keys.exact("x", key)
+                        .eq(kept.contains(&index).then_some(&index))
+                );
             }
-            kept.take(all.len() / 2).for_each(|value| keys.remove("x", &all[value], &value));
+            kept.take(all.len() / 2)
+                .for_each(|value| keys.remove("x", &all[value], &value));
         }
         assert!(keys.nodes.is_empty());
     }

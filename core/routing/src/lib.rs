@@ -33,33 +33,66 @@ mod tests {
     fn names_of(segments: &[&str]) -> Vec<QueueName> {
         let base = segments.len();
         let name = |length, number: usize| {
-            let parts: Vec<_> = (0..length).map(|at| segments[number / base.pow(at) % base]).collect();
+            let parts: Vec<_> = (0..length)
+                .map(|at| segments[number / base.pow(at) % base])
+                .collect();
             QueueName::new(&parts.join(".")).ok()
         };
-        (1..=4).flat_map(|length| (0..base.pow(length)).filter_map(move |number| name(length, number))).collect()
+        (1..=4)
+            .flat_map(|length| (0..base.pow(length)).filter_map(move |number| name(length, number)))
+            .collect()
     }
 
     #[test]
     fn both_indexes_agree_with_the_definition_before_and_after_removals() {
         let topics = names_of(&["a", "ab", "", "$temp"]);
-        let patterns: Vec<_> = names_of(&["a", "", "$temp", "*", "#"]).iter().map(Pattern::of_topic).collect();
+        let patterns: Vec<_> = names_of(&["a", "", "$temp", "*", "#"])
+            .iter()
+            .map(Pattern::of_topic)
+            .collect();
         let (mut bindings, mut names) = (Bindings::default(), Names::default());
-        patterns.iter().enumerate().for_each(|(value, pattern)| bindings.insert(pattern, value));
-        topics.iter().enumerate().for_each(|(value, topic)| names.insert(topic, value));
+        patterns
+            .iter()
+            .enumerate()
+            .for_each(|(value, pattern)| bindings.insert(pattern, value));
+        topics
+            .iter()
+            .enumerate()
+            .for_each(|(value, topic)| names.insert(topic, value));
         for step in [1, 3] {
-            for (value, pattern) in patterns.iter().enumerate().filter(|(value, _)| value % step != 0) {
+            for (value, pattern) in patterns
+                .iter()
+                .enumerate()
+                .filter(|(value, _)| value % step != 0)
+            {
                 bindings.remove(pattern, value);
             }
-            for (value, topic) in topics.iter().enumerate().filter(|(value, _)| value % step != 0) {
+            for (value, topic) in topics
+                .iter()
+                .enumerate()
+                .filter(|(value, _)| value % step != 0)
+            {
                 names.remove(topic, value);
             }
             for topic in &topics {
-                let expected = (0..patterns.len()).step_by(step).filter(|at| subscribes_to(&patterns[*at], topic));
-                assert_eq!(bindings.matching(topic), Vec::from_iter(expected), "{topic}");
+                let expected = (0..patterns.len())
+                    .step_by(step)
+                    .filter(|at| subscribes_to(&patterns[*at], topic));
+                assert_eq!(
+                    bindings.matching(topic),
+                    Vec::from_iter(expected),
+                    "{topic}"
+                );
             }
             for pattern in &patterns {
-                let expected = (0..topics.len()).step_by(step).filter(|at| subscribes_to(pattern, &topics[*at]));
-                assert_eq!(names.matching(pattern), Vec::from_iter(expected), "{pattern}");
+                let expected = (0..topics.len())
+                    .step_by(step)
+                    .filter(|at| subscribes_to(pattern, &topics[*at]));
+                assert_eq!(
+                    names.matching(pattern),
+                    Vec::from_iter(expected),
+                    "{pattern}"
+                );
             }
         }
     }

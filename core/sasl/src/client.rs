@@ -38,7 +38,10 @@ impl Default for Credentials {
 impl Credentials {
     /// Returns the credentials of a user with a password.
     pub fn password(user: impl Into<String>, password: impl Into<String>) -> Credentials {
-        Credentials { password: Some((user.into(), password.into())), ..Credentials::default() }
+        Credentials {
+            password: Some((user.into(), password.into())),
+            ..Credentials::default()
+        }
     }
 
     fn can_use(&self, mechanism: Mechanism) -> bool {
@@ -115,20 +118,38 @@ impl Negotiator {
     ) -> Result<(Negotiator, Vec<u8>), ClientError> {
         let offered: Vec<_> = offered.into_iter().collect();
         let choose = |credentials: &Credentials| {
-            Mechanism::SUPPORTED.iter().copied().find(|m| offered.contains(&m.name()) && credentials.can_use(*m))
+            Mechanism::SUPPORTED
+                .iter()
+                .copied()
+                .find(|m| offered.contains(&m.name()) && credentials.can_use(*m))
         };
         let Some(mechanism) = choose(credentials) else {
-            return Err(match choose(&Credentials { allow_plain: true, ..credentials.clone() }) {
-                Some(_) => ClientError::PlainNotAllowed,
-                None => ClientError::NoMechanism { offered: offered.join(", ") },
-            });
+            return Err(
+                match choose(&Credentials {
+                    allow_plain: true,
+                    ..credentials.clone()
+                }) {
+                    Some(_) => ClientError::PlainNotAllowed,
+                    None => ClientError::NoMechanism {
+                        offered: offered.join(", "),
+                    },
+                },
+            );
         };
         let (state, response) = match (mechanism, &credentials.password) {
             (Mechanism::ScramSha256, Some((user, password))) => {
                 let (prover, first) = Prover::new(user, password, &nonce);
-                (State::AwaitsChallenge { prover, max_iterations: credentials.max_iterations }, first)
+                (
+                    State::AwaitsChallenge {
+                        prover,
+                        max_iterations: credentials.max_iterations,
+                    },
+                    first,
+                )
             }
-            (Mechanism::Plain, Some((user, password))) => (State::Complete, format!("\0{user}\0{password}").into()),
+            (Mechanism::Plain, Some((user, password))) => {
+                (State::Complete, format!("\0{user}\0{password}").into())
+            }
             _ => (State::Complete, Vec::new()),
         };
         Ok((Negotiator { mechanism, state }, response))
@@ -142,7 +163,10 @@ impl Negotiator {
     /// Returns the response to a challenge.
     pub fn respond(&mut self, challenge: &[u8]) -> Result<Vec<u8>, ClientError> {
         match &self.state {
-            State::AwaitsChallenge { prover, max_iterations } => {
+            State::AwaitsChallenge {
+                prover,
+                max_iterations,
+            } => {
                 let (response, signature) = prover.prove(challenge, *max_iterations)?;
                 self.state = State::AwaitsSignature(signature);
                 Ok(response)
@@ -162,7 +186,9 @@ impl Negotiator {
     pub fn finish(&self, additional_data: Option<&[u8]>) -> Result<(), ClientError> {
         match (&self.state, additional_data) {
             (State::Complete, _) => Ok(()),
-            (State::AwaitsSignature(expected), Some(data)) if scram::is_signed(data, expected) => Ok(()),
+            (State::AwaitsSignature(expected), Some(data)) if scram::is_signed(data, expected) => {
+                Ok(())
+            }
             _ => Err(ClientError::ServerNotAuthenticated),
         }
     }
@@ -170,7 +196,9 @@ impl Negotiator {
 
 impl fmt::Debug for Negotiator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Negotiator").field("mechanism", &self.mechanism).finish_non_exhaustive()
+        f.debug_struct("Negotiator")
+            .field("mechanism", &self.mechanism)
+            .finish_non_exhaustive()
     }
 }
 
@@ -180,7 +208,8 @@ mod tests {
     use crate::scram::{ClientFirst, Verifier};
 
     fn choice(credentials: &Credentials, offered: &str) -> Result<Mechanism, ClientError> {
-        Negotiator::start(credentials, offered.split(' '), [7; 16]).map(|(login, _)| login.mechanism())
+        Negotiator::start(credentials, offered.split(' '), [7; 16])
+            .map(|(login, _)| login.mechanism())
     }
 
     #[test]
@@ -189,21 +218,59 @@ mod tests {
         let password = Credentials::password("ann", "secret");
         assert!(!format!("{password:?}").contains("secret"));
         assert_eq!(choice(&password, all), Ok(Mechanism::ScramSha256));
-        assert_eq!(choice(&password, "ANONYMOUS PLAIN"), Err(ClientError::PlainNotAllowed));
-        assert_eq!(choice(&password, "ANONYMOUS"), Err(ClientError::NoMechanism { offered: "ANONYMOUS".into() }));
-        assert_eq!(choice(&Credentials { allow_plain: true, ..password }, "PLAIN"), Ok(Mechanism::Plain));
-        assert_eq!(choice(&Credentials::default(), all), Ok(Mechanism::Anonymous));
-        assert_eq!(choice(&Credentials { certificate: true, ..Credentials::default() }, all), Ok(Mechanism::External));
+        assert_eq!(
+            choice(&password, "ANONYMOUS PLAIN"),
+            Err(ClientError::PlainNotAllowed)
+        );
+        assert_eq!(
+            choice(&password, "ANONYMOUS"),
+            Err(ClientError::NoMechanism {
+                offered: "ANONYMOUS".into()
+            })
+        );
+        assert_eq!(
+            choice(
+                &Credentials {
+                    allow_plain: true,
+                    ..password
+                },
+                "PLAIN"
+            ),
+            Ok(Mechanism::Plain)
+        );
+        assert_eq!(
+            choice(&Credentials::default(), all),
+            Ok(Mechanism::Anonymous)
+        );
+        assert_eq!(
+            choice(
+                &Credentials {
+                    certificate: true,
+                    ..Credentials::default()
+                },
+                all
+            ),
+            Ok(Mechanism::External)
+        );
     }
 
     #[test]
     fn a_scram_server_must_prove_itself() {
         let credentials = Credentials::password("ann", "secret");
-        let (mut login, first) = Negotiator::start(&credentials, ["SCRAM-SHA-256"], [7; 16]).unwrap();
+        let (mut login, first) =
+            Negotiator::start(&credentials, ["SCRAM-SHA-256"], [7; 16]).unwrap();
         assert_eq!(login.finish(None), Err(ClientError::ServerNotAuthenticated));
-        let (server, challenge) = ClientFirst::parse(&first).unwrap().challenge(Verifier::new("secret", [1; 16]), b"n");
-        assert_eq!(login.respond(b"r=other,s=AAAA,i=4096"), Err(ClientError::InvalidChallenge));
-        assert!(matches!(login.respond(&[&challenge[..], b"000"].concat()), Err(ClientError::Iterations { .. })));
+        let (server, challenge) = ClientFirst::parse(&first)
+            .unwrap()
+            .challenge(Verifier::new("secret", [1; 16]), b"n");
+        assert_eq!(
+            login.respond(b"r=other,s=AAAA,i=4096"),
+            Err(ClientError::InvalidChallenge)
+        );
+        assert!(matches!(
+            login.respond(&[&challenge[..], b"000"].concat()),
+            Err(ClientError::Iterations { .. })
+        ));
         let signature = server.finish(&login.respond(&challenge).unwrap()).unwrap();
         assert_eq!(login.finish(None), Err(ClientError::ServerNotAuthenticated));
         assert_eq!(login.finish(Some(&signature)), Ok(()));

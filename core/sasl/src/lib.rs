@@ -30,8 +30,12 @@ pub enum Mechanism {
 
 impl Mechanism {
     /// Every mechanism, strongest first, as AMQP 1.0 part 5, 5.3.3.1 wants them offered.
-    pub const SUPPORTED: &[Mechanism] =
-        &[Mechanism::External, Mechanism::ScramSha256, Mechanism::Plain, Mechanism::Anonymous];
+    pub const SUPPORTED: &[Mechanism] = &[
+        Mechanism::External,
+        Mechanism::ScramSha256,
+        Mechanism::Plain,
+        Mechanism::Anonymous,
+    ];
 
     /// All mechanisms that work without stored credentials, strongest first.
     pub const ALL: [Mechanism; 2] = [Mechanism::Plain, Mechanism::Anonymous];
@@ -48,7 +52,10 @@ impl Mechanism {
 
     /// The mechanism of that name.
     pub fn by_name(name: &str) -> Option<Mechanism> {
-        Mechanism::SUPPORTED.iter().copied().find(|m| m.name() == name)
+        Mechanism::SUPPORTED
+            .iter()
+            .copied()
+            .find(|m| m.name() == name)
     }
 }
 
@@ -125,10 +132,12 @@ pub fn parse(mechanism: Mechanism, response: &[u8]) -> Result<Claim, Malformed> 
         Mechanism::Anonymous => Ok(Claim::Anonymous),
         Mechanism::Plain => plain(response),
         Mechanism::ScramSha256 => scram::ClientFirst::parse(response).map(Claim::Scram),
-        Mechanism::External if response.len() > PART_LIMIT_BYTES => Err(Malformed::TooLong { bytes: response.len() }),
-        Mechanism::External => {
-            Ok(Claim::External { user: (!response.is_empty()).then(|| String::from_utf8_lossy(response).into()) })
-        }
+        Mechanism::External if response.len() > PART_LIMIT_BYTES => Err(Malformed::TooLong {
+            bytes: response.len(),
+        }),
+        Mechanism::External => Ok(Claim::External {
+            user: (!response.is_empty()).then(|| String::from_utf8_lossy(response).into()),
+        }),
     }
 }
 
@@ -139,7 +148,13 @@ fn plain(response: &[u8]) -> Result<Claim, Malformed> {
     }
     let mut parts = response.split(|b| *b == 0).enumerate().map(|(at, part)| {
         let is_token = at == 2 && part.starts_with(b"ey");
-        if part.len() > if is_token { TOKEN_LIMIT_BYTES } else { PART_LIMIT_BYTES } {
+        if part.len()
+            > if is_token {
+                TOKEN_LIMIT_BYTES
+            } else {
+                PART_LIMIT_BYTES
+            }
+        {
             return Err(Malformed::TooLong { bytes: part.len() });
         }
         core::str::from_utf8(part).map_err(|_| Malformed::NotUtf8)
@@ -153,7 +168,10 @@ fn plain(response: &[u8]) -> Result<Claim, Malformed> {
     if !acting.is_empty() && acting != user {
         return Err(Malformed::ActingForAnother);
     }
-    Ok(Claim::Password { user: user.into(), password: password.into() })
+    Ok(Claim::Password {
+        user: user.into(),
+        password: password.into(),
+    })
 }
 
 #[cfg(test)]
@@ -162,27 +180,59 @@ mod tests {
     use alloc::format;
 
     fn login(user: &str, password: &str) -> Result<Claim, Malformed> {
-        Ok(Claim::Password { user: user.into(), password: password.into() })
+        Ok(Claim::Password {
+            user: user.into(),
+            password: password.into(),
+        })
     }
 
     #[test]
     fn plain_has_three_parts() {
-        assert_eq!(parse(Mechanism::Plain, b"\0guest\0secret"), login("guest", "secret"));
-        assert_eq!(parse(Mechanism::Plain, b"guest\0guest\0"), login("guest", ""));
-        assert_eq!(parse(Mechanism::Plain, b"guest"), Err(Malformed::Parts { nuls: 0 }));
-        assert_eq!(parse(Mechanism::Plain, b"\0\0\0"), Err(Malformed::Parts { nuls: 3 }));
-        assert_eq!(parse(Mechanism::Plain, b"\0\0secret"), Err(Malformed::NoUser));
-        assert_eq!(parse(Mechanism::Plain, b"root\0guest\0x"), Err(Malformed::ActingForAnother));
-        assert_eq!(parse(Mechanism::Plain, b"\0\xff\0x"), Err(Malformed::NotUtf8));
+        assert_eq!(
+            parse(Mechanism::Plain, b"\0guest\0secret"),
+            login("guest", "secret")
+        );
+        assert_eq!(
+            parse(Mechanism::Plain, b"guest\0guest\0"),
+            login("guest", "")
+        );
+        assert_eq!(
+            parse(Mechanism::Plain, b"guest"),
+            Err(Malformed::Parts { nuls: 0 })
+        );
+        assert_eq!(
+            parse(Mechanism::Plain, b"\0\0\0"),
+            Err(Malformed::Parts { nuls: 3 })
+        );
+        assert_eq!(
+            parse(Mechanism::Plain, b"\0\0secret"),
+            Err(Malformed::NoUser)
+        );
+        assert_eq!(
+            parse(Mechanism::Plain, b"root\0guest\0x"),
+            Err(Malformed::ActingForAnother)
+        );
+        assert_eq!(
+            parse(Mechanism::Plain, b"\0\xff\0x"),
+            Err(Malformed::NotUtf8)
+        );
         let long = format!("\0{}\0x", "u".repeat(PART_LIMIT_BYTES + 1));
-        assert_eq!(parse(Mechanism::Plain, long.as_bytes()), Err(Malformed::TooLong { bytes: PART_LIMIT_BYTES + 1 }));
+        assert_eq!(
+            parse(Mechanism::Plain, long.as_bytes()),
+            Err(Malformed::TooLong {
+                bytes: PART_LIMIT_BYTES + 1
+            })
+        );
         let longest = format!("\0{}\0x", "u".repeat(PART_LIMIT_BYTES));
         assert!(parse(Mechanism::Plain, longest.as_bytes()).is_ok());
     }
 
     #[test]
     fn anonymous_takes_any_trace() {
-        assert_eq!(parse(Mechanism::Anonymous, b"\xff trace"), Ok(Claim::Anonymous));
+        assert_eq!(
+            parse(Mechanism::Anonymous, b"\xff trace"),
+            Ok(Claim::Anonymous)
+        );
         assert_eq!(parse(Mechanism::Anonymous, b""), Ok(Claim::Anonymous));
     }
 

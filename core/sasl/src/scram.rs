@@ -46,7 +46,8 @@ fn decode_key(text: &str) -> Option<Key> {
 
 /// Returns the client key and the server key.
 fn derive_keys(password: &str, salt: &[u8], iterations: u32) -> (Key, Key) {
-    let salted = pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(normalize(password).as_bytes(), salt, iterations);
+    let salted =
+        pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(normalize(password).as_bytes(), salt, iterations);
     (hmac(&salted, b"Client Key"), hmac(&salted, b"Server Key"))
 }
 
@@ -64,13 +65,23 @@ impl Verifier {
     pub fn new(password: &str, salt: [u8; 16]) -> Verifier {
         let (client_key, server_key) = derive_keys(password, &salt, MIN_ITERATIONS);
         let stored_key = Sha256::digest(client_key).into();
-        Verifier { iterations: MIN_ITERATIONS, salt: salt.into(), stored_key, server_key }
+        Verifier {
+            iterations: MIN_ITERATIONS,
+            salt: salt.into(),
+            stored_key,
+            server_key,
+        }
     }
 
     /// Returns a verifier that no password matches. Like a real one, it shows the same salt at each attempt.
     pub fn decoy(secret: &[u8], user: &str) -> Verifier {
         let salt = hmac(secret, user.as_bytes())[..16].into();
-        Verifier { iterations: MIN_ITERATIONS, salt, stored_key: [0; 32], server_key: [0; 32] }
+        Verifier {
+            iterations: MIN_ITERATIONS,
+            salt,
+            stored_key: [0; 32],
+            server_key: [0; 32],
+        }
     }
 
     /// Checks a password that was sent in clear, which takes milliseconds.
@@ -81,16 +92,21 @@ impl Verifier {
 
     /// Returns the text form of RFC 5803.
     pub fn encode(&self) -> String {
-        let [salt, stored, server] = [&self.salt[..], &self.stored_key, &self.server_key].map(|b| STANDARD.encode(b));
+        let [salt, stored, server] =
+            [&self.salt[..], &self.stored_key, &self.server_key].map(|b| STANDARD.encode(b));
         format!("SCRAM-SHA-256${}:{salt}${stored}:{server}", self.iterations)
     }
 
     /// Parses the text form of RFC 5803.
     pub fn decode(text: &str) -> Option<Verifier> {
         let (parameters, keys) = text.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
-        let ((iterations, salt), (stored, server)) = (parameters.split_once(':')?, keys.split_once(':')?);
+        let ((iterations, salt), (stored, server)) =
+            (parameters.split_once(':')?, keys.split_once(':')?);
         Some(Verifier {
-            iterations: iterations.parse().ok().filter(|count| *count >= MIN_ITERATIONS)?,
+            iterations: iterations
+                .parse()
+                .ok()
+                .filter(|count| *count >= MIN_ITERATIONS)?,
             salt: STANDARD.decode(salt).ok()?,
             stored_key: decode_key(stored)?,
             server_key: decode_key(server)?,
@@ -118,7 +134,9 @@ pub struct ClientFirst {
 impl ClientFirst {
     pub(crate) fn parse(message: &[u8]) -> Result<ClientFirst, Malformed> {
         if message.len() > FIRST_LIMIT_BYTES {
-            return Err(Malformed::TooLong { bytes: message.len() });
+            return Err(Malformed::TooLong {
+                bytes: message.len(),
+            });
         }
         let invalid = Malformed::Scram("the first message must have the form n,,n=USER,r=NONCE");
         let message = str::from_utf8(message).map_err(|_| invalid)?;
@@ -131,8 +149,14 @@ impl ClientFirst {
         if !acting.is_empty() && acting.strip_prefix("a=") != Some(user) {
             return Err(Malformed::ActingForAnother);
         }
-        if !user.split('=').skip(1).all(|escape| escape.starts_with("2C") || escape.starts_with("3D")) {
-            return Err(Malformed::Scram("an equals sign in a user name must be sent as =3D"));
+        if !user
+            .split('=')
+            .skip(1)
+            .all(|escape| escape.starts_with("2C") || escape.starts_with("3D"))
+        {
+            return Err(Malformed::Scram(
+                "an equals sign in a user name must be sent as =3D",
+            ));
         }
         Ok(ClientFirst {
             user: user.replace("=2C", ",").replace("=3D", "="),
@@ -154,7 +178,10 @@ impl ClientFirst {
 
     fn challenge_with(mut self, verifier: Verifier, nonce: &str) -> (Server, Vec<u8>) {
         self.nonce.push_str(nonce);
-        let server = Server { first: self, verifier };
+        let server = Server {
+            first: self,
+            verifier,
+        };
         let challenge = server.challenge().into();
         (server, challenge)
     }
@@ -163,7 +190,12 @@ impl ClientFirst {
 /// Returns the values of the leading attributes, which must have these prefixes. Extensions may follow.
 fn attributes<'a, const N: usize>(message: &'a str, prefixes: [&str; N]) -> Option<[&'a str; N]> {
     let mut parts = message.split(',');
-    let values = prefixes.map(|prefix| parts.next().and_then(|part| part.strip_prefix(prefix)).unwrap_or_default());
+    let values = prefixes.map(|prefix| {
+        parts
+            .next()
+            .and_then(|part| part.strip_prefix(prefix))
+            .unwrap_or_default()
+    });
     (!values.contains(&"")).then_some(values)
 }
 
@@ -176,7 +208,12 @@ pub struct Server {
 
 impl Server {
     fn challenge(&self) -> String {
-        format!("r={},s={},i={}", self.first.nonce, STANDARD.encode(&self.verifier.salt), self.verifier.iterations)
+        format!(
+            "r={},s={},i={}",
+            self.first.nonce,
+            STANDARD.encode(&self.verifier.salt),
+            self.verifier.iterations
+        )
     }
 
     /// Checks the client's final message. Returns the data for the outcome if the proof is right.
@@ -187,10 +224,19 @@ impl Server {
             return None;
         }
         let transcript = format!("{},{},{without_proof}", self.first.bare, self.challenge());
-        let Verifier { stored_key, server_key, .. } = &self.verifier;
+        let Verifier {
+            stored_key,
+            server_key,
+            ..
+        } = &self.verifier;
         let client_key = xor(decode_key(proof)?, hmac(stored_key, transcript.as_bytes()));
-        keys_equal(&Sha256::digest(client_key).into(), stored_key)
-            .then(|| format!("v={}", STANDARD.encode(hmac(server_key, transcript.as_bytes()))).into())
+        keys_equal(&Sha256::digest(client_key).into(), stored_key).then(|| {
+            format!(
+                "v={}",
+                STANDARD.encode(hmac(server_key, transcript.as_bytes()))
+            )
+            .into()
+        })
     }
 }
 
@@ -205,34 +251,66 @@ impl Prover {
     /// Returns the client's state and its first message.
     pub(crate) fn new(user: &str, password: &str, nonce: &[u8]) -> (Prover, Vec<u8>) {
         let nonce = STANDARD.encode(nonce);
-        let bare = format!("n={},r={nonce}", normalize(user).replace('=', "=3D").replace(',', "=2C"));
+        let bare = format!(
+            "n={},r={nonce}",
+            normalize(user).replace('=', "=3D").replace(',', "=2C")
+        );
         let first = format!("n,,{bare}").into();
-        (Prover { bare, nonce, password: password.into() }, first)
+        (
+            Prover {
+                bare,
+                nonce,
+                password: password.into(),
+            },
+            first,
+        )
     }
 
     /// Returns the final message, and the signature that the server must answer with.
-    pub(crate) fn prove(&self, challenge: &[u8], max_iterations: u32) -> Result<(Vec<u8>, Key), ClientError> {
+    pub(crate) fn prove(
+        &self,
+        challenge: &[u8],
+        max_iterations: u32,
+    ) -> Result<(Vec<u8>, Key), ClientError> {
         let parse = || {
             let challenge = str::from_utf8(challenge).ok()?;
             let [nonce, salt, iterations] = attributes(challenge, ["r=", "s=", "i="])?;
-            nonce.strip_prefix(&self.nonce).filter(|of_server| !of_server.is_empty())?;
-            Some((challenge, nonce, STANDARD.decode(salt).ok()?, iterations.parse().ok()?))
+            nonce
+                .strip_prefix(&self.nonce)
+                .filter(|of_server| !of_server.is_empty())?;
+            Some((
+                challenge,
+                nonce,
+                STANDARD.decode(salt).ok()?,
+                iterations.parse().ok()?,
+            ))
         };
         let (challenge, nonce, salt, iterations) = parse().ok_or(ClientError::InvalidChallenge)?;
         if !(MIN_ITERATIONS..=max_iterations).contains(&iterations) {
-            return Err(ClientError::Iterations { asked: iterations, max: max_iterations });
+            return Err(ClientError::Iterations {
+                asked: iterations,
+                max: max_iterations,
+            });
         }
         let (client_key, server_key) = derive_keys(&self.password, &salt, iterations);
         let without_proof = format!("c={},r={nonce}", STANDARD.encode("n,,"));
         let transcript = format!("{},{challenge},{without_proof}", self.bare);
-        let proof = STANDARD.encode(xor(client_key, hmac(&Sha256::digest(client_key), transcript.as_bytes())));
-        Ok((format!("{without_proof},p={proof}").into(), hmac(&server_key, transcript.as_bytes())))
+        let proof = STANDARD.encode(xor(
+            client_key,
+            hmac(&Sha256::digest(client_key), transcript.as_bytes()),
+        ));
+        Ok((
+            format!("{without_proof},p={proof}").into(),
+            hmac(&server_key, transcript.as_bytes()),
+        ))
     }
 }
 
 /// Returns whether the server's final message carries the expected signature.
 pub(crate) fn is_signed(message: &[u8], expected: &Key) -> bool {
-    let signature = str::from_utf8(message).ok().and_then(|text| decode_key(attributes(text, ["v="])?[0]));
+    let signature = str::from_utf8(message)
+        .ok()
+        .and_then(|text| decode_key(attributes(text, ["v="])?[0]));
     signature.is_some_and(|signature| keys_equal(&signature, expected))
 }
 
@@ -242,11 +320,20 @@ mod tests {
 
     #[test]
     fn both_sides_reproduce_the_example_of_rfc_7677() {
-        let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap().try_into().unwrap();
+        let salt = STANDARD
+            .decode("W22ZaJ0SNY7soEsUEjb6gQ==")
+            .unwrap()
+            .try_into()
+            .unwrap();
         let verifier = Verifier::decode(&Verifier::new("pencil", salt).encode()).unwrap();
-        let (prover, first) = Prover::new("user", "pencil", &STANDARD.decode("rOprNGfwEbeRWgbNEkqO").unwrap());
-        let (server, challenge) =
-            ClientFirst::parse(&first).unwrap().challenge_with(verifier, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0");
+        let (prover, first) = Prover::new(
+            "user",
+            "pencil",
+            &STANDARD.decode("rOprNGfwEbeRWgbNEkqO").unwrap(),
+        );
+        let (server, challenge) = ClientFirst::parse(&first)
+            .unwrap()
+            .challenge_with(verifier, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0");
         let (proof, signature) = prover.prove(&challenge, MIN_ITERATIONS).unwrap();
         assert!(proof.ends_with(b",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="));
         let last = server.finish(&proof).unwrap();
@@ -263,7 +350,11 @@ mod tests {
             assert_eq!(first.user(), "a,=2C");
             let (_, challenge) = first.clone().challenge(verifier.clone(), b"server");
             let (proof, _) = prover.prove(&challenge, MIN_ITERATIONS).unwrap();
-            first.challenge(verifier.clone(), nonce).0.finish(&proof).is_some()
+            first
+                .challenge(verifier.clone(), nonce)
+                .0
+                .finish(&proof)
+                .is_some()
         };
         assert!(attempt(&verifier, "cafe\u{301}", b"server"));
         assert!(!attempt(&verifier, "cafe", b"server"));
@@ -273,7 +364,15 @@ mod tests {
 
     #[test]
     fn malformed_first_messages_are_refused() {
-        for text in ["", "n,,n=,r=x", "n,,n=a", "p=x,,n=a,r=x", "n,a=b,n=a,r=x", "n,,m=x,n=a,r=x", "n,,n=a=,r=x"] {
+        for text in [
+            "",
+            "n,,n=,r=x",
+            "n,,n=a",
+            "p=x,,n=a,r=x",
+            "n,a=b,n=a,r=x",
+            "n,,m=x,n=a,r=x",
+            "n,,n=a=,r=x",
+        ] {
             assert!(ClientFirst::parse(text.as_bytes()).is_err(), "{text}");
         }
         assert!(ClientFirst::parse(b"y,a=a,n=a,r=x,extension=1").is_ok());

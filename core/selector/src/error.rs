@@ -12,8 +12,14 @@ pub struct SyntaxError {
 
 impl SyntaxError {
     pub(crate) fn new(text: &str, offset: usize, reason: impl Into<String>) -> SyntaxError {
-        let before = text.char_indices().take_while(|(at, _)| *at < offset).count();
-        SyntaxError { position: before + 1, reason: reason.into() }
+        let before = text
+            .char_indices()
+            .take_while(|(at, _)| *at < offset)
+            .count();
+        SyntaxError {
+            position: before + 1,
+            reason: reason.into(),
+        }
     }
 
     /// The position of the offending character, counted from 1.

@@ -30,7 +30,8 @@ pub(crate) enum Expression {
 
 impl Expression {
     pub(crate) fn truth(&self, message: &dyn Fields) -> Option<bool> {
-        self.evaluate(message).compare(Comparison::Equal, &Value::Bool(true))
+        self.evaluate(message)
+            .compare(Comparison::Equal, &Value::Bool(true))
     }
 
     fn evaluate<'a>(&'a self, message: &'a dyn Fields) -> Value<'a> {
@@ -41,20 +42,24 @@ impl Expression {
             Expression::Converted(name) => return message.get(Field::Property(name)).parsed(),
             Expression::Arithmetic(first, rest) => {
                 let first = first.evaluate(message);
-                return rest
-                    .iter()
-                    .fold(first, |left, (operator, right)| left.apply(*operator, &right.evaluate(message)));
+                return rest.iter().fold(first, |left, (operator, right)| {
+                    left.apply(*operator, &right.evaluate(message))
+                });
             }
-            Expression::Compare(comparison, sides) => {
-                sides[0].evaluate(message).compare(*comparison, &sides[1].evaluate(message))
-            }
+            Expression::Compare(comparison, sides) => sides[0]
+                .evaluate(message)
+                .compare(*comparison, &sides[1].evaluate(message)),
             Expression::Between { negated, operands } => {
-                let [value, low, high] = operands.each_ref().map(|operand| operand.evaluate(message));
+                let [value, low, high] =
+                    operands.each_ref().map(|operand| operand.evaluate(message));
                 let (to_low, to_high) = match negated {
                     true => (Comparison::Less, Comparison::Greater),
                     false => (Comparison::GreaterOrEqual, Comparison::LessOrEqual),
                 };
-                combine(*negated, [value.compare(to_low, &low), value.compare(to_high, &high)])
+                combine(
+                    *negated,
+                    [value.compare(to_low, &low), value.compare(to_high, &high)],
+                )
             }
             // The Jakarta Messaging TCK requires that a number matches neither `IN` nor `NOT IN`.
             Expression::In(operand, set) => match operand.evaluate(message) {
@@ -77,24 +82,37 @@ impl Expression {
     /// Converts the properties that this expression uses as numbers or booleans. Returns whether there are any.
     pub(crate) fn convert_text(&mut self) -> bool {
         let may_be_text = |side: &Expression| {
-            matches!(side, Expression::Literal(Value::Text(_)) | Expression::Property(_) | Expression::Header(_))
+            matches!(
+                side,
+                Expression::Literal(Value::Text(_))
+                    | Expression::Property(_)
+                    | Expression::Header(_)
+            )
         };
         let operands: Vec<&mut Expression> = match self {
             Expression::Property(name) => {
                 *self = Expression::Converted(core::mem::take(name));
                 return true;
             }
-            Expression::Compare(comparison, sides) if !comparison.needs_order() && sides.iter().all(may_be_text) => {
+            Expression::Compare(comparison, sides)
+                if !comparison.needs_order() && sides.iter().all(may_be_text) =>
+            {
                 return false;
             }
             Expression::Compare(_, sides) => sides.iter_mut().collect(),
-            Expression::Arithmetic(first, rest) => rest.iter_mut().map(|(_, it)| it).chain([&mut **first]).collect(),
+            Expression::Arithmetic(first, rest) => rest
+                .iter_mut()
+                .map(|(_, it)| it)
+                .chain([&mut **first])
+                .collect(),
             Expression::Between { operands, .. } => operands.iter_mut().collect(),
             Expression::Not(operand) => return operand.convert_text(),
             Expression::And(terms) | Expression::Or(terms) => terms.iter_mut().collect(),
             _ => return false,
         };
-        operands.into_iter().fold(false, |any, operand| operand.convert_text() | any)
+        operands
+            .into_iter()
+            .fold(false, |any, operand| operand.convert_text() | any)
     }
 
     pub(crate) fn equality(&self) -> Option<(Field<'_>, Key<'_>)> {
@@ -105,13 +123,20 @@ impl Expression {
                 }
                 _ => None,
             },
-            Expression::In(operand, set) if set.len() == 1 => Some((operand.field()?, Key::Text(set.first()?))),
+            Expression::In(operand, set) if set.len() == 1 => {
+                Some((operand.field()?, Key::Text(set.first()?)))
+            }
             // Prefer the term that is likely to match the fewest messages.
-            Expression::And(terms) => terms.iter().filter_map(Expression::equality).min_by_key(|term| match term {
-                (Field::CorrelationId | Field::MessageId, _) => 0,
-                (Field::Property(_) | Field::GroupId, Key::Text(_) | Key::Number(_)) => 1,
-                _ => 2,
-            }),
+            Expression::And(terms) => {
+                terms
+                    .iter()
+                    .filter_map(Expression::equality)
+                    .min_by_key(|term| match term {
+                        (Field::CorrelationId | Field::MessageId, _) => 0,
+                        (Field::Property(_) | Field::GroupId, Key::Text(_) | Key::Number(_)) => 1,
+                        _ => 2,
+                    })
+            }
             _ => None,
         }
     }

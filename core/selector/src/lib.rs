@@ -49,7 +49,10 @@ impl Selector {
         if text.ends_with(CONVERTS) {
             condition.convert_text();
         }
-        Ok(Selector { condition, text: text.into() })
+        Ok(Selector {
+            condition,
+            text: text.into(),
+        })
     }
 
     /// As [`Selector::parse`], but a string property also compares as the number or boolean that it spells.
@@ -58,7 +61,11 @@ impl Selector {
     /// As for [`Selector::parse`].
     pub fn parse_converting(text: &str) -> Result<Selector, SyntaxError> {
         let mut plain = Selector::parse(text)?;
-        if plain.condition.convert_text() { Selector::parse(&[text, CONVERTS].concat()) } else { Ok(plain) }
+        if plain.condition.convert_text() {
+            Selector::parse(&[text, CONVERTS].concat())
+        } else {
+            Ok(plain)
+        }
     }
 
     /// The text without the term that [`Selector::parse_converting`] adds.
@@ -106,8 +113,17 @@ pub fn fuzz(data: &[u8]) {
         Ok(selector) => selector,
         Err(error) => return assert!((1..=text.chars().count() + 1).contains(&error.position())),
     };
-    for value in [Value::Null, Value::Bool(true), Value::Integer(i64::MIN), Value::Float(1.0), Value::Text(text)] {
-        if let (true, Some((_, key))) = (selector.matches(&Uniform(value.borrowed())), selector.equality()) {
+    for value in [
+        Value::Null,
+        Value::Bool(true),
+        Value::Integer(i64::MIN),
+        Value::Float(1.0),
+        Value::Text(text),
+    ] {
+        if let (true, Some((_, key))) = (
+            selector.matches(&Uniform(value.borrowed())),
+            selector.equality(),
+        ) {
             assert_eq!(value.key(), Some(key));
         }
     }

@@ -22,7 +22,10 @@ impl Pattern {
         let (mut leading, mut literals, mut literal) = (vec![], vec![], String::new());
         let mut chars = pattern.chars().peekable();
         while let Some(char) = chars.next() {
-            match (char, chars.next_if(|next| escape == Some(char) && ['%', '_', char].contains(next))) {
+            match (
+                char,
+                chars.next_if(|next| escape == Some(char) && ['%', '_', char].contains(next)),
+            ) {
                 ('%' | '_', None) => {
                     literals.push(core::mem::take(&mut literal));
                     if char == '%' {
@@ -33,12 +36,19 @@ impl Pattern {
             }
         }
         literals.push(literal);
-        Pattern { leading, last: Part(literals) }
+        Pattern {
+            leading,
+            last: Part(literals),
+        }
     }
 
     pub(crate) fn matches(&self, text: &str) -> bool {
-        let Some(text) = self.last.strip_from_end(text) else { return false };
-        let Some((first, middle)) = self.leading.split_first() else { return text.is_empty() };
+        let Some(text) = self.last.strip_from_end(text) else {
+            return false;
+        };
+        let Some((first, middle)) = self.leading.split_first() else {
+            return text.is_empty();
+        };
         first
             .strip_from_start(text)
             .and_then(|text| middle.iter().try_fold(text, |text, part| part.skip(text)))
@@ -50,20 +60,26 @@ impl Part {
     fn strip_from_start<'a>(&self, text: &'a str) -> Option<&'a str> {
         let (first, rest) = self.0.split_first()?;
         rest.iter()
-            .try_fold(text.strip_prefix(first)?, |text, literal| text.strip_prefix(|_| true)?.strip_prefix(literal))
+            .try_fold(text.strip_prefix(first)?, |text, literal| {
+                text.strip_prefix(|_| true)?.strip_prefix(literal)
+            })
     }
 
     fn strip_from_end<'a>(&self, text: &'a str) -> Option<&'a str> {
         let (last, rest) = self.0.split_last()?;
         rest.iter()
-            .try_rfold(text.strip_suffix(last)?, |text, literal| text.strip_suffix(|_| true)?.strip_suffix(literal))
+            .try_rfold(text.strip_suffix(last)?, |text, literal| {
+                text.strip_suffix(|_| true)?.strip_suffix(literal)
+            })
     }
 
     /// Returns the text after the leftmost match.
     fn skip<'a>(&self, text: &'a str) -> Option<&'a str> {
         match &self.0[..] {
             [literal] => text.split_once(literal).map(|(_, rest)| rest),
-            _ => text.char_indices().find_map(|(at, _)| self.strip_from_start(&text[at..])),
+            _ => text
+                .char_indices()
+                .find_map(|(at, _)| self.strip_from_start(&text[at..])),
         }
     }
 }

@@ -11,7 +11,11 @@ type Parsed = Result<Expression, SyntaxError>;
 type Rule<'a> = fn(&mut Parser<'a>) -> Parsed;
 
 const SUMS: &[(&str, Operator)] = &[("+", Operator::Add), ("-", Operator::Subtract)];
-const PRODUCTS: &[(&str, Operator)] = &[("*", Operator::Multiply), ("/", Operator::Divide), ("%", Operator::Remainder)];
+const PRODUCTS: &[(&str, Operator)] = &[
+    ("*", Operator::Multiply),
+    ("/", Operator::Divide),
+    ("%", Operator::Remainder),
+];
 const COMPARISONS: &[(&str, Comparison)] = &[
     ("=", Comparison::Equal),
     ("<>", Comparison::NotEqual),
@@ -52,10 +56,16 @@ impl Type {
 
 pub(crate) fn parse(text: &str) -> Parsed {
     if text.len() > MAX_BYTES {
-        let reason = format!("the selector has {} bytes; the limit is {MAX_BYTES}", text.len());
+        let reason = format!(
+            "the selector has {} bytes; the limit is {MAX_BYTES}",
+            text.len()
+        );
         return Err(SyntaxError::new(text, MAX_BYTES, reason));
     }
-    let mut parser = Parser { lexer: Lexer::new(text)?, depth: 0 };
+    let mut parser = Parser {
+        lexer: Lexer::new(text)?,
+        depth: 0,
+    };
     if parser.lexer.token == Token::End {
         return Ok(Expression::Literal(Value::Bool(true)));
     }
@@ -74,10 +84,19 @@ struct Parser<'a> {
 /// The grammar, from the lowest precedence to the highest.
 impl<'a> Parser<'a> {
     fn disjunction(&mut self) -> Parsed {
-        self.logical("OR", |parser| parser.logical("AND", Parser::negation, Expression::And), Expression::Or)
+        self.logical(
+            "OR",
+            |parser| parser.logical("AND", Parser::negation, Expression::And),
+            Expression::Or,
+        )
     }
 
-    fn logical(&mut self, keyword: &'static str, term: Rule<'a>, join: fn(Vec<Expression>) -> Expression) -> Parsed {
+    fn logical(
+        &mut self,
+        keyword: &'static str,
+        term: Rule<'a>,
+        join: fn(Vec<Expression>) -> Expression,
+    ) -> Parsed {
         let (start, first) = (self.lexer.start, term(self)?);
         if self.lexer.token != Token::Fixed(keyword) {
             return Ok(first);
@@ -91,7 +110,10 @@ impl<'a> Parser<'a> {
 
     fn negation(&mut self) -> Parsed {
         if self.lexer.accept("NOT")? {
-            return Ok(negate_if(true, self.typed(Type::Condition, |parser| parser.nested(Parser::negation))?));
+            return Ok(negate_if(
+                true,
+                self.typed(Type::Condition, |parser| parser.nested(Parser::negation))?,
+            ));
         }
         let (start, left) = (self.lexer.start, self.sum()?);
         match self.operator(COMPARISONS)? {
@@ -101,11 +123,21 @@ impl<'a> Parser<'a> {
     }
 
     fn comparison(&mut self, start: usize, left: Expression, comparison: Comparison) -> Parsed {
-        let sides = match comparison.needs_order().then_some(Type::Number).or(Type::of(&left)) {
-            Some(common) => [self.check(common, start, left)?, self.typed(common, Parser::sum)?],
+        let sides = match comparison
+            .needs_order()
+            .then_some(Type::Number)
+            .or(Type::of(&left))
+        {
+            Some(common) => [
+                self.check(common, start, left)?,
+                self.typed(common, Parser::sum)?,
+            ],
             None => [left, self.sum()?],
         };
-        if let [Expression::Header(Field::MessageId), Expression::Literal(Value::Text(id))] = &sides
+        if let [
+            Expression::Header(Field::MessageId),
+            Expression::Literal(Value::Text(id)),
+        ] = &sides
             && !id.starts_with("ID:")
         {
             let ids = with_jms_ids(BTreeSet::from([String::from(&**id)]));
@@ -124,16 +156,25 @@ impl<'a> Parser<'a> {
         }
         let negated = self.lexer.accept("NOT")?;
         if self.lexer.accept("BETWEEN")? {
-            let (value, low) = (self.check(Type::Number, start, left)?, self.typed(Type::Number, Parser::sum)?);
+            let (value, low) = (
+                self.check(Type::Number, start, left)?,
+                self.typed(Type::Number, Parser::sum)?,
+            );
             self.lexer.require("AND")?;
             Ok(Expression::Between {
                 negated,
                 operands: Box::new([value, low, self.typed(Type::Number, Parser::sum)?]),
             })
         } else if self.lexer.accept("IN")? {
-            Ok(negate_if(negated, self.membership(self.check(Type::Text, start, left)?)?))
+            Ok(negate_if(
+                negated,
+                self.membership(self.check(Type::Text, start, left)?)?,
+            ))
         } else if self.lexer.accept("LIKE")? {
-            Ok(negate_if(negated, self.like(self.check(Type::Text, start, left)?)?))
+            Ok(negate_if(
+                negated,
+                self.like(self.check(Type::Text, start, left)?)?,
+            ))
         } else if negated {
             Err(self.lexer.expected("BETWEEN, IN or LIKE"))
         } else {
@@ -158,7 +199,9 @@ impl<'a> Parser<'a> {
         let (start, pattern) = (self.lexer.start, self.lexer.string()?);
         let length = pattern.chars().count();
         if length > MAX_PATTERN_CHARS {
-            let reason = format!("the LIKE pattern has {length} characters; the limit is {MAX_PATTERN_CHARS}");
+            let reason = format!(
+                "the LIKE pattern has {length} characters; the limit is {MAX_PATTERN_CHARS}"
+            );
             return Err(self.lexer.error_at(start, reason));
         }
         let mut escape = None;
@@ -168,7 +211,10 @@ impl<'a> Parser<'a> {
             }
             escape = self.lexer.string()?.pop();
         }
-        Ok(Expression::Like(Box::new(operand), Pattern::new(&pattern, escape)))
+        Ok(Expression::Like(
+            Box::new(operand),
+            Pattern::new(&pattern, escape),
+        ))
     }
 
     fn sum(&mut self) -> Parsed {
@@ -183,20 +229,31 @@ impl<'a> Parser<'a> {
         if rest.is_empty() {
             return Ok(first);
         }
-        Ok(Expression::Arithmetic(Box::new(self.check(Type::Number, start, first)?), rest))
+        Ok(Expression::Arithmetic(
+            Box::new(self.check(Type::Number, start, first)?),
+            rest,
+        ))
     }
 
     fn signed(&mut self) -> Parsed {
         let sign = self.operator(&[("+", 1), ("-", -1)])?;
         if let Token::Number(literal) = self.lexer.token {
-            let invalid = || self.lexer.expected("a valid Java long or double (a leading 0 means octal)");
+            let invalid = || {
+                self.lexer
+                    .expected("a valid Java long or double (a leading 0 means octal)")
+            };
             let value = lexer::number(literal, sign.unwrap_or(1)).ok_or_else(invalid)?;
             return self.lexer.advance().map(|()| Expression::Literal(value));
         }
-        let Some(sign) = sign else { return self.primary() };
+        let Some(sign) = sign else {
+            return self.primary();
+        };
         let operand = self.typed(Type::Number, |parser| parser.nested(Parser::signed))?;
         let factor = Expression::Literal(Value::Integer(sign.into()));
-        Ok(Expression::Arithmetic(Box::new(operand), vec![(Operator::Multiply, factor)]))
+        Ok(Expression::Arithmetic(
+            Box::new(operand),
+            vec![(Operator::Multiply, factor)],
+        ))
     }
 
     fn primary(&mut self) -> Parsed {
@@ -205,25 +262,43 @@ impl<'a> Parser<'a> {
             return self.lexer.require(")").map(|()| inner);
         }
         let operand = match self.lexer.token.clone() {
-            Token::Identifier(name) => Field::header(&name).map_or(Expression::Property(name), Expression::Header),
+            Token::Identifier(name) => {
+                Field::header(&name).map_or(Expression::Property(name), Expression::Header)
+            }
             Token::Text(text) => Expression::Literal(Value::Text(text.into())),
-            Token::Fixed(word @ ("TRUE" | "FALSE")) => Expression::Literal(Value::Bool(word == "TRUE")),
-            Token::Fixed("NULL") => return Err(self.lexer.error_at(self.lexer.start, "write IS NULL or IS NOT NULL")),
+            Token::Fixed(word @ ("TRUE" | "FALSE")) => {
+                Expression::Literal(Value::Bool(word == "TRUE"))
+            }
+            Token::Fixed("NULL") => {
+                return Err(self
+                    .lexer
+                    .error_at(self.lexer.start, "write IS NULL or IS NOT NULL"));
+            }
             _ => return Err(self.lexer.expected("an identifier or a literal")),
         };
         self.lexer.advance().map(|()| operand)
     }
 
     /// Skips one of the symbols if it is next, and returns its meaning.
-    fn operator<T: Copy>(&mut self, symbols: &[(&'static str, T)]) -> Result<Option<T>, SyntaxError> {
-        let found = symbols.iter().find(|(symbol, _)| self.lexer.token == Token::Fixed(symbol));
-        found.map(|(_, meaning)| self.lexer.advance().map(|()| *meaning)).transpose()
+    fn operator<T: Copy>(
+        &mut self,
+        symbols: &[(&'static str, T)],
+    ) -> Result<Option<T>, SyntaxError> {
+        let found = symbols
+            .iter()
+            .find(|(symbol, _)| self.lexer.token == Token::Fixed(symbol));
+        found
+            .map(|(_, meaning)| self.lexer.advance().map(|()| *meaning))
+            .transpose()
     }
 
     fn nested(&mut self, rule: Rule<'a>) -> Parsed {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            let reason = format!("the nesting reaches {} levels; the limit is {MAX_DEPTH}", self.depth);
+            let reason = format!(
+                "the nesting reaches {} levels; the limit is {MAX_DEPTH}",
+                self.depth
+            );
             return Err(self.lexer.error_at(self.lexer.start, reason));
         }
         let inner = rule(self);
@@ -238,9 +313,10 @@ impl<'a> Parser<'a> {
 
     fn check(&self, wanted: Type, start: usize, expression: Expression) -> Parsed {
         match Type::of(&expression).filter(|found| *found != wanted) {
-            Some(found) => {
-                Err(self.lexer.error_at(start, format!("expected {}, found {}", wanted.name(), found.name())))
-            }
+            Some(found) => Err(self.lexer.error_at(
+                start,
+                format!("expected {}, found {}", wanted.name(), found.name()),
+            )),
             None => Ok(expression),
         }
     }
@@ -254,5 +330,9 @@ fn with_jms_ids(mut ids: BTreeSet<String>) -> BTreeSet<String> {
 }
 
 fn negate_if(negated: bool, condition: Expression) -> Expression {
-    if negated { Expression::Not(Box::new(condition)) } else { condition }
+    if negated {
+        Expression::Not(Box::new(condition))
+    } else {
+        condition
+    }
 }

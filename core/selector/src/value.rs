@@ -106,7 +106,9 @@ impl Value<'_> {
             Value::Bool(value) => Some(Key::Bool(*value)),
             Value::Text(text) => Some(Key::Text(text)),
             // Adding zero turns -0.0 into 0.0.
-            _ => self.as_double().map(|number| Key::Number((number as f32 + 0.0).to_bits())),
+            _ => self
+                .as_double()
+                .map(|number| Key::Number((number as f32 + 0.0).to_bits())),
         }
     }
 
@@ -120,11 +122,27 @@ impl Value<'_> {
 
     /// Returns the number or boolean that a text spells, and any other value as it is.
     pub(crate) fn parsed(self) -> Self {
-        let Value::Text(text) = &self else { return self };
+        let Value::Text(text) = &self else {
+            return self;
+        };
         let text = text.trim();
-        let flag = || [("true", true), ("false", false)].into_iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
-        let double = || text.parse().ok().filter(|it: &f64| it.is_finite()).map(Value::Double);
-        text.parse().ok().map(Value::Integer).or_else(double).or_else(|| Some(Value::Bool(flag()?.1))).unwrap_or(self)
+        let flag = || {
+            [("true", true), ("false", false)]
+                .into_iter()
+                .find(|(word, _)| word.eq_ignore_ascii_case(text))
+        };
+        let double = || {
+            text.parse()
+                .ok()
+                .filter(|it: &f64| it.is_finite())
+                .map(Value::Double)
+        };
+        text.parse()
+            .ok()
+            .map(Value::Integer)
+            .or_else(double)
+            .or_else(|| Some(Value::Bool(flag()?.1)))
+            .unwrap_or(self)
     }
 
     fn as_double(&self) -> Option<f64> {
@@ -139,7 +157,9 @@ impl Value<'_> {
     fn promote(&self, other: &Value<'_>) -> Option<Promoted> {
         Some(match (self, other) {
             (Value::Integer(a), Value::Integer(b)) => Promoted::Integers(*a, *b),
-            (Value::Double(_), _) | (_, Value::Double(_)) => Promoted::Doubles(self.as_double()?, other.as_double()?),
+            (Value::Double(_), _) | (_, Value::Double(_)) => {
+                Promoted::Doubles(self.as_double()?, other.as_double()?)
+            }
             _ => Promoted::Floats(self.as_double()? as f32, other.as_double()? as f32),
         })
     }
@@ -163,8 +183,12 @@ impl Value<'_> {
     /// Null if either side is not a number, or an integer is divided by zero.
     pub(crate) fn apply(&self, operator: Operator, other: &Value<'_>) -> Value<'static> {
         match self.promote(other) {
-            Some(Promoted::Integers(a, b)) => operator.on_integers(a, b).map_or(Value::Null, Value::Integer),
-            Some(Promoted::Floats(a, b)) => Value::Float(operator.on_doubles(a.into(), b.into()) as f32),
+            Some(Promoted::Integers(a, b)) => operator
+                .on_integers(a, b)
+                .map_or(Value::Null, Value::Integer),
+            Some(Promoted::Floats(a, b)) => {
+                Value::Float(operator.on_doubles(a.into(), b.into()) as f32)
+            }
             Some(Promoted::Doubles(a, b)) => Value::Double(operator.on_doubles(a, b)),
             None => Value::Null,
         }

@@ -10,7 +10,9 @@ struct Message<'a>(Value<'a>);
 impl Fields for Message<'_> {
     fn get(&self, field: Field<'_>) -> Value<'_> {
         match field {
-            Field::Priority | Field::Property("seven" | "größe" | "$a_1" | "order-id") => Value::Integer(7),
+            Field::Priority | Field::Property("seven" | "größe" | "$a_1" | "order-id") => {
+                Value::Integer(7)
+            }
             Field::Property("tenth") => Value::Float(0.1),
             Field::Property("name") => Value::Text("it's 5%".into()),
             Field::Property("digit") => Value::Text("7".into()),
@@ -23,14 +25,23 @@ impl Fields for Message<'_> {
 }
 
 fn matches(text: &str, x: Value<'_>) -> bool {
-    Selector::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")).matches(&Message(x))
+    Selector::parse(text)
+        .unwrap_or_else(|error| panic!("{text}: {error}"))
+        .matches(&Message(x))
 }
 
 /// `selectors` are separated by semicolons.
 fn assert_truth(expected: Option<bool>, selectors: &str) {
     for text in selectors.split(';') {
-        let found = (matches(text, Value::Null), matches(&format!("NOT ({text})"), Value::Null));
-        assert_eq!(found, (expected == Some(true), expected == Some(false)), "{text}");
+        let found = (
+            matches(text, Value::Null),
+            matches(&format!("NOT ({text})"), Value::Null),
+        );
+        assert_eq!(
+            found,
+            (expected == Some(true), expected == Some(false)),
+            "{text}"
+        );
     }
 }
 
@@ -58,10 +69,22 @@ fn operators_have_their_precedence_and_promote_numbers() {
 
 #[test]
 fn null_is_unknown_unless_another_term_decides() {
-    assert_truth(None, "x; x = x; x <> 1; x + 1 > 0; x IN ('a'); x NOT LIKE '%'; x AND yes; x OR FALSE; seven / 0 = 0");
-    assert_truth(None, "seven IN ('7'); seven NOT IN ('8'); yes NOT IN ('true')");
-    assert_truth(Some(true), "x OR yes; yes OR x; bytes IS NOT NULL; seven NOT BETWEEN x AND 6");
-    assert_truth(Some(false), "x AND FALSE; FALSE AND x; seven BETWEEN x AND 6");
+    assert_truth(
+        None,
+        "x; x = x; x <> 1; x + 1 > 0; x IN ('a'); x NOT LIKE '%'; x AND yes; x OR FALSE; seven / 0 = 0",
+    );
+    assert_truth(
+        None,
+        "seven IN ('7'); seven NOT IN ('8'); yes NOT IN ('true')",
+    );
+    assert_truth(
+        Some(true),
+        "x OR yes; yes OR x; bytes IS NOT NULL; seven NOT BETWEEN x AND 6",
+    );
+    assert_truth(
+        Some(false),
+        "x AND FALSE; FALSE AND x; seven BETWEEN x AND 6",
+    );
 }
 
 #[test]
@@ -75,8 +98,14 @@ fn comparisons_of_unlike_types_are_false() {
 #[test]
 fn an_error_gives_its_position_and_reason() {
     for (text, expected) in [
-        ("größe = ", "9: expected an identifier or a literal, found the end"),
-        ("a == 1", "4: expected an identifier or a literal, found \"=\""),
+        (
+            "größe = ",
+            "9: expected an identifier or a literal, found the end",
+        ),
+        (
+            "a == 1",
+            "4: expected an identifier or a literal, found \"=\"",
+        ),
         ("a = 'b", "5: this quote is not closed"),
         ("(a", "3: expected \")\""),
         ("1a = 1", "2: expected an operator"),
@@ -93,44 +122,87 @@ fn an_error_gives_its_position_and_reason() {
         ("a = 9223372036854775808", "5: expected a valid Java long"),
         ("a = 1e999", "5: expected a valid"),
         ("a = 09", "5: expected a valid"),
-        (&"a".repeat(MAX_BYTES + 1), "65537: the selector has 65537 bytes; the limit is 65536"),
-        (&"(".repeat(MAX_BYTES), "66: the nesting reaches 65 levels; the limit is 64"),
+        (
+            &"a".repeat(MAX_BYTES + 1),
+            "65537: the selector has 65537 bytes; the limit is 65536",
+        ),
+        (
+            &"(".repeat(MAX_BYTES),
+            "66: the nesting reaches 65 levels; the limit is 64",
+        ),
         (&"-".repeat(MAX_BYTES), "66: the nesting"),
         (&"NOT ".repeat(1000), "261: the nesting"),
-        (&format!("a LIKE '{}'", "_".repeat(1025)), "8: the LIKE pattern has 1025 characters; the limit is 1024"),
+        (
+            &format!("a LIKE '{}'", "_".repeat(1025)),
+            "8: the LIKE pattern has 1025 characters; the limit is 1024",
+        ),
     ] {
         let error = Selector::parse(text).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("invalid selector at position {expected}")), "{text:.40}: {error}");
+        assert!(
+            error.starts_with(&format!("invalid selector at position {expected}")),
+            "{text:.40}: {error}"
+        );
     }
 }
 
 #[test]
 fn selectors_at_the_limits_are_evaluated() {
-    assert!(matches(&format!("{}yes{}", "(x OR yes AND yes = ".repeat(MAX_DEPTH), ")".repeat(MAX_DEPTH)), Value::Null));
-    assert!(matches(&format!("{}yes", "x OR ".repeat(13_000)), Value::Null));
-    assert!(matches(&format!("0{} = 30000", "+1".repeat(30_000)), Value::Null));
+    assert!(matches(
+        &format!(
+            "{}yes{}",
+            "(x OR yes AND yes = ".repeat(MAX_DEPTH),
+            ")".repeat(MAX_DEPTH)
+        ),
+        Value::Null
+    ));
+    assert!(matches(
+        &format!("{}yes", "x OR ".repeat(13_000)),
+        Value::Null
+    ));
+    assert!(matches(
+        &format!("0{} = 30000", "+1".repeat(30_000)),
+        Value::Null
+    ));
     // A backtracking matcher would never finish this.
-    assert!(!matches(&format!("x LIKE '{}%b%'", "%a_".repeat(300)), Value::Text("a".repeat(100_000).into())));
+    assert!(!matches(
+        &format!("x LIKE '{}%b%'", "%a_".repeat(300)),
+        Value::Text("a".repeat(100_000).into())
+    ));
 }
 
 #[test]
 fn only_a_required_equality_is_offered_for_indexing() {
     for (text, expected) in [
-        ("a = 1 AND (b AND 'c' = JMSCorrelationID)", Some((Field::CorrelationId, Key::Text("c")))),
-        ("b = TRUE AND a IN ('c')", Some((Field::Property("a"), Key::Text("c")))),
-        ("a = -1", Some(Field::Property("a")).zip(Value::Double(-1.0).key())),
+        (
+            "a = 1 AND (b AND 'c' = JMSCorrelationID)",
+            Some((Field::CorrelationId, Key::Text("c"))),
+        ),
+        (
+            "b = TRUE AND a IN ('c')",
+            Some((Field::Property("a"), Key::Text("c"))),
+        ),
+        (
+            "a = -1",
+            Some(Field::Property("a")).zip(Value::Double(-1.0).key()),
+        ),
         ("a = 1 OR b = 1", None),
         ("NOT a = 1", None),
         ("a = b AND a + 1 = 2 AND a IN ('c', 'd')", None),
     ] {
-        assert_eq!(Selector::parse(text).unwrap().equality(), expected, "{text}");
+        assert_eq!(
+            Selector::parse(text).unwrap().equality(),
+            expected,
+            "{text}"
+        );
     }
 }
 
 fn like_by_definition(pattern: &[char], text: &[char]) -> bool {
     match pattern {
         [] => text.is_empty(),
-        ['%', rest @ ..] => (0..=text.len()).any(|skipped| like_by_definition(rest, &text[skipped..])),
+        ['%', rest @ ..] => {
+            (0..=text.len()).any(|skipped| like_by_definition(rest, &text[skipped..]))
+        }
         ['_', rest @ ..] => !text.is_empty() && like_by_definition(rest, &text[1..]),
         ['!', char @ ('%' | '_' | '!'), rest @ ..] | [char, rest @ ..] => {
             text.first() == Some(char) && like_by_definition(rest, &text[1..])

@@ -21,7 +21,11 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { head_bytes: 128 << 10, headers: 1000, body_bytes: 1 << 30 }
+        Limits {
+            head_bytes: 128 << 10,
+            headers: 1000,
+            body_bytes: 1 << 30,
+        }
     }
 }
 
@@ -32,7 +36,9 @@ impl Default for Limits {
 pub enum Error {
     #[error("{0:?} is not a STOMP command")]
     UnknownCommand(String),
-    #[error("the input is not a STOMP frame: the command and headers must be UTF-8 text that ends with an empty line")]
+    #[error(
+        "the input is not a STOMP frame: the command and headers must be UTF-8 text that ends with an empty line"
+    )]
     NotText,
     #[error("header {0} must have the form name:value")]
     MalformedHeader(usize),
@@ -46,7 +52,9 @@ pub enum Error {
     InvalidLength(String),
     #[error("a body must be at most {limit} bytes, got {length}")]
     BodyTooLarge { limit: u64, length: u64 },
-    #[error("NUL must follow the {0} bytes that content-length states; it counts bytes, not characters")]
+    #[error(
+        "NUL must follow the {0} bytes that content-length states; it counts bytes, not characters"
+    )]
     Unterminated(u64),
 }
 
@@ -89,10 +97,18 @@ impl Decoder {
     ///
     /// # Errors
     /// The input is malformed or exceeds a limit. `frame` then has the headers that were read so far.
-    pub fn next<'a>(&mut self, input: &mut &'a [u8], frame: &mut Frame) -> Result<Option<Event<'a>>, Error> {
+    pub fn next<'a>(
+        &mut self,
+        input: &mut &'a [u8],
+        frame: &mut Frame,
+    ) -> Result<Option<Event<'a>>, Error> {
         while !input.is_empty() {
             match self.state {
-                State::Body { received } => return self.read_body(input, frame.content_length, received).map(Some),
+                State::Body { received } => {
+                    return self
+                        .read_body(input, frame.content_length, received)
+                        .map(Some);
+                }
                 State::Command => frame.clear(),
                 State::Headers => {}
             }
@@ -119,23 +135,31 @@ impl Decoder {
         if piece.ends_with(&[0]) {
             return Err(Error::NotText);
         }
-        self.line.extend_from_slice(&piece[..end.unwrap_or(piece.len())]);
+        self.line
+            .extend_from_slice(&piece[..end.unwrap_or(piece.len())]);
         *input = rest;
         Ok(end.is_some())
     }
 
     fn parse_line(&mut self, frame: &mut Frame) -> Result<(), Error> {
-        let line = str::from_utf8(self.line.strip_suffix(b"\r").unwrap_or(&self.line)).map_err(|_| Error::NotText)?;
+        let line = str::from_utf8(self.line.strip_suffix(b"\r").unwrap_or(&self.line))
+            .map_err(|_| Error::NotText)?;
         match (self.state, line) {
             (State::Command, "") => self.head_bytes = 0,
             (State::Command, _) => {
-                let unknown = || Error::UnknownCommand(line.chars().take_while(|c| *c != ':').take(20).collect());
+                let unknown = || {
+                    Error::UnknownCommand(line.chars().take_while(|c| *c != ':').take(20).collect())
+                };
                 frame.command = Command::parse(line).ok_or_else(unknown)?;
                 self.state = State::Headers;
             }
             (_, "") => {
                 frame.drop_repeated_headers();
-                let parse = |text: &str| text.trim().parse().map_err(|_| Error::InvalidLength(format!("{text:.30}")));
+                let parse = |text: &str| {
+                    text.trim()
+                        .parse()
+                        .map_err(|_| Error::InvalidLength(format!("{text:.30}")))
+                };
                 frame.content_length = frame.get("content-length").map(parse).transpose()?;
                 self.check_length(frame.content_length.unwrap_or(0))?;
                 (self.state, self.head_bytes) = (State::Body { received: 0 }, 0);
@@ -150,9 +174,12 @@ impl Decoder {
         if number > self.limits.headers {
             return Err(Error::TooManyHeaders(self.limits.headers));
         }
-        let (name, value) =
-            line.split_once(':').filter(|(name, _)| !name.trim().is_empty()).ok_or(Error::MalformedHeader(number))?;
-        let is_v1_0_reference = self.version == Version::V1_0 && REFERENCES.contains(&name) && value.contains(r"\c");
+        let (name, value) = line
+            .split_once(':')
+            .filter(|(name, _)| !name.trim().is_empty())
+            .ok_or(Error::MalformedHeader(number))?;
+        let is_v1_0_reference =
+            self.version == Version::V1_0 && REFERENCES.contains(&name) && value.contains(r"\c");
         let unescaped = is_v1_0_reference.then(|| guess_unescaped(value)).flatten();
         let mut append = |text: &str| -> Result<Range<usize>, Error> {
             let start = frame.text.len();
@@ -160,26 +187,41 @@ impl Decoder {
                 // Clients of version 1.0 pad their values, but the version of a `CONNECT` is not known yet.
                 Version::V1_0 if frame.command == Command::Connect => frame.text.push_str(text),
                 Version::V1_0 => frame.text.push_str(text.trim()),
-                version => unescape(text, version, &mut frame.text).ok_or(Error::UndefinedEscape(number))?,
+                version => unescape(text, version, &mut frame.text)
+                    .ok_or(Error::UndefinedEscape(number))?,
             }
             Ok(start..frame.text.len())
         };
-        frame.headers.push((append(name)?, append(unescaped.as_deref().unwrap_or(value))?));
+        frame.headers.push((
+            append(name)?,
+            append(unescaped.as_deref().unwrap_or(value))?,
+        ));
         Ok(())
     }
 
     fn check_length(&self, length: u64) -> Result<(), Error> {
         let limit = self.limits.body_bytes;
-        if length > limit { Err(Error::BodyTooLarge { limit, length }) } else { Ok(()) }
+        if length > limit {
+            Err(Error::BodyTooLarge { limit, length })
+        } else {
+            Ok(())
+        }
     }
 
-    fn read_body<'a>(&mut self, input: &mut &'a [u8], length: Option<u64>, received: u64) -> Result<Event<'a>, Error> {
+    fn read_body<'a>(
+        &mut self,
+        input: &mut &'a [u8],
+        length: Option<u64>,
+        received: u64,
+    ) -> Result<Event<'a>, Error> {
         let count = match length {
             Some(length) => (length - received).min(input.len() as u64) as usize,
             None => CStr::from_bytes_until_nul(input).map_or(input.len(), CStr::count_bytes),
         };
         if count == 0 {
-            *input = input.strip_prefix(&[0]).ok_or(Error::Unterminated(received))?;
+            *input = input
+                .strip_prefix(&[0])
+                .ok_or(Error::Unterminated(received))?;
             self.state = State::Command;
             return Ok(Event::End);
         }

@@ -22,7 +22,11 @@ impl<'a> FrameWriter<'a> {
     pub fn new(out: &'a mut Vec<u8>, version: Version, command: Command) -> FrameWriter<'a> {
         out.extend_from_slice(command.name().as_bytes());
         out.push(b'\n');
-        FrameWriter { out, version: command.syntax(version), end: FRAME_END }
+        FrameWriter {
+            out,
+            version: command.syntax(version),
+            end: FRAME_END,
+        }
     }
 
     /// Chooses what [`FrameWriter::finish`] writes after the body.
@@ -34,9 +38,21 @@ impl<'a> FrameWriter<'a> {
     /// Writes a header. NUL becomes U+FFFD, and in version 1.0 a line break stays visible as its escape sequence.
     pub fn header(&mut self, name: &str, value: impl Display) -> &mut Self {
         // Writing to memory cannot fail.
-        let _ = Escaped { out: self.out, version: self.version, is_name: true }.write_str(name);
+        let _ = Escaped {
+            out: self.out,
+            version: self.version,
+            is_name: true,
+        }
+        .write_str(name);
         self.out.push(b':');
-        let _ = write!(Escaped { out: self.out, version: self.version, is_name: false }, "{value}");
+        let _ = write!(
+            Escaped {
+                out: self.out,
+                version: self.version,
+                is_name: false
+            },
+            "{value}"
+        );
         self.out.push(b'\n');
         self
     }
@@ -74,7 +90,14 @@ pub struct ServerEncoder {
 impl ServerEncoder {
     /// As in ActiveMQ Classic, a line feed follows each frame except over WebSocket.
     pub fn new(is_websocket: bool) -> ServerEncoder {
-        ServerEncoder { version: Version::default(), end: if is_websocket { FRAME_END } else { FRAME_END_LINE } }
+        ServerEncoder {
+            version: Version::default(),
+            end: if is_websocket {
+                FRAME_END
+            } else {
+                FRAME_END_LINE
+            },
+        }
     }
 
     /// Returns what follows the body of a frame.
@@ -94,12 +117,21 @@ impl ServerEncoder {
             .header("version", self.version.name())
             .header("server", server)
             .header("session", session)
-            .optional("heart-beat", (self.version > Version::V1_0).then_some(heart_beat))
+            .optional(
+                "heart-beat",
+                (self.version > Version::V1_0).then_some(heart_beat),
+            )
             .finish(&[]);
     }
 
     /// Writes an `ERROR`. Before the login it `lists_versions`.
-    pub fn error(&self, out: &mut Vec<u8>, text: &str, receipt: Option<&str>, lists_versions: bool) {
+    pub fn error(
+        &self,
+        out: &mut Vec<u8>,
+        text: &str,
+        receipt: Option<&str>,
+        lists_versions: bool,
+    ) {
         self.frame(out, Command::Error)
             .header("message", text)
             .optional("receipt-id", receipt)

@@ -64,12 +64,19 @@ impl Command {
     }
 
     pub(crate) fn parse(line: &str) -> Option<Command> {
-        NAMES.iter().find(|(name, _)| *name == line.trim()).map(|(_, command)| *command)
+        NAMES
+            .iter()
+            .find(|(name, _)| *name == line.trim())
+            .map(|(_, command)| *command)
     }
 
     /// Returns the version whose rules apply to the headers. The frames that negotiate a version have no escapes.
     pub(crate) fn syntax(self, version: Version) -> Version {
-        if matches!(self, Command::Connect | Command::Connected) { Version::V1_0 } else { version }
+        if matches!(self, Command::Connect | Command::Connected) {
+            Version::V1_0
+        } else {
+            version
+        }
     }
 }
 
@@ -91,13 +98,20 @@ impl Frame {
 
     /// Returns the first value of a header.
     pub fn get(&self, name: &str) -> Option<&str> {
-        let mut candidates = self.headers.iter().filter(|(key, _)| key.len() == name.len());
-        candidates.find(|(key, _)| &self.text[key.clone()] == name).map(|(_, value)| &self.text[value.clone()])
+        let mut candidates = self
+            .headers
+            .iter()
+            .filter(|(key, _)| key.len() == name.len());
+        candidates
+            .find(|(key, _)| &self.text[key.clone()] == name)
+            .map(|(_, value)| &self.text[value.clone()])
     }
 
     /// Returns each name with its first value, in the order of the names.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.headers.iter().map(|(name, value)| (&self.text[name.clone()], &self.text[value.clone()]))
+        self.headers
+            .iter()
+            .map(|(name, value)| (&self.text[name.clone()], &self.text[value.clone()]))
     }
 
     /// Returns the length of the body in bytes, if the frame states it.
@@ -112,7 +126,8 @@ impl Frame {
 
     pub(crate) fn drop_repeated_headers(&mut self) {
         let text = &self.text;
-        self.headers.sort_unstable_by_key(|(name, _)| (&text[name.clone()], name.start));
+        self.headers
+            .sort_unstable_by_key(|(name, _)| (&text[name.clone()], name.start));
         self.headers.dedup_by_key(|(name, _)| &text[name.clone()]);
     }
 }
@@ -120,6 +135,8 @@ impl Frame {
 impl std::fmt::Debug for Frame {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.command.name())?;
-        f.debug_map().entries(self.headers().filter(|(name, _)| *name != "passcode")).finish()
+        f.debug_map()
+            .entries(self.headers().filter(|(name, _)| *name != "passcode"))
+            .finish()
     }
 }

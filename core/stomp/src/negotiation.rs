@@ -18,9 +18,15 @@ pub enum Version {
 impl Version {
     /// Returns the highest version in an `accept-version` header, or 1.0 without that header.
     pub fn negotiate(accepted: Option<&str>) -> Option<Version> {
-        let is_accepted =
-            |version: &Version| accepted.unwrap_or("1.0").split(',').any(|name| name.trim() == version.name());
-        [Version::V1_2, Version::V1_1, Version::V1_0].into_iter().find(is_accepted)
+        let is_accepted = |version: &Version| {
+            accepted
+                .unwrap_or("1.0")
+                .split(',')
+                .any(|name| name.trim() == version.name())
+        };
+        [Version::V1_2, Version::V1_1, Version::V1_0]
+            .into_iter()
+            .find(is_accepted)
     }
 
     /// Returns the name on the wire.
@@ -48,14 +54,20 @@ impl HeartBeat {
     pub fn parse(text: &str) -> Option<HeartBeat> {
         let (send, receive) = text.split_once(',')?;
         let number = |text: &str| text.trim().parse::<u32>().ok().map(u64::from);
-        Some(HeartBeat { send_ms: number(send)?, receive_ms: number(receive)? })
+        Some(HeartBeat {
+            send_ms: number(send)?,
+            receive_ms: number(receive)?,
+        })
     }
 
     /// Returns the other side's header that accepts these intervals, but none below `min_ms`.
     #[must_use]
     pub fn answer(self, min_ms: u64) -> HeartBeat {
         let accept = |ms: u64| if ms == 0 { 0 } else { ms.max(min_ms) };
-        HeartBeat { send_ms: accept(self.receive_ms), receive_ms: accept(self.send_ms) }
+        HeartBeat {
+            send_ms: accept(self.receive_ms),
+            receive_ms: accept(self.send_ms),
+        }
     }
 }
 

@@ -12,7 +12,10 @@ fn decode(version: Version, mut input: &[u8]) -> Result<(Frame, Vec<u8>), Error>
     let (mut decoder, mut frame, mut body) = (Decoder::default(), Frame::default(), Vec::new());
     (decoder.version, decoder.limits.body_bytes) = (version, 100);
     loop {
-        match decoder.next(&mut input, &mut frame)?.expect("the frame is complete") {
+        match decoder
+            .next(&mut input, &mut frame)?
+            .expect("the frame is complete")
+        {
             Event::Head => {}
             Event::Body(piece) => body.extend(piece),
             Event::End => break,
@@ -31,7 +34,11 @@ fn headers_follow_the_rules_of_their_version() {
         (V1_2, "STOMP\na: x\\t\n\n\0", " x\\t"),
         (V1_2, "SEND\nb:0\na:\na:2\n\n\0", ""),
     ] {
-        assert_eq!(decode(version, input.as_bytes()).unwrap().0.get("a"), Some(value), "{input:?}");
+        assert_eq!(
+            decode(version, input.as_bytes()).unwrap().0.get("a"),
+            Some(value),
+            "{input:?}"
+        );
     }
 }
 
@@ -43,33 +50,75 @@ fn heart_beats_count_towards_no_limit() {
 #[test]
 fn bad_input_is_an_error() {
     for (input, error) in [
-        ("passcode:secret\n", Error::UnknownCommand("passcode".into())),
+        (
+            "passcode:secret\n",
+            Error::UnknownCommand("passcode".into()),
+        ),
         ("send\n", Error::UnknownCommand("send".into())),
         ("AMQP\0", Error::NotText),
         ("SEND\na:1\nb\n", Error::MalformedHeader(2)),
         ("SEND\na:\\é\n", Error::UndefinedEscape(1)),
         ("SEND\na:\\\n", Error::UndefinedEscape(1)),
-        ("SEND\ncontent-length:-1\n\n", Error::InvalidLength("-1".into())),
+        (
+            "SEND\ncontent-length:-1\n\n",
+            Error::InvalidLength("-1".into()),
+        ),
         ("SEND\ncontent-length:1\n\né\0", Error::Unterminated(1)),
-        ("SEND\ncontent-length:101\n\n", Error::BodyTooLarge { limit: 100, length: 101 }),
-        (&format!("SEND\n\n{:101}", ""), Error::BodyTooLarge { limit: 100, length: 101 }),
-        (&format!("SEND\n{}", "a:1\n".repeat(1001)), Error::TooManyHeaders(1000)),
+        (
+            "SEND\ncontent-length:101\n\n",
+            Error::BodyTooLarge {
+                limit: 100,
+                length: 101,
+            },
+        ),
+        (
+            &format!("SEND\n\n{:101}", ""),
+            Error::BodyTooLarge {
+                limit: 100,
+                length: 101,
+            },
+        ),
+        (
+            &format!("SEND\n{}", "a:1\n".repeat(1001)),
+            Error::TooManyHeaders(1000),
+        ),
         (&"x".repeat(140_000), Error::HeadTooLarge(128 << 10)),
     ] {
         assert_eq!(decode(V1_2, input.as_bytes()), Err(error));
     }
-    assert_eq!(decode(V1_1, b"SEND\na:\\r\n"), Err(Error::UndefinedEscape(1)));
+    assert_eq!(
+        decode(V1_1, b"SEND\na:\\r\n"),
+        Err(Error::UndefinedEscape(1))
+    );
 }
 
 #[test]
 fn negotiation_picks_the_highest_version_and_mirrors_heart_beats() {
-    assert_eq!([None, Some("1.0, 1.1,2.0"), Some("2.0")].map(Version::negotiate), [Some(V1_0), Some(V1_1), None]);
-    assert_eq!(HeartBeat::parse("5, 0").unwrap().answer(100).to_string(), "0,100");
+    assert_eq!(
+        [None, Some("1.0, 1.1,2.0"), Some("2.0")].map(Version::negotiate),
+        [Some(V1_0), Some(V1_1), None]
+    );
+    assert_eq!(
+        HeartBeat::parse("5, 0").unwrap().answer(100).to_string(),
+        "0,100"
+    );
     assert_eq!(["5", "-1,0", "1,2,3"].map(HeartBeat::parse), [None; 3]);
 }
 
-const TOKENS: &[&str] =
-    &["SEND\n", "\n\0SEND\n", "\n\0STOMP\n", "\n", "\r\n", "a:b\n", "a:", "\\", "c", "é", "content-length:2\n", "\0"];
+const TOKENS: &[&str] = &[
+    "SEND\n",
+    "\n\0SEND\n",
+    "\n\0STOMP\n",
+    "\n",
+    "\r\n",
+    "a:b\n",
+    "a:",
+    "\\",
+    "c",
+    "é",
+    "content-length:2\n",
+    "\0",
+];
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]

@@ -32,7 +32,10 @@ impl Batch {
     /// Creates an empty batch that copies small bodies into `buffer`, which must be empty.
     pub fn with_buffer(buffer: Vec<u8>) -> Batch {
         debug_assert!(buffer.is_empty(), "the buffer of a new batch is empty");
-        Batch { small: buffer, ..Batch::default() }
+        Batch {
+            small: buffer,
+            ..Batch::default()
+        }
     }
 
     /// Reserves capacity for `ops` more operations.
@@ -95,14 +98,22 @@ impl Batch {
         debug_assert!(!self.sealed, "a sealed batch takes no more bytes");
         let offset = self.small.len() as u32;
         self.small.extend_from_slice(bytes);
-        Body { piece: 0, offset, length: bytes.len() as u32 }
+        Body {
+            piece: 0,
+            offset,
+            length: bytes.len() as u32,
+        }
     }
 
     /// Adds a body as a separate piece, without copying it.
     pub fn share_body(&mut self, bytes: Bytes) -> Body {
         let length = bytes.len() as u32;
         let piece = self.share_piece(bytes);
-        Body { piece, offset: 0, length }
+        Body {
+            piece,
+            offset: 0,
+            length,
+        }
     }
 
     /// Adds a piece that holds any number of bodies, and returns its index.
@@ -137,7 +148,11 @@ impl Batch {
             *last = sequence;
             return;
         }
-        self.push(Op::Acknowledge { queue, first: sequence, last: sequence });
+        self.push(Op::Acknowledge {
+            queue,
+            first: sequence,
+            last: sequence,
+        });
     }
 
     /// Closes the batch to further bodies and returns its pieces, so that a cache can share them. Piece 0 holds the
@@ -145,7 +160,8 @@ impl Batch {
     pub fn seal(&mut self) -> &[Bytes] {
         if !self.sealed {
             self.sealed = true;
-            self.pieces.insert(0, Bytes::from(core::mem::take(&mut self.small)));
+            self.pieces
+                .insert(0, Bytes::from(core::mem::take(&mut self.small)));
         }
         &self.pieces
     }

@@ -51,7 +51,9 @@ impl Blame {
     /// mark in the crashed run, possibly with [`PASSED`] set.
     #[must_use]
     pub fn after_crash(self, marked_ms: Option<u64>, crashed_ms: u64) -> Blame {
-        let Some(marked_ms) = marked_ms else { return Blame::default() };
+        let Some(marked_ms) = marked_ms else {
+            return Blame::default();
+        };
         if crashed_ms.saturating_sub(marked_ms & !PASSED) >= BLAME_MS {
             return Blame::default();
         }
@@ -74,11 +76,30 @@ mod tests {
         assert_eq!((twice.crashes(), twice.passed()), (2, 1));
         assert_eq!(twice.after_crash(None, 5), Blame(0));
         assert_eq!(twice.after_crash(Some(100), 100 + BLAME_MS), Blame(0));
-        assert_eq!(twice.after_crash(Some(100 | PASSED), 100 + BLAME_MS), Blame(0));
-        assert_eq!(twice.after_crash(Some(100), 99 + BLAME_MS), Blame(3 | 1 << 16));
-        assert_eq!(twice.after_crash(Some(100 | PASSED), 99 + BLAME_MS), Blame(1 | 2 << 16));
-        assert_eq!(twice.after_crash(Some(100), 50), Blame(3 | 1 << 16), "a clock that stands is no alibi");
+        assert_eq!(
+            twice.after_crash(Some(100 | PASSED), 100 + BLAME_MS),
+            Blame(0)
+        );
+        assert_eq!(
+            twice.after_crash(Some(100), 99 + BLAME_MS),
+            Blame(3 | 1 << 16)
+        );
+        assert_eq!(
+            twice.after_crash(Some(100 | PASSED), 99 + BLAME_MS),
+            Blame(1 | 2 << 16)
+        );
+        assert_eq!(
+            twice.after_crash(Some(100), 50),
+            Blame(3 | 1 << 16),
+            "a clock that stands is no alibi"
+        );
         let all = Blame(u32::MAX);
-        assert_eq!((all.after_crash(Some(1), 1), all.after_crash(Some(1 | PASSED), 1)), (all, Blame(1 | 0xffff << 16)));
+        assert_eq!(
+            (
+                all.after_crash(Some(1), 1),
+                all.after_crash(Some(1 | PASSED), 1)
+            ),
+            (all, Blame(1 | 0xffff << 16))
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Load requests, the events that a store reports, and the state that it recovers.
 
 use crate::{
-    Blame, LoadedEntries, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane, RecoveredOp, RecoveredPage,
-    RecoveredSession, Ticket,
+    Blame, LoadedEntries, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane,
+    RecoveredOp, RecoveredPage, RecoveredSession, Ticket,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, DuplicateId, EntryKey, Head, LargeId, Overlay, ProducerId, QueueId, QueueName, QueueSettings, Sequence,
-    Xid,
+    Content, DuplicateId, EntryKey, Head, LargeId, Overlay, ProducerId, QueueId, QueueName,
+    QueueSettings, Sequence, Xid,
 };
 
 /// A request for the bodies of up to `count` live entries of one queue and priority level, in ascending order from
@@ -128,7 +128,10 @@ pub struct Capacity {
 
 impl Capacity {
     /// The capacity of a store that does not track space.
-    pub const UNLIMITED: Capacity = Capacity { body_bytes: u64::MAX, unflushed_bytes: u64::MAX };
+    pub const UNLIMITED: Capacity = Capacity {
+        body_bytes: u64::MAX,
+        unflushed_bytes: u64::MAX,
+    };
 }
 
 /// Why the store failed.

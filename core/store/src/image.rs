@@ -10,7 +10,10 @@ mod pages;
 mod producers;
 mod remembered;
 
-use crate::{Blame, LargeOp, Load, Loaded, LoadedBody, Meta, Op, RESERVE, Recovered, RecoveredEntry, Remember, Stored};
+use crate::{
+    Blame, LargeOp, Load, Loaded, LoadedBody, Meta, Op, RESERVE, Recovered, RecoveredEntry,
+    Remember, Stored,
+};
 use aged::Aged;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,8 +22,8 @@ use branches::Branches;
 use bytes::Bytes;
 use core::ops::Bound::{Excluded, Unbounded};
 use packhorse_model::{
-    Content, DuplicateId, EntryKey, Head, LaneId, LargeId, Origin, Overlay, QueueId, QueueName, QueueSettings,
-    Resident, Sequence,
+    Content, DuplicateId, EntryKey, Head, LaneId, LargeId, Origin, Overlay, QueueId, QueueName,
+    QueueSettings, Resident, Sequence,
 };
 use producers::Producers;
 use remembered::Remembered;
@@ -93,8 +96,15 @@ impl Payload {
     /// Returns the content as recovery reports it, without the body in memory.
     fn recovered(&self) -> Content {
         match self {
-            Payload::Bytes(bytes) => Content::Body(Resident { buffer: 0, offset: 0, length: bytes.len() as u32 }),
-            Payload::Large { id, length } => Content::Large { id: *id, length: *length },
+            Payload::Bytes(bytes) => Content::Body(Resident {
+                buffer: 0,
+                offset: 0,
+                length: bytes.len() as u32,
+            }),
+            Payload::Large { id, length } => Content::Large {
+                id: *id,
+                length: *length,
+            },
         }
     }
 }
@@ -130,7 +140,12 @@ impl Entry {
     /// a graceful shutdown.
     fn on_restart(&mut self, marked: bool, crashed_ms: Option<u64>) {
         // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
-        if self.held || self.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
+        if self.held
+            || self
+                .overlay
+                .as_ref()
+                .is_some_and(|overlay| overlay.leaves())
+        {
             return;
         }
         // Suspects are dispatched only under exact marks, so dispatch marks do not apply to them.
@@ -142,9 +157,10 @@ impl Entry {
             // A graceful shutdown clears all suspects.
             (None, _) => None,
             (Some(_), None) => marked.then(Suspect::default),
-            (Some(crashed), Some(Suspect { blame, marked_ms })) => {
-                Some(Suspect { blame: blame.after_crash(marked_ms, crashed), marked_ms: None })
-            }
+            (Some(crashed), Some(Suspect { blame, marked_ms })) => Some(Suspect {
+                blame: blame.after_crash(marked_ms, crashed),
+                marked_ms: None,
+            }),
         };
     }
 }
@@ -156,7 +172,18 @@ impl Image {
         let (remembered, gaps_max) = (Remembered::new(remember), remember.gaps_max);
         let producers = Aged::new(remember.producers_ms, remember.producers_max);
         let ids = Aged::new(remember.ids_ms, remember.ids_max);
-        Image { queues, next_queue: 0, files, branches, remembered, producers, ids, gaps_max, lanes, meta }
+        Image {
+            queues,
+            next_queue: 0,
+            files,
+            branches,
+            remembered,
+            producers,
+            ids,
+            gaps_max,
+            lanes,
+            meta,
+        }
     }
 
     /// Applies one batch.
@@ -168,7 +195,13 @@ impl Image {
 
     fn apply_one(&mut self, op: &Op, pieces: &[Bytes]) {
         match op {
-            Op::Enqueue { queue, sequence, head, content, volatile } => {
+            Op::Enqueue {
+                queue,
+                sequence,
+                head,
+                content,
+                volatile,
+            } => {
                 let entry = Entry::new(*head, self.payload(*content, pieces), *volatile);
                 self.insert(*queue, *sequence, entry);
             }
@@ -177,11 +210,19 @@ impl Image {
                     && let Some((&sequence, _)) = q.entries.range(*first..=*last).next()
                     && let Some(entry) = q.entries.remove(&sequence)
                 {
-                    assert!(!entry.held, "what a branch in doubt removes is nobody else's");
+                    assert!(
+                        !entry.held,
+                        "what a branch in doubt removes is nobody else's"
+                    );
                     self.drop_content(&entry.content);
                 }
             }
-            Op::Redeliver { entry, deliveries, attempts, overlay } => {
+            Op::Redeliver {
+                entry,
+                deliveries,
+                attempts,
+                overlay,
+            } => {
                 if let Some(e) = self.entry(entry) {
                     assert!(!e.held, "what a branch in doubt removes is nobody else's");
                     (e.deliveries, e.attempts, e.suspect) = (*deliveries, *attempts, None);
@@ -190,10 +231,23 @@ impl Image {
                     }
                 }
             }
-            Op::Relocate { from, to, head, deliveries, attempts, overlay } => {
-                let moved = self.queues.get_mut(&from.queue).and_then(|q| q.entries.remove(&from.sequence));
+            Op::Relocate {
+                from,
+                to,
+                head,
+                deliveries,
+                attempts,
+                overlay,
+            } => {
+                let moved = self
+                    .queues
+                    .get_mut(&from.queue)
+                    .and_then(|q| q.entries.remove(&from.sequence));
                 if let Some(moved) = moved {
-                    assert!(!moved.held, "what a branch in doubt removes is nobody else's");
+                    assert!(
+                        !moved.held,
+                        "what a branch in doubt removes is nobody else's"
+                    );
                     let entry = Entry {
                         head: *head,
                         deliveries: *deliveries,
@@ -206,7 +260,11 @@ impl Image {
                     self.insert(to.queue, to.sequence, entry);
                 }
             }
-            Op::DispatchMark { queue, first, count } => {
+            Op::DispatchMark {
+                queue,
+                first,
+                count,
+            } => {
                 if let Some(q) = self.queues.get_mut(queue)
                     && *count > 0
                 {
@@ -218,13 +276,30 @@ impl Image {
                     q.marks.clear();
                 }
             }
-            Op::ExactMark { queue, first, last, at_ms } => {
-                let entries = self.queues.get_mut(queue).map(|q| q.entries.range_mut(*first..=*last));
-                for suspect in entries.into_iter().flatten().filter_map(|(_, e)| e.suspect.as_mut()) {
+            Op::ExactMark {
+                queue,
+                first,
+                last,
+                at_ms,
+            } => {
+                let entries = self
+                    .queues
+                    .get_mut(queue)
+                    .map(|q| q.entries.range_mut(*first..=*last));
+                for suspect in entries
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|(_, e)| e.suspect.as_mut())
+                {
                     suspect.marked_ms = Some(*at_ms);
                 }
             }
-            Op::QueueCreate { id, name, settings, reserved } => {
+            Op::QueueCreate {
+                id,
+                name,
+                settings,
+                reserved,
+            } => {
                 if !id.is_transient() {
                     assert!(id.0 >= self.next_queue, "a queue's id is never used again");
                     self.next_queue = self.next_queue.max(id.serial() + 1);
@@ -246,7 +321,10 @@ impl Image {
             }
             Op::QueueDelete { id } => {
                 let entries = self.queues.remove(id).map(|q| q.entries);
-                entries.into_iter().flatten().for_each(|(_, entry)| self.drop_content(&entry.content));
+                entries
+                    .into_iter()
+                    .flatten()
+                    .for_each(|(_, entry)| self.drop_content(&entry.content));
                 self.drop_queue_parts(*id);
                 self.end_handovers(*id);
                 self.producers.retain(|(queue, _)| queue != id);
@@ -257,10 +335,22 @@ impl Image {
                     q.reserved = q.reserved.max(*up_to);
                 }
             }
-            Op::Producer { queue, producer, floor, stored, at_ms } => {
+            Op::Producer {
+                queue,
+                producer,
+                floor,
+                stored,
+                at_ms,
+            } => {
                 self.producers.expire(*at_ms);
                 if self.queues.contains_key(queue) {
-                    self.producers.take((*queue, *producer), *floor, *stored, *at_ms, self.gaps_max);
+                    self.producers.take(
+                        (*queue, *producer),
+                        *floor,
+                        *stored,
+                        *at_ms,
+                        self.gaps_max,
+                    );
                 }
             }
             Op::DuplicateId { queue, id, at_ms } => {
@@ -276,9 +366,17 @@ impl Image {
             Op::Decide(decide) => self.decide(decide),
             Op::Heuristic(heuristic) => self.heuristic(heuristic),
             Op::Forget { xid } => self.forget(xid),
-            Op::Reinsert { entry, head, content } => {
+            Op::Reinsert {
+                entry,
+                head,
+                content,
+            } => {
                 let content = self.payload(*content, pieces);
-                self.insert(entry.queue, entry.sequence, Entry::new(*head, content, false));
+                self.insert(
+                    entry.queue,
+                    entry.sequence,
+                    Entry::new(*head, content, false),
+                );
             }
             Op::Lane(op) => self.apply_lane(op.0, &op.1),
             Op::Meta(meta) => self.apply_meta(meta),
@@ -293,8 +391,12 @@ impl Image {
                 Payload::Bytes(pieces[b.piece as usize].slice(from..to))
             }
             Stored::Large { id, length } => {
-                let file = self.files.get_mut(&id).filter(|f| f.synced && f.bytes.len() as u64 == length);
-                file.expect("an Enqueue refers to a file that is whole and synced").references += 1;
+                let file = self
+                    .files
+                    .get_mut(&id)
+                    .filter(|f| f.synced && f.bytes.len() as u64 == length);
+                file.expect("an Enqueue refers to a file that is whole and synced")
+                    .references += 1;
                 Payload::Large { id, length }
             }
         }
@@ -323,14 +425,24 @@ impl Image {
     }
 
     fn entry(&mut self, key: &EntryKey) -> Option<&mut Entry> {
-        self.queues.get_mut(&key.queue)?.entries.get_mut(&key.sequence)
+        self.queues
+            .get_mut(&key.queue)?
+            .entries
+            .get_mut(&key.sequence)
     }
 
     /// Applies an operation to a large-message file. Returns the file's new length, or `None` if it no longer exists.
     pub(crate) fn large(&mut self, op: &LargeOp) -> Option<u64> {
         match op {
             LargeOp::Begin { id } => {
-                let before = self.files.insert(*id, File { bytes: Vec::new(), synced: false, references: 0 });
+                let before = self.files.insert(
+                    *id,
+                    File {
+                        bytes: Vec::new(),
+                        synced: false,
+                        references: 0,
+                    },
+                );
                 assert!(before.is_none(), "a large message's id is used once");
                 Some(0)
             }
@@ -364,7 +476,9 @@ impl Image {
     }
 
     pub(crate) fn cut_large_files(&mut self, length: usize) {
-        self.files.values_mut().for_each(|file| file.bytes.truncate(length));
+        self.files
+            .values_mut()
+            .for_each(|file| file.bytes.truncate(length));
         self.files.retain(|_, file| !file.bytes.is_empty());
     }
 
@@ -376,11 +490,16 @@ impl Image {
             queue.entries.retain(|_, e| !e.volatile);
             let marks = core::mem::take(&mut queue.marks);
             for (sequence, entry) in &mut queue.entries {
-                if moving.contains(&EntryKey { queue: *id, sequence: *sequence }) {
+                if moving.contains(&EntryKey {
+                    queue: *id,
+                    sequence: *sequence,
+                }) {
                     entry.suspect = None;
                     continue;
                 }
-                let marked = marks.iter().any(|(first, last)| (*first..=*last).contains(sequence));
+                let marked = marks
+                    .iter()
+                    .any(|(first, last)| (*first..=*last).contains(sequence));
                 entry.on_restart(marked, crashed_ms);
             }
             queue.next = queue.reserved;
@@ -411,7 +530,9 @@ impl Image {
             next: q.next,
             reserved: q.reserved,
         });
-        queues.chain([Recovered::NextQueueId(QueueId(self.next_queue))]).collect()
+        queues
+            .chain([Recovered::NextQueueId(QueueId(self.next_queue))])
+            .collect()
     }
 
     /// Returns the first entry after `after` in the queues that `owned` accepts.
@@ -420,12 +541,19 @@ impl Image {
         after: Option<EntryKey>,
         owned: impl Fn(QueueId) -> bool,
     ) -> Option<RecoveredEntry> {
-        let (from, mut below) = after.map_or((QueueId(0), None), |key| (key.queue, Some(key.sequence)));
+        let (from, mut below) =
+            after.map_or((QueueId(0), None), |key| (key.queue, Some(key.sequence)));
         for (id, q) in self.queues.range(from..).filter(|(id, _)| owned(**id)) {
             let below = if *id == from { below.take() } else { None };
-            let next = q.entries.range((below.map_or(Unbounded, Excluded), Unbounded)).next();
+            let next = q
+                .entries
+                .range((below.map_or(Unbounded, Excluded), Unbounded))
+                .next();
             if let Some((sequence, e)) = next {
-                return Some(e.recovered(EntryKey { queue: *id, sequence: *sequence }));
+                return Some(e.recovered(EntryKey {
+                    queue: *id,
+                    sequence: *sequence,
+                }));
             }
         }
         None
@@ -433,11 +561,21 @@ impl Image {
 
     /// Returns the in-doubt operations, producers and duplicate ids of the queues that `owned` accepts. With `all`,
     /// also returns the branches, remembered outcomes and sessions.
-    pub(crate) fn recover_transactions(&self, owned: impl Fn(QueueId) -> bool, all: bool) -> VecDeque<Recovered> {
+    pub(crate) fn recover_transactions(
+        &self,
+        owned: impl Fn(QueueId) -> bool,
+        all: bool,
+    ) -> VecDeque<Recovered> {
         let mut out: VecDeque<Recovered> = self.branches.recover_ops(&owned).collect();
         out.extend(self.producers.recover(&owned));
-        let ids = self.ids.entries().iter().filter(|((queue, _), _)| owned(*queue));
-        out.extend(ids.map(|(&(queue, id), &(at_ms, ()))| Recovered::DuplicateId { queue, id, at_ms }));
+        let ids = self
+            .ids
+            .entries()
+            .iter()
+            .filter(|((queue, _), _)| owned(*queue));
+        out.extend(
+            ids.map(|(&(queue, id), &(at_ms, ()))| Recovered::DuplicateId { queue, id, at_ms }),
+        );
         if all {
             out.extend(self.branches.recover());
             out.extend(self.remembered.recover_completed());
@@ -451,19 +589,31 @@ impl Image {
     pub(crate) fn load(&self, load: Load) -> Loaded {
         let mut buffer = Vec::new();
         let mut bodies = Vec::new();
-        let entries = self.queues.get(&load.queue).map(|q| q.entries.range(load.from..));
+        let entries = self
+            .queues
+            .get(&load.queue)
+            .map(|q| q.entries.range(load.from..));
         for (sequence, entry) in entries.into_iter().flatten() {
             if entry.head.level() != load.level || entry.held {
                 continue;
             }
-            let Payload::Bytes(bytes) = &entry.content else { continue };
+            let Payload::Bytes(bytes) = &entry.content else {
+                continue;
+            };
             let full = !bodies.is_empty() && buffer.len() + bytes.len() > load.bytes as usize;
             if bodies.len() as u32 == load.count || full {
                 break;
             }
-            bodies.push(LoadedBody { sequence: *sequence, range: Some((buffer.len() as u32, bytes.len() as u32)) });
+            bodies.push(LoadedBody {
+                sequence: *sequence,
+                range: Some((buffer.len() as u32, bytes.len() as u32)),
+            });
             buffer.extend_from_slice(bytes);
         }
-        Loaded { load, buffer: Bytes::from(buffer), bodies }
+        Loaded {
+            load,
+            buffer: Bytes::from(buffer),
+            bodies,
+        }
     }
 }

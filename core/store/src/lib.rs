@@ -36,8 +36,8 @@ mod transaction;
 pub use batch::{Batch, Ticket};
 pub use blame::{BLAME_MS, Blame, PASSED, UncleanExit, after_interruption};
 pub use event::{
-    Capacity, Event, Failure, Load, LoadLarge, Loaded, LoadedBody, Recovered, RecoveredEntry, RecoveredProducer,
-    StoreStatus,
+    Capacity, Event, Failure, Load, LoadLarge, Loaded, LoadedBody, Recovered, RecoveredEntry,
+    RecoveredProducer, StoreStatus,
 };
 pub use import::{ImportTarget, Importer};
 pub use lane::{Handover, HandoverRun, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
@@ -50,8 +50,9 @@ pub use outbox::{OtherNode, OutboxEvent, OutboxRequest, OutboxRow};
 pub use page::{LoadEntries, LoadedEntries, RecoveredPage, Summary};
 pub use runs::{Run, Runs};
 pub use transaction::{
-    Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, RecoveredBranch,
-    RecoveredOp, RecoveredSession, RecoveredWork, Redelivery, Remember, TxOps, TxnOp, TxnPart,
+    Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare,
+    RecoveredBranch, RecoveredOp, RecoveredSession, RecoveredWork, Redelivery, Remember, TxOps,
+    TxnOp, TxnPart,
 };
 
 use alloc::sync::Arc;

@@ -2,12 +2,15 @@
 //!
 //! A [`Memory`] is the store, and each shard has a [`MemoryStore`] handle to it. Batches become durable immediately or
 //! when the test flushes them. A crash keeps all durable batches and an arbitrary prefix of each shard's other batches.
-#![expect(clippy::disallowed_types, reason = "the handles of all shards and the test share one store, on one thread")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "the handles of all shards and the test share one store, on one thread"
+)]
 
 use crate::image::Image;
 use crate::{
-    Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Remember, Store,
-    StoreStatus, Ticket,
+    Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered,
+    Remember, Store, StoreStatus, Ticket,
 };
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -115,12 +118,17 @@ impl Memory {
             now_ms: started_at_ms,
             status: StoreStatus::default(),
         };
-        Memory { world: Rc::new(RefCell::new(world)) }
+        Memory {
+            world: Rc::new(RefCell::new(world)),
+        }
     }
 
     /// The handle of a shard.
     pub fn handle(&self, shard: ShardId) -> MemoryStore {
-        MemoryStore { world: self.world.clone(), shard: usize::from(shard.0) }
+        MemoryStore {
+            world: self.world.clone(),
+            shard: usize::from(shard.0),
+        }
     }
 
     /// Sets whether batches submitted from now on are durable immediately.
@@ -149,7 +157,11 @@ impl Memory {
 
     /// Returns whether an event waits for a shard's next poll.
     pub fn has_events(&self) -> bool {
-        self.world.borrow().shards.iter().any(|shard| !shard.events.is_empty())
+        self.world
+            .borrow()
+            .shards
+            .iter()
+            .any(|shard| !shard.events.is_empty())
     }
 
     /// Returns the number of batches that all shards have submitted.
@@ -175,7 +187,9 @@ impl Memory {
         let mut world = self.world.borrow_mut();
         world.failed = true;
         for shard in &mut world.shards {
-            shard.events.push(Event::Failed(Failure { what: String::from(what) }));
+            shard.events.push(Event::Failed(Failure {
+                what: String::from(what),
+            }));
         }
     }
 
@@ -262,7 +276,11 @@ impl World {
             return 0;
         }
         let hold = self.hold_files;
-        let mut synced = if hold { Vec::new() } else { core::mem::take(&mut self.shards[shard].syncing) };
+        let mut synced = if hold {
+            Vec::new()
+        } else {
+            core::mem::take(&mut self.shards[shard].syncing)
+        };
         self.shards[shard].events.append(&mut synced);
         let mut flushed = 0;
         while flushed < count
@@ -308,7 +326,12 @@ impl Store for MemoryStore {
         let number = world.submitted;
         let shard = &mut world.shards[self.shard];
         shard.submitted = shard.submitted.next();
-        shard.waiting.push_back(PendingBatch { number, ops, pieces, bytes });
+        shard.waiting.push_back(PendingBatch {
+            number,
+            ops,
+            pieces,
+            bytes,
+        });
         let ticket = shard.submitted;
         if world.auto {
             world.flush(self.shard, usize::MAX);
@@ -325,10 +348,16 @@ impl Store for MemoryStore {
         let shard = &mut world.shards[self.shard];
         let events = &mut shard.events;
         match (op, length) {
-            (LargeOp::Chunk { id, .. }, Some(written)) => events.push(Event::LargeWritten { id, written }),
-            (LargeOp::End { id }, Some(length)) if at_once => events.push(Event::LargeSynced { id, length }),
+            (LargeOp::Chunk { id, .. }, Some(written)) => {
+                events.push(Event::LargeWritten { id, written })
+            }
+            (LargeOp::End { id }, Some(length)) if at_once => {
+                events.push(Event::LargeSynced { id, length })
+            }
             // Simulates the latency of the sync: the event is reported with the next flush.
-            (LargeOp::End { id }, Some(length)) => shard.syncing.push(Event::LargeSynced { id, length }),
+            (LargeOp::End { id }, Some(length)) => {
+                shard.syncing.push(Event::LargeSynced { id, length })
+            }
             (LargeOp::Begin { .. } | LargeOp::Abort { .. }, _) | (_, None) => {}
         }
     }
@@ -336,7 +365,9 @@ impl Store for MemoryStore {
     fn load(&mut self, load: Load) {
         let mut world = self.world.borrow_mut();
         let loaded = world.image.load(load);
-        world.shards[self.shard].events.push(Event::Loaded(Box::new(loaded)));
+        world.shards[self.shard]
+            .events
+            .push(Event::Loaded(Box::new(loaded)));
     }
 
     fn is_paged(&self) -> bool {
@@ -346,7 +377,9 @@ impl Store for MemoryStore {
     fn load_entries(&mut self, load: LoadEntries) {
         let mut world = self.world.borrow_mut();
         let loaded = world.image.load_entries(load);
-        world.shards[self.shard].events.push(Event::EntriesLoaded(Box::new(loaded)));
+        world.shards[self.shard]
+            .events
+            .push(Event::EntriesLoaded(Box::new(loaded)));
     }
 
     fn load_large(&mut self, load: LoadLarge) {
@@ -354,8 +387,15 @@ impl Store for MemoryStore {
         let bytes = world.image.read_large(load.id, load.offset, load.length);
         let hold = world.hold_parts;
         let shard = &mut world.shards[self.shard];
-        let out = if hold { &mut shard.parts } else { &mut shard.events };
-        out.push(Event::LargeLoaded { token: load.token, bytes });
+        let out = if hold {
+            &mut shard.parts
+        } else {
+            &mut shard.events
+        };
+        out.push(Event::LargeLoaded {
+            token: load.token,
+            bytes,
+        });
     }
 
     fn poll(&mut self, out: &mut Vec<Event>) {
@@ -366,21 +406,37 @@ impl Store for MemoryStore {
         let mut world = self.world.borrow_mut();
         let world = &mut *world;
         let shards = world.shards.len() as u16;
-        let owned = |queue: packhorse_model::QueueId| usize::from(queue.owner(shards).0) == self.shard;
-        let mut cursor = world.shards[self.shard].recovered.unwrap_or(Cursor::Queues(0));
+        let owned =
+            |queue: packhorse_model::QueueId| usize::from(queue.owner(shards).0) == self.shard;
+        let mut cursor = world.shards[self.shard]
+            .recovered
+            .unwrap_or(Cursor::Queues(0));
         let end = out.len() + limit;
         let mut more = true;
         while more && out.len() < end {
             cursor = match cursor {
                 Cursor::Queues(at) => {
                     let before = out.len();
-                    out.extend(world.image.recover_queues().into_iter().skip(at).take(end - before));
-                    if out.len() == before { Cursor::Entries(None) } else { Cursor::Queues(at + out.len() - before) }
+                    out.extend(
+                        world
+                            .image
+                            .recover_queues()
+                            .into_iter()
+                            .skip(at)
+                            .take(end - before),
+                    );
+                    if out.len() == before {
+                        Cursor::Entries(None)
+                    } else {
+                        Cursor::Queues(at + out.len() - before)
+                    }
                 }
                 Cursor::Entries(after) => match world.image.recover_after(after, owned) {
                     Some(entry) => {
                         let mut key = entry.key;
-                        if let Some(page) = world.page_entries.map(|limit| world.image.recover_page(key, limit))
+                        if let Some(page) = world
+                            .page_entries
+                            .map(|limit| world.image.recover_page(key, limit))
                             && let Some(last) = page.sequences.last()
                         {
                             key.sequence = last.end - 1;
@@ -391,8 +447,11 @@ impl Store for MemoryStore {
                         Cursor::Entries(Some(key))
                     }
                     None => {
-                        world.shards[self.shard].unreported = world.image.recover_transactions(owned, self.shard == 0);
-                        world.shards[self.shard].unreported.extend(world.image.recover_lanes(owned));
+                        world.shards[self.shard].unreported =
+                            world.image.recover_transactions(owned, self.shard == 0);
+                        world.shards[self.shard]
+                            .unreported
+                            .extend(world.image.recover_lanes(owned));
                         Cursor::Transactions
                     }
                 },
@@ -421,7 +480,13 @@ impl Store for MemoryStore {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        self.world.borrow().shards.iter().flat_map(|s| &s.waiting).map(|w| w.bytes).sum()
+        self.world
+            .borrow()
+            .shards
+            .iter()
+            .flat_map(|s| &s.waiting)
+            .map(|w| w.bytes)
+            .sum()
     }
 
     fn capacity(&self) -> Capacity {

@@ -96,7 +96,11 @@ pub struct Meta {
 impl Op {
     /// Returns the operation that sets a keyed value, or deletes it if `value` is `None`.
     pub fn meta(kind: MetaKind, key: Bytes, value: Option<Bytes>) -> Op {
-        Op::Meta(Box::new(Meta { kind: kind as u8, key, value }))
+        Op::Meta(Box::new(Meta {
+            kind: kind as u8,
+            key,
+            value,
+        }))
     }
 }
 
@@ -104,6 +108,10 @@ impl Op {
 impl fmt::Debug for Meta {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let length = self.value.as_ref().map(Bytes::len);
-        f.debug_struct("Meta").field("kind", &self.kind).field("key", &self.key).field("value_bytes", &length).finish()
+        f.debug_struct("Meta")
+            .field("kind", &self.kind)
+            .field("key", &self.key)
+            .field("value_bytes", &length)
+            .finish()
     }
 }

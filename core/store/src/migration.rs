@@ -25,7 +25,9 @@ impl Phase {
 
     /// The inverse of [`Phase::as_str`].
     pub fn parse(name: &str) -> Option<Phase> {
-        [Phase::Incomplete, Phase::Active, Phase::Sealed].into_iter().find(|phase| phase.as_str() == name)
+        [Phase::Incomplete, Phase::Active, Phase::Sealed]
+            .into_iter()
+            .find(|phase| phase.as_str() == name)
     }
 }
 

@@ -4,8 +4,8 @@ use crate::{Commit, Decide, Heuristic, LaneOp, Meta, Prepare, TxOps};
 use alloc::boxed::Box;
 use bytes::Bytes;
 use packhorse_model::{
-    DuplicateId, EntryKey, Head, LaneId, LargeId, Overlay, ProducerId, QueueId, QueueName, QueueSettings, Sequence,
-    TxnId, Xid,
+    DuplicateId, EntryKey, Head, LaneId, LargeId, Overlay, ProducerId, QueueId, QueueName,
+    QueueSettings, Sequence, TxnId, Xid,
 };
 
 /// The location of a body in a batch: a range within one of the batch's pieces.

@@ -59,7 +59,11 @@ pub enum OutboxRequest {
 impl Op {
     /// Returns the operation that deletes a fetched row. For a store without an outbox it deletes a key that was never set.
     pub fn outbox_taken(row: u64) -> Op {
-        Op::meta(MetaKind::OutboxRow, Bytes::copy_from_slice(&row.to_be_bytes()), None)
+        Op::meta(
+            MetaKind::OutboxRow,
+            Bytes::copy_from_slice(&row.to_be_bytes()),
+            None,
+        )
     }
 
     /// The inverse of [`Op::outbox_taken`].

@@ -100,7 +100,11 @@ pub struct RecoveredPage {
 impl RecoveredPage {
     /// Returns a page without entries.
     pub fn new(queue: QueueId) -> RecoveredPage {
-        RecoveredPage { queue, sequences: Vec::new(), levels: Vec::new() }
+        RecoveredPage {
+            queue,
+            sequences: Vec::new(),
+            levels: Vec::new(),
+        }
     }
 
     /// Adds an entry above all others.
@@ -109,11 +113,15 @@ impl RecoveredPage {
             Some(last) if last.end == sequence => last.end += 1,
             _ => self.sequences.push(sequence..sequence + 1),
         }
-        let at = self.levels.iter().position(|summary| summary.level == head.level()).unwrap_or_else(|| {
-            self.levels.reserve_exact(1);
-            self.levels.push(Summary::new(head.level()));
-            self.levels.len() - 1
-        });
+        let at = self
+            .levels
+            .iter()
+            .position(|summary| summary.level == head.level())
+            .unwrap_or_else(|| {
+                self.levels.reserve_exact(1);
+                self.levels.push(Summary::new(head.level()));
+                self.levels.len() - 1
+            });
         self.levels[at].add(sequence, head, length);
     }
 

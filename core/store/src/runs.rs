@@ -20,7 +20,12 @@ pub struct Run<T> {
 impl<T: Clone + PartialEq> Run<T> {
     /// Returns a run of one key.
     pub fn single(key: u64, value: u64, tag: T) -> Run<T> {
-        Run { first: key, count: 1, value, tag }
+        Run {
+            first: key,
+            count: 1,
+            value,
+            tag,
+        }
     }
 
     /// The keys.
@@ -48,11 +53,18 @@ impl<T: Clone + PartialEq> Run<T> {
     }
 
     fn continues(&self, before: &Run<T>) -> bool {
-        before.keys().end == self.first && before.value_of(self.first) == self.value && before.tag == self.tag
+        before.keys().end == self.first
+            && before.value_of(self.first) == self.value
+            && before.tag == self.tag
     }
 
     fn part(&self, keys: Range<u64>) -> Run<T> {
-        Run { first: keys.start, count: keys.end - keys.start, value: self.value_of(keys.start), tag: self.tag.clone() }
+        Run {
+            first: keys.start,
+            count: keys.end - keys.start,
+            value: self.value_of(keys.start),
+            tag: self.tag.clone(),
+        }
     }
 }
 
@@ -65,14 +77,18 @@ pub struct Runs<T> {
 
 impl<T> Default for Runs<T> {
     fn default() -> Runs<T> {
-        Runs { by_last: BTreeMap::new() }
+        Runs {
+            by_last: BTreeMap::new(),
+        }
     }
 }
 
 impl<T: Clone + PartialEq> Runs<T> {
     /// Returns an empty map.
     pub const fn new() -> Runs<T> {
-        Runs { by_last: BTreeMap::new() }
+        Runs {
+            by_last: BTreeMap::new(),
+        }
     }
 
     /// Returns whether there is no key.
@@ -88,7 +104,10 @@ impl<T: Clone + PartialEq> Runs<T> {
 
     /// The value and tag of a key.
     pub fn get(&self, key: u64) -> Option<(u64, &T)> {
-        self.iter_from(key).next().filter(|run| run.first <= key).map(|run| (run.value_of(key), &run.tag))
+        self.iter_from(key)
+            .next()
+            .filter(|run| run.first <= key)
+            .map(|run| (run.value_of(key), &run.tag))
     }
 
     /// Adds a run, which replaces the earlier values of its keys.
@@ -98,12 +117,22 @@ impl<T: Clone + PartialEq> Runs<T> {
         }
         self.remove(run.keys());
         if let Some(key) = run.first.checked_sub(1)
-            && self.by_last.get(&key).is_some_and(|before| run.continues(before))
+            && self
+                .by_last
+                .get(&key)
+                .is_some_and(|before| run.continues(before))
             && let Some(before) = self.by_last.remove(&key)
         {
-            run = Run { count: before.count + run.count, ..before };
+            run = Run {
+                count: before.count + run.count,
+                ..before
+            };
         }
-        if let Some(after) = self.iter_from(run.first).next().filter(|after| after.continues(&run)) {
+        if let Some(after) = self
+            .iter_from(run.first)
+            .next()
+            .filter(|after| after.continues(&run))
+        {
             run.count += after.count;
         }
         self.by_last.insert(run.keys().end - 1, run);
@@ -129,7 +158,8 @@ impl<T: Clone + PartialEq> Runs<T> {
         } else {
             self.by_last.remove(&last);
         }
-        self.by_last.extend(before.map(|before| (start - 1, before)));
+        self.by_last
+            .extend(before.map(|before| (start - 1, before)));
         Some(taken)
     }
 }
@@ -151,7 +181,12 @@ mod tests {
         for step in 0..5_000 {
             let [action, first, count, shift, tag, ..] = mix(step).to_le_bytes().map(u64::from);
             let first = first % 40;
-            let run = Run { first, count: count % 8, value: first.wrapping_sub(shift % 2 * 5), tag: tag % 2 };
+            let run = Run {
+                first,
+                count: count % 8,
+                value: first.wrapping_sub(shift % 2 * 5),
+                tag: tag % 2,
+            };
             if action % 3 == 0 {
                 plain.retain(|key, _| !run.keys().contains(key));
                 runs.remove(run.keys());
@@ -160,9 +195,14 @@ mod tests {
                 runs.insert(run);
             }
             let mut expected = Vec::new();
-            plain.iter().for_each(|(key, (value, tag))| Run::single(*key, *value, *tag).append_to(&mut expected));
+            plain.iter().for_each(|(key, (value, tag))| {
+                Run::single(*key, *value, *tag).append_to(&mut expected)
+            });
             assert!(runs.iter_from(0).eq(&expected), "step {step}");
-            assert_eq!(runs.get(step % 50), plain.get(&(step % 50)).map(|(value, tag)| (*value, tag)));
+            assert_eq!(
+                runs.get(step % 50),
+                plain.get(&(step % 50)).map(|(value, tag)| (*value, tag))
+            );
         }
     }
 }

@@ -11,7 +11,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::AddAssign;
-use packhorse_model::{Content, DuplicateId, Head, Overlay, ProducerId, QueueId, Sequence, Token, TxnId, Xid};
+use packhorse_model::{
+    Content, DuplicateId, Head, Overlay, ProducerId, QueueId, Sequence, Token, TxnId, Xid,
+};
 
 /// One operation of a transaction in a queue.
 #[derive(Clone, Debug, PartialEq)]
@@ -112,9 +114,17 @@ pub struct TxnPart {
 impl TxnPart {
     /// Moves the part's bodies into `batch` without copying them.
     pub fn hand_over(&mut self, batch: &mut Batch) {
-        let pieces: Vec<u32> = self.pieces.drain(..).map(|piece| batch.share_piece(piece)).collect();
+        let pieces: Vec<u32> = self
+            .pieces
+            .drain(..)
+            .map(|piece| batch.share_piece(piece))
+            .collect();
         for op in &mut self.ops {
-            if let TxnOp::Enqueue { content: Stored::Body(Body { piece, .. }), .. } = op {
+            if let TxnOp::Enqueue {
+                content: Stored::Body(Body { piece, .. }),
+                ..
+            } = op
+            {
                 *piece = pieces[*piece as usize];
             }
         }

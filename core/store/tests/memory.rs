@@ -14,8 +14,14 @@ struct UnderTest {
 impl UnderTest {
     fn new(memory: Memory, shards: u16) -> UnderTest {
         let now_ms = memory.handle(ShardId(0)).started_at_ms();
-        let handles = (0..shards).map(|shard| memory.handle(ShardId(shard))).collect();
-        UnderTest { memory, now_ms, handles }
+        let handles = (0..shards)
+            .map(|shard| memory.handle(ShardId(shard)))
+            .collect();
+        UnderTest {
+            memory,
+            now_ms,
+            handles,
+        }
     }
 }
 
@@ -49,12 +55,18 @@ impl StoreUnderTest for UnderTest {
 
 mod durable_when_settled {
     use super::*;
-    packhorse_store::contract_tests!(|shards| UnderTest::new(Memory::remembering(shards, false, FEW), shards));
+    packhorse_store::contract_tests!(|shards| UnderTest::new(
+        Memory::remembering(shards, false, FEW),
+        shards
+    ));
 }
 
 mod durable_at_once {
     use super::*;
-    packhorse_store::contract_tests!(|shards| UnderTest::new(Memory::remembering(shards, true, FEW), shards));
+    packhorse_store::contract_tests!(|shards| UnderTest::new(
+        Memory::remembering(shards, true, FEW),
+        shards
+    ));
 }
 
 mod paged {
@@ -94,5 +106,8 @@ mod with_default_retention {
         }
     }
 
-    packhorse_store::contract_tests!(|shards| DefaultRetention(UnderTest::new(Memory::new(shards, false), shards)));
+    packhorse_store::contract_tests!(|shards| DefaultRetention(UnderTest::new(
+        Memory::new(shards, false),
+        shards
+    )));
 }

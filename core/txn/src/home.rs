@@ -12,14 +12,16 @@ pub use view::{Page, Stats, View};
 use crate::memory::Memory;
 use crate::state::{State, Verb};
 use crate::{
-    Audit, Cause, Config, Control, Effect, Heuristic, Input, Limit, LostPart, NoWork, Part, Recovered, RecoveredBranch,
-    Refusal, Reply, ReplyTo, Resolution, Start, Turn, Work,
+    Audit, Cause, Config, Control, Effect, Heuristic, Input, Limit, LostPart, NoWork, Part,
+    Recovered, RecoveredBranch, Refusal, Reply, ReplyTo, Resolution, Start, Turn, Work,
 };
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, ConnectionId, QueueId, Recent, ShardId, SortedMap, SortedSet, Token, TxnId, Xid};
+use packhorse_model::{
+    BrokerId, ConnectionId, QueueId, Recent, ShardId, SortedMap, SortedSet, Token, TxnId, Xid,
+};
 use packhorse_store::Ticket;
 
 /// A transaction's parts, sorted by queue id.
@@ -114,8 +116,16 @@ struct Completion<P> {
 /// A request or event for a branch. It waits while the branch is in a transitional state.
 #[derive(Clone, Debug)]
 enum BranchRequest {
-    Xa { to: Option<ReplyTo>, control: Control, verb: Verb, start: Option<Start> },
-    Operate { to: ReplyTo, audit: Box<Audit> },
+    Xa {
+        to: Option<ReplyTo>,
+        control: Control,
+        verb: Verb,
+        start: Option<Start>,
+    },
+    Operate {
+        to: ReplyTo,
+        audit: Box<Audit>,
+    },
     Lose(Lost),
     Timeout,
 }
@@ -189,9 +199,21 @@ impl<P> Home<P> {
         self.time_out(turn, out);
         match input {
             Input::Declare { to, client } => self.declare(to, client, turn, out),
-            Input::Discharge { to, txn, fail, token } => self.discharge(to, txn, fail, token, turn, out),
-            Input::Xa { to, xid, verb, start } => match verb {
-                Verb::Start | Verb::Join | Verb::Resume if start.is_none() => answer(to, crate::Code::Invalid, out),
+            Input::Discharge {
+                to,
+                txn,
+                fail,
+                token,
+            } => self.discharge(to, txn, fail, token, turn, out),
+            Input::Xa {
+                to,
+                xid,
+                verb,
+                start,
+            } => match verb {
+                Verb::Start | Verb::Join | Verb::Resume if start.is_none() => {
+                    answer(to, crate::Code::Invalid, out)
+                }
                 Verb::OperatorCommit
                 | Verb::OperatorRollback
                 | Verb::OperatorForget
@@ -200,7 +222,12 @@ impl<P> Home<P> {
                 | Verb::Timeout => answer(to, crate::Code::Invalid, out),
                 _ => self.run_request(
                     xid,
-                    BranchRequest::Xa { to: Some(to), control: to.control, verb, start },
+                    BranchRequest::Xa {
+                        to: Some(to),
+                        control: to.control,
+                        verb,
+                        start,
+                    },
                     turn,
                     out,
                 ),
@@ -212,7 +239,9 @@ impl<P> Home<P> {
             Input::Gathered { txn, queue, answer } => self.gathered(txn, queue, answer, turn, out),
             Input::Admitted { txn, granted } => self.admitted(txn, granted, turn, out),
             Input::Durable { up_to } => {
-                while let Some((_, txn)) = self.flushing.pop_front_if(|(ticket, _)| *ticket <= up_to) {
+                while let Some((_, txn)) =
+                    self.flushing.pop_front_if(|(ticket, _)| *ticket <= up_to)
+                {
                     self.finish(txn, turn, out);
                 }
             }
@@ -223,12 +252,24 @@ impl<P> Home<P> {
                 self.on_lost(Lost::Connection(connection), turn, out);
                 self.plant_loss(out);
             }
-            Input::Operate { to, xid, act, who, reason } => {
+            Input::Operate {
+                to,
+                xid,
+                act,
+                who,
+                reason,
+            } => {
                 if who.trim().is_empty() || reason.trim().is_empty() {
                     answer(to, crate::Code::Invalid, out);
                     return;
                 }
-                let audit = Box::new(Audit { xid: xid.clone(), act, who, reason, wall_ms: turn.now.wall_ms });
+                let audit = Box::new(Audit {
+                    xid: xid.clone(),
+                    act,
+                    who,
+                    reason,
+                    wall_ms: turn.now.wall_ms,
+                });
                 self.run_request(xid, BranchRequest::Operate { to, audit }, turn, out);
             }
             Input::Recovered(recovered) => self.recovered(*recovered),
@@ -239,9 +280,15 @@ impl<P> Home<P> {
     /// Times out the transactions whose deadline has passed.
     fn time_out(&mut self, turn: &Turn, out: &mut Vec<Effect<P>>) {
         self.plant_timeout(turn, out);
-        while let Some(&(at, id)) = self.deadlines.first().filter(|(at, _)| *at <= turn.now.mono_us) {
+        while let Some(&(at, id)) = self
+            .deadlines
+            .first()
+            .filter(|(at, _)| *at <= turn.now.mono_us)
+        {
             self.deadlines.remove(&(at, id));
-            let Some(txn) = self.txns.get_mut(&id) else { continue };
+            let Some(txn) = self.txns.get_mut(&id) else {
+                continue;
+            };
             txn.deadline = None;
             match txn.xid.clone() {
                 Some(xid) => self.run_request(xid, BranchRequest::Timeout, turn, out),
@@ -253,11 +300,23 @@ impl<P> Home<P> {
     /// Adds a transaction that `control` is associated with. Its timeout runs unless it is 0 or the state is `Starting`.
     fn open(&mut self, mut txn: Txn<P>, control: Control, timeout_ms: u64, turn: &Turn) -> TxnId {
         self.last += 1;
-        let id = TxnId { run: self.config.run, number: self.last, home: self.config.shard };
+        let id = TxnId {
+            run: self.config.run,
+            number: self.last,
+            home: self.config.shard,
+        };
         txn.controls.push((control, true));
         txn.connections.push(control.connection);
-        txn.deadline = (timeout_ms > 0).then(|| turn.now.mono_us.saturating_add(timeout_ms.saturating_mul(1000)));
-        self.deadlines.extend(txn.deadline.filter(|_| txn.state != State::Starting).map(|at| (at, id)));
+        txn.deadline = (timeout_ms > 0).then(|| {
+            turn.now
+                .mono_us
+                .saturating_add(timeout_ms.saturating_mul(1000))
+        });
+        self.deadlines.extend(
+            txn.deadline
+                .filter(|_| txn.state != State::Starting)
+                .map(|at| (at, id)),
+        );
         self.owners.insert((control.connection, id));
         self.txns.insert(id, txn);
         id
@@ -266,7 +325,12 @@ impl<P> Home<P> {
     /// Checks that `connection` may open one more transaction.
     fn check_open_limit(&self, connection: ConnectionId) -> Result<(), Reply> {
         let open = of_connection(&self.owners, connection).count();
-        check_limit(Limit::OpenPerConnection, self.config.open_per_connection_max, open, None)
+        check_limit(
+            Limit::OpenPerConnection,
+            self.config.open_per_connection_max,
+            open,
+            None,
+        )
     }
 
     /// Fast path for the common case of work that causes no effects. If it returns false, nothing has changed and the
@@ -280,7 +344,9 @@ impl<P> Home<P> {
 
     #[inline]
     fn try_count_work(&mut self, work: &Work) -> bool {
-        let Some(txn) = self.txns.get_mut(&work.txn) else { return false };
+        let Some(txn) = self.txns.get_mut(&work.txn) else {
+            return false;
+        };
         let wanted = txn.staged_bytes.saturating_add(work.part.bytes);
         let may = txn.state == State::Associated && txn.controls.contains(&(work.control, true));
         if !may || wanted > self.config.staged_bytes_max {
@@ -298,16 +364,32 @@ impl<P> Home<P> {
         if self.try_count_work(&work) {
             return;
         }
-        let Work { txn: id, control, queue, part, sent } = work;
+        let Work {
+            txn: id,
+            control,
+            queue,
+            part,
+            sent,
+        } = work;
         let why = match self.txns.get_mut(&id) {
             Some(txn) if txn.controls.contains(&(control, true)) => match txn.state {
                 State::Associated => {
-                    let (value, wanted) = (self.config.staged_bytes_max, txn.staged_bytes.saturating_add(part.bytes));
+                    let (value, wanted) = (
+                        self.config.staged_bytes_max,
+                        txn.staged_bytes.saturating_add(part.bytes),
+                    );
                     let limit = Limit::StagedBytes;
                     self.mark_rollback_only(id, Cause::Limit(limit), out);
-                    NoWork::Limit(Box::new(Refusal { limit, value, wanted, txn: Some(id) }))
+                    NoWork::Limit(Box::new(Refusal {
+                        limit,
+                        value,
+                        wanted,
+                        txn: Some(id),
+                    }))
                 }
-                State::RollbackOnly => NoWork::RolledBack(txn.cause.unwrap_or(Cause::OperationFailed)),
+                State::RollbackOnly => {
+                    NoWork::RolledBack(txn.cause.unwrap_or(Cause::OperationFailed))
+                }
                 _ => NoWork::Unknown,
             },
             _ => NoWork::Unknown,
@@ -315,7 +397,11 @@ impl<P> Home<P> {
         if sent {
             self.refuse_sent(id, queue, part, out);
         }
-        out.push(Effect::Refused { control, txn: id, why });
+        out.push(Effect::Refused {
+            control,
+            txn: id,
+            why,
+        });
     }
 
     /// Handles refused work that was already sent to its queue.
@@ -330,7 +416,11 @@ impl<P> Home<P> {
                 let cause = *txn.cause.get_or_insert(Cause::OperationFailed);
                 self.mark_rollback_only(id, cause, out);
             }
-            None => out.push(Effect::Drop { txn: id, queue, operations: part.operations() }),
+            None => out.push(Effect::Drop {
+                txn: id,
+                queue,
+                operations: part.operations(),
+            }),
         }
     }
 
@@ -346,14 +436,24 @@ impl<P> Home<P> {
         if let Some(&id) = self.names.get(&xid) {
             self.record_failure(id, Cause::Lost);
         } else if self.memory.get(&xid, turn.broker_ms).is_none() && !self.memory.is_durable(&xid) {
-            self.memory.put(xid, crate::Completed::RolledBack(Cause::Lost), turn.broker_ms, false);
+            self.memory.put(
+                xid,
+                crate::Completed::RolledBack(Cause::Lost),
+                turn.broker_ms,
+                false,
+            );
         }
     }
 
     /// Undoes an open transaction's work immediately and makes the transaction rollback-only.
     fn mark_rollback_only(&mut self, id: TxnId, cause: Cause, out: &mut Vec<Effect<P>>) {
-        let Some(txn) = self.txns.get_mut(&id) else { return };
-        if !matches!(txn.state, State::Associated | State::Suspended | State::Idle) {
+        let Some(txn) = self.txns.get_mut(&id) else {
+            return;
+        };
+        if !matches!(
+            txn.state,
+            State::Associated | State::Suspended | State::Idle
+        ) {
             return;
         }
         txn.state = State::RollbackOnly;
@@ -383,7 +483,9 @@ impl<P> Home<P> {
 
     /// Detaches all connections and controls from the transaction.
     fn release(&mut self, id: TxnId) {
-        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(txn) = self.txns.get_mut(&id) else {
+            return;
+        };
         for connection in txn.connections.drain(..) {
             self.owners.remove(&(connection, id));
         }
@@ -399,14 +501,20 @@ impl<P> Home<P> {
         self.cancel_waiting_joins(lost);
         let ids: Vec<TxnId> = of_connection(&self.owners, lost.connection()).collect();
         for id in ids {
-            let Some(txn) = self.txns.get(&id) else { continue };
+            let Some(txn) = self.txns.get(&id) else {
+                continue;
+            };
             let associated = txn.controls.iter().any(|(control, _)| lost.covers(control));
             match (&txn.xid, lost) {
                 // Losing a control whose association has ended leaves the branch intact. Losing its connection does
                 // not.
                 (Some(_), Lost::Control(_)) if !associated => {}
-                (Some(xid), _) => self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out),
-                (None, _) if associated && txn.state != State::Committing => self.drop_local(id, out),
+                (Some(xid), _) => {
+                    self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out)
+                }
+                (None, _) if associated && txn.state != State::Committing => {
+                    self.drop_local(id, out)
+                }
                 (None, _) => {}
             }
         }
@@ -418,9 +526,18 @@ impl<P> Home<P> {
         let connection = lost.connection();
         let ids: Vec<TxnId> = of_connection(&self.waiting_joins, connection).collect();
         for id in ids {
-            let Some(txn) = self.txns.get_mut(&id) else { continue };
-            txn.waiting.retain(|request| request.joining_control().is_none_or(|control| !lost.covers(&control)));
-            let mut joining = txn.waiting.iter().filter_map(BranchRequest::joining_control);
+            let Some(txn) = self.txns.get_mut(&id) else {
+                continue;
+            };
+            txn.waiting.retain(|request| {
+                request
+                    .joining_control()
+                    .is_none_or(|control| !lost.covers(&control))
+            });
+            let mut joining = txn
+                .waiting
+                .iter()
+                .filter_map(BranchRequest::joining_control);
             if !joining.any(|control| control.connection == connection) {
                 self.waiting_joins.remove(&(connection, id));
             }
@@ -433,18 +550,37 @@ impl<P> Home<P> {
         self.deadlines.clear();
         let all: Vec<TxnId> = self.txns.keys().copied().collect();
         for id in all {
-            let Some(txn) = self.txns.get_mut(&id) else { continue };
+            let Some(txn) = self.txns.get_mut(&id) else {
+                continue;
+            };
             let first = txn.completion.take().and_then(|completion| completion.to);
             let others = txn.waiting.drain(..).filter_map(|request| request.to());
-            out.extend(first.into_iter().chain(others).map(|to| Effect::Reply { to, reply: Reply::InDoubt }));
+            out.extend(first.into_iter().chain(others).map(|to| Effect::Reply {
+                to,
+                reply: Reply::InDoubt,
+            }));
         }
     }
 
     fn recovered(&mut self, recovered: Recovered) {
         match recovered {
-            Recovered::Completed { xid, decision, at_ms } => self.memory.put(xid, decision.into(), at_ms, true),
+            Recovered::Completed {
+                xid,
+                decision,
+                at_ms,
+            } => self.memory.put(xid, decision.into(), at_ms, true),
             Recovered::Branch(branch) => {
-                let RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided } = branch;
+                let RecoveredBranch {
+                    txn,
+                    xid,
+                    client,
+                    wall_ms,
+                    at_ms,
+                    parts,
+                    lost,
+                    volatile,
+                    decided,
+                } = branch;
                 let (outcome, decided) = decided.unzip();
                 let state = match outcome {
                     None | Some(Heuristic::PartRolledBack(_)) => State::Prepared,
@@ -454,7 +590,13 @@ impl<P> Home<P> {
                 };
                 self.names.insert(xid.clone(), txn);
                 let new = Txn::new(Some(xid), client, state, wall_ms, at_ms);
-                let mut branch = Txn { lost, volatile, recovered: true, decided, ..new };
+                let mut branch = Txn {
+                    lost,
+                    volatile,
+                    recovered: true,
+                    decided,
+                    ..new
+                };
                 branch.parts.extend(parts);
                 self.txns.insert(txn, branch);
             }
@@ -465,7 +607,16 @@ impl<P> Home<P> {
 /// Checks that one more than `count` is within a limit.
 fn check_limit(limit: Limit, max: u32, count: usize, txn: Option<TxnId>) -> Result<(), Reply> {
     let (value, wanted) = (u64::from(max), count as u64 + 1);
-    if wanted > value { Err(Reply::Refused(Box::new(Refusal { limit, value, wanted, txn }))) } else { Ok(()) }
+    if wanted > value {
+        Err(Reply::Refused(Box::new(Refusal {
+            limit,
+            value,
+            wanted,
+            txn,
+        })))
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the transactions that `pairs` lists for `connection`.
@@ -473,9 +624,19 @@ fn of_connection(
     pairs: &SortedSet<(ConnectionId, TxnId)>,
     connection: ConnectionId,
 ) -> impl Iterator<Item = TxnId> + '_ {
-    let first = TxnId { run: 0, number: 0, home: ShardId(0) };
-    let last = TxnId { run: u64::MAX, number: u64::MAX, home: ShardId(u16::MAX) };
-    pairs.range((connection, first)..=(connection, last)).map(|(_, id)| *id)
+    let first = TxnId {
+        run: 0,
+        number: 0,
+        home: ShardId(0),
+    };
+    let last = TxnId {
+        run: u64::MAX,
+        number: u64::MAX,
+        home: ShardId(u16::MAX),
+    };
+    pairs
+        .range((connection, first)..=(connection, last))
+        .map(|(_, id)| *id)
 }
 
 impl<P> Txn<P> {
@@ -505,9 +666,10 @@ impl<P> Txn<P> {
     fn is_undecided(&self) -> bool {
         match self.state {
             State::Starting | State::Associated | State::Suspended | State::Idle => true,
-            State::Preparing | State::Committing => {
-                self.completion.as_ref().is_some_and(|completion| !completion.written)
-            }
+            State::Preparing | State::Committing => self
+                .completion
+                .as_ref()
+                .is_some_and(|completion| !completion.written),
             _ => false,
         }
     }
@@ -516,17 +678,30 @@ impl<P> Txn<P> {
 /// Tells every queue to roll back its part, and leaves the transaction without parts.
 fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
     txn.staged_bytes = 0;
-    apply(id, core::mem::take(&mut txn.parts), Resolution::Rollback, out);
+    apply(
+        id,
+        core::mem::take(&mut txn.parts),
+        Resolution::Rollback,
+        out,
+    );
 }
 
 fn apply<P>(txn: TxnId, parts: Parts, resolution: Resolution, out: &mut Vec<Effect<P>>) {
     for (queue, part) in parts {
-        out.push(Effect::Apply { txn, queue, operations: part.operations(), resolution });
+        out.push(Effect::Apply {
+            txn,
+            queue,
+            operations: part.operations(),
+            resolution,
+        });
     }
 }
 
 fn answer<P>(to: ReplyTo, code: crate::Code, out: &mut Vec<Effect<P>>) {
-    out.push(Effect::Reply { to, reply: Reply::Code(code) });
+    out.push(Effect::Reply {
+        to,
+        reply: Reply::Code(code),
+    });
 }
 
 /// Answers a request with `InDoubt` after the store has failed. Other inputs are ignored.
@@ -536,7 +711,10 @@ fn refuse_all<P>(input: &Input<P>, out: &mut Vec<Effect<P>>) {
         | Input::Discharge { to, .. }
         | Input::Xa { to, .. }
         | Input::Recover { to, .. }
-        | Input::Operate { to, .. } => out.push(Effect::Reply { to: *to, reply: Reply::InDoubt }),
+        | Input::Operate { to, .. } => out.push(Effect::Reply {
+            to: *to,
+            reply: Reply::InDoubt,
+        }),
         _ => {}
     }
 }

@@ -8,7 +8,9 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::{ClientSession, ConnectionId, Now, Purpose, QueueId, Resolution, Token, TxnId, Xid};
+use packhorse_model::{
+    ClientSession, ConnectionId, Now, Purpose, QueueId, Resolution, Token, TxnId, Xid,
+};
 use packhorse_store::Ticket;
 
 /// The context of the shard's current turn.
@@ -478,4 +480,7 @@ pub enum Effect<P> {
     },
 }
 
-const _: () = assert!(core::mem::size_of::<Effect<Box<[u64]>>>() <= 64, "an effect is at most 64 bytes");
+const _: () = assert!(
+    core::mem::size_of::<Effect<Box<[u64]>>>() <= 64,
+    "an effect is at most 64 bytes"
+);

@@ -41,8 +41,8 @@ pub use code::{Cause, Code};
 pub use home::{Home, Page, Stats, View};
 pub use ids::{Control, ReplyTo};
 pub use io::{
-    Act, Audit, Decision, Effect, Gathered, Input, NoWork, Record, Recovered, RecoveredBranch, Reply, Scan, Start,
-    Turn, Work,
+    Act, Audit, Decision, Effect, Gathered, Input, NoWork, Record, Recovered, RecoveredBranch,
+    Reply, Scan, Start, Turn, Work,
 };
 pub use limits::{Config, Limit, Refusal};
 pub use memory::Completed;

@@ -59,7 +59,11 @@ impl fmt::Display for Refusal {
         if let Some(txn) = self.txn {
             write!(f, "transaction {txn}: ")?;
         }
-        write!(f, "{}: {} exceeds the limit of {}; ", self.limit, self.wanted, self.value)?;
+        write!(
+            f,
+            "{}: {} exceeds the limit of {}; ",
+            self.limit, self.wanted, self.value
+        )?;
         f.write_str(self.limit.advice())
     }
 }

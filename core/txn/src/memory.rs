@@ -61,12 +61,24 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(crate) fn new(keep_ms: u64, count_max: u32) -> Memory {
-        let (entries, durable, volatile) = (SortedMap::new(), AgeQueue::default(), AgeQueue::default());
-        Memory { entries, durable, volatile, stamp: 0, keep_ms, count_max: count_max as usize }
+        let (entries, durable, volatile) =
+            (SortedMap::new(), AgeQueue::default(), AgeQueue::default());
+        Memory {
+            entries,
+            durable,
+            volatile,
+            stamp: 0,
+            keep_ms,
+            count_max: count_max as usize,
+        }
     }
 
     fn kind(&mut self, durable: bool) -> &mut AgeQueue {
-        if durable { &mut self.durable } else { &mut self.volatile }
+        if durable {
+            &mut self.durable
+        } else {
+            &mut self.volatile
+        }
     }
 
     /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order, starting with recovered
@@ -78,29 +90,55 @@ impl Memory {
         let kind = self.kind(durable);
         kind.order.push_back((at_ms, stamp, xid.clone()));
         kind.count += 1;
-        self.entries.insert(xid, Entry { outcome, at_ms, durable, stamp });
+        self.entries.insert(
+            xid,
+            Entry {
+                outcome,
+                at_ms,
+                durable,
+                stamp,
+            },
+        );
         while self.kind(durable).count > count_max {
             self.drop_oldest(durable);
         }
         if self.kind(durable).order.len() > 2 * count_max + 16 {
             let mut order = core::mem::take(&mut self.kind(durable).order);
-            order.retain(|(_, stamp, xid)| self.entries.get(xid).is_some_and(|entry| entry.stamp == *stamp));
+            order.retain(|(_, stamp, xid)| {
+                self.entries
+                    .get(xid)
+                    .is_some_and(|entry| entry.stamp == *stamp)
+            });
             self.kind(durable).order = order;
         }
     }
 
     /// Drops the entries that have expired at `broker_ms`.
     pub(crate) fn expire(&mut self, broker_ms: u64) {
-        for (durable, keep_ms) in [(true, self.keep_ms.saturating_mul(2)), (false, self.keep_ms)] {
-            while self.kind(durable).order.front().is_some_and(|(at, ..)| at.saturating_add(keep_ms) <= broker_ms) {
+        for (durable, keep_ms) in [
+            (true, self.keep_ms.saturating_mul(2)),
+            (false, self.keep_ms),
+        ] {
+            while self
+                .kind(durable)
+                .order
+                .front()
+                .is_some_and(|(at, ..)| at.saturating_add(keep_ms) <= broker_ms)
+            {
                 self.drop_oldest(durable);
             }
         }
     }
 
     fn drop_oldest(&mut self, durable: bool) {
-        let Some((_, stamp, xid)) = self.kind(durable).order.pop_front() else { return };
-        if self.entries.get(&xid).is_some_and(|entry| entry.stamp == stamp) {
+        let Some((_, stamp, xid)) = self.kind(durable).order.pop_front() else {
+            return;
+        };
+        if self
+            .entries
+            .get(&xid)
+            .is_some_and(|entry| entry.stamp == stamp)
+        {
             self.remove(&xid);
         }
     }

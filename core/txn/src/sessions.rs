@@ -29,7 +29,12 @@ impl SessionsConfig {
     /// Returns the default settings.
     #[must_use]
     pub fn new(broker: BrokerId) -> SessionsConfig {
-        SessionsConfig { broker, keep_ms: 600_000, sessions_max: 100_000, gaps_max: 1_000 }
+        SessionsConfig {
+            broker,
+            keep_ms: 600_000,
+            sessions_max: 100_000,
+            gaps_max: 1_000,
+        }
     }
 }
 
@@ -150,7 +155,11 @@ impl Sessions {
     /// Creates an empty table.
     #[must_use]
     pub fn new(config: SessionsConfig) -> Sessions {
-        Sessions { config, sessions: SortedMap::new(), idle: SortedSet::new() }
+        Sessions {
+            config,
+            sessions: SortedMap::new(),
+            idle: SortedSet::new(),
+        }
     }
 
     /// Handles one input at time `broker_ms` and appends the resulting effects to `out`.
@@ -158,13 +167,21 @@ impl Sessions {
         self.expire(broker_ms);
         match input {
             SessionInput::Open { session, next } => drop(self.touch(session, next, broker_ms)),
-            SessionInput::Admit { txn, session, counter } => {
+            SessionInput::Admit {
+                txn,
+                session,
+                counter,
+            } => {
                 let s = self.touch(session, counter, broker_ms);
                 let granted = counter >= s.fence && counter >= s.floor && !s.committed(counter);
                 let granted = granted && s.in_flight.insert(counter);
                 out.push(SessionEffect::Admitted { txn, granted });
             }
-            SessionInput::Ended { session, counter, committed } => {
+            SessionInput::Ended {
+                session,
+                counter,
+                committed,
+            } => {
                 let gaps_max = self.config.gaps_max;
                 let s = self.touch(session, counter, broker_ms);
                 s.in_flight.remove(&counter);
@@ -174,23 +191,40 @@ impl Sessions {
                 s.answer(out);
             }
             SessionInput::Status { to, token } if token.broker != self.config.broker => {
-                out.push(SessionEffect::Status { to, status: TxStatus::NotMine });
+                out.push(SessionEffect::Status {
+                    to,
+                    status: TxStatus::NotMine,
+                });
             }
             SessionInput::Status { to, token } => {
-                out.push(SessionEffect::CloseOthers { session: token.session, but: to });
-                let (known, next) = (self.sessions.contains_key(&token.session), token.counter.saturating_add(1));
+                out.push(SessionEffect::CloseOthers {
+                    session: token.session,
+                    but: to,
+                });
+                let (known, next) = (
+                    self.sessions.contains_key(&token.session),
+                    token.counter.saturating_add(1),
+                );
                 // An unknown session gets its floor above the queried number, so late commits up to that number are
                 // refused too.
                 let s = self.touch(token.session, next, broker_ms);
                 if !known {
-                    out.push(SessionEffect::Status { to, status: TxStatus::Expired });
+                    out.push(SessionEffect::Status {
+                        to,
+                        status: TxStatus::Expired,
+                    });
                     return;
                 }
                 s.fence = s.fence.max(next);
                 s.status_queries.push((to, token.counter));
                 s.answer(out);
             }
-            SessionInput::Recovered { session, floor, runs, used_ms } => {
+            SessionInput::Recovered {
+                session,
+                floor,
+                runs,
+                used_ms,
+            } => {
                 let known = &mut self.touch(session, floor, used_ms).runs;
                 known.clear();
                 known.extend(runs);
@@ -218,7 +252,11 @@ impl Sessions {
                 break;
             }
             self.idle.remove(&(used, session));
-            if self.sessions.get(&session).is_some_and(|s| !s.in_flight.is_empty() || !s.status_queries.is_empty()) {
+            if self
+                .sessions
+                .get(&session)
+                .is_some_and(|s| !s.in_flight.is_empty() || !s.status_queries.is_empty())
+            {
                 busy.push((used, session));
             } else {
                 self.sessions.remove(&session);
@@ -230,7 +268,10 @@ impl Sessions {
     /// Marks a session as used, and creates it if needed. An unknown session may be a forgotten one, so its numbers
     /// below `floor` count as expired.
     fn touch(&mut self, session: ClientSession, floor: u64, broker_ms: u64) -> &mut Session {
-        let s = self.sessions.entry(session).or_insert_with(|| Session { floor, ..Session::default() });
+        let s = self.sessions.entry(session).or_insert_with(|| Session {
+            floor,
+            ..Session::default()
+        });
         self.idle.remove(&(s.used_ms, session));
         s.used_ms = s.used_ms.max(broker_ms);
         self.idle.insert((s.used_ms, session));
@@ -240,7 +281,10 @@ impl Sessions {
 
 impl Session {
     fn committed(&self, counter: u64) -> bool {
-        self.runs.range(..=counter).next_back().is_some_and(|(_, last)| counter <= *last)
+        self.runs
+            .range(..=counter)
+            .next_back()
+            .is_some_and(|(_, last)| counter <= *last)
     }
 
     fn commit(&mut self, counter: u64, gaps_max: u32) {
@@ -251,10 +295,15 @@ impl Session {
             Some((&first, &last)) if last + 1 == counter => first,
             _ => counter,
         };
-        let last = counter.checked_add(1).and_then(|next| self.runs.remove(&next)).unwrap_or(counter);
+        let last = counter
+            .checked_add(1)
+            .and_then(|next| self.runs.remove(&next))
+            .unwrap_or(counter);
         self.runs.insert(first, last);
         while self.runs.len() > gaps_max as usize + 1 {
-            let Some((_, last)) = self.runs.pop_first() else { break };
+            let Some((_, last)) = self.runs.pop_first() else {
+                break;
+            };
             self.floor = self.floor.max(last.saturating_add(1));
         }
     }

@@ -60,14 +60,22 @@ impl State {
     /// Returns whether the state is transitional: a record is being built or flushed, and other requests wait for it.
     #[must_use]
     pub fn on_its_way(self) -> bool {
-        matches!(self, State::Starting | State::Preparing | State::Committing | State::Deciding | State::Forgetting)
+        matches!(
+            self,
+            State::Starting
+                | State::Preparing
+                | State::Committing
+                | State::Deciding
+                | State::Forgetting
+        )
     }
 
     /// Returns whether `recover` lists the branch, which it does from the flush that prepares the branch until the
     /// flush that removes it.
     #[must_use]
     pub fn listed(self) -> bool {
-        matches!(self, State::Prepared | State::Deciding | State::Forgetting) || self.heuristic().is_some()
+        matches!(self, State::Prepared | State::Deciding | State::Forgetting)
+            || self.heuristic().is_some()
     }
 
     /// Returns the XA code if the state is a heuristic outcome.
@@ -241,10 +249,30 @@ pub struct Step {
 pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     use State as S;
     use Verb as V;
-    let stay = |code| Step { code: Some(code), to: state, deed: Deed::Nothing, remember: None };
-    let go = |code, to, deed| Step { code: Some(code), to, deed, remember: None };
-    let later = |to, deed| Step { code: None, to, deed, remember: None };
-    let end = |code, deed, how| Step { code: Some(code), to: S::None, deed, remember: Some(how) };
+    let stay = |code| Step {
+        code: Some(code),
+        to: state,
+        deed: Deed::Nothing,
+        remember: None,
+    };
+    let go = |code, to, deed| Step {
+        code: Some(code),
+        to,
+        deed,
+        remember: None,
+    };
+    let later = |to, deed| Step {
+        code: None,
+        to,
+        deed,
+        remember: None,
+    };
+    let end = |code, deed, how| Step {
+        code: Some(code),
+        to: S::None,
+        deed,
+        remember: Some(how),
+    };
     let undo = |cause: Cause| end(cause.code(), Deed::Undo, Completed::RolledBack(cause));
     let rest = match (facts.others_active, facts.others_suspended) {
         (true, _) => S::Associated,
@@ -255,16 +283,26 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     let why = facts.cause.unwrap_or(Cause::OperationFailed);
     Some(match (state, verb) {
         // A timeout has no effect on a branch that is transitional, prepared or already rollback-only.
-        (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, V::Timeout) => stay(Code::Ok),
-        (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, _) => return None,
+        (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, V::Timeout) => {
+            stay(Code::Ok)
+        }
+        (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, _) => {
+            return None;
+        }
 
         (S::None, V::Start) if facts.memory_durable => later(S::Starting, Deed::Begin),
         (S::None, V::Start) => go(Code::Ok, S::Associated, Deed::Begin),
-        (S::None, V::Prepare | V::CommitOnePhase) if let Some(Completed::RolledBack(cause)) = facts.memory => {
+        (S::None, V::Prepare | V::CommitOnePhase)
+            if let Some(Completed::RolledBack(cause)) = facts.memory =>
+        {
             stay(cause.code())
         }
-        (S::None, V::Commit | V::CommitOnePhase) if facts.memory == Some(Completed::Committed) => stay(Code::Ok),
-        (S::None, V::Rollback) if matches!(facts.memory, Some(Completed::RolledBack(_))) => stay(Code::Ok),
+        (S::None, V::Commit | V::CommitOnePhase) if facts.memory == Some(Completed::Committed) => {
+            stay(Code::Ok)
+        }
+        (S::None, V::Rollback) if matches!(facts.memory, Some(Completed::RolledBack(_))) => {
+            stay(Code::Ok)
+        }
         (S::None, V::Lose | V::Timeout) => stay(Code::Ok),
         (S::None, _) => stay(Code::NotThere),
 
@@ -275,22 +313,39 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         (S::RollbackOnly, V::Join | V::Resume) => stay(why.code()),
         (_, V::Join | V::Resume) => stay(Code::Protocol),
 
-        (S::Associated | S::Suspended, V::End | V::Suspend | V::Fail) if facts.mine == Mine::None => {
+        (S::Associated | S::Suspended, V::End | V::Suspend | V::Fail)
+            if facts.mine == Mine::None =>
+        {
             stay(Code::Protocol)
         }
         (S::Associated | S::Suspended, V::End) => go(Code::Ok, rest, Deed::Disassociate),
-        (S::Associated, V::Suspend) if facts.mine == Mine::Active => {
-            go(Code::Ok, if facts.others_active { S::Associated } else { S::Suspended }, Deed::Suspend)
-        }
+        (S::Associated, V::Suspend) if facts.mine == Mine::Active => go(
+            Code::Ok,
+            if facts.others_active {
+                S::Associated
+            } else {
+                S::Suspended
+            },
+            Deed::Suspend,
+        ),
         (S::Associated | S::Suspended, V::Fail) => go(Code::Ok, S::RollbackOnly, Deed::Undo),
-        (S::RollbackOnly, V::End | V::Suspend | V::Fail) => go(why.code(), state, Deed::Disassociate),
+        (S::RollbackOnly, V::End | V::Suspend | V::Fail) => {
+            go(why.code(), state, Deed::Disassociate)
+        }
         (_, V::End | V::Suspend | V::Fail) => stay(Code::Protocol),
 
-        (S::Idle | S::RollbackOnly, V::Prepare | V::CommitOnePhase) if let Some(cause) = facts.cause => undo(cause),
-        (S::Idle, V::Prepare) if !facts.work => {
-            Step { remember: None, ..end(Code::ReadOnly, Deed::Nothing, Completed::Committed) }
+        (S::Idle | S::RollbackOnly, V::Prepare | V::CommitOnePhase)
+            if let Some(cause) = facts.cause =>
+        {
+            undo(cause)
         }
-        (S::Idle, V::CommitOnePhase) if !facts.work => end(Code::Ok, Deed::Nothing, Completed::Committed),
+        (S::Idle, V::Prepare) if !facts.work => Step {
+            remember: None,
+            ..end(Code::ReadOnly, Deed::Nothing, Completed::Committed)
+        },
+        (S::Idle, V::CommitOnePhase) if !facts.work => {
+            end(Code::Ok, Deed::Nothing, Completed::Committed)
+        }
         (S::Idle, V::Prepare) => later(S::Preparing, Deed::Gather(Purpose::Prepare)),
         (S::Idle, V::CommitOnePhase) => later(S::Committing, Deed::Gather(Purpose::Commit)),
         (S::Idle, V::Rollback) => end(Code::Ok, Deed::Undo, Completed::RolledBack(Cause::Asked)),
@@ -298,7 +353,9 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
 
         (S::Prepared, V::Prepare) => stay(Code::Ok),
         (S::Prepared, V::Commit) if facts.full => stay(Code::Retry),
-        (S::Prepared, V::Commit | V::OperatorCommit) => later(S::Deciding, Deed::Gather(Purpose::Decide)),
+        (S::Prepared, V::Commit | V::OperatorCommit) => {
+            later(S::Deciding, Deed::Gather(Purpose::Decide))
+        }
         (S::Prepared, V::Rollback | V::OperatorRollback) => later(S::Deciding, Deed::Write),
         (S::Prepared, V::Force) if facts.has_part => later(S::Deciding, Deed::Write),
 
@@ -306,18 +363,29 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
             S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed,
             V::Commit | V::Rollback | V::OperatorCommit | V::OperatorRollback,
         ) => stay(state.heuristic().unwrap_or(Code::Protocol)),
-        (S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed, V::Forget | V::OperatorForget) => {
-            later(S::Forgetting, Deed::Write)
-        }
+        (
+            S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed,
+            V::Forget | V::OperatorForget,
+        ) => later(S::Forgetting, Deed::Write),
 
         // Force applies only to existing parts of prepared branches. An unprepared part is deleted with its queue, and
         // its branch can then no longer commit.
         (_, V::Force) => stay(Code::NotThere),
 
-        (S::Associated | S::Suspended | S::Idle, V::Lose) if shared => go(Code::Ok, S::RollbackOnly, Deed::Undo),
-        (S::Associated | S::Suspended | S::Idle, V::Lose) => Step { code: Some(Code::Ok), ..undo(Cause::Lost) },
-        (S::RollbackOnly, V::Lose) if !shared => Step { code: Some(Code::Ok), ..undo(why) },
-        (S::Associated | S::Suspended | S::Idle, V::Timeout) => go(Code::Ok, S::RollbackOnly, Deed::Undo),
+        (S::Associated | S::Suspended | S::Idle, V::Lose) if shared => {
+            go(Code::Ok, S::RollbackOnly, Deed::Undo)
+        }
+        (S::Associated | S::Suspended | S::Idle, V::Lose) => Step {
+            code: Some(Code::Ok),
+            ..undo(Cause::Lost)
+        },
+        (S::RollbackOnly, V::Lose) if !shared => Step {
+            code: Some(Code::Ok),
+            ..undo(why)
+        },
+        (S::Associated | S::Suspended | S::Idle, V::Timeout) => {
+            go(Code::Ok, S::RollbackOnly, Deed::Undo)
+        }
         (_, V::Lose | V::Timeout) => stay(Code::Ok),
 
         (

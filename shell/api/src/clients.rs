@@ -121,5 +121,12 @@ pub struct LinkPage {
     pub next: Option<String>,
 }
 
-responses!(Connection, Session, Link, ConnectionPage, SessionPage, LinkPage);
+responses!(
+    Connection,
+    Session,
+    Link,
+    ConnectionPage,
+    SessionPage,
+    LinkPage
+);
 pages!(ConnectionPage.connections: Connection, SessionPage.sessions: Session, LinkPage.links: Link);

@@ -32,7 +32,11 @@ pub fn escape_where(text: &str, unwanted: fn(char) -> bool) -> Cow<'_, str> {
     }
     let mut escaped = String::new();
     for c in text.chars() {
-        if unwanted(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
+        if unwanted(c) {
+            escaped.extend(c.escape_default())
+        } else {
+            escaped.push(c)
+        }
     }
     Cow::Owned(escaped)
 }

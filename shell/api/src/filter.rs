@@ -12,7 +12,10 @@ impl NameFilter {
     /// Takes an address pattern such as `orders.#`. In any other text, such as `*order*`, a star stands for anything.
     pub fn new(text: &str) -> NameFilter {
         let text = text.trim().to_lowercase();
-        NameFilter { pattern: Pattern::new(&text).ok().filter(|_| text != "*"), text }
+        NameFilter {
+            pattern: Pattern::new(&text).ok().filter(|_| text != "*"),
+            text,
+        }
     }
 
     pub fn matches(&self, name: &str) -> bool {
@@ -21,12 +24,17 @@ impl NameFilter {
         }
         let name = name.to_lowercase();
         name.contains(&self.text)
-            || self.pattern.as_ref().map_or_else(|| self.match_stars(&name).is_some(), |pattern| pattern.matches(&name))
+            || self.pattern.as_ref().map_or_else(
+                || self.match_stars(&name).is_some(),
+                |pattern| pattern.matches(&name),
+            )
     }
 
     fn match_stars<'a>(&self, name: &'a str) -> Option<&'a str> {
         let mut parts = self.text.split('*');
-        let middle = name.strip_prefix(parts.next()?)?.strip_suffix(parts.next_back()?)?;
+        let middle = name
+            .strip_prefix(parts.next()?)?
+            .strip_suffix(parts.next_back()?)?;
         parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1))
     }
 }

@@ -57,6 +57,8 @@ pub fn to_json(body: &impl Serialize) -> Value {
 }
 
 /// Reads a field that may be omitted but must not be null.
-pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<T>, D::Error> {
+pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(field).map(Some)
 }

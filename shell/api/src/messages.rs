@@ -159,8 +159,12 @@ pub struct ExportError {
 impl ExportError {
     /// Returns `None` for a line with a message, without parsing it.
     pub fn parse(line: &str) -> Option<ExportError> {
-        let is_error = line.strip_prefix("{\"")?.starts_with(crate::field!(ExportError.export_error));
-        is_error.then(|| ExportError::deserialize(&line.parse::<Value>().unwrap_or_default()).unwrap_or_default())
+        let is_error = line
+            .strip_prefix("{\"")?
+            .starts_with(crate::field!(ExportError.export_error));
+        is_error.then(|| {
+            ExportError::deserialize(&line.parse::<Value>().unwrap_or_default()).unwrap_or_default()
+        })
     }
 }
 
@@ -264,5 +268,14 @@ pub struct Finding {
     pub explanation: String,
 }
 
-responses!(Message, MessageCount, MessagePage, Enqueued, Published, DeadLetterQueues, DeadLetterGroups, Explanation);
+responses!(
+    Message,
+    MessageCount,
+    MessagePage,
+    Enqueued,
+    Published,
+    DeadLetterQueues,
+    DeadLetterGroups,
+    Explanation
+);
 pages!(MessagePage.messages: Message, DeadLetterGroups.groups: DeadLetterGroup);

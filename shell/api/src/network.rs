@@ -144,7 +144,10 @@ impl Patterns {
             Patterns::Text(text) => {
                 let mut previous = ' ';
                 let parts = text.split(|c| std::mem::replace(&mut previous, c) != '\\' && c == ',');
-                parts.map(|part| part.trim().replace("\\,", ",")).filter(|part| !part.is_empty()).collect()
+                parts
+                    .map(|part| part.trim().replace("\\,", ","))
+                    .filter(|part| !part.is_empty())
+                    .collect()
             }
         }
     }
@@ -275,5 +278,15 @@ pub struct NodeRemoval {
     pub obstacle: Option<String>,
 }
 
-responses!(NodeRemoval, Bridge, BridgePage, RemovedBridge, Discarded, Lane, LanePage, Cluster, Abandoned);
+responses!(
+    NodeRemoval,
+    Bridge,
+    BridgePage,
+    RemovedBridge,
+    Discarded,
+    Lane,
+    LanePage,
+    Cluster,
+    Abandoned
+);
 pages!(BridgePage.bridges: Bridge, LanePage.lanes: Lane);

@@ -41,14 +41,25 @@ impl NodePart<'_> {
 pub fn parts(json: &Value) -> Vec<NodePart<'_>> {
     let entries = items(&json[CLUSTER][NODES]).iter();
     Vec::from_iter(entries.map(|json| {
-        let [name, outcome, error] = [NODE, "outcome", "error"].map(|field| json[field].as_str().unwrap_or_default());
-        NodePart { name, outcome, error, json }
+        let [name, outcome, error] =
+            [NODE, "outcome", "error"].map(|field| json[field].as_str().unwrap_or_default());
+        NodePart {
+            name,
+            outcome,
+            error,
+            json,
+        }
     }))
 }
 
 /// Returns one statistic of each node, such as `a=10 b=0 c=unknown`.
 pub fn by_node(json: &Value, path: &str) -> String {
-    Vec::from_iter(parts(json).iter().map(|node| format!("{}={}", node.name, node.figure(path)))).join(" ")
+    Vec::from_iter(
+        parts(json)
+            .iter()
+            .map(|node| format!("{}={}", node.name, node.figure(path))),
+    )
+    .join(" ")
 }
 
 /// Returns the items of an array, and none for any other value.
@@ -58,15 +69,29 @@ pub fn items(json: &Value) -> &[Value] {
 
 /// Replaces the fields of a response, and those of the items in its list, by the cluster's.
 pub fn widen(json: &mut Value) {
-    let Some(fields) = json.as_object_mut() else { return };
-    let Some(Value::Object(cluster)) = fields.get_mut(CLUSTER) else { return };
+    let Some(fields) = json.as_object_mut() else {
+        return;
+    };
+    let Some(Value::Object(cluster)) = fields.get_mut(CLUSTER) else {
+        return;
+    };
     let mut wide = std::mem::take(cluster);
-    cluster.extend([NODES, "complete"].into_iter().filter_map(|field| wide.remove_entry(field)));
+    cluster.extend(
+        [NODES, "complete"]
+            .into_iter()
+            .filter_map(|field| wide.remove_entry(field)),
+    );
     fields.append(&mut wide);
-    fields.values_mut().filter_map(Value::as_array_mut).flatten().for_each(widen);
+    fields
+        .values_mut()
+        .filter_map(Value::as_array_mut)
+        .flatten()
+        .for_each(widen);
 }
 
 /// Splits an id of another node, such as `7-2@b`, into the plain id and the node.
 pub fn split_id(id: &str) -> Option<(&str, &str)> {
-    id.split_once('@').filter(|(id, _)| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-'))
+    id.split_once('@').filter(|(id, _)| {
+        !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-')
+    })
 }

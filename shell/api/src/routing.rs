@@ -164,7 +164,17 @@ pub struct VhostArguments {
     pub max_queues: Option<u32>,
 }
 
-responses!(Route, Vhost, VhostPage, Forward, ForwardPage, Exchange, ExchangePage, Binding, BindingPage);
+responses!(
+    Route,
+    Vhost,
+    VhostPage,
+    Forward,
+    ForwardPage,
+    Exchange,
+    ExchangePage,
+    Binding,
+    BindingPage
+);
 pages!(ForwardPage.forwards: Forward);
 pages!(ExchangePage.exchanges: Exchange);
 pages!(BindingPage.bindings: Binding);

@@ -14,13 +14,23 @@ pub struct Settings(pub Map<String, Value>);
 /// Returns the JSON form of a setting, given the text that a [`PolicyPatch`] has for it.
 pub fn json_value(setting: &PolicySetting, text: &str) -> Value {
     use SettingKind::{Bytes, Count, Factor, Flag, Millis, SmallCount};
-    let is_string = !matches!(setting.kind, Flag | Count | SmallCount | Bytes | Millis | Factor);
-    if is_string && !text.is_empty() { text.into() } else { text.parse().unwrap_or_default() }
+    let is_string = !matches!(
+        setting.kind,
+        Flag | Count | SmallCount | Bytes | Millis | Factor
+    );
+    if is_string && !text.is_empty() {
+        text.into()
+    } else {
+        text.parse().unwrap_or_default()
+    }
 }
 
 /// Returns settings in the form that the API reads and writes.
 pub fn settings_json(patch: &PolicyPatch) -> Map<String, Value> {
-    patch.iter().map(|(setting, text)| (setting.name.into(), json_value(setting, text))).collect()
+    patch
+        .iter()
+        .map(|(setting, text)| (setting.name.into(), json_value(setting, text)))
+        .collect()
 }
 
 /// Settings for the addresses that match a pattern.

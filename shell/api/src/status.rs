@@ -174,8 +174,16 @@ pub struct DatabaseStatus {
 
 impl DatabaseStatus {
     /// `url` must contain no password.
-    pub fn new(url: String, replication: &'static str, warning: Option<&'static str>) -> DatabaseStatus {
-        DatabaseStatus { url, replication: replication.into(), warning: warning.map(Into::into) }
+    pub fn new(
+        url: String,
+        replication: &'static str,
+        warning: Option<&'static str>,
+    ) -> DatabaseStatus {
+        DatabaseStatus {
+            url,
+            replication: replication.into(),
+            warning: warning.map(Into::into),
+        }
     }
 
     pub fn replication(&self) -> &str {

@@ -165,7 +165,10 @@ pub struct Message {
 pub struct DecisionArguments {
     /// Reason for the decision. It is logged and stored with the branch.
     #[serde(default, deserialize_with = "not_null")]
-    #[cfg_attr(feature = "schema", schema(required = true, nullable = false, min_length = 1, max_length = 1024))]
+    #[cfg_attr(
+        feature = "schema",
+        schema(required = true, nullable = false, min_length = 1, max_length = 1024)
+    )]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Name of the operator, recorded beside the authenticated user. Without users, the default is "local operator".

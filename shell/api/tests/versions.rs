@@ -15,8 +15,18 @@ fn fields_that_the_previous_release_lacks_have_defaults() {
         "age_ms": 5, "sessions": 1, "links": 2,
     });
     assert!(!Connection::from_json(&connection).unwrap().blocked.blocked);
-    assert_eq!(RemovedBridge::from_json(&json!({ "name": "b", "held": 3 })).unwrap().discarded, 0);
-    assert!(Imported::from_json(&json!({ "created": [], "updated": [], "unchanged": 1 })).unwrap().changes.is_empty());
+    assert_eq!(
+        RemovedBridge::from_json(&json!({ "name": "b", "held": 3 }))
+            .unwrap()
+            .discarded,
+        0
+    );
+    assert!(
+        Imported::from_json(&json!({ "created": [], "updated": [], "unchanged": 1 }))
+            .unwrap()
+            .changes
+            .is_empty()
+    );
 }
 
 #[test]
@@ -26,13 +36,19 @@ fn unknown_fields_are_ignored_and_unknown_keywords_are_kept() {
         "messages": 1, "skipped": 0, "elapsed_ms": 2, "node": "other",
     });
     let operation = Operation::from_json(&operation).unwrap();
-    assert!(operation.state == OperationState::Done && operation.kind == OperationKind::Unknown("compact".into()));
+    assert!(
+        operation.state == OperationState::Done
+            && operation.kind == OperationKind::Unknown("compact".into())
+    );
     assert_eq!(to_json(&operation.kind), "compact");
 }
 
 #[test]
 fn only_the_last_line_of_an_incomplete_export_is_an_error() {
-    let line = to_json(&ExportError { export_error: "damaged".into() }).to_string();
+    let line = to_json(&ExportError {
+        export_error: "damaged".into(),
+    })
+    .to_string();
     assert_eq!(ExportError::parse(&line).unwrap().export_error, "damaged");
     assert!(ExportError::parse(r#"{"body":{"export_error":"text"}}"#).is_none());
 }

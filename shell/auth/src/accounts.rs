@@ -78,18 +78,27 @@ impl Accounts {
     ///
     /// In a cluster it also waits for the other nodes. If only that fails, the change stays and reaches them later.
     pub fn edit<T>(&self, change: impl FnOnce(&mut Users) -> Result<T, Error>) -> Result<T, Error> {
-        let Some(replica) = self.replica() else { return self.edit_store(change) };
+        let Some(replica) = self.replica() else {
+            return self.edit_store(change);
+        };
         self.reload(None)?;
         let result = self.edit_store(change)?;
         self.reload(None)?;
         replica.await_others().map(|()| result)
     }
 
-    fn edit_store<T>(&self, change: impl FnOnce(&mut Users) -> Result<T, Error>) -> Result<T, Error> {
+    fn edit_store<T>(
+        &self,
+        change: impl FnOnce(&mut Users) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let store = lock(&self.store);
         let _exclusive = store.lock()?;
         self.install(store.load()?, None);
-        let mut users = self.access().users().cloned().unwrap_or_else(|| Users::new(random()));
+        let mut users = self
+            .access()
+            .users()
+            .cloned()
+            .unwrap_or_else(|| Users::new(random()));
         let result = change(&mut users)?;
         store.save(&users)?;
         self.install(Some(users), None);
@@ -99,7 +108,9 @@ impl Accounts {
     /// Reads the store again, and replaces the policy if one is given. Returns whether anything has changed.
     pub fn reload(&self, policy: Option<Policy>) -> Result<bool, Error> {
         let store = lock(&self.store);
-        let Some(replica) = self.replica() else { return Ok(self.install(store.load()?, policy)) };
+        let Some(replica) = self.replica() else {
+            return Ok(self.install(store.load()?, policy));
+        };
         let mut changed = self.install(None, policy);
         replica.merge(&mut |users| changed |= self.install(users, None))?;
         Ok(changed)

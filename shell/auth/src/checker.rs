@@ -52,12 +52,18 @@ impl Checker {
     pub fn start(failure_delay: Duration) -> io::Result<Checker> {
         let (sender, jobs) = channel();
         let has_backlog = Arc::<AtomicBool>::default();
-        let checker = Checker { jobs: sender, has_backlog: Arc::clone(&has_backlog), providers: Vec::new() };
-        std::thread::Builder::new().name("logins".into()).spawn(move || {
-            let mut worker = Worker::new(failure_delay);
-            // A panic loses only the attempt at hand, whose connection runs into its login timeout.
-            while catch_unwind(AssertUnwindSafe(|| worker.run(&jobs, &has_backlog))).is_err() {}
-        })?;
+        let checker = Checker {
+            jobs: sender,
+            has_backlog: Arc::clone(&has_backlog),
+            providers: Vec::new(),
+        };
+        std::thread::Builder::new()
+            .name("logins".into())
+            .spawn(move || {
+                let mut worker = Worker::new(failure_delay);
+                // A panic loses only the attempt at hand, whose connection runs into its login timeout.
+                while catch_unwind(AssertUnwindSafe(|| worker.run(&jobs, &has_backlog))).is_err() {}
+            })?;
         Ok(checker)
     }
 
@@ -68,7 +74,9 @@ impl Checker {
 
     /// Returns the login for browsers that a provider offers.
     pub fn browser_login(&self) -> Option<Arc<dyn BrowserLogin>> {
-        self.providers.iter().find_map(|pool| Arc::clone(&pool.provider).browser_login())
+        self.providers
+            .iter()
+            .find_map(|pool| Arc::clone(&pool.provider).browser_login())
     }
 
     /// Returns whether attempts are waiting to be hashed.
@@ -78,9 +86,16 @@ impl Checker {
 
     /// Submits an attempt without blocking. Dropping the attempt cancels the check and its reply.
     pub fn check(&self, attempt: Weak<Attempt>, reply: impl FnOnce(Verdict) + Send + 'static) {
-        let job = Job { attempt, reply: Box::new(reply), arrived: Instant::now() };
+        let job = Job {
+            attempt,
+            reply: Box::new(reply),
+            arrived: Instant::now(),
+        };
         if let Some(attempt) = job.attempt.upgrade()
-            && let Some(pool) = self.providers.iter().find(|pool| Some(pool.provider.kind()) == attempt.provider)
+            && let Some(pool) = self
+                .providers
+                .iter()
+                .find(|pool| Some(pool.provider.kind()) == attempt.provider)
         {
             return pool.submit(&attempt.peer, job);
         }
@@ -98,13 +113,19 @@ struct Cache {
 
 impl Cache {
     fn fingerprint(&self, password: &str, hash: &PasswordHash) -> Key {
-        scram::hmac(&scram::hmac(&self.key, hash.argon2id.as_bytes()), scram::normalize(password).as_bytes())
+        scram::hmac(
+            &scram::hmac(&self.key, hash.argon2id.as_bytes()),
+            scram::normalize(password).as_bytes(),
+        )
     }
 
     /// Returns whether a password is right, if that is known without hashing.
     fn get(&self, password: &str, hash: &PasswordHash) -> Option<bool> {
         let fingerprint = self.fingerprint(password, hash);
-        let known = self.passwords.get(&hash.argon2id).map(|known| scram::keys_equal(known, &fingerprint));
+        let known = self
+            .passwords
+            .get(&hash.argon2id)
+            .map(|known| scram::keys_equal(known, &fingerprint));
         known.or(hash.argon2id.is_empty().then_some(false))
     }
 
@@ -112,7 +133,8 @@ impl Cache {
         if self.passwords.len() >= MAX_CACHED {
             self.passwords.clear();
         }
-        self.passwords.insert(hash.argon2id.clone(), self.fingerprint(password, hash));
+        self.passwords
+            .insert(hash.argon2id.clone(), self.fingerprint(password, hash));
     }
 }
 
@@ -131,7 +153,10 @@ impl Worker {
     fn new(failure_delay: Duration) -> Worker {
         let now = Instant::now();
         Worker {
-            cache: Cache { key: random(), passwords: BTreeMap::new() },
+            cache: Cache {
+                key: random(),
+                passwords: BTreeMap::new(),
+            },
             waiting: FairQueue::new(),
             throttle: Throttle::new(failure_delay, now),
             paused_until: now.checked_sub(BURST).unwrap_or(now),
@@ -142,10 +167,15 @@ impl Worker {
 
     fn run(&mut self, jobs: &Receiver<Job>, has_backlog: &AtomicBool) {
         loop {
-            let timeout = self.deadline().map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
+            let timeout = self.deadline().map_or(Duration::MAX, |at| {
+                at.saturating_duration_since(Instant::now())
+            });
             match jobs.recv_timeout(timeout) {
                 Err(RecvTimeoutError::Disconnected) => return,
-                first => first.into_iter().chain(jobs.try_iter().take(MAX_WAITING)).for_each(|job| self.admit(job)),
+                first => first
+                    .into_iter()
+                    .chain(jobs.try_iter().take(MAX_WAITING))
+                    .for_each(|job| self.admit(job)),
             }
             has_backlog.store(self.waiting.len() > 0, Ordering::Relaxed);
             self.check_next(Instant::now(), verify_password);
@@ -160,7 +190,9 @@ impl Worker {
     }
 
     fn admit(&mut self, job: Job) {
-        let Some(attempt) = job.attempt.upgrade() else { return };
+        let Some(attempt) = job.attempt.upgrade() else {
+            return;
+        };
         let source = source(&attempt.peer);
         // A guess that is certain to fail delays right answers from now on, even if it is abandoned before its hash.
         if attempt.provider.is_none()
@@ -170,10 +202,13 @@ impl Worker {
         }
         if let Some(is_right) = decide(&self.cache, self.throttle.len(), &attempt) {
             self.conclude(&attempt, is_right, job);
-        } else if self.waiting.len() >= MAX_WAITING || self.waiting.len_of(source) >= MAX_WAITING_PER_SOURCE {
+        } else if self.waiting.len() >= MAX_WAITING
+            || self.waiting.len_of(source) >= MAX_WAITING_PER_SOURCE
+        {
             (job.reply)(Verdict::Busy);
         } else {
-            self.waiting.push(source, attempt.hash.argon2id.clone(), job);
+            self.waiting
+                .push(source, attempt.hash.argon2id.clone(), job);
         }
     }
 
@@ -182,16 +217,25 @@ impl Worker {
             return;
         }
         let decided = |attempt: &Attempt| decide(&self.cache, self.throttle.len(), attempt);
-        let is_free = |job: &Job| job.attempt.upgrade().is_none_or(|attempt| decided(&attempt).is_some());
-        let Some(job) = self.waiting.pop(is_free) else { return };
-        let Some(attempt) = job.attempt.upgrade() else { return };
+        let is_free = |job: &Job| {
+            job.attempt
+                .upgrade()
+                .is_none_or(|attempt| decided(&attempt).is_some())
+        };
+        let Some(job) = self.waiting.pop(is_free) else {
+            return;
+        };
+        let Some(attempt) = job.attempt.upgrade() else {
+            return;
+        };
         let is_right = decided(&attempt).unwrap_or_else(|| match &attempt.proof {
             Proof::Password(password) if verify(password, &attempt.hash) => {
                 self.cache.insert(password, &attempt.hash);
                 true
             }
             _ => {
-                self.paused_until = self.paused_until.max(now.checked_sub(BURST).unwrap_or(now)) + 2 * now.elapsed();
+                self.paused_until = self.paused_until.max(now.checked_sub(BURST).unwrap_or(now))
+                    + 2 * now.elapsed();
                 false
             }
         });
@@ -199,17 +243,25 @@ impl Worker {
     }
 
     fn conclude(&mut self, attempt: &Attempt, is_right: bool, job: Job) {
-        self.throttle.push(self.key(attempt), job.arrived, is_right, job);
+        self.throttle
+            .push(self.key(attempt), job.arrived, is_right, job);
     }
 
     fn key(&self, attempt: &Attempt) -> (Source, Key) {
-        (source(&attempt.peer), scram::hmac(&self.cache.key, attempt.user.as_bytes()))
+        (
+            source(&attempt.peer),
+            scram::hmac(&self.cache.key, attempt.user.as_bytes()),
+        )
     }
 
     fn answer(&mut self, now: Instant) {
         while let Some(((source, _), is_right, job)) = self.throttle.pop(now) {
             if job.attempt.strong_count() > 0 {
-                (job.reply)(if is_right { Verdict::Right } else { Verdict::Wrong });
+                (job.reply)(if is_right {
+                    Verdict::Right
+                } else {
+                    Verdict::Wrong
+                });
             } else if !is_right {
                 self.report_abandoned(source, now);
             }
@@ -234,7 +286,9 @@ impl Worker {
 fn decide(cache: &Cache, held: usize, attempt: &Attempt) -> Option<bool> {
     match &attempt.proof {
         _ if attempt.provider.is_some() => Some(matches!(attempt.identity.get(), Some(Ok(_)))),
-        Proof::Password(password) => cache.get(password, &attempt.hash).filter(|is_right| *is_right || held >= FLOOD),
+        Proof::Password(password) => cache
+            .get(password, &attempt.hash)
+            .filter(|is_right| *is_right || held >= FLOOD),
         proof => Some(matches!(proof, Proof::Checked(true))),
     }
 }
@@ -258,12 +312,20 @@ mod tests {
 
     /// The stored password is also the name. An empty one stands for an unknown user.
     fn submit(worker: &mut Worker, peer: &str, stored: &str, password: &str) -> Pending {
-        let from = Channel { peer: peer.into(), ..Channel::default() };
-        let mut attempt = Access::default().attempt(&from, stored, Proof::Password(password.into()));
+        let from = Channel {
+            peer: peer.into(),
+            ..Channel::default()
+        };
+        let mut attempt =
+            Access::default().attempt(&from, stored, Proof::Password(password.into()));
         attempt.hash.argon2id = stored.into();
         let (attempt, (sender, verdict)) = (Arc::new(attempt), channel());
         let reply = Box::new(move |verdict| sender.send(verdict).unwrap());
-        worker.admit(Job { attempt: Arc::downgrade(&attempt), reply, arrived: worker.paused_until });
+        worker.admit(Job {
+            attempt: Arc::downgrade(&attempt),
+            reply,
+            arrived: worker.paused_until,
+        });
         (attempt, verdict)
     }
 
@@ -285,15 +347,24 @@ mod tests {
 
     /// Virtual time is far ahead of the clock, so that no hash has a cost.
     fn worker() -> Worker {
-        Worker { paused_until: Instant::now() + Duration::from_secs(86_400), ..Worker::new(DELAY) }
+        Worker {
+            paused_until: Instant::now() + Duration::from_secs(86_400),
+            ..Worker::new(DELAY)
+        }
     }
 
     #[test]
     fn a_thousand_logins_of_one_user_cost_one_hash() {
         let w = &mut worker();
-        let all: Vec<_> = (0..1000).map(|n| submit(w, &format!("[2001:db8:{n}::1]:1"), "pw", "pw")).collect();
+        let all: Vec<_> = (0..1000)
+            .map(|n| submit(w, &format!("[2001:db8:{n}::1]:1"), "pw", "pw"))
+            .collect();
         assert_eq!(answer(w, &all[999]), (Verdict::Right, 1, Duration::ZERO));
-        assert!(all[..999].iter().all(|(_, verdict)| verdict.try_recv() == Ok(Verdict::Right)));
+        assert!(
+            all[..999]
+                .iter()
+                .all(|(_, verdict)| verdict.try_recv() == Ok(Verdict::Right))
+        );
     }
 
     #[test]
@@ -313,11 +384,20 @@ mod tests {
             ("pw", "192.0.2.1:2", 2001, DELAY),
         ] {
             let w = &mut worker();
-            let guesses: Vec<_> = (0..2000).map(|_| submit(w, "192.0.2.1:1", guessed, "guess")).collect();
+            let guesses: Vec<_> = (0..2000)
+                .map(|_| submit(w, "192.0.2.1:1", guessed, "guess"))
+                .collect();
             let first_login = submit(w, peer, "pw", "pw");
-            assert_eq!(answer(w, &first_login), (Verdict::Right, hashes, wait), "{guessed} {peer}");
+            assert_eq!(
+                answer(w, &first_login),
+                (Verdict::Right, hashes, wait),
+                "{guessed} {peer}"
+            );
             let (verdict, _, wait) = answer(w, &guesses[100]);
-            assert_eq!((verdict, wait), (Verdict::Wrong, DELAY + Duration::from_secs(2)));
+            assert_eq!(
+                (verdict, wait),
+                (Verdict::Wrong, DELAY + Duration::from_secs(2))
+            );
         }
     }
 
@@ -327,8 +407,13 @@ mod tests {
             let w = &mut worker();
             let login = submit(w, "192.0.2.1:1", "pw", "pw");
             answer(w, &login);
-            let guesses: Vec<_> = (0..count).map(|_| submit(w, "192.0.2.1:1", stored, "guess")).collect();
-            assert_eq!(answer(w, &guesses[0]), (Verdict::Wrong, count.min(FLOOD), DELAY));
+            let guesses: Vec<_> = (0..count)
+                .map(|_| submit(w, "192.0.2.1:1", stored, "guess"))
+                .collect();
+            assert_eq!(
+                answer(w, &guesses[0]),
+                (Verdict::Wrong, count.min(FLOOD), DELAY)
+            );
         }
     }
 
@@ -345,8 +430,10 @@ mod tests {
     #[test]
     fn abandoned_attempts_cost_nothing_and_one_network_cannot_fill_the_queue() {
         let w = &mut worker();
-        (0..MAX_WAITING_PER_SOURCE).for_each(|n| drop(submit(w, &format!("[2001:db8::{n:x}]:1"), "pw", "guess")));
-        let [same, other] = ["[2001:db8::1:1]:1", "192.0.2.1:1"].map(|peer| submit(w, peer, "pw", "pw"));
+        (0..MAX_WAITING_PER_SOURCE)
+            .for_each(|n| drop(submit(w, &format!("[2001:db8::{n:x}]:1"), "pw", "guess")));
+        let [same, other] =
+            ["[2001:db8::1:1]:1", "192.0.2.1:1"].map(|peer| submit(w, peer, "pw", "pw"));
         assert_eq!(same.1.try_recv(), Ok(Verdict::Busy));
         assert_eq!(answer(w, &other), (Verdict::Right, 1, Duration::ZERO));
     }

@@ -13,7 +13,11 @@ pub(crate) struct FairQueue<S, L, T> {
 
 impl<S: Copy + Ord, L: Eq, T> FairQueue<S, L, T> {
     pub(crate) fn new() -> Self {
-        FairQueue { turns: VecDeque::new(), sources: BTreeMap::new(), len: 0 }
+        FairQueue {
+            turns: VecDeque::new(),
+            sources: BTreeMap::new(),
+            len: 0,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -21,7 +25,12 @@ impl<S: Copy + Ord, L: Eq, T> FairQueue<S, L, T> {
     }
 
     pub(crate) fn len_of(&self, source: S) -> usize {
-        self.sources.get(&source).into_iter().flatten().map(|(_, items)| items.len()).sum()
+        self.sources
+            .get(&source)
+            .into_iter()
+            .flatten()
+            .map(|(_, items)| items.len())
+            .sum()
     }
 
     pub(crate) fn push(&mut self, source: S, lane: L, item: T) {
@@ -67,10 +76,25 @@ mod tests {
         let mut queue = FairQueue::new();
         (0..1000).for_each(|_| queue.push('a', 0, "flood"));
         queue.push('a', 1, "other lane");
-        ["other source", "free", "free"].into_iter().for_each(|item| queue.push('b', 0, item));
+        ["other source", "free", "free"]
+            .into_iter()
+            .for_each(|item| queue.push('b', 0, item));
         assert_eq!((queue.len(), queue.len_of('b')), (1004, 3));
         let order: Vec<_> = std::iter::from_fn(|| queue.pop(|item| *item == "free")).collect();
-        assert_eq!(order[..6], ["flood", "other source", "other lane", "free", "free", "flood"]);
-        assert_eq!((order.len(), queue.len(), queue.sources.len()), (1004, 0, 0));
+        assert_eq!(
+            order[..6],
+            [
+                "flood",
+                "other source",
+                "other lane",
+                "free",
+                "free",
+                "flood"
+            ]
+        );
+        assert_eq!(
+            (order.len(), queue.len(), queue.sources.len()),
+            (1004, 0, 0)
+        );
     }
 }

@@ -37,7 +37,13 @@ pub trait BrowserLogin: Send + Sync {
     fn begin(&self, secret: &str, callback: &str) -> Result<String, Error>;
 
     /// Redeems what the browser has brought back.
-    fn finish(&self, secret: &str, callback: &str, state: &str, code: &str) -> Result<Identity, Error>;
+    fn finish(
+        &self,
+        secret: &str,
+        callback: &str,
+        state: &str,
+        code: &str,
+    ) -> Result<Identity, Error>;
 }
 
 pub(crate) struct Pool {
@@ -49,16 +55,26 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// Starts threads that last as long as the process. Answered attempts go to `throttle`.
-    pub(crate) fn start(provider: Arc<dyn IdentityProvider>, throttle: &Sender<Job>) -> io::Result<Arc<Pool>> {
+    pub(crate) fn start(
+        provider: Arc<dyn IdentityProvider>,
+        throttle: &Sender<Job>,
+    ) -> io::Result<Arc<Pool>> {
         let waiting = Mutex::new(FairQueue::new());
-        let pool = Arc::new(Pool { provider, waiting, has_work: Condvar::new(), is_down: false.into() });
+        let pool = Arc::new(Pool {
+            provider,
+            waiting,
+            has_work: Condvar::new(),
+            is_down: false.into(),
+        });
         for _ in 0..THREADS {
             let (pool, throttle) = (Arc::clone(&pool), throttle.clone());
-            std::thread::Builder::new().name(pool.provider.kind().name().into()).spawn(move || {
-                loop {
-                    pool.check(pool.next_job(), &throttle);
-                }
-            })?;
+            std::thread::Builder::new()
+                .name(pool.provider.kind().name().into())
+                .spawn(move || {
+                    loop {
+                        pool.check(pool.next_job(), &throttle);
+                    }
+                })?;
         }
         Ok(pool)
     }
@@ -74,32 +90,52 @@ impl Pool {
     }
 
     fn next_job(&self) -> Job {
-        let waiting = self.has_work.wait_while(self.waiting.lock().expect(POISONED), |waiting| waiting.len() == 0);
-        waiting.expect(POISONED).pop(|_| false).expect("the queue is not empty")
+        let waiting = self
+            .has_work
+            .wait_while(self.waiting.lock().expect(POISONED), |waiting| {
+                waiting.len() == 0
+            });
+        waiting
+            .expect(POISONED)
+            .pop(|_| false)
+            .expect("the queue is not empty")
     }
 
     /// A library may panic at an answer that it cannot parse. That counts as a refusal, so that guesses stay throttled.
     fn verify(&self, user: &str, secret: &str, arrived: Instant) -> Result<Identity, Error> {
-        catch_unwind(AssertUnwindSafe(|| self.provider.verify(user, secret, arrived))).unwrap_or_else(|_| {
-            Err(ErrorKind::Denied
-                .error(format!("the answer of the {} server is malformed", self.provider.kind().name())))
+        catch_unwind(AssertUnwindSafe(|| {
+            self.provider.verify(user, secret, arrived)
+        }))
+        .unwrap_or_else(|_| {
+            Err(ErrorKind::Denied.error(format!(
+                "the answer of the {} server is malformed",
+                self.provider.kind().name()
+            )))
         })
     }
 
     fn check(&self, job: Job, throttle: &Sender<Job>) {
-        let Some(attempt) = job.attempt.upgrade() else { return };
-        let (Proof::Password(secret), true) = (&attempt.proof, job.arrived.elapsed() < MAX_WAIT) else {
+        let Some(attempt) = job.attempt.upgrade() else {
+            return;
+        };
+        let (Proof::Password(secret), true) = (&attempt.proof, job.arrived.elapsed() < MAX_WAIT)
+        else {
             return (job.reply)(Verdict::Busy);
         };
         let kind = self.provider.kind().name();
-        match attempt.identity.get_or_init(|| self.verify(&attempt.user, secret, job.arrived)) {
+        match attempt
+            .identity
+            .get_or_init(|| self.verify(&attempt.user, secret, job.arrived))
+        {
             Err(error) if error.kind == ErrorKind::Unavailable => {
                 if !self.is_down.swap(true, Relaxed) {
                     tracing::error!("new {kind} logins are refused: {error}");
                 }
                 return (job.reply)(Verdict::Busy);
             }
-            Ok(_) if self.is_down.swap(false, Relaxed) => tracing::info!("{kind} logins work again"),
+            Ok(_) if self.is_down.swap(false, Relaxed) => {
+                tracing::info!("{kind} logins work again")
+            }
             _ => {}
         }
         // The receiver lives as long as any sender.

@@ -33,9 +33,15 @@ pub fn new_token() -> String {
 /// Reads a password from a file or pipe, without a byte order mark and final line endings.
 pub fn read_password(source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    source.take(2 * packhorse_sasl::TOKEN_LIMIT_BYTES as u64).read_to_end(&mut bytes)?;
-    let text = String::from_utf8(bytes).map_err(|_| io::Error::other("the password must be UTF-8 text"))?;
-    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).into())
+    source
+        .take(2 * packhorse_sasl::TOKEN_LIMIT_BYTES as u64)
+        .read_to_end(&mut bytes)?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| io::Error::other("the password must be UTF-8 text"))?;
+    Ok(text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+        .into())
 }
 
 /// Validates and hashes a new password, which takes tens of milliseconds.
@@ -68,34 +74,54 @@ pub fn hash_password_with_salt(password: &str, salt: [u8; 32]) -> Result<Passwor
 /// Returns whether `text` is an Argon2id hash in PHC format that needs at most 256 MiB.
 pub fn is_argon2id(text: &str) -> bool {
     argon2::PasswordHash::new(text).is_ok_and(|hash| {
-        let is_bounded = argon2::Params::try_from(&hash).is_ok_and(|params| params.m_cost() <= MAX_MEMORY_KIB);
+        let is_bounded =
+            argon2::Params::try_from(&hash).is_ok_and(|params| params.m_cost() <= MAX_MEMORY_KIB);
         hash.algorithm == argon2::ARGON2ID_IDENT && hash.hash.is_some() && is_bounded
     })
 }
 
 /// Returns the salt of 4 bytes, followed by the SHA-256 or SHA-512 of that salt and the password.
 fn decode_imported(text: &str) -> Option<Vec<u8>> {
-    STANDARD.decode(text.strip_prefix(PasswordHash::IMPORTED)?).ok().filter(|bytes| matches!(bytes.len(), 36 | 68))
+    STANDARD
+        .decode(text.strip_prefix(PasswordHash::IMPORTED)?)
+        .ok()
+        .filter(|bytes| matches!(bytes.len(), 36 | 68))
 }
 
 /// Returns the stored form of a hash that begins with [`PasswordHash::IMPORTED`], if that is valid.
 pub fn import_hash(text: &str) -> Option<PasswordHash> {
-    decode_imported(text).map(|_| PasswordHash { argon2id: text.into(), scram: Verifier::decoy(&random::<32>(), "") })
+    decode_imported(text).map(|_| PasswordHash {
+        argon2id: text.into(),
+        scram: Verifier::decoy(&random::<32>(), ""),
+    })
 }
 
 /// Returns whether `text` is a valid imported hash of `password`.
 fn matches_imported(password: &str, text: &str) -> bool {
-    let Some(stored) = decode_imported(text) else { return false };
+    let Some(stored) = decode_imported(text) else {
+        return false;
+    };
     let (expected, salted) = (&stored[4..], [&stored[..4], password.as_bytes()].concat());
-    let actual = if expected.len() == 32 { Sha256::digest(salted).to_vec() } else { Sha512::digest(salted).to_vec() };
-    !password.is_empty() && scram::keys_equal(&Sha256::digest(actual).into(), &Sha256::digest(expected).into())
+    let actual = if expected.len() == 32 {
+        Sha256::digest(salted).to_vec()
+    } else {
+        Sha512::digest(salted).to_vec()
+    };
+    !password.is_empty()
+        && scram::keys_equal(
+            &Sha256::digest(actual).into(),
+            &Sha256::digest(expected).into(),
+        )
 }
 
 /// Checks a password against both stored forms. The cheaper one comes first, so a guess never costs Argon2's memory.
 pub(crate) fn verify_password(password: &str, hash: &PasswordHash) -> bool {
     hash.scram.matches(password)
-        && argon2::PasswordHash::new(&hash.argon2id)
-            .is_ok_and(|hash| Argon2::default().verify_password(scram::normalize(password).as_bytes(), &hash).is_ok())
+        && argon2::PasswordHash::new(&hash.argon2id).is_ok_and(|hash| {
+            Argon2::default()
+                .verify_password(scram::normalize(password).as_bytes(), &hash)
+                .is_ok()
+        })
         || matches_imported(password, &hash.argon2id)
 }
 
@@ -106,10 +132,19 @@ mod tests {
     #[test]
     fn a_password_must_match_both_stored_forms() {
         let hash = hash_password("caf\u{e9}").unwrap();
-        assert!(is_argon2id(&hash.argon2id) && !is_argon2id(&hash.argon2id.replace("m=19456", "m=1945600")));
+        assert!(
+            is_argon2id(&hash.argon2id)
+                && !is_argon2id(&hash.argon2id.replace("m=19456", "m=1945600"))
+        );
         assert!(verify_password("cafe\u{301}", &hash));
         assert!(!verify_password("other", &hash));
-        assert!(!verify_password("other", &PasswordHash { scram: Verifier::new("other", [0; 16]), ..hash }));
+        assert!(!verify_password(
+            "other",
+            &PasswordHash {
+                scram: Verifier::new("other", [0; 16]),
+                ..hash
+            }
+        ));
     }
 
     #[test]
@@ -119,7 +154,10 @@ mod tests {
             "c2FsdJkBhH/4x2vV+0c7e9Lk9N3REDMqUqiI/WnesnZhOIXd84LlzxIQ7Q3s24AQrjmUMxqeBjnDyn6eixEN1Ql4znY=",
         ] {
             let hash = import_hash(&format!("$rabbitmq${text}")).unwrap();
-            assert_eq!(["secret", "other", "", text].map(|it| verify_password(it, &hash)), [true, false, false, false]);
+            assert_eq!(
+                ["secret", "other", "", text].map(|it| verify_password(it, &hash)),
+                [true, false, false, false]
+            );
         }
         assert!(import_hash("$rabbitmq$c2FsdA==").is_none());
     }

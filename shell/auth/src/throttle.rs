@@ -28,7 +28,14 @@ pub(crate) struct Throttle<K, T> {
 impl<K: Copy + Ord, T> Throttle<K, T> {
     pub(crate) fn new(delay: Duration, now: Instant) -> Self {
         let (held, delayed_until, expiries) = Default::default();
-        Throttle { delay, held, sequence: 0, next_failure: now, delayed_until, expiries }
+        Throttle {
+            delay,
+            held,
+            sequence: 0,
+            next_failure: now,
+            delayed_until,
+            expiries,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -42,7 +49,11 @@ impl<K: Copy + Ord, T> Throttle<K, T> {
     /// Delays the successes of `key`.
     pub(crate) fn note_failure(&mut self, key: K, arrived: Instant) {
         let until = arrived + self.delay;
-        if self.delayed_until.get(&key).is_none_or(|earlier| *earlier < until) {
+        if self
+            .delayed_until
+            .get(&key)
+            .is_none_or(|earlier| *earlier < until)
+        {
             self.delayed_until.insert(key, until);
             self.expiries.push_back((key, until));
         }
@@ -51,7 +62,9 @@ impl<K: Copy + Ord, T> Throttle<K, T> {
     pub(crate) fn push(&mut self, key: K, arrived: Instant, is_right: bool, item: T) {
         let delayed = arrived + self.delay;
         let due = if is_right {
-            self.delayed_until.get(&key).map_or(arrived, |until| delayed.min(*until))
+            self.delayed_until
+                .get(&key)
+                .map_or(arrived, |until| delayed.min(*until))
         } else {
             self.note_failure(key, arrived);
             let due = self.next_failure.min(arrived + MAX_PACING).max(delayed);
@@ -59,7 +72,8 @@ impl<K: Copy + Ord, T> Throttle<K, T> {
             due
         };
         self.sequence += 1;
-        self.held.insert((due, self.sequence), (key, is_right, item));
+        self.held
+            .insert((due, self.sequence), (key, is_right, item));
     }
 
     /// Takes an answer that is due.
@@ -73,7 +87,10 @@ impl<K: Copy + Ord, T> Throttle<K, T> {
             }
         }
         let is_due = self.deadline()? <= now || self.len() > CAPACITY;
-        self.held.first_entry().filter(|_| is_due).map(|entry| entry.remove())
+        self.held
+            .first_entry()
+            .filter(|_| is_due)
+            .map(|entry| entry.remove())
     }
 }
 
@@ -88,7 +105,14 @@ mod tests {
         (0..CAPACITY + 5).for_each(|key| throttle.push(key, now, false, ()));
         for (at, answered, left) in [(now, 5, CAPACITY), (now + MAX_PACING, CAPACITY, 0)] {
             assert_eq!(std::iter::from_fn(|| throttle.pop(at)).count(), answered);
-            assert_eq!([throttle.len(), throttle.delayed_until.len(), throttle.expiries.len()], [left; 3]);
+            assert_eq!(
+                [
+                    throttle.len(),
+                    throttle.delayed_until.len(),
+                    throttle.expiries.len()
+                ],
+                [left; 3]
+            );
         }
     }
 }

@@ -23,10 +23,13 @@ const HEAD: Head = Head {
 
 fn main() {
     let mut args = std::env::args().skip(1);
-    let (mut dir, mut window, mut most, mut size, mut seconds) = (String::from("append-data"), 1000, 64, 1024, 3);
+    let (mut dir, mut window, mut most, mut size, mut seconds) =
+        (String::from("append-data"), 1000, 64, 1024, 3);
     let (mut fill, mut queues) = (None, 1);
     while let Some(name) = args.next() {
-        let value = args.next().unwrap_or_else(|| panic!("{name} needs a value"));
+        let value = args
+            .next()
+            .unwrap_or_else(|| panic!("{name} needs a value"));
         match name.as_str() {
             "--dir" => dir = value,
             "--window" => window = value.parse().expect("a number"),
@@ -76,7 +79,13 @@ fn main() {
         let go_on = begin.elapsed() < Duration::from_secs(seconds);
         while go_on && sent - confirmed < window && batch.ops().len() < most {
             let body = batch.copy_body(&body);
-            batch.push(Op::Enqueue { queue, sequence: sent, head: HEAD, content: Stored::Body(body), volatile: false });
+            batch.push(Op::Enqueue {
+                queue,
+                sequence: sent,
+                head: HEAD,
+                content: Stored::Body(body),
+                volatile: false,
+            });
             sent += 1;
         }
         while acknowledged < confirmed {
@@ -129,7 +138,12 @@ fn fill_queues(shard: &mut ShardStore, run: u64, messages: u64, queues: u64, bod
     for n in 0..queues {
         let name = QueueName::new(&format!("run {run} queue {n}")).expect("a valid name");
         let settings = QueueSettings::default();
-        batch.push(Op::QueueCreate { id: id(n), name, settings, reserved: messages });
+        batch.push(Op::QueueCreate {
+            id: id(n),
+            name,
+            settings,
+            reserved: messages,
+        });
         if batch.ops().len() == 1024 {
             shard.submit(std::mem::take(&mut batch));
         }
@@ -137,7 +151,13 @@ fn fill_queues(shard: &mut ShardStore, run: u64, messages: u64, queues: u64, bod
     for n in 0..messages {
         let content = Stored::Body(batch.copy_body(body));
         let (queue, sequence) = (id(n % queues), n / queues);
-        batch.push(Op::Enqueue { queue, sequence, head: HEAD, content, volatile: false });
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head: HEAD,
+            content,
+            volatile: false,
+        });
         if batch.ops().len() >= 128 || n + 1 == messages {
             while shard.unflushed_bytes() > 16 << 20 {
                 std::thread::park_timeout(Duration::from_millis(10));
@@ -163,7 +183,13 @@ fn load_all(shard: &mut ShardStore, run: u64) {
     let mut ticket = Ticket(0);
     for sequence in 0..messages {
         let content = Stored::Body(batch.copy_body(&body));
-        batch.push(Op::Enqueue { queue, sequence, head: HEAD, content, volatile: false });
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head: HEAD,
+            content,
+            volatile: false,
+        });
         if batch.ops().len() == 128 || sequence + 1 == messages {
             while shard.unflushed_bytes() > 16 << 20 {
                 std::thread::park_timeout(Duration::from_millis(10));
@@ -172,7 +198,10 @@ fn load_all(shard: &mut ShardStore, run: u64) {
         }
     }
     let mut events = Vec::new();
-    while !events.iter().any(|e| matches!(e, Event::Durable { up_to } if *up_to == ticket)) {
+    while !events
+        .iter()
+        .any(|e| matches!(e, Event::Durable { up_to } if *up_to == ticket))
+    {
         std::thread::park_timeout(Duration::from_millis(10));
         shard.poll(&mut events);
     }
@@ -180,15 +209,26 @@ fn load_all(shard: &mut ShardStore, run: u64) {
     let begin = Instant::now();
     let mut from = 0;
     while from < messages {
-        shard.load(Load { queue, level: 4, from, count: 4096, bytes: 1 << 20 });
+        shard.load(Load {
+            queue,
+            level: 4,
+            from,
+            count: 4096,
+            bytes: 1 << 20,
+        });
         events.clear();
         while events.is_empty() {
             std::thread::park_timeout(Duration::from_millis(10));
             shard.poll(&mut events);
         }
         for event in &events {
-            let Event::Loaded(loaded) = event else { continue };
-            assert!(loaded.bodies.iter().all(|b| b.range.is_some()), "all bodies are whole");
+            let Event::Loaded(loaded) = event else {
+                continue;
+            };
+            assert!(
+                loaded.bodies.iter().all(|b| b.range.is_some()),
+                "all bodies are whole"
+            );
             from = loaded.bodies.last().map_or(messages, |b| b.sequence + 1);
         }
     }
@@ -203,7 +243,12 @@ fn load_all(shard: &mut ShardStore, run: u64) {
 /// CPU time of this process so far, µs.
 fn cpu_us() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
-    let fields: Vec<&str> = stat.rsplit(')').next().expect("a name in parentheses").split_whitespace().collect();
+    let fields: Vec<&str> = stat
+        .rsplit(')')
+        .next()
+        .expect("a name in parentheses")
+        .split_whitespace()
+        .collect();
     let ticks = |i: usize| fields[i].parse::<u64>().expect("a number");
     (ticks(11) + ticks(12)) * 10_000
 }

@@ -46,9 +46,14 @@ impl Frame {
             ("users", "") => Frame::Users,
             ("file", path) => {
                 let (folder, base) = path.rsplit_once('/').unwrap_or(("", path));
-                Frame::File(FileName::parse(Dir::ALL.into_iter().find(|dir| dir.path() == folder)?, base)?)
+                Frame::File(FileName::parse(
+                    Dir::ALL.into_iter().find(|dir| dir.path() == folder)?,
+                    base,
+                )?)
             }
-            ("data", bytes) => Frame::Data(bytes.parse().ok().filter(|bytes| *bytes <= CHUNK_BYTES)?),
+            ("data", bytes) => {
+                Frame::Data(bytes.parse().ok().filter(|bytes| *bytes <= CHUNK_BYTES)?)
+            }
             ("error", text) => Frame::Error(text.into()),
             ("end", "") => Frame::End,
             _ => return None,
@@ -63,12 +68,17 @@ fn broken(cause: impl std::fmt::Display) -> CopyError {
 }
 
 fn unexpected() -> CopyError {
-    CopyError::Interrupted("the response is not a backup that this version reads; use the broker's own version".into())
+    CopyError::Interrupted(
+        "the response is not a backup that this version reads; use the broker's own version".into(),
+    )
 }
 
 fn read_frame(stream: &mut impl BufRead) -> Result<Frame, CopyError> {
     let mut line = Vec::new();
-    stream.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(broken)?;
+    stream
+        .take(MAX_LINE_BYTES)
+        .read_until(b'\n', &mut line)
+        .map_err(broken)?;
     if !line.ends_with(b"\n") && line.len() < MAX_LINE_BYTES as usize {
         return Err(broken("the response ended early"));
     }
@@ -80,9 +90,15 @@ impl Destination {
     ///
     /// # Errors
     /// The stream is incomplete, or the target is full or has failed. The directory is then removed.
-    pub fn receive(self, stream: impl Read, progress: &mut dyn FnMut(u64, u64)) -> Result<u64, CopyError> {
+    pub fn receive(
+        self,
+        stream: impl Read,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<u64, CopyError> {
         let mut stream = BufReader::new(stream);
-        let Frame::Begin(total) = read_frame(&mut stream)? else { return Err(unexpected()) };
+        let Frame::Begin(total) = read_frame(&mut stream)? else {
+            return Err(unexpected());
+        };
         if let Ok(IoDone::Measured(volume)) = self.files.run(DiskOp::Measure)
             && volume.free_bytes < total
         {
@@ -104,13 +120,20 @@ impl Destination {
                 Frame::Users => users = Some(Vec::new()),
                 Frame::File(name) => {
                     let path = self.path().join(name.to_string());
-                    file = Some((self.create_file(&name.to_string()).map_err(fault("create", &path))?, path));
+                    file = Some((
+                        self.create_file(&name.to_string())
+                            .map_err(fault("create", &path))?,
+                        path,
+                    ));
                 }
                 Frame::Data(length) => {
                     buffer.resize(length, 0);
                     stream.read_exact(&mut buffer).map_err(broken)?;
                     let Some((file, path)) = &mut file else {
-                        users.as_mut().ok_or_else(unexpected)?.extend_from_slice(&buffer);
+                        users
+                            .as_mut()
+                            .ok_or_else(unexpected)?
+                            .extend_from_slice(&buffer);
                         continue;
                     };
                     file.write_all(&buffer).map_err(fault("write", path))?;

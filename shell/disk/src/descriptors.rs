@@ -42,7 +42,12 @@ impl Descriptors {
     pub(crate) fn new(path: &Path) -> Descriptors {
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let capacity = (descriptor_budget(limit) - UNCACHED) as usize;
-        Descriptors { path: path.to_owned(), root: OnceLock::new(), cache: Mutex::default(), capacity }
+        Descriptors {
+            path: path.to_owned(),
+            root: OnceLock::new(),
+            cache: Mutex::default(),
+            capacity,
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -57,7 +62,10 @@ impl Descriptors {
     }
 
     pub(crate) fn directory(&self, dir: Dir) -> io::Result<File> {
-        self.open(if dir == Dir::Root { "." } else { dir.path() }, OFlags::RDONLY | OFlags::DIRECTORY)
+        self.open(
+            if dir == Dir::Root { "." } else { dir.path() },
+            OFlags::RDONLY | OFlags::DIRECTORY,
+        )
     }
 
     /// Creates a file that only its owner can read.
@@ -92,19 +100,28 @@ impl Descriptors {
         restrict(&file);
         let mut cache = self.cache();
         let is_full = cache.len() >= self.capacity;
-        let _closed = take(&mut cache, name).or_else(|| cache.pop_back_if(|_| is_full).map(|(_, file)| file));
+        let _closed =
+            take(&mut cache, name).or_else(|| cache.pop_back_if(|_| is_full).map(|(_, file)| file));
         cache.push_front((name, file.clone()));
         drop(cache);
         Ok(file)
     }
 
     /// Opens a path. If the process or the system is out of descriptors, gives up cached ones and then waits.
-    #[expect(clippy::disallowed_methods, reason = "nothing signals that a descriptor has become free")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "nothing signals that a descriptor has become free"
+    )]
     pub(crate) fn open(&self, path: &str, flags: OFlags) -> io::Result<File> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match rustix::fs::openat(self.root()?, path, flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR) {
+            match rustix::fs::openat(
+                self.root()?,
+                path,
+                flags | OFlags::CLOEXEC,
+                Mode::RUSR | Mode::WUSR,
+            ) {
                 Err(Errno::INTR) => {}
                 Err(Errno::MFILE | Errno::NFILE) if attempts < MAX_ATTEMPTS => {
                     let closed = self.cache().pop_back();

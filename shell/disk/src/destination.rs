@@ -44,8 +44,14 @@ pub struct Destination {
 pub(crate) fn fault(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JournalError {
     let path = path.display().to_string();
     move |error| match error.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => JournalError::NoSpace { needed: 0, path },
-        _ => JournalError::Fault { op, path, error: error.to_string() },
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            JournalError::NoSpace { needed: 0, path }
+        }
+        _ => JournalError::Fault {
+            op,
+            path,
+            error: error.to_string(),
+        },
     }
 }
 
@@ -56,19 +62,25 @@ impl Destination {
     /// The directory is unsuitable or cannot be written.
     pub fn create(dir: &Path, source: Option<&Path>) -> Result<Destination, CopyError> {
         let refuse = |why: &str| CopyError::Target(format!("the target {} {why}", dir.display()));
-        let nearest =
-            std::path::absolute(dir).ok().and_then(|dir| dir.ancestors().find_map(|dir| dir.canonicalize().ok()));
+        let nearest = std::path::absolute(dir)
+            .ok()
+            .and_then(|dir| dir.ancestors().find_map(|dir| dir.canonicalize().ok()));
         if nearest
             .zip(source.and_then(|source| source.canonicalize().ok()))
             .is_some_and(|(to, from)| to.starts_with(from))
         {
-            return Err(refuse("is inside the source; choose a directory outside it"));
+            return Err(refuse(
+                "is inside the source; choose a directory outside it",
+            ));
         }
         let check_empty = |own: &str| match fs::read_dir(dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             Err(error) => Err(refuse(&format!("cannot be used: {error}"))),
             Ok(entries) => {
-                match entries.flatten().all(|entry| entry.file_name() == "lost+found" || entry.file_name() == own) {
+                match entries
+                    .flatten()
+                    .all(|entry| entry.file_name() == "lost+found" || entry.file_name() == own)
+                {
                     true => Ok(true),
                     false => Err(refuse("is not empty; choose a new or empty directory")),
                 }
@@ -78,8 +90,13 @@ impl Destination {
         let lock = Lock::take(dir)?;
         // Another process may have filled it before the lock was taken, and its files must not be removed.
         check_empty("LOCK")?;
-        let mut target =
-            Destination { dir: dir.into(), files: Files::new(dir), existed, is_finished: false, _lock: lock };
+        let mut target = Destination {
+            dir: dir.into(),
+            files: Files::new(dir),
+            existed,
+            is_finished: false,
+            _lock: lock,
+        };
         begin_copy(&mut target.files)?;
         Ok(target)
     }
@@ -90,14 +107,20 @@ impl Destination {
 
     /// Creates a file that only its owner can read.
     pub(crate) fn create_file(&self, name: &str) -> io::Result<File> {
-        File::options().write(true).create_new(true).mode(0o600).open(self.dir.join(name))
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(self.dir.join(name))
     }
 
     /// Adds the users and makes the directory a store. The content of all other files must be durable.
     pub(crate) fn finish(mut self, users: Option<&[u8]>) -> Result<(), JournalError> {
         if let Some(users) = users {
             let write = |mut file: File| file.write_all(users).and_then(|()| file.sync_all());
-            self.create_file(USERS_FILE).and_then(write).map_err(fault("write", &self.dir.join(USERS_FILE)))?;
+            self.create_file(USERS_FILE)
+                .and_then(write)
+                .map_err(fault("write", &self.dir.join(USERS_FILE)))?;
         }
         finish_copy(&mut self.files)?;
         self.is_finished = true;
@@ -120,7 +143,11 @@ impl Destination {
             }
         }
         let _ = fs::remove_file(store);
-        if self.existed { Ok(()) } else { fs::remove_dir(&self.dir) }
+        if self.existed {
+            Ok(())
+        } else {
+            fs::remove_dir(&self.dir)
+        }
     }
 }
 

@@ -4,7 +4,9 @@ use crate::descriptors::Descriptors;
 use crate::head::HeadFile;
 use crate::read_only::{ReadOnlyFiles, other};
 use bytes::Bytes;
-use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume};
+use packhorse_journal::{
+    BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume,
+};
 use packhorse_model::{Planted, planted};
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, fallocate};
 use rustix::io::Errno;
@@ -56,13 +58,20 @@ pub(crate) fn io_error(error: io::Error) -> IoError {
         ErrorKind::NotFound => IoErrorKind::NotFound,
         _ => IoErrorKind::Other,
     };
-    IoError { kind, text: error.to_string() }
+    IoError {
+        kind,
+        text: error.to_string(),
+    }
 }
 
 impl Files {
     /// The files under `dir`.
     pub fn new(dir: &Path) -> Files {
-        Files { open: Descriptors::new(dir), head: Mutex::default(), fills_directly: false.into() }
+        Files {
+            open: Descriptors::new(dir),
+            head: Mutex::default(),
+            fills_directly: false.into(),
+        }
     }
 
     /// Runs one operation to its end.
@@ -83,8 +92,16 @@ impl Files {
 
     /// Records the durable end of the log. With `direct`, no file is opened.
     pub(crate) fn record_head(&self, head: LogHead, direct: Option<&DirectSegment>) {
-        let file = direct.map_or_else(|| self.open.file(FileName::Head).ok(), |segment| segment.head.clone());
-        file.iter().for_each(|file| self.head.lock().expect("no thread panics here").record(file, head));
+        let file = direct.map_or_else(
+            || self.open.file(FileName::Head).ok(),
+            |segment| segment.head.clone(),
+        );
+        file.iter().for_each(|file| {
+            self.head
+                .lock()
+                .expect("no thread panics here")
+                .record(file, head)
+        });
     }
 
     /// Chooses the cheaper ways to write that a file system allows if it overwrites in place.
@@ -97,31 +114,50 @@ impl Files {
 
     /// Writes to a spare segment, which nobody reads. Returns false if the file system refuses direct I/O.
     fn fill_directly(&self, name: FileName, offset: u64, pieces: &[Bytes]) -> io::Result<bool> {
-        let mut buffer = vec![0; pieces.iter().map(Bytes::len).sum::<usize>() + packhorse_os::DIRECT_ALIGNMENT];
-        let file = self.open.open(&name.to_string(), OFlags::WRONLY | OFlags::DSYNC | packhorse_os::DIRECT);
-        match file.and_then(|file| file.write_all_at(packhorse_os::gather_aligned(&mut buffer, pieces), offset)) {
+        let mut buffer =
+            vec![0; pieces.iter().map(Bytes::len).sum::<usize>() + packhorse_os::DIRECT_ALIGNMENT];
+        let file = self.open.open(
+            &name.to_string(),
+            OFlags::WRONLY | OFlags::DSYNC | packhorse_os::DIRECT,
+        );
+        match file.and_then(|file| {
+            file.write_all_at(packhorse_os::gather_aligned(&mut buffer, pieces), offset)
+        }) {
             // A spare that somebody has deleted is still open, and is missed when it is renamed.
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::NotFound) => Ok(false),
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::NotFound) => {
+                Ok(false)
+            }
             result => result.map(|()| true),
         }
     }
 
     pub(crate) fn suits_direct_writes(&self) -> bool {
-        self.open.directory(Dir::Journal).is_ok_and(|dir| packhorse_os::suits_direct_writes(&dir))
+        self.open
+            .directory(Dir::Journal)
+            .is_ok_and(|dir| packhorse_os::suits_direct_writes(&dir))
     }
 
     /// Opens a segment for direct writes. Its lock lasts until the last of them has ended, even if the process is killed.
     pub(crate) fn open_direct(&self, name: FileName) -> io::Result<DirectSegment> {
-        let file = self.open.open(&name.to_string(), OFlags::RDWR | packhorse_os::DIRECT)?;
+        let file = self
+            .open
+            .open(&name.to_string(), OFlags::RDWR | packhorse_os::DIRECT)?;
         file.try_lock_shared()?;
-        Ok(DirectSegment { name, file, head: self.open.file(FileName::Head).ok() })
+        Ok(DirectSegment {
+            name,
+            file,
+            head: self.open.file(FileName::Head).ok(),
+        })
     }
 
     /// Waits for the direct writes of a killed broker, which the kernel may complete after the process has ended.
     pub(crate) fn await_direct_writes(&mut self) {
         for (name, _) in self.list(Dir::Journal).into_iter().flatten() {
             // Recovery reports a file that cannot be opened, and one that cannot be locked has had no direct writes.
-            let _ = self.open.open(&name.to_string(), OFlags::RDWR).and_then(|file| file.lock());
+            let _ = self
+                .open
+                .open(&name.to_string(), OFlags::RDWR)
+                .and_then(|file| file.lock());
         }
     }
 
@@ -132,19 +168,31 @@ impl Files {
     fn try_run(&self, op: DiskOp) -> io::Result<IoDone> {
         match op {
             DiskOp::CreateDir { dir: Dir::Root } => crate::lock::make_dir(self.open.path())?,
-            DiskOp::CreateDir { dir } => match rustix::fs::mkdirat(self.open.root()?, dir.path(), Mode::RWXU) {
-                Err(Errno::EXIST) => {}
-                result => result?,
-            },
+            DiskOp::CreateDir { dir } => {
+                match rustix::fs::mkdirat(self.open.root()?, dir.path(), Mode::RWXU) {
+                    Err(Errno::EXIST) => {}
+                    result => result?,
+                }
+            }
             DiskOp::Create { name, length } => {
                 let file = self.open.create(name)?;
                 if length > 0 {
                     allocate(&file, length)?;
                 }
             }
-            DiskOp::Write { name: name @ FileName::PoolTemp(_), offset, ref pieces, .. }
-                if self.fills_directly.load(Relaxed) && self.fill_directly(name, offset, pieces)? => {}
-            DiskOp::Write { name, offset, pieces, sync } => {
+            DiskOp::Write {
+                name: name @ FileName::PoolTemp(_),
+                offset,
+                ref pieces,
+                ..
+            } if self.fills_directly.load(Relaxed)
+                && self.fill_directly(name, offset, pieces)? => {}
+            DiskOp::Write {
+                name,
+                offset,
+                pieces,
+                sync,
+            } => {
                 let file = self.open.file(name)?;
                 write_all(&file, offset, &pieces)?;
                 if sync {
@@ -167,7 +215,8 @@ impl Files {
                 self.open.renamed(from, to);
             }
             DiskOp::Unlink { name } => {
-                let result = rustix::fs::unlinkat(self.open.root()?, name.to_string(), AtFlags::empty());
+                let result =
+                    rustix::fs::unlinkat(self.open.root()?, name.to_string(), AtFlags::empty());
                 self.open.close(name);
                 if result != Err(Errno::NOENT) {
                     result?;
@@ -175,7 +224,11 @@ impl Files {
             }
             DiskOp::Truncate { name, length } => self.open.file(name)?.set_len(length)?,
             DiskOp::Measure => return self.measure(),
-            DiskOp::Read { name, offset, length } => {
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } => {
                 return read_at(&*self.open.file(name)?, offset, length).map(IoDone::Read);
             }
         }
@@ -185,7 +238,9 @@ impl Files {
     fn measure(&self) -> io::Result<IoDone> {
         // Fails once the directory has been deleted, which ends the store: writes to its open files would still succeed.
         let journal = self.open.directory(Dir::Journal)?;
-        let Some(stat) = rustix::fs::fstatvfs(journal).ok().filter(|stat| stat.f_blocks > 0 && stat.f_frsize > 0)
+        let Some(stat) = rustix::fs::fstatvfs(journal)
+            .ok()
+            .filter(|stat| stat.f_blocks > 0 && stat.f_frsize > 0)
         else {
             return Ok(IoDone::Done);
         };
@@ -193,7 +248,10 @@ impl Files {
         // Some network file systems report the largest number there is.
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(u64::MAX / 2);
         let free_bytes = if has_inodes { bytes(stat.f_bavail) } else { 0 };
-        Ok(IoDone::Measured(Volume { total_bytes: bytes(stat.f_blocks), free_bytes }))
+        Ok(IoDone::Measured(Volume {
+            total_bytes: bytes(stat.f_blocks),
+            free_bytes,
+        }))
     }
 }
 
@@ -207,7 +265,11 @@ impl BlockingDisk for Files {
             };
             for entry in entries {
                 let entry = entry?;
-                let Some(name) = entry.file_name().to_str().and_then(|base| FileName::parse(dir, base)) else {
+                let Some(name) = entry
+                    .file_name()
+                    .to_str()
+                    .and_then(|base| FileName::parse(dir, base))
+                else {
                     continue;
                 };
                 let metadata = entry.metadata()?;
@@ -269,7 +331,11 @@ fn flush(name: FileName, file: &File) -> io::Result<()> {
 }
 
 fn write_all(file: &File, mut offset: u64, pieces: &[Bytes]) -> io::Result<()> {
-    let mut slices: Vec<IoSlice<'_>> = pieces.iter().filter(|p| !p.is_empty()).map(|p| IoSlice::new(p)).collect();
+    let mut slices: Vec<IoSlice<'_>> = pieces
+        .iter()
+        .filter(|p| !p.is_empty())
+        .map(|p| IoSlice::new(p))
+        .collect();
     let mut rest = &mut slices[..];
     while !rest.is_empty() {
         let n = rest.len().min(SLICES);

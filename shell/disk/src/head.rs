@@ -21,16 +21,32 @@ impl HeadFile {
 
     /// Records the durable end of the log, unless a later one is recorded. After a failure the older record stands, which
     /// is still true.
-    #[expect(unsafe_code, reason = "another process could change a mapped file, so no reference to it is made")]
+    #[expect(
+        unsafe_code,
+        reason = "another process could change a mapped file, so no reference to it is made"
+    )]
     pub(crate) fn record(&mut self, file: &File, head: LogHead) {
-        let DiskOp::Write { offset: 0, pieces, .. } = head.write() else {
+        let DiskOp::Write {
+            offset: 0, pieces, ..
+        } = head.write()
+        else {
             unreachable!("the record is the whole file")
         };
-        let [record] = &pieces[..] else { unreachable!("the record is one piece") };
-        match self.mapped.as_ref().filter(|mapped| mapped.len() >= record.len()) {
+        let [record] = &pieces[..] else {
+            unreachable!("the record is one piece")
+        };
+        match self
+            .mapped
+            .as_ref()
+            .filter(|mapped| mapped.len() >= record.len())
+        {
             _ if head.block() <= self.block => return,
             // SAFETY: the mapping is writable and long enough, and `&mut self` excludes the other threads.
-            Some(mapped) => unsafe { mapped.as_mut_ptr().copy_from_nonoverlapping(record.as_ptr(), record.len()) },
+            Some(mapped) => unsafe {
+                mapped
+                    .as_mut_ptr()
+                    .copy_from_nonoverlapping(record.as_ptr(), record.len())
+            },
             None if file.write_all_at(record, 0).is_err() => return,
             None => {}
         }

@@ -29,13 +29,21 @@ pub use packhorse_journal::{
 pub use repair::StoppedStore;
 pub use restored::backup_id;
 pub use store::{
-    Backup, BackupRefusal, DiskStore, Maintenance, OpenOptions, OpenReport, Scrub, ScrubReport, ShardStore,
+    Backup, BackupRefusal, DiskStore, Maintenance, OpenOptions, OpenReport, Scrub, ScrubReport,
+    ShardStore,
 };
 
 /// The users, which the runtime keeps beside the journal.
 const USERS_FILE: &str = "users.toml";
 
 /// Describes the failure of the operation `op` on `path`.
-fn fault(op: &'static str, path: impl AsRef<std::path::Path>) -> impl FnOnce(std::io::Error) -> OpenError {
-    move |error| OpenError::Fault { op, path: path.as_ref().display().to_string(), error: error.to_string() }
+fn fault(
+    op: &'static str,
+    path: impl AsRef<std::path::Path>,
+) -> impl FnOnce(std::io::Error) -> OpenError {
+    move |error| OpenError::Fault {
+        op,
+        path: path.as_ref().display().to_string(),
+        error: error.to_string(),
+    }
 }

@@ -31,7 +31,12 @@ impl Lock {
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
             return Err(in_use(dir, &directory));
         }
-        let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(&path);
         let file = file.map_err(fault("open", &path))?;
         match file.try_lock() {
             Ok(()) => {}
@@ -40,18 +45,25 @@ impl Lock {
         }
         // Only error messages use the pid, so a full disk must not fail the start here.
         let _ = file.write_all_at(format!("{:>10}\n", std::process::id()).as_bytes(), 0);
-        Ok(Lock { dir: Arc::new(directory), _file: Some(file) })
+        Ok(Lock {
+            dir: Arc::new(directory),
+            _file: Some(file),
+        })
     }
 
     /// Takes a lock that excludes only writers, and changes nothing in the directory.
     pub(crate) fn share(dir: &Path) -> Result<Lock, JournalError> {
         let directory = File::open(dir).map_err(fault("open", dir))?;
         let file = File::open(dir.join("LOCK")).ok();
-        let is_held = |file: &&File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let is_held =
+            |file: &&File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         if let Some(locked) = [&directory].into_iter().chain(&file).find(is_held) {
             return Err(in_use(dir, locked));
         }
-        Ok(Lock { dir: Arc::new(directory), _file: file })
+        Ok(Lock {
+            dir: Arc::new(directory),
+            _file: file,
+        })
     }
 
     /// The locked directory. The lock lasts as long as this handle does.
@@ -61,8 +73,13 @@ impl Lock {
 }
 
 fn in_use(dir: &Path, locked: &File) -> JournalError {
-    let holder =
-        packhorse_os::lock_holder(locked).or_else(|| fs::read_to_string(dir.join("LOCK")).ok()?.trim().parse().ok());
+    let holder = packhorse_os::lock_holder(locked).or_else(|| {
+        fs::read_to_string(dir.join("LOCK"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    });
     let dir = dir.display().to_string();
     match holder {
         Some(pid) if pid != std::process::id() => JournalError::InUseBy { dir, pid },
@@ -89,7 +106,11 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
             Ok(folder) => match folder.sync_all() {
                 // A read-only file system, such as squashfs above a mounted volume, has nothing to sync and refuses to.
                 Err(error)
-                    if existed && matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem) => {}
+                    if existed
+                        && matches!(
+                            error.kind(),
+                            ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem
+                        ) => {}
                 result => result?,
             },
             // Whoever may not read it has not made a name in it: that was done before, by somebody else.

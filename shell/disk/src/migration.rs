@@ -23,12 +23,17 @@ pub struct OfflineDirectory {
 impl OfflineDirectory {
     /// Returns whether a store was ever created in `dir`.
     pub fn has_store(dir: &Path) -> bool {
-        dir.join(FileName::Store.to_string()).try_exists().unwrap_or(true)
+        dir.join(FileName::Store.to_string())
+            .try_exists()
+            .unwrap_or(true)
     }
 
     /// Locks the directory, creating it if necessary.
     pub fn lock(options: OpenOptions) -> Result<OfflineDirectory, JournalError> {
-        Ok(OfflineDirectory { lock: Arc::new(Lock::take(&options.dir)?), options })
+        Ok(OfflineDirectory {
+            lock: Arc::new(Lock::take(&options.dir)?),
+            options,
+        })
     }
 
     /// Returns the directory.
@@ -43,16 +48,30 @@ impl OfflineDirectory {
 
     /// Replaces the record durably.
     pub fn record(&self, Migration { phase, broker, id }: Migration) -> Result<(), JournalError> {
-        self.replace_file(NAME, &format!("{} {:032x} {id:032x}\n", phase.as_str(), u128::from_be_bytes(broker.0)))
+        self.replace_file(
+            NAME,
+            &format!(
+                "{} {:032x} {id:032x}\n",
+                phase.as_str(),
+                u128::from_be_bytes(broker.0)
+            ),
+        )
     }
 
     /// Replaces a file beside the journal, atomically and durably.
     pub fn replace_file(&self, name: &str, text: &str) -> Result<(), JournalError> {
-        let (path, temporary) = (self.path().join(name), self.path().join(format!("{name}.tmp")));
+        let (path, temporary) = (
+            self.path().join(name),
+            self.path().join(format!("{name}.tmp")),
+        );
         let replace = || {
             // An interrupted attempt may have left it.
             let _ = fs::remove_file(&temporary);
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+            let mut file = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&temporary)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             fs::rename(&temporary, &path)?;
@@ -63,7 +82,9 @@ impl OfflineDirectory {
 
     /// Returns whether the directory has none of a journal's files.
     pub fn is_empty(&self) -> Result<bool, JournalError> {
-        Ok(journal_files(self.path()).map_err(fault("list", self.path()))?.is_empty())
+        Ok(journal_files(self.path())
+            .map_err(fault("list", self.path()))?
+            .is_empty())
     }
 
     /// Opens the journal. With a predecessor, an empty journal that continues that store replaces any existing one.
@@ -86,8 +107,16 @@ impl OfflineDirectory {
             remove_journal(self.path()).map_err(fault("clear", self.path()))?;
         }
         let (lock, safeguards) = (Arc::clone(&self.lock), Safeguards::default());
-        DiskStore::open_locked(origin, lock, &self.options, safeguards, wake, UncleanExit::Kill, predecessor)
-            .map(|(store, shards, _)| (store, shards))
+        DiskStore::open_locked(
+            origin,
+            lock,
+            &self.options,
+            safeguards,
+            wake,
+            UncleanExit::Kill,
+            predecessor,
+        )
+        .map(|(store, shards, _)| (store, shards))
     }
 }
 
@@ -95,7 +124,10 @@ impl OfflineDirectory {
 pub(crate) fn check_active(dir: &Path) -> Result<(), JournalError> {
     match read(dir)?.map(|migration| migration.phase) {
         None | Some(Phase::Active) => Ok(()),
-        Some(phase) => Err(JournalError::Migrated { dir: dir.display().to_string(), sealed: phase == Phase::Sealed }),
+        Some(phase) => Err(JournalError::Migrated {
+            dir: dir.display().to_string(),
+            sealed: phase == Phase::Sealed,
+        }),
     }
 }
 
@@ -105,9 +137,15 @@ fn read(dir: &Path) -> Result<Option<Migration>, JournalError> {
         text => text.map_err(fault("read", dir.join(NAME)))?,
     };
     let parse = || {
-        let [phase, broker, id] = text.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        let [phase, broker, id] = text.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
         let [broker, id] = [broker, id].map(|digits| u128::from_str_radix(digits, 16).ok());
-        Some(Migration { phase: Phase::parse(phase)?, broker: BrokerId(broker?.to_be_bytes()), id: id? })
+        Some(Migration {
+            phase: Phase::parse(phase)?,
+            broker: BrokerId(broker?.to_be_bytes()),
+            id: id?,
+        })
     };
     parse().map(Some).ok_or_else(|| JournalError::OtherFormat {
         file: NAME.into(),
@@ -117,7 +155,10 @@ fn read(dir: &Path) -> Result<Option<Migration>, JournalError> {
 }
 
 fn folders(root: &Path) -> impl Iterator<Item = (Dir, PathBuf)> {
-    Dir::ALL.into_iter().map(|dir| (dir, root.join(dir.path()))).filter(|(_, path)| path.exists())
+    Dir::ALL
+        .into_iter()
+        .map(|dir| (dir, root.join(dir.path())))
+        .filter(|(_, path)| path.exists())
 }
 
 fn journal_files(root: &Path) -> io::Result<Vec<PathBuf>> {
@@ -125,13 +166,21 @@ fn journal_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     for (dir, path) in folders(root) {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            files.extend(entry.file_name().to_str().and_then(|name| FileName::parse(dir, name)).map(|_| entry.path()));
+            files.extend(
+                entry
+                    .file_name()
+                    .to_str()
+                    .and_then(|name| FileName::parse(dir, name))
+                    .map(|_| entry.path()),
+            );
         }
     }
     Ok(files)
 }
 
 fn remove_journal(root: &Path) -> io::Result<()> {
-    journal_files(root)?.into_iter().try_for_each(fs::remove_file)?;
+    journal_files(root)?
+        .into_iter()
+        .try_for_each(fs::remove_file)?;
     folders(root).try_for_each(|(_, path)| File::open(path)?.sync_all())
 }

@@ -3,7 +3,9 @@
 //! Each read opens its file anew, so that no descriptor outlives a file that a running broker deletes.
 
 use bytes::Bytes;
-use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, JournalError};
+use packhorse_journal::{
+    BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, JournalError,
+};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use std::fs::File;
@@ -17,31 +19,53 @@ pub(crate) struct ReadOnlyFiles {
 }
 
 pub(crate) fn other(error: impl Into<io::Error>) -> IoError {
-    IoError { kind: IoErrorKind::Other, text: error.into().to_string() }
+    IoError {
+        kind: IoErrorKind::Other,
+        text: error.into().to_string(),
+    }
 }
 
 impl ReadOnlyFiles {
     pub(crate) fn new(root: Arc<File>) -> ReadOnlyFiles {
-        ReadOnlyFiles { root, open_failure: None }
+        ReadOnlyFiles {
+            root,
+            open_failure: None,
+        }
     }
 
     /// Fails if a file could not be opened since the last call. Damage that was found meanwhile may not be real.
     pub(crate) fn check_opened(&mut self) -> Result<(), JournalError> {
-        let Some((name, error)) = self.open_failure.take() else { return Ok(()) };
-        Err(JournalError::Fault { op: "open", path: name.to_string(), error })
+        let Some((name, error)) = self.open_failure.take() else {
+            return Ok(());
+        };
+        Err(JournalError::Fault {
+            op: "open",
+            path: name.to_string(),
+            error,
+        })
     }
 
     fn open(&self, path: &str) -> Result<File, Errno> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-        rustix::io::retry_on_intr(|| rustix::fs::openat(&*self.root, path, flags, Mode::empty())).map(File::from)
+        rustix::io::retry_on_intr(|| rustix::fs::openat(&*self.root, path, flags, Mode::empty()))
+            .map(File::from)
     }
 
-    pub(crate) fn read(&mut self, name: FileName, offset: u64, length: u32) -> Result<Bytes, IoError> {
+    pub(crate) fn read(
+        &mut self,
+        name: FileName,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes, IoError> {
         let file = self.open(&name.to_string()).map_err(|errno| {
             if errno == Errno::NOENT {
-                return IoError { kind: IoErrorKind::NotFound, ..other(errno) };
+                return IoError {
+                    kind: IoErrorKind::NotFound,
+                    ..other(errno)
+                };
             }
-            self.open_failure.get_or_insert_with(|| (name, other(errno).text));
+            self.open_failure
+                .get_or_insert_with(|| (name, other(errno).text));
             other(errno)
         })?;
         crate::files::read_at(&file, offset, length).map_err(other)
@@ -53,13 +77,22 @@ impl ReadOnlyFiles {
         let result = match self.open(crate::USERS_FILE) {
             // A dangling link must not result in a copy that needs no login.
             Err(Errno::NOENT)
-                if rustix::fs::statat(&*self.root, crate::USERS_FILE, AtFlags::SYMLINK_NOFOLLOW).is_err() =>
+                if rustix::fs::statat(
+                    &*self.root,
+                    crate::USERS_FILE,
+                    AtFlags::SYMLINK_NOFOLLOW,
+                )
+                .is_err() =>
             {
                 return Ok(None);
             }
-            file => file.map_err(io::Error::from).and_then(|mut file| file.read_to_end(&mut text)),
+            file => file
+                .map_err(io::Error::from)
+                .and_then(|mut file| file.read_to_end(&mut text)),
         };
-        result.map(|_| Some(text)).map_err(crate::fault("read", crate::USERS_FILE))
+        result
+            .map(|_| Some(text))
+            .map_err(crate::fault("read", crate::USERS_FILE))
     }
 }
 
@@ -72,11 +105,18 @@ impl BlockingDisk for ReadOnlyFiles {
         let mut names = Vec::new();
         for entry in rustix::fs::Dir::read_from(&folder).map_err(other)? {
             let entry = entry.map_err(other)?;
-            let Some(name) = entry.file_name().to_str().ok().and_then(|base| FileName::parse(dir, base)) else {
+            let Some(name) = entry
+                .file_name()
+                .to_str()
+                .ok()
+                .and_then(|base| FileName::parse(dir, base))
+            else {
                 continue;
             };
             match rustix::fs::statat(&folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) {
-                Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_file() => names.push((name, stat.st_size as u64)),
+                Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_file() => {
+                    names.push((name, stat.st_size as u64))
+                }
                 Ok(_) | Err(Errno::NOENT) => {}
                 Err(errno) => return Err(other(errno)),
             }
@@ -87,7 +127,11 @@ impl BlockingDisk for ReadOnlyFiles {
 
     fn run(&mut self, op: DiskOp) -> IoResult {
         match op {
-            DiskOp::Read { name, offset, length } => self.read(name, offset, length).map(IoDone::Read),
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } => self.read(name, offset, length).map(IoDone::Read),
             _ => Err(other(Errno::ROFS)),
         }
     }

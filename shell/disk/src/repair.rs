@@ -23,7 +23,11 @@ impl StoppedStore {
     /// It cannot be opened, or is in use.
     pub fn open(dir: &Path) -> Result<StoppedStore, JournalError> {
         let lock = Lock::share(dir)?;
-        Ok(StoppedStore { dir: dir.into(), files: ReadOnlyFiles::new(lock.directory()), _lock: lock })
+        Ok(StoppedStore {
+            dir: dir.into(),
+            files: ReadOnlyFiles::new(lock.directory()),
+            _lock: lock,
+        })
     }
 
     fn inspect<T>(
@@ -48,7 +52,10 @@ impl StoppedStore {
         visit: &mut dyn FnMut(Message<'_>) -> bool,
     ) -> Result<Option<Findings>, JournalError> {
         self.inspect(progress, |inspection| {
-            queue.is_none_or(|name| inspection.has_queue(name)).then(|| inspection.dump(queue, visit)).transpose()
+            queue
+                .is_none_or(|name| inspection.has_queue(name))
+                .then(|| inspection.dump(queue, visit))
+                .transpose()
         })
     }
 
@@ -56,13 +63,24 @@ impl StoppedStore {
     ///
     /// # Errors
     /// The source is unusable or the target cannot be written. The target is then removed.
-    pub fn salvage(&mut self, to: &Path, seed: u64, progress: &mut dyn FnMut(Progress)) -> Result<Findings, CopyError> {
+    pub fn salvage(
+        &mut self,
+        to: &Path,
+        seed: u64,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Findings, CopyError> {
         crate::migration::check_active(&self.dir)?;
         let users = self.files.users()?;
         let mut target = Destination::create(to, Some(&self.dir))?;
-        let now = Now { mono_us: 0, wall_ms: UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64) };
-        let findings =
-            self.inspect(progress, |inspection| inspection.salvage(&mut target.files, &Options::new(1, seed), now))?;
+        let now = Now {
+            mono_us: 0,
+            wall_ms: UNIX_EPOCH
+                .elapsed()
+                .map_or(0, |since| since.as_millis() as i64),
+        };
+        let findings = self.inspect(progress, |inspection| {
+            inspection.salvage(&mut target.files, &Options::new(1, seed), now)
+        })?;
         target.finish(users.as_deref())?;
         Ok(findings)
     }

@@ -15,7 +15,9 @@ const MAX_BYTES: u64 = 64;
 /// The file exists and cannot be read.
 pub fn backup_id(dir: &Path) -> io::Result<Option<String>> {
     let file = match std::fs::File::open(dir.join(NAME)) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(None);
+        }
         file => file?,
     };
 

@@ -21,12 +21,13 @@ pub use scrub::{Scrub, ScrubReport};
 use crate::files::Files;
 use crate::lock::Lock;
 use packhorse_journal::{
-    Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards, recover_after,
+    Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards,
+    recover_after,
 };
 use packhorse_model::{BrokerClock, BrokerId, Now, ShardId, TxnId};
 use packhorse_store::{
-    Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Predecessor, Recovered, Remember, Store,
-    StoreStatus, Ticket, UncleanExit,
+    Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Predecessor, Recovered,
+    Remember, Store, StoreStatus, Ticket, UncleanExit,
 };
 use std::io;
 use std::os::fd::RawFd;
@@ -37,8 +38,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const POISONED: &str = "a panic under this lock ends the process";
-const THREADS: [(&str, Lane); 4] =
-    [("flush-1", Lane::Flush), ("flush-2", Lane::Flush), ("store-side", Lane::Side), ("store-read", Lane::Read)];
+const THREADS: [(&str, Lane); 4] = [
+    ("flush-1", Lane::Flush),
+    ("flush-2", Lane::Flush),
+    ("store-side", Lane::Side),
+    ("store-read", Lane::Read),
+];
 
 /// How to open a store.
 #[derive(Clone, Debug)]
@@ -62,9 +67,24 @@ pub struct OpenOptions {
 impl OpenOptions {
     /// The defaults.
     pub fn new(dir: impl Into<PathBuf>, shards: u16, seed: u64) -> OpenOptions {
-        let Options { shards, segment_bytes, spare_segments, seed, checkpoints, remember, .. } =
-            Options::new(shards, seed);
-        OpenOptions { dir: dir.into(), shards, segment_bytes, spare_segments, seed, checkpoints, remember }
+        let Options {
+            shards,
+            segment_bytes,
+            spare_segments,
+            seed,
+            checkpoints,
+            remember,
+            ..
+        } = Options::new(shards, seed);
+        OpenOptions {
+            dir: dir.into(),
+            shards,
+            segment_bytes,
+            spare_segments,
+            seed,
+            checkpoints,
+            remember,
+        }
     }
 }
 
@@ -130,7 +150,12 @@ impl Shared {
     fn now(&self) -> Now {
         // In this order, a pause between the readings can only make the next start's clock late.
         let mono_us = self.origin.elapsed().as_micros() as u64;
-        Now { mono_us, wall_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as i64) }
+        Now {
+            mono_us,
+            wall_ms: SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |d| d.as_millis() as i64),
+        }
     }
 
     /// Reports an operation's end and wakes whom that concerns.
@@ -175,10 +200,18 @@ impl Shared {
     }
 
     /// Waits until `rested` holds; it is asked after each operation.
-    fn wait_until(&self, mut state: MutexGuard<'_, State>, rested: impl Fn(&Log) -> bool) -> Result<(), Failure> {
+    fn wait_until(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        rested: impl Fn(&Log) -> bool,
+    ) -> Result<(), Failure> {
         state.resting += 1;
-        let mut state =
-            self.rest.wait_while(state, |state| state.log.failed().is_none() && !rested(&state.log)).expect(POISONED);
+        let mut state = self
+            .rest
+            .wait_while(state, |state| {
+                state.log.failed().is_none() && !rested(&state.log)
+            })
+            .expect(POISONED);
         state.resting -= 1;
         state.log.failed().cloned().map_or(Ok(()), Err)
     }
@@ -195,7 +228,11 @@ impl Shared {
 
     fn worker(&self, lane: Lane) {
         let mut wakes = Vec::new();
-        let condvar = if lane == Lane::Read { &self.read } else { &self.side };
+        let condvar = if lane == Lane::Read {
+            &self.read
+        } else {
+            &self.side
+        };
         loop {
             let mut state = self.lock();
             if state.stop {
@@ -244,7 +281,10 @@ impl DiskStore {
     ///
     /// # Errors
     /// See [`JournalError`]; its text is meant for operators.
-    pub fn open(options: &OpenOptions, wake: Wake) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
+    pub fn open(
+        options: &OpenOptions,
+        wake: Wake,
+    ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
         DiskStore::open_with(options, Safeguards::default(), wake, UncleanExit::Crash)
     }
 
@@ -289,9 +329,14 @@ impl DiskStore {
     ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
         let mut files = Files::new(&options.dir);
         files.await_direct_writes();
-        let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as i64);
+        let wall_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |d| d.as_millis() as i64);
         let started = Instant::now();
-        let now = Now { mono_us: started.duration_since(origin).as_micros() as u64, wall_ms };
+        let now = Now {
+            mono_us: started.duration_since(origin).as_micros() as u64,
+            wall_ms,
+        };
         let journal = Options {
             shards: options.shards.max(1),
             segment_bytes: options.segment_bytes,
@@ -334,12 +379,23 @@ impl DiskStore {
             wake,
             _lock: lock,
         });
-        let mut store = DiskStore { shared: shared.clone(), threads: Vec::new() };
+        let mut store = DiskStore {
+            shared: shared.clone(),
+            threads: Vec::new(),
+        };
         for (index, (name, lane)) in THREADS.into_iter().enumerate() {
             let shared = shared.clone();
-            let run = move || if lane == Lane::Flush { flushers::run(&shared, index) } else { shared.worker(lane) };
+            let run = move || {
+                if lane == Lane::Flush {
+                    flushers::run(&shared, index)
+                } else {
+                    shared.worker(lane)
+                }
+            };
             let thread = std::thread::Builder::new().name(name.into()).spawn(run);
-            store.threads.push(thread.map_err(crate::fault("start the thread", name))?);
+            store
+                .threads
+                .push(thread.map_err(crate::fault("start the thread", name))?);
         }
         let shards = (0..journal.shards)
             .map(|shard| ShardStore {
@@ -370,9 +426,19 @@ impl DiskStore {
     ///
     /// # Errors
     /// io_uring is not available. The store keeps working.
-    pub fn enable_direct_writes(&self, shards: &mut [ShardStore], on_fallback: fn(&io::Error)) -> io::Result<()> {
-        let writers = shards.iter().map(|store| DirectWriter::new(self.shared.clone(), store.shard));
-        for (writer, store) in writers.collect::<io::Result<Vec<_>>>()?.into_iter().zip(shards) {
+    pub fn enable_direct_writes(
+        &self,
+        shards: &mut [ShardStore],
+        on_fallback: fn(&io::Error),
+    ) -> io::Result<()> {
+        let writers = shards
+            .iter()
+            .map(|store| DirectWriter::new(self.shared.clone(), store.shard));
+        for (writer, store) in writers
+            .collect::<io::Result<Vec<_>>>()?
+            .into_iter()
+            .zip(shards)
+        {
             store.direct = Some(writer);
         }
         self.shared.files.prepare_direct_writes();

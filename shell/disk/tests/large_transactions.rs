@@ -2,11 +2,19 @@
 
 use packhorse_disk::Files;
 use packhorse_journal::{BlockingDisk, Checkpoints, Encoded, Lane, Log, Options, recover};
-use packhorse_model::{ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid};
-use packhorse_store::{Ahead, Batch, Decide, Event, Figures, Numbers, Op, Prepare, Stored, TxOps, TxnOp, TxnPart};
+use packhorse_model::{
+    ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid,
+};
+use packhorse_store::{
+    Ahead, Batch, Decide, Event, Figures, Numbers, Op, Prepare, Stored, TxOps, TxnOp, TxnPart,
+};
 
 const SHARD: ShardId = ShardId(0);
-const TXN: TxnId = TxnId { run: 1, number: 1, home: SHARD };
+const TXN: TxnId = TxnId {
+    run: 1,
+    number: 1,
+    home: SHARD,
+};
 const QUEUE: QueueId = QueueId(1);
 const HEAD: Head = Head {
     arrived_ms: 5,
@@ -35,10 +43,26 @@ struct Driver {
 impl Driver {
     fn new() -> Driver {
         let dir = tempfile::tempdir().unwrap();
-        let (mut files, now) = (Files::new(dir.path()), Now { mono_us: 0, wall_ms: 1 });
-        let options = Options { checkpoints: Checkpoints::never(), ..Options::new(1, 7) };
-        let log = recover(&mut files, &options, now).unwrap_or_else(|error| panic!("{error}")).log;
-        Driver { log, files, now, _dir: dir }
+        let (mut files, now) = (
+            Files::new(dir.path()),
+            Now {
+                mono_us: 0,
+                wall_ms: 1,
+            },
+        );
+        let options = Options {
+            checkpoints: Checkpoints::never(),
+            ..Options::new(1, 7)
+        };
+        let log = recover(&mut files, &options, now)
+            .unwrap_or_else(|error| panic!("{error}"))
+            .log;
+        Driver {
+            log,
+            files,
+            now,
+            _dir: dir,
+        }
     }
 
     /// Makes a batch durable. Returns the number of slices in which it was applied.
@@ -48,15 +72,22 @@ impl Driver {
         batch.require_flush();
         let ticket = self.log.submit(SHARD, Encoded::new(batch), self.now);
         let (mut slices, mut events) = (1, Vec::new());
-        while self.log.is_behind() || !events.iter().any(|e| matches!(e, Event::Durable { up_to } if *up_to >= ticket))
+        while self.log.is_behind()
+            || !events
+                .iter()
+                .any(|e| matches!(e, Event::Durable { up_to } if *up_to >= ticket))
         {
-            assert!(self.log.failed().is_none() && self.now.mono_us < 600_000_000, "the journal has stopped");
+            assert!(
+                self.log.failed().is_none() && self.now.mono_us < 600_000_000,
+                "the journal has stopped"
+            );
             slices += u64::from(self.log.is_behind());
             self.log.catch_up();
             self.now.mono_us += 100;
             for lane in [Lane::Side, Lane::Read, Lane::Flush] {
                 if let Some((id, op)) = self.log.next_io(lane, self.now) {
-                    self.log.on_io(id, BlockingDisk::run(&mut self.files, op), self.now);
+                    self.log
+                        .on_io(id, BlockingDisk::run(&mut self.files, op), self.now);
                 }
             }
             self.log.poll(SHARD, &mut events);
@@ -66,12 +97,25 @@ impl Driver {
 
     fn fill_queue(&mut self) {
         let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
-        self.submit(|batch| batch.push(Op::QueueCreate { id: QUEUE, name, settings, reserved: 4 * MESSAGES }));
+        self.submit(|batch| {
+            batch.push(Op::QueueCreate {
+                id: QUEUE,
+                name,
+                settings,
+                reserved: 4 * MESSAGES,
+            })
+        });
         for first in (0..MESSAGES).step_by(1000) {
             self.submit(|batch| {
                 for sequence in first..first + 1000 {
                     let content = Stored::Body(batch.copy_body(b"body"));
-                    batch.push(Op::Enqueue { queue: QUEUE, sequence, head: HEAD, content, volatile: false });
+                    batch.push(Op::Enqueue {
+                        queue: QUEUE,
+                        sequence,
+                        head: HEAD,
+                        content,
+                        volatile: false,
+                    });
                 }
             });
         }
@@ -85,14 +129,32 @@ impl Driver {
                 let mut ops = Vec::new();
                 for n in first..(first + AHEAD / 2).min(MESSAGES) {
                     let content = Stored::Body(batch.copy_body(b"body"));
-                    ops.push(TxnOp::Enqueue { index: n as u32, head: HEAD, content });
-                    ops.push(TxnOp::Acknowledge { sequence: n, deliveries: 1, attempts: 1, redelivery: None });
+                    ops.push(TxnOp::Enqueue {
+                        index: n as u32,
+                        head: HEAD,
+                        content,
+                    });
+                    ops.push(TxnOp::Acknowledge {
+                        sequence: n,
+                        deliveries: 1,
+                        attempts: 1,
+                        redelivery: None,
+                    });
                 }
-                batch.push(Op::TxOps(Box::new(TxOps { txn: TXN, queue: QUEUE, record: records, ops })));
+                batch.push(Op::TxOps(Box::new(TxOps {
+                    txn: TXN,
+                    queue: QUEUE,
+                    record: records,
+                    ops,
+                })));
             });
             records += 1;
         }
-        Ahead { records, ops: 2 * MESSAGES, bytes: 4 * MESSAGES }
+        Ahead {
+            records,
+            ops: 2 * MESSAGES,
+            bytes: 4 * MESSAGES,
+        }
     }
 }
 
@@ -101,15 +163,49 @@ fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
     for commit in [true, false] {
         let (mut driver, xid) = (Driver::new(), Xid::new(1, b"large", b"b").unwrap());
         driver.fill_queue();
-        let figures = Figures { adds: MESSAGES, removes: MESSAGES, bytes: 4 * MESSAGES };
-        let parts = vec![(QUEUE, TxnPart { ahead: driver.write_ahead(), ..TxnPart::default() }, figures)];
-        let prepare = Prepare { txn: TXN, xid: xid.clone(), client: "client".into(), parts, wall_ms: 1, at_ms: 1 };
-        let numbers =
-            Vec::from_iter(commit.then_some((QUEUE, Numbers { first: 2 * MESSAGES, count: MESSAGES as u32 })));
-        let decide = Decide { xid, commit, numbers, at_ms: 2 };
-        for (name, op) in [("prepare", Op::Prepare(Box::new(prepare))), ("decision", Op::Decide(Box::new(decide)))] {
+        let figures = Figures {
+            adds: MESSAGES,
+            removes: MESSAGES,
+            bytes: 4 * MESSAGES,
+        };
+        let parts = vec![(
+            QUEUE,
+            TxnPart {
+                ahead: driver.write_ahead(),
+                ..TxnPart::default()
+            },
+            figures,
+        )];
+        let prepare = Prepare {
+            txn: TXN,
+            xid: xid.clone(),
+            client: "client".into(),
+            parts,
+            wall_ms: 1,
+            at_ms: 1,
+        };
+        let numbers = Vec::from_iter(commit.then_some((
+            QUEUE,
+            Numbers {
+                first: 2 * MESSAGES,
+                count: MESSAGES as u32,
+            },
+        )));
+        let decide = Decide {
+            xid,
+            commit,
+            numbers,
+            at_ms: 2,
+        };
+        for (name, op) in [
+            ("prepare", Op::Prepare(Box::new(prepare))),
+            ("decision", Op::Decide(Box::new(decide))),
+        ] {
             let slices = driver.submit(|batch| batch.push(op));
-            assert!(slices >= 2 * MESSAGES / MAX_SLICE, "commit {commit}: the {name} took only {slices} slices");
+            assert!(
+                slices >= 2 * MESSAGES / MAX_SLICE,
+                "commit {commit}: the {name} took only {slices} slices"
+            );
         }
     }
 }

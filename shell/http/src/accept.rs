@@ -26,7 +26,10 @@ impl Acceptor {
     pub(crate) async fn accept(&self, slots: &mut Slots, node: &Node) -> Option<Accepted> {
         let https = async {
             let (listener, tls) = self.https.as_ref()?;
-            Some((listener.accept().await, Some(TlsAcceptor::from(tls.current().config))))
+            Some((
+                listener.accept().await,
+                Some(TlsAcceptor::from(tls.current().config)),
+            ))
         };
         let (accepted, tls) = tokio::select! {
             accepted = self.plain.accept() => (accepted, None),
@@ -46,7 +49,12 @@ impl Acceptor {
         };
         // Responses are single writes, which nothing should delay.
         let _ = stream.set_nodelay(true);
-        Some(Accepted { stream, peer, tls, slot })
+        Some(Accepted {
+            stream,
+            peer,
+            tls,
+            slot,
+        })
     }
 }
 

@@ -30,14 +30,22 @@ use login::{ConsoleUser, Scheme};
 use packhorse_access::{Channel, Principal, Role};
 use std::sync::Arc;
 
-const CHALLENGES: [&str; 2] = [r#"Basic realm="Packhorse", charset="UTF-8""#, r#"Bearer realm="Packhorse""#];
+const CHALLENGES: [&str; 2] = [
+    r#"Basic realm="Packhorse", charset="UTF-8""#,
+    r#"Bearer realm="Packhorse""#,
+];
 
 /// Describes the connection of a request.
 pub(crate) fn channel(extensions: &Extensions) -> Channel {
     if let Some(FromNode(node)) = extensions.get() {
-        return Channel { peer: format!("node {node}").into(), ..Channel::default() };
+        return Channel {
+            peer: format!("node {node}").into(),
+            ..Channel::default()
+        };
     }
-    let Peer(peer) = *extensions.get().expect("the server adds the peer to each request");
+    let Peer(peer) = *extensions
+        .get()
+        .expect("the server adds the peer to each request");
     Channel {
         peer: peer.to_string().into(),
         loopback: peer.ip().to_canonical().is_loopback(),
@@ -52,13 +60,21 @@ pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: N
     // A challenge makes a browser ask for the password, so there is none where it must not be sent.
     if response.status() == StatusCode::UNAUTHORIZED && app.node.access().admits_secrets(&channel) {
         for challenge in CHALLENGES {
-            response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+            response.headers_mut().append(
+                header::WWW_AUTHENTICATE,
+                HeaderValue::from_static(challenge),
+            );
         }
     }
     response
 }
 
-async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Result<Response, Problem> {
+async fn serve(
+    app: &App,
+    channel: &Channel,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
     let (mut head, body) = request.into_parts();
     browser::check(&app.node.access(), &head.headers)?;
     let route = head.extensions.get::<MatchedPath>().cloned();
@@ -66,14 +82,21 @@ async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Re
     if route.and_then(|route| Rule::of(&head.method, route)) == Some(Rule::Public) {
         return Ok(next.run(Request::from_parts(head, body)).await);
     }
-    let is_upload = head.method == "POST" && route.is_some_and(|route| crate::upload::ROUTES.contains(&route));
+    let is_upload =
+        head.method == "POST" && route.is_some_and(|route| crate::upload::ROUTES.contains(&route));
     // The body is read before the login is checked, so that a slow request cannot outlast a revocation.
-    let body =
-        if app.node.access().is_open() || is_upload { body } else { read_limited(body, BODY_BYTES).await?.into() };
+    let body = if app.node.access().is_open() || is_upload {
+        body
+    } else {
+        read_limited(body, BODY_BYTES).await?.into()
+    };
     // The asking node hides names after it has merged the lists.
     let is_forwarded = head.extensions.get::<FromNode>().is_some();
     let slot = head.extensions.remove::<Arc<Slot>>();
-    if let Some(slot) = slot.as_ref().filter(|_| head.headers.contains_key(header::AUTHORIZATION)) {
+    if let Some(slot) = slot
+        .as_ref()
+        .filter(|_| head.headers.contains_key(header::AUTHORIZATION))
+    {
         slot.begin_login();
     }
     let (principal, scheme) = match head.extensions.remove() {
@@ -94,7 +117,10 @@ async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Re
     caller.record_status(response.status());
     // Messages are shown and exported as they are, including their reply-to.
     let is_report = route.is_some_and(|route| !route.contains("/messages"));
-    if is_report && !is_forwarded && app.node.access().role(caller.principal()) == Some(Role::Viewer) {
+    if is_report
+        && !is_forwarded
+        && app.node.access().role(caller.principal()) == Some(Role::Viewer)
+    {
         return Ok(temporary::hide_in(response).await);
     }
     Ok(response)
@@ -118,16 +144,25 @@ async fn authorize(
     let Some(rule) = Rule::of(&head.method, route) else {
         return Err(match Rule::exists_for(route) {
             true => no_method(head.method.clone(), head.uri.clone()).await,
-            false => Problem::new(StatusCode::FORBIDDEN, "no-rule", format!("{route} has no access rule")),
+            false => Problem::new(
+                StatusCode::FORBIDDEN,
+                "no-rule",
+                format!("{route} has no access rule"),
+            ),
         });
     };
     let name = principal.name();
-    let is_self = head.extract::<RawPathParams>().await.is_ok_and(|all| all.iter().any(|pair| pair == ("user", name)));
+    let is_self = head
+        .extract::<RawPathParams>()
+        .await
+        .is_ok_and(|all| all.iter().any(|pair| pair == ("user", name)));
     let needed = match (rule, app.node.access().role(principal)) {
         (_, Some(Role::Admin)) | (Rule::Login, Some(_)) => return Ok(()),
         (Rule::Viewer, Some(Role::Viewer)) | (Rule::Permission, Some(Role::User)) => return Ok(()),
         // A stolen token must not be able to outlive its expiry or revocation.
-        (Rule::Owner, Some(_)) if is_self && (scheme == Scheme::Basic || head.method.is_safe()) => return Ok(()),
+        (Rule::Owner, Some(_)) if is_self && (scheme == Scheme::Basic || head.method.is_safe()) => {
+            return Ok(());
+        }
         (Rule::Viewer, _) => "viewer or admin",
         _ => "admin",
     };

@@ -17,7 +17,8 @@ use axum::{Json, Router};
 use packhorse_api::config::Config;
 use packhorse_api::status::{AlarmLine, BrokerState, Health, Status};
 use packhorse_broker::{
-    Command, DiscardReason, NetworkCommand, QueueFilter, QueueOrder, Refusal, Reply, ShardReport, SurveyQuery,
+    Command, DiscardReason, NetworkCommand, QueueFilter, QueueOrder, Refusal, Reply, ShardReport,
+    SurveyQuery,
 };
 use packhorse_model::ShardId;
 use std::sync::Arc;
@@ -50,14 +51,24 @@ impl App {
 
 /// Answers 201 if the resource is new, and otherwise 200.
 pub(crate) fn created_if<T>(new: bool, body: T) -> StatusAnswer<T> {
-    Ok((if new { StatusCode::CREATED } else { StatusCode::OK }, Json(body)))
+    Ok((
+        if new {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        },
+        Json(body),
+    ))
 }
 
 /// The whole API. A request has `patience`, from its head to its answer.
 pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
     let v1 = routes::broker()
         .merge(routes::users().with_state(()))
-        .merge(routes::transactions().route_layer(from_fn_with_state(Arc::clone(&app), include_other_nodes)));
+        .merge(
+            routes::transactions()
+                .route_layer(from_fn_with_state(Arc::clone(&app), include_other_nodes)),
+        );
     #[cfg(feature = "failpoints")]
     let v1 = v1.merge(crate::failpoints::routes());
     routes::monitoring()
@@ -67,7 +78,9 @@ pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
         .layer(DefaultBodyLimit::max(BODY_BYTES))
         .layer(from_fn_with_state(Arc::clone(&app), crate::nodes::extend))
         .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
-        .layer(from_fn(move |request: Request, next: Next| limit_time(request, next, patience)))
+        .layer(from_fn(move |request: Request, next: Next| {
+            limit_time(request, next, patience)
+        }))
         .with_state(app)
 }
 
@@ -76,10 +89,16 @@ pub(crate) async fn limit_time(request: Request, next: Next, patience: Duration)
     match tokio::time::timeout(patience, next.run(request)).await {
         Ok(response) => response,
         Err(_) => {
-            let detail = format!("the request was not complete within {} ms", patience.as_millis());
-            let mut response = Problem::new(StatusCode::REQUEST_TIMEOUT, "too-slow", detail).into_response();
+            let detail = format!(
+                "the request was not complete within {} ms",
+                patience.as_millis()
+            );
+            let mut response =
+                Problem::new(StatusCode::REQUEST_TIMEOUT, "too-slow", detail).into_response();
             // The rest of its body may still come: this connection is of no further use.
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            response
+                .headers_mut()
+                .insert(header::CONNECTION, HeaderValue::from_static("close"));
             response
         }
     }
@@ -94,7 +113,9 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
     if let Phase::Failed(_) = app.node.phase() {
         ready(&app)?;
     }
-    Ok(Json(Health { status: "ok".into() }))
+    Ok(Json(Health {
+        status: "ok".into(),
+    }))
 }
 
 /// Check readiness
@@ -105,24 +126,39 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
 ))]
 pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
     let status = match app.node.phase() {
-        Phase::Standby if Parameters::of(&uri).get("standby").is_some_and(|value| value == "ok") => "standby",
+        Phase::Standby
+            if Parameters::of(&uri)
+                .get("standby")
+                .is_some_and(|value| value == "ok") =>
+        {
+            "standby"
+        }
         Phase::Ready if app.node.is_suspended() => {
-            let detail = "the lease was not renewed in time, so clients are refused; check the database";
+            let detail =
+                "the lease was not renewed in time, so clients are refused; check the database";
             return Err(Problem::unavailable("suspended", detail));
         }
         Phase::Stopping => return Err(Problem::unavailable("stopping", "the broker is stopping")),
         _ => network::check_ready(&app).await.map(|()| "ready")?,
     };
     crate::database::require_available(&app.node)?;
-    Ok(Json(Health { status: status.into() }))
+    Ok(Json(Health {
+        status: status.into(),
+    }))
 }
 
 /// Commands reach shards only when these run.
 pub(crate) fn ready(app: &App) -> Result<(), Problem> {
     let (code, detail) = match app.node.phase() {
         Phase::Ready | Phase::Stopping => return Ok(()),
-        Phase::Standby => ("standby", "this process is a standby; ask the one that holds the node".into()),
-        Phase::Recovering => ("recovering", "the broker is still reading its journal; try again soon".into()),
+        Phase::Standby => (
+            "standby",
+            "this process is a standby; ask the one that holds the node".into(),
+        ),
+        Phase::Recovering => (
+            "recovering",
+            "the broker is still reading its journal; try again soon".into(),
+        ),
         Phase::Failed(what) => ("store-failed", format!("the store has failed: {what}")),
     };
     Err(Problem::unavailable(code, detail))
@@ -138,10 +174,16 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
     let (state, report) = match node.phase() {
         // Answered from here, so that a person sees that it is not stuck.
         Phase::Recovering => (BrokerState::Recovering, ShardReport::default()),
-        Phase::Failed(_) => return Err(ready(&app).err().unwrap_or_else(Problem::unexpected_reply)),
-        Phase::Standby => {
-            (BrokerState::Standby, ShardReport { alarms: node.database_alarms(), ..ShardReport::default() })
+        Phase::Failed(_) => {
+            return Err(ready(&app).err().unwrap_or_else(Problem::unexpected_reply));
         }
+        Phase::Standby => (
+            BrokerState::Standby,
+            ShardReport {
+                alarms: node.database_alarms(),
+                ..ShardReport::default()
+            },
+        ),
         Phase::Ready if node.is_suspended() => (BrokerState::Suspended, gathered(&app).await?),
         Phase::Ready => (BrokerState::Ready, gathered(&app).await?),
         Phase::Stopping => (BrokerState::Stopping, gathered(&app).await?),
@@ -158,11 +200,16 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         links: report.links,
         queues: report.queues,
         totals: render::counts(&report.totals),
-        discarded: DiscardReason::ALL.map(|reason| (reason.as_str().into(), report.discards.get(reason))).into(),
+        discarded: DiscardReason::ALL
+            .map(|reason| (reason.as_str().into(), report.discards.get(reason)))
+            .into(),
         memory_bytes: report.memory_bytes,
         store: render::store(report.store),
         disk: node.directory.get().and_then(|directory| directory.disk()),
-        compaction: node.directory.get().and_then(|directory| directory.compaction()),
+        compaction: node
+            .directory
+            .get()
+            .and_then(|directory| directory.compaction()),
         scrub: node.directory.get().and_then(|directory| directory.scrub()),
         database: node.database.get().cloned(),
         redundancy: node.redundancy().map(|(_, figures)| figures),
@@ -171,7 +218,10 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         alarms: report
             .alarms
             .into_iter()
-            .map(|alarm| AlarmLine { code: alarm.code.into(), text: alarm.text })
+            .map(|alarm| AlarmLine {
+                code: alarm.code.into(),
+                text: alarm.text,
+            })
             .collect(),
     };
     Ok(Json(status).into_response())
@@ -188,49 +238,111 @@ fn uptime_ms(node: &Node) -> u64 {
     responses((status = 200, body = String, description = "Prometheus text format 0.0.4"))
 ))]
 pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<Response, Problem> {
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE))];
+    let headers = [(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(metrics::CONTENT_TYPE),
+    )];
     let about = About {
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         redundancy: app.node.redundancy(),
         certificate_expiry: app.node.certificate_expiry(),
-        disk: app.node.directory.get().and_then(|directory| directory.disk()),
-        compaction: app.node.directory.get().and_then(|directory| directory.compaction()),
-        scrub: app.node.directory.get().and_then(|directory| directory.scrub()),
+        disk: app
+            .node
+            .directory
+            .get()
+            .and_then(|directory| directory.disk()),
+        compaction: app
+            .node
+            .directory
+            .get()
+            .and_then(|directory| directory.compaction()),
+        scrub: app
+            .node
+            .directory
+            .get()
+            .and_then(|directory| directory.scrub()),
     };
     if app.node.phase() == Phase::Standby {
-        return Ok((headers, metrics::render_standby(about, &app.node.database_alarms())).into_response());
+        return Ok((
+            headers,
+            metrics::render_standby(about, &app.node.database_alarms()),
+        )
+            .into_response());
     }
     ready(&app)?;
     let report = gathered(&app).await?;
     // The other metrics are useful even if these are unavailable.
-    let network = tokio::try_join!(network::bridges(&app), network::cluster(&app, NetworkCommand::ClusterStatus));
-    let network = network.ok().map(|(bridges, cluster)| metrics::Network { bridges, cluster });
+    let network = tokio::try_join!(
+        network::bridges(&app),
+        network::cluster(&app, NetworkCommand::ClusterStatus)
+    );
+    let network = network
+        .ok()
+        .map(|(bridges, cluster)| metrics::Network { bridges, cluster });
     let topics = metrics::Topics::gather(&app).await;
-    let survey = match app.node.monitoring.get().map(|monitoring| monitoring.max_queues) {
-        Some(limit) => Some(survey(&app, SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit)).await?),
+    let survey = match app
+        .node
+        .monitoring
+        .get()
+        .map(|monitoring| monitoring.max_queues)
+    {
+        Some(limit) => Some(
+            survey(
+                &app,
+                SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit),
+            )
+            .await?,
+        ),
         None => None,
     };
     let others = crate::nodes::Nodes::list(&app, request.caller.principal()).await?;
-    let is_wanted = request.query.get("cluster").is_none_or(|value| value != "false") && !others.is_alone();
+    let is_wanted = request
+        .query
+        .get("cluster")
+        .is_none_or(|value| value != "false")
+        && !others.is_alone();
     let mut nodes = None;
-    if let Some((survey, monitoring)) = survey.as_ref().zip(app.node.monitoring.get()).filter(|_| is_wanted) {
-        nodes =
-            Some(metrics::NodeSeries::gather(&others, &app.node.name, &report, survey, monitoring.max_queues).await);
+    if let Some((survey, monitoring)) = survey
+        .as_ref()
+        .zip(app.node.monitoring.get())
+        .filter(|_| is_wanted)
+    {
+        nodes = Some(
+            metrics::NodeSeries::gather(
+                &others,
+                &app.node.name,
+                &report,
+                survey,
+                monitoring.max_queues,
+            )
+            .await,
+        );
     }
-    Ok((headers, metrics::render(about, report, network, topics, survey, nodes)).into_response())
+    Ok((
+        headers,
+        metrics::render(about, report, network, topics, survey, nodes),
+    )
+        .into_response())
 }
 
 pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
     let mut reports = Vec::new();
     for reply in app.gateway.ask_each(Command::Status).await? {
-        let Reply::Shard(report) = reply else { return Err(refusal(reply)) };
+        let Reply::Shard(report) = reply else {
+            return Err(refusal(reply));
+        };
         reports.push(*report);
     }
     let mut report = render::sum(reports);
     report.alarms.extend(app.node.database_alarms());
-    report.alarms.extend(app.node.directory.get().and_then(|directory| directory.alarm()));
+    report.alarms.extend(
+        app.node
+            .directory
+            .get()
+            .and_then(|directory| directory.alarm()),
+    );
     Ok(report)
 }
 
@@ -253,12 +365,19 @@ pub(crate) async fn openapi() -> Json<serde_json::Value> {
 }
 
 pub(crate) async fn no_route(uri: Uri) -> Problem {
-    let detail = format!("there is nothing at {}; see /api/v1/openapi.json", uri.path());
+    let detail = format!(
+        "there is nothing at {}; see /api/v1/openapi.json",
+        uri.path()
+    );
     Problem::not_found("unknown-path", detail)
 }
 
 pub(crate) async fn no_method(method: Method, uri: Uri) -> Problem {
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", format!("{} does not take {method}", uri.path()))
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method-not-allowed",
+        format!("{} does not take {method}", uri.path()),
+    )
 }
 
 pub(crate) fn refusal(reply: Reply) -> Problem {

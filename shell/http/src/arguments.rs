@@ -42,27 +42,38 @@ pub(crate) trait Arguments: DeserializeOwned + Default {
 }
 
 fn find_rule(rules: Rules, key: &str) -> Option<&'static str> {
-    rules.iter().find(|(name, _)| *name == key).map(|(_, rule)| *rule)
+    rules
+        .iter()
+        .find(|(name, _)| *name == key)
+        .map(|(_, rule)| *rule)
 }
 
 /// Returns `None` for an empty body. Going through a map rejects arrays, which serde would accept for a struct.
 fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
     let body = body.map_err(|e| {
-        let detail = format!("cannot read the body: {}; the limit is {BODY_BYTES} bytes", e.body_text());
+        let detail = format!(
+            "cannot read the body: {}; the limit is {BODY_BYTES} bytes",
+            e.body_text()
+        );
         Problem::new(e.status(), "body-too-large", detail)
     })?;
     if body.trim_ascii().is_empty() {
         return Ok(None);
     }
-    serde_json::from_slice(&body)
-        .map(Some)
-        .map_err(|e| Problem::bad("invalid-body", format!("the body is not a JSON object: {e}")))
+    serde_json::from_slice(&body).map(Some).map_err(|e| {
+        Problem::bad(
+            "invalid-body",
+            format!("the body is not a JSON object: {e}"),
+        )
+    })
 }
 
 /// Gives quoted numbers, durations and flags the types of their fields.
 fn unquote(rules: Rules, mut object: Map<String, Value>) -> Value {
     for (key, value) in &mut object {
-        if let Some(typed) = find_rule(rules, key).and_then(|rule| crate::values::unquote(key, rule, value)) {
+        if let Some(typed) =
+            find_rule(rules, key).and_then(|rule| crate::values::unquote(key, rule, value))
+        {
             *value = typed;
         }
     }
@@ -70,14 +81,33 @@ fn unquote(rules: Rules, mut object: Map<String, Value>) -> Value {
 }
 
 /// Describes the field of `object` at `path`, which is invalid or unknown.
-fn invalid(rules: Rules, secret: &[&str], object: &Value, path: &serde_path_to_error::Path) -> Problem {
-    let key = path.iter().next().map(ToString::to_string).unwrap_or_default();
+fn invalid(
+    rules: Rules,
+    secret: &[&str],
+    object: &Value,
+    path: &serde_path_to_error::Path,
+) -> Problem {
+    let key = path
+        .iter()
+        .next()
+        .map(ToString::to_string)
+        .unwrap_or_default();
     if let Some(rule) = find_rule(rules, &key) {
-        let value = if secret.contains(&key.as_str()) { "(hidden)".into() } else { object[&key].to_string() };
-        Problem::bad("invalid-argument", format!("{key} = {value}: must be {rule}"))
+        let value = if secret.contains(&key.as_str()) {
+            "(hidden)".into()
+        } else {
+            object[&key].to_string()
+        };
+        Problem::bad(
+            "invalid-argument",
+            format!("{key} = {value}: must be {rule}"),
+        )
     } else {
         let known: Vec<_> = rules.iter().map(|(name, _)| *name).collect();
-        Problem::bad("unknown-argument", format!("unknown argument {key}; expected {}", known.join(", ")))
+        Problem::bad(
+            "unknown-argument",
+            format!("unknown argument {key}; expected {}", known.join(", ")),
+        )
     }
 }
 
@@ -123,15 +153,31 @@ impl Arguments for QueueArguments {
 
 impl From<QueueArguments> for QueuePatch {
     fn from(arguments: QueueArguments) -> QueuePatch {
-        let QueueArguments { default_durable, max_deliveries, dead_letter, max_messages, max_bytes, full } = arguments;
+        let QueueArguments {
+            default_durable,
+            max_deliveries,
+            dead_letter,
+            max_messages,
+            max_bytes,
+            full,
+        } = arguments;
         let on_full = match full {
             None | Some(OverflowPolicy::Block) => OnFull::Block,
             Some(OverflowPolicy::Reject) => OnFull::Reject,
             Some(OverflowPolicy::DropOldest) => OnFull::DropOldest,
         };
         let has_limits = max_messages.is_some() || max_bytes.is_some() || full.is_some();
-        let limits = has_limits.then_some(QueueLimits { max_messages, max_bytes, on_full });
-        QueuePatch { default_durable, max_deliveries, dead_letter, limits }
+        let limits = has_limits.then_some(QueueLimits {
+            max_messages,
+            max_bytes,
+            on_full,
+        });
+        QueuePatch {
+            default_durable,
+            max_deliveries,
+            dead_letter,
+            limits,
+        }
     }
 }
 
@@ -140,11 +186,20 @@ impl Arguments for DecisionArguments {
 }
 
 /// Validates and trims both fields. A blank field counts as omitted.
-pub(crate) fn audit_record(DecisionArguments { reason, who }: DecisionArguments) -> Result<DecisionArguments, Problem> {
-    Ok(DecisionArguments { reason: audit_text("reason", reason, 1024)?, who: audit_text("who", who, 256)? })
+pub(crate) fn audit_record(
+    DecisionArguments { reason, who }: DecisionArguments,
+) -> Result<DecisionArguments, Problem> {
+    Ok(DecisionArguments {
+        reason: audit_text("reason", reason, 1024)?,
+        who: audit_text("who", who, 256)?,
+    })
 }
 
-fn audit_text(key: &str, text: Option<String>, max_bytes: usize) -> Result<Option<String>, Problem> {
+fn audit_text(
+    key: &str,
+    text: Option<String>,
+    max_bytes: usize,
+) -> Result<Option<String>, Problem> {
     let text = text.unwrap_or_default();
     if text.len() > max_bytes {
         return Err(Problem::bad(
@@ -153,7 +208,10 @@ fn audit_text(key: &str, text: Option<String>, max_bytes: usize) -> Result<Optio
         ));
     }
     if text.contains(char::is_control) {
-        return Err(Problem::bad("invalid-argument", format!("{key} must not contain control characters")));
+        return Err(Problem::bad(
+            "invalid-argument",
+            format!("{key} must not contain control characters"),
+        ));
     }
     Ok(Some(text.trim().to_string()).filter(|text| !text.is_empty()))
 }

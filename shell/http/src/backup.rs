@@ -20,7 +20,11 @@ use std::convert::Infallible;
     post, path = "/api/v1/backup",
     responses((status = 200, content_type = "application/octet-stream", description = "The backup stream"))
 ))]
-pub(crate) async fn backup(State(app): Shared, request: ApiRequest, body: Body) -> Result<Response, Problem> {
+pub(crate) async fn backup(
+    State(app): Shared,
+    request: ApiRequest,
+    body: Body,
+) -> Result<Response, Problem> {
     request.query.allow(&[])?;
     // Closing a connection with unread input resets it, which would discard the end of the response.
     to_bytes(body, BODY_BYTES)
@@ -32,15 +36,27 @@ pub(crate) async fn backup(State(app): Shared, request: ApiRequest, body: Body) 
     }
     ready(&app)?;
     let directory = app.node.directory.get().cloned();
-    let directory =
-        directory.ok_or_else(|| Problem::conflict("no-data-directory", "this broker has no data directory"))?;
-    let begun = blocking(move || directory.backup()).await.ok_or_else(panicked)?;
+    let directory = directory.ok_or_else(|| {
+        Problem::conflict("no-data-directory", "this broker has no data directory")
+    })?;
+    let begun = blocking(move || directory.backup())
+        .await
+        .ok_or_else(panicked)?;
     let pieces = begun.map_err(|error| match error {
-        BackupError::Busy => Problem::conflict("backup-running", "another backup is running; wait for its end"),
+        BackupError::Busy => Problem::conflict(
+            "backup-running",
+            "another backup is running; wait for its end",
+        ),
         BackupError::Failed(detail) => Problem::unavailable("backup-failed", detail),
     })?;
     let pieces = stream::unfold(pieces, |mut pieces| async move {
-        blocking(move || Some((Ok::<_, Infallible>(pieces.next()?), pieces))).await.flatten()
+        blocking(move || Some((Ok::<_, Infallible>(pieces.next()?), pieces)))
+            .await
+            .flatten()
     });
-    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(pieces)).into_response())
+    Ok((
+        [(header::CONTENT_TYPE, "application/octet-stream")],
+        Body::from_stream(pieces),
+    )
+        .into_response())
 }

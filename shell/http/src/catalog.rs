@@ -7,17 +7,40 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::catalog::{Catalog, Conflict, ResolveArguments};
-use packhorse_broker::{CatalogConflict, CatalogReport, Command, NetworkCommand, NetworkReply, Reply};
+use packhorse_broker::{
+    CatalogConflict, CatalogReport, Command, NetworkCommand, NetworkReply, Reply,
+};
 
 async fn ask(app: &App, command: NetworkCommand) -> Answer<Catalog> {
-    let CatalogReport { definitions, digest, sent_total, received_total, conflicts, .. } =
-        match app.ask(Command::Network(command)).await? {
-            Reply::Network(NetworkReply::Catalog(report)) => *report,
-            other => return Err(refusal(other)),
-        };
-    let conflict = |CatalogConflict { kind, name, nodes, .. }| Conflict { kind: kind.into(), name, nodes };
-    let (digest, conflicts) = (format!("{digest:016x}"), conflicts.into_iter().map(conflict).collect());
-    Ok(Json(Catalog { definitions, digest, sent_total, received_total, conflicts }))
+    let CatalogReport {
+        definitions,
+        digest,
+        sent_total,
+        received_total,
+        conflicts,
+        ..
+    } = match app.ask(Command::Network(command)).await? {
+        Reply::Network(NetworkReply::Catalog(report)) => *report,
+        other => return Err(refusal(other)),
+    };
+    let conflict = |CatalogConflict {
+                        kind, name, nodes, ..
+                    }| Conflict {
+        kind: kind.into(),
+        name,
+        nodes,
+    };
+    let (digest, conflicts) = (
+        format!("{digest:016x}"),
+        conflicts.into_iter().map(conflict).collect(),
+    );
+    Ok(Json(Catalog {
+        definitions,
+        digest,
+        sent_total,
+        received_total,
+        conflicts,
+    }))
 }
 
 /// Get the state of the cluster's catalog
@@ -31,7 +54,10 @@ pub(crate) async fn get_catalog(State(app): Shared, request: ApiRequest) -> Answ
 }
 
 impl Arguments for ResolveArguments {
-    const RULES: &[(&str, &str)] = &[("from", "a node name or broker id"), ("name", "the name of a definition")];
+    const RULES: &[(&str, &str)] = &[
+        ("from", "a node name or broker id"),
+        ("name", "the name of a definition"),
+    ];
 }
 
 /// Resolve definitions that differ between nodes
@@ -40,12 +66,22 @@ impl Arguments for ResolveArguments {
     request_body = ResolveArguments,
     responses((status = 200, body = Catalog, description = "The choice is in force; any listed conflicts remain"))
 ))]
-pub(crate) async fn resolve_conflicts(State(app): Shared, request: ApiRequest, body: Body) -> Answer<Catalog> {
+pub(crate) async fn resolve_conflicts(
+    State(app): Shared,
+    request: ApiRequest,
+    body: Body,
+) -> Answer<Catalog> {
     request.query.allow(&[])?;
     let ResolveArguments { from, name } = ResolveArguments::parse(body)?;
-    let from = from.ok_or_else(|| Problem::bad("invalid-argument", "from is required: a node name or broker id"))?;
-    request
-        .caller
-        .record_change(format!("use {:.255} of node {from:.255}", name.as_deref().unwrap_or("the definitions")));
+    let from = from.ok_or_else(|| {
+        Problem::bad(
+            "invalid-argument",
+            "from is required: a node name or broker id",
+        )
+    })?;
+    request.caller.record_change(format!(
+        "use {:.255} of node {from:.255}",
+        name.as_deref().unwrap_or("the definitions")
+    ));
     ask(&app, NetworkCommand::ResolveConflicts { from, name }).await
 }

@@ -14,9 +14,13 @@ use axum::Json;
 use axum::extract::State;
 use blocked::BlockedLinks;
 use packhorse_access::{Principal, Role};
-use packhorse_api::clients::{BlockedState, Connection, ConnectionPage, Link, LinkPage, Session, SessionPage};
+use packhorse_api::clients::{
+    BlockedState, Connection, ConnectionPage, Link, LinkPage, Session, SessionPage,
+};
 use packhorse_api::transactions::DecisionArguments;
-use packhorse_broker::{ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, Command, Reply};
+use packhorse_broker::{
+    ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, Command, Reply,
+};
 use packhorse_model::sort_by_key;
 
 /// A report, and whether its producers are blocked.
@@ -44,8 +48,17 @@ pub(crate) struct Links(Vec<ClientReport>);
 
 impl Links {
     /// Finds nothing for a user who may not list links.
-    pub(crate) async fn fetch(app: &App, user: &Principal, mut ids: Vec<ClientId>) -> Result<Links, Problem> {
-        if ids.is_empty() || !matches!(app.node.access().role(user), Some(Role::Admin | Role::Viewer)) {
+    pub(crate) async fn fetch(
+        app: &App,
+        user: &Principal,
+        mut ids: Vec<ClientId>,
+    ) -> Result<Links, Problem> {
+        if ids.is_empty()
+            || !matches!(
+                app.node.access().role(user),
+                Some(Role::Admin | Role::Viewer)
+            )
+        {
             return Ok(Links(Vec::new()));
         }
         ids.sort_unstable();
@@ -54,7 +67,10 @@ impl Links {
     }
 
     pub(crate) fn get(&self, id: ClientId) -> Option<&ClientReport> {
-        self.0.binary_search_by_key(&id, |link| link.id).ok().map(|index| &self.0[index])
+        self.0
+            .binary_search_by_key(&id, |link| link.id)
+            .ok()
+            .map(|index| &self.0[index])
     }
 }
 
@@ -68,7 +84,9 @@ fn by_ids(kind: ClientKind, ids: Vec<ClientId>) -> ClientCommand {
 async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Problem> {
     let mut all = Vec::new();
     for reply in app.ask_each(Command::Clients(command)).await? {
-        let Reply::Clients(reports) = reply else { return Err(refusal(reply)) };
+        let Reply::Clients(reports) = reply else {
+            return Err(refusal(reply));
+        };
         all.extend(reports);
     }
     sort_by_key(&mut all, |report| report.id);
@@ -76,24 +94,44 @@ async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Pro
 }
 
 /// Returns a page and the `after` value of the next.
-async fn list(kind: ClientKind, (State(app), request): Request) -> Result<(Vec<Found>, Option<String>), Problem> {
+async fn list(
+    kind: ClientKind,
+    (State(app), request): Request,
+) -> Result<(Vec<Found>, Option<String>), Problem> {
     let query = request.query;
     let known = ["queue", "limit", "after", "connection", "user"];
-    query.allow(if kind == ClientKind::Link { &known } else { &known[1..] })?;
+    query.allow(if kind == ClientKind::Link {
+        &known
+    } else {
+        &known[1..]
+    })?;
     let id = |key| {
         let invalid = |text| invalid_parameter(key, text, "an id, such as 7 or 7-2");
-        query.given(key).map(|text| ClientId::parse(text).ok_or_else(|| invalid(text))).transpose()
+        query
+            .given(key)
+            .map(|text| ClientId::parse(text).ok_or_else(|| invalid(text)))
+            .transpose()
     };
     let (limit, mut filter) = (query.limit()?, ClientFilter::default());
     (filter.limit, filter.after) = (Some(limit + 1), id("after")?);
-    (filter.connection, filter.user) = (id("connection")?.map(|id| id.connection), query.given("user").cloned());
+    (filter.connection, filter.user) = (
+        id("connection")?.map(|id| id.connection),
+        query.given("user").cloned(),
+    );
     if let Some(address) = query.given("queue") {
         filter.queue = Some(resolve(&app, address).await?);
     }
     let reports = ask(&app, ClientCommand::List(kind, filter)).await?;
     let next = (reports.len() > limit).then(|| reports[limit - 1].id.to_string());
     let blocked = BlockedLinks::fetch(&app).await?;
-    Ok((reports.into_iter().take(limit).map(|report| (blocked.state(report.id), report)).collect(), next))
+    Ok((
+        reports
+            .into_iter()
+            .take(limit)
+            .map(|report| (blocked.state(report.id), report))
+            .collect(),
+        next,
+    ))
 }
 
 async fn show(kind: ClientKind, (State(app), request): Request) -> Result<Found, Problem> {
@@ -103,10 +141,19 @@ async fn show(kind: ClientKind, (State(app), request): Request) -> Result<Found,
 
 async fn close(kind: ClientKind, (State(app), request): Request) -> Result<Found, Problem> {
     request.query.allow(&["reason"])?;
-    let audit = audit_record(DecisionArguments { reason: request.query.get("reason").cloned(), who: None })?;
-    let reason =
-        format!("closed by {}: {}", request.caller.who(None), audit.reason.as_deref().unwrap_or("no reason given"));
-    ask_one(&app, kind, &request.name()?, |id| ClientCommand::Close(kind, id, reason)).await
+    let audit = audit_record(DecisionArguments {
+        reason: request.query.get("reason").cloned(),
+        who: None,
+    })?;
+    let reason = format!(
+        "closed by {}: {}",
+        request.caller.who(None),
+        audit.reason.as_deref().unwrap_or("no reason given")
+    );
+    ask_one(&app, kind, &request.name()?, |id| {
+        ClientCommand::Close(kind, id, reason)
+    })
+    .await
 }
 
 async fn ask_one(
@@ -120,7 +167,12 @@ async fn ask_one(
         ClientKind::Session => ("session", "session-not-found"),
         ClientKind::Link => ("link", "link-not-found"),
     };
-    let missing = || Problem::not_found(code, format!("there is no {noun} {id}; see `packhorse {noun} list`"));
+    let missing = || {
+        Problem::not_found(
+            code,
+            format!("there is no {noun} {id}; see `packhorse {noun} list`"),
+        )
+    };
     let mut found = ask(app, command(ClientId::parse(id).ok_or_else(missing)?)).await?;
     let report = found.pop().ok_or_else(missing)?;
     Ok((BlockedLinks::fetch(app).await?.state(report.id), report))
@@ -134,7 +186,10 @@ async fn ask_one(
 ))]
 pub(crate) async fn list_connections(request: Request) -> Answer<ConnectionPage> {
     let (found, next) = list(ClientKind::Connection, request).await?;
-    Ok(Json(ConnectionPage { connections: found.into_iter().map(shapes::connection).collect(), next }))
+    Ok(Json(ConnectionPage {
+        connections: found.into_iter().map(shapes::connection).collect(),
+        next,
+    }))
 }
 
 /// Get a connection
@@ -144,7 +199,10 @@ pub(crate) async fn list_connections(request: Request) -> Answer<ConnectionPage>
     responses((status = 200, body = Connection, description = "The connection"))
 ))]
 pub(crate) async fn get_connection(request: Request) -> Answer<Connection> {
-    show(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
+    show(ClientKind::Connection, request)
+        .await
+        .map(shapes::connection)
+        .map(Json)
 }
 
 /// Close a connection
@@ -157,7 +215,10 @@ pub(crate) async fn get_connection(request: Request) -> Answer<Connection> {
     responses((status = 200, body = Connection, description = "What was closed. Its unsettled messages are requeued"))
 ))]
 pub(crate) async fn close_connection(request: Request) -> Answer<Connection> {
-    close(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
+    close(ClientKind::Connection, request)
+        .await
+        .map(shapes::connection)
+        .map(Json)
 }
 
 /// List sessions
@@ -168,7 +229,10 @@ pub(crate) async fn close_connection(request: Request) -> Answer<Connection> {
 ))]
 pub(crate) async fn list_sessions(request: Request) -> Answer<SessionPage> {
     let (found, next) = list(ClientKind::Session, request).await?;
-    Ok(Json(SessionPage { sessions: found.into_iter().map(shapes::session).collect(), next }))
+    Ok(Json(SessionPage {
+        sessions: found.into_iter().map(shapes::session).collect(),
+        next,
+    }))
 }
 
 /// Get a session
@@ -178,7 +242,10 @@ pub(crate) async fn list_sessions(request: Request) -> Answer<SessionPage> {
     responses((status = 200, body = Session, description = "The session"))
 ))]
 pub(crate) async fn get_session(request: Request) -> Answer<Session> {
-    show(ClientKind::Session, request).await.map(shapes::session).map(Json)
+    show(ClientKind::Session, request)
+        .await
+        .map(shapes::session)
+        .map(Json)
 }
 
 /// Close a session
@@ -191,7 +258,10 @@ pub(crate) async fn get_session(request: Request) -> Answer<Session> {
     responses((status = 200, body = Session, description = "What was closed. Its unsettled messages are requeued"))
 ))]
 pub(crate) async fn close_session(request: Request) -> Answer<Session> {
-    close(ClientKind::Session, request).await.map(shapes::session).map(Json)
+    close(ClientKind::Session, request)
+        .await
+        .map(shapes::session)
+        .map(Json)
 }
 
 /// List links
@@ -202,7 +272,10 @@ pub(crate) async fn close_session(request: Request) -> Answer<Session> {
 ))]
 pub(crate) async fn list_links(request: Request) -> Answer<LinkPage> {
     let (found, next) = list(ClientKind::Link, request).await?;
-    Ok(Json(LinkPage { links: found.into_iter().map(shapes::link).collect(), next }))
+    Ok(Json(LinkPage {
+        links: found.into_iter().map(shapes::link).collect(),
+        next,
+    }))
 }
 
 /// Get a link
@@ -212,7 +285,10 @@ pub(crate) async fn list_links(request: Request) -> Answer<LinkPage> {
     responses((status = 200, body = Link, description = "The link"))
 ))]
 pub(crate) async fn get_link(request: Request) -> Answer<Link> {
-    show(ClientKind::Link, request).await.map(shapes::link).map(Json)
+    show(ClientKind::Link, request)
+        .await
+        .map(shapes::link)
+        .map(Json)
 }
 
 /// Close a link
@@ -225,5 +301,8 @@ pub(crate) async fn get_link(request: Request) -> Answer<Link> {
     responses((status = 200, body = Link, description = "What was closed. Its unsettled messages are requeued"))
 ))]
 pub(crate) async fn close_link(request: Request) -> Answer<Link> {
-    close(ClientKind::Link, request).await.map(shapes::link).map(Json)
+    close(ClientKind::Link, request)
+        .await
+        .map(shapes::link)
+        .map(Json)
 }

@@ -34,9 +34,21 @@ use std::time::Duration;
 
 /// Path, content type and content.
 const ASSETS: [(&str, &str, &str); 3] = [
-    ("/console/style.css", "text/css; charset=utf-8", include_str!("../assets/style.css")),
-    ("/console/live.js", "text/javascript; charset=utf-8", include_str!("../assets/live.js")),
-    ("/console/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+    (
+        "/console/style.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/style.css"),
+    ),
+    (
+        "/console/live.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/live.js"),
+    ),
+    (
+        "/console/icon.svg",
+        "image/svg+xml",
+        include_str!("../assets/icon.svg"),
+    ),
 ];
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -80,19 +92,35 @@ pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
     let mut router = pages::routes()
         .route("/console", get(erase(home)))
         .route("/console/", get(erase(home)))
-        .route("/console/login", get(erase(login::show)).post(erase(login::log_in)))
+        .route(
+            "/console/login",
+            get(erase(login::show)).post(erase(login::log_in)),
+        )
         .route(sso::START, get(erase(sso::start)))
         .route(sso::CALLBACK, get(erase(sso::finish)))
         .route("/console/body", get(erase(downloads::body)))
-        .route("/console/definitions.toml", get(erase(downloads::definitions)))
+        .route(
+            "/console/definitions.toml",
+            get(erase(downloads::definitions)),
+        )
         .route("/console/logout", post(erase(login::log_out)))
-        .route("/console/actions/{action}", get(erase(actions::ask)).post(erase(actions::perform)));
+        .route(
+            "/console/actions/{action}",
+            get(erase(actions::ask)).post(erase(actions::perform)),
+        );
     for (path, content_type, content) in ASSETS {
-        router = router.route(path, get(erase(async move || ([(header::CONTENT_TYPE, content_type)], content))));
+        router = router.route(
+            path,
+            get(erase(async move || {
+                ([(header::CONTENT_TYPE, content_type)], content)
+            })),
+        );
     }
     router
         .layer(from_fn_with_state(Arc::clone(&console), protect))
-        .layer(from_fn(move |request: Request, next: Next| limit_time(request, next, timeout)))
+        .layer(from_fn(move |request: Request, next: Next| {
+            limit_time(request, next, timeout)
+        }))
         .with_state(console)
         .fallback_service(api)
 }
@@ -103,6 +131,8 @@ async fn protect(State(console): State<Arc<Console>>, request: Request, next: Ne
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
-    response.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+        .headers_mut()
+        .extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }

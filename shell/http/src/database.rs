@@ -22,30 +22,43 @@ pub trait LeaseHolder: Send + Sync {
     fn alarms(&self) -> Vec<Alarm>;
 
     /// Completes when the database says that this node is draining, or that it is not.
-    fn await_drain_record(&self, _draining: bool) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    fn await_drain_record(
+        &self,
+        _draining: bool,
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Has other nodes run [`answer_forwarded`](crate::answer_forwarded): the one that owns the branch, or without an
     /// xid all that have prepared branches.
-    fn forward(&self, xid: Option<Xid>, request: String) -> Pin<Box<dyn Future<Output = NodeAnswers> + Send + '_>>;
+    fn forward(
+        &self,
+        xid: Option<Xid>,
+        request: String,
+    ) -> Pin<Box<dyn Future<Output = NodeAnswers> + Send + '_>>;
 }
 
 /// Returns the alarm that says that the database is unavailable, if it is active.
 pub(crate) fn outage(node: &Node) -> Option<Alarm> {
-    node.database_alarms().into_iter().find(|alarm| alarm.code == "database-unavailable")
+    node.database_alarms()
+        .into_iter()
+        .find(|alarm| alarm.code == "database-unavailable")
 }
 
 /// Fails while the process cannot commit, or as a standby cannot read the lease.
 pub(crate) fn require_available(node: &Node) -> Result<(), Problem> {
     // The alarm's text names the server, and the probe needs no login.
     let detail = "the database is unavailable; see `packhorse status`";
-    outage(node).map_or(Ok(()), |alarm| Err(Problem::unavailable(alarm.code, detail)))
+    outage(node).map_or(Ok(()), |alarm| {
+        Err(Problem::unavailable(alarm.code, detail))
+    })
 }
 
 /// Waits until a change of the drain is in the database, if there is one, because the process may be stopped next.
 pub(crate) async fn await_drain_record(node: &Node, draining: bool) -> Result<(), Problem> {
-    let Some(holder) = node.holder.get() else { return Ok(()) };
+    let Some(holder) = node.holder.get() else {
+        return Ok(());
+    };
     holder.await_drain_record(draining).await.map_err(|why| {
         let detail =
             format!("the change is not yet in the database: {why}; repeat the request before stopping the node");
@@ -64,7 +77,8 @@ pub(crate) async fn unless_unavailable<T>(
             Ok(result) => return result,
             Err(_) if outage(node).is_none() => {}
             Err(_) => {
-                let detail = "this needs the database, which is unavailable; see `packhorse status`";
+                let detail =
+                    "this needs the database, which is unavailable; see `packhorse status`";
                 return Err(Problem::unavailable("database-unavailable", detail));
             }
         }

@@ -21,8 +21,8 @@ use axum::response::IntoResponse;
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_broker::{
-    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, QueueDeclaration, Reply,
-    SubscriptionDefinition, VirtualHost,
+    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, QueueDeclaration,
+    Reply, SubscriptionDefinition, VirtualHost,
 };
 use packhorse_model::{PolicyPatch, ShardId};
 
@@ -57,7 +57,11 @@ struct QueueState {
 impl QueueState {
     /// Returns the settings that follow from the declaration.
     fn implied(&self, queue: &str) -> PolicyPatch {
-        self.declaration.as_ref().and_then(|it| it.normalized(queue).ok()).unwrap_or_default().1
+        self.declaration
+            .as_ref()
+            .and_then(|it| it.normalized(queue).ok())
+            .unwrap_or_default()
+            .1
     }
 
     fn drop_implied(&mut self, queue: &str) {
@@ -76,15 +80,35 @@ impl Definition {
             Definition::Queue(name, _) => format!("queue {name:?}"),
             Definition::Topic(name) => format!("topic {name:?}"),
             Definition::Subscription(subscription, _) => {
-                let client = subscription.client_id.as_ref().map(|id| format!(" of client {id:?}")).unwrap_or_default();
-                format!("subscription {:?}{client}", subscription.name.as_deref().unwrap_or_default())
+                let client = subscription
+                    .client_id
+                    .as_ref()
+                    .map(|id| format!(" of client {id:?}"))
+                    .unwrap_or_default();
+                format!(
+                    "subscription {:?}{client}",
+                    subscription.name.as_deref().unwrap_or_default()
+                )
             }
             Definition::Vhost(host) => format!("vhost {:?}", host.name),
             Definition::Exchange(exchange) => format!("exchange {:?}", exchange.name),
-            Definition::Binding(BindingDefinition { source, destination, to_exchange, key, arguments, .. }) => {
-                let (kind, shown) =
-                    (if *to_exchange { "exchange" } else { "queue" }, crate::exchanges::show_arguments(arguments));
-                let shown = if shown.is_empty() { String::new() } else { format!(" and {}", serde_json::json!(shown)) };
+            Definition::Binding(BindingDefinition {
+                source,
+                destination,
+                to_exchange,
+                key,
+                arguments,
+                ..
+            }) => {
+                let (kind, shown) = (
+                    if *to_exchange { "exchange" } else { "queue" },
+                    crate::exchanges::show_arguments(arguments),
+                );
+                let shown = if shown.is_empty() {
+                    String::new()
+                } else {
+                    format!(" and {}", serde_json::json!(shown))
+                };
                 format!("binding from {source:?} to {kind} {destination:?} by {key:?}{shown}")
             }
             Definition::User(name, _) => format!("user {name:?}"),
@@ -96,7 +120,10 @@ impl Definition {
 
 /// Returns the fields of an API body, without its name.
 fn fields_of(body: impl serde::Serialize) -> serde_json::Map<String, serde_json::Value> {
-    let mut fields = serde_json::json!(body).as_object().cloned().unwrap_or_default();
+    let mut fields = serde_json::json!(body)
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
     fields.remove("name");
     fields
 }
@@ -115,11 +142,21 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
     get, path = "/api/v1/definitions",
     responses((status = 200, body = String, content_type = "application/toml", description = "The definitions"))
 ))]
-pub(crate) async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<impl IntoResponse, Problem> {
+pub(crate) async fn export_definitions(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Result<impl IntoResponse, Problem> {
     request.query.allow(&[])?;
     ready(&app)?;
-    let tables: Vec<_> = export::current(&app).await?.into_iter().filter_map(export::table).collect();
-    Ok(([(header::CONTENT_TYPE, "application/toml")], tables.join("\n")))
+    let tables: Vec<_> = export::current(&app)
+        .await?
+        .into_iter()
+        .filter_map(export::table)
+        .collect();
+    Ok((
+        [(header::CONTENT_TYPE, "application/toml")],
+        tables.join("\n"),
+    ))
 }
 
 /// Import definitions
@@ -146,11 +183,24 @@ pub(crate) async fn import_definitions(
     request.query.allow(&["dry_run"])?;
     let (dry_run, caller) = (request.query.flag("dry_run")?, request.caller);
     let (bytes, permit) = upload::read(&app, body, MAX_BYTES).await?;
-    let parsed = blocking(move || parse::document(&bytes)).await.ok_or_else(Problem::unexpected_reply)?;
-    let parse::Document { definitions, warnings } =
-        parsed.map_err(|problem| Problem::bad("invalid-definitions", format!("{problem}; nothing was imported")))?;
+    let parsed = blocking(move || parse::document(&bytes))
+        .await
+        .ok_or_else(Problem::unexpected_reply)?;
+    let parse::Document {
+        definitions,
+        warnings,
+    } = parsed.map_err(|problem| {
+        Problem::bad(
+            "invalid-definitions",
+            format!("{problem}; nothing was imported"),
+        )
+    })?;
     ready(&app)?;
-    let (changes, mut summary) = import::plan(definitions, export::current(&app).await?, &app.node.access())?;
+    let (changes, mut summary) = import::plan(
+        definitions,
+        export::current(&app).await?,
+        &app.node.access(),
+    )?;
     summary.warnings.extend(warnings);
     if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
         // Afterwards the caller could not ask for the result.
@@ -161,7 +211,12 @@ pub(crate) async fn import_definitions(
     }
     caller.check_unchanged(&app.node.access())?;
     let no_queue = QueueHandle::new(app.clone(), &caller, String::new());
-    let progress = Progress::begin(&no_queue, OperationKind::Definitions, None, changes.len() as u64)?;
+    let progress = Progress::begin(
+        &no_queue,
+        OperationKind::Definitions,
+        None,
+        changes.len() as u64,
+    )?;
     caller.record_change(format!("{:.1000}", format!("{summary:?}")));
     let reported = progress.clone();
     let work = async move {

@@ -16,11 +16,15 @@ use tokio::sync::oneshot;
 
 /// Any handler with the state `S`.
 #[derive(Clone)]
-pub(crate) struct AnyHandler<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
+pub(crate) struct AnyHandler<S>(
+    Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>,
+);
 
 /// Every route passes its handler through this.
 pub(crate) fn erase<T, S>(handler: impl Handler<T, S>) -> AnyHandler<S> {
-    AnyHandler(Arc::new(move |request, state| Box::pin(handler.clone().call(request, state))))
+    AnyHandler(Arc::new(move |request, state| {
+        Box::pin(handler.clone().call(request, state))
+    }))
 }
 
 impl<S: Clone + Send + Sync + 'static> Handler<(), S> for AnyHandler<S> {
@@ -33,20 +37,30 @@ impl<S: Clone + Send + Sync + 'static> Handler<(), S> for AnyHandler<S> {
 }
 
 /// Runs `work`, and turns a panic in it into the status 500.
-pub(crate) async fn catch_panic<T>(mut work: impl Future<Output = T> + Unpin) -> Result<T, Problem> {
-    std::future::poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| std::pin::Pin::new(&mut work).poll(cx))) {
-        Ok(poll) => poll.map(Ok),
-        Err(_) => Poll::Ready(Err(panicked())),
+pub(crate) async fn catch_panic<T>(
+    mut work: impl Future<Output = T> + Unpin,
+) -> Result<T, Problem> {
+    std::future::poll_fn(|cx| {
+        match catch_unwind(AssertUnwindSafe(|| std::pin::Pin::new(&mut work).poll(cx))) {
+            Ok(poll) => poll.map(Ok),
+            Err(_) => Poll::Ready(Err(panicked())),
+        }
     })
     .await
 }
 
 pub(crate) fn panicked() -> Problem {
-    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "an internal error ended the request; see the log")
+    Problem::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "internal",
+        "an internal error ended the request; see the log",
+    )
 }
 
 /// Runs `work` off the HTTP thread. Returns `None` if it has panicked or the server is stopping.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     let (sender, result) = oneshot::channel();
     spawn_blocking(Box::new(move || drop(sender.send(work()))));
     result.await.ok()

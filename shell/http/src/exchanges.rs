@@ -9,7 +9,9 @@ use axum::Json;
 use axum::extract::State;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route};
+use packhorse_api::routing::{
+    Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route,
+};
 use packhorse_broker::{
     Argument, BindingDefinition, ExchangeDefinition, QueueDeclaration, RoutingCommand, RoutingReply,
 };
@@ -27,8 +29,12 @@ impl Arguments for ExchangeArguments {
 }
 
 impl Arguments for Binding {
-    const RULES: &[(&str, &str)] =
-        &[("destination", "a name"), ("to_exchange", "true or false"), ("key", "a string"), ("arguments", "an object")];
+    const RULES: &[(&str, &str)] = &[
+        ("destination", "a name"),
+        ("to_exchange", "true or false"),
+        ("key", "a string"),
+        ("arguments", "an object"),
+    ];
 }
 
 /// How clients of AMQP 0-9-1 declare a queue.
@@ -43,8 +49,11 @@ pub(crate) struct DeclarationArguments {
 impl DeclarationArguments {
     pub(crate) fn read(self) -> Result<QueueDeclaration, Problem> {
         let mut queue = QueueDeclaration::default();
-        (queue.durable, queue.auto_delete, queue.arguments) =
-            (self.durable != Some(false), self.auto_delete, read_arguments(self.arguments)?);
+        (queue.durable, queue.auto_delete, queue.arguments) = (
+            self.durable != Some(false),
+            self.auto_delete,
+            read_arguments(self.arguments)?,
+        );
         Ok(queue)
     }
 }
@@ -59,8 +68,12 @@ pub(crate) fn read_arguments(
             Value::Bool(flag) => Argument::Flag(flag),
             Value::Null => Argument::Encoded(b"V".into()),
             _ if let Some(number) = value.as_i64() => Argument::Integer(number),
-            _ if let Some(number) = value.as_f64() => Argument::Encoded([&b"d"[..], &number.to_be_bytes()].concat()),
-            _ if let Some(Ok(bytes)) = value["base64"].as_str().map(|text| STANDARD.decode(text)) => {
+            _ if let Some(number) = value.as_f64() => {
+                Argument::Encoded([&b"d"[..], &number.to_be_bytes()].concat())
+            }
+            _ if let Some(Ok(bytes)) =
+                value["base64"].as_str().map(|text| STANDARD.decode(text)) =>
+            {
                 Argument::Encoded(bytes)
             }
             _ => {
@@ -82,57 +95,122 @@ pub(crate) fn show_arguments(all: &packhorse_broker::Arguments) -> Map<String, V
         Argument::Flag(flag) => json!(flag),
         Argument::Encoded(bytes) => json!({ "base64": STANDARD.encode(bytes) }),
     };
-    all.iter().map(|(name, argument)| (name.clone(), show(argument))).collect()
+    all.iter()
+        .map(|(name, argument)| (name.clone(), show(argument)))
+        .collect()
 }
 
 pub(crate) fn shape(
-    ExchangeDefinition { name, kind, delayed, durable, auto_delete, internal, alternate, .. }: ExchangeDefinition,
+    ExchangeDefinition {
+        name,
+        kind,
+        delayed,
+        durable,
+        auto_delete,
+        internal,
+        alternate,
+        ..
+    }: ExchangeDefinition,
 ) -> Exchange {
-    Exchange { name, kind, delayed, durable, auto_delete, internal, alternate }
+    Exchange {
+        name,
+        kind,
+        delayed,
+        durable,
+        auto_delete,
+        internal,
+        alternate,
+    }
 }
 
 pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefinition {
     let mut exchange = ExchangeDefinition::default();
-    (exchange.name, exchange.kind, exchange.alternate) = (name, given.kind.unwrap_or("direct".into()), given.alternate);
-    [exchange.delayed, exchange.auto_delete, exchange.internal, exchange.durable] =
-        [given.delayed, given.auto_delete, given.internal, given.durable.or(Some(true))].map(Option::unwrap_or_default);
+    (exchange.name, exchange.kind, exchange.alternate) =
+        (name, given.kind.unwrap_or("direct".into()), given.alternate);
+    [
+        exchange.delayed,
+        exchange.auto_delete,
+        exchange.internal,
+        exchange.durable,
+    ] = [
+        given.delayed,
+        given.auto_delete,
+        given.internal,
+        given.durable.or(Some(true)),
+    ]
+    .map(Option::unwrap_or_default);
     exchange
 }
 
 pub(crate) fn binding_shape(
-    BindingDefinition { destination, to_exchange, key, arguments, .. }: BindingDefinition,
+    BindingDefinition {
+        destination,
+        to_exchange,
+        key,
+        arguments,
+        ..
+    }: BindingDefinition,
 ) -> Binding {
     let arguments = Some(show_arguments(&arguments).into_iter().collect());
-    Binding { destination, to_exchange: Some(to_exchange), key: Some(key), arguments }
+    Binding {
+        destination,
+        to_exchange: Some(to_exchange),
+        key: Some(key),
+        arguments,
+    }
 }
 
-pub(crate) fn binding_definition(source: String, given: Binding) -> Result<BindingDefinition, Problem> {
+pub(crate) fn binding_definition(
+    source: String,
+    given: Binding,
+) -> Result<BindingDefinition, Problem> {
     let mut binding = BindingDefinition::default();
     (binding.source, binding.destination, binding.to_exchange) =
         (source, given.destination, given.to_exchange == Some(true));
-    (binding.key, binding.arguments) =
-        (given.key.unwrap_or_default(), read_arguments(given.arguments.unwrap_or_default())?);
+    (binding.key, binding.arguments) = (
+        given.key.unwrap_or_default(),
+        read_arguments(given.arguments.unwrap_or_default())?,
+    );
     Ok(binding)
 }
 
 pub(crate) async fn all(app: &App) -> Result<Vec<ExchangeDefinition>, Problem> {
-    let RoutingReply::Exchanges(all) = ask(app, RoutingCommand::ExchangeList(String::new(), usize::MAX)).await? else {
+    let RoutingReply::Exchanges(all) =
+        ask(app, RoutingCommand::ExchangeList(String::new(), usize::MAX)).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
     Ok(all)
 }
 
-pub(crate) async fn declarations(app: &App, queues: Vec<String>) -> Result<Vec<Option<QueueDeclaration>>, Problem> {
-    let RoutingReply::Declarations(all) = ask(app, RoutingCommand::Declarations(queues)).await? else {
+pub(crate) async fn declarations(
+    app: &App,
+    queues: Vec<String>,
+) -> Result<Vec<Option<QueueDeclaration>>, Problem> {
+    let RoutingReply::Declarations(all) = ask(app, RoutingCommand::Declarations(queues)).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
     Ok(all)
 }
 
 /// An exchange that was deleted since it was listed has none.
-pub(crate) async fn bindings_from(app: &App, exchange: &str) -> Result<Vec<BindingDefinition>, Problem> {
-    let all = bindings(app, RoutingCommand::BindingList(exchange.into(), 0..usize::MAX)).await;
-    all.or_else(|problem| if problem.status == 404 { Ok(Vec::new()) } else { Err(problem) })
+pub(crate) async fn bindings_from(
+    app: &App,
+    exchange: &str,
+) -> Result<Vec<BindingDefinition>, Problem> {
+    let all = bindings(
+        app,
+        RoutingCommand::BindingList(exchange.into(), 0..usize::MAX),
+    )
+    .await;
+    all.or_else(|problem| {
+        if problem.status == 404 {
+            Ok(Vec::new())
+        } else {
+            Err(problem)
+        }
+    })
 }
 
 /// Returns the queues that a message would reach.
@@ -155,8 +233,13 @@ async fn ask_exchange(app: &App, command: RoutingCommand) -> StatusAnswer<Exchan
     created_if(is_new, shape(exchange))
 }
 
-pub(crate) async fn bindings(app: &App, command: RoutingCommand) -> Result<Vec<BindingDefinition>, Problem> {
-    let RoutingReply::Bindings(all) = ask(app, command).await? else { return Err(Problem::unexpected_reply()) };
+pub(crate) async fn bindings(
+    app: &App,
+    command: RoutingCommand,
+) -> Result<Vec<BindingDefinition>, Problem> {
+    let RoutingReply::Bindings(all) = ask(app, command).await? else {
+        return Err(Problem::unexpected_reply());
+    };
     Ok(all)
 }
 
@@ -169,7 +252,12 @@ async fn change_binding(
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
     let binding = binding_definition(request.name()?, Binding::parse(content)?)?;
-    bindings(app, command(binding)).await?.pop().map(binding_shape).map(Json).ok_or_else(Problem::unexpected_reply)
+    bindings(app, command(binding))
+        .await?
+        .pop()
+        .map(binding_shape)
+        .map(Json)
+        .ok_or_else(Problem::unexpected_reply)
 }
 
 /// List exchanges in name order
@@ -181,14 +269,25 @@ async fn change_binding(
     ),
     responses((status = 200, body = ExchangePage, description = "One page of exchanges"))
 ))]
-pub(crate) async fn list_exchanges(State(app): Shared, request: ApiRequest) -> Answer<ExchangePage> {
+pub(crate) async fn list_exchanges(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<ExchangePage> {
     request.query.allow(&["limit", "after"])?;
-    let (after, limit) = (request.query.get("after").cloned().unwrap_or_default(), request.query.limit()?);
-    let RoutingReply::Exchanges(all) = ask(&app, RoutingCommand::ExchangeList(after, limit + 1)).await? else {
+    let (after, limit) = (
+        request.query.get("after").cloned().unwrap_or_default(),
+        request.query.limit()?,
+    );
+    let RoutingReply::Exchanges(all) =
+        ask(&app, RoutingCommand::ExchangeList(after, limit + 1)).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
     let next = (all.len() > limit).then(|| all[limit - 1].name.clone());
-    Ok(Json(ExchangePage { exchanges: all.into_iter().take(limit).map(shape).collect(), next }))
+    Ok(Json(ExchangePage {
+        exchanges: all.into_iter().take(limit).map(shape).collect(),
+        next,
+    }))
 }
 
 /// Get an exchange
@@ -197,7 +296,10 @@ pub(crate) async fn list_exchanges(State(app): Shared, request: ApiRequest) -> A
     params(("name" = String, Path, description = "Name of the exchange, percent-encoded")),
     responses((status = 200, body = Exchange, description = "The exchange"))
 ))]
-pub(crate) async fn get_exchange(State(app): Shared, request: ApiRequest) -> StatusAnswer<Exchange> {
+pub(crate) async fn get_exchange(
+    State(app): Shared,
+    request: ApiRequest,
+) -> StatusAnswer<Exchange> {
     request.query.allow(&[])?;
     ask_exchange(&app, RoutingCommand::ExchangeGet(request.name()?)).await
 }
@@ -214,20 +316,28 @@ pub(crate) async fn get_exchange(State(app): Shared, request: ApiRequest) -> Sta
 ))]
 pub(crate) async fn explain(State(app): Shared, request: ApiRequest) -> Answer<Route> {
     request.query.allow(&["key", "headers"])?;
-    let (name, key) = (request.name()?, request.query.get("key").cloned().unwrap_or_default());
+    let (name, key) = (
+        request.name()?,
+        request.query.get("key").cloned().unwrap_or_default(),
+    );
     let text = request.query.given("headers").map_or("{}", String::as_str);
-    let headers: Map<_, _> =
-        serde_json::from_str(text).map_err(|_| invalid_parameter("headers", text, "a JSON object"))?;
+    let headers: Map<_, _> = serde_json::from_str(text)
+        .map_err(|_| invalid_parameter("headers", text, "a JSON object"))?;
     let subject = format!("A message for exchange {name:?} with the routing key {key:?}");
     let queues = route(&app, name, key, read_arguments(headers)?).await?;
     let explanation = match &queues[..] {
         [] => {
-            format!("{subject} reaches no queue, so it is dropped or returned; add a binding or an alternate exchange.")
+            format!(
+                "{subject} reaches no queue, so it is dropped or returned; add a binding or an alternate exchange."
+            )
         }
         [queue] => format!("{subject} reaches queue {queue:?}."),
         all => format!("{subject} reaches {} queues.", all.len()),
     };
-    Ok(Json(Route { queues, explanation }))
+    Ok(Json(Route {
+        queues,
+        explanation,
+    }))
 }
 
 /// Create an exchange
@@ -240,7 +350,11 @@ pub(crate) async fn explain(State(app): Shared, request: ApiRequest) -> Answer<R
         (status = 201, body = Exchange, description = "The exchange was created and is durable"),
     )
 ))]
-pub(crate) async fn put_exchange(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Exchange> {
+pub(crate) async fn put_exchange(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> StatusAnswer<Exchange> {
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
     let exchange = definition(request.name()?, ExchangeArguments::parse(content)?);
@@ -253,7 +367,10 @@ pub(crate) async fn put_exchange(State(app): Shared, request: ApiRequest, conten
     params(("name" = String, Path, description = "Name of the exchange, percent-encoded")),
     responses((status = 200, body = Exchange, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_exchange(State(app): Shared, request: ApiRequest) -> StatusAnswer<Exchange> {
+pub(crate) async fn delete_exchange(
+    State(app): Shared,
+    request: ApiRequest,
+) -> StatusAnswer<Exchange> {
     request.query.allow(&[])?;
     ask_exchange(&app, RoutingCommand::ExchangeDelete(request.name()?)).await
 }
@@ -272,13 +389,30 @@ pub(crate) async fn list_bindings(State(app): Shared, request: ApiRequest) -> An
     request.query.allow(&["limit", "after"])?;
     let parse = |text: &String| {
         text.parse::<u32>().map_err(|_| {
-            Problem::bad("invalid-parameter", format!("after must be the next value of a page, got {text:?}"))
+            Problem::bad(
+                "invalid-parameter",
+                format!("after must be the next value of a page, got {text:?}"),
+            )
         })
     };
-    let (start, limit) = (request.query.get("after").map_or(Ok(0), parse)? as usize, request.query.limit()?);
-    let bindings = bindings(&app, RoutingCommand::BindingList(request.name()?, start..start + limit + 1)).await?;
+    let (start, limit) = (
+        request.query.get("after").map_or(Ok(0), parse)? as usize,
+        request.query.limit()?,
+    );
+    let bindings = bindings(
+        &app,
+        RoutingCommand::BindingList(request.name()?, start..start + limit + 1),
+    )
+    .await?;
     let next = (bindings.len() > limit).then(|| (start + limit).to_string());
-    Ok(Json(BindingPage { bindings: bindings.into_iter().take(limit).map(binding_shape).collect(), next }))
+    Ok(Json(BindingPage {
+        bindings: bindings
+            .into_iter()
+            .take(limit)
+            .map(binding_shape)
+            .collect(),
+        next,
+    }))
 }
 
 /// Bind a queue or another exchange to an exchange
@@ -288,7 +422,11 @@ pub(crate) async fn list_bindings(State(app): Shared, request: ApiRequest) -> An
     request_body = Binding,
     responses((status = 200, body = Binding, description = "The change is durable"))
 ))]
-pub(crate) async fn bind(State(app): Shared, request: ApiRequest, content: Body) -> Answer<Binding> {
+pub(crate) async fn bind(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> Answer<Binding> {
     change_binding(&app, request, content, RoutingCommand::Bind).await
 }
 
@@ -299,6 +437,10 @@ pub(crate) async fn bind(State(app): Shared, request: ApiRequest, content: Body)
     request_body = Binding,
     responses((status = 200, body = Binding, description = "The change is durable"))
 ))]
-pub(crate) async fn unbind(State(app): Shared, request: ApiRequest, content: Body) -> Answer<Binding> {
+pub(crate) async fn unbind(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> Answer<Binding> {
     change_binding(&app, request, content, RoutingCommand::Unbind).await
 }

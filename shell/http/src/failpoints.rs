@@ -31,9 +31,10 @@ pub trait Failpoints: Send + Sync {
 type Answer = Result<Json<Value>, Problem>;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/failpoints", get(erase(list)))
-        .route("/failpoints/{name}", axum::routing::put(erase(arm)).delete(erase(disarm)))
+    Router::new().route("/failpoints", get(erase(list))).route(
+        "/failpoints/{name}",
+        axum::routing::put(erase(arm)).delete(erase(disarm)),
+    )
 }
 
 fn points(app: &App) -> Result<Arc<dyn Failpoints>, Problem> {

@@ -8,7 +8,9 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::routing::{Forward, ForwardArguments, ForwardPage};
-use packhorse_broker::{Command, ForwardingRule, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply};
+use packhorse_broker::{
+    Command, ForwardingRule, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply,
+};
 
 impl Arguments for ForwardArguments {
     const RULES: &[(&str, &str)] = &[
@@ -26,17 +28,42 @@ pub(crate) fn definition(name: String, arguments: ForwardArguments) -> Forwardin
     rule
 }
 
-pub(crate) fn shape(ForwardingRule { name, from, to, selector, redirect, .. }: ForwardingRule) -> Forward {
-    Forward { name, from, to, selector, redirect }
+pub(crate) fn shape(
+    ForwardingRule {
+        name,
+        from,
+        to,
+        selector,
+        redirect,
+        ..
+    }: ForwardingRule,
+) -> Forward {
+    Forward {
+        name,
+        from,
+        to,
+        selector,
+        redirect,
+    }
 }
 
 pub(crate) async fn ask(app: &App, command: RoutingCommand) -> Result<RoutingReply, Problem> {
-    unwrap(app.ask(Command::Topics(TopicCommand::Routing(command))).await?)
+    unwrap(
+        app.ask(Command::Topics(TopicCommand::Routing(command)))
+            .await?,
+    )
 }
 
 /// As [`ask`], with the caller's rights.
-pub(crate) async fn ask_as(app: &App, caller: &Caller, command: RoutingCommand) -> Result<RoutingReply, Problem> {
-    unwrap(app.ask(caller.command(Command::Topics(TopicCommand::Routing(command)))).await?)
+pub(crate) async fn ask_as(
+    app: &App,
+    caller: &Caller,
+    command: RoutingCommand,
+) -> Result<RoutingReply, Problem> {
+    unwrap(
+        app.ask(caller.command(Command::Topics(TopicCommand::Routing(command))))
+            .await?,
+    )
 }
 
 fn unwrap(reply: Reply) -> Result<RoutingReply, Problem> {
@@ -54,7 +81,9 @@ pub(crate) async fn all(app: &App) -> Result<Vec<ForwardingRule>, Problem> {
 }
 
 async fn change(app: &App, command: RoutingCommand) -> StatusAnswer<Forward> {
-    let RoutingReply::Rule(rule, is_new) = ask(app, command).await? else { return Err(Problem::unexpected_reply()) };
+    let RoutingReply::Rule(rule, is_new) = ask(app, command).await? else {
+        return Err(Problem::unexpected_reply());
+    };
     created_if(is_new, shape(rule))
 }
 
@@ -69,9 +98,18 @@ async fn change(app: &App, command: RoutingCommand) -> StatusAnswer<Forward> {
 ))]
 pub(crate) async fn list_forwards(State(app): Shared, request: ApiRequest) -> Answer<ForwardPage> {
     request.query.allow(&["limit", "after"])?;
-    let mut rest = all(&app).await?.into_iter().filter(|rule| Some(&rule.name) > request.query.get("after"));
+    let mut rest = all(&app)
+        .await?
+        .into_iter()
+        .filter(|rule| Some(&rule.name) > request.query.get("after"));
     let forwards = Vec::from_iter(rest.by_ref().take(request.query.limit()?).map(shape));
-    Ok(Json(ForwardPage { next: rest.next().and(forwards.last()).map(|last| last.name.clone()), forwards }))
+    Ok(Json(ForwardPage {
+        next: rest
+            .next()
+            .and(forwards.last())
+            .map(|last| last.name.clone()),
+        forwards,
+    }))
 }
 
 /// Create or replace a forwarding rule
@@ -84,10 +122,21 @@ pub(crate) async fn list_forwards(State(app): Shared, request: ApiRequest) -> An
         (status = 201, body = Forward, description = "The rule was created and is durable"),
     )
 ))]
-pub(crate) async fn put_forward(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Forward> {
+pub(crate) async fn put_forward(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> StatusAnswer<Forward> {
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
-    change(&app, RoutingCommand::RulePut(definition(request.name()?, ForwardArguments::parse(content)?))).await
+    change(
+        &app,
+        RoutingCommand::RulePut(definition(
+            request.name()?,
+            ForwardArguments::parse(content)?,
+        )),
+    )
+    .await
 }
 
 /// Delete a forwarding rule
@@ -96,7 +145,10 @@ pub(crate) async fn put_forward(State(app): Shared, request: ApiRequest, content
     params(("name" = String, Path, description = "Name of the rule, percent-encoded")),
     responses((status = 200, body = Forward, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_forward(State(app): Shared, request: ApiRequest) -> StatusAnswer<Forward> {
+pub(crate) async fn delete_forward(
+    State(app): Shared,
+    request: ApiRequest,
+) -> StatusAnswer<Forward> {
     request.query.allow(&[])?;
     change(&app, RoutingCommand::RuleDelete(request.name()?)).await
 }

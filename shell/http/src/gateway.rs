@@ -35,7 +35,13 @@ impl Gateway {
         patience: Duration,
         post: impl Fn(ShardId, u64, Command) + Send + Sync + 'static,
     ) -> Gateway {
-        Gateway { shards, post: Box::new(post), patience, next: AtomicU64::new(1), waiting: Pending::default() }
+        Gateway {
+            shards,
+            post: Box::new(post),
+            patience,
+            next: AtomicU64::new(1),
+            waiting: Pending::default(),
+        }
     }
 
     /// Number of shards.
@@ -51,7 +57,9 @@ impl Gateway {
     /// Asks every shard the same; the replies in the order of shards.
     pub async fn ask_each(&self, command: Command) -> Result<Vec<Reply>, NoAnswer> {
         // All are asked before the first is waited for.
-        let asked: Vec<_> = (0..self.shards).map(|shard| self.begin(ShardId(shard), command.clone())).collect();
+        let asked: Vec<_> = (0..self.shards)
+            .map(|shard| self.begin(ShardId(shard), command.clone()))
+            .collect();
         let mut replies = Vec::with_capacity(asked.len());
         for mut waiting in asked {
             replies.push(waiting.finish(self.patience).await?);
@@ -72,11 +80,17 @@ impl Gateway {
         let (sender, receiver) = oneshot::channel();
         self.lock().insert(id, sender);
         (self.post)(shard, id, command);
-        Waiting { pending: Arc::clone(&self.waiting), id, receiver }
+        Waiting {
+            pending: Arc::clone(&self.waiting),
+            id,
+            receiver,
+        }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, SortedMap<u64, oneshot::Sender<Reply>>> {
-        self.waiting.lock().expect("no panic under this lock: a panic ends the process")
+        self.waiting
+            .lock()
+            .expect("no panic under this lock: a panic ends the process")
     }
 }
 
@@ -91,13 +105,19 @@ impl Waiting {
     /// Waits for the reply. After a timeout it may be called again.
     pub(crate) async fn finish(&mut self, patience: Duration) -> Result<Reply, NoAnswer> {
         let reply = tokio::time::timeout(patience, &mut self.receiver).await;
-        reply.ok().and_then(Result::ok).ok_or(NoAnswer { waited: patience })
+        reply
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(NoAnswer { waited: patience })
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.pending.lock().expect("a panic ends the process").remove(&self.id);
+        self.pending
+            .lock()
+            .expect("a panic ends the process")
+            .remove(&self.id);
     }
 }
 
@@ -109,7 +129,12 @@ mod tests {
     async fn a_shard_that_does_not_answer_costs_the_request_and_nothing_else() {
         let gateway = Gateway::new(1, Duration::from_millis(1), |_, _, _| {});
         let answer = gateway.ask(ShardId(0), Command::Status).await;
-        assert_eq!(answer, Err(NoAnswer { waited: Duration::from_millis(1) }));
+        assert_eq!(
+            answer,
+            Err(NoAnswer {
+                waited: Duration::from_millis(1)
+            })
+        );
         assert!(gateway.lock().is_empty());
         gateway.reply(1, Reply::Deleted { messages: 0 });
         assert!(gateway.lock().is_empty());
@@ -127,10 +152,21 @@ mod tests {
             tokio::task::yield_now().await;
             let asked: Vec<_> = posted.try_iter().collect();
             for (shard, id) in asked.into_iter().rev() {
-                gateway.reply(id, Reply::Deleted { messages: shard.0.into() });
+                gateway.reply(
+                    id,
+                    Reply::Deleted {
+                        messages: shard.0.into(),
+                    },
+                );
             }
         };
         let (replies, ()) = tokio::join!(ask, answer);
-        assert_eq!(replies.unwrap(), [Reply::Deleted { messages: 0 }, Reply::Deleted { messages: 1 }]);
+        assert_eq!(
+            replies.unwrap(),
+            [
+                Reply::Deleted { messages: 0 },
+                Reply::Deleted { messages: 1 }
+            ]
+        );
     }
 }

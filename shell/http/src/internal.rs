@@ -20,7 +20,11 @@ pub(crate) async fn call(
     path: &str,
     body: &Value,
 ) -> Result<(StatusCode, Value), Problem> {
-    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
     let (status, bytes) = call_raw(api, caller, method, path, ("application/json", body)).await?;
     Ok((status, serde_json::from_slice(&bytes).unwrap_or_default()))
 }
@@ -43,11 +47,17 @@ pub(crate) async fn call_raw(
         .map_err(|error| Problem::bad("invalid-parameter", error.to_string()))?;
     let Ok(response) = TowerToHyperService::new(api.clone()).call(request).await;
     let status = response.status();
-    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.map_err(unreadable)?;
+    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
+        .await
+        .map_err(unreadable)?;
     if !status.is_success() {
         let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let detail = problem::Problem::from_json(&answer).map(|problem| problem.detail);
-        return Err(Problem::new(status, "refused", detail.unwrap_or_else(|_| "the request is invalid".into())));
+        return Err(Problem::new(
+            status,
+            "refused",
+            detail.unwrap_or_else(|_| "the request is invalid".into()),
+        ));
     }
     Ok((status, bytes))
 }

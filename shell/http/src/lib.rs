@@ -58,7 +58,8 @@ pub use directory::{BackupError, BackupStream, DataDirectory};
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};
 pub use messages::{
-    MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, message_json, parse_message_line, print, value_json,
+    MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, message_json, parse_message_line, print,
+    value_json,
 };
 pub use metrics::describe_metrics;
 pub use monitoring::Monitoring;

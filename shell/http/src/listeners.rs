@@ -20,11 +20,18 @@ pub(crate) struct AmqpAddresses {
     get, path = "/api/v1/listeners",
     responses((status = 200, body = Listeners, description = "The addresses as this node has bound them"))
 ))]
-pub(crate) async fn get_listeners(State(app): Shared, request: ApiRequest) -> Result<Json<Listeners>, Problem> {
+pub(crate) async fn get_listeners(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Result<Json<Listeners>, Problem> {
     request.query.allow(&[])?;
     ready(&app)?;
 
     let AmqpAddresses { plain, tls } = app.node.amqp.get().cloned().unwrap_or_default();
     let texts = |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect();
-    Ok(Json(Listeners { broker_id: app.node.broker_id(), amqp: texts(&plain), amqps: texts(&tls) }))
+    Ok(Json(Listeners {
+        broker_id: app.node.broker_id(),
+        amqp: texts(&plain),
+        amqps: texts(&tls),
+    }))
 }

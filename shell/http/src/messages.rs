@@ -62,7 +62,9 @@ fn open(State(app): Shared, request: &ApiRequest) -> Result<QueueHandle, Problem
 
 /// Returns the first sequence number of the page that a query asks for.
 fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
-    Ok(query.whole_number("after")?.map_or(0, |after| after.saturating_add(1)))
+    Ok(query
+        .whole_number("after")?
+        .map_or(0, |after| after.saturating_add(1)))
 }
 
 /// Browse or search the messages of a queue
@@ -79,24 +81,55 @@ fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
 ))]
 pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
     let (queue, limit, started) = (open(app, &request)?, request.query.limit()?, Instant::now());
-    let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
-    (scan.from, scan.content_bytes) = (page_start(&request.query)?, scan.content_bytes.max(PREFIX_BYTES));
+    let (mut scan, filter) =
+        Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
+    (scan.from, scan.content_bytes) = (
+        page_start(&request.query)?,
+        scan.content_bytes.max(PREFIX_BYTES),
+    );
     let _permit = queue.admit(&scan).await;
     let (mut messages, mut bytes) = (Vec::new(), 0);
     loop {
         let wanted = limit - messages.len();
-        scan.limit = if filter.reads_content() { usize::MAX } else { wanted };
+        scan.limit = if filter.reads_content() {
+            usize::MAX
+        } else {
+            wanted
+        };
         let slice = queue.advance(&mut scan).await?;
-        let mut matching = slice.messages.iter().filter(|message| filter.matches(message));
+        let mut matching = slice
+            .messages
+            .iter()
+            .filter(|message| filter.matches(message));
         let found: Vec<_> = matching.by_ref().take(wanted).collect();
-        let next = matching.next().map(|message| message.sequence).or(slice.next);
-        let holders = found.iter().filter_map(|message| Some(message.holder?.link)).collect();
+        let next = matching
+            .next()
+            .map(|message| message.sequence)
+            .or(slice.next);
+        let holders = found
+            .iter()
+            .filter_map(|message| Some(message.holder?.link))
+            .collect();
         let links = Links::fetch(&queue.app, &queue.user, holders).await?;
-        bytes +=
-            found.iter().filter_map(|message| message.content.as_ref()).map(|content| content.len()).sum::<usize>();
-        messages.extend(found.into_iter().map(|message| shapes::listed(message, &links)));
-        if next.is_none() || messages.len() == limit || bytes >= PAGE_BYTES || started.elapsed() >= PAGE_TIME {
-            return Ok(Json(MessagePage { messages, next: next.map(|next| (next - 1).to_string()) }));
+        bytes += found
+            .iter()
+            .filter_map(|message| message.content.as_ref())
+            .map(|content| content.len())
+            .sum::<usize>();
+        messages.extend(
+            found
+                .into_iter()
+                .map(|message| shapes::listed(message, &links)),
+        );
+        if next.is_none()
+            || messages.len() == limit
+            || bytes >= PAGE_BYTES
+            || started.elapsed() >= PAGE_TIME
+        {
+            return Ok(Json(MessagePage {
+                messages,
+                next: next.map(|next| (next - 1).to_string()),
+            }));
         }
     }
 }
@@ -115,9 +148,16 @@ pub(crate) async fn count_matches(app: Shared, request: ApiRequest) -> Answer<Me
     let _permit = queue.admit(&scan).await;
     loop {
         let slice = queue.advance(&mut scan).await?;
-        messages += slice.messages.iter().filter(|message| filter.matches(message)).count() as u64;
+        messages += slice
+            .messages
+            .iter()
+            .filter(|message| filter.matches(message))
+            .count() as u64;
         if slice.next.is_none() || started.elapsed() >= PAGE_TIME {
-            return Ok(Json(MessageCount { messages, partial: slice.next.is_some() }));
+            return Ok(Json(MessageCount {
+                messages,
+                partial: slice.next.is_some(),
+            }));
         }
     }
 }
@@ -136,9 +176,22 @@ pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> Status
     request.query.allow(&[])?;
     let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
     // Unlike an import, a send names no other user even for an administrator.
-    queue.app.node.access().check_user_id(&queue.user, message.user_id())?;
+    queue
+        .app
+        .node
+        .access()
+        .check_user_id(&queue.user, message.user_id())?;
     let (messages, stopped) = queue.change(MessageCommand::Insert(vec![message])).await?;
-    stopped.map_or(Ok((StatusCode::CREATED, Json(Enqueued { name: queue.name, messages }))), Err)
+    stopped.map_or(
+        Ok((
+            StatusCode::CREATED,
+            Json(Enqueued {
+                name: queue.name,
+                messages,
+            }),
+        )),
+        Err,
+    )
 }
 
 /// Publish a message to a queue, a topic or an exchange
@@ -151,15 +204,30 @@ pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> Status
     request_body = MessageFields,
     responses((status = 201, body = Published, description = "The message is confirmed"))
 ))]
-pub(crate) async fn publish(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Published> {
+pub(crate) async fn publish(
+    State(app): Shared,
+    request: ApiRequest,
+    body: Body,
+) -> StatusAnswer<Published> {
     let name = request.name()?;
     request.query.allow(&[])?;
     let message = json::parse(upload::object(&app, body).await?).map_err(invalid_message)?;
     if message.deliveries > 0 || message.dead_letter.is_some() {
-        return Err(invalid_message("a published message cannot have delivery_count or dead_letter".into()));
+        return Err(invalid_message(
+            "a published message cannot have delivery_count or dead_letter".into(),
+        ));
     }
-    let command = Box::new(Command::Publish { to: name.clone(), message: message.into() });
-    match app.ask(Command::As { user: request.caller.principal().clone(), command }).await? {
+    let command = Box::new(Command::Publish {
+        to: name.clone(),
+        message: message.into(),
+    });
+    match app
+        .ask(Command::As {
+            user: request.caller.principal().clone(),
+            command,
+        })
+        .await?
+    {
         Reply::Messages(_) => Ok((StatusCode::CREATED, Json(Published { name, messages: 1 }))),
         other => Err(refusal(other)),
     }

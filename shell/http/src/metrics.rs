@@ -47,13 +47,30 @@ pub(crate) fn render(
     survey: Option<Survey>,
     nodes: Option<NodeSeries>,
 ) -> String {
-    report.totals.add(&survey.as_ref().map(|survey| survey.deleted).unwrap_or_default());
-    encode(Snapshot { about, alarms: codes(&report.alarms), report: Some(report), survey, network, topics, nodes })
+    report.totals.add(
+        &survey
+            .as_ref()
+            .map(|survey| survey.deleted)
+            .unwrap_or_default(),
+    );
+    encode(Snapshot {
+        about,
+        alarms: codes(&report.alarms),
+        report: Some(report),
+        survey,
+        network,
+        topics,
+        nodes,
+    })
 }
 
 /// A standby has no shards to ask, and reports only on its process.
 pub(crate) fn render_standby(about: About, alarms: &[Alarm]) -> String {
-    encode(Snapshot { about, alarms: codes(alarms), ..Snapshot::default() })
+    encode(Snapshot {
+        about,
+        alarms: codes(alarms),
+        ..Snapshot::default()
+    })
 }
 
 fn codes(alarms: &[Alarm]) -> SortedSet<&'static str> {
@@ -104,37 +121,92 @@ struct Snapshot {
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Snapshot { about, report, alarms, survey, network, topics, nodes } = self;
+        let Snapshot {
+            about,
+            report,
+            alarms,
+            survey,
+            network,
+            topics,
+            nodes,
+        } = self;
         let out = &mut encoder;
         let help = "Broker version as a label; the value is always 1";
-        labeled(out, "info", help, "version", &mut [(about.version, 1)].into_iter())?;
-        metric(out, "uptime_seconds", "Time since the broker started, in seconds", about.uptime_ms as f64 / 1e3)?;
+        labeled(
+            out,
+            "info",
+            help,
+            "version",
+            &mut [(about.version, 1)].into_iter(),
+        )?;
+        metric(
+            out,
+            "uptime_seconds",
+            "Time since the broker started, in seconds",
+            about.uptime_ms as f64 / 1e3,
+        )?;
         let help = "1 while this process is a standby, which has no broker metrics";
         metric(out, "standby", help, u64::from(report.is_none()))?;
         if let Some(expiry) = about.certificate_expiry {
             let help = "When the TLS certificate expires, in seconds since the Unix epoch";
-            metric(out, "tls_certificate_expiry_timestamp_seconds", help, expiry)?;
+            metric(
+                out,
+                "tls_certificate_expiry_timestamp_seconds",
+                help,
+                expiry,
+            )?;
         }
-        about.redundancy.iter().try_for_each(|(mode, figures)| redundancy::encode(out, mode, figures))?;
+        about
+            .redundancy
+            .iter()
+            .try_for_each(|(mode, figures)| redundancy::encode(out, mode, figures))?;
         let alarm_help = "1 for each active alarm code; absent when the alarm is inactive";
         let alarms = &mut alarms.iter().map(|code| (*code, 1));
-        let Some(report) = report else { return labeled(out, "alarm", alarm_help, "code", alarms) };
-        metric(out, "shards", "Number of shard threads", u64::from(about.shards))?;
-        metric(out, "connections", "Number of open AMQP connections", report.connections)?;
-        metric(out, "sessions", "Number of open AMQP sessions", report.sessions)?;
+        let Some(report) = report else {
+            return labeled(out, "alarm", alarm_help, "code", alarms);
+        };
+        metric(
+            out,
+            "shards",
+            "Number of shard threads",
+            u64::from(about.shards),
+        )?;
+        metric(
+            out,
+            "connections",
+            "Number of open AMQP connections",
+            report.connections,
+        )?;
+        metric(
+            out,
+            "sessions",
+            "Number of open AMQP sessions",
+            report.sessions,
+        )?;
         metric(out, "links", "Number of attached AMQP links", report.links)?;
         metric(out, "queues", "Number of queues", report.queues)?;
-        metric(out, "memory_bytes", "Size of the message bodies held in memory, in bytes", report.memory_bytes)?;
+        metric(
+            out,
+            "memory_bytes",
+            "Size of the message bodies held in memory, in bytes",
+            report.memory_bytes,
+        )?;
         queues(out, report)?;
         discards(out, report)?;
         transactions(out, report)?;
         store(out, report)?;
         directory(out, about)?;
         labeled(out, "alarm", alarm_help, "code", alarms)?;
-        survey.iter().try_for_each(|survey| queues::encode(out, survey))?;
-        network.iter().try_for_each(|network| network::encode(out, network))?;
+        survey
+            .iter()
+            .try_for_each(|survey| queues::encode(out, survey))?;
+        network
+            .iter()
+            .try_for_each(|network| network::encode(out, network))?;
         nodes.iter().try_for_each(|nodes| nodes.encode(out))?;
-        topics.iter().try_for_each(|topics| topics::encode(out, topics))
+        topics
+            .iter()
+            .try_for_each(|topics| topics::encode(out, topics))
     }
 }
 
@@ -149,7 +221,9 @@ fn metric(
         Some(name) => out
             .encode_descriptor(name, help, None, MetricType::Counter)?
             .encode_counter::<NoLabelSet, _, f64>(&value, None),
-        None => out.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value),
+        None => out
+            .encode_descriptor(name, help, None, MetricType::Gauge)?
+            .encode_gauge(&value),
     }
 }
 
@@ -179,87 +253,301 @@ fn queues(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result 
     let sums = &report.totals;
     for (name, help, value) in [
         ("queue_ready", "Messages ready for delivery", sums.ready),
-        ("queue_scheduled", "Messages waiting for their delivery time", sums.scheduled),
-        ("queue_acquired", "Messages delivered to consumers and not yet settled", sums.acquired),
-        ("queue_removing", "Messages settled in a transaction that has not completed", sums.removing),
-        ("queue_moving", "Messages being moved to another queue", sums.moving),
-        ("queue_damaged", "Messages set aside because they cannot be read", sums.damaged),
-        ("queue_staged", "Messages received but not yet durable or committed", sums.staged),
-        ("queue_depth", "Queued messages in any state except staged", sums.depth),
-        ("queue_bytes", "Size of queued messages in bytes", sums.bytes),
+        (
+            "queue_scheduled",
+            "Messages waiting for their delivery time",
+            sums.scheduled,
+        ),
+        (
+            "queue_acquired",
+            "Messages delivered to consumers and not yet settled",
+            sums.acquired,
+        ),
+        (
+            "queue_removing",
+            "Messages settled in a transaction that has not completed",
+            sums.removing,
+        ),
+        (
+            "queue_moving",
+            "Messages being moved to another queue",
+            sums.moving,
+        ),
+        (
+            "queue_damaged",
+            "Messages set aside because they cannot be read",
+            sums.damaged,
+        ),
+        (
+            "queue_staged",
+            "Messages received but not yet durable or committed",
+            sums.staged,
+        ),
+        (
+            "queue_depth",
+            "Queued messages in any state except staged",
+            sums.depth,
+        ),
+        (
+            "queue_bytes",
+            "Size of queued messages in bytes",
+            sums.bytes,
+        ),
         ("queue_consumers", "Attached consumers", sums.consumers),
-        ("queue_credit", "Unused link credit of consumers", sums.credit),
-        ("queue_blocked_producers", "Producers that wait for a full queue, topic or disk", sums.blocked_producers),
-        ("queue_enqueued_total", "Messages enqueued", sums.enqueued_total),
-        ("queue_acknowledged_total", "Messages acknowledged by consumers", sums.acknowledged_total),
-        ("queue_redelivered_total", "Repeated deliveries of messages", sums.redelivered_total),
-        ("queue_duplicates_total", "Messages discarded as duplicates", sums.duplicates_total),
-        ("queue_expired_total", "Messages expired", sums.expired_total),
-        ("queue_dead_lettered_total", "Messages moved to a dead-letter queue", sums.dead_lettered_total),
+        (
+            "queue_credit",
+            "Unused link credit of consumers",
+            sums.credit,
+        ),
+        (
+            "queue_blocked_producers",
+            "Producers that wait for a full queue, topic or disk",
+            sums.blocked_producers,
+        ),
+        (
+            "queue_enqueued_total",
+            "Messages enqueued",
+            sums.enqueued_total,
+        ),
+        (
+            "queue_acknowledged_total",
+            "Messages acknowledged by consumers",
+            sums.acknowledged_total,
+        ),
+        (
+            "queue_redelivered_total",
+            "Repeated deliveries of messages",
+            sums.redelivered_total,
+        ),
+        (
+            "queue_duplicates_total",
+            "Messages discarded as duplicates",
+            sums.duplicates_total,
+        ),
+        (
+            "queue_expired_total",
+            "Messages expired",
+            sums.expired_total,
+        ),
+        (
+            "queue_dead_lettered_total",
+            "Messages moved to a dead-letter queue",
+            sums.dead_lettered_total,
+        ),
         ("queue_purged_total", "Messages purged", sums.purged_total),
-        ("queue_moved_total", "Messages moved to another queue by an operator, or to another broker", sums.moved_total),
+        (
+            "queue_moved_total",
+            "Messages moved to another queue by an operator, or to another broker",
+            sums.moved_total,
+        ),
     ] {
         metric(out, name, &format!("{help}, summed over all queues"), value)?;
     }
     let mut in_doubt = |name: &str, verb: &str, total: u64, count: fn(&QueueInDoubt) -> u64| {
-        let help = format!("Messages that in-doubt XA branches {verb}, by queue; unlabeled for all other queues");
+        let help = format!(
+            "Messages that in-doubt XA branches {verb}, by queue; unlabeled for all other queues"
+        );
         let mut gauge = out.encode_descriptor(name, &help, None, MetricType::Gauge)?;
         gauge.encode_gauge(&total.saturating_sub(report.in_doubt.iter().map(count).sum()))?;
-        report
-            .in_doubt
-            .iter()
-            .try_for_each(|queue| gauge.encode_family(&[("queue", &queue.name)])?.encode_gauge(&count(queue)))
+        report.in_doubt.iter().try_for_each(|queue| {
+            gauge
+                .encode_family(&[("queue", &queue.name)])?
+                .encode_gauge(&count(queue))
+        })
     };
-    in_doubt("queue_prepared_in", "add", sums.prepared_in, |queue| queue.prepared_in)?;
-    in_doubt("queue_prepared_out", "remove", sums.prepared_out, |queue| queue.prepared_out)
+    in_doubt("queue_prepared_in", "add", sums.prepared_in, |queue| {
+        queue.prepared_in
+    })?;
+    in_doubt("queue_prepared_out", "remove", sums.prepared_out, |queue| {
+        queue.prepared_out
+    })
 }
 
 fn discards(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let help = "Messages removed without an acknowledgement or a move to another queue, by reason";
     let counts = DiscardReason::ALL.map(|reason| (reason.as_str(), report.discards.get(reason)));
-    labeled(out, "messages_discarded_total", help, "reason", &mut counts.into_iter())
+    labeled(
+        out,
+        "messages_discarded_total",
+        help,
+        "reason",
+        &mut counts.into_iter(),
+    )
 }
 
 fn transactions(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let stats = &report.transactions.0;
-    let (age, decisions) = (stats.in_doubt_age_ms as f64 / 1e3, stats.heuristic_decisions);
-    metric(out, "transactions_local", "Number of open local transactions", stats.local)?;
-    metric(out, "transactions_branches", "Number of XA branches in any state", stats.branches)?;
-    metric(out, "transactions_in_doubt", "Number of prepared XA branches that await a decision", stats.in_doubt)?;
-    metric(out, "transactions_in_doubt_age_seconds", "Age of the oldest in-doubt XA branch in seconds, or 0", age)?;
-    metric(out, "transactions_heuristic", "Heuristically completed XA branches not yet forgotten", stats.heuristic)?;
-    metric(out, "transactions_heuristic_decisions_total", "Heuristic decisions on XA branches", decisions)?;
-    metric(out, "transactions_remembered", "Completed XA branches whose outcome is remembered", stats.remembered)
+    let (age, decisions) = (
+        stats.in_doubt_age_ms as f64 / 1e3,
+        stats.heuristic_decisions,
+    );
+    metric(
+        out,
+        "transactions_local",
+        "Number of open local transactions",
+        stats.local,
+    )?;
+    metric(
+        out,
+        "transactions_branches",
+        "Number of XA branches in any state",
+        stats.branches,
+    )?;
+    metric(
+        out,
+        "transactions_in_doubt",
+        "Number of prepared XA branches that await a decision",
+        stats.in_doubt,
+    )?;
+    metric(
+        out,
+        "transactions_in_doubt_age_seconds",
+        "Age of the oldest in-doubt XA branch in seconds, or 0",
+        age,
+    )?;
+    metric(
+        out,
+        "transactions_heuristic",
+        "Heuristically completed XA branches not yet forgotten",
+        stats.heuristic,
+    )?;
+    metric(
+        out,
+        "transactions_heuristic_decisions_total",
+        "Heuristic decisions on XA branches",
+        decisions,
+    )?;
+    metric(
+        out,
+        "transactions_remembered",
+        "Completed XA branches whose outcome is remembered",
+        stats.remembered,
+    )
 }
 
 fn store(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let store = &report.store;
-    let (total, longest) = (store.flush_us_total as f64 / 1e6, store.flush_us_max as f64 / 1e6);
-    metric(out, "store_segments", "Number of journal segment files", store.segments)?;
-    metric(out, "store_bytes", "Total size of the journal segment files, in bytes", store.segment_bytes)?;
-    metric(out, "store_flushes_total", "Number of journal flushes", store.flushes)?;
-    metric(out, "store_flush_seconds_total", "Total time spent flushing the journal, in seconds", total)?;
-    metric(out, "store_flush_seconds_max", "Duration of the longest journal flush, in seconds", longest)?;
-    metric(out, "store_written_bytes_total", "Bytes written to the journal", store.written_bytes)?;
-    metric(out, "store_content_bytes_total", "Bytes of message content written to the journal", store.content_bytes)
+    let (total, longest) = (
+        store.flush_us_total as f64 / 1e6,
+        store.flush_us_max as f64 / 1e6,
+    );
+    metric(
+        out,
+        "store_segments",
+        "Number of journal segment files",
+        store.segments,
+    )?;
+    metric(
+        out,
+        "store_bytes",
+        "Total size of the journal segment files, in bytes",
+        store.segment_bytes,
+    )?;
+    metric(
+        out,
+        "store_flushes_total",
+        "Number of journal flushes",
+        store.flushes,
+    )?;
+    metric(
+        out,
+        "store_flush_seconds_total",
+        "Total time spent flushing the journal, in seconds",
+        total,
+    )?;
+    metric(
+        out,
+        "store_flush_seconds_max",
+        "Duration of the longest journal flush, in seconds",
+        longest,
+    )?;
+    metric(
+        out,
+        "store_written_bytes_total",
+        "Bytes written to the journal",
+        store.written_bytes,
+    )?;
+    metric(
+        out,
+        "store_content_bytes_total",
+        "Bytes of message content written to the journal",
+        store.content_bytes,
+    )
 }
 
 fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
     if let Some(scrub) = about.scrub {
-        metric(out, "scrub_passes_total", "Complete passes of the scrub over all stored messages", scrub.passes)?;
-        metric(out, "scrub_read_bytes_total", "Bytes that the scrub has read", scrub.read_bytes)?;
-        metric(out, "scrub_damaged_messages", "Stored messages that the scrub found damaged", scrub.damaged_messages)?;
+        metric(
+            out,
+            "scrub_passes_total",
+            "Complete passes of the scrub over all stored messages",
+            scrub.passes,
+        )?;
+        metric(
+            out,
+            "scrub_read_bytes_total",
+            "Bytes that the scrub has read",
+            scrub.read_bytes,
+        )?;
+        metric(
+            out,
+            "scrub_damaged_messages",
+            "Stored messages that the scrub found damaged",
+            scrub.damaged_messages,
+        )?;
     }
     if let Some(disk) = about.disk {
-        metric(out, "disk_free_bytes", "Disk space for new data, not counting the reserve", disk.free_bytes)?;
-        metric(out, "disk_watermark_bytes", "Free disk space below which producers are paused", disk.watermark_bytes)?;
-        metric(out, "disk_reserve_bytes", "Preallocated space for consuming on a full disk", disk.reserve_bytes)?;
+        metric(
+            out,
+            "disk_free_bytes",
+            "Disk space for new data, not counting the reserve",
+            disk.free_bytes,
+        )?;
+        metric(
+            out,
+            "disk_watermark_bytes",
+            "Free disk space below which producers are paused",
+            disk.watermark_bytes,
+        )?;
+        metric(
+            out,
+            "disk_reserve_bytes",
+            "Preallocated space for consuming on a full disk",
+            disk.reserve_bytes,
+        )?;
     }
-    if let Some(CompactionStatus { segments, emptied_bytes, written_bytes, read_errors, .. }) = about.compaction {
-        metric(out, "compaction_segments_total", "Journal segments emptied by compaction", segments)?;
-        metric(out, "compaction_emptied_bytes_total", "Bytes of the segments emptied by compaction", emptied_bytes)?;
-        metric(out, "compaction_written_bytes_total", "Bytes written by compaction", written_bytes)?;
-        metric(out, "compaction_read_errors_total", "Bodies and pages that compaction could not read", read_errors)?;
+    if let Some(CompactionStatus {
+        segments,
+        emptied_bytes,
+        written_bytes,
+        read_errors,
+        ..
+    }) = about.compaction
+    {
+        metric(
+            out,
+            "compaction_segments_total",
+            "Journal segments emptied by compaction",
+            segments,
+        )?;
+        metric(
+            out,
+            "compaction_emptied_bytes_total",
+            "Bytes of the segments emptied by compaction",
+            emptied_bytes,
+        )?;
+        metric(
+            out,
+            "compaction_written_bytes_total",
+            "Bytes written by compaction",
+            written_bytes,
+        )?;
+        metric(
+            out,
+            "compaction_read_errors_total",
+            "Bodies and pages that compaction could not read",
+            read_errors,
+        )?;
     }
     Ok(())
 }
@@ -271,17 +559,38 @@ mod tests {
 
     #[test]
     fn each_figure_has_a_head_and_one_line() {
-        let stats = Stats { in_doubt: 2, in_doubt_age_ms: 61_005, heuristic_decisions: 3, ..Stats::default() };
-        let alarm = |text: &str| Alarm { code: "transactions-in-doubt", text: text.into() };
+        let stats = Stats {
+            in_doubt: 2,
+            in_doubt_age_ms: 61_005,
+            heuristic_decisions: 3,
+            ..Stats::default()
+        };
+        let alarm = |text: &str| Alarm {
+            code: "transactions-in-doubt",
+            text: text.into(),
+        };
         let report = ShardReport {
             transactions: TxFigures(stats),
             alarms: vec![alarm("one"), alarm("two")],
-            totals: Counters { prepared_in: 7, prepared_out: 3, ..Counters::default() },
-            in_doubt: vec![QueueInDoubt { name: "a \"b\" \\c".into(), prepared_in: 5, prepared_out: 3 }],
+            totals: Counters {
+                prepared_in: 7,
+                prepared_out: 3,
+                ..Counters::default()
+            },
+            in_doubt: vec![QueueInDoubt {
+                name: "a \"b\" \\c".into(),
+                prepared_in: 5,
+                prepared_out: 3,
+            }],
             ..ShardReport::default()
         };
         let text = render(
-            About { version: "0.1.0", uptime_ms: 1_500, shards: 2, ..About::default() },
+            About {
+                version: "0.1.0",
+                uptime_ms: 1_500,
+                shards: 2,
+                ..About::default()
+            },
             report,
             Some(Network::default()),
             Some(Topics::default()),
@@ -301,13 +610,25 @@ mod tests {
             "packhorse_transactions_heuristic_decisions_total 3",
             "packhorse_alarm{code=\"transactions-in-doubt\"} 1",
         ] {
-            assert_eq!(text.lines().filter(|l| *l == line).count(), 1, "{line}\n{text}");
+            assert_eq!(
+                text.lines().filter(|l| *l == line).count(),
+                1,
+                "{line}\n{text}"
+            );
         }
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let name = line.split(['{', ' ']).next().expect("a name");
-            let heads = text.lines().filter(|l| l.starts_with(&format!("# TYPE {name} "))).count();
+            let heads = text
+                .lines()
+                .filter(|l| l.starts_with(&format!("# TYPE {name} ")))
+                .count();
             assert_eq!(heads, 1, "{line}");
-            assert!(line.rsplit(' ').next().is_some_and(|value| value.parse::<f64>().is_ok()), "{line}");
+            assert!(
+                line.rsplit(' ')
+                    .next()
+                    .is_some_and(|value| value.parse::<f64>().is_ok()),
+                "{line}"
+            );
         }
         assert!(text.ends_with('\n'));
     }

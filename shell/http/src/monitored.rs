@@ -31,35 +31,76 @@ pub(crate) struct Monitored<S> {
 }
 
 impl<S> Monitored<S> {
-    pub(crate) fn new(stream: S, layer: Layer, peer: SocketAddr, stall_limit: Option<Duration>) -> Monitored<S> {
-        Monitored { stream, expected: Some((layer, peer)), stall_limit, stalled: None }
+    pub(crate) fn new(
+        stream: S,
+        layer: Layer,
+        peer: SocketAddr,
+        stall_limit: Option<Duration>,
+    ) -> Monitored<S> {
+        Monitored {
+            stream,
+            expected: Some((layer, peer)),
+            stall_limit,
+            stalled: None,
+        }
     }
 
     /// Passes on the result of a write. A pending write starts the timer, and any other stops it.
-    fn limit_stall(&mut self, cx: &mut Context<'_>, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn limit_stall(
+        &mut self,
+        cx: &mut Context<'_>,
+        wrote: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         let Some(limit) = self.stall_limit.filter(|_| wrote.is_pending()) else {
             self.stalled = None;
             return wrote;
         };
-        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
+        ready!(
+            self.stalled
+                .get_or_insert_with(|| Box::pin(sleep(limit)))
+                .as_mut()
+                .poll(cx)
+        );
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the peer does not read",
+        )))
     }
 }
 
 /// Logs each protocol at most once per second and layer.
 fn check_greeting(bytes: &[u8], layer: Layer, peer: SocketAddr) {
     static LAST_SECOND: Mutex<SortedMap<(Layer, Greeting), i64>> = Mutex::new(SortedMap::new());
-    let expected = if layer == Layer::Tls { Greeting::Tls } else { Greeting::Http };
-    let Some(greeting) = Greeting::detect(bytes).filter(|greeting| *greeting != expected) else { return };
+    let expected = if layer == Layer::Tls {
+        Greeting::Tls
+    } else {
+        Greeting::Http
+    };
+    let Some(greeting) = Greeting::detect(bytes).filter(|greeting| *greeting != expected) else {
+        return;
+    };
     let second = crate::node::wall_ms() / 1000;
-    if LAST_SECOND.lock().unwrap_or_else(PoisonError::into_inner).insert((layer, greeting), second) != Some(second) {
-        let served = if layer == Layer::Http { "HTTP" } else { "HTTPS" };
+    if LAST_SECOND
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .insert((layer, greeting), second)
+        != Some(second)
+    {
+        let served = if layer == Layer::Http {
+            "HTTP"
+        } else {
+            "HTTPS"
+        };
         tracing::warn!("connection from {peer}: {}", greeting.explain(served));
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Monitored<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let start = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         if let Some((layer, peer)) = self.expected.take() {
@@ -70,7 +111,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Monitored<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.limit_stall(cx, wrote)
     }
@@ -106,7 +151,10 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_does_not_read_is_given_up() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (silent, accepted) = tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
+        let (silent, accepted) = tokio::join!(
+            TcpStream::connect(listener.local_addr().unwrap()),
+            listener.accept()
+        );
         let (stream, peer) = accepted.unwrap();
         let mut stream = Monitored::new(stream, Layer::Http, peer, Some(Duration::from_millis(20)));
         let megabyte = vec![0; 1 << 20];

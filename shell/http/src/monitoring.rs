@@ -16,7 +16,10 @@ pub struct Monitoring {
 
 impl Default for Monitoring {
     fn default() -> Monitoring {
-        Monitoring { max_queues: 200, collector: None }
+        Monitoring {
+            max_queues: 200,
+            collector: None,
+        }
     }
 }
 
@@ -24,7 +27,9 @@ impl Default for Monitoring {
 pub(crate) async fn survey(app: &App, query: SurveyQuery) -> Result<Survey, Problem> {
     let mut survey = Survey::default();
     for reply in app.ask_each(Command::Survey(query.clone())).await? {
-        let Reply::Survey(part) = reply else { return Err(refusal(reply)) };
+        let Reply::Survey(part) = reply else {
+            return Err(refusal(reply));
+        };
         survey.merge(*part, &query);
     }
     Ok(survey)

@@ -17,11 +17,12 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::network::{
-    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane, LanePage, NodeRemoval,
-    RemoveArguments, RemovedBridge,
+    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane,
+    LanePage, NodeRemoval, RemoveArguments, RemovedBridge,
 };
 use packhorse_broker::{
-    BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply, Reply,
+    BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply,
+    Reply,
 };
 use std::time::{Duration, Instant};
 
@@ -32,7 +33,10 @@ const REMOVAL_POLL: Duration = Duration::from_millis(100);
 /// Refuses a misplaced URL, whose password would be shown wherever the name is.
 fn not_a_url(name: String) -> Result<String, Problem> {
     if has_credentials(&name) {
-        return Err(Problem::bad("invalid-name", "the name of a bridge or peer must not be a URL"));
+        return Err(Problem::bad(
+            "invalid-name",
+            "the name of a bridge or peer must not be a URL",
+        ));
     }
     Ok(name)
 }
@@ -51,11 +55,18 @@ pub(crate) async fn check_ready(app: &App) -> Result<(), Problem> {
 }
 
 /// Returns the fields from which [`parse_bridge`] restores a bridge, without its name and password.
-pub(crate) fn bridge_fields(definition: packhorse_broker::Bridge) -> serde_json::Map<String, serde_json::Value> {
+pub(crate) fn bridge_fields(
+    definition: packhorse_broker::Bridge,
+) -> serde_json::Map<String, serde_json::Value> {
     let mut report = BridgeReport::default();
     report.definition = definition;
-    let mut fields = packhorse_api::to_json(&shapes::bridge(report)).as_object().cloned().unwrap_or_default();
-    fields.retain(|key, _| key != packhorse_api::field!(Bridge.name) && BridgeArguments::rule(key).is_some());
+    let mut fields = packhorse_api::to_json(&shapes::bridge(report))
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    fields.retain(|key, _| {
+        key != packhorse_api::field!(Bridge.name) && BridgeArguments::rule(key).is_some()
+    });
     fields
 }
 
@@ -63,7 +74,10 @@ pub(crate) async fn bridges(app: &App) -> Result<Vec<BridgeReport>, Problem> {
     bridge_reports(app, NetworkCommand::BridgeList).await
 }
 
-pub(crate) async fn bridge_reports(app: &App, command: NetworkCommand) -> Result<Vec<BridgeReport>, Problem> {
+pub(crate) async fn bridge_reports(
+    app: &App,
+    command: NetworkCommand,
+) -> Result<Vec<BridgeReport>, Problem> {
     match ask(app, command).await? {
         NetworkReply::Bridges(bridges) => Ok(bridges),
         _ => Err(Problem::unexpected_reply()),
@@ -78,11 +92,15 @@ async fn bridge(app: &App, command: NetworkCommand) -> StatusAnswer<Bridge> {
 }
 
 async fn lanes(app: &App, filter: LaneFilter) -> Result<LanePage, Problem> {
-    let NetworkReply::Lanes { lanes, more } = ask(app, NetworkCommand::LaneList(filter)).await? else {
+    let NetworkReply::Lanes { lanes, more } = ask(app, NetworkCommand::LaneList(filter)).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
     let next = lanes.last().filter(|_| more).map(|last| last.id.clone());
-    Ok(LanePage { lanes: lanes.into_iter().map(shapes::lane).collect(), next })
+    Ok(LanePage {
+        lanes: lanes.into_iter().map(shapes::lane).collect(),
+        next,
+    })
 }
 
 pub(crate) async fn cluster(app: &App, command: NetworkCommand) -> Result<ClusterReport, Problem> {
@@ -107,7 +125,14 @@ pub(crate) async fn list_bridges(State(app): Shared, request: ApiRequest) -> Ans
     let mut reports = bridges(&app).await?;
     reports.retain(|report| Some(&report.definition.name) > request.query.get("after"));
     let next = (reports.len() > limit).then(|| reports[limit - 1].definition.name.clone());
-    Ok(Json(BridgePage { bridges: reports.into_iter().take(limit).map(shapes::bridge).collect(), next }))
+    Ok(Json(BridgePage {
+        bridges: reports
+            .into_iter()
+            .take(limit)
+            .map(shapes::bridge)
+            .collect(),
+        next,
+    }))
 }
 
 /// Get a bridge
@@ -133,15 +158,32 @@ pub(crate) async fn get_bridge(State(app): Shared, request: ApiRequest) -> Statu
         (status = 201, body = Bridge, description = "The bridge was created and is durable"),
     )
 ))]
-pub(crate) async fn put_bridge(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Bridge> {
+pub(crate) async fn put_bridge(
+    State(app): Shared,
+    request: ApiRequest,
+    body: Body,
+) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
-    let definition = definition::into_bridge(BridgeArguments::parse(body)?, &not_a_url(request.name()?)?);
+    let definition =
+        definition::into_bridge(BridgeArguments::parse(body)?, &not_a_url(request.name()?)?);
     let definition = definition.map_err(|detail| Problem::bad("invalid-argument", detail))?;
-    let packhorse_broker::Bridge { direction, peer, include, exclude, tls, .. } = &definition;
-    request.caller.record_change(format!("{} {peer}, include {include:?}, exclude {exclude:?}", direction.as_str()));
+    let packhorse_broker::Bridge {
+        direction,
+        peer,
+        include,
+        exclude,
+        tls,
+        ..
+    } = &definition;
+    request.caller.record_change(format!(
+        "{} {peer}, include {include:?}, exclude {exclude:?}",
+        direction.as_str()
+    ));
     if let Some(tls) = tls.clone() {
         let checked = blocking(move || check_tls_files(&tls)).await;
-        checked.ok_or_else(Problem::unexpected_reply)?.map_err(|detail| Problem::bad("invalid-argument", detail))?;
+        checked
+            .ok_or_else(Problem::unexpected_reply)?
+            .map_err(|detail| Problem::bad("invalid-argument", detail))?;
     }
     bridge(&app, NetworkCommand::BridgePut(Box::new(definition))).await
 }
@@ -157,22 +199,37 @@ pub(crate) async fn put_bridge(State(app): Shared, request: ApiRequest, body: Bo
     ),
     responses((status = 200, body = RemovedBridge, description = "The removal is durable"))
 ))]
-pub(crate) async fn delete_bridge(State(app): Shared, request: ApiRequest) -> Answer<RemovedBridge> {
+pub(crate) async fn delete_bridge(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<RemovedBridge> {
     request.query.allow(&["force"])?;
     let (force, _) = queues::forced(&request)?;
     let name = not_a_url(request.name()?)?;
     let held = match ask(&app, NetworkCommand::BridgeGet(name.clone())).await? {
-        NetworkReply::Bridge { bridge, .. } if bridge.state != LinkState::Up => bridge.traffic.moving,
+        NetworkReply::Bridge { bridge, .. } if bridge.state != LinkState::Up => {
+            bridge.traffic.moving
+        }
         _ => 0,
     };
-    let command = if force { NetworkCommand::BridgeForceRemove } else { NetworkCommand::BridgeRemove };
+    let command = if force {
+        NetworkCommand::BridgeForceRemove
+    } else {
+        NetworkCommand::BridgeRemove
+    };
     let discarded = discarded(&request.caller, &ask(&app, command(name.clone())).await?);
-    Ok(Json(RemovedBridge { name, held, discarded }))
+    Ok(Json(RemovedBridge {
+        name,
+        held,
+        discarded,
+    }))
 }
 
 /// Returns how many messages a command has discarded, and adds that to the audit log.
 fn discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
-    let NetworkReply::Discarded(messages) = *reply else { return 0 };
+    let NetworkReply::Discarded(messages) = *reply else {
+        return 0;
+    };
     caller.record_change(format!("discarded {messages} messages"));
     messages
 }
@@ -185,7 +242,14 @@ fn discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
 ))]
 pub(crate) async fn start_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
-    bridge(&app, NetworkCommand::BridgeEnable { name: not_a_url(request.name()?)?, enabled: true }).await
+    bridge(
+        &app,
+        NetworkCommand::BridgeEnable {
+            name: not_a_url(request.name()?)?,
+            enabled: true,
+        },
+    )
+    .await
 }
 
 /// Stop a bridge
@@ -196,7 +260,14 @@ pub(crate) async fn start_bridge(State(app): Shared, request: ApiRequest) -> Sta
 ))]
 pub(crate) async fn stop_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
-    bridge(&app, NetworkCommand::BridgeEnable { name: not_a_url(request.name()?)?, enabled: false }).await
+    bridge(
+        &app,
+        NetworkCommand::BridgeEnable {
+            name: not_a_url(request.name()?)?,
+            enabled: false,
+        },
+    )
+    .await
 }
 
 /// List lanes in id order
@@ -211,7 +282,9 @@ pub(crate) async fn stop_bridge(State(app): Shared, request: ApiRequest) -> Stat
     responses((status = 200, body = LanePage, description = "One page of incoming and outgoing lanes"))
 ))]
 pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answer<LanePage> {
-    request.query.allow(&["queue", "bridge", "limit", "after"])?;
+    request
+        .query
+        .allow(&["queue", "bridge", "limit", "after"])?;
     let mut filter = LaneFilter::default();
     filter.limit = Some(request.query.limit()?);
     [filter.after, filter.bridge] = ["after", "bridge"].map(|key| request.query.get(key).cloned());
@@ -236,7 +309,10 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
     for filter in [by_id, by_queue] {
         let mut found = lanes(&app, filter).await?.lanes;
         if found.len() > 1 {
-            let detail = format!("queue {id:?} has {} lanes; give the id from `packhorse lane list`", found.len());
+            let detail = format!(
+                "queue {id:?} has {} lanes; give the id from `packhorse lane list`",
+                found.len()
+            );
             return Err(Problem::conflict("lane-ambiguous", detail));
         }
         if let Some(lane) = found.pop() {
@@ -254,7 +330,9 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
 ))]
 pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
     request.query.allow(&[])?;
-    Ok(Json(shapes::cluster(cluster(&app, NetworkCommand::ClusterStatus).await?)))
+    Ok(Json(shapes::cluster(
+        cluster(&app, NetworkCommand::ClusterStatus).await?,
+    )))
 }
 
 /// Start moving all messages to other nodes
@@ -295,13 +373,29 @@ impl Arguments for AbandonArguments {
     request_body = AbandonArguments,
     responses((status = 200, body = Abandoned, description = "The decision is durable"))
 ))]
-pub(crate) async fn abandon_peer(State(app): Shared, request: ApiRequest, body: Body) -> Answer<Abandoned> {
+pub(crate) async fn abandon_peer(
+    State(app): Shared,
+    request: ApiRequest,
+    body: Body,
+) -> Answer<Abandoned> {
     request.query.allow(&[])?;
-    let missing = || Problem::bad("invalid-argument", "peer is required: a node name, bridge name or broker id");
-    let peer = AbandonArguments::parse(body)?.peer.ok_or_else(missing).and_then(not_a_url)?;
+    let missing = || {
+        Problem::bad(
+            "invalid-argument",
+            "peer is required: a node name, bridge name or broker id",
+        )
+    };
+    let peer = AbandonArguments::parse(body)?
+        .peer
+        .ok_or_else(missing)
+        .and_then(not_a_url)?;
     request.caller.record_change(format!("abandon {peer:.255}"));
     match ask(&app, NetworkCommand::AbandonPeer(peer.clone())).await? {
-        NetworkReply::Abandoned { lanes, messages } => Ok(Json(Abandoned { peer, lanes, messages })),
+        NetworkReply::Abandoned { lanes, messages } => Ok(Json(Abandoned {
+            peer,
+            lanes,
+            messages,
+        })),
         _ => Err(Problem::unexpected_reply()),
     }
 }
@@ -315,7 +409,12 @@ pub(crate) async fn abandon_peer(State(app): Shared, request: ApiRequest, body: 
 ))]
 pub(crate) async fn discard_stranded(State(app): Shared, request: ApiRequest) -> Answer<Discarded> {
     request.query.allow(&[])?;
-    Ok(Json(Discarded { discarded: discarded(&request.caller, &ask(&app, NetworkCommand::DiscardStranded).await?) }))
+    Ok(Json(Discarded {
+        discarded: discarded(
+            &request.caller,
+            &ask(&app, NetworkCommand::DiscardStranded).await?,
+        ),
+    }))
 }
 
 impl Arguments for RemoveArguments {
@@ -330,18 +429,36 @@ impl Arguments for RemoveArguments {
     request_body = RemoveArguments,
     responses((status = 200, body = NodeRemoval, description = "The removal has begun; repeat the request until `removed`"))
 ))]
-pub(crate) async fn remove_node(State(app): Shared, request: ApiRequest, body: Body) -> Answer<NodeRemoval> {
+pub(crate) async fn remove_node(
+    State(app): Shared,
+    request: ApiRequest,
+    body: Body,
+) -> Answer<NodeRemoval> {
     request.query.allow(&[])?;
-    let missing = || Problem::bad("invalid-argument", "node is required: a node name or broker id");
-    let node = RemoveArguments::parse(body)?.node.ok_or_else(missing).and_then(not_a_url)?;
+    let missing = || {
+        Problem::bad(
+            "invalid-argument",
+            "node is required: a node name or broker id",
+        )
+    };
+    let node = RemoveArguments::parse(body)?
+        .node
+        .ok_or_else(missing)
+        .and_then(not_a_url)?;
     request.caller.record_change(format!("remove {node:.255}"));
     let started = Instant::now();
     loop {
-        let NetworkReply::Removal { obstacle } = ask(&app, NetworkCommand::RemoveNode(node.clone())).await? else {
+        let NetworkReply::Removal { obstacle } =
+            ask(&app, NetworkCommand::RemoveNode(node.clone())).await?
+        else {
             return Err(Problem::unexpected_reply());
         };
         if obstacle.is_none() || started.elapsed() >= REMOVAL_WAIT {
-            return Ok(Json(NodeRemoval { node, removed: obstacle.is_none(), obstacle }));
+            return Ok(Json(NodeRemoval {
+                node,
+                removed: obstacle.is_none(),
+                obstacle,
+            }));
         }
         tokio::time::sleep(REMOVAL_POLL).await;
     }

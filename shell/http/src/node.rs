@@ -86,8 +86,13 @@ impl Node {
     }
 
     /// Sets the addresses of the AMQP listeners without and with TLS.
-    pub fn set_amqp_addresses(&self, plain: Vec<std::net::SocketAddr>, tls: Vec<std::net::SocketAddr>) {
-        self.amqp.get_or_init(|| crate::listeners::AmqpAddresses { plain, tls });
+    pub fn set_amqp_addresses(
+        &self,
+        plain: Vec<std::net::SocketAddr>,
+        tls: Vec<std::net::SocketAddr>,
+    ) {
+        self.amqp
+            .get_or_init(|| crate::listeners::AmqpAddresses { plain, tls });
     }
 
     /// Gives the process failpoints.
@@ -98,7 +103,10 @@ impl Node {
 
     #[cfg(feature = "failpoints")]
     pub(crate) fn failpoints(&self) -> Option<Arc<dyn crate::Failpoints>> {
-        self.failpoints.lock().expect("a panic ends the process").clone()
+        self.failpoints
+            .lock()
+            .expect("a panic ends the process")
+            .clone()
     }
 
     /// Sets the function that takes requests to reload. It must not block. Only the first call has an effect.
@@ -114,11 +122,19 @@ impl Node {
 
     /// Replaces the document of `/api/v1/config`.
     pub fn set_config(&self, config: serde_json::Value) {
-        *self.reloaded_config.lock().expect("a panic ends the process") = Some(config);
+        *self
+            .reloaded_config
+            .lock()
+            .expect("a panic ends the process") = Some(config);
     }
 
     pub(crate) fn current_config(&self) -> serde_json::Value {
-        self.reloaded_config.lock().expect("a panic ends the process").as_ref().unwrap_or(&self.config).clone()
+        self.reloaded_config
+            .lock()
+            .expect("a panic ends the process")
+            .as_ref()
+            .unwrap_or(&self.config)
+            .clone()
     }
 
     /// Enables per-queue metrics, traces and the sampling for charts. Call it once, before the server starts.
@@ -132,7 +148,15 @@ impl Node {
     }
 
     pub(crate) fn certificate_expiry(&self) -> Option<u64> {
-        Some(self.tls.get()?.current().expires.duration_since(UNIX_EPOCH).ok()?.as_secs())
+        Some(
+            self.tls
+                .get()?
+                .current()
+                .expires
+                .duration_since(UNIX_EPOCH)
+                .ok()?
+                .as_secs(),
+        )
     }
 
     /// Sets the users. Without them the API is open to loopback peers only. Only the first call has an effect.
@@ -149,7 +173,9 @@ impl Node {
     }
 
     pub(crate) fn access(&self) -> Arc<Access> {
-        self.accounts().map(|accounts| accounts.access()).unwrap_or_default()
+        self.accounts()
+            .map(|accounts| accounts.access())
+            .unwrap_or_default()
     }
 
     /// Replaces the figures on standbys and replicas. `None` means that they are unknown.
@@ -160,7 +186,13 @@ impl Node {
     /// Returns the replication mode with those figures.
     pub(crate) fn redundancy(&self) -> Option<(String, Redundancy)> {
         let mode = self.database.get()?.replication().into();
-        Some((mode, self.redundancy.lock().expect("a panic ends the process").clone()?))
+        Some((
+            mode,
+            self.redundancy
+                .lock()
+                .expect("a panic ends the process")
+                .clone()?,
+        ))
     }
 
     /// Describes the database that is the store. Only the first call has an effect.
@@ -211,7 +243,10 @@ impl Node {
 
     /// The id of the data directory, once known.
     pub fn broker_id(&self) -> Option<String> {
-        self.broker_id.lock().expect("a panic ends the process").clone()
+        self.broker_id
+            .lock()
+            .expect("a panic ends the process")
+            .clone()
     }
 
     /// Tells the id of the data directory.
@@ -222,7 +257,9 @@ impl Node {
 
 /// Returns the milliseconds since 1970.
 pub(crate) fn wall_ms() -> i64 {
-    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64)
+    UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |elapsed| elapsed.as_millis() as i64)
 }
 
 #[cfg(test)]

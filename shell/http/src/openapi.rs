@@ -17,7 +17,10 @@ fn the_stored_document_is_current() {
     let document = generate();
     // `cargo xtask codegen` stores this output.
     println!("\n{document:#}");
-    assert!(document == crate::openapi(), "openapi.json is outdated: run `cargo xtask codegen`");
+    assert!(
+        document == crate::openapi(),
+        "openapi.json is outdated: run `cargo xtask codegen`"
+    );
 }
 
 fn generate() -> serde_json::Value {
@@ -26,15 +29,40 @@ fn generate() -> serde_json::Value {
     api.info.description = Some(DESCRIPTION.into());
     let problem = ResponseBuilder::new()
         .description("The request failed")
-        .content("application/problem+json", Content::new(Some(Ref::from_schema_name("Problem"))));
-    api.components.get_or_insert_default().responses.insert("Problem".into(), problem.into());
-    for (name, scheme) in [("basic", HttpAuthScheme::Basic), ("bearer", HttpAuthScheme::Bearer)] {
-        api.components.get_or_insert_default().add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
-        api.security.get_or_insert_default().push(SecurityRequirement::new(name, Vec::<String>::new()));
+        .content(
+            "application/problem+json",
+            Content::new(Some(Ref::from_schema_name("Problem"))),
+        );
+    api.components
+        .get_or_insert_default()
+        .responses
+        .insert("Problem".into(), problem.into());
+    for (name, scheme) in [
+        ("basic", HttpAuthScheme::Basic),
+        ("bearer", HttpAuthScheme::Bearer),
+    ] {
+        api.components
+            .get_or_insert_default()
+            .add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
+        api.security
+            .get_or_insert_default()
+            .push(SecurityRequirement::new(name, Vec::<String>::new()));
     }
     for (path, item) in &mut api.paths.paths {
-        let methods = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::PATCH];
-        let operations = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete, &mut item.patch];
+        let methods = [
+            Method::GET,
+            Method::PUT,
+            Method::POST,
+            Method::DELETE,
+            Method::PATCH,
+        ];
+        let operations = [
+            &mut item.get,
+            &mut item.put,
+            &mut item.post,
+            &mut item.delete,
+            &mut item.patch,
+        ];
         for (method, operation) in methods.iter().zip(operations) {
             if let Some(operation) = operation {
                 complete(operation, method, path);
@@ -50,28 +78,43 @@ fn generate() -> serde_json::Value {
 fn describe_cluster(document: &mut serde_json::Value) {
     let parameter = |name, kind, text| json!({ "name": name, "in": "query", "required": false, "description": text, "schema": { "type": kind } });
     for (method, path, _) in crate::routes::RULES {
-        let Some(reach) = Reach::of(&method.parse().unwrap(), path) else { continue };
+        let Some(reach) = Reach::of(&method.parse().unwrap(), path) else {
+            continue;
+        };
         let operation = &mut document["paths"][path][method.to_lowercase()];
         let mut parameters = packhorse_api::nodes::items(&operation["parameters"]).to_vec();
-        parameters.push(parameter("node", "string", "Run the request only on this node of the cluster"));
-        let text = if reach == Reach::Change { "Act on every node" } else { "With `false`, ask no other node" };
+        parameters.push(parameter(
+            "node",
+            "string",
+            "Run the request only on this node of the cluster",
+        ));
+        let text = if reach == Reach::Change {
+            "Act on every node"
+        } else {
+            "With `false`, ask no other node"
+        };
         parameters.extend((reach != Reach::One).then(|| parameter("cluster", "boolean", text)));
         operation["parameters"] = parameters.into();
-        let body = operation.pointer("/responses/200/content/application~1json/schema/$ref").unwrap();
+        let body = operation
+            .pointer("/responses/200/content/application~1json/schema/$ref")
+            .unwrap();
         let place = body.as_str().unwrap()[1..].to_owned();
         let mut schema = document.pointer_mut(&place).unwrap();
         if schema.get("allOf").is_some() {
             schema = schema["allOf"].as_array_mut().unwrap().last_mut().unwrap();
         }
         if schema["properties"].get("node").is_none() {
-            schema["properties"]["node"] = json!({ "type": "string", "description": "The node that it describes" });
+            schema["properties"]["node"] =
+                json!({ "type": "string", "description": "The node that it describes" });
         }
         if !matches!(reach, Reach::One | Reach::Anywhere) {
             schema["properties"]["cluster"] = json!({ "$ref": "#/components/schemas/ClusterView" });
         }
     }
-    let outcome = json!({ "type": "string", "enum": ["ok", "absent", "unknown", "running", "failed"] });
-    let node = json!({ "node": { "type": "string" }, "outcome": outcome, "error": { "type": "string" } });
+    let outcome =
+        json!({ "type": "string", "enum": ["ok", "absent", "unknown", "running", "failed"] });
+    let node =
+        json!({ "node": { "type": "string" }, "outcome": outcome, "error": { "type": "string" } });
     let nodes = json!({ "type": "array", "items": { "type": "object", "properties": node } });
     document["components"]["schemas"]["ClusterView"] = json!({
         "type": "object",
@@ -83,8 +126,15 @@ fn describe_cluster(document: &mut serde_json::Value) {
 
 /// Adds what all operations have in common, and the access rule.
 fn complete(operation: &mut Operation, method: &Method, path: &str) {
-    let status = if matches!(path, "/healthz" | "/readyz") { "503" } else { "default" };
-    operation.responses.responses.insert(status.into(), Ref::from_response_name("Problem").into());
+    let status = if matches!(path, "/healthz" | "/readyz") {
+        "503"
+    } else {
+        "default"
+    };
+    operation
+        .responses
+        .responses
+        .insert(status.into(), Ref::from_response_name("Problem").into());
     // `Option` in the attribute would also allow the body `null`, which the API rejects.
     if let Some(RefOr::T(body)) = &mut operation.request_body
         && (path.ends_with("/{name}") || path.ends_with("/forget") || path.ends_with("/retry"))
@@ -93,7 +143,12 @@ fn complete(operation: &mut Operation, method: &Method, path: &str) {
     }
     // Client generators name classes and methods after these, so Rust names must not leak into them.
     (operation.tags, operation.operation_id) = (None, None);
-    let Some(rule) = Rule::of(method, path) else { return };
-    operation.extensions.get_or_insert_default().insert("x-access".into(), serde_json::json!(rule));
+    let Some(rule) = Rule::of(method, path) else {
+        return;
+    };
+    operation
+        .extensions
+        .get_or_insert_default()
+        .insert("x-access".into(), serde_json::json!(rule));
     operation.security = (rule == Rule::Public).then(Vec::new);
 }

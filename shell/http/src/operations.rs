@@ -45,7 +45,9 @@ pub(crate) struct Operations(Mutex<SortedMap<u64, Progress>>);
 
 impl Operations {
     fn lock(&self) -> MutexGuard<'_, SortedMap<u64, Progress>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -58,14 +60,25 @@ impl Progress {
         total: u64,
     ) -> Result<Progress, Problem> {
         let mut all = queue.app.node.operations.lock();
-        if all.values().filter(|progress| progress.is_running()).count() >= MAX_RUNNING {
-            let detail =
-                format!("{MAX_RUNNING} operations are running, which is the limit; wait for one, or cancel it");
-            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-operations", detail));
+        if all
+            .values()
+            .filter(|progress| progress.is_running())
+            .count()
+            >= MAX_RUNNING
+        {
+            let detail = format!(
+                "{MAX_RUNNING} operations are running, which is the limit; wait for one, or cancel it"
+            );
+            return Err(Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too-many-operations",
+                detail,
+            ));
         }
         let id = all.last_key_value().map_or(1, |(last, _)| last + 1);
         if all.len() >= MAX_LISTED {
-            all.extract_if(.., |_, progress| !progress.is_running()).next();
+            all.extract_if(.., |_, progress| !progress.is_running())
+                .next();
         }
         let operation = Operation {
             id: id.to_string(),
@@ -88,7 +101,10 @@ impl Progress {
             cancel_requested: false,
             is_canceled: false,
         };
-        Ok(all.entry(id).or_insert(Progress(watch::Sender::new(record))).clone())
+        Ok(all
+            .entry(id)
+            .or_insert(Progress(watch::Sender::new(record)))
+            .clone())
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Operation)) {
@@ -109,19 +125,35 @@ impl Progress {
 
     /// Returns false if the operation is canceled. The task must then end.
     pub(crate) fn may_continue(&self) -> bool {
-        self.0.send_modify(|record| record.is_canceled = record.cancel_requested);
+        self.0
+            .send_modify(|record| record.is_canceled = record.cancel_requested);
         !self.0.borrow().is_canceled
     }
 
     fn finish(&self, result: &Result<(), Problem>) {
-        let state = if self.0.borrow().is_canceled { OperationState::Canceled } else { OperationState::Done };
+        let state = if self.0.borrow().is_canceled {
+            OperationState::Canceled
+        } else {
+            OperationState::Done
+        };
         self.update(|operation| match result {
             Ok(()) => operation.state = state,
             Err(problem) => {
-                (operation.state, operation.detail) = (OperationState::Failed, Some(problem.detail.clone()))
+                (operation.state, operation.detail) =
+                    (OperationState::Failed, Some(problem.detail.clone()))
             }
         });
-        let Operation { id, kind, queue, target, user, state, messages, skipped, .. } = self.report();
+        let Operation {
+            id,
+            kind,
+            queue,
+            target,
+            user,
+            state,
+            messages,
+            skipped,
+            ..
+        } = self.report();
         let what = format!("operation {id} ({kind}) {state}");
         tracing::info!(target: "audit", user, queue, to = target, messages, skipped, "audit: {what}");
     }
@@ -136,15 +168,19 @@ impl Progress {
 
     async fn report_at_end(&self, wait: Duration) -> Operation {
         let mut changes = self.0.subscribe();
-        let _ =
-            tokio::time::timeout(wait, changes.wait_for(|record| record.operation.state != OperationState::Running))
-                .await;
+        let _ = tokio::time::timeout(
+            wait,
+            changes.wait_for(|record| record.operation.state != OperationState::Running),
+        )
+        .await;
         self.report()
     }
 
     fn is_visible(&self, app: &App, caller: &Caller) -> bool {
-        matches!(app.node.access().role(caller.principal()), Some(Role::Admin | Role::Viewer))
-            || self.0.borrow().owner == *caller.principal()
+        matches!(
+            app.node.access().role(caller.principal()),
+            Some(Role::Admin | Role::Viewer)
+        ) || self.0.borrow().owner == *caller.principal()
     }
 }
 
@@ -158,7 +194,9 @@ pub(crate) struct Wait {
 impl Wait {
     pub(crate) fn parse(query: &Parameters) -> Result<Wait, Problem> {
         query.allow(&["wait"])?;
-        Ok(Wait { wait: query.whole_number("wait")? })
+        Ok(Wait {
+            wait: query.whole_number("wait")?,
+        })
     }
 
     /// Removes the parameter from a query that has others too.
@@ -178,7 +216,10 @@ pub(crate) type Started = StatusAnswer<Operation>;
 
 /// Runs `work` in the background. If it fails within the wait and has changed nothing, the request fails.
 pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
-    match (tokio::time::timeout(wait.or(MAX_WAIT_MS), spawn(progress.clone(), work)).await, progress.report()) {
+    match (
+        tokio::time::timeout(wait.or(MAX_WAIT_MS), spawn(progress.clone(), work)).await,
+        progress.report(),
+    ) {
         (Ok(Ok(Err(problem))), Operation { messages: 0, .. }) => Err(problem),
         (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
         (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
@@ -188,11 +229,23 @@ pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
 /// Like [`run`], but answers 200 only if all the work is done, and 202 only if the request has limited the wait.
 pub(crate) async fn complete(progress: Progress, wait: Wait, work: Work) -> Started {
     let limit = wait.wait.map_or(Duration::MAX, |_| wait.or(0));
-    match (tokio::time::timeout(limit, spawn(progress.clone(), work)).await, progress.report()) {
+    match (
+        tokio::time::timeout(limit, spawn(progress.clone(), work)).await,
+        progress.report(),
+    ) {
         (Ok(Ok(Err(problem))), _) => Err(problem),
-        (Ok(_), Operation { state: OperationState::Canceled, id, messages, .. }) => {
-            Err(Problem::conflict("canceled", format!("operation {id} was canceled after {messages} changes")))
-        }
+        (
+            Ok(_),
+            Operation {
+                state: OperationState::Canceled,
+                id,
+                messages,
+                ..
+            },
+        ) => Err(Problem::conflict(
+            "canceled",
+            format!("operation {id} was canceled after {messages} changes"),
+        )),
         (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
         (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
     }
@@ -213,10 +266,18 @@ fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
     get, path = "/api/v1/operations",
     responses((status = 200, body = OperationList, description = "The last 256 operations since the broker started"))
 ))]
-pub(crate) async fn list_operations(State(app): Shared, request: ApiRequest) -> Json<OperationList> {
+pub(crate) async fn list_operations(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Json<OperationList> {
     let all = app.node.operations.lock();
-    let visible = all.values().rev().filter(|progress| progress.is_visible(&app, &request.caller));
-    Json(OperationList { operations: visible.map(Progress::report).collect() })
+    let visible = all
+        .values()
+        .rev()
+        .filter(|progress| progress.is_visible(&app, &request.caller));
+    Json(OperationList {
+        operations: visible.map(Progress::report).collect(),
+    })
 }
 
 /// Get the progress of an operation
@@ -226,7 +287,11 @@ pub(crate) async fn list_operations(State(app): Shared, request: ApiRequest) -> 
     responses((status = 200, body = Operation, description = "The operation"))
 ))]
 pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
-    Ok(Json(find(&app, &request)?.report_at_end(Wait::parse(&request.query)?.or(0)).await))
+    Ok(Json(
+        find(&app, &request)?
+            .report_at_end(Wait::parse(&request.query)?.or(0))
+            .await,
+    ))
 }
 
 /// Cancel an operation
@@ -239,13 +304,18 @@ pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> An
 ))]
 pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
     let (progress, wait) = (find(&app, &request)?, Wait::parse(&request.query)?);
-    progress.0.send_modify(|record| record.cancel_requested = true);
+    progress
+        .0
+        .send_modify(|record| record.cancel_requested = true);
     Ok(Json(progress.report_at_end(wait.or(MAX_WAIT_MS)).await))
 }
 
 fn find(app: &App, request: &ApiRequest) -> Result<Progress, Problem> {
     let id = request.name()?;
-    let progress = id.parse().ok().and_then(|id| app.node.operations.lock().get(&id).cloned());
+    let progress = id
+        .parse()
+        .ok()
+        .and_then(|id| app.node.operations.lock().get(&id).cloned());
     progress.filter(|progress| progress.is_visible(app, &request.caller)).ok_or_else(|| {
         let detail = format!("there is no operation {id}; a restart of the broker ends and forgets all operations");
         Problem::not_found("operation-not-found", detail)

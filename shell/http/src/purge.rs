@@ -38,14 +38,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
         (status = 202, body = Operation, description = "The purge continues"),
     )
 ))]
-pub(crate) async fn purge_queue(State(app): Shared, mut request: ApiRequest) -> Result<Response, Problem> {
+pub(crate) async fn purge_queue(
+    State(app): Shared,
+    mut request: ApiRequest,
+) -> Result<Response, Problem> {
     let (name, wait) = (request.name()?, Wait::take(&mut request.query)?);
     let (force, by) = forced(&request)?;
     ready(&app)?;
     let queue = QueueHandle::new(app.clone(), &request.caller, resolve(&app, &name).await?);
-    let removed = |messages| Json(Removed { name: queue.name.clone(), messages }).into_response();
-    let mut purge =
-        app.gateway.begin(ShardId(0), request.caller.command(Command::QueuePurge { name, by: by.filter(|_| force) }));
+    let removed = |messages| {
+        Json(Removed {
+            name: queue.name.clone(),
+            messages,
+        })
+        .into_response()
+    };
+    let mut purge = app.gateway.begin(
+        ShardId(0),
+        request.caller.command(Command::QueuePurge {
+            name,
+            by: by.filter(|_| force),
+        }),
+    );
     let progress = loop {
         if let Some(messages) = poll(&mut purge).await? {
             return Ok(removed(messages));
@@ -55,10 +69,18 @@ pub(crate) async fn purge_queue(State(app): Shared, mut request: ApiRequest) -> 
             break progress;
         }
     };
-    Ok(match operations::complete(progress.clone(), wait, Box::pin(follow(queue.clone(), purge, progress))).await? {
-        (StatusCode::OK, Json(operation)) => removed(operation.messages),
-        running => running.into_response(),
-    })
+    Ok(
+        match operations::complete(
+            progress.clone(),
+            wait,
+            Box::pin(follow(queue.clone(), purge, progress)),
+        )
+        .await?
+        {
+            (StatusCode::OK, Json(operation)) => removed(operation.messages),
+            running => running.into_response(),
+        },
+    )
 }
 
 /// Returns the number of removed messages if the purge ends within one interval.
@@ -73,13 +95,23 @@ async fn poll(purge: &mut Waiting) -> Result<Option<u64>, Problem> {
 async fn follow(queue: QueueHandle, mut purge: Waiting, progress: Progress) -> Result<(), Problem> {
     let ask = |command| queue.app.gateway.ask(ShardId(0), command);
     loop {
-        let command = MessageCommand::PurgeProgress { command: purge.id, stop: !progress.may_continue() };
-        if let Reply::Messages(MessageReply::Purging(Some(purged))) =
-            ask(Command::Messages { queue: queue.name.clone(), command }).await?
-            && let Reply::Queue(report) = ask(Command::QueueGet { name: queue.name.clone() }).await?
+        let command = MessageCommand::PurgeProgress {
+            command: purge.id,
+            stop: !progress.may_continue(),
+        };
+        if let Reply::Messages(MessageReply::Purging(Some(purged))) = ask(Command::Messages {
+            queue: queue.name.clone(),
+            command,
+        })
+        .await?
+            && let Reply::Queue(report) = ask(Command::QueueGet {
+                name: queue.name.clone(),
+            })
+            .await?
         {
-            progress
-                .update(|operation| (operation.scanned, operation.total) = (purged, purged + report.counters.depth));
+            progress.update(|operation| {
+                (operation.scanned, operation.total) = (purged, purged + report.counters.depth)
+            });
         }
         if let Some(messages) = poll(&mut purge).await? {
             progress.update(|operation| {

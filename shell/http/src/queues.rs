@@ -18,7 +18,15 @@ use packhorse_model::{Address, ShardId, sort_by};
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.
 pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem> {
     if matches!(Address::parse(address), Ok(Address::Queue(name)) if name.as_str() != address)
-        && let Reply::Queue(queue) = app.gateway.ask(ShardId(0), Command::QueueGet { name: address.into() }).await?
+        && let Reply::Queue(queue) = app
+            .gateway
+            .ask(
+                ShardId(0),
+                Command::QueueGet {
+                    name: address.into(),
+                },
+            )
+            .await?
     {
         return Ok(queue.name);
     }
@@ -40,21 +48,37 @@ pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answ
     let after = request.query.given("after").cloned();
     // The page is the first `limit` names among the pages of all shards.
     let (mut reports, mut more) = (Vec::new(), false);
-    for reply in app.ask_each(request.caller.command(Command::QueueList { after, limit })).await? {
-        let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
+    for reply in app
+        .ask_each(request.caller.command(Command::QueueList { after, limit }))
+        .await?
+    {
+        let Reply::Queues(page) = reply else {
+            return Err(refusal(reply));
+        };
         more |= page.more;
         reports.extend(page.queues);
     }
     sort_by(&mut reports, |a, b| a.name.cmp(&b.name));
     more |= reports.len() > limit;
     reports.truncate(limit);
-    let next = reports.last().filter(|_| more).map(|last| last.name.clone());
-    Ok(Json(QueuePage { queues: describe_all(&app, reports).await?, next }))
+    let next = reports
+        .last()
+        .filter(|_| more)
+        .map(|last| last.name.clone());
+    Ok(Json(QueuePage {
+        queues: describe_all(&app, reports).await?,
+        next,
+    }))
 }
 
 async fn describe_all(app: &App, reports: Vec<QueueReport>) -> Result<Vec<Queue>, Problem> {
-    let paused = crate::messages::pause::among(app, reports.iter().map(|report| report.id).collect()).await?;
-    Ok(reports.into_iter().map(|report| render::queue(paused.contains(&report.id), report)).collect())
+    let paused =
+        crate::messages::pause::among(app, reports.iter().map(|report| report.id).collect())
+            .await?;
+    Ok(reports
+        .into_iter()
+        .map(|report| render::queue(paused.contains(&report.id), report))
+        .collect())
 }
 
 pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Problem> {
@@ -75,7 +99,10 @@ pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Pr
 pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
-    match app.ask(request.caller.command(Command::QueueGet { name })).await? {
+    match app
+        .ask(request.caller.command(Command::QueueGet { name }))
+        .await?
+    {
         Reply::Queue(report) => Ok(Json(describe(&app, *report).await?)),
         other => Err(refusal(other)),
     }
@@ -95,7 +122,11 @@ pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer
         (status = 201, body = Queue, description = "The queue was created and is durable"),
     )
 ))]
-pub(crate) async fn put_queue(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Queue> {
+pub(crate) async fn put_queue(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> StatusAnswer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
     let command = declaration(name, content)?;
@@ -121,16 +152,34 @@ pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Ans
     let (force, by) = forced(&request)?;
     ready(&app)?;
     let resolved = resolve(&app, &name).await?;
-    match app.ask(request.caller.command(Command::QueueDelete { name, force, by })).await? {
-        Reply::Deleted { messages } => Ok(Json(Removed { name: resolved, messages })),
+    match app
+        .ask(
+            request
+                .caller
+                .command(Command::QueueDelete { name, force, by }),
+        )
+        .await?
+    {
+        Reply::Deleted { messages } => Ok(Json(Removed {
+            name: resolved,
+            messages,
+        })),
         other => Err(refusal(other)),
     }
 }
 
 /// Reads `force` and the audit record, which the broker requires if in-doubt branches have work in the queue.
-pub(crate) fn forced(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<(bool, Option<By>), Problem> {
+pub(crate) fn forced(
+    ApiRequest { caller, query, .. }: &ApiRequest,
+) -> Result<(bool, Option<By>), Problem> {
     query.allow(&["force", "reason", "who"])?;
     let [reason, who] = ["reason", "who"].map(|key| query.get(key).cloned());
     let DecisionArguments { reason, who } = audit_record(DecisionArguments { reason, who })?;
-    Ok((query.flag("force")?, reason.map(|reason| By { who: caller.who(who), reason })))
+    Ok((
+        query.flag("force")?,
+        reason.map(|reason| By {
+            who: caller.who(who),
+            reason,
+        }),
+    ))
 }

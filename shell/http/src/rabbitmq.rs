@@ -23,7 +23,15 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RESOURCES: [&str; 7] = ["overview", "whoami", "vhosts", "queues", "exchanges", "bindings", "connections"];
+const RESOURCES: [&str; 7] = [
+    "overview",
+    "whoami",
+    "vhosts",
+    "queues",
+    "exchanges",
+    "bindings",
+    "connections",
+];
 
 struct Server {
     app: Arc<App>,
@@ -32,48 +40,84 @@ struct Server {
 }
 
 pub(crate) fn has_route(route: &str) -> bool {
-    route.strip_prefix("/api/").and_then(|rest| rest.split('/').next()).is_some_and(|first| RESOURCES.contains(&first))
+    route
+        .strip_prefix("/api/")
+        .and_then(|rest| rest.split('/').next())
+        .is_some_and(|first| RESOURCES.contains(&first))
 }
 
 /// Passes all other paths to `api`.
 pub(crate) fn router(app: Arc<App>, api: Router, timeout: Duration) -> Router {
-    let paths =
-        RESOURCES.iter().flat_map(|resource| ["", "/", "/{*rest}"].map(|rest| format!("/api/{resource}{rest}")));
+    let paths = RESOURCES
+        .iter()
+        .flat_map(|resource| ["", "/", "/{*rest}"].map(|rest| format!("/api/{resource}{rest}")));
     paths
-        .fold(Router::new(), |router, path| router.route(&path, any(erase(serve))))
+        .fold(Router::new(), |router, path| {
+            router.route(&path, any(erase(serve)))
+        })
         .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
-        .layer(from_fn(move |request: Request, next: Next| limit_time(request, next, timeout)))
-        .with_state(Arc::new(Server { app, api: api.clone(), rates: Default::default() }))
+        .layer(from_fn(move |request: Request, next: Next| {
+            limit_time(request, next, timeout)
+        }))
+        .with_state(Arc::new(Server {
+            app,
+            api: api.clone(),
+            rates: Default::default(),
+        }))
         .fallback_service(api)
 }
 
 async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response {
-    run(server, request).await.unwrap_or_else(|Problem { status, detail, .. }| {
-        let (status, error, reason) = match status {
-            StatusCode::NOT_FOUND => (status, "Object Not Found", "Not Found"),
-            StatusCode::FORBIDDEN => (status, "not_authorised", &*detail),
-            StatusCode::BAD_REQUEST | StatusCode::CONFLICT => (StatusCode::BAD_REQUEST, "bad_request", &*detail),
-            _ => (status, status.canonical_reason().unwrap_or_default(), &*detail),
-        };
-        (status, Json(json!({ "error": error, "reason": reason, "detail": detail }))).into_response()
-    })
+    run(server, request)
+        .await
+        .unwrap_or_else(|Problem { status, detail, .. }| {
+            let (status, error, reason) = match status {
+                StatusCode::NOT_FOUND => (status, "Object Not Found", "Not Found"),
+                StatusCode::FORBIDDEN => (status, "not_authorised", &*detail),
+                StatusCode::BAD_REQUEST | StatusCode::CONFLICT => {
+                    (StatusCode::BAD_REQUEST, "bad_request", &*detail)
+                }
+                _ => (
+                    status,
+                    status.canonical_reason().unwrap_or_default(),
+                    &*detail,
+                ),
+            };
+            (
+                status,
+                Json(json!({ "error": error, "reason": reason, "detail": detail })),
+            )
+                .into_response()
+        })
 }
 
 async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem> {
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let names = uri.path().trim_end_matches('/').split('/').skip(2).map(|name| percent_decode_str(name).decode_utf8());
-    let names: Vec<_> =
-        names.collect::<Result<_, _>>().map_err(|_| Problem::bad("invalid-name", "the path must be UTF-8"))?;
-    let (path, call) = (Vec::from_iter(names.iter().map(|name| &**name)), &Call::read(server, request).await?);
+    let names = uri
+        .path()
+        .trim_end_matches('/')
+        .split('/')
+        .skip(2)
+        .map(|name| percent_decode_str(name).decode_utf8());
+    let names: Vec<_> = names
+        .collect::<Result<_, _>>()
+        .map_err(|_| Problem::bad("invalid-name", "the path must be UTF-8"))?;
+    let (path, call) = (
+        Vec::from_iter(names.iter().map(|name| &**name)),
+        &Call::read(server, request).await?,
+    );
     let status = match (method.as_str(), &path[..]) {
-        ("GET" | "HEAD", path) if let Some(answer) = read(call, path).await? => return Ok(Json(answer).into_response()),
+        ("GET" | "HEAD", path) if let Some(answer) = read(call, path).await? => {
+            return Ok(Json(answer).into_response());
+        }
         ("POST", ["exchanges", host, name, "publish"]) => {
             return Ok(Json(messages::publish(call, host, name).await?).into_response());
         }
         ("POST", ["queues", host, name, "get"]) => {
-            return Ok(
-                Json(messages::get(call, &queues::qualify_shared(call, host, name).await?).await?).into_response()
-            );
+            return Ok(Json(
+                messages::get(call, &queues::qualify_shared(call, host, name).await?).await?,
+            )
+            .into_response());
         }
         ("PUT", ["vhosts", host]) => node::put_host(call, host).await?,
         ("DELETE", ["vhosts", host]) => node::delete_host(call, host).await?,
@@ -87,8 +131,12 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
         ("DELETE", ["queues", host, name, "contents"]) => {
             queues::purge(call, queues::qualify_shared(call, host, name).await?).await?
         }
-        ("PUT", ["exchanges", host, name]) => exchanges::declare(call, &call.qualify(host, name).await?).await?,
-        ("DELETE", ["exchanges", host, name]) => exchanges::delete(call, &call.qualify(host, name).await?).await?,
+        ("PUT", ["exchanges", host, name]) => {
+            exchanges::declare(call, &call.qualify(host, name).await?).await?
+        }
+        ("DELETE", ["exchanges", host, name]) => {
+            exchanges::delete(call, &call.qualify(host, name).await?).await?
+        }
         ("POST", ["bindings", host, "e", from, kind @ ("q" | "e"), to]) => {
             if *kind == "q" {
                 queues::qualify_shared(call, host, to).await?;
@@ -102,12 +150,23 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             exchanges::unbind(call, [host, from, kind, to], key).await?
         }
         _ => {
-            let detail =
-                format!("{method} {} of RabbitMQ's API is not supported; see /api/v1/openapi.json", uri.path());
-            return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "not-implemented", detail));
+            let detail = format!(
+                "{method} {} of RabbitMQ's API is not supported; see /api/v1/openapi.json",
+                uri.path()
+            );
+            return Err(Problem::new(
+                StatusCode::NOT_IMPLEMENTED,
+                "not-implemented",
+                detail,
+            ));
         }
     };
-    Ok(if status == StatusCode::OK { StatusCode::NO_CONTENT } else { status }.into_response())
+    Ok(if status == StatusCode::OK {
+        StatusCode::NO_CONTENT
+    } else {
+        status
+    }
+    .into_response())
 }
 
 /// Returns `None` for a path that is not supported.
@@ -117,17 +176,25 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
         ["overview"] => return node::overview(call).await.map(Some),
         ["whoami"] => return Ok(Some(node::user(call))),
         ["vhosts", name] => return lists::find(node::hosts(call).await?, "name", name).map(Some),
-        ["connections", name] => return lists::find(node::connections(call).await?, "name", name).map(Some),
-        ["queues", host, name] => return queues::get(call, &call.qualify(host, name).await?).await.map(Some),
+        ["connections", name] => {
+            return lists::find(node::connections(call).await?, "name", name).map(Some);
+        }
+        ["queues", host, name] => {
+            return queues::get(call, &call.qualify(host, name).await?)
+                .await
+                .map(Some);
+        }
         ["exchanges", _, name] => {
             let name = if *name == "amq.default" { "" } else { name };
             return lists::find(exchanges::list(call, host).await?, "name", name).map(Some);
         }
         ["vhosts"] => node::hosts(call).await?,
         ["connections"] => node::connections(call).await?,
-        ["vhosts", host, "connections"] => {
-            node::connections(call).await?.into_iter().filter(|it| it["vhost"] == *host).collect()
-        }
+        ["vhosts", host, "connections"] => node::connections(call)
+            .await?
+            .into_iter()
+            .filter(|it| it["vhost"] == *host)
+            .collect(),
         ["queues"] | ["queues", _] => queues::list(call, host).await?,
         ["exchanges"] | ["exchanges", _] => exchanges::list(call, host).await?,
         ["bindings"] | ["bindings", _] => exchanges::all_bindings(call, host).await?,
@@ -140,10 +207,25 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
         ["exchanges", host, name, "bindings", "source"] => {
             exchanges::bindings_from(call, call.qualify(host, name).await?).await?
         }
-        ["bindings", host, "e", from, kind @ ("q" | "e"), to, key @ ..] if key.len() < 2 => {
-            let all =
-                exchanges::between(call, [host, from, kind, to]).await?.iter().map(exchanges::show_binding).collect();
-            if let [key] = key { return lists::find(all, "properties_key", key).map(Some) } else { all }
+        [
+            "bindings",
+            host,
+            "e",
+            from,
+            kind @ ("q" | "e"),
+            to,
+            key @ ..,
+        ] if key.len() < 2 => {
+            let all = exchanges::between(call, [host, from, kind, to])
+                .await?
+                .iter()
+                .map(exchanges::show_binding)
+                .collect();
+            if let [key] = key {
+                return lists::find(all, "properties_key", key).map(Some);
+            } else {
+                all
+            }
         }
         _ => return Ok(None),
     };

@@ -33,7 +33,15 @@ pub(crate) async fn reload(State(app): Shared) -> Answer<Reloaded> {
     app.node.request_reload(ReloadRequest(sender));
     match result.await {
         Ok(Ok(restart_required)) => Ok(Json(Reloaded { restart_required })),
-        Ok(Err(reason)) => Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "reload-failed", reason)),
-        Err(_) => Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "not-implemented", "this process cannot reload")),
+        Ok(Err(reason)) => Err(Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "reload-failed",
+            reason,
+        )),
+        Err(_) => Err(Problem::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "not-implemented",
+            "this process cannot reload",
+        )),
     }
 }

@@ -57,7 +57,10 @@ pub(crate) fn store(status: StoreStatus) -> Store {
         bytes: status.segment_bytes,
         last_durable_block: status.durable_block.to_string(),
         flushes: status.flushes,
-        flush_latency_mean_us: status.flush_us_total.checked_div(status.flushes).unwrap_or(0),
+        flush_latency_mean_us: status
+            .flush_us_total
+            .checked_div(status.flushes)
+            .unwrap_or(0),
         flush_latency_max_us: status.flush_us_max,
         written_bytes: status.written_bytes,
         content_bytes: status.content_bytes,
@@ -75,12 +78,20 @@ pub(crate) fn sum(reports: Vec<ShardReport>) -> ShardReport {
         all.queues += report.queues;
         all.memory_bytes += report.memory_bytes;
         all.totals.add(&report.totals);
-        report.discards.iter().for_each(|(reason, count)| all.discards.add(reason, count));
+        report
+            .discards
+            .iter()
+            .for_each(|(reason, count)| all.discards.add(reason, count));
         all.store = report.store;
         all.transactions.add(&report.transactions);
         all.blocked.extend(report.blocked);
         all.in_doubt.extend(report.in_doubt);
-        all.alarms.extend(report.alarms.into_iter().filter(|alarm| seen.insert((alarm.code, alarm.text.clone()))));
+        all.alarms.extend(
+            report
+                .alarms
+                .into_iter()
+                .filter(|alarm| seen.insert((alarm.code, alarm.text.clone()))),
+        );
     }
     QueueInDoubt::keep_most(&mut all.in_doubt);
     all

@@ -23,23 +23,40 @@ impl<S: Send + Sync> FromRequestParts<S> for ApiRequest {
     type Rejection = StatusCode;
 
     async fn from_request_parts(head: &mut Parts, _: &S) -> Result<ApiRequest, StatusCode> {
-        let caller = head.extensions.get().cloned().ok_or(StatusCode::UNAUTHORIZED)?;
-        let path = Path::from_request_parts(head, &()).await.map(|Path(names)| names);
-        Ok(ApiRequest { caller, query: Parameters::of(&head.uri), path: path.map_err(|error| error.body_text()) })
+        let caller = head
+            .extensions
+            .get()
+            .cloned()
+            .ok_or(StatusCode::UNAUTHORIZED)?;
+        let path = Path::from_request_parts(head, &())
+            .await
+            .map(|Path(names)| names);
+        Ok(ApiRequest {
+            caller,
+            query: Parameters::of(&head.uri),
+            path: path.map_err(|error| error.body_text()),
+        })
     }
 }
 
 impl ApiRequest {
     /// Returns the `N` parameters of the route.
     pub(crate) fn names<const N: usize>(&self) -> Result<[String; N], Problem> {
-        let names = self.path.clone().and_then(|names| names.try_into().map_err(|_| format!("expected {N} names")));
+        let names = self
+            .path
+            .clone()
+            .and_then(|names| names.try_into().map_err(|_| format!("expected {N} names")));
         names.map_err(|why| Problem::bad("invalid-name", why))
     }
 
     /// Returns the only parameter of the route.
     pub(crate) fn name(&self) -> Result<String, Problem> {
-        let invalid =
-            |problem: Problem| Problem::bad(problem.code, format!("the name in the path: {}", problem.detail));
+        let invalid = |problem: Problem| {
+            Problem::bad(
+                problem.code,
+                format!("the name in the path: {}", problem.detail),
+            )
+        };
         self.names().map(|[name]| name).map_err(invalid)
     }
 }
@@ -49,14 +66,27 @@ pub(crate) struct Parameters(SortedMap<String, String>);
 
 impl Parameters {
     pub(crate) fn of(uri: &Uri) -> Parameters {
-        Parameters(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect())
+        Parameters(
+            form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+                .into_owned()
+                .collect(),
+        )
     }
 
     /// Refuses any other parameter: ignored, it would look like a filter that matches everything.
     pub(crate) fn allow(&self, known: &[&str]) -> Result<(), Problem> {
-        let Some(unknown) = self.0.keys().find(|key| !known.contains(&key.as_str())) else { return Ok(()) };
-        let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
-        Err(Problem::bad("unknown-parameter", format!("unknown parameter {unknown}; this resource takes {known}")))
+        let Some(unknown) = self.0.keys().find(|key| !known.contains(&key.as_str())) else {
+            return Ok(());
+        };
+        let known = if known.is_empty() {
+            "none".to_string()
+        } else {
+            known.join(", ")
+        };
+        Err(Problem::bad(
+            "unknown-parameter",
+            format!("unknown parameter {unknown}; this resource takes {known}"),
+        ))
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&String> {
@@ -70,18 +100,31 @@ impl Parameters {
 
     /// Removes a parameter, and returns a query that has only that one.
     pub(crate) fn split_off(&mut self, key: &str) -> Parameters {
-        Parameters(self.0.remove(key).map(|value| (key.to_owned(), value)).into_iter().collect())
+        Parameters(
+            self.0
+                .remove(key)
+                .map(|value| (key.to_owned(), value))
+                .into_iter()
+                .collect(),
+        )
     }
 
     /// Returns the page size.
     pub(crate) fn limit(&self) -> Result<usize, Problem> {
-        let Some(text) = self.get("limit") else { return Ok(PAGE) };
+        let Some(text) = self.get("limit") else {
+            return Ok(PAGE);
+        };
         let limit = text.parse().ok().filter(|n| (1..=PAGE_MAX).contains(n));
         limit.ok_or_else(|| invalid_parameter("limit", text, &format!("1 to {PAGE_MAX}")))
     }
 
     pub(crate) fn whole_number(&self, key: &str) -> Result<Option<u64>, Problem> {
-        self.given(key).map(|text| text.parse().map_err(|_| invalid_parameter(key, text, "a whole number"))).transpose()
+        self.given(key)
+            .map(|text| {
+                text.parse()
+                    .map_err(|_| invalid_parameter(key, text, "a whole number"))
+            })
+            .transpose()
     }
 
     /// Returns a flag, which is true if it has no value.
@@ -95,5 +138,8 @@ impl Parameters {
 }
 
 pub(crate) fn invalid_parameter(key: &str, value: &str, rule: &str) -> Problem {
-    Problem::bad("invalid-parameter", format!("{key}={value}: must be {rule}"))
+    Problem::bad(
+        "invalid-parameter",
+        format!("{key}={value}: must be {rule}"),
+    )
 }

@@ -6,8 +6,8 @@ use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::users::{self, permissions, tokens};
 use crate::{
-    backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations, purge, queues, reload,
-    settings, topics, transactions, vhosts,
+    backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
+    purge, queues, reload, settings, topics, transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};

@@ -93,10 +93,17 @@ impl Server {
             .build()?;
         let adopt = |listener: std::net::TcpListener| {
             let _entered = runtime.enter();
-            listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener))
+            listener
+                .set_nonblocking(true)
+                .and_then(|()| TcpListener::from_std(listener))
         };
-        let https = https.map(|(listener, tls)| adopt(listener).map(|listener| (listener, tls))).transpose()?;
-        let acceptor = Acceptor { plain: adopt(listener)?, https };
+        let https = https
+            .map(|(listener, tls)| adopt(listener).map(|listener| (listener, tls)))
+            .transpose()?;
+        let acceptor = Acceptor {
+            plain: adopt(listener)?,
+            https,
+        };
         let (stop, stopped) = watch::channel(false);
         let app = Arc::new(App { gateway, node });
         let serve = move || {
@@ -104,7 +111,9 @@ impl Server {
             // A pending name lookup for the trace collector must not delay the exit.
             runtime.shutdown_timeout(limits.stop);
         };
-        let thread = std::thread::Builder::new().name("http".into()).spawn(serve)?;
+        let thread = std::thread::Builder::new()
+            .name("http".into())
+            .spawn(serve)?;
         Ok(Server { thread, stop })
     }
 
@@ -116,9 +125,17 @@ impl Server {
     }
 }
 
-async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopped: watch::Receiver<bool>) {
+async fn accept(
+    acceptor: Acceptor,
+    app: Arc<App>,
+    limits: HttpLimits,
+    mut stopped: watch::Receiver<bool>,
+) {
     tokio::spawn(traces::export(Arc::clone(&app)));
-    let (node, api) = (Arc::clone(&app.node), api::router(Arc::clone(&app), limits.request));
+    let (node, api) = (
+        Arc::clone(&app.node),
+        api::router(Arc::clone(&app), limits.request),
+    );
     tokio::spawn(crate::nodes::serve(Arc::clone(&app), api.clone()));
     let api = crate::rabbitmq::router(Arc::clone(&app), api, limits.request);
     let router = console::start(app, api, limits.request);
@@ -128,13 +145,26 @@ async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopp
             accepted = acceptor.accept(&mut slots, &node) => accepted,
             _ = stopped.changed() => break,
         };
-        let Some(Accepted { stream, peer, tls, slot }) = accepted else { continue };
+        let Some(Accepted {
+            stream,
+            peer,
+            tls,
+            slot,
+        }) = accepted
+        else {
+            continue;
+        };
         if tls.is_none() && node.access().is_open() {
             slot.keep();
         }
         let slot = Arc::new(slot);
-        let connection =
-            Connection { peer, slot: Arc::clone(&slot), router: router.clone(), limits, stopped: stopped.clone() };
+        let connection = Connection {
+            peer,
+            slot: Arc::clone(&slot),
+            router: router.clone(),
+            limits,
+            stopped: stopped.clone(),
+        };
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -162,20 +192,41 @@ struct Connection {
 
 impl Connection {
     async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
-        let (peer, layer) = (self.peer, if tls.is_some() { Layer::Tls } else { Layer::Http });
+        let (peer, layer) = (
+            self.peer,
+            if tls.is_some() {
+                Layer::Tls
+            } else {
+                Layer::Http
+            },
+        );
         let stream = Monitored::new(stream, layer, peer, Some(self.limits.stall));
-        let Some(tls) = tls else { return self.serve(Box::new(stream), None).await };
+        let Some(tls) = tls else {
+            return self.serve(Box::new(stream), None).await;
+        };
         match tokio::time::timeout(self.limits.head, tls.accept(stream)).await {
             Ok(Ok(stream)) => {
-                self.serve(Box::new(Monitored::new(stream, Layer::HttpInTls, peer, None)), Some(Encrypted)).await
+                self.serve(
+                    Box::new(Monitored::new(stream, Layer::HttpInTls, peer, None)),
+                    Some(Encrypted),
+                )
+                .await
             }
-            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => report_handshake(peer, &error),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                report_handshake(peer, &error)
+            }
             _ => {}
         }
     }
 
     async fn serve(self, stream: Box<dyn Stream>, encrypted: Option<Encrypted>) {
-        let Connection { peer, slot, router, limits, mut stopped } = self;
+        let Connection {
+            peer,
+            slot,
+            router,
+            limits,
+            mut stopped,
+        } = self;
         let service = TowerToHyperService::new(router);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(Peer(peer));
@@ -206,6 +257,9 @@ fn report_handshake(peer: SocketAddr, error: &io::Error) {
     static LAST_SECOND: AtomicI64 = AtomicI64::new(0);
     let second = crate::node::wall_ms() / 1000;
     if LAST_SECOND.swap(second, Ordering::Relaxed) != second {
-        tracing::warn!("the HTTPS handshake with {peer} failed: {}", packhorse_tls::explain(error));
+        tracing::warn!(
+            "the HTTPS handshake with {peer} failed: {}",
+            packhorse_tls::explain(error)
+        );
     }
 }

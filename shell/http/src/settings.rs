@@ -8,32 +8,63 @@ use crate::values::{find_address_setting, parse_setting_value, text_of};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::queues::Queue;
-use packhorse_api::settings::{AddressPattern, AddressPatterns, AddressSettings, Settings, json_value, settings_json};
+use packhorse_api::settings::{
+    AddressPattern, AddressPatterns, AddressSettings, Settings, json_value, settings_json,
+};
 use packhorse_broker::{Command, Reply, SettingsCommand};
 use packhorse_model::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueSettings, ShardId};
 use serde_json::{Map, Value};
 
 fn of_policy(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {
-    let value = |setting: &PolicySetting| json_value(setting, &setting.get(policy).unwrap_or_default());
-    let wanted = PolicySetting::ALL.iter().filter(|setting| is_wanted(setting.name));
-    Settings(wanted.map(|setting| (setting.name.into(), value(setting))).collect())
+    let value =
+        |setting: &PolicySetting| json_value(setting, &setting.get(policy).unwrap_or_default());
+    let wanted = PolicySetting::ALL
+        .iter()
+        .filter(|setting| is_wanted(setting.name));
+    Settings(
+        wanted
+            .map(|setting| (setting.name.into(), value(setting)))
+            .collect(),
+    )
 }
 
 /// Adds every setting that the queue itself or an address pattern sets.
-pub(crate) async fn add_configured(settings: &mut Settings, app: &App, name: String) -> Result<(), Problem> {
+pub(crate) async fn add_configured(
+    settings: &mut Settings,
+    app: &App,
+    name: String,
+) -> Result<(), Problem> {
     // A gateway that is embedded without the runtime gets only the plain queue commands.
     if app.node.accounts().is_some()
-        && let Reply::Settings(report) =
-            app.gateway.ask(ShardId(0), Command::Settings(SettingsCommand::Show { name })).await?
+        && let Reply::Settings(report) = app
+            .gateway
+            .ask(
+                ShardId(0),
+                Command::Settings(SettingsCommand::Show { name }),
+            )
+            .await?
     {
-        let layers = || report.rules.iter().map(|rule| &rule.settings).chain(&report.own);
-        settings.0.extend(of_policy(&report.policy, |name| layers().any(|layer| layer.get(name).is_some())).0);
+        let layers = || {
+            report
+                .rules
+                .iter()
+                .map(|rule| &rule.settings)
+                .chain(&report.own)
+        };
+        settings.0.extend(
+            of_policy(&report.policy, |name| {
+                layers().any(|layer| layer.get(name).is_some())
+            })
+            .0,
+        );
     }
     Ok(())
 }
 
 pub(crate) fn of_queue(settings: QueueSettings) -> Settings {
-    of_policy(&settings.into(), |name| QueueArguments::rule(name).is_some())
+    of_policy(&settings.into(), |name| {
+        QueueArguments::rule(name).is_some()
+    })
 }
 
 impl Arguments for Settings {
@@ -45,10 +76,17 @@ fn parse_body(content: Body) -> Result<Map<String, Value>, Problem> {
     let mut fields = Map::new();
     for (key, value) in Settings::parse(content)?.0 {
         let setting = find_address_setting(&key).map_err(|_| {
-            let known: Vec<_> = PolicySetting::ALL.iter().map(|setting| setting.name).collect();
-            Problem::bad("unknown-argument", format!("unknown argument {key}; expected {}", known.join(", ")))
+            let known: Vec<_> = PolicySetting::ALL
+                .iter()
+                .map(|setting| setting.name)
+                .collect();
+            Problem::bad(
+                "unknown-argument",
+                format!("unknown argument {key}; expected {}", known.join(", ")),
+            )
         })?;
-        let invalid = |rule: String| Problem::bad("invalid-argument", format!("{key} = {value}: {rule}"));
+        let invalid =
+            |rule: String| Problem::bad("invalid-argument", format!("{key} = {value}: {rule}"));
         let normal = match &value {
             Value::Null => Value::Null,
             _ => match parse_setting_value(setting, &value).map_err(invalid)? {
@@ -57,7 +95,9 @@ fn parse_body(content: Body) -> Result<Map<String, Value>, Problem> {
             },
         };
         if fields.insert(setting.name.into(), normal).is_some() {
-            return Err(invalid("the request already sets it under another name".into()));
+            return Err(invalid(
+                "the request already sets it under another name".into(),
+            ));
         }
     }
     Ok(fields)
@@ -67,7 +107,9 @@ fn parse_body(content: Body) -> Result<Map<String, Value>, Problem> {
 fn to_patch(fields: &Map<String, Value>) -> Result<PolicyPatch, Problem> {
     let mut patch = PolicyPatch::default();
     for (key, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
-        patch.set(key, &text_of(value)).map_err(|problem| Problem::bad("invalid-argument", problem))?;
+        patch
+            .set(key, &text_of(value))
+            .map_err(|problem| Problem::bad("invalid-argument", problem))?;
     }
     Ok(patch)
 }
@@ -75,17 +117,32 @@ fn to_patch(fields: &Map<String, Value>) -> Result<PolicyPatch, Problem> {
 /// Returns the command that creates a queue: [`Command::QueuePut`] if that can express the request.
 pub(crate) fn declaration(name: String, content: Body) -> Result<Command, Problem> {
     let fields = parse_body(content)?;
-    let has_limit = ["max_messages", "max_bytes"].iter().any(|key| fields.get(*key).is_some_and(Value::is_u64));
+    let has_limit = ["max_messages", "max_bytes"]
+        .iter()
+        .any(|key| fields.get(*key).is_some_and(Value::is_u64));
     // Beside a limit, `QueuePut` cannot tell a chosen `block` from the default, which an address rule overrides.
     let chooses_block = has_limit && fields.get("full").is_some_and(|full| full == "block");
-    if !chooses_block && fields.iter().all(|(key, value)| QueueArguments::rule(key).is_some() && value != "") {
-        return Ok(Command::QueuePut { name, patch: QueueArguments::from_object(fields)?.into() });
+    if !chooses_block
+        && fields
+            .iter()
+            .all(|(key, value)| QueueArguments::rule(key).is_some() && value != "")
+    {
+        return Ok(Command::QueuePut {
+            name,
+            patch: QueueArguments::from_object(fields)?.into(),
+        });
     }
-    Ok(Command::Settings(SettingsCommand::Declare { name, own: to_patch(&fields)? }))
+    Ok(Command::Settings(SettingsCommand::Declare {
+        name,
+        own: to_patch(&fields)?,
+    }))
 }
 
 fn address_pattern(rule: &AddressRule) -> AddressPattern {
-    AddressPattern { pattern: rule.pattern.to_string(), settings: Settings(settings_json(&rule.settings)) }
+    AddressPattern {
+        pattern: rule.pattern.to_string(),
+        settings: Settings(settings_json(&rule.settings)),
+    }
 }
 
 /// List the address patterns of the configuration file
@@ -96,7 +153,9 @@ fn address_pattern(rule: &AddressRule) -> AddressPattern {
 pub(crate) async fn list_rules(State(app): Shared, request: ApiRequest) -> Answer<AddressPatterns> {
     request.query.allow(&[])?;
     match app.ask(Command::Settings(SettingsCommand::Rules)).await? {
-        Reply::Rules(rules) => Ok(Json(AddressPatterns { addresses: rules.iter().map(address_pattern).collect() })),
+        Reply::Rules(rules) => Ok(Json(AddressPatterns {
+            addresses: rules.iter().map(address_pattern).collect(),
+        })),
         other => Err(refusal(other)),
     }
 }
@@ -107,11 +166,18 @@ pub(crate) async fn list_rules(State(app): Shared, request: ApiRequest) -> Answe
     params(("name" = String, Path, description = "The address, percent-encoded; it need not exist")),
     responses((status = 200, body = AddressSettings, description = "The settings and their origins"))
 ))]
-pub(crate) async fn get_address(State(app): Shared, request: ApiRequest) -> Answer<AddressSettings> {
-    let command = Command::Settings(SettingsCommand::Show { name: request.name()? });
+pub(crate) async fn get_address(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<AddressSettings> {
+    let command = Command::Settings(SettingsCommand::Show {
+        name: request.name()?,
+    });
     request.query.allow(&[])?;
     let reply = app.ask(request.caller.command(command)).await?;
-    let Reply::Settings(report) = reply else { return Err(refusal(reply)) };
+    let Reply::Settings(report) = reply else {
+        return Err(refusal(reply));
+    };
     Ok(Json(AddressSettings {
         settings: of_policy(&report.policy, |_| true),
         matches: report.rules.iter().map(address_pattern).collect(),
@@ -130,12 +196,24 @@ pub(crate) async fn get_address(State(app): Shared, request: ApiRequest) -> Answ
     request_body = Settings,
     responses((status = 200, body = Queue, description = "The change is durable"))
 ))]
-pub(crate) async fn update_queue(State(app): Shared, request: ApiRequest, content: Body) -> Answer<Queue> {
+pub(crate) async fn update_queue(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> Answer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
     let fields = parse_body(content)?;
-    let unset = fields.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()).collect();
-    let command = Command::Settings(SettingsCommand::Update { name, set: to_patch(&fields)?, unset });
+    let unset = fields
+        .iter()
+        .filter(|(_, value)| value.is_null())
+        .map(|(key, _)| key.clone())
+        .collect();
+    let command = Command::Settings(SettingsCommand::Update {
+        name,
+        set: to_patch(&fields)?,
+        unset,
+    });
     match app.ask(request.caller.command(command)).await? {
         Reply::Changed { queue } => Ok(Json(crate::queues::describe(&app, *queue).await?)),
         other => Err(refusal(other)),

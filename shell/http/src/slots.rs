@@ -57,11 +57,20 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn new(limit: usize) -> Slots {
-        Slots { limit, free: Arc::new(Semaphore::new(limit)), candidates: Candidates::default(), last_id: 0 }
+        Slots {
+            limit,
+            free: Arc::new(Semaphore::new(limit)),
+            candidates: Candidates::default(),
+            last_id: 0,
+        }
     }
 
     /// Waits for a slot. Returns `None` if all are taken by connections that cannot be evicted.
-    pub(crate) async fn take(&mut self, peer: IpAddr, has_backlog: impl Fn() -> bool) -> Option<Slot> {
+    pub(crate) async fn take(
+        &mut self,
+        peer: IpAddr,
+        has_backlog: impl Fn() -> bool,
+    ) -> Option<Slot> {
         let mut permit = Arc::clone(&self.free).try_acquire_owned().ok();
         while permit.is_none() {
             let retry_at = self.candidates.evict(Instant::now(), has_backlog())?;
@@ -70,14 +79,26 @@ impl Slots {
         }
         self.last_id += 1;
         let evicted = Arc::default();
-        let candidate = Candidate { accepted: Instant::now(), sent_credentials: false, evict: Arc::clone(&evicted) };
+        let candidate = Candidate {
+            accepted: Instant::now(),
+            sent_credentials: false,
+            evict: Arc::clone(&evicted),
+        };
         self.candidates.lock().insert(self.last_id, peer, candidate);
-        Some(Slot { id: self.last_id, candidates: self.candidates.clone(), evicted, _permit: permit? })
+        Some(Slot {
+            id: self.last_id,
+            candidates: self.candidates.clone(),
+            evicted,
+            _permit: permit?,
+        })
     }
 
     /// Waits until every connection has ended.
     pub(crate) async fn drain(self) {
-        let _ = self.free.acquire_many(u32::try_from(self.limit).unwrap_or(u32::MAX)).await;
+        let _ = self
+            .free
+            .acquire_many(u32::try_from(self.limit).unwrap_or(u32::MAX))
+            .await;
     }
 }
 
@@ -120,9 +141,11 @@ mod tests {
     #[tokio::test]
     async fn a_connection_is_safe_while_it_logs_in_and_afterwards() {
         let (mut slots, peer) = (Slots::new(1), IpAddr::from([127, 0, 0, 1]));
-        for (logs_in, has_backlog, grace) in
-            [(false, true, GRACE), (true, false, LOGIN_GRACE), (true, true, BACKLOG_GRACE)]
-        {
+        for (logs_in, has_backlog, grace) in [
+            (false, true, GRACE),
+            (true, false, LOGIN_GRACE),
+            (true, true, BACKLOG_GRACE),
+        ] {
             let slot = slots.take(peer, || false).await.unwrap();
             if logs_in {
                 slot.begin_login();

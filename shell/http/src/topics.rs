@@ -13,7 +13,9 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::queues::Removed;
-use packhorse_api::topics::{Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage};
+use packhorse_api::topics::{
+    Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage,
+};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 
 async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicReply, Problem> {
@@ -24,17 +26,23 @@ async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicR
 }
 
 fn topic(reply: TopicReply) -> StatusAnswer<Topic> {
-    let TopicReply::Topic(report, new) = reply else { return Err(Problem::unexpected_reply()) };
+    let TopicReply::Topic(report, new) = reply else {
+        return Err(Problem::unexpected_reply());
+    };
     created_if(new, shapes::topic(report))
 }
 
 fn subscription(reply: TopicReply) -> StatusAnswer<Subscription> {
-    let TopicReply::Subscription(report, new) = reply else { return Err(Problem::unexpected_reply()) };
+    let TopicReply::Subscription(report, new) = reply else {
+        return Err(Problem::unexpected_reply());
+    };
     created_if(new, shapes::subscription(*report))
 }
 
 fn removed(reply: TopicReply) -> Answer<Removed> {
-    let TopicReply::Deleted(name, messages) = reply else { return Err(Problem::unexpected_reply()) };
+    let TopicReply::Deleted(name, messages) = reply else {
+        return Err(Problem::unexpected_reply());
+    };
     Ok(Json(Removed { name, messages }))
 }
 
@@ -49,12 +57,21 @@ fn removed(reply: TopicReply) -> Answer<Removed> {
 ))]
 pub(crate) async fn list_topics(State(app): Shared, request: ApiRequest) -> Answer<TopicPage> {
     request.query.allow(&["limit", "after"])?;
-    let command = TopicCommand::List { after: request.query.get("after").cloned(), limit: request.query.limit()? };
+    let command = TopicCommand::List {
+        after: request.query.get("after").cloned(),
+        limit: request.query.limit()?,
+    };
     let TopicReply::Topics(reports, more) = ask(&app, &request.caller, command).await? else {
         return Err(Problem::unexpected_reply());
     };
-    let next = reports.last().filter(|_| more).map(|last| last.name.clone());
-    Ok(Json(TopicPage { topics: reports.into_iter().map(shapes::topic).collect(), next }))
+    let next = reports
+        .last()
+        .filter(|_| more)
+        .map(|last| last.name.clone());
+    Ok(Json(TopicPage {
+        topics: reports.into_iter().map(shapes::topic).collect(),
+        next,
+    }))
 }
 
 /// Get a topic
@@ -95,7 +112,17 @@ pub(crate) async fn put_topic(State(app): Shared, request: ApiRequest) -> Status
 ))]
 pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
     let (force, _) = forced(&request)?;
-    removed(ask(&app, &request.caller, TopicCommand::Delete { name: request.name()?, force }).await?)
+    removed(
+        ask(
+            &app,
+            &request.caller,
+            TopicCommand::Delete {
+                name: request.name()?,
+                force,
+            },
+        )
+        .await?,
+    )
 }
 
 /// List subscriptions in the order of their queues' names
@@ -108,15 +135,29 @@ pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Ans
     ),
     responses((status = 200, body = SubscriptionPage, description = "One page of subscriptions"))
 ))]
-pub(crate) async fn list_subscriptions(State(app): Shared, request: ApiRequest) -> Answer<SubscriptionPage> {
+pub(crate) async fn list_subscriptions(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<SubscriptionPage> {
     request.query.allow(&["topic", "limit", "after"])?;
     let [topic, after] = ["topic", "after"].map(|key| request.query.given(key).cloned());
-    let command = TopicCommand::SubscriptionList { topic, after, limit: request.query.limit()? };
-    let TopicReply::Subscriptions(reports, more) = ask(&app, &request.caller, command).await? else {
+    let command = TopicCommand::SubscriptionList {
+        topic,
+        after,
+        limit: request.query.limit()?,
+    };
+    let TopicReply::Subscriptions(reports, more) = ask(&app, &request.caller, command).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
-    let next = reports.last().filter(|_| more).map(|last| last.queue.clone());
-    Ok(Json(SubscriptionPage { subscriptions: reports.into_iter().map(shapes::subscription).collect(), next }))
+    let next = reports
+        .last()
+        .filter(|_| more)
+        .map(|last| last.queue.clone());
+    Ok(Json(SubscriptionPage {
+        subscriptions: reports.into_iter().map(shapes::subscription).collect(),
+        next,
+    }))
 }
 
 /// Create a durable subscription
@@ -137,7 +178,14 @@ pub(crate) async fn create_subscription(
 ) -> StatusAnswer<Subscription> {
     request.query.allow(&[])?;
     let definition = subscription_definition(SubscriptionArguments::parse(content)?)?;
-    subscription(ask(&app, &request.caller, TopicCommand::SubscriptionPut(definition)).await?)
+    subscription(
+        ask(
+            &app,
+            &request.caller,
+            TopicCommand::SubscriptionPut(definition),
+        )
+        .await?,
+    )
 }
 
 /// Get a subscription
@@ -146,9 +194,19 @@ pub(crate) async fn create_subscription(
     params(("name" = String, Path, description = "Queue, `CLIENT/NAME` or unique name, percent-encoded")),
     responses((status = 200, body = Subscription, description = "Definition and backlog of the subscription"))
 ))]
-pub(crate) async fn get_subscription(State(app): Shared, request: ApiRequest) -> StatusAnswer<Subscription> {
+pub(crate) async fn get_subscription(
+    State(app): Shared,
+    request: ApiRequest,
+) -> StatusAnswer<Subscription> {
     request.query.allow(&[])?;
-    subscription(ask(&app, &request.caller, TopicCommand::SubscriptionGet(request.name()?)).await?)
+    subscription(
+        ask(
+            &app,
+            &request.caller,
+            TopicCommand::SubscriptionGet(request.name()?),
+        )
+        .await?,
+    )
 }
 
 /// Delete a subscription
@@ -160,7 +218,20 @@ pub(crate) async fn get_subscription(State(app): Shared, request: ApiRequest) ->
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_subscription(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
+pub(crate) async fn delete_subscription(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<Removed> {
     let (force, _) = forced(&request)?;
-    removed(ask(&app, &request.caller, TopicCommand::SubscriptionDelete { name: request.name()?, force }).await?)
+    removed(
+        ask(
+            &app,
+            &request.caller,
+            TopicCommand::SubscriptionDelete {
+                name: request.name()?,
+                force,
+            },
+        )
+        .await?,
+    )
 }

@@ -14,26 +14,49 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The wait before each repetition of a failed request.
-const BACKOFF: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
+const BACKOFF: [Duration; 3] = [
+    Duration::from_millis(500),
+    Duration::from_secs(2),
+    Duration::from_secs(5),
+];
 const SPANS_PER_REQUEST: usize = 512;
 
 /// Runs until the server stops. Returns at once if no collector is configured.
 pub(crate) async fn export(app: Arc<App>) {
-    let Some(collector) = app.node.monitoring.get().and_then(|monitoring| monitoring.collector.as_ref()) else {
+    let Some(collector) = app
+        .node
+        .monitoring
+        .get()
+        .and_then(|monitoring| monitoring.collector.as_ref())
+    else {
         return;
     };
-    let mut losses = Losses { total: 0, log_at: Instant::now() };
+    let mut losses = Losses {
+        total: 0,
+        log_at: Instant::now(),
+    };
     loop {
         sleep(POLL_INTERVAL).await;
         if ready(&app).is_err() {
             continue;
         }
-        for reply in app.gateway.ask_each(Command::TakeSpans).await.unwrap_or_default() {
+        for reply in app
+            .gateway
+            .ask_each(Command::TakeSpans)
+            .await
+            .unwrap_or_default()
+        {
             let Reply::Spans(taken) = reply else { continue };
-            losses.add(taken.dropped, "the export does not keep up; sample fewer traces");
+            losses.add(
+                taken.dropped,
+                "the export does not keep up; sample fewer traces",
+            );
             for spans in taken.spans.chunks(SPANS_PER_REQUEST) {
                 if let Err(cause) = send(collector, &app.node.name, spans).await {
-                    losses.add(spans.len() as u64, &format!("{cause}; check traces.endpoint"));
+                    losses.add(
+                        spans.len() as u64,
+                        &format!("{cause}; check traces.endpoint"),
+                    );
                 }
             }
         }
@@ -46,7 +69,10 @@ async fn send(collector: &TraceCollector, broker: &str, spans: &[Span]) -> Resul
     loop {
         let (cause, is_transient) = match collector.post(body.clone()).await {
             Ok(status) if status.is_success() => return Ok(()),
-            Ok(status) => (format!("the collector answered {status}"), matches!(status.as_u16(), 429 | 502..=504)),
+            Ok(status) => (
+                format!("the collector answered {status}"),
+                matches!(status.as_u16(), 429 | 502..=504),
+            ),
             Err(error) => (format!("cannot reach the collector: {error}"), true),
         };
         sleep(backoff.next().filter(|_| is_transient).ok_or(cause)?).await;

@@ -43,7 +43,10 @@ type DecisionRequest = (Shared, ApiRequest, HeaderMap);
     ),
     responses((status = 200, body = TransactionPage, description = "One page of transactions"))
 ))]
-pub(crate) async fn list_transactions(State(app): Shared, request: ApiRequest) -> Answer<TransactionPage> {
+pub(crate) async fn list_transactions(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<TransactionPage> {
     request.query.allow(&["limit", "after", "state", "kind"])?;
     let limit = request.query.limit()?;
     let local = match request.query.get("kind").map(String::as_str) {
@@ -52,16 +55,37 @@ pub(crate) async fn list_transactions(State(app): Shared, request: ApiRequest) -
         Some(other) => return Err(invalid_parameter("kind", other, "branch or local")),
     };
     if local {
-        if let Some(name) = ["after", "state"].into_iter().find(|name| request.query.get(name).is_some()) {
-            let detail = format!("{name} applies only to branches; local transactions are listed on a single page");
+        if let Some(name) = ["after", "state"]
+            .into_iter()
+            .find(|name| request.query.get(name).is_some())
+        {
+            let detail = format!(
+                "{name} applies only to branches; local transactions are listed on a single page"
+            );
             return Err(Problem::bad("invalid-parameter", detail));
         }
         return locals(&app, limit).await.map(Json);
     }
-    let after = request.query.given("after").map(|text| parse(text)).transpose()?;
-    let states = request.query.get("state").map_or(Ok(Vec::new()), |text| states(text))?;
-    match app.ask(Command::TxList { after, states, limit }).await? {
-        Reply::Transactions(TxPage { transactions, next }) => Ok(Json(shapes::page(transactions, next))),
+    let after = request
+        .query
+        .given("after")
+        .map(|text| parse(text))
+        .transpose()?;
+    let states = request
+        .query
+        .get("state")
+        .map_or(Ok(Vec::new()), |text| states(text))?;
+    match app
+        .ask(Command::TxList {
+            after,
+            states,
+            limit,
+        })
+        .await?
+    {
+        Reply::Transactions(TxPage { transactions, next }) => {
+            Ok(Json(shapes::page(transactions, next)))
+        }
         other => Err(refusal(other)),
     }
 }
@@ -70,13 +94,18 @@ pub(crate) async fn list_transactions(State(app): Shared, request: ApiRequest) -
 async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
     let mut all: Vec<TxReport> = Vec::new();
     for reply in app.ask_each(Command::TxLocals { limit: limit + 1 }).await? {
-        let Reply::Transactions(page) = reply else { return Err(refusal(reply)) };
+        let Reply::Transactions(page) = reply else {
+            return Err(refusal(reply));
+        };
         all.extend(page.transactions);
     }
     sort_by_key(&mut all, |report| report.view.txn);
     let more = all.len() > limit;
     all.truncate(limit);
-    Ok(TransactionPage { more, ..shapes::page(all, None) })
+    Ok(TransactionPage {
+        more,
+        ..shapes::page(all, None)
+    })
 }
 
 /// Get an XA branch and the messages that it adds and removes
@@ -94,9 +123,14 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
     let xid = xid(&request)?;
     request.query.allow(&["limit", "after", "queue"])?;
     let limit = request.query.limit()?;
-    let (first, mut from) = request.query.given("after").map_or(Ok((QueueId(0), 0)), |text| place(text))?;
+    let (first, mut from) = request
+        .query
+        .given("after")
+        .map_or(Ok((QueueId(0), 0)), |text| place(text))?;
     let reply = app.ask(Command::TxShow { xid }).await?;
-    let Reply::Transaction(report) = reply else { return Err(refusal(reply)) };
+    let Reply::Transaction(report) = reply else {
+        return Err(refusal(reply));
+    };
     let only = match request.query.get("queue") {
         Some(address) => Some(crate::queues::resolve(&app, address).await?),
         None => None,
@@ -104,7 +138,11 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
     let (mut contents, mut left, mut next) = (Vec::new(), limit, None);
     // Of what is decided only figures are left.
     let held = report.view.state.heuristic().is_none();
-    for part in report.parts.iter().filter(|part| held && part.queue >= first) {
+    for part in report
+        .parts
+        .iter()
+        .filter(|part| held && part.queue >= first)
+    {
         if only.is_some() && part.name != only {
             continue;
         }
@@ -115,7 +153,12 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
             next = Some(format!("{}:0", part.queue));
             break;
         }
-        let command = Command::TxPart { txn: report.view.txn, queue: part.queue, from, limit: left };
+        let command = Command::TxPart {
+            txn: report.view.txn,
+            queue: part.queue,
+            from,
+            limit: left,
+        };
         let page = match app.ask(command).await? {
             Reply::TxContents(page) => page,
             // It was decided in this moment, or its queue went.
@@ -134,7 +177,11 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
             break;
         }
     }
-    Ok(Json(Shown { transaction: shapes::transaction(*report), contents, next }))
+    Ok(Json(Shown {
+        transaction: shapes::transaction(*report),
+        contents,
+        next,
+    }))
 }
 
 /// Heuristically commit an in-doubt branch
@@ -176,7 +223,11 @@ pub(crate) async fn forget(request: DecisionRequest, body: Body) -> Answer<Decid
     decide(TxAct::Forget, request, body).await
 }
 
-async fn decide(act: TxAct, (State(app), request, headers): DecisionRequest, body: Body) -> Answer<Decided> {
+async fn decide(
+    act: TxAct,
+    (State(app), request, headers): DecisionRequest,
+    body: Body,
+) -> Answer<Decided> {
     let xid = xid(&request)?;
     request.query.allow(&[])?;
     json_only(&headers)?;
@@ -185,27 +236,54 @@ async fn decide(act: TxAct, (State(app), request, headers): DecisionRequest, bod
         let detail = "a decision needs a reason: send {\"reason\": \"…\"}; it is kept with the branch, and in the log";
         return Err(Problem::bad("reason-missing", detail));
     }
-    let by = By { who: request.caller.who(who), reason: reason.unwrap_or_default() };
-    match app.ask(Command::TxDecide { xid: xid.clone(), act, by }).await? {
-        Reply::Decided { branch } => {
-            Ok(Json(Decided { xid: xid.to_string(), transaction: branch.map(|branch| shapes::transaction(*branch)) }))
-        }
+    let by = By {
+        who: request.caller.who(who),
+        reason: reason.unwrap_or_default(),
+    };
+    match app
+        .ask(Command::TxDecide {
+            xid: xid.clone(),
+            act,
+            by,
+        })
+        .await?
+    {
+        Reply::Decided { branch } => Ok(Json(Decided {
+            xid: xid.to_string(),
+            transaction: branch.map(|branch| shapes::transaction(*branch)),
+        })),
         other => Err(refusal(other)),
     }
 }
 
 /// A page in a browser may send a POST of another type to any address without asking first; of this type it may not.
 fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("");
-    if kind.split(';').next().is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json")) {
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok())
+        .unwrap_or("");
+    if kind
+        .split(';')
+        .next()
+        .is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
+    {
         return Ok(());
     }
     let detail = format!("content-type {kind:?}: must be application/json");
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "not-json", detail))
+    Err(Problem::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "not-json",
+        detail,
+    ))
 }
 
 fn xid(request: &ApiRequest) -> Result<Xid, Problem> {
-    let invalid = |problem: Problem| Problem::bad("invalid-xid", format!("the xid in the path: {}", problem.detail));
+    let invalid = |problem: Problem| {
+        Problem::bad(
+            "invalid-xid",
+            format!("the xid in the path: {}", problem.detail),
+        )
+    };
     let [xid] = request.names().map_err(invalid)?;
     parse(&xid)
 }
@@ -216,7 +294,9 @@ fn parse(text: &str) -> Result<Xid, Problem> {
 
 /// A place in the contents of a branch, as [`get_transaction`] gives it.
 fn place(text: &str) -> Result<(QueueId, u64), Problem> {
-    let parts = text.split_once(':').and_then(|(queue, from)| Some((QueueId(queue.parse().ok()?), from.parse().ok()?)));
+    let parts = text
+        .split_once(':')
+        .and_then(|(queue, from)| Some((QueueId(queue.parse().ok()?), from.parse().ok()?)));
     parts.ok_or_else(|| invalid_parameter("after", text, "the `next` value of the previous page"))
 }
 
@@ -226,11 +306,21 @@ fn states(text: &str) -> Result<Vec<TxState>, Problem> {
     for word in text.split(',').map(str::trim) {
         match word {
             "in-doubt" => states.extend(IN_DOUBT),
-            "heuristic" => states.extend(TxState::ALL.into_iter().filter(|state| state.heuristic().is_some())),
-            _ if let Some(state) = TxState::ALL[1..].iter().find(|state| state.word() == word) => states.push(*state),
+            "heuristic" => states.extend(
+                TxState::ALL
+                    .into_iter()
+                    .filter(|state| state.heuristic().is_some()),
+            ),
+            _ if let Some(state) = TxState::ALL[1..].iter().find(|state| state.word() == word) => {
+                states.push(*state)
+            }
             _ => {
                 let known = TxState::ALL.map(TxState::word)[1..].join(", ");
-                return Err(invalid_parameter("state", word, &format!("one of in-doubt, heuristic, {known}")));
+                return Err(invalid_parameter(
+                    "state",
+                    word,
+                    &format!("one of in-doubt, heuristic, {known}"),
+                ));
             }
         }
     }

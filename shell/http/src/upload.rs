@@ -23,8 +23,18 @@ pub(crate) const ROUTES: [&str; 5] = [
 ];
 
 /// Returns the body, and a permit to keep while its content is in memory.
-pub(crate) async fn read(app: &App, body: Body, limit: usize) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
-    let permit = app.node.uploads.clone().acquire_owned().await.expect("the semaphore is never closed");
+pub(crate) async fn read(
+    app: &App,
+    body: Body,
+    limit: usize,
+) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
+    let permit = app
+        .node
+        .uploads
+        .clone()
+        .acquire_owned()
+        .await
+        .expect("the semaphore is never closed");
     Ok((read_limited(body, limit).await?, permit))
 }
 
@@ -41,7 +51,11 @@ pub(crate) async fn object(app: &App, body: Body) -> Result<Map<String, Value>, 
     let (bytes, _permit) = read(app, body, OBJECT_BYTES).await?;
     match bytes.strip_prefix(BOM).unwrap_or(&bytes).trim_ascii() {
         [] => Ok(Map::new()),
-        json => serde_json::from_slice(json)
-            .map_err(|error| Problem::bad("invalid-body", format!("the body is not a JSON object: {error}"))),
+        json => serde_json::from_slice(json).map_err(|error| {
+            Problem::bad(
+                "invalid-body",
+                format!("the body is not a JSON object: {error}"),
+            )
+        }),
     }
 }

@@ -22,18 +22,44 @@ use std::io;
 use std::sync::Arc;
 
 /// Answers one request about users, permissions or tokens without a server or a login. Returns the status and body.
-pub fn offline_request(accounts: Accounts, method: &str, path: &str, body: &str) -> io::Result<(u16, Vec<u8>)> {
-    let request = Request::builder().method(method).uri(path).body(body.to_string()).map_err(io::Error::other)?;
+pub fn offline_request(
+    accounts: Accounts,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> io::Result<(u16, Vec<u8>)> {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .body(body.to_string())
+        .map_err(io::Error::other)?;
     let (mut head, body) = request.into_parts();
-    let caller = Caller::new(Principal::System, Some(Arc::new(accounts)), &Channel::default(), &head);
+    let caller = Caller::new(
+        Principal::System,
+        Some(Arc::new(accounts)),
+        &Channel::default(),
+        &head,
+    );
     head.extensions.insert(caller);
     let router = Router::new().nest("/api/v1", crate::routes::users());
-    let router = router.fallback(erase(no_route)).method_not_allowed_fallback(erase(no_method));
-    tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
-        let Ok(response) = TowerToHyperService::new(router).call(Request::from_parts(head, body)).await;
-        let (head, body) = response.into_parts();
-        Ok((head.status.as_u16(), axum::body::to_bytes(body, usize::MAX).await.map_err(io::Error::other)?.into()))
-    })
+    let router = router
+        .fallback(erase(no_route))
+        .method_not_allowed_fallback(erase(no_method));
+    tokio::runtime::Builder::new_current_thread()
+        .build()?
+        .block_on(async {
+            let Ok(response) = TowerToHyperService::new(router)
+                .call(Request::from_parts(head, body))
+                .await;
+            let (head, body) = response.into_parts();
+            Ok((
+                head.status.as_u16(),
+                axum::body::to_bytes(body, usize::MAX)
+                    .await
+                    .map_err(io::Error::other)?
+                    .into(),
+            ))
+        })
 }
 
 /// Returns the names in the path, and refuses query parameters that are not `known`.
@@ -45,15 +71,37 @@ fn names<const N: usize>(request: &ApiRequest, known: &[&str]) -> Result<[String
 /// Returns the user whom a request names.
 fn find(request: &ApiRequest) -> Result<User, Problem> {
     let [name] = &names(request, &[])?;
-    Ok(shapes::report(name, request.caller.accounts()?.access().user(name).ok_or_else(|| Users::not_found(name))?))
+    Ok(shapes::report(
+        name,
+        request
+            .caller
+            .accounts()?
+            .access()
+            .user(name)
+            .ok_or_else(|| Users::not_found(name))?,
+    ))
 }
 
 fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Problem> {
     query.allow(&["limit", "after"])?;
-    let (access, after) = (caller.accounts()?.access(), query.get("after").map_or("", String::as_str));
-    let mut rest = access.users().into_iter().flat_map(Users::iter).skip_while(|(name, _)| *name <= after);
-    let users: Vec<_> = rest.by_ref().take(query.limit()?).map(|(name, user)| shapes::report(name, user)).collect();
-    Ok(UserPage { next: rest.next().and(users.last()).map(|last| last.name.clone()), users })
+    let (access, after) = (
+        caller.accounts()?.access(),
+        query.get("after").map_or("", String::as_str),
+    );
+    let mut rest = access
+        .users()
+        .into_iter()
+        .flat_map(Users::iter)
+        .skip_while(|(name, _)| *name <= after);
+    let users: Vec<_> = rest
+        .by_ref()
+        .take(query.limit()?)
+        .map(|(name, user)| shapes::report(name, user))
+        .collect();
+    Ok(UserPage {
+        next: rest.next().and(users.last()).map(|last| last.name.clone()),
+        users,
+    })
 }
 
 /// Applies a change off the HTTP thread, because it may hash a password and waits for the disk.
@@ -71,22 +119,28 @@ pub(crate) async fn edit<T: Send + 'static>(
             let had_admin = has_usable_admin(users);
             let result = change(users)?;
             if had_admin && !has_usable_admin(users) && *caller.principal() != Principal::System {
-                return Err(
-                    ErrorKind::Conflict.error("this is the last administrator who can log in; add another one first")
-                );
+                return Err(ErrorKind::Conflict.error(
+                    "this is the last administrator who can log in; add another one first",
+                ));
             }
             Ok(result)
         })?)
     };
-    blocking(run).await.ok_or_else(|| ErrorKind::Storage.error("the change was canceled"))?
+    blocking(run)
+        .await
+        .ok_or_else(|| ErrorKind::Storage.error("the change was canceled"))?
 }
 
 /// Returns whether an administrator can log in over HTTP, where a certificate is not enough.
 fn has_usable_admin(users: &Users) -> bool {
-    let is_valid = |token: &Token| token.expires_ms.is_none_or(|at| crate::node::wall_ms() < at);
-    users
-        .iter()
-        .any(|(_, user)| user.role == Role::Admin && (user.password.is_some() || user.tokens.values().any(is_valid)))
+    let is_valid = |token: &Token| {
+        token
+            .expires_ms
+            .is_none_or(|at| crate::node::wall_ms() < at)
+    };
+    users.iter().any(|(_, user)| {
+        user.role == Role::Admin && (user.password.is_some() || user.tokens.values().any(is_valid))
+    })
 }
 
 /// Changes a user who must exist, and returns the result.
@@ -143,8 +197,13 @@ pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
 ))]
 pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<User> {
     let [name] = names(&request, &["exists"])?;
-    let exists = request.query.get("exists").map(|text| text.parse::<bool>()).transpose();
-    let exists = exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
+    let exists = request
+        .query
+        .get("exists")
+        .map(|text| text.parse::<bool>())
+        .transpose();
+    let exists =
+        exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
     let arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
     edit(request.caller, move |users| {
@@ -168,7 +227,10 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Us
 ))]
 pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
     let [name] = names(&request, &[])?;
-    edit(request.caller, move |users| Ok(Json(shapes::report(&name, &users.remove(&name)?)))).await
+    edit(request.caller, move |users| {
+        Ok(Json(shapes::report(&name, &users.remove(&name)?)))
+    })
+    .await
 }
 
 /// Change a password
@@ -181,6 +243,10 @@ pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
     responses((status = 200, body = User, description = "The change is durable"))
 ))]
 pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<User> {
-    let ([name], PasswordArguments { password }) = (names(&request, &[])?, PasswordArguments::parse(body)?);
-    edit_user(request.caller, name, move |user| hash_password(&password).map(|hash| user.password = Some(hash))).await
+    let ([name], PasswordArguments { password }) =
+        (names(&request, &[])?, PasswordArguments::parse(body)?);
+    edit_user(request.caller, name, move |user| {
+        hash_password(&password).map(|hash| user.password = Some(hash))
+    })
+    .await
 }

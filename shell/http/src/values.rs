@@ -26,16 +26,28 @@ const SYNONYMS: &[(&str, &str)] = &[
 /// A sentence with the most similar name.
 pub fn find_address_setting(typed: &str) -> Result<&'static PolicySetting, String> {
     let key = typed.to_lowercase().replace('-', "_");
-    let key = SYNONYMS.iter().find(|(other, _)| *other == key).map_or(key.as_str(), |(_, name)| name);
-    PolicySetting::find(key).or_else(|| PolicySetting::find(&format!("{key}_ms"))).ok_or_else(|| {
-        let names = PolicySetting::ALL.iter().map(|setting| setting.name);
-        match names.clone().map(|name| (strsim::levenshtein(key, name), name)).min() {
-            Some((distance, near)) if distance <= 1 + key.len() / 4 => {
-                format!("unknown address setting {typed}; did you mean {near}?")
+    let key = SYNONYMS
+        .iter()
+        .find(|(other, _)| *other == key)
+        .map_or(key.as_str(), |(_, name)| name);
+    PolicySetting::find(key)
+        .or_else(|| PolicySetting::find(&format!("{key}_ms")))
+        .ok_or_else(|| {
+            let names = PolicySetting::ALL.iter().map(|setting| setting.name);
+            match names
+                .clone()
+                .map(|name| (strsim::levenshtein(key, name), name))
+                .min()
+            {
+                Some((distance, near)) if distance <= 1 + key.len() / 4 => {
+                    format!("unknown address setting {typed}; did you mean {near}?")
+                }
+                _ => format!(
+                    "unknown address setting {typed}; expected {}",
+                    names.collect::<Vec<_>>().join(", ")
+                ),
             }
-            _ => format!("unknown address setting {typed}; expected {}", names.collect::<Vec<_>>().join(", ")),
-        }
-    })
+        })
 }
 
 /// Converts a value as people write it, such as `30s`, `1GiB` or `none`, to the form that a [`PolicyPatch`] takes.
@@ -43,11 +55,18 @@ pub fn find_address_setting(typed: &str) -> Result<&'static PolicySetting, Strin
 /// # Errors
 /// The rule that `text` breaks, starting with "must".
 pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<String, String> {
-    let (word, rule) = (text.trim().to_ascii_lowercase(), format!("must be {}", setting.kind.rule()));
+    let (word, rule) = (
+        text.trim().to_ascii_lowercase(),
+        format!("must be {}", setting.kind.rule()),
+    );
     let value = match setting.kind {
         // An export writes an empty string where a queue lifts the setting of an address pattern.
         _ if text.is_empty() => String::new(),
-        SettingKind::Count | SettingKind::Bytes if ["none", "unlimited"].contains(&word.as_str()) => String::new(),
+        SettingKind::Count | SettingKind::Bytes
+            if ["none", "unlimited"].contains(&word.as_str()) =>
+        {
+            String::new()
+        }
         SettingKind::Count | SettingKind::SmallCount => parse_count(text).ok_or(&rule)?.to_string(),
         SettingKind::Bytes => parse_size(text)?.to_string(),
         SettingKind::Millis => parse_millis(text)?.to_string(),
@@ -55,7 +74,9 @@ pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<Stri
         SettingKind::Factor | SettingKind::Overflow => word.replace('_', "-"),
         _ => text.into(),
     };
-    PolicyPatch::default().set(setting.name, &value).map_err(|_| rule)?;
+    PolicyPatch::default()
+        .set(setting.name, &value)
+        .map_err(|_| rule)?;
     Ok(value)
 }
 
@@ -65,8 +86,15 @@ pub(crate) fn text_of(value: &Value) -> String {
 }
 
 /// Like [`parse_address_setting`], for a value of a JSON or TOML document.
-pub(crate) fn parse_setting_value(setting: &PolicySetting, value: &Value) -> Result<String, String> {
-    if matches!(setting.kind, SettingKind::Queue | SettingKind::Property | SettingKind::Node) && !value.is_string() {
+pub(crate) fn parse_setting_value(
+    setting: &PolicySetting,
+    value: &Value,
+) -> Result<String, String> {
+    if matches!(
+        setting.kind,
+        SettingKind::Queue | SettingKind::Property | SettingKind::Node
+    ) && !value.is_string()
+    {
         return Err(format!("must be {}", setting.kind.rule()));
     }
     parse_address_setting(setting, &text_of(value))
@@ -80,6 +108,8 @@ pub(crate) fn unquote(key: &str, rule: &str, value: &Value) -> Option<Value> {
     } else if key.ends_with("_ms") {
         parse_millis(text).ok().map(Value::from)
     } else {
-        parse_count(text).filter(|_| rule.contains("whole number")).map(Value::from)
+        parse_count(text)
+            .filter(|_| rule.contains("whole number"))
+            .map(Value::from)
     }
 }

@@ -21,22 +21,38 @@ const CONCURRENT: usize = 256;
 const MAX_ATTEMPTS: usize = 20;
 
 impl Arguments for VhostArguments {
-    const RULES: &[(&str, &str)] =
-        &[("max_connections", "a whole number or null"), ("max_queues", "a whole number or null")];
+    const RULES: &[(&str, &str)] = &[
+        ("max_connections", "a whole number or null"),
+        ("max_queues", "a whole number or null"),
+    ];
 }
 
 pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
     let mut host = VirtualHost::default();
-    (host.name, host.max_connections, host.max_queues) = (name, given.max_connections, given.max_queues);
+    (host.name, host.max_connections, host.max_queues) =
+        (name, given.max_connections, given.max_queues);
     host
 }
 
-fn shape(VirtualHost { name, max_connections, max_queues, .. }: VirtualHost) -> Vhost {
-    Vhost { prefix: host_prefix(&name), name, max_connections, max_queues }
+fn shape(
+    VirtualHost {
+        name,
+        max_connections,
+        max_queues,
+        ..
+    }: VirtualHost,
+) -> Vhost {
+    Vhost {
+        prefix: host_prefix(&name),
+        name,
+        max_connections,
+        max_queues,
+    }
 }
 
 pub(crate) async fn all(app: &App) -> Result<Vec<VirtualHost>, Problem> {
-    let RoutingReply::Hosts(hosts) = crate::forwards::ask(app, RoutingCommand::HostList).await? else {
+    let RoutingReply::Hosts(hosts) = crate::forwards::ask(app, RoutingCommand::HostList).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
     Ok(hosts)
@@ -60,14 +76,23 @@ async fn change(app: &App, caller: &Caller, command: RoutingCommand) -> StatusAn
     ),
     responses((status = 200, body = VhostPage, description = "One page of virtual hosts"))
 ))]
-pub(crate) async fn list_vhosts(State(app): Shared, ApiRequest { caller, query, .. }: ApiRequest) -> Answer<VhostPage> {
+pub(crate) async fn list_vhosts(
+    State(app): Shared,
+    ApiRequest { caller, query, .. }: ApiRequest,
+) -> Answer<VhostPage> {
     query.allow(&["limit", "after"])?;
     let (all, access) = (all(&app).await?.into_iter().map(shape), app.node.access());
     let mut rest = all.filter(|it| {
-        Some(&it.name) > query.get("after") && access.authorize_host(caller.principal(), &it.prefix).is_ok()
+        Some(&it.name) > query.get("after")
+            && access
+                .authorize_host(caller.principal(), &it.prefix)
+                .is_ok()
     });
     let vhosts = Vec::from_iter(rest.by_ref().take(query.limit()?));
-    Ok(Json(VhostPage { next: rest.next().and(vhosts.last()).map(|last| last.name.clone()), vhosts }))
+    Ok(Json(VhostPage {
+        next: rest.next().and(vhosts.last()).map(|last| last.name.clone()),
+        vhosts,
+    }))
 }
 
 /// Create a virtual host, or replace its limits
@@ -80,7 +105,11 @@ pub(crate) async fn list_vhosts(State(app): Shared, ApiRequest { caller, query, 
         (status = 201, body = Vhost, description = "The virtual host was created and is durable"),
     )
 ))]
-pub(crate) async fn put_vhost(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Vhost> {
+pub(crate) async fn put_vhost(
+    State(app): Shared,
+    request: ApiRequest,
+    content: Body,
+) -> StatusAnswer<Vhost> {
     request.query.allow(&[])?;
     let host = definition(request.name()?, &VhostArguments::parse(content)?);
     change(&app, &request.caller, RoutingCommand::HostPut(host)).await
@@ -109,7 +138,10 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
         // The first attempt comes before any queue is deleted, because it may be refused for another reason.
         attempts += 1;
         match change(&app, caller, RoutingCommand::HostDelete(name.clone())).await {
-            Err(problem) if is_forced && problem.status == StatusCode::CONFLICT && attempts < MAX_ATTEMPTS => {}
+            Err(problem)
+                if is_forced
+                    && problem.status == StatusCode::CONFLICT
+                    && attempts < MAX_ATTEMPTS => {}
             result => break result?,
         }
 
@@ -121,7 +153,11 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
         let revoke = move |users: &mut Users| {
             for name in Vec::from_iter(users.iter().map(|(name, _)| name.to_owned())) {
                 let is_kept = |pattern: &Pattern| !pattern.as_str().starts_with(&prefix);
-                users.get_mut(&name)?.permissions.iter_mut().for_each(|all| all.retain(|pattern, _| is_kept(pattern)));
+                users
+                    .get_mut(&name)?
+                    .permissions
+                    .iter_mut()
+                    .for_each(|all| all.retain(|pattern, _| is_kept(pattern)));
             }
             Ok(())
         };
@@ -133,14 +169,32 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
 /// Deletes the first queues of a virtual host. Returns whether there may be more.
 async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool, Problem> {
     let mut deletions = Vec::new();
-    for reply in app.ask_each(Command::QueueList { after: Some(prefix.into()), limit: CONCURRENT }).await? {
-        let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
-        let names = page.queues.into_iter().map(|queue| queue.name).filter(|name| name.starts_with(prefix));
-        deletions.extend(
-            names.map(|name| {
-                ask_as(app, caller, RoutingCommand::QueueDelete { name, if_unused: false, if_empty: false })
-            }),
-        );
+    for reply in app
+        .ask_each(Command::QueueList {
+            after: Some(prefix.into()),
+            limit: CONCURRENT,
+        })
+        .await?
+    {
+        let Reply::Queues(page) = reply else {
+            return Err(refusal(reply));
+        };
+        let names = page
+            .queues
+            .into_iter()
+            .map(|queue| queue.name)
+            .filter(|name| name.starts_with(prefix));
+        deletions.extend(names.map(|name| {
+            ask_as(
+                app,
+                caller,
+                RoutingCommand::QueueDelete {
+                    name,
+                    if_unused: false,
+                    if_empty: false,
+                },
+            )
+        }));
     }
     Ok(try_join_all(deletions).await?.len() >= CONCURRENT)
 }

@@ -6,12 +6,21 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
+    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport,
+    TransportAdapter,
 };
 
 /// Returns a client whose connections all use TLS and expect the certificate of `name`.
-pub fn agent(config: ureq::config::Config, tls: Arc<ClientConfig>, name: ServerName<'static>) -> ureq::Agent {
-    ureq::Agent::with_parts(config, ().chain(TcpConnector::default()).chain(Tls(tls, name)), DefaultResolver::default())
+pub fn agent(
+    config: ureq::config::Config,
+    tls: Arc<ClientConfig>,
+    name: ServerName<'static>,
+) -> ureq::Agent {
+    ureq::Agent::with_parts(
+        config,
+        ().chain(TcpConnector::default()).chain(Tls(tls, name)),
+        DefaultResolver::default(),
+    )
 }
 
 #[derive(Debug)]
@@ -20,12 +29,23 @@ struct Tls(Arc<ClientConfig>, ServerName<'static>);
 impl<In: Transport> Connector<In> for Tls {
     type Out = Https;
 
-    fn connect(&self, details: &ConnectionDetails<'_>, tcp: Option<In>) -> Result<Option<Https>, ureq::Error> {
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        tcp: Option<In>,
+    ) -> Result<Option<Https>, ureq::Error> {
         let Some(tcp) = tcp else { return Ok(None) };
-        let connection = ClientConnection::new(Arc::clone(&self.0), self.1.clone()).map_err(io::Error::other)?;
+        let connection =
+            ClientConnection::new(Arc::clone(&self.0), self.1.clone()).map_err(io::Error::other)?;
         let socket = TransportAdapter::new(tcp.boxed(), Arc::clone(&details.current_time));
-        let buffers = LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
-        Ok(Some(Https { stream: StreamOwned::new(connection, socket), buffers }))
+        let buffers = LazyBuffers::new(
+            details.config.input_buffer_size(),
+            details.config.output_buffer_size(),
+        );
+        Ok(Some(Https {
+            stream: StreamOwned::new(connection, socket),
+            buffers,
+        }))
     }
 }
 
@@ -78,21 +98,33 @@ mod tests {
     fn only_a_server_with_the_expected_name_is_believed() {
         let dir = tempfile::tempdir().unwrap();
         let authority = packhorse_certs::Authority::new(&dir);
-        let (issued, mut server, mut client) =
-            (authority.server(&["right.test"]), ServerOptions::default(), ClientOptions::default());
-        (server.cert_file, server.key_file, client.ca_file) = (issued.cert, Some(issued.key), Some(authority.cert));
+        let (issued, mut server, mut client) = (
+            authority.server(&["right.test"]),
+            ServerOptions::default(),
+            ClientOptions::default(),
+        );
+        (server.cert_file, server.key_file, client.ca_file) =
+            (issued.cert, Some(issued.key), Some(authority.cert));
         for (name, status) in [("right.test", Some(204)), ("wrong.test", None)] {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let url = format!("https://{}/", listener.local_addr().unwrap());
             let tls = ServerConnection::new(server.load().unwrap().config).unwrap();
             std::thread::spawn(move || {
                 let mut stream = StreamOwned::new(tls, listener.accept()?.0);
-                io::BufReader::new(&mut stream).lines().map_while(Result::ok).find(String::is_empty);
+                io::BufReader::new(&mut stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .find(String::is_empty);
                 stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
             });
             let config = ureq::Agent::config_builder().proxy(None).build();
-            let response = agent(config, client.load().unwrap(), server_name(name).unwrap()).get(url).call();
-            assert_eq!(response.ok().map(|response| response.status().as_u16()), status);
+            let response = agent(config, client.load().unwrap(), server_name(name).unwrap())
+                .get(url)
+                .call();
+            assert_eq!(
+                response.ok().map(|response| response.status().as_u16()),
+                status
+            );
         }
     }
 }

@@ -22,7 +22,10 @@ fn host(url: &Url) -> &str {
 }
 
 fn is_loopback(url: &Url) -> bool {
-    host(url) == "localhost" || host(url).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    host(url) == "localhost"
+        || host(url)
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
 }
 
 fn unavailable(why: impl ToString) -> Error {

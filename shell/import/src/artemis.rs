@@ -20,29 +20,59 @@ const ADDRESS_SETTINGS: [(&str, &str, Convert); 10] = [
     ("expiry-delay", "ttl_ms", millis),
     ("max-delivery-attempts", "max_deliveries", count),
     ("redelivery-delay", "redelivery_delay_ms", millis),
-    ("redelivery-delay-multiplier", "redelivery_multiplier", factor),
+    (
+        "redelivery-delay-multiplier",
+        "redelivery_multiplier",
+        factor,
+    ),
     ("max-redelivery-delay", "max_redelivery_delay_ms", millis),
     ("auto-create-queues", "auto_create", flag),
-    ("default-last-value-key", "last_value_key", |key| Ok(key.into())),
+    ("default-last-value-key", "last_value_key", |key| {
+        Ok(key.into())
+    }),
     ("default-exclusive-queue", "exclusive", flag),
 ];
 
 pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
-    ["persistence-enabled", "journal-datasync", "persist-id-cache"]
-        .into_iter()
-        .for_each(|name| core.expect(name, "true"));
+    [
+        "persistence-enabled",
+        "journal-datasync",
+        "persist-id-cache",
+    ]
+    .into_iter()
+    .for_each(|name| core.expect(name, "true"));
     out.set("broker", "name", core.get("name"), text);
-    out.set("auth", "populate_user_id", core.get("populate-validated-user"), flag);
+    out.set(
+        "auth",
+        "populate_user_id",
+        core.get("populate-validated-user"),
+        flag,
+    );
     out.set("limits", "memory_bytes", core.get("global-max-size"), size);
     out.set("queues", "duplicate_ids", core.get("id-cache-size"), count);
-    out.set("transactions", "branch_timeout_ms", core.get("transaction-timeout"), millis);
-    core.all("acceptors/acceptor").into_iter().for_each(|acceptor| listener(acceptor, out));
+    out.set(
+        "transactions",
+        "branch_timeout_ms",
+        core.get("transaction-timeout"),
+        millis,
+    );
+    core.all("acceptors/acceptor")
+        .into_iter()
+        .for_each(|acceptor| listener(acceptor, out));
     let syntax = core.all("wildcard-addresses").pop();
-    let differs = |(name, ours)| syntax.and_then(|it| it.get(name)).is_some_and(|item| item.text != ours);
-    let has_own_syntax = [("delimiter", "."), ("any-words", "#"), ("single-word", "*")].map(differs).contains(&true);
+    let differs = |(name, ours)| {
+        syntax
+            .and_then(|it| it.get(name))
+            .is_some_and(|item| item.text != ours)
+    };
+    let has_own_syntax = [("delimiter", "."), ("any-words", "#"), ("single-word", "*")]
+        .map(differs)
+        .contains(&true);
     let mut settings: Vec<AddressSetting<'_>> = Vec::new();
     for element in core.all("address-settings/address-setting") {
-        let Some(Item { text: pattern, .. }) = element.require("match") else { continue };
+        let Some(Item { text: pattern, .. }) = element.require("match") else {
+            continue;
+        };
         if has_own_syntax {
             element.omit("patterns must use the default syntax of <wildcard-addresses>");
         } else if pattern.starts_with("activemq.") {
@@ -63,24 +93,41 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
     }
 
     for address in core.all("addresses/address") {
-        let Some(name) = address.require("name") else { continue };
-        address.all("anycast/queue").into_iter().for_each(|element| _ = queue(element, &name, false, out));
-        address.all("multicast/queue").into_iter().for_each(|element| _ = queue(element, &name, true, out));
+        let Some(name) = address.require("name") else {
+            continue;
+        };
+        address
+            .all("anycast/queue")
+            .into_iter()
+            .for_each(|element| _ = queue(element, &name, false, out));
+        address
+            .all("multicast/queue")
+            .into_iter()
+            .for_each(|element| _ = queue(element, &name, true, out));
         if !address.all("multicast").is_empty() && !name.text.contains(['*', '#']) {
             out.destination("topic", &name, Table::new());
         }
     }
-    core.all("diverts/divert").into_iter().for_each(|divert| _ = crate::forwarding::divert(divert, out));
+    core.all("diverts/divert")
+        .into_iter()
+        .for_each(|divert| _ = crate::forwarding::divert(divert, out));
 }
 
 fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {
     acceptor.get("name");
     let Some(url) = acceptor.text() else { return };
     let (scheme, _, mut options) = url.url();
-    if options.remove("sslEnabled").is_some_and(|option| option.text.eq_ignore_ascii_case("true")) {
+    if options
+        .remove("sslEnabled")
+        .is_some_and(|option| option.text.eq_ignore_ascii_case("true"))
+    {
         return acceptor.omit(reasons::TLS);
     }
-    let protocols = options.remove("protocols").map_or("CORE,AMQP".into(), |option| option.text.to_ascii_uppercase());
+    let protocols = options
+        .remove("protocols")
+        .map_or("CORE,AMQP".into(), |option| {
+            option.text.to_ascii_uppercase()
+        });
     let mut sections = Vec::new();
     for protocol in protocols.split(',').map(str::trim) {
         match protocol {
@@ -92,12 +139,16 @@ fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {
     }
     sections.dedup();
     match sections[..] {
-        _ if scheme != "tcp" => return acceptor.omit(format!("the transport {scheme:.20} is not supported")),
+        _ if scheme != "tcp" => {
+            return acceptor.omit(format!("the transport {scheme:.20} is not supported"));
+        }
         [] => return,
         [section] => out.listen(section, &url),
         _ => out.listen("auto", &url),
     }
-    options.iter().for_each(|(name, option)| option.omit(reasons::of(name)));
+    options
+        .iter()
+        .for_each(|(name, option)| option.omit(reasons::of(name)));
 }
 
 struct AddressSetting<'a> {
@@ -114,13 +165,21 @@ impl<'a> Hierarchy<'a> {
             Pattern::new(&general.pattern).is_ok_and(|pattern| pattern.covers(&specific.pattern))
         };
 
-        let is_parent = |other: &&AddressSetting<'a>| other.pattern != setting.pattern && covers(other, setting);
+        let is_parent = |other: &&AddressSetting<'a>| {
+            other.pattern != setting.pattern && covers(other, setting)
+        };
         let parents = Vec::from_iter(all.iter().filter(is_parent));
 
         // The more of the others a pattern covers, the more general it is.
         let mut ordered = parents.clone();
         ordered.sort_by_key(|parent| parents.iter().filter(|other| covers(parent, other)).count());
-        Hierarchy([setting].into_iter().chain(ordered).map(|setting| setting.element).collect())
+        Hierarchy(
+            [setting]
+                .into_iter()
+                .chain(ordered)
+                .map(|setting| setting.element)
+                .collect(),
+        )
     }
 
     /// Returns the element whose value for `name` applies.
@@ -135,31 +194,49 @@ fn address_setting(AddressSetting { pattern, element }: &AddressSetting<'_>, out
     }
 
     // A more specific pattern or a queue can turn this off again, which a key cannot express.
-    if let Some(item) = element.get("default-last-value-queue").filter(|item| item.text != "false") {
-        item.omit(format!("set last_value_key = \"{LAST_VALUE_KEY}\" for the queues that are to keep last values"));
+    if let Some(item) = element
+        .get("default-last-value-queue")
+        .filter(|item| item.text != "false")
+    {
+        item.omit(format!(
+            "set last_value_key = \"{LAST_VALUE_KEY}\" for the queues that are to keep last values"
+        ));
     }
 
     if element.is("no-expiry", "true") {
         out.put_rule(pattern, "ttl_ms", duration(0));
-        element.omit_part("no-expiry", "messages still expire if their producer gives them a time to live");
+        element.omit_part(
+            "no-expiry",
+            "messages still expire if their producer gives them a time to live",
+        );
     }
 }
 
 fn size_limits(pattern: &str, hierarchy: &Hierarchy<'_>, out: &mut Output<'_>) {
-    let policy = hierarchy.source_of("address-full-policy").and_then(|element| element.get("address-full-policy"));
+    let policy = hierarchy
+        .source_of("address-full-policy")
+        .and_then(|element| element.get("address-full-policy"));
     let full = match &policy {
         Some(policy) if policy.text == "BLOCK" => Some("block"),
         Some(policy) if policy.text == "FAIL" => Some("reject"),
         Some(policy) if policy.text != "PAGE" => {
-            policy.omit("new messages are never dropped silently; set full to reject or drop-oldest");
+            policy
+                .omit("new messages are never dropped silently; set full to reject or drop-oldest");
             None
         }
         _ => None,
     };
 
     // With paging, the size is no limit of the queue.
-    let convert: Convert = if full.is_some() { size_limit } else { |_| Ok("none".into()) };
-    for (name, key) in [("max-size-bytes", "max_bytes"), ("max-size-messages", "max_messages")] {
+    let convert: Convert = if full.is_some() {
+        size_limit
+    } else {
+        |_| Ok("none".into())
+    };
+    for (name, key) in [
+        ("max-size-bytes", "max_bytes"),
+        ("max-size-messages", "max_messages"),
+    ] {
         if let Some(element) = hierarchy.source_of(name) {
             out.rule(pattern, key, element, name, convert);
         }
@@ -172,11 +249,20 @@ fn size_limits(pattern: &str, hierarchy: &Hierarchy<'_>, out: &mut Output<'_>) {
 
 fn size_limit(text: &str) -> Result<toml::Value, &'static str> {
     let limit = size(text)?;
-    if limit.as_integer() == Some(0) { Err("a limit of 0 would admit no message") } else { Ok(limit) }
+    if limit.as_integer() == Some(0) {
+        Err("a limit of 0 would admit no message")
+    } else {
+        Ok(limit)
+    }
 }
 
 /// Artemis deletes a queue in the second scan that finds its delay over, and never if it does not scan.
-fn auto_delete(pattern: &str, hierarchy: &Hierarchy<'_>, scan_period_ms: Option<i64>, out: &mut Output<'_>) {
+fn auto_delete(
+    pattern: &str,
+    hierarchy: &Hierarchy<'_>,
+    scan_period_ms: Option<i64>,
+    out: &mut Output<'_>,
+) {
     const SWITCH: &str = "auto-delete-queues";
     const DELAY: &str = "auto-delete-queues-delay";
 
@@ -185,52 +271,101 @@ fn auto_delete(pattern: &str, hierarchy: &Hierarchy<'_>, scan_period_ms: Option<
         return;
     }
 
-    let is_enabled = hierarchy.source_of(SWITCH).is_some_and(|element| element.is(SWITCH, "true"));
-    let delay_ms = hierarchy.source_of(DELAY).map_or(Some(0), |element| element.number(DELAY, 0));
+    let is_enabled = hierarchy
+        .source_of(SWITCH)
+        .is_some_and(|element| element.is(SWITCH, "true"));
+    let delay_ms = hierarchy
+        .source_of(DELAY)
+        .map_or(Some(0), |element| element.number(DELAY, 0));
     match (delay_ms, scan_period_ms) {
         (Some(delay_ms), Some(period_ms @ 1..)) if is_enabled => {
             out.put_rule(pattern, "auto_delete", true);
-            out.put_rule(pattern, "auto_delete_delay_ms", duration(delay_ms.max(0).saturating_add(period_ms)));
+            out.put_rule(
+                pattern,
+                "auto_delete_delay_ms",
+                duration(delay_ms.max(0).saturating_add(period_ms)),
+            );
         }
         _ => out.put_rule(pattern, "auto_delete", false),
     }
 }
 
-fn queue(queue: Element<'_>, address: &Item<'_>, is_multicast: bool, out: &mut Output<'_>) -> Option<()> {
+fn queue(
+    queue: Element<'_>,
+    address: &Item<'_>,
+    is_multicast: bool,
+    out: &mut Output<'_>,
+) -> Option<()> {
     let (name, mut fields) = (queue.require("name")?, Table::new());
-    for (setting, usual) in
-        [("durable", "true"), ("enabled", "true"), ("max-consumers", "-1"), ("purge-on-no-consumers", "false")]
-    {
+    for (setting, usual) in [
+        ("durable", "true"),
+        ("enabled", "true"),
+        ("max-consumers", "-1"),
+        ("purge-on-no-consumers", "false"),
+    ] {
         queue.expect(setting, usual);
     }
-    fields.extend(queue.is("last-value", "true").then(|| ("last_value_key".into(), LAST_VALUE_KEY.into())));
+    fields.extend(
+        queue
+            .is("last-value", "true")
+            .then(|| ("last_value_key".into(), LAST_VALUE_KEY.into())),
+    );
     fields.extend(out.setting("#", "last_value_key", queue.get("last-value-key"), text));
     fields.extend(out.setting("#", "exclusive", queue.get("exclusive"), flag));
-    if let Some(limit) =
-        out.setting("#", "max_messages", queue.get("ring-size").filter(|item| item.text != "-1"), size_limit)
-    {
-        fields.extend([limit, ("full".into(), "drop-oldest".into()), ("limit_ready_only".into(), true.into())]);
+    if let Some(limit) = out.setting(
+        "#",
+        "max_messages",
+        queue.get("ring-size").filter(|item| item.text != "-1"),
+        size_limit,
+    ) {
+        fields.extend([
+            limit,
+            ("full".into(), "drop-oldest".into()),
+            ("limit_ready_only".into(), true.into()),
+        ]);
 
         // At the byte limit of an address, Artemis blocks or rejects. The ring would drop instead.
-        if out.rules.values().any(|rule| rule.get("max_bytes").is_some_and(toml::Value::is_integer)) {
+        if out
+            .rules
+            .values()
+            .any(|rule| rule.get("max_bytes").is_some_and(toml::Value::is_integer))
+        {
             fields.insert("max_bytes".into(), "none".into());
         }
     }
-    let filter = queue.all("filter").pop().map(|filter| filter.get("string").map(|item| Filter::parse(&item.text)));
+    let filter = queue
+        .all("filter")
+        .pop()
+        .map(|filter| filter.get("string").map(|item| Filter::parse(&item.text)));
     let is_usable = |filter: &Filter| {
-        filter.unsupported().is_none() && filter.no_local.is_none() && Selector::parse(&filter.selector).is_ok()
+        filter.unsupported().is_none()
+            && filter.no_local.is_none()
+            && Selector::parse(&filter.selector).is_ok()
     };
     match filter {
         _ if !is_multicast && (filter.is_some() || name.text != address.text) => {
             queue.omit("an anycast queue must have the name of its address, and no filter")
         }
         _ if !is_multicast => out.destination("queue", &name, fields),
-        Some(filter) if !filter.as_ref().is_some_and(is_usable) => queue.omit("its filter is not a JMS selector"),
+        Some(filter) if !filter.as_ref().is_some_and(is_usable) => {
+            queue.omit("its filter is not a JMS selector")
+        }
         filter => {
             let subscription = SubscriptionName::parse(&name.text, true);
-            fields.extend(table([("name", subscription.name.into()), ("topic", address.text.clone().into())]));
-            fields.extend(subscription.client_id.map(|id| ("client_id".into(), id.into())));
-            fields.extend(filter.flatten().map(|filter| ("selector".into(), filter.selector.into())));
+            fields.extend(table([
+                ("name", subscription.name.into()),
+                ("topic", address.text.clone().into()),
+            ]));
+            fields.extend(
+                subscription
+                    .client_id
+                    .map(|id| ("client_id".into(), id.into())),
+            );
+            fields.extend(
+                filter
+                    .flatten()
+                    .map(|filter| ("selector".into(), filter.selector.into())),
+            );
             out.define("subscription", &name.text, fields);
         }
     }

@@ -1,13 +1,16 @@
 //! `activemq.xml`.
 
-use crate::output::{Convert, Output, count, duration, factor, flag, integer, millis, size, table, text};
+use crate::output::{
+    Convert, Output, count, duration, factor, flag, integer, millis, size, table, text,
+};
 use crate::reasons;
 use crate::source::Element;
 use toml::{Table, Value};
 
 const RECOVERY: &str = "subscriptionRecoveryPolicy";
 const DEAD_LETTERS: &str = "ActiveMQ.DLQ";
-const ALSO_FOR_TOPICS: &str = "it is translated, but also applies to the subscriptions of matching topics";
+const ALSO_FOR_TOPICS: &str =
+    "it is translated, but also applies to the subscriptions of matching topics";
 /// The default of `inactiveTimeoutBeforeGC`.
 const INACTIVE_TIMEOUT_MS: i64 = 60_000;
 /// The default of `initialRedeliveryDelay` and of `redeliveryDelay`.
@@ -23,23 +26,41 @@ struct Entry<'a> {
 
 pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     // Classic leaves the limit of redeliveries to its client.
-    *out.section("queues") =
-        table([("dead_letter", DEAD_LETTERS.into()), ("expiry", DEAD_LETTERS.into()), ("delivery_limit", 0.into())]);
-    out.rules.insert("#".into(), table([("prioritized", false.into())]));
+    *out.section("queues") = table([
+        ("dead_letter", DEAD_LETTERS.into()),
+        ("expiry", DEAD_LETTERS.into()),
+        ("delivery_limit", 0.into()),
+    ]);
+    out.rules
+        .insert("#".into(), table([("prioritized", false.into())]));
     // Classic lets a branch stay open for any time.
-    out.section("transactions").insert("branch_timeout_ms".into(), 0.into());
+    out.section("transactions")
+        .insert("branch_timeout_ms".into(), 0.into());
     broker.get("id");
-    ["persistent", "schedulerSupport", "useVirtualTopics"].into_iter().for_each(|name| broker.expect(name, "true"));
+    ["persistent", "schedulerSupport", "useVirtualTopics"]
+        .into_iter()
+        .for_each(|name| broker.expect(name, "true"));
     out.set("broker", "name", broker.get("brokerName"), text);
-    out.set("auth", "populate_user_id", broker.get("populateJMSXUserID"), flag);
+    out.set(
+        "auth",
+        "populate_user_id",
+        broker.get("populateJMSXUserID"),
+        flag,
+    );
     for usage in broker.all("systemUsage/systemUsage/memoryUsage/memoryUsage") {
         out.set("limits", "memory_bytes", usage.get("limit"), size);
     }
-    broker.all("transportConnectors/transportConnector").into_iter().for_each(|connector| listener(connector, out));
+    broker
+        .all("transportConnectors/transportConnector")
+        .into_iter()
+        .for_each(|connector| listener(connector, out));
     for kind in ["queue", "topic"] {
         for destination in broker.all(&format!("destinations/{kind}")) {
             destination.get("name");
-            destination.require("physicalName").iter().for_each(|name| out.destination(kind, name, Table::new()));
+            destination
+                .require("physicalName")
+                .iter()
+                .for_each(|name| out.destination(kind, name, Table::new()));
         }
     }
     policies(broker, out);
@@ -61,7 +82,9 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
 
 fn listener(connector: Element<'_>, out: &mut Output<'_>) {
     connector.get("name");
-    let Some(url) = connector.require("uri") else { return };
+    let Some(url) = connector.require("uri") else {
+        return;
+    };
     let (scheme, _, options) = url.url();
     let section = match scheme.trim_end_matches("+nio") {
         "tcp" | "nio" => "openwire",
@@ -72,13 +95,19 @@ fn listener(connector: Element<'_>, out: &mut Output<'_>) {
         _ => return connector.omit(format!("the transport {scheme:.20} is not supported")),
     };
     out.listen(section, &url);
-    options.iter().for_each(|(name, option)| option.omit(reasons::of(name)));
+    options
+        .iter()
+        .for_each(|(name, option)| option.omit(reasons::of(name)));
 }
 
 /// Returns the entries of a destination map that apply to queues, the default one first.
 fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<Entry<'a>> {
     let defaults = map.all(&format!("defaultEntry/{name}")).into_iter();
-    let mut entries = Vec::from_iter(defaults.map(|element| Entry { pattern: "#".into(), element, is_default: true }));
+    let mut entries = Vec::from_iter(defaults.map(|element| Entry {
+        pattern: "#".into(),
+        element,
+        is_default: true,
+    }));
 
     for element in map.all(&format!("{list}/{name}")) {
         if element.get("topic").is_some() {
@@ -90,10 +119,16 @@ fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<Entry<'a>> {
             continue;
         }
 
-        let Some(queue) = element.require("queue") else { continue };
+        let Some(queue) = element.require("queue") else {
+            continue;
+        };
         let pattern = queue.text.replace('>', "#");
         if Output::accepts_pattern(element, &pattern) {
-            entries.push(Entry { pattern, element, is_default: false });
+            entries.push(Entry {
+                pattern,
+                element,
+                is_default: false,
+            });
         }
     }
     entries
@@ -101,10 +136,15 @@ fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<Entry<'a>> {
 
 fn policies(broker: Element<'_>, out: &mut Output<'_>) {
     let purge_period_ms = broker.number("schedulePeriodForDestinationPurge", 0);
-    let has_topic_entries =
-        broker.all("destinationPolicy/policyMap/policyEntries/policyEntry").iter().any(|entry| entry.has("topic"));
+    let has_topic_entries = broker
+        .all("destinationPolicy/policyMap/policyEntries/policyEntry")
+        .iter()
+        .any(|entry| entry.has("topic"));
     let maps = broker.all("destinationPolicy/policyMap");
-    let all = Vec::from_iter(maps.into_iter().flat_map(|map| entries(map, "policyEntries", "policyEntry")));
+    let all = Vec::from_iter(
+        maps.into_iter()
+            .flat_map(|map| entries(map, "policyEntries", "policyEntry")),
+    );
 
     // Classic applies only the most specific entry, while these patterns inherit from each other.
     let name = Value::from(DEAD_LETTERS);
@@ -129,24 +169,54 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
         }
         policy(entry, purge_period_ms, out);
 
-        let discards = out.rules.get(&entry.pattern).and_then(|rule| rule.get("discard_expired")) == Some(&true.into());
+        let discards = out
+            .rules
+            .get(&entry.pattern)
+            .and_then(|rule| rule.get("discard_expired"))
+            == Some(&true.into());
         if discards && (!entry.is_default || has_topic_entries) {
             entry.element.omit_part("processExpired", ALSO_FOR_TOPICS);
         }
     }
 
     for (key, default) in defaults {
-        if out.rules.values().any(|rule| rule.get(key).is_some_and(|value| value != default)) {
+        if out
+            .rules
+            .values()
+            .any(|rule| rule.get(key).is_some_and(|value| value != default))
+        {
             for entry in &all {
-                out.rules.entry(entry.pattern.clone()).or_default().entry(key).or_insert(default.clone());
+                out.rules
+                    .entry(entry.pattern.clone())
+                    .or_default()
+                    .entry(key)
+                    .or_insert(default.clone());
             }
         }
     }
 }
 
-fn policy(Entry { pattern, element, .. }: &Entry<'_>, purge_period_ms: Option<i64>, out: &mut Output<'_>) {
-    out.rule(pattern, "prioritized", *element, "prioritizedMessages", flag);
-    out.rule(pattern, "exclusive", *element, "allConsumersExclusiveByDefault", flag);
+fn policy(
+    Entry {
+        pattern, element, ..
+    }: &Entry<'_>,
+    purge_period_ms: Option<i64>,
+    out: &mut Output<'_>,
+) {
+    out.rule(
+        pattern,
+        "prioritized",
+        *element,
+        "prioritizedMessages",
+        flag,
+    );
+    out.rule(
+        pattern,
+        "exclusive",
+        *element,
+        "allConsumersExclusiveByDefault",
+        flag,
+    );
 
     if let Some(delay_ms) = deletion_delay_ms(*element, purge_period_ms) {
         out.put_rule(pattern, "auto_delete", true);
@@ -154,8 +224,15 @@ fn policy(Entry { pattern, element, .. }: &Entry<'_>, purge_period_ms: Option<i6
     }
 
     for strategy in element.all("deadLetterStrategy/individualDeadLetterStrategy") {
-        let prefix = strategy.get("queuePrefix").map_or(format!("{DEAD_LETTERS}.Queue."), |item| item.text);
-        let name = prefix + pattern + &strategy.get("queueSuffix").map(|item| item.text).unwrap_or_default();
+        let prefix = strategy
+            .get("queuePrefix")
+            .map_or(format!("{DEAD_LETTERS}.Queue."), |item| item.text);
+        let name = prefix
+            + pattern
+            + &strategy
+                .get("queueSuffix")
+                .map(|item| item.text)
+                .unwrap_or_default();
         if pattern.contains(['*', '#', ',']) {
             strategy.omit(format!(
                 "a pattern has one dead-letter queue, so these queues use {DEAD_LETTERS}; set dead_letter for each"
@@ -167,8 +244,16 @@ fn policy(Entry { pattern, element, .. }: &Entry<'_>, purge_period_ms: Option<i6
     }
 
     for strategy in element.all("deadLetterStrategy/sharedDeadLetterStrategy") {
-        let name = strategy.all("deadLetterQueue/queue").pop().and_then(|queue| queue.require("physicalName"));
-        dead_letters(strategy, pattern, name.map_or(DEAD_LETTERS.into(), |item| item.text), out);
+        let name = strategy
+            .all("deadLetterQueue/queue")
+            .pop()
+            .and_then(|queue| queue.require("physicalName"));
+        dead_letters(
+            strategy,
+            pattern,
+            name.map_or(DEAD_LETTERS.into(), |item| item.text),
+            out,
+        );
     }
 }
 
@@ -178,7 +263,11 @@ fn policy(Entry { pattern, element, .. }: &Entry<'_>, purge_period_ms: Option<i6
 fn deletion_delay_ms(entry: Element<'_>, purge_period_ms: Option<i64>) -> Option<i64> {
     let is_enabled = entry.is("gcInactiveDestinations", "true");
     // Classic also accepts a misspelled name.
-    let name = if entry.has("inactiveTimeoutBeforeGC") { "inactiveTimeoutBeforeGC" } else { "inactiveTimoutBeforeGC" };
+    let name = if entry.has("inactiveTimeoutBeforeGC") {
+        "inactiveTimeoutBeforeGC"
+    } else {
+        "inactiveTimoutBeforeGC"
+    };
     let timeout_ms = entry.number(name, INACTIVE_TIMEOUT_MS)?;
     let period_ms = purge_period_ms?;
     if !is_enabled || timeout_ms <= 0 || period_ms <= 0 {
@@ -193,11 +282,22 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
     let entries = ["defaultEntry", "policyEntries"]
         .map(|list| broker.all(&format!("destinationPolicy/policyMap/{list}/policyEntry")));
     for entry in entries.concat() {
-        let pattern = entry.get("topic").map_or("#".into(), |item| item.text.replace('>', "#"));
+        let pattern = entry
+            .get("topic")
+            .map_or("#".into(), |item| item.text.replace('>', "#"));
         for (kind, default) in [("lastImage", 1), ("fixedCount", 100)] {
             for policy in entry.all(&format!("{RECOVERY}/{kind}SubscriptionRecoveryPolicy")) {
-                out.rules.entry(pattern.clone()).or_default().insert("retroactive_messages".into(), default.into());
-                out.rule(&pattern, "retroactive_messages", policy, "maximumSize", count);
+                out.rules
+                    .entry(pattern.clone())
+                    .or_default()
+                    .insert("retroactive_messages".into(), default.into());
+                out.rule(
+                    &pattern,
+                    "retroactive_messages",
+                    policy,
+                    "maximumSize",
+                    count,
+                );
             }
         }
     }
@@ -205,22 +305,36 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
 
 fn dead_letters(strategy: Element<'_>, pattern: &str, queue: String, out: &mut Output<'_>) {
     strategy.expect("processNonPersistent", "true");
-    out.rule(pattern, "discard_expired", strategy, "processExpired", |text| Ok((flag(text)? == false.into()).into()));
-    out.rules
-        .entry(pattern.into())
-        .or_default()
-        .extend(table([("dead_letter", queue.clone().into()), ("expiry", queue.into())]));
+    out.rule(
+        pattern,
+        "discard_expired",
+        strategy,
+        "processExpired",
+        |text| Ok((flag(text)? == false.into()).into()),
+    );
+    out.rules.entry(pattern.into()).or_default().extend(table([
+        ("dead_letter", queue.clone().into()),
+        ("expiry", queue.into()),
+    ]));
 }
 
 /// Returns every setting of a redelivery policy, so that it inherits none from another pattern.
 fn redelivery(policy: Element<'_>, out: &Output<'_>) -> Table {
-    let delay_ms = |name| policy.number(name, REDELIVERY_DELAY_MS).unwrap_or(REDELIVERY_DELAY_MS);
+    let delay_ms = |name| {
+        policy
+            .number(name, REDELIVERY_DELAY_MS)
+            .unwrap_or(REDELIVERY_DELAY_MS)
+    };
     let initial_ms = delay_ms("initialRedeliveryDelay");
     let later_ms = delay_ms("redeliveryDelay");
     let backs_off = policy.is("useExponentialBackOff", "true");
 
     // There is one delay here, and without any, a message that the client gives up would get no further attempt.
-    let first_ms = if backs_off && initial_ms > 0 { initial_ms } else { initial_ms.max(later_ms).max(1) };
+    let first_ms = if backs_off && initial_ms > 0 {
+        initial_ms
+    } else {
+        initial_ms.max(later_ms).max(1)
+    };
     let longest_ms = match policy.number("maximumRedeliveryDelay", -1) {
         _ if !backs_off => first_ms,
         Some(limit_ms @ 0..) => limit_ms.max(later_ms).max(first_ms),
@@ -229,14 +343,30 @@ fn redelivery(policy: Element<'_>, out: &Output<'_>) -> Table {
 
     // An unusable number of attempts stands for no limit.
     let mut settings = table([
-        ("max_deliveries", if policy.has("maximumRedeliveries") { 0 } else { 7 }.into()),
+        (
+            "max_deliveries",
+            if policy.has("maximumRedeliveries") {
+                0
+            } else {
+                7
+            }
+            .into(),
+        ),
         ("redelivery_delay_ms", duration(first_ms)),
         ("max_redelivery_delay_ms", duration(longest_ms)),
-        ("redelivery_multiplier", if backs_off { 5 } else { 1 }.into()),
+        (
+            "redelivery_multiplier",
+            if backs_off { 5 } else { 1 }.into(),
+        ),
     ]);
 
     let deliveries: Convert = |text| Ok(integer(text)?.saturating_add(1).max(0).into());
-    settings.extend(out.setting("#", "max_deliveries", policy.get("maximumRedeliveries"), deliveries));
+    settings.extend(out.setting(
+        "#",
+        "max_deliveries",
+        policy.get("maximumRedeliveries"),
+        deliveries,
+    ));
     let multiplier = policy.get("backOffMultiplier");
     if backs_off {
         settings.extend(out.setting("#", "redelivery_multiplier", multiplier, factor));

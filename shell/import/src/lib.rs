@@ -43,13 +43,21 @@ pub type Check<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 ///
 /// # Errors
 /// The file is not XML, or does not configure exactly one broker.
-pub fn translate(file: &[u8], properties: &BTreeMap<String, String>, check: Check<'_>) -> Result<Translation, String> {
+pub fn translate(
+    file: &[u8],
+    properties: &BTreeMap<String, String>,
+    check: Check<'_>,
+) -> Result<Translation, String> {
     let text = source::decode(file)?;
     let document = source::parse(&text)?;
     let (source, mut output) = (Source::new(&text, properties), Output::new(check));
     let root = source.element(document.root_element());
     let is_broker = |name: &str| matches!(name, "broker" | "core");
-    let brokers = if is_broker(root.name()) { vec![root] } else { [root.all("broker"), root.all("core")].concat() };
+    let brokers = if is_broker(root.name()) {
+        vec![root]
+    } else {
+        [root.all("broker"), root.all("core")].concat()
+    };
     match brokers[..] {
         [core] if core.name() == "core" => artemis::translate(core, &mut output),
         [broker] => classic::translate(broker, &mut output),
@@ -61,7 +69,11 @@ pub fn translate(file: &[u8], properties: &BTreeMap<String, String>, check: Chec
         }
     }
     let (configuration, definitions) = output.finish();
-    Ok(Translation { configuration, definitions, omissions: source.omissions(document.root_element()) })
+    Ok(Translation {
+        configuration,
+        definitions,
+        omissions: source.omissions(document.root_element()),
+    })
 }
 
 /// The body of the fuzz target.
@@ -72,8 +84,16 @@ pub fn fuzz(file: &[u8]) {
     if let Ok(translation) = rabbitmq::translate(file, &|_| Ok(())) {
         assert!(translation.definitions.parse::<toml::Table>().is_ok());
     }
-    if let Ok(Translation { configuration, definitions, .. }) = translate(file, &BTreeMap::new(), &|_| Ok(())) {
-        assert!(configuration.parse::<toml::Table>().is_ok() && definitions.parse::<toml::Table>().is_ok());
+    if let Ok(Translation {
+        configuration,
+        definitions,
+        ..
+    }) = translate(file, &BTreeMap::new(), &|_| Ok(()))
+    {
+        assert!(
+            configuration.parse::<toml::Table>().is_ok()
+                && definitions.parse::<toml::Table>().is_ok()
+        );
     }
 }
 

@@ -10,11 +10,18 @@ use toml::{Table, Value};
 pub(crate) type Convert = fn(&str) -> Result<Value, &'static str>;
 
 pub(crate) fn text(text: &str) -> Result<Value, &'static str> {
-    if text.is_empty() { Err("it is empty") } else { Ok(text.into()) }
+    if text.is_empty() {
+        Err("it is empty")
+    } else {
+        Ok(text.into())
+    }
 }
 
 pub(crate) fn flag(text: &str) -> Result<Value, &'static str> {
-    text.to_ascii_lowercase().parse::<bool>().map(Value::from).map_err(|_| "it must be true or false")
+    text.to_ascii_lowercase()
+        .parse::<bool>()
+        .map(Value::from)
+        .map_err(|_| "it must be true or false")
 }
 
 pub(crate) fn integer(text: &str) -> Result<i64, &'static str> {
@@ -47,14 +54,18 @@ fn lifted(key: &str) -> Option<Value> {
 }
 
 pub(crate) fn factor(text: &str) -> Result<Value, &'static str> {
-    text.parse::<f64>().map(Value::from).map_err(|_| "it must be a number")
+    text.parse::<f64>()
+        .map(Value::from)
+        .map_err(|_| "it must be a number")
 }
 
 /// Both brokers count in powers of 1,024, however the unit is spelled.
 pub(crate) fn size(text: &str) -> Result<Value, &'static str> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit = unit.to_ascii_lowercase();
-    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit.trim_end_matches(['b', 'i']));
+    let power = ["", "k", "m", "g", "t"]
+        .iter()
+        .position(|known| *known == unit.trim_end_matches(['b', 'i']));
     match (integer(number.trim()), power) {
         (Ok(..0), _) => Ok("none".into()),
         (Ok(number), Some(power)) => Ok(number.saturating_mul(1 << (10 * power)).into()),
@@ -63,7 +74,10 @@ pub(crate) fn size(text: &str) -> Result<Value, &'static str> {
 }
 
 pub(crate) fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
-    entries.into_iter().map(|(key, value)| (key.into(), value)).collect()
+    entries
+        .into_iter()
+        .map(|(key, value)| (key.into(), value))
+        .collect()
 }
 
 pub(crate) struct Output<'a> {
@@ -77,7 +91,12 @@ pub(crate) struct Output<'a> {
 
 impl<'a> Output<'a> {
     pub(crate) fn new(check: Check<'a>) -> Output<'a> {
-        Output { check, sections: BTreeMap::new(), rules: BTreeMap::new(), definitions: BTreeMap::new() }
+        Output {
+            check,
+            sections: BTreeMap::new(),
+            rules: BTreeMap::new(),
+            definitions: BTreeMap::new(),
+        }
     }
 
     /// Converts a value, and checks it after the lines in `context`.
@@ -89,24 +108,40 @@ impl<'a> Output<'a> {
         convert: impl Fn(&str) -> Result<Value, &'static str>,
     ) -> Option<Value> {
         let value = convert(&item.text).map_err(|why| item.omit(why)).ok()?;
-        (self.check)(&format!("{context}\n{key} = {value}\n")).map_err(|why| item.omit(why)).ok().map(|()| value)
+        (self.check)(&format!("{context}\n{key} = {value}\n"))
+            .map_err(|why| item.omit(why))
+            .ok()
+            .map(|()| value)
     }
 
     pub(crate) fn section(&mut self, name: &'static str) -> &mut Table {
         self.sections.entry(name).or_default()
     }
 
-    pub(crate) fn set(&mut self, section: &'static str, key: &str, item: Option<Item<'_>>, convert: Convert) {
-        if let Some(value) = item.and_then(|item| self.checked(&format!("[{section}]"), key, &item, convert)) {
+    pub(crate) fn set(
+        &mut self,
+        section: &'static str,
+        key: &str,
+        item: Option<Item<'_>>,
+        convert: Convert,
+    ) {
+        if let Some(value) =
+            item.and_then(|item| self.checked(&format!("[{section}]"), key, &item, convert))
+        {
             self.section(section).insert(key.into(), value);
         }
     }
 
     pub(crate) fn listen(&mut self, section: &'static str, url: &Item<'_>) {
-        let mut addresses =
-            self.sections.get(section).and_then(|it| it.get("listen")?.as_array().cloned()).unwrap_or_default();
+        let mut addresses = self
+            .sections
+            .get(section)
+            .and_then(|it| it.get("listen")?.as_array().cloned())
+            .unwrap_or_default();
         addresses.push(url.url().1.into());
-        if let Some(value) = self.checked(&format!("[{section}]"), "listen", url, |_| Ok(addresses.clone().into())) {
+        if let Some(value) = self.checked(&format!("[{section}]"), "listen", url, |_| {
+            Ok(addresses.clone().into())
+        }) {
             self.section(section).insert("listen".into(), value);
         }
     }
@@ -121,18 +156,28 @@ impl<'a> Output<'a> {
     ) -> Option<(String, Value)> {
         Some((
             key.into(),
-            self.checked(&format!("[[address]]\nmatch = {}", Value::from(pattern)), key, &item?, convert)?,
+            self.checked(
+                &format!("[[address]]\nmatch = {}", Value::from(pattern)),
+                key,
+                &item?,
+                convert,
+            )?,
         ))
     }
 
     /// Returns whether a pattern has a counterpart. Otherwise its element is listed.
     pub(crate) fn accepts_pattern(element: Element<'_>, pattern: &str) -> bool {
-        let parsed = pattern.split(',').try_for_each(|part| Pattern::new(part.trim()).map(drop));
+        let parsed = pattern
+            .split(',')
+            .try_for_each(|part| Pattern::new(part.trim()).map(drop));
         parsed.map_err(|why| element.omit(why.to_string())).is_ok()
     }
 
     pub(crate) fn put_rule(&mut self, pattern: &str, key: &str, value: impl Into<Value>) {
-        self.rules.entry(pattern.into()).or_default().insert(key.into(), value.into());
+        self.rules
+            .entry(pattern.into())
+            .or_default()
+            .insert(key.into(), value.into());
     }
 
     /// Translates the attribute or child `name` into an address setting.
@@ -159,7 +204,10 @@ impl<'a> Output<'a> {
     pub(crate) fn destination(&mut self, kind: &'static str, name: &Item<'_>, mut settings: Table) {
         match QueueName::new(&name.text) {
             Err(why) => name.omit(why.to_string()),
-            Ok(_) if name.text.contains([',', '?']) || name.text.split('.').any(|it| matches!(it, "*" | "#" | ">")) => {
+            Ok(_)
+                if name.text.contains([',', '?'])
+                    || name.text.split('.').any(|it| matches!(it, "*" | "#" | ">")) =>
+            {
                 name.omit("a destination's own name cannot have wildcards, commas or options")
             }
             Ok(_) => {
@@ -170,23 +218,33 @@ impl<'a> Output<'a> {
     }
 
     pub(crate) fn define(&mut self, kind: &'static str, identity: &str, fields: Table) {
-        self.definitions.entry(kind).or_default().insert(identity.into(), fields);
+        self.definitions
+            .entry(kind)
+            .or_default()
+            .insert(identity.into(), fields);
     }
 
     pub(crate) fn defines(&self, kind: &'static str, identity: &str) -> bool {
-        self.definitions.get(kind).is_some_and(|all| all.contains_key(identity))
+        self.definitions
+            .get(kind)
+            .is_some_and(|all| all.contains_key(identity))
     }
 
     pub(crate) fn finish(self) -> (String, String) {
-        let sections = self.sections.iter().map(|(name, table)| format!("[{name}]\n{table}"));
-        let rules = self
-            .rules
+        let sections = self
+            .sections
             .iter()
-            .map(|(pattern, table)| format!("[[address]]\nmatch = {}\n{table}", Value::from(&**pattern)));
-        let definitions = self
-            .definitions
-            .iter()
-            .flat_map(|(kind, all)| all.values().map(move |table| format!("[[{kind}]]\n{table}")));
-        (Vec::from_iter(sections.chain(rules)).join("\n"), Vec::from_iter(definitions).join("\n"))
+            .map(|(name, table)| format!("[{name}]\n{table}"));
+        let rules = self.rules.iter().map(|(pattern, table)| {
+            format!("[[address]]\nmatch = {}\n{table}", Value::from(&**pattern))
+        });
+        let definitions = self.definitions.iter().flat_map(|(kind, all)| {
+            all.values()
+                .map(move |table| format!("[[{kind}]]\n{table}"))
+        });
+        (
+            Vec::from_iter(sections.chain(rules)).join("\n"),
+            Vec::from_iter(definitions).join("\n"),
+        )
     }
 }

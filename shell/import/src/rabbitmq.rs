@@ -9,8 +9,16 @@ use policies::Policies;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-const TRANSLATED: [&str; 8] =
-    ["vhosts", "users", "permissions", "topic_permissions", "policies", "queues", "exchanges", "bindings"];
+const TRANSLATED: [&str; 8] = [
+    "vhosts",
+    "users",
+    "permissions",
+    "topic_permissions",
+    "policies",
+    "queues",
+    "exchanges",
+    "bindings",
+];
 
 /// The result of [`translate`].
 #[derive(Debug, Default)]
@@ -63,22 +71,47 @@ pub fn is_json(file: &[u8]) -> bool {
 /// # Errors
 /// The file is not JSON, or has none of RabbitMQ's lists.
 pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
-    let root: Value = serde_json::from_str(&source::decode(file)?).map_err(|error| format!("invalid JSON: {error}"))?;
-    if let Some(key) = TRANSLATED.iter().find(|key| !root[key].is_array() && !root[key].is_null()) {
+    let root: Value = serde_json::from_str(&source::decode(file)?)
+        .map_err(|error| format!("invalid JSON: {error}"))?;
+    if let Some(key) = TRANSLATED
+        .iter()
+        .find(|key| !root[key].is_array() && !root[key].is_null())
+    {
         return Err(format!("{key} must be a list"));
     } else if TRANSLATED.iter().all(|key| root[key].is_null()) {
-        return Err(format!("the file must have one of the lists {}", TRANSLATED.join(", ")));
+        return Err(format!(
+            "the file must have one of the lists {}",
+            TRANSLATED.join(", ")
+        ));
     }
-    let mut translator = Translator { check, result: Translation::default(), defined: BTreeSet::new() };
+    let mut translator = Translator {
+        check,
+        result: Translation::default(),
+        defined: BTreeSet::new(),
+    };
     translator.hosts(&root);
     let policies = Policies::read(&mut translator, &root);
-    list(&root["queues"]).iter().for_each(|queue| translator.queue(queue, &policies));
-    list(&root["exchanges"]).iter().for_each(|exchange| translator.exchange(exchange));
-    list(&root["bindings"]).iter().for_each(|binding| translator.binding(binding));
-    list(&root["users"]).iter().for_each(|user| users::translate(&mut translator, &root, user));
-    for (key, items) in root.as_object().into_iter().flatten().filter(|(key, _)| !TRANSLATED.contains(&key.as_str())) {
-        for item in
-            list(items).iter().filter(|item| !matches!(text(&item["component"]), "vhost-limits" | "operator_policy"))
+    list(&root["queues"])
+        .iter()
+        .for_each(|queue| translator.queue(queue, &policies));
+    list(&root["exchanges"])
+        .iter()
+        .for_each(|exchange| translator.exchange(exchange));
+    list(&root["bindings"])
+        .iter()
+        .for_each(|binding| translator.binding(binding));
+    list(&root["users"])
+        .iter()
+        .for_each(|user| users::translate(&mut translator, &root, user));
+    for (key, items) in root
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| !TRANSLATED.contains(&key.as_str()))
+    {
+        for item in list(items)
+            .iter()
+            .filter(|item| !matches!(text(&item["component"]), "vhost-limits" | "operator_policy"))
         {
             let kind = item["component"].as_str().unwrap_or(key);
             let why = if kind == "shovel" || kind.starts_with("federation") {
@@ -98,9 +131,15 @@ impl Translator<'_> {
     }
 
     fn checked_table(&self, kind: &str, fields: &Value) -> Result<String, String> {
-        let given = object(fields).into_iter().filter(|(_, value)| !value.is_null());
-        let lines = given.map(|(key, value)| toml::Value::try_from(value).map(|value| format!("{key} = {value}\n")));
-        let lines = lines.collect::<Result<String, _>>().map_err(|error| error.to_string())?;
+        let given = object(fields)
+            .into_iter()
+            .filter(|(_, value)| !value.is_null());
+        let lines = given.map(|(key, value)| {
+            toml::Value::try_from(value).map(|value| format!("{key} = {value}\n"))
+        });
+        let lines = lines
+            .collect::<Result<String, _>>()
+            .map_err(|error| error.to_string())?;
 
         let table = format!("[[{kind}]]\n{lines}\n");
         (self.check)(&table)?;
@@ -111,7 +150,10 @@ impl Translator<'_> {
     fn leaves_host(&mut self, kind: &str, item: &Value) -> bool {
         let leaves = split_host(&full_name(item, "name")).0 != host_prefix(host(item));
         if leaves {
-            self.omit(&describe(kind, item), "its name begins like those of another virtual host");
+            self.omit(
+                &describe(kind, item),
+                "its name begins like those of another virtual host",
+            );
         }
         leaves
     }
@@ -132,16 +174,28 @@ impl Translator<'_> {
     }
 
     fn hosts(&mut self, root: &Value) {
-        let named =
-            ["queues", "exchanges", "bindings", "permissions"].iter().flat_map(|key| list(&root[key])).map(host);
-        for name in BTreeSet::from_iter(list(&root["vhosts"]).iter().map(|it| text(&it["name"])).chain(named)) {
-            let own = list(&root["vhosts"]).iter().filter(|it| it["name"] == name).map(|it| &it["limits"]);
-            let parameters =
-                list(&root["parameters"]).iter().filter(|it| it["component"] == "vhost-limits" && host(it) == name);
+        let named = ["queues", "exchanges", "bindings", "permissions"]
+            .iter()
+            .flat_map(|key| list(&root[key]))
+            .map(host);
+        for name in BTreeSet::from_iter(
+            list(&root["vhosts"])
+                .iter()
+                .map(|it| text(&it["name"]))
+                .chain(named),
+        ) {
+            let own = list(&root["vhosts"])
+                .iter()
+                .filter(|it| it["name"] == name)
+                .map(|it| &it["limits"]);
+            let parameters = list(&root["parameters"])
+                .iter()
+                .filter(|it| it["component"] == "vhost-limits" && host(it) == name);
             let limits = Vec::from_iter(own.chain(parameters.map(|it| &it["value"])));
-            let [connections, queues] =
-                ["max-connections", "max-queues"].map(|key| limits.iter().find_map(|it| it[key].as_u64()));
-            let fields = json!({ "name": name, "max_connections": connections, "max_queues": queues });
+            let [connections, queues] = ["max-connections", "max-queues"]
+                .map(|key| limits.iter().find_map(|it| it[key].as_u64()));
+            let fields =
+                json!({ "name": name, "max_connections": connections, "max_queues": queues });
             self.define("vhost", name.into(), &format!("vhost {name:?}"), &fields);
         }
     }
@@ -152,8 +206,13 @@ impl Translator<'_> {
         }
 
         let what = describe("queue", queue);
-        let kind = queue["arguments"]["x-queue-type"].as_str().or(queue["type"].as_str()).unwrap_or("classic");
-        let kind = kind.trim_start_matches("rabbit_").trim_end_matches("_queue");
+        let kind = queue["arguments"]["x-queue-type"]
+            .as_str()
+            .or(queue["type"].as_str())
+            .unwrap_or("classic");
+        let kind = kind
+            .trim_start_matches("rabbit_")
+            .trim_end_matches("_queue");
 
         let mut arguments = object(&queue["arguments"]);
         arguments.retain(|name, value| name.starts_with("x-") && !value.is_null());
@@ -161,7 +220,10 @@ impl Translator<'_> {
         arguments.remove("x-queue-type");
         arguments.insert("queue-type".into(), kind.into());
         if kind == "classic" && arguments.remove("x-delivery-limit").is_some() {
-            self.omit(&what, "x-delivery-limit is left out, because a classic queue has no delivery limit");
+            self.omit(
+                &what,
+                "x-delivery-limit is left out, because a classic queue has no delivery limit",
+            );
         }
 
         let name = full_name(queue, "name");
@@ -175,7 +237,9 @@ impl Translator<'_> {
                 extended["declaration"]["arguments"][&key] = value;
                 match self.checked_table("queue", &extended) {
                     Ok(_) => fields = extended,
-                    Err(why) => self.omit(&what, &format!("{key} of its policy is left out: {why}")),
+                    Err(why) => {
+                        self.omit(&what, &format!("{key} of its policy is left out: {why}"))
+                    }
                 }
             }
         }
@@ -183,7 +247,10 @@ impl Translator<'_> {
     }
 
     fn exchange(&mut self, exchange: &Value) {
-        let (arguments, delayed) = (&exchange["arguments"], exchange["type"] == "x-delayed-message");
+        let (arguments, delayed) = (
+            &exchange["arguments"],
+            exchange["type"] == "x-delayed-message",
+        );
         let (name, what) = (full_name(exchange, "name"), describe("exchange", exchange));
         if text(&exchange["name"]).is_empty()
             || text(&exchange["name"]).starts_with("amq.")
@@ -191,8 +258,9 @@ impl Translator<'_> {
         {
             return;
         }
-        for key in
-            object(arguments).keys().filter(|key| !matches!(key.as_str(), "alternate-exchange" | "x-delayed-type"))
+        for key in object(arguments)
+            .keys()
+            .filter(|key| !matches!(key.as_str(), "alternate-exchange" | "x-delayed-type"))
         {
             self.omit(&what, &format!("its argument {key} is left out"));
         }
@@ -205,19 +273,30 @@ impl Translator<'_> {
     }
 
     fn binding(&mut self, binding: &Value) {
-        let [source, destination] = ["source", "destination"].map(|field| full_name(binding, field));
-        let kind = if binding["destination_type"] == "exchange" { "exchange" } else { "queue" };
+        let [source, destination] =
+            ["source", "destination"].map(|field| full_name(binding, field));
+        let kind = if binding["destination_type"] == "exchange" {
+            "exchange"
+        } else {
+            "queue"
+        };
         let what = format!("binding from {source:?} to {destination:?}");
         let is_missing = |(kind, name): &(&'static str, &String)| {
             !(*kind == "exchange" && users::PREDEFINED.contains(&split_host(name).1)
                 || self.defined.contains(&(kind, (*name).clone())))
         };
-        if let Some((kind, name)) = [("exchange", &source), (kind, &destination)].into_iter().find(is_missing) {
+        if let Some((kind, name)) = [("exchange", &source), (kind, &destination)]
+            .into_iter()
+            .find(is_missing)
+        {
             return self.omit(&what, &format!("{kind} {name:?} is not imported"));
         }
         let mut arguments = object(&binding["arguments"]);
         // TOML has no null. This is the encoded void value, which asks only that the header exists.
-        arguments.values_mut().filter(|value| value.is_null()).for_each(|value| *value = json!({ "base64": "Vg==" }));
+        arguments
+            .values_mut()
+            .filter(|value| value.is_null())
+            .for_each(|value| *value = json!({ "base64": "Vg==" }));
         let fields = json!({
             "source": source, "destination": destination, "to_exchange": kind == "exchange", "key": text(&binding["routing_key"]),
             "arguments": arguments,

@@ -1,11 +1,13 @@
 //! Why an element, attribute or option is not translated.
 
-pub(crate) const TLS: &str =
-    "Java key stores are not read; export PEM files, and set tls.cert, tls.key and a listen_tls setting";
+pub(crate) const TLS: &str = "Java key stores are not read; export PEM files, and set tls.cert, tls.key and a listen_tls setting";
 
 /// Parts of names in lower case and without dashes, and their reason. The first match applies.
 const REASONS: &[(&str, &str)] = &[
-    ("import include", "other files are not read; copy their elements into this one"),
+    (
+        "import include",
+        "other files are not read; copy their elements into this one",
+    ),
     ("ssl keystore truststore clientauth", TLS),
     (
         "security authentication authorization",
@@ -15,7 +17,10 @@ const REASONS: &[(&str, &str)] = &[
         "virtual mirrored",
         "virtual topics have only their default names; for other copies, use `packhorse forward create`",
     ),
-    ("hapolicy jdbc locker database", "for high availability, set store.url to a PostgreSQL database"),
+    (
+        "hapolicy jdbc locker database",
+        "for high availability, set store.url to a PostgreSQL database",
+    ),
     (
         "cluster broadcast discovery network bridge federation connectors brokerconnection",
         "join nodes with cluster.join, or define a bridge",
@@ -36,16 +41,31 @@ const REASONS: &[(&str, &str)] = &[
         "memory heap page paging cursor globalmax",
         "all queues share limits.memory_bytes, and page to the store by themselves",
     ),
-    ("jmx management counter metrics", "the console, the API and the metrics are on http.listen"),
-    ("maximumconnections connectionsallowed", "amqp.max_connections is one limit for all listeners"),
-    ("framesize", "limits.max_message_bytes is one limit for all listeners"),
-    ("autodeleteaddresses autocreateaddresses", "topics follow auto_create and auto_delete of their pattern"),
+    (
+        "jmx management counter metrics",
+        "the console, the API and the metrics are on http.listen",
+    ),
+    (
+        "maximumconnections connectionsallowed",
+        "amqp.max_connections is one limit for all listeners",
+    ),
+    (
+        "framesize",
+        "limits.max_message_bytes is one limit for all listeners",
+    ),
+    (
+        "autodeleteaddresses autocreateaddresses",
+        "topics follow auto_create and auto_delete of their pattern",
+    ),
     (
         "subscriptionrecovery retroactive",
         "set retroactive_messages, which counts messages; consumers must ask for them",
     ),
     ("schedulersupport", "delivery delays always work"),
-    ("plugin bean interceptor hooks transformer", "Java code cannot run in this broker"),
+    (
+        "plugin bean interceptor hooks transformer",
+        "Java code cannot run in this broker",
+    ),
     (
         "critical thread epoll buffer credits largemessagesize",
         "it tunes the old broker's implementation, and is not needed",
@@ -54,6 +74,8 @@ const REASONS: &[(&str, &str)] = &[
 
 pub(crate) fn of(name: &str) -> &'static str {
     let name = name.to_ascii_lowercase().replace('-', "");
-    let found = REASONS.iter().find(|(parts, _)| parts.split(' ').any(|part| name.contains(part)));
+    let found = REASONS
+        .iter()
+        .find(|(parts, _)| parts.split(' ').any(|part| name.contains(part)));
     found.map_or("there is no such setting", |(_, reason)| reason)
 }

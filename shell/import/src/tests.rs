@@ -4,11 +4,19 @@ use super::*;
 use toml::{Table, toml};
 
 fn run(file: impl AsRef<[u8]>) -> Result<Translation, String> {
-    translate(file.as_ref(), &[("host".into(), "::1".into())].into(), &|_| Ok(()))
+    translate(
+        file.as_ref(),
+        &[("host".into(), "::1".into())].into(),
+        &|_| Ok(()),
+    )
 }
 
 fn omitted(translation: &Translation) -> Vec<(usize, &str)> {
-    translation.omissions.iter().map(|it| (it.line, &*it.what)).collect()
+    translation
+        .omissions
+        .iter()
+        .map(|it| (it.line, &*it.what))
+        .collect()
 }
 
 #[test]
@@ -26,7 +34,10 @@ fn a_classic_policy_inherits_nothing_and_no_secret_is_listed() {
         transactions = { branch_timeout_ms = 0 }
         address = [{ "match" = "#", exclusive = true, prioritized = false }, { "match" = "a.#", exclusive = false }]
     };
-    assert_eq!(translation.configuration.parse::<Table>().unwrap(), expected);
+    assert_eq!(
+        translation.configuration.parse::<Table>().unwrap(),
+        expected
+    );
     let broker = [(1, "<broker> brokerName")];
     let rest = [
         (2, "<policyEntry> memoryLimit"),
@@ -47,7 +58,10 @@ fn a_size_limits_an_artemis_queue_only_without_paging() {
     .unwrap();
     let expected = toml! { address = [{ "match" = "#", max_bytes = "none" }, { "match" = "a", max_bytes = 10240, full = "reject" }] };
     assert_eq!(
-        (translation.configuration.parse::<Table>().unwrap(), omitted(&translation)),
+        (
+            translation.configuration.parse::<Table>().unwrap(),
+            omitted(&translation)
+        ),
         (expected, vec![(4, "<divert>")])
     );
 }
@@ -55,14 +69,23 @@ fn a_size_limits_an_artemis_queue_only_without_paging() {
 #[test]
 fn encodings_and_line_ends_do_not_change_the_result() {
     let text = |encoding: &str, end: &str| {
-        format!("<?xml version='1.0' encoding='{encoding}'?>{end}<core><name>é</name>{end}<x/></core>")
+        format!(
+            "<?xml version='1.0' encoding='{encoding}'?>{end}<core><name>é</name>{end}<x/></core>"
+        )
     };
     let files: [Vec<u8>; _] = [
         format!("\u{feff}{}", text("UTF-8", "\r\n")).into(),
         format!(" {}", text("utf-16", "\r")).into(),
         text("ISO-8859-1", "\n").chars().map(|c| c as u8).collect(),
-        text("UTF-16", "\n").encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        [0xfeff].into_iter().chain(text("UTF-8", "\r\n").encode_utf16()).flat_map(u16::to_le_bytes).collect(),
+        text("UTF-16", "\n")
+            .encode_utf16()
+            .flat_map(u16::to_be_bytes)
+            .collect(),
+        [0xfeff]
+            .into_iter()
+            .chain(text("UTF-8", "\r\n").encode_utf16())
+            .flat_map(u16::to_le_bytes)
+            .collect(),
     ];
     for file in files {
         let translation = run(&file).unwrap();
@@ -81,7 +104,11 @@ fn entities_and_other_documents_are_refused() {
             .unwrap_err()
             .contains("DOCTYPE")
     );
-    assert!(run("<beans><broker/><broker/></beans>").unwrap_err().contains("got 2"));
+    assert!(
+        run("<beans><broker/><broker/></beans>")
+            .unwrap_err()
+            .contains("got 2")
+    );
     assert!(run("").unwrap_err().contains("not valid XML"));
 }
 
@@ -96,6 +123,9 @@ fn diverts_and_composites_become_forwarding_rules() {
         let definitions = run(file).unwrap().definitions.parse::<Table>().unwrap();
         let mut rule = definitions["forward"][0].as_table().unwrap().clone();
         rule.remove("name");
-        assert_eq!(rule, toml! { from = "queue://a" to = ["queue://b"] selector = "x = 1" redirect = true });
+        assert_eq!(
+            rule,
+            toml! { from = "queue://a" to = ["queue://b"] selector = "x = 1" redirect = true }
+        );
     }
 }

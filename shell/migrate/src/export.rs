@@ -23,9 +23,27 @@ pub(crate) enum Item<'a> {
 type Visit<'a> = &'a mut dyn FnMut(Item<'_>, Tally) -> Result<(), Error>;
 
 /// Visits all entries, then all prepared work. Returns a digest of the whole store.
-pub(crate) fn walk(session: &mut Session, snapshot: &Snapshot, visit: Visit<'_>) -> Result<(Digest, Tally), Error> {
-    let (digest, tally) = (snapshot.digest_of_facts(), Tally { total: snapshot.messages(), ..Tally::default() });
-    let mut walk = Walk { session, snapshot, visit, digest, tally, pages: BTreeMap::new(), large: BTreeSet::new() };
+pub(crate) fn walk(
+    session: &mut Session,
+    snapshot: &Snapshot,
+    visit: Visit<'_>,
+) -> Result<(Digest, Tally), Error> {
+    let (digest, tally) = (
+        snapshot.digest_of_facts(),
+        Tally {
+            total: snapshot.messages(),
+            ..Tally::default()
+        },
+    );
+    let mut walk = Walk {
+        session,
+        snapshot,
+        visit,
+        digest,
+        tally,
+        pages: BTreeMap::new(),
+        large: BTreeSet::new(),
+    };
     walk.entries()?;
     walk.work()?;
     Ok((walk.digest, walk.tally))
@@ -47,9 +65,17 @@ impl Walk<'_> {
     /// store their content once.
     fn entries(&mut self) -> Result<(), Error> {
         let queues = &self.snapshot.entries;
-        let cursor =
-            |queue: QueueId, index: usize| Some(Reverse((queues[&queue].get(index)?.head.arrived_ms, queue, index)));
-        let mut cursors: BinaryHeap<_> = queues.keys().filter_map(|queue| cursor(*queue, 0)).collect();
+        let cursor = |queue: QueueId, index: usize| {
+            Some(Reverse((
+                queues[&queue].get(index)?.head.arrived_ms,
+                queue,
+                index,
+            )))
+        };
+        let mut cursors: BinaryHeap<_> = queues
+            .keys()
+            .filter_map(|queue| cursor(*queue, 0))
+            .collect();
         while let Some(Reverse((_, queue, index))) = cursors.pop() {
             let entry = &queues[&queue][index];
             let bytes = self.content(None, queue, entry.key.sequence, entry.content)?;
@@ -89,13 +115,19 @@ impl Walk<'_> {
     ) -> Result<Bytes, Error> {
         let bytes = match content {
             Content::Body(_) => self.body(txn, queue, number)?,
-            Content::Large { id, length } => (!self.large.insert(id) || self.visit_large(id, length)?).then(Bytes::new),
+            Content::Large { id, length } => {
+                (!self.large.insert(id) || self.visit_large(id, length)?).then(Bytes::new)
+            }
         };
         let Some(bytes) = bytes else {
             let queue = self.snapshot.queue_name(queue);
             return Err(ErrorKind::Data.error(match txn {
-                None => format!("message {number} of queue {queue:?} is damaged; delete it and migrate again"),
-                Some(_) => format!("a prepared message for queue {queue:?} is damaged; decide its branch first"),
+                None => format!(
+                    "message {number} of queue {queue:?} is damaged; delete it and migrate again"
+                ),
+                Some(_) => format!(
+                    "a prepared message for queue {queue:?} is damaged; decide its branch first"
+                ),
             }));
         };
         self.tally.messages += 1;
@@ -103,17 +135,37 @@ impl Walk<'_> {
         Ok(bytes)
     }
 
-    fn body(&mut self, txn: Option<TxnId>, queue: QueueId, from: Sequence) -> Result<Option<Bytes>, Error> {
+    fn body(
+        &mut self,
+        txn: Option<TxnId>,
+        queue: QueueId,
+        from: Sequence,
+    ) -> Result<Option<Bytes>, Error> {
         let find = |page: &Loaded| {
-            let (offset, length) =
-                page.bodies[page.bodies.binary_search_by_key(&from, |body| body.sequence).ok()?].range?;
-            Some(page.buffer.slice(offset as usize..(offset + length) as usize))
+            let (offset, length) = page.bodies[page
+                .bodies
+                .binary_search_by_key(&from, |body| body.sequence)
+                .ok()?]
+            .range?;
+            Some(
+                page.buffer
+                    .slice(offset as usize..(offset + length) as usize),
+            )
         };
         if let Some(bytes) = self.pages.get(&queue).and_then(find) {
             return Ok(Some(bytes));
         }
         let bytes = READ_BYTES.min((READ_AHEAD_BYTES / (self.pages.len() + 1)) as u32);
-        let page = self.session.export(Load { queue, level: 0, from, count: 1024, bytes }, txn)?;
+        let page = self.session.export(
+            Load {
+                queue,
+                level: 0,
+                from,
+                count: 1024,
+                bytes,
+            },
+            txn,
+        )?;
         Ok(find(self.pages.entry(queue).insert_entry(page).get()))
     }
 
@@ -122,8 +174,15 @@ impl Walk<'_> {
         (self.visit)(Item::Large(LargeOp::Begin { id }), self.tally)?;
         for offset in (0..length).step_by(READ_BYTES as usize) {
             let size = (length - offset).min(READ_BYTES.into());
-            let bytes = self.session.load_large(LoadLarge { token: 0, id, offset, length: size as u32 })?;
-            let Some(bytes) = bytes.filter(|bytes| bytes.len() as u64 == size) else { return Ok(false) };
+            let bytes = self.session.load_large(LoadLarge {
+                token: 0,
+                id,
+                offset,
+                length: size as u32,
+            })?;
+            let Some(bytes) = bytes.filter(|bytes| bytes.len() as u64 == size) else {
+                return Ok(false);
+            };
             self.digest.add((id, offset), &bytes);
             self.tally.bytes += size;
             (self.visit)(Item::Large(LargeOp::Chunk { id, bytes }), self.tally)?;

@@ -52,32 +52,64 @@ pub struct Tally {
 ///
 /// # Errors
 /// Either store is in use, unsuitable or failing. The source stays usable unless it was sealed.
-pub fn migrate(from: &Location, to: &Location, report: &mut dyn FnMut(Progress)) -> Result<Option<Tally>, Error> {
+pub fn migrate(
+    from: &Location,
+    to: &Location,
+    report: &mut dyn FnMut(Progress),
+) -> Result<Option<Tally>, Error> {
     from.check_exists()?;
     let (source, target) = (Side::claim(from)?, Side::claim(to)?);
     let (migration, tally) = match (source.migration()?, target.migration()?) {
-        (None | Some(Migration { phase: Phase::Active, .. }), _) => {
+        (
+            None
+            | Some(Migration {
+                phase: Phase::Active,
+                ..
+            }),
+            _,
+        ) => {
             let (migration, tally) = copy(&source, &target, to, report)?;
             report(Progress::Sealing);
-            source.record(Migration { phase: Phase::Sealed, ..migration })?;
+            source.record(Migration {
+                phase: Phase::Sealed,
+                ..migration
+            })?;
             (migration, Some(tally))
         }
-        (Some(Migration { phase: Phase::Sealed, id, .. }), Some(copy))
-            if copy.id == id && copy.phase != Phase::Sealed =>
-        {
-            (copy, None)
-        }
-        (Some(Migration { phase: Phase::Sealed, .. }), _) => {
-            return Err(ErrorKind::Data.error(format!("{from} is sealed: it was migrated to a store other than {to}")));
+        (
+            Some(Migration {
+                phase: Phase::Sealed,
+                id,
+                ..
+            }),
+            Some(copy),
+        ) if copy.id == id && copy.phase != Phase::Sealed => (copy, None),
+        (
+            Some(Migration {
+                phase: Phase::Sealed,
+                ..
+            }),
+            _,
+        ) => {
+            return Err(ErrorKind::Data.error(format!(
+                "{from} is sealed: it was migrated to a store other than {to}"
+            )));
         }
         (Some(_), _) => {
-            return Err(ErrorKind::Data.error(format!("{from} is incomplete; finish the migration into it first")));
+            return Err(ErrorKind::Data.error(format!(
+                "{from} is incomplete; finish the migration into it first"
+            )));
         }
     };
     report(Progress::Activating);
-    target.record(Migration { phase: Phase::Active, ..migration })?;
+    target.record(Migration {
+        phase: Phase::Active,
+        ..migration
+    })?;
     if let rows @ 1.. = source.stranded_outbox_rows()? {
-        report(Progress::Warning(format!("{rows} rows stay in packhorse.outbox until a node serves that database")));
+        report(Progress::Warning(format!(
+            "{rows} rows stay in packhorse.outbox until a node serves that database"
+        )));
     }
     Ok(tally)
 }
@@ -96,34 +128,56 @@ fn copy(
         broker: original.predecessor().broker,
         id: uuid::Uuid::new_v4().as_u128(),
     };
-    let stale = target.migration()?.filter(|earlier| earlier.phase != Phase::Active);
-    if !stale.map_or_else(|| target.is_empty(), |stale| Ok(stale.broker == migration.broker))? {
-        return Err(ErrorKind::Config.error(format!("{to} already holds a broker's data; choose an empty target")));
+    let stale = target
+        .migration()?
+        .filter(|earlier| earlier.phase != Phase::Active);
+    if !stale.map_or_else(
+        || target.is_empty(),
+        |stale| Ok(stale.broker == migration.broker),
+    )? {
+        return Err(ErrorKind::Config.error(format!(
+            "{to} already holds a broker's data; choose an empty target"
+        )));
     }
-    copy_users(source, target, stale.is_some_and(|stale| stale.phase == Phase::Sealed), report)?;
+    copy_users(
+        source,
+        target,
+        stale.is_some_and(|stale| stale.phase == Phase::Sealed),
+        report,
+    )?;
     target.record(migration)?;
 
     let mut snapshot = Snapshot::read(&mut original);
     snapshot.prepare_move(source.backup_id()?.as_deref());
-    let mut importer = Importer::begin(Target::new(target.open(Some(original.predecessor()))?), &snapshot.facts)?;
+    let mut importer = Importer::begin(
+        Target::new(target.open(Some(original.predecessor()))?),
+        &snapshot.facts,
+    )?;
     let (digest, tally) = export::walk(&mut original, &snapshot, &mut |item, tally| {
         report(Progress::Copying(tally));
         match item {
             Item::Large(op) => importer.target().add_large(op),
             Item::Entry(entry, bytes) => importer.add_entry(entry.clone(), bytes),
-            Item::Work(txn, queue, work, bytes) => importer.add_work(txn, queue, work.clone(), bytes),
+            Item::Work(txn, queue, work, bytes) => {
+                importer.add_work(txn, queue, work.clone(), bytes)
+            }
         }
     })?;
     importer.finish(snapshot.facts)?.close()?;
     original.close()?;
 
     if read_digest(target.open(None)?, report)? != digest {
-        return Err(ErrorKind::Failed.error(format!("the copy in {to} differs from the source, which remains in use")));
+        return Err(ErrorKind::Failed.error(format!(
+            "the copy in {to} differs from the source, which remains in use"
+        )));
     }
     Ok((migration, tally))
 }
 
-fn read_digest(mut store: Session, report: &mut dyn FnMut(Progress)) -> Result<snapshot::Digest, Error> {
+fn read_digest(
+    mut store: Session,
+    report: &mut dyn FnMut(Progress),
+) -> Result<snapshot::Digest, Error> {
     let snapshot = Snapshot::read(&mut store);
     let (digest, _) = export::walk(&mut store, &snapshot, &mut |_, tally| {
         report(Progress::Verifying(tally));
@@ -133,11 +187,20 @@ fn read_digest(mut store: Session, report: &mut dyn FnMut(Progress)) -> Result<s
 }
 
 /// The target's own users are kept, unless they are only what this broker left behind when it moved out.
-fn copy_users(source: &Side, target: &Side, returns: bool, report: &mut dyn FnMut(Progress)) -> Result<(), Error> {
-    let Some(users) = source.users()? else { return Ok(()) };
+fn copy_users(
+    source: &Side,
+    target: &Side,
+    returns: bool,
+    report: &mut dyn FnMut(Progress),
+) -> Result<(), Error> {
+    let Some(users) = source.users()? else {
+        return Ok(());
+    };
     if target.users()?.is_none_or(|existing| existing == users) || returns && !target.has_peers()? {
         return target.set_users(&users);
     }
-    report(Progress::Warning("users were not copied, because the target has its own".into()));
+    report(Progress::Warning(
+        "users were not copied, because the target has its own".into(),
+    ));
     Ok(())
 }

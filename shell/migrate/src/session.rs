@@ -29,9 +29,15 @@ fn failed(failure: Failure) -> Error {
 }
 
 impl Session {
-    pub(crate) fn open(open: impl FnOnce(Instant, Wake) -> Result<Backend, Error>) -> Result<Session, Error> {
+    pub(crate) fn open(
+        open: impl FnOnce(Instant, Wake) -> Result<Backend, Error>,
+    ) -> Result<Session, Error> {
         let ((wake, wakeups), origin) = (channel(), Instant::now());
-        Ok(Session { backend: open(origin, Arc::new(move |_| _ = wake.send(())))?, wakeups, origin })
+        Ok(Session {
+            backend: open(origin, Arc::new(move |_| _ = wake.send(())))?,
+            wakeups,
+            origin,
+        })
     }
 
     pub(crate) fn store(&mut self) -> &mut dyn Store {
@@ -43,7 +49,11 @@ impl Session {
 
     pub(crate) fn predecessor(&mut self) -> Predecessor {
         let (mono_us, store) = (self.origin.elapsed().as_micros() as u64, self.store());
-        Predecessor { broker: store.broker(), run: store.run(), broker_ms: store.clock().broker_ms(mono_us) }
+        Predecessor {
+            broker: store.broker(),
+            run: store.run(),
+            broker_ms: store.clock().broker_ms(mono_us),
+        }
     }
 
     /// Waits for the first event that `select` accepts, and drops all others.
@@ -55,7 +65,8 @@ impl Session {
                 match event {
                     Event::Failed(failure) => return Err(failed(failure)),
                     Event::Space { full: true } => {
-                        return Err(ErrorKind::Full.error("the disk is full; free some space and migrate again"));
+                        return Err(ErrorKind::Full
+                            .error("the disk is full; free some space and migrate again"));
                     }
                     event => selected = selected.or(select(event)),
                 }
@@ -75,12 +86,24 @@ impl Session {
             Backend::Journal(_, shard) => shard.export(load, txn),
             Backend::Postgres(_, shard) => shard.export(load, txn),
         }
-        self.wait_for(|event| if let Event::Loaded(loaded) = event { Some(*loaded) } else { None })
+        self.wait_for(|event| {
+            if let Event::Loaded(loaded) = event {
+                Some(*loaded)
+            } else {
+                None
+            }
+        })
     }
 
     pub(crate) fn load_large(&mut self, load: LoadLarge) -> Result<Option<Bytes>, Error> {
         self.store().load_large(load);
-        self.wait_for(|event| if let Event::LargeLoaded { bytes, .. } = event { Some(bytes) } else { None })
+        self.wait_for(|event| {
+            if let Event::LargeLoaded { bytes, .. } = event {
+                Some(bytes)
+            } else {
+                None
+            }
+        })
     }
 
     pub(crate) fn close(self) -> Result<(), Error> {

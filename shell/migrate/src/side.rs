@@ -34,7 +34,9 @@ impl Location {
     pub(crate) fn check_exists(&self) -> Result<(), Error> {
         let problem = match self {
             Location::Journal(dir) if OfflineDirectory::has_store(dir) => return Ok(()),
-            Location::Journal(dir) => format!("{} is not a Packhorse data directory", dir.display()),
+            Location::Journal(dir) => {
+                format!("{} is not a Packhorse data directory", dir.display())
+            }
             Location::Postgres(database, node) => match OfflineNode::names(database)? {
                 names if names.contains(node) => return Ok(()),
                 names => format!("{database} has no node {node:?}; its nodes are {names:?}"),
@@ -46,9 +48,9 @@ impl Location {
 
 fn journal_error(error: OpenError) -> Error {
     match error {
-        OpenError::InUse { dir } | OpenError::InUseBy { dir, .. } => {
-            ErrorKind::InUse.error(format!("the data directory {dir} is in use; stop its broker first"))
-        }
+        OpenError::InUse { dir } | OpenError::InUseBy { dir, .. } => ErrorKind::InUse.error(
+            format!("the data directory {dir} is in use; stop its broker first"),
+        ),
         _ if error.exit_code() == 65 => ErrorKind::Data.error(error.to_string()),
         _ => ErrorKind::Failed.error(error.to_string()),
     }
@@ -63,11 +65,16 @@ impl Side {
     pub(crate) fn claim(location: &Location) -> Result<Side, Error> {
         match location {
             Location::Journal(dir) => {
-                let mut options = packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
+                let mut options =
+                    packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
                 (options.remember, options.spare_segments) = (Remember::unexpiring(), 0);
-                OfflineDirectory::lock(options).map(Side::Journal).map_err(journal_error)
+                OfflineDirectory::lock(options)
+                    .map(Side::Journal)
+                    .map_err(journal_error)
             }
-            Location::Postgres(database, node) => OfflineNode::acquire(database, node).map(Side::Postgres),
+            Location::Postgres(database, node) => {
+                OfflineNode::acquire(database, node).map(Side::Postgres)
+            }
         }
     }
 
@@ -93,7 +100,11 @@ impl Side {
     }
 
     pub(crate) fn has_peers(&self) -> Result<bool, Error> {
-        if let Side::Postgres(node) = self { node.has_peers() } else { Ok(false) }
+        if let Side::Postgres(node) = self {
+            node.has_peers()
+        } else {
+            Ok(false)
+        }
     }
 
     pub(crate) fn stranded_outbox_rows(&self) -> Result<i64, Error> {
@@ -107,7 +118,9 @@ impl Side {
     pub(crate) fn open(&self, predecessor: Option<Predecessor>) -> Result<Session, Error> {
         Session::open(|origin, wake| match self {
             Side::Journal(dir) => {
-                let (store, mut shards) = dir.open_since(origin, predecessor, wake).map_err(journal_error)?;
+                let (store, mut shards) = dir
+                    .open_since(origin, predecessor, wake)
+                    .map_err(journal_error)?;
                 Ok(Backend::Journal(store, shards.remove(0)))
             }
             Side::Postgres(node) => {
@@ -123,9 +136,15 @@ impl Side {
     }
 
     pub(crate) fn backup_id(&self) -> Result<Option<String>, Error> {
-        let Side::Journal(dir) = self else { return Ok(None) };
-        packhorse_disk::backup_id(dir.path())
-            .map_err(|error| ErrorKind::Failed.error(format!("cannot read {}/BACKUP: {error}", dir.path().display())))
+        let Side::Journal(dir) = self else {
+            return Ok(None);
+        };
+        packhorse_disk::backup_id(dir.path()).map_err(|error| {
+            ErrorKind::Failed.error(format!(
+                "cannot read {}/BACKUP: {error}",
+                dir.path().display()
+            ))
+        })
     }
 
     pub(crate) fn users(&self) -> Result<Option<String>, Error> {
@@ -137,7 +156,9 @@ impl Side {
             Ok(text) => Ok(Some(text)),
             // A dangling link must not result in a broker that needs no login.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => Ok(None),
-            Err(error) => Err(ErrorKind::Failed.error(format!("cannot read {}: {error}", path.display()))),
+            Err(error) => {
+                Err(ErrorKind::Failed.error(format!("cannot read {}: {error}", path.display())))
+            }
         }
     }
 

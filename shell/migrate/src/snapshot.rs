@@ -41,12 +41,21 @@ impl Snapshot {
     fn add(&mut self, item: Recovered) {
         match item {
             // These end with the run that created them.
-            Recovered::Queue { id, .. } | Recovered::DuplicateId { queue: id, .. } if id.is_transient() => {}
+            Recovered::Queue { id, .. } | Recovered::DuplicateId { queue: id, .. }
+                if id.is_transient() => {}
             Recovered::Entry(entry) => {
-                self.entries.entry(entry.key.queue).or_default().push(RecoveredEntry { suspect: None, ..*entry });
+                self.entries
+                    .entry(entry.key.queue)
+                    .or_default()
+                    .push(RecoveredEntry {
+                        suspect: None,
+                        ..*entry
+                    });
             }
             Recovered::BranchOp(op) => self.work.entry((op.txn, op.queue)).or_default().push(op.op),
-            Recovered::Session(session) => self.facts.extend(session.latest_commits().map(Recovered::Session)),
+            Recovered::Session(session) => self
+                .facts
+                .extend(session.latest_commits().map(Recovered::Session)),
             fact => self.facts.push(fact),
         }
     }
@@ -59,16 +68,27 @@ impl Snapshot {
         self.facts.retain(|fact| !has_key(fact, "database:"));
 
         if let Some(id) = backup
-            && !self.facts.iter().any(|fact| has_key(fact, &format!("backup:{id}")))
+            && !self
+                .facts
+                .iter()
+                .any(|fact| has_key(fact, &format!("backup:{id}")))
         {
             let value = Some(1_u16.to_be_bytes().to_vec().into());
-            let meta = Meta { kind: MetaKind::NodeFact as u8, key: "database:backup".into(), value };
+            let meta = Meta {
+                kind: MetaKind::NodeFact as u8,
+                key: "database:backup".into(),
+                value,
+            };
             self.facts.push(Recovered::Meta(Box::new(meta)));
         }
     }
 
     pub(crate) fn messages(&self) -> u64 {
-        let prepared = self.work.values().flatten().filter(|work| matches!(work, RecoveredWork::Enqueue { .. }));
+        let prepared = self
+            .work
+            .values()
+            .flatten()
+            .filter(|work| matches!(work, RecoveredWork::Enqueue { .. }));
         (self.entries.values().map(Vec::len).sum::<usize>() + prepared.count()) as u64
     }
 
@@ -84,7 +104,11 @@ impl Snapshot {
         let mut digest = Digest::default();
         for fact in &self.facts {
             // The `Debug` form hides this value.
-            let value = if let Recovered::Meta(meta) = fact { meta.value.as_deref() } else { None };
+            let value = if let Recovered::Meta(meta) = fact {
+                meta.value.as_deref()
+            } else {
+                None
+            };
             digest.add(fact, value.unwrap_or_default());
         }
         digest

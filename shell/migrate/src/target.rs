@@ -13,12 +13,18 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(session: Session) -> Target {
-        Target { session, in_flight: None }
+        Target {
+            session,
+            in_flight: None,
+        }
     }
 
     fn wait_durable(&mut self) -> Result<(), Error> {
-        let Some(up_to) = self.in_flight.take() else { return Ok(()) };
-        self.session.wait_for(|event| (event == Event::Durable { up_to }).then_some(()))
+        let Some(up_to) = self.in_flight.take() else {
+            return Ok(());
+        };
+        self.session
+            .wait_for(|event| (event == Event::Durable { up_to }).then_some(()))
     }
 
     pub(crate) fn add_large(&mut self, op: LargeOp) -> Result<(), Error> {
@@ -32,7 +38,8 @@ impl Target {
             }
         };
         self.session.store().large(op);
-        self.session.wait_for(|event| is_answer(event).then_some(()))
+        self.session
+            .wait_for(|event| is_answer(event).then_some(()))
     }
 
     pub(crate) fn close(mut self) -> Result<(), Error> {

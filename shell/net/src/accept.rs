@@ -49,9 +49,17 @@ impl Acceptor {
     }
 
     /// Serves these listeners too.
-    pub(crate) fn serve(&mut self, listeners: Vec<Listener>, registry: &Registry) -> io::Result<()> {
+    pub(crate) fn serve(
+        &mut self,
+        listeners: Vec<Listener>,
+        registry: &Registry,
+    ) -> io::Result<()> {
         for mut listener in listeners {
-            registry.register(&mut listener.socket, listener_token(self.listeners.len()), Interest::READABLE)?;
+            registry.register(
+                &mut listener.socket,
+                listener_token(self.listeners.len()),
+                Interest::READABLE,
+            )?;
             self.listeners.push(listener);
         }
         self.ready = true;
@@ -69,15 +77,20 @@ impl Acceptor {
         if !host.may_serve() {
             while let Some(Listener { socket, address }) = self.listeners.pop() {
                 drop(socket);
-                self.suspended.push_front((address, Bound::bind(address).ok()));
+                self.suspended
+                    .push_front((address, Bound::bind(address).ok()));
             }
             self.not_before_us = now.mono_us + BACK_OFF_US;
             return;
         }
         while let Some((address, bound)) = self.suspended.pop_front() {
-            let listener = bound.map_or_else(|| Bound::bind(address), Ok).and_then(Bound::listen);
+            let listener = bound
+                .map_or_else(|| Bound::bind(address), Ok)
+                .and_then(Bound::listen);
             if let Err(error) = listener.and_then(|listener| self.serve(vec![listener], registry)) {
-                self.log.warn(host, |_| format!("cannot listen on {address} again: {error}; retrying"));
+                self.log.warn(host, |_| {
+                    format!("cannot listen on {address} again: {error}; retrying")
+                });
                 self.suspended.push_front((address, None));
                 if self.not_before_us <= now.mono_us {
                     self.not_before_us = now.mono_us + BACK_OFF_US;
@@ -114,8 +127,16 @@ impl Acceptor {
                 room -= 1;
                 match self.listeners[at].socket.accept() {
                     Ok((stream, peer)) => {
-                        let endpoint = endpoint(peer, stream.local_addr().unwrap_or(self.listeners[at].address));
-                        is_crowded = on(Incoming { tcp: Tcp::new(stream), peer, endpoint, listener: at });
+                        let endpoint = endpoint(
+                            peer,
+                            stream.local_addr().unwrap_or(self.listeners[at].address),
+                        );
+                        is_crowded = on(Incoming {
+                            tcp: Tcp::new(stream),
+                            peer,
+                            endpoint,
+                            listener: at,
+                        });
                     }
                     Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
                     Err(e) if gone(&e) => {}
@@ -123,7 +144,9 @@ impl Acceptor {
                         // Whoever waits still waits: the level of an edge-triggered listener is remembered in `ready`.
                         self.not_before_us = now.mono_us + BACK_OFF_US;
                         let address = self.listeners[at].address;
-                        self.log.warn(host, |_| format!("cannot accept on {address}: {e}; trying again every 100 ms"));
+                        self.log.warn(host, |_| {
+                            format!("cannot accept on {address}: {e}; trying again every 100 ms")
+                        });
                         return;
                     }
                 }
@@ -147,7 +170,12 @@ impl LogThrottle {
         let now_us = host.now().mono_us;
         if now_us >= self.not_before_us {
             self.not_before_us = now_us + WARNING_INTERVAL_US;
-            host.log(ShardId(0), Level::Warn, None, &text(std::mem::take(&mut self.occurrences)));
+            host.log(
+                ShardId(0),
+                Level::Warn,
+                None,
+                &text(std::mem::take(&mut self.occurrences)),
+            );
         }
     }
 }
@@ -155,5 +183,8 @@ impl LogThrottle {
 /// The peer was gone before it was accepted: no fault of ours, nothing to wait for.
 fn gone(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
-    matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted)
+    matches!(
+        error.kind(),
+        ConnectionAborted | ConnectionReset | Interrupted
+    )
 }

@@ -28,7 +28,12 @@ pub struct Admission {
 
 impl Admission {
     pub(crate) fn new(mailboxes: Arc<[Arc<Mailbox>]>) -> Admission {
-        Admission { mailboxes, open: Arc::default(), last_id: Arc::default(), unauthenticated: Arc::default() }
+        Admission {
+            mailboxes,
+            open: Arc::default(),
+            last_id: Arc::default(),
+            unauthenticated: Arc::default(),
+        }
     }
 }
 
@@ -42,7 +47,12 @@ pub(crate) struct Dealer {
 
 impl Dealer {
     pub(crate) fn new(shared: Admission, max_connections: usize) -> Dealer {
-        Dealer { shared, max_connections, next_shard: 0, log: LogThrottle::default() }
+        Dealer {
+            shared,
+            max_connections,
+            next_shard: 0,
+            log: LogThrottle::default(),
+        }
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -66,7 +76,9 @@ impl Dealer {
     pub(crate) fn admit(&mut self, peer: SocketAddr, host: &impl Host) -> Option<Slot> {
         let slot = self.slot();
         if let Err(limit) = &slot {
-            self.log.warn(host, |count| format!("closed {count} new connections, the last from {peer}: {limit}"));
+            self.log.warn(host, |count| {
+                format!("closed {count} new connections, the last from {peer}: {limit}")
+            });
         }
         let mut slot = slot.ok()?;
         if host.requires_login() {
@@ -80,7 +92,11 @@ impl Dealer {
     }
 
     pub(crate) fn deal(&mut self, socket: Socket, security: Option<Security>) {
-        let accepted = Accepted { connection: self.next_id(), socket, security };
+        let accepted = Accepted {
+            connection: self.next_id(),
+            socket,
+            security,
+        };
         self.shared.mailboxes[self.next_shard].post(Post::Accepted(Box::new(accepted)));
         self.next_shard = (self.next_shard + 1) % self.shared.mailboxes.len();
     }

@@ -39,22 +39,42 @@ pub(crate) fn start(
     let fail = finish.clone();
     let attempt = move || {
         let result = catch_unwind(AssertUnwindSafe(|| dial(&address, tls.as_deref(), slot?)));
-        finish(result.unwrap_or_else(|_| Err("an internal error ended the attempt; see the log".into())));
+        finish(
+            result
+                .unwrap_or_else(|_| Err("an internal error ended the attempt; see the log".into())),
+        );
     };
-    if let Err(error) = std::thread::Builder::new().name("dial".into()).spawn(attempt) {
+    if let Err(error) = std::thread::Builder::new()
+        .name("dial".into())
+        .spawn(attempt)
+    {
         fail(Err(format!("cannot start a thread: {error}")));
     }
 }
 
-fn dial(HostPort { host, port, .. }: &HostPort, tls: Option<&DialTls>, slot: Slot) -> Result<Socket, String> {
-    let tls = tls.map(|files| load(files, host)).transpose().map_err(|error| error.to_string())?;
-    let addresses =
-        (host.as_str(), *port).to_socket_addrs().map_err(|error| format!("cannot resolve {host}: {error}"))?;
+fn dial(
+    HostPort { host, port, .. }: &HostPort,
+    tls: Option<&DialTls>,
+    slot: Slot,
+) -> Result<Socket, String> {
+    let tls = tls
+        .map(|files| load(files, host))
+        .transpose()
+        .map_err(|error| error.to_string())?;
+    let addresses = (host.as_str(), *port)
+        .to_socket_addrs()
+        .map_err(|error| format!("cannot resolve {host}: {error}"))?;
     let timeout = (TIMEOUT / addresses.len().max(1) as u32).max(MIN_TIMEOUT);
     let mut failures = Vec::new();
     for address in addresses {
         match connect(address, tls.clone(), timeout) {
-            Ok((transport, endpoint)) => return Ok(Socket { transport, endpoint, slot }),
+            Ok((transport, endpoint)) => {
+                return Ok(Socket {
+                    transport,
+                    endpoint,
+                    slot,
+                });
+            }
             Err(error) => failures.push(format!("{address}: {}", explain(&error))),
         }
     }
@@ -69,7 +89,11 @@ fn load(files: &DialTls, host: &str) -> Result<Tls, packhorse_tls::Error> {
     Ok((options.load()?, server_name(host)?))
 }
 
-fn connect(address: SocketAddr, tls: Option<Tls>, timeout: Duration) -> io::Result<(Transport, Endpoint)> {
+fn connect(
+    address: SocketAddr,
+    tls: Option<Tls>,
+    timeout: Duration,
+) -> io::Result<(Transport, Endpoint)> {
     let deadline = Instant::now() + timeout;
     let stream = TcpStream::connect_timeout(&address, timeout)?;
     let local = stream.local_addr()?;
@@ -80,23 +104,37 @@ fn connect(address: SocketAddr, tls: Option<Tls>, timeout: Duration) -> io::Resu
     }
     stream.set_nonblocking(true)?;
     let mut stream = mio::net::TcpStream::from_std(stream);
-    let transport = match tls.map(|tls| handshake(&mut stream, tls, deadline)).transpose()? {
+    let transport = match tls
+        .map(|tls| handshake(&mut stream, tls, deadline))
+        .transpose()?
+    {
         Some(session) => Transport::Tls(Tcp::new(stream), Box::new(session)),
         None => Transport::Tcp(Tcp::new(stream)),
     };
     Ok((transport, endpoint(address, local)))
 }
 
-fn handshake(stream: &mut mio::net::TcpStream, (config, name): Tls, deadline: Instant) -> io::Result<Session> {
+fn handshake(
+    stream: &mut mio::net::TcpStream,
+    (config, name): Tls,
+    deadline: Instant,
+) -> io::Result<Session> {
     let mut session = Session::new(ClientConnection::new(config, name).map_err(io::Error::other)?);
     let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
-    poll.registry().register(stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
+    poll.registry()
+        .register(stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {
-        match poll.poll(&mut events, Some(left)).and_then(|()| session.handshake(stream)) {
+        match poll
+            .poll(&mut events, Some(left))
+            .and_then(|()| session.handshake(stream))
+        {
             Ok(()) => return poll.registry().deregister(stream).map(|()| session),
             Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }
     }
-    Err(io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"))
+    Err(io::Error::new(
+        ErrorKind::TimedOut,
+        "the TLS handshake timed out",
+    ))
 }

@@ -52,11 +52,17 @@ pub(crate) struct Handshake {
 
 impl Handshake {
     pub(crate) fn new(incoming: Incoming, slot: Slot, layers: Layers) -> io::Result<Handshake> {
-        let Incoming { tcp, endpoint, listener, peer } = incoming;
+        let Incoming {
+            tcp,
+            endpoint,
+            listener,
+            peer,
+        } = incoming;
         let may_send_proxy_header = layers.proxies.contains(peer.ip());
         let transport = match &layers.tls {
             Some(tls) => {
-                let connection = ServerConnection::new(tls.current().config).map_err(io::Error::other)?;
+                let connection =
+                    ServerConnection::new(tls.current().config).map_err(io::Error::other)?;
                 Transport::Tls(tcp, Box::new(Session::new(connection)))
             }
             None => Transport::Tcp(tcp),
@@ -76,7 +82,8 @@ impl Handshake {
 
     /// Continues as far as the socket allows. `WouldBlock` means that the handshakes are not complete.
     pub(crate) fn advance(&mut self) -> io::Result<()> {
-        if let (Transport::Tcp(tcp) | Transport::Tls(tcp, _), true) = (&mut self.transport, self.may_send_proxy_header)
+        if let (Transport::Tcp(tcp) | Transport::Tls(tcp, _), true) =
+            (&mut self.transport, self.may_send_proxy_header)
         {
             proxy::read_header(tcp, &mut self.endpoint)?;
             self.may_send_proxy_header = false;
@@ -89,9 +96,13 @@ impl Handshake {
             if self.tls_bytes == 0 {
                 let mut start = [0; GREETING_BYTES];
                 let length = tcp.peek(&mut start)?;
-                self.foreign = Greeting::detect(&start[..length]).filter(|greeting| *greeting != Greeting::Tls);
+                self.foreign = Greeting::detect(&start[..length])
+                    .filter(|greeting| *greeting != Greeting::Tls);
             }
-            session.handshake(&mut Metered { tcp, received: &mut self.tls_bytes })?;
+            session.handshake(&mut Metered {
+                tcp,
+                received: &mut self.tls_bytes,
+            })?;
         }
         if self.layers.detect_websocket {
             let mut start = [0; 4];
@@ -104,12 +115,23 @@ impl Handshake {
             }
             self.layers.detect_websocket = false;
         }
-        let Layers { websocket: Some(options), detect_protocol: stomp, protocol, .. } = &mut self.layers else {
+        let Layers {
+            websocket: Some(options),
+            detect_protocol: stomp,
+            protocol,
+            ..
+        } = &mut self.layers
+        else {
             return Ok(());
         };
         let choices = (&*options, stomp.as_ref());
-        let chosen =
-            upgrade(&mut self.transport, &mut self.request, &mut self.foreign, choices, self.endpoint.loopback)?;
+        let chosen = upgrade(
+            &mut self.transport,
+            &mut self.request,
+            &mut self.foreign,
+            choices,
+            self.endpoint.loopback,
+        )?;
         if !Arc::ptr_eq(&chosen, options) {
             (*options, *protocol) = (chosen, Protocol::Stomp);
         }
@@ -118,11 +140,17 @@ impl Handshake {
 
     /// Describes an error of [`Handshake::advance`].
     pub(crate) fn explain(&self, error: &io::Error) -> String {
-        let Some(greeting) = self.foreign.filter(|_| self.tls_bytes > 0 && self.request.is_empty()) else {
+        let Some(greeting) = self
+            .foreign
+            .filter(|_| self.tls_bytes > 0 && self.request.is_empty())
+        else {
             return explain(error);
         };
-        let layer =
-            if self.layers.websocket.is_some() && !self.layers.detect_websocket { "WebSocket and " } else { "" };
+        let layer = if self.layers.websocket.is_some() && !self.layers.detect_websocket {
+            "WebSocket and "
+        } else {
+            ""
+        };
         let served = format!("{} over {layer}TLS", self.layers.protocol.name());
         format!("the peer does not speak TLS: {}", greeting.explain(&served))
     }
@@ -130,7 +158,13 @@ impl Handshake {
     /// Copies the first bytes that have arrived above TLS.
     fn peek(&mut self, start: &mut [u8]) -> io::Result<usize> {
         match &mut self.transport {
-            Transport::Tls(tcp, session) => session.peek(&mut Metered { tcp, received: &mut self.tls_bytes }, start),
+            Transport::Tls(tcp, session) => session.peek(
+                &mut Metered {
+                    tcp,
+                    received: &mut self.tls_bytes,
+                },
+                start,
+            ),
             Transport::Tcp(tcp) => tcp.peek(start),
             Transport::WebSocket(_) => unreachable!("the upgrade comes later"),
         }
@@ -143,7 +177,14 @@ impl Handshake {
 
     /// Returns the connection, after `advance` has succeeded.
     pub(crate) fn finish(self) -> (Socket, Security) {
-        let Handshake { mut transport, endpoint, slot, layers, request, .. } = self;
+        let Handshake {
+            mut transport,
+            endpoint,
+            slot,
+            layers,
+            request,
+            ..
+        } = self;
         let mut security = match &transport {
             Transport::Tls(_, session) => Security::tls(peer_identity(session.state())),
             _ => Security::default(),
@@ -151,9 +192,17 @@ impl Handshake {
         security.protocol = layers.protocol;
         if let Some(options) = layers.websocket {
             security.websocket = true;
-            transport = Transport::WebSocket(Box::new(WebSocket::new(transport, request, &options)));
+            transport =
+                Transport::WebSocket(Box::new(WebSocket::new(transport, request, &options)));
         }
-        (Socket { transport, endpoint, slot }, security)
+        (
+            Socket {
+                transport,
+                endpoint,
+                slot,
+            },
+            security,
+        )
     }
 }
 
@@ -189,8 +238,13 @@ struct Metered<'a> {
 impl Read for Metered<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match buffer.len().min(MAX_TLS_BYTES - *self.received) {
-            0 => Err(io::Error::other(format!("a TLS handshake must be at most {MAX_TLS_BYTES} bytes"))),
-            allowed => self.tcp.read(&mut buffer[..allowed]).inspect(|length| *self.received += length),
+            0 => Err(io::Error::other(format!(
+                "a TLS handshake must be at most {MAX_TLS_BYTES} bytes"
+            ))),
+            allowed => self
+                .tcp
+                .read(&mut buffer[..allowed])
+                .inspect(|length| *self.received += length),
         }
     }
 }

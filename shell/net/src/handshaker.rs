@@ -32,7 +32,11 @@ pub struct HandshakeLimits {
 impl HandshakeLimits {
     /// Lowers `handshakes` if necessary, so that they leave a quarter of `connections` to other listeners.
     pub fn new(connections: usize, handshakes: usize, timeout: Duration) -> HandshakeLimits {
-        HandshakeLimits { connections, handshakes: handshakes.min(connections - connections / 4), timeout }
+        HandshakeLimits {
+            connections,
+            handshakes: handshakes.min(connections - connections / 4),
+            timeout,
+        }
     }
 }
 
@@ -66,7 +70,9 @@ impl Handshaker {
             last_id: 0,
             logs: BTreeMap::new(),
         };
-        let thread = std::thread::Builder::new().name("handshakes".into()).spawn(move || worker.run(acceptor))?;
+        let thread = std::thread::Builder::new()
+            .name("handshakes".into())
+            .spawn(move || worker.run(acceptor))?;
         Ok(Handshaker { stop, thread })
     }
 
@@ -97,10 +103,19 @@ impl<H: Host> Worker<H> {
     fn run(mut self, mut acceptor: Acceptor) {
         let (mut events, host) = (Events::with_capacity(1024), Arc::clone(&self.host));
         loop {
-            let due = self.expire().into_iter().chain(acceptor.next_deadline()).min();
-            let timeout = due.map(|due| Duration::from_micros(due.saturating_sub(host.now().mono_us)));
+            let due = self
+                .expire()
+                .into_iter()
+                .chain(acceptor.next_deadline())
+                .min();
+            let timeout =
+                due.map(|due| Duration::from_micros(due.saturating_sub(host.now().mono_us)));
             if let Err(error) = self.poll.poll(&mut events, timeout) {
-                assert_eq!(error.kind(), ErrorKind::Interrupted, "cannot poll sockets: {error}");
+                assert_eq!(
+                    error.kind(),
+                    ErrorKind::Interrupted,
+                    "cannot poll sockets: {error}"
+                );
             }
             for event in &events {
                 match event.token() {
@@ -123,26 +138,47 @@ impl<H: Host> Worker<H> {
             && let Some((evicted, _)) = self.pending.evict()
         {
             let limits = "limits.max_handshakes or amqp.max_connections";
-            self.report(&evicted, &format!("dropped because {count} unfinished handshakes reach {limits}"));
+            self.report(
+                &evicted,
+                &format!("dropped because {count} unfinished handshakes reach {limits}"),
+            );
         }
-        let Some(slot) = self.dealer.admit(peer, &*self.host) else { return };
+        let Some(slot) = self.dealer.admit(peer, &*self.host) else {
+            return;
+        };
         self.last_id += 1;
         // These fail only when the system is out of memory. Dropping the socket closes it.
         if let Ok(mut handshake) = Handshake::new(incoming, slot, self.layers[listener].clone())
-            && handshake.transport.register(self.poll.registry(), Token(self.last_id)).is_ok()
+            && handshake
+                .transport
+                .register(self.poll.registry(), Token(self.last_id))
+                .is_ok()
         {
-            self.pending.insert(self.last_id, peer.ip(), (handshake, self.host.now().mono_us));
+            self.pending.insert(
+                self.last_id,
+                peer.ip(),
+                (handshake, self.host.now().mono_us),
+            );
         }
     }
 
     fn advance(&mut self, id: usize, event: &Event) {
-        let Some((handshake, _)) = self.pending.get_mut(id) else { return };
+        let Some((handshake, _)) = self.pending.get_mut(id) else {
+            return;
+        };
         handshake.transport.on_event(event);
         let progress = catch_unwind(AssertUnwindSafe(|| handshake.advance()));
-        let progress =
-            progress.unwrap_or_else(|_| Err(io::Error::new(ErrorKind::InvalidData, "an internal error ended it")));
+        let progress = progress.unwrap_or_else(|_| {
+            Err(io::Error::new(
+                ErrorKind::InvalidData,
+                "an internal error ended it",
+            ))
+        });
         let result = progress.and_then(|()| handshake.transport.deregister(self.poll.registry()));
-        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+        if result
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        {
             return;
         }
         let (handshake, _) = self.pending.remove(id).expect("found above");
@@ -163,7 +199,10 @@ impl<H: Host> Worker<H> {
             let (id, &(_, started_us)) = self.pending.oldest()?;
             let deadline = started_us + self.limits.timeout.as_micros() as u64;
             let reason = if deadline <= now_us {
-                format!("not complete within limits.handshake_timeout_ms = {}", self.limits.timeout.as_millis())
+                format!(
+                    "not complete within limits.handshake_timeout_ms = {}",
+                    self.limits.timeout.as_millis()
+                )
             } else if is_crowded && started_us + GRACE_US <= now_us {
                 "dropped because amqp.max_connections are open".into()
             } else {
@@ -176,9 +215,14 @@ impl<H: Host> Worker<H> {
 
     fn report(&mut self, handshake: &Handshake, reason: &str) {
         let Endpoint { peer, local, .. } = &handshake.endpoint;
-        self.logs.entry((handshake.listener, handshake.foreign)).or_default().warn(&*self.host, |count| match count {
-            1 => format!("the handshake with {peer} on {local} failed: {reason}"),
-            _ => format!("{count} handshakes failed, the last with {peer} on {local}: {reason}"),
-        });
+        self.logs
+            .entry((handshake.listener, handshake.foreign))
+            .or_default()
+            .warn(&*self.host, |count| match count {
+                1 => format!("the handshake with {peer} on {local} failed: {reason}"),
+                _ => {
+                    format!("{count} handshakes failed, the last with {peer} on {local}: {reason}")
+                }
+            });
     }
 }

@@ -17,7 +17,11 @@ pub struct Bound {
 impl Bound {
     /// Binds. Port 0 picks a free one.
     pub fn bind(address: SocketAddr) -> io::Result<Bound> {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        let socket = Socket::new(
+            Domain::for_address(address),
+            Type::STREAM,
+            Some(Protocol::TCP),
+        )?;
         // A port whose last connections linger in TIME_WAIT can be bound again; one that listens cannot.
         socket.set_reuse_address(true)?;
         if address.is_ipv6() {
@@ -38,7 +42,10 @@ impl Bound {
         let address = self.address;
         let listener = self.open()?;
         listener.set_nonblocking(true)?;
-        Ok(Listener { socket: mio::net::TcpListener::from_std(listener), address })
+        Ok(Listener {
+            socket: mio::net::TcpListener::from_std(listener),
+            address,
+        })
     }
 
     /// Opens it for connections, as a listener of the standard library (blocking).

@@ -80,7 +80,10 @@ impl<S: packhorse_store::Store> Machine for packhorse_broker::Shard<S> {
 
     fn output<'a>(&'a self, connection: ConnectionId, slices: &mut [IoSlice<'a>]) -> usize {
         let chunks = packhorse_broker::Shard::output(self, connection);
-        chunks.zip(slices).map(|(chunk, slice)| *slice = IoSlice::new(chunk)).count()
+        chunks
+            .zip(slices)
+            .map(|(chunk, slice)| *slice = IoSlice::new(chunk))
+            .count()
     }
 
     fn written(&mut self, connection: ConnectionId, bytes: usize) {

@@ -86,7 +86,9 @@ impl Mailbox {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Post>> {
-        self.posts.lock().expect("no panic under this lock: a panic ends the process")
+        self.posts
+            .lock()
+            .expect("no panic under this lock: a panic ends the process")
     }
 }
 
@@ -105,7 +107,11 @@ impl Door {
 
     /// Makes the shard run a turn whenever a descriptor becomes readable.
     pub fn watch(&self, descriptor: RawFd) -> io::Result<()> {
-        self.poll.registry().register(&mut SourceFd(&descriptor), crate::reactor::WAKER, Interest::READABLE)
+        self.poll.registry().register(
+            &mut SourceFd(&descriptor),
+            crate::reactor::WAKER,
+            Interest::READABLE,
+        )
     }
 
     /// The mailboxes of all shards, in their order.
@@ -121,10 +127,19 @@ pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
     for _ in 0..shards {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), crate::reactor::WAKER)?;
-        mailboxes.push(Arc::new(Mailbox { posts: Mutex::default(), waker, woken: false.into(), turns: 0.into() }));
+        mailboxes.push(Arc::new(Mailbox {
+            posts: Mutex::default(),
+            waker,
+            woken: false.into(),
+            turns: 0.into(),
+        }));
         polls.push(poll);
     }
     let admission = Admission::new(mailboxes.into());
-    let door = |(shard, poll)| Door { shard: ShardId(shard), poll, admission: admission.clone() };
+    let door = |(shard, poll)| Door {
+        shard: ShardId(shard),
+        poll,
+        admission: admission.clone(),
+    };
     Ok((0..shards).zip(polls).map(door).collect())
 }

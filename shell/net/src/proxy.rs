@@ -19,13 +19,25 @@ pub struct TrustedProxies(Arc<[IpNet]>);
 impl TrustedProxies {
     /// Takes IP addresses and CIDR networks. Returns `None` if an entry is neither.
     pub fn parse(entries: &[String]) -> Option<TrustedProxies> {
-        let address = |text: &str| Some(text.trim_matches(['[', ']']).parse::<IpAddr>().ok()?.to_canonical().into());
-        let networks = entries.iter().map(|text| text.trim().parse().ok().or_else(|| address(text.trim())));
+        let address = |text: &str| {
+            Some(
+                text.trim_matches(['[', ']'])
+                    .parse::<IpAddr>()
+                    .ok()?
+                    .to_canonical()
+                    .into(),
+            )
+        };
+        let networks = entries
+            .iter()
+            .map(|text| text.trim().parse().ok().or_else(|| address(text.trim())));
         networks.collect::<Option<_>>().map(TrustedProxies)
     }
 
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
-        self.0.iter().any(|network| network.contains(&address.to_canonical()))
+        self.0
+            .iter()
+            .any(|network| network.contains(&address.to_canonical()))
     }
 }
 
@@ -36,13 +48,18 @@ pub(crate) fn read_header(tcp: &mut Tcp, endpoint: &mut Endpoint) -> io::Result<
     let mut buffer = [0; MAX_HEADER_BYTES];
     let length = tcp.peek(&mut buffer)?;
     let agrees = |signature: &&[u8]| signature.iter().zip(&buffer[..length]).all(|(a, b)| a == b);
-    let Some(signature) = SIGNATURES.into_iter().find(agrees).filter(|_| length > 0) else { return Ok(()) };
+    let Some(signature) = SIGNATURES.into_iter().find(agrees).filter(|_| length > 0) else {
+        return Ok(());
+    };
     let (client, used) = match ProxyHeader::parse(&buffer[..length], ParseConfig::default()) {
         Ok((header, used)) => (header.proxied_address().map(|address| address.source), used),
         Err(_) if length < signature.len() => return Err(io::ErrorKind::WouldBlock.into()),
-        Err(Error::BufferTooShort) if length < MAX_HEADER_BYTES => return Err(io::ErrorKind::WouldBlock.into()),
+        Err(Error::BufferTooShort) if length < MAX_HEADER_BYTES => {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         Err(_) => {
-            let text = format!("the PROXY header is malformed or longer than {MAX_HEADER_BYTES} bytes");
+            let text =
+                format!("the PROXY header is malformed or longer than {MAX_HEADER_BYTES} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
     };

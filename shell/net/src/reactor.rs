@@ -118,7 +118,10 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     /// Makes the loop poll for up to `limit` before it sleeps, while events follow each other that closely.
     #[must_use]
     pub fn with_busy_poll(self, limit: Duration) -> Reactor<M, H> {
-        Reactor { busy_poll: BusyPoll::new(limit), ..self }
+        Reactor {
+            busy_poll: BusyPoll::new(limit),
+            ..self
+        }
     }
 
     /// Runs until [`Post::Exit`]. An error is the poll's: the process cannot go on.
@@ -134,7 +137,10 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             }
             let now = self.host.now();
             self.turn(now)?;
-            if self.exit_at_us.is_some_and(|at| self.lingering.is_empty() || now.mono_us >= at) {
+            if self
+                .exit_at_us
+                .is_some_and(|at| self.lingering.is_empty() || now.mono_us >= at)
+            {
                 return Ok(());
             }
         }
@@ -149,10 +155,15 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let is_over = self.busy_poll.begin(began)
             && self.busy_poll.poll(|| {
                 result = self.poll.poll(events, Some(Duration::ZERO));
-                result.is_err() || !events.is_empty() || timeout.is_some_and(|timeout| began.elapsed() >= timeout)
+                result.is_err()
+                    || !events.is_empty()
+                    || timeout.is_some_and(|timeout| began.elapsed() >= timeout)
             });
         if !is_over {
-            result = self.poll.poll(events, timeout.map(|timeout| timeout.saturating_sub(began.elapsed())));
+            result = self.poll.poll(
+                events,
+                timeout.map(|timeout| timeout.saturating_sub(began.elapsed())),
+            );
         }
         self.busy_poll.end(Instant::now());
         result
@@ -165,10 +176,16 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
         let accept = self.acceptor.next_deadline();
         let linger = self.lingering.front().map(|(at, _)| *at);
-        let due = [self.machine.next_deadline(), accept, linger, self.newcomers.next_deadline(), self.exit_at_us]
-            .into_iter()
-            .flatten()
-            .min()?;
+        let due = [
+            self.machine.next_deadline(),
+            accept,
+            linger,
+            self.newcomers.next_deadline(),
+            self.exit_at_us,
+        ]
+        .into_iter()
+        .flatten()
+        .min()?;
         Some(Duration::from_micros(due.saturating_sub(now.mono_us)))
     }
 
@@ -183,7 +200,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             return;
         }
         let id = id as u64;
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
         if event.is_error() && connection.paused && connection.is_open() {
             // A reset: what it sent is lost in the system anyhow, and nobody will ask to read it.
             self.ending.push((id, true));
@@ -201,10 +220,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         // A reset while paused was noted by the poll: tell the machine first.
         for at in 0..self.ending.len() {
             let how = Lost::Error("connection reset by peer".into());
-            self.machine.handle(lost(self.ending[at].0, how), now, &mut self.effects);
+            self.machine
+                .handle(lost(self.ending[at].0, how), now, &mut self.effects);
         }
         self.take_mail(now)?;
-        self.acceptor.follow_host(now, &*self.host, self.poll.registry());
+        self.acceptor
+            .follow_host(now, &*self.host, self.poll.registry());
         self.close_all_if_suspended(now);
         self.evict_newcomers(now);
         // Before dispatch, which has room again only by this.
@@ -213,12 +234,29 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.write(id);
         }
         self.unblocked = unblocked;
-        self.acceptor.accept(now, &*self.host, self.dealer.is_crowded(), |Incoming { tcp, peer, endpoint, .. }| {
-            if let Some(slot) = self.dealer.admit(peer, &*self.host) {
-                self.dealer.deal(Socket { transport: Transport::Tcp(tcp), endpoint, slot }, None);
-            }
-            self.dealer.is_crowded()
-        });
+        self.acceptor.accept(
+            now,
+            &*self.host,
+            self.dealer.is_crowded(),
+            |Incoming {
+                 tcp,
+                 peer,
+                 endpoint,
+                 ..
+             }| {
+                if let Some(slot) = self.dealer.admit(peer, &*self.host) {
+                    self.dealer.deal(
+                        Socket {
+                            transport: Transport::Tcp(tcp),
+                            endpoint,
+                            slot,
+                        },
+                        None,
+                    );
+                }
+                self.dealer.is_crowded()
+            },
+        );
         self.read(now);
         self.machine.end_turn(now, &mut self.effects);
         self.carry_out();
@@ -240,7 +278,11 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.connections.remove(&id);
         }
         // Deadlines of connections that have ended in time.
-        while self.lingering.front().is_some_and(|(_, id)| !self.connections.contains_key(id)) {
+        while self
+            .lingering
+            .front()
+            .is_some_and(|(_, id)| !self.connections.contains_key(id))
+        {
             self.lingering.pop_front();
         }
         Ok(())
@@ -254,9 +296,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 Post::Listen(listeners) => self.acceptor.serve(listeners, self.poll.registry())?,
                 Post::Accepted(accepted) => self.on_accepted(*accepted, now),
                 Post::Dialed(dialed) => self.on_dialed(*dialed, now),
-                Post::Mail(mail) => self.machine.handle(Input::Mail(mail), now, &mut self.effects),
+                Post::Mail(mail) => self
+                    .machine
+                    .handle(Input::Mail(mail), now, &mut self.effects),
                 Post::Admin { id, command } => {
-                    self.machine.handle(Input::Admin { id, command }, now, &mut self.effects);
+                    self.machine
+                        .handle(Input::Admin { id, command }, now, &mut self.effects);
                 }
                 Post::Stop => {
                     self.acceptor.close();
@@ -273,30 +318,59 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         u64::try_from(self.limits.linger.as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn on_accepted(&mut self, Accepted { connection, socket, security }: Accepted, now: Now) {
+    fn on_accepted(
+        &mut self,
+        Accepted {
+            connection,
+            socket,
+            security,
+        }: Accepted,
+        now: Now,
+    ) {
         if socket.slot.unauthenticated.is_some() {
             self.newcomers.push(connection, now);
         }
-        let Ok(endpoint) = self.adopt(connection, socket) else { return };
+        let Ok(endpoint) = self.adopt(connection, socket) else {
+            return;
+        };
         let input = match security {
-            Some(security) => Input::Established { connection, endpoint, security },
-            None => Input::Accepted { connection, endpoint },
+            Some(security) => Input::Established {
+                connection,
+                endpoint,
+                security,
+            },
+            None => Input::Accepted {
+                connection,
+                endpoint,
+            },
         };
         self.machine.handle(input, now, &mut self.effects);
     }
 
     fn on_dialed(&mut self, Dialed { token, result }: Dialed, now: Now) {
         let connection = self.dealer.next_id();
-        let input = match result.and_then(|socket| self.adopt(connection, socket).map_err(|e| e.to_string())) {
-            Ok(endpoint) => Input::Connected { token, connection, endpoint },
+        let input = match result
+            .and_then(|socket| self.adopt(connection, socket).map_err(|e| e.to_string()))
+        {
+            Ok(endpoint) => Input::Connected {
+                token,
+                connection,
+                endpoint,
+            },
             Err(error) => Input::ConnectFailed { token, error },
         };
         self.machine.handle(input, now, &mut self.effects);
     }
 
     /// Starts polling a socket. This fails, and closes the socket, when the system is out of memory.
-    fn adopt(&mut self, ConnectionId(id): ConnectionId, mut socket: Socket) -> io::Result<Endpoint> {
-        socket.transport.register(self.poll.registry(), Token(id as usize))?;
+    fn adopt(
+        &mut self,
+        ConnectionId(id): ConnectionId,
+        mut socket: Socket,
+    ) -> io::Result<Endpoint> {
+        socket
+            .transport
+            .register(self.poll.registry(), Token(id as usize))?;
         let mut connection = Connection::new(socket.transport, socket.slot);
         // A handshake may have read beyond its own end.
         enqueue(&mut self.ready, id, &mut connection);
@@ -312,7 +386,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let started = Instant::now();
         let mut budget = TURN_BYTES;
         while budget > 0 {
-            let Some(id) = self.ready.pop_front() else { break };
+            let Some(id) = self.ready.pop_front() else {
+                break;
+            };
             budget -= self.read_one(id, budget, now);
             if started.elapsed() >= TURN_TIME {
                 break;
@@ -322,19 +398,26 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     /// One read of at most `budget` bytes; returns how many came.
     fn read_one(&mut self, id: u64, budget: usize, now: Now) -> usize {
-        let Some(connection) = self.connections.get_mut(&id) else { return 0 };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return 0;
+        };
         connection.queued = false;
         if !connection.transport.has_input() || (connection.paused && connection.is_open()) {
             return 0;
         }
-        connection.transport.update_limits(|| self.machine.is_authenticated(ConnectionId(id)));
+        connection
+            .transport
+            .update_limits(|| self.machine.is_authenticated(ConnectionId(id)));
         let want = connection.read_size.bytes().min(budget);
         let got = connection.transport.read(&mut self.buffer[..want]);
         match got {
             Ok(n) if n > 0 => {
                 match &mut connection.closing {
                     None => {
-                        let input = Input::Received { connection: ConnectionId(id), bytes: &self.buffer[..n] };
+                        let input = Input::Received {
+                            connection: ConnectionId(id),
+                            bytes: &self.buffer[..n],
+                        };
                         let started = Instant::now();
                         self.machine.handle(input, now, &mut self.effects);
                         connection.read_size.adapt(n, started.elapsed());
@@ -351,7 +434,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 return n;
             }
             Ok(_) => self.finished(id, None, now),
-            Err(e) if is_transient(&e) && connection.transport.has_input() => enqueue(&mut self.ready, id, connection),
+            Err(e) if is_transient(&e) && connection.transport.has_input() => {
+                enqueue(&mut self.ready, id, connection)
+            }
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                 if let Some(how) = connection.broken.take() {
                     self.finished(id, Some(how), now);
@@ -364,7 +449,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     /// The peer will send no more: by its end of stream, or by an error.
     fn finished(&mut self, id: u64, error: Option<String>, now: Now) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
         connection.eof = true;
         let cut = error.is_some();
         match &mut connection.closing {
@@ -386,7 +473,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             match effect {
-                Effect::Output { connection: ConnectionId(id) } => {
+                Effect::Output {
+                    connection: ConnectionId(id),
+                } => {
                     if let Some(connection) = self.connections.get_mut(&id)
                         && !connection.dirty
                     {
@@ -394,8 +483,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                         self.dirty.push(id);
                     }
                 }
-                Effect::Close { connection: ConnectionId(id) } => self.ending.push((id, false)),
-                Effect::Reading { connection: ConnectionId(id), paused } => {
+                Effect::Close {
+                    connection: ConnectionId(id),
+                } => self.ending.push((id, false)),
+                Effect::Reading {
+                    connection: ConnectionId(id),
+                    paused,
+                } => {
                     if let Some(connection) = self.connections.get_mut(&id) {
                         connection.paused = paused;
                         if !paused {
@@ -403,15 +497,29 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                         }
                     }
                 }
-                Effect::Connect { token, address, tls } => {
+                Effect::Connect {
+                    token,
+                    address,
+                    tls,
+                } => {
                     let mailbox = Arc::clone(&self.mailboxes[usize::from(self.shard.0)]);
                     dial::start(token, address, tls, self.dealer.slot(), mailbox);
                 }
                 Effect::AdminReply { id, reply } => self.host.reply(id, *reply),
-                Effect::Mail { to, mail } => self.outgoing[usize::from(to.0)].push(Post::Mail(mail)),
-                Effect::Log { level, connection, text } => self.host.log(self.shard, level, connection, &text),
-                Effect::CheckLogin(check) => self.host.check_login(check, &self.mailboxes[usize::from(self.shard.0)]),
-                Effect::Forward(forward) => self.host.forward(*forward, &self.mailboxes[usize::from(self.shard.0)]),
+                Effect::Mail { to, mail } => {
+                    self.outgoing[usize::from(to.0)].push(Post::Mail(mail))
+                }
+                Effect::Log {
+                    level,
+                    connection,
+                    text,
+                } => self.host.log(self.shard, level, connection, &text),
+                Effect::CheckLogin(check) => self
+                    .host
+                    .check_login(check, &self.mailboxes[usize::from(self.shard.0)]),
+                Effect::Forward(forward) => self
+                    .host
+                    .forward(*forward, &self.mailboxes[usize::from(self.shard.0)]),
                 Effect::Stopped => self.host.stopped(self.shard),
                 Effect::StoreFailed { what } => self.host.store_failed(&what),
             }
@@ -426,7 +534,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     /// Writes what a connection has until there is nothing more or the socket takes no more.
     fn write(&mut self, id: u64) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
         if !connection.is_open() {
             self.write_rest(id);
             return;
@@ -435,7 +545,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             let mut slices = [IoSlice::new(&[]); SLICES];
             let count = self.machine.output(ConnectionId(id), &mut slices);
             let slices = &slices[..count];
-            if slices.iter().all(|slice| slice.is_empty()) && !connection.transport.has_buffered_output() {
+            if slices.iter().all(|slice| slice.is_empty())
+                && !connection.transport.has_buffered_output()
+            {
                 return;
             }
             match connection.transport.write(slices) {
@@ -453,7 +565,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     /// The connection is over for the machine: takes its last output into a buffer of its own, so that the machine can forget it.
     fn close(&mut self, id: u64, cut: bool, now: Now) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
         if !connection.is_open() {
             return;
         }
@@ -474,22 +588,35 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.connections.remove(&id);
             return;
         }
-        connection.closing = Some(Closing { rest, written: 0, shut: false, dropped: 0 });
+        connection.closing = Some(Closing {
+            rest,
+            written: 0,
+            shut: false,
+            dropped: 0,
+        });
         enqueue(&mut self.ready, id, connection);
-        self.lingering.push_back((now.mono_us + self.linger_us(), id));
+        self.lingering
+            .push_back((now.mono_us + self.linger_us(), id));
         self.write_rest(id);
     }
 
     /// Goes on with the end of a connection: last bytes, shut our direction, wait for the peer's end. (Closing at once
     /// with the peer's bytes unread would reset the connection and may destroy what we sent last.)
     fn write_rest(&mut self, id: u64) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        let Some(closing) = &mut connection.closing else { return };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
+        let Some(closing) = &mut connection.closing else {
+            return;
+        };
         while closing.written < closing.rest.len() || connection.transport.has_buffered_output() {
             if !connection.transport.is_writable() {
                 return;
             }
-            match connection.transport.write(&[IoSlice::new(&closing.rest[closing.written..])]) {
+            match connection
+                .transport
+                .write(&[IoSlice::new(&closing.rest[closing.written..])])
+            {
                 Ok(n) => closing.written += n,
                 Err(_) => {
                     self.connections.remove(&id);
@@ -508,7 +635,10 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 }
 
 fn lost(id: u64, how: Lost) -> Input<'static> {
-    Input::Lost { connection: ConnectionId(id), how }
+    Input::Lost {
+        connection: ConnectionId(id),
+        how,
+    }
 }
 
 /// Queues a connection for reading if it has input and is not queued yet.

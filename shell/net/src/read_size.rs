@@ -44,8 +44,17 @@ mod tests {
             size.adapt(read_kib << 10, Duration::from_micros(us));
             size.bytes() >> 10
         };
-        assert_eq!([(1, 5), (8, 300)].map(|(kib, us)| kib_after(kib, us)), [8, 8]);
-        assert_eq!([8, 16, 32, 64].map(|kib| kib_after(kib, 100)), [16, 32, 64, 64]);
-        assert_eq!([64, 32, 16, 8].map(|kib| kib_after(kib, 900)), [32, 16, 8, 8]);
+        assert_eq!(
+            [(1, 5), (8, 300)].map(|(kib, us)| kib_after(kib, us)),
+            [8, 8]
+        );
+        assert_eq!(
+            [8, 16, 32, 64].map(|kib| kib_after(kib, 100)),
+            [16, 32, 64, 64]
+        );
+        assert_eq!(
+            [64, 32, 16, 8].map(|kib| kib_after(kib, 900)),
+            [32, 16, 8, 8]
+        );
     }
 }

@@ -31,7 +31,11 @@ impl Transport {
     }
 
     pub(crate) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(&mut self.socket().stream, token, Interest::READABLE | Interest::WRITABLE)
+        registry.register(
+            &mut self.socket().stream,
+            token,
+            Interest::READABLE | Interest::WRITABLE,
+        )
     }
 
     pub(crate) fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
@@ -84,7 +88,13 @@ impl Transport {
             Transport::Tls(tcp, session) => session.write(tcp, slices),
             Transport::WebSocket(websocket) => websocket.write(slices),
         };
-        result.or_else(|error| if is_transient(&error) { Ok(0) } else { Err(error) })
+        result.or_else(|error| {
+            if is_transient(&error) {
+                Ok(0)
+            } else {
+                Err(error)
+            }
+        })
     }
 
     /// Returns whether accepted output has yet to reach the socket. A `write`, even of nothing, moves it on.

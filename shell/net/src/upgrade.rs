@@ -49,7 +49,10 @@ struct Refusal(StatusCode, String);
 
 impl From<tungstenite::Error> for Refusal {
     fn from(error: tungstenite::Error) -> Refusal {
-        Refusal(StatusCode::BAD_REQUEST, format!("this port accepts only WebSocket connections: {error}"))
+        Refusal(
+            StatusCode::BAD_REQUEST,
+            format!("this port accepts only WebSocket connections: {error}"),
+        )
     }
 }
 
@@ -67,7 +70,12 @@ pub(crate) fn upgrade<'a>(
     let mut buffer = [0; MAX_REQUEST_BYTES];
     while transport.has_input() && received.len() < MAX_REQUEST_BYTES {
         match transport.read(&mut buffer[received.len()..]) {
-            Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the peer closed the connection")),
+            Ok(0) => {
+                return Err(io::Error::new(
+                    ErrorKind::UnexpectedEof,
+                    "the peer closed the connection",
+                ));
+            }
             Ok(length) => received.extend_from_slice(&buffer[received.len()..][..length]),
             Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
@@ -76,19 +84,22 @@ pub(crate) fn upgrade<'a>(
     let greeting = Greeting::detect(received).filter(|greeting| *greeting != Greeting::WebSocket);
     let response = match Request::try_parse(received) {
         // The start of another protocol can look like an incomplete request.
-        Ok(None) if greeting.is_some_and(|greeting| greeting != Greeting::Http) => {
-            Err(Refusal(StatusCode::BAD_REQUEST, "this port accepts only WebSocket connections".into()))
-        }
+        Ok(None) if greeting.is_some_and(|greeting| greeting != Greeting::Http) => Err(Refusal(
+            StatusCode::BAD_REQUEST,
+            "this port accepts only WebSocket connections".into(),
+        )),
         Ok(None) if received.len() < MAX_REQUEST_BYTES => return Err(ErrorKind::WouldBlock.into()),
         Ok(None) => Err(Refusal(
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             format!("a WebSocket request must be at most {MAX_REQUEST_BYTES} bytes"),
         )),
         Ok(Some((length, request))) => {
-            let is_offered = subprotocols(&request).any(|name| options.subprotocols.contains(&name));
+            let is_offered =
+                subprotocols(&request).any(|name| options.subprotocols.contains(&name));
             options = fallback.filter(|_| !is_offered).unwrap_or(options);
             let rebindable = loopback && matches!(transport, Transport::Tcp(_));
-            let response = check_origin(&request, options, rebindable).and_then(|()| accept(&request, options));
+            let response = check_origin(&request, options, rebindable)
+                .and_then(|()| accept(&request, options));
             response.inspect(|_| drop(received.drain(..length)))
         }
         Err(error) => Err(error.into()),
@@ -98,11 +109,17 @@ pub(crate) fn upgrade<'a>(
         Err(Refusal(status, mut reason)) => {
             *foreign = greeting.filter(|_| status == StatusCode::BAD_REQUEST);
             if let Some(greeting) = foreign {
-                reason = format!("{reason}; {}", greeting.explain(&format!("{} over WebSocket", options.protocol)));
+                reason = format!(
+                    "{reason}; {}",
+                    greeting.explain(&format!("{} over WebSocket", options.protocol))
+                );
             }
-            let headers = "connection: close\r\ncontent-type: text/plain\r\nsec-websocket-version: 13";
+            let headers =
+                "connection: close\r\ncontent-type: text/plain\r\nsec-websocket-version: 13";
             let length = reason.len() + 1;
-            let response = format!("HTTP/1.1 {status}\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{reason}\n");
+            let response = format!(
+                "HTTP/1.1 {status}\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{reason}\n"
+            );
             send(transport, response.as_bytes())?;
             Err(io::Error::other(reason))
         }
@@ -112,25 +129,44 @@ pub(crate) fn upgrade<'a>(
 /// A new connection has buffer space for a response, so a short write is a failure.
 fn send(transport: &mut Transport, response: &[u8]) -> io::Result<()> {
     let written = transport.write(&[IoSlice::new(response)])?;
-    if written == response.len() { Ok(()) } else { Err(ErrorKind::WriteZero.into()) }
+    if written == response.len() {
+        Ok(())
+    } else {
+        Err(ErrorKind::WriteZero.into())
+    }
 }
 
 fn values(request: &Request, name: HeaderName) -> impl Iterator<Item = &str> {
-    request.headers().get_all(name).into_iter().map(|value| value.to_str().unwrap_or("?"))
+    request
+        .headers()
+        .get_all(name)
+        .into_iter()
+        .map(|value| value.to_str().unwrap_or("?"))
 }
 
 fn subprotocols(request: &Request) -> impl Iterator<Item = &str> {
-    values(request, header::SEC_WEBSOCKET_PROTOCOL).flat_map(|list| list.split(',')).map(str::trim)
+    values(request, header::SEC_WEBSOCKET_PROTOCOL)
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
 }
 
 fn accept(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refusal> {
     let mut response = create_response(request)?;
     let offered = Vec::from_iter(subprotocols(request));
-    if let Some(chosen) = options.subprotocols.iter().find(|name| offered.contains(name)) {
-        response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
+    if let Some(chosen) = options
+        .subprotocols
+        .iter()
+        .find(|name| offered.contains(name))
+    {
+        response.headers_mut().insert(
+            header::SEC_WEBSOCKET_PROTOCOL,
+            HeaderValue::from_static(chosen),
+        );
     } else if let Some(first) = offered.first() {
-        let reason =
-            format!("the WebSocket subprotocol must be {}, got {first:.40}", options.subprotocols.join(" or "));
+        let reason = format!(
+            "the WebSocket subprotocol must be {}, got {first:.40}",
+            options.subprotocols.join(" or ")
+        );
         return Err(Refusal(StatusCode::BAD_REQUEST, reason));
     }
     let mut bytes = Vec::new();
@@ -142,16 +178,39 @@ fn accept(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
 ///
 /// Other clients send no origin, or the listener's own. So does a page that points its DNS name at loopback, which
 /// is why a `rebindable` connection must use an address or `localhost`.
-fn check_origin(request: &Request, options: &WebSocketOptions, rebindable: bool) -> Result<(), Refusal> {
-    let Some(origin) = values(request, header::ORIGIN).next() else { return Ok(()) };
+fn check_origin(
+    request: &Request,
+    options: &WebSocketOptions,
+    rebindable: bool,
+) -> Result<(), Refusal> {
+    let Some(origin) = values(request, header::ORIGIN).next() else {
+        return Ok(());
+    };
     let origin = origin.trim_end_matches('/');
     let is_own = |host: Authority| {
-        let is_local = host.host() == "localhost" || host.host().trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        origin.split_once("://").is_some_and(|(_, authority)| host == authority) && (is_local || !rebindable)
+        let is_local = host.host() == "localhost"
+            || host
+                .host()
+                .trim_matches(['[', ']'])
+                .parse::<IpAddr>()
+                .is_ok();
+        origin
+            .split_once("://")
+            .is_some_and(|(_, authority)| host == authority)
+            && (is_local || !rebindable)
     };
-    let is_listed = |allowed: &String| allowed == "*" || allowed.trim_end_matches('/').eq_ignore_ascii_case(origin);
-    if options.allowed_origins.iter().any(is_listed) || values(request, header::HOST).flat_map(str::parse).any(is_own) {
+    let is_listed = |allowed: &String| {
+        allowed == "*" || allowed.trim_end_matches('/').eq_ignore_ascii_case(origin)
+    };
+    if options.allowed_origins.iter().any(is_listed)
+        || values(request, header::HOST)
+            .flat_map(str::parse)
+            .any(is_own)
+    {
         return Ok(());
     }
-    Err(Refusal(StatusCode::FORBIDDEN, format!("the origin {origin:.200} is not in websocket.allowed_origins")))
+    Err(Refusal(
+        StatusCode::FORBIDDEN,
+        format!("the origin {origin:.200} is not in websocket.allowed_origins"),
+    ))
 }

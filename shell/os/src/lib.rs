@@ -21,7 +21,9 @@ use std::io;
 /// drive's cache.
 pub fn sync_data(file: &File) -> io::Result<()> {
     #[cfg(target_os = "macos")]
-    return Ok(rustix::io::retry_on_intr(|| rustix::fs::fcntl_fullfsync(file))?);
+    return Ok(rustix::io::retry_on_intr(|| {
+        rustix::fs::fcntl_fullfsync(file)
+    })?);
     #[cfg(not(target_os = "macos"))]
     file.sync_data()
 }

@@ -18,21 +18,32 @@ pub fn evict_cached_pages(file: &File) {
 pub fn lock_holder(file: &File) -> Option<u32> {
     let metadata = file.metadata().ok()?;
     let device = metadata.dev() as rustix::fs::Dev;
-    let device = format!("{:02x}:{:02x}", rustix::fs::major(device), rustix::fs::minor(device));
+    let device = format!(
+        "{:02x}:{:02x}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    );
     let inode = format!(":{}", metadata.ino());
     let locks = fs::read_to_string("/proc/locks").ok()?;
     // A line reads "1: FLOCK ADVISORY WRITE 4711 fe:00:1234 0 EOF".
-    let holders = locks.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [_, "FLOCK", _, _, pid, place, ..] => Some((place.strip_suffix(&inode)? == device, pid.parse().ok()?)),
-        _ => None,
-    });
+    let holders =
+        locks.lines().filter_map(
+            |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+                [_, "FLOCK", _, _, pid, place, ..] => {
+                    Some((place.strip_suffix(&inode)? == device, pid.parse().ok()?))
+                }
+                _ => None,
+            },
+        );
     // Btrfs and overlayfs list another device than `stat` reports, so a matching device is preferred but not required.
     holders.max().map(|(_, pid)| pid).filter(|pid| *pid > 0)
 }
 
 /// Reads a monotonic clock that also runs while the machine is suspended.
 pub fn time_since_boot() -> std::time::Duration {
-    rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().expect("the clock is not negative")
+    rustix::time::clock_gettime(rustix::time::ClockId::Boottime)
+        .try_into()
+        .expect("the clock is not negative")
 }
 
 /// Counts the open file descriptors of this process.
@@ -57,12 +68,17 @@ pub fn disable_huge_pages() {
 
 /// Sends a datagram to a Unix socket in the abstract namespace.
 pub fn send_to_abstract_socket(name: &str, message: &[u8]) -> io::Result<()> {
-    UnixDatagram::unbound()?.send_to_addr(message, &SocketAddr::from_abstract_name(name)?).map(drop)
+    UnixDatagram::unbound()?
+        .send_to_addr(message, &SocketAddr::from_abstract_name(name)?)
+        .map(drop)
 }
 
 /// Returns the lowest memory limit, in bytes, of this process's cgroup and its ancestors.
 pub fn memory_limit() -> Option<u64> {
-    cgroup_limit(&fs::read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"))
+    cgroup_limit(
+        &fs::read_to_string("/proc/self/cgroup").ok()?,
+        Path::new("/sys/fs/cgroup"),
+    )
 }
 
 /// `memberships` has a line `id:controllers:path` for each hierarchy. Cgroup v2 lists no controllers.
@@ -75,9 +91,13 @@ fn cgroup_limit(memberships: &str, mount: &Path) -> Option<u64> {
             _ => return None,
         };
         // A container may have its own group mounted as the root, so that only the last ancestor exists.
-        let groups = Path::new(group).ancestors().map(|group| mount.join(controllers).join(group));
+        let groups = Path::new(group)
+            .ancestors()
+            .map(|group| mount.join(controllers).join(group));
         let paths = groups.flat_map(|group| files.iter().map(move |file| group.join(file)));
-        paths.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok()).min()
+        paths
+            .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok())
+            .min()
     };
     memberships.lines().filter_map(limit_of).min()
 }
@@ -99,15 +119,31 @@ mod tests {
     #[test]
     fn the_lowest_limit_of_a_group_and_its_ancestors_applies() {
         assert_eq!(limit("0::/\n", &[("memory.max", "max")]), None);
-        assert_eq!(limit("0::/\n", &[("memory.max", "500"), ("memory.high", "400")]), Some(400));
-        let nested = [("a/b:c/memory.max", "900"), ("a/memory.max", "700"), ("other/memory.max", "1")];
+        assert_eq!(
+            limit("0::/\n", &[("memory.max", "500"), ("memory.high", "400")]),
+            Some(400)
+        );
+        let nested = [
+            ("a/b:c/memory.max", "900"),
+            ("a/memory.max", "700"),
+            ("other/memory.max", "1"),
+        ];
         assert_eq!(limit("0::/a/b:c\n", &nested), Some(700));
     }
 
     #[test]
     fn version_1_limits_are_found_on_the_host_and_in_a_container() {
         let memberships = "5:cpu,cpuacct:/x\n4:memory:/docker/id\n0::/\n";
-        assert_eq!(limit(memberships, &[("memory/docker/id/memory.limit_in_bytes", "300")]), Some(300));
-        assert_eq!(limit(memberships, &[("memory/memory.limit_in_bytes", "200")]), Some(200));
+        assert_eq!(
+            limit(
+                memberships,
+                &[("memory/docker/id/memory.limit_in_bytes", "300")]
+            ),
+            Some(300)
+        );
+        assert_eq!(
+            limit(memberships, &[("memory/memory.limit_in_bytes", "200")]),
+            Some(200)
+        );
     }
 }

@@ -39,7 +39,9 @@ pub fn memory_limit() -> Option<u64> {
 
 /// Reads the monotonic clock, which on macOS also runs during sleep.
 pub fn time_since_boot() -> std::time::Duration {
-    rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).try_into().expect("the clock is not negative")
+    rustix::time::clock_gettime(rustix::time::ClockId::Monotonic)
+        .try_into()
+        .expect("the clock is not negative")
 }
 
 /// No flag: files are not opened for direct I/O.

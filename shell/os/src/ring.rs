@@ -39,7 +39,11 @@ impl WriteRing {
         }
         // A filter may allow the setup and forbid this call.
         ring.submit()?;
-        Ok(WriteRing { ring, buffer: vec![0; capacity + DIRECT_ALIGNMENT], is_busy: false })
+        Ok(WriteRing {
+            ring,
+            buffer: vec![0; capacity + DIRECT_ALIGNMENT],
+            is_busy: false,
+        })
     }
 
     /// Returns the descriptor that is readable while a result waits.
@@ -54,17 +58,41 @@ impl WriteRing {
     ///
     /// # Panics
     /// If a write is running, or the pieces exceed the capacity.
-    #[expect(unsafe_code, reason = "the kernel reads the buffer after the call has returned")]
-    pub fn write(&mut self, file: &File, offset: u64, pieces: &[impl AsRef<[u8]>], sync: bool) -> io::Result<()> {
-        assert!(!std::mem::replace(&mut self.is_busy, true), "one write runs at a time");
+    #[expect(
+        unsafe_code,
+        reason = "the kernel reads the buffer after the call has returned"
+    )]
+    pub fn write(
+        &mut self,
+        file: &File,
+        offset: u64,
+        pieces: &[impl AsRef<[u8]>],
+        sync: bool,
+    ) -> io::Result<()> {
+        assert!(
+            !std::mem::replace(&mut self.is_busy, true),
+            "one write runs at a time"
+        );
         let buffer = gather_aligned(&mut self.buffer, pieces);
-        let flags = if sync { ReadWriteFlags::DSYNC.bits().cast_signed() } else { 0 };
-        let write = opcode::Write::new(types::Fd(file.as_raw_fd()), buffer.as_ptr(), buffer.len() as u32);
+        let flags = if sync {
+            ReadWriteFlags::DSYNC.bits().cast_signed()
+        } else {
+            0
+        };
+        let write = opcode::Write::new(
+            types::Fd(file.as_raw_fd()),
+            buffer.as_ptr(),
+            buffer.len() as u32,
+        );
         let entry = write.offset(offset).rw_flags(flags).build();
         // SAFETY: the buffer is neither changed nor freed while `is_busy`, which lasts until the completion is taken. The
         // kernel takes its own reference to the file in `submit`.
         unsafe { self.ring.submission().push(&entry) }.expect("the submission queue is empty");
-        if self.ring.submit()? == 1 { Ok(()) } else { Err(Errno::AGAIN.into()) }
+        if self.ring.submit()? == 1 {
+            Ok(())
+        } else {
+            Err(Errno::AGAIN.into())
+        }
     }
 
     /// Returns the number of bytes written, once the write has ended. This makes no system call.

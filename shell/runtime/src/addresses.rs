@@ -4,7 +4,9 @@ use crate::load::{Effective, Mistake, Origin};
 use crate::reload::{Commit, Reloadable};
 use crate::value::Value;
 use packhorse_broker::{Command, SettingsCommand};
-use packhorse_http::values::{find_address_setting, name_caution, parse_address_setting, setting_caution};
+use packhorse_http::values::{
+    find_address_setting, name_caution, parse_address_setting, setting_caution,
+};
 use packhorse_model::{Address, AddressRule, Pattern, PolicyPatch, QueueName, SettingKind};
 use packhorse_net::{Mailbox, Post};
 use std::sync::Arc;
@@ -26,13 +28,24 @@ pub(crate) fn parse(
     place: impl Fn(usize) -> Origin,
     mut warn: impl FnMut(String),
 ) -> Result<Vec<(AddressRule, Origin)>, Mistake> {
-    let malformed = |at| Mistake(format!("{}: each address pattern must start with [[address]]", place(at)));
-    let DeValue::Array(list) = tables.get_ref() else { return Err(malformed(tables.span().start)) };
+    let malformed = |at| {
+        Mistake(format!(
+            "{}: each address pattern must start with [[address]]",
+            place(at)
+        ))
+    };
+    let DeValue::Array(list) = tables.get_ref() else {
+        return Err(malformed(tables.span().start));
+    };
     let mut rules = Vec::new();
     for table in list.iter() {
         let start = table.span().start;
-        let DeValue::Table(keys) = table.get_ref() else { return Err(malformed(start)) };
-        let parsed = parse_rules(keys, text, start, |at, caution| warn(format!("{}: {caution}", place(at))));
+        let DeValue::Table(keys) = table.get_ref() else {
+            return Err(malformed(start));
+        };
+        let parsed = parse_rules(keys, text, start, |at, caution| {
+            warn(format!("{}: {caution}", place(at)))
+        });
         let parsed = parsed.map_err(|(at, why)| Mistake(format!("{}: {why}", place(at))))?;
         rules.extend(parsed.into_iter().map(|rule| (rule, place(start))));
     }
@@ -48,52 +61,90 @@ fn parse_rules(
 ) -> Result<Vec<AddressRule>, (usize, String)> {
     let (mut pattern, mut settings) = (None, PolicyPatch::default());
     for (key, value) in keys {
-        let (at, key, written) = (key.span().start, key.get_ref().as_ref(), &text[value.span()]);
+        let (at, key, written) = (
+            key.span().start,
+            key.get_ref().as_ref(),
+            &text[value.span()],
+        );
         let invalid = |rule: String| (at, format!("address.{key} = {written:.60}: {rule}"));
         let is_pattern = ["match", "pattern", "name"].contains(&key);
-        let setting = (!is_pattern).then(|| find_address_setting(key)).transpose().map_err(|why| (at, why))?;
-        if setting.map_or(pattern.is_some(), |setting| settings.get(setting.name).is_some()) {
-            return Err(invalid("this table already sets it under another name".into()));
+        let setting = (!is_pattern)
+            .then(|| find_address_setting(key))
+            .transpose()
+            .map_err(|why| (at, why))?;
+        if setting.map_or(pattern.is_some(), |setting| {
+            settings.get(setting.name).is_some()
+        }) {
+            return Err(invalid(
+                "this table already sets it under another name".into(),
+            ));
         }
         let is_name = setting.is_none_or(|setting| {
-            matches!(setting.kind, SettingKind::Queue | SettingKind::Property | SettingKind::Node)
+            matches!(
+                setting.kind,
+                SettingKind::Queue | SettingKind::Property | SettingKind::Node
+            )
         });
         let value = match Value::from_toml(value.get_ref()) {
             Some(Value::Text(text)) => text,
             _ if is_name => return Err(invalid("must be a string".into())),
             other => other.map_or_else(|| written.into(), |value| value.to_string()),
         };
-        if let Some(caution) =
-            setting.map_or_else(|| name_caution(&value), |setting| setting_caution(setting, key, &value))
-        {
+        if let Some(caution) = setting.map_or_else(
+            || name_caution(&value),
+            |setting| setting_caution(setting, key, &value),
+        ) {
             warn(at, format!("address.{key} = {written:.60}: {caution}"));
         }
         let Some(setting) = setting else {
-            let items = value.split(',').map(|item| if value.contains(',') { item.trim() } else { item });
-            pattern = Some(items.map(parse_pattern).collect::<Result<Vec<_>, _>>().map_err(invalid)?);
+            let items = value.split(',').map(|item| {
+                if value.contains(',') {
+                    item.trim()
+                } else {
+                    item
+                }
+            });
+            pattern = Some(
+                items
+                    .map(parse_pattern)
+                    .collect::<Result<Vec<_>, _>>()
+                    .map_err(invalid)?,
+            );
             continue;
         };
         let value = match setting.kind {
             SettingKind::Queue => target(&value).map(|name| name.to_string()),
             _ => parse_address_setting(setting, &value),
         };
-        value.and_then(|value| settings.set(setting.name, &value)).map_err(invalid)?;
+        value
+            .and_then(|value| settings.set(setting.name, &value))
+            .map_err(invalid)?;
     }
-    let pattern = pattern.ok_or((start, "[[address]] needs a pattern, such as match = \"orders.#\"".to_string()))?;
-    Ok(pattern.into_iter().map(|pattern| AddressRule::new(pattern, settings.clone())).collect())
+    let pattern = pattern.ok_or((
+        start,
+        "[[address]] needs a pattern, such as match = \"orders.#\"".to_string(),
+    ))?;
+    Ok(pattern
+        .into_iter()
+        .map(|pattern| AddressRule::new(pattern, settings.clone()))
+        .collect())
 }
 
 fn parse_pattern(text: &str) -> Result<Pattern, String> {
     match Address::parse(text) {
-        Ok(Address::Queue(name) | Address::Topic(name)) if name.as_str() != text => {
-            Err(format!("a pattern matches the names of both queues and topics; write \"{name}\""))
-        }
+        Ok(Address::Queue(name) | Address::Topic(name)) if name.as_str() != text => Err(format!(
+            "a pattern matches the names of both queues and topics; write \"{name}\""
+        )),
         _ => Pattern::new(text).map_err(|error| error.to_string()),
     }
 }
 
 pub(crate) fn rules(settings: &Effective) -> Vec<AddressRule> {
-    settings.addresses().iter().map(|(rule, _)| rule.clone()).collect()
+    settings
+        .addresses()
+        .iter()
+        .map(|(rule, _)| rule.clone())
+        .collect()
 }
 
 /// Sends new rules to every shard.
@@ -101,10 +152,18 @@ pub(crate) struct Reload(pub(crate) Arc<[Arc<Mailbox>]>);
 
 impl Reloadable for Reload {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let (shards, command) = (Arc::clone(&self.0), Command::Settings(SettingsCommand::SetRules(rules(settings))));
+        let (shards, command) = (
+            Arc::clone(&self.0),
+            Command::Settings(SettingsCommand::SetRules(rules(settings))),
+        );
         // The gateway never issues id 0, and so drops the replies.
         Ok(Box::new(move || {
-            shards.iter().for_each(|shard| shard.post(Post::Admin { id: 0, command: command.clone() }))
+            shards.iter().for_each(|shard| {
+                shard.post(Post::Admin {
+                    id: 0,
+                    command: command.clone(),
+                })
+            })
         }))
     }
 }
@@ -115,7 +174,8 @@ mod tests {
 
     fn read(lines: &str) -> Result<PolicyPatch, String> {
         let mut all = Effective::defaults();
-        all.file("p.toml".as_ref(), &format!("[[address]]\n{lines}\n")).map_err(|mistake| mistake.0)?;
+        all.file("p.toml".as_ref(), &format!("[[address]]\n{lines}\n"))
+            .map_err(|mistake| mistake.0)?;
         Ok(rules(&all).remove(0).settings)
     }
 
@@ -131,7 +191,10 @@ mod tests {
             ("full = 'DROP_OLDEST'", "full", "drop-oldest"),
             ("auto_create = 'no'", "auto_create", "false"),
         ] {
-            assert_eq!(read(&format!("match = '#'\n{line}")).unwrap().get(name), Some(value));
+            assert_eq!(
+                read(&format!("match = '#'\n{line}")).unwrap().get(name),
+                Some(value)
+            );
         }
     }
 
@@ -139,11 +202,23 @@ mod tests {
     fn a_mistake_is_reported_with_its_line() {
         for (lines, error) in [
             ("ttl = 1", "p.toml:1: [[address]] needs a pattern"),
-            ("match = 'a*'", "p.toml:2: address.match = 'a*': invalid pattern"),
+            (
+                "match = 'a*'",
+                "p.toml:2: address.match = 'a*': invalid pattern",
+            ),
             ("match = 'queue://a.#'", "write \"a.#\""),
-            ("\nmax_mesages = 1", "p.toml:3: unknown address setting max_mesages; did you mean max_messages?"),
-            ("max_messages = -1", "address.max_messages = -1: must be a whole number"),
-            ("redelivery_multiplier = 0.5", "must be a number from 1 to 1000"),
+            (
+                "\nmax_mesages = 1",
+                "p.toml:3: unknown address setting max_mesages; did you mean max_messages?",
+            ),
+            (
+                "max_messages = -1",
+                "address.max_messages = -1: must be a whole number",
+            ),
+            (
+                "redelivery_multiplier = 0.5",
+                "must be a number from 1 to 1000",
+            ),
             ("expiry = false", "must be a string"),
             ("expiry = 'topic://t'", "must name a durable queue"),
             ("ttl = 1\nttl_ms = 2", "already sets it"),

@@ -43,7 +43,11 @@ pub trait Backend: Send + 'static {
     ///
     /// # Errors
     /// Why the process must exit.
-    fn open(&mut self, config: &ServeConfig, context: &OpenContext<'_>) -> Result<Opened<Self::Handle>, ExitReason>;
+    fn open(
+        &mut self,
+        config: &ServeConfig,
+        context: &OpenContext<'_>,
+    ) -> Result<Opened<Self::Handle>, ExitReason>;
 
     /// Returns a descriptor that becomes readable when the shard must poll its store.
     fn descriptor(_handle: &Self::Handle) -> Option<RawFd> {
@@ -73,7 +77,13 @@ pub struct Opened<H> {
 impl<H> Opened<H> {
     /// Takes the store's identity, the number of recovered messages, and one handle per shard in shard order.
     pub fn new(broker: BrokerId, messages: u64, handles: Vec<H>) -> Opened<H> {
-        Opened { broker, messages, handles, holder: None, claimed_at: None }
+        Opened {
+            broker,
+            messages,
+            handles,
+            holder: None,
+            claimed_at: None,
+        }
     }
 }
 
@@ -114,7 +124,8 @@ impl OpenContext<'_> {
     /// Waits up to `timeout` and returns whether a signal has canceled the start. A backend that retries pauses here.
     pub fn wait_canceled(&self, timeout: Duration) -> bool {
         // No shard runs yet, so every event is a request to stop.
-        self.canceled.set(self.canceled.get() || self.events.recv_timeout(timeout).is_ok());
+        self.canceled
+            .set(self.canceled.get() || self.events.recv_timeout(timeout).is_ok());
         self.canceled.get()
     }
 }

@@ -67,24 +67,39 @@ impl ServeConfig {
     /// Checks all rules. The sentence of a mistake names the setting, the rule and the value.
     pub fn new(effective: Effective) -> Result<ServeConfig, Mistake> {
         check_ranges(&effective)?;
-        addresses::target(effective.text("queues.expiry")).map_err(|why| invalid(&effective, "queues.expiry", why))?;
+        addresses::target(effective.text("queues.expiry"))
+            .map_err(|why| invalid(&effective, "queues.expiry", why))?;
         let broker = broker(&effective);
-        if crate::postgres::database(&effective)?.is_some() && broker.broker_name.trim().is_empty() {
+        if crate::postgres::database(&effective)?.is_some() && broker.broker_name.trim().is_empty()
+        {
             let rule = "must not be empty, because it names the node in the database";
             return Err(invalid(&effective, "broker.name", rule));
         }
         if broker.broker_name.len() > MAX_NAME_BYTES {
             let (origin, length) = (effective.get("broker.name").1, broker.broker_name.len());
-            return Err(Mistake(format!("{origin}: broker.name must be at most {MAX_NAME_BYTES} bytes, got {length}")));
+            return Err(Mistake(format!(
+                "{origin}: broker.name must be at most {MAX_NAME_BYTES} bytes, got {length}"
+            )));
         }
-        broker.check().and_then(|()| broker_options(&effective).check()).map_err(|e| {
-            let (_, origin) = effective.get(e.setting);
-            Mistake(format!("{origin}: {e}"))
-        })?;
+        broker
+            .check()
+            .and_then(|()| broker_options(&effective).check())
+            .map_err(|e| {
+                let (_, origin) = effective.get(e.setting);
+                Mistake(format!("{origin}: {e}"))
+            })?;
         let amqp = crate::listeners::amqp_addresses(&effective)?;
-        let http = listen_addresses(&effective, "http.listen", &[effective.text("http.listen").into()], 8672)?[0];
+        let http = listen_addresses(
+            &effective,
+            "http.listen",
+            &[effective.text("http.listen").into()],
+            8672,
+        )?[0];
         if http.port() != 0 && amqp.contains(&http) {
-            let rule = format!("must differ from amqp.listen ({})", effective.get("amqp.listen").1);
+            let rule = format!(
+                "must differ from amqp.listen ({})",
+                effective.get("amqp.listen").1
+            );
             return Err(invalid(&effective, "http.listen", rule));
         }
         crate::listeners::check(&effective, &amqp, http)?;
@@ -93,19 +108,26 @@ impl ServeConfig {
         crate::monitoring::options(&effective)?;
         network::options(
             &effective,
-            &Reachable { plain: amqp.clone(), tls: crate::listeners::AMQPS.addresses(&effective)? },
+            &Reachable {
+                plain: amqp.clone(),
+                tls: crate::listeners::AMQPS.addresses(&effective)?,
+            },
         )?;
         let data = PathBuf::from(effective.text("data.dir"));
         if data.as_os_str().is_empty() {
             return Err(invalid(&effective, "data.dir", "must name a directory"));
         }
-        let ready_file = Some(effective.text("ready.file")).filter(|text| !text.is_empty()).map(PathBuf::from);
+        let ready_file = Some(effective.text("ready.file"))
+            .filter(|text| !text.is_empty())
+            .map(PathBuf::from);
         if let Some(file) = &ready_file {
-            paths::check_replaceable(file, &data).map_err(|error| invalid(&effective, "ready.file", error))?;
+            paths::check_replaceable(file, &data)
+                .map_err(|error| invalid(&effective, "ready.file", error))?;
         }
         Ok(ServeConfig {
             data,
-            segment_bytes: effective.number("data.segment_bytes") / SEGMENT_ALIGNMENT * SEGMENT_ALIGNMENT,
+            segment_bytes: effective.number("data.segment_bytes") / SEGMENT_ALIGNMENT
+                * SEGMENT_ALIGNMENT,
             checkpoints: Checkpoints {
                 every_bytes: effective.number("data.checkpoint_bytes"),
                 every_us: effective.number("data.checkpoint_interval_ms") * 1000,
@@ -117,8 +139,15 @@ impl ServeConfig {
             http,
             http_max_connections: effective.number("http.max_connections") as usize,
             ready_file,
-            log_format: if effective.text("log.format") == "json" { LogFormat::Json } else { LogFormat::Human },
-            log_level: effective.text("log.level").parse().expect("the table has tracing's words"),
+            log_format: if effective.text("log.format") == "json" {
+                LogFormat::Json
+            } else {
+                LogFormat::Human
+            },
+            log_level: effective
+                .text("log.level")
+                .parse()
+                .expect("the table has tracing's words"),
             broker,
             effective,
         })
@@ -127,18 +156,26 @@ impl ServeConfig {
     /// Checks that this user can load the certificate, and create the data directory and ready file. Creates nothing.
     pub fn check_paths(&self) -> Result<(), Mistake> {
         if !crate::postgres::is_configured(&self.effective) {
-            paths::check_data_dir(&self.data).map_err(|error| invalid(&self.effective, "data.dir", error))?;
+            paths::check_data_dir(&self.data)
+                .map_err(|error| invalid(&self.effective, "data.dir", error))?;
         }
         crate::tls::load(&self.effective)?;
         crate::users::check_files(&self.effective)?;
-        let Some(file) = &self.ready_file else { return Ok(()) };
-        paths::check_creatable(file, &self.data).map_err(|error| invalid(&self.effective, "ready.file", error))
+        let Some(file) = &self.ready_file else {
+            return Ok(());
+        };
+        paths::check_creatable(file, &self.data)
+            .map_err(|error| invalid(&self.effective, "ready.file", error))
     }
 
     /// On a single core, a thread that polls would only delay the one that it waits for.
     pub(crate) fn busy_poll(&self) -> Duration {
         let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
-        Duration::from_micros(if has_cores { self.effective.number("broker.busy_poll_us") } else { 0 })
+        Duration::from_micros(if has_cores {
+            self.effective.number("broker.busy_poll_us")
+        } else {
+            0
+        })
     }
 
     pub(crate) fn shutdown_timeout(&self) -> Duration {
@@ -157,8 +194,13 @@ fn check_ranges(effective: &Effective) -> Result<(), Mistake> {
             && !setting.kind.admits(value)
         {
             // A maximum that only reflects the width of an integer does not help with a value that is too small.
-            let only_minimum = effective.number(setting.name) < min && [u32::MAX.into(), u64::MAX].contains(&max);
-            let rule = if only_minimum { format!("must be at least {min}") } else { format!("must be {min} to {max}") };
+            let only_minimum =
+                effective.number(setting.name) < min && [u32::MAX.into(), u64::MAX].contains(&max);
+            let rule = if only_minimum {
+                format!("must be at least {min}")
+            } else {
+                format!("must be {min} to {max}")
+            };
             return Err(invalid(effective, setting.name, rule));
         }
     }
@@ -173,7 +215,8 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.populates_user_id = effective.flag("auth.populate_user_id");
     options.tracing = crate::monitoring::is_tracing(effective);
     options.max_queues = effective.number("limits.max_queues") as u32;
-    options.expiry_queue = addresses::target(effective.text("queues.expiry")).unwrap_or(options.expiry_queue);
+    options.expiry_queue =
+        addresses::target(effective.text("queues.expiry")).unwrap_or(options.expiry_queue);
     options.discard_expired = effective.flag("queues.discard_expired");
     options.addresses = addresses::rules(effective);
     options
@@ -229,9 +272,17 @@ pub(crate) fn listen_addresses(
 ) -> Result<Vec<SocketAddr>, Mistake> {
     let mut addresses = Vec::new();
     for entry in entries {
-        let refuse = |rule: &str| Mistake(format!("{}: {name} = {entry}: {rule}", effective.get(name).1));
+        let refuse = |rule: &str| {
+            Mistake(format!(
+                "{}: {name} = {entry}: {rule}",
+                effective.get(name).1
+            ))
+        };
         let endpoint = Endpoint::parse(entry).expect("checked by the setting's kind");
-        for address in endpoint.resolve(default_port).map_err(|e| refuse(&format!("cannot resolve the host: {e}")))? {
+        for address in endpoint
+            .resolve(default_port)
+            .map_err(|e| refuse(&format!("cannot resolve the host: {e}")))?
+        {
             if !address.ip().is_loopback() {
                 crate::users::require_user(effective).map_err(|rule| refuse(&rule))?;
             }
@@ -258,18 +309,37 @@ mod tests {
     fn defaults_are_those_of_the_specification() {
         let config = ServeConfig::new(Effective::defaults()).unwrap();
         assert_eq!(config.data, PathBuf::from("./packhorse-data"));
-        assert_eq!(config.amqp, ["127.0.0.1:5672".parse().unwrap(), "[::1]:5672".parse::<SocketAddr>().unwrap()]);
+        assert_eq!(
+            config.amqp,
+            [
+                "127.0.0.1:5672".parse().unwrap(),
+                "[::1]:5672".parse::<SocketAddr>().unwrap()
+            ]
+        );
         assert!(config.amqp_by_default);
         assert_eq!(config.http, "127.0.0.1:8672".parse().unwrap());
-        assert_eq!(Config { shards: 1, ..config.broker }, Config::default());
+        assert_eq!(
+            Config {
+                shards: 1,
+                ..config.broker
+            },
+            Config::default()
+        );
         assert_eq!(config.log_level, tracing::Level::INFO);
         assert_eq!(config.checkpoints, Checkpoints::default());
-        assert_eq!((config.checkpoints.every_bytes, config.checkpoints.every_us), (256 << 20, 60_000_000));
+        assert_eq!(
+            (config.checkpoints.every_bytes, config.checkpoints.every_us),
+            (256 << 20, 60_000_000)
+        );
     }
 
     #[test]
     fn listening_beyond_loopback_is_refused_with_the_reason() {
-        for assignment in ["amqp.listen=0.0.0.0:5672", "http.listen=[::]:0", "amqp.listen=127.0.0.1:1,10.1.2.3:2"] {
+        for assignment in [
+            "amqp.listen=0.0.0.0:5672",
+            "http.listen=[::]:0",
+            "amqp.listen=127.0.0.1:1,10.1.2.3:2",
+        ] {
             let sentence = with(assignment).unwrap_err().0;
             assert!(sentence.contains("needs a configured user"), "{sentence}");
         }
@@ -302,31 +372,66 @@ mod tests {
             with("http.max_connections=0").unwrap_err().0,
             "flag --set http.max_connections=0: http.max_connections = 0: must be at least 1"
         );
-        assert!(with("data.checkpoint_bytes=65535").unwrap_err().0.ends_with("must be at least 65536"));
-        assert_eq!(with("data.checkpoint_interval_ms=10").unwrap().checkpoints.every_us, 10_000);
-        assert!(with("queues.dead_letter=").unwrap_err().0.contains("queues.dead_letter"));
+        assert!(
+            with("data.checkpoint_bytes=65535")
+                .unwrap_err()
+                .0
+                .ends_with("must be at least 65536")
+        );
+        assert_eq!(
+            with("data.checkpoint_interval_ms=10")
+                .unwrap()
+                .checkpoints
+                .every_us,
+            10_000
+        );
+        assert!(
+            with("queues.dead_letter=")
+                .unwrap_err()
+                .0
+                .contains("queues.dead_letter")
+        );
         assert!(with("data.dir=").is_err());
         assert_eq!(
             with("transactions.remember_ms=999").unwrap_err().0,
             "flag --set transactions.remember_ms=999: transactions.remember_ms = 999: must be 1000 to 604800000"
         );
-        let config = with("transactions.in_doubt_alarm_ms=5").unwrap().broker.transactions;
-        assert_eq!(config, TransactionConfig { in_doubt_alarm_ms: 5, ..TransactionConfig::default() });
+        let config = with("transactions.in_doubt_alarm_ms=5")
+            .unwrap()
+            .broker
+            .transactions;
+        assert_eq!(
+            config,
+            TransactionConfig {
+                in_doubt_alarm_ms: 5,
+                ..TransactionConfig::default()
+            }
+        );
     }
 
     #[test]
     fn the_journal_accepts_every_valid_segment_size() {
-        let (min, max) = crate::settings::find("data.segment_bytes").unwrap().kind.range().unwrap();
+        let (min, max) = crate::settings::find("data.segment_bytes")
+            .unwrap()
+            .kind
+            .range()
+            .unwrap();
         for bytes in [min, min + 1, 10_000_000, max - 1, max] {
             let config = with(&format!("data.segment_bytes={bytes}")).unwrap();
-            assert_eq!(packhorse_disk::check_segment_bytes(config.segment_bytes), Ok(()));
+            assert_eq!(
+                packhorse_disk::check_segment_bytes(config.segment_bytes),
+                Ok(())
+            );
         }
     }
 
     #[test]
     fn every_setting_that_the_broker_checks_is_in_the_table() {
         // `Config::check` names settings; each is looked up for its origin.
-        let bad = Config { shards: 0, ..Config::default() };
+        let bad = Config {
+            shards: 0,
+            ..Config::default()
+        };
         assert!(crate::settings::find(bad.check().unwrap_err().setting).is_some());
     }
 }

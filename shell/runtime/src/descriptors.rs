@@ -16,23 +16,43 @@ pub(crate) struct ConnectionLimits {
 /// Raises the soft limit, often 1,024, to the hard limit.
 pub(crate) fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
+    if current != maximum
+        && setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum,
+                maximum,
+            },
+        )
+        .is_err()
+    {
         tracing::debug!("the open file limit stays at {current:?}");
     }
 }
 
 /// Returns the configured limits, lowered so that connections cannot use the store's descriptors. The listeners and the
 /// shards' event loops must exist already.
-pub(crate) fn connection_limits(config: &ServeConfig, store_budget: impl FnOnce(u64) -> u64) -> ConnectionLimits {
-    let wanted = ConnectionLimits { amqp: config.max_connections, http: config.http_max_connections };
-    let Some(limit) = getrlimit(Resource::Nofile).current else { return wanted };
+pub(crate) fn connection_limits(
+    config: &ServeConfig,
+    store_budget: impl FnOnce(u64) -> u64,
+) -> ConnectionLimits {
+    let wanted = ConnectionLimits {
+        amqp: config.max_connections,
+        http: config.http_max_connections,
+    };
+    let Some(limit) = getrlimit(Resource::Nofile).current else {
+        return wanted;
+    };
     // Counting also finds descriptors inherited from the parent process.
     let estimate = 8 + config.amqp.len() + 2 * usize::from(config.broker.shards);
     let open = packhorse_os::open_descriptors().unwrap_or(estimate) as u64;
     // Each shard may get an io_uring instance.
     let rings = u64::from(config.broker.shards);
     let limits = divide(wanted, limit, open + rings + OVERHEAD + store_budget(limit));
-    for (protocol, wanted, allowed) in [("amqp", wanted.amqp, limits.amqp), ("http", wanted.http, limits.http)] {
+    for (protocol, wanted, allowed) in [
+        ("amqp", wanted.amqp, limits.amqp),
+        ("http", wanted.http, limits.http),
+    ] {
         if allowed < wanted {
             tracing::info!(
                 "at most {allowed} connections instead of {protocol}.max_connections = {wanted}: the open file limit \
@@ -47,8 +67,13 @@ pub(crate) fn connection_limits(config: &ServeConfig, store_budget: impl FnOnce(
 fn divide(wanted: ConnectionLimits, limit: u64, reserved: u64) -> ConnectionLimits {
     let available = usize::try_from(limit.saturating_sub(reserved)).unwrap_or(usize::MAX);
     let http_share = wanted.http.min(available.div_ceil(4));
-    let amqp = connections_within(wanted.amqp, Some(limit)).min(available - http_share).max(1);
-    ConnectionLimits { amqp, http: wanted.http.min(available.saturating_sub(amqp)).max(1) }
+    let amqp = connections_within(wanted.amqp, Some(limit))
+        .min(available - http_share)
+        .max(1);
+    ConnectionLimits {
+        amqp,
+        http: wanted.http.min(available.saturating_sub(amqp)).max(1),
+    }
 }
 
 /// Caps AMQP connections so that 512 descriptors, or half of a small limit, remain for everything else.
@@ -76,10 +101,16 @@ mod tests {
             let wanted = ConnectionLimits { amqp, http };
             for limit in 202..2000 {
                 let limits = divide(wanted, limit, 200);
-                assert!(limits.amqp + limits.http + 200 <= limit as usize, "{limits:?} of {limit}");
+                assert!(
+                    limits.amqp + limits.http + 200 <= limit as usize,
+                    "{limits:?} of {limit}"
+                );
             }
             assert_eq!(divide(wanted, 1 << 20, 200), wanted);
-            assert_eq!(divide(wanted, 100, 200), ConnectionLimits { amqp: 1, http: 1 });
+            assert_eq!(
+                divide(wanted, 100, 200),
+                ConnectionLimits { amqp: 1, http: 1 }
+            );
         }
     }
 }

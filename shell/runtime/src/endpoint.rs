@@ -13,13 +13,21 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     pub(crate) fn parse(text: &str) -> Option<Endpoint> {
         let text = text.trim().to_ascii_lowercase();
-        let url = ["amqp://", "http://", "tcp://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+        let url = ["amqp://", "http://", "tcp://"]
+            .iter()
+            .find_map(|scheme| text.strip_prefix(scheme));
         let text = url.map_or(text.as_str(), |rest| rest.trim_end_matches('/'));
         if let Ok(address) = text.parse::<SocketAddr>() {
-            return Some(Endpoint { host: address.ip().to_string(), port: Some(address.port()) });
+            return Some(Endpoint {
+                host: address.ip().to_string(),
+                port: Some(address.port()),
+            });
         }
         if let Ok(address) = format!("{text}:0").parse::<SocketAddr>() {
-            return Some(Endpoint { host: address.ip().to_string(), port: None });
+            return Some(Endpoint {
+                host: address.ip().to_string(),
+                port: None,
+            });
         }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
@@ -27,14 +35,19 @@ impl Endpoint {
             None => (text, None),
         };
         let is_name = host.bytes().any(|b| b.is_ascii_alphabetic())
-            && host.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b));
+            && host
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b));
         let host = match host {
             "" => "localhost",
             "*" => "0.0.0.0",
             _ if is_name => host,
             _ => return None,
         };
-        Some(Endpoint { host: host.into(), port })
+        Some(Endpoint {
+            host: host.into(),
+            port,
+        })
     }
 
     /// Returns the addresses to listen on, IPv4 first. With port 0 there is only one, as each would get its own port.
@@ -43,7 +56,10 @@ impl Endpoint {
         let mut ips: Vec<IpAddr> = match self.host.as_str() {
             "localhost" => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
             // An IPv6-only socket cannot bind an IPv4-mapped address.
-            host => (host, port).to_socket_addrs()?.map(|address| address.ip().to_canonical()).collect(),
+            host => (host, port)
+                .to_socket_addrs()?
+                .map(|address| address.ip().to_canonical())
+                .collect(),
         };
         if ips.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
@@ -52,7 +68,10 @@ impl Endpoint {
         if port == 0 {
             ips.truncate(1);
         }
-        Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        Ok(ips
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port))
+            .collect())
     }
 }
 
@@ -73,9 +92,23 @@ mod tests {
             ("[::ffff:127.0.0.1]:7", "[127.0.0.1:7]"),
             ("*:7", "[0.0.0.0:7]"),
         ] {
-            assert_eq!(format!("{:?}", Endpoint::parse(text).unwrap().resolve(9).unwrap()), expected, "{text}");
+            assert_eq!(
+                format!("{:?}", Endpoint::parse(text).unwrap().resolve(9).unwrap()),
+                expected,
+                "{text}"
+            );
         }
-        for text in ["", ":", "65536", ":-1", "127.0.1:7", "::1:7", "amqps://localhost:7", "a b:7", "localhost:x"] {
+        for text in [
+            "",
+            ":",
+            "65536",
+            ":-1",
+            "127.0.1:7",
+            "::1:7",
+            "amqps://localhost:7",
+            "a b:7",
+            "localhost:x",
+        ] {
             assert_eq!(Endpoint::parse(text), None, "{text}");
         }
     }

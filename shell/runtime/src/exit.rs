@@ -33,7 +33,9 @@ impl ExitReason {
 
     /// The operating system refused a thread, a descriptor or memory.
     pub(crate) fn system(action: &str, error: &std::io::Error) -> ExitReason {
-        ExitReason::Other(format!("cannot {action}: {error}; check the resource limits of this process (ulimit -a)"))
+        ExitReason::Other(format!(
+            "cannot {action}: {error}; check the resource limits of this process (ulimit -a)"
+        ))
     }
 
     /// The process's exit code.

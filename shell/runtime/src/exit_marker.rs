@@ -32,7 +32,10 @@ pub(crate) enum LastExit {
 impl LastExit {
     pub(crate) fn read(dir: &Path) -> LastExit {
         let mut byte = [0];
-        match File::open(dir.join(NAME)).and_then(|mut file| file.read_exact(&mut byte)).map(|()| byte[0]) {
+        match File::open(dir.join(NAME))
+            .and_then(|mut file| file.read_exact(&mut byte))
+            .map(|()| byte[0])
+        {
             Ok(CRASHED) => LastExit::Crashed,
             Ok(RUNNING) => LastExit::Interrupted,
             _ => LastExit::Other,
@@ -52,7 +55,12 @@ impl ExitMarker {
 
     /// Resets the marker. The caller must hold the lock of `dir`.
     pub(crate) fn create(dir: &Path) -> io::Result<ExitMarker> {
-        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(dir.join(NAME))?;
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(dir.join(NAME))?;
         file.write_all_at(&[RUNNING], 0)?;
         // Otherwise a power cut could bring back the previous run's crash.
         file.sync_data()?;
@@ -69,7 +77,10 @@ impl ExitMarker {
     }
 }
 
-#[expect(unsafe_code, reason = "no safe handler can look at the thread that it interrupts")]
+#[expect(
+    unsafe_code,
+    reason = "no safe handler can look at the thread that it interrupts"
+)]
 fn record_crashes(file: File) -> io::Result<SigId> {
     let handler = move || {
         if delivering::is_active() {

@@ -7,7 +7,9 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::exit_marker::{ExitMarker, LastExit};
 use directory::Directory;
-use packhorse_disk::{Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore};
+use packhorse_disk::{
+    Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore,
+};
 use packhorse_model::BrokerId;
 use packhorse_store::{Failure, UncleanExit};
 use std::os::fd::RawFd;
@@ -28,7 +30,11 @@ impl Backend for JournalBackend {
         packhorse_disk::descriptor_budget(limit) + ExitMarker::DESCRIPTORS
     }
 
-    fn open(&mut self, config: &ServeConfig, context: &OpenContext<'_>) -> Result<Opened<ShardStore>, ExitReason> {
+    fn open(
+        &mut self,
+        config: &ServeConfig,
+        context: &OpenContext<'_>,
+    ) -> Result<Opened<ShardStore>, ExitReason> {
         #[cfg(feature = "failpoints")]
         packhorse_disk::watch(crate::failpoints::probe);
         let dir = config.data.display().to_string();
@@ -36,16 +42,29 @@ impl Backend for JournalBackend {
         let backup = packhorse_disk::backup_id(&config.data)
             .map_err(|error| ExitReason::Storage(format!("cannot read {dir}/BACKUP: {error}")));
         let last_exit = LastExit::read(&config.data);
-        let crashed = last_exit == LastExit::Crashed || config.effective.flag("queues.count_kills_as_crashes");
-        let exit = if crashed { UncleanExit::Crash } else { UncleanExit::Kill };
-        let (store, mut handles, report) =
-            DiskStore::open_since(context.origin(), &options(config), safeguards(config), context.waker(), exit)
-                .map_err(|error| exit_reason(&error, &dir))?;
+        let crashed = last_exit == LastExit::Crashed
+            || config.effective.flag("queues.count_kills_as_crashes");
+        let exit = if crashed {
+            UncleanExit::Crash
+        } else {
+            UncleanExit::Kill
+        };
+        let (store, mut handles, report) = DiskStore::open_since(
+            context.origin(),
+            &options(config),
+            safeguards(config),
+            context.waker(),
+            exit,
+        )
+        .map_err(|error| exit_reason(&error, &dir))?;
         context.services.network.set_backup(backup?);
         store.set_busy_poll(config.busy_poll());
         choose_flush_path(config, &store, &mut handles)?;
         store.observe_compaction(log_compaction);
-        context.services.node.set_directory(Arc::new(Directory::new(store.maintenance(), config)));
+        context
+            .services
+            .node
+            .set_directory(Arc::new(Directory::new(store.maintenance(), config)));
         self.store = Some(store);
         self.marker = ExitMarker::create(&config.data)
             .inspect_err(|error| {
@@ -55,7 +74,11 @@ impl Backend for JournalBackend {
             })
             .ok();
         log_recovery(&report, last_exit, &dir);
-        Ok(Opened::new(BrokerId(report.store), report.messages, handles))
+        Ok(Opened::new(
+            BrokerId(report.store),
+            report.messages,
+            handles,
+        ))
     }
 
     fn descriptor(handle: &ShardStore) -> Option<RawFd> {
@@ -75,9 +98,15 @@ impl Backend for JournalBackend {
     }
 }
 
-fn choose_flush_path(config: &ServeConfig, store: &DiskStore, shards: &mut [ShardStore]) -> Result<(), ExitReason> {
+fn choose_flush_path(
+    config: &ServeConfig,
+    store: &DiskStore,
+    shards: &mut [ShardStore],
+) -> Result<(), ExitReason> {
     let on_fallback = |error: &std::io::Error| {
-        tracing::warn!("the journal is flushed by threads from now on, because a direct write was refused: {error}");
+        tracing::warn!(
+            "the journal is flushed by threads from now on, because a direct write was refused: {error}"
+        );
     };
     let reason = match config.effective.text("data.io") {
         "threads" => "data.io is set to threads".into(),
@@ -90,7 +119,9 @@ fn choose_flush_path(config: &ServeConfig, store: &DiskStore, shards: &mut [Shar
             }
             Err(error) if choice == "auto" => format!("io_uring is not available: {error}"),
             Err(error) => {
-                let text = format!("data.io is io_uring, which is not available: {error}; set it to auto or threads");
+                let text = format!(
+                    "data.io is io_uring, which is not available: {error}; set it to auto or threads"
+                );
                 return Err(ExitReason::Other(text));
             }
         },
@@ -112,7 +143,8 @@ fn options(config: &ServeConfig) -> OpenOptions {
 
 fn safeguards(config: &ServeConfig) -> Safeguards {
     let mut safeguards = Safeguards::default();
-    safeguards.min_free_bytes = Some(config.effective.number("data.min_free_bytes")).filter(|bytes| *bytes > 0);
+    safeguards.min_free_bytes =
+        Some(config.effective.number("data.min_free_bytes")).filter(|bytes| *bytes > 0);
     safeguards.paged = true;
     safeguards.verify_large_files = !config.effective.flag("data.allow_damaged_messages");
     safeguards
@@ -121,7 +153,11 @@ fn safeguards(config: &ServeConfig) -> Safeguards {
 fn exit_reason(error: &OpenError, dir: &str) -> ExitReason {
     // Most journal errors name a file relative to the data directory.
     let text = error.to_string();
-    let text = if text.contains(dir) { text } else { format!("in {dir}: {text}") };
+    let text = if text.contains(dir) {
+        text
+    } else {
+        format!("in {dir}: {text}")
+    };
     match error.exit_code() {
         65 => ExitReason::Data(text),
         66 => ExitReason::InUse(text),
@@ -148,9 +184,19 @@ fn log_compaction(before: Compaction, after: Compaction) {
 }
 
 fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
-    let OpenReport { messages, suspects, queues, bytes, recovery_ms, orphans, .. } = *report;
+    let OpenReport {
+        messages,
+        suspects,
+        queues,
+        bytes,
+        recovery_ms,
+        orphans,
+        ..
+    } = *report;
     if let Some((segment, offset)) = &report.torn {
-        tracing::info!("{segment} was truncated at byte {offset}: an incomplete write that was never confirmed");
+        tracing::info!(
+            "{segment} was truncated at byte {offset}: an incomplete write that was never confirmed"
+        );
     }
     for (segment, offset) in &report.mended {
         tracing::error!(
@@ -172,5 +218,7 @@ fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
              flight are flagged as redelivered"
         );
     }
-    tracing::info!("the journal was read in {recovery_ms} ms: {queues} queues, {messages} messages, {bytes} bytes");
+    tracing::info!(
+        "the journal was read in {recovery_ms} ms: {queues} queues, {messages} messages, {bytes} bytes"
+    );
 }

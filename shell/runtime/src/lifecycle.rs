@@ -59,32 +59,57 @@ impl Running {
         let (http, http_address) = listeners::open_http(config.http)?;
         let (https, https_address) = listeners::open_https(&config.effective)?.unzip();
         let layered = listeners::Layered::bind(&config.effective)?;
-        let doors =
-            packhorse_net::doors(config.broker.shards).map_err(|e| ExitReason::system("create event loops", &e))?;
-        let connections = descriptors::connection_limits(config, |limit| backend.descriptor_budget(limit));
+        let doors = packhorse_net::doors(config.broker.shards)
+            .map_err(|e| ExitReason::system("create event loops", &e))?;
+        let connections =
+            descriptors::connection_limits(config, |limit| backend.descriptor_budget(limit));
 
         let (mailboxes, admission) = (doors[0].mailboxes(), doors[0].admission());
         backend.connect(config)?;
         let (accounts, checker) = users::start(&config.effective, Arc::clone(&mailboxes))?;
         node.set_users(Arc::clone(&accounts), checker.clone());
-        let layered_addresses = layered.addresses().into_iter().flat_map(|(_, addresses)| addresses);
+        let layered_addresses = layered
+            .addresses()
+            .into_iter()
+            .flat_map(|(_, addresses)| addresses);
         let others = layered_addresses.chain([http_address]).chain(https_address);
-        users::check_exposure(&config.effective, &accounts, amqp.iter().map(Bound::address).chain(others))?;
-        let reachable = Reachable { plain: amqp.iter().map(Bound::address).collect(), tls: layered.amqps() };
+        users::check_exposure(
+            &config.effective,
+            &accounts,
+            amqp.iter().map(Bound::address).chain(others),
+        )?;
+        let reachable = Reachable {
+            plain: amqp.iter().map(Bound::address).collect(),
+            tls: layered.amqps(),
+        };
         node.set_amqp_addresses(reachable.plain.clone(), reachable.tls.clone());
         let network = Arc::new(Network::new(&config.effective, reachable)?);
         let registry = Arc::new(Registry::new(Arc::clone(&mailboxes[0])));
         let sharing = users::share(&config.effective, &accounts, &registry, &network);
         let (to, observer) = (Arc::clone(&mailboxes), Arc::clone(&network));
-        let gateway = Arc::new(Gateway::new(config.broker.shards, COMMAND_TIMEOUT, move |shard, id, command| {
-            observer.observe(&command);
-            to[usize::from(shard.0)].post(Post::Admin { id, command });
-        }));
-        node.set_monitoring(crate::monitoring::options(&config.effective).map_err(|e| ExitReason::Config(e.0))?);
-        let limits = HttpLimits { connections: connections.http, ..HttpLimits::default() };
-        let http =
-            Server::start_with_https(http, https.zip(tls.clone()), Arc::clone(&gateway), Arc::clone(&node), limits)
-                .map_err(|e| ExitReason::system("start HTTP", &e))?;
+        let gateway = Arc::new(Gateway::new(
+            config.broker.shards,
+            COMMAND_TIMEOUT,
+            move |shard, id, command| {
+                observer.observe(&command);
+                to[usize::from(shard.0)].post(Post::Admin { id, command });
+            },
+        ));
+        node.set_monitoring(
+            crate::monitoring::options(&config.effective).map_err(|e| ExitReason::Config(e.0))?,
+        );
+        let limits = HttpLimits {
+            connections: connections.http,
+            ..HttpLimits::default()
+        };
+        let http = Server::start_with_https(
+            http,
+            https.zip(tls.clone()),
+            Arc::clone(&gateway),
+            Arc::clone(&node),
+            limits,
+        )
+        .map_err(|e| ExitReason::system("start HTTP", &e))?;
         #[cfg(feature = "failpoints")]
         {
             crate::failpoints::from_environment().map_err(ExitReason::Config)?;
@@ -95,8 +120,11 @@ impl Running {
         // Reloads begin before the store is open, because a standby can wait for that indefinitely.
         // New address rules then wait in the mailboxes, ahead of any client.
         let rules = crate::addresses::Reload(Arc::clone(&mailboxes));
-        let mut reloadable: Vec<Box<dyn Reloadable>> =
-            vec![Box::new(Arc::clone(&network)), Box::new(Arc::clone(&accounts)), Box::new(rules)];
+        let mut reloadable: Vec<Box<dyn Reloadable>> = vec![
+            Box::new(Arc::clone(&network)),
+            Box::new(Arc::clone(&accounts)),
+            Box::new(rules),
+        ];
         if let Some(tls) = &tls {
             node.set_tls(tls.clone());
             reloadable.push(Box::new(tls.clone()));
@@ -116,8 +144,19 @@ impl Running {
             events: sender,
         };
         let origin = Instant::now();
-        let context = OpenContext { services, origin, events: &events, canceled: false.into() };
-        let Opened { broker, messages, handles, holder, claimed_at } = backend.open(config, &context)?;
+        let context = OpenContext {
+            services,
+            origin,
+            events: &events,
+            canceled: false.into(),
+        };
+        let Opened {
+            broker,
+            messages,
+            handles,
+            holder,
+            claimed_at,
+        } = backend.open(config, &context)?;
         // This process now owns the store, so an existing ready file is stale even if its pid is in use.
         if let Some(path) = &config.ready_file {
             let _ = std::fs::remove_file(path);
@@ -127,16 +166,35 @@ impl Running {
         } else if context.canceled.get() {
             return Err(ExitReason::Stopped);
         }
-        let Services { mailboxes, node, gateway, accounts, network, events: sender, .. } = context.services;
+        let Services {
+            mailboxes,
+            node,
+            gateway,
+            accounts,
+            network,
+            events: sender,
+            ..
+        } = context.services;
         let accepts_clients = holder.as_ref().is_none_or(|holder| !holder.is_adopter());
-        let data = holder.as_ref().map_or(config.data.clone(), |holder| holder.lease.database().to_string().into());
+        let data = holder.as_ref().map_or(config.data.clone(), |holder| {
+            holder.lease.database().to_string().into()
+        });
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
         let mut options = broker_options(&config.effective);
         options.network = network.subscribe(&mailboxes[0]);
-        let process =
-            Arc::new(Process { origin, accounts, checker, gateway, registry, network, holder, events: sender });
-        let shards = shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
-            .map_err(|e| ExitReason::system("start the shard threads", &e))?;
+        let process = Arc::new(Process {
+            origin,
+            accounts,
+            checker,
+            gateway,
+            registry,
+            network,
+            holder,
+            events: sender,
+        });
+        let shards =
+            shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
+                .map_err(|e| ExitReason::system("start the shard threads", &e))?;
         // Each shard reports its recovery; the only other event before readiness is a request to exit.
         for event in events.iter().take(shards.len()) {
             if let Event::Exit(reason) = event {
@@ -149,7 +207,9 @@ impl Running {
         }
 
         if process.network.is_clustered() {
-            let verified = process.registry.ask(NetworkCommand::AwaitVerification { has_messages: messages > 0 });
+            let verified = process.registry.ask(NetworkCommand::AwaitVerification {
+                has_messages: messages > 0,
+            });
             while verified.recv_timeout(EXIT_CHECK_INTERVAL).is_err() {
                 if let Ok(Event::Exit(reason)) = events.try_recv() {
                     return Err(reason);
@@ -157,7 +217,11 @@ impl Running {
             }
         }
 
-        let (amqp, mut layered) = if accepts_clients { (amqp, layered) } else { Default::default() };
+        let (amqp, mut layered) = if accepts_clients {
+            (amqp, layered)
+        } else {
+            Default::default()
+        };
         let addresses = amqp.iter().map(Bound::address).collect();
         let amqp = layered.take_amqp(&config.effective, amqp)?;
         mailboxes[0].post(Post::Listen(listeners::open(amqp, Protocol::Amqp10)?));
@@ -171,12 +235,30 @@ impl Running {
             messages,
             recovery_ms,
         };
-        let handshaker = layered.start(&config.effective, tls.as_ref(), admission, connections.amqp, process)?;
-        Ok(Running { http, handshaker, node, mailboxes, shards, events, ready })
+        let handshaker = layered.start(
+            &config.effective,
+            tls.as_ref(),
+            admission,
+            connections.amqp,
+            process,
+        )?;
+        Ok(Running {
+            http,
+            handshaker,
+            node,
+            mailboxes,
+            shards,
+            events,
+            ready,
+        })
     }
 
     /// Announces readiness, serves until a shutdown is requested, and shuts down gracefully.
-    pub(crate) fn run(mut self, config: &ServeConfig, backend: &mut impl Backend) -> Result<(), ExitReason> {
+    pub(crate) fn run(
+        mut self,
+        config: &ServeConfig,
+        backend: &mut impl Backend,
+    ) -> Result<(), ExitReason> {
         self.serve(config)?;
         self.node.enter(Phase::Stopping);
         ready::notify(&[NotifyState::Stopping]);
@@ -185,23 +267,37 @@ impl Running {
         }
         // The last quarter of the timeout is left for the store.
         let stopped = self.stop_shards(config.shutdown_timeout() * 3 / 4)?;
-        self.mailboxes.iter().for_each(|mailbox| mailbox.post(Post::Exit));
+        self.mailboxes
+            .iter()
+            .for_each(|mailbox| mailbox.post(Post::Exit));
         if stopped {
             // A panic in a shard would have aborted the process.
-            self.shards.into_iter().for_each(|thread| drop(thread.join()));
+            self.shards
+                .into_iter()
+                .for_each(|thread| drop(thread.join()));
         }
         self.http.stop();
-        backend.shutdown().map_err(|failure| ExitReason::store_failed(&failure.what))
+        backend
+            .shutdown()
+            .map_err(|failure| ExitReason::store_failed(&failure.what))
     }
 
     fn serve(&self, config: &ServeConfig) -> Result<(), ExitReason> {
         release_all_free_memory();
         self.node.enter(Phase::Ready);
-        let mut file = config.ready_file.as_deref().map(|path| ReadyFile::create(path, &self.ready)).transpose()?;
+        let mut file = config
+            .ready_file
+            .as_deref()
+            .map(|path| ReadyFile::create(path, &self.ready))
+            .transpose()?;
         self.ready.announce();
         loop {
             let written = file.as_mut().is_none_or(ReadyFile::ensure_written);
-            if let Some(Event::Shutdown) = self.next_event(if written { RELEASE_INTERVAL } else { READY_FILE_RETRY })? {
+            if let Some(Event::Shutdown) = self.next_event(if written {
+                RELEASE_INTERVAL
+            } else {
+                READY_FILE_RETRY
+            })? {
                 return Ok(());
             }
             release_free_memory();
@@ -210,12 +306,16 @@ impl Running {
 
     /// Returns whether all shards stopped within `timeout`.
     fn stop_shards(&self, timeout: Duration) -> Result<bool, ExitReason> {
-        self.mailboxes.iter().for_each(|mailbox| mailbox.post(Post::Stop));
+        self.mailboxes
+            .iter()
+            .for_each(|mailbox| mailbox.post(Post::Stop));
         let started = Instant::now();
         let mut running = self.shards.len();
         while running > 0 {
             let Some(event) = self.next_event(timeout.saturating_sub(started.elapsed()))? else {
-                tracing::warn!("{running} shards did not stop within {timeout:?}: closing their connections");
+                tracing::warn!(
+                    "{running} shards did not stop within {timeout:?}: closing their connections"
+                );
                 return Ok(false);
             };
             running -= usize::from(matches!(event, Event::ShardStopped));

@@ -5,7 +5,8 @@ use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake, Origin};
 use packhorse_broker::Protocol;
 use packhorse_net::{
-    Admission, Bound, HandshakeLimits, Handshaker, Host, Layers, Listener, TrustedProxies, WebSocketOptions,
+    Admission, Bound, HandshakeLimits, Handshaker, Host, Layers, Listener, TrustedProxies,
+    WebSocketOptions,
 };
 use packhorse_tls::SharedServerTls;
 use std::io;
@@ -35,13 +36,24 @@ pub(crate) const HTTPS: Scheme = Scheme::new("https", "http.listen_tls", 8671).w
 pub(crate) const LAYERED: [Scheme; 9] = [
     AMQPS,
     Scheme::new("ws", "amqp.listen_ws", 5680).with_websocket(),
-    Scheme::new("wss", "amqp.listen_wss", 5681).with_websocket().with_tls(),
+    Scheme::new("wss", "amqp.listen_wss", 5681)
+        .with_websocket()
+        .with_tls(),
     Scheme::new("openwire", "openwire.listen", 61616).serving(Protocol::OpenWire),
-    Scheme::new("openwire_tls", "openwire.listen_tls", 61617).serving(Protocol::OpenWire).with_tls(),
-    Scheme::new("stomp", "stomp.listen", 61613).serving(Protocol::Stomp).with_websocket(),
-    Scheme::new("stomp_tls", "stomp.listen_tls", 61612).serving(Protocol::Stomp).with_websocket().with_tls(),
+    Scheme::new("openwire_tls", "openwire.listen_tls", 61617)
+        .serving(Protocol::OpenWire)
+        .with_tls(),
+    Scheme::new("stomp", "stomp.listen", 61613)
+        .serving(Protocol::Stomp)
+        .with_websocket(),
+    Scheme::new("stomp_tls", "stomp.listen_tls", 61612)
+        .serving(Protocol::Stomp)
+        .with_websocket()
+        .with_tls(),
     AUTO,
-    Scheme::new("auto_tls", "auto.listen_tls", 61617).detecting().with_tls(),
+    Scheme::new("auto_tls", "auto.listen_tls", 61617)
+        .detecting()
+        .with_tls(),
 ];
 
 impl Scheme {
@@ -62,11 +74,18 @@ impl Scheme {
     }
 
     const fn with_websocket(self) -> Scheme {
-        Scheme { websocket: true, ..self }
+        Scheme {
+            websocket: true,
+            ..self
+        }
     }
 
     const fn detecting(self) -> Scheme {
-        Scheme { detects_protocol: true, websocket: true, ..self }
+        Scheme {
+            detects_protocol: true,
+            websocket: true,
+            ..self
+        }
     }
 
     const fn serving(self, protocol: Protocol) -> Scheme {
@@ -74,7 +93,12 @@ impl Scheme {
     }
 
     pub(crate) fn addresses(&self, settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
-        listen_addresses(settings, self.setting, settings.list(self.setting), self.default_port)
+        listen_addresses(
+            settings,
+            self.setting,
+            settings.list(self.setting),
+            self.default_port,
+        )
     }
 }
 
@@ -83,7 +107,9 @@ pub(crate) fn amqp_addresses(settings: &Effective) -> Result<Vec<SocketAddr>, Mi
     let (amqp, auto) = (AMQP.addresses(settings)?, AUTO.addresses(settings)?);
     let is_taken = match settings.get(AMQP.setting).1 {
         Origin::Default => amqp.iter().any(|a| auto.iter().any(|b| overlap(*a, *b))),
-        _ => amqp.iter().all(|address| address.port() != 0 && auto.contains(address)),
+        _ => amqp
+            .iter()
+            .all(|address| address.port() != 0 && auto.contains(address)),
     };
     Ok(if is_taken { auto } else { amqp })
 }
@@ -97,9 +123,9 @@ fn is_amqp_auto(settings: &Effective) -> Result<bool, Mistake> {
 /// Returns the schemes that need sockets of their own.
 fn configured(settings: &Effective) -> Result<impl Iterator<Item = Scheme>, Mistake> {
     let shared = is_amqp_auto(settings)?.then_some(AUTO.name);
-    Ok(LAYERED
-        .into_iter()
-        .filter(move |scheme| !settings.list(scheme.setting).is_empty() && Some(scheme.name) != shared))
+    Ok(LAYERED.into_iter().filter(move |scheme| {
+        !settings.list(scheme.setting).is_empty() && Some(scheme.name) != shared
+    }))
 }
 
 fn proxies(settings: &Effective) -> Result<TrustedProxies, Mistake> {
@@ -109,18 +135,32 @@ fn proxies(settings: &Effective) -> Result<TrustedProxies, Mistake> {
 }
 
 /// Checks the addresses of the optional listeners, also against each other and against `amqp` and `http`.
-pub(crate) fn check(settings: &Effective, amqp: &[SocketAddr], http: SocketAddr) -> Result<(), Mistake> {
+pub(crate) fn check(
+    settings: &Effective,
+    amqp: &[SocketAddr],
+    http: SocketAddr,
+) -> Result<(), Mistake> {
     let invalid = |name, rule: &str| Err(crate::config::invalid(settings, name, rule));
     if settings.list(HTTPS.setting).len() > 1 {
         return invalid(HTTPS.setting, "must be one address");
     }
-    let mut taken: Vec<_> =
-        amqp.iter().map(|&address| (address, "amqp.listen")).chain([(http, "http.listen")]).collect();
+    let mut taken: Vec<_> = amqp
+        .iter()
+        .map(|&address| (address, "amqp.listen"))
+        .chain([(http, "http.listen")])
+        .collect();
     proxies(settings)?;
     for scheme in configured(settings)?.chain([HTTPS]) {
-        for address in scheme.addresses(settings)?.into_iter().filter(|address| address.port() != 0) {
+        for address in scheme
+            .addresses(settings)?
+            .into_iter()
+            .filter(|address| address.port() != 0)
+        {
             if let Some((other, name)) = taken.iter().find(|(other, _)| overlap(address, *other)) {
-                return invalid(scheme.setting, &format!("must use another port than {name}, which has {other}"));
+                return invalid(
+                    scheme.setting,
+                    &format!("must use another port than {name}, which has {other}"),
+                );
             }
             taken.push((address, scheme.setting));
         }
@@ -129,7 +169,8 @@ pub(crate) fn check(settings: &Effective, amqp: &[SocketAddr], http: SocketAddr)
 }
 
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
-    let wildcard = a.is_ipv4() == b.is_ipv4() && (a.ip().is_unspecified() || b.ip().is_unspecified());
+    let wildcard =
+        a.is_ipv4() == b.is_ipv4() && (a.ip().is_unspecified() || b.ip().is_unspecified());
     a == b || (wildcard && a.port() == b.port())
 }
 
@@ -138,17 +179,33 @@ fn names_ipv6(settings: &Effective, setting: &str) -> bool {
 }
 
 pub(crate) fn bind_amqp(config: &ServeConfig) -> Result<Vec<Bound>, ExitReason> {
-    bind(&config.amqp, Protocol::Amqp10, !config.amqp_by_default && names_ipv6(&config.effective, "amqp.listen"))
+    bind(
+        &config.amqp,
+        Protocol::Amqp10,
+        !config.amqp_by_default && names_ipv6(&config.effective, "amqp.listen"),
+    )
 }
 
 /// On a machine without IPv6, an IPv6 address is skipped unless the user spelled one out.
-fn bind(addresses: &[SocketAddr], protocol: Protocol, ipv6_required: bool) -> Result<Vec<Bound>, ExitReason> {
+fn bind(
+    addresses: &[SocketAddr],
+    protocol: Protocol,
+    ipv6_required: bool,
+) -> Result<Vec<Bound>, ExitReason> {
     let mut bound = Vec::new();
     for &address in addresses {
         match Bound::bind(address) {
             Ok(socket) => bound.push(socket),
-            Err(e) if !ipv6_required && !bound.is_empty() && address.is_ipv6() && no_such_family(&e) => {
-                tracing::info!("no IPv6 on this machine: {} is not served on {address}", protocol.name());
+            Err(e)
+                if !ipv6_required
+                    && !bound.is_empty()
+                    && address.is_ipv6()
+                    && no_such_family(&e) =>
+            {
+                tracing::info!(
+                    "no IPv6 on this machine: {} is not served on {address}",
+                    protocol.name()
+                );
             }
             Err(e) => return Err(cannot_listen(address, protocol.name(), &e)),
         }
@@ -159,7 +216,9 @@ fn bind(addresses: &[SocketAddr], protocol: Protocol, ipv6_required: bool) -> Re
 pub(crate) fn open(bound: Vec<Bound>, protocol: Protocol) -> Result<Vec<Listener>, ExitReason> {
     let open = |socket: Bound| {
         let address = socket.address();
-        socket.listen().map_err(|e| cannot_listen(address, protocol.name(), &e))
+        socket
+            .listen()
+            .map_err(|e| cannot_listen(address, protocol.name(), &e))
     };
     bound.into_iter().map(open).collect()
 }
@@ -171,14 +230,25 @@ pub(crate) struct Layered(Vec<(Scheme, Vec<Bound>)>);
 impl Layered {
     pub(crate) fn bind(settings: &Effective) -> Result<Layered, ExitReason> {
         let bind = |scheme: Scheme| {
-            bind(&scheme.addresses(settings)?, scheme.protocol, names_ipv6(settings, scheme.setting))
-                .map(|bound| (scheme, bound))
+            bind(
+                &scheme.addresses(settings)?,
+                scheme.protocol,
+                names_ipv6(settings, scheme.setting),
+            )
+            .map(|bound| (scheme, bound))
         };
-        configured(settings)?.map(bind).collect::<Result<_, _>>().map(Layered)
+        configured(settings)?
+            .map(bind)
+            .collect::<Result<_, _>>()
+            .map(Layered)
     }
 
     /// Takes over the plain AMQP listeners if their connections need a handshake. Returns those that are left.
-    pub(crate) fn take_amqp(&mut self, settings: &Effective, amqp: Vec<Bound>) -> Result<Vec<Bound>, Mistake> {
+    pub(crate) fn take_amqp(
+        &mut self,
+        settings: &Effective,
+        amqp: Vec<Bound>,
+    ) -> Result<Vec<Bound>, Mistake> {
         let is_auto = is_amqp_auto(settings)?;
         if !is_auto && settings.list("proxy.trusted").is_empty() {
             return Ok(amqp);
@@ -190,17 +260,26 @@ impl Layered {
     /// Returns the actual addresses of each optional scheme.
     pub(crate) fn addresses(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
         let optional = self.0.iter().filter(|(scheme, _)| scheme.name != AMQP.name);
-        optional.map(|(scheme, bound)| (scheme.name, bound.iter().map(Bound::address).collect())).collect()
+        optional
+            .map(|(scheme, bound)| (scheme.name, bound.iter().map(Bound::address).collect()))
+            .collect()
     }
 
     /// Returns the actual addresses of each setting.
     pub(crate) fn settings(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
-        self.0.iter().map(|(scheme, bound)| (scheme.setting, bound.iter().map(Bound::address).collect())).collect()
+        self.0
+            .iter()
+            .map(|(scheme, bound)| (scheme.setting, bound.iter().map(Bound::address).collect()))
+            .collect()
     }
 
     /// Returns the actual addresses of AMQP directly over TLS.
     pub(crate) fn amqps(&self) -> Vec<SocketAddr> {
-        self.addresses().into_iter().filter(|(name, _)| *name == AMQPS.name).flat_map(|(_, all)| all).collect()
+        self.addresses()
+            .into_iter()
+            .filter(|(name, _)| *name == AMQPS.name)
+            .flat_map(|(_, all)| all)
+            .collect()
     }
 
     /// Starts accepting. Without listeners there is no thread to start.
@@ -215,22 +294,38 @@ impl Layered {
         let mut listeners = Vec::new();
         for (scheme, bound) in self.0 {
             let mut layers = Layers::default();
-            layers.tls = scheme.tls.then(|| tls.expect("the settings require a certificate").clone());
+            layers.tls = scheme
+                .tls
+                .then(|| tls.expect("the settings require a certificate").clone());
             //= amqp10 5.2
-            layers.tls_preamble =
-                (scheme.name == AMQPS.name || scheme.detects_protocol).then_some(*b"AMQP\x02\x01\0\0");
-            layers.websocket = scheme.websocket.then(|| Arc::new(websocket_options(settings, scheme.protocol)));
+            layers.tls_preamble = (scheme.name == AMQPS.name || scheme.detects_protocol)
+                .then_some(*b"AMQP\x02\x01\0\0");
+            layers.websocket = scheme
+                .websocket
+                .then(|| Arc::new(websocket_options(settings, scheme.protocol)));
             layers.detect_websocket = scheme.protocol == Protocol::Stomp || scheme.detects_protocol;
-            layers.detect_protocol =
-                scheme.detects_protocol.then(|| Arc::new(websocket_options(settings, Protocol::Stomp)));
+            layers.detect_protocol = scheme
+                .detects_protocol
+                .then(|| Arc::new(websocket_options(settings, Protocol::Stomp)));
             layers.proxies = proxies(settings)?;
             layers.protocol = scheme.protocol;
-            listeners.extend(open(bound, scheme.protocol)?.into_iter().map(|listener| (listener, layers.clone())));
+            listeners.extend(
+                open(bound, scheme.protocol)?
+                    .into_iter()
+                    .map(|listener| (listener, layers.clone())),
+            );
         }
         let timeout = Duration::from_millis(settings.number("limits.handshake_timeout_ms"));
-        let limits = HandshakeLimits::new(connections, settings.number("limits.max_handshakes") as usize, timeout);
-        let started = (!listeners.is_empty()).then(|| Handshaker::start(listeners, admission, limits, host));
-        started.transpose().map_err(|e| ExitReason::system("start the handshake thread", &e))
+        let limits = HandshakeLimits::new(
+            connections,
+            settings.number("limits.max_handshakes") as usize,
+            timeout,
+        );
+        let started =
+            (!listeners.is_empty()).then(|| Handshaker::start(listeners, admission, limits, host));
+        started
+            .transpose()
+            .map_err(|e| ExitReason::system("start the handshake thread", &e))
     }
 }
 
@@ -238,32 +333,47 @@ fn websocket_options(settings: &Effective, protocol: Protocol) -> WebSocketOptio
     // The second name comes from a draft of the AMQP binding, and clients still offer it.
     let mut options = WebSocketOptions::new(&["amqp", "AMQPWSB10"]);
     if protocol == Protocol::Stomp {
-        (options.subprotocols, options.text_frames) = (&["v12.stomp", "v11.stomp", "v10.stomp", "stomp"], true);
+        (options.subprotocols, options.text_frames) =
+            (&["v12.stomp", "v11.stomp", "v10.stomp", "stomp"], true);
     }
     options.protocol = protocol.name();
     options.allowed_origins = settings.list("websocket.allowed_origins").to_vec();
     options.max_message_bytes = settings.number("websocket.max_message_bytes") as usize;
     // A client may put its login and its open frame in one message.
-    options.max_message_before_login_bytes = 2 * settings.number("limits.max_frame_before_open_bytes") as usize;
+    options.max_message_before_login_bytes =
+        2 * settings.number("limits.max_frame_before_open_bytes") as usize;
     options
 }
 
 /// Like [`open_http`], if HTTPS is configured.
-pub(crate) fn open_https(settings: &Effective) -> Result<Option<(TcpListener, SocketAddr)>, ExitReason> {
-    HTTPS.addresses(settings)?.first().copied().map(open_http).transpose()
+pub(crate) fn open_https(
+    settings: &Effective,
+) -> Result<Option<(TcpListener, SocketAddr)>, ExitReason> {
+    HTTPS
+        .addresses(settings)?
+        .first()
+        .copied()
+        .map(open_http)
+        .transpose()
 }
 
 /// Returns the HTTP listener and its address with the actual port.
 pub(crate) fn open_http(address: SocketAddr) -> Result<(TcpListener, SocketAddr), ExitReason> {
     let socket = Bound::bind(address).map_err(|e| cannot_listen(address, "HTTP", &e))?;
     let address = socket.address();
-    Ok((socket.open().map_err(|e| cannot_listen(address, "HTTP", &e))?, address))
+    Ok((
+        socket
+            .open()
+            .map_err(|e| cannot_listen(address, "HTTP", &e))?,
+        address,
+    ))
 }
 
 fn no_such_family(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let errno = error.raw_os_error();
-    error.kind() == io::ErrorKind::AddrNotAvailable || errno == Some(Errno::AFNOSUPPORT.raw_os_error())
+    error.kind() == io::ErrorKind::AddrNotAvailable
+        || errno == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
 
 fn cannot_listen(address: SocketAddr, what: &str, error: &io::Error) -> ExitReason {

@@ -16,8 +16,19 @@ use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 
 /// `PACKHORSE_` variables that are not settings but are read elsewhere.
-const OTHER_VARIABLES: &[&str] =
-    &["CA_FILE", "CERT", "KEY", "CONFIG", "URL", "AMQP", "USER", "PASSWORD", "TOKEN", "FAILPOINTS", "PLANTED"];
+const OTHER_VARIABLES: &[&str] = &[
+    "CA_FILE",
+    "CERT",
+    "KEY",
+    "CONFIG",
+    "URL",
+    "AMQP",
+    "USER",
+    "PASSWORD",
+    "TOKEN",
+    "FAILPOINTS",
+    "PLANTED",
+];
 /// Maximum size of a configuration file.
 const MAX_FILE_BYTES: usize = 1 << 20;
 
@@ -79,7 +90,9 @@ pub struct Flags {
 impl Flags {
     /// Adds one value.
     pub fn set(&mut self, name: &'static str, value: Value, flag: &str) {
-        let flag = flag.split_once(' ').map_or(flag.into(), |(flag, text)| format!("{flag} {}", redact(name, text)));
+        let flag = flag.split_once(' ').map_or(flag.into(), |(flag, text)| {
+            format!("{flag} {}", redact(name, text))
+        });
         self.values.push((name, value, flag));
     }
 
@@ -87,7 +100,9 @@ impl Flags {
     pub fn set_text(&mut self, assignment: &str) -> Result<(), Mistake> {
         let Some((name, text)) = assignment.split_once('=') else {
             let name = assignment.split([':', ' ']).next().unwrap_or_default();
-            return Err(Mistake(format!("--set {name}: write --set SECTION.KEY=VALUE")));
+            return Err(Mistake(format!(
+                "--set {name}: write --set SECTION.KEY=VALUE"
+            )));
         };
         let flag = format!("--set {name}={}", redact(name, text));
         let setting = known(name.trim(), &Origin::Flag(flag.clone()))?;
@@ -118,10 +133,18 @@ impl Effective {
         let mut all = Effective::defaults();
         if let Some(path) = &flags.config {
             let expanded = paths::expand_home(path).filter(|_| !path.exists());
-            let text = read_text(expanded.as_ref().unwrap_or(path))
-                .map_err(|e| Mistake(format!("cannot read the configuration file {}: {e}", path.display())))?;
+            let text = read_text(expanded.as_ref().unwrap_or(path)).map_err(|e| {
+                Mistake(format!(
+                    "cannot read the configuration file {}: {e}",
+                    path.display()
+                ))
+            })?;
             all.file(path, &text)?;
-            all.source = expanded.as_ref().unwrap_or(path).is_file().then(|| path.clone());
+            all.source = expanded
+                .as_ref()
+                .unwrap_or(path)
+                .is_file()
+                .then(|| path.clone());
         }
         all.environment(environment)?;
         for (name, value, flag) in &flags.values {
@@ -136,11 +159,22 @@ impl Effective {
 
     /// Reads the configuration file again. Flags and the environment still override it.
     pub(crate) fn reread(&self) -> Result<Effective, Mistake> {
-        let Some(path) = self.source.clone() else { return Ok(self.clone()) };
-        let mut new = Effective::gather(&Flags { config: Some(path), ..Flags::default() }, [])?;
-        let overrides =
-            self.values.iter().filter(|(_, (_, origin))| matches!(origin, Origin::Environment(_) | Origin::Flag(_)));
-        new.values.extend(overrides.map(|(name, entry)| (*name, entry.clone())));
+        let Some(path) = self.source.clone() else {
+            return Ok(self.clone());
+        };
+        let mut new = Effective::gather(
+            &Flags {
+                config: Some(path),
+                ..Flags::default()
+            },
+            [],
+        )?;
+        let overrides = self
+            .values
+            .iter()
+            .filter(|(_, (_, origin))| matches!(origin, Origin::Environment(_) | Origin::Flag(_)));
+        new.values
+            .extend(overrides.map(|(name, entry)| (*name, entry.clone())));
         Ok(new)
     }
 
@@ -157,7 +191,11 @@ impl Effective {
     }
 
     /// Undoes the changes since `old` to the selected settings, and returns their names.
-    pub(crate) fn revert(&mut self, old: &Effective, selected: impl Fn(&str) -> bool) -> Vec<String> {
+    pub(crate) fn revert(
+        &mut self,
+        old: &Effective,
+        selected: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
         let mut reverted = Vec::new();
         for (name, entry) in &mut self.values {
             if entry.0 != old.values[name].0 && selected(name) {
@@ -184,7 +222,9 @@ impl Effective {
             && (has_url || !self.text("store.url_file").is_empty())
         {
             let advice = "`packhorse store migrate` moves a data directory there";
-            self.warn(&format!("{origin} is ignored, because the store is PostgreSQL; {advice}"));
+            self.warn(&format!(
+                "{origin} is ignored, because the store is PostgreSQL; {advice}"
+            ));
         }
     }
 
@@ -226,18 +266,26 @@ impl Effective {
             let why = if path.starts_with(&data) && paths::holds_store(&data) {
                 "a store already exists there"
             } else if let Some(expanded) = paths::expand_home(path) {
-                self.values.insert(name, (Value::Text(expanded.to_string_lossy().into()), origin));
+                self.values.insert(
+                    name,
+                    (Value::Text(expanded.to_string_lossy().into()), origin),
+                );
                 continue;
             } else {
                 "only ~/ and $HOME/ are expanded, and only if the home directory is known"
             };
-            self.warn(&format!("{origin}: {name} is taken literally as ./{text}: {why}"));
+            self.warn(&format!(
+                "{origin}: {name} is taken literally as ./{text}: {why}"
+            ));
         }
     }
 
     /// The defaults alone.
     pub fn defaults() -> Effective {
-        let values = SETTINGS.iter().map(|s| (s.name, ((s.default)(), Origin::Default))).collect();
+        let values = SETTINGS
+            .iter()
+            .map(|s| (s.name, ((s.default)(), Origin::Default)))
+            .collect();
         Effective {
             values,
             bridges: Vec::new(),
@@ -250,11 +298,19 @@ impl Effective {
 
     /// Lays a file's text over what is there.
     pub fn file(&mut self, path: &Path, text: &str) -> Result<(), Mistake> {
-        let place = |start: usize| Origin::File { path: path.into(), line: line_of(text, start) };
+        let place = |start: usize| Origin::File {
+            path: path.into(),
+            line: line_of(text, start),
+        };
         let table = DeTable::parse(text).map_err(|error| {
             let at = error.span().map_or(0, |span| span.start);
             let line = text.lines().nth(line_of(text, at) - 1).unwrap_or_default();
-            Mistake(format!("{}: {}{}", place(at), error.message(), syntax_hint(line).unwrap_or_default()))
+            Mistake(format!(
+                "{}: {}{}",
+                place(at),
+                error.message(),
+                syntax_hint(line).unwrap_or_default()
+            ))
         })?;
         for (section, content) in table.get_ref() {
             if matches!(section.get_ref().as_ref(), "bridge" | "bridges") {
@@ -272,17 +328,31 @@ impl Effective {
             }
             let origin = place(section.span().start);
             let DeValue::Table(keys) = content.get_ref() else {
-                return Err(Mistake(format!("{origin}: {} is outside of a [section]", section.get_ref())));
+                return Err(Mistake(format!(
+                    "{origin}: {} is outside of a [section]",
+                    section.get_ref()
+                )));
             };
-            if !SETTINGS.iter().any(|s| s.name.split('.').next() == Some(section.get_ref().as_ref())) && keys.is_empty()
+            if !SETTINGS
+                .iter()
+                .any(|s| s.name.split('.').next() == Some(section.get_ref().as_ref()))
+                && keys.is_empty()
             {
-                return Err(Mistake(format!("{origin}: there is no section [{}]", section.get_ref())));
+                return Err(Mistake(format!(
+                    "{origin}: there is no section [{}]",
+                    section.get_ref()
+                )));
             }
             for (key, value) in keys {
                 let origin = place(key.span().start);
                 let setting = known(&format!("{}.{}", section.get_ref(), key.get_ref()), &origin)?;
-                let value = Value::from_toml(value.get_ref())
-                    .ok_or_else(|| wrong(setting, &text[value.span().start..value.span().end], &origin))?;
+                let value = Value::from_toml(value.get_ref()).ok_or_else(|| {
+                    wrong(
+                        setting,
+                        &text[value.span().start..value.span().end],
+                        &origin,
+                    )
+                })?;
                 self.put(setting, value, origin)?;
             }
         }
@@ -290,17 +360,27 @@ impl Effective {
     }
 
     /// Lays `PACKHORSE_SECTION__KEY` variables over what is there.
-    fn environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<(), Mistake> {
+    fn environment(
+        &mut self,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<(), Mistake> {
         for (variable, text) in variables {
-            let Some((section, key)) = variable.strip_prefix("PACKHORSE_").and_then(|rest| rest.split_once("__"))
+            let Some((section, key)) = variable
+                .strip_prefix("PACKHORSE_")
+                .and_then(|rest| rest.split_once("__"))
             else {
                 if let Some(hint) = variable_hint(&variable, &text) {
-                    self.warn(&format!("environment variable {variable} is ignored; {hint}"));
+                    self.warn(&format!(
+                        "environment variable {variable} is ignored; {hint}"
+                    ));
                 }
                 continue;
             };
             let origin = Origin::Environment(variable.clone());
-            let setting = known(&format!("{}.{}", section.to_lowercase(), key.to_lowercase()), &origin)?;
+            let setting = known(
+                &format!("{}.{}", section.to_lowercase(), key.to_lowercase()),
+                &origin,
+            )?;
             let value = read(setting, &text, &origin)?;
             self.put(setting, value, origin)?;
         }
@@ -309,15 +389,26 @@ impl Effective {
 
     fn put(&mut self, setting: &Setting, value: Value, origin: Origin) -> Result<(), Mistake> {
         // The origin of a flag would repeat the key.
-        if matches!(&value, Value::Text(text) if text.contains("-----BEGIN")) && setting.kind == crate::Kind::Text {
-            return Err(Mistake(format!("{} must not contain PEM data; give the path of a file", setting.name)));
+        if matches!(&value, Value::Text(text) if text.contains("-----BEGIN"))
+            && setting.kind == crate::Kind::Text
+        {
+            return Err(Mistake(format!(
+                "{} must not contain PEM data; give the path of a file",
+                setting.name
+            )));
         }
         // The origin of a flag would repeat a password too.
-        if setting.name == "data.dir" && matches!(&value, Value::Text(text) if Database::resembles_url(text)) {
-            let rule = "must be a directory, not a URL; give a PostgreSQL URL with --store or store.url";
+        if setting.name == "data.dir"
+            && matches!(&value, Value::Text(text) if Database::resembles_url(text))
+        {
+            let rule =
+                "must be a directory, not a URL; give a PostgreSQL URL with --store or store.url";
             return Err(Mistake(format!("data.dir (--data) {rule}")));
         }
-        let value = setting.kind.convert(&value).ok_or_else(|| wrong(setting, &value.to_string(), &origin))?;
+        let value = setting
+            .kind
+            .convert(&value)
+            .ok_or_else(|| wrong(setting, &value.to_string(), &origin))?;
         self.values.insert(setting.name, (value, origin));
         Ok(())
     }
@@ -338,7 +429,9 @@ impl Effective {
 
     /// Returns the bridges that the configuration file defines, and where.
     pub fn bridges(&self) -> impl Iterator<Item = (&packhorse_broker::Bridge, &Origin)> {
-        self.bridges.iter().map(|table| (&table.bridge, &table.origin))
+        self.bridges
+            .iter()
+            .map(|table| (&table.bridge, &table.origin))
     }
 
     /// Returns the address patterns that the configuration file defines, and where.
@@ -348,14 +441,18 @@ impl Effective {
 
     /// The document of `GET /api/v1/config` and `config show --json`.
     pub fn to_json(&self) -> serde_json::Value {
-        let settings = self.iter().map(|(setting, value, origin)| packhorse_api::config::Setting {
-            name: setting.name.into(),
-            value: value.to_json(),
-            origin: origin.word().into(),
-            from: (*origin != Origin::Default).then(|| origin.to_string()),
-            help: setting.help.into(),
-        });
-        packhorse_api::to_json(&packhorse_api::config::Config { settings: settings.collect() })
+        let settings = self
+            .iter()
+            .map(|(setting, value, origin)| packhorse_api::config::Setting {
+                name: setting.name.into(),
+                value: value.to_json(),
+                origin: origin.word().into(),
+                from: (*origin != Origin::Default).then(|| origin.to_string()),
+                help: setting.help.into(),
+            });
+        packhorse_api::to_json(&packhorse_api::config::Config {
+            settings: settings.collect(),
+        })
     }
 
     pub(crate) fn number(&self, name: &str) -> u64 {
@@ -387,18 +484,27 @@ impl Effective {
 fn known(name: &str, origin: &Origin) -> Result<&'static Setting, Mistake> {
     settings::find(name).ok_or_else(|| {
         let hint = settings::near(&name.to_lowercase()).map(|near| format!("did you mean {near}?"));
-        let hint = hint.as_deref().unwrap_or("`packhorse config show` lists all settings");
+        let hint = hint
+            .as_deref()
+            .unwrap_or("`packhorse config show` lists all settings");
         Mistake(format!("{origin}: unknown setting {name}; {hint}"))
     })
 }
 
 fn read(setting: &Setting, text: &str, origin: &Origin) -> Result<Value, Mistake> {
-    setting.kind.convert(&Value::Text(text.into())).ok_or_else(|| wrong(setting, text, origin))
+    setting
+        .kind
+        .convert(&Value::Text(text.into()))
+        .ok_or_else(|| wrong(setting, text, origin))
 }
 
 fn wrong(setting: &Setting, value: &str, origin: &Origin) -> Mistake {
     let value = short(redact(setting.name, value));
-    Mistake(format!("{origin}: {} = {value}: must be {}", setting.name, setting.kind.expected()))
+    Mistake(format!(
+        "{origin}: {} = {value}: must be {}",
+        setting.name,
+        setting.kind.expected()
+    ))
 }
 
 /// Returns advice for a variable that looks like one of ours but has no effect.
@@ -420,30 +526,56 @@ fn variable_hint(variable: &str, value: &str) -> Option<String> {
 
 /// Returns advice for common TOML errors: an invisible character, or missing quotes as in `size = 10MB`.
 fn syntax_hint(line: &str) -> Option<String> {
-    if let Some(c) = line.chars().find(|&c| (c.is_whitespace() && !c.is_ascii()) || c == '\u{200b}') {
-        return Some(format!("; the line contains the invisible character U+{:04X}", u32::from(c)));
+    if let Some(c) = line
+        .chars()
+        .find(|&c| (c.is_whitespace() && !c.is_ascii()) || c == '\u{200b}')
+    {
+        return Some(format!(
+            "; the line contains the invisible character U+{:04X}",
+            u32::from(c)
+        ));
     }
     let (key, value) = line.split('#').next()?.split_once('=')?;
     let value = value.trim();
-    let unquoted = !value.is_empty() && !value.contains(['"', '\'', '[', '{']) && DeValue::parse(value).is_err();
+    let unquoted = !value.is_empty()
+        && !value.contains(['"', '\'', '[', '{'])
+        && DeValue::parse(value).is_err();
     // The comment may be the rest of a password.
-    let value = if packhorse_http::has_credentials(line) { crate::secret::HIDDEN } else { value };
-    unquoted.then(|| format!("; write {} = {:?}", key.trim(), short(redact(key, value).trim_matches(['“', '”']))))
+    let value = if packhorse_http::has_credentials(line) {
+        crate::secret::HIDDEN
+    } else {
+        value
+    };
+    unquoted.then(|| {
+        format!(
+            "; write {} = {:?}",
+            key.trim(),
+            short(redact(key, value).trim_matches(['“', '”']))
+        )
+    })
 }
 
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark as Windows tools save it.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    std::fs::File::open(path)?
+        .take(MAX_FILE_BYTES as u64 + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!("it must be at most {MAX_FILE_BYTES} bytes")));
+        return Err(io::Error::other(format!(
+            "it must be at most {MAX_FILE_BYTES} bytes"
+        )));
     }
     let text = match bytes.as_chunks::<2>() {
         ([[0xff, 0xfe], units @ ..], []) => {
-            char::decode_utf16(units.iter().copied().map(u16::from_le_bytes)).map(Result::ok).collect()
+            char::decode_utf16(units.iter().copied().map(u16::from_le_bytes))
+                .map(Result::ok)
+                .collect()
         }
         ([[0xfe, 0xff], units @ ..], []) => {
-            char::decode_utf16(units.iter().copied().map(u16::from_be_bytes)).map(Result::ok).collect()
+            char::decode_utf16(units.iter().copied().map(u16::from_be_bytes))
+                .map(Result::ok)
+                .collect()
         }
         _ => String::from_utf8(bytes).ok(),
     };
@@ -451,11 +583,18 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 }
 
 fn short(text: &str) -> String {
-    if text.chars().count() > 60 { format!("{text:.60}…") } else { text.into() }
+    if text.chars().count() > 60 {
+        format!("{text:.60}…")
+    } else {
+        text.into()
+    }
 }
 
 pub(crate) fn line_of(text: &str, at: usize) -> usize {
-    1 + text.as_bytes()[..at.min(text.len())].iter().filter(|b| **b == b'\n').count()
+    1 + text.as_bytes()[..at.min(text.len())]
+        .iter()
+        .filter(|b| **b == b'\n')
+        .count()
 }
 
 #[cfg(test)]
@@ -463,19 +602,32 @@ mod tests {
     use super::*;
 
     fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect()
+        pairs
+            .iter()
+            .map(|(k, v)| (k.to_string(), v.to_string()))
+            .collect()
     }
 
     fn refused(text: &str) -> String {
-        Effective::defaults().file(Path::new("p.toml"), text).unwrap_err().0
+        Effective::defaults()
+            .file(Path::new("p.toml"), text)
+            .unwrap_err()
+            .0
     }
 
     #[test]
     fn flag_beats_environment_beats_file_beats_default() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("p.toml");
-        std::fs::write(&path, "[limits]\nmax_links = 1\nmax_sessions = 2\n\nmax_frame_bytes = 0x1_000\n").unwrap();
-        let mut flags = Flags { config: Some(path.clone()), values: Vec::new() };
+        std::fs::write(
+            &path,
+            "[limits]\nmax_links = 1\nmax_sessions = 2\n\nmax_frame_bytes = 0x1_000\n",
+        )
+        .unwrap();
+        let mut flags = Flags {
+            config: Some(path.clone()),
+            values: Vec::new(),
+        };
         flags.set_text("limits.max_links=3").unwrap();
         let variables = env(&[
             ("PACKHORSE_LIMITS__MAX_LINKS", "4"),
@@ -484,11 +636,23 @@ mod tests {
             ("OTHER__KEY", "x"),
         ]);
         let all = Effective::gather(&flags, variables).unwrap();
-        assert_eq!(all.get("limits.max_links"), (&Value::Number(3), &Origin::Flag("--set limits.max_links=3".into())));
+        assert_eq!(
+            all.get("limits.max_links"),
+            (
+                &Value::Number(3),
+                &Origin::Flag("--set limits.max_links=3".into())
+            )
+        );
         let origin = Origin::Environment("PACKHORSE_LIMITS__MAX_SESSIONS".into());
         assert_eq!(all.get("limits.max_sessions"), (&Value::Number(5), &origin));
-        assert_eq!(all.get("limits.max_frame_bytes"), (&Value::Number(4096), &Origin::File { path, line: 5 }));
-        assert_eq!(all.get("queues.auto_create"), (&Value::Flag(true), &Origin::Default));
+        assert_eq!(
+            all.get("limits.max_frame_bytes"),
+            (&Value::Number(4096), &Origin::File { path, line: 5 })
+        );
+        assert_eq!(
+            all.get("queues.auto_create"),
+            (&Value::Flag(true), &Origin::Default)
+        );
     }
 
     #[test]
@@ -505,14 +669,26 @@ mod tests {
             refused("[disk]\nwatermark_bytes = 1\n"),
             "p.toml:2: unknown setting disk.watermark_bytes; did you mean data.min_free_bytes?"
         );
-        assert_eq!(refused("shards = 2"), "p.toml:1: shards is outside of a [section]");
-        assert_eq!(refused("[nothing]\n"), "p.toml:1: there is no section [nothing]");
+        assert_eq!(
+            refused("shards = 2"),
+            "p.toml:1: shards is outside of a [section]"
+        );
+        assert_eq!(
+            refused("[nothing]\n"),
+            "p.toml:1: there is no section [nothing]"
+        );
         let bad = env(&[("PACKHORSE_BROKER__SHARD", "1")]);
         assert_eq!(
             Effective::gather(&Flags::default(), bad).unwrap_err().0,
             "environment PACKHORSE_BROKER__SHARD: unknown setting broker.shard; did you mean broker.shards?"
         );
-        assert!(Flags::default().set_text("broker.shards").unwrap_err().0.contains("--set SECTION.KEY=VALUE"));
+        assert!(
+            Flags::default()
+                .set_text("broker.shards")
+                .unwrap_err()
+                .0
+                .contains("--set SECTION.KEY=VALUE")
+        );
     }
 
     #[test]
@@ -526,8 +702,14 @@ mod tests {
             "p.toml:2: broker.shards = -1: must be a whole number from 1 to 64"
         );
         assert!(refused("[http]\nlisten = \"localhost:x\"\n").contains("must be ADDRESS:PORT"));
-        assert!(refused("[amqp]\nlisten = [1]\n").starts_with("p.toml:2: amqp.listen = [1]: must be a list of"));
-        assert!(refused("[broker]\nshards = \n").starts_with("p.toml:2: "), "syntax errors have a line too");
+        assert!(
+            refused("[amqp]\nlisten = [1]\n")
+                .starts_with("p.toml:2: amqp.listen = [1]: must be a list of")
+        );
+        assert!(
+            refused("[broker]\nshards = \n").starts_with("p.toml:2: "),
+            "syntax errors have a line too"
+        );
     }
 
     #[test]

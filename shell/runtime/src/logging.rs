@@ -40,24 +40,45 @@ static PIPE: OnceLock<Pipe> = OnceLock::new();
 pub(crate) fn start(format: LogFormat, level: tracing::Level) {
     let (sender, receiver) = sync_channel(WAITING);
     let dropped = Arc::new(AtomicU64::new(0));
-    let pipe = Pipe { items: sender, dropped: Arc::clone(&dropped) };
+    let pipe = Pipe {
+        items: sender,
+        dropped: Arc::clone(&dropped),
+    };
     if PIPE.set(pipe.clone()).is_err() {
         return;
     }
-    let spawned =
-        thread::Builder::new().name("log".into()).spawn(move || write(&receiver, &dropped, format, io::stderr()));
+    let spawned = thread::Builder::new()
+        .name("log".into())
+        .spawn(move || write(&receiver, &dropped, format, io::stderr()));
     if spawned.is_err() {
         // No thread: the receiver is gone and every line is dropped. A broker without threads ends soon anyhow.
-        let _ = writeln!(io::stderr(), "packhorse: cannot start the thread that writes the log");
+        let _ = writeln!(
+            io::stderr(),
+            "packhorse: cannot start the thread that writes the log"
+        );
     }
     // Fails if the embedding program has its own subscriber, which then receives the events.
-    let _ = tracing::dispatcher::set_global_default(subscriber(pipe, format, level, io::stderr().is_terminal()));
+    let _ = tracing::dispatcher::set_global_default(subscriber(
+        pipe,
+        format,
+        level,
+        io::stderr().is_terminal(),
+    ));
 }
 
-fn subscriber(pipe: Pipe, format: LogFormat, level: tracing::Level, color: bool) -> tracing::Dispatch {
-    let filter = Targets::new().with_default(level).with_target("audit", tracing::Level::INFO);
-    let builder =
-        tracing_subscriber::fmt().with_writer(pipe).with_max_level(level.max(tracing::Level::INFO)).with_target(false);
+fn subscriber(
+    pipe: Pipe,
+    format: LogFormat,
+    level: tracing::Level,
+    color: bool,
+) -> tracing::Dispatch {
+    let filter = Targets::new()
+        .with_default(level)
+        .with_target("audit", tracing::Level::INFO);
+    let builder = tracing_subscriber::fmt()
+        .with_writer(pipe)
+        .with_max_level(level.max(tracing::Level::INFO))
+        .with_target(false);
     let escaped_fields = debug_fn(|writer, field, value| {
         if field.name() != "message" {
             write!(writer, "{field}=")?;
@@ -65,10 +86,18 @@ fn subscriber(pipe: Pipe, format: LogFormat, level: tracing::Level, color: bool)
         writer.write_str(&one_line(&format!("{value:?}")))
     });
     match format {
-        LogFormat::Human => {
-            builder.with_ansi(color).fmt_fields(escaped_fields.delimited(" ")).finish().with(filter).into()
-        }
-        LogFormat::Json => builder.json().flatten_event(true).finish().with(filter).into(),
+        LogFormat::Human => builder
+            .with_ansi(color)
+            .fmt_fields(escaped_fields.delimited(" "))
+            .finish()
+            .with(filter)
+            .into(),
+        LogFormat::Json => builder
+            .json()
+            .flatten_event(true)
+            .finish()
+            .with(filter)
+            .into(),
     }
 }
 
@@ -83,7 +112,11 @@ pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
             line.push('…');
             break;
         }
-        if is_unsafe(c) { line.extend(c.escape_default()) } else { line.push(c) }
+        if is_unsafe(c) {
+            line.extend(c.escape_default())
+        } else {
+            line.push(c)
+        }
     }
     Cow::Owned(line)
 }
@@ -105,12 +138,19 @@ pub(crate) fn flush() {
 }
 
 fn dropped_notice(lines: u64, format: LogFormat) -> String {
-    let message = format!("{lines} lines of the log were dropped: standard error was full or not read fast enough");
+    let message = format!(
+        "{lines} lines of the log were dropped: standard error was full or not read fast enough"
+    );
     match format {
         LogFormat::Human => message + "\n",
         LogFormat::Json => {
-            let timestamp = humantime::format_rfc3339_micros(SystemTime::now().max(SystemTime::UNIX_EPOCH)).to_string();
-            format!("{}\n", serde_json::json!({ "timestamp": timestamp, "level": "WARN", "message": message }))
+            let timestamp =
+                humantime::format_rfc3339_micros(SystemTime::now().max(SystemTime::UNIX_EPOCH))
+                    .to_string();
+            format!(
+                "{}\n",
+                serde_json::json!({ "timestamp": timestamp, "level": "WARN", "message": message })
+            )
         }
     }
 }
@@ -145,7 +185,8 @@ fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to:
                     pending.extend(dropped_notice(lost, format).bytes());
                 }
                 // A JSON serializer leaves the unsafe characters above U+001F alone.
-                let json = (format == LogFormat::Json).then(|| escape_document(&String::from_utf8_lossy(&line)));
+                let json = (format == LogFormat::Json)
+                    .then(|| escape_document(&String::from_utf8_lossy(&line)));
                 pending.extend(json.map_or(line, String::into_bytes));
                 drain(&mut pending, &mut to);
             }
@@ -176,7 +217,15 @@ impl Write for Line {
 
 impl Drop for Line {
     fn drop(&mut self) {
-        if self.pipe.items.try_send(Item::Line(thread::current().id(), std::mem::take(&mut self.bytes))).is_err() {
+        if self
+            .pipe
+            .items
+            .try_send(Item::Line(
+                thread::current().id(),
+                std::mem::take(&mut self.bytes),
+            ))
+            .is_err()
+        {
             self.pipe.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -186,7 +235,10 @@ impl<'a> MakeWriter<'a> for Pipe {
     type Writer = Line;
 
     fn make_writer(&'a self) -> Line {
-        Line { bytes: Vec::new(), pipe: self.clone() }
+        Line {
+            bytes: Vec::new(),
+            pipe: self.clone(),
+        }
     }
 }
 
@@ -197,7 +249,10 @@ mod tests {
     #[test]
     fn a_peer_cannot_begin_a_line() {
         assert_eq!(one_line("link \"grüße\" refused"), "link \"grüße\" refused");
-        assert_eq!(one_line("a\nERROR b\r\u{1b}[2Jé"), "a\\nERROR b\\r\\u{1b}[2Jé");
+        assert_eq!(
+            one_line("a\nERROR b\r\u{1b}[2Jé"),
+            "a\\nERROR b\\r\\u{1b}[2Jé"
+        );
     }
 
     #[test]
@@ -205,16 +260,36 @@ mod tests {
         let text = "a\nb\r\u{1b}[2J\u{7f}\u{85}\u{9b}\u{2028}\u{202e}é";
         for format in [LogFormat::Human, LogFormat::Json] {
             let (items, receiver) = sync_channel(1);
-            let log = subscriber(Pipe { items, dropped: Arc::default() }, format, tracing::Level::INFO, false);
+            let log = subscriber(
+                Pipe {
+                    items,
+                    dropped: Arc::default(),
+                },
+                format,
+                tracing::Level::INFO,
+                false,
+            );
             tracing::dispatcher::with_default(&log, || tracing::warn!(peer = %text, "{text}"));
             drop(log);
             let mut written = Vec::new();
             write(&receiver, &AtomicU64::new(0), format, &mut written);
-            let line = str::from_utf8(&written).unwrap().strip_suffix('\n').unwrap();
-            assert!(line.chars().all(|c| matches!(c, ' '..='~' | 'é')), "{line:?}");
+            let line = str::from_utf8(&written)
+                .unwrap()
+                .strip_suffix('\n')
+                .unwrap();
+            assert!(
+                line.chars().all(|c| matches!(c, ' '..='~' | 'é')),
+                "{line:?}"
+            );
             match format {
-                LogFormat::Human => assert!(line.ends_with(&format!("WARN {0} peer={0}", one_line(text))), "{line}"),
-                LogFormat::Json => assert_eq!(serde_json::from_str::<serde_json::Value>(line).unwrap()["peer"], text),
+                LogFormat::Human => assert!(
+                    line.ends_with(&format!("WARN {0} peer={0}", one_line(text))),
+                    "{line}"
+                ),
+                LogFormat::Json => assert_eq!(
+                    serde_json::from_str::<serde_json::Value>(line).unwrap()["peer"],
+                    text
+                ),
             }
         }
     }
@@ -222,7 +297,10 @@ mod tests {
     #[test]
     fn no_other_thread_logs_after_the_reason_for_the_exit() {
         let (items, receiver) = sync_channel(4);
-        let pipe = Pipe { items, dropped: Arc::default() };
+        let pipe = Pipe {
+            items,
+            dropped: Arc::default(),
+        };
         let log = |line: &str| writeln!(pipe.make_writer(), "{line}").unwrap();
         let log_elsewhere = |line: &str| thread::scope(|scope| drop(scope.spawn(|| log(line))));
         log_elsewhere("before");
@@ -231,20 +309,31 @@ mod tests {
         log_elsewhere("after");
         drop(pipe);
         let mut written = Vec::new();
-        write(&receiver, &AtomicU64::new(0), LogFormat::Human, &mut written);
+        write(
+            &receiver,
+            &AtomicU64::new(0),
+            LogFormat::Human,
+            &mut written,
+        );
         assert_eq!(written, b"before\nstopped\n");
     }
 
     #[test]
     fn long_text_is_truncated() {
-        assert_eq!(one_line(&"é".repeat(MAX_TEXT_BYTES)), "é".repeat(MAX_TEXT_BYTES / 2) + "…");
+        assert_eq!(
+            one_line(&"é".repeat(MAX_TEXT_BYTES)),
+            "é".repeat(MAX_TEXT_BYTES / 2) + "…"
+        );
     }
 
     #[test]
     fn lines_that_cannot_wait_are_counted_and_told() {
         let (sender, receiver) = sync_channel(2);
         let dropped = Arc::new(AtomicU64::new(0));
-        let pipe = Pipe { items: sender, dropped: Arc::clone(&dropped) };
+        let pipe = Pipe {
+            items: sender,
+            dropped: Arc::clone(&dropped),
+        };
         for n in 0..5 {
             writeln!(pipe.make_writer(), "line {n}").unwrap();
         }

@@ -24,17 +24,29 @@ pub(crate) struct Reachable {
 const DATABASE_CLUSTER: &str = "postgres";
 
 /// Reads the files that the settings name, and checks every rule.
-pub(crate) fn options(effective: &Effective, listeners: &Reachable) -> Result<NetworkOptions, Mistake> {
+pub(crate) fn options(
+    effective: &Effective,
+    listeners: &Reachable,
+) -> Result<NetworkOptions, Mistake> {
     let mut options = NetworkOptions::default();
-    options.bridges = effective.bridges.iter().map(BridgeTable::load).collect::<Result<_, _>>()?;
+    options.bridges = effective
+        .bridges
+        .iter()
+        .map(BridgeTable::load)
+        .collect::<Result<_, _>>()?;
     options.cluster = cluster(effective, listeners)?;
     options.shares_users = options.cluster.is_some() && !crate::postgres::is_configured(effective);
-    options.restore.site = options.cluster.as_ref().map(|cluster| site(cluster, listeners));
+    options.restore.site = options
+        .cluster
+        .as_ref()
+        .map(|cluster| site(cluster, listeners));
     options.restore.rejoin = effective.text("cluster.rejoin").into();
     options.lanes.return_delay_ms = effective.number("lanes.return_delay_ms");
     options.lanes.max_bounces = effective.number("lanes.max_bounces") as u8;
     options.lanes.reclaim_after_ms = effective.number("lanes.reclaim_after_ms");
-    options.check().map_err(|error| Mistake(error.to_string()))?;
+    options
+        .check()
+        .map_err(|error| Mistake(error.to_string()))?;
     Ok(options)
 }
 
@@ -42,18 +54,34 @@ pub(crate) fn options(effective: &Effective, listeners: &Reachable) -> Result<Ne
 fn site(cluster: &Cluster, listeners: &Reachable) -> String {
     let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let advertised = cluster.advertise.clone().unwrap_or_default();
-    format!("{} {advertised} {:?} {:?}", machine.trim(), listeners.plain, listeners.tls)
+    format!(
+        "{} {advertised} {:?} {:?}",
+        machine.trim(),
+        listeners.plain,
+        listeners.tls
+    )
 }
 
-pub(crate) fn cluster(effective: &Effective, listeners: &Reachable) -> Result<Option<Cluster>, Mistake> {
-    let seeds =
-        effective.list("cluster.join").iter().map(|seed| node_url(seed).expect("checked by the setting's kind"));
+pub(crate) fn cluster(
+    effective: &Effective,
+    listeners: &Reachable,
+) -> Result<Option<Cluster>, Mistake> {
+    let seeds = effective
+        .list("cluster.join")
+        .iter()
+        .map(|seed| node_url(seed).expect("checked by the setting's kind"));
     let seeds: Vec<PeerUrl> = seeds.collect();
     let has_database = crate::postgres::is_configured(effective);
     let name = match effective.text("cluster.name") {
         "" if has_database => DATABASE_CLUSTER,
         "" if seeds.is_empty() => return Ok(None),
-        "" => return Err(invalid(effective, "cluster.join", "needs the name of the cluster; add --cluster NAME")),
+        "" => {
+            return Err(invalid(
+                effective,
+                "cluster.join",
+                "needs the name of the cluster; add --cluster NAME",
+            ));
+        }
         name => name,
     };
     let mut secret = effective.secret("cluster.secret")?;
@@ -66,7 +94,11 @@ pub(crate) fn cluster(effective: &Effective, listeners: &Reachable) -> Result<Op
         return Err(invalid(effective, "cluster.name", rule));
     }
     let advertised = node_url(effective.text("cluster.advertise"));
-    let file = |name| Some(effective.text(name)).filter(|path| !path.is_empty()).map(String::from);
+    let file = |name| {
+        Some(effective.text(name))
+            .filter(|path| !path.is_empty())
+            .map(String::from)
+    };
     let mut files = DialTls::default();
     [files.ca_file, files.cert_file, files.key_file] =
         ["cluster.ca_file", "cluster.cert_file", "cluster.key_file"].map(file);
@@ -75,13 +107,27 @@ pub(crate) fn cluster(effective: &Effective, listeners: &Reachable) -> Result<Op
         || seeds.iter().chain(&advertised).any(|url| url.tls);
 
     let mut cluster = Cluster::new(name, Secret::new(secret));
-    cluster.tls = tls.then(|| load_tls(files)).transpose().map_err(|why| Mistake(format!("[cluster]: {why}")))?;
+    cluster.tls = tls
+        .then(|| load_tls(files))
+        .transpose()
+        .map_err(|why| Mistake(format!("[cluster]: {why}")))?;
     for mut seed in seeds {
         seed.tls = tls;
         cluster.seeds.push(seed.address());
     }
-    let address = advertise(advertised, if tls { &listeners.tls } else { &listeners.plain });
-    let rule = if tls { "uses TLS, so it needs amqp.listen_tls" } else { "needs amqp.listen, or cluster.tls = true" };
+    let address = advertise(
+        advertised,
+        if tls {
+            &listeners.tls
+        } else {
+            &listeners.plain
+        },
+    );
+    let rule = if tls {
+        "uses TLS, so it needs amqp.listen_tls"
+    } else {
+        "needs amqp.listen, or cluster.tls = true"
+    };
     cluster.advertise = Some(address.ok_or_else(|| invalid(effective, "cluster.name", rule))?);
     cluster.redistribute = effective.flag("cluster.redistribute");
     cluster.redistribution_delay_ms = effective.number("cluster.redistribution_delay_ms");
@@ -90,12 +136,16 @@ pub(crate) fn cluster(effective: &Effective, listeners: &Reachable) -> Result<Op
 
 /// Parses the address of a cluster node. It has no credentials, because nodes log in with the cluster's secret.
 pub(crate) fn node_url(text: &str) -> Option<PeerUrl> {
-    PeerUrl::parse(text).ok().filter(|url| !text.contains('@') && url.virtual_host.is_none())
+    PeerUrl::parse(text)
+        .ok()
+        .filter(|url| !text.contains('@') && url.virtual_host.is_none())
 }
 
 /// Completes the configured address from a listener, preferably one that other machines can reach.
 pub(crate) fn advertise(configured: Option<PeerUrl>, listeners: &[SocketAddr]) -> Option<HostPort> {
-    let listener = listeners.iter().min_by_key(|address| address.ip().is_loopback());
+    let listener = listeners
+        .iter()
+        .min_by_key(|address| address.ip().is_loopback());
     let (host, port) = match configured {
         Some(url) => (url.host, url.port.or(listener.map(SocketAddr::port))?),
         None => (listener?.ip().to_string(), listener?.port()),
@@ -106,7 +156,10 @@ pub(crate) fn advertise(configured: Option<PeerUrl>, listeners: &[SocketAddr]) -
 
 /// Expands the home directory in the paths, and checks that the files are usable.
 pub(crate) fn load_tls(mut tls: DialTls) -> Result<DialTls, String> {
-    for file in [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file].into_iter().flatten() {
+    for file in [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file]
+        .into_iter()
+        .flatten()
+    {
         if let Some(expanded) = paths::expand_home(Path::new(file)) {
             *file = expanded.to_string_lossy().into();
         }
@@ -126,17 +179,34 @@ mod tests {
         let mut effective = Effective::defaults();
         effective.file(Path::new("p.toml"), text)?;
         assert!(!format!("{effective:?} {}", effective.to_json()).contains("hunter2"));
-        let plain = ["127.0.0.1:1", "0.0.0.0:2"].map(|address| address.parse().unwrap()).into();
-        options(&effective, &Reachable { plain, tls: Vec::new() })
+        let plain = ["127.0.0.1:1", "0.0.0.0:2"]
+            .map(|address| address.parse().unwrap())
+            .into();
+        options(
+            &effective,
+            &Reachable {
+                plain,
+                tls: Vec::new(),
+            },
+        )
     }
 
     #[test]
     fn the_advertised_address_is_completed_from_a_listener() {
-        for (setting, expected) in [("", ":2"), ("node-a", "node-a:2"), ("[::1]:9", "[::1]:9"), ("0.0.0.0:9", ":9")] {
-            let text = format!("{CLUSTER}secret = 'hunter2'\njoin = 'a, b:7'\nadvertise = '{setting}'");
+        for (setting, expected) in [
+            ("", ":2"),
+            ("node-a", "node-a:2"),
+            ("[::1]:9", "[::1]:9"),
+            ("0.0.0.0:9", ":9"),
+        ] {
+            let text =
+                format!("{CLUSTER}secret = 'hunter2'\njoin = 'a, b:7'\nadvertise = '{setting}'");
             let cluster = parse(&text).unwrap().cluster.unwrap();
             assert_eq!(cluster.advertise.unwrap().to_string(), expected);
-            assert_eq!(cluster.seeds, [HostPort::new("a", 5672), HostPort::new("b", 7)]);
+            assert_eq!(
+                cluster.seeds,
+                [HostPort::new("a", 5672), HostPort::new("b", 7)]
+            );
         }
     }
 
@@ -145,7 +215,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
         let path = file.path();
-        let text = format!("{CLUSTER}secret_file = {path:?}\n{BRIDGE}peer = 'u@h'\npassword_file = {path:?}");
+        let text = format!(
+            "{CLUSTER}secret_file = {path:?}\n{BRIDGE}peer = 'u@h'\npassword_file = {path:?}"
+        );
         let options = parse(&text).unwrap();
         assert_eq!(options.cluster.unwrap().secret, Secret::new("hunter2"));
         assert_eq!(options.bridges[0].password, Some(Secret::new("hunter2")));
@@ -153,17 +225,35 @@ mod tests {
 
     #[test]
     fn numbers_and_booleans_of_a_bridge_may_be_quoted() {
-        let options = parse(&format!("{BRIDGE}peer = 'h'\nmax-hops = '3'\nenabled = 'no'")).unwrap();
-        assert_eq!((options.bridges[0].max_hops, options.bridges[0].enabled), (3, false));
+        let options = parse(&format!(
+            "{BRIDGE}peer = 'h'\nmax-hops = '3'\nenabled = 'no'"
+        ))
+        .unwrap();
+        assert_eq!(
+            (options.bridges[0].max_hops, options.bridges[0].enabled),
+            (3, false)
+        );
     }
 
     #[test]
     fn errors_name_the_place_and_hide_secrets() {
         for (head, rest, expected) in [
-            (CLUSTER, "", "p.toml:2: cluster.name = \"c\": needs the same secret"),
+            (
+                CLUSTER,
+                "",
+                "p.toml:2: cluster.name = \"c\": needs the same secret",
+            ),
             (CLUSTER, "secret = hunter2", "p.toml:3: "),
-            (CLUSTER, "secret = ['hunter2']", "cluster.secret = (hidden): must be a string"),
-            (CLUSTER, "secret = 'hunter2'\nsecret_file = 'f'", "must not be set together"),
+            (
+                CLUSTER,
+                "secret = ['hunter2']",
+                "cluster.secret = (hidden): must be a string",
+            ),
+            (
+                CLUSTER,
+                "secret = 'hunter2'\nsecret_file = 'f'",
+                "must not be set together",
+            ),
             (CLUSTER, "join = 'u:hunter2@h'", "without credentials"),
             ("[cluster]\n", "join = 'h'", "add --cluster NAME"),
             (BRIDGE, "", "p.toml:1: bridge \"b\": peer is required"),
@@ -171,7 +261,11 @@ mod tests {
             (BRIDGE, "passwd = hunter2", "p.toml:4: "),
             (BRIDGE, "peer = amqp://u:hunter2@h", "p.toml:4: "),
             (BRIDGE, "peer = 'h'\npassword = 'hunter2'", "bridge.user"),
-            (BRIDGE, "peer = 'amqps://u:hunter2@h'\nca_file = 'missing.pem'", "missing.pem"),
+            (
+                BRIDGE,
+                "peer = 'amqps://u:hunter2@h'\nca_file = 'missing.pem'",
+                "missing.pem",
+            ),
             (
                 BRIDGE,
                 &format!("peer = 'h'\n{BRIDGE}peer = 'h'"),
@@ -180,7 +274,10 @@ mod tests {
             ("[bridge]\n", "name = 'b'", "must start with [[bridge]]"),
         ] {
             let error = parse(&format!("{head}{rest}")).unwrap_err().0;
-            assert!(error.contains(expected) && !error.contains("hunter2"), "{rest}: {error}");
+            assert!(
+                error.contains(expected) && !error.contains("hunter2"),
+                "{rest}: {error}"
+            );
         }
     }
 }

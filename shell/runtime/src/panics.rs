@@ -5,7 +5,16 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::sync::OnceLock;
 
 /// These threads hold no state of queues or of the store, and catch the panic of each request.
-const REQUEST_THREADS: [&str; 8] = ["http", "http-worker", "logins", "ldap", "oidc", "handshakes", "dial", "reload"];
+const REQUEST_THREADS: [&str; 8] = [
+    "http",
+    "http-worker",
+    "logins",
+    "ldap",
+    "oidc",
+    "handshakes",
+    "dial",
+    "reload",
+];
 
 static RECORD_CRASH: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
 
@@ -28,7 +37,10 @@ pub(crate) fn install_hook() {
 
         tracing::error!("a state assertion failed in thread {name}: {panic}");
         log_backtrace();
-        tracing::error!(exit_code = 134, "aborting; confirmed messages are kept: start again, and please report this");
+        tracing::error!(
+            exit_code = 134,
+            "aborting; confirmed messages are kept: start again, and please report this"
+        );
         logging::flush();
 
         if delivering::is_active()
@@ -36,7 +48,10 @@ pub(crate) fn install_hook() {
         {
             record();
         }
-        #[expect(clippy::disallowed_methods, reason = "this is the hook that the lint refers to")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "this is the hook that the lint refers to"
+        )]
         std::process::abort();
     }));
 }
@@ -44,6 +59,9 @@ pub(crate) fn install_hook() {
 fn log_backtrace() {
     let trace = Backtrace::capture();
     if trace.status() == BacktraceStatus::Captured {
-        trace.to_string().lines().for_each(|frame| tracing::error!("{frame}"));
+        trace
+            .to_string()
+            .lines()
+            .for_each(|frame| tracing::error!("{frame}"));
     }
 }

@@ -25,7 +25,9 @@ const STORE_ENTRIES: &[&str] = &[
 
 /// Replaces a leading `~` or `$HOME`. Returns `None` if there is none, or if the home directory is unknown.
 pub(crate) fn expand_home(path: &Path) -> Option<PathBuf> {
-    let rest = ["~", "$HOME", "${HOME}"].iter().find_map(|prefix| path.strip_prefix(prefix).ok())?;
+    let rest = ["~", "$HOME", "${HOME}"]
+        .iter()
+        .find_map(|prefix| path.strip_prefix(prefix).ok())?;
     Some(std::env::home_dir()?.join(rest))
 }
 
@@ -53,10 +55,17 @@ pub(crate) fn check_replaceable(file: &Path, data: &Path) -> io::Result<()> {
     };
     let (file, data) = (std::path::absolute(file)?, std::path::absolute(data)?);
     if is_special || data.starts_with(&file) {
-        return Err(io::Error::other("must be a regular file, not a directory or device"));
+        return Err(io::Error::other(
+            "must be a regular file, not a directory or device",
+        ));
     }
-    if STORE_ENTRIES.iter().any(|entry| file.starts_with(data.join(entry))) {
-        return Err(io::Error::other("must not be one of the store's files in data.dir"));
+    if STORE_ENTRIES
+        .iter()
+        .any(|entry| file.starts_with(data.join(entry)))
+    {
+        return Err(io::Error::other(
+            "must not be one of the store's files in data.dir",
+        ));
     }
     Ok(())
 }
@@ -73,6 +82,10 @@ pub(crate) fn check_creatable(file: &Path, data: &Path) -> io::Result<()> {
 
 fn check_writable(dir: &Path) -> io::Result<()> {
     // The trailing dot makes the call fail for anything but a directory.
-    rustix::fs::access(dir.join("."), Access::WRITE_OK | Access::EXEC_OK)
-        .map_err(|error| io::Error::other(format!("{} must be a writable directory: {error}", dir.display())))
+    rustix::fs::access(dir.join("."), Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
+        io::Error::other(format!(
+            "{} must be a writable directory: {error}",
+            dir.display()
+        ))
+    })
 }

@@ -21,7 +21,8 @@ use cluster::Cluster;
 use launch::{Launcher, Start};
 use packhorse_http::{DatabaseStatus, Phase};
 use packhorse_sql::{
-    Database, Error, ErrorKind, Lease, LeaseOptions, OpenOptions, Replication, ShardStore, SqlStore, Standby,
+    Database, Error, ErrorKind, Lease, LeaseOptions, OpenOptions, Replication, ShardStore,
+    SqlStore, Standby,
 };
 use packhorse_store::{Failure, UncleanExit};
 use std::path::PathBuf;
@@ -42,11 +43,26 @@ pub(crate) fn is_configured(settings: &Effective) -> bool {
 /// Returns the database that the settings name as the store, if any.
 pub fn database(settings: &Effective) -> Result<Option<Database>, Mistake> {
     let url = settings.secret("store.url")?;
-    let setting = if settings.text("store.url_file").is_empty() { "store.url" } else { "store.url_file" };
+    let setting = if settings.text("store.url_file").is_empty() {
+        "store.url"
+    } else {
+        "store.url_file"
+    };
     let invalid = |error| Mistake(format!("{}: {error}", settings.get(setting).1));
-    let (file, is_set) = (PathBuf::from(settings.text("store.url_file")), !url.is_empty());
-    let source = move || if file.as_os_str().is_empty() { Ok(url.clone()) } else { read_secret(&file) };
-    is_set.then(|| Database::from_source(source).map_err(invalid)).transpose()
+    let (file, is_set) = (
+        PathBuf::from(settings.text("store.url_file")),
+        !url.is_empty(),
+    );
+    let source = move || {
+        if file.as_os_str().is_empty() {
+            Ok(url.clone())
+        } else {
+            read_secret(&file)
+        }
+    };
+    is_set
+        .then(|| Database::from_source(source).map_err(invalid))
+        .transpose()
 }
 
 impl From<Error> for ExitReason {
@@ -88,14 +104,19 @@ impl Backend for PostgresBackend {
             )));
         }
         options.adopts = self.launcher.start == Start::Adopter;
-        options.session_grace =
-            Some(millis("store.session_grace_ms")).filter(|grace| !grace.is_zero() && !options.adopts);
-        let timeout =
-            if self.launcher.start == Start::First { millis("store.start_timeout_ms") } else { Duration::MAX };
+        options.session_grace = Some(millis("store.session_grace_ms"))
+            .filter(|grace| !grace.is_zero() && !options.adopts);
+        let timeout = if self.launcher.start == Start::First {
+            millis("store.start_timeout_ms")
+        } else {
+            Duration::MAX
+        };
         let started = Instant::now();
         let standby = loop {
             match Standby::connect(&self.database, &config.broker.broker_name, options) {
-                Err(error) if error.is_transient() && started.elapsed() < timeout => pause(CONNECT_RETRY),
+                Err(error) if error.is_transient() && started.elapsed() < timeout => {
+                    pause(CONNECT_RETRY)
+                }
                 Err(error) if error.is_transient() => {
                     return Err(ExitReason::Storage(format!(
                         "{error}; check the URL and the server, or wait longer than store.start_timeout_ms = {}",
@@ -105,12 +126,17 @@ impl Backend for PostgresBackend {
                 result => break result?,
             }
         };
-        self.launcher.pass_on("store.replication", standby.replication().name());
+        self.launcher
+            .pass_on("store.replication", standby.replication().name());
         self.standby = Some(standby);
         Ok(())
     }
 
-    fn open(&mut self, config: &ServeConfig, context: &OpenContext<'_>) -> Result<Opened<ShardStore>, ExitReason> {
+    fn open(
+        &mut self,
+        config: &ServeConfig,
+        context: &OpenContext<'_>,
+    ) -> Result<Opened<ShardStore>, ExitReason> {
         let standby = self.standby.take().expect("the runtime connects first");
         let (services, is_adopter) = (&context.services, self.launcher.start == Start::Adopter);
         let warning = (standby.replication() == Replication::Async).then_some(ASYNC_WARNING);
@@ -130,12 +156,18 @@ impl Backend for PostgresBackend {
         let lease = standby::wait_for_lease(standby, &self.database, &mut cluster, context)?;
         let claimed_at = Instant::now();
         services.node.enter(Phase::Recovering);
-        tracing::info!("holding node {:?} in {}, as run {}", services.node.name, self.database, lease.run());
+        tracing::info!(
+            "holding node {:?} in {}, as run {}",
+            services.node.name,
+            self.database,
+            lease.run()
+        );
 
         services.network.set_database(lease.database_identity());
         let holder = Holder::start(&lease, services, Arc::clone(&self.launcher))?;
-        let (store, handles, messages) = SqlStore::open(&lease, options(config, &lease, context), context.waker())
-            .map_err(|error| holder.fail(error))?;
+        let (store, handles, messages) =
+            SqlStore::open(&lease, options(config, &lease, context), context.waker())
+                .map_err(|error| holder.fail(error))?;
         holder.store_alarms.get_or_init(|| store.alarms());
         cluster.follow(&lease)?;
         self.open = Some((store, Arc::clone(&holder)));
@@ -151,10 +183,14 @@ impl Backend for PostgresBackend {
     }
 
     fn shutdown(&mut self) -> Result<(), Failure> {
-        let Some((store, holder)) = self.open.take() else { return Ok(()) };
+        let Some((store, holder)) = self.open.take() else {
+            return Ok(());
+        };
         store.shutdown()?;
         if let Err(error) = holder.lease.release() {
-            tracing::warn!("cannot release the lease, so a standby will wait until it expires: {error}");
+            tracing::warn!(
+                "cannot release the lease, so a standby will wait until it expires: {error}"
+            );
         }
         Ok(())
     }
@@ -166,17 +202,27 @@ fn options(config: &ServeConfig, lease: &Lease, context: &OpenContext<'_>) -> Op
     options.origin = Some(context.origin());
     options.remember.branches_ms = config.broker.transactions.remember_ms;
     options.remember.branches_max = config.broker.transactions.max_remembered;
-    let crashed = lease.previous_run_crashed() || config.effective.flag("queues.count_kills_as_crashes");
-    options.exit = if crashed { UncleanExit::Crash } else { UncleanExit::Kill };
+    let crashed =
+        lease.previous_run_crashed() || config.effective.flag("queues.count_kills_as_crashes");
+    options.exit = if crashed {
+        UncleanExit::Crash
+    } else {
+        UncleanExit::Kill
+    };
     options
 }
 
 fn pause(interval: Duration) {
-    #[expect(clippy::disallowed_methods, reason = "the database is polled, because LISTEN does not pass a pooler")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the database is polled, because LISTEN does not pass a pooler"
+    )]
     std::thread::sleep(interval);
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ExitReason> {
     let thread = std::thread::Builder::new().name(name.into()).spawn(run);
-    thread.map(drop).map_err(|error| ExitReason::system(&format!("start the {name} thread"), &error))
+    thread
+        .map(drop)
+        .map_err(|error| ExitReason::system(&format!("start the {name} thread"), &error))
 }

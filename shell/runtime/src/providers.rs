@@ -11,7 +11,10 @@ use std::time::Duration;
 
 /// Checks the settings and reads their files, but connects to nothing.
 pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityProvider>>, Mistake> {
-    let (text, list) = (|name| settings.text(name).to_owned(), |name| settings.list(name).to_vec());
+    let (text, list) = (
+        |name| settings.text(name).to_owned(),
+        |name| settings.list(name).to_vec(),
+    );
     let mistake = |(setting, rule): (&'static str, String)| invalid(settings, setting, rule);
     let mut providers: Vec<Arc<dyn IdentityProvider>> = Vec::new();
     if is_enabled(settings, "oidc.issuer", !text("oidc.issuer").is_empty())? {
@@ -50,12 +53,17 @@ pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityPro
 
 /// Refuses settings that describe a provider if the one that enables it was forgotten.
 fn is_enabled(settings: &Effective, switch: &'static str, is_set: bool) -> Result<bool, Mistake> {
-    let mut section = SETTINGS.iter().filter(|setting| setting.name.split('.').next() == switch.split('.').next());
-    match section.find(|setting| setting.kind.range().is_none() && *settings.get(setting.name).0 != (setting.default)())
-    {
-        Some(setting) if *settings.get(switch).1 == Origin::Default => {
-            Err(Mistake(format!("{}: {} needs {switch}", settings.get(setting.name).1, setting.name)))
-        }
+    let mut section = SETTINGS
+        .iter()
+        .filter(|setting| setting.name.split('.').next() == switch.split('.').next());
+    match section.find(|setting| {
+        setting.kind.range().is_none() && *settings.get(setting.name).0 != (setting.default)()
+    }) {
+        Some(setting) if *settings.get(switch).1 == Origin::Default => Err(Mistake(format!(
+            "{}: {} needs {switch}",
+            settings.get(setting.name).1,
+            setting.name
+        ))),
         _ => Ok(is_set),
     }
 }
@@ -69,5 +77,7 @@ fn tls(ca_file: String) -> ClientOptions {
 fn secret(settings: &Effective, name: &'static str) -> Result<SecretSource, Mistake> {
     settings.secret(name)?;
     let settings = settings.clone();
-    Ok(Box::new(move || settings.secret(name).map_err(|mistake| mistake.0)))
+    Ok(Box::new(move || {
+        settings.secret(name).map_err(|mistake| mistake.0)
+    }))
 }

@@ -25,9 +25,20 @@ pub(crate) struct Ready {
 
 impl fmt::Display for Ready {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let join = |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
+        let join = |addresses: &[SocketAddr]| {
+            addresses
+                .iter()
+                .map(SocketAddr::to_string)
+                .collect::<Vec<_>>()
+                .join(",")
+        };
         let amqp = join(&self.amqp);
-        let Ready { http, messages, recovery_ms, .. } = self;
+        let Ready {
+            http,
+            messages,
+            recovery_ms,
+            ..
+        } = self;
         write!(
             f,
             "ready amqp={amqp} http={http} data={} messages={messages} recovery_ms={recovery_ms}",
@@ -36,7 +47,8 @@ impl fmt::Display for Ready {
         for (scheme, addresses) in &self.layered {
             write!(f, " {scheme}={}", join(addresses))?;
         }
-        self.https.map_or(Ok(()), |https| write!(f, " https={https}"))
+        self.https
+            .map_or(Ok(()), |https| write!(f, " https={https}"))
     }
 }
 
@@ -85,7 +97,9 @@ impl Ready {
             file.write_all(format!("{document}\n").as_bytes())?;
             std::fs::rename(&temporary, path).map(|()| file)
         };
-        File::create(&temporary).and_then(write).inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+        File::create(&temporary)
+            .and_then(write)
+            .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
     }
 }
 
@@ -101,18 +115,31 @@ impl<'a> ReadyFile<'a> {
     pub(crate) fn create(path: &'a Path, ready: &'a Ready) -> Result<ReadyFile<'a>, ExitReason> {
         let result = ready.write_file(path);
         if let Err(error) = &result {
-            let problem = format!("cannot write the ready file {} (--ready-file): {error}", path.display());
-            if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            let problem = format!(
+                "cannot write the ready file {} (--ready-file): {error}",
+                path.display()
+            );
+            if !matches!(
+                error.kind(),
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+            ) {
                 return Err(ExitReason::Config(problem));
             }
             tracing::warn!("{problem}; it will be written when space is freed");
         }
-        Ok(ReadyFile { path, ready, written: result.ok() })
+        Ok(ReadyFile {
+            path,
+            ready,
+            written: result.ok(),
+        })
     }
 
     /// Retries the write if necessary, and returns whether the file has been written.
     pub(crate) fn ensure_written(&mut self) -> bool {
-        self.written = self.written.take().or_else(|| self.ready.write_file(self.path).ok());
+        self.written = self
+            .written
+            .take()
+            .or_else(|| self.ready.write_file(self.path).ok());
         self.written.is_some()
     }
 }
@@ -128,7 +155,9 @@ impl Drop for ReadyFile<'_> {
 /// Process ids are reused, in a container at every start, so they decide only about a file that was never locked.
 pub(crate) fn remove_if_dead(path: &Path) {
     let Ok(file) = File::open(path) else { return };
-    let Ok(document) = serde_json::from_reader::<_, serde_json::Value>(&file) else { return };
+    let Ok(document) = serde_json::from_reader::<_, serde_json::Value>(&file) else {
+        return;
+    };
     let is_dead = match file.try_lock_shared() {
         Ok(()) if document["locked"] == true => true,
         Err(TryLockError::WouldBlock) => false,
@@ -166,7 +195,10 @@ mod tests {
 
     fn ready() -> Ready {
         Ready {
-            amqp: vec!["127.0.0.1:1234".parse().unwrap(), "[::1]:1235".parse().unwrap()],
+            amqp: vec![
+                "127.0.0.1:1234".parse().unwrap(),
+                "[::1]:1235".parse().unwrap(),
+            ],
             http: "127.0.0.1:8672".parse().unwrap(),
             data: "./packhorse-data".into(),
             layered: Vec::new(),
@@ -178,8 +210,7 @@ mod tests {
 
     #[test]
     fn the_line_is_the_one_of_the_specification() {
-        let line =
-            "ready amqp=127.0.0.1:1234,[::1]:1235 http=127.0.0.1:8672 data=./packhorse-data messages=3 recovery_ms=7";
+        let line = "ready amqp=127.0.0.1:1234,[::1]:1235 http=127.0.0.1:8672 data=./packhorse-data messages=3 recovery_ms=7";
         assert_eq!(ready().to_string(), line);
     }
 
@@ -188,11 +219,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ready.json");
         ready().write_file(&path).unwrap();
-        let document: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        let document: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
         assert_eq!(document["amqp"], json!(["127.0.0.1:1234", "[::1]:1235"]));
         assert_eq!(document["pid"], std::process::id());
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left beside it");
-        assert!(ready().write_file(&dir.path().join("none/ready.json")).is_err());
+        assert_eq!(
+            std::fs::read_dir(dir.path()).unwrap().count(),
+            1,
+            "nothing is left beside it"
+        );
+        assert!(
+            ready()
+                .write_file(&dir.path().join("none/ready.json"))
+                .is_err()
+        );
     }
 
     #[test]

@@ -17,7 +17,10 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(mailbox: Arc<Mailbox>) -> Registry {
-        Registry { mailbox, pending: Mutex::new((BASE_ID, SortedMap::new())) }
+        Registry {
+            mailbox,
+            pending: Mutex::new((BASE_ID, SortedMap::new())),
+        }
     }
 
     pub(crate) fn ask(&self, command: NetworkCommand) -> Receiver<Reply> {
@@ -25,12 +28,21 @@ impl Registry {
         let (id, pending) = &mut *self.pending.lock().expect("a panic ends the process");
         *id += 1;
         pending.insert(*id, sender);
-        self.mailbox.post(Post::Admin { id: *id, command: Command::Network(command) });
+        self.mailbox.post(Post::Admin {
+            id: *id,
+            command: Command::Network(command),
+        });
         reply
     }
 
     pub(crate) fn reply(&self, id: u64, reply: Reply) {
-        if let Some(sender) = self.pending.lock().expect("a panic ends the process").1.remove(&id) {
+        if let Some(sender) = self
+            .pending
+            .lock()
+            .expect("a panic ends the process")
+            .1
+            .remove(&id)
+        {
             // The caller may have timed out.
             let _ = sender.send(reply);
         }

@@ -65,21 +65,27 @@ impl Reloader {
         let Reloader { sender, triggers } = self;
         node.set_reloader(move |request| drop(sender.send(Some(request))));
         let run = move || {
-            let interval =
-                Some(settings.number("broker.watch_files_ms")).filter(|ms| *ms > 0).map(Duration::from_millis);
+            let interval = Some(settings.number("broker.watch_files_ms"))
+                .filter(|ms| *ms > 0)
+                .map(Duration::from_millis);
             let mut seen = file_versions(&settings);
             loop {
-                let (cause, trigger) = match triggers.recv_timeout(interval.unwrap_or(Duration::MAX)) {
-                    Ok(None) => ("SIGHUP", None),
-                    Ok(request) => ("HTTP request", request),
-                    Err(RecvTimeoutError::Disconnected) => return,
-                    Err(_) if file_versions(&settings) == seen => continue,
-                    Err(_) => ("a file has changed", None),
-                };
+                let (cause, trigger) =
+                    match triggers.recv_timeout(interval.unwrap_or(Duration::MAX)) {
+                        Ok(None) => ("SIGHUP", None),
+                        Ok(request) => ("HTTP request", request),
+                        Err(RecvTimeoutError::Disconnected) => return,
+                        Err(_) if file_versions(&settings) == seen => continue,
+                        Err(_) => ("a file has changed", None),
+                    };
                 seen = file_versions(&settings);
                 let result = catch_unwind(AssertUnwindSafe(|| reload(&mut settings, &parts)))
                     .unwrap_or_else(|_| Err("an internal error ended it; see the log".into()))
-                    .map_err(|error| format!("reload failed, so the previous configuration stays in use: {error}"));
+                    .map_err(|error| {
+                        format!(
+                            "reload failed, so the previous configuration stays in use: {error}"
+                        )
+                    });
                 node.set_config(settings.to_json());
                 log(cause, &result);
                 if let Some(request) = trigger {
@@ -87,24 +93,44 @@ impl Reloader {
                 }
             }
         };
-        std::thread::Builder::new().name("reload".into()).spawn(run).map(drop)
+        std::thread::Builder::new()
+            .name("reload".into())
+            .spawn(run)
+            .map(drop)
     }
 }
 
 /// Returns the modification time and length of the files that a reload applies. Symbolic links are followed.
 fn file_versions(settings: &Effective) -> Vec<Option<(SystemTime, u64)>> {
-    let named = WATCHED.iter().map(|name| std::path::Path::new(settings.text(name)));
-    let files = named.chain(settings.source.as_deref()).map(|path| path.metadata().ok());
-    files.map(|file| file.and_then(|file| Some((file.modified().ok()?, file.len())))).collect()
+    let named = WATCHED
+        .iter()
+        .map(|name| std::path::Path::new(settings.text(name)));
+    let files = named
+        .chain(settings.source.as_deref())
+        .map(|path| path.metadata().ok());
+    files
+        .map(|file| file.and_then(|file| Some((file.modified().ok()?, file.len()))))
+        .collect()
 }
 
 /// Returns the settings that have changed but need a restart. Those keep their values in `current`.
 fn reload(current: &mut Effective, parts: &[Box<dyn Reloadable>]) -> Result<Vec<String>, String> {
-    let mut new = current.reread().and_then(ServeConfig::new).map_err(|mistake| mistake.to_string())?.effective;
+    let mut new = current
+        .reread()
+        .and_then(ServeConfig::new)
+        .map_err(|mistake| mistake.to_string())?
+        .effective;
     let restart_required = new.revert(current, |name| !parts.iter().any(|part| part.applies(name)));
-    let commits = parts.iter().map(|part| part.prepare(&new)).collect::<Result<Vec<_>, _>>()?;
+    let commits = parts
+        .iter()
+        .map(|part| part.prepare(&new))
+        .collect::<Result<Vec<_>, _>>()?;
     commits.into_iter().for_each(|commit| commit());
-    for warning in new.warnings().iter().filter(|warning| !current.warnings().contains(warning)) {
+    for warning in new
+        .warnings()
+        .iter()
+        .filter(|warning| !current.warnings().contains(warning))
+    {
         tracing::warn!("{warning}");
     }
     *current = new;
@@ -115,7 +141,10 @@ fn log(cause: &str, result: &Result<Vec<String>, String>) {
     match result.as_deref() {
         Ok([]) => tracing::info!("{cause}: configuration reloaded"),
         Ok(names) => {
-            tracing::warn!("{cause}: configuration reloaded; restart the broker to apply {}", names.join(", "))
+            tracing::warn!(
+                "{cause}: configuration reloaded; restart the broker to apply {}",
+                names.join(", ")
+            )
         }
         Err(error) => tracing::error!("{cause}: {error}"),
     }

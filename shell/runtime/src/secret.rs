@@ -26,11 +26,12 @@ impl Effective {
         let (file, file_origin) = (self.text(&file_setting), self.get(&file_setting).1);
         match (self.get(name), file) {
             ((Value::Secret(secret), _), "") => Ok(secret.0.clone()),
-            ((Value::Secret(_), origin), _) => {
-                Err(Mistake(format!("{origin}: {name} must not be set together with {file_setting} ({file_origin})")))
-            }
+            ((Value::Secret(_), origin), _) => Err(Mistake(format!(
+                "{origin}: {name} must not be set together with {file_setting} ({file_origin})"
+            ))),
             (_, "") => Ok(String::new()),
-            _ => read_secret(Path::new(file)).map_err(|why| Mistake(format!("{file_origin}: {file_setting}: {why}"))),
+            _ => read_secret(Path::new(file))
+                .map_err(|why| Mistake(format!("{file_origin}: {file_setting}: {why}"))),
         }
     }
 }
@@ -42,7 +43,10 @@ impl Effective {
 pub fn read_secret(path: &Path) -> Result<String, String> {
     let text = read_text(paths::expand_home(path).as_deref().unwrap_or(path))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
+    match text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+    {
         "" => Err(format!("{} must not be empty", path.display())),
         secret => Ok(secret.into()),
     }
@@ -51,9 +55,18 @@ pub fn read_secret(path: &Path) -> Result<String, String> {
 /// Returns `value` for an error message, unless it may be a secret. The key may be misspelled.
 pub(crate) fn redact<'v>(key: &str, value: &'v str) -> &'v str {
     let key = key.trim().to_lowercase();
-    let is_secret = settings::near(&key).and_then(settings::find).is_some_and(|setting| setting.kind == Kind::Secret);
-    let looks_secret = !key.ends_with("_file") && ["pass", "pwd", "secret"].iter().any(|part| key.contains(part));
-    if is_secret || looks_secret || value.contains("password=") || packhorse_http::has_credentials(value) {
+    let is_secret = settings::near(&key)
+        .and_then(settings::find)
+        .is_some_and(|setting| setting.kind == Kind::Secret);
+    let looks_secret = !key.ends_with("_file")
+        && ["pass", "pwd", "secret"]
+            .iter()
+            .any(|part| key.contains(part));
+    if is_secret
+        || looks_secret
+        || value.contains("password=")
+        || packhorse_http::has_credentials(value)
+    {
         HIDDEN
     } else {
         value

@@ -76,19 +76,29 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
     let (cleaned_up, cleanup) = channel();
     let on_signal = supervisor.clone();
     let reloader = Reloader::new();
-    signals::watch(reloader.on_signal(), move |name| on_signal.send(Notice::Signal(name)).is_ok())?;
-    let (timeout, sender) = (config.shutdown_timeout(), lifecycle.clone());
-    let node = Arc::new(Node::new(config.broker.broker_name.clone(), config.effective.to_json()));
-    let supervised = Arc::clone(&node);
-    std::thread::Builder::new().name("lifecycle".into()).spawn(move || {
-        let result = Running::start(&config, &mut backend, node, sender, events, reloader).and_then(|running| {
-            let _ = supervisor.send(Notice::Started);
-            running.run(&config, &mut backend)
-        });
-        let _ = supervisor.send(Notice::Finished(result.err().unwrap_or(ExitReason::Stopped)));
-        drop(backend);
-        let _ = cleaned_up.send(());
+    signals::watch(reloader.on_signal(), move |name| {
+        on_signal.send(Notice::Signal(name)).is_ok()
     })?;
+    let (timeout, sender) = (config.shutdown_timeout(), lifecycle.clone());
+    let node = Arc::new(Node::new(
+        config.broker.broker_name.clone(),
+        config.effective.to_json(),
+    ));
+    let supervised = Arc::clone(&node);
+    std::thread::Builder::new()
+        .name("lifecycle".into())
+        .spawn(move || {
+            let result = Running::start(&config, &mut backend, node, sender, events, reloader)
+                .and_then(|running| {
+                    let _ = supervisor.send(Notice::Started);
+                    running.run(&config, &mut backend)
+                });
+            let _ = supervisor.send(Notice::Finished(
+                result.err().unwrap_or(ExitReason::Stopped),
+            ));
+            drop(backend);
+            let _ = cleaned_up.send(());
+        })?;
     let reason = supervise(&supervised, &notices, &lifecycle, timeout);
     let _ = lifecycle.send(Event::Exit(reason.clone()));
     let _ = cleanup.recv_timeout(CLEANUP_TIMEOUT);
@@ -113,21 +123,32 @@ fn supervise(
             }
             Err(_) if node.phase() == Phase::Standby => started = Instant::now(),
             Err(_) => {
-                tracing::info!("still opening the store after {} s", started.elapsed().as_secs());
+                tracing::info!(
+                    "still opening the store after {} s",
+                    started.elapsed().as_secs()
+                );
                 ready::notify(&[NotifyState::ExtendTimeoutUsec(60_000_000)]);
             }
         }
     }
     match notices.recv() {
         Ok(Notice::Finished(reason)) => return reason,
-        Ok(Notice::Signal(name)) => tracing::info!("{name}: stopping gracefully; a second signal stops immediately"),
-        Ok(Notice::Started) | Err(_) => unreachable!("the lifecycle thread starts once and reports its end"),
+        Ok(Notice::Signal(name)) => {
+            tracing::info!("{name}: stopping gracefully; a second signal stops immediately")
+        }
+        Ok(Notice::Started) | Err(_) => {
+            unreachable!("the lifecycle thread starts once and reports its end")
+        }
     }
     let _ = lifecycle.send(Event::Shutdown);
     match notices.recv_timeout(shutdown_timeout) {
-        Ok(Notice::Finished(ExitReason::InUse(why))) => tracing::info!("{why}: stopping immediately"),
+        Ok(Notice::Finished(ExitReason::InUse(why))) => {
+            tracing::info!("{why}: stopping immediately")
+        }
         Ok(Notice::Finished(reason)) => return reason,
-        Ok(Notice::Signal(name)) => tracing::info!("{name} again: stopping immediately; confirmed messages are kept"),
+        Ok(Notice::Signal(name)) => {
+            tracing::info!("{name} again: stopping immediately; confirmed messages are kept")
+        }
         _ => tracing::warn!(
             "shutdown took longer than broker.shutdown_timeout_ms = {}: stopping immediately; confirmed messages are kept",
             shutdown_timeout.as_millis()

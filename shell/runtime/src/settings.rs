@@ -195,7 +195,10 @@ pub const SETTINGS: &[Setting] = settings! {
 };
 
 /// Names that people try, and the settings that they mean.
-const SYNONYMS: &[(&str, &str)] = &[("disk.watermark_bytes", "data.min_free_bytes"), ("cluster.peers", "cluster.join")];
+const SYNONYMS: &[(&str, &str)] = &[
+    ("disk.watermark_bytes", "data.min_free_bytes"),
+    ("cluster.peers", "cluster.join"),
+];
 
 /// The setting of this name.
 pub(crate) fn find(name: &str) -> Option<&'static Setting> {
@@ -209,13 +212,24 @@ pub(crate) fn near(name: &str) -> Option<&'static str> {
     }
     let key = |full: &'static str| full.split_once('.').map_or(full, |(_, key)| key);
     let typed = name.rsplit('.').next().unwrap_or(name);
-    let best = SETTINGS.iter().map(|s| (distance(name, s.name).min(distance(typed, key(s.name)) + 1), s.name)).min()?;
+    let best = SETTINGS
+        .iter()
+        .map(|s| {
+            (
+                distance(name, s.name).min(distance(typed, key(s.name)) + 1),
+                s.name,
+            )
+        })
+        .min()?;
     (best.0 <= 1 + name.len() / 4).then_some(best.1)
 }
 
 /// Returns the environment variable that the user probably meant by `PACKHORSE_<suffix>`.
 pub(crate) fn near_variable(suffix: &str) -> Option<String> {
-    let typed = suffix.to_lowercase().replace(['.', '-'], "_").replace("__", "_");
+    let typed = suffix
+        .to_lowercase()
+        .replace(['.', '-'], "_")
+        .replace("__", "_");
     let name = match typed.as_str() {
         "config" | "config_file" | "config_path" => return Some("PACKHORSE_CONFIG".into()),
         "data" | "data_directory" | "data_path" => "data.dir",
@@ -224,7 +238,10 @@ pub(crate) fn near_variable(suffix: &str) -> Option<String> {
         "log" => "log.level",
         _ => near(&typed)?,
     };
-    Some(format!("PACKHORSE_{}", name.to_uppercase().replace('.', "__")))
+    Some(format!(
+        "PACKHORSE_{}",
+        name.to_uppercase().replace('.', "__")
+    ))
 }
 
 #[cfg(test)]
@@ -238,21 +255,41 @@ mod tests {
             assert!(setting.kind.admits(&value), "{}: {value}", setting.name);
             assert_eq!(setting.name.split('.').count(), 2, "{}", setting.name);
             assert_eq!(setting.name, setting.name.to_lowercase());
-            assert_eq!(SETTINGS.iter().filter(|s| s.name == setting.name).count(), 1, "{} twice", setting.name);
-            assert!(SYNONYMS.iter().all(|(synonym, _)| *synonym != setting.name), "{} is there", setting.name);
+            assert_eq!(
+                SETTINGS.iter().filter(|s| s.name == setting.name).count(),
+                1,
+                "{} twice",
+                setting.name
+            );
+            assert!(
+                SYNONYMS.iter().all(|(synonym, _)| *synonym != setting.name),
+                "{} is there",
+                setting.name
+            );
         }
     }
 
     #[test]
     fn default_memory_budgets_follow_the_cgroup_limit() {
-        for (limit_mib, budget_mib) in [(None, 256), (Some(8192), 256), (Some(256), 64), (Some(32), 16)] {
-            assert_eq!(memory_budget(256 << 20, limit_mib.map(|mib| mib << 20)), Value::Number(budget_mib << 20));
+        for (limit_mib, budget_mib) in [
+            (None, 256),
+            (Some(8192), 256),
+            (Some(256), 64),
+            (Some(32), 16),
+        ] {
+            assert_eq!(
+                memory_budget(256 << 20, limit_mib.map(|mib| mib << 20)),
+                Value::Number(budget_mib << 20)
+            );
         }
     }
 
     #[test]
     fn a_wrong_name_is_answered_by_the_nearest() {
-        assert_eq!(near("limits.max_frame_byte"), Some("limits.max_frame_bytes"));
+        assert_eq!(
+            near("limits.max_frame_byte"),
+            Some("limits.max_frame_bytes")
+        );
         assert_eq!(near("limit.max_links"), Some("limits.max_links"));
         assert_eq!(near("amqp.max_links"), Some("limits.max_links"));
         assert_eq!(near("data.directory"), None);

@@ -64,7 +64,11 @@ impl Host for Process {
         if let Reply::Network(NetworkReply::Leaving) = reply {
             self.network.note_drain();
         }
-        if id > BASE_ID { self.registry.reply(id, reply) } else { self.gateway.reply(id, reply) }
+        if id > BASE_ID {
+            self.registry.reply(id, reply)
+        } else {
+            self.gateway.reply(id, reply)
+        }
     }
 
     fn log(&self, shard: ShardId, level: Level, connection: Option<ConnectionId>, text: &str) {
@@ -82,7 +86,9 @@ impl Host for Process {
 
     fn check_login(&self, check: LoginCheck, mailbox: &Arc<Mailbox>) {
         let mailbox = Arc::clone(mailbox);
-        self.checker.check(check.attempt.clone(), move |verdict| mailbox.post(Post::Mail(check.answer(verdict))));
+        self.checker.check(check.attempt.clone(), move |verdict| {
+            mailbox.post(Post::Mail(check.answer(verdict)))
+        });
     }
 
     fn requires_login(&self) -> bool {
@@ -90,11 +96,16 @@ impl Host for Process {
     }
 
     fn may_serve(&self) -> bool {
-        self.holder.as_ref().is_none_or(|holder| holder.lease.is_valid())
+        self.holder
+            .as_ref()
+            .is_none_or(|holder| holder.lease.is_valid())
     }
 
     fn forward(&self, forward: Forward, mailbox: &Arc<Mailbox>) {
-        self.holder.as_ref().expect("only a holder shares a database").forward_for_shard(forward, mailbox);
+        self.holder
+            .as_ref()
+            .expect("only a holder shares a database")
+            .forward_for_shard(forward, mailbox);
     }
 
     fn stopped(&self, _shard: ShardId) {
@@ -104,7 +115,9 @@ impl Host for Process {
     fn store_failed(&self, what: &str) {
         match &self.holder {
             // The lease reports its own end, once it has ruled out a rewind and released the node.
-            Some(holder) => holder.lease.fail(packhorse_sql::ErrorKind::Failed.error(what)),
+            Some(holder) => holder
+                .lease
+                .fail(packhorse_sql::ErrorKind::Failed.error(what)),
             None => self.send(Event::Exit(ExitReason::store_failed(what))),
         }
     }
@@ -119,14 +132,23 @@ pub(crate) fn spawn<B: Backend>(
     handles: Vec<B::Handle>,
     process: &Arc<Process>,
 ) -> io::Result<Vec<JoinHandle<()>>> {
-    assert_eq!(handles.len(), doors.len(), "the backend must return one handle per shard");
+    assert_eq!(
+        handles.len(),
+        doors.len(),
+        "the backend must return one handle per shard"
+    );
     let broker = Arc::new(config.broker.clone());
     let (low, high) = uuid::Uuid::new_v4().as_u64_pair();
-    let limits = Limits { connections, linger: LINGER };
+    let limits = Limits {
+        connections,
+        linger: LINGER,
+    };
     let mut threads = Vec::new();
     for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
         let (broker, process) = (Arc::clone(&broker), Arc::clone(process));
-        B::descriptor(&handle).map(|descriptor| door.watch(descriptor)).transpose()?;
+        B::descriptor(&handle)
+            .map(|descriptor| door.watch(descriptor))
+            .transpose()?;
         let (options, busy_poll) = (options.clone(), config.busy_poll());
         let run = move || {
             let store = B::store(handle);
@@ -134,18 +156,25 @@ pub(crate) fn spawn<B: Backend>(
             let seen = crate::failpoints::Seen::default();
             #[cfg(feature = "failpoints")]
             let store = crate::failpoints::WatchedStore::new(store, seen.clone());
-            let mut shard = Shard::new(broker, ShardId(index), Seed(low, high), store).with_options(options);
+            let mut shard =
+                Shard::new(broker, ShardId(index), Seed(low, high), store).with_options(options);
             recover(&mut shard, process.origin);
             process.send(Event::ShardRecovered);
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
             let shard = crate::delivering::Marked(shard);
-            if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits).with_busy_poll(busy_poll).run()
+            if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits)
+                .with_busy_poll(busy_poll)
+                .run()
             {
                 process.send(Event::Exit(ExitReason::system("poll sockets", &error)));
             }
         };
-        threads.push(std::thread::Builder::new().name(format!("shard-{index}")).spawn(run)?);
+        threads.push(
+            std::thread::Builder::new()
+                .name(format!("shard-{index}"))
+                .spawn(run)?,
+        );
     }
     Ok(threads)
 }
@@ -165,7 +194,12 @@ fn recover(shard: &mut Shard<impl Store>, origin: Instant) {
         if logged.elapsed() >= PROGRESS_INTERVAL {
             logged = Instant::now();
             let shard = shard.id().0;
-            tracing::info!(shard, "recovering: {} messages in {} queues so far", progress.entries, progress.queues);
+            tracing::info!(
+                shard,
+                "recovering: {} messages in {} queues so far",
+                progress.entries,
+                progress.queues
+            );
         }
     }
 }

@@ -11,25 +11,48 @@ use std::time::{Duration, SystemTime};
 const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 
 fn first_listener(settings: &Effective) -> Option<&'static str> {
-    let schemes = LAYERED.into_iter().chain([HTTPS]).filter(|scheme| scheme.tls);
-    schemes.map(|scheme| scheme.setting).find(|name| !settings.list(name).is_empty())
+    let schemes = LAYERED
+        .into_iter()
+        .chain([HTTPS])
+        .filter(|scheme| scheme.tls);
+    schemes
+        .map(|scheme| scheme.setting)
+        .find(|name| !settings.list(name).is_empty())
 }
 
 /// Checks the settings against each other, without reading files. Returns `None` if there is no certificate.
 pub(crate) fn options(settings: &Effective) -> Result<Option<ServerOptions>, Mistake> {
-    let path = |name| Some(settings.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from);
-    let needs = |name, what| Err(Mistake(format!("{}: {name} needs {what}", settings.get(name).1)));
+    let path = |name| {
+        Some(settings.text(name))
+            .filter(|text| !text.is_empty())
+            .map(PathBuf::from)
+    };
+    let needs = |name, what| {
+        Err(Mistake(format!(
+            "{}: {name} needs {what}",
+            settings.get(name).1
+        )))
+    };
     let mut options = ServerOptions::default();
     (options.key_file, options.client_ca_file) = (path("tls.key"), path("tls.client_ca"));
     options.require_client_cert = settings.text("tls.client_auth") == "required";
     if options.require_client_cert && options.client_ca_file.is_none() {
-        return needs("tls.client_auth", "the issuers of client certificates; set --tls-client-ca (tls.client_ca)");
+        return needs(
+            "tls.client_auth",
+            "the issuers of client certificates; set --tls-client-ca (tls.client_ca)",
+        );
     }
-    let dependent =
-        first_listener(settings).or(["tls.key", "tls.client_ca"].into_iter().find(|name| path(name).is_some()));
+    let dependent = first_listener(settings).or(["tls.key", "tls.client_ca"]
+        .into_iter()
+        .find(|name| path(name).is_some()));
     options.cert_file = match (path("tls.cert"), dependent) {
         (Some(cert), _) => cert,
-        (None, Some(name)) => return needs(name, "a certificate; set --tls-cert and --tls-key (tls.cert, tls.key)"),
+        (None, Some(name)) => {
+            return needs(
+                name,
+                "a certificate; set --tls-cert and --tls-key (tls.cert, tls.key)",
+            );
+        }
         (None, None) => return Ok(None),
     };
     Ok(Some(options))
@@ -42,9 +65,13 @@ pub(crate) fn load(settings: &Effective) -> Result<Option<ServerTls>, Mistake> {
 
 /// Loads the certificate at startup. An expired one does not prevent that, because other listeners still work.
 pub(crate) fn start(settings: &Effective) -> Result<Option<SharedServerTls>, Mistake> {
-    let Some(tls) = load(settings)? else { return Ok(None) };
+    let Some(tls) = load(settings)? else {
+        return Ok(None);
+    };
     if first_listener(settings).is_none() {
-        tracing::warn!("tls.cert is set, but no listener uses TLS; add one such as --listen-tls or --https");
+        tracing::warn!(
+            "tls.cert is set, but no listener uses TLS; add one such as --listen-tls or --https"
+        );
     }
     log_expiry(&tls);
     Ok(Some(SharedServerTls::new(tls)))
@@ -55,22 +82,33 @@ fn log_expiry(tls: &ServerTls) {
     match tls.expires.duration_since(SystemTime::now()) {
         _ if tls.valid_from > SystemTime::now() => {
             let date = humantime::format_rfc3339_seconds(tls.valid_from);
-            tracing::warn!("the TLS certificate is not valid before {date}, so clients reject it; check the clock")
+            tracing::warn!(
+                "the TLS certificate is not valid before {date}, so clients reject it; check the clock"
+            )
         }
-        Ok(left) if left > EXPIRY_WARNING => tracing::info!("the TLS certificate is valid until {date}"),
+        Ok(left) if left > EXPIRY_WARNING => {
+            tracing::info!("the TLS certificate is valid until {date}")
+        }
         Ok(_) => tracing::warn!("the TLS certificate expires at {date}; renew it and send SIGHUP"),
         Err(_) => {
-            tracing::warn!("the TLS certificate expired at {date}, so clients reject it; renew it and send SIGHUP")
+            tracing::warn!(
+                "the TLS certificate expired at {date}, so clients reject it; renew it and send SIGHUP"
+            )
         }
     }
 }
 
 impl Reloadable for SharedServerTls {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let tls = load(settings).map_err(|mistake| mistake.to_string())?.ok_or("removing tls.cert needs a restart")?;
+        let tls = load(settings)
+            .map_err(|mistake| mistake.to_string())?
+            .ok_or("removing tls.cert needs a restart")?;
         if tls.expires < SystemTime::now().min(self.current().expires) {
             let date = humantime::format_rfc3339_seconds(tls.expires);
-            return Err(format!("{}: the certificate expired at {date}; renew it", settings.text("tls.cert")));
+            return Err(format!(
+                "{}: the certificate expired at {date}; renew it",
+                settings.text("tls.cert")
+            ));
         }
         if tls.valid_from > SystemTime::now().max(self.current().valid_from) {
             let date = humantime::format_rfc3339_seconds(tls.valid_from);

@@ -34,23 +34,42 @@ fn file(settings: &Effective) -> Option<UsersFile> {
 }
 
 fn load_file(settings: &Effective) -> Result<Option<Users>, String> {
-    file(settings).map_or(Ok(None), |file| file.load()).map_err(|error| error.text)
+    file(settings)
+        .map_or(Ok(None), |file| file.load())
+        .map_err(|error| error.text)
 }
 
 pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
     let mut policy = Policy::default();
-    let known = |name: &String| Mechanism::by_name(&name.to_ascii_uppercase()).filter(|m| *m != Mechanism::Anonymous);
+    let known = |name: &String| {
+        Mechanism::by_name(&name.to_ascii_uppercase()).filter(|m| *m != Mechanism::Anonymous)
+    };
     let mechanisms: Option<Vec<_>> = settings.list("auth.mechanisms").iter().map(known).collect();
     policy.mechanisms = mechanisms.filter(|all| !all.is_empty()).ok_or_else(|| {
-        invalid(settings, "auth.mechanisms", "must be one or more of EXTERNAL, SCRAM-SHA-256 and PLAIN")
+        invalid(
+            settings,
+            "auth.mechanisms",
+            "must be one or more of EXTERNAL, SCRAM-SHA-256 and PLAIN",
+        )
     })?;
     policy.loopback_guests = settings.text("auth.anonymous") == "loopback";
     policy.allow_plaintext = settings.flag("auth.allow_plaintext");
     policy.allowed_origins = settings.list("http.allowed_origins").into();
-    if !policy.allowed_origins.iter().all(|origin| origin.contains("://")) {
-        return Err(invalid(settings, "http.allowed_origins", "must be origins such as https://console.example.com"));
+    if !policy
+        .allowed_origins
+        .iter()
+        .all(|origin| origin.contains("://"))
+    {
+        return Err(invalid(
+            settings,
+            "http.allowed_origins",
+            "must be origins such as https://console.example.com",
+        ));
     }
-    policy.providers = providers::configured(settings)?.iter().map(|provider| provider.kind()).collect();
+    policy.providers = providers::configured(settings)?
+        .iter()
+        .map(|provider| provider.kind())
+        .collect();
     policy.groups.clone_from(&settings.groups);
     Ok(policy)
 }
@@ -62,10 +81,21 @@ fn joins_cluster(settings: &Effective) -> bool {
 
 /// Checks the precondition for listening beyond loopback. Unreadable files pass here and fail in [`start`].
 pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
-    let Some(file) = file(settings).filter(|_| !joins_cluster(settings)) else { return Ok(()) };
-    let has_none = file.load().is_ok_and(|users| users.as_ref().is_none_or(Users::is_empty));
-    if has_none && settings.secret("auth.admin_password").is_ok_and(|password| password.is_empty()) {
-        return Err(needs_user(&format!("--data {}", shell_word(settings.text("data.dir")))));
+    let Some(file) = file(settings).filter(|_| !joins_cluster(settings)) else {
+        return Ok(());
+    };
+    let has_none = file
+        .load()
+        .is_ok_and(|users| users.as_ref().is_none_or(Users::is_empty));
+    if has_none
+        && settings
+            .secret("auth.admin_password")
+            .is_ok_and(|password| password.is_empty())
+    {
+        return Err(needs_user(&format!(
+            "--data {}",
+            shell_word(settings.text("data.dir"))
+        )));
     }
     Ok(())
 }
@@ -94,7 +124,11 @@ fn needs_user(place: &str) -> String {
 /// Checks that the users, or else the password of the first administrator, can be read.
 pub(crate) fn check_files(settings: &Effective) -> Result<(), Mistake> {
     let users = load_file(settings).map_err(Mistake)?;
-    if users.is_some_and(|users| users.has_admin()) { Ok(()) } else { settings.secret("auth.admin_password").map(drop) }
+    if users.is_some_and(|users| users.has_admin()) {
+        Ok(())
+    } else {
+        settings.secret("auth.admin_password").map(drop)
+    }
 }
 
 /// Loads the users and posts them to every shard. This must happen before any listener is served.
@@ -109,12 +143,17 @@ pub(crate) fn start(
     let (file, policy) = (UsersFile::new(settings.text("data.dir")), policy(settings)?);
     let database = postgres::database(settings)?;
     let publish = move |access: Arc<packhorse_access::Access>| {
-        if access.users().is_some_and(|users| !users.is_empty() && !users.has_admin()) {
+        if access
+            .users()
+            .is_some_and(|users| !users.is_empty() && !users.has_admin())
+        {
             tracing::warn!(
                 "no user is an administrator; add one with `packhorse user add admin --role admin --data DIR`"
             );
         }
-        mailboxes.iter().for_each(|shard| shard.post(Post::Mail(Mail::set_access(Arc::clone(&access)))));
+        mailboxes
+            .iter()
+            .for_each(|shard| shard.post(Post::Mail(Mail::set_access(Arc::clone(&access)))));
     };
     let accounts = match &database {
         Some(database) => Accounts::open(UsersDatabase(UserTable::new(database)), policy, publish),
@@ -122,25 +161,35 @@ pub(crate) fn start(
     };
     let accounts = Arc::new(accounts.map_err(exit)?);
     if let Err(error) = align_first_admin(&accounts, settings) {
-        tracing::warn!("the administrator from the settings may differ from that of other nodes: {error}");
+        tracing::warn!(
+            "the administrator from the settings may differ from that of other nodes: {error}"
+        );
     }
     add_first_admin(&accounts, settings).map_err(exit)?;
     if database.is_some() && accounts.access().is_open() && file.version().is_some() {
-        tracing::warn!("{} is ignored; add users with `packhorse user add NAME --store URL`", file.path().display());
+        tracing::warn!(
+            "{} is ignored; add users with `packhorse user add NAME --store URL`",
+            file.path().display()
+        );
     } else if database.is_none() && accounts.access().users().is_some_and(Users::is_empty) {
         tracing::warn!(
             "{} has no users, so nobody can log in; add one, or delete the file and restart",
             file.path().display()
         );
     }
-    if settings.secret("cluster.secret").is_ok_and(|secret| (1..MIN_SECRET_BYTES).contains(&secret.len())) {
+    if settings
+        .secret("cluster.secret")
+        .is_ok_and(|secret| (1..MIN_SECRET_BYTES).contains(&secret.len()))
+    {
         tracing::warn!(
             "cluster.secret has fewer than {MIN_SECRET_BYTES} bytes; generate one with `openssl rand -base64 32`"
         );
     }
     let failed = |error| ExitReason::system("start the login threads", &error);
-    let mut checker =
-        Checker::start(Duration::from_millis(settings.number("auth.failure_delay_ms"))).map_err(failed)?;
+    let mut checker = Checker::start(Duration::from_millis(
+        settings.number("auth.failure_delay_ms"),
+    ))
+    .map_err(failed)?;
     for provider in providers::configured(settings)? {
         let kind = provider.kind().name();
         if accounts.access().is_open() && !joins_cluster(settings) {
@@ -149,7 +198,9 @@ pub(crate) fn start(
                  admin --role admin` and --data or --store, or set auth.admin_password_file"
             )));
         } else if settings.groups.is_empty() {
-            tracing::warn!("the configuration file has no [[group]], so nobody can log in through {kind}");
+            tracing::warn!(
+                "the configuration file has no [[group]], so nobody can log in through {kind}"
+            );
         }
         checker.add_provider(provider).map_err(failed)?;
     }
@@ -164,7 +215,12 @@ pub(crate) fn share(
     network: &Arc<Network>,
 ) -> Option<Arc<Sharing>> {
     let (registry, network) = (Arc::clone(registry), Arc::clone(network));
-    let sharing = Arc::new(Sharing { file: file(settings)?, registry, network, is_running: false.into() });
+    let sharing = Arc::new(Sharing {
+        file: file(settings)?,
+        registry,
+        network,
+        is_running: false.into(),
+    });
     accounts.set_replica(sharing.clone());
     Some(sharing)
 }
@@ -178,8 +234,12 @@ pub(crate) fn follow(sharing: Arc<Sharing>, accounts: &Arc<Accounts>) -> Result<
         return Err(ExitReason::Storage(error.text));
     }
     let watched = Arc::downgrade(accounts);
-    let thread = std::thread::Builder::new().name("users".into()).spawn(move || watch(&sharing, &watched));
-    thread.map(drop).map_err(|error| ExitReason::system("start the login threads", &error))
+    let thread = std::thread::Builder::new()
+        .name("users".into())
+        .spawn(move || watch(&sharing, &watched));
+    thread
+        .map(drop)
+        .map_err(|error| ExitReason::system("start the login threads", &error))
 }
 
 /// Returns the users file of a node that starts in a cluster.
@@ -189,19 +249,35 @@ fn shared_file(settings: &Effective) -> Option<UsersFile> {
 
 /// Returns a hash that is the same on all nodes. A SCRAM salt is public, so it must not derive from the secret.
 fn common_hash(settings: &Effective, password: &str) -> Result<PasswordHash, Error> {
-    let [cluster, user] = ["cluster.name", "auth.admin_user"].map(|name| settings.text(name).as_bytes());
+    let [cluster, user] =
+        ["cluster.name", "auth.admin_user"].map(|name| settings.text(name).as_bytes());
     packhorse_auth::hash_password_with_salt(password, packhorse_sasl::scram::hmac(cluster, user))
 }
 
 /// Before a file is first shared, removes the random differences between administrators from the same settings.
 fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
-    let Some(file) = shared_file(settings) else { return Ok(()) };
-    let Some(StoredUsers { users, revision: None }) = file.load_revision()? else { return Ok(()) };
-    let (name, password) =
-        (settings.text("auth.admin_user"), settings.secret("auth.admin_password").unwrap_or_default());
+    let Some(file) = shared_file(settings) else {
+        return Ok(());
+    };
+    let Some(StoredUsers {
+        users,
+        revision: None,
+    }) = file.load_revision()?
+    else {
+        return Ok(());
+    };
+    let (name, password) = (
+        settings.text("auth.admin_user"),
+        settings.secret("auth.admin_password").unwrap_or_default(),
+    );
     let password = password.trim_end_matches(['\r', '\n']);
-    let user = users.get(name).filter(|user| user.id != StoredUsers::FIRST_ADMIN_ID);
-    if !user.and_then(|user| user.password.as_ref()).is_some_and(|hash| hash.scram.matches(password)) {
+    let user = users
+        .get(name)
+        .filter(|user| user.id != StoredUsers::FIRST_ADMIN_ID);
+    if !user
+        .and_then(|user| user.password.as_ref())
+        .is_some_and(|hash| hash.scram.matches(password))
+    {
         return Ok(());
     }
     accounts.edit(|users| {
@@ -214,10 +290,16 @@ fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Er
 /// An existing user is never overwritten, so that a changed password survives a restart.
 fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
     let name = settings.text("auth.admin_user");
-    if accounts.access().users().is_some_and(|users| users.has_admin() || users.get(name).is_some()) {
+    if accounts
+        .access()
+        .users()
+        .is_some_and(|users| users.has_admin() || users.get(name).is_some())
+    {
         return Ok(());
     }
-    let password = settings.secret("auth.admin_password").map_err(|mistake| ErrorKind::Invalid.error(mistake.0))?;
+    let password = settings
+        .secret("auth.admin_password")
+        .map_err(|mistake| ErrorKind::Invalid.error(mistake.0))?;
     if password.is_empty() {
         return Ok(());
     }
@@ -226,7 +308,10 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
         // A variable that was filled from a file often keeps its line ending.
         let password = password.trim_end_matches(['\r', '\n']);
         (user.id, user.password) = match shared_file(settings) {
-            Some(_) => (StoredUsers::FIRST_ADMIN_ID, Some(common_hash(settings, password)?)),
+            Some(_) => (
+                StoredUsers::FIRST_ADMIN_ID,
+                Some(common_hash(settings, password)?),
+            ),
             None => (user.id, Some(packhorse_auth::hash_password(password)?)),
         };
         user.role = Role::Admin;
@@ -236,7 +321,11 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
     if added.is_err() && accounts.access().user(name).is_some() {
         return Ok(());
     }
-    added.map_err(|error| error.kind.error(format!("auth.admin_user and auth.admin_password: {error}")))?;
+    added.map_err(|error| {
+        error
+            .kind
+            .error(format!("auth.admin_user and auth.admin_password: {error}"))
+    })?;
     tracing::info!("audit: the first administrator {name:?} was added from the settings");
     Ok(())
 }
@@ -248,15 +337,30 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
         let version = file.version();
         // A failed read, as without free descriptors, can succeed later although the file is the same.
         let is_notified = changes.is_none() && accounts.is_shared();
-        if is_notified || version != seen || matches!(last_error, Some(Error { kind: ErrorKind::Storage, .. })) {
+        if is_notified
+            || version != seen
+            || matches!(
+                last_error,
+                Some(Error {
+                    kind: ErrorKind::Storage,
+                    ..
+                })
+            )
+        {
             let result = accounts.reload(None);
             match &result {
                 Ok(true) if is_notified => {
                     tracing::info!("audit: applied a change that another node made to the users")
                 }
-                Ok(true) => tracing::info!("audit: applied an offline change to {}", file.path().display()),
+                Ok(true) => tracing::info!(
+                    "audit: applied an offline change to {}",
+                    file.path().display()
+                ),
                 Ok(false) if version.is_none() && seen.is_some() && !accounts.is_shared() => {
-                    tracing::warn!("{} is missing; its users stay in force until a restart", file.path().display());
+                    tracing::warn!(
+                        "{} is missing; its users stay in force until a restart",
+                        file.path().display()
+                    );
                 }
                 Err(error) if last_error.as_ref() != Some(error) => {
                     tracing::error!("the previous users stay in force: {error}")
@@ -266,7 +370,11 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
             (seen, last_error) = (version, result.err());
         }
         // The file is polled, because notifications do not work on every system and volume.
-        if changes.get_or_insert_with(|| sharing.watch()).recv_timeout(WATCH_INTERVAL).is_ok() {
+        if changes
+            .get_or_insert_with(|| sharing.watch())
+            .recv_timeout(WATCH_INTERVAL)
+            .is_ok()
+        {
             changes = None;
         }
     }
@@ -274,7 +382,10 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
 
 impl Reloadable for Arc<Accounts> {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let (accounts, policy) = (Arc::clone(self), policy(settings).map_err(|mistake| mistake.0)?);
+        let (accounts, policy) = (
+            Arc::clone(self),
+            policy(settings).map_err(|mistake| mistake.0)?,
+        );
         load_file(settings)?;
         // The commit reads the file again, so that it cannot undo a change that is made in between.
         Ok(Box::new(move || {
@@ -285,6 +396,9 @@ impl Reloadable for Arc<Accounts> {
     }
 
     fn applies(&self, setting: &str) -> bool {
-        matches!(setting, "auth.anonymous" | "auth.allow_plaintext" | "auth.mechanisms" | "http.allowed_origins")
+        matches!(
+            setting,
+            "auth.anonymous" | "auth.allow_plaintext" | "auth.mechanisms" | "http.allowed_origins"
+        )
     }
 }

@@ -25,7 +25,11 @@ impl UsersFile {
     /// Refers to the users in `dir`, which is created by the first change if necessary.
     pub fn new(dir: impl Into<PathBuf>) -> UsersFile {
         let dir = dir.into();
-        UsersFile { dir: crate::paths::expand_home(&dir).filter(|_| !crate::paths::holds_store(&dir)).unwrap_or(dir) }
+        UsersFile {
+            dir: crate::paths::expand_home(&dir)
+                .filter(|_| !crate::paths::holds_store(&dir))
+                .unwrap_or(dir),
+        }
     }
 
     /// Returns the data directory.
@@ -45,13 +49,25 @@ impl UsersFile {
 
     /// Returns a value that changes whenever the file does, or `None` if there is no file.
     pub(crate) fn version(&self) -> Option<(u64, u64, i64, i64)> {
-        self.path().metadata().ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+        self.path()
+            .metadata()
+            .ok()
+            .map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
     }
 
     /// Creates an owner-only file that the broker can read. It never follows a link that was planted for root.
     fn create(&self, path: &Path) -> io::Result<File> {
-        let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        if let Some(owner) = foreign_owner(self.dir.join("STORE").metadata().or_else(|_| self.dir.metadata())?) {
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        if let Some(owner) = foreign_owner(
+            self.dir
+                .join("STORE")
+                .metadata()
+                .or_else(|_| self.dir.metadata())?,
+        ) {
             fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
         }
         Ok(file)
@@ -61,7 +77,9 @@ impl UsersFile {
         create_dir(&std::path::absolute(&self.dir)?)?;
         let path = self.dir.join("users.lock");
         let file = match self.create(&path) {
-            Err(error) if error.kind() == AlreadyExists => File::options().write(true).open(path)?,
+            Err(error) if error.kind() == AlreadyExists => {
+                File::options().write(true).open(path)?
+            }
             created => created?,
         };
         file.lock()?;
@@ -83,25 +101,47 @@ impl UsersFile {
         let path = self.path();
         match read_limited(&path) {
             Ok(text) => format::decode(&text)
-                .map(|users| Some(StoredUsers { users, revision: revision(&text) }))
+                .map(|users| {
+                    Some(StoredUsers {
+                        users,
+                        revision: revision(&text),
+                    })
+                })
                 .map_err(|why| {
-                    ErrorKind::Invalid.error(format!("{}: {why}; correct the file or restore it", path.display()))
+                    ErrorKind::Invalid.error(format!(
+                        "{}: {why}; correct the file or restore it",
+                        path.display()
+                    ))
                 }),
             // A dangling link, as to a volume that is not mounted, must not open the broker.
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory) && !path.is_symlink() => Ok(None),
+            Err(error)
+                if matches!(error.kind(), NotFound | NotADirectory) && !path.is_symlink() =>
+            {
+                Ok(None)
+            }
             Err(error) => Err(self.failed("read", &error)),
         }
     }
 
     pub(crate) fn save_revision(&self, users: &Users, revision: Option<u64>) -> Result<(), Error> {
-        let comment = revision.map(|revision| format!("{REVISION}{revision}\n")).unwrap_or_default();
-        self.replace(&(comment + &format::encode(users))).map_err(|error| self.failed("write", &error))
+        let comment = revision
+            .map(|revision| format!("{REVISION}{revision}\n"))
+            .unwrap_or_default();
+        self.replace(&(comment + &format::encode(users)))
+            .map_err(|error| self.failed("write", &error))
     }
 
     fn failed(&self, action: &str, error: &io::Error) -> Error {
         let denied = error.kind() == io::ErrorKind::PermissionDenied;
-        let advice = if denied { "; run this as the owner of the data directory and its files" } else { "" };
-        ErrorKind::Storage.error(format!("cannot {action} {}: {error}{advice}", self.path().display()))
+        let advice = if denied {
+            "; run this as the owner of the data directory and its files"
+        } else {
+            ""
+        };
+        ErrorKind::Storage.error(format!(
+            "cannot {action} {}: {error}{advice}",
+            self.path().display()
+        ))
     }
 }
 
@@ -109,16 +149,24 @@ fn read_limited(path: &std::path::Path) -> io::Result<String> {
     const MAX_BYTES: u64 = 256 << 20;
 
     let mut text = String::new();
-    io::Read::read_to_string(&mut io::Read::take(fs::File::open(path)?, MAX_BYTES + 1), &mut text)?;
+    io::Read::read_to_string(
+        &mut io::Read::take(fs::File::open(path)?, MAX_BYTES + 1),
+        &mut text,
+    )?;
     if text.len() as u64 > MAX_BYTES {
-        return Err(io::Error::other(format!("it must have at most {MAX_BYTES} bytes")));
+        return Err(io::Error::other(format!(
+            "it must have at most {MAX_BYTES} bytes"
+        )));
     }
     Ok(text)
 }
 
 impl UserStore for UsersFile {
     fn lock(&self) -> Result<Box<dyn Any>, Error> {
-        Ok(Box::new(self.lock_file().map_err(|error| self.failed("lock", &error))?))
+        Ok(Box::new(
+            self.lock_file()
+                .map_err(|error| self.failed("lock", &error))?,
+        ))
     }
 
     fn load(&self) -> Result<Option<Users>, Error> {
@@ -126,12 +174,23 @@ impl UserStore for UsersFile {
     }
 
     fn save(&self, users: &Users) -> Result<(), Error> {
-        self.save_revision(users, read_limited(&self.path()).ok().and_then(|text| revision(&text)))
+        self.save_revision(
+            users,
+            read_limited(&self.path())
+                .ok()
+                .and_then(|text| revision(&text)),
+        )
     }
 }
 
 fn revision(text: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.trim_start_matches('\u{feff}').strip_prefix(REVISION)?.trim().parse().ok())
+    text.lines().find_map(|line| {
+        line.trim_start_matches('\u{feff}')
+            .strip_prefix(REVISION)?
+            .trim()
+            .parse()
+            .ok()
+    })
 }
 
 /// Returns `model` if root is working among another user's files.
@@ -141,7 +200,9 @@ fn foreign_owner(model: Metadata) -> Option<Metadata> {
 
 /// Creates missing directories durably, each with the owner of its parent.
 fn create_dir(dir: &Path) -> io::Result<()> {
-    let Some(parent) = dir.parent().filter(|_| !dir.exists()) else { return Ok(()) };
+    let Some(parent) = dir.parent().filter(|_| !dir.exists()) else {
+        return Ok(());
+    };
     create_dir(parent)?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     if let Some(owner) = foreign_owner(parent.metadata()?) {

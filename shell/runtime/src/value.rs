@@ -36,12 +36,17 @@ impl Value {
 
     pub(crate) fn from_toml(value: &DeValue<'_>) -> Option<Value> {
         Some(match value {
-            DeValue::Integer(n) => Value::Number(u64::from_str_radix(&n.as_str().replace('_', ""), n.radix()).ok()?),
+            DeValue::Integer(n) => {
+                Value::Number(u64::from_str_radix(&n.as_str().replace('_', ""), n.radix()).ok()?)
+            }
             DeValue::Boolean(b) => Value::Flag(*b),
             DeValue::String(t) => Value::Text(t.to_string()),
-            DeValue::Array(items) => {
-                Value::List(items.iter().map(|item| item.get_ref().as_str().map(String::from)).collect::<Option<_>>()?)
-            }
+            DeValue::Array(items) => Value::List(
+                items
+                    .iter()
+                    .map(|item| item.get_ref().as_str().map(String::from))
+                    .collect::<Option<_>>()?,
+            ),
             DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => return None,
         })
     }
@@ -93,8 +98,13 @@ pub enum Kind {
 }
 
 /// Other common names for the words of a [`Kind::Choice`].
-const SYNONYMS: [(&str, &str); 5] =
-    [("warning", "warn"), ("err", "error"), ("trace", "debug"), ("text", "human"), ("plain", "human")];
+const SYNONYMS: [(&str, &str); 5] = [
+    ("warning", "warn"),
+    ("err", "error"),
+    ("trace", "debug"),
+    ("text", "human"),
+    ("plain", "human"),
+];
 
 impl Kind {
     /// Describes the valid values, for error messages.
@@ -102,7 +112,9 @@ impl Kind {
         match self {
             Kind::Number(max) => Kind::Count(0, max).expected(),
             Kind::Count(min, max) => format!("a whole number from {min} to {max}"),
-            Kind::Bytes(min, max) => format!("a size from {min} to {max} bytes; units such as MB and GiB are allowed"),
+            Kind::Bytes(min, max) => {
+                format!("a size from {min} to {max} bytes; units such as MB and GiB are allowed")
+            }
             Kind::Millis(min, max) => {
                 format!("a duration from {min} to {max} ms; units such as s, m and h are allowed")
             }
@@ -113,7 +125,9 @@ impl Kind {
             Kind::Choice(words) => format!("one of {}", words.join(", ")),
             Kind::Endpoint => "ADDRESS:PORT such as localhost:8672 or [::1]:8672".into(),
             Kind::List => "a list of strings".into(),
-            Kind::Endpoints | Kind::Listeners(_) => "a list of ADDRESS:PORT such as 127.0.0.1:5672, [::1]:5672".into(),
+            Kind::Endpoints | Kind::Listeners(_) => {
+                "a list of ADDRESS:PORT such as 127.0.0.1:5672, [::1]:5672".into()
+            }
         }
     }
 
@@ -121,7 +135,9 @@ impl Kind {
     pub fn range(self) -> Option<(u64, u64)> {
         match self {
             Kind::Number(max) => Some((0, max)),
-            Kind::Count(min, max) | Kind::Bytes(min, max) | Kind::Millis(min, max) => Some((min, max)),
+            Kind::Count(min, max) | Kind::Bytes(min, max) | Kind::Millis(min, max) => {
+                Some((min, max))
+            }
             _ => None,
         }
     }
@@ -130,7 +146,9 @@ impl Kind {
     pub fn admits(self, value: &Value) -> bool {
         let endpoint = |text: &String| Endpoint::parse(text).is_some();
         match (self, value) {
-            (_, Value::Number(n)) => self.range().is_some_and(|(min, max)| (min..=max).contains(n)),
+            (_, Value::Number(n)) => self
+                .range()
+                .is_some_and(|(min, max)| (min..=max).contains(n)),
             (Kind::Flag, Value::Flag(_)) | (Kind::Text, Value::Text(_)) => true,
             (Kind::Node, Value::Text(t)) => t.is_empty() || node_url(t).is_some(),
             (Kind::Nodes, Value::List(items)) => items.iter().all(|item| node_url(item).is_some()),
@@ -140,14 +158,17 @@ impl Kind {
             (Kind::Endpoint, Value::Text(t)) => endpoint(t),
             (Kind::Listeners(_), Value::List(items)) => items.iter().all(endpoint),
             (Kind::List, Value::List(_)) => true,
-            (Kind::Endpoints, Value::List(items)) => !items.is_empty() && items.iter().all(endpoint),
+            (Kind::Endpoints, Value::List(items)) => {
+                !items.is_empty() && items.iter().all(endpoint)
+            }
             _ => false,
         }
     }
 
     /// Parses plain text, as in the environment. Returns `None` unless the result is valid.
     pub fn read(self, text: &str) -> Option<Value> {
-        self.convert(&Value::Text(text.into())).filter(|value| self.admits(value))
+        self.convert(&Value::Text(text.into()))
+            .filter(|value| self.admits(value))
     }
 
     /// Converts a value to this type. The range is not checked, because another source may still override the value.
@@ -163,14 +184,18 @@ impl Kind {
         let value = match unquoted {
             Value::Text(text) => self.parse(&text)?,
             Value::List(items)
-                if matches!(self, Kind::Endpoint | Kind::Endpoints | Kind::Nodes | Kind::Listeners(_)) =>
+                if matches!(
+                    self,
+                    Kind::Endpoint | Kind::Endpoints | Kind::Nodes | Kind::Listeners(_)
+                ) =>
             {
                 self.parse(&items.join(","))?
             }
             Value::Number(n) if !verbatim => self.parse(&n.to_string())?,
             other => other,
         };
-        (self.admits(&value) || (self.range().is_some() && matches!(value, Value::Number(_)))).then_some(value)
+        (self.admits(&value) || (self.range().is_some() && matches!(value, Value::Number(_))))
+            .then_some(value)
     }
 
     fn parse(self, text: &str) -> Option<Value> {
@@ -181,19 +206,30 @@ impl Kind {
             Kind::Millis(..) => Value::Number(parse_millis(text).ok()?),
             Kind::Flag => Value::Flag(parse_flag(text)?),
             // A variable that is filled from a file often ends in a newline.
-            Kind::Secret if !text.is_empty() => Value::Secret(SecretText(text.trim_end_matches(['\r', '\n']).into())),
+            Kind::Secret if !text.is_empty() => {
+                Value::Secret(SecretText(text.trim_end_matches(['\r', '\n']).into()))
+            }
             Kind::Text | Kind::Secret => Value::Text(text.into()),
             Kind::Choice(words) => {
-                let matches =
-                    |choice: &&&str| choice.eq_ignore_ascii_case(&word) || SYNONYMS.contains(&(&word, choice));
+                let matches = |choice: &&&str| {
+                    choice.eq_ignore_ascii_case(&word) || SYNONYMS.contains(&(&word, choice))
+                };
                 Value::Text(words.iter().find(matches)?.to_string())
             }
             Kind::Endpoint | Kind::Node => Value::Text(text.trim().into()),
-            Kind::Endpoints | Kind::Nodes | Kind::List => Value::List(items(text).map(String::from).collect()),
+            Kind::Endpoints | Kind::Nodes | Kind::List => {
+                Value::List(items(text).map(String::from).collect())
+            }
             Kind::Listeners(scheme) => {
                 let prefix = format!("{scheme}://");
                 Value::List(
-                    items(&word).map(|item| item.trim_start_matches(&prefix).trim_end_matches('/').into()).collect(),
+                    items(&word)
+                        .map(|item| {
+                            item.trim_start_matches(&prefix)
+                                .trim_end_matches('/')
+                                .into()
+                        })
+                        .collect(),
                 )
             }
         })
@@ -202,7 +238,9 @@ impl Kind {
 
 /// Splits a list at commas and spaces. `config show` prints an empty list as `[]`.
 fn items(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').flat_map(str::split_whitespace).filter(|item| *item != "[]")
+    text.split(',')
+        .flat_map(str::split_whitespace)
+        .filter(|item| *item != "[]")
 }
 
 #[cfg(test)]
@@ -218,9 +256,14 @@ mod tests {
         assert_eq!(Kind::Flag.read("yes"), Some(Value::Flag(true)));
         assert_eq!(Kind::Flag.read("maybe"), None);
         assert_eq!(Kind::Endpoint.read("localhost:x"), None);
-        assert_eq!(Kind::Endpoint.read("[::1]:1"), Some(Value::Text("[::1]:1".into())));
         assert_eq!(
-            Kind::Endpoints.read("[::1]:1, 127.0.0.1:2").map(|v| v.to_string()),
+            Kind::Endpoint.read("[::1]:1"),
+            Some(Value::Text("[::1]:1".into()))
+        );
+        assert_eq!(
+            Kind::Endpoints
+                .read("[::1]:1, 127.0.0.1:2")
+                .map(|v| v.to_string()),
             Some(r#"["[::1]:1", "127.0.0.1:2"]"#.into())
         );
         assert_eq!(Kind::Endpoints.read(""), None);

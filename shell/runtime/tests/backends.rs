@@ -3,7 +3,9 @@
 //! `serve_from` takes over signals and panics, so each test runs itself again as a child process that serves.
 
 use packhorse_model::{BrokerId, ShardId};
-use packhorse_runtime::{Backend, Effective, ExitReason, Flags, OpenContext, Opened, ServeConfig, serve_from};
+use packhorse_runtime::{
+    Backend, Effective, ExitReason, Flags, OpenContext, Opened, ServeConfig, serve_from,
+};
 use packhorse_store::{Failure, Memory, MemoryStore};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
@@ -38,7 +40,11 @@ impl Backend for TestBackend {
         0
     }
 
-    fn open(&mut self, _config: &ServeConfig, context: &OpenContext<'_>) -> Result<Opened<ShardId>, ExitReason> {
+    fn open(
+        &mut self,
+        _config: &ServeConfig,
+        context: &OpenContext<'_>,
+    ) -> Result<Opened<ShardId>, ExitReason> {
         match self {
             TestBackend::HangsInOpen => hang(),
             TestBackend::Standby => {
@@ -85,7 +91,13 @@ impl Server {
         if std::env::var_os(CHILD).is_some() {
             let mut flags = Flags::default();
             let timeout = format!("broker.shutdown_timeout_ms={shutdown_timeout}");
-            for setting in ["broker.shards=1", "amqp.listen=:0", "http.listen=:0", "ready.file=ready.json", &timeout] {
+            for setting in [
+                "broker.shards=1",
+                "amqp.listen=:0",
+                "http.listen=:0",
+                "ready.file=ready.json",
+                &timeout,
+            ] {
                 flags.set_text(setting).unwrap();
             }
             let config = ServeConfig::new(Effective::gather(&flags, []).unwrap()).unwrap();
@@ -93,18 +105,34 @@ impl Server {
         }
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", std::thread::current().name().unwrap()]).env(CHILD, "1").env_remove("NOTIFY_SOCKET");
-        let mut child = command.current_dir(&dir).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        command
+            .args(["--exact", std::thread::current().name().unwrap()])
+            .env(CHILD, "1")
+            .env_remove("NOTIFY_SOCKET");
+        let mut child = command
+            .current_dir(&dir)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let (sender, log) = channel();
         let stderr = BufReader::new(child.stderr.take().unwrap());
-        std::thread::spawn(move || stderr.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        std::thread::spawn(move || {
+            stderr
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|line| sender.send(line))
+        });
         Server { child, log, dir }
     }
 
     /// Waits for `text` in the log and returns the rest of its line.
     fn logged(&self, text: &str) -> String {
         loop {
-            let line = self.log.recv_timeout(TIMEOUT).unwrap_or_else(|e| panic!("no line with {text:?}: {e}"));
+            let line = self
+                .log
+                .recv_timeout(TIMEOUT)
+                .unwrap_or_else(|e| panic!("no line with {text:?}: {e}"));
             println!("{line}");
             if let Some((_, rest)) = line.split_once(text) {
                 return rest.into();
@@ -125,7 +153,11 @@ impl Server {
         self.logged(text);
         self.logged("INFO stopped");
         assert_eq!(self.child.wait().unwrap().code(), Some(0));
-        assert_eq!(std::fs::read_dir(&self.dir).unwrap().count(), 0, "no ready file and no data directory");
+        assert_eq!(
+            std::fs::read_dir(&self.dir).unwrap().count(),
+            0,
+            "no ready file and no data directory"
+        );
     }
 }
 
@@ -138,10 +170,22 @@ impl Drop for Server {
 
 /// Sends `message` through a queue and returns what is delivered.
 fn round_trip(address: &str, message: &[u8]) -> Vec<u8> {
-    let session = packhorse_client::blocking::connect(address).unwrap().session().unwrap();
+    let session = packhorse_client::blocking::connect(address)
+        .unwrap()
+        .session()
+        .unwrap();
     let consumer = session.consumer("q").unwrap();
-    session.producer("q").unwrap().send(packhorse_client::Message::from_encoded(message.to_vec()).unwrap()).unwrap();
-    consumer.receive_timeout(TIMEOUT).unwrap().expect("a delivery").encoded().to_vec()
+    session
+        .producer("q")
+        .unwrap()
+        .send(packhorse_client::Message::from_encoded(message.to_vec()).unwrap())
+        .unwrap();
+    consumer
+        .receive_timeout(TIMEOUT)
+        .unwrap()
+        .expect("a delivery")
+        .encoded()
+        .to_vec()
 }
 
 #[test]

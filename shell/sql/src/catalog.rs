@@ -14,8 +14,7 @@ const ENDS: &str = "
         AND EXISTS (SELECT FROM packhorse.definition AS joined WHERE (joined.node, joined.kind) = (node.id, 20))
         AND NOT EXISTS (
             SELECT FROM packhorse.definition AS fact WHERE (fact.node, fact.kind, fact.key) = (node.id, 29, 'alone'))";
-const PAGE: &str =
-    "SELECT key, value FROM packhorse.definition WHERE node = $1 AND kind = 21 AND key > $2 ORDER BY key LIMIT 4096";
+const PAGE: &str = "SELECT key, value FROM packhorse.definition WHERE node = $1 AND kind = 21 AND key > $2 ORDER BY key LIMIT 4096";
 
 #[derive(Default)]
 pub(crate) struct CatalogReader {
@@ -26,16 +25,24 @@ pub(crate) struct CatalogReader {
 
 impl CatalogReader {
     /// Appends the new records to `pages`.
-    pub(crate) async fn read(&mut self, connection: &mut Connection, own_name: &str) -> Result<(), Error> {
+    pub(crate) async fn read(
+        &mut self,
+        connection: &mut Connection,
+        own_name: &str,
+    ) -> Result<(), Error> {
         for node in connection.query(ENDS, &[(&own_name, Type::TEXT)]).await? {
-            let (id, broker): (i32, _) = (node.get("id"), BrokerId(node.get::<_, Uuid>("broker").into_bytes()));
+            let (id, broker): (i32, _) = (
+                node.get("id"),
+                BrokerId(node.get::<_, Uuid>("broker").into_bytes()),
+            );
             let cursor = self.cursors.entry(broker).or_default();
             while cursor[..] < *node.get::<_, &[u8]>("key") {
                 let params: [Param<'_>; 2] = [(&id, Type::INT4), (&*cursor, Type::BYTEA)];
                 let rows = connection.query(PAGE, &params).await?;
                 let Some(last) = rows.last() else { break };
                 *cursor = last.get("key");
-                self.pages.push((broker, rows.iter().map(|row| row.get("value")).collect()));
+                self.pages
+                    .push((broker, rows.iter().map(|row| row.get("value")).collect()));
             }
         }
         Ok(())
@@ -43,6 +50,9 @@ impl CatalogReader {
 
     /// Returns the nodes whose catalogs have been read.
     pub(crate) fn nodes(&self) -> Vec<Uuid> {
-        self.cursors.keys().map(|node| Uuid::from_bytes(node.0)).collect()
+        self.cursors
+            .keys()
+            .map(|node| Uuid::from_bytes(node.0))
+            .collect()
     }
 }

@@ -1,6 +1,8 @@
 //! The stored form of values that several tables use. These encodings are part of the schema.
 
-use packhorse_model::{ContentFormat, DeadLetter, Head, HeadFlags, Overlay, QueueName, Reason, TxnId, Xid};
+use packhorse_model::{
+    ContentFormat, DeadLetter, Head, HeadFlags, Overlay, QueueName, Reason, TxnId, Xid,
+};
 use packhorse_store::Redelivery;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -18,7 +20,10 @@ pub(crate) struct Hex<T>(pub(crate) T);
 impl<T: Binary> Serialize for Hex<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let bytes = self.0.encode();
-        let digits = bytes.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        let digits = bytes
+            .as_ref()
+            .iter()
+            .flat_map(|byte| [byte >> 4, byte & 15]);
         let digits = digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]));
         serializer.serialize_str(&"\\x".chars().chain(digits).collect::<String>())
     }
@@ -28,9 +33,15 @@ impl<'de, T: Binary> Deserialize<'de> for Hex<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Hex<T>, D::Error> {
         let text = String::deserialize(deserializer)?;
         let bytes: Option<Vec<u8>> = text.strip_prefix("\\x").and_then(|digits| {
-            (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
+            (0..digits.len())
+                .step_by(2)
+                .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
+                .collect()
         });
-        bytes.and_then(|bytes| T::decode(&bytes)).map(Hex).ok_or_else(|| D::Error::custom("invalid bytea value"))
+        bytes
+            .and_then(|bytes| T::decode(&bytes))
+            .map(Hex)
+            .ok_or_else(|| D::Error::custom("invalid bytea value"))
     }
 }
 
@@ -89,13 +100,26 @@ impl Binary for Xid {
 }
 
 pub(crate) fn xid_bytes(xid: &Xid) -> Vec<u8> {
-    [&xid.format_id().to_be_bytes()[..], &[xid.global().len() as u8], xid.global(), xid.qualifier()].concat()
+    [
+        &xid.format_id().to_be_bytes()[..],
+        &[xid.global().len() as u8],
+        xid.global(),
+        xid.qualifier(),
+    ]
+    .concat()
 }
 
 pub(crate) type HeadBytes = [u8; 19];
 
 pub(crate) fn head_bytes(head: &Head) -> HeadBytes {
-    let Head { arrived_ms, ttl_ms, message_format, priority, flags, format } = *head;
+    let Head {
+        arrived_ms,
+        ttl_ms,
+        message_format,
+        priority,
+        flags,
+        format,
+    } = *head;
     let mut bytes = [0; 19];
     bytes[..8].copy_from_slice(&arrived_ms.to_be_bytes());
     bytes[8..12].copy_from_slice(&ttl_ms.to_be_bytes());
@@ -112,7 +136,9 @@ impl Binary for Head {
     fn decode(bytes: &[u8]) -> Option<Head> {
         let (arrived_ms, rest) = bytes.split_first_chunk()?;
         let (ttl_ms, rest) = rest.split_first_chunk()?;
-        let (message_format, &[priority, flags, format]) = rest.split_first_chunk()? else { return None };
+        let (message_format, &[priority, flags, format]) = rest.split_first_chunk()? else {
+            return None;
+        };
         Some(Head {
             arrived_ms: u64::from_be_bytes(*arrived_ms),
             ttl_ms: u32::from_be_bytes(*ttl_ms),
@@ -136,7 +162,9 @@ impl Serialize for Name {
 
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
-        QueueName::new(&String::deserialize(deserializer)?).map(Name).map_err(D::Error::custom)
+        QueueName::new(&String::deserialize(deserializer)?)
+            .map(Name)
+            .map_err(D::Error::custom)
     }
 }
 
@@ -169,20 +197,59 @@ pub(crate) struct StoredOverlay {
 }
 
 impl StoredOverlay {
-    pub(crate) fn new(Overlay { annotations, dead_letter }: Overlay) -> Box<StoredOverlay> {
+    pub(crate) fn new(
+        Overlay {
+            annotations,
+            dead_letter,
+        }: Overlay,
+    ) -> Box<StoredOverlay> {
         let dead_letter = dead_letter.map(|letter| {
-            let DeadLetter { reason, detail, address, sequence, deliveries, leaving } = *letter;
-            StoredDeadLetter { reason, detail: Hex(detail), address: Name(address), sequence, deliveries, leaving }
+            let DeadLetter {
+                reason,
+                detail,
+                address,
+                sequence,
+                deliveries,
+                leaving,
+            } = *letter;
+            StoredDeadLetter {
+                reason,
+                detail: Hex(detail),
+                address: Name(address),
+                sequence,
+                deliveries,
+                leaving,
+            }
         });
-        Box::new(StoredOverlay { annotations: Hex(annotations), dead_letter })
+        Box::new(StoredOverlay {
+            annotations: Hex(annotations),
+            dead_letter,
+        })
     }
 
     pub(crate) fn recover(self) -> Box<Overlay> {
         let dead_letter = self.dead_letter.map(|letter| {
-            let StoredDeadLetter { reason, detail, address, sequence, deliveries, leaving } = letter;
-            Box::new(DeadLetter { reason, detail: detail.0, address: address.0, sequence, deliveries, leaving })
+            let StoredDeadLetter {
+                reason,
+                detail,
+                address,
+                sequence,
+                deliveries,
+                leaving,
+            } = letter;
+            Box::new(DeadLetter {
+                reason,
+                detail: detail.0,
+                address: address.0,
+                sequence,
+                deliveries,
+                leaving,
+            })
         });
-        Box::new(Overlay { annotations: self.annotations.0, dead_letter })
+        Box::new(Overlay {
+            annotations: self.annotations.0,
+            dead_letter,
+        })
     }
 }
 
@@ -194,13 +261,31 @@ pub(crate) struct StoredRedelivery {
 }
 
 impl StoredRedelivery {
-    pub(crate) fn new(Redelivery { deliveries, attempts, overlay }: Redelivery) -> StoredRedelivery {
-        StoredRedelivery { deliveries, attempts, overlay: overlay.map(|overlay| StoredOverlay::new(*overlay)) }
+    pub(crate) fn new(
+        Redelivery {
+            deliveries,
+            attempts,
+            overlay,
+        }: Redelivery,
+    ) -> StoredRedelivery {
+        StoredRedelivery {
+            deliveries,
+            attempts,
+            overlay: overlay.map(|overlay| StoredOverlay::new(*overlay)),
+        }
     }
 
     pub(crate) fn recover(self) -> Redelivery {
-        let StoredRedelivery { deliveries, attempts, overlay } = self;
-        Redelivery { deliveries, attempts, overlay: overlay.map(|overlay| overlay.recover()) }
+        let StoredRedelivery {
+            deliveries,
+            attempts,
+            overlay,
+        } = self;
+        Redelivery {
+            deliveries,
+            attempts,
+            overlay: overlay.map(|overlay| overlay.recover()),
+        }
     }
 }
 

@@ -82,7 +82,11 @@ impl Connection {
 
     /// Returns a connection for small statements, which gives up on a lost reply sooner.
     pub(crate) fn for_heartbeats(database: &Database, purpose: &'static str) -> Connection {
-        Connection { idle_probes: 1, max_idle_probes: 1, ..Connection::new(database, purpose) }
+        Connection {
+            idle_probes: 1,
+            max_idle_probes: 1,
+            ..Connection::new(database, purpose)
+        }
     }
 
     /// Returns the database.
@@ -92,7 +96,10 @@ impl Connection {
 
     /// Returns the number by which others can find the sessions of this process, unless a pooler stands in between.
     pub(crate) fn process_tag(&self) -> Option<u32> {
-        self.session.as_ref().filter(|session| session.is_direct).map(|_| *PROCESS_TAG)
+        self.session
+            .as_ref()
+            .filter(|session| session.is_direct)
+            .map(|_| *PROCESS_TAG)
     }
 
     /// Runs one statement. A commit whose wait for a replica was canceled fails with [`ErrorKind::Unavailable`].
@@ -106,7 +113,9 @@ impl Connection {
         if session.is_direct && !session.statements.contains_key(sql) {
             let types = Vec::from_iter(params.iter().map(|(_, kind)| kind.clone()));
             let request = session.client.prepare_typed(sql, &types);
-            let statement = self.watch(&session.label, &mut session.socket, request).await?;
+            let statement = self
+                .watch(&session.label, &mut session.socket, request)
+                .await?;
             session.statements.insert(sql.into(), statement);
         }
         self.keep_session(session, in_transaction);
@@ -122,7 +131,10 @@ impl Connection {
         next: Option<(&str, &[Param<'_>])>,
     ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let may_repeat = !self.in_transaction;
-        match self.query_once(sql, params, next.filter(|_| may_repeat)).await {
+        match self
+            .query_once(sql, params, next.filter(|_| may_repeat))
+            .await
+        {
             Err(error) if error.hit_time_limit && may_repeat => {
                 self.begin().await?;
                 let rows = self.query_once(sql, params, None).await?;
@@ -140,10 +152,14 @@ impl Connection {
     ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let (mut session, in_transaction) = self.take_session().await?;
         let (client, statements) = (&session.client, &session.statements);
-        let second = async { Ok(async { run(client, statements, next?.0, next?.1).await.ok()?.pop() }.await) };
+        let second = async {
+            Ok(async { run(client, statements, next?.0, next?.1).await.ok()?.pop() }.await)
+        };
         // A statement is sent when its future is first polled.
         let both = async { tokio::try_join!(biased; run(client, statements, sql, params), second) };
-        let rows = self.watch(&session.label, &mut session.socket, both).await?;
+        let rows = self
+            .watch(&session.label, &mut session.socket, both)
+            .await?;
         self.keep_session(session, in_transaction);
         Ok(rows)
     }
@@ -151,13 +167,20 @@ impl Connection {
     /// Runs a statement that must return a row.
     pub async fn query_one(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Row, Error> {
         let row = self.query(sql, params).await?.pop();
-        row.ok_or_else(|| ErrorKind::Data.error("a row of the schema packhorse is missing; restore the database"))
+        row.ok_or_else(|| {
+            ErrorKind::Data.error("a row of the schema packhorse is missing; restore the database")
+        })
     }
 
     /// Runs statements without parameters.
     pub async fn batch(&mut self, sql: &str) -> Result<(), Error> {
         let (mut session, _) = self.take_session().await?;
-        self.watch(&session.label, &mut session.socket, session.client.batch_execute(sql)).await?;
+        self.watch(
+            &session.label,
+            &mut session.socket,
+            session.client.batch_execute(sql),
+        )
+        .await?;
         self.keep_session(session, true);
         Ok(())
     }
@@ -178,17 +201,30 @@ impl Connection {
     async fn take_session(&mut self) -> Result<(Session, bool), Error> {
         let in_transaction = std::mem::take(&mut self.in_transaction);
         if let Some(mut session) = self.session.take()
-            && (in_transaction || session.last_used.elapsed() < CHECK_AFTER || session.is_open().await)
+            && (in_transaction
+                || session.last_used.elapsed() < CHECK_AFTER
+                || session.is_open().await)
         {
             return Ok((session, in_transaction));
         }
         static SESSIONS: AtomicU16 = AtomicU16::new(0);
-        let label = format!("packhorse {} {:08x}{:04x}", self.purpose, *PROCESS_TAG, SESSIONS.fetch_add(1, Relaxed));
+        let label = format!(
+            "packhorse {} {:08x}{:04x}",
+            self.purpose,
+            *PROCESS_TAG,
+            SESSIONS.fetch_add(1, Relaxed)
+        );
         Ok((Box::pin(self.database.connect(&label)).await?, false))
     }
 
     fn keep_session(&mut self, session: Session, in_transaction: bool) {
-        (self.session, self.in_transaction) = (Some(Session { last_used: Instant::now(), ..session }), in_transaction);
+        (self.session, self.in_transaction) = (
+            Some(Session {
+                last_used: Instant::now(),
+                ..session
+            }),
+            in_transaction,
+        );
     }
 
     async fn watch<T>(
@@ -216,7 +252,14 @@ async fn run(
     params: &[Param<'_>],
 ) -> Result<Vec<Row>, tokio_postgres::Error> {
     match statements.get(sql) {
-        Some(statement) => client.query(statement, &Vec::from_iter(params.iter().map(|(value, _)| *value))).await,
+        Some(statement) => {
+            client
+                .query(
+                    statement,
+                    &Vec::from_iter(params.iter().map(|(value, _)| *value)),
+                )
+                .await
+        }
         None => client.query_typed(sql, params).await,
     }
 }
@@ -226,15 +269,28 @@ async fn until_lost(database: &Database, label: &str, limit: u32) {
     let mut misses = 0;
     while misses < limit {
         sleep(PROBE_INTERVAL).await;
-        misses = if Box::pin(probe(database, label)).await == Some(true) { 0 } else { misses + 1 };
+        misses = if Box::pin(probe(database, label)).await == Some(true) {
+            0
+        } else {
+            misses + 1
+        };
     }
 }
 
 async fn probe(database: &Database, label: &str) -> Option<bool> {
-    let Session { client, mut socket, .. } = database.connect("packhorse probe").await.ok()?;
+    let Session {
+        client, mut socket, ..
+    } = database.connect("packhorse probe").await.ok()?;
     let params: [Param<'_>; 1] = [(&label, Type::TEXT)];
     let request = drive(database, &mut socket, client.query_typed(PROBE, &params));
-    Some(timeout(PROBE_INTERVAL, request).await.ok()?.ok()?.first()?.get(0))
+    Some(
+        timeout(PROBE_INTERVAL, request)
+            .await
+            .ok()?
+            .ok()?
+            .first()?
+            .get(0),
+    )
 }
 
 /// One login to the server.
@@ -261,17 +317,31 @@ impl Session {
     }
 
     /// Sets parameters of the new session, and returns whether it is read-only.
-    pub(crate) async fn start(&mut self, database: &Database, parameters: &[(&str, String)]) -> Result<bool, Error> {
+    pub(crate) async fn start(
+        &mut self,
+        database: &Database,
+        parameters: &[(&str, String)],
+    ) -> Result<bool, Error> {
         for (name, value) in parameters {
             let params: [Param<'_>; _] = [(name, Type::TEXT), (value, Type::TEXT)];
-            drive(database, &mut self.socket, self.client.query_typed("SELECT set_config($1, $2, false)", &params))
-                .await?;
+            drive(
+                database,
+                &mut self.socket,
+                self.client
+                    .query_typed("SELECT set_config($1, $2, false)", &params),
+            )
+            .await?;
         }
         // A pooler logs in by itself and sets the name afterwards, which leaves `reset_val` unchanged.
         let sql = "SELECT current_setting('transaction_read_only')::bool, starts_with(reset_val, $1) IS TRUE
                    FROM pg_settings WHERE name = 'application_name'";
         let params: [Param<'_>; _] = [(&self.label, Type::TEXT)];
-        let rows = drive(database, &mut self.socket, self.client.query_typed(sql, &params)).await?;
+        let rows = drive(
+            database,
+            &mut self.socket,
+            self.client.query_typed(sql, &params),
+        )
+        .await?;
         self.is_direct = rows.iter().any(|row| row.get(1));
         Ok(rows.iter().any(|row| row.get(0)))
     }
@@ -300,7 +370,9 @@ async fn drive<T>(
                 Some(AsyncMessage::Notice(notice)) if is_canceled_replica_wait(&notice) => {
                     canceled = Some(ErrorKind::Unavailable.error(notice.message()));
                 }
-                Some(AsyncMessage::Notice(notice)) if notice.parsed_severity() == Some(Severity::Warning) => {
+                Some(AsyncMessage::Notice(notice))
+                    if notice.parsed_severity() == Some(Severity::Warning) =>
+                {
                     database.record_warning(notice.message());
                 }
                 Some(_) => {}
@@ -313,12 +385,17 @@ async fn drive<T>(
 
 /// Such a commit reports success. The warning has no SQLSTATE of its own, and its text depends on `lc_messages`.
 fn is_canceled_replica_wait(notice: &DbError) -> bool {
-    notice.routine() == Some("SyncRepWaitForLSN") || notice.message().contains("wait for synchronous replication")
+    notice.routine() == Some("SyncRepWaitForLSN")
+        || notice
+            .message()
+            .contains("wait for synchronous replication")
 }
 
 /// Returns a runtime for one thread. A [`Connection`] must stay with the runtime that first used it.
 pub(crate) fn runtime() -> Result<Runtime, Error> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+    Ok(tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?)
 }
 
 /// Runs `work` on the calling thread.

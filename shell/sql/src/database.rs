@@ -85,9 +85,16 @@ impl Database {
     /// Returns whether `text` looks like a URL or a connection string, even a mistyped one. Such text may contain a
     /// password, so it must not be printed or taken for a path.
     pub fn resembles_url(text: &str) -> bool {
-        let is_scheme =
-            |word: &str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphanumeric() || "+:".contains(c));
-        text.trim().split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme)) || url::assigns_password(text)
+        let is_scheme = |word: &str| {
+            word.len() > 1
+                && word
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "+:".contains(c))
+        };
+        text.trim()
+            .split_once(":/")
+            .is_some_and(|(scheme, _)| is_scheme(scheme))
+            || url::assigns_password(text)
     }
 
     /// Parses a URL and completes it from the environment, without connecting.
@@ -97,16 +104,26 @@ impl Database {
     }
 
     /// Like [`Database::parse`], but calls `url` again for each connection, so that the login can be rotated.
-    pub fn from_source(url: impl Fn() -> Result<String, String> + Send + Sync + 'static) -> Result<Database, Error> {
+    pub fn from_source(
+        url: impl Fn() -> Result<String, String> + Send + Sync + 'static,
+    ) -> Result<Database, Error> {
         let source = move || {
-            let environment = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-            Settings::parse(&url().map_err(|why| ErrorKind::Config.error(why))?, &environment)
+            let environment =
+                |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+            Settings::parse(
+                &url().map_err(|why| ErrorKind::Config.error(why))?,
+                &environment,
+            )
         };
         let initial = Arc::new(source()?);
         Ok(Database(Arc::new(Shared {
             source: Box::new(source),
             warning: LatestWarning::default(),
-            history: Mutex::new(History { settings: Arc::clone(&initial), primary: None, logged: SortedMap::new() }),
+            history: Mutex::new(History {
+                settings: Arc::clone(&initial),
+                primary: None,
+                logged: SortedMap::new(),
+            }),
             initial,
         })))
     }
@@ -151,12 +168,17 @@ impl Database {
 
 impl Settings {
     fn parse(url: &str, environment: Environment<'_>) -> Result<Settings, Error> {
-        let settings = Options::parse(url, environment).and_then(|options| Settings::new(options, environment));
-        settings.map_err(|why| ErrorKind::Config.error(format!("the PostgreSQL URL is invalid: {why}")))
+        let settings = Options::parse(url, environment)
+            .and_then(|options| Settings::new(options, environment));
+        settings
+            .map_err(|why| ErrorKind::Config.error(format!("the PostgreSQL URL is invalid: {why}")))
     }
 
     fn new(options: Options, environment: Environment<'_>) -> Result<Settings, String> {
-        let user = options.get("user").map(String::from).or_else(|| whoami::username().ok());
+        let user = options
+            .get("user")
+            .map(String::from)
+            .or_else(|| whoami::username().ok());
         let user = user.ok_or("it must name a user")?;
         let name = options.get("dbname").unwrap_or(&user).to_owned();
         let bindings = [
@@ -164,26 +186,39 @@ impl Settings {
             ("prefer", ChannelBinding::Prefer),
             ("require", ChannelBinding::Require),
         ];
-        let positive = |key, default| options.number(key).map(|n| n.filter(|n| *n > 0).unwrap_or(default));
+        let positive = |key, default| {
+            options
+                .number(key)
+                .map(|n| n.filter(|n| *n > 0).unwrap_or(default))
+        };
         let seconds = |key, default| positive(key, default).map(|n| Duration::from_secs(n.into()));
         let mut common = Config::new();
         common
             .user(&user)
             .dbname(&name)
-            .channel_binding(options.choice("channel_binding", &bindings)?.unwrap_or(ChannelBinding::Prefer))
+            .channel_binding(
+                options
+                    .choice("channel_binding", &bindings)?
+                    .unwrap_or(ChannelBinding::Prefer),
+            )
             .keepalives(options.number("keepalives")? != Some(0))
             .keepalives_idle(seconds("keepalives_idle", 30)?)
             .keepalives_interval(seconds("keepalives_interval", 10)?)
             .keepalives_retries(positive("keepalives_count", 3)?)
-            .tcp_user_timeout(Duration::from_millis(positive("tcp_user_timeout", 0)?.into()));
+            .tcp_user_timeout(Duration::from_millis(
+                positive("tcp_user_timeout", 0)?.into(),
+            ));
         if let Some(server_options) = options.get("options") {
             common.options(server_options);
         }
         let (hosts, connect_timeout) = (hosts(&options)?, seconds("connect_timeout", 5)?);
-        let session = options::SESSION_VARIABLES.into_iter().filter_map(|(variable, parameter)| {
-            let is_set = |value: &String| !value.is_empty() && !value.eq_ignore_ascii_case("default");
-            Some((parameter, environment(variable).filter(is_set)?))
-        });
+        let session = options::SESSION_VARIABLES
+            .into_iter()
+            .filter_map(|(variable, parameter)| {
+                let is_set =
+                    |value: &String| !value.is_empty() && !value.eq_ignore_ascii_case("default");
+                Some((parameter, environment(variable).filter(is_set)?))
+            });
         Ok(Settings {
             hosts,
             user,
@@ -208,46 +243,79 @@ fn hosts(options: &Options) -> Result<Vec<Host>, String> {
         ("verify-full", TlsMode::VerifyFull),
     ];
     let uses_system_roots = options.get("sslrootcert") == Some("system");
-    let mode = options.choice("sslmode", &modes)?.or(uses_system_roots.then_some(TlsMode::VerifyFull));
-    let local_mode = if options.flag("requiressl")? == Some(true) { TlsMode::Require } else { TlsMode::Prefer };
+    let mode = options
+        .choice("sslmode", &modes)?
+        .or(uses_system_roots.then_some(TlsMode::VerifyFull));
+    let local_mode = if options.flag("requiressl")? == Some(true) {
+        TlsMode::Require
+    } else {
+        TlsMode::Prefer
+    };
     let [names, addresses, ports] = ["host", "hostaddr", "port"].map(|key| options.list(key));
     let count = names.len().max(addresses.len()).max(1);
     if ports.len() > 1 && ports.len() != count {
         return Err(format!("it has {} ports for {count} hosts", ports.len()));
     }
     let host = |index: usize| {
-        let name = names.get(index).or(addresses.get(index)).copied().filter(|name| !name.is_empty());
+        let name = names
+            .get(index)
+            .or(addresses.get(index))
+            .copied()
+            .filter(|name| !name.is_empty());
         let name = name.unwrap_or(default_socket_directory()).to_owned();
-        let address = addresses.get(index).map(|address| address.parse::<IpAddr>()).transpose();
+        let address = addresses
+            .get(index)
+            .map(|address| address.parse::<IpAddr>())
+            .transpose();
         let address = address.map_err(|_| "hostaddr must be an IP address")?;
-        let is_local =
-            address.or(name.parse().ok()).map_or(name.eq_ignore_ascii_case("localhost"), |ip| ip.is_loopback());
+        let is_local = address
+            .or(name.parse().ok())
+            .map_or(name.eq_ignore_ascii_case("localhost"), |ip| {
+                ip.is_loopback()
+            });
         let tls = match mode {
             _ if name.starts_with('/') && address.is_none() => TlsMode::Disable,
             Some(mode) => mode,
             None if is_local => local_mode,
             None => TlsMode::VerifyFull,
         };
-        Ok(Host { name, address, port: url::parse_port(ports.get(index).or(ports.first()).unwrap_or(&""))?, tls })
+        Ok(Host {
+            name,
+            address,
+            port: url::parse_port(ports.get(index).or(ports.first()).unwrap_or(&""))?,
+            tls,
+        })
     };
     (0..count).map(host).collect()
 }
 
 fn default_socket_directory() -> &'static str {
-    Some("/var/run/postgresql").filter(|directory| Path::new(directory).is_dir()).unwrap_or("/tmp")
+    Some("/var/run/postgresql")
+        .filter(|directory| Path::new(directory).is_dir())
+        .unwrap_or("/tmp")
 }
 
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, port) = (self.name.replace('/', "%2F"), self.port);
-        if name.contains(':') { write!(f, "[{name}]:{port}") } else { write!(f, "{name}:{port}") }
+        if name.contains(':') {
+            write!(f, "[{name}]:{port}")
+        } else {
+            write!(f, "{name}:{port}")
+        }
     }
 }
 
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hosts: Vec<_> = self.hosts.iter().map(Host::to_string).collect();
-        write!(f, "postgres://{}@{}/{}", self.user, hosts.join(","), self.name)
+        write!(
+            f,
+            "postgres://{}@{}/{}",
+            self.user,
+            hosts.join(","),
+            self.name
+        )
     }
 }
 

@@ -39,7 +39,11 @@ pub struct Error {
 impl ErrorKind {
     /// Returns an error of this kind.
     pub fn error(self, text: impl Into<String>) -> Error {
-        Error { kind: self, text: text.into(), hit_time_limit: false }
+        Error {
+            kind: self,
+            text: text.into(),
+            hit_time_limit: false,
+        }
     }
 
     fn of_sql_state(code: &str) -> ErrorKind {
@@ -48,9 +52,8 @@ impl ErrorKind {
             ("53100", _) => ErrorKind::Full,
             ("42501", _) | (_, "28" | "3D") => ErrorKind::Config,
             // Read-only, timeouts and locks; then connections, deadlocks, resources, and cancels or shutdowns.
-            ("PH002" | "25006" | "25P03" | "25P04" | "55P03", _) | (_, "08" | "40" | "53" | "57") => {
-                ErrorKind::Unavailable
-            }
+            ("PH002" | "25006" | "25P03" | "25P04" | "55P03", _)
+            | (_, "08" | "40" | "53" | "57") => ErrorKind::Unavailable,
             _ => ErrorKind::Failed,
         }
     }
@@ -80,7 +83,10 @@ impl From<tokio_postgres::Error> for Error {
             let code = error.code().code();
             // The timeouts for statements, locks, transactions and idle sessions.
             let hit_time_limit = matches!(code, "57014" | "55P03" | "25P04" | "57P05");
-            return Error { hit_time_limit, ..ErrorKind::of_sql_state(code).error(error.message()) };
+            return Error {
+                hit_time_limit,
+                ..ErrorKind::of_sql_state(code).error(error.message())
+            };
         }
         match error.source() {
             Some(cause) => match cause.downcast_ref::<io::Error>() {
@@ -94,6 +100,8 @@ impl From<tokio_postgres::Error> for Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
-        ErrorKind::Failed.error(format!("{error}; check the resource limits of this process (ulimit -a)"))
+        ErrorKind::Failed.error(format!(
+            "{error}; check the resource limits of this process (ulimit -a)"
+        ))
     }
 }

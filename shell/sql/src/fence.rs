@@ -46,8 +46,17 @@ impl Fence {
     ///
     /// # Errors
     /// Transient errors are retried without limit. Any other ends the lease.
-    pub async fn commit(&mut self, sql: &str, params: &[Param<'_>], on_full: impl FnMut(bool)) -> Result<(), Error> {
-        self.commit_once(async |fence: &mut Fence, tip| fence.send(tip, sql, params).await, on_full).await
+    pub async fn commit(
+        &mut self,
+        sql: &str,
+        params: &[Param<'_>],
+        on_full: impl FnMut(bool),
+    ) -> Result<(), Error> {
+        self.commit_once(
+            async |fence: &mut Fence, tip| fence.send(tip, sql, params).await,
+            on_full,
+        )
+        .await
     }
 
     /// Like [`Fence::commit`], for a block of several statements. `steps` must begin with [`Transaction::pass_fence`].
@@ -76,7 +85,10 @@ impl Fence {
 
     /// Makes the first attempt at the next block in the open transaction of `connection`. Returns the previous connection.
     pub(crate) fn adopt(&mut self, connection: Connection) -> Connection {
-        assert!(!self.lease.has_open_block(), "an empty block would commit the transaction");
+        assert!(
+            !self.lease.has_open_block(),
+            "an empty block would commit the transaction"
+        );
         self.has_adopted = true;
         std::mem::replace(&mut self.connection, connection)
     }
@@ -115,7 +127,10 @@ impl Fence {
             if error.kind == ErrorKind::Full && !std::mem::replace(&mut is_full, true) {
                 on_full(true);
             }
-            tip = self.recover(tip, error).await.inspect_err(|error| self.lease.fail(error.clone()))?;
+            tip = self
+                .recover(tip, error)
+                .await
+                .inspect_err(|error| self.lease.fail(error.clone()))?;
         }
         self.lease.confirm(tip);
         if is_full {
@@ -158,7 +173,11 @@ impl Fence {
 
     /// Commits empty blocks on top of `tip` while another session looks for one that waits for a replica.
     async fn watch_commits(&mut self, tip: &mut i64) -> Result<(), Error> {
-        let (database, started, is_done) = (self.lease.database().clone(), Instant::now(), AtomicBool::new(false));
+        let (database, started, is_done) = (
+            self.lease.database().clone(),
+            Instant::now(),
+            AtomicBool::new(false),
+        );
         let watch = async {
             let is_seen = replica::sees_waiting_commit(&database).await;
             is_done.store(true, Relaxed);
@@ -178,19 +197,33 @@ impl Fence {
         result
     }
 
-    pub(crate) async fn send(&mut self, tip: i64, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
+    pub(crate) async fn send(
+        &mut self,
+        tip: i64,
+        sql: &str,
+        params: &[Param<'_>],
+    ) -> Result<(), Error> {
         // Any error closes the connection, and so ends the transaction.
         let must_commit = std::mem::take(&mut self.has_adopted);
         let (node, holder) = (self.lease.node(), self.lease.holder());
-        let fence: [Param<'_>; 3] = [(&node, Type::INT4), (&holder, Type::UUID), (&tip, Type::INT8)];
+        let fence: [Param<'_>; 3] = [
+            (&node, Type::INT4),
+            (&holder, Type::UUID),
+            (&tip, Type::INT8),
+        ];
         let block: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
-        let check = (self.lease.replication() == Replication::Sync).then_some((replica::STATE, &block[..]));
+        let check =
+            (self.lease.replication() == Replication::Sync).then_some((replica::STATE, &block[..]));
         let params = [&fence, params].concat();
         for (sql, params) in check.into_iter().chain([(sql, &params[..])]) {
             self.connection.prepare(sql, params).await?;
         }
         self.replicas = self.connection.query_ahead(sql, &params, check).await?.1;
-        if must_commit { self.connection.commit().await } else { Ok(()) }
+        if must_commit {
+            self.connection.commit().await
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the block to continue from after a failed attempt on top of `tip`.
@@ -199,11 +232,17 @@ impl Fence {
             self.lease.set_problem(Task::Writing, Some(&error));
             tokio::time::sleep(RETRY_INTERVAL).await;
         } else if error.kind != ErrorKind::Fenced {
-            return Err(ErrorKind::Failed.error(format!("the database refused block {}: {error}", tip + 1)));
+            return Err(
+                ErrorKind::Failed.error(format!("the database refused block {}: {error}", tip + 1))
+            );
         }
         let found = self.lease.locate(&mut self.connection).await?;
         // The fence also refuses an attempt that an earlier, delayed one has overtaken. The tip has then moved.
-        if error.kind == ErrorKind::Fenced && found == tip { Err(error) } else { Ok(found) }
+        if error.kind == ErrorKind::Fenced && found == tip {
+            Err(error)
+        } else {
+            Ok(found)
+        }
     }
 }
 
@@ -218,12 +257,20 @@ impl Transaction<'_> {
     pub(crate) async fn pass_fence(&mut self, broker_ms: i64) -> Result<(), Error> {
         let sql = "SELECT packhorse.fence($1, $2, $3, $4), set_config('enable_bitmapscan', 'off', true), \
                    set_config('plan_cache_mode', 'force_generic_plan', true)";
-        self.fence.send(self.tip, sql, &[(&broker_ms, Type::INT8)]).await
+        self.fence
+            .send(self.tip, sql, &[(&broker_ms, Type::INT8)])
+            .await
     }
 
     /// Runs a statement in which `$1` is the node, and `params` start at `$2`.
-    pub(crate) async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
-        let Fence { lease, connection, .. } = &mut *self.fence;
+    pub(crate) async fn query(
+        &mut self,
+        sql: &str,
+        params: &[Param<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let Fence {
+            lease, connection, ..
+        } = &mut *self.fence;
         let node: Param<'_> = (&lease.node(), Type::INT4);
         let rows = connection.query(sql, &[&[node], params].concat()).await?;
         // A block that makes progress is not stuck, however long it takes.

@@ -134,7 +134,9 @@ impl Lease {
 
     /// Returns whether clients may be served, because the last renewal has not run out.
     pub fn is_valid(&self) -> bool {
-        now_ms() < self.0.valid_until.load(SeqCst) && self.0.failure.get().is_none() && !self.0.is_crashing.load(SeqCst)
+        now_ms() < self.0.valid_until.load(SeqCst)
+            && self.0.failure.get().is_none()
+            && !self.0.is_crashing.load(SeqCst)
     }
 
     /// Returns whether a process of the adopted node has returned.
@@ -162,19 +164,33 @@ impl Lease {
     pub fn alarms(&self) -> Vec<String> {
         let waited_ms = now_ms().saturating_sub(self.0.writing_since.load(SeqCst));
         let slow = (waited_ms >= SLOW_BLOCK_MS).then(|| {
-            format!("a commit has waited for {} s; check the database's replicas and locks", waited_ms / 1000)
+            format!(
+                "a commit has waited for {} s; check the database's replicas and locks",
+                waited_ms / 1000
+            )
         });
-        self.problems().iter().flatten().cloned().chain(slow).collect()
+        self.problems()
+            .iter()
+            .flatten()
+            .cloned()
+            .chain(slow)
+            .collect()
     }
 
     /// Records an orderly end and lets a standby take over at once. All blocks must be durable.
     pub fn release(&self) -> Result<(), Error> {
-        self.0.end.get_or_init(|| ErrorKind::Fenced.error("the lease was released"));
+        self.0
+            .end
+            .get_or_init(|| ErrorKind::Fenced.error("the lease was released"));
         self.0.valid_until.store(0, SeqCst);
         // Offline commands call this from inside their own runtime.
-        let release = || block_on(self.give_up(&mut Connection::new(self.database(), "lease"), true));
+        let release =
+            || block_on(self.give_up(&mut Connection::new(self.database(), "lease"), true));
         std::thread::scope(|scope| {
-            std::thread::Builder::new().spawn_scoped(scope, release)?.join().expect("releasing does not panic")
+            std::thread::Builder::new()
+                .spawn_scoped(scope, release)?
+                .join()
+                .expect("releasing does not panic")
         })
     }
 
@@ -184,7 +200,10 @@ impl Lease {
         let (lease, (done, finished)) = (self.clone(), std::sync::mpsc::channel());
         let record = move || {
             let sql = "UPDATE packhorse.run SET crashed = true WHERE node = $1 AND holder = $2";
-            done.send(block_on(Connection::new(lease.database(), "lease").query(sql, &lease.key())).is_ok())
+            done.send(
+                block_on(Connection::new(lease.database(), "lease").query(sql, &lease.key()))
+                    .is_ok(),
+            )
         };
         if std::thread::Builder::new().spawn(record).is_ok() {
             let _ = finished.recv_timeout(CRASH_TIMEOUT);
@@ -199,11 +218,25 @@ impl Lease {
                 WHERE id = $1 AND holder = $2 RETURNING set_config('synchronous_commit', 'local', true))
             UPDATE packhorse.run SET orderly = $4 FROM released WHERE holder = $2";
         let [node, holder] = self.key();
-        connection.query(sql, &[node, holder, (&self.confirmed(), Type::INT8), (&orderly, Type::BOOL)]).await.map(drop)
+        connection
+            .query(
+                sql,
+                &[
+                    node,
+                    holder,
+                    (&self.confirmed(), Type::INT8),
+                    (&orderly, Type::BOOL),
+                ],
+            )
+            .await
+            .map(drop)
     }
 
     fn key(&self) -> [Param<'_>; 2] {
-        [(&self.0.claim.node, Type::INT4), (&self.0.claim.holder, Type::UUID)]
+        [
+            (&self.0.claim.node, Type::INT4),
+            (&self.0.claim.holder, Type::UUID),
+        ]
     }
 
     fn problems(&self) -> MutexGuard<'_, [Option<String>; 2]> {
@@ -226,7 +259,9 @@ impl Lease {
     }
 
     pub(crate) fn set_writing(&self, is_writing: bool) {
-        self.0.writing_since.store(if is_writing { now_ms() } else { u64::MAX }, SeqCst);
+        self.0
+            .writing_since
+            .store(if is_writing { now_ms() } else { u64::MAX }, SeqCst);
     }
 
     /// Returns whether a writer has stopped during a block, which the database may still commit.

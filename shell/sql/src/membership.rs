@@ -97,7 +97,11 @@ pub struct Membership {
 
 impl Membership {
     /// An adopter has no address.
-    pub fn new(database: &Database, name: &str, address: Option<MemberAddress>) -> Result<Membership, Error> {
+    pub fn new(
+        database: &Database,
+        name: &str,
+        address: Option<MemberAddress>,
+    ) -> Result<Membership, Error> {
         Ok(Membership {
             connection: Connection::for_heartbeats(database, "member"),
             runtime: runtime()?,
@@ -120,32 +124,64 @@ impl Membership {
     /// Sends a heartbeat if one is due, and reads the other members.
     pub fn poll(&mut self) -> Result<ClusterView, Error> {
         if self.lease.is_some() {
-            self.runtime.block_on(self.catalog.read(&mut self.connection, &self.name))?;
+            self.runtime
+                .block_on(self.catalog.read(&mut self.connection, &self.name))?;
         }
-        if self.announced.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL) {
+        if self
+            .announced
+            .is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL)
+        {
             // A node's catalog has its subscriptions, and also tells which of them have ended while it was down.
-            let (sql, read) = (other_nodes::query("name <> $1", "broker <> ALL ($2)"), self.catalog.nodes());
+            let (sql, read) = (
+                other_nodes::query("name <> $1", "broker <> ALL ($2)"),
+                self.catalog.nodes(),
+            );
             let params: [Param<'_>; 2] = [(&self.name, Type::TEXT), (&read, Type::UUID_ARRAY)];
-            self.other_nodes = other_nodes::parse(&self.runtime.block_on(self.connection.query(&sql, &params))?);
-            for node in self.other_nodes.iter_mut().filter(|node| read.contains(&Uuid::from_bytes(node.broker.0))) {
+            self.other_nodes = other_nodes::parse(
+                &self
+                    .runtime
+                    .block_on(self.connection.query(&sql, &params))?,
+            );
+            for node in self
+                .other_nodes
+                .iter_mut()
+                .filter(|node| read.contains(&Uuid::from_bytes(node.broker.0)))
+            {
                 node.virtual_queues.clear();
             }
             self.announce()?;
         }
-        let shared =
-            self.connection.query_one("SELECT cluster_secret, revision FROM packhorse.meta, packhorse.users", &[]);
+        let shared = self.connection.query_one(
+            "SELECT cluster_secret, revision FROM packhorse.meta, packhorse.users",
+            &[],
+        );
         let shared = self.runtime.block_on(shared)?;
-        let mut view = ClusterView { secret: shared.get(0), users_revision: shared.get(1), ..ClusterView::default() };
+        let mut view = ClusterView {
+            secret: shared.get(0),
+            users_revision: shared.get(1),
+            ..ClusterView::default()
+        };
         view.other_nodes.clone_from(&self.other_nodes);
         let params: [Param<'_>; 2] = [(&self.process, Type::UUID), (&self.name, Type::TEXT)];
-        for row in self.runtime.block_on(self.connection.query(MEMBERS, &params))? {
-            let [port, tls_port] =
-                ["port", "tls_port"].map(|column| row.get::<_, Option<i32>>(column)?.try_into().ok());
-            let address = MemberAddress { host: row.get("host"), port, tls_port, advertised: row.get("advertised") };
+        for row in self
+            .runtime
+            .block_on(self.connection.query(MEMBERS, &params))?
+        {
+            let [port, tls_port] = ["port", "tls_port"]
+                .map(|column| row.get::<_, Option<i32>>(column)?.try_into().ok());
+            let address = MemberAddress {
+                host: row.get("host"),
+                port,
+                tls_port,
+                advertised: row.get("advertised"),
+            };
             if row.get("is_peer") {
                 view.peers.push(address.clone());
             }
-            if address.advertised && self.address.as_ref() != Some(&address) && !view.alternates.contains(&address) {
+            if address.advertised
+                && self.address.as_ref() != Some(&address)
+                && !view.alternates.contains(&address)
+            {
                 view.alternates.push(address);
             }
         }
@@ -163,7 +199,12 @@ impl Membership {
             (_, Some(_)) => "holder",
             (_, None) => "standby",
         };
-        let MemberAddress { host, port, tls_port, advertised } = self.address.clone().unwrap_or_default();
+        let MemberAddress {
+            host,
+            port,
+            tls_port,
+            advertised,
+        } = self.address.clone().unwrap_or_default();
         let params: [Param<'_>; 9] = [
             (&self.process, Type::UUID),
             (&self.name, Type::TEXT),
@@ -175,7 +216,8 @@ impl Membership {
             (&advertised, Type::BOOL),
             (&env!("CARGO_PKG_VERSION"), Type::TEXT),
         ];
-        self.runtime.block_on(self.connection.query(HEARTBEAT, &params))?;
+        self.runtime
+            .block_on(self.connection.query(HEARTBEAT, &params))?;
         self.announced = Some(Instant::now());
         Ok(())
     }
@@ -183,7 +225,10 @@ impl Membership {
     /// Returns the nodes whose leases have been silent for `after`. Each is reported again after another such period.
     pub fn orphans(&mut self, after: Duration) -> Result<Vec<String>, Error> {
         let (mut previous, mut orphans) = (std::mem::take(&mut self.silences), Vec::new());
-        for row in self.runtime.block_on(self.connection.query(OTHER_NODES, &[(&self.name, Type::TEXT)]))? {
+        for row in self.runtime.block_on(
+            self.connection
+                .query(OTHER_NODES, &[(&self.name, Type::TEXT)]),
+        )? {
             let name: String = row.get("name");
             let mut silence = previous.remove(&name).unwrap_or_default();
             if silence.observe(row.get("expires")) >= after {
@@ -197,12 +242,22 @@ impl Membership {
 
     /// Records whether the held node is draining. If it is not, it takes the outbox from a node that is.
     pub fn set_draining(&mut self, draining: bool) -> Result<(), Error> {
-        let Some(lease) = &self.lease else { return Ok(()) };
+        let Some(lease) = &self.lease else {
+            return Ok(());
+        };
         self.runtime.block_on(async {
-            let record = "UPDATE packhorse.node SET draining = $2 WHERE holder = $1 AND draining <> $2";
-            self.connection.query(record, &[(&lease.holder(), Type::UUID), (&draining, Type::BOOL)]).await?;
+            let record =
+                "UPDATE packhorse.node SET draining = $2 WHERE holder = $1 AND draining <> $2";
+            self.connection
+                .query(
+                    record,
+                    &[(&lease.holder(), Type::UUID), (&draining, Type::BOOL)],
+                )
+                .await?;
             if !draining {
-                self.connection.query(PASS_OUTBOX, &[(&lease.node(), Type::INT4)]).await?;
+                self.connection
+                    .query(PASS_OUTBOX, &[(&lease.node(), Type::INT4)])
+                    .await?;
             }
             Ok(())
         })

@@ -43,16 +43,28 @@ impl OfflineNode {
     pub fn names(database: &Database) -> Result<Vec<String>, Error> {
         block_on(async {
             let mut connection = Connection::new(database, "migrate");
-            if connection.query_one("SELECT to_regclass('packhorse.node') IS NULL", &[]).await?.get(0) {
+            if connection
+                .query_one("SELECT to_regclass('packhorse.node') IS NULL", &[])
+                .await?
+                .get(0)
+            {
                 return Ok(Vec::new());
             }
-            Ok(connection.query_one("SELECT ARRAY(SELECT name FROM packhorse.node ORDER BY 1)", &[]).await?.get(0))
+            Ok(connection
+                .query_one(
+                    "SELECT ARRAY(SELECT name FROM packhorse.node ORDER BY 1)",
+                    &[],
+                )
+                .await?
+                .get(0))
         })
     }
 
     /// Claims a node, creating it if necessary; see [`Lease::acquire`].
     pub fn acquire(database: &Database, name: &str) -> Result<OfflineNode, Error> {
-        Ok(OfflineNode { lease: Lease::acquire(database, name)? })
+        Ok(OfflineNode {
+            lease: Lease::acquire(database, name)?,
+        })
     }
 
     /// Returns the lease, for opening the store.
@@ -62,10 +74,16 @@ impl OfflineNode {
 
     /// Returns the record of the latest migration.
     pub fn migration(&self) -> Result<Option<Migration>, Error> {
-        let row = self.query("SELECT state, broker, migration FROM packhorse.node WHERE id = $1")?;
-        let phase = Phase::parse(row.get(0)).ok_or_else(|| ErrorKind::Data.error("the node has an unknown state"))?;
+        let row =
+            self.query("SELECT state, broker, migration FROM packhorse.node WHERE id = $1")?;
+        let phase = Phase::parse(row.get(0))
+            .ok_or_else(|| ErrorKind::Data.error("the node has an unknown state"))?;
         let broker = BrokerId(row.get::<_, Uuid>(1).into_bytes());
-        Ok(row.get::<_, Option<Uuid>>(2).map(|id| Migration { phase, broker, id: id.as_u128() }))
+        Ok(row.get::<_, Option<Uuid>>(2).map(|id| Migration {
+            phase,
+            broker,
+            id: id.as_u128(),
+        }))
     }
 
     /// Returns whether the node has no queues, branches, lanes or definitions.
@@ -77,7 +95,11 @@ impl OfflineNode {
 
     /// Returns whether the database has another node that can be served.
     pub fn has_peers(&self) -> Result<bool, Error> {
-        Ok(self.query("SELECT EXISTS (SELECT FROM packhorse.node WHERE id <> $1 AND state = 'active')")?.get(0))
+        Ok(self
+            .query(
+                "SELECT EXISTS (SELECT FROM packhorse.node WHERE id <> $1 AND state = 'active')",
+            )?
+            .get(0))
     }
 
     /// Returns the number of rows in the database's outbox.
@@ -88,7 +110,11 @@ impl OfflineNode {
     /// Replaces the record durably, and gives the node the id of the broker that moves.
     pub fn record(&self, Migration { phase, broker, id }: Migration) -> Result<(), Error> {
         let (broker, id) = (Uuid::from_bytes(broker.0), Uuid::from_u128(id));
-        let params: [Param<'_>; _] = [(&phase.as_str(), Type::TEXT), (&broker, Type::UUID), (&id, Type::UUID)];
+        let params: [Param<'_>; _] = [
+            (&phase.as_str(), Type::TEXT),
+            (&broker, Type::UUID),
+            (&id, Type::UUID),
+        ];
         let sql = "SELECT packhorse.record_migration($1, $2, $3, $4, $5, $6)";
         block_on(Fence::new(&self.lease).commit(sql, &params, |_| {}))
     }
@@ -97,7 +123,10 @@ impl OfflineNode {
     pub fn recreate(&self, predecessor: Predecessor) -> Result<(), Error> {
         let steps = async |transaction: &mut Transaction<'_>| {
             transaction.pass_fence(predecessor.broker_ms as i64).await?;
-            let run: [Param<'_>; _] = [(&self.lease.holder(), Type::UUID), (&(predecessor.run as i64), Type::INT8)];
+            let run: [Param<'_>; _] = [
+                (&self.lease.holder(), Type::UUID),
+                (&(predecessor.run as i64), Type::INT8),
+            ];
             transaction.query(CONTINUE_RUNS, &run).await?;
             for table in NODE_TABLES {
                 clear(transaction, table).await?;
@@ -108,19 +137,37 @@ impl OfflineNode {
     }
 
     fn query(&self, sql: &str) -> Result<Row, Error> {
-        block_on(Connection::new(self.lease.database(), "migrate").query_one(sql, &[(&self.lease.node(), Type::INT4)]))
+        block_on(
+            Connection::new(self.lease.database(), "migrate")
+                .query_one(sql, &[(&self.lease.node(), Type::INT4)]),
+        )
     }
 }
 
 /// Deletes the node's rows. It goes by position, because a search would pass all the rows that it has deleted so far.
 async fn clear(transaction: &mut Transaction<'_>, table: &str) -> Result<(), Error> {
     // The lock keeps `VACUUM FULL` from moving rows.
-    transaction.query(&format!("LOCK packhorse.{table} IN ROW EXCLUSIVE MODE"), &[]).await?;
-    let size = format!("SELECT pg_relation_size('packhorse.{table}') / current_setting('block_size')::int8");
+    transaction
+        .query(
+            &format!("LOCK packhorse.{table} IN ROW EXCLUSIVE MODE"),
+            &[],
+        )
+        .await?;
+    let size = format!(
+        "SELECT pg_relation_size('packhorse.{table}') / current_setting('block_size')::int8"
+    );
     let pages: i64 = transaction.query(&size, &[]).await?.remove(0).get(0);
     for first in (0..pages as usize).step_by(STEP_PAGES) {
-        let range = format!("ctid >= '({first},0)' AND ctid < '({},0)'", first + STEP_PAGES);
-        transaction.query(&format!("DELETE FROM packhorse.{table} WHERE {range} AND node = $1"), &[]).await?;
+        let range = format!(
+            "ctid >= '({first},0)' AND ctid < '({},0)'",
+            first + STEP_PAGES
+        );
+        transaction
+            .query(
+                &format!("DELETE FROM packhorse.{table} WHERE {range} AND node = $1"),
+                &[],
+            )
+            .await?;
     }
     Ok(())
 }

@@ -44,11 +44,17 @@ pub struct RedundancySurvey {
 impl RedundancySurvey {
     /// Connects when it is first used.
     pub fn new(database: &Database) -> Result<RedundancySurvey, Error> {
-        Ok(RedundancySurvey { connection: Connection::new(database, "survey"), runtime: runtime()? })
+        Ok(RedundancySurvey {
+            connection: Connection::new(database, "survey"),
+            runtime: runtime()?,
+        })
     }
 
     /// Returns the `redundancy` object of the node's status as JSON. Blocks.
     pub fn read(&mut self, node: &str) -> Result<String, Error> {
-        Ok(self.runtime.block_on(self.connection.query_one(SURVEY, &[(&node, Type::TEXT)]))?.get(0))
+        Ok(self
+            .runtime
+            .block_on(self.connection.query_one(SURVEY, &[(&node, Type::TEXT)]))?
+            .get(0))
     }
 }

@@ -47,7 +47,10 @@ pub struct Relay {
 
 impl Relay {
     /// Starts the thread, which passes each request for this node to `handler`.
-    pub fn start<F>(lease: &Lease, handler: impl Fn(String) -> F + Send + 'static) -> Result<Relay, Error>
+    pub fn start<F>(
+        lease: &Lease,
+        handler: impl Fn(String) -> F + Send + 'static,
+    ) -> Result<Relay, Error>
     where
         F: Future<Output = String> + Send + 'static,
     {
@@ -59,7 +62,9 @@ impl Relay {
             permits: Arc::new(Semaphore::new(MAX_REQUESTS)),
         };
         let server = relay.clone();
-        std::thread::Builder::new().name("relay".into()).spawn(move || runtime.block_on(server.serve(handler)))?;
+        std::thread::Builder::new()
+            .name("relay".into())
+            .spawn(move || runtime.block_on(server.serve(handler)))?;
         Ok(relay)
     }
 
@@ -69,20 +74,38 @@ impl Relay {
     }
 
     /// Returns each recipient's name and answer. Without an answer, the request may or may not have been run.
-    pub async fn ask(&self, recipient: Recipient, request: String) -> Result<Vec<(String, Option<String>)>, Error> {
+    pub async fn ask(
+        &self,
+        recipient: Recipient,
+        request: String,
+    ) -> Result<Vec<(String, Option<String>)>, Error> {
         let relay = self.clone();
-        self.bounded(async move { relay.exchange(relay.find(&recipient).await?, &request).await }).await
+        self.bounded(async move {
+            relay
+                .exchange(relay.find(&recipient).await?, &request)
+                .await
+        })
+        .await
     }
 
     /// Returns the lowest xids after `after` that other nodes list for recovery, if their client name has the prefix.
-    pub async fn branches(&self, after: Option<&Xid>, client_prefix: &str, limit: i64) -> Result<Vec<Xid>, Error> {
+    pub async fn branches(
+        &self,
+        after: Option<&Xid>,
+        client_prefix: &str,
+        limit: i64,
+    ) -> Result<Vec<Xid>, Error> {
         // Xids sort like their bytes, except that the leading format id is signed.
         let sql = "
             SELECT DISTINCT get_byte(xid, 0) < 128, xid FROM packhorse.prepared JOIN packhorse.node ON id = prepared.node
             WHERE id <> $1 AND state = 'active' AND substring(client FOR length($3)) = $3
                 AND ($2 IS NULL OR (get_byte(xid, 0) < 128, xid) > (get_byte($2, 0) < 128, $2))
             ORDER BY 1, 2 LIMIT $4";
-        let (relay, after, prefix) = (self.clone(), after.map(codec::xid_bytes), client_prefix.as_bytes().to_vec());
+        let (relay, after, prefix) = (
+            self.clone(),
+            after.map(codec::xid_bytes),
+            client_prefix.as_bytes().to_vec(),
+        );
         self.bounded(async move {
             let params: [Param<'_>; 4] = [
                 (&relay.lease.node(), Type::INT4),
@@ -90,7 +113,12 @@ impl Relay {
                 (&prefix, Type::BYTEA),
                 (&limit, Type::INT8),
             ];
-            Ok(relay.query(sql, &params).await?.iter().filter_map(|row| Xid::decode(row.get("xid"))).collect())
+            Ok(relay
+                .query(sql, &params)
+                .await?
+                .iter()
+                .filter_map(|row| Xid::decode(row.get("xid")))
+                .collect())
         })
         .await
     }
@@ -101,7 +129,8 @@ impl Relay {
         let (relay, since) = (self.clone(), Instant::now());
         self.bounded(async move {
             let sql = "SELECT 1 FROM packhorse.node WHERE holder = $1 AND draining = $2";
-            let params: [Param<'_>; 2] = [(&relay.lease.holder(), Type::UUID), (&draining, Type::BOOL)];
+            let params: [Param<'_>; 2] =
+                [(&relay.lease.holder(), Type::UUID), (&draining, Type::BOOL)];
             while relay.query(sql, &params).await?.is_empty() {
                 pause(since).await;
             }
@@ -114,11 +143,22 @@ impl Relay {
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let busy = |_| ErrorKind::Unavailable.error(format!("{MAX_REQUESTS} requests to other nodes are in progress"));
+        let busy = |_| {
+            ErrorKind::Unavailable.error(format!(
+                "{MAX_REQUESTS} requests to other nodes are in progress"
+            ))
+        };
         let _permit = self.permits.try_acquire().map_err(busy)?;
-        match self.runtime.spawn(async { timeout(DATABASE_TIMEOUT, work).await }).await {
+        match self
+            .runtime
+            .spawn(async { timeout(DATABASE_TIMEOUT, work).await })
+            .await
+        {
             Ok(Ok(result)) => result,
-            _ => Err(ErrorKind::Unavailable.error(format!("{} does not answer", self.lease.database()))),
+            _ => {
+                Err(ErrorKind::Unavailable
+                    .error(format!("{} does not answer", self.lease.database())))
+            }
         }
     }
 
@@ -136,13 +176,20 @@ impl Relay {
                 codec::xid_bytes(xid),
             ),
             Recipient::Broker(broker) => ("uuid_send(broker) = $2", broker.0.to_vec()),
-            Recipient::AllWithBranches => ("id IN (SELECT node FROM packhorse.prepared)", Vec::new()),
+            Recipient::AllWithBranches => {
+                ("id IN (SELECT node FROM packhorse.prepared)", Vec::new())
+            }
         };
         let sql = format!(
             "SELECT name, CASE WHEN expires > clock_timestamp() THEN holder END FROM packhorse.node
              WHERE id <> $1 AND state = 'active' AND {condition}"
         );
-        let rows = self.query(&sql, &[(&self.lease.node(), Type::INT4), (&key, Type::BYTEA)]).await?;
+        let rows = self
+            .query(
+                &sql,
+                &[(&self.lease.node(), Type::INT4), (&key, Type::BYTEA)],
+            )
+            .await?;
         Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
     }
 
@@ -154,31 +201,68 @@ impl Relay {
         let holders: Vec<Uuid> = nodes.iter().filter_map(|(_, holder)| *holder).collect();
         let (id, mut rows) = (Uuid::new_v4(), Vec::new());
         if !holders.is_empty() {
-            let send = "INSERT INTO packhorse.request (id, holder, request) SELECT $1, unnest($2), $3";
-            self.query(send, &[(&id, Type::UUID), (&holders, Type::UUID_ARRAY), (&request, Type::TEXT)]).await?;
-            let (sent, pending) = (Instant::now(), "SELECT 1 FROM packhorse.request WHERE id = $1 AND answer IS NULL");
-            while sent.elapsed() < ANSWER_TIMEOUT && !self.query(pending, &[(&id, Type::UUID)]).await?.is_empty() {
+            let send =
+                "INSERT INTO packhorse.request (id, holder, request) SELECT $1, unnest($2), $3";
+            self.query(
+                send,
+                &[
+                    (&id, Type::UUID),
+                    (&holders, Type::UUID_ARRAY),
+                    (&request, Type::TEXT),
+                ],
+            )
+            .await?;
+            let (sent, pending) = (
+                Instant::now(),
+                "SELECT 1 FROM packhorse.request WHERE id = $1 AND answer IS NULL",
+            );
+            while sent.elapsed() < ANSWER_TIMEOUT
+                && !self.query(pending, &[(&id, Type::UUID)]).await?.is_empty()
+            {
                 pause(sent).await;
             }
             let collect = "DELETE FROM packhorse.request WHERE id = $1 RETURNING holder, answer";
             rows = self.query(collect, &[(&id, Type::UUID)]).await?;
         }
-        let answer = |holder: Option<Uuid>| rows.iter().find(|row| holder == Some(row.get(0)))?.get(1);
-        Ok(nodes.into_iter().map(|(name, holder)| (name, answer(holder))).collect())
+        let answer =
+            |holder: Option<Uuid>| rows.iter().find(|row| holder == Some(row.get(0)))?.get(1);
+        Ok(nodes
+            .into_iter()
+            .map(|(name, holder)| (name, answer(holder)))
+            .collect())
     }
 
     /// Errors are ignored here: the sender gets no answer, and the lease reports an absent database.
-    async fn serve<F: Future<Output = String> + Send + 'static>(self, handler: impl Fn(String) -> F) {
+    async fn serve<F: Future<Output = String> + Send + 'static>(
+        self,
+        handler: impl Fn(String) -> F,
+    ) {
         let take = "UPDATE packhorse.request SET taken = true WHERE holder = $1 AND NOT taken RETURNING id, request";
         let reply = "UPDATE packhorse.request SET answer = $3 WHERE id = $1 AND holder = $2";
         let (holder, mut last_request) = (self.lease.holder(), Instant::now());
         loop {
-            for row in self.query(take, &[(&holder, Type::UUID)]).await.unwrap_or_default() {
-                let (relay, id, answer) = (self.clone(), row.get::<_, Uuid>("id"), handler(row.get("request")));
+            for row in self
+                .query(take, &[(&holder, Type::UUID)])
+                .await
+                .unwrap_or_default()
+            {
+                let (relay, id, answer) = (
+                    self.clone(),
+                    row.get::<_, Uuid>("id"),
+                    handler(row.get("request")),
+                );
                 self.spawn(async move {
                     let answer = answer.await;
-                    let _ =
-                        relay.query(reply, &[(&id, Type::UUID), (&holder, Type::UUID), (&answer, Type::TEXT)]).await;
+                    let _ = relay
+                        .query(
+                            reply,
+                            &[
+                                (&id, Type::UUID),
+                                (&holder, Type::UUID),
+                                (&answer, Type::TEXT),
+                            ],
+                        )
+                        .await;
                 });
                 last_request = Instant::now();
             }

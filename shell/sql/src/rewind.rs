@@ -29,7 +29,10 @@ pub fn accept_rewind(database: &Database) -> Result<Option<String>, Error> {
         let mut connection = Connection::new(database, "rewind");
         schema::prepare(&mut connection).await?;
         refuse_live_holders(&mut connection).await?;
-        let loss = connection.query_one("SELECT rewound FROM packhorse.meta", &[]).await?.get(0);
+        let loss = connection
+            .query_one("SELECT rewound FROM packhorse.meta", &[])
+            .await?
+            .get(0);
         connection.begin().await?;
         connection.batch(ACCEPT).await?;
         connection.commit().await?;
@@ -44,7 +47,8 @@ async fn refuse_live_holders(connection: &mut Connection) -> Result<(), Error> {
     let (started, mut first_seen) = (Instant::now(), None);
     loop {
         let rows = connection.query(sql, &[]).await?;
-        let leases: Vec<(String, SystemTime)> = rows.iter().map(|row| (row.get(0), row.get(1))).collect();
+        let leases: Vec<(String, SystemTime)> =
+            rows.iter().map(|row| (row.get(0), row.get(1))).collect();
         let first = first_seen.get_or_insert_with(|| leases.clone());
         if let Some((node, _)) = leases.iter().find(|lease| !first.contains(lease)) {
             return Err(ErrorKind::InUse.error(format!(
@@ -59,12 +63,24 @@ async fn refuse_live_holders(connection: &mut Connection) -> Result<(), Error> {
 }
 
 /// Records a loss, which stops all nodes. Returns the error to exit with, or a transient one if it is not yet recorded.
-pub(crate) async fn report(connection: &mut Connection, node: &str, last_kept: i64, confirmed: i64) -> Error {
-    let loss = format!("node {node:?} has lost its confirmed blocks {} to {confirmed}", (last_kept + 1).min(confirmed));
+pub(crate) async fn report(
+    connection: &mut Connection,
+    node: &str,
+    last_kept: i64,
+    confirmed: i64,
+) -> Error {
+    let loss = format!(
+        "node {node:?} has lost its confirmed blocks {} to {confirmed}",
+        (last_kept + 1).min(confirmed)
+    );
     // The promoted server may have no replica to wait for.
     let sql = "UPDATE packhorse.meta SET rewound = coalesce(rewound, $1)
                RETURNING set_config('synchronous_commit', 'local', true)";
-    connection.query(sql, &[(&loss, Type::TEXT)]).await.err().unwrap_or_else(|| refusal(&loss))
+    connection
+        .query(sql, &[(&loss, Type::TEXT)])
+        .await
+        .err()
+        .unwrap_or_else(|| refusal(&loss))
 }
 
 pub(crate) fn refusal(loss: &str) -> Error {

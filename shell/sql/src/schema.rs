@@ -22,17 +22,50 @@ enum OlderBrokers {
 }
 
 const MIGRATIONS: &[Migration] = &[
-    Migration { sql: include_str!("../migrations/0001_nodes.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0002_store.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0003_blocks.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0004_cluster.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0005_outbox.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0006_migrate.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0007_pages.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0008_fsync.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0009_catalog.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0010_replica_state.sql"), older_brokers: Unaffected },
-    Migration { sql: include_str!("../migrations/0011_definitions.sql"), older_brokers: CannotStart },
+    Migration {
+        sql: include_str!("../migrations/0001_nodes.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0002_store.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0003_blocks.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0004_cluster.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0005_outbox.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0006_migrate.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0007_pages.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0008_fsync.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0009_catalog.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0010_replica_state.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0011_definitions.sql"),
+        older_brokers: CannotStart,
+    },
 ];
 
 /// The schema version that this build writes.
@@ -40,7 +73,10 @@ pub const VERSION: i32 = MIGRATIONS.len() as i32;
 
 /// Conditions on the server, each with what to say if it does not hold.
 const REQUIREMENTS: [(&str, &str); 3] = [
-    ("current_setting('server_version_num')::int >= 150000", "is older than PostgreSQL 15; upgrade the server"),
+    (
+        "current_setting('server_version_num')::int >= 150000",
+        "is older than PostgreSQL 15; upgrade the server",
+    ),
     (
         "current_setting('server_encoding') IN ('UTF8', 'SQL_ASCII')",
         "cannot store all names; create the database with ENCODING 'UTF8'",
@@ -68,15 +104,27 @@ pub async fn prepare(connection: &mut Connection) -> Result<(), Error> {
 
 /// Runs all migrations. Returns the schema versions before and after.
 pub fn upgrade(database: &Database) -> Result<(i32, i32), Error> {
-    let before = block_on(migrate(&mut Connection::new(database, "upgrade"), MIGRATIONS, true))?;
+    let before = block_on(migrate(
+        &mut Connection::new(database, "upgrade"),
+        MIGRATIONS,
+        true,
+    ))?;
     Ok((before, before.max(VERSION)))
 }
 
 /// Returns the version that it found.
-async fn migrate(connection: &mut Connection, migrations: &[Migration], is_upgrade: bool) -> Result<i32, Error> {
+async fn migrate(
+    connection: &mut Connection,
+    migrations: &[Migration],
+    is_upgrade: bool,
+) -> Result<i32, Error> {
     check_server(connection).await?;
     let found = version(connection, migrations).await?;
-    for (migration, number) in migrations.iter().zip(1..).filter(|(_, number)| *number > found) {
+    for (migration, number) in migrations
+        .iter()
+        .zip(1..)
+        .filter(|(_, number)| *number > found)
+    {
         if migration.older_brokers == MustStop && !is_upgrade && found > 0 {
             return Err(ErrorKind::Data.error(format!(
                 "the schema of {} must be upgraded to version {number}; stop all nodes and run `packhorse store upgrade`",
@@ -93,31 +141,62 @@ async fn migrate(connection: &mut Connection, migrations: &[Migration], is_upgra
     Ok(found)
 }
 
-async fn apply(connection: &mut Connection, migration: &Migration, number: i32) -> Result<(), Error> {
+async fn apply(
+    connection: &mut Connection,
+    migration: &Migration,
+    number: i32,
+) -> Result<(), Error> {
     if migration.older_brokers == MustStop {
         require_stopped(connection).await?;
     }
-    let failed = |error: Error| error.kind.error(format!("cannot migrate the schema to version {number}: {error}"));
+    let failed = |error: Error| {
+        error.kind.error(format!(
+            "cannot migrate the schema to version {number}: {error}"
+        ))
+    };
     connection.batch(migration.sql).await.map_err(failed)?;
     let record = "UPDATE packhorse.meta SET version = $1, min_version = CASE WHEN $2 THEN min_version ELSE $1 END";
     let admits_older = migration.older_brokers == Unaffected;
-    connection.query(record, &[(&number, Type::INT4), (&admits_older, Type::BOOL)]).await.map(drop)
+    connection
+        .query(
+            record,
+            &[(&number, Type::INT4), (&admits_older, Type::BOOL)],
+        )
+        .await
+        .map(drop)
 }
 
 /// Fails if a node is running, and keeps nodes from starting until the current transaction ends.
 async fn require_stopped(connection: &mut Connection) -> Result<(), Error> {
-    connection.batch("LOCK packhorse.node IN EXCLUSIVE MODE").await?;
-    let running = "SELECT name FROM packhorse.node WHERE holder IS NOT NULL AND expires > clock_timestamp()";
-    match connection.query(running, &[]).await?.first().map(|row| row.get::<_, &str>(0)) {
-        Some(name) => Err(ErrorKind::InUse.error(format!("node {name:?} is running; stop all nodes first"))),
+    connection
+        .batch("LOCK packhorse.node IN EXCLUSIVE MODE")
+        .await?;
+    let running =
+        "SELECT name FROM packhorse.node WHERE holder IS NOT NULL AND expires > clock_timestamp()";
+    match connection
+        .query(running, &[])
+        .await?
+        .first()
+        .map(|row| row.get::<_, &str>(0))
+    {
+        Some(name) => {
+            Err(ErrorKind::InUse.error(format!("node {name:?} is running; stop all nodes first")))
+        }
         None => Ok(()),
     }
 }
 
 async fn check_server(connection: &mut Connection) -> Result<(), Error> {
     let database = connection.database().clone();
-    for (condition, problem) in REQUIREMENTS.into_iter().chain((!database.allows_fsync_off()).then_some(FSYNC)) {
-        if !connection.query_one(&format!("SELECT {condition}"), &[]).await?.get::<_, bool>(0) {
+    for (condition, problem) in REQUIREMENTS
+        .into_iter()
+        .chain((!database.allows_fsync_off()).then_some(FSYNC))
+    {
+        if !connection
+            .query_one(&format!("SELECT {condition}"), &[])
+            .await?
+            .get::<_, bool>(0)
+        {
             return Err(ErrorKind::Config.error(format!("{database} {problem}")));
         }
     }
@@ -146,7 +225,9 @@ async fn version(connection: &mut Connection, known: &[Migration]) -> Result<i32
     if connection.query(exists, &[]).await?.is_empty() {
         return Ok(0);
     }
-    let row = connection.query_one("SELECT version, min_version FROM packhorse.meta", &[]).await?;
+    let row = connection
+        .query_one("SELECT version, min_version FROM packhorse.meta", &[])
+        .await?;
     check_minimum(row.try_get(1)?, known.len() as i32)?;
     Ok(row.try_get(0)?)
 }
@@ -168,9 +249,17 @@ mod tests {
 
     #[test]
     fn version_11_lets_a_holder_run_on_and_keeps_older_brokers_from_starting() {
-        let Some(server) = packhorse_postgres::Postgres::start() else { return };
+        let Some(server) = packhorse_postgres::Postgres::start() else {
+            return;
+        };
         let database = Database::parse(&server.url()).unwrap();
-        let start = |known| block_on(migrate(&mut Connection::new(&database, "test"), &MIGRATIONS[..known], false));
+        let start = |known| {
+            block_on(migrate(
+                &mut Connection::new(&database, "test"),
+                &MIGRATIONS[..known],
+                false,
+            ))
+        };
         start(10).unwrap();
         server.query("INSERT INTO packhorse.node (name, holder, expires) VALUES ('a', gen_random_uuid(), 'infinity')");
 
@@ -180,18 +269,36 @@ mod tests {
 
     #[test]
     fn a_breaking_migration_needs_an_upgrade_with_all_nodes_stopped() {
-        let Some(server) = packhorse_postgres::Postgres::start() else { return };
+        let Some(server) = packhorse_postgres::Postgres::start() else {
+            return;
+        };
         let database = Database::parse(&server.url()).unwrap();
         let run = |sql, is_upgrade| {
-            let released = MIGRATIONS.iter().map(|migration| Migration { ..*migration });
-            let all: Vec<_> = released.chain([Migration { sql, older_brokers: MustStop }]).collect();
-            block_on(migrate(&mut Connection::new(&database, "test"), &all, is_upgrade)).map_err(|error| error.kind)
+            let released = MIGRATIONS
+                .iter()
+                .map(|migration| Migration { ..*migration });
+            let all: Vec<_> = released
+                .chain([Migration {
+                    sql,
+                    older_brokers: MustStop,
+                }])
+                .collect();
+            block_on(migrate(
+                &mut Connection::new(&database, "test"),
+                &all,
+                is_upgrade,
+            ))
+            .map_err(|error| error.kind)
         };
-        let (lease, sql) = (Lease::seize(&database, "a").unwrap(), "CREATE TABLE packhorse.later ()");
+        let (lease, sql) = (
+            Lease::seize(&database, "a").unwrap(),
+            "CREATE TABLE packhorse.later ()",
+        );
         assert_eq!(run(sql, false), Err(ErrorKind::Data));
         assert_eq!(run(sql, true), Err(ErrorKind::InUse));
         lease.release().unwrap();
-        let interrupted = "CREATE TABLE packhorse.later (); SELECT pg_terminate_backend(pg_backend_pid())";
+        let interrupted =
+            "CREATE TABLE packhorse.later (); SELECT pg_terminate_backend(pg_backend_pid())";
         assert_eq!(run(interrupted, true), Err(ErrorKind::Unavailable));
         assert_eq!(run(sql, true), Ok(VERSION));
         assert_eq!(upgrade(&database).unwrap_err().exit_code(), 65);

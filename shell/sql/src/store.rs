@@ -27,8 +27,8 @@ use crate::{Error, ErrorKind, Lease};
 use loader::Read;
 use packhorse_model::{BrokerClock, BrokerId, ShardId, TxnId};
 use packhorse_store::{
-    Batch, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, OutboxRequest, Recovered, Remember, Store,
-    StoreStatus, Ticket, UncleanExit,
+    Batch, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, OutboxRequest, Recovered,
+    Remember, Store, StoreStatus, Ticket, UncleanExit,
 };
 use reader::Reader;
 use recovered::{Recovery, ShardRecovery};
@@ -87,9 +87,17 @@ impl SqlStore {
     ///
     /// # Errors
     /// The lease was lost or the data is damaged. An unreachable database is waited for.
-    pub fn open(lease: &Lease, options: OpenOptions, wake: Wake) -> Result<(SqlStore, Vec<ShardStore>, u64), Error> {
-        let (shared, alarms) = (Arc::new(Shared::new(options.shards, wake)), Alarms::default());
-        let ((writes, write_queue), (reads, read_queue)) = (unbounded_channel(), unbounded_channel());
+    pub fn open(
+        lease: &Lease,
+        options: OpenOptions,
+        wake: Wake,
+    ) -> Result<(SqlStore, Vec<ShardStore>, u64), Error> {
+        let (shared, alarms) = (
+            Arc::new(Shared::new(options.shards, wake)),
+            Alarms::default(),
+        );
+        let ((writes, write_queue), (reads, read_queue)) =
+            (unbounded_channel(), unbounded_channel());
         let (outbox, outbox_queue) = unbounded_channel();
         let is_paged = options.page_entries.is_some();
         let tasks = Tasks {
@@ -99,7 +107,8 @@ impl SqlStore {
             alarms: alarms.clone(),
             writes: writes.clone(),
         };
-        let ((opened, opening), (running, stopped), runtime) = (mpsc::channel(), oneshot::channel(), runtime()?);
+        let ((opened, opening), (running, stopped), runtime) =
+            (mpsc::channel(), oneshot::channel(), runtime()?);
         let thread = std::thread::Builder::new().name("store".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -108,23 +117,33 @@ impl SqlStore {
                 }
             });
         })?;
-        let store = SqlStore { shared: Arc::clone(&shared), alarms, thread: Some((running, thread)) };
-        let (Recovery { shards, messages }, clock) = opening
-            .recv()
-            .map_err(|_| shared.check().err().unwrap_or_else(|| ErrorKind::Failed.error("recovery has stopped")))?;
-        let handles = shards.into_iter().zip(0..).map(|(recovery, shard)| ShardStore {
+        let store = SqlStore {
             shared: Arc::clone(&shared),
-            writes: writes.clone(),
-            reads: reads.clone(),
-            outbox: outbox.clone(),
-            shard: ShardId(shard),
-            next_ticket: Ticket(1),
-            recovery,
-            is_paged,
-            broker: lease.broker(),
-            run: lease.run(),
-            clock,
-        });
+            alarms,
+            thread: Some((running, thread)),
+        };
+        let (Recovery { shards, messages }, clock) = opening.recv().map_err(|_| {
+            shared
+                .check()
+                .err()
+                .unwrap_or_else(|| ErrorKind::Failed.error("recovery has stopped"))
+        })?;
+        let handles = shards
+            .into_iter()
+            .zip(0..)
+            .map(|(recovery, shard)| ShardStore {
+                shared: Arc::clone(&shared),
+                writes: writes.clone(),
+                reads: reads.clone(),
+                outbox: outbox.clone(),
+                shard: ShardId(shard),
+                next_ticket: Ticket(1),
+                recovery,
+                is_paged,
+                broker: lease.broker(),
+                run: lease.run(),
+                clock,
+            });
         Ok((store, handles.collect(), messages))
     }
 
@@ -183,11 +202,16 @@ impl Tasks {
         outbox: UnboundedReceiver<(Arc<str>, OutboxRequest)>,
         opened: &mpsc::Sender<(Recovery, BrokerClock)>,
     ) -> Result<(), Error> {
-        let (mut reader, mut recovery) = (Reader::new(&self.lease), Recovery::new(self.options.shards));
+        let (mut reader, mut recovery) =
+            (Reader::new(&self.lease), Recovery::new(self.options.shards));
         let writer = Writer::start(self, &mut reader, &mut recovery).await?;
         let _ = opened.send((recovery, writer.clock));
-        tokio::try_join!(writer.run(writes), loader::run(reader, reads, &self.shared), maintenance::run(self, outbox))
-            .map(drop)
+        tokio::try_join!(
+            writer.run(writes),
+            loader::run(reader, reads, &self.shared),
+            maintenance::run(self, outbox)
+        )
+        .map(drop)
     }
 
     fn fail(&self, error: Error) {
@@ -232,7 +256,11 @@ impl Store for ShardStore {
     fn submit(&mut self, batch: Batch) -> Ticket {
         let ticket = self.next_ticket;
         self.next_ticket = ticket.next();
-        let submitted = Submitted { shard: self.shard, ticket, batch };
+        let submitted = Submitted {
+            shard: self.shard,
+            ticket,
+            batch,
+        };
         self.shared.begin_request(submitted.bytes());
         let _ = self.writes.send(Write::Batch(submitted));
         ticket

@@ -17,7 +17,10 @@ pub struct UserTable {
 impl UserTable {
     /// The schema must exist.
     pub fn new(database: &Database) -> UserTable {
-        UserTable { database: database.clone(), revision: Cell::new(0) }
+        UserTable {
+            database: database.clone(),
+            revision: Cell::new(0),
+        }
     }
 
     fn connection(&self) -> Connection {
@@ -28,30 +31,43 @@ impl UserTable {
     pub fn lock(&self) -> Result<Box<dyn Any>, Error> {
         let (runtime, mut connection) = (runtime()?, self.connection());
         runtime.block_on(connection.begin())?;
-        runtime.block_on(connection.batch("SELECT pg_advisory_xact_lock('packhorse.users'::regclass::int8)"))?;
+        runtime.block_on(
+            connection.batch("SELECT pg_advisory_xact_lock('packhorse.users'::regclass::int8)"),
+        )?;
         Ok(Box::new((connection, runtime)))
     }
 
     /// Returns whether the database has a node that these users apply to.
     pub fn has_nodes(&self) -> Result<bool, Error> {
-        Ok(block_on(self.connection().query_one("SELECT EXISTS (SELECT FROM packhorse.node)", &[]))?.get(0))
+        Ok(block_on(
+            self.connection()
+                .query_one("SELECT EXISTS (SELECT FROM packhorse.node)", &[]),
+        )?
+        .get(0))
     }
 
     /// Returns the document, or `None` if no user was ever stored.
     pub fn load(&self) -> Result<Option<String>, Error> {
-        let row = block_on(self.connection().query_one("SELECT revision, document FROM packhorse.users", &[]))?;
+        let row = block_on(
+            self.connection()
+                .query_one("SELECT revision, document FROM packhorse.users", &[]),
+        )?;
         self.revision.set(row.get(0));
         Ok(row.get(1))
     }
 
     /// Replaces the document, unless it has changed since [`UserTable::load`].
     pub fn save(&self, document: &str) -> Result<(), Error> {
-        let sql = "UPDATE packhorse.users SET revision = revision + 1, document = $2 WHERE revision = $1
+        let sql =
+            "UPDATE packhorse.users SET revision = revision + 1, document = $2 WHERE revision = $1
                    RETURNING revision, packhorse.commit_durably()";
-        let rows =
-            block_on(self.connection().query(sql, &[(&self.revision.get(), Type::INT8), (&document, Type::TEXT)]))?;
-        let row =
-            rows.first().ok_or_else(|| ErrorKind::InUse.error("another process has changed the users; try again"))?;
+        let rows = block_on(self.connection().query(
+            sql,
+            &[(&self.revision.get(), Type::INT8), (&document, Type::TEXT)],
+        ))?;
+        let row = rows.first().ok_or_else(|| {
+            ErrorKind::InUse.error("another process has changed the users; try again")
+        })?;
         self.revision.set(row.get(0));
         Ok(())
     }

@@ -7,7 +7,9 @@ use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_n
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -51,26 +53,43 @@ impl ClientOptions {
             .expect("ring supports the default versions")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.verifier()?));
-        Ok(Arc::new(match (&self.cert_file, self.key_file.as_deref()) {
-            (Some(cert), key) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pem::identity(cert, key)?.0)))
-            }
-            (None, Some(_)) => return Err(Error("a client key needs a client certificate; give that too".into())),
-            (None, None) => builder.with_no_client_auth(),
-        }))
+        Ok(Arc::new(
+            match (&self.cert_file, self.key_file.as_deref()) {
+                (Some(cert), key) => builder.with_client_cert_resolver(Arc::new(
+                    SingleCertAndKey::from(pem::identity(cert, key)?.0),
+                )),
+                (None, Some(_)) => {
+                    return Err(Error(
+                        "a client key needs a client certificate; give that too".into(),
+                    ));
+                }
+                (None, None) => builder.with_no_client_auth(),
+            },
+        ))
     }
 
     fn verifier(&self) -> Result<Verifier, Error> {
-        let (algorithms, checks_name) =
-            (provider().signature_verification_algorithms, self.verification == Verification::Full);
+        let (algorithms, checks_name) = (
+            provider().signature_verification_algorithms,
+            self.verification == Verification::Full,
+        );
         if self.verification == Verification::None {
-            return Ok(Verifier { webpki: None, pinned: Vec::new(), checks_name, algorithms });
+            return Ok(Verifier {
+                webpki: None,
+                pinned: Vec::new(),
+                checks_name,
+                algorithms,
+            });
         }
         let (roots, pinned) = match &self.ca_file {
             Some(path) => pem::roots(path)?,
             None => (system_roots(), Vec::new()),
         };
-        let lists = self.crl_files.iter().map(|path| pem::revocation_lists(path)).collect::<Result<Vec<_>, _>>()?;
+        let lists = self
+            .crl_files
+            .iter()
+            .map(|path| pem::revocation_lists(path))
+            .collect::<Result<Vec<_>, _>>()?;
         let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), provider())
             .with_crls(lists.into_iter().flatten())
             .enforce_revocation_expiration()
@@ -82,7 +101,12 @@ impl ClientOptions {
                 )),
                 _ => Error("this system has no trusted root certificates; give a CA file".into()),
             })?;
-        Ok(Verifier { webpki: Some(webpki), pinned, checks_name, algorithms })
+        Ok(Verifier {
+            webpki: Some(webpki),
+            pinned,
+            checks_name,
+            algorithms,
+        })
     }
 }
 
@@ -91,8 +115,11 @@ impl ClientOptions {
 /// # Errors
 /// `host` is neither.
 pub fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
-    ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-        .map_err(|_| Error(format!("the host {host:?} must be a DNS name or an IP address")))
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
+        Error(format!(
+            "the host {host:?} must be a DNS name or an IP address"
+        ))
+    })
 }
 
 fn system_roots() -> RootCertStore {
@@ -124,7 +151,9 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let result = match &self.webpki {
             Some(_) if self.pinned.contains(cert) => verify_pinned(cert, name, now),
-            Some(webpki) => webpki.verify_server_cert(cert, intermediates, name, ocsp, now).map(drop),
+            Some(webpki) => webpki
+                .verify_server_cert(cert, intermediates, name, ocsp, now)
+                .map(drop),
             None => Ok(()),
         };
         match result {
@@ -145,8 +174,12 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         match version_1_key(cert) {
             // rustls has no such function for TLS 1.2, where the same signature schemes are the preferred ones.
-            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms),
-            None => rustls::crypto::verify_tls12_signature(message, cert, signature, &self.algorithms),
+            Some(key) => {
+                verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+            }
+            None => {
+                rustls::crypto::verify_tls12_signature(message, cert, signature, &self.algorithms)
+            }
         }
     }
 
@@ -157,8 +190,12 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         match version_1_key(cert) {
-            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms),
-            None => rustls::crypto::verify_tls13_signature(message, cert, signature, &self.algorithms),
+            Some(key) => {
+                verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+            }
+            None => {
+                rustls::crypto::verify_tls13_signature(message, cert, signature, &self.algorithms)
+            }
         }
     }
 
@@ -170,11 +207,19 @@ impl ServerCertVerifier for Verifier {
 /// Returns the key of an X.509 version 1 certificate. WebPKI cannot read those, so only an unverified or pinned one gets
 /// as far as the handshake's signature.
 fn version_1_key(der: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    Certificate::parse(der).ok().filter(Certificate::is_version_1)?.public_key().map(Into::into)
+    Certificate::parse(der)
+        .ok()
+        .filter(Certificate::is_version_1)?
+        .public_key()
+        .map(Into::into)
 }
 
 /// Checks the validity period and the name. As in OpenSSL, the common name counts only without alternative names.
-fn verify_pinned(der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), rustls::Error> {
+fn verify_pinned(
+    der: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
     let certificate = Certificate::parse(der).map_err(|_| CertificateError::BadEncoding)?;
     if now < certificate.not_before() {
         return Err(CertificateError::NotValidYet.into());
@@ -186,8 +231,15 @@ fn verify_pinned(der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime)
         return verify_server_name(&der.try_into()?, name);
     }
     let presented = Vec::from_iter(certificate.common_name());
-    if presented.iter().any(|common_name| common_name.eq_ignore_ascii_case(&name.to_str())) {
+    if presented
+        .iter()
+        .any(|common_name| common_name.eq_ignore_ascii_case(&name.to_str()))
+    {
         return Ok(());
     }
-    Err(CertificateError::NotValidForNameContext { expected: name.to_owned(), presented }.into())
+    Err(CertificateError::NotValidForNameContext {
+        expected: name.to_owned(),
+        presented,
+    }
+    .into())
 }

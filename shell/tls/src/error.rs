@@ -17,14 +17,21 @@ impl Error {
 
 /// Describes an error of a TLS connection, with advice for the common causes. Other errors keep their text.
 pub fn explain(error: &io::Error) -> String {
-    match error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(advice) {
+    match error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref())
+        .and_then(advice)
+    {
         Some(advice) => format!("{advice} ({error})"),
         None => error.to_string(),
     }
 }
 
 fn advice(error: &rustls::Error) -> Option<&'static str> {
-    use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented, PeerIncompatible};
+    use rustls::Error::{
+        AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented,
+        PeerIncompatible,
+    };
     Some(match error {
         InvalidCertificate(error) => return certificate_advice(error),
         InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
@@ -33,11 +40,18 @@ fn advice(error: &rustls::Error) -> Option<&'static str> {
         NoCertificatesPresented | AlertReceived(Alert::CertificateRequired) => {
             "the server requires a client certificate"
         }
-        AlertReceived(Alert::UnknownCA | Alert::BadCertificate | Alert::CertificateUnknown | Alert::DecryptError) => {
+        AlertReceived(
+            Alert::UnknownCA
+            | Alert::BadCertificate
+            | Alert::CertificateUnknown
+            | Alert::DecryptError,
+        ) => {
             "the peer rejected our certificate; check the peer's log, its CA file and the names in the certificate"
         }
         AlertReceived(Alert::CertificateExpired) => "our certificate has expired; renew it",
-        PeerIncompatible(_) => "the peer must support TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM or ChaCha20",
+        PeerIncompatible(_) => {
+            "the peer must support TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM or ChaCha20"
+        }
         _ => return None,
     })
 }
@@ -54,7 +68,9 @@ fn certificate_advice(error: &CertificateError) -> Option<&'static str> {
             "the peer's certificate has expired; renew it"
         }
         CertificateError::Revoked => "the peer's certificate is revoked",
-        CertificateError::UnknownRevocationStatus => "a revocation list is missing for an issuer in the peer's chain",
+        CertificateError::UnknownRevocationStatus => {
+            "a revocation list is missing for an issuer in the peer's chain"
+        }
         // rustls exposes these two only as opaque errors of its verifier.
         CertificateError::Other(other) => match other.to_string().as_str() {
             "CaUsedAsEndEntity" => {

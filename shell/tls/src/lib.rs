@@ -18,11 +18,16 @@ pub use rustls;
 pub use server::{ServerOptions, ServerTls, SharedServerTls};
 pub use session::Session;
 
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but builds quickly and without CMake")]
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but builds quickly and without CMake"
+)]
 fn provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // The default order begins with P-384, which ring computes many times more slowly than X25519.
-    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
     provider.into()
 }
 
@@ -30,6 +35,9 @@ fn provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
 mod tests {
     #[test]
     fn clients_offer_x25519_first() {
-        assert_eq!(super::provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+        assert_eq!(
+            super::provider().kx_groups[0].name(),
+            rustls::NamedGroup::X25519
+        );
     }
 }

@@ -14,18 +14,26 @@ use std::sync::Arc;
 /// Maximum file size. A bundle of all public roots has about 250 kB.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Replaces the parser's errors, which can quote a line of a key.
-const MALFORMED: &str = "the PEM data is damaged; each block must have a BEGIN line, Base64 lines and an END line";
-const ENCRYPTED: &str = "the private key is encrypted; remove the passphrase with `openssl pkey -in FILE -out key.pem`";
+const MALFORMED: &str =
+    "the PEM data is damaged; each block must have a BEGIN line, Base64 lines and an END line";
+const ENCRYPTED: &str =
+    "the private key is encrypted; remove the passphrase with `openssl pkey -in FILE -out key.pem`";
 
 /// Loads a certificate chain and its key. Without `key`, the key must be in the certificate's file.
-pub(crate) fn identity(cert: &Path, key: Option<&Path>) -> Result<(CertifiedKey, Certificate), Error> {
+pub(crate) fn identity(
+    cert: &Path,
+    key: Option<&Path>,
+) -> Result<(CertifiedKey, Certificate), Error> {
     let all = certificates(cert)?;
     let key_path = key.unwrap_or(cert);
     let key = private_key(key_path)?;
     let (mut own, mut chain) = (Vec::new(), Vec::new());
     for (index, der) in all.into_iter().enumerate() {
         let parsed = Certificate::parse(&der).map_err(|error| damaged(cert, index, error))?;
-        if key.public_key().is_some_and(|spki| parsed.has_public_key(&spki)) {
+        if key
+            .public_key()
+            .is_some_and(|spki| parsed.has_public_key(&spki))
+        {
             own.push((der, parsed));
         } else {
             chain.push(der);
@@ -33,7 +41,10 @@ pub(crate) fn identity(cert: &Path, key: Option<&Path>) -> Result<(CertifiedKey,
     }
     // A renewal may have been appended to the file.
     let now = UnixTime::now();
-    if let Some((der, parsed)) = own.into_iter().max_by_key(|(_, own)| (own.not_before() <= now, own.not_after())) {
+    if let Some((der, parsed)) = own
+        .into_iter()
+        .max_by_key(|(_, own)| (own.not_before() <= now, own.not_after()))
+    {
         // TLS sends the key's own certificate first, but some tools write the root first.
         chain.insert(0, der);
         return Ok((CertifiedKey::new(chain, key), parsed));
@@ -41,7 +52,10 @@ pub(crate) fn identity(cert: &Path, key: Option<&Path>) -> Result<(CertifiedKey,
     let advice = "use the key that the certificate was issued for";
     Err(Error::file(
         key_path,
-        format!("the private key does not match the certificate in {}; {advice}", cert.display()),
+        format!(
+            "the private key does not match the certificate in {}; {advice}",
+            cert.display()
+        ),
     ))
 }
 
@@ -49,40 +63,63 @@ pub(crate) fn identity(cert: &Path, key: Option<&Path>) -> Result<(CertifiedKey,
 pub(crate) fn roots(path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
     let (mut roots, certificates) = (RootCertStore::empty(), certificates(path)?);
     for (index, certificate) in certificates.iter().enumerate() {
-        roots.add(certificate.clone()).map_err(|error| damaged(path, index, error))?;
+        roots
+            .add(certificate.clone())
+            .map_err(|error| damaged(path, index, error))?;
     }
     Ok((roots, certificates))
 }
 
-pub(crate) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
-    match CertificateRevocationListDer::pem_slice_iter(read(path)?.as_bytes()).collect::<Result<Vec<_>, _>>() {
+pub(crate) fn revocation_lists(
+    path: &Path,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
+    match CertificateRevocationListDer::pem_slice_iter(read(path)?.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+    {
         Ok(lists) if !lists.is_empty() => Ok(lists),
-        Ok(_) => {
-            Err(Error::file(path, "no revocation list found; expected a PEM block that starts with BEGIN X509 CRL"))
-        }
+        Ok(_) => Err(Error::file(
+            path,
+            "no revocation list found; expected a PEM block that starts with BEGIN X509 CRL",
+        )),
         Err(_) => Err(Error::file(path, MALFORMED)),
     }
 }
 
 fn damaged(path: &Path, index: usize, error: impl std::fmt::Display) -> Error {
-    Error::file(path, format!("certificate {} is damaged ({error}); export it again", index + 1))
+    Error::file(
+        path,
+        format!(
+            "certificate {} is damaged ({error}); export it again",
+            index + 1
+        ),
+    )
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let text = read(path)?;
-    let problem = match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
+    let problem = match CertificateDer::pem_slice_iter(text.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+    {
         Ok(chain) if !chain.is_empty() => return Ok(chain),
         Err(_) if text.contains("ENCRYPTED") => ENCRYPTED,
         Err(_) => MALFORMED,
-        _ if text.contains("CERTIFICATE REQUEST-") => "this is a signing request; use the certificate issued for it",
+        _ if text.contains("CERTIFICATE REQUEST-") => {
+            "this is a signing request; use the certificate issued for it"
+        }
         _ if text.contains("BEGIN PKCS7") => {
             "this is a PKCS#7 bundle; convert it with `openssl pkcs7 -print_certs -in FILE -out cert.pem`"
         }
-        _ if text.contains("BEGIN TRUSTED CERTIFICATE") || text.contains("BEGIN X509 CERTIFICATE") => {
+        _ if text.contains("BEGIN TRUSTED CERTIFICATE")
+            || text.contains("BEGIN X509 CERTIFICATE") =>
+        {
             "this certificate is in an OpenSSL format; convert it with `openssl x509 -in FILE -out cert.pem`"
         }
-        _ if text.contains("PRIVATE KEY-") => "found a private key but no certificate; are the two files swapped?",
-        _ => "no certificate found; the file must contain a PEM block that starts with BEGIN CERTIFICATE",
+        _ if text.contains("PRIVATE KEY-") => {
+            "found a private key but no certificate; are the two files swapped?"
+        }
+        _ => {
+            "no certificate found; the file must contain a PEM block that starts with BEGIN CERTIFICATE"
+        }
     };
     Err(Error::file(path, problem))
 }
@@ -99,7 +136,9 @@ fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
             }
         },
         Some(Err(_)) => MALFORMED,
-        None if text.contains("BEGIN OPENSSH") => "this is an SSH key; use the key that the certificate was issued for",
+        None if text.contains("BEGIN OPENSSH") => {
+            "this is an SSH key; use the key that the certificate was issued for"
+        }
         None => "no private key found; give the PEM file that contains the certificate's key",
     };
     Err(Error::file(path, problem))
@@ -107,23 +146,39 @@ fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
 
 fn read(path: &Path) -> Result<String, Error> {
     if path.to_string_lossy().contains("-----BEGIN") {
-        return Err(Error("expected the path of a PEM file, got PEM data; save the data to a file".into()));
+        return Err(Error(
+            "expected the path of a PEM file, got PEM data; save the data to a file".into(),
+        ));
     }
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
         .map_err(|error| Error::file(path, format!("cannot read the file: {error}")))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(Error::file(path, format!("a PEM file must be at most {MAX_FILE_BYTES} bytes")));
+        return Err(Error::file(
+            path,
+            format!("a PEM file must be at most {MAX_FILE_BYTES} bytes"),
+        ));
     }
-    binary_format(&bytes).map_or_else(|| Ok(normalize(&bytes)), |problem| Err(Error::file(path, problem)))
+    binary_format(&bytes).map_or_else(
+        || Ok(normalize(&bytes)),
+        |problem| Err(Error::file(path, problem)),
+    )
 }
 
 /// Undoes what editors and `cat` do to PEM: byte order marks, UTF-16, indentation and blocks joined on one line.
 fn normalize(bytes: &[u8]) -> String {
-    let ascii: String = bytes.iter().filter(|byte| (1..128).contains(*byte)).map(|&byte| char::from(byte)).collect();
+    let ascii: String = bytes
+        .iter()
+        .filter(|byte| (1..128).contains(*byte))
+        .map(|&byte| char::from(byte))
+        .collect();
     let text = ascii.replace("-----BEGIN", "\n-----BEGIN");
-    let lines: Vec<_> = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty()).collect();
+    let lines: Vec<_> = text
+        .split(['\r', '\n'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
     lines.join("\n")
 }
 
@@ -134,7 +189,9 @@ fn binary_format(bytes: &[u8]) -> Option<&'static str> {
              -destkeystore store.p12 -deststoretype PKCS12`, then `openssl pkcs12 -in store.p12 -nodes -out store.pem`"
         }
         // An ASN.1 sequence that starts with version 3.
-        [0x30, 0x80, 2, 1, 3, ..] | [0x30, 0x82, _, _, 2, 1, 3, ..] | [0x30, 0x83, _, _, _, 2, 1, 3, ..] => {
+        [0x30, 0x80, 2, 1, 3, ..]
+        | [0x30, 0x82, _, _, 2, 1, 3, ..]
+        | [0x30, 0x83, _, _, _, 2, 1, 3, ..] => {
             "this is a PKCS#12 file, such as a Java keystore; convert it to PEM with \
              `openssl pkcs12 -in FILE -nodes -out store.pem`"
         }

@@ -14,7 +14,10 @@ pub struct Pending<T> {
 
 impl<T> Default for Pending<T> {
     fn default() -> Pending<T> {
-        Pending { entries: BTreeMap::new(), by_source: HashMap::new() }
+        Pending {
+            entries: BTreeMap::new(),
+            by_source: HashMap::new(),
+        }
     }
 }
 
@@ -41,13 +44,18 @@ impl<T> Pending<T> {
 
     /// Returns the oldest entry and its id.
     pub fn oldest(&self) -> Option<(usize, &T)> {
-        self.entries.first_key_value().map(|(id, (_, value))| (*id, value))
+        self.entries
+            .first_key_value()
+            .map(|(id, (_, value))| (*id, value))
     }
 
     /// Removes an entry.
     pub fn remove(&mut self, id: usize) -> Option<T> {
         let (source, value) = self.entries.remove(&id)?;
-        let ids = self.by_source.get_mut(&source).expect("every entry is indexed");
+        let ids = self
+            .by_source
+            .get_mut(&source)
+            .expect("every entry is indexed");
         ids.remove(&id);
         if ids.is_empty() {
             self.by_source.remove(&source);
@@ -57,7 +65,10 @@ impl<T> Pending<T> {
 
     /// Returns the id of the oldest entry of the source that has the most.
     pub fn next_to_evict(&self) -> Option<usize> {
-        let busiest = self.by_source.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())))?;
+        let busiest = self
+            .by_source
+            .values()
+            .max_by_key(|ids| (ids.len(), Reverse(ids.first())))?;
         busiest.first().copied()
     }
 
@@ -74,10 +85,22 @@ mod tests {
     #[test]
     fn the_busiest_source_loses_its_oldest_entry() {
         let mut pending = Pending::default();
-        for (id, peer) in ["192.0.2.1", "2001:db8::1", "2001:db8::2", "2001:db8::3", "192.0.2.2"].iter().enumerate() {
+        for (id, peer) in [
+            "192.0.2.1",
+            "2001:db8::1",
+            "2001:db8::2",
+            "2001:db8::3",
+            "192.0.2.2",
+        ]
+        .iter()
+        .enumerate()
+        {
             pending.insert(id, peer.parse().unwrap(), id);
         }
-        assert_eq!(Vec::from_iter(std::iter::from_fn(|| pending.evict())), [1, 2, 0, 3, 4]);
+        assert_eq!(
+            Vec::from_iter(std::iter::from_fn(|| pending.evict())),
+            [1, 2, 0, 3, 4]
+        );
         assert!(pending.by_source.is_empty());
     }
 }

@@ -33,7 +33,9 @@ impl ServerOptions {
         // rustls chooses P-384 whenever both sides support it, in any order. Clients send an X25519 share, so that would
         // cost each of them a second round trip and the slowest key exchange.
         let mut provider = Arc::unwrap_or_clone(provider());
-        provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+        provider
+            .kx_groups
+            .retain(|group| group.name() != rustls::NamedGroup::secp384r1);
         let config = ServerConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
@@ -41,17 +43,28 @@ impl ServerOptions {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         let [valid_from, expires] = [certificate.not_before(), certificate.not_after()]
             .map(|time| SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs()));
-        Ok(ServerTls { config: Arc::new(config), valid_from, expires })
+        Ok(ServerTls {
+            config: Arc::new(config),
+            valid_from,
+            expires,
+        })
     }
 
     fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         let path = match &self.client_ca_file {
             Some(path) => path,
-            None if self.require_client_cert => return Err(Error("client certificates need a CA file".into())),
+            None if self.require_client_cert => {
+                return Err(Error("client certificates need a CA file".into()));
+            }
             None => return Ok(WebPkiClientVerifier::no_client_auth()),
         };
-        let builder = WebPkiClientVerifier::builder_with_provider(pem::roots(path)?.0.into(), provider());
-        let builder = if self.require_client_cert { builder } else { builder.allow_unauthenticated() };
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(pem::roots(path)?.0.into(), provider());
+        let builder = if self.require_client_cert {
+            builder
+        } else {
+            builder.allow_unauthenticated()
+        };
         builder.build().map_err(|error| Error::file(path, error))
     }
 }
@@ -80,7 +93,10 @@ impl SharedServerTls {
 
     /// Returns the current configuration.
     pub fn current(&self) -> ServerTls {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Replaces the configuration in all clones.

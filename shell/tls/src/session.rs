@@ -20,7 +20,10 @@ pub struct Session {
 impl Session {
     /// Wraps a connection at any stage of its handshake.
     pub fn new(connection: impl Into<rustls::Connection>) -> Session {
-        Session { connection: connection.into(), has_input: true }
+        Session {
+            connection: connection.into(),
+            has_input: true,
+        }
     }
 
     /// Returns the state of the connection.
@@ -33,7 +36,10 @@ impl Session {
         self.flush(socket)?;
         while self.connection.is_handshaking() {
             if self.connection.read_tls(socket)? == 0 {
-                return Err(io::Error::new(ErrorKind::UnexpectedEof, "the peer closed the connection"));
+                return Err(io::Error::new(
+                    ErrorKind::UnexpectedEof,
+                    "the peer closed the connection",
+                ));
             }
             // After a failure, the output is the alert that tells the peer why.
             self.process().and(self.flush(socket))?;
@@ -74,7 +80,11 @@ impl Session {
             self.process()?;
         }
         self.has_input = true;
-        self.connection.reader().fill_buf().unwrap_or_default().read(buffer)
+        self.connection
+            .reader()
+            .fill_buf()
+            .unwrap_or_default()
+            .read(buffer)
     }
 
     /// `ciphertext` must be no longer than `buffer`, so that the excess is at most the one record that rustls can hold.
@@ -87,7 +97,11 @@ impl Session {
             self.process()?;
             filled += self.take_plaintext(&mut buffer[filled..]);
         }
-        if filled == 0 && self.connection.wants_read() { Err(ErrorKind::WouldBlock.into()) } else { Ok(filled) }
+        if filled == 0 && self.connection.wants_read() {
+            Err(ErrorKind::WouldBlock.into())
+        } else {
+            Ok(filled)
+        }
     }
 
     fn take_plaintext(&mut self, buffer: &mut [u8]) -> usize {
@@ -95,7 +109,10 @@ impl Session {
     }
 
     fn process(&mut self) -> io::Result<()> {
-        self.connection.process_new_packets().map(drop).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+        self.connection
+            .process_new_packets()
+            .map(drop)
+            .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
     }
 
     /// Encrypts as much as the output buffer takes, possibly nothing, and writes as much as the socket takes.

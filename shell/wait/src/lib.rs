@@ -20,7 +20,10 @@ pub struct BusyPoll {
 impl BusyPoll {
     /// A limit of zero turns polling off.
     pub fn new(limit: Duration) -> BusyPoll {
-        BusyPoll { limit, ..BusyPoll::default() }
+        BusyPoll {
+            limit,
+            ..BusyPoll::default()
+        }
     }
 
     /// Begins a wait, and returns whether [`BusyPoll::poll`] is likely to end it.
@@ -32,7 +35,9 @@ impl BusyPoll {
 
     /// Yields the core until `is_ready` or the limit. Returns the last answer.
     pub fn poll(&mut self, mut is_ready: impl FnMut() -> bool) -> bool {
-        let Some(began) = self.began else { return false };
+        let Some(began) = self.began else {
+            return false;
+        };
         let mut before = began;
         loop {
             if is_ready() {
@@ -81,7 +86,10 @@ mod tests {
     #[test]
     fn only_a_wait_after_a_short_one_polls() {
         let (now, waits) = (Instant::now(), [100, 100, 5_000, 5_000, 0, 100]);
-        assert_eq!(polls(&mut BusyPoll::new(US * 300), now, waits), [false, true, true, false, false, true]);
+        assert_eq!(
+            polls(&mut BusyPoll::new(US * 300), now, waits),
+            [false, true, true, false, false, true]
+        );
         assert_eq!(polls(&mut BusyPoll::default(), now, waits), [false; 6]);
     }
 
@@ -89,12 +97,16 @@ mod tests {
     fn a_lost_time_slice_pauses_polling() {
         let (now, mut poll) = (Instant::now(), BusyPoll::new(US * 300));
         poll.on_yield(US * 3_000, now);
-        assert_eq!(polls(&mut poll, now, [1, 1, 100_000, 1, 1]), [false, false, false, false, true]);
+        assert_eq!(
+            polls(&mut poll, now, [1, 1, 100_000, 1, 1]),
+            [false, false, false, false, true]
+        );
     }
 
     #[test]
     fn polling_ends_when_ready_or_at_the_limit() {
-        let (mut patient, mut brief, mut calls) = (BusyPoll::new(Duration::MAX), BusyPoll::new(US), 1..);
+        let (mut patient, mut brief, mut calls) =
+            (BusyPoll::new(Duration::MAX), BusyPoll::new(US), 1..);
         patient.begin(Instant::now());
         brief.begin(Instant::now());
         assert!(patient.poll(|| calls.next() == Some(3)) && !brief.poll(|| false));

@@ -31,25 +31,46 @@ fn path(case: &str) -> String {
 }
 
 fn render(panels: &[Panel<'_>]) -> String {
-    let panel_height = ROW_HEIGHT * (2 + panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0));
-    let (width, height) = (PANEL_WIDTH * panels.len().min(COLUMNS), panel_height * panels.len().div_ceil(COLUMNS));
+    let panel_height = ROW_HEIGHT
+        * (2 + panels
+            .iter()
+            .map(|panel| panel.bars.len())
+            .max()
+            .unwrap_or(0));
+    let (width, height) = (
+        PANEL_WIDTH * panels.len().min(COLUMNS),
+        panel_height * panels.len().div_ceil(COLUMNS),
+    );
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' font-family='sans-serif' \
          font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
     );
     for (index, panel) in panels.iter().enumerate() {
-        let (x, y) = (index % COLUMNS * PANEL_WIDTH + 10, index / COLUMNS * panel_height + ROW_HEIGHT);
-        let _ = writeln!(svg, "<g transform='translate({x} {y})'>\n{}</g>", render_panel(panel));
+        let (x, y) = (
+            index % COLUMNS * PANEL_WIDTH + 10,
+            index / COLUMNS * panel_height + ROW_HEIGHT,
+        );
+        let _ = writeln!(
+            svg,
+            "<g transform='translate({x} {y})'>\n{}</g>",
+            render_panel(panel)
+        );
     }
     svg + "</svg>\n"
 }
 
 fn render_panel(Panel { title, bars }: &Panel<'_>) -> String {
     let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
-    let largest = bars.iter().map(|(_, value)| *value).fold(f64::MIN_POSITIVE, f64::max);
+    let largest = bars
+        .iter()
+        .map(|(_, value)| *value)
+        .fold(f64::MIN_POSITIVE, f64::max);
     let mut svg = format!("<text font-weight='bold'>{}</text>\n", escape(title));
     for (row, &(name, value)) in bars.iter().enumerate() {
-        let (y, width) = ((row + 1) * ROW_HEIGHT, (value / largest * BAR_WIDTH).max(1.0));
+        let (y, width) = (
+            (row + 1) * ROW_HEIGHT,
+            (value / largest * BAR_WIDTH).max(1.0),
+        );
         let color = if name == OURS { "#1f6feb" } else { "#8c959f" };
         let _ = writeln!(
             svg,
@@ -70,7 +91,10 @@ mod tests {
 
     #[test]
     fn bars_are_proportional_and_labels_stay_text() {
-        let svg = render(&[Panel { title: "a < b", bars: vec![(OURS, 3000.0), ("artemis", 1000.0)] }]);
+        let svg = render(&[Panel {
+            title: "a < b",
+            bars: vec![(OURS, 3000.0), ("artemis", 1000.0)],
+        }]);
         for wanted in ["a &lt; b", "width='150'", "width='50'", ">3,000<"] {
             assert!(svg.contains(wanted), "{wanted} is not in\n{svg}");
         }

@@ -15,7 +15,12 @@ const REFRESH: Duration = Duration::from_secs(2);
 /// Requests per page, which span two snapshots of 10,000 queues.
 const REFRESHES: u32 = 16;
 /// Three open pages and a scrape.
-const WATCHED: [&str; 4] = ["/", "/console/queues?sort=depth", "/console/queue?name=bench", "/metrics"];
+const WATCHED: [&str; 4] = [
+    "/",
+    "/console/queues?sort=depth",
+    "/console/queue?name=bench",
+    "/metrics",
+];
 const SEARCH: &str = "/console/queue?name=bench&search=absent";
 /// The load generator needs a connection per queue.
 const QUEUES_AT_ONCE: usize = 100;
@@ -51,19 +56,33 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         for watched in [round % 2 == 0, round % 2 == 1] {
             rates[usize::from(watched)] = throughput(options, watched)?;
         }
-        println!("round {round}: {:.0} msg/s alone, {:.0} with the console open", rates[0], rates[1]);
+        println!(
+            "round {round}: {:.0} msg/s alone, {:.0} with the console open",
+            rates[0], rates[1]
+        );
         ratios.push(rates[1] / rates[0]);
     }
-    print_target("B2 keeps 0.95 of its rate", report("B2 with the console open / alone", ratios) >= 0.95);
+    print_target(
+        "B2 keeps 0.95 of its rate",
+        report("B2 with the console open / alone", ratios) >= 0.95,
+    );
     Ok(())
 }
 
 /// Refreshes each page as a browser would. Pages share snapshots, so only the mean includes what those cost.
 fn compare_sizes(options: &Options) -> Result<(), String> {
-    let (sizes, brokers) = ([options.queues, 10 * options.queues], [start(options)?, start(options)?]);
+    let (sizes, brokers) = (
+        [options.queues, 10 * options.queues],
+        [start(options)?, start(options)?],
+    );
     for (queues, (_, broker)) in sizes.into_iter().zip(&brokers) {
-        let idle = String::from_iter((queues / 10..queues).map(|n| format!("[[queue]]\nname = \"idle{n}\"\n")));
-        let request = agent().post(format!("http://{}/api/v1/definitions", broker.http().unwrap_or_default()));
+        let idle = String::from_iter(
+            (queues / 10..queues).map(|n| format!("[[queue]]\nname = \"idle{n}\"\n")),
+        );
+        let request = agent().post(format!(
+            "http://{}/api/v1/definitions",
+            broker.http().unwrap_or_default()
+        ));
         request
             .content_type("application/toml")
             .send(idle)
@@ -79,9 +98,15 @@ fn compare_sizes(options: &Options) -> Result<(), String> {
             }
         }
         let ([small, large], [few, many]) = (means, sizes);
-        println!("{path}: mean {small:.2} ms with {few} queues, {large:.2} ms with {many}: {:.2} ×", large / small);
+        println!(
+            "{path}: mean {small:.2} ms with {few} queues, {large:.2} ms with {many}: {:.2} ×",
+            large / small
+        );
         if path != "/metrics" {
-            print_target("ten times the queues cost at most twice the time", large <= 2.0 * small);
+            print_target(
+                "ten times the queues cost at most twice the time",
+                large <= 2.0 * small,
+            );
         }
     }
     Ok(())
@@ -91,37 +116,65 @@ fn search_deep_queue(options: &Options) -> Result<(), String> {
     let (_dir, broker) = start(options)?;
     fill(options, &broker, 1, options.messages)?;
     for path in WATCHED.into_iter().chain([SEARCH]) {
-        let times: Result<Vec<_>, _> = (0..options.rounds).map(|_| fetch_ms(&broker, path)).collect();
-        report(&format!("one queue of depth {}: {path}, ms", options.messages), times?);
+        let times: Result<Vec<_>, _> = (0..options.rounds)
+            .map(|_| fetch_ms(&broker, path))
+            .collect();
+        report(
+            &format!("one queue of depth {}: {path}, ms", options.messages),
+            times?,
+        );
     }
     Ok(())
 }
 
 fn agent() -> ureq::Agent {
-    ureq::Agent::config_builder().proxy(None).build().new_agent()
+    ureq::Agent::config_builder()
+        .proxy(None)
+        .build()
+        .new_agent()
 }
 
 fn start(options: &Options) -> Result<(TempDir, Running), String> {
-    let dir = TempDir::with_prefix_in("packhorse-bench", &options.dir).map_err(|error| error.to_string())?;
-    let (broker, _) = System::Ours { binary: options.broker.clone(), arguments: Vec::new() }.start(dir.path(), &[])?;
+    let dir = TempDir::with_prefix_in("packhorse-bench", &options.dir)
+        .map_err(|error| error.to_string())?;
+    let (broker, _) = System::Ours {
+        binary: options.broker.clone(),
+        arguments: Vec::new(),
+    }
+    .start(dir.path(), &[])?;
     Ok((dir, broker))
 }
 
 fn fill(options: &Options, broker: &Running, queues: usize, depth: usize) -> Result<(), String> {
     let names = Vec::from_iter((1..queues).map(|n| format!("q{n}")).chain(["bench".into()]));
     for some in names.chunks(QUEUES_AT_ONCE) {
-        let line = format!("--role producer --size 256 --connections {} --count {}", some.len(), some.len() * depth);
-        Load::at_once(&options.broker, broker, some, &Vec::from_iter(line.split(' ').map(Into::into)))?;
+        let line = format!(
+            "--role producer --size 256 --connections {} --count {}",
+            some.len(),
+            some.len() * depth
+        );
+        Load::at_once(
+            &options.broker,
+            broker,
+            some,
+            &Vec::from_iter(line.split(' ').map(Into::into)),
+        )?;
     }
     match &broker.status()?.unwrap_or_default()["totals"]["depth"] {
         stored if *stored == queues * depth => Ok(()),
-        stored => Err(format!("the broker has {stored} messages instead of {}", queues * depth)),
+        stored => Err(format!(
+            "the broker has {stored} messages instead of {}",
+            queues * depth
+        )),
     }
 }
 
 fn fetch_ms(broker: &Running, path: &str) -> Result<f64, String> {
     let agent = agent();
-    let (url, started) = (format!("http://{}{path}", broker.http().unwrap_or_default()), Instant::now());
+    let (url, started) = (
+        format!("http://{}{path}", broker.http().unwrap_or_default()),
+        Instant::now(),
+    );
     agent
         .get(url)
         .call()
@@ -134,8 +187,18 @@ fn fetch_ms(broker: &Running, path: &str) -> Result<f64, String> {
 fn throughput(options: &Options, watched: bool) -> Result<f64, String> {
     let (_dir, broker) = start(options)?;
     let mut paths = WATCHED.into_iter().cycle();
-    pipe::measure(&options.broker, &broker, PIPE_1K, options.seconds, &[], || {
-        pause(REFRESH / WATCHED.len() as u32);
-        paths.next().filter(|_| watched).map_or(Ok(()), |path| fetch_ms(&broker, path).map(drop))
-    })
+    pipe::measure(
+        &options.broker,
+        &broker,
+        PIPE_1K,
+        options.seconds,
+        &[],
+        || {
+            pause(REFRESH / WATCHED.len() as u32);
+            paths
+                .next()
+                .filter(|_| watched)
+                .map_or(Ok(()), |path| fetch_ms(&broker, path).map(drop))
+        },
+    )
 }

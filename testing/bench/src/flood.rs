@@ -25,14 +25,30 @@ impl Flood {
     pub(crate) fn wrong_passwords(&self, user: &str, per_second: u32) -> io::Result<f64> {
         let guess = |number: u32, socket: &mut TcpStream, mut session: Session| {
             session.handshake(socket)?;
-            let name = if number.is_multiple_of(2) { user.into() } else { format!("unknown-{number}") };
-            session.write(socket, &[IoSlice::new(&plain_login(&name, &format!("wrong-{number}")))]).map(drop)
+            let name = if number.is_multiple_of(2) {
+                user.into()
+            } else {
+                format!("unknown-{number}")
+            };
+            session
+                .write(
+                    socket,
+                    &[IoSlice::new(&plain_login(
+                        &name,
+                        &format!("wrong-{number}"),
+                    ))],
+                )
+                .map(drop)
         };
         // A handshake waits for the broker, so one thread would fall behind.
         std::thread::scope(|scope| {
-            let threads: Vec<_> =
-                (0..GUESSERS).map(|n| scope.spawn(move || self.repeat((per_second + n) / GUESSERS, guess))).collect();
-            threads.into_iter().map(|thread| thread.join().expect("the flood does not panic")).sum()
+            let threads: Vec<_> = (0..GUESSERS)
+                .map(|n| scope.spawn(move || self.repeat((per_second + n) / GUESSERS, guess)))
+                .collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().expect("the flood does not panic"))
+                .sum()
         })
     }
 
@@ -45,11 +61,16 @@ impl Flood {
         })
     }
 
-    fn repeat(&self, per_second: u32, act: impl Fn(u32, &mut TcpStream, Session) -> io::Result<()>) -> io::Result<f64> {
+    fn repeat(
+        &self,
+        per_second: u32,
+        act: impl Fn(u32, &mut TcpStream, Session) -> io::Result<()>,
+    ) -> io::Result<f64> {
         let name = server_name("127.0.0.1").map_err(io::Error::other)?;
         let (started, mut open, mut count) = (Instant::now(), VecDeque::new(), 0);
         while per_second > 0 && !self.stop.load(Ordering::Relaxed) {
-            let connection = ClientConnection::new(Arc::clone(&self.tls), name.clone()).map_err(io::Error::other)?;
+            let connection = ClientConnection::new(Arc::clone(&self.tls), name.clone())
+                .map_err(io::Error::other)?;
             let mut socket = TcpStream::connect(&self.address)?;
             socket.set_nodelay(true)?;
             socket.set_read_timeout(Some(Duration::from_secs(30)))?;
@@ -57,7 +78,9 @@ impl Flood {
             open.push_front(socket);
             open.truncate(per_second as usize * HOLD_SECONDS);
             count += 1;
-            pause((Duration::from_secs(count.into()) / per_second).saturating_sub(started.elapsed()));
+            pause(
+                (Duration::from_secs(count.into()) / per_second).saturating_sub(started.elapsed()),
+            );
         }
         Ok(f64::from(count) / started.elapsed().as_secs_f64())
     }
@@ -66,7 +89,21 @@ impl Flood {
 /// Returns the SASL protocol header and a `sasl-init` frame. The credentials must be short.
 fn plain_login(user: &str, password: &str) -> Vec<u8> {
     let response = format!("\0{user}\0{password}");
-    let fields = [b"\xa3\x05PLAIN\xa0", &[response.len() as u8][..], response.as_bytes()].concat();
-    let body = [&[0, 0x53, 0x41, 0xc0, fields.len() as u8 + 1, 2], &fields[..]].concat();
-    [b"AMQP\x03\x01\0\0", &[0, 0, 0, body.len() as u8 + 8, 2, 1, 0, 0], &body[..]].concat()
+    let fields = [
+        b"\xa3\x05PLAIN\xa0",
+        &[response.len() as u8][..],
+        response.as_bytes(),
+    ]
+    .concat();
+    let body = [
+        &[0, 0x53, 0x41, 0xc0, fields.len() as u8 + 1, 2],
+        &fields[..],
+    ]
+    .concat();
+    [
+        b"AMQP\x03\x01\0\0",
+        &[0, 0, 0, body.len() as u8 + 8, 2, 1, 0, 0],
+        &body[..],
+    ]
+    .concat()
 }

@@ -32,12 +32,22 @@ impl Load {
         arguments: &[String],
     ) -> Result<Load, String> {
         let mut command = told(binary, broker, addresses, arguments);
-        command.args(["--control", "--role", who]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().map_err(|e| format!("{}: {e}", binary.display()))?;
+        command
+            .args(["--control", "--role", who])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .map_err(|e| format!("{}: {e}", binary.display()))?;
         let (Some(orders), Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
             return Err("a load process without pipes".into());
         };
-        let mut load = Load { who, child, orders, answers: BufReader::new(answers) };
+        let mut load = Load {
+            who,
+            child,
+            orders,
+            answers: BufReader::new(answers),
+        };
         match load.line()?.as_str() {
             "ready" => Ok(load),
             other => Err(format!("the {who} was to be ready and said `{other}`")),
@@ -52,14 +62,19 @@ impl Load {
         arguments: &[String],
     ) -> Result<Ended, String> {
         let mut command = told(binary, broker, addresses, arguments);
-        let output = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
+        let output = command
+            .stdin(Stdio::null())
+            .stderr(Stdio::inherit())
+            .output()
+            .map_err(|e| e.to_string())?;
         let line = String::from_utf8_lossy(&output.stdout);
         let violated = match output.status.code() {
             Some(0) => false,
             Some(1) => true,
             _ => return Err(format!("the load ended with {}", output.status)),
         };
-        let figures = serde_json::from_str(line.trim()).map_err(|e| format!("the load said `{line}`: {e}"))?;
+        let figures = serde_json::from_str(line.trim())
+            .map_err(|e| format!("the load said `{line}`: {e}"))?;
         Ok(Ended { figures, violated })
     }
 
@@ -91,10 +106,17 @@ impl Load {
     pub(crate) fn end(mut self) -> Result<Ended, String> {
         let line = self.line()?;
         let status = self.child.wait().map_err(|e| e.to_string())?;
-        let figures = serde_json::from_str(&line).map_err(|e| format!("the {} said `{line}`: {e}", self.who))?;
+        let figures = serde_json::from_str(&line)
+            .map_err(|e| format!("the {} said `{line}`: {e}", self.who))?;
         match status.code() {
-            Some(0) => Ok(Ended { figures, violated: false }),
-            Some(1) => Ok(Ended { figures, violated: true }),
+            Some(0) => Ok(Ended {
+                figures,
+                violated: false,
+            }),
+            Some(1) => Ok(Ended {
+                figures,
+                violated: true,
+            }),
             _ => Err(format!("the {} ended with {status}", self.who)),
         }
     }
@@ -106,7 +128,10 @@ impl Load {
 
     fn line(&mut self) -> Result<String, String> {
         let mut line = String::new();
-        let read = self.answers.read_line(&mut line).map_err(|e| e.to_string())?;
+        let read = self
+            .answers
+            .read_line(&mut line)
+            .map_err(|e| e.to_string())?;
         if read == 0 {
             let status = self.child.wait().map_err(|e| e.to_string())?;
             return Err(format!("the {} failed: {status}", self.who));
@@ -119,7 +144,9 @@ impl Load {
 fn told(binary: &Path, broker: &Running, addresses: &[String], arguments: &[String]) -> Command {
     let mut command = Command::new(binary);
     command.args(["bench", "--json", "--quiet", "--amqp", &broker.amqp]);
-    command.args(addresses.iter().flat_map(|address| ["--queue", address])).args(arguments);
+    command
+        .args(addresses.iter().flat_map(|address| ["--queue", address]))
+        .args(arguments);
     if let Some((name, password)) = &broker.login {
         command.args(["--user", name, "--password", password]);
     }

@@ -40,7 +40,10 @@ use std::time::Duration;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(about = "Benchmarks of Packhorse and of other AMQP 1.0 brokers", version)]
+#[command(
+    about = "Benchmarks of Packhorse and of other AMQP 1.0 brokers",
+    version
+)]
 struct Line {
     #[command(subcommand)]
     verb: Verb,

@@ -12,7 +12,14 @@ use serde_json::Value;
 use std::path::Path;
 
 /// The figures by which the load tells that something is wrong.
-const WRONG: [&str; 6] = ["lost", "duplicated", "reordered", "corrupt", "misrouted", "refused"];
+const WRONG: [&str; 6] = [
+    "lost",
+    "duplicated",
+    "reordered",
+    "corrupt",
+    "misrouted",
+    "refused",
+];
 
 fn queues(case: &Case) -> Vec<String> {
     (0..case.queues).map(|n| format!("bench-{n}")).collect()
@@ -54,7 +61,10 @@ fn set_figures(row: &mut Row, ended: &Ended) {
     row.set("units_per_second", number("per_second"));
     row.set("messages", number("messages"));
     row.set("message_bytes", number("message_bytes"));
-    for (prefix, latencies) in [("confirm", &mover["confirm_us"]), ("whole", &mover["whole_us"])] {
+    for (prefix, latencies) in [
+        ("confirm", &mover["confirm_us"]),
+        ("whole", &mover["whole_us"]),
+    ] {
         for point in ["p50", "p90", "p99", "p99_9", "p99_99", "max"] {
             let known = prefix == "confirm" || ["p50", "p99", "p99_9"].contains(&point);
             if let Some(us) = latencies[point].as_f64().filter(|_| known) {
@@ -92,7 +102,10 @@ pub(crate) fn recover(
     let log = dir.join("prepared");
     let arguments = |scenario: &str| {
         let mut words = case.moving(scenario, batch, run);
-        words.extend([format!("--count={branches}"), format!("--log={}", log.display())]);
+        words.extend([
+            format!("--count={branches}"),
+            format!("--log={}", log.display()),
+        ]);
         words
     };
     let (broker, addresses) = system.start(dir, &queues(case))?;
@@ -112,14 +125,20 @@ pub(crate) fn recover(
     let answer = &found.figures["recover"];
     let complete_ns = answer["complete_ns"].as_u64().unwrap_or(0);
     row.set("ready_ms", (ready_ns - start_ns) as f64 / 1e6);
-    row.set("recover_ms", complete_ns.saturating_sub(start_ns) as f64 / 1e6);
+    row.set(
+        "recover_ms",
+        complete_ns.saturating_sub(start_ns) as f64 / 1e6,
+    );
     row.set("recovered", answer["answered"].as_f64().unwrap_or(0.0));
     for kind in ["missing", "unexpected"] {
         row.set(kind, answer[kind].as_f64().unwrap_or(0.0));
     }
     set_wrong(row, answer, prepared.violated || found.violated);
     if number("total") != f64::from(branches) {
-        row.make_void(&format!("{} branches were prepared instead of {branches}", number("total")));
+        row.make_void(&format!(
+            "{} branches were prepared instead of {branches}",
+            number("total")
+        ));
     }
     Ok(())
 }
@@ -136,9 +155,24 @@ mod tests {
             "whole_us": { "p50": 900.0, "p90": 950.0 }, "violations": { "reordered": 2 }, "violations_told": ["an order"],
         });
         let mut row = Row::new(1, "B5-tx", "packhorse");
-        set_figures(&mut row, &Ended { figures: json!({ "mover": mover }), violated: true });
-        let figures = ["per_second", "units_per_second", "confirm_p50_us", "whole_p50_us", "reordered"];
-        assert_eq!(figures.map(|name| row.get(name)), [5000.0, 50.0, 700.0, 900.0, 2.0].map(Some));
+        set_figures(
+            &mut row,
+            &Ended {
+                figures: json!({ "mover": mover }),
+                violated: true,
+            },
+        );
+        let figures = [
+            "per_second",
+            "units_per_second",
+            "confirm_p50_us",
+            "whole_p50_us",
+            "reordered",
+        ];
+        assert_eq!(
+            figures.map(|name| row.get(name)),
+            [5000.0, 50.0, 700.0, 900.0, 2.0].map(Some)
+        );
         assert_eq!(row.void.as_deref(), Some("the history is wrong: an order"));
     }
 }

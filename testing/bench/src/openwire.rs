@@ -9,7 +9,12 @@ use std::process::Command;
 
 const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
 /// Each case's name, workers, and messages per XA branch.
-const CASES: [(&str, u32, u32); 4] = [("B2", 1, 0), ("B3", 64, 0), ("B6-xa", 64, 1), ("B6-xa-10", 16, 10)];
+const CASES: [(&str, u32, u32); 4] = [
+    ("B2", 1, 0),
+    ("B3", 64, 0),
+    ("B6-xa", 64, 1),
+    ("B6-xa-10", 16, 10),
+];
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -42,42 +47,91 @@ pub(crate) struct Options {
 /// Prints each measurement, then the medians. Ratios are taken within rounds.
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let arguments = vec!["--openwire".into(), "127.0.0.1:0".into()];
-    let mut systems = vec![System::Ours { binary: options.broker.clone(), arguments }];
+    let mut systems = vec![System::Ours {
+        binary: options.broker.clone(),
+        arguments,
+    }];
     for name in &options.with {
         systems.push(System::peer(Path::new(PEERS), name)?);
     }
-    let is_chosen = |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
-    for (name, workers, batch) in
-        CASES.into_iter().filter(|(name, ..)| is_chosen(*name) && (options.core || *name != "B2"))
+    let is_chosen =
+        |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
+    for (name, workers, batch) in CASES
+        .into_iter()
+        .filter(|(name, ..)| is_chosen(*name) && (options.core || *name != "B2"))
     {
         let mut rounds = vec![vec![0.0; systems.len()]; options.rounds.into()];
         for (round, rates) in rounds.iter_mut().enumerate() {
-            for (index, system) in systems.iter().enumerate().cycle().skip(round).take(systems.len()) {
+            for (index, system) in systems
+                .iter()
+                .enumerate()
+                .cycle()
+                .skip(round)
+                .take(systems.len())
+            {
                 rates[index] = measure(options, system, workers, batch)?;
-                println!("round {}, {name}, {}: {:.0} msg/s", round + 1, system.name(), rates[index]);
+                println!(
+                    "round {}, {name}, {}: {:.0} msg/s",
+                    round + 1,
+                    system.name(),
+                    rates[index]
+                );
             }
         }
         for (index, system) in systems.iter().enumerate() {
-            report(&format!("{name}, {}, msg/s", system.name()), rounds.iter().map(|rates| rates[index]));
+            report(
+                &format!("{name}, {}, msg/s", system.name()),
+                rounds.iter().map(|rates| rates[index]),
+            );
         }
         if systems.len() > 1 {
-            let ratios = rounds.iter().map(|rates| rates[0] / rates[1..].iter().copied().fold(0.0, f64::max));
-            print_target("2 × the better peer", report(&format!("{name}, ratio to the better peer"), ratios) >= 2.0);
+            let ratios = rounds
+                .iter()
+                .map(|rates| rates[0] / rates[1..].iter().copied().fold(0.0, f64::max));
+            print_target(
+                "2 × the better peer",
+                report(&format!("{name}, ratio to the better peer"), ratios) >= 2.0,
+            );
         }
     }
     Ok(())
 }
 
-fn measure(options: &Options, system: &System, workers: u32, batch: u32) -> Result<f64, Box<dyn Error>> {
-    let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir)?;
-    let (broker, _) = system.start_with(dir.path(), &["bench-0".into()], &[("CLASSIC_OPENWIRE", "true".into())])?;
+fn measure(
+    options: &Options,
+    system: &System,
+    workers: u32,
+    batch: u32,
+) -> Result<f64, Box<dyn Error>> {
+    let dir = tempfile::Builder::new()
+        .prefix("packhorse-bench")
+        .tempdir_in(&options.dir)?;
+    let (broker, _) = system.start_with(
+        dir.path(),
+        &["bench-0".into()],
+        &[("CLASSIC_OPENWIRE", "true".into())],
+    )?;
     // A peer has only one port.
-    let address = if system.is_peer() { broker.amqp.clone() } else { listener(dir.path(), "openwire")? };
-    let numbers = [workers.into(), batch.into(), options.warm_up, options.seconds].map(|number| number.to_string());
+    let address = if system.is_peer() {
+        broker.amqp.clone()
+    } else {
+        listener(dir.path(), "openwire")?
+    };
+    let numbers = [
+        workers.into(),
+        batch.into(),
+        options.warm_up,
+        options.seconds,
+    ]
+    .map(|number| number.to_string());
     Ok(text(
-        Command::new(Path::new(PEERS).join(if options.core { "artemis-embedded" } else { "classic" }))
-            .args(["load", &address])
-            .args(numbers),
+        Command::new(Path::new(PEERS).join(if options.core {
+            "artemis-embedded"
+        } else {
+            "classic"
+        }))
+        .args(["load", &address])
+        .args(numbers),
     )?
     .trim()
     .parse()?)

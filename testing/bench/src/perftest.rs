@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
-const COMMON: &str = "--size 1024 --flag persistent --auto-delete false --qos 1000 --multi-ack-every 100";
+const COMMON: &str =
+    "--size 1024 --flag persistent --auto-delete false --qos 1000 --multi-ack-every 100";
 const B2: &str = "--queue bench --confirm 1024";
-const B3: &str =
-    "--queue-pattern bench-%d --queue-pattern-from 1 --queue-pattern-to 8 --producers 64 --consumers 8 --confirm 1";
+const B3: &str = "--queue-pattern bench-%d --queue-pattern-from 1 --queue-pattern-to 8 --producers 64 --consumers 8 --confirm 1";
 const ROUTED_MESSAGES: u32 = 200_000;
 
 #[derive(Args)]
@@ -38,7 +38,10 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
-    let ours = System::Ours { binary: options.broker.clone(), arguments: Vec::new() };
+    let ours = System::Ours {
+        binary: options.broker.clone(),
+        arguments: Vec::new(),
+    };
     for case in &options.cases {
         match case.as_str() {
             "bindings" => compare_bindings(options, &ours)?,
@@ -49,7 +52,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
 }
 
 fn perf_test(broker: &Running, flags: &str) -> Result<String, String> {
-    let flags = format!("load --uri amqp://guest:guest@{} {COMMON} {flags}", broker.amqp);
+    let flags = format!(
+        "load --uri amqp://guest:guest@{} {COMMON} {flags}",
+        broker.amqp
+    );
     text(Command::new(Path::new(PEERS).join("rabbitmq")).args(flags.split(' ')))
 }
 
@@ -59,26 +65,57 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
     let systems = [(ours, "quorum"), (&peer, "quorum"), (&peer, "classic")];
     let mut rounds = vec![[0.0; 3]; options.rounds.into()];
     for (round, rates) in rounds.iter_mut().enumerate() {
-        for (index, (system, kind)) in systems.iter().enumerate().cycle().skip(round).take(systems.len()) {
-            let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir)?;
-            let (shape, seconds) = (if case == "B2" { B2 } else { B3 }, options.warm_up + options.seconds + 1);
+        for (index, (system, kind)) in systems
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(round)
+            .take(systems.len())
+        {
+            let dir = tempfile::Builder::new()
+                .prefix("packhorse-bench")
+                .tempdir_in(&options.dir)?;
+            let (shape, seconds) = (
+                if case == "B2" { B2 } else { B3 },
+                options.warm_up + options.seconds + 1,
+            );
             let flags = format!("{shape} --queue-args x-queue-type={kind} --time {seconds}");
             let output = perf_test(&system.start(dir.path(), &[])?.0, &flags)?;
-            let each =
-                output.lines().filter_map(|line| line.split_once("received: ")?.1.split(' ').next()?.parse().ok());
-            let each: Vec<f64> = each.skip(options.warm_up.into()).take(options.seconds.into()).collect();
+            let each = output.lines().filter_map(|line| {
+                line.split_once("received: ")?
+                    .1
+                    .split(' ')
+                    .next()?
+                    .parse()
+                    .ok()
+            });
+            let each: Vec<f64> = each
+                .skip(options.warm_up.into())
+                .take(options.seconds.into())
+                .collect();
             if each.is_empty() {
                 return Err(format!("PerfTest has reported no rates:\n{output}").into());
             }
             rates[index] = each.iter().sum::<f64>() / each.len() as f64;
-            println!("round {}, {case}, {} {kind}: {:.0} msg/s", round + 1, system.name(), rates[index]);
+            println!(
+                "round {}, {case}, {} {kind}: {:.0} msg/s",
+                round + 1,
+                system.name(),
+                rates[index]
+            );
         }
     }
     for (index, (system, kind)) in systems.iter().enumerate() {
-        report(&format!("{case}, {} {kind}, msg/s", system.name()), rounds.iter().map(|rates| rates[index]));
+        report(
+            &format!("{case}, {} {kind}, msg/s", system.name()),
+            rounds.iter().map(|rates| rates[index]),
+        );
     }
     for (index, target) in [(1, 3.0), (2, 1.0)] {
-        let (kind, ratios) = (systems[index].1, rounds.iter().map(|rates| rates[0] / rates[index]));
+        let (kind, ratios) = (
+            systems[index].1,
+            rounds.iter().map(|rates| rates[0] / rates[index]),
+        );
         print_target(
             &format!("{target} × {kind} queues"),
             report(&format!("{case}, ratio to {kind} queues"), ratios) >= target,
@@ -90,35 +127,64 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
 fn compare_bindings(options: &Options, ours: &System) -> Result<(), Box<dyn Error>> {
     let mut ratios = Vec::new();
     for round in 1..=options.rounds {
-        let (few, many) = (routing_cost(options, ours, 100)?, routing_cost(options, ours, 100_000)?);
-        println!("round {round}, CPU time per message: {few:.1} µs with 100 bindings, {many:.1} µs with 100,000");
+        let (few, many) = (
+            routing_cost(options, ours, 100)?,
+            routing_cost(options, ours, 100_000)?,
+        );
+        println!(
+            "round {round}, CPU time per message: {few:.1} µs with 100 bindings, {many:.1} µs with 100,000"
+        );
         ratios.push(many / few);
     }
-    print_target("at most 2", report("bindings, ratio of CPU time", ratios) <= 2.0);
+    print_target(
+        "at most 2",
+        report("bindings, ratio of CPU time", ratios) <= 2.0,
+    );
     Ok(())
 }
 
 /// Returns the broker's microseconds for a message that matches one of so many bindings, most of them with wildcards.
 fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64, Box<dyn Error>> {
-    let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir)?;
-    let ((broker, _), file) = (ours.start(dir.path(), &[])?, dir.path().join("definitions.toml"));
+    let dir = tempfile::Builder::new()
+        .prefix("packhorse-bench")
+        .tempdir_in(&options.dir)?;
+    let ((broker, _), file) = (
+        ours.start(dir.path(), &[])?,
+        dir.path().join("definitions.toml"),
+    );
     let keys = ["order.N.new", "order.N.*", "*.N.#", "#.N"]
         .iter()
         .cycle()
         .zip(0..bindings)
         .map(|(key, n)| key.replace('N', &n.to_string()));
-    let tables = keys.map(|key| format!("[[binding]]\nsource = 'amq.topic'\ndestination = 'bench'\nkey = '{key}'\n"));
-    std::fs::write(&file, tables.chain(["[[queue]]\nname = 'bench'".into()]).collect::<String>())?;
+    let tables = keys.map(|key| {
+        format!("[[binding]]\nsource = 'amq.topic'\ndestination = 'bench'\nkey = '{key}'\n")
+    });
+    std::fs::write(
+        &file,
+        tables
+            .chain(["[[queue]]\nname = 'bench'".into()])
+            .collect::<String>(),
+    )?;
     text(
         Command::new(&options.broker)
-            .args(["definitions", "import", "--url", broker.http().ok_or("no HTTP listener")?])
+            .args([
+                "definitions",
+                "import",
+                "--url",
+                broker.http().ok_or("no HTTP listener")?,
+            ])
             .arg(file),
     )?;
-    let (before, route) =
-        (Snapshot::take()?, "--predeclared --skip-binding-queues --exchange amq.topic --routing-key order.41.new");
+    let (before, route) = (
+        Snapshot::take()?,
+        "--predeclared --skip-binding-queues --exchange amq.topic --routing-key order.41.new",
+    );
     perf_test(
         &broker,
-        &format!("{B2} {route} --pmessages {ROUTED_MESSAGES} --cmessages {ROUTED_MESSAGES} --time 120"),
+        &format!(
+            "{B2} {route} --pmessages {ROUTED_MESSAGES} --cmessages {ROUTED_MESSAGES} --time 120"
+        ),
     )?;
     let cpu_us = Snapshot::take()?.cpu_us(&before, broker.pid);
     Ok(cpu_us

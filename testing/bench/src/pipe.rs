@@ -16,7 +16,11 @@ pub(crate) fn measure(
     flags: &[String],
     mut meanwhile: impl FnMut() -> Result<(), String>,
 ) -> Result<f64, String> {
-    let times = Times { warm_up: seconds / 5.0, measured: seconds, cooldown: 0.0 };
+    let times = Times {
+        warm_up: seconds / 5.0,
+        measured: seconds,
+        cooldown: 0.0,
+    };
     let mut arguments = scenario::cases(&[case.into()])?[0].arguments(None, monotonic_ns(), &times);
     arguments.extend_from_slice(flags);
     let start = |who| Load::start(binary, who, broker, &["bench".into()], &arguments);
@@ -31,7 +35,10 @@ pub(crate) fn measure(
     consumer.expect(produced.figures["producer"]["total"].as_u64().unwrap_or(0))?;
     let consumed = consumer.end()?;
     if produced.violated || consumed.violated {
-        return Err(format!("the history is wrong: {} {}", produced.figures, consumed.figures));
+        return Err(format!(
+            "the history is wrong: {} {}",
+            produced.figures, consumed.figures
+        ));
     }
     let rate = |side: &Value| side["per_second"].as_f64().unwrap_or(0.0);
     Ok(rate(&produced.figures["producer"]).min(rate(&consumed.figures["consumer"])))

@@ -78,19 +78,29 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    println!("{}, with {}", options.server()?.query("SELECT version()")[0], SERVER_SETTINGS.join(" "));
+    println!(
+        "{}, with {}",
+        options.server()?.query("SELECT version()")[0],
+        SERVER_SETTINGS.join(" ")
+    );
     options.parts.iter().try_for_each(|part| match part {
-        Part::Throughput => {
-            TARGETS.into_iter().filter(|target| options.wants(target.0)).try_for_each(|target| compare(options, target))
-        }
-        Part::Takeover => options.messages.iter().try_for_each(|messages| takeover::run(options, *messages)),
+        Part::Throughput => TARGETS
+            .into_iter()
+            .filter(|target| options.wants(target.0))
+            .try_for_each(|target| compare(options, target)),
+        Part::Takeover => options
+            .messages
+            .iter()
+            .try_for_each(|messages| takeover::run(options, *messages)),
         Part::Replicated => replicated::run(options),
         Part::Snapshot => snapshot::run(options),
     })
 }
 
 fn case(name: &str) -> Case {
-    scenario::cases(&[name.into()]).expect("the case exists").remove(0)
+    scenario::cases(&[name.into()])
+        .expect("the case exists")
+        .remove(0)
 }
 
 fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f64)) -> Result<()> {
@@ -107,27 +117,60 @@ fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f6
         }
     }
     report("Packhorse, messages/s", ours.clone());
-    for (other, rates, target) in [("raw SQL", raw, to_raw), ("Artemis JDBC", artemis, Some(to_artemis))] {
-        let Some(target) = target.filter(|_| !rates.is_empty()) else { continue };
+    for (other, rates, target) in [
+        ("raw SQL", raw, to_raw),
+        ("Artemis JDBC", artemis, Some(to_artemis)),
+    ] {
+        let Some(target) = target.filter(|_| !rates.is_empty()) else {
+            continue;
+        };
         report(&format!("{other}, messages/s"), rates.clone());
-        let ratio = report(&format!("ratio to {other}"), ours.iter().zip(rates).map(|(ours, other)| ours / other));
+        let ratio = report(
+            &format!("ratio to {other}"),
+            ours.iter().zip(rates).map(|(ours, other)| ours / other),
+        );
         print_target(&format!("at least {target}"), ratio >= target);
     }
     Ok(())
 }
 
 fn artemis_throughput(options: &Options, case: &Case) -> Result<f64> {
-    let (server, script) = (options.server()?, Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/artemis"));
-    let url = format!("jdbc:postgresql://127.0.0.1:{}/packhorse?user=packhorse&password={PASSWORD}", server.port());
-    let artemis =
-        System::Peer { script: script.clone(), name: "artemis".into(), settings: vec![("ARTEMIS_JDBC_URL", url)] };
-    let times = Times { warm_up: options.seconds * 1.2, ..options.times() };
-    let rate = if let Work::Move { scenario: "xa", batch } = case.work {
+    let (server, script) = (
+        options.server()?,
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/artemis"),
+    );
+    let url = format!(
+        "jdbc:postgresql://127.0.0.1:{}/packhorse?user=packhorse&password={PASSWORD}",
+        server.port()
+    );
+    let artemis = System::Peer {
+        script: script.clone(),
+        name: "artemis".into(),
+        settings: vec![("ARTEMIS_JDBC_URL", url)],
+    };
+    let times = Times {
+        warm_up: options.seconds * 1.2,
+        ..options.times()
+    };
+    let rate = if let Work::Move {
+        scenario: "xa",
+        batch,
+    } = case.work
+    {
         let dir = tempfile::tempdir_in(&options.dir)?;
         let (broker, _) = artemis.start(dir.path(), &["bench-0".into()])?;
-        let numbers =
-            [case.queues.into(), batch.into(), times.warm_up, times.measured].map(|number: f64| number.to_string());
-        let output = system::text(Command::new(script).args(["xa", &broker.amqp]).args(numbers))?;
+        let numbers = [
+            case.queues.into(),
+            batch.into(),
+            times.warm_up,
+            times.measured,
+        ]
+        .map(|number: f64| number.to_string());
+        let output = system::text(
+            Command::new(script)
+                .args(["xa", &broker.amqp])
+                .args(numbers),
+        )?;
         output.lines().last().unwrap_or_default().parse()?
     } else {
         options.throughput(&artemis, case, &times)?
@@ -144,31 +187,61 @@ impl Options {
     }
 
     fn server(&self) -> Result<Postgres> {
-        let server = Postgres::start_in(&self.dir, &SERVER_SETTINGS).ok_or("PostgreSQL is not installed")?;
+        let server =
+            Postgres::start_in(&self.dir, &SERVER_SETTINGS).ok_or("PostgreSQL is not installed")?;
         // Otherwise the new files would be written back during the measurement.
         rustix::fs::sync();
         Ok(server)
     }
 
     fn packhorse(&self, server: &Postgres) -> System {
-        let arguments = ["--store", &server.url(), "--node", "bench"].map(String::from).into();
-        System::Ours { binary: self.broker.clone(), arguments }
+        let arguments = ["--store", &server.url(), "--node", "bench"]
+            .map(String::from)
+            .into();
+        System::Ours {
+            binary: self.broker.clone(),
+            arguments,
+        }
     }
 
     fn times(&self) -> Times {
-        Times { warm_up: self.seconds / 5.0, measured: self.seconds, cooldown: 0.0 }
+        Times {
+            warm_up: self.seconds / 5.0,
+            measured: self.seconds,
+            cooldown: 0.0,
+        }
     }
 
     /// Returns messages per second. Fails if a message was lost or duplicated.
     fn throughput(&self, system: &System, case: &Case, times: &Times) -> Result<f64> {
-        Ok(self.measure(&self.broker, system, case, times)?.get("per_second").unwrap_or(0.0))
+        Ok(self
+            .measure(&self.broker, system, case, times)?
+            .get("per_second")
+            .unwrap_or(0.0))
     }
 
-    fn measure(&self, generator: &Path, system: &System, case: &Case, times: &Times) -> Result<Row> {
+    fn measure(
+        &self,
+        generator: &Path,
+        system: &System,
+        case: &Case,
+        times: &Times,
+    ) -> Result<Row> {
         // The database would count as foreign load, so the noise is not judged.
-        let noise = Noise { foreign_percent: f64::INFINITY, apart_percent: f64::INFINITY };
-        let settings = Settings { binary: generator, dir: &self.dir, probe: 0.0, noise };
-        let (dir, mut row) = (tempfile::tempdir_in(&self.dir)?, Row::new(0, case.name, system.name()));
+        let noise = Noise {
+            foreign_percent: f64::INFINITY,
+            apart_percent: f64::INFINITY,
+        };
+        let settings = Settings {
+            binary: generator,
+            dir: &self.dir,
+            probe: 0.0,
+            noise,
+        };
+        let (dir, mut row) = (
+            tempfile::tempdir_in(&self.dir)?,
+            Row::new(0, case.name, system.name()),
+        );
         match case.work {
             Work::Pipe => slot::load(&settings, system, case, None, times, dir.path(), &mut row)?,
             _ => crate::moving::load(&settings, system, case, times, dir.path(), &mut row)?,

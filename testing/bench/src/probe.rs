@@ -51,14 +51,27 @@ impl Probe {
     /// How far the disk's medians of two probes are apart: 0.4 = the slower one took 40 % longer.
     pub(crate) fn apart(&self, other: &Probe) -> f64 {
         let (a, b) = (self.small.p50_us, other.small.p50_us);
-        if a.min(b) > 0.0 { a.max(b) / a.min(b) - 1.0 } else { 0.0 }
+        if a.min(b) > 0.0 {
+            a.max(b) / a.min(b) - 1.0
+        } else {
+            0.0
+        }
     }
 }
 
 /// Writes blocks over a file that has them and flushes each, `in_flight` at a time.
-pub(crate) fn flushes(dir: &Path, block_bytes: usize, in_flight: u64, time: Duration) -> io::Result<Flushes> {
+pub(crate) fn flushes(
+    dir: &Path,
+    block_bytes: usize,
+    in_flight: u64,
+    time: Duration,
+) -> io::Result<Flushes> {
     let path = dir.join("probe");
-    let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path)?;
+    let file = OpenOptions::new()
+        .create(true)
+        .truncate(true)
+        .write(true)
+        .open(&path)?;
     let block = vec![0x5a; block_bytes];
     for at in 0..FILE_BYTES / block_bytes as u64 {
         file.write_all_at(&block, at * block_bytes as u64)?;
@@ -67,22 +80,41 @@ pub(crate) fn flushes(dir: &Path, block_bytes: usize, in_flight: u64, time: Dura
     let start = Instant::now();
     let mut times = std::thread::scope(|scope| {
         let (file, block) = (&file, &block);
-        let threads: Vec<_> =
-            (0..in_flight).map(|number| scope.spawn(move || one(file, block, number, in_flight, time))).collect();
+        let threads: Vec<_> = (0..in_flight)
+            .map(|number| scope.spawn(move || one(file, block, number, in_flight, time)))
+            .collect();
         let mut all = Vec::new();
         for thread in threads {
-            all.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+            all.extend(
+                thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+            );
         }
         Ok::<_, io::Error>(all)
     })?;
     let seconds = start.elapsed().as_secs_f64();
     std::fs::remove_file(&path)?;
     times.sort_unstable();
-    let at = |q: f64| times.get(((times.len() - 1) as f64 * q) as usize).map_or(0.0, |ns| *ns as f64 / 1000.0);
-    Ok(Flushes { p50_us: at(0.5), p99_us: at(0.99), per_second: times.len() as f64 / seconds })
+    let at = |q: f64| {
+        times
+            .get(((times.len() - 1) as f64 * q) as usize)
+            .map_or(0.0, |ns| *ns as f64 / 1000.0)
+    };
+    Ok(Flushes {
+        p50_us: at(0.5),
+        p99_us: at(0.99),
+        per_second: times.len() as f64 / seconds,
+    })
 }
 
-fn one(file: &File, block: &[u8], number: u64, in_flight: u64, time: Duration) -> io::Result<Vec<u64>> {
+fn one(
+    file: &File,
+    block: &[u8],
+    number: u64,
+    in_flight: u64,
+    time: Duration,
+) -> io::Result<Vec<u64>> {
     let blocks = FILE_BYTES / block.len() as u64;
     let mut times = Vec::new();
     let start = Instant::now();
@@ -119,7 +151,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let probe = Probe::take(dir.path(), 0.04).unwrap();
         for kind in [probe.small, probe.small_4, probe.large, probe.large_4] {
-            assert!(kind.p50_us > 0.0 && kind.p99_us >= kind.p50_us && kind.per_second > 0.0, "{probe:?}");
+            assert!(
+                kind.p50_us > 0.0 && kind.p99_us >= kind.p50_us && kind.per_second > 0.0,
+                "{probe:?}"
+            );
         }
         assert!(probe.cpu > 0.0);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -127,7 +162,13 @@ mod tests {
 
     #[test]
     fn probes_are_compared_by_the_slower_one() {
-        let probe = |p50_us| Probe { small: Flushes { p50_us, ..Flushes::default() }, ..Probe::default() };
+        let probe = |p50_us| Probe {
+            small: Flushes {
+                p50_us,
+                ..Flushes::default()
+            },
+            ..Probe::default()
+        };
         assert!((probe(100.0).apart(&probe(150.0)) - 0.5).abs() < 1e-9);
         assert!((probe(150.0).apart(&probe(100.0)) - 0.5).abs() < 1e-9);
     }

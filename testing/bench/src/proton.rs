@@ -6,8 +6,17 @@ use std::process::Command;
 
 /// Compiles the generator into `dir` and returns its path.
 pub(crate) fn build(dir: &Path) -> Result<PathBuf, String> {
-    let (source, binary) = (concat!(env!("CARGO_MANIFEST_DIR"), "/proton/load.c"), dir.join("proton-load"));
-    text(Command::new("cc").args(["-O2", "-pthread", source, "-lqpid-proton", "-o"]).arg(&binary))
-        .map_err(|error| format!("{error}; install a C compiler and Proton (libqpid-proton11-dev on Debian)"))?;
+    let (source, binary) = (
+        concat!(env!("CARGO_MANIFEST_DIR"), "/proton/load.c"),
+        dir.join("proton-load"),
+    );
+    text(
+        Command::new("cc")
+            .args(["-O2", "-pthread", source, "-lqpid-proton", "-o"])
+            .arg(&binary),
+    )
+    .map_err(|error| {
+        format!("{error}; install a C compiler and Proton (libqpid-proton11-dev on Debian)")
+    })?;
     Ok(binary)
 }

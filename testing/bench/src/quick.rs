@@ -50,13 +50,26 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         rounds.push(round);
     }
     let median = |name: &str| {
-        let all = rounds.iter().filter_map(|round| round[name].as_f64()).collect();
+        let all = rounds
+            .iter()
+            .filter_map(|round| round[name].as_f64())
+            .collect();
         Range::of(all).map(|range| range.median)
     };
-    let names =
-        ["per_second", "cpu_us", "flushes_per_1000", "confirm_p50_us", "confirm_p99_us", "raw_flush_us", "rss_mib"];
-    let medians: Value =
-        names.iter().map(|name| (name.to_string(), json!(median(name)))).collect::<serde_json::Map<_, _>>().into();
+    let names = [
+        "per_second",
+        "cpu_us",
+        "flushes_per_1000",
+        "confirm_p50_us",
+        "confirm_p99_us",
+        "raw_flush_us",
+        "rss_mib",
+    ];
+    let medians: Value = names
+        .iter()
+        .map(|name| (name.to_string(), json!(median(name))))
+        .collect::<serde_json::Map<_, _>>()
+        .into();
     if options.json {
         println!("{}", json!({ "rounds": rounds, "median": medians }));
     } else {
@@ -80,9 +93,16 @@ fn line(round: &Value) -> String {
 }
 
 fn round(options: &Options) -> Result<Value, String> {
-    let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir).map_err(|e| e.to_string())?;
-    let raw = probe::flushes(dir.path(), 4096, 1, Duration::from_secs(1)).map_err(|e| format!("probe: {e}"))?;
-    let system = System::Ours { binary: options.broker.clone(), arguments: Vec::new() };
+    let dir = tempfile::Builder::new()
+        .prefix("packhorse-bench")
+        .tempdir_in(&options.dir)
+        .map_err(|e| e.to_string())?;
+    let raw = probe::flushes(dir.path(), 4096, 1, Duration::from_secs(1))
+        .map_err(|e| format!("probe: {e}"))?;
+    let system = System::Ours {
+        binary: options.broker.clone(),
+        arguments: Vec::new(),
+    };
     let (broker, addresses) = system.start(dir.path(), &["bench".to_string()])?;
     let arguments = [
         format!("--count={}", options.count),
@@ -96,7 +116,9 @@ fn round(options: &Options) -> Result<Value, String> {
     let mut producer = load("producer")?;
     let flushes = || -> Result<u64, String> {
         let status = broker.status()?.unwrap_or_default();
-        status["store"]["flushes"].as_u64().ok_or_else(|| format!("the status names no flushes: {status}"))
+        status["store"]["flushes"]
+            .as_u64()
+            .ok_or_else(|| format!("the status names no flushes: {status}"))
     };
     let (flushed, before, start) = (flushes()?, Snapshot::take()?, monotonic_ns());
     consumer.begin(start)?;
@@ -106,7 +128,10 @@ fn round(options: &Options) -> Result<Value, String> {
     let seconds = (monotonic_ns() - start) as f64 / 1e9;
     let (flushed, after) = (flushes()? - flushed, Snapshot::take()?);
     if produced.violated || consumed.violated {
-        return Err(format!("the history is wrong: {} {}", produced.figures, consumed.figures));
+        return Err(format!(
+            "the history is wrong: {} {}",
+            produced.figures, consumed.figures
+        ));
     }
     if flushed == 0 {
         return Err("the broker confirmed without a single flush: the run is void".into());

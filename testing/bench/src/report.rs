@@ -19,25 +19,35 @@ pub(crate) struct Place<'a> {
     table: &'a str,
 }
 
-const PIPES: Place<'_> =
-    Place { begin: "<!-- measured: begin -->", end: "<!-- measured: end -->", table: "performance.csv" };
+const PIPES: Place<'_> = Place {
+    begin: "<!-- measured: begin -->",
+    end: "<!-- measured: end -->",
+    table: "performance.csv",
+};
 const TRANSACTIONS: Place<'_> = Place {
     begin: "<!-- measured with transactions: begin -->",
     end: "<!-- measured with transactions: end -->",
     table: "performance-tx.csv",
 };
 
-const FIXED_RATE: Place<'_> =
-    Place { begin: "<!-- B4: begin -->", end: "<!-- B4: end -->", table: "performance-b4.csv" };
-const PROTON: Place<'_> =
-    Place { begin: "<!-- Proton: begin -->", end: "<!-- Proton: end -->", table: "performance-proton.csv" };
+const FIXED_RATE: Place<'_> = Place {
+    begin: "<!-- B4: begin -->",
+    end: "<!-- B4: end -->",
+    table: "performance-b4.csv",
+};
+const PROTON: Place<'_> = Place {
+    begin: "<!-- Proton: begin -->",
+    end: "<!-- Proton: end -->",
+    table: "performance-proton.csv",
+};
 
 pub(crate) const PAGE: &str = "target/bench-report/report.md";
 
 /// Returns the path of a file beside the report, and creates its folder.
 pub(crate) fn path_of(file: &str) -> Result<PathBuf, String> {
     let path = Path::new(PAGE).with_file_name(file);
-    fs::create_dir_all(path.with_file_name("")).map_err(|error| format!("{}: {error}", path.display()))?;
+    fs::create_dir_all(path.with_file_name(""))
+        .map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(path)
 }
 
@@ -86,7 +96,9 @@ pub(crate) struct Run<'a> {
 
 impl Run<'_> {
     fn has_chart(&self, case: &Case) -> bool {
-        self.systems.len() > 1 && !case.transacted() && self.rows.iter().any(|row| row.case == case.name)
+        self.systems.len() > 1
+            && !case.transacted()
+            && self.rows.iter().any(|row| row.case == case.name)
     }
 
     fn chart_name(&self, case: &Case) -> String {
@@ -94,8 +106,16 @@ impl Run<'_> {
     }
 
     fn panel<'a>(&'a self, case: &Case, title: &'a str, figure: &str) -> Panel<'a> {
-        let bar = |system: &'a String| Some((&**system, stats::figure(self.rows, case.name, system, figure)?.median));
-        Panel { title, bars: self.systems.iter().filter_map(bar).collect() }
+        let bar = |system: &'a String| {
+            Some((
+                &**system,
+                stats::figure(self.rows, case.name, system, figure)?.median,
+            ))
+        };
+        Panel {
+            title,
+            bars: self.systems.iter().filter_map(bar).collect(),
+        }
     }
 }
 
@@ -106,29 +126,51 @@ pub(crate) fn write(run: &Run<'_>) -> Result<(), String> {
             Rate::Window => ("Messages per second", "per_second"),
             _ => ("Confirm p99, µs", "confirm_p99_us"),
         };
-        let second = if run.proton { ("RSS, MiB", "rss_mib") } else { ("Confirm p99.9, µs", "confirm_p99_9_us") };
+        let second = if run.proton {
+            ("RSS, MiB", "rss_mib")
+        } else {
+            ("Confirm p99.9, µs", "confirm_p99_9_us")
+        };
         let figures = [first, second, ("Broker CPU per message, µs", "cpu_us")];
-        chart::write(&run.chart_name(case), &figures.map(|(title, figure)| run.panel(case, title, figure)))?;
+        chart::write(
+            &run.chart_name(case),
+            &figures.map(|(title, figure)| run.panel(case, title, figure)),
+        )?;
     }
     place(run.cases, run.proton).replace(&render(run)?)
 }
 
 /// Replaces what stands between the markers of this name.
 pub(crate) fn write_section(name: &str, report: &str) -> Result<(), String> {
-    Place { begin: &format!("<!-- {name}: begin -->"), end: &format!("<!-- {name}: end -->"), table: "" }
-        .replace(report)
+    Place {
+        begin: &format!("<!-- {name}: begin -->"),
+        end: &format!("<!-- {name}: end -->"),
+        table: "",
+    }
+    .replace(report)
 }
 
 /// The text with what is between the markers replaced.
 fn put(text: &str, place: &Place<'_>, report: &str) -> Result<String, String> {
-    let Place { begin: first, end: last, .. } = place;
+    let Place {
+        begin: first,
+        end: last,
+        ..
+    } = place;
     let (Some(begin), Some(end)) = (text.find(first), text.find(last)) else {
-        return Err(format!("the report goes between `{first}` and `{last}`, and they are not there"));
+        return Err(format!(
+            "the report goes between `{first}` and `{last}`, and they are not there"
+        ));
     };
     if end < begin {
         return Err(format!("`{last}` stands before `{first}`"));
     }
-    Ok(format!("{}\n{}\n{}", &text[..begin + first.len()], report.trim_end(), &text[end..]))
+    Ok(format!(
+        "{}\n{}\n{}",
+        &text[..begin + first.len()],
+        report.trim_end(),
+        &text[end..]
+    ))
 }
 
 fn render(run: &Run<'_>) -> Result<String, String> {
@@ -150,9 +192,11 @@ fn render(run: &Run<'_>) -> Result<String, String> {
 
 /// Says when, how and on what this run was measured.
 pub(crate) fn provenance(dir: &Path) -> Result<String, String> {
-    let told = |program: &str, arguments: &[&str]| system::text(Command::new(program).args(arguments));
+    let told =
+        |program: &str, arguments: &[&str]| system::text(Command::new(program).args(arguments));
     let date = humantime::format_rfc3339(std::time::SystemTime::now()).to_string();
-    let commit = told("git", &["describe", "--always", "--dirty"]).unwrap_or_else(|_| "unknown".into());
+    let commit =
+        told("git", &["describe", "--always", "--dirty"]).unwrap_or_else(|_| "unknown".into());
     let file_system = told("stat", &["-f", "-c", "%T", &dir.to_string_lossy()])?;
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu
@@ -174,8 +218,17 @@ pub(crate) fn provenance(dir: &Path) -> Result<String, String> {
 }
 
 fn conditions(run: &Run<'_>, out: &mut String) -> Result<(), String> {
-    let _ = write!(out, "{}\n{} rounds, seed {}. ", provenance(run.dir)?, run.rounds, run.seed);
-    let Noise { foreign_percent, apart_percent } = run.noise;
+    let _ = write!(
+        out,
+        "{}\n{} rounds, seed {}. ",
+        provenance(run.dir)?,
+        run.rounds,
+        run.seed
+    );
+    let Noise {
+        foreign_percent,
+        apart_percent,
+    } = run.noise;
     let table = place(run.cases, run.proton).table;
     let _ = writeln!(
         out,
@@ -203,14 +256,31 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
         ("end to end p99 µs", "end_to_end_p99_us", 0),
         ("RSS MiB", "rss_mib", 0),
     ];
-    columns.extend(run.proton.then_some(("confirmed/s", "confirmed_per_second", 0)));
-    columns.retain(|(_, name, _)| rows.iter().any(|row| row.case == case.name && row.get(name).is_some()));
+    columns.extend(
+        run.proton
+            .then_some(("confirmed/s", "confirmed_per_second", 0)),
+    );
+    columns.retain(|(_, name, _)| {
+        rows.iter()
+            .any(|row| row.case == case.name && row.get(name).is_some())
+    });
     let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
-    let _ = writeln!(out, "| system | rounds | {} |\n|---|---|{}", titles.join(" | "), "---|".repeat(titles.len()));
+    let _ = writeln!(
+        out,
+        "| system | rounds | {} |\n|---|---|{}",
+        titles.join(" | "),
+        "---|".repeat(titles.len())
+    );
     for system in &run.systems {
-        let figure = |&(_, name, digits)| cell(stats::figure(rows, case.name, system, name), digits);
+        let figure =
+            |&(_, name, digits)| cell(stats::figure(rows, case.name, system, name), digits);
         let cells: Vec<_> = columns.iter().map(figure).collect();
-        let _ = writeln!(out, "| {system} | {} | {} |", counting(run, case, system), cells.join(" | "));
+        let _ = writeln!(
+            out,
+            "| {system} | {} | {} |",
+            counting(run, case, system),
+            cells.join(" | ")
+        );
     }
     out.push('\n');
     if run.systems.len() > 1 {
@@ -231,8 +301,13 @@ fn reached(run: &Run<'_>, out: &mut String) {
     out.push_str("| measure | target | result | status |\n|---|---|---|---|\n");
     for target in targets {
         let met = if target.met { "met" } else { "not met" };
-        let _ =
-            writeln!(out, "| {} | {} | {} | {met} |", target.what, target.wanted, cell(target.reached, target.digits));
+        let _ = writeln!(
+            out,
+            "| {} | {} | {} | {met} |",
+            target.what,
+            target.wanted,
+            cell(target.reached, target.digits)
+        );
     }
     out.push('\n');
 }
@@ -245,16 +320,31 @@ fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
     out.push_str("| system | rounds | messages/s | transactions/s | broker CPU µs/message | client CPU µs/message | commit p50 µs | p99 | p99.9 | transaction p50 µs | p99 | flushes /1,000 messages | RSS MiB |\n");
     out.push_str("|---|---|---|---|---|---|---|---|---|---|---|---|---|\n");
-    for system in run.systems.iter().filter(|system| run.rows.iter().any(|row| row.is(case, system))) {
+    for system in run
+        .systems
+        .iter()
+        .filter(|system| run.rows.iter().any(|row| row.is(case, system)))
+    {
         let figure = |name, digits| cell(stats::figure(run.rows, case.name, system, name), digits);
         let own = stats::figure(run.rows, case.name, system, "flushes_per_1000");
-        let flushes = own.or_else(|| stats::figure(run.rows, case.name, system, "sliced_flushes_per_1000"));
-        let alone = matches!(case.work, Work::Move { scenario: "transform", .. });
+        let flushes =
+            own.or_else(|| stats::figure(run.rows, case.name, system, "sliced_flushes_per_1000"));
+        let alone = matches!(
+            case.work,
+            Work::Move {
+                scenario: "transform",
+                ..
+            }
+        );
         let cells = [
             system.clone(),
             counting(run, case, system),
             figure("per_second", 0),
-            if alone { "–".into() } else { figure("units_per_second", 0) },
+            if alone {
+                "–".into()
+            } else {
+                figure("units_per_second", 0)
+            },
             figure("cpu_us", 2),
             figure("client_cpu_us", 2),
             figure("confirm_p50_us", 0),
@@ -276,7 +366,12 @@ fn recovered(run: &Run<'_>, case: &Case, out: &mut String) {
     if !run.rows.iter().any(|row| row.case == case.name) {
         return;
     }
-    let figure = |name, digits| cell(stats::figure(run.rows, case.name, system::OURS, name), digits);
+    let figure = |name, digits| {
+        cell(
+            stats::figure(run.rows, case.name, system::OURS, name),
+            digits,
+        )
+    };
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
     out.push_str("| rounds | prepared | recovered | ready after ms | recover complete after ms | RSS MiB |\n|---|---|---|---|---|---|\n");
     let _ = writeln!(
@@ -296,14 +391,18 @@ fn recovered(run: &Run<'_>, case: &Case, out: &mut String) {
 /// How many rounds of a system count.
 fn counting(run: &Run<'_>, case: &Case, system: &str) -> String {
     let all = run.rows.iter().filter(|row| row.is(case, system));
-    let (good, total) = all.fold((0, 0), |(good, total), row| (good + u32::from(row.void.is_none()), total + 1));
+    let (good, total) = all.fold((0, 0), |(good, total), row| {
+        (good + u32::from(row.void.is_none()), total + 1)
+    });
     format!("{good} of {total}")
 }
 
 fn ratios(run: &Run<'_>, case: &Case, out: &mut String) {
     out.push_str("| Packhorse advantage over | throughput | broker CPU | confirm p50 | p99 | p99.9 |\n|---|---|---|---|---|---|\n");
     for peer in &run.systems[1..] {
-        let ratio = |name, ours: &str, theirs: &str| cell(stats::ratio(run.rows, case.name, name, ours, theirs), 2);
+        let ratio = |name, ours: &str, theirs: &str| {
+            cell(stats::ratio(run.rows, case.name, name, ours, theirs), 2)
+        };
         let _ = writeln!(
             out,
             "| {peer} | {} | {} | {} | {} | {} |",
@@ -319,7 +418,12 @@ fn ratios(run: &Run<'_>, case: &Case, out: &mut String) {
 
 /// The machine's own limits, from the probes around our measurements.
 fn beside(run: &Run<'_>, case: &Case, out: &mut String) {
-    let figure = |name, digits| cell(stats::figure(run.rows, case.name, "packhorse", name), digits);
+    let figure = |name, digits| {
+        cell(
+            stats::figure(run.rows, case.name, "packhorse", name),
+            digits,
+        )
+    };
     let _ = writeln!(
         out,
         "A raw write and flush of 4 KiB took {} µs at p50 and {} µs at p99. The confirm's p50 is {} times the raw p50.\n",
@@ -333,7 +437,8 @@ fn voids(run: &Run<'_>, case: &Case, out: &mut String) {
     let void = run.rows.iter().filter(|row| row.case == case.name);
     let mut any = false;
     for row in void {
-        if let (None, Some(count)) = (&row.void, row.get("reordered").filter(|count| *count > 0.0)) {
+        if let (None, Some(count)) = (&row.void, row.get("reordered").filter(|count| *count > 0.0))
+        {
             let _ = writeln!(
                 out,
                 "- {} in round {} delivered {} messages out of order",
@@ -344,7 +449,13 @@ fn voids(run: &Run<'_>, case: &Case, out: &mut String) {
             any = true;
         }
         if let Some(why) = &row.void {
-            let _ = writeln!(out, "- void: {} in round {}: {}", row.system, row.round, why.replace('\n', " "));
+            let _ = writeln!(
+                out,
+                "- void: {} in round {}: {}",
+                row.system,
+                row.round,
+                why.replace('\n', " ")
+            );
             any = true;
         }
     }
@@ -357,11 +468,24 @@ fn voids(run: &Run<'_>, case: &Case, out: &mut String) {
 fn durability(run: &Run<'_>, out: &mut String) {
     out.push_str("### Durability settings\n\n| system | version | a confirm means | settings | flushes seen per 1,000 messages, 1 in flight |\n|---|---|---|---|---|\n");
     for (system, facts) in &run.facts {
-        let fact =
-            |name: &str| facts.iter().find(|(fact, _)| fact == name).map_or("", |(_, value)| value).replace('|', "/");
-        let seen = cell(stats::figure(run.rows, "B1", system, "sliced_flushes_per_1000"), 0);
-        let _ =
-            writeln!(out, "| {system} | {} | {} | {} | {seen} |", fact("version"), fact("confirm"), fact("settings"));
+        let fact = |name: &str| {
+            facts
+                .iter()
+                .find(|(fact, _)| fact == name)
+                .map_or("", |(_, value)| value)
+                .replace('|', "/")
+        };
+        let seen = cell(
+            stats::figure(run.rows, "B1", system, "sliced_flushes_per_1000"),
+            0,
+        );
+        let _ = writeln!(
+            out,
+            "| {system} | {} | {} | {} | {seen} |",
+            fact("version"),
+            fact("confirm"),
+            fact("settings")
+        );
     }
 }
 
@@ -369,7 +493,12 @@ pub(crate) fn cell(range: Option<Range>, digits: usize) -> String {
     match range {
         None => "–".into(),
         Some(r) if r.count == 1 => number(r.median, digits),
-        Some(r) => format!("{} [{} … {}]", number(r.median, digits), number(r.least, digits), number(r.most, digits)),
+        Some(r) => format!(
+            "{} [{} … {}]",
+            number(r.median, digits),
+            number(r.least, digits),
+            number(r.most, digits)
+        ),
     }
 }
 
@@ -406,7 +535,10 @@ mod tests {
         let Place { begin, end, .. } = PIPES;
         let other = format!("{}\nother\n{}", TRANSACTIONS.begin, TRANSACTIONS.end);
         let text = format!("before\n{begin}\nold\n{end}\n{other}\nafter\n");
-        assert_eq!(put(&text, &PIPES, "new\n").unwrap(), format!("before\n{begin}\nnew\n{end}\n{other}\nafter\n"));
+        assert_eq!(
+            put(&text, &PIPES, "new\n").unwrap(),
+            format!("before\n{begin}\nnew\n{end}\n{other}\nafter\n")
+        );
         assert!(put("no markers", &PIPES, "new").is_err());
         assert!(put(&text[..text.len() - 40], &TRANSACTIONS, "new").is_err());
         assert!(put(&format!("{end}{begin}"), &PIPES, "new").is_err());
@@ -415,7 +547,12 @@ mod tests {
     #[test]
     fn numbers_have_commas_between_thousands() {
         assert_eq!(
-            [number(1234567.0, 0), number(999.0, 0), number(1234.5, 1), number(-1234.0, 0)],
+            [
+                number(1234567.0, 0),
+                number(999.0, 0),
+                number(1234.5, 1),
+                number(-1234.0, 0)
+            ],
             ["1,234,567", "999", "1,234.5", "-1,234"]
         );
     }
@@ -425,13 +562,21 @@ mod tests {
         let cases = scenario::cases(&["tx".to_string()]).unwrap();
         let row = |case: &str, figures: &[(&str, f64)]| {
             let mut row = Row::new(1, case, "packhorse");
-            figures.iter().for_each(|(name, value)| row.set(name, *value));
+            figures
+                .iter()
+                .for_each(|(name, value)| row.set(name, *value));
             row
         };
         let rows = [
             row("B5-plain", &[("per_second", 100_000.0)]),
-            row("B5-tx", &[("per_second", 95_000.0), ("units_per_second", 950.0)]),
-            row("B6-recover", &[("recover_ms", 120.0), ("recovered", 1000.0)]),
+            row(
+                "B5-tx",
+                &[("per_second", 95_000.0), ("units_per_second", 950.0)],
+            ),
+            row(
+                "B6-recover",
+                &[("recover_ms", 120.0), ("recovered", 1000.0)],
+            ),
         ];
         let run = Run {
             rows: &rows,
@@ -442,7 +587,10 @@ mod tests {
             proton: false,
             seed: 5,
             dir: Path::new("."),
-            noise: Noise { foreign_percent: 10.0, apart_percent: 40.0 },
+            noise: Noise {
+                foreign_percent: 10.0,
+                apart_percent: 40.0,
+            },
         };
         let out = render(&run).unwrap();
         for wanted in [
@@ -469,10 +617,16 @@ mod tests {
             }
             row
         };
-        let mut rows =
-            [row("packhorse", 123_456.0, false), row("artemis", 61_728.0, false), row("ramqp", 70_000.0, true)];
+        let mut rows = [
+            row("packhorse", 123_456.0, false),
+            row("artemis", 61_728.0, false),
+            row("ramqp", 70_000.0, true),
+        ];
         rows[1].set("reordered", 1234.0);
-        let facts = vec![("artemis".to_string(), vec![("confirm".to_string(), "written and flushed".to_string())])];
+        let facts = vec![(
+            "artemis".to_string(),
+            vec![("confirm".to_string(), "written and flushed".to_string())],
+        )];
         let run = Run {
             rows: &rows,
             cases: &cases,
@@ -482,7 +636,10 @@ mod tests {
             proton: false,
             seed: 5,
             dir: Path::new("."),
-            noise: Noise { foreign_percent: 10.0, apart_percent: 40.0 },
+            noise: Noise {
+                foreign_percent: 10.0,
+                apart_percent: 40.0,
+            },
         };
         let mut out = String::new();
         one_case(&run, &cases[0], &mut out);

@@ -76,7 +76,13 @@ pub(crate) struct Row {
 impl Row {
     /// No figures yet.
     pub(crate) fn new(round: u32, case: &str, system: &str) -> Row {
-        Row { round, case: case.into(), system: system.into(), void: None, figures: BTreeMap::new() }
+        Row {
+            round,
+            case: case.into(),
+            system: system.into(),
+            void: None,
+            figures: BTreeMap::new(),
+        }
     }
 
     /// Whether it is of this case and system.
@@ -140,8 +146,11 @@ impl Row {
         figure("confirm_p99_us", "µs p99", 0);
         figure("raw_4k_p50_us", "µs raw", 0);
         // Of peers only those counted in the slice after the measured time are known.
-        let flushes =
-            if self.get("flushes_per_1000").is_some() { "flushes_per_1000" } else { "sliced_flushes_per_1000" };
+        let flushes = if self.get("flushes_per_1000").is_some() {
+            "flushes_per_1000"
+        } else {
+            "sliced_flushes_per_1000"
+        };
         figure(flushes, "flushes/1,000", 1);
         figure("sliced_calls_per_1000", "calls/1,000", 0);
         figure("rss_mib", "MiB", 0);
@@ -169,7 +178,10 @@ mod tests {
         row.make_void("one \"reason\"");
         row.make_void("another");
         let line = row.csv();
-        assert!(line.starts_with("3,B1,packhorse,\"one 'reason'; another\",12.500,,"), "{line}");
+        assert!(
+            line.starts_with("3,B1,packhorse,\"one 'reason'; another\",12.500,,"),
+            "{line}"
+        );
         assert_eq!(line.matches(',').count(), csv_head().matches(',').count());
     }
 }

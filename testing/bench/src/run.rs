@@ -30,7 +30,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     serve: Vec<String>,
     /// Replaces --serve for the baseline, may be repeated
-    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true, requires = "baseline")]
+    #[arg(
+        long,
+        value_name = "ARGUMENT",
+        allow_hyphen_values = true,
+        requires = "baseline"
+    )]
     baseline_serve: Option<Vec<String>>,
     /// Seconds after each measurement in which system calls are counted; below 1, they are not
     #[arg(long, default_value_t = 3.0)]
@@ -80,20 +85,34 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let cases = scenario::cases(&options.scenarios)?;
     if options.report && cases.iter().any(Case::transacted) && !cases.iter().all(Case::transacted) {
-        return Err("B1 to B4 have a report, and B5 and B6 another one: take either with --report".into());
+        return Err(
+            "B1 to B4 have a report, and B5 and B6 another one: take either with --report".into(),
+        );
     }
     if options.proton && cases.iter().any(Case::transacted) {
         return Err("--proton supports only B1 to B4".into());
     }
     let scratch = tempfile::tempdir().map_err(|e| e.to_string())?;
-    let generator = if options.proton { proton::build(scratch.path())? } else { options.broker.clone() };
+    let generator = if options.proton {
+        proton::build(scratch.path())?
+    } else {
+        options.broker.clone()
+    };
     let systems = systems(options)?;
     for system in &systems {
         system.install()?;
     }
-    let facts = systems.iter().map(|s| Ok((s.name().to_string(), s.facts()?))).collect::<Result<_, String>>()?;
+    let facts = systems
+        .iter()
+        .map(|s| Ok((s.name().to_string(), s.facts()?)))
+        .collect::<Result<_, String>>()?;
     let seed = options.seed.unwrap_or_else(crate::monotonic_ns);
-    println!("{} with {}, {} rounds, seed {seed}", options.scenarios.join(" "), names(&systems), options.rounds);
+    println!(
+        "{} with {}, {} rounds, seed {seed}",
+        options.scenarios.join(" "),
+        names(&systems),
+        options.rounds
+    );
 
     let mut csv = Csv::open(options, &cases)?;
     let mut rows = Vec::new();
@@ -121,7 +140,9 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             let mut turn: Vec<&System> = systems.iter().filter(takes_part).collect();
             order.arrange(&mut turn, round);
             for system in turn {
-                rows.push(one(options, &generator, system, case, rate, round, &mut csv)?);
+                rows.push(one(
+                    options, &generator, system, case, rate, round, &mut csv,
+                )?);
             }
         }
     }
@@ -129,19 +150,28 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     for target in targets::targets(&rows) {
         let reached = show(target.reached, target.digits);
         let met = if target.met { "met" } else { "NOT MET" };
-        println!("target   {}: {reached}; wanted: {}: {met}", target.what, target.wanted);
+        println!(
+            "target   {}: {reached}; wanted: {}: {met}",
+            target.what, target.wanted
+        );
     }
     if options.report {
         let run = Run {
             rows: &rows,
             cases: &cases,
-            systems: systems.iter().map(|system| system.name().to_string()).collect(),
+            systems: systems
+                .iter()
+                .map(|system| system.name().to_string())
+                .collect(),
             facts,
             rounds: options.rounds,
             proton: options.proton,
             seed,
             dir: &options.dir,
-            noise: Noise { foreign_percent: options.foreign, apart_percent: options.apart },
+            noise: Noise {
+                foreign_percent: options.foreign,
+                apart_percent: options.apart,
+            },
         };
         report::write(&run)?;
         println!("written to {}", report::PAGE);
@@ -150,9 +180,21 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 }
 
 fn systems(options: &Options) -> Result<Vec<System>, String> {
-    let mut systems = vec![System::Ours { binary: options.broker.clone(), arguments: options.serve.clone() }];
-    let arguments = options.baseline_serve.as_ref().unwrap_or(&options.serve).clone();
-    systems.extend(options.baseline.clone().map(|binary| System::Baseline { binary, arguments }));
+    let mut systems = vec![System::Ours {
+        binary: options.broker.clone(),
+        arguments: options.serve.clone(),
+    }];
+    let arguments = options
+        .baseline_serve
+        .as_ref()
+        .unwrap_or(&options.serve)
+        .clone();
+    systems.extend(
+        options
+            .baseline
+            .clone()
+            .map(|binary| System::Baseline { binary, arguments }),
+    );
     for name in &options.with {
         systems.push(System::peer(&options.peers, name)?);
     }
@@ -169,8 +211,16 @@ fn one(
     round: u32,
     csv: &mut Csv,
 ) -> Result<Row, String> {
-    let noise = Noise { foreign_percent: options.foreign, apart_percent: options.apart };
-    let settings = Settings { binary: generator, dir: &options.dir, probe: options.probe, noise };
+    let noise = Noise {
+        foreign_percent: options.foreign,
+        apart_percent: options.apart,
+    };
+    let settings = Settings {
+        binary: generator,
+        dir: &options.dir,
+        probe: options.probe,
+        noise,
+    };
     let times = Times {
         warm_up: options.warmup.unwrap_or(system.warm_up_seconds()),
         measured: options.seconds.unwrap_or(case.seconds),
@@ -178,11 +228,12 @@ fn one(
     };
     let mut left = options.again;
     loop {
-        let row = slot::measure(&settings, system, case, rate, &times, round).unwrap_or_else(|why| {
-            let mut row = Row::new(round, case.name, system.name());
-            row.make_void(&why);
-            row
-        });
+        let row =
+            slot::measure(&settings, system, case, rate, &times, round).unwrap_or_else(|why| {
+                let mut row = Row::new(round, case.name, system.name());
+                row.make_void(&why);
+                row
+            });
         println!("{}", row.line());
         csv.add(&row)?;
         if row.void.is_none() || left == 0 || broken(&row) {
@@ -194,13 +245,26 @@ fn one(
 
 /// Whether the history of a row is wrong: no reason to try again.
 fn broken(row: &Row) -> bool {
-    ["lost", "duplicated", "reordered", "corrupt", "misrouted", "missing", "unexpected"]
-        .iter()
-        .any(|kind| row.get(kind).is_some_and(|n| n > 0.0))
+    [
+        "lost",
+        "duplicated",
+        "reordered",
+        "corrupt",
+        "misrouted",
+        "missing",
+        "unexpected",
+    ]
+    .iter()
+    .any(|kind| row.get(kind).is_some_and(|n| n > 0.0))
 }
 
 /// The rate of a case: outer `None`, if it cannot be known; inner, if there is none.
-fn rate(case: &Case, rows: &[Row], systems: &[System], share: &mut Option<f64>) -> Option<Option<f64>> {
+fn rate(
+    case: &Case,
+    rows: &[Row],
+    systems: &[System],
+    share: &mut Option<f64>,
+) -> Option<Option<f64>> {
     match case.rate {
         Rate::Window => Some(None),
         Rate::Fixed(rate) => Some(Some(rate)),
@@ -209,10 +273,14 @@ fn rate(case: &Case, rows: &[Row], systems: &[System], share: &mut Option<f64>) 
             if share.is_none() {
                 let (ours, peers) = systems.split_at(1);
                 let best = |systems: &[System]| {
-                    let figures = systems.iter().filter_map(|s| stats::figure(rows, PIPE_1K, s.name(), "per_second"));
+                    let figures = systems
+                        .iter()
+                        .filter_map(|s| stats::figure(rows, PIPE_1K, s.name(), "per_second"));
                     figures.map(|range| range.median).max_by(f64::total_cmp)
                 };
-                *share = best(peers).or_else(|| best(ours)).map(|best| (best * part).round());
+                *share = best(peers)
+                    .or_else(|| best(ours))
+                    .map(|best| (best * part).round());
             }
             share.map(Some)
         }
@@ -232,7 +300,11 @@ impl Order {
 
     /// Two systems alternate, which is fairer than chance over a few rounds. More are shuffled.
     fn arrange<T>(&mut self, all: &mut [T], round: u32) {
-        if all.len() == 2 { all.rotate_left(round as usize % 2) } else { self.shuffle(all) }
+        if all.len() == 2 {
+            all.rotate_left(round as usize % 2)
+        } else {
+            self.shuffle(all)
+        }
     }
 
     fn shuffle<T>(&mut self, all: &mut [T]) {
@@ -249,10 +321,14 @@ struct Csv {
 
 impl Csv {
     fn open(options: &Options, cases: &[Case]) -> Result<Csv, String> {
-        let beside = options.report.then(|| report::place(cases, options.proton).csv()).transpose()?;
+        let beside = options
+            .report
+            .then(|| report::place(cases, options.proton).csv())
+            .transpose()?;
         let mut csv = Csv { files: Vec::new() };
         for path in [options.csv.clone(), beside].into_iter().flatten() {
-            csv.files.push(fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?);
+            csv.files
+                .push(fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?);
         }
         csv.line(&row::csv_head())?;
         Ok(csv)
@@ -263,16 +339,28 @@ impl Csv {
     }
 
     fn line(&mut self, line: &str) -> Result<(), String> {
-        self.files.iter_mut().try_for_each(|file| writeln!(file, "{line}")).map_err(|e| format!("CSV: {e}"))
+        self.files
+            .iter_mut()
+            .try_for_each(|file| writeln!(file, "{line}"))
+            .map_err(|e| format!("CSV: {e}"))
     }
 }
 
 fn names(systems: &[System]) -> String {
-    systems.iter().map(System::name).collect::<Vec<_>>().join(", ")
+    systems
+        .iter()
+        .map(System::name)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn show(range: Option<Range>, digits: usize) -> String {
-    range.map_or("-".into(), |r| format!("{:.digits$} [{:.digits$} … {:.digits$}]", r.median, r.least, r.most))
+    range.map_or("-".into(), |r| {
+        format!(
+            "{:.digits$} [{:.digits$} … {:.digits$}]",
+            r.median, r.least, r.most
+        )
+    })
 }
 
 /// Medians of all, and ratios of ours to each peer.
@@ -280,9 +368,15 @@ fn summary(rows: &[Row], cases: &[Case], systems: &[System]) {
     println!("\nmedians [least … most] of the rounds that count");
     for case in cases {
         for system in systems {
-            let figure = |name, digits| show(stats::figure(rows, case.name, system.name(), name), digits);
+            let figure =
+                |name, digits| show(stats::figure(rows, case.name, system.name(), name), digits);
             if let Work::Recover { .. } = case.work {
-                println!("{:<8} {:<10} {} ms to recover", case.name, system.name(), figure("recover_ms", 1));
+                println!(
+                    "{:<8} {:<10} {} ms to recover",
+                    case.name,
+                    system.name(),
+                    figure("recover_ms", 1)
+                );
                 continue;
             }
             println!(
@@ -294,11 +388,19 @@ fn summary(rows: &[Row], cases: &[Case], systems: &[System]) {
                 figure("cpu_us", 2),
                 figure("confirm_p50_us", 0),
                 figure("confirm_p99_us", 0),
-                figure(if system.is_peer() { "sliced_flushes_per_1000" } else { "flushes_per_1000" }, 1),
+                figure(
+                    if system.is_peer() {
+                        "sliced_flushes_per_1000"
+                    } else {
+                        "flushes_per_1000"
+                    },
+                    1
+                ),
             );
         }
         for peer in &systems[1..] {
-            let ratio = |name, ours, theirs| show(stats::ratio(rows, case.name, name, ours, theirs), 2);
+            let ratio =
+                |name, ours, theirs| show(stats::ratio(rows, case.name, name, ours, theirs), 2);
             println!(
                 "{:<8} packhorse / {}: {} × the rate; {} / packhorse: {} × the CPU, {} × the p50, {} × the p99",
                 case.name,
@@ -320,12 +422,18 @@ fn verdict(rows: &[Row], cases: &[Case]) -> Result<(), String> {
         let why = row.void.as_deref().unwrap_or("");
         return Err(format!("{} in round {}: {why}", row.case, row.round));
     }
-    let measured = cases.iter().filter(|case| ours().any(|row| row.case == case.name));
+    let measured = cases
+        .iter()
+        .filter(|case| ours().any(|row| row.case == case.name));
     let empty: Vec<&str> = measured
         .filter(|case| !ours().any(|row| row.case == case.name && row.void.is_none()))
         .map(|case| case.name)
         .collect();
-    if empty.is_empty() { Ok(()) } else { Err(format!("every measurement of {} is void", empty.join(", "))) }
+    if empty.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("every measurement of {} is void", empty.join(", ")))
+    }
 }
 
 #[cfg(test)]
@@ -365,9 +473,19 @@ mod tests {
     #[test]
     fn half_of_the_best_peer_is_ours_only_where_there_is_no_peer_and_stays() {
         let half = &scenario::cases(&["B4-half".to_string()]).unwrap()[0];
-        let ours = System::Ours { binary: PathBuf::new(), arguments: Vec::new() };
-        let peer = System::Peer { script: PathBuf::new(), name: "artemis".into(), settings: Vec::new() };
-        let mut rows = vec![row(PIPE_1K, "packhorse", 100.0), row(PIPE_1K, "artemis", 40.0)];
+        let ours = System::Ours {
+            binary: PathBuf::new(),
+            arguments: Vec::new(),
+        };
+        let peer = System::Peer {
+            script: PathBuf::new(),
+            name: "artemis".into(),
+            settings: Vec::new(),
+        };
+        let mut rows = vec![
+            row(PIPE_1K, "packhorse", 100.0),
+            row(PIPE_1K, "artemis", 40.0),
+        ];
         let (alone, both) = ([ours.clone()], [ours, peer]);
         assert_eq!(rate(half, &[], &both, &mut None), None);
         assert_eq!(rate(half, &rows, &alone, &mut None), Some(Some(50.0)));
@@ -387,7 +505,10 @@ mod tests {
         wrong.set("duplicated", 1.0);
         let mut theirs = wrong.clone();
         theirs.system = "artemis".into();
-        assert_eq!(verdict(&[good.clone(), void.clone(), theirs], &cases), Ok(()));
+        assert_eq!(
+            verdict(&[good.clone(), void.clone(), theirs], &cases),
+            Ok(())
+        );
         assert!(verdict(&[void], &cases).is_err());
         assert!(verdict(&[good, wrong], &cases).is_err());
     }

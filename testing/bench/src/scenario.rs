@@ -152,7 +152,10 @@ const CASES: &[Case] = &[
         scenario: "B5",
         name: MOVE_PLAIN,
         what: "8 sessions move messages of 1 KiB from queue to queue without transactions, each with 100 in flight",
-        work: Work::Move { scenario: "transform", batch: 100 },
+        work: Work::Move {
+            scenario: "transform",
+            batch: 100,
+        },
         connections: 2,
         queues: 8,
         ..ONE
@@ -161,7 +164,10 @@ const CASES: &[Case] = &[
         scenario: "B5",
         name: MOVE_TX,
         what: "8 sessions move messages of 1 KiB from queue to queue, 100 received and 100 sent in a local transaction",
-        work: Work::Move { scenario: "local-tx", batch: 100 },
+        work: Work::Move {
+            scenario: "local-tx",
+            batch: 100,
+        },
         connections: 2,
         queues: 8,
         ..ONE
@@ -170,7 +176,10 @@ const CASES: &[Case] = &[
         scenario: "B6",
         name: BRANCHES,
         what: "64 parallel XA branches, each forwarding one 1 KiB message with two-phase commit",
-        work: Work::Move { scenario: "xa", batch: 1 },
+        work: Work::Move {
+            scenario: "xa",
+            batch: 1,
+        },
         connections: 8,
         queues: 64,
         ..ONE
@@ -179,7 +188,10 @@ const CASES: &[Case] = &[
         scenario: "B6",
         name: "B6-xa-10",
         what: "16 parallel XA branches, each forwarding ten 1 KiB messages",
-        work: Work::Move { scenario: "xa", batch: 10 },
+        work: Work::Move {
+            scenario: "xa",
+            batch: 10,
+        },
         connections: 4,
         queues: 16,
         ..ONE
@@ -188,7 +200,10 @@ const CASES: &[Case] = &[
         scenario: "B6",
         name: RECOVER,
         what: "restart after SIGKILL with 1,000 prepared branches of 10 sends and 10 receives each",
-        work: Work::Recover { branches: 1000, batch: 10 },
+        work: Work::Recover {
+            branches: 1000,
+            batch: 10,
+        },
         connections: 4,
         queues: 16,
         ..ONE
@@ -206,7 +221,11 @@ pub(crate) fn cases(wanted: &[String]) -> Result<Vec<Case>, String> {
             all.join(", ")
         ));
     }
-    Ok(CASES.iter().filter(|case| wanted.iter().any(|word| names(case, word))).cloned().collect())
+    Ok(CASES
+        .iter()
+        .filter(|case| wanted.iter().any(|word| names(case, word)))
+        .cloned()
+        .collect())
 }
 
 fn names(case: &Case, word: &str) -> bool {
@@ -223,7 +242,10 @@ impl Case {
 
     /// Whether no peer can take part: XA is not in the standard's transactions.
     pub(crate) fn ours_only(&self) -> bool {
-        matches!(self.work, Work::Move { scenario: "xa", .. } | Work::Recover { .. })
+        matches!(
+            self.work,
+            Work::Move { scenario: "xa", .. } | Work::Recover { .. }
+        )
     }
 
     /// What `packhorse bench` is told where workers move messages.
@@ -288,11 +310,21 @@ mod tests {
     fn scenarios_and_cases_are_found_by_name_in_the_order_of_the_report() {
         let names = |words: &[&str]| -> Vec<&str> {
             let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-            cases(&words).unwrap().iter().map(|case| case.name).collect()
+            cases(&words)
+                .unwrap()
+                .iter()
+                .map(|case| case.name)
+                .collect()
         };
-        assert_eq!(names(&["B3", "b2"]), ["B2-16b", "B2-1k", "B2-256", "B2-64k", "B3"]);
+        assert_eq!(
+            names(&["B3", "b2"]),
+            ["B2-16b", "B2-1k", "B2-256", "B2-64k", "B3"]
+        );
         assert_eq!(names(&["B2-1K", "B1"]), ["B1", "B2-1k"]);
-        assert_eq!(names(&["tx"]), ["B5-plain", "B5-tx", "B6-xa", "B6-xa-10", "B6-recover"]);
+        assert_eq!(
+            names(&["tx"]),
+            ["B5-plain", "B5-tx", "B6-xa", "B6-xa-10", "B6-recover"]
+        );
         assert!(cases(&["B9".to_string()]).unwrap_err().contains("B9"));
     }
 }

@@ -45,7 +45,11 @@ pub(crate) struct Reading {
 
 impl Reading {
     pub(crate) fn take(broker: &Running) -> Result<Reading, String> {
-        Ok(Reading { at_ns: monotonic_ns(), cpu: Snapshot::take()?, status: broker.status()? })
+        Ok(Reading {
+            at_ns: monotonic_ns(),
+            cpu: Snapshot::take()?,
+            status: broker.status()?,
+        })
     }
 
     fn store(&self, name: &str) -> Option<f64> {
@@ -62,7 +66,10 @@ pub(crate) fn measure(
     times: &Times,
     round: u32,
 ) -> Result<Row, String> {
-    let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(settings.dir).map_err(|e| e.to_string())?;
+    let dir = tempfile::Builder::new()
+        .prefix("packhorse-bench")
+        .tempdir_in(settings.dir)
+        .map_err(|e| e.to_string())?;
     let probe = || Probe::take(dir.path(), settings.probe).map_err(|e| format!("probe: {e}"));
     let mut row = Row::new(round, case.name, system.name());
     let before = probe()?;
@@ -70,7 +77,14 @@ pub(crate) fn measure(
         Work::Pipe => load(settings, system, case, rate, times, dir.path(), &mut row)?,
         Work::Move { .. } => moving::load(settings, system, case, times, dir.path(), &mut row)?,
         Work::Recover { branches, batch } => {
-            moving::recover(settings, system, case, (branches, batch), dir.path(), &mut row)?;
+            moving::recover(
+                settings,
+                system,
+                case,
+                (branches, batch),
+                dir.path(),
+                &mut row,
+            )?;
         }
     }
     let after = probe()?;
@@ -92,14 +106,24 @@ pub(crate) fn load(
     let (broker, addresses) = system.start(dir, &queues)?;
     let arguments = case.arguments(rate, monotonic_ns(), times);
     let start = |who| Load::start(settings.binary, who, &broker, &addresses, &arguments);
-    let mut consumer = if case.drain_after { None } else { Some(start("consumer")?) };
+    let mut consumer = if case.drain_after {
+        None
+    } else {
+        Some(start("consumer")?)
+    };
     let mut producer = start("producer")?;
-    let clients: Vec<u32> = [Some(producer.pid()), consumer.as_ref().map(Load::pid)].into_iter().flatten().collect();
+    let clients: Vec<u32> = [Some(producer.pid()), consumer.as_ref().map(Load::pid)]
+        .into_iter()
+        .flatten()
+        .collect();
 
     let start_ns = monotonic_ns() + LEAD.as_nanos() as u64;
     let from_ns = start_ns + (times.warm_up * 1e9) as u64;
     let to_ns = from_ns + (times.measured * 1e9) as u64;
-    for load in [Some(&mut producer), consumer.as_mut()].into_iter().flatten() {
+    for load in [Some(&mut producer), consumer.as_mut()]
+        .into_iter()
+        .flatten()
+    {
         load.begin(start_ns)?;
     }
     pause_until(from_ns);
@@ -128,7 +152,12 @@ pub(crate) fn load(
 }
 
 /// Counts system calls while the load goes on after the measured span: the tracer costs time, so it must not be in there.
-pub(crate) fn slice(row: &mut Row, producer: &mut Load, family: &[u32], times: &Times) -> Result<(), String> {
+pub(crate) fn slice(
+    row: &mut Row,
+    producer: &mut Load,
+    family: &[u32],
+    times: &Times,
+) -> Result<(), String> {
     if times.cooldown < 1.0 {
         return Ok(());
     }
@@ -136,8 +165,14 @@ pub(crate) fn slice(row: &mut Row, producer: &mut Load, family: &[u32], times: &
     let calls = usage::calls(family, Duration::from_secs_f64(times.cooldown * 0.6))?;
     let count = producer.count()?.saturating_sub(before);
     if let (Some(calls), true) = (calls, count > 0) {
-        row.set("sliced_flushes_per_1000", calls.flushes as f64 * 1000.0 / count as f64);
-        row.set("sliced_calls_per_1000", calls.all as f64 * 1000.0 / count as f64);
+        row.set(
+            "sliced_flushes_per_1000",
+            calls.flushes as f64 * 1000.0 / count as f64,
+        );
+        row.set(
+            "sliced_calls_per_1000",
+            calls.all as f64 * 1000.0 / count as f64,
+        );
     }
     Ok(())
 }
@@ -152,14 +187,24 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
     row.set("generator_late_us", number(producer, "generator_late_us"));
     // What counts is done at both ends; a queue that only grows is no throughput.
     let received = number(consumer, "per_second");
-    row.set("per_second", if case.drain_after { confirmed } else { confirmed.min(received) });
+    row.set(
+        "per_second",
+        if case.drain_after {
+            confirmed
+        } else {
+            confirmed.min(received)
+        },
+    );
     if !case.drain_after {
         row.set("received_per_second", received);
     }
     if let Some(rate) = rate {
         row.set("rate", rate);
     }
-    for (prefix, latencies) in [("confirm", &producer["confirm_us"]), ("end_to_end", &consumer["end_to_end_us"])] {
+    for (prefix, latencies) in [
+        ("confirm", &producer["confirm_us"]),
+        ("end_to_end", &consumer["end_to_end_us"]),
+    ] {
         for point in ["p50", "p90", "p99", "p99_9", "p99_99", "max"] {
             if let Some(us) = latencies[point].as_f64() {
                 row.set(&format!("{prefix}_{point}_us"), us);
@@ -169,12 +214,24 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
             row.set(&format!("{prefix}_count"), count);
         }
     }
-    for kind in ["lost", "duplicated", "reordered", "corrupt", "misrouted", "refused"] {
-        row.set(kind, number(&producer["violations"], kind) + number(&consumer["violations"], kind));
+    for kind in [
+        "lost",
+        "duplicated",
+        "reordered",
+        "corrupt",
+        "misrouted",
+        "refused",
+    ] {
+        row.set(
+            kind,
+            number(&producer["violations"], kind) + number(&consumer["violations"], kind),
+        );
     }
     if (produced.violated || consumed.violated) && !only_reordered(row) {
-        let told =
-            [producer, consumer].iter().find_map(|side| side["violations_told"][0].as_str()).unwrap_or("no words");
+        let told = [producer, consumer]
+            .iter()
+            .find_map(|side| side["violations_told"][0].as_str())
+            .unwrap_or("no words");
         row.make_void(&format!("the history is wrong: {told}"));
     }
 }
@@ -187,22 +244,39 @@ fn only_reordered(row: &Row) -> bool {
     row.system != OURS && figure("reordered") > 0.0 && others.iter().all(|kind| figure(kind) == 0.0)
 }
 
-pub(crate) fn set_usage(row: &mut Row, broker: &Running, clients: &[u32], begun: &Reading, ended: &Reading) {
+pub(crate) fn set_usage(
+    row: &mut Row,
+    broker: &Running,
+    clients: &[u32],
+    begun: &Reading,
+    ended: &Reading,
+) {
     let seconds = (ended.at_ns - begun.at_ns) as f64 / 1e9;
     let measured = row.get("messages").unwrap_or(0.0);
     // Both ends count half: with a queue that grows or shrinks, the broker does one more often than the other.
-    let received = row.get("received_per_second").map_or(measured, |rate| rate * seconds);
+    let received = row
+        .get("received_per_second")
+        .map_or(measured, |rate| rate * seconds);
     let messages = (measured + received) / 2.0;
     if messages > 0.0 {
-        row.set("cpu_us", ended.cpu.cpu_us(&begun.cpu, broker.pid) / messages);
-        let clients: f64 = clients.iter().map(|pid| ended.cpu.cpu_us(&begun.cpu, *pid)).sum();
+        row.set(
+            "cpu_us",
+            ended.cpu.cpu_us(&begun.cpu, broker.pid) / messages,
+        );
+        let clients: f64 = clients
+            .iter()
+            .map(|pid| ended.cpu.cpu_us(&begun.cpu, *pid))
+            .sum();
         row.set("client_cpu_us", clients / messages);
     }
     let mut known = vec![broker.pid, std::process::id()];
     known.extend(clients);
     let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     let foreign = ended.cpu.foreign_us(&begun.cpu, &known);
-    row.set("foreign_cpu_percent", foreign / (seconds * 1e6 * cores) * 100.0);
+    row.set(
+        "foreign_cpu_percent",
+        foreign / (seconds * 1e6 * cores) * 100.0,
+    );
     let since = |name| Some(ended.store(name)? - begun.store(name)?);
     if let (Some(flushes), true) = (since("flushes"), measured > 0.0) {
         row.set("flushes_per_1000", flushes * 1000.0 / measured);
@@ -218,12 +292,21 @@ fn set_probes(row: &mut Row, before: &Probe, after: &Probe) {
     row.set("raw_4k_p50_us", mean(|probe| probe.small.p50_us));
     row.set("raw_4k_p99_us", mean(|probe| probe.small.p99_us));
     row.set("raw_4k_per_second", mean(|probe| probe.small.per_second));
-    row.set("raw_4k_4_per_second", mean(|probe| probe.small_4.per_second));
+    row.set(
+        "raw_4k_4_per_second",
+        mean(|probe| probe.small_4.per_second),
+    );
     row.set("raw_64k_per_second", mean(|probe| probe.large.per_second));
-    row.set("raw_64k_4_per_second", mean(|probe| probe.large_4.per_second));
+    row.set(
+        "raw_64k_4_per_second",
+        mean(|probe| probe.large_4.per_second),
+    );
     row.set("cpu_score", mean(|probe| probe.cpu));
     row.set("raw_apart_percent", before.apart(after) * 100.0);
-    if let (Some(p50), Some(raw)) = (row.get("confirm_p50_us"), row.get("raw_4k_p50_us").filter(|raw| *raw > 0.0)) {
+    if let (Some(p50), Some(raw)) = (
+        row.get("confirm_p50_us"),
+        row.get("raw_4k_p50_us").filter(|raw| *raw > 0.0),
+    ) {
         row.set("confirm_p50_over_raw", p50 / raw);
     }
 }
@@ -247,7 +330,9 @@ fn judge(row: &mut Row, noise: Noise) {
     }
     let apart = figure(row, "raw_apart_percent");
     if apart > noise.apart_percent {
-        row.make_void(&format!("the disk's probes before and after are {apart:.0} % apart"));
+        row.make_void(&format!(
+            "the disk's probes before and after are {apart:.0} % apart"
+        ));
     }
 }
 
@@ -259,13 +344,19 @@ pub(crate) fn pause_until(at_ns: u64) {
 mod tests {
     use super::*;
 
-    const NOISE: Noise = Noise { foreign_percent: 10.0, apart_percent: 40.0 };
+    const NOISE: Noise = Noise {
+        foreign_percent: 10.0,
+        apart_percent: 40.0,
+    };
 
     fn sound() -> Row {
         let mut row = Row::new(1, "B1", "packhorse");
-        for (name, value) in
-            [("messages", 9.0), ("flushes_per_1000", 1.0), ("foreign_cpu_percent", 9.9), ("raw_apart_percent", 39.0)]
-        {
+        for (name, value) in [
+            ("messages", 9.0),
+            ("flushes_per_1000", 1.0),
+            ("foreign_cpu_percent", 9.9),
+            ("raw_apart_percent", 39.0),
+        ] {
             row.set(name, value);
         }
         row
@@ -299,8 +390,17 @@ mod tests {
         };
         let case = &crate::scenario::cases(&["B2-1k".to_string()]).unwrap()[0];
         let mut row = sound();
-        set_figures(&mut row, case, None, &ended("producer", false), &ended("consumer", true));
-        assert_eq!((row.get("lost"), row.get("per_second")), (Some(1.0), Some(10.0)));
+        set_figures(
+            &mut row,
+            case,
+            None,
+            &ended("producer", false),
+            &ended("consumer", true),
+        );
+        assert_eq!(
+            (row.get("lost"), row.get("per_second")),
+            (Some(1.0), Some(10.0))
+        );
         assert!(row.void.unwrap().contains("0/3"));
     }
 
@@ -310,7 +410,10 @@ mod tests {
             figures: serde_json::json!({ "consumer": { "violations": { "lost": lost, "reordered": 7 } } }),
             violated: true,
         };
-        let sent = || Ended { figures: serde_json::json!({ "producer": { "counted": 5 } }), violated: false };
+        let sent = || Ended {
+            figures: serde_json::json!({ "producer": { "counted": 5 } }),
+            violated: false,
+        };
         let case = &crate::scenario::cases(&["B2-1k".to_string()]).unwrap()[0];
         let void = |system: &str, lost| {
             let mut row = Row::new(1, "B2-1k", system);
@@ -318,6 +421,9 @@ mod tests {
             assert_eq!(row.get("reordered"), Some(7.0));
             row.void.is_some()
         };
-        assert_eq!([void("ramqp", 0), void("ramqp", 1), void(OURS, 0)], [false, true, true]);
+        assert_eq!(
+            [void("ramqp", 0), void("ramqp", 1), void(OURS, 0)],
+            [false, true, true]
+        );
     }
 }

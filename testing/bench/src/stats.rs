@@ -19,23 +19,47 @@ impl Range {
         values.sort_by(f64::total_cmp);
         let (least, most) = (*values.first()?, *values.last()?);
         let half = values.len() / 2;
-        let median = if values.len() % 2 == 1 { values[half] } else { (values[half - 1] + values[half]) / 2.0 };
-        Some(Range { median, least, most, count: values.len() })
+        let median = if values.len() % 2 == 1 {
+            values[half]
+        } else {
+            (values[half - 1] + values[half]) / 2.0
+        };
+        Some(Range {
+            median,
+            least,
+            most,
+            count: values.len(),
+        })
     }
 
     /// The same in another unit; `to` must ascend.
     pub(crate) fn map(self, to: impl Fn(f64) -> f64) -> Range {
-        Range { median: to(self.median), least: to(self.least), most: to(self.most), count: self.count }
+        Range {
+            median: to(self.median),
+            least: to(self.least),
+            most: to(self.most),
+            count: self.count,
+        }
     }
 }
 
 /// A figure of a system in a case, over the rounds that count.
 pub(crate) fn figure(rows: &[Row], case: &str, system: &str, name: &str) -> Option<Range> {
-    Range::of(good(rows, case, system).filter_map(|row| row.get(name)).collect())
+    Range::of(
+        good(rows, case, system)
+            .filter_map(|row| row.get(name))
+            .collect(),
+    )
 }
 
 /// How much of a figure one system has for each of the other's: ratios of the rounds in which both count.
-pub(crate) fn ratio(rows: &[Row], case: &str, name: &str, system: &str, other: &str) -> Option<Range> {
+pub(crate) fn ratio(
+    rows: &[Row],
+    case: &str,
+    name: &str,
+    system: &str,
+    other: &str,
+) -> Option<Range> {
     let ratios = good(rows, case, system).filter_map(|row| {
         let there = good(rows, case, other).find(|there| there.round == row.round)?;
         Some(row.get(name)? / there.get(name).filter(|value| *value > 0.0)?)
@@ -44,7 +68,13 @@ pub(crate) fn ratio(rows: &[Row], case: &str, name: &str, system: &str, other: &
 }
 
 /// How much of a figure a system has in one case for each of another case's: ratios of the rounds in which both count.
-pub(crate) fn between(rows: &[Row], system: &str, name: &str, case: &str, other: &str) -> Option<Range> {
+pub(crate) fn between(
+    rows: &[Row],
+    system: &str,
+    name: &str,
+    case: &str,
+    other: &str,
+) -> Option<Range> {
     let ratios = good(rows, case, system).filter_map(|row| {
         let there = good(rows, other, system).find(|there| there.round == row.round)?;
         Some(row.get(name)? / there.get(name).filter(|value| *value > 0.0)?)
@@ -53,12 +83,18 @@ pub(crate) fn between(rows: &[Row], system: &str, name: &str, case: &str, other:
 }
 
 fn good<'a>(rows: &'a [Row], case: &'a str, system: &'a str) -> impl Iterator<Item = &'a Row> {
-    rows.iter().filter(move |row| row.case == case && row.system == system && row.void.is_none())
+    rows.iter()
+        .filter(move |row| row.case == case && row.system == system && row.void.is_none())
 }
 
 /// Prints the median and the range over the rounds, and returns the median.
 pub(crate) fn report(label: &str, values: impl IntoIterator<Item = f64>) -> f64 {
-    let Range { median, least, most, .. } = Range::of(values.into_iter().collect()).expect("there is a round");
+    let Range {
+        median,
+        least,
+        most,
+        ..
+    } = Range::of(values.into_iter().collect()).expect("there is a round");
     let digits = if median < 100.0 { 2 } else { 0 };
     println!("{label:<60}{median:>10.digits$}  ({least:.digits$} to {most:.digits$})");
     median
@@ -84,9 +120,33 @@ mod tests {
     #[test]
     fn a_median_of_few() {
         assert_eq!(Range::of(vec![]), None);
-        assert_eq!(Range::of(vec![3.0]), Some(Range { median: 3.0, least: 3.0, most: 3.0, count: 1 }));
-        assert_eq!(Range::of(vec![3.0, 1.0]), Some(Range { median: 2.0, least: 1.0, most: 3.0, count: 2 }));
-        assert_eq!(Range::of(vec![9.0, 1.0, 2.0]), Some(Range { median: 2.0, least: 1.0, most: 9.0, count: 3 }));
+        assert_eq!(
+            Range::of(vec![3.0]),
+            Some(Range {
+                median: 3.0,
+                least: 3.0,
+                most: 3.0,
+                count: 1
+            })
+        );
+        assert_eq!(
+            Range::of(vec![3.0, 1.0]),
+            Some(Range {
+                median: 2.0,
+                least: 1.0,
+                most: 3.0,
+                count: 2
+            })
+        );
+        assert_eq!(
+            Range::of(vec![9.0, 1.0, 2.0]),
+            Some(Range {
+                median: 2.0,
+                least: 1.0,
+                most: 9.0,
+                count: 3
+            })
+        );
     }
 
     #[test]
@@ -101,7 +161,18 @@ mod tests {
             row(4, "packhorse", 999.0, false),
         ];
         let ratio = ratio(&rows, "B2-1k", "per_second", "packhorse", "artemis");
-        assert_eq!(ratio, Some(Range { median: 2.5, least: 2.0, most: 3.0, count: 2 }));
-        assert_eq!(figure(&rows, "B2-1k", "packhorse", "per_second").map(|range| range.count), Some(3));
+        assert_eq!(
+            ratio,
+            Some(Range {
+                median: 2.5,
+                least: 2.0,
+                most: 3.0,
+                count: 2
+            })
+        );
+        assert_eq!(
+            figure(&rows, "B2-1k", "packhorse", "per_second").map(|range| range.count),
+            Some(3)
+        );
     }
 }

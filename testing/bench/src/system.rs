@@ -67,8 +67,14 @@ impl System {
         if !script.is_file() || name.contains(['.', '/']) {
             return Err(format!("{} has no peer `{name}`", folder.display()));
         }
-        let script = script.canonicalize().map_err(|e| format!("{}: {e}", script.display()))?;
-        Ok(System::Peer { script, name: name.into(), settings: Vec::new() })
+        let script = script
+            .canonicalize()
+            .map_err(|e| format!("{}: {e}", script.display()))?;
+        Ok(System::Peer {
+            script,
+            name: name.into(),
+            settings: Vec::new(),
+        })
     }
 
     /// `packhorse`, or the peer's name.
@@ -99,7 +105,11 @@ impl System {
         match self {
             System::Ours { binary, arguments } | System::Baseline { binary, arguments } => {
                 let version = text(Command::new(binary).arg("version"))?;
-                let settings = if arguments.is_empty() { "defaults".into() } else { arguments.join(" ") };
+                let settings = if arguments.is_empty() {
+                    "defaults".into()
+                } else {
+                    arguments.join(" ")
+                };
                 Ok(vec![
                     ("version".into(), version.trim().into()),
                     (
@@ -116,7 +126,9 @@ impl System {
     /// Puts the peer's files in place; minutes, the first time.
     pub(crate) fn install(&self) -> Result<(), String> {
         match self {
-            System::Ours { binary, .. } | System::Baseline { binary, .. } if binary.is_file() => Ok(()),
+            System::Ours { binary, .. } | System::Baseline { binary, .. } if binary.is_file() => {
+                Ok(())
+            }
             System::Ours { binary, .. } | System::Baseline { binary, .. } => {
                 Err(format!("there is no {}", binary.display()))
             }
@@ -125,7 +137,11 @@ impl System {
     }
 
     /// Starts it on a folder of its own and makes the queues; answers with their addresses.
-    pub(crate) fn start(&self, dir: &Path, queues: &[String]) -> Result<(Running, Vec<String>), String> {
+    pub(crate) fn start(
+        &self,
+        dir: &Path,
+        queues: &[String],
+    ) -> Result<(Running, Vec<String>), String> {
         self.start_with(dir, queues, &[])
     }
 
@@ -140,7 +156,11 @@ impl System {
             System::Ours { binary, arguments } | System::Baseline { binary, arguments } => {
                 Ok((start_ours(binary, arguments, dir)?, queues.to_vec()))
             }
-            System::Peer { script, name, settings: own } => {
+            System::Peer {
+                script,
+                name,
+                settings: own,
+            } => {
                 let data = dir.join("data");
                 let port = free_ports()?;
                 let data_name = data.to_string_lossy().into_owned();
@@ -149,12 +169,18 @@ impl System {
                     &data_name,
                     &port.to_string(),
                 ]))?;
-                let pid = told.trim().parse().map_err(|_| format!("{name} start said `{}`, not a pid", told.trim()))?;
+                let pid = told
+                    .trim()
+                    .parse()
+                    .map_err(|_| format!("{name} start said `{}`, not a pid", told.trim()))?;
                 let mut running = Running {
                     pid,
                     amqp: String::new(),
                     login: None,
-                    end: End::Peer { script: script.clone(), data: data.clone() },
+                    end: End::Peer {
+                        script: script.clone(),
+                        data: data.clone(),
+                    },
                 };
                 let url = text(Command::new(script).args(["url", &port.to_string()]))?;
                 (running.amqp, running.login) = url_parts(url.trim())?;
@@ -167,20 +193,40 @@ impl System {
 
 /// Returns the first address on which Packhorse, started in `dir`, serves a protocol.
 pub(crate) fn listener(dir: &Path, protocol: &str) -> Result<String, String> {
-    let ready = std::fs::read(dir.join("ready.json")).map_err(|error| format!("ready.json: {error}"))?;
-    let ready: Value = serde_json::from_slice(&ready).map_err(|error| format!("ready.json: {error}"))?;
-    Ok(ready[protocol][0].as_str().ok_or(format!("the ready file has no {protocol} address"))?.into())
+    let ready =
+        std::fs::read(dir.join("ready.json")).map_err(|error| format!("ready.json: {error}"))?;
+    let ready: Value =
+        serde_json::from_slice(&ready).map_err(|error| format!("ready.json: {error}"))?;
+    Ok(ready[protocol][0]
+        .as_str()
+        .ok_or(format!("the ready file has no {protocol} address"))?
+        .into())
 }
 
 impl Running {
     /// Creates the queues if the broker does not do so on first use, and returns their addresses.
-    pub(crate) fn declare(&self, queues: &[String], settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
-        let End::Peer { script, data } = &self.end else { return Ok(queues.to_vec()) };
+    pub(crate) fn declare(
+        &self,
+        queues: &[String],
+        settings: &[(&str, &str)],
+    ) -> Result<Vec<String>, String> {
+        let End::Peer { script, data } = &self.end else {
+            return Ok(queues.to_vec());
+        };
         for chunk in queues.chunks(10_000) {
-            text(Command::new(script).envs(settings.iter().copied()).arg("queue").arg(data).args(chunk))?;
+            text(
+                Command::new(script)
+                    .envs(settings.iter().copied())
+                    .arg("queue")
+                    .arg(data)
+                    .args(chunk),
+            )?;
         }
         let pattern = text(Command::new(script).args(["address", "QUEUE"]))?;
-        Ok(queues.iter().map(|queue| pattern.trim().replace("QUEUE", queue)).collect())
+        Ok(queues
+            .iter()
+            .map(|queue| pattern.trim().replace("QUEUE", queue))
+            .collect())
     }
 
     /// Shuts the broker down gracefully and waits for its end.
@@ -189,15 +235,25 @@ impl Running {
             End::Ours { child, .. } => {
                 kill_process(Pid::from_child(child), Signal::TERM).map_err(|e| e.to_string())?;
                 let status = child.wait().map_err(|e| e.to_string())?;
-                if status.success() { Ok(()) } else { Err(format!("the shutdown ended with {status}")) }
+                if status.success() {
+                    Ok(())
+                } else {
+                    Err(format!("the shutdown ended with {status}"))
+                }
             }
-            End::Peer { script, data } => text(Command::new(script).arg("stop").arg(data)).map(drop),
+            End::Peer { script, data } => {
+                text(Command::new(script).arg("stop").arg(data)).map(drop)
+            }
         }
     }
 
     /// Returns the address of the management API, unless this is a peer.
     pub(crate) fn http(&self) -> Option<&str> {
-        if let End::Ours { http, .. } = &self.end { Some(http) } else { None }
+        if let End::Ours { http, .. } = &self.end {
+            Some(http)
+        } else {
+            None
+        }
     }
 
     /// What our broker says of itself: `/api/v1/status`. `None`: a peer.
@@ -208,9 +264,14 @@ impl Running {
     /// Returns a resource below `/api/v1/` of our broker.
     pub(crate) fn get(&self, resource: &str) -> Result<Value, String> {
         let http = self.http().ok_or("only Packhorse has this API")?;
-        let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
+        let agent = ureq::Agent::config_builder()
+            .proxy(None)
+            .build()
+            .new_agent();
         let response = agent.get(format!("http://{http}/api/v1/{resource}")).call();
-        let body = response.and_then(|r| r.into_body().read_to_string()).map_err(|e| format!("{http}: {e}"))?;
+        let body = response
+            .and_then(|r| r.into_body().read_to_string())
+            .map_err(|e| format!("{http}: {e}"))?;
         serde_json::from_str(&body).map_err(|e| format!("{resource}: {e}: {body}"))
     }
 
@@ -230,7 +291,11 @@ impl Drop for Running {
                 let _ = child.wait();
             }
             End::Peer { script, data } => {
-                let _ = Command::new(script).arg("kill").arg(data).stderr(Stdio::null()).status();
+                let _ = Command::new(script)
+                    .arg("kill")
+                    .arg(data)
+                    .stderr(Stdio::null())
+                    .status();
             }
         }
     }
@@ -242,9 +307,25 @@ fn start_ours(binary: &Path, arguments: &[String], dir: &Path) -> Result<Running
     let _ = std::fs::remove_file(&ready);
     let log = std::fs::File::create(dir.join("log")).map_err(|e| e.to_string())?;
     let mut command = Command::new(binary);
-    command.args(["serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data"]).arg(dir.join("data"));
-    command.arg("--ready-file").arg(&ready).args(arguments).stdout(Stdio::null()).stderr(log);
-    let mut child = command.spawn().map_err(|e| format!("{}: {e}", binary.display()))?;
+    command
+        .args([
+            "serve",
+            "--listen",
+            "127.0.0.1:0",
+            "--http",
+            "127.0.0.1:0",
+            "--data",
+        ])
+        .arg(dir.join("data"));
+    command
+        .arg("--ready-file")
+        .arg(&ready)
+        .args(arguments)
+        .stdout(Stdio::null())
+        .stderr(log);
+    let mut child = command
+        .spawn()
+        .map_err(|e| format!("{}: {e}", binary.display()))?;
     let deadline = Instant::now() + READY;
     loop {
         if let Ok(text) = std::fs::read_to_string(&ready) {
@@ -252,7 +333,15 @@ fn start_ours(binary: &Path, arguments: &[String], dir: &Path) -> Result<Running
             let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
             let amqp = text(&facts["amqp"][0]);
             let pid = child.id();
-            return Ok(Running { pid, amqp, login: None, end: End::Ours { child, http: text(&facts["http"]) } });
+            return Ok(Running {
+                pid,
+                amqp,
+                login: None,
+                end: End::Ours {
+                    child,
+                    http: text(&facts["http"]),
+                },
+            });
         }
         let ended = child.try_wait().map_err(|e| e.to_string())?;
         if ended.is_some() || Instant::now() > deadline {
@@ -268,24 +357,43 @@ fn start_ours(binary: &Path, arguments: &[String], dir: &Path) -> Result<Running
 /// Runs a command to its end; what it printed.
 pub(crate) fn text(command: &mut Command) -> Result<String, String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let words: Vec<_> = command.get_args().map(|word| word.to_string_lossy().into_owned()).collect();
-    let output = command.stderr(Stdio::inherit()).stdin(Stdio::null()).output().map_err(|e| format!("{name}: {e}"))?;
+    let words: Vec<_> = command
+        .get_args()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
+    let output = command
+        .stderr(Stdio::inherit())
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|e| format!("{name}: {e}"))?;
     if !output.status.success() {
-        return Err(format!("`{name} {}` ended with {}", words.join(" "), output.status));
+        return Err(format!(
+            "`{name} {}` ended with {}",
+            words.join(" "),
+            output.status
+        ));
     }
     String::from_utf8(output.stdout).map_err(|_| format!("{name} printed no text"))
 }
 
 /// Returns the first of ten free ports, because a peer may use several. Outgoing connections take higher ones.
 fn free_ports() -> Result<u16, String> {
-    let are_free = |first: &u16| (*first..first + 10).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    let are_free = |first: &u16| {
+        (*first..first + 10).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+    };
     let lowest = 21_000 + (std::process::id() % 800) as u16 * 10;
-    (lowest..30_000).step_by(10).find(are_free).ok_or(format!("no ten adjacent ports are free from {lowest} to 30000"))
+    (lowest..30_000).step_by(10).find(are_free).ok_or(format!(
+        "no ten adjacent ports are free from {lowest} to 30000"
+    ))
 }
 
 /// `amqp://NAME:PASSWORD@HOST:PORT` in its parts.
 fn url_parts(url: &str) -> Result<(String, Option<(String, String)>), String> {
-    let wrong = || format!("`{url}` is not amqp://NAME:PASSWORD@HOST:PORT; a peer without AMQP 1.0 cannot be compared");
+    let wrong = || {
+        format!(
+            "`{url}` is not amqp://NAME:PASSWORD@HOST:PORT; a peer without AMQP 1.0 cannot be compared"
+        )
+    };
     let rest = url.strip_prefix("amqp://").ok_or_else(wrong)?;
     match rest.rsplit_once('@') {
         None => Ok((rest.into(), None)),
@@ -301,7 +409,9 @@ fn facts(text: &str) -> Vec<(String, String)> {
     let mut facts: Vec<(String, String)> = Vec::new();
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         match (line.split_once(char::is_whitespace), facts.last_mut()) {
-            (Some((name, value)), _) if !name.is_empty() => facts.push((name.into(), value.trim().into())),
+            (Some((name, value)), _) if !name.is_empty() => {
+                facts.push((name.into(), value.trim().into()))
+            }
             (_, Some((_, value))) => {
                 value.push(' ');
                 value.push_str(line.trim());
@@ -319,8 +429,14 @@ mod tests {
     #[test]
     fn a_url_is_taken_apart() {
         let login = Some(("guest".to_string(), "secret".to_string()));
-        assert_eq!(url_parts("amqp://guest:secret@127.0.0.1:5701"), Ok(("127.0.0.1:5701".into(), login)));
-        assert_eq!(url_parts("amqp://127.0.0.1:5701"), Ok(("127.0.0.1:5701".into(), None)));
+        assert_eq!(
+            url_parts("amqp://guest:secret@127.0.0.1:5701"),
+            Ok(("127.0.0.1:5701".into(), login))
+        );
+        assert_eq!(
+            url_parts("amqp://127.0.0.1:5701"),
+            Ok(("127.0.0.1:5701".into(), None))
+        );
         assert!(url_parts("nats://127.0.0.1:4222").is_err());
     }
 
@@ -328,17 +444,30 @@ mod tests {
     fn facts_may_take_several_lines() {
         let parsed = facts("version    Some 1.2\nconfirm    written\n           and flushed\n");
         let expected = [("version", "Some 1.2"), ("confirm", "written and flushed")];
-        assert_eq!(parsed, expected.map(|(name, value)| (name.to_string(), value.to_string())));
+        assert_eq!(
+            parsed,
+            expected.map(|(name, value)| (name.to_string(), value.to_string()))
+        );
     }
 
     #[test]
     fn every_script_of_ours_says_what_a_confirm_means() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers");
-        for name in ["artemis", "artemis-embedded", "classic", "brokerj", "rabbitmq", "ramqp"] {
+        for name in [
+            "artemis",
+            "artemis-embedded",
+            "classic",
+            "brokerj",
+            "rabbitmq",
+            "ramqp",
+        ] {
             let peer = System::peer(&folder, name).unwrap();
             let facts = peer.facts().unwrap();
             for wanted in ["version", "confirm", "settings"] {
-                assert!(facts.iter().any(|(fact, _)| fact == wanted), "{name} has no {wanted}: {facts:?}");
+                assert!(
+                    facts.iter().any(|(fact, _)| fact == wanted),
+                    "{name} has no {wanted}: {facts:?}"
+                );
             }
         }
         assert!(System::peer(&folder, "lib.sh").is_err());

@@ -25,7 +25,13 @@ pub(crate) fn targets(rows: &[Row]) -> Vec<Target> {
     let measured = |case: &str| rows.iter().any(|row| row.case == case);
     let mut all = Vec::new();
     let mut add = |what, wanted, reached: Option<Range>, digits, met: fn(f64) -> bool| {
-        all.push(Target { what, wanted, reached, digits, met: reached.is_some_and(|range| met(range.median)) });
+        all.push(Target {
+            what,
+            wanted,
+            reached,
+            digits,
+            met: reached.is_some_and(|range| met(range.median)),
+        });
     };
     if measured(MOVE_PLAIN) && measured(MOVE_TX) {
         let ratio = stats::between(rows, OURS, "per_second", MOVE_TX, MOVE_PLAIN);
@@ -34,10 +40,17 @@ pub(crate) fn targets(rows: &[Row]) -> Vec<Target> {
     }
     if measured(BRANCHES) {
         let rate = stats::figure(rows, BRANCHES, OURS, "units_per_second");
-        add("XA branches per second, 64 in parallel", "at least 8,000", rate, 0, |rate| rate >= 8000.0);
+        add(
+            "XA branches per second, 64 in parallel",
+            "at least 8,000",
+            rate,
+            0,
+            |rate| rate >= 8000.0,
+        );
     }
     if measured(RECOVER) {
-        let time = stats::figure(rows, RECOVER, OURS, "recover_ms").map(|range| range.map(|ms| ms / 1000.0));
+        let time = stats::figure(rows, RECOVER, OURS, "recover_ms")
+            .map(|range| range.map(|ms| ms / 1000.0));
         let what = "seconds to restart after SIGKILL and list 1,000 prepared branches";
         add(what, "at most 2", time, 3, |seconds| seconds <= 2.0);
     }
@@ -61,7 +74,12 @@ mod tests {
             row(1, BRANCHES, "units_per_second", 8000.0),
             row(1, RECOVER, "recover_ms", 2000.1),
         ];
-        let met = |rows: &[Row]| targets(rows).iter().map(|target| target.met).collect::<Vec<_>>();
+        let met = |rows: &[Row]| {
+            targets(rows)
+                .iter()
+                .map(|target| target.met)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(met(&rows), [false, true, false]);
         rows[1].set("per_second", 900.0);
         rows[3].set("recover_ms", 2000.0);

@@ -64,7 +64,14 @@ struct Sample {
 /// Prints each measurement, then the ratios within rounds.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .map_err(|error| error.to_string())?;
     let (mut rounds, mut modes) = (Vec::new(), [Mode::Plain, Mode::Tls, Mode::Flood]);
     for round in 1..=options.rounds {
         let mut samples = [Sample::default(); 3];
@@ -80,18 +87,32 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         modes.rotate_left(1);
     }
     let print = |what: &str, figure: fn(&[Sample; 3]) -> f64| {
-        if let Some(Range { median, least, most, .. }) = Range::of(rounds.iter().map(figure).collect()) {
+        if let Some(Range {
+            median,
+            least,
+            most,
+            ..
+        }) = Range::of(rounds.iter().map(figure).collect())
+        {
             println!("{what}: {median:.2} ({least:.2} to {most:.2})");
         }
     };
-    print("TLS / plain, target 0.70", |[plain, tls, _]| tls.per_second / plain.per_second);
-    print("flood / TLS, target 0.80", |[_, tls, flood]| flood.per_second / tls.per_second);
-    print("memory added by the flood, MiB", |[_, tls, flood]| flood.peak_rss_mib - tls.peak_rss_mib);
+    print("TLS / plain, target 0.70", |[plain, tls, _]| {
+        tls.per_second / plain.per_second
+    });
+    print("flood / TLS, target 0.80", |[_, tls, flood]| {
+        flood.per_second / tls.per_second
+    });
+    print("memory added by the flood, MiB", |[_, tls, flood]| {
+        flood.peak_rss_mib - tls.peak_rss_mib
+    });
     Ok(())
 }
 
 fn measure(options: &Options, mode: Mode) -> Result<Sample, Box<dyn Error>> {
-    let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir)?;
+    let dir = tempfile::Builder::new()
+        .prefix("packhorse-bench")
+        .tempdir_in(&options.dir)?;
     let ca = Authority::new(&dir);
     let files = ca.server(&["127.0.0.1"]);
     let arguments = vec![
@@ -100,15 +121,25 @@ fn measure(options: &Options, mode: Mode) -> Result<Sample, Box<dyn Error>> {
         format!("--tls-key={}", files.key.display()),
         format!("--set=auth.admin_password={PASSWORD}"),
     ];
-    let (mut broker, _) = System::Ours { binary: options.broker.clone(), arguments }.start(dir.path(), &[])?;
+    let (mut broker, _) = System::Ours {
+        binary: options.broker.clone(),
+        arguments,
+    }
+    .start(dir.path(), &[])?;
     let ready: Value = serde_json::from_slice(&std::fs::read(dir.path().join("ready.json"))?)?;
-    let address = ready["amqps"][0].as_str().ok_or("the ready file names no TLS listener")?;
+    let address = ready["amqps"][0]
+        .as_str()
+        .ok_or("the ready file names no TLS listener")?;
     broker.login = Some((USER.into(), PASSWORD.into()));
     if mode != Mode::Plain {
         broker.amqp = format!("amqps://{address}");
     }
     let load = || load(options, &broker, &ca.cert);
-    if mode == Mode::Flood { during_flood(options, address, &ca.cert, load) } else { Ok(load()?) }
+    if mode == Mode::Flood {
+        during_flood(options, address, &ca.cert, load)
+    } else {
+        Ok(load()?)
+    }
 }
 
 fn during_flood(
@@ -121,7 +152,11 @@ fn during_flood(
     files.ca_file = Some(ca.into());
     let mut tls = files.load()?;
     Arc::make_mut(&mut tls).resumption = Resumption::disabled();
-    let flood = Flood { address: address.into(), tls, stop: false.into() };
+    let flood = Flood {
+        address: address.into(),
+        tls,
+        stop: false.into(),
+    };
     std::thread::scope(|scope| {
         let threads = [
             scope.spawn(|| flood.wrong_passwords(USER, options.wrong_passwords)),
@@ -130,18 +165,32 @@ fn during_flood(
         pause(Duration::from_secs(1));
         let sample = load();
         flood.stop.store(true, Ordering::Relaxed);
-        let [wrong, stalled] = threads.map(|thread| thread.join().expect("the flood does not panic"));
-        println!("sent {:.0} wrong passwords and {:.0} stalled handshakes per second", wrong?, stalled?);
+        let [wrong, stalled] =
+            threads.map(|thread| thread.join().expect("the flood does not panic"));
+        println!(
+            "sent {:.0} wrong passwords and {:.0} stalled handshakes per second",
+            wrong?, stalled?
+        );
         Ok(sample?)
     })
 }
 
 fn load(options: &Options, broker: &Running, ca: &Path) -> Result<Sample, String> {
     let (flags, mut peak_rss_mib) = ([format!("--ca-file={}", ca.display())], 0.0);
-    let per_second = pipe::measure(&options.broker, broker, &options.case, options.seconds, &flags, || {
-        pause(Duration::from_millis(200));
-        peak_rss_mib = usage::rss_mib(&[broker.pid]).max(peak_rss_mib);
-        Ok(())
-    })?;
-    Ok(Sample { per_second, peak_rss_mib })
+    let per_second = pipe::measure(
+        &options.broker,
+        broker,
+        &options.case,
+        options.seconds,
+        &flags,
+        || {
+            pause(Duration::from_millis(200));
+            peak_rss_mib = usage::rss_mib(&[broker.pid]).max(peak_rss_mib);
+            Ok(())
+        },
+    )?;
+    Ok(Sample {
+        per_second,
+        peak_rss_mib,
+    })
 }

@@ -43,15 +43,30 @@ impl Snapshot {
     /// Looks at every process.
     pub(crate) fn take() -> Result<Snapshot, String> {
         let mut processes = BTreeMap::new();
-        for entry in fs::read_dir("/proc").map_err(|e| format!("/proc: {e}"))?.flatten() {
-            let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+        for entry in fs::read_dir("/proc")
+            .map_err(|e| format!("/proc: {e}"))?
+            .flatten()
+        {
+            let Some(pid) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse::<u32>().ok())
+            else {
+                continue;
+            };
             // It may have ended since it was listed.
-            if let Some(stat) = fs::read_to_string(entry.path().join("stat")).ok().and_then(|text| Stat::parse(&text)) {
+            if let Some(stat) = fs::read_to_string(entry.path().join("stat"))
+                .ok()
+                .and_then(|text| Stat::parse(&text))
+            {
                 processes.insert(pid, stat);
             }
         }
         let text = fs::read_to_string("/proc/stat").map_err(|e| format!("/proc/stat: {e}"))?;
-        Ok(Snapshot { processes, busy: busy(&text) })
+        Ok(Snapshot {
+            processes,
+            busy: busy(&text),
+        })
     }
 
     /// The process and all its descendants.
@@ -59,7 +74,12 @@ impl Snapshot {
         let mut family = vec![pid];
         let mut at = 0;
         while let Some(&one) = family.get(at) {
-            family.extend(self.processes.iter().filter(|(_, stat)| stat.parent == one).map(|(pid, _)| *pid));
+            family.extend(
+                self.processes
+                    .iter()
+                    .filter(|(_, stat)| stat.parent == one)
+                    .map(|(pid, _)| *pid),
+            );
             at += 1;
         }
         family
@@ -73,14 +93,26 @@ impl Snapshot {
     /// CPU time since `before` of what is neither the kernel's nor of one of these families, µs.
     pub(crate) fn foreign_us(&self, before: &Snapshot, known: &[u32]) -> f64 {
         let families: Vec<u32> = known.iter().flat_map(|pid| self.family(*pid)).collect();
-        let kernel: Vec<u32> = self.processes.iter().filter(|(_, stat)| stat.kernel).map(|(pid, _)| *pid).collect();
+        let kernel: Vec<u32> = self
+            .processes
+            .iter()
+            .filter(|(_, stat)| stat.kernel)
+            .map(|(pid, _)| *pid)
+            .collect();
         let ours = self.ticks(before, &families) + self.ticks(before, &kernel);
         us(self.busy.saturating_sub(before.busy).saturating_sub(ours))
     }
 
     fn ticks(&self, before: &Snapshot, pids: &[u32]) -> u64 {
-        let ticks = |snapshot: &Snapshot, pid| snapshot.processes.get(pid).map_or(0, |stat: &Stat| stat.ticks);
-        pids.iter().map(|pid| ticks(self, pid).saturating_sub(ticks(before, pid))).sum()
+        let ticks = |snapshot: &Snapshot, pid| {
+            snapshot
+                .processes
+                .get(pid)
+                .map_or(0, |stat: &Stat| stat.ticks)
+        };
+        pids.iter()
+            .map(|pid| ticks(self, pid).saturating_sub(ticks(before, pid)))
+            .sum()
     }
 }
 
@@ -91,7 +123,11 @@ fn us(ticks: u64) -> f64 {
 /// user, nice, system and steal of the line of all CPUs.
 fn busy(text: &str) -> u64 {
     let line = text.lines().next().unwrap_or_default();
-    let fields: Vec<u64> = line.split_whitespace().skip(1).filter_map(|field| field.parse().ok()).collect();
+    let fields: Vec<u64> = line
+        .split_whitespace()
+        .skip(1)
+        .filter_map(|field| field.parse().ok())
+        .collect();
     [0, 1, 2, 7].iter().filter_map(|at| fields.get(*at)).sum()
 }
 
@@ -121,12 +157,31 @@ pub(crate) struct Calls {
 
 /// Counts the system calls of these processes for a while. `None`: this machine has neither perf with its tracepoints nor strace.
 pub(crate) fn calls(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
-    let list = pids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let list = pids
+        .iter()
+        .map(u32::to_string)
+        .collect::<Vec<_>>()
+        .join(",");
     let events = "syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync,syscalls:sys_enter_io_uring_enter,raw_syscalls:sys_enter";
     let mut perf = Command::new("perf");
-    perf.args(["stat", "-x", ";", "-e", events, "-p", &list, "--", "sleep", &time.as_secs_f64().to_string()]);
+    perf.args([
+        "stat",
+        "-x",
+        ";",
+        "-e",
+        events,
+        "-p",
+        &list,
+        "--",
+        "sleep",
+        &time.as_secs_f64().to_string(),
+    ]);
     // perf counts on standard error, and what `sleep` says is of no use.
-    if let Ok(output) = perf.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).output()
+    if let Ok(output) = perf
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .output()
         && let Some(calls) = parse_perf(&String::from_utf8_lossy(&output.stderr))
     {
         return Ok(Some(calls));
@@ -139,8 +194,16 @@ fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
     let path = dir.path().join("calls");
     let mut strace = Command::new("strace");
     strace.args(["-c", "-f", "-q", "-o"]).arg(&path);
-    strace.args(pids.iter().flat_map(|pid| ["-p".to_string(), pid.to_string()]));
-    let Ok(mut child) = strace.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn() else {
+    strace.args(
+        pids.iter()
+            .flat_map(|pid| ["-p".to_string(), pid.to_string()]),
+    );
+    let Ok(mut child) = strace
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+    else {
         return Ok(None);
     };
     pause(time);
@@ -155,13 +218,18 @@ fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
 /// perf's lines `COUNT;;EVENT;…`.
 fn parse_perf(text: &str) -> Option<Calls> {
     let count = |event: &str| {
-        let line = text.lines().find(|line| line.split(';').nth(2) == Some(event))?;
+        let line = text
+            .lines()
+            .find(|line| line.split(';').nth(2) == Some(event))?;
         line.split(';').next()?.parse::<u64>().ok()
     };
     let flushes = count("syscalls:sys_enter_fsync")?
         + count("syscalls:sys_enter_fdatasync")?
         + count("syscalls:sys_enter_io_uring_enter").unwrap_or(0);
-    Some(Calls { flushes, all: count("raw_syscalls:sys_enter")? })
+    Some(Calls {
+        flushes,
+        all: count("raw_syscalls:sys_enter")?,
+    })
 }
 
 /// strace's table: percent, seconds, µs a call, calls, sometimes errors, name.
@@ -170,7 +238,10 @@ fn parse_strace(table: &str) -> Option<Calls> {
     let mut any = false;
     for line in table.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let (Some(name), Some(count)) = (words.last(), words.get(3).and_then(|word| word.parse::<u64>().ok())) else {
+        let (Some(name), Some(count)) = (
+            words.last(),
+            words.get(3).and_then(|word| word.parse::<u64>().ok()),
+        ) else {
             continue;
         };
         if *name == "total" {
@@ -192,14 +263,25 @@ mod tests {
     #[test]
     fn a_name_with_blanks_and_parentheses_is_no_obstacle() {
         let text = "12 (a b) c) S 7 12 12 0 -1 4194560 1 0 0 0 30 12 0 0 20 0 1 0 100 0 0";
-        assert_eq!(Stat::parse(text), Some(Stat { parent: 7, kernel: false, ticks: 42 }));
+        assert_eq!(
+            Stat::parse(text),
+            Some(Stat {
+                parent: 7,
+                kernel: false,
+                ticks: 42
+            })
+        );
         let kernel = "2 (kthreadd) S 0 0 0 0 -1 2129984 0 0 0 0 0 5 0 0 20 0 1 0 1 0 0";
         assert_eq!(Stat::parse(kernel).map(|stat| stat.kernel), Some(true));
     }
 
     #[test]
     fn foreign_is_what_neither_we_nor_the_kernel_used() {
-        let stat = |parent, kernel, ticks| Stat { parent, kernel, ticks };
+        let stat = |parent, kernel, ticks| Stat {
+            parent,
+            kernel,
+            ticks,
+        };
         let snapshot = |broker, child, other, kernel, busy| Snapshot {
             processes: [
                 (10, stat(1, false, broker)),
@@ -218,16 +300,34 @@ mod tests {
 
     #[test]
     fn busy_leaves_out_waiting_and_interrupts() {
-        assert_eq!(busy("cpu  10 20 30 400 500 6000 7000 80 9 9\ncpu0 1 1\n"), 140);
+        assert_eq!(
+            busy("cpu  10 20 30 400 500 6000 7000 80 9 9\ncpu0 1 1\n"),
+            140
+        );
     }
 
     #[test]
     fn both_tracers_tables_are_read() {
         let perf = "12;;syscalls:sys_enter_fsync;1;100.00;;\n30;;syscalls:sys_enter_fdatasync;1;100.00;;\n900;;raw_syscalls:sys_enter;1;100.00;;\n";
-        assert_eq!(parse_perf(perf), Some(Calls { flushes: 42, all: 900 }));
-        assert_eq!(parse_perf("<not supported>;;syscalls:sys_enter_fsync;0;100.00;;\n"), None);
+        assert_eq!(
+            parse_perf(perf),
+            Some(Calls {
+                flushes: 42,
+                all: 900
+            })
+        );
+        assert_eq!(
+            parse_perf("<not supported>;;syscalls:sys_enter_fsync;0;100.00;;\n"),
+            None
+        );
         let strace = "% time     seconds  usecs/call     calls    errors syscall\n------ ----------- ----------- --------- --------- ------\n 90.00    0.900000         100      9000           fdatasync\n 10.00    0.100000          10       100        10 epoll_wait\n------ ----------- ----------- --------- --------- ------\n100.00    1.000000         109      9100        10 total\n";
-        assert_eq!(parse_strace(strace), Some(Calls { flushes: 9000, all: 9100 }));
+        assert_eq!(
+            parse_strace(strace),
+            Some(Calls {
+                flushes: 9000,
+                all: 9100
+            })
+        );
         assert_eq!(parse_strace(""), None);
     }
 

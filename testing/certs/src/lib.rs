@@ -1,7 +1,8 @@
 //! Generates certificates and keys for tests, as PEM files. Every function panics if it cannot write them.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
 };
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -31,7 +32,10 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let cert = dir.as_ref().join(name).with_extension("pem");
         std::fs::write(&cert, params.self_signed(&key).unwrap().pem()).unwrap();
-        Authority { cert, issuer: Issuer::new(params, key) }
+        Authority {
+            cert,
+            issuer: Issuer::new(params, key),
+        }
     }
 
     /// Issues a certificate for these host names and IP addresses. The first is also the common name.
@@ -60,17 +64,30 @@ impl Authority {
 
     fn issue(&self, mut params: CertificateParams) -> Issued {
         params.use_authority_key_identifier_extension = true;
-        let (stem, key) = (self.cert.with_file_name(unique("cert")), KeyPair::generate().unwrap());
-        let files = Issued { cert: stem.with_extension("pem"), key: stem.with_extension("key") };
-        std::fs::write(&files.cert, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
+        let (stem, key) = (
+            self.cert.with_file_name(unique("cert")),
+            KeyPair::generate().unwrap(),
+        );
+        let files = Issued {
+            cert: stem.with_extension("pem"),
+            key: stem.with_extension("key"),
+        };
+        std::fs::write(
+            &files.cert,
+            params.signed_by(&key, &self.issuer).unwrap().pem(),
+        )
+        .unwrap();
         std::fs::write(&files.key, key.serialize_pem()).unwrap();
         files
     }
 }
 
 fn params(common_name: &str, hosts: &[&str], expiry_year: i32) -> CertificateParams {
-    let mut params = CertificateParams::new(hosts.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    let mut params =
+        CertificateParams::new(hosts.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
     params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
     params
 }
@@ -87,6 +104,12 @@ mod tests {
     #[test]
     fn addresses_and_host_names_get_their_own_kinds_of_alternative_name() {
         let names = params("broker", &["localhost", "127.0.0.1"], 2099).subject_alt_names;
-        assert!(matches!(names[..], [rcgen::SanType::DnsName(_), rcgen::SanType::IpAddress(_)]), "{names:?}");
+        assert!(
+            matches!(
+                names[..],
+                [rcgen::SanType::DnsName(_), rcgen::SanType::IpAddress(_)]
+            ),
+            "{names:?}"
+        );
     }
 }

@@ -13,7 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-type Case = (&'static str, fn(Target) -> Pin<Box<dyn Future<Output = Result<()>>>>);
+type Case = (
+    &'static str,
+    fn(Target) -> Pin<Box<dyn Future<Output = Result<()>>>>,
+);
 
 macro_rules! cases {
     ($module:ident: $($name:ident),*) => {
@@ -22,7 +25,8 @@ macro_rules! cases {
 }
 
 const COMMON: &[Case] = cases!(common: pipelining, content, outcomes, recover, listener, byte_limit, streaming, named_replies, temporary_replies, restart);
-const ARTEMIS: &[Case] = cases!(jms: transactions, selector, browser, topic, durable, shared, delay);
+const ARTEMIS: &[Case] =
+    cases!(jms: transactions, selector, browser, topic, durable, shared, delay);
 const RABBITMQ: &[Case] = cases!(common: refusals);
 
 /// A foreign broker, which is killed when this is dropped.
@@ -40,12 +44,25 @@ impl Peer {
     }
 
     fn run(&self, verb: &str, arguments: &[&str]) {
-        let output = self.command(verb).args(arguments).output().expect("this runs in the repository's root");
-        assert!(output.status.success(), "{} {verb}: {}", self.name, String::from_utf8_lossy(&output.stderr));
+        let output = self
+            .command(verb)
+            .args(arguments)
+            .output()
+            .expect("this runs in the repository's root");
+        assert!(
+            output.status.success(),
+            "{} {verb}: {}",
+            self.name,
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 
     fn address(&self, queue: &str) -> String {
-        if self.name == "rabbitmq" { format!("/queues/{queue}") } else { queue.into() }
+        if self.name == "rabbitmq" {
+            format!("/queues/{queue}")
+        } else {
+            queue.into()
+        }
     }
 }
 
@@ -68,14 +85,23 @@ impl Target {
     }
 
     async fn fill(&self, numbers: Range<u32>) -> Result<()> {
-        self.session(AckMode::Auto).await?.producer(&self.queue).await?.send_all(numbered(numbers)).await
+        self.session(AckMode::Auto)
+            .await?
+            .producer(&self.queue)
+            .await?
+            .send_all(numbered(numbers))
+            .await
     }
 }
 
 /// Returns the first of three free ports below the range that the system assigns by itself.
 fn free_ports() -> u16 {
-    let are_free = |first: &u16| (*first..first + 3).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-    (21_000 + std::process::id() as u16 % 2000 * 3..30_000).find(are_free).expect("three ports are free")
+    let are_free = |first: &u16| {
+        (*first..first + 3).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+    };
+    (21_000 + std::process::id() as u16 % 2000 * 3..30_000)
+        .find(are_free)
+        .expect("three ports are free")
 }
 
 /// Runs all cases against the named brokers, or against both.
@@ -85,23 +111,39 @@ pub(crate) async fn run(names: &[String]) -> ExitCode {
         if !names.is_empty() && !names.iter().any(|wanted| wanted == name) {
             continue;
         }
-        let peer =
-            Arc::new(Peer { name, dir: tempfile::tempdir().expect("a directory"), port: free_ports().to_string() });
+        let peer = Arc::new(Peer {
+            name,
+            dir: tempfile::tempdir().expect("a directory"),
+            port: free_ports().to_string(),
+        });
         let cases = [specific, COMMON].concat();
         peer.run("start", &[&peer.port]);
-        peer.run("queue", &Vec::from_iter(cases.iter().map(|(case, _)| *case).chain(["replies"])));
-        let options = ConnectOptions::new(format!("amqp://guest:guest@127.0.0.1:{}", peer.port)).expect("a valid URL");
+        peer.run(
+            "queue",
+            &Vec::from_iter(cases.iter().map(|(case, _)| *case).chain(["replies"])),
+        );
+        let options = ConnectOptions::new(format!("amqp://guest:guest@127.0.0.1:{}", peer.port))
+            .expect("a valid URL");
         for (case, run) in cases {
-            let target = Target { peer: peer.clone(), options: options.clone(), queue: peer.address(case) };
-            let limit = Duration::from_secs(if case == "restart" { 300 } else { 90 });
-            let (count, verdict) = match tokio::task::spawn_local(tokio::time::timeout(limit, run(target))).await {
-                Ok(Ok(Ok(()))) => (&mut passed, "ok".into()),
-                failure => (&mut failed, format!("FAILED: {failure:?}")),
+            let target = Target {
+                peer: peer.clone(),
+                options: options.clone(),
+                queue: peer.address(case),
             };
+            let limit = Duration::from_secs(if case == "restart" { 300 } else { 90 });
+            let (count, verdict) =
+                match tokio::task::spawn_local(tokio::time::timeout(limit, run(target))).await {
+                    Ok(Ok(Ok(()))) => (&mut passed, "ok".into()),
+                    failure => (&mut failed, format!("FAILED: {failure:?}")),
+                };
             *count += 1;
             println!("{name:<10}{case:<20}{verdict}");
         }
     }
     println!("{passed} passed, {failed} failed");
-    if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if failed == 0 && passed > 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }

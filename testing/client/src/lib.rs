@@ -29,7 +29,11 @@ pub fn numbered(numbers: impl IntoIterator<Item = u32>) -> impl Iterator<Item = 
 
 /// Returns the number in a message.
 pub fn number(message: &Message) -> u32 {
-    message.text().ok().and_then(|text| text.parse().ok()).expect("the body is a number")
+    message
+        .text()
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .expect("the body is a number")
 }
 
 /// Returns the number in a delivery, and its delivery count.

@@ -7,7 +7,9 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, split};
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, split,
+};
 use tokio::sync::watch;
 
 /// The way that a frame travels.
@@ -26,12 +28,15 @@ pub struct Frame(pub Vec<u8>);
 impl Frame {
     /// Decodes an AMQP frame that is not a heartbeat.
     pub fn performative(&self) -> Option<Performative<'_>> {
-        Performative::decode(&self.0[8..], &Limits::default()).ok()?.map(|(performative, _)| performative)
+        Performative::decode(&self.0[8..], &Limits::default())
+            .ok()?
+            .map(|(performative, _)| performative)
     }
 
     /// Returns the name of the performative, or an empty string.
     pub fn name(&self) -> &'static str {
-        self.performative().map_or("", |performative| performative.name())
+        self.performative()
+            .map_or("", |performative| performative.name())
     }
 
     /// Returns a frame on the same channel with another body.
@@ -73,7 +78,11 @@ impl Network {
     }
 
     /// Replaces each frame in `direction` by what `filter` returns.
-    pub fn intercept(&self, direction: Direction, filter: impl FnMut(Frame) -> Vec<Frame> + 'static) {
+    pub fn intercept(
+        &self,
+        direction: Direction,
+        filter: impl FnMut(Frame) -> Vec<Frame> + 'static,
+    ) {
         self.filters.borrow_mut()[direction as usize] = Some(Box::new(filter));
     }
 
@@ -91,8 +100,13 @@ impl Network {
         let names = Rc::<RefCell<Vec<_>>>::default();
         let seen = names.clone();
         self.intercept(direction, move |frame| {
-            seen.borrow_mut().extend(Some(frame.name()).filter(|name| !name.is_empty()));
-            if passes || frame.name().is_empty() { vec![frame] } else { Vec::new() }
+            seen.borrow_mut()
+                .extend(Some(frame.name()).filter(|name| !name.is_empty()));
+            if passes || frame.name().is_empty() {
+                vec![frame]
+            } else {
+                Vec::new()
+            }
         });
         names
     }
@@ -110,7 +124,8 @@ impl Network {
     }
 
     pub(crate) async fn relay(&self, client: DuplexStream, broker: impl AsyncRead + AsyncWrite) {
-        let ((from_client, to_client), (mut from_broker, mut to_broker)) = (split(client), split(broker));
+        let ((from_client, to_client), (mut from_broker, mut to_broker)) =
+            (split(client), split(broker));
         let mut cuts = self.cuts.subscribe();
         let is_cut = tokio::select! {
             biased;
@@ -140,8 +155,14 @@ impl Network {
                 None => vec![Frame(frame)],
             };
             for Frame(bytes) in frames {
-                let pause_at = self.jitter.borrow_mut().as_mut().map(|random| random.below(8 * bytes.len()));
-                let (first, rest) = pause_at.and_then(|at| bytes.split_at_checked(at)).unwrap_or((&bytes, &[]));
+                let pause_at = self
+                    .jitter
+                    .borrow_mut()
+                    .as_mut()
+                    .map(|random| random.below(8 * bytes.len()));
+                let (first, rest) = pause_at
+                    .and_then(|at| bytes.split_at_checked(at))
+                    .unwrap_or((&bytes, &[]));
                 to.write_all(first).await?;
                 if !rest.is_empty() {
                     tokio::time::sleep(Duration::from_millis(1)).await;

@@ -27,7 +27,12 @@ impl Simulated {
     /// Starts the broker in a local task.
     pub(crate) fn start(mut broker: Standalone) -> Simulated {
         broker.start(0);
-        let server = Server { broker, streams: Vec::new(), origin: Instant::now(), task: Waker::noop().clone() };
+        let server = Server {
+            broker,
+            streams: Vec::new(),
+            origin: Instant::now(),
+            task: Waker::noop().clone(),
+        };
         let simulated = Simulated(Rc::new(server.into()));
         tokio::task::spawn_local(simulated.clone().serve());
         simulated
@@ -44,7 +49,8 @@ impl Simulated {
     }
 
     pub(crate) fn connect(&self) -> DuplexStream {
-        let (number, (ours, theirs)) = (self.with(Standalone::accept), tokio::io::duplex(PIPE_BYTES));
+        let (number, (ours, theirs)) =
+            (self.with(Standalone::accept), tokio::io::duplex(PIPE_BYTES));
         self.0.borrow_mut().streams.push((number, ours));
         theirs
     }
@@ -57,8 +63,14 @@ impl Simulated {
             server.exchange(cx, &mut buffer);
             // The paused clock advances only while every task sleeps, so even a turn that is due waits for a tick.
             let now_us = server.now_us();
-            let at_us = server.broker.next_deadline().unwrap_or(u64::MAX).clamp(now_us + 1, now_us + 1_000_000);
-            timer.as_mut().reset(server.origin + Duration::from_micros(at_us));
+            let at_us = server
+                .broker
+                .next_deadline()
+                .unwrap_or(u64::MAX)
+                .clamp(now_us + 1, now_us + 1_000_000);
+            timer
+                .as_mut()
+                .reset(server.origin + Duration::from_micros(at_us));
             if timer.as_mut().poll(cx).is_ready() {
                 cx.waker().wake_by_ref();
             }
@@ -85,7 +97,10 @@ impl Server {
 
     fn read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Option<(u64, usize)> {
         self.streams.iter_mut().find_map(|(number, stream)| {
-            let (is_wanted, mut input) = (self.broker.interest(*number) == Interest::Reading, ReadBuf::new(buffer));
+            let (is_wanted, mut input) = (
+                self.broker.interest(*number) == Interest::Reading,
+                ReadBuf::new(buffer),
+            );
             (is_wanted && Pin::new(stream).poll_read(cx, &mut input).is_ready())
                 .then(|| (*number, input.filled().len()))
         })
@@ -93,9 +108,11 @@ impl Server {
 
     fn write(&mut self, cx: &mut Context<'_>) {
         self.streams.retain_mut(|(number, stream)| {
-            self.broker.write(*number, |bytes| match Pin::new(&mut *stream).poll_write(cx, bytes) {
-                Poll::Ready(result) => result.unwrap_or(bytes.len()),
-                Poll::Pending => 0,
+            self.broker.write(*number, |bytes| {
+                match Pin::new(&mut *stream).poll_write(cx, bytes) {
+                    Poll::Ready(result) => result.unwrap_or(bytes.len()),
+                    Poll::Pending => 0,
+                }
             });
             self.broker.interest(*number) != Interest::Closed
         });

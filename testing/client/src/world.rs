@@ -34,10 +34,17 @@ pub async fn until(mut condition: impl FnMut() -> bool) {
 
 /// Runs `test` on one thread, and fails if it hangs.
 pub(crate) fn block_on(is_virtual: bool, test: impl Future<Output = Result<()>>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(is_virtual).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .start_paused(is_virtual)
+        .build();
     let limit = Duration::from_secs(if is_virtual { 1800 } else { 180 });
-    let result = LocalSet::new().block_on(&runtime.expect("a runtime starts"), async { timeout(limit, test).await });
-    result.expect("the scenario ends").expect("the scenario succeeds");
+    let result = LocalSet::new().block_on(&runtime.expect("a runtime starts"), async {
+        timeout(limit, test).await
+    });
+    result
+        .expect("the scenario ends")
+        .expect("the scenario succeeds");
 }
 
 /// The brokers of a scenario.
@@ -58,17 +65,31 @@ impl Setup {
 
     /// Runs a scenario for several seeds, with one to three shards.
     pub fn simulated(self, scenario: impl AsyncFn(&World) -> Result<()>) {
-        for seed in 0..std::env::var("PACKHORSE_SIM_SEEDS").map_or(SEEDS, |count| count.parse().expect("a number")) {
+        for seed in 0..std::env::var("PACKHORSE_SIM_SEEDS")
+            .map_or(SEEDS, |count| count.parse().expect("a number"))
+        {
             println!("simulator, seed {seed}");
             block_on(true, async {
-                let start =
-                    |host| Simulated::start(Standalone::new(2 * seed + host, 1 + seed as u16 % 3, self.delivery_limit));
+                let start = |host| {
+                    Simulated::start(Standalone::new(
+                        2 * seed + host,
+                        1 + seed as u16 % 3,
+                        self.delivery_limit,
+                    ))
+                };
                 let brokers: Vec<_> = (0..=u64::from(self.has_second)).map(start).collect();
                 let hosts = brokers.iter().cloned().map(Host::Simulated).collect();
-                scenario(&World { hosts, network: Network::new(Some(seed)), seed }).await?;
+                scenario(&World {
+                    hosts,
+                    network: Network::new(Some(seed)),
+                    seed,
+                })
+                .await?;
                 // The scenario has dropped its handles, which must free everything at the broker.
                 sleep(Duration::from_secs(15)).await;
-                brokers.iter().for_each(|broker| broker.with(|broker, _| broker.assert_idle()));
+                brokers
+                    .iter()
+                    .for_each(|broker| broker.with(|broker, _| broker.assert_idle()));
                 Ok(())
             });
         }
@@ -78,28 +99,50 @@ impl Setup {
     pub fn real(self, scenario: impl AsyncFn(&World) -> Result<()>) {
         println!("real broker");
         let start = |_| {
-            let host =
-                Host::Real { process: RefCell::default(), dir: tempfile::tempdir().expect("a directory"), setup: self };
+            let host = Host::Real {
+                process: RefCell::default(),
+                dir: tempfile::tempdir().expect("a directory"),
+                setup: self,
+            };
             host.start();
             host
         };
         let hosts = (0..=u8::from(self.has_second)).map(start).collect();
-        block_on(false, scenario(&World { hosts, network: Network::new(None), seed: 0 }));
+        block_on(
+            false,
+            scenario(&World {
+                hosts,
+                network: Network::new(None),
+                seed: 0,
+            }),
+        );
     }
 }
 
 enum Host {
     Simulated(Simulated),
-    Real { process: RefCell<Option<Broker>>, dir: TempDir, setup: Setup },
+    Real {
+        process: RefCell<Option<Broker>>,
+        dir: TempDir,
+        setup: Setup,
+    },
 }
 
 impl Host {
     fn start(&self) {
         match self {
             Host::Simulated(broker) => broker.with(Standalone::start),
-            Host::Real { process, dir, setup } => {
+            Host::Real {
+                process,
+                dir,
+                setup,
+            } => {
                 let limit = format!("queues.delivery_limit={}", setup.delivery_limit);
-                let settings = [&limit, "data.segment_bytes=1MiB", "limits.max_message_bytes=8MiB"];
+                let settings = [
+                    &limit,
+                    "data.segment_bytes=1MiB",
+                    "limits.max_message_bytes=8MiB",
+                ];
                 process.replace(Some(Broker::start(
                     dir.path(),
                     settings.map(|setting| ["--set", setting]).as_flattened(),
@@ -127,9 +170,11 @@ impl Host {
                     sleep(Duration::from_millis(1)).await;
                 }
             }
-            Host::Real { process, .. } => {
-                process.borrow().as_ref().and_then(|broker| broker.queue(queue)["acquired"].as_u64()).unwrap_or(0)
-            }
+            Host::Real { process, .. } => process
+                .borrow()
+                .as_ref()
+                .and_then(|broker| broker.queue(queue)["acquired"].as_u64())
+                .unwrap_or(0),
         }
     }
 
@@ -164,19 +209,30 @@ impl World {
     }
 
     fn options_via(&self, url: &str, network: Rc<Network>) -> ConnectOptions {
-        let ((dial, mut dialed), hosts) = (mpsc::unbounded_channel::<(String, DuplexStream)>(), self.hosts.clone());
+        let ((dial, mut dialed), hosts) = (
+            mpsc::unbounded_channel::<(String, DuplexStream)>(),
+            self.hosts.clone(),
+        );
         spawn_local(async move {
             while let Some((host, stream)) = dialed.recv().await {
-                let Some(index) = ["first", "second"].iter().position(|name| *name == host) else { continue };
+                let Some(index) = ["first", "second"].iter().position(|name| *name == host) else {
+                    continue;
+                };
                 let (hosts, network) = (hosts.clone(), network.clone());
                 spawn_local(async move { hosts[index].serve(&network, stream).await });
             }
         });
         // The timer rounds every jitter of 1 ms up again, so that a seed always gives the same run.
-        let options = ConnectOptions::new(url).expect("a valid URL").max_backoff(Duration::from_millis(1));
+        let options = ConnectOptions::new(url)
+            .expect("a valid URL")
+            .max_backoff(Duration::from_millis(1));
         options.dialer(move |host, _| {
             let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-            std::future::ready(dial.send((host, theirs)).map(|()| ours).map_err(io::Error::other))
+            std::future::ready(
+                dial.send((host, theirs))
+                    .map(|()| ours)
+                    .map_err(io::Error::other),
+            )
         })
     }
 
@@ -197,12 +253,27 @@ impl World {
 
     /// Puts numbered messages into [`QUEUE`].
     pub async fn fill(&self, numbers: Range<u32>) -> Result<()> {
-        self.bystander("first").await?.session().await?.producer(QUEUE).await?.send_all(numbered(numbers)).await
+        self.bystander("first")
+            .await?
+            .session()
+            .await?
+            .producer(QUEUE)
+            .await?
+            .send_all(numbered(numbers))
+            .await
     }
 
     /// Returns the messages of a queue, also those that consumers hold, without removing them.
     pub async fn browse(&self, host: &str, queue: &str) -> Result<Vec<Delivery>> {
-        let (browser, mut found) = (self.bystander(host).await?.session().await?.browser(queue).await?, Vec::new());
+        let (browser, mut found) = (
+            self.bystander(host)
+                .await?
+                .session()
+                .await?
+                .browser(queue)
+                .await?,
+            Vec::new(),
+        );
         while let Some(message) = browser.next().await? {
             found.push(message);
         }
@@ -213,9 +284,16 @@ impl World {
     pub async fn ready(&self, queue: &str) -> Result<Vec<u32>> {
         // A count that changes during the browse may not describe what it has shown.
         loop {
-            let (held, messages) = (self.hosts[0].acquired(queue).await, self.browse("first", queue).await?);
+            let (held, messages) = (
+                self.hosts[0].acquired(queue).await,
+                self.browse("first", queue).await?,
+            );
             if self.hosts[0].acquired(queue).await == held {
-                return Ok(messages.iter().skip(held as usize).map(|message| number(message)).collect());
+                return Ok(messages
+                    .iter()
+                    .skip(held as usize)
+                    .map(|message| number(message))
+                    .collect());
             }
         }
     }
@@ -246,7 +324,15 @@ impl World {
             Host::Simulated(broker) => broker.with(|broker, _| broker.kill_at(kind, point)),
             Host::Real { process, .. } => {
                 let path = format!("/api/v1/failpoints/{failpoint}");
-                assert_eq!(process.borrow().as_ref().expect("it is running").request("PUT", &path, "crash").0, 200);
+                assert_eq!(
+                    process
+                        .borrow()
+                        .as_ref()
+                        .expect("it is running")
+                        .request("PUT", &path, "crash")
+                        .0,
+                    200
+                );
             }
         }
     }
@@ -262,12 +348,17 @@ impl World {
         let before = connection.status().reconnects;
         self.kill();
         self.revive().await;
-        connection.wait_for(|status| status.reconnects > before).await.map(drop)
+        connection
+            .wait_for(|status| status.reconnects > before)
+            .await
+            .map(drop)
     }
 
     /// Calls `action` with the broker's process, in a scenario that runs only against the real one.
     pub fn process<T>(&self, action: impl FnOnce(&Broker) -> T) -> T {
-        let Host::Real { process, .. } = &self.hosts[0] else { panic!("a simulated broker has no process") };
+        let Host::Real { process, .. } = &self.hosts[0] else {
+            panic!("a simulated broker has no process")
+        };
         action(process.borrow().as_ref().expect("it is running"))
     }
 }

@@ -25,7 +25,11 @@ pub(crate) fn read_body(body: &[u8]) -> Result<(u32, u64), String> {
     }
     let crc = crc32c::crc32c(&body[4..]).to_be_bytes();
     if body[..4] != crc {
-        return Err(format!("{} bytes whose CRC is {crc:?}, not {:?}", body.len(), &body[..4]));
+        return Err(format!(
+            "{} bytes whose CRC is {crc:?}, not {:?}",
+            body.len(),
+            &body[..4]
+        ));
     }
     let producer = u32::from_be_bytes(body[8..12].try_into().expect("four bytes"));
     let number = u64::from_be_bytes(body[12..20].try_into().expect("eight bytes"));
@@ -62,7 +66,11 @@ pub struct Books {
 impl Books {
     /// Returns the number of confirmed messages.
     pub fn confirmed(&self) -> usize {
-        self.sent.values().flatten().filter(|confirmed| **confirmed).count()
+        self.sent
+            .values()
+            .flatten()
+            .filter(|confirmed| **confirmed)
+            .count()
     }
 
     /// Returns one line for each phantom, duplicate, reordered or lost message.
@@ -71,15 +79,25 @@ impl Books {
         let mut seen: BTreeMap<(u32, u64), Receipt> = BTreeMap::new();
         let mut last: BTreeMap<u32, u64> = BTreeMap::new();
         for receipt in &self.received {
-            let Receipt { producer, number, deliveries, life, .. } = *receipt;
+            let Receipt {
+                producer,
+                number,
+                deliveries,
+                life,
+                ..
+            } = *receipt;
             let sent = self.sent.get(&producer).map_or(0, Vec::len) as u64;
             if number >= sent {
-                wrong.push(format!("phantom: message {number} of producer {producer}, which sent {sent}"));
+                wrong.push(format!(
+                    "phantom: message {number} of producer {producer}, which sent {sent}"
+                ));
             }
             if let Some(before) = seen.insert((producer, number), *receipt) {
                 let returned = life > before.life && self.orderly.contains(&before.life);
                 if before.acknowledged {
-                    wrong.push(format!("again after a confirmed acknowledgement: {before:?}, then {receipt:?}"));
+                    wrong.push(format!(
+                        "again after a confirmed acknowledgement: {before:?}, then {receipt:?}"
+                    ));
                 } else if deliveries == 0 && !returned {
                     wrong.push(format!("silent duplicate: {before:?}, then {receipt:?}"));
                 }
@@ -88,13 +106,17 @@ impl Books {
             if let Some(before) = last.insert(producer, number)
                 && before > number
             {
-                wrong.push(format!("order: message {number} of producer {producer} came after {before}"));
+                wrong.push(format!(
+                    "order: message {number} of producer {producer} came after {before}"
+                ));
             }
         }
         for (producer, sent) in &self.sent {
             for (number, confirmed) in sent.iter().enumerate() {
                 if *confirmed && !seen.contains_key(&(*producer, number as u64)) {
-                    wrong.push(format!("lost: message {number} of producer {producer}, which was confirmed"));
+                    wrong.push(format!(
+                        "lost: message {number} of producer {producer}, which was confirmed"
+                    ));
                 }
             }
         }
@@ -107,30 +129,77 @@ mod tests {
     use super::*;
 
     fn receipt(number: u64, deliveries: u32, life: u32) -> Receipt {
-        Receipt { producer: 1, number, deliveries, life, acknowledged: false }
+        Receipt {
+            producer: 1,
+            number,
+            deliveries,
+            life,
+            acknowledged: false,
+        }
     }
 
     fn books(confirmed: &[bool], received: Vec<Receipt>) -> Vec<String> {
         let sent = BTreeMap::from([(1, confirmed.to_vec())]);
-        Books { sent, received, orderly: vec![5] }.judge()
+        Books {
+            sent,
+            received,
+            orderly: vec![5],
+        }
+        .judge()
     }
 
     #[test]
     fn each_kind_of_violation_is_reported_and_valid_histories_pass() {
-        let fine = vec![receipt(0, 0, 0), receipt(2, 0, 0), receipt(2, 1, 1), receipt(3, 0, 1)];
-        assert_eq!(books(&[true, false, true, true], fine.clone()), Vec::<String>::new());
+        let fine = vec![
+            receipt(0, 0, 0),
+            receipt(2, 0, 0),
+            receipt(2, 1, 1),
+            receipt(3, 0, 1),
+        ];
+        assert_eq!(
+            books(&[true, false, true, true], fine.clone()),
+            Vec::<String>::new()
+        );
         for (confirmed, received, word) in [
             (vec![true, true], vec![receipt(0, 0, 0)], "lost"),
-            (vec![true], vec![receipt(0, 0, 0), receipt(1, 0, 0)], "phantom"),
-            (vec![true, true], vec![receipt(1, 0, 0), receipt(0, 0, 0)], "order"),
-            (vec![true], vec![receipt(0, 0, 0), receipt(0, 0, 1)], "silent duplicate"),
-            (vec![true], vec![Receipt { acknowledged: true, ..receipt(0, 0, 0) }, receipt(0, 1, 1)], "again"),
+            (
+                vec![true],
+                vec![receipt(0, 0, 0), receipt(1, 0, 0)],
+                "phantom",
+            ),
+            (
+                vec![true, true],
+                vec![receipt(1, 0, 0), receipt(0, 0, 0)],
+                "order",
+            ),
+            (
+                vec![true],
+                vec![receipt(0, 0, 0), receipt(0, 0, 1)],
+                "silent duplicate",
+            ),
+            (
+                vec![true],
+                vec![
+                    Receipt {
+                        acknowledged: true,
+                        ..receipt(0, 0, 0)
+                    },
+                    receipt(0, 1, 1),
+                ],
+                "again",
+            ),
         ] {
             let wrong = books(&confirmed, received);
-            assert!(wrong.len() == 1 && wrong[0].contains(word), "{word}: {wrong:?}");
+            assert!(
+                wrong.len() == 1 && wrong[0].contains(word),
+                "{word}: {wrong:?}"
+            );
         }
         // A delivery that a graceful shutdown returned may be redelivered without the flag.
-        assert_eq!(books(&[true], vec![receipt(0, 0, 5), receipt(0, 0, 6)]), Vec::<String>::new());
+        assert_eq!(
+            books(&[true], vec![receipt(0, 0, 5), receipt(0, 0, 6)]),
+            Vec::<String>::new()
+        );
     }
 
     #[test]

@@ -21,9 +21,21 @@ pub(crate) fn binary() -> PathBuf {
     }
     // A program is in the same directory as the broker, and a test is one level below, in `deps`.
     let program = std::env::current_exe().expect("a process knows its executable");
-    let beside = |up| program.ancestors().nth(up).map(|folder| folder.join("packhorse"));
-    let beside = beside(1).filter(|path| path.exists()).or_else(|| beside(2)).expect("it lies in target/…");
-    assert!(beside.exists(), "{}: not there; run `cargo build -p packhorse` first", beside.display());
+    let beside = |up| {
+        program
+            .ancestors()
+            .nth(up)
+            .map(|folder| folder.join("packhorse"))
+    };
+    let beside = beside(1)
+        .filter(|path| path.exists())
+        .or_else(|| beside(2))
+        .expect("it lies in target/…");
+    assert!(
+        beside.exists(),
+        "{}: not there; run `cargo build -p packhorse` first",
+        beside.display()
+    );
     beside
 }
 
@@ -41,10 +53,15 @@ pub(crate) fn serve_with(binary: &Path, dir: &Path, flags: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).arg("serve");
-    for (flag, value) in
-        [("--listen", "127.0.0.1:0".into()), ("--http", "127.0.0.1:0".into()), ("--data", dir.join("data"))]
-    {
+    command
+        .env_remove("NOTIFY_SOCKET")
+        .stdin(Stdio::null())
+        .arg("serve");
+    for (flag, value) in [
+        ("--listen", "127.0.0.1:0".into()),
+        ("--http", "127.0.0.1:0".into()),
+        ("--data", dir.join("data")),
+    ] {
         if !flags.contains(&flag) {
             command.arg(flag).arg(value);
         }
@@ -79,21 +96,37 @@ pub struct Broker {
 impl Broker {
     /// Starts a broker on `<dir>/data`, which must become ready. Its log is appended to `<dir>/broker.log`.
     pub fn start(dir: &Path, flags: &[&str]) -> Broker {
-        Broker::from_command(dir, serve(dir, flags))
-            .unwrap_or_else(|ended| panic!("the broker did not become ready: exit {:?}\n{}", ended.code, ended.log))
+        Broker::from_command(dir, serve(dir, flags)).unwrap_or_else(|ended| {
+            panic!(
+                "the broker did not become ready: exit {:?}\n{}",
+                ended.code, ended.log
+            )
+        })
     }
 
     /// Runs a `serve` command, and waits until the broker is ready or exits.
     pub fn from_command(dir: &Path, mut command: Command) -> Result<Broker, Ended> {
         let ready = dir.join("ready.json");
         let log = dir.join("broker.log");
-        let stderr = File::options().create(true).append(true).open(&log).expect("the log can be opened");
-        command.arg("--ready-file").arg(&ready).stdout(Stdio::piped()).stderr(stderr);
+        let stderr = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .expect("the log can be opened");
+        command
+            .arg("--ready-file")
+            .arg(&ready)
+            .stdout(Stdio::piped())
+            .stderr(stderr);
         let mut child = command.spawn().expect("the broker's binary can be run");
         let mut line = String::new();
         let stdout = child.stdout.take().expect("piped");
         let _ = BufReader::new(stdout).read_line(&mut line);
-        let mut broker = Broker { child, log, facts: Value::Null };
+        let mut broker = Broker {
+            child,
+            log,
+            facts: Value::Null,
+        };
         if !line.starts_with("ready ") {
             return Err(broker.end());
         }
@@ -103,26 +136,52 @@ impl Broker {
     }
 
     /// Starts a broker whose ports are known, without waiting for it.
-    pub(crate) fn spawn(dir: &Path, command: &mut Command, amqp: SocketAddr, http: SocketAddr) -> Broker {
+    pub(crate) fn spawn(
+        dir: &Path,
+        command: &mut Command,
+        amqp: SocketAddr,
+        http: SocketAddr,
+    ) -> Broker {
         let log = dir.join("broker.log");
-        let stderr = File::options().create(true).append(true).open(&log).expect("the log can be opened");
-        let child = command.stdout(Stdio::null()).stderr(stderr).spawn().expect("the broker's binary can be run");
-        Broker { child, log, facts: serde_json::json!({ "amqp": [amqp], "http": http }) }
+        let stderr = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .expect("the log can be opened");
+        let child = command
+            .stdout(Stdio::null())
+            .stderr(stderr)
+            .spawn()
+            .expect("the broker's binary can be run");
+        Broker {
+            child,
+            log,
+            facts: serde_json::json!({ "amqp": [amqp], "http": http }),
+        }
     }
 
     /// Returns the address of the AMQP listener.
     pub fn amqp(&self) -> SocketAddr {
-        self.facts["amqp"][0].as_str().and_then(|a| a.parse().ok()).expect("an address in the ready file")
+        self.facts["amqp"][0]
+            .as_str()
+            .and_then(|a| a.parse().ok())
+            .expect("an address in the ready file")
     }
 
     /// Returns the address of the OpenWire listener, which must be enabled.
     pub fn openwire(&self) -> SocketAddr {
-        self.facts["openwire"][0].as_str().and_then(|a| a.parse().ok()).expect("an address in the ready file")
+        self.facts["openwire"][0]
+            .as_str()
+            .and_then(|a| a.parse().ok())
+            .expect("an address in the ready file")
     }
 
     /// Returns the address of the HTTP listener.
     pub fn http(&self) -> SocketAddr {
-        self.facts["http"].as_str().and_then(|a| a.parse().ok()).expect("an address in the ready file")
+        self.facts["http"]
+            .as_str()
+            .and_then(|a| a.parse().ok())
+            .expect("an address in the ready file")
     }
 
     /// Returns the contents of the ready file.
@@ -132,9 +191,14 @@ impl Broker {
 
     /// Counts the files of large messages, excluding those in the attic.
     pub fn large_files(&self) -> usize {
-        let data = self.facts["data"].as_str().expect("a path in the ready file");
-        let all = std::fs::read_dir(Path::new(data).join("large")).expect("a folder of every data directory");
-        all.filter_map(Result::ok).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file())).count()
+        let data = self.facts["data"]
+            .as_str()
+            .expect("a path in the ready file");
+        let all = std::fs::read_dir(Path::new(data).join("large"))
+            .expect("a folder of every data directory");
+        all.filter_map(Result::ok)
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
+            .count()
     }
 
     /// Returns the log of all processes that have run in this directory.
@@ -146,7 +210,10 @@ impl Broker {
     /// its event.
     pub fn logged(&self, words: &[&str]) {
         self.until(&format!("a line with {words:?} in the log"), |broker| {
-            broker.log().lines().any(|line| words.iter().all(|word| line.contains(word)))
+            broker
+                .log()
+                .lines()
+                .any(|line| words.iter().all(|word| line.contains(word)))
         });
     }
 
@@ -178,8 +245,14 @@ impl Broker {
 
     fn memory_kib(&self, field: &str) -> u64 {
         let status = self.proc_file("status");
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
-        line.split_whitespace().next().and_then(|n| n.parse().ok()).expect("a running process reports its memory")
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field))
+            .unwrap_or_default();
+        line.split_whitespace()
+            .next()
+            .and_then(|n| n.parse().ok())
+            .expect("a running process reports its memory")
     }
 
     /// Returns the number of open file descriptors.
@@ -203,11 +276,18 @@ impl Broker {
         let until = Instant::now() + TIMEOUT;
         // Poll, because a blocking `wait` cannot time out.
         while self.alive() {
-            assert!(Instant::now() < until, "the broker does not end; its log: {}", self.log_tail());
+            assert!(
+                Instant::now() < until,
+                "the broker does not end; its log: {}",
+                self.log_tail()
+            );
             pause(Duration::from_millis(5));
         }
         let status = self.child.wait().expect("it has ended");
-        Ended { code: status.code(), log: self.log() }
+        Ended {
+            code: status.code(),
+            log: self.log(),
+        }
     }
 
     /// Sends a GET request, and returns the status and the body.
@@ -217,14 +297,20 @@ impl Broker {
 
     /// Sends a request with a body, and returns the status and the body of the response.
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
-        self.try_request(method, path, body).unwrap_or_else(|e| panic!("{e}\n{}", self.log_tail()))
+        self.try_request(method, path, body)
+            .unwrap_or_else(|e| panic!("{e}\n{}", self.log_tail()))
     }
 
     /// Like [`Broker::request`], for a request that may terminate the broker.
     ///
     /// # Errors
     /// There was no response.
-    pub fn try_request(&self, method: &str, path: &str, body: &str) -> Result<(u16, Value), String> {
+    pub fn try_request(
+        &self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> Result<(u16, Value), String> {
         crate::http::request(self.http(), method, path, body)
     }
 
@@ -243,7 +329,12 @@ impl Broker {
     pub fn until(&self, why: &str, mut what: impl FnMut(&Broker) -> bool) {
         let until = Instant::now() + TIMEOUT;
         while !what(self) {
-            assert!(Instant::now() < until, "{why}: not after {} s\n{}", TIMEOUT.as_secs(), self.log_tail());
+            assert!(
+                Instant::now() < until,
+                "{why}: not after {} s\n{}",
+                TIMEOUT.as_secs(),
+                self.log_tail()
+            );
             pause(Duration::from_millis(10));
         }
     }
@@ -266,5 +357,6 @@ pub(crate) fn pause(time: Duration) {
 
 /// Returns the setting for each way to flush the journal that this system allows. The first one is io_uring, if any is.
 pub fn flush_paths() -> &'static [&'static str] {
-    &["data.io=io_uring", "data.io=threads"][usize::from(packhorse_os::WriteRing::new(0).is_err())..]
+    &["data.io=io_uring", "data.io=threads"]
+        [usize::from(packhorse_os::WriteRing::new(0).is_err())..]
 }

@@ -2,7 +2,8 @@
 
 use crate::Broken;
 use packhorse_client::{
-    AckMode, Confirm, ConnectOptions, Connection, Consumer, ConsumerOptions, Delivery, Error, ErrorKind,
+    AckMode, Confirm, ConnectOptions, Connection, Consumer, ConsumerOptions, Delivery, Error,
+    ErrorKind,
 };
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,7 +11,11 @@ use std::time::Duration;
 
 /// Runs `future` and its connections on this thread, so no byte is read or written while `future` is being polled.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
+        .block_on(future)
 }
 
 /// Returns options for a connection that does not reconnect, and that tolerates a loaded machine.
@@ -34,7 +39,10 @@ pub(crate) fn run<T>(
 
 /// Returns options with which a consumer gets exactly the credit that it is given, and hides no damaged message.
 pub(crate) fn exact_credit() -> ConsumerOptions {
-    ConsumerOptions::new().prefetch(0).prefetch_bytes(usize::MAX).accept_undecodable(true)
+    ConsumerOptions::new()
+        .prefetch(0)
+        .prefetch_bytes(usize::MAX)
+        .accept_undecodable(true)
 }
 
 /// Opens a consumer in a session of its own, with individual acknowledgements.
@@ -43,7 +51,11 @@ pub(crate) async fn consumer(
     queue: &str,
     options: ConsumerOptions,
 ) -> Result<Consumer, Error> {
-    connection.session_with(AckMode::Individual).await?.consumer_with(queue, options).await
+    connection
+        .session_with(AckMode::Individual)
+        .await?
+        .consumer_with(queue, options)
+        .await
 }
 
 /// Receives up to `count` of the messages that are ready.
@@ -54,10 +66,17 @@ pub(crate) async fn fetch(consumer: &Consumer, count: u32) -> Result<Vec<Deliver
 }
 
 /// Removes the oldest entry once its confirm has resolved. This is cancel-safe, and never returns if there is none.
-pub(crate) async fn next_confirm<T>(pending: &mut VecDeque<(T, Confirm)>) -> (T, Result<(), Error>) {
-    let Some((_, confirm)) = pending.front_mut() else { return std::future::pending().await };
+pub(crate) async fn next_confirm<T>(
+    pending: &mut VecDeque<(T, Confirm)>,
+) -> (T, Result<(), Error>) {
+    let Some((_, confirm)) = pending.front_mut() else {
+        return std::future::pending().await;
+    };
     let result = confirm.await;
-    (pending.pop_front().expect("the entry that was awaited").0, result)
+    (
+        pending.pop_front().expect("the entry that was awaited").0,
+        result,
+    )
 }
 
 impl From<Error> for Broken {
@@ -66,9 +85,11 @@ impl From<Error> for Broken {
         let why = error.to_string();
         match (error.kind(), error.condition()) {
             (ConnectionLost | Unreachable | InDoubt | Timeout, None) => Broken::Lost(why),
-            (ConnectionLost | Unreachable, Some(condition)) | (InDoubt, Some(condition @ "amqp:connection:forced")) => {
-                Broken::Closed { condition: Some(condition.into()), why }
-            }
+            (ConnectionLost | Unreachable, Some(condition))
+            | (InDoubt, Some(condition @ "amqp:connection:forced")) => Broken::Closed {
+                condition: Some(condition.into()),
+                why,
+            },
             _ => Broken::Refused(why),
         }
     }

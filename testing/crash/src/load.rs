@@ -3,7 +3,9 @@
 use crate::books::{self, Receipt};
 use crate::client::{self, next_confirm};
 use crate::wire::Broken;
-use packhorse_client::{Connection, ConsumerOptions, Delivery, Error, Message, Numbering, Outcome, ProducerOptions};
+use packhorse_client::{
+    Connection, ConsumerOptions, Delivery, Error, Message, Numbering, Outcome, ProducerOptions,
+};
 use packhorse_client_core::{Limits, MessageView};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -51,30 +53,61 @@ pub struct Producer {
 impl Producer {
     /// Creates a producer that has sent nothing.
     pub fn new(id: u32, queue: &'static str, window: usize, size: usize) -> Producer {
-        Producer { id, queue, window, size, sent: Vec::new(), most: usize::MAX, pace: None, again: Again::Never }
+        Producer {
+            id,
+            queue,
+            window,
+            size,
+            sent: Vec::new(),
+            most: usize::MAX,
+            pace: None,
+            again: Again::Never,
+        }
     }
 
     /// Sends until `stop` is set and all messages are confirmed, or until the connection breaks. Counts the confirms in
     /// `confirmed`.
-    pub fn run(&mut self, to: SocketAddr, stop: &AtomicBool, confirmed: &AtomicU64) -> Result<(), Broken> {
+    pub fn run(
+        &mut self,
+        to: SocketAddr,
+        stop: &AtomicBool,
+        confirmed: &AtomicU64,
+    ) -> Result<(), Broken> {
         let name = format!("books-producer-{}", self.id);
-        client::run(to, &name, async |connection| self.send(connection, stop, confirmed).await)
+        client::run(to, &name, async |connection| {
+            self.send(connection, stop, confirmed).await
+        })
     }
 
-    async fn send(&mut self, connection: &Connection, stop: &AtomicBool, confirmed: &AtomicU64) -> Result<(), Broken> {
-        let mut options =
-            ProducerOptions::new().link_name("books-out").send_timeout(Duration::MAX).buffer_bytes(usize::MAX);
+    async fn send(
+        &mut self,
+        connection: &Connection,
+        stop: &AtomicBool,
+        confirmed: &AtomicU64,
+    ) -> Result<(), Broken> {
+        let mut options = ProducerOptions::new()
+            .link_name("books-out")
+            .send_timeout(Duration::MAX)
+            .buffer_bytes(usize::MAX);
         let (mut next, mut pending) = (self.sent.len(), VecDeque::new());
         if let Again::ByNumbers(numbering) = &self.again {
             options = options.numbering(numbering);
-            next = numbering.unconfirmed().next().map_or(next, |number| number as usize);
+            next = numbering
+                .unconfirmed()
+                .next()
+                .map_or(next, |number| number as usize);
         }
-        let producer = connection.session().await?.producer_with(self.queue, options).await?;
+        let producer = connection
+            .session()
+            .await?
+            .producer_with(self.queue, options)
+            .await?;
         loop {
             let (status, is_stopped) = (producer.status(), stop.load(Ordering::Relaxed));
             let is_sending = !is_stopped && next < self.most.max(self.sent.len());
             // On a failed link the send returns the reason.
-            let has_credit = status.queued < status.credit as usize || !status.is_attached && pending.is_empty();
+            let has_credit =
+                status.queued < status.credit as usize || !status.is_attached && pending.is_empty();
             if is_sending && has_credit && pending.len() < self.window {
                 pending.push_back((next, producer.send_pipelined(self.message(next)).await?));
                 self.on_sent(next);
@@ -84,9 +117,13 @@ impl Producer {
             } else if is_stopped && status.credit == 0 && status.queued == pending.len() {
                 // The broker has taken its credit back, and a close would wait for the queued messages.
                 return Ok(());
-            } else if let Ok((number, result)) = timeout(POLL_INTERVAL, next_confirm(&mut pending)).await {
+            } else if let Ok((number, result)) =
+                timeout(POLL_INTERVAL, next_confirm(&mut pending)).await
+            {
                 self.on_confirm(number, result, confirmed)?;
-                while let Some((number, confirm)) = pending.pop_front_if(|(_, confirm)| confirm.is_done()) {
+                while let Some((number, confirm)) =
+                    pending.pop_front_if(|(_, confirm)| confirm.is_done())
+                {
                     self.on_confirm(number, confirm.await, confirmed)?;
                 }
                 if let Some(pace) = self.pace.filter(|_| pending.is_empty()) {
@@ -113,7 +150,12 @@ impl Producer {
         }
     }
 
-    fn on_confirm(&mut self, number: usize, result: Result<(), Error>, confirmed: &AtomicU64) -> Result<(), Broken> {
+    fn on_confirm(
+        &mut self,
+        number: usize,
+        result: Result<(), Error>,
+        confirmed: &AtomicU64,
+    ) -> Result<(), Broken> {
         result.map_err(|error| match error.into() {
             Broken::Refused(why) => Broken::Refused(format!("message {number} ({why}): Rejected")),
             broken => broken,
@@ -143,13 +185,25 @@ pub struct Consumer {
 impl Consumer {
     /// Creates a consumer that has received nothing.
     pub fn new(queue: &'static str, window: u32) -> Consumer {
-        Consumer { queue, window, received: Vec::new(), life: 0 }
+        Consumer {
+            queue,
+            window,
+            received: Vec::new(),
+            life: 0,
+        }
     }
 
     /// Receives until `stop` is set or the connection breaks. Counts the deliveries in `received`.
-    pub fn run(&mut self, to: SocketAddr, stop: &AtomicBool, received: &AtomicU64) -> Result<(), Broken> {
+    pub fn run(
+        &mut self,
+        to: SocketAddr,
+        stop: &AtomicBool,
+        received: &AtomicU64,
+    ) -> Result<(), Broken> {
         let name = format!("books-consumer-{}", self.queue);
-        client::run(to, &name, async |connection| self.receive(connection, stop, received).await)
+        client::run(to, &name, async |connection| {
+            self.receive(connection, stop, received).await
+        })
     }
 
     async fn receive(
@@ -158,7 +212,9 @@ impl Consumer {
         stop: &AtomicBool,
         received: &AtomicU64,
     ) -> Result<(), Broken> {
-        let options = ConsumerOptions::new().link_name("books-in").prefetch(self.window);
+        let options = ConsumerOptions::new()
+            .link_name("books-in")
+            .prefetch(self.window);
         let consumer = client::consumer(connection, self.queue, options).await?;
         let mut pending = VecDeque::<(usize, _)>::new();
         while !stop.load(Ordering::Relaxed) || !pending.is_empty() {
@@ -183,12 +239,19 @@ impl Consumer {
 
 pub(crate) fn receipt(delivery: &Delivery, life: u32) -> Result<Receipt, Broken> {
     let (producer, number, deliveries) = read(delivery.encoded()).map_err(Broken::Refused)?;
-    Ok(Receipt { producer, number, deliveries, life, acknowledged: false })
+    Ok(Receipt {
+        producer,
+        number,
+        deliveries,
+        life,
+        acknowledged: false,
+    })
 }
 
 /// Returns a message's producer, number and delivery count.
 pub(crate) fn read(message: &[u8]) -> Result<(u32, u64, u32), String> {
-    let view = MessageView::parse(message, &Limits::default()).map_err(|e| format!("not a message: {e}"))?;
+    let view = MessageView::parse(message, &Limits::default())
+        .map_err(|e| format!("not a message: {e}"))?;
     let data = view.body().find_map(|section| match section {
         packhorse_client_core::BodySection::Data(bytes) => Some(bytes),
         _ => None,

@@ -16,7 +16,10 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[derive(Parser)]
-#[command(about = "Kills the real broker while clients work, and judges what they saw", version)]
+#[command(
+    about = "Kills the real broker while clients work, and judges what they saw",
+    version
+)]
 struct Line {
     #[command(subcommand)]
     verb: Verb,
@@ -171,20 +174,38 @@ fn main() -> ExitCode {
         Verb::Giant(options) => branches(&options, "giant", giant::run),
         Verb::Nodes(options) => network(&options),
         Verb::Balanced(options) => behind_balancer(&options),
-        Verb::Upgrade(Upgrade { run, from }) => {
-            branches(&run, "upgrade", |dir, count, seed| balanced::upgrade(dir, &from, count, seed))
-        }
-        Verb::Postgres(Postgres { run, lease_ms }) => branches(&run, "postgres", |dir, faults, seed| {
-            postgres::run(dir, postgres::Plan { faults, lease_ms, seed })
+        Verb::Upgrade(Upgrade { run, from }) => branches(&run, "upgrade", |dir, count, seed| {
+            balanced::upgrade(dir, &from, count, seed)
         }),
+        Verb::Postgres(Postgres { run, lease_ms }) => {
+            branches(&run, "postgres", |dir, faults, seed| {
+                postgres::run(
+                    dir,
+                    postgres::Plan {
+                        faults,
+                        lease_ms,
+                        seed,
+                    },
+                )
+            })
+        }
         Verb::Patroni(run) => branches(&run, "patroni", balanced::patroni),
         Verb::Worker(options) => transform::work(&options).map(|()| true),
-        Verb::Kills(options) => kills(&options, &mut KillNine, "--kills").map(|verdict| verdict.is_clean()),
+        Verb::Kills(options) => {
+            kills(&options, &mut KillNine, "--kills").map(|verdict| verdict.is_clean())
+        }
         Verb::Power(options) => power(&options),
         Verb::Flushes(options) => flushes(&options),
         // Third-party clients are covered by the ordinary runs.
-        Verb::Planted(options) => campaign(&Kills { only_ours: true, faults: false, ..options }, "--planted")
-            .and_then(|campaign| planted::run(&campaign)),
+        Verb::Planted(options) => campaign(
+            &Kills {
+                only_ours: true,
+                faults: false,
+                ..options
+            },
+            "--planted",
+        )
+        .and_then(|campaign| planted::run(&campaign)),
         Verb::Producer(options) => harness::run_client(Kind::Producer, &options).map(|()| true),
         Verb::Consumer(options) => harness::run_client(Kind::Consumer, &options).map(|()| true),
         Verb::Transactor(options) => harness::run_client(Kind::Transactor, &options).map(|()| true),
@@ -210,7 +231,11 @@ fn kills(options: &Kills, death: &mut dyn Death, flag: &str) -> Result<Verdict, 
 }
 
 /// Executes `run` in a new directory, which is kept if the run finds a violation.
-fn branches(options: &Branches, verb: &str, run: impl FnOnce(&Path, u64, u64) -> Figures) -> Result<bool, String> {
+fn branches(
+    options: &Branches,
+    verb: &str,
+    run: impl FnOnce(&Path, u64, u64) -> Figures,
+) -> Result<bool, String> {
     let (count, seed) = (options.count, options.seed.unwrap_or_else(another_seed));
     println!("cargo xtask crash --{verb} {count} --seed {seed}");
     let dir = options.dir.join(format!("{verb}-{seed}"));
@@ -220,7 +245,9 @@ fn branches(options: &Branches, verb: &str, run: impl FnOnce(&Path, u64, u64) ->
     let figures = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&dir, count, seed)));
     let figures = figures.unwrap_or_else(|_| {
         let mut broken = Figures::new(seed);
-        broken.found.push("the run ended before its time".to_owned());
+        broken
+            .found
+            .push("the run ended before its time".to_owned());
         broken
     });
     println!("{figures}");
@@ -228,7 +255,8 @@ fn branches(options: &Branches, verb: &str, run: impl FnOnce(&Path, u64, u64) ->
         figures.write_report(path)?;
     }
     if figures.is_clean() {
-        std::fs::remove_dir_all(&dir).map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
+        std::fs::remove_dir_all(&dir)
+            .map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
     } else {
         println!("log and data: {}", dir.display());
     }
@@ -237,23 +265,53 @@ fn branches(options: &Branches, verb: &str, run: impl FnOnce(&Path, u64, u64) ->
 
 fn network(options: &Nodes) -> Result<bool, String> {
     if !(2..=5).contains(&options.run.count) {
-        return Err(format!("the number of nodes must be 2 to 5, got {}", options.run.count));
+        return Err(format!(
+            "the number of nodes must be 2 to 5, got {}",
+            options.run.count
+        ));
     }
-    let topology = if options.bridges { Topology::Bridges } else { Topology::Cluster };
-    let (kills, messages) = (options.kills, options.messages.unwrap_or(options.kills * 10_000));
+    let topology = if options.bridges {
+        Topology::Bridges
+    } else {
+        Topology::Cluster
+    };
+    let (kills, messages) = (
+        options.kills,
+        options.messages.unwrap_or(options.kills * 10_000),
+    );
     branches(&options.run, "nodes", |dir, count, seed| {
-        nodes::run(dir, nodes::Plan { topology, nodes: count as usize, kills, messages, seed })
+        nodes::run(
+            dir,
+            nodes::Plan {
+                topology,
+                nodes: count as usize,
+                kills,
+                messages,
+                seed,
+            },
+        )
     })
 }
 
 fn behind_balancer(options: &Balanced) -> Result<bool, String> {
-    let start = || packhorse_postgres::Postgres::start().ok_or("PostgreSQL's server programs are missing");
+    let start =
+        || packhorse_postgres::Postgres::start().ok_or("PostgreSQL's server programs are missing");
     let database = (options.store == "postgres").then(start).transpose()?;
-    let (database, wait_limit) = (database.as_ref(), Duration::from_millis(options.wait_limit_ms));
+    let (database, wait_limit) = (
+        database.as_ref(),
+        Duration::from_millis(options.wait_limit_ms),
+    );
     branches(&options.run, "balanced", |dir, kills, seed| {
         balanced::run(
             dir,
-            balanced::Plan { kills, database, wait_limit, seed, amqp091: options.amqp091, alone: options.alone },
+            balanced::Plan {
+                kills,
+                database,
+                wait_limit,
+                seed,
+                amqp091: options.amqp091,
+                alone: options.alone,
+            },
         )
     })
 }
@@ -263,7 +321,15 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
     const LIFE_MS: u64 = 60;
     let ran = programs().and_then(|[program, bin]| {
         let (dir, environment) = (dir.to_owned(), Vec::new());
-        transform::run(&transform::Plan { bin, program, dir, seed, messages, environment, life_ms: LIFE_MS })
+        transform::run(&transform::Plan {
+            bin,
+            program,
+            dir,
+            seed,
+            messages,
+            environment,
+            life_ms: LIFE_MS,
+        })
     });
     ran.unwrap_or_else(|why| {
         let mut broken = Figures::new(seed);
@@ -275,22 +341,37 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
 /// Returns the paths of this program and of the broker, which is `PACKHORSE_BIN` or `packhorse` next to this program.
 fn programs() -> Result<[PathBuf; 2], String> {
     let program = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
-    let bin = std::env::var_os("PACKHORSE_BIN").map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);
+    let bin = std::env::var_os("PACKHORSE_BIN")
+        .map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);
     Ok([program, bin])
 }
 
 fn another_seed() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() % 1_000_000_000
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+        % 1_000_000_000
 }
 
 fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
     let program = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
-    let bin = options.bin.clone().unwrap_or_else(|| program.with_file_name("packhorse"));
+    let bin = options
+        .bin
+        .clone()
+        .unwrap_or_else(|| program.with_file_name("packhorse"));
     if !bin.is_file() {
-        return Err(format!("{}: not there; build it, or name one with --bin", bin.display()));
+        return Err(format!(
+            "{}: not there; build it, or name one with --bin",
+            bin.display()
+        ));
     }
     let seed = options.seed.unwrap_or_else(another_seed);
-    let foreign = if options.only_ours { None } else { foreign(&program)? };
+    let foreign = if options.only_ours {
+        None
+    } else {
+        foreign(&program)?
+    };
     Ok(Campaign {
         bin,
         environment: Vec::new(),
@@ -308,7 +389,9 @@ fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
 
 /// Returns whether the power-loss file system can be mounted. If not, prints `SKIPPED`, or fails in CI.
 fn layers() -> Result<bool, String> {
-    let Err(why) = Layer::probe() else { return Ok(true) };
+    let Err(why) = Layer::probe() else {
+        return Ok(true);
+    };
     if std::env::var("CI").is_ok_and(|value| value == "true") {
         return Err(format!("power cannot be cut: {why}"));
     }
@@ -350,11 +433,16 @@ fn foreign(program: &Path) -> Result<Option<Vec<String>>, String> {
             return Ok(Some(vec![python, "-B".into(), script.into()]));
         }
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(e) => format!("{}: {e}; build it with `cargo build -p packhorse-interop`", driver.display()),
+        Err(e) => format!(
+            "{}: {e}; build it with `cargo build -p packhorse-interop`",
+            driver.display()
+        ),
     };
     if std::env::var("CI").is_ok_and(|value| value == "true") {
         return Err(format!("no foreign clients: {missing}"));
     }
-    println!("SKIPPED: the runs with Proton have our own clients instead, for Proton cannot be had: {missing}");
+    println!(
+        "SKIPPED: the runs with Proton have our own clients instead, for Proton cannot be had: {missing}"
+    );
     Ok(None)
 }

@@ -1,21 +1,28 @@
 //! Mutates a valid session at random, to produce what a buggy or malicious client might send.
 
-use crate::peer::{OPEN, begin, close, detach, end, flow, frame, log_in, receiver, sender, transfer};
+use crate::peer::{
+    OPEN, begin, close, detach, end, flow, frame, log_in, receiver, sender, transfer,
+};
 use crate::random::Random;
 use packhorse_client_core::codec::{DeliveryState, Disposition, Role, Transfer};
 use packhorse_client_core::{Body, Draft};
 
 /// Byte values that are meaningful as constructors, sizes or descriptors.
 const SIGNIFICANT_BYTES: &[u8] = &[
-    0x00, 0x01, 0x02, 0x07, 0x10, 0x11, 0x12, 0x13, 0x14, 0x15, 0x16, 0x17, 0x18, 0x40, 0x41, 0x43, 0x45, 0x52, 0x53,
-    0x70, 0x7f, 0x80, 0xa0, 0xa1, 0xa3, 0xb0, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0, 0xfe, 0xff,
+    0x00, 0x01, 0x02, 0x07, 0x10, 0x11, 0x12, 0x13, 0x14, 0x15, 0x16, 0x17, 0x18, 0x40, 0x41, 0x43,
+    0x45, 0x52, 0x53, 0x70, 0x7f, 0x80, 0xa0, 0xa1, 0xa3, 0xb0, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0,
+    0xfe, 0xff,
 ];
 
 /// Returns a complete session as its protocol headers and frames. It logs in, sends, receives, settles and closes.
 fn session() -> Vec<Vec<u8>> {
     let mut message = Vec::new();
-    Draft { application: &[("key", "value")], priority: Some(5), ..Draft::new(Body::Text("mutation")) }
-        .encode(&mut message);
+    Draft {
+        application: &[("key", "value")],
+        priority: Some(5),
+        ..Draft::new(Body::Text("mutation"))
+    }
+    .encode(&mut message);
     let part = |aborted: bool, more: bool, id: u32| {
         frame(0, |out| {
             Transfer {
@@ -31,8 +38,14 @@ fn session() -> Vec<Vec<u8>> {
         })
     };
     let settle = |first: u32, last: u32, state| {
-        let disposition =
-            Disposition { role: Role::Receiver, first, last: Some(last), settled: true, state, batchable: true };
+        let disposition = Disposition {
+            role: Role::Receiver,
+            first,
+            last: Some(last),
+            settled: true,
+            state,
+            batchable: true,
+        };
         frame(0, |out| disposition.encode(out))
     };
     vec![
@@ -50,7 +63,14 @@ fn session() -> Vec<Vec<u8>> {
         settle(0, 1, Some(DeliveryState::Accepted)),
         settle(2, 9, Some(DeliveryState::Released)),
         settle(0, u32::MAX >> 1, None),
-        frame(0, |out| packhorse_client_core::codec::Flow { drain: true, echo: true, ..flow(1, 3, 5) }.encode(out)),
+        frame(0, |out| {
+            packhorse_client_core::codec::Flow {
+                drain: true,
+                echo: true,
+                ..flow(1, 3, 5)
+            }
+            .encode(out)
+        }),
         detach(0),
         detach(1),
         end(0),
@@ -69,7 +89,11 @@ pub fn damaged(random: &mut Random) -> Vec<u8> {
 
 fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
     // Usually leave the login intact, because most of the broker's code is only reachable after it.
-    let low = if units.len() > 1 && random.below(8) > 0 { 1 } else { 0 };
+    let low = if units.len() > 1 && random.below(8) > 0 {
+        1
+    } else {
+        0
+    };
     let at = low + random.below(units.len() - low);
     let other = random.below(units.len());
     let length = units[at].len();
@@ -94,11 +118,24 @@ fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
             }
         }
         9 if length >= 8 => {
-            let size = *random.pick(&[0, 4, 7, 8, 9, length as u32 - 1, length as u32 + 1, 0x7fff_ffff, u32::MAX]);
+            let size = *random.pick(&[
+                0,
+                4,
+                7,
+                8,
+                9,
+                length as u32 - 1,
+                length as u32 + 1,
+                0x7fff_ffff,
+                u32::MAX,
+            ]);
             units[at][..4].copy_from_slice(&size.to_be_bytes());
         }
         _ => {
-            let tail = units[other].split_at(random.below(units[other].len().max(1))).1.to_vec();
+            let tail = units[other]
+                .split_at(random.below(units[other].len().max(1)))
+                .1
+                .to_vec();
             units[at].splice(place.min(length).., tail);
         }
     }

@@ -46,23 +46,40 @@ impl Pair {
                 (consumer, end)
             })
         };
-        Pair { stop, done, confirmed, received, producer, consumer }
+        Pair {
+            stop,
+            done,
+            confirmed,
+            received,
+            producer,
+            consumer,
+        }
     }
 
     /// Waits until both have made progress. Fails if one has exited or is stuck.
     pub fn goes_on(&self) -> Result<(), String> {
-        let begin = (self.confirmed.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed));
+        let begin = (
+            self.confirmed.load(Ordering::Relaxed),
+            self.received.load(Ordering::Relaxed),
+        );
         let until = Instant::now() + STALL_TIMEOUT;
         loop {
-            let now = (self.confirmed.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed));
+            let now = (
+                self.confirmed.load(Ordering::Relaxed),
+                self.received.load(Ordering::Relaxed),
+            );
             if now.0 > begin.0 && now.1 > begin.1 {
                 return Ok(());
             }
             if self.producer.is_finished() || self.consumer.is_finished() {
-                return Err(format!("the well-behaved pair has ended after {now:?} messages"));
+                return Err(format!(
+                    "the well-behaved pair has ended after {now:?} messages"
+                ));
             }
             if Instant::now() > until {
-                return Err(format!("the well-behaved pair stands still at {now:?} messages"));
+                return Err(format!(
+                    "the well-behaved pair stands still at {now:?} messages"
+                ));
             }
             pause(Duration::from_millis(1));
         }
@@ -88,6 +105,10 @@ impl Pair {
         self.done.store(true, Ordering::Relaxed);
         let (consumer, end) = self.consumer.join().map_err(|_| "the consumer panicked")?;
         end.map_err(|broken| format!("consumer: {broken:?}"))?;
-        Ok(Books { sent: [(producer.id, producer.sent)].into(), received: consumer.received, orderly: Vec::new() })
+        Ok(Books {
+            sent: [(producer.id, producer.sent)].into(),
+            received: consumer.received,
+            orderly: Vec::new(),
+        })
     }
 }

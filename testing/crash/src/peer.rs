@@ -3,9 +3,9 @@
 
 use packhorse_client_core::Limits;
 use packhorse_client_core::codec::{
-    Attach, AttachTarget, Begin, Close, DeliveryState, Detach, Disposition, End, Error, Flow, FrameHeader, FrameKind,
-    Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER, SaslInit, SaslPerformative, Source, Symbols,
-    Target, Transfer,
+    Attach, AttachTarget, Begin, Close, DeliveryState, Detach, Disposition, End, Error, Flow,
+    FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER,
+    SaslInit, SaslPerformative, Source, Symbols, Target, Transfer,
 };
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -67,18 +67,28 @@ pub struct Peer {
 impl Peer {
     /// Connects without sending anything.
     pub fn connect(to: SocketAddr) -> Peer {
-        let stream = TcpStream::connect(to).unwrap_or_else(|e| panic!("{to}: {e}: the broker does not listen"));
+        let stream = TcpStream::connect(to)
+            .unwrap_or_else(|e| panic!("{to}: {e}: the broker does not listen"));
         stream.set_read_timeout(Some(TIMEOUT)).expect("not zero");
         stream.set_write_timeout(Some(TIMEOUT)).expect("not zero");
         stream.set_nodelay(true).expect("a TCP socket");
-        Peer { stream, held: Vec::new(), ended: false }
+        Peer {
+            stream,
+            held: Vec::new(),
+            ended: false,
+        }
     }
 
     /// Connects, logs in and opens with a unique container id. Reads up to the broker's `open`.
     pub fn opened(to: SocketAddr) -> Peer {
         let mut peer = Peer::connect(to);
         let port = peer.stream.local_addr().map_or(0, |address| address.port());
-        peer.log_in().open(&Open { container_id: &format!("hostile-{port}"), ..OPEN }).until("open");
+        peer.log_in()
+            .open(&Open {
+                container_id: &format!("hostile-{port}"),
+                ..OPEN
+            })
+            .until("open");
         peer
     }
 
@@ -103,7 +113,9 @@ impl Peer {
 
     /// Writes `bytes` up to `most` times, or until the broker stops reading. Returns the number of bytes written.
     pub fn flood(&mut self, bytes: &[u8], most: usize) -> usize {
-        self.stream.set_write_timeout(Some(BLOCKED)).expect("not zero");
+        self.stream
+            .set_write_timeout(Some(BLOCKED))
+            .expect("not zero");
         let mut taken = 0;
         'all: for _ in 0..most {
             let mut at = 0;
@@ -119,7 +131,9 @@ impl Peer {
             }
             taken += at;
         }
-        self.stream.set_write_timeout(Some(TIMEOUT)).expect("not zero");
+        self.stream
+            .set_write_timeout(Some(TIMEOUT))
+            .expect("not zero");
         taken
     }
 
@@ -154,13 +168,17 @@ impl Peer {
 
     /// Sends the `attach` of a sending link, on channel 0.
     pub fn sender(&mut self, handle: u32, address: &str) -> &mut Peer {
-        let bytes = frame(0, |out| sender(&format!("out-{handle}"), handle, address).encode(out));
+        let bytes = frame(0, |out| {
+            sender(&format!("out-{handle}"), handle, address).encode(out)
+        });
         self.say(&bytes)
     }
 
     /// Sends the `attach` of a receiving link, on channel 0.
     pub fn receiver(&mut self, handle: u32, address: &str) -> &mut Peer {
-        let bytes = frame(0, |out| receiver(&format!("in-{handle}"), handle, address).encode(out));
+        let bytes = frame(0, |out| {
+            receiver(&format!("in-{handle}"), handle, address).encode(out)
+        });
         self.say(&bytes)
     }
 
@@ -215,7 +233,9 @@ impl Peer {
                 self.held.extend_from_slice(&buffer[..n]);
                 return Some(true);
             }
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return None,
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                return None;
+            }
             Err(e) if e.kind() == ErrorKind::Interrupted => return Some(true),
             // A reset also ends the connection.
             Err(_) => self.ended = true,
@@ -231,11 +251,18 @@ impl Peer {
                 return Some(summarize(&frame));
             }
             if self.ended {
-                assert!(self.held.is_empty(), "the broker ended amid a frame: {}", self.held.escape_ascii());
+                assert!(
+                    self.held.is_empty(),
+                    "the broker ended amid a frame: {}",
+                    self.held.escape_ascii()
+                );
                 return None;
             }
             if self.read().is_none() {
-                panic!("the broker says nothing for {} s and does not end the connection", TIMEOUT.as_secs());
+                panic!(
+                    "the broker says nothing for {} s and does not end the connection",
+                    TIMEOUT.as_secs()
+                );
             }
         }
     }
@@ -255,7 +282,9 @@ impl Peer {
     /// Reads up to the first frame with one of these names, which must arrive before the connection ends.
     pub fn until_any(&mut self, what: &[&str]) -> Heard {
         loop {
-            let heard = self.hear().unwrap_or_else(|| panic!("the end without {what:?}"));
+            let heard = self
+                .hear()
+                .unwrap_or_else(|| panic!("the end without {what:?}"));
             if what.contains(&heard.what) {
                 return heard;
             }
@@ -316,14 +345,23 @@ pub(crate) fn frame(channel: u16, fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 pub(crate) fn log_in() -> Vec<u8> {
     let mut bytes = SASL_PROTOCOL_HEADER.to_vec();
     FrameHeader::encode(&mut bytes, FrameKind::Sasl, 0, |out| {
-        SaslInit { mechanism: "ANONYMOUS", initial_response: None, hostname: None }.encode(out);
+        SaslInit {
+            mechanism: "ANONYMOUS",
+            initial_response: None,
+            hostname: None,
+        }
+        .encode(out);
     });
     bytes.extend_from_slice(&PROTOCOL_HEADER);
     bytes
 }
 
 pub(crate) fn begin() -> Begin<'static> {
-    Begin { incoming_window: u32::MAX >> 1, outgoing_window: u32::MAX >> 1, ..Begin::default() }
+    Begin {
+        incoming_window: u32::MAX >> 1,
+        outgoing_window: u32::MAX >> 1,
+        ..Begin::default()
+    }
 }
 
 pub(crate) fn sender<'a>(name: &'a str, handle: u32, address: &'a str) -> Attach<'a> {
@@ -332,7 +370,10 @@ pub(crate) fn sender<'a>(name: &'a str, handle: u32, address: &'a str) -> Attach
         handle,
         role: Role::Sender,
         source: Some(Source::default()),
-        target: Some(AttachTarget::Target(Target { address: Some(address), ..Target::default() })),
+        target: Some(AttachTarget::Target(Target {
+            address: Some(address),
+            ..Target::default()
+        })),
         initial_delivery_count: Some(0),
         ..Attach::default()
     }
@@ -343,7 +384,10 @@ pub(crate) fn receiver<'a>(name: &'a str, handle: u32, address: &'a str) -> Atta
         name,
         handle,
         role: Role::Receiver,
-        source: Some(Source { address: Some(address), ..Source::default() }),
+        source: Some(Source {
+            address: Some(address),
+            ..Source::default()
+        }),
         target: Some(AttachTarget::Target(Target::default())),
         ..Attach::default()
     }
@@ -366,13 +410,26 @@ pub(crate) fn flow(handle: u32, delivery_count: u32, credit: u32) -> Flow<'stati
 pub(crate) fn transfer(handle: u32, delivery: u32, message: &[u8]) -> Vec<u8> {
     let tag = delivery.to_be_bytes();
     frame(0, |out| {
-        Transfer { handle, delivery_id: Some(delivery), delivery_tag: Some(&tag), ..Transfer::default() }.encode(out);
+        Transfer {
+            handle,
+            delivery_id: Some(delivery),
+            delivery_tag: Some(&tag),
+            ..Transfer::default()
+        }
+        .encode(out);
         out.extend_from_slice(message);
     })
 }
 
 pub(crate) fn detach(handle: u32) -> Vec<u8> {
-    frame(0, |out| Detach { handle, closed: true, error: None }.encode(out))
+    frame(0, |out| {
+        Detach {
+            handle,
+            closed: true,
+            error: None,
+        }
+        .encode(out)
+    })
 }
 
 pub(crate) fn end(channel: u16) -> Vec<u8> {
@@ -388,16 +445,27 @@ fn next_frame_size(bytes: &[u8]) -> Option<usize> {
     if bytes.len() < 8 {
         return None;
     }
-    let size = if bytes.starts_with(b"AMQP") { 8 } else { u32::from_be_bytes(bytes[..4].try_into().ok()?) as usize };
+    let size = if bytes.starts_with(b"AMQP") {
+        8
+    } else {
+        u32::from_be_bytes(bytes[..4].try_into().ok()?) as usize
+    };
     assert!(size >= 8, "the broker's frames have at least 8 bytes");
     (bytes.len() >= size).then_some(size)
 }
 
 fn summarize(frame: &[u8]) -> Heard {
     if frame.starts_with(b"AMQP") {
-        return Heard { what: "header", channel: frame[4].into(), ..Heard::default() };
+        return Heard {
+            what: "header",
+            channel: frame[4].into(),
+            ..Heard::default()
+        };
     }
-    let limits = Limits { frame_bytes: u32::MAX, ..Limits::default() };
+    let limits = Limits {
+        frame_bytes: u32::MAX,
+        ..Limits::default()
+    };
     let channel = u16::from_be_bytes([frame[6], frame[7]]);
     let body = &frame[usize::from(frame[4]) * 4..];
     if frame[5] == 1 {
@@ -406,13 +474,32 @@ fn summarize(frame: &[u8]) -> Heard {
             SaslPerformative::SaslOutcome(outcome) => format!("{:?}", outcome.code),
             _ => String::new(),
         };
-        return Heard { what: sasl.name(), state, ..Heard::default() };
+        return Heard {
+            what: sasl.name(),
+            state,
+            ..Heard::default()
+        };
     }
     let decoded = Performative::decode(body, &limits).expect("the broker's frames decode");
-    let Some((performative, _)) = decoded else { return Heard { what: "empty", channel, ..Heard::default() } };
-    let mut heard = Heard { what: performative.name(), channel, ..Heard::default() };
+    let Some((performative, _)) = decoded else {
+        return Heard {
+            what: "empty",
+            channel,
+            ..Heard::default()
+        };
+    };
+    let mut heard = Heard {
+        what: performative.name(),
+        channel,
+        ..Heard::default()
+    };
     let words = |error: Option<Error<'_>>| {
-        error.map(|e| (e.condition.to_string(), e.description.unwrap_or_default().to_string()))
+        error.map(|e| {
+            (
+                e.condition.to_string(),
+                e.description.unwrap_or_default().to_string(),
+            )
+        })
     };
     match performative {
         Performative::Attach(attach) => heard.handle = Some(attach.handle),
@@ -431,7 +518,9 @@ fn summarize(frame: &[u8]) -> Heard {
                 other => heard.state = format!("{other:?}"),
             }
         }
-        Performative::Detach(detach) => (heard.handle, heard.error) = (Some(detach.handle), words(detach.error)),
+        Performative::Detach(detach) => {
+            (heard.handle, heard.error) = (Some(detach.handle), words(detach.error))
+        }
         Performative::End(end) => heard.error = words(end.error),
         Performative::Close(close) => heard.error = words(close.error),
         _ => {}

@@ -57,10 +57,21 @@ struct Row {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Row { fault, found, made, word, evidence, .. } = self;
+        let Row {
+            fault,
+            found,
+            made,
+            word,
+            evidence,
+            ..
+        } = self;
         let number = format!("{made} {word}{}", if *made == 1 { "" } else { "s" });
         let bad = if self.good { "" } else { "NOT AS IT MUST BE: " };
-        write!(f, "{fault:<24}{found:<16}{number:<14}{:>5.1} s  {bad}{evidence}", self.took.as_secs_f64())
+        write!(
+            f,
+            "{fault:<24}{found:<16}{number:<14}{:>5.1} s  {bad}{evidence}",
+            self.took.as_secs_f64()
+        )
     }
 }
 
@@ -72,8 +83,14 @@ impl fmt::Display for Row {
 /// The harness itself fails, or the broker was not built with the feature `planted`.
 pub fn run(pattern: &Campaign) -> Result<bool, String> {
     let known = faults(&pattern.bin)?;
-    if let Some(missing) = REQUIRED_FAULTS.iter().find(|name| !known.iter().any(|known| known == *name)) {
-        return Err(format!("{}: it does not know the fault {missing}", pattern.bin.display()));
+    if let Some(missing) = REQUIRED_FAULTS
+        .iter()
+        .find(|name| !known.iter().any(|known| known == *name))
+    {
+        return Err(format!(
+            "{}: it does not know the fault {missing}",
+            pattern.bin.display()
+        ));
     }
     let mut rows = vec![run_fault(pattern, None, &mut KillNine)?];
     let mut skipped = Vec::new();
@@ -81,18 +98,26 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
         if fault != SKIP_FLUSH {
             rows.push(run_fault(pattern, Some(fault), &mut KillNine)?);
         } else if let Err(why) = Layer::probe() {
-            skipped.push(format!("{fault:<24}SKIPPED: the power cannot be cut: {why}; run as root, with /dev/fuse"));
+            skipped.push(format!(
+                "{fault:<24}SKIPPED: the power cannot be cut: {why}; run as root, with /dev/fuse"
+            ));
         } else {
             rows.push(run_fault(pattern, Some(fault), &mut PowerCut::default())?);
         }
     }
-    println!("\n{:<24}{:<16}{:<14}{:>7}  evidence", "planted fault", "invariants", "it took", "");
+    println!(
+        "\n{:<24}{:<16}{:<14}{:>7}  evidence",
+        "planted fault", "invariants", "it took", ""
+    );
     rows.iter().for_each(|row| println!("{row}"));
     skipped.iter().for_each(|line| println!("{line}"));
     let passed = rows.iter().filter(|row| row.good).count();
     let blind = std::env::var("CI").is_ok_and(|value| value == "true") && !skipped.is_empty();
     let failed = rows.len() - passed + usize::from(blind);
-    println!("{passed} passed, {failed} failed, {} skipped", skipped.len());
+    println!(
+        "{passed} passed, {failed} failed, {} skipped",
+        skipped.len()
+    );
     Ok(failed == 0)
 }
 
@@ -102,17 +127,26 @@ fn faults(broker: &Path) -> Result<Vec<String>, String> {
     let output = output.map_err(|e| format!("{}: {e}", broker.display()))?;
     let said: Value = serde_json::from_slice(&output.stdout)
         .map_err(|e| format!("{}: `version --json` is no JSON: {e}", broker.display()))?;
-    let faults = said["planted"].as_array().map(|names| names.iter().filter_map(Value::as_str).map(str::to_owned));
+    let faults = said["planted"]
+        .as_array()
+        .map(|names| names.iter().filter_map(Value::as_str).map(str::to_owned));
     let faults: Vec<String> = faults.into_iter().flatten().collect();
     if faults.is_empty() {
-        return Err(format!("{}: not built with the feature `planted`", broker.display()));
+        return Err(format!(
+            "{}: not built with the feature `planted`",
+            broker.display()
+        ));
     }
     Ok(faults)
 }
 
 /// Runs until the fault violates an invariant, or the kills or cuts are used up. If the result is as expected, removes
 /// the runs' directories.
-fn run_fault(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> Result<Row, String> {
+fn run_fault(
+    pattern: &Campaign,
+    fault: Option<&str>,
+    death: &mut dyn Death,
+) -> Result<Row, String> {
     let name = fault.unwrap_or("none");
     println!("── {name}");
     let most = match fault {
@@ -121,7 +155,10 @@ fn run_fault(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> 
         Some(_) => KILLS,
     };
     let mut campaign = Campaign {
-        environment: fault.map(|fault| (VARIABLE.to_owned(), fault.to_owned())).into_iter().collect(),
+        environment: fault
+            .map(|fault| (VARIABLE.to_owned(), fault.to_owned()))
+            .into_iter()
+            .collect(),
         dir: pattern.dir.join(name),
         // Check after every kill, to learn how many it takes.
         kills_per_run: if fault.is_none() { most as u32 } else { 1 },
@@ -143,7 +180,11 @@ fn run_fault(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> 
             break verdict;
         }
     };
-    let codes: Vec<&str> = verdict.violated.iter().map(|(invariant, _)| invariant.code()).collect();
+    let codes: Vec<&str> = verdict
+        .violated
+        .iter()
+        .map(|(invariant, _)| invariant.code())
+        .collect();
     let (found, good) = match (codes.as_slice(), refused_after) {
         ([], Some(cuts)) => {
             made = cuts;
@@ -153,13 +194,28 @@ fn run_fault(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> 
         (codes, _) => (codes.join(" "), fault.is_some()),
     };
     let evidence = match codes.as_slice() {
-        [] => broken.iter().flat_map(|why| why.lines()).find(|line| line.contains(" ERROR ")),
+        [] => broken
+            .iter()
+            .flat_map(|why| why.lines())
+            .find(|line| line.contains(" ERROR ")),
         _ => None,
     };
-    let evidence = evidence.or(verdict.evidence.as_ref().and_then(|text| text.lines().next()));
+    let evidence = evidence.or(verdict
+        .evidence
+        .as_ref()
+        .and_then(|text| text.lines().next()));
     let evidence = evidence.unwrap_or("0 violations").to_owned();
     if good && !pattern.keep {
-        fs::remove_dir_all(&campaign.dir).map_err(|e| format!("cannot remove {}: {e}", campaign.dir.display()))?;
+        fs::remove_dir_all(&campaign.dir)
+            .map_err(|e| format!("cannot remove {}: {e}", campaign.dir.display()))?;
     }
-    Ok(Row { fault: name.to_owned(), found, made, word: death.word(), took: begin.elapsed(), evidence, good })
+    Ok(Row {
+        fault: name.to_owned(),
+        found,
+        made,
+        word: death.word(),
+        took: begin.elapsed(),
+        evidence,
+        good,
+    })
 }

@@ -13,7 +13,9 @@ impl Random {
     /// Seeds a generator from `PACKHORSE_CRASH_SEED`, or with `otherwise` if that is unset. Also returns the seed.
     pub fn from_environment(otherwise: u64) -> (Random, u64) {
         let seed = match std::env::var("PACKHORSE_CRASH_SEED") {
-            Ok(text) => text.parse().unwrap_or_else(|e| panic!("PACKHORSE_CRASH_SEED={text}: {e}")),
+            Ok(text) => text
+                .parse()
+                .unwrap_or_else(|e| panic!("PACKHORSE_CRASH_SEED={text}: {e}")),
             Err(_) => otherwise,
         };
         (Random::new(seed), seed)

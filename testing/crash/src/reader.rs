@@ -3,7 +3,9 @@
 use crate::books;
 use crate::broker::Broker;
 use crate::wire::{Broken, Wire, misuse};
-use packhorse_client_core::{BodySection, Event, Joiner, Limits, LinkId, MessageView, ReceiverOptions, Verdict};
+use packhorse_client_core::{
+    BodySection, Event, Joiner, Limits, LinkId, MessageView, ReceiverOptions, Verdict,
+};
 use std::time::{Duration, Instant};
 
 /// Maximum wait for input in one turn.
@@ -42,9 +44,24 @@ impl Reader {
     /// The broker is unreachable or refuses the connection.
     pub fn open(broker: &Broker, queue: &str, credit: u32) -> Result<Reader, Broken> {
         let (mut wire, session) = Wire::open(broker.amqp(), "reader")?;
-        let options = ReceiverOptions { name: "in", address: queue, presettled: false, credit, token: 0 };
-        let link = wire.client.careful_receiver(session, &options).map_err(misuse)?;
-        Ok(Reader { wire, link, joiner: Joiner::default(), came: Vec::new(), open: 0 })
+        let options = ReceiverOptions {
+            name: "in",
+            address: queue,
+            presettled: false,
+            credit,
+            token: 0,
+        };
+        let link = wire
+            .client
+            .careful_receiver(session, &options)
+            .map_err(misuse)?;
+        Ok(Reader {
+            wire,
+            link,
+            joiner: Joiner::default(),
+            came: Vec::new(),
+            open: 0,
+        })
     }
 
     /// Waits for the next `count` messages, and returns them.
@@ -61,7 +78,10 @@ impl Reader {
     /// # Errors
     /// The message was not delivered to this reader.
     pub fn decide(&mut self, message: &Read, verdict: Verdict<'_>) -> Result<(), Broken> {
-        self.wire.client.decide(self.link, message.delivery, verdict).map_err(misuse)?;
+        self.wire
+            .client
+            .decide(self.link, message.delivery, verdict)
+            .map_err(misuse)?;
         self.open += 1;
         Ok(())
     }
@@ -92,7 +112,13 @@ impl Reader {
                     self.open
                 )));
             }
-            let Reader { wire, joiner, came, open, .. } = self;
+            let Reader {
+                wire,
+                joiner,
+                came,
+                open,
+                ..
+            } = self;
             wire.turn(TURN, |client, event| {
                 match event {
                     Event::Message(transfer) => {
@@ -111,13 +137,21 @@ impl Reader {
 }
 
 fn read(message: &[u8], delivery: u32) -> Result<Read, String> {
-    let view = MessageView::parse(message, &Limits::default()).map_err(|e| format!("not a message: {e}"))?;
+    let view = MessageView::parse(message, &Limits::default())
+        .map_err(|e| format!("not a message: {e}"))?;
     let data = view.body().find_map(|section| match section {
         BodySection::Data(bytes) => Some(bytes),
         _ => None,
     });
     let (_, number) = books::read_body(data.ok_or("a message without data")?)?;
-    let reason = view.message_annotations().and_then(|map| map.get("x-opt-packhorse-reason"));
+    let reason = view
+        .message_annotations()
+        .and_then(|map| map.get("x-opt-packhorse-reason"));
     let reason = reason.and_then(|value| value.as_str()).map(str::to_owned);
-    Ok(Read { number, deliveries: view.header().delivery_count.unwrap_or(0), reason, delivery })
+    Ok(Read {
+        number,
+        deliveries: view.header().delivery_count.unwrap_or(0),
+        reason,
+        delivery,
+    })
 }

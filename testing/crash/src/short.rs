@@ -27,7 +27,12 @@ pub struct Short {
 impl Short {
     /// Creates a client that has run no session.
     pub fn new(id: u32, queue: &'static str) -> Short {
-        Short { id, queue, books: Books::default(), sessions: 0 }
+        Short {
+            id,
+            queue,
+            books: Books::default(),
+            sessions: 0,
+        }
     }
 
     /// Runs one session to its end, or until its connection breaks. `books` records how far it got.
@@ -50,10 +55,15 @@ impl Short {
             session.producer_with(self.queue, ProducerOptions::new().link_name("short-out")),
         )?;
         consumer.set_credit(1)?;
-        let (sent, received) = (self.books.sent.entry(self.id).or_default(), &mut self.books.received);
+        let (sent, received) = (
+            self.books.sent.entry(self.id).or_default(),
+            &mut self.books.received,
+        );
         let (number, index) = (sent.len(), received.len());
         sent.push(false);
-        producer.send(books::body(self.id, number as u64, BODY_BYTES)).await?;
+        producer
+            .send(books::body(self.id, number as u64, BODY_BYTES))
+            .await?;
         sent[number] = true;
         let delivery = consumer.receive().await?;
         received.push(receipt(&delivery, self.sessions)?);

@@ -1,6 +1,8 @@
 //! A connection for tests that decide which frame is sent when. Everything else uses `packhorse-client`.
 
-use packhorse_client_core::{Client, Event, Failure, Input, Login, Misuse, OpenFrame, Options, SessionId};
+use packhorse_client_core::{
+    Client, Event, Failure, Input, Login, Misuse, OpenFrame, Options, SessionId,
+};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -39,7 +41,11 @@ pub struct Wire {
 impl Wire {
     /// Connects as this container, logs in and begins a session.
     pub fn open(to: SocketAddr, container: &str) -> Result<(Wire, SessionId), Broken> {
-        let options = Options { container_id: container.into(), login: Login::Anonymous, ..Options::default() };
+        let options = Options {
+            container_id: container.into(),
+            login: Login::Anonymous,
+            ..Options::default()
+        };
         Wire::open_with(to, options, |_| {})
     }
 
@@ -54,7 +60,13 @@ impl Wire {
         // A full broker stops reading, so writes need a timeout too.
         socket.set_write_timeout(Some(TIMEOUT)).map_err(lost)?;
         let client = Client::new(options, 0);
-        let mut wire = Wire { client, socket, held: Vec::new(), buffer: vec![0; READ_BYTES], start: Instant::now() };
+        let mut wire = Wire {
+            client,
+            socket,
+            held: Vec::new(),
+            buffer: vec![0; READ_BYTES],
+            start: Instant::now(),
+        };
         let mut open = false;
         while !open {
             if wire.start.elapsed() > TIMEOUT {
@@ -68,7 +80,10 @@ impl Wire {
                 Ok(())
             })?;
         }
-        let session = wire.client.begin(0).map_err(|e| Broken::Refused(e.to_string()))?;
+        let session = wire
+            .client
+            .begin(0)
+            .map_err(|e| Broken::Refused(e.to_string()))?;
         Ok((wire, session))
     }
 
@@ -84,11 +99,18 @@ impl Wire {
         mut on: impl FnMut(&mut Client, Event<'_>) -> Result<(), Broken>,
     ) -> Result<(), Broken> {
         self.write()?;
-        self.socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1)))).map_err(lost)?;
+        self.socket
+            .set_read_timeout(Some(timeout.max(Duration::from_millis(1))))
+            .map_err(lost)?;
         let read = match self.socket.read(&mut self.buffer) {
             Ok(0) => return Err(Broken::Lost("the broker closed the socket".into())),
             Ok(read) => read,
-            Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
+            Err(e)
+                if matches!(
+                    e.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
+                ) =>
+            {
                 let now_ms = self.now_ms();
                 return self.client.on_tick(now_ms).map_err(failed);
             }
@@ -96,16 +118,30 @@ impl Wire {
             Err(e) => return Err(lost(e)),
         };
         let now_ms = self.now_ms();
-        let Wire { client, held, buffer, .. } = self;
-        let mut input = Input { partial: held, fresh: &buffer[..read] };
+        let Wire {
+            client,
+            held,
+            buffer,
+            ..
+        } = self;
+        let mut input = Input {
+            partial: held,
+            fresh: &buffer[..read],
+        };
         let mut end = Ok(());
         while let Some(event) = client.next(&mut input, now_ms).map_err(failed)? {
             let done = match event {
-                Event::LinkLost(link) => Err(Broken::Refused(format!("link {}: {}", link.token, link.reason))),
-                Event::SessionLost { reason, .. } => Err(Broken::Refused(format!("session: {reason}"))),
-                Event::Closed { reason } => {
-                    Err(Broken::Closed { condition: reason.condition().map(str::to_string), why: reason.to_string() })
+                Event::LinkLost(link) => Err(Broken::Refused(format!(
+                    "link {}: {}",
+                    link.token, link.reason
+                ))),
+                Event::SessionLost { reason, .. } => {
+                    Err(Broken::Refused(format!("session: {reason}")))
                 }
+                Event::Closed { reason } => Err(Broken::Closed {
+                    condition: reason.condition().map(str::to_string),
+                    why: reason.to_string(),
+                }),
                 event => on(client, event),
             };
             // Prefer the error of a closed connection to those of the links that ended with it.
@@ -123,7 +159,8 @@ impl Wire {
         let now_ms = self.now_ms();
         self.client.flush(now_ms);
         while self.client.output_len() > 0 {
-            let chunks: Vec<IoSlice<'_>> = self.client.output().take(64).map(IoSlice::new).collect();
+            let chunks: Vec<IoSlice<'_>> =
+                self.client.output().take(64).map(IoSlice::new).collect();
             match self.socket.write_vectored(&chunks) {
                 Ok(written) => self.client.written(written),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -138,11 +175,15 @@ impl Wire {
     /// Closes the connection gracefully. Returns when the broker has replied, so all earlier frames have taken effect.
     pub fn close(mut self) -> Result<(), Broken> {
         let now_ms = self.now_ms();
-        self.client.close(now_ms).map_err(|e| Broken::Refused(e.to_string()))?;
+        self.client
+            .close(now_ms)
+            .map_err(|e| Broken::Refused(e.to_string()))?;
         let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {
             match self.turn(Duration::from_secs(1), |_, _| Ok(())) {
-                Err(Broken::Closed { condition: None, .. }) => return Ok(()),
+                Err(Broken::Closed {
+                    condition: None, ..
+                }) => return Ok(()),
                 Err(Broken::Refused(_)) | Ok(()) => {}
                 Err(broken) => return Err(broken),
             }

@@ -7,7 +7,10 @@ use packhorse_sasl::{Claim, Credentials, Mechanism, Negotiator};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut lines = data.splitn(2, |byte| *byte == b'\n');
-    let (first, second) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let (first, second) = (
+        lines.next().unwrap_or_default(),
+        lines.next().unwrap_or_default(),
+    );
     for mechanism in Mechanism::SUPPORTED {
         if let Ok(Claim::Scram(claim)) = packhorse_sasl::parse(*mechanism, first) {
             let (server, _) = claim.challenge(Verifier::decoy(b"secret", "user"), b"");

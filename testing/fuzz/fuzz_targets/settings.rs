@@ -5,10 +5,16 @@ use packhorse_runtime::{Effective, SETTINGS};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let _ = Effective::defaults().file("fuzz.toml".as_ref(), text);
-    for setting in SETTINGS.iter().filter(|setting| setting.kind.range().is_some() || setting.name.contains(".listen"))
+    for setting in SETTINGS
+        .iter()
+        .filter(|setting| setting.kind.range().is_some() || setting.name.contains(".listen"))
     {
         if let Some(value) = setting.kind.read(text) {
-            assert_eq!(setting.kind.read(&value.to_string()), Some(value), "what is shown reads back");
+            assert_eq!(
+                setting.kind.read(&value.to_string()),
+                Some(value),
+                "what is shown reads back"
+            );
         }
     }
 });

@@ -13,8 +13,15 @@ enum End {
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     packhorse_sql::Database::fuzz(text.as_bytes());
-    let _ = (Endpoint::amqp(text), Endpoint::http(text), endpoint::queue_address(text));
+    let _ = (
+        Endpoint::amqp(text),
+        Endpoint::http(text),
+        endpoint::queue_address(text),
+    );
     let parsed = Endpoint::amqp(&format!("amqps://user:secret@{text}"));
     let shown = parsed.map_or_else(|End::Usage(error)| error, |endpoint| endpoint.to_string());
-    assert!(text.contains("secret") || !shown.contains("secret"), "{shown}");
+    assert!(
+        text.contains("secret") || !shown.contains("secret"),
+        "{shown}"
+    );
 });

@@ -15,12 +15,23 @@ pub(crate) struct Balancer {
 impl Balancer {
     pub(crate) fn start(nodes: Vec<SocketAddr>) -> io::Result<Balancer> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let balancer = Balancer { address: listener.local_addr()?, is_stopped: Arc::default() };
+        let balancer = Balancer {
+            address: listener.local_addr()?,
+            is_stopped: Arc::default(),
+        };
         let is_stopped = Arc::clone(&balancer.is_stopped);
         thread::spawn(move || {
             let mut turns = nodes.iter().cycle();
-            for client in listener.incoming().take_while(|_| !is_stopped.load(Ordering::SeqCst)).flatten() {
-                if let Some(node) = turns.by_ref().take(nodes.len()).find_map(|node| TcpStream::connect(node).ok()) {
+            for client in listener
+                .incoming()
+                .take_while(|_| !is_stopped.load(Ordering::SeqCst))
+                .flatten()
+            {
+                if let Some(node) = turns
+                    .by_ref()
+                    .take(nodes.len())
+                    .find_map(|node| TcpStream::connect(node).ok())
+                {
                     let _ = forward(&client, &node).and_then(|()| forward(&node, &client));
                 }
             }
@@ -41,7 +52,11 @@ fn forward(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
     let (mut from, mut to) = (from.try_clone()?, to.try_clone()?);
     to.set_nodelay(true)?;
     thread::spawn(move || {
-        let how = if io::copy(&mut from, &mut to).is_ok() { Shutdown::Write } else { Shutdown::Both };
+        let how = if io::copy(&mut from, &mut to).is_ok() {
+            Shutdown::Write
+        } else {
+            Shutdown::Both
+        };
         let _ = to.shutdown(how);
     });
     Ok(())

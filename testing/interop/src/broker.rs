@@ -23,7 +23,11 @@ pub(crate) enum Source {
     /// The binary to start three times, behind a balancer.
     Cluster(PathBuf, Store),
     /// One that runs: AMQP, perhaps HTTP, perhaps a shell command that kills and restarts it.
-    Running { amqp: SocketAddr, http: Option<SocketAddr>, restart: Option<String> },
+    Running {
+        amqp: SocketAddr,
+        http: Option<SocketAddr>,
+        restart: Option<String>,
+    },
 }
 
 /// A broker that accepts connections.
@@ -55,12 +59,19 @@ impl Broker {
     }
 
     /// As [`Broker::start`], with variables that configure the process.
-    pub(crate) fn start_with(source: &Source, environment: Vec<(&'static str, String)>) -> Result<Broker, String> {
+    pub(crate) fn start_with(
+        source: &Source,
+        environment: Vec<(&'static str, String)>,
+    ) -> Result<Broker, String> {
         match source {
             Source::Running { amqp, http, .. } => Ok(Broker::at(source, *amqp, *http)),
             Source::Cluster(binary, store) => {
                 let (cluster, nodes) = Cluster::start(binary, *store, &environment)?;
-                let mut broker = Broker::at(source, cluster.listener("amqp")?, Some(cluster.listener("http")?));
+                let mut broker = Broker::at(
+                    source,
+                    cluster.listener("amqp")?,
+                    Some(cluster.listener("http")?),
+                );
                 (broker.nodes, broker.cluster) = (nodes, Some(cluster));
                 Ok(broker)
             }
@@ -80,16 +91,31 @@ impl Broker {
 
     fn at(source: &Source, amqp: SocketAddr, http: Option<SocketAddr>) -> Broker {
         let (process, folder, environment, nodes, cluster) = Default::default();
-        Broker { source: source.clone(), amqp, http, process, folder, environment, nodes, cluster }
+        Broker {
+            source: source.clone(),
+            amqp,
+            http,
+            process,
+            folder,
+            environment,
+            nodes,
+            cluster,
+        }
     }
 
     /// Returns the nodes of a cluster, or else the broker itself.
     pub(crate) fn nodes(&self) -> &[Broker] {
-        if self.nodes.is_empty() { std::slice::from_ref(self) } else { &self.nodes }
+        if self.nodes.is_empty() {
+            std::slice::from_ref(self)
+        } else {
+            &self.nodes
+        }
     }
 
     fn launch(&mut self) -> Result<(), String> {
-        let (Source::Binary(binary), Some(folder)) = (&self.source, &self.folder) else { return Ok(()) };
+        let (Source::Binary(binary), Some(folder)) = (&self.source, &self.folder) else {
+            return Ok(());
+        };
         let ready = folder.path().join("ready.json");
         let _ = fs::remove_file(&ready); // of the run before
         let log = fs::OpenOptions::new()
@@ -97,7 +123,12 @@ impl Broker {
             .append(true)
             .open(folder.path().join("log"))
             .map_err(|error| error.to_string())?;
-        let address = |key| self.environment.iter().find(|(name, _)| *name == key).map_or("127.0.0.1:0", |(_, to)| to);
+        let address = |key| {
+            self.environment
+                .iter()
+                .find(|(name, _)| *name == key)
+                .map_or("127.0.0.1:0", |(_, to)| to)
+        };
         let mut process = Command::new(binary)
             .args(["serve", "--listen", address("PACKHORSE_AMQP__LISTEN")])
             .args(["--http", address("PACKHORSE_HTTP__LISTEN"), "--data"])
@@ -112,22 +143,30 @@ impl Broker {
             .map_err(|error| format!("cannot start {}: {error}", binary.display()))?;
         let end = Instant::now() + START_LIMIT;
         let facts = loop {
-            if let Some(facts) =
-                fs::read_to_string(&ready).ok().and_then(|text| serde_json::from_str::<Json>(&text).ok())
+            if let Some(facts) = fs::read_to_string(&ready)
+                .ok()
+                .and_then(|text| serde_json::from_str::<Json>(&text).ok())
             {
                 break facts;
             }
             if let Ok(Some(status)) = process.try_wait() {
-                return Err(format!("the broker ended while starting: {status}\n{}", tail(&folder.path().join("log"))));
+                return Err(format!(
+                    "the broker ended while starting: {status}\n{}",
+                    tail(&folder.path().join("log"))
+                ));
             }
             if Instant::now() > end {
                 let _ = process.kill();
-                return Err(format!("the broker was not ready after {} s", START_LIMIT.as_secs()));
+                return Err(format!(
+                    "the broker was not ready after {} s",
+                    START_LIMIT.as_secs()
+                ));
             }
             pause(Duration::from_millis(5)); // the ready file has no other sign
         };
         self.process = Some(process);
-        self.amqp = endpoint(&facts["amqp"]).ok_or_else(|| format!("no amqp endpoint in {facts}"))?;
+        self.amqp =
+            endpoint(&facts["amqp"]).ok_or_else(|| format!("no amqp endpoint in {facts}"))?;
         self.http = endpoint(&facts["http"]);
         if self.http.is_none() {
             return Err(format!("no http endpoint in {facts}"));
@@ -137,7 +176,11 @@ impl Broker {
 
     /// Restarts with a user, a certificate and every kind of listener. Returns the authority that it trusts.
     pub(crate) fn secure(&mut self) -> Result<Authority, String> {
-        let ca = Authority::new(self.folder.as_ref().ok_or("unavailable: a running broker cannot be reconfigured")?);
+        let ca = Authority::new(
+            self.folder
+                .as_ref()
+                .ok_or("unavailable: a running broker cannot be reconfigured")?,
+        );
         let files = ca.server(&["localhost", "127.0.0.1"]);
         self.environment = vec![
             ("PACKHORSE_AUTH__ADMIN_USER", USER.into()),
@@ -157,13 +200,16 @@ impl Broker {
 
     /// Restarts as a node of a cluster.
     pub(crate) fn join(&mut self, name: &str, seed: Option<SocketAddr>) -> Result<(), String> {
-        self.folder.as_ref().ok_or("unavailable: a running broker cannot be reconfigured")?;
+        self.folder
+            .as_ref()
+            .ok_or("unavailable: a running broker cannot be reconfigured")?;
         self.environment = vec![
             ("PACKHORSE_BROKER__NAME", name.into()),
             ("PACKHORSE_CLUSTER__NAME", "interop".into()),
             ("PACKHORSE_CLUSTER__SECRET", "a-secret-for-tests".into()),
         ];
-        self.environment.extend(seed.map(|seed| ("PACKHORSE_CLUSTER__JOIN", seed.to_string())));
+        self.environment
+            .extend(seed.map(|seed| ("PACKHORSE_CLUSTER__JOIN", seed.to_string())));
         self.kill_and_restart()
     }
 
@@ -172,8 +218,13 @@ impl Broker {
         if let Some(cluster) = &self.cluster {
             return cluster.listener(scheme);
         }
-        let ready = self.folder.as_ref().and_then(|folder| fs::read(folder.path().join("ready.json")).ok());
-        let facts: Json = ready.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let ready = self
+            .folder
+            .as_ref()
+            .and_then(|folder| fs::read(folder.path().join("ready.json")).ok());
+        let facts: Json = ready
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
         endpoint(&facts[scheme]).ok_or_else(|| format!("no {scheme} endpoint in {facts}"))
     }
 
@@ -187,7 +238,9 @@ impl Broker {
 
     /// What an operator does on the command line.
     pub(crate) fn operate(&self, arguments: &[&str]) -> Result<(), String> {
-        let (Source::Binary(binary) | Source::Cluster(binary, _), Some(http)) = (&self.source, self.http) else {
+        let (Source::Binary(binary) | Source::Cluster(binary, _), Some(http)) =
+            (&self.source, self.http)
+        else {
             return Err("the program of the broker is not known".into());
         };
         let output = Command::new(binary)
@@ -199,7 +252,11 @@ impl Broker {
         if output.status.success() {
             return Ok(());
         }
-        Err(format!("packhorse {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr)))
+        Err(format!(
+            "packhorse {}: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr)
+        ))
     }
 
     /// The same running broker, without the right to stop it.
@@ -239,7 +296,10 @@ impl Broker {
         shell(&format!("kill -TERM {}", process.id()))?;
         let status = process.wait().map_err(|error| error.to_string())?;
         if !status.success() {
-            return Err(format!("the broker's shutdown ended with {status}\n{}", self.log_tail()));
+            return Err(format!(
+                "the broker's shutdown ended with {status}\n{}",
+                self.log_tail()
+            ));
         }
 
         self.launch()
@@ -248,8 +308,15 @@ impl Broker {
     /// SIGKILL, and waits for the end. The nodes of a cluster take turns.
     pub(crate) fn kill(&mut self) -> Result<(), String> {
         if let Some(mut process) = self.process.take() {
-            process.kill().and_then(|()| process.wait()).map_err(|error| error.to_string())?;
-        } else if let Source::Running { restart: Some(command), .. } = &self.source {
+            process
+                .kill()
+                .and_then(|()| process.wait())
+                .map_err(|error| error.to_string())?;
+        } else if let Source::Running {
+            restart: Some(command),
+            ..
+        } = &self.source
+        {
             shell(command)?;
         } else if let Some(node) = self.nodes.first_mut() {
             node.kill()?;
@@ -268,15 +335,32 @@ impl Broker {
 
     /// `GET path`: status and JSON body. `None` where there is no HTTP.
     pub(crate) fn get(&self, path: &str) -> Result<Option<(u16, Json)>, String> {
-        let Some(address) = self.http else { return Ok(None) };
-        let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false);
-        let agent = config.timeout_global(Some(Duration::from_secs(15))).build().new_agent();
+        let Some(address) = self.http else {
+            return Ok(None);
+        };
+        let config = ureq::Agent::config_builder()
+            .proxy(None)
+            .http_status_as_error(false);
+        let agent = config
+            .timeout_global(Some(Duration::from_secs(15)))
+            .build()
+            .new_agent();
         let failed = |error| format!("GET {path}: {error}");
         let has_user = self.environment.iter().any(|(_, value)| value == USER);
-        let login = if has_user { format!("{USER}:{PASSWORD}@") } else { String::new() };
-        let mut response = agent.get(format!("http://{login}{address}{path}")).call().map_err(failed)?;
+        let login = if has_user {
+            format!("{USER}:{PASSWORD}@")
+        } else {
+            String::new()
+        };
+        let mut response = agent
+            .get(format!("http://{login}{address}{path}"))
+            .call()
+            .map_err(failed)?;
         let body = response.body_mut().read_to_vec().map_err(failed)?;
-        Ok(Some((response.status().as_u16(), serde_json::from_slice(&body).unwrap_or(Json::Null))))
+        Ok(Some((
+            response.status().as_u16(),
+            serde_json::from_slice(&body).unwrap_or(Json::Null),
+        )))
     }
 
     /// As [`Broker::get`] for a queue, with the counters of a cluster's nodes added up.
@@ -285,7 +369,10 @@ impl Broker {
         for node in self.nodes() {
             match (node.get(&format!("/api/v1/queues/{name}"))?, &mut total) {
                 (Some((200, Json::Object(part))), Some((200, sum))) => {
-                    for (key, count) in part.iter().filter_map(|(key, value)| Some((key, value.as_u64()?))) {
+                    for (key, count) in part
+                        .iter()
+                        .filter_map(|(key, value)| Some((key, value.as_u64()?)))
+                    {
                         sum[key] = sum[key].as_u64().unwrap_or(0).saturating_add(count).into();
                     }
                 }
@@ -306,7 +393,10 @@ impl Broker {
     /// Whether the process still runs; always true for one we did not start.
     pub(crate) fn is_alive(&mut self) -> bool {
         self.nodes.iter_mut().all(Broker::is_alive)
-            && self.process.as_mut().is_none_or(|process| matches!(process.try_wait(), Ok(None)))
+            && self
+                .process
+                .as_mut()
+                .is_none_or(|process| matches!(process.try_wait(), Ok(None)))
     }
 }
 
@@ -320,15 +410,25 @@ impl Drop for Broker {
 }
 
 /// Waits where the other process gives no sign that could be waited for.
-#[expect(clippy::disallowed_methods, reason = "another process's files and counters can only be looked at again")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "another process's files and counters can only be looked at again"
+)]
 pub(crate) fn pause(time: Duration) {
     thread::sleep(time);
 }
 
 fn shell(command: &str) -> Result<(), String> {
-    let status =
-        Command::new("sh").args(["-c", command]).stdout(Stdio::null()).status().map_err(|error| error.to_string())?;
-    if status.success() { Ok(()) } else { Err(format!("`{command}`: {status}")) }
+    let status = Command::new("sh")
+        .args(["-c", command])
+        .stdout(Stdio::null())
+        .status()
+        .map_err(|error| error.to_string())?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(format!("`{command}`: {status}"))
+    }
 }
 
 /// `"127.0.0.1:5672"`, or the first of a list of such, or of a text with several.
@@ -360,7 +460,11 @@ mod tests {
             "\"127.0.0.1:4321,[::1]:9\"",
             "\"http://127.0.0.1:4321\"",
         ] {
-            assert_eq!(endpoint(&serde_json::from_str(told).unwrap()), Some(wanted), "{told}");
+            assert_eq!(
+                endpoint(&serde_json::from_str(told).unwrap()),
+                Some(wanted),
+                "{told}"
+            );
         }
         assert_eq!(endpoint(&Json::Null), None);
     }

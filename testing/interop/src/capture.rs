@@ -14,14 +14,26 @@ use crate::{
 };
 
 /// Records one session of `kind` into `folder/NAME/{from-client,from-broker}.bin`; gives the number of bytes.
-pub(crate) fn session(kind: Kind, recipe: &Recipe, broker: &Broker, folder: &Path) -> Result<usize, String> {
+pub(crate) fn session(
+    kind: Kind,
+    recipe: &Recipe,
+    broker: &Broker,
+    folder: &Path,
+) -> Result<usize, String> {
     let recorder = Recorder::start(broker.amqp())?;
     let mut client = Client::start(recipe)?;
     talk(kind, &mut client, recorder.port())?;
-    let recording = recorder.recordings().into_iter().next().ok_or("nothing was recorded")?;
+    let recording = recorder
+        .recordings()
+        .into_iter()
+        .next()
+        .ok_or("nothing was recorded")?;
     let folder = folder.join(kind.name());
     fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-    for (name, bytes) in [("from-client.bin", &recording.from_client), ("from-broker.bin", &recording.from_broker)] {
+    for (name, bytes) in [
+        ("from-client.bin", &recording.from_client),
+        ("from-broker.bin", &recording.from_broker),
+    ] {
         fs::write(folder.join(name), bytes).map_err(|error| error.to_string())?;
     }
     Ok(recording.from_client.len() + recording.from_broker.len())
@@ -64,7 +76,13 @@ fn talk(kind: Kind, client: &mut Client, port: u16) -> Result<(), String> {
 
 /// One of every third kind that this client can say, and the one with most sections.
 fn messages(kind: Kind) -> Vec<Json> {
-    let all: Vec<Spec> =
-        specs::sections().into_iter().chain(specs::types()).filter(|spec| specs::expressible(kind, spec)).collect();
-    all.iter().step_by(3).map(|spec| spec.message.clone()).collect()
+    let all: Vec<Spec> = specs::sections()
+        .into_iter()
+        .chain(specs::types())
+        .filter(|spec| specs::expressible(kind, spec))
+        .collect();
+    all.iter()
+        .step_by(3)
+        .map(|spec| spec.message.clone())
+        .collect()
 }

@@ -59,7 +59,14 @@ pub(crate) struct Batch {
 impl Batch {
     /// `count` durable messages of 1 KiB, numbered from 0.
     pub(crate) fn of(count: u64) -> Batch {
-        Batch { from: 0, count, size: 1024, durable: Some(true), window: 0, ids: false }
+        Batch {
+            from: 0,
+            count,
+            size: 1024,
+            durable: Some(true),
+            window: 0,
+            ids: false,
+        }
     }
 }
 
@@ -83,7 +90,8 @@ impl Cell<'_> {
     /// Connects as `c` with session `s`, anonymously.
     pub(crate) fn open(&mut self) -> Check {
         self.connect(self.broker.amqp(), None)?;
-        self.call(json!({"do": "session", "connection": "c", "session": "s"})).map(|_| ())
+        self.call(json!({"do": "session", "connection": "c", "session": "s"}))
+            .map(|_| ())
     }
 
     /// Connects as `c`, with PLAIN where a user is given.
@@ -109,7 +117,13 @@ impl Cell<'_> {
     }
 
     /// As [`Cell::receiver`], of any queue.
-    pub(crate) fn receiver_of(&mut self, queue: &str, link: &str, settle: &str, prefetch: u64) -> Check {
+    pub(crate) fn receiver_of(
+        &mut self,
+        queue: &str,
+        link: &str,
+        settle: &str,
+        prefetch: u64,
+    ) -> Check {
         let command = json!({"do": "receiver", "session": "s", "link": link, "address": queue, "settle": settle, "prefetch": prefetch});
         self.call(command).map(|_| ())
     }
@@ -128,7 +142,8 @@ impl Cell<'_> {
     pub(crate) fn receiver_with_credit(&mut self, link: &str, credit: u64) -> Check {
         if self.kind.grants_credit() {
             self.receiver(link, "", 0)?;
-            self.call(json!({"do": "credit", "link": link, "count": credit})).map(|_| ())
+            self.call(json!({"do": "credit", "link": link, "count": credit}))
+                .map(|_| ())
         } else {
             self.receiver(link, "", credit)
         }
@@ -140,7 +155,10 @@ impl Cell<'_> {
         if answer["accepted"].as_u64() == Some(batch.count) {
             Ok(())
         } else {
-            Err(format!("{} of {} accepted, others: {}", answer["accepted"], batch.count, answer["others"]))
+            Err(format!(
+                "{} of {} accepted, others: {}",
+                answer["accepted"], batch.count, answer["others"]
+            ))
         }
     }
 
@@ -171,7 +189,12 @@ impl Cell<'_> {
 
     /// As a `receive` command says.
     pub(crate) fn receive_so(&mut self, command: Json) -> Check<Vec<Arrived>> {
-        self.call(command)?["messages"].as_array().into_iter().flatten().map(arrived).collect()
+        self.call(command)?["messages"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(arrived)
+            .collect()
     }
 
     /// Receives exactly `count`.
@@ -180,7 +203,11 @@ impl Cell<'_> {
         if messages.len() as u64 == count {
             Ok(messages)
         } else {
-            Err(format!("{} of {count} messages came{}", messages.len(), self.whereabouts()))
+            Err(format!(
+                "{} of {count} messages came{}",
+                messages.len(),
+                self.whereabouts()
+            ))
         }
     }
 
@@ -202,11 +229,16 @@ impl Cell<'_> {
         let end = Instant::now() + Duration::from_millis(PATIENCE_MS);
         let mut pause = Duration::from_millis(2);
         loop {
-            let Some((status, facts)) = self.broker.queue(queue)? else { return Ok(()) };
+            let Some((status, facts)) = self.broker.queue(queue)? else {
+                return Ok(());
+            };
             let differing: Vec<String> = wanted
                 .iter()
                 // A message that moves is enqueued on each node, and a browser is a consumer on each.
-                .filter(|(name, _)| self.broker.nodes().len() == 1 || !["enqueued_total", "consumers"].contains(name))
+                .filter(|(name, _)| {
+                    self.broker.nodes().len() == 1
+                        || !["enqueued_total", "consumers"].contains(name)
+                })
                 .filter(|(name, value)| facts[*name].as_u64() != Some(*value))
                 .map(|(name, value)| format!("{name} is {}, wanted {value}", facts[*name]))
                 .collect();
@@ -214,7 +246,10 @@ impl Cell<'_> {
                 return Ok(());
             }
             if Instant::now() > end {
-                return Err(format!("counters of {queue} (status {status}): {}", differing.join(", ")));
+                return Err(format!(
+                    "counters of {queue} (status {status}): {}",
+                    differing.join(", ")
+                ));
             }
             // Settlements without a reply show up when the broker has read them; it tells nobody.
             broker::pause(pause);
@@ -225,7 +260,9 @@ impl Cell<'_> {
     /// The depth of a queue; 0 of one that is not there.
     pub(crate) fn depth_of(&self, queue: &str) -> Check<u64> {
         match self.broker.queue(queue)? {
-            Some((200, facts)) => facts["depth"].as_u64().ok_or_else(|| format!("no depth in {facts}")),
+            Some((200, facts)) => facts["depth"]
+                .as_u64()
+                .ok_or_else(|| format!("no depth in {facts}")),
             Some((404, _)) => Ok(0),
             other => Err(format!("queue {queue}: {other:?}")),
         }
@@ -241,7 +278,10 @@ impl Cell<'_> {
                 broker.kill()
             });
             let answer = client.call(command);
-            killer.join().unwrap_or(Err("the killing thread died".into())).map(|()| answer)
+            killer
+                .join()
+                .unwrap_or(Err("the killing thread died".into()))
+                .map(|()| answer)
         })
     }
 
@@ -260,9 +300,21 @@ impl Cell<'_> {
     fn whereabouts(&self) -> String {
         match self.broker.queue(&self.queue) {
             Ok(Some((200, facts))) => {
-                let names =
-                    ["ready", "acquired", "depth", "credit", "consumers", "enqueued_total", "acknowledged_total"];
-                format!("; counters: {}", names.map(|name| format!("{name} {}", facts[name])).join(", "))
+                let names = [
+                    "ready",
+                    "acquired",
+                    "depth",
+                    "credit",
+                    "consumers",
+                    "enqueued_total",
+                    "acknowledged_total",
+                ];
+                format!(
+                    "; counters: {}",
+                    names
+                        .map(|name| format!("{name} {}", facts[name]))
+                        .join(", ")
+                )
             }
             _ => String::new(),
         }
@@ -286,14 +338,24 @@ pub(crate) fn arrived(told: &Json) -> Check<Arrived> {
         return Err(format!("not a message: {told}"));
     };
     let redelivered = told["redelivered"].as_bool();
-    Ok(Arrived { number, size, sha: sha.to_owned(), durable, count, redelivered })
+    Ok(Arrived {
+        number,
+        size,
+        sha: sha.to_owned(),
+        durable,
+        count,
+        redelivered,
+    })
 }
 
 /// Expects exactly the messages numbered `from..from + messages.len()`, in order, bodies as they were filled.
 pub(crate) fn in_order(messages: &[Arrived], from: u64, size: u64) -> Check {
     for (wanted, message) in (from..).zip(messages) {
         if message.number != wanted as i64 {
-            return Err(format!("message {} came where {wanted} was due", message.number));
+            return Err(format!(
+                "message {} came where {wanted} was due",
+                message.number
+            ));
         }
         same_body(message, size)?;
     }
@@ -303,10 +365,16 @@ pub(crate) fn in_order(messages: &[Arrived], from: u64, size: u64) -> Check {
 /// Expects the body of the message's own number and this size.
 pub(crate) fn same_body(message: &Arrived, size: u64) -> Check {
     if message.size != size {
-        return Err(format!("message {} has {} bytes, sent were {size}", message.number, message.size));
+        return Err(format!(
+            "message {} has {} bytes, sent were {size}",
+            message.number, message.size
+        ));
     }
     if message.sha != body_sha(message.number as u64, size) {
-        return Err(format!("message {}: the body of {size} bytes is not what was sent", message.number));
+        return Err(format!(
+            "message {}: the body of {size} bytes is not what was sent",
+            message.number
+        ));
     }
     Ok(())
 }
@@ -314,13 +382,21 @@ pub(crate) fn same_body(message: &Arrived, size: u64) -> Check {
 /// Expects this delivery-count on every message.
 pub(crate) fn all_counted(messages: &[Arrived], count: u64) -> Check {
     let wrong = |message: &&Arrived| {
-        message.count != count || message.redelivered.is_some_and(|redelivered| redelivered != (count > 0))
+        message.count != count
+            || message
+                .redelivered
+                .is_some_and(|redelivered| redelivered != (count > 0))
     };
     match messages.iter().find(wrong) {
         None => Ok(()),
-        Some(Arrived { number, count: told, redelivered, .. }) => {
-            Err(format!("message {number} has delivery-count {told}, redelivered {redelivered:?}; wanted {count}"))
-        }
+        Some(Arrived {
+            number,
+            count: told,
+            redelivered,
+            ..
+        }) => Err(format!(
+            "message {number} has delivery-count {told}, redelivered {redelivered:?}; wanted {count}"
+        )),
     }
 }
 
@@ -332,7 +408,9 @@ fn body_sha(number: u64, size: u64) -> String {
         .get_or_insert_default()
         .entry((number, size))
         .or_insert_with(|| {
-            let block: Vec<u8> = (0..251).map(|j| (((j + 31 * number) * 7 + 13) % 251) as u8).collect();
+            let block: Vec<u8> = (0..251)
+                .map(|j| (((j + 31 * number) * 7 + 13) % 251) as u8)
+                .collect();
             // Hashed in strides of whole blocks, for 100 MiB of blocks of 251 bytes would be slow.
             let stride = block.repeat(64);
             let mut hash = Sha256::new();
@@ -342,7 +420,10 @@ fn body_sha(number: u64, size: u64) -> String {
                 hash.update(&stride[..part]);
                 left -= part;
             }
-            hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+            hash.finalize()
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect()
         })
         .clone()
 }
@@ -352,12 +433,22 @@ mod tests {
     use super::*;
 
     fn message(number: u64, size: u64) -> Arrived {
-        Arrived { number: number as i64, size, sha: body_sha(number, size), durable: true, count: 0, redelivered: None }
+        Arrived {
+            number: number as i64,
+            size,
+            sha: body_sha(number, size),
+            durable: true,
+            count: 0,
+            redelivered: None,
+        }
     }
 
     #[test]
     fn a_body_of_no_bytes_has_the_hash_of_nothing() {
-        assert_eq!(body_sha(3, 0), "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
+        assert_eq!(
+            body_sha(3, 0),
+            "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
+        );
     }
 
     #[test]

@@ -44,9 +44,11 @@ impl Client {
             .stderr(Stdio::piped())
             .spawn()
             .map_err(|error| format!("cannot start {}: {error}", recipe.program))?;
-        let (Some(input), Some(output), Some(errors)) =
-            (process.stdin.take(), process.stdout.take(), process.stderr.take())
-        else {
+        let (Some(input), Some(output), Some(errors)) = (
+            process.stdin.take(),
+            process.stdout.take(),
+            process.stderr.take(),
+        ) else {
             return Err("no pipes to the client".into());
         };
         let (sender, answers) = channel();
@@ -68,7 +70,12 @@ impl Client {
                 }
             }
         });
-        Ok(Client { process, input, answers, complaints })
+        Ok(Client {
+            process,
+            input,
+            answers,
+            complaints,
+        })
     }
 
     /// Runs one command to its answer; an `error` in it is an error here.
@@ -83,15 +90,23 @@ impl Client {
         on_event: &mut dyn FnMut(&Json) -> Result<(), String>,
     ) -> Result<Json, String> {
         let verb = command["do"].as_str().unwrap_or("?").to_owned();
-        writeln!(self.input, "{command}").and_then(|()| self.input.flush()).map_err(|_| self.ended(&verb))?;
+        writeln!(self.input, "{command}")
+            .and_then(|()| self.input.flush())
+            .map_err(|_| self.ended(&verb))?;
         let end = Instant::now() + ANSWER_LIMIT;
         loop {
-            let line = match self.answers.recv_timeout(end.saturating_duration_since(Instant::now())) {
+            let line = match self
+                .answers
+                .recv_timeout(end.saturating_duration_since(Instant::now()))
+            {
                 Ok(line) => line,
-                Err(RecvTimeoutError::Timeout) => return Err(format!("{verb}: the client does not answer")),
+                Err(RecvTimeoutError::Timeout) => {
+                    return Err(format!("{verb}: the client does not answer"));
+                }
                 Err(RecvTimeoutError::Disconnected) => return Err(self.ended(&verb)),
             };
-            let answer: Json = serde_json::from_str(&line).map_err(|_| format!("{verb}: not an answer: {line}"))?;
+            let answer: Json = serde_json::from_str(&line)
+                .map_err(|_| format!("{verb}: not an answer: {line}"))?;
             if answer.get("event").is_some() {
                 on_event(&answer)?;
             } else if let Some(error) = answer["error"].as_str() {
@@ -104,8 +119,14 @@ impl Client {
 
     fn ended(&mut self, verb: &str) -> String {
         let _ = self.process.wait();
-        let complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
-        format!("{verb}: the client ended: {}", complaints.iter().cloned().collect::<Vec<_>>().join(" / "))
+        let complaints = self
+            .complaints
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        format!(
+            "{verb}: the client ended: {}",
+            complaints.iter().cloned().collect::<Vec<_>>().join(" / ")
+        )
     }
 
     /// Closes whatever the last cell left open.

@@ -35,8 +35,11 @@ impl Cluster {
         store: Store,
         environment: &[(&'static str, String)],
     ) -> Result<(Cluster, Vec<Broker>), String> {
-        let start_database = || Postgres::start().ok_or("unavailable: there is no PostgreSQL on this machine");
-        let database = (store == Store::Postgres).then(start_database).transpose()?;
+        let start_database =
+            || Postgres::start().ok_or("unavailable: there is no PostgreSQL on this machine");
+        let database = (store == Store::Postgres)
+            .then(start_database)
+            .transpose()?;
         let ports = NODES.map(|_| LISTENERS.map(|_| ReservedPort::any()));
         let membership = match &database {
             Some(database) => vec![("PACKHORSE_STORE__URL", database.url())],
@@ -48,9 +51,22 @@ impl Cluster {
         };
         let mut nodes = Vec::new();
         for (name, ports) in NODES.into_iter().zip(&ports) {
-            let mut settings = [environment, &membership, &[("PACKHORSE_BROKER__NAME", name.into())]].concat();
-            settings.extend(LISTENERS.iter().zip(ports).map(|((_, key), port)| (*key, port.address().to_string())));
-            nodes.push(Broker::start_with(&Source::Binary(binary.into()), settings)?);
+            let mut settings = [
+                environment,
+                &membership,
+                &[("PACKHORSE_BROKER__NAME", name.into())],
+            ]
+            .concat();
+            settings.extend(
+                LISTENERS
+                    .iter()
+                    .zip(ports)
+                    .map(|((_, key), port)| (*key, port.address().to_string())),
+            );
+            nodes.push(Broker::start_with(
+                &Source::Binary(binary.into()),
+                settings,
+            )?);
         }
         nodes.iter().try_for_each(await_peers)?;
         let mut balancers = Vec::new();
@@ -58,14 +74,26 @@ impl Cluster {
             let mut targets = Vec::from_iter(ports.iter().map(|ports| ports[index].address()));
             // The first clients of two protocols must not meet on one node.
             targets.rotate_left(index % NODES.len());
-            balancers.push((scheme, Balancer::start(targets).map_err(|error| format!("balancer: {error}"))?));
+            balancers.push((
+                scheme,
+                Balancer::start(targets).map_err(|error| format!("balancer: {error}"))?,
+            ));
         }
-        Ok((Cluster { balancers, _ports: ports, _database: database }, nodes))
+        Ok((
+            Cluster {
+                balancers,
+                _ports: ports,
+                _database: database,
+            },
+            nodes,
+        ))
     }
 
     pub(crate) fn listener(&self, scheme: &str) -> Result<SocketAddr, String> {
         let found = self.balancers.iter().find(|(name, _)| *name == scheme);
-        found.map(|(_, balancer)| balancer.address).ok_or_else(|| format!("unavailable: no balancer for {scheme}"))
+        found
+            .map(|(_, balancer)| balancer.address)
+            .ok_or_else(|| format!("unavailable: no balancer for {scheme}"))
     }
 }
 
@@ -73,11 +101,19 @@ fn await_peers(node: &Broker) -> Result<(), String> {
     let deadline = Instant::now() + START_LIMIT;
     loop {
         let (_, status) = node.get("/api/v1/cluster")?.unwrap_or_default();
-        let connected = status["peers"].as_array().into_iter().flatten().filter(|peer| peer["state"] == "up").count();
+        let connected = status["peers"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|peer| peer["state"] == "up")
+            .count();
         if connected == NODES.len() - 1 && matches!(node.get("/readyz")?, Some((200, _))) {
             return Ok(());
         } else if Instant::now() > deadline {
-            return Err(format!("the cluster has not formed: {status}\n{}", node.log_tail()));
+            return Err(format!(
+                "the cluster has not formed: {status}\n{}",
+                node.log_tail()
+            ));
         }
         pause(Duration::from_millis(20));
     }

@@ -52,16 +52,31 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.
-    #[arg(long, value_name = "COUNT", default_value_t = 1_000, requires = "differential")]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 1_000,
+        requires = "differential"
+    )]
     seeds: u64,
     /// With --differential, the first seed.
-    #[arg(long, value_name = "SEED", default_value_t = 0, requires = "differential")]
+    #[arg(
+        long,
+        value_name = "SEED",
+        default_value_t = 0,
+        requires = "differential"
+    )]
     first_seed: u64,
     /// With --differential, runs the script in this file instead. It has one step per line, as a failure prints it.
     #[arg(long, value_name = "FILE", requires = "peer")]
     script: Option<PathBuf>,
     /// With --differential, the number of differences to shrink for each reference broker.
-    #[arg(long, value_name = "COUNT", default_value_t = 5, requires = "differential")]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 5,
+        requires = "differential"
+    )]
     shrink: usize,
     /// With --differential, prints the selected scripts instead of running them.
     #[arg(long, requires = "peer")]
@@ -99,7 +114,12 @@ impl Results {
 /// Runs the selected suites, prints their results, and returns whether every difference is explained.
 ///
 /// If `strict`, a missing toolchain is an error and not a skip.
-pub(crate) fn run(options: &Options, source: &Source, home: &Path, strict: bool) -> Result<bool, String> {
+pub(crate) fn run(
+    options: &Options,
+    source: &Source,
+    home: &Path,
+    strict: bool,
+) -> Result<bool, String> {
     let mut passed = 0;
     let mut failed = 0;
     let mut skipped = 0;
@@ -154,18 +174,29 @@ fn selected_suites(options: &Options) -> Result<Vec<&'static Suite>, String> {
 fn cases(suite: &Suite, options: &Options) -> Result<Vec<Case>, String> {
     if let Some(file) = &options.script {
         let script = Script::read(file)?;
-        return Ok(vec![Case { label: file.display().to_string(), script }]);
+        return Ok(vec![Case {
+            label: file.display().to_string(),
+            script,
+        }]);
     }
 
     let seeds = options.first_seed..options.first_seed + options.seeds;
-    Ok(seeds.map(|seed| Case { label: format!("seed {seed}"), script: (suite.generate)(seed) }).collect())
+    Ok(seeds
+        .map(|seed| Case {
+            label: format!("seed {seed}"),
+            script: (suite.generate)(seed),
+        })
+        .collect())
 }
 
 /// Runs all cases, and repeats those that differ, because a client cannot tell a late message from a missing one.
 fn run_cases(suite: &Suite, sides: &mut Sides, cases: Vec<Case>) -> Result<Results, String> {
     let mut results = Results::default();
     let mut failures = run_round(suite, sides, cases, Pace::Normal, &mut results)?;
-    let mut suspects: Vec<String> = failures.iter().map(|failure| failure.case.label.clone()).collect();
+    let mut suspects: Vec<String> = failures
+        .iter()
+        .map(|failure| failure.case.label.clone())
+        .collect();
 
     for _ in 0..CONFIRMATIONS {
         let cases = failures.into_iter().map(|failure| failure.case).collect();
@@ -201,7 +232,12 @@ fn run_round(
 }
 
 /// Runs the scripts on both brokers, and returns a verdict for each.
-fn judge_all(suite: &Suite, sides: &mut Sides, scripts: &[&Script], pace: Pace) -> Result<Vec<Verdict>, String> {
+fn judge_all(
+    suite: &Suite,
+    sides: &mut Sides,
+    scripts: &[&Script],
+    pace: Pace,
+) -> Result<Vec<Verdict>, String> {
     let mut verdicts = Vec::new();
     for batch in scripts.chunks(BATCH_SIZE) {
         for (script, observed) in batch.iter().zip(sides.run(batch, pace)?) {
@@ -219,12 +255,26 @@ fn print_results(suite: &Suite, results: &Results) {
         }
     }
 
-    println!("{}: {} scripts agree in every observation", suite.name, results.agreed);
+    println!(
+        "{}: {} scripts agree in every observation",
+        suite.name, results.agreed
+    );
     for (name, count) in &results.explained {
-        println!("{}: {count} meet the intended difference \"{name}\"", suite.name);
+        println!(
+            "{}: {count} meet the intended difference \"{name}\"",
+            suite.name
+        );
     }
     if !results.unstable.is_empty() {
-        println!("{}: passed only when repeated slowly: {}", suite.name, results.unstable.join(", "));
+        println!(
+            "{}: passed only when repeated slowly: {}",
+            suite.name,
+            results.unstable.join(", ")
+        );
     }
-    println!("{}: {} unexplained differences", suite.name, results.failures.len());
+    println!(
+        "{}: {} unexplained differences",
+        suite.name,
+        results.failures.len()
+    );
 }

@@ -40,14 +40,27 @@ pub(crate) fn prepare(kind: Kind, cache: &Path, sources: &Path) -> Result<Recipe
 
 /// Prepares the program of `docs/examples/` for a prepared client, whose downloads it shares.
 pub(crate) fn example(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recipe, String> {
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples").join(kind.folder());
+    let from = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../docs/examples")
+        .join(kind.folder());
     let to = cache.join(kind.folder());
-    let script = |name| Ok(Recipe { arguments: vec![text(&from.join(name))], ..client.clone() });
+    let script = |name| {
+        Ok(Recipe {
+            arguments: vec![text(&from.join(name))],
+            ..client.clone()
+        })
+    };
     match kind {
         Kind::Proton => script("example.py"),
         Kind::Rhea => script("example.js"),
         Kind::GoAmqp => go(&from, &to, "example"),
-        Kind::QpidJms => java(&from, "src/main/java/example", "example.Application", &to.join("example"), &to),
+        Kind::QpidJms => java(
+            &from,
+            "src/main/java/example",
+            "example.Application",
+            &to.join("example"),
+            &to,
+        ),
         Kind::Fe2o3 => Err("there is no example for fe2o3".into()),
     }
 }
@@ -56,13 +69,29 @@ pub(crate) fn example(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recip
 pub(crate) fn openwire(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
     require_tools(Kind::QpidJms)?;
     let to = cache.join("java");
-    java(&sources.join("java/openwire"), "src", "Checks", &to.join("openwire"), &to).map_err(Missing::Broken)
+    java(
+        &sources.join("java/openwire"),
+        "src",
+        "Checks",
+        &to.join("openwire"),
+        &to,
+    )
+    .map_err(Missing::Broken)
 }
 
 /// Prepares `docs/examples/spring-xa`.
 pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
-    let (from, to) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples/spring-xa"), cache.join("java"));
-    java(&from, "src/main/java/example", "example.Orders", &to.join("spring-xa"), &to)
+    let (from, to) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples/spring-xa"),
+        cache.join("java"),
+    );
+    java(
+        &from,
+        "src/main/java/example",
+        "example.Orders",
+        &to.join("spring-xa"),
+        &to,
+    )
 }
 
 /// Prepares the differential tests' program for AMQP 0-9-1.
@@ -80,8 +109,14 @@ pub(crate) fn differential_core(cache: &Path, sources: &Path) -> Result<Recipe, 
     let downloads = cache.join("java");
     let to = downloads.join("differential");
 
-    let mut recipe =
-        java(&sources.join("differential/core"), "src", "Main", &to, &downloads).map_err(Missing::Broken)?;
+    let mut recipe = java(
+        &sources.join("differential/core"),
+        "src",
+        "Main",
+        &to,
+        &downloads,
+    )
+    .map_err(Missing::Broken)?;
 
     // The optimizing compiler would take more processor time than it saves.
     recipe.arguments.insert(0, "-XX:TieredStopAtLevel=1".into());
@@ -89,11 +124,15 @@ pub(crate) fn differential_core(cache: &Path, sources: &Path) -> Result<Recipe, 
 }
 
 fn require_tools(kind: Kind) -> Result<(), Missing> {
-    kind.tools().iter().find(|tool| !on_path(tool)).map_or(Ok(()), |tool| Err(Missing::Tool(tool)))
+    kind.tools()
+        .iter()
+        .find(|tool| !on_path(tool))
+        .map_or(Ok(()), |tool| Err(Missing::Tool(tool)))
 }
 
 pub(crate) fn on_path(tool: &str) -> bool {
-    std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(tool).is_file()))
+    std::env::var_os("PATH")
+        .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(tool).is_file()))
 }
 
 fn has_headers(library: &str) -> bool {
@@ -106,21 +145,34 @@ fn text(path: &Path) -> String {
 
 /// Runs a command and keeps its output for the error only.
 fn run(command: &mut Command) -> Result<(), String> {
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("{command:?}: {error}"))?;
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| format!("{command:?}: {error}"))?;
     if output.status.success() {
         return Ok(());
     }
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     let lines: Vec<&str> = said.lines().collect();
-    Err(format!("{command:?}: {}\n{}", output.status, lines[lines.len().saturating_sub(15)..].join("\n")))
+    Err(format!(
+        "{command:?}: {}\n{}",
+        output.status,
+        lines[lines.len().saturating_sub(15)..].join("\n")
+    ))
 }
 
 /// Does `work` unless it has succeeded for just these files before.
-fn once(to: &Path, files: &[PathBuf], work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+fn once(
+    to: &Path,
+    files: &[PathBuf],
+    work: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
     let mut hash = DefaultHasher::new();
     for file in files {
-        fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?.hash(&mut hash);
+        fs::read(file)
+            .map_err(|error| format!("{}: {error}", file.display()))?
+            .hash(&mut hash);
     }
     let sum = hash.finish().to_string();
     let mark = to.join("prepared");
@@ -139,9 +191,17 @@ fn python(from: &Path, to: &Path) -> Result<Recipe, String> {
     let found = ["openssl", "libsasl2"].map(has_headers);
     fs::write(&libraries, format!("{found:?}")).map_err(|error| error.to_string())?;
     once(to, &[wanted.clone(), libraries], || {
-        run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
+        run(Command::new("python3")
+            .args(["-m", "venv", "--clear"])
+            .arg(&venv))?;
         run(Command::new(venv.join("bin/pip"))
-            .args(["install", "--quiet", "--no-cache-dir", "--disable-pip-version-check", "-r"])
+            .args([
+                "install",
+                "--quiet",
+                "--no-cache-dir",
+                "--disable-pip-version-check",
+                "-r",
+            ])
             .arg(&wanted))
     })?;
     Ok(Recipe {
@@ -155,9 +215,12 @@ fn node(from: &Path, to: &Path) -> Result<Recipe, String> {
     let lists = [from.join("package.json"), from.join("package-lock.json")];
     once(to, &lists, || {
         for list in &lists {
-            fs::copy(list, to.join(list.file_name().unwrap_or_default())).map_err(|error| error.to_string())?;
+            fs::copy(list, to.join(list.file_name().unwrap_or_default()))
+                .map_err(|error| error.to_string())?;
         }
-        run(Command::new("npm").args(["ci", "--silent", "--no-fund", "--no-audit"]).current_dir(to))
+        run(Command::new("npm")
+            .args(["ci", "--silent", "--no-fund", "--no-audit"])
+            .current_dir(to))
     })?;
     Ok(Recipe {
         program: "node".into(),
@@ -166,19 +229,35 @@ fn node(from: &Path, to: &Path) -> Result<Recipe, String> {
     })
 }
 
-fn java(from: &Path, folder: &str, main: &str, to: &Path, downloads: &Path) -> Result<Recipe, String> {
-    const CLASS_PATH: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath";
+fn java(
+    from: &Path,
+    folder: &str,
+    main: &str,
+    to: &Path,
+    downloads: &Path,
+) -> Result<Recipe, String> {
+    const CLASS_PATH: &str =
+        "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath";
     fs::create_dir_all(to).map_err(|error| error.to_string())?;
     let folder = fs::read_dir(from.join(folder)).map_err(|error| error.to_string())?;
-    let mut sources: Vec<PathBuf> = folder.filter_map(|entry| Some(entry.ok()?.path())).collect();
+    let mut sources: Vec<PathBuf> = folder
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .collect();
     sources.sort(); // in the order of names, for the sum over them
-    let (pom, list, classes) = (from.join("pom.xml"), to.join("classpath"), to.join("classes"));
+    let (pom, list, classes) = (
+        from.join("pom.xml"),
+        to.join("classpath"),
+        to.join("classes"),
+    );
     let files: Vec<PathBuf> = sources.iter().cloned().chain([pom.clone()]).collect();
     once(to, &files, || {
         run(Command::new("mvn")
             .args(["-B", "-q", "-f"])
             .arg(&pom)
-            .arg(format!("-Dmaven.repo.local={}", text(&downloads.join("repository"))))
+            .arg(format!(
+                "-Dmaven.repo.local={}",
+                text(&downloads.join("repository"))
+            ))
             .arg(CLASS_PATH)
             .arg(format!("-Dmdep.outputFile={}", text(&list))))?;
         let jars = fs::read_to_string(&list).map_err(|error| error.to_string())?;
@@ -194,24 +273,42 @@ fn java(from: &Path, folder: &str, main: &str, to: &Path, downloads: &Path) -> R
         "-Xmx1500m".into(),
         "-XX:+UseSerialGC".into(),
         "-cp".into(),
-        format!("{}:{}:{jars}", text(&classes), text(&from.join("src/main/resources"))),
+        format!(
+            "{}:{}:{jars}",
+            text(&classes),
+            text(&from.join("src/main/resources"))
+        ),
         main.into(),
     ];
-    Ok(Recipe { program: "java".into(), arguments, environment: Vec::new() })
+    Ok(Recipe {
+        program: "java".into(),
+        arguments,
+        environment: Vec::new(),
+    })
 }
 
 fn go(from: &Path, to: &Path, name: &str) -> Result<Recipe, String> {
     let program = to.join(name);
     // Most of the time goes into compiling the standard library: inlining, debug information and cgo are left out.
     run(Command::new("go")
-        .args(["build", "-mod=readonly", "-modcacherw", "-gcflags=all=-l -dwarf=false", "-o"])
+        .args([
+            "build",
+            "-mod=readonly",
+            "-modcacherw",
+            "-gcflags=all=-l -dwarf=false",
+            "-o",
+        ])
         .arg(&program)
         .arg(".")
         .current_dir(from)
         .env("CGO_ENABLED", "0")
         .env("GOMODCACHE", to.join("modules"))
         .env("GOCACHE", to.join("build")))?;
-    Ok(Recipe { program: text(&program), arguments: Vec::new(), environment: Vec::new() })
+    Ok(Recipe {
+        program: text(&program),
+        arguments: Vec::new(),
+        environment: Vec::new(),
+    })
 }
 
 fn rust(from: &Path, to: &Path) -> Result<Recipe, String> {
@@ -219,5 +316,9 @@ fn rust(from: &Path, to: &Path) -> Result<Recipe, String> {
         .args(["build", "--release", "--locked", "--quiet"])
         .current_dir(from)
         .env("CARGO_TARGET_DIR", to))?;
-    Ok(Recipe { program: text(&to.join("release/interop-fe2o3")), arguments: Vec::new(), environment: Vec::new() })
+    Ok(Recipe {
+        program: text(&to.join("release/interop-fe2o3")),
+        arguments: Vec::new(),
+        environment: Vec::new(),
+    })
 }

@@ -114,15 +114,29 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     let (cache, sources) = (home.join(".cache"), home.join("clients"));
     if let Some(name) = &arguments.prepare {
         let names = std::slice::from_ref(name);
-        for kind in chosen(&table::CLIENTS, names, |kind, name| kind.name() == name, "client")? {
+        for kind in chosen(
+            &table::CLIENTS,
+            names,
+            |kind, name| kind.name() == name,
+            "client",
+        )? {
             let recipe = prepared(kind, &cache, &sources)?;
             println!("{}", recipe.program);
-            recipe.arguments.iter().filter(|_| arguments.with_arguments).for_each(|word| println!("{word}"));
+            recipe
+                .arguments
+                .iter()
+                .filter(|_| arguments.with_arguments)
+                .for_each(|word| println!("{word}"));
         }
         return Ok(true);
     }
     if arguments.differential {
-        return differential::run(&arguments.differential_options, &source(arguments)?, home, strict);
+        return differential::run(
+            &arguments.differential_options,
+            &source(arguments)?,
+            home,
+            strict,
+        );
     }
     if arguments.selectors || arguments.openwire {
         let java = if arguments.openwire {
@@ -134,17 +148,25 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
             Ok(java) if arguments.openwire => run_openwire(arguments, java, &cache),
             Ok(java) => selectors::compare(&java).map_err(|error| error.to_string()),
             Err(Missing::Tool(tool)) if !strict => {
-                println!("SKIPPED: there is no {tool} on this machine\n0 passed, 0 failed, 1 skipped");
+                println!(
+                    "SKIPPED: there is no {tool} on this machine\n0 passed, 0 failed, 1 skipped"
+                );
                 Ok(true)
             }
             Err(missing) => Err(describe(Kind::QpidJms, missing)),
         };
     }
-    let kinds = chosen(&table::CLIENTS, &arguments.client, |kind, name| kind.name() == name, "client")?;
+    let kinds = chosen(
+        &table::CLIENTS,
+        &arguments.client,
+        |kind, name| kind.name() == name,
+        "client",
+    )?;
     if arguments.install {
         install_all(&kinds, &cache, &sources)?;
         if kinds.contains(&Kind::QpidJms) {
-            install::openwire(&cache, &sources).map_err(|missing| describe(Kind::QpidJms, missing))?;
+            install::openwire(&cache, &sources)
+                .map_err(|missing| describe(Kind::QpidJms, missing))?;
         }
         return Ok(true);
     }
@@ -154,7 +176,12 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         sample: arguments.sample,
         features: {
             let all: Vec<&'static Feature> = table::FEATURES.iter().collect();
-            chosen(&all, &arguments.feature, |feature, part| feature.name.contains(part), "feature")?
+            chosen(
+                &all,
+                &arguments.feature,
+                |feature, part| feature.name.contains(part),
+                "feature",
+            )?
         },
         cache: &cache,
         sources: &sources,
@@ -172,10 +199,25 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 fn run_openwire(arguments: &Arguments, java: Recipe, cache: &Path) -> Result<bool, String> {
-    let mut checks = chosen(openwire::CHECKS, &arguments.feature, |(name, ..), part| name.contains(part), "check")?;
-    let largest = if arguments.sample { openwire::Size::Sample } else { openwire::Size::Full };
+    let mut checks = chosen(
+        openwire::CHECKS,
+        &arguments.feature,
+        |(name, ..), part| name.contains(part),
+        "check",
+    )?;
+    let largest = if arguments.sample {
+        openwire::Size::Sample
+    } else {
+        openwire::Size::Full
+    };
     checks.retain(|(_, size, _)| *size <= largest || !arguments.feature.is_empty());
-    Ok(openwire::Rig { source: source(arguments)?, java, cache, kills: arguments.kills }.run(&checks))
+    Ok(openwire::Rig {
+        source: source(arguments)?,
+        java,
+        cache,
+        kills: arguments.kills,
+    }
+    .run(&checks))
 }
 
 /// A client that must run.
@@ -192,12 +234,20 @@ fn describe(kind: Kind, missing: Missing) -> String {
 
 fn install_all(kinds: &[Kind], cache: &Path, sources: &Path) -> Result<(), String> {
     std::thread::scope(|scope| {
-        let install = |kind| match (prepared(kind, cache, sources)?, table::not_applicable(kind, "guide")) {
+        let install = |kind| match (
+            prepared(kind, cache, sources)?,
+            table::not_applicable(kind, "guide"),
+        ) {
             (client, None) => install::example(kind, &client, cache),
             (client, Some(_)) => Ok(client),
         };
-        let threads: Vec<_> = kinds.iter().map(|kind| scope.spawn(move || install(*kind))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("installing does not panic").map(drop))
+        let threads: Vec<_> = kinds
+            .iter()
+            .map(|kind| scope.spawn(move || install(*kind)))
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("installing does not panic").map(drop))
     })
 }
 
@@ -205,18 +255,28 @@ fn capture_all(plan: &Plan<'_>, folder: &Path) -> Result<(), String> {
     let broker = Broker::start(&plan.source)?;
     for kind in &plan.kinds {
         let recipe = prepared(*kind, plan.cache, plan.sources)?;
-        println!("{}: {} bytes", kind.name(), capture::session(*kind, &recipe, &broker, folder)?);
+        println!(
+            "{}: {} bytes",
+            kind.name(),
+            capture::session(*kind, &recipe, &broker, folder)?
+        );
     }
     Ok(())
 }
 
 fn source(arguments: &Arguments) -> Result<Source, String> {
     if let Some(amqp) = arguments.amqp {
-        return Ok(Source::Running { amqp, http: arguments.http, restart: arguments.restart.clone() });
+        return Ok(Source::Running {
+            amqp,
+            http: arguments.http,
+            restart: arguments.restart.clone(),
+        });
     }
     let binary = match &arguments.broker {
         Some(binary) => binary.clone(),
-        None => std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("packhorse"),
+        None => std::env::current_exe()
+            .map_err(|error| error.to_string())?
+            .with_file_name("packhorse"),
     };
     if binary.is_file() {
         Ok(match arguments.cluster {
@@ -232,9 +292,21 @@ fn source(arguments: &Arguments) -> Result<Source, String> {
 }
 
 /// The items the user named, all if none; a name that fits nothing is an error.
-fn chosen<T: Copy>(all: &[T], names: &[String], fits: fn(&T, &str) -> bool, what: &str) -> Result<Vec<T>, String> {
-    if let Some(name) = names.iter().find(|name| !all.iter().any(|item| fits(item, name))) {
+fn chosen<T: Copy>(
+    all: &[T],
+    names: &[String],
+    fits: fn(&T, &str) -> bool,
+    what: &str,
+) -> Result<Vec<T>, String> {
+    if let Some(name) = names
+        .iter()
+        .find(|name| !all.iter().any(|item| fits(item, name)))
+    {
         return Err(format!("there is no {what} '{name}'"));
     }
-    Ok(all.iter().copied().filter(|item| names.is_empty() || names.iter().any(|name| fits(item, name))).collect())
+    Ok(all
+        .iter()
+        .copied()
+        .filter(|item| names.is_empty() || names.iter().any(|name| fits(item, name)))
+        .collect())
 }

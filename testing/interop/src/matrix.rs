@@ -54,7 +54,10 @@ pub(crate) struct Plan<'a> {
 impl Plan<'_> {
     /// The rows to run for a client.
     fn rows(&self, kind: Kind) -> impl Iterator<Item = &'static Feature> {
-        self.features.iter().copied().filter(move |feature| !self.sample || table::in_sample(kind, feature.name))
+        self.features
+            .iter()
+            .copied()
+            .filter(move |feature| !self.sample || table::in_sample(kind, feature.name))
     }
 }
 
@@ -74,7 +77,11 @@ pub(crate) fn run(plan: &Plan<'_>) -> Result<Report, String> {
     println!(
         "broker: {}{}",
         broker.amqp(),
-        if broker.is_ours() { "" } else { " (no HTTP: its counters are not compared)" }
+        if broker.is_ours() {
+            ""
+        } else {
+            " (no HTTP: its counters are not compared)"
+        }
     );
     let shared = Shared {
         plan,
@@ -92,7 +99,10 @@ pub(crate) fn run(plan: &Plan<'_>) -> Result<Report, String> {
             });
         }
     });
-    Ok(shared.report.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(shared
+        .report
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
@@ -111,17 +121,29 @@ fn column(shared: &Shared<'_>, kind: Kind) {
     let recipe = match install::prepare(kind, plan.cache, plan.sources) {
         Ok(recipe) => recipe,
         Err(Missing::Tool(tool)) if !plan.strict => {
-            println!("{}: skipped, there is no {tool} on this machine", kind.name());
+            println!(
+                "{}: skipped, there is no {tool} on this machine",
+                kind.name()
+            );
             return all(Verdict::Skipped(format!("no {tool} on this machine")));
         }
         // A toolchain can be incomplete or too old, such as Python without venv. Rust is a requirement.
         Err(Missing::Broken(reason)) if !plan.strict && kind != Kind::Fe2o3 => {
             println!("{}: {reason}", kind.name());
-            let hint = format!("installation failed; `packhorse-interop --prepare {}` shows why", kind.name());
+            let hint = format!(
+                "installation failed; `packhorse-interop --prepare {}` shows why",
+                kind.name()
+            );
             return all(Verdict::Skipped(hint));
         }
-        Err(Missing::Tool(tool)) => return all(Verdict::Failed(format!("no {tool} on this machine, and CI=true"))),
-        Err(Missing::Broken(reason)) => return all(Verdict::Failed(format!("not prepared: {reason}"))),
+        Err(Missing::Tool(tool)) => {
+            return all(Verdict::Failed(format!(
+                "no {tool} on this machine, and CI=true"
+            )));
+        }
+        Err(Missing::Broken(reason)) => {
+            return all(Verdict::Failed(format!("not prepared: {reason}")));
+        }
     };
     let prepared = begin.elapsed();
     let mut client = None;
@@ -134,7 +156,9 @@ fn column(shared: &Shared<'_>, kind: Kind) {
             }
             None => match cell(shared, kind, feature, &recipe, &mut client) {
                 Ok(()) => Verdict::Passed,
-                Err(reason) if !plan.strict && reason.contains("unavailable: ") => Verdict::Skipped(reason),
+                Err(reason) if !plan.strict && reason.contains("unavailable: ") => {
+                    Verdict::Skipped(reason)
+                }
                 Err(reason) => Verdict::Failed(reason),
             },
         };
@@ -146,7 +170,13 @@ fn column(shared: &Shared<'_>, kind: Kind) {
         report.cells.insert((kind, feature.name), verdict);
     }
     let mut report = lock(&shared.report);
-    report.seconds.insert(kind, (prepared.as_secs_f64(), (begin.elapsed() - prepared).as_secs_f64()));
+    report.seconds.insert(
+        kind,
+        (
+            prepared.as_secs_f64(),
+            (begin.elapsed() - prepared).as_secs_f64(),
+        ),
+    );
 }
 
 fn cell(
@@ -171,11 +201,18 @@ fn cell(
         None => Client::start(recipe)?,
     };
     // A broker that kept its data from an earlier run would fill the counters, so a name is used once.
-    let moment =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    let moment = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis());
     let queue = format!("interop.{}.{}.{moment:x}", feature.name, kind.name());
-    let mut cell =
-        Cell { kind, client: &mut client, recipe, broker: &mut broker, queue, dead_letters: &shared.dead_letters };
+    let mut cell = Cell {
+        kind,
+        client: &mut client,
+        recipe,
+        broker: &mut broker,
+        queue,
+        dead_letters: &shared.dead_letters,
+    };
     let outcome = (feature.run)(&mut cell);
     match outcome {
         Ok(()) => {
@@ -187,8 +224,16 @@ fn cell(
         }
         Err(reason) => {
             client.kill();
-            let log = if feature.own_broker { broker.log_tail() } else { String::new() };
-            Err(if log.is_empty() { reason } else { format!("{reason}\n  the broker's log:\n{log}") })
+            let log = if feature.own_broker {
+                broker.log_tail()
+            } else {
+                String::new()
+            };
+            Err(if log.is_empty() {
+                reason
+            } else {
+                format!("{reason}\n  the broker's log:\n{log}")
+            })
         }
     }
 }
@@ -208,14 +253,30 @@ impl Report {
     /// Prints the table, the reasons, and last the plain line of counts; whether nothing failed.
     pub(crate) fn print(&self, plan: &Plan<'_>, took: Duration) -> bool {
         println!();
-        let width = plan.features.iter().map(|feature| feature.name.len()).max().unwrap_or(0);
-        let head: Vec<String> = plan.kinds.iter().map(|kind| format!("{:^9}", kind.name())).collect();
+        let width = plan
+            .features
+            .iter()
+            .map(|feature| feature.name.len())
+            .max()
+            .unwrap_or(0);
+        let head: Vec<String> = plan
+            .kinds
+            .iter()
+            .map(|kind| format!("{:^9}", kind.name()))
+            .collect();
         println!("{:width$} {}", "", head.join(" "));
         for feature in &plan.features {
             let signs: Vec<String> = plan
                 .kinds
                 .iter()
-                .map(|kind| format!("{:^9}", self.cells.get(&(*kind, feature.name)).map_or("-", Verdict::sign)))
+                .map(|kind| {
+                    format!(
+                        "{:^9}",
+                        self.cells
+                            .get(&(*kind, feature.name))
+                            .map_or("-", Verdict::sign)
+                    )
+                })
                 .collect();
             println!("{:width$} {}", feature.name, signs.join(" "));
         }
@@ -226,7 +287,9 @@ impl Report {
                 .map(|kind| {
                     self.seconds
                         .get(kind)
-                        .map_or(String::new(), |(prepare, run)| format!("{:.0}", [prepare, run][which]))
+                        .map_or(String::new(), |(prepare, run)| {
+                            format!("{:.0}", [prepare, run][which])
+                        })
                 })
                 .map(|text| format!("{text:^9}"))
                 .collect();
@@ -241,8 +304,17 @@ impl Report {
             .take(5)
             .map(|(seconds, kind, feature)| format!("{} {feature} {seconds:.1} s", kind.name()))
             .collect();
-        println!("slowest: {}; all: {:.0} s", slowest.join(", "), took.as_secs_f64());
-        let count = |wanted: fn(&Verdict) -> bool| self.cells.values().filter(|verdict| wanted(verdict)).count();
+        println!(
+            "slowest: {}; all: {:.0} s",
+            slowest.join(", "),
+            took.as_secs_f64()
+        );
+        let count = |wanted: fn(&Verdict) -> bool| {
+            self.cells
+                .values()
+                .filter(|verdict| wanted(verdict))
+                .count()
+        };
         let failed = count(|verdict| matches!(verdict, Verdict::Failed(_)));
         println!(
             "{} passed, {failed} failed, {} skipped",
@@ -255,19 +327,28 @@ impl Report {
     /// What became of each column, by the folder of its program: `run`, or why not.
     pub(crate) fn clients(&self, plan: &Plan<'_>) -> Json {
         let told = |kind: &Kind| {
-            let whole: Vec<&Verdict> =
-                self.cells.iter().filter(|((of, _), _)| of == kind).map(|(_, verdict)| verdict).collect();
+            let whole: Vec<&Verdict> = self
+                .cells
+                .iter()
+                .filter(|((of, _), _)| of == kind)
+                .map(|(_, verdict)| verdict)
+                .collect();
             match whole.first() {
                 Some(Verdict::Skipped(reason))
-                    if whole.iter().all(|verdict| matches!(verdict, Verdict::Skipped(_))) =>
+                    if whole
+                        .iter()
+                        .all(|verdict| matches!(verdict, Verdict::Skipped(_))) =>
                 {
                     format!("skipped: {reason}")
                 }
                 _ => "run".to_owned(),
             }
         };
-        let clients: serde_json::Map<String, Json> =
-            plan.kinds.iter().map(|kind| (kind.folder().to_owned(), json!(told(kind)))).collect();
+        let clients: serde_json::Map<String, Json> = plan
+            .kinds
+            .iter()
+            .map(|kind| (kind.folder().to_owned(), json!(told(kind))))
+            .collect();
         json!({ "clients": clients })
     }
 
@@ -277,7 +358,10 @@ impl Report {
         for ((kind, feature), verdict) in &self.cells {
             match verdict {
                 Verdict::Failed(reason) => println!("✗ {} {feature}: {reason}", kind.name()),
-                Verdict::NotApplicable(reason) => not_applicable.entry((*kind, *reason)).or_default().push(feature),
+                Verdict::NotApplicable(reason) => not_applicable
+                    .entry((*kind, *reason))
+                    .or_default()
+                    .push(feature),
                 Verdict::Skipped(reason) => *skipped.entry((*kind, reason)).or_default() += 1,
                 Verdict::Passed => {}
             }
@@ -289,7 +373,11 @@ impl Report {
             println!("n/a {} {}: {reason}", kind.name(), features.join(", "));
         }
         // What the content rows leave out of a client's list of messages is told too.
-        if plan.features.iter().any(|feature| ["sections", "types"].contains(&feature.name)) {
+        if plan
+            .features
+            .iter()
+            .any(|feature| ["sections", "types"].contains(&feature.name))
+        {
             for kind in &plan.kinds {
                 let left_out: Vec<String> = specs::cannot(*kind)
                     .iter()
@@ -297,7 +385,11 @@ impl Report {
                     .map(|(need, reason)| format!("{need}: {reason}"))
                     .collect();
                 if !left_out.is_empty() {
-                    println!("left out of sections and types for {}: {}", kind.name(), left_out.join("; "));
+                    println!(
+                        "left out of sections and types for {}: {}",
+                        kind.name(),
+                        left_out.join("; ")
+                    );
                 }
             }
         }

@@ -26,12 +26,20 @@ pub(crate) struct Recorder {
 impl Recorder {
     /// Starts to pass connections on to `broker`.
     pub(crate) fn start(broker: SocketAddr) -> Result<Recorder, String> {
-        let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| format!("recorder: {error}"))?;
-        let port = listener.local_addr().map_err(|error| error.to_string())?.port();
+        let listener =
+            TcpListener::bind("127.0.0.1:0").map_err(|error| format!("recorder: {error}"))?;
+        let port = listener
+            .local_addr()
+            .map_err(|error| error.to_string())?
+            .port();
         let connections = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(Mutex::new(false));
         let broker = Arc::new(Mutex::new(broker));
-        let (kept, stopped, to) = (Arc::clone(&connections), Arc::clone(&stop), Arc::clone(&broker));
+        let (kept, stopped, to) = (
+            Arc::clone(&connections),
+            Arc::clone(&stop),
+            Arc::clone(&broker),
+        );
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 if *lock(&stopped) {
@@ -43,7 +51,12 @@ impl Recorder {
                 }
             }
         });
-        Ok(Recorder { port, broker, connections, stop })
+        Ok(Recorder {
+            port,
+            broker,
+            connections,
+            stop,
+        })
     }
 
     /// The port clients connect to.
@@ -80,15 +93,24 @@ fn record(client: TcpStream, server: TcpStream, kept: &Arc<Mutex<Vec<Recording>>
         kept.push(Recording::default());
         kept.len() - 1
     };
-    for (from, to, is_client) in [(client.try_clone(), server.try_clone(), true), (Ok(server), Ok(client), false)] {
-        let (Ok(mut from), Ok(mut to)) = (from, to) else { return };
+    for (from, to, is_client) in [
+        (client.try_clone(), server.try_clone(), true),
+        (Ok(server), Ok(client), false),
+    ] {
+        let (Ok(mut from), Ok(mut to)) = (from, to) else {
+            return;
+        };
         let kept = Arc::clone(kept);
         thread::spawn(move || {
             let mut buffer = vec![0; 64 * 1024];
             while let Ok(count @ 1..) = from.read(&mut buffer) {
                 {
                     let recording = &mut lock(&kept)[index];
-                    let side = if is_client { &mut recording.from_client } else { &mut recording.from_broker };
+                    let side = if is_client {
+                        &mut recording.from_client
+                    } else {
+                        &mut recording.from_broker
+                    };
                     side.extend_from_slice(&buffer[..count]);
                 }
                 if to.write_all(&buffer[..count]).is_err() {

@@ -4,8 +4,8 @@
 use crate::{
     cell::{Cell, Check},
     rows::{
-        branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, scripted, security,
-        transactions,
+        branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, scripted,
+        security, transactions,
     },
 };
 
@@ -20,7 +20,13 @@ pub(crate) enum Kind {
 }
 
 /// All columns in the order of the printed matrix.
-pub(crate) const CLIENTS: [Kind; 5] = [Kind::Proton, Kind::Rhea, Kind::QpidJms, Kind::GoAmqp, Kind::Fe2o3];
+pub(crate) const CLIENTS: [Kind; 5] = [
+    Kind::Proton,
+    Kind::Rhea,
+    Kind::QpidJms,
+    Kind::GoAmqp,
+    Kind::Fe2o3,
+];
 
 impl Kind {
     /// The column's name, on the command line and in the output.
@@ -113,11 +119,19 @@ pub(crate) struct Feature {
 }
 
 const fn row(name: &'static str, run: fn(&mut Cell<'_>) -> Check) -> Feature {
-    Feature { name, run, own_broker: false }
+    Feature {
+        name,
+        run,
+        own_broker: false,
+    }
 }
 
 const fn killing(name: &'static str, run: fn(&mut Cell<'_>) -> Check) -> Feature {
-    Feature { name, run, own_broker: true }
+    Feature {
+        name,
+        run,
+        own_broker: true,
+    }
 }
 
 /// All rows in the order of the printed matrix.
@@ -189,9 +203,15 @@ pub(crate) const FEATURES: &[Feature] = &[
     killing("websocket", security::websocket),
     killing("websocket-tls", security::websocket_tls),
     killing("stomp-tcp", |cell| scripted::check(cell, "stomp", false)),
-    killing("stomp-tls", |cell| scripted::check(cell, "stomp_tls", false)),
-    killing("stomp-websocket", |cell| scripted::check(cell, "stomp", true)),
-    killing("stomp-websocket-tls", |cell| scripted::check(cell, "stomp_tls", true)),
+    killing("stomp-tls", |cell| {
+        scripted::check(cell, "stomp_tls", false)
+    }),
+    killing("stomp-websocket", |cell| {
+        scripted::check(cell, "stomp", true)
+    }),
+    killing("stomp-websocket-tls", |cell| {
+        scripted::check(cell, "stomp_tls", true)
+    }),
     killing("pika-tcp", |cell| scripted::check(cell, "amqp", false)),
     killing("pika-tls", |cell| scripted::check(cell, "amqps", false)),
     killing("cluster-polling", cluster::polling),
@@ -210,25 +230,30 @@ pub(crate) const FEATURES: &[Feature] = &[
     killing("guide", guide::example),
 ];
 
-const STOMP_CLIENTS: &str = "these rows run stomp.py in the column of Proton, and stompit in that of rhea";
+const STOMP_CLIENTS: &str =
+    "these rows run stomp.py in the column of Proton, and stompit in that of rhea";
 const PIKA: &str = "these rows run pika in the column of Proton";
 const JMS_API: &str = "the row tests the JMS API";
 const NO_POLL: &str = "the row tests JMS receiveNoWait";
-const NO_STATE_SENT: &str = "rhea writes no state on a transfer, so that nothing can be sent in a transaction";
-const ONE_AT_A_TIME: &str = "a JMS session has one transaction at any time, and hides its coordinator and its id";
+const NO_STATE_SENT: &str =
+    "rhea writes no state on a transfer, so that nothing can be sent in a transaction";
+const ONE_AT_A_TIME: &str =
+    "a JMS session has one transaction at any time, and hides its coordinator and its id";
 const NO_FLOW_PROPERTIES: &str =
     "no call puts properties on a flow, which would say that its credit is for a transaction";
-const NO_PREFETCH: &str =
-    "what came before a rollback and was not looked at stays with the application: the order is its own";
-const ONE_RESOURCE: &str =
-    "XA is our extension of AMQP: one resource for it is written, in Java over Proton-J, on which Qpid JMS stands";
+const NO_PREFETCH: &str = "what came before a rollback and was not looked at stays with the application: the order is its own";
+const ONE_RESOURCE: &str = "XA is our extension of AMQP: one resource for it is written, in Java over Proton-J, on which Qpid JMS stands";
 const ONLY_ACCEPTED: &str = "what a transacted session of JMS receives is accepted";
 const NO_FAILOVER: &str = "its transactions end with their connection: that is row tx-kill";
 
 /// Cells that the client's interface cannot express, with the reason that is printed; a name that ends with `*` is that of all
 /// rows that begin so. Not for what is only laborious.
 pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
-    (Kind::QpidJms, "credit", "JMS has a prefetch, no call grants a number of messages"),
+    (
+        Kind::QpidJms,
+        "credit",
+        "JMS has a prefetch, no call grants a number of messages",
+    ),
     (Kind::Rhea, "tx-send*", NO_STATE_SENT),
     (Kind::Rhea, "tx-both", NO_STATE_SENT),
     (Kind::QpidJms, "tx-outcomes", ONLY_ACCEPTED),
@@ -249,7 +274,11 @@ pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
     (Kind::Proton, "tx-kill-failover", NO_FAILOVER),
     (Kind::Rhea, "tx-kill-failover", NO_FAILOVER),
     (Kind::Fe2o3, "tx-rollback-order", NO_PREFETCH),
-    (Kind::Fe2o3, "tx-link-closed", "its transactions borrow their controller, which cannot be closed before they end"),
+    (
+        Kind::Fe2o3,
+        "tx-link-closed",
+        "its transactions borrow their controller, which cannot be closed before they end",
+    ),
     (Kind::Fe2o3, "tx-kill-failover", NO_FAILOVER),
     (Kind::Proton, "xa-*", ONE_RESOURCE),
     (Kind::Rhea, "xa-*", ONE_RESOURCE),
@@ -270,19 +299,45 @@ pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
     (Kind::Rhea, "pika-*", PIKA),
     (Kind::GoAmqp, "pika-*", PIKA),
     (Kind::Fe2o3, "pika-*", PIKA),
-    (Kind::Fe2o3, "guide", "the guide for Rust uses packhorse-client"),
+    (
+        Kind::Fe2o3,
+        "guide",
+        "the guide for Rust uses packhorse-client",
+    ),
     (Kind::Rhea, "tls-scram", "rhea has no SCRAM"),
     (Kind::GoAmqp, "tls-scram", "go-amqp has no SCRAM"),
-    (Kind::GoAmqp, "tls-negotiated", "the application chooses the mechanism"),
-    (Kind::Fe2o3, "tls-negotiated", "the application chooses the mechanism"),
-    (Kind::Proton, "websocket*", "Proton has no WebSocket transport"),
-    (Kind::GoAmqp, "websocket*", "go-amqp has no WebSocket transport"),
+    (
+        Kind::GoAmqp,
+        "tls-negotiated",
+        "the application chooses the mechanism",
+    ),
+    (
+        Kind::Fe2o3,
+        "tls-negotiated",
+        "the application chooses the mechanism",
+    ),
+    (
+        Kind::Proton,
+        "websocket*",
+        "Proton has no WebSocket transport",
+    ),
+    (
+        Kind::GoAmqp,
+        "websocket*",
+        "go-amqp has no WebSocket transport",
+    ),
 ];
 
 /// The reason, if the cell is not applicable.
 pub(crate) fn not_applicable(kind: Kind, feature: &str) -> Option<&'static str> {
-    let fits = |name: &str| name.strip_suffix('*').map_or(name == feature, |start| feature.starts_with(start));
-    NOT_APPLICABLE.iter().find(|(client, name, _)| *client == kind && fits(name)).map(|(_, _, reason)| *reason)
+    let fits = |name: &str| {
+        name.strip_suffix('*')
+            .map_or(name == feature, |start| feature.starts_with(start))
+    };
+    NOT_APPLICABLE
+        .iter()
+        .find(|(client, name, _)| *client == kind && fits(name))
+        .map(|(_, _, reason)| *reason)
 }
 
 /// Whether a cell belongs to the sample. Each row runs with two of the clients that support it, in rotation.
@@ -295,8 +350,13 @@ pub(crate) fn in_sample(kind: Kind, feature: &str) -> bool {
     if feature == "tls-password" || feature == "guide" {
         return true;
     }
-    let row = FEATURES.iter().position(|known| known.name == feature).unwrap_or(0);
-    let able = CLIENTS.into_iter().filter(|client| not_applicable(*client, feature).is_none());
+    let row = FEATURES
+        .iter()
+        .position(|known| known.name == feature)
+        .unwrap_or(0);
+    let able = CLIENTS
+        .into_iter()
+        .filter(|client| not_applicable(*client, feature).is_none());
     able.cycle().skip(row).take(2).any(|client| client == kind)
 }
 
@@ -311,9 +371,15 @@ mod tests {
         let names: BTreeSet<&str> = FEATURES.iter().map(|feature| feature.name).collect();
         assert_eq!(names.len(), FEATURES.len());
         for (kind, feature, _) in NOT_APPLICABLE {
-            let (start, exact) = feature.strip_suffix('*').map_or((*feature, true), |start| (start, false));
+            let (start, exact) = feature
+                .strip_suffix('*')
+                .map_or((*feature, true), |start| (start, false));
             assert!(
-                names.iter().any(|name| if exact { *name == start } else { name.starts_with(start) }),
+                names.iter().any(|name| if exact {
+                    *name == start
+                } else {
+                    name.starts_with(start)
+                }),
                 "{kind:?} {feature}"
             );
         }
@@ -322,17 +388,28 @@ mod tests {
     #[test]
     fn the_sample_covers_every_row_and_gives_every_client_a_crash() {
         for feature in FEATURES {
-            assert!(CLIENTS.iter().any(|kind| in_sample(*kind, feature.name)), "{}", feature.name);
+            assert!(
+                CLIENTS.iter().any(|kind| in_sample(*kind, feature.name)),
+                "{}",
+                feature.name
+            );
         }
         for kind in CLIENTS {
-            assert!(FEATURES.iter().any(|feature| feature.own_broker && in_sample(kind, feature.name)), "{kind:?}");
+            assert!(
+                FEATURES
+                    .iter()
+                    .any(|feature| feature.own_broker && in_sample(kind, feature.name)),
+                "{kind:?}"
+            );
         }
     }
 
     #[test]
     fn every_client_has_its_program() {
         for kind in CLIENTS {
-            let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(kind.folder());
+            let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("clients")
+                .join(kind.folder());
             assert!(folder.is_dir(), "{}", folder.display());
         }
     }

@@ -10,7 +10,11 @@ pub(crate) enum Piece<'a> {
     /// A protocol header, `AMQP` and four bytes.
     Header,
     /// A frame: its type (0 AMQP, 1 SASL), channel, and all behind the extended header.
-    Frame { kind: u8, channel: u16, body: &'a [u8] },
+    Frame {
+        kind: u8,
+        channel: u16,
+        body: &'a [u8],
+    },
 }
 
 /// An AMQP value, as far as the driver looks into values.
@@ -46,7 +50,11 @@ pub(crate) fn pieces(mut stream: &[u8]) -> Vec<Piece<'_>> {
             break;
         }
         let channel = u16::from_be_bytes([stream[6], stream[7]]);
-        out.push(Piece::Frame { kind: stream[5], channel, body: &stream[start..size] });
+        out.push(Piece::Frame {
+            kind: stream[5],
+            channel,
+            body: &stream[start..size],
+        });
         stream = &stream[size..];
     }
     out
@@ -61,7 +69,9 @@ fn take<'a>(bytes: &'a [u8], at: &mut usize, count: usize) -> Parsed<&'a [u8]> {
 }
 
 fn number(bytes: &[u8], at: &mut usize, width: usize) -> Parsed<u64> {
-    Ok(take(bytes, at, width)?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+    Ok(take(bytes, at, width)?
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }
 
 /// Decodes the value at `at` and moves `at` behind it.
@@ -91,11 +101,18 @@ pub(crate) fn value(bytes: &[u8], at: &mut usize) -> Parsed<Value> {
             let width = if code < 0xd0 { 1 } else { 4 };
             number(bytes, at, width)?; // the size, which the count makes needless
             let count = number(bytes, at, width)?;
-            let items = (0..count).map(|_| value(bytes, at)).collect::<Parsed<Vec<_>>>()?;
+            let items = (0..count)
+                .map(|_| value(bytes, at))
+                .collect::<Parsed<Vec<_>>>()?;
             if code & 1 == 0 {
                 Value::List(items)
             } else {
-                Value::Map(items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+                Value::Map(
+                    items
+                        .chunks_exact(2)
+                        .map(|pair| (pair[0].clone(), pair[1].clone()))
+                        .collect(),
+                )
             }
         }
         _ => {
@@ -140,9 +157,10 @@ impl Value {
     pub(crate) fn entry(&self, key: &str) -> Option<&Value> {
         match self {
             Value::Described(_, inner) => inner.entry(key),
-            Value::Map(pairs) => {
-                pairs.iter().find(|(name, _)| *name == Value::Text(key.to_owned())).map(|(_, value)| value)
-            }
+            Value::Map(pairs) => pairs
+                .iter()
+                .find(|(name, _)| *name == Value::Text(key.to_owned()))
+                .map(|(_, value)| value),
             _ => None,
         }
     }
@@ -194,7 +212,14 @@ pub(crate) fn payloads(stream: &[u8]) -> Parsed<Vec<Vec<u8>>> {
     let mut open: BTreeMap<(u16, u64), Vec<u8>> = BTreeMap::new();
     let mut out = Vec::new();
     for piece in pieces(stream) {
-        let Piece::Frame { kind: 0, channel, body } = piece else { continue };
+        let Piece::Frame {
+            kind: 0,
+            channel,
+            body,
+        } = piece
+        else {
+            continue;
+        };
         if body.is_empty() {
             continue;
         }
@@ -203,7 +228,10 @@ pub(crate) fn payloads(stream: &[u8]) -> Parsed<Vec<Vec<u8>>> {
         if performative.code() != Some(0x14) {
             continue;
         }
-        let handle = performative.field(0).as_number().ok_or("a transfer without handle")?;
+        let handle = performative
+            .field(0)
+            .as_number()
+            .ok_or("a transfer without handle")?;
         let (more, aborted) = (performative.field(5), performative.field(9));
         let mut payload = open.remove(&(channel, handle)).unwrap_or_default();
         payload.extend_from_slice(&body[at..]);
@@ -233,7 +261,9 @@ mod tests {
     /// A transfer on handle 1 with id, tag, format, settled and `more`.
     fn transfer(more: bool, payload: &[u8]) -> Vec<u8> {
         let more = if more { 0x41 } else { 0x42 };
-        let mut body = vec![0x00, 0x53, 0x14, 0xc0, 11, 6, 0x52, 1, 0x43, 0xa0, 1, b't', 0x43, 0x41, more];
+        let mut body = vec![
+            0x00, 0x53, 0x14, 0xc0, 11, 6, 0x52, 1, 0x43, 0xa0, 1, b't', 0x43, 0x41, more,
+        ];
         body[4] = (body.len() - 5) as u8;
         body.extend_from_slice(payload);
         frame(0, &body)
@@ -244,14 +274,32 @@ mod tests {
         let mut stream = b"AMQP\x03\x01\x00\x00".to_vec();
         stream.extend(frame(7, b"xy"));
         stream.extend(&frame(1, b"abcdef")[..10]);
-        assert_eq!(pieces(&stream), [Piece::Header, Piece::Frame { kind: 0, channel: 7, body: b"xy" }]);
+        assert_eq!(
+            pieces(&stream),
+            [
+                Piece::Header,
+                Piece::Frame {
+                    kind: 0,
+                    channel: 7,
+                    body: b"xy"
+                }
+            ]
+        );
     }
 
     #[test]
     fn a_delivery_of_several_frames_is_one_payload() {
-        let stream =
-            [transfer(true, b"one"), frame(0, b""), transfer(false, b"two"), transfer(false, b"three")].concat();
-        assert_eq!(payloads(&stream).unwrap(), [b"onetwo".to_vec(), b"three".to_vec()]);
+        let stream = [
+            transfer(true, b"one"),
+            frame(0, b""),
+            transfer(false, b"two"),
+            transfer(false, b"three"),
+        ]
+        .concat();
+        assert_eq!(
+            payloads(&stream).unwrap(),
+            [b"onetwo".to_vec(), b"three".to_vec()]
+        );
     }
 
     #[test]
@@ -267,8 +315,12 @@ mod tests {
 
     #[test]
     fn every_shape_of_type_is_passed_over_exactly() {
-        let mut samples: Vec<Vec<u8>> =
-            vec![vec![0x40], vec![0x45], vec![0xa1, 2, b'h', b'i'], vec![0xb0, 0, 0, 0, 1, 9]];
+        let mut samples: Vec<Vec<u8>> = vec![
+            vec![0x40],
+            vec![0x45],
+            vec![0xa1, 2, b'h', b'i'],
+            vec![0xb0, 0, 0, 0, 1, 9],
+        ];
         samples.extend(
             [1usize, 2, 4, 8, 16]
                 .iter()
@@ -282,7 +334,10 @@ mod tests {
             let mut at = 0;
             value(&sample, &mut at).unwrap();
             assert_eq!(at, sample.len(), "{sample:x?}");
-            assert!(value(&sample[..sample.len() - 1], &mut 0).is_err() || sample.len() == 1, "{sample:x?}");
+            assert!(
+                value(&sample[..sample.len() - 1], &mut 0).is_err() || sample.len() == 1,
+                "{sample:x?}"
+            );
         }
     }
 }

@@ -30,8 +30,14 @@ pub struct Postgres {
 
 /// Returns the URL of the database at these loopback ports, such as those of a proxy or of replicas.
 pub fn url_at(ports: &[u16]) -> String {
-    let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    format!("postgres://packhorse:{PASSWORD}@{}/packhorse", hosts.join(","))
+    let hosts: Vec<_> = ports
+        .iter()
+        .map(|port| format!("127.0.0.1:{port}"))
+        .collect();
+    format!(
+        "postgres://packhorse:{PASSWORD}@{}/packhorse",
+        hosts.join(",")
+    )
 }
 
 impl Postgres {
@@ -47,14 +53,30 @@ impl Postgres {
 
     /// Like [`Postgres::start_with`], below a directory that all users can enter.
     pub fn start_in(parent: &Path, settings: &[&str]) -> Option<Postgres> {
-        let server = Postgres { programs: sandbox::find("initdb")?, sandbox: Sandbox::new(parent) };
+        let server = Postgres {
+            programs: sandbox::find("initdb")?,
+            sandbox: Sandbox::new(parent),
+        };
         server.run(
             "initdb",
-            &["-U", "postgres", "--auth-local=trust", "--auth-host=scram-sha-256", "-E", "UTF8", "--no-sync"],
+            &[
+                "-U",
+                "postgres",
+                "--auth-local=trust",
+                "--auth-host=scram-sha-256",
+                "-E",
+                "UTF8",
+                "--no-sync",
+            ],
         );
-        server.sandbox.write("data/postgresql.conf", &settings.join("\n"));
+        server
+            .sandbox
+            .write("data/postgresql.conf", &settings.join("\n"));
         server.launch();
-        server.query_in("postgres", &format!("CREATE ROLE packhorse LOGIN PASSWORD '{PASSWORD}'"));
+        server.query_in(
+            "postgres",
+            &format!("CREATE ROLE packhorse LOGIN PASSWORD '{PASSWORD}'"),
+        );
         server.create_database("packhorse");
         Some(server)
     }
@@ -76,7 +98,10 @@ impl Postgres {
 
     /// Creates another database of the role `packhorse`, and returns its URL.
     pub fn create_database(&self, name: &str) -> String {
-        self.query_in("postgres", &format!("CREATE DATABASE \"{name}\" OWNER packhorse"));
+        self.query_in(
+            "postgres",
+            &format!("CREATE DATABASE \"{name}\" OWNER packhorse"),
+        );
         format!("{}{name}", self.url().trim_end_matches("packhorse"))
     }
 
@@ -87,8 +112,19 @@ impl Postgres {
 
     /// Like [`Postgres::query`], in another database.
     pub fn query_in(&self, database: &str, sql: &str) -> Vec<String> {
-        let options = ["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--command", sql, database];
-        self.run("psql", &options).lines().map(String::from).collect()
+        let options = [
+            "--no-psqlrc",
+            "--quiet",
+            "--tuples-only",
+            "--no-align",
+            "--command",
+            sql,
+            database,
+        ];
+        self.run("psql", &options)
+            .lines()
+            .map(String::from)
+            .collect()
     }
 
     /// Waits until a query returns true.
@@ -116,12 +152,11 @@ impl Postgres {
     /// Starts the stopped server with these environment variables.
     pub fn launch_with(&self, environment: &[(&str, &str)]) {
         let options = format!("-h 127.0.0.1 -k '{}'", self.dir().display());
-        self.output(self.command("pg_ctl").envs(environment.iter().copied()).args([
-            "start",
-            "--log=log",
-            "-o",
-            &options,
-        ]));
+        self.output(
+            self.command("pg_ctl")
+                .envs(environment.iter().copied())
+                .args(["start", "--log=log", "-o", &options]),
+        );
     }
 
     /// Shuts down cleanly.
@@ -136,7 +171,10 @@ impl Postgres {
 
     /// Starts a streaming replica. Set `synchronous_standby_names` to `*` to make it synchronous.
     pub fn replica(&self) -> Postgres {
-        let replica = Postgres { programs: self.programs.clone(), sandbox: Sandbox::new(TEMP.as_ref()) };
+        let replica = Postgres {
+            programs: self.programs.clone(),
+            sandbox: Sandbox::new(TEMP.as_ref()),
+        };
         replica.follow(self);
         replica
     }
@@ -148,7 +186,14 @@ impl Postgres {
         let slot = format!("--slot=replica_{}", self.port());
         primary.run(
             "pg_basebackup",
-            &[&target, &slot, "--create-slot", "--write-recovery-conf", "--checkpoint=fast", "--no-sync"],
+            &[
+                &target,
+                &slot,
+                "--create-slot",
+                "--write-recovery-conf",
+                "--checkpoint=fast",
+                "--no-sync",
+            ],
         );
         self.launch();
         self.until("SELECT status = 'streaming' FROM pg_stat_wal_receiver");
@@ -160,8 +205,12 @@ impl Postgres {
             r"SELECT split_part(pg_read_file('postmaster.pid'), E'\n', 1)::int
               UNION ALL SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()",
         );
-        let pids = pids.iter().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
-        let paused: Vec<_> = pids.filter(|pid| kill_process(*pid, Signal::STOP).is_ok()).collect();
+        let pids = pids
+            .iter()
+            .filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+        let paused: Vec<_> = pids
+            .filter(|pid| kill_process(*pid, Signal::STOP).is_ok())
+            .collect();
         work();
         for pid in paused {
             let _ = kill_process(pid, Signal::CONT);
@@ -181,7 +230,10 @@ impl Postgres {
     /// Returns one of PostgreSQL's programs, set up to reach this server as the superuser.
     pub fn command(&self, program: &str) -> Command {
         let mut command = self.sandbox.command(self.programs.join(program));
-        command.env("PGDATA", self.dir().join("data")).env("PGHOST", self.dir()).env("PGPORT", self.port().to_string());
+        command
+            .env("PGDATA", self.dir().join("data"))
+            .env("PGHOST", self.dir())
+            .env("PGPORT", self.port().to_string());
         command.env("PGUSER", "postgres").env("PGCTLTIMEOUT", "300");
         command
     }
@@ -192,14 +244,21 @@ impl Postgres {
 
     fn output(&self, command: &mut Command) -> String {
         let output = command.output().unwrap();
-        assert!(output.status.success(), "{command:?}: {output:?}\n{}", self.log());
+        assert!(
+            output.status.success(),
+            "{command:?}: {output:?}\n{}",
+            self.log()
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 }
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        let _ = self.command("pg_ctl").args(["stop", "--mode=immediate"]).output();
+        let _ = self
+            .command("pg_ctl")
+            .args(["stop", "--mode=immediate"])
+            .output();
     }
 }
 
@@ -207,7 +266,9 @@ impl Drop for Postgres {
 mod tests {
     #[test]
     fn the_role_is_no_superuser_and_a_dropped_server_leaves_no_files() {
-        let Some(server) = super::Postgres::start() else { return };
+        let Some(server) = super::Postgres::start() else {
+            return;
+        };
         assert_eq!(server.query_in(&server.url(), "SHOW is_superuser"), ["off"]);
         let dir = server.dir().to_owned();
         drop(server);

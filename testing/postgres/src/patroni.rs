@@ -18,8 +18,14 @@ pub struct Patroni {
 }
 
 fn block(heading: &str) -> &'static str {
-    let (_, section) = GUIDE.split_once(&format!("## {heading}\n")).expect("the guide has the heading");
-    section.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).expect("the section has commands")
+    let (_, section) = GUIDE
+        .split_once(&format!("## {heading}\n"))
+        .expect("the guide has the heading");
+    section
+        .split("```")
+        .nth(1)
+        .and_then(|block| block.strip_prefix("sh"))
+        .expect("the section has commands")
 }
 
 impl Patroni {
@@ -28,10 +34,17 @@ impl Patroni {
 
     /// Sets up the first site without its brokers. Returns `None` if a program is missing, except in CI.
     pub fn start(packhorse: &Path) -> Option<Patroni> {
-        let mut path = ["initdb", "patroni", "etcd", "paste"].into_iter().map(find).collect::<Option<Vec<_>>>()?;
+        let mut path = ["initdb", "patroni", "etcd", "paste"]
+            .into_iter()
+            .map(find)
+            .collect::<Option<Vec<_>>>()?;
         path.insert(0, std::path::absolute(packhorse).unwrap().parent()?.into());
         let machines = std::array::from_fn(|_| (Sandbox::new(crate::TEMP.as_ref()), Vec::new()));
-        let mut site = Patroni { machines, ports: PORTS.map(|_| ReservedPort::any()), path };
+        let mut site = Patroni {
+            machines,
+            ports: PORTS.map(|_| ReservedPort::any()),
+            path,
+        };
         (0..3).for_each(|machine| site.boot(machine));
         site.await_leader();
         site.run(0, "Create the store");
@@ -45,42 +58,77 @@ impl Patroni {
 
     /// Returns a shell with the guide's variables. The guide's addresses and ports stand for private ones.
     fn shell(&self, machine: usize, commands: &str) -> Command {
-        let own = if machine == Patroni::RECOVERY { block("Describe a recovery site") } else { "ME=$HOST" };
+        let own = if machine == Patroni::RECOVERY {
+            block("Describe a recovery site")
+        } else {
+            "ME=$HOST"
+        };
         let script = [block("Describe the site"), own, commands].join("\n");
-        let mut script = (0..4).fold(script, |text, n| text.replace(&format!("10.0.0.{}", n + 1), &self.host(n)));
+        let mut script = (0..4).fold(script, |text, n| {
+            text.replace(&format!("10.0.0.{}", n + 1), &self.host(n))
+        });
         let sandbox = &self.machines[machine].0;
         // The database's user may be unable to reach the broker's binary.
-        let mut shell =
-            if commands.contains("packhorse ") { Command::new("/bin/bash") } else { sandbox.command("/bin/bash") };
-        shell.current_dir(sandbox.path()).env_clear().env("HOME", sandbox.path()).env("HOST", self.host(machine));
+        let mut shell = if commands.contains("packhorse ") {
+            Command::new("/bin/bash")
+        } else {
+            sandbox.command("/bin/bash")
+        };
+        shell
+            .current_dir(sandbox.path())
+            .env_clear()
+            .env("HOME", sandbox.path())
+            .env("HOST", self.host(machine));
         for (port, free) in PORTS.iter().zip(&self.ports) {
             script = script.replace(&port.to_string(), &format!("${{PORT_{port}}}"));
             shell.env(format!("PORT_{port}"), free.address().port().to_string());
         }
-        shell.env("PATH", std::env::join_paths(&self.path).unwrap()).args(["-ec", &script]).stdin(Stdio::null());
+        shell
+            .env("PATH", std::env::join_paths(&self.path).unwrap())
+            .args(["-ec", &script])
+            .stdin(Stdio::null());
         shell
     }
 
     /// Returns what `commands` print, if they succeed.
     pub fn output(&self, machine: usize, commands: &str) -> Option<String> {
-        let output = self.shell(machine, commands).stderr(self.log_file(machine)).output().unwrap();
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().into())
+        let output = self
+            .shell(machine, commands)
+            .stderr(self.log_file(machine))
+            .output()
+            .unwrap();
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).trim().into())
     }
 
     /// Runs the commands under a heading of the guide.
     pub fn run(&self, machine: usize, heading: &str) {
-        assert!(self.output(machine, block(heading)).is_some(), "{heading}\n{}", self.machines[machine].0.log());
+        assert!(
+            self.output(machine, block(heading)).is_some(),
+            "{heading}\n{}",
+            self.machines[machine].0.log()
+        );
     }
 
     /// Starts the server under a heading of the guide.
     pub fn spawn(&mut self, machine: usize, heading: &str) {
         let mut shell = self.shell(machine, block(heading));
-        let child = shell.stdout(self.log_file(machine)).stderr(self.log_file(machine)).process_group(0).spawn();
+        let child = shell
+            .stdout(self.log_file(machine))
+            .stderr(self.log_file(machine))
+            .process_group(0)
+            .spawn();
         self.machines[machine].1.push(child.unwrap());
     }
 
     fn log_file(&self, machine: usize) -> File {
-        File::options().create(true).append(true).open(self.machines[machine].0.path().join("log")).unwrap()
+        File::options()
+            .create(true)
+            .append(true)
+            .open(self.machines[machine].0.path().join("log"))
+            .unwrap()
     }
 
     /// Waits until `commands` succeed, and returns what they print.
@@ -121,8 +169,16 @@ impl Patroni {
                 SELECT inet_server_addr() FROM pg_stat_replication WHERE state = 'streaming' AND application_name ~ '_[123]$'
                 HAVING count(*) = 2 AND current_setting('synchronous_standby_names') ~ 'db_'" | grep ."#,
         );
-        self.until(0, &format!("{} | grep 'Sync Standby'", block("Check the database").trim()));
-        (0..3).find(|machine| self.host(*machine) == leader).expect("the leader is one of the machines")
+        self.until(
+            0,
+            &format!(
+                "{} | grep 'Sync Standby'",
+                block("Check the database").trim()
+            ),
+        );
+        (0..3)
+            .find(|machine| self.host(*machine) == leader)
+            .expect("the leader is one of the machines")
     }
 }
 

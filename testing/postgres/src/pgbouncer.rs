@@ -14,7 +14,10 @@ pub struct PgBouncer {
 impl Postgres {
     /// Starts a pooler in front of this server. Returns `None` if PgBouncer is not installed.
     pub fn pgbouncer(&self) -> Option<PgBouncer> {
-        let (program, sandbox) = (find("pgbouncer")?.join("pgbouncer"), Sandbox::new(TEMP.as_ref()));
+        let (program, sandbox) = (
+            find("pgbouncer")?.join("pgbouncer"),
+            Sandbox::new(TEMP.as_ref()),
+        );
         sandbox.write("users", &format!("\"packhorse\" \"{PASSWORD}\"\n"));
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\
@@ -23,9 +26,16 @@ impl Postgres {
             self.port(),
             sandbox.port()
         );
-        let process = sandbox.command(program).arg("--quiet").arg(sandbox.write("ini", &settings)).spawn().unwrap();
+        let process = sandbox
+            .command(program)
+            .arg("--quiet")
+            .arg(sandbox.write("ini", &settings))
+            .spawn()
+            .unwrap();
         let pooler = PgBouncer { process, sandbox };
-        pooler.sandbox.until("PgBouncer listens", || TcpStream::connect(("127.0.0.1", pooler.sandbox.port())).is_ok());
+        pooler.sandbox.until("PgBouncer listens", || {
+            TcpStream::connect(("127.0.0.1", pooler.sandbox.port())).is_ok()
+        });
         Some(pooler)
     }
 }

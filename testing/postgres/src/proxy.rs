@@ -40,11 +40,16 @@ impl Postgres {
     /// Starts a proxy in front of this server.
     pub fn proxy(&self) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let proxy = Proxy { port: listener.local_addr().unwrap().port(), state: Arc::default() };
+        let proxy = Proxy {
+            port: listener.local_addr().unwrap().port(),
+            state: Arc::default(),
+        };
         let (target, state) = (self.port(), Arc::downgrade(&proxy.state));
         std::thread::spawn(move || {
             while let (Ok((client, _)), Some(state)) = (listener.accept(), state.upgrade()) {
-                std::thread::spawn(move || carry(client, TcpStream::connect(("127.0.0.1", target))?, &state));
+                std::thread::spawn(move || {
+                    carry(client, TcpStream::connect(("127.0.0.1", target))?, &state)
+                });
             }
         });
         proxy
@@ -71,7 +76,9 @@ impl Proxy {
     pub fn release(&self) {
         for (mut server, bytes) in self.state.lock().unwrap().withheld.drain(..) {
             // The session may have been terminated.
-            let _ = server.write_all(&bytes).and_then(|()| server.shutdown(Shutdown::Write));
+            let _ = server
+                .write_all(&bytes)
+                .and_then(|()| server.shutdown(Shutdown::Write));
         }
     }
 
@@ -83,20 +90,31 @@ impl Proxy {
 
 fn read(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut buffer = [0; 16 << 10];
-    stream.read(&mut buffer).ok().filter(|length| *length > 0).map(|length| buffer[..length].to_vec())
+    stream
+        .read(&mut buffer)
+        .ok()
+        .filter(|length| *length > 0)
+        .map(|length| buffer[..length].to_vec())
 }
 
 fn carry(mut client: TcpStream, mut server: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let muted = Arc::new(AtomicBool::new(false));
-    let (mut from, mut to, is_muted) = (server.try_clone()?, client.try_clone()?, Arc::clone(&muted));
+    let (mut from, mut to, is_muted) =
+        (server.try_clone()?, client.try_clone()?, Arc::clone(&muted));
     std::thread::spawn(move || {
-        while read(&mut from).is_some_and(|reply| is_muted.load(SeqCst) || to.write_all(&reply).is_ok()) {}
+        while read(&mut from)
+            .is_some_and(|reply| is_muted.load(SeqCst) || to.write_all(&reply).is_ok())
+        {}
         to.shutdown(Shutdown::Both)
     });
     while let Some(mut request) = read(&mut client) {
         let mut state = state.lock().unwrap();
-        let matches = |text: &str| request.windows(text.len()).any(|window| window == text.as_bytes());
+        let matches = |text: &str| {
+            request
+                .windows(text.len())
+                .any(|window| window == text.as_bytes())
+        };
         if state.is_cut {
             return Ok(());
         } else if let Some((_, part)) = state.armed.take_if(|(text, _)| matches(text)) {

@@ -28,7 +28,9 @@ impl ReservedPort {
     pub fn any() -> ReservedPort {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_reuse_address(true).unwrap();
-        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        socket
+            .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+            .unwrap();
         ReservedPort(socket)
     }
 
@@ -40,10 +42,17 @@ impl ReservedPort {
 
 impl Sandbox {
     pub(crate) fn new(parent: &Path) -> Sandbox {
-        let dir = tempfile::Builder::new().prefix("packhorse-pg").tempdir_in(parent).unwrap();
+        let dir = tempfile::Builder::new()
+            .prefix("packhorse-pg")
+            .tempdir_in(parent)
+            .unwrap();
         let owner = rustix::process::geteuid().is_root().then_some(NOBODY);
         chown(&dir, owner, owner).unwrap();
-        Sandbox { dir, owner, port: ReservedPort::any() }
+        Sandbox {
+            dir,
+            owner,
+            port: ReservedPort::any(),
+        }
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -78,7 +87,11 @@ impl Sandbox {
     pub(crate) fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         let started = Instant::now();
         while !condition() {
-            assert!(started.elapsed() < Duration::from_secs(120), "timed out waiting for: {what}\n{}", self.log());
+            assert!(
+                started.elapsed() < Duration::from_secs(120),
+                "timed out waiting for: {what}\n{}",
+                self.log()
+            );
             #[expect(clippy::disallowed_methods, reason = "another process gives no notice")]
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -88,13 +101,21 @@ impl Sandbox {
 /// Returns the directory of a program. A missing one skips the test, except in CI.
 pub fn find(program: &str) -> Option<PathBuf> {
     // Debian keeps the server's programs out of `PATH`.
-    let debian =
-        fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten().map(|entry| entry.path().join("bin"));
+    let debian = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path().join("bin"));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found =
-        debian.chain(std::env::split_paths(&path)).chain(["/usr/sbin".into()]).find(|dir| dir.join(program).exists());
+    let found = debian
+        .chain(std::env::split_paths(&path))
+        .chain(["/usr/sbin".into()])
+        .find(|dir| dir.join(program).exists());
     if found.is_none() {
-        assert!(!std::env::var("CI").is_ok_and(|value| value == "true"), "{program} is not installed");
+        assert!(
+            !std::env::var("CI").is_ok_and(|value| value == "true"),
+            "{program} is not installed"
+        );
         println!("SKIPPED: {program} is not installed");
     }
     found
@@ -102,7 +123,13 @@ pub fn find(program: &str) -> Option<PathBuf> {
 
 /// Returns the value of `LD_PRELOAD` with which a process's clock can be set, or `None` if faketime is not installed.
 pub fn libfaketime() -> Option<String> {
-    let output =
-        Command::new(find("faketime")?.join("faketime")).args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
-    Some(String::from_utf8(output.unwrap().stdout).unwrap().trim().into())
+    let output = Command::new(find("faketime")?.join("faketime"))
+        .args(["-m", "now", "printenv", "LD_PRELOAD"])
+        .output();
+    Some(
+        String::from_utf8(output.unwrap().stdout)
+            .unwrap()
+            .trim()
+            .into(),
+    )
 }

@@ -31,14 +31,22 @@ pub struct Coverage {
 impl Coverage {
     /// Starts measuring from the current values of the counters.
     pub(crate) fn begin() -> Coverage {
-        Coverage { cells: vec![[0; CELLS]; Kind::COUNT + 1], active: [0; Kind::COUNT], seen: counts() }
+        Coverage {
+            cells: vec![[0; CELLS]; Kind::COUNT + 1],
+            active: [0; Kind::COUNT],
+            seen: counts(),
+        }
     }
 
     /// Records the start or the end of a fault.
     pub(crate) fn change(&mut self, kind: Kind, start: bool) {
         self.credit();
         let active = &mut self.active[kind as usize];
-        *active = if start { *active + 1 } else { active.saturating_sub(1) };
+        *active = if start {
+            *active + 1
+        } else {
+            active.saturating_sub(1)
+        };
     }
 
     /// Attributes the transitions since the previous call to the faults that are active.

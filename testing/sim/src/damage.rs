@@ -42,9 +42,14 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 /// Returns the blocks of all segments, sorted by number.
 pub(crate) fn blocks(disk: &SimDisk) -> Vec<Block> {
     let mut all = Vec::new();
-    let names: Vec<FileName> = disk.names().filter(|name| matches!(name, FileName::Segment(_))).collect();
+    let names: Vec<FileName> = disk
+        .names()
+        .filter(|name| matches!(name, FileName::Segment(_)))
+        .collect();
     for name in names {
-        let Some(bytes) = disk.content(name).filter(|bytes| bytes.len() > UNIT && bytes.starts_with(b"phSEGMNT"))
+        let Some(bytes) = disk
+            .content(name)
+            .filter(|bytes| bytes.len() > UNIT && bytes.starts_with(b"phSEGMNT"))
         else {
             continue;
         };
@@ -56,15 +61,25 @@ pub(crate) fn blocks(disk: &SimDisk) -> Vec<Block> {
             let block = &bytes[offset..];
             let (number, length) = (u64_at(block, 8), u32_at(block, 40) as usize);
             // Leftovers from an earlier use of the file have another run number, or a block number out of sequence.
-            let fits =
-                block.starts_with(b"phBK") && u32_at(block, 4) == run && length >= HEADER && length <= block.len();
+            let fits = block.starts_with(b"phBK")
+                && u32_at(block, 4) == run
+                && length >= HEADER
+                && length <= block.len();
             // A header that was corrupted earlier cannot be trusted.
-            let whole = crc32c::crc32c_append(salt, &block[..HEADER - 4]) == u32_at(block, HEADER - 4);
+            let whole =
+                crc32c::crc32c_append(salt, &block[..HEADER - 4]) == u32_at(block, HEADER - 4);
             if !fits || !whole || number < first || next.is_some_and(|next| next != number) {
                 break;
             }
             let (meta, durable) = (u32_at(block, 44) as usize, u64_at(block, 16));
-            all.push(Block { name, offset, length, meta, number, durable });
+            all.push(Block {
+                name,
+                offset,
+                length,
+                meta,
+                number,
+                durable,
+            });
             next = Some(number + 1);
             offset += length.next_multiple_of(UNIT);
         }
@@ -91,8 +106,16 @@ pub(crate) fn forget_flushes(disk: &mut SimDisk) {
 /// Corrupts one bit, or some bytes of one sector, in a block above `durable`, the last block reported as durable.
 /// Returns the messages whose bodies were hit, or `None` if there is no such block. Recovery keeps a block with one
 /// wrong bit, including its transactions, and loses only the body that was hit.
-pub(crate) fn flip_tail(disk: &mut SimDisk, durable: u64, one_bit: bool, draw: &mut Draw) -> Option<Vec<MessageId>> {
-    let tail: Vec<Block> = blocks(disk).into_iter().filter(|block| block.number > durable).collect();
+pub(crate) fn flip_tail(
+    disk: &mut SimDisk,
+    durable: u64,
+    one_bit: bool,
+    draw: &mut Draw,
+) -> Option<Vec<MessageId>> {
+    let tail: Vec<Block> = blocks(disk)
+        .into_iter()
+        .filter(|block| block.number > durable)
+        .collect();
     if tail.is_empty() {
         return None;
     }
@@ -101,16 +124,23 @@ pub(crate) fn flip_tail(disk: &mut SimDisk, durable: u64, one_bit: bool, draw: &
     disk.write_back(block.name);
     let messages = messages_in(&disk.content(block.name)?[block.offset..]);
     let hit = |count: usize| {
-        let here = messages.iter().filter(|(range, _)| range.start < at + count && at < range.end);
+        let here = messages
+            .iter()
+            .filter(|(range, _)| range.start < at + count && at < range.end);
         here.map(|(_, id)| *id).collect()
     };
     if one_bit {
         flip(disk, block.name, block.offset + at, draw.range(0, 7) as u8);
         return Some(hit(1));
     }
-    let count = (draw.range(4, 64) as usize).min(512 - at % 512).min(block.length - at).max(1);
+    let count = (draw.range(4, 64) as usize)
+        .min(512 - at % 512)
+        .min(block.length - at)
+        .max(1);
     let mask = draw.range(1, 127) as u8 | 0x80;
-    disk.damage(block.name, block.offset + at, |bytes| bytes[..count].iter_mut().for_each(|byte| *byte ^= mask));
+    disk.damage(block.name, block.offset + at, |bytes| {
+        bytes[..count].iter_mut().for_each(|byte| *byte ^= mask)
+    });
     Some(hit(count))
 }
 
@@ -127,13 +157,19 @@ fn messages_in(bytes: &[u8]) -> Vec<(Range<usize>, MessageId)> {
     {
         records = rest;
         match record[0] {
-            BATCH if record.len() >= 12 => batch = batch.end..batch.end + u32_at(record, 8) as usize,
+            BATCH if record.len() >= 12 => {
+                batch = batch.end..batch.end + u32_at(record, 8) as usize
+            }
             BATCH | PAGE => {}
             _ => messages.extend(record.windows(12).filter_map(|fields| {
                 let start = batch.start + u32_at(fields, 0) as usize;
                 let range = start..start + u32_at(fields, 4) as usize;
-                let message = bytes.get(range.clone()).filter(|_| range.end <= batch.end)?;
-                (crc32c::crc32c(message) == u32_at(fields, 8)).then(|| identify(message))?.map(|id| (range, id))
+                let message = bytes
+                    .get(range.clone())
+                    .filter(|_| range.end <= batch.end)?;
+                (crc32c::crc32c(message) == u32_at(fields, 8))
+                    .then(|| identify(message))?
+                    .map(|id| (range, id))
             })),
         }
     }
@@ -153,18 +189,25 @@ fn identify(message: &[u8]) -> Option<MessageId> {
 /// Zeroes the last block from a random 4 KiB boundary on, like a torn write. Returns false and does nothing if that
 /// block is not above `durable`.
 pub(crate) fn tear_tail(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> bool {
-    let Some(block) = blocks(disk).pop().filter(|block| block.number > durable) else { return false };
+    let Some(block) = blocks(disk).pop().filter(|block| block.number > durable) else {
+        return false;
+    };
     // The tear starts no later than the last byte, so that some data is always lost.
     let from = draw.below(block.length) / UNIT * UNIT;
     let most = block.length - from;
     disk.write_back(block.name);
-    disk.damage(block.name, block.offset + from, |bytes| bytes[..most].fill(0));
+    disk.damage(block.name, block.offset + from, |bytes| {
+        bytes[..most].fill(0)
+    });
     true
 }
 
 /// Flips a bit in the file of a random large message, or truncates or deletes that file. Returns the message's id.
 fn damage_large_file(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
-    let files: Vec<FileName> = disk.names().filter(|name| matches!(name, FileName::Large(_))).collect();
+    let files: Vec<FileName> = disk
+        .names()
+        .filter(|name| matches!(name, FileName::Large(_)))
+        .collect();
     if files.is_empty() {
         return None;
     }
@@ -176,7 +219,12 @@ fn damage_large_file(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     let id = *ids.first()?;
     match draw.range(0, 2) {
         // Skip the 80 bytes that hold the file header and the checksum of the first unit.
-        0 => flip(disk, name, 80 + draw.below(content.len() - 80), draw.range(0, 7) as u8),
+        0 => flip(
+            disk,
+            name,
+            80 + draw.below(content.len() - 80),
+            draw.range(0, 7) as u8,
+        ),
         1 => disk.plant(name, Some(content[..draw.below(content.len())].to_vec())),
         _ => disk.plant(name, None),
     }
@@ -210,7 +258,12 @@ pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId
         return None;
     }
     let (name, offset, length, id) = bodies[draw.below(bodies.len())];
-    flip(disk, name, offset + draw.below(length), draw.range(0, 7) as u8);
+    flip(
+        disk,
+        name,
+        offset + draw.below(length),
+        draw.range(0, 7) as u8,
+    );
     Some(id)
 }
 
@@ -231,7 +284,8 @@ impl Flipped {
     /// exists.
     pub(crate) fn undo(self, disk: &mut SimDisk) -> bool {
         let there = disk.content(self.name).is_some_and(|content| {
-            content.get(self.offset) == Some(&(self.was ^ (1 << self.bit))) && u32_at(content, SALT) == self.salt
+            content.get(self.offset) == Some(&(self.was ^ (1 << self.bit)))
+                && u32_at(content, SALT) == self.salt
         });
         if there {
             flip(disk, self.name, self.offset, self.bit);
@@ -245,34 +299,70 @@ impl Flipped {
 /// durable. It may repair the last block, but must never discard it.
 pub(crate) fn flip_header(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> Option<Flipped> {
     let all = blocks(disk);
-    let confirmed: Vec<&Block> = all.iter().rev().filter(|block| block.number <= durable).take(4).collect();
+    let confirmed: Vec<&Block> = all
+        .iter()
+        .rev()
+        .filter(|block| block.number <= durable)
+        .take(4)
+        .collect();
     if confirmed.is_empty() {
         return None;
     }
     let block = confirmed[draw.below(confirmed.len())];
-    let (offset, bit) = (block.offset + draw.below(HEADER + block.meta), draw.range(0, 7) as u8);
+    let (offset, bit) = (
+        block.offset + draw.below(HEADER + block.meta),
+        draw.range(0, 7) as u8,
+    );
     let content = disk.content(block.name)?;
     let was = *content.get(offset)?;
-    let flipped = Flipped { name: block.name, salt: u32_at(content, SALT), offset, was, bit };
+    let flipped = Flipped {
+        name: block.name,
+        salt: u32_at(content, SALT),
+        offset,
+        was,
+        bit,
+    };
     flip(disk, block.name, offset, bit);
     Some(flipped)
 }
 
 /// Appends to `out` the ids of the messages whose bodies lie in a byte range of a file.
-pub(crate) fn bodies_in(disk: &SimDisk, name: FileName, offset: u64, length: u32, out: &mut Vec<MessageId>) {
-    let Some(bytes) = disk.content(name) else { return };
+pub(crate) fn bodies_in(
+    disk: &SimDisk,
+    name: FileName,
+    offset: u64,
+    length: u32,
+    out: &mut Vec<MessageId>,
+) {
+    let Some(bytes) = disk.content(name) else {
+        return;
+    };
     let from = (offset as usize).min(bytes.len());
     let to = (from + length as usize).min(bytes.len());
     // A large message's file holds one body, so damage anywhere in the file affects that message.
-    let part = if matches!(name, FileName::Large(_)) { bytes } else { &bytes[from..to] };
+    let part = if matches!(name, FileName::Large(_)) {
+        bytes
+    } else {
+        &bytes[from..to]
+    };
     find_bodies(part, |_, _, id| out.push(id));
     // A topic's message has no mark to search for, so only the records of its block can locate it.
     for start in (UNIT..to).step_by(UNIT) {
         let block = &bytes[start..];
-        if block.len() >= HEADER && block.starts_with(b"phBK") && from < start + u32_at(block, 40) as usize {
-            let is_inside = |range: &Range<usize>| from <= start + range.start && start + range.end <= to;
-            let inside = messages_in(block).into_iter().filter(|(range, _)| is_inside(range));
-            out.extend(inside.map(|(_, id)| id).filter(|id| id.producer == PUBLISHER));
+        if block.len() >= HEADER
+            && block.starts_with(b"phBK")
+            && from < start + u32_at(block, 40) as usize
+        {
+            let is_inside =
+                |range: &Range<usize>| from <= start + range.start && start + range.end <= to;
+            let inside = messages_in(block)
+                .into_iter()
+                .filter(|(range, _)| is_inside(range));
+            out.extend(
+                inside
+                    .map(|(_, id)| id)
+                    .filter(|id| id.producer == PUBLISHER),
+            );
         }
     }
 }
@@ -313,27 +403,46 @@ mod tests {
         for message in &batches {
             let (length, crc) = (message.len() as u32, crc32c::crc32c(message));
             let enqueue = [1, 24, 0, length, crc, 0];
-            let words = [&[u32::from(BATCH), 24, length, 0, 0, 0][..], &enqueue, &enqueue].concat();
+            let words = [
+                &[u32::from(BATCH), 24, length, 0, 0, 0][..],
+                &enqueue,
+                &enqueue,
+            ]
+            .concat();
             block.extend(words.into_iter().flat_map(u32::to_le_bytes));
         }
         let (first, meta) = (block.len(), (block.len() - HEADER) as u32);
         block[44..48].copy_from_slice(&meta.to_le_bytes());
         block.extend(batches.concat());
         let second = first + batches[0].len();
-        assert_eq!(messages_in(&block), [(first..second, published(32)), (second..block.len(), published(0))]);
+        assert_eq!(
+            messages_in(&block),
+            [
+                (first..second, published(32)),
+                (second..block.len(), published(0))
+            ]
+        );
     }
 
     #[test]
     fn a_block_with_a_corrupt_header_is_not_mistaken_for_an_unconfirmed_one() {
         let name = FileName::Segment(5);
-        let numbers = |disk: &SimDisk| blocks(disk).iter().map(|block| block.number).collect::<Vec<_>>();
+        let numbers = |disk: &SimDisk| {
+            blocks(disk)
+                .iter()
+                .map(|block| block.number)
+                .collect::<Vec<_>>()
+        };
         for at in 0..HEADER {
             let mut disk = SimDisk::new(1);
             disk.plant(name, Some(segment(&[130, 131])));
             assert_eq!(numbers(&disk), [130, 131]);
             flip(&mut disk, name, UNIT + at, 3);
             assert_eq!(numbers(&disk), [0; 0], "byte {at}");
-            assert!(flip_tail(&mut disk, 131, true, &mut Draw::new(1, 1)).is_none(), "byte {at}");
+            assert!(
+                flip_tail(&mut disk, 131, true, &mut Draw::new(1, 1)).is_none(),
+                "byte {at}"
+            );
         }
     }
 }

@@ -196,9 +196,18 @@ impl Kind {
     pub(crate) fn weight(self) -> u64 {
         match self {
             // These are cheap to simulate and common in production.
-            Kind::Delay | Kind::Cut | Kind::OneByte | Kind::Pause | Kind::DiskSlow | Kind::DiskStalled => 4,
+            Kind::Delay
+            | Kind::Cut
+            | Kind::OneByte
+            | Kind::Pause
+            | Kind::DiskSlow
+            | Kind::DiskStalled => 4,
             // These wait for an operation that is rare.
-            Kind::RenameError | Kind::CreateError | Kind::ReadError | Kind::WriteError | Kind::DiskFull => 5,
+            Kind::RenameError
+            | Kind::CreateError
+            | Kind::ReadError
+            | Kind::WriteError
+            | Kind::DiskFull => 5,
             // A series of restarts takes up a large part of a run.
             Kind::Restarts => 1,
             _ => 3,
@@ -214,7 +223,13 @@ mod tests {
     fn kinds_are_listed_in_order_and_have_unique_names() {
         for (number, kind) in Kind::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, number);
-            assert!(Kind::ALL[..number].iter().all(|other| other.name() != kind.name()), "{}", kind.name());
+            assert!(
+                Kind::ALL[..number]
+                    .iter()
+                    .all(|other| other.name() != kind.name()),
+                "{}",
+                kind.name()
+            );
         }
     }
 }

@@ -218,7 +218,11 @@ impl Host {
 
     /// Returns the number of segments that compaction has emptied, across restarts.
     pub(crate) fn compacted(&self) -> u64 {
-        self.compacted + self.process.as_ref().map_or(0, |process| process.sim.compaction().segments)
+        self.compacted
+            + self
+                .process
+                .as_ref()
+                .map_or(0, |process| process.sim.compaction().segments)
     }
 
     fn wall_ms(&self, now_us: u64) -> i64 {
@@ -227,8 +231,14 @@ impl Host {
 
     /// Returns the time as the process sees it. Its monotonic clock starts at its launch.
     pub(crate) fn now(&self, now_us: u64) -> Now {
-        let boot_us = self.process.as_ref().map_or(now_us, |process| process.boot_us);
-        Now { mono_us: now_us - boot_us, wall_ms: self.wall_ms(now_us) }
+        let boot_us = self
+            .process
+            .as_ref()
+            .map_or(now_us, |process| process.boot_us);
+        Now {
+            mono_us: now_us - boot_us,
+            wall_ms: self.wall_ms(now_us),
+        }
     }
 
     /// Moves the wall clock by `by_ms`.
@@ -247,12 +257,25 @@ impl Host {
         let mut disk = self.disk.take().expect("no process has the disk");
         self.starts += 1;
         self.starts_at = None;
-        let Startup { launch_ms, recovery_ms } = std::mem::take(&mut self.startup);
-        let opened = Now { mono_us: 1000 * launch_ms, wall_ms: self.wall_ms(now_us - 1000 * recovery_ms) };
-        let now = Now { mono_us: 1000 * (launch_ms + recovery_ms), wall_ms: self.wall_ms(now_us) };
+        let Startup {
+            launch_ms,
+            recovery_ms,
+        } = std::mem::take(&mut self.startup);
+        let opened = Now {
+            mono_us: 1000 * launch_ms,
+            wall_ms: self.wall_ms(now_us - 1000 * recovery_ms),
+        };
+        let now = Now {
+            mono_us: 1000 * (launch_ms + recovery_ms),
+            wall_ms: self.wall_ms(now_us),
+        };
         disk.set_now_us(opened.mono_us);
         let options = self.setup.options(self.seed ^ u64::from(self.starts) << 32);
-        let exit = if self.setup.kills_are_crashes { UncleanExit::Crash } else { UncleanExit::Kill };
+        let exit = if self.setup.kills_are_crashes {
+            UncleanExit::Crash
+        } else {
+            UncleanExit::Kill
+        };
         let mut safeguards = Safeguards::default();
         safeguards.paged = true;
         let sim = match Sim::open_with(disk, &options, safeguards, opened, exit) {
@@ -262,14 +285,18 @@ impl Host {
                 return Err(error);
             }
         };
-        let handles = (0..self.setup.shards).map(|shard| SeamStore::new(sim.handle(ShardId(shard)), self.seam.clone()));
+        let handles = (0..self.setup.shards)
+            .map(|shard| SeamStore::new(sim.handle(ShardId(shard)), self.seam.clone()));
         let seed = Seed::fixed(self.seed ^ u64::from(self.starts));
         let mut options = packhorse_broker::Options::default();
         options.addresses = self.setup.node.addresses.clone();
         options.expiry_queue = QueueName::new("DLQ").expect("the name is valid");
         options.window = self.setup.window;
         options.network = self.setup.node.network.clone();
-        let config = Config { broker_name: self.name.clone(), ..self.setup.config() };
+        let config = Config {
+            broker_name: self.name.clone(),
+            ..self.setup.config()
+        };
         let mut node = Node::new(config, seed, handles, now).with_options(options);
         if self.setup.slow_mail {
             let mut draw = Draw::new(self.seed ^ u64::from(self.starts), 9);
@@ -309,13 +336,18 @@ impl Host {
     /// can be later than the world's current time.
     pub(crate) fn stop(&mut self) -> u64 {
         self.compacted = self.compacted();
-        let Some(process) = self.process.take() else { return 0 };
+        let Some(process) = self.process.take() else {
+            return 0;
+        };
         drop(process.node);
         // A full disk may have no space for the last block. The event that frees space cannot run during this call.
         let freed_us = process.sim.now().mono_us + MAX_DISK_FULL_US;
         process.sim.with_log(|log| log.close());
         while !process.sim.with_log(|log| log.settled()) {
-            assert!(process.sim.step(&mut |_, _, _| {}), "what was submitted never becomes durable");
+            assert!(
+                process.sim.step(&mut |_, _, _| {}),
+                "what was submitted never becomes durable"
+            );
             if process.sim.now().mono_us > freed_us {
                 process.sim.with_disk(|disk| disk.set_free_bytes(None));
             }
@@ -329,7 +361,10 @@ impl Host {
         if let Some(disk) = &mut self.disk {
             return change(disk);
         }
-        let process = self.process.as_ref().expect("a disk is with the process or with nobody");
+        let process = self
+            .process
+            .as_ref()
+            .expect("a disk is with the process or with nobody");
         let mut answer = None;
         process.sim.with_disk(|disk| answer = Some(change(disk)));
         answer.expect("the disk was there")
@@ -345,13 +380,26 @@ impl Host {
 
     /// Advances the store to the present. Returns whether it has events for any shard.
     pub(crate) fn advance(&mut self, now_us: u64, scratch: &mut Vec<ShardId>) -> bool {
-        let Some(process) = &self.process else { return false };
+        let Some(process) = &self.process else {
+            return false;
+        };
         if process.paused {
             return false;
         }
         if self.seam.take_crash_on_write() {
-            let a_block = |op: &DiskOp| matches!(op, DiskOp::Write { name: FileName::Segment(_), sync: true, .. });
-            process.sim.with_disk(|disk| disk.crash_on(a_block, 1, When::During));
+            let a_block = |op: &DiskOp| {
+                matches!(
+                    op,
+                    DiskOp::Write {
+                        name: FileName::Segment(_),
+                        sync: true,
+                        ..
+                    }
+                )
+            };
+            process
+                .sim
+                .with_disk(|disk| disk.crash_on(a_block, 1, When::During));
         }
         process.sim.advance(now_us - process.boot_us);
         scratch.clear();
@@ -368,7 +416,10 @@ impl Host {
     /// Returns the time of the shards' next timer.
     pub(crate) fn turn_next(&self) -> Option<u64> {
         let process = self.process.as_ref().filter(|process| !process.paused)?;
-        process.node.next_deadline().map(|at| at.saturating_add(process.boot_us))
+        process
+            .node
+            .next_deadline()
+            .map(|at| at.saturating_add(process.boot_us))
     }
 
     /// Resumes a suspended process.
@@ -383,7 +434,9 @@ impl Host {
     /// Returns the most body bytes that the broker may hold in memory. That is the budget, twice the unflushed bytes (a
     /// buffer is at least half used), and for each shard one turn's input and one read of bodies from disk.
     pub(crate) fn max_memory_bytes(&self) -> u64 {
-        let Some(process) = &self.process else { return 0 };
+        let Some(process) = &self.process else {
+            return 0;
+        };
         let unflushed = process.node.shard(ShardId(0)).store().unflushed_bytes();
         let shards = u64::from(self.setup.shards);
         self.setup.memory_bytes + 2 * unflushed + shards * ((512 << 10) + (320 << 10))
@@ -396,13 +449,25 @@ impl Host {
 
     /// Returns the output bytes that the broker has buffered for a connection.
     pub(crate) fn output_bytes(&self, shard: ShardId, connection: u64) -> u64 {
-        let Some(process) = &self.process else { return 0 };
-        process.node.shard(shard).output(ConnectionId(connection)).map(|chunk| chunk.len() as u64).sum()
+        let Some(process) = &self.process else {
+            return 0;
+        };
+        process
+            .node
+            .shard(shard)
+            .output(ConnectionId(connection))
+            .map(|chunk| chunk.len() as u64)
+            .sum()
     }
 
     /// Returns the names of the workload's queues, followed by the dead-letter queue.
     pub(crate) fn queue_names(&self) -> Vec<String> {
-        self.setup.queues.iter().cloned().chain(["DLQ".into()]).collect()
+        self.setup
+            .queues
+            .iter()
+            .cloned()
+            .chain(["DLQ".into()])
+            .collect()
     }
 
     /// Restores the bits that were flipped in confirmed blocks. Returns false if none of them still exists.

@@ -12,7 +12,15 @@ const BOUNCE_HOLD_US: u64 = 60_000_000;
 
 /// Returns the extra delay that is legitimate in this world because messages can return to a broker they have left.
 pub(crate) fn bounce_hold_us(books: &Books) -> u64 {
-    if books.shared.iter().any(|(_, spread)| *spread == Spread::AnyRoute) { BOUNCE_HOLD_US } else { 0 }
+    if books
+        .shared
+        .iter()
+        .any(|(_, spread)| *spread == Spread::AnyRoute)
+    {
+        BOUNCE_HOLD_US
+    } else {
+        0
+    }
 }
 
 /// The checker's report, and the histories that it has read.
@@ -35,9 +43,15 @@ pub(crate) fn judge(books: Books, brokers: usize, digest: &mut Digest) -> Judgme
         dead_letter_queues: (0..brokers).map(|host| queue_name(host, "DLQ")).collect(),
         expiry_queues: (0..brokers).map(|host| queue_name(host, "DLQ")).collect(),
         shown_most: 5,
-        stuck_ns: if shared.is_empty() { Options::default().stuck_ns } else { network_stuck_ns },
+        stuck_ns: if shared.is_empty() {
+            Options::default().stuck_ns
+        } else {
+            network_stuck_ns
+        },
     };
-    let sources = files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice()));
+    let sources = files
+        .iter()
+        .map(|(name, bytes)| (name.clone(), bytes.as_slice()));
     let report = check_network(sources, &options, &shared).map_err(|error| error.to_string());
     Judgment { report, files }
 }

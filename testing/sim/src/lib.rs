@@ -54,4 +54,6 @@ pub use topics::TOPIC_SEEDS;
 pub use trial::trial;
 pub use verdict::{Breach, Occurred, Totals, Verdict};
 pub use world::run;
-pub use world::script::{Branch, Control, Coordinator, Heard, Held, Machine, Receiver, Script, Sender, Who};
+pub use world::script::{
+    Branch, Control, Coordinator, Heard, Held, Machine, Receiver, Script, Sender, Who,
+};

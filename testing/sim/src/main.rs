@@ -2,7 +2,8 @@
 
 use packhorse_history::MessageId;
 use packhorse_sim::{
-    CLUSTER_SEEDS, Campaign, Kind, NETWORK_SEEDS, Settings, TOPIC_SEEDS, Verdict, numbers, story, trial, work,
+    CLUSTER_SEEDS, Campaign, Kind, NETWORK_SEEDS, Settings, TOPIC_SEEDS, Verdict, numbers, story,
+    trial, work,
 };
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -39,7 +40,9 @@ struct Arguments(Vec<String>);
 
 impl Arguments {
     fn text(&mut self, name: &str) -> Result<Option<String>, String> {
-        let Some(at) = self.0.iter().position(|argument| argument == name) else { return Ok(None) };
+        let Some(at) = self.0.iter().position(|argument| argument == name) else {
+            return Ok(None);
+        };
         if at + 1 == self.0.len() {
             return Err(format!("{name} needs a value"));
         }
@@ -48,8 +51,12 @@ impl Arguments {
     }
 
     fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
-        let Some(text) = self.text(name)? else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| format!("{name} needs a number, not `{text}`"))
+        let Some(text) = self.text(name)? else {
+            return Ok(None);
+        };
+        text.parse()
+            .map(Some)
+            .map_err(|_| format!("{name} needs a number, not `{text}`"))
     }
 
     fn flag(&mut self, name: &str) -> bool {
@@ -58,7 +65,9 @@ impl Arguments {
     }
 
     fn end(self) -> Result<(), String> {
-        self.0.first().map_or(Ok(()), |first| Err(format!("`{first}` means nothing here")))
+        self.0
+            .first()
+            .map_or(Ok(()), |first| Err(format!("`{first}` means nothing here")))
     }
 }
 
@@ -74,17 +83,32 @@ fn main() -> ExitCode {
         };
     }
     #[cfg(feature = "planted")]
-    if arguments.0.first().is_some_and(|verb| verb.starts_with("planted")) {
+    if arguments
+        .0
+        .first()
+        .is_some_and(|verb| verb.starts_with("planted"))
+    {
         return exit_code(planted(arguments));
     }
-    let mut selected = vec![("--network", NETWORK_SEEDS), ("--topics", TOPIC_SEEDS), ("--cluster", CLUSTER_SEEDS)];
+    let mut selected = vec![
+        ("--network", NETWORK_SEEDS),
+        ("--topics", TOPIC_SEEDS),
+        ("--cluster", CLUSTER_SEEDS),
+    ];
     selected.retain(|(flag, _)| arguments.flag(flag));
     let offset = match selected[..] {
         [] => 0,
         [(_, offset)] => offset,
-        [(one, _), (other, _), ..] => return exit_code(Err(format!("{one} and {other} exclude each other"))),
+        [(one, _), (other, _), ..] => {
+            return exit_code(Err(format!("{one} and {other} exclude each other")));
+        }
     };
-    let offset = offset + if arguments.flag("--amqp091") { packhorse_sim::AMQP091_SEEDS } else { 0 };
+    let offset = offset
+        + if arguments.flag("--amqp091") {
+            packhorse_sim::AMQP091_SEEDS
+        } else {
+            0
+        };
     let result = match arguments.number("--seed") {
         Ok(Some(seed)) => run_seed(seed.saturating_add(offset), arguments),
         Ok(None) => run_campaign(offset, arguments),
@@ -117,12 +141,21 @@ fn planted(mut arguments: Arguments) -> Result<bool, String> {
 
 fn run_campaign(offset: u64, mut arguments: Arguments) -> Result<bool, String> {
     let campaign = Campaign {
-        seeds: arguments.number("--seeds")?.ok_or("--seed or --seeds is wanted")?,
-        from: arguments.number("--from")?.unwrap_or(1).saturating_add(offset),
+        seeds: arguments
+            .number("--seeds")?
+            .ok_or("--seed or --seeds is wanted")?,
+        from: arguments
+            .number("--from")?
+            .unwrap_or(1)
+            .saturating_add(offset),
         jobs: arguments.number("--jobs")?.unwrap_or(2) as usize,
-        dir: arguments.text("--dir")?.map_or_else(|| PathBuf::from("target/sim"), PathBuf::from),
+        dir: arguments
+            .text("--dir")?
+            .map_or_else(|| PathBuf::from("target/sim"), PathBuf::from),
         report: arguments.text("--report")?.map(PathBuf::from),
-        commit: arguments.text("--commit")?.unwrap_or_else(|| "this program".into()),
+        commit: arguments
+            .text("--commit")?
+            .unwrap_or_else(|| "this program".into()),
     };
     arguments.end()?;
     campaign.run().map_err(|error| error.to_string())
@@ -136,7 +169,11 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
     let shards = match arguments.number("--shards")? {
         None => None,
         Some(shards @ 1..=MAX_SHARDS) => Some(shards as u16),
-        Some(shards) => return Err(format!("--shards needs a number from 1 to {MAX_SHARDS}, not {shards}")),
+        Some(shards) => {
+            return Err(format!(
+                "--shards needs a number from 1 to {MAX_SHARDS}, not {shards}"
+            ));
+        }
     };
     let about = arguments.text("--about")?;
     #[cfg(feature = "planted")]
@@ -145,12 +182,30 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
     }
     let operators = !arguments.flag("--no-operators");
     arguments.end()?;
-    let verdict = trial(&Settings { seed, shards, faults, operators, notes: about.is_some() });
-    println!("seed {seed} digest {:016x} {:?}", verdict.digest, verdict.totals);
+    let verdict = trial(&Settings {
+        seed,
+        shards,
+        faults,
+        operators,
+        notes: about.is_some(),
+    });
+    println!(
+        "seed {seed} digest {:016x} {:?}",
+        verdict.digest, verdict.totals
+    );
     for fault in &verdict.faults {
-        println!("  {:>6} {:>10} µs {} {}", fault.number, fault.at_us, fault.host, fault.kind.name());
+        println!(
+            "  {:>6} {:>10} µs {} {}",
+            fault.number,
+            fault.at_us,
+            fault.host,
+            fault.kind.name()
+        );
     }
-    let hits = Kind::ALL.iter().map(|kind| (kind.name(), verdict.hits[*kind as usize])).filter(|(_, hits)| *hits > 0);
+    let hits = Kind::ALL
+        .iter()
+        .map(|kind| (kind.name(), verdict.hits[*kind as usize]))
+        .filter(|(_, hits)| *hits > 0);
     let hits: Vec<String> = hits.map(|(name, hits)| format!("{name} {hits}")).collect();
     println!("  hits: {}", hits.join(", "));
     for breach in &verdict.breaches {
@@ -168,9 +223,16 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
 
 /// Prints the timeline of the message or history named by `about`, merged with the brokers' logs.
 fn print_timeline(verdict: &Verdict, about: &str) {
-    let message = about.split_once('/').and_then(|(p, n)| Some(MessageId::new(p.parse().ok()?, n.parse().ok()?)));
+    let message = about
+        .split_once('/')
+        .and_then(|(p, n)| Some(MessageId::new(p.parse().ok()?, n.parse().ok()?)));
     let mut lines = story(&verdict.files, message, about);
-    lines.extend(verdict.notes.iter().map(|(at, what)| format!("{at:>12}.000 {what}")));
+    lines.extend(
+        verdict
+            .notes
+            .iter()
+            .map(|(at, what)| format!("{at:>12}.000 {what}")),
+    );
     lines.sort();
     for line in lines {
         println!("{line}");

@@ -132,7 +132,13 @@ impl Net {
         }
     }
 
-    pub(crate) fn open(&mut self, client: usize, host: usize, shard: u16, generation: u32) -> usize {
+    pub(crate) fn open(
+        &mut self,
+        client: usize,
+        host: usize,
+        shard: u16,
+        generation: u32,
+    ) -> usize {
         let ways = self.new_directions();
         self.add(Remote::Client(client), (host, shard, generation), ways)
     }
@@ -141,8 +147,22 @@ impl Net {
     pub(crate) fn open_between(&mut self, token: u64, dialer: End, listener: End) -> [usize; 2] {
         let ([there, back], first) = (self.new_directions(), self.streams.len());
         [
-            self.add(Remote::Broker { twin: first + 1, token: Some(token) }, dialer, [back, there]),
-            self.add(Remote::Broker { twin: first, token: None }, listener, [there, back]),
+            self.add(
+                Remote::Broker {
+                    twin: first + 1,
+                    token: Some(token),
+                },
+                dialer,
+                [back, there],
+            ),
+            self.add(
+                Remote::Broker {
+                    twin: first,
+                    token: None,
+                },
+                listener,
+                [there, back],
+            ),
         ]
     }
 
@@ -153,9 +173,21 @@ impl Net {
     }
 
     fn add(&mut self, remote: Remote, (host, shard, generation): End, ways: [usize; 2]) -> usize {
-        let (forgotten, left, accepted, stopped, closing, awaits_reset) = (false, false, false, false, false, false);
-        let stream =
-            Stream { remote, host, shard, generation, forgotten, left, accepted, stopped, closing, awaits_reset, ways };
+        let (forgotten, left, accepted, stopped, closing, awaits_reset) =
+            (false, false, false, false, false, false);
+        let stream = Stream {
+            remote,
+            host,
+            shard,
+            generation,
+            forgotten,
+            left,
+            accepted,
+            stopped,
+            closing,
+            awaits_reset,
+            ways,
+        };
         self.streams.push(stream);
         self.streams.len() - 1
     }
@@ -186,7 +218,11 @@ impl Net {
     /// Returns how many bytes can be sent now.
     pub(crate) fn free_bytes(&mut self, stream: usize, way: Way) -> usize {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
-        if direction.sender_gone { usize::MAX } else { CAPACITY_BYTES.saturating_sub(direction.held) }
+        if direction.sender_gone {
+            usize::MAX
+        } else {
+            CAPACITY_BYTES.saturating_sub(direction.held)
+        }
     }
 
     /// Records that the sender is waiting for buffer space.
@@ -208,7 +244,13 @@ impl Net {
 
     /// Sends bytes. If nothing was in transit in that direction, returns the arrival time, which the caller must
     /// schedule.
-    pub(crate) fn send(&mut self, now_us: u64, stream: usize, way: Way, bytes: Vec<u8>) -> Option<u64> {
+    pub(crate) fn send(
+        &mut self,
+        now_us: u64,
+        stream: usize,
+        way: Way,
+        bytes: Vec<u8>,
+    ) -> Option<u64> {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
         if direction.sender_gone || bytes.is_empty() {
             self.keep(bytes);
@@ -258,14 +300,27 @@ impl Net {
     }
 
     fn put(&mut self, now_us: u64, stream: usize, way: Way, piece: Piece) -> Option<u64> {
-        let Net { draw, streams, directions, fixed_latency_us, .. } = self;
+        let Net {
+            draw,
+            streams,
+            directions,
+            fixed_latency_us,
+            ..
+        } = self;
         let direction = &mut directions[streams[stream].direction(way)];
-        let mut delay = fixed_latency_us
-            .unwrap_or_else(|| if draw.chance(4) { draw.range(500, 8_000) } else { draw.range(20, 250) });
+        let mut delay = fixed_latency_us.unwrap_or_else(|| {
+            if draw.chance(4) {
+                draw.range(500, 8_000)
+            } else {
+                draw.range(20, 250)
+            }
+        });
         if now_us < direction.slow_until {
             delay += direction.slow_by;
         }
-        let at = (now_us + delay).max(direction.last_at).max(direction.hole_until);
+        let at = (now_us + delay)
+            .max(direction.last_at)
+            .max(direction.hole_until);
         direction.last_at = at;
         let idle = direction.in_transit.is_empty();
         direction.in_transit.push_back((at, piece));

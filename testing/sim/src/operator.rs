@@ -46,18 +46,40 @@ pub(crate) enum ActionKind {
 
 /// Returns the actions of a seed, latest first, so that the next one can be popped.
 pub(crate) fn actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
-    let mut actions = if has_operators(seed) { queue_actions(seed, hosts, work_us) } else { Vec::new() };
+    let mut actions = if has_operators(seed) {
+        queue_actions(seed, hosts, work_us)
+    } else {
+        Vec::new()
+    };
     let mut draw = Draw::new(seed, 7);
     let most = draw.range(0, 5);
     actions.extend((0..most).map(|_| {
         let (host, at_us) = (draw.below(hosts.len()), draw.range(100_000, work_us));
-        Action { at_us, host, kind: ActionKind::Decide(40), seed: draw.number(), drops: false }
+        Action {
+            at_us,
+            host,
+            kind: ActionKind::Decide(40),
+            seed: draw.number(),
+            drops: false,
+        }
     }));
     for _ in 0..Topology::of(seed).map_or(0, |_| draw.range(0, 2)) {
         let (host, at_us) = (draw.below(hosts.len()), draw.range(100_000, work_us));
-        let action = Action { at_us, host, kind: ActionKind::Withdraw, seed: draw.number(), drops: false };
-        actions
-            .extend([action, Action { at_us: at_us + draw.range(5_000, 500_000), kind: ActionKind::Rejoin, ..action }]);
+        let action = Action {
+            at_us,
+            host,
+            kind: ActionKind::Withdraw,
+            seed: draw.number(),
+            drops: false,
+        };
+        actions.extend([
+            action,
+            Action {
+                at_us: at_us + draw.range(5_000, 500_000),
+                kind: ActionKind::Rejoin,
+                ..action
+            },
+        ]);
     }
     actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));
     actions
@@ -81,7 +103,13 @@ fn queue_actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
                 _ => ActionKind::Create,
             };
             let (host, at_us) = (draw.below(hosts.len()), draw.range(60_000, work_us));
-            Action { at_us, host, kind, seed: draw.number(), drops }
+            Action {
+                at_us,
+                host,
+                kind,
+                seed: draw.number(),
+                drops,
+            }
         })
         .collect();
     actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));

@@ -8,8 +8,8 @@ pub(crate) use network::Topology;
 pub use network::{NETWORK_SEEDS, address_of, bridge_to, cluster_member};
 
 use crate::client::{
-    Board, Browser, Consumer, Helper, Hostile, In, Manager, Manner, Out, Producer, Queue, Replier, Role, Transactor,
-    Use, Work,
+    Board, Browser, Consumer, Helper, Hostile, In, Manager, Manner, Out, Producer, Queue, Replier,
+    Role, Transactor, Use, Work,
 };
 use crate::draw::Draw;
 use crate::fault::Kind;
@@ -39,7 +39,13 @@ pub struct Settings {
 impl Settings {
     /// Returns the default settings for a seed: all faults and operator actions are enabled.
     pub fn new(seed: u64) -> Settings {
-        Settings { seed, shards: None, faults: None, operators: true, notes: false }
+        Settings {
+            seed,
+            shards: None,
+            faults: None,
+            operators: true,
+            notes: false,
+        }
     }
 }
 
@@ -71,7 +77,10 @@ pub(crate) fn speaks_amqp091(seed: u64, role: &Role, drawn: Protocol, has_bridge
     } else {
         drawn != Protocol::Stomp && Matching::of_seed(seed) == Matching::None
     };
-    seed / AMQP091_SEEDS % 2 == 1 && seed < 2 * crate::CLUSTER_SEEDS && role.speaks_amqp091() && suits
+    seed / AMQP091_SEEDS % 2 == 1
+        && seed < 2 * crate::CLUSTER_SEEDS
+        && role.speaks_amqp091()
+        && suits
 }
 
 /// Chooses the protocol of each client. A quarter of the worlds use only AMQP, whose drain makes the check of order
@@ -84,12 +93,19 @@ pub(crate) struct Protocols {
 impl Protocols {
     pub(crate) fn of_seed(seed: u64) -> Protocols {
         let mut draw = Draw::new(seed, 80);
-        Protocols { draw: draw.chance(75).then_some(draw), has_core: Draw::new(seed, 180).chance(25) }
+        Protocols {
+            draw: draw.chance(75).then_some(draw),
+            has_core: Draw::new(seed, 180).chance(25),
+        }
     }
 
     pub(crate) fn draw(&mut self, role: &Role) -> Protocol {
-        match self.draw.as_mut().map_or(Protocol::Amqp, |draw| role.protocols()[draw.below(role.protocols().len())]) {
-            Protocol::Stomp | Protocol::OpenWire { failover: true } if self.has_core && role.speaks_core() => {
+        match self.draw.as_mut().map_or(Protocol::Amqp, |draw| {
+            role.protocols()[draw.below(role.protocols().len())]
+        }) {
+            Protocol::Stomp | Protocol::OpenWire { failover: true }
+                if self.has_core && role.speaks_core() =>
+            {
                 Protocol::Core
             }
             protocol => protocol,
@@ -118,7 +134,9 @@ pub(crate) const HITS: u64 = 20;
 
 /// Returns all planned faults of a seed, including the reserve, sorted by number.
 pub(crate) fn faults_of(seed: u64) -> Vec<Fault> {
-    let Plan { faults, reserve, .. } = Plan::draw(&Settings::new(seed));
+    let Plan {
+        faults, reserve, ..
+    } = Plan::draw(&Settings::new(seed));
     let mut all = [faults, reserve].concat();
     all.sort_unstable_by_key(|fault| fault.number);
     all
@@ -148,7 +166,11 @@ impl Plan {
             Some(_) => (2 + draw.below(3), MESSAGES),
             None => ([1, 1, 1, 2, 2, 3, 4][draw.below(7)], MESSAGES),
         };
-        let shards = settings.shards.unwrap_or(if is_for_topics { 4 } else { 1 + (settings.seed % 2) as u16 });
+        let shards = settings.shards.unwrap_or(if is_for_topics {
+            4
+        } else {
+            1 + (settings.seed % 2) as u16
+        });
         let mut hosts: Vec<Setup> = (0..count).map(|_| Setup::draw(&mut draw, shards)).collect();
         // Some worlds have a low delivery limit, so that messages reach it and are dead-lettered.
         if settings.seed % 4 == 2 {
@@ -156,31 +178,53 @@ impl Plan {
         }
         // Half of the worlds exercise the poison guard; in the others it must never dead-letter a message.
         let kills_are_crashes = !is_for_topics && Draw::new(settings.seed, 31).chance(50);
-        hosts.iter_mut().for_each(|setup| setup.kills_are_crashes = kills_are_crashes);
+        hosts
+            .iter_mut()
+            .for_each(|setup| setup.kills_are_crashes = kills_are_crashes);
         let slow_mail = shards > 1 && Draw::new(settings.seed, 8).chance(50);
-        hosts.iter_mut().for_each(|setup| setup.slow_mail = slow_mail);
+        hosts
+            .iter_mut()
+            .for_each(|setup| setup.slow_mail = slow_mail);
         // Some worlds have a low memory limit for transactions, so that they reach it.
         if Draw::new(settings.seed, 10).chance(25) {
-            hosts.iter_mut().for_each(|setup| setup.transaction_bytes = u64::from(setup.shards) * (48 << 10));
+            hosts
+                .iter_mut()
+                .for_each(|setup| setup.transaction_bytes = u64::from(setup.shards) * (48 << 10));
         }
         if let Some(topology) = topology {
             topology.link(settings.seed, &mut hosts);
         }
         if Timing::of_seed(settings.seed) == Timing::Drawn {
             // The longest back-off stays well below what the checker takes for a stall.
-            hosts.iter_mut().for_each(|setup| setup.node.addresses.push(backoff_rule(20)));
+            hosts
+                .iter_mut()
+                .for_each(|setup| setup.node.addresses.push(backoff_rule(20)));
         }
         // Few queues of a world reach the usual window, so half of the worlds get a tiny one.
-        let window = Draw::new(settings.seed, 70).chance(50).then(|| packhorse_broker::Window::new(32, 8));
+        let window = Draw::new(settings.seed, 70)
+            .chance(50)
+            .then(|| packhorse_broker::Window::new(32, 8));
         hosts.iter_mut().for_each(|setup| setup.window = window);
-        hosts.iter_mut().for_each(|setup| setup.node.addresses.extend(Matching::of_seed(settings.seed).address_rule()));
+        hosts.iter_mut().for_each(|setup| {
+            setup
+                .node
+                .addresses
+                .extend(Matching::of_seed(settings.seed).address_rule())
+        });
         let work_us = draw.range(1_500_000, 4_000_000);
-        let actions = if settings.operators { operator::actions(settings.seed, &hosts, work_us) } else { Vec::new() };
+        let actions = if settings.operators {
+            operator::actions(settings.seed, &hosts, work_us)
+        } else {
+            Vec::new()
+        };
         // A queue forgets duplicate ids when it is deleted, or after a day. A message resent after a deletion or a
         // clock jump of years is stored again, so such worlds do not use duplicate ids.
-        let deletes = actions
-            .iter()
-            .any(|action| matches!(action.kind, ActionKind::Delete | ActionKind::Move | ActionKind::DeleteSource(_)));
+        let deletes = actions.iter().any(|action| {
+            matches!(
+                action.kind,
+                ActionKind::Delete | ActionKind::Move | ActionKind::DeleteSource(_)
+            )
+        });
         let keeps_duplicate_ids = !has_decade_jumps(settings.seed) && !deletes;
         let mut clients = Vec::new();
         for (host, setup) in hosts.iter().enumerate() {
@@ -195,8 +239,9 @@ impl Plan {
         }
         for (host, setup) in hosts.iter().enumerate() {
             // In a linked world, some brokers have no consumer at all.
-            let consumes = topology
-                .is_none_or(|topology| host == count - 1 || (topology != Topology::Pipeline && draw.chance(30)));
+            let consumes = topology.is_none_or(|topology| {
+                host == count - 1 || (topology != Topology::Pipeline && draw.chance(30))
+            });
             add_transactors(settings.seed, host, setup, consumes, work_us, &mut clients);
         }
         if let Some(topology) = topology {
@@ -205,7 +250,15 @@ impl Plan {
         let topics = topics::draw(settings.seed, topology, &mut hosts, work_us, &mut clients);
         add_repliers(settings.seed, count, &mut clients);
         let (faults, reserve) = faults(settings, count, work_us);
-        Plan { hosts, topology, clients, topics, faults, reserve, actions }
+        Plan {
+            hosts,
+            topology,
+            clients,
+            topics,
+            faults,
+            reserve,
+            actions,
+        }
     }
 }
 
@@ -224,7 +277,11 @@ fn add_clients(
     let client_draw = |clients: &[PlannedClient]| Draw::new(seed, 1_000 + clients.len() as u64);
     // Some brokers get tens of clients, each with a few messages.
     let crowd = draw.chance(20);
-    let producers = if crowd { draw.range(8, 20) } else { draw.range(2, 5).min(messages / 200).max(1) };
+    let producers = if crowd {
+        draw.range(8, 20)
+    } else {
+        draw.range(2, 5).min(messages / 200).max(1)
+    };
 
     for _ in 0..producers {
         let links = draw.range(1, 2);
@@ -238,7 +295,11 @@ fn add_clients(
                 volatile: [0, 0, 15, 100][draw.below(4)],
                 priorities: [0, 0, 20][draw.below(3)],
                 settled: [0, 0, 0, 10][draw.below(4)],
-                huge: if draw.chance(40) { draw.range(1, 2) as u32 } else { 0 },
+                huge: if draw.chance(40) {
+                    draw.range(1, 2) as u32
+                } else {
+                    0
+                },
                 huge_percent: 100,
             };
             let window = [1, 8, 60, 400, 2_000][draw.below(5)];
@@ -254,17 +315,34 @@ fn add_clients(
             name[8..].copy_from_slice(&(at as u64).to_be_bytes());
             name
         };
-        let outs = outs.into_iter().enumerate().map(|(at, out)| match (numbered, identified) {
-            (true, _) => out.numbered(name(at)),
-            (false, true) => out.identified(),
-            (false, false) => out,
-        });
+        let outs = outs
+            .into_iter()
+            .enumerate()
+            .map(|(at, out)| match (numbered, identified) {
+                (true, _) => out.numbered(name(at)),
+                (false, true) => out.identified(),
+                (false, false) => out,
+            });
         let outs = outs.collect();
         let every = draw.range(400_000, 3_000_000);
-        let role = Role::Produce(Producer::new(outs, client_draw(clients), burst, beat_us, every));
-        clients.push(PlannedClient { host, role, connects_at: draw.range(0, 40_000) });
+        let role = Role::Produce(Producer::new(
+            outs,
+            client_draw(clients),
+            burst,
+            beat_us,
+            every,
+        ));
+        clients.push(PlannedClient {
+            host,
+            role,
+            connects_at: draw.range(0, 40_000),
+        });
     }
-    let consumers = if crowd { draw.range(8, 20) } else { draw.range(2, 5) };
+    let consumers = if crowd {
+        draw.range(8, 20)
+    } else {
+        draw.range(2, 5)
+    };
     for number in 0..consumers {
         let links = draw.range(1, 2);
         let ins = (0..links).map(|link| {
@@ -287,7 +365,11 @@ fn add_clients(
         let every = draw.range(60_000, 800_000);
         let mut consumer = Consumer::new(ins, Use::Consume, client_draw(clients), every);
         consumer.polls = draw.chance(10);
-        clients.push(PlannedClient { host, role: Role::Consume(consumer), connects_at: draw.range(0, 60_000) });
+        clients.push(PlannedClient {
+            host,
+            role: Role::Consume(consumer),
+            connects_at: draw.range(0, 60_000),
+        });
     }
     if draw.chance(60) {
         let manner = crate::client::Manner {
@@ -298,19 +380,40 @@ fn add_clients(
             hold_us: 10_000,
             accepts: 100,
         };
-        let ins = vec![crate::client::In::new(Queue::new(host, "DLQ"), Use::DeadLetters, manner)];
-        let role = Role::Consume(Consumer::new(ins, Use::DeadLetters, client_draw(clients), 400_000));
-        clients.push(PlannedClient { host, role, connects_at: draw.range(10_000, 90_000) });
+        let ins = vec![crate::client::In::new(
+            Queue::new(host, "DLQ"),
+            Use::DeadLetters,
+            manner,
+        )];
+        let role = Role::Consume(Consumer::new(
+            ins,
+            Use::DeadLetters,
+            client_draw(clients),
+            400_000,
+        ));
+        clients.push(PlannedClient {
+            host,
+            role,
+            connects_at: draw.range(10_000, 90_000),
+        });
     }
     if operator::has_browsers(seed) {
         for _ in 0..draw.range(0, 2) {
             let role = Role::Browse(Browser::new(queue(&mut draw), client_draw(clients)));
-            clients.push(PlannedClient { host, role, connects_at: draw.range(20_000, 400_000) });
+            clients.push(PlannedClient {
+                host,
+                role,
+                connects_at: draw.range(20_000, 400_000),
+            });
         }
     }
     for _ in 0..draw.range(0, 2) {
         let role = Role::Annoy(Hostile::new(queue(&mut draw), client_draw(clients)));
-        clients.push(PlannedClient { host, role, connects_at: draw.range(20_000, 400_000) });
+        clients.push(PlannedClient {
+            host,
+            role,
+            connects_at: draw.range(20_000, 400_000),
+        });
     }
 }
 
@@ -318,8 +421,15 @@ fn add_clients(
 fn add_repliers(seed: u64, hosts: usize, clients: &mut Vec<PlannedClient>) {
     let (mut draw, log) = (Draw::new(seed, 67), std::rc::Rc::default());
     for number in 0..if draw.chance(35) { hosts + 1 } else { 0 } {
-        let role = Role::Reply(Replier::new(std::rc::Rc::clone(&log), Draw::new(draw.number(), 68)));
-        clients.push(PlannedClient { host: number % hosts, role, connects_at: draw.range(20_000, 400_000) });
+        let role = Role::Reply(Replier::new(
+            std::rc::Rc::clone(&log),
+            Draw::new(draw.number(), 68),
+        ));
+        clients.push(PlannedClient {
+            host: number % hosts,
+            role,
+            connects_at: draw.range(20_000, 400_000),
+        });
     }
 }
 
@@ -342,18 +452,45 @@ fn add_transactors(
         let board = (number == 0 && draw.chance(70)).then(Board::default);
         let role = match number {
             0 => {
-                let mut manager = Manager::new(work, host, client_draw, transactions, beat_us, board.clone());
+                let mut manager = Manager::new(
+                    work,
+                    host,
+                    client_draw,
+                    transactions,
+                    beat_us,
+                    board.clone(),
+                );
                 manager.postponed = [0, 0, 3][draw.below(3)];
                 Role::Manage(Box::new(manager))
             }
-            _ => Role::Transact(Box::new(Transactor::new(work, host, client_draw, transactions, beat_us))),
+            _ => Role::Transact(Box::new(Transactor::new(
+                work,
+                host,
+                client_draw,
+                transactions,
+                beat_us,
+            ))),
         };
-        clients.push(PlannedClient { host, role, connects_at: draw.range(0, 60_000) });
+        clients.push(PlannedClient {
+            host,
+            role,
+            connects_at: draw.range(0, 60_000),
+        });
         if let Some(board) = board {
             let work = self::work(&mut draw, host, setup, consumes);
             let client_draw = Draw::new(seed, 3_000 + clients.len() as u64);
-            let role = Role::Help(Box::new(Helper::new(work, host, client_draw, board, beat_us)));
-            clients.push(PlannedClient { host, role, connects_at: draw.range(0, 60_000) });
+            let role = Role::Help(Box::new(Helper::new(
+                work,
+                host,
+                client_draw,
+                board,
+                beat_us,
+            )));
+            clients.push(PlannedClient {
+                host,
+                role,
+                connects_at: draw.range(0, 60_000),
+            });
         }
     }
 }
@@ -374,7 +511,14 @@ fn work(draw: &mut Draw, host: usize, setup: &Setup, consumes: bool) -> Work {
     let outs: Vec<Out> = outs.collect();
     let ins = (0..if consumes { draw.range(0, 2) } else { 0 }).map(|_| {
         let (credit, hold) = (draw.range(2, 20) as u32, draw.range(1, 8) as usize);
-        let manner = Manner { careful: false, presettled: false, credit, hold, hold_us: 5_000, accepts: 85 };
+        let manner = Manner {
+            careful: false,
+            presettled: false,
+            credit,
+            hold,
+            hold_us: 5_000,
+            accepts: 85,
+        };
         In::new(queue(draw), Use::Consume, manner)
     });
     Work::new(outs, ins.collect())
@@ -398,14 +542,19 @@ fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<F
         _ => kind.weight(),
     };
     let count = draw.range(38, 48) as u32;
-    let mut faults: Vec<Fault> = (0..count).map(|number| fault(&mut draw, number, hosts, work_us, weight)).collect();
+    let mut faults: Vec<Fault> = (0..count)
+        .map(|number| fault(&mut draw, number, hosts, work_us, weight))
+        .collect();
     let mut draw = Draw::new(settings.seed, 5);
     // The reserve has only kinds that hit immediately, because the others might miss again.
     let weight = |kind: Kind| if kind.waits() { 0 } else { weight(kind) };
     let mut reserve: Vec<Fault> = (0..RESERVE)
         .map(|at| {
             let fault = fault(&mut draw, 1_000 + at, hosts, work_us, weight);
-            Fault { at_us: u64::from(at) * RESERVE_EVERY_US, ..fault }
+            Fault {
+                at_us: u64::from(at) * RESERVE_EVERY_US,
+                ..fault
+            }
         })
         .collect();
     if let Some(kept) = &settings.faults {
@@ -417,7 +566,13 @@ fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<F
     (faults, reserve)
 }
 
-fn fault(draw: &mut Draw, number: u32, hosts: usize, work_us: u64, weight: impl Fn(Kind) -> u64) -> Fault {
+fn fault(
+    draw: &mut Draw,
+    number: u32,
+    hosts: usize,
+    work_us: u64,
+    weight: impl Fn(Kind) -> u64,
+) -> Fault {
     let total: u64 = Kind::ALL.iter().map(|kind| weight(*kind)).sum();
     let mut at = draw.range(0, total - 1);
     let kind = Kind::ALL.into_iter().find(|kind| {

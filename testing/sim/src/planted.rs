@@ -39,9 +39,10 @@ pub(crate) fn expected(fault: Planted) -> &'static [&'static str] {
         Planted::WrongQueue => &["I2"],
         Planted::ForgetAcknowledgement | Planted::ResurrectAcknowledged => &["I3"],
         Planted::DeliverTwice | Planted::DeliverToTwo | Planted::StoreAgain => &["I3", "I4"],
-        Planted::ForwardTwice | Planted::ForgetFloor | Planted::AcceptOldEpoch | Planted::SendBeforeLeave => {
-            &["I3", "I4"]
-        }
+        Planted::ForwardTwice
+        | Planted::ForgetFloor
+        | Planted::AcceptOldEpoch
+        | Planted::SendBeforeLeave => &["I3", "I4"],
         Planted::RedeliverUnflagged => &["I4", "I10"],
         Planted::LoseMark => &["I4"],
         Planted::SwapMessages | Planted::ReturnToTail => &["I5"],
@@ -106,14 +107,25 @@ struct Row {
 impl Row {
     fn passed(&self) -> bool {
         let found = self.expected.iter().any(|code| self.named.contains(*code));
-        self.failed.is_none() && (if self.fault == NONE { self.named.is_empty() } else { found })
+        self.failed.is_none()
+            && (if self.fault == NONE {
+                self.named.is_empty()
+            } else {
+                found
+            })
     }
 
     /// Parses one line of the child's output: `seed N` or `breach CODE TEXT`.
     fn take(&mut self, line: &str) {
-        if let Some(seed) = line.strip_prefix("seed ").and_then(|rest| rest.parse().ok()) {
+        if let Some(seed) = line
+            .strip_prefix("seed ")
+            .and_then(|rest| rest.parse().ok())
+        {
             self.seeds = seed;
-        } else if let Some((code, text)) = line.strip_prefix("breach ").and_then(|rest| rest.split_once(' ')) {
+        } else if let Some((code, text)) = line
+            .strip_prefix("breach ")
+            .and_then(|rest| rest.split_once(' '))
+        {
             self.named.insert(code.to_owned());
             let known = format!("seed {}: {text}", seed_offset(&self.fault) + self.seeds);
             if self.first.is_empty() {
@@ -129,8 +141,16 @@ impl Row {
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named: Vec<&str> = self.named.iter().map(String::as_str).collect();
-        let named = if named.is_empty() { "–".to_owned() } else { named.join(" ") };
-        let evidence = match (&self.failed, self.first_expected.as_str(), self.first.as_str()) {
+        let named = if named.is_empty() {
+            "–".to_owned()
+        } else {
+            named.join(" ")
+        };
+        let evidence = match (
+            &self.failed,
+            self.first_expected.as_str(),
+            self.first.as_str(),
+        ) {
             (Some(why), ..) => why.as_str(),
             (None, "", "") => "0 violations",
             (None, "", first) => first,
@@ -146,7 +166,11 @@ impl fmt::Display for Row {
             ),
         };
         let took = self.took.as_secs_f64();
-        write!(f, "{:<25}{wanted:<10}{named:<34}{:>5}{took:>7.1} s  {bad}{evidence}", self.fault, self.seeds)
+        write!(
+            f,
+            "{:<25}{wanted:<10}{named:<34}{:>5}{took:>7.1} s  {bad}{evidence}",
+            self.fault, self.seeds
+        )
     }
 }
 
@@ -158,7 +182,9 @@ impl fmt::Display for Row {
 pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     only.iter().try_for_each(|name| plant(name))?;
     let all = std::iter::once(NONE).chain(Planted::VARIANTS.iter().copied().map(Planted::name));
-    let queue: VecDeque<&str> = all.filter(|name| only.is_empty() || only.iter().any(|one| one == name)).collect();
+    let queue: VecDeque<&str> = all
+        .filter(|name| only.is_empty() || only.iter().any(|one| one == name))
+        .collect();
     let order = queue.clone();
     let queue = Mutex::new(queue);
     let rows = Mutex::new(Vec::new());
@@ -174,19 +200,31 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
             });
         }
     });
-    let mut rows = rows.into_inner().map_err(|_| "a process was not waited for".to_owned())?;
+    let mut rows = rows
+        .into_inner()
+        .map_err(|_| "a process was not waited for".to_owned())?;
     rows.sort_by_key(|row| order.iter().position(|name| *name == row.fault));
-    println!("{:<25}{:<10}{:<34}{:>5}{:>9}  first breach", "planted fault", "expected", "named", "seeds", "took");
+    println!(
+        "{:<25}{:<10}{:<34}{:>5}{:>9}  first breach",
+        "planted fault", "expected", "named", "seeds", "took"
+    );
     rows.iter().for_each(|row| println!("{row}"));
     let passed = rows.iter().filter(|row| row.passed()).count();
-    println!("{passed} passed, {} failed, 0 skipped", order.len() - passed);
+    println!(
+        "{passed} passed, {} failed, 0 skipped",
+        order.len() - passed
+    );
     Ok(passed == order.len())
 }
 
 fn in_a_process(name: &str, seeds: Option<u64>) -> Row {
     let begin = Instant::now();
     let expected = Planted::named(name).map_or(&[][..], expected);
-    let mut row = Row { fault: name.to_owned(), expected, ..Row::default() };
+    let mut row = Row {
+        fault: name.to_owned(),
+        expected,
+        ..Row::default()
+    };
     let most = seeds.unwrap_or(if name == NONE { CONTROL_SEEDS } else { SEEDS });
     if let Err(why) = run_child(name, most, &mut row) {
         row.failed = Some(why);
@@ -196,16 +234,27 @@ fn in_a_process(name: &str, seeds: Option<u64>) -> Row {
 }
 
 fn run_child(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
-    let program = std::env::current_exe().map_err(|error| format!("which program is this? {error}"))?;
+    let program =
+        std::env::current_exe().map_err(|error| format!("which program is this? {error}"))?;
     let mut command = Command::new(program);
-    command.args([ONE, name, "--seeds", &seeds.to_string()]).stdout(Stdio::piped());
-    let mut process = command.spawn().map_err(|error| format!("it does not start: {error}"))?;
+    command
+        .args([ONE, name, "--seeds", &seeds.to_string()])
+        .stdout(Stdio::piped());
+    let mut process = command
+        .spawn()
+        .map_err(|error| format!("it does not start: {error}"))?;
     let output = process.stdout.take().ok_or("it has no output")?;
     for line in BufReader::new(output).lines() {
         row.take(&line.map_err(|error| format!("it cannot be heard: {error}"))?);
     }
-    let status = process.wait().map_err(|error| format!("it cannot be waited for: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("its process ended with {status}")) }
+    let status = process
+        .wait()
+        .map_err(|error| format!("it cannot be waited for: {error}"))?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(format!("its process ended with {status}"))
+    }
 }
 
 /// Enables the named fault for all later worlds of this process. `none` disables it.
@@ -234,9 +283,16 @@ pub fn one(name: &str, seeds: u64) -> Result<bool, String> {
         plant(name)?;
         let breaches = trial(&Settings::new(seed_offset(name) + seed)).breaches;
         for breach in &breaches {
-            println!("breach {} {}", breach.code, breach.to_string().replace('\n', " "));
+            println!(
+                "breach {} {}",
+                breach.code,
+                breach.to_string().replace('\n', " ")
+            );
         }
-        if breaches.iter().any(|breach| wanted.contains(&breach.code.as_str())) {
+        if breaches
+            .iter()
+            .any(|breach| wanted.contains(&breach.code.as_str()))
+        {
             break;
         }
     }
@@ -249,7 +305,12 @@ mod tests {
 
     #[test]
     fn each_invariant_has_a_fault_that_must_break_it() {
-        let all: BTreeSet<&str> = Planted::VARIANTS.iter().copied().flat_map(expected).copied().collect();
+        let all: BTreeSet<&str> = Planted::VARIANTS
+            .iter()
+            .copied()
+            .flat_map(expected)
+            .copied()
+            .collect();
         for code in packhorse_history::Invariant::ALL.map(|invariant| invariant.code()) {
             assert!(all.contains(code), "no fault breaks {code}");
         }
@@ -258,17 +319,38 @@ mod tests {
 
     fn row(fault: &str, lines: &[&str]) -> Row {
         let expected = Planted::named(fault).map_or(&[][..], expected);
-        let mut row = Row { fault: fault.to_owned(), expected, ..Row::default() };
+        let mut row = Row {
+            fault: fault.to_owned(),
+            expected,
+            ..Row::default()
+        };
         lines.iter().for_each(|line| row.take(line));
         row
     }
 
     #[test]
     fn a_fault_counts_as_found_only_by_what_it_breaks() {
-        let found = row("swap-messages", &["seed 1", "breach audit x", "seed 2", "breach I5 later first"]);
+        let found = row(
+            "swap-messages",
+            &[
+                "seed 1",
+                "breach audit x",
+                "seed 2",
+                "breach I5 later first",
+            ],
+        );
         assert!(found.passed());
-        assert_eq!((found.seeds, found.first_expected.as_str()), (2, "seed 2: later first"));
-        assert!(!row("swap-messages", &["seed 1", "breach panic x", "breach I1 gone"]).passed());
+        assert_eq!(
+            (found.seeds, found.first_expected.as_str()),
+            (2, "seed 2: later first")
+        );
+        assert!(
+            !row(
+                "swap-messages",
+                &["seed 1", "breach panic x", "breach I1 gone"]
+            )
+            .passed()
+        );
         assert!(!row("swap-messages", &["seed 1"]).passed());
         assert!(row(NONE, &["seed 10"]).passed());
         assert!(!row(NONE, &["seed 1", "breach I1 gone"]).passed());

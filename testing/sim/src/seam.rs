@@ -5,7 +5,8 @@
 use packhorse_journal::sim::{CrashMode, SimStore};
 use packhorse_model::{BrokerClock, BrokerId};
 use packhorse_store::{
-    Batch, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket,
+    Batch, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store, StoreStatus,
+    Ticket,
 };
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -47,7 +48,13 @@ pub enum Kind {
 impl Kind {
     fn is_in(self, batch: &Batch) -> bool {
         batch.ops().iter().any(|op| match self {
-            Kind::Enqueue => matches!(op, Op::Enqueue { volatile: false, .. }),
+            Kind::Enqueue => matches!(
+                op,
+                Op::Enqueue {
+                    volatile: false,
+                    ..
+                }
+            ),
             Kind::Acknowledge => matches!(op, Op::Acknowledge { .. }),
             Kind::Redeliver => matches!(op, Op::Redeliver { .. }),
             Kind::Relocate => matches!(op, Op::Relocate { .. }),
@@ -80,7 +87,12 @@ pub enum Point {
 
 impl Point {
     /// All points, in the order in which a batch passes them.
-    pub const ALL: [Point; 4] = [Point::BeforeSync, Point::DuringSync, Point::AfterSync, Point::BeforeFrames];
+    pub const ALL: [Point; 4] = [
+        Point::BeforeSync,
+        Point::DuringSync,
+        Point::AfterSync,
+        Point::BeforeFrames,
+    ];
 }
 
 /// How a process is terminated.
@@ -128,7 +140,12 @@ pub(crate) struct Seam {
 
 impl Seam {
     pub(crate) fn arm(&self, kind: Kind, point: Point, passes: u64, death: Death) {
-        self.armed.set(Some(Armed { kind, point, death, passes }));
+        self.armed.set(Some(Armed {
+            kind,
+            point,
+            death,
+            passes,
+        }));
     }
 
     /// Cancels a failpoint that has not triggered yet.
@@ -140,7 +157,9 @@ impl Seam {
 
     /// Returns whether a termination is still pending.
     pub(crate) fn is_armed(&self) -> bool {
-        self.armed.get().is_some() || self.terminate_now.get().is_some() || self.at_disk_crash.get().is_some()
+        self.armed.get().is_some()
+            || self.terminate_now.get().is_some()
+            || self.at_disk_crash.get().is_some()
     }
 
     /// Takes the termination that is due at the end of this turn, if any.
@@ -165,7 +184,11 @@ impl Seam {
 
     /// Records that a batch of `kind` has reached `point`. Returns whether the failpoint triggers.
     fn pass(&self, kind: Kind, point: Point) -> bool {
-        let Some(mut armed) = self.armed.get().filter(|armed| (armed.kind, armed.point) == (kind, point)) else {
+        let Some(mut armed) = self
+            .armed
+            .get()
+            .filter(|armed| (armed.kind, armed.point) == (kind, point))
+        else {
             return false;
         };
         armed.passes -= 1;
@@ -202,7 +225,12 @@ impl SeamStore {
     /// Wraps the handle of a newly started process.
     pub(crate) fn new(inner: SimStore, seam: Rc<Seam>) -> SeamStore {
         seam.dead.set(false);
-        SeamStore { inner, seam, in_flight: VecDeque::new(), events: Vec::new() }
+        SeamStore {
+            inner,
+            seam,
+            in_flight: VecDeque::new(),
+            events: Vec::new(),
+        }
     }
 }
 
@@ -215,7 +243,12 @@ impl Store for SeamStore {
         if self.seam.dead.get() {
             return self.inner.next_ticket();
         }
-        let Some(Armed { kind, .. }) = self.seam.armed.get().filter(|armed| armed.kind.is_in(&batch)) else {
+        let Some(Armed { kind, .. }) = self
+            .seam
+            .armed
+            .get()
+            .filter(|armed| armed.kind.is_in(&batch))
+        else {
             return self.inner.submit(batch);
         };
         if self.seam.pass(kind, Point::BeforeSync) {

@@ -33,7 +33,11 @@ impl Standalone {
     /// Creates a broker that is not running yet. `seed` decides its id, its buffer sizes and its timing.
     pub fn new(seed: u64, shards: u16, delivery_limit: u32) -> Standalone {
         let mut draw = Draw::new(seed, 0);
-        let setup = Setup { delivery_limit, slow_mail: true, ..Setup::draw(&mut draw, shards) };
+        let setup = Setup {
+            delivery_limit,
+            slow_mail: true,
+            ..Setup::draw(&mut draw, shards)
+        };
         Standalone {
             host: Host::new(0, seed, setup),
             draw,
@@ -50,13 +54,16 @@ impl Standalone {
 
     /// Cuts the power, which loses all unsynced writes and all connections.
     pub fn kill(&mut self) {
-        self.host.end(|disk| disk.crash(CrashMode::Lose, self.draw.number()));
+        self.host
+            .end(|disk| disk.crash(CrashMode::Lose, self.draw.number()));
         self.connections.clear();
     }
 
     /// Kills the process when the next batch of `kind` reaches `point`, which must not be `DuringSync`.
     pub fn kill_at(&mut self, kind: Kind, point: Point) {
-        self.host.seam.arm(kind, point, 1, Death::Power(CrashMode::Lose));
+        self.host
+            .seam
+            .arm(kind, point, 1, Death::Power(CrashMode::Lose));
     }
 
     /// Returns whether the process runs.
@@ -67,28 +74,52 @@ impl Standalone {
     /// Accepts a connection on a random shard, and returns its number.
     pub fn accept(&mut self, now_us: u64) -> u64 {
         self.last_connection += 1;
-        let (number, shard) = (self.last_connection, ShardId(self.draw.below(self.host.setup.shards.into()) as u16));
+        let (number, shard) = (
+            self.last_connection,
+            ShardId(self.draw.below(self.host.setup.shards.into()) as u16),
+        );
         if self.is_running() {
-            let endpoint = Endpoint { peer: format!("client:{number}"), local: "broker:5672".into(), loopback: true };
+            let endpoint = Endpoint {
+                peer: format!("client:{number}"),
+                local: "broker:5672".into(),
+                loopback: true,
+            };
             self.connections.insert(number, (shard, Interest::Reading));
-            self.run(Some((shard, Input::Accepted { connection: ConnectionId(number), endpoint })), now_us);
+            self.run(
+                Some((
+                    shard,
+                    Input::Accepted {
+                        connection: ConnectionId(number),
+                        endpoint,
+                    },
+                )),
+                now_us,
+            );
         }
         number
     }
 
     /// Returns the broker's interest in a connection.
     pub fn interest(&self, number: u64) -> Interest {
-        self.connections.get(&number).map_or(Interest::Closed, |(_, interest)| *interest)
+        self.connections
+            .get(&number)
+            .map_or(Interest::Closed, |(_, interest)| *interest)
     }
 
     /// Passes a connection's input to the broker. No bytes mean the end of the stream.
     pub fn receive(&mut self, number: u64, bytes: &[u8], now_us: u64) {
-        let (connection, Some(&(shard, _))) = (ConnectionId(number), self.connections.get(&number)) else { return };
+        let (connection, Some(&(shard, _))) = (ConnectionId(number), self.connections.get(&number))
+        else {
+            return;
+        };
         if bytes.is_empty() {
             self.connections.remove(&number);
         }
         let input = if bytes.is_empty() {
-            Input::Lost { connection, how: Lost::Eof }
+            Input::Lost {
+                connection,
+                how: Lost::Eof,
+            }
         } else {
             Input::Received { connection, bytes }
         };
@@ -97,10 +128,17 @@ impl Standalone {
 
     /// Passes a connection's output to `write` until it returns 0 or no output is left. Call it after every turn.
     pub fn write(&mut self, number: u64, mut write: impl FnMut(&[u8]) -> usize) {
-        let (Some(process), Some((shard, _))) = (&mut self.host.process, self.connections.get(&number)) else { return };
+        let (Some(process), Some((shard, _))) =
+            (&mut self.host.process, self.connections.get(&number))
+        else {
+            return;
+        };
         let shard = process.node.shard_mut(*shard);
         loop {
-            let Some(count @ 1..) = shard.output(ConnectionId(number)).next().map(&mut write) else { return };
+            let Some(count @ 1..) = shard.output(ConnectionId(number)).next().map(&mut write)
+            else {
+                return;
+            };
             shard.written(ConnectionId(number), count);
         }
     }
@@ -108,7 +146,16 @@ impl Standalone {
     /// Asks how many messages of a queue are delivered and not settled. [`Standalone::take_acquired`] gets the answer.
     pub fn count_acquired(&mut self, queue: &str, now_us: u64) {
         self.acquired = (!self.is_running()).then_some(0);
-        self.run(Some((ShardId(0), Input::Admin { id: 0, command: Command::QueueGet { name: queue.into() } })), now_us);
+        self.run(
+            Some((
+                ShardId(0),
+                Input::Admin {
+                    id: 0,
+                    command: Command::QueueGet { name: queue.into() },
+                },
+            )),
+            now_us,
+        );
     }
 
     /// Returns the answer to [`Standalone::count_acquired`] once it has arrived.
@@ -124,21 +171,35 @@ impl Standalone {
     fn run(&mut self, input: Option<(ShardId, Input<'_>)>, now_us: u64) {
         self.host.advance(now_us, &mut Vec::new());
         let (now, mut effects) = (self.host.now(now_us), Vec::new());
-        let Some(process) = &mut self.host.process else { return };
+        let Some(process) = &mut self.host.process else {
+            return;
+        };
         process.node.turn(input, now, &mut effects);
         for (_, effect) in effects {
             let (connection, interest) = match effect {
                 Effect::Close { connection } => (connection, Interest::Closed),
-                Effect::Reading { connection, paused: true } => (connection, Interest::Paused),
-                Effect::Reading { connection, paused: false } => (connection, Interest::Reading),
+                Effect::Reading {
+                    connection,
+                    paused: true,
+                } => (connection, Interest::Paused),
+                Effect::Reading {
+                    connection,
+                    paused: false,
+                } => (connection, Interest::Reading),
                 Effect::AdminReply { reply, .. } => {
-                    self.acquired = Some(if let Reply::Queue(queue) = *reply { queue.counters.acquired } else { 0 });
+                    self.acquired = Some(if let Reply::Queue(queue) = *reply {
+                        queue.counters.acquired
+                    } else {
+                        0
+                    });
                     continue;
                 }
                 Effect::StoreFailed { what } => panic!("the store failed: {what}"),
                 _ => continue,
             };
-            self.connections.entry(connection.0).and_modify(|entry| entry.1 = interest);
+            self.connections
+                .entry(connection.0)
+                .and_modify(|entry| entry.1 = interest);
         }
         if self.host.seam.take_termination().is_some() {
             self.kill();
@@ -147,15 +208,25 @@ impl Standalone {
 
     /// Returns when the next turn is due.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.host.turn_next().into_iter().chain(self.host.disk_next()).min()
+        self.host
+            .turn_next()
+            .into_iter()
+            .chain(self.host.disk_next())
+            .min()
     }
 
     /// Checks the broker's invariants, and that it holds nothing for connections. Call it at rest.
     pub fn assert_idle(&self) {
-        let Some(process) = &self.host.process else { return };
+        let Some(process) = &self.host.process else {
+            return;
+        };
         for shard in (0..self.host.setup.shards).map(|id| process.node.shard(ShardId(id))) {
             assert_eq!(shard.audit(), Ok(()));
-            assert!(shard.table_sizes().iter().all(|(_, size)| *size == 0), "{:?}", shard.table_sizes());
+            assert!(
+                shard.table_sizes().iter().all(|(_, size)| *size == 0),
+                "{:?}",
+                shard.table_sizes()
+            );
         }
     }
 }

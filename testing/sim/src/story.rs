@@ -7,13 +7,18 @@ use packhorse_history::{Event, MessageId, Source};
 pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) -> Vec<String> {
     let mut lines: Vec<(u64, String)> = Vec::new();
     for (name, bytes) in files {
-        let Ok(Some(mut source)) = Source::open(name.clone(), bytes.as_slice()) else { continue };
+        let Ok(Some(mut source)) = Source::open(name.clone(), bytes.as_slice()) else {
+            continue;
+        };
         while let Ok(true) = source.advance() {
             let Ok(event) = source.event() else { break };
             let concerns = match event {
                 _ if name == book => true,
                 Event::Gauge { kind, .. } => kind.ends_with("rest"),
-                Event::Node { .. } | Event::Fault { .. } | Event::Survey { .. } | Event::Drained { .. } => true,
+                Event::Node { .. }
+                | Event::Fault { .. }
+                | Event::Survey { .. }
+                | Event::Drained { .. } => true,
                 Event::Purge { .. } | Event::Move { .. } => true,
                 Event::Counters { .. } | Event::Host { .. } | Event::Tick => false,
                 Event::Attach { .. } | Event::Detach { .. } => about.is_some(),
@@ -21,7 +26,10 @@ pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) 
             };
             if concerns {
                 let (at, line) = (source.at_ns(), source.line());
-                lines.push((at, format!("{:>12.3} {name}:{line} {event:?}", at as f64 / 1000.0)));
+                lines.push((
+                    at,
+                    format!("{:>12.3} {name}:{line} {event:?}", at as f64 / 1000.0),
+                ));
             }
         }
     }

@@ -7,7 +7,9 @@ use crate::plan::{PlannedClient, Topology};
 use packhorse_history::{FanOut, MessageId};
 use packhorse_model::{AddressRule, PolicyPatch};
 use packhorse_workload::topics::published;
-pub(crate) use packhorse_workload::topics::{Listener, PUBLISHER, TOPIC, Topics, subscription_name};
+pub(crate) use packhorse_workload::topics::{
+    Listener, PUBLISHER, TOPIC, Topics, subscription_name,
+};
 
 /// Between this seed and [`CLUSTER_SEEDS`](crate::CLUSTER_SEEDS), a topic feeds eight subscriptions on four shards.
 /// `--topics` adds it to the seeds.
@@ -37,9 +39,13 @@ pub(crate) fn draw(
         return topics;
     }
     let mut unlimited = PolicyPatch::default();
-    unlimited.set("max_deliveries", "0").expect("the setting exists");
+    unlimited
+        .set("max_deliveries", "0")
+        .expect("the setting exists");
     let rule = AddressRule::new("net.topics.#".parse().expect("a valid pattern"), unlimited);
-    hosts.iter_mut().for_each(|setup| setup.node.addresses.push(rule.clone()));
+    hosts
+        .iter_mut()
+        .for_each(|setup| setup.node.addresses.push(rule.clone()));
     if matches!(topology, Some(Topology::Static | Topology::Dynamic)) {
         topics.oracle.allow_any_order();
     }
@@ -48,18 +54,47 @@ pub(crate) fn draw(
     // subscriptions.
     let newcomer = (hosts[last].joins_at_us > 0).then_some(last);
     let kinds = [(TOPIC, false), (TOPIC, true), (WILDCARD, false)];
-    for (address, is_selective) in kinds.into_iter().cycle().take(if seed > TOPIC_SEEDS { 8 } else { 3 }) {
-        let host = if is_two_way { draw.below(newcomer.unwrap_or(hosts.len())) } else { last };
+    for (address, is_selective) in
+        kinds
+            .into_iter()
+            .cycle()
+            .take(if seed > TOPIC_SEEDS { 8 } else { 3 })
+    {
+        let host = if is_two_way {
+            draw.below(newcomer.unwrap_or(hosts.len()))
+        } else {
+            last
+        };
         let reached_from = newcomer.into_iter().collect();
-        let index =
-            topics.add(Listener { host, address, is_durable: true, is_selective, reached_from, ..Listener::default() });
+        let index = topics.add(Listener {
+            host,
+            address,
+            is_durable: true,
+            is_selective,
+            reached_from,
+            ..Listener::default()
+        });
         let role = Role::Subscribe(Subscriber::new(index, [1, 10, 200][draw.below(3)]));
-        clients.push(PlannedClient { host, role, connects_at: draw.range(0, 10_000) });
+        clients.push(PlannedClient {
+            host,
+            role,
+            connects_at: draw.range(0, 10_000),
+        });
     }
     for stream in [65, 66] {
-        let host = if topology.is_some() { draw.below(hosts.len()) } else { last };
+        let host = if topology.is_some() {
+            draw.below(hosts.len())
+        } else {
+            last
+        };
         let host = newcomer.filter(|_| stream == 65).unwrap_or(host);
-        let publisher = Publisher::new(host, Draw::new(seed, stream), MESSAGES, 40, 4 * work_us / MESSAGES);
+        let publisher = Publisher::new(
+            host,
+            Draw::new(seed, stream),
+            MESSAGES,
+            40,
+            4 * work_us / MESSAGES,
+        );
         clients.push(PlannedClient {
             host,
             role: Role::Publish(Box::new(publisher)),

@@ -17,7 +17,10 @@ pub struct Breach {
 
 impl Breach {
     pub(crate) fn new(code: &str, what: String) -> Breach {
-        Breach { code: code.to_owned(), what }
+        Breach {
+            code: code.to_owned(),
+            what,
+        }
     }
 }
 
@@ -67,8 +70,24 @@ impl Totals {
 
     /// Returns references to the fields, in declaration order.
     fn each(&mut self) -> [&mut u64; Totals::COUNT] {
-        let Totals { events, sent, confirmed, received, acknowledged, dead_letters, .. } = self;
-        let Totals { starts, connections, turns, steps, virtual_us, compacted, .. } = self;
+        let Totals {
+            events,
+            sent,
+            confirmed,
+            received,
+            acknowledged,
+            dead_letters,
+            ..
+        } = self;
+        let Totals {
+            starts,
+            connections,
+            turns,
+            steps,
+            virtual_us,
+            compacted,
+            ..
+        } = self;
         [
             events,
             sent,
@@ -93,13 +112,20 @@ impl Totals {
     /// The inverse of `values`.
     pub(crate) fn of(values: [u64; Totals::COUNT]) -> Totals {
         let mut totals = Totals::default();
-        totals.each().into_iter().zip(values).for_each(|(slot, value)| *slot = value);
+        totals
+            .each()
+            .into_iter()
+            .zip(values)
+            .for_each(|(slot, value)| *slot = value);
         totals
     }
 
     /// Adds `other` field by field.
     pub(crate) fn add(&mut self, other: &Totals) {
-        self.each().into_iter().zip(other.values()).for_each(|(sum, value)| *sum += value);
+        self.each()
+            .into_iter()
+            .zip(other.values())
+            .for_each(|(sum, value)| *sum += value);
     }
 }
 

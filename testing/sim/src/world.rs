@@ -163,26 +163,51 @@ impl World {
     }
 
     fn of(settings: &Settings, plan: Plan) -> World {
-        let Plan { hosts, topology, clients, topics, faults, reserve, actions } = plan;
+        let Plan {
+            hosts,
+            topology,
+            clients,
+            topics,
+            faults,
+            reserve,
+            actions,
+        } = plan;
         let mut books = Books::default();
         books.topics = topics;
         books.cluster.trace = settings.notes.then(Vec::new);
-        books.cluster.exists = hosts.iter().any(|setup| setup.node.network.cluster.is_some());
+        books.cluster.exists = hosts
+            .iter()
+            .any(|setup| setup.node.network.cluster.is_some());
         books.contents.limit = hosts.first().map_or(0, |setup| setup.delivery_limit);
         books.contents.kills_are_crashes = hosts.iter().any(|setup| setup.kills_are_crashes);
         // An operator's move to another queue opens a second route.
-        let is_ordered =
-            topology == Some(Topology::Pipeline) && actions.iter().all(|action| action.kind != ActionKind::Move);
-        let spread = if is_ordered { Spread::OneRoute } else { Spread::AnyRoute };
-        let shared = hosts[0].queues.iter().filter(|name| name.starts_with(SHARED_PREFIX));
+        let is_ordered = topology == Some(Topology::Pipeline)
+            && actions.iter().all(|action| action.kind != ActionKind::Move);
+        let spread = if is_ordered {
+            Spread::OneRoute
+        } else {
+            Spread::AnyRoute
+        };
+        let shared = hosts[0]
+            .queues
+            .iter()
+            .filter(|name| name.starts_with(SHARED_PREFIX));
         books.shared = shared.map(|name| (name.clone(), spread)).collect();
         // A message can be too large for a broker, or for the byte limit of a queue.
-        let sizes_differ = hosts.iter().any(|setup| setup.node.max_message_bytes != hosts[0].node.max_message_bytes);
-        books.contents.peers_refuse =
-            sizes_differ || (topology.is_some() && actions.iter().any(|action| action.kind == ActionKind::Limit));
+        let sizes_differ = hosts
+            .iter()
+            .any(|setup| setup.node.max_message_bytes != hosts[0].node.max_message_bytes);
+        books.contents.peers_refuse = sizes_differ
+            || (topology.is_some()
+                && actions
+                    .iter()
+                    .any(|action| action.kind == ActionKind::Limit));
         let book = books.open("world".into());
-        let hosts: Vec<Host> =
-            hosts.into_iter().enumerate().map(|(number, setup)| Host::new(number, settings.seed, setup)).collect();
+        let hosts: Vec<Host> = hosts
+            .into_iter()
+            .enumerate()
+            .map(|(number, setup)| Host::new(number, settings.seed, setup))
+            .collect();
         let mut world = World {
             now_us: 0,
             heap: BinaryHeap::new(),
@@ -233,7 +258,12 @@ impl World {
         let mut protocols = Protocols::of_seed(settings.seed);
         for one in clients {
             let mut protocol = protocols.draw(&one.role);
-            if crate::plan::speaks_amqp091(settings.seed, &one.role, protocol, world.hosts.len() > 1) {
+            if crate::plan::speaks_amqp091(
+                settings.seed,
+                &one.role,
+                protocol,
+                world.hosts.len() > 1,
+            ) {
                 protocol = Protocol::Amqp091;
             }
             if let Role::Subscribe(subscriber) = &one.role {
@@ -250,16 +280,25 @@ impl World {
     /// Tells the checker what may cause a dead letter in this world.
     fn record_policy(&mut self) {
         let contents = &self.books.contents;
-        let has_limits = self.operators.actions.iter().any(|action| action.kind == ActionKind::Limit);
+        let has_limits = self
+            .operators
+            .actions
+            .iter()
+            .any(|action| action.kind == ActionKind::Limit);
         let reasons = [
             ("overflow", has_limits),
             ("refused", contents.peers_refuse),
             ("broker-crash", contents.kills_are_crashes),
         ];
-        let reasons: Vec<_> =
-            reasons.into_iter().filter_map(|(reason, is_allowed)| is_allowed.then_some(reason)).collect();
-        let policy =
-            Event::Policy { delivery_limit: contents.limit, client_limit: CLIENT_LIMIT, reasons: &reasons.join(" ") };
+        let reasons: Vec<_> = reasons
+            .into_iter()
+            .filter_map(|(reason, is_allowed)| is_allowed.then_some(reason))
+            .collect();
+        let policy = Event::Policy {
+            delivery_limit: contents.limit,
+            client_limit: CLIENT_LIMIT,
+            reasons: &reasons.join(" "),
+        };
         self.books.put(self.book, &policy);
     }
 
@@ -278,7 +317,8 @@ impl World {
 
     fn at(&mut self, at_us: u64, due: Due) {
         self.order += 1;
-        self.heap.push(Reverse((at_us.max(self.now_us), self.order, due)));
+        self.heap
+            .push(Reverse((at_us.max(self.now_us), self.order, due)));
     }
 
     fn run(mut self) -> Verdict {
@@ -295,9 +335,14 @@ impl World {
             self.books.set_now(at);
             self.steps += 1;
             match due {
-                Due::Net(stream, to_client) => {
-                    self.arrive(stream, if to_client { Way::ToClient } else { Way::ToBroker })
-                }
+                Due::Net(stream, to_client) => self.arrive(
+                    stream,
+                    if to_client {
+                        Way::ToClient
+                    } else {
+                        Way::ToBroker
+                    },
+                ),
                 Due::Turn(host) => {
                     if self.hosts[host]
                         .process
@@ -308,7 +353,11 @@ impl World {
                     }
                 }
                 Due::Disk(host) => {
-                    if self.hosts[host].process.as_ref().is_some_and(|process| process.disk_at == Some(at)) {
+                    if self.hosts[host]
+                        .process
+                        .as_ref()
+                        .is_some_and(|process| process.disk_at == Some(at))
+                    {
                         self.advance(host);
                     }
                 }
@@ -341,18 +390,37 @@ impl World {
 
     fn verdict(mut self) -> Verdict {
         for host in &self.hosts {
-            let Some(process) = &host.process else { continue };
+            let Some(process) = &host.process else {
+                continue;
+            };
             for shard in 0..host.setup.shards {
                 if let Err(why) = process.node.shard(ShardId(shard)).audit() {
-                    self.breaches.push(Breach::new("audit", format!("{} shard {shard}: {why}", host.name)));
+                    self.breaches.push(Breach::new(
+                        "audit",
+                        format!("{} shard {shard}: {why}", host.name),
+                    ));
                 }
             }
         }
         for what in std::mem::take(&mut self.books.contents.wrong) {
             self.breaches.push(Breach::new("I10", what));
         }
-        self.breaches.extend(self.books.topics.oracle.violations().into_iter().map(|what| Breach::new("topic", what)));
-        self.breaches.extend(self.books.cluster.oracle.violations().into_iter().map(cluster::breach));
+        self.breaches.extend(
+            self.books
+                .topics
+                .oracle
+                .violations()
+                .into_iter()
+                .map(|what| Breach::new("topic", what)),
+        );
+        self.breaches.extend(
+            self.books
+                .cluster
+                .oracle
+                .violations()
+                .into_iter()
+                .map(cluster::breach),
+        );
         for what in std::mem::take(&mut self.wrong) {
             self.breaches.push(Breach::new("protocol", what));
         }
@@ -372,17 +440,30 @@ impl World {
             virtual_us: self.now_us,
             compacted: self.hosts.iter().map(Host::compacted).sum(),
         };
-        let Judgment { report, files } = judgment::judge(self.books, self.hosts.len(), &mut self.digest);
+        let Judgment { report, files } =
+            judgment::judge(self.books, self.hosts.len(), &mut self.digest);
         match report {
             Ok(report) => {
                 let violations = report.violations().iter();
-                self.breaches.extend(violations.map(|one| Breach::new(one.invariant.code(), one.to_string())));
+                self.breaches.extend(
+                    violations.map(|one| Breach::new(one.invariant.code(), one.to_string())),
+                );
             }
             Err(error) => self.breaches.push(Breach::new("history", error)),
         }
-        let (digest, breaches, hits, coverage) = (self.digest.value(), self.breaches, self.hits, self.coverage);
+        let (digest, breaches, hits, coverage) =
+            (self.digest.value(), self.breaches, self.hits, self.coverage);
         let notes = self.notes.unwrap_or_default();
-        Verdict { digest, totals, breaches, hits, coverage, faults: self.injected, files, notes }
+        Verdict {
+            digest,
+            totals,
+            breaches,
+            hits,
+            coverage,
+            faults: self.injected,
+            files,
+            notes,
+        }
     }
 
     fn note(&mut self, what: impl FnOnce(&World) -> String) {
@@ -422,7 +503,9 @@ impl World {
                     self.want_turn(host, 4);
                 }
             }
-            (Way::ToClient, Remote::Client(client)) if !left && self.people[client].stream == Some(stream) => {
+            (Way::ToClient, Remote::Client(client))
+                if !left && self.people[client].stream == Some(stream) =>
+            {
                 self.step(client)
             }
             (Way::ToClient, _) => {
@@ -474,7 +557,9 @@ impl World {
         let mut read = Vec::new();
         let mut later = Vec::new();
         {
-            let Host { process, starts, .. } = &mut self.hosts[host];
+            let Host {
+                process, starts, ..
+            } = &mut self.hosts[host];
             let Some(process) = process else { return };
             process.turn_at = None;
             let ready = std::mem::take(&mut process.ready);
@@ -491,13 +576,26 @@ impl World {
                 }
                 let (shard, connection) = (ShardId(one.shard), ConnectionId(stream as u64));
                 if !one.accepted {
-                    let peer =
-                        one.client().map_or_else(|| format!("peer:{stream}"), |client| format!("client:{client}"));
-                    let endpoint = Endpoint { peer, local: "sim:0".into(), loopback: true };
+                    let peer = one.client().map_or_else(
+                        || format!("peer:{stream}"),
+                        |client| format!("client:{client}"),
+                    );
+                    let endpoint = Endpoint {
+                        peer,
+                        local: "sim:0".into(),
+                        loopback: true,
+                    };
                     inputs.push(match one.remote {
-                        Remote::Broker { token: Some(token), .. } => {
-                            (shard, Input::Connected { token, connection, endpoint })
-                        }
+                        Remote::Broker {
+                            token: Some(token), ..
+                        } => (
+                            shard,
+                            Input::Connected {
+                                token,
+                                connection,
+                                endpoint,
+                            },
+                        ),
                         Remote::Client(client) => (
                             shard,
                             Input::Established {
@@ -506,7 +604,13 @@ impl World {
                                 security: listener(self.people[client].protocol),
                             },
                         ),
-                        _ => (shard, Input::Accepted { connection, endpoint }),
+                        _ => (
+                            shard,
+                            Input::Accepted {
+                                connection,
+                                endpoint,
+                            },
+                        ),
                     });
                 }
                 read.push(stream);
@@ -518,10 +622,22 @@ impl World {
                 if !inbox.is_empty() {
                     self.digest.number(self.now_us << 20 | stream as u64);
                     self.digest.add(inbox);
-                    inputs.push((shard, Input::Received { connection, bytes: inbox }));
+                    inputs.push((
+                        shard,
+                        Input::Received {
+                            connection,
+                            bytes: inbox,
+                        },
+                    ));
                 }
                 if self.net.is_ended(stream, Way::ToBroker) {
-                    inputs.push((shard, Input::Lost { connection, how: Lost::Eof }));
+                    inputs.push((
+                        shard,
+                        Input::Lost {
+                            connection,
+                            how: Lost::Eof,
+                        },
+                    ));
                 }
             }
             for (shard, id, command) in std::mem::take(&mut process.commands) {
@@ -594,15 +710,25 @@ impl World {
                 // Only nodes log in. Their shard has checked the proof, and waits for the throttle.
                 Effect::CheckLogin(check) => {
                     if let Some(process) = &mut self.hosts[host].process {
-                        process.shell_inputs.push((shard, Input::Mail(check.answer(packhorse_broker::Verdict::Right))));
+                        process.shell_inputs.push((
+                            shard,
+                            Input::Mail(check.answer(packhorse_broker::Verdict::Right)),
+                        ));
                     }
                     self.want_turn(host, 100);
                 }
                 Effect::Stopped => self.stopped(host),
-                Effect::Log { level, connection, text } => self.note(|world| {
+                Effect::Log {
+                    level,
+                    connection,
+                    text,
+                } => self.note(|world| {
                     let client = connection.and_then(|id| world.net.get(id.0 as usize).client());
                     let client = client.map_or("-".into(), |client| client.to_string());
-                    format!("{} shard {} {level:?}, client {client}: {text}", world.hosts[host].name, shard.0)
+                    format!(
+                        "{} shard {} {level:?}, client {client}: {text}",
+                        world.hosts[host].name, shard.0
+                    )
                 }),
                 Effect::Connect { token, address, .. } => self.dial(host, shard, token, &address),
                 Effect::Forward(_) => unreachable!("simulated nodes share no database"),
@@ -613,15 +739,23 @@ impl World {
 
     /// Writes as much of a broker's output for a connection as the stream has space for.
     fn write(&mut self, host: usize, shard: ShardId, stream: usize) {
-        if self.net.get(stream).forgotten || self.net.get(stream).generation != self.hosts[host].starts {
+        if self.net.get(stream).forgotten
+            || self.net.get(stream).generation != self.hosts[host].starts
+        {
             return;
         }
         let closing = self.net.get(stream).closing;
         // On a close, write all remaining output even if the peer is not reading. A real socket would eventually time
         // out.
-        let capacity = if closing { usize::MAX } else { self.net.free_bytes(stream, Way::ToClient) };
+        let capacity = if closing {
+            usize::MAX
+        } else {
+            self.net.free_bytes(stream, Way::ToClient)
+        };
         let mut bytes = self.net.buffer();
-        let Some(process) = &mut self.hosts[host].process else { return };
+        let Some(process) = &mut self.hosts[host].process else {
+            return;
+        };
         let node = process.node.shard_mut(shard);
         let connection = ConnectionId(stream as u64);
         let mut more = false;
@@ -676,7 +810,9 @@ impl World {
     /// Schedules a client's next step for the time that the client asks for.
     fn schedule_client(&mut self, client: usize) {
         let person = &mut self.people[client];
-        let Some(at) = person.next_at(self.now_us) else { return };
+        let Some(at) = person.next_at(self.now_us) else {
+            return;
+        };
         let at = at.max(self.now_us + 1);
         if person.alarm_at.is_none_or(|known| known > at) {
             person.alarm_at = Some(at);
@@ -700,9 +836,23 @@ impl World {
         if !self.people[client].is_connected() {
             self.connect(client);
         }
-        let World { now_us, net, people, books, press, wrong, .. } = self;
+        let World {
+            now_us,
+            net,
+            people,
+            books,
+            press,
+            wrong,
+            ..
+        } = self;
         let person = &mut people[client];
-        let mut around = Around { now_us: *now_us, books, book: person.book, press, wrong };
+        let mut around = Around {
+            now_us: *now_us,
+            books,
+            book: person.book,
+            press,
+            wrong,
+        };
         let (mut over, mut wake_broker) = (None, false);
         if let Some(stream) = person.stream
             && person.asleep_until <= *now_us
@@ -758,9 +908,22 @@ impl World {
     fn leave(&mut self, client: usize, stream: usize) {
         self.net.get_mut(stream).left = true;
         self.net.read(stream, Way::ToClient);
-        let World { now_us, people, books, press, wrong, .. } = self;
+        let World {
+            now_us,
+            people,
+            books,
+            press,
+            wrong,
+            ..
+        } = self;
         let person = &mut people[client];
-        let mut around = Around { now_us: *now_us, books, book: person.book, press, wrong };
+        let mut around = Around {
+            now_us: *now_us,
+            books,
+            book: person.book,
+            press,
+            wrong,
+        };
         person.lost(&mut around);
         self.end_stream_faults(stream);
     }
@@ -772,16 +935,24 @@ impl World {
             return;
         }
         // The final consumers inspect particular nodes.
-        let is_balanced = self.director.is_some() && !matches!(person.role, Role::Consume(_) if !person.roams());
+        let is_balanced =
+            self.director.is_some() && !matches!(person.role, Role::Consume(_) if !person.roams());
         if is_balanced || person.roams() {
             person.host = self.draw.below(self.hosts.len());
         }
         let host = person.host;
         let is_held_back = matches!(person.role, Role::Consume(_))
-            && self.hosts[host].sole_consumer.is_some_and(|sole| sole != client);
+            && self.hosts[host]
+                .sole_consumer
+                .is_some_and(|sole| sole != client);
         let is_refused = is_held_back || is_balanced && !Director::admits(self, host, client);
         let person = &mut self.people[client];
-        if is_refused || self.hosts[host].process.as_ref().is_none_or(|process| process.stopping.is_some()) {
+        if is_refused
+            || self.hosts[host]
+                .process
+                .as_ref()
+                .is_none_or(|process| process.stopping.is_some())
+        {
             // The connection is refused, so the client retries later.
             person.connects_at = Some(self.now_us + self.draw.range(5_000, 60_000));
             return;
@@ -801,7 +972,11 @@ impl World {
     /// Counts the unconfirmed messages and unsettled deliveries at the clients of a broker and of the brokers linked to
     /// it.
     fn in_flight(&self, host: usize) -> u64 {
-        self.people.iter().filter(|person| person.host == host || self.is_linked()).map(Person::in_flight).sum()
+        self.people
+            .iter()
+            .filter(|person| person.host == host || self.is_linked())
+            .map(Person::in_flight)
+            .sum()
     }
 
     fn is_linked(&self) -> bool {

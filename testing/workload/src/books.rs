@@ -47,13 +47,25 @@ pub struct Books {
 impl Books {
     /// Returns the histories for one of several processes. Its link and transaction numbers start after `first`.
     pub fn numbered_from(first: u32) -> Books {
-        Books { links: first, txs: first.into(), ..Books::default() }
+        Books {
+            links: first,
+            txs: first.into(),
+            ..Books::default()
+        }
     }
 
     /// Adds a participant in virtual time, and returns its number.
     pub fn open(&mut self, process: String) -> usize {
         let clock = "virtual".into();
-        self.open_with(&Header { run: RUN, process, pid: 0, incarnation: 0, clock, mono_ns: 0, wall_ns: 0 })
+        self.open_with(&Header {
+            run: RUN,
+            process,
+            pid: 0,
+            incarnation: 0,
+            clock,
+            mono_ns: 0,
+            wall_ns: 0,
+        })
     }
 
     /// Adds a participant, and returns its number.
@@ -106,23 +118,36 @@ impl Books {
             Event::Send { .. } => self.sent += 1,
             Event::SentOk { .. } => self.confirmed += 1,
             Event::Recv { .. } => self.received += 1,
-            Event::Ack { confirmed: false, .. } => self.acknowledged += 1,
+            Event::Ack {
+                confirmed: false, ..
+            } => self.acknowledged += 1,
             Event::Dlq { .. } => self.dead_letters += 1,
             _ => {}
         }
-        self.files[who].1.put(at_ns, event).expect("a vector takes everything");
+        self.files[who]
+            .1
+            .put(at_ns, event)
+            .expect("a vector takes everything");
     }
 
     /// Ends all histories, and returns each with its participant's name.
     pub fn into_files(self) -> Vec<(String, Vec<u8>)> {
-        let close = |writer: BinaryWriter<Vec<u8>>| writer.into_inner().expect("a vector takes everything");
-        self.files.into_iter().map(|(name, writer)| (name, close(writer))).collect()
+        let close =
+            |writer: BinaryWriter<Vec<u8>>| writer.into_inner().expect("a vector takes everything");
+        self.files
+            .into_iter()
+            .map(|(name, writer)| (name, close(writer)))
+            .collect()
     }
 }
 
 /// Returns the name of a broker's queue in the history.
 pub fn queue_name(host: usize, queue: &str) -> String {
-    if queue.starts_with(SHARED_PREFIX) { queue.to_owned() } else { format!("{}/{queue}", host_name(host)) }
+    if queue.starts_with(SHARED_PREFIX) {
+        queue.to_owned()
+    } else {
+        format!("{}/{queue}", host_name(host))
+    }
 }
 
 /// Returns the name of a broker in the history.

@@ -1,8 +1,8 @@
 //! The clients and operators of a cluster behind a load balancer. Their host picks a node for every connection.
 
 use crate::client::{
-    Consumer, Grouping, In, Manager, Manner, Out, Producer, Publisher, Queue, Role, Routine, Subscriber, Transactor,
-    Use, Visitor, Work,
+    Consumer, Grouping, In, Manager, Manner, Out, Producer, Publisher, Queue, Role, Routine,
+    Subscriber, Transactor, Use, Visitor, Work,
 };
 use crate::draw::Draw;
 use crate::message::Habits;
@@ -47,7 +47,14 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Rule; 6] = [Rule::Exclusive, Rule::Homed, Rule::Grouped, Rule::Busy, Rule::Brief, Rule::ClientId];
+    pub const ALL: [Rule; 6] = [
+        Rule::Exclusive,
+        Rule::Homed,
+        Rule::Grouped,
+        Rule::Busy,
+        Rule::Brief,
+        Rule::ClientId,
+    ];
 
     fn routine(self) -> Routine {
         let (queue, grouping) = match self {
@@ -59,11 +66,23 @@ impl Rule {
             Rule::ClientId => ("net.rivals", Grouping::None),
         };
         let (step_us, stay_us) = (200_000, 500_000);
-        Routine { queue, grouping, backlog: 0, credit: 0, step_us, stay_us, takes_one: false, client_id: None }
+        Routine {
+            queue,
+            grouping,
+            backlog: 0,
+            credit: 0,
+            step_us,
+            stay_us,
+            takes_one: false,
+            client_id: None,
+        }
     }
 
     /// Returns the queue to declare before the visitors start, with a setting and its value.
-    pub fn declaration(self, draw: &mut Draw) -> Option<(&'static str, &'static str, &'static str)> {
+    pub fn declaration(
+        self,
+        draw: &mut Draw,
+    ) -> Option<(&'static str, &'static str, &'static str)> {
         match self {
             // Without the setting, only its consumers make the queue exclusive.
             Rule::Exclusive if draw.chance(50) => Some((self.routine().queue, "exclusive", "true")),
@@ -75,20 +94,73 @@ impl Rule {
     /// Returns the clients that check the rule.
     pub fn visitors(self, draw: &mut Draw) -> Vec<Role> {
         let base = self.routine();
-        let (producer, consumer) = (Routine { backlog: 1, ..base }, Routine { credit: 3, step_us: 120_000, ..base });
-        let rival = Routine { client_id: Some("rival"), backlog: 50, step_us: 500_000, ..base };
-        let routines = match self {
-            Rule::Exclusive | Rule::Homed | Rule::Grouped => vec![Routine { backlog: 10, ..base }, consumer, consumer],
-            Rule::Busy => vec![producer, Routine { backlog: 4, credit: 1, stay_us: 2 * WAIT_LIMIT_US, ..consumer }],
-            Rule::Brief => vec![producer, Routine { credit: 1, takes_one: true, ..base }],
-            Rule::ClientId => vec![rival, rival, Routine { credit: 100, step_us: 60_000, ..base }],
+        let (producer, consumer) = (
+            Routine { backlog: 1, ..base },
+            Routine {
+                credit: 3,
+                step_us: 120_000,
+                ..base
+            },
+        );
+        let rival = Routine {
+            client_id: Some("rival"),
+            backlog: 50,
+            step_us: 500_000,
+            ..base
         };
-        routines.into_iter().map(|routine| visitor(routine, draw)).collect()
+        let routines = match self {
+            Rule::Exclusive | Rule::Homed | Rule::Grouped => vec![
+                Routine {
+                    backlog: 10,
+                    ..base
+                },
+                consumer,
+                consumer,
+            ],
+            Rule::Busy => vec![
+                producer,
+                Routine {
+                    backlog: 4,
+                    credit: 1,
+                    stay_us: 2 * WAIT_LIMIT_US,
+                    ..consumer
+                },
+            ],
+            Rule::Brief => vec![
+                producer,
+                Routine {
+                    credit: 1,
+                    takes_one: true,
+                    ..base
+                },
+            ],
+            Rule::ClientId => vec![
+                rival,
+                rival,
+                Routine {
+                    credit: 100,
+                    step_us: 60_000,
+                    ..base
+                },
+            ],
+        };
+        routines
+            .into_iter()
+            .map(|routine| visitor(routine, draw))
+            .collect()
     }
 
     /// Returns a client that empties the rule's queue.
     pub fn final_visitor(self, draw: &mut Draw) -> Role {
-        visitor(Routine { credit: 20, step_us: 20_000, stay_us: 1 << 40, ..self.routine() }, draw)
+        visitor(
+            Routine {
+                credit: 20,
+                step_us: 20_000,
+                stay_us: 1 << 40,
+                ..self.routine()
+            },
+            draw,
+        )
     }
 
     /// Returns how often the rule has been checked.
@@ -116,19 +188,40 @@ pub fn subscribers(topics: &mut Topics, is_immediate: bool) -> Vec<Role> {
     topics.oracle.allow_any_order();
     let subscribe = |(address, is_selective)| {
         let reached_from = is_immediate.then_some(0).into_iter().collect();
-        let listener = Listener { address, is_durable: true, is_selective, reached_from, ..Listener::default() };
+        let listener = Listener {
+            address,
+            is_durable: true,
+            is_selective,
+            reached_from,
+            ..Listener::default()
+        };
         Role::Subscribe(Subscriber::new(topics.add(listener), 10))
     };
-    [(TOPIC, false), ("topic://net.topics.*", true)].map(subscribe).into()
+    [(TOPIC, false), ("topic://net.topics.*", true)]
+        .map(subscribe)
+        .into()
 }
 
 /// Returns the clients of [`QUEUE`] and a publisher, which work for about `steps` times `step_us`. No producer resends,
 /// because only a queue with a home recognizes a duplicate from another node.
 pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
-    let habits = Habits { volatile: 0, priorities: 20, settled: 0, huge: 0, huge_percent: 0 };
+    let habits = Habits {
+        volatile: 0,
+        priorities: 20,
+        settled: 0,
+        huge: 0,
+        huge_percent: 0,
+    };
     let outs = |messages| vec![Out::new(Queue::new(0, QUEUE), habits, 20, messages)];
     let ins = |careful| {
-        let manner = Manner { careful, presettled: false, credit: 10, hold: 4, hold_us: step_us, accepts: 90 };
+        let manner = Manner {
+            careful,
+            presettled: false,
+            credit: 10,
+            hold: 4,
+            hold_us: step_us,
+            accepts: 90,
+        };
         vec![In::new(Queue::new(0, QUEUE), Use::Consume, manner)]
     };
     let mut consumer = Consumer::new(ins(true), Use::Consume, fork(draw), 400_000);
@@ -137,11 +230,29 @@ pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
     let mut manager = Manager::new(work(), 0, fork(draw), steps / 6, step_us / 8, None);
     manager.postponed = draw.below(3);
     vec![
-        Role::Produce(Producer::new(outs(2 * steps), fork(draw), 2, step_us, 600_000)),
+        Role::Produce(Producer::new(
+            outs(2 * steps),
+            fork(draw),
+            2,
+            step_us,
+            600_000,
+        )),
         Role::Consume(consumer),
-        Role::Transact(Box::new(Transactor::new(work(), 0, fork(draw), steps / 6, step_us / 2))),
+        Role::Transact(Box::new(Transactor::new(
+            work(),
+            0,
+            fork(draw),
+            steps / 6,
+            step_us / 2,
+        ))),
         Role::Manage(Box::new(manager)),
-        Role::Publish(Box::new(Publisher::new(0, fork(draw), steps, 40, 7 * step_us))),
+        Role::Publish(Box::new(Publisher::new(
+            0,
+            fork(draw),
+            steps,
+            40,
+            7 * step_us,
+        ))),
     ]
 }
 

@@ -73,9 +73,16 @@ impl std::str::FromStr for Protocol {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Protocol, String> {
-        let found = Protocol::ALL.into_iter().chain([Protocol::Core]).find(|protocol| protocol.name() == name);
-        found
-            .ok_or_else(|| format!("the protocol must be one of {:?}, got {name:?}", Protocol::ALL.map(Protocol::name)))
+        let found = Protocol::ALL
+            .into_iter()
+            .chain([Protocol::Core])
+            .find(|protocol| protocol.name() == name);
+        found.ok_or_else(|| {
+            format!(
+                "the protocol must be one of {:?}, got {name:?}",
+                Protocol::ALL.map(Protocol::name)
+            )
+        })
     }
 }
 
@@ -86,7 +93,10 @@ pub enum Event {
     /// The login has succeeded. `broker` is the id for named commits, which only AMQP has.
     Opened { broker: Option<[u8; 16]> },
     /// A link is open. `temporary` is the address that the broker has created for it.
-    Attached { link: u64, temporary: Option<String> },
+    Attached {
+        link: u64,
+        temporary: Option<String>,
+    },
     /// A delivery has used its credit, and has not arrived in full.
     Arriving { link: u64 },
     /// A message has arrived.
@@ -98,7 +108,12 @@ pub enum Event {
     /// The answer to [`Connection::drain`].
     Drained { link: u64 },
     /// The answer to a send. Over AMQP, `Decision::Transactional` accepts it into its transaction.
-    Outcome { link: u64, sequence: u64, decision: Decision, reason: String },
+    Outcome {
+        link: u64,
+        sequence: u64,
+        decision: Decision,
+        reason: String,
+    },
     /// The settlement of a delivery is durable.
     Confirmed { link: u64, delivery: u32 },
     /// The answer to a transaction request.
@@ -115,7 +130,9 @@ impl Event {
     /// Returns the link that the event is about.
     pub fn link(&self) -> Option<u64> {
         match self {
-            Event::Delivered(delivery) | Event::Retained(delivery) | Event::Poisoned(delivery) => Some(delivery.link),
+            Event::Delivered(delivery) | Event::Retained(delivery) | Event::Poisoned(delivery) => {
+                Some(delivery.link)
+            }
             Event::Attached { link, .. }
             | Event::Arriving { link }
             | Event::Drained { link }
@@ -146,12 +163,21 @@ pub struct Delivery {
 
 impl Delivery {
     fn with_body(link: u64, number: u32, count: u32, body: &[u8]) -> Delivery {
-        Delivery { link, number, settled: false, count, bytes: body.into(), amqp_body: None }
+        Delivery {
+            link,
+            number,
+            settled: false,
+            count,
+            bytes: body.into(),
+            amqp_body: None,
+        }
     }
 
     /// Returns the body.
     pub fn body(&self) -> &[u8] {
-        self.amqp_body.clone().map_or(&self.bytes, |range| &self.bytes[range])
+        self.amqp_body
+            .clone()
+            .map_or(&self.bytes, |range| &self.bytes[range])
     }
 
     /// Returns the encoded message, if it came over AMQP.
@@ -194,7 +220,12 @@ pub trait Connection: Send {
     fn is_open(&self) -> bool;
 
     /// Opens a producing link. Only AMQP has `numbering`.
-    fn open_sender(&mut self, link: u64, address: &str, numbering: Option<&Numbering>) -> Result<(), Lost>;
+    fn open_sender(
+        &mut self,
+        link: u64,
+        address: &str,
+        numbering: Option<&Numbering>,
+    ) -> Result<(), Lost>;
 
     /// Returns whether a sender or coordinator link accepts another message.
     fn can_send(&self, link: u64) -> bool;
@@ -220,7 +251,13 @@ pub trait Connection: Send {
     fn drain(&mut self, link: u64) -> Result<(), Lost>;
 
     /// OpenWire and STOMP can only accept, or reject outside a transaction.
-    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost>;
+    fn settle(
+        &mut self,
+        link: u64,
+        delivery: u32,
+        verdict: Verdict<'_>,
+        tx: Option<&[u8]>,
+    ) -> Result<(), Lost>;
 
     /// Closes a consuming link. Over OpenWire, it reports that the application has seen deliveries up to `last_seen`.
     fn close_receiver(&mut self, link: u64, last_seen: Option<u32>) -> Result<(), Lost>;
@@ -300,7 +337,10 @@ impl Transport {
     /// Returns whether a heartbeat is due.
     fn tick(&mut self, now_ms: u64) -> Result<bool, Lost> {
         if now_ms >= self.received_ms + 2 * self.idle_ms {
-            return Err(format!("the broker has sent nothing for {} ms", 2 * self.idle_ms));
+            return Err(format!(
+                "the broker has sent nothing for {} ms",
+                2 * self.idle_ms
+            ));
         }
         let is_due = now_ms >= self.heartbeat_ms;
         if is_due {

@@ -85,16 +85,27 @@ impl Contents {
 
     /// Notes that the broker has confirmed a rejection in this queue.
     pub(crate) fn confirm_rejection(&mut self, at_ns: u64, message: MessageId, queue: &str) {
-        self.expected.entry(message).or_default().committed_rejection = Some((at_ns, queue.to_owned()));
+        self.expected
+            .entry(message)
+            .or_default()
+            .committed_rejection = Some((at_ns, queue.to_owned()));
     }
 
     /// Notes that the broker has confirmed the return of a message.
-    pub(crate) fn confirm_return(&mut self, at_ns: u64, message: MessageId, modification: Modification, queue: &str) {
+    pub(crate) fn confirm_return(
+        &mut self,
+        at_ns: u64,
+        message: MessageId,
+        modification: Modification,
+        queue: &str,
+    ) {
         if modification == Modification::default() {
             return;
         }
         let expected = self.expected.entry(message).or_default();
-        expected.added.extend(modification.added.map(|number| (at_ns, number)));
+        expected
+            .added
+            .extend(modification.added.map(|number| (at_ns, number)));
         if modification.failed {
             expected.failed.push((at_ns, queue.to_owned()));
         }
@@ -102,34 +113,67 @@ impl Contents {
 
     /// Checks a delivery, and adds any violations to `wrong`.
     pub(crate) fn check(&mut self, delivery: &Delivery<'_>) {
-        let &Delivery { message, bytes, queue, dead, attached_ns } = delivery;
+        let &Delivery {
+            message,
+            bytes,
+            queue,
+            dead,
+            attached_ns,
+        } = delivery;
         let none = Expected::default();
         let expected = self.expected.get(&message).unwrap_or(&none);
-        if expected.added.is_empty() && expected.failed.is_empty() && expected.committed_rejection.is_none() && !dead {
+        if expected.added.is_empty()
+            && expected.failed.is_empty()
+            && expected.committed_rejection.is_none()
+            && !dead
+        {
             return;
         }
-        let Ok(view) = MessageView::parse(bytes, &Limits::default()) else { return };
+        let Ok(view) = MessageView::parse(bytes, &Limits::default()) else {
+            return;
+        };
         let annotation = |key: &str| view.message_annotations().and_then(|map| map.get(key));
         let mut wrong = Vec::new();
         for (_, number) in expected.added.iter().filter(|(at, _)| *at < attached_ns) {
             let name = Contents::name(*number);
             if annotation(&name).and_then(|value| value.as_u32()) != Some(*number) {
-                wrong.push(format!("what was added to it when it was given back, {name}, is not there any more"));
+                wrong.push(format!(
+                    "what was added to it when it was given back, {name}, is not there any more"
+                ));
             }
         }
-        let failed = expected.failed.iter().filter(|(at, _)| *at < attached_ns).count() as u64;
-        let here = expected.failed.iter().filter(|(at, of)| *at < attached_ns && of == queue).count() as u64;
+        let failed = expected
+            .failed
+            .iter()
+            .filter(|(at, _)| *at < attached_ns)
+            .count() as u64;
+        let here = expected
+            .failed
+            .iter()
+            .filter(|(at, of)| *at < attached_ns && of == queue)
+            .count() as u64;
         if !dead && self.limit > 0 && here >= u64::from(self.limit) {
-            wrong.push(format!("it was given back as failed {here} times, and gets {} attempts", self.limit));
+            wrong.push(format!(
+                "it was given back as failed {here} times, and gets {} attempts",
+                self.limit
+            ));
         }
         // An operator may have moved the message back from the dead-letter queue, in which case it has a reason
         // annotation.
-        let again = expected.committed_rejection.as_ref().is_some_and(|(at, of)| *at < attached_ns && of == queue);
+        let again = expected
+            .committed_rejection
+            .as_ref()
+            .is_some_and(|(at, of)| *at < attached_ns && of == queue);
         if again && !dead && annotation("x-opt-packhorse-reason").is_none() {
-            wrong.push("it was rejected in a transaction that was committed, and is there still".to_owned());
+            wrong.push(
+                "it was rejected in a transaction that was committed, and is there still"
+                    .to_owned(),
+            );
         }
         if dead {
-            let reason = annotation("x-opt-packhorse-reason").and_then(|value| value.as_str()).unwrap_or("none");
+            let reason = annotation("x-opt-packhorse-reason")
+                .and_then(|value| value.as_str())
+                .unwrap_or("none");
             // A rejected delivery adds one to the count. Confirmed failed attempts are already in `failed`.
             let (least, is_allowed) = match reason {
                 "rejected" => (failed + 1, expected.rejected),
@@ -140,13 +184,23 @@ impl Contents {
                 "broker-crash" => (0, self.kills_are_crashes),
                 _ => (0, false),
             };
-            let deliveries = annotation("x-opt-packhorse-deliveries").and_then(|value| value.as_u32()).map(u64::from);
+            let deliveries = annotation("x-opt-packhorse-deliveries")
+                .and_then(|value| value.as_u32())
+                .map(u64::from);
             if !is_allowed {
-                wrong.push(format!("it is a dead letter, and its reason cannot be `{reason}`"));
+                wrong.push(format!(
+                    "it is a dead letter, and its reason cannot be `{reason}`"
+                ));
             } else if deliveries.is_none_or(|deliveries| deliveries < least) {
-                wrong.push(format!("its dead letter speaks of {deliveries:?} deliveries, and there were {least}"));
+                wrong.push(format!(
+                    "its dead letter speaks of {deliveries:?} deliveries, and there were {least}"
+                ));
             }
         }
-        self.wrong.extend(wrong.into_iter().map(|what| format!("message {message}, queue {queue}: {what}")));
+        self.wrong.extend(
+            wrong
+                .into_iter()
+                .map(|what| format!("message {message}, queue {queue}: {what}")),
+        );
     }
 }

@@ -8,7 +8,9 @@ pub struct Draw(u64);
 impl Draw {
     /// Returns the generator for one concern.
     pub fn new(seed: u64, concern: u64) -> Draw {
-        let mut draw = Draw(seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ concern.wrapping_mul(0xd6e8_feb8_6659_fd93));
+        let mut draw = Draw(
+            seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ concern.wrapping_mul(0xd6e8_feb8_6659_fd93),
+        );
         draw.number();
         draw
     }

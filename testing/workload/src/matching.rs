@@ -53,15 +53,24 @@ impl Matching {
     /// Returns the settings that the queues need.
     pub fn address_rule(self) -> Option<AddressRule> {
         let mut settings = PolicyPatch::default();
-        settings.set("last_value_key", DUPLICATE_ID).expect("the setting is valid");
+        settings
+            .set("last_value_key", DUPLICATE_ID)
+            .expect("the setting is valid");
         (self == Matching::Neutral).then(|| AddressRule::new(Pattern::any(), settings))
     }
 
     /// Returns the labels of a message. A resend gets the same labels.
     pub(crate) fn labels(self, id: MessageId) -> Labels<'static> {
         if let Matching::Alternating { is_grouped } = self {
-            let (color, group) = (Some(COLORS[id.sequence as usize % 2]), is_grouped.then_some(GROUPS[0]));
-            return Labels { color, group, closes_group: false };
+            let (color, group) = (
+                Some(COLORS[id.sequence as usize % 2]),
+                is_grouped.then_some(GROUPS[0]),
+            );
+            return Labels {
+                color,
+                group,
+                closes_group: false,
+            };
         }
         if self != Matching::Selective {
             return Labels::default();
@@ -70,7 +79,9 @@ impl Matching {
         Labels {
             color: Some(COLORS[draw.below(COLORS.len())]),
             // A producer keeps to one group, so the checker's order per producer is the order within groups.
-            group: GROUPS.get(id.producer as usize % (2 * GROUPS.len())).copied(),
+            group: GROUPS
+                .get(id.producer as usize % (2 * GROUPS.len()))
+                .copied(),
             closes_group: draw.chance(5),
         }
     }
@@ -78,8 +89,14 @@ impl Matching {
     pub(crate) fn draw_terms(self, draw: &mut Draw) -> Option<Terms> {
         let is_selective = self == Matching::Selective;
         (self != Matching::None).then(|| {
-            let (selector, colors) = SELECTORS[draw.below(if is_selective { SELECTORS.len() } else { 3 })];
-            Terms { selector, colors, priority: draw.below(2) as u8, exclusive: is_selective && draw.chance(10) }
+            let (selector, colors) =
+                SELECTORS[draw.below(if is_selective { SELECTORS.len() } else { 3 })];
+            Terms {
+                selector,
+                colors,
+                priority: draw.below(2) as u8,
+                exclusive: is_selective && draw.chance(10),
+            }
         })
     }
 }
@@ -105,11 +122,22 @@ pub struct Terms {
 impl Terms {
     /// Returns the terms of a consumer that selects one color.
     pub fn only(color: &str) -> Terms {
-        let (selector, colors) = SELECTORS.into_iter().find(|(_, colors)| *colors == [color]).expect("a known color");
-        Terms { selector, colors, priority: 0, exclusive: false }
+        let (selector, colors) = SELECTORS
+            .into_iter()
+            .find(|(_, colors)| *colors == [color])
+            .expect("a known color");
+        Terms {
+            selector,
+            colors,
+            priority: 0,
+            exclusive: false,
+        }
     }
 
     pub(crate) fn selects(&self, matching: Matching, id: MessageId) -> bool {
-        matching.labels(id).color.is_none_or(|color| self.colors.contains(&color))
+        matching
+            .labels(id)
+            .color
+            .is_none_or(|color| self.colors.contains(&color))
     }
 }

@@ -23,7 +23,12 @@ pub struct Shape {
 
 impl Default for Shape {
     fn default() -> Shape {
-        Shape { size: 100, persistent: true, priority: 4, settled: false }
+        Shape {
+            size: 100,
+            persistent: true,
+            priority: 4,
+            settled: false,
+        }
     }
 }
 
@@ -59,7 +64,11 @@ impl Habits {
         Shape {
             size: size as usize,
             persistent: !draw.chance(self.volatile),
-            priority: if draw.chance(self.priorities) { draw.range(0, 9) as u8 } else { 4 },
+            priority: if draw.chance(self.priorities) {
+                draw.range(0, 9) as u8
+            } else {
+                4
+            },
             settled: draw.chance(self.settled),
         }
     }
@@ -97,7 +106,10 @@ impl Default for Press {
 
 impl Press {
     pub(crate) fn matching(&self, queue: &str) -> Matching {
-        self.matching_by_queue.iter().find(|(name, _)| *name == queue).map_or(self.matching, |(_, matching)| *matching)
+        self.matching_by_queue
+            .iter()
+            .find(|(name, _)| *name == queue)
+            .map_or(self.matching, |(_, matching)| *matching)
     }
 
     /// Returns a message, and the checksum of its filler. The same arguments give the same message.
@@ -111,7 +123,8 @@ impl Press {
     ) -> (Outgoing<'_>, u32) {
         self.body.clear();
         self.body.resize(shape.size, 0);
-        let crc = body::fill(self.run, id, &mut self.body).expect("no body is shorter than the minimum");
+        let crc =
+            body::fill(self.run, id, &mut self.body).expect("no body is shorter than the minimum");
         let mut times = self.timing.times(id);
         if protocol != Protocol::Amqp && self.wall_offset_ms.is_none() {
             times.ttl_ms = 0;
@@ -121,7 +134,10 @@ impl Press {
         }
         // Both the time and the offset are rounded down.
         let expires_ms = (now_ms + u64::from(times.ttl_ms) + 2) as i64;
-        let expires_wall_ms = self.wall_offset_ms.filter(|_| times.ttl_ms > 0).map(|offset_ms| expires_ms + offset_ms);
+        let expires_wall_ms = self
+            .wall_offset_ms
+            .filter(|_| times.ttl_ms > 0)
+            .map(|offset_ms| expires_ms + offset_ms);
         (
             Outgoing {
                 labels: self.matching(queue).labels(id),
@@ -165,7 +181,17 @@ impl<'a> Outgoing<'a> {
     /// Returns a message with no other fields.
     pub fn new(id: MessageId, shape: Shape, body: &'a [u8]) -> Outgoing<'a> {
         let (labels, times, expires_wall_ms, has_duplicate_id, numbering, tx) = Default::default();
-        Outgoing { id, shape, body, labels, times, expires_wall_ms, has_duplicate_id, numbering, tx }
+        Outgoing {
+            id,
+            shape,
+            body,
+            labels,
+            times,
+            expires_wall_ms,
+            has_duplicate_id,
+            numbering,
+            tx,
+        }
     }
 }
 
@@ -178,10 +204,17 @@ pub fn find_bodies(bytes: &[u8], mut found: impl FnMut(usize, usize, MessageId))
     while let Some(next) = bytes[at..].iter().position(|byte| *byte == b'p') {
         at += next;
         if bytes[at..].starts_with(b"phb1") && at + 40 <= bytes.len() {
-            let filler = u64::from_le_bytes(bytes[at + 28..at + 36].try_into().expect("eight bytes")) as usize;
-            let end = at.saturating_add(40).saturating_add(filler).min(bytes.len());
+            let filler =
+                u64::from_le_bytes(bytes[at + 28..at + 36].try_into().expect("eight bytes"))
+                    as usize;
+            let end = at
+                .saturating_add(40)
+                .saturating_add(filler)
+                .min(bytes.len());
             match body::check(RUN, &bytes[at..end]) {
-                body::Checked::Intact(id) | body::Checked::Corrupt(id) => found(at, 40 + filler, id),
+                body::Checked::Intact(id) | body::Checked::Corrupt(id) => {
+                    found(at, 40 + filler, id)
+                }
                 _ => {}
             }
         }

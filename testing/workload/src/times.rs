@@ -31,7 +31,11 @@ pub enum Timing {
 impl Timing {
     /// Returns the timing of a run.
     pub fn of_seed(seed: u64) -> Timing {
-        if Draw::new(seed, 60).chance(35) { Timing::Drawn } else { Timing::None }
+        if Draw::new(seed, 60).chance(35) {
+            Timing::Drawn
+        } else {
+            Timing::None
+        }
     }
 
     /// Returns the times of a message. A resend gets the same times.
@@ -43,9 +47,16 @@ impl Timing {
                 let mut draw = Draw::new(id.sequence, id.producer.into());
                 let mut time = || {
                     let most = [10, 150, LONGEST_MS][draw.below(3)];
-                    if draw.chance(12) { draw.range(1, most) as u32 } else { 0 }
+                    if draw.chance(12) {
+                        draw.range(1, most) as u32
+                    } else {
+                        0
+                    }
                 };
-                Times { ttl_ms: time(), delay_ms: time() }
+                Times {
+                    ttl_ms: time(),
+                    delay_ms: time(),
+                }
             }
         }
     }
@@ -54,8 +65,13 @@ impl Timing {
 /// Returns a rule that gives all queues a doubling redelivery delay.
 pub fn backoff_rule(first_ms: u64) -> AddressRule {
     let mut settings = PolicyPatch::default();
-    for (name, value) in [("redelivery_delay_ms", first_ms), ("redelivery_multiplier", 2)] {
-        settings.set(name, &value.to_string()).expect("the setting is valid");
+    for (name, value) in [
+        ("redelivery_delay_ms", first_ms),
+        ("redelivery_multiplier", 2),
+    ] {
+        settings
+            .set(name, &value.to_string())
+            .expect("the setting is valid");
     }
     AddressRule::new(Pattern::any(), settings)
 }

@@ -12,9 +12,15 @@ pub(super) struct Process(Child);
 impl Process {
     /// Starts a program and waits for its first line of output, which is empty if the program ends first.
     pub(super) fn start(command: &mut Command) -> io::Result<(Process, String)> {
-        let mut process = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let mut process = Process(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()?,
+        );
         let mut line = String::new();
-        BufReader::new(process.0.stdout.as_mut().expect("the output is piped")).read_line(&mut line)?;
+        BufReader::new(process.0.stdout.as_mut().expect("the output is piped"))
+            .read_line(&mut line)?;
         Ok((process, line))
     }
 
@@ -42,26 +48,52 @@ impl Installed<'_> {
     /// The caller's `PACKHORSE_` variables could point at real data, so the program gets none.
     fn command(&self) -> Command {
         let mut command = (self.program)();
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command
     }
 
     /// Starts the broker on free ports and returns it with its AMQP address.
     pub(super) fn start(&self) -> io::Result<(Process, String)> {
-        let flags = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log-level", "error"];
+        let flags = [
+            "--listen",
+            "127.0.0.1:0",
+            "--http",
+            "127.0.0.1:0",
+            "--log-level",
+            "error",
+        ];
         let (broker, ready) = Process::start(self.command().args(self.serve).args(flags))?;
-        let address = ready.split(' ').find_map(|field| field.strip_prefix("amqp="));
-        Ok((broker, address.ok_or_else(|| io::Error::other("the broker did not become ready"))?.to_owned()))
+        let address = ready
+            .split(' ')
+            .find_map(|field| field.strip_prefix("amqp="));
+        Ok((
+            broker,
+            address
+                .ok_or_else(|| io::Error::other("the broker did not become ready"))?
+                .to_owned(),
+        ))
     }
 
     pub(super) fn send_and_kill(&self) -> io::Result<()> {
         let (_broker, address) = self.start()?;
-        output(self.command().args(["send", "orders", MESSAGE, "--amqp", &address])).map(drop)
+        output(
+            self.command()
+                .args(["send", "orders", MESSAGE, "--amqp", &address]),
+        )
+        .map(drop)
     }
 
     pub(super) fn restart_and_receive(&self) -> io::Result<()> {
         let (_broker, address) = self.start()?;
-        let received = output(self.command().args(["receive", "orders", "--amqp", &address]))?;
-        ensure(received.trim_end() == MESSAGE, format!("expected {MESSAGE:?} after the restart, got {received:?}"))
+        let received = output(
+            self.command()
+                .args(["receive", "orders", "--amqp", &address]),
+        )?;
+        ensure(
+            received.trim_end() == MESSAGE,
+            format!("expected {MESSAGE:?} after the restart, got {received:?}"),
+        )
     }
 }

@@ -28,59 +28,117 @@ pub(super) struct Packages {
 impl Packages {
     pub(super) fn build(root: &Path, binary: &Path, out: &Path) -> io::Result<Packages> {
         let version = env!("CARGO_PKG_VERSION");
-        let (work, name) = (tempfile::tempdir()?, format!("packhorse-{version}-{ARCH}-{OS}"));
+        let (work, name) = (
+            tempfile::tempdir()?,
+            format!("packhorse-{version}-{ARCH}-{OS}"),
+        );
         let prefix = work.path().join(&name);
         lay_out(root, binary, &prefix)?;
         fs::create_dir_all(out)?;
         let tarball = out.join(format!("{name}.tar.gz"));
         output(
-            Command::new("tar").args(["--owner=0", "--group=0", "-czf"]).arg(&tarball).arg(&name).current_dir(&work),
+            Command::new("tar")
+                .args(["--owner=0", "--group=0", "-czf"])
+                .arg(&tarball)
+                .arg(&name)
+                .current_dir(&work),
         )?;
-        let debian = is_installed("dpkg-shlibdeps").then(|| debian(root, work.path(), &prefix, version, out));
-        Ok(Packages { tarball, debian: debian.transpose()? })
+        let debian = is_installed("dpkg-shlibdeps")
+            .then(|| debian(root, work.path(), &prefix, version, out));
+        Ok(Packages {
+            tarball,
+            debian: debian.transpose()?,
+        })
     }
 }
 
 fn lay_out(root: &Path, binary: &Path, prefix: &Path) -> io::Result<()> {
     fs::create_dir_all(prefix.join("bin"))?;
-    output(Command::new("strip").arg("-o").arg(prefix.join("bin/packhorse")).arg(binary))?;
+    output(
+        Command::new("strip")
+            .arg("-o")
+            .arg(prefix.join("bin/packhorse"))
+            .arg(binary),
+    )?;
     for (shell, path) in COMPLETIONS {
-        write(&prefix.join(path), output(Command::new(binary).args(["completions", shell]))?)?;
+        write(
+            &prefix.join(path),
+            output(Command::new(binary).args(["completions", shell]))?,
+        )?;
     }
     let man = prefix.join("share/man/man1");
     output(Command::new(binary).arg("manpages").arg(&man).env_clear())?;
     output(Command::new("gzip").arg("-9nr").arg(&man))?;
 
     let template = output(Command::new(binary).args(["config", "template"]))?;
-    let config = template.replace(r#"#data.dir = "./packhorse-data""#, r#"data.dir = "/var/lib/packhorse""#);
-    ensure(config != template, "the configuration template has no line for data.dir")?;
+    let config = template.replace(
+        r#"#data.dir = "./packhorse-data""#,
+        r#"data.dir = "/var/lib/packhorse""#,
+    );
+    ensure(
+        config != template,
+        "the configuration template has no line for data.dir",
+    )?;
     write(&prefix.join(CONFIG), config)?;
-    write(&prefix.join(UNIT), fs::read(root.join("packaging/packhorse.service"))?)?;
+    write(
+        &prefix.join(UNIT),
+        fs::read(root.join("packaging/packhorse.service"))?,
+    )?;
 
     let doc = prefix.join("share/doc/packhorse");
     fs::create_dir_all(&doc)?;
-    let manual = ["README.md", "CHANGELOG.md", "GLOSSARY.md", "LICENSE", "docs"];
-    output(Command::new("cp").arg("-R").args(manual).arg(doc).current_dir(root))?;
+    let manual = [
+        "README.md",
+        "CHANGELOG.md",
+        "GLOSSARY.md",
+        "LICENSE",
+        "docs",
+    ];
+    output(
+        Command::new("cp")
+            .arg("-R")
+            .args(manual)
+            .arg(doc)
+            .current_dir(root),
+    )?;
     normalize_modes(prefix)
 }
 
 /// Moves the files of `prefix` into a Debian package.
-fn debian(root: &Path, work: &Path, prefix: &Path, version: &str, out: &Path) -> io::Result<PathBuf> {
+fn debian(
+    root: &Path,
+    work: &Path,
+    prefix: &Path,
+    version: &str,
+    out: &Path,
+) -> io::Result<PathBuf> {
     let (sources, tree) = (root.join("packaging/debian"), work.join("debian/packhorse"));
     write(&tree.join("DEBIAN/conffiles"), format!("/{CONFIG}\n"))?;
     fs::rename(prefix.join("etc"), tree.join("etc"))?;
     fs::rename(prefix, tree.join("usr"))?;
-    fs::copy(sources.join("copyright"), tree.join("usr/share/doc/packhorse/copyright"))?;
+    fs::copy(
+        sources.join("copyright"),
+        tree.join("usr/share/doc/packhorse/copyright"),
+    )?;
     for script in ["postinst", "prerm", "postrm"] {
-        fs::copy(sources.join(format!("{script}.sh")), tree.join("DEBIAN").join(script))?;
+        fs::copy(
+            sources.join(format!("{script}.sh")),
+            tree.join("DEBIAN").join(script),
+        )?;
     }
 
     // dpkg-shlibdeps expects the control file of a source package, but needs nothing from it.
     write(&work.join("debian/control"), "")?;
-    let libraries =
-        output(Command::new("dpkg-shlibdeps").arg("-O").arg(tree.join("usr/bin/packhorse")).current_dir(work))?;
+    let libraries = output(
+        Command::new("dpkg-shlibdeps")
+            .arg("-O")
+            .arg(tree.join("usr/bin/packhorse"))
+            .current_dir(work),
+    )?;
     let libraries = libraries.trim().trim_start_matches("shlibs:Depends=");
-    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
+    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?
+        .trim()
+        .to_owned();
     let usage = output(Command::new("du").arg("-sk").arg(&tree))?;
     let kib = usage.split_whitespace().next().unwrap_or("0");
     let email = std::env::var("DEBEMAIL").unwrap_or_else(|_| "root@localhost".to_owned());
@@ -92,7 +150,12 @@ fn debian(root: &Path, work: &Path, prefix: &Path, version: &str, out: &Path) ->
     write(&tree.join("DEBIAN/control"), control)?;
     normalize_modes(&tree)?;
     let package = out.join(format!("packhorse_{version}_{architecture}.deb"));
-    output(Command::new("dpkg-deb").args(["--root-owner-group", "-Zgzip", "-z6", "--build"]).arg(&tree).arg(&package))?;
+    output(
+        Command::new("dpkg-deb")
+            .args(["--root-owner-group", "-Zgzip", "-z6", "--build"])
+            .arg(&tree)
+            .arg(&package),
+    )?;
     Ok(package)
 }
 

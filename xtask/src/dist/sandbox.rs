@@ -28,15 +28,22 @@ impl Sandbox {
     pub(super) fn new() -> io::Result<Option<Sandbox>> {
         let layers = tempfile::tempdir()?;
         let mut unshare = Command::new("unshare");
-        unshare.args(["--mount", "--propagation", "private", "sh", "-ec", SETUP]).arg(layers.path());
+        unshare
+            .args(["--mount", "--propagation", "private", "sh", "-ec", SETUP])
+            .arg(layers.path());
         let (holder, line) = Process::start(&mut unshare)?;
-        Ok((line == "ready\n").then_some(Sandbox { holder, _layers: layers }))
+        Ok((line == "ready\n").then_some(Sandbox {
+            holder,
+            _layers: layers,
+        }))
     }
 
     /// Returns a command that runs a program, with arguments, in the namespace.
     pub(super) fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["--mount", "--target", &self.holder.id().to_string(), "--"]).args(words);
+        command
+            .args(["--mount", "--target", &self.holder.id().to_string(), "--"])
+            .args(words);
         command
     }
 }

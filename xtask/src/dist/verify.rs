@@ -11,8 +11,13 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The client library and the crates of this workspace that it may depend on.
-const CLIENT_CRATES: [&str; 5] =
-    ["packhorse-client", "packhorse-client-core", "packhorse-amqp10", "packhorse-sasl", "packhorse-tls"];
+const CLIENT_CRATES: [&str; 5] = [
+    "packhorse-client",
+    "packhorse-client-core",
+    "packhorse-amqp10",
+    "packhorse-sasl",
+    "packhorse-tls",
+];
 
 /// The results of the checks so far.
 #[derive(Default)]
@@ -20,38 +25,59 @@ pub(super) struct Report(Outcome);
 
 impl Report {
     pub(super) fn packages(&mut self, packages: &Packages) {
-        self.check("tarball: send, kill -9, receive", |dir| tarball(&packages.tarball, dir));
+        self.check("tarball: send, kill -9, receive", |dir| {
+            tarball(&packages.tarball, dir)
+        });
         let (Some(package), Ok(Some(sandbox))) = (&packages.debian, Sandbox::new()) else {
             return self.skip("installing the Debian package needs dpkg-dev, root and overlayfs");
         };
         if Path::new("/var/lib/packhorse").exists() {
-            return self.skip("a first installation cannot be tested where /var/lib/packhorse exists");
+            return self
+                .skip("a first installation cannot be tested where /var/lib/packhorse exists");
         }
-        self.check("Debian package: send, kill -9, upgrade, receive", |_| debian(&sandbox, package));
+        self.check("Debian package: send, kill -9, upgrade, receive", |_| {
+            debian(&sandbox, package)
+        });
         if is_installed("systemd-analyze") {
-            self.check("Debian package: the unit is valid and hardened", |_| unit(&sandbox));
+            self.check("Debian package: the unit is valid and hardened", |_| {
+                unit(&sandbox)
+            });
         } else {
             self.skip("checking the unit needs systemd-analyze");
         }
-        self.check("Debian package: a purge keeps the data", |_| purge(&sandbox));
+        self.check("Debian package: a purge keeps the data", |_| {
+            purge(&sandbox)
+        });
     }
 
     /// The builds share `target`, so that dependencies are compiled once.
     pub(super) fn sources(&mut self, root: &Path, target: &Path, profile: &str) {
-        let (path, url) = (format!("{}/apps/packhorse", root.display()), format!("file://{}", root.display()));
+        let (path, url) = (
+            format!("{}/apps/packhorse", root.display()),
+            format!("file://{}", root.display()),
+        );
         let install = |dir: &Path, source: &[&str]| {
             let mut install = cargo(dir);
-            install.args(["install", "--locked", "--root", ".", "--profile", profile]).args(source);
+            install
+                .args(["install", "--locked", "--root", ".", "--profile", profile])
+                .args(source);
             output(install.arg("--target-dir").arg(target))?;
             survives_kill(dir)
         };
-        self.check("cargo install --path: send, kill -9, receive", |dir| install(dir, &["--path", &path]));
-        self.check("cargo install --git: send, kill -9, receive", |dir| install(dir, &["--git", &url, "packhorse"]));
-        self.check("client: cargo package", |dir| package_client(root, dir));
-        self.check("client: a new crate runs the README's example, without a broker crate", |dir| {
-            install(dir, &["--path", &path])?;
-            use_client(root, &url, dir)
+        self.check("cargo install --path: send, kill -9, receive", |dir| {
+            install(dir, &["--path", &path])
         });
+        self.check("cargo install --git: send, kill -9, receive", |dir| {
+            install(dir, &["--git", &url, "packhorse"])
+        });
+        self.check("client: cargo package", |dir| package_client(root, dir));
+        self.check(
+            "client: a new crate runs the README's example, without a broker crate",
+            |dir| {
+                install(dir, &["--path", &path])?;
+                use_client(root, &url, dir)
+            },
+        );
     }
 
     pub(super) fn finish(self) -> Outcome {
@@ -88,15 +114,30 @@ fn program_in(prefix: &Path) -> Command {
 }
 
 fn survives_kill(prefix: &Path) -> io::Result<()> {
-    let installed = Installed { program: &|| program_in(prefix), serve: &["serve"] };
+    let installed = Installed {
+        program: &|| program_in(prefix),
+        serve: &["serve"],
+    };
     installed.send_and_kill()?;
     installed.restart_and_receive()
 }
 
 fn tarball(archive: &Path, dir: &Path) -> io::Result<()> {
-    output(Command::new("tar").args(["--strip-components=1", "-xzf"]).arg(archive).current_dir(dir))?;
-    for page in ["packhorse.1.gz", "packhorse-serve.1.gz", "packhorse-queue-list.1.gz"] {
-        ensure(dir.join("share/man/man1").join(page).exists(), format!("the man page {page} is missing"))?;
+    output(
+        Command::new("tar")
+            .args(["--strip-components=1", "-xzf"])
+            .arg(archive)
+            .current_dir(dir),
+    )?;
+    for page in [
+        "packhorse.1.gz",
+        "packhorse-serve.1.gz",
+        "packhorse-queue-list.1.gz",
+    ] {
+        ensure(
+            dir.join("share/man/man1").join(page).exists(),
+            format!("the man page {page} is missing"),
+        )?;
     }
     survives_kill(dir)
 }
@@ -106,10 +147,31 @@ fn debian(sandbox: &Sandbox, package: &Path) -> io::Result<()> {
     let install = || output(sandbox.command(&["dpkg", "--install"]).arg(package));
     install()?;
     let unit = output(&mut sandbox.command(&["cat", &format!("/usr/{UNIT}")]))?;
-    let field = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
-    let (user, group, line) = (field("User="), field("Group="), Vec::from_iter(field("ExecStart=").split(' ')));
-    let program = || sandbox.command(&["setpriv", "--reuid", user, "--regid", group, "--init-groups", line[0]]);
-    let installed = Installed { program: &program, serve: &line[1..] };
+    let field = |key: &str| {
+        unit.lines()
+            .find_map(|line| line.strip_prefix(key))
+            .unwrap_or_default()
+    };
+    let (user, group, line) = (
+        field("User="),
+        field("Group="),
+        Vec::from_iter(field("ExecStart=").split(' ')),
+    );
+    let program = || {
+        sandbox.command(&[
+            "setpriv",
+            "--reuid",
+            user,
+            "--regid",
+            group,
+            "--init-groups",
+            line[0],
+        ])
+    };
+    let installed = Installed {
+        program: &program,
+        serve: &line[1..],
+    };
     installed.send_and_kill()?;
     install()?;
     installed.restart_and_receive()
@@ -119,7 +181,14 @@ fn unit(sandbox: &Sandbox) -> io::Result<()> {
     let unit = format!("/usr/{UNIT}");
     output(&mut sandbox.command(&["systemd-analyze", "verify", "--man=no", &unit]))?;
     // The exposure score runs from 0 to 100. A unit without hardening scores above 90.
-    output(&mut sandbox.command(&["systemd-analyze", "security", "--offline=yes", "--threshold=20", &unit])).map(drop)
+    output(&mut sandbox.command(&[
+        "systemd-analyze",
+        "security",
+        "--offline=yes",
+        "--threshold=20",
+        &unit,
+    ]))
+    .map(drop)
 }
 
 fn purge(sandbox: &Sandbox) -> io::Result<()> {
@@ -131,25 +200,44 @@ fn purge(sandbox: &Sandbox) -> io::Result<()> {
 /// Cargo caches a packaged crate by version and target directory, so each run needs a new directory.
 fn package_client(root: &Path, target: &Path) -> io::Result<()> {
     let packages = CLIENT_CRATES.iter().flat_map(|name| ["--package", name]);
-    output(cargo(root).args(["package", "--locked", "--allow-dirty", "--target-dir"]).arg(target).args(packages))
-        .map(drop)
+    output(
+        cargo(root)
+            .args(["package", "--locked", "--allow-dirty", "--target-dir"])
+            .arg(target)
+            .args(packages),
+    )
+    .map(drop)
 }
 
 /// Builds the first example of the client's README as a new crate, and runs it against the broker installed in `dir`.
 fn use_client(root: &Path, url: &str, dir: &Path) -> io::Result<()> {
     let readme = fs::read_to_string(root.join("clients/rust/README.md"))?;
-    let example = readme.split("```").find_map(|block| block.strip_prefix("rust")?.split_once('\n'));
-    let (_, example) = example.ok_or_else(|| io::Error::other("the client's README has no Rust example"))?;
+    let example = readme
+        .split("```")
+        .find_map(|block| block.strip_prefix("rust")?.split_once('\n'));
+    let (_, example) =
+        example.ok_or_else(|| io::Error::other("the client's README has no Rust example"))?;
     write(&dir.join("src/main.rs"), example)?;
     output(cargo(dir).args(["init", "--name", "example", "--vcs", "none"]))?;
     output(cargo(dir).args(["add", "--git", url, "packhorse-client"]))?;
     output(cargo(dir).args(["add", "tokio", "--features", "macros,rt-multi-thread"]))?;
 
     let tree = output(cargo(dir).args(["tree", "--prefix", "none"]))?;
-    for name in tree.lines().filter_map(|line| line.split(' ').next()).filter(|name| name.starts_with("packhorse")) {
-        ensure(CLIENT_CRATES.contains(&name), format!("the client depends on {name}"))?;
+    for name in tree
+        .lines()
+        .filter_map(|line| line.split(' ').next())
+        .filter(|name| name.starts_with("packhorse"))
+    {
+        ensure(
+            CLIENT_CRATES.contains(&name),
+            format!("the client depends on {name}"),
+        )?;
     }
-    let (_broker, address) = Installed { program: &|| program_in(dir), serve: &["serve"] }.start()?;
+    let (_broker, address) = Installed {
+        program: &|| program_in(dir),
+        serve: &["serve"],
+    }
+    .start()?;
     let printed = output(cargo(dir).args(["run", "--", &format!("amqp://{address}")]))?;
     ensure(!printed.trim().is_empty(), "the example printed no message")
 }

@@ -9,8 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The file of results.
 pub(super) const DATA: &str = "docs/durability.toml";
 
-const HEADER: &str =
-    "# The latest result of each experiment, shown in durability-report.md. `--record` replaces an entry.\n\n";
+const HEADER: &str = "# The latest result of each experiment, shown in durability-report.md. `--record` replaces an entry.\n\n";
 
 /// The result of one experiment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,26 +48,43 @@ impl Run {
     pub(crate) fn of(kind: &str) -> Run {
         let root = crate::workspace::root();
         let git = |arguments: &[&str]| crate::workspace::git(&root, arguments).ok();
-        let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let seconds = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         Run {
             kind: kind.to_owned(),
             date: date(seconds),
-            commit: git(&["rev-parse", "--short=7", "HEAD"]).unwrap_or_else(|| "unknown".to_owned()),
+            commit: git(&["rev-parse", "--short=7", "HEAD"])
+                .unwrap_or_else(|| "unknown".to_owned()),
             // The figures themselves are no change of what was run.
-            dirty: git(&["status", "--porcelain", "--", ".", ":!docs"]).is_none_or(|changes| !changes.is_empty()),
+            dirty: git(&["status", "--porcelain", "--", ".", ":!docs"])
+                .is_none_or(|changes| !changes.is_empty()),
             ..Run::default()
         }
     }
 
     /// When and on which commit the run was made.
     pub(crate) fn provenance(&self) -> String {
-        format!("Run on {} at commit {}{}", self.date, self.commit, if self.dirty { " with local changes" } else { "" })
+        format!(
+            "Run on {} at commit {}{}",
+            self.date,
+            self.commit,
+            if self.dirty {
+                " with local changes"
+            } else {
+                ""
+            }
+        )
     }
 }
 
 /// The UTC date of a Unix time.
 fn date(seconds: u64) -> String {
-    format!("{:.10}", humantime::format_rfc3339(UNIX_EPOCH + Duration::from_secs(seconds)).to_string())
+    format!(
+        "{:.10}",
+        humantime::format_rfc3339(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+    )
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -80,7 +96,8 @@ struct File {
 
 /// All stored results.
 pub(super) fn read(root: &Path) -> Result<Vec<Run>, String> {
-    let file: File = toml::from_str(&super::read(root, DATA)?).map_err(|error| format!("{DATA}: {error}"))?;
+    let file: File =
+        toml::from_str(&super::read(root, DATA)?).map_err(|error| format!("{DATA}: {error}"))?;
     Ok(file.run)
 }
 
@@ -92,7 +109,8 @@ pub(super) fn replace(root: &Path, run: &Run) -> Result<(), String> {
         None => runs.push(run.clone()),
     }
     let text = toml::to_string(&File { run: runs }).map_err(|error| format!("{DATA}: {error}"))?;
-    fs::write(root.join(DATA), format!("{HEADER}{text}")).map_err(|error| format!("cannot write {DATA}: {error}"))
+    fs::write(root.join(DATA), format!("{HEADER}{text}"))
+        .map_err(|error| format!("cannot write {DATA}: {error}"))
 }
 
 /// One row per experiment, and then what they have found.
@@ -101,25 +119,49 @@ pub(super) fn render(runs: &[Run]) -> String {
     const SIZES: [&str; 5] = ["seeds", "messages", "confirmed", "sent", "committed"];
     let mut text = header(["Experiment", "Size", "Violations", "Run"]);
     for run in runs {
-        let sizes = run.counts.iter().filter(|(name, _)| SIZES.contains(&name.as_str()) || name.ends_with(" counted"));
-        let mut size = Vec::from_iter(
-            sizes.map(|(name, count)| format!("{} {}", grouped(*count), name.trim_end_matches(" counted"))),
+        let sizes = run
+            .counts
+            .iter()
+            .filter(|(name, _)| SIZES.contains(&name.as_str()) || name.ends_with(" counted"));
+        let mut size = Vec::from_iter(sizes.map(|(name, count)| {
+            format!("{} {}", grouped(*count), name.trim_end_matches(" counted"))
+        }));
+        let other = if run
+            .counts
+            .iter()
+            .any(|(name, _)| name.ends_with(" counted"))
+        {
+            "other "
+        } else {
+            ""
+        };
+        size.push(format!(
+            "{} {other}faults",
+            grouped(run.faults.iter().map(|(_, count)| count).sum())
+        ));
+        let (name, provenance) = (
+            run.kind[..1].to_uppercase() + &run.kind[1..],
+            run.provenance().replace("Run on ", ""),
         );
-        let other = if run.counts.iter().any(|(name, _)| name.ends_with(" counted")) { "other " } else { "" };
-        size.push(format!("{} {other}faults", grouped(run.faults.iter().map(|(_, count)| count).sum())));
-        let (name, provenance) =
-            (run.kind[..1].to_uppercase() + &run.kind[1..], run.provenance().replace("Run on ", ""));
         text += &row([name, size.join(", "), grouped(run.violations), provenance]);
     }
-    text.extend(runs.iter().flat_map(|run| run.found.iter().map(|found| format!("\n- {}: {found}", run.kind))));
+    text.extend(runs.iter().flat_map(|run| {
+        run.found
+            .iter()
+            .map(|found| format!("\n- {}: {found}", run.kind))
+    }));
     text
 }
 
 /// A number with commas between thousands.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
-    let groups: Vec<&str> =
-        digits.as_bytes().rchunks(3).rev().map(|group| str::from_utf8(group).unwrap_or("")).collect();
+    let groups: Vec<&str> = digits
+        .as_bytes()
+        .rchunks(3)
+        .rev()
+        .map(|group| str::from_utf8(group).unwrap_or(""))
+        .collect();
     groups.join(",")
 }
 
@@ -133,7 +175,10 @@ mod tests {
             date: date.to_owned(),
             commit: "abc".to_owned(),
             seeds: "1–9".to_owned(),
-            counts: vec![("seeds".to_owned(), seeds), ("events".to_owned(), 1_234_567)],
+            counts: vec![
+                ("seeds".to_owned(), seeds),
+                ("events".to_owned(), 1_234_567),
+            ],
             faults: vec![("pause".to_owned(), 5)],
             violations: 1,
             found: vec!["a \"bug\", and\nmore".to_owned()],
@@ -146,10 +191,24 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         fs::create_dir(folder.path().join("docs")).expect("writable");
         fs::write(folder.path().join(DATA), "# Head\n").expect("writable");
-        let other = Run { kind: "kills".to_owned(), ..sample("2026-01-01", 3) };
-        let runs = [sample("2026-01-01", 1), other, Run { dirty: true, ..sample("2026-01-02", 2) }];
-        runs.iter().for_each(|run| replace(folder.path(), run).expect("it can be read"));
-        assert_eq!(read(folder.path()), Ok(vec![runs[2].clone(), runs[1].clone()]));
+        let other = Run {
+            kind: "kills".to_owned(),
+            ..sample("2026-01-01", 3)
+        };
+        let runs = [
+            sample("2026-01-01", 1),
+            other,
+            Run {
+                dirty: true,
+                ..sample("2026-01-02", 2)
+            },
+        ];
+        runs.iter()
+            .for_each(|run| replace(folder.path(), run).expect("it can be read"));
+        assert_eq!(
+            read(folder.path()),
+            Ok(vec![runs[2].clone(), runs[1].clone()])
+        );
         fs::write(folder.path().join(DATA), "[[run]]\nkind = 5\n").expect("writable");
         replace(folder.path(), &runs[0]).expect_err("what is there is no run");
     }
@@ -163,7 +222,13 @@ mod tests {
             found: Vec::new(),
             ..sample("2026-01-01", 0)
         };
-        let text = render(&[Run { dirty: true, ..sample("2026-01-02", 20_000) }, other]);
+        let text = render(&[
+            Run {
+                dirty: true,
+                ..sample("2026-01-02", 20_000)
+            },
+            other,
+        ]);
         let expected = "| Sim seeds | 20,000 seeds, 5 faults | 1 | 2026-01-02 at commit abc with local changes |\n\
             | Kills | 0 faults | 1 | 2026-01-01 at commit abc |\n\n- sim seeds: a \"bug\", and\nmore";
         assert!(text.ends_with(expected), "{text}");
@@ -175,7 +240,10 @@ mod tests {
         assert_eq!(date(951_782_399), "2000-02-28");
         assert_eq!(date(951_782_400), "2000-02-29");
         assert_eq!(date(1_796_000_000), "2026-11-30");
-        assert_eq!([0, 999, 1_000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!(
+            [0, 999, 1_000, 1_234_567].map(grouped),
+            ["0", "999", "1,000", "1,234,567"]
+        );
     }
 
     #[test]

@@ -82,11 +82,17 @@ fn search(root: &Path, folder: &Path, tests: &mut Tests) -> Result<(), String> {
                 search(root, &path, tests)?;
             }
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let places: Vec<_> = PLACES.iter().filter(|(prefix, _)| path.starts_with(prefix)).collect();
+            let places: Vec<_> = PLACES
+                .iter()
+                .filter(|(prefix, _)| path.starts_with(prefix))
+                .collect();
             let text = fs::read_to_string(root.join(&path)).map_err(wrong)?;
             for number in scenarios(&text) {
                 if places.is_empty() {
-                    return Err(format!("{}: tests of scenarios have no place here", path.display()));
+                    return Err(format!(
+                        "{}: tests of scenarios have no place here",
+                        path.display()
+                    ));
                 }
                 for (_, place) in &places {
                     *tests.entry(number).or_default().entry(place).or_default() += 1;
@@ -105,7 +111,9 @@ fn scenarios(text: &str) -> Vec<u32> {
         if line == "#[test]" {
             test = true;
         } else if let Some(name) = line.strip_prefix("fn ").filter(|_| test) {
-            let number = name.strip_prefix("fs_").and_then(|rest| rest.split('_').next()?.parse::<u32>().ok());
+            let number = name
+                .strip_prefix("fs_")
+                .and_then(|rest| rest.split('_').next()?.parse::<u32>().ok());
             found.extend(number);
             test = false;
         } else if !line.starts_with("#[") && !line.starts_with("//") {
@@ -120,11 +128,22 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
     let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for section in &titles.section {
-        text += &format!("### {}\n\n{}", section.name, header(["Scenario", "Description", "Status", "Tested in"]));
+        text += &format!(
+            "### {}\n\n{}",
+            section.name,
+            header(["Scenario", "Description", "Status", "Tested in"])
+        );
         let mut scenarios = section
             .scenarios
             .iter()
-            .map(|(number, scenario)| Ok((number.parse().map_err(|_| format!("{TITLES}: `{number}`"))?, scenario)))
+            .map(|(number, scenario)| {
+                Ok((
+                    number
+                        .parse()
+                        .map_err(|_| format!("{TITLES}: `{number}`"))?,
+                    scenario,
+                ))
+            })
             .collect::<Result<Vec<(u32, &Scenario)>, String>>()?;
         scenarios.sort_unstable_by_key(|(number, _)| *number);
         for (number, scenario) in scenarios {
@@ -140,9 +159,20 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
             *sums.entry(sum).or_default() += 1;
             let places: Vec<String> = places
                 .iter()
-                .map(|(place, count)| if *count == 1 { (*place).to_owned() } else { format!("{place} ({count})") })
+                .map(|(place, count)| {
+                    if *count == 1 {
+                        (*place).to_owned()
+                    } else {
+                        format!("{place} ({count})")
+                    }
+                })
                 .collect();
-            text += &row([format!("FS-{number:02}"), title.clone(), state, places.join(", ")]);
+            text += &row([
+                format!("FS-{number:02}"),
+                title.clone(),
+                state,
+                places.join(", "),
+            ]);
         }
         text += "\n";
     }
@@ -150,21 +180,36 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
         return Err(format!("{TITLES} must have FS-01 to FS-{LAST}"));
     }
     if let Some(number) = tests.keys().find(|number| !seen.contains(number)) {
-        return Err(format!("a test is named fs_{number:02}, and there is no such scenario"));
+        return Err(format!(
+            "a test is named fs_{number:02}, and there is no such scenario"
+        ));
     }
-    let sums: Vec<String> = sums.iter().map(|(state, count)| format!("{count} {state}")).collect();
+    let sums: Vec<String> = sums
+        .iter()
+        .map(|(state, count)| format!("{count} {state}"))
+        .collect();
     Ok(format!("{}.\n\n{text}", sums.join(", ")))
 }
 
 /// What is to be said of a scenario, and the word under which it is counted.
-fn state(titles: &Titles, number: u32, with: Option<&String>, places: &BTreeMap<&str, u64>) -> (String, &'static str) {
+fn state(
+    titles: &Titles,
+    number: u32,
+    with: Option<&String>,
+    places: &BTreeMap<&str, u64>,
+) -> (String, &'static str) {
     if places.is_empty() {
         return match with {
             Some(with) => (format!("needs {with}"), "waiting for a feature"),
             None => ("open".to_owned(), "open"),
         };
     }
-    let mut missing: Vec<&str> = titles.rest.get(&number.to_string()).map(String::as_str).into_iter().collect();
+    let mut missing: Vec<&str> = titles
+        .rest
+        .get(&number.to_string())
+        .map(String::as_str)
+        .into_iter()
+        .collect();
     if !places.contains_key(SIMULATOR) {
         missing.push("not in the simulator");
     }
@@ -194,19 +239,37 @@ mod tests {
 
     fn titles(process: &[u32]) -> Titles {
         let scenarios = (1..=LAST).map(|number| match number {
-            3 => (number.to_string(), Scenario::Waits { title: "third".to_owned(), with: "lanes".to_owned() }),
-            _ => (number.to_string(), Scenario::Title(format!("title {number}"))),
+            3 => (
+                number.to_string(),
+                Scenario::Waits {
+                    title: "third".to_owned(),
+                    with: "lanes".to_owned(),
+                },
+            ),
+            _ => (
+                number.to_string(),
+                Scenario::Title(format!("title {number}")),
+            ),
         });
         Titles {
             process: process.iter().copied().collect(),
             rest: BTreeMap::from([("4".to_owned(), "half of it comes later".to_owned())]),
-            section: vec![Section { name: "All".to_owned(), with: None, scenarios: scenarios.collect() }],
+            section: vec![Section {
+                name: "All".to_owned(),
+                with: None,
+                scenarios: scenarios.collect(),
+            }],
         }
     }
 
     #[test]
     fn a_scenario_is_proved_where_it_belongs_or_the_table_says_what_is_missing() {
-        let places = |places: &[&'static str]| places.iter().map(|place| (*place, 1)).collect::<BTreeMap<_, _>>();
+        let places = |places: &[&'static str]| {
+            places
+                .iter()
+                .map(|place| (*place, 1))
+                .collect::<BTreeMap<_, _>>()
+        };
         let tests = Tests::from([
             (1, places(&[SIMULATOR])),
             (2, places(&["queue", SIMULATOR])),
@@ -224,16 +287,31 @@ mod tests {
             "| FS-100 | title 100 | open |  |",
         ] {
             let found = line.split(", ").all(|part| text.contains(part));
-            assert!(if line.starts_with('|') { text.contains(line) } else { found }, "{line}: {text}");
+            assert!(
+                if line.starts_with('|') {
+                    text.contains(line)
+                } else {
+                    found
+                },
+                "{line}: {text}"
+            );
         }
     }
 
     #[test]
     fn numbers_that_do_not_fit_are_told() {
         let tests = Tests::from([(101, BTreeMap::from([(SIMULATOR, 1)]))]);
-        assert!(table(&titles(&[]), &tests).expect_err("no such scenario").contains("fs_101"));
+        assert!(
+            table(&titles(&[]), &tests)
+                .expect_err("no such scenario")
+                .contains("fs_101")
+        );
         let mut few = titles(&[]);
         few.section[0].scenarios.remove("77");
-        assert!(table(&few, &Tests::new()).expect_err("one is missing").contains("FS-100"));
+        assert!(
+            table(&few, &Tests::new())
+                .expect_err("one is missing")
+                .contains("FS-100")
+        );
     }
 }

@@ -15,10 +15,13 @@ pub(super) struct Change {
 impl Change {
     /// The text with this change.
     pub(super) fn apply(&self, text: &str) -> String {
-        let lines = text.lines().enumerate().filter_map(|(at, line)| match at + 1 == self.line {
-            true => self.after.as_deref(),
-            false => Some(line),
-        });
+        let lines = text
+            .lines()
+            .enumerate()
+            .filter_map(|(at, line)| match at + 1 == self.line {
+                true => self.after.as_deref(),
+                false => Some(line),
+            });
         lines.map(|line| format!("{line}\n")).collect()
     }
 }
@@ -64,10 +67,42 @@ const SWAPS: &[(&str, &str)] = &[
 
 /// Names of which one may stand where another one should, by what comes before them.
 const NAMES: &[(&[&str], &[&str])] = &[
-    (&["S::", "State::"], &["Staged", "Available", "Scheduled", "Acquired", "Damaged", "Gone"]),
-    (&["E::", "Event::"], &["Acknowledge", "ReturnUnseen", "ReturnModified", "ReturnSeen", "ReturnLost", "Postpone"]),
-    (&["Record::"], &["None", "Acknowledge", "Redeliver", "Relocate"]),
-    (&["Reason::"], &["Acknowledged", "DeadLettered", "Purged", "Abandoned", "Moved"]),
+    (
+        &["S::", "State::"],
+        &[
+            "Staged",
+            "Available",
+            "Scheduled",
+            "Acquired",
+            "Damaged",
+            "Gone",
+        ],
+    ),
+    (
+        &["E::", "Event::"],
+        &[
+            "Acknowledge",
+            "ReturnUnseen",
+            "ReturnModified",
+            "ReturnSeen",
+            "ReturnLost",
+            "Postpone",
+        ],
+    ),
+    (
+        &["Record::"],
+        &["None", "Acknowledge", "Redeliver", "Relocate"],
+    ),
+    (
+        &["Reason::"],
+        &[
+            "Acknowledged",
+            "DeadLettered",
+            "Purged",
+            "Abandoned",
+            "Moved",
+        ],
+    ),
 ];
 
 /// All changes of a file's lines.
@@ -86,12 +121,19 @@ pub(super) fn changes(text: &str) -> Vec<Change> {
             continue;
         }
         closing.take_if(|closing| closing == line);
-        let skipped = code.is_empty() || ["//", "#[", "use ", "debug_assert", "}"].iter().any(|w| code.starts_with(w));
+        let skipped = code.is_empty()
+            || ["//", "#[", "use ", "debug_assert", "}"]
+                .iter()
+                .any(|w| code.starts_with(w));
         if closing.is_none() || skipped {
             continue;
         }
         let mut add = |after: Option<String>| {
-            let change = Change { line: at + 1, before: line.to_owned(), after };
+            let change = Change {
+                line: at + 1,
+                before: line.to_owned(),
+                after,
+            };
             if change.after.as_deref() != Some(line) && !all.contains(&change) {
                 all.push(change);
             }
@@ -105,24 +147,35 @@ pub(super) fn changes(text: &str) -> Vec<Change> {
             swap_names(line, prefixes, names, &mut add);
         }
         for (place, digit) in line.match_indices(|c: char| c.is_ascii_digit()) {
-            let alone = |c: Option<char>| c.is_none_or(|c| !(c.is_alphanumeric() || c == '_' || c == '.'));
+            let alone =
+                |c: Option<char>| c.is_none_or(|c| !(c.is_alphanumeric() || c == '_' || c == '.'));
             if alone(line[..place].chars().next_back()) && alone(line[place + 1..].chars().next()) {
-                add(Some(put(line, place, 1, if digit == "0" { "1" } else { "0" })));
+                add(Some(put(
+                    line,
+                    place,
+                    1,
+                    if digit == "0" { "1" } else { "0" },
+                )));
             }
         }
-        if let Some(condition) = code.strip_prefix("if ").and_then(|rest| rest.strip_suffix(" {"))
+        if let Some(condition) = code
+            .strip_prefix("if ")
+            .and_then(|rest| rest.strip_suffix(" {"))
             && !condition.starts_with("let ")
         {
             add(Some(format!("{indent}if !({condition}) {{")));
         }
-        let statement = code.ends_with(';') && !code.starts_with("let ") && !code.starts_with("return");
+        let statement =
+            code.ends_with(';') && !code.starts_with("let ") && !code.starts_with("return");
         let arm = code.contains(" => ") && code.ends_with(',') && code.starts_with('(');
         if statement || arm {
             add(None);
         }
         // One of several patterns is forgotten.
         for (place, _) in line.match_indices(" | ") {
-            let end = line[place + 3..].find([' ', ',', ')']).map(|n| place + 3 + n);
+            let end = line[place + 3..]
+                .find([' ', ',', ')'])
+                .map(|n| place + 3 + n);
             add(end.map(|end| put(line, place, end - place, "")));
         }
     }
@@ -130,7 +183,9 @@ pub(super) fn changes(text: &str) -> Vec<Change> {
 }
 
 fn begins_function(code: &str) -> bool {
-    let is_qualifier = |word: &str| matches!(word, "pub" | "const" | "async" | "unsafe") || word.starts_with("pub(");
+    let is_qualifier = |word: &str| {
+        matches!(word, "pub" | "const" | "async" | "unsafe") || word.starts_with("pub(")
+    };
     code.split(' ').find(|word| !is_qualifier(word)) == Some("fn")
 }
 
@@ -138,11 +193,17 @@ fn begins_function(code: &str) -> bool {
 fn swap_names(line: &str, prefixes: &[&str], names: &[&str], add: &mut impl FnMut(Option<String>)) {
     for prefix in prefixes {
         for (place, _) in line.match_indices(prefix) {
-            if line[..place].chars().next_back().is_some_and(|c| c.is_alphanumeric() || c == '_') {
+            if line[..place]
+                .chars()
+                .next_back()
+                .is_some_and(|c| c.is_alphanumeric() || c == '_')
+            {
                 continue;
             }
             let from = place + prefix.len();
-            let length = line[from..].find(|c: char| !c.is_alphanumeric()).unwrap_or(line.len() - from);
+            let length = line[from..]
+                .find(|c: char| !c.is_alphanumeric())
+                .unwrap_or(line.len() - from);
             let name = &line[from..from + length];
             let at = names.iter().position(|one| *one == name);
             let next = at.map_or(names[0], |at| names[(at + 1) % names.len()]);
@@ -162,15 +223,30 @@ mod tests {
     fn of(line: &str) -> Vec<String> {
         let text = format!("fn f() {{\n{line}\n}}\n");
         let all = changes(&text);
-        assert!(all.iter().all(|change| change.line == 2 && change.apply(&text) != text));
-        all.into_iter().map(|change| change.after.map_or("gone".to_owned(), |after| after.trim().to_owned())).collect()
+        assert!(
+            all.iter()
+                .all(|change| change.line == 2 && change.apply(&text) != text)
+        );
+        all.into_iter()
+            .map(|change| {
+                change
+                    .after
+                    .map_or("gone".to_owned(), |after| after.trim().to_owned())
+            })
+            .collect()
     }
 
     #[test]
     fn conditions_statements_numbers_and_names_are_changed() {
         assert_eq!(of("        if a < b {"), ["if a <= b {", "if !(a < b) {"]);
-        assert_eq!(of("        self.count += 1;"), ["self.count -= 1;", "self.count += 0;", "gone"]);
-        assert_eq!(of("        self.waiting.push_back(it);"), ["self.waiting.push_front(it);", "gone"]);
+        assert_eq!(
+            of("        self.count += 1;"),
+            ["self.count -= 1;", "self.count += 0;", "gone"]
+        );
+        assert_eq!(
+            of("        self.waiting.push_back(it);"),
+            ["self.waiting.push_front(it);", "gone"]
+        );
         assert_eq!(
             of("        (S::Acquired, E::ReturnLost) => back(1, 0),"),
             [
@@ -187,14 +263,28 @@ mod tests {
     #[test]
     fn the_whole_body_of_each_kind_of_function_is_mutated() {
         for start in ["fn", "const fn", "pub(crate) const fn", "pub async fn"] {
-            let text = format!("{start} f() {{\n    loop {{\n    }}\n    g();\n}}\nconst A: u8 = 1;\n");
-            assert_eq!(changes(&text).iter().map(|change| change.line).collect::<Vec<_>>(), [4], "{start}");
+            let text =
+                format!("{start} f() {{\n    loop {{\n    }}\n    g();\n}}\nconst A: u8 = 1;\n");
+            assert_eq!(
+                changes(&text)
+                    .iter()
+                    .map(|change| change.line)
+                    .collect::<Vec<_>>(),
+                [4],
+                "{start}"
+            );
         }
     }
 
     #[test]
     fn comments_attributes_and_tests_stay() {
-        for line in ["// a < b", "    #[inline]", "    use a::b;", "    debug_assert!(a < b);", "    let x = y;"] {
+        for line in [
+            "// a < b",
+            "    #[inline]",
+            "    use a::b;",
+            "    debug_assert!(a < b);",
+            "    let x = y;",
+        ] {
             assert_eq!(of(line), [""; 0], "{line}");
         }
         assert!(changes("#[cfg(test)]\nfn f() {\n    a = 1;\n}\n").is_empty());

@@ -31,9 +31,19 @@ pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
     }
     // `--examples` keeps the development dependencies selected.
     let as_released = vec!["--workspace", "--bin", "packhorse", "--examples"];
-    let benchmark_clients = vec!["--manifest-path", "testing/bench/clients/Cargo.toml", "--target-dir", "target"];
+    let benchmark_clients = vec![
+        "--manifest-path",
+        "testing/bench/clients/Cargo.toml",
+        "--target-dir",
+        "target",
+    ];
     for targets in [as_released, benchmark_clients] {
-        let arguments = [&["clippy", "--quiet"], &targets[..], &["--", "-D", "warnings"]].concat();
+        let arguments = [
+            &["clippy", "--quiet"],
+            &targets[..],
+            &["--", "-D", "warnings"],
+        ]
+        .concat();
         context.cargo("clippy", &arguments)?.succeeded()?;
     }
     Ok(Outcome::one())
@@ -52,23 +62,34 @@ pub(super) struct Built {
 impl Built {
     /// Builds every target of every member.
     pub(super) fn workspace(context: &Context) -> Result<Built, String> {
-        Built::run(context, command::cargo(&context.root).args(["build", "--all-targets"]), "build")
+        Built::run(
+            context,
+            command::cargo(&context.root).args(["build", "--all-targets"]),
+            "build",
+        )
     }
 
     /// Builds the broker that accepts failpoints and planted faults, without replacing the ordinary binary.
     pub(super) fn with_fault_injection(context: &Context) -> Result<Built, String> {
         let mut cargo = crash::planted_cargo("test", &context.root, &context.metadata.target);
         // An integration test also builds the binary of its package.
-        cargo.args(FAULT_INJECTION).args(["--no-run", "--lib", "--test", "planted"]);
+        cargo
+            .args(FAULT_INJECTION)
+            .args(["--no-run", "--lib", "--test", "planted"]);
         Built::run(context, &mut cargo, "build-failpoints")
     }
 
     fn run(context: &Context, cargo: &mut Command, log: &str) -> Result<Built, String> {
         rustc_wrapper::enable(cargo, &context.metadata.target)?;
-        cargo.args(WORKSPACE).arg("--message-format=json-render-diagnostics");
+        cargo
+            .args(WORKSPACE)
+            .arg("--message-format=json-render-diagnostics");
         let mut finished = command::run(cargo, &context.logs, log)?;
-        let packages: BTreeMap<&str, &str> =
-            context.metadata.members().map(|package| (package.id.as_str(), package.name.as_str())).collect();
+        let packages: BTreeMap<&str, &str> = context
+            .metadata
+            .members()
+            .map(|package| (package.id.as_str(), package.name.as_str()))
+            .collect();
         let built = Built::parse(&finished.output, &packages);
         finished.output = finished
             .output
@@ -81,32 +102,53 @@ impl Built {
 
     /// Takes the artifacts out of cargo's JSON lines; `packages` maps ids to names.
     fn parse(output: &str, packages: &BTreeMap<&str, &str>) -> Built {
-        let mut built = Built { tests: BTreeMap::new(), programs: BTreeMap::new(), warnings: None };
-        for message in output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
-            let (Some(id), Some(path), Some(name)) =
-                (message["package_id"].as_str(), message["executable"].as_str(), message["target"]["name"].as_str())
-            else {
+        let mut built = Built {
+            tests: BTreeMap::new(),
+            programs: BTreeMap::new(),
+            warnings: None,
+        };
+        for message in output
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        {
+            let (Some(id), Some(path), Some(name)) = (
+                message["package_id"].as_str(),
+                message["executable"].as_str(),
+                message["target"]["name"].as_str(),
+            ) else {
                 continue;
             };
-            let Some(package) = packages.get(id) else { continue };
+            let Some(package) = packages.get(id) else {
+                continue;
+            };
             if message["profile"]["test"].as_bool() == Some(true) {
-                built.tests.insert(PathBuf::from(path), (*package).to_owned());
+                built
+                    .tests
+                    .insert(PathBuf::from(path), (*package).to_owned());
             } else {
-                built.programs.insert(name.to_owned(), (PathBuf::from(path), (*package).to_owned()));
+                built.programs.insert(
+                    name.to_owned(),
+                    (PathBuf::from(path), (*package).to_owned()),
+                );
             }
         }
         built
     }
 
     pub(super) fn program(&self, name: &str) -> Result<(&Path, &str), String> {
-        let (path, package) = self.programs.get(name).ok_or_else(|| format!("the build made no program `{name}`"))?;
+        let (path, package) = self
+            .programs
+            .get(name)
+            .ok_or_else(|| format!("the build made no program `{name}`"))?;
         Ok((path, package))
     }
 }
 
 /// Looks for cargo's count of a crate's warnings. Its own warnings, such as a repeated download, do not count.
 fn has_warnings(output: &str) -> bool {
-    output.lines().any(|line| line.contains("warning") && line.contains(") generated "))
+    output
+        .lines()
+        .any(|line| line.contains("warning") && line.contains(") generated "))
 }
 
 #[cfg(test)]
@@ -115,8 +157,12 @@ mod tests {
 
     #[test]
     fn only_the_warnings_of_a_crate_count() {
-        assert!(has_warnings("warning: unused import\nwarning: `xtask` (bin \"xtask\" test) generated 1 warning\n"));
-        assert!(!has_warnings("warning: spurious network error (3 tries remaining)\n"));
+        assert!(has_warnings(
+            "warning: unused import\nwarning: `xtask` (bin \"xtask\" test) generated 1 warning\n"
+        ));
+        assert!(!has_warnings(
+            "warning: spurious network error (3 tries remaining)\n"
+        ));
     }
 
     #[test]
@@ -128,8 +174,14 @@ mod tests {
 {"reason":"compiler-artifact","package_id":"other","target":{"name":"x"},"profile":{"test":false},"executable":"/t/x"}
 not json"#;
         let built = Built::parse(lines, &BTreeMap::from([("p 1", "crash")]));
-        assert_eq!(built.tests, BTreeMap::from([(PathBuf::from("/t/kill-77"), "crash".to_owned())]));
-        assert_eq!(built.program("packhorse"), Ok((Path::new("/t/packhorse"), "crash")));
+        assert_eq!(
+            built.tests,
+            BTreeMap::from([(PathBuf::from("/t/kill-77"), "crash".to_owned())])
+        );
+        assert_eq!(
+            built.program("packhorse"),
+            Ok((Path::new("/t/packhorse"), "crash"))
+        );
         assert!(built.program("x").is_err());
     }
 }

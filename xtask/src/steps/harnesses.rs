@@ -30,7 +30,11 @@ fn run(context: &Context, harness: &mut Command, log: &str) -> Result<Finished, 
 
 /// Removes the output of an earlier run, so that it cannot stand in for this one.
 fn remove_stale(path: &Path) -> Result<(), String> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let removed = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(format!("cannot remove {}: {error}", path.display()))
@@ -45,19 +49,35 @@ pub(super) fn crash_points(context: &mut Context) -> Result<Outcome, String> {
         // A test of the journal already covers every point of every workload with the default seed.
         harness.args(["--workload", "everything", "--seed", "2"]);
     }
-    summary(run(context, harness.args(&context.passed_on), "crash-points")?)
+    summary(run(
+        context,
+        harness.args(&context.passed_on),
+        "crash-points",
+    )?)
 }
 
 pub(super) fn client(context: &mut Context) -> Result<Outcome, String> {
     let mut harness = Command::new(program(context, "packhorse-client-tests")?);
-    summary(run(context, harness.args(&context.passed_on), "client-peers")?)
+    summary(run(
+        context,
+        harness.args(&context.passed_on),
+        "client-peers",
+    )?)
 }
 
 pub(super) fn simulate(context: &mut Context) -> Result<Outcome, String> {
     let mut harness = sim::campaign(&program(context, sim::PROGRAM)?, &context.root);
     let folder = context.metadata.target.join("xtask").join(sim::FOLDER);
     remove_stale(&folder)?;
-    harness.args(["--seeds", if context.sample { "50" } else { "300" }, "--jobs", "2", "--dir"]).arg(folder);
+    harness
+        .args([
+            "--seeds",
+            if context.sample { "50" } else { "300" },
+            "--jobs",
+            "2",
+            "--dir",
+        ])
+        .arg(folder);
     summary(run(context, harness.args(&context.passed_on), "sim")?)
 }
 
@@ -71,21 +91,42 @@ const CRASHES: [(&str, &[&str], u32, u32); 4] = [
 
 pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
-    let (program, broker) = (program(context, "packhorse-crash")?, program(context, "packhorse")?);
-    let seeded = context.passed_on.iter().any(|argument| argument == "--seed");
-    let mut seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() % 1_000_000_000;
+    let (program, broker) = (
+        program(context, "packhorse-crash")?,
+        program(context, "packhorse")?,
+    );
+    let seeded = context
+        .passed_on
+        .iter()
+        .any(|argument| argument == "--seed");
+    let mut seed = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+        % 1_000_000_000;
     // Seeds that are 3 modulo 4 use foreign clients, so the first run always does.
     seed |= 3;
     let mut parts = Vec::new();
     for (verb, flags, sample, full) in CRASHES {
         let count = if context.sample { sample } else { full };
         let mut harness = crash::deaths(verb, &program, &broker, &context.root, count);
-        harness.arg("--dir").arg(context.metadata.target.join("crash")).args(flags).args(&context.passed_on);
+        harness
+            .arg("--dir")
+            .arg(context.metadata.target.join("crash"))
+            .args(flags)
+            .args(&context.passed_on);
         if !seeded {
             harness.args(["--seed", &seed.to_string()]);
             seed += u64::from(count.div_ceil(crash::PER_RUN));
         }
-        parts.push(run(context, &mut harness, &format!("crash-{verb}{}", flags.concat())).and_then(crash::outcome));
+        parts.push(
+            run(
+                context,
+                &mut harness,
+                &format!("crash-{verb}{}", flags.concat()),
+            )
+            .and_then(crash::outcome),
+        );
     }
     joined(parts)
 }
@@ -93,8 +134,15 @@ pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
 pub(super) fn planted(context: &mut Context) -> Result<Outcome, String> {
     let mut kills = Command::new(program(context, "packhorse-crash")?);
     let mut worlds = Command::new(program(context, sim::PROGRAM)?);
-    kills.args([crash::PLANTED, "--bin"]).arg(Built::with_fault_injection(context)?.program("packhorse")?.0);
-    kills.arg("--dir").arg(context.metadata.target.join("crash")).args(&context.passed_on);
+    kills.args([crash::PLANTED, "--bin"]).arg(
+        Built::with_fault_injection(context)?
+            .program("packhorse")?
+            .0,
+    );
+    kills
+        .arg("--dir")
+        .arg(context.metadata.target.join("crash"))
+        .args(&context.passed_on);
     joined(vec![
         run(context, &mut kills, "planted").and_then(summary),
         run(context, worlds.arg(crash::PLANTED), "planted-sim").and_then(summary),
@@ -107,7 +155,13 @@ pub(super) fn instructions(context: &mut Context) -> Result<Outcome, String> {
         return context.missing("valgrind", "apt-get install valgrind");
     }
     let mut cargo = command::cargo(&context.root);
-    cargo.args(["run", "--release", "--quiet", "--package", "packhorse-instructions"]);
+    cargo.args([
+        "run",
+        "--release",
+        "--quiet",
+        "--package",
+        "packhorse-instructions",
+    ]);
     summary(run(context, &mut cargo, "instructions")?)
 }
 
@@ -116,7 +170,9 @@ pub(super) fn install_clients(context: &mut Context) -> Result<(), String> {
     let mut driver = command::low_priority(context.built()?.program("packhorse-interop")?.0);
     let logs = context.logs.clone();
     // A step that needs a client repeats a failed installation and reports the error.
-    context.installing = Some(thread::spawn(move || drop(command::run(driver.arg("--install"), &logs, "clients"))));
+    context.installing = Some(thread::spawn(move || {
+        drop(command::run(driver.arg("--install"), &logs, "clients"))
+    }));
     Ok(())
 }
 
@@ -135,39 +191,70 @@ pub(super) fn selectors(context: &mut Context) -> Result<Outcome, String> {
 pub(super) fn openwire(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
     let mut driver = Command::new(program(context, "packhorse-interop")?);
-    driver.args(["--openwire", "--broker"]).arg(program(context, "packhorse")?).args(&context.passed_on);
-    let finished = run(context, driver.args(context.sample.then_some("--sample")), "openwire")?;
-    let has_run =
-        finished.output.lines().any(|line| line.starts_with("rabbitmq-amqplib") && !line.ends_with("skipped"));
-    context
-        .record
-        .clients
-        .insert("rabbitmq".into(), if has_run { "run" } else { "skipped: needs Java and npm" }.into());
+    driver
+        .args(["--openwire", "--broker"])
+        .arg(program(context, "packhorse")?)
+        .args(&context.passed_on);
+    let finished = run(
+        context,
+        driver.args(context.sample.then_some("--sample")),
+        "openwire",
+    )?;
+    let has_run = finished
+        .output
+        .lines()
+        .any(|line| line.starts_with("rabbitmq-amqplib") && !line.ends_with("skipped"));
+    context.record.clients.insert(
+        "rabbitmq".into(),
+        if has_run {
+            "run"
+        } else {
+            "skipped: needs Java and npm"
+        }
+        .into(),
+    );
     summary(finished)
 }
 
 pub(super) fn differential(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
     let mut driver = Command::new(program(context, "packhorse-interop")?);
-    driver.arg("--differential").env("PACKHORSE_BIN", program(context, "packhorse")?).args(&context.passed_on);
+    driver
+        .arg("--differential")
+        .env("PACKHORSE_BIN", program(context, "packhorse")?)
+        .args(&context.passed_on);
     if context.sample {
         driver.args(["--seeds", "25", "--shrink", "1"]);
     }
 
     let finished = run(context, &mut driver, "differential")?;
     let has_skipped = finished.output.contains("SKIPPED");
-    let state = if has_skipped { "skipped: needs Python, Java and micromamba" } else { "run" };
-    context.record.clients.insert("differential".into(), state.into());
+    let state = if has_skipped {
+        "skipped: needs Python, Java and micromamba"
+    } else {
+        "run"
+    };
+    context
+        .record
+        .clients
+        .insert("differential".into(), state.into());
     summary(finished)
 }
 
 pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
-    let (driver, broker) = (program(context, "packhorse-interop")?, program(context, "packhorse")?);
+    let (driver, broker) = (
+        program(context, "packhorse-interop")?,
+        program(context, "packhorse")?,
+    );
     let report = context.logs.join("interop.json");
     remove_stale(&report)?;
     let mut driver = interop::command(&driver, &broker, &report, &context.root, &context.passed_on);
-    let finished = run(context, driver.args(context.sample.then_some("--sample")), "interop")?;
+    let finished = run(
+        context,
+        driver.args(context.sample.then_some("--sample")),
+        "interop",
+    )?;
     if let Ok(text) = fs::read_to_string(&report) {
         context.record.clients.extend(interop::clients(&text)?);
     }

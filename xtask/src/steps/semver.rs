@@ -14,17 +14,48 @@ pub(super) fn check(context: &mut Context) -> Result<Outcome, String> {
     let tools = context.metadata.target.join("tools");
     let mut install = command::cargo(&context.root);
     // Optimizing the tool would take longer than it runs.
-    install.args(["install", "cargo-semver-checks", "--locked", "--debug", "--version", TOOL_VERSION, "--root"]);
-    command::run(install.arg(&tools).env("CARGO_PROFILE_DEV_DEBUG", "false"), &context.logs, "semver-install")?
-        .succeeded()?;
+    install.args([
+        "install",
+        "cargo-semver-checks",
+        "--locked",
+        "--debug",
+        "--version",
+        TOOL_VERSION,
+        "--root",
+    ]);
+    command::run(
+        install.arg(&tools).env("CARGO_PROFILE_DEV_DEBUG", "false"),
+        &context.logs,
+        "semver-install",
+    )?
+    .succeeded()?;
 
     let mut outcome = Outcome::default();
-    for package in context.metadata.members().filter(|package| package.is_publishable) {
+    for package in context
+        .metadata
+        .members()
+        .filter(|package| package.is_publishable)
+    {
         let mut check = Command::new(tools.join("bin/cargo-semver-checks"));
-        check.args(["semver-checks", "--baseline-rev", RELEASE, "--release-type", "minor", "--package", &package.name]);
-        let finished =
-            command::run(check.current_dir(&context.root), &context.logs, &format!("semver-{}", package.name))?;
-        let summary = finished.output.lines().find(|line| line.contains(" checks: ")).unwrap_or_default();
+        check.args([
+            "semver-checks",
+            "--baseline-rev",
+            RELEASE,
+            "--release-type",
+            "minor",
+            "--package",
+            &package.name,
+        ]);
+        let finished = command::run(
+            check.current_dir(&context.root),
+            &context.logs,
+            &format!("semver-{}", package.name),
+        )?;
+        let summary = finished
+            .output
+            .lines()
+            .find(|line| line.contains(" checks: "))
+            .unwrap_or_default();
         println!("   {}: {}", package.name, summary.trim());
         if finished.ok {
             outcome.passed += 1;

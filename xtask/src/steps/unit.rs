@@ -32,7 +32,11 @@ struct Suite<'a> {
 impl Suite<'_> {
     /// The name of its cargo target.
     fn target(&self) -> &str {
-        let file = self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let file = self
+            .path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
         file.rsplit_once('-').map_or(file, |(target, _hash)| target)
     }
 
@@ -46,29 +50,60 @@ impl Suite<'_> {
 
     fn run(&self, context: &Context, broker: &Path, mode: Mode) -> Result<TestCounts, String> {
         let folder = context.root.join(&self.package.folder);
-        let mut test =
-            if mode == Mode::LowPriority { command::low_priority(self.path) } else { Command::new(self.path) };
-        test.arg("--show-output").args(&context.passed_on).current_dir(&folder);
-        let unless_filtered =
-            |filters: &'static [&'static str]| if context.passed_on.is_empty() { filters } else { &[] };
+        let mut test = if mode == Mode::LowPriority {
+            command::low_priority(self.path)
+        } else {
+            Command::new(self.path)
+        };
+        test.arg("--show-output")
+            .args(&context.passed_on)
+            .current_dir(&folder);
+        let unless_filtered = |filters: &'static [&'static str]| {
+            if context.passed_on.is_empty() {
+                filters
+            } else {
+                &[]
+            }
+        };
         match mode {
-            Mode::FullSize => test.args(unless_filtered(&["pg_", "on_postgres"])).env("PACKHORSE_FULL_SIZE", "1"),
+            Mode::FullSize => test
+                .args(unless_filtered(&["pg_", "on_postgres"]))
+                .env("PACKHORSE_FULL_SIZE", "1"),
             Mode::Long => test.args(unless_filtered(&["::long::"])),
             Mode::Normal | Mode::LowPriority => test.args(["--skip", "::long::"]),
         };
-        test.env("CARGO_MANIFEST_DIR", &folder).env("PACKHORSE_BIN", broker);
-        let log = format!("{}-{}", self.package.name, self.path.file_name().unwrap_or_default().display());
+        test.env("CARGO_MANIFEST_DIR", &folder)
+            .env("PACKHORSE_BIN", broker);
+        let log = format!(
+            "{}-{}",
+            self.package.name,
+            self.path.file_name().unwrap_or_default().display()
+        );
         let mut finished = command::run(&mut test, &context.logs.join("unit"), &log)?;
-        finished.output.insert_str(0, &format!("Running {} ({})\n", self.target(), self.path.display()));
-        count(context, &finished, |path| (Path::new(path) == self.path).then(|| self.package.name.clone()))
+        finished.output.insert_str(
+            0,
+            &format!("Running {} ({})\n", self.target(), self.path.display()),
+        );
+        count(context, &finished, |path| {
+            (Path::new(path) == self.path).then(|| self.package.name.clone())
+        })
     }
 }
 
 /// The test executables of the selected packages.
 fn suites<'a>(context: &'a Context, built: &'a Built) -> impl Iterator<Item = Suite<'a>> {
-    let tests = built.tests.iter().filter(|(_, name)| context.is_selected(name));
+    let tests = built
+        .tests
+        .iter()
+        .filter(|(_, name)| context.is_selected(name));
     tests.filter_map(|(path, name)| {
-        Some(Suite { path, package: context.metadata.members().find(|package| package.name == *name)? })
+        Some(Suite {
+            path,
+            package: context
+                .metadata
+                .members()
+                .find(|package| package.name == *name)?,
+        })
     })
 }
 
@@ -76,15 +111,30 @@ fn suites<'a>(context: &'a Context, built: &'a Built) -> impl Iterator<Item = Su
 pub(super) fn unit(context: &mut Context) -> Result<Outcome, String> {
     let built = context.built()?;
     let broker = built.program("packhorse")?.0;
-    let (virtual_time, real_time): (Vec<_>, Vec<_>) =
-        suites(context, built).filter(|suite| !suite.needs_failpoints()).partition(Suite::uses_virtual_time);
+    let (virtual_time, real_time): (Vec<_>, Vec<_>) = suites(context, built)
+        .filter(|suite| !suite.needs_failpoints())
+        .partition(Suite::uses_virtual_time);
     let results = thread::scope(|scope| {
-        let run_real_time =
-            || real_time.iter().map(|suite| suite.run(context, broker, Mode::Normal)).collect::<Vec<_>>();
+        let run_real_time = || {
+            real_time
+                .iter()
+                .map(|suite| suite.run(context, broker, Mode::Normal))
+                .collect::<Vec<_>>()
+        };
         let waiting = scope.spawn(run_real_time);
         let mut results = vec![doc_tests(context)];
-        let mode = || if waiting.is_finished() { Mode::Normal } else { Mode::LowPriority };
-        results.extend(virtual_time.iter().map(|suite| suite.run(context, broker, mode())));
+        let mode = || {
+            if waiting.is_finished() {
+                Mode::Normal
+            } else {
+                Mode::LowPriority
+            }
+        };
+        results.extend(
+            virtual_time
+                .iter()
+                .map(|suite| suite.run(context, broker, mode())),
+        );
         results.extend(waiting.join().expect("running a suite does not panic"));
         results
     });
@@ -97,9 +147,12 @@ pub(super) fn failpoints(context: &mut Context) -> Result<Outcome, String> {
     let injecting = Built::with_fault_injection(context)?;
     let scenarios = suites(context, built).filter(Suite::needs_failpoints);
     let (broker, package) = injecting.program("packhorse")?;
-    let of_binary =
-        suites(context, &injecting).filter(|suite| [package, "packhorse-runtime"].contains(&&*suite.package.name));
-    let results = scenarios.chain(of_binary).map(|suite| suite.run(context, broker, Mode::Normal)).collect();
+    let of_binary = suites(context, &injecting)
+        .filter(|suite| [package, "packhorse-runtime"].contains(&&*suite.package.name));
+    let results = scenarios
+        .chain(of_binary)
+        .map(|suite| suite.run(context, broker, Mode::Normal))
+        .collect();
     sum(context, results)
 }
 
@@ -107,10 +160,17 @@ pub(super) fn failpoints(context: &mut Context) -> Result<Outcome, String> {
 pub(super) fn postgres(context: &mut Context) -> Result<Outcome, String> {
     let (built, injecting) = (context.built()?, Built::with_fault_injection(context)?);
     let run = |suite: Suite<'_>| {
-        let build = if suite.needs_failpoints() { &injecting } else { built };
+        let build = if suite.needs_failpoints() {
+            &injecting
+        } else {
+            built
+        };
         suite.run(context, build.program("packhorse")?.0, Mode::FullSize)
     };
-    let results = suites(context, built).filter(|suite| !suite.uses_virtual_time()).map(run).collect();
+    let results = suites(context, built)
+        .filter(|suite| !suite.uses_virtual_time())
+        .map(run)
+        .collect();
     sum(context, results)
 }
 
@@ -119,19 +179,33 @@ pub(super) fn long_scenarios(context: &mut Context) -> Result<Outcome, String> {
     let built = context.built()?;
     let broker = built.program("packhorse")?.0;
     let simulated = suites(context, built).filter(|suite| suite.package.folder == "testing/sim");
-    let results = simulated.map(|suite| suite.run(context, broker, Mode::Long)).collect();
+    let results = simulated
+        .map(|suite| suite.run(context, broker, Mode::Long))
+        .collect();
     sum(context, results)
 }
 
 fn doc_tests(context: &Context) -> Result<TestCounts, String> {
     let mut cargo = command::cargo(&context.root);
     rustc_wrapper::enable(&mut cargo, &context.metadata.target)?;
-    cargo.args(["test", "--doc", "--no-fail-fast"]).args(WORKSPACE).arg("--").args(&context.passed_on);
-    count(context, &command::run(&mut cargo, &context.logs.join("unit"), "doc")?, |_| None)
+    cargo
+        .args(["test", "--doc", "--no-fail-fast"])
+        .args(WORKSPACE)
+        .arg("--")
+        .args(&context.passed_on);
+    count(
+        context,
+        &command::run(&mut cargo, &context.logs.join("unit"), "doc")?,
+        |_| None,
+    )
 }
 
 /// Counts the results of one process; `owner` maps an executable to its package. Fails if the process crashed.
-fn count(context: &Context, finished: &Finished, owner: impl Fn(&str) -> Option<String>) -> Result<TestCounts, String> {
+fn count(
+    context: &Context,
+    finished: &Finished,
+    owner: impl Fn(&str) -> Option<String>,
+) -> Result<TestCounts, String> {
     let counts = TestCounts::parse(&finished.output, |binary| match binary {
         Binary::Executable(path) => owner(path),
         Binary::Documentation(library) => context
@@ -149,12 +223,20 @@ fn count(context: &Context, finished: &Finished, owner: impl Fn(&str) -> Option<
 /// Prints the skipped tests, records which packages took part, and adds up the results.
 fn sum(context: &mut Context, results: Vec<Result<TestCounts, String>>) -> Result<Outcome, String> {
     for counts in results.iter().flatten() {
-        counts.skips.iter().for_each(|skip| println!("   SKIPPED: {skip}"));
+        counts
+            .skips
+            .iter()
+            .for_each(|skip| println!("   SKIPPED: {skip}"));
         for (package, passed) in &counts.members {
             *context.record.members.entry(package.clone()).or_default() += passed;
         }
     }
-    joined(results.into_iter().map(|result| result.map(|counts| counts.outcome)).collect())
+    joined(
+        results
+            .into_iter()
+            .map(|result| result.map(|counts| counts.outcome))
+            .collect(),
+    )
 }
 
 /// What `cargo test` announces before a block of tests.
@@ -181,11 +263,17 @@ impl TestCounts {
         let mut printing_test = None;
         for whole in output.lines() {
             let line = whole.trim();
-            if let Some(test) = line.strip_prefix("test ").and_then(|rest| rest.strip_suffix(" ... FAILED")) {
-                counts
-                    .outcome
-                    .failures
-                    .push(format!("{}{test}", package.iter().map(|name| format!("{name}: ")).collect::<String>()));
+            if let Some(test) = line
+                .strip_prefix("test ")
+                .and_then(|rest| rest.strip_suffix(" ... FAILED"))
+            {
+                counts.outcome.failures.push(format!(
+                    "{}{test}",
+                    package
+                        .iter()
+                        .map(|name| format!("{name}: "))
+                        .collect::<String>()
+                ));
             }
             if let Some(panic) = panic.take() {
                 counts.outcome.panics.push(format!("{panic} {line:.300}"));
@@ -201,14 +289,21 @@ impl TestCounts {
             }
             telling &= !line.starts_with("test result: ");
             if let Some(rest) = line.strip_prefix("Running ") {
-                let path = rest.rsplit_once('(').map(|(_, path)| path.trim_end_matches(')'));
+                let path = rest
+                    .rsplit_once('(')
+                    .map(|(_, path)| path.trim_end_matches(')'));
                 package = path.and_then(|path| owner(Binary::Executable(path)));
             } else if let Some(library) = line.strip_prefix("Doc-tests ") {
                 package = owner(Binary::Documentation(library));
-            } else if let Some(test) = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" stdout ----")) {
+            } else if let Some(test) = line
+                .strip_prefix("---- ")
+                .and_then(|rest| rest.strip_suffix(" stdout ----"))
+            {
                 printing_test = Some(test).filter(|_| !telling);
             } else if let Some(reason) = line.strip_prefix("SKIPPED: ") {
-                counts.skips.extend(printing_test.take().map(|test| format!("{test}: {reason}")));
+                counts
+                    .skips
+                    .extend(printing_test.take().map(|test| format!("{test}: {reason}")));
             } else if line.starts_with("test result: ") {
                 let count = |word: &str| count_before(line, word);
                 counts.outcome.passed += count("passed");
@@ -220,7 +315,10 @@ impl TestCounts {
             }
         }
         // The test harness reports a test that skips itself as passed.
-        counts.outcome.passed = counts.outcome.passed.saturating_sub(counts.skips.len() as u64);
+        counts.outcome.passed = counts
+            .outcome
+            .passed
+            .saturating_sub(counts.skips.len() as u64);
         counts.outcome.skipped += counts.skips.len() as u64;
         counts
     }
@@ -265,13 +363,28 @@ test result: ok. 4 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; fini
                 }
             })
         });
-        assert_eq!((counts.outcome.passed, counts.outcome.failed, counts.outcome.skipped), (9, 1, 1));
-        assert_eq!(counts.members, BTreeMap::from([("crash".to_owned(), 3), ("model".to_owned(), 6)]));
+        assert_eq!(
+            (
+                counts.outcome.passed,
+                counts.outcome.failed,
+                counts.outcome.skipped
+            ),
+            (9, 1, 1)
+        );
+        assert_eq!(
+            counts.members,
+            BTreeMap::from([("crash".to_owned(), 3), ("model".to_owned(), 6)])
+        );
         assert_eq!(counts.outcome.failures, ["crash: kills::all"]);
-        assert_eq!(counts.outcome.panics, ["thread 'kills::all' panicked at kill.rs:3:5: it is not dead"]);
+        assert_eq!(
+            counts.outcome.panics,
+            ["thread 'kills::all' panicked at kill.rs:3:5: it is not dead"]
+        );
         let text = counts.outcome.text;
         assert!(
-            text.contains("it is not dead") && !text.contains("test starts") && !text.contains("Doc-tests"),
+            text.contains("it is not dead")
+                && !text.contains("test starts")
+                && !text.contains("Doc-tests"),
             "{text}"
         );
     }

@@ -16,22 +16,32 @@ struct Accepted {
 impl Accepted {
     fn parse(text: &str) -> Result<Accepted, String> {
         let table: toml::Table = text.parse().map_err(|error| format!("{FILE}: {error}"))?;
-        let licenses =
-            table.get("licenses").and_then(toml::Value::as_array).ok_or(format!("{FILE} has no `licenses`"))?;
+        let licenses = table
+            .get("licenses")
+            .and_then(toml::Value::as_array)
+            .ok_or(format!("{FILE} has no `licenses`"))?;
         let duplicates = table.get("duplicates").and_then(toml::Value::as_table);
         Ok(Accepted {
-            licenses: licenses.iter().filter_map(|name| name.as_str().map(str::to_owned)).collect(),
+            licenses: licenses
+                .iter()
+                .filter_map(|name| name.as_str().map(str::to_owned))
+                .collect(),
             duplicates: duplicates
                 .into_iter()
                 .flatten()
-                .map(|(name, reason)| (name.clone(), reason.as_str().unwrap_or_default().to_owned()))
+                .map(|(name, reason)| {
+                    (name.clone(), reason.as_str().unwrap_or_default().to_owned())
+                })
                 .collect(),
         })
     }
 
     /// Whether a license expression can be met with accepted licenses.
     fn allows(&self, expression: &str) -> bool {
-        let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
+        let spaced = expression
+            .replace('(', " ( ")
+            .replace(')', " ) ")
+            .replace('/', " OR ");
         let words: Vec<&str> = spaced.split_whitespace().collect();
         let mut position = 0;
         let allowed = self.any(&words, &mut position);
@@ -57,7 +67,9 @@ impl Accepted {
     }
 
     fn one(&self, words: &[&str], position: &mut usize) -> bool {
-        let Some(word) = words.get(*position) else { return false };
+        let Some(word) = words.get(*position) else {
+            return false;
+        };
         *position += 1;
         if *word == "(" {
             let allowed = self.any(words, position);
@@ -83,7 +95,10 @@ fn judge(accepted: &Accepted, packages: &[Package]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for package in packages {
-        versions.entry(&package.name).or_default().insert(&package.version);
+        versions
+            .entry(&package.name)
+            .or_default()
+            .insert(&package.version);
         match &package.license {
             Some(license) if accepted.allows(license) => {}
             license => findings.push(Finding::new(
@@ -97,16 +112,28 @@ fn judge(accepted: &Accepted, packages: &[Package]) -> Vec<Finding> {
         if !accepted.duplicates.contains_key(*name) {
             let list = versions.iter().copied().collect::<Vec<_>>().join(" and ");
             let what = format!("is in the graph as {list}");
-            let remedy =
-                format!("`cargo tree -d` shows who needs which; bring them together, or give the reason in {FILE}.");
+            let remedy = format!(
+                "`cargo tree -d` shows who needs which; bring them together, or give the reason in {FILE}."
+            );
             findings.push(Finding::new(*name, what, remedy));
         }
     }
     for (name, reason) in &accepted.duplicates {
-        if versions.get(name.as_str()).is_none_or(|versions| versions.len() < 2) {
-            findings.push(Finding::new(FILE, format!("`{name}` is no duplicate any more"), "Take its line out."));
+        if versions
+            .get(name.as_str())
+            .is_none_or(|versions| versions.len() < 2)
+        {
+            findings.push(Finding::new(
+                FILE,
+                format!("`{name}` is no duplicate any more"),
+                "Take its line out.",
+            ));
         } else if reason.trim().is_empty() {
-            findings.push(Finding::new(FILE, format!("`{name}` has no reason"), "Say who needs which version."));
+            findings.push(Finding::new(
+                FILE,
+                format!("`{name}` has no reason"),
+                "Say who needs which version.",
+            ));
         }
     }
     findings
@@ -134,8 +161,13 @@ mod tests {
         ] {
             assert!(accepted.allows(good), "{good}");
         }
-        for bad in ["GPL-3.0", "MIT AND GPL-3.0", "(MIT OR Apache-2.0) AND GPL-3.0", "GPL-2.0 WITH LLVM-exception", ""]
-        {
+        for bad in [
+            "GPL-3.0",
+            "MIT AND GPL-3.0",
+            "(MIT OR Apache-2.0) AND GPL-3.0",
+            "GPL-2.0 WITH LLVM-exception",
+            "",
+        ] {
             assert!(!accepted.allows(bad), "{bad}");
         }
     }
@@ -161,7 +193,10 @@ mod tests {
             package("twice", "2.0.0", Some("MIT")),
             package("free", "1.0.0", None),
         ];
-        let places: Vec<_> = judge(&accepted(), &packages).into_iter().map(|finding| finding.place).collect();
+        let places: Vec<_> = judge(&accepted(), &packages)
+            .into_iter()
+            .map(|finding| finding.place)
+            .collect();
         assert_eq!(places, ["free 1.0.0", "twice", FILE]);
     }
 }

@@ -13,11 +13,16 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
         }
         for (index, line) in text.lines().enumerate() {
             let start = if file.ends_with(".rs") {
-                line.find("// ").or_else(|| line.find("//!")).or_else(|| line.find("reason = "))
+                line.find("// ")
+                    .or_else(|| line.find("//!"))
+                    .or_else(|| line.find("reason = "))
             } else {
                 Some(0)
             };
-            for page in start.map(|start| outside(&line[start..], &pages)).unwrap_or_default() {
+            for page in start
+                .map(|start| outside(&line[start..], &pages))
+                .unwrap_or_default()
+            {
                 findings.push(Finding::new(
                     format!("{file}:{}", index + 1),
                     format!("cites `{page}`, which is not in the repository"),
@@ -32,7 +37,9 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
 /// The citations in `text` that match none of `pages`. Web addresses are allowed.
 fn outside<'a>(text: &'a str, pages: &[&str]) -> Vec<&'a str> {
     let exists = |cited: &str| {
-        pages.iter().any(|page| std::path::Path::new(page).ends_with(cited.trim_start_matches(['.', '/'])))
+        pages
+            .iter()
+            .any(|page| std::path::Path::new(page).ends_with(cited.trim_start_matches(['.', '/'])))
     };
     text.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-".contains(c))
         .map(|word| word.trim_end_matches('.'))
@@ -48,9 +55,13 @@ mod tests {
     #[test]
     fn only_pages_that_are_not_in_the_repository_are_reported() {
         let pages = ["DESIGN.md", "docs/states/entry.md"];
-        let allowed = "See DESIGN.md, [x](../states/entry.md#top), *.md and https://example.org/a.md.";
+        let allowed =
+            "See DESIGN.md, [x](../states/entry.md#top), *.md and https://example.org/a.md.";
         assert_eq!(outside(allowed, &pages), [""; 0]);
         let cited = "(`notes/entry.md`, design.md §2) and try.md.";
-        assert_eq!(outside(cited, &pages), ["notes/entry.md", "design.md", "try.md"]);
+        assert_eq!(
+            outside(cited, &pages),
+            ["notes/entry.md", "design.md", "try.md"]
+        );
     }
 }

@@ -10,14 +10,20 @@ use std::fs;
 use std::path::Path;
 
 /// The rule in words.
-pub(super) const RULE: &str = "the last complete test run covers every member and every interop client";
+pub(super) const RULE: &str =
+    "the last complete test run covers every member and every interop client";
 
 /// Compares a run with the workspace.
-pub(crate) fn check(root: &Path, metadata: &Metadata, record: &Record) -> Result<Vec<Finding>, String> {
+pub(crate) fn check(
+    root: &Path,
+    metadata: &Metadata,
+    record: &Record,
+) -> Result<Vec<Finding>, String> {
     let folder = root.join(CLIENTS);
     let mut clients = Vec::new();
     if folder.is_dir() {
-        let entries = fs::read_dir(&folder).map_err(|error| format!("cannot read {CLIENTS}: {error}"))?;
+        let entries =
+            fs::read_dir(&folder).map_err(|error| format!("cannot read {CLIENTS}: {error}"))?;
         for entry in entries {
             let entry = entry.map_err(|error| format!("cannot read {CLIENTS}: {error}"))?;
             if entry.path().is_dir() {
@@ -26,16 +32,26 @@ pub(crate) fn check(root: &Path, metadata: &Metadata, record: &Record) -> Result
         }
     }
     clients.sort();
-    let members: Vec<&str> = metadata.members().map(|package| package.name.as_str()).collect();
+    let members: Vec<&str> = metadata
+        .members()
+        .map(|package| package.name.as_str())
+        .collect();
     Ok(compare(&members, &clients, record))
 }
 
 fn compare(members: &[&str], clients: &[String], record: &Record) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in members {
-        if record.members.get(*member).is_none_or(|tests| *tests == 0) && !record.started.contains(*member) {
-            let remedy = "Give it a test, or a step in xtask/src/steps.rs; then run `cargo xtask test`.";
-            findings.push(Finding::new(*member, "took no part in the test run", remedy));
+        if record.members.get(*member).is_none_or(|tests| *tests == 0)
+            && !record.started.contains(*member)
+        {
+            let remedy =
+                "Give it a test, or a step in xtask/src/steps.rs; then run `cargo xtask test`.";
+            findings.push(Finding::new(
+                *member,
+                "took no part in the test run",
+                remedy,
+            ));
         }
     }
     for client in clients {
@@ -69,10 +85,20 @@ mod tests {
         record.members.insert("empty".to_owned(), 0);
         record.started.insert("interop".to_owned());
         record.clients.insert("python".to_owned(), "run".to_owned());
-        record.clients.insert("java".to_owned(), "failed to start".to_owned());
+        record
+            .clients
+            .insert("java".to_owned(), "failed to start".to_owned());
         let clients = ["java", "node", "python"].map(str::to_owned);
         let found = compare(&["model", "empty", "interop", "net"], &clients, &record);
         let places: Vec<_> = found.iter().map(|finding| finding.place.as_str()).collect();
-        assert_eq!(places, ["empty", "net", "testing/interop/clients/java", "testing/interop/clients/node"]);
+        assert_eq!(
+            places,
+            [
+                "empty",
+                "net",
+                "testing/interop/clients/java",
+                "testing/interop/clients/node"
+            ]
+        );
     }
 }

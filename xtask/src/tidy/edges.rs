@@ -42,36 +42,69 @@ impl Rules {
             tables
                 .iter()
                 .find(|table| table.header == header)
-                .ok_or_else(|| format!("{DOCUMENT} has no table with the columns {}", header.join(", ")))
+                .ok_or_else(|| {
+                    format!(
+                        "{DOCUMENT} has no table with the columns {}",
+                        header.join(", ")
+                    )
+                })
         };
         let list = |cell: &str| spans(cell).map(str::to_owned).collect::<Vec<_>>();
-        let imports = |cell: &str| if cell.starts_with("everything") { vec!["*".to_owned()] } else { list(cell) };
+        let imports = |cell: &str| {
+            if cell.starts_with("everything") {
+                vec!["*".to_owned()]
+            } else {
+                list(cell)
+            }
+        };
         let crates: &Table = find(&["crate", "may import", "tests also", "must not know"])?;
         let words: &Table = find(&["word", "packages", "paths"])?;
         let mut rules = Rules::default();
         for (line, cells) in &crates.rows {
             let [name, may, tests, not] = cells.as_slice() else {
-                return Err(format!("{DOCUMENT}:{line}: a row of the crate table has four cells"));
+                return Err(format!(
+                    "{DOCUMENT}:{line}: a row of the crate table has four cells"
+                ));
             };
-            let not = not.split(',').map(str::trim).filter(|word| *word != "–" && !word.is_empty());
-            let rule =
-                Rule { line: *line, may: imports(may), tests: imports(tests), not: not.map(str::to_owned).collect() };
+            let not = not
+                .split(',')
+                .map(str::trim)
+                .filter(|word| *word != "–" && !word.is_empty());
+            let rule = Rule {
+                line: *line,
+                may: imports(may),
+                tests: imports(tests),
+                not: not.map(str::to_owned).collect(),
+            };
             for name in spans(name) {
                 rules.crates.insert(name.to_owned(), rule.clone());
             }
         }
         for (line, cells) in &words.rows {
             let [word, packages, paths] = cells.as_slice() else {
-                return Err(format!("{DOCUMENT}:{line}: a row of the word table has three cells"));
+                return Err(format!(
+                    "{DOCUMENT}:{line}: a row of the word table has three cells"
+                ));
             };
-            rules.words.insert(word.clone(), Word { packages: list(packages), paths: list(paths) });
+            rules.words.insert(
+                word.clone(),
+                Word {
+                    packages: list(packages),
+                    paths: list(paths),
+                },
+            );
         }
         Ok(rules)
     }
 
     /// The row of a crate: its own, or one for its whole folder.
     fn rule(&self, folder: &str) -> Option<&Rule> {
-        let wide = || self.crates.iter().find(|(pattern, _)| named(pattern, folder)).map(|(_, rule)| rule);
+        let wide = || {
+            self.crates
+                .iter()
+                .find(|(pattern, _)| named(pattern, folder))
+                .map(|(_, rule)| rule)
+        };
         self.crates.get(folder).or_else(wide)
     }
 }
@@ -93,9 +126,16 @@ fn names(patterns: &[String], folder: &str) -> bool {
 pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let rules = Rules::parse(&tree.read(DOCUMENT)?)?;
     let mut findings = Vec::new();
-    let folders: BTreeMap<&str, &str> =
-        tree.metadata.members().map(|package| (package.name.as_str(), package.folder.as_str())).collect();
-    for name in rules.crates.keys().filter(|name| !folders.values().any(|folder| named(name, folder))) {
+    let folders: BTreeMap<&str, &str> = tree
+        .metadata
+        .members()
+        .map(|package| (package.name.as_str(), package.folder.as_str()))
+        .collect();
+    for name in rules
+        .crates
+        .keys()
+        .filter(|name| !folders.values().any(|folder| named(name, folder)))
+    {
         let place = format!("{DOCUMENT}:{}", rules.crates[name].line);
         findings.push(Finding::new(
             place,
@@ -106,7 +146,11 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     for package in tree.metadata.members() {
         let Some(rule) = rules.rule(&package.folder) else {
             let what = format!("`{}` has no row in the crate table", package.folder);
-            findings.push(Finding::new(DOCUMENT, what, "Add one: what may it import, what must it not know?"));
+            findings.push(Finding::new(
+                DOCUMENT,
+                what,
+                "Add one: what may it import, what must it not know?",
+            ));
             continue;
         };
         findings.extend(imports(package, rule, &folders));
@@ -124,7 +168,9 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
 fn imports(package: &Package, rule: &Rule, folders: &BTreeMap<&str, &str>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for dependency in &package.dependencies {
-        let Some(folder) = folders.get(dependency.name.as_str()) else { continue };
+        let Some(folder) = folders.get(dependency.name.as_str()) else {
+            continue;
+        };
         let allowed = names(&rule.may, folder) || (dependency.dev && names(&rule.tests, folder));
         if !allowed && *folder != package.folder {
             findings.push(Finding::new(
@@ -145,14 +191,21 @@ fn unknown_words(rule: &Rule, words: &BTreeMap<String, Word>) -> Vec<Finding> {
     unknown
         .map(|word| {
             let place = format!("{DOCUMENT}:{}", rule.line);
-            Finding::new(place, format!("`{word}` is not in the word table"), "Add its packages and paths there.")
+            Finding::new(
+                place,
+                format!("`{word}` is not in the word table"),
+                "Add its packages and paths there.",
+            )
         })
         .collect()
 }
 
 fn packages_known(tree: &Tree<'_>, package: &Package, word: &str, meaning: &Word) -> Vec<Finding> {
     let reach = tree.metadata.reach(package);
-    let known = meaning.packages.iter().filter(|name| reach.contains(name.as_str()));
+    let known = meaning
+        .packages
+        .iter()
+        .filter(|name| reach.contains(name.as_str()));
     known
         .map(|name| {
             let what = format!("must not know {word}, but `{name}` is compiled into it");
@@ -165,14 +218,22 @@ fn packages_known(tree: &Tree<'_>, package: &Package, word: &str, meaning: &Word
         .collect()
 }
 
-fn paths_known(tree: &Tree<'_>, package: &Package, word: &str, meaning: &Word) -> Result<Vec<Finding>, String> {
+fn paths_known(
+    tree: &Tree<'_>,
+    package: &Package,
+    word: &str,
+    meaning: &Word,
+) -> Result<Vec<Finding>, String> {
     let mut findings = Vec::new();
     if meaning.paths.is_empty() {
         return Ok(findings);
     }
     let source = format!("{}/src/", package.folder);
     let test = |file: &str| file.contains("/tests/") || file.ends_with("/tests.rs");
-    for file in tree.ending(".rs").filter(|file| file.starts_with(&source) && !test(file)) {
+    for file in tree
+        .ending(".rs")
+        .filter(|file| file.starts_with(&source) && !test(file))
+    {
         for (number, line) in shipped(&tree.read(file)?) {
             if let Some(path) = meaning.paths.iter().find(|path| mentions(line, path)) {
                 let what = format!("must not know {word}, but names `{path}`");
@@ -198,7 +259,10 @@ fn mentions(line: &str, path: &str) -> bool {
 
 /// The lines that are neither comments nor the test module at the end of the file, with their numbers.
 fn shipped(text: &str) -> Vec<(usize, &str)> {
-    let lines = text.lines().enumerate().map(|(index, line)| (index + 1, line));
+    let lines = text
+        .lines()
+        .enumerate()
+        .map(|(index, line)| (index + 1, line));
     lines
         .take_while(|(_, line)| *line != "#[cfg(test)]")
         .filter(|(_, line)| !line.trim_start().starts_with("//"))
@@ -226,19 +290,36 @@ mod tests {
     fn the_table_is_read() {
         let rules = Rules::parse(TEXT).expect("both tables are there");
         assert_eq!(rules.crates["core/txn"].may, ["core/model", "core/store"]);
-        assert_eq!(rules.rule("testing/sim").expect("all of testing has a row").may, ["*"]);
+        assert_eq!(
+            rules
+                .rule("testing/sim")
+                .expect("all of testing has a row")
+                .may,
+            ["*"]
+        );
         assert_eq!(rules.rule("shell/net"), None);
         assert_eq!(rules.crates["core/model"].not, ["sockets", "files"]);
         assert_eq!(rules.words["sockets"].paths, ["std::net"]);
-        assert_eq!(unknown_words(&rules.crates["core/model"], &rules.words).len(), 1, "`files` has no meaning");
+        assert_eq!(
+            unknown_words(&rules.crates["core/model"], &rules.words).len(),
+            1,
+            "`files` has no meaning"
+        );
         assert!(Rules::parse("no table").is_err());
     }
 
     #[test]
     fn an_edge_must_be_allowed_and_one_of_tests_may_be_wider() {
         let rules = Rules::parse(TEXT).expect("both tables are there");
-        let folders = BTreeMap::from([("m", "core/model"), ("j", "core/journal"), ("b", "core/broker")]);
-        let edge = |name: &str, dev| Dependency { name: name.to_owned(), dev };
+        let folders = BTreeMap::from([
+            ("m", "core/model"),
+            ("j", "core/journal"),
+            ("b", "core/broker"),
+        ]);
+        let edge = |name: &str, dev| Dependency {
+            name: name.to_owned(),
+            dev,
+        };
         let package = Package {
             id: String::new(),
             is_publishable: false,
@@ -259,7 +340,10 @@ mod tests {
         let found = imports(&package, &rules.crates["core/queue"], &folders);
         let what: Vec<_> = found.iter().map(|finding| finding.what.as_str()).collect();
         assert_eq!(what.len(), 2, "{what:?}");
-        assert!(what[0].contains("`core/journal`,") && what[1].contains("`core/broker` in tests"), "{what:?}");
+        assert!(
+            what[0].contains("`core/journal`,") && what[1].contains("`core/broker` in tests"),
+            "{what:?}"
+        );
     }
 
     #[test]
@@ -278,6 +362,9 @@ mod tests {
     #[test]
     fn comments_and_tests_may_name_anything() {
         let text = "use a;\n// std::net\n    /// std::net\nlet b = std::net::c();\n#[cfg(test)]\nmod tests { use std::net; }\n";
-        assert_eq!(shipped(text), [(1, "use a;"), (4, "let b = std::net::c();")]);
+        assert_eq!(
+            shipped(text),
+            [(1, "use a;"), (4, "let b = std::net::c();")]
+        );
     }
 }

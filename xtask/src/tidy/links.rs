@@ -5,7 +5,9 @@ use super::{Finding, Tree};
 use std::path::Path;
 
 /// Top folders; a code span that begins with one of them is a path.
-const TOPS: &[&str] = &["core/", "shell/", "apps/", "clients/", "testing/", "xtask/", "docs/", ".ci/", ".cargo/"];
+const TOPS: &[&str] = &[
+    "core/", "shell/", "apps/", "clients/", "testing/", "xtask/", "docs/", ".ci/", ".cargo/",
+];
 
 /// Looks at every Markdown file but the change log, which speaks of the past.
 pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
@@ -14,13 +16,21 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
         let text = tree.read(file)?;
         let folder = Path::new(file).parent().unwrap_or(Path::new(""));
         for (number, line) in prose(&text) {
-            let linked = targets(line).filter_map(link_path).map(|path| (path, folder.join(path)));
-            let named = spans(line).filter_map(named_path).map(|path| (path, Path::new(path).to_path_buf()));
+            let linked = targets(line)
+                .filter_map(link_path)
+                .map(|path| (path, folder.join(path)));
+            let named = spans(line)
+                .filter_map(named_path)
+                .map(|path| (path, Path::new(path).to_path_buf()));
             for (path, full) in linked.chain(named) {
                 // Documents within a folder may name its files from there.
                 if !tree.root.join(&full).exists() && !tree.root.join(folder).join(path).exists() {
                     let what = format!("`{path}` does not exist");
-                    findings.push(Finding::new(format!("{file}:{number}"), what, "Name what is there now."));
+                    findings.push(Finding::new(
+                        format!("{file}:{number}"),
+                        what,
+                        "Name what is there now.",
+                    ));
                 }
             }
         }
@@ -38,7 +48,9 @@ fn link_path(target: &str) -> Option<&str> {
 fn named_path(span: &str) -> Option<&str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let path = span.trim_end_matches('/');
-    let named = TOPS.iter().any(|top| span.starts_with(top)) && path.chars().all(plain) && !path.contains("...");
+    let named = TOPS.iter().any(|top| span.starts_with(top))
+        && path.chars().all(plain)
+        && !path.contains("...");
     named.then_some(path)
 }
 

@@ -20,8 +20,17 @@ pub(super) fn tables(text: &str) -> Vec<Table> {
         }
         let cells = cells(line);
         match &mut current {
-            None => current = Some(Table { header: cells, rows: Vec::new() }),
-            Some(_) if cells.iter().all(|cell| !cell.is_empty() && cell.chars().all(|c| c == '-' || c == ':')) => {}
+            None => {
+                current = Some(Table {
+                    header: cells,
+                    rows: Vec::new(),
+                })
+            }
+            Some(_)
+                if cells
+                    .iter()
+                    .all(|cell| !cell.is_empty() && cell.chars().all(|c| c == '-' || c == ':')) => {
+            }
             Some(table) => table.rows.push((number, cells)),
         }
     }
@@ -43,7 +52,10 @@ pub(super) fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 fn cells(line: &str) -> Vec<String> {
     let inner = line.trim().trim_start_matches('|').trim_end_matches('|');
-    inner.split('|').map(|cell| cell.trim().to_owned()).collect()
+    inner
+        .split('|')
+        .map(|cell| cell.trim().to_owned())
+        .collect()
 }
 
 /// The code spans of a line, without their backticks.
@@ -53,7 +65,10 @@ pub(super) fn spans(line: &str) -> impl Iterator<Item = &str> {
 
 /// The targets of the links of a line: what stands in `](…)`.
 pub(super) fn targets(line: &str) -> impl Iterator<Item = &str> {
-    line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
+    line.split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split_once(')'))
+        .map(|(target, _)| target)
 }
 
 #[cfg(test)]
@@ -62,17 +77,24 @@ mod tests {
 
     #[test]
     fn tables_are_found_outside_of_code() {
-        let text = "x\n| a | b |\n|---|:-:|\n| 1 | `2` |\n\n```\n| no | table |\n```\n| c |\n|---|\n";
+        let text =
+            "x\n| a | b |\n|---|:-:|\n| 1 | `2` |\n\n```\n| no | table |\n```\n| c |\n|---|\n";
         let tables = tables(text);
         assert_eq!(tables.len(), 2);
         assert_eq!(tables[0].header, ["a", "b"]);
-        assert_eq!(tables[0].rows, [(4, vec!["1".to_owned(), "`2`".to_owned()])]);
+        assert_eq!(
+            tables[0].rows,
+            [(4, vec!["1".to_owned(), "`2`".to_owned()])]
+        );
         assert!(tables[1].rows.is_empty());
     }
 
     #[test]
     fn spans_and_targets() {
         assert_eq!(spans("a `b` c `d::e`").collect::<Vec<_>>(), ["b", "d::e"]);
-        assert_eq!(targets("[x](y.md) and [z](docs/w.md#part)").collect::<Vec<_>>(), ["y.md", "docs/w.md#part"]);
+        assert_eq!(
+            targets("[x](y.md) and [z](docs/w.md#part)").collect::<Vec<_>>(),
+            ["y.md", "docs/w.md#part"]
+        );
     }
 }

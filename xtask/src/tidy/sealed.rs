@@ -16,37 +16,72 @@ type Sources = Vec<(String, String)>;
 
 pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let sources = read(tree)?;
-    Ok(SEALED.into_iter().flat_map(|sealed| check_sealed(&sources, sealed)).collect())
+    Ok(SEALED
+        .into_iter()
+        .flat_map(|sealed| check_sealed(&sources, sealed))
+        .collect())
 }
 
 fn read(tree: &Tree<'_>) -> Result<Sources, String> {
-    let files = tree.ending(".rs").filter(|file| file.contains("/src/") && !file.contains("/tests"));
-    let without_tests = |text: String| text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned();
-    files.map(|file| Ok((file.to_owned(), without_tests(tree.read(file)?)))).collect()
+    let files = tree
+        .ending(".rs")
+        .filter(|file| file.contains("/src/") && !file.contains("/tests"));
+    let without_tests = |text: String| {
+        text.split("#[cfg(test)]\nmod tests {")
+            .next()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    files
+        .map(|file| Ok((file.to_owned(), without_tests(tree.read(file)?))))
+        .collect()
 }
 
 /// Rust lets child modules use private fields, so this also looks for an `impl` or a pattern in another file.
 fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) -> Vec<Finding> {
     let remedy = "Give the state an owner, and let that borrow what it needs.";
-    let home_text = sources.iter().find(|(file, _)| file == home).map_or("", |(_, text)| text);
+    let home_text = sources
+        .iter()
+        .find(|(file, _)| file == home)
+        .map_or("", |(_, text)| text);
     let Some((_, body)) = home_text.split_once(&format!(" struct {owner} {{\n")) else {
-        return vec![Finding::new(home, format!("does not declare `{owner}`"), "Update the list in this rule.")];
+        return vec![Finding::new(
+            home,
+            format!("does not declare `{owner}`"),
+            "Update the list in this rule.",
+        )];
     };
-    let fields: Vec<_> = code_lines(body).take_while(|line| *line != "}").map(str::trim_start).collect();
+    let fields: Vec<_> = code_lines(body)
+        .take_while(|line| *line != "}")
+        .map(str::trim_start)
+        .collect();
     let visible = fields.iter().filter(|field| field.starts_with("pub"));
-    let mut findings: Vec<_> =
-        visible.map(|field| Finding::new(home, format!("`{owner}` has `{field}`"), remedy)).collect();
+    let mut findings: Vec<_> = visible
+        .map(|field| Finding::new(home, format!("`{owner}` has `{field}`"), remedy))
+        .collect();
     let sources_folder = &home[..home.rfind('/').unwrap_or(0)];
-    for (file, text) in sources.iter().filter(|(file, _)| file != home && file.starts_with(sources_folder)) {
+    for (file, text) in sources
+        .iter()
+        .filter(|(file, _)| file != home && file.starts_with(sources_folder))
+    {
         let is_child = file.starts_with(&home.replace(".rs", "/"));
         let binding = format!("{variable}.");
         let uses_field = |line: &str| {
-            let accesses = line.split(&binding).skip(1).filter(|rest| !rest[identifier(rest).len()..].starts_with('('));
+            let accesses = line
+                .split(&binding)
+                .skip(1)
+                .filter(|rest| !rest[identifier(rest).len()..].starts_with('('));
             line.contains(&format!("let {owner} {{"))
-                || accesses.map(identifier).any(|name| fields.iter().any(|field| identifier(field) == name))
+                || accesses
+                    .map(identifier)
+                    .any(|name| fields.iter().any(|field| identifier(field) == name))
         };
         if has_inherent_impl(text, owner) || is_child && code_lines(text).any(uses_field) {
-            findings.push(Finding::new(file, format!("can use the fields of `{owner}`"), remedy));
+            findings.push(Finding::new(
+                file,
+                format!("can use the fields of `{owner}`"),
+                remedy,
+            ));
         }
     }
     findings
@@ -54,7 +89,9 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
 
 fn has_inherent_impl(text: &str, owner: &str) -> bool {
     text.lines().any(|line| {
-        let Some(rest) = line.strip_prefix("impl") else { return false };
+        let Some(rest) = line.strip_prefix("impl") else {
+            return false;
+        };
         rest.starts_with([' ', '<'])
             && !line.contains(" for ")
             && identifier(after_generics(rest).trim_start()) == owner
@@ -65,7 +102,8 @@ fn has_inherent_impl(text: &str, owner: &str) -> bool {
 fn after_generics(text: &str) -> &str {
     let mut depth = 0;
     for (at, character) in text.char_indices() {
-        depth += i32::from(character == '<') - i32::from(character == '>' && !text[..at].ends_with('-'));
+        depth +=
+            i32::from(character == '<') - i32::from(character == '>' && !text[..at].ends_with('-'));
         if depth == 0 {
             return &text[at + 1..];
         }
@@ -74,11 +112,14 @@ fn after_generics(text: &str) -> &str {
 }
 
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().filter(|line| !line.trim_start().starts_with("//"))
+    text.lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
 }
 
 fn identifier(text: &str) -> &str {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+    text.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .next()
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -86,7 +127,10 @@ mod tests {
     use super::*;
 
     fn sources(files: &[(&str, &str)]) -> Sources {
-        files.iter().map(|(file, text)| (format!("core/journal/src/{file}"), (*text).to_owned())).collect()
+        files
+            .iter()
+            .map(|(file, text)| (format!("core/journal/src/{file}"), (*text).to_owned()))
+            .collect()
     }
 
     #[test]
@@ -101,7 +145,11 @@ mod tests {
             ("", "", 1),
         ] {
             let sources = sources(&[("log.rs", home), ("log/part.rs", other)]);
-            assert_eq!(check_sealed(&sources, ("Log", &sources[0].0, "log")).len(), expected, "{home}{other}");
+            assert_eq!(
+                check_sealed(&sources, ("Log", &sources[0].0, "log")).len(),
+                expected,
+                "{home}{other}"
+            );
         }
     }
 }

@@ -18,11 +18,20 @@ pub(super) fn headers(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
 }
 
 fn has_header(text: &str) -> bool {
-    text.lines().next().and_then(|line| line.strip_prefix("//!")).is_some_and(|rest| rest.trim().len() > 10)
+    text.lines()
+        .next()
+        .and_then(|line| line.strip_prefix("//!"))
+        .is_some_and(|rest| rest.trim().len() > 10)
 }
 
 /// Crates that do without the standard library, so that nothing of it can slip in.
-const WITHOUT_STD: &[&str] = &["core/model", "core/store", "core/queue", "core/txn", "core/amqp10"];
+const WITHOUT_STD: &[&str] = &[
+    "core/model",
+    "core/store",
+    "core/queue",
+    "core/txn",
+    "core/amqp10",
+];
 
 /// These crates stay `no_std`.
 pub(super) fn without_std(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
@@ -30,7 +39,11 @@ pub(super) fn without_std(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     for folder in WITHOUT_STD {
         let file = format!("{folder}/src/lib.rs");
         if !tree.read(&file)?.lines().any(|line| line == "#![no_std]") {
-            findings.push(Finding::new(file, "has lost its `#![no_std]`", "Put it back; `alloc` has what is needed."));
+            findings.push(Finding::new(
+                file,
+                "has lost its `#![no_std]`",
+                "Put it back; `alloc` has what is needed.",
+            ));
         }
     }
     Ok(findings)
@@ -88,7 +101,11 @@ pub(super) fn hosts(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
 }
 
 fn machine_address<'a>(line: &str, here: &'a str) -> Option<&'a str> {
-    REGISTRIES.iter().copied().find(|host| line.contains(host)).or_else(|| line.contains(here).then_some(here))
+    REGISTRIES
+        .iter()
+        .copied()
+        .find(|host| line.contains(host))
+        .or_else(|| line.contains(here).then_some(here))
 }
 
 #[cfg(test)]
@@ -99,7 +116,9 @@ mod tests {
     fn a_header_says_something() {
         assert!(has_header("//! Owns the nouns, and nothing else.\n"));
         assert!(!has_header("//!\nfn main() {}\n"));
-        assert!(!has_header("use std::fs;\n//! Too late to say what it is.\n"));
+        assert!(!has_header(
+            "use std::fs;\n//! Too late to say what it is.\n"
+        ));
         assert!(!has_header(""));
     }
 
@@ -107,7 +126,16 @@ mod tests {
     fn addresses_of_registries_and_of_the_checkout_are_found() {
         let line = format!("\"resolved\": \"https://{}.org/rhea\"", REGISTRIES[0]);
         assert_eq!(machine_address(&line, "/home/me/ph/"), Some(REGISTRIES[0]));
-        assert_eq!(machine_address("see /home/me/ph/target", "/home/me/ph/"), Some("/home/me/ph/"));
-        assert_eq!(machine_address("source = \"registry+https://github.com/rust-lang/crates.io-index\"", "/x/"), None);
+        assert_eq!(
+            machine_address("see /home/me/ph/target", "/home/me/ph/"),
+            Some("/home/me/ph/")
+        );
+        assert_eq!(
+            machine_address(
+                "source = \"registry+https://github.com/rust-lang/crates.io-index\"",
+                "/x/"
+            ),
+            None
+        );
     }
 }

@@ -14,18 +14,30 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let mut walks = 0;
     for table in tables(&text) {
         let columns = table.header.len();
-        if columns < 2 || table.header[columns - 2] != "file" || table.header[columns - 1] != "function" {
+        if columns < 2
+            || table.header[columns - 2] != "file"
+            || table.header[columns - 1] != "function"
+        {
             continue;
         }
         walks += 1;
         for (line, cells) in &table.rows {
             let place = format!("{DOCUMENT}:{line}");
-            let (Some(file), Some(functions)) = (cells.get(columns - 2), cells.get(columns - 1)) else {
-                findings.push(Finding::new(place, "the row has too few cells", "Name a file and a function."));
+            let (Some(file), Some(functions)) = (cells.get(columns - 2), cells.get(columns - 1))
+            else {
+                findings.push(Finding::new(
+                    place,
+                    "the row has too few cells",
+                    "Name a file and a function.",
+                ));
                 continue;
             };
             let Some(file) = spans(file).next() else {
-                findings.push(Finding::new(place, "the row names no file", "Put the path into backticks."));
+                findings.push(Finding::new(
+                    place,
+                    "the row names no file",
+                    "Put the path into backticks.",
+                ));
                 continue;
             };
             if !tree.files.iter().any(|known| known == file) {
@@ -39,7 +51,11 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
             let source = tree.read(file)?;
             for function in spans(functions).filter(|function| !defines(&source, function)) {
                 let what = format!("`{function}` is not in `{file}`");
-                findings.push(Finding::new(place.clone(), what, "Name the function that does this now."));
+                findings.push(Finding::new(
+                    place.clone(),
+                    what,
+                    "Name the function that does this now.",
+                ));
             }
         }
     }
@@ -67,10 +83,16 @@ fn defines(source: &str, function: &str) -> bool {
         } else if !indented && line.starts_with('}') {
             block = "";
         }
-        let Some((_, rest)) = line.split_once("fn ") else { continue };
-        let found = rest.strip_prefix(name).is_some_and(|rest| rest.starts_with(['(', '<']));
+        let Some((_, rest)) = line.split_once("fn ") else {
+            continue;
+        };
+        let found = rest
+            .strip_prefix(name)
+            .is_some_and(|rest| rest.starts_with(['(', '<']));
         let owned = match owner {
-            Some(owner) => block.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == owner),
+            Some(owner) => block
+                .split(|c: char| !c.is_alphanumeric() && c != '_')
+                .any(|word| word == owner),
             None => true,
         };
         if found && owned && !line.trim_start().starts_with("//") {
@@ -100,7 +122,13 @@ pub trait Store {
         for there in ["free", "Shard::turn", "turn", "Store::submit"] {
             assert!(defines(SOURCE, there), "{there}");
         }
-        for not_there in ["Node::turn", "Shard::submit", "tur", "commented", "Shard::free"] {
+        for not_there in [
+            "Node::turn",
+            "Shard::submit",
+            "tur",
+            "commented",
+            "Shard::free",
+        ] {
             assert!(!defines(SOURCE, not_there), "{not_there}");
         }
     }

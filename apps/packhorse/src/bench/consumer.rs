@@ -56,13 +56,22 @@ impl Consumers {
         for number in 0..bench.consumers.unwrap_or(1) {
             let (mut wire, session) = Wire::open(&bench.amqp, &format!("bench-consumer-{number}"))?;
             let queue = bench.queue_of(number);
-            let attach =
-                Record::Attach { consumer: number, queue: &bench.queue[queue], presettled: false, filtered: false };
+            let attach = Record::Attach {
+                consumer: number,
+                queue: &bench.queue[queue],
+                presettled: false,
+                filtered: false,
+            };
             diary.put(clock::now_ns(), &attach)?;
             diary.flush()?;
             // Credit comes when it can be told whose messages come: they may be there already.
-            let options =
-                ReceiverOptions { name: "bench", address: &bench.queue[queue], presettled: false, credit: 0, token: 0 };
+            let options = ReceiverOptions {
+                name: "bench",
+                address: &bench.queue[queue],
+                presettled: false,
+                credit: 0,
+                token: 0,
+            };
             let link = wire.client.receiver(session, &options)?;
             wire.set_patience(Duration::from_nanos(MAX_SLEEP_NS))?;
             let mut stands = false;
@@ -73,16 +82,41 @@ impl Consumers {
                     Ok(())
                 })?;
             }
-            links.push(Link { wire, link, number, queue, joiner: Joiner::default(), drained: None });
+            links.push(Link {
+                wire,
+                link,
+                number,
+                queue,
+                joiner: Joiner::default(),
+                drained: None,
+            });
         }
         Ok(Consumers { links, buffer })
     }
 
     /// Receives until as many messages came as are expected.
-    pub(super) fn run(self, bench: &Bench, run: u64, shared: &Shared, span: Span, diary: Diary) -> Result<Side, End> {
+    pub(super) fn run(
+        self,
+        bench: &Bench,
+        run: u64,
+        shared: &Shared,
+        span: Span,
+        diary: Diary,
+    ) -> Result<Side, End> {
         let Consumers { mut links, buffer } = self;
-        let (intact, seen) = (Intact::new(bench, run), Seen::new(bench.connections, links.len() as u32));
-        let mut run = Run { bench, span, intact, buffer, seen, side: Side::new(0), diary };
+        let (intact, seen) = (
+            Intact::new(bench, run),
+            Seen::new(bench.connections, links.len() as u32),
+        );
+        let mut run = Run {
+            bench,
+            span,
+            intact,
+            buffer,
+            seen,
+            side: Side::new(0),
+            diary,
+        };
         let mut readable = vec![false; links.len()];
         for one in &mut links {
             one.grant(&mut run)?;
@@ -99,13 +133,21 @@ impl Consumers {
             }
             let expected = shared.expect.load(Ordering::Relaxed);
             let now = clock::now_ns();
-            let patience = if expected == u64::MAX { PATIENCE_NS } else { PATIENCE_AT_END_NS };
+            let patience = if expected == u64::MAX {
+                PATIENCE_NS
+            } else {
+                PATIENCE_AT_END_NS
+            };
             if run.side.done >= expected || now.saturating_sub(last.max(span.start_ns)) > patience {
                 break;
             }
             let alone = links.len() == 1 && !links[0].wire.unwritten;
             if !alone {
-                wire::wait(links.iter().map(|one| &one.wire), MAX_SLEEP_NS, &mut readable)?;
+                wire::wait(
+                    links.iter().map(|one| &one.wire),
+                    MAX_SLEEP_NS,
+                    &mut readable,
+                )?;
             }
             let before = run.side.done;
             let mut came = false;
@@ -132,14 +174,21 @@ impl Consumers {
         }
         let expected = shared.expect.load(Ordering::Relaxed);
         if expected == u64::MAX {
-            return Err(End::Refused(format!("no message received for {} s", PATIENCE_NS / 1_000_000_000)));
+            return Err(End::Refused(format!(
+                "no message received for {} s",
+                PATIENCE_NS / 1_000_000_000
+            )));
         }
         if run.diary.kept() {
             drain(&mut links, &mut run)?;
         }
         run.seen.end(expected, run.side.done);
         for one in links {
-            let detach = |confirmed| Record::Detach { consumer: one.number, orderly: true, confirmed };
+            let detach = |confirmed| Record::Detach {
+                consumer: one.number,
+                orderly: true,
+                confirmed,
+            };
             run.diary.put(clock::now_ns(), &detach(false))?;
             run.diary.flush()?;
             if one.wire.close(&mut run.buffer)? {
@@ -161,19 +210,38 @@ fn drain(links: &mut [Link], run: &mut Run<'_>) -> Result<(), End> {
         one.drained = Some(false);
     }
     let mut readable = vec![false; links.len()];
-    while links.iter().any(|one| one.drained == Some(false)) && clock::now_ns() - asked < DRAIN_PATIENCE_NS {
+    while links.iter().any(|one| one.drained == Some(false))
+        && clock::now_ns() - asked < DRAIN_PATIENCE_NS
+    {
         run.diary.flush()?;
         for one in links.iter_mut() {
             one.wire.write()?;
         }
-        wire::wait(links.iter().map(|one| &one.wire), MAX_SLEEP_NS, &mut readable)?;
-        for (one, _) in links.iter_mut().zip(&readable).filter(|(_, readable)| **readable) {
+        wire::wait(
+            links.iter().map(|one| &one.wire),
+            MAX_SLEEP_NS,
+            &mut readable,
+        )?;
+        for (one, _) in links
+            .iter_mut()
+            .zip(&readable)
+            .filter(|(_, readable)| **readable)
+        {
             one.read(run, false)?;
         }
     }
     for queue in 0..run.bench.queue.len() {
-        if links.iter().filter(|one| one.queue == queue).all(|one| one.drained == Some(true)) {
-            run.diary.put(asked, &Record::Drained { queue: &run.bench.queue[queue] })?;
+        if links
+            .iter()
+            .filter(|one| one.queue == queue)
+            .all(|one| one.drained == Some(true))
+        {
+            run.diary.put(
+                asked,
+                &Record::Drained {
+                    queue: &run.bench.queue[queue],
+                },
+            )?;
         }
     }
     run.diary.put(clock::now_ns(), &Record::Tick)
@@ -182,20 +250,48 @@ fn drain(links: &mut [Link], run: &mut Run<'_>) -> Result<(), End> {
 impl Link {
     /// Takes what is there. False: nothing was.
     fn read(&mut self, run: &mut Run<'_>, wait: bool) -> Result<bool, End> {
-        let Run { bench, span, intact, buffer, seen, side, diary } = run;
-        let Link { wire, link, number, queue, joiner, drained, .. } = self;
+        let Run {
+            bench,
+            span,
+            intact,
+            buffer,
+            seen,
+            side,
+            diary,
+        } = run;
+        let Link {
+            wire,
+            link,
+            number,
+            queue,
+            joiner,
+            drained,
+            ..
+        } = self;
         let came = wire.read(buffer, wait, |client: &mut Client, event, now| {
             if let (Event::Drained { .. }, Some(answered)) = (&event, &mut *drained) {
                 *answered = true;
-                return diary.put(now, &Record::Credit { consumer: *number, credit: 0 });
+                return diary.put(
+                    now,
+                    &Record::Credit {
+                        consumer: *number,
+                        credit: 0,
+                    },
+                );
             }
-            let Event::Message(transfer) = event else { return Ok(()) };
+            let Event::Message(transfer) = event else {
+                return Ok(());
+            };
             let delivery = transfer.delivery_id;
-            let Some(bytes) = joiner.push(&transfer) else { return Ok(()) };
+            let Some(bytes) = joiner.push(&transfer) else {
+                return Ok(());
+            };
             let name = &bench.queue[*queue];
             let message = intact.identify(bytes, name, &mut seen.findings)?;
             if bench.queue_of(message.producer) != *queue {
-                let what = format_args!("message {message} was received from {name}, but was sent to another queue");
+                let what = format_args!(
+                    "message {message} was received from {name}, but was sent to another queue"
+                );
                 seen.findings.record(what).misrouted += 1;
             }
             diary.received(now, message, *number, name, bytes)?;
@@ -203,9 +299,20 @@ impl Link {
             if seen.came(message, *number) {
                 let due = bench.due_ns(span.start_ns, message.producer, message.sequence);
                 let counts = span.counts(due.unwrap_or(now));
-                side.happened(now, counts.then(|| due.map_or(0, |due| now.saturating_sub(due))));
+                side.happened(
+                    now,
+                    counts.then(|| due.map_or(0, |due| now.saturating_sub(due))),
+                );
             }
-            diary.put(now, &Record::Ack { message, consumer: *number, confirmed: false, tx: None })?;
+            diary.put(
+                now,
+                &Record::Ack {
+                    message,
+                    consumer: *number,
+                    confirmed: false,
+                    tx: None,
+                },
+            )?;
             client.settle(*link, delivery, Verdict::Accept)?;
             Ok(())
         })?;
@@ -217,7 +324,13 @@ impl Link {
 
     /// Gives the whole credit.
     fn grant(&mut self, run: &mut Run<'_>) -> Result<(), End> {
-        run.diary.put(clock::now_ns(), &Record::Credit { consumer: self.number, credit: run.bench.credit })?;
+        run.diary.put(
+            clock::now_ns(),
+            &Record::Credit {
+                consumer: self.number,
+                credit: run.bench.credit,
+            },
+        )?;
         Ok(self.wire.client.grant(self.link, run.bench.credit)?)
     }
 }

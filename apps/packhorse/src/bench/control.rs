@@ -27,18 +27,28 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new() -> Shared {
-        Shared { expect: AtomicU64::new(u64::MAX), ..Shared::default() }
+        Shared {
+            expect: AtomicU64::new(u64::MAX),
+            ..Shared::default()
+        }
     }
 
     /// Follows the orders of `input` until it ends; `count` is answered on `output` with `counter`.
-    pub(super) fn obey(&self, mut input: impl BufRead, counter: &AtomicU64, mut output: impl Write) {
+    pub(super) fn obey(
+        &self,
+        mut input: impl BufRead,
+        counter: &AtomicU64,
+        mut output: impl Write,
+    ) {
         const MAX_LINE_BYTES: usize = 1024;
         loop {
             let mut line = String::new();
             match std::io::Read::take(&mut input, MAX_LINE_BYTES as u64).read_line(&mut line) {
                 Ok(0) | Err(_) => break,
                 Ok(MAX_LINE_BYTES) => {
-                    errln!("packhorse: a control command must be shorter than {MAX_LINE_BYTES} bytes");
+                    errln!(
+                        "packhorse: a control command must be shorter than {MAX_LINE_BYTES} bytes"
+                    );
                     break;
                 }
                 Ok(length) => line.truncate(line[..length].trim_end().len()),
@@ -70,7 +80,11 @@ mod tests {
         let shared = Shared::new();
         shared.confirmed.store(17, Ordering::Relaxed);
         let mut said = Vec::new();
-        shared.obey(&b"start 5\ncount\nexpect 9\n"[..], &shared.confirmed, &mut said);
+        shared.obey(
+            &b"start 5\ncount\nexpect 9\n"[..],
+            &shared.confirmed,
+            &mut said,
+        );
         assert_eq!(String::from_utf8(said).unwrap(), "count 17\n");
         let load = |a: &AtomicU64| a.load(Ordering::Relaxed);
         assert_eq!((load(&shared.start_ns), load(&shared.expect)), (5, 9));

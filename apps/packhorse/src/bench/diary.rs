@@ -16,13 +16,17 @@ pub(super) struct Diary(Option<JsonlWriter<File>>);
 impl Diary {
     /// Begins `NAME.jsonl` in the folder.
     pub(super) fn new(folder: Option<&Path>, name: &str, run: u64) -> Result<Diary, End> {
-        let Some(folder) = folder else { return Ok(Diary(None)) };
+        let Some(folder) = folder else {
+            return Ok(Diary(None));
+        };
         std::fs::create_dir_all(folder).map_err(|e| failed(folder, &e))?;
         let path = folder.join(format!("{name}.jsonl"));
         let file = File::create(&path).map_err(|e| failed(&path, &e))?;
         // One boot, one monotonic clock. Where it cannot be read all files are of the same machine anyway.
         let clock = packhorse_os::boot_id().unwrap_or_default();
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let wall = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let header = Header {
             run,
             process: name.into(),
@@ -37,7 +41,9 @@ impl Diary {
     }
 
     pub(super) fn put(&mut self, at_ns: u64, event: &Event<'_>) -> Result<(), End> {
-        self.0.as_mut().map_or(Ok(()), |writer| writer.put(at_ns, event).map_err(|e| lost(&e)))
+        self.0.as_mut().map_or(Ok(()), |writer| {
+            writer.put(at_ns, event).map_err(|e| lost(&e))
+        })
     }
 
     /// A message came, whole and unchanged as far as its body says; `bytes`: all of it.
@@ -49,12 +55,26 @@ impl Diary {
         queue: &str,
         bytes: &[u8],
     ) -> Result<(), End> {
-        let Some(writer) = &mut self.0 else { return Ok(()) };
-        let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
-        let view = MessageView::parse(bytes, &limits).map_err(|e| End::Refused(format!("message {message}: {e}")))?;
+        let Some(writer) = &mut self.0 else {
+            return Ok(());
+        };
+        let limits = Limits {
+            message_head_bytes: u32::MAX,
+            ..Limits::default()
+        };
+        let view = MessageView::parse(bytes, &limits)
+            .map_err(|e| End::Refused(format!("message {message}: {e}")))?;
         let delivery_count = view.header().delivery_count.unwrap_or(0);
         let redelivered = delivery_count > 0;
-        let event = Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok: true, tx: None };
+        let event = Event::Recv {
+            message,
+            consumer,
+            queue,
+            delivery_count,
+            redelivered,
+            crc_ok: true,
+            tx: None,
+        };
         writer.put(at_ns, &event).map_err(|e| lost(&e))
     }
 
@@ -65,7 +85,10 @@ impl Diary {
 
     /// Everything so far goes to the file.
     pub(super) fn flush(&mut self) -> Result<(), End> {
-        self.0.as_mut().map_or(Ok(()), JsonlWriter::flush).map_err(|e| lost(&e))
+        self.0
+            .as_mut()
+            .map_or(Ok(()), JsonlWriter::flush)
+            .map_err(|e| lost(&e))
     }
 
     /// The last event.
@@ -76,7 +99,10 @@ impl Diary {
 }
 
 fn failed(path: &Path, error: &std::io::Error) -> End {
-    End::Refused(format!("cannot write the history {}: {error}", path.display()))
+    End::Refused(format!(
+        "cannot write the history {}: {error}",
+        path.display()
+    ))
 }
 
 fn lost(error: &std::io::Error) -> End {

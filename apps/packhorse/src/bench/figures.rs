@@ -26,7 +26,8 @@ pub(super) struct Side {
 impl Side {
     /// Nothing happened yet; messages are of so many bytes, encoded.
     pub(super) fn new(message_bytes: usize) -> Side {
-        let latency = Histogram::new_with_bounds(1, LONGEST_NS, 3).expect("the bounds are those of any histogram");
+        let latency = Histogram::new_with_bounds(1, LONGEST_NS, 3)
+            .expect("the bounds are those of any histogram");
         Side {
             done: 0,
             counted: 0,
@@ -80,16 +81,32 @@ impl Side {
     }
 
     pub(super) fn latencies(&self) -> Option<Latencies> {
-        let [p50, p90, p99, p99_9, p99_99] =
-            [50.0, 90.0, 99.0, 99.9, 99.99].map(|percent| us(self.latency.value_at_percentile(percent)));
-        let (max, mean, count) =
-            (us(self.latency.max()), (self.latency.mean() / 100.0).round() / 10.0, self.latency.len());
-        (count > 0).then_some(Latencies { p50, p90, p99, p99_9, p99_99, max, mean, count })
+        let [p50, p90, p99, p99_9, p99_99] = [50.0, 90.0, 99.0, 99.9, 99.99]
+            .map(|percent| us(self.latency.value_at_percentile(percent)));
+        let (max, mean, count) = (
+            us(self.latency.max()),
+            (self.latency.mean() / 100.0).round() / 10.0,
+            self.latency.len(),
+        );
+        (count > 0).then_some(Latencies {
+            p50,
+            p90,
+            p99,
+            p99_9,
+            p99_99,
+            max,
+            mean,
+            count,
+        })
     }
 }
 
 pub(super) fn per_second(count: u64, seconds: f64) -> f64 {
-    if seconds > 0.0 { count as f64 / seconds } else { 0.0 }
+    if seconds > 0.0 {
+        count as f64 / seconds
+    } else {
+        0.0
+    }
 }
 
 /// Nanoseconds as microseconds with one decimal.

@@ -27,7 +27,14 @@ pub(super) struct Violations {
 impl Violations {
     /// All of them.
     pub(super) fn total(&self) -> u64 {
-        let Violations { lost, duplicated, reordered, corrupt, misrouted, refused } = self;
+        let Violations {
+            lost,
+            duplicated,
+            reordered,
+            corrupt,
+            misrouted,
+            refused,
+        } = self;
         lost + duplicated + reordered + corrupt + misrouted + refused
     }
 }
@@ -49,6 +56,9 @@ impl Findings {
     }
 
     pub(super) fn record_corrupt(&mut self, message: MessageId) {
-        self.record(format_args!("the body of message {message} differs from the body that was sent")).corrupt += 1;
+        self.record(format_args!(
+            "the body of message {message} differs from the body that was sent"
+        ))
+        .corrupt += 1;
     }
 }

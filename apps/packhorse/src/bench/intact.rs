@@ -17,11 +17,20 @@ pub(super) struct Intact {
 
 impl Intact {
     pub(super) fn new(bench: &Bench, run: u64) -> Intact {
-        Intact { run, size: bench.size, prefix: message_head(bench.size, None) }
+        Intact {
+            run,
+            size: bench.size,
+            prefix: message_head(bench.size, None),
+        }
     }
 
     /// Returns the id of a message from `queue`, and records it if it is corrupt. Fails for a message of another run.
-    pub(super) fn identify(&self, bytes: &[u8], queue: &str, findings: &mut Findings) -> Result<MessageId, End> {
+    pub(super) fn identify(
+        &self,
+        bytes: &[u8],
+        queue: &str,
+        findings: &mut Findings,
+    ) -> Result<MessageId, End> {
         match self.check(bytes) {
             Checked::Intact(message) => Ok(message),
             Checked::Corrupt(message) => {
@@ -42,8 +51,13 @@ impl Intact {
                 return checked;
             }
         }
-        let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
-        let Ok(view) = MessageView::parse(bytes, &limits) else { return Checked::Unreadable };
+        let limits = Limits {
+            message_head_bytes: u32::MAX,
+            ..Limits::default()
+        };
+        let Ok(view) = MessageView::parse(bytes, &limits) else {
+            return Checked::Unreadable;
+        };
         match view.body().next() {
             Some(BodySection::Data(data)) => match body::check(self.run, data) {
                 // Whole, and yet not of the size that was sent: two bodies in one, or a section too many.
@@ -58,7 +72,11 @@ impl Intact {
 /// Returns what precedes a body of `size` bytes in an encoded message.
 pub(super) fn message_head(size: usize, durable: Option<bool>) -> Vec<u8> {
     let mut head = Vec::new();
-    Draft { durable, ..Draft::new(Body::Data(&vec![0; size])) }.encode(&mut head);
+    Draft {
+        durable,
+        ..Draft::new(Body::Data(&vec![0; size]))
+    }
+    .encode(&mut head);
     head.truncate(head.len() - size);
     head
 }
@@ -95,7 +113,10 @@ mod tests {
             draft.encode(&mut bytes);
             bytes
         };
-        let plain = encode(Draft { durable: Some(true), ..Draft::new(Body::Data(&body)) });
+        let plain = encode(Draft {
+            durable: Some(true),
+            ..Draft::new(Body::Data(&body))
+        });
         assert_eq!(intact.check(&plain), Checked::Intact(message));
         let footer = [&plain[..], &[0x00, 0x53, 0x78, 0xc1, 0x01, 0x00]].concat();
         assert_eq!(intact.check(&footer), Checked::Intact(message));
@@ -104,10 +125,19 @@ mod tests {
         assert_eq!(intact.check(&changed), Checked::Corrupt(message));
         let mut longer = [0; 120];
         body::fill(5, message, &mut longer).unwrap();
-        assert_eq!(intact.check(&encode(Draft::new(Body::Data(&longer)))), Checked::Corrupt(message));
+        assert_eq!(
+            intact.check(&encode(Draft::new(Body::Data(&longer)))),
+            Checked::Corrupt(message)
+        );
         body::fill(6, message, &mut body).unwrap();
-        assert_eq!(intact.check(&encode(Draft::new(Body::Data(&body)))), Checked::OtherRun(6));
-        assert_eq!(intact.check(&encode(Draft::new(Body::Text("hello")))), Checked::Unreadable);
+        assert_eq!(
+            intact.check(&encode(Draft::new(Body::Data(&body)))),
+            Checked::OtherRun(6)
+        );
+        assert_eq!(
+            intact.check(&encode(Draft::new(Body::Text("hello")))),
+            Checked::Unreadable
+        );
         assert_eq!(intact.check(b""), Checked::Unreadable);
     }
 }

@@ -58,16 +58,32 @@ pub(crate) fn run(args: &Bench) -> CommandResult {
     } else {
         report.print();
     }
-    if report.violations == 0 { Ok(()) } else { Err(End::Refused(format!("{} violations", report.violations))) }
+    if report.violations == 0 {
+        Ok(())
+    } else {
+        Err(End::Refused(format!("{} violations", report.violations)))
+    }
 }
 
 fn measure(bench: &Bench, run: u64) -> Result<Report, End> {
     let folder = bench.history.as_deref();
-    let mut eating = Diary::new(folder.filter(|_| bench.role != Role::Producer), "consumer", run)?;
-    let sending = Diary::new(folder.filter(|_| bench.role != Role::Consumer), "producer", run)?;
+    let mut eating = Diary::new(
+        folder.filter(|_| bench.role != Role::Producer),
+        "consumer",
+        run,
+    )?;
+    let sending = Diary::new(
+        folder.filter(|_| bench.role != Role::Consumer),
+        "producer",
+        run,
+    )?;
     // Consumers first: a queue that comes to be with its first use is then there, and empty.
-    let consumers = (bench.role != Role::Producer).then(|| Consumers::attach(bench, &mut eating)).transpose()?;
-    let producers = (bench.role != Role::Consumer).then(|| Producers::attach(bench, run)).transpose()?;
+    let consumers = (bench.role != Role::Producer)
+        .then(|| Consumers::attach(bench, &mut eating))
+        .transpose()?;
+    let producers = (bench.role != Role::Consumer)
+        .then(|| Producers::attach(bench, run))
+        .transpose()?;
     let (shared, span) = begin(bench)?;
     if let (Some(count), Role::Consumer) = (bench.count, bench.role) {
         shared.expect.store(count, Ordering::Relaxed);
@@ -92,12 +108,18 @@ fn measure(bench: &Bench, run: u64) -> Result<Report, End> {
         if let (Some(Ok(side)), Role::Both) = (&producer, bench.role) {
             shared.expect.store(side.done, Ordering::Relaxed);
         }
-        let consumer = receiving.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        let consumer = receiving.map(|thread| {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
         drop(reporting);
         match (producer, consumer) {
             // Ended by the other side, which says why.
             (Some(Err(End::Code(_))), Some(Err(end))) => Err(end),
-            (producer, consumer) => render(bench, producer.transpose()?, consumer.transpose()?, span),
+            (producer, consumer) => {
+                render(bench, producer.transpose()?, consumer.transpose()?, span)
+            }
         }
     })
 }
@@ -122,7 +144,11 @@ fn begin(bench: &Bench) -> Result<(Arc<Shared>, Span), End> {
     let (role, controlled) = (bench.role, Arc::clone(&shared));
     // This thread ends with the process, because a read from standard input cannot be interrupted.
     std::thread::spawn(move || {
-        let counter = if role == Role::Consumer { &controlled.received } else { &controlled.confirmed };
+        let counter = if role == Role::Consumer {
+            &controlled.received
+        } else {
+            &controlled.confirmed
+        };
         controlled.obey(std::io::stdin().lock(), counter, std::io::stdout());
     });
     outln!("ready");
@@ -136,7 +162,12 @@ fn begin(bench: &Bench) -> Result<(Arc<Shared>, Span), End> {
 }
 
 /// Prints progress on another thread until the result is dropped.
-fn report_progress<'s>(scope: &'s Scope<'s, '_>, bench: &'s Bench, shared: &'s Shared, span: Span) -> mpsc::Sender<()> {
+fn report_progress<'s>(
+    scope: &'s Scope<'s, '_>,
+    bench: &'s Bench,
+    shared: &'s Shared,
+    span: Span,
+) -> mpsc::Sender<()> {
     let (reporting, ended) = mpsc::channel();
     if !bench.quiet {
         scope.spawn(move || progress(bench, shared, span, &ended));
@@ -144,7 +175,10 @@ fn report_progress<'s>(scope: &'s Scope<'s, '_>, bench: &'s Bench, shared: &'s S
     reporting
 }
 
-#[expect(clippy::disallowed_methods, reason = "the control thread has nobody to wake, and nothing is measured yet")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the control thread has nobody to wake, and nothing is measured yet"
+)]
 fn look() {
     std::thread::sleep(LOOK);
 }
@@ -155,20 +189,31 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
     let mut before = (0, 0);
     while ended.recv_timeout(PROGRESS) == Err(RecvTimeoutError::Timeout) {
         let now = clock::now_ns();
-        let (sent, confirmed, received) = (load(&shared.sent), load(&shared.confirmed), load(&shared.received));
+        let (sent, confirmed, received) = (
+            load(&shared.sent),
+            load(&shared.confirmed),
+            load(&shared.received),
+        );
         let phase = match now {
             now if now < span.from_ns => " (warm-up)",
             now if now < span.to_ns => "",
             _ => " (after)",
         };
-        let mut line = format!("{:>5.0} s{phase}", now.saturating_sub(span.start_ns) as f64 / 1e9);
+        let mut line = format!(
+            "{:>5.0} s{phase}",
+            now.saturating_sub(span.start_ns) as f64 / 1e9
+        );
         if bench.scenario != Scenario::Pipe {
             errln!("{line}  moved {confirmed} ({}/s)", confirmed - before.0);
             before = (confirmed, received);
             continue;
         }
         if bench.role != Role::Consumer {
-            line += &format!("  confirmed {confirmed} ({}/s), {} in flight", confirmed - before.0, sent - confirmed);
+            line += &format!(
+                "  confirmed {confirmed} ({}/s), {} in flight",
+                confirmed - before.0,
+                sent - confirmed
+            );
         }
         if bench.role != Role::Producer {
             line += &format!("  received {received} ({}/s)", received - before.1);
@@ -178,25 +223,76 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
     }
 }
 
-fn render(bench: &Bench, producer: Option<Side>, consumer: Option<Side>, span: Span) -> Result<Report, End> {
+fn render(
+    bench: &Bench,
+    producer: Option<Side>,
+    consumer: Option<Side>,
+    span: Span,
+) -> Result<Report, End> {
     // One role alone has only half of the history.
-    let history = bench.history.as_deref().filter(|_| bench.role == Role::Both).map(verdict::judge).transpose()?;
+    let history = bench
+        .history
+        .as_deref()
+        .filter(|_| bench.role == Role::Both)
+        .map(verdict::judge)
+        .transpose()?;
     let seconds = (span.to_ns != u64::MAX).then(|| (span.to_ns - span.from_ns) as f64 / 1e9);
-    let Bench { consumers, window, rate, .. } = *bench;
-    let seen: u64 = producer.iter().chain(&consumer).map(|side| side.findings.violations.total()).sum();
+    let Bench {
+        consumers,
+        window,
+        rate,
+        ..
+    } = *bench;
+    let seen: u64 = producer
+        .iter()
+        .chain(&consumer)
+        .map(|side| side.findings.violations.total())
+        .sum();
     Ok(Report {
-        settings: Some(settings(bench, ScenarioSettings::Pipe { queues: bench.queue.len(), consumers, window, rate })),
-        producer: producer.map(|side| Figures { confirm_us: side.latencies(), ..side.figures(seconds) }),
+        settings: Some(settings(
+            bench,
+            ScenarioSettings::Pipe {
+                queues: bench.queue.len(),
+                consumers,
+                window,
+                rate,
+            },
+        )),
+        producer: producer.map(|side| Figures {
+            confirm_us: side.latencies(),
+            ..side.figures(seconds)
+        }),
         // Without a schedule, the consumer does not know when a message was sent.
-        consumer: consumer.map(|side| Figures { end_to_end_us: rate.and(side.latencies()), ..side.figures(seconds) }),
+        consumer: consumer.map(|side| Figures {
+            end_to_end_us: rate.and(side.latencies()),
+            ..side.figures(seconds)
+        }),
         // The checker finds the same violations as the sides, so the counts are not added.
-        violations: seen.max(history.as_ref().map_or(0, |verdict| verdict.0.violation_count())),
+        violations: seen.max(
+            history
+                .as_ref()
+                .map_or(0, |verdict| verdict.0.violation_count()),
+        ),
         history,
         ..Report::default()
     })
 }
 
 fn settings(bench: &Bench, scenario: ScenarioSettings) -> Settings {
-    let Bench { connections, credit, size, durable, count, .. } = *bench;
-    Settings { connections, credit, size, durable, count, scenario }
+    let Bench {
+        connections,
+        credit,
+        size,
+        durable,
+        count,
+        ..
+    } = *bench;
+    Settings {
+        connections,
+        credit,
+        size,
+        durable,
+        count,
+        scenario,
+    }
 }

@@ -120,13 +120,16 @@ pub(crate) struct Bench {
 
 /// Parses a duration into seconds. A number without a unit is seconds.
 fn parse_seconds(text: &str) -> Result<f64, String> {
-    text.parse().or_else(|_| packhorse_runtime::parse_duration(text).map(|duration| duration.as_secs_f64()))
+    text.parse()
+        .or_else(|_| packhorse_runtime::parse_duration(text).map(|duration| duration.as_secs_f64()))
 }
 
 /// Appends a number to the queue name in `address`. The notation is kept, because other brokers may require it.
 fn numbered(address: &str, n: u32) -> String {
     match Address::parse(address) {
-        Ok(Address::Queue(name)) if address == format!("{name}::{name}") => format!("{name}-{n}::{name}-{n}"),
+        Ok(Address::Queue(name)) if address == format!("{name}::{name}") => {
+            format!("{name}-{n}::{name}-{n}")
+        }
         _ => format!("{address}-{n}"),
     }
 }
@@ -141,11 +144,19 @@ impl Bench {
             )));
         }
         if self.rate.is_some_and(|rate| !(rate > 0.0 && rate <= 1e7)) {
-            return Err(End::Usage("--rate must be above 0 and at most 10000000 messages per second".into()));
+            return Err(End::Usage(
+                "--rate must be above 0 and at most 10000000 messages per second".into(),
+            ));
         }
-        for (name, value) in [("time", self.time), ("warmup", self.warmup), ("cooldown", Some(self.cooldown))] {
+        for (name, value) in [
+            ("time", self.time),
+            ("warmup", self.warmup),
+            ("cooldown", Some(self.cooldown)),
+        ] {
             if value.is_some_and(|seconds| !(0.0..=1e6).contains(&seconds)) {
-                return Err(End::Usage(format!("--{name} must be from 0 to 1000000 seconds")));
+                return Err(End::Usage(format!(
+                    "--{name} must be from 0 to 1000000 seconds"
+                )));
             }
         }
         if self.scenario != Scenario::Pipe {
@@ -159,11 +170,14 @@ impl Bench {
         }
         let queues = self.queue.len() as u32;
         let consumers = *self.consumers.get_or_insert(queues);
-        for (flag, count, unused_by) in
-            [("consumers", consumers, Role::Producer), ("connections", self.connections, Role::Consumer)]
-        {
+        for (flag, count, unused_by) in [
+            ("consumers", consumers, Role::Producer),
+            ("connections", self.connections, Role::Consumer),
+        ] {
             if self.role != unused_by && count < queues {
-                let rule = format!("--{flag} must be at least the number of queues ({queues}), got {count}");
+                let rule = format!(
+                    "--{flag} must be at least the number of queues ({queues}), got {count}"
+                );
                 return Err(End::Usage(rule));
             }
         }
@@ -189,7 +203,10 @@ impl Bench {
             return usage("--queue must be given once, or once for each worker");
         }
         self.connections = self.connections.min(self.workers);
-        let of_branches = matches!(self.scenario, Scenario::Xa | Scenario::Prepare | Scenario::Recover);
+        let of_branches = matches!(
+            self.scenario,
+            Scenario::Xa | Scenario::Prepare | Scenario::Recover
+        );
         let batch = *self.batch.get_or_insert(if of_branches { 1 } else { 100 });
         let leaves = matches!(self.scenario, Scenario::Prepare | Scenario::Recover);
         let mut ring = 4 * u64::from(self.credit.max(batch));
@@ -208,9 +225,22 @@ impl Bench {
 
     /// When this run does what, if it begins at `start_ns`.
     pub(super) fn span(&self, start_ns: u64) -> Span {
-        let from_ns = start_ns + clock::ns(self.warmup.unwrap_or(if self.count.is_some() { 0.0 } else { 2.0 }));
-        let to_ns = if self.count.is_some() { u64::MAX } else { from_ns + clock::ns(self.time.unwrap_or(10.0)) };
-        Span { start_ns, from_ns, to_ns, stop_ns: to_ns.saturating_add(clock::ns(self.cooldown)) }
+        let from_ns = start_ns
+            + clock::ns(
+                self.warmup
+                    .unwrap_or(if self.count.is_some() { 0.0 } else { 2.0 }),
+            );
+        let to_ns = if self.count.is_some() {
+            u64::MAX
+        } else {
+            from_ns + clock::ns(self.time.unwrap_or(10.0))
+        };
+        Span {
+            start_ns,
+            from_ns,
+            to_ns,
+            stop_ns: to_ns.saturating_add(clock::ns(self.cooldown)),
+        }
     }
 
     /// Which queue the producer or consumer of this number uses.
@@ -233,7 +263,9 @@ impl Bench {
     /// How much of a run by count is the part of this one of so many.
     pub(super) fn part(&self, link: u32, links: u32) -> u64 {
         let links = u64::from(links);
-        self.count.map_or(u64::MAX, |count| count / links + u64::from(u64::from(link) < count % links))
+        self.count.map_or(u64::MAX, |count| {
+            count / links + u64::from(u64::from(link) < count % links)
+        })
     }
 }
 
@@ -250,7 +282,9 @@ mod tests {
 
     fn parse(line: &str) -> Result<Bench, String> {
         let words = std::iter::once("bench").chain(line.split_whitespace());
-        let bench = Line::try_parse_from(words).map_err(|e| e.to_string())?.bench;
+        let bench = Line::try_parse_from(words)
+            .map_err(|e| e.to_string())?
+            .bench;
         bench.checked().map_err(|end| match end {
             End::Usage(why) => why,
             _ => "something else".into(),
@@ -261,30 +295,44 @@ mod tests {
     fn queues_are_numbered_and_links_spread_over_them() {
         let bench = parse("--queue q --queues 3 --connections 7").unwrap();
         assert_eq!(bench.queue, ["q-0", "q-1", "q-2"]);
-        assert_eq!((bench.queue_of(0), bench.queue_of(5), bench.consumers), (0, 2, Some(3)));
+        assert_eq!(
+            (bench.queue_of(0), bench.queue_of(5), bench.consumers),
+            (0, 2, Some(3))
+        );
     }
 
     #[test]
     fn sizes_and_durations_take_units() {
         let bench = parse("--size 2KiB --time 2m --warmup 500ms --durable no --role BOTH").unwrap();
-        assert_eq!((bench.size, bench.time, bench.warmup, bench.durable), (2048, Some(120.0), Some(0.5), false));
+        assert_eq!(
+            (bench.size, bench.time, bench.warmup, bench.durable),
+            (2048, Some(120.0), Some(0.5), false)
+        );
     }
 
     #[test]
     fn numbering_keeps_the_notation_of_an_address() {
-        assert_eq!(["/queues/q", "q::q"].map(|address| numbered(address, 1)), ["/queues/q-1", "q-1::q-1"]);
+        assert_eq!(
+            ["/queues/q", "q::q"].map(|address| numbered(address, 1)),
+            ["/queues/q-1", "q-1::q-1"]
+        );
     }
 
     #[test]
     fn a_count_is_shared_out_to_the_last_message() {
         let bench = parse("--connections 3 --count 10").unwrap();
-        assert_eq!((0..3).map(|link| bench.quota(link)).collect::<Vec<_>>(), [4, 3, 3]);
+        assert_eq!(
+            (0..3).map(|link| bench.quota(link)).collect::<Vec<_>>(),
+            [4, 3, 3]
+        );
     }
 
     #[test]
     fn a_schedule_interleaves_the_links() {
         let bench = parse("--connections 2 --rate 1000").unwrap();
-        let due: Vec<_> = [(0, 0), (1, 0), (0, 1)].map(|(link, seq)| bench.due_ns(5, link, seq)).into();
+        let due: Vec<_> = [(0, 0), (1, 0), (0, 1)]
+            .map(|(link, seq)| bench.due_ns(5, link, seq))
+            .into();
         assert_eq!(due, [Some(5), Some(1_000_005), Some(2_000_005)]);
     }
 
@@ -292,20 +340,36 @@ mod tests {
     fn a_span_has_a_warm_up_a_window_and_a_rest() {
         let bench = parse("--time 3 --warmup 1 --cooldown 0.5").unwrap();
         let span = bench.span(0);
-        assert_eq!((span.from_ns, span.to_ns, span.stop_ns), (1_000_000_000, 4_000_000_000, 4_500_000_000));
-        assert!(!span.counts(999_999_999) && span.counts(1_000_000_000) && !span.counts(4_000_000_000));
+        assert_eq!(
+            (span.from_ns, span.to_ns, span.stop_ns),
+            (1_000_000_000, 4_000_000_000, 4_500_000_000)
+        );
+        assert!(
+            !span.counts(999_999_999) && span.counts(1_000_000_000) && !span.counts(4_000_000_000)
+        );
         assert_eq!(
             parse("--count 5").unwrap().span(7),
-            Span { start_ns: 7, from_ns: 7, to_ns: u64::MAX, stop_ns: u64::MAX }
+            Span {
+                start_ns: 7,
+                from_ns: 7,
+                to_ns: u64::MAX,
+                stop_ns: u64::MAX
+            }
         );
     }
 
     #[test]
     fn each_worker_has_a_queue_and_a_ring_has_enough_for_all_that_is_prepared() {
         let bench = parse("--scenario local-tx --queue q --workers 4").unwrap();
-        assert_eq!((bench.queue.len(), bench.batch, bench.ring), (4, Some(100), Some(4000)));
+        assert_eq!(
+            (bench.queue.len(), bench.batch, bench.ring),
+            (4, Some(100), Some(4000))
+        );
         let bench = parse("--scenario prepare --workers 4 --count 10 --batch 3 --log x").unwrap();
-        assert_eq!((bench.ring, bench.part(0, 4), bench.part(3, 4)), (Some(18), 3, 2));
+        assert_eq!(
+            (bench.ring, bench.part(0, 4), bench.part(3, 4)),
+            (Some(18), 3, 2)
+        );
     }
 
     #[test]

@@ -12,7 +12,9 @@ use super::options::Bench;
 use super::wire::{self, MAX_SLEEP_NS, OUTPUT_BYTES, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::codec::DeliveryState;
-use packhorse_client_core::{Client, Decision, Event, LinkId, Piece, SenderOptions, SenderSettleMode};
+use packhorse_client_core::{
+    Client, Decision, Event, LinkId, Piece, SenderOptions, SenderSettleMode,
+};
 use packhorse_history::body::Template;
 use packhorse_history::{Event as Record, MessageId};
 use std::sync::atomic::Ordering;
@@ -100,7 +102,10 @@ impl Producers {
                 one.wire.write()?;
                 one.wire.read(&mut buffer, true, |_, _, _| Ok(()))?;
                 if clock::now_ns() - begun > PATIENCE_NS {
-                    return Err(End::Refused(format!("the broker grants no credit for {}", bench.queue[one.queue])));
+                    return Err(End::Refused(format!(
+                        "the broker grants no credit for {}",
+                        bench.queue[one.queue]
+                    )));
                 }
             }
         }
@@ -108,10 +113,26 @@ impl Producers {
     }
 
     /// Sends until the span or the count says stop and every message has its outcome.
-    pub(super) fn run(self, bench: &Bench, shared: &Shared, span: Span, diary: Diary) -> Result<Side, End> {
-        let Producers { mut links, mut buffer } = self;
+    pub(super) fn run(
+        self,
+        bench: &Bench,
+        shared: &Shared,
+        span: Span,
+        diary: Diary,
+    ) -> Result<Side, End> {
+        let Producers {
+            mut links,
+            mut buffer,
+        } = self;
         let head = message_head(bench.size, Some(bench.durable));
-        let mut run = Run { bench, shared, span, side: Side::new(head.len() + bench.size), head, diary };
+        let mut run = Run {
+            bench,
+            shared,
+            span,
+            side: Side::new(head.len() + bench.size),
+            head,
+            diary,
+        };
         let mut readable = vec![false; links.len()];
         let mut last = clock::now_ns();
         let mut ticked = last;
@@ -150,7 +171,8 @@ impl Producers {
                 last = now;
                 shared.confirmed.store(run.side.done, Ordering::Relaxed);
             }
-            if links.iter().any(|one| one.in_flight() > 0) && now.saturating_sub(last) > PATIENCE_NS {
+            if links.iter().any(|one| one.in_flight() > 0) && now.saturating_sub(last) > PATIENCE_NS
+            {
                 return Err(End::Refused(format!(
                     "no confirm received for {} s; {} messages are unconfirmed",
                     PATIENCE_NS / 1_000_000_000,
@@ -215,7 +237,9 @@ impl Link {
             if now < run.span.start_ns {
                 return Ok(run.span.start_ns);
             }
-            let Some(&slot) = self.free.last() else { return Ok(u64::MAX) };
+            let Some(&slot) = self.free.last() else {
+                return Ok(u64::MAX);
+            };
             let due = self.due_ns(run);
             if let Some(due) = due {
                 if due > now {
@@ -228,9 +252,15 @@ impl Link {
                 return Ok(u64::MAX);
             }
             let message = MessageId::new(self.number, self.next);
-            let (body, crc) = self.template.stamp(message).map_err(|e| End::Usage(e.to_string()))?;
-            let (queue, size_bytes, persistent) =
-                (&run.bench.queue[self.queue], run.bench.size as u32, run.bench.durable);
+            let (body, crc) = self
+                .template
+                .stamp(message)
+                .map_err(|e| End::Usage(e.to_string()))?;
+            let (queue, size_bytes, persistent) = (
+                &run.bench.queue[self.queue],
+                run.bench.size as u32,
+                run.bench.durable,
+            );
             let send = Record::Send {
                 message,
                 queue,
@@ -253,7 +283,10 @@ impl Link {
                 self.partial.extend_from_slice(body);
             }
             self.free.pop();
-            self.slots[slot as usize] = Slot { sequence: self.next, at_ns: due.unwrap_or(now) };
+            self.slots[slot as usize] = Slot {
+                sequence: self.next,
+                at_ns: due.unwrap_or(now),
+            };
             self.next += 1;
             run.side.begun(now);
             run.shared.sent.fetch_add(1, Ordering::Relaxed);
@@ -262,9 +295,17 @@ impl Link {
 
     /// Takes in confirms.
     fn read(&mut self, run: &mut Run<'_>, wait: bool, buffer: &mut [u8]) -> Result<(), End> {
-        let Link { wire, slots, free, number, .. } = self;
+        let Link {
+            wire,
+            slots,
+            free,
+            number,
+            ..
+        } = self;
         wire.read(buffer, wait, |client: &mut Client, event, now| {
-            let Event::Outcomes { state } = event else { return Ok(()) };
+            let Event::Outcomes { state } = event else {
+                return Ok(());
+            };
             for outcome in client.outcomes() {
                 if outcome.repeated || outcome.state == Decision::Received {
                     continue;
@@ -274,14 +315,28 @@ impl Link {
                 free.push(outcome.token as u32);
                 if outcome.state != Decision::Accepted {
                     let why = refusal(outcome.state, state.as_ref());
-                    run.diary.put(now, &Record::SentRejected { message, reason: &why })?;
-                    run.side.findings.record(format_args!("message {message} was not accepted: {why}")).refused += 1;
+                    run.diary.put(
+                        now,
+                        &Record::SentRejected {
+                            message,
+                            reason: &why,
+                        },
+                    )?;
+                    run.side
+                        .findings
+                        .record(format_args!("message {message} was not accepted: {why}"))
+                        .refused += 1;
                     continue;
                 }
                 run.diary.put(now, &Record::SentOk { message })?;
                 // Of a schedule, what was due in the span counts, however late it came.
-                let counts = run.span.counts(if run.bench.rate.is_some() { slot.at_ns } else { now });
-                run.side.happened(now, counts.then(|| now.saturating_sub(slot.at_ns)));
+                let counts = run.span.counts(if run.bench.rate.is_some() {
+                    slot.at_ns
+                } else {
+                    now
+                });
+                run.side
+                    .happened(now, counts.then(|| now.saturating_sub(slot.at_ns)));
             }
             Ok(())
         })?;
@@ -291,9 +346,10 @@ impl Link {
 
 fn refusal(decision: Decision, state: Option<&DeliveryState<'_>>) -> String {
     match state {
-        Some(DeliveryState::Rejected(rejected)) => rejected
-            .error
-            .map_or_else(|| "rejected".into(), |e| format!("{}: {}", e.condition, e.description.unwrap_or("rejected"))),
+        Some(DeliveryState::Rejected(rejected)) => rejected.error.map_or_else(
+            || "rejected".into(),
+            |e| format!("{}: {}", e.condition, e.description.unwrap_or("rejected")),
+        ),
         _ => format!("{decision:?}"),
     }
 }

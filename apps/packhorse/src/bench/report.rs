@@ -38,8 +38,17 @@ pub(super) struct Settings {
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum ScenarioSettings {
-    Pipe { queues: usize, consumers: Option<u32>, window: u32, rate: Option<f64> },
-    Moving { workers: u32, batch: u32, ring: Option<u64> },
+    Pipe {
+        queues: usize,
+        consumers: Option<u32>,
+        window: u32,
+        rate: Option<f64>,
+    },
+    Moving {
+        workers: u32,
+        batch: u32,
+        ring: Option<u64>,
+    },
 }
 
 /// What one side measured. `counted` and the rate cover only the measured span.
@@ -110,26 +119,53 @@ impl Report {
             figures.print_rate("consumer", "received");
             print_latencies("end to end", figures.end_to_end_us.as_ref());
         }
-        if let Some(Mover { figures, messages, messages_per_second, .. }) = &self.mover {
+        if let Some(Mover {
+            figures,
+            messages,
+            messages_per_second,
+            ..
+        }) = &self.mover
+        {
             figures.print_rate("mover", "done");
             outln!("          {messages} messages moved: {messages_per_second:.0} a second");
             print_latencies("end to answer", figures.confirm_us.as_ref());
         }
-        if let Some(Recovery { answered, expected, milliseconds, .. }) = &self.recover {
+        if let Some(Recovery {
+            answered,
+            expected,
+            milliseconds,
+            ..
+        }) = &self.recover
+        {
             outln!("recover   {answered} of {expected} branches in {milliseconds:.1} ms");
         }
-        let sides = self.producer.iter().chain(&self.consumer).chain(self.mover.as_ref().map(|mover| &mover.figures));
-        let of_recovery = self.recover.iter().flat_map(|recovery| &recovery.findings.descriptions);
-        for violation in sides.flat_map(|side| &side.findings.descriptions).chain(of_recovery) {
+        let sides = self
+            .producer
+            .iter()
+            .chain(&self.consumer)
+            .chain(self.mover.as_ref().map(|mover| &mover.figures));
+        let of_recovery = self
+            .recover
+            .iter()
+            .flat_map(|recovery| &recovery.findings.descriptions);
+        for violation in sides
+            .flat_map(|side| &side.findings.descriptions)
+            .chain(of_recovery)
+        {
             outln!("violation {}", escape(violation));
         }
         if let Some(verdict) = &self.history {
             outln!("checker   {}", verdict.line());
             for violation in verdict.0.violations() {
-                outln!("violation {}: {}", violation.invariant.code(), Value::from(violation.sentence.as_str()));
+                outln!(
+                    "violation {}: {}",
+                    violation.invariant.code(),
+                    Value::from(violation.sentence.as_str())
+                );
             }
         }
-        let has_received = self.consumer.is_some() || self.mover.is_some() || self.recover.is_some();
+        let has_received =
+            self.consumer.is_some() || self.mover.is_some() || self.recover.is_some();
         match self.violations {
             0 if has_received => outln!("history   every message once, in order, unchanged"),
             0 => outln!("history   every message confirmed"),
@@ -140,12 +176,29 @@ impl Report {
 
 impl Figures {
     fn print_rate(&self, side: &str, verb: &str) {
-        outln!("{side:<9} {:>12} {verb} in {:.1} s: {:.0} a second", self.counted, self.seconds, self.per_second);
+        outln!(
+            "{side:<9} {:>12} {verb} in {:.1} s: {:.0} a second",
+            self.counted,
+            self.seconds,
+            self.per_second
+        );
     }
 }
 
 fn print_latencies(what: &str, latencies: Option<&Latencies>) {
-    let Some(&Latencies { p50, p90, p99, p99_9, p99_99, max, count, .. }) = latencies else { return };
+    let Some(&Latencies {
+        p50,
+        p90,
+        p99,
+        p99_9,
+        p99_99,
+        max,
+        count,
+        ..
+    }) = latencies
+    else {
+        return;
+    };
     let [p50, p90, p99, p99_9, p99_99, max] = [p50, p90, p99, p99_9, p99_99, max].map(time);
     outln!(
         "          {what}: p50 {p50}, p90 {p90}, p99 {p99}, p99.9 {p99_9}, p99.99 {p99_99}, max {max} ({count} messages)"
@@ -167,6 +220,9 @@ mod tests {
 
     #[test]
     fn times_have_a_unit_that_fits() {
-        assert_eq!([time(12.4), time(1234.0), time(2_500_000.0)], ["12 µs", "1.23 ms", "2.50 s"]);
+        assert_eq!(
+            [time(12.4), time(1234.0), time(2_500_000.0)],
+            ["12 µs", "1.23 ms", "2.50 s"]
+        );
     }
 }

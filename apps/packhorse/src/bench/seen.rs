@@ -40,11 +40,17 @@ impl Seen {
         let MessageId { producer, sequence } = message;
         let count = self.producers.len();
         let Some(known) = self.producers.get_mut(producer as usize) else {
-            self.findings.record(format_args!("message {message} is from an unknown producer")).corrupt += 1;
+            self.findings
+                .record(format_args!(
+                    "message {message} is from an unknown producer"
+                ))
+                .corrupt += 1;
             return false;
         };
         if sequence < known.next || known.ahead.contains(&sequence) {
-            self.findings.record(format_args!("message {message} was received twice")).duplicated += 1;
+            self.findings
+                .record(format_args!("message {message} was received twice"))
+                .duplicated += 1;
             return false;
         }
         if sequence == known.next {
@@ -59,7 +65,9 @@ impl Seen {
         let highest = &mut self.highest[link as usize * count + producer as usize];
         if sequence < *highest {
             let before = *highest - 1;
-            let what = format_args!("message {message} was received out of order, after {producer}/{before}");
+            let what = format_args!(
+                "message {message} was received out of order, after {producer}/{before}"
+            );
             self.findings.record(what).reordered += 1;
         } else {
             *highest = sequence + 1;
@@ -71,8 +79,12 @@ impl Seen {
     pub(super) fn end(&mut self, expected: u64, received: u64) {
         let lost = expected.saturating_sub(received);
         if lost > 0 {
-            let hole = self.producers.iter().position(|producer| !producer.ahead.is_empty());
-            let first = hole.map(|at| format!("; the first one is {at}/{}", self.producers[at].next));
+            let hole = self
+                .producers
+                .iter()
+                .position(|producer| !producer.ahead.is_empty());
+            let first =
+                hole.map(|at| format!("; the first one is {at}/{}", self.producers[at].next));
             let first = first.unwrap_or_default();
             let what = format_args!("{lost} messages were confirmed but never received{first}");
             self.findings.record(what).lost += lost;
@@ -97,19 +109,46 @@ mod tests {
 
     #[test]
     fn a_clean_history_has_no_violation() {
-        assert_eq!(run(&[(0, 0, 0), (1, 0, 1), (0, 1, 0)]), Violations::default());
+        assert_eq!(
+            run(&[(0, 0, 0), (1, 0, 1), (0, 1, 0)]),
+            Violations::default()
+        );
         // Two links share a queue: each one's messages ascend, and nobody can compare across links.
-        assert_eq!(run(&[(0, 1, 0), (0, 0, 1), (0, 2, 0)]), Violations::default());
+        assert_eq!(
+            run(&[(0, 1, 0), (0, 0, 1), (0, 2, 0)]),
+            Violations::default()
+        );
     }
 
     #[test]
     fn each_kind_of_violation_is_seen_alone() {
         let none = Violations::default();
         assert_eq!(run(&[(0, 0, 0), (0, 2, 0)]), Violations { lost: 1, ..none });
-        assert_eq!(run(&[(0, 0, 0), (0, 1, 0), (0, 2, 0), (0, 1, 0)]), Violations { duplicated: 1, ..none });
-        assert_eq!(run(&[(0, 1, 0), (0, 1, 1), (0, 2, 0), (0, 0, 1)]), Violations { duplicated: 1, ..none });
-        assert_eq!(run(&[(0, 0, 0), (0, 2, 0), (0, 1, 0)]), Violations { reordered: 1, ..none });
-        assert_eq!(run(&[(0, 0, 0), (0, 1, 0), (0, 2, 0), (9, 0, 0)]), Violations { corrupt: 1, ..none });
+        assert_eq!(
+            run(&[(0, 0, 0), (0, 1, 0), (0, 2, 0), (0, 1, 0)]),
+            Violations {
+                duplicated: 1,
+                ..none
+            }
+        );
+        assert_eq!(
+            run(&[(0, 1, 0), (0, 1, 1), (0, 2, 0), (0, 0, 1)]),
+            Violations {
+                duplicated: 1,
+                ..none
+            }
+        );
+        assert_eq!(
+            run(&[(0, 0, 0), (0, 2, 0), (0, 1, 0)]),
+            Violations {
+                reordered: 1,
+                ..none
+            }
+        );
+        assert_eq!(
+            run(&[(0, 0, 0), (0, 1, 0), (0, 2, 0), (9, 0, 0)]),
+            Violations { corrupt: 1, ..none }
+        );
     }
 
     #[test]
@@ -118,7 +157,13 @@ mod tests {
         for _ in 0..100 {
             seen.came(MessageId::new(0, 0), 0);
         }
-        assert_eq!((seen.findings.violations.duplicated, seen.findings.descriptions.len()), (99, MAX_DESCRIPTIONS));
+        assert_eq!(
+            (
+                seen.findings.violations.duplicated,
+                seen.findings.descriptions.len()
+            ),
+            (99, MAX_DESCRIPTIONS)
+        );
         assert_eq!(seen.findings.violations.total(), 99);
     }
 }

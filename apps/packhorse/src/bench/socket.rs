@@ -16,18 +16,28 @@ pub(super) struct Socket {
 
 impl Socket {
     pub(super) fn connect(endpoint: &Endpoint, tls: Option<Tls>) -> io::Result<Socket> {
-        let mut connected = Err(io::Error::new(ErrorKind::InvalidInput, "the host has no address"));
+        let mut connected = Err(io::Error::new(
+            ErrorKind::InvalidInput,
+            "the host has no address",
+        ));
         for address in (endpoint.host.as_str(), endpoint.port).to_socket_addrs()? {
             connected = connected.or_else(|_| TcpStream::connect_timeout(&address, DIAL_TIMEOUT));
         }
         let mut tcp = connected?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(DIAL_TIMEOUT))?;
-        let Some(tls) = tls else { return Ok(Socket { tcp, tls: None }) };
+        let Some(tls) = tls else {
+            return Ok(Socket { tcp, tls: None });
+        };
         let mut session = Session::new(tls.connection()?);
         match session.handshake(&mut tcp) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(io::Error::other("the TLS handshake timed out")),
-            result => result.map(|()| Socket { tcp, tls: Some(session) }),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                Err(io::Error::other("the TLS handshake timed out"))
+            }
+            result => result.map(|()| Socket {
+                tcp,
+                tls: Some(session),
+            }),
         }
     }
 
@@ -35,7 +45,10 @@ impl Socket {
     ///
     /// With a buffer of at least 128 KiB, no decrypted input stays behind, so polling `tcp` is reliable.
     pub(super) fn read(&mut self, buffer: &mut [u8], wait: bool) -> io::Result<usize> {
-        let mut raw = Raw { tcp: &self.tcp, wait };
+        let mut raw = Raw {
+            tcp: &self.tcp,
+            wait,
+        };
         match &mut self.tls {
             Some(session) => session.read(&mut raw, buffer),
             None => raw.read(buffer),
@@ -44,9 +57,14 @@ impl Socket {
 
     /// Writes once. Without `wait`, accepted bytes may stay buffered until the next write, which may be empty.
     pub(super) fn write(&mut self, slices: &[IoSlice<'_>], wait: bool) -> io::Result<usize> {
-        let mut raw = Raw { tcp: &self.tcp, wait };
+        let mut raw = Raw {
+            tcp: &self.tcp,
+            wait,
+        };
         match &mut self.tls {
-            Some(session) => session.flush(&mut raw).and_then(|()| session.write(&mut raw, slices)),
+            Some(session) => session
+                .flush(&mut raw)
+                .and_then(|()| session.write(&mut raw, slices)),
             None => raw.write_vectored(slices),
         }
     }
@@ -63,7 +81,16 @@ struct Raw<'a> {
 
 impl Read for Raw<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(recv(self.tcp, buffer, if self.wait { RecvFlags::empty() } else { RecvFlags::DONTWAIT })?.1)
+        Ok(recv(
+            self.tcp,
+            buffer,
+            if self.wait {
+                RecvFlags::empty()
+            } else {
+                RecvFlags::DONTWAIT
+            },
+        )?
+        .1)
     }
 }
 
@@ -73,8 +100,17 @@ impl Write for Raw<'_> {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let flags = if self.wait { SendFlags::empty() } else { SendFlags::DONTWAIT };
-        Ok(sendmsg(self.tcp, slices, &mut SendAncillaryBuffer::default(), flags)?)
+        let flags = if self.wait {
+            SendFlags::empty()
+        } else {
+            SendFlags::DONTWAIT
+        };
+        Ok(sendmsg(
+            self.tcp,
+            slices,
+            &mut SendAncillaryBuffer::default(),
+            flags,
+        )?)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -18,11 +18,17 @@ pub(super) fn judge(folder: &Path) -> Result<Verdict, End> {
     let open = |side: &str| {
         let name = format!("{side}.jsonl");
         let path = folder.join(&name);
-        let file = File::open(&path).map_err(|e| End::Refused(format!("cannot read {}: {e}", path.display())))?;
+        let file = File::open(&path)
+            .map_err(|e| End::Refused(format!("cannot read {}: {e}", path.display())))?;
         Ok((name, BufReader::with_capacity(1 << 20, file)))
     };
-    let sources = ["producer", "consumer"].map(open).into_iter().collect::<Result<Vec<_>, End>>()?;
-    check_files(sources, &Options::default()).map(Verdict).map_err(|e| End::Refused(format!("invalid history: {e}")))
+    let sources = ["producer", "consumer"]
+        .map(open)
+        .into_iter()
+        .collect::<Result<Vec<_>, End>>()?;
+    check_files(sources, &Options::default())
+        .map(Verdict)
+        .map_err(|e| End::Refused(format!("invalid history: {e}")))
 }
 
 impl Verdict {
@@ -30,13 +36,22 @@ impl Verdict {
     pub(super) fn line(&self) -> String {
         let mut invariants = Invariant::ALL;
         invariants.sort_by_key(|invariant| invariant.code());
-        let judged = invariants.map(|invariant| format!("{} {}", invariant.code(), self.0.judged(invariant)));
-        format!("checked {}: {} violations", judged.join(", "), self.0.violation_count())
+        let judged = invariants
+            .map(|invariant| format!("{} {}", invariant.code(), self.0.judged(invariant)));
+        format!(
+            "checked {}: {} violations",
+            judged.join(", "),
+            self.0.violation_count()
+        )
     }
 }
 
 impl Serialize for Verdict {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.to_json().parse::<Value>().map_err(S::Error::custom)?.serialize(serializer)
+        self.0
+            .to_json()
+            .parse::<Value>()
+            .map_err(S::Error::custom)?
+            .serialize(serializer)
     }
 }

@@ -48,7 +48,14 @@ impl Wire {
             ..Options::default()
         };
         let (client, start) = (Client::new(options, 0), Instant::now());
-        let mut wire = Wire { client, socket, held: Vec::new(), start, is_open: false, unwritten: false };
+        let mut wire = Wire {
+            client,
+            socket,
+            held: Vec::new(),
+            start,
+            is_open: false,
+            unwritten: false,
+        };
         let mut buffer = vec![0; READ_BYTES];
         while !wire.is_open {
             if wire.start.elapsed() >= amqp::REPLY_TIMEOUT {
@@ -80,7 +87,10 @@ impl Wire {
         };
         let now_ns = clock::now_ns();
         let now_ms = self.now_ms();
-        let mut input = Input { partial: &mut self.held, fresh: &buffer[..bytes] };
+        let mut input = Input {
+            partial: &mut self.held,
+            fresh: &buffer[..bytes],
+        };
         let was_open = self.is_open;
         let failed = |failure| match failure {
             Failure::LoginRefused { .. } | Failure::Sasl(_) => amqp::login_refused(failure),
@@ -90,12 +100,23 @@ impl Wire {
         while let Some(event) = self.client.next(&mut input, now_ms).map_err(failed)? {
             match event {
                 Event::Opened(_) => self.is_open = true,
-                Event::LinkLost(lost) => return Err(End::Refused(format!("the broker ended a link: {}", lost.reason))),
+                Event::LinkLost(lost) => {
+                    return Err(End::Refused(format!(
+                        "the broker ended a link: {}",
+                        lost.reason
+                    )));
+                }
                 Event::SessionLost { reason, .. } => {
-                    return Err(End::Refused(format!("the broker ended a session: {reason}")));
+                    return Err(End::Refused(format!(
+                        "the broker ended a session: {reason}"
+                    )));
                 }
                 Event::Closed { reason } => {
-                    let end = if was_open { End::Unreachable } else { End::Refused };
+                    let end = if was_open {
+                        End::Unreachable
+                    } else {
+                        End::Refused
+                    };
                     return Err(end(format!("the broker closed the connection: {reason}")));
                 }
                 event => on(&mut self.client, event, now_ns)?,
@@ -131,14 +152,19 @@ impl Wire {
     pub(super) fn tick(&mut self) -> Result<(), End> {
         let now_ms = self.now_ms();
         if self.client.next_deadline().is_some_and(|at| at <= now_ms) {
-            self.client.on_tick(now_ms).map_err(|e| End::Unreachable(format!("connection error: {e}")))?;
+            self.client
+                .on_tick(now_ms)
+                .map_err(|e| End::Unreachable(format!("connection error: {e}")))?;
         }
         Ok(())
     }
 
     /// How long a waiting read waits.
     pub(super) fn set_patience(&self, patience: Duration) -> Result<(), End> {
-        self.socket.tcp.set_read_timeout(Some(patience)).map_err(|e| End::Unreachable(e.to_string()))
+        self.socket
+            .tcp
+            .set_read_timeout(Some(patience))
+            .map_err(|e| End::Unreachable(e.to_string()))
     }
 
     /// Closes in order: what was said before has reached the broker when this returns. Answer: the broker said so too, and
@@ -158,7 +184,10 @@ impl Wire {
                 Ok(0) => return Ok(false),
                 Err(e) if matches!(e.kind(), ConnectionReset | BrokenPipe) => return Ok(false),
                 Ok(bytes) => {
-                    let mut input = Input { partial: &mut self.held, fresh: &buffer[..bytes] };
+                    let mut input = Input {
+                        partial: &mut self.held,
+                        fresh: &buffer[..bytes],
+                    };
                     while let Ok(Some(event)) = self.client.next(&mut input, now_ms) {
                         unread |= matches!(event, Event::Message(_));
                         if matches!(event, Event::Closed { .. }) {
@@ -170,7 +199,9 @@ impl Wire {
                 Err(e) => return Err(lost(e)),
             }
         }
-        Err(End::Unreachable("the broker did not respond to the close".into()))
+        Err(End::Unreachable(
+            "the broker did not respond to the close".into(),
+        ))
     }
 }
 
@@ -181,7 +212,10 @@ impl From<Misuse> for End {
 }
 
 fn lost(error: std::io::Error) -> End {
-    End::Unreachable(format!("the connection to the broker was lost: {}", packhorse_tls::explain(&error)))
+    End::Unreachable(format!(
+        "the connection to the broker was lost: {}",
+        packhorse_tls::explain(&error)
+    ))
 }
 
 /// Waits until one of the connections can be read, or written if it has output left, at most `wait_ns`. Fills
@@ -191,14 +225,28 @@ pub(super) fn wait<'a>(
     wait_ns: u64,
     readable: &mut Vec<bool>,
 ) -> Result<(), End> {
-    let flags = |wire: &Wire| if wire.unwritten { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
-    let mut fds: Vec<_> = wires.map(|wire| PollFd::new(&wire.socket.tcp, flags(wire))).collect();
-    let timeout = Timespec { tv_sec: (wait_ns / 1_000_000_000) as i64, tv_nsec: (wait_ns % 1_000_000_000) as _ };
+    let flags = |wire: &Wire| {
+        if wire.unwritten {
+            PollFlags::IN | PollFlags::OUT
+        } else {
+            PollFlags::IN
+        }
+    };
+    let mut fds: Vec<_> = wires
+        .map(|wire| PollFd::new(&wire.socket.tcp, flags(wire)))
+        .collect();
+    let timeout = Timespec {
+        tv_sec: (wait_ns / 1_000_000_000) as i64,
+        tv_nsec: (wait_ns % 1_000_000_000) as _,
+    };
     match poll(&mut fds, Some(&timeout)) {
         Ok(_) | Err(Errno::INTR) => {}
         Err(e) => return Err(lost(e.into())),
     }
     readable.clear();
-    readable.extend(fds.iter().map(|fd| fd.revents().intersects(PollFlags::IN | PollFlags::HUP | PollFlags::ERR)));
+    readable.extend(fds.iter().map(|fd| {
+        fd.revents()
+            .intersects(PollFlags::IN | PollFlags::HUP | PollFlags::ERR)
+    }));
     Ok(())
 }

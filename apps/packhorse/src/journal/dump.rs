@@ -12,28 +12,48 @@ use std::io::{self, BufWriter, Write};
 /// Characters of a body in the table.
 const PREVIEW: usize = 60;
 
-pub(super) fn run(store: &mut StoppedStore, queue: Option<&str>, json: bool) -> Result<CommandResult, OpenError> {
+pub(super) fn run(
+    store: &mut StoppedStore,
+    queue: Option<&str>,
+    json: bool,
+) -> Result<CommandResult, OpenError> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut header = (!json).then(|| row(["QUEUE", "SEQUENCE", "STATE", "DELIVERIES", "BYTES", "BODY"]));
+    let mut header =
+        (!json).then(|| row(["QUEUE", "SEQUENCE", "STATE", "DELIVERIES", "BYTES", "BODY"]));
     let mut written = Ok(());
     let findings = store.dump(queue, &mut progress(), &mut |message| {
-        let line = if json { document(&message).to_string() + "\n" } else { line(&message) };
+        let line = if json {
+            document(&message).to_string() + "\n"
+        } else {
+            line(&message)
+        };
         written = out.write_all((header.take().unwrap_or_default() + &line).as_bytes());
         written.is_ok()
     })?;
     output::record(written.and_then(|()| out.flush()));
     let Some(findings) = findings else {
         let queue = queue.unwrap_or_default();
-        return Ok(Err(End::Refused(format!("there is no queue {queue:?}; omit --queue to list all"))));
+        return Ok(Err(End::Refused(format!(
+            "there is no queue {queue:?}; omit --queue to list all"
+        ))));
     };
-    report::lines(&findings).iter().for_each(|line| errln!("packhorse: {}", escape(line)));
+    report::lines(&findings)
+        .iter()
+        .for_each(|line| errln!("packhorse: {}", escape(line)));
     let advice = "the directory is damaged; see `packhorse journal salvage --help`";
-    Ok(if findings.is_damaged() { Err(fail(DAMAGED, advice)) } else { Ok(()) })
+    Ok(if findings.is_damaged() {
+        Err(fail(DAMAGED, advice))
+    } else {
+        Ok(())
+    })
 }
 
 fn row([queue, sequence, state, deliveries, bytes, body]: [&str; 6]) -> String {
     let (queue, body) = (escape(queue), escape(body));
-    format!("{queue:24}  {sequence:>12}  {state:8}  {deliveries:>10}  {bytes:>10}  {body}").trim_end().to_owned() + "\n"
+    format!("{queue:24}  {sequence:>12}  {state:8}  {deliveries:>10}  {bytes:>10}  {body}")
+        .trim_end()
+        .to_owned()
+        + "\n"
 }
 
 fn state(message: &Message<'_>) -> &'static str {
@@ -46,17 +66,37 @@ fn state(message: &Message<'_>) -> &'static str {
 
 /// The content, unless it is damaged or large.
 fn content<'a>(message: &Message<'a>) -> Option<&'a [u8]> {
-    message.body.filter(|_| matches!(message.entry.content, Content::Body(_))).map(|body| &body[..])
+    message
+        .body
+        .filter(|_| matches!(message.entry.content, Content::Body(_)))
+        .map(|body| &body[..])
 }
 
 fn line(message: &Message<'_>) -> String {
     let entry = message.entry;
-    let body = content(message).map(|content| dumped_body(&entry.head, content)).unwrap_or_default();
-    let preview: String = String::from_utf8_lossy(&body[..body.len().min(4 * PREVIEW)]).chars().take(PREVIEW).collect();
+    let body = content(message)
+        .map(|content| dumped_body(&entry.head, content))
+        .unwrap_or_default();
+    let preview: String = String::from_utf8_lossy(&body[..body.len().min(4 * PREVIEW)])
+        .chars()
+        .take(PREVIEW)
+        .collect();
     // A message of an in-doubt branch has no position in its queue yet.
-    let sequence = if message.branch.is_some() { "-".into() } else { entry.key.sequence.to_string() };
-    let [deliveries, bytes] = [entry.deliveries.into(), entry.content.length()].map(|n| n.to_string());
-    row([message.queue.as_str(), &sequence, state(message), &deliveries, &bytes, &preview])
+    let sequence = if message.branch.is_some() {
+        "-".into()
+    } else {
+        entry.key.sequence.to_string()
+    };
+    let [deliveries, bytes] =
+        [entry.deliveries.into(), entry.content.length()].map(|n| n.to_string());
+    row([
+        message.queue.as_str(),
+        &sequence,
+        state(message),
+        &deliveries,
+        &bytes,
+        &preview,
+    ])
 }
 
 fn document(message: &Message<'_>) -> Value {

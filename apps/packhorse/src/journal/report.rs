@@ -18,30 +18,71 @@ pub(crate) fn print(findings: &Findings, label: &str, json: bool) {
         outln!("{}", document(findings));
         return;
     }
-    lines(findings).iter().for_each(|line| outln!("{}", escape(line)));
-    let Findings { queues, branches, messages, .. } = *findings;
+    lines(findings)
+        .iter()
+        .for_each(|line| outln!("{}", escape(line)));
+    let Findings {
+        queues,
+        branches,
+        messages,
+        ..
+    } = *findings;
     let queues = format!("{queues} queue{}", if queues == 1 { "" } else { "s" });
-    let branches = format!("{branches} in-doubt branch{}", if branches == 1 { "" } else { "es" });
+    let branches = format!(
+        "{branches} in-doubt branch{}",
+        if branches == 1 { "" } else { "es" }
+    );
     outln!("{label}: {} in {queues}, {branches}", count(messages));
 }
 
 pub(super) fn lines(findings: &Findings) -> Vec<String> {
     let mut lines = Vec::new();
     let mut add = |label: &str, all: Vec<String>| {
-        lines.extend(all.iter().take(MAX_LINES).map(|line| format!("{label}: {line}")));
-        lines.extend((all.len() > MAX_LINES).then(|| format!("{label}: {} more; use --json", all.len() - MAX_LINES)));
+        lines.extend(
+            all.iter()
+                .take(MAX_LINES)
+                .map(|line| format!("{label}: {line}")),
+        );
+        lines.extend(
+            (all.len() > MAX_LINES)
+                .then(|| format!("{label}: {} more; use --json", all.len() - MAX_LINES)),
+        );
     };
     add("warning", findings.warnings.clone());
     add("damage", findings.problems.clone());
     add("missing", findings.gaps.iter().map(gap).collect());
-    add("note", findings.gaps.first().map(|_| GAP_EFFECTS.into()).into_iter().collect());
+    add(
+        "note",
+        findings
+            .gaps
+            .first()
+            .map(|_| GAP_EFFECTS.into())
+            .into_iter()
+            .collect(),
+    );
     let possibly_lost = findings.possibly_lost.iter().map(|range| match range.last {
-        Some(last) => format!("queue {:?}, sequences {} to {last}", range.queue.as_str(), range.first),
-        None => format!("queue {:?}, sequences from {}", range.queue.as_str(), range.first),
+        Some(last) => format!(
+            "queue {:?}, sequences {} to {last}",
+            range.queue.as_str(),
+            range.first
+        ),
+        None => format!(
+            "queue {:?}, sequences from {}",
+            range.queue.as_str(),
+            range.first
+        ),
     });
     add("possibly lost", possibly_lost.collect());
-    let outdated = |range| format!("{}; their delivery counts and annotations may be out of date", messages(range));
-    add("index rebuilt", findings.rebuilt.iter().map(outdated).collect());
+    let outdated = |range| {
+        format!(
+            "{}; their delivery counts and annotations may be out of date",
+            messages(range)
+        )
+    };
+    add(
+        "index rebuilt",
+        findings.rebuilt.iter().map(outdated).collect(),
+    );
     add("lost", findings.lost.iter().map(messages).collect());
     lines
 }
@@ -52,22 +93,51 @@ fn gap(gap: &Gap) -> String {
         Some(last) => format!("blocks {} to {last}", gap.first_block),
         None => format!("any blocks from {} on", gap.first_block),
     };
-    let time = |word, ms: Option<i64>| ms.map(|ms| format!(", {word} {}", utc(ms))).unwrap_or_default();
-    format!("{blocks} of the log{}{}", time("written after", gap.from_ms), time("before", gap.until_ms))
+    let time = |word, ms: Option<i64>| {
+        ms.map(|ms| format!(", {word} {}", utc(ms)))
+            .unwrap_or_default()
+    };
+    format!(
+        "{blocks} of the log{}{}",
+        time("written after", gap.from_ms),
+        time("before", gap.until_ms)
+    )
 }
 
-fn messages(Messages { queue, branch, first, last, count: n, .. }: &Messages) -> String {
+fn messages(
+    Messages {
+        queue,
+        branch,
+        first,
+        last,
+        count: n,
+        ..
+    }: &Messages,
+) -> String {
     let queue = queue.as_str();
     match branch {
-        Some(xid) => format!("queue {queue:?}, {} of the in-doubt branch {xid}", count(*n)),
+        Some(xid) => format!(
+            "queue {queue:?}, {} of the in-doubt branch {xid}",
+            count(*n)
+        ),
         None if *n == 1 => format!("queue {queue:?}, sequence {first}"),
-        None => format!("queue {queue:?}, sequences {first} to {last} ({})", count(*n)),
+        None => format!(
+            "queue {queue:?}, sequences {first} to {last} ({})",
+            count(*n)
+        ),
     }
 }
 
 pub(crate) fn document(findings: &Findings) -> Value {
     let ranges = |all: &[Messages]| -> Value {
-        let range = |Messages { queue, branch, first, last, count, .. }: &Messages| {
+        let range = |Messages {
+                         queue,
+                         branch,
+                         first,
+                         last,
+                         count,
+                         ..
+                     }: &Messages| {
             let xid = branch.as_ref().map(ToString::to_string);
             json!({ "queue": queue.as_str(), "xid": xid, "first": first, "last": last, "count": count })
         };
@@ -78,7 +148,8 @@ pub(crate) fn document(findings: &Findings) -> Value {
         json!({ "first_block": gap.first_block, "last_block": gap.last_block, "from": from, "until": until })
     });
     let possibly_lost = findings.possibly_lost.iter();
-    let possibly_lost = possibly_lost.map(|r| json!({ "queue": r.queue.as_str(), "first": r.first, "last": r.last }));
+    let possibly_lost = possibly_lost
+        .map(|r| json!({ "queue": r.queue.as_str(), "first": r.first, "last": r.last }));
     json!({
         "damaged": findings.is_damaged(),
         "queues": findings.queues,

@@ -10,7 +10,9 @@ use crate::table::{Table, entries};
 use crate::tx::age;
 use clap::Args;
 use packhorse_api::field;
-use packhorse_api::messages::{DeadLetterGroups, Explanation, Holder, Message, MessageFields, MessagePage};
+use packhorse_api::messages::{
+    DeadLetterGroups, Explanation, Holder, Message, MessageFields, MessagePage,
+};
 use packhorse_http::{MAX_EXPORT_BYTES, message_date};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -24,27 +26,55 @@ const COLUMNS: [Column; 13] = [
     ("STATE", |message, _| Some(message.state.clone())),
     ("AGE", |message, _| Some(age(message.age_ms))),
     ("BYTES", |message, _| Some(message.bytes.to_string())),
-    ("DELIVERIES", |_, content| Some(content.delivery_count?.to_string())),
+    ("DELIVERIES", |_, content| {
+        Some(content.delivery_count?.to_string())
+    }),
     ("DUE IN", |message, _| message.due_in_ms.map(age)),
-    ("HELD FOR", |message, _| Some(age(message.holder.as_ref()?.held_ms))),
+    ("HELD FOR", |message, _| {
+        Some(age(message.holder.as_ref()?.held_ms))
+    }),
     ("HOLDER", |message, _| message.holder.as_ref().map(holder)),
-    ("REASON", |_, content| Some(content.dead_letter.as_ref()?.reason.clone())),
-    ("ORIGIN", |_, content| Some(content.dead_letter.as_ref()?.origin.clone())),
-    ("MESSAGE ID", |_, content| content.message_id.as_ref().map(text).map(shorten)),
-    ("BODY", |message, _| binary(message).or_else(|| Some(shorten(escape(&message.preview).into())))),
+    ("REASON", |_, content| {
+        Some(content.dead_letter.as_ref()?.reason.clone())
+    }),
+    ("ORIGIN", |_, content| {
+        Some(content.dead_letter.as_ref()?.origin.clone())
+    }),
+    ("MESSAGE ID", |_, content| {
+        content.message_id.as_ref().map(text).map(shorten)
+    }),
+    ("BODY", |message, _| {
+        binary(message).or_else(|| Some(shorten(escape(&message.preview).into())))
+    }),
 ];
 
 fn binary(message: &Message) -> Option<String> {
-    message.binary_bytes.map(|bytes| format!("binary, {bytes} B"))
+    message
+        .binary_bytes
+        .map(|bytes| format!("binary, {bytes} B"))
 }
 
 fn shorten(text: String) -> String {
-    if text.chars().count() > 80 { format!("{text:.79}…") } else { text }
+    if text.chars().count() > 80 {
+        format!("{text:.79}…")
+    } else {
+        text
+    }
 }
 
-fn holder(Holder { link, container, user, peer, .. }: &Holder) -> String {
+fn holder(
+    Holder {
+        link,
+        container,
+        user,
+        peer,
+        ..
+    }: &Holder,
+) -> String {
     match (container, user, peer) {
-        (Some(container), Some(user), Some(peer)) => format!("{container} ({user}, {peer}, link {link})"),
+        (Some(container), Some(user), Some(peer)) => {
+            format!("{container} ({user}, {peer}, link {link})")
+        }
         _ => format!("link {link}"),
     }
 }
@@ -70,7 +100,12 @@ impl Browse {
         }
         let (mut rows, mut meter, mut nodes) = (Vec::new(), Meter::new(), NodeColumn::default());
         loop {
-            let page = call(&self.queue.online, Method::GET, &self.path((self.limit - rows.len()).min(1000)), "")?;
+            let page = call(
+                &self.queue.online,
+                Method::GET,
+                &self.path((self.limit - rows.len()).min(1000)),
+                "",
+            )?;
             nodes.add_page(&page.json);
             let MessagePage { messages, next } = page.widened().decode()?.body;
             for message in &messages {
@@ -85,10 +120,21 @@ impl Browse {
                 _ => break,
             }
         }
-        let used: Vec<_> = (0..COLUMNS.len()).filter(|column| rows.iter().any(|row| row[*column].is_some())).collect();
-        let mut table = Table::new(&used.iter().map(|column| COLUMNS[*column].0).collect::<Vec<_>>());
+        let used: Vec<_> = (0..COLUMNS.len())
+            .filter(|column| rows.iter().any(|row| row[*column].is_some()))
+            .collect();
+        let mut table = Table::new(
+            &used
+                .iter()
+                .map(|column| COLUMNS[*column].0)
+                .collect::<Vec<_>>(),
+        );
         for row in &mut rows {
-            table.row(used.iter().map(|column| row[*column].take().unwrap_or("-".into())).collect::<Vec<_>>());
+            table.row(
+                used.iter()
+                    .map(|column| row[*column].take().unwrap_or("-".into()))
+                    .collect::<Vec<_>>(),
+            );
         }
         if rows.is_empty() {
             outln!("no messages")
@@ -116,24 +162,53 @@ pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
     let mut nodes = NodeColumn::default();
     while let Some(after) = next {
         let after = crate::http::encode(&after);
-        let page = call(&queue.online, Method::GET, &queue.path(&format!("dead-letters?after={after}")), "")?;
-        let Answer::<DeadLetterGroups> { body: page, json, .. } = page.widened().decode()?;
+        let page = call(
+            &queue.online,
+            Method::GET,
+            &queue.path(&format!("dead-letters?after={after}")),
+            "",
+        )?;
+        let Answer::<DeadLetterGroups> {
+            body: page, json, ..
+        } = page.widened().decode()?;
         nodes.add_page(&json);
         for (index, group) in page.groups.into_iter().enumerate() {
             let node = json["groups"][index].get("node").map(text);
             let [reason, origin, detail] =
                 [&group.reason, &group.origin, &group.detail].map(|text| escape(text).into_owned());
-            let (messages, oldest_ms, _) = groups.entry((reason, origin, node)).or_insert((0, 0, detail));
+            let (messages, oldest_ms, _) = groups
+                .entry((reason, origin, node))
+                .or_insert((0, 0, detail));
             *messages += group.messages;
             *oldest_ms = group.oldest_age_ms.max(*oldest_ms);
         }
         next = page.next;
     }
-    let heading = groups.keys().any(|(.., node)| node.is_some()).then_some("NODE");
-    let mut table =
-        Table::new(&[&["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"], heading.as_slice()].concat());
+    let heading = groups
+        .keys()
+        .any(|(.., node)| node.is_some())
+        .then_some("NODE");
+    let mut table = Table::new(
+        &[
+            &["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"],
+            heading.as_slice(),
+        ]
+        .concat(),
+    );
     for ((reason, origin, node), (messages, oldest_ms, detail)) in groups {
-        table.row([&[reason, origin, messages.to_string(), age(oldest_ms), shorten(detail)], node.as_slice()].concat());
+        table.row(
+            [
+                &[
+                    reason,
+                    origin,
+                    messages.to_string(),
+                    age(oldest_ms),
+                    shorten(detail),
+                ],
+                node.as_slice(),
+            ]
+            .concat(),
+        );
     }
     table.print();
     Ok(())
@@ -144,17 +219,30 @@ pub(super) fn print_explanation(answer: Answer<Explanation>) {
     for other in &answer.also {
         outln!("Also: {}", escape(&other.explanation));
     }
-    let Some(message) = &answer.message else { return };
-    let MessageFields { dead_letter, delivery_count, .. } = message.content();
+    let Some(message) = &answer.message else {
+        return;
+    };
+    let MessageFields {
+        dead_letter,
+        delivery_count,
+        ..
+    } = message.content();
     let history = match dead_letter {
-        None => format!("earlier deliveries {}, failed attempts {}", delivery_count.unwrap_or(0), message.attempts),
+        None => format!(
+            "earlier deliveries {}, failed attempts {}",
+            delivery_count.unwrap_or(0),
+            message.attempts
+        ),
         Some(letter) => {
             let error = if letter.detail.is_empty() {
                 String::new()
             } else {
                 format!(", error \"{}\"", escape(&letter.detail))
             };
-            format!("deliveries before it was dead-lettered {}{error}", letter.deliveries)
+            format!(
+                "deliveries before it was dead-lettered {}{error}",
+                letter.deliveries
+            )
         }
     };
     outln!(
@@ -179,9 +267,9 @@ pub(super) fn print_message(message: Answer<Message>) {
     for (name, value) in entries(&message.json) {
         match value {
             _ if value.is_null() || SHOWN_ELSEWHERE.contains(&name.as_str()) => {}
-            Value::Object(fields) => {
-                fields.iter().for_each(|(key, value)| table.row([format!("{name}.{key}"), shown(key, value)]))
-            }
+            Value::Object(fields) => fields
+                .iter()
+                .for_each(|(key, value)| table.row([format!("{name}.{key}"), shown(key, value)])),
             _ => table.row([name.clone(), shown(name, value)]),
         }
     }
@@ -194,12 +282,19 @@ pub(super) fn print_message(message: Answer<Message>) {
         (None, Some(binary)) => outln!("\n{binary}"),
         (body, binary) => {
             let body = escape_lines(body.as_ref().unwrap_or(&message.preview));
-            outln!("\n{}{body}", binary.map(|binary| binary + "\n").unwrap_or_default());
+            outln!(
+                "\n{}{body}",
+                binary.map(|binary| binary + "\n").unwrap_or_default()
+            );
         }
     }
     if message.bytes > MAX_EXPORT_BYTES {
-        errln!("packhorse: the body is too large to show or export; `packhorse receive --raw` consumes and prints it");
+        errln!(
+            "packhorse: the body is too large to show or export; `packhorse receive --raw` consumes and prints it"
+        );
     } else if message.truncated {
-        errln!("packhorse: the body is too large to show or cannot be read; try `packhorse queue export`");
+        errln!(
+            "packhorse: the body is too large to show or cannot be read; try `packhorse queue export`"
+        );
     }
 }

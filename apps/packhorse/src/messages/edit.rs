@@ -33,43 +33,72 @@ pub(crate) struct Retry {
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(key, value)| (key.into(), value.into())).ok_or("must have the form KEY=VALUE")
+    text.split_once('=')
+        .map(|(key, value)| (key.into(), value.into()))
+        .ok_or("must have the form KEY=VALUE")
 }
 
 impl Retry {
     pub(super) fn run(self) -> CommandResult {
         let (online, path) = (&self.message.queue.online, self.message.path());
         let fields = self.set.iter().map(|(field, value)| {
-            (field.replace('-', "_"), Value::from((!value.is_empty()).then_some(value.as_str())))
+            (
+                field.replace('-', "_"),
+                Value::from((!value.is_empty()).then_some(value.as_str())),
+            )
         });
         let mut changes: Map<_, _> = fields.collect();
         if let Some(file) = &self.body_file {
             let binary = |error: std::string::FromUtf8Error| {
-                to_json(&Binary { base64: BASE64_STANDARD.encode(error.as_bytes()) })
+                to_json(&Binary {
+                    base64: BASE64_STANDARD.encode(error.as_bytes()),
+                })
             };
             changes.insert(
                 field!(MessageFields.body).into(),
-                String::from_utf8(input::read(file, input::Limit::EDITED_BODY)?).map_or_else(binary, Value::from),
+                String::from_utf8(input::read(file, input::Limit::EDITED_BODY)?)
+                    .map_or_else(binary, Value::from),
             );
         } else if let Some(body) = &self.body {
             changes.insert(field!(MessageFields.body).into(), body.as_str().into());
         }
         if !self.property.is_empty() || !self.remove_property.is_empty() {
-            let current = call(online, Method::GET, &path, "")?.decode::<messages::Message>()?.content();
-            changes.insert(field!(MessageFields.properties).into(), self.properties(current)?.into());
+            let current = call(online, Method::GET, &path, "")?
+                .decode::<messages::Message>()?
+                .content();
+            changes.insert(
+                field!(MessageFields.properties).into(),
+                self.properties(current)?.into(),
+            );
         }
-        let action = if changes.is_empty() { "returned" } else { "edited and returned" };
-        change(online, Method::POST, &(path + "/retry"), &body(&changes), |target: Answer<Enqueued>| {
-            outln!("1 message {action} to {}", escape(&target.name));
-        })
+        let action = if changes.is_empty() {
+            "returned"
+        } else {
+            "edited and returned"
+        };
+        change(
+            online,
+            Method::POST,
+            &(path + "/retry"),
+            &body(&changes),
+            |target: Answer<Enqueued>| {
+                outln!("1 message {action} to {}", escape(&target.name));
+            },
+        )
     }
 
     fn properties(&self, current: MessageFields) -> Result<Map<String, Value>, End> {
         let mut properties = current.properties.unwrap_or_default();
         for key in &self.remove_property {
-            properties.remove(key).ok_or_else(|| End::Refused(format!("the message has no property {key}")))?;
+            properties
+                .remove(key)
+                .ok_or_else(|| End::Refused(format!("the message has no property {key}")))?;
         }
-        properties.extend(self.property.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
+        properties.extend(
+            self.property
+                .iter()
+                .map(|(key, value)| (key.clone(), value.as_str().into())),
+        );
         Ok(properties)
     }
 }

@@ -63,12 +63,17 @@ pub(super) fn run(verb: &Verb) -> CommandResult {
 impl Export {
     fn run(&self) -> CommandResult {
         let limit = self.limit.map(|limit| limit.to_string());
-        let paging = [("limit", limit.as_deref()), ("after", self.after.as_deref())];
-        let path = self.queue.path("messages/export") + &query(&[&self.filter.parameters()[..], &paging].concat());
+        let paging = [
+            ("limit", limit.as_deref()),
+            ("after", self.after.as_deref()),
+        ];
+        let path = self.queue.path("messages/export")
+            + &query(&[&self.filter.parameters()[..], &paging].concat());
         let lines = BufReader::new(download(&self.queue.online, &Method::GET, &path)?).lines();
         let (mut sink, mut exported, mut meter) = (self.destination.open()?, 0, Meter::new());
         for line in lines {
-            let incomplete = |why| format!("the export is incomplete, with {}: {why}", count(exported));
+            let incomplete =
+                |why| format!("the export is incomplete, with {}: {why}", count(exported));
             let line = line.map_err(|error| End::Unreachable(incomplete(error.to_string())))?;
             if let Some(ExportError { export_error }) = ExportError::parse(&line) {
                 return Err(End::Refused(incomplete(escape(&export_error).into())));
@@ -85,33 +90,59 @@ impl Export {
 
 impl Import {
     fn run(&self) -> CommandResult {
-        let file = input::open_text(&self.file).map_err(|error| input::unreadable(&self.file, &error))?;
+        let file =
+            input::open_text(&self.file).map_err(|error| input::unreadable(&self.file, &error))?;
         let (mut total, mut meter) = (0_u64, Meter::new());
         self.for_each_line(&file, |number, line| {
-            total += u64::from(parse_message_line(number, line).map_err(|problem| self.invalid(&problem))?.is_some());
+            total += u64::from(
+                parse_message_line(number, line)
+                    .map_err(|problem| self.invalid(&problem))?
+                    .is_some(),
+            );
             meter.show(|| format!("{} checked", count(total)));
             Ok(())
         })?;
         let total = total.saturating_sub(self.skip);
-        let mut upload = Upload { import: self, request: String::new(), seen: 0, imported: 0, total, meter };
+        let mut upload = Upload {
+            import: self,
+            request: String::new(),
+            seen: 0,
+            imported: 0,
+            total,
+            meter,
+        };
         self.for_each_line(&file, |_, line| upload.add(&String::from_utf8_lossy(line)))?;
         operation::conclude(&self.queue.online, &upload.send()?)
     }
 
     fn invalid(&self, problem: &str) -> End {
-        End::Refused(format!("{}: {problem}; nothing was imported", self.file.display()))
+        End::Refused(format!(
+            "{}: {problem}; nothing was imported",
+            self.file.display()
+        ))
     }
 
-    fn for_each_line(&self, file: &File, mut visit: impl FnMut(u64, &[u8]) -> CommandResult) -> CommandResult {
+    fn for_each_line(
+        &self,
+        file: &File,
+        mut visit: impl FnMut(u64, &[u8]) -> CommandResult,
+    ) -> CommandResult {
         let (mut reader, mut line) = (BufReader::new(file), Vec::new());
         let unreadable = |error| input::unreadable(&self.file, &error);
         reader.rewind().map_err(unreadable)?;
         for number in 1.. {
             line.clear();
-            match reader.by_ref().take(MAX_IMPORT_BYTES as u64).read_until(b'\n', &mut line).map_err(unreadable)? {
+            match reader
+                .by_ref()
+                .take(MAX_IMPORT_BYTES as u64)
+                .read_until(b'\n', &mut line)
+                .map_err(unreadable)?
+            {
                 0 => break,
                 MAX_IMPORT_BYTES => {
-                    return Err(self.invalid(&format!("line {number}: must be shorter than {MAX_IMPORT_BYTES} bytes")));
+                    return Err(self.invalid(&format!(
+                        "line {number}: must be shorter than {MAX_IMPORT_BYTES} bytes"
+                    )));
                 }
                 _ => visit(number, &line)?,
             }
@@ -146,7 +177,9 @@ impl Upload<'_> {
     fn send(&mut self) -> Result<Answer<Operation>, End> {
         let mut operation = self.exchange().map_err(|end| match end {
             End::Refused(why) if self.imported > 0 => self.stopped(&why),
-            End::Unreachable(why) => End::Unreachable(format!("{why}; at least {} imported", count(self.imported))),
+            End::Unreachable(why) => {
+                End::Unreachable(format!("{why}; at least {} imported", count(self.imported)))
+            }
             other => other,
         })?;
         self.imported += operation.messages;
@@ -154,22 +187,34 @@ impl Upload<'_> {
         operation.json[field!(Operation.messages)] = self.imported.into();
         operation.json[field!(Operation.scanned)] = self.imported.into();
         operation.json[field!(Operation.total)] = self.total.into();
-        if operation.state != OperationState::Done || operation::is_interrupted() && self.imported < self.total {
+        if operation.state != OperationState::Done
+            || operation::is_interrupted() && self.imported < self.total
+        {
             return Err(self.stopped(operation.detail.as_deref().unwrap_or("canceled")));
         }
-        self.meter.show(|| format!("{} of {} imported", self.imported, count(self.total)));
+        self.meter
+            .show(|| format!("{} of {} imported", self.imported, count(self.total)));
         Ok(operation)
     }
 
     fn exchange(&mut self) -> Result<Answer<Operation>, End> {
         let (queue, lines) = (&self.import.queue, std::mem::take(&mut self.request));
-        let operation =
-            operation::begin(&queue.online, Method::POST, &queue.path("messages/import"), &lines)?.decode()?;
+        let operation = operation::begin(
+            &queue.online,
+            Method::POST,
+            &queue.path("messages/import"),
+            &lines,
+        )?
+        .decode()?;
         operation::follow(&queue.online, operation, &mut Meter::silent())
     }
 
     fn stopped(&self, why: &str) -> End {
         let skip = self.import.skip + self.imported;
-        End::Refused(format!("{why}; {} of {} imported; continue with --skip {skip}", self.imported, count(self.total)))
+        End::Refused(format!(
+            "{why}; {} of {} imported; continue with --skip {skip}",
+            self.imported,
+            count(self.total)
+        ))
     }
 }

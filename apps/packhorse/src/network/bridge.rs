@@ -10,7 +10,9 @@ use crate::{CommandResult, End};
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use packhorse_api::field;
-use packhorse_api::network::{Bridge, BridgeArguments, BridgePage, Patterns, Progress, RemovedBridge};
+use packhorse_api::network::{
+    Bridge, BridgeArguments, BridgePage, Patterns, Progress, RemovedBridge,
+};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -128,13 +130,18 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::List(list) => {
             let headings = progress_headings(&["BRIDGE", "PEER", "MODE", "DIRECTION"]);
             list.print::<BridgePage>("/api/v1/bridges", &[], &headings, |bridge| {
-                with_progress(cells![bridge.name, bridge.peer, bridge.mode, bridge.direction], &bridge.progress)
+                with_progress(
+                    cells![bridge.name, bridge.peer, bridge.mode, bridge.direction],
+                    &bridge.progress,
+                )
             })
         }
         Verb::Show(target) => get(&target.online, &target.path(), |bridge: Answer<Bridge>| {
             print_fields("BRIDGE", field!(Bridge.name), &bridge.json);
         }),
-        Verb::Add(add) => add.target.change(Method::PUT, "", &body(&add.arguments()?), "updated"),
+        Verb::Add(add) => add
+            .target
+            .change(Method::PUT, "", &body(&add.arguments()?), "updated"),
         Verb::Remove { force, target } => target.remove(*force),
         Verb::Start(target) => target.change(Method::POST, "/start", "{}", "started"),
         Verb::Stop(target) => target.change(Method::POST, "/stop", "{}", "stopped"),
@@ -147,38 +154,59 @@ impl Target {
     }
 
     fn change(&self, method: Method, action: &str, body: &str, done: &str) -> CommandResult {
-        request(&self.online, method, &(self.path() + action), body, |bridge: Answer<Bridge>| {
-            outln!("bridge {} {}", escape(&bridge.name), if bridge.status == 201 { "added" } else { done });
-            if bridge.enabled {
-                self.warn_if_down(bridge.body.progress);
-            }
-        })
+        request(
+            &self.online,
+            method,
+            &(self.path() + action),
+            body,
+            |bridge: Answer<Bridge>| {
+                outln!(
+                    "bridge {} {}",
+                    escape(&bridge.name),
+                    if bridge.status == 201 { "added" } else { done }
+                );
+                if bridge.enabled {
+                    self.warn_if_down(bridge.body.progress);
+                }
+            },
+        )
     }
 
     fn remove(&self, force: bool) -> CommandResult {
         let path = self.path() + if force { "?force=true" } else { "" };
-        request(&self.online, Method::DELETE, &path, "", |removed: Answer<RemovedBridge>| {
-            outln!("bridge {} removed", escape(&removed.name));
-            if removed.discarded > 0 {
-                outln!("{} discarded", count_is(removed.discarded));
-            }
-            if removed.held > 0 {
-                let advice = "add the bridge again until the peer answers, or run `packhorse cluster abandon-peer`";
-                errln!(
-                    "packhorse: warning: {} held because the peer may have a copy; {advice}",
-                    count_is(removed.held)
-                );
-            }
-        })
+        request(
+            &self.online,
+            Method::DELETE,
+            &path,
+            "",
+            |removed: Answer<RemovedBridge>| {
+                outln!("bridge {} removed", escape(&removed.name));
+                if removed.discarded > 0 {
+                    outln!("{} discarded", count_is(removed.discarded));
+                }
+                if removed.held > 0 {
+                    let advice = "add the bridge again until the peer answers, or run `packhorse cluster abandon-peer`";
+                    errln!(
+                        "packhorse: warning: {} held because the peer may have a copy; {advice}",
+                        count_is(removed.held)
+                    );
+                }
+            },
+        )
     }
 
     /// A bridge that cannot connect is no failure of the command, because its peer may start later.
     fn warn_if_down(&self, mut progress: Progress) {
         let started = Instant::now();
-        while progress.state != "up" && progress.reason.is_none() && started.elapsed() < FIRST_ATTEMPT {
+        while progress.state != "up"
+            && progress.reason.is_none()
+            && started.elapsed() < FIRST_ATTEMPT
+        {
             pause();
             // If the request fails, the last known state is reported.
-            let _ = get(&self.online, &self.path(), |current: Answer<Bridge>| progress = current.body.progress);
+            let _ = get(&self.online, &self.path(), |current: Answer<Bridge>| {
+                progress = current.body.progress
+            });
         }
         if progress.state != "up" {
             let reason = escape(progress.reason.as_deref().unwrap_or("no answer yet"));
@@ -190,9 +218,16 @@ impl Target {
 impl Add {
     fn arguments(&self) -> Result<BridgeArguments, End> {
         let file = self.peer_password_file.as_deref();
-        let file = file.map(|file| if file == Path::new("-") { Path::new("/dev/stdin") } else { file });
+        let file = file.map(|file| {
+            if file == Path::new("-") {
+                Path::new("/dev/stdin")
+            } else {
+                file
+            }
+        });
         let password = file.map(packhorse_runtime::read_secret).transpose();
-        let password = password.map_err(|why| End::Usage(format!("--peer-password-file: {why}")))?;
+        let password =
+            password.map_err(|why| End::Usage(format!("--peer-password-file: {why}")))?;
         Ok(BridgeArguments {
             name: None,
             peer: Some(self.peer.clone()),

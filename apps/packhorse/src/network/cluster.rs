@@ -79,24 +79,64 @@ pub(crate) enum Verb {
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::Status(online) => get(online, STATUS, print_status),
-        Verb::Drain { cancel: true, online, .. } => request(online, Method::DELETE, DRAIN, "", print_node),
-        Verb::Drain { no_wait: true, online, .. } => request(online, Method::POST, DRAIN, "{}", print_node),
-        Verb::Drain { timeout, online, .. } => drain(timeout.unwrap_or(Duration::MAX), online),
-        Verb::Remove { name, timeout, online } => super::removal::run(name, timeout.unwrap_or(Duration::MAX), online),
-        Verb::DiscardStranded(online) => request(online, Method::POST, DISCARD, "{}", |answer: Answer<Discarded>| {
-            outln!("{} discarded", count_is(answer.discarded));
-        }),
+        Verb::Drain {
+            cancel: true,
+            online,
+            ..
+        } => request(online, Method::DELETE, DRAIN, "", print_node),
+        Verb::Drain {
+            no_wait: true,
+            online,
+            ..
+        } => request(online, Method::POST, DRAIN, "{}", print_node),
+        Verb::Drain {
+            timeout, online, ..
+        } => drain(timeout.unwrap_or(Duration::MAX), online),
+        Verb::Remove {
+            name,
+            timeout,
+            online,
+        } => super::removal::run(name, timeout.unwrap_or(Duration::MAX), online),
+        Verb::DiscardStranded(online) => request(
+            online,
+            Method::POST,
+            DISCARD,
+            "{}",
+            |answer: Answer<Discarded>| {
+                outln!("{} discarded", count_is(answer.discarded));
+            },
+        ),
         Verb::Catalog(online) => get(online, "/api/v1/cluster/catalog", print_catalog),
         Verb::Resolve { name, from, online } => {
-            let body = body(&ResolveArguments { from: Some(from.clone()), name: name.clone() });
-            request(online, Method::POST, "/api/v1/cluster/resolve", &body, print_catalog)
+            let body = body(&ResolveArguments {
+                from: Some(from.clone()),
+                name: name.clone(),
+            });
+            request(
+                online,
+                Method::POST,
+                "/api/v1/cluster/resolve",
+                &body,
+                print_catalog,
+            )
         }
         Verb::AbandonPeer { peer, online } => {
-            let body = body(&AbandonArguments { peer: Some(peer.clone()) });
-            request(online, Method::POST, "/api/v1/cluster/abandon-peer", &body, |answer: Answer<Abandoned>| {
-                let messages = count_is(answer.messages);
-                outln!("peer {} abandoned; {messages} available again", escape(&answer.peer));
-            })
+            let body = body(&AbandonArguments {
+                peer: Some(peer.clone()),
+            });
+            request(
+                online,
+                Method::POST,
+                "/api/v1/cluster/abandon-peer",
+                &body,
+                |answer: Answer<Abandoned>| {
+                    let messages = count_is(answer.messages);
+                    outln!(
+                        "peer {} abandoned; {messages} available again",
+                        escape(&answer.peer)
+                    );
+                },
+            )
         }
     }
 }
@@ -111,7 +151,8 @@ fn print_catalog(catalog: Answer<Catalog>) {
     if !catalog.conflicts.is_empty() {
         let mut table = Table::new(&["KIND", "NAME", "NODES BY VERSION"]);
         for conflict in &catalog.conflicts {
-            let nodes = Vec::from_iter(conflict.nodes.iter().map(|same| same.join(", "))).join(" | ");
+            let nodes =
+                Vec::from_iter(conflict.nodes.iter().map(|same| same.join(", "))).join(" | ");
             table.row(cells![conflict.kind, conflict.name, nodes]);
         }
         table.print();
@@ -122,42 +163,69 @@ fn print_node(cluster: Answer<Cluster>) {
     outln!("{}", describe_node(&cluster));
 }
 
-fn describe_node(Cluster { node, name, advertise, drained, draining, messages, .. }: &Cluster) -> String {
+fn describe_node(
+    Cluster {
+        node,
+        name,
+        advertise,
+        drained,
+        draining,
+        messages,
+        ..
+    }: &Cluster,
+) -> String {
     let state = match (drained, draining) {
         (true, _) => "drained",
         (_, true) => "draining",
         _ => "active",
     };
     let (name, address, messages) = (name.cell(), advertise.cell(), count(*messages));
-    escape(&format!("node {node} of cluster {name} at {address} is {state} and holds {messages}")).into()
+    escape(&format!(
+        "node {node} of cluster {name} at {address} is {state} and holds {messages}"
+    ))
+    .into()
 }
 
 fn print_status(cluster: Answer<Cluster>) {
     if cluster.name.is_none() {
-        return outln!("node {} is in no cluster; see `packhorse serve --help`", escape(&cluster.node));
+        return outln!(
+            "node {} is in no cluster; see `packhorse serve --help`",
+            escape(&cluster.node)
+        );
     }
     outln!("{}", describe_node(&cluster));
     let mut table = Table::new(&progress_headings(&["PEER", "ADDRESS"]));
     for peer in &cluster.peers {
-        table.row(with_progress(cells![peer.node, peer.address], &peer.progress));
+        table.row(with_progress(
+            cells![peer.node, peer.address],
+            &peer.progress,
+        ));
     }
     table.print();
 }
 
 fn drain(timeout: Duration, online: &Online) -> CommandResult {
     // With --json, only the final response is printed.
-    let silent = Online { json: false, ..online.clone() };
+    let silent = Online {
+        json: false,
+        ..online.clone()
+    };
     let (started, mut next_report) = (Instant::now(), PROGRESS_INTERVAL);
     let mut cluster: Cluster = match call(&silent, Method::POST, DRAIN, "{}") {
         // The request is idempotent, and repeating it prints the problem document.
-        Err(End::Refused(_)) if online.json => return request(online, Method::POST, DRAIN, "{}", print_node),
+        Err(End::Refused(_)) if online.json => {
+            return request(online, Method::POST, DRAIN, "{}", print_node);
+        }
         reply => reply?.decode()?.body,
     };
     while !cluster.drained {
         if !cluster.draining {
             return Err(End::Refused("draining was canceled".into()));
         } else if started.elapsed() >= timeout {
-            return Err(End::Refused(format!("still draining after {timeout:?}: {}", remaining(&cluster))));
+            return Err(End::Refused(format!(
+                "still draining after {timeout:?}: {}",
+                remaining(&cluster)
+            )));
         } else if started.elapsed() >= next_report {
             next_report += PROGRESS_INTERVAL;
             errln!("packhorse: draining: {}", remaining(&cluster));
@@ -170,11 +238,16 @@ fn drain(timeout: Duration, online: &Online) -> CommandResult {
 
 /// Describes what keeps a node from being drained.
 fn remaining(cluster: &Cluster) -> String {
-    let stalled = cluster.peers.iter().find_map(|peer| Some((&peer.address, peer.progress.reason.as_ref()?)));
+    let stalled = cluster
+        .peers
+        .iter()
+        .find_map(|peer| Some((&peer.address, peer.progress.reason.as_ref()?)));
     let cause: &str = match (&cluster.drain_obstacle, stalled) {
         (Some(obstacle), _) => obstacle,
         (_, Some((address, reason))) => &format!("peer {}: {reason}", address.cell()),
-        _ if cluster.messages == 0 => "a lane is still open; abandon its peer if `lane list` shows it as lost",
+        _ if cluster.messages == 0 => {
+            "a lane is still open; abandon its peer if `lane list` shows it as lost"
+        }
         _ if cluster.peers.is_empty() => "there is no other node",
         _ => "those that a consumer or transaction holds cannot move",
     };

@@ -35,14 +35,25 @@ pub(crate) enum Verb {
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
-        Verb::List { queue, bridge, list } => list.print::<LanePage>(
+        Verb::List {
+            queue,
+            bridge,
+            list,
+        } => list.print::<LanePage>(
             "/api/v1/lanes",
             &[("queue", queue.as_deref()), ("bridge", bridge.as_deref())],
             &progress_headings(&["LANE", "QUEUE", "DIRECTION", "PEER"]),
-            |lane| with_progress(cells![lane.id, lane.queue, lane.direction, lane.peer], &lane.progress),
+            |lane| {
+                with_progress(
+                    cells![lane.id, lane.queue, lane.direction, lane.peer],
+                    &lane.progress,
+                )
+            },
         ),
-        Verb::Show { id, online } => get(online, &format!("/api/v1/lanes/{}", encode(id)), |lane: Answer<Lane>| {
-            print_fields("LANE", field!(Lane.id), &lane.json)
-        }),
+        Verb::Show { id, online } => get(
+            online,
+            &format!("/api/v1/lanes/{}", encode(id)),
+            |lane: Answer<Lane>| print_fields("LANE", field!(Lane.id), &lane.json),
+        ),
     }
 }

@@ -12,22 +12,44 @@ const REMOVE: &str = "/api/v1/cluster/remove";
 /// Repeats the request, which is idempotent and waits for a moment, until the node is gone.
 pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResult {
     // With --json, only the final response is printed.
-    let (silent, body) = (Online { json: false, ..online.clone() }, body(&RemoveArguments { node: Some(node.into()) }));
+    let (silent, body) = (
+        Online {
+            json: false,
+            ..online.clone()
+        },
+        body(&RemoveArguments {
+            node: Some(node.into()),
+        }),
+    );
     let (started, mut reported) = (Instant::now(), String::new());
     loop {
         let removal: NodeRemoval = match call(&silent, Method::POST, REMOVE, &body) {
             Err(End::Refused(_)) if online.json => break,
             reply => reply?.decode()?.body,
         };
-        let Some(obstacle) = removal.obstacle else { break };
+        let Some(obstacle) = removal.obstacle else {
+            break;
+        };
         if started.elapsed() >= timeout {
-            return Err(End::Refused(format!("still removing after {timeout:?}: {}", escape(&obstacle))));
+            return Err(End::Refused(format!(
+                "still removing after {timeout:?}: {}",
+                escape(&obstacle)
+            )));
         } else if obstacle != reported {
             errln!("packhorse: removing: {}", escape(&obstacle));
             reported = obstacle;
         }
     }
-    request(online, Method::POST, REMOVE, &body, |removal: Answer<NodeRemoval>| {
-        outln!("node {} is removed and can be stopped", escape(&removal.node));
-    })
+    request(
+        online,
+        Method::POST,
+        REMOVE,
+        &body,
+        |removal: Answer<NodeRemoval>| {
+            outln!(
+                "node {} is removed and can be stopped",
+                escape(&removal.node)
+            );
+        },
+    )
 }

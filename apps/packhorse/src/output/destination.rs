@@ -24,25 +24,48 @@ pub(crate) struct Sink {
 
 impl Destination {
     pub(crate) fn open(&self) -> Result<Sink, End> {
-        let (name, file) = match self.file.as_deref().or(self.output.as_deref()).filter(|path| *path != "-") {
+        let (name, file) = match self
+            .file
+            .as_deref()
+            .or(self.output.as_deref())
+            .filter(|path| *path != "-")
+        {
             Some(path) => (path.display().to_string(), File::create(path)),
-            None => ("standard output".into(), io::stdout().as_fd().try_clone_to_owned().map(File::from)),
+            None => (
+                "standard output".into(),
+                io::stdout().as_fd().try_clone_to_owned().map(File::from),
+            ),
         };
         let file = file.map_err(|error| failed(&name, &error))?;
-        Ok(Sink { is_terminal: file.is_terminal(), writer: BufWriter::new(file), name })
+        Ok(Sink {
+            is_terminal: file.is_terminal(),
+            writer: BufWriter::new(file),
+            name,
+        })
     }
 }
 
 impl Sink {
     pub(crate) fn write(&mut self, text: &str) -> Result<(), End> {
         let escaped = self.is_terminal.then(|| super::escape_document(text));
-        self.writer.write_all(escaped.as_deref().unwrap_or(text).as_bytes()).map_err(|error| failed(&self.name, &error))
+        self.writer
+            .write_all(escaped.as_deref().unwrap_or(text).as_bytes())
+            .map_err(|error| failed(&self.name, &error))
     }
 
     /// Syncs a regular file, because the next command may purge what was exported.
     pub(crate) fn finish(mut self) -> Result<(), End> {
-        let sync = |file: &File| if file.metadata()?.is_file() { file.sync_all() } else { Ok(()) };
-        self.writer.flush().and_then(|()| sync(self.writer.get_ref())).map_err(|error| failed(&self.name, &error))
+        let sync = |file: &File| {
+            if file.metadata()?.is_file() {
+                file.sync_all()
+            } else {
+                Ok(())
+            }
+        };
+        self.writer
+            .flush()
+            .and_then(|()| sync(self.writer.get_ref()))
+            .map_err(|error| failed(&self.name, &error))
     }
 }
 

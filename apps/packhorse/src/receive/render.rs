@@ -60,7 +60,13 @@ mod tests {
 
     #[test]
     fn base64_is_that_of_rfc_4648() {
-        for (text, expected) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")] {
+        for (text, expected) in [
+            ("", ""),
+            ("f", "Zg=="),
+            ("fo", "Zm8="),
+            ("foo", "Zm9v"),
+            ("foob", "Zm9vYg=="),
+        ] {
             assert_eq!(base64(text.as_bytes()), expected);
         }
     }
@@ -88,7 +94,10 @@ mod tests {
 
     #[test]
     fn raw_output_unwraps_a_binary_value() {
-        assert_eq!(Format::Raw.render(b"\x00\x53\x77\xa0\x02\xff\x00"), b"\xff\x00");
+        assert_eq!(
+            Format::Raw.render(b"\x00\x53\x77\xa0\x02\xff\x00"),
+            b"\xff\x00"
+        );
     }
 
     #[test]
@@ -98,9 +107,15 @@ mod tests {
             Draft::new(body).encode(&mut message);
             String::from_utf8(format.render(&message)).unwrap()
         };
-        assert_eq!(render(Format::Terminal, Body::Text("a\u{202e}b")), "a\\u{202e}b\n");
+        assert_eq!(
+            render(Format::Terminal, Body::Text("a\u{202e}b")),
+            "a\\u{202e}b\n"
+        );
         assert!(render(Format::Json, Body::Text("a\u{202e}\u{9b}")).contains(r#""a\u202e\u009b""#));
-        assert_eq!(render(Format::Terminal, Body::Data(&[0xff, 0])), "binary, 2 B, base64: /wA=\n");
+        assert_eq!(
+            render(Format::Terminal, Body::Data(&[0xff, 0])),
+            "binary, 2 B, base64: /wA=\n"
+        );
     }
 
     #[test]

@@ -18,7 +18,9 @@ pub(super) struct Sink {
 impl Sink {
     pub(super) fn new() -> Sink {
         let out = io::stdout();
-        let kind = fstat(&out).map_or(FileType::Unknown, |stat| FileType::from_raw_mode(stat.st_mode));
+        let kind = fstat(&out).map_or(FileType::Unknown, |stat| {
+            FileType::from_raw_mode(stat.st_mode)
+        });
         Sink { out, kind }
     }
 
@@ -58,6 +60,9 @@ impl Sink {
 
     /// Returns whether one of `events`, an error or a hangup occurred within `timeout`.
     fn poll(&self, events: PollFlags, timeout: Duration) -> bool {
-        poll(&mut [PollFd::new(&self.out, events)], Timespec::try_from(timeout).ok().as_ref()) == Ok(1)
+        poll(
+            &mut [PollFd::new(&self.out, events)],
+            Timespec::try_from(timeout).ok().as_ref(),
+        ) == Ok(1)
     }
 }

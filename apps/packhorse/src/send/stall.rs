@@ -40,12 +40,23 @@ impl Watcher {
     pub(super) fn start(args: &Send) -> Watcher {
         let (url, address, count) = (management_url(args), args.address.clone(), args.count);
         let Amqp { tls, login, .. } = args.amqp.clone();
-        let api =
-            url.map(|url| Online { url, tls, login, data: None, store: None, scope: Default::default(), json: false });
+        let api = url.map(|url| Online {
+            url,
+            tls,
+            login,
+            data: None,
+            store: None,
+            scope: Default::default(),
+            json: false,
+        });
         let (updates, changes) = mpsc::channel();
         // Sending works without explanations if no thread is available.
-        let _ = std::thread::Builder::new().spawn(move || watch(&changes, api.as_ref(), &address, count));
-        Watcher { updates, last: Status::default() }
+        let _ = std::thread::Builder::new()
+            .spawn(move || watch(&changes, api.as_ref(), &address, count));
+        Watcher {
+            updates,
+            last: Status::default(),
+        }
     }
 
     pub(super) fn update(&mut self, status: Status) {
@@ -58,8 +69,12 @@ impl Watcher {
 
 /// The default HTTP port is assumed only for the default AMQP port. Otherwise it could belong to another broker.
 fn management_url(args: &Send) -> Option<String> {
-    let is_default = Endpoint::amqp(&args.amqp.amqp).is_ok_and(|amqp| amqp.is_loopback() && amqp.port == AMQP_PORT);
-    args.amqp.url.clone().or_else(|| is_default.then(|| format!("127.0.0.1:{HTTP_PORT}")))
+    let is_default = Endpoint::amqp(&args.amqp.amqp)
+        .is_ok_and(|amqp| amqp.is_loopback() && amqp.port == AMQP_PORT);
+    args.amqp
+        .url
+        .clone()
+        .or_else(|| is_default.then(|| format!("127.0.0.1:{HTTP_PORT}")))
 }
 
 fn watch(changes: &mpsc::Receiver<Status>, api: Option<&Online>, address: &str, count: u64) {
@@ -69,10 +84,16 @@ fn watch(changes: &mpsc::Receiver<Status>, api: Option<&Online>, address: &str, 
             Ok(change) => (status, timeout) = (change, FIRST_CHECK),
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
-                let slow = || "the broker has not confirmed yet; its disk may be slow or full".to_string();
-                let reason = diagnose(&status, api, address).or_else(|| (timeout == NEXT_CHECK).then(slow));
+                let slow =
+                    || "the broker has not confirmed yet; its disk may be slow or full".to_string();
+                let reason =
+                    diagnose(&status, api, address).or_else(|| (timeout == NEXT_CHECK).then(slow));
                 if let Some(reason) = reason.filter(|reason| *reason != printed) {
-                    errln!("packhorse: waiting, {} of {count} confirmed: {}", status.accepted, escape(&reason));
+                    errln!(
+                        "packhorse: waiting, {} of {count} confirmed: {}",
+                        status.accepted,
+                        escape(&reason)
+                    );
                     printed = reason;
                 }
                 timeout = NEXT_CHECK;
@@ -88,9 +109,13 @@ fn diagnose(status: &Status, api: Option<&Online>, address: &str) -> Option<Stri
     }
     let get = |path: &str| -> Value {
         let response = api.and_then(|api| exchange(api, &Method::GET, path, "", FIRST_CHECK).ok());
-        response.and_then(|(_, body)| serde_json::from_slice(&body).ok()).unwrap_or_default()
+        response
+            .and_then(|(_, body)| serde_json::from_slice(&body).ok())
+            .unwrap_or_default()
     };
-    let alarms = status::Status::from_json(&get("/api/v1/status")).map(|broker| broker.alarms).unwrap_or_default();
+    let alarms = status::Status::from_json(&get("/api/v1/status"))
+        .map(|broker| broker.alarms)
+        .unwrap_or_default();
     if let Some(alarm) = alarms.into_iter().find(|alarm| alarm.code == "disk-full") {
         return Some(alarm.text);
     }
@@ -98,9 +123,15 @@ fn diagnose(status: &Status, api: Option<&Online>, address: &str) -> Option<Stri
         return None;
     }
     Some(match Queue::from_json(&get(&queue_path(address))) {
-        Ok(Queue { full_limit: Some(unit), settings, .. }) => {
+        Ok(Queue {
+            full_limit: Some(unit),
+            settings,
+            ..
+        }) => {
             let limit = settings.0.get(&format!("max_{unit}")).unwrap_or_default();
-            format!("queue {address} is full (max_{unit} = {limit}); sending resumes when messages are removed")
+            format!(
+                "queue {address} is full (max_{unit} = {limit}); sending resumes when messages are removed"
+            )
         }
         _ => format!(
             "the broker grants no credit, which happens when queue {address} is full or the data disk is full; see \

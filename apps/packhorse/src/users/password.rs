@@ -33,7 +33,9 @@ impl NewPassword {
                 .map_err(|error| End::Usage(format!("--password-stdin: {error}")))?,
         };
         if !password.is_ascii() {
-            errln!("packhorse: note: for a password that is not ASCII, Qpid JMS needs amqp.saslMechanisms=PLAIN");
+            errln!(
+                "packhorse: note: for a password that is not ASCII, Qpid JMS needs amqp.saslMechanisms=PLAIN"
+            );
         }
         Ok(Some(password))
     }
@@ -42,14 +44,19 @@ impl NewPassword {
 fn ask_twice() -> Result<String, End> {
     if !stdin().is_terminal() {
         let advice = "use --password-stdin, --password-file FILE or --no-password";
-        return Err(End::Usage(format!("cannot prompt for the new password without a terminal; {advice}")));
+        return Err(End::Usage(format!(
+            "cannot prompt for the new password without a terminal; {advice}"
+        )));
     }
     let prompt = |text| {
-        rpassword::prompt_password(text).map_err(|error| End::Usage(format!("cannot read the password: {error}")))
+        rpassword::prompt_password(text)
+            .map_err(|error| End::Usage(format!("cannot read the password: {error}")))
     };
     let password = prompt("New password: ")?;
     if prompt("Repeat the password: ")? != password {
-        return Err(End::Refused("the passwords differ; nothing was changed".into()));
+        return Err(End::Refused(
+            "the passwords differ; nothing was changed".into(),
+        ));
     }
     Ok(password)
 }

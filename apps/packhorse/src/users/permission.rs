@@ -45,30 +45,55 @@ pub(crate) enum Permission {
 }
 
 pub(crate) fn run(verb: &Permission) -> CommandResult {
-    let names = |rights: &[Rights]| rights.iter().copied().flat_map(Rights::names).collect::<Vec<_>>();
-    let path = |subject: &Subject, pattern: &str| subject.path("permissions", &format!("/{}", encode(pattern)));
+    let names = |rights: &[Rights]| {
+        rights
+            .iter()
+            .copied()
+            .flat_map(Rights::names)
+            .collect::<Vec<_>>()
+    };
+    let path = |subject: &Subject, pattern: &str| {
+        subject.path("permissions", &format!("/{}", encode(pattern)))
+    };
     let show = |user: &User| describe("updated", user);
     match verb {
-        Permission::Grant { subject, pattern, rights } => subject.request(
+        Permission::Grant {
+            subject,
+            pattern,
+            rights,
+        } => subject.request(
             Method::PUT,
             &path(subject, pattern),
-            &body(&GrantArguments { rights: names(rights) }),
+            &body(&GrantArguments {
+                rights: names(rights),
+            }),
             show,
         ),
-        Permission::Revoke { subject, pattern, rights } => {
-            let path = path(subject, pattern) + &query(&[("rights", Some(&names(rights).join(",")))]);
+        Permission::Revoke {
+            subject,
+            pattern,
+            rights,
+        } => {
+            let path =
+                path(subject, pattern) + &query(&[("rights", Some(&names(rights).join(",")))]);
             subject.request(Method::DELETE, &path, "", show)
         }
-        Permission::List { name, target } => target.list(&["USER", "PATTERN", "RIGHTS"], |online, table| {
-            let mut add = |page: PermissionPage| {
-                page.permissions.iter().for_each(|one| table.row(cells![one.user, one.pattern, one.rights.join(",")]));
-            };
-            match name {
-                Some(name) => {
-                    get(online, &format!("/api/v1/permissions/{}", encode(name)), |page: Answer<_>| add(page.body))
+        Permission::List { name, target } => {
+            target.list(&["USER", "PATTERN", "RIGHTS"], |online, table| {
+                let mut add = |page: PermissionPage| {
+                    page.permissions.iter().for_each(|one| {
+                        table.row(cells![one.user, one.pattern, one.rights.join(",")])
+                    });
+                };
+                match name {
+                    Some(name) => get(
+                        online,
+                        &format!("/api/v1/permissions/{}", encode(name)),
+                        |page: Answer<_>| add(page.body),
+                    ),
+                    None => get_pages(online, "/api/v1/permissions", &[], None, None, add),
                 }
-                None => get_pages(online, "/api/v1/permissions", &[], None, None, add),
-            }
-        }),
+            })
+        }
     }
 }

@@ -44,25 +44,47 @@ fn expiry(expires_ms: Option<i64>) -> Option<String> {
 
 pub(crate) fn run(verb: &Token) -> CommandResult {
     match verb {
-        Token::Create { subject, label, ttl } => {
-            let body = body(&TokenArguments { name: label.clone(), ttl_ms: *ttl });
-            subject.request(Method::POST, &subject.path("users", "/tokens"), &body, |new: &NewToken| {
-                // Scripts read the token from standard output.
-                outln!("{}", escape(&new.token));
-                let expiry = expiry(new.expires_ms).map_or("never expires".into(), |at| format!("expires at {at}"));
-                errln!("packhorse: token {} {expiry}", escape(&new.name));
-            })
+        Token::Create {
+            subject,
+            label,
+            ttl,
+        } => {
+            let body = body(&TokenArguments {
+                name: label.clone(),
+                ttl_ms: *ttl,
+            });
+            subject.request(
+                Method::POST,
+                &subject.path("users", "/tokens"),
+                &body,
+                |new: &NewToken| {
+                    // Scripts read the token from standard output.
+                    outln!("{}", escape(&new.token));
+                    let expiry = expiry(new.expires_ms)
+                        .map_or("never expires".into(), |at| format!("expires at {at}"));
+                    errln!("packhorse: token {} {expiry}", escape(&new.name));
+                },
+            )
         }
         Token::List(subject) => subject.target.list(&["TOKEN", "EXPIRES"], |online, table| {
-            get(online, &subject.path("users", "/tokens"), |list: Answer<TokenList>| {
-                for token in &list.tokens {
-                    table.row([token.name.clone(), expiry(token.expires_ms).unwrap_or("never".into())]);
-                }
-            })
+            get(
+                online,
+                &subject.path("users", "/tokens"),
+                |list: Answer<TokenList>| {
+                    for token in &list.tokens {
+                        table.row([
+                            token.name.clone(),
+                            expiry(token.expires_ms).unwrap_or("never".into()),
+                        ]);
+                    }
+                },
+            )
         }),
         Token::Revoke { subject, label } => {
             let path = subject.path("users", &format!("/tokens/{}", encode(label)));
-            subject.request(Method::DELETE, &path, "", |_: &User| outln!("token revoked"))
+            subject.request(Method::DELETE, &path, "", |_: &User| {
+                outln!("token revoked")
+            })
         }
     }
 }

@@ -5,13 +5,19 @@ use serde_json::{Value, json};
 
 /// The roles that must get past the access check. This restates `docs/users.md` and does not use the rule table.
 fn allowed(method: &str, path: &str) -> &'static [&'static str] {
-    let resource = path.trim_start_matches("/api/v1").split('/').nth(1).unwrap();
+    let resource = path
+        .trim_start_matches("/api/v1")
+        .split('/')
+        .nth(1)
+        .unwrap();
     match (method, resource) {
         (_, "healthz" | "readyz") => &["admin", "viewer", "permitted", "owner", "nobody"],
         ("GET", _) if ["/api/v1/openapi.json", "/api/v1/queues"].contains(&path) => {
             &["admin", "viewer", "permitted", "owner"]
         }
-        ("GET", "operations" | "dead-letters" | "vhosts" | "listeners") => &["admin", "viewer", "permitted", "owner"],
+        ("GET", "operations" | "dead-letters" | "vhosts" | "listeners") => {
+            &["admin", "viewer", "permitted", "owner"]
+        }
         (_, "operations") => &["admin", "permitted", "owner"],
         ("GET", "queues") => &["admin", "viewer", "permitted"],
         ("GET", "addresses") if path.contains("{name}") => &["admin", "viewer", "permitted"],
@@ -53,11 +59,19 @@ fn example(method: &str, path: &str) -> (String, &'static str) {
 }
 
 fn assert_described(document: &Value, operation: &Value, status: u16, body: &Value) {
-    let reference = &operation["responses"][status.to_string()]["content"]["application/json"]["schema"]["$ref"];
-    let schema = reference.as_str().and_then(|reference| document.pointer(&reference[1..]));
-    let described = schema.unwrap_or_else(|| panic!("{status} is not described: {body}"))["properties"].as_object();
+    let reference = &operation["responses"][status.to_string()]["content"]["application/json"]["schema"]
+        ["$ref"];
+    let schema = reference
+        .as_str()
+        .and_then(|reference| document.pointer(&reference[1..]));
+    let described =
+        schema.unwrap_or_else(|| panic!("{status} is not described: {body}"))["properties"]
+            .as_object();
     // Only a cluster has home nodes.
-    let described = described.unwrap().keys().filter(|field| *field != "home_node");
+    let described = described
+        .unwrap()
+        .keys()
+        .filter(|field| *field != "home_node");
     assert!(body.as_object().unwrap().keys().eq(described), "{body}");
 }
 
@@ -66,13 +80,27 @@ fn each_role_against_each_route() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
     let admin = |method, path: &str, body: Value| {
-        call(&broker, &[basic("admin")], method, &format!("/api/v1{path}"), &body.to_string()).1
+        call(
+            &broker,
+            &[basic("admin")],
+            method,
+            &format!("/api/v1{path}"),
+            &body.to_string(),
+        )
+        .1
     };
     let add = |name: &str, mut user: Value| {
         user["password"] = "hunter2".into();
         assert_eq!(admin("PUT", &format!("/users/{name}"), user)["name"], name);
-        let token = admin("POST", &format!("/users/{name}/tokens"), json!({ "name": "other" }));
-        ("authorization", format!("Bearer {}", token["token"].as_str().unwrap()))
+        let token = admin(
+            "POST",
+            &format!("/users/{name}/tokens"),
+            json!({ "name": "other" }),
+        );
+        (
+            "authorization",
+            format!("Bearer {}", token["token"].as_str().unwrap()),
+        )
     };
     let all_on = |pattern| json!({ "permissions": [{ "pattern": pattern, "rights": ["all"] }] });
     add("owner", all_on("other"));
@@ -82,21 +110,34 @@ fn each_role_against_each_route() {
         ("nobody", vec![("authorization", "Bearer x".into())]),
         ("owner", vec![basic("owner")]),
     ];
-    for (role, user) in [("viewer", json!({ "role": "viewer" })), ("permitted", all_on("#")), ("admin", json!({}))] {
+    for (role, user) in [
+        ("viewer", json!({ "role": "viewer" })),
+        ("permitted", all_on("#")),
+        ("admin", json!({})),
+    ] {
         callers.extend([(role, vec![add(role, user)]), (role, vec![basic(role)])]);
     }
 
-    let (_, document) = call(&broker, &[basic("admin")], "GET", "/api/v1/openapi.json", "");
+    let (_, document) = call(
+        &broker,
+        &[basic("admin")],
+        "GET",
+        "/api/v1/openapi.json",
+        "",
+    );
     let mut operations = 0;
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let method = &method.to_uppercase();
-            assert!(operation["x-access"].is_string(), "{method} {path} has no access rule");
+            assert!(
+                operation["x-access"].is_string(),
+                "{method} {path} has no access rule"
+            );
             let ((url, body), mut answers) = (example(method, path), Vec::new());
             for (role, headers) in &callers {
                 let (status, answer) = call(&broker, headers, method, &url, body);
-                let refusal =
-                    (!allowed(method, path).contains(role)).then_some(if *role == "nobody" { 401 } else { 403 });
+                let refusal = (!allowed(method, path).contains(role))
+                    .then_some(if *role == "nobody" { 401 } else { 403 });
                 assert_eq!(
                     Some(status).filter(|status| [401, 403].contains(status)),
                     refusal,
@@ -104,7 +145,10 @@ fn each_role_against_each_route() {
                 );
                 answers.extend(refusal.is_none().then_some((status, answer)));
             }
-            if path.contains("/users") || path.contains("/addresses") || path.contains("/permissions") {
+            if path.contains("/users")
+                || path.contains("/addresses")
+                || path.contains("/permissions")
+            {
                 assert_described(&document, operation, answers[0].0, &answers[0].1);
             }
             if method == "DELETE" && path.contains("{user}") {
@@ -114,6 +158,9 @@ fn each_role_against_each_route() {
             operations += 1;
         }
     }
-    assert!(operations >= 41, "the document has only {operations} operations");
+    assert!(
+        operations >= 41,
+        "the document has only {operations} operations"
+    );
     println!("{operations} operations, {} callers", callers.len());
 }

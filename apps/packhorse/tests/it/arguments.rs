@@ -7,30 +7,59 @@ use serde_json::Value;
 fn units_and_short_urls_are_understood() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    broker.done(&["queue", "create", "q", "--max-bytes", "1 GiB", "--full", "REJECT", "--url", &broker.http()]);
+    broker.done(&[
+        "queue",
+        "create",
+        "q",
+        "--max-bytes",
+        "1 GiB",
+        "--full",
+        "REJECT",
+        "--url",
+        &broker.http(),
+    ]);
     assert_eq!(broker.queue("q")["settings"]["max_bytes"], 1 << 30);
     broker.done(&["send", "q", "--size", "2kB", "--ttl", "7d", "--durable=no"]);
     let message = broker.done(&["receive", "q", "--count", "1", "--timeout", "30s", "--json"]);
     let message: Value = serde_json::from_str(&message).unwrap();
     assert_eq!(message["body"].as_str().unwrap().len(), 2000);
-    assert_eq!(message["ttl_ms"].as_u64().unwrap().div_ceil(86_400_000), 7, "days left");
+    assert_eq!(
+        message["ttl_ms"].as_u64().unwrap().div_ceil(86_400_000),
+        7,
+        "days left"
+    );
     assert_eq!(message["durable"], false);
     for words in [["send", "q", "--size=5GiB"], ["send", "q", "--ttl=50d"]] {
-        assert!(String::from_utf8_lossy(&broker.run(&words).stderr).contains("must be at most 4294967295"));
+        assert!(
+            String::from_utf8_lossy(&broker.run(&words).stderr)
+                .contains("must be at most 4294967295")
+        );
     }
     // The AMQP port is no proxy, so a request through it would fail.
-    let mut status = broker.command(&["status", "--url", &broker.http().replace("127.0.0.1", "localhost")]);
-    status.env("ALL_PROXY", format!("http://{}", broker.amqp())).env_remove("NO_PROXY").env_remove("no_proxy");
+    let mut status = broker.command(&[
+        "status",
+        "--url",
+        &broker.http().replace("127.0.0.1", "localhost"),
+    ]);
+    status
+        .env("ALL_PROXY", format!("http://{}", broker.amqp()))
+        .env_remove("NO_PROXY")
+        .env_remove("no_proxy");
     assert!(status.output().unwrap().status.success());
 }
 
 #[test]
 fn help_is_a_command() {
-    for (line, expected) in
-        [("help", "Commands:"), ("help receive", "remove them"), ("queue help create", "--max-bytes")]
-    {
+    for (line, expected) in [
+        ("help", "Commands:"),
+        ("help receive", "remove them"),
+        ("queue help create", "--max-bytes"),
+    ] {
         let output = packhorse().args(line.split(' ')).output().unwrap();
-        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
+            "{output:?}"
+        );
     }
 }
 
@@ -38,7 +67,10 @@ fn help_is_a_command() {
 fn a_password_in_a_url_is_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let (amqp, http) = (format!("amqp://ann:secret@{}", broker.amqp()), format!("http://ann:secret@{}", broker.http()));
+    let (amqp, http) = (
+        format!("amqp://ann:secret@{}", broker.amqp()),
+        format!("http://ann:secret@{}", broker.http()),
+    );
     for (line, code) in [
         ("send q x".into(), 0),
         (format!("receive q --amqp {amqp}/"), 0),
@@ -48,7 +80,10 @@ fn a_password_in_a_url_is_never_printed() {
         ("send --help".into(), 0),
         ("status --help".into(), 0),
         (format!("send q x --amqp {amqp}99999"), 2),
-        (format!("send q x --amqp {}", amqp.replace("amqp", "amqps")), 3),
+        (
+            format!("send q x --amqp {}", amqp.replace("amqp", "amqps")),
+            3,
+        ),
         (format!("send q x --amqp {http}"), 2),
         (format!("send q x {amqp}"), 2),
         (format!("send {amqp}/q x"), 2),
@@ -63,7 +98,10 @@ fn a_password_in_a_url_is_never_printed() {
             .output()
             .unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
-        assert!(!String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("secret"), "{line}");
+        assert!(
+            !String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("secret"),
+            "{line}"
+        );
     }
 }
 
@@ -71,24 +109,67 @@ fn a_password_in_a_url_is_never_printed() {
 fn every_command_resolves_every_spelling_of_an_address() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
-    for (n, notation) in ["/queues/*", "queue://*", "/queue/*", "/amq/queue/*", "*::*"].iter().enumerate() {
-        let (queue, dead, xid) = (&notation.replace('*', "lim"), &notation.replace('*', "dead"), &format!("{n}:aa:"));
-        let create = ["queue", "create", queue, "--max-messages", "9", "--dead-letter", dead];
+    for (n, notation) in ["/queues/*", "queue://*", "/queue/*", "/amq/queue/*", "*::*"]
+        .iter()
+        .enumerate()
+    {
+        let (queue, dead, xid) = (
+            &notation.replace('*', "lim"),
+            &notation.replace('*', "dead"),
+            &format!("{n}:aa:"),
+        );
+        let create = [
+            "queue",
+            "create",
+            queue,
+            "--max-messages",
+            "9",
+            "--dead-letter",
+            dead,
+        ];
         assert_eq!(broker.done(&create), "queue lim created\n");
-        assert_eq!(broker.done(&create), "queue lim already exists with these settings\n");
+        assert_eq!(
+            broker.done(&create),
+            "queue lim already exists with these settings\n"
+        );
         broker.done(&["send", queue, "x", "--count", "3"]);
         assert_eq!(broker.done(&["receive", queue, "--count", "1"]), "x\n");
         let shown = broker.queue(queue);
-        assert_eq!((&shown["name"], &shown["settings"]["dead_letter"]), (&"lim".into(), &"dead".into()));
+        assert_eq!(
+            (&shown["name"], &shown["settings"]["dead_letter"]),
+            (&"lim".into(), &"dead".into())
+        );
         broker.done(&["tx", "prepare", xid, "--send", &format!("{queue}=y")]);
-        assert!(broker.done(&["tx", "show", xid, "--queue", queue]).contains("\nlim "), "{queue}");
+        assert!(
+            broker
+                .done(&["tx", "show", xid, "--queue", queue])
+                .contains("\nlim "),
+            "{queue}"
+        );
         broker.done(&["tx", "rollback", xid, "--reason", "test"]);
-        assert_eq!(broker.done(&["queue", "purge", queue]), "2 messages of queue lim removed\n");
-        assert_eq!(broker.done(&["queue", "delete", queue]), "queue lim deleted with 0 messages\n");
+        assert_eq!(
+            broker.done(&["queue", "purge", queue]),
+            "2 messages of queue lim removed\n"
+        );
+        assert_eq!(
+            broker.done(&["queue", "delete", queue]),
+            "queue lim deleted with 0 messages\n"
+        );
     }
     for address in ["$management", "/exchanges/amq.direct/q", "topic://t"] {
-        assert_eq!(broker.run(&["queue", "create", address]).status.code(), Some(1), "{address}");
-        assert_eq!(broker.run(&["queue", "create", "q", "--dead-letter", address]).status.code(), Some(1), "{address}");
+        assert_eq!(
+            broker.run(&["queue", "create", address]).status.code(),
+            Some(1),
+            "{address}"
+        );
+        assert_eq!(
+            broker
+                .run(&["queue", "create", "q", "--dead-letter", address])
+                .status
+                .code(),
+            Some(1),
+            "{address}"
+        );
     }
     // An existing queue whose name looks like an address wins.
     for name in ["/queue/old", "$management"] {

@@ -26,7 +26,10 @@ impl Client {
         self.tell(channel, packet);
         let mut bytes = Vec::new();
         loop {
-            match Frame::decode(&bytes, usize::MAX).unwrap().map(|frame| frame.packet) {
+            match Frame::decode(&bytes, usize::MAX)
+                .unwrap()
+                .map(|frame| frame.packet)
+            {
                 None => assert_eq!((&self.0).take(1).read_to_end(&mut bytes).unwrap(), 1),
                 Some(Packet::Ping { .. }) => bytes.clear(),
                 Some(Packet::Exception { code, .. }) => return Some(code),
@@ -53,9 +56,22 @@ impl Client {
         let (mut a, mut b) = (Vec::new(), Vec::new());
         let mut properties = PropertyWriter::new(&mut a);
         properties.put_text(property::USER_ID, &[user]);
-        let header =
-            Header { address: Some(Text::new(queue, &mut b)), properties: properties.finish(), ..Header::default() };
-        self.call(10, &Packet::Send { message: Message { body: b"raw", header }, responds: true, correlation: 1 })
+        let header = Header {
+            address: Some(Text::new(queue, &mut b)),
+            properties: properties.finish(),
+            ..Header::default()
+        };
+        self.call(
+            10,
+            &Packet::Send {
+                message: Message {
+                    body: b"raw",
+                    header,
+                },
+                responds: true,
+                correlation: 1,
+            },
+        )
     }
 }
 
@@ -75,22 +91,53 @@ fn a_core_client_has_only_the_rights_of_its_login() {
     }
     let mut client = Client::connect(&broker);
     assert_eq!(
-        [client.log_in(10, "ann", "wrong"), client.log_in(10, "", ""), client.send("in", "ann")],
+        [
+            client.log_in(10, "ann", "wrong"),
+            client.log_in(10, "", ""),
+            client.send("in", "ann")
+        ],
         [DENIED, DENIED, Some(104)]
     );
     let mut client = Client::connect(&broker);
-    assert_eq!([client.log_in(10, "ann", "hunter2"), client.log_in(11, "admin", "hunter2")], [None, DENIED]);
-    assert_eq!([client.send("in", "admin"), client.send("other", "ann"), client.send("in::other", "ann")], [DENIED; 3]);
+    assert_eq!(
+        [
+            client.log_in(10, "ann", "hunter2"),
+            client.log_in(11, "admin", "hunter2")
+        ],
+        [None, DENIED]
+    );
+    assert_eq!(
+        [
+            client.send("in", "admin"),
+            client.send("other", "ann"),
+            client.send("in::other", "ann")
+        ],
+        [DENIED; 3]
+    );
     for queue in ["other", "in::other", "audit", "news::audit"] {
         let mut buffer = Vec::new();
         let queue = Text::new(queue, &mut buffer);
-        let consumer = NewConsumer { queue, responds: true, ..NewConsumer::default() };
+        let consumer = NewConsumer {
+            queue,
+            responds: true,
+            ..NewConsumer::default()
+        };
         assert_eq!(
-            [Packet::CreateConsumer { consumer }, Packet::DeleteQueue { name: queue }].map(|it| client.call(10, &it)),
+            [
+                Packet::CreateConsumer { consumer },
+                Packet::DeleteQueue { name: queue }
+            ]
+            .map(|it| client.call(10, &it)),
             [DENIED; 2]
         );
     }
-    assert_eq!((client.send("in", "ann"), client.call(10, &Packet::Unknown(111))), (None, Some(213)));
+    assert_eq!(
+        (
+            client.send("in", "ann"),
+            client.call(10, &Packet::Unknown(111))
+        ),
+        (None, Some(213))
+    );
     assert_eq!(admin("receive in").trim(), "raw");
     assert!(admin("connection list --json").contains("\"core\""));
     admin("user remove ann");
@@ -105,12 +152,31 @@ fn reconnects_without_a_reattach_dead_letter_nothing() {
     admin("queue create q --max-deliveries 1");
     admin("send q healthy");
     let (mut client, mut buffer) = (Client::connect(&broker), Vec::new());
-    client.call(PING_CHANNEL, &Packet::SubscribeTopology { is_server: false, version: VERSION + 1 });
+    client.call(
+        PING_CHANNEL,
+        &Packet::SubscribeTopology {
+            is_server: false,
+            version: VERSION + 1,
+        },
+    );
     assert_eq!(client.log_in(10, "admin", "hunter2"), None);
-    let consumer = NewConsumer { queue: Text::new("q", &mut buffer), responds: true, ..NewConsumer::default() };
+    let consumer = NewConsumer {
+        queue: Text::new("q", &mut buffer),
+        responds: true,
+        ..NewConsumer::default()
+    };
     assert_eq!(client.call(10, &Packet::CreateConsumer { consumer }), None);
     client.tell(10, &Packet::Start);
-    assert_eq!(client.call(10, &Packet::ConsumerCredit { consumer: 0, bytes: 1 }), None);
+    assert_eq!(
+        client.call(
+            10,
+            &Packet::ConsumerCredit {
+                consumer: 0,
+                bytes: 1
+            }
+        ),
+        None
+    );
     drop(client);
     assert_eq!(admin("receive q --count 1").trim(), "healthy");
 }
@@ -118,13 +184,29 @@ fn reconnects_without_a_reattach_dead_letter_nothing() {
 #[test]
 fn the_user_id_is_populated_over_core_and_stomp() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = start_with_flags(dir.path(), "--set auth.populate_user_id=true --stomp 127.0.0.1:0");
+    let broker = start_with_flags(
+        dir.path(),
+        "--set auth.populate_user_id=true --stomp 127.0.0.1:0",
+    );
     let mut client = Client::connect(&broker);
-    assert_eq!([client.log_in(10, "admin", "hunter2"), client.send("q", "ann")], [None; 2]);
+    assert_eq!(
+        [
+            client.log_in(10, "admin", "hunter2"),
+            client.send("q", "ann")
+        ],
+        [None; 2]
+    );
     let mut stomp = TcpStream::connect(broker.facts["stomp"][0].as_str().unwrap()).unwrap();
-    stomp.write_all(b"CONNECT\nlogin:admin\npasscode:hunter2\n\n\0").unwrap();
-    stomp.write_all(b"SEND\ndestination:q\nJMSXUserID:ann\n\n\0SUBSCRIBE\ndestination:q\n\n\0").unwrap();
-    let mut frames = BufReader::new(stomp).split(0).skip(1).map(|frame| String::from_utf8(frame.unwrap()).unwrap());
+    stomp
+        .write_all(b"CONNECT\nlogin:admin\npasscode:hunter2\n\n\0")
+        .unwrap();
+    stomp
+        .write_all(b"SEND\ndestination:q\nJMSXUserID:ann\n\n\0SUBSCRIBE\ndestination:q\n\n\0")
+        .unwrap();
+    let mut frames = BufReader::new(stomp)
+        .split(0)
+        .skip(1)
+        .map(|frame| String::from_utf8(frame.unwrap()).unwrap());
     for frame in [frames.next().unwrap(), frames.next().unwrap()] {
         assert!(frame.contains("\nJMSXUserID:admin\n"), "{frame}");
     }
@@ -141,22 +223,47 @@ fn an_imported_configuration_runs() {
         <address name="t"><multicast><queue name="shop.s"><filter string="AMQPriority > 4"/></queue></multicast></address>
         </addresses></core></configuration>"##;
     std::fs::write(path("broker.xml"), file).unwrap();
-    let import = || packhorse().current_dir(&dir).args(["import", "broker.xml", "-Ddead=lost"]).output().unwrap();
+    let import = || {
+        packhorse()
+            .current_dir(&dir)
+            .args(["import", "broker.xml", "-Ddead=lost"])
+            .output()
+            .unwrap()
+    };
     let report = String::from_utf8(import().stdout).unwrap();
-    assert!(report.starts_with("line 1: <global-max-size>") && report.contains("not translated: 1\n"), "{report}");
-    assert!(String::from_utf8(import().stderr).unwrap().contains("--force"));
+    assert!(
+        report.starts_with("line 1: <global-max-size>") && report.contains("not translated: 1\n"),
+        "{report}"
+    );
+    assert!(
+        String::from_utf8(import().stderr)
+            .unwrap()
+            .contains("--force")
+    );
     let broker = Broker::start(dir.path(), &["--config", &path("packhorse.toml")]);
     broker.done(&["definitions", "import", &path("definitions.toml")]);
-    let (settings, exported) = (broker.done(&["address", "show", "q"]), broker.done(&["definitions", "export"]));
-    assert!(settings.contains("lost") && settings.contains("drop-oldest"), "{settings}");
-    assert!(exported.contains("JMSPriority > 4") && exported.contains("\"shop\""), "{exported}");
+    let (settings, exported) = (
+        broker.done(&["address", "show", "q"]),
+        broker.done(&["definitions", "export"]),
+    );
+    assert!(
+        settings.contains("lost") && settings.contains("drop-oldest"),
+        "{settings}"
+    );
+    assert!(
+        exported.contains("JMSPriority > 4") && exported.contains("\"shop\""),
+        "{exported}"
+    );
 }
 
 #[test]
 fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
     const FILTER: &str = "AMQPriority > 4 AND JMSTimestamp > 0";
     let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (broker, other) = (Broker::start(dir.path(), &[]), Broker::start(other_dir.path(), &[]));
+    let (broker, other) = (
+        Broker::start(dir.path(), &[]),
+        Broker::start(other_dir.path(), &[]),
+    );
 
     let [address, name, filter] = &mut <[Vec<u8>; 3]>::default();
     let queue = NewQueue {
@@ -174,10 +281,16 @@ fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
         attributes: QueueAttributes::default(),
     };
     let mut client = Client::connect(&broker);
-    assert_eq!([client.log_in(10, "", ""), client.call(10, &create)], [None; 2]);
+    assert_eq!(
+        [client.log_in(10, "", ""), client.call(10, &create)],
+        [None; 2]
+    );
 
     let exported = broker.done(&["definitions", "export"]);
-    assert!(exported.contains("configured = false") && exported.contains(FILTER), "{exported}");
+    assert!(
+        exported.contains("configured = false") && exported.contains(FILTER),
+        "{exported}"
+    );
     let path = dir.path().join("definitions.toml");
     let import = |document: &str| {
         std::fs::write(&path, document).unwrap();
@@ -192,5 +305,8 @@ fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
 
     // A Core consumer makes a subscription shared, which must not keep its document from being imported again.
     assert!(operators.contains("shared = true"), "{operators}");
-    assert_eq!(import(&operators.replace("shared = true", "shared = false")), operators);
+    assert_eq!(
+        import(&operators.replace("shared = true", "shared = false")),
+        operators
+    );
 }

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-const REQUEST: &[u8] = b"POST /api/v1/backup HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
+const REQUEST: &[u8] =
+    b"POST /api/v1/backup HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
 
 fn backup(broker: &Broker, to: &Path) -> Command {
     broker.command(&["backup", to.to_str().unwrap()])
@@ -19,11 +20,22 @@ fn backup(broker: &Broker, to: &Path) -> Command {
 #[test]
 fn a_backup_under_load_restores_what_was_confirmed() {
     let dir = tempfile::tempdir().unwrap();
-    let broker =
-        Broker::start(dir.path(), &[SMALL[0], SMALL[1], "--set", "data.checkpoint_bytes=256KiB", "--shards", "2"]);
+    let broker = Broker::start(
+        dir.path(),
+        &[
+            SMALL[0],
+            SMALL[1],
+            "--set",
+            "data.checkpoint_bytes=256KiB",
+            "--shards",
+            "2",
+        ],
+    );
     broker.done(&["queue", "create", "limited", "--max-messages", "77"]);
     broker.done(&["send", "large", "--size", "3MiB"]);
-    broker.done(&["tx", "prepare", "1:aa:bb", "--send", "a=one", "--send", "b=two"]);
+    broker.done(&[
+        "tx", "prepare", "1:aa:bb", "--send", "a=one", "--send", "b=two",
+    ]);
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -40,32 +52,66 @@ fn a_backup_under_load_restores_what_was_confirmed() {
         });
         let results: Vec<_> = results.collect();
         is_done.store(true, Ordering::Relaxed);
-        assert!(results.iter().all(|(code, _)| *code == Some(0)), "{results:?}");
+        assert!(
+            results.iter().all(|(code, _)| *code == Some(0)),
+            "{results:?}"
+        );
     });
-    let large = broker.run(&["receive", "large", "--count", "1", "--raw"]).stdout;
+    let large = broker
+        .run(&["receive", "large", "--count", "1", "--raw"])
+        .stdout;
     for n in 0..4 {
         let restored = Broker::start(&dir.path().join(n.to_string()), &SMALL);
-        assert_eq!(restored.done(&["receive", "orders"]), (0..=n).map(|n| format!("order {n}\n")).collect::<String>());
-        assert!(restored.run(&["receive", "large", "--count", "1", "--raw"]).stdout == large && large.len() == 3 << 20);
-        assert!(restored.queue("limited").to_string().contains("\"max_messages\":77"));
+        assert_eq!(
+            restored.done(&["receive", "orders"]),
+            (0..=n).map(|n| format!("order {n}\n")).collect::<String>()
+        );
+        assert!(
+            restored
+                .run(&["receive", "large", "--count", "1", "--raw"])
+                .stdout
+                == large
+                && large.len() == 3 << 20
+        );
+        assert!(
+            restored
+                .queue("limited")
+                .to_string()
+                .contains("\"max_messages\":77")
+        );
         restored.done(&["tx", "commit", "1:aa:bb", "--reason", "test"]);
-        assert_eq!(["a", "b"].map(|queue| restored.done(&["receive", queue, "--count", "1"])), ["one\n", "two\n"]);
+        assert_eq!(
+            ["a", "b"].map(|queue| restored.done(&["receive", queue, "--count", "1"])),
+            ["one\n", "two\n"]
+        );
     }
 }
 
 #[test]
 fn a_backup_is_audited_and_has_the_users() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, target) = (start_with_flags(dir.path(), "--set data.segment_bytes=1MiB"), dir.path().join("new/data"));
-    assert!(refused(backup(&broker, &target)).1.contains("requires a login") && !target.exists());
+    let (broker, target) = (
+        start_with_flags(dir.path(), "--set data.segment_bytes=1MiB"),
+        dir.path().join("new/data"),
+    );
+    assert!(
+        refused(backup(&broker, &target))
+            .1
+            .contains("requires a login")
+            && !target.exists()
+    );
     let mut command = backup(&broker, &target);
-    command.envs([("PACKHORSE_USER", "admin"), ("PACKHORSE_PASSWORD", "hunter2")]);
+    command.envs([
+        ("PACKHORSE_USER", "admin"),
+        ("PACKHORSE_PASSWORD", "hunter2"),
+    ]);
     assert_eq!(refused(command).0, Some(0));
     let users = |data: &Path| fs::read(data.join("users.toml")).unwrap();
     assert_eq!(users(&target), users(&dir.path().join("data")));
     wait_until("the backup is audited", || {
         let log = fs::read_to_string(dir.path().join("log")).unwrap();
-        log.lines().any(|line| line.contains("audit: POST /api/v1/backup") && line.contains("admin"))
+        log.lines()
+            .any(|line| line.contains("audit: POST /api/v1/backup") && line.contains("admin"))
     });
 }
 
@@ -82,11 +128,17 @@ fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
     stalled.write_all(REQUEST).unwrap();
     stalled.read_exact(&mut [0; 1000]).unwrap();
     let (code, said) = refused(backup(&broker, &target));
-    assert!(code == Some(1) && said.contains("another backup is running") && !target.exists(), "{said}");
+    assert!(
+        code == Some(1) && said.contains("another backup is running") && !target.exists(),
+        "{said}"
+    );
     broker.done(&["queue", "purge", "large"]);
     broker.done(&["send", "orders", "<order>"]);
     let large_files = || {
-        fs::read_dir(dir.path().join("data/large")).unwrap().filter(|e| e.as_ref().unwrap().path().is_file()).count()
+        fs::read_dir(dir.path().join("data/large"))
+            .unwrap()
+            .filter(|e| e.as_ref().unwrap().path().is_file())
+            .count()
     };
     assert_eq!(large_files(), 1);
     drop(stalled);
@@ -95,17 +147,27 @@ fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
     damage(&dir.path().join("data"), "<order>", 1, b"O");
     let output = backup(&broker, &target).output().unwrap();
     assert_eq!(output.status.code(), Some(65), "{output:?}");
-    assert!(String::from_utf8(output.stdout).unwrap().contains(r#"lost: queue "orders", sequence 1"#));
+    assert!(
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .contains(r#"lost: queue "orders", sequence 1"#)
+    );
 }
 
 /// Runs a backup from a server that sends `body`. Returns the command and the open connection.
 fn backup_from_mock(target: &Path, body: &str) -> (std::process::Child, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = packhorse();
-    command.arg("backup").arg(target).args(["--url", &listener.local_addr().unwrap().to_string()]);
+    command
+        .arg("backup")
+        .arg(target)
+        .args(["--url", &listener.local_addr().unwrap().to_string()]);
     let child = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut socket = listener.accept().unwrap().0;
-    BufReader::new(&socket).lines().take_while(|line| !line.as_ref().unwrap().is_empty()).for_each(drop);
+    BufReader::new(&socket)
+        .lines()
+        .take_while(|line| !line.as_ref().unwrap().is_empty())
+        .for_each(drop);
     write!(socket, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{body}").unwrap();
     (child, socket)
 }
@@ -119,31 +181,46 @@ fn an_unfinished_backup_is_removed_or_refused() {
         (part.into(), "was interrupted"),
         (format!("{part}error the disk failed\n"), "the disk failed"),
         (format!("{part}file ../outside\n"), "not a backup"),
-        (format!("packhorse-backup-1 {}\n", u64::MAX), "the target disk is full"),
+        (
+            format!("packhorse-backup-1 {}\n", u64::MAX),
+            "the target disk is full",
+        ),
     ] {
         let (child, socket) = backup_from_mock(&target, &body);
         socket.shutdown(std::net::Shutdown::Write).unwrap();
         let output = child.wait_with_output().unwrap();
         assert!(
-            output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(error),
+            output.status.code() == Some(1)
+                && String::from_utf8_lossy(&output.stderr).contains(error),
             "{output:?}"
         );
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     }
     let (mut child, _socket) = backup_from_mock(&target, part);
-    wait_until("the copy has begun", || target.join("journal/00000001.seg").exists());
+    wait_until("the copy has begun", || {
+        target.join("journal/00000001.seg").exists()
+    });
     child.kill().unwrap();
     child.wait().unwrap();
     let (code, said) = refused(serve(dir.path(), &[]));
-    assert!(code == Some(65) && said.contains("unfinished backup"), "{said}");
     assert!(
-        journal(dir.path(), "salvage data --to new").2.contains("unfinished backup")
+        code == Some(65) && said.contains("unfinished backup"),
+        "{said}"
+    );
+    assert!(
+        journal(dir.path(), "salvage data --to new")
+            .2
+            .contains("unfinished backup")
             && !dir.path().join("new").exists()
     );
 }
 
 fn bridge_state(broker: &Broker, name: &str) -> serde_json::Value {
-    crate::common::get(&format!("http://{}", broker.http()), &format!("/api/v1/bridges/{name}"))["state"].take()
+    crate::common::get(
+        &format!("http://{}", broker.http()),
+        &format!("/api/v1/bridges/{name}"),
+    )["state"]
+        .take()
 }
 
 #[test]
@@ -171,38 +248,69 @@ fn a_restored_backup_runs_no_bridge_until_it_is_started() {
 
     let drill = Broker::start(drill_dir.path(), &SMALL);
     assert_eq!(bridge_state(&drill, "in"), "disabled");
-    assert!(drill.done(&["status"]).contains("packhorse bridge start in"));
+    assert!(
+        drill
+            .done(&["status"])
+            .contains("packhorse bridge start in")
+    );
     drill.kill();
 
     // The second start also has a bridge in its configuration.
     let file = drill_dir.path().join("packhorse.toml");
-    fs::write(&file, format!("[[bridge]]\nname = 'out'\npeer = '{peer}'\ninclude = 'r'\n")).unwrap();
+    fs::write(
+        &file,
+        format!("[[bridge]]\nname = 'out'\npeer = '{peer}'\ninclude = 'r'\n"),
+    )
+    .unwrap();
     let flags = [SMALL[0], SMALL[1], "--config", file.to_str().unwrap()];
     let drill = Broker::start(drill_dir.path(), &flags);
-    assert_eq!(["in", "out"].map(|name| bridge_state(&drill, name)), ["disabled"; 2]);
+    assert_eq!(
+        ["in", "out"].map(|name| bridge_state(&drill, name)),
+        ["disabled"; 2]
+    );
     assert_eq!(source.queue("q")["depth"], 1);
 
     drill.done(&["bridge", "start", "in"]);
-    assert_eq!(drill.done(&["receive", "q", "--count", "1", "--timeout", "2min"]), "x\n");
+    assert_eq!(
+        drill.done(&["receive", "q", "--count", "1", "--timeout", "2min"]),
+        "x\n"
+    );
     drill.kill();
 
     let drill = Broker::start(drill_dir.path(), &flags);
-    wait_until("the started bridge is up again", || bridge_state(&drill, "in") == "up");
+    wait_until("the started bridge is up again", || {
+        bridge_state(&drill, "in") == "up"
+    });
     assert_eq!(bridge_state(&drill, "out"), "disabled");
 }
 
 fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
     let seed = seed.map(Broker::amqp);
     let name = if seed.is_some() { "b" } else { "a" };
-    let mut flags = vec!["--node", name, "--cluster", "shop", "--set", "cluster.secret=a secret of the cluster"];
-    flags.extend(seed.iter().flat_map(|seed| ["--join", seed]).chain(SMALL).chain(more.iter().copied()));
+    let mut flags = vec![
+        "--node",
+        name,
+        "--cluster",
+        "shop",
+        "--set",
+        "cluster.secret=a secret of the cluster",
+    ];
+    flags.extend(
+        seed.iter()
+            .flat_map(|seed| ["--join", seed])
+            .chain(SMALL)
+            .chain(more.iter().copied()),
+    );
 
     fs::create_dir_all(dir.join(node)).unwrap();
     Broker::start(&dir.join(node), &flags)
 }
 
 fn readiness(broker: &Broker) -> String {
-    crate::common::get(&format!("http://{}", broker.http()), "/readyz")["code"].as_str().unwrap_or("ready").into()
+    crate::common::get(&format!("http://{}", broker.http()), "/readyz")["code"]
+        .as_str()
+        .unwrap_or("ready")
+        .into()
 }
 
 fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
@@ -239,6 +347,9 @@ fn an_operator_can_let_a_restored_node_rejoin_elsewhere() {
     b.kill();
 
     let status = start(dir, "moved", Some(&a), &[]).done(&["status"]);
-    let setting = status.split([' ', '`']).find(|word| word.starts_with("cluster.rejoin=")).expect(&status);
+    let setting = status
+        .split([' ', '`'])
+        .find(|word| word.starts_with("cluster.rejoin="))
+        .expect(&status);
     joined(dir, "moved", Some(&a), &["--set", setting]);
 }

@@ -24,10 +24,18 @@ fn both_sides_agree_on_every_message() {
         all.extend(["--json", "--quiet"]);
         let said = figures(&broker.done(&all));
         let count: u64 = words.split(' ').nth(2).unwrap().parse().unwrap();
-        assert_eq!((&said["producer"]["total"], &said["consumer"]["total"]), (&count.into(), &count.into()), "{words}");
+        assert_eq!(
+            (&said["producer"]["total"], &said["consumer"]["total"]),
+            (&count.into(), &count.into()),
+            "{words}"
+        );
         assert_eq!(said["violations"], 0, "{words}: {said}");
         assert_eq!(said["producer"]["confirm_us"]["count"], count, "{words}");
-        assert_eq!(said["consumer"].get("end_to_end_us").is_some(), words.contains("--rate"), "{words}");
+        assert_eq!(
+            said["consumer"].get("end_to_end_us").is_some(),
+            words.contains("--rate"),
+            "{words}"
+        );
     }
     for queue in ["a", "b-0", "b-1", "b-2", "c", "d", "e"] {
         assert_eq!(broker.queue(queue)["depth"], 0, "{queue}");
@@ -38,14 +46,26 @@ fn both_sides_agree_on_every_message() {
 fn a_span_counts_what_happens_within_it() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let said = broker.done(&["bench", "--time", "0.4", "--warmup", "0.2", "--rate", "1000", "--json", "--quiet"]);
+    let said = broker.done(&[
+        "bench", "--time", "0.4", "--warmup", "0.2", "--rate", "1000", "--json", "--quiet",
+    ]);
     let said = figures(&said);
     // By their due times, whatever the machine is busy with.
-    assert_eq!((&said["producer"]["counted"], &said["producer"]["total"]), (&400.into(), &600.into()), "{said}");
+    assert_eq!(
+        (&said["producer"]["counted"], &said["producer"]["total"]),
+        (&400.into(), &600.into()),
+        "{said}"
+    );
     assert_eq!(said["consumer"]["counted"], 400, "{said}");
     let text = broker.done(&["bench", "--count", "10"]);
-    assert!(text.contains("10 confirmed in") && text.contains("p99.99"), "{text}");
-    assert!(text.ends_with("every message once, in order, unchanged\n"), "{text}");
+    assert!(
+        text.contains("10 confirmed in") && text.contains("p99.99"),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("every message once, in order, unchanged\n"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -53,7 +73,9 @@ fn a_message_that_comes_twice_is_a_violation_and_exit_1() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let side = |role: &str, count: &str| {
-        broker.run(&["bench", "--role", role, "--run", "5", "--count", count, "--json", "--quiet"])
+        broker.run(&[
+            "bench", "--role", role, "--run", "5", "--count", count, "--json", "--quiet",
+        ])
     };
     // A producer that begins again sends the same messages once more.
     assert!(side("producer", "5").status.success());
@@ -61,8 +83,18 @@ fn a_message_that_comes_twice_is_a_violation_and_exit_1() {
     let output = side("consumer", "10");
     assert_eq!(output.status.code(), Some(1));
     let said = figures(std::str::from_utf8(&output.stdout).unwrap());
-    assert_eq!((&said["violations"], &said["consumer"]["violations"]["duplicated"]), (&5.into(), &5.into()), "{said}");
-    assert_eq!(said["consumer"]["violations_told"][0], "message 0/0 was received twice");
+    assert_eq!(
+        (
+            &said["violations"],
+            &said["consumer"]["violations"]["duplicated"]
+        ),
+        (&5.into(), &5.into()),
+        "{said}"
+    );
+    assert_eq!(
+        said["consumer"]["violations_told"][0],
+        "message 0/0 was received twice"
+    );
 }
 
 #[test]
@@ -70,10 +102,18 @@ fn what_is_not_of_this_run_is_left_where_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     broker.done(&["send", "q", "somebody's"]);
-    let output = broker.run(&["bench", "--role", "consumer", "--queue", "q", "--count", "1", "--quiet"]);
+    let output = broker.run(&[
+        "bench", "--role", "consumer", "--queue", "q", "--count", "1", "--quiet",
+    ]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("q holds messages that this run did not send"));
-    assert_eq!(broker.done(&["receive", "q", "--count", "1"]), "somebody's\n");
+    assert!(
+        String::from_utf8_lossy(&output.stderr)
+            .contains("q holds messages that this run did not send")
+    );
+    assert_eq!(
+        broker.done(&["receive", "q", "--count", "1"]),
+        "somebody's\n"
+    );
 }
 
 #[test]
@@ -81,10 +121,21 @@ fn a_history_can_be_written_beside() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let folder = dir.path().join("history");
-    broker.done(&["bench", "--count", "100", "--history", folder.to_str().unwrap(), "--quiet"]);
+    broker.done(&[
+        "bench",
+        "--count",
+        "100",
+        "--history",
+        folder.to_str().unwrap(),
+        "--quiet",
+    ]);
     for (side, kind) in [("producer", "sent_ok"), ("consumer", "recv")] {
         let text = std::fs::read_to_string(folder.join(format!("{side}.jsonl"))).unwrap();
-        let events = text.lines().map(figures).filter(|event| event["event"] == kind).count();
+        let events = text
+            .lines()
+            .map(figures)
+            .filter(|event| event["event"] == kind)
+            .count();
         assert_eq!(events, 100, "{side}");
     }
 }
@@ -101,10 +152,22 @@ fn a_run_judges_its_own_history_and_says_how_much_of_it() {
     assert_eq!(history["violations_total"], 0, "{history}");
     // All that was confirmed was looked for in queues that were seen empty; somebody looked for what is stuck.
     for (invariant, count) in [("I1", 1000), ("I2", 1000), ("I5", 1000)] {
-        assert_eq!(history["judged"][invariant], count, "{invariant}: {history}");
+        assert_eq!(
+            history["judged"][invariant], count,
+            "{invariant}: {history}"
+        );
     }
     assert!(history["judged"]["I9"].as_u64() > Some(0), "{history}");
-    let said = broker.done(&["bench", "--count", "10", "--quiet", "--queue", "other", "--history", folder]);
+    let said = broker.done(&[
+        "bench",
+        "--count",
+        "10",
+        "--quiet",
+        "--queue",
+        "other",
+        "--history",
+        folder,
+    ]);
     assert!(said.contains("checker   checked I1 10, "), "{said}");
     // One side alone has half of a history.
     let words = "bench --role producer --run 3 --count 1 --json --quiet --queue half --history";
@@ -117,22 +180,47 @@ fn a_message_that_is_missing_in_a_history_is_found() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let folder = dir.path().join("history");
-    broker.done(&["bench", "--count", "100", "--history", folder.to_str().unwrap(), "--quiet"]);
+    broker.done(&[
+        "bench",
+        "--count",
+        "100",
+        "--history",
+        folder.to_str().unwrap(),
+        "--quiet",
+    ]);
     let [producer, consumer] = ["producer.jsonl", "consumer.jsonl"].map(|name| folder.join(name));
     let text = std::fs::read_to_string(&consumer).unwrap();
     let check = |without: &dyn Fn(&Value) -> bool| {
-        let kept: Vec<&str> = text.lines().filter(|line| !without(&figures(line))).collect();
+        let kept: Vec<&str> = text
+            .lines()
+            .filter(|line| !without(&figures(line)))
+            .collect();
         std::fs::write(&consumer, kept.join("\n") + "\n").unwrap();
         let mut command = packhorse();
-        let output = command.args(["checker", "--json"]).args([&producer, &consumer]).output().unwrap();
-        (output.status.code(), figures(std::str::from_utf8(&output.stdout).unwrap()))
+        let output = command
+            .args(["checker", "--json"])
+            .args([&producer, &consumer])
+            .output()
+            .unwrap();
+        (
+            output.status.code(),
+            figures(std::str::from_utf8(&output.stdout).unwrap()),
+        )
     };
     assert_eq!(check(&|_| false).0, Some(0));
     let (code, said) = check(&|event| event["sequence"] == 42);
-    assert_eq!((code, &said["invariants"]["I1"], &said["violations_total"]), (Some(1), &1.into(), &1.into()), "{said}");
+    assert_eq!(
+        (code, &said["invariants"]["I1"], &said["violations_total"]),
+        (Some(1), &1.into(), &1.into()),
+        "{said}"
+    );
     // Nobody saw the queue empty: then nobody knows.
     let (code, said) = check(&|event| event["sequence"] == 42 || event["event"] == "drained");
-    assert_eq!((code, &said["totals"]["not_judged_for_loss"]), (Some(0), &1.into()), "{said}");
+    assert_eq!(
+        (code, &said["totals"]["not_judged_for_loss"]),
+        (Some(0), &1.into()),
+        "{said}"
+    );
 }
 
 /// A side of a run that a driver commands.
@@ -144,8 +232,22 @@ struct Side {
 impl Side {
     fn start(broker: &Broker, role: &str) -> Side {
         let mut command = packhorse();
-        command.args(["bench", "--control", "--json", "--quiet", "--time", "0.2", "--warmup", "0", "--role", role]);
-        command.env("PACKHORSE_AMQP", broker.amqp()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args([
+            "bench",
+            "--control",
+            "--json",
+            "--quiet",
+            "--time",
+            "0.2",
+            "--warmup",
+            "0",
+            "--role",
+            role,
+        ]);
+        command
+            .env("PACKHORSE_AMQP", broker.amqp())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut answers = BufReader::new(child.stdout.take().unwrap()).lines();
         assert_eq!(answers.next().unwrap().unwrap(), "ready");
@@ -167,7 +269,10 @@ impl Side {
 fn two_processes_run_as_one_when_they_are_told_the_same() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let (mut consumer, mut producer) = (Side::start(&broker, "consumer"), Side::start(&broker, "producer"));
+    let (mut consumer, mut producer) = (
+        Side::start(&broker, "consumer"),
+        Side::start(&broker, "producer"),
+    );
     for side in [&mut consumer, &mut producer] {
         side.order("count");
         assert_eq!(side.answers.next().unwrap().unwrap(), "count 0");
@@ -181,7 +286,11 @@ fn two_processes_run_as_one_when_they_are_told_the_same() {
     let total = produced["producer"]["total"].as_u64().unwrap();
     consumer.order(&format!("expect {total}"));
     let consumed = consumer.end();
-    assert_eq!((&consumed["consumer"]["total"], &consumed["violations"]), (&total.into(), &0.into()), "{consumed}");
+    assert_eq!(
+        (&consumed["consumer"]["total"], &consumed["violations"]),
+        (&total.into(), &0.into()),
+        "{consumed}"
+    );
 }
 
 #[test]
@@ -189,28 +298,55 @@ fn what_workers_move_is_there_once_and_in_order_with_and_without_transactions() 
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     for (words, messages) in [
-        ("bench --count 3000 --scenario transform --workers 4 --batch 20", 3000),
+        (
+            "bench --count 3000 --scenario transform --workers 4 --batch 20",
+            3000,
+        ),
         // More than goes round, in transactions of which two sessions of a connection have one each.
-        ("bench --count 101 --scenario local-tx --workers 4 --connections 2 --batch 40 --credit 50", 4040),
-        ("bench --count 301 --scenario xa --workers 6 --connections 3 --credit 10", 301),
-        ("bench --count 50 --scenario xa --workers 2 --batch 7 --credit 10 --size 40000", 350),
+        (
+            "bench --count 101 --scenario local-tx --workers 4 --connections 2 --batch 40 --credit 50",
+            4040,
+        ),
+        (
+            "bench --count 301 --scenario xa --workers 6 --connections 3 --credit 10",
+            301,
+        ),
+        (
+            "bench --count 50 --scenario xa --workers 2 --batch 7 --credit 10 --size 40000",
+            350,
+        ),
     ] {
         let mut all: Vec<&str> = words.split(' ').collect();
         all.extend(["--json", "--quiet"]);
         let said = figures(&broker.done(&all));
         let count: u64 = words.split(' ').nth(2).unwrap().parse().unwrap();
         assert_eq!(said["violations"], 0, "{words}: {said}");
-        assert_eq!((&said["mover"]["total"], &said["mover"]["messages"]), (&count.into(), &messages.into()), "{words}");
+        assert_eq!(
+            (&said["mover"]["total"], &said["mover"]["messages"]),
+            (&count.into(), &messages.into()),
+            "{words}"
+        );
         assert_eq!(said["mover"]["confirm_us"]["count"], count, "{words}");
         let workers = said["settings"]["workers"].as_u64().unwrap();
         for worker in 0..workers {
-            assert_eq!(broker.queue(&format!("bench-{worker}"))["depth"], 0, "{words}");
+            assert_eq!(
+                broker.queue(&format!("bench-{worker}"))["depth"],
+                0,
+                "{words}"
+            );
         }
     }
-    let words = "bench --scenario local-tx --time 0.3 --warmup 0.1 --workers 2 --batch 10 --credit 20";
+    let words =
+        "bench --scenario local-tx --time 0.3 --warmup 0.1 --workers 2 --batch 10 --credit 20";
     let text = broker.done(&words.split(' ').collect::<Vec<_>>());
-    assert!(text.contains("messages moved") && text.contains("end to answer"), "{text}");
-    assert!(text.ends_with("every message once, in order, unchanged\n"), "{text}");
+    assert!(
+        text.contains("messages moved") && text.contains("end to answer"),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("every message once, in order, unchanged\n"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -218,12 +354,25 @@ fn a_message_too_many_among_what_is_moved_is_a_violation_and_exit_1() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     // Left behind by a run of the same number: message 0 of producer 0, which then is there twice.
-    broker.done(&["bench", "--role", "producer", "--run", "5", "--count", "1", "--queue", "bench-1", "--quiet"]);
+    broker.done(&[
+        "bench", "--role", "producer", "--run", "5", "--count", "1", "--queue", "bench-1",
+        "--quiet",
+    ]);
     let words = "bench --scenario local-tx --run 5 --workers 2 --batch 3 --ring 10 --count 1 --json --quiet";
     let output = broker.run(&words.split(' ').collect::<Vec<_>>());
     let said = figures(std::str::from_utf8(&output.stdout).unwrap());
-    assert_eq!((output.status.code(), &said["mover"]["violations"]["duplicated"]), (Some(1), &1.into()), "{said}");
-    assert!(said["mover"]["violations"]["reordered"].as_u64() > Some(0), "{said}");
+    assert_eq!(
+        (
+            output.status.code(),
+            &said["mover"]["violations"]["duplicated"]
+        ),
+        (Some(1), &1.into()),
+        "{said}"
+    );
+    assert!(
+        said["mover"]["violations"]["reordered"].as_u64() > Some(0),
+        "{said}"
+    );
 }
 
 #[test]
@@ -232,19 +381,29 @@ fn branches_that_were_prepared_are_all_there_after_a_kill_and_a_wrong_log_is_fou
     let broker = Broker::start(dir.path(), &[]);
     let log = dir.path().join("log");
     let words = |scenario: &str| -> Vec<String> {
-        let words =
-            "bench --workers 4 --connections 2 --batch 2 --credit 8 --count 250 --run 9 --json --quiet --scenario";
+        let words = "bench --workers 4 --connections 2 --batch 2 --credit 8 --count 250 --run 9 --json --quiet --scenario";
         let mut words: Vec<String> = words.split(' ').map(str::to_string).collect();
-        words.extend([scenario.to_string(), "--log".to_string(), log.display().to_string()]);
+        words.extend([
+            scenario.to_string(),
+            "--log".to_string(),
+            log.display().to_string(),
+        ]);
         words
     };
     let run = |broker: &Broker, scenario: &str| {
         let words = words(scenario);
         let output = broker.run(&words.iter().map(String::as_str).collect::<Vec<_>>());
-        (output.status.code(), figures(std::str::from_utf8(&output.stdout).unwrap()))
+        (
+            output.status.code(),
+            figures(std::str::from_utf8(&output.stdout).unwrap()),
+        )
     };
     let (code, said) = run(&broker, "prepare");
-    assert_eq!((code, &said["mover"]["total"]), (Some(0), &250.into()), "{said}");
+    assert_eq!(
+        (code, &said["mover"]["total"]),
+        (Some(0), &250.into()),
+        "{said}"
+    );
     broker.kill();
     let broker = Broker::start(dir.path(), &[]);
     // A branch more in the log: one whose prepare was answered and that is lost.
@@ -253,7 +412,15 @@ fn branches_that_were_prepared_are_all_there_after_a_kill_and_a_wrong_log_is_fou
     std::fs::write(&log, format!("{text}1:6c6f7374:31\n")).unwrap();
     let (code, said) = run(&broker, "recover");
     let recover = &said["recover"];
-    assert_eq!((code, &recover["answered"], &recover["missing"]), (Some(1), &250.into(), &1.into()), "{said}");
+    assert_eq!(
+        (code, &recover["answered"], &recover["missing"]),
+        (Some(1), &250.into(), &1.into()),
+        "{said}"
+    );
     // All were committed, and each message was there once.
-    assert_eq!((&said["violations"], &recover["violations"]["lost"]), (&1.into(), &0.into()), "{said}");
+    assert_eq!(
+        (&said["violations"], &recover["violations"]["lost"]),
+        (&1.into(), &0.into()),
+        "{said}"
+    );
 }

@@ -30,15 +30,21 @@ fn a_clean_history_ends_with_0_and_figures() {
     let output = judge(HISTORY, false);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let output = judge(HISTORY, true);
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("a JSON document");
+    let report: serde_json::Value =
+        serde_json::from_slice(&output.stdout).expect("a JSON document");
     assert!(report.is_object(), "{report}");
 }
 
 #[test]
 fn a_history_that_breaks_a_promise_ends_with_1_and_names_it() {
     // What was received was never sent.
-    let lines = HISTORY.lines().filter(|line| !line.contains("\"send\"") && !line.contains("sent_ok"));
-    let output = judge(&lines.map(|line| format!("{line}\n")).collect::<String>(), false);
+    let lines = HISTORY
+        .lines()
+        .filter(|line| !line.contains("\"send\"") && !line.contains("sent_ok"));
+    let output = judge(
+        &lines.map(|line| format!("{line}\n")).collect::<String>(),
+        false,
+    );
     let said = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(said.contains("I2"), "{said}");

@@ -10,8 +10,19 @@ use tempfile::TempDir;
 fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
     let (dir, seed) = (dir.join(node), seed.map(Broker::amqp));
     std::fs::create_dir_all(&dir).unwrap();
-    let mut flags = vec!["--node", node, "--cluster", "shop", "--set", "cluster.secret=a secret of the cluster"];
-    flags.extend(["--set", "broker.shards=2"].into_iter().chain(seed.iter().flat_map(|seed| ["--join", seed])));
+    let mut flags = vec![
+        "--node",
+        node,
+        "--cluster",
+        "shop",
+        "--set",
+        "cluster.secret=a secret of the cluster",
+    ];
+    flags.extend(
+        ["--set", "broker.shards=2"]
+            .into_iter()
+            .chain(seed.iter().flat_map(|seed| ["--join", seed])),
+    );
     Broker::start(&dir, &flags)
 }
 
@@ -19,7 +30,10 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
 fn until(what: &str, is_done: &dyn Fn() -> bool) {
     let started = Instant::now();
     while !is_done() {
-        assert!(started.elapsed() < Duration::from_secs(120), "waiting for {what}");
+        assert!(
+            started.elapsed() < Duration::from_secs(120),
+            "waiting for {what}"
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -30,12 +44,19 @@ fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
         nodes.push(start(dir.path(), name, nodes.first()));
     }
     let sees_all = |view: &Value| view["complete"] == true && view["nodes"][N - 1].is_object();
-    until("the cluster", &|| nodes.iter().all(|node| sees_all(&api(node, "status")["cluster"])));
+    until("the cluster", &|| {
+        nodes
+            .iter()
+            .all(|node| sees_all(&api(node, "status")["cluster"]))
+    });
     (dir, nodes.try_into().ok().unwrap())
 }
 
 fn api(node: &Broker, path: &str) -> Value {
-    get(&format!("http://{}", node.http()), &format!("/api/v1/{path}"))
+    get(
+        &format!("http://{}", node.http()),
+        &format!("/api/v1/{path}"),
+    )
 }
 
 fn page(node: &Broker, path: &str) -> String {
@@ -44,7 +65,11 @@ fn page(node: &Broker, path: &str) -> String {
 
 /// Returns the output of a command with single spaces.
 fn run(node: &Broker, line: &str) -> String {
-    Vec::from_iter(node.done(&Vec::from_iter(line.split(' '))).split_whitespace()).join(" ")
+    Vec::from_iter(
+        node.done(&Vec::from_iter(line.split(' ')))
+            .split_whitespace(),
+    )
+    .join(" ")
 }
 
 fn fail(node: &Broker, line: &str) -> String {
@@ -66,35 +91,60 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     has(&run(&b, "queue list"), "b=0 a=10");
     has(&run(&b, "queue show orders"), "depth 10");
     has(&run(&b, "queue explain orders"), "On node a: 10 messages");
-    assert_eq!(run(&b, "queue browse orders").matches("@a a ready").count(), 10);
+    assert_eq!(
+        run(&b, "queue browse orders").matches("@a a ready").count(),
+        10
+    );
     let (queue, status) = (b.queue("orders"), api(&b, "status"));
     assert_eq!([&queue["depth"], &queue["cluster"]["depth"]], [0, 10]);
-    assert_eq!([&status["totals"]["depth"], &status["cluster"]["totals"]["depth"]], [0, 10]);
+    assert_eq!(
+        [
+            &status["totals"]["depth"],
+            &status["cluster"]["totals"]["depth"]
+        ],
+        [0, 10]
+    );
     assert_eq!(api(&b, "queues/orders/messages")["messages"], json!([]));
     assert_eq!(api(&b, "status?cluster=false").get("cluster"), None);
     assert_eq!(api(&b, "queues/none")["status"], 404);
     has(&run(&b, "status"), "a ready");
-    has(&page(&b, "/metrics"), "packhorse_cluster_queue_depth{queue=\"orders\",node=\"a\"} 10\n");
+    has(
+        &page(&b, "/metrics"),
+        "packhorse_cluster_queue_depth{queue=\"orders\",node=\"a\"} 10\n",
+    );
     has(&page(&b, "/metrics"), "packhorse_queue_depth 0\n");
     run(&b, "send few x");
     let list = page(&b, "/console/queues?sort=depth");
     assert!(list.find("b=0 a=10").unwrap() < list.find("b=1 a=0").unwrap());
     has(&page(&b, "/console/queue?name=orders"), "saddle");
     has(&page(&b, "/"), "2 of 2");
-    has(&page(&b, "/console/actions/delete-messages?name=orders&search=sad"), "10 messages (b=0 a=10)");
+    has(
+        &page(
+            &b,
+            "/console/actions/delete-messages?name=orders&search=sad",
+        ),
+        "10 messages (b=0 a=10)",
+    );
     assert_eq!(page(&b, "/console/body?name=orders&sequence=1@a"), "saddle");
     has(&run(&b, "queue list --sort depth --limit 1"), "b=0 a=10");
 
     run(&a, "subscription create s --topic prices");
     run(&a, "send topic://prices x --count 3");
     has(&run(&b, "topic list"), "b=0 a=3");
-    until("the copies", &|| api(&b, "subscriptions/s")["cluster"]["messages"] == 3);
+    until("the copies", &|| {
+        api(&b, "subscriptions/s")["cluster"]["messages"] == 3
+    });
     run(&a, "queue create short --max-messages 1 --full drop-oldest");
     run(&a, "send short x --count 3");
-    until("dead letters", &|| api(&b, "queues/DLQ")["cluster"]["ready"] == 2);
+    until("dead letters", &|| {
+        api(&b, "queues/DLQ")["cluster"]["ready"] == 2
+    });
     has(&run(&b, "queue dead-letters DLQ"), "overflow short 2");
     has(&page(&b, "/console/dead-letters"), "overflow");
-    has(&run(&b, "queue retry DLQ --to few --cluster"), "node a: done, 2 messages");
+    has(
+        &run(&b, "queue retry DLQ --to few --cluster"),
+        "node a: done, 2 messages",
+    );
 }
 
 #[test]
@@ -103,45 +153,90 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
     run(&a, "send orders from-a --count 10");
     run(&b, "send orders from-b --count 2");
     let listed = api(&b, "queues/orders/messages");
-    let remote = listed["cluster"]["messages"][2]["sequence"].as_str().unwrap();
+    let remote = listed["cluster"]["messages"][2]["sequence"]
+        .as_str()
+        .unwrap();
     has(&run(&b, &format!("message show orders {remote}")), "from-a");
-    has(&run(&b, &format!("message delete orders {remote}")), "on node a only");
-    has(&fail(&b, "message delete orders 1 --cluster"), "apply to one node");
-    has(&fail(&b, "queue purge orders --node z"), "one of the nodes b, a");
-    has(&run(&b, "queue purge orders"), "2 messages of queue orders removed on node b only");
+    has(
+        &run(&b, &format!("message delete orders {remote}")),
+        "on node a only",
+    );
+    has(
+        &fail(&b, "message delete orders 1 --cluster"),
+        "apply to one node",
+    );
+    has(
+        &fail(&b, "queue purge orders --node z"),
+        "one of the nodes b, a",
+    );
+    has(
+        &run(&b, "queue purge orders"),
+        "2 messages of queue orders removed on node b only",
+    );
     assert_eq!(a.queue("orders")["depth"], 9);
 
     has(&run(&b, "queue pause orders"), "on node b only");
     assert_eq!(a.queue("orders")["paused"], false);
-    has(&run(&b, "queue pause orders --cluster"), "node b: done node a: done");
-    has(&run(&b, "queue explain orders"), "`packhorse queue resume --node a orders`");
+    has(
+        &run(&b, "queue pause orders --cluster"),
+        "node b: done node a: done",
+    );
+    has(
+        &run(&b, "queue explain orders"),
+        "`packhorse queue resume --node a orders`",
+    );
     run(&b, "queue resume --node a orders");
-    assert_eq!([&a.queue("orders")["paused"], &b.queue("orders")["paused"]], [false, true]);
+    assert_eq!(
+        [&a.queue("orders")["paused"], &b.queue("orders")["paused"]],
+        [false, true]
+    );
 
-    has(&run(&b, "queue move orders old --cluster"), "node a: done, 9 messages");
-    has(&fail(&b, "queue delete old --cluster"), "holds 9 messages and has 0 consumers on node a");
-    has(&run(&b, "queue delete old --force --cluster"), "deleted with 9 messages");
+    has(
+        &run(&b, "queue move orders old --cluster"),
+        "node a: done, 9 messages",
+    );
+    has(
+        &fail(&b, "queue delete old --cluster"),
+        "holds 9 messages and has 0 consumers on node a",
+    );
+    has(
+        &run(&b, "queue delete old --force --cluster"),
+        "deleted with 9 messages",
+    );
     until("the deletion", &|| api(&b, "queues/old")["status"] == 404);
 }
 
 #[test]
 fn deleting_a_queue_removes_it_from_all_nodes_or_from_none() {
     let (_dir, [a, b, c]) = cluster();
-    let exists = || [&a, &b, &c].map(|node| api(node, "queues/orders?cluster=false")["name"] == "orders");
+    let exists =
+        || [&a, &b, &c].map(|node| api(node, "queues/orders?cluster=false")["name"] == "orders");
     run(&a, "queue create orders");
     run(&b, "send orders x --count 3");
 
     for (node, flags) in [(&a, ""), (&a, " --cluster"), (&b, ""), (&b, " --cluster")] {
-        has(&fail(node, &format!("queue delete orders{flags}")), "holds 3 messages");
+        has(
+            &fail(node, &format!("queue delete orders{flags}")),
+            "holds 3 messages",
+        );
         assert_eq!(exists(), [true; 3], "{flags}");
     }
 
     run(&c, "tx prepare 7:01:01 --send orders=x");
-    has(&fail(&a, "queue delete orders --force"), "in doubt on node c");
-    assert_eq!((exists(), &b.queue("orders")["depth"]), ([true; 3], &json!(3)));
+    has(
+        &fail(&a, "queue delete orders --force"),
+        "in doubt on node c",
+    );
+    assert_eq!(
+        (exists(), &b.queue("orders")["depth"]),
+        ([true; 3], &json!(3))
+    );
     run(&c, "tx rollback 7:01:01 --reason test");
 
-    has(&run(&a, "queue delete orders --force"), "deleted with 3 messages");
+    has(
+        &run(&a, "queue delete orders --force"),
+        "deleted with 3 messages",
+    );
     until("the deletion", &|| exists() == [false; 3]);
 }
 
@@ -153,20 +248,38 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
         run(&a, "send topic://prices x --count 7");
         run(&c, "send topic://prices x --count 2");
     };
-    let is_gone = || [&a, &b, &c].iter().all(|node| api(node, "subscriptions/s")["status"] == 404);
+    let is_gone = || {
+        [&a, &b, &c]
+            .iter()
+            .all(|node| api(node, "subscriptions/s")["status"] == 404)
+    };
     subscribe_and_publish();
-    has(&fail(&b, "subscription delete s"), "holds 7 messages on node a");
+    has(
+        &fail(&b, "subscription delete s"),
+        "holds 7 messages on node a",
+    );
     assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 9);
-    has(&run(&b, "subscription delete s --force --json"), r#""messages":9,"name""#);
+    has(
+        &run(&b, "subscription delete s --force --json"),
+        r#""messages":9,"name""#,
+    );
     assert!(is_gone());
 
     subscribe_and_publish();
-    has(&run(&b, "topic delete prices --force"), "deleted with 9 messages");
+    has(
+        &run(&b, "topic delete prices --force"),
+        "deleted with 9 messages",
+    );
     assert!(is_gone());
 
     subscribe_and_publish();
-    has(&run(&b, "subscription delete s --force --node c"), "deleted with 2 messages on node c only");
-    until("the restoration", &|| api(&b, "subscriptions/s?cluster=false")["messages"] == 0);
+    has(
+        &run(&b, "subscription delete s --force --node c"),
+        "deleted with 2 messages on node c only",
+    );
+    until("the restoration", &|| {
+        api(&b, "subscriptions/s?cluster=false")["messages"] == 0
+    });
     assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 7);
 }
 
@@ -181,11 +294,23 @@ fn a_node_that_is_paused_or_down_is_unknown() {
         has(&run(&b, "queue list"), "b=0 a=unknown c=3");
         has(&run(&b, "status"), "a unknown unknown");
         has(&run(&b, "queue explain orders"), "on node a are unknown");
-        has(&page(&b, "/console/queues"), "Part of the cluster is unknown");
+        has(
+            &page(&b, "/console/queues"),
+            "Part of the cluster is unknown",
+        );
         let metrics = page(&b, "/metrics");
-        let of_a = metrics.lines().filter(|line| line.contains("_cluster_") && line.contains("node=\"a\""));
-        assert_eq!(Vec::from_iter(of_a), ["packhorse_cluster_node_reporting{node=\"a\"} 0"]);
-        for path in ["queues/none", "transactions/7:01:01", "queues/orders/messages/id=x"] {
+        let of_a = metrics
+            .lines()
+            .filter(|line| line.contains("_cluster_") && line.contains("node=\"a\""));
+        assert_eq!(
+            Vec::from_iter(of_a),
+            ["packhorse_cluster_node_reporting{node=\"a\"} 0"]
+        );
+        for path in [
+            "queues/none",
+            "transactions/7:01:01",
+            "queues/orders/messages/id=x",
+        ] {
             assert_eq!(api(&b, path)["status"], 503, "{path}");
         }
     };
@@ -193,7 +318,10 @@ fn a_node_that_is_paused_or_down_is_unknown() {
     check();
     a.kill();
     check();
-    has(&fail(&b, "queue purge orders --cluster"), "carried out on b, c only; node a");
+    has(
+        &fail(&b, "queue purge orders --cluster"),
+        "carried out on b, c only; node a",
+    );
     assert_eq!(c.queue("orders")["depth"], 0);
 }
 
@@ -210,7 +338,13 @@ fn pages_of_any_size_list_everything_once() {
             let mut page = api(&nodes[1], &format!("{path}?limit={limit}&after={after}"));
             packhorse_api::nodes::widen(&mut page);
             assert!(page[list][limit].is_null(), "{page}");
-            keys.extend(page[list].as_array().unwrap().iter().map(|item| item[key].clone()));
+            keys.extend(
+                page[list]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|item| item[key].clone()),
+            );
             next = page["next"].as_str().map(String::from);
         }
         keys
@@ -218,13 +352,22 @@ fn pages_of_any_size_list_everything_once() {
     let all = walk("queues/q0/messages", "messages", "sequence", 100);
     assert_eq!(all.len(), 9);
     for limit in 1..=4 {
-        assert_eq!(walk("queues/q0/messages", "messages", "sequence", limit), all);
+        assert_eq!(
+            walk("queues/q0/messages", "messages", "sequence", limit),
+            all
+        );
         assert_eq!(walk("queues", "queues", "name", limit), ["q0", "q1", "q2"]);
     }
     // Together these exceed the size of a response between nodes.
-    run(&nodes[0], &format!("send wide x --count 90 --property p={}", "x".repeat(50_000)));
+    run(
+        &nodes[0],
+        &format!("send wide x --count 90 --property p={}", "x".repeat(50_000)),
+    );
     assert!(api(&nodes[1], "queues/wide/messages")["cluster"]["next"].is_string());
-    assert_eq!(walk("queues/wide/messages", "messages", "sequence", 100).len(), 90);
+    assert_eq!(
+        walk("queues/wide/messages", "messages", "sequence", 100).len(),
+        90
+    );
 }
 
 #[test]
@@ -239,13 +382,22 @@ fn branches_and_connections_are_managed_from_any_node() {
     run(&b, "tx forget 7:01:01");
     assert_eq!(api(&b, "transactions/7:01:01")["status"], 404);
 
-    let mut consumer = a.command(&["receive", "idle", "--count", "1", "--timeout", "2min"]).spawn().unwrap();
+    let mut consumer = a
+        .command(&["receive", "idle", "--count", "1", "--timeout", "2min"])
+        .spawn()
+        .unwrap();
     let link = || api(&b, "links?queue=idle")["cluster"]["links"][0].clone();
     until("the consumer", &|| link()["node"] == "a");
     let id = link()["connection"].as_str().unwrap().to_owned();
     has(&run(&b, "connection list"), &id);
-    has(&run(&b, &format!("link list --connection {id}")), "consumer");
-    has(&run(&b, &format!("connection close {id}")), &format!("connection {id} of"));
+    has(
+        &run(&b, &format!("link list --connection {id}")),
+        "consumer",
+    );
+    has(
+        &run(&b, &format!("connection close {id}")),
+        &format!("connection {id} of"),
+    );
     assert!(!consumer.wait().unwrap().success());
 }
 
@@ -257,12 +409,38 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
         let secret = dir.path().join("password");
         std::fs::write(&secret, "a long password").unwrap();
         let mut command = packhorse();
-        command.args(["user", "add", user, "--role", role, "--password-stdin", "--data"]).arg(data);
-        assert!(command.stdin(std::fs::File::open(secret).unwrap()).output().unwrap().status.success());
+        command
+            .args([
+                "user",
+                "add",
+                user,
+                "--role",
+                role,
+                "--password-stdin",
+                "--data",
+            ])
+            .arg(data);
+        assert!(
+            command
+                .stdin(std::fs::File::open(secret).unwrap())
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
     };
-    [("root", "admin"), ("app", "user")].iter().for_each(|(user, role)| add(&data_a, user, role));
+    [("root", "admin"), ("app", "user")]
+        .iter()
+        .for_each(|(user, role)| add(&data_a, user, role));
     let grant = ["permission", "grant", "app", "mine", "browse", "--data"];
-    assert!(packhorse().args(grant).arg(&data_a).status().unwrap().success());
+    assert!(
+        packhorse()
+            .args(grant)
+            .arg(&data_a)
+            .status()
+            .unwrap()
+            .success()
+    );
     std::fs::create_dir_all(&data_b).unwrap();
     std::fs::copy(data_a.join("users.toml"), data_b.join("users.toml")).unwrap();
     add(&data_a, "twin", "admin");
@@ -271,16 +449,32 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
     let b = start(dir.path(), "b", Some(&a));
     let say = |node: &Broker, user: &str, line: &str| {
         let mut command = node.command(&Vec::from_iter(line.split(' ')));
-        let output = command.env("PACKHORSE_USER", user).env("PACKHORSE_PASSWORD", "a long password").output().unwrap();
+        let output = command
+            .env("PACKHORSE_USER", user)
+            .env("PACKHORSE_PASSWORD", "a long password")
+            .output()
+            .unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     has(&say(&a, "root", "send mine x"), "confirmed");
     has(&say(&a, "root", "send secret x"), "confirmed");
-    until("the cluster", &|| say(&b, "app", "queue list").contains("a=1"));
+    until("the cluster", &|| {
+        say(&b, "app", "queue list").contains("a=1")
+    });
     assert!(!say(&b, "app", "queue list").contains("secret"));
-    for line in ["queue browse secret --node a", "queue purge secret --node a", "queue purge secret --cluster"] {
+    for line in [
+        "queue browse secret --node a",
+        "queue purge secret --node a",
+        "queue purge secret --cluster",
+    ] {
         has(&say(&b, "app", line), "permission grant");
     }
-    has(&say(&b, "twin", "queue purge secret --node a"), "is missing or different");
-    has(&say(&b, "root", "queue purge secret --node a"), "1 message of queue secret removed");
+    has(
+        &say(&b, "twin", "queue purge secret --node a"),
+        "is missing or different",
+    );
+    has(
+        &say(&b, "root", "queue purge secret --node a"),
+        "1 message of queue secret removed",
+    );
 }

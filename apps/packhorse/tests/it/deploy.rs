@@ -9,9 +9,17 @@ use std::process::{Child, Command, Stdio};
 
 /// Returns a shell that finds the binary under test and inherits no settings.
 fn shell(dir: &Path, script: &str) -> Command {
-    let path = format!("{}:{}:/usr/sbin", Path::new(BIN).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}:/usr/sbin",
+        Path::new(BIN).parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
     let mut command = Command::new("sh");
-    command.args(["-ec", script]).current_dir(dir).env_clear().env("PATH", path);
+    command
+        .args(["-ec", script])
+        .current_dir(dir)
+        .env_clear()
+        .env("PATH", path);
     command
 }
 
@@ -22,9 +30,16 @@ fn succeed(mut command: Command) -> String {
 }
 
 fn can_run(script: &str) -> bool {
-    let works = shell(Path::new("/"), script).output().unwrap().status.success();
+    let works = shell(Path::new("/"), script)
+        .output()
+        .unwrap()
+        .status
+        .success();
     if !works {
-        assert!(std::env::var_os("CI").is_none(), "CI must be able to run `{script}`");
+        assert!(
+            std::env::var_os("CI").is_none(),
+            "CI must be able to run `{script}`"
+        );
         println!("SKIPPED: cannot run `{script}`");
     }
     works
@@ -40,7 +55,10 @@ fn the_guide_leads_to_tls_with_two_users() {
     let dir = temporary.path();
     succeed(shell(dir, "packhorse config template > packhorse.toml"));
     let start = || {
-        let mut command = serve(dir, &["--config", "packhorse.toml", "--ready-file", "ready.json"]);
+        let mut command = serve(
+            dir,
+            &["--config", "packhorse.toml", "--ready-file", "ready.json"],
+        );
         Broker::spawn(command.current_dir(dir), &dir.join("ready.json"))
     };
     let (mut broker, mut printed, mut compared) = (start(), String::new(), 0);
@@ -74,16 +92,30 @@ fn the_guide_leads_to_tls_with_two_users() {
 
 /// Runs a block with the variables that earlier blocks exported.
 fn run_block(dir: &Path, broker: &Broker, block: &str) -> String {
-    let by_name = |address: &serde_json::Value| address.as_str().unwrap_or_default().replace("127.0.0.1", "localhost");
+    let by_name = |address: &serde_json::Value| {
+        address
+            .as_str()
+            .unwrap_or_default()
+            .replace("127.0.0.1", "localhost")
+    };
     let block = block
         .replace("/etc/packhorse", ".")
         .replace("0.0.0.0:5671", "127.0.0.1:0")
         .replace("0.0.0.0:8671", "127.0.0.1:0")
-        .replace("broker.example.com:5671", &by_name(&broker.facts["amqps"][0]))
+        .replace(
+            "broker.example.com:5671",
+            &by_name(&broker.facts["amqps"][0]),
+        )
         .replace("broker.example.com:8671", &by_name(&broker.facts["https"]))
         .replace("broker.example.com", "localhost");
     let prelude = "apt() { :; }; chown() { :; }; systemctl() { :; }; touch exports; . ./exports";
-    succeed(shell(dir, &format!("{prelude}\nexport PACKHORSE_URL={}\n{block}\nexport -p > exports", broker.http())))
+    succeed(shell(
+        dir,
+        &format!(
+            "{prelude}\nexport PACKHORSE_URL={}\n{block}\nexport -p > exports",
+            broker.http()
+        ),
+    ))
 }
 
 /// A network namespace. It lasts while a process in it reads from this test, so it cannot be left behind.
@@ -92,13 +124,28 @@ struct Namespace(Child);
 impl Namespace {
     fn new(dir: &Path) -> Namespace {
         let mut command = shell(dir, "exec unshare --net sh -c 'echo; exec cat'");
-        let mut namespace = Namespace(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
-        namespace.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let mut namespace = Namespace(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        );
+        namespace
+            .0
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0])
+            .unwrap();
         namespace
     }
 
     fn command(&self, dir: &Path, line: &str) -> Command {
-        shell(dir, &format!("exec nsenter --net --target {} {line}", self.0.id()))
+        shell(
+            dir,
+            &format!("exec nsenter --net --target {} {line}", self.0.id()),
+        )
     }
 }
 
@@ -117,11 +164,22 @@ fn a_client_in_another_network_namespace_needs_a_login() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     let (server, client) = (Namespace::new(dir), Namespace::new(dir));
-    succeed(server.command(dir, &format!("ip link add a0 type veth peer name b0 netns {}", client.0.id())));
-    for (namespace, device, address) in [(&server, "a0", "192.0.2.1/24"), (&client, "b0", "192.0.2.2/24")] {
-        for line in
-            [format!("address add {address} dev {device}"), format!("link set {device} up"), "link set lo up".into()]
-        {
+    succeed(server.command(
+        dir,
+        &format!(
+            "ip link add a0 type veth peer name b0 netns {}",
+            client.0.id()
+        ),
+    ));
+    for (namespace, device, address) in [
+        (&server, "a0", "192.0.2.1/24"),
+        (&client, "b0", "192.0.2.2/24"),
+    ] {
+        for line in [
+            format!("address add {address} dev {device}"),
+            format!("link set {device} up"),
+            "link set lo up".into(),
+        ] {
             succeed(namespace.command(dir, &format!("ip {line}")));
         }
     }
@@ -132,8 +190,15 @@ fn a_client_in_another_network_namespace_needs_a_login() {
          --listen-tls 0.0.0.0 --http 0.0.0.0 --https 0.0.0.0 --tls-cert {:?} --tls-key {:?}",
         files.cert, files.key
     );
-    assert_eq!(server.command(dir, &serve).output().unwrap().status.code(), Some(64), "there is no user yet");
-    succeed(shell(dir, "echo open-sesame | packhorse user add ann --role admin --password-stdin --data data"));
+    assert_eq!(
+        server.command(dir, &serve).output().unwrap().status.code(),
+        Some(64),
+        "there is no user yet"
+    );
+    succeed(shell(
+        dir,
+        "echo open-sesame | packhorse user add ann --role admin --password-stdin --data data",
+    ));
     let _broker = Broker::spawn(&mut server.command(dir, &serve), &dir.join("ready.json"));
     for (line, code) in [
         ("send q one --amqp amqps://ann:open-sesame@192.0.2.1", 0),
@@ -146,10 +211,17 @@ fn a_client_in_another_network_namespace_needs_a_login() {
         ("status --url http://192.0.2.1:8672", 1),
         ("status --url http://ann:open-sesame@192.0.2.1:8672", 1),
     ] {
-        let output = client.command(dir, &format!("packhorse {line} --ca-file {:?}", ca.cert)).output().unwrap();
+        let output = client
+            .command(dir, &format!("packhorse {line} --ca-file {:?}", ca.cert))
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
-        let is_warned = String::from_utf8_lossy(&output.stderr).contains("is not encrypted; --ca-file");
+        let is_warned =
+            String::from_utf8_lossy(&output.stderr).contains("is not encrypted; --ca-file");
         assert_eq!(is_warned, !line.contains("s://"), "{line}: {output:?}");
     }
-    assert_eq!(succeed(server.command(dir, "packhorse receive q")), "one\ntwo\n");
+    assert_eq!(
+        succeed(server.command(dir, "packhorse receive q")),
+        "one\ntwo\n"
+    );
 }

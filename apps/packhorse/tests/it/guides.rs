@@ -24,20 +24,30 @@ fn split_port(word: &str) -> (&str, &str) {
 impl Shell<'_> {
     fn translate(&self, word: &str) -> String {
         let (host, port) = split_port(word);
-        self.ports.get(port).map_or(word.into(), |actual| format!("{host}{actual}"))
+        self.ports
+            .get(port)
+            .map_or(word.into(), |actual| format!("{host}{actual}"))
     }
 
     fn command(&self, words: &[&str]) -> Command {
         let mut command = packhorse();
-        command.current_dir(self.dir).envs(&self.environment).args(words.iter().map(|word| self.translate(word)));
+        command
+            .current_dir(self.dir)
+            .envs(&self.environment)
+            .args(words.iter().map(|word| self.translate(word)));
         command
     }
 
     fn serve(&mut self, name: &str, words: &[&str]) {
-        let port = |flag| words[words.iter().position(|word| *word == flag).unwrap() + 1].to_string();
-        self.ports.extend(["--listen", "--http"].map(|flag| (port(flag), ":0".into())));
+        let port =
+            |flag| words[words.iter().position(|word| *word == flag).unwrap() + 1].to_string();
+        self.ports
+            .extend(["--listen", "--http"].map(|flag| (port(flag), ":0".into())));
         let ready_file = self.dir.join(format!("{name}.json"));
-        let broker = Broker::spawn(self.command(words).arg("--ready-file").arg(&ready_file), &ready_file);
+        let broker = Broker::spawn(
+            self.command(words).arg("--ready-file").arg(&ready_file),
+            &ready_file,
+        );
         for (flag, address) in [("--listen", broker.amqp()), ("--http", broker.http())] {
             self.ports.insert(port(flag), split_port(&address).1.into());
         }
@@ -58,14 +68,29 @@ impl Shell<'_> {
                     assert_eq!(broker.wait(), Some(0));
                 }
             }
-            ["packhorse", words @ .., "2>", _, "&", variable] => self.serve(variable.trim_end_matches("=$!"), words),
+            ["packhorse", words @ .., "2>", _, "&", variable] => {
+                self.serve(variable.trim_end_matches("=$!"), words)
+            }
             [tool @ ("cp" | "rm"), words @ ..] => {
-                assert!(Command::new(tool).args(words).current_dir(self.dir).status().unwrap().success(), "{line}");
+                assert!(
+                    Command::new(tool)
+                        .args(words)
+                        .current_dir(self.dir)
+                        .status()
+                        .unwrap()
+                        .success(),
+                    "{line}"
+                );
             }
             ["packhorse", words @ .., "||", "echo", text] => {
                 let output = self.command(words).output().unwrap();
-                let code = output.status.code().filter(|code| *code != 0).expect("the command fails");
-                return String::from_utf8(output.stdout).unwrap() + &text.replace("$?", &code.to_string());
+                let code = output
+                    .status
+                    .code()
+                    .filter(|code| *code != 0)
+                    .expect("the command fails");
+                return String::from_utf8(output.stdout).unwrap()
+                    + &text.replace("$?", &code.to_string());
             }
             ["packhorse", words @ ..] => {
                 let output = self.command(words).output().unwrap();
@@ -80,7 +105,12 @@ impl Shell<'_> {
 
 fn walk(page: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let mut shell = Shell { dir: dir.path(), environment: [].into(), brokers: [].into(), ports: [].into() };
+    let mut shell = Shell {
+        dir: dir.path(),
+        environment: [].into(),
+        brokers: [].into(),
+        ports: [].into(),
+    };
     let (mut printed, mut last) = (Vec::new(), String::new());
     for block in blocks(page) {
         match block {
@@ -89,11 +119,26 @@ fn walk(page: &str) {
                 last = lines.pop().unwrap();
             }
             Block::Printed(text) => {
-                let expected = plain(&text.split(' ').map(|word| shell.translate(word)).collect::<Vec<_>>().join(" "));
+                let expected = plain(
+                    &text
+                        .split(' ')
+                        .map(|word| shell.translate(word))
+                        .collect::<Vec<_>>()
+                        .join(" "),
+                );
                 // A consumer can get a message before the source has counted its confirm.
-                let (is_report, started) = (last.contains(" list") || last.contains(" status"), Instant::now());
-                while is_report && plain(&printed.concat()) != expected && started.elapsed() < Duration::from_secs(50) {
-                    #[expect(clippy::disallowed_methods, reason = "polls another process, with a deadline")]
+                let (is_report, started) = (
+                    last.contains(" list") || last.contains(" status"),
+                    Instant::now(),
+                );
+                while is_report
+                    && plain(&printed.concat()) != expected
+                    && started.elapsed() < Duration::from_secs(50)
+                {
+                    #[expect(
+                        clippy::disallowed_methods,
+                        reason = "polls another process, with a deadline"
+                    )]
                     std::thread::sleep(Duration::from_millis(50));
                     *printed.last_mut().unwrap() = shell.run(&last);
                 }
@@ -101,9 +146,16 @@ fn walk(page: &str) {
             }
         }
     }
-    assert!(!shell.ports.is_empty() && shell.brokers.is_empty(), "the page must start and stop its brokers");
+    assert!(
+        !shell.ports.is_empty() && shell.brokers.is_empty(),
+        "the page must start and stop its brokers"
+    );
     for rest in page.split("```toml\n").skip(1) {
-        std::fs::write(dir.path().join("example.toml"), rest.split("```").next().unwrap()).unwrap();
+        std::fs::write(
+            dir.path().join("example.toml"),
+            rest.split("```").next().unwrap(),
+        )
+        .unwrap();
         shell.run("packhorse config check example.toml");
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::common::{self, Broker};
 use packhorse_client_core::codec::{
-    Attach, Begin, Flow, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Role, SASL_PROTOCOL_HEADER, SaslInit, Source,
-    put_binary, put_descriptor,
+    Attach, Begin, Flow, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Role, SASL_PROTOCOL_HEADER,
+    SaslInit, Source, put_binary, put_descriptor,
 };
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,7 +16,9 @@ impl Peer {
     fn new(broker: &Broker) -> Peer {
         let stream = TcpStream::connect(broker.amqp()).unwrap();
         // A broker that never ends a connection fails the test instead of hanging it.
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .unwrap();
         Peer(stream)
     }
 
@@ -36,7 +38,12 @@ impl Peer {
     fn log_in(&mut self) -> &mut Peer {
         self.say(&SASL_PROTOCOL_HEADER);
         self.frame(FrameKind::Sasl, |out| {
-            SaslInit { mechanism: "ANONYMOUS", initial_response: None, hostname: None }.encode(out);
+            SaslInit {
+                mechanism: "ANONYMOUS",
+                initial_response: None,
+                hostname: None,
+            }
+            .encode(out);
         });
         self.say(&PROTOCOL_HEADER)
     }
@@ -57,7 +64,10 @@ impl Peer {
         match self.0.read_to_end(&mut all) {
             Ok(_) => all,
             Err(e) if e.kind() == std::io::ErrorKind::ConnectionReset => all,
-            Err(e) => panic!("the broker does not end the connection: {e}; it said {}", all.escape_ascii()),
+            Err(e) => panic!(
+                "the broker does not end the connection: {e}; it said {}",
+                all.escape_ascii()
+            ),
         }
     }
 }
@@ -108,7 +118,12 @@ fn foreign_protocols_get_our_header_and_the_end_at_once() {
         b"\0\0\0\0\0\0\0\0",
     ] {
         let answer = Peer::new(&broker).say(hello).rest();
-        assert!(answer.starts_with(b"AMQP"), "{}: {}", hello.escape_ascii(), answer.escape_ascii());
+        assert!(
+            answer.starts_with(b"AMQP"),
+            "{}: {}",
+            hello.escape_ascii(),
+            answer.escape_ascii()
+        );
         assert_eq!(answer.len(), 8);
     }
     broker.done(&["send", "q", "alive"]);
@@ -124,7 +139,11 @@ fn malformed_frames_end_their_connection_and_no_other() {
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
             put_descriptor(out, 0x11);
             // remote-channel, next-outgoing-id, windows, handle-max, capabilities, properties
-            let fields = [&[0x40, 0x43, 0x52, 10, 0x52, 10, 0x52, 10, 0x40, 0x40][..], value].concat();
+            let fields = [
+                &[0x40, 0x43, 0x52, 10, 0x52, 10, 0x52, 10, 0x40, 0x40][..],
+                value,
+            ]
+            .concat();
             out.extend_from_slice(&compound(0xd0, fields.len() as u32 + 4, 8));
             out.extend_from_slice(&fields);
         });
@@ -137,18 +156,39 @@ fn malformed_frames_end_their_connection_and_no_other() {
         ("data offset behind the frame", vec![0, 0, 0, 8, 3, 0, 0, 0]),
         ("frame of 4 GiB", vec![0xff, 0xff, 0xff, 0xff, 2, 0, 0, 0]),
         ("frame type 7", vec![0, 0, 0, 8, 2, 7, 0, 0]),
-        ("unknown performative", vec![0, 0, 0, 12, 2, 0, 0, 0, 0, 0x53, 0x99, 0x45]),
-        ("performative cut off", vec![0, 0, 0, 11, 2, 0, 0, 0, 0, 0x53, 0x11]),
+        (
+            "unknown performative",
+            vec![0, 0, 0, 12, 2, 0, 0, 0, 0, 0x53, 0x99, 0x45],
+        ),
+        (
+            "performative cut off",
+            vec![0, 0, 0, 11, 2, 0, 0, 0, 0, 0x53, 0x11],
+        ),
         ("properties of 4 G entries", begin(&encoded)),
         ("properties of size 0", begin(&compound(0xd1, 0, 0))),
         ("properties nested 6,000 times", begin(&nested(6000))),
-        ("text that is no UTF-8", begin(&[0xc1, 6, 2, 0xa3, 1, b'k', 0xa1, 1, 0xff])),
-        ("transfer on no session", vec![0, 0, 0, 14, 2, 0, 0, 0, 0, 0x53, 0x14, 0xc0, 2, 0]),
+        (
+            "text that is no UTF-8",
+            begin(&[0xc1, 6, 2, 0xa3, 1, b'k', 0xa1, 1, 0xff]),
+        ),
+        (
+            "transfer on no session",
+            vec![0, 0, 0, 14, 2, 0, 0, 0, 0, 0x53, 0x14, 0xc0, 2, 0],
+        ),
     ];
     for (what, bytes) in cases {
-        let answer = Peer::new(&broker).log_in().open(&OPEN).say(&bytes).hang_up().rest();
+        let answer = Peer::new(&broker)
+            .log_in()
+            .open(&OPEN)
+            .say(&bytes)
+            .hang_up()
+            .rest();
         // Our header, outcome, open, and a close that names the fault.
-        assert!(contains(&answer, "amqp:"), "{what}: {}", answer.escape_ascii());
+        assert!(
+            contains(&answer, "amqp:"),
+            "{what}: {}",
+            answer.escape_ascii()
+        );
         broker.done(&["send", "q", what]);
     }
     assert_eq!(broker.queue("q")["ready"], 13);
@@ -159,9 +199,20 @@ fn an_open_below_512_bytes_is_a_clean_close() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     for size in [0, 1, 511] {
-        let answer = Peer::new(&broker).log_in().open(&Open { max_frame_size: size, ..OPEN }).hang_up().rest();
+        let answer = Peer::new(&broker)
+            .log_in()
+            .open(&Open {
+                max_frame_size: size,
+                ..OPEN
+            })
+            .hang_up()
+            .rest();
         assert!(contains(&answer, "amqp:"), "{}", answer.escape_ascii());
-        assert!(contains(&answer, "512"), "the limit is named: {}", answer.escape_ascii());
+        assert!(
+            contains(&answer, "512"),
+            "the limit is named: {}",
+            answer.escape_ascii()
+        );
     }
     broker.done(&["send", "q", "alive"]);
 }
@@ -180,12 +231,22 @@ fn bad_logins_end_without_a_clue() {
         let mut peer = Peer::new(&broker);
         peer.say(&SASL_PROTOCOL_HEADER);
         peer.frame(FrameKind::Sasl, |out| {
-            SaslInit { mechanism, initial_response: Some(response), hostname: None }.encode(out);
+            SaslInit {
+                mechanism,
+                initial_response: Some(response),
+                hostname: None,
+            }
+            .encode(out);
         });
         let answer = peer.rest();
         // sasl-outcome (0x44) with a code other than 0.
         let at = answer.windows(2).rposition(|w| w == [0x53, 0x44]);
-        assert!(at.is_some(), "{mechanism} {}: {}", response.escape_ascii(), answer.escape_ascii());
+        assert!(
+            at.is_some(),
+            "{mechanism} {}: {}",
+            response.escape_ascii(),
+            answer.escape_ascii()
+        );
     }
     broker.done(&["send", "q", "alive"]);
 }
@@ -193,7 +254,11 @@ fn bad_logins_end_without_a_clue() {
 #[test]
 fn slow_peers_have_deadlines() {
     let dir = tempfile::tempdir().unwrap();
-    let limits = ["first_byte_timeout_ms", "sasl_timeout_ms", "open_timeout_ms"];
+    let limits = [
+        "first_byte_timeout_ms",
+        "sasl_timeout_ms",
+        "open_timeout_ms",
+    ];
     let sets: Vec<String> = limits.iter().map(|l| format!("limits.{l}=200")).collect();
     let flags: Vec<&str> = sets.iter().flat_map(|s| ["--set", s.as_str()]).collect();
     let broker = Broker::start(dir.path(), &flags);
@@ -253,11 +318,26 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
     let mut peer = Peer::new(&broker);
     peer.log_in().open(&OPEN);
     peer.frame(FrameKind::Amqp, |out| {
-        Begin { incoming_window: u32::MAX, outgoing_window: 100, handle_max: 10, ..Begin::default() }.encode(out);
+        Begin {
+            incoming_window: u32::MAX,
+            outgoing_window: 100,
+            handle_max: 10,
+            ..Begin::default()
+        }
+        .encode(out);
     });
     peer.frame(FrameKind::Amqp, |out| {
-        let source = Source { address: Some("q"), ..Source::default() };
-        Attach { name: "glutton", role: Role::Receiver, source: Some(source), ..Attach::default() }.encode(out);
+        let source = Source {
+            address: Some("q"),
+            ..Source::default()
+        };
+        Attach {
+            name: "glutton",
+            role: Role::Receiver,
+            source: Some(source),
+            ..Attach::default()
+        }
+        .encode(out);
     });
     peer.frame(FrameKind::Amqp, |out| {
         let flow = Flow {
@@ -281,7 +361,10 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
     assert!(settled && acquired < 500, "{acquired} of 1000 taken");
     for n in 0..20 {
         broker.done(&["send", "other", &format!("{n}")]);
-        assert_eq!(broker.done(&["receive", "other", "--count", "1"]), format!("{n}\n"));
+        assert_eq!(
+            broker.done(&["receive", "other", "--count", "1"]),
+            format!("{n}\n")
+        );
     }
     let grown = resident_kib(&broker).saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more");
@@ -299,8 +382,17 @@ fn messages_and_frames_over_the_limit_are_told_with_limit_and_value() {
         put_descriptor(out, 0x11);
         put_binary(out, &[0; 5000]);
     });
-    let answer = Peer::new(&broker).log_in().open(&OPEN).say(&large).hang_up().rest();
-    assert!(contains(&answer, "amqp:connection:framing-error"), "{}", answer.escape_ascii());
+    let answer = Peer::new(&broker)
+        .log_in()
+        .open(&OPEN)
+        .say(&large)
+        .hang_up()
+        .rest();
+    assert!(
+        contains(&answer, "amqp:connection:framing-error"),
+        "{}",
+        answer.escape_ascii()
+    );
     assert!(contains(&answer, "4096"), "{}", answer.escape_ascii());
     broker.done(&["send", "q", "--size", "100000"]);
 }
@@ -315,10 +407,15 @@ fn out_of_descriptors_is_survived() {
         common::BIN,
         dir = dir.path().display()
     );
-    let broker = Broker::spawn(std::process::Command::new("sh").arg("-c").arg(script), &ready);
+    let broker = Broker::spawn(
+        std::process::Command::new("sh").arg("-c").arg(script),
+        &ready,
+    );
     let address = broker.amqp();
     // All of them are connected as far as they know: the system's backlog has those that the broker cannot accept.
-    let peers: Vec<_> = (0..100).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    let peers: Vec<_> = (0..100)
+        .map(|_| TcpStream::connect(&address).unwrap())
+        .collect();
     let mut first = &peers[0];
     first.write_all(&SASL_PROTOCOL_HEADER).unwrap();
     first.read_exact(&mut [0; 8]).unwrap();

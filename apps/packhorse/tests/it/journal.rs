@@ -14,33 +14,64 @@ pub(crate) const SMALL: [&str; 2] = ["--set", "data.segment_bytes=1MiB"];
 
 /// Runs `packhorse journal` in a directory. Returns the exit code, standard output and standard error.
 pub(crate) fn journal(dir: &Path, line: &str) -> (i32, String, String) {
-    let output = packhorse().current_dir(dir).arg("journal").args(line.split(' ')).output().unwrap();
-    let [out, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    let output = packhorse()
+        .current_dir(dir)
+        .arg("journal")
+        .args(line.split(' '))
+        .output()
+        .unwrap();
+    let [out, error] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     (output.status.code().unwrap(), out, error)
 }
 
 pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(120), "still waiting until {what}");
-        #[expect(clippy::disallowed_methods, reason = "polls another process, with a deadline")]
+        assert!(
+            started.elapsed() < Duration::from_secs(120),
+            "still waiting until {what}"
+        );
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "polls another process, with a deadline"
+        )]
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let paths = fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     paths
-        .flat_map(|path| if path.is_dir() { files(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() })
+        .flat_map(|path| {
+            if path.is_dir() {
+                files(&path)
+            } else {
+                [(path.clone(), fs::read(path).unwrap())].into()
+            }
+        })
         .collect()
 }
 
 /// Overwrites the stored bytes at `offset` from `text`.
 pub(crate) fn damage(data: &Path, text: &str, offset: i64, with: &[u8]) {
-    let find = |bytes: &[u8]| bytes.windows(text.len()).position(|window| window == text.as_bytes());
-    let (path, at) =
-        files(&data.join("journal")).into_iter().find_map(|(path, bytes)| Some((path, find(&bytes)?))).unwrap();
-    fs::File::options().write(true).open(path).unwrap().write_all_at(with, (at as i64 + offset) as u64).unwrap();
+    let find = |bytes: &[u8]| {
+        bytes
+            .windows(text.len())
+            .position(|window| window == text.as_bytes())
+    };
+    let (path, at) = files(&data.join("journal"))
+        .into_iter()
+        .find_map(|(path, bytes)| Some((path, find(&bytes)?)))
+        .unwrap();
+    fs::File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(with, (at as i64 + offset) as u64)
+        .unwrap();
 }
 
 #[test]
@@ -50,48 +81,101 @@ fn a_damaged_body_is_named_and_everything_else_is_salvaged() {
     let broker = Broker::start(dir, &SMALL);
     let queue = "bills\u{202e}";
     for body in ["first", "<second>", "third"] {
-        broker.done(&["send", queue, body, "--property", &format!("_AMQ_DUPL_ID={}", &body[1..4])]);
+        broker.done(&[
+            "send",
+            queue,
+            body,
+            "--property",
+            &format!("_AMQ_DUPL_ID={}", &body[1..4]),
+        ]);
     }
     broker.done(&["tx", "prepare", "1:aa:bb", "--send", "later=prepared"]);
     for verb in ["verify data", "dump data", "salvage data --to new/data"] {
         let (code, _, error) = journal(dir, verb);
-        assert!(code == 66 && error.contains("in use") && !dir.join("new").exists(), "{error}");
+        assert!(
+            code == 66 && error.contains("in use") && !dir.join("new").exists(),
+            "{error}"
+        );
     }
     broker.kill();
-    assert_eq!(journal(dir, "verify data").1, "no damage: 4 messages in 2 queues, 1 in-doubt branch\n");
+    assert_eq!(
+        journal(dir, "verify data").1,
+        "no damage: 4 messages in 2 queues, 1 in-doubt branch\n"
+    );
 
     damage(&data, "<second>", 1, b"S");
     let before = files(&data);
     let (code, out, error) = journal(dir, "verify data");
-    assert!(code == 65 && out.contains(r#"lost: queue "bills\u{202e}", sequence 2"#), "{out}");
-    assert!(error.contains("packhorse journal salvage data --to"), "{error}");
+    assert!(
+        code == 65 && out.contains(r#"lost: queue "bills\u{202e}", sequence 2"#),
+        "{out}"
+    );
+    assert!(
+        error.contains("packhorse journal salvage data --to"),
+        "{error}"
+    );
     let (code, out, _) = journal(dir, "dump data --json");
-    let lines: Vec<Value> = out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let states: Vec<_> = lines.iter().map(|line| line["state"].as_str().unwrap()).collect();
+    let lines: Vec<Value> = out
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let states: Vec<_> = lines
+        .iter()
+        .map(|line| line["state"].as_str().unwrap())
+        .collect();
     assert_eq!(
         (code, states, &lines[3]["xid"]),
-        (65, vec!["stored", "damaged", "stored", "prepared"], &json!("1:aa:bb"))
+        (
+            65,
+            vec!["stored", "damaged", "stored", "prepared"],
+            &json!("1:aa:bb")
+        )
     );
-    assert!(lines[2]["message"]["body"].to_string().contains("third"), "{out}");
+    assert!(
+        lines[2]["message"]["body"].to_string().contains("third"),
+        "{out}"
+    );
     assert!(!journal(dir, "dump data").1.contains('\u{202e}'));
     let (_, out, _) = journal(dir, "dump data --queue later");
-    assert_eq!(out.split_whitespace().skip(6).collect::<Vec<_>>()[..3], ["later", "-", "prepared"]);
+    assert_eq!(
+        out.split_whitespace().skip(6).collect::<Vec<_>>()[..3],
+        ["later", "-", "prepared"]
+    );
     assert_eq!(out.lines().count(), 2);
-    for mistake in ["dump data --queue none", "salvage data --to data/new", "salvage data --to ."] {
+    for mistake in [
+        "dump data --queue none",
+        "salvage data --to data/new",
+        "salvage data --to .",
+    ] {
         assert_eq!(journal(dir, mistake).0, 1, "{mistake}");
     }
     let (code, _, error) = journal(dir, "verify .");
-    assert!(code == 65 && error.contains("name the data directory"), "{error}");
+    assert!(
+        code == 65 && error.contains("name the data directory"),
+        "{error}"
+    );
     let (code, out, _) = journal(dir, "salvage data --to new/data --json");
     let lost = json!([{ "queue": queue, "xid": null, "first": 2, "last": 2, "count": 1 }]);
-    assert_eq!((code, &serde_json::from_str::<Value>(&out).unwrap()["lost"]), (65, &lost));
+    assert_eq!(
+        (code, &serde_json::from_str::<Value>(&out).unwrap()["lost"]),
+        (65, &lost)
+    );
     assert!(files(&data) == before, "the source was changed");
 
     let broker = Broker::start(&dir.join("new"), &SMALL);
-    broker.done(&["send", queue, "a duplicate", "--property", "_AMQ_DUPL_ID=irs"]);
+    broker.done(&[
+        "send",
+        queue,
+        "a duplicate",
+        "--property",
+        "_AMQ_DUPL_ID=irs",
+    ]);
     broker.done(&["tx", "commit", "1:aa:bb", "--reason", "test"]);
     assert_eq!(broker.done(&["receive", queue]), "first\nthird\n");
-    assert_eq!(broker.done(&["receive", "later", "--count", "1"]), "prepared\n");
+    assert_eq!(
+        broker.done(&["receive", "later", "--count", "1"]),
+        "prepared\n"
+    );
 }
 
 #[test]
@@ -100,11 +184,20 @@ fn a_store_with_a_gap_is_refused_and_its_salvage_keeps_the_users_and_a_subscript
     let (dir, data) = (dir.path(), dir.path().join("data"));
     let login = |broker: &Broker, line: &str| {
         let mut command = broker.command(&line.split(' ').collect::<Vec<_>>());
-        let output = command.envs([("PACKHORSE_USER", "admin"), ("PACKHORSE_PASSWORD", "hunter2")]).output().unwrap();
+        let output = command
+            .envs([
+                ("PACKHORSE_USER", "admin"),
+                ("PACKHORSE_PASSWORD", "hunter2"),
+            ])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    let broker = start_with_flags(dir, "--set data.segment_bytes=1MiB --set data.checkpoint_interval_ms=1h");
+    let broker = start_with_flags(
+        dir,
+        "--set data.segment_bytes=1MiB --set data.checkpoint_interval_ms=1h",
+    );
     for line in [
         "send orders before",
         "receive topic://prices --subscription mine",
@@ -117,46 +210,91 @@ fn a_store_with_a_gap_is_refused_and_its_salvage_keeps_the_users_and_a_subscript
     damage(&data, "mine", 0, b"xxxx");
     let (code, said) = refused(serve(dir, &[]));
     assert!(
-        code == Some(65) && said.contains("packhorse journal verify") && said.contains("packhorse journal salvage"),
+        code == Some(65)
+            && said.contains("packhorse journal verify")
+            && said.contains("packhorse journal salvage"),
         "{said}"
     );
 
     let (code, out, _) = journal(dir, "salvage data --to new/data");
-    assert!(code == 65 && out.contains("missing: block") && out.contains("delivered again"), "{out}");
-    let substitute = out.split('"').find(|word| word.starts_with("salvaged.")).expect(&out);
+    assert!(
+        code == 65 && out.contains("missing: block") && out.contains("delivered again"),
+        "{out}"
+    );
+    let substitute = out
+        .split('"')
+        .find(|word| word.starts_with("salvaged."))
+        .expect(&out);
     let broker = Broker::start(&dir.join("new"), &SMALL);
-    assert!(!broker.run(&["queue", "list"]).status.success(), "the broker needs a login");
-    assert_eq!(login(&broker, "receive orders --count 2"), "before\nafter\n");
-    assert_eq!(login(&broker, &format!("receive {substitute} --count 1")), "news\n");
+    assert!(
+        !broker.run(&["queue", "list"]).status.success(),
+        "the broker needs a login"
+    );
+    assert_eq!(
+        login(&broker, "receive orders --count 2"),
+        "before\nafter\n"
+    );
+    assert_eq!(
+        login(&broker, &format!("receive {substitute} --count 1")),
+        "news\n"
+    );
 }
 
 #[test]
 fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = std::process::Command::new("/bin/sh");
-    let flags = [SMALL[0], SMALL[1], "--set", "data.scrub_interval_ms=100", "--ready-file", "ready.json"];
-    command.args(["-c", r#"exec "$@" 2>>log"#, "sh", crate::common::BIN]).args(serve(dir.path(), &flags).get_args());
-    let broker = Broker::spawn(command.current_dir(&dir).env_clear(), &dir.path().join("ready.json"));
+    let flags = [
+        SMALL[0],
+        SMALL[1],
+        "--set",
+        "data.scrub_interval_ms=100",
+        "--ready-file",
+        "ready.json",
+    ];
+    command
+        .args(["-c", r#"exec "$@" 2>>log"#, "sh", crate::common::BIN])
+        .args(serve(dir.path(), &flags).get_args());
+    let broker = Broker::spawn(
+        command.current_dir(&dir).env_clear(),
+        &dir.path().join("ready.json"),
+    );
     let url = format!("http://{}", broker.http());
     for body in ["first", "<second>"] {
         broker.done(&["send", "orders", body]);
     }
     let status = || get(&url, "/api/v1/status");
-    wait_until("the scrub has read something", || status()["scrub"]["read_bytes"] != 0);
+    wait_until("the scrub has read something", || {
+        status()["scrub"]["read_bytes"] != 0
+    });
     assert_eq!(status()["alarms"], json!([]));
 
     damage(&dir.path().join("data"), "<second>", 1, b"S");
-    wait_until("the alarm is raised", || status()["alarms"][0]["code"] == "disk-damage");
+    wait_until("the alarm is raised", || {
+        status()["alarms"][0]["code"] == "disk-damage"
+    });
     let passes = status()["scrub"]["passes"].as_u64().unwrap();
-    wait_until("another pass has ended", || status()["scrub"]["passes"].as_u64() > Some(passes + 1));
+    wait_until("another pass has ended", || {
+        status()["scrub"]["passes"].as_u64() > Some(passes + 1)
+    });
     assert!(get_text(&url, "/metrics").contains("\npackhorse_scrub_damaged_messages 1\n"));
     broker.done(&["message", "delete", "orders", "2"]);
     wait_until("the alarm has ended", || status()["alarms"] == json!([]));
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
     let log = fs::read_to_string(dir.path().join("log")).unwrap();
-    assert_eq!(log.matches(r#"queue "orders", sequence 2;"#).count(), 1, "{log}");
+    assert_eq!(
+        log.matches(r#"queue "orders", sequence 2;"#).count(),
+        1,
+        "{log}"
+    );
 
-    let broker = Broker::start(dir.path(), &[SMALL[0], SMALL[1], "--set", "data.scrub_bytes_per_second=0"]);
-    assert_eq!(get(&format!("http://{}", broker.http()), "/api/v1/status")["scrub"], Value::Null);
+    let broker = Broker::start(
+        dir.path(),
+        &[SMALL[0], SMALL[1], "--set", "data.scrub_bytes_per_second=0"],
+    );
+    assert_eq!(
+        get(&format!("http://{}", broker.http()), "/api/v1/status")["scrub"],
+        Value::Null
+    );
 }

@@ -24,20 +24,36 @@ fn stall(address: &str, openings: [&str; 3]) -> Vec<TcpStream> {
 #[test]
 fn http_connections_without_a_login_give_way() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = start_with_flags(dir.path(), "--set http.max_connections=4 --set auth.failure_delay_ms=5s");
+    let broker = start_with_flags(
+        dir.path(),
+        "--set http.max_connections=4 --set auth.failure_delay_ms=5s",
+    );
     let guess = "GET /metrics HTTP/1.1\r\nauthorization: Basic YTpi\r\n\r\n";
     let _stalled = stall(&broker.http(), ["", "GET /healthz HTTP/1.1\r\n\r\n", guess]);
-    assert_eq!(call(&broker, &[basic("admin")], "GET", "/api/v1/status", "").0, 200);
+    assert_eq!(
+        call(&broker, &[basic("admin")], "GET", "/api/v1/status", "").0,
+        200
+    );
 }
 
 #[test]
 fn amqp_connections_without_a_login_give_way_and_others_stay() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_flags(dir.path(), "--set amqp.max_connections=8");
-    let mut receiver =
-        broker.command(&["receive", "q", "--count=1", "--timeout=5m", "--user", "admin", "--password", "hunter2"]);
+    let mut receiver = broker.command(&[
+        "receive",
+        "q",
+        "--count=1",
+        "--timeout=5m",
+        "--user",
+        "admin",
+        "--password",
+        "hunter2",
+    ]);
     let receiver = receiver.stdout(Stdio::piped()).spawn().unwrap();
-    wait_until(|| call(&broker, &[basic("admin")], "GET", "/api/v1/queues/q", "").1["consumers"] == 1);
+    wait_until(|| {
+        call(&broker, &[basic("admin")], "GET", "/api/v1/queues/q", "").1["consumers"] == 1
+    });
     let _stalled = stall(&broker.amqp(), ["", "AM", "AMQP\x03\x01\0\0"]);
     // On a slow machine the sender can use up its own grace.
     wait_until(|| online(&broker, "admin", "send q x").is_ok());
@@ -51,7 +67,9 @@ fn a_guess_is_logged_even_if_its_client_hangs_up() {
     let broker = start_with_flags(dir.path(), "--log-level warn");
     wait_until(|| {
         let _guess = begin_login(&broker, "PLAIN", "\0ghost\0guess");
-        assert!(login_answer(begin_login(&broker, "PLAIN", "\0admin\0hunter2")).ends_with(&[0x50, 0]));
+        assert!(
+            login_answer(begin_login(&broker, "PLAIN", "\0admin\0hunter2")).ends_with(&[0x50, 0])
+        );
         log(dir.path()).contains("login from 127.0.0.1 refused: wrong credentials")
     });
 }
@@ -60,10 +78,19 @@ fn a_guess_is_logged_even_if_its_client_hangs_up() {
 fn the_audit_shows_known_parameters_at_every_log_level() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_flags(dir.path(), "--log-level error");
-    call(&broker, &[basic("admin")], "DELETE", "/api/v1/queues/q?password=hunter2&force=true", "");
+    call(
+        &broker,
+        &[basic("admin")],
+        "DELETE",
+        "/api/v1/queues/q?password=hunter2&force=true",
+        "",
+    );
     wait_until(|| log(dir.path()).ends_with("query=\"force=true\"\n"));
     let log = log(dir.path());
-    assert!(log.lines().count() == 1 && !log.contains("hunter2"), "{log}");
+    assert!(
+        log.lines().count() == 1 && !log.contains("hunter2"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -74,22 +101,51 @@ fn errors_quote_no_part_of_a_long_password_or_a_key() {
         let mut command = packhorse();
         command.current_dir(&dir).args(arguments);
         let (_, error) = refused(command);
-        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+        assert!(
+            error.contains(expected) && !error.contains("hunter2"),
+            "{error}"
+        );
     };
-    for value in [format!("'{url}'"), format!("{{ url = '{url}' }}"), url.clone()] {
+    for value in [
+        format!("'{url}'"),
+        format!("{{ url = '{url}' }}"),
+        url.clone(),
+    ] {
         fs::write(dir.path().join("p.toml"), format!("cluster.join = {value}")).unwrap();
         check(&["config", "check", "p.toml"], "p.toml:1");
     }
-    check(&["config", "show", "--set", &format!("cluster.join={url}")], "without credentials");
-    check(&["config", "show", "--tls-key", "-----BEGIN KEY-----\nhunter2"], "give the path of a file");
+    check(
+        &["config", "show", "--set", &format!("cluster.join={url}")],
+        "without credentials",
+    );
+    check(
+        &[
+            "config",
+            "show",
+            "--tls-key",
+            "-----BEGIN KEY-----\nhunter2",
+        ],
+        "give the path of a file",
+    );
 }
 
 #[test]
 fn a_short_cluster_secret_and_a_missing_administrator_cause_warnings() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_flags(dir.path(), "--cluster main --set cluster.secret=short");
-    online(&broker, "admin", &format!("user set admin --role user --data {}/data", dir.path().display())).unwrap();
-    for warning in ["cluster.secret has fewer than 16 bytes", "no user is an administrator"] {
+    online(
+        &broker,
+        "admin",
+        &format!(
+            "user set admin --role user --data {}/data",
+            dir.path().display()
+        ),
+    )
+    .unwrap();
+    for warning in [
+        "cluster.secret has fewer than 16 bytes",
+        "no user is an administrator",
+    ] {
         wait_until(|| log(dir.path()).contains(warning));
     }
 }

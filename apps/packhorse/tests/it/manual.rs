@@ -21,8 +21,14 @@ pub(crate) fn blocks(page: &str) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut lines = page.lines();
     while let Some(line) = lines.next() {
-        let Some(language) = line.strip_prefix("```") else { continue };
-        let inside: Vec<String> = lines.by_ref().take_while(|line| *line != "```").map(str::to_string).collect();
+        let Some(language) = line.strip_prefix("```") else {
+            continue;
+        };
+        let inside: Vec<String> = lines
+            .by_ref()
+            .take_while(|line| *line != "```")
+            .map(str::to_string)
+            .collect();
         match language {
             "sh" => blocks.push(Block::Typed(inside)),
             "text" => blocks.push(Block::Printed(inside.join("\n"))),
@@ -57,7 +63,9 @@ pub(crate) fn plain(text: &str) -> Vec<Vec<String>> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let mut out = Vec::new();
         for (n, word) in words.iter().enumerate() {
-            let counts_time = words.get(n + 1).is_some_and(|unit| ["s", "min", "h"].contains(unit));
+            let counts_time = words
+                .get(n + 1)
+                .is_some_and(|unit| ["s", "min", "h"].contains(unit));
             let number = word.parse::<u64>().is_ok();
             if number && counts_time {
                 out.push("AGE".to_string());
@@ -71,7 +79,10 @@ pub(crate) fn plain(text: &str) -> Vec<Vec<String>> {
         }
         out
     };
-    text.lines().map(line).filter(|words| !words.is_empty()).collect()
+    text.lines()
+        .map(line)
+        .filter(|words| !words.is_empty())
+        .collect()
 }
 
 /// Runs the shell blocks of a page on free ports. Returns the number of lines run and the output of the last block.
@@ -99,7 +110,11 @@ pub(crate) fn walk(page: &str, shards: &str) -> (usize, String) {
                     }
                 }
             }
-            Block::Printed(text) => assert_eq!(plain(&printed), plain(&text), "with {shards} shards\n{printed}"),
+            Block::Printed(text) => assert_eq!(
+                plain(&printed),
+                plain(&text),
+                "with {shards} shards\n{printed}"
+            ),
         }
     }
     (run, printed)
@@ -123,7 +138,10 @@ fn the_tour_prints_what_it_shows() {
 
 #[test]
 fn the_troubleshooting_guide_prints_what_it_shows() {
-    let (run, _) = walk(include_str!("../../../../docs/operate/troubleshooting.md"), "2");
+    let (run, _) = walk(
+        include_str!("../../../../docs/operate/troubleshooting.md"),
+        "2",
+    );
     assert!(run >= 10, "the page has {run} command lines only");
 }
 
@@ -131,8 +149,14 @@ fn the_troubleshooting_guide_prints_what_it_shows() {
 fn the_guide_to_topics_prints_what_it_shows() {
     let (run, metrics) = walk(include_str!("../../../../docs/topics.md"), "2");
     assert!(run >= 10, "the page has {run} command lines only");
-    for line in ["packhorse_topics 1", "packhorse_topic_published_total{topic=\"prices.eu\"} 1"] {
-        assert!(metrics.lines().any(|metric| metric == line), "{line}: {metrics}");
+    for line in [
+        "packhorse_topics 1",
+        "packhorse_topic_published_total{topic=\"prices.eu\"} 1",
+    ] {
+        assert!(
+            metrics.lines().any(|metric| metric == line),
+            "{line}: {metrics}"
+        );
     }
 }
 
@@ -141,9 +165,16 @@ fn the_page_for_operators_is_true() {
     for shards in ["1", "2"] {
         let (run, printed) = walk(IN_DOUBT, shards);
         assert!(run >= 15, "the page has {run} command lines only");
-        for (name, _) in IN_DOUBT.split("`packhorse_").skip(1).filter_map(|text| text.split_once(['`', '{'])) {
+        for (name, _) in IN_DOUBT
+            .split("`packhorse_")
+            .skip(1)
+            .filter_map(|text| text.split_once(['`', '{']))
+        {
             let alarm = name == "alarm";
-            assert!(alarm || printed.contains(&format!("\npackhorse_{name} ")), "no metric packhorse_{name}");
+            assert!(
+                alarm || printed.contains(&format!("\npackhorse_{name} ")),
+                "no metric packhorse_{name}"
+            );
         }
     }
 }
@@ -152,8 +183,18 @@ fn settings(mut command: Command) -> BTreeMap<String, Value> {
     let output = command.args(["config", "show", "--json"]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let entry = |setting: &Value| (setting["name"].as_str().unwrap().to_string(), setting["value"].clone());
-    shown["settings"].as_array().unwrap().iter().map(entry).collect()
+    let entry = |setting: &Value| {
+        (
+            setting["name"].as_str().unwrap().to_string(),
+            setting["value"].clone(),
+        )
+    };
+    shown["settings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(entry)
+        .collect()
 }
 
 #[test]
@@ -161,30 +202,54 @@ fn the_reference_pages_are_current() {
     for (subject, page) in [
         ("cli", include_str!("../../../../docs/reference/cli.md")),
         ("settings", CONFIGURATION),
-        ("metrics", include_str!("../../../../docs/reference/metrics.md")),
+        (
+            "metrics",
+            include_str!("../../../../docs/reference/metrics.md"),
+        ),
         ("http", include_str!("../../../../docs/reference/http.md")),
     ] {
-        let generated = packhorse().args(["reference", subject]).output().unwrap().stdout;
+        let generated = packhorse()
+            .args(["reference", subject])
+            .output()
+            .unwrap()
+            .stdout;
         let (_, committed) = page.split_once("-->\n").unwrap();
-        assert!(committed.as_bytes() == generated, "the {subject} reference is outdated: run `cargo xtask codegen`");
+        assert!(
+            committed.as_bytes() == generated,
+            "the {subject} reference is outdated: run `cargo xtask codegen`"
+        );
     }
 }
 
 /// Every setting is documented, and setting each one to its documented default changes nothing.
 #[test]
 fn what_is_said_of_settings_is_so() {
-    let documented: BTreeMap<&str, &str> =
-        CONFIGURATION.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).collect();
+    let documented: BTreeMap<&str, &str> = CONFIGURATION
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split_once("` | "))
+        .collect();
     let defaults = settings(packhorse());
-    assert_eq!(Vec::from_iter(documented.keys()), Vec::from_iter(defaults.keys()));
+    assert_eq!(
+        Vec::from_iter(documented.keys()),
+        Vec::from_iter(defaults.keys())
+    );
     let mut command = packhorse();
     for (name, cells) in documented {
-        if let Some((default, _)) = cells.strip_prefix('`').and_then(|cells| cells.split_once('`')) {
-            command.env(format!("PACKHORSE_{}", name.replace('.', "__").to_uppercase()), default);
+        if let Some((default, _)) = cells
+            .strip_prefix('`')
+            .and_then(|cells| cells.split_once('`'))
+        {
+            command.env(
+                format!("PACKHORSE_{}", name.replace('.', "__").to_uppercase()),
+                default,
+            );
         } else {
-            let unset =
-                cells.starts_with("none ") && [Value::from(""), Value::Array(Vec::new())].contains(&defaults[name]);
-            assert!(unset || name == "broker.shards", "{name} has no documented default");
+            let unset = cells.starts_with("none ")
+                && [Value::from(""), Value::Array(Vec::new())].contains(&defaults[name]);
+            assert!(
+                unset || name == "broker.shards",
+                "{name} has no documented default"
+            );
         }
     }
     assert_eq!(settings(command), defaults);
@@ -192,8 +257,17 @@ fn what_is_said_of_settings_is_so() {
 
 #[test]
 fn uncommenting_the_configuration_template_changes_nothing() {
-    let template = String::from_utf8(packhorse().args(["config", "template"]).output().unwrap().stdout).unwrap();
-    let lines = template.lines().filter_map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')));
+    let template = String::from_utf8(
+        packhorse()
+            .args(["config", "template"])
+            .output()
+            .unwrap()
+            .stdout,
+    )
+    .unwrap();
+    let lines = template
+        .lines()
+        .filter_map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')));
     let (lines, defaults) = (Vec::from_iter(lines), settings(packhorse()));
     assert_eq!(lines.len(), defaults.len());
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -25,7 +25,18 @@ fn send_sets_the_group_and_the_correlation_id() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     broker.done(&["send", "q", "other"]);
-    broker.done(&["send", "q", "wanted", "--group", "g", "--correlation-id", "7"]);
+    broker.done(&[
+        "send",
+        "q",
+        "wanted",
+        "--group",
+        "g",
+        "--correlation-id",
+        "7",
+    ]);
     let selector = "JMSXGroupID = 'g' AND JMSCorrelationID = '7'";
-    assert_eq!(broker.done(&["receive", "q?exclusive=true", "--selector", selector]), "wanted\n");
+    assert_eq!(
+        broker.done(&["receive", "q?exclusive=true", "--selector", selector]),
+        "wanted\n"
+    );
 }

@@ -9,7 +9,10 @@ use std::time::Duration;
 fn assert_metrics(broker: &Broker, expected: &[&str]) -> String {
     let metrics = get_text(&format!("http://{}", broker.http()), "/metrics");
     for line in expected {
-        assert!(metrics.contains(&format!("\npackhorse_{line}\n")), "{line}\n{metrics}");
+        assert!(
+            metrics.contains(&format!("\npackhorse_{line}\n")),
+            "{line}\n{metrics}"
+        );
     }
     metrics
 }
@@ -23,7 +26,11 @@ fn the_label_limit_prefers_stuck_queues_and_totals_survive_deletion() {
         broker.done(&["receive", queue, "--count", count, "--timeout", "60s"]);
     }
     broker.done(&["send", "stuck\"", "text"]);
-    let totals = ["queue_depth 1", "queue_enqueued_total 9", "queue_acknowledgement_latency_seconds_count 8"];
+    let totals = [
+        "queue_depth 1",
+        "queue_enqueued_total 9",
+        "queue_acknowledgement_latency_seconds_count 8",
+    ];
     let details = [
         "queues_omitted 1",
         r#"queue_detail_depth{queue="stuck\"",role="work"} 1"#,
@@ -38,34 +45,71 @@ fn the_label_limit_prefers_stuck_queues_and_totals_survive_deletion() {
 /// Answers one request. Returns its head and body.
 fn collect(mut stream: &TcpStream, status: u16) -> (Vec<String>, Value) {
     let mut reader = BufReader::new(stream);
-    let head = Vec::from_iter(reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
-    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap();
+    let head = Vec::from_iter(
+        reader
+            .by_ref()
+            .lines()
+            .map(Result::unwrap)
+            .take_while(|line| !line.is_empty()),
+    );
+    let length = head
+        .iter()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
+        .unwrap();
     let body = serde_json::from_reader(reader.take(length)).unwrap();
-    stream.write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: 2\r\n\r\n{{}}").as_bytes()).unwrap();
+    stream
+        .write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: 2\r\n\r\n{{}}").as_bytes())
+        .unwrap();
     (head, body)
 }
 
 #[test]
 fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
-    let (dir, collector) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
-    let endpoint = format!("--set=traces.endpoint=http://{}", collector.local_addr().unwrap());
+    let (dir, collector) = (
+        tempfile::tempdir().unwrap(),
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    let endpoint = format!(
+        "--set=traces.endpoint=http://{}",
+        collector.local_addr().unwrap()
+    );
     let (sender, requests) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         collect(&collector.accept().unwrap().0, 503);
-        collector.incoming().try_for_each(|stream| sender.send(collect(&stream.unwrap(), 200)))
+        collector
+            .incoming()
+            .try_for_each(|stream| sender.send(collect(&stream.unwrap(), 200)))
     });
-    let broker = Broker::start(dir.path(), &["--shards=2", &endpoint, "--set=traces.headers=X-Key=a%20b"]);
+    let broker = Broker::start(
+        dir.path(),
+        &["--shards=2", &endpoint, "--set=traces.headers=X-Key=a%20b"],
+    );
     let (trace, parent) = ("0a".repeat(16), "0b".repeat(8));
     for flags in ["00", "invalid", "01"] {
-        broker.done(&["send", "orders", "text", "--property", &format!("traceparent=00-{trace}-{parent}-{flags}")]);
+        broker.done(&[
+            "send",
+            "orders",
+            "text",
+            "--property",
+            &format!("traceparent=00-{trace}-{parent}-{flags}"),
+        ]);
     }
     broker.done(&["receive", "orders", "--count", "3", "--timeout", "60s"]);
     let mut names = Vec::new();
     while names.len() < 2 {
         let (head, body) = requests.recv_timeout(Duration::from_secs(120)).unwrap();
-        assert!(head[0].starts_with("POST /v1/traces ") && head.contains(&"x-key: a b".into()), "{head:?}");
-        for span in body["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap() {
-            assert!(span["traceId"] == *trace && span["parentSpanId"] == *parent, "{span}");
+        assert!(
+            head[0].starts_with("POST /v1/traces ") && head.contains(&"x-key: a b".into()),
+            "{head:?}"
+        );
+        for span in body["resourceSpans"][0]["scopeSpans"][0]["spans"]
+            .as_array()
+            .unwrap()
+        {
+            assert!(
+                span["traceId"] == *trace && span["parentSpanId"] == *parent,
+                "{span}"
+            );
             names.push(span["name"].clone());
         }
     }
@@ -75,8 +119,17 @@ fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
 #[test]
 fn invalid_trace_settings_are_refused_without_showing_secrets() {
     let dir = tempfile::tempdir().unwrap();
-    for setting in ["--set=traces.headers=hunter2", "--set=traces.endpoint=http://me:hunter2@127.0.0.1"] {
-        let (code, error) = refused(serve(dir.path(), &["--set=traces.endpoint=127.0.0.1:0", setting]));
-        assert!(code == Some(64) && error.contains("must be") && !error.contains("hunter2"), "{error}");
+    for setting in [
+        "--set=traces.headers=hunter2",
+        "--set=traces.endpoint=http://me:hunter2@127.0.0.1",
+    ] {
+        let (code, error) = refused(serve(
+            dir.path(),
+            &["--set=traces.endpoint=127.0.0.1:0", setting],
+        ));
+        assert!(
+            code == Some(64) && error.contains("must be") && !error.contains("hunter2"),
+            "{error}"
+        );
     }
 }

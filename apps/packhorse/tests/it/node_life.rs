@@ -11,14 +11,26 @@ const ADMIN: [&str; 2] = ["--set", "auth.admin_password=secret"];
 fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
     let seed = seed.map(Broker::amqp);
     let mut flags = vec!["--node", node, "--cluster", "shop", "--shards", "2"];
-    flags.extend(["--set", "cluster.secret=a secret of the cluster", "--set", "auth.failure_delay_ms=0"]);
-    flags.extend(seed.iter().flat_map(|seed| ["--join", seed]).chain(more.iter().copied()));
+    flags.extend([
+        "--set",
+        "cluster.secret=a secret of the cluster",
+        "--set",
+        "auth.failure_delay_ms=0",
+    ]);
+    flags.extend(
+        seed.iter()
+            .flat_map(|seed| ["--join", seed])
+            .chain(more.iter().copied()),
+    );
     std::fs::create_dir_all(dir.join(node)).unwrap();
     Broker::start(&dir.join(node), &flags)
 }
 
 fn readiness(broker: &Broker) -> String {
-    get(&format!("http://{}", broker.http()), "/readyz")["code"].as_str().unwrap_or("ready").into()
+    get(&format!("http://{}", broker.http()), "/readyz")["code"]
+        .as_str()
+        .unwrap_or("ready")
+        .into()
 }
 
 fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
@@ -35,11 +47,20 @@ fn done(command: &mut Command) -> String {
 
 fn admin(broker: &Broker, line: &str) -> String {
     let mut command = broker.command(&Vec::from_iter(line.split(' ')));
-    done(command.env("PACKHORSE_USER", "admin").env("PACKHORSE_PASSWORD", "secret"))
+    done(
+        command
+            .env("PACKHORSE_USER", "admin")
+            .env("PACKHORSE_PASSWORD", "secret"),
+    )
 }
 
 fn offline(dir: &Path, node: &str, line: &str) {
-    done(packhorse().args(line.split(' ')).arg("--data").arg(dir.join(node).join("data")));
+    done(
+        packhorse()
+            .args(line.split(' '))
+            .arg("--data")
+            .arg(dir.join(node).join("data")),
+    );
 }
 
 #[test]
@@ -47,7 +68,10 @@ fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, file) = (dir.path(), dir.path().join("b/data/users.toml"));
     let a = joined(dir, "a", None, &ADMIN);
-    let (b, c) = (joined(dir, "b", Some(&a), &[]), joined(dir, "c", Some(&a), &ADMIN));
+    let (b, c) = (
+        joined(dir, "b", Some(&a), &[]),
+        joined(dir, "c", Some(&a), &ADMIN),
+    );
     admin(&a, "send q x");
     assert!(!b.run(&["receive", "q"]).status.success());
     admin(&c, "user add ann --no-password");
@@ -59,7 +83,12 @@ fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
     assert!(!admin(&a, "status").contains("ALARM"));
     drop((a, b, c));
     for is_deleted in [false, true] {
-        if is_deleted { std::fs::remove_file(&file) } else { std::fs::write(&file, &old) }.unwrap();
+        if is_deleted {
+            std::fs::remove_file(&file)
+        } else {
+            std::fs::write(&file, &old)
+        }
+        .unwrap();
         let b = start(dir, "b", None, &[]);
         assert!(!b.run(&["receive", "q"]).status.success());
         let users = admin(&b, "user list");
@@ -78,8 +107,12 @@ fn users_from_before_the_cluster_stay_on_their_node_until_resolved() {
     offline(dir, "a", "user add ann --no-password");
     let a = joined(dir, "a", None, &ADMIN);
     let b = joined(dir, "b", Some(&a), &ADMIN);
-    crate::database::until("the conflict", || admin(&b, "cluster catalog").contains("ann"));
-    assert!(!admin(&b, "cluster catalog").contains("admin") && !admin(&b, "user list").contains("ann"));
+    crate::database::until("the conflict", || {
+        admin(&b, "cluster catalog").contains("ann")
+    });
+    assert!(
+        !admin(&b, "cluster catalog").contains("admin") && !admin(&b, "user list").contains("ann")
+    );
     admin(&b, "cluster resolve --from a");
     assert!(admin(&b, "user list").contains("ann"));
 }
@@ -97,7 +130,11 @@ fn a_broker_whose_administrator_differs_stays_out_until_that_user_is_removed() {
     assert_eq!(readiness(&b), "definition-conflict");
     assert!(admin(&a, "user list").contains("admin"));
     let mut status = b.command(&["cluster", "status"]);
-    let status = done(status.env("PACKHORSE_USER", "admin").env("PACKHORSE_PASSWORD", "its own"));
+    let status = done(
+        status
+            .env("PACKHORSE_USER", "admin")
+            .env("PACKHORSE_PASSWORD", "its own"),
+    );
     assert!(status.contains("user \"admin\""), "{status}");
 
     offline(dir, "b", "user add keeper --role admin --no-password");
@@ -105,7 +142,12 @@ fn a_broker_whose_administrator_differs_stays_out_until_that_user_is_removed() {
     crate::database::until("the join", || readiness(&b) == "ready");
     crate::database::until("the users", || {
         let mut list = b.command(&["user", "list"]);
-        list.env("PACKHORSE_USER", "admin").env("PACKHORSE_PASSWORD", "secret").output().unwrap().status.success()
+        list.env("PACKHORSE_USER", "admin")
+            .env("PACKHORSE_PASSWORD", "secret")
+            .output()
+            .unwrap()
+            .status
+            .success()
     });
     assert!(admin(&a, "user list").contains("admin"));
 }
@@ -125,10 +167,17 @@ fn a_broker_with_the_same_first_administrator_joins_and_locks_nobody_out() {
 
 #[test]
 fn a_guest_of_a_node_that_has_not_joined_defines_nothing() {
-    let (dir, seed) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let (dir, seed) = (
+        tempfile::tempdir().unwrap(),
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
     let seed = seed.local_addr().unwrap().to_string();
     let b = start(dir.path(), "b", None, &["--join", &seed]);
-    for line in ["user add eve --no-password", "queue create q", &format!("bridge add out --peer {seed} --include q")] {
+    for line in [
+        "user add eve --no-password",
+        "queue create q",
+        &format!("bridge add out --peer {seed} --include q"),
+    ] {
         let (_, said) = refused(b.command(&Vec::from_iter(line.split(' '))));
         assert!(said.contains("has not caught up"), "{said}");
     }
@@ -143,13 +192,30 @@ fn neither_a_copy_nor_a_removed_node_serves_clients() {
     done(Command::new("cp").current_dir(dir).args(["-r", "b", "c"]));
     let b = joined(dir, "b", Some(&a), &[]);
     let copy = start(dir, "c", Some(&a), &[]);
-    assert!(refused(copy.command(&["receive", "q"])).1.contains("is a copy"));
-    assert_eq!([&a, &b, &copy].map(readiness), ["ready", "ready", "copied-directory"]);
-    assert_eq!(a.done(&["cluster", "remove", "b", "--timeout", "2min"]), "node b is removed and can be stopped\n");
+    assert!(
+        refused(copy.command(&["receive", "q"]))
+            .1
+            .contains("is a copy")
+    );
+    assert_eq!(
+        [&a, &b, &copy].map(readiness),
+        ["ready", "ready", "copied-directory"]
+    );
+    assert_eq!(
+        a.done(&["cluster", "remove", "b", "--timeout", "2min"]),
+        "node b is removed and can be stopped\n"
+    );
     b.kill();
     let b = start(dir, "b", Some(&a), &[]);
-    assert!(refused(b.command(&["send", "q", "y"])).1.contains("was removed"));
-    assert_eq!((&*readiness(&b), &*a.done(&["receive", "q", "--count", "1"])), ("node-removed", "x\n"));
+    assert!(
+        refused(b.command(&["send", "q", "y"]))
+            .1
+            .contains("was removed")
+    );
+    assert_eq!(
+        (&*readiness(&b), &*a.done(&["receive", "q", "--count", "1"])),
+        ("node-removed", "x\n")
+    );
 }
 
 #[test]
@@ -159,7 +225,9 @@ fn a_graceful_shutdown_frees_the_client_ids_of_one_of_two_nodes() {
     let b = joined(dir.path(), "b", Some(&a), &stomp);
     let connect = |node: &Broker| {
         let mut socket = TcpStream::connect(node.facts["stomp"][0].as_str().unwrap()).unwrap();
-        socket.write_all(b"CONNECT\naccept-version:1.2\nclient-id:app\n\n\0").unwrap();
+        socket
+            .write_all(b"CONNECT\naccept-version:1.2\nclient-id:app\n\n\0")
+            .unwrap();
         let mut command = String::new();
         BufReader::new(&socket).read_line(&mut command).unwrap();
         (socket, command)
@@ -181,5 +249,8 @@ fn queues_get_homes_while_the_oldest_node_is_shut_down() {
     assert_eq!(a.wait(), Some(0));
     b.done(&["queue", "create", "q", "--home", "auto"]);
     b.done(&["send", "q", "x"]);
-    assert_eq!(b.done(&["receive", "q", "--count", "1", "--timeout", "1m"]), "x\n");
+    assert_eq!(
+        b.done(&["receive", "q", "--count", "1", "--timeout", "1m"]),
+        "x\n"
+    );
 }

@@ -16,7 +16,9 @@ mod translation;
 use crate::common::Broker;
 use crate::manual::words;
 use crate::users::{call, wait_until};
-use packhorse_client::{AckMode, ConnectOptions, Connection, Consumer, ConsumerOptions, Delivery, Message, Session};
+use packhorse_client::{
+    AckMode, ConnectOptions, Connection, Consumer, ConsumerOptions, Delivery, Message, Session,
+};
 use serde_json::Value;
 use std::process::Output;
 use std::time::Duration;
@@ -40,7 +42,10 @@ impl Rig {
     }
 
     fn start_in(dir: TempDir, flags: &[&str]) -> Rig {
-        Rig { broker: Broker::start(dir.path(), &[&["--shards", "2"], flags].concat()), dir }
+        Rig {
+            broker: Broker::start(dir.path(), &[&["--shards", "2"], flags].concat()),
+            dir,
+        }
     }
 
     fn crash(self) -> Rig {
@@ -49,7 +54,12 @@ impl Rig {
     }
 
     fn output(&self, line: &str) -> Output {
-        self.broker.command(&[]).args(words(line)).current_dir(&self.dir).output().unwrap()
+        self.broker
+            .command(&[])
+            .args(words(line))
+            .current_dir(&self.dir)
+            .output()
+            .unwrap()
     }
 
     #[track_caller]
@@ -68,7 +78,8 @@ impl Rig {
     fn assert_refused(&self, line: &str, expected: &str) {
         let output = self.output(line);
         assert!(
-            output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(expected),
+            output.status.code() == Some(1)
+                && String::from_utf8_lossy(&output.stderr).contains(expected),
             "{line}: {output:?}"
         );
     }
@@ -83,7 +94,13 @@ impl Rig {
 
     #[track_caller]
     fn import(&self, queue: &str, messages: impl IntoIterator<Item = Value>) {
-        self.write("input", messages.into_iter().map(|message| message.to_string() + "\n").collect::<String>());
+        self.write(
+            "input",
+            messages
+                .into_iter()
+                .map(|message| message.to_string() + "\n")
+                .collect::<String>(),
+        );
         self.run(&format!("queue import {queue} input"));
     }
 
@@ -111,9 +128,17 @@ impl Rig {
 
     async fn client(&self, id: &str, mode: AckMode) -> Client {
         let options = ConnectOptions::new(format!("amqp://{}", self.broker.amqp())).unwrap();
-        let connection =
-            options.client_id(id).reconnect(false).connect_timeout(Duration::from_secs(120)).connect().await.unwrap();
-        Client { session: connection.session_with(mode).await.unwrap(), connection }
+        let connection = options
+            .client_id(id)
+            .reconnect(false)
+            .connect_timeout(Duration::from_secs(120))
+            .connect()
+            .await
+            .unwrap();
+        Client {
+            session: connection.session_with(mode).await.unwrap(),
+            connection,
+        }
     }
 
     async fn worker(&self) -> Client {
@@ -123,12 +148,22 @@ impl Rig {
 
 impl Client {
     async fn send(&self, queue: &str, message: Message) {
-        self.session.producer(queue).await.unwrap().send(message).await.unwrap();
+        self.session
+            .producer(queue)
+            .await
+            .unwrap()
+            .send(message)
+            .await
+            .unwrap();
     }
 
     /// Takes one message, and leaves the consumer without credit.
     async fn take(&self, queue: &str) -> (Consumer, Delivery) {
-        let consumer = self.session.consumer_with(queue, ConsumerOptions::new().prefetch(0)).await.unwrap();
+        let consumer = self
+            .session
+            .consumer_with(queue, ConsumerOptions::new().prefetch(0))
+            .await
+            .unwrap();
         let delivery = consumer.receive().await.unwrap();
         (consumer, delivery)
     }

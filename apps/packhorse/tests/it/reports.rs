@@ -2,7 +2,8 @@
 
 use crate::common::{Broker, get_text, packhorse};
 use packhorse_broker::{
-    Alarm, Command, ListPage, QueueReport, Refusal, RefusalKind, Reply, ShardReport, TxPage, TxReport, TxState, View,
+    Alarm, Command, ListPage, QueueReport, Refusal, RefusalKind, Reply, ShardReport, TxPage,
+    TxReport, TxState, View,
 };
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
 use packhorse_model::{QueueId, ShardId, TxnId};
@@ -24,16 +25,29 @@ fn api(shard: impl Fn(Command) -> Reply + Send + Sync + 'static) -> (Server, Str
     });
     let node = Arc::new(Node::new("test".into(), serde_json::Value::Null));
     node.enter(Phase::Ready);
-    (Server::start(listener, gateway, node, HttpLimits::default()).unwrap(), url)
+    (
+        Server::start(listener, gateway, node, HttpLimits::default()).unwrap(),
+        url,
+    )
 }
 
 fn printed(url: &str, line: &str) -> String {
-    let output = packhorse().args(line.split(' ')).args(["--url", url]).output().unwrap();
+    let output = packhorse()
+        .args(line.split(' '))
+        .args(["--url", url])
+        .output()
+        .unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
 fn alarm(code: &'static str, text: &str) -> Reply {
-    Reply::Shard(Box::new(ShardReport { alarms: vec![Alarm { code, text: text.into() }], ..ShardReport::default() }))
+    Reply::Shard(Box::new(ShardReport {
+        alarms: vec![Alarm {
+            code,
+            text: text.into(),
+        }],
+        ..ShardReport::default()
+    }))
 }
 
 #[test]
@@ -41,7 +55,9 @@ fn queue_list_takes_one_request_per_thousand_queues() {
     const QUEUES: usize = 10_000;
     let (request, requests) = mpsc::channel();
     let (server, url) = api(move |command| {
-        let Command::QueueList { after, limit } = command else { panic!("{command:?}") };
+        let Command::QueueList { after, limit } = command else {
+            panic!("{command:?}")
+        };
         request.send(()).unwrap();
         let first = after.map_or(0, |name| name.parse::<usize>().unwrap() + 1);
         let report = |n| QueueReport {
@@ -58,7 +74,13 @@ fn queue_list_takes_one_request_per_thousand_queues() {
             more: first + limit < QUEUES,
         })
     });
-    assert!(printed(&url, "queue list").lines().skip(1).map(|row| row[..5].parse::<usize>().unwrap()).eq(0..QUEUES));
+    assert!(
+        printed(&url, "queue list")
+            .lines()
+            .skip(1)
+            .map(|row| row[..5].parse::<usize>().unwrap())
+            .eq(0..QUEUES)
+    );
     assert_eq!(requests.try_iter().count(), QUEUES / 1000);
     server.stop();
 }
@@ -68,7 +90,11 @@ fn text_from_a_peer_is_escaped() {
     const TEXT: &str = "a\nforged\r\x1b[2J\u{9b}\u{202e}\u{2028}";
     let transaction = || TxReport {
         view: View {
-            txn: TxnId { run: 1, number: 1, home: ShardId(0) },
+            txn: TxnId {
+                run: 1,
+                number: 1,
+                home: ShardId(0),
+            },
             xid: None,
             state: TxState::Associated,
             age_ms: 0,
@@ -86,13 +112,24 @@ fn text_from_a_peer_is_escaped() {
     };
     let (server, url) = api(move |command| match command {
         Command::Status => alarm("link-takeover", TEXT),
-        Command::TxLocals { .. } | Command::TxList { .. } => {
-            Reply::Transactions(TxPage { transactions: vec![transaction()], next: None })
-        }
+        Command::TxLocals { .. } | Command::TxList { .. } => Reply::Transactions(TxPage {
+            transactions: vec![transaction()],
+            next: None,
+        }),
         Command::TxShow { .. } => Reply::Transaction(Box::new(transaction())),
-        _ => Reply::Refused(Refusal { kind: RefusalKind::Conflict, code: "in-use", detail: TEXT.into() }),
+        _ => Reply::Refused(Refusal {
+            kind: RefusalKind::Conflict,
+            code: "in-use",
+            detail: TEXT.into(),
+        }),
     });
-    for line in ["tx list --local", "tx list", "tx show 1:aa:", "status", "queue delete q"] {
+    for line in [
+        "tx list --local",
+        "tx list",
+        "tx show 1:aa:",
+        "status",
+        "queue delete q",
+    ] {
         let text = printed(&url, line);
         assert!(
             text.contains(r"a\nforged\r\u{1b}[2J\u{9b}\u{202e}\u{2028}") && !text.contains('\x1b'),
@@ -107,8 +144,14 @@ fn alarms_appear_in_status_and_metrics() {
     for code in ["disk-full", "link-takeover", "queue-limit"] {
         let (server, url) = api(move |_| alarm(code, "advice"));
         assert!(printed(&url, "status").contains(&format!("\nALARM {code} ")));
-        assert!(printed(&url, "status --json").contains(&format!(r#"[{{"code":"{code}","text":"advice"}}]"#)));
-        assert!(get_text(&url, "/metrics").contains(&format!("\npackhorse_alarm{{code=\"{code}\"}} 1\n")));
+        assert!(
+            printed(&url, "status --json")
+                .contains(&format!(r#"[{{"code":"{code}","text":"advice"}}]"#))
+        );
+        assert!(
+            get_text(&url, "/metrics")
+                .contains(&format!("\npackhorse_alarm{{code=\"{code}\"}} 1\n"))
+        );
         server.stop();
     }
 }
@@ -119,19 +162,46 @@ fn send_says_why_it_waits_and_resumes() {
     let broker = Broker::start(dir.path(), &[]);
     let (server, disk_full) = api(|_| alarm("disk-full", "no space left"));
     let senders = [
-        ("a", Some(broker.http()), "queue a is full (max_messages = 1)"),
+        (
+            "a",
+            Some(broker.http()),
+            "queue a is full (max_messages = 1)",
+        ),
         ("b", None, "queue b is full or the data disk is full"),
         ("c", Some(disk_full), "no space left"),
     ]
     .map(|(queue, url, reason)| {
-        broker.done(&["queue", "create", queue, "--max-messages", "1", "--full", "block"]);
+        broker.done(&[
+            "queue",
+            "create",
+            queue,
+            "--max-messages",
+            "1",
+            "--full",
+            "block",
+        ]);
         let mut send = broker.command(&["send", queue, "x", "--count", "5"]);
-        send.env_remove("PACKHORSE_URL").envs(url.map(|url| ("PACKHORSE_URL", url)));
-        (queue, send.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap(), reason)
+        send.env_remove("PACKHORSE_URL")
+            .envs(url.map(|url| ("PACKHORSE_URL", url)));
+        (
+            queue,
+            send.stdout(Stdio::null())
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap(),
+            reason,
+        )
     });
     for (queue, mut sender, reason) in senders {
-        assert!(BufReader::new(sender.stderr.take().unwrap()).lines().any(|line| line.unwrap().contains(reason)));
-        assert_eq!(broker.done(&["receive", queue, "--count", "5"]), "x\n".repeat(5));
+        assert!(
+            BufReader::new(sender.stderr.take().unwrap())
+                .lines()
+                .any(|line| line.unwrap().contains(reason))
+        );
+        assert_eq!(
+            broker.done(&["receive", queue, "--count", "5"]),
+            "x\n".repeat(5)
+        );
         assert!(sender.wait().unwrap().success());
     }
     server.stop();

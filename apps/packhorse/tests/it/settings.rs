@@ -11,7 +11,10 @@ use std::process::Command;
 /// A command that runs in `dir`, with `dir/home` as the home directory.
 fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = packhorse();
-    command.current_dir(dir).env("HOME", dir.join("home")).args(args);
+    command
+        .current_dir(dir)
+        .env("HOME", dir.join("home"))
+        .args(args);
     command
 }
 
@@ -19,7 +22,13 @@ fn shown(command: &mut Command, name: &str) -> Value {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-    document["settings"].as_array().unwrap().iter().find(|s| s["name"] == name).unwrap()["value"].clone()
+    document["settings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|s| s["name"] == name)
+        .unwrap()["value"]
+        .clone()
 }
 
 fn check(dir: &Path, file: impl AsRef<[u8]>) -> (Option<i32>, String) {
@@ -31,7 +40,18 @@ fn check(dir: &Path, file: impl AsRef<[u8]>) -> (Option<i32>, String) {
 fn start(dir: &Path, file: &str) -> Broker {
     let (code, errors) = check(dir, file);
     assert_eq!(code, Some(0), "{errors}");
-    let mut serve = command(dir, &["serve", "--config", "p.toml", "--ready-file", "ready.json", "--http", ":0"]);
+    let mut serve = command(
+        dir,
+        &[
+            "serve",
+            "--config",
+            "p.toml",
+            "--ready-file",
+            "ready.json",
+            "--http",
+            ":0",
+        ],
+    );
     if !file.contains("amqp.listen") {
         serve.args(["--listen", "localhost:0", "--log-level", "WARN"]);
     }
@@ -58,7 +78,10 @@ fn flags_environment_and_file_accept_the_same_spellings() {
     ] {
         fs::write(dir.path().join("p.toml"), format!("{name} = {text:?}")).unwrap();
         let variable = format!("PACKHORSE_{}", name.to_uppercase().replace('.', "__"));
-        assert_eq!(shown(show().args(["--set", &format!("{name}={text}")]), name), expected);
+        assert_eq!(
+            shown(show().args(["--set", &format!("{name}={text}")]), name),
+            expected
+        );
         assert_eq!(shown(show().env(variable, text), name), expected);
         assert_eq!(shown(show().args(["--config", "p.toml"]), name), expected);
     }
@@ -68,10 +91,18 @@ fn flags_environment_and_file_accept_the_same_spellings() {
 fn files_saved_on_windows_are_read() {
     let dir = tempfile::tempdir().unwrap();
     let text = "\u{feff}[broker]\r\nname = \"grüße\"\r\n";
-    let utf16 = |encode: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(encode).collect::<Vec<u8>>();
-    for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+    let utf16 =
+        |encode: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(encode).collect::<Vec<u8>>();
+    for bytes in [
+        text.into(),
+        utf16(u16::to_le_bytes),
+        utf16(u16::to_be_bytes),
+    ] {
         fs::write(dir.path().join("p.toml"), bytes).unwrap();
-        let mut show = command(dir.path(), &["config", "show", "--json", "--config", "p.toml"]);
+        let mut show = command(
+            dir.path(),
+            &["config", "show", "--json", "--config", "p.toml"],
+        );
         assert_eq!(shown(&mut show, "broker.name"), "grüße");
     }
 }
@@ -81,34 +112,67 @@ fn check_refuses_what_cannot_start_and_says_why() {
     let dir = tempfile::tempdir().unwrap();
     for (file, expected) in [
         ("data.segment_bytes = 1", "must be 1048576 to 4294963200"),
-        ("data.segment_bytes = '4GiB'", "must be 1048576 to 4294963200"),
-        ("data.segment_bytes = 10MB", "write data.segment_bytes = \"10MB\""),
+        (
+            "data.segment_bytes = '4GiB'",
+            "must be 1048576 to 4294963200",
+        ),
+        (
+            "data.segment_bytes = 10MB",
+            "write data.segment_bytes = \"10MB\"",
+        ),
         ("broker.shards\u{a0}= 1", "invisible character U+00A0"),
-        (&format!("broker.name = '{}'", "n".repeat(256)), "must be at most 255 bytes, got 256"),
+        (
+            &format!("broker.name = '{}'", "n".repeat(256)),
+            "must be at most 255 bytes, got 256",
+        ),
         ("broker.shards = 70000", "must be 1 to 64"),
-        ("limits.idle_timeout_ms = '10MB'", "must be a duration from 0 to 86400000 ms"),
-        ("broker.shards = 8\ntransactions.max_memory_bytes = '1MiB'", "must be 8388608 to"),
+        (
+            "limits.idle_timeout_ms = '10MB'",
+            "must be a duration from 0 to 86400000 ms",
+        ),
+        (
+            "broker.shards = 8\ntransactions.max_memory_bytes = '1MiB'",
+            "must be 8388608 to",
+        ),
         ("http.listen = 5672", "must differ from amqp.listen"),
         ("data.dir = 'p.toml'", "must be a writable directory"),
         ("data.dir = 'p.toml/data'", "must be a writable directory"),
         ("data.dir = \"a\\u0000b\"", "must be a writable directory"),
-        ("ready.file = 'missing/ready.json'", "must be a writable directory"),
+        (
+            "ready.file = 'missing/ready.json'",
+            "must be a writable directory",
+        ),
         ("ready.file = '.'", "must be a regular file"),
         ("ready.file = 'packhorse-data'", "must be a regular file"),
-        ("ready.file = 'packhorse-data/STORE'", "must not be one of the store's files"),
+        (
+            "ready.file = 'packhorse-data/STORE'",
+            "must not be one of the store's files",
+        ),
     ] {
         let (code, errors) = check(dir.path(), file);
-        assert!(code == Some(64) && errors.contains(expected), "{file}: {code:?} {errors}");
+        assert!(
+            code == Some(64) && errors.contains(expected),
+            "{file}: {code:?} {errors}"
+        );
     }
-    assert_eq!(check(dir.path(), "ready.file = 'packhorse-data/ready.json'").0, Some(0));
-    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "the check creates nothing");
+    assert_eq!(
+        check(dir.path(), "ready.file = 'packhorse-data/ready.json'").0,
+        Some(0)
+    );
+    assert_eq!(
+        fs::read_dir(&dir).unwrap().count(),
+        1,
+        "the check creates nothing"
+    );
 }
 
 #[test]
 fn unusual_values_that_pass_the_check_start() {
     let dir = tempfile::tempdir().unwrap();
     let name = "n".repeat(255);
-    let file = format!("data.segment_bytes = 10000000\namqp.listen = '[::ffff:127.0.0.1]:0'\nbroker.name = '{name}'");
+    let file = format!(
+        "data.segment_bytes = 10000000\namqp.listen = '[::ffff:127.0.0.1]:0'\nbroker.name = '{name}'"
+    );
     let broker = start(dir.path(), &file);
     broker.done(&["send", "q", "hello"]);
     assert_eq!(broker.done(&["receive", "q", "--count", "1"]), "hello\n");
@@ -118,20 +182,25 @@ fn unusual_values_that_pass_the_check_start() {
 fn every_number_starts_at_both_ends_of_its_range() {
     // All minimums, all maximums, and both alternations.
     for at_maximum in [[false, false], [true, true], [false, true], [true, false]] {
-        let ranges = SETTINGS.iter().filter_map(|setting| Some((setting.name, setting.kind.range()?)));
-        let lines = ranges.zip(at_maximum.iter().cycle()).map(|((name, (min, max)), &at_maximum)| {
-            let value = match name {
-                // The largest segment would write gigabytes.
-                "data.segment_bytes" => min + u64::from(at_maximum),
-                // Enough for the largest number of shards.
-                "transactions.max_memory_bytes" if !at_maximum => 64 * min,
-                // A watermark above the free space would refuse the new queue.
-                "data.min_free_bytes" => min + u64::from(at_maximum),
-                _ if at_maximum => max,
-                _ => min,
-            };
-            format!("{name} = {value}\n")
-        });
+        let ranges = SETTINGS
+            .iter()
+            .filter_map(|setting| Some((setting.name, setting.kind.range()?)));
+        let lines =
+            ranges
+                .zip(at_maximum.iter().cycle())
+                .map(|((name, (min, max)), &at_maximum)| {
+                    let value = match name {
+                        // The largest segment would write gigabytes.
+                        "data.segment_bytes" => min + u64::from(at_maximum),
+                        // Enough for the largest number of shards.
+                        "transactions.max_memory_bytes" if !at_maximum => 64 * min,
+                        // A watermark above the free space would refuse the new queue.
+                        "data.min_free_bytes" => min + u64::from(at_maximum),
+                        _ if at_maximum => max,
+                        _ => min,
+                    };
+                    format!("{name} = {value}\n")
+                });
         let dir = tempfile::tempdir().unwrap();
         let broker = start(dir.path(), &lines.collect::<String>());
         broker.done(&["queue", "create", "q"]);
@@ -143,19 +212,37 @@ fn every_number_starts_at_both_ends_of_its_range() {
 #[test]
 fn an_ignored_variable_is_reported_with_the_right_name() {
     let dir = tempfile::tempdir().unwrap();
-    let name = |setting: &str, separator| format!("PACKHORSE_{}", setting.to_uppercase().replace('.', separator));
-    let mut typos: Vec<_> = SETTINGS.iter().map(|s| (name(s.name, "_"), name(s.name, "__"))).collect();
+    let name = |setting: &str, separator| {
+        format!(
+            "PACKHORSE_{}",
+            setting.to_uppercase().replace('.', separator)
+        )
+    };
+    let mut typos: Vec<_> = SETTINGS
+        .iter()
+        .map(|s| (name(s.name, "_"), name(s.name, "__")))
+        .collect();
     typos.extend(
         ["PACKHORSE_DATA", "PACKHORSE_DATADIR", "packhorse_data__dir"]
             .map(|typo| (typo.into(), name("data.dir", "__"))),
     );
     let mut show = command(dir.path(), &["config", "show"]);
     show.envs(typos.iter().map(|(typo, _)| (typo, "1")));
-    show.envs(["PACKHORSE_URL", "PACKHORSE_AMQP", "PACKHORSE_SERVICE_HOST"].map(|unrelated| (unrelated, "1")));
+    show.envs(
+        ["PACKHORSE_URL", "PACKHORSE_AMQP", "PACKHORSE_SERVICE_HOST"]
+            .map(|unrelated| (unrelated, "1")),
+    );
     let (code, errors) = refused(show);
-    assert_eq!((code, errors.lines().count()), (Some(0), typos.len()), "{errors}");
+    assert_eq!(
+        (code, errors.lines().count()),
+        (Some(0), typos.len()),
+        "{errors}"
+    );
     for (typo, right) in typos {
-        assert!(errors.contains(&format!("{typo} is ignored; did you mean {right}?")), "{typo}: {errors}");
+        assert!(
+            errors.contains(&format!("{typo} is ignored; did you mean {right}?")),
+            "{typo}: {errors}"
+        );
     }
 }
 
@@ -168,7 +255,11 @@ fn a_tilde_is_the_home_directory_unless_a_store_is_at_the_literal_path() {
     assert!(home.join("ph/STORE").exists() && !literal.exists());
 
     fs::rename(&home, &literal).unwrap();
-    assert!(check(dir.path(), file).1.contains("taken literally as ./~/ph: a store already exists there"));
+    assert!(
+        check(dir.path(), file)
+            .1
+            .contains("taken literally as ./~/ph: a store already exists there")
+    );
     assert_eq!(start(dir.path(), file).facts["messages"], 1);
     assert!(!home.exists());
 }
@@ -176,14 +267,19 @@ fn a_tilde_is_the_home_directory_unless_a_store_is_at_the_literal_path() {
 #[test]
 fn max_queues_refuses_only_new_queues() {
     let dir = tempfile::tempdir().unwrap();
-    let file = |limit| format!("limits.max_queues = {limit}\nbroker.shards = 2\ndata.segment_bytes = '1MiB'");
+    let file = |limit| {
+        format!("limits.max_queues = {limit}\nbroker.shards = 2\ndata.segment_bytes = '1MiB'")
+    };
     let broker = start(dir.path(), &file(2));
     broker.done(&["send", "a", "x"]);
     broker.done(&["queue", "create", "b"]);
     for args in [["send", "c", "x"], ["queue", "create", "c"]] {
         let output = broker.run(&args);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("limits.max_queues is 2"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("limits.max_queues is 2"),
+            "{output:?}"
+        );
     }
     assert!(broker.done(&["status", "--json"]).contains("queue-limit"));
     broker.done(&["queue", "delete", "b"]);
@@ -201,18 +297,47 @@ fn a_misplaced_database_url_is_refused_without_its_password() {
     let dir = tempfile::tempdir().unwrap();
     let url = "postgres://u:hunter2@127.0.0.1:1/d";
     for (args, advice) in [
-        (&["serve", "--listen", ":0", "--http", ":0", "--data", url][..], "--store"),
-        (&["config", "show", "--data", "host=h password=hunter2"], "--store"),
-        (&["user", "add", "ann", "--no-password", "--data", url], "--store"),
-        (&["config", "show", "--store", "postgres://u@127.0.0.1:1/d&password=hunter2"], "misplaced"),
-        (&["config", "show", "--store", url, "--node", ""], "must not be empty"),
+        (
+            &["serve", "--listen", ":0", "--http", ":0", "--data", url][..],
+            "--store",
+        ),
+        (
+            &["config", "show", "--data", "host=h password=hunter2"],
+            "--store",
+        ),
+        (
+            &["user", "add", "ann", "--no-password", "--data", url],
+            "--store",
+        ),
+        (
+            &[
+                "config",
+                "show",
+                "--store",
+                "postgres://u@127.0.0.1:1/d&password=hunter2",
+            ],
+            "misplaced",
+        ),
+        (
+            &["config", "show", "--store", url, "--node", ""],
+            "must not be empty",
+        ),
     ] {
         let output = command(dir.path(), args).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(64) && printed.contains(advice), "{args:?}: {printed}");
+        assert!(
+            output.status.code() == Some(64) && printed.contains(advice),
+            "{args:?}: {printed}"
+        );
         assert!(!printed.contains("hunter2"), "{printed}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    let (code, warning) = refused(command(dir.path(), &["config", "show", "--store", url, "--data", "old"]));
-    assert!(code == Some(0) && warning.contains("--data old is ignored"), "{warning}");
+    let (code, warning) = refused(command(
+        dir.path(),
+        &["config", "show", "--store", url, "--data", "old"],
+    ));
+    assert!(
+        code == Some(0) && warning.contains("--data old is ignored"),
+        "{warning}"
+    );
 }

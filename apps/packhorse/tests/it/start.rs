@@ -13,9 +13,17 @@ fn last(said: &str) -> &str {
 #[test]
 fn a_ready_broker_tells_its_facts_and_stops_in_order() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--listen", "127.0.0.1:0", "--listen", "127.0.0.2:0"]);
+    let broker = Broker::start(
+        dir.path(),
+        &["--listen", "127.0.0.1:0", "--listen", "127.0.0.2:0"],
+    );
     let facts = &broker.facts;
-    let amqp: Vec<_> = facts["amqp"].as_array().unwrap().iter().map(|a| a.as_str().unwrap()).collect();
+    let amqp: Vec<_> = facts["amqp"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|a| a.as_str().unwrap())
+        .collect();
     assert_eq!(amqp.len(), 2);
     assert!(amqp[1].starts_with("127.0.0.2:") && !amqp[1].ends_with(":0"));
     for address in &amqp {
@@ -27,7 +35,10 @@ fn a_ready_broker_tells_its_facts_and_stops_in_order() {
     assert!(ms.is_u64());
     assert_eq!(
         broker.line,
-        format!("ready amqp={} http={http} data={data} messages=0 recovery_ms={ms}\n", amqp.join(","))
+        format!(
+            "ready amqp={} http={http} data={data} messages=0 recovery_ms={ms}\n",
+            amqp.join(",")
+        )
     );
     assert_eq!(facts["messages"], 0);
     assert_eq!(facts["version"], env!("CARGO_PKG_VERSION"));
@@ -66,9 +77,14 @@ fn a_port_in_use_is_71_with_address_and_advice() {
         let dir = tempfile::tempdir().unwrap();
         let (code, said) = refused(serve(dir.path(), &[flag, &address]));
         assert_eq!(code, Some(71), "{said}");
-        let sentence = format!("cannot listen on {address} for {what}: the port is in use; stop what listens there");
+        let sentence = format!(
+            "cannot listen on {address} for {what}: the port is in use; stop what listens there"
+        );
         assert!(last(&said).contains(&sentence), "{said}");
-        assert!(!dir.path().join("data").exists(), "nothing was made before the ports were known to be free");
+        assert!(
+            !dir.path().join("data").exists(),
+            "nothing was made before the ports were known to be free"
+        );
     }
 }
 
@@ -78,7 +94,10 @@ fn a_data_directory_in_use_is_66_with_directory_and_advice() {
     let broker = Broker::start(dir.path(), &[]);
     let (code, said) = refused(serve(dir.path(), &[]));
     assert_eq!(code, Some(66), "{said}");
-    assert!(last(&said).contains(&dir.path().join("data").display().to_string()), "{said}");
+    assert!(
+        last(&said).contains(&dir.path().join("data").display().to_string()),
+        "{said}"
+    );
     assert!(last(&said).contains("in use"), "{said}");
     // The first one is not disturbed.
     broker.done(&["status"]);
@@ -103,7 +122,15 @@ fn a_data_directory_of_another_format_is_65_and_stays_untouched() {
 #[test]
 fn a_disk_that_refuses_is_70() {
     let mut command = packhorse();
-    command.args(["serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data", "/dev/null/data"]);
+    command.args([
+        "serve",
+        "--listen",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--data",
+        "/dev/null/data",
+    ]);
     let (code, said) = refused(command);
     assert_eq!(code, Some(70), "{said}");
     assert!(last(&said).contains("/dev/null/data"), "{said}");
@@ -134,7 +161,10 @@ fn no_room_for_a_start_is_70() {
 fn a_write_that_fails_later_is_70_and_what_was_confirmed_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     // Segments fit, the file of a large message does not.
-    let broker = Broker::spawn(&mut with_small_files(dir.path(), 70 << 10), &dir.path().join("ready.json"));
+    let broker = Broker::spawn(
+        &mut with_small_files(dir.path(), 70 << 10),
+        &dir.path().join("ready.json"),
+    );
     broker.done(&["send", "q", "kept"]);
     let output = broker.run(&["send", "q", "--size", "100000000"]);
     assert!(matches!(output.status.code(), Some(1 | 3)), "{output:?}");
@@ -152,18 +182,37 @@ fn a_wrong_configuration_is_64_with_place_and_rule() {
     for (flags, sentence) in [
         (
             &with_file[..],
-            format!("{}:2: unknown setting limits.max_link; did you mean limits.max_links?", file.display()),
+            format!(
+                "{}:2: unknown setting limits.max_link; did you mean limits.max_links?",
+                file.display()
+            ),
         ),
         (
             &["--listen", "0.0.0.0:0"],
-            "listening beyond loopback needs a configured user; run `packhorse user add admin".into(),
+            "listening beyond loopback needs a configured user; run `packhorse user add admin"
+                .into(),
         ),
         (&["--http", "[::]:0"], "listening beyond loopback".into()),
-        (&["--listen", "localhost:port"], "must be a list of ADDRESS:PORT".into()),
-        (&["--shards", "65"], "flag --shards 65: broker.shards = 65: must be 1 to 64".into()),
-        (&["--set", "nonsense"], "write --set SECTION.KEY=VALUE".into()),
-        (&["--config", "/nowhere.toml"], "cannot read the configuration file /nowhere.toml".into()),
-        (&["--log-format", "xml"], "must be one of human, json".into()),
+        (
+            &["--listen", "localhost:port"],
+            "must be a list of ADDRESS:PORT".into(),
+        ),
+        (
+            &["--shards", "65"],
+            "flag --shards 65: broker.shards = 65: must be 1 to 64".into(),
+        ),
+        (
+            &["--set", "nonsense"],
+            "write --set SECTION.KEY=VALUE".into(),
+        ),
+        (
+            &["--config", "/nowhere.toml"],
+            "cannot read the configuration file /nowhere.toml".into(),
+        ),
+        (
+            &["--log-format", "xml"],
+            "must be one of human, json".into(),
+        ),
     ] {
         let (code, said) = refused(serve(dir.path(), flags));
         assert_eq!(code, Some(64), "{flags:?}: {said}");
@@ -196,12 +245,20 @@ fn json_logs_are_json_to_the_last_line() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let (code, said) = refused(serve(dir.path(), &["--log-format", "json", "--http", &address]));
+    let (code, said) = refused(serve(
+        dir.path(),
+        &["--log-format", "json", "--http", &address],
+    ));
     assert_eq!(code, Some(71));
-    let lines: Vec<Value> =
-        said.lines().map(|l| serde_json::from_str(l).unwrap_or_else(|e| panic!("{e}: {l}"))).collect();
+    let lines: Vec<Value> = said
+        .lines()
+        .map(|l| serde_json::from_str(l).unwrap_or_else(|e| panic!("{e}: {l}")))
+        .collect();
     let last = lines.last().unwrap();
-    assert_eq!((&last["level"], &last["exit_code"]), (&json!("ERROR"), &json!(71)));
+    assert_eq!(
+        (&last["level"], &last["exit_code"]),
+        (&json!("ERROR"), &json!(71))
+    );
     assert!(last["message"].as_str().unwrap().contains("cannot listen"));
 }
 
@@ -209,7 +266,11 @@ fn json_logs_are_json_to_the_last_line() {
 fn the_effective_configuration_is_shown_with_origins_offline_and_online() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("p.toml");
-    std::fs::write(&file, "[limits]\nmax_links = 7\nmax_sessions = 8\n[broker]\nname = \"mule\"\n").unwrap();
+    std::fs::write(
+        &file,
+        "[limits]\nmax_links = 7\nmax_sessions = 8\n[broker]\nname = \"mule\"\n",
+    )
+    .unwrap();
     let mut show = packhorse();
     show.args(["config", "show", "--json", "--shards", "2", "--config"])
         .arg(&file)
@@ -218,12 +279,21 @@ fn the_effective_configuration_is_shown_with_origins_offline_and_online() {
     let of = |document: &Value, name: &str| {
         let all = document["settings"].as_array().unwrap();
         let one = all.iter().find(|s| s["name"] == name).unwrap();
-        (one["value"].clone(), one["origin"].as_str().unwrap().to_string())
+        (
+            one["value"].clone(),
+            one["origin"].as_str().unwrap().to_string(),
+        )
     };
     assert_eq!(of(&offline, "limits.max_links"), (json!(7), "file".into()));
-    assert_eq!(of(&offline, "limits.max_sessions"), (json!(9), "environment".into()));
+    assert_eq!(
+        of(&offline, "limits.max_sessions"),
+        (json!(9), "environment".into())
+    );
     assert_eq!(of(&offline, "broker.shards"), (json!(2), "flag".into()));
-    assert_eq!(of(&offline, "queues.delivery_limit"), (json!(10), "default".into()));
+    assert_eq!(
+        of(&offline, "queues.delivery_limit"),
+        (json!(10), "default".into())
+    );
 
     let broker = Broker::start(dir.path(), &["--config", file.to_str().unwrap()]);
     let url = format!("http://{}", broker.http());
@@ -240,5 +310,8 @@ fn the_effective_configuration_is_shown_with_origins_offline_and_online() {
     check.args(["config", "check"]).arg(&file);
     let (code, said) = refused(check);
     assert_eq!(code, Some(64));
-    assert!(said.contains(":2: limits.max_links = 0: must be 1 to"), "{said}");
+    assert!(
+        said.contains(":2: limits.max_links = 0: must be 1 to"),
+        "{said}"
+    );
 }

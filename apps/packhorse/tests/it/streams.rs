@@ -7,7 +7,11 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 
 fn full_device() -> Stdio {
-    File::options().write(true).open("/dev/full").unwrap().into()
+    File::options()
+        .write(true)
+        .open("/dev/full")
+        .unwrap()
+        .into()
 }
 
 /// A pipe whose reader has exited.
@@ -32,7 +36,12 @@ fn receive_into_a_pipe_removes_only_what_was_read() {
     ] {
         broker.done(&["send", queue, "--size", size, "--count", "20"]);
         let mut command = broker.command(&["receive", queue]);
-        let mut child = command.args(flags).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .args(flags)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut reader = child.stdout.take().unwrap();
         reader.read_exact(&mut vec![0; bytes_read]).unwrap();
         if removed < 20 {
@@ -41,9 +50,16 @@ fn receive_into_a_pipe_removes_only_what_was_read() {
         }
         drop(reader);
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.success() && output.stderr.is_empty(), "{queue}: {output:?}");
+        assert!(
+            output.status.success() && output.stderr.is_empty(),
+            "{queue}: {output:?}"
+        );
         let rest = broker.done(&["receive", queue, "--json"]);
-        assert_eq!(rest.matches("\"delivery_count\":0").count(), 20 - removed, "{queue}");
+        assert_eq!(
+            rest.matches("\"delivery_count\":0").count(),
+            20 - removed,
+            "{queue}"
+        );
     }
 }
 
@@ -53,11 +69,19 @@ fn raw_output_equals_the_input() {
     let broker = Broker::start(dir.path(), &[]);
     let binary: Vec<u8> = (0..=255).cycle().take(1000).collect();
     for body in [&binary[..], b"text\n", b"", &binary.repeat(1500)] {
-        let mut child =
-            broker.command(&["send", "q", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let mut child = broker
+            .command(&["send", "q", "-"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
         child.stdin.take().unwrap().write_all(body).unwrap();
         assert!(child.wait().unwrap().success());
-        assert!(broker.run(&["receive", "q", "--raw"]).stdout == body, "{} bytes", body.len());
+        assert!(
+            broker.run(&["receive", "q", "--raw"]).stdout == body,
+            "{} bytes",
+            body.len()
+        );
         assert_eq!(broker.queue("q")["depth"], 0);
     }
 }
@@ -90,19 +114,48 @@ fn a_full_device_is_an_error_and_a_closed_pipe_is_not() {
         "bench --count 1 --quiet",
     ] {
         let words: Vec<_> = line.split(' ').collect();
-        let output = broker.command(&words).stdout(full_device()).output().unwrap();
+        let output = broker
+            .command(&words)
+            .stdout(full_device())
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
         assert!(
-            output.stderr.starts_with(b"packhorse: cannot write to standard output: No space"),
+            output
+                .stderr
+                .starts_with(b"packhorse: cannot write to standard output: No space"),
             "{line}: {output:?}"
         );
-        let output = broker.command(&words).stdout(closed_pipe()).output().unwrap();
-        assert!(output.status.success() && output.stderr.is_empty(), "{line}: {output:?}");
+        let output = broker
+            .command(&words)
+            .stdout(closed_pipe())
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success() && output.stderr.is_empty(),
+            "{line}: {output:?}"
+        );
     }
-    assert_eq!(broker.done(&["receive", "q", "--json"]).matches("\"delivery_count\":0").count(), 2);
-    for (line, code) in [("queue show none", 1), ("nonsense", 2), ("send", 2), ("config show --set a=b", 64)] {
+    assert_eq!(
+        broker
+            .done(&["receive", "q", "--json"])
+            .matches("\"delivery_count\":0")
+            .count(),
+        2
+    );
+    for (line, code) in [
+        ("queue show none", 1),
+        ("nonsense", 2),
+        ("send", 2),
+        ("config show --set a=b", 64),
+    ] {
         for stderr in [full_device(), closed_pipe()] {
-            let output = broker.command(&[]).args(line.split(' ')).stderr(stderr).output().unwrap();
+            let output = broker
+                .command(&[])
+                .args(line.split(' '))
+                .stderr(stderr)
+                .output()
+                .unwrap();
             assert_eq!(output.status.code(), Some(code), "{line}");
         }
     }

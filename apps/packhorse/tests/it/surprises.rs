@@ -17,30 +17,65 @@ fn warnings(output: Output) -> String {
 fn an_offline_command_says_that_no_broker_has_used_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let _broker = Broker::start(dir.path(), &[]);
-    let run = |line: &str| warnings(packhorse().args(words(line)).current_dir(&dir).output().unwrap());
-    let place = format!("{}, which no broker has used", dir.path().canonicalize().unwrap().join("typo").display());
+    let run = |line: &str| {
+        warnings(
+            packhorse()
+                .args(words(line))
+                .current_dir(&dir)
+                .output()
+                .unwrap(),
+        )
+    };
+    let place = format!(
+        "{}, which no broker has used",
+        dir.path().canonicalize().unwrap().join("typo").display()
+    );
     assert!(
         run("user add root --role admin --no-password --data typo")
             .contains(&format!("created the new directory {place}"))
     );
     assert!(run("user add ann --no-password --data typo --json").contains(&place));
-    assert_eq!(run("user add root --role admin --no-password --data data"), "");
+    assert_eq!(
+        run("user add root --role admin --no-password --data data"),
+        ""
+    );
 }
 
 #[test]
 fn a_permission_may_name_addresses_and_lists() {
     let dir = tempfile::tempdir().unwrap();
-    let broker =
-        start_with_users(dir.path(), &["ann --allow topic://prices=all --allow /queues/x=all --allow q1,q2=all"]);
-    online(&broker, "admin", "permission grant ann queue://a.*,/queues/b%2Cc all").unwrap();
+    let broker = start_with_users(
+        dir.path(),
+        &["ann --allow topic://prices=all --allow /queues/x=all --allow q1,q2=all"],
+    );
+    online(
+        &broker,
+        "admin",
+        "permission grant ann queue://a.*,/queues/b%2Cc all",
+    )
+    .unwrap();
     online(&broker, "admin", "permission revoke ann /queue/q2").unwrap();
-    assert!(online(&broker, "admin", "user set ann --allow a=send,b=receive").unwrap_err().contains("repeat --allow"));
+    assert!(
+        online(&broker, "admin", "user set ann --allow a=send,b=receive")
+            .unwrap_err()
+            .contains("repeat --allow")
+    );
     broker.kill();
     let broker = start_with_users(dir.path(), &[]);
-    for (address, is_allowed) in
-        [("topic://prices", true), ("x", true), ("q1", true), ("a.b", true), ("b,c", true), ("q2", false), ("c", false)]
-    {
-        assert_eq!(online(&broker, "ann", &format!("send {address} text")).is_ok(), is_allowed, "{address}");
+    for (address, is_allowed) in [
+        ("topic://prices", true),
+        ("x", true),
+        ("q1", true),
+        ("a.b", true),
+        ("b,c", true),
+        ("q2", false),
+        ("c", false),
+    ] {
+        assert_eq!(
+            online(&broker, "ann", &format!("send {address} text")).is_ok(),
+            is_allowed,
+            "{address}"
+        );
     }
 }
 
@@ -48,18 +83,35 @@ fn a_permission_may_name_addresses_and_lists() {
 fn a_bare_number_a_zero_or_stray_whitespace_gets_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let run = |line: &str| warnings(broker.command(&[]).args(words(line)).current_dir(&dir).output().unwrap());
-    for line in
-        ["queue create a --ttl 90s --max-messages 1", "queue update a --ttl-ms 90", "send b ' text ' --property k=v"]
-    {
+    let run = |line: &str| {
+        warnings(
+            broker
+                .command(&[])
+                .args(words(line))
+                .current_dir(&dir)
+                .output()
+                .unwrap(),
+        )
+    };
+    for line in [
+        "queue create a --ttl 90s --max-messages 1",
+        "queue update a --ttl-ms 90",
+        "send b ' text ' --property k=v",
+    ] {
         assert_eq!(run(line), "", "{line}");
     }
     for (line, expected) in [
-        ("queue create c --max-messages 0", "--max-messages: a limit of 0 makes the queue always full"),
+        (
+            "queue create c --max-messages 0",
+            "--max-messages: a limit of 0 makes the queue always full",
+        ),
         ("queue set c --max-bytes 0MB", "always full"),
         ("queue update c --redelivery-delay 5", "this is 5 ms"),
         ("queue update c --max-deliveries 0", "0 means no limit"),
-        ("queue update c --dead-letter ' dead'", "\" dead\" is used with"),
+        (
+            "queue update c --dead-letter ' dead'",
+            "\" dead\" is used with",
+        ),
         ("send b x --delay 30", "this is 30 ms"),
         ("send b x --property 'region = eu'", "the key \"region \""),
         (
@@ -67,18 +119,34 @@ fn a_bare_number_a_zero_or_stray_whitespace_gets_a_warning() {
             "\"orders \" is used with its leading or trailing whitespace, and differs from \"orders\"",
         ),
         ("topic create 'prices\u{a0}'", "differs from \"prices\""),
-        ("user add root --role admin --no-password --max-links 0 --data other", "allows none at all"),
-        ("token create root ci --ttl 90 --data other", "this is 90 ms"),
-        ("token create root cd --ttl 90d --data other", "token cd expires at 2"),
+        (
+            "user add root --role admin --no-password --max-links 0 --data other",
+            "allows none at all",
+        ),
+        (
+            "token create root ci --ttl 90 --data other",
+            "this is 90 ms",
+        ),
+        (
+            "token create root cd --ttl 90d --data other",
+            "token cd expires at 2",
+        ),
     ] {
         let said = run(line);
         assert!(said.contains(expected), "{line}: {said}");
     }
-    let file = "[queues]\ndead_letter = 'DLQ '\n[[address]]\nmatch = 'a, b'\nttl = 30\nmax_messages = 0\n";
+    let file =
+        "[queues]\ndead_letter = 'DLQ '\n[[address]]\nmatch = 'a, b'\nttl = 30\nmax_messages = 0\n";
     std::fs::write(dir.path().join("p.toml"), file).unwrap();
     let said = run("config check p.toml");
     assert!(
-        ["differs from \"DLQ\"", "p.toml:5: address.ttl = 30", "always full"].iter().all(|part| said.contains(part)),
+        [
+            "differs from \"DLQ\"",
+            "p.toml:5: address.ttl = 30",
+            "always full"
+        ]
+        .iter()
+        .all(|part| said.contains(part)),
         "{said}"
     );
 }
@@ -88,19 +156,40 @@ fn the_file_definitions_and_the_api_share_one_value_syntax() {
     let dir = tempfile::tempdir().unwrap();
     let lines = "max_bytes = '1GiB'\nttl_ms = '30s'\nfull = 'Reject'\nexclusive = 'yes'\ndelivery-limit = '1_000'\nmax_messages = 'none'\n";
     let config = dir.path().join("p.toml");
-    std::fs::write(&config, format!("[[address]]\nmatch = 'other, file'\n{lines}")).unwrap();
+    std::fs::write(
+        &config,
+        format!("[[address]]\nmatch = 'other, file'\n{lines}"),
+    )
+    .unwrap();
     let broker = Broker::start(dir.path(), &["--config", config.to_str().unwrap()]);
     let api = |method, path: &str, body: &str| {
         let (status, answer) = call(&broker, &[], method, &format!("/api/v1{path}"), body);
         assert!(status < 300, "{path}: {answer}");
         answer
     };
-    let others = "[[subscription]]\nname = 's'\ntopic = 't'\nshared = 'yes'\npaused = 'on'\nttl = 5\n";
-    let imported = api("POST", "/definitions", &format!("[[queue]]\nname = 'imported'\n{lines}{others}"));
-    assert!(imported["warnings"][0].as_str().unwrap().starts_with("line 14: ttl: "), "{imported}");
-    let body = toml::from_str::<serde_json::Value>(lines).unwrap().to_string();
+    let others =
+        "[[subscription]]\nname = 's'\ntopic = 't'\nshared = 'yes'\npaused = 'on'\nttl = 5\n";
+    let imported = api(
+        "POST",
+        "/definitions",
+        &format!("[[queue]]\nname = 'imported'\n{lines}{others}"),
+    );
+    assert!(
+        imported["warnings"][0]
+            .as_str()
+            .unwrap()
+            .starts_with("line 14: ttl: "),
+        "{imported}"
+    );
+    let body = toml::from_str::<serde_json::Value>(lines)
+        .unwrap()
+        .to_string();
     api("PUT", "/queues/put", &body);
-    api("PUT", "/queues/patched", r#"{"max_messages": "5", "full": "DROP_OLDEST"}"#);
+    api(
+        "PUT",
+        "/queues/patched",
+        r#"{"max_messages": "5", "full": "DROP_OLDEST"}"#,
+    );
     api("PATCH", "/queues/patched", &body);
     let expected = api("GET", "/addresses/file", "")["settings"].take();
     assert_eq!(
@@ -108,6 +197,10 @@ fn the_file_definitions_and_the_api_share_one_value_syntax() {
         json!([1 << 30, 30_000, "reject"])
     );
     for name in ["imported", "put", "patched"] {
-        assert_eq!(api("GET", &format!("/addresses/{name}"), "")["settings"], expected, "{name}");
+        assert_eq!(
+            api("GET", &format!("/addresses/{name}"), "")["settings"],
+            expected,
+            "{name}"
+        );
     }
 }

@@ -22,8 +22,18 @@ struct Secured {
 /// Writes the certificate and its key into one file, and a configuration file that names it.
 fn configure(dir: &Path, files: &Issued, more: &str) {
     let pem = dir.join("broker.pem");
-    fs::write(&pem, [&files.cert, &files.key].map(|path| fs::read(path).unwrap()).concat()).unwrap();
-    fs::write(dir.join("broker.toml"), format!("tls.cert = {pem:?}\n{more}")).unwrap();
+    fs::write(
+        &pem,
+        [&files.cert, &files.key]
+            .map(|path| fs::read(path).unwrap())
+            .concat(),
+    )
+    .unwrap();
+    fs::write(
+        dir.join("broker.toml"),
+        format!("tls.cert = {pem:?}\n{more}"),
+    )
+    .unwrap();
 }
 
 impl Secured {
@@ -32,10 +42,24 @@ impl Secured {
         let ca = Authority::new(&dir);
         configure(dir.path(), &ca.server(&["127.0.0.1"]), settings);
         let config = format!("--config={}/broker.toml", dir.path().display());
-        let flags = [&config, "--listen-tls=amqps://127.0.0.1:0", "--https=:0", "--listen-ws=0", "--listen-wss=0"];
-        let timeouts = ["handshake", "first_byte", "sasl"].map(|name| format!("--set=limits.{name}_timeout_ms=2m"));
-        let flags: Vec<_> = flags.into_iter().chain(timeouts.iter().map(String::as_str)).collect();
-        Secured { broker: Broker::start(dir.path(), &flags), ca, dir }
+        let flags = [
+            &config,
+            "--listen-tls=amqps://127.0.0.1:0",
+            "--https=:0",
+            "--listen-ws=0",
+            "--listen-wss=0",
+        ];
+        let timeouts = ["handshake", "first_byte", "sasl"]
+            .map(|name| format!("--set=limits.{name}_timeout_ms=2m"));
+        let flags: Vec<_> = flags
+            .into_iter()
+            .chain(timeouts.iter().map(String::as_str))
+            .collect();
+        Secured {
+            broker: Broker::start(dir.path(), &flags),
+            ca,
+            dir,
+        }
     }
 
     fn address(&self, scheme: &str) -> &str {
@@ -45,8 +69,14 @@ impl Secured {
 
     fn command(&self, line: &str) -> Command {
         let mut command = self.broker.command(&Vec::from_iter(line.split(' ')));
-        command.env("PACKHORSE_AMQP", format!("amqps://{}", self.address("amqps")));
-        command.env("PACKHORSE_URL", format!("https://{}", self.address("https")));
+        command.env(
+            "PACKHORSE_AMQP",
+            format!("amqps://{}", self.address("amqps")),
+        );
+        command.env(
+            "PACKHORSE_URL",
+            format!("https://{}", self.address("https")),
+        );
         command.env("PACKHORSE_CA_FILE", &self.ca.cert);
         command
     }
@@ -54,14 +84,25 @@ impl Secured {
     #[track_caller]
     fn check(&self, line: &str, code: i32, expected: &str) {
         let output = self.command(line).output().unwrap();
-        let text = String::from_utf8_lossy(if code == 0 { &output.stdout } else { &output.stderr });
-        assert!(output.status.code() == Some(code) && text.contains(expected), "{line}: {output:?}");
+        let text = String::from_utf8_lossy(if code == 0 {
+            &output.stdout
+        } else {
+            &output.stderr
+        });
+        assert!(
+            output.status.code() == Some(code) && text.contains(expected),
+            "{line}: {output:?}"
+        );
     }
 
     fn expiry(&self) -> String {
         let metrics = get_text(&format!("http://{}", self.broker.http()), "/metrics");
         let name = "packhorse_tls_certificate_expiry_timestamp_seconds ";
-        metrics.lines().find_map(|line| line.strip_prefix(name)).expect(&metrics).into()
+        metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .expect(&metrics)
+            .into()
     }
 }
 
@@ -69,21 +110,56 @@ impl Secured {
 fn client_commands_work_over_tls_and_verify_the_broker() {
     let secured = Secured::start("");
     for scheme in ["amqps", "ws", "wss", "https"] {
-        assert!(secured.broker.line.contains(&format!(" {scheme}={}", secured.address(scheme))), "{scheme}");
+        assert!(
+            secured
+                .broker
+                .line
+                .contains(&format!(" {scheme}={}", secured.address(scheme))),
+            "{scheme}"
+        );
     }
     secured.check("send large --size 3MB", 0, "1");
-    assert_eq!(secured.command("receive large --raw").output().unwrap().stdout.len(), 3_000_000);
+    assert_eq!(
+        secured
+            .command("receive large --raw")
+            .output()
+            .unwrap()
+            .stdout
+            .len(),
+        3_000_000
+    );
     secured.check("bench --count 300 --size 20KB --json", 0, "per_second");
     secured.check("tx prepare 1:aa: --send q=x", 0, "1:aa:");
     secured.check("tx list", 0, "1:aa:");
     let other = Authority::new(&secured.dir).cert;
-    for (command, scheme, plain) in [("send q x --amqp", "amqps", "amqp"), ("status --url", "https", "http")] {
+    for (command, scheme, plain) in [
+        ("send q x --amqp", "amqps", "amqp"),
+        ("status --url", "https", "http"),
+    ] {
         let line = format!("{command} {scheme}://{}", secured.address(scheme));
-        secured.check(&format!("{line} --ca-file {}", other.display()), 3, "not trusted");
-        secured.check(&format!("{line} --ca-file missing.pem"), 2, "missing.pem: cannot read");
-        secured.check(&format!("{command} {scheme}://{}", secured.address(plain)), 3, "does not speak TLS");
-        let output = secured.command(&line.replace("s://", "://")).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stderr).contains(&format!("use {scheme}://")), "{output:?}");
+        secured.check(
+            &format!("{line} --ca-file {}", other.display()),
+            3,
+            "not trusted",
+        );
+        secured.check(
+            &format!("{line} --ca-file missing.pem"),
+            2,
+            "missing.pem: cannot read",
+        );
+        secured.check(
+            &format!("{command} {scheme}://{}", secured.address(plain)),
+            3,
+            "does not speak TLS",
+        );
+        let output = secured
+            .command(&line.replace("s://", "://"))
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(&format!("use {scheme}://")),
+            "{output:?}"
+        );
     }
     secured.broker.signal(Signal::TERM);
     assert_eq!(secured.broker.wait(), Some(0));
@@ -92,13 +168,21 @@ fn client_commands_work_over_tls_and_verify_the_broker() {
 #[test]
 fn sighup_replaces_the_certificate_and_keeps_connections() {
     let mut secured = Secured::start("");
-    let mut receiver = secured.command("receive q --count 2 --timeout 5m").stdout(Stdio::piped()).spawn().unwrap();
+    let mut receiver = secured
+        .command("receive q --count 2 --timeout 5m")
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(receiver.stdout.take().unwrap()).lines();
     secured.check("send q before", 0, "1");
     assert_eq!(lines.next().unwrap().unwrap(), "before");
 
     let new = Authority::new(&secured.dir);
-    configure(secured.dir.path(), &new.server_until(&["127.0.0.1"], 2098), "");
+    configure(
+        secured.dir.path(),
+        &new.server_until(&["127.0.0.1"], 2098),
+        "",
+    );
     assert_eq!(secured.expiry(), EXPIRY[0]);
     secured.broker.signal(Signal::HUP);
     wait_until(|| secured.expiry() == EXPIRY[1]);
@@ -114,8 +198,19 @@ fn a_bad_reload_changes_nothing() {
     let secured = Secured::start("");
     let [good, expired] = [2098, 2001].map(|year| secured.ca.server_until(&["127.0.0.1"], year));
     for (files, settings, expected) in [
-        (&Issued { key: expired.key.clone(), ..good.clone() }, "", "does not match"),
-        (&secured.ca.server_from(&["127.0.0.1"], 2097), "", "not valid before 2097-01-01"),
+        (
+            &Issued {
+                key: expired.key.clone(),
+                ..good.clone()
+            },
+            "",
+            "does not match",
+        ),
+        (
+            &secured.ca.server_from(&["127.0.0.1"], 2097),
+            "",
+            "not valid before 2097-01-01",
+        ),
         (&expired, "", "expired at 2001-01-01"),
         (&good, "tls.client_ca = 'missing.pem'", "missing.pem"),
         (&good, "tls.kee = 'x'", "did you mean tls.key"),
@@ -130,18 +225,49 @@ fn a_bad_reload_changes_nothing() {
 #[test]
 fn a_reload_applies_tls_settings_and_names_those_that_need_a_restart() {
     let secured = Secured::start("");
-    let settings = format!("tls.client_ca = {:?}\ntls.client_auth = 'required'\nlog.level = 'warn'", secured.ca.cert);
-    configure(secured.dir.path(), &secured.ca.server(&["127.0.0.1"]), &settings);
-    secured.check("config reload --json", 0, r#"{"restart_required":["log.level"]}"#);
-    let config = get(&format!("http://{}", secured.broker.http()), "/api/v1/config");
-    let value =
-        |name| &config["settings"].as_array().unwrap().iter().find(|entry| entry["name"] == name).unwrap()["value"];
-    assert_eq!([value("tls.client_auth"), value("log.level")], ["required", "info"]);
+    let settings = format!(
+        "tls.client_ca = {:?}\ntls.client_auth = 'required'\nlog.level = 'warn'",
+        secured.ca.cert
+    );
+    configure(
+        secured.dir.path(),
+        &secured.ca.server(&["127.0.0.1"]),
+        &settings,
+    );
+    secured.check(
+        "config reload --json",
+        0,
+        r#"{"restart_required":["log.level"]}"#,
+    );
+    let config = get(
+        &format!("http://{}", secured.broker.http()),
+        "/api/v1/config",
+    );
+    let value = |name| {
+        &config["settings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|entry| entry["name"] == name)
+            .unwrap()["value"]
+    };
+    assert_eq!(
+        [value("tls.client_auth"), value("log.level")],
+        ["required", "info"]
+    );
     let Issued { cert, key } = secured.ca.client("ann");
     for command in ["send q x", "status"] {
         // The alert races with the client's first write, so the message varies.
         secured.check(command, 3, "");
-        secured.check(&format!("{command} --cert {} --key {}", cert.display(), key.display()), 0, "1");
+        secured.check(
+            &format!(
+                "{command} --cert {} --key {}",
+                cert.display(),
+                key.display()
+            ),
+            0,
+            "1",
+        );
     }
 }
 
@@ -166,14 +292,26 @@ fn wrong_settings_stop_the_start_before_any_data_is_written() {
         ("--https=0", "http.listen_tls needs a certificate"),
         ("--tls-key=k", "tls.key needs a certificate"),
         ("--tls-cert=missing.pem", "missing.pem: cannot read"),
-        ("--tls-cert=c --set=tls.client_auth=required", "--tls-client-ca"),
+        (
+            "--tls-cert=c --set=tls.client_auth=required",
+            "--tls-client-ca",
+        ),
         ("--tls-key=-----BEGIN-secret", "give the path of a file"),
-        ("--listen-ws=wss://localhost:0", "must be a list of ADDRESS:PORT"),
-        ("--listen-ws=7 --listen-tls=7", "another port than amqp.listen_tls"),
+        (
+            "--listen-ws=wss://localhost:0",
+            "must be a list of ADDRESS:PORT",
+        ),
+        (
+            "--listen-ws=7 --listen-tls=7",
+            "another port than amqp.listen_tls",
+        ),
         ("--listen-ws=192.0.2.1:0", "user"),
     ] {
         let (code, error) = refused(serve(dir.path(), &Vec::from_iter(flags.split(' '))));
-        assert!(code == Some(64) && error.contains(expected) && !error.contains("secret"), "{flags}: {error}");
+        assert!(
+            code == Some(64) && error.contains(expected) && !error.contains("secret"),
+            "{flags}: {error}"
+        );
         assert!(!dir.path().join("data/STORE").exists());
     }
 }

@@ -26,20 +26,51 @@ pub(crate) fn start_with_flags(dir: &Path, more: &str) -> Broker {
     let flags = "--shards 2 --set limits.sasl_timeout_ms=2m \
                  --set limits.first_byte_timeout_ms=2m --ready-file ready.json";
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", r#"exec "$@" 2>>log"#, "sh", BIN]).args(serve(dir, &[]).get_args()).args(flags.split(' '));
-    command.args(more.split(' ')).current_dir(dir).env_clear().env("PACKHORSE_AUTH__ADMIN_PASSWORD", "hunter2");
+    command
+        .args(["-c", r#"exec "$@" 2>>log"#, "sh", BIN])
+        .args(serve(dir, &[]).get_args())
+        .args(flags.split(' '));
+    command
+        .args(more.split(' '))
+        .current_dir(dir)
+        .env_clear()
+        .env("PACKHORSE_AUTH__ADMIN_PASSWORD", "hunter2");
     Broker::spawn(&mut command, &dir.join("ready.json"))
 }
 
 pub(crate) fn basic(user: &str) -> Header {
-    ("authorization", format!("Basic {}", STANDARD.encode(format!("{user}:hunter2"))))
+    (
+        "authorization",
+        format!("Basic {}", STANDARD.encode(format!("{user}:hunter2"))),
+    )
 }
 
-pub(crate) fn call(broker: &Broker, headers: &[Header], method: &str, path: &str, body: &str) -> (u16, Value) {
-    let request = ureq::http::Request::builder().method(method).uri(format!("http://{}{path}", broker.http()));
-    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
-    let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().new_agent();
-    let mut response = agent.run(request.header("content-type", "application/json").body(body).unwrap()).unwrap();
+pub(crate) fn call(
+    broker: &Broker,
+    headers: &[Header],
+    method: &str,
+    path: &str,
+    body: &str,
+) -> (u16, Value) {
+    let request = ureq::http::Request::builder()
+        .method(method)
+        .uri(format!("http://{}{path}", broker.http()));
+    let request = headers.iter().fold(request, |request, (name, value)| {
+        request.header(*name, value)
+    });
+    let agent = ureq::Agent::config_builder()
+        .proxy(None)
+        .http_status_as_error(false)
+        .build()
+        .new_agent();
+    let mut response = agent
+        .run(
+            request
+                .header("content-type", "application/json")
+                .body(body)
+                .unwrap(),
+        )
+        .unwrap();
     (
         response.status().as_u16(),
         serde_json::from_slice(&response.body_mut().read_to_vec().unwrap()).unwrap_or_default(),
@@ -56,13 +87,27 @@ fn run(command: &mut Command, line: &str) -> Result<String, String> {
     writer.write_all(b"hunter2\r\n").unwrap();
     drop(writer);
     let output = command.args(line.split(' ')).stdin(input).output().unwrap();
-    let [out, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    assert!(!out.contains("hunter") && !error.contains("hunter"), "{out}{error}");
-    if output.status.success() { Ok(out) } else { Err(error) }
+    let [out, error] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert!(
+        !out.contains("hunter") && !error.contains("hunter"),
+        "{out}{error}"
+    );
+    if output.status.success() {
+        Ok(out)
+    } else {
+        Err(error)
+    }
 }
 
 pub(crate) fn online(broker: &Broker, user: &str, line: &str) -> Result<String, String> {
-    run(broker.command(&[]).env("PACKHORSE_USER", user).env("PACKHORSE_PASSWORD", "hunter2"), line)
+    run(
+        broker
+            .command(&[])
+            .env("PACKHORSE_USER", user)
+            .env("PACKHORSE_PASSWORD", "hunter2"),
+        line,
+    )
 }
 
 fn offline(dir: &Path, line: &str) -> Result<String, String> {
@@ -73,20 +118,44 @@ pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(started.elapsed() < DEADLINE, "the condition never held");
-        #[expect(clippy::disallowed_methods, reason = "polls another process, with a deadline")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "polls another process, with a deadline"
+        )]
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Sends the SASL header and a `sasl-init`.
 pub(crate) fn begin_login(broker: &Broker, mechanism: &str, response: &str) -> TcpStream {
-    let fields =
-        [&[0xa3, mechanism.len() as u8], mechanism.as_bytes(), &[0xa0, response.len() as u8], response.as_bytes()]
-            .concat();
-    let head = [0, 0, 0, fields.len() as u8 + 14, 2, 1, 0, 0, 0, 0x53, 0x41, 0xc0, fields.len() as u8 + 1, 2];
+    let fields = [
+        &[0xa3, mechanism.len() as u8],
+        mechanism.as_bytes(),
+        &[0xa0, response.len() as u8],
+        response.as_bytes(),
+    ]
+    .concat();
+    let head = [
+        0,
+        0,
+        0,
+        fields.len() as u8 + 14,
+        2,
+        1,
+        0,
+        0,
+        0,
+        0x53,
+        0x41,
+        0xc0,
+        fields.len() as u8 + 1,
+        2,
+    ];
     let mut socket = TcpStream::connect(broker.amqp()).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    socket.write_all(&[&b"AMQP\x03\x01\0\0"[..], &head, &fields].concat()).unwrap();
+    socket
+        .write_all(&[&b"AMQP\x03\x01\0\0"[..], &head, &fields].concat())
+        .unwrap();
     socket
 }
 
@@ -108,8 +177,16 @@ fn a_new_user_can_work_until_restricted_and_each_refusal_names_the_grant() {
     let broker = start_with_admin(dir.path());
     let admin = |line: &str| online(&broker, "admin", line);
     let ann = |line: &str| online(&broker, "ann", line);
-    assert!(admin("user add ann --password-stdin").unwrap().contains("packhorse permission grant ann"));
-    assert!(admin("user add ann --no-password").unwrap_err().contains("already exists"));
+    assert!(
+        admin("user add ann --password-stdin")
+            .unwrap()
+            .contains("packhorse permission grant ann")
+    );
+    assert!(
+        admin("user add ann --no-password")
+            .unwrap_err()
+            .contains("already exists")
+    );
     ann("send other one").unwrap();
     admin("permission grant ann orders.# send,create").unwrap();
     ann("send orders.eu two").unwrap();
@@ -118,15 +195,38 @@ fn a_new_user_can_work_until_restricted_and_each_refusal_names_the_grant() {
     admin(refusal.split_once("run: packhorse ").unwrap().1.trim()).unwrap();
     assert_eq!(ann("receive orders.eu").unwrap(), "two\n");
 
-    let mut waiting =
-        broker.command(&["receive", "orders.eu", "--timeout", "2m", "--user", "ann", "--password", "hunter2"]);
+    let mut waiting = broker.command(&[
+        "receive",
+        "orders.eu",
+        "--timeout",
+        "2m",
+        "--user",
+        "ann",
+        "--password",
+        "hunter2",
+    ]);
     let waiting = waiting.stderr(Stdio::piped()).spawn().unwrap();
-    wait_until(|| call(&broker, &[basic("admin")], "GET", "/api/v1/queues/orders.eu", "").1["consumers"] == 1);
+    wait_until(|| {
+        call(
+            &broker,
+            &[basic("admin")],
+            "GET",
+            "/api/v1/queues/orders.eu",
+            "",
+        )
+        .1["consumers"]
+            == 1
+    });
     admin("permission revoke ann orders.eu").unwrap();
     assert!(
-        String::from_utf8(waiting.wait_with_output().unwrap().stderr).unwrap().contains("amqp:unauthorized-access")
+        String::from_utf8(waiting.wait_with_output().unwrap().stderr)
+            .unwrap()
+            .contains("amqp:unauthorized-access")
     );
-    assert_eq!(admin("user list --json"), offline(dir.path(), "user list --json"));
+    assert_eq!(
+        admin("user list --json"),
+        offline(dir.path(), "user list --json")
+    );
 }
 
 #[test]
@@ -137,33 +237,76 @@ fn changes_end_tokens_and_cached_logins_and_are_audited_without_secrets() {
     admin("user add ann --password-stdin").unwrap();
     let tokens = ["kept", "revoked", "brief --ttl 1ms"]
         .map(|rest| online(&broker, "ann", &format!("token create ann {rest}")).unwrap());
-    let [kept, revoked, brief] = tokens.each_ref().map(|token| [("authorization", format!("bearer {}", token.trim()))]);
+    let [kept, revoked, brief] = tokens
+        .each_ref()
+        .map(|token| [("authorization", format!("bearer {}", token.trim()))]);
     wait_until(|| status_for(&broker, &brief) == 401);
-    run(broker.command(&[]).env("PACKHORSE_TOKEN", &tokens[1]), "queue create q").unwrap();
-    assert_eq!(call(&broker, &kept, "POST", "/api/v1/users/ann/tokens", "").0, 403);
+    run(
+        broker.command(&[]).env("PACKHORSE_TOKEN", &tokens[1]),
+        "queue create q",
+    )
+    .unwrap();
+    assert_eq!(
+        call(&broker, &kept, "POST", "/api/v1/users/ann/tokens", "").0,
+        403
+    );
     admin(&format!("token revoke ann {}", tokens[1].trim())).unwrap_err();
     admin("token revoke ann revoked").unwrap();
 
     online(&broker, "ann", "tx prepare 1:aa:bb --send q=x").unwrap();
     let decided = admin("tx commit 1:aa:bb --reason test --who ann --json").unwrap();
-    assert!(decided.contains(r#""user":"ann""#) && decided.contains("admin (for ann)"), "{decided}");
+    assert!(
+        decided.contains(r#""user":"ann""#) && decided.contains("admin (for ann)"),
+        "{decided}"
+    );
 
     fs::write(dir.path().join("new"), "hunter3\n").unwrap();
-    online(&broker, "ann", &format!("user password ann --password-file {}", dir.path().join("new").display())).unwrap();
-    assert_eq!([&kept, &revoked, &[basic("ann")]].map(|headers| status_for(&broker, headers)), [200, 401, 401]);
+    online(
+        &broker,
+        "ann",
+        &format!(
+            "user password ann --password-file {}",
+            dir.path().join("new").display()
+        ),
+    )
+    .unwrap();
+    assert_eq!(
+        [&kept, &revoked, &[basic("ann")]].map(|headers| status_for(&broker, headers)),
+        [200, 401, 401]
+    );
     online(&broker, "ann", "send q x").unwrap_err();
     online(&broker, "ann", "send q x --password hunter3").unwrap();
     admin("user remove ann").unwrap();
-    assert_eq!([&kept, &[basic("hunter2")]].map(|headers| status_for(&broker, headers)), [401, 401]);
+    assert_eq!(
+        [&kept, &[basic("hunter2")]].map(|headers| status_for(&broker, headers)),
+        [401, 401]
+    );
 
     let config = call(&broker, &[basic("admin")], "GET", "/api/v1/config", "").1;
-    let error = call(&broker, &[basic("admin")], "PUT", "/api/v1/users/x", r#"{"password": ["hunter2"]}"#).1;
-    run(&mut packhorse(), "config show --set auth.admin_password=hunter2").unwrap();
+    let error = call(
+        &broker,
+        &[basic("admin")],
+        "PUT",
+        "/api/v1/users/x",
+        r#"{"password": ["hunter2"]}"#,
+    )
+    .1;
+    run(
+        &mut packhorse(),
+        "config show --set auth.admin_password=hunter2",
+    )
+    .unwrap();
     let read = |name| fs::read_to_string(dir.path().join(name)).unwrap();
     wait_until(|| read("log").contains("audit: PUT /api/v1/users/x"));
     let everything = format!("{}{}{config}{error}", read("log"), read("data/users.toml"));
-    assert!(!everything.contains("hunter") && !everything.contains("pht_"), "{everything}");
-    for line in [r#"audit: PUT /api/v1/queues/q user="ann""#, r#"audit: DELETE /api/v1/users/ann user="admin""#] {
+    assert!(
+        !everything.contains("hunter") && !everything.contains("pht_"),
+        "{everything}"
+    );
+    for line in [
+        r#"audit: PUT /api/v1/queues/q user="ann""#,
+        r#"audit: DELETE /api/v1/users/ann user="admin""#,
+    ] {
         assert!(everything.contains(line), "{everything}");
     }
 }
@@ -171,23 +314,41 @@ fn changes_end_tokens_and_cached_logins_and_are_audited_without_secrets() {
 #[test]
 fn a_running_broker_follows_offline_edits_and_never_opens_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, file) = (Broker::start(dir.path(), &[]), dir.path().join("data/users.toml"));
+    let (broker, file) = (
+        Broker::start(dir.path(), &[]),
+        dir.path().join("data/users.toml"),
+    );
     let admin = |line: &str| online(&broker, "admin", line);
     offline(dir.path(), "user add admin --role admin --password-stdin").unwrap();
     wait_until(|| status_for(&broker, &[]) == 401);
     std::thread::scope(|scope| {
-        scope
-            .spawn(|| (0..8).for_each(|n| drop(offline(dir.path(), &format!("user add a{n} --no-password")).unwrap())));
+        scope.spawn(|| {
+            (0..8).for_each(|n| {
+                drop(offline(dir.path(), &format!("user add a{n} --no-password")).unwrap())
+            })
+        });
         (0..8).for_each(|n| drop(admin(&format!("user add b{n} --no-password")).unwrap()));
     });
     admin("config reload").unwrap();
-    assert_eq!(admin("user list").unwrap().lines().count(), 18, "no concurrent edit is lost");
-    for line in ["user remove admin", "user set admin --role viewer", "user password admin --no-password"] {
+    assert_eq!(
+        admin("user list").unwrap().lines().count(),
+        18,
+        "no concurrent edit is lost"
+    );
+    for line in [
+        "user remove admin",
+        "user set admin --role viewer",
+        "user password admin --no-password",
+    ] {
         assert!(admin(line).unwrap_err().contains("last administrator"));
     }
 
     fs::write(&file, "version = ").unwrap();
-    assert!(admin("config reload").unwrap_err().contains("users.toml: line 1"));
+    assert!(
+        admin("config reload")
+            .unwrap_err()
+            .contains("users.toml: line 1")
+    );
     assert_eq!(refused(serve(dir.path(), &[])).0, Some(64));
     fs::remove_file(&file).unwrap();
     admin("config reload").unwrap();
@@ -203,13 +364,30 @@ fn a_running_broker_follows_offline_edits_and_never_opens_again() {
 #[test]
 fn listening_beyond_loopback_needs_a_user_or_a_first_administrator() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("p.toml"), "data.dir = 'data'\namqp.listen = '0.0.0.0:0'").unwrap();
+    fs::write(
+        dir.path().join("p.toml"),
+        "data.dir = 'data'\namqp.listen = '0.0.0.0:0'",
+    )
+    .unwrap();
     fs::write(dir.path().join("secret"), "hunter2\n").unwrap();
     let check = |secret| {
-        run(packhorse().current_dir(&dir).env("PACKHORSE_AUTH__ADMIN_PASSWORD_FILE", secret), "config check p.toml")
+        run(
+            packhorse()
+                .current_dir(&dir)
+                .env("PACKHORSE_AUTH__ADMIN_PASSWORD_FILE", secret),
+            "config check p.toml",
+        )
     };
-    assert!(check("").unwrap_err().contains("`packhorse user add admin --role admin --data data`"));
-    assert!(check("missing").unwrap_err().contains("cannot read missing"));
+    assert!(
+        check("")
+            .unwrap_err()
+            .contains("`packhorse user add admin --role admin --data data`")
+    );
+    assert!(
+        check("missing")
+            .unwrap_err()
+            .contains("cannot read missing")
+    );
     check("secret").unwrap();
     offline(dir.path(), "user add ann --no-password").unwrap();
     check("").unwrap();
@@ -220,14 +398,31 @@ fn a_restart_keeps_changed_passwords_and_the_salts_of_unknown_users() {
     let dir = tempfile::tempdir().unwrap();
     let salts = |broker: &Broker| {
         ["admin", "ghost", "other"].map(|user| {
-            let challenge = login_answer(begin_login(broker, "SCRAM-SHA-256", &format!("n,,n={user},r=nonce")));
-            String::from_utf8_lossy(&challenge).split_once(",s=").unwrap().1.to_string()
+            let challenge = login_answer(begin_login(
+                broker,
+                "SCRAM-SHA-256",
+                &format!("n,,n={user},r=nonce"),
+            ));
+            String::from_utf8_lossy(&challenge)
+                .split_once(",s=")
+                .unwrap()
+                .1
+                .to_string()
         })
     };
     let broker = start_with_admin(dir.path());
-    call(&broker, &[basic("admin")], "PUT", "/api/v1/users/admin/password", r#"{"password": "changed"}"#);
+    call(
+        &broker,
+        &[basic("admin")],
+        "PUT",
+        "/api/v1/users/admin/password",
+        r#"{"password": "changed"}"#,
+    );
     let before = salts(&broker);
-    assert!(before[0].len() == before[1].len() && before[1] != before[2], "{before:?}");
+    assert!(
+        before[0].len() == before[1].len() && before[1] != before[2],
+        "{before:?}"
+    );
     broker.kill();
     let broker = start_with_admin(dir.path());
     assert_eq!(salts(&broker), before);
@@ -237,15 +432,35 @@ fn a_restart_keeps_changed_passwords_and_the_salts_of_unknown_users() {
 #[test]
 fn a_thousand_clients_log_in_at_once_among_wrong_passwords_for_their_name() {
     let limit = rustix::process::getrlimit(Resource::Nofile);
-    rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    rustix::process::setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            ..limit
+        },
+    )
+    .unwrap();
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
     let is_guess = |n: usize| n.is_multiple_of(21);
     let sockets: Vec<_> = (0..1050)
-        .map(|n| begin_login(&broker, "PLAIN", if is_guess(n) { "\0admin\0guess" } else { "\0admin\0hunter2" }))
+        .map(|n| {
+            begin_login(
+                &broker,
+                "PLAIN",
+                if is_guess(n) {
+                    "\0admin\0guess"
+                } else {
+                    "\0admin\0hunter2"
+                },
+            )
+        })
         .collect();
     for (n, socket) in sockets.into_iter().enumerate() {
-        assert!(login_answer(socket).ends_with(&[0x50, is_guess(n).into()]), "the outcome of login {n}");
+        assert!(
+            login_answer(socket).ends_with(&[0x50, is_guess(n).into()]),
+            "the outcome of login {n}"
+        );
     }
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
@@ -260,8 +475,16 @@ fn files_that_root_writes_belong_to_the_owner_of_the_directory() {
     offline(dir.path(), "user list").unwrap_err();
     offline(dir.path(), "user add ann --no-password").unwrap();
     offline(dir.path(), "user set ann --max-links 5").unwrap();
-    for (name, mode) in [("data", 0o700), ("data/users.toml", 0o600), ("data/users.lock", 0o600)] {
+    for (name, mode) in [
+        ("data", 0o700),
+        ("data/users.toml", 0o600),
+        ("data/users.lock", 0o600),
+    ] {
         let file = dir.path().join(name).metadata().unwrap();
-        assert_eq!((file.uid(), file.gid(), file.mode() & 0o777), (owner.uid(), owner.gid(), mode), "{name}");
+        assert_eq!(
+            (file.uid(), file.gid(), file.mode() & 0o777),
+            (owner.uid(), owner.gid(), mode),
+            "{name}"
+        );
     }
 }

@@ -35,7 +35,9 @@ macro_rules! fields {
 /// Metadata. A builder method's invalid argument makes the send fail with [`ErrorKind::InvalidArgument`].
 impl Message {
     fn fields(&self) -> Properties<'_> {
-        Properties::decode(&self.fields, &Limits::default()).map(|(fields, _)| fields).unwrap_or_default()
+        Properties::decode(&self.fields, &Limits::default())
+            .map(|(fields, _)| fields)
+            .unwrap_or_default()
     }
 
     /// Returns whether the header marks the message as durable.
@@ -73,7 +75,10 @@ impl Message {
         match ttl.as_millis().try_into() {
             Ok(ms) => self.header.ttl = Some(ms),
             Err(_) => {
-                self.problem = Some(invalid(format!("a time to live must be at most {} ms, got {ttl:?}", u32::MAX)))
+                self.problem = Some(invalid(format!(
+                    "a time to live must be at most {} ms, got {ttl:?}",
+                    u32::MAX
+                )))
             }
         }
         self
@@ -93,7 +98,13 @@ impl Message {
     /// Sets the message id.
     #[must_use]
     pub fn with_id(self, id: impl Into<MessageId>) -> Message {
-        Message { fields: encode(Properties { message_id: Some(id.into().to_wire()), ..self.fields() }), ..self }
+        Message {
+            fields: encode(Properties {
+                message_id: Some(id.into().to_wire()),
+                ..self.fields()
+            }),
+            ..self
+        }
     }
 
     /// Returns the id that relates a reply to its request.
@@ -104,7 +115,13 @@ impl Message {
     /// Sets the id that relates a reply to its request.
     #[must_use]
     pub fn with_correlation_id(self, id: impl Into<MessageId>) -> Message {
-        Message { fields: encode(Properties { correlation_id: Some(id.into().to_wire()), ..self.fields() }), ..self }
+        Message {
+            fields: encode(Properties {
+                correlation_id: Some(id.into().to_wire()),
+                ..self.fields()
+            }),
+            ..self
+        }
     }
 
     fields! {
@@ -123,7 +140,9 @@ impl Message {
 
     /// Returns an application property.
     pub fn property(&self, name: &str) -> Option<Value> {
-        map(&self.properties)?.get(name).map(|value| Value::decode(value.data()))
+        map(&self.properties)?
+            .get(name)
+            .map(|value| Value::decode(value.data()))
     }
 
     /// Returns an application property as a Rust type, or `None` if it is absent or null.
@@ -147,11 +166,19 @@ impl Message {
     #[must_use]
     pub fn with_property(self, name: &str, value: impl Into<Value>) -> Message {
         match value.into() {
-            Value::List(_) | Value::Map(_) | Value::Described(_) => {
-                Message { problem: Some(invalid(format!("the property {name:?} must have a simple type"))), ..self }
-            }
+            Value::List(_) | Value::Map(_) | Value::Described(_) => Message {
+                problem: Some(invalid(format!(
+                    "the property {name:?} must have a simple type"
+                ))),
+                ..self
+            },
             value => Message {
-                properties: edit(&self.properties, Section::ApplicationProperties, name, Some(value)),
+                properties: edit(
+                    &self.properties,
+                    Section::ApplicationProperties,
+                    name,
+                    Some(value),
+                ),
                 ..self
             },
         }
@@ -160,7 +187,10 @@ impl Message {
     /// Removes an application property.
     #[must_use]
     pub fn without_property(self, name: &str) -> Message {
-        Message { properties: edit(&self.properties, Section::ApplicationProperties, name, None), ..self }
+        Message {
+            properties: edit(&self.properties, Section::ApplicationProperties, name, None),
+            ..self
+        }
     }
 
     /// Sets the id by which Packhorse and Artemis drop a repeated message, even one from another process.
@@ -173,7 +203,9 @@ impl Message {
 
     /// Returns a message annotation, such as the `x-opt-packhorse-reason` of a dead letter.
     pub fn annotation(&self, name: &str) -> Option<Value> {
-        map(&self.annotations)?.get(name).map(|value| Value::decode(value.data()))
+        map(&self.annotations)?
+            .get(name)
+            .map(|value| Value::decode(value.data()))
     }
 
     /// Returns all message annotations that have a name.
@@ -185,9 +217,20 @@ impl Message {
     #[must_use]
     pub fn with_annotation(self, name: &str, value: impl Into<Value>) -> Message {
         if let Err(problem) = ascii("the name of an annotation", name) {
-            return Message { problem: Some(problem), ..self };
+            return Message {
+                problem: Some(problem),
+                ..self
+            };
         }
-        Message { annotations: edit(&self.annotations, Section::MessageAnnotations, name, Some(value.into())), ..self }
+        Message {
+            annotations: edit(
+                &self.annotations,
+                Section::MessageAnnotations,
+                name,
+                Some(value.into()),
+            ),
+            ..self
+        }
     }
 
     /// Returns whether the producer resent this message to a broker that could not check it against the first copy.
@@ -197,7 +240,11 @@ impl Message {
 }
 
 fn ascii(what: &str, text: &str) -> Result<()> {
-    if text.is_ascii() { Ok(()) } else { Err(invalid(format!("{what} must be ASCII, got {text:?}"))) }
+    if text.is_ascii() {
+        Ok(())
+    } else {
+        Err(invalid(format!("{what} must be ASCII, got {text:?}")))
+    }
 }
 
 fn encode(fields: Properties<'_>) -> Bytes {
@@ -210,7 +257,11 @@ fn map(section: &[u8]) -> Option<Map<'_>> {
     if section.is_empty() {
         None
     } else {
-        codec::Value::from_encoded(section, &Limits::default()).ok()?.as_described()?.1.as_map()
+        codec::Value::from_encoded(section, &Limits::default())
+            .ok()?
+            .as_described()?
+            .1
+            .as_map()
     }
 }
 
@@ -226,12 +277,20 @@ fn edit(section: &[u8], kind: Section, name: &str, value: Option<Value>) -> Byte
     let mut edited = Vec::with_capacity(section.len() + name.len() + 48);
     put_descriptor(&mut edited, kind.code().into());
     ValueWriter::map(&mut edited, |out| {
-        for (key, value) in map(section).unwrap_or_default().iter().filter(|(key, _)| key.as_text() != Some(name)) {
+        for (key, value) in map(section)
+            .unwrap_or_default()
+            .iter()
+            .filter(|(key, _)| key.as_text() != Some(name))
+        {
             put_value(out.next(), &key);
             put_value(out.next(), &value);
         }
         if let Some(value) = value {
-            let put_key = if kind == Section::MessageAnnotations { put_symbol } else { put_string };
+            let put_key = if kind == Section::MessageAnnotations {
+                put_symbol
+            } else {
+                put_string
+            };
             put_key(out.next(), name);
             value.encode(out.next());
         }

@@ -14,10 +14,21 @@ struct Example {
 
 impl Example {
     fn start(name: &str, arguments: &[&str]) -> Example {
-        let path = std::env::current_exe().unwrap().with_file_name("../examples").join(name);
-        let child = Command::new(&path).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = child.unwrap_or_else(|error| panic!("{}: {error}; build with --examples", path.display()));
-        Example { output: BufReader::new(child.stdout.take().unwrap()).lines(), child }
+        let path = std::env::current_exe()
+            .unwrap()
+            .with_file_name("../examples")
+            .join(name);
+        let child = Command::new(&path)
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn();
+        let mut child = child
+            .unwrap_or_else(|error| panic!("{}: {error}; build with --examples", path.display()));
+        Example {
+            output: BufReader::new(child.stdout.take().unwrap()).lines(),
+            child,
+        }
     }
 
     fn type_line(&mut self, line: &str) {
@@ -25,7 +36,10 @@ impl Example {
     }
 
     fn next_line(&mut self) -> String {
-        self.output.next().expect("the example is still running").unwrap()
+        self.output
+            .next()
+            .expect("the example is still running")
+            .unwrap()
     }
 
     /// Ends the input, expects success, and returns the remaining output.
@@ -50,18 +64,38 @@ fn url(broker: &Broker) -> String {
 #[tokio::main(flavor = "current_thread")]
 async fn send(broker: &Broker, queue: &str, bodies: &[String]) {
     let connection = packhorse_client::connect(url(broker)).await.unwrap();
-    connection.session().await.unwrap().producer(queue).await.unwrap().send_all(bodies).await.unwrap();
+    connection
+        .session()
+        .await
+        .unwrap()
+        .producer(queue)
+        .await
+        .unwrap()
+        .send_all(bodies)
+        .await
+        .unwrap();
     connection.close().await.unwrap();
 }
 
 /// Waits until a queue holds as many messages as expected, all ready, and compares them in order.
 #[tokio::main(flavor = "current_thread")]
 async fn assert_queue(broker: &Broker, queue: &str, expected: &[String]) {
-    broker.until(&format!("{queue} holds {} messages", expected.len()), |broker| {
-        ["depth", "ready"].iter().all(|counter| broker.queue(queue)[counter] == expected.len())
-    });
+    broker.until(
+        &format!("{queue} holds {} messages", expected.len()),
+        |broker| {
+            ["depth", "ready"]
+                .iter()
+                .all(|counter| broker.queue(queue)[counter] == expected.len())
+        },
+    );
     let connection = packhorse_client::connect(url(broker)).await.unwrap();
-    let browser = connection.session().await.unwrap().browser(queue).await.unwrap();
+    let browser = connection
+        .session()
+        .await
+        .unwrap()
+        .browser(queue)
+        .await
+        .unwrap();
     for body in expected {
         assert_eq!(browser.next().await.unwrap().unwrap().text().unwrap(), body);
     }
@@ -73,10 +107,16 @@ fn work_queue_does_each_job_once_and_dead_letters_the_invalid_one() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let lines = Example::start("work_queue", &[&url(&broker)]).finish();
-    let mut results: Vec<_> = lines.iter().map(|line| line.split_once(": ").unwrap().1).collect();
+    let mut results: Vec<_> = lines
+        .iter()
+        .map(|line| line.split_once(": ").unwrap().1)
+        .collect();
     results.sort_unstable();
     let expected = [(1, 1), (2, 1), (3, 2), (5, 1), (6, 1)];
-    assert_eq!(results, expected.map(|(n, attempt)| format!("{n} squared is {} (attempt {attempt})", n * n)));
+    assert_eq!(
+        results,
+        expected.map(|(n, attempt)| format!("{n} squared is {} (attempt {attempt})", n * n))
+    );
     assert_queue(&broker, "DLQ", &["four".into()]);
     assert_queue(&broker, "jobs", &[]);
 }
@@ -87,12 +127,18 @@ fn pipeline_invoices_each_order_once_and_in_order_although_it_is_killed() {
     let broker = Broker::start(dir.path(), &[]);
     let orders: Vec<_> = (0..2_050).map(|number| format!("order {number}")).collect();
     send(&broker, "orders", &orders);
-    assert_eq!(Example::start("pipeline", &[&url(&broker)]).next_line(), "committed 100 invoices");
+    assert_eq!(
+        Example::start("pipeline", &[&url(&broker)]).next_line(),
+        "committed 100 invoices"
+    );
     broker.kill();
 
     let broker = Broker::start(dir.path(), &[]);
     Example::start("pipeline", &[&url(&broker)]).finish();
-    let invoices: Vec<_> = orders.iter().map(|order| format!("invoice for {order}")).collect();
+    let invoices: Vec<_> = orders
+        .iter()
+        .map(|order| format!("invoice for {order}"))
+        .collect();
     assert_queue(&broker, "invoices", &invoices);
     assert_queue(&broker, "orders", &[]);
 }
@@ -103,12 +149,25 @@ fn failover_continues_at_the_second_broker() {
     // On an address of its own, so that no other test's broker can take over the port.
     let first = Broker::start(dirs[0].path(), &["--listen", "127.0.0.2:0"]);
     let second = Broker::start(dirs[1].path(), &[]);
-    let mut example = Example::start("failover", &[&format!("failover:({},{})", url(&first), url(&second))]);
+    let mut example = Example::start(
+        "failover",
+        &[&format!("failover:({},{})", url(&first), url(&second))],
+    );
     example.type_line("before");
-    assert_eq!(example.next_line(), format!("confirmed by {}", first.amqp()));
+    assert_eq!(
+        example.next_line(),
+        format!("confirmed by {}", first.amqp())
+    );
     first.kill();
     example.type_line("after");
-    assert_eq!(example.finish(), [format!("confirmed by {}", second.amqp())]);
+    assert_eq!(
+        example.finish(),
+        [format!("confirmed by {}", second.amqp())]
+    );
     assert_queue(&second, "events", &["after".into()]);
-    assert_queue(&Broker::start(dirs[0].path(), &[]), "events", &["before".into()]);
+    assert_queue(
+        &Broker::start(dirs[0].path(), &[]),
+        "events",
+        &["before".into()],
+    );
 }

@@ -8,21 +8,27 @@ use packhorse_postgres::Postgres;
 const STEPS: [(&str, &[&str]); 5] = [
     ("work done", &[]),
     ("broker prepared", &["broker rolled back"]),
-    ("database prepared", &["broker committed", "database committed"]),
+    (
+        "database prepared",
+        &["broker committed", "database committed"],
+    ),
     ("broker committed", &["database committed"]),
     ("database committed", &[]),
 ];
 
 #[test]
 fn xa_postgres_books_each_payment_once_after_a_kill_at_each_step() {
-    let Some(database) = Postgres::start_with(&["max_prepared_transactions=4"]) else { return };
+    let Some(database) = Postgres::start_with(&["max_prepared_transactions=4"]) else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let start_broker = || Broker::start(dir.path(), &["--set", "data.segment_bytes=1MiB"]);
     let (mut broker, mut payments) = (start_broker(), Vec::new());
     database.query("BEGIN; PREPARE TRANSACTION 'another program'");
     for kills_servers in [false, true] {
         for (step, recovery) in STEPS {
-            let new = [1, 2].map(|number| format!("{step}, servers killed: {kills_servers}, payment {number}"));
+            let new = [1, 2]
+                .map(|number| format!("{step}, servers killed: {kills_servers}, payment {number}"));
             send(&broker, "payments", &new);
             payments.extend(new);
 
@@ -34,12 +40,24 @@ fn xa_postgres_books_each_payment_once_after_a_kill_at_each_step() {
                 database.launch();
             }
             let lines = Example::start("xa_postgres", &[&url(&broker), &database.url()]).finish();
-            let recovered: Vec<_> = lines.iter().filter_map(|line| line.strip_prefix("recovery: ")).collect();
+            let recovered: Vec<_> = lines
+                .iter()
+                .filter_map(|line| line.strip_prefix("recovery: "))
+                .collect();
             assert_eq!(recovered, recovery, "after a kill at {step:?}");
 
-            assert_eq!(database.query("SELECT body FROM payments ORDER BY id"), payments);
-            assert_eq!(database.query("SELECT gid FROM pg_prepared_xacts"), ["another program"]);
-            let receipts: Vec<_> = payments.iter().map(|payment| format!("received {payment}")).collect();
+            assert_eq!(
+                database.query("SELECT body FROM payments ORDER BY id"),
+                payments
+            );
+            assert_eq!(
+                database.query("SELECT gid FROM pg_prepared_xacts"),
+                ["another program"]
+            );
+            let receipts: Vec<_> = payments
+                .iter()
+                .map(|payment| format!("received {payment}"))
+                .collect();
             assert_queue(&broker, "receipts", &receipts);
             assert_queue(&broker, "payments", &[]);
         }
@@ -52,8 +70,12 @@ fn kill_after(step: &str, broker: &Broker, database: &Postgres) {
         example.type_line("");
     }
     drop(example);
-    broker.until("the broker has noticed the kill", |broker| broker.status()["connections"] == 0);
+    broker.until("the broker has noticed the kill", |broker| {
+        broker.status()["connections"] == 0
+    });
     if step == "work done" {
-        broker.until("the unprepared branch is rolled back", |broker| broker.queue("payments")["ready"] == 2);
+        broker.until("the unprepared branch is rolled back", |broker| {
+            broker.queue("payments")["ready"] == 2
+        });
     }
 }

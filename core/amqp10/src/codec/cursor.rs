@@ -58,7 +58,11 @@ pub(crate) struct Bounds {
 
 impl Bounds {
     /// The bounds for bytes that have already been validated against the real limits.
-    pub(crate) const TRUSTED: Self = Self { depth: Limits::MAX_DEPTH, zero_width: u32::MAX, content: false };
+    pub(crate) const TRUSTED: Self = Self {
+        depth: Limits::MAX_DEPTH,
+        zero_width: u32::MAX,
+        content: false,
+    };
 
     /// Returns the bounds for a value that the broker interprets.
     pub(crate) fn parsed(limits: &Limits) -> Self {
@@ -184,13 +188,20 @@ impl<'a> Cursor<'a> {
 
     #[cold]
     fn truncated(&self, needed: u64) -> Fault {
-        Fault::Truncated { needed, left: self.rest.len() as u64 }
+        Fault::Truncated {
+            needed,
+            left: self.rest.len() as u64,
+        }
     }
 
     /// Reads the one-byte or four-byte length of a variable-width or compound type.
     #[inline]
     pub(crate) fn length(&mut self, wide: bool) -> Result<u32, Fault> {
-        if wide { self.u32() } else { self.u8().map(u32::from) }
+        if wide {
+            self.u32()
+        } else {
+            self.u8().map(u32::from)
+        }
     }
 
     /// Reads the length and the bytes of a binary, string or symbol.
@@ -207,7 +218,9 @@ impl<'a> Cursor<'a> {
             ULONG8 => Ok(Descriptor::Code(u64::from(self.u8()?))),
             ULONG => Ok(Descriptor::Code(self.u64()?)),
             ULONG0 => Ok(Descriptor::Code(0)),
-            code @ (SYMBOL8 | SYMBOL32) => ascii(self.variable(code == SYMBOL32)?).map(Descriptor::Symbol),
+            code @ (SYMBOL8 | SYMBOL32) => {
+                ascii(self.variable(code == SYMBOL32)?).map(Descriptor::Symbol)
+            }
             constructor => Err(Fault::BadDescriptor { constructor }),
         }
     }
@@ -241,7 +254,10 @@ impl<'a> Cursor<'a> {
         let count = body.length(wide)?;
         if matches!(code, LIST8 | LIST32 | MAP8 | MAP32) {
             if u64::from(count) > body.rest.len() as u64 {
-                return Err(Fault::CountTooLarge { count, bytes: body.rest.len() as u64 });
+                return Err(Fault::CountTooLarge {
+                    count,
+                    bytes: body.rest.len() as u64,
+                });
             }
             if matches!(code, MAP8 | MAP32) && count % 2 != 0 {
                 return Err(Fault::OddMap { count });
@@ -283,10 +299,16 @@ impl<'a> Cursor<'a> {
             /// The nesting depth of its elements.
             depth: u8,
         }
-        let mut stack = [Level { left: 0, end: 0, element: None, depth: 0 }; Limits::MAX_DEPTH as usize];
+        let mut stack = [Level {
+            left: 0,
+            end: 0,
+            element: None,
+            depth: 0,
+        }; Limits::MAX_DEPTH as usize];
         let mut open = 0usize;
         loop {
-            let (mut depth, element, end) = match open.checked_sub(1).and_then(|top| stack.get(top)) {
+            let (mut depth, element, end) = match open.checked_sub(1).and_then(|top| stack.get(top))
+            {
                 Some(level) => (level.depth, level.element, level.end),
                 None => (0, None, 0),
             };
@@ -301,7 +323,9 @@ impl<'a> Cursor<'a> {
                     }
                     depth += 1;
                     if depth > bounds.depth {
-                        return Err(Fault::TooDeep { limit: bounds.depth });
+                        return Err(Fault::TooDeep {
+                            limit: bounds.depth,
+                        });
                     }
                     inner.descriptor()?;
                 },
@@ -309,18 +333,31 @@ impl<'a> Cursor<'a> {
             match code {
                 LIST8 | LIST32 | MAP8 | MAP32 | ARRAY8 | ARRAY32 => {
                     let (count, mut body) = inner.compound(code)?;
-                    let mut level = Level { left: count, end: inner.rest.len() + end, element: None, depth: depth + 1 };
+                    let mut level = Level {
+                        left: count,
+                        end: inner.rest.len() + end,
+                        element: None,
+                        depth: depth + 1,
+                    };
                     if level.depth > bounds.depth {
-                        return Err(Fault::TooDeep { limit: bounds.depth });
+                        return Err(Fault::TooDeep {
+                            limit: bounds.depth,
+                        });
                     }
                     if matches!(code, ARRAY8 | ARRAY32) {
-                        level.left = body.array_header(count, bounds, &mut level.depth, &mut level.element)?;
+                        level.left =
+                            body.array_header(count, bounds, &mut level.depth, &mut level.element)?;
                     }
                     if level.left > 0 {
-                        *stack.get_mut(open).ok_or(Fault::TooDeep { limit: bounds.depth })? = level;
+                        *stack.get_mut(open).ok_or(Fault::TooDeep {
+                            limit: bounds.depth,
+                        })? = level;
                         open += 1;
                         // Continue at the first element. `body` ends where the compound value does.
-                        self.rest = self.rest.get(self.rest.len() - level.end - body.rest.len()..).unwrap_or_default();
+                        self.rest = self
+                            .rest
+                            .get(self.rest.len() - level.end - body.rest.len()..)
+                            .unwrap_or_default();
                         continue;
                     }
                     if !body.is_empty() {
@@ -334,7 +371,9 @@ impl<'a> Cursor<'a> {
             self.rest = self.rest.get(read..).unwrap_or_default();
             // One element is complete, which may also complete the compound values that contain it.
             loop {
-                let Some(level) = open.checked_sub(1).and_then(|top| stack.get_mut(top)) else { return Ok(()) };
+                let Some(level) = open.checked_sub(1).and_then(|top| stack.get_mut(top)) else {
+                    return Ok(());
+                };
                 level.left -= 1;
                 if level.left > 0 {
                     break;
@@ -363,7 +402,9 @@ impl<'a> Cursor<'a> {
         let (code, descriptors) = self.element_constructor(bounds.depth)?;
         *depth = depth.saturating_add(descriptors);
         if *depth > bounds.depth {
-            return Err(Fault::TooDeep { limit: bounds.depth });
+            return Err(Fault::TooDeep {
+                limit: bounds.depth,
+            });
         }
         *element = Some(code);
         let bytes = self.rest.len() as u64;
@@ -378,7 +419,10 @@ impl<'a> Cursor<'a> {
             None => return Err(Fault::UnknownConstructor(code)),
         };
         if width == 0 && count > bounds.zero_width {
-            return Err(Fault::ZeroWidthArray { count, limit: bounds.zero_width });
+            return Err(Fault::ZeroWidthArray {
+                count,
+                limit: bounds.zero_width,
+            });
         }
         match (u64::from(count) * u64::from(width)).cmp(&bytes) {
             core::cmp::Ordering::Greater => return Err(Fault::CountTooLarge { count, bytes }),
@@ -449,7 +493,18 @@ pub(crate) fn fixed_width(code: u8) -> Option<u8> {
 pub(crate) fn is_variable_or_compound(code: u8) -> bool {
     matches!(
         code,
-        BINARY8 | STRING8 | SYMBOL8 | BINARY32 | STRING32 | SYMBOL32 | LIST8 | MAP8 | LIST32 | MAP32 | ARRAY8 | ARRAY32
+        BINARY8
+            | STRING8
+            | SYMBOL8
+            | BINARY32
+            | STRING32
+            | SYMBOL32
+            | LIST8
+            | MAP8
+            | LIST32
+            | MAP32
+            | ARRAY8
+            | ARRAY32
     )
 }
 
@@ -462,7 +517,11 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, Fault> {
 /// Validates the text of a symbol.
 #[inline]
 pub(crate) fn ascii(bytes: &[u8]) -> Result<&str, Fault> {
-    if bytes.is_ascii() { core::str::from_utf8(bytes).map_err(|_| Fault::BadSymbol) } else { Err(Fault::BadSymbol) }
+    if bytes.is_ascii() {
+        core::str::from_utf8(bytes).map_err(|_| Fault::BadSymbol)
+    } else {
+        Err(Fault::BadSymbol)
+    }
 }
 
 /// Converts a code point to a char.

@@ -128,16 +128,25 @@ macro_rules! read_field {
         $fields.$kind().map_err(at(Self::NAME, $name))?
     };
     ($fields:ident, $bounds:ident, required($name:literal, $kind:ident)) => {
-        $fields.$kind().and_then($crate::codec::fields::required).map_err(at(Self::NAME, $name))?
+        $fields
+            .$kind()
+            .and_then($crate::codec::fields::required)
+            .map_err(at(Self::NAME, $name))?
     };
     ($fields:ident, $bounds:ident, default($name:literal, $kind:ident, $default:expr)) => {
-        $fields.$kind().map_err(at(Self::NAME, $name))?.unwrap_or($default)
+        $fields
+            .$kind()
+            .map_err(at(Self::NAME, $name))?
+            .unwrap_or($default)
     };
     ($fields:ident, $bounds:ident, multiple($name:literal)) => {
         $fields.symbols().map_err(at(Self::NAME, $name))?
     };
     ($fields:ident, $bounds:ident, at_least_one($name:literal)) => {
-        $fields.symbols().and_then($crate::codec::fields::required_symbols).map_err(at(Self::NAME, $name))?
+        $fields
+            .symbols()
+            .and_then($crate::codec::fields::required_symbols)
+            .map_err(at(Self::NAME, $name))?
     };
     ($fields:ident, $bounds:ident, nested($name:literal, $type:ident)) => {
         match $fields.composite().map_err(at(Self::NAME, $name))? {
@@ -274,7 +283,9 @@ macro_rules! performatives {
     };
 }
 
-pub(crate) use {choice, composite, composite_items, field_default, performatives, read_field, write_field};
+pub(crate) use {
+    choice, composite, composite_items, field_default, performatives, read_field, write_field,
+};
 
 /// The writer of each kind of field, under the name of its reader in `Fields`.
 pub(crate) mod put {
@@ -285,8 +296,8 @@ pub(crate) mod put {
 
     pub(crate) use crate::codec::{
         put_binary as binary, put_boolean as boolean, put_int as int, put_message_id as message_id,
-        put_string as string, put_symbol as symbol, put_timestamp as timestamp, put_ubyte as ubyte, put_uint as uint,
-        put_ulong as ulong, put_ushort as ushort, put_uuid as uuid,
+        put_string as string, put_symbol as symbol, put_timestamp as timestamp, put_ubyte as ubyte,
+        put_uint as uint, put_ulong as ulong, put_ushort as ushort, put_uuid as uuid,
     };
 
     #[inline]

@@ -148,15 +148,19 @@ pub fn put_message_id(out: &mut Vec<u8>, value: MessageId<'_>) {
 /// form.
 pub fn put_symbols(out: &mut Vec<u8>, symbols: &Symbols<'_>) {
     let wide = symbols.iter().any(|s| s.len() > 0xff);
-    put_array(out, if wide { code::SYMBOL32 } else { code::SYMBOL8 }, |out| {
-        let mut count = 0;
-        for symbol in symbols.iter() {
-            put_length(out, wide, symbol.len());
-            out.extend_from_slice(symbol.as_bytes());
-            count += 1;
-        }
-        count
-    });
+    put_array(
+        out,
+        if wide { code::SYMBOL32 } else { code::SYMBOL8 },
+        |out| {
+            let mut count = 0;
+            for symbol in symbols.iter() {
+                put_length(out, wide, symbol.len());
+                out.extend_from_slice(symbol.as_bytes());
+                count += 1;
+            }
+            count
+        },
+    );
 }
 
 /// Writes an encoded value unchanged.
@@ -217,7 +221,12 @@ fn put_length(out: &mut Vec<u8>, wide: bool, len: usize) {
 }
 
 /// Writes a list or map. `fill` writes the elements and returns their number.
-pub(crate) fn put_compound(out: &mut Vec<u8>, short: u8, long: u8, fill: impl FnOnce(&mut Vec<u8>) -> u32) {
+pub(crate) fn put_compound(
+    out: &mut Vec<u8>,
+    short: u8,
+    long: u8,
+    fill: impl FnOnce(&mut Vec<u8>) -> u32,
+) {
     let start = out.len();
     out.extend_from_slice(&[short, 0, 0]);
     let count = fill(out);
@@ -283,7 +292,12 @@ impl<'v> FieldsWriter<'v> {
             out.extend_from_slice(&[code::LIST8, 0, 0]);
         }
         let start = out.len() - 3;
-        Self { out, start, count: 0, nulls: 0 }
+        Self {
+            out,
+            start,
+            count: 0,
+            nulls: 0,
+        }
     }
 
     /// Adds a null field.
@@ -314,13 +328,26 @@ impl<'v> FieldsWriter<'v> {
 
     /// Adds a field, as null if it has its default value.
     #[inline]
-    pub(crate) fn unless<T: PartialEq>(&mut self, value: T, default: T, put: impl FnOnce(&mut Vec<u8>, T)) {
-        if value == default { self.null() } else { put(self.field(), value) }
+    pub(crate) fn unless<T: PartialEq>(
+        &mut self,
+        value: T,
+        default: T,
+        put: impl FnOnce(&mut Vec<u8>, T),
+    ) {
+        if value == default {
+            self.null()
+        } else {
+            put(self.field(), value)
+        }
     }
 
     /// Adds a field of symbols, as null if there are none.
     pub(crate) fn symbols(&mut self, symbols: &Symbols<'_>) {
-        if symbols.is_empty() { self.null() } else { put_symbols(self.field(), symbols) }
+        if symbols.is_empty() {
+            self.null()
+        } else {
+            put_symbols(self.field(), symbols)
+        }
     }
 
     /// Ends the composite.
@@ -355,7 +382,9 @@ pub struct ValueWriter<'v> {
 impl ValueWriter<'_> {
     /// Writes a list whose elements `fill` writes.
     pub fn list(out: &mut Vec<u8>, fill: impl FnOnce(&mut ValueWriter<'_>)) {
-        put_compound(out, code::LIST8, code::LIST32, |out| Self::filled(out, fill));
+        put_compound(out, code::LIST8, code::LIST32, |out| {
+            Self::filled(out, fill)
+        });
     }
 
     /// Writes a map. `fill` writes keys and values alternately.
@@ -370,7 +399,10 @@ impl ValueWriter<'_> {
     }
 
     /// Returns the buffer for the next element. Write exactly one value to it; a descriptor and its value count as one.
-    #[expect(clippy::should_implement_trait, reason = "not an iterator: it hands out the place of the next element")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "not an iterator: it hands out the place of the next element"
+    )]
     pub fn next(&mut self) -> &mut Vec<u8> {
         self.count += 1;
         self.out

@@ -92,40 +92,75 @@ pub enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Truncated { needed, left } => write!(f, "truncated value: expected {needed} bytes, got {left}"),
+            Self::Truncated { needed, left } => {
+                write!(f, "truncated value: expected {needed} bytes, got {left}")
+            }
             Self::UnknownConstructor(code) => write!(f, "unknown type constructor 0x{code:02x}"),
-            Self::WrongType { expected, constructor } => {
-                write!(f, "expected type {expected}, got constructor 0x{constructor:02x}")
+            Self::WrongType {
+                expected,
+                constructor,
+            } => {
+                write!(
+                    f,
+                    "expected type {expected}, got constructor 0x{constructor:02x}"
+                )
             }
             Self::Missing => f.write_str("mandatory value is null or missing"),
             Self::BadChoice { expected } => write!(f, "invalid value for {expected}"),
             Self::BadUtf8 => f.write_str("string is not valid UTF-8"),
             Self::BadSymbol => f.write_str("symbol is not valid ASCII"),
             Self::BadBoolean(byte) => write!(f, "boolean must be 0 or 1, got {byte}"),
-            Self::BadChar(value) => write!(f, "char must be a Unicode scalar value, got 0x{value:x}"),
+            Self::BadChar(value) => {
+                write!(f, "char must be a Unicode scalar value, got 0x{value:x}")
+            }
             Self::SizeTooSmall { size } => {
-                write!(f, "compound value of size {size} is too small to hold its element count")
+                write!(
+                    f,
+                    "compound value of size {size} is too small to hold its element count"
+                )
             }
             Self::CountTooLarge { count, bytes } => {
-                write!(f, "compound value declares {count} elements but has only {bytes} bytes")
+                write!(
+                    f,
+                    "compound value declares {count} elements but has only {bytes} bytes"
+                )
             }
-            Self::SizeMismatch => f.write_str("compound value has unused bytes after its last element"),
-            Self::OddMap { count } => write!(f, "map must have an even number of elements, got {count}"),
+            Self::SizeMismatch => {
+                f.write_str("compound value has unused bytes after its last element")
+            }
+            Self::OddMap { count } => {
+                write!(f, "map must have an even number of elements, got {count}")
+            }
             Self::BadKey { constructor } => {
-                write!(f, "map key has the wrong type (constructor 0x{constructor:02x})")
+                write!(
+                    f,
+                    "map key has the wrong type (constructor 0x{constructor:02x})"
+                )
             }
             Self::DuplicateKey => f.write_str("map has a duplicate key"),
             Self::ZeroWidthArray { count, limit } => {
-                write!(f, "array must have at most {limit} zero-width elements, got {count}")
+                write!(
+                    f,
+                    "array must have at most {limit} zero-width elements, got {count}"
+                )
             }
             Self::TooDeep { limit } => write!(f, "values are nested deeper than {limit} levels"),
             Self::BadDescriptor { constructor } => {
-                write!(f, "descriptor must be a ulong or symbol, got constructor 0x{constructor:02x}")
+                write!(
+                    f,
+                    "descriptor must be a ulong or symbol, got constructor 0x{constructor:02x}"
+                )
             }
-            Self::UnknownDescriptor { expected, code: Some(code) } => {
+            Self::UnknownDescriptor {
+                expected,
+                code: Some(code),
+            } => {
                 write!(f, "expected {expected}, got descriptor 0x{code:x}")
             }
-            Self::UnknownDescriptor { expected, code: None } => {
+            Self::UnknownDescriptor {
+                expected,
+                code: None,
+            } => {
                 write!(f, "expected {expected}, got another symbolic descriptor")
             }
         }

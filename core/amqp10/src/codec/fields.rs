@@ -22,8 +22,15 @@ pub(crate) struct Fields<'a> {
 
 /// Returns a function that adds the composite and field names to an error.
 #[inline]
-pub(crate) fn at(composite: &'static str, field: &'static str) -> impl FnOnce(Fault) -> DecodeError {
-    move |fault| DecodeError::Field { composite, field, fault }
+pub(crate) fn at(
+    composite: &'static str,
+    field: &'static str,
+) -> impl FnOnce(Fault) -> DecodeError {
+    move |fault| DecodeError::Field {
+        composite,
+        field,
+        fault,
+    }
 }
 
 /// Requires a mandatory field to be present.
@@ -34,7 +41,11 @@ pub(crate) fn required<T>(value: Option<T>) -> Result<T, Fault> {
 
 /// Requires a mandatory field of symbols to be neither null nor an empty array.
 pub(crate) fn required_symbols(symbols: Symbols<'_>) -> Result<Symbols<'_>, Fault> {
-    if symbols.is_empty() { Err(Fault::Missing) } else { Ok(symbols) }
+    if symbols.is_empty() {
+        Err(Fault::Missing)
+    } else {
+        Ok(symbols)
+    }
 }
 
 /// Reads and checks the descriptor of a specific composite type.
@@ -45,16 +56,27 @@ pub(crate) fn described(
     symbol: &str,
     composite: &'static str,
 ) -> Result<(), DecodeError> {
-    let of = |fault| DecodeError::Value { what: composite, fault };
+    let of = |fault| DecodeError::Value {
+        what: composite,
+        fault,
+    };
     match cursor.u8().map_err(of)? {
         cursor::DESCRIBED => {}
-        constructor => return Err(of(Fault::WrongType { expected: composite, constructor })),
+        constructor => {
+            return Err(of(Fault::WrongType {
+                expected: composite,
+                constructor,
+            }));
+        }
     }
     let descriptor = cursor.descriptor().map_err(of)?;
     if descriptor.is(code, symbol) {
         Ok(())
     } else {
-        Err(of(Fault::UnknownDescriptor { expected: composite, code: descriptor.code() }))
+        Err(of(Fault::UnknownDescriptor {
+            expected: composite,
+            code: descriptor.code(),
+        }))
     }
 }
 
@@ -64,10 +86,18 @@ pub(crate) fn performative_code(
     cursor: &mut Cursor<'_>,
     code_of: impl FnOnce(&str) -> Option<u64>,
 ) -> Result<Option<u64>, DecodeError> {
-    let of = |fault| DecodeError::Value { what: "frame body", fault };
+    let of = |fault| DecodeError::Value {
+        what: "frame body",
+        fault,
+    };
     match cursor.u8().map_err(of)? {
         cursor::DESCRIBED => {}
-        constructor => return Err(of(Fault::WrongType { expected: "performative", constructor })),
+        constructor => {
+            return Err(of(Fault::WrongType {
+                expected: "performative",
+                constructor,
+            }));
+        }
     }
     Ok(match cursor.descriptor().map_err(of)? {
         Descriptor::Code(code) => Some(code),
@@ -78,15 +108,33 @@ pub(crate) fn performative_code(
 impl<'a> Fields<'a> {
     /// Opens the list of a composite whose descriptor was read.
     #[inline]
-    pub(crate) fn open(cursor: &mut Cursor<'a>, bounds: Bounds, composite: &'static str) -> Result<Self, DecodeError> {
-        let of = |fault| DecodeError::Value { what: composite, fault };
+    pub(crate) fn open(
+        cursor: &mut Cursor<'a>,
+        bounds: Bounds,
+        composite: &'static str,
+    ) -> Result<Self, DecodeError> {
+        let of = |fault| DecodeError::Value {
+            what: composite,
+            fault,
+        };
         match cursor.u8().map_err(of)? {
-            cursor::LIST0 => Ok(Self { cursor: Cursor::new(&[]), left: 0, bounds }),
+            cursor::LIST0 => Ok(Self {
+                cursor: Cursor::new(&[]),
+                left: 0,
+                bounds,
+            }),
             code @ (cursor::LIST8 | cursor::LIST32) => {
                 let (left, cursor) = cursor.compound(code).map_err(of)?;
-                Ok(Self { cursor, left, bounds })
+                Ok(Self {
+                    cursor,
+                    left,
+                    bounds,
+                })
             }
-            constructor => Err(of(Fault::WrongType { expected: "list", constructor })),
+            constructor => Err(of(Fault::WrongType {
+                expected: "list",
+                constructor,
+            })),
         }
     }
 
@@ -94,12 +142,19 @@ impl<'a> Fields<'a> {
     //= amqp10 1.3.4 (^ extra fields are ignored)
     #[inline]
     pub(crate) fn finish(mut self, composite: &'static str) -> Result<(), DecodeError> {
-        let of = |fault| DecodeError::Value { what: composite, fault };
+        let of = |fault| DecodeError::Value {
+            what: composite,
+            fault,
+        };
         while self.left > 0 {
             self.left -= 1;
             self.cursor.value(self.bounds).map_err(of)?;
         }
-        if self.cursor.is_empty() { Ok(()) } else { Err(of(Fault::SizeMismatch)) }
+        if self.cursor.is_empty() {
+            Ok(())
+        } else {
+            Err(of(Fault::SizeMismatch))
+        }
     }
 
     /// The constructor of the next field; none if it is null or left out.
@@ -126,7 +181,12 @@ impl<'a> Fields<'a> {
                 1 => Some(true),
                 byte => return Err(Fault::BadBoolean(byte)),
             },
-            Some(constructor) => return Err(Fault::WrongType { expected: "boolean", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "boolean",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -135,7 +195,12 @@ impl<'a> Fields<'a> {
         Ok(match self.next()? {
             None => None,
             Some(cursor::UBYTE) => Some(self.cursor.u8()?),
-            Some(constructor) => return Err(Fault::WrongType { expected: "ubyte", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "ubyte",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -144,7 +209,12 @@ impl<'a> Fields<'a> {
         Ok(match self.next()? {
             None => None,
             Some(cursor::USHORT) => Some(self.cursor.u16()?),
-            Some(constructor) => return Err(Fault::WrongType { expected: "ushort", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "ushort",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -155,7 +225,12 @@ impl<'a> Fields<'a> {
             Some(cursor::UINT0) => Some(0),
             Some(cursor::UINT8) => Some(self.cursor.u8()?.into()),
             Some(cursor::UINT) => Some(self.cursor.u32()?),
-            Some(constructor) => return Err(Fault::WrongType { expected: "uint", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "uint",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -166,7 +241,12 @@ impl<'a> Fields<'a> {
             Some(cursor::ULONG0) => Some(0),
             Some(cursor::ULONG8) => Some(self.cursor.u8()?.into()),
             Some(cursor::ULONG) => Some(self.cursor.u64()?),
-            Some(constructor) => return Err(Fault::WrongType { expected: "ulong", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "ulong",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -175,7 +255,12 @@ impl<'a> Fields<'a> {
             None => None,
             Some(cursor::INT8) => Some(i8::from_be_bytes(self.cursor.array()?).into()),
             Some(cursor::INT) => Some(i32::from_be_bytes(self.cursor.array()?)),
-            Some(constructor) => return Err(Fault::WrongType { expected: "int", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "int",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -183,7 +268,12 @@ impl<'a> Fields<'a> {
         Ok(match self.next()? {
             None => None,
             Some(cursor::UUID) => Some(self.cursor.array()?),
-            Some(constructor) => return Err(Fault::WrongType { expected: "uuid", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "uuid",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -191,8 +281,15 @@ impl<'a> Fields<'a> {
     pub(crate) fn binary(&mut self) -> Result<Option<&'a [u8]>, Fault> {
         Ok(match self.next()? {
             None => None,
-            Some(code @ (cursor::BINARY8 | cursor::BINARY32)) => Some(self.cursor.variable(code == cursor::BINARY32)?),
-            Some(constructor) => return Err(Fault::WrongType { expected: "binary", constructor }),
+            Some(code @ (cursor::BINARY8 | cursor::BINARY32)) => {
+                Some(self.cursor.variable(code == cursor::BINARY32)?)
+            }
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "binary",
+                    constructor,
+                });
+            }
         })
     }
 
@@ -200,10 +297,15 @@ impl<'a> Fields<'a> {
     pub(crate) fn string(&mut self) -> Result<Option<&'a str>, Fault> {
         Ok(match self.next()? {
             None => None,
-            Some(code @ (cursor::STRING8 | cursor::STRING32)) => {
-                Some(cursor::utf8(self.cursor.variable(code == cursor::STRING32)?)?)
+            Some(code @ (cursor::STRING8 | cursor::STRING32)) => Some(cursor::utf8(
+                self.cursor.variable(code == cursor::STRING32)?,
+            )?),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "string",
+                    constructor,
+                });
             }
-            Some(constructor) => return Err(Fault::WrongType { expected: "string", constructor }),
         })
     }
 
@@ -211,10 +313,15 @@ impl<'a> Fields<'a> {
     pub(crate) fn symbol(&mut self) -> Result<Option<&'a str>, Fault> {
         Ok(match self.next()? {
             None => None,
-            Some(code @ (cursor::SYMBOL8 | cursor::SYMBOL32)) => {
-                Some(cursor::ascii(self.cursor.variable(code == cursor::SYMBOL32)?)?)
+            Some(code @ (cursor::SYMBOL8 | cursor::SYMBOL32)) => Some(cursor::ascii(
+                self.cursor.variable(code == cursor::SYMBOL32)?,
+            )?),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "symbol",
+                    constructor,
+                });
             }
-            Some(constructor) => return Err(Fault::WrongType { expected: "symbol", constructor }),
         })
     }
 
@@ -223,18 +330,25 @@ impl<'a> Fields<'a> {
         Ok(match self.next()? {
             None => None,
             Some(cursor::TIMESTAMP) => Some(i64::from_be_bytes(self.cursor.array()?)),
-            Some(constructor) => return Err(Fault::WrongType { expected: "timestamp", constructor }),
+            Some(constructor) => {
+                return Err(Fault::WrongType {
+                    expected: "timestamp",
+                    constructor,
+                });
+            }
         })
     }
 
     /// A message id: one of four types.
     #[inline]
     pub(crate) fn message_id(&mut self) -> Result<Option<MessageId<'a>>, Fault> {
-        let Some(constructor) = self.next()? else { return Ok(None) };
+        let Some(constructor) = self.next()? else {
+            return Ok(None);
+        };
         Ok(Some(match constructor {
-            cursor::STRING8 | cursor::STRING32 => {
-                MessageId::String(cursor::utf8(self.cursor.variable(constructor == cursor::STRING32)?)?)
-            }
+            cursor::STRING8 | cursor::STRING32 => MessageId::String(cursor::utf8(
+                self.cursor.variable(constructor == cursor::STRING32)?,
+            )?),
             cursor::ULONG => MessageId::Ulong(self.cursor.u64()?),
             cursor::ULONG8 => MessageId::Ulong(self.cursor.u8()?.into()),
             cursor::ULONG0 => MessageId::Ulong(0),
@@ -242,7 +356,12 @@ impl<'a> Fields<'a> {
             cursor::BINARY8 | cursor::BINARY32 => {
                 MessageId::Binary(self.cursor.variable(constructor == cursor::BINARY32)?)
             }
-            _ => return Err(Fault::WrongType { expected: "message-id (ulong, uuid, binary, string)", constructor }),
+            _ => {
+                return Err(Fault::WrongType {
+                    expected: "message-id (ulong, uuid, binary, string)",
+                    constructor,
+                });
+            }
         }))
     }
 
@@ -264,14 +383,24 @@ impl<'a> Fields<'a> {
     /// Reads and validates a map. Keys may have any type, because real peers are not strict here; a look-up never
     /// matches a key of another type. ^
     pub(crate) fn map(&mut self) -> Result<Option<Map<'a>>, Fault> {
-        let Some(value) = self.value()? else { return Ok(None) };
-        value.as_map().map(Some).ok_or(Fault::WrongType { expected: "map", constructor: value.constructor() })
+        let Some(value) = self.value()? else {
+            return Ok(None);
+        };
+        value.as_map().map(Some).ok_or(Fault::WrongType {
+            expected: "map",
+            constructor: value.constructor(),
+        })
     }
 
     /// A list, validated.
     pub(crate) fn list(&mut self) -> Result<Option<List<'a>>, Fault> {
-        let Some(value) = self.value()? else { return Ok(None) };
-        value.as_list().map(Some).ok_or(Fault::WrongType { expected: "list", constructor: value.constructor() })
+        let Some(value) = self.value()? else {
+            return Ok(None);
+        };
+        value.as_list().map(Some).ok_or(Fault::WrongType {
+            expected: "list",
+            constructor: value.constructor(),
+        })
     }
 
     /// One symbol or an array of them.

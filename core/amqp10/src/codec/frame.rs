@@ -60,34 +60,60 @@ impl FrameHeader {
     ///
     /// # Errors
     /// Size below 8 or above `max_size`, data offset below 2 or past the end, another type than `expected`.
-    pub fn parse(bytes: &[u8], max_size: u32, expected: FrameKind) -> Result<Option<Self>, DecodeError> {
-        let Some((&size, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
+    pub fn parse(
+        bytes: &[u8],
+        max_size: u32,
+        expected: FrameKind,
+    ) -> Result<Option<Self>, DecodeError> {
+        let Some((&size, rest)) = bytes.split_first_chunk::<4>() else {
+            return Ok(None);
+        };
         let size = u32::from_be_bytes(size);
         if size < Self::LEN as u32 {
             return Err(DecodeError::FrameTooSmall { size });
         }
         if size > max_size {
-            return Err(DecodeError::FrameTooLarge { size, limit: max_size });
+            return Err(DecodeError::FrameTooLarge {
+                size,
+                limit: max_size,
+            });
         }
-        let Some(&[doff, kind, c, d]) = rest.first_chunk::<4>() else { return Ok(None) };
+        let Some(&[doff, kind, c, d]) = rest.first_chunk::<4>() else {
+            return Ok(None);
+        };
         if doff < 2 || u32::from(doff) * 4 > size {
             return Err(DecodeError::BadDataOffset { doff, size });
         }
         if kind != expected.wire() {
-            return Err(DecodeError::WrongFrameType { kind, expected: expected.wire() });
+            return Err(DecodeError::WrongFrameType {
+                kind,
+                expected: expected.wire(),
+            });
         }
-        Ok(Some(Self { size, doff, kind, channel: u16::from_be_bytes([c, d]) }))
+        Ok(Some(Self {
+            size,
+            doff,
+            kind,
+            channel: u16::from_be_bytes([c, d]),
+        }))
     }
 
     /// Returns the body of `frame`, skipping any extended header. `frame` must be the complete frame that starts with
     /// this header.
     #[must_use]
     pub fn body<'a>(&self, frame: &'a [u8]) -> &'a [u8] {
-        frame.get(usize::from(self.doff) * 4..self.size as usize).unwrap_or_default()
+        frame
+            .get(usize::from(self.doff) * 4..self.size as usize)
+            .unwrap_or_default()
     }
 
     /// Appends a frame whose body `fill` writes.
-    pub fn encode(out: &mut Vec<u8>, kind: FrameKind, channel: u16, fill: impl FnOnce(&mut Vec<u8>)) {
+    pub fn encode(
+        out: &mut Vec<u8>,
+        kind: FrameKind,
+        channel: u16,
+        fill: impl FnOnce(&mut Vec<u8>),
+    ) {
         let start = Self::begin(out, kind, channel);
         fill(out);
         Self::end(out, start);
@@ -120,7 +146,10 @@ impl<'a> Performative<'a> {
     /// What is wrong with the body; [`DecodeError::TrailingBytes`] for a payload behind a performative that has none.
     //= amqp10 2.3.2, 2.4.5
     #[inline]
-    pub fn decode(body: &'a [u8], limits: &Limits) -> Result<Option<(Self, &'a [u8])>, DecodeError> {
+    pub fn decode(
+        body: &'a [u8],
+        limits: &Limits,
+    ) -> Result<Option<(Self, &'a [u8])>, DecodeError> {
         if body.is_empty() {
             return Ok(None);
         }
@@ -128,7 +157,10 @@ impl<'a> Performative<'a> {
         let performative = Self::read(&mut cursor, Bounds::parsed(limits))?;
         let payload = cursor.rest();
         if !payload.is_empty() && !matches!(performative, Self::Transfer(_)) {
-            return Err(DecodeError::TrailingBytes { composite: performative.name(), bytes: payload.len() as u32 });
+            return Err(DecodeError::TrailingBytes {
+                composite: performative.name(),
+                bytes: payload.len() as u32,
+            });
         }
         Ok(Some((performative, payload)))
     }
@@ -148,7 +180,10 @@ impl<'a> SaslPerformative<'a> {
         let performative = Self::read(&mut cursor, Bounds::parsed(limits))?;
         match cursor.rest().len() {
             0 => Ok(performative),
-            bytes => Err(DecodeError::TrailingBytes { composite: performative.name(), bytes: bytes as u32 }),
+            bytes => Err(DecodeError::TrailingBytes {
+                composite: performative.name(),
+                bytes: bytes as u32,
+            }),
         }
     }
 }

@@ -8,17 +8,24 @@ use super::cursor::{BINARY8, Bounds, Cursor, DESCRIBED, Descriptor, LIST0, LIST8
 use super::encode;
 use super::error::{DecodeError, Fault};
 use super::types::{
-    Accepted, Coordinator, Declared, Modified, Received, Rejected, Released, Target, TransactionalState,
+    Accepted, Coordinator, Declared, Modified, Received, Rejected, Released, Target,
+    TransactionalState,
 };
 use super::value::Value;
 
 /// Reads the descriptor at the cursor without advancing it. Also returns the position after the descriptor.
-fn peek_descriptor<'a>(cursor: &Cursor<'a>, what: &'static str) -> Result<(Descriptor<'a>, Cursor<'a>), DecodeError> {
+fn peek_descriptor<'a>(
+    cursor: &Cursor<'a>,
+    what: &'static str,
+) -> Result<(Descriptor<'a>, Cursor<'a>), DecodeError> {
     let mut ahead = *cursor;
     let of = |fault| DecodeError::Value { what, fault };
     match ahead.u8().map_err(of)? {
         0 => Ok((ahead.descriptor().map_err(of)?, ahead)),
-        constructor => Err(of(Fault::WrongType { expected: "described", constructor })),
+        constructor => Err(of(Fault::WrongType {
+            expected: "described",
+            constructor,
+        })),
     }
 }
 
@@ -67,7 +74,9 @@ impl<'a> Outcome<'a> {
             return Err(not_an_outcome(code));
         }
         let state = DeliveryState::read(cursor, bounds)?;
-        state.outcome().ok_or_else(|| not_an_outcome(TransactionalState::CODE))
+        state
+            .outcome()
+            .ok_or_else(|| not_an_outcome(TransactionalState::CODE))
     }
 
     /// Appends it to `out`.
@@ -91,7 +100,13 @@ impl<'a> Outcome<'a> {
 
 #[cold]
 fn not_an_outcome(code: u64) -> DecodeError {
-    DecodeError::Value { what: "outcome", fault: Fault::UnknownDescriptor { expected: "an outcome", code: Some(code) } }
+    DecodeError::Value {
+        what: "outcome",
+        fault: Fault::UnknownDescriptor {
+            expected: "an outcome",
+            code: Some(code),
+        },
+    }
 }
 
 const ACCEPTED: [u8; 4] = [DESCRIBED, ULONG8, Accepted::CODE as u8, LIST0];
@@ -106,8 +121,19 @@ const TXN_ID_MAX: usize = 32;
 /// transacted message has two of these. For any other state or encoding, returns `None` and consumes nothing.
 #[inline]
 fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState<'a>> {
-    let (&[DESCRIBED, ULONG8, TRANSACTIONAL, LIST8, size, count, BINARY8, length], behind) =
-        cursor.rest().split_first_chunk()?
+    let (
+        &[
+            DESCRIBED,
+            ULONG8,
+            TRANSACTIONAL,
+            LIST8,
+            size,
+            count,
+            BINARY8,
+            length,
+        ],
+        behind,
+    ) = cursor.rest().split_first_chunk()?
     else {
         return None;
     };
@@ -125,7 +151,9 @@ fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState
 /// Returns the `txn-id` of a state that has the short transactional encoding, and whether it has an outcome.
 #[inline]
 fn as_short_transactional<'a>(state: &DeliveryState<'a>) -> Option<(&'a [u8], bool)> {
-    let DeliveryState::Transactional(TransactionalState { txn_id, outcome }) = *state else { return None };
+    let DeliveryState::Transactional(TransactionalState { txn_id, outcome }) = *state else {
+        return None;
+    };
     let accepted = match outcome {
         None => false,
         Some(Outcome::Accepted) => true,
@@ -145,10 +173,23 @@ fn put_short_transactional(out: &mut Vec<u8>, txn_id: &[u8], accepted: bool) {
 /// Returns the bytes that precede the `txn-id` in the short transactional encoding.
 #[inline]
 fn short_head(txn_id: &[u8], accepted: bool) -> [u8; 8] {
-    let (count, outcome) = if accepted { (2, ACCEPTED.len() as u8) } else { (1, 0) };
+    let (count, outcome) = if accepted {
+        (2, ACCEPTED.len() as u8)
+    } else {
+        (1, 0)
+    };
     let length = txn_id.len() as u8;
     let size = 3 + length + outcome;
-    [DESCRIBED, ULONG8, TRANSACTIONAL, LIST8, size, count, BINARY8, length]
+    [
+        DESCRIBED,
+        ULONG8,
+        TRANSACTIONAL,
+        LIST8,
+        size,
+        count,
+        BINARY8,
+        length,
+    ]
 }
 
 /// The state of a delivery at one end of its link.
@@ -197,10 +238,14 @@ impl<'a> DeliveryState<'a> {
             Some(Rejected::CODE) => Self::Rejected(Rejected::read_fields(&mut list, bounds)?),
             Some(Modified::CODE) => Self::Modified(Modified::read_fields(&mut list, bounds)?),
             Some(Declared::CODE) => Self::Declared(Declared::read_fields(&mut list, bounds)?),
-            Some(TransactionalState::CODE) => Self::Transactional(TransactionalState::read_fields(&mut list, bounds)?),
+            Some(TransactionalState::CODE) => {
+                Self::Transactional(TransactionalState::read_fields(&mut list, bounds)?)
+            }
             _ => {
-                let value = Value::read(cursor, bounds)
-                    .map_err(|fault| DecodeError::Value { what: "delivery state", fault })?;
+                let value = Value::read(cursor, bounds).map_err(|fault| DecodeError::Value {
+                    what: "delivery state",
+                    fault,
+                })?;
                 return Ok(Self::Other(value));
             }
         };
@@ -212,7 +257,10 @@ impl<'a> DeliveryState<'a> {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn from_value(value: Value<'a>, limits: &crate::limits::Limits) -> Result<Self, DecodeError> {
+    pub fn from_value(
+        value: Value<'a>,
+        limits: &crate::limits::Limits,
+    ) -> Result<Self, DecodeError> {
         Self::read(&mut Cursor::new(value.as_bytes()), Bounds::parsed(limits))
     }
 
@@ -222,7 +270,8 @@ impl<'a> DeliveryState<'a> {
     /// Returns whether the state is certain to be short, because it has no field of unbounded length.
     #[inline]
     pub(crate) fn is_short(&self) -> bool {
-        matches!(self, Self::Accepted | Self::Released | Self::Received(_)) || as_short_transactional(self).is_some()
+        matches!(self, Self::Accepted | Self::Released | Self::Received(_))
+            || as_short_transactional(self).is_some()
     }
 
     /// Appends it to `out`.
@@ -242,9 +291,13 @@ impl<'a> DeliveryState<'a> {
             return bytes == ACCEPTED;
         }
         if let Some((txn_id, accepted)) = as_short_transactional(self) {
-            let Some((head, mut rest)) = bytes.split_first_chunk() else { return false };
+            let Some((head, mut rest)) = bytes.split_first_chunk() else {
+                return false;
+            };
             if accepted {
-                let Some((id, &ACCEPTED)) = rest.split_last_chunk() else { return false };
+                let Some((id, &ACCEPTED)) = rest.split_last_chunk() else {
+                    return false;
+                };
                 rest = id;
             }
             return *head == short_head(txn_id, accepted) && rest == txn_id;
@@ -315,7 +368,10 @@ impl<'a> AttachTarget<'a> {
         } else if descriptor.is(Coordinator::CODE, Coordinator::SYMBOL) {
             Self::Coordinator(Coordinator::read_fields(&mut list, bounds)?)
         } else {
-            let value = Value::read(cursor, bounds).map_err(|fault| DecodeError::Value { what: "target", fault })?;
+            let value = Value::read(cursor, bounds).map_err(|fault| DecodeError::Value {
+                what: "target",
+                fault,
+            })?;
             return Ok(Self::Other(value));
         };
         *cursor = list;
@@ -423,11 +479,21 @@ mod tests {
 
     #[test]
     fn states_without_unbounded_fields_are_short() {
-        let received = Received { section_number: u32::MAX, section_offset: u64::MAX };
-        for state in [DeliveryState::Accepted, DeliveryState::Released, DeliveryState::Received(received)] {
+        let received = Received {
+            section_number: u32::MAX,
+            section_offset: u64::MAX,
+        };
+        for state in [
+            DeliveryState::Accepted,
+            DeliveryState::Released,
+            DeliveryState::Received(received),
+        ] {
             let mut bytes = Vec::new();
             state.encode(&mut bytes);
-            assert!(state.is_short() && bytes.len() <= DeliveryState::SHORT_BYTES, "{state:?}");
+            assert!(
+                state.is_short() && bytes.len() <= DeliveryState::SHORT_BYTES,
+                "{state:?}"
+            );
         }
         assert!(!DeliveryState::Rejected(Rejected { error: None }).is_short());
     }

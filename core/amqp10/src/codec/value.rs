@@ -68,7 +68,9 @@ pub enum Data<'a> {
 
 impl<'a> Value<'a> {
     /// Null.
-    pub const NULL: Value<'static> = Value { bytes: &[cursor::NULL] };
+    pub const NULL: Value<'static> = Value {
+        bytes: &[cursor::NULL],
+    };
 
     /// Validates `bytes`, which must be exactly one value.
     ///
@@ -77,7 +79,11 @@ impl<'a> Value<'a> {
     pub fn from_encoded(bytes: &'a [u8], limits: &Limits) -> Result<Self, Fault> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        if cursor.is_empty() { Ok(value) } else { Err(Fault::SizeMismatch) }
+        if cursor.is_empty() {
+            Ok(value)
+        } else {
+            Err(Fault::SizeMismatch)
+        }
     }
 
     /// Validates the first value in `bytes`; returns it and what follows it.
@@ -111,10 +117,17 @@ impl<'a> Value<'a> {
     pub fn data(&self) -> Data<'a> {
         let mut cursor = Cursor::new(self.bytes);
         // The bytes were validated when the view was created, so decoding cannot fail here.
-        let Ok(code) = cursor.u8() else { return Data::Null };
+        let Ok(code) = cursor.u8() else {
+            return Data::Null;
+        };
         if code == cursor::DESCRIBED {
             return match cursor.descriptor() {
-                Ok(descriptor) => Data::Described(descriptor, Value { bytes: cursor.rest() }),
+                Ok(descriptor) => Data::Described(
+                    descriptor,
+                    Value {
+                        bytes: cursor.rest(),
+                    },
+                ),
                 Err(_) => Data::Null,
             };
         }
@@ -278,17 +291,32 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
         cursor::CHAR => Data::Char(cursor::char(cursor.u32()?)?),
         cursor::TIMESTAMP => Data::Timestamp(i64::from_be_bytes(cursor.array()?)),
         cursor::UUID => Data::Uuid(cursor.array()?),
-        cursor::BINARY8 | cursor::BINARY32 => Data::Binary(cursor.variable(code == cursor::BINARY32)?),
-        cursor::STRING8 | cursor::STRING32 => Data::String(cursor::utf8(cursor.variable(code == cursor::STRING32)?)?),
-        cursor::SYMBOL8 | cursor::SYMBOL32 => Data::Symbol(cursor::ascii(cursor.variable(code == cursor::SYMBOL32)?)?),
-        cursor::LIST0 => Data::List(List { items: &[], count: 0 }),
+        cursor::BINARY8 | cursor::BINARY32 => {
+            Data::Binary(cursor.variable(code == cursor::BINARY32)?)
+        }
+        cursor::STRING8 | cursor::STRING32 => {
+            Data::String(cursor::utf8(cursor.variable(code == cursor::STRING32)?)?)
+        }
+        cursor::SYMBOL8 | cursor::SYMBOL32 => {
+            Data::Symbol(cursor::ascii(cursor.variable(code == cursor::SYMBOL32)?)?)
+        }
+        cursor::LIST0 => Data::List(List {
+            items: &[],
+            count: 0,
+        }),
         cursor::LIST8 | cursor::LIST32 => {
             let (count, body) = cursor.compound(code)?;
-            Data::List(List { items: body.rest(), count })
+            Data::List(List {
+                items: body.rest(),
+                count,
+            })
         }
         cursor::MAP8 | cursor::MAP32 => {
             let (count, body) = cursor.compound(code)?;
-            Data::Map(Map { items: body.rest(), count })
+            Data::Map(Map {
+                items: body.rest(),
+                count,
+            })
         }
         cursor::ARRAY8 | cursor::ARRAY32 => {
             let (count, body) = cursor.compound(code)?;
@@ -362,7 +390,10 @@ impl<'a> Map<'a> {
     /// What is wrong with the bytes.
     pub fn from_encoded(bytes: &'a [u8], limits: &Limits) -> Result<Self, Fault> {
         let value = Value::from_encoded(bytes, limits)?;
-        value.as_map().ok_or(Fault::WrongType { expected: "map", constructor: value.constructor() })
+        value.as_map().ok_or(Fault::WrongType {
+            expected: "map",
+            constructor: value.constructor(),
+        })
     }
 
     /// Number of pairs.
@@ -396,7 +427,8 @@ impl<'a> Map<'a> {
         while !cursor.is_empty() {
             let mut text = cursor;
             let found = match text.u8().ok()? {
-                code @ (cursor::STRING8 | cursor::STRING32 | cursor::SYMBOL8 | cursor::SYMBOL32) => {
+                code
+                @ (cursor::STRING8 | cursor::STRING32 | cursor::SYMBOL8 | cursor::SYMBOL32) => {
                     let len = text.length(code & 0x10 != 0).ok()?;
                     let found = text.take(len).ok()? == key.as_bytes();
                     cursor = text;
@@ -434,7 +466,12 @@ pub struct Array<'a> {
 impl<'a> Array<'a> {
     fn of(count: u32, mut body: Cursor<'a>) -> Result<Self, Fault> {
         if count == 0 && body.is_empty() {
-            return Ok(Self { descriptor: None, element: cursor::NULL, items: &[], count });
+            return Ok(Self {
+                descriptor: None,
+                element: cursor::NULL,
+                items: &[],
+                count,
+            });
         }
         let mut look = body;
         let descriptor = match look.u8()? {
@@ -442,7 +479,12 @@ impl<'a> Array<'a> {
             _ => None,
         };
         let (element, _) = body.element_constructor(Limits::MAX_DEPTH)?;
-        Ok(Self { descriptor, element, items: body.rest(), count })
+        Ok(Self {
+            descriptor,
+            element,
+            items: body.rest(),
+            count,
+        })
     }
 
     /// Number of elements.
@@ -523,11 +565,21 @@ impl<'a> Symbols<'a> {
             Data::Null => Ok(Self(Repr::Empty)),
             Data::Symbol(symbol) => Ok(Self(Repr::One(symbol))),
             Data::Array(array) if array.is_empty() => Ok(Self(Repr::Empty)),
-            Data::Array(array @ Array { descriptor: None, element: cursor::SYMBOL8 | cursor::SYMBOL32, .. }) => {
-                Ok(Self(Repr::Wire(array)))
-            }
-            Data::Array(array) => Err(Fault::WrongType { expected: "symbol", constructor: array.element }),
-            _ => Err(Fault::WrongType { expected: "symbol or array of symbol", constructor: value.constructor() }),
+            Data::Array(
+                array @ Array {
+                    descriptor: None,
+                    element: cursor::SYMBOL8 | cursor::SYMBOL32,
+                    ..
+                },
+            ) => Ok(Self(Repr::Wire(array))),
+            Data::Array(array) => Err(Fault::WrongType {
+                expected: "symbol",
+                constructor: array.element,
+            }),
+            _ => Err(Fault::WrongType {
+                expected: "symbol or array of symbol",
+                constructor: value.constructor(),
+            }),
         }
     }
 
@@ -539,12 +591,16 @@ impl<'a> Symbols<'a> {
             Repr::Slice(slice) => (None, Some(slice), None),
             Repr::Wire(array) => (None, None, Some(array)),
         };
-        one.into_iter().chain(slice.unwrap_or_default().iter().copied()).chain(
-            wire.into_iter().flat_map(|array| array.iter()).filter_map(|data| match data {
-                Data::Symbol(symbol) => Some(symbol),
-                _ => None,
-            }),
-        )
+        one.into_iter()
+            .chain(slice.unwrap_or_default().iter().copied())
+            .chain(
+                wire.into_iter()
+                    .flat_map(|array| array.iter())
+                    .filter_map(|data| match data {
+                        Data::Symbol(symbol) => Some(symbol),
+                        _ => None,
+                    }),
+            )
     }
 
     /// Whether there is none.

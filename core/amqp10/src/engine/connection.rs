@@ -15,8 +15,8 @@ use super::params::{ClientConfig, Misuse, ServerConfig};
 use super::session::Sessions;
 use super::timer::{Timer, Wait};
 use crate::codec::{
-    Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER,
-    Transfer,
+    Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role,
+    SASL_PROTOCOL_HEADER, Transfer,
 };
 
 /// The stage of a connection's life cycle.
@@ -96,8 +96,16 @@ impl Connection {
     #[must_use]
     pub fn server(config: ServerConfig, now_ms: u64) -> Self {
         Self {
-            timer: Timer::new(now_ms, config.idle_timeout_ms, Wait::Header, config.header_ms),
-            settings: ServerConfig { incoming_window: config.incoming_window.max(1), ..config },
+            timer: Timer::new(
+                now_ms,
+                config.idle_timeout_ms,
+                Wait::Header,
+                config.header_ms,
+            ),
+            settings: ServerConfig {
+                incoming_window: config.incoming_window.max(1),
+                ..config
+            },
             is_server: true,
             uses_sasl: true,
             expect: Expect::FirstHeader,
@@ -135,7 +143,11 @@ impl Connection {
             close_ms: config.close_ms,
             seed: config.seed,
         };
-        let mut conn = Self { is_server: false, uses_sasl: config.sasl, ..Self::server(settings, now_ms) };
+        let mut conn = Self {
+            is_server: false,
+            uses_sasl: config.sasl,
+            ..Self::server(settings, now_ms)
+        };
         if config.sasl {
             conn.out.header(&SASL_PROTOCOL_HEADER);
         } else {
@@ -154,7 +166,11 @@ impl Connection {
     ///
     /// The peer caused a connection error. The response (a `close`, a protocol header or nothing) is queued, and
     /// further input is discarded until the peer's `close`. Keep calling `next` until [`Self::wants_close`].
-    pub fn next<'i>(&mut self, input: &'i mut Input<'_>, now_ms: u64) -> Result<Option<Event<'i>>, Fault> {
+    pub fn next<'i>(
+        &mut self,
+        input: &'i mut Input<'_>,
+        now_ms: u64,
+    ) -> Result<Option<Event<'i>>, Fault> {
         self.outcomes.clear();
         if self.outcomes.capacity() > OUTCOMES_KEPT {
             self.outcomes = Vec::new();
@@ -185,12 +201,15 @@ impl Connection {
             let found = match self.expect {
                 Expect::FirstHeader | Expect::AmqpHeader => {
                     let wanted = self.expect;
-                    input.next_unit(&mut self.taken, |bytes| header_size(bytes, wanted, self.uses_sasl))
+                    input.next_unit(&mut self.taken, |bytes| {
+                        header_size(bytes, wanted, self.uses_sasl)
+                    })
                 }
                 Expect::Sasl => {
                     let limit = self.settings.limits.sasl_frame_bytes;
                     input.next_unit(&mut self.taken, |bytes| {
-                        frame_size(bytes, limit, FrameKind::Sasl).map_err(|error| sasl_fault(&error))
+                        frame_size(bytes, limit, FrameKind::Sasl)
+                            .map_err(|error| sasl_fault(&error))
                     })
                 }
                 Expect::Frames => {
@@ -200,7 +219,8 @@ impl Connection {
                         self.settings.limits.open_frame_bytes
                     };
                     input.next_unit(&mut self.taken, |bytes| {
-                        frame_size(bytes, limit, FrameKind::Amqp).map_err(|error| decode_fault(&error))
+                        frame_size(bytes, limit, FrameKind::Amqp)
+                            .map_err(|error| decode_fault(&error))
                     })
                 }
             };
@@ -212,18 +232,26 @@ impl Connection {
                     // before it sees the end of the stream.
                     self.discards_input = true;
                     input.drop_all(&mut self.taken);
-                    return if self.close_sent { Ok(None) } else { Err(self.fail(fault, now_ms)) };
+                    return if self.close_sent {
+                        Ok(None)
+                    } else {
+                        Err(self.fail(fault, now_ms))
+                    };
                 }
             };
             let bytes = extent.bytes(input);
             let step = match self.expect {
-                Expect::FirstHeader | Expect::AmqpHeader => self.on_header(bytes, now_ms).map(|()| None),
+                Expect::FirstHeader | Expect::AmqpHeader => {
+                    self.on_header(bytes, now_ms).map(|()| None)
+                }
                 Expect::Sasl => self.on_sasl(bytes, now_ms),
                 Expect::Frames => self.on_frame(bytes, now_ms),
             };
             match step {
                 Ok(None) => {}
-                Ok(Some(emit)) => return Ok(Some(emit.event(extent.bytes(input), &self.settings.limits))),
+                Ok(Some(emit)) => {
+                    return Ok(Some(emit.event(extent.bytes(input), &self.settings.limits)));
+                }
                 Err(fault) => return Err(self.fail(fault, now_ms)),
             }
         }
@@ -235,14 +263,21 @@ impl Connection {
             Told::Silence => self.ended = true,
             Told::Header | Told::TlsHello => {
                 if self.is_server && !self.out.has_sent_amqp_header() {
-                    let wanted =
-                        if self.expect == Expect::FirstHeader { SASL_PROTOCOL_HEADER } else { PROTOCOL_HEADER };
+                    let wanted = if self.expect == Expect::FirstHeader {
+                        SASL_PROTOCOL_HEADER
+                    } else {
+                        PROTOCOL_HEADER
+                    };
                     self.out.header(&wanted);
                 }
                 self.ended = true;
             }
             Told::Frame => {
-                let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
+                let error = Error {
+                    condition: fault.condition,
+                    description: Some(&fault.sentence),
+                    info: None,
+                };
                 self.send_close(Some(&error));
                 self.timer.wait(now_ms, Wait::Close, self.settings.close_ms);
             }
@@ -261,12 +296,16 @@ impl Connection {
             self.out.amqp_header();
             //= amqp10 2.4.3 (each side sends `open` before `close`)
             let id = Arc::clone(&self.settings.container_id);
-            let open = self.our_open(&Open { container_id: &id, ..Open::default() });
+            let open = self.our_open(&Open {
+                container_id: &id,
+                ..Open::default()
+            });
             self.out.frame(0, |out| open.encode(out));
             self.open_sent = true;
         }
         self.flush_pending();
-        self.out.frame_with_error(0, error, |error, out| Close { error }.encode(out));
+        self.out
+            .frame_with_error(0, error, |error, out| Close { error }.encode(out));
         self.close_sent = true;
         self.ended |= self.close_seen;
     }
@@ -279,7 +318,11 @@ impl Connection {
                 return Err(wrong_header(bytes, "AMQP 1.0"));
             }
             if self.expect == Expect::FirstHeader && self.is_server && !self.settings.allow_bare {
-                return Err(Fault::told("amqp:unauthorized-access", "SASL authentication is required", Told::Header));
+                return Err(Fault::told(
+                    "amqp:unauthorized-access",
+                    "SASL authentication is required",
+                    Told::Header,
+                ));
             }
             if self.expect == Expect::FirstHeader && !self.is_server && self.uses_sasl {
                 return Err(wrong_header(bytes, "SASL"));
@@ -343,37 +386,61 @@ impl Connection {
             return match performative {
                 Performative::Open(open) => self.on_open(&open, channel, now_ms),
                 //= amqp10 2.4.1
-                other => {
-                    Err(Fault::new("amqp:illegal-state", format!("the first frame must be open, got {}", other.name())))
-                }
+                other => Err(Fault::new(
+                    "amqp:illegal-state",
+                    format!("the first frame must be open, got {}", other.name()),
+                )),
             };
         }
         match performative {
             //= amqp10 2.4.1
-            Performative::Open(_) => Err(Fault::new("amqp:illegal-state", "received a second open frame")),
+            Performative::Open(_) => Err(Fault::new(
+                "amqp:illegal-state",
+                "received a second open frame",
+            )),
             Performative::Close(_) => Ok(self.on_close()),
-            Performative::Begin(begin) => self.sessions.on_begin(channel, &begin, &self.settings, &mut self.out),
-            Performative::End(_) => self.sessions.on_end(channel, &self.settings.limits).map(Some),
+            Performative::Begin(begin) => {
+                self.sessions
+                    .on_begin(channel, &begin, &self.settings, &mut self.out)
+            }
+            Performative::End(_) => self
+                .sessions
+                .on_end(channel, &self.settings.limits)
+                .map(Some),
             Performative::Attach(attach) => self.on_attach(channel, &attach),
             Performative::Detach(detach) => self.on_detach(channel, &detach),
             Performative::Flow(flow) => self.on_flow(channel, &flow),
-            Performative::Transfer(transfer) => self.on_transfer(channel, &transfer, payload, bytes),
+            Performative::Transfer(transfer) => {
+                self.on_transfer(channel, &transfer, payload, bytes)
+            }
             Performative::Disposition(disposition) => self.on_disposition(channel, &disposition),
         }
     }
 
     //= amqp10 2.4.1, 2.7.1
-    fn on_open(&mut self, open: &Open<'_>, channel: u16, now_ms: u64) -> Result<Option<Emit>, Fault> {
+    fn on_open(
+        &mut self,
+        open: &Open<'_>,
+        channel: u16,
+        now_ms: u64,
+    ) -> Result<Option<Emit>, Fault> {
         self.open_seen = true;
         if channel != 0 {
-            return Err(Fault::framing(format!("open must be sent on channel 0, got channel {channel}")));
+            return Err(Fault::framing(format!(
+                "open must be sent on channel 0, got channel {channel}"
+            )));
         }
         if open.max_frame_size < MIN_MAX_FRAME_SIZE {
-            return Err(Fault::framing(format!("max-frame-size must be at least 512, got {}", open.max_frame_size)));
+            return Err(Fault::framing(format!(
+                "max-frame-size must be at least 512, got {}",
+                open.max_frame_size
+            )));
         }
         let idle = open.idle_time_out.unwrap_or(0);
         if idle > 0 && idle < 1000 {
-            return Err(Fault::not_allowed(format!("idle-time-out must be at least 1000 ms, got {idle}")));
+            return Err(Fault::not_allowed(format!(
+                "idle-time-out must be at least 1000 ms, got {idle}"
+            )));
         }
         self.out.set_max_frame(open.max_frame_size);
         self.sessions.set_peer_channel_max(open.channel_max);
@@ -389,7 +456,9 @@ impl Connection {
     fn on_close(&mut self) -> Option<Emit> {
         self.close_seen = true;
         self.ended |= self.close_sent;
-        Some(Emit::Closed { answered: self.close_sent })
+        Some(Emit::Closed {
+            answered: self.close_sent,
+        })
     }
 
     /// Sends our `open`. A server calls it after [`Event::Opened`]; a client any time after `sasl_init`.
@@ -428,7 +497,10 @@ impl Connection {
         }
         let open = self.our_open(open);
         //= amqp10 2.4.1
-        if !self.out.try_within(0, FrameKind::Amqp, limit, |out| open.encode(out)) {
+        if !self
+            .out
+            .try_within(0, FrameKind::Amqp, limit, |out| open.encode(out))
+        {
             return Err(Misuse::FrameTooSmall);
         }
         self.open_sent = true;
@@ -518,7 +590,11 @@ impl Connection {
 
     #[inline]
     pub(crate) fn check_open(&self) -> Result<(), Misuse> {
-        if self.accepts_commands() { Ok(()) } else { Err(Misuse::NotOpen) }
+        if self.accepts_commands() {
+            Ok(())
+        } else {
+            Err(Misuse::NotOpen)
+        }
     }
 
     /// Returns the peer's `max-frame-size` in bytes, or 512 before its `open`.
@@ -545,7 +621,8 @@ impl Connection {
 
     /// Writes all pending dispositions, then all pending flows.
     fn flush_pending(&mut self) {
-        self.sessions.flush_dispositions(&self.settings.limits, &mut self.out);
+        self.sessions
+            .flush_dispositions(&self.settings.limits, &mut self.out);
         self.links.flush_flows(&mut self.sessions, &mut self.out);
         self.sessions.flush_flows(&mut self.out);
     }
@@ -610,7 +687,8 @@ impl Connection {
         if self.ended {
             return None;
         }
-        self.timer.deadline(self.open_sent && !self.close_sent, self.close_sent)
+        self.timer
+            .deadline(self.open_sent && !self.close_sent, self.close_sent)
     }
 
     /// Sends a heartbeat if one is due, and enforces the handshake and idle timeouts.
@@ -630,7 +708,11 @@ impl Connection {
             }
             return Err(self.fail(fault, now_ms));
         }
-        if self.open_sent && !self.close_sent && self.timer.is_heartbeat_due(now_ms) && !self.out.wrote() {
+        if self.open_sent
+            && !self.close_sent
+            && self.timer.is_heartbeat_due(now_ms)
+            && !self.out.wrote()
+        {
             //= amqp10 2.4.5
             self.out.frame(0, |_| {});
         }
@@ -642,7 +724,11 @@ impl Connection {
 fn header_size(bytes: &[u8], expect: Expect, sasl: bool) -> Result<Option<usize>, Fault> {
     let known = bytes.len().min(4);
     if bytes[..known] != PROTOCOL_HEADER[..known] {
-        let wanted = if expect == Expect::FirstHeader && sasl { "SASL" } else { "AMQP 1.0" };
+        let wanted = if expect == Expect::FirstHeader && sasl {
+            "SASL"
+        } else {
+            "AMQP 1.0"
+        };
         return Err(wrong_header(bytes, wanted));
     }
     Ok((bytes.len() >= 8).then_some(8))
@@ -657,16 +743,29 @@ fn wrong_header(bytes: &[u8], wanted: &str) -> Fault {
     // A TLS record of type handshake, major version 3.
     let tls = bytes.len() >= 2 && bytes[0] == 0x16 && bytes[1] == 3 || bytes == [0x16];
     if tls {
-        Fault::told("amqp:connection:framing-error", "received a TLS handshake on a port without TLS", Told::TlsHello)
+        Fault::told(
+            "amqp:connection:framing-error",
+            "received a TLS handshake on a port without TLS",
+            Told::TlsHello,
+        )
     } else {
         let text = match *bytes {
             [b'A', b'M', b'Q', b'P', id, major, minor, revision, ..] => {
                 format!("protocol header of AMQP {major}.{minor}.{revision}, protocol {id}")
             }
-            [0x15, 3, ..] => "the peer answered with a TLS alert (use amqps:// for this port)".into(),
-            _ => format!("protocol header \"{}\"", bytes[..bytes.len().min(8)].escape_ascii()),
+            [0x15, 3, ..] => {
+                "the peer answered with a TLS alert (use amqps:// for this port)".into()
+            }
+            _ => format!(
+                "protocol header \"{}\"",
+                bytes[..bytes.len().min(8)].escape_ascii()
+            ),
         };
-        Fault::told("amqp:connection:framing-error", format!("{text}: expected the {wanted} header"), Told::Header)
+        Fault::told(
+            "amqp:connection:framing-error",
+            format!("{text}: expected the {wanted} header"),
+            Told::Header,
+        )
     }
 }
 

@@ -24,7 +24,12 @@ const SLACK: usize = 64;
 
 impl<T> Default for Deliveries<T> {
     fn default() -> Self {
-        Self { base: Serial(0), ring: VecDeque::new(), in_ring: 0, outliers: BTreeMap::new() }
+        Self {
+            base: Serial(0),
+            ring: VecDeque::new(),
+            in_ring: 0,
+            outliers: BTreeMap::new(),
+        }
     }
 }
 
@@ -62,7 +67,9 @@ impl<T> Deliveries<T> {
             self.ring.clear();
             self.base = id;
         }
-        let end = self.base.plus(u32::try_from(self.ring.len()).unwrap_or(u32::MAX));
+        let end = self
+            .base
+            .plus(u32::try_from(self.ring.len()).unwrap_or(u32::MAX));
         let gap = id.since(end) as usize;
         if id.before(end) {
             self.outliers.insert(id.0, value);
@@ -99,10 +106,19 @@ impl<T> Deliveries<T> {
     /// Visits the deliveries in `first..=last`, and removes those for which `keep` returns false. `last` must not
     /// precede `first`. Outliers come first, then the ring, each in id order. The cost depends on the number of
     /// deliveries, not on the width of the range.
-    pub(crate) fn visit(&mut self, first: Serial, last: Serial, mut keep: impl FnMut(Serial, &mut T) -> bool) {
+    pub(crate) fn visit(
+        &mut self,
+        first: Serial,
+        last: Serial,
+        mut keep: impl FnMut(Serial, &mut T) -> bool,
+    ) {
         // Outliers go first, because compacting the ring turns visited deliveries into outliers.
         if !self.outliers.is_empty() {
-            let mut visit = |ids| self.outliers.extract_if(ids, |id, value| !keep(Serial(*id), value)).for_each(drop);
+            let mut visit = |ids| {
+                self.outliers
+                    .extract_if(ids, |id, value| !keep(Serial(*id), value))
+                    .for_each(drop)
+            };
             if first.0 <= last.0 {
                 visit(first.0..=last.0);
             } else {

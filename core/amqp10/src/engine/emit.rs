@@ -4,13 +4,14 @@
 //! when the event is returned.
 
 use super::event::{
-    AttachEvent, AttachFrame, BeginFrame, Event, Fault, FlowFrame, MechanismsFrame, OpenFrame, TransferEvent,
+    AttachEvent, AttachFrame, BeginFrame, Event, Fault, FlowFrame, MechanismsFrame, OpenFrame,
+    TransferEvent,
 };
 use super::input::frame_body;
 use super::{LinkId, SessionId};
 use crate::codec::{
-    Close, DeliveryState, Detach, Disposition, End, Role, SaslChallenge, SaslInit, SaslOutcome, SaslResponse,
-    TransactionalState, Transfer,
+    Close, DeliveryState, Detach, Disposition, End, Role, SaslChallenge, SaslInit, SaslOutcome,
+    SaslResponse, TransactionalState, Transfer,
 };
 use crate::limits::Limits;
 
@@ -29,7 +30,10 @@ impl Part {
         }
         let from = (part.as_ptr() as usize).wrapping_sub(frame.as_ptr() as usize);
         debug_assert!(from + part.len() <= frame.len());
-        Self { from: from as u32, to: (from + part.len()) as u32 }
+        Self {
+            from: from as u32,
+            to: (from + part.len()) as u32,
+        }
     }
 
     fn get<'i>(&self, frame: &'i [u8]) -> &'i [u8] {
@@ -149,9 +153,10 @@ impl TransferState {
     pub(crate) fn of(transfer: &Transfer<'_>, frame: &[u8]) -> Self {
         match &transfer.state {
             None => Self::None,
-            Some(DeliveryState::Transactional(TransactionalState { txn_id, outcome: None })) => {
-                Self::InTransaction(Part::of(frame, txn_id))
-            }
+            Some(DeliveryState::Transactional(TransactionalState {
+                txn_id,
+                outcome: None,
+            })) => Self::InTransaction(Part::of(frame, txn_id)),
             Some(_) => Self::Other,
         }
     }
@@ -164,7 +169,9 @@ impl Emit {
         /// Decodes a performative that has already been decoded successfully.
         macro_rules! decode_again {
             ($of:ident) => {
-                $of::decode(body, limits).expect("decoded before the event was made").0
+                $of::decode(body, limits)
+                    .expect("decoded before the event was made")
+                    .0
             };
         }
         match self {
@@ -181,17 +188,45 @@ impl Emit {
             Emit::SaslChallenge => Event::SaslChallenge(decode_again!(SaslChallenge).challenge),
             Emit::SaslOutcome => {
                 let outcome = decode_again!(SaslOutcome);
-                Event::SaslOutcome { code: outcome.code, additional_data: outcome.additional_data }
+                Event::SaslOutcome {
+                    code: outcome.code,
+                    additional_data: outcome.additional_data,
+                }
             }
             Emit::Opened => Event::Opened(OpenFrame::new(body, limits)),
-            Emit::SessionBegun { session, by_peer } => {
-                Event::SessionBegun { session, by_peer, frame: BeginFrame::new(body, limits) }
-            }
-            Emit::SessionEnded { session, token, answered } => {
-                Event::SessionEnded { session, token, error: decode_again!(End).error, answered }
-            }
-            Emit::SessionFailed { session, token, fault } => Event::SessionFailed { session, token, fault },
-            Emit::Attach { session, link, token, role, answer, refused, stolen } => Event::Attach(AttachEvent {
+            Emit::SessionBegun { session, by_peer } => Event::SessionBegun {
+                session,
+                by_peer,
+                frame: BeginFrame::new(body, limits),
+            },
+            Emit::SessionEnded {
+                session,
+                token,
+                answered,
+            } => Event::SessionEnded {
+                session,
+                token,
+                error: decode_again!(End).error,
+                answered,
+            },
+            Emit::SessionFailed {
+                session,
+                token,
+                fault,
+            } => Event::SessionFailed {
+                session,
+                token,
+                fault,
+            },
+            Emit::Attach {
+                session,
+                link,
+                token,
+                role,
+                answer,
+                refused,
+                stolen,
+            } => Event::Attach(AttachEvent {
                 session,
                 link,
                 token,
@@ -201,15 +236,44 @@ impl Emit {
                 stolen,
                 frame: AttachFrame::new(body, limits),
             }),
-            Emit::Detached { link, token, answered, midway } => {
+            Emit::Detached {
+                link,
+                token,
+                answered,
+                midway,
+            } => {
                 let detach = decode_again!(Detach);
-                Event::Detached { link, token, closed: detach.closed, error: detach.error, answered, midway }
+                Event::Detached {
+                    link,
+                    token,
+                    closed: detach.closed,
+                    error: detach.error,
+                    answered,
+                    midway,
+                }
             }
             Emit::LinkFailed { link, token, fault } => Event::LinkFailed { link, token, fault },
-            Emit::Credit { link, token, credit, drain, window_opened } => {
-                Event::Credit { link, token, credit, drain, window_opened, frame: FlowFrame::new(body, limits) }
-            }
-            Emit::SenderFlow { link, token, available, drained, window_opened } => Event::SenderFlow {
+            Emit::Credit {
+                link,
+                token,
+                credit,
+                drain,
+                window_opened,
+            } => Event::Credit {
+                link,
+                token,
+                credit,
+                drain,
+                window_opened,
+                frame: FlowFrame::new(body, limits),
+            },
+            Emit::SenderFlow {
+                link,
+                token,
+                available,
+                drained,
+                window_opened,
+            } => Event::SenderFlow {
                 link,
                 token,
                 available,
@@ -218,9 +282,16 @@ impl Emit {
                 frame: FlowFrame::new(body, limits),
             },
             Emit::Drained { link, token } => Event::Drained { link, token },
-            Emit::SessionFlow { session, token, window_opened } => {
-                Event::SessionFlow { session, token, window_opened, frame: FlowFrame::new(body, limits) }
-            }
+            Emit::SessionFlow {
+                session,
+                token,
+                window_opened,
+            } => Event::SessionFlow {
+                session,
+                token,
+                window_opened,
+                frame: FlowFrame::new(body, limits),
+            },
             Emit::Transfer(t) => Event::Transfer(TransferEvent {
                 link: t.link,
                 token: t.token,
@@ -237,17 +308,30 @@ impl Emit {
                 state: match t.state {
                     TransferState::None => None,
                     TransferState::InTransaction(id) => {
-                        let state = TransactionalState { txn_id: id.get(frame), outcome: None };
+                        let state = TransactionalState {
+                            txn_id: id.get(frame),
+                            outcome: None,
+                        };
                         Some(DeliveryState::Transactional(state))
                     }
                     TransferState::Other => decode_again!(Transfer).state,
                 },
                 payload: t.payload.get(frame),
             }),
-            Emit::Disposition { session, ours, count } => {
-                Event::Disposition { session, ours, state: decode_again!(Disposition).state, count }
-            }
-            Emit::Closed { answered } => Event::Closed { error: decode_again!(Close).error, answered },
+            Emit::Disposition {
+                session,
+                ours,
+                count,
+            } => Event::Disposition {
+                session,
+                ours,
+                state: decode_again!(Disposition).state,
+                count,
+            },
+            Emit::Closed { answered } => Event::Closed {
+                error: decode_again!(Close).error,
+                answered,
+            },
         }
     }
 }

@@ -7,7 +7,9 @@ use alloc::borrow::Cow;
 use core::fmt;
 
 use super::{LinkId, SessionId};
-use crate::codec::{Attach, Begin, DeliveryState, Error, Flow, Open, Role, SaslCode, SaslMechanisms};
+use crate::codec::{
+    Attach, Begin, DeliveryState, Error, Flow, Open, Role, SaslCode, SaslMechanisms,
+};
 use crate::limits::Limits;
 
 /// A protocol event. Each frame yields at most one, in the order of the input.
@@ -311,7 +313,11 @@ pub enum Told {
 
 impl Fault {
     pub(crate) fn new(condition: &'static str, sentence: impl Into<Cow<'static, str>>) -> Self {
-        Self { condition, sentence: sentence.into(), told: Told::Frame }
+        Self {
+            condition,
+            sentence: sentence.into(),
+            told: Told::Frame,
+        }
     }
 
     pub(crate) fn framing(sentence: impl Into<Cow<'static, str>>) -> Self {
@@ -326,8 +332,16 @@ impl Fault {
         Self::new("amqp:not-allowed", sentence)
     }
 
-    pub(crate) fn told(condition: &'static str, sentence: impl Into<Cow<'static, str>>, told: Told) -> Self {
-        Self { condition, sentence: sentence.into(), told }
+    pub(crate) fn told(
+        condition: &'static str,
+        sentence: impl Into<Cow<'static, str>>,
+        told: Told,
+    ) -> Self {
+        Self {
+            condition,
+            sentence: sentence.into(),
+            told,
+        }
     }
 }
 

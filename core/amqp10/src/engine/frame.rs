@@ -24,7 +24,11 @@ pub(crate) struct Pieces<'p> {
 
 impl<'p> Pieces<'p> {
     pub(crate) fn new(pieces: &'p [Piece<'p>]) -> Self {
-        Self { pieces, offset: 0, left: pieces.iter().map(Piece::len).sum() }
+        Self {
+            pieces,
+            offset: 0,
+            left: pieces.iter().map(Piece::len).sum(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -35,7 +39,9 @@ impl<'p> Pieces<'p> {
     fn write(&mut self, out: &mut Output, mut n: usize) {
         self.left -= n;
         while n > 0 {
-            let Some(piece) = self.pieces.first() else { return };
+            let Some(piece) = self.pieces.first() else {
+                return;
+            };
             let step = (piece.len() - self.offset).min(n);
             let range = self.offset..self.offset + step;
             match piece {
@@ -66,7 +72,12 @@ pub(crate) struct FrameWriter {
 
 impl FrameWriter {
     pub(crate) fn new() -> Self {
-        Self { out: Output::default(), max_frame: MIN_MAX_FRAME_SIZE, header_sent: false, wrote: false }
+        Self {
+            out: Output::default(),
+            max_frame: MIN_MAX_FRAME_SIZE,
+            header_sent: false,
+            wrote: false,
+        }
     }
 
     pub(crate) fn max_frame(&self) -> u32 {
@@ -159,7 +170,11 @@ impl FrameWriter {
         fill: impl Fn(Option<Error<'_>>, &mut Vec<u8>),
     ) {
         if !self.try_frame(channel, |out| fill(error.copied(), out)) {
-            let short = error.map(|error| Error { condition: error.condition, description: None, info: None });
+            let short = error.map(|error| Error {
+                condition: error.condition,
+                description: None,
+                info: None,
+            });
             self.frame(channel, |out| fill(short, out));
         }
     }
@@ -192,8 +207,14 @@ impl FrameWriter {
         let capacity = loop {
             let tail = self.out.tail();
             FrameHeader::begin(tail, FrameKind::Amqp, channel);
-            Transfer { more: !complete, ..*transfer }.encode(tail);
-            let capacity = (self.max_frame as usize).saturating_sub(tail.len() - start).min(max_payload);
+            Transfer {
+                more: !complete,
+                ..*transfer
+            }
+            .encode(tail);
+            let capacity = (self.max_frame as usize)
+                .saturating_sub(tail.len() - start)
+                .min(max_payload);
             if !complete || pieces.left <= capacity {
                 break capacity;
             }

@@ -6,10 +6,13 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::{ClientConfig, Connection, Event, Input, LinkId, LinkReply, Piece, SendParams, ServerConfig, SessionId};
+use super::{
+    ClientConfig, Connection, Event, Input, LinkId, LinkReply, Piece, SendParams, ServerConfig,
+    SessionId,
+};
 use crate::codec::{
-    AttachTarget, DeliveryState, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role,
-    SASL_PROTOCOL_HEADER, SaslCode, SaslPerformative, Source, Target,
+    AttachTarget, DeliveryState, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER,
+    Performative, Role, SASL_PROTOCOL_HEADER, SaslCode, SaslPerformative, Source, Target,
 };
 use crate::limits::Limits;
 
@@ -25,13 +28,20 @@ struct Caller {
 
 impl Caller {
     fn roll(&mut self, sides: u64) -> u64 {
-        self.random = self.random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        self.random = self
+            .random
+            .wrapping_mul(0x5851_f42d_4c95_7f2d)
+            .wrapping_add(0x1405_7b7e_f767_814f);
         (self.random >> 33) % sides
     }
 
     /// Answers an event, or ignores it.
     fn handle(&mut self, conn: &mut Connection, event: &Event<'_>) {
-        let error = Error { condition: "amqp:not-found", description: Some("no"), info: None };
+        let error = Error {
+            condition: "amqp:not-found",
+            description: Some("no"),
+            info: None,
+        };
         let error = Some(&error).filter(|_| self.roll(2) == 0);
         match event {
             Event::SaslInit { .. } | Event::SaslResponse(_) => {
@@ -49,13 +59,21 @@ impl Caller {
             Event::SaslOutcome { .. } | Event::Drained { .. } => {}
             Event::Opened(frame) => {
                 let _ = frame.decode();
-                let _ = conn.open(&Open { container_id: "us", ..Open::default() }, 0);
+                let _ = conn.open(
+                    &Open {
+                        container_id: "us",
+                        ..Open::default()
+                    },
+                    0,
+                );
             }
             Event::SessionBegun { session, frame, .. } => {
                 let _ = frame.decode();
                 self.sessions.push(*session);
             }
-            Event::SessionEnded { session, answered, .. } => {
+            Event::SessionEnded {
+                session, answered, ..
+            } => {
                 assert_eq!(conn.end(*session, error).is_ok(), !answered);
             }
             Event::SessionFailed { session, .. } => assert!(conn.end(*session, None).is_err()),
@@ -65,7 +83,9 @@ impl Caller {
                 if !attach.answer {
                     let reply = LinkReply {
                         source: asked.source.or(Some(Source::default())),
-                        target: asked.target.or(Some(AttachTarget::Target(Target::default()))),
+                        target: asked
+                            .target
+                            .or(Some(AttachTarget::Target(Target::default()))),
                         max_message_size: self.roll(3) * 1000,
                         empty_unsettled: true,
                         ..LinkReply::default()
@@ -73,7 +93,11 @@ impl Caller {
                     let _ = match self.roll(8) {
                         0 => conn.refuse_link(
                             attach.link,
-                            &Error { condition: "amqp:not-found", description: None, info: None },
+                            &Error {
+                                condition: "amqp:not-found",
+                                description: None,
+                                info: None,
+                            },
                         ),
                         1 => Ok(()),
                         _ => conn.accept_link(attach.link, &reply),
@@ -81,13 +105,20 @@ impl Caller {
                     let _ = conn.grant(attach.link, 100);
                 }
             }
-            Event::Detached { link, closed, answered, .. } => {
+            Event::Detached {
+                link,
+                closed,
+                answered,
+                ..
+            } => {
                 if self.roll(8) > 0 {
                     assert_eq!(conn.detach(*link, *closed, error).is_ok(), !answered);
                 }
             }
             Event::LinkFailed { link, .. } => assert!(conn.detach(*link, true, None).is_err()),
-            Event::Credit { link, drain, frame, .. } => {
+            Event::Credit {
+                link, drain, frame, ..
+            } => {
                 let _ = frame.decode();
                 for _ in 0..self.roll(4) {
                     self.send(conn, *link);
@@ -96,7 +127,9 @@ impl Caller {
                     let _ = conn.drained(*link);
                 }
             }
-            Event::SenderFlow { frame, .. } | Event::SessionFlow { frame, .. } => drop(frame.decode()),
+            Event::SenderFlow { frame, .. } | Event::SessionFlow { frame, .. } => {
+                drop(frame.decode())
+            }
             Event::Transfer(transfer) => {
                 assert!(transfer.tag.len() <= 32);
                 assert!(transfer.first || transfer.tag.is_empty());
@@ -119,7 +152,10 @@ impl Caller {
 
     fn send(&mut self, conn: &mut Connection, link: LinkId) {
         let body = vec![7; self.roll(1500) as usize];
-        let params = SendParams { settled: self.roll(2) == 0, ..SendParams::default() };
+        let params = SendParams {
+            settled: self.roll(2) == 0,
+            ..SendParams::default()
+        };
         match self.roll(3) {
             0 => drop(conn.begin_delivery(link, &params)),
             1 => drop(conn.send_chunk(link, Piece::Copy(&body), self.roll(2) == 0)),
@@ -135,11 +171,16 @@ impl Caller {
     fn command(&mut self, conn: &mut Connection) {
         let pick = self.roll(1 << 20) as usize;
         let link = (!self.links.is_empty()).then(|| self.links[pick % self.links.len()]);
-        let session = (!self.sessions.is_empty()).then(|| self.sessions[pick % self.sessions.len()]);
+        let session =
+            (!self.sessions.is_empty()).then(|| self.sessions[pick % self.sessions.len()]);
         match (self.roll(12), link, session) {
             (0..=3, ..) => {
                 if let Some((link, id)) = self.deliveries.pop() {
-                    let state = if id % 2 == 0 { DeliveryState::Accepted } else { DeliveryState::Released };
+                    let state = if id % 2 == 0 {
+                        DeliveryState::Accepted
+                    } else {
+                        DeliveryState::Released
+                    };
                     let _ = conn.settle_incoming(link, id, Some(&state), id % 3 > 0);
                 }
             }
@@ -169,13 +210,20 @@ impl Caller {
                 continue;
             }
             let sasl = rest[5] == 1;
-            let kind = if sasl { FrameKind::Sasl } else { FrameKind::Amqp };
-            let header = FrameHeader::parse(rest, u32::MAX, kind).expect("a frame").expect("whole");
+            let kind = if sasl {
+                FrameKind::Sasl
+            } else {
+                FrameKind::Amqp
+            };
+            let header = FrameHeader::parse(rest, u32::MAX, kind)
+                .expect("a frame")
+                .expect("whole");
             assert!(sasl || header.size <= conn.peer_max_frame_size().max(512));
             let (frame, behind) = rest.split_at(header.size as usize);
             rest = behind;
             if sasl {
-                SaslPerformative::decode(header.body(frame), &limits).expect("a SASL frame of ours");
+                SaslPerformative::decode(header.body(frame), &limits)
+                    .expect("a SASL frame of ours");
             } else {
                 Performative::decode(header.body(frame), &limits).expect("a frame of ours");
             }
@@ -186,11 +234,26 @@ impl Caller {
 
 /// Feeds a peer's stream to a new connection.
 pub fn connection(data: &[u8]) {
-    let Some((&first, mut stream)) = data.split_first() else { return };
-    let limits = Limits { sessions: 8, links: 16, channel_max: 20, handle_max: 40, unsettled: 64, ..Limits::default() };
+    let Some((&first, mut stream)) = data.split_first() else {
+        return;
+    };
+    let limits = Limits {
+        sessions: 8,
+        links: 16,
+        channel_max: 20,
+        handle_max: 40,
+        unsettled: 64,
+        ..Limits::default()
+    };
     let mut conn = if first & 1 == 0 {
         let mut conn = Connection::server(
-            ServerConfig { limits, allow_bare: true, incoming_window: 100, seed: 3, ..ServerConfig::default() },
+            ServerConfig {
+                limits,
+                allow_bare: true,
+                incoming_window: 100,
+                seed: 3,
+                ..ServerConfig::default()
+            },
             0,
         );
         conn.sasl_mechanisms(&["ANONYMOUS"]);
@@ -198,16 +261,34 @@ pub fn connection(data: &[u8]) {
     } else {
         let sasl = first & 2 == 0;
         let mut conn = Connection::client(
-            ClientConfig { limits, sasl, incoming_window: 100, seed: 3, ..ClientConfig::default() },
+            ClientConfig {
+                limits,
+                sasl,
+                incoming_window: 100,
+                seed: 3,
+                ..ClientConfig::default()
+            },
             0,
         );
         if !sasl {
-            let _ = conn.open(&Open { container_id: "us", ..Open::default() }, 0);
+            let _ = conn.open(
+                &Open {
+                    container_id: "us",
+                    ..Open::default()
+                },
+                0,
+            );
             if let Ok(session) = conn.begin(0) {
                 for (name, role) in [("r", Role::Receiver), ("s", Role::Sender)] {
                     let source = Some(Source::default());
                     let target = Some(AttachTarget::Target(Target::default()));
-                    let attach = crate::codec::Attach { name, role, source, target, ..Default::default() };
+                    let attach = crate::codec::Attach {
+                        name,
+                        role,
+                        source,
+                        target,
+                        ..Default::default()
+                    };
                     let link = conn.attach(session, &attach, 0).expect("a first link");
                     let _ = conn.grant(link, 10);
                 }
@@ -233,7 +314,10 @@ pub fn connection(data: &[u8]) {
         let (fresh, rest) = stream.split_at(piece.min(stream.len()));
         stream = rest;
         again += u8::from(stream.is_empty());
-        let mut input = Input { partial: &mut partial, fresh };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh,
+        };
         loop {
             match conn.next(&mut input, 0) {
                 Ok(Some(event)) => caller.handle(&mut conn, &event),

@@ -20,7 +20,10 @@ const KEEP_BYTES: usize = 4096;
 /// Returns the body of a complete frame whose header has been checked. Byte 4 is the data offset.
 #[inline]
 pub(crate) fn frame_body(frame: &[u8]) -> &[u8] {
-    frame.get(4).and_then(|doff| frame.get(usize::from(*doff) * 4..)).unwrap_or_default()
+    frame
+        .get(4)
+        .and_then(|doff| frame.get(usize::from(*doff) * 4..))
+        .unwrap_or_default()
 }
 
 /// The location of one frame. Offsets into `partial` include the `taken` bytes at its front that are already consumed.
@@ -122,12 +125,17 @@ mod tests {
 
     #[test]
     fn units_are_the_same_however_the_bytes_are_cut() {
-        let stream: Vec<u8> = (0..200u8).flat_map(|i| vec![i % 13 + 1; usize::from(i % 13 + 1)]).collect();
+        let stream: Vec<u8> = (0..200u8)
+            .flat_map(|i| vec![i % 13 + 1; usize::from(i % 13 + 1)])
+            .collect();
         for step in 1..40 {
             let (mut partial, mut taken, mut got) = (Vec::new(), 0, Vec::new());
             let mut units = 0;
             for fresh in stream.chunks(step) {
-                let mut input = Input { partial: &mut partial, fresh };
+                let mut input = Input {
+                    partial: &mut partial,
+                    fresh,
+                };
                 while let Some(extent) = input.next_unit(&mut taken, size_of).unwrap() {
                     got.extend_from_slice(extent.bytes(&input));
                     units += 1;
@@ -144,7 +152,10 @@ mod tests {
     fn whole_units_are_not_copied() {
         let (mut partial, mut taken) = (Vec::new(), 0);
         let fresh = [2, 2, 3, 3, 3, 4];
-        let mut input = Input { partial: &mut partial, fresh: &fresh };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh: &fresh,
+        };
         for want in [&fresh[..2], &fresh[2..5]] {
             let extent = input.next_unit(&mut taken, size_of).unwrap().unwrap();
             assert!(core::ptr::eq(extent.bytes(&input), want));
@@ -156,7 +167,10 @@ mod tests {
     #[test]
     fn held_bytes_are_cut_later() {
         let (mut partial, mut taken) = (Vec::new(), 0);
-        let mut input = Input { partial: &mut partial, fresh: &[1, 2, 2, 3, 3] };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh: &[1, 2, 2, 3, 3],
+        };
         assert!(input.next_unit(&mut taken, size_of).unwrap().is_some());
         assert_eq!(input.buffer_all(&mut taken), 4);
         let extent = input.next_unit(&mut taken, size_of).unwrap().unwrap();

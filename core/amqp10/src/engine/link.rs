@@ -20,7 +20,9 @@ use super::params::{LinkReply, Misuse};
 use super::serial::Serial;
 use super::unsettled::Outcomes;
 use super::{LinkId, SessionId};
-use crate::codec::{Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, SenderSettleMode, Source};
+use crate::codec::{
+    Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, SenderSettleMode, Source,
+};
 
 /// The progress of the `attach` exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,14 +160,18 @@ impl Link {
 
     /// Neither side has detached and both have attached.
     fn is_live(&self) -> bool {
-        self.state == LinkState::Attached && self.detach_sent.is_none() && self.detach_seen.is_none()
+        self.state == LinkState::Attached
+            && self.detach_sent.is_none()
+            && self.detach_seen.is_none()
     }
 
     /// Returns the unused link-credit.
     fn credit_left(&self) -> u32 {
         match self.role {
             Role::Sender => u32::try_from(self.credit.max(0)).unwrap_or(u32::MAX),
-            Role::Receiver => u32::try_from(self.granted_to.distance(self.delivery_count)).unwrap_or(0),
+            Role::Receiver => {
+                u32::try_from(self.granted_to.distance(self.delivery_count)).unwrap_or(0)
+            }
         }
     }
 
@@ -217,7 +223,11 @@ impl Connection {
     fn usable_link(&mut self, id: LinkId) -> Result<&mut Link, Misuse> {
         self.check_open()?;
         let link = self.links.get_mut(id).ok_or(Misuse::NoLink)?;
-        if link.detach_sent.is_some() { Err(Misuse::NoLink) } else { Ok(link) }
+        if link.detach_sent.is_some() {
+            Err(Misuse::NoLink)
+        } else {
+            Ok(link)
+        }
     }
 
     /// Sets the caller's token for a link.
@@ -257,7 +267,9 @@ impl Connection {
     /// Returns the negotiated settle modes of a link. Each side determines the mode of its own role.
     #[must_use]
     pub fn settle_modes(&self, link: LinkId) -> Option<(SenderSettleMode, ReceiverSettleMode)> {
-        self.links.get(link).map(|link| (link.snd_mode, link.rcv_mode))
+        self.links
+            .get(link)
+            .map(|link| (link.snd_mode, link.rcv_mode))
     }
 
     /// Returns the peer's `max-message-size` for a link, in bytes. 0 means no limit.
@@ -293,13 +305,25 @@ impl Connection {
     /// # Errors
     ///
     /// [`Misuse::NotOpen`], [`Misuse::NoSession`], [`Misuse::NameInUse`], [`Misuse::Full`], [`Misuse::FrameTooSmall`].
-    pub fn attach(&mut self, session: SessionId, attach: &Attach<'_>, token: u64) -> Result<LinkId, Misuse> {
+    pub fn attach(
+        &mut self,
+        session: SessionId,
+        attach: &Attach<'_>,
+        token: u64,
+    ) -> Result<LinkId, Misuse> {
         self.check_open()?;
-        let owner = self.sessions.get_mut(session).filter(|session| !session.is_ending()).ok_or(Misuse::NoSession)?;
+        let owner = self
+            .sessions
+            .get_mut(session)
+            .filter(|session| !session.is_ending())
+            .ok_or(Misuse::NoSession)?;
         if self.links.by_name(attach.role, attach.name).is_some() {
             return Err(Misuse::NameInUse);
         }
-        let link = self.links.insert(owner, attach.role, attach.name, &self.settings.limits).ok_or(Misuse::Full)?;
+        let link = self
+            .links
+            .insert(owner, attach.role, attach.name, &self.settings.limits)
+            .ok_or(Misuse::Full)?;
         link.token = token;
         link.state = LinkState::AttachSent;
         link.had_terminus = match attach.role {
@@ -311,7 +335,11 @@ impl Connection {
         link.our_max = attach.max_message_size.unwrap_or(0);
         link.apply_source(attach.source.as_ref());
         let (id, initial_delivery_count) = (link.id, (attach.role == Role::Sender).then_some(0));
-        let ours = Attach { handle: link.handle, initial_delivery_count, ..*attach };
+        let ours = Attach {
+            handle: link.handle,
+            initial_delivery_count,
+            ..*attach
+        };
         self.send_attach(session, &ours).map(|()| id)
     }
 
@@ -319,15 +347,20 @@ impl Connection {
     ///
     //= amqp10 2.8.17
     fn send_attach(&mut self, session: SessionId, attach: &Attach<'_>) -> Result<(), Misuse> {
-        if self
-            .sessions
-            .get(session)
-            .is_some_and(|session| self.out.try_frame(session.channel(), |out| attach.encode(out)))
-        {
+        if self.sessions.get(session).is_some_and(|session| {
+            self.out
+                .try_frame(session.channel(), |out| attach.encode(out))
+        }) {
             return Ok(());
         }
-        let text = format!("an outgoing frame exceeds the max-frame-size of {}", self.out.max_frame());
-        let failed = self.fail_session(session, Fault::new("amqp:session:frame-size-too-small", text));
+        let text = format!(
+            "an outgoing frame exceeds the max-frame-size of {}",
+            self.out.max_frame()
+        );
+        let failed = self.fail_session(
+            session,
+            Fault::new("amqp:session:frame-size-too-small", text),
+        );
         self.pending.extend(failed);
         Err(Misuse::FrameTooSmall)
     }
@@ -397,7 +430,12 @@ impl Connection {
     /// [`Misuse::NoLink`].
     ///
     //= amqp10 2.6.6
-    pub fn detach(&mut self, link: LinkId, closed: bool, error: Option<&Error<'_>>) -> Result<(), Misuse> {
+    pub fn detach(
+        &mut self,
+        link: LinkId,
+        closed: bool,
+        error: Option<&Error<'_>>,
+    ) -> Result<(), Misuse> {
         self.usable_link(link)?;
         self.send_detach(link, closed, error);
         Ok(())
@@ -415,7 +453,9 @@ impl Connection {
     }
 
     fn send_detach(&mut self, id: LinkId, closed: bool, error: Option<&Error<'_>>) {
-        let Some(link) = self.links.get_mut(id) else { return };
+        let Some(link) = self.links.get_mut(id) else {
+            return;
+        };
         let (session, handle, role) = (link.session, link.handle, link.role);
         if link.state == LinkState::AttachReceived {
             // Even a refusal must state the sender's initial delivery-count (2.7.3).
@@ -434,7 +474,10 @@ impl Connection {
                 return;
             }
         }
-        let (Some(link), Some(session)) = (self.links.get_mut(id), self.sessions.get_mut(session)) else { return };
+        let (Some(link), Some(session)) = (self.links.get_mut(id), self.sessions.get_mut(session))
+        else {
+            return;
+        };
         //= ^ dispositions go out before our `detach`, never after
         session.flush_dispositions(&self.settings.limits, &mut self.out);
         link.detach_sent = Some(closed);
@@ -447,7 +490,15 @@ impl Connection {
         if closed && link.had_unsettled {
             session.unsettled.remove_link(id);
         }
-        self.out.frame_with_error(session.channel(), error, |error, out| Detach { handle, closed, error }.encode(out));
+        self.out
+            .frame_with_error(session.channel(), error, |error, out| {
+                Detach {
+                    handle,
+                    closed,
+                    error,
+                }
+                .encode(out)
+            });
         if link.detach_seen.is_some() {
             self.links.remove(id, session);
         } else if link.state != LinkState::AttachSent {
@@ -457,10 +508,22 @@ impl Connection {
 
     /// Detaches a link because of a protocol violation by the peer.
     pub(crate) fn fail_link(&mut self, id: LinkId, fault: Fault) -> Option<Emit> {
-        let token = self.links.get(id).filter(|link| link.detach_sent.is_none())?.token;
-        let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
+        let token = self
+            .links
+            .get(id)
+            .filter(|link| link.detach_sent.is_none())?
+            .token;
+        let error = Error {
+            condition: fault.condition,
+            description: Some(&fault.sentence),
+            info: None,
+        };
         self.send_detach(id, true, Some(&error));
-        Some(Emit::LinkFailed { link: id, token, fault })
+        Some(Emit::LinkFailed {
+            link: id,
+            token,
+            fault,
+        })
     }
 
     /// Forgets the deliveries of a link that was detached without being closed. Until this call, the peer's
@@ -472,8 +535,17 @@ impl Connection {
     }
 
     //= amqp10 2.6.3, 2.7.3
-    pub(crate) fn on_attach(&mut self, channel: u16, attach: &Attach<'_>) -> Result<Option<Emit>, Fault> {
-        let Some(owner) = self.sessions.recipient(channel, "attach", &self.settings.limits)? else { return Ok(None) };
+    pub(crate) fn on_attach(
+        &mut self,
+        channel: u16,
+        attach: &Attach<'_>,
+    ) -> Result<Option<Emit>, Fault> {
+        let Some(owner) = self
+            .sessions
+            .recipient(channel, "attach", &self.settings.limits)?
+        else {
+            return Ok(None);
+        };
         let (session, handle) = (owner.id(), attach.handle);
         if handle > self.settings.limits.handle_max {
             return Err(Fault::framing(format!(
@@ -503,9 +575,17 @@ impl Connection {
             self.send_detach(old, true, Some(&STOLEN));
             self.links.release_name(old);
         }
-        let Some(owner) = self.sessions.get_mut(session) else { return Ok(None) };
-        let Some(link) = self.links.insert(owner, role, attach.name, &self.settings.limits) else {
-            let text = format!("the connection has reached its limit of {} links", self.links.len());
+        let Some(owner) = self.sessions.get_mut(session) else {
+            return Ok(None);
+        };
+        let Some(link) = self
+            .links
+            .insert(owner, role, attach.name, &self.settings.limits)
+        else {
+            let text = format!(
+                "the connection has reached its limit of {} links",
+                self.links.len()
+            );
             return Ok(self.fail_session(session, Fault::new("amqp:resource-limit-exceeded", text)));
         };
         let id = link.id;
@@ -515,7 +595,10 @@ impl Connection {
         link.peer_attached(attach);
         if role == Role::Receiver && attach.initial_delivery_count.is_none() {
             // The link is refused without an event for the caller.
-            let text = format!("attach of sender \"{}\" must set initial-delivery-count", clip_name(attach.name));
+            let text = format!(
+                "attach of sender \"{}\" must set initial-delivery-count",
+                clip_name(attach.name)
+            );
             self.fail_link(id, Fault::invalid(text));
             return Ok(None);
         }
@@ -529,7 +612,15 @@ impl Connection {
             }
             return Ok(None);
         }
-        Ok(Some(Emit::Attach { session, link: id, token: 0, role, answer: false, refused: false, stolen: namesake }))
+        Ok(Some(Emit::Attach {
+            session,
+            link: id,
+            token: 0,
+            role,
+            answer: false,
+            refused: false,
+            stolen: namesake,
+        }))
     }
 
     fn on_answer(&mut self, id: LinkId, attach: &Attach<'_>) -> Option<Emit> {
@@ -552,25 +643,51 @@ impl Connection {
             return None;
         }
         if role == Role::Receiver && attach.initial_delivery_count.is_none() && !refused {
-            let text = format!("attach of sender \"{}\" must set initial-delivery-count", clip_name(attach.name));
+            let text = format!(
+                "attach of sender \"{}\" must set initial-delivery-count",
+                clip_name(attach.name)
+            );
             return self.fail_link(id, Fault::invalid(text));
         }
         if due && !refused {
             self.links.schedule_flow(id);
         }
-        Some(Emit::Attach { session, link: id, token, role, answer: true, refused, stolen: None })
+        Some(Emit::Attach {
+            session,
+            link: id,
+            token,
+            role,
+            answer: true,
+            refused,
+            stolen: None,
+        })
     }
 
     //= amqp10 2.6.6, 2.7.7
-    pub(crate) fn on_detach(&mut self, channel: u16, detach: &Detach<'_>) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "detach", &self.settings.limits)? else { return Ok(None) };
+    pub(crate) fn on_detach(
+        &mut self,
+        channel: u16,
+        detach: &Detach<'_>,
+    ) -> Result<Option<Emit>, Fault> {
+        let Some(session) = self
+            .sessions
+            .recipient(channel, "detach", &self.settings.limits)?
+        else {
+            return Ok(None);
+        };
         let id = match (session.link_on(detach.handle, "detach"), session.id()) {
             (Ok(id), _) => id,
             (Err(fault), session) => return Ok(self.fail_session(session, fault)),
         };
-        let Some(link) = self.links.get_mut(id) else { return Ok(None) };
+        let Some(link) = self.links.get_mut(id) else {
+            return Ok(None);
+        };
         link.detach_seen = Some(detach.closed);
-        let (token, answered, midway) = (link.token, link.detach_sent.is_some(), link.incoming.is_some());
+        let (token, answered, midway) = (
+            link.token,
+            link.detach_sent.is_some(),
+            link.incoming.is_some(),
+        );
         //= amqp10 2.6.2 (the peer may use its handle again before we answer)
         session.peer_handles.remove(detach.handle);
         if let Some(partial) = link.incoming.take() {
@@ -582,7 +699,12 @@ impl Connection {
         } else {
             self.links.release_name(id);
         }
-        Ok(Some(Emit::Detached { link: id, token, answered, midway }))
+        Ok(Some(Emit::Detached {
+            link: id,
+            token,
+            answered,
+            midway,
+        }))
     }
 }
 
@@ -594,5 +716,7 @@ const STOLEN: Error<'static> = Error {
 
 /// Shortens a peer's link name for an error description.
 fn clip_name(name: &str) -> &str {
-    name.char_indices().nth(64).map_or(name, |(end, _)| &name[..end])
+    name.char_indices()
+        .nth(64)
+        .map_or(name, |(end, _)| &name[..end])
 }

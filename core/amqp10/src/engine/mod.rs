@@ -88,8 +88,8 @@ mod unsettled;
 
 pub use connection::{Connection, Phase};
 pub use event::{
-    AttachEvent, AttachFrame, BeginFrame, Decision, DeliveryOutcome, Event, Fault, FlowFrame, MechanismsFrame,
-    OpenFrame, Told, TransferEvent,
+    AttachEvent, AttachFrame, BeginFrame, Decision, DeliveryOutcome, Event, Fault, FlowFrame,
+    MechanismsFrame, OpenFrame, Told, TransferEvent,
 };
 pub use input::Input;
 pub use output::{Chunks, SHARE_FROM_BYTES};

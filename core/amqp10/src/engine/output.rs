@@ -69,7 +69,11 @@ impl Output {
 
     /// The bytes not yet written, in order, as chunks that are never empty.
     pub(crate) fn chunks(&self) -> Chunks<'_> {
-        Chunks { out: self, at: self.head, next_shared: 0 }
+        Chunks {
+            out: self,
+            at: self.head,
+            next_shared: 0,
+        }
     }
 
     /// Removes the first `n` bytes, after they were written.
@@ -88,7 +92,9 @@ impl Output {
                 n -= step;
                 continue;
             }
-            let Some((_, bytes)) = self.shared.front_mut() else { break };
+            let Some((_, bytes)) = self.shared.front_mut() else {
+                break;
+            };
             let step = bytes.len().min(n);
             self.shared_len -= step;
             n -= step;
@@ -157,7 +163,9 @@ mod tests {
 
     #[test]
     fn order_is_kept_between_copied_and_shared_and_any_write_length() {
-        let big: Vec<u8> = (0..SHARE_FROM_BYTES + 7).map(|i| u8::try_from(i % 251).unwrap()).collect();
+        let big: Vec<u8> = (0..SHARE_FROM_BYTES + 7)
+            .map(|i| u8::try_from(i % 251).unwrap())
+            .collect();
         for step in [1usize, 3, 100, 4096, 5000, 1 << 20] {
             let mut out = Output::default();
             let mut want = Vec::new();
@@ -192,7 +200,11 @@ mod tests {
             out.advance(100);
         }
         assert_eq!(out.len(), 100);
-        assert!(out.copied.capacity() < 4 * KEEP_BYTES, "{}", out.copied.capacity());
+        assert!(
+            out.copied.capacity() < 4 * KEEP_BYTES,
+            "{}",
+            out.copied.capacity()
+        );
     }
 
     #[test]

@@ -4,7 +4,9 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::codec::{AttachTarget, DeliveryState, Map, ReceiverSettleMode, SenderSettleMode, Source, Symbols};
+use crate::codec::{
+    AttachTarget, DeliveryState, Map, ReceiverSettleMode, SenderSettleMode, Source, Symbols,
+};
 use crate::limits::Limits;
 
 /// The configuration of a server connection.

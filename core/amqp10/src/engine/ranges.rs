@@ -59,13 +59,22 @@ impl Ranges {
     }
 
     /// Writes the open range, if there is one, and starts a new one with `first`.
-    pub(crate) fn restart(&mut self, first: &Settlement<'_>, channel: u16, limits: &Limits, out: &mut FrameWriter) {
+    pub(crate) fn restart(
+        &mut self,
+        first: &Settlement<'_>,
+        channel: u16,
+        limits: &Limits,
+        out: &mut FrameWriter,
+    ) {
         self.write(first.role, channel, limits, out);
         let range = &mut self.0[role_index(first.role)];
         (range.open, range.first, range.last) = (true, first.delivery, first.delivery);
         (range.settled, range.state_key) = (first.settled, first.state_key);
         range.state.clear();
-        first.state.into_iter().for_each(|state| state.encode(&mut range.state));
+        first
+            .state
+            .into_iter()
+            .for_each(|state| state.encode(&mut range.state));
     }
 
     /// Writes both ranges.
@@ -88,13 +97,28 @@ impl Ranges {
         };
         // A range of one delivery omits `last`, because one client reads a `last` of 0 as absent.
         let last = (range.last != range.first).then_some(range.last.0);
-        let disposition =
-            Disposition { role, first: range.first.0, last, settled: range.settled, state, batchable: false };
+        let disposition = Disposition {
+            role,
+            first: range.first.0,
+            last,
+            settled: range.settled,
+            state,
+            batchable: false,
+        };
         if !out.try_frame(channel, |out| disposition.encode(out)) {
             // The state is too large for the peer's frames, so its long fields are dropped, and then all of it.
-            let bare = Disposition { state: state.map(|state| bare(&state)), ..disposition };
+            let bare = Disposition {
+                state: state.map(|state| bare(&state)),
+                ..disposition
+            };
             if !out.try_frame(channel, |out| bare.encode(out)) {
-                out.frame(channel, |out| Disposition { state: None, ..disposition }.encode(out));
+                out.frame(channel, |out| {
+                    Disposition {
+                        state: None,
+                        ..disposition
+                    }
+                    .encode(out)
+                });
             }
         }
     }
@@ -116,7 +140,9 @@ fn bare<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
         }
         DeliveryState::Transactional(mut state) => {
             // An outcome cannot be a transactional state, so this recurses only once.
-            state.outcome = state.outcome.and_then(|outcome| bare(&outcome.into()).outcome());
+            state.outcome = state
+                .outcome
+                .and_then(|outcome| bare(&outcome.into()).outcome());
             DeliveryState::Transactional(state)
         }
         other => other,

@@ -12,7 +12,8 @@ use super::input::frame_body;
 use super::params::Misuse;
 use super::timer::Wait;
 use crate::codec::{
-    SaslChallenge, SaslCode, SaslInit, SaslMechanisms, SaslOutcome, SaslPerformative, SaslResponse, Symbols,
+    SaslChallenge, SaslCode, SaslInit, SaslMechanisms, SaslOutcome, SaslPerformative, SaslResponse,
+    Symbols,
 };
 
 /// The progress of the SASL exchange.
@@ -52,7 +53,11 @@ impl Sasl {
 
 #[cold]
 fn unexpected_frame(name: &str) -> Fault {
-    Fault::told("amqp:illegal-state", alloc::format!("SASL: unexpected {name} frame"), Told::Silence)
+    Fault::told(
+        "amqp:illegal-state",
+        alloc::format!("SASL: unexpected {name} frame"),
+        Told::Silence,
+    )
 }
 
 impl Connection {
@@ -62,15 +67,22 @@ impl Connection {
     ///
     /// If the list is empty: the standard forbids it (amqp10 5.3.3.1).
     pub fn sasl_mechanisms(&mut self, mechanisms: &[&str]) {
-        assert!(!mechanisms.is_empty(), "sasl-mechanisms must name at least one");
+        assert!(
+            !mechanisms.is_empty(),
+            "sasl-mechanisms must name at least one"
+        );
         self.sasl.mechanisms.clear();
-        SaslMechanisms { sasl_server_mechanisms: Symbols::from_slice(mechanisms) }.encode(&mut self.sasl.mechanisms);
+        SaslMechanisms {
+            sasl_server_mechanisms: Symbols::from_slice(mechanisms),
+        }
+        .encode(&mut self.sasl.mechanisms);
     }
 
     pub(crate) fn on_sasl(&mut self, frame: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
         let body = frame_body(frame);
         //= amqp10 5.3.1 (exactly one body, never empty)
-        let performative = SaslPerformative::decode(body, &self.settings.limits).map_err(|error| sasl_fault(&error))?;
+        let performative = SaslPerformative::decode(body, &self.settings.limits)
+            .map_err(|error| sasl_fault(&error))?;
         let begun = self.sasl.begun;
         let kind = match (&performative, self.is_server) {
             (SaslPerformative::SaslInit(_), true) if !begun => {
@@ -123,7 +135,8 @@ impl Connection {
             return Err(Misuse::Full);
         }
         self.sasl.rounds += 1;
-        self.out.sasl_frame(|out| SaslChallenge { challenge }.encode(out));
+        self.out
+            .sasl_frame(|out| SaslChallenge { challenge }.encode(out));
         self.awaits_caller = false;
         Ok(())
     }
@@ -135,9 +148,19 @@ impl Connection {
     /// [`Misuse::WrongState`]: it is not our turn.
     ///
     //= amqp10 5.3.3.6
-    pub fn sasl_outcome(&mut self, code: SaslCode, additional_data: Option<&[u8]>) -> Result<(), Misuse> {
+    pub fn sasl_outcome(
+        &mut self,
+        code: SaslCode,
+        additional_data: Option<&[u8]>,
+    ) -> Result<(), Misuse> {
         self.sasl_turn(true)?;
-        self.out.sasl_frame(|out| SaslOutcome { code, additional_data }.encode(out));
+        self.out.sasl_frame(|out| {
+            SaslOutcome {
+                code,
+                additional_data,
+            }
+            .encode(out)
+        });
         self.awaits_caller = false;
         if code == SaslCode::Ok {
             self.sasl.done = true;
@@ -163,7 +186,14 @@ impl Connection {
         if self.is_server || !self.uses_sasl || self.ended || self.sasl.init_sent {
             return Err(Misuse::WrongState);
         }
-        self.out.sasl_frame(|out| SaslInit { mechanism, initial_response, hostname }.encode(out));
+        self.out.sasl_frame(|out| {
+            SaslInit {
+                mechanism,
+                initial_response,
+                hostname,
+            }
+            .encode(out)
+        });
         self.sasl.init_sent = true;
         self.awaits_caller = false;
         Ok(())
@@ -176,18 +206,30 @@ impl Connection {
     /// [`Misuse::WrongState`]: it is not our turn.
     pub fn sasl_response(&mut self, response: &[u8]) -> Result<(), Misuse> {
         self.sasl_turn(false)?;
-        self.out.sasl_frame(|out| SaslResponse { response }.encode(out));
+        self.out
+            .sasl_frame(|out| SaslResponse { response }.encode(out));
         self.awaits_caller = false;
         Ok(())
     }
 
     fn sasl_turn(&self, server: bool) -> Result<(), Misuse> {
-        let ours = self.is_server == server && self.expect == Expect::Sasl && self.awaits_caller && !self.ended;
-        if ours { Ok(()) } else { Err(Misuse::WrongState) }
+        let ours = self.is_server == server
+            && self.expect == Expect::Sasl
+            && self.awaits_caller
+            && !self.ended;
+        if ours {
+            Ok(())
+        } else {
+            Err(Misuse::WrongState)
+        }
     }
 }
 
 #[cold]
 fn too_many_rounds(limit: u8) -> Fault {
-    Fault::told("amqp:resource-limit-exceeded", alloc::format!("SASL: more than {limit} challenges"), Told::Silence)
+    Fault::told(
+        "amqp:resource-limit-exceeded",
+        alloc::format!("SASL: more than {limit} challenges"),
+        Told::Silence,
+    )
 }

@@ -178,7 +178,10 @@ impl Session {
     #[inline]
     pub(crate) fn count_incoming(&mut self) -> Result<bool, Fault> {
         if self.window_left == 0 {
-            let text = format!("transfer exceeds the incoming-window of {} frames", self.window);
+            let text = format!(
+                "transfer exceeds the incoming-window of {} frames",
+                self.window
+            );
             return Err(Fault::new("amqp:session:window-violation", text));
         }
         self.window_left -= 1;
@@ -229,7 +232,10 @@ impl Connection {
     /// is reached).
     pub fn begin(&mut self, token: u64) -> Result<SessionId, Misuse> {
         self.check_open()?;
-        let session = self.sessions.insert(token, &self.settings).ok_or(Misuse::Full)?;
+        let session = self
+            .sessions
+            .insert(token, &self.settings)
+            .ok_or(Misuse::Full)?;
         session.send_begin(&self.settings.limits, &mut self.out);
         Ok(session.id)
     }
@@ -240,7 +246,10 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn set_session_token(&mut self, session: SessionId, token: u64) -> Result<(), Misuse> {
-        self.sessions.get_mut(session).ok_or(Misuse::NoSession)?.token = token;
+        self.sessions
+            .get_mut(session)
+            .ok_or(Misuse::NoSession)?
+            .token = token;
         Ok(())
     }
 
@@ -253,7 +262,10 @@ impl Connection {
     /// Returns how many transfer frames the session may send now. The caller decides how its links share them.
     #[must_use]
     pub fn session_window(&self, session: SessionId) -> u32 {
-        self.sessions.get(session).filter(|session| session.is_live()).map_or(0, |session| session.peer_window)
+        self.sessions
+            .get(session)
+            .filter(|session| session.is_live())
+            .map_or(0, |session| session.peer_window)
     }
 
     /// Changes a session's incoming window, in frames. Frames that were already allowed stay allowed, so 0 stops the
@@ -270,7 +282,9 @@ impl Connection {
     /// How many deliveries the peer has not settled: those that we sent (`Role::Sender`) or received.
     #[must_use]
     pub fn unsettled(&self, session: SessionId, role: Role) -> usize {
-        self.sessions.get(session).map_or(0, |session| session.unsettled.len(role))
+        self.sessions
+            .get(session)
+            .map_or(0, |session| session.unsettled.len(role))
     }
 
     /// Sends a `flow` with `echo`, to test whether the peer is alive. The peer should answer with its session state.
@@ -280,8 +294,13 @@ impl Connection {
     /// [`Misuse::NoSession`].
     pub fn probe(&mut self, session: SessionId) -> Result<(), Misuse> {
         let usable = self.accepts_commands();
-        let session = self.sessions.get_mut(session).filter(|session| usable && session.is_live());
-        session.ok_or(Misuse::NoSession)?.send_flow(None, true, &mut self.out);
+        let session = self
+            .sessions
+            .get_mut(session)
+            .filter(|session| usable && session.is_live());
+        session
+            .ok_or(Misuse::NoSession)?
+            .send_flow(None, true, &mut self.out);
         Ok(())
     }
 
@@ -292,7 +311,11 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn end(&mut self, session: SessionId, error: Option<&Error<'_>>) -> Result<(), Misuse> {
-        if self.sessions.get(session).is_none_or(|session| session.end_sent) {
+        if self
+            .sessions
+            .get(session)
+            .is_none_or(|session| session.end_sent)
+        {
             return Err(Misuse::NoSession);
         }
         self.check_open()?;
@@ -302,11 +325,16 @@ impl Connection {
 
     /// Sends our `end` and forgets the links.
     fn end_session(&mut self, id: SessionId, error: Option<&Error<'_>>) {
-        let Some(session) = self.sessions.get_mut(id) else { return };
+        let Some(session) = self.sessions.get_mut(id) else {
+            return;
+        };
         session.flush_dispositions(&self.settings.limits, &mut self.out);
         session.end_sent = true;
         session.unsettled = Unsettled::default();
-        self.out.frame_with_error(session.channel, error, |error, out| End { error }.encode(out));
+        self.out
+            .frame_with_error(session.channel, error, |error, out| {
+                End { error }.encode(out)
+            });
         self.links.remove_all(session);
         if session.end_seen {
             self.sessions.remove(id);
@@ -316,16 +344,33 @@ impl Connection {
     /// Ends a session because of a protocol violation by the peer.
     pub(crate) fn fail_session(&mut self, id: SessionId, fault: Fault) -> Option<Emit> {
         let token = self.sessions.get(id)?.token;
-        let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
+        let error = Error {
+            condition: fault.condition,
+            description: Some(&fault.sentence),
+            info: None,
+        };
         self.end_session(id, Some(&error));
-        Some(Emit::SessionFailed { session: id, token, fault })
+        Some(Emit::SessionFailed {
+            session: id,
+            token,
+            fault,
+        })
     }
 
     //= amqp10 2.7.4
     pub(crate) fn on_flow(&mut self, channel: u16, flow: &Flow<'_>) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "flow", &self.settings.limits)? else { return Ok(None) };
+        let Some(session) = self
+            .sessions
+            .recipient(channel, "flow", &self.settings.limits)?
+        else {
+            return Ok(None);
+        };
         let (id, token) = (session.id, session.token);
-        let link = match flow.handle.map(|handle| session.link_on(handle, "flow")).transpose() {
+        let link = match flow
+            .handle
+            .map(|handle| session.link_on(handle, "flow"))
+            .transpose()
+        {
             Ok(link) => link,
             Err(fault) => return Ok(self.fail_session(id, fault)),
         };
@@ -337,9 +382,15 @@ impl Connection {
             self.sessions.mark_dirty(id);
         }
         // A `flow` for a link that we have detached may still open the window.
-        Ok(link.and_then(|link| self.links.on_flow(link, flow, window_opened)).or_else(|| {
-            (link.is_none() || window_opened).then_some(Emit::SessionFlow { session: id, token, window_opened })
-        }))
+        Ok(link
+            .and_then(|link| self.links.on_flow(link, flow, window_opened))
+            .or_else(|| {
+                (link.is_none() || window_opened).then_some(Emit::SessionFlow {
+                    session: id,
+                    token,
+                    window_opened,
+                })
+            }))
     }
 }
 
@@ -353,7 +404,10 @@ mod tests {
         assert_eq!(window(10, Serial(5), Serial(8)), 7);
         assert_eq!(window(2, Serial(5), Serial(8)), 0);
         assert_eq!(window(10, Serial(u32::MAX), Serial(1)), 8);
-        assert_eq!(window(0x7fff_ffff, Serial(0x8000_0005), Serial(0x8000_0007)), 0x7fff_fffd);
+        assert_eq!(
+            window(0x7fff_ffff, Serial(0x8000_0005), Serial(0x8000_0007)),
+            0x7fff_fffd
+        );
         assert_eq!(window(u32::MAX, Serial(0), Serial(0)), u32::MAX);
         assert_eq!(window(u32::MAX, Serial(7), Serial(3)), u32::MAX);
     }

@@ -19,14 +19,20 @@ impl Connection {
         channel: u16,
         disposition: &Disposition<'_>,
     ) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "disposition", &self.settings.limits)? else {
+        let Some(session) =
+            self.sessions
+                .recipient(channel, "disposition", &self.settings.limits)?
+        else {
             return Ok(None);
         };
         let id = session.id();
         let first = Serial(disposition.first);
         let last = Serial(disposition.last.unwrap_or(disposition.first));
         if first.after(last) {
-            let text = format!("invalid disposition range: first ({}) is after last ({})", first.0, last.0);
+            let text = format!(
+                "invalid disposition range: first ({}) is after last ({})",
+                first.0, last.0
+            );
             return Ok(self.fail_session(id, Fault::invalid(text)));
         }
         let decision = decision_of(disposition.state.as_ref());
@@ -38,21 +44,29 @@ impl Connection {
         if ours {
             // The source's list of outcomes also restricts the outcome inside a transactional state.
             let inner = match &disposition.state {
-                Some(DeliveryState::Transactional(state)) => {
-                    state.outcome.map_or(Decision::None, |outcome| decision_of(Some(&outcome.into())))
-                }
+                Some(DeliveryState::Transactional(state)) => state
+                    .outcome
+                    .map_or(Decision::None, |outcome| decision_of(Some(&outcome.into()))),
                 _ => decision,
             };
             let (settled, outcomes) = (disposition.settled, &mut self.outcomes);
-            let forbidden =
-                session.unsettled.on_outcome((first, last), settled, decision, inner, &self.links, outcomes);
+            let forbidden = session.unsettled.on_outcome(
+                (first, last),
+                settled,
+                decision,
+                inner,
+                &self.links,
+                outcomes,
+            );
             if let Some(link) = forbidden {
                 let text = format!("outcome {inner:?} is not among the source's outcomes");
                 let failed = self.fail_link(link, Fault::not_allowed(text));
                 self.pending.extend(failed);
             }
         } else if disposition.settled {
-            session.unsettled.on_sender_settled((first, last), decision, &mut self.outcomes);
+            session
+                .unsettled
+                .on_sender_settled((first, last), decision, &mut self.outcomes);
         }
         let count = self.outcomes.len() as u32;
         // A transactional disposition that matches no delivery is reported, because the transaction relies on it.
@@ -60,7 +74,11 @@ impl Connection {
         if count == 0 && !stale {
             return Ok(self.pending.pop_front());
         }
-        Ok(Some(Emit::Disposition { session: id, ours, count }))
+        Ok(Some(Emit::Disposition {
+            session: id,
+            ours,
+            count,
+        }))
     }
 
     /// Sets the caller's token for an incoming delivery. It is returned in the outcome when the peer settles.
@@ -68,9 +86,19 @@ impl Connection {
     /// # Errors
     ///
     /// [`Misuse::NoLink`]. A delivery that is settled already is not an error.
-    pub fn set_incoming_token(&mut self, link: LinkId, delivery_id: u32, token: u64) -> Result<(), Misuse> {
-        if let Some(session) = self.sessions.get_mut(self.link_session(link).ok_or(Misuse::NoLink)?) {
-            session.unsettled.set_incoming_token(link, Serial(delivery_id), token);
+    pub fn set_incoming_token(
+        &mut self,
+        link: LinkId,
+        delivery_id: u32,
+        token: u64,
+    ) -> Result<(), Misuse> {
+        if let Some(session) = self
+            .sessions
+            .get_mut(self.link_session(link).ok_or(Misuse::NoLink)?)
+        {
+            session
+                .unsettled
+                .set_incoming_token(link, Serial(delivery_id), token);
         }
         Ok(())
     }
@@ -110,17 +138,30 @@ impl Connection {
         number: u64,
     ) -> Result<bool, Misuse> {
         self.check_open()?;
-        let id = self.links.get(link).and_then(|link| link.session_until_detach()).ok_or(Misuse::NoLink)?;
-        let (unsettled, delivery) =
-            (&mut self.sessions.get_mut(id).ok_or(Misuse::NoLink)?.unsettled, Serial(delivery_id));
+        let id = self
+            .links
+            .get(link)
+            .and_then(|link| link.session_until_detach())
+            .ok_or(Misuse::NoLink)?;
+        let (unsettled, delivery) = (
+            &mut self.sessions.get_mut(id).ok_or(Misuse::NoLink)?.unsettled,
+            Serial(delivery_id),
+        );
         if !unsettled.has_incoming(link, delivery) {
             return Ok(false);
         }
         if settled {
             unsettled.remove_incoming(delivery);
         }
-        let settlement = Settlement { role: Role::Receiver, delivery, state, settled, state_key: number };
-        self.sessions.dispose(id, &settlement, &self.settings.limits, &mut self.out);
+        let settlement = Settlement {
+            role: Role::Receiver,
+            delivery,
+            state,
+            settled,
+            state_key: number,
+        };
+        self.sessions
+            .dispose(id, &settlement, &self.settings.limits, &mut self.out);
         Ok(true)
     }
 
@@ -132,16 +173,37 @@ impl Connection {
     /// # Errors
     ///
     /// [`Misuse::NotOpen`], [`Misuse::NoSession`].
-    pub fn settle_outgoing(&mut self, session: SessionId, delivery_id: u32) -> Result<bool, Misuse> {
+    pub fn settle_outgoing(
+        &mut self,
+        session: SessionId,
+        delivery_id: u32,
+    ) -> Result<bool, Misuse> {
         self.check_open()?;
-        let owner =
-            self.sessions.get_mut(session).filter(|session| !session.has_sent_end()).ok_or(Misuse::NoSession)?;
+        let owner = self
+            .sessions
+            .get_mut(session)
+            .filter(|session| !session.has_sent_end())
+            .ok_or(Misuse::NoSession)?;
         let delivery = Serial(delivery_id);
-        let Some(link) = owner.unsettled.remove_outgoing(delivery) else { return Ok(false) };
+        let Some(link) = owner.unsettled.remove_outgoing(delivery) else {
+            return Ok(false);
+        };
         // No disposition for a link's deliveries may follow our `detach`.
-        if self.links.get(link).and_then(|link| link.session_until_detach()).is_some() {
-            let settlement = Settlement { role: Role::Sender, delivery, state: None, settled: true, state_key: 0 };
-            self.sessions.dispose(session, &settlement, &self.settings.limits, &mut self.out);
+        if self
+            .links
+            .get(link)
+            .and_then(|link| link.session_until_detach())
+            .is_some()
+        {
+            let settlement = Settlement {
+                role: Role::Sender,
+                delivery,
+                state: None,
+                settled: true,
+                state_key: 0,
+            };
+            self.sessions
+                .dispose(session, &settlement, &self.settings.limits, &mut self.out);
         }
         Ok(true)
     }

@@ -20,7 +20,10 @@ struct Slot<T> {
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { slots: Vec::new(), free: Vec::new() }
+        Self {
+            slots: Vec::new(),
+            free: Vec::new(),
+        }
     }
 }
 
@@ -35,12 +38,16 @@ impl<T> Slab<T> {
         let index = match self.free.pop() {
             Some(index) => index,
             None => {
-                let index = u32::try_from(self.slots.len()).expect("tables are capped far below 2^32");
+                let index =
+                    u32::try_from(self.slots.len()).expect("tables are capped far below 2^32");
                 // Most connections have one session and two links, and a vector would start with space for four.
                 if index < 2 {
                     self.slots.reserve_exact(1);
                 }
-                self.slots.push(Slot { generation: 0, value: None });
+                self.slots.push(Slot {
+                    generation: 0,
+                    value: None,
+                });
                 index
             }
         };
@@ -52,13 +59,21 @@ impl<T> Slab<T> {
     /// Returns the value with this index and generation.
     pub(crate) fn get(&self, index: u32, generation: u32) -> Option<&T> {
         let slot = self.slots.get(index as usize)?;
-        if slot.generation == generation { slot.value.as_ref() } else { None }
+        if slot.generation == generation {
+            slot.value.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Returns the value with this index and generation for modification.
     pub(crate) fn get_mut(&mut self, index: u32, generation: u32) -> Option<&mut T> {
         let slot = self.slots.get_mut(index as usize)?;
-        if slot.generation == generation { slot.value.as_mut() } else { None }
+        if slot.generation == generation {
+            slot.value.as_mut()
+        } else {
+            None
+        }
     }
 
     /// Removes and returns the value. Its id becomes invalid.
@@ -99,14 +114,23 @@ const LOW: u32 = 256;
 
 impl<V> Default for SmallMap<V> {
     fn default() -> Self {
-        Self { low: Vec::new(), high: BTreeMap::new(), scanned: LOW, gaps: BTreeSet::new() }
+        Self {
+            low: Vec::new(),
+            high: BTreeMap::new(),
+            scanned: LOW,
+            gaps: BTreeSet::new(),
+        }
     }
 }
 
 impl<V: Copy> SmallMap<V> {
     /// The value under `key`.
     pub(crate) fn get(&self, key: u32) -> Option<V> {
-        if key < LOW { self.low.get(key as usize).copied().flatten() } else { self.high.get(&key).copied() }
+        if key < LOW {
+            self.low.get(key as usize).copied().flatten()
+        } else {
+            self.high.get(&key).copied()
+        }
     }
 
     /// Sets the value under `key`, which must be free.
@@ -137,7 +161,11 @@ impl<V: Copy> SmallMap<V> {
 
     /// The lowest free number up to and including `max`.
     pub(crate) fn lowest_free(&mut self, max: u32) -> Option<u32> {
-        let mut key = self.low.iter().position(Option::is_none).unwrap_or(self.low.len()) as u32;
+        let mut key = self
+            .low
+            .iter()
+            .position(Option::is_none)
+            .unwrap_or(self.low.len()) as u32;
         if key >= LOW {
             while self.high.contains_key(&self.scanned) {
                 self.scanned = self.scanned.checked_add(1)?;
@@ -149,7 +177,11 @@ impl<V: Copy> SmallMap<V> {
 
     /// All values.
     pub(crate) fn values(&self) -> impl Iterator<Item = V> {
-        self.low.iter().copied().flatten().chain(self.high.values().copied())
+        self.low
+            .iter()
+            .copied()
+            .flatten()
+            .chain(self.high.values().copied())
     }
 }
 
@@ -199,7 +231,10 @@ mod tests {
         map.remove(700);
         map.remove(300);
         for expected in [300, 700, 1000] {
-            assert_eq!((map.lowest_free(u32::MAX), map.scanned), (Some(expected), 1000));
+            assert_eq!(
+                (map.lowest_free(u32::MAX), map.scanned),
+                (Some(expected), 1000)
+            );
             map.insert(expected, ());
         }
         assert!(map.gaps.is_empty());

@@ -26,7 +26,10 @@ impl Tag {
     pub(crate) fn new(given: &[u8]) -> Self {
         let mut bytes = [0; TAG_MAX];
         bytes[..given.len()].copy_from_slice(given);
-        Self { bytes, len: given.len() as u8 }
+        Self {
+            bytes,
+            len: given.len() as u8,
+        }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -138,7 +141,9 @@ impl Tags {
         let mut hole = at;
         loop {
             at = (at + 1) & mask;
-            let Slot::Used { hash: h, .. } = self.slots[at] else { break };
+            let Slot::Used { hash: h, .. } = self.slots[at] else {
+                break;
+            };
             let home = h as usize & mask;
             if (at.wrapping_sub(home) & mask) >= (at.wrapping_sub(hole) & mask) {
                 self.slots[hole] = self.slots[at];
@@ -183,13 +188,21 @@ mod tests {
     #[test]
     fn counters_spread_whatever_the_seed() {
         for seed in [0, 1, 2, 7, u64::MAX] {
-            for tag in [|n: u32| n.to_be_bytes(), |n: u32| n.to_le_bytes(), |n: u32| (n << 16).to_be_bytes()] {
+            for tag in [
+                |n: u32| n.to_be_bytes(),
+                |n: u32| n.to_le_bytes(),
+                |n: u32| (n << 16).to_be_bytes(),
+            ] {
                 let mut cells = [0u32; 1024];
                 for n in 0..4096u32 {
                     cells[hash(seed, 3, &tag(n)) as usize % cells.len()] += 1;
                 }
                 // Four are expected in each cell; by chance a cell with 20 is one in ten million.
-                assert!(cells.iter().all(|count| *count < 20), "seed {seed}: {:?}", cells.iter().max());
+                assert!(
+                    cells.iter().all(|count| *count < 20),
+                    "seed {seed}: {:?}",
+                    cells.iter().max()
+                );
             }
         }
     }

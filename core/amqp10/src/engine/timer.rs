@@ -78,7 +78,8 @@ impl Timer {
     }
 
     fn idle_at(&self) -> Option<u64> {
-        (self.open && self.reading && self.idle_timeout_ms > 0).then_some(self.last_input + self.idle_timeout_ms)
+        (self.open && self.reading && self.idle_timeout_ms > 0)
+            .then_some(self.last_input + self.idle_timeout_ms)
     }
 
     fn heartbeat_at(&self) -> Option<u64> {
@@ -114,7 +115,10 @@ impl Timer {
         }
         if self.idle_at().is_some_and(|at| now >= at) && !closing {
             //= amqp10 2.4.5
-            let text = alloc::format!("idle timeout: no frame received for {} ms", self.idle_timeout_ms);
+            let text = alloc::format!(
+                "idle timeout: no frame received for {} ms",
+                self.idle_timeout_ms
+            );
             return Some(Fault::new("amqp:resource-limit-exceeded", text));
         }
         None

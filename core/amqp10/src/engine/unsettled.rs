@@ -51,7 +51,15 @@ impl Unsettled {
     }
 
     pub(crate) fn add_outgoing(&mut self, id: Serial, link: LinkId, link_token: u64, token: u64) {
-        self.outgoing.insert(id, OutDelivery { link, link_token, token, decided: None });
+        self.outgoing.insert(
+            id,
+            OutDelivery {
+                link,
+                link_token,
+                token,
+                decided: None,
+            },
+        );
     }
 
     /// Removes a delivery that we sent, and returns its link.
@@ -61,33 +69,70 @@ impl Unsettled {
 
     /// Checks that no unsettled delivery has this id, or this tag on the same link. Returns the hash of the tag.
     #[inline]
-    pub(crate) fn check_unique(&self, id: Serial, link: LinkId, tag: &Tag, seed: u64) -> Result<u32, Fault> {
+    pub(crate) fn check_unique(
+        &self,
+        id: Serial,
+        link: LinkId,
+        tag: &Tag,
+        seed: u64,
+    ) -> Result<u32, Fault> {
         if self.incoming.get(id).is_some() {
             return Err(Fault::invalid(format!("delivery-id {} is in use", id.0)));
         }
         let hash = tags::hash(seed, link.index, tag.bytes());
-        let same =
-            |id| self.incoming.get(id).is_some_and(|other| other.link == link && other.tag.bytes() == tag.bytes());
+        let same = |id| {
+            self.incoming
+                .get(id)
+                .is_some_and(|other| other.link == link && other.tag.bytes() == tag.bytes())
+        };
         if self.tags.find(hash, same).is_some() {
-            return Err(Fault::not_allowed("delivery-tag is already in use by an unsettled delivery"));
+            return Err(Fault::not_allowed(
+                "delivery-tag is already in use by an unsettled delivery",
+            ));
         }
         Ok(hash)
     }
 
     /// Adds a delivery that has passed [`Self::check_unique`].
     #[inline]
-    pub(crate) fn add_incoming(&mut self, id: Serial, link: LinkId, link_token: u64, tag: Tag, tag_hash: u32) {
-        debug_assert_eq!(self.tags.len(), self.incoming.len(), "a tag for each delivery");
+    pub(crate) fn add_incoming(
+        &mut self,
+        id: Serial,
+        link: LinkId,
+        link_token: u64,
+        tag: Tag,
+        tag_hash: u32,
+    ) {
+        debug_assert_eq!(
+            self.tags.len(),
+            self.incoming.len(),
+            "a tag for each delivery"
+        );
         self.tags.insert(tag_hash, id);
-        self.incoming.insert(id, InDelivery { link, link_token, token: 0, tag, tag_hash });
+        self.incoming.insert(
+            id,
+            InDelivery {
+                link,
+                link_token,
+                token: 0,
+                tag,
+                tag_hash,
+            },
+        );
     }
 
     pub(crate) fn has_incoming(&self, link: LinkId, id: Serial) -> bool {
-        self.incoming.get(id).is_some_and(|delivery| delivery.link == link)
+        self.incoming
+            .get(id)
+            .is_some_and(|delivery| delivery.link == link)
     }
 
     pub(crate) fn set_incoming_token(&mut self, link: LinkId, id: Serial, token: u64) {
-        if let Some(delivery) = self.incoming.get_mut(id).filter(|delivery| delivery.link == link) {
+        if let Some(delivery) = self
+            .incoming
+            .get_mut(id)
+            .filter(|delivery| delivery.link == link)
+        {
             delivery.token = token;
         }
     }
@@ -123,7 +168,10 @@ impl Unsettled {
     ) -> Option<LinkId> {
         let mut forbidden = None;
         self.outgoing.visit(first, last, |delivery_id, delivery| {
-            let terms = links.get(delivery.link).map(|link| link.outcomes()).unwrap_or_default();
+            let terms = links
+                .get(delivery.link)
+                .map(|link| link.outcomes())
+                .unwrap_or_default();
             if !terms.allow(inner) {
                 // Only one link is reported per disposition. A later disposition reports the next.
                 forbidden = forbidden.or(Some(delivery.link));
@@ -169,20 +217,31 @@ impl Unsettled {
         state: Decision,
         outcomes: &mut Vec<DeliveryOutcome>,
     ) {
-        self.incoming.visit(first, last, |id, &mut InDelivery { link, link_token, token, tag_hash, .. }| {
-            let delivery_id = id.0;
-            outcomes.push(DeliveryOutcome {
-                link,
-                link_token,
-                token,
-                delivery_id,
-                state,
-                settled: true,
-                repeated: false,
-            });
-            self.tags.remove(tag_hash, id);
-            false
-        });
+        self.incoming.visit(
+            first,
+            last,
+            |id,
+             &mut InDelivery {
+                 link,
+                 link_token,
+                 token,
+                 tag_hash,
+                 ..
+             }| {
+                let delivery_id = id.0;
+                outcomes.push(DeliveryOutcome {
+                    link,
+                    link_token,
+                    token,
+                    delivery_id,
+                    state,
+                    settled: true,
+                    repeated: false,
+                });
+                self.tags.remove(tag_hash, id);
+                false
+            },
+        );
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
@@ -206,13 +265,20 @@ pub(crate) struct Outcomes {
 
 impl Default for Outcomes {
     fn default() -> Self {
-        Self { default: Decision::Released, allowed: 0 }
+        Self {
+            default: Decision::Released,
+            allowed: 0,
+        }
     }
 }
 
 impl Outcomes {
     pub(crate) fn of(source: &Source<'_>) -> Self {
-        let default = source.default_outcome.map_or(Decision::Released, |outcome| decision_of(Some(&outcome.into())));
+        let default = source
+            .default_outcome
+            .map_or(Decision::Released, |outcome| {
+                decision_of(Some(&outcome.into()))
+            });
         let mut allowed = 0;
         for symbol in source.outcomes.iter() {
             allowed |= match symbol {
@@ -234,7 +300,10 @@ impl Outcomes {
     }
 }
 
-const MODIFIED: Decision = Decision::Modified { delivery_failed: false, undeliverable_here: false };
+const MODIFIED: Decision = Decision::Modified {
+    delivery_failed: false,
+    undeliverable_here: false,
+};
 
 fn bit(decision: Decision) -> u8 {
     match decision {

@@ -20,14 +20,19 @@ pub fn merge_annotations(out: &mut Vec<u8>, current: Option<Map<'_>>, changes: &
     let current = current.unwrap_or_default();
     // The changes are sorted for look-up, because the peer controls the size of both maps. The flag marks a change that
     // has been written. If `changes` has a key twice, the last one wins.
-    let mut sorted: Vec<_> =
-        changes.iter().enumerate().map(|(index, (key, _))| (Key::of(key), Reverse(index), false)).collect();
+    let mut sorted: Vec<_> = changes
+        .iter()
+        .enumerate()
+        .map(|(index, (key, _))| (Key::of(key), Reverse(index), false))
+        .collect();
     sorted.sort_unstable();
     sorted.dedup_by_key(|change| change.0);
     let values: Vec<_> = changes.iter().map(|(_, value)| value).collect();
     write_annotations(out, |map| {
         for (key, value) in current.iter() {
-            let change = sorted.binary_search_by(|probe| probe.0.cmp(&Key::of(key))).ok();
+            let change = sorted
+                .binary_search_by(|probe| probe.0.cmp(&Key::of(key)))
+                .ok();
             let change = change.and_then(|at| sorted.get_mut(at));
             let value = match change {
                 Some((_, Reverse(index), written)) => {
@@ -40,7 +45,10 @@ pub fn merge_annotations(out: &mut Vec<u8>, current: Option<Map<'_>>, changes: &
             map.next().extend_from_slice(value.as_bytes());
         }
         for (index, (key, value)) in changes.iter().enumerate() {
-            if sorted.binary_search(&(Key::of(key), Reverse(index), false)).is_ok() {
+            if sorted
+                .binary_search(&(Key::of(key), Reverse(index), false))
+                .is_ok()
+            {
                 map.next().extend_from_slice(key.as_bytes());
                 map.next().extend_from_slice(value.as_bytes());
             }

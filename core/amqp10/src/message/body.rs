@@ -30,7 +30,10 @@ struct Order {
 
 impl Order {
     fn after(last: Option<Section>) -> Self {
-        Self { last, early_footer: false }
+        Self {
+            last,
+            early_footer: false,
+        }
     }
 
     #[inline(always)]
@@ -44,7 +47,11 @@ impl Order {
     }
 
     #[cold]
-    fn check_near_footer(&mut self, section: Section, last: Option<Section>) -> Result<(), DecodeError> {
+    fn check_near_footer(
+        &mut self,
+        section: Section,
+        last: Option<Section>,
+    ) -> Result<(), DecodeError> {
         if !self.early_footer {
             self.early_footer = !last.is_some_and(Section::is_body);
             section.follows(last)
@@ -58,17 +65,27 @@ impl Order {
 
 /// Checks everything from `at` on: body sections and footer. Returns where a trailing footer begins, or the end.
 #[inline]
-pub(super) fn check(bytes: &[u8], at: usize, last: Option<Section>, limits: &Limits) -> Result<usize, DecodeError> {
+pub(super) fn check(
+    bytes: &[u8],
+    at: usize,
+    last: Option<Section>,
+    limits: &Limits,
+) -> Result<usize, DecodeError> {
     let bounds = Bounds::skipped(limits);
     let mut order = Order::after(last);
     let mut cursor = Cursor::new(bytes.get(at..).unwrap_or_default());
     while !cursor.is_empty() {
         let start = bytes.len() - cursor.rest().len();
-        let descriptor =
-            section_descriptor(&mut cursor).map_err(|fault| DecodeError::Value { what: "message section", fault })?;
+        let descriptor = section_descriptor(&mut cursor).map_err(|fault| DecodeError::Value {
+            what: "message section",
+            fault,
+        })?;
         let section = Section::of(descriptor)?;
         order.push(section)?;
-        let of = |fault| DecodeError::Value { what: section.name(), fault };
+        let of = |fault| DecodeError::Value {
+            what: section.name(),
+            fault,
+        };
         constructor_fits(section, cursor.peek()).map_err(of)?;
         let value = cursor.value(bounds).map_err(of)?;
         if section == Section::Footer {
@@ -87,21 +104,36 @@ pub(super) fn kind_after_footer(bytes: &[u8], limits: &Limits) -> Option<Section
     let mut cursor = Cursor::new(bytes);
     section_descriptor(&mut cursor).ok()?;
     cursor.value(Bounds::skipped(limits)).ok()?;
-    Section::of(section_descriptor(&mut cursor).ok()?).ok().filter(|section| section.is_body())
+    Section::of(section_descriptor(&mut cursor).ok()?)
+        .ok()
+        .filter(|section| section.is_body())
 }
 
 /// Checks that a section's value may begin with this constructor. If there is none, the reader reports that later.
 fn constructor_fits(section: Section, constructor: Option<u8>) -> Result<(), Fault> {
-    let Some(constructor) = constructor else { return Ok(()) };
+    let Some(constructor) = constructor else {
+        return Ok(());
+    };
     let (expected, fits) = match section {
-        Section::Data => ("binary", matches!(constructor, cursor::BINARY8 | cursor::BINARY32)),
+        Section::Data => (
+            "binary",
+            matches!(constructor, cursor::BINARY8 | cursor::BINARY32),
+        ),
         Section::Value => return Ok(()),
-        Section::Header | Section::Properties | Section::Sequence => {
-            ("list", matches!(constructor, cursor::LIST0 | cursor::LIST8 | cursor::LIST32))
-        }
+        Section::Header | Section::Properties | Section::Sequence => (
+            "list",
+            matches!(constructor, cursor::LIST0 | cursor::LIST8 | cursor::LIST32),
+        ),
         _ => ("map", matches!(constructor, cursor::MAP8 | cursor::MAP32)),
     };
-    if fits { Ok(()) } else { Err(Fault::WrongType { expected, constructor }) }
+    if fits {
+        Ok(())
+    } else {
+        Err(Fault::WrongType {
+            expected,
+            constructor,
+        })
+    }
 }
 
 /// The complete body sections at the start of `bytes`, which were checked before as far as they are complete.
@@ -187,7 +219,9 @@ impl BodyScan {
             // The start of a section or value may span chunks, so it is read from a small copy.
             let held = usize::from(self.held_len);
             let more = chunk.len().min(HELD - held);
-            if let (Some(to), Some(from)) = (self.held.get_mut(held..held + more), chunk.get(..more)) {
+            if let (Some(to), Some(from)) =
+                (self.held.get_mut(held..held + more), chunk.get(..more))
+            {
                 to.copy_from_slice(from);
             }
             let known = held + more;
@@ -232,7 +266,9 @@ impl BodyScan {
         let size = match value_start(&mut cursor) {
             Ok(Start::Descriptor(size)) => {
                 if self.depth >= self.max_depth {
-                    return Err(self.of(Fault::TooDeep { limit: self.max_depth }));
+                    return Err(self.of(Fault::TooDeep {
+                        limit: self.max_depth,
+                    }));
                 }
                 self.depth += 1;
                 self.skip = size;
@@ -253,7 +289,10 @@ impl BodyScan {
     /// The message ends inside a section, or has none at all.
     pub fn finish(&self) -> Result<u64, DecodeError> {
         if self.skip > 0 || self.held_len > 0 || self.inside.is_some() {
-            return Err(self.of(Fault::Truncated { needed: self.skip.max(1), left: 0 }));
+            return Err(self.of(Fault::Truncated {
+                needed: self.skip.max(1),
+                left: 0,
+            }));
         }
         if self.order.last.is_none() {
             return Err(DecodeError::EmptyMessage);
@@ -262,7 +301,10 @@ impl BodyScan {
     }
 
     fn of(&self, fault: Fault) -> DecodeError {
-        let what = self.inside.or(self.order.last.filter(|_| self.skip > 0)).map_or("message section", Section::name);
+        let what = self
+            .inside
+            .or(self.order.last.filter(|_| self.skip > 0))
+            .map_or("message section", Section::name);
         DecodeError::Value { what, fault }
     }
 }
@@ -292,7 +334,9 @@ fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
     }
     let wide = code & 0x10 != 0;
     match code & 0xe0 {
-        0xa0 if cursor::is_variable_or_compound(code) => cursor.length(wide).map(|size| Start::Value(size.into())),
+        0xa0 if cursor::is_variable_or_compound(code) => {
+            cursor.length(wide).map(|size| Start::Value(size.into()))
+        }
         0xc0 | 0xe0 if cursor::is_variable_or_compound(code) => {
             let size = cursor.length(wide)?;
             let count_width = if wide { 4 } else { 1 };
@@ -302,7 +346,10 @@ fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
             let count = cursor.length(wide)?;
             let rest = size - count_width;
             if code & 0xe0 == 0xc0 && count > rest {
-                return Err(Fault::CountTooLarge { count, bytes: rest.into() });
+                return Err(Fault::CountTooLarge {
+                    count,
+                    bytes: rest.into(),
+                });
             }
             if matches!(code, cursor::MAP8 | cursor::MAP32) && count % 2 != 0 {
                 return Err(Fault::OddMap { count });

@@ -32,7 +32,10 @@ impl DataDecoder {
                 self.read_prefix()?;
                 continue;
             }
-            let count = self.remaining.min(input.len()).min(if self.is_footer { usize::MAX } else { max });
+            let count =
+                self.remaining
+                    .min(input.len())
+                    .min(if self.is_footer { usize::MAX } else { max });
             let bytes = input.split_to(count);
             self.remaining -= count;
             if !self.is_footer {
@@ -46,18 +49,27 @@ impl DataDecoder {
         if self.prefix.len() > MAX_PREFIX_BYTES {
             return Err(DecodeError::UnknownSection { code: None });
         }
-        let Some(next) = MessageView::next_section(&self.prefix, 0, false)? else { return Ok(()) };
-        let Some((&constructor, length)) = self.prefix[next.value..].split_first() else { return Ok(()) };
+        let Some(next) = MessageView::next_section(&self.prefix, 0, false)? else {
+            return Ok(());
+        };
+        let Some((&constructor, length)) = self.prefix[next.value..].split_first() else {
+            return Ok(());
+        };
         next.section.follows(Some(Section::Data))?;
         self.is_footer = next.section == Section::Footer;
         if !self.is_footer && !matches!(constructor, BINARY8 | BINARY32) {
             return Err(DecodeError::Value {
                 what: "data",
-                fault: Fault::WrongType { expected: "binary", constructor },
+                fault: Fault::WrongType {
+                    expected: "binary",
+                    constructor,
+                },
             });
         }
         if length.len() == if constructor & 0x10 == 0 { 1 } else { 4 } {
-            self.remaining = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+            self.remaining = length
+                .iter()
+                .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
             self.prefix.clear();
         }
         Ok(())
@@ -73,7 +85,10 @@ impl DataDecoder {
         }
         Err(DecodeError::Value {
             what: "data",
-            fault: Fault::Truncated { needed: self.remaining.max(1) as u64, left: 0 },
+            fault: Fault::Truncated {
+                needed: self.remaining.max(1) as u64,
+                left: 0,
+            },
         })
     }
 }
@@ -104,7 +119,10 @@ mod tests {
         put_descriptor(&mut encoded, Section::Footer.code().into());
         ValueWriter::map(&mut encoded, |_| {});
         for piece in 1..40 {
-            assert_eq!(decode(&encoded, piece), Ok([&[1; 300][..], &[2; 3]].concat()));
+            assert_eq!(
+                decode(&encoded, piece),
+                Ok([&[1; 300][..], &[2; 3]].concat())
+            );
         }
         assert!(decode(&encoded[..100], 9).is_err() && decode(&encoded[..2], 9).is_err());
         write_value(&mut encoded, |out| put_binary(out, &[3]));

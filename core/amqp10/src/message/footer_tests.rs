@@ -10,12 +10,21 @@ const VALUE: &[u8] = b"\x00\x53\x77\xa1\x02hi";
 
 #[test]
 fn a_footer_may_precede_any_body() {
-    for (body, count, kind) in [(DATA, 2, Section::Data), (SEQUENCE, 2, Section::Sequence), (VALUE, 1, Section::Value)]
-    {
+    for (body, count, kind) in [
+        (DATA, 2, Section::Data),
+        (SEQUENCE, 2, Section::Sequence),
+        (VALUE, 1, Section::Value),
+    ] {
         let bytes = [PROPERTIES, FOOTER, &body.repeat(count)].concat();
         let view = MessageView::parse(&bytes, &Limits::default()).expect("a message");
-        assert_eq!((view.layout().body_kind(), view.body().count()), (Some(kind), count));
-        assert_eq!(view.footer().and_then(|footer| footer.get("sum")?.as_u32()), Some(1));
+        assert_eq!(
+            (view.layout().body_kind(), view.body().count()),
+            (Some(kind), count)
+        );
+        assert_eq!(
+            view.footer().and_then(|footer| footer.get("sum")?.as_u32()),
+            Some(1)
+        );
         assert_eq!(view.bare_and_footer(), bytes);
         crate::fuzz::message(&bytes);
     }

@@ -47,20 +47,36 @@ impl<'a> Key<'a> {
 const PAIRWISE_KEYS: usize = 16;
 
 /// Checks a section that must be exactly one map.
-pub(crate) fn check(value: &[u8], section: Section, keys: Keys, bounds: Bounds) -> Result<(), DecodeError> {
-    walk(value, keys, bounds).map_err(|fault| DecodeError::Value { what: section.name(), fault })
+pub(crate) fn check(
+    value: &[u8],
+    section: Section,
+    keys: Keys,
+    bounds: Bounds,
+) -> Result<(), DecodeError> {
+    walk(value, keys, bounds).map_err(|fault| DecodeError::Value {
+        what: section.name(),
+        fault,
+    })
 }
 
 fn walk(value: &[u8], keys: Keys, bounds: Bounds) -> Result<(), Fault> {
     let mut cursor = Cursor::new(value);
     let (count, mut body) = match cursor.u8()? {
         code @ (cursor::MAP8 | cursor::MAP32) => cursor.compound(code)?,
-        constructor => return Err(Fault::WrongType { expected: "map", constructor }),
+        constructor => {
+            return Err(Fault::WrongType {
+                expected: "map",
+                constructor,
+            });
+        }
     };
     if !cursor.is_empty() {
         return Err(Fault::SizeMismatch);
     }
-    let bounds = Bounds { depth: bounds.depth.saturating_sub(1), ..bounds };
+    let bounds = Bounds {
+        depth: bounds.depth.saturating_sub(1),
+        ..bounds
+    };
     let mut few = [Key::Number(0); PAIRWISE_KEYS];
     let mut many = Vec::new();
     for index in 0..count as usize / 2 {

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::codec::{
-    Symbols, ValueWriter, put_boolean, put_byte, put_descriptor, put_int, put_null, put_string, put_symbol,
-    put_symbolic_descriptor, put_symbols, put_uint, put_ulong,
+    Symbols, ValueWriter, put_boolean, put_byte, put_descriptor, put_int, put_null, put_string,
+    put_symbol, put_symbolic_descriptor, put_symbols, put_uint, put_ulong,
 };
 use alloc::string::ToString;
 use alloc::vec;
@@ -37,7 +37,14 @@ fn all_sections() -> Vec<Vec<u8>> {
 /// A message with everything in it.
 fn rich() -> Vec<u8> {
     let mut out = Vec::new();
-    write_header(&mut out, Some(true), Some(9), Some(5000), Some(false), Some(3));
+    write_header(
+        &mut out,
+        Some(true),
+        Some(9),
+        Some(5000),
+        Some(false),
+        Some(3),
+    );
     write_annotations(&mut out, |map| {
         put_symbol(map.next(), "x-opt-jms-msg-type");
         put_byte(map.next(), 5);
@@ -67,11 +74,25 @@ fn part_3_2_every_section_is_found() {
     let bytes = all_sections().concat();
     let view = parse(&bytes).expect("a message");
     assert_eq!(view.delivery_annotations().map(|m| m.len()), Some(1));
-    assert_eq!(view.message_annotation("m").and_then(|v| v.as_bool()), Some(true));
+    assert_eq!(
+        view.message_annotation("m").and_then(|v| v.as_bool()),
+        Some(true)
+    );
     assert_eq!(view.properties().message_id, Some(MessageId::String("i")));
-    assert_eq!(view.application_property("a").and_then(|v| v.as_bool()), Some(false));
-    assert_eq!(view.body().collect::<Vec<_>>(), [BodySection::Data(&[1, 2])]);
-    assert_eq!(view.footer().and_then(|m| m.get("f")).and_then(|v| v.as_u32()), Some(0));
+    assert_eq!(
+        view.application_property("a").and_then(|v| v.as_bool()),
+        Some(false)
+    );
+    assert_eq!(
+        view.body().collect::<Vec<_>>(),
+        [BodySection::Data(&[1, 2])]
+    );
+    assert_eq!(
+        view.footer()
+            .and_then(|m| m.get("f"))
+            .and_then(|v| v.as_u32()),
+        Some(0)
+    );
     assert_eq!(view.layout().body_kind(), Some(Section::Data));
     assert!(view.layout().is_whole() && view.layout().has_header);
     let sections = all_sections();
@@ -79,7 +100,10 @@ fn part_3_2_every_section_is_found() {
     assert_eq!(view.bare(), sections[3..6].concat());
     assert_eq!(view.bare_and_footer(), sections[3..].concat());
     assert_eq!(view.layout().view(&bytes).bare(), view.bare());
-    assert_eq!(&bytes[view.layout().content_start()..], sections[2..].concat());
+    assert_eq!(
+        &bytes[view.layout().content_start()..],
+        sections[2..].concat()
+    );
     let without = [&sections[0][..], &sections[1], &sections[5]].concat();
     let start = parse(&without).expect("a message").layout().content_start();
     assert_eq!(&without[start..], sections[5]);
@@ -89,7 +113,9 @@ fn part_3_2_every_section_is_found() {
 fn part_3_2_any_subset_of_sections_in_order_is_a_message() {
     let sections = all_sections();
     for subset in 1..1u32 << sections.len() {
-        let chosen: Vec<_> = (0..sections.len()).filter(|i| subset & 1 << i != 0).collect();
+        let chosen: Vec<_> = (0..sections.len())
+            .filter(|i| subset & 1 << i != 0)
+            .collect();
         let bytes: Vec<u8> = chosen.iter().flat_map(|i| sections[*i].clone()).collect();
         let view = parse(&bytes).unwrap_or_else(|e| panic!("{chosen:?}: {e}"));
         assert_eq!(view.layout().has_header, chosen.contains(&0));
@@ -98,7 +124,11 @@ fn part_3_2_any_subset_of_sections_in_order_is_a_message() {
         assert_eq!(view.application_properties().is_some(), chosen.contains(&4));
         assert_eq!(view.body().count(), usize::from(chosen.contains(&5)));
         assert_eq!(view.footer().is_some(), chosen.contains(&6));
-        let bare: Vec<u8> = chosen.iter().filter(|i| (3..6).contains(*i)).flat_map(|i| sections[*i].clone()).collect();
+        let bare: Vec<u8> = chosen
+            .iter()
+            .filter(|i| (3..6).contains(*i))
+            .flat_map(|i| sections[*i].clone())
+            .collect();
         assert_eq!(view.bare(), bare);
         crate::fuzz::message(&bytes);
     }
@@ -129,33 +159,64 @@ fn part_3_2_sections_out_of_order_or_twice_are_errors() {
             }
         }
     }
-    let error = parse(&[all_sections()[3].clone(), all_sections()[0].clone()].concat()).expect_err("out of order");
-    assert_eq!(error.to_string(), "message section header must not follow properties");
+    let error = parse(&[all_sections()[3].clone(), all_sections()[0].clone()].concat())
+        .expect_err("out of order");
+    assert_eq!(
+        error.to_string(),
+        "message section header must not follow properties"
+    );
 }
 
 #[test]
 fn part_3_2_a_message_may_lack_a_body_but_must_not_be_empty() {
     parse(&section(0x70, &[0x45])).expect("a header alone");
     assert_eq!(parse(&[]).err(), Some(DecodeError::EmptyMessage));
-    assert_eq!(MessageView::parse_prefix(&[], Some(0), &limits()).err(), Some(DecodeError::EmptyMessage));
+    assert_eq!(
+        MessageView::parse_prefix(&[], Some(0), &limits()).err(),
+        Some(DecodeError::EmptyMessage)
+    );
 }
 
 #[test]
 fn part_3_2_an_unknown_section_is_an_error() {
-    assert_eq!(parse(&section(0x79, &[0x45])).err(), Some(DecodeError::UnknownSection { code: Some(0x79) }));
-    assert_eq!(parse(&section(0x24, &[0x45])).err(), Some(DecodeError::UnknownSection { code: Some(0x24) }));
+    assert_eq!(
+        parse(&section(0x79, &[0x45])).err(),
+        Some(DecodeError::UnknownSection { code: Some(0x79) })
+    );
+    assert_eq!(
+        parse(&section(0x24, &[0x45])).err(),
+        Some(DecodeError::UnknownSection { code: Some(0x24) })
+    );
     let mut symbolic = Vec::new();
     put_symbolic_descriptor(&mut symbolic, "amqp:nothing:list");
     symbolic.push(0x45);
-    assert_eq!(parse(&symbolic).err(), Some(DecodeError::UnknownSection { code: None }));
-    assert!(matches!(parse(b"text").err(), Some(DecodeError::Value { what: "message section", .. })));
+    assert_eq!(
+        parse(&symbolic).err(),
+        Some(DecodeError::UnknownSection { code: None })
+    );
+    assert!(matches!(
+        parse(b"text").err(),
+        Some(DecodeError::Value {
+            what: "message section",
+            ..
+        })
+    ));
     assert!(matches!(
         parse(&section(0x70, &[0xc1, 1, 0])).err(),
-        Some(DecodeError::Value { what: "header", fault: Fault::WrongType { expected: "list", .. } })
+        Some(DecodeError::Value {
+            what: "header",
+            fault: Fault::WrongType {
+                expected: "list",
+                ..
+            }
+        })
     ));
     assert!(matches!(
         parse(&section(0x74, &[0x45])).err(),
-        Some(DecodeError::Value { what: "application-properties", .. })
+        Some(DecodeError::Value {
+            what: "application-properties",
+            ..
+        })
     ));
 }
 
@@ -178,7 +239,10 @@ fn part_3_2_sections_by_their_symbols() {
     assert_eq!(view.header().durable, Some(true));
     assert!(view.footer().is_some_and(|m| m.is_empty()));
     crate::fuzz::message(&bytes);
-    for (symbol, value) in [("amqp:data:binary", &[0xa0, 0][..]), ("amqp:amqp-sequence:list", &[0x45])] {
+    for (symbol, value) in [
+        ("amqp:data:binary", &[0xa0, 0][..]),
+        ("amqp:amqp-sequence:list", &[0x45]),
+    ] {
         bytes.clear();
         put_symbolic_descriptor(&mut bytes, symbol);
         bytes.extend_from_slice(value);
@@ -190,8 +254,13 @@ fn part_3_2_sections_by_their_symbols() {
 fn part_3_2_1_header_tells_what_was_left_out() {
     let view = |bytes: &'static [u8]| *parse(bytes).expect("a message").header();
     assert_eq!(view(&[0x00, 0x53, 0x70, 0x45]), Header::default());
-    assert_eq!(view(&[0x00, 0x53, 0x70, 0xc0, 2, 1, 0x42]).durable, Some(false));
-    let header = view(&[0x00, 0x53, 0x70, 0xc0, 12, 5, 0x41, 0x50, 9, 0x70, 0, 0, 0, 100, 0x40, 0x52, 7]);
+    assert_eq!(
+        view(&[0x00, 0x53, 0x70, 0xc0, 2, 1, 0x42]).durable,
+        Some(false)
+    );
+    let header = view(&[
+        0x00, 0x53, 0x70, 0xc0, 12, 5, 0x41, 0x50, 9, 0x70, 0, 0, 0, 100, 0x40, 0x52, 7,
+    ]);
     assert_eq!(
         header,
         Header {
@@ -204,7 +273,11 @@ fn part_3_2_1_header_tells_what_was_left_out() {
     );
     assert!(matches!(
         parse(&[0x00, 0x53, 0x70, 0xc0, 3, 2, 0x40, 0x52]).err(),
-        Some(DecodeError::Field { composite: "header", field: "priority", fault: Fault::WrongType { .. } })
+        Some(DecodeError::Field {
+            composite: "header",
+            field: "priority",
+            fault: Fault::WrongType { .. }
+        })
     ));
 }
 
@@ -216,11 +289,21 @@ fn part_3_2_1_header_is_written_short() {
         out
     };
     assert_eq!(write(None, None, None, None, None), []);
-    assert_eq!(write(Some(true), None, None, None, None), [0x00, 0x53, 0x70, 0xc0, 2, 1, 0x41]);
-    assert_eq!(write(None, None, None, None, Some(1)), [0x00, 0x53, 0x70, 0xc0, 7, 5, 0x40, 0x40, 0x40, 0x40, 0x52, 1]);
+    assert_eq!(
+        write(Some(true), None, None, None, None),
+        [0x00, 0x53, 0x70, 0xc0, 2, 1, 0x41]
+    );
+    assert_eq!(
+        write(None, None, None, None, Some(1)),
+        [
+            0x00, 0x53, 0x70, 0xc0, 7, 5, 0x40, 0x40, 0x40, 0x40, 0x52, 1
+        ]
+    );
     assert_eq!(
         write(Some(true), Some(4), Some(0), Some(true), Some(0)),
-        [0x00, 0x53, 0x70, 0xc0, 7, 5, 0x41, 0x50, 4, 0x43, 0x41, 0x43]
+        [
+            0x00, 0x53, 0x70, 0xc0, 7, 5, 0x41, 0x50, 4, 0x43, 0x41, 0x43
+        ]
     );
 }
 
@@ -229,15 +312,37 @@ fn part_3_2_4_properties_and_3_2_5_application_properties() {
     let bytes = rich();
     let view = parse(&bytes).expect("a message");
     let p = view.properties();
-    assert_eq!((p.to, p.reply_to, p.group_id, p.group_sequence), (Some("orders"), Some("answers"), Some("g"), Some(7)));
-    assert_eq!((p.absolute_expiry_time, p.creation_time, p.content_type), (Some(12345), None, None));
-    assert_eq!(view.application_property("color").and_then(|v| v.as_str()), Some("red"));
+    assert_eq!(
+        (p.to, p.reply_to, p.group_id, p.group_sequence),
+        (Some("orders"), Some("answers"), Some("g"), Some(7))
+    );
+    assert_eq!(
+        (p.absolute_expiry_time, p.creation_time, p.content_type),
+        (Some(12345), None, None)
+    );
+    assert_eq!(
+        view.application_property("color").and_then(|v| v.as_str()),
+        Some("red")
+    );
     assert_eq!(view.application_property("colour"), None);
-    assert_eq!(view.message_annotation("x-opt-jms-msg-type").and_then(|v| v.as_integer()), Some(5));
-    assert_eq!(parse(&section(0x75, &[0xa0, 0])).expect("a message").properties(), Properties::default());
+    assert_eq!(
+        view.message_annotation("x-opt-jms-msg-type")
+            .and_then(|v| v.as_integer()),
+        Some(5)
+    );
+    assert_eq!(
+        parse(&section(0x75, &[0xa0, 0]))
+            .expect("a message")
+            .properties(),
+        Properties::default()
+    );
     assert!(matches!(
         parse(&section(0x73, &[0xc0, 3, 2, 0x40, 0x41])).err(),
-        Some(DecodeError::Field { composite: "properties", field: "user-id", .. })
+        Some(DecodeError::Field {
+            composite: "properties",
+            field: "user-id",
+            ..
+        })
     ));
 }
 
@@ -255,14 +360,28 @@ fn part_3_2_11_message_ids_of_different_types_are_never_equal() {
             assert_eq!(a == b, i == j);
         }
         let mut out = Vec::new();
-        Properties { message_id: Some(*a), correlation_id: Some(*a), ..Properties::default() }.encode(&mut out);
+        Properties {
+            message_id: Some(*a),
+            correlation_id: Some(*a),
+            ..Properties::default()
+        }
+        .encode(&mut out);
         let view = parse(&out).expect("a message");
-        assert_eq!((view.properties().message_id, view.properties().correlation_id), (Some(*a), Some(*a)));
+        assert_eq!(
+            (
+                view.properties().message_id,
+                view.properties().correlation_id
+            ),
+            (Some(*a), Some(*a))
+        );
     }
     // Other types are invalid.
     assert!(matches!(
         parse(&section(0x73, &[0xc0, 3, 1, 0x52, 1])).err(),
-        Some(DecodeError::Field { field: "message-id", .. })
+        Some(DecodeError::Field {
+            field: "message-id",
+            ..
+        })
     ));
 }
 
@@ -270,7 +389,11 @@ fn part_3_2_11_message_ids_of_different_types_are_never_equal() {
 fn part_3_2_10_annotation_keys_are_symbols_or_ulongs_and_distinct() {
     let map = |pairs: &[&[u8]]| {
         let items = pairs.concat();
-        [&[0xc1, items.len() as u8 + 1, pairs.len() as u8][..], &items].concat()
+        [
+            &[0xc1, items.len() as u8 + 1, pairs.len() as u8][..],
+            &items,
+        ]
+        .concat()
     };
     let [symbol, wide, ulong, wide_ulong, string, null]: [&[u8]; 6] = [
         &[0xa3, 1, b'k'],
@@ -288,18 +411,33 @@ fn part_3_2_10_annotation_keys_are_symbols_or_ulongs_and_distinct() {
         };
         parse(&section(code, &map(&[symbol, null, ulong, null]))).expect("fine");
         let error = |value: &[u8]| parse(&section(code, value)).err();
-        let bad = Some(DecodeError::Value { what: name, fault: Fault::BadKey { constructor: 0xa1 } });
-        assert_eq!(error(&map(&[string, null])), bad.filter(|_| name != "footer"));
+        let bad = Some(DecodeError::Value {
+            what: name,
+            fault: Fault::BadKey { constructor: 0xa1 },
+        });
+        assert_eq!(
+            error(&map(&[string, null])),
+            bad.filter(|_| name != "footer")
+        );
         // Keys are the same in whatever width they are written.
-        let twice = Some(DecodeError::Value { what: name, fault: Fault::DuplicateKey });
+        let twice = Some(DecodeError::Value {
+            what: name,
+            fault: Fault::DuplicateKey,
+        });
         assert_eq!(error(&map(&[symbol, null, wide, null])), twice);
-        assert_eq!(error(&map(&[ulong, null, symbol, null, wide_ulong, null])), twice);
+        assert_eq!(
+            error(&map(&[ulong, null, symbol, null, wide_ulong, null])),
+            twice
+        );
     }
     parse(&section(0x74, &map(&[string, null]))).expect("fine");
     for key in [symbol, ulong, null] {
         assert!(matches!(
             parse(&section(0x74, &map(&[key, null]))).err(),
-            Some(DecodeError::Value { fault: Fault::BadKey { .. }, .. })
+            Some(DecodeError::Value {
+                fault: Fault::BadKey { .. },
+                ..
+            })
         ));
     }
 }
@@ -310,7 +448,10 @@ fn part_3_2_6_to_8_bodies() {
     write_data(&mut data, b"ab");
     write_data(&mut data, b"");
     let view = parse(&data).expect("a message");
-    assert_eq!(view.body().collect::<Vec<_>>(), [BodySection::Data(b"ab"), BodySection::Data(b"")]);
+    assert_eq!(
+        view.body().collect::<Vec<_>>(),
+        [BodySection::Data(b"ab"), BodySection::Data(b"")]
+    );
     let mut sequence = Vec::new();
     write_sequence(&mut sequence, |list| put_int(list.next(), -3));
     write_sequence(&mut sequence, |_| {});
@@ -343,16 +484,26 @@ fn part_3_2_6_to_8_bodies() {
         (0x78, &[0xc0, 1, 0], "map"),
     ] {
         let bytes = section(code, value);
-        let fault = Fault::WrongType { expected, constructor: value[0] };
-        assert!(matches!(parse(&bytes).err(), Some(DecodeError::Value { fault: f, .. }) if f == fault));
+        let fault = Fault::WrongType {
+            expected,
+            constructor: value[0],
+        };
+        assert!(
+            matches!(parse(&bytes).err(), Some(DecodeError::Value { fault: f, .. }) if f == fault)
+        );
         let header = section(0x70, &[0x45]);
         let mut scan = parse(&header).expect("a header").body_scan(&limits());
-        assert!(matches!(scan.push(&bytes).err(), Some(DecodeError::Value { fault: f, .. }) if f == fault));
+        assert!(
+            matches!(scan.push(&bytes).err(), Some(DecodeError::Value { fault: f, .. }) if f == fault)
+        );
     }
     // Truncated, and followed by bytes that are not a section.
     assert!(matches!(
         parse(&section(0x75, &[0xa0, 3, 1, 2])).err(),
-        Some(DecodeError::Value { what: "data", fault: Fault::Truncated { needed: 3, left: 2 } })
+        Some(DecodeError::Value {
+            what: "data",
+            fault: Fault::Truncated { needed: 3, left: 2 }
+        })
     ));
     assert!(parse(&[section(0x75, &[0xa0, 0]), vec![1]].concat()).is_err());
     assert!(parse(&[section(0x78, &[0xc1, 1, 0]), vec![1]].concat()).is_err());
@@ -366,12 +517,19 @@ fn a_prefix_says_when_it_needs_more() {
     let total = Some(bytes.len() as u64);
     for len in 0..bytes.len() {
         for total in [total, None] {
-            let view = MessageView::parse_prefix(&bytes[..len], total, &limits()).expect("no error in it");
+            let view =
+                MessageView::parse_prefix(&bytes[..len], total, &limits()).expect("no error in it");
             // The descriptor of the body, three bytes, shows that the sections before it are complete.
             assert_eq!(view.is_some(), len >= body + 3, "{len}");
             let Some(view) = view else { continue };
-            assert_eq!((view.header(), view.properties()), (whole.header(), whole.properties()));
-            assert_eq!(view.application_property("color").and_then(|v| v.as_str()), Some("red"));
+            assert_eq!(
+                (view.header(), view.properties()),
+                (whole.header(), whole.properties())
+            );
+            assert_eq!(
+                view.application_property("color").and_then(|v| v.as_str()),
+                Some("red")
+            );
             assert_eq!(view.layout().body_kind(), Some(Section::Data));
             assert!(!view.layout().is_whole());
             assert_eq!(view.body().count(), 0, "not complete");
@@ -379,7 +537,9 @@ fn a_prefix_says_when_it_needs_more() {
         }
     }
     // All bytes are present, but without the total length the parser must expect more.
-    let view = MessageView::parse_prefix(&bytes, None, &limits()).expect("fine").expect("a view");
+    let view = MessageView::parse_prefix(&bytes, None, &limits())
+        .expect("fine")
+        .expect("a view");
     assert!(!view.layout().is_whole());
     // The message ends earlier than its sections say.
     let mut complete = 0;
@@ -397,21 +557,35 @@ fn a_prefix_says_when_it_needs_more() {
 
 #[test]
 fn a_prefix_is_not_buffered_beyond_the_head_limit() {
-    let small = Limits { message_head_bytes: 100, ..limits() };
+    let small = Limits {
+        message_head_bytes: 100,
+        ..limits()
+    };
     let error = DecodeError::HeadTooLarge { limit: 100 };
     let too_large = Err(error);
     // The size field reveals the excess long before the bytes arrive.
     let bytes = section(0x74, &[0xd1, 0, 0, 1, 0]);
-    assert_eq!(MessageView::parse_prefix(&bytes, None, &small).map(|_| ()), too_large);
+    assert_eq!(
+        MessageView::parse_prefix(&bytes, None, &small).map(|_| ()),
+        too_large
+    );
     let bytes = [section(0x70, &[0x45]), section(0x72, &[0xc1, 95])].concat();
-    assert_eq!(MessageView::parse_prefix(&bytes, None, &small).map(|_| ()), too_large);
+    assert_eq!(
+        MessageView::parse_prefix(&bytes, None, &small).map(|_| ()),
+        too_large
+    );
     assert_eq!(error.condition(), "amqp:resource-limit-exceeded");
-    assert_eq!(error.to_string(), "message sections before the body exceed 100 bytes");
+    assert_eq!(
+        error.to_string(),
+        "message sections before the body exceed 100 bytes"
+    );
     // The limit does not apply to the body.
     let mut body = Vec::new();
     write_data(&mut body, &[0; 1000]);
     MessageView::parse(&body, &small).expect("fine");
-    MessageView::parse_prefix(&body[..4], None, &small).expect("fine").expect("a view");
+    MessageView::parse_prefix(&body[..4], None, &small)
+        .expect("fine")
+        .expect("a view");
 }
 
 #[test]
@@ -421,7 +595,9 @@ fn a_streamed_body_is_checked_in_any_pieces() {
     write_data(&mut bytes, &vec![7; 70_000]);
     let footer = bytes.len();
     bytes.extend_from_slice(&section(0x78, &[0xc1, 5, 2, 0xa3, 1, b'f', 0x43]));
-    let view = MessageView::parse_prefix(&bytes[..body + 10], None, &limits()).expect("fine").expect("a view");
+    let view = MessageView::parse_prefix(&bytes[..body + 10], None, &limits())
+        .expect("fine")
+        .expect("a view");
     for size in [1, 2, 3, 5, 64, 1000, 65_536, bytes.len()] {
         let mut scan = view.body_scan(&limits());
         for chunk in bytes[body..].chunks(size) {
@@ -435,20 +611,59 @@ fn a_streamed_body_is_checked_in_any_pieces() {
         }
         assert_eq!(scan.finish(), Ok(footer as u64), "chunks of {size}");
     }
-    assert_eq!(BodyScan::new(&limits()).finish(), Err(DecodeError::EmptyMessage));
-    let error = BodyScan::new(&limits()).push(&section(0x73, &[0xc1, 1, 0])).expect_err("a map");
-    let fault = Fault::WrongType { expected: "list", constructor: 0xc1 };
-    assert_eq!(error, DecodeError::Value { what: "properties", fault });
+    assert_eq!(
+        BodyScan::new(&limits()).finish(),
+        Err(DecodeError::EmptyMessage)
+    );
+    let error = BodyScan::new(&limits())
+        .push(&section(0x73, &[0xc1, 1, 0]))
+        .expect_err("a map");
+    let fault = Fault::WrongType {
+        expected: "list",
+        constructor: 0xc1,
+    };
+    assert_eq!(
+        error,
+        DecodeError::Value {
+            what: "properties",
+            fault
+        }
+    );
     // A cut anywhere but between two sections is a truncation.
-    for cut in [body + 1, body + 3, body + 4, body + 9, footer - 1, footer + 2, bytes.len() - 1] {
+    for cut in [
+        body + 1,
+        body + 3,
+        body + 4,
+        body + 9,
+        footer - 1,
+        footer + 2,
+        bytes.len() - 1,
+    ] {
         let mut scan = view.body_scan(&limits());
         scan.push(&bytes[body..cut]).expect("fine so far");
-        assert!(matches!(scan.finish(), Err(DecodeError::Value { fault: Fault::Truncated { .. }, .. })), "{cut}");
+        assert!(
+            matches!(
+                scan.finish(),
+                Err(DecodeError::Value {
+                    fault: Fault::Truncated { .. },
+                    ..
+                })
+            ),
+            "{cut}"
+        );
     }
     // The check of the section order continues from the sections before the body.
     let mut scan = view.body_scan(&limits());
-    let error = scan.push(&section(0x73, &[0x45])).expect_err("properties again");
-    assert_eq!(error, DecodeError::SectionOrder { section: "properties", after: "application-properties" });
+    let error = scan
+        .push(&section(0x73, &[0x45]))
+        .expect_err("properties again");
+    assert_eq!(
+        error,
+        DecodeError::SectionOrder {
+            section: "properties",
+            after: "application-properties"
+        }
+    );
     // A message of a header and nothing else.
     let header = section(0x70, &[0x45]);
     let scan = parse(&header).expect("a message").body_scan(&limits());
@@ -468,7 +683,12 @@ fn a_streamed_body_of_any_value() {
         });
     });
     values.push(value);
-    for scalar in [&[0x40][..], &[0x41], &[0x80, 0, 0, 0, 0, 0, 0, 0, 1], &[0xe0, 4, 1, 0xa3, 1, b'x']] {
+    for scalar in [
+        &[0x40][..],
+        &[0x41],
+        &[0x80, 0, 0, 0, 0, 0, 0, 0, 1],
+        &[0xe0, 4, 1, 0xa3, 1, b'x'],
+    ] {
         values.push(section(0x77, scalar));
     }
     let header = section(0x70, &[0x45]);
@@ -493,15 +713,32 @@ fn a_streamed_body_of_any_value() {
     ] {
         let mut scan = parse(&header).expect("a header").body_scan(&limits());
         let error = scan.push(&section(0x77, bytes)).expect_err("a fault");
-        assert_eq!(error, DecodeError::Value { what: "amqp-value", fault });
+        assert_eq!(
+            error,
+            DecodeError::Value {
+                what: "amqp-value",
+                fault
+            }
+        );
     }
     let mut scan = parse(&header).expect("a header").body_scan(&limits());
-    let error = scan.push(&section(0x77, &[0x00, 0x53, 1].repeat(33))).expect_err("too deep");
-    assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
+    let error = scan
+        .push(&section(0x77, &[0x00, 0x53, 1].repeat(33)))
+        .expect_err("too deep");
+    assert_eq!(
+        error,
+        DecodeError::Value {
+            what: "amqp-value",
+            fault: Fault::TooDeep { limit: 32 }
+        }
+    );
     // Bytes that never form a section fail after at most 64 bytes.
     let mut scan = parse(&header).expect("a header").body_scan(&limits());
     let junk = [&[0x00, 0xb3, 0, 1, 0, 0][..], &[b'x'; 100]].concat();
-    assert_eq!(scan.push(&junk), Err(DecodeError::UnknownSection { code: None }));
+    assert_eq!(
+        scan.push(&junk),
+        Err(DecodeError::UnknownSection { code: None })
+    );
 }
 
 #[test]
@@ -525,7 +762,8 @@ fn part_3_4_5_modified_annotations_merge() {
         put_boolean(map.next(), true);
         map.next().extend_from_slice(&[0xb3, 0, 0, 0, 1, b'b']);
         put_string(map.next(), "new");
-        map.next().extend_from_slice(&[0x80, 0, 0, 0, 0, 0, 0, 0, 3]);
+        map.next()
+            .extend_from_slice(&[0x80, 0, 0, 0, 0, 0, 0, 0, 3]);
         put_boolean(map.next(), false);
         put_symbol(map.next(), "y");
         put_null(map.next());
@@ -542,7 +780,12 @@ fn part_3_4_5_modified_annotations_merge() {
         put_symbol(map.next(), "y");
         put_null(map.next());
     });
-    let map_of = |bytes: &'static [u8]| parse(bytes).expect("a message").message_annotations().expect("annotations");
+    let map_of = |bytes: &'static [u8]| {
+        parse(bytes)
+            .expect("a message")
+            .message_annotations()
+            .expect("annotations")
+    };
     let (current, changes) = (map_of(current.leak()), map_of(changes.leak()));
     let mut merged = Vec::new();
     merge_annotations(&mut merged, Some(current), &changes);
@@ -550,10 +793,17 @@ fn part_3_4_5_modified_annotations_merge() {
     // Without existing annotations, the result is just the changes.
     merged.clear();
     merge_annotations(&mut merged, None, &changes);
-    assert_eq!(parse(&merged).expect("a message").message_annotations(), Some(changes));
+    assert_eq!(
+        parse(&merged).expect("a message").message_annotations(),
+        Some(changes)
+    );
     // Merging the same changes again has no effect.
     let before = expected.clone();
     merged.clear();
-    merge_annotations(&mut merged, parse(&before).expect("a message").message_annotations(), &changes);
+    merge_annotations(
+        &mut merged,
+        parse(&before).expect("a message").message_annotations(),
+        &changes,
+    );
     assert_eq!(merged, before);
 }

@@ -10,7 +10,9 @@ mod types;
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::codec::{Declare, DecodeError, DeliveryState, Descriptor, Discharge, Error, Fault, Value};
+use crate::codec::{
+    Declare, DecodeError, DeliveryState, Descriptor, Discharge, Error, Fault, Value,
+};
 use crate::limits::Limits;
 use crate::message::{BodySection, MessageView, Section, write_value};
 
@@ -114,7 +116,9 @@ fn body_rule(found: Option<Section>) -> impl fmt::Display {
     const RULE: &str = "be a declare or discharge in an amqp-value section";
     fmt::from_fn(move |f| match found {
         None => write!(f, "{RULE}, got no body"),
-        Some(Section::Value) => f.write_str("have exactly one amqp-value section, got several body sections"),
+        Some(Section::Value) => {
+            f.write_str("have exactly one amqp-value section, got several body sections")
+        }
         Some(section) => write!(f, "{RULE}, got section {}", section.name()),
     })
 }
@@ -126,7 +130,11 @@ fn descriptor_problem(descriptor: Option<Descriptor<'_>>) -> impl fmt::Display {
         Some(Descriptor::Symbol(symbol)) => {
             let end = symbol.len().min(100);
             // Symbols are ASCII.
-            write!(f, "unknown descriptor \"{}\"", symbol.get(..end).unwrap_or_default())
+            write!(
+                f,
+                "unknown descriptor \"{}\"",
+                symbol.get(..end).unwrap_or_default()
+            )
         }
     })
 }
@@ -145,11 +153,16 @@ impl<'a> Request<'a> {
     pub fn read(view: &MessageView<'a>, limits: &Limits) -> Result<Self, BadRequest<'a>> {
         let mut sections = view.body();
         let (Some(BodySection::Value(value)), None) = (sections.next(), sections.next()) else {
-            return Err(BadRequest::NotOneValue { found: view.layout().body_kind() });
+            return Err(BadRequest::NotOneValue {
+                found: view.layout().body_kind(),
+            });
         };
         let what = "request";
         let Some((descriptor, _)) = value.as_described() else {
-            return Err(BadRequest::Unknown { what, descriptor: None });
+            return Err(BadRequest::Unknown {
+                what,
+                descriptor: None,
+            });
         };
         let bytes = value.as_bytes();
         let is = |code, symbol| descriptor.is(code, symbol);
@@ -177,7 +190,10 @@ impl<'a> Request<'a> {
         } else if is(TxStatus::CODE, TxStatus::SYMBOL) {
             Self::TxStatus(TxStatus::decode(bytes, limits)?.0)
         } else {
-            return Err(BadRequest::Unknown { what, descriptor: Some(descriptor) });
+            return Err(BadRequest::Unknown {
+                what,
+                descriptor: Some(descriptor),
+            });
         })
     }
 
@@ -208,7 +224,10 @@ impl<'a> Request<'a> {
 fn start<'a>(id: Value<'a>, limits: &Limits) -> Result<XaStart<'a>, BadRequest<'a>> {
     let descriptor = id.as_described().map(|(descriptor, _)| descriptor);
     if !descriptor.is_some_and(|descriptor| descriptor.is(XaStart::CODE, XaStart::SYMBOL)) {
-        return Err(BadRequest::Unknown { what: "global-id of a declare", descriptor });
+        return Err(BadRequest::Unknown {
+            what: "global-id of a declare",
+            descriptor,
+        });
     }
     Ok(XaStart::decode(id.as_bytes(), limits)?.0)
 }
@@ -244,7 +263,9 @@ impl<'a> Response<'a> {
                 Some((descriptor, _)) if descriptor.is(XaResult::CODE, XaResult::SYMBOL) => {
                     Self::Result(XaResult::decode(value.as_bytes(), limits)?.0)
                 }
-                Some((descriptor, _)) if descriptor.is(TxStatusResult::CODE, TxStatusResult::SYMBOL) => {
+                Some((descriptor, _))
+                    if descriptor.is(TxStatusResult::CODE, TxStatusResult::SYMBOL) =>
+                {
                     Self::Status(TxStatusResult::decode(value.as_bytes(), limits)?.0.outcome)
                 }
                 _ => Self::Other,
@@ -261,7 +282,9 @@ impl<'a> XaResult<'a> {
     /// An element is not an [`XaXid`].
     pub fn xids(&self, limits: &Limits) -> Result<Vec<XaXid<'a>>, DecodeError> {
         let list = self.xids.unwrap_or_default();
-        list.iter().map(|value| Ok(XaXid::decode(value.as_bytes(), limits)?.0)).collect()
+        list.iter()
+            .map(|value| Ok(XaXid::decode(value.as_bytes(), limits)?.0))
+            .collect()
     }
 }
 

@@ -1,7 +1,9 @@
 //! Requests and responses: round trips, invalid input, and the examples of `docs/formats/amqp-xa.md`.
 
 use super::*;
-use crate::codec::{Declared, Rejected, ValueWriter, put_binary, put_descriptor, put_int, put_string, put_symbol};
+use crate::codec::{
+    Declared, Rejected, ValueWriter, put_binary, put_descriptor, put_int, put_string, put_symbol,
+};
 use crate::message::{write_data, write_sequence};
 use alloc::string::{String, ToString};
 use alloc::{format, vec};
@@ -12,59 +14,201 @@ const BROKER: [u8; 16] = [0xaa; 16];
 const SESSION: [u8; 16] = [0xbb; 16];
 
 fn requests() -> Vec<(&'static str, Request<'static>)> {
-    let id = XaXid { format_id: 1, global_id: G, branch_qualifier: B };
-    let start = XaStart { format_id: 1, global_id: G, branch_qualifier: B, flags: flags::NONE, timeout: 1000 };
-    let end = XaEnd { format_id: 1, global_id: G, branch_qualifier: B, flags: flags::SUCCESS };
+    let id = XaXid {
+        format_id: 1,
+        global_id: G,
+        branch_qualifier: B,
+    };
+    let start = XaStart {
+        format_id: 1,
+        global_id: G,
+        branch_qualifier: B,
+        flags: flags::NONE,
+        timeout: 1000,
+    };
+    let end = XaEnd {
+        format_id: 1,
+        global_id: G,
+        branch_qualifier: B,
+        flags: flags::SUCCESS,
+    };
     vec![
         ("declare of a local transaction", Request::Declare),
-        ("declare that starts the branch, timeout 1 s", Request::Start(start)),
-        ("declare that joins it", Request::Start(XaStart { flags: flags::JOIN, timeout: 0, ..start })),
-        ("declare that resumes it", Request::Start(XaStart { flags: flags::RESUME, timeout: 0, ..start })),
-        ("discharge of txn-id 09", Request::Discharge(Discharge { txn_id: &[9], fail: false })),
-        ("discharge of txn-id 09, fail", Request::Discharge(Discharge { txn_id: &[9], fail: true })),
+        (
+            "declare that starts the branch, timeout 1 s",
+            Request::Start(start),
+        ),
+        (
+            "declare that joins it",
+            Request::Start(XaStart {
+                flags: flags::JOIN,
+                timeout: 0,
+                ..start
+            }),
+        ),
+        (
+            "declare that resumes it",
+            Request::Start(XaStart {
+                flags: flags::RESUME,
+                timeout: 0,
+                ..start
+            }),
+        ),
+        (
+            "discharge of txn-id 09",
+            Request::Discharge(Discharge {
+                txn_id: &[9],
+                fail: false,
+            }),
+        ),
+        (
+            "discharge of txn-id 09, fail",
+            Request::Discharge(Discharge {
+                txn_id: &[9],
+                fail: true,
+            }),
+        ),
         ("xa-end, success", Request::End(end)),
-        ("xa-end, suspend", Request::End(XaEnd { flags: flags::SUSPEND, ..end })),
-        ("xa-end, fail", Request::End(XaEnd { flags: flags::FAIL, ..end })),
-        ("xa-prepare", Request::Prepare(XaPrepare { format_id: 1, global_id: G, branch_qualifier: B })),
-        ("xa-commit", Request::Commit(XaCommit { format_id: 1, global_id: G, branch_qualifier: B, one_phase: false })),
+        (
+            "xa-end, suspend",
+            Request::End(XaEnd {
+                flags: flags::SUSPEND,
+                ..end
+            }),
+        ),
+        (
+            "xa-end, fail",
+            Request::End(XaEnd {
+                flags: flags::FAIL,
+                ..end
+            }),
+        ),
+        (
+            "xa-prepare",
+            Request::Prepare(XaPrepare {
+                format_id: 1,
+                global_id: G,
+                branch_qualifier: B,
+            }),
+        ),
+        (
+            "xa-commit",
+            Request::Commit(XaCommit {
+                format_id: 1,
+                global_id: G,
+                branch_qualifier: B,
+                one_phase: false,
+            }),
+        ),
         (
             "xa-commit, one-phase",
-            Request::Commit(XaCommit { format_id: 1, global_id: G, branch_qualifier: B, one_phase: true }),
+            Request::Commit(XaCommit {
+                format_id: 1,
+                global_id: G,
+                branch_qualifier: B,
+                one_phase: true,
+            }),
         ),
-        ("xa-rollback", Request::Rollback(XaRollback { format_id: 1, global_id: G, branch_qualifier: B })),
-        ("xa-forget", Request::Forget(XaForget { format_id: 1, global_id: G, branch_qualifier: B })),
-        ("xa-recover, first page", Request::Recover(XaRecover { after: None, max: 100 })),
-        ("xa-recover, behind the branch, at most 10", Request::Recover(XaRecover { after: Some(id), max: 10 })),
+        (
+            "xa-rollback",
+            Request::Rollback(XaRollback {
+                format_id: 1,
+                global_id: G,
+                branch_qualifier: B,
+            }),
+        ),
+        (
+            "xa-forget",
+            Request::Forget(XaForget {
+                format_id: 1,
+                global_id: G,
+                branch_qualifier: B,
+            }),
+        ),
+        (
+            "xa-recover, first page",
+            Request::Recover(XaRecover {
+                after: None,
+                max: 100,
+            }),
+        ),
+        (
+            "xa-recover, behind the branch, at most 10",
+            Request::Recover(XaRecover {
+                after: Some(id),
+                max: 10,
+            }),
+        ),
         (
             "tx-commit of txn-id 09, number 7",
-            Request::TxCommit(TxCommit { txn_id: &[9], broker: BROKER, session: SESSION, counter: 7 }),
+            Request::TxCommit(TxCommit {
+                txn_id: &[9],
+                broker: BROKER,
+                session: SESSION,
+                counter: 7,
+            }),
         ),
-        ("tx-status of number 7", Request::TxStatus(TxStatus { broker: BROKER, session: SESSION, counter: 7 })),
+        (
+            "tx-status of number 7",
+            Request::TxStatus(TxStatus {
+                broker: BROKER,
+                session: SESSION,
+                counter: 7,
+            }),
+        ),
     ]
 }
 
 fn outcomes() -> Vec<(&'static str, Vec<u8>)> {
     let mut xids = Vec::new();
-    write_xids(&mut xids, [XaXid { format_id: 1, global_id: G, branch_qualifier: B }]);
-    let xids = Value::from_encoded(&xids, &Limits::default()).unwrap().as_list();
+    write_xids(
+        &mut xids,
+        [XaXid {
+            format_id: 1,
+            global_id: G,
+            branch_qualifier: B,
+        }],
+    );
+    let xids = Value::from_encoded(&xids, &Limits::default())
+        .unwrap()
+        .as_list();
     let encoded = |result: XaResult<'_>| {
         let mut out = Vec::new();
         result.encode(&mut out);
         out
     };
     let mut status = Vec::new();
-    TxStatusResult { outcome: TxOutcome::RolledBack }.encode(&mut status);
+    TxStatusResult {
+        outcome: TxOutcome::RolledBack,
+    }
+    .encode(&mut status);
     let mut declared = Vec::new();
     Declared { txn_id: &[9] }.encode(&mut declared);
-    let nothing = XaResult { code: 0, xids: None, more: false, description: None };
+    let nothing = XaResult {
+        code: 0,
+        xids: None,
+        more: false,
+        description: None,
+    };
     vec![
         ("declared with txn-id 09", declared),
         ("xa-result, XA_OK", encoded(nothing)),
         (
             "xa-result, XAER_NOTA with a description",
-            encoded(XaResult { code: -4, description: Some("none"), ..nothing }),
+            encoded(XaResult {
+                code: -4,
+                description: Some("none"),
+                ..nothing
+            }),
         ),
-        ("xa-result with the branch, and there are more", encoded(XaResult { xids, more: true, ..nothing })),
+        (
+            "xa-result with the branch, and there are more",
+            encoded(XaResult {
+                xids,
+                more: true,
+                ..nothing
+            }),
+        ),
         ("tx-status-result, rolled-back", status),
     ]
 }
@@ -86,12 +230,22 @@ fn the_examples_of_the_page_are_what_is_written_and_read() {
         let mut message = Vec::new();
         request.encode(&mut message);
         assert_eq!(read(&message), Ok(request), "{what}");
-        let body = message.strip_prefix(&[0x00, 0x53, 0x77]).expect("an amqp-value section");
+        let body = message
+            .strip_prefix(&[0x00, 0x53, 0x77])
+            .expect("an amqp-value section");
         missing.push(format!("| {what} | `{}` |", hex(body)));
     }
-    missing.extend(outcomes().into_iter().map(|(what, bytes)| format!("| {what} | `{}` |", hex(&bytes))));
+    missing.extend(
+        outcomes()
+            .into_iter()
+            .map(|(what, bytes)| format!("| {what} | `{}` |", hex(&bytes))),
+    );
     missing.retain(|line| !page.lines().any(|l| l == line));
-    assert!(missing.is_empty(), "examples that the page does not have:\n{}", missing.join("\n"));
+    assert!(
+        missing.is_empty(),
+        "examples that the page does not have:\n{}",
+        missing.join("\n")
+    );
 }
 
 #[test]
@@ -109,7 +263,13 @@ fn symbolic_descriptors_are_accepted() {
             });
         });
     });
-    let start = XaStart { format_id: 70_000, global_id: G, branch_qualifier: &[], flags: 0, timeout: 0 };
+    let start = XaStart {
+        format_id: 70_000,
+        global_id: G,
+        branch_qualifier: &[],
+        flags: 0,
+        timeout: 0,
+    };
     assert_eq!(read(&message), Ok(Request::Start(start)));
 }
 
@@ -125,7 +285,14 @@ fn fields_of_a_later_version_are_ignored() {
             put_string(list.next(), "later");
         });
     });
-    assert_eq!(read(&message), Ok(Request::Prepare(XaPrepare { format_id: -7, global_id: G, branch_qualifier: B })));
+    assert_eq!(
+        read(&message),
+        Ok(Request::Prepare(XaPrepare {
+            format_id: -7,
+            global_id: G,
+            branch_qualifier: B
+        }))
+    );
 }
 
 /// A message with this value as its body.
@@ -146,7 +313,10 @@ fn an_unknown_request_is_named_in_the_error() {
     let mut sequence = Vec::new();
     write_sequence(&mut sequence, |_| {});
     let odd = value(|out| {
-        Declare { global_id: Value::from_encoded(&[0xa1, 1, b'x'], &Limits::default()).ok() }.encode(out);
+        Declare {
+            global_id: Value::from_encoded(&[0xa1, 1, b'x'], &Limits::default()).ok(),
+        }
+        .encode(out);
     });
     let stranger = value(|out| {
         put_descriptor(out, Declare::CODE);
@@ -167,16 +337,48 @@ fn an_unknown_request_is_named_in_the_error() {
         (data, "amqp:decode-error", "got section data"),
         (twice, "amqp:decode-error", "got section data"),
         (sequence, "amqp:decode-error", "got section amqp-sequence"),
-        (value(|out| put_string(out, "begin")), "amqp:not-implemented", "must have a descriptor"),
-        (value(|out| out.push(0x40)), "amqp:not-implemented", "must have a descriptor"),
-        (value(|out| put_symbol(out, "amqp:declare:list")), "amqp:not-implemented", "must have a descriptor"),
+        (
+            value(|out| put_string(out, "begin")),
+            "amqp:not-implemented",
+            "must have a descriptor",
+        ),
+        (
+            value(|out| out.push(0x40)),
+            "amqp:not-implemented",
+            "must have a descriptor",
+        ),
+        (
+            value(|out| put_symbol(out, "amqp:declare:list")),
+            "amqp:not-implemented",
+            "must have a descriptor",
+        ),
         (list0(0x24), "amqp:not-implemented", "descriptor 0x24"),
-        (list0(0x5048_5253_0000_007f), "amqp:not-implemented", "descriptor 0x504852530000007f"),
-        (odd, "amqp:not-implemented", "global-id of a declare: the value must have"),
+        (
+            list0(0x5048_5253_0000_007f),
+            "amqp:not-implemented",
+            "descriptor 0x504852530000007f",
+        ),
+        (
+            odd,
+            "amqp:not-implemented",
+            "global-id of a declare: the value must have",
+        ),
         (stranger, "amqp:not-implemented", "acme:xid:list"),
-        (list0(Discharge::CODE), "amqp:decode-error", "discharge, field txn-id: mandatory"),
-        (list0(XaEnd::CODE), "amqp:decode-error", "xa-end, field format-id: mandatory"),
-        (list0(TxStatus::CODE), "amqp:decode-error", "tx-status, field broker: mandatory"),
+        (
+            list0(Discharge::CODE),
+            "amqp:decode-error",
+            "discharge, field txn-id: mandatory",
+        ),
+        (
+            list0(XaEnd::CODE),
+            "amqp:decode-error",
+            "xa-end, field format-id: mandatory",
+        ),
+        (
+            list0(TxStatus::CODE),
+            "amqp:decode-error",
+            "tx-status, field broker: mandatory",
+        ),
         (
             value(|out| {
                 put_descriptor(out, Discharge::CODE);
@@ -208,7 +410,11 @@ fn no_byte_of_a_request_can_be_cut_off_or_changed_into_a_panic() {
         request.encode(&mut message);
         for at in 0..message.len() {
             let _ = MessageView::parse(&message[..at], &Limits::default()).map(|view| {
-                assert!(Request::read(&view, &Limits::default()).is_err(), "cut at {at}: {}", hex(&message));
+                assert!(
+                    Request::read(&view, &Limits::default()).is_err(),
+                    "cut at {at}: {}",
+                    hex(&message)
+                );
             });
             for byte in [0x00, 0x40, 0x45, 0x7f, 0x80, 0xff] {
                 let mut changed = message.clone();
@@ -231,17 +437,32 @@ fn responses_are_read_by_their_descriptor() {
         let state = DeliveryState::from_value(value, &limits).unwrap();
         if let Ok(Response::Result(result)) = Response::read(&state, &limits) {
             let xids = result.xids(&limits).unwrap();
-            seen.push(format!("{} {:?} {} {:?}", result.code, xids.len(), result.more, result.description));
+            seen.push(format!(
+                "{} {:?} {} {:?}",
+                result.code,
+                xids.len(),
+                result.more,
+                result.description
+            ));
         } else {
             seen.push(read(&state));
         }
     }
     assert_eq!(
         seen,
-        ["Ok(Declared([9]))", "0 0 false None", "-4 0 false Some(\"none\")", "0 1 true None", "Ok(Status(RolledBack))"]
+        [
+            "Ok(Declared([9]))",
+            "0 0 false None",
+            "-4 0 false Some(\"none\")",
+            "0 1 true None",
+            "Ok(Status(RolledBack))"
+        ]
     );
     assert_eq!(read(&DeliveryState::Accepted), "Ok(Accepted)");
-    assert_eq!(read(&DeliveryState::Rejected(Rejected::default())), "Ok(Rejected(None))");
+    assert_eq!(
+        read(&DeliveryState::Rejected(Rejected::default())),
+        "Ok(Rejected(None))"
+    );
     assert_eq!(read(&DeliveryState::Released), "Ok(Other)");
     // A known descriptor with a malformed value.
     let mut broken = Vec::new();
@@ -259,7 +480,14 @@ fn responses_are_read_by_their_descriptor() {
 fn a_result_whose_list_holds_something_else_is_an_error() {
     let mut list = Vec::new();
     ValueWriter::list(&mut list, |list| put_string(list.next(), "no xid"));
-    let xids = Value::from_encoded(&list, &Limits::default()).unwrap().as_list();
-    let result = XaResult { code: 0, xids, more: false, description: None };
+    let xids = Value::from_encoded(&list, &Limits::default())
+        .unwrap()
+        .as_list();
+    let result = XaResult {
+        code: 0,
+        xids,
+        more: false,
+        description: None,
+    };
     assert!(result.xids(&Limits::default()).is_err());
 }

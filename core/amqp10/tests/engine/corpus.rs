@@ -8,7 +8,9 @@ use packhorse_amqp10::fuzz;
 /// Runs `target` on each file of its folder, on a stack of 2 MiB.
 #[expect(clippy::disallowed_methods, reason = "a test that replays files")]
 fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../testing/fuzz/corpus").join(name);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../testing/fuzz/corpus")
+        .join(name);
     let replayed = std::thread::Builder::new()
         .stack_size(2 << 20)
         .spawn(move || {
@@ -18,7 +20,8 @@ fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
                 .collect();
             files.sort();
             for file in &files {
-                let bytes = std::fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+                let bytes = std::fs::read(file)
+                    .unwrap_or_else(|error| panic!("{}: {error}", file.display()));
                 // The output of a failed test is printed, so this names the file on which the target panicked.
                 println!("{}", file.display());
                 target(&bytes);
@@ -28,7 +31,10 @@ fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
         .expect("a thread")
         .join()
         .expect("no file of the corpus makes its target panic");
-    assert!(replayed >= at_least, "{name}: {replayed} files, at least {at_least} were there once");
+    assert!(
+        replayed >= at_least,
+        "{name}: {replayed} files, at least {at_least} were there once"
+    );
 }
 
 #[test]

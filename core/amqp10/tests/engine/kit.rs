@@ -33,11 +33,17 @@ pub(crate) struct Rig {
 }
 
 pub(crate) fn target(address: &str) -> Option<AttachTarget<'_>> {
-    Some(AttachTarget::Target(Target { address: Some(address), ..Target::default() }))
+    Some(AttachTarget::Target(Target {
+        address: Some(address),
+        ..Target::default()
+    }))
 }
 
 pub(crate) fn source(address: &str) -> Option<Source<'_>> {
-    Some(Source { address: Some(address), ..Source::default() })
+    Some(Source {
+        address: Some(address),
+        ..Source::default()
+    })
 }
 
 /// The attach of a peer that sends.
@@ -55,7 +61,14 @@ pub(crate) fn sender(name: &str, handle: u32) -> Attach<'_> {
 
 /// The attach of a peer that receives.
 pub(crate) fn receiver(name: &str, handle: u32) -> Attach<'_> {
-    Attach { name, handle, role: Role::Receiver, source: source("q"), target: target("here"), ..Attach::default() }
+    Attach {
+        name,
+        handle,
+        role: Role::Receiver,
+        source: source("q"),
+        target: target("here"),
+        ..Attach::default()
+    }
 }
 
 /// A first transfer frame; the tag is the id.
@@ -69,15 +82,24 @@ pub(crate) fn first(handle: u32, id: u32) -> Transfer<'static> {
 }
 
 pub(crate) fn more(transfer: Transfer<'_>) -> Transfer<'_> {
-    Transfer { more: true, ..transfer }
+    Transfer {
+        more: true,
+        ..transfer
+    }
 }
 
 pub(crate) fn settled(transfer: Transfer<'_>) -> Transfer<'_> {
-    Transfer { settled: Some(true), ..transfer }
+    Transfer {
+        settled: Some(true),
+        ..transfer
+    }
 }
 
 pub(crate) fn next(handle: u32) -> Transfer<'static> {
-    Transfer { handle, ..Transfer::default() }
+    Transfer {
+        handle,
+        ..Transfer::default()
+    }
 }
 
 pub(crate) fn link_flow(handle: u32, delivery_count: u32, credit: u32) -> Flow<'static> {
@@ -99,7 +121,14 @@ pub(crate) fn disposition(
     settled: bool,
     state: Option<DeliveryState<'_>>,
 ) -> Disposition<'_> {
-    Disposition { role, first, last: Some(last), settled, state, ..Disposition::default() }
+    Disposition {
+        role,
+        first,
+        last: Some(last),
+        settled,
+        state,
+        ..Disposition::default()
+    }
 }
 
 pub(crate) fn frame(channel: u16, fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
@@ -127,7 +156,12 @@ pub(crate) fn with_payload(channel: u16, transfer: Transfer<'_>, payload: &[u8])
 }
 
 pub(crate) fn config() -> ServerConfig {
-    ServerConfig { container_id: "us".into(), idle_timeout_ms: 0, seed: 7, ..ServerConfig::default() }
+    ServerConfig {
+        container_id: "us".into(),
+        idle_timeout_ms: 0,
+        seed: 7,
+        ..ServerConfig::default()
+    }
 }
 
 impl Rig {
@@ -149,7 +183,11 @@ impl Rig {
             partial: Vec::new(),
             now: 0,
             on_attach: OnAttach::Accept(10),
-            reply: LinkReply { source: source("q"), target: target("q"), ..LinkReply::default() },
+            reply: LinkReply {
+                source: source("q"),
+                target: target("q"),
+                ..LinkReply::default()
+            },
             answer: true,
             events: Vec::new(),
             links: Vec::new(),
@@ -162,11 +200,21 @@ impl Rig {
 
     /// A server that is open, with a session on the peer's channel 0.
     pub(crate) fn server() -> Self {
-        Self::server_with(config(), Open { container_id: "peer", max_frame_size: 4096, ..Open::default() })
+        Self::server_with(
+            config(),
+            Open {
+                container_id: "peer",
+                max_frame_size: 4096,
+                ..Open::default()
+            },
+        )
     }
 
     pub(crate) fn server_with(config: ServerConfig, open: Open<'_>) -> Self {
-        let mut rig = Self::raw_server(ServerConfig { allow_bare: true, ..config });
+        let mut rig = Self::raw_server(ServerConfig {
+            allow_bare: true,
+            ..config
+        });
         rig.feed(&PROTOCOL_HEADER);
         rig.feed(&perform(0, open));
         rig.feed(&perform(0, begin()));
@@ -183,12 +231,33 @@ impl Rig {
             idle_timeout_ms: 0,
             ..ClientConfig::default()
         });
-        rig.conn.open(&Open { container_id: "us", ..Open::default() }, 0).unwrap();
+        rig.conn
+            .open(
+                &Open {
+                    container_id: "us",
+                    ..Open::default()
+                },
+                0,
+            )
+            .unwrap();
         rig.feed(&PROTOCOL_HEADER);
-        rig.feed(&perform(0, Open { container_id: "peer", max_frame_size: 4096, ..Open::default() }));
+        rig.feed(&perform(
+            0,
+            Open {
+                container_id: "peer",
+                max_frame_size: 4096,
+                ..Open::default()
+            },
+        ));
         let session = rig.conn.begin(77).unwrap();
         rig.sessions.push(session);
-        rig.feed(&perform(5, Begin { remote_channel: Some(0), ..begin() }));
+        rig.feed(&perform(
+            5,
+            Begin {
+                remote_channel: Some(0),
+                ..begin()
+            },
+        ));
         assert_eq!(rig.out(), ["AMQP", "open", "begin(0)"]);
         assert_eq!(rig.seen(), ["opened(peer)", "begun(by us)"]);
         rig
@@ -197,7 +266,10 @@ impl Rig {
     /// Gives bytes to the connection; what happens is noted and, as configured, answered.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         let mut partial = std::mem::take(&mut self.partial);
-        let mut input = Input { partial: &mut partial, fresh: bytes };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh: bytes,
+        };
         loop {
             match self.conn.next(&mut input, self.now) {
                 Ok(Some(event)) => {
@@ -205,7 +277,9 @@ impl Rig {
                     self.events.push(line);
                 }
                 Ok(None) => break,
-                Err(fault) => self.events.push(format!("fault({}, {:?})", fault.condition, fault.told)),
+                Err(fault) => self
+                    .events
+                    .push(format!("fault({}, {:?})", fault.condition, fault.told)),
             }
         }
         assert!(input.fresh.is_empty());
@@ -226,37 +300,70 @@ impl Rig {
 
     fn handle(&mut self, event: Event<'_>) -> String {
         match event {
-            Event::SaslInit { mechanism, initial_response, .. } => format!("init({mechanism}, {initial_response:?})"),
+            Event::SaslInit {
+                mechanism,
+                initial_response,
+                ..
+            } => format!("init({mechanism}, {initial_response:?})"),
             Event::SaslResponse(bytes) => format!("response({bytes:?})"),
             Event::SaslMechanisms(frame) => {
-                format!("mechanisms({})", frame.decode().sasl_server_mechanisms.iter().collect::<Vec<_>>().join(" "))
+                format!(
+                    "mechanisms({})",
+                    frame
+                        .decode()
+                        .sasl_server_mechanisms
+                        .iter()
+                        .collect::<Vec<_>>()
+                        .join(" ")
+                )
             }
             Event::SaslChallenge(bytes) => format!("challenge({bytes:?})"),
             Event::SaslOutcome { code, .. } => format!("outcome({code:?})"),
             Event::Opened(frame) => {
                 if self.answer && self.conn.phase() == Phase::Opening {
-                    let _ = self.conn.open(&Open { container_id: "us", ..Open::default() }, self.now);
+                    let _ = self.conn.open(
+                        &Open {
+                            container_id: "us",
+                            ..Open::default()
+                        },
+                        self.now,
+                    );
                 }
                 format!("opened({})", frame.decode().container_id)
             }
-            Event::SessionBegun { session, by_peer, frame } => {
+            Event::SessionBegun {
+                session,
+                by_peer,
+                frame,
+            } => {
                 let _ = frame.decode();
                 if by_peer {
                     self.sessions.push(session);
                 }
                 format!("begun(by {})", if by_peer { "peer" } else { "us" })
             }
-            Event::SessionEnded { session, error, answered, .. } => {
+            Event::SessionEnded {
+                session,
+                error,
+                answered,
+                ..
+            } => {
                 if self.answer && !answered {
                     self.conn.end(session, None).unwrap();
                 }
-                format!("ended({}{})", condition(&error), if answered { " answered" } else { "" })
+                format!(
+                    "ended({}{})",
+                    condition(&error),
+                    if answered { " answered" } else { "" }
+                )
             }
             Event::SessionFailed { fault, .. } => format!("session failed({})", fault.condition),
             Event::Attach(attach) => {
                 if !attach.answer {
                     self.links.push(attach.link);
-                    self.conn.set_link_token(attach.link, 100 + self.links.len() as u64 - 1).unwrap();
+                    self.conn
+                        .set_link_token(attach.link, 100 + self.links.len() as u64 - 1)
+                        .unwrap();
                     match self.on_attach {
                         OnAttach::Accept(credit) => {
                             self.conn.accept_link(attach.link, &self.reply).unwrap();
@@ -265,7 +372,10 @@ impl Rig {
                             }
                         }
                         OnAttach::Refuse => {
-                            let error = Error { condition: "amqp:not-found", ..Error::default() };
+                            let error = Error {
+                                condition: "amqp:not-found",
+                                ..Error::default()
+                            };
                             self.conn.refuse_link(attach.link, &error).unwrap();
                         }
                         OnAttach::Leave => {}
@@ -274,10 +384,21 @@ impl Rig {
                 let name = attach.frame.decode().name;
                 let answer = if attach.answer { " answer" } else { "" };
                 let refused = if attach.refused { " refused" } else { "" };
-                let stolen = if attach.stolen.is_some() { " steals" } else { "" };
+                let stolen = if attach.stolen.is_some() {
+                    " steals"
+                } else {
+                    ""
+                };
                 format!("attach({name} {:?}{answer}{refused}{stolen})", attach.role)
             }
-            Event::Detached { link, closed, error, answered, midway, .. } => {
+            Event::Detached {
+                link,
+                closed,
+                error,
+                answered,
+                midway,
+                ..
+            } => {
                 if self.answer && !answered {
                     self.conn.detach(link, closed, None).unwrap();
                 }
@@ -287,17 +408,30 @@ impl Rig {
                 format!("detached({closed} {}{answered}{midway})", condition(&error))
             }
             Event::LinkFailed { fault, .. } => format!("link failed({})", fault.condition),
-            Event::Credit { credit, drain, window_opened, .. } => {
+            Event::Credit {
+                credit,
+                drain,
+                window_opened,
+                ..
+            } => {
                 let drain = if drain { " drain" } else { "" };
                 let opened = if window_opened { " window" } else { "" };
                 format!("credit({credit}{drain}{opened})")
             }
-            Event::SenderFlow { available, drained, .. } => {
-                format!("sender flow({available}{})", if drained { " drained" } else { "" })
+            Event::SenderFlow {
+                available, drained, ..
+            } => {
+                format!(
+                    "sender flow({available}{})",
+                    if drained { " drained" } else { "" }
+                )
             }
             Event::Drained { .. } => "drained".to_owned(),
             Event::SessionFlow { window_opened, .. } => {
-                format!("session flow({})", if window_opened { "window" } else { "" })
+                format!(
+                    "session flow({})",
+                    if window_opened { "window" } else { "" }
+                )
             }
             Event::Transfer(t) => {
                 self.received.extend_from_slice(t.payload);
@@ -312,7 +446,12 @@ impl Rig {
                 .into_iter()
                 .filter_map(|(on, name)| on.then_some(name))
                 .collect();
-                format!("transfer({} {} {:?})", t.delivery_id, flags.join(" "), String::from_utf8_lossy(t.payload))
+                format!(
+                    "transfer({} {} {:?})",
+                    t.delivery_id,
+                    flags.join(" "),
+                    String::from_utf8_lossy(t.payload)
+                )
             }
             Event::Disposition { ours, count, .. } => {
                 let from = self.outcomes.len();
@@ -326,13 +465,21 @@ impl Rig {
                         format!("{} {:?}{settled}{repeated}", o.delivery_id, o.state)
                     })
                     .collect();
-                format!("outcomes({}: {})", if ours { "of ours" } else { "of theirs" }, told.join(", "))
+                format!(
+                    "outcomes({}: {})",
+                    if ours { "of ours" } else { "of theirs" },
+                    told.join(", ")
+                )
             }
             Event::Closed { error, answered } => {
                 if self.answer && !answered {
                     self.conn.close(None, self.now).unwrap();
                 }
-                format!("closed({}{})", condition(&error), if answered { " answered" } else { "" })
+                format!(
+                    "closed({}{})",
+                    condition(&error),
+                    if answered { " answered" } else { "" }
+                )
             }
             other => panic!("an event the rig does not know: {other:?}"),
         }
@@ -362,11 +509,18 @@ impl Rig {
 }
 
 pub(crate) fn begin() -> Begin<'static> {
-    Begin { next_outgoing_id: 0, incoming_window: 2048, outgoing_window: 2048, ..Begin::default() }
+    Begin {
+        next_outgoing_id: 0,
+        incoming_window: 2048,
+        outgoing_window: 2048,
+        ..Begin::default()
+    }
 }
 
 fn condition(error: &Option<Error<'_>>) -> String {
-    error.as_ref().map_or_else(|| "-".to_owned(), |error| error.condition.to_owned())
+    error
+        .as_ref()
+        .map_or_else(|| "-".to_owned(), |error| error.condition.to_owned())
 }
 
 /// Renders whole frames and headers.
@@ -375,7 +529,11 @@ pub(crate) fn lines(mut bytes: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     while !bytes.is_empty() {
         if bytes.starts_with(b"AMQP") {
-            lines.push(if bytes[4] == 3 { "SASL".to_owned() } else { "AMQP".to_owned() });
+            lines.push(if bytes[4] == 3 {
+                "SASL".to_owned()
+            } else {
+                "AMQP".to_owned()
+            });
             bytes = &bytes[8..];
             continue;
         }
@@ -383,18 +541,32 @@ pub(crate) fn lines(mut bytes: &[u8]) -> Vec<String> {
         let (one, rest) = bytes.split_at(size);
         bytes = rest;
         if one[5] == 1 {
-            let header = FrameHeader::parse(one, u32::MAX, FrameKind::Sasl).unwrap().unwrap();
-            lines.push(match SaslPerformative::decode(header.body(one), &limits).unwrap() {
-                SaslPerformative::SaslMechanisms(m) => {
-                    format!("mechanisms({})", m.sasl_server_mechanisms.iter().collect::<Vec<_>>().join(" "))
-                }
-                SaslPerformative::SaslOutcome(o) => format!("outcome({:?})", o.code),
-                other => other.name().to_owned(),
-            });
+            let header = FrameHeader::parse(one, u32::MAX, FrameKind::Sasl)
+                .unwrap()
+                .unwrap();
+            lines.push(
+                match SaslPerformative::decode(header.body(one), &limits).unwrap() {
+                    SaslPerformative::SaslMechanisms(m) => {
+                        format!(
+                            "mechanisms({})",
+                            m.sasl_server_mechanisms
+                                .iter()
+                                .collect::<Vec<_>>()
+                                .join(" ")
+                        )
+                    }
+                    SaslPerformative::SaslOutcome(o) => format!("outcome({:?})", o.code),
+                    other => other.name().to_owned(),
+                },
+            );
             continue;
         }
-        let header = FrameHeader::parse(one, u32::MAX, FrameKind::Amqp).unwrap().unwrap();
-        let Some((performative, payload)) = Performative::decode(header.body(one), &limits).unwrap() else {
+        let header = FrameHeader::parse(one, u32::MAX, FrameKind::Amqp)
+            .unwrap()
+            .unwrap();
+        let Some((performative, payload)) =
+            Performative::decode(header.body(one), &limits).unwrap()
+        else {
             lines.push("empty".to_owned());
             continue;
         };
@@ -413,7 +585,9 @@ fn line(channel: u16, performative: &Performative<'_>, payload: &[u8]) -> String
         Performative::Attach(a) => {
             let source = if a.source.is_some() { "" } else { " no source" };
             let target = if a.target.is_some() { "" } else { " no target" };
-            let count = a.initial_delivery_count.map_or_else(String::new, |count| format!(" from {count}"));
+            let count = a
+                .initial_delivery_count
+                .map_or_else(String::new, |count| format!(" from {count}"));
             format!("attach({} {:?}{source}{target}{count})", a.name, a.role)
         }
         Performative::Flow(f) => {
@@ -421,8 +595,15 @@ fn line(channel: u16, performative: &Performative<'_>, payload: &[u8]) -> String
             let echo = if f.echo { " echo" } else { "" };
             match f.handle {
                 None => {
-                    assert_eq!((f.delivery_count, f.link_credit, f.available), (None, None, None));
-                    format!("flow(in {} window {}{echo})", f.next_incoming_id.unwrap(), f.incoming_window)
+                    assert_eq!(
+                        (f.delivery_count, f.link_credit, f.available),
+                        (None, None, None)
+                    );
+                    format!(
+                        "flow(in {} window {}{echo})",
+                        f.next_incoming_id.unwrap(),
+                        f.incoming_window
+                    )
                 }
                 Some(handle) => {
                     let drain = if f.drain { " drain" } else { "" };
@@ -432,7 +613,9 @@ fn line(channel: u16, performative: &Performative<'_>, payload: &[u8]) -> String
             }
         }
         Performative::Transfer(t) => {
-            let id = t.delivery_id.map_or_else(String::new, |id| format!(" {id}"));
+            let id = t
+                .delivery_id
+                .map_or_else(String::new, |id| format!(" {id}"));
             let flags: String = [
                 (t.settled == Some(true), " settled"),
                 (t.more, " more"),
@@ -458,11 +641,23 @@ fn line(channel: u16, performative: &Performative<'_>, payload: &[u8]) -> String
                 }
                 Some(state) => format!("{state:?}").to_lowercase(),
             };
-            let role = if d.role == Role::Receiver { "received" } else { "sent" };
-            format!("disp({role} {range}, {state}{})", if d.settled { ", settled" } else { "" })
+            let role = if d.role == Role::Receiver {
+                "received"
+            } else {
+                "sent"
+            };
+            format!(
+                "disp({role} {range}, {state}{})",
+                if d.settled { ", settled" } else { "" }
+            )
         }
         Performative::Detach(d) => {
-            format!("detach({} {}{})", d.handle, if d.closed { "closed " } else { "" }, condition(&d.error))
+            format!(
+                "detach({} {}{})",
+                d.handle,
+                if d.closed { "closed " } else { "" },
+                condition(&d.error)
+            )
         }
         Performative::End(e) => format!("end({})", condition(&e.error)),
         Performative::Close(c) => format!("close({})", condition(&c.error)),

@@ -15,18 +15,37 @@ fn r2_6_1_a_name_attached_again_steals_the_link() {
     let mut rig = Rig::server();
     rig.send(receiver("n", 0));
     rig.send(link_flow(0, 0, 1));
-    rig.conn.send(rig.links[0], &SendParams { token: 5, ..SendParams::default() }, &[Piece::Copy(b"x")]).unwrap();
+    rig.conn
+        .send(
+            rig.links[0],
+            &SendParams {
+                token: 5,
+                ..SendParams::default()
+            },
+            &[Piece::Copy(b"x")],
+        )
+        .unwrap();
     rig.out();
     rig.seen();
     rig.send(receiver("n", 1));
     assert_eq!(rig.seen(), ["attach(n Sender steals)"]);
-    assert_eq!(rig.out(), ["detach(0 closed amqp:link:stolen)", "attach(n Sender from 0)"]);
+    assert_eq!(
+        rig.out(),
+        [
+            "detach(0 closed amqp:link:stolen)",
+            "attach(n Sender from 0)"
+        ]
+    );
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Sender), 0);
     // The other role under the same name is another link.
     rig.send(sender("n", 2));
     assert_eq!(rig.seen(), ["attach(n Receiver)"]);
     // The old handle stays in use until the peer detaches.
-    rig.send(Detach { handle: 0, closed: true, error: None });
+    rig.send(Detach {
+        handle: 0,
+        closed: true,
+        error: None,
+    });
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
     rig.send(receiver("m", 0));
     assert_eq!(rig.seen(), ["attach(m Sender)"]);
@@ -47,26 +66,55 @@ fn r2_8_4_a_handle_is_free_again_after_both_detaches() {
     let mut rig = Rig::server();
     rig.send(sender("a", 7));
     rig.send(sender("b", 7));
-    assert_eq!(rig.out().last().unwrap(), "close(amqp:session:handle-in-use)");
+    assert_eq!(
+        rig.out().last().unwrap(),
+        "close(amqp:session:handle-in-use)"
+    );
 
     let mut rig = Rig::server();
     rig.answer = false;
     rig.send(sender("a", 7));
-    rig.send(Detach { handle: 7, closed: true, error: None });
+    rig.send(Detach {
+        handle: 7,
+        closed: true,
+        error: None,
+    });
     rig.transfer(first(7, 0), "x");
-    assert_eq!(rig.out().last().unwrap(), "end(amqp:session:unattached-handle)");
+    assert_eq!(
+        rig.out().last().unwrap(),
+        "end(amqp:session:unattached-handle)"
+    );
 
     let mut rig = Rig::server();
     rig.send(sender("a", 7));
-    rig.send(Detach { handle: 7, closed: true, error: None });
+    rig.send(Detach {
+        handle: 7,
+        closed: true,
+        error: None,
+    });
     rig.send(sender("b", 7));
-    assert_eq!(rig.out(), ["attach(a Receiver)", "detach(0 closed -)", "attach(b Receiver)", "flow(0: 0, 10)"]);
+    assert_eq!(
+        rig.out(),
+        [
+            "attach(a Receiver)",
+            "detach(0 closed -)",
+            "attach(b Receiver)",
+            "flow(0: 0, 10)"
+        ]
+    );
 }
 
 #[test]
 fn r2_8_17_an_unknown_handle_ends_the_session() {
     let frames = [
-        perform(0, Detach { handle: 3, closed: true, error: None }),
+        perform(
+            0,
+            Detach {
+                handle: 3,
+                closed: true,
+                error: None,
+            },
+        ),
         perform(0, link_flow(3, 0, 1)),
         with_payload(0, first(3, 0), b"x"),
     ];
@@ -74,14 +122,24 @@ fn r2_8_17_an_unknown_handle_ends_the_session() {
         let mut rig = Rig::server();
         rig.feed(&bytes);
         assert_eq!(rig.out(), ["end(amqp:session:unattached-handle)"]);
-        assert_eq!(rig.seen(), ["session failed(amqp:session:unattached-handle)"]);
+        assert_eq!(
+            rig.seen(),
+            ["session failed(amqp:session:unattached-handle)"]
+        );
     }
 }
 
 #[test]
 fn r2_7_2_handles_stay_below_handle_max_and_links_are_capped() {
-    let limits = Limits { handle_max: 5, links: 2, ..Limits::default() };
-    let open = || Open { container_id: "p", ..Open::default() };
+    let limits = Limits {
+        handle_max: 5,
+        links: 2,
+        ..Limits::default()
+    };
+    let open = || Open {
+        container_id: "p",
+        ..Open::default()
+    };
     let mut rig = Rig::server_with(ServerConfig { limits, ..config() }, open());
     rig.send(sender("a", 6));
     assert_eq!(rig.out(), ["close(amqp:connection:framing-error)"]);
@@ -90,16 +148,31 @@ fn r2_7_2_handles_stay_below_handle_max_and_links_are_capped() {
     rig.send(sender("a", 5));
     rig.send(sender("b", 4));
     rig.send(sender("c", 3));
-    assert_eq!(rig.out().last().unwrap(), "end(amqp:resource-limit-exceeded)");
+    assert_eq!(
+        rig.out().last().unwrap(),
+        "end(amqp:resource-limit-exceeded)"
+    );
 
     // The peer's handle-max limits our handles.
     let mut rig = Rig::server();
-    rig.feed(&perform(1, Begin { handle_max: 0, ..begin() }));
+    rig.feed(&perform(
+        1,
+        Begin {
+            handle_max: 0,
+            ..begin()
+        },
+    ));
     let session = rig.sessions[1];
     rig.conn.attach(session, &sender("x", 0), 0).unwrap();
-    assert_eq!(rig.conn.attach(session, &sender("y", 0), 0), Err(Misuse::Full));
+    assert_eq!(
+        rig.conn.attach(session, &sender("y", 0), 0),
+        Err(Misuse::Full)
+    );
     rig.feed(&perform(1, sender("z", 0)));
-    assert_eq!(rig.out().last().unwrap(), "end(amqp:resource-limit-exceeded)");
+    assert_eq!(
+        rig.out().last().unwrap(),
+        "end(amqp:resource-limit-exceeded)"
+    );
 }
 
 #[test]
@@ -109,7 +182,10 @@ fn r2_6_3_a_refusal_is_a_null_terminus_and_at_once_a_detach() {
     rig.send(sender("in", 0));
     rig.transfer(first(0, 0), "in flight");
     rig.send(receiver("out", 1));
-    rig.send(Flow { next_outgoing_id: 1, ..link_flow(1, 0, 5) });
+    rig.send(Flow {
+        next_outgoing_id: 1,
+        ..link_flow(1, 0, 5)
+    });
     let out = rig.out();
     assert_eq!(
         out,
@@ -121,9 +197,20 @@ fn r2_6_3_a_refusal_is_a_null_terminus_and_at_once_a_detach() {
         ]
     );
     assert_eq!(rig.seen(), ["attach(in Receiver)", "attach(out Sender)"]);
-    rig.send(Detach { handle: 0, closed: true, error: None });
-    rig.send(Detach { handle: 1, closed: true, error: None });
-    assert_eq!(rig.seen(), ["detached(closed - answered)", "detached(closed - answered)"]);
+    rig.send(Detach {
+        handle: 0,
+        closed: true,
+        error: None,
+    });
+    rig.send(Detach {
+        handle: 1,
+        closed: true,
+        error: None,
+    });
+    assert_eq!(
+        rig.seen(),
+        ["detached(closed - answered)", "detached(closed - answered)"]
+    );
     assert_eq!(rig.out(), [""; 0]);
 }
 
@@ -134,14 +221,48 @@ fn r2_6_3_a_client_sees_a_refusal_for_both_roles() {
     rig.conn.attach(session, &sender("s", 0), 1).unwrap();
     rig.conn.attach(session, &receiver("r", 0), 2).unwrap();
     rig.conn.attach(session, &sender("ok", 0), 3).unwrap();
-    assert_eq!(rig.out(), ["attach(s Sender from 0)", "attach(r Receiver)", "attach(ok Sender from 0)"]);
-    rig.feed(&perform(5, Attach { target: None, ..receiver("s", 8) }));
+    assert_eq!(
+        rig.out(),
+        [
+            "attach(s Sender from 0)",
+            "attach(r Receiver)",
+            "attach(ok Sender from 0)"
+        ]
+    );
     rig.feed(&perform(
         5,
-        Detach { handle: 8, closed: true, error: Some(Error { condition: "amqp:not-found", ..Error::default() }) },
+        Attach {
+            target: None,
+            ..receiver("s", 8)
+        },
     ));
-    rig.feed(&perform(5, Attach { source: None, initial_delivery_count: None, ..sender("r", 9) }));
-    rig.feed(&perform(5, Detach { handle: 9, closed: true, error: None }));
+    rig.feed(&perform(
+        5,
+        Detach {
+            handle: 8,
+            closed: true,
+            error: Some(Error {
+                condition: "amqp:not-found",
+                ..Error::default()
+            }),
+        },
+    ));
+    rig.feed(&perform(
+        5,
+        Attach {
+            source: None,
+            initial_delivery_count: None,
+            ..sender("r", 9)
+        },
+    ));
+    rig.feed(&perform(
+        5,
+        Detach {
+            handle: 9,
+            closed: true,
+            error: None,
+        },
+    ));
     rig.feed(&perform(5, receiver("ok", 8)));
     assert_eq!(
         rig.seen(),
@@ -159,7 +280,10 @@ fn r2_6_3_a_client_sees_a_refusal_for_both_roles() {
 #[test]
 fn r2_6_3_a_look_up_has_no_terminus_and_its_null_answer_is_no_refusal() {
     let mut rig = Rig::client();
-    let lookup = Attach { source: None, ..receiver("sub", 0) };
+    let lookup = Attach {
+        source: None,
+        ..receiver("sub", 0)
+    };
     rig.conn.attach(rig.sessions[0], &lookup, 0).unwrap();
     assert_eq!(rig.out(), ["attach(sub Receiver no source)"]);
     rig.feed(&perform(5, sender("sub", 0)));
@@ -172,27 +296,62 @@ fn r2_7_3_initial_delivery_count_is_given_and_needed() {
     rig.send(receiver("out", 0));
     assert_eq!(rig.out(), ["attach(out Sender from 0)"]);
     rig.seen();
-    rig.send(Attach { initial_delivery_count: None, ..sender("in", 1) });
-    assert_eq!(rig.out(), ["attach(in Receiver no source no target)", "detach(1 closed amqp:invalid-field)"]);
+    rig.send(Attach {
+        initial_delivery_count: None,
+        ..sender("in", 1)
+    });
+    assert_eq!(
+        rig.out(),
+        [
+            "attach(in Receiver no source no target)",
+            "detach(1 closed amqp:invalid-field)"
+        ]
+    );
     assert_eq!(rig.seen(), [""; 0]);
-    rig.send(Attach { initial_delivery_count: Some(4_294_967_290), ..sender("high", 2) });
-    assert_eq!(rig.out(), ["attach(high Receiver)", "flow(2: 4294967290, 10)"]);
+    rig.send(Attach {
+        initial_delivery_count: Some(4_294_967_290),
+        ..sender("high", 2)
+    });
+    assert_eq!(
+        rig.out(),
+        ["attach(high Receiver)", "flow(2: 4294967290, 10)"]
+    );
 
     let mut rig = Rig::client();
-    let link = rig.conn.attach(rig.sessions[0], &receiver("r", 0), 0).unwrap();
-    rig.feed(&perform(5, Attach { initial_delivery_count: None, ..sender("r", 0) }));
+    let link = rig
+        .conn
+        .attach(rig.sessions[0], &receiver("r", 0), 0)
+        .unwrap();
+    rig.feed(&perform(
+        5,
+        Attach {
+            initial_delivery_count: None,
+            ..sender("r", 0)
+        },
+    ));
     assert_eq!(rig.seen(), ["link failed(amqp:invalid-field)"]);
     assert_eq!(rig.conn.grant(link, 1), Err(Misuse::NoLink));
-    assert_eq!(rig.out(), ["attach(r Receiver)", "detach(0 closed amqp:invalid-field)"]);
+    assert_eq!(
+        rig.out(),
+        ["attach(r Receiver)", "detach(0 closed amqp:invalid-field)"]
+    );
 }
 
 #[test]
 fn r2_7_3_settle_modes_are_answered_as_asked() {
-    for snd in [SenderSettleMode::Unsettled, SenderSettleMode::Settled, SenderSettleMode::Mixed] {
+    for snd in [
+        SenderSettleMode::Unsettled,
+        SenderSettleMode::Settled,
+        SenderSettleMode::Mixed,
+    ] {
         for rcv in [ReceiverSettleMode::First, ReceiverSettleMode::Second] {
             for peer in [sender("n", 0), receiver("n", 0)] {
                 let mut rig = Rig::server();
-                rig.send(Attach { snd_settle_mode: snd, rcv_settle_mode: rcv, ..peer });
+                rig.send(Attach {
+                    snd_settle_mode: snd,
+                    rcv_settle_mode: rcv,
+                    ..peer
+                });
                 let bytes = rig.bytes();
                 let answer = decode_attach(&bytes);
                 assert_eq!((answer.snd_settle_mode, answer.rcv_settle_mode), (snd, rcv));
@@ -219,7 +378,10 @@ fn r2_7_3_a_client_learns_the_modes_that_belong_to_the_other_side() {
         ..receiver("s", 0)
     };
     rig.feed(&perform(5, theirs));
-    assert_eq!(rig.conn.settle_modes(link), Some((SenderSettleMode::Unsettled, ReceiverSettleMode::First)));
+    assert_eq!(
+        rig.conn.settle_modes(link),
+        Some((SenderSettleMode::Unsettled, ReceiverSettleMode::First))
+    );
     assert_eq!(rig.conn.peer_max_message_size(link), Some(9));
     assert_eq!(rig.conn.link_role(link), Some(Role::Sender));
     assert_eq!(rig.conn.link_name(link), Some("s"));
@@ -232,7 +394,10 @@ fn r2_6_13_no_unsettled_delivery_was_kept_and_the_answer_says_so() {
     let unsettled = Some(Map::from_encoded(&map, &Limits::default()).unwrap());
     let mut rig = Rig::server();
     rig.reply.empty_unsettled = true;
-    rig.send(Attach { unsettled, ..sender("n", 0) });
+    rig.send(Attach {
+        unsettled,
+        ..sender("n", 0)
+    });
     let bytes = rig.bytes();
     assert_eq!(decode_attach(&bytes).unsettled, Some(Map::default()));
     rig.send(sender("m", 1));
@@ -246,7 +411,13 @@ fn r2_7_5_a_resumed_delivery_is_unknown_and_ignored() {
     rig.send(sender("n", 0));
     rig.out();
     rig.seen();
-    rig.transfer(more(Transfer { resume: true, ..first(0, 0) }), "a");
+    rig.transfer(
+        more(Transfer {
+            resume: true,
+            ..first(0, 0)
+        }),
+        "a",
+    );
     rig.transfer(next(0), "b");
     rig.transfer(first(0, 1), "c");
     assert_eq!(rig.seen(), ["transfer(1 first last \"c\")"]);
@@ -257,10 +428,19 @@ fn r2_7_5_a_resumed_delivery_is_unknown_and_ignored() {
 #[test]
 fn r2_7_3_with_an_incomplete_map_only_resumes_may_come() {
     let mut rig = Rig::server();
-    rig.send(Attach { incomplete_unsettled: true, ..sender("n", 0) });
+    rig.send(Attach {
+        incomplete_unsettled: true,
+        ..sender("n", 0)
+    });
     rig.out();
     rig.seen();
-    rig.transfer(Transfer { resume: true, ..first(0, 0) }, "a");
+    rig.transfer(
+        Transfer {
+            resume: true,
+            ..first(0, 0)
+        },
+        "a",
+    );
     assert_eq!(rig.seen(), [""; 0]);
     rig.transfer(first(0, 1), "b");
     assert_eq!(rig.seen(), ["link failed(amqp:not-allowed)"]);
@@ -276,7 +456,11 @@ fn a_link_name_past_the_limit_is_refused_and_not_held() {
     assert!(out[0].ends_with(" Receiver no source no target)"));
     assert_eq!(out[1], "detach(0 closed amqp:resource-limit-exceeded)");
     assert_eq!(rig.seen(), [""; 0]);
-    rig.send(Detach { handle: 0, closed: true, error: None });
+    rig.send(Detach {
+        handle: 0,
+        closed: true,
+        error: None,
+    });
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
     rig.send(sender(&long[1..], 0));
     assert_eq!(rig.out()[0], format!("attach({} Receiver)", &long[1..]));
@@ -290,25 +474,51 @@ fn r2_6_6_the_answer_to_a_detach_comes_from_the_caller_once() {
     rig.out();
     rig.transfer(first(0, 0), "x");
     rig.seen();
-    rig.send(Detach { handle: 0, closed: false, error: None });
+    rig.send(Detach {
+        handle: 0,
+        closed: false,
+        error: None,
+    });
     assert_eq!(rig.seen(), ["detached(suspended -)"]);
     let link = rig.links[0];
     assert_eq!(rig.conn.grant(link, 1), Err(Misuse::WrongState));
     // A disposition given now is sent before our detach, and none follows the detach.
-    assert_eq!(rig.conn.settle_incoming(link, 0, Some(&DeliveryState::Accepted), true), Ok(true));
+    assert_eq!(
+        rig.conn
+            .settle_incoming(link, 0, Some(&DeliveryState::Accepted), true),
+        Ok(true)
+    );
     rig.conn.detach(link, false, None).unwrap();
     assert_eq!(rig.conn.detach(link, false, None), Err(Misuse::NoLink));
-    assert_eq!(rig.conn.settle_incoming(link, 0, Some(&DeliveryState::Accepted), true), Err(Misuse::NoLink));
-    assert_eq!(rig.out(), ["disp(received 0, accepted, settled)", "detach(0 -)"]);
+    assert_eq!(
+        rig.conn
+            .settle_incoming(link, 0, Some(&DeliveryState::Accepted), true),
+        Err(Misuse::NoLink)
+    );
+    assert_eq!(
+        rig.out(),
+        ["disp(received 0, accepted, settled)", "detach(0 -)"]
+    );
 }
 
 #[test]
 fn r2_6_6_a_link_suspended_attaches_again_under_its_name() {
     let mut rig = Rig::server();
     rig.send(receiver("sub", 0));
-    rig.send(Detach { handle: 0, closed: false, error: None });
+    rig.send(Detach {
+        handle: 0,
+        closed: false,
+        error: None,
+    });
     rig.send(receiver("sub", 0));
-    assert_eq!(rig.seen(), ["attach(sub Sender)", "detached(suspended -)", "attach(sub Sender)"]);
+    assert_eq!(
+        rig.seen(),
+        [
+            "attach(sub Sender)",
+            "detached(suspended -)",
+            "attach(sub Sender)"
+        ]
+    );
     assert_ne!(rig.links[0], rig.links[1]);
     assert_eq!(rig.conn.link_token(rig.links[0]), None);
     assert_eq!(rig.conn.link_token(rig.links[1]), Some(101));
@@ -324,7 +534,11 @@ fn r2_6_5_after_our_error_detach_what_is_in_flight_is_dropped() {
     rig.transfer(first(0, 0), "a");
     rig.transfer(first(0, 1), "past the credit");
     rig.transfer(first(0, 2), "in flight");
-    rig.send(Flow { echo: true, next_outgoing_id: 3, ..link_flow(0, 3, 0) });
+    rig.send(Flow {
+        echo: true,
+        next_outgoing_id: 3,
+        ..link_flow(0, 3, 0)
+    });
     rig.transfer(first(1, 3), "innocent");
     assert_eq!(
         rig.seen()[2..],
@@ -334,8 +548,15 @@ fn r2_6_5_after_our_error_detach_what_is_in_flight_is_dropped() {
             "transfer(3 first last \"innocent\")",
         ]
     );
-    assert_eq!(rig.out(), ["detach(0 closed amqp:link:transfer-limit-exceeded)"]);
-    rig.send(Detach { handle: 0, closed: true, error: None });
+    assert_eq!(
+        rig.out(),
+        ["detach(0 closed amqp:link:transfer-limit-exceeded)"]
+    );
+    rig.send(Detach {
+        handle: 0,
+        closed: true,
+        error: None,
+    });
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
 }
 
@@ -345,33 +566,76 @@ fn an_attach_that_the_caller_leaves_open_is_answered_whatever_comes() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Leave;
     rig.send(sender("a", 0));
-    rig.send(Detach { handle: 0, closed: true, error: None });
+    rig.send(Detach {
+        handle: 0,
+        closed: true,
+        error: None,
+    });
     assert_eq!(rig.seen(), ["attach(a Receiver)", "detached(closed -)"]);
-    assert_eq!(rig.out(), ["attach(a Receiver no source no target)", "detach(0 closed -)"]);
+    assert_eq!(
+        rig.out(),
+        [
+            "attach(a Receiver no source no target)",
+            "detach(0 closed -)"
+        ]
+    );
     // Accepted after the peer's detach.
     rig.answer = false;
     rig.send(sender("a", 0));
-    rig.send(Detach { handle: 0, closed: true, error: None });
-    assert_eq!(rig.conn.accept_link(rig.links[1], &LinkReply::default()), Err(Misuse::WrongState));
+    rig.send(Detach {
+        handle: 0,
+        closed: true,
+        error: None,
+    });
+    assert_eq!(
+        rig.conn.accept_link(rig.links[1], &LinkReply::default()),
+        Err(Misuse::WrongState)
+    );
     rig.conn.detach(rig.links[1], true, None).unwrap();
     rig.out();
     // A transfer without credit.
     rig.seen();
     rig.send(sender("b", 0));
     rig.transfer(first(0, 0), "x");
-    assert_eq!(rig.seen(), ["attach(b Receiver)", "link failed(amqp:link:transfer-limit-exceeded)"]);
+    assert_eq!(
+        rig.seen(),
+        [
+            "attach(b Receiver)",
+            "link failed(amqp:link:transfer-limit-exceeded)"
+        ]
+    );
     assert_eq!(
         rig.out(),
-        ["attach(b Receiver no source no target)", "detach(0 closed amqp:link:transfer-limit-exceeded)"]
+        [
+            "attach(b Receiver no source no target)",
+            "detach(0 closed amqp:link:transfer-limit-exceeded)"
+        ]
     );
     // Stolen.
     rig.send(sender("c", 1));
     rig.send(sender("c", 2));
-    assert_eq!(rig.out(), ["attach(c Receiver no source no target)", "detach(1 closed amqp:link:stolen)"]);
-    assert_eq!(rig.conn.accept_link(rig.links[3], &LinkReply::default()), Err(Misuse::NoLink));
-    rig.conn.accept_link(rig.links[4], &rig.reply.clone()).unwrap();
-    assert_eq!(rig.conn.accept_link(rig.links[4], &rig.reply.clone()), Err(Misuse::WrongState));
-    assert_eq!(rig.conn.refuse_link(rig.links[4], &Error::default()), Err(Misuse::WrongState));
+    assert_eq!(
+        rig.out(),
+        [
+            "attach(c Receiver no source no target)",
+            "detach(1 closed amqp:link:stolen)"
+        ]
+    );
+    assert_eq!(
+        rig.conn.accept_link(rig.links[3], &LinkReply::default()),
+        Err(Misuse::NoLink)
+    );
+    rig.conn
+        .accept_link(rig.links[4], &rig.reply.clone())
+        .unwrap();
+    assert_eq!(
+        rig.conn.accept_link(rig.links[4], &rig.reply.clone()),
+        Err(Misuse::WrongState)
+    );
+    assert_eq!(
+        rig.conn.refuse_link(rig.links[4], &Error::default()),
+        Err(Misuse::WrongState)
+    );
 }
 
 #[test]
@@ -379,31 +643,64 @@ fn a_client_names_a_link_once_and_detaches_before_the_answer() {
     let mut rig = Rig::client();
     let session = rig.sessions[0];
     let link = rig.conn.attach(session, &sender("s", 0), 0).unwrap();
-    assert_eq!(rig.conn.attach(session, &sender("s", 0), 0), Err(Misuse::NameInUse));
+    assert_eq!(
+        rig.conn.attach(session, &sender("s", 0), 0),
+        Err(Misuse::NameInUse)
+    );
     rig.conn.detach(link, true, None).unwrap();
-    assert_eq!(rig.conn.attach(session, &sender("s", 0), 0), Err(Misuse::NameInUse));
+    assert_eq!(
+        rig.conn.attach(session, &sender("s", 0), 0),
+        Err(Misuse::NameInUse)
+    );
     rig.feed(&perform(5, receiver("s", 3)));
     assert_eq!(rig.seen(), [""; 0]);
     rig.feed(&perform(5, link_flow(3, 0, 10)));
-    rig.feed(&perform(5, Detach { handle: 3, closed: true, error: None }));
+    rig.feed(&perform(
+        5,
+        Detach {
+            handle: 3,
+            closed: true,
+            error: None,
+        },
+    ));
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
     rig.conn.attach(session, &sender("s", 0), 0).unwrap();
-    assert_eq!(rig.out(), ["attach(s Sender from 0)", "detach(0 closed -)", "attach(s Sender from 0)"]);
+    assert_eq!(
+        rig.out(),
+        [
+            "attach(s Sender from 0)",
+            "detach(0 closed -)",
+            "attach(s Sender from 0)"
+        ]
+    );
 }
 
 #[test]
 fn r2_8_17_a_performative_that_fits_no_frame_ends_the_session() {
-    let open = Open { container_id: "p", max_frame_size: 512, ..Open::default() };
+    let open = Open {
+        container_id: "p",
+        max_frame_size: 512,
+        ..Open::default()
+    };
     let mut rig = Rig::server_with(config(), open);
     rig.on_attach = OnAttach::Leave;
     rig.send(sender("in", 0));
     let long: &'static str = Box::leak("x".repeat(600).into_boxed_str());
-    let reply = LinkReply { target: target(long), ..LinkReply::default() };
-    assert_eq!(rig.conn.accept_link(rig.links[0], &reply), Err(Misuse::FrameTooSmall));
+    let reply = LinkReply {
+        target: target(long),
+        ..LinkReply::default()
+    };
+    assert_eq!(
+        rig.conn.accept_link(rig.links[0], &reply),
+        Err(Misuse::FrameTooSmall)
+    );
     assert_eq!(rig.out(), ["end(amqp:session:frame-size-too-small)"]);
     rig.seen();
     rig.feed(&[]);
-    assert_eq!(rig.seen(), ["session failed(amqp:session:frame-size-too-small)"]);
+    assert_eq!(
+        rig.seen(),
+        ["session failed(amqp:session:frame-size-too-small)"]
+    );
 }
 
 #[test]
@@ -417,9 +714,18 @@ fn commands_on_links_of_the_wrong_kind_change_nothing() {
     assert_eq!(rig.conn.drain(output), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.drained(input), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.set_available(input, 1), Err(Misuse::WrongRole));
-    assert_eq!(rig.conn.send(input, &SendParams::default(), &[]), Err(Misuse::WrongRole));
-    assert_eq!(rig.conn.send(output, &SendParams::default(), &[]), Err(Misuse::NotSendable));
-    assert_eq!(rig.conn.send_chunk(output, Piece::Copy(b"x"), true), Err(Misuse::WrongState));
+    assert_eq!(
+        rig.conn.send(input, &SendParams::default(), &[]),
+        Err(Misuse::WrongRole)
+    );
+    assert_eq!(
+        rig.conn.send(output, &SendParams::default(), &[]),
+        Err(Misuse::NotSendable)
+    );
+    assert_eq!(
+        rig.conn.send_chunk(output, Piece::Copy(b"x"), true),
+        Err(Misuse::WrongState)
+    );
     assert_eq!(rig.conn.abort_delivery(output), Err(Misuse::WrongState));
     assert_eq!(rig.conn.settle_incoming(input, 5, None, true), Ok(false));
     assert_eq!(rig.conn.settle_outgoing(rig.sessions[0], 5), Ok(false));

@@ -36,11 +36,41 @@ impl Draw {
 }
 
 const LINKS: [(&str, usize, Role, SenderSettleMode, ReceiverSettleMode); 5] = [
-    ("a", 0, Role::Sender, SenderSettleMode::Mixed, ReceiverSettleMode::First),
-    ("b", 0, Role::Receiver, SenderSettleMode::Unsettled, ReceiverSettleMode::Second),
-    ("c", 1, Role::Sender, SenderSettleMode::Unsettled, ReceiverSettleMode::Second),
-    ("d", 1, Role::Receiver, SenderSettleMode::Settled, ReceiverSettleMode::First),
-    ("e", 1, Role::Receiver, SenderSettleMode::Mixed, ReceiverSettleMode::First),
+    (
+        "a",
+        0,
+        Role::Sender,
+        SenderSettleMode::Mixed,
+        ReceiverSettleMode::First,
+    ),
+    (
+        "b",
+        0,
+        Role::Receiver,
+        SenderSettleMode::Unsettled,
+        ReceiverSettleMode::Second,
+    ),
+    (
+        "c",
+        1,
+        Role::Sender,
+        SenderSettleMode::Unsettled,
+        ReceiverSettleMode::Second,
+    ),
+    (
+        "d",
+        1,
+        Role::Receiver,
+        SenderSettleMode::Settled,
+        ReceiverSettleMode::First,
+    ),
+    (
+        "e",
+        1,
+        Role::Receiver,
+        SenderSettleMode::Mixed,
+        ReceiverSettleMode::First,
+    ),
 ];
 
 /// The result that must not depend on the split: for each link, its messages in order and their outcomes.
@@ -56,7 +86,9 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
     let mut todo: Vec<(usize, Vec<(u64, usize)>)> = Vec::new();
     let mut draw = Draw(seed | 1);
     for (index, _) in LINKS.iter().enumerate() {
-        let mine = (0..count).map(|_| (world.number(), draw.below(sizes) as usize)).collect::<Vec<_>>();
+        let mine = (0..count)
+            .map(|_| (world.number(), draw.below(sizes) as usize))
+            .collect::<Vec<_>>();
         todo.push((index, mine.into_iter().rev().collect()));
     }
     let mut cutter = Draw(match cut {
@@ -70,7 +102,9 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             let (name, _, role, ..) = LINKS[*index];
             let side = world.side(role == Role::Receiver);
             for _ in 0..4 {
-                let Some((number, len)) = mine.last().copied() else { break };
+                let Some((number, len)) = mine.last().copied() else {
+                    break;
+                };
                 let busy = side.ends.get(name).is_some_and(|end| end.stream.is_some());
                 if busy {
                     moved |= side.chunk(name, 700);
@@ -106,7 +140,11 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
                 }
                 // The outcome depends on the message, not on the timing.
                 while let Some((id, _)) = side.ends[&name].waiting.iter().find(|(_, told)| !told) {
-                    let at = side.ends[&name].waiting.iter().position(|w| w.0 == *id).unwrap();
+                    let at = side.ends[&name]
+                        .waiting
+                        .iter()
+                        .position(|w| w.0 == *id)
+                        .unwrap();
                     let unanswered = side.ends[&name].got.len();
                     side.settle(&name, at, unanswered);
                 }
@@ -148,8 +186,11 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
     world.check_agreement();
     let mut result = Vec::new();
     for (name, _, role, ..) in LINKS {
-        let (sender, receiver) =
-            if role == Role::Sender { (&world.client, &world.server) } else { (&world.server, &world.client) };
+        let (sender, receiver) = if role == Role::Sender {
+            (&world.client, &world.server)
+        } else {
+            (&world.server, &world.client)
+        };
         let (sender, receiver) = (&sender.ends[name], &receiver.ends[name]);
         assert_eq!(sender.sent, receiver.got, "all of {name}, once, in order");
         assert!(
@@ -158,7 +199,11 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             sender.out,
             receiver.waiting
         );
-        let outcomes = sender.outcomes.iter().map(|(number, outcome)| (*number, format!("{outcome:?}"))).collect();
+        let outcomes = sender
+            .outcomes
+            .iter()
+            .map(|(number, outcome)| (*number, format!("{outcome:?}")))
+            .collect();
         result.push((name.to_owned(), receiver.got.clone(), outcomes));
     }
     (result, world.client.bytes_out, world.server.bytes_out)
@@ -167,14 +212,27 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
 /// Returns the part that must be equal across runs: the order of the messages. Outcomes are drawn on arrival and so
 /// depend on the turns; they are compared between the two ends within a run.
 fn order(result: &Result) -> Vec<(String, Vec<u64>)> {
-    result.iter().map(|(name, got, _)| (name.clone(), got.clone())).collect()
+    result
+        .iter()
+        .map(|(name, got, _)| (name.clone(), got.clone()))
+        .collect()
 }
 
 #[test]
 fn thousands_of_messages_arrive_once_and_in_order_however_the_bytes_are_cut() {
     let (whole, ..) = run(600, 42, 2000, Cut::Whole);
-    assert_eq!(whole.iter().map(|(_, got, _)| got.len()).sum::<usize>(), 3000);
-    for cut in [Cut::Every(1), Cut::Every(7), Cut::Every(4096), Cut::Random(1), Cut::Random(2), Cut::Random(3)] {
+    assert_eq!(
+        whole.iter().map(|(_, got, _)| got.len()).sum::<usize>(),
+        3000
+    );
+    for cut in [
+        Cut::Every(1),
+        Cut::Every(7),
+        Cut::Every(4096),
+        Cut::Random(1),
+        Cut::Random(2),
+        Cut::Random(3),
+    ] {
         let (result, ..) = run(600, 42, 2000, cut);
         assert_eq!(order(&result), order(&whole), "{cut:?}");
     }
@@ -195,5 +253,8 @@ fn every_byte_may_be_the_last_of_a_read() {
 
 #[test]
 fn the_same_run_twice_gives_the_same_bytes() {
-    assert_eq!(run(100, 9, 1500, Cut::Random(5)), run(100, 9, 1500, Cut::Random(5)));
+    assert_eq!(
+        run(100, 9, 1500, Cut::Random(5)),
+        run(100, 9, 1500, Cut::Random(5))
+    );
 }

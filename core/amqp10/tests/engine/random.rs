@@ -8,18 +8,65 @@ use crate::world::*;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Attach { server: bool, session: usize, link: usize, sender: bool, snd: u8, rcv: bool },
-    Detach { server: bool, link: usize, closed: bool },
-    Grant { server: bool, link: usize, credit: u32 },
-    Drain { server: bool, link: usize },
-    Drained { server: bool, link: usize },
-    Send { server: bool, link: usize, len: usize, settled: bool },
-    Stream { server: bool, link: usize, len: usize },
-    Chunk { server: bool, link: usize, len: usize },
-    Abort { server: bool, link: usize },
-    Settle { server: bool, link: usize, nth: usize, what: usize },
-    Flush { server: bool },
-    Pump { server: bool, bytes: usize },
+    Attach {
+        server: bool,
+        session: usize,
+        link: usize,
+        sender: bool,
+        snd: u8,
+        rcv: bool,
+    },
+    Detach {
+        server: bool,
+        link: usize,
+        closed: bool,
+    },
+    Grant {
+        server: bool,
+        link: usize,
+        credit: u32,
+    },
+    Drain {
+        server: bool,
+        link: usize,
+    },
+    Drained {
+        server: bool,
+        link: usize,
+    },
+    Send {
+        server: bool,
+        link: usize,
+        len: usize,
+        settled: bool,
+    },
+    Stream {
+        server: bool,
+        link: usize,
+        len: usize,
+    },
+    Chunk {
+        server: bool,
+        link: usize,
+        len: usize,
+    },
+    Abort {
+        server: bool,
+        link: usize,
+    },
+    Settle {
+        server: bool,
+        link: usize,
+        nth: usize,
+        what: usize,
+    },
+    Flush {
+        server: bool,
+    },
+    Pump {
+        server: bool,
+        bytes: usize,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -48,24 +95,52 @@ const NAMES: [&str; 4] = ["w", "x", "y", "z"];
 
 fn apply(world: &mut World, step: &Step) {
     match *step {
-        Step::Attach { server, session, link, sender, snd, rcv } => {
+        Step::Attach {
+            server,
+            session,
+            link,
+            sender,
+            snd,
+            rcv,
+        } => {
             let name = NAMES[link];
             // Legal: neither side has a link of that name, under either role, nor is one on its way.
-            let taken = world.client.ends.contains_key(name) || world.server.ends.contains_key(name);
+            let taken =
+                world.client.ends.contains_key(name) || world.server.ends.contains_key(name);
             if taken || world.server.sessions.len() < 2 {
                 return;
             }
             let role = if sender { Role::Sender } else { Role::Receiver };
-            let snd =
-                [SenderSettleMode::Mixed, SenderSettleMode::Unsettled, SenderSettleMode::Settled][usize::from(snd)];
-            let rcv = if rcv { ReceiverSettleMode::Second } else { ReceiverSettleMode::First };
+            let snd = [
+                SenderSettleMode::Mixed,
+                SenderSettleMode::Unsettled,
+                SenderSettleMode::Settled,
+            ][usize::from(snd)];
+            let rcv = if rcv {
+                ReceiverSettleMode::Second
+            } else {
+                ReceiverSettleMode::First
+            };
             world.side(server).attach(session, name, role, snd, rcv);
         }
-        Step::Detach { server, link, closed } => world.side(server).detach(NAMES[link], closed),
-        Step::Grant { server, link, credit } => world.side(server).grant(NAMES[link], credit),
+        Step::Detach {
+            server,
+            link,
+            closed,
+        } => world.side(server).detach(NAMES[link], closed),
+        Step::Grant {
+            server,
+            link,
+            credit,
+        } => world.side(server).grant(NAMES[link], credit),
         Step::Drain { server, link } => world.side(server).drain(NAMES[link]),
         Step::Drained { server, link } => world.side(server).drained(NAMES[link]),
-        Step::Send { server, link, len, settled } => {
+        Step::Send {
+            server,
+            link,
+            len,
+            settled,
+        } => {
             let number = world.number();
             world.side(server).send(NAMES[link], number, len, settled);
         }
@@ -77,7 +152,12 @@ fn apply(world: &mut World, step: &Step) {
             world.side(server).chunk(NAMES[link], len);
         }
         Step::Abort { server, link } => world.side(server).abort(NAMES[link]),
-        Step::Settle { server, link, nth, what } => world.side(server).settle(NAMES[link], nth, what),
+        Step::Settle {
+            server,
+            link,
+            nth,
+            what,
+        } => world.side(server).settle(NAMES[link], nth, what),
         Step::Flush { server } => world.side(server).flush(),
         Step::Pump { server, bytes } => {
             world.pump(server, bytes);
@@ -95,8 +175,16 @@ fn finish(world: &mut World) {
                 let side = world.side(server);
                 moved |= side.chunk(name, usize::MAX);
                 side.drained(name);
-                while side.ends.get(name).is_some_and(|end| end.attached && end.waiting.iter().any(|(_, told)| !told)) {
-                    let at = side.ends[name].waiting.iter().position(|(_, told)| !told).unwrap();
+                while side
+                    .ends
+                    .get(name)
+                    .is_some_and(|end| end.attached && end.waiting.iter().any(|(_, told)| !told))
+                {
+                    let at = side.ends[name]
+                        .waiting
+                        .iter()
+                        .position(|(_, told)| !told)
+                        .unwrap();
                     side.settle(name, at, 0);
                     moved = true;
                 }

@@ -64,7 +64,11 @@ pub(crate) fn message(number: u64, len: usize) -> Vec<u8> {
 fn number_of(bytes: &[u8]) -> u64 {
     let number = u64::from_be_bytes(bytes[..8].try_into().unwrap());
     let len = u64::from_be_bytes(bytes[8..16].try_into().unwrap());
-    assert_eq!(bytes, message(number, len as usize), "a message arrived changed");
+    assert_eq!(
+        bytes,
+        message(number, len as usize),
+        "a message arrived changed"
+    );
     number
 }
 
@@ -104,7 +108,10 @@ impl Side {
             drained: 0,
         };
         self.names.insert(id, name.to_owned());
-        assert!(self.ends.insert(name.to_owned(), end).is_none(), "{name} is attached");
+        assert!(
+            self.ends.insert(name.to_owned(), end).is_none(),
+            "{name} is attached"
+        );
     }
 
     fn remove(&mut self, link: LinkId) {
@@ -127,8 +134,14 @@ impl Side {
             role,
             snd_settle_mode: snd,
             rcv_settle_mode: rcv,
-            source: Some(Source { address: Some("a"), ..Source::default() }),
-            target: Some(AttachTarget::Target(Target { address: Some("b"), ..Target::default() })),
+            source: Some(Source {
+                address: Some("a"),
+                ..Source::default()
+            }),
+            target: Some(AttachTarget::Target(Target {
+                address: Some("b"),
+                ..Target::default()
+            })),
             ..Attach::default()
         };
         let id = self.conn.attach(session, &attach, 0).unwrap();
@@ -136,7 +149,9 @@ impl Side {
     }
 
     pub(crate) fn detach(&mut self, name: &str, closed: bool) {
-        let Some(end) = self.ends.get_mut(name) else { return };
+        let Some(end) = self.ends.get_mut(name) else {
+            return;
+        };
         if end.attached {
             end.attached = false;
             let (id, session) = (end.id, end.session);
@@ -148,7 +163,10 @@ impl Side {
     /// Reads all of these bytes.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         let mut partial = std::mem::take(&mut self.partial);
-        let mut input = Input { partial: &mut partial, fresh: bytes };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh: bytes,
+        };
         while let Some(event) = self.conn.next(&mut input, 0).expect("no fault") {
             self.handle(event);
         }
@@ -159,9 +177,17 @@ impl Side {
     fn handle(&mut self, event: Event<'_>) {
         match event {
             Event::Opened(_) => {
-                let _ = self.conn.open(&Open { container_id: "server", ..Open::default() }, 0);
+                let _ = self.conn.open(
+                    &Open {
+                        container_id: "server",
+                        ..Open::default()
+                    },
+                    0,
+                );
             }
-            Event::SessionBegun { session, by_peer, .. } => {
+            Event::SessionBegun {
+                session, by_peer, ..
+            } => {
                 if by_peer {
                     self.sessions.push(session);
                 }
@@ -174,12 +200,22 @@ impl Side {
                         end.attached = true;
                     }
                 } else {
-                    let reply = LinkReply { source: peer.source, target: peer.target, ..LinkReply::default() };
+                    let reply = LinkReply {
+                        source: peer.source,
+                        target: peer.target,
+                        ..LinkReply::default()
+                    };
                     self.conn.accept_link(attach.link, &reply).unwrap();
                     self.add(peer.name, attach.link, attach.role, attach.session, true);
                 }
             }
-            Event::Detached { link, closed, answered, midway, .. } => {
+            Event::Detached {
+                link,
+                closed,
+                answered,
+                midway,
+                ..
+            } => {
                 if let Some(end) = self.end_of(link) {
                     assert_eq!(midway, end.open.take().is_some() && !answered);
                     let session = end.session;
@@ -190,7 +226,12 @@ impl Side {
                 }
                 self.remove(link);
             }
-            Event::Credit { link, drain, credit, .. } => {
+            Event::Credit {
+                link,
+                drain,
+                credit,
+                ..
+            } => {
                 assert_eq!(credit, self.conn.credit(link));
                 if let Some(end) = self.end_of(link) {
                     end.drain = drain;
@@ -208,10 +249,17 @@ impl Side {
                 }
             }
             Event::Transfer(t) => {
-                let (aborted, last, settled, id, payload) =
-                    (t.aborted, t.last, t.settled, t.delivery_id, t.payload.to_vec());
+                let (aborted, last, settled, id, payload) = (
+                    t.aborted,
+                    t.last,
+                    t.settled,
+                    t.delivery_id,
+                    t.payload.to_vec(),
+                );
                 let first = t.first;
-                let end = self.end_of(t.link).expect("a transfer only on a link that is known");
+                let end = self
+                    .end_of(t.link)
+                    .expect("a transfer only on a link that is known");
                 assert_eq!(first, end.open.is_none());
                 let mut bytes = end.open.take().unwrap_or_default();
                 bytes.extend_from_slice(&payload);
@@ -229,15 +277,23 @@ impl Side {
                 self.conn.take_outcomes(&mut outcomes);
                 for outcome in outcomes {
                     assert!(outcome.settled || ours);
-                    let Some(end) = self.end_of(outcome.link) else { continue };
+                    let Some(end) = self.end_of(outcome.link) else {
+                        continue;
+                    };
                     if !ours {
-                        let at =
-                            end.waiting.iter().position(|(id, _)| *id == outcome.delivery_id).expect("was unsettled");
+                        let at = end
+                            .waiting
+                            .iter()
+                            .position(|(id, _)| *id == outcome.delivery_id)
+                            .expect("was unsettled");
                         end.waiting.remove(at);
                     } else if outcome.settled {
                         let known = end.out.remove(&outcome.token).expect("was unsettled");
                         assert_eq!(outcome.repeated, known.is_some());
-                        assert!(known.is_none_or(|known| known == outcome.state), "a terminal state is final");
+                        assert!(
+                            known.is_none_or(|known| known == outcome.state),
+                            "a terminal state is final"
+                        );
                         end.outcomes.insert(outcome.token, outcome.state);
                     } else {
                         let known = end.out.get_mut(&outcome.token).expect("was unsettled");
@@ -297,7 +353,11 @@ impl Side {
 
     /// Sends a whole message, if the link is sendable.
     pub(crate) fn send(&mut self, name: &str, number: u64, len: usize, settled: bool) -> bool {
-        let Some(end) = self.ends.get_mut(name).filter(|end| end.role == Role::Sender && end.attached) else {
+        let Some(end) = self
+            .ends
+            .get_mut(name)
+            .filter(|end| end.role == Role::Sender && end.attached)
+        else {
             return false;
         };
         let bytes = message(number, len);
@@ -309,9 +369,19 @@ impl Side {
             SenderSettleMode::Unsettled => false,
             SenderSettleMode::Mixed => settled,
         };
-        let params = SendParams { token: number, settled, ..SendParams::default() };
+        let params = SendParams {
+            token: number,
+            settled,
+            ..SendParams::default()
+        };
         let shared = bytes::Bytes::copy_from_slice(&bytes[16..]);
-        self.conn.send(end.id, &params, &[Piece::Copy(&bytes[..16]), Piece::Share(&shared)]).unwrap();
+        self.conn
+            .send(
+                end.id,
+                &params,
+                &[Piece::Copy(&bytes[..16]), Piece::Share(&shared)],
+            )
+            .unwrap();
         end.sent.push(number);
         if !settled {
             end.out.insert(number, None);
@@ -321,11 +391,19 @@ impl Side {
 
     /// Begins a chunked message, if the link is sendable.
     pub(crate) fn begin_stream(&mut self, name: &str, number: u64, len: usize) -> bool {
-        let Some(end) = self.ends.get_mut(name).filter(|end| end.role == Role::Sender && end.attached) else {
+        let Some(end) = self
+            .ends
+            .get_mut(name)
+            .filter(|end| end.role == Role::Sender && end.attached)
+        else {
             return false;
         };
         let settled = self.conn.settle_modes(end.id).unwrap().0 == SenderSettleMode::Settled;
-        let params = SendParams { token: number, settled, ..SendParams::default() };
+        let params = SendParams {
+            token: number,
+            settled,
+            ..SendParams::default()
+        };
         if self.conn.begin_delivery(end.id, &params).is_err() {
             return false;
         }
@@ -339,11 +417,18 @@ impl Side {
 
     /// Sends up to `n` more bytes of a chunked message. Returns whether it made progress.
     pub(crate) fn chunk(&mut self, name: &str, n: usize) -> bool {
-        let Some(end) = self.ends.get_mut(name).filter(|end| end.attached) else { return false };
-        let Some((_, left)) = &mut end.stream else { return false };
+        let Some(end) = self.ends.get_mut(name).filter(|end| end.attached) else {
+            return false;
+        };
+        let Some((_, left)) = &mut end.stream else {
+            return false;
+        };
         let bytes: Vec<u8> = left.iter().copied().take(n).collect();
         let last = bytes.len() == left.len();
-        let sent = self.conn.send_chunk(end.id, Piece::Copy(&bytes), last).unwrap();
+        let sent = self
+            .conn
+            .send_chunk(end.id, Piece::Copy(&bytes), last)
+            .unwrap();
         left.drain(..sent.consumed);
         if sent.done {
             assert!(left.is_empty());
@@ -364,10 +449,19 @@ impl Side {
 
     /// Settles the n-th delivery that waits on a link.
     pub(crate) fn settle(&mut self, name: &str, nth: usize, what: usize) {
-        let Some(end) = self.ends.get_mut(name).filter(|end| end.attached && !end.waiting.is_empty()) else { return };
+        let Some(end) = self
+            .ends
+            .get_mut(name)
+            .filter(|end| end.attached && !end.waiting.is_empty())
+        else {
+            return;
+        };
         let at = nth % end.waiting.len();
         let (id, told) = end.waiting[at];
-        let modified = Modified { delivery_failed: true, ..Modified::default() };
+        let modified = Modified {
+            delivery_failed: true,
+            ..Modified::default()
+        };
         let (word, state) = match what % 4 {
             0 | 1 => ("accepted", DeliveryState::Accepted),
             2 => ("released", DeliveryState::Released),
@@ -377,7 +471,11 @@ impl Side {
         if second && told {
             return;
         }
-        assert!(self.conn.settle_incoming(end.id, id, Some(&state), !second).unwrap());
+        assert!(
+            self.conn
+                .settle_incoming(end.id, id, Some(&state), !second)
+                .unwrap()
+        );
         end.sent_states.insert(id, word);
         if second {
             end.waiting[at].1 = true;
@@ -390,7 +488,10 @@ impl Side {
 impl World {
     /// Both open, with two sessions begun by the client.
     pub(crate) fn new(client_frame: u32, server_frame: u32, window: u32) -> Self {
-        let limits = |frame_bytes| Limits { frame_bytes, ..Limits::default() };
+        let limits = |frame_bytes| Limits {
+            frame_bytes,
+            ..Limits::default()
+        };
         let client = Connection::client(
             ClientConfig {
                 container_id: "client".into(),
@@ -413,8 +514,22 @@ impl World {
             },
             0,
         );
-        let mut world = Self { client: Side::new(client), server: Side::new(server), next_message: 0 };
-        world.client.conn.open(&Open { container_id: "client", ..Open::default() }, 0).unwrap();
+        let mut world = Self {
+            client: Side::new(client),
+            server: Side::new(server),
+            next_message: 0,
+        };
+        world
+            .client
+            .conn
+            .open(
+                &Open {
+                    container_id: "client",
+                    ..Open::default()
+                },
+                0,
+            )
+            .unwrap();
         for _ in 0..2 {
             let session = world.client.conn.begin(0).unwrap();
             world.client.sessions.push(session);
@@ -428,13 +543,20 @@ impl World {
     }
 
     pub(crate) fn side(&mut self, server: bool) -> &mut Side {
-        if server { &mut self.server } else { &mut self.client }
+        if server {
+            &mut self.server
+        } else {
+            &mut self.client
+        }
     }
 
     /// Moves up to `n` bytes from one side's wire to the other side. Returns whether there were any.
     pub(crate) fn pump(&mut self, from_server: bool, n: usize) -> bool {
-        let (from, to) =
-            if from_server { (&mut self.server, &mut self.client) } else { (&mut self.client, &mut self.server) };
+        let (from, to) = if from_server {
+            (&mut self.server, &mut self.client)
+        } else {
+            (&mut self.client, &mut self.server)
+        };
         let n = n.min(from.wire.len());
         let bytes: Vec<u8> = from.wire.drain(..n).collect();
         to.feed(&bytes);
@@ -463,14 +585,26 @@ impl World {
         );
         for (name, ours) in &self.client.ends {
             let theirs = &self.server.ends[name];
-            let of = |side: &Side, end: &End| (side.conn.delivery_count(end.id), side.conn.credit(end.id));
-            assert_eq!(of(&self.client, ours), of(&self.server, theirs), "delivery-count and credit of {name}");
+            let of = |side: &Side, end: &End| {
+                (side.conn.delivery_count(end.id), side.conn.credit(end.id))
+            };
+            assert_eq!(
+                of(&self.client, ours),
+                of(&self.server, theirs),
+                "delivery-count and credit of {name}"
+            );
         }
         for (ours, theirs) in self.client.sessions.iter().zip(&self.server.sessions) {
             for role in [Role::Sender, Role::Receiver] {
-                let other = if role == Role::Sender { Role::Receiver } else { Role::Sender };
-                let (mine, yours) =
-                    (self.client.conn.unsettled(*ours, role), self.server.conn.unsettled(*theirs, other));
+                let other = if role == Role::Sender {
+                    Role::Receiver
+                } else {
+                    Role::Sender
+                };
+                let (mine, yours) = (
+                    self.client.conn.unsettled(*ours, role),
+                    self.server.conn.unsettled(*theirs, other),
+                );
                 assert_eq!(mine, yours, "unsettled deliveries sent and received");
             }
         }

@@ -34,17 +34,27 @@ impl Executor<'_> {
             Command::QueueGet { name } => need(Right::Browse, name),
             Command::QueuePut { name, patch } => {
                 // Choosing where a queue's messages end up is a way to read them.
-                let redirect =
-                    |target| need_target(target).and(need(Right::Manage, name).or(need(Right::Receive, name)));
-                need(Right::Create, name).and_then(|()| patch.dead_letter.as_deref().map_or(Ok(()), redirect))
+                let redirect = |target| {
+                    need_target(target)
+                        .and(need(Right::Manage, name).or(need(Right::Receive, name)))
+                };
+                need(Right::Create, name)
+                    .and_then(|()| patch.dead_letter.as_deref().map_or(Ok(()), redirect))
             }
             Command::Settings(command) => self.authorize_settings(user, command),
             Command::QueueDelete { name, by: None, .. } => need(Right::Delete, name),
             // This may roll back the work of other users' branches.
-            Command::QueueDelete { name, by: Some(_), .. } => need(Right::Delete, name).and(need(Right::Manage, name)),
-            Command::QueuePurge { name, .. } | Command::QueueChange { name, .. } => need(Right::Manage, name),
+            Command::QueueDelete {
+                name, by: Some(_), ..
+            } => need(Right::Delete, name).and(need(Right::Manage, name)),
+            Command::QueuePurge { name, .. } | Command::QueueChange { name, .. } => {
+                need(Right::Manage, name)
+            }
             Command::QueueMove { from, to, .. } => need(Right::Manage, from).and(need_target(to)),
-            _ => Err(Error::new(ErrorKind::Unauthorized, "this command needs the role admin")),
+            _ => Err(Error::new(
+                ErrorKind::Unauthorized,
+                "this command needs the role admin",
+            )),
         };
         Ok(checked?)
     }
@@ -52,7 +62,11 @@ impl Executor<'_> {
     pub(super) fn need(&self, user: &Principal, right: Right, address: &str) -> Result<(), Error> {
         let name = self.topology.queue_name(address)?;
         // The rights on a subscription are those on its topic.
-        let subject = self.topology.directory().by_name(name.as_str()).map_or(name.as_str(), |queue| queue.address());
+        let subject = self
+            .topology
+            .directory()
+            .by_name(name.as_str())
+            .map_or(name.as_str(), |queue| queue.address());
         self.need_on(user, right, subject)
     }
 
@@ -74,20 +88,28 @@ impl Executor<'_> {
     fn may_see_temporary(&self, user: &Principal, name: &str) -> Option<bool> {
         let name = name.split_once("::").map_or(name, |(topic, _)| topic);
         Temporary::parse(name)?;
-        let id = QueueName::new(name).ok().and_then(|name| self.topology.temporary(&name));
-        let is_creator =
-            id.and_then(|id| self.topology.creator(id)).is_some_and(|creator| Some(creator) == user.user());
+        let id = QueueName::new(name)
+            .ok()
+            .and_then(|name| self.topology.temporary(&name));
+        let is_creator = id
+            .and_then(|id| self.topology.creator(id))
+            .is_some_and(|creator| Some(creator) == user.user());
         Some(is_creator || self.cx.access.role(user) == Some(Role::Admin))
     }
 
     /// The broker puts messages into a target on the user's behalf, and creates it if necessary.
     pub(super) fn need_target(&self, user: &Principal, address: &str) -> Result<(), Error> {
         self.need(user, Right::Send, address)?;
-        if self.find(address).is_ok() { Ok(()) } else { self.need(user, Right::Create, address) }
+        if self.find(address).is_ok() {
+            Ok(())
+        } else {
+            self.need(user, Right::Create, address)
+        }
     }
 
     /// Returns whether a user may see a queue's statistics, which any right allows.
     pub(super) fn is_visible(&self, user: &Principal, queue: &str) -> bool {
-        self.may_see_temporary(user, queue).unwrap_or_else(|| !self.cx.access.rights(user, queue).is_empty())
+        self.may_see_temporary(user, queue)
+            .unwrap_or_else(|| !self.cx.access.rights(user, queue).is_empty())
     }
 }

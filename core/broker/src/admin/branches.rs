@@ -1,7 +1,9 @@
 //! Commands about transactions: lists, contents, and heuristic decisions on in-doubt branches.
 
 use super::{Executor, Step, missing, queue_missing};
-use crate::command::{By, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport};
+use crate::command::{
+    By, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport,
+};
 use crate::transactions::OPERATORS;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_queue::PartItem;
@@ -26,15 +28,26 @@ impl Executor<'_> {
         self.transactions.home().branch(xid, self.cx.broker_ms())
     }
 
-    pub(super) fn list_branches(&self, mut after: Option<Xid>, states: &[State], limit: usize) -> TxPage {
+    pub(super) fn list_branches(
+        &self,
+        mut after: Option<Xid>,
+        states: &[State],
+        limit: usize,
+    ) -> TxPage {
         let mut transactions = Vec::new();
         for _ in 0..SCAN_CHUNKS {
-            let views = self.transactions.home().branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
+            let views =
+                self.transactions
+                    .home()
+                    .branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
             let is_last = views.len() < SCAN_CHUNK;
             for view in views {
                 let matches = states.is_empty() || states.contains(&view.state);
                 if matches && transactions.len() >= limit {
-                    return TxPage { transactions, next: after };
+                    return TxPage {
+                        transactions,
+                        next: after,
+                    };
                 }
                 after = view.xid.clone();
                 if matches {
@@ -42,25 +55,48 @@ impl Executor<'_> {
                 }
             }
             if is_last {
-                return TxPage { transactions, next: None };
+                return TxPage {
+                    transactions,
+                    next: None,
+                };
             }
         }
-        TxPage { transactions, next: after }
+        TxPage {
+            transactions,
+            next: after,
+        }
     }
 
     pub(super) fn list_locals(&self, limit: usize) -> TxPage {
-        let views = self.transactions.home().locals(None, limit, self.cx.broker_ms());
-        TxPage { transactions: views.into_iter().map(|view| self.transaction_report(view)).collect(), next: None }
+        let views = self
+            .transactions
+            .home()
+            .locals(None, limit, self.cx.broker_ms());
+        TxPage {
+            transactions: views
+                .into_iter()
+                .map(|view| self.transaction_report(view))
+                .collect(),
+            next: None,
+        }
     }
 
     pub(super) fn find_transaction(&self, txn: TxnId) -> TxPage {
         let view = self.transactions.home().view(txn, self.cx.broker_ms());
-        TxPage { transactions: view.into_iter().map(|view| self.transaction_report(view)).collect(), next: None }
+        TxPage {
+            transactions: view
+                .into_iter()
+                .map(|view| self.transaction_report(view))
+                .collect(),
+            next: None,
+        }
     }
 
     pub(super) fn show_branch(&self, xid: &Xid) -> Step {
         let view = self.branch(xid).ok_or_else(|| no_branch(xid))?;
-        Ok(Some(Reply::Transaction(Box::new(self.transaction_report(view)))))
+        Ok(Some(Reply::Transaction(Box::new(
+            self.transaction_report(view),
+        ))))
     }
 
     fn transaction_report(&self, mut view: View) -> TxReport {
@@ -68,32 +104,63 @@ impl Executor<'_> {
         if view.state.heuristic().is_some() {
             view.parts.clear();
         }
-        let name = |id: QueueId| self.topology.directory().by_id(id).map(|queue| queue.name.to_string());
-        let parts = view.parts.iter().map(|&(queue, part)| TxPart { queue, name: name(queue), part });
+        let name = |id: QueueId| {
+            self.topology
+                .directory()
+                .by_id(id)
+                .map(|queue| queue.name.to_string())
+        };
+        let parts = view.parts.iter().map(|&(queue, part)| TxPart {
+            queue,
+            name: name(queue),
+            part,
+        });
         let lost = view.lost.iter().map(|lost| TxLost {
             queue: lost.queue,
             name: name(lost.queue),
-            by: By { who: lost.who.clone(), reason: lost.reason.clone() },
+            by: By {
+                who: lost.who.clone(),
+                reason: lost.reason.clone(),
+            },
             wall_ms: lost.wall_ms,
         });
-        TxReport { parts: parts.collect(), lost: lost.collect(), view }
+        TxReport {
+            parts: parts.collect(),
+            lost: lost.collect(),
+            view,
+        }
     }
 
     pub(super) fn show_part(&self, txn: TxnId, id: QueueId, from: u64, limit: usize) -> Step {
-        let queue = self
-            .queues
-            .get(id)
-            .ok_or_else(|| queue_missing(format!("there is no queue with id {id}: it was deleted")))?;
-        let items = queue.part(txn, usize::try_from(from).unwrap_or(usize::MAX), limit.saturating_add(1));
+        let queue = self.queues.get(id).ok_or_else(|| {
+            queue_missing(format!("there is no queue with id {id}: it was deleted"))
+        })?;
+        let items = queue.part(
+            txn,
+            usize::try_from(from).unwrap_or(usize::MAX),
+            limit.saturating_add(1),
+        );
         let more = items.len() > limit;
         let messages = items.into_iter().take(limit).map(|item| {
             let (removes, head, length) = match item {
                 PartItem::Add { head, length } => (None, head, length),
-                PartItem::Remove { sequence, head, length } => (Some(sequence), head, length),
+                PartItem::Remove {
+                    sequence,
+                    head,
+                    length,
+                } => (Some(sequence), head, length),
             };
-            TxMessage { removes, length, priority: head.level(), persistent: head.persistent() }
+            TxMessage {
+                removes,
+                length,
+                priority: head.level(),
+                persistent: head.persistent(),
+            }
         });
-        Ok(Some(Reply::TxContents(TxContents { messages: messages.collect(), more })))
+        Ok(Some(Reply::TxContents(TxContents {
+            messages: messages.collect(),
+            more,
+        })))
     }
 
     pub(super) fn decide(&mut self, id: u64, xid: Xid, act: TxAct, mut by: By) -> Step {
@@ -111,15 +178,37 @@ impl Executor<'_> {
 
     pub(super) fn ask_home(&mut self, id: u64, xid: Xid, act: Act, By { who, reason }: By) {
         self.admin.last_question = self.admin.last_question.wrapping_add(1);
-        self.admin.questions.insert(self.admin.last_question, Question { id, xid: xid.clone(), act });
-        let to = ReplyTo { control: OPERATORS, question: self.admin.last_question };
-        self.transactions.submit(self.cx, self.queues, Input::Operate { to, xid, act, who, reason });
+        self.admin.questions.insert(
+            self.admin.last_question,
+            Question {
+                id,
+                xid: xid.clone(),
+                act,
+            },
+        );
+        let to = ReplyTo {
+            control: OPERATORS,
+            question: self.admin.last_question,
+        };
+        self.transactions.submit(
+            self.cx,
+            self.queues,
+            Input::Operate {
+                to,
+                xid,
+                act,
+                who,
+                reason,
+            },
+        );
     }
 
     pub(super) fn on_decided(&self, xid: &Xid, act: Act, code: Code) -> Step {
         match (code, self.branch(xid)) {
             (Code::Ok, view) => {
-                let branch = view.filter(|_| act != Act::Forget).map(|view| Box::new(self.transaction_report(view)));
+                let branch = view
+                    .filter(|_| act != Act::Forget)
+                    .map(|view| Box::new(self.transaction_report(view)));
                 Ok(Some(Reply::Decided { branch }))
             }
             (Code::NotThere, _) | (_, None) => Err(no_branch(xid)),
@@ -128,17 +217,25 @@ impl Executor<'_> {
     }
 
     pub(super) fn log_audit(&mut self, audit: &Audit) {
-        let parts = self.branch(&audit.xid).map_or(Vec::new(), |view| view.parts);
+        let parts = self
+            .branch(&audit.xid)
+            .map_or(Vec::new(), |view| view.parts);
         let adds: u64 = parts.iter().map(|(_, part)| part.adds).sum();
         let removes: u64 = parts.iter().map(|(_, part)| part.removes).sum();
-        let work = format!("{adds} messages added and {removes} removed in {} queues", parts.len());
+        let work = format!(
+            "{adds} messages added and {removes} removed in {} queues",
+            parts.len()
+        );
         let action = match audit.act {
             Act::Commit => format!("committed, with {work},"),
             Act::Rollback => format!("rolled back, with {work},"),
             Act::Forget => "forgotten".to_string(),
             Act::Force(queue) => format!("rolled back only in {}", self.describe(queue)),
         };
-        let text = format!("transaction {} {action} by operator {:?}: {:?}", audit.xid, audit.who, audit.reason);
+        let text = format!(
+            "transaction {} {action} by operator {:?}: {:?}",
+            audit.xid, audit.who, audit.reason
+        );
         self.cx.outbox.warn(text);
     }
 }
@@ -154,11 +251,14 @@ fn no_branch(xid: &Xid) -> Refusal {
 fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
     let state = branch.state.word();
     let (kind, code, problem) = match code {
-        Code::Invalid => {
-            (RefusalKind::Invalid, "reason-missing", "was not decided: a decision needs a name and a reason".into())
-        }
+        Code::Invalid => (
+            RefusalKind::Invalid,
+            "reason-missing",
+            "was not decided: a decision needs a name and a reason".into(),
+        ),
         Code::ResourceFailure => {
-            let problem = "may or may not be decided: the store has failed; check after the next start";
+            let problem =
+                "may or may not be decided: the store has failed; check after the next start";
             (RefusalKind::Unavailable, "store-failed", problem.into())
         }
         Code::ResourceError | Code::Retry => (
@@ -167,9 +267,12 @@ fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
             format!("is {state} and cannot be decided now ({code}); try again"),
         ),
         _ if branch.state.heuristic().is_some() => {
-            let by =
-                branch.decided.as_ref().map_or(String::new(), |audit| format!(" by {} ({})", audit.who, audit.reason));
-            let problem = format!("is {state} already{by}; forget it once its transaction manager knows the outcome");
+            let by = branch.decided.as_ref().map_or(String::new(), |audit| {
+                format!(" by {} ({})", audit.who, audit.reason)
+            });
+            let problem = format!(
+                "is {state} already{by}; forget it once its transaction manager knows the outcome"
+            );
             (RefusalKind::Conflict, "branch-decided", problem)
         }
         _ if branch.state == State::Prepared && act == Act::Forget => {
@@ -184,5 +287,9 @@ fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
             (RefusalKind::Conflict, "branch-not-in-doubt", problem)
         }
     };
-    Refusal { kind, code, detail: format!("branch {xid} {problem}") }
+    Refusal {
+        kind,
+        code,
+        detail: format!("branch {xid} {problem}"),
+    }
 }

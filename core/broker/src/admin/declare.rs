@@ -22,46 +22,85 @@ pub(super) enum AwaitingQueue {
 }
 
 impl Executor<'_> {
-    pub(super) fn put_queue(&mut self, id: u64, user: &Principal, name: &str, patch: QueuePatch) -> Step {
+    pub(super) fn put_queue(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        name: &str,
+        patch: QueuePatch,
+    ) -> Step {
         let limits = patch.limits.unwrap_or_default();
         // Beside a limit, `block` is only the default, and does not override an address rule.
-        let chosen = patch.limits.filter(|limits| limits.on_full != OnFull::Block || !limits.any());
+        let chosen = patch
+            .limits
+            .filter(|limits| limits.on_full != OnFull::Block || !limits.any());
         let dead_letter = match patch.dead_letter {
             // An address may be longer than a name.
-            Some(text) if QueueName::new(&text).is_err() => Some(self.topology.queue_name(&text)?.to_string()),
+            Some(text) if QueueName::new(&text).is_err() => {
+                Some(self.topology.queue_name(&text)?.to_string())
+            }
             other => other,
         };
         let values = [
-            ("default_durable", patch.default_durable.map(|durable| durable.to_string())),
-            ("max_deliveries", patch.max_deliveries.map(|limit| limit.to_string())),
+            (
+                "default_durable",
+                patch.default_durable.map(|durable| durable.to_string()),
+            ),
+            (
+                "max_deliveries",
+                patch.max_deliveries.map(|limit| limit.to_string()),
+            ),
             ("dead_letter", dead_letter),
-            ("max_messages", limits.max_messages.map(|limit| limit.to_string())),
+            (
+                "max_messages",
+                limits.max_messages.map(|limit| limit.to_string()),
+            ),
             ("max_bytes", limits.max_bytes.map(|limit| limit.to_string())),
             ("full", chosen.map(|limits| limits.on_full.as_str().into())),
         ];
         let mut own = PolicyPatch::default();
         for (setting, value) in values {
-            value.map_or(Ok(()), |value| own.set(setting, &value)).map_err(invalid)?;
+            value
+                .map_or(Ok(()), |value| own.set(setting, &value))
+                .map_err(invalid)?;
         }
         self.declare(id, user, name, &own)
     }
 
-    pub(super) fn declare(&mut self, id: u64, user: &Principal, name: &str, own: &PolicyPatch) -> Step {
+    pub(super) fn declare(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        name: &str,
+        own: &PolicyPatch,
+    ) -> Step {
         let name = self.topology.queue_name(name)?;
         let existing = self.topology.directory().by_name(name.as_str()).cloned();
-        let current = existing.as_ref().map(|queue| self.topology.own_settings(&self.cx.config, queue));
+        let current = existing
+            .as_ref()
+            .map(|queue| self.topology.own_settings(&self.cx.config, queue));
         let own = self.resolve_targets(own, &current.unwrap_or_default())?;
         if let Some(queue) = existing {
             return self.report_declared(id, &queue, &own, false);
         }
-        let new = self.topology.declare(self.cx, user, name, own.clone(), Waiter::Command(id))?;
-        self.admin.awaiting_queue.insert(id, AwaitingQueue::Declare { new, own });
+        let new = self
+            .topology
+            .declare(self.cx, user, name, own.clone(), Waiter::Command(id))?;
+        self.admin
+            .awaiting_queue
+            .insert(id, AwaitingQueue::Declare { new, own });
         Ok(None)
     }
 
-    pub(super) fn on_queue_created(&mut self, id: u64, result: Result<QueueDefinition, Error>) -> Step {
+    pub(super) fn on_queue_created(
+        &mut self,
+        id: u64,
+        result: Result<QueueDefinition, Error>,
+    ) -> Step {
         match (self.admin.awaiting_queue.remove(&id), result?) {
-            (Some(AwaitingQueue::Declare { new, own }), queue) => self.report_declared(id, &queue, &own, new),
+            (Some(AwaitingQueue::Declare { new, own }), queue) => {
+                self.report_declared(id, &queue, &own, new)
+            }
             (Some(AwaitingQueue::Topic), topic) => match self.report_topic(&topic.name, true)? {
                 Some(reply) if self.cx.network.cluster.is_some() => {
                     self.continue_when_defined(CommandStep::Reply(reply).of(id))
@@ -78,24 +117,40 @@ impl Executor<'_> {
         Ok(None)
     }
 
-    fn report_declared(&mut self, id: u64, queue: &QueueDefinition, own: &PolicyPatch, new: bool) -> Step {
+    fn report_declared(
+        &mut self,
+        id: u64,
+        queue: &QueueDefinition,
+        own: &PolicyPatch,
+        new: bool,
+    ) -> Step {
         let actual = self.topology.initial_policy(&self.cx.config, queue);
-        let mut wanted = self.topology.address_policy(&self.cx.config, queue.name.as_str());
+        let mut wanted = self
+            .topology
+            .address_policy(&self.cx.config, queue.name.as_str());
         // An address rule never deletes a declared queue.
         wanted.auto_delete = false;
         own.apply(&mut wanted);
         if *actual != wanted
-            && let Some(setting) =
-                PolicySetting::ALL.iter().find(|setting| setting.get(&actual) != setting.get(&wanted))
+            && let Some(setting) = PolicySetting::ALL
+                .iter()
+                .find(|setting| setting.get(&actual) != setting.get(&wanted))
         {
-            let [is, wanted] = [&*actual, &wanted].map(|policy| setting.get(policy).unwrap_or_else(|| "none".into()));
+            let [is, wanted] = [&*actual, &wanted]
+                .map(|policy| setting.get(policy).unwrap_or_else(|| "none".into()));
             let (name, field) = (&queue.name, setting.name);
-            let detail = format!("queue \"{name}\" exists with other settings: {field} is {is}, requested {wanted}");
+            let detail = format!(
+                "queue \"{name}\" exists with other settings: {field} is {is}, requested {wanted}"
+            );
             return Err(conflict("queue-exists", detail));
         }
         let (queue, report) = (queue.id, ReportAs::Created { new });
         if self.cx.must_propagate(queue) {
-            self.cx.when_propagated(queue, None, Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)));
+            self.cx.when_propagated(
+                queue,
+                None,
+                Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)),
+            );
             return Ok(None);
         }
         if new && self.cx.network.cluster.is_some() {

@@ -17,19 +17,50 @@ impl Executor<'_> {
     /// ready one.
     pub(super) fn explain(&mut self, id: u64, name: &str, sequence: Option<Sequence>) -> Step {
         let queue = self.find(name)?;
-        let subject = sequence.or_else(|| self.queues.lend(self.cx, queue, |queue, _, _| queue.first_ready())?);
-        let (from, below) = subject.map_or((0, 0), |sequence| (sequence, sequence.saturating_add(1)));
+        let subject = sequence.or_else(|| {
+            self.queues
+                .lend(self.cx, queue, |queue, _, _| queue.first_ready())?
+        });
+        let (from, below) =
+            subject.map_or((0, 0), |sequence| (sequence, sequence.saturating_add(1)));
         // The store may be the very thing that has failed, so it is read only if the answer depends on that.
         let is_known = sequence.is_none() && cause_for_all(self.local_queue(name)?).is_some();
         let content_bytes = if is_known { 0 } else { FIELDS_BYTES.into() };
-        let scan = Scan { from, below, states: State::ALL.into(), content_bytes, ..Scan::default() };
-        self.scan(id, name, &scan, if sequence.is_some() { Purpose::ExplainMessage } else { Purpose::ExplainQueue })
+        let scan = Scan {
+            from,
+            below,
+            states: State::ALL.into(),
+            content_bytes,
+            ..Scan::default()
+        };
+        self.scan(
+            id,
+            name,
+            &scan,
+            if sequence.is_some() {
+                Purpose::ExplainMessage
+            } else {
+                Purpose::ExplainQueue
+            },
+        )
     }
 
-    pub(super) fn diagnose_message(&self, queue: &Queue, mut slice: Slice) -> Result<Diagnosis, Refusal> {
+    pub(super) fn diagnose_message(
+        &self,
+        queue: &Queue,
+        mut slice: Slice,
+    ) -> Result<Diagnosis, Refusal> {
         let (is_dead_letter, message) = (has_dead_letter(&slice), slice.messages.pop());
-        let gone = || missing("message-not-found", format!("queue \"{}\" has no such message", queue.name()));
-        let cause = message.as_ref().and_then(|message| self.cause_of(queue, message)).ok_or_else(gone)?;
+        let gone = || {
+            missing(
+                "message-not-found",
+                format!("queue \"{}\" has no such message", queue.name()),
+            )
+        };
+        let cause = message
+            .as_ref()
+            .and_then(|message| self.cause_of(queue, message))
+            .ok_or_else(gone)?;
         Ok(Diagnosis {
             queue: slice.queue,
             message,
@@ -46,13 +77,27 @@ impl Executor<'_> {
             self.target_full(queue, Reason::Rejected),
             self.target_full(queue, Reason::Expired),
             queue.prepared().next().map(Cause::InDoubt),
-            queue.lane_of(None).map(|lane| Cause::Moving(outgoing_lane_id(lane))),
-            slice.messages.first().and_then(|message| cause_for_all(queue).or_else(|| self.cause_of(queue, message))),
+            queue
+                .lane_of(None)
+                .map(|lane| Cause::Moving(outgoing_lane_id(lane))),
+            slice
+                .messages
+                .first()
+                .and_then(|message| cause_for_all(queue).or_else(|| self.cause_of(queue, message))),
             queue.any_damaged().map(Cause::Damaged),
-            queue.longest_held().and_then(|entry| self.holder(&entry)).map(Cause::Held),
-            queue.transactions().find(|txn| queue.is_open(*txn)).map(Cause::InTransaction),
-            queue.next_due_ms().map(|due_ms| Cause::Scheduled(due_ms.saturating_sub(self.cx.broker_ms()))),
-            (queue.full().is_some() && queue.on_full() != OnFull::DropOldest).then_some(Cause::Full),
+            queue
+                .longest_held()
+                .and_then(|entry| self.holder(&entry))
+                .map(Cause::Held),
+            queue
+                .transactions()
+                .find(|txn| queue.is_open(*txn))
+                .map(Cause::InTransaction),
+            queue
+                .next_due_ms()
+                .map(|due_ms| Cause::Scheduled(due_ms.saturating_sub(self.cx.broker_ms()))),
+            (queue.full().is_some() && queue.on_full() != OnFull::DropOldest)
+                .then_some(Cause::Full),
         ];
         let mut causes = Vec::new();
         for cause in candidates.into_iter().flatten() {
@@ -61,7 +106,11 @@ impl Executor<'_> {
             }
         }
         if causes.is_empty() {
-            causes.push(if counters.depth + counters.staged == 0 { Cause::Empty } else { Cause::Delivering });
+            causes.push(if counters.depth + counters.staged == 0 {
+                Cause::Empty
+            } else {
+                Cause::Delivering
+            });
         }
         Diagnosis {
             is_dead_letter: has_dead_letter(&slice),
@@ -83,57 +132,103 @@ impl Executor<'_> {
             State::Available if queue.is_paused() => Some(Cause::Paused),
             State::Available => self.obstacle(queue, &entry, message),
             State::Acquired => self.holder(&entry).map(Cause::Held),
-            State::Scheduled if message.due_in_ms.is_some() => message.due_in_ms.map(Cause::Scheduled),
-            State::Scheduled => queue.leaves_for(&entry).and_then(|reason| self.target_full(queue, reason)),
-            State::Removing => queue.settled_in(entry.sequence).map(|txn| undecided(queue, txn)),
-            State::Moving => queue.lane_of(Some(entry.sequence)).map(|lane| Cause::Moving(outgoing_lane_id(lane))),
+            State::Scheduled if message.due_in_ms.is_some() => {
+                message.due_in_ms.map(Cause::Scheduled)
+            }
+            State::Scheduled => queue
+                .leaves_for(&entry)
+                .and_then(|reason| self.target_full(queue, reason)),
+            State::Removing => queue
+                .settled_in(entry.sequence)
+                .map(|txn| undecided(queue, txn)),
+            State::Moving => queue
+                .lane_of(Some(entry.sequence))
+                .map(|lane| Cause::Moving(outgoing_lane_id(lane))),
             State::Staged | State::Gone => None,
         };
         Some(cause.unwrap_or(Cause::Delivering))
     }
 
     /// Returns what keeps every consumer from getting a ready message, if anything does.
-    fn obstacle(&self, queue: &Queue, entry: &EntryView<'_>, message: &MessageReport) -> Option<Cause> {
-        if let Some(group) = message.stored().group().filter(|group| queue.group_peer(group).is_some()) {
+    fn obstacle(
+        &self,
+        queue: &Queue,
+        entry: &EntryView<'_>,
+        message: &MessageReport,
+    ) -> Option<Cause> {
+        if let Some(group) = message
+            .stored()
+            .group()
+            .filter(|group| queue.group_peer(group).is_some())
+        {
             return Some(Cause::GroupAtPeer(group));
         }
-        if let Some(gate) = Gate::of(queue).filter(|gate| gate.is_homed && Gate::blocks(queue, entry.sequence)) {
-            return Some(Cause::Home(gate.home.map(|home| crate::lanes::node_name(self.cx, home))));
+        if let Some(gate) =
+            Gate::of(queue).filter(|gate| gate.is_homed && Gate::blocks(queue, entry.sequence))
+        {
+            return Some(Cause::Home(
+                gate.home.map(|home| crate::lanes::node_name(self.cx, home)),
+            ));
         }
         if queue.consumer_ids().next().is_none() {
             return Some(Cause::NoConsumer);
         }
         let selector = |consumer| queue.consumer_options(consumer)?.selector.as_deref();
-        let selects = |consumer: &ConsumerId| selector(*consumer).is_none_or(|selector| message.matches(selector));
+        let selects = |consumer: &ConsumerId| {
+            selector(*consumer).is_none_or(|selector| message.matches(selector))
+        };
         let mut candidates: Vec<_> = queue.consumer_ids().filter(selects).collect();
         let Some(&first) = candidates.first() else {
-            let selectors = queue.consumer_ids().filter_map(selector).take(QUOTED_SELECTORS);
-            return Some(Cause::NoMatchingSelector(selectors.map(|selector| selector.text().into()).collect()));
+            let selectors = queue
+                .consumer_ids()
+                .filter_map(selector)
+                .take(QUOTED_SELECTORS);
+            return Some(Cause::NoMatchingSelector(
+                selectors.map(|selector| selector.text().into()).collect(),
+            ));
         };
         candidates.retain(|consumer| !queue.has_refused(*consumer, entry));
-        let Some(&willing) = candidates.first() else { return Some(Cause::Refused(self.link_id(first))) };
+        let Some(&willing) = candidates.first() else {
+            return Some(Cause::Refused(self.link_id(first)));
+        };
         candidates.retain(|consumer| queue.credit_of(*consumer) > 0);
         if let Some(exclusive) = queue.exclusive_consumer() {
-            return (!candidates.contains(&exclusive)).then(|| Cause::ExclusiveConsumer(self.link_id(exclusive)));
+            return (!candidates.contains(&exclusive))
+                .then(|| Cause::ExclusiveConsumer(self.link_id(exclusive)));
         }
         if let Some(group) = message.stored().group()
             && let Some(owner) = queue.group_owner(&group)
         {
-            return (!candidates.contains(&owner)).then(|| Cause::GroupOwner { group, owner: self.link_id(owner) });
+            return (!candidates.contains(&owner)).then(|| Cause::GroupOwner {
+                group,
+                owner: self.link_id(owner),
+            });
         }
         let oldest = queue.longest_held().and_then(|entry| self.holder(&entry));
-        candidates.is_empty().then(|| Cause::NoCredit { link: self.link_id(willing), oldest })
+        candidates.is_empty().then(|| Cause::NoCredit {
+            link: self.link_id(willing),
+            oldest,
+        })
     }
 
     fn link_id(&self, consumer: ConsumerId) -> ClientId {
-        self.queues.link_of(consumer).map(|link| link.id()).unwrap_or_default()
+        self.queues
+            .link_of(consumer)
+            .map(|link| link.id())
+            .unwrap_or_default()
     }
 
     fn target_full(&self, queue: &Queue, reason: Reason) -> Option<Cause> {
-        let waiting =
-            if reason == Reason::Expired { queue.waiting_for_expiry_queue() } else { queue.waiting_for_room() };
+        let waiting = if reason == Reason::Expired {
+            queue.waiting_for_expiry_queue()
+        } else {
+            queue.waiting_for_room()
+        };
         (waiting > 0).then(|| Cause::TargetFull {
-            target: self.topology.dead_letter_target(self.cx, queue.id(), reason).into(),
+            target: self
+                .topology
+                .dead_letter_target(self.cx, queue.id(), reason)
+                .into(),
             waiting,
         })
     }
@@ -141,14 +236,25 @@ impl Executor<'_> {
 
 /// Returns what holds back every ready message of a queue, whatever its content.
 fn cause_for_all(queue: &Queue) -> Option<Cause> {
-    let has_no_taker = queue.consumer_ids().next().is_none() && !queue.has_groups() && Gate::of(queue).is_none();
-    queue.is_paused().then_some(Cause::Paused).or(has_no_taker.then_some(Cause::NoConsumer))
+    let has_no_taker =
+        queue.consumer_ids().next().is_none() && !queue.has_groups() && Gate::of(queue).is_none();
+    queue
+        .is_paused()
+        .then_some(Cause::Paused)
+        .or(has_no_taker.then_some(Cause::NoConsumer))
 }
 
 fn undecided(queue: &Queue, txn: TxnId) -> Cause {
-    if queue.prepared().any(|prepared| prepared == txn) { Cause::InDoubt(txn) } else { Cause::InTransaction(txn) }
+    if queue.prepared().any(|prepared| prepared == txn) {
+        Cause::InDoubt(txn)
+    } else {
+        Cause::InTransaction(txn)
+    }
 }
 
 fn has_dead_letter(slice: &Slice) -> bool {
-    slice.messages.iter().any(|message| message.overlay.dead_letter.is_some())
+    slice
+        .messages
+        .iter()
+        .any(|message| message.overlay.dead_letter.is_some())
 }

@@ -24,12 +24,22 @@ pub(super) struct Forced {
 
 impl Executor<'_> {
     /// Registry only: rolls back the parts that `txns` have in `queue`, then runs `command` again.
-    pub(super) fn force(&mut self, id: u64, queue: QueueId, txns: &[TxnId], command: Command) -> Step {
+    pub(super) fn force(
+        &mut self,
+        id: u64,
+        queue: QueueId,
+        txns: &[TxnId],
+        command: Command,
+    ) -> Step {
         let xids: Vec<Xid> = txns
             .iter()
             .filter_map(|txn| self.transactions.home().view(*txn, self.cx.broker_ms()))
             .filter(|view| matches!(view.state, State::Prepared | State::Deciding))
-            .filter(|view| view.parts.iter().any(|(part_queue, _)| *part_queue == queue))
+            .filter(|view| {
+                view.parts
+                    .iter()
+                    .any(|(part_queue, _)| *part_queue == queue)
+            })
             .filter_map(|view| view.xid)
             .collect();
         let subject = self.describe(queue);
@@ -44,7 +54,9 @@ impl Executor<'_> {
             Command::QueuePurge { by, .. } => ("purged", by.clone()),
             other => unreachable!("only a deletion or a purge can be forced: {other:?}"),
         };
-        let Some(By { who, reason }) = by.filter(|by| !by.who.trim().is_empty() && !by.reason.trim().is_empty()) else {
+        let Some(By { who, reason }) =
+            by.filter(|by| !by.who.trim().is_empty() && !by.reason.trim().is_empty())
+        else {
             let named: Vec<String> = xids.iter().take(NAMED_XIDS).map(Xid::to_string).collect();
             let more = if xids.len() > NAMED_XIDS { ", …" } else { "" };
             let detail = format!(
@@ -56,10 +68,20 @@ impl Executor<'_> {
             return Err(conflict("queue-in-doubt", detail));
         };
         // The reason names the queue, which may be gone when an operator reads it.
-        let by = By { who, reason: format!("{subject} {action}: {reason}") };
-        self.admin
-            .forced
-            .insert(id, Forced { queue, command, unanswered: xids.len(), any_rolled_back: false, last_failure: None });
+        let by = By {
+            who,
+            reason: format!("{subject} {action}: {reason}"),
+        };
+        self.admin.forced.insert(
+            id,
+            Forced {
+                queue,
+                command,
+                unanswered: xids.len(),
+                any_rolled_back: false,
+                last_failure: None,
+            },
+        );
         for xid in xids {
             self.ask_home(id, xid, Act::Force(queue), by.clone());
         }
@@ -67,7 +89,9 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_forced(&mut self, id: u64, xid: Xid, code: Code) -> Step {
-        let Some(mut forced) = self.admin.forced.remove(&id) else { return Ok(None) };
+        let Some(mut forced) = self.admin.forced.remove(&id) else {
+            return Ok(None);
+        };
         forced.unanswered -= 1;
         match code {
             Code::Ok => forced.any_rolled_back = true,
@@ -78,14 +102,20 @@ impl Executor<'_> {
             return Ok(None);
         }
         // A branch that was decided meanwhile needs no force. Without any progress, a retry would loop forever.
-        if let Some((xid, code)) =
-            forced.last_failure.filter(|(_, code)| !forced.any_rolled_back && *code != Code::NotThere)
+        if let Some((xid, code)) = forced
+            .last_failure
+            .filter(|(_, code)| !forced.any_rolled_back && *code != Code::NotThere)
         {
-            let detail =
-                format!("cannot roll back the work of branch {xid} in {} ({code})", self.describe(forced.queue));
+            let detail = format!(
+                "cannot roll back the work of branch {xid} in {} ({code})",
+                self.describe(forced.queue)
+            );
             return Err(conflict("queue-in-doubt", detail));
         }
         // Mail keeps its order, so the rollbacks reach the queue first.
-        self.continue_on(self.cx.outbox.owner(forced.queue), CommandStep::Run(forced.command).of(id))
+        self.continue_on(
+            self.cx.outbox.owner(forced.queue),
+            CommandStep::Run(forced.command).of(id),
+        )
     }
 }

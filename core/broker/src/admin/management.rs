@@ -1,6 +1,8 @@
 //! Passes management requests between the API layers of two nodes. It runs on the registry.
 
-use crate::command::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkReply, NoResponse, Reply};
+use crate::command::{
+    MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkReply, NoResponse, Reply,
+};
 use crate::context::Context;
 use crate::mail::{CallError, Caller, MAX_CALL_BYTES, Service, ServiceEvent, hex};
 use bytes::Bytes;
@@ -25,26 +27,48 @@ impl Management {
         match command {
             ManagementCommand::Nodes => {
                 let names = Vec::from_iter(nodes(cx).keys().cloned());
-                let has_seeds = cx.network.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty());
+                let has_seeds = cx
+                    .network
+                    .cluster
+                    .as_ref()
+                    .is_some_and(|cluster| !cluster.seeds.is_empty());
                 let is_joining = has_seeds && names.is_empty() && !cx.members.is_complete;
                 reply(cx, id, ManagementReply::Nodes { names, is_joining });
             }
             ManagementCommand::Ask { payload, .. } if payload.len() > MAX_MANAGEMENT_BYTES => {
                 reply(cx, id, ManagementReply::Response(Err(NoResponse::TooLarge)));
             }
-            ManagementCommand::Ask { node, timeout_ms, payload } => match nodes(cx).get(&node) {
+            ManagementCommand::Ask {
+                node,
+                timeout_ms,
+                payload,
+            } => match nodes(cx).get(&node) {
                 Some(&node) => cx.call(node, Service::Management, id, timeout_ms, payload.into()),
                 None if node == cx.config.broker_name => {
-                    cx.call(cx.storage.broker_id(), Service::Management, id, timeout_ms, payload.into());
+                    cx.call(
+                        cx.storage.broker_id(),
+                        Service::Management,
+                        id,
+                        timeout_ms,
+                        payload.into(),
+                    );
                 }
-                None => reply(cx, id, ManagementReply::Response(Err(NoResponse::Unreachable))),
+                None => reply(
+                    cx,
+                    id,
+                    ManagementReply::Response(Err(NoResponse::Unreachable)),
+                ),
             },
             ManagementCommand::Accept => {
                 self.acceptor = Some(id);
                 self.hand_over(cx);
             }
             ManagementCommand::Respond(number, payload) => {
-                if let Some(caller) = self.callers.remove(&number).filter(|_| payload.len() <= MAX_MANAGEMENT_BYTES) {
+                if let Some(caller) = self
+                    .callers
+                    .remove(&number)
+                    .filter(|_| payload.len() <= MAX_MANAGEMENT_BYTES)
+                {
                     cx.respond(caller, payload.into());
                 }
                 reply(cx, id, ManagementReply::Sent);
@@ -54,7 +78,9 @@ impl Management {
 
     pub(crate) fn on_event(&mut self, cx: &mut Context, event: ServiceEvent) {
         match event {
-            ServiceEvent::Request(caller, _) if self.callers.len() >= MAX_REQUESTS => cx.respond(caller, Vec::new()),
+            ServiceEvent::Request(caller, _) if self.callers.len() >= MAX_REQUESTS => {
+                cx.respond(caller, Vec::new())
+            }
             ServiceEvent::Request(caller, payload) => {
                 self.last_number += 1;
                 self.callers.insert(self.last_number, caller);
@@ -86,15 +112,29 @@ impl Management {
 }
 
 fn reply(cx: &mut Context, id: u64, reply: ManagementReply) {
-    cx.outbox.reply(id, Reply::Network(NetworkReply::Management(reply)));
+    cx.outbox
+        .reply(id, Reply::Network(NetworkReply::Management(reply)));
 }
 
 /// Returns the other nodes by unique names.
 fn nodes(cx: &Context) -> SortedMap<String, BrokerId> {
     let others = &cx.members.others;
     let is_unique = |name: &str| {
-        !name.is_empty() && name != cx.config.broker_name && others.values().filter(|it| it.name == name).count() == 1
+        !name.is_empty()
+            && name != cx.config.broker_name
+            && others.values().filter(|it| it.name == name).count() == 1
     };
     let members = others.iter().filter(|_| cx.network.cluster.is_some());
-    members.map(|(&id, member)| (if is_unique(&member.name) { member.name.clone() } else { hex(id) }, id)).collect()
+    members
+        .map(|(&id, member)| {
+            (
+                if is_unique(&member.name) {
+                    member.name.clone()
+                } else {
+                    hex(id)
+                },
+                id,
+            )
+        })
+        .collect()
 }

@@ -33,25 +33,43 @@ impl Executor<'_> {
     ) -> Step {
         if let Some(missing) = self.missing_target(&name, &command) {
             let missing = self.topology.queue_name(missing)?;
-            return self.create_target(id, user, missing, Command::Messages { queue: name, command });
+            return self.create_target(
+                id,
+                user,
+                missing,
+                Command::Messages {
+                    queue: name,
+                    command,
+                },
+            );
         }
         let queue = self.local_queue(&name)?.id();
         match command {
             MessageCommand::Scan(scan) => self.scan(id, &name, &scan, Purpose::Scan),
             MessageCommand::Explain(sequence) => self.explain(id, &name, sequence),
-            MessageCommand::Remove { queue: scanned, .. } if scanned != queue => {
-                Err(queue_missing(format!("queue \"{name}\" was deleted and created again")))
-            }
-            MessageCommand::Remove { sequences, removal, .. } => {
+            MessageCommand::Remove { queue: scanned, .. } if scanned != queue => Err(
+                queue_missing(format!("queue \"{name}\" was deleted and created again")),
+            ),
+            MessageCommand::Remove {
+                sequences, removal, ..
+            } => {
                 let retry = || Command::Messages {
                     queue: name.clone(),
-                    command: MessageCommand::Remove { queue, sequences: sequences.clone(), removal: removal.clone() },
+                    command: MessageCommand::Remove {
+                        queue,
+                        sequences: sequences.clone(),
+                        removal: removal.clone(),
+                    },
                 };
-                if !self.queues.pin(self.cx, id, queue, sequences.iter().copied(), retry) {
+                if !self
+                    .queues
+                    .pin(self.cx, id, queue, sequences.iter().copied(), retry)
+                {
                     return Ok(None);
                 }
-                if self.queues.lend(self.cx, queue, |queue, turn, _| queue.prepare_removal(&sequences, turn))
-                    == Some(true)
+                if self.queues.lend(self.cx, queue, |queue, turn, _| {
+                    queue.prepare_removal(&sequences, turn)
+                }) == Some(true)
                 {
                     return self.remove(id, queue, &sequences, removal);
                 }
@@ -59,17 +77,35 @@ impl Executor<'_> {
             }
             MessageCommand::Insert(messages) => {
                 check_not_service(self.topology.queue_name(&name)?.as_str())?;
-                messages.iter().try_for_each(|message| check_size(message, self.cx.config.max_message_bytes))?;
+                messages.iter().try_for_each(|message| {
+                    check_size(message, self.cx.config.max_message_bytes)
+                })?;
                 messages.iter().try_for_each(check_single_delivery)?;
-                self.insert(id, Insertion { queue, messages: messages.into(), inserted: 0 }, None)
+                self.insert(
+                    id,
+                    Insertion {
+                        queue,
+                        messages: messages.into(),
+                        inserted: 0,
+                    },
+                    None,
+                )
             }
             MessageCommand::PurgeProgress { command, stop } => {
-                let purged = self.queues.lend(self.cx, queue, |queue, _, _| queue.purge_progress(command, stop));
-                Ok(Some(Reply::Messages(MessageReply::Purging(purged.flatten()))))
+                let purged = self.queues.lend(self.cx, queue, |queue, _, _| {
+                    queue.purge_progress(command, stop)
+                });
+                Ok(Some(Reply::Messages(MessageReply::Purging(
+                    purged.flatten(),
+                ))))
             }
             MessageCommand::Pause(paused) => {
                 self.queues.operator(self.cx).set_paused(queue, paused);
-                self.cx.outbox.info(format!("{} {}", self.describe(queue), if paused { "paused" } else { "resumed" }));
+                self.cx.outbox.info(format!(
+                    "{} {}",
+                    self.describe(queue),
+                    if paused { "paused" } else { "resumed" }
+                ));
                 self.finish(id, 0, None)
             }
         }
@@ -83,28 +119,45 @@ impl Executor<'_> {
     ) -> Result<(), Error> {
         let need = |right| self.need(user, right, queue);
         // Ordinary clients have `browse` everywhere, but must not read each other's replies.
-        let is_private =
-            self.find(queue).is_ok_and(|id| id.is_transient()) && self.cx.access.role(user) != Some(Role::Viewer);
+        let is_private = self.find(queue).is_ok_and(|id| id.is_transient())
+            && self.cx.access.role(user) != Some(Role::Viewer);
         match command {
-            MessageCommand::Explain(None) if self.is_visible(user, self.topology.queue_name(queue)?.as_str()) => Ok(()),
+            MessageCommand::Explain(None)
+                if self.is_visible(user, self.topology.queue_name(queue)?.as_str()) =>
+            {
+                Ok(())
+            }
             MessageCommand::Scan(_) | MessageCommand::Explain(_) if is_private => {
                 need(Right::Manage).and(need(Right::Browse))
             }
-            MessageCommand::Scan(scan) if scan.content_bytes == 0 => need(Right::Manage).or(need(Right::Browse)),
+            MessageCommand::Scan(scan) if scan.content_bytes == 0 => {
+                need(Right::Manage).or(need(Right::Browse))
+            }
             MessageCommand::Scan(_) | MessageCommand::Explain(_) => need(Right::Browse),
             MessageCommand::Pause(_)
             | MessageCommand::PurgeProgress { .. }
-            | MessageCommand::Remove { removal: Removal::Delete, .. } => need(Right::Manage),
-            MessageCommand::Remove { removal: Removal::Move(to), .. } => {
-                need(Right::Manage).and(self.need_target(user, to))
-            }
-            MessageCommand::Remove { removal: Removal::Retry { to, edited }, .. } => {
+            | MessageCommand::Remove {
+                removal: Removal::Delete,
+                ..
+            } => need(Right::Manage),
+            MessageCommand::Remove {
+                removal: Removal::Move(to),
+                ..
+            } => need(Right::Manage).and(self.need_target(user, to)),
+            MessageCommand::Remove {
+                removal: Removal::Retry { to, edited },
+                ..
+            } => {
                 need(Right::Manage).and(self.need(user, Right::Send, to))?;
-                edited.iter().try_for_each(|message| self.authorize_content(user, message))
+                edited
+                    .iter()
+                    .try_for_each(|message| self.authorize_content(user, message))
             }
             MessageCommand::Insert(messages) => {
                 self.need_target(user, queue)?;
-                messages.iter().try_for_each(|message| self.authorize_content(user, message))
+                messages
+                    .iter()
+                    .try_for_each(|message| self.authorize_content(user, message))
             }
         }
     }
@@ -112,7 +165,9 @@ impl Executor<'_> {
     fn authorize_content(&self, user: &Principal, message: &NewMessage) -> Result<(), Error> {
         // A retry would take the message to its origin on another user's behalf.
         if let Some(letter) = &message.dead_letter {
-            self.cx.access.authorize(user, Right::Send, letter.address.as_str())?;
+            self.cx
+                .access
+                .authorize(user, Right::Send, letter.address.as_str())?;
         }
         Ok(self.cx.access.check_user_id(user, message.user_id())?)
     }
@@ -121,33 +176,60 @@ impl Executor<'_> {
     fn missing_target<'c>(&self, queue: &'c str, command: &'c MessageCommand) -> Option<&'c str> {
         let target = match command {
             MessageCommand::Insert(_) => queue,
-            MessageCommand::Remove { removal: Removal::Move(to), .. } => to,
+            MessageCommand::Remove {
+                removal: Removal::Move(to),
+                ..
+            } => to,
             _ => return None,
         };
         self.find(target).is_err().then_some(target)
     }
 
-    fn remove(&mut self, id: u64, source: QueueId, sequences: &[Sequence], removal: Removal) -> Step {
+    fn remove(
+        &mut self,
+        id: u64,
+        source: QueueId,
+        sequences: &[Sequence],
+        removal: Removal,
+    ) -> Step {
         let (to, kind, edited) = match removal {
             Removal::Delete => {
-                let deleted = self.queues.operator(self.cx).delete_entries(source, sequences);
+                let deleted = self
+                    .queues
+                    .operator(self.cx)
+                    .delete_entries(source, sequences);
                 return self.finish(id, deleted, None);
             }
             Removal::Move(to) if self.find(&to)? == source => return Err(same_queue(&to)),
             Removal::Move(to) => {
-                let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &self.topology.queue_name(&to)?);
+                let strip_ttl = self
+                    .topology
+                    .is_dead_letter_queue(&self.cx.config, &self.topology.queue_name(&to)?);
                 (to, MoveKind::Plain { strip_ttl }, None)
             }
-            Removal::Retry { to, edited } => (to, MoveKind::Retry { at_ms: self.cx.broker_ms() }, edited),
+            Removal::Retry { to, edited } => (
+                to,
+                MoveKind::Retry {
+                    at_ms: self.cx.broker_ms(),
+                },
+                edited,
+            ),
         };
         let mut progress = Move::new(self.find(&to)?);
         if progress.to.is_transient() {
-            let detail =
-                format!("queue \"{to}\" is temporary, so a crash would lose the messages; move them to another");
+            let detail = format!(
+                "queue \"{to}\" is temporary, so a crash would lose the messages; move them to another"
+            );
             return Err(invalid("temporary-queue", detail));
         }
         if let Some(message) = edited {
-            check_size(&message, self.cx.config.max_message_bytes.min(LARGE_FROM_BYTES as u64))?;
+            check_size(
+                &message,
+                self.cx
+                    .config
+                    .max_message_bytes
+                    .min(LARGE_FROM_BYTES as u64),
+            )?;
             if !self.cx.storage.can_store(message.length()) {
                 return Err(Error::disk_full().into());
             }
@@ -155,17 +237,26 @@ impl Executor<'_> {
         }
         progress.is_selective = true;
         self.admin.emptying.insert(id, source);
-        self.queues.operator(self.cx).move_entries(id, source, sequences, kind, progress);
+        self.queues
+            .operator(self.cx)
+            .move_entries(id, source, sequences, kind, progress);
         Ok(None)
     }
 
     pub(super) fn on_entries_moved(&mut self, id: u64, progress: &Move) -> Step {
-        let stopped = progress.refused.then(|| match self.topology.directory().by_id(progress.to) {
-            Some(target) => {
-                conflict("queue-full", format!("queue \"{}\" is full; consume from it or raise its limit", target.name))
-            }
-            None => queue_missing("the destination queue was deleted".into()),
-        });
+        let stopped =
+            progress
+                .refused
+                .then(|| match self.topology.directory().by_id(progress.to) {
+                    Some(target) => conflict(
+                        "queue-full",
+                        format!(
+                            "queue \"{}\" is full; consume from it or raise its limit",
+                            target.name
+                        ),
+                    ),
+                    None => queue_missing("the destination queue was deleted".into()),
+                });
         self.finish(id, progress.moved, stopped)
     }
 
@@ -174,14 +265,21 @@ impl Executor<'_> {
         while let Some(message) = insertion.messages.pop_front() {
             let (head, content) = message.split(self.cx.broker_ms(), self.cx.now.wall_ms);
             let payload = match file.take() {
-                Some(id) => Payload::Large { id, length: content.len() as u64 },
-                None if self.cx.storage.pressure().low_space || !self.cx.storage.can_store(message.length()) => {
+                Some(id) => Payload::Large {
+                    id,
+                    length: content.len() as u64,
+                },
+                None if self.cx.storage.pressure().low_space
+                    || !self.cx.storage.can_store(message.length()) =>
+                {
                     return self.finish(id, insertion.inserted, Some(Error::disk_full().into()));
                 }
                 None if content.len() > LARGE_FROM_BYTES => {
                     let files = self.cx.storage.large();
                     let file = files.create(Client::Command(id));
-                    content.chunks(LARGE_FROM_BYTES).for_each(|chunk| files.append(file, content.slice_ref(chunk)));
+                    content
+                        .chunks(LARGE_FROM_BYTES)
+                        .for_each(|chunk| files.append(file, content.slice_ref(chunk)));
                     files.finish(file);
                     insertion.messages.push_front(message);
                     self.admin.insertions.insert(id, insertion);
@@ -189,7 +287,12 @@ impl Executor<'_> {
                 }
                 None => Payload::Shared(content),
             };
-            if let Err(error) = self.queues.operator(self.cx).insert_message(insertion.queue, head, payload, message) {
+            if let Err(error) = self.queues.operator(self.cx).insert_message(
+                insertion.queue,
+                head,
+                payload,
+                message,
+            ) {
                 return self.finish(id, insertion.inserted, Some(error.into()));
             }
             insertion.inserted += 1;
@@ -198,7 +301,10 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_file_synced(&mut self, id: u64, file: LargeId) -> Step {
-        self.admin.insertions.remove(&id).map_or(Ok(None), |insertion| self.insert(id, insertion, Some(file)))
+        self.admin
+            .insertions
+            .remove(&id)
+            .map_or(Ok(None), |insertion| self.insert(id, insertion, Some(file)))
     }
 
     fn finish(&mut self, id: u64, messages: u64, stopped: Option<Refusal>) -> Step {
@@ -211,11 +317,18 @@ fn check_size(message: &NewMessage, limit: u64) -> Result<(), Refusal> {
     if message.length() <= limit {
         return Ok(());
     }
-    Err(invalid("message-too-large", format!("the message has {} bytes; the limit is {limit}", message.length())))
+    Err(invalid(
+        "message-too-large",
+        format!(
+            "the message has {} bytes; the limit is {limit}",
+            message.length()
+        ),
+    ))
 }
 
 fn check_single_delivery(message: &NewMessage) -> Result<(), Refusal> {
     let (head, content) = message.split(0, 0);
     let detail = "an inserted message cannot have a repeating schedule (AMQ_SCHEDULED_REPEAT or AMQ_SCHEDULED_CRON); send it with a client";
-    Schedule::repeating(&head, &content, 0).map_or(Ok(()), |_| Err(invalid("invalid-message", detail.into())))
+    Schedule::repeating(&head, &content, 0)
+        .map_or(Ok(()), |_| Err(invalid("invalid-message", detail.into())))
 }

@@ -14,41 +14,66 @@ use packhorse_queue::{DiscardReason, Queue};
 
 impl Executor<'_> {
     pub(super) fn local_queue(&self, name: &str) -> Result<&Queue, Refusal> {
-        self.queues.get(self.find(name)?).ok_or_else(|| not_found(name))
+        self.queues
+            .get(self.find(name)?)
+            .ok_or_else(|| not_found(name))
     }
 
     /// Creates the missing target of a command, and then runs `retry`.
-    pub(super) fn create_target(&mut self, id: u64, user: &Principal, target: QueueName, retry: Command) -> Step {
+    pub(super) fn create_target(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        target: QueueName,
+        retry: Command,
+    ) -> Step {
         let name = target.as_str();
         // A queue would take over the plain name of a topic.
         if self.topology.directory().topic(name).is_some() {
-            let detail =
-                format!("\"{name}\" is a topic, and this command needs a queue; name another or create it first");
+            let detail = format!(
+                "\"{name}\" is a topic, and this command needs a queue; name another or create it first"
+            );
             return Err(queue_missing(detail));
         }
-        if !self.topology.address_policy(&self.cx.config, name).auto_create {
+        if !self
+            .topology
+            .address_policy(&self.cx.config, name)
+            .auto_create
+        {
             return Err(not_found(name));
         }
-        self.admin.awaiting_queue.insert(id, AwaitingQueue::Retry(retry));
-        self.topology.require_address(self.cx, user, Address::Queue(target), Waiter::Command(id));
+        self.admin
+            .awaiting_queue
+            .insert(id, AwaitingQueue::Retry(retry));
+        self.topology
+            .require_address(self.cx, user, Address::Queue(target), Waiter::Command(id));
         Ok(None)
     }
 
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
         if self.find(&name).is_err()
-            && self.topology.queue_name(&name).is_ok_and(|name| was_deleted_elsewhere(self.cx, &name))
+            && self
+                .topology
+                .queue_name(&name)
+                .is_ok_and(|name| was_deleted_elsewhere(self.cx, &name))
         {
             return Ok(Some(Reply::Deleted { messages: 0 }));
         }
 
         let queue = self.local_queue(&name)?.id();
         if self.queues.must_postpone_deletion(queue) {
-            self.admin.deletions.insert(id, (queue, Command::QueueDelete { name, force, by }));
+            self.admin
+                .deletions
+                .insert(id, (queue, Command::QueueDelete { name, force, by }));
             return Ok(None);
         }
 
         let queue = self.local_queue(&name)?;
-        let command = Command::QueueDelete { name, force, by: by.filter(|_| force) };
+        let command = Command::QueueDelete {
+            name,
+            force,
+            by: by.filter(|_| force),
+        };
         if queue.in_doubt() {
             return self.continue_on(REGISTRY, in_doubt(id, queue, command));
         }
@@ -69,21 +94,36 @@ impl Executor<'_> {
         }
         self.queues.delete(self.cx, queue, deletion_reason(queue));
         if messages > 0 {
-            self.cx.outbox.info(format!("{}: deleting it discards {messages} messages", self.describe(queue)));
+            self.cx.outbox.info(format!(
+                "{}: deleting it discards {messages} messages",
+                self.describe(queue)
+            ));
         }
         self.continue_when_defined(CommandStep::Reply(Reply::Deleted { messages }).of(id))
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
-        for (interrupted, _) in self.admin.emptying.extract_if(.., |_, source| *source == queue) {
+        for (interrupted, _) in self
+            .admin
+            .emptying
+            .extract_if(.., |_, source| *source == queue)
+        {
             let detail = match self.queues.operator(self.cx).end_move(interrupted) {
-                Some(progress) => format!("the queue was deleted after {} of its messages were moved", progress.moved),
+                Some(progress) => format!(
+                    "the queue was deleted after {} of its messages were moved",
+                    progress.moved
+                ),
                 None => {
-                    let purged = purges.iter().find(|(id, _)| *id == interrupted).map_or(0, |(_, purged)| *purged);
+                    let purged = purges
+                        .iter()
+                        .find(|(id, _)| *id == interrupted)
+                        .map_or(0, |(_, purged)| *purged);
                     format!("the queue was deleted after {purged} messages were purged")
                 }
             };
-            self.cx.outbox.reply(interrupted, Reply::Refused(queue_missing(detail)));
+            self.cx
+                .outbox
+                .reply(interrupted, Reply::Refused(queue_missing(detail)));
         }
     }
 
@@ -94,17 +134,32 @@ impl Executor<'_> {
         }
 
         if let Some(queue) = self.queues.get(id) {
-            let (subject, messages) = (format!("{} \"{}\"", id.kind(), queue.name()), queue.stats().depth);
+            let (subject, messages) = (
+                format!("{} \"{}\"", id.kind(), queue.name()),
+                queue.stats().depth,
+            );
             let is_in_use = self.queues.topics().has_subscribers(id)
                 || id.kind() == QueueKind::Topic
-                    && self.queues.topics().exact_subscriptions(queue.name()).next().is_some()
+                    && self
+                        .queues
+                        .topics()
+                        .exact_subscriptions(queue.name())
+                        .next()
+                        .is_some()
                 || queue.transactions().next().is_some()
                 || self.admin.emptying.values().any(|source| *source == id);
             if is_in_use {
-                let text = format!("{subject} cannot be deleted while it has consumers, subscriptions or open work");
-                return self.cx.outbox.answer(receipt.link, receipt.refusal(Error::new(ErrorKind::Locked, text)));
+                let text = format!(
+                    "{subject} cannot be deleted while it has consumers, subscriptions or open work"
+                );
+                return self.cx.outbox.answer(
+                    receipt.link,
+                    receipt.refusal(Error::new(ErrorKind::Locked, text)),
+                );
             }
-            self.cx.outbox.info(format!("{subject}: a client deletes it with {messages} messages"));
+            self.cx.outbox.info(format!(
+                "{subject}: a client deletes it with {messages} messages"
+            ));
             self.queues.delete(self.cx, id, deletion_reason(id));
         }
         self.cx.when_defined(Due::Settled(receipt));
@@ -113,7 +168,10 @@ impl Executor<'_> {
     pub(super) fn purge(&mut self, id: u64, name: String, by: Option<By>) -> Step {
         let queue = self.local_queue(&name)?;
         if queue.in_doubt() {
-            return self.continue_on(REGISTRY, in_doubt(id, queue, Command::QueuePurge { name, by }));
+            return self.continue_on(
+                REGISTRY,
+                in_doubt(id, queue, Command::QueuePurge { name, by }),
+            );
         }
         let queue = queue.id();
         self.admin.emptying.insert(id, queue);
@@ -122,12 +180,24 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_purged(&mut self, id: u64, messages: u64) -> Step {
-        let Some(queue) = self.admin.emptying.remove(&id) else { return Ok(None) };
-        self.cx.outbox.info(format!("{} purged: {messages} messages removed", self.describe(queue)));
+        let Some(queue) = self.admin.emptying.remove(&id) else {
+            return Ok(None);
+        };
+        self.cx.outbox.info(format!(
+            "{} purged: {messages} messages removed",
+            self.describe(queue)
+        ));
         self.continue_when_durable(CommandStep::Reply(Reply::Purged { messages }).of(id))
     }
 
-    pub(super) fn move_messages(&mut self, id: u64, user: &Principal, from: String, to: String, limit: u64) -> Step {
+    pub(super) fn move_messages(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        from: String,
+        to: String,
+        limit: u64,
+    ) -> Step {
         let source = self.local_queue(&from)?.id();
         let name = self.topology.queue_name(&to)?;
         match self.find(&to) {
@@ -135,29 +205,39 @@ impl Executor<'_> {
             Ok(target) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &name);
                 self.admin.emptying.insert(id, source);
-                self.queues.operator(self.cx).begin_move(id, source, target, limit, strip_ttl);
+                self.queues
+                    .operator(self.cx)
+                    .begin_move(id, source, target, limit, strip_ttl);
             }
-            Err(_) => return self.create_target(id, user, name, Command::QueueMove { from, to, limit }),
+            Err(_) => {
+                return self.create_target(id, user, name, Command::QueueMove { from, to, limit });
+            }
         }
         Ok(None)
     }
 
     pub(super) fn on_moved(&mut self, id: u64) -> Step {
         let progress = self.queues.operator(self.cx).end_move(id);
-        let Some((source, progress)) = self.admin.emptying.remove(&id).zip(progress) else { return Ok(None) };
+        let Some((source, progress)) = self.admin.emptying.remove(&id).zip(progress) else {
+            return Ok(None);
+        };
         if progress.is_selective {
             return self.on_entries_moved(id, &progress);
         }
         let (messages, target) = (progress.moved, self.describe(progress.to));
         if progress.refused && messages == 0 {
             return Err(match self.topology.directory().by_id(progress.to) {
-                Some(_) => {
-                    conflict("queue-full", format!("{target} cannot accept messages: it is full or being deleted"))
-                }
+                Some(_) => conflict(
+                    "queue-full",
+                    format!("{target} cannot accept messages: it is full or being deleted"),
+                ),
                 None => queue_missing("the destination queue was deleted".into()),
             });
         }
-        self.cx.outbox.info(format!("{}: {messages} messages moved to {target}", self.describe(source)));
+        self.cx.outbox.info(format!(
+            "{}: {messages} messages moved to {target}",
+            self.describe(source)
+        ));
         self.continue_when_durable(CommandStep::Reply(Reply::Moved { messages }).of(id))
     }
 }
@@ -165,12 +245,20 @@ impl Executor<'_> {
 /// A script that deletes a queue on one node after the other must not fail because the catalog was faster.
 fn was_deleted_elsewhere(cx: &Context, name: &QueueName) -> bool {
     const RECENT_MS: u64 = 60_000;
-    let recent = cx.catalog.get(Kind::Queue, name.as_str()).filter(|it| cx.wall_ms() < time_ms(it) + RECENT_MS);
-    recent.is_some_and(|it| matches!(it.values[..], [(node, None)] if node != cx.storage.broker_id()))
+    let recent = cx
+        .catalog
+        .get(Kind::Queue, name.as_str())
+        .filter(|it| cx.wall_ms() < time_ms(it) + RECENT_MS);
+    recent
+        .is_some_and(|it| matches!(it.values[..], [(node, None)] if node != cx.storage.broker_id()))
 }
 
 fn deletion_reason(id: QueueId) -> DiscardReason {
-    if id.kind() == QueueKind::Topic { DiscardReason::TopicDeleted } else { DiscardReason::QueueDeleted }
+    if id.kind() == QueueKind::Topic {
+        DiscardReason::TopicDeleted
+    } else {
+        DiscardReason::QueueDeleted
+    }
 }
 
 fn in_doubt(id: u64, queue: &Queue, command: Command) -> Body {

@@ -1,7 +1,9 @@
 //! Statistics and alarms of queues and transactions.
 
 use super::{Executor, Step, conflict, queue_missing};
-use crate::command::{Alarm, Counters, ListPage, QueueInDoubt, QueueReport, Reply, ShardReport, TxFigures};
+use crate::command::{
+    Alarm, Counters, ListPage, QueueInDoubt, QueueReport, Reply, ShardReport, TxFigures,
+};
 use crate::mail::{CommandStep, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
 use packhorse_access::Right;
@@ -24,7 +26,10 @@ impl Executor<'_> {
             ..ShardReport::default()
         };
         if report.totals.damaged > 0 {
-            report.alarms.push(Alarm { code: "damaged", text: DAMAGED.into() });
+            report.alarms.push(Alarm {
+                code: "damaged",
+                text: DAMAGED.into(),
+            });
         }
         for queue in self.queues.iter() {
             let (name, waiting) = (queue.name(), queue.waiting_for_room());
@@ -32,21 +37,39 @@ impl Executor<'_> {
                 let text = format!(
                     "queue \"{name}\": {waiting} messages wait here because their dead-letter queue cannot take them"
                 );
-                report.alarms.push(Alarm { code: "dead-letter-queue-full", text });
+                report.alarms.push(Alarm {
+                    code: "dead-letter-queue-full",
+                    text,
+                });
             }
             if let waiting @ 1.. = queue.waiting_for_expiry_queue() {
-                let text =
-                    format!("queue \"{name}\": {waiting} expired messages wait here for room in the expiry queue");
-                report.alarms.push(Alarm { code: "expiry-queue-full", text });
+                let text = format!(
+                    "queue \"{name}\": {waiting} expired messages wait here for room in the expiry queue"
+                );
+                report.alarms.push(Alarm {
+                    code: "expiry-queue-full",
+                    text,
+                });
             }
             // Metrics carry these names, and a temporary one is a secret.
             if queue.in_doubt() && !queue.id().is_transient() {
-                let Stats { prepared_in, prepared_out, .. } = queue.stats();
-                report.in_doubt.push(QueueInDoubt { name: name.to_string(), prepared_in, prepared_out });
+                let Stats {
+                    prepared_in,
+                    prepared_out,
+                    ..
+                } = queue.stats();
+                report.in_doubt.push(QueueInDoubt {
+                    name: name.to_string(),
+                    prepared_in,
+                    prepared_out,
+                });
             }
         }
         QueueInDoubt::keep_most(&mut report.in_doubt);
-        let (stats, alarm_ms) = (report.transactions.0, self.cx.config.transactions.in_doubt_alarm_ms);
+        let (stats, alarm_ms) = (
+            report.transactions.0,
+            self.cx.config.transactions.in_doubt_alarm_ms,
+        );
         if alarm_ms > 0 && stats.in_doubt > 0 && stats.in_doubt_age_ms >= alarm_ms {
             let text = format!(
                 "in doubt: {} branches, the oldest for {} s; check their transaction manager, or decide them manually \
@@ -54,7 +77,10 @@ impl Executor<'_> {
                 stats.in_doubt,
                 stats.in_doubt_age_ms / 1000
             );
-            report.alarms.push(Alarm { code: "transactions-in-doubt", text });
+            report.alarms.push(Alarm {
+                code: "transactions-in-doubt",
+                text,
+            });
         }
         if self.cx.shard() == REGISTRY {
             report.alarms.extend(self.topology.alarm());
@@ -66,8 +92,15 @@ impl Executor<'_> {
         let owned = self.topology.directory().owned(self.cx.shard(), after);
         let visible = owned.filter(|queue| self.is_visible(user, queue.name.as_str()));
         let mut live = visible.filter_map(|queue| self.queues.get(queue.id));
-        let queues = live.by_ref().take(limit).map(|queue| self.queue_report(queue)).collect();
-        Reply::Queues(ListPage { queues, more: live.next().is_some() })
+        let queues = live
+            .by_ref()
+            .take(limit)
+            .map(|queue| self.queue_report(queue))
+            .collect();
+        Reply::Queues(ListPage {
+            queues,
+            more: live.next().is_some(),
+        })
     }
 
     pub(super) fn list_paused(&self, mut queues: Vec<QueueId>) -> Reply {
@@ -76,45 +109,79 @@ impl Executor<'_> {
     }
 
     pub(super) fn list_dead_letter_queues(&self, user: &Principal) -> Reply {
-        let in_use = self.queues.iter().filter(|queue| queue.dead_letters() && queue.stats().depth > 0);
-        let readable = in_use.filter(|queue| self.need(user, Right::Browse, queue.name().as_str()).is_ok());
-        Reply::Queues(ListPage { queues: readable.map(|queue| self.queue_report(queue)).collect(), more: false })
+        let in_use = self
+            .queues
+            .iter()
+            .filter(|queue| queue.dead_letters() && queue.stats().depth > 0);
+        let readable = in_use.filter(|queue| {
+            self.need(user, Right::Browse, queue.name().as_str())
+                .is_ok()
+        });
+        Reply::Queues(ListPage {
+            queues: readable.map(|queue| self.queue_report(queue)).collect(),
+            more: false,
+        })
     }
 
     /// Replies with a report on a queue of any shard.
     pub(super) fn report_queue(&mut self, id: u64, queue: QueueId, report: ReportAs) -> Step {
         if !self.cx.owns(queue) {
-            return self.continue_on(self.cx.outbox.owner(queue), CommandStep::Report(queue, report).of(id));
+            return self.continue_on(
+                self.cx.outbox.owner(queue),
+                CommandStep::Report(queue, report).of(id),
+            );
         }
-        match (self.queues.get(queue).map(|queue| Box::new(self.queue_report(queue))), report) {
+        match (
+            self.queues
+                .get(queue)
+                .map(|queue| Box::new(self.queue_report(queue))),
+            report,
+        ) {
             (Some(queue), ReportAs::Queue) => Ok(Some(Reply::Queue(queue))),
             (Some(queue), ReportAs::Created { new }) => Ok(Some(Reply::Created { queue, new })),
             (Some(queue), ReportAs::Changed) => Ok(Some(Reply::Changed { queue })),
             // The name stays taken until the deletion is durable.
-            (None, ReportAs::Created { .. }) => {
-                Err(conflict("queue-in-use", format!("{} is being deleted; try again", self.describe(queue))))
-            }
-            (None, _) => Err(queue_missing(format!("there is no {}", self.describe(queue)))),
+            (None, ReportAs::Created { .. }) => Err(conflict(
+                "queue-in-use",
+                format!("{} is being deleted; try again", self.describe(queue)),
+            )),
+            (None, _) => Err(queue_missing(format!(
+                "there is no {}",
+                self.describe(queue)
+            ))),
         }
     }
 
     pub(super) fn queue_report(&self, queue: &Queue) -> QueueReport {
         let (stats, mut settings) = (queue.stats(), queue.settings().clone());
-        self.topology.correct_target(self.cx, queue.id(), Reason::Rejected, &mut settings.dead_letter);
+        self.topology.correct_target(
+            self.cx,
+            queue.id(),
+            Reason::Rejected,
+            &mut settings.dead_letter,
+        );
         QueueReport {
             id: queue.id(),
             name: queue.name().to_string(),
             settings,
             shard: self.cx.shard().0,
-            counters: Counters { blocked_producers: self.queues.count_blocked(queue.id()), ..counters(&stats) },
-            oldest_age_ms: stats.oldest_arrived_ms.map(|at| self.cx.broker_ms().saturating_sub(at)),
+            counters: Counters {
+                blocked_producers: self.queues.count_blocked(queue.id()),
+                ..counters(&stats)
+            },
+            oldest_age_ms: stats
+                .oldest_arrived_ms
+                .map(|at| self.cx.broker_ms().saturating_sub(at)),
             full: queue.full(),
         }
     }
 }
 
 pub(super) fn is_listed(queue: &Queue) -> bool {
-    matches!(queue.id().kind(), QueueKind::Queue | QueueKind::Subscription)
+    matches!(
+        queue.id().kind(),
+        QueueKind::Queue | QueueKind::Subscription
+    )
 }
 
 /// Sums the counters of all queues.
@@ -124,7 +191,11 @@ pub(crate) fn totals(queues: &QueueSet) -> Counters {
         let mut counters = counters(&queue.stats());
         if !is_listed(queue) {
             // Messages only pass through, and count where they end up.
-            (counters.enqueued_total, counters.purged_total, counters.moved_total) = (0, 0, 0);
+            (
+                counters.enqueued_total,
+                counters.purged_total,
+                counters.moved_total,
+            ) = (0, 0, 0);
         }
         totals.add(&counters);
     }

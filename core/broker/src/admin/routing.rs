@@ -4,11 +4,13 @@ mod shapes;
 
 use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
-    BindingDefinition, ExchangeDefinition, QueueDeclaration, Refusal, RefusalKind, Reply, RoutingCommand, RoutingReply,
-    TopicReply, VirtualHost,
+    BindingDefinition, ExchangeDefinition, QueueDeclaration, Refusal, RefusalKind, Reply,
+    RoutingCommand, RoutingReply, TopicReply, VirtualHost,
 };
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Principal, QueueAction};
+use crate::mail::{
+    AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Principal, QueueAction,
+};
 use crate::topology::{ExchangeEditor, Rule, Search, Topology};
 use packhorse_access::Role;
 use packhorse_amqp091::Table;
@@ -26,34 +28,70 @@ fn bad(why: String) -> Refusal {
 }
 
 fn find(topology: &Topology, name: &str) -> Result<ExchangeDefinition, Refusal> {
-    let found = topology.exchanges().all().get(name).map(|it| ExchangeDefinition::of(name, it));
-    found.ok_or_else(|| missing("exchange-not-found", format!("there is no exchange {name:?}")))
+    let found = topology
+        .exchanges()
+        .all()
+        .get(name)
+        .map(|it| ExchangeDefinition::of(name, it));
+    found.ok_or_else(|| {
+        missing(
+            "exchange-not-found",
+            format!("there is no exchange {name:?}"),
+        )
+    })
 }
 
 impl Executor<'_> {
-    pub(super) fn run_routing_command(&mut self, id: u64, user: &Principal, command: RoutingCommand) -> Step {
+    pub(super) fn run_routing_command(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        command: RoutingCommand,
+    ) -> Step {
         let parse = |name: &str| QueueName::new(name).map_err(Error::from);
         let (name, action) = match command {
             RoutingCommand::QueueDeclare(name, declaration) => {
-                let (queue, settings) =
-                    declaration.stored(&parse(&name)?).map_err(|why| invalid("invalid-argument", why))?;
+                let (queue, settings) = declaration
+                    .stored(&parse(&name)?)
+                    .map_err(|why| invalid("invalid-argument", why))?;
                 (name, QueueAction::Declare(queue, settings))
             }
             RoutingCommand::QueuePurge(name) => (name, QueueAction::Purge),
-            RoutingCommand::QueueDelete { name, if_unused, if_empty } => {
-                (name, QueueAction::Delete { if_unused, if_empty })
-            }
+            RoutingCommand::QueueDelete {
+                name,
+                if_unused,
+                if_empty,
+            } => (
+                name,
+                QueueAction::Delete {
+                    if_unused,
+                    if_empty,
+                },
+            ),
             _ if self.cx.access.role(user) != Some(Role::Admin) => {
-                return Err(Error::new(ErrorKind::Unauthorized, "this command needs the role admin").into());
+                return Err(Error::new(
+                    ErrorKind::Unauthorized,
+                    "this command needs the role admin",
+                )
+                .into());
             }
             _ if let Some(reply) = query(self.topology, &command)? => return Ok(Some(wrap(reply))),
             _ => {
-                let reply = change(ExchangeEditor { cx: self.cx, topology: self.topology }, user, command)?;
+                let reply = change(
+                    ExchangeEditor {
+                        cx: self.cx,
+                        topology: self.topology,
+                    },
+                    user,
+                    command,
+                )?;
                 return self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id));
             }
         };
         self.topology.check_exclusive_user(self.cx, user, &name)?;
-        self.cx.outbox.post(AgentMail::Manage(id, user.clone(), parse(&name)?, action).into());
+        self.cx
+            .outbox
+            .post(AgentMail::Manage(id, user.clone(), parse(&name)?, action).into());
         Ok(None)
     }
 }
@@ -62,53 +100,105 @@ impl Executor<'_> {
 fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<RoutingReply>, Refusal> {
     let exchanges = topology.exchanges();
     Ok(Some(match command {
-        RoutingCommand::RuleList => RoutingReply::Rules(topology.forwarding().definitions().collect()),
+        RoutingCommand::RuleList => {
+            RoutingReply::Rules(topology.forwarding().definitions().collect())
+        }
         RoutingCommand::ExchangeList(after, limit) => {
-            let page = exchanges.all().range(Arc::<str>::from(format!("{after}\0"))..).take(*limit);
-            RoutingReply::Exchanges(page.map(|(name, it)| ExchangeDefinition::of(name, it)).collect())
+            let page = exchanges
+                .all()
+                .range(Arc::<str>::from(format!("{after}\0"))..)
+                .take(*limit);
+            RoutingReply::Exchanges(
+                page.map(|(name, it)| ExchangeDefinition::of(name, it))
+                    .collect(),
+            )
         }
         RoutingCommand::ExchangeGet(name) => RoutingReply::Exchange(find(topology, name)?, false),
         RoutingCommand::BindingList(name, part) => {
-            let page = exchanges.bindings_from(&find(topology, name)?.name).take(part.end).skip(part.start);
+            let page = exchanges
+                .bindings_from(&find(topology, name)?.name)
+                .take(part.end)
+                .skip(part.start);
             RoutingReply::Bindings(page.map(|it| BindingDefinition::of(it)).collect())
         }
         RoutingCommand::BindingsTo(name, is_exchange) => RoutingReply::Bindings(
-            exchanges.bindings_to(name, *is_exchange).map(|it| BindingDefinition::of(it)).collect(),
+            exchanges
+                .bindings_to(name, *is_exchange)
+                .map(|it| BindingDefinition::of(it))
+                .collect(),
         ),
         RoutingCommand::Route(name, key, headers) => {
             let (headers, mut queues) = (shapes::encode(headers).map_err(bad)?, SortedSet::new());
             let add = |queue: &str| queues.extend([queue.to_owned()]);
-            exchanges.route(&find(topology, name)?.name, &[key], Some(Table(&headers)), &mut Search::default(), add);
+            exchanges.route(
+                &find(topology, name)?.name,
+                &[key],
+                Some(Table(&headers)),
+                &mut Search::default(),
+                add,
+            );
             RoutingReply::Queues(queues.into_iter().collect())
         }
         RoutingCommand::HostList => {
-            let mut hosts =
-                Vec::from_iter(topology.hosts().by_prefix().iter().map(|(prefix, it)| VirtualHost::of(prefix, *it)));
+            let mut hosts = Vec::from_iter(
+                topology
+                    .hosts()
+                    .by_prefix()
+                    .iter()
+                    .map(|(prefix, it)| VirtualHost::of(prefix, *it)),
+            );
             sort_by(&mut hosts, |a, b| a.name.cmp(&b.name));
             RoutingReply::Hosts(hosts)
         }
         RoutingCommand::Declarations(names) => RoutingReply::Declarations(
-            names.iter().map(|name| exchanges.queues().get(name).map(QueueDeclaration::of)).collect(),
+            names
+                .iter()
+                .map(|name| exchanges.queues().get(name).map(QueueDeclaration::of))
+                .collect(),
         ),
         _ => return Ok(None),
     }))
 }
 
-fn change(mut editor: ExchangeEditor<'_>, user: &Principal, command: RoutingCommand) -> Result<RoutingReply, Refusal> {
+fn change(
+    mut editor: ExchangeEditor<'_>,
+    user: &Principal,
+    command: RoutingCommand,
+) -> Result<RoutingReply, Refusal> {
     let ExchangeEditor { cx, topology } = &mut editor;
     let (change, reply) = match command {
         RoutingCommand::RulePut(definition) => {
-            let (name, rule) = (&definition.name, Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?);
-            topology.forwarding().check(name, &rule).map_err(|why| conflict("rule-conflict", why))?;
-            let reply = RoutingReply::Rule(rule.definition(name), topology.forwarding().get(name).is_none());
+            let (name, rule) = (
+                &definition.name,
+                Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?,
+            );
+            topology
+                .forwarding()
+                .check(name, &rule)
+                .map_err(|why| conflict("rule-conflict", why))?;
+            let reply = RoutingReply::Rule(
+                rule.definition(name),
+                topology.forwarding().get(name).is_none(),
+            );
             topology.define_route(cx, Kind::Forward, name, Some(rule.encode()));
             cx.outbox.info(format!("forwarding rule {name:?} defined"));
             return Ok(reply);
         }
         RoutingCommand::RuleDelete(name) => {
-            let absent = || missing("rule-not-found", format!("there is no forwarding rule {name:?}"));
-            let reply =
-                RoutingReply::Rule(topology.forwarding().get(&name).ok_or_else(absent)?.definition(&name), false);
+            let absent = || {
+                missing(
+                    "rule-not-found",
+                    format!("there is no forwarding rule {name:?}"),
+                )
+            };
+            let reply = RoutingReply::Rule(
+                topology
+                    .forwarding()
+                    .get(&name)
+                    .ok_or_else(absent)?
+                    .definition(&name),
+                false,
+            );
             topology.define_route(cx, Kind::Forward, &name, None);
             cx.outbox.info(format!("forwarding rule {name:?} deleted"));
             return Ok(reply);
@@ -117,52 +207,99 @@ fn change(mut editor: ExchangeEditor<'_>, user: &Principal, command: RoutingComm
         RoutingCommand::HostDelete(name) => return delete_host(editor, &name),
         RoutingCommand::ExchangePut(definition) => {
             let (exchange, name) = (definition.stored().map_err(bad)?, definition.name);
-            let reply =
-                RoutingReply::Exchange(ExchangeDefinition::of(&name, &exchange), find(topology, &name).is_err());
+            let reply = RoutingReply::Exchange(
+                ExchangeDefinition::of(&name, &exchange),
+                find(topology, &name).is_err(),
+            );
             (ExchangeChange::Declare(name, exchange), reply)
         }
         RoutingCommand::ExchangeDelete(name) => {
             let reply = RoutingReply::Exchange(find(topology, &name)?, false);
-            (ExchangeChange::Delete { name, if_unused: false }, reply)
+            (
+                ExchangeChange::Delete {
+                    name,
+                    if_unused: false,
+                },
+                reply,
+            )
         }
         RoutingCommand::Bind(binding) => {
             find(topology, &binding.source)?;
-            (ExchangeChange::Bind(binding.stored().map_err(bad)?), RoutingReply::Bindings(vec![binding]))
+            (
+                ExchangeChange::Bind(binding.stored().map_err(bad)?),
+                RoutingReply::Bindings(vec![binding]),
+            )
         }
         RoutingCommand::Unbind(binding) => {
-            let BindingDefinition { source, destination, to_exchange, .. } = &binding;
+            let BindingDefinition {
+                source,
+                destination,
+                to_exchange,
+                ..
+            } = &binding;
             let found = topology
                 .exchanges()
                 .bindings_to(destination, *to_exchange)
                 .find(|it| BindingDefinition::of(it) == binding);
-            let absent =
-                || missing("binding-not-found", format!("exchange {source:?} has no such binding to {destination:?}"));
-            (ExchangeChange::Unbind((**found.ok_or_else(absent)?).clone()), RoutingReply::Bindings(vec![binding]))
+            let absent = || {
+                missing(
+                    "binding-not-found",
+                    format!("exchange {source:?} has no such binding to {destination:?}"),
+                )
+            };
+            (
+                ExchangeChange::Unbind((**found.ok_or_else(absent)?).clone()),
+                RoutingReply::Bindings(vec![binding]),
+            )
         }
         other => unreachable!("not a change of routes: {other:?}"),
     };
-    editor.change(user, change).and(Ok(reply)).map_err(|error| match error.kind {
-        ErrorKind::NotFound => missing("destination-not-found", error.text),
-        ErrorKind::DiskFull => error.into(),
-        _ => bad(error.text),
-    })
+    editor
+        .change(user, change)
+        .and(Ok(reply))
+        .map_err(|error| match error.kind {
+            ErrorKind::NotFound => missing("destination-not-found", error.text),
+            ErrorKind::DiskFull => error.into(),
+            _ => bad(error.text),
+        })
 }
 
-fn put_host(ExchangeEditor { cx, topology }: ExchangeEditor<'_>, host: VirtualHost) -> Result<RoutingReply, Refusal> {
+fn put_host(
+    ExchangeEditor { cx, topology }: ExchangeEditor<'_>,
+    host: VirtualHost,
+) -> Result<RoutingReply, Refusal> {
     host.check().map_err(|why| invalid("invalid-name", why))?;
-    let is_new = !topology.hosts().by_prefix().contains_key(&host_prefix(&host.name));
+    let is_new = !topology
+        .hosts()
+        .by_prefix()
+        .contains_key(&host_prefix(&host.name));
     if is_new && topology.hosts().by_prefix().len() >= MAX_HOSTS {
-        return Err(conflict("vhost-limit", format!("there can be at most {MAX_HOSTS} virtual hosts")));
+        return Err(conflict(
+            "vhost-limit",
+            format!("there can be at most {MAX_HOSTS} virtual hosts"),
+        ));
     }
-    let limits = HostLimits { connections: host.max_connections, queues: host.max_queues };
+    let limits = HostLimits {
+        connections: host.max_connections,
+        queues: host.max_queues,
+    };
     topology.define_host(cx, &host.name, limits);
     Ok(RoutingReply::Host(host, is_new))
 }
 
 fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingReply, Refusal> {
-    let (prefix, absent) =
-        (host_prefix(name), || missing("vhost-not-found", format!("there is no virtual host {name:?}")));
-    let limits = *editor.topology.hosts().by_prefix().get(&prefix).ok_or_else(absent)?;
+    let (prefix, absent) = (host_prefix(name), || {
+        missing(
+            "vhost-not-found",
+            format!("there is no virtual host {name:?}"),
+        )
+    });
+    let limits = *editor
+        .topology
+        .hosts()
+        .by_prefix()
+        .get(&prefix)
+        .ok_or_else(absent)?;
 
     // That node would bring its queues back, and a later host of the same name would get their messages.
     if let Some(node) = editor.cx.unreachable_node() {
@@ -170,11 +307,18 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
             "cannot delete virtual host {name:?}: node {node:?} is unreachable and may hold its messages; try again when \
              the node is back, or remove it with `cluster abandon-peer`"
         );
-        return Err(Refusal { kind: RefusalKind::Unavailable, code: "node-unreachable", detail });
+        return Err(Refusal {
+            kind: RefusalKind::Unavailable,
+            code: "node-unreachable",
+            detail,
+        });
     }
 
     match editor.topology.count_in_host(&prefix) {
-        _ if prefix.is_empty() => Err(conflict("vhost-in-use", "the virtual host / cannot be deleted".into())),
+        _ if prefix.is_empty() => Err(conflict(
+            "vhost-in-use",
+            "the virtual host / cannot be deleted".into(),
+        )),
         count @ 1.. => Err(conflict(
             "vhost-in-use",
             format!("virtual host {name:?} has {count} queues; use force to delete them too"),

@@ -1,7 +1,9 @@
 //! Reads a slice of a queue's messages. Bodies that come from the store bypass the queue and the cache.
 
 use super::{Executor, Step, not_found};
-use crate::command::{Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice};
+use crate::command::{
+    Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice,
+};
 use crate::storage::Client;
 use bytes::Bytes;
 use packhorse_model::{Content, LargeId, Sequence, SortedMap};
@@ -45,7 +47,11 @@ struct FileRead {
 
 impl Reading {
     fn fill(&mut self, sequence: Sequence, content: Bytes) {
-        if let Ok(index) = self.slice.messages.binary_search_by_key(&sequence, |message| message.sequence) {
+        if let Ok(index) = self
+            .slice
+            .messages
+            .binary_search_by_key(&sequence, |message| message.sequence)
+        {
             self.slice.messages[index].content = Some(content);
         }
     }
@@ -53,8 +59,12 @@ impl Reading {
 
 impl Scan {
     fn includes(&self, entry: &EntryView<'_>) -> bool {
-        let letter = entry.overlay.and_then(|overlay| overlay.dead_letter.as_deref());
-        let allows = |wanted: &Option<String>, actual: Option<&str>| wanted.is_none() || wanted.as_deref() == actual;
+        let letter = entry
+            .overlay
+            .and_then(|overlay| overlay.dead_letter.as_deref());
+        let allows = |wanted: &Option<String>, actual: Option<&str>| {
+            wanted.is_none() || wanted.as_deref() == actual
+        };
         (self.states.contains(&entry.state) || self.states.is_empty() && entry.state.in_depth())
             && allows(&self.reason, letter.map(|letter| letter.reason.as_str()))
             && allows(&self.origin, letter.map(|letter| letter.address.as_str()))
@@ -63,10 +73,20 @@ impl Scan {
 
 impl Executor<'_> {
     /// Has the first entries of a slice loaded. Returns whether they are in memory.
-    fn pin_slice(&mut self, id: u64, name: &str, scan: &Scan, purpose: Purpose) -> Result<bool, Refusal> {
+    fn pin_slice(
+        &mut self,
+        id: u64,
+        name: &str,
+        scan: &Scan,
+        purpose: Purpose,
+    ) -> Result<bool, Refusal> {
         let queue = self.local_queue(name)?;
         let resident = queue.entries(scan.from).next().map(|entry| entry.sequence);
-        let first = resident.into_iter().chain(queue.first_paged(scan.from)).min().unwrap_or(scan.below);
+        let first = resident
+            .into_iter()
+            .chain(queue.first_paged(scan.from))
+            .min()
+            .unwrap_or(scan.below);
         let retry = || Command::Messages {
             queue: name.into(),
             command: match purpose {
@@ -76,7 +96,13 @@ impl Executor<'_> {
             },
         };
         let (queue, below) = (queue.id(), scan.below.min(queue.next_sequence()));
-        Ok(self.queues.pin(self.cx, id, queue, (first..below).take(SLICE_MESSAGES), retry))
+        Ok(self.queues.pin(
+            self.cx,
+            id,
+            queue,
+            (first..below).take(SLICE_MESSAGES),
+            retry,
+        ))
     }
 
     pub(super) fn scan(&mut self, id: u64, name: &str, scan: &Scan, purpose: Purpose) -> Step {
@@ -89,12 +115,17 @@ impl Executor<'_> {
             queue: self.queue_report(queue),
             messages: Vec::new(),
             scanned: 0,
-            next: queue.first_paged(scan.from).filter(|paged| *paged < scan.below),
+            next: queue
+                .first_paged(scan.from)
+                .filter(|paged| *paged < scan.below),
             end: queue.next_sequence(),
         };
         let (mut bodies, mut files, mut bytes) = (SortedMap::default(), Vec::new(), 0);
         let below = slice.next.unwrap_or(scan.below);
-        for entry in queue.entries(scan.from).take_while(|entry| entry.sequence < below) {
+        for entry in queue
+            .entries(scan.from)
+            .take_while(|entry| entry.sequence < below)
+        {
             if slice.messages.len() >= scan.limit.min(SLICE_MESSAGES)
                 || slice.scanned >= SLICE_ENTRIES
                 || bytes >= SLICE_BYTES
@@ -129,7 +160,15 @@ impl Executor<'_> {
             }
             slice.messages.push(message);
         }
-        self.read_next(id, Reading { slice, purpose, bodies, files })
+        self.read_next(
+            id,
+            Reading {
+                slice,
+                purpose,
+                bodies,
+                files,
+            },
+        )
     }
 
     fn message_report(&self, queue: &Queue, entry: &EntryView<'_>) -> MessageReport {
@@ -144,7 +183,9 @@ impl Executor<'_> {
             attempts: entry.attempts,
             overlay: entry.overlay.cloned().unwrap_or_default(),
             holder: self.holder(entry),
-            due_in_ms: queue.due_ms(entry.head.level(), entry.sequence).map(|due_ms| due_ms.saturating_sub(now_ms)),
+            due_in_ms: queue
+                .due_ms(entry.head.level(), entry.sequence)
+                .map(|due_ms| due_ms.saturating_sub(now_ms)),
             now_ms,
         }
     }
@@ -152,17 +193,38 @@ impl Executor<'_> {
     pub(super) fn holder(&self, entry: &EntryView<'_>) -> Option<Holder> {
         let (consumer, since_ms) = entry.holder?;
         let held_ms = self.cx.broker_ms().saturating_sub(since_ms);
-        Some(Holder { link: self.queues.link_of(consumer)?.id(), sequence: entry.sequence, held_ms })
+        Some(Holder {
+            link: self.queues.link_of(consumer)?.id(),
+            sequence: entry.sequence,
+            held_ms,
+        })
     }
 
     /// Asks for the next missing content, or replies if there is none.
     fn read_next(&mut self, id: u64, reading: Reading) -> Step {
         if let Some((&from, &level)) = reading.bodies.first_key_value() {
-            let count = reading.bodies.values().filter(|other| **other == level).count();
-            self.cx.storage.peek(id, reading.slice.queue.id, level, from, count as u32);
-        } else if let Some(FileRead { file, wanted, bytes, .. }) = reading.files.last() {
+            let count = reading
+                .bodies
+                .values()
+                .filter(|other| **other == level)
+                .count();
+            self.cx
+                .storage
+                .peek(id, reading.slice.queue.id, level, from, count as u32);
+        } else if let Some(FileRead {
+            file,
+            wanted,
+            bytes,
+            ..
+        }) = reading.files.last()
+        {
             let offset = bytes.len() as u64;
-            self.cx.storage.large().read(Client::Command(id), *file, offset, CHUNK_BYTES.min(wanted - offset) as u32);
+            self.cx.storage.large().read(
+                Client::Command(id),
+                *file,
+                offset,
+                CHUNK_BYTES.min(wanted - offset) as u32,
+            );
         } else {
             return self.finish_scan(reading);
         }
@@ -171,23 +233,38 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_peeked(&mut self, id: u64, loaded: &Loaded) -> Step {
-        let Some(mut reading) = self.admin.readings.remove(&id) else { return Ok(None) };
+        let Some(mut reading) = self.admin.readings.remove(&id) else {
+            return Ok(None);
+        };
         for body in &loaded.bodies {
-            if let (Some(_), Some((offset, length))) = (reading.bodies.remove(&body.sequence), body.range) {
+            if let (Some(_), Some((offset, length))) =
+                (reading.bodies.remove(&body.sequence), body.range)
+            {
                 // A copy, because a few small bodies must not keep whole buffers in memory.
-                reading
-                    .fill(body.sequence, Bytes::copy_from_slice(&loaded.buffer[offset as usize..][..length as usize]));
+                reading.fill(
+                    body.sequence,
+                    Bytes::copy_from_slice(&loaded.buffer[offset as usize..][..length as usize]),
+                );
             }
         }
         // The store omits messages that are gone or that an in-doubt branch holds.
-        let last = loaded.bodies.last().map_or(loaded.load.from, |body| body.sequence);
-        reading.bodies.retain(|sequence, level| *sequence > last || *level != loaded.load.level);
+        let last = loaded
+            .bodies
+            .last()
+            .map_or(loaded.load.from, |body| body.sequence);
+        reading
+            .bodies
+            .retain(|sequence, level| *sequence > last || *level != loaded.load.level);
         self.read_next(id, reading)
     }
 
     pub(super) fn on_chunk(&mut self, id: u64, chunk: Option<Bytes>) -> Step {
-        let Some(mut reading) = self.admin.readings.remove(&id) else { return Ok(None) };
-        if let (Some(mut read), Some(chunk)) = (reading.files.pop(), chunk.filter(|chunk| !chunk.is_empty())) {
+        let Some(mut reading) = self.admin.readings.remove(&id) else {
+            return Ok(None);
+        };
+        if let (Some(mut read), Some(chunk)) =
+            (reading.files.pop(), chunk.filter(|chunk| !chunk.is_empty()))
+        {
             read.bytes.extend_from_slice(&chunk);
             if (read.bytes.len() as u64) < read.wanted {
                 reading.files.push(read);
@@ -198,16 +275,30 @@ impl Executor<'_> {
         self.read_next(id, reading)
     }
 
-    fn finish_scan(&self, Reading { mut slice, purpose, .. }: Reading) -> Step {
-        let queue = self.queues.get(slice.queue.id).ok_or_else(|| not_found(&slice.queue.name))?;
+    fn finish_scan(
+        &self,
+        Reading {
+            mut slice, purpose, ..
+        }: Reading,
+    ) -> Step {
+        let queue = self
+            .queues
+            .get(slice.queue.id)
+            .ok_or_else(|| not_found(&slice.queue.name))?;
         // A message that was consumed during the read must not look damaged.
         slice.messages.retain(|message| {
-            message.content.is_some() || queue.entry(message.sequence).is_some() || queue.is_paged(message.sequence)
+            message.content.is_some()
+                || queue.entry(message.sequence).is_some()
+                || queue.is_paged(message.sequence)
         });
         Ok(Some(Reply::Messages(match purpose {
             Purpose::Scan => MessageReply::Slice(Box::new(slice)),
-            Purpose::ExplainMessage => MessageReply::Diagnosis(Box::new(self.diagnose_message(queue, slice)?)),
-            Purpose::ExplainQueue => MessageReply::Diagnosis(Box::new(self.diagnose_queue(queue, slice))),
+            Purpose::ExplainMessage => {
+                MessageReply::Diagnosis(Box::new(self.diagnose_message(queue, slice)?))
+            }
+            Purpose::ExplainQueue => {
+                MessageReply::Diagnosis(Box::new(self.diagnose_queue(queue, slice)))
+            }
         })))
     }
 }

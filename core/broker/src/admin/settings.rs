@@ -8,10 +8,16 @@ use crate::mail::{CommandStep, DefinitionsMail, Kind, Principal, REGISTRY, Repor
 use crate::topology::check_new_name;
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind};
+use packhorse_model::{
+    Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind,
+};
 
 impl Executor<'_> {
-    pub(super) fn authorize_settings(&self, user: &Principal, command: &SettingsCommand) -> Result<(), Error> {
+    pub(super) fn authorize_settings(
+        &self,
+        user: &Principal,
+        command: &SettingsCommand,
+    ) -> Result<(), Error> {
         let need = |right, name: &str| self.need(user, right, name);
         match command {
             SettingsCommand::Declare { name, own } => {
@@ -20,27 +26,43 @@ impl Executor<'_> {
                 if own.targets().next().is_some() || own.get("discard_expired") == Some("true") {
                     need(Right::Manage, name).or(need(Right::Receive, name))?;
                 }
-                own.targets().try_for_each(|target| self.need_target(user, target))
+                own.targets()
+                    .try_for_each(|target| self.need_target(user, target))
             }
             SettingsCommand::Update { name, set, .. } => {
                 need(Right::Manage, name)?;
                 if set.get("auto_delete") == Some("true") {
                     need(Right::Delete, name)?;
                 }
-                set.targets().try_for_each(|target| self.need_target(user, target))
+                set.targets()
+                    .try_for_each(|target| self.need_target(user, target))
             }
-            SettingsCommand::Show { name } if self.is_visible(user, self.address_name(name)?.as_str()) => Ok(()),
-            SettingsCommand::Show { name } => need(Right::Browse, self.address_name(name)?.as_str()),
-            SettingsCommand::Rules | SettingsCommand::SetRules(_) => {
-                Err(Error::new(ErrorKind::Unauthorized, "this command needs the role admin"))
+            SettingsCommand::Show { name }
+                if self.is_visible(user, self.address_name(name)?.as_str()) =>
+            {
+                Ok(())
             }
+            SettingsCommand::Show { name } => {
+                need(Right::Browse, self.address_name(name)?.as_str())
+            }
+            SettingsCommand::Rules | SettingsCommand::SetRules(_) => Err(Error::new(
+                ErrorKind::Unauthorized,
+                "this command needs the role admin",
+            )),
         }
     }
 
-    pub(super) fn run_settings(&mut self, id: u64, user: &Principal, command: SettingsCommand) -> Step {
+    pub(super) fn run_settings(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        command: SettingsCommand,
+    ) -> Step {
         match command {
             SettingsCommand::Declare { name, own } => self.declare(id, user, &name, &own),
-            SettingsCommand::Update { name, set, unset } => self.update_settings(id, user, &name, &set, &unset),
+            SettingsCommand::Update { name, set, unset } => {
+                self.update_settings(id, user, &name, &set, &unset)
+            }
             SettingsCommand::Show { name } => self.show_settings(&name),
             SettingsCommand::SetRules(rules) if rules != self.topology.rules() => {
                 self.topology.set_rules(self.cx, rules.clone());
@@ -53,33 +75,63 @@ impl Executor<'_> {
     }
 
     fn address_name(&self, text: &str) -> Result<QueueName, Error> {
-        let (Address::Queue(name) | Address::Topic(name)) = self.topology.link_address(text, false)?;
+        let (Address::Queue(name) | Address::Topic(name)) =
+            self.topology.link_address(text, false)?;
         Ok(name)
     }
 
     fn show_settings(&self, text: &str) -> Step {
         let (name, config) = (self.address_name(text)?, &self.cx.config);
-        let queue = self.find(text).ok().and_then(|id| self.topology.directory().by_id(id));
+        let queue = self
+            .find(text)
+            .ok()
+            .and_then(|id| self.topology.directory().by_id(id));
         let address = queue.map_or(name.as_str(), |queue| queue.address());
         let mut policy = match queue.and_then(|queue| self.topology.policy(queue.id)) {
             Some(policy) => (**policy).clone(),
             None => self.topology.address_policy(config, address),
         };
         if let Some(queue) = queue {
-            self.topology.correct_target(self.cx, queue.id, Reason::Rejected, &mut policy.queue.dead_letter);
-            self.topology.correct_target(self.cx, queue.id, Reason::Expired, &mut policy.expiry);
+            self.topology.correct_target(
+                self.cx,
+                queue.id,
+                Reason::Rejected,
+                &mut policy.queue.dead_letter,
+            );
+            self.topology
+                .correct_target(self.cx, queue.id, Reason::Expired, &mut policy.expiry);
         }
         let own = queue.map(|queue| self.topology.own_settings_in_force(config, queue));
-        let home = self.cx.catalog.value(Kind::Home, name.as_str()).and_then(|value| Wire::decode(value).ok());
+        let home = self
+            .cx
+            .catalog
+            .value(Kind::Home, name.as_str())
+            .and_then(|value| Wire::decode(value).ok());
         let home_node = home.map(|node| node_name(self.cx, node));
-        let rules = AddressRule::matching(self.topology.rules(), address).into_iter().cloned().collect();
-        Ok(Some(Reply::Settings(Box::new(SettingsReport { name: name.to_string(), policy, own, rules, home_node }))))
+        let rules = AddressRule::matching(self.topology.rules(), address)
+            .into_iter()
+            .cloned()
+            .collect();
+        Ok(Some(Reply::Settings(Box::new(SettingsReport {
+            name: name.to_string(),
+            policy,
+            own,
+            rules,
+            home_node,
+        }))))
     }
 
     pub(super) fn change_limits(&mut self, id: u64, name: &str, limits: QueueLimits) -> Step {
         let mut set = PolicyPatch::default();
-        for (setting, limit) in [("max_messages", limits.max_messages), ("max_bytes", limits.max_bytes)] {
-            set.set(setting, &limit.map(|limit| limit.to_string()).unwrap_or_default()).map_err(invalid)?;
+        for (setting, limit) in [
+            ("max_messages", limits.max_messages),
+            ("max_bytes", limits.max_bytes),
+        ] {
+            set.set(
+                setting,
+                &limit.map(|limit| limit.to_string()).unwrap_or_default(),
+            )
+            .map_err(invalid)?;
         }
         set.set("full", limits.on_full.as_str()).map_err(invalid)?;
         self.update_settings(id, &Principal::System, name, &set, &[])
@@ -89,36 +141,70 @@ impl Executor<'_> {
     pub(super) fn qualify_absence(&self, refusal: Refusal) -> Refusal {
         match self.cx.not_found(refusal.detail.clone()) {
             error if refusal.kind == RefusalKind::NotFound && error.kind != ErrorKind::NotFound => {
-                Refusal { kind: RefusalKind::Unavailable, code: "node-unavailable", detail: error.text }
+                Refusal {
+                    kind: RefusalKind::Unavailable,
+                    code: "node-unavailable",
+                    detail: error.text,
+                }
             }
             _ => refusal,
         }
     }
 
-    fn update_settings(&mut self, id: u64, user: &Principal, name: &str, set: &PolicyPatch, unset: &[String]) -> Step {
+    fn update_settings(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        name: &str,
+        set: &PolicyPatch,
+        unset: &[String],
+    ) -> Step {
         let queue = self.find(name)?;
-        let definition = self.queues.get(queue).and(self.topology.directory().by_id(queue));
-        let before = self.topology.own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
-        let kept = before.iter().filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
+        let definition = self
+            .queues
+            .get(queue)
+            .and(self.topology.directory().by_id(queue));
+        let before = self
+            .topology
+            .own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
+        let kept = before
+            .iter()
+            .filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
         let mut own = PolicyPatch::default();
         for (setting, value) in kept.chain(self.resolve_targets(set, &before)?.iter()) {
             own.set(setting.name, value).map_err(invalid)?;
         }
-        let values: Vec<_> = own.iter().map(|(setting, value)| format!("{}={value}", setting.name)).collect();
-        self.cx.outbox.info(format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", ")));
+        let values: Vec<_> = own
+            .iter()
+            .map(|(setting, value)| format!("{}={value}", setting.name))
+            .collect();
+        self.cx.outbox.info(format!(
+            "{}: its own settings are now [{}]",
+            self.describe(queue),
+            values.join(", ")
+        ));
         let choosers = self.topology.choosers_after_update(queue, user, set, unset);
         self.topology.change_settings(self.cx, queue, own, choosers);
         if self.cx.has_catalog() {
-            self.cx.outbox.send(REGISTRY, DefinitionsMail::Updated(queue).into());
+            self.cx
+                .outbox
+                .send(REGISTRY, DefinitionsMail::Updated(queue).into());
         }
         self.continue_when_defined(CommandStep::Report(queue, ReportAs::Changed).of(id))
     }
 
     /// Replaces the addresses of dead-letter and expiry queues by names. A name that is already `current` stays.
-    pub(super) fn resolve_targets(&self, patch: &PolicyPatch, current: &PolicyPatch) -> Result<PolicyPatch, Refusal> {
+    pub(super) fn resolve_targets(
+        &self,
+        patch: &PolicyPatch,
+        current: &PolicyPatch,
+    ) -> Result<PolicyPatch, Refusal> {
         let mut resolved = patch.clone();
         for (setting, text) in patch.iter() {
-            if setting.kind == SettingKind::Queue && !text.is_empty() && current.get(setting.name) != Some(text) {
+            if setting.kind == SettingKind::Queue
+                && !text.is_empty()
+                && current.get(setting.name) != Some(text)
+            {
                 let name = self.topology.queue_name(text)?;
                 if self.topology.directory().by_name(name.as_str()).is_none()
                     && name.as_str() != packhorse_model::REROUTING_QUEUE

@@ -3,9 +3,13 @@
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
-    Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicTotals,
+    Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply,
+    TopicTotals,
 };
-use crate::mail::{Binding, ClientKey, CommandStep, Definer, Origin, Principal, REGISTRY, SubscriptionKey, TargetMail};
+use crate::mail::{
+    Binding, ClientKey, CommandStep, Definer, Origin, Principal, REGISTRY, SubscriptionKey,
+    TargetMail,
+};
 use crate::storage::Due;
 use crate::topology::{Waiter, check_new_name, check_publishable};
 use packhorse_access::Right;
@@ -17,19 +21,33 @@ use packhorse_selector::Selector;
 use std::sync::Arc;
 
 impl Executor<'_> {
-    pub(super) fn run_topic_command(&mut self, id: u64, user: &Principal, command: TopicCommand) -> Step {
+    pub(super) fn run_topic_command(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        command: TopicCommand,
+    ) -> Step {
         // Right after a start, a subscription must not pass for empty because its shard has not reported yet.
         if let Some(shard) = self.queues.topics().silent_shard() {
-            let command = Command::As { user: user.clone(), command: Box::new(Command::Topics(command)) };
+            let command = Command::As {
+                user: user.clone(),
+                command: Box::new(Command::Topics(command)),
+            };
             let again = Box::new(CommandStep::Run(command).of(id));
-            self.cx.outbox.send(shard, TargetMail::Forward(REGISTRY, again).into());
+            self.cx
+                .outbox
+                .send(shard, TargetMail::Forward(REGISTRY, again).into());
             return Ok(None);
         }
         match command {
             TopicCommand::List { after, limit } => {
                 let all = self.topology.directory().topics(after.as_deref());
                 let visible = all.filter(|topic| self.is_visible(user, topic.name.as_str()));
-                page(visible.filter_map(|topic| self.queues.topics().topic_report(topic.id)), limit, TopicReply::Topics)
+                page(
+                    visible.filter_map(|topic| self.queues.topics().topic_report(topic.id)),
+                    limit,
+                    TopicReply::Topics,
+                )
             }
             TopicCommand::Get(name) => {
                 let name = self.topic_name(&name)?;
@@ -46,12 +64,21 @@ impl Executor<'_> {
                     None => self.create_topic(id, user, name, AwaitingQueue::Topic),
                 }
             }
-            TopicCommand::Delete { name, force } => self.delete_topic(id, user, &self.topic_name(&name)?, force),
-            TopicCommand::SubscriptionList { topic, after, limit } => {
+            TopicCommand::Delete { name, force } => {
+                self.delete_topic(id, user, &self.topic_name(&name)?, force)
+            }
+            TopicCommand::SubscriptionList {
+                topic,
+                after,
+                limit,
+            } => {
                 let topic = topic.map(|topic| self.topic_name(&topic)).transpose()?;
                 let listed = self.subscriptions(user, after.as_deref());
-                let listed =
-                    listed.filter(|(_, of)| topic.as_ref().is_none_or(|topic| subscribes_to(&of.topic, topic)));
+                let listed = listed.filter(|(_, of)| {
+                    topic
+                        .as_ref()
+                        .is_none_or(|topic| subscribes_to(&of.topic, topic))
+                });
                 page(
                     listed.map(|(queue, binding)| self.subscription_report(queue, binding)),
                     limit,
@@ -60,10 +87,17 @@ impl Executor<'_> {
             }
             TopicCommand::SubscriptionGet(name) => {
                 let (queue, binding) = self.named_subscription(user, &name)?;
-                reply(TopicReply::Subscription(Box::new(self.subscription_report(queue, binding)), false))
+                reply(TopicReply::Subscription(
+                    Box::new(self.subscription_report(queue, binding)),
+                    false,
+                ))
             }
-            TopicCommand::SubscriptionPut(definition) => self.put_subscription(id, user, definition),
-            TopicCommand::SubscriptionDelete { name, force } => self.delete_subscription(id, user, &name, force),
+            TopicCommand::SubscriptionPut(definition) => {
+                self.put_subscription(id, user, definition)
+            }
+            TopicCommand::SubscriptionDelete { name, force } => {
+                self.delete_subscription(id, user, &name, force)
+            }
             TopicCommand::Routing(command) => self.run_routing_command(id, user, command),
             TopicCommand::Totals(limit) => reply(TopicReply::Totals(self.topic_totals(limit))),
         }
@@ -72,40 +106,69 @@ impl Executor<'_> {
     fn topic_name(&self, text: &str) -> Result<QueueName, Refusal> {
         match self.topology.link_address(text, true)? {
             Address::Topic(name) => Ok(name),
-            Address::Queue(_) => Err(invalid("invalid-name", format!("\"{text}\" names a queue, not a topic"))),
+            Address::Queue(_) => Err(invalid(
+                "invalid-name",
+                format!("\"{text}\" names a queue, not a topic"),
+            )),
         }
     }
 
     fn topic_id(&self, name: &QueueName) -> Option<QueueId> {
-        self.topology.directory().topic(name.as_str()).map(|topic| topic.id)
+        self.topology
+            .directory()
+            .topic(name.as_str())
+            .map(|topic| topic.id)
     }
 
     pub(super) fn report_topic(&self, name: &QueueName, new: bool) -> Step {
-        let report = self.topic_id(name).and_then(|topic| self.queues.topics().topic_report(topic));
-        reply(TopicReply::Topic(report.ok_or_else(|| no_topic(name))?, new))
+        let report = self
+            .topic_id(name)
+            .and_then(|topic| self.queues.topics().topic_report(topic));
+        reply(TopicReply::Topic(
+            report.ok_or_else(|| no_topic(name))?,
+            new,
+        ))
     }
 
-    fn create_topic(&mut self, id: u64, user: &Principal, name: QueueName, then: AwaitingQueue) -> Step {
+    fn create_topic(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        name: QueueName,
+        then: AwaitingQueue,
+    ) -> Step {
         self.need_on(user, Right::Create, name.as_str())?;
         let address = Address::Topic(name);
         check_publishable(&address)?;
         self.admin.awaiting_queue.insert(id, then);
-        self.topology.require_address(self.cx, user, address, Waiter::Command(id));
+        self.topology
+            .require_address(self.cx, user, address, Waiter::Command(id));
         Ok(None)
     }
 
     fn delete_topic(&mut self, id: u64, user: &Principal, name: &QueueName, force: bool) -> Step {
         self.need_on(user, Right::Delete, name.as_str())?;
-        let queue = self.topic_id(name).and_then(|topic| self.queues.get(topic)).ok_or_else(|| no_topic(name))?;
+        let queue = self
+            .topic_id(name)
+            .and_then(|topic| self.queues.get(topic))
+            .ok_or_else(|| no_topic(name))?;
         let (topic, stats) = (queue.id(), queue.stats());
         if queue.in_doubt() {
-            let detail =
-                format!("in-doubt transactions publish to topic \"{name}\"; decide them first (packhorse tx list)");
+            let detail = format!(
+                "in-doubt transactions publish to topic \"{name}\"; decide them first (packhorse tx list)"
+            );
             return Err(conflict("topic-in-doubt", detail));
         }
-        let backlogs: Vec<_> =
-            self.queues.topics().exact_subscriptions(name).map(|queue| self.backlog(queue)).collect();
-        let (subscriptions, messages) = (backlogs.len(), stats.depth + stats.staged + backlogs.iter().sum::<u64>());
+        let backlogs: Vec<_> = self
+            .queues
+            .topics()
+            .exact_subscriptions(name)
+            .map(|queue| self.backlog(queue))
+            .collect();
+        let (subscriptions, messages) = (
+            backlogs.len(),
+            stats.depth + stats.staged + backlogs.iter().sum::<u64>(),
+        );
         if !force && (subscriptions > 0 || messages > 0) {
             let detail = format!(
                 "topic \"{name}\" has {subscriptions} subscriptions and {messages} messages; delete with force to lose them"
@@ -113,11 +176,17 @@ impl Executor<'_> {
             return Err(conflict("topic-in-use", detail));
         }
         if self.queues.has_record_in_flight(topic) {
-            let again = TopicCommand::Delete { name: format!("topic://{name}"), force };
-            self.admin.deletions.insert(id, (topic, Command::Topics(again)));
+            let again = TopicCommand::Delete {
+                name: format!("topic://{name}"),
+                force,
+            };
+            self.admin
+                .deletions
+                .insert(id, (topic, Command::Topics(again)));
             return Ok(None);
         }
-        self.queues.delete(self.cx, topic, DiscardReason::TopicDeleted);
+        self.queues
+            .delete(self.cx, topic, DiscardReason::TopicDeleted);
         let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
         self.continue_when_defined(CommandStep::Reply(reply).of(id))
     }
@@ -129,15 +198,28 @@ impl Executor<'_> {
         after: Option<&'s str>,
     ) -> impl Iterator<Item = (QueueId, &'s Binding)> {
         let queues = self.queues.topics().subscriptions_by_name(after);
-        let all = queues.filter_map(|(_, id)| Some((*id, &**self.topology.subscriptions().by_id(*id)?)));
+        let all =
+            queues.filter_map(|(_, id)| Some((*id, &**self.topology.subscriptions().by_id(*id)?)));
         all.filter(move |(_, binding)| self.is_visible(user, binding.topic.as_str()))
     }
 
-    fn named_subscription<'s>(&'s self, user: &'s Principal, text: &str) -> Result<(QueueId, &'s Binding), Refusal> {
-        let is_its_queue = |id| self.queues.topics().describe(id).is_some_and(|(name, _)| name.as_str() == text);
-        let is_named = |SubscriptionKey { client_id, name, .. }: &SubscriptionKey| {
-            let qualified =
-                client_id.as_ref().and_then(|client| text.strip_prefix(client.as_str())?.strip_prefix(['/', '.']));
+    fn named_subscription<'s>(
+        &'s self,
+        user: &'s Principal,
+        text: &str,
+    ) -> Result<(QueueId, &'s Binding), Refusal> {
+        let is_its_queue = |id| {
+            self.queues
+                .topics()
+                .describe(id)
+                .is_some_and(|(name, _)| name.as_str() == text)
+        };
+        let is_named = |SubscriptionKey {
+                            client_id, name, ..
+                        }: &SubscriptionKey| {
+            let qualified = client_id
+                .as_ref()
+                .and_then(|client| text.strip_prefix(client.as_str())?.strip_prefix(['/', '.']));
             text == name || qualified == Some(name.as_str())
         };
         let mut found = self
@@ -152,17 +234,27 @@ impl Executor<'_> {
                 );
                 Err(conflict("subscription-ambiguous", detail))
             }
-            (None, _) => Err(missing("subscription-not-found", format!("there is no subscription {text:?}"))),
+            (None, _) => Err(missing(
+                "subscription-not-found",
+                format!("there is no subscription {text:?}"),
+            )),
         }
     }
 
-    fn put_subscription(&mut self, id: u64, user: &Principal, definition: SubscriptionDefinition) -> Step {
+    fn put_subscription(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        definition: SubscriptionDefinition,
+    ) -> Step {
         let topic = Pattern::of_topic(&self.topic_name(&definition.topic)?);
         self.need_on(user, Right::Receive, topic.as_str())?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
         let (queue, new) = match self.queues.topics().find_subscription(self.topology, &key) {
             Some((queue, current)) if current.takes_same_messages(&wanted) => {
-                self.queues.subscriptions(self.cx, self.topology).update_origin(queue, &wanted.origin);
+                self.queues
+                    .subscriptions(self.cx, self.topology)
+                    .update_origin(queue, &wanted.origin);
                 (queue, false)
             }
             Some(_) => {
@@ -174,19 +266,31 @@ impl Executor<'_> {
                     check_new_name(topic.as_name())?;
                 }
                 let mut subscriptions = self.queues.subscriptions(self.cx, self.topology);
-                (subscriptions.create_subscription(user, &wanted, REGISTRY)?, true)
+                (
+                    subscriptions.create_subscription(user, &wanted, REGISTRY)?,
+                    true,
+                )
             }
             None => {
                 let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
-                let again = AwaitingQueue::Retry(Command::As { user: user.clone(), command });
+                let again = AwaitingQueue::Retry(Command::As {
+                    user: user.clone(),
+                    command,
+                });
                 return self.create_topic(id, user, topic.as_name().clone(), again);
             }
         };
-        let report =
-            self.subscription_report(queue, self.topology.subscriptions().by_id(queue).map_or(&wanted, Arc::as_ref));
+        let report = self.subscription_report(
+            queue,
+            self.topology
+                .subscriptions()
+                .by_id(queue)
+                .map_or(&wanted, Arc::as_ref),
+        );
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
         if self.cx.must_propagate(queue) {
-            self.cx.when_propagated(queue, None, self.reply_via_owner(queue, id, reply));
+            self.cx
+                .when_propagated(queue, None, self.reply_via_owner(queue, id, reply));
         } else {
             self.cx.when_durable(self.reply_via_owner(queue, id, reply));
         }
@@ -196,7 +300,12 @@ impl Executor<'_> {
     fn delete_subscription(&mut self, id: u64, user: &Principal, name: &str, force: bool) -> Step {
         let (queue, binding) = self.named_subscription(user, name)?;
         self.need_on(user, Right::Delete, binding.topic.as_str())?;
-        let SubscriptionReport { queue: name, messages, consumers, .. } = self.subscription_report(queue, binding);
+        let SubscriptionReport {
+            queue: name,
+            messages,
+            consumers,
+            ..
+        } = self.subscription_report(queue, binding);
         if !force && (messages > 0 || consumers > 0) {
             let detail = format!(
                 "subscription \"{name}\" holds {messages} messages and has {consumers} consumers; delete with force to lose them"
@@ -204,16 +313,27 @@ impl Executor<'_> {
             return Err(conflict("subscription-in-use", detail));
         }
         if !force && self.queues.topics().is_active_elsewhere(queue) {
-            let detail = format!("subscription \"{name}\" has a consumer on another node; close that first");
+            let detail =
+                format!("subscription \"{name}\" has a consumer on another node; close that first");
             return Err(conflict("subscription-in-use", detail));
         }
-        self.queues.subscriptions(self.cx, self.topology).delete_subscription(queue, DiscardReason::Unsubscribed);
-        self.cx.when_defined(self.reply_via_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
+        self.queues
+            .subscriptions(self.cx, self.topology)
+            .delete_subscription(queue, DiscardReason::Unsubscribed);
+        self.cx.when_defined(self.reply_via_owner(
+            queue,
+            id,
+            Reply::Topics(TopicReply::Deleted(name, messages)),
+        ));
         Ok(None)
     }
 
     fn subscription_report(&self, id: QueueId, binding: &Binding) -> SubscriptionReport {
-        let (name, (messages, bytes)) = self.queues.topics().describe(id).expect("a listed subscription has a queue");
+        let (name, (messages, bytes)) = self
+            .queues
+            .topics()
+            .describe(id)
+            .expect("a listed subscription has a queue");
         let definition = SubscriptionDefinition {
             topic: binding.topic.to_string(),
             name: binding.key.as_ref().map(|key| key.name.clone()),
@@ -235,19 +355,38 @@ impl Executor<'_> {
     }
 
     fn backlog(&self, subscription: QueueId) -> u64 {
-        self.queues.topics().describe(subscription).map_or(0, |(_, (messages, _))| messages)
+        self.queues
+            .topics()
+            .describe(subscription)
+            .map_or(0, |(_, (messages, _))| messages)
     }
 
     fn topic_totals(&self, limit: usize) -> TopicTotals {
-        let lasting = self.topology.directory().topics(None).filter(|topic| !topic.id.is_transient());
+        let lasting = self
+            .topology
+            .directory()
+            .topics(None)
+            .filter(|topic| !topic.id.is_transient());
         TopicTotals {
             temporary_destinations: self.topology.directory().count_temporary() as u64,
-            first: lasting.filter_map(|topic| self.queues.topics().topic_report(topic.id)).take(limit).collect(),
+            first: lasting
+                .filter_map(|topic| self.queues.topics().topic_report(topic.id))
+                .take(limit)
+                .collect(),
             topics: self.topology.directory().topics(None).count() as u64,
             subscriptions: self.queues.topics().bindings().count() as u64,
-            durable_subscriptions: self.queues.topics().bindings().filter(|(_, binding)| binding.is_durable()).count()
-                as u64,
-            subscription_messages: self.queues.topics().bindings().map(|(queue, _)| self.backlog(queue)).sum(),
+            durable_subscriptions: self
+                .queues
+                .topics()
+                .bindings()
+                .filter(|(_, binding)| binding.is_durable())
+                .count() as u64,
+            subscription_messages: self
+                .queues
+                .topics()
+                .bindings()
+                .map(|(queue, _)| self.backlog(queue))
+                .sum(),
         }
     }
 
@@ -255,41 +394,92 @@ impl Executor<'_> {
     /// follows that shard's announcement of a new queue, so the next command finds the queue by name.
     fn reply_via_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
         let reply = Box::new(CommandStep::Reply(reply).of(id));
-        Due::mail(self.cx.outbox.owner(queue), TargetMail::Forward(REGISTRY, reply).into())
+        Due::mail(
+            self.cx.outbox.owner(queue),
+            TargetMail::Forward(REGISTRY, reply).into(),
+        )
     }
 }
 
-fn durable_binding(topic: Pattern, definition: &SubscriptionDefinition) -> Result<(SubscriptionKey, Binding), Refusal> {
-    let SubscriptionDefinition { name, client_id, shared, selector, no_local, .. } = definition.clone();
-    let selector = selector.filter(|text| !text.trim().is_empty()).map(|text| Selector::parse(&text).map(Arc::new));
-    let selector = selector.transpose().map_err(|error| invalid("invalid-selector", error.to_string()))?;
+fn durable_binding(
+    topic: Pattern,
+    definition: &SubscriptionDefinition,
+) -> Result<(SubscriptionKey, Binding), Refusal> {
+    let SubscriptionDefinition {
+        name,
+        client_id,
+        shared,
+        selector,
+        no_local,
+        ..
+    } = definition.clone();
+    let selector = selector
+        .filter(|text| !text.trim().is_empty())
+        .map(|text| Selector::parse(&text).map(Arc::new));
+    let selector = selector
+        .transpose()
+        .map_err(|error| invalid("invalid-selector", error.to_string()))?;
     if no_local && client_id.is_none() {
-        return Err(invalid("invalid-argument", "a no-local subscription must have a client id".into()));
+        return Err(invalid(
+            "invalid-argument",
+            "a no-local subscription must have a client id".into(),
+        ));
     }
-    let (shared, no_local) =
-        (shared || client_id.is_none(), client_id.as_deref().filter(|_| no_local).map(ClientKey::of));
-    let key = SubscriptionKey { client_id, name: name.unwrap_or_default(), durable: true };
-    let definer = if definition.is_client_defined { Definer::Client } else { Definer::Operator };
-    let origin = Origin { definer, core_filter: definition.core_filter.clone() };
-    let binding = Binding { key: Some(key.clone()), shared, topic, selector, no_local, origin };
+    let (shared, no_local) = (
+        shared || client_id.is_none(),
+        client_id.as_deref().filter(|_| no_local).map(ClientKey::of),
+    );
+    let key = SubscriptionKey {
+        client_id,
+        name: name.unwrap_or_default(),
+        durable: true,
+    };
+    let definer = if definition.is_client_defined {
+        Definer::Client
+    } else {
+        Definer::Operator
+    };
+    let origin = Origin {
+        definer,
+        core_filter: definition.core_filter.clone(),
+    };
+    let binding = Binding {
+        key: Some(key.clone()),
+        shared,
+        topic,
+        selector,
+        no_local,
+        origin,
+    };
     check_core_filter(&binding)?;
     Ok((key, binding))
 }
 
 fn check_core_filter(binding: &Binding) -> Result<(), Refusal> {
-    let Some(text) = &binding.origin.core_filter else { return Ok(()) };
+    let Some(text) = &binding.origin.core_filter else {
+        return Ok(());
+    };
     let filter = Filter::parse(text);
     let is_equivalent = filter.selector.trim() == binding.written_selector()
         && filter.no_local.as_deref().map(ClientKey::of) == binding.no_local;
     if is_equivalent && text.len() <= Filter::MAX_BYTES {
         return Ok(());
     }
-    let detail = format!("core_filter must say the same as selector and no_local, got \"{text:.200}\"; leave it out");
+    let detail = format!(
+        "core_filter must say the same as selector and no_local, got \"{text:.200}\"; leave it out"
+    );
     Err(invalid("invalid-selector", detail))
 }
 
-fn page<T>(mut items: impl Iterator<Item = T>, limit: usize, wrap: fn(Vec<T>, bool) -> TopicReply) -> Step {
-    reply(wrap(items.by_ref().take(limit).collect(), items.next().is_some()))
+fn page<T>(
+    mut items: impl Iterator<Item = T>,
+    limit: usize,
+    wrap: fn(Vec<T>, bool) -> TopicReply,
+) -> Step {
+    reply(wrap(
+        items.by_ref().take(limit).collect(),
+        items.next().is_some(),
+    ))
 }
 
 fn reply(reply: TopicReply) -> Step {

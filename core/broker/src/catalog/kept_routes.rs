@@ -28,11 +28,16 @@ impl Route {
     }
 
     fn binding(&self) -> Option<ExchangeBinding> {
-        if self.kind == Kind::Binding { ExchangeBinding::decode(&self.value).ok() } else { None }
+        if self.kind == Kind::Binding {
+            ExchangeBinding::decode(&self.value).ok()
+        } else {
+            None
+        }
     }
 
     fn is_exclusive_queue(&self) -> bool {
-        self.kind == Kind::DeclaredQueue && DeclaredQueue::decode(&self.value).is_ok_and(|queue| queue.owner.is_some())
+        self.kind == Kind::DeclaredQueue
+            && DeclaredQueue::decode(&self.value).is_ok_and(|queue| queue.owner.is_some())
     }
 }
 
@@ -50,11 +55,20 @@ struct Deleted {
 impl Deleted {
     fn insert(&mut self, route: Route) {
         if let Some(binding) = route.binding() {
-            let table = if binding.to_exchange { &mut self.to_exchanges } else { &mut self.of_queues };
+            let table = if binding.to_exchange {
+                &mut self.to_exchanges
+            } else {
+                &mut self.of_queues
+            };
             table.entry(binding.destination).or_default().push(route);
         } else if route.kind == Kind::DeclaredQueue {
-            self.of_queues.entry(route.name.clone()).or_default().push(route);
-        } else if route.kind == Kind::Exchange && Exchange::decode(&route.value).is_ok_and(|it| it.auto_delete) {
+            self.of_queues
+                .entry(route.name.clone())
+                .or_default()
+                .push(route);
+        } else if route.kind == Kind::Exchange
+            && Exchange::decode(&route.value).is_ok_and(|it| it.auto_delete)
+        {
             self.exchanges.insert(route.name.clone(), route);
         }
     }
@@ -64,11 +78,19 @@ impl Deleted {
         let mut all = Vec::new();
         let mut visited = SortedSet::new();
         while let Some(route) = pending.pop() {
-            if let Some(exchange) = route.binding().and_then(|binding| self.exchanges.get(&binding.source))
+            if let Some(exchange) = route
+                .binding()
+                .and_then(|binding| self.exchanges.get(&binding.source))
                 && visited.insert(&exchange.name)
             {
                 all.push(exchange.clone());
-                pending.extend(self.to_exchanges.get(&exchange.name).into_iter().flatten().cloned());
+                pending.extend(
+                    self.to_exchanges
+                        .get(&exchange.name)
+                        .into_iter()
+                        .flatten()
+                        .cloned(),
+                );
             }
             all.push(route);
         }
@@ -78,7 +100,13 @@ impl Deleted {
 
 impl Catalog {
     /// Merges the records of another node.
-    pub(crate) fn merge_page(&mut self, storage: &mut Storage, wall_ms: u64, from: BrokerId, page: Vec<Definition>) {
+    pub(crate) fn merge_page(
+        &mut self,
+        storage: &mut Storage,
+        wall_ms: u64,
+        from: BrokerId,
+        page: Vec<Definition>,
+    ) {
         let mut deleted = Deleted::default();
         let mut deleted_queues = SortedSet::new();
         for new in page {
@@ -88,7 +116,9 @@ impl Catalog {
 
             let threatened = self.route_deleted_by(&new);
             self.merge(storage, wall_ms, new, Some(from));
-            if let Some(route) = threatened.filter(|route| self.value(route.kind, &route.name).is_none()) {
+            if let Some(route) =
+                threatened.filter(|route| self.value(route.kind, &route.name).is_none())
+            {
                 deleted.insert(route);
             }
         }
@@ -109,15 +139,27 @@ impl Catalog {
     }
 
     fn route_deleted_by(&self, new: &Definition) -> Option<Route> {
-        let kind = Kind::from_number(new.kind).filter(|kind| kind.is_routing() && is_tombstone(new))?;
-        Some(Route { kind, name: new.name.clone(), value: self.value(kind, &new.name)?.clone() })
+        let kind =
+            Kind::from_number(new.kind).filter(|kind| kind.is_routing() && is_tombstone(new))?;
+        Some(Route {
+            kind,
+            name: new.name.clone(),
+            value: self.value(kind, &new.name)?.clone(),
+        })
     }
 
     fn keep_routes(&mut self, storage: &mut Storage, queue: &str, routes: Vec<Route>) {
         for route in &routes {
-            storage.set_meta(MetaKind::KeptRoute, route.stored_key(queue), Some(route.value.to_vec()));
+            storage.set_meta(
+                MetaKind::KeptRoute,
+                route.stored_key(queue),
+                Some(route.value.to_vec()),
+            );
         }
-        self.kept_routes.entry(queue.into()).or_default().extend(routes);
+        self.kept_routes
+            .entry(queue.into())
+            .or_default()
+            .extend(routes);
 
         // The queue may be gone already, and its service then drops the routes.
         self.reapply(Kind::Queue, queue);
@@ -128,14 +170,20 @@ impl Catalog {
             && let Some(kind) = Kind::from_number(kind)
         {
             let value = meta.value.clone().unwrap_or_default();
-            self.kept_routes.entry(queue).or_default().push(Route { kind, name, value });
+            self.kept_routes
+                .entry(queue)
+                .or_default()
+                .push(Route { kind, name, value });
         }
     }
 
     /// Defines the routes of a queue again, because it stays in the cluster.
     pub(crate) fn restore_routes(&mut self, storage: &mut Storage, wall_ms: u64, queue: &str) {
         let routes = self.kept_routes.get(queue).cloned().unwrap_or_default();
-        if !self.get(Kind::VirtualHost, &host_of(queue)).is_some_and(is_tombstone) {
+        if !self
+            .get(Kind::VirtualHost, &host_of(queue))
+            .is_some_and(is_tombstone)
+        {
             self.define_routes(storage, wall_ms, routes);
         }
         self.drop_routes(storage, queue);
@@ -150,11 +198,21 @@ impl Catalog {
 
     /// Leaves out what has been defined anew, and the bindings of exchanges that stay deleted.
     fn define_routes(&mut self, storage: &mut Storage, wall_ms: u64, routes: Vec<Route>) {
-        let (exchanges, others): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.kind == Kind::Exchange);
+        let (exchanges, others): (Vec<_>, Vec<_>) = routes
+            .into_iter()
+            .partition(|route| route.kind == Kind::Exchange);
         for route in exchanges.into_iter().chain(others) {
-            let has_source = route.binding().is_none_or(|binding| self.has_exchange(&binding.source));
+            let has_source = route
+                .binding()
+                .is_none_or(|binding| self.has_exchange(&binding.source));
             if has_source && self.value(route.kind, &route.name).is_none() {
-                let record = self.draft(wall_ms, route.kind, &route.name, Some(route.value), Change::Explicit);
+                let record = self.draft(
+                    wall_ms,
+                    route.kind,
+                    &route.name,
+                    Some(route.value),
+                    Change::Explicit,
+                );
                 self.merge(storage, wall_ms, record, None);
                 self.reapply(route.kind, &route.name);
             }

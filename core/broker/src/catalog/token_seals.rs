@@ -40,13 +40,23 @@ impl Catalog {
 
     /// Returns whether a record is that of a token whose revocation has left no tombstone.
     pub(crate) fn is_revoked_token(&self, record: &Definition) -> bool {
-        let Some(seal) = self.seal_of(record.kind, &record.name) else { return false };
-        let valid = self.value_of(seal).and_then(|value| Vec::<u64>::decode(value).ok()).unwrap_or_default();
+        let Some(seal) = self.seal_of(record.kind, &record.name) else {
+            return false;
+        };
+        let valid = self
+            .value_of(seal)
+            .and_then(|value| Vec::<u64>::decode(value).ok())
+            .unwrap_or_default();
         record.version <= seal.version && !valid.contains(&fingerprint(record))
     }
 
     /// Makes the seals cover those of the tombstones that are of tokens.
-    pub(super) fn seal_revoked_tokens(&mut self, storage: &mut Storage, wall_ms: u64, tombstones: &[Definition]) {
+    pub(super) fn seal_revoked_tokens(
+        &mut self,
+        storage: &mut Storage,
+        wall_ms: u64,
+        tombstones: &[Definition],
+    ) {
         let mut latest = SortedMap::<&str, u64>::new();
         for tombstone in tombstones {
             if let Some(prefix) = account_of_token(tombstone.kind, &tombstone.name) {
@@ -63,8 +73,14 @@ impl Catalog {
     /// Seals the accounts that have no seal, because an earlier release may have dropped their tombstones.
     pub(super) fn seal_accounts(&mut self, storage: &mut Storage, wall_ms: u64, version: u64) {
         let mut prefixes = SortedSet::new();
-        for record in self.list(Kind::User, "").filter(|record| !record.name.contains(':')) {
-            let accounts = record.values.iter().filter_map(|(_, account)| account.as_ref());
+        for record in self
+            .list(Kind::User, "")
+            .filter(|record| !record.name.contains(':'))
+        {
+            let accounts = record
+                .values
+                .iter()
+                .filter_map(|(_, account)| account.as_ref());
             prefixes.extend(accounts.map(|account| amendment_prefix(&record.name, account)));
         }
 
@@ -77,15 +93,24 @@ impl Catalog {
 
     fn seal(&mut self, storage: &mut Storage, wall_ms: u64, prefix: &str, at_least: u64) {
         let name = [prefix, SEAL].concat();
-        let next = self.get(Kind::User, &name).map_or(0, |old| old.version.saturating_add(1));
+        let next = self
+            .get(Kind::User, &name)
+            .map_or(0, |old| old.version.saturating_add(1));
         let version = next.max(at_least);
 
         let tokens = [prefix, TOKEN].concat();
-        let covered = self.list(Kind::User, &tokens).filter(|token| token.version <= version);
+        let covered = self
+            .list(Kind::User, &tokens)
+            .filter(|token| token.version <= version);
         let valid = covered.filter(|token| !is_tombstone(token) && !self.is_revoked_token(token));
         let value = Vec::from_iter(valid.map(fingerprint)).encode();
 
-        let seal = Definition { kind: Kind::User as u8, name, version, values: vec![(self.own, Some(value.into()))] };
+        let seal = Definition {
+            kind: Kind::User as u8,
+            name,
+            version,
+            values: vec![(self.own, Some(value.into()))],
+        };
         self.merge(storage, wall_ms, seal, None);
     }
 }

@@ -33,8 +33,18 @@ impl Calls {
 
     pub(super) fn begin(&mut self, cx: &mut Context, call: Call, is_connecting: bool) {
         self.last_number += 1;
-        let (number, deadline_ms) = (self.last_number, cx.now.mono_ms().saturating_add(call.timeout_ms));
-        self.pending.insert(number, Pending { call, path: None, deadline_ms });
+        let (number, deadline_ms) = (
+            self.last_number,
+            cx.now.mono_ms().saturating_add(call.timeout_ms),
+        );
+        self.pending.insert(
+            number,
+            Pending {
+                call,
+                path: None,
+                deadline_ms,
+            },
+        );
         self.deadlines.insert((deadline_ms, number));
         if self.pending.len() > MAX_CALLS {
             self.finish(cx, number, Err(CallError::Unreachable));
@@ -46,7 +56,9 @@ impl Calls {
     }
 
     fn try_send(&mut self, cx: &mut Context, number: u64, is_connecting: bool) {
-        let Some(Pending { call, path, .. }) = self.pending.get_mut(&number) else { return };
+        let Some(Pending { call, path, .. }) = self.pending.get_mut(&number) else {
+            return;
+        };
         let (from, to, incarnation) = (cx.storage.broker_id(), call.to, cx.incarnation);
         let mut envelope = || Envelope {
             from,
@@ -58,16 +70,34 @@ impl Calls {
         };
         match cx.members.others.get(&to) {
             _ if to == from => on_call(cx, None, envelope()),
-            Some(Member { path: Some(_), is_legacy: true, .. }) => self.finish(cx, number, Err(CallError::Legacy)),
-            Some(&Member { path: Some(way), .. }) => send(cx, path.insert(way).session, ClusterFrame::Call(envelope())),
+            Some(Member {
+                path: Some(_),
+                is_legacy: true,
+                ..
+            }) => self.finish(cx, number, Err(CallError::Legacy)),
+            Some(&Member {
+                path: Some(way), ..
+            }) => send(cx, path.insert(way).session, ClusterFrame::Call(envelope())),
             _ if is_connecting => drop(self.unsent.insert(number)),
             _ => self.finish(cx, number, Err(CallError::Unreachable)),
         }
     }
 
     pub(super) fn respond(&mut self, cx: &mut Context, caller: Caller, payload: Bytes) {
-        let Caller { node: to, incarnation, number, session } = caller;
-        let response = Envelope { from: cx.storage.broker_id(), to, incarnation, number, service: 0, payload };
+        let Caller {
+            node: to,
+            incarnation,
+            number,
+            session,
+        } = caller;
+        let response = Envelope {
+            from: cx.storage.broker_id(),
+            to,
+            incarnation,
+            number,
+            service: 0,
+            payload,
+        };
         match session {
             Some(session) => send(cx, session, ClusterFrame::Response(response)),
             None => self.on_response(cx, response),
@@ -85,7 +115,10 @@ impl Calls {
     /// Fails the calls whose path has changed.
     pub(super) fn fail_broken(&mut self, cx: &mut Context) {
         let current = |node| cx.members.others.get(node).and_then(|member| member.path);
-        let broken = self.pending.iter().filter(|(_, it)| it.path.is_some() && it.path != current(&it.call.to));
+        let broken = self
+            .pending
+            .iter()
+            .filter(|(_, it)| it.path.is_some() && it.path != current(&it.call.to));
         for number in Vec::from_iter(broken.map(|(number, _)| *number)) {
             self.finish(cx, number, Err(CallError::Unanswered));
         }
@@ -101,15 +134,28 @@ impl Calls {
             if at_ms > cx.now.mono_ms() {
                 return Some(at_ms);
             }
-            let error = if self.unsent.remove(&number) { CallError::Unreachable } else { CallError::Unanswered };
+            let error = if self.unsent.remove(&number) {
+                CallError::Unreachable
+            } else {
+                CallError::Unanswered
+            };
             self.finish(cx, number, Err(error));
         }
     }
 
     fn finish(&mut self, cx: &mut Context, number: u64, result: Result<Bytes, CallError>) {
-        let Some(Pending { call, deadline_ms, .. }) = self.pending.remove(&number) else { return };
+        let Some(Pending {
+            call, deadline_ms, ..
+        }) = self.pending.remove(&number)
+        else {
+            return;
+        };
         self.deadlines.remove(&(deadline_ms, number));
-        let response = ServiceEvent::Response { token: call.token, from: call.to, result };
+        let response = ServiceEvent::Response {
+            token: call.token,
+            from: call.to,
+            result,
+        };
         cx.outbox.send(call.shard, call.service.event(response));
     }
 }
@@ -117,16 +163,32 @@ impl Calls {
 pub(super) fn on_call(cx: &mut Context, session: Option<SessionRef>, call: Envelope) {
     if call.to != cx.storage.broker_id() {
         relay(cx, call.to, ClusterFrame::Call(call));
-    } else if let Some(service) = Service::ALL.into_iter().find(|service| *service as u8 == call.service) {
-        let caller = Caller { node: call.from, incarnation: call.incarnation, number: call.number, session };
-        cx.outbox.post(service.event(ServiceEvent::Request(caller, call.payload)));
+    } else if let Some(service) = Service::ALL
+        .into_iter()
+        .find(|service| *service as u8 == call.service)
+    {
+        let caller = Caller {
+            node: call.from,
+            incarnation: call.incarnation,
+            number: call.number,
+            session,
+        };
+        cx.outbox
+            .post(service.event(ServiceEvent::Request(caller, call.payload)));
     }
 }
 
 /// Without a session to the node, the frame is dropped. The caller learns of that from the list of neighbors.
 fn relay(cx: &mut Context, to: BrokerId, frame: ClusterFrame) {
-    if let Some(&Member { path: Some(Path { session, relay: None, .. }), is_legacy: false, .. }) =
-        cx.members.others.get(&to)
+    if let Some(&Member {
+        path: Some(Path {
+            session,
+            relay: None,
+            ..
+        }),
+        is_legacy: false,
+        ..
+    }) = cx.members.others.get(&to)
     {
         send(cx, session, frame);
     }

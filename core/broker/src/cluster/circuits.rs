@@ -9,7 +9,9 @@ use super::send;
 use crate::command::Stall;
 use crate::context::Context;
 use crate::lanes::node_name;
-use crate::mail::{Body, HEARTBEAT_MS, LanesMail, Opened, Path, PeerEvent, PeersMail, Principal, SessionRef};
+use crate::mail::{
+    Body, HEARTBEAT_MS, LanesMail, Opened, Path, PeerEvent, PeersMail, Principal, SessionRef,
+};
 use bytes::Bytes;
 use packhorse_lane::wire::{ClusterFrame, Frame, Segment};
 use packhorse_model::{BrokerId, SortedMap};
@@ -47,13 +49,20 @@ pub(super) struct Hop {
 
 impl Circuit {
     fn send(&self, cx: &mut Context, segment: Segment) {
-        let frame = ClusterFrame::Forward { connection: self.hop.connection, circuit: self.number, segment };
+        let frame = ClusterFrame::Forward {
+            connection: self.hop.connection,
+            circuit: self.number,
+            segment,
+        };
         send(cx, self.hop.session, frame);
     }
 
     fn send_frames(&self, cx: &mut Context, mut frames: Bytes) {
         while !frames.is_empty() {
-            self.send(cx, Segment::Data(frames.split_to(frames.len().min(SEGMENT_BYTES))));
+            self.send(
+                cx,
+                Segment::Data(frames.split_to(frames.len().min(SEGMENT_BYTES))),
+            );
         }
     }
 
@@ -71,7 +80,9 @@ impl Circuits {
     }
 
     pub(super) fn on_event(&mut self, cx: &mut Context, session: SessionRef, event: PeerEvent) {
-        let Some(circuit) = self.open.get_mut(&session) else { return };
+        let Some(circuit) = self.open.get_mut(&session) else {
+            return;
+        };
         match event {
             PeerEvent::Send(frames) => circuit.send_frames(cx, frames),
             PeerEvent::Ready => circuit.send_ready(cx),
@@ -80,14 +91,23 @@ impl Circuits {
         }
     }
 
-    pub(super) fn on_segment(&mut self, cx: &mut Context, nodes: &Membership, hop: Hop, number: u64, segment: Segment) {
+    pub(super) fn on_segment(
+        &mut self,
+        cx: &mut Context,
+        nodes: &Membership,
+        hop: Hop,
+        number: u64,
+        segment: Segment,
+    ) {
         let known = self.find(|circuit| (circuit.hop, circuit.number) == (hop, number));
         match (segment, known) {
             (Segment::Open, None) => self.insert(cx, nodes, hop, Some(number)),
-            (Segment::Data(bytes), Some(session)) => {
-                cx.outbox.post(Body::Lanes(LanesMail::Received(session, bytes.into())))
+            (Segment::Data(bytes), Some(session)) => cx
+                .outbox
+                .post(Body::Lanes(LanesMail::Received(session, bytes.into()))),
+            (Segment::Close { code, text }, Some(session)) => {
+                self.remove(cx, session, Stall::by_peer(&code, &text))
             }
-            (Segment::Close { code, text }, Some(session)) => self.remove(cx, session, Stall::by_peer(&code, &text)),
             // It has crossed this node's `Close`.
             _ => {}
         }
@@ -96,64 +116,124 @@ impl Circuits {
     /// Ends the circuits that have lost one of their two sessions.
     pub(super) fn remove_broken(&mut self, cx: &mut Context, nodes: &Membership) {
         while let Some(session) = self.find(|circuit| nodes.along(circuit.hop).is_none()) {
-            self.remove(cx, session, Stall::new("connection-lost", "a connection of the node in between has ended"));
+            self.remove(
+                cx,
+                session,
+                Stall::new(
+                    "connection-lost",
+                    "a connection of the node in between has ended",
+                ),
+            );
         }
     }
 
     /// Opens the circuits and sends the heartbeats that are due. Returns the time of the next.
     pub(super) fn update(&mut self, cx: &mut Context, nodes: &Membership) -> Option<u64> {
-        let (members, now_ms, due) = (cx.members.clone(), cx.now.mono_ms(), std::mem::take(&mut self.due));
+        let (members, now_ms, due) = (
+            cx.members.clone(),
+            cx.now.mono_ms(),
+            std::mem::take(&mut self.due),
+        );
         for (&peer, member) in members.others.iter() {
             // The lower broker id opens the circuit.
-            if let Some(Path { session, relay: Some((_, connection)), .. }) = member.path
+            if let Some(Path {
+                session,
+                relay: Some((_, connection)),
+                ..
+            }) = member.path
                 && cx.storage.broker_id() < peer
                 && self.find(|circuit| circuit.peer == peer).is_none()
             {
                 match due.get(&peer).copied().unwrap_or(now_ms + DELAY_MS) {
-                    at_ms if at_ms <= now_ms => self.insert(cx, nodes, Hop { session, connection }, None),
+                    at_ms if at_ms <= now_ms => self.insert(
+                        cx,
+                        nodes,
+                        Hop {
+                            session,
+                            connection,
+                        },
+                        None,
+                    ),
                     at_ms => drop(self.due.insert(peer, at_ms)),
                 }
             }
         }
-        for circuit in self.open.values_mut().filter(|it| it.heartbeat_ms.is_some_and(|at_ms| at_ms <= now_ms)) {
+        for circuit in self
+            .open
+            .values_mut()
+            .filter(|it| it.heartbeat_ms.is_some_and(|at_ms| at_ms <= now_ms))
+        {
             circuit.send_ready(cx);
         }
-        self.open.values().filter_map(|circuit| circuit.heartbeat_ms).chain(self.due.values().copied()).min()
+        self.open
+            .values()
+            .filter_map(|circuit| circuit.heartbeat_ms)
+            .chain(self.due.values().copied())
+            .min()
     }
 
     fn find(&self, is_wanted: impl Fn(&Circuit) -> bool) -> Option<SessionRef> {
-        self.open.iter().find(|(_, circuit)| is_wanted(circuit)).map(|(session, _)| *session)
+        self.open
+            .iter()
+            .find(|(_, circuit)| is_wanted(circuit))
+            .map(|(session, _)| *session)
     }
 
     /// Accepts the circuit with the peer's number, or else opens one. There is at most one per peer.
     fn insert(&mut self, cx: &mut Context, nodes: &Membership, hop: Hop, accepted: Option<u64>) {
-        let Some((relay, peer)) = nodes.along(hop) else { return };
+        let Some((relay, peer)) = nodes.along(hop) else {
+            return;
+        };
         if let Some(old) = self.find(|circuit| circuit.peer == peer) {
             self.close(cx, old, Stall::superseded());
         }
         self.last_number += 1;
         let session = SessionRef::circuit(self.last_number);
-        let circuit = Circuit { peer, hop, number: accepted.unwrap_or(self.last_number), heartbeat_ms: None };
+        let circuit = Circuit {
+            peer,
+            hop,
+            number: accepted.unwrap_or(self.last_number),
+            heartbeat_ms: None,
+        };
         if accepted.is_none() {
             circuit.send(cx, Segment::Open);
         }
         self.open.insert(session, circuit);
         let address = format!("by way of node \"{}\"", node_name(cx, relay)).into();
-        let opened =
-            Opened { session, dial: None, principal: Principal::System, address, member: Some(peer), plain: None };
-        cx.outbox.post(Body::Peers(PeersMail::Opened(Box::new(opened))));
+        let opened = Opened {
+            session,
+            dial: None,
+            principal: Principal::System,
+            address,
+            member: Some(peer),
+            plain: None,
+        };
+        cx.outbox
+            .post(Body::Peers(PeersMail::Opened(Box::new(opened))));
     }
 
     fn close(&mut self, cx: &mut Context, session: SessionRef, why: Stall) {
-        self.open[&session].send(cx, Segment::Close { code: why.code.into(), text: why.text.clone() });
+        self.open[&session].send(
+            cx,
+            Segment::Close {
+                code: why.code.into(),
+                text: why.text.clone(),
+            },
+        );
         self.remove(cx, session, why);
     }
 
     fn remove(&mut self, cx: &mut Context, session: SessionRef, why: Stall) {
         if let Some(circuit) = self.open.remove(&session).filter(|_| why.is_refusal()) {
-            self.due.insert(circuit.peer, cx.now.mono_ms() + REFUSED_DELAY_MS);
+            self.due
+                .insert(circuit.peer, cx.now.mono_ms() + REFUSED_DELAY_MS);
         }
-        cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Down(session)));
-        cx.outbox.post(Body::Peers(PeersMail::Closed { session, dial: None, why: Box::new(why) }));
+        cx.outbox
+            .send_to_all(|| Body::Lanes(LanesMail::Down(session)));
+        cx.outbox.post(Body::Peers(PeersMail::Closed {
+            session,
+            dial: None,
+            why: Box::new(why),
+        }));
     }
 }

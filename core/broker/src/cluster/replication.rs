@@ -62,14 +62,16 @@ struct Waiter {
 
 impl Stream {
     fn has_stored(&self, position: u64) -> bool {
-        self.stored.is_some_and(|stored| stored.answered >= position)
+        self.stored
+            .is_some_and(|stored| stored.answered >= position)
     }
 }
 
 impl Replication {
     pub(super) fn recover_cursor(&mut self, meta: &Meta) {
         let cursor = Wire::decode(meta.value.as_deref().unwrap_or_default());
-        self.cursors.extend(BrokerId::decode(&meta.key).ok().zip(cursor.ok()));
+        self.cursors
+            .extend(BrokerId::decode(&meta.key).ok().zip(cursor.ok()));
     }
 
     /// Returns how many records were sent and received.
@@ -82,19 +84,36 @@ impl Replication {
     }
 
     pub(super) fn is_synchronizing(&self, session: SessionRef) -> bool {
-        self.streams.get(&session).is_some_and(|stream| !stream.has_caught_up || !stream.has_stored(stream.first))
+        self.streams
+            .get(&session)
+            .is_some_and(|stream| !stream.has_caught_up || !stream.has_stored(stream.first))
     }
 
     pub(super) fn insert(&mut self, cx: &mut Context, session: SessionRef, peer: NodeSession) {
         if peer.is_legacy {
             return;
         }
-        let after = self.cursors.get(&peer.node).filter(|(token, _)| *token == peer.token).map_or(0, |(_, at)| *at);
-        cx.send_when_durable(session.shard, framed(session, ClusterFrame::Subscribe { after }));
+        let after = self
+            .cursors
+            .get(&peer.node)
+            .filter(|(token, _)| *token == peer.token)
+            .map_or(0, |(_, at)| *at);
+        cx.send_when_durable(
+            session.shard,
+            framed(session, ClusterFrame::Subscribe { after }),
+        );
         let (stored, relayed, received, relaying) = Default::default();
         self.streams.insert(
             session,
-            Stream { peer, stored, relayed, received, relaying, has_caught_up: false, first: cx.catalog.position() },
+            Stream {
+                peer,
+                stored,
+                relayed,
+                received,
+                relaying,
+                has_caught_up: false,
+                first: cx.catalog.position(),
+            },
         );
     }
 
@@ -111,24 +130,42 @@ impl Replication {
     }
 
     pub(super) fn on_frame(&mut self, cx: &mut Context, from: SessionRef, frame: ClusterFrame) {
-        let Some(stream) = self.streams.get_mut(&from) else { return };
+        let Some(stream) = self.streams.get_mut(&from) else {
+            return;
+        };
         let NodeSession { node, token, .. } = stream.peer;
         match frame {
             ClusterFrame::Subscribe { after } if stream.stored.is_none() => {
                 // A cursor beyond the end is from before a restore.
-                let after = if after > cx.catalog.position() { 0 } else { after };
+                let after = if after > cx.catalog.position() {
+                    0
+                } else {
+                    after
+                };
                 let through = send_page(cx, &mut self.sent_total, from, stream, after);
-                stream.stored = Some(Progress { asked: Some(through), answered: 0 });
+                stream.stored = Some(Progress {
+                    asked: Some(through),
+                    answered: 0,
+                });
             }
-            ClusterFrame::Page { definitions, through, is_last } => {
+            ClusterFrame::Page {
+                definitions,
+                through,
+                is_last,
+            } => {
                 self.received_total += definitions.len() as u64;
                 merge(cx, node, definitions);
                 if self.cursors.insert(node, (token, through)) != Some((token, through)) {
-                    cx.storage.set_meta(MetaKind::CatalogCursor, node.encode(), Some((token, through).encode()));
+                    cx.storage.set_meta(
+                        MetaKind::CatalogCursor,
+                        node.encode(),
+                        Some((token, through).encode()),
+                    );
                 }
                 stream.received = Some(is_last);
                 if !cx.members.is_complete {
-                    cx.outbox.post(Body::Peers(PeersMail::CaughtUp(from, false)));
+                    cx.outbox
+                        .post(Body::Peers(PeersMail::CaughtUp(from, false)));
                 }
             }
             ClusterFrame::Stored => stream.stored.iter_mut().for_each(Progress::on_answer),
@@ -139,21 +176,46 @@ impl Replication {
     }
 
     /// Sends the pages and answers that are due, and releases waiters. Returns the deadline of the next one.
-    pub(super) fn update(&mut self, cx: &mut Context, is_in_force: bool, is_connecting: bool) -> Option<u64> {
-        let everywhere = self.streams.values().map(|it| it.stored.map_or(0, |stored| stored.answered)).min();
+    pub(super) fn update(
+        &mut self,
+        cx: &mut Context,
+        is_in_force: bool,
+        is_connecting: bool,
+    ) -> Option<u64> {
+        let everywhere = self
+            .streams
+            .values()
+            .map(|it| it.stored.map_or(0, |stored| stored.answered))
+            .min();
         for (&session, stream) in self.streams.iter_mut() {
             if let Some(is_last) = stream.received.take_if(|_| is_in_force) {
                 cx.send_when_durable(session.shard, framed(session, ClusterFrame::Stored));
-                if is_last && !(std::mem::replace(&mut stream.has_caught_up, true) && cx.members.is_complete) {
-                    cx.outbox.post(Body::Peers(PeersMail::CaughtUp(session, true)));
+                if is_last
+                    && !(std::mem::replace(&mut stream.has_caught_up, true)
+                        && cx.members.is_complete)
+                {
+                    cx.outbox
+                        .post(Body::Peers(PeersMail::CaughtUp(session, true)));
                 }
             }
-            if stream.relaying.take_if(|position| everywhere >= Some(*position)).is_some() {
+            if stream
+                .relaying
+                .take_if(|position| everywhere >= Some(*position))
+                .is_some()
+            {
                 send(cx, session, ClusterFrame::Relayed);
             }
-            let Some(mut stored) = stream.stored else { continue };
+            let Some(mut stored) = stream.stored else {
+                continue;
+            };
             if stored.asked.is_none() && stored.answered < cx.catalog.position() {
-                stored.asked = Some(send_page(cx, &mut self.sent_total, session, stream, stored.answered));
+                stored.asked = Some(send_page(
+                    cx,
+                    &mut self.sent_total,
+                    session,
+                    stream,
+                    stored.answered,
+                ));
                 stream.stored = Some(stored);
             }
             let is_needed = !self.waiters.is_empty() && stream.relayed.answered < stored.answered;
@@ -162,15 +224,23 @@ impl Replication {
                 send(cx, session, ClusterFrame::Relay);
             }
         }
-        let has_caught_up_with =
-            |node: &BrokerId| self.streams.values().any(|stream| stream.peer.node == *node && stream.has_caught_up);
+        let has_caught_up_with = |node: &BrokerId| {
+            self.streams
+                .values()
+                .any(|stream| stream.peer.node == *node && stream.has_caught_up)
+        };
         if is_in_force
             && cx.members.is_complete == cx.network.cluster.is_some()
             && cx.members.others.keys().all(has_caught_up_with)
         {
             let wall_ms = cx.wall_ms();
             let is_alone = cx.members.others.is_empty();
-            cx.catalog.forget_tombstones(&mut cx.storage, wall_ms, everywhere.unwrap_or(u64::MAX), is_alone);
+            cx.catalog.forget_tombstones(
+                &mut cx.storage,
+                wall_ms,
+                everywhere.unwrap_or(u64::MAX),
+                is_alone,
+            );
         }
         self.release(cx, is_in_force && !is_connecting)
     }
@@ -178,14 +248,20 @@ impl Replication {
     fn release(&mut self, cx: &mut Context, is_settled: bool) -> Option<u64> {
         let mut has_warned = false;
         loop {
-            let &Waiter { position, deadline_ms, .. } = self.waiters.front()?;
+            let &Waiter {
+                position,
+                deadline_ms,
+                ..
+            } = self.waiters.front()?;
             let late = self.streams.iter().find(|(session, stream)| {
-                !stream.has_stored(position) || stream.relayed.answered < position && is_relay(cx, **session)
+                !stream.has_stored(position)
+                    || stream.relayed.answered < position && is_relay(cx, **session)
             });
             if (late.is_some() || !is_settled) && cx.now.mono_ms() < deadline_ms {
                 return Some(deadline_ms);
             }
-            if let Some(member) = late.and_then(|(_, stream)| cx.members.others.get(&stream.peer.node))
+            if let Some(member) =
+                late.and_then(|(_, stream)| cx.members.others.get(&stream.peer.node))
                 && !std::mem::replace(&mut has_warned, true)
             {
                 cx.outbox.warn(format!(
@@ -202,21 +278,46 @@ impl Replication {
 
 pub(super) fn merge(cx: &mut Context, from: BrokerId, definitions: Vec<Definition>) {
     let wall_ms = cx.wall_ms();
-    cx.catalog.merge_page(&mut cx.storage, wall_ms, from, definitions);
+    cx.catalog
+        .merge_page(&mut cx.storage, wall_ms, from, definitions);
 }
 
 /// Returns whether the path to a third node leads over this session.
 fn is_relay(cx: &Context, session: SessionRef) -> bool {
-    cx.members.others.values().filter_map(|it| it.path).any(|path| path.session == session && path.relay.is_some())
+    cx.members
+        .others
+        .values()
+        .filter_map(|it| it.path)
+        .any(|path| path.session == session && path.relay.is_some())
 }
 
 /// Returns the position at which the page ends. It leaves when durable, so that no position is ever used twice.
-fn send_page(cx: &mut Context, total: &mut u64, session: SessionRef, stream: &Stream, after: u64) -> u64 {
+fn send_page(
+    cx: &mut Context,
+    total: &mut u64,
+    session: SessionRef,
+    stream: &Stream,
+    after: u64,
+) -> u64 {
     // The peer may have been restored from a backup, and lack what it has sent in an earlier session.
     let is_known = |position, source| source == stream.peer.node && position > stream.first;
-    let Page { definitions, through, is_last } = cx.catalog.page(after, &is_known);
+    let Page {
+        definitions,
+        through,
+        is_last,
+    } = cx.catalog.page(after, &is_known);
 
     *total += definitions.len() as u64;
-    cx.send_when_durable(session.shard, framed(session, ClusterFrame::Page { definitions, through, is_last }));
+    cx.send_when_durable(
+        session.shard,
+        framed(
+            session,
+            ClusterFrame::Page {
+                definitions,
+                through,
+                is_last,
+            },
+        ),
+    );
     through
 }

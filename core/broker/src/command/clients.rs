@@ -37,7 +37,10 @@ impl ClientId {
     pub fn parse(text: &str) -> Option<ClientId> {
         let text = text.strip_prefix('c').unwrap_or(text);
         let (connection, number) = text.split_once('-').unwrap_or((text, "0"));
-        Some(ClientId { connection: connection.parse().ok()?, number: number.parse().ok()? })
+        Some(ClientId {
+            connection: connection.parse().ok()?,
+            number: number.parse().ok()?,
+        })
     }
 }
 

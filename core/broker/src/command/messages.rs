@@ -156,8 +156,22 @@ pub struct MessageReport {
 impl MessageReport {
     /// Returns the message for reading its fields and its body.
     pub fn stored(&self) -> StoredMessage<'_> {
-        let MessageReport { head, bytes, deliveries, ref overlay, now_ms, .. } = *self;
-        StoredMessage { head, content: self.content.clone(), bytes, deliveries, overlay, now_ms }
+        let MessageReport {
+            head,
+            bytes,
+            deliveries,
+            ref overlay,
+            now_ms,
+            ..
+        } = *self;
+        StoredMessage {
+            head,
+            content: self.content.clone(),
+            bytes,
+            deliveries,
+            overlay,
+            now_ms,
+        }
     }
 
     /// Returns whether all of the content was read.
@@ -183,10 +197,21 @@ impl MessageReport {
     /// See [`StoredMessage::as_amqp10`].
     pub fn as_amqp10(&self) -> Cow<'_, MessageReport> {
         let stored = self.stored();
-        let Cow::Owned(StoredMessage { head, content, bytes, .. }) = stored.as_amqp10() else {
+        let Cow::Owned(StoredMessage {
+            head,
+            content,
+            bytes,
+            ..
+        }) = stored.as_amqp10()
+        else {
             return Cow::Borrowed(self);
         };
-        Cow::Owned(MessageReport { head, content, bytes, ..self.clone() })
+        Cow::Owned(MessageReport {
+            head,
+            content,
+            bytes,
+            ..self.clone()
+        })
     }
 
     /// See [`StoredMessage::openwire`].

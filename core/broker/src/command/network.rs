@@ -193,23 +193,38 @@ impl Stall {
     ];
 
     pub(crate) fn new(code: &'static str, text: impl Into<String>) -> Stall {
-        Stall { code, text: text.into() }
+        Stall {
+            code,
+            text: text.into(),
+        }
     }
 
     /// Takes over the reason with which a peer has closed a session.
     pub(crate) fn by_peer(code: &str, text: &str) -> Stall {
-        let code = Stall::REFUSALS.into_iter().chain(["closing"]).find(|known| *known == code);
-        Stall::new(code.unwrap_or("connection-lost"), format!("{}{text:.1000}", Stall::BY_PEER))
+        let code = Stall::REFUSALS
+            .into_iter()
+            .chain(["closing"])
+            .find(|known| *known == code);
+        Stall::new(
+            code.unwrap_or("connection-lost"),
+            format!("{}{text:.1000}", Stall::BY_PEER),
+        )
     }
 
     pub(crate) fn superseded() -> Stall {
-        Stall::new("closing", "another connection between the same brokers takes over")
+        Stall::new(
+            "closing",
+            "another connection between the same brokers takes over",
+        )
     }
 
     /// Explains a peer that has this broker's id.
     pub(crate) fn same_broker(is_same_process: bool) -> Stall {
         if is_same_process {
-            return Stall::new("self-connection", "the peer is this broker itself; name another broker");
+            return Stall::new(
+                "self-connection",
+                "the peer is this broker itself; name another broker",
+            );
         }
         let text = "two running brokers have the same broker id, so one data directory is a copy of the other; stop \
                     the copy, or start it on an empty data directory";
@@ -259,7 +274,11 @@ impl Traffic {
         self.received_total += other.received_total;
         self.refused_total += other.refused_total;
         self.reclaimed_total += other.reclaimed_total;
-        self.last_progress_ms = self.last_progress_ms.into_iter().chain(other.last_progress_ms).min();
+        self.last_progress_ms = self
+            .last_progress_ms
+            .into_iter()
+            .chain(other.last_progress_ms)
+            .min();
     }
 }
 

@@ -28,13 +28,24 @@ pub struct SurveyQuery {
 impl SurveyQuery {
     /// Asks for the first `limit` queues that pass `filter`.
     pub fn new(filter: QueueFilter, order: QueueOrder, limit: usize) -> SurveyQuery {
-        SurveyQuery { filter, order, reverse: false, limit, hides_temporary: false, skips_others: false }
+        SurveyQuery {
+            filter,
+            order,
+            reverse: false,
+            limit,
+            hides_temporary: false,
+            skips_others: false,
+        }
     }
 
     /// Sorts items by rank and name, and keeps the first `limit`.
     pub(crate) fn keep_first<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> (Rank, &str)) {
         let compare = |a: &T, b: &T| {
-            let (a, b) = if self.reverse { (key(b), key(a)) } else { (key(a), key(b)) };
+            let (a, b) = if self.reverse {
+                (key(b), key(a))
+            } else {
+                (key(a), key(b))
+            };
             b.0.cmp(&a.0).then_with(|| a.1.cmp(b.1))
         };
         if items.len() > self.limit {
@@ -94,7 +105,9 @@ impl QueueOrder {
     pub(crate) fn rank(self, queue: &QueueFigures) -> Rank {
         let counters = &queue.counters;
         match self {
-            QueueOrder::BlockedFirst | QueueOrder::Attention if counters.blocked_producers > 0 => (3, 0),
+            QueueOrder::BlockedFirst | QueueOrder::Attention if counters.blocked_producers > 0 => {
+                (3, 0)
+            }
             QueueOrder::Name | QueueOrder::BlockedFirst => (0, 0),
             QueueOrder::Attention if queue.dead_letters && counters.depth > 0 => (2, 0),
             QueueOrder::Attention if queue.symptom().is_some() => (1, queue.oldest_age_ms),
@@ -133,7 +146,16 @@ pub struct QueueFigures {
 impl QueueFigures {
     /// Names what suggests that the queue is stuck. This reads no message, so it cannot tell the cause.
     pub fn symptom(&self) -> Option<&'static str> {
-        let Counters { damaged, prepared_in, prepared_out, ready, consumers, moving, removing, .. } = self.counters;
+        let Counters {
+            damaged,
+            prepared_in,
+            prepared_out,
+            ready,
+            consumers,
+            moving,
+            removing,
+            ..
+        } = self.counters;
         let should_move = !self.dead_letters;
         let symptoms = [
             (self.counters.blocked_producers > 0, "producers blocked"),
@@ -141,11 +163,22 @@ impl QueueFigures {
             (self.paused, "paused"),
             (self.full, "full"),
             (prepared_in + prepared_out > 0, "in doubt"),
-            (should_move && ready > 0 && consumers + moving == 0, "no consumer"),
-            (self.oldest_unacknowledged_ms >= WAITING_MS, "unacknowledged"),
-            (should_move && ready + moving + removing > 0 && self.oldest_age_ms >= WAITING_MS, "backlog"),
+            (
+                should_move && ready > 0 && consumers + moving == 0,
+                "no consumer",
+            ),
+            (
+                self.oldest_unacknowledged_ms >= WAITING_MS,
+                "unacknowledged",
+            ),
+            (
+                should_move && ready + moving + removing > 0 && self.oldest_age_ms >= WAITING_MS,
+                "backlog",
+            ),
         ];
-        symptoms.into_iter().find_map(|(applies, symptom)| applies.then_some(symptom))
+        symptoms
+            .into_iter()
+            .find_map(|(applies, symptom)| applies.then_some(symptom))
     }
 
     pub(crate) fn add(&mut self, other: &QueueFigures) {
@@ -154,7 +187,9 @@ impl QueueFigures {
         self.matching.groups += other.matching.groups;
         self.matching.examined_total += other.matching.examined_total;
         self.matching.superseded_total += other.matching.superseded_total;
-        self.oldest_unacknowledged_ms = self.oldest_unacknowledged_ms.max(other.oldest_unacknowledged_ms);
+        self.oldest_unacknowledged_ms = self
+            .oldest_unacknowledged_ms
+            .max(other.oldest_unacknowledged_ms);
         if !other.dead_letters {
             self.oldest_age_ms = self.oldest_age_ms.max(other.oldest_age_ms);
         }
@@ -197,7 +232,9 @@ impl Survey {
     /// Adds the statistics of another node's queues to those of the same names. A queue that only it has gets the id 0.
     pub fn add_node(&mut self, mut queues: SortedMap<String, QueueFigures>) {
         for SurveyedQueue { name, figures, .. } in &mut self.queues {
-            let Some(other) = queues.remove(name) else { continue };
+            let Some(other) = queues.remove(name) else {
+                continue;
+            };
             figures.add(&other);
             figures.oldest_age_ms = figures.oldest_age_ms.max(other.oldest_age_ms);
             figures.full |= other.full;
@@ -205,7 +242,12 @@ impl Survey {
             figures.dead_letters |= other.dead_letters;
         }
         for (name, figures) in queues {
-            self.queues.push(SurveyedQueue { id: QueueId(0), name, figures, latency: Latency::default() });
+            self.queues.push(SurveyedQueue {
+                id: QueueId(0),
+                name,
+                figures,
+                latency: Latency::default(),
+            });
         }
     }
 
@@ -217,6 +259,8 @@ impl Survey {
         self.all.add(&other.all);
         self.latency.add(&other.latency);
         self.queues.extend(other.queues);
-        query.keep_first(&mut self.queues, |queue| (query.order.rank(&queue.figures), &queue.name));
+        query.keep_first(&mut self.queues, |queue| {
+            (query.order.rank(&queue.figures), &queue.name)
+        });
     }
 }

@@ -12,14 +12,28 @@ const MAX_DISCARDS: u64 = 1024;
 
 fn about(kind: AdvisoryKind, queue: &Queue, sequence: Sequence) -> Advisory {
     let (name, id) = (queue.name().as_str(), queue.id());
-    let topic = name.rsplit_once("::").filter(|_| id.kind() == QueueKind::Subscription);
-    let (destination, is_topic) = (topic.map_or(name, |(topic, _)| topic).into(), id.kind() != QueueKind::Queue);
-    Advisory { kind, key: (id.0, sequence), destination, is_topic, ..Advisory::default() }
+    let topic = name
+        .rsplit_once("::")
+        .filter(|_| id.kind() == QueueKind::Subscription);
+    let (destination, is_topic) = (
+        topic.map_or(name, |(topic, _)| topic).into(),
+        id.kind() != QueueKind::Queue,
+    );
+    Advisory {
+        kind,
+        key: (id.0, sequence),
+        destination,
+        is_topic,
+        ..Advisory::default()
+    }
 }
 
 impl Context {
     pub(crate) fn advise(&mut self, advisory: Advisory) {
-        self.outbox.send(REGISTRY, AgentMail::Events(self.advisories.period, vec![advisory], false).into());
+        self.outbox.send(
+            REGISTRY,
+            AgentMail::Events(self.advisories.period, vec![advisory], false).into(),
+        );
     }
 
     /// Reports a message that has moved to the entry `to`. `content` is `None` if it is not in memory.
@@ -32,18 +46,29 @@ impl Context {
         head: Head,
         content: Option<&[u8]>,
     ) {
-        let advisory = Advisory { key: (to.queue.0, to.sequence), ..about(kind, from, 0) };
-        let fields = content.map(|it| Bytes::copy_from_slice(&it[..fields_length(it).unwrap_or(it.len())]));
+        let advisory = Advisory {
+            key: (to.queue.0, to.sequence),
+            ..about(kind, from, 0)
+        };
+        let fields =
+            content.map(|it| Bytes::copy_from_slice(&it[..fields_length(it).unwrap_or(it.len())]));
         match fields {
             _ if !self.advisories.includes(kind) => {}
-            Some(fields) => self.advise(Advisory { message: Some((head, fields)), ..advisory }),
-            None => self.send_when_durable(REGISTRY, AgentMail::Unread(advisory, to.queue, to.sequence).into()),
+            Some(fields) => self.advise(Advisory {
+                message: Some((head, fields)),
+                ..advisory
+            }),
+            None => self.send_when_durable(
+                REGISTRY,
+                AgentMail::Unread(advisory, to.queue, to.sequence).into(),
+            ),
         }
     }
 
     #[cold]
     pub(crate) fn advise_discarded(&mut self, queue: &Queue, count: u64) {
-        (0..count.min(MAX_DISCARDS)).for_each(|_| self.advise(about(AdvisoryKind::Expired, queue, 0)));
+        (0..count.min(MAX_DISCARDS))
+            .for_each(|_| self.advise(about(AdvisoryKind::Expired, queue, 0)));
     }
 
     /// As in ActiveMQ Classic, a persistent message is not reported.
@@ -51,7 +76,10 @@ impl Context {
     pub(crate) fn advise_no_consumer(&mut self, queue: &Queue, head: Head, content: Option<&[u8]>) {
         if !head.persistent() && queue.consumer_demand().0 == 0 {
             let message = content.map(|content| (head, Bytes::copy_from_slice(content)));
-            self.advise(Advisory { message, ..about(AdvisoryKind::NoConsumer, queue, queue.next_sequence()) });
+            self.advise(Advisory {
+                message,
+                ..about(AdvisoryKind::NoConsumer, queue, queue.next_sequence())
+            });
         }
     }
 }

@@ -9,26 +9,49 @@ use packhorse_model::BrokerId;
 impl Context {
     /// Sends a request to a service of any node, by way of a third one if necessary. It waits for no flush. The calls
     /// of one shard over one path keep their order.
-    pub(crate) fn call(&mut self, to: BrokerId, service: Service, token: u64, timeout_ms: u64, payload: Vec<u8>) {
-        assert!(payload.len() <= MAX_CALL_BYTES, "a service limits its requests");
-        let call = Call { to, service, shard: self.shard(), token, timeout_ms, payload: payload.into() };
+    pub(crate) fn call(
+        &mut self,
+        to: BrokerId,
+        service: Service,
+        token: u64,
+        timeout_ms: u64,
+        payload: Vec<u8>,
+    ) {
+        assert!(
+            payload.len() <= MAX_CALL_BYTES,
+            "a service limits its requests"
+        );
+        let call = Call {
+            to,
+            service,
+            shard: self.shard(),
+            token,
+            timeout_ms,
+            payload: payload.into(),
+        };
         self.outbox.send(REGISTRY, ClusterMail::Call(call).into());
     }
 
     /// Answers a request, without waiting for a flush.
     pub(crate) fn respond(&mut self, to: Caller, payload: Vec<u8>) {
-        assert!(payload.len() <= MAX_CALL_BYTES, "a service limits its responses");
-        self.outbox.send(REGISTRY, ClusterMail::Respond(to, payload.into()).into());
+        assert!(
+            payload.len() <= MAX_CALL_BYTES,
+            "a service limits its responses"
+        );
+        self.outbox
+            .send(REGISTRY, ClusterMail::Respond(to, payload.into()).into());
     }
 
     /// Sets, moves or cancels a timer of this shard. The time is in monotonic milliseconds.
     pub(crate) fn set_timer(&mut self, service: Service, token: u64, at_ms: Option<u64>) {
-        self.outbox.post(ClusterMail::Timer(service, token, at_ms).into());
+        self.outbox
+            .post(ClusterMail::Timer(service, token, at_ms).into());
     }
 
     /// Raises or clears an alarm of the node.
     pub(crate) fn set_alarm(&mut self, code: &'static str, text: Option<String>) {
-        self.outbox.send(REGISTRY, ClusterMail::Alarm(code, text).into());
+        self.outbox
+            .send(REGISTRY, ClusterMail::Alarm(code, text).into());
     }
 
     /// Returns whether definitions must be recorded. A former node continues that, in case it joins again.
@@ -37,7 +60,13 @@ impl Context {
     }
 
     /// Registry only: records a change that the caller puts in force itself. `None` leaves a tombstone.
-    pub(crate) fn define(&mut self, kind: Kind, name: &str, value: Option<Vec<u8>>, change: Change) {
+    pub(crate) fn define(
+        &mut self,
+        kind: Kind,
+        name: &str,
+        value: Option<Vec<u8>>,
+        change: Change,
+    ) {
         assert_eq!(self.shard(), REGISTRY, "only the registry has the catalog");
         let wall_ms = self.wall_ms();
         // The cluster may require a login, so the guests of a node that has not caught up must displace nothing.
@@ -46,15 +75,26 @@ impl Context {
             && !self.network.shares_database
             && !self.members.is_complete
             && kind.service() == Service::Definitions
-            && self.catalog.get(kind, name).is_none_or(|old| time_ms(old) == 0);
-        let change = if is_unverified && change == Change::Explicit { Change::Implicit } else { change };
-        let definition = self.catalog.draft(wall_ms, kind, name, value.map(Into::into), change);
-        self.catalog.merge(&mut self.storage, wall_ms, definition, None);
+            && self
+                .catalog
+                .get(kind, name)
+                .is_none_or(|old| time_ms(old) == 0);
+        let change = if is_unverified && change == Change::Explicit {
+            Change::Implicit
+        } else {
+            change
+        };
+        let definition = self
+            .catalog
+            .draft(wall_ms, kind, name, value.map(Into::into), change);
+        self.catalog
+            .merge(&mut self.storage, wall_ms, definition, None);
     }
 
     /// Sends `due` from the registry, once the catalog is durable and in force here and on every reachable node.
     pub(crate) fn when_replicated(&mut self, due: Due) {
-        self.outbox.send(REGISTRY, ClusterMail::WhenReplicated(due).into());
+        self.outbox
+            .send(REGISTRY, ClusterMail::WhenReplicated(due).into());
     }
 
     /// Sends `due` when this shard's changes of definitions are durable, and in a cluster also replicated.
@@ -70,7 +110,11 @@ impl Context {
 
     /// Returns the name of another node whose state this one does not know, if there is any.
     pub(crate) fn unreachable_node(&self) -> Option<&str> {
-        let member = self.members.others.values().find(|member| member.path.is_none() || member.is_synchronizing)?;
+        let member = self
+            .members
+            .others
+            .values()
+            .find(|member| member.path.is_none() || member.is_synchronizing)?;
         Some(&member.name)
     }
 
@@ -83,7 +127,10 @@ impl Context {
             }
             None => "it has not caught up with its cluster".into(),
         };
-        Error::new(ErrorKind::NotJoined, format!("as far as this node knows, {text}, but {cause}; try again later"))
+        Error::new(
+            ErrorKind::NotJoined,
+            format!("as far as this node knows, {text}, but {cause}; try again later"),
+        )
     }
 
     /// Returns the milliseconds since 1970.

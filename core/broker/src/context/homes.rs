@@ -17,7 +17,11 @@ impl RemoteHomes {
     }
 
     pub(crate) fn set(&mut self, queue: QueueId, is_remote: bool) {
-        _ = if is_remote { self.queues.insert(queue) } else { self.queues.remove(&queue) };
+        _ = if is_remote {
+            self.queues.insert(queue)
+        } else {
+            self.queues.remove(&queue)
+        };
     }
 
     /// Holds a reply behind the present messages of a queue of this shard.
@@ -33,7 +37,14 @@ impl RemoteHomes {
             {
                 *last = tag
             }
-            _ => self.hold(queue, Due::Confirm { link: from, first: tag, last: tag }),
+            _ => self.hold(
+                queue,
+                Due::Confirm {
+                    link: from,
+                    first: tag,
+                    last: tag,
+                },
+            ),
         }
     }
 

@@ -36,7 +36,10 @@ impl Notice {
     /// cannot hide the others.
     fn is_routine(self) -> bool {
         use DiscardReason::{Expired, SubscriberLeft, Superseded, TemporaryEnded, Unrouted};
-        matches!(self, Notice::Discarded(Expired | Superseded | Unrouted | SubscriberLeft | TemporaryEnded))
+        matches!(
+            self,
+            Notice::Discarded(Expired | Superseded | Unrouted | SubscriberLeft | TemporaryEnded)
+        )
     }
 }
 
@@ -58,17 +61,32 @@ pub(crate) struct Notices {
 }
 
 impl Context {
-    pub(crate) fn record_notice(&mut self, queue: Option<&QueueName>, notice: Notice, detail: impl Fn() -> String) {
+    pub(crate) fn record_notice(
+        &mut self,
+        queue: Option<&QueueName>,
+        notice: Notice,
+        detail: impl Fn() -> String,
+    ) {
         self.record_notices(queue, notice, 1, &detail);
     }
 
-    fn record_notices(&mut self, queue: Option<&QueueName>, notice: Notice, count: u64, detail: &dyn Fn() -> String) {
+    fn record_notices(
+        &mut self,
+        queue: Option<&QueueName>,
+        notice: Notice,
+        count: u64,
+        detail: &dyn Fn() -> String,
+    ) {
         self.tick_notices();
         if self.notices.counters.is_empty() {
             self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
         }
         let mut key = (queue.cloned(), notice);
-        let max_named = if notice.is_routine() { MAX_NAMED / 2 } else { MAX_NAMED };
+        let max_named = if notice.is_routine() {
+            MAX_NAMED / 2
+        } else {
+            MAX_NAMED
+        };
         if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
             key.0 = None;
         }
@@ -77,8 +95,16 @@ impl Context {
             self.notices.has_unlogged = true;
         } else {
             let detail = detail();
-            log(&mut self.outbox, queue, notice, &format!("count: {count}"), &detail);
-            self.notices.counters.insert(key, Counter { count: 0, detail });
+            log(
+                &mut self.outbox,
+                queue,
+                notice,
+                &format!("count: {count}"),
+                &detail,
+            );
+            self.notices
+                .counters
+                .insert(key, Counter { count: 0, detail });
         }
     }
 
@@ -87,13 +113,24 @@ impl Context {
         &self.notices.discards
     }
 
-    pub(crate) fn record_discards(&mut self, queue: &Queue, reason: DiscardReason, count: u64, why: &str) {
+    pub(crate) fn record_discards(
+        &mut self,
+        queue: &Queue,
+        reason: DiscardReason,
+        count: u64,
+        why: &str,
+    ) {
         if count > 0 {
             if reason == DiscardReason::Expired && self.advisories.includes(AdvisoryKind::Expired) {
                 self.advise_discarded(queue, count);
             }
             self.notices.discards.add(reason, count);
-            self.record_notices(Some(queue.name()), Notice::Discarded(reason), count, &|| explain(reason, why));
+            self.record_notices(
+                Some(queue.name()),
+                Notice::Discarded(reason),
+                count,
+                &|| explain(reason, why),
+            );
         }
     }
 
@@ -134,7 +171,9 @@ impl Context {
     }
 
     pub(crate) fn notices_deadline(&self) -> Option<u64> {
-        self.notices.has_unlogged.then_some(self.notices.interval_end_us)
+        self.notices
+            .has_unlogged
+            .then_some(self.notices.interval_end_us)
     }
 
     pub(crate) fn tick_notices(&mut self) {
@@ -148,7 +187,13 @@ impl Context {
         self.notices.counters.retain(|_, counter| counter.count > 0);
         for ((queue, notice), counter) in self.notices.counters.iter_mut() {
             let count = format!("count: {} more", std::mem::take(&mut counter.count));
-            log(&mut self.outbox, queue.as_ref(), *notice, &count, &counter.detail);
+            log(
+                &mut self.outbox,
+                queue.as_ref(),
+                *notice,
+                &count,
+                &counter.detail,
+            );
         }
         self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
         self.notices.has_unlogged = false;
@@ -161,22 +206,37 @@ fn explain(reason: DiscardReason, why: &str) -> String {
 
 fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {
     let (level, what) = match notice {
-        Notice::DeadLettered(Reason::Expired) => (Level::Info, "a message was moved to the expiry queue"),
+        Notice::DeadLettered(Reason::Expired) => {
+            (Level::Info, "a message was moved to the expiry queue")
+        }
         Notice::ExpiryBlocked => (Level::Warn, "an expired message could not be moved"),
         Notice::DeadLettered(_) => (Level::Warn, "a message was dead-lettered"),
         Notice::Duplicate => (Level::Info, "a duplicate message was dropped"),
         Notice::Rejected => (Level::Warn, "a message was rejected"),
         Notice::Dropped => (Level::Warn, "a settled message was dropped"),
-        Notice::Discarded(DiscardReason::TemporaryEnded) => (Level::Info, "undelivered messages were dropped"),
-        Notice::Discarded(_) => {
-            (if notice.is_routine() { Level::Info } else { Level::Warn }, "messages were discarded")
+        Notice::Discarded(DiscardReason::TemporaryEnded) => {
+            (Level::Info, "undelivered messages were dropped")
         }
+        Notice::Discarded(_) => (
+            if notice.is_routine() {
+                Level::Info
+            } else {
+                Level::Warn
+            },
+            "messages were discarded",
+        ),
         Notice::Overflowed => (Level::Warn, "a message was stored above the limits"),
         Notice::Paused => (Level::Warn, "a connection was paused"),
         Notice::Blocked => (Level::Warn, "a producer was blocked"),
     };
-    let is_topic = matches!(notice, Notice::Discarded(DiscardReason::Unrouted | DiscardReason::RemoteUnsubscribed));
+    let is_topic = matches!(
+        notice,
+        Notice::Discarded(DiscardReason::Unrouted | DiscardReason::RemoteUnsubscribed)
+    );
     let kind = if is_topic { "topic" } else { "queue" };
-    let place = queue.map_or_else(|| format!("other {kind}s"), |name| format!("{kind} \"{name}\""));
+    let place = queue.map_or_else(
+        || format!("other {kind}s"),
+        |name| format!("{kind} \"{name}\""),
+    );
     outbox.log(level, None, format!("{place}: {what} ({count}): {detail}"));
 }

@@ -11,7 +11,9 @@ pub(crate) struct Throttle(Option<(ErrorKind, u64)>);
 
 impl Throttle {
     pub(crate) fn admit(&mut self, kind: ErrorKind, now_ms: u64) -> bool {
-        let is_due = self.0.is_none_or(|(latest, until_ms)| latest != kind || now_ms >= until_ms);
+        let is_due = self
+            .0
+            .is_none_or(|(latest, until_ms)| latest != kind || now_ms >= until_ms);
         if is_due {
             self.0 = Some((kind, now_ms + REPORT_INTERVAL_MS));
         }

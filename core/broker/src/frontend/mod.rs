@@ -88,21 +88,32 @@ impl Frontend {
         secret: u64,
     ) -> Frontend {
         let session = Session::new(broker, origin, &endpoint, &security, secret);
-        let output = |separates_frames| Output::with_limit(broker.env().config.max_output_bytes, separates_frames);
+        let output = |separates_frames| {
+            Output::with_limit(broker.env().config.max_output_bytes, separates_frames)
+        };
         match security.protocol {
             Protocol::OpenWire => {
-                let connection =
-                    openwire::Connection::new(broker, session, output(false), &endpoint, security.encrypted);
+                let connection = openwire::Connection::new(
+                    broker,
+                    session,
+                    output(false),
+                    &endpoint,
+                    security.encrypted,
+                );
                 Frontend::OpenWire(Box::new(connection))
             }
             Protocol::Stomp => {
-                let connection =
-                    stomp::Connection::new(broker, session, output(security.websocket), security.websocket);
+                let connection = stomp::Connection::new(
+                    broker,
+                    session,
+                    output(security.websocket),
+                    security.websocket,
+                );
                 Frontend::Stomp(Box::new(connection))
             }
-            Protocol::Amqp10 => {
-                Frontend::Amqp10(Box::new(amqp10::Connection::accepted(broker, session, endpoint, &security, secret)))
-            }
+            Protocol::Amqp10 => Frontend::Amqp10(Box::new(amqp10::Connection::accepted(
+                broker, session, endpoint, &security, secret,
+            ))),
         }
     }
 
@@ -116,7 +127,9 @@ impl Frontend {
         secret: u64,
     ) -> Frontend {
         let session = Session::new(broker, origin, &endpoint, &Security::default(), secret);
-        Frontend::Amqp10(Box::new(amqp10::Connection::dialed(broker, session, endpoint, token, plan, secret)))
+        Frontend::Amqp10(Box::new(amqp10::Connection::dialed(
+            broker, session, endpoint, token, plan, secret,
+        )))
     }
 
     fn session(&self) -> &Session {
@@ -145,13 +158,24 @@ impl Frontend {
             Frontend::Amqp10(connection) => bytes.len() > 1 && !connection.is_dialed(),
             _ => false,
         };
-        if may_be_core && !bytes.is_empty() && bytes.iter().zip(packhorse_artemis::HANDSHAKE).all(|(a, b)| a == b) {
+        if may_be_core
+            && !bytes.is_empty()
+            && bytes
+                .iter()
+                .zip(packhorse_artemis::HANDSHAKE)
+                .all(|(a, b)| a == b)
+        {
             let (session, is_encrypted) = self.session().restart_without_credit(broker);
             let (output, seed) = (
                 Output::with_limit(broker.env().config.max_output_bytes, false),
                 u128::from_be_bytes(broker.nonce()) as u64,
             );
-            *self = Frontend::Core(Box::new(artemis::Connection::new(session, output, is_encrypted, seed)));
+            *self = Frontend::Core(Box::new(artemis::Connection::new(
+                session,
+                output,
+                is_encrypted,
+                seed,
+            )));
         } else if may_be_core
             && matches!(self, Frontend::Amqp10(_))
             && bytes.starts_with(&packhorse_amqp091::PROTOCOL_HEADER[..6])
@@ -164,7 +188,9 @@ impl Frontend {
         } else if let Frontend::OpenWire(connection) = self {
             connection.send_offer();
         }
-        let Some(greeting) = Greeting::detect(bytes) else { return };
+        let Some(greeting) = Greeting::detect(bytes) else {
+            return;
+        };
         match (self, greeting) {
             (Frontend::Amqp10(_), Greeting::Served(Protocol::Amqp10))
             | (Frontend::OpenWire(_), Greeting::Served(Protocol::OpenWire))
@@ -172,11 +198,16 @@ impl Frontend {
             | (Frontend::Core(_) | Frontend::Amqp091(_), _) => {}
             (Frontend::Amqp10(connection), _) => connection.expect_foreign(greeting),
             (Frontend::OpenWire(connection), _) => {
-                connection.fail(broker, &Error::new(ErrorKind::NotImplemented, greeting.explain("OpenWire")));
+                connection.fail(
+                    broker,
+                    &Error::new(ErrorKind::NotImplemented, greeting.explain("OpenWire")),
+                );
             }
-            (Frontend::Stomp(connection), _) => {
-                connection.channel.fail_channel(broker, CloseReason::Failed, &greeting.explain("STOMP"))
-            }
+            (Frontend::Stomp(connection), _) => connection.channel.fail_channel(
+                broker,
+                CloseReason::Failed,
+                &greeting.explain("STOMP"),
+            ),
             #[cfg(test)]
             (Frontend::Test(_), _) => {}
         }
@@ -226,7 +257,10 @@ impl Frontend {
             #[cfg(test)]
             Frontend::Test(connection) => (None, connection.output()),
         };
-        chunks.into_iter().flatten().chain(Some(bytes).filter(|bytes| !bytes.is_empty()))
+        chunks
+            .into_iter()
+            .flatten()
+            .chain(Some(bytes).filter(|bytes| !bytes.is_empty()))
     }
 
     /// Drops the first `count` bytes of output. Returns whether the connection needs another turn.
@@ -268,18 +302,31 @@ impl Frontend {
             #[cfg(test)]
             Frontend::Test(_) => ("test", Vec::new()),
         };
-        self.session().describe_parts(broker, protocol, self.report().sessions, parts, filter).take(limit).collect()
+        self.session()
+            .describe_parts(broker, protocol, self.report().sessions, parts, filter)
+            .take(limit)
+            .collect()
     }
 
     /// Closes something that [`Frontend::inspect`] has reported, for an operator.
-    pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
+    pub(crate) fn dismiss(
+        &mut self,
+        broker: &mut Broker<'_>,
+        kind: ClientKind,
+        number: u32,
+        reason: &str,
+    ) {
         match self {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::Core(connection) => connection.dismiss(broker, number, reason),
             Frontend::Amqp091(connection) => connection.dismiss(broker, number, reason),
             // STOMP cannot tell a client that one subscription has ended.
-            Frontend::Stomp(connection) => connection.channel.fail_channel(broker, CloseReason::Stolen, reason),
+            Frontend::Stomp(connection) => {
+                connection
+                    .channel
+                    .fail_channel(broker, CloseReason::Stolen, reason)
+            }
             #[cfg(test)]
             Frontend::Test(_) => {}
         }
@@ -291,13 +338,18 @@ impl Frontend {
             Frontend::OpenWire(connection) => connection.report(),
             Frontend::Core(connection) => connection.report(),
             Frontend::Amqp091(connection) => connection.report(),
-            Frontend::Stomp(connection) => {
-                Report { sessions: 0, links: connection.channel.count_links(), transactions: 0 }
-            }
+            Frontend::Stomp(connection) => Report {
+                sessions: 0,
+                links: connection.channel.count_links(),
+                transactions: 0,
+            },
             #[cfg(test)]
             Frontend::Test(connection) => connection.report(),
         };
-        Report { transactions: own.transactions + self.session().txns.count_open(), ..own }
+        Report {
+            transactions: own.transactions + self.session().txns.count_open(),
+            ..own
+        }
     }
 
     /// Frees the spare memory of an idle connection.

@@ -31,55 +31,93 @@ pub(crate) struct LinkNames {
 
 impl LinkNames {
     pub(crate) fn new(shards: u16) -> LinkNames {
-        LinkNames { all_shards: u64::MAX >> (64 - shards), ..LinkNames::default() }
+        LinkNames {
+            all_shards: u64::MAX >> (64 - shards),
+            ..LinkNames::default()
+        }
     }
 
     pub(crate) fn on_mail(&mut self, outbox: &mut Outbox, now_ms: u64, mail: FrontendMail) {
         match mail {
             FrontendMail::Claim { name, link, peer } => {
                 outbox.send_to_others(|| {
-                    Body::Frontend(FrontendMail::Steal { name: name.clone(), by: link, peer: peer.clone() })
+                    Body::Frontend(FrontendMail::Steal {
+                        name: name.clone(),
+                        by: link,
+                        peer: peer.clone(),
+                    })
                 });
                 self.steal(outbox, &name, link, &peer);
                 self.holders.insert(name.clone(), link);
-                self.claims.insert(link, Claim { name, peer, awaited_shards: self.all_shards, successors: Vec::new() });
+                self.claims.insert(
+                    link,
+                    Claim {
+                        name,
+                        peer,
+                        awaited_shards: self.all_shards,
+                        successors: Vec::new(),
+                    },
+                );
             }
             FrontendMail::Steal { name, by, peer } => self.steal(outbox, &name, by, &peer),
             FrontendMail::Vacated { by, from } => {
-                let Some(claim) = self.claims.get_mut(&by) else { return };
+                let Some(claim) = self.claims.get_mut(&by) else {
+                    return;
+                };
                 claim.awaited_shards &= !bit(from);
                 if claim.awaited_shards == 0 {
                     outbox.post(OpenStep::Resolve.of(by));
                 }
             }
             FrontendMail::Release(link) => {
-                let Some(claim) = self.claims.remove(&link) else { return };
+                let Some(claim) = self.claims.remove(&link) else {
+                    return;
+                };
                 if self.holders.get(&claim.name) == Some(&link) {
                     self.holders.remove(&claim.name);
                 }
-                claim.successors.into_iter().for_each(|successor| vacated(outbox, successor));
+                claim
+                    .successors
+                    .into_iter()
+                    .for_each(|successor| vacated(outbox, successor));
             }
-            FrontendMail::Takeover { name, old_peer, new_peer } => {
-                self.takeovers.record(outbox, now_ms, name, [old_peer, new_peer])
-            }
+            FrontendMail::Takeover {
+                name,
+                old_peer,
+                new_peer,
+            } => self
+                .takeovers
+                .record(outbox, now_ms, name, [old_peer, new_peer]),
         }
     }
 
     /// Ends this shard's link of that name, if there is one, and tells `by` when it has closed.
     fn steal(&mut self, outbox: &mut Outbox, name: &Arc<LinkName>, by: LinkRef, peer: &Arc<str>) {
-        let Some((old, claim)) = self.holders.get(name).and_then(|old| Some((*old, self.claims.get_mut(old)?))) else {
+        let Some((old, claim)) = self
+            .holders
+            .get(name)
+            .and_then(|old| Some((*old, self.claims.get_mut(old)?)))
+        else {
             return vacated(outbox, by);
         };
         // If claims of two shards have crossed, the newer connection wins. Otherwise both links would end.
-        if by.shard != old.shard && claim.awaited_shards & bit(by.shard) != 0 && old.connection > by.connection {
+        if by.shard != old.shard
+            && claim.awaited_shards & bit(by.shard) != 0
+            && old.connection > by.connection
+        {
             return vacated(outbox, by);
         }
         claim.successors.push(by);
         if claim.successors.len() == 1 {
-            let text = format!("a connection from {peer} attached a link with the same container id and name");
+            let text = format!(
+                "a connection from {peer} attached a link with the same container id and name"
+            );
             outbox.answer(old, Answer::Ended(Error::new(ErrorKind::Stolen, text)));
-            let takeover =
-                FrontendMail::Takeover { name: name.clone(), old_peer: claim.peer.clone(), new_peer: peer.clone() };
+            let takeover = FrontendMail::Takeover {
+                name: name.clone(),
+                old_peer: claim.peer.clone(),
+                new_peer: peer.clone(),
+            };
             outbox.send(REGISTRY, Body::Frontend(takeover));
         }
     }
@@ -94,7 +132,13 @@ impl LinkNames {
 }
 
 fn vacated(outbox: &mut Outbox, by: LinkRef) {
-    outbox.send(by.shard, Body::Frontend(FrontendMail::Vacated { by, from: outbox.shard() }));
+    outbox.send(
+        by.shard,
+        Body::Frontend(FrontendMail::Vacated {
+            by,
+            from: outbox.shard(),
+        }),
+    );
 }
 
 fn bit(shard: ShardId) -> u64 {

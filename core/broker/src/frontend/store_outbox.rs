@@ -5,7 +5,9 @@
 use crate::command::NewMessage;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, Destination, Event, LinkSpec, Producer, Publish, Published, TxnWork};
-use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Principal, REGISTRY, STORE_OUTBOX};
+use crate::mail::{
+    Answer, CloseReason, LinkRef, Pacing, Payload, Principal, REGISTRY, STORE_OUTBOX,
+};
 use packhorse_model::SortedMap;
 use packhorse_store::{OutboxEvent, OutboxRequest, OutboxRow, Store};
 use std::collections::VecDeque;
@@ -42,36 +44,54 @@ pub(crate) struct StoreOutbox {
 
 /// Returns the error to record with a row, or `None` if the row should simply be tried again.
 fn refusal(error: Error) -> Option<String> {
-    let is_temporary = matches!(error.kind, ErrorKind::Deleted | ErrorKind::DiskFull | ErrorKind::NotJoined)
-        || error == Error::deleted_while_opening();
+    let is_temporary = matches!(
+        error.kind,
+        ErrorKind::Deleted | ErrorKind::DiskFull | ErrorKind::NotJoined
+    ) || error == Error::deleted_while_opening();
     (!is_temporary).then_some(error.text)
 }
 
 impl StoreOutbox {
-    pub(crate) fn on_store_event(&mut self, broker: &mut Broker<'_>, address: Arc<str>, event: OutboxEvent) {
+    pub(crate) fn on_store_event(
+        &mut self,
+        broker: &mut Broker<'_>,
+        address: Arc<str>,
+        event: OutboxEvent,
+    ) {
         match event {
             _ if self.stopped => {}
             OutboxEvent::Offer => match broker.unknown_topic(&address) {
-                Some(name) => self.requests.push_back((address, OutboxRequest::LookUp(name.to_string()))),
+                Some(name) => self
+                    .requests
+                    .push_back((address, OutboxRequest::LookUp(name.to_string()))),
                 None => self.open(broker, address),
             },
             OutboxEvent::Found { queue, topic } => match broker.unknown_topic(&address) {
                 // The store offers the address again, by when the topic exists here too.
-                Some(name) if topic && (!queue || broker.addresses().means_topic(&address, false)) => {
+                Some(name)
+                    if topic && (!queue || broker.addresses().means_topic(&address, false)) =>
+                {
                     broker.copy_topic(name);
-                    self.requests.push_back((address, OutboxRequest::Close(None)));
+                    self.requests
+                        .push_back((address, OutboxRequest::Close(None)));
                 }
                 _ => self.open(broker, address),
             },
             OutboxEvent::Rows(rows) => {
-                let Some(&link) = self.links.get(&address) else { return };
+                let Some(&link) = self.links.get(&address) else {
+                    return;
+                };
                 self.update(broker, link, |feed, broker| feed.publish(broker, rows));
             }
             OutboxEvent::TopicRows(rows, nodes) => {
-                let Some(&link) = self.links.get(&address) else { return };
+                let Some(&link) = self.links.get(&address) else {
+                    return;
+                };
                 self.update(broker, link, |feed, broker| {
-                    let is_routed =
-                        feed.producer.as_ref().is_some_and(|producer| broker.require_routes(producer, nodes));
+                    let is_routed = feed
+                        .producer
+                        .as_ref()
+                        .is_some_and(|producer| broker.require_routes(producer, nodes));
                     // Without rows the feed ends, and the rows stay in the table for the next offer.
                     feed.publish(broker, if is_routed { rows } else { Vec::new() });
                 });
@@ -83,10 +103,14 @@ impl StoreOutbox {
         match event {
             Event::ProducerOpened { producer, .. } => {
                 self.update(broker, producer.producer_state().link, |feed, broker| {
-                    feed.credit = broker.renew_credit(feed.producer.insert(producer), 0).unwrap_or(0);
+                    feed.credit = broker
+                        .renew_credit(feed.producer.insert(producer), 0)
+                        .unwrap_or(0);
                 })
             }
-            Event::Link(link, answer) => self.update(broker, link, |feed, broker| feed.on_answer(broker, answer)),
+            Event::Link(link, answer) => {
+                self.update(broker, link, |feed, broker| feed.on_answer(broker, answer))
+            }
             _ => {}
         }
     }
@@ -127,20 +151,43 @@ impl StoreOutbox {
             link_name: address.clone(),
             peer: "database".into(),
         };
-        if let Err(error) = broker.open_link(link, &Principal::System, destination, LinkSpec::PRODUCER) {
-            return self.requests.push_back((address, OutboxRequest::Close(refusal(error))));
+        if let Err(error) =
+            broker.open_link(link, &Principal::System, destination, LinkSpec::PRODUCER)
+        {
+            return self
+                .requests
+                .push_back((address, OutboxRequest::Close(refusal(error))));
         }
         self.links.insert(address.clone(), link);
-        self.feeds.insert(link, Feed { address, producer: None, credit: 0, state: State::Idle, end: None });
+        self.feeds.insert(
+            link,
+            Feed {
+                address,
+                producer: None,
+                credit: 0,
+                state: State::Idle,
+                end: None,
+            },
+        );
     }
 
     /// Changes a feed, and takes its next step unless it waits for rows or answers.
-    fn update(&mut self, broker: &mut Broker<'_>, link: LinkRef, change: impl FnOnce(&mut Feed, &mut Broker<'_>)) {
-        let Some(feed) = self.feeds.get_mut(&link) else { return };
+    fn update(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        change: impl FnOnce(&mut Feed, &mut Broker<'_>),
+    ) {
+        let Some(feed) = self.feeds.get_mut(&link) else {
+            return;
+        };
         change(feed, broker);
         let mut request = |request| self.requests.push_back((feed.address.clone(), request));
         match &mut feed.state {
-            State::Publishing { unanswered: 0, refused } => request(OutboxRequest::Finish(std::mem::take(refused))),
+            State::Publishing {
+                unanswered: 0,
+                refused,
+            } => request(OutboxRequest::Finish(std::mem::take(refused))),
             State::Publishing { .. } | State::Fetching => return,
             State::Idle => {}
         }
@@ -148,16 +195,24 @@ impl StoreOutbox {
         if let Some(error) = feed.end.take() {
             request(OutboxRequest::Close(error));
             match feed.producer.take() {
-                Some(producer) => drop(broker.end_producer(producer, &mut TxnWork::default(), CloseReason::Clean)),
+                Some(producer) => {
+                    drop(broker.end_producer(producer, &mut TxnWork::default(), CloseReason::Clean))
+                }
                 None => broker.cancel_open(link),
             }
             self.links.remove(&feed.address);
             self.feeds.remove(&link);
         } else if feed.credit > 0 {
-            request(match feed.producer.as_ref().and_then(|producer| broker.topic_of(producer)) {
-                Some(topic) => OutboxRequest::FetchForTopic(feed.credit, topic.to_string()),
-                None => OutboxRequest::Fetch(feed.credit),
-            });
+            request(
+                match feed
+                    .producer
+                    .as_ref()
+                    .and_then(|producer| broker.topic_of(producer))
+                {
+                    Some(topic) => OutboxRequest::FetchForTopic(feed.credit, topic.to_string()),
+                    None => OutboxRequest::Fetch(feed.credit),
+                },
+            );
             feed.state = State::Fetching;
         }
     }
@@ -177,9 +232,14 @@ impl Feed {
                 Err(error) => refused.push((row, refusal(error))),
             }
             self.credit = self.credit.saturating_sub(1);
-            self.credit = broker.renew_credit(producer, self.credit).unwrap_or(self.credit);
+            self.credit = broker
+                .renew_credit(producer, self.credit)
+                .unwrap_or(self.credit);
         }
-        self.state = State::Publishing { unanswered, refused };
+        self.state = State::Publishing {
+            unanswered,
+            refused,
+        };
     }
 
     fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
@@ -187,16 +247,29 @@ impl Feed {
             (Answer::Confirmed { first, last }, State::Publishing { unanswered, .. }, _) => {
                 *unanswered -= last - first + 1
             }
-            (Answer::Rejected { tag, error }, State::Publishing { unanswered, refused }, _) => {
+            (
+                Answer::Rejected { tag, error },
+                State::Publishing {
+                    unanswered,
+                    refused,
+                },
+                _,
+            ) => {
                 *unanswered -= 1;
                 refused.push((tag, refusal(error)));
             }
             (Answer::Producer(signal), state, Some(producer)) => {
-                self.credit =
-                    broker.on_signal(producer, &TxnWork::default(), signal, self.credit).unwrap_or(self.credit);
-                while let Some(resumed) = broker.publish_backlog(producer, &mut TxnWork::default()) {
-                    if let (Some(row), Published::Refused(error)) = (resumed.confirm, resumed.result)
-                        && let State::Publishing { unanswered, refused } = state
+                self.credit = broker
+                    .on_signal(producer, &TxnWork::default(), signal, self.credit)
+                    .unwrap_or(self.credit);
+                while let Some(resumed) = broker.publish_backlog(producer, &mut TxnWork::default())
+                {
+                    if let (Some(row), Published::Refused(error)) =
+                        (resumed.confirm, resumed.result)
+                        && let State::Publishing {
+                            unanswered,
+                            refused,
+                        } = state
                     {
                         *unanswered -= 1;
                         refused.push((row, refusal(error)));
@@ -209,12 +282,19 @@ impl Feed {
     }
 }
 
-fn publish_row(broker: &mut Broker<'_>, producer: &mut Producer, (row, encoded): OutboxRow) -> Result<(), Error> {
+fn publish_row(
+    broker: &mut Broker<'_>,
+    producer: &mut Producer,
+    (row, encoded): OutboxRow,
+) -> Result<(), Error> {
     let message = encoded.and_then(|encoded| NewMessage::new(encoded, 0));
     let message = message.map_err(|text| Error::new(ErrorKind::Invalid, text))?;
     let (length, limit) = (message.length(), broker.env().config.max_message_bytes);
     if length > limit {
-        return Err(Error::new(ErrorKind::Limit, format!("the message has {length} bytes; the limit is {limit}")));
+        return Err(Error::new(
+            ErrorKind::Limit,
+            format!("the message has {length} bytes; the limit is {limit}"),
+        ));
     }
     let (head, content) = message.split(broker.env().broker_ms, broker.env().wall_ms);
     let message = Publish {

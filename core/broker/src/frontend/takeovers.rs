@@ -30,13 +30,27 @@ pub(super) struct Takeovers {
 }
 
 impl Takeovers {
-    pub(super) fn record(&mut self, outbox: &mut Outbox, now_ms: u64, name: Arc<LinkName>, peers: [Arc<str>; 2]) {
-        self.contests.retain(|(_, contest)| now_ms < contest.last_ms + QUIET_MS);
-        let (index, count) = match self.contests.binary_search_by(|(other, _)| other.cmp(&name)) {
+    pub(super) fn record(
+        &mut self,
+        outbox: &mut Outbox,
+        now_ms: u64,
+        name: Arc<LinkName>,
+        peers: [Arc<str>; 2],
+    ) {
+        self.contests
+            .retain(|(_, contest)| now_ms < contest.last_ms + QUIET_MS);
+        let (index, count) = match self
+            .contests
+            .binary_search_by(|(other, _)| other.cmp(&name))
+        {
             Ok(index) => (index, self.contests.remove(index).1.count + 1),
             Err(index) => (index, 1),
         };
-        let contest = Contest { count, last_ms: now_ms, peers };
+        let contest = Contest {
+            count,
+            last_ms: now_ms,
+            peers,
+        };
         if count == ALARM_COUNT {
             outbox.log(Level::Warn, None, describe(&name, &contest));
         }
@@ -48,13 +62,25 @@ impl Takeovers {
     pub(super) fn alarms(&self, now_ms: u64) -> impl Iterator<Item = Alarm> {
         self.contests
             .iter()
-            .filter(move |(_, contest)| contest.count >= ALARM_COUNT && now_ms < contest.last_ms + QUIET_MS)
+            .filter(move |(_, contest)| {
+                contest.count >= ALARM_COUNT && now_ms < contest.last_ms + QUIET_MS
+            })
             .take(MAX_ALARMS)
-            .map(|(name, contest)| Alarm { code: "link-takeover", text: describe(name, contest) })
+            .map(|(name, contest)| Alarm {
+                code: "link-takeover",
+                text: describe(name, contest),
+            })
     }
 }
 
-fn describe(name: &LinkName, Contest { count, peers: [loser, winner], .. }: &Contest) -> String {
+fn describe(
+    name: &LinkName,
+    Contest {
+        count,
+        peers: [loser, winner],
+        ..
+    }: &Contest,
+) -> String {
     format!(
         "link {:?} of container {:?} was taken over {count} times, last by {winner} from {loser}; \
          give each client its own container id or link name",

@@ -7,12 +7,15 @@ use super::{Closing, Report, Status};
 use crate::content::stream::{Outline, Target};
 use crate::io::{Endpoint, Security};
 use crate::links::{
-    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, Producer, Published, Settlement, TxnRequest, TxnResponse,
-    Window, XaMode,
+    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, Producer, Published, Settlement,
+    TxnRequest, TxnResponse, Window, XaMode,
 };
-use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Subscription, TxnAnswer, TxnHandle};
+use crate::mail::{
+    Answer, CloseReason, LinkRef, Pacing, Payload, Subscription, TxnAnswer, TxnHandle,
+};
 use crate::session::{
-    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Pump, Session, Sink, Unsent, Upload,
+    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Pump, Session, Sink, Unsent,
+    Upload,
 };
 use bytes::Bytes;
 use packhorse_model::{ContentFormat, Head, HeadFlags, Outcome};
@@ -34,7 +37,10 @@ impl Sink for Vec<Got> {
     }
 
     fn window(&self) -> Window {
-        Window { credit: 1_000_000, drain: false }
+        Window {
+            credit: 1_000_000,
+            drain: false,
+        }
     }
 
     fn can_begin(&self) -> bool {
@@ -45,13 +51,28 @@ impl Sink for Vec<Got> {
         true
     }
 
-    fn send(&mut self, _: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+    fn send(
+        &mut self,
+        _: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
         let (text, message) = (String::from_utf8_lossy(content).into(), &delivery.message);
-        self.push(Got { text, key: message.key, deliveries: message.deliveries, id: delivery.id.unwrap() });
+        self.push(Got {
+            text,
+            key: message.key,
+            deliveries: message.deliveries,
+            id: delivery.id.unwrap(),
+        });
         Ok(())
     }
 
-    fn announce(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, _: bool) -> Result<(), Unsent> {
+    fn announce(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        _: bool,
+    ) -> Result<(), Unsent> {
         self.send(broker, delivery, &[])
     }
 
@@ -60,7 +81,10 @@ impl Sink for Vec<Got> {
     }
 
     fn append(&mut self, _: &Broker<'_>, chunk: Bytes, _: bool) -> Result<(), Unsent> {
-        self.last_mut().unwrap().text.push_str(&String::from_utf8_lossy(&chunk));
+        self.last_mut()
+            .unwrap()
+            .text
+            .push_str(&String::from_utf8_lossy(&chunk));
         Ok(())
     }
 
@@ -83,16 +107,34 @@ pub(crate) struct Connection {
 }
 
 pub(crate) fn head(persistent: bool) -> Head {
-    let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
-    Head { arrived_ms: 1, ttl_ms: 0, message_format: 0, priority: 4, flags, format: ContentFormat::Amqp10 }
+    let flags = if persistent {
+        HeadFlags::PERSISTENT
+    } else {
+        HeadFlags::default()
+    };
+    Head {
+        arrived_ms: 1,
+        ttl_ms: 0,
+        message_format: 0,
+        priority: 4,
+        flags,
+        format: ContentFormat::Amqp10,
+    }
 }
 
 impl Connection {
     pub(crate) fn new(broker: &Broker<'_>, origin: LinkRef) -> Connection {
-        let endpoint = Endpoint { peer: "test".into(), local: String::new(), loopback: true };
+        let endpoint = Endpoint {
+            peer: "test".into(),
+            local: String::new(),
+            loopback: true,
+        };
         let mut session = Session::new(broker, origin, &endpoint, &Security::default(), 0);
         session.peer.is_authenticated = true;
-        (session.peer.client_id, session.peer.user) = (format!("{:?}", origin.connection).into(), Default::default());
+        (session.peer.client_id, session.peer.user) = (
+            format!("{:?}", origin.connection).into(),
+            Default::default(),
+        );
         Connection {
             session,
             producer: None,
@@ -115,35 +157,62 @@ impl Connection {
 
     fn execute(&mut self, broker: &mut Broker<'_>, verb: &str, argument: &str) {
         let session = &mut self.session;
-        let (origin, node) = (session.peer.origin, session.peer.link_to(Some(argument), "link".into()));
-        let asker = Asker { link: origin, tag: 0 };
+        let (origin, node) = (
+            session.peer.origin,
+            session.peer.link_to(Some(argument), "link".into()),
+        );
+        let asker = Asker {
+            link: origin,
+            tag: 0,
+        };
         match verb {
             "login" => {
                 let response = format!("\0{argument}\0");
-                let step = session.log_in(broker, Credentials::Sasl(Mechanism::Plain, Some(response.as_bytes())));
-                let Ok(LoginStep::Accepted(user, _)) = step else { panic!("a guest is accepted at once: {step:?}") };
+                let step = session.log_in(
+                    broker,
+                    Credentials::Sasl(Mechanism::Plain, Some(response.as_bytes())),
+                );
+                let Ok(LoginStep::Accepted(user, _)) = step else {
+                    panic!("a guest is accepted at once: {step:?}")
+                };
                 session.admit(broker, XaMode::Explicit).unwrap();
                 self.say(&format!("hello {}", user.name()));
             }
             "produce" => {
-                let link = LinkRef { generation: 1, ..origin };
-                broker.open_link(link, &session.peer.user, node, LinkSpec::PRODUCER).unwrap();
+                let link = LinkRef {
+                    generation: 1,
+                    ..origin
+                };
+                broker
+                    .open_link(link, &session.peer.user, node, LinkSpec::PRODUCER)
+                    .unwrap();
             }
             "consume" => {
-                let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
+                let subscription = Subscription {
+                    pre_settled: false,
+                    browses: false,
+                    bridges: false,
+                };
                 let spec = ConsumerSpec {
                     subscription,
                     options: Default::default(),
                     topic: Box::default(),
                     default_outcome: Outcome::ReturnUnseen,
                 };
-                let link = LinkRef { generation: 2, ..origin };
-                broker.open_link(link, &session.peer.user, node, LinkSpec::Consumer(spec)).unwrap();
+                let link = LinkRef {
+                    generation: 2,
+                    ..origin
+                };
+                broker
+                    .open_link(link, &session.peer.user, node, LinkSpec::Consumer(spec))
+                    .unwrap();
             }
             "send" => self.publish(broker, Body::Small(Payload::Slice(argument.as_bytes()))),
             "chunk" => {
                 let chunk = Upload::Append(argument.to_owned().into());
-                session.upload(broker, self.producer.as_mut().unwrap(), chunk).unwrap();
+                session
+                    .upload(broker, self.producer.as_mut().unwrap(), chunk)
+                    .unwrap();
             }
             "finish" => self.publish(broker, Body::Uploaded),
             "ack" => {
@@ -155,12 +224,25 @@ impl Connection {
                     confirm,
                     txn: self.txn,
                 };
-                self.consumer.as_mut().unwrap().consumer.settle(broker, &mut self.session.txns, settlement);
+                self.consumer.as_mut().unwrap().consumer.settle(
+                    broker,
+                    &mut self.session.txns,
+                    settlement,
+                );
             }
-            "begin" => self.session.txns.transact(broker, asker, TxnRequest::Declare { client: node.client_id }),
+            "begin" => self.session.txns.transact(
+                broker,
+                asker,
+                TxnRequest::Declare {
+                    client: node.client_id,
+                },
+            ),
             "commit" | "rollback" => {
-                let request =
-                    TxnRequest::Discharge { handle: self.txn.take().unwrap(), fail: verb == "rollback", token: None };
+                let request = TxnRequest::Discharge {
+                    handle: self.txn.take().unwrap(),
+                    fail: verb == "rollback",
+                    token: None,
+                };
                 self.session.txns.transact(broker, asker, request);
             }
             _ => panic!("unknown command {verb}"),
@@ -177,7 +259,10 @@ impl Connection {
             txn: self.txn,
             pacing: Pacing::Credit,
         };
-        let result = self.session.publish(broker, self.producer.as_mut().unwrap(), message).unwrap();
+        let result = self
+            .session
+            .publish(broker, self.producer.as_mut().unwrap(), message)
+            .unwrap();
         self.after_publish(self.sent, result);
     }
 
@@ -195,21 +280,34 @@ impl Connection {
 
     pub(super) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
         match event {
-            Event::Login(_) | Event::AccessChanged => unreachable!("these tests configure no users"),
+            Event::Login(_) | Event::AccessChanged => {
+                unreachable!("these tests configure no users")
+            }
             Event::ProducerOpened { producer, .. } => self.producer = Some(producer),
             Event::ConsumerOpened(consumer) => {
-                self.consumer.insert(consumer.into()).pump(broker, &mut self.session.txns, None, &mut self.got);
+                self.consumer.insert(consumer.into()).pump(
+                    broker,
+                    &mut self.session.txns,
+                    None,
+                    &mut self.got,
+                );
             }
             Event::Link(_, answer) => self.on_answer(broker, answer),
-            Event::Transaction(answer) if answer.control() != self.session.peer.origin.control() => {
+            Event::Transaction(answer)
+                if answer.control() != self.session.peer.origin.control() =>
+            {
                 self.foreign_answers.push(answer)
             }
-            Event::Transaction(answer) => match self.session.txns.on_txn_answer(broker, answer).1.unwrap().1 {
-                TxnResponse::Begun(_, handle) => self.txn = Some(handle),
-                response => self.say(&format!("{response:?}")),
-            },
+            Event::Transaction(answer) => {
+                match self.session.txns.on_txn_answer(broker, answer).1.unwrap().1 {
+                    TxnResponse::Begun(_, handle) => self.txn = Some(handle),
+                    response => self.say(&format!("{response:?}")),
+                }
+            }
             Event::Directory(_) | Event::Advice(_) | Event::Declared(..) => {}
-            Event::ClientId(_) | Event::Peer(_) | Event::Superseded => self.close(broker, Closing::Shutdown),
+            Event::ClientId(_) | Event::Peer(_) | Event::Superseded => {
+                self.close(broker, Closing::Shutdown)
+            }
         }
     }
 
@@ -218,11 +316,17 @@ impl Connection {
             (Answer::Confirmed { first, last }, _) => {
                 (first..=last).for_each(|tag| self.say(&format!("confirmed {tag}")))
             }
-            (Answer::Rejected { tag, error }, _) => self.after_publish(tag, Published::Refused(error)),
+            (Answer::Rejected { tag, error }, _) => {
+                self.after_publish(tag, Published::Refused(error))
+            }
             (Answer::Settled { tag }, _) => self.say(&format!("settled {tag}")),
             (Answer::Ended(error), _) => self.say(&format!("ended {:?}", error.kind)),
             (Answer::Producer(signal), _) if self.producer.is_some() => {
-                for resumed in self.session.on_signal(broker, self.producer.as_mut().unwrap(), signal, 0).0 {
+                for resumed in self
+                    .session
+                    .on_signal(broker, self.producer.as_mut().unwrap(), signal, 0)
+                    .0
+                {
                     self.after_publish(resumed.confirm.unwrap(), resumed.result);
                 }
             }
@@ -238,7 +342,11 @@ impl Connection {
     }
 
     pub(super) fn end_turn(&mut self, _: &mut Broker<'_>) -> Status {
-        if self.closed { Status::Closed } else { Status::Open { deadline_ms: None } }
+        if self.closed {
+            Status::Closed
+        } else {
+            Status::Open { deadline_ms: None }
+        }
     }
 
     pub(super) fn output(&self) -> &[u8] {
@@ -252,10 +360,15 @@ impl Connection {
 
     pub(super) fn close(&mut self, broker: &mut Broker<'_>, _: Closing<'_>) {
         if let Some(consumer) = self.consumer.take() {
-            self.session.close_link(broker, Link::Consumer(consumer), CloseReason::Clean);
+            self.session
+                .close_link(broker, Link::Consumer(consumer), CloseReason::Clean);
         }
         if let Some(producer) = self.producer.take() {
-            assert!(self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost).is_none());
+            assert!(
+                self.session
+                    .close_link(broker, Link::Producer(producer), CloseReason::Lost)
+                    .is_none()
+            );
         }
         self.session.log_out(broker);
         self.closed = true;
@@ -263,6 +376,10 @@ impl Connection {
 
     pub(super) fn report(&self) -> Report {
         let links = usize::from(self.producer.is_some()) + usize::from(self.consumer.is_some());
-        Report { sessions: 0, links, transactions: 0 }
+        Report {
+            sessions: 0,
+            links,
+            transactions: 0,
+        }
     }
 }

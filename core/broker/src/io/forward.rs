@@ -50,7 +50,11 @@ pub struct ForwardedRequest {
 impl ForwardedRequest {
     /// Returns the mail for the asking shard. `None` means that the owner or the database did not answer.
     pub fn answer(self, text: Option<&str>) -> Box<Mail> {
-        mail(decode_answer(self.to, matches!(self.owner, TxnOwner::Broker(_)), text))
+        mail(decode_answer(
+            self.to,
+            matches!(self.owner, TxnOwner::Broker(_)),
+            text,
+        ))
     }
 
     /// Returns the mail for the asking shard if no node owns the transaction.
@@ -76,7 +80,12 @@ pub struct BranchScan {
 impl BranchScan {
     /// Takes the lowest `max + 1` xids, or `None` if the database did not answer. Returns the mail for the asking shard.
     pub fn answer(self, xids: Option<Vec<Xid>>) -> Box<Mail> {
-        let BranchScan { to, local: mut page, max, .. } = self;
+        let BranchScan {
+            to,
+            local: mut page,
+            max,
+            ..
+        } = self;
         let reply = xids.map_or(Reply::Code(Code::ResourceFailure), |xids| {
             merge_page(&mut page, xids, max);
             Reply::Xids(Box::new(page))
@@ -99,13 +108,25 @@ pub(crate) fn decode_answer(to: ReplyTo, is_status: bool, text: Option<&str>) ->
     let text = text.unwrap_or_default();
     if is_status {
         let status = STATUSES.into_iter().find(|(name, _)| *name == text);
-        TxnAnswer::Status { to, status: status.map_or(TxStatus::NotMine, |(_, status)| status) }
+        TxnAnswer::Status {
+            to,
+            status: status.map_or(TxStatus::NotMine, |(_, status)| status),
+        }
     } else if let Some(reason) = text.strip_prefix(DENIED) {
-        TxnAnswer::Denied { to, error: Error::new(ErrorKind::Unauthorized, reason.to_owned()) }
+        TxnAnswer::Denied {
+            to,
+            error: Error::new(ErrorKind::Unauthorized, reason.to_owned()),
+        }
     } else {
         // XAER_NOTA would tell the transaction manager that the branch is finished.
-        let code = Code::ALL.into_iter().find(|code| code.name() == text).unwrap_or(Code::ResourceFailure);
-        TxnAnswer::Reply { to, reply: Reply::Code(code) }
+        let code = Code::ALL
+            .into_iter()
+            .find(|code| code.name() == text)
+            .unwrap_or(Code::ResourceFailure);
+        TxnAnswer::Reply {
+            to,
+            reply: Reply::Code(code),
+        }
     }
 }
 
@@ -118,7 +139,10 @@ pub(crate) fn encode_answer(answer: &TxnAnswer) -> Option<(ReplyTo, String)> {
     Some(match answer {
         TxnAnswer::Reply { to, reply } => (*to, reply.code().name().into()),
         TxnAnswer::Denied { to, error } => (*to, format!("{DENIED}{}", error.text)),
-        TxnAnswer::Status { to, status } => (*to, STATUSES.iter().find(|(_, known)| known == status)?.0.into()),
+        TxnAnswer::Status { to, status } => (
+            *to,
+            STATUSES.iter().find(|(_, known)| known == status)?.0.into(),
+        ),
         TxnAnswer::Refused { .. } | TxnAnswer::Decided { .. } => return None,
     })
 }

@@ -40,7 +40,11 @@ impl Agenda {
     }
 
     pub(super) fn push_at(&mut self, id: QueueId, at_ms: u64) {
-        if self.timer_of.get(&id).is_none_or(|earlier| at_ms < *earlier) {
+        if self
+            .timer_of
+            .get(&id)
+            .is_none_or(|earlier| at_ms < *earlier)
+        {
             self.cancel_timer(id);
             self.timer_of.insert(id, at_ms);
             self.timers.insert((at_ms, id));
@@ -67,7 +71,11 @@ impl Agenda {
     }
 
     pub(super) fn next_due_ms(&self) -> Option<u64> {
-        if self.due.len() > 0 { Some(0) } else { self.timers.first().map(|(at_ms, _)| *at_ms) }
+        if self.due.len() > 0 {
+            Some(0)
+        } else {
+            self.timers.first().map(|(at_ms, _)| *at_ms)
+        }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -17,7 +17,11 @@ impl Station {
     /// Returns whether the drains of local consumers must wait for messages from peers.
     pub(super) fn receive(&mut self, env: &mut Env<'_>, name: &QueueName) -> bool {
         self.conclude_lanes(env);
-        let unflushed: u64 = self.incoming.iter_mut().map(|lane| lane.count_unflushed(env)).sum();
+        let unflushed: u64 = self
+            .incoming
+            .iter_mut()
+            .map(|lane| lane.count_unflushed(env))
+            .sum();
         let supplied = env.ready().saturating_sub(self.activity.demand.unwanted) + unflushed;
         self.interleave(env, unflushed > 0);
         (0..self.pairings.len()).for_each(|at| self.renew_selectors(env, at));
@@ -28,13 +32,24 @@ impl Station {
                 self.steer_plain(env, name, at);
                 continue;
             }
-            let lanes = self.outgoing.iter().filter(|lane| lane.session == Some(pairing.session.id));
-            let (moving, demand) = (lanes.map(|lane| lane.moving()).sum::<u64>(), self.demand_path(env, pairing));
+            let lanes = self
+                .outgoing
+                .iter()
+                .filter(|lane| lane.session == Some(pairing.session.id));
+            let (moving, demand) = (
+                lanes.map(|lane| lane.moving()).sum::<u64>(),
+                self.demand_path(env, pairing),
+            );
             // A poll at the sender must keep waiting when its messages are confirmed.
-            let arriving = if pairing.passage.report.is_home { unflushed } else { 0 };
+            let arriving = if pairing.passage.report.is_home {
+                unflushed
+            } else {
+                0
+            };
             self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
         }
-        let is_expected = |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
+        let is_expected =
+            |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
         self.is_polled(env)
             && self.activity.demand.credit > 0
             && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected))
@@ -50,11 +65,17 @@ impl Station {
     fn conclude_lanes(&mut self, env: &mut Env<'_>) {
         let is_deleted = env.queue().is_none();
         for lane in &mut self.incoming {
-            let refusal = match self.pairings.iter().find(|pairing| Some(pairing.session.id) == lane.session) {
+            let refusal = match self
+                .pairings
+                .iter()
+                .find(|pairing| Some(pairing.session.id) == lane.session)
+            {
                 _ if is_deleted => Some(LaneRefusal::Gone),
                 Some(pairing) => pairing.refusal(env),
                 None if lane.session.is_some()
-                    || lane.way_back(env).is_some_and(|id| env.shared.outlets.is_ending(id)) =>
+                    || lane
+                        .way_back(env)
+                        .is_some_and(|id| env.shared.outlets.is_ending(id)) =>
                 {
                     Some(LaneRefusal::Closing)
                 }
@@ -62,49 +83,113 @@ impl Station {
             };
             lane.conclude(env, refusal);
         }
-        self.incoming.extract_if(.., |lane| is_deleted && !lane.target.is_open()).for_each(|mut lane| lane.forget(env));
+        self.incoming
+            .extract_if(.., |lane| is_deleted && !lane.target.is_open())
+            .for_each(|mut lane| lane.forget(env));
     }
 
     /// Divides the capacity, and the demand beyond the `supplied` messages, among the lanes whose source has messages.
     /// If none has, all get a share in advance, which saves their next message a round trip.
     fn grant(&mut self, env: &mut Env<'_>, supplied: u64, unflushed: u64) {
-        let Some(queue) = env.queue().filter(|_| !self.incoming.is_empty()) else { return };
-        let ceiling = queue.settings().limits.max_bytes.map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
-        let (max_message_bytes, pressure) = (env.cx.config.max_message_bytes.min(ceiling), env.cx.storage.pressure());
+        let Some(queue) = env.queue().filter(|_| !self.incoming.is_empty()) else {
+            return;
+        };
+        let ceiling = queue
+            .settings()
+            .limits
+            .max_bytes
+            .map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
+        let (max_message_bytes, pressure) = (
+            env.cx.config.max_message_bytes.min(ceiling),
+            env.cx.storage.pressure(),
+        );
         // A single credit stays with its holder, and otherwise goes to the lane that has waited longest.
         let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
         sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
-        let attached = self.incoming.iter().enumerate().filter(|(_, lane)| lane.refusal.is_none());
+        let attached = self
+            .incoming
+            .iter()
+            .enumerate()
+            .filter(|(_, lane)| lane.refusal.is_none());
         let lanes: Vec<_> = attached
             .filter_map(|(at, lane)| {
-                let pairing = self.pairings.iter().find(|pairing| Some(pairing.session.id) == lane.session)?;
+                let pairing = self
+                    .pairings
+                    .iter()
+                    .find(|pairing| Some(pairing.session.id) == lane.session)?;
                 let is_unlimited = pairing.passage.intake.ignores_limits();
-                Some((at, pairing, if is_unlimited { u64::MAX } else { capacity_for_peers(queue, lane.last_bytes) }))
+                Some((
+                    at,
+                    pairing,
+                    if is_unlimited {
+                        u64::MAX
+                    } else {
+                        capacity_for_peers(queue, lane.last_bytes)
+                    },
+                ))
             })
             .collect();
-        let suppliers = lanes.iter().filter(|(_, pairing, _)| pairing.remote.supply > 0).count();
-        let (mut left, mut granted) = (if suppliers > 0 { suppliers } else { lanes.len() } as u64, 0);
+        let suppliers = lanes
+            .iter()
+            .filter(|(_, pairing, _)| pairing.remote.supply > 0)
+            .count();
+        let (mut left, mut granted) = (
+            if suppliers > 0 {
+                suppliers
+            } else {
+                lanes.len()
+            } as u64,
+            0,
+        );
         for (at, pairing, capacity) in lanes {
             let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
             // Ready messages say nothing about selective demand, which the source counts per selector.
-            let supplied = if pairing.selectors.is_empty() { supplied } else { unflushed };
-            let demand = if is_pushed { u64::MAX } else { self.want(env, pairing).saturating_sub(supplied) };
+            let supplied = if pairing.selectors.is_empty() {
+                supplied
+            } else {
+                unflushed
+            };
+            let demand = if is_pushed {
+                u64::MAX
+            } else {
+                self.want(env, pairing).saturating_sub(supplied)
+            };
             let demand = demand.max(self.fair_credit(env, pairing));
             let shortages = [
                 (pressure.low_space, Shortage::Disk),
                 (capacity == 0, Shortage::Full),
                 (demand == 0, Shortage::NoDemand),
             ];
-            let shortage = shortages.into_iter().find_map(|(applies, shortage)| applies.then_some(shortage));
-            let (free, window) =
-                (capacity.min(demand).saturating_sub(granted), u64::from(pairing.session.terms.window));
-            let mut count = if capacity.min(demand) == u64::MAX { window } else { 0 };
+            let shortage = shortages
+                .into_iter()
+                .find_map(|(applies, shortage)| applies.then_some(shortage));
+            let (free, window) = (
+                capacity.min(demand).saturating_sub(granted),
+                u64::from(pairing.session.terms.window),
+            );
+            let mut count = if capacity.min(demand) == u64::MAX {
+                window
+            } else {
+                0
+            };
             if suppliers == 0 || pairing.remote.supply > 0 {
                 count = free.div_ceil(left).min(window);
-                (left, granted) = (left - 1, granted + if demand.min(capacity) < u64::MAX { count } else { 0 });
+                (left, granted) = (
+                    left - 1,
+                    granted
+                        + if demand.min(capacity) < u64::MAX {
+                            count
+                        } else {
+                            0
+                        },
+                );
             }
             if pressure.low_space || pressure.withholds_credit {
-                count = if pressure.low_space { 0 } else { count.min(self.incoming[at].outstanding()) };
+                count = if pressure.low_space {
+                    0
+                } else {
+                    count.min(self.incoming[at].outstanding())
+                };
                 env.shared.starved.insert(env.id);
             }
             if !has_definitions_of(env, pairing) || pairing.passage.intake == Intake::Closed {
@@ -121,8 +206,11 @@ impl Station {
     /// Returns how many messages the consumers here, or else those downstream, would take from `upstream`.
     pub(super) fn want(&self, env: &mut Env<'_>, upstream: &Pairing) -> u64 {
         let demand = &self.activity.demand;
-        let least = self.lingers(env, upstream) && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
-        let relayed = self.downstream(upstream).map_or(0, |downstream| self.credit_to(downstream));
+        let least =
+            self.lingers(env, upstream) && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
+        let relayed = self
+            .downstream(upstream)
+            .map_or(0, |downstream| self.credit_to(downstream));
         demand.credit.max(least.into()) + relayed
     }
 
@@ -132,37 +220,60 @@ impl Station {
     }
 
     pub(super) fn credit_to(&self, pairing: &Pairing) -> u64 {
-        self.lane_of(pairing).map_or(0, |lane| self.outgoing[lane].credit())
+        self.lane_of(pairing)
+            .map_or(0, |lane| self.outgoing[lane].credit())
     }
 
     /// Returns the pairings whose demand may be passed on to `upstream`.
     pub(super) fn downstreams(&self, upstream: &Pairing) -> impl Iterator<Item = &Pairing> {
         let is_candidate = |pairing: &&Pairing| {
-            let (path, max_hops) = (&pairing.remote.demand, usize::from(upstream.session.terms.max_hops));
-            let is_in_reach = (1..max_hops).contains(&path.len()) && !path.contains(&upstream.session.peer().into());
+            let (path, max_hops) = (
+                &pairing.remote.demand,
+                usize::from(upstream.session.terms.max_hops),
+            );
+            let is_in_reach = (1..max_hops).contains(&path.len())
+                && !path.contains(&upstream.session.peer().into());
             is_in_reach && pairing.may_send && pairing.relays_to(upstream)
         };
-        self.pairings.iter().filter(|_| self.activity.is_dormant || self.activity.demand.selects).filter(is_candidate)
+        self.pairings
+            .iter()
+            .filter(|_| self.activity.is_dormant || self.activity.demand.selects)
+            .filter(is_candidate)
     }
 
     /// Returns the one whose credit is passed on. Following one path keeps credit from circling.
     fn downstream(&self, upstream: &Pairing) -> Option<&Pairing> {
-        self.downstreams(upstream)
-            .min_by_key(|pairing| (self.credit_to(pairing) == 0, pairing.remote.demand.len(), pairing.session.id))
+        self.downstreams(upstream).min_by_key(|pairing| {
+            (
+                self.credit_to(pairing) == 0,
+                pairing.remote.demand.len(),
+                pairing.session.id,
+            )
+        })
     }
 
     fn demand_path(&self, env: &Env<'_>, upstream: &Pairing) -> Vec<Tag> {
         match self.downstream(upstream) {
             Some(downstream) => [&downstream.remote.demand[..], &[env.broker().into()]].concat(),
-            None => Vec::from_iter((self.activity.demand.consumers > 0).then(|| env.broker().into())),
+            None => {
+                Vec::from_iter((self.activity.demand.consumers > 0).then(|| env.broker().into()))
+            }
         }
     }
 }
 
 /// A node takes the messages of another only when that node's users and settings are in force here.
 fn has_definitions_of(env: &Env<'_>, Pairing { session, .. }: &Pairing) -> bool {
-    let member = || env.cx.members.others.get(&session.peer()).filter(|member| !member.is_synchronizing);
+    let member = || {
+        env.cx
+            .members
+            .others
+            .get(&session.peer())
+            .filter(|member| !member.is_synchronizing)
+    };
     !session.is_cluster()
         || session.lane_version < CATALOG_VERSION
-        || member().and_then(|member| member.path).is_some_and(|path| path.session == session.id)
+        || member()
+            .and_then(|member| member.path)
+            .is_some_and(|path| path.session == session.id)
 }

@@ -66,11 +66,17 @@ struct Visit<'a, 'e> {
 
 impl Visit<'_, '_> {
     fn nodes(&self) -> impl Iterator<Item = &Pairing> + Clone {
-        self.station.pairings.iter().filter(|pairing| pairing.is_node())
+        self.station
+            .pairings
+            .iter()
+            .filter(|pairing| pairing.is_node())
     }
 
     fn nodes_mut(&mut self) -> impl Iterator<Item = &mut Pairing> {
-        self.station.pairings.iter_mut().filter(|pairing| pairing.is_node())
+        self.station
+            .pairings
+            .iter_mut()
+            .filter(|pairing| pairing.is_node())
     }
 
     fn node(&self, node: BrokerId) -> Option<&Pairing> {
@@ -82,17 +88,28 @@ impl Visit<'_, '_> {
     }
 
     fn passages(&mut self, node: BrokerId) -> impl Iterator<Item = &mut Passage> {
-        self.nodes_mut().filter(move |pairing| pairing.session.peer() == node).map(|pairing| &mut pairing.passage)
+        self.nodes_mut()
+            .filter(move |pairing| pairing.session.peer() == node)
+            .map(|pairing| &mut pairing.passage)
     }
 
     /// Returns whether a node was removed, or runs a version without loans.
     fn has_left(&self, node: BrokerId) -> bool {
         let members = &self.env.cx.members;
-        members.is_complete && members.others.get(&node).is_none_or(|member| member.is_legacy && member.path.is_some())
+        members.is_complete
+            && members
+                .others
+                .get(&node)
+                .is_none_or(|member| member.is_legacy && member.path.is_some())
     }
 
     fn named_home(&self) -> Option<&String> {
-        self.env.queue()?.policy().home.as_ref().filter(|name| *name != "auto")
+        self.env
+            .queue()?
+            .policy()
+            .home
+            .as_ref()
+            .filter(|name| *name != "auto")
     }
 
     /// Returns what all nodes are told alike.
@@ -101,26 +118,39 @@ impl Visit<'_, '_> {
         report.wants_home = queue.is_some_and(|queue| needs_home(self.env.cx, queue));
         if let Some(queue) = queue.filter(|_| !self.env.shared.draining) {
             report.is_preferred = self.named_home() == Some(&self.env.cx.config.broker_name);
-            report.exclusive = queue
-                .exclusive_consumer()
-                .map(|id| queue.consumer_options(id).map_or(0, |options| options.priority.cast_unsigned()));
+            report.exclusive = queue.exclusive_consumer().map(|id| {
+                queue
+                    .consumer_options(id)
+                    .map_or(0, |options| options.priority.cast_unsigned())
+            });
         }
         report
     }
 
     /// A former home must take nothing back, because that would reach its successor again as a new message.
     fn close_all(&mut self, flow: Flow) {
-        self.nodes_mut().for_each(|pairing| (pairing.passage.flow, pairing.passage.intake) = (flow, Intake::Closed));
+        self.nodes_mut().for_each(|pairing| {
+            (pairing.passage.flow, pairing.passage.intake) = (flow, Intake::Closed)
+        });
     }
 
     fn withhold_all(&mut self) {
-        self.nodes_mut().for_each(|pairing| pairing.passage.flow = Flow::Withheld);
+        self.nodes_mut()
+            .for_each(|pairing| pairing.passage.flow = Flow::Withheld);
     }
 
     /// Returns whether a static bridge of this node takes the queue's messages.
     fn is_bridged(&self) -> bool {
-        self.station.pairings.iter().any(|to| !to.session.is_cluster() && to.may_send && to.pushes())
-            || self.env.shared.retaining.iter().any(|terms| self.station.name.iter().any(|name| terms.covers(name)))
+        self.station
+            .pairings
+            .iter()
+            .any(|to| !to.session.is_cluster() && to.may_send && to.pushes())
+            || self
+                .env
+                .shared
+                .retaining
+                .iter()
+                .any(|terms| self.station.name.iter().any(|name| terms.covers(name)))
     }
 
     /// Sends all new messages to the home, and lets consumers have only what comes from there.
@@ -137,7 +167,8 @@ impl Visit<'_, '_> {
         };
         self.close_all(Flow::Bypassed);
         // A push creates a missing queue.
-        let pushes = (heard.is_home || self.node(home).is_some_and(|to| !to.remote_exists)) && !self.is_bridged();
+        let pushes = (heard.is_home || self.node(home).is_some_and(|to| !to.remote_exists))
+            && !self.is_bridged();
         for passage in self.passages(home) {
             (passage.cargo.scope, passage.intake) = (Scope::NotLentBy(home), Intake::Unlimited);
             passage.flow = if pushes { Flow::Pushed } else { Flow::Bypassed };
@@ -147,7 +178,10 @@ impl Visit<'_, '_> {
     fn lend_groups(&mut self) {
         // A relay must be free to pass messages on.
         let lends = !self.env.shared.draining;
-        for pairing in self.nodes_mut().filter(|pairing| lends && pairing.remote.demand.len() <= 1) {
+        for pairing in self
+            .nodes_mut()
+            .filter(|pairing| lends && pairing.remote.demand.len() <= 1)
+        {
             pairing.passage.cargo.lending = Lending::Groups;
         }
     }
@@ -159,10 +193,21 @@ impl Custody {
         let is_homed = report.wants_home || !matches!(self.role, Role::Homeless);
         self.may_repeat = matches!(self.role, Role::Home(_))
             || visit.station.pairings.iter().any(|it| it.session.plain)
-            || self.may_repeat && visit.env.queue().is_some_and(|queue| queue.unpaged().0 + queue.paged().0 > 0);
+            || self.may_repeat
+                && visit
+                    .env
+                    .queue()
+                    .is_some_and(|queue| queue.unpaged().0 + queue.paged().0 > 0);
         (report.may_repeat, visit.gate.is_homed) = (self.may_repeat, is_homed);
-        visit.nodes_mut().for_each(|pairing| pairing.passage = Passage { is_homed, report, ..Passage::default() });
-        self.loans.update(visit, matches!(self.role, Role::Satellite { .. }));
+        visit.nodes_mut().for_each(|pairing| {
+            pairing.passage = Passage {
+                is_homed,
+                report,
+                ..Passage::default()
+            }
+        });
+        self.loans
+            .update(visit, matches!(self.role, Role::Satellite { .. }));
         self.debts.update(visit);
         if let Role::Home(home) = &mut self.role
             && let Some(successor) = home.serve(visit, &self.loans, &mut self.debts, report)
@@ -174,7 +219,10 @@ impl Custody {
         }
         match &mut self.role {
             Role::Home(_) => {}
-            &mut Role::Satellite { home, ref mut is_exclusive } => {
+            &mut Role::Satellite {
+                home,
+                ref mut is_exclusive,
+            } => {
                 visit.follow(home, is_exclusive);
                 self.debts.repay(visit, Some(home));
                 self.owes_ids = self.owes_ids && !duplicate_ids::try_export(visit, home);
@@ -201,7 +249,13 @@ impl Custody {
     /// Replies wait only for a home that can take their messages.
     fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
         let is_remote = visit.gate.is_homed && visit.gate.home != Some(visit.env.broker());
-        if is_remote && visit.gate.home.is_none_or(|home| visit.node(home).is_some()) && !visit.is_bridged() {
+        if is_remote
+            && visit
+                .gate
+                .home
+                .is_none_or(|home| visit.node(home).is_some())
+            && !visit.is_bridged()
+        {
             self.confirms.update(visit.env, visit.gate.home);
         } else {
             self.confirms.release_all(visit.env);
@@ -209,7 +263,8 @@ impl Custody {
         let Env { id, cx, .. } = visit.env;
         if cx.remote_homes.contains(*id) != is_remote {
             cx.remote_homes.set(*id, is_remote);
-            cx.outbox.send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, is_remote)));
+            cx.outbox
+                .send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, is_remote)));
         }
     }
 
@@ -218,9 +273,19 @@ impl Custody {
         if let Some(name) = visit.station.name.clone()
             && (generation != visit.env.shared.generation || visit.env.has_reached(at_ms))
         {
-            let named = visit.env.cx.members.others.iter().find(|(_, member)| Some(&member.name) == visit.named_home());
+            let named = visit
+                .env
+                .cx
+                .members
+                .others
+                .iter()
+                .find(|(_, member)| Some(&member.name) == visit.named_home());
             let node = named.map_or(visit.env.broker(), |(node, _)| *node);
-            visit.env.cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::HomeWanted(name, node)));
+            visit
+                .env
+                .cx
+                .outbox
+                .send(REGISTRY, Body::Lanes(LanesMail::HomeWanted(name, node)));
             self.next_request = (visit.env.now_ms() + RETRY_MS, visit.env.shared.generation);
             visit.env.has_reached(self.next_request.0);
         }
@@ -228,7 +293,10 @@ impl Custody {
 
     fn yield_to(&mut self, visit: &mut Visit<'_, '_>, successor: Option<BrokerId>) {
         if let (Role::Home(_), Some(name)) = (&self.role, visit.station.name.clone()) {
-            visit.env.cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::HomeYielded(name, successor)));
+            visit.env.cx.send_when_durable(
+                REGISTRY,
+                Body::Lanes(LanesMail::HomeYielded(name, successor)),
+            );
             self.role = Role::Yielded;
         }
     }
@@ -245,14 +313,22 @@ fn applies(env: &Env<'_>) -> bool {
 
 impl Station {
     fn pairing_to_node(&self, node: BrokerId) -> Option<&Pairing> {
-        self.pairings.iter().filter(|to| to.is_node() && to.session.peer() == node).max_by_key(|to| to.session.id)
+        self.pairings
+            .iter()
+            .filter(|to| to.is_node() && to.session.peer() == node)
+            .max_by_key(|to| to.session.id)
     }
 
     /// Finds the home and the borrowed messages of a queue that had no station.
     pub(super) fn restore_custody(&mut self, env: &Env<'_>) {
-        let Some(queue) = env.queue().filter(|_| applies(env)) else { return };
+        let Some(queue) = env.queue().filter(|_| applies(env)) else {
+            return;
+        };
         self.set_home(env, env.shared.homes.of(queue.name()));
-        for lender in Borrowed(queue).lenders().filter(|lender| *lender != env.broker()) {
+        for lender in Borrowed(queue)
+            .lenders()
+            .filter(|lender| *lender != env.broker())
+        {
             self.custody.get_or_insert_default().debts.recover(lender);
         }
     }
@@ -265,17 +341,30 @@ impl Station {
         custody.role = match (home, &custody.role) {
             (Some(new), Role::Home(_) | Role::Yielded) if new == env.broker() => return,
             (Some(new), Role::Satellite { home, .. }) if new == *home => return,
-            (Some(new), _) if new == env.broker() => {
-                Role::Home(Home::new(env.now_ms(), custody.loans.exclusive_borrower().or(Some(new))))
-            }
-            (Some(home), _) => Role::Satellite { home, is_exclusive: false },
+            (Some(new), _) if new == env.broker() => Role::Home(Home::new(
+                env.now_ms(),
+                custody.loans.exclusive_borrower().or(Some(new)),
+            )),
+            (Some(home), _) => Role::Satellite {
+                home,
+                is_exclusive: false,
+            },
             (None, _) => Role::Homeless,
         };
         custody.next_request.0 = 0;
     }
 
-    pub(super) fn on_report(&mut self, env: &Env<'_>, from: SessionRef, source: QueueId, report: CustodyReport) {
-        if let Some(pairing) = self.pairing(from).filter(|pairing| pairing.is_node() && applies(env)) {
+    pub(super) fn on_report(
+        &mut self,
+        env: &Env<'_>,
+        from: SessionRef,
+        source: QueueId,
+        report: CustodyReport,
+    ) {
+        if let Some(pairing) = self
+            .pairing(from)
+            .filter(|pairing| pairing.is_node() && applies(env))
+        {
             pairing.reports.heard = Some((source, report));
             self.custody.get_or_insert_default();
         }
@@ -284,13 +373,18 @@ impl Station {
     pub(super) fn update_custody(&mut self, env: &mut Env<'_>) {
         let is_clustered = env.cx.network.cluster.is_some();
         let is_needed = |queue: &Queue| {
-            Gate::of(queue).is_some() || is_clustered && (queue.has_groups() || needs_home(env.cx, queue))
+            Gate::of(queue).is_some()
+                || is_clustered && (queue.has_groups() || needs_home(env.cx, queue))
         };
         if self.custody.is_none() && !(env.queue().is_some_and(is_needed) && applies(env)) {
             return;
         }
         let mut custody = self.custody.take().unwrap_or_default();
-        let mut visit = Visit { env, station: self, gate: Gate::default() };
+        let mut visit = Visit {
+            env,
+            station: self,
+            gate: Gate::default(),
+        };
         if visit.env.queue().is_none() {
             custody.loans.update(&mut visit, true);
             custody.update_confirms(&mut visit);
@@ -301,9 +395,17 @@ impl Station {
         }
         custody.update_confirms(&mut visit);
         let gate = visit.gate;
-        self.pairings.iter_mut().for_each(|pairing| pairing.send_report(env));
-        if *env.queue().and_then(|queue| Gate::of(queue)).unwrap_or(&Gate::default()) != gate {
-            env.queues.change(env.cx, env.id, |queue, _, _| gate.install(queue));
+        self.pairings
+            .iter_mut()
+            .for_each(|pairing| pairing.send_report(env));
+        if *env
+            .queue()
+            .and_then(|queue| Gate::of(queue))
+            .unwrap_or(&Gate::default())
+            != gate
+        {
+            env.queues
+                .change(env.cx, env.id, |queue, _, _| gate.install(queue));
         }
         self.custody = Some(custody);
     }
@@ -311,9 +413,16 @@ impl Station {
     /// Returns whether a polling consumer should wait, because messages of this node are on their way through the home.
     pub(super) fn awaits_home(&self, env: &Env<'_>) -> bool {
         let is_sending = |to: &Pairing| {
-            to.passage.flow == Flow::Pushed && to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0
+            to.passage.flow == Flow::Pushed
+                && to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0
         };
-        let gate = self.custody.as_ref().and(env.queue()).and_then(|queue| Gate::of(queue));
-        gate.is_some_and(|gate| gate.serving == Serving::Paused || self.pairings.iter().any(is_sending))
+        let gate = self
+            .custody
+            .as_ref()
+            .and(env.queue())
+            .and_then(|queue| Gate::of(queue));
+        gate.is_some_and(|gate| {
+            gate.serving == Serving::Paused || self.pairings.iter().any(is_sending)
+        })
     }
 }

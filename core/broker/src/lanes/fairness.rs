@@ -12,8 +12,14 @@ impl Pairing {
     /// Returns whether the peer is a node on which no consumer has this selector, or takes all messages.
     fn lacks_consumer(&self, selector: &str) -> bool {
         let selectors = &self.remote.selectors;
-        let has = |text: &str| selectors.binary_search_by(|(other, _)| other.as_str().cmp(text)).is_ok();
-        self.is_node() && (self.remote.demand.len() != 1 || !(selectors.is_empty() || has("") || has(selector)))
+        let has = |text: &str| {
+            selectors
+                .binary_search_by(|(other, _)| other.as_str().cmp(text))
+                .is_ok()
+        };
+        self.is_node()
+            && (self.remote.demand.len() != 1
+                || !(selectors.is_empty() || has("") || has(selector)))
     }
 
     /// Returns how many messages the consumers with this selector take from the peer despite their backlog.
@@ -28,19 +34,27 @@ impl Pairing {
 impl Station {
     /// Lets the messages of nodes without consumers take turns with the backlog, for as long as there is one.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
-        let has_backlog =
-            env.ready() > 0 && !self.pairings.iter().any(|it| it.passage.is_homed) && self.reply_path.is_none();
+        let has_backlog = env.ready() > 0
+            && !self.pairings.iter().any(|it| it.passage.is_homed)
+            && self.reply_path.is_none();
         // A source reports no supply for a selector without credit.
         let selects = has_backlog && env.queue().is_some_and(Queue::has_selector_demand);
         let is_starving = |pairing: &&Pairing| {
-            pairing.lacks_consumer("") && !pairing.remote.evacuates && (selects || pairing.remote.supply > 0)
+            pairing.lacks_consumer("")
+                && !pairing.remote.evacuates
+                && (selects || pairing.remote.supply > 0)
         };
-        let starving =
-            self.pairings.iter().filter(|_| has_backlog && self.activity.active_ms.is_some()).filter(is_starving);
+        let starving = self
+            .pairings
+            .iter()
+            .filter(|_| has_backlog && self.activity.active_ms.is_some())
+            .filter(is_starving);
         if self.interleaves || starving.clone().next().is_some() {
             // A backlog of one is gone after each delivery, and back before the consumer has credit again.
-            let is_saturated = self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
-            let continues = has_backlog || is_saturated && self.pairings.iter().any(|pairing| is_starving(&pairing));
+            let is_saturated =
+                self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
+            let continues = has_backlog
+                || is_saturated && self.pairings.iter().any(|pairing| is_starving(&pairing));
             self.interleaves = continues;
             env.queues.lend(env.cx, env.id, |queue, _, _| {
                 let mut interleaving = Interleaving(queue);
@@ -59,7 +73,10 @@ impl Station {
         match &pairing.selectors[..] {
             _ if !self.interleaves || self.activity.demand.consumers == 0 => 0,
             [] => pairing.fair_share(env, ""),
-            selectors => selectors.iter().map(|(text, _)| pairing.fair_share(env, text)).sum(),
+            selectors => selectors
+                .iter()
+                .map(|(text, _)| pairing.fair_share(env, text))
+                .sum(),
         }
     }
 }

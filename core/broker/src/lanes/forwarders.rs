@@ -51,7 +51,13 @@ pub(super) struct Backlog<'a> {
 
 impl Forwarder {
     fn new(audience: Audience) -> Forwarder {
-        Forwarder { audience, role: Role::Orphan, next_hop: None, is_kept: false, unused_ms: None }
+        Forwarder {
+            audience,
+            role: Role::Orphan,
+            next_hop: None,
+            is_kept: false,
+            unused_ms: None,
+        }
     }
 
     fn store(&self, cx: &mut Context, id: QueueId) {
@@ -65,7 +71,12 @@ impl Forwarder {
     /// Returns the session as this forwarder uses it: always pushing, and only to the next hop.
     pub(super) fn view_of(&self, session: &Session) -> Arc<Session> {
         let sends = session.terms.sends && self.next_hop == Some(session.peer());
-        session.with_terms(Terms { sends, on_demand: false, max_hops: u8::MAX, ..session.bare_terms() })
+        session.with_terms(Terms {
+            sends,
+            on_demand: false,
+            max_hops: u8::MAX,
+            ..session.bare_terms()
+        })
     }
 }
 
@@ -92,7 +103,10 @@ impl Forwarders {
     }
 
     /// Returns the topics that have a forwarder and match `pattern`.
-    pub(super) fn topics<'a>(&'a self, pattern: &'a Pattern) -> impl Iterator<Item = &'a QueueName> {
+    pub(super) fn topics<'a>(
+        &'a self,
+        pattern: &'a Pattern,
+    ) -> impl Iterator<Item = &'a QueueName> {
         self.topics.names_matching(pattern)
     }
 
@@ -107,17 +121,30 @@ impl Forwarders {
 
     pub(super) fn recover(&mut self, queues: &QueueSet, meta: &Meta) {
         let mut value = meta.value.as_deref().unwrap_or_default();
-        if let Some(queue) = QueueId::decode(&meta.key).ok().and_then(|id| queues.get(id))
+        if let Some(queue) = QueueId::decode(&meta.key)
+            .ok()
+            .and_then(|id| queues.get(id))
             && let Ok(audience) = Audience::get(&mut value)
         {
             // Earlier versions stored only the audience.
             let (is_kept, next_hop) = Wire::decode(value).unwrap_or((true, None));
-            self.insert(queue.id(), queue.name(), Forwarder { is_kept, next_hop, ..Forwarder::new(audience) });
+            self.insert(
+                queue.id(),
+                queue.name(),
+                Forwarder {
+                    is_kept,
+                    next_hop,
+                    ..Forwarder::new(audience)
+                },
+            );
         }
     }
 
     fn insert(&mut self, id: QueueId, topic: &QueueName, forwarder: Forwarder) {
-        self.by_topic.entry(topic.clone()).or_default().insert(forwarder.audience, id);
+        self.by_topic
+            .entry(topic.clone())
+            .or_default()
+            .insert(forwarder.audience, id);
         self.topics.insert(topic, id);
         self.by_id.insert(id, forwarder);
     }
@@ -125,9 +152,14 @@ impl Forwarders {
     /// Creates a forwarder unless it exists. It does nothing before the next [`Forwarders::route`].
     pub(super) fn require(&mut self, host: &mut Host<'_>, topic: &QueueName, audience: Audience) {
         if self.find(topic, audience).is_none()
-            && let Some(queue) = host.topology.new_forwarder(host.cx, topic, self.by_id.len())
+            && let Some(queue) = host
+                .topology
+                .new_forwarder(host.cx, topic, self.by_id.len())
         {
-            let forwarder = Forwarder { is_kept: !is_in_own_cluster(host.cx, audience), ..Forwarder::new(audience) };
+            let forwarder = Forwarder {
+                is_kept: !is_in_own_cluster(host.cx, audience),
+                ..Forwarder::new(audience)
+            };
             forwarder.store(host.cx, queue.id);
             self.insert(queue.id, topic, forwarder);
             host.queues.create(host.cx, host.topology, queue);
@@ -135,67 +167,149 @@ impl Forwarders {
     }
 
     /// Deletes a forwarder with its messages.
-    pub(super) fn delete(&mut self, cx: &mut Context, queues: &mut QueueSet, id: QueueId, reason: DiscardReason) {
-        let Some((forwarder, queue)) = self.by_id.remove(&id).zip(queues.get(id)) else { return };
+    pub(super) fn delete(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        id: QueueId,
+        reason: DiscardReason,
+    ) {
+        let Some((forwarder, queue)) = self.by_id.remove(&id).zip(queues.get(id)) else {
+            return;
+        };
         let mut others = self.by_topic.remove(queue.name()).unwrap_or_default();
         others.remove(&forwarder.audience);
         self.topics.remove(queue.name(), id);
-        self.by_topic.extend((!others.is_empty()).then(|| (queue.name().clone(), others)));
+        self.by_topic
+            .extend((!others.is_empty()).then(|| (queue.name().clone(), others)));
         cx.storage.set_meta(MetaKind::Forwarder, id.encode(), None);
         queues.delete(cx, id, reason);
     }
 
     /// Keeps the messages of a forwarder even if it loses its way.
     pub(super) fn keep(&mut self, cx: &mut Context, id: QueueId) {
-        if let Some(forwarder) = self.by_id.get_mut(&id).filter(|forwarder| !forwarder.is_kept) {
+        if let Some(forwarder) = self
+            .by_id
+            .get_mut(&id)
+            .filter(|forwarder| !forwarder.is_kept)
+        {
             forwarder.is_kept = true;
             forwarder.store(cx, id);
         }
     }
 
     /// Returns the forwarders with messages for other brokers.
-    pub(super) fn backlogs<'a>(&'a self, queues: &'a QueueSet) -> impl Iterator<Item = Backlog<'a>> {
+    pub(super) fn backlogs<'a>(
+        &'a self,
+        queues: &'a QueueSet,
+    ) -> impl Iterator<Item = Backlog<'a>> {
         self.by_id.iter().filter_map(|(&id, forwarder)| {
             let (queue, is_orphan) = (queues.get(id)?, forwarder.role == Role::Orphan);
             let (messages, topic) = (queue.occupancy().0, queue.name());
-            let is_due = if is_orphan { forwarder.is_kept } else { forwarder.next_hop.is_some() };
-            let Forwarder { audience, next_hop, .. } = *forwarder;
-            (is_due && messages > 0).then_some(Backlog { id, topic, audience, next_hop, is_orphan, messages })
+            let is_due = if is_orphan {
+                forwarder.is_kept
+            } else {
+                forwarder.next_hop.is_some()
+            };
+            let Forwarder {
+                audience, next_hop, ..
+            } = *forwarder;
+            (is_due && messages > 0).then_some(Backlog {
+                id,
+                topic,
+                audience,
+                next_hop,
+                is_orphan,
+                messages,
+            })
         })
     }
 
     /// Brings the forwarders of a topic in line with the subscriptions here and elsewhere. Returns those that changed.
-    pub(super) fn route(&mut self, host: &mut Host<'_>, interests: &Interests, topic: &QueueName) -> Vec<QueueId> {
-        let Host { cx, topology, queues } = host;
+    pub(super) fn route(
+        &mut self,
+        host: &mut Host<'_>,
+        interests: &Interests,
+        topic: &QueueName,
+    ) -> Vec<QueueId> {
+        let Host {
+            cx,
+            topology,
+            queues,
+        } = host;
         let mut local = vec![Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))];
-        local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
+        local.extend(
+            queues
+                .topics()
+                .bindings_of(topic)
+                .map(|binding| audience_of(cx, binding)),
+        );
         let mut ways = interests.ways(cx, topic, &|_| true);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
-        let keys = SortedSet::from_iter(queues.topics().bindings_of(topic).filter_map(Binding::digest));
-        let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
-        let mut local = SortedSet::from_iter(local.into_iter().chain(also_here.map(|(audience, _)| *audience)));
+        let keys = SortedSet::from_iter(
+            queues
+                .topics()
+                .bindings_of(topic)
+                .filter_map(Binding::digest),
+        );
+        let also_here = ways
+            .iter()
+            .filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
+        let mut local = SortedSet::from_iter(
+            local
+                .into_iter()
+                .chain(also_here.map(|(audience, _)| *audience)),
+        );
         ways.retain(|audience, _| !local.contains(audience));
         self.follow_renamed_clusters(queues, topic, &mut local, &mut ways);
-        let source =
-            topology.directory().topic(topic.as_str()).map(|topic| topic.id).filter(|id| queues.get(*id).is_some());
+        let source = topology
+            .directory()
+            .topic(topic.as_str())
+            .map(|topic| topic.id)
+            .filter(|id| queues.get(*id).is_some());
         if let Some(source) = source {
-            ways.keys().for_each(|audience| self.require(host, topic, *audience));
-            let is_missing =
-                |(audience, way): (&Audience, &Way<'_>)| way.durable && self.find(topic, *audience).is_none();
+            ways.keys()
+                .for_each(|audience| self.require(host, topic, *audience));
+            let is_missing = |(audience, way): (&Audience, &Way<'_>)| {
+                way.durable && self.find(topic, *audience).is_none()
+            };
             let lacks_one = interests.is_incomplete() || ways.iter().any(is_missing);
-            host.queues.topics_mut().set_lacks_forwarder(source, lacks_one);
+            host.queues
+                .topics_mut()
+                .set_lacks_forwarder(source, lacks_one);
         }
         let Host { cx, queues, .. } = host;
         let mut changed = Vec::new();
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
-            let (forwarder, way) = (self.by_id.get_mut(&id).expect("the indexes agree"), ways.get(&audience));
+            let (forwarder, way) = (
+                self.by_id.get_mut(&id).expect("the indexes agree"),
+                ways.get(&audience),
+            );
             let selectors = way.and_then(parse_selectors).unwrap_or_default();
-            queues.topics_mut().feed_forwarder(id, way.and(source), selectors, way.and_then(|way| way.cluster_key));
-            queues.topics_mut().deliver_forwarded(cx, id, local.contains(&audience).then_some(audience));
-            let Forwarder { role, next_hop, is_kept, .. } = *forwarder;
+            queues.topics_mut().feed_forwarder(
+                id,
+                way.and(source),
+                selectors,
+                way.and_then(|way| way.cluster_key),
+            );
+            queues.topics_mut().deliver_forwarded(
+                cx,
+                id,
+                local.contains(&audience).then_some(audience),
+            );
+            let Forwarder {
+                role,
+                next_hop,
+                is_kept,
+                ..
+            } = *forwarder;
             (forwarder.role, forwarder.next_hop, forwarder.is_kept) = match way {
                 Some(way) => (
-                    if source.is_some() { Role::Origin } else { Role::Recipient },
+                    if source.is_some() {
+                        Role::Origin
+                    } else {
+                        Role::Recipient
+                    },
                     Some(way.next_hop()),
                     way.durable && !is_in_own_cluster(cx, audience)
                         || is_kept && way.is_interrupted() && has_messages(queues, id),
@@ -204,16 +318,25 @@ impl Forwarders {
                 // What is left goes to the subscriber's broker, which alone knows that nobody wants it.
                 None if is_kept || key_of(audience).is_none() => {
                     // On a broker in between, the way to the same subscription of a renamed cluster will do.
-                    let is_renamed = |other: Audience| key_of(other).is_some_and(|key| Some(key) == key_of(audience));
-                    let renamed = ways.iter().find(|(other, way)| way.durable && is_renamed(**other));
-                    (Role::Orphan, next_hop.or(renamed.map(|(_, way)| way.next_hop())), is_kept)
+                    let is_renamed = |other: Audience| {
+                        key_of(other).is_some_and(|key| Some(key) == key_of(audience))
+                    };
+                    let renamed = ways
+                        .iter()
+                        .find(|(other, way)| way.durable && is_renamed(**other));
+                    (
+                        Role::Orphan,
+                        next_hop.or(renamed.map(|(_, way)| way.next_hop())),
+                        is_kept,
+                    )
                 }
                 None => (Role::Orphan, None, false),
             };
             if (forwarder.next_hop, forwarder.is_kept) != (next_hop, is_kept) {
                 forwarder.store(cx, id);
             }
-            let is_same = (forwarder.role, forwarder.next_hop) == (role, next_hop) && role != Role::Orphan;
+            let is_same =
+                (forwarder.role, forwarder.next_hop) == (role, next_hop) && role != Role::Orphan;
             changed.extend((!is_same).then_some(id));
         }
         changed
@@ -229,10 +352,17 @@ impl Forwarders {
         ways: &mut SortedMap<Audience, Way<'_>>,
     ) {
         for (&old, &id) in self.by_topic.get(topic).into_iter().flatten() {
-            let Some(key) = key_of(old).filter(|_| !ways.contains_key(&old) && !local.contains(&old)) else { continue };
+            let Some(key) =
+                key_of(old).filter(|_| !ways.contains_key(&old) && !local.contains(&old))
+            else {
+                continue;
+            };
             let next_hop = self.by_id[&id].next_hop;
             if next_hop.is_none()
-                && queues.topics().bindings_of(topic).any(|it| it.is_durable() && it.digest() == Some(key))
+                && queues
+                    .topics()
+                    .bindings_of(topic)
+                    .any(|it| it.is_durable() && it.digest() == Some(key))
             {
                 local.insert(old);
                 continue;
@@ -243,7 +373,11 @@ impl Forwarders {
                     && self.find(topic, **new).is_none()
                     && next_hop.is_none_or(|peer| peer == way.next_hop())
             };
-            if let Some((&new, _)) = ways.iter().find(is_same).filter(|_| has_messages(queues, id)) {
+            if let Some((&new, _)) = ways
+                .iter()
+                .find(is_same)
+                .filter(|_| has_messages(queues, id))
+            {
                 let way = ways.remove(&new);
                 ways.extend(way.map(|way| (old, way)));
             }
@@ -258,27 +392,42 @@ fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
 /// Returns `None` if the audience gets every message.
 fn parse_selectors(way: &Way<'_>) -> Option<Vec<Arc<Selector>>> {
     let distinct = SortedSet::from_iter(way.selectors.iter().copied());
-    distinct.iter().map(|text| Selector::parse((*text)?).ok().map(Arc::new)).collect()
+    distinct
+        .iter()
+        .map(|text| Selector::parse((*text)?).ok().map(Arc::new))
+        .collect()
 }
 
 impl Env<'_> {
     /// Deletes the queue if it is a forwarder that has long had no purpose. The delay bridges changes of route.
     pub(super) fn delete_unused_forwarder(&mut self, has_incoming_lanes: bool) {
-        let Some(forwarder) = self.shared.forwarders.by_id.get_mut(&self.id) else { return };
-        let Some(stats) = self.queues.get(self.id).map(Queue::stats) else { return };
+        let Some(forwarder) = self.shared.forwarders.by_id.get_mut(&self.id) else {
+            return;
+        };
+        let Some(stats) = self.queues.get(self.id).map(Queue::stats) else {
+            return;
+        };
         let is_empty = stats.depth + stats.staged == 0;
         let is_unused = match forwarder.role {
             Role::Origin => false,
             Role::Recipient => is_empty && !has_incoming_lanes,
             Role::Orphan => is_empty || !forwarder.is_kept,
         };
-        forwarder.unused_ms = is_unused.then(|| forwarder.unused_ms.unwrap_or(self.cx.now.mono_ms()));
-        let Some(due_ms) = forwarder.unused_ms.map(|since_ms| since_ms + GRACE_MS) else { return };
+        forwarder.unused_ms =
+            is_unused.then(|| forwarder.unused_ms.unwrap_or(self.cx.now.mono_ms()));
+        let Some(due_ms) = forwarder.unused_ms.map(|since_ms| since_ms + GRACE_MS) else {
+            return;
+        };
         if self.now_ms() < due_ms {
             self.shared.forwarders.deadlines.insert((due_ms, self.id));
             return;
         }
-        self.shared.forwarders.delete(self.cx, self.queues, self.id, DiscardReason::RemoteUnsubscribed);
+        self.shared.forwarders.delete(
+            self.cx,
+            self.queues,
+            self.id,
+            DiscardReason::RemoteUnsubscribed,
+        );
         self.revisit();
     }
 }

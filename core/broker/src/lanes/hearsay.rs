@@ -67,12 +67,22 @@ impl Hearsay {
     }
 
     fn learn_stored(&mut self, cx: &mut Context, known: &mut Interests, node: &OtherNode) -> bool {
-        let bindings = node.subscriptions.iter().filter_map(|stored| Binding::decode(stored).ok());
-        let list = bindings.map(|binding| interest_of_node(cx, node.broker, &binding)).collect();
+        let bindings = node
+            .subscriptions
+            .iter()
+            .filter_map(|stored| Binding::decode(stored).ok());
+        let list = bindings
+            .map(|binding| interest_of_node(cx, node.broker, &binding))
+            .collect();
         self.learn(cx, known, node.broker, list, None)
     }
 
-    pub(super) fn end_sessions(&mut self, cx: &mut Context, known: &mut Interests, is_up: impl Fn(SessionRef) -> bool) {
+    pub(super) fn end_sessions(
+        &mut self,
+        cx: &mut Context,
+        known: &mut Interests,
+        is_up: impl Fn(SessionRef) -> bool,
+    ) {
         self.exchanges.retain(|session, _| is_up(*session));
         for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
             let (list, from) = self.pending.remove(&node).unwrap_or_default();
@@ -81,10 +91,18 @@ impl Hearsay {
     }
 
     /// Tells a node what has changed about the other nodes, and about the queues of virtual topics.
-    pub(super) fn send(&mut self, outlets: &mut Outlets, to: &Session, known: &Interests, queues: &QueueSet) {
+    pub(super) fn send(
+        &mut self,
+        outlets: &mut Outlets,
+        to: &Session,
+        known: &Interests,
+        queues: &QueueSet,
+    ) {
         let exchange = self.exchanges.entry(to.id).or_default();
         let former = exchange.sent.keys().map(|node| (*node, Vec::new()));
-        let current = known.durable_of_nodes().filter(|(node, list)| *node != to.peer() && !list.is_empty());
+        let current = known
+            .durable_of_nodes()
+            .filter(|(node, list)| *node != to.peer() && !list.is_empty());
         for (node, interests) in SortedMap::from_iter(former.chain(current)) {
             let hash = stable_hash(&interests.encode());
             if exchange.sent.insert(node, hash) != Some(hash) {
@@ -95,10 +113,14 @@ impl Hearsay {
             return;
         }
         let mut bytes = 0;
-        let names = queues.topics().virtual_queues().take(MAX_VIRTUAL_QUEUES).take_while(|name| {
-            bytes += name.as_str().len();
-            bytes <= 4 * MAX_LIST_BYTES
-        });
+        let names = queues
+            .topics()
+            .virtual_queues()
+            .take(MAX_VIRTUAL_QUEUES)
+            .take_while(|name| {
+                bytes += name.as_str().len();
+                bytes <= 4 * MAX_LIST_BYTES
+            });
         let names: Vec<_> = names.cloned().collect();
         if names != exchange.sent_queues {
             exchange.sent_queues.clone_from(&names);
@@ -107,10 +129,17 @@ impl Hearsay {
     }
 
     /// Creates only what is new in the list, so that an operator can delete a queue on one node after the other.
-    pub(super) fn on_virtual_queues(&mut self, host: &mut Host<'_>, from: &Session, names: Vec<QueueName>) {
+    pub(super) fn on_virtual_queues(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        names: Vec<QueueName>,
+    ) {
         let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
         let old = std::mem::replace(known, SortedSet::from_iter(names));
-        known.difference(&old).for_each(|name| require_virtual_queue(host.cx, host.topology, name.as_str()));
+        known
+            .difference(&old)
+            .for_each(|name| require_virtual_queue(host.cx, host.topology, name.as_str()));
     }
 }
 
@@ -130,10 +159,17 @@ impl Lanes {
         let (network, topics) = (cx.network.clone(), &mut self.topics);
         topics.interests.rename_cluster(cx);
         topics.interests.untracked.remove_stored();
-        for node in network.other_nodes.iter().filter(|_| cx.shard() == REGISTRY).collect::<Vec<_>>() {
+        for node in network
+            .other_nodes
+            .iter()
+            .filter(|_| cx.shard() == REGISTRY)
+            .collect::<Vec<_>>()
+        {
             topics.hearsay.learn_stored(cx, &mut topics.interests, node);
             if !topics.hearsay.reporting.contains_key(&node.broker) {
-                node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
+                node.virtual_queues
+                    .iter()
+                    .for_each(|name| require_virtual_queue(cx, topology, name));
             }
         }
     }
@@ -143,8 +179,12 @@ impl Lanes {
         let (topics, mut has_changed) = (&mut self.topics, false);
         for node in nodes {
             topics.hearsay.abandoned.remove(&node.broker);
-            has_changed |= topics.hearsay.learn_stored(host.cx, &mut topics.interests, node);
-            node.virtual_queues.iter().for_each(|name| require_virtual_queue(host.cx, host.topology, name));
+            has_changed |= topics
+                .hearsay
+                .learn_stored(host.cx, &mut topics.interests, node);
+            node.virtual_queues
+                .iter()
+                .for_each(|name| require_virtual_queue(host.cx, host.topology, name));
         }
         if has_changed {
             self.route_topics(host, &Pattern::any());

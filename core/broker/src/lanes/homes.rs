@@ -30,9 +30,9 @@ impl Homes {
 
     pub(super) fn on_event(&mut self, cx: &mut Context, event: ServiceEvent, is_draining: bool) {
         match event {
-            ServiceEvent::Defined(_, name) if name != ARBITER => {
-                QueueName::new(&name).into_iter().for_each(|name| announce(cx, &name))
-            }
+            ServiceEvent::Defined(_, name) if name != ARBITER => QueueName::new(&name)
+                .into_iter()
+                .for_each(|name| announce(cx, &name)),
             ServiceEvent::Request(caller, payload) => {
                 if let Ok((name, node)) = <(QueueName, BrokerId)>::decode(&payload)
                     && cx.members.is_complete
@@ -54,7 +54,13 @@ impl Homes {
             return;
         }
         let own = cx.storage.broker_id();
-        if is_vacant(cx, ARBITER) && cx.members.others.iter().all(|(node, member)| own < *node && is_current(member)) {
+        if is_vacant(cx, ARBITER)
+            && cx
+                .members
+                .others
+                .iter()
+                .all(|(node, member)| own < *node && is_current(member))
+        {
             cx.define(Kind::Home, ARBITER, Some(own.encode()), Change::Implicit);
         }
         match next_arbiter(cx).filter(|_| is_draining) {
@@ -71,8 +77,17 @@ impl Homes {
 }
 
 impl Lanes {
-    pub(super) fn on_home_changed(&mut self, host: &mut Host<'_>, name: QueueName, home: Option<BrokerId>) {
-        let id = host.topology.directory().by_name(name.as_str()).map(|queue| queue.id);
+    pub(super) fn on_home_changed(
+        &mut self,
+        host: &mut Host<'_>,
+        name: QueueName,
+        home: Option<BrokerId>,
+    ) {
+        let id = host
+            .topology
+            .directory()
+            .by_name(name.as_str())
+            .map(|queue| queue.id);
         match home {
             Some(home) => self.shared.homes.by_queue.insert(name, home),
             None => self.shared.homes.by_queue.remove(&name),
@@ -98,8 +113,15 @@ pub(super) fn hand_over(cx: &mut Context, name: QueueName, to: Option<BrokerId>)
 
 /// If this node is the arbiter, returns the next reachable one in the circle of ids.
 fn next_arbiter(cx: &Context) -> Option<BrokerId> {
-    let nodes = cx.members.others.iter().filter(|(_, member)| is_current(member)).map(|(node, _)| *node);
-    nodes.min_by_key(|node| (*node < cx.storage.broker_id(), *node)).filter(|_| is_own(cx, ARBITER))
+    let nodes = cx
+        .members
+        .others
+        .iter()
+        .filter(|(_, member)| is_current(member))
+        .map(|(node, _)| *node);
+    nodes
+        .min_by_key(|node| (*node < cx.storage.broker_id(), *node))
+        .filter(|_| is_own(cx, ARBITER))
 }
 
 pub(crate) fn node_name(cx: &Context, node: BrokerId) -> String {
@@ -126,13 +148,23 @@ fn is_own(cx: &Context, name: &str) -> bool {
 fn is_vacant(cx: &Context, name: &str) -> bool {
     holder(cx, name).is_none_or(|node| {
         !cx.members.others.contains_key(&node)
-            && cx.catalog.get(Kind::Node, &hex(node)).is_some_and(|record| cx.catalog.value_of(record).is_none())
+            && cx
+                .catalog
+                .get(Kind::Node, &hex(node))
+                .is_some_and(|record| cx.catalog.value_of(record).is_none())
     })
 }
 
 fn assign(cx: &mut Context, name: &QueueName, home: Option<BrokerId>) {
-    cx.define(Kind::Home, name.as_str(), home.map(|home| home.encode()), Change::Explicit);
-    let place = home.map_or("no home".into(), |home| format!("its home on node \"{}\"", node_name(cx, home)));
+    cx.define(
+        Kind::Home,
+        name.as_str(),
+        home.map(|home| home.encode()),
+        Change::Explicit,
+    );
+    let place = home.map_or("no home".into(), |home| {
+        format!("its home on node \"{}\"", node_name(cx, home))
+    });
     cx.outbox.info(format!("queue \"{name}\" now has {place}"));
     announce(cx, name);
 }
@@ -140,6 +172,9 @@ fn assign(cx: &mut Context, name: &QueueName, home: Option<BrokerId>) {
 fn announce(cx: &mut Context, name: &QueueName) {
     let home = holder(cx, name.as_str());
     for shard in 0..cx.config.shards {
-        cx.send_when_durable(ShardId(shard), Body::Lanes(LanesMail::HomeChanged(name.clone(), home)));
+        cx.send_when_durable(
+            ShardId(shard),
+            Body::Lanes(LanesMail::HomeChanged(name.clone(), home)),
+        );
     }
 }

@@ -9,11 +9,14 @@ use crate::content::stored_duplicate_id;
 use crate::mail::{Payload, Session, SessionRef};
 use crate::queues::capacity_for_peers;
 use bytes::Bytes;
-use packhorse_lane::wire::{Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage};
+use packhorse_lane::wire::{
+    Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage,
+};
 use packhorse_lane::wire::{ToSource, Transfer, Wire};
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
 use packhorse_model::{
-    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, Sequence, planted,
+    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, Sequence,
+    planted,
 };
 use packhorse_queue::entry::State;
 use packhorse_queue::{Arrival, Arrived, Enqueue};
@@ -80,13 +83,28 @@ impl Incoming {
     }
 
     pub(super) fn recover(lane: &RecoveredLane) -> Incoming {
-        let floors =
-            lane.open.iter().map(|open| (open.epoch, if planted(Planted::ForgetFloor) { 0 } else { open.floor }));
-        Incoming { target: Target::recover(lane.epoch, floors.collect()), ..Incoming::new(lane.id) }
+        let floors = lane.open.iter().map(|open| {
+            (
+                open.epoch,
+                if planted(Planted::ForgetFloor) {
+                    0
+                } else {
+                    open.floor
+                },
+            )
+        });
+        Incoming {
+            target: Target::recover(lane.epoch, floors.collect()),
+            ..Incoming::new(lane.id)
+        }
     }
 
     pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
-        if self.session.take_if(|session| env.shared.outlets.session(*session).is_none()).is_some() {
+        if self
+            .session
+            .take_if(|session| env.shared.outlets.session(*session).is_none())
+            .is_some()
+        {
             self.abort_upload(env);
         }
     }
@@ -99,7 +117,8 @@ impl Incoming {
 
     /// Returns a session to the source, even if the lane is not attached.
     pub(super) fn way_back(&self, env: &Env<'_>) -> Option<SessionRef> {
-        self.session.or_else(|| env.shared.outlets.newest_to(self.id.peer))
+        self.session
+            .or_else(|| env.shared.outlets.newest_to(self.id.peer))
     }
 
     /// Returns whether the lane waits for its source to close it over this session.
@@ -109,26 +128,45 @@ impl Incoming {
 
     /// Returns the credit that the source has not used, as far as is known here.
     pub(super) fn outstanding(&self) -> u64 {
-        if self.session.is_some() { self.credit.limit.saturating_sub(self.target.floor()) } else { 0 }
+        if self.session.is_some() {
+            self.credit.limit.saturating_sub(self.target.floor())
+        } else {
+            0
+        }
     }
 
     /// Returns how many messages have arrived but are not ready yet.
     pub(super) fn count_unflushed(&mut self, env: &Env<'_>) -> u64 {
-        self.unflushed.retain(|(ticket, _)| *ticket > env.cx.storage.durable());
+        self.unflushed
+            .retain(|(ticket, _)| *ticket > env.cx.storage.durable());
         self.unflushed.iter().map(|(_, count)| count).sum()
     }
 
-    pub(super) fn on_request(&mut self, env: &mut Env<'_>, from: &Session, name: &QueueName, request: Request) {
+    pub(super) fn on_request(
+        &mut self,
+        env: &mut Env<'_>,
+        from: &Session,
+        name: &QueueName,
+        request: Request,
+    ) {
         let mut actions = Vec::new();
         self.target.handle(request, &mut actions);
         for action in actions {
             match action {
                 Action::Write(TargetRecord::Fence(epoch)) => {
-                    env.write(self.id, LaneOp::Open { epoch, label: name.encode().into() });
+                    env.write(
+                        self.id,
+                        LaneOp::Open {
+                            epoch,
+                            label: name.encode().into(),
+                        },
+                    );
                     (self.session, self.meter.label) = (Some(from.id), Some(from.label.clone()));
                     (self.credit, self.granted, self.conflict) = (Credit::default(), 0, None);
                 }
-                Action::Write(TargetRecord::Close(up_to)) => env.write(self.id, LaneOp::Close { up_to }),
+                Action::Write(TargetRecord::Close(up_to)) => {
+                    env.write(self.id, LaneOp::Close { up_to })
+                }
                 Action::Send(response) => {
                     // On an attached lane, a refused proposal is only a late one from another connection.
                     if let (Response::Conflict { conflict, .. }, None) = (response, self.session) {
@@ -140,7 +178,11 @@ impl Incoming {
             }
         }
         self.session = self.session.filter(|_| self.target.is_open());
-        if self.upload.as_ref().is_some_and(|u| !self.target.expects(u.transfer.epoch, u.transfer.number)) {
+        if self
+            .upload
+            .as_ref()
+            .is_some_and(|u| !self.target.expects(u.transfer.epoch, u.transfer.number))
+        {
             self.abort_upload(env);
         }
     }
@@ -171,15 +213,20 @@ impl Incoming {
                 transfer.route.split_off_last();
             }
         }
-        let is_checked = via.is_some_and(|via| via.passage.intake == Intake::Deduplicated) && is_new(&transfer);
+        let is_checked =
+            via.is_some_and(|via| via.passage.intake == Intake::Deduplicated) && is_new(&transfer);
         if self.route.0 != transfer.route {
-            let is_home = Route::decode(transfer.route).is_ok_and(|route| route.is_home(env.broker(), env.id));
+            let is_home = Route::decode(transfer.route)
+                .is_ok_and(|route| route.is_home(env.broker(), env.id));
             self.route = (Bytes::copy_from_slice(transfer.route), is_home);
         }
         // If the occupant is this very message, its confirm frees the position.
-        let expects_confirm =
-            |lane: &Outgoing| lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some();
-        if self.occupant(env, transfer.home_sequence) == Some(State::Moving) && outgoing.iter().any(expects_confirm) {
+        let expects_confirm = |lane: &Outgoing| {
+            lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some()
+        };
+        if self.occupant(env, transfer.home_sequence) == Some(State::Moving)
+            && outgoing.iter().any(expects_confirm)
+        {
             return self.refuse(env, MessageRefusal::Busy);
         }
         if transfer.head.due_ms().is_some() && !via.is_some_and(Pairing::is_node) {
@@ -187,29 +234,55 @@ impl Incoming {
         }
         transfer.head = localize(transfer.head, env.cx.broker_ms());
         let Some(length) = transfer.streamed else {
-            let id =
-                is_checked.then(|| stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes)).flatten();
+            let id = is_checked
+                .then(|| stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes))
+                .flatten();
             return self.store(env, Payload::Slice(transfer.content), transfer, id);
         };
-        let transfer = Transfer { route: &[], group: None, content: &[], ..transfer };
+        let transfer = Transfer {
+            route: &[],
+            group: None,
+            content: &[],
+            ..transfer
+        };
         let file = env.cx.storage.large().create(env.id);
-        self.upload = Some(Box::new(Upload { file, transfer, length, received: 0, written: 0, is_checked, id: None }));
+        self.upload = Some(Box::new(Upload {
+            file,
+            transfer,
+            length,
+            received: 0,
+            written: 0,
+            is_checked,
+            id: None,
+        }));
     }
 
     /// Returns the state of the entry at the position of a returning message. Neither may replace the other, because a
     /// broker that was restored from a backup gives positions away again.
     fn occupant(&self, env: &Env<'_>, sequence: Sequence) -> Option<State> {
-        if self.route.1 { Some(env.queue()?.entry(sequence)?.state) } else { None }
+        if self.route.1 {
+            Some(env.queue()?.entry(sequence)?.state)
+        } else {
+            None
+        }
     }
 
-    fn check(&self, env: &Env<'_>, transfer: &Transfer<'_>, via: Option<&Pairing>) -> Option<MessageRefusal> {
+    fn check(
+        &self,
+        env: &Env<'_>,
+        transfer: &Transfer<'_>,
+        via: Option<&Pairing>,
+    ) -> Option<MessageRefusal> {
         let length = self.last_bytes;
-        let is_oversized = transfer.content.len() as u64 > INLINE_BYTES || transfer.route.len() > Route::MAX_BYTES + 1;
+        let is_oversized = transfer.content.len() as u64 > INLINE_BYTES
+            || transfer.route.len() > Route::MAX_BYTES + 1;
         if is_oversized || oversize(length, transfer.overlay.as_deref(), &self.credit).is_some() {
             return Some(MessageRefusal::TooLarge);
         }
         if transfer.streamed.is_none()
-            && via.is_some_and(|via| !via.allows_sender(env, &transfer.head, transfer.content, length))
+            && via.is_some_and(|via| {
+                !via.allows_sender(env, &transfer.head, transfer.content, length)
+            })
         {
             return Some(MessageRefusal::Sender);
         }
@@ -224,34 +297,89 @@ impl Incoming {
                 || via.is_some_and(|via| via.passage.intake.ignores_limits())
                 || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
         });
-        let is_allowed = via.is_some_and(|via| via.passage.intake != Intake::Closed) && transfer.number < self.granted;
+        let is_allowed = via.is_some_and(|via| via.passage.intake != Intake::Closed)
+            && transfer.number < self.granted;
         (!(is_allowed && fits && env.cx.storage.can_store(length))).then_some(MessageRefusal::Busy)
     }
 
     /// The queue must exist, and the target must expect the message.
-    fn store(&mut self, env: &mut Env<'_>, payload: Payload<'_>, transfer: Transfer<'_>, id: Option<DuplicateId>) {
-        let Transfer { epoch, number, head, deliveries, attempts, home_sequence, overlay, .. } = transfer;
+    fn store(
+        &mut self,
+        env: &mut Env<'_>,
+        payload: Payload<'_>,
+        transfer: Transfer<'_>,
+        id: Option<DuplicateId>,
+    ) {
+        let Transfer {
+            epoch,
+            number,
+            head,
+            deliveries,
+            attempts,
+            home_sequence,
+            overlay,
+            ..
+        } = transfer;
         let mut head = head.for_queue(env.id);
         if let Some(queue) = env.queue() {
             queue.apply_durability(&mut head);
         }
 
-        if id.is_some_and(|id| env.queues.publisher().is_repeated(env.cx, env.id, id, head.persistent())) {
+        if id.is_some_and(|id| {
+            env.queues
+                .publisher()
+                .is_repeated(env.cx, env.id, id, head.persistent())
+        }) {
             env.cx.storage.discard(&payload);
-            env.write(self.id, LaneOp::Arrive { epoch, floor: number.saturating_add(1), origins: Vec::new() });
+            env.write(
+                self.id,
+                LaneOp::Arrive {
+                    epoch,
+                    floor: number.saturating_add(1),
+                    origins: Vec::new(),
+                },
+            );
             return self.target.arrive();
         }
         let (content, stored) = env.cx.storage.keep(payload, head.persistent());
-        let message = Enqueue { head, content, stored, overlay };
+        let message = Enqueue {
+            head,
+            content,
+            stored,
+            overlay,
+        };
         let occupant = self.occupant(env, home_sequence);
         let home = self.route.1 && occupant.is_none();
         // The occupant may be a copy that was reclaimed in doubt, and is delivered first.
-        let deliveries = deliveries.saturating_add(occupant.is_some_and(|state| state != State::Moving).into());
-        let origin = Origin { route: self.route.0.clone(), sequence: home_sequence };
-        let arrival = Arrival { lane: self.id, epoch, number, message, deliveries, attempts, origin, home };
-        match env.queues.change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn)) {
+        let deliveries =
+            deliveries.saturating_add(occupant.is_some_and(|state| state != State::Moving).into());
+        let origin = Origin {
+            route: self.route.0.clone(),
+            sequence: home_sequence,
+        };
+        let arrival = Arrival {
+            lane: self.id,
+            epoch,
+            number,
+            message,
+            deliveries,
+            attempts,
+            origin,
+            home,
+        };
+        match env
+            .queues
+            .change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn))
+        {
             Some(Arrived::Stored(sequence)) if stored.is_none() => {
-                env.cx.storage.register_volatile(content, head.level(), EntryKey { queue: env.id, sequence })
+                env.cx.storage.register_volatile(
+                    content,
+                    head.level(),
+                    EntryKey {
+                        queue: env.id,
+                        sequence,
+                    },
+                )
             }
             Some(_) => {}
             None => unreachable!("a deleted queue refuses messages"),
@@ -266,11 +394,26 @@ impl Incoming {
         self.meter.progress_ms = Some(env.now_ms());
     }
 
-    pub(super) fn on_chunk(&mut self, env: &mut Env<'_>, epoch: u64, number: u64, bytes: &[u8], via: Option<&Pairing>) {
+    pub(super) fn on_chunk(
+        &mut self,
+        env: &mut Env<'_>,
+        epoch: u64,
+        number: u64,
+        bytes: &[u8],
+        via: Option<&Pairing>,
+    ) {
         let is_expected = self.target.expects(epoch, number);
-        let Some(upload) = self.upload.as_mut().filter(|u| is_expected && u.received < u.length) else { return };
+        let Some(upload) = self
+            .upload
+            .as_mut()
+            .filter(|u| is_expected && u.received < u.length)
+        else {
+            return;
+        };
         if upload.received == 0
-            && via.is_some_and(|via| !via.allows_sender(env, &upload.transfer.head, bytes, upload.length))
+            && via.is_some_and(|via| {
+                !via.allows_sender(env, &upload.transfer.head, bytes, upload.length)
+            })
         {
             return self.refuse(env, MessageRefusal::Sender);
         }
@@ -279,11 +422,17 @@ impl Incoming {
         }
         upload.received += bytes.len() as u64;
         let limit = upload.length.min(upload.written + 2 * STREAM_WINDOW_BYTES);
-        if via.is_none() || bytes.is_empty() || upload.received > limit || !env.cx.storage.can_store(bytes.len() as u64)
+        if via.is_none()
+            || bytes.is_empty()
+            || upload.received > limit
+            || !env.cx.storage.can_store(bytes.len() as u64)
         {
             return self.refuse(env, MessageRefusal::Busy);
         }
-        env.cx.storage.large().append(upload.file, Bytes::copy_from_slice(bytes));
+        env.cx
+            .storage
+            .large()
+            .append(upload.file, Bytes::copy_from_slice(bytes));
         if upload.received == upload.length {
             env.cx.storage.large().finish(upload.file);
         }
@@ -293,14 +442,33 @@ impl Incoming {
         if let Some(upload) = self.upload.as_mut().filter(|upload| upload.file == file) {
             upload.written = bytes;
             let Transfer { epoch, number, .. } = upload.transfer;
-            self.send_on(env, self.session, ToSource::Written { epoch, number, bytes });
+            self.send_on(
+                env,
+                self.session,
+                ToSource::Written {
+                    epoch,
+                    number,
+                    bytes,
+                },
+            );
         }
     }
 
     /// The upload for a deleted queue ends with its lane.
     pub(super) fn on_synced(&mut self, env: &mut Env<'_>, file: LargeId) {
-        if let Some(upload) = self.upload.take_if(|upload| upload.file == file && env.queue().is_some()) {
-            self.store(env, Payload::Large { id: file, length: upload.length }, upload.transfer, upload.id);
+        if let Some(upload) = self
+            .upload
+            .take_if(|upload| upload.file == file && env.queue().is_some())
+        {
+            self.store(
+                env,
+                Payload::Large {
+                    id: file,
+                    length: upload.length,
+                },
+                upload.transfer,
+                upload.id,
+            );
             self.has_borrowed |= Origin::lender(&self.route.0) == Some(self.id.peer);
         }
     }
@@ -322,7 +490,12 @@ impl Incoming {
     pub(super) fn conclude(&mut self, env: &mut Env<'_>, refusal: Option<LaneRefusal>) {
         self.respond(env, Target::confirm);
         self.refusal = refusal;
-        let (Some(reason), epoch) = (refusal.filter(|_| self.target.is_open()), self.target.epoch()) else { return };
+        let (Some(reason), epoch) = (
+            refusal.filter(|_| self.target.is_open()),
+            self.target.epoch(),
+        ) else {
+            return;
+        };
         if let Some(session) = self.way_back(env)
             && self.released.replace((session, epoch)) != self.released
         {
@@ -331,9 +504,20 @@ impl Incoming {
     }
 
     /// Lets the source send `count` messages beyond those that have arrived.
-    pub(super) fn grant(&mut self, env: &mut Env<'_>, count: u64, max_message_bytes: u64, shortage: Option<Shortage>) {
+    pub(super) fn grant(
+        &mut self,
+        env: &mut Env<'_>,
+        count: u64,
+        max_message_bytes: u64,
+        shortage: Option<Shortage>,
+    ) {
         let limit = self.target.floor().saturating_add(count);
-        let credit = Credit { epoch: self.target.epoch(), limit, max_message_bytes, shortage };
+        let credit = Credit {
+            epoch: self.target.epoch(),
+            limit,
+            max_message_bytes,
+            shortage,
+        };
         self.granted = self.granted.max(limit);
         if std::mem::replace(&mut self.credit, credit) != credit {
             self.send_on(env, self.session, ToSource::Credit(credit));
@@ -348,17 +532,30 @@ impl Incoming {
         }
     }
 
-    fn respond(&mut self, env: &mut Env<'_>, step: impl FnOnce(&mut Target, &mut Vec<TargetAction>)) {
+    fn respond(
+        &mut self,
+        env: &mut Env<'_>,
+        step: impl FnOnce(&mut Target, &mut Vec<TargetAction>),
+    ) {
         let mut actions = Vec::new();
         step(&mut self.target, &mut actions);
         for action in actions {
-            let Action::Send(response) = action else { unreachable!("only a request causes a record") };
+            let Action::Send(response) = action else {
+                unreachable!("only a request causes a record")
+            };
             self.send_on(env, self.session, ToSource::Response(response));
         }
     }
 
     fn send_on(&self, env: &mut Env<'_>, session: Option<SessionRef>, body: ToSource) {
-        env.shared.outlets.send(session, &Frame::ToSource { source: self.id.peer_queue, target: self.id.queue, body });
+        env.shared.outlets.send(
+            session,
+            &Frame::ToSource {
+                source: self.id.peer_queue,
+                target: self.id.queue,
+                body,
+            },
+        );
     }
 }
 

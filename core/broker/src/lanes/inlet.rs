@@ -26,7 +26,12 @@ pub(super) struct Inlet {
 }
 
 impl Lanes {
-    pub(super) fn on_accepted(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
+    pub(super) fn on_accepted(
+        &mut self,
+        cx: &mut Context,
+        queues: &QueueSet,
+        session: Arc<Session>,
+    ) {
         let id = session.id;
         if let Some(inlet) = self.inlets.get_mut(&id) {
             inlet.accepted = Some(session);
@@ -37,12 +42,21 @@ impl Lanes {
 
     fn try_start(&mut self, cx: &mut Context, queues: &QueueSet, id: SessionRef) {
         let inlet = self.inlets.get_mut(&id).filter(|inlet| inlet.peer_is_ready);
-        let Some(session) = inlet.and_then(|inlet| inlet.accepted.take()) else { return };
+        let Some(session) = inlet.and_then(|inlet| inlet.accepted.take()) else {
+            return;
+        };
         // Demand for queues that do not exist here was ignored while there was nobody to pass it on to.
-        for other in self.shared.outlets.sessions().filter(|other| relays(other, &session)) {
-            cx.outbox.send(other.id.shard, other.id.frame(&Frame::Refresh));
+        for other in self
+            .shared
+            .outlets
+            .sessions()
+            .filter(|other| relays(other, &session))
+        {
+            cx.outbox
+                .send(other.id.shard, other.id.frame(&Frame::Refresh));
         }
-        cx.outbox.send_to_others(|| Body::Lanes(LanesMail::Up(session.clone())));
+        cx.outbox
+            .send_to_others(|| Body::Lanes(LanesMail::Up(session.clone())));
         cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Up(id)));
         self.on_up(cx, queues, session);
     }
@@ -59,72 +73,120 @@ impl Lanes {
         let mut rest = &bytes[..];
         let result = self.split(host, id, &mut rest);
         let inlet = self.inlets.entry(id).or_default();
-        inlet.partial = if rest.len() == bytes.len() { bytes } else { rest.to_vec() };
+        inlet.partial = if rest.len() == bytes.len() {
+            bytes
+        } else {
+            rest.to_vec()
+        };
         if let Err(malformed) = result {
             inlet.failed = true;
             let why = Stall::new("protocol-error", format!("a lane frame has an {malformed}"));
-            host.cx.outbox.post(id.event(PeerEvent::Close(Box::new(why))));
+            host.cx
+                .outbox
+                .post(id.event(PeerEvent::Close(Box::new(why))));
         }
     }
 
-    fn split(&mut self, host: &mut Host<'_>, id: SessionRef, stream: &mut &[u8]) -> Result<(), Malformed> {
+    fn split(
+        &mut self,
+        host: &mut Host<'_>,
+        id: SessionRef,
+        stream: &mut &[u8],
+    ) -> Result<(), Malformed> {
         let mut forwarded = SortedMap::<ShardId, Vec<u8>>::default();
         let mut session = self.shared.outlets.session(id).cloned();
         let mut rewritten = Vec::new();
         while let Some((mut frame, mut bytes)) = Frame::read(stream)? {
-            let Host { cx, topology, queues } = host;
+            let Host {
+                cx,
+                topology,
+                queues,
+            } = host;
             if self.count_transit(cx, id, &mut frame, bytes) {
                 rewritten.clear();
                 frame.write(&mut rewritten);
                 bytes = &rewritten;
             }
             match (frame, &session) {
-                (Frame::Control(control), _) => cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Control(id, control))),
+                (Frame::Control(control), _) => cx
+                    .outbox
+                    .send(REGISTRY, Body::Peers(PeersMail::Control(id, control))),
                 (Frame::Ready, _) => {
                     self.inlets.entry(id).or_default().peer_is_ready = true;
                     self.try_start(cx, queues, id);
                     session = self.shared.outlets.session(id).cloned();
                 }
                 (_, None) => return Err(Malformed("handshake before it")),
-                (Frame::Refresh, _) => cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
-                (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => self.on_topic_frame(host, from, frame),
-                (Frame::Topic(_), _) => forwarded.entry(REGISTRY).or_default().extend_from_slice(bytes),
+                (Frame::Refresh, _) => cx
+                    .outbox
+                    .send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
+                (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => {
+                    self.on_topic_frame(host, from, frame)
+                }
+                (Frame::Topic(_), _) => forwarded
+                    .entry(REGISTRY)
+                    .or_default()
+                    .extend_from_slice(bytes),
                 (frame, Some(session)) => match (local_queue(topology, &frame), frame) {
-                    (Some(queue), _) if !cx.owns(queue) => {
-                        forwarded.entry(cx.outbox.owner(queue)).or_default().extend_from_slice(bytes)
-                    }
+                    (Some(queue), _) if !cx.owns(queue) => forwarded
+                        .entry(cx.outbox.owner(queue))
+                        .or_default()
+                        .extend_from_slice(bytes),
                     (None, Frame::Advert(advert)) if advert.kind == replies::ADVERT_KIND => {
-                        cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::Lookup(id, Box::new(advert))))
+                        cx.outbox.send(
+                            REGISTRY,
+                            Body::Lanes(LanesMail::Lookup(id, Box::new(advert))),
+                        )
                     }
                     (None, Frame::Advert(advert)) => self.on_missing(cx, topology, session, advert),
                     (queue, frame) => self.on_frame(host, session, queue, frame),
                 },
             }
         }
-        forwarded
-            .into_iter()
-            .for_each(|(shard, bytes)| host.cx.outbox.send(shard, Body::Lanes(LanesMail::Frames(id, bytes))));
+        forwarded.into_iter().for_each(|(shard, bytes)| {
+            host.cx
+                .outbox
+                .send(shard, Body::Lanes(LanesMail::Frames(id, bytes)))
+        });
         Ok(())
     }
 
     /// Notes a frame's stamp. Returns whether it has changed the frame, by shortening the time to live of its message.
-    fn count_transit(&mut self, cx: &Context, id: SessionRef, frame: &mut Frame<'_>, bytes: &[u8]) -> bool {
+    fn count_transit(
+        &mut self,
+        cx: &Context,
+        id: SessionRef,
+        frame: &mut Frame<'_>,
+        bytes: &[u8],
+    ) -> bool {
         let head = match frame {
             Frame::Ready => None,
-            Frame::ToTarget { body: ToTarget::Transfer(transfer), .. } if transfer.head.ttl_ms != 0 => {
-                Some(&mut transfer.head)
-            }
+            Frame::ToTarget {
+                body: ToTarget::Transfer(transfer),
+                ..
+            } if transfer.head.ttl_ms != 0 => Some(&mut transfer.head),
             _ => return false,
         };
-        let Some(stamp_ms) = Frame::stamp_ms(bytes) else { return false };
-        let transit_ms = self.inlets.entry(id).or_default().transit.observe(stamp_ms, cx.now.mono_ms());
-        let Some(head) = head.filter(|_| transit_ms > 0) else { return false };
+        let Some(stamp_ms) = Frame::stamp_ms(bytes) else {
+            return false;
+        };
+        let transit_ms = self
+            .inlets
+            .entry(id)
+            .or_default()
+            .transit
+            .observe(stamp_ms, cx.now.mono_ms());
+        let Some(head) = head.filter(|_| transit_ms > 0) else {
+            return false;
+        };
         *head = aged(*head, transit_ms);
         true
     }
 
     pub(super) fn on_frames(&mut self, host: &mut Host<'_>, id: SessionRef, mut stream: &[u8]) {
-        let Some(session) = self.shared.outlets.session(id).cloned() else { return };
+        let Some(session) = self.shared.outlets.session(id).cloned() else {
+            return;
+        };
         while let Ok(Some((frame, _))) = Frame::read(&mut stream) {
             match frame {
                 Frame::Topic(frame) => self.on_topic_frame(host, &session, frame),
@@ -133,52 +195,112 @@ impl Lanes {
         }
     }
 
-    fn on_frame(&mut self, host: &mut Host<'_>, from: &Session, to: Option<QueueId>, frame: Frame<'_>) {
+    fn on_frame(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        to: Option<QueueId>,
+        frame: Frame<'_>,
+    ) {
         match frame {
-            Frame::ToTarget { source, target, body } => {
-                self.at(host, target, |station, env| station.on_source_frame(env, from, source, body))
-            }
-            Frame::ToSource { source, target, body } => {
-                self.at(host, source, |station, env| station.on_target_frame(env, from, target, body))
-            }
+            Frame::ToTarget {
+                source,
+                target,
+                body,
+            } => self.at(host, target, |station, env| {
+                station.on_source_frame(env, from, source, body)
+            }),
+            Frame::ToSource {
+                source,
+                target,
+                body,
+            } => self.at(host, source, |station, env| {
+                station.on_target_frame(env, from, target, body)
+            }),
             Frame::Advert(advert) => match to.filter(|id| host.queues.get(*id).is_some()) {
-                Some(id) => self.at(host, id, |station, env| station.on_advert(env, from.id, advert)),
+                Some(id) => self.at(host, id, |station, env| {
+                    station.on_advert(env, from.id, advert)
+                }),
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
-            Frame::Custody { source, target, report } => {
-                self.at(host, target, |station, env| station.on_report(env, from.id, source, report))
-            }
+            Frame::Custody {
+                source,
+                target,
+                report,
+            } => self.at(host, target, |station, env| {
+                station.on_report(env, from.id, source, report)
+            }),
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
                 self.at(host, target, |_, env| duplicate_ids::import(env, &ids))
             }
             Frame::DuplicateIds { .. } => {}
             Frame::Refresh => {
-                let pairings = self.stations.values_mut().filter_map(|station| station.pairing(from.id));
+                let pairings = self
+                    .stations
+                    .values_mut()
+                    .filter_map(|station| station.pairing(from.id));
                 pairings.for_each(|pairing| pairing.refresh());
                 self.review();
             }
-            Frame::Control(_) | Frame::Ready | Frame::Topic(_) => unreachable!("it is not for a queue"),
+            Frame::Control(_) | Frame::Ready | Frame::Topic(_) => {
+                unreachable!("it is not for a queue")
+            }
         }
     }
 
     /// Creates the queue that an advert names, if messages are pushed to it or could pass through it.
-    fn on_missing(&mut self, cx: &mut Context, topology: &mut Topology, from: &Session, advert: Advert) {
+    fn on_missing(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        from: &Session,
+        advert: Advert,
+    ) {
         let (Advert { name, state, .. }, terms) = (&advert, &from.terms);
-        let is_pushed = terms.receives && (state.supply > 0 || state.withholds) && from.is_pushed(state.evacuates);
+        let is_pushed = terms.receives
+            && (state.supply > 0 || state.withholds)
+            && from.is_pushed(state.evacuates);
         let is_relayed = !state.demand.is_empty()
-            && self.shared.outlets.sessions().any(|other| relays(from, other) && other.terms.covers(name));
+            && self
+                .shared
+                .outlets
+                .sessions()
+                .any(|other| relays(from, other) && other.terms.covers(name));
         // The queue of a virtual topic must exist wherever the topic has publishers.
-        let is_subscribed = !state.demand.is_empty() && terms.sends && virtual_topic_of(name).is_some();
-        let may_create = topology.address_policy(&cx.config, name.as_str()).auto_create
+        let is_subscribed =
+            !state.demand.is_empty() && terms.sends && virtual_topic_of(name).is_some();
+        let may_create = topology
+            .address_policy(&cx.config, name.as_str())
+            .auto_create
             && topology.directory().by_name(name.as_str()).is_none();
-        let rights = [Right::Create, if is_pushed { Right::Send } else { Right::Receive }];
-        if !((is_pushed || is_relayed || is_subscribed) && advert.kind == 0 && terms.covers(name) && may_create) {
+        let rights = [
+            Right::Create,
+            if is_pushed {
+                Right::Send
+            } else {
+                Right::Receive
+            },
+        ];
+        if !((is_pushed || is_relayed || is_subscribed)
+            && advert.kind == 0
+            && terms.covers(name)
+            && may_create)
+        {
             self.answer_missing(from, advert, LaneRefusal::NotFound);
-        } else if rights.iter().any(|right| cx.access.authorize(&from.principal, *right, name.as_str()).is_err()) {
+        } else if rights.iter().any(|right| {
+            cx.access
+                .authorize(&from.principal, *right, name.as_str())
+                .is_err()
+        }) {
             self.answer_missing(from, advert, LaneRefusal::Unauthorized);
         } else {
             let address = Address::Queue(name.clone());
-            topology.require_address(cx, &from.principal, address, Waiter::Advert(from.id, Box::new(advert)));
+            topology.require_address(
+                cx,
+                &from.principal,
+                address,
+                Waiter::Advert(from.id, Box::new(advert)),
+            );
         }
     }
 
@@ -186,16 +308,30 @@ impl Lanes {
         let (frame, mut bytes) = (Frame::Advert(advert), Vec::new());
         frame.write(&mut bytes);
         match local_queue(host.topology, &frame).filter(|queue| !host.cx.owns(*queue)) {
-            Some(queue) => host.cx.outbox.send(host.cx.outbox.owner(queue), Body::Lanes(LanesMail::Frames(id, bytes))),
+            Some(queue) => host.cx.outbox.send(
+                host.cx.outbox.owner(queue),
+                Body::Lanes(LanesMail::Frames(id, bytes)),
+            ),
             None => self.on_frames(host, id, &bytes),
         }
     }
 
     fn answer_missing(&mut self, from: &Session, advert: Advert, refusal: LaneRefusal) {
         if advert.question > 0 {
-            let state = QueueState { refusal: Some(refusal), ..QueueState::default() };
-            let answer = Advert { queue: QueueId(0), question: 0, answer: advert.question, state, ..advert };
-            self.shared.outlets.send(Some(from.id), &Frame::Advert(answer));
+            let state = QueueState {
+                refusal: Some(refusal),
+                ..QueueState::default()
+            };
+            let answer = Advert {
+                queue: QueueId(0),
+                question: 0,
+                answer: advert.question,
+                state,
+                ..advert
+            };
+            self.shared
+                .outlets
+                .send(Some(from.id), &Frame::Advert(answer));
         }
     }
 }
@@ -206,10 +342,16 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
         | Frame::DuplicateIds { target: queue, .. }
         | Frame::Custody { target: queue, .. }
         | Frame::ToSource { source: queue, .. } => Some(*queue),
-        Frame::Advert(Advert { kind: replies::ADVERT_KIND, name, .. }) if name.is_temporary() => {
-            topology.temporary(name)
-        }
-        Frame::Advert(Advert { kind: kind @ (0 | SUBSCRIPTION_ADVERT), name, .. }) => {
+        Frame::Advert(Advert {
+            kind: replies::ADVERT_KIND,
+            name,
+            ..
+        }) if name.is_temporary() => topology.temporary(name),
+        Frame::Advert(Advert {
+            kind: kind @ (0 | SUBSCRIPTION_ADVERT),
+            name,
+            ..
+        }) => {
             let id = topology.directory().by_name(name.as_str())?.id;
             ((id.kind() == QueueKind::Subscription) == (*kind == SUBSCRIPTION_ADVERT)).then_some(id)
         }
@@ -219,6 +361,10 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
 
 /// Returns whether demand from `downstream` is passed on to `upstream`. Nodes of a cluster reach each other directly.
 pub(super) fn relays(downstream: &Session, upstream: &Session) -> bool {
-    let is_chain = downstream.terms.sends && upstream.terms.receives && downstream.peer() != upstream.peer();
-    is_chain && upstream.terms.on_demand && !downstream.plain && !(downstream.is_cluster() && upstream.is_cluster())
+    let is_chain =
+        downstream.terms.sends && upstream.terms.receives && downstream.peer() != upstream.peer();
+    is_chain
+        && upstream.terms.on_demand
+        && !downstream.plain
+        && !(downstream.is_cluster() && upstream.is_cluster())
 }

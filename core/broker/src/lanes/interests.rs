@@ -41,12 +41,20 @@ pub(super) type NeighborFilter<'a> = &'a dyn Fn(&Neighbor) -> bool;
 
 impl Neighbor {
     pub(super) fn of(session: &Session) -> Neighbor {
-        Neighbor { peer: session.peer(), bridge: session.label.bridge.clone(), is_local: session.label.is_local }
+        Neighbor {
+            peer: session.peer(),
+            bridge: session.label.bridge.clone(),
+            is_local: session.label.is_local,
+        }
     }
 
     /// Returns whether it is the bridge that this broker defines under `name`.
     pub(super) fn is_bridge(&self, name: &str) -> bool {
-        self.is_local && self.bridge.as_ref().is_some_and(|bridge| bridge.as_str() == name)
+        self.is_local
+            && self
+                .bridge
+                .as_ref()
+                .is_some_and(|bridge| bridge.as_str() == name)
     }
 }
 
@@ -62,27 +70,46 @@ wire_struct! {
 
 impl Received {
     fn allows(&self, cx: &Context, topic: &QueueName) -> bool {
-        let may_receive =
-            |name| cx.access.user(name).is_some_and(|user| user.rights(topic.as_str()).contains(Right::Receive));
-        self.terms.covers(topic) && (cx.access.is_open() || self.user.as_deref().is_none_or(may_receive))
+        let may_receive = |name| {
+            cx.access
+                .user(name)
+                .is_some_and(|user| user.rights(topic.as_str()).contains(Right::Receive))
+        };
+        self.terms.covers(topic)
+            && (cx.access.is_open() || self.user.as_deref().is_none_or(may_receive))
     }
 
     fn matching(&self, topic: &QueueName) -> impl Iterator<Item = &Interest> {
-        let (wildcards, exact) = self.interests.split_at(self.interests.partition_point(has_wildcards));
+        let (wildcards, exact) = self
+            .interests
+            .split_at(self.interests.partition_point(has_wildcards));
         let exact = exact[exact.partition_point(|interest| interest.topic < *topic)..].iter();
-        let wildcards =
-            wildcards.iter().filter(move |interest| subscribes_to(&Pattern::of_topic(&interest.topic), topic));
-        exact.take_while(move |interest| interest.topic == *topic).chain(wildcards)
+        let wildcards = wildcards
+            .iter()
+            .filter(move |interest| subscribes_to(&Pattern::of_topic(&interest.topic), topic));
+        exact
+            .take_while(move |interest| interest.topic == *topic)
+            .chain(wildcards)
     }
 
     fn durable(&self) -> Vec<Interest> {
-        self.interests.iter().filter(|interest| interest.durable).cloned().collect()
+        self.interests
+            .iter()
+            .filter(|interest| interest.durable)
+            .cloned()
+            .collect()
     }
 
     fn stored(&self) -> Option<Vec<u8>> {
         let interests = self.durable();
-        (!interests.is_empty())
-            .then(|| Received { terms: self.terms.clone(), user: self.user.clone(), interests }.encode())
+        (!interests.is_empty()).then(|| {
+            Received {
+                terms: self.terms.clone(),
+                user: self.user.clone(),
+                interests,
+            }
+            .encode()
+        })
     }
 }
 
@@ -144,7 +171,14 @@ impl Interests {
     pub(super) fn recover(&mut self, meta: &Meta) {
         let received = Received::decode(meta.value.as_deref().unwrap_or_default());
         if let (Ok(neighbor), Ok(received)) = (Neighbor::decode(&meta.key), received) {
-            self.tables.insert(neighbor, Table { received, session: None, expires_ms: None });
+            self.tables.insert(
+                neighbor,
+                Table {
+                    received,
+                    session: None,
+                    expires_ms: None,
+                },
+            );
         }
     }
 
@@ -159,20 +193,40 @@ impl Interests {
         sort(&mut interests);
         let neighbor = Neighbor::of(from);
         let user = from.principal.user().map(ToString::to_string);
-        let (old, new) = (self.tables.remove(&neighbor), Received { terms: from.terms.clone(), user, interests });
+        let (old, new) = (
+            self.tables.remove(&neighbor),
+            Received {
+                terms: from.terms.clone(),
+                user,
+                interests,
+            },
+        );
         if old.as_ref().and_then(|old| old.received.stored()) != new.stored() {
-            cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
+            cx.storage
+                .set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
         }
-        let before = old.iter().flat_map(|old| old.received.interests.iter().map(|it| (old.session, it)));
-        let (before, after) =
-            (SortedSet::from_iter(before), SortedSet::from_iter(new.interests.iter().map(|it| (Some(from.id), it))));
+        let before = old
+            .iter()
+            .flat_map(|old| old.received.interests.iter().map(|it| (old.session, it)));
+        let (before, after) = (
+            SortedSet::from_iter(before),
+            SortedSet::from_iter(new.interests.iter().map(|it| (Some(from.id), it))),
+        );
         let differing = before.difference(&after).chain(after.difference(&before));
-        let mut changed = SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
+        let mut changed =
+            SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
         if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
             changed = SortedSet::from_iter([Pattern::any()]);
         }
         if !new.interests.is_empty() {
-            self.tables.insert(neighbor, Table { received: new, session: Some(from.id), expires_ms: None });
+            self.tables.insert(
+                neighbor,
+                Table {
+                    received: new,
+                    session: Some(from.id),
+                    expires_ms: None,
+                },
+            );
         }
         changed
     }
@@ -185,18 +239,37 @@ impl Interests {
         mut interests: Vec<Interest>,
         from: Informant,
     ) -> bool {
-        let neighbor = Neighbor { peer: node, bridge: None, is_local: false };
-        let known = self.tables.get(&neighbor).into_iter().flat_map(|table| &table.received.interests);
+        let neighbor = Neighbor {
+            peer: node,
+            bridge: None,
+            is_local: false,
+        };
+        let known = self
+            .tables
+            .get(&neighbor)
+            .into_iter()
+            .flat_map(|table| &table.received.interests);
         let known = SortedSet::from_iter(known.map(subject));
-        interests.iter_mut().for_each(|interest| move_to_own_cluster(cx, interest));
-        interests.retain(|it| it.durable && !it.path.contains(&own_tag(cx)) && !known.contains(&subject(it)));
+        interests
+            .iter_mut()
+            .for_each(|interest| move_to_own_cluster(cx, interest));
+        interests.retain(|it| {
+            it.durable && !it.path.contains(&own_tag(cx)) && !known.contains(&subject(it))
+        });
         if interests.is_empty() {
             return false;
         }
         let table = self.tables.get(&neighbor);
-        interests.extend(table.into_iter().flat_map(|table| &table.received.interests).cloned());
+        interests.extend(
+            table
+                .into_iter()
+                .flat_map(|table| &table.received.interests)
+                .cloned(),
+        );
         let interests = condense(interests);
-        if table.is_none() && self.tables.len() >= MAX_NEIGHBORS || interests.encode().len() > MAX_HEARSAY_BYTES {
+        if table.is_none() && self.tables.len() >= MAX_NEIGHBORS
+            || interests.encode().len() > MAX_HEARSAY_BYTES
+        {
             let text = format!(
                 "topic messages are refused, because the subscriptions of a node that is not connected do not fit: the \
                  limits are {MAX_NEIGHBORS} brokers and {MAX_HEARSAY_BYTES} bytes of subscriptions per node; start \
@@ -208,43 +281,86 @@ impl Interests {
             }
             return is_new;
         }
-        let received = Received { terms: cluster_terms(), user: None, interests: Vec::new() };
-        let mut table = self.tables.remove(&neighbor).unwrap_or(Table { received, session: None, expires_ms: None });
+        let received = Received {
+            terms: cluster_terms(),
+            user: None,
+            interests: Vec::new(),
+        };
+        let mut table = self.tables.remove(&neighbor).unwrap_or(Table {
+            received,
+            session: None,
+            expires_ms: None,
+        });
         table.received.interests = interests;
         sort(&mut table.received.interests);
-        cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), table.received.stored());
+        cx.storage.set_meta(
+            MetaKind::Interests,
+            neighbor.encode(),
+            table.received.stored(),
+        );
         self.tables.insert(neighbor, table);
         true
     }
 
     /// Returns the durable interests of each node of the cluster.
     pub(super) fn durable_of_nodes(&self) -> impl Iterator<Item = (BrokerId, Vec<Interest>)> {
-        let nodes = self.tables.iter().filter(|(neighbor, _)| neighbor.bridge.is_none());
+        let nodes = self
+            .tables
+            .iter()
+            .filter(|(neighbor, _)| neighbor.bridge.is_none());
         nodes.map(|(neighbor, table)| (neighbor.peer, table.received.durable()))
     }
 
     /// Applies the cluster's current name to the subscriptions of its nodes.
     pub(super) fn rename_cluster(&mut self, cx: &Context) {
-        let nodes = self.tables.iter_mut().filter(|(neighbor, _)| neighbor.bridge.is_none());
-        nodes.flat_map(|(_, table)| &mut table.received.interests).for_each(|it| move_to_own_cluster(cx, it));
+        let nodes = self
+            .tables
+            .iter_mut()
+            .filter(|(neighbor, _)| neighbor.bridge.is_none());
+        nodes
+            .flat_map(|(_, table)| &mut table.received.interests)
+            .for_each(|it| move_to_own_cluster(cx, it));
     }
 
     /// Returns the other names under which the peer has dialed a bridge with the terms of `session`.
     pub(super) fn former_names(&self, session: &Session) -> SortedSet<Neighbor> {
-        let is_renamed = |&(neighbor, Table { received, session: up, .. }): &(&Neighbor, &Table)| {
-            let terms = || Terms { bridge: session.terms.bridge.clone(), ..received.terms.clone() };
-            let is_dialed = neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
+        let is_renamed = |&(
+            neighbor,
+            Table {
+                received,
+                session: up,
+                ..
+            },
+        ): &(&Neighbor, &Table)| {
+            let terms = || Terms {
+                bridge: session.terms.bridge.clone(),
+                ..received.terms.clone()
+            };
+            let is_dialed =
+                neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
             is_dialed && neighbor.peer == session.peer() && up.is_none() && terms() == session.terms
         };
-        SortedSet::from_iter(self.tables.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()))
+        SortedSet::from_iter(
+            self.tables
+                .iter()
+                .filter(is_renamed)
+                .map(|(neighbor, _)| neighbor.clone()),
+        )
     }
 
     /// Returns whether any neighbor was forgotten.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: NeighborFilter<'_>) -> bool {
-        self.untracked.remove_nodes(&|peer| is_gone(&Neighbor { peer, bridge: None, is_local: false }));
+        self.untracked.remove_nodes(&|peer| {
+            is_gone(&Neighbor {
+                peer,
+                bridge: None,
+                is_local: false,
+            })
+        });
         let before = self.tables.len();
         for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
-            cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), None);
+            cx.storage
+                .set_meta(MetaKind::Interests, neighbor.encode(), None);
         }
         self.tables.len() < before
     }
@@ -263,7 +379,10 @@ impl Interests {
     }
 
     pub(super) fn next_expiry_ms(&self) -> Option<u64> {
-        self.tables.values().filter_map(|table| table.expires_ms).min()
+        self.tables
+            .values()
+            .filter_map(|table| table.expires_ms)
+            .min()
     }
 
     /// Returns the audiences of a topic at other brokers, as far as usable neighbors lead to them.
@@ -274,12 +393,23 @@ impl Interests {
         is_usable: NeighborFilter<'_>,
     ) -> SortedMap<Audience, Way<'a>> {
         let mut ways = SortedMap::new();
-        for (neighbor, table) in
-            self.tables.iter().filter(|(from, table)| is_usable(from) && table.received.allows(cx, topic))
+        for (neighbor, table) in self
+            .tables
+            .iter()
+            .filter(|(from, table)| is_usable(from) && table.received.allows(cx, topic))
         {
             for interest in table.received.matching(topic) {
-                let rank = (table.is_interrupted(interest), interest.path.len(), neighbor.peer);
-                let new = Way { rank, selectors: Vec::new(), cluster_key: None, durable: false };
+                let rank = (
+                    table.is_interrupted(interest),
+                    interest.path.len(),
+                    neighbor.peer,
+                );
+                let new = Way {
+                    rank,
+                    selectors: Vec::new(),
+                    cluster_key: None,
+                    durable: false,
+                };
                 let way = ways.entry(interest.audience).or_insert(new);
                 if let (Audience::Subscription { key, .. }, None, 0) =
                     (interest.audience, &neighbor.bridge, interest.hops)
@@ -295,24 +425,45 @@ impl Interests {
     }
 
     /// Returns what this broker wants over a session, for itself and for the brokers behind it.
-    pub(super) fn wanted_from(&self, cx: &Context, queues: &QueueSet, session: &Session) -> Vec<Interest> {
-        let Session { terms, principal, .. } = session;
+    pub(super) fn wanted_from(
+        &self,
+        cx: &Context,
+        queues: &QueueSet,
+        session: &Session,
+    ) -> Vec<Interest> {
+        let Session {
+            terms, principal, ..
+        } = session;
         let extend = |mut interest: Interest| {
             interest.path.push(own_tag(cx));
-            interest.hops = interest.hops.saturating_add(u8::from(!session.is_cluster()));
-            Interest { max_hops: interest.max_hops.min(terms.max_hops), ..interest }
+            interest.hops = interest
+                .hops
+                .saturating_add(u8::from(!session.is_cluster()));
+            Interest {
+                max_hops: interest.max_hops.min(terms.max_hops),
+                ..interest
+            }
         };
         let is_carried = |topic: &QueueName| {
             !topic.is_temporary()
                 && terms.covers(topic)
-                && cx.access.rights(principal, topic.as_str()).contains(Right::Send)
+                && cx
+                    .access
+                    .rights(principal, topic.as_str())
+                    .contains(Right::Send)
         };
-        let local =
-            queues.topics().bindings().filter(|(_, binding)| !(has_catalog(session) && is_uniform(cx, binding)));
+        let local = queues
+            .topics()
+            .bindings()
+            .filter(|(_, binding)| !(has_catalog(session) && is_uniform(cx, binding)));
         let local = local.map(|(_, binding)| local_interest(cx, binding));
-        let mut wanted: Vec<_> = local.chain(self.relayed_to(cx, session)).map(extend).collect();
+        let mut wanted: Vec<_> = local
+            .chain(self.relayed_to(cx, session))
+            .map(extend)
+            .collect();
         wanted.retain(|interest| {
-            interest.hops <= interest.max_hops && (has_wildcards(interest) || is_carried(&interest.topic))
+            interest.hops <= interest.max_hops
+                && (has_wildcards(interest) || is_carried(&interest.topic))
         });
         if !terms.on_demand {
             // A static bridge carries all its topics, but that is no reason for brokers further away to send theirs.
@@ -324,7 +475,10 @@ impl Interests {
                 no_local: None,
                 origin: Default::default(),
             };
-            wanted.push(extend(Interest { max_hops: 0, ..local_interest(cx, &all) }));
+            wanted.push(extend(Interest {
+                max_hops: 0,
+                ..local_interest(cx, &all)
+            }));
         }
         condense(wanted)
     }
@@ -332,14 +486,19 @@ impl Interests {
     /// A node relays nothing between two others. No interest returns to a broker that it came through.
     fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
         let (peer, mut relayed) = (Tag::from(session.peer()).value, Vec::new());
-        for (_, table) in self.tables.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster()) {
+        for (_, table) in self
+            .tables
+            .iter()
+            .filter(|(from, _)| from.bridge.is_some() || !session.is_cluster())
+        {
             let onward = table.received.interests.iter().filter(|interest| {
                 !interest.path.contains(&peer)
                     && (has_wildcards(interest) || table.received.allows(cx, &interest.topic))
             });
-            relayed.extend(
-                onward.map(|interest| Interest { interrupted: table.is_interrupted(interest), ..interest.clone() }),
-            );
+            relayed.extend(onward.map(|interest| Interest {
+                interrupted: table.is_interrupted(interest),
+                ..interest.clone()
+            }));
         }
         relayed
     }
@@ -351,7 +510,9 @@ pub(super) fn own_tag(cx: &Context) -> u64 {
 
 /// Returns the audience that a local subscription belongs to.
 pub(super) fn audience_of(cx: &Context, binding: &Binding) -> Audience {
-    let Some(cluster) = own_cluster(cx) else { return Audience::Broker(own_tag(cx)) };
+    let Some(cluster) = own_cluster(cx) else {
+        return Audience::Broker(own_tag(cx));
+    };
     match binding.digest() {
         None => Audience::Node(own_tag(cx)),
         Some(key) => Audience::Subscription { cluster, key },
@@ -360,11 +521,18 @@ pub(super) fn audience_of(cx: &Context, binding: &Binding) -> Audience {
 
 /// Returns the hash of the definition, if the audience is one subscription.
 pub(super) fn key_of(audience: Audience) -> Option<u64> {
-    if let Audience::Subscription { key, .. } = audience { Some(key) } else { None }
+    if let Audience::Subscription { key, .. } = audience {
+        Some(key)
+    } else {
+        None
+    }
 }
 
 fn own_cluster(cx: &Context) -> Option<u64> {
-    cx.network.cluster.as_ref().map(|cluster| stable_hash(cluster.name.as_bytes()))
+    cx.network
+        .cluster
+        .as_ref()
+        .map(|cluster| stable_hash(cluster.name.as_bytes()))
 }
 
 pub(super) fn is_in_own_cluster(cx: &Context, audience: Audience) -> bool {
@@ -393,12 +561,18 @@ fn local_interest(cx: &Context, binding: &Binding) -> Interest {
 
 /// Returns what another node of the cluster would send for one of its durable subscriptions.
 pub(super) fn interest_of_node(cx: &Context, node: BrokerId, binding: &Binding) -> Interest {
-    Interest { path: vec![Tag::from(node).value], max_hops: cluster_terms().max_hops, ..local_interest(cx, binding) }
+    Interest {
+        path: vec![Tag::from(node).value],
+        max_hops: cluster_terms().max_hops,
+        ..local_interest(cx, binding)
+    }
 }
 
 fn sort(interests: &mut Vec<Interest>) {
     sort_by(interests, |a, b| a.topic.cmp(&b.topic));
-    let mut exact = interests.extract_if(.., |interest| !has_wildcards(interest)).collect();
+    let mut exact = interests
+        .extract_if(.., |interest| !has_wildcards(interest))
+        .collect();
     interests.append(&mut exact);
 }
 
@@ -413,12 +587,19 @@ fn has_wildcards(interest: &Interest) -> bool {
 /// Keeps the best way for each interest. A list that is too long loses its selectors, and then its topics. That only
 /// costs traffic, because the subscriber's broker filters again.
 fn condense(mut interests: Vec<Interest>) -> Vec<Interest> {
-    let steps: [fn(&mut Interest); 3] =
-        [|_| {}, |it| it.selector = None, |it| it.topic = Pattern::any().as_name().clone()];
+    let steps: [fn(&mut Interest); 3] = [
+        |_| {},
+        |it| it.selector = None,
+        |it| it.topic = Pattern::any().as_name().clone(),
+    ];
     for widen in steps {
         interests.iter_mut().for_each(widen);
         sort_by(&mut interests, |a, b| {
-            (subject(a), a.interrupted, a.path.len()).cmp(&(subject(b), b.interrupted, b.path.len()))
+            (subject(a), a.interrupted, a.path.len()).cmp(&(
+                subject(b),
+                b.interrupted,
+                b.path.len(),
+            ))
         });
         interests.dedup_by(|a, b| subject(a) == subject(b));
         if interests.encode().len() <= MAX_LIST_BYTES {

@@ -25,7 +25,9 @@ const MAX_LEFTOVERS: u64 = 2048;
 impl Station {
     /// As [`Station::send`], and pushes the leftovers of one node.
     pub(super) fn send_with_leftovers(&mut self, env: &mut Env<'_>, name: &QueueName) {
-        let Some(node) = self.owner_of_leftovers(env) else { return self.send(env, name) };
+        let Some(node) = self.owner_of_leftovers(env) else {
+            return self.send(env, name);
+        };
         self.steer(node, Flow::Pushed, Scope::PublishedAt(node));
         self.send(env, name);
         self.steer(node, Flow::Usual, Scope::All);
@@ -33,44 +35,69 @@ impl Station {
 
     /// Returns whether a node's messages would overtake leftovers. Those that it pushes are not of their sequence.
     pub(super) fn is_returning_leftovers(&self, to: &Pairing) -> bool {
-        self.outgoing.iter().any(|lane| lane.has_leftovers() && lane.id.peer == to.session.peer())
+        self.outgoing
+            .iter()
+            .any(|lane| lane.has_leftovers() && lane.id.peer == to.session.peer())
             && to.is_node()
             && !to.remote.evacuates
     }
 
     fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
-        for pairing in self.pairings.iter_mut().filter(|it| it.is_node() && it.session.peer() == node) {
+        for pairing in self
+            .pairings
+            .iter_mut()
+            .filter(|it| it.is_node() && it.session.peer() == node)
+        {
             (pairing.passage.flow, pairing.passage.cargo.scope) = (flow, scope);
         }
     }
 
     /// Returns the node that the oldest ready message should go back to.
     fn owner_of_leftovers(&self, env: &mut Env<'_>) -> Option<BrokerId> {
-        let has_more = |it: &&Pairing| it.is_node() && it.remote.supply > 0 && it.remote.refusal.is_none();
+        let has_more =
+            |it: &&Pairing| it.is_node() && it.remote.supply > 0 && it.remote.refusal.is_none();
         let is_unwanted = self.activity.demand.consumers == 0
             && env.ready() > 0
-            && env.queue().is_some_and(|queue| queue.paged().0 == 0 && queue.unpaged().0 <= MAX_LEFTOVERS)
-            && self.pairings.iter().all(|it| !it.has_demand() && (it.session.is_cluster() || !it.pushes()));
+            && env
+                .queue()
+                .is_some_and(|queue| queue.paged().0 == 0 && queue.unpaged().0 <= MAX_LEFTOVERS)
+            && self
+                .pairings
+                .iter()
+                .all(|it| !it.has_demand() && (it.session.is_cluster() || !it.pushes()));
         if !is_unwanted || self.custody.is_some() || !may_return(env) {
             return None;
         }
-        let origin =
-            env.queues.lend(env.cx, env.id, |queue, _, _| queue.first_ready().and_then(|at| queue.origin_of(at)))??;
+        let origin = env.queues.lend(env.cx, env.id, |queue, _, _| {
+            queue.first_ready().and_then(|at| queue.origin_of(at))
+        })??;
         let route = Route::decode(&origin.route).ok()?;
         let mut nodes = self.pairings.iter().filter(has_more);
-        let node = nodes.find(|it| route.is_home(it.session.peer(), it.remote_id))?.session.peer();
-        self.activity.active_ms.is_none_or(|at_ms| env.has_reached(at_ms + DELAY_MS)).then_some(node)
+        let node = nodes
+            .find(|it| route.is_home(it.session.peer(), it.remote_id))?
+            .session
+            .peer();
+        self.activity
+            .active_ms
+            .is_none_or(|at_ms| env.has_reached(at_ms + DELAY_MS))
+            .then_some(node)
     }
 }
 
 fn may_return(env: &Env<'_>) -> bool {
     let network = &env.cx.network;
     // A queue with limits might take back only some, which the others would then overtake.
-    let limits = env.queue().filter(|queue| !queue.has_groups()).map(|queue| &queue.settings().limits);
+    let limits = env
+        .queue()
+        .filter(|queue| !queue.has_groups())
+        .map(|queue| &queue.settings().limits);
     limits.is_some_and(|limits| limits.max_messages.is_none() && limits.max_bytes.is_none())
         && env.id.kind() == QueueKind::Queue
         && !env.id.is_transient()
         && !env.shared.draining
-        && network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute)
+        && network
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.redistribute)
         && network.lanes.return_delay_ms <= LaneOptions::default().return_delay_ms
 }

@@ -21,12 +21,19 @@ pub(super) type Selectors = Vec<(String, u64)>;
 
 pub(super) fn within_limits(selectors: Selectors) -> Selectors {
     let bytes: usize = selectors.iter().map(|(text, _)| text.len()).sum();
-    if selectors.len() <= MAX_SELECTORS && bytes <= MAX_SELECTOR_BYTES { selectors } else { Vec::new() }
+    if selectors.len() <= MAX_SELECTORS && bytes <= MAX_SELECTOR_BYTES {
+        selectors
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns whether `wide` asks for all messages that `narrow` does. Both are sorted.
 pub(super) fn covers(wide: &Selectors, narrow: &Selectors) -> bool {
-    let has = |text: &str| wide.binary_search_by(|(other, _)| other.as_str().cmp(text)).is_ok();
+    let has = |text: &str| {
+        wide.binary_search_by(|(other, _)| other.as_str().cmp(text))
+            .is_ok()
+    };
     wide.is_empty() || has("") || !narrow.is_empty() && narrow.iter().all(|(text, _)| has(text))
 }
 
@@ -35,7 +42,9 @@ impl Station {
     pub(super) fn renew_selectors(&mut self, env: &mut Env<'_>, at: usize) {
         let upstream = &self.pairings[at];
         let is_selective = env.queue().is_some_and(Queue::has_selector_demand)
-            || self.downstreams(upstream).any(|downstream| !downstream.remote.selectors.is_empty());
+            || self
+                .downstreams(upstream)
+                .any(|downstream| !downstream.remote.selectors.is_empty());
         if !is_selective
             || self.reply_path.is_some()
             || env.id.kind() != QueueKind::Queue
@@ -46,49 +55,86 @@ impl Station {
         let due_ms = upstream.selectors_ms + (upstream.selectors.len() / SELECTORS_PER_MS) as u64;
         if self.activity.polls || env.has_reached(due_ms) {
             let selectors = self.collect_selectors(env, upstream);
-            (self.pairings[at].selectors, self.pairings[at].selectors_ms) = (selectors, env.now_ms());
+            (self.pairings[at].selectors, self.pairings[at].selectors_ms) =
+                (selectors, env.now_ms());
         }
     }
 
     fn collect_selectors(&self, env: &Env<'_>, upstream: &Pairing) -> Selectors {
-        let local = env.queue().and_then(|queue| queue.selector_demand(self.lingers(env, upstream)));
-        let unfiltered = (self.activity.demand.consumers > 0).then_some(("", self.activity.demand.credit));
+        let local = env
+            .queue()
+            .and_then(|queue| queue.selector_demand(self.lingers(env, upstream)));
+        let unfiltered =
+            (self.activity.demand.consumers > 0).then_some(("", self.activity.demand.credit));
         let unfiltered = unfiltered.filter(|_| local.is_none());
         let mut demand = local.unwrap_or_default();
         demand.extend(unfiltered);
         if self.interleaves {
-            demand.iter_mut().for_each(|(text, credit)| *credit = upstream.fair_share(env, text).max(*credit));
+            demand
+                .iter_mut()
+                .for_each(|(text, credit)| *credit = upstream.fair_share(env, text).max(*credit));
         }
         for downstream in self.downstreams(upstream) {
             let selectors = &downstream.remote.selectors;
-            let unfiltered = selectors.is_empty().then(|| ("", self.credit_to(downstream)));
-            for (text, credit) in selectors.iter().map(|(text, credit)| (text.as_str(), *credit)).chain(unfiltered) {
+            let unfiltered = selectors
+                .is_empty()
+                .then(|| ("", self.credit_to(downstream)));
+            for (text, credit) in selectors
+                .iter()
+                .map(|(text, credit)| (text.as_str(), *credit))
+                .chain(unfiltered)
+            {
                 // One consumer may be reachable over several paths, so credit is not added up.
-                demand.entry(text).and_modify(|known| *known = credit.max(*known)).or_insert(credit);
+                demand
+                    .entry(text)
+                    .and_modify(|known| *known = credit.max(*known))
+                    .or_insert(credit);
             }
         }
         // Rounding down to a power of two saves an advert for most deliveries.
         let rounded = |credit: u64| credit.checked_ilog2().map_or(0, |bits| 1 << bits);
-        within_limits(demand.into_iter().map(|(text, credit)| (text.into(), rounded(credit))).collect())
+        within_limits(
+            demand
+                .into_iter()
+                .map(|(text, credit)| (text.into(), rounded(credit)))
+                .collect(),
+        )
     }
 
     /// Tells the queue which peers take only some of its messages.
     pub(super) fn restrict_peers(&self, env: &mut Env<'_>) {
-        let Some(queue) = env.queue().filter(|_| env.id.kind() != QueueKind::Forwarder && self.reply_path.is_none())
+        let Some(queue) = env
+            .queue()
+            .filter(|_| env.id.kind() != QueueKind::Forwarder && self.reply_path.is_none())
         else {
             return;
         };
-        let (has_groups, known, now_ms) = (queue.has_groups(), Vec::from_iter(queue.peers()), env.now_ms());
+        let (has_groups, known, now_ms) = (
+            queue.has_groups(),
+            Vec::from_iter(queue.peers()),
+            env.now_ms(),
+        );
         let mut former = known.clone();
         for (at, pairing) in self.pairings.iter().enumerate() {
-            let (peer, has_selectors) =
-                (pairing.session.peer(), !pairing.pushes() && !pairing.remote.selectors.is_empty());
+            let (peer, has_selectors) = (
+                pairing.session.peer(),
+                !pairing.pushes() && !pairing.remote.selectors.is_empty(),
+            );
             // A peer that gets no messages must not keep its groups, or they would wait forever.
-            let takes_some = pairing.pushes() || pairing.has_demand() && !self.is_bypassed(env, pairing);
-            if (has_groups || has_selectors) && takes_some && !pairing.evacuates && self.route_to(env, peer) == Some(at)
+            let takes_some =
+                pairing.pushes() || pairing.has_demand() && !self.is_bypassed(env, pairing);
+            if (has_groups || has_selectors)
+                && takes_some
+                && !pairing.evacuates
+                && self.route_to(env, peer) == Some(at)
             {
-                let (all, is_confirmed) = ([(String::new(), u64::MAX)], self.moving_to(peer) == Some(0));
-                let demand = if has_selectors { &pairing.remote.selectors[..] } else { &all };
+                let (all, is_confirmed) =
+                    ([(String::new(), u64::MAX)], self.moving_to(peer) == Some(0));
+                let demand = if has_selectors {
+                    &pairing.remote.selectors[..]
+                } else {
+                    &all
+                };
                 env.update_peer(|queue| {
                     queue.set_peer_demand(peer, demand, is_confirmed, now_ms);
                     queue.set_peer_borrows(peer, pairing.passage.cargo.lending != Lending::Nothing);
@@ -108,15 +154,28 @@ impl Station {
 
     /// Returns how many messages are on their way to a peer, if there is a lane.
     pub(super) fn moving_to(&self, peer: BrokerId) -> Option<u64> {
-        self.outgoing.iter().filter(|lane| lane.id.peer == peer).map(|lane| lane.moving()).reduce(|a, b| a + b)
+        self.outgoing
+            .iter()
+            .filter(|lane| lane.id.peer == peer)
+            .map(|lane| lane.moving())
+            .reduce(|a, b| a + b)
     }
 
     /// Returns whether earlier messages of orphaned groups may still come back from a peer.
     fn awaits_groups(&self, env: &mut Env<'_>, peer: BrokerId) -> bool {
         let since_ms = env.queue().and_then(|queue| queue.orphaned_groups_ms(peer));
-        let Some((since_ms, moving)) = since_ms.zip(self.moving_to(peer)) else { return false };
-        let is_relay = self.pairings.iter().any(|to| to.session.peer() == peer && to.remote.demand.len() > 1);
-        match self.custody.as_ref().and_then(|custody| custody.loans.is_open(peer)) {
+        let Some((since_ms, moving)) = since_ms.zip(self.moving_to(peer)) else {
+            return false;
+        };
+        let is_relay = self
+            .pairings
+            .iter()
+            .any(|to| to.session.peer() == peer && to.remote.demand.len() > 1);
+        match self
+            .custody
+            .as_ref()
+            .and_then(|custody| custody.loans.is_open(peer))
+        {
             Some(true) => {
                 // The next visit recalls them.
                 env.has_reached(since_ms + 1);
@@ -125,11 +184,22 @@ impl Station {
             Some(false) if !is_relay => return false,
             _ => {}
         }
-        let has_supply =
-            self.pairings.iter().any(|pairing| pairing.session.peer() == peer && pairing.remote.supply > 0);
+        let has_supply = self
+            .pairings
+            .iter()
+            .any(|pairing| pairing.session.peer() == peer && pairing.remote.supply > 0);
         let delay_ms = env.cx.network.lanes.return_delay_ms
-            + env.cx.network.cluster.as_ref().map_or(0, |cluster| cluster.redistribution_delay_ms)
-            + if has_supply { GROUP_GRACE_MS.1 } else { GROUP_GRACE_MS.0 };
+            + env
+                .cx
+                .network
+                .cluster
+                .as_ref()
+                .map_or(0, |cluster| cluster.redistribution_delay_ms)
+            + if has_supply {
+                GROUP_GRACE_MS.1
+            } else {
+                GROUP_GRACE_MS.0
+            };
         moving > 0 || !env.has_reached(since_ms + delay_ms)
     }
 
@@ -138,13 +208,19 @@ impl Station {
         if pairing.passage.is_homed {
             return pairing.passage.flow == Flow::Bypassed;
         }
-        let Some(queue) = env.queue() else { return false };
-        let seniority = |pairing: &Pairing| (pairing.remote_demand_since_ms, pairing.session.peer());
+        let Some(queue) = env.queue() else {
+            return false;
+        };
+        let seniority =
+            |pairing: &Pairing| (pairing.remote_demand_since_ms, pairing.session.peer());
         let is_ahead = |other: &Pairing| {
-            let is_rival = other.may_send && other.has_demand() && other.session.peer() != pairing.session.peer();
+            let is_rival = other.may_send
+                && other.has_demand()
+                && other.session.peer() != pairing.session.peer();
             is_rival && seniority(other) < seniority(pairing)
         };
-        queue.exclusive_consumer().is_some() || queue.policy().exclusive && self.pairings.iter().any(is_ahead)
+        queue.exclusive_consumer().is_some()
+            || queue.policy().exclusive && self.pairings.iter().any(is_ahead)
     }
 }
 
@@ -159,6 +235,7 @@ impl Env<'_> {
     }
 
     fn update_peer(&mut self, update: impl FnOnce(&mut Queue)) {
-        self.queues.lend_with_contents(self.cx, self.id, |queue, _, _, _| update(queue));
+        self.queues
+            .lend_with_contents(self.cx, self.id, |queue, _, _, _| update(queue));
     }
 }

@@ -5,7 +5,9 @@ mod transfer;
 use super::reports::describe_refused;
 use super::{Env, Meter};
 use crate::mail::SessionRef;
-use packhorse_lane::wire::{Credit, Frame, LaneRefusal, MessageRefusal, Response, Shortage, ToSource, ToTarget, Wire};
+use packhorse_lane::wire::{
+    Credit, Frame, LaneRefusal, MessageRefusal, Response, Shortage, ToSource, ToTarget, Wire,
+};
 use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord};
 use packhorse_model::{LaneId, QueueName, Sequence};
 use packhorse_queue::Reclaim;
@@ -73,8 +75,12 @@ impl Outgoing {
 
     pub(super) fn recover(lane: &RecoveredLane, now_ms: u64) -> Outgoing {
         let (used, moving) = match lane.open.iter().rfind(|open| open.floor > 0) {
-            Some(open) => (open.epoch, open.handovers.first().map_or(open.floor, |run| run.first)..open.floor),
-            None => <(QueueName, (u64, u64))>::decode(&lane.label).map_or((0, 0..0), |(_, (used, n))| (used, n..n)),
+            Some(open) => (
+                open.epoch,
+                open.handovers.first().map_or(open.floor, |run| run.first)..open.floor,
+            ),
+            None => <(QueueName, (u64, u64))>::decode(&lane.label)
+                .map_or((0, 0..0), |(_, (used, n))| (used, n..n)),
         };
         Outgoing {
             leftovers_end: if moving.is_empty() { 0 } else { moving.end },
@@ -99,18 +105,27 @@ impl Outgoing {
 
     /// Returns whether [leftovers](super::leftovers) are on their way to the target.
     pub(super) fn has_leftovers(&self) -> bool {
-        self.source.moving().start < self.leftovers_end && !matches!(self.source.phase(), Phase::Conflict(_))
+        self.source.moving().start < self.leftovers_end
+            && !matches!(self.source.phase(), Phase::Conflict(_))
     }
 
     fn current_credit(&self) -> Option<Credit> {
-        Some(self.credit).filter(|credit| self.source.phase() == Phase::Active && credit.epoch == self.source.epoch())
+        Some(self.credit).filter(|credit| {
+            self.source.phase() == Phase::Active && credit.epoch == self.source.epoch()
+        })
     }
 
     /// Returns how many messages the target's credit and the window allow.
     pub(super) fn credit(&self) -> u64 {
-        let credit = self.current_credit().map_or(0, |credit| credit.limit.saturating_sub(self.source.next_number()));
+        let credit = self.current_credit().map_or(0, |credit| {
+            credit.limit.saturating_sub(self.source.next_number())
+        });
         // After a refusal, one message probes the target.
-        let window = if self.refused.is_some() { 1 } else { self.window };
+        let window = if self.refused.is_some() {
+            1
+        } else {
+            self.window
+        };
         credit.min(window.saturating_sub(self.moving()))
     }
 
@@ -123,7 +138,10 @@ impl Outgoing {
     }
 
     pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
-        if self.session.is_some_and(|session| env.shared.outlets.session(session).is_none()) {
+        if self
+            .session
+            .is_some_and(|session| env.shared.outlets.session(session).is_none())
+        {
             self.detach(env);
         }
     }
@@ -133,7 +151,8 @@ impl Outgoing {
             && let Some(session) = env.shared.outlets.session(id).cloned()
         {
             self.detach(env);
-            (self.session, self.window, self.retry_at_ms) = (Some(id), session.terms.window.into(), 0);
+            (self.session, self.window, self.retry_at_ms) =
+                (Some(id), session.terms.window.into(), 0);
             self.meter.label = Some(session.label.clone());
         }
     }
@@ -145,7 +164,9 @@ impl Outgoing {
 
     /// Begins a new epoch, unless the lane is attached or backs off.
     pub(super) fn attach(&mut self, env: &mut Env<'_>, name: &QueueName) {
-        if matches!(self.source.phase(), Phase::Closed | Phase::Detached) && env.has_reached(self.retry_at_ms) {
+        if matches!(self.source.phase(), Phase::Closed | Phase::Detached)
+            && env.has_reached(self.retry_at_ms)
+        {
             self.run(env, Some(name), Source::attach);
         }
     }
@@ -168,23 +189,39 @@ impl Outgoing {
     /// Applies `lanes.reclaim_after_ms` to a lane without a connection.
     pub(super) fn await_peer(&mut self, env: &mut Env<'_>) {
         let after_ms = env.cx.network.lanes.reclaim_after_ms;
-        let is_holding = after_ms > 0 && env.queue().is_some_and(|queue| queue.moving_on(self.id) > 0);
+        let is_holding = after_ms > 0
+            && env
+                .queue()
+                .is_some_and(|queue| queue.moving_on(self.id) > 0);
         if is_holding && env.has_reached(self.waiting_since_ms + after_ms) {
-            self.reclaim_in_doubt(env, "their destination has been away for lanes.reclaim_after_ms");
+            self.reclaim_in_doubt(
+                env,
+                "their destination has been away for lanes.reclaim_after_ms",
+            );
         }
     }
 
     /// Takes the moving messages back although the target may have them. Returns how many they are.
     pub(super) fn reclaim_in_doubt(&mut self, env: &mut Env<'_>, why: &str) -> u64 {
         let sequences = self.reclaim(env, self.source.moving(), Reclaim::InDoubt);
-        warn_about(env, &sequences, &format!("are available again because {why}, and may be delivered twice"));
+        warn_about(
+            env,
+            &sequences,
+            &format!("are available again because {why}, and may be delivered twice"),
+        );
         sequences.len() as u64
     }
 
-    fn reclaim(&mut self, env: &mut Env<'_>, numbers: Range<u64>, how: Reclaim<'_>) -> Vec<Sequence> {
+    fn reclaim(
+        &mut self,
+        env: &mut Env<'_>,
+        numbers: Range<u64>,
+        how: Reclaim<'_>,
+    ) -> Vec<Sequence> {
         let (lane, epoch) = (self.id, self.source.used());
-        let sequences =
-            env.queues.change(env.cx, env.id, |queue, turn, out| queue.reclaim(lane, epoch, numbers, how, turn, out));
+        let sequences = env.queues.change(env.cx, env.id, |queue, turn, out| {
+            queue.reclaim(lane, epoch, numbers, how, turn, out)
+        });
         let sequences = sequences.unwrap_or_default();
         if matches!(how, Reclaim::Plain | Reclaim::InDoubt) {
             self.meter.totals.reclaimed_total += sequences.len() as u64;
@@ -201,7 +238,11 @@ impl Outgoing {
         match frame {
             ToSource::Response(response) => self.on_response(env, response),
             ToSource::Credit(credit) => self.credit = credit,
-            ToSource::Written { epoch, number, bytes } => self.on_written(env, epoch, number, bytes),
+            ToSource::Written {
+                epoch,
+                number,
+                bytes,
+            } => self.on_written(env, epoch, number, bytes),
             ToSource::Release { reason, .. } => {
                 self.released = Some(reason);
                 self.back_off(env);
@@ -211,7 +252,11 @@ impl Outgoing {
 
     fn on_response(&mut self, env: &mut Env<'_>, response: Response) {
         let (phase, confirmed) = (self.source.phase(), self.meter.totals.confirmed_total);
-        if let Response::Refuse { epoch, number, reason } = response
+        if let Response::Refuse {
+            epoch,
+            number,
+            reason,
+        } = response
             && (phase, epoch) == (Phase::Active, self.source.epoch())
             && reason != MessageRefusal::Busy
         {
@@ -219,11 +264,19 @@ impl Outgoing {
         }
         self.run(env, None, |source, out| source.handle(response, out));
         if self.meter.totals.confirmed_total > confirmed {
-            (self.meter.progress_ms, self.retry_delay_ms, self.refused) = (Some(env.now_ms()), 0, None);
+            (self.meter.progress_ms, self.retry_delay_ms, self.refused) =
+                (Some(env.now_ms()), 0, None);
         }
         match (phase, self.source.phase(), response) {
-            (Phase::Proposed, Phase::Active, _) => env.write(self.id, LaneOp::Close { up_to: self.source.epoch() - 1 }),
-            (Phase::Proposed, Phase::Conflict(conflict), _) => env.report_conflict(self.id.peer, conflict),
+            (Phase::Proposed, Phase::Active, _) => env.write(
+                self.id,
+                LaneOp::Close {
+                    up_to: self.source.epoch() - 1,
+                },
+            ),
+            (Phase::Proposed, Phase::Conflict(conflict), _) => {
+                env.report_conflict(self.id.peer, conflict)
+            }
             (Phase::Active, _, Response::Refuse { reason, .. }) => {
                 self.refused = Some(reason);
                 self.meter.totals.refused_total += 1;
@@ -275,18 +328,27 @@ impl Outgoing {
             match action {
                 Action::Write(SourceRecord::Epoch(epoch)) => {
                     let name = name.expect("a new epoch has a label").clone();
-                    let label = (name, (self.source.used(), self.source.moving().end)).encode().into();
+                    let label = (name, (self.source.used(), self.source.moving().end))
+                        .encode()
+                        .into();
                     env.write(self.id, LaneOp::Open { epoch, label });
                     self.waiting_since_ms = env.now_ms();
                 }
                 Action::Write(SourceRecord::Left(epoch, numbers)) => {
-                    let left =
-                        env.queues.change(env.cx, env.id, |queue, turn, _| queue.left(self.id, epoch, numbers, turn));
+                    let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
+                        queue.left(self.id, epoch, numbers, turn)
+                    });
                     let left = left.unwrap_or_default();
                     self.meter.totals.confirmed_total += left.count;
-                    warn_about(env, &left.duplicated, "were delivered here, and their destination has them too");
+                    warn_about(
+                        env,
+                        &left.duplicated,
+                        "were delivered here, and their destination has them too",
+                    );
                 }
-                Action::Write(SourceRecord::Reclaim(_, numbers)) => drop(self.reclaim(env, numbers, Reclaim::Plain)),
+                Action::Write(SourceRecord::Reclaim(_, numbers)) => {
+                    drop(self.reclaim(env, numbers, Reclaim::Plain))
+                }
                 Action::Send(request) => self.send(env, ToTarget::Request(request)),
             }
         }
@@ -294,7 +356,11 @@ impl Outgoing {
     }
 
     fn frame<'a>(&self, body: ToTarget<'a>) -> Frame<'a> {
-        Frame::ToTarget { source: self.id.queue, target: self.id.peer_queue, body }
+        Frame::ToTarget {
+            source: self.id.queue,
+            target: self.id.peer_queue,
+            body,
+        }
     }
 
     fn send(&self, env: &mut Env<'_>, body: ToTarget<'_>) {
@@ -305,6 +371,9 @@ impl Outgoing {
 /// Logs the sequence numbers of messages that lose the exactly-once guarantee.
 fn warn_about(env: &mut Env<'_>, sequences: &[Sequence], what: &str) {
     for line in sequences.chunks(256) {
-        env.warn(&format!("{} messages {what}; sequence numbers: {line:?}", line.len()));
+        env.warn(&format!(
+            "{} messages {what}; sequence numbers: {line:?}",
+            line.len()
+        ));
     }
 }

@@ -67,7 +67,10 @@ impl Outlets {
 
     /// Returns whether any session was removed.
     pub(super) fn remove(&mut self, is_gone: impl Fn(&Session) -> bool) -> bool {
-        self.0.extract_if(.., |_, outlet| is_gone(&outlet.session)).count() > 0
+        self.0
+            .extract_if(.., |_, outlet| is_gone(&outlet.session))
+            .count()
+            > 0
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -88,7 +91,9 @@ impl Outlets {
 
     /// Returns the newest session to a peer. Any will do to close a lane.
     pub(super) fn newest_to(&self, peer: BrokerId) -> Option<SessionRef> {
-        self.sessions().rfind(|session| session.peer() == peer).map(|session| session.id)
+        self.sessions()
+            .rfind(|session| session.peer() == peer)
+            .map(|session| session.id)
     }
 
     pub(super) fn send(&mut self, id: Option<SessionRef>, frame: &Frame<'_>) {
@@ -99,13 +104,21 @@ impl Outlets {
         self.send(Some(id), &Frame::Topic(frame));
     }
 
-    pub(super) fn send_stamped(&mut self, id: Option<SessionRef>, frame: &Frame<'_>, stamp_ms: Option<u64>) {
+    pub(super) fn send_stamped(
+        &mut self,
+        id: Option<SessionRef>,
+        frame: &Frame<'_>,
+        stamp_ms: Option<u64>,
+    ) {
         if let Some(outlet) = id.and_then(|id| self.0.get_mut(&id)) {
             frame.write_stamped(stamp_ms, &mut outlet.frames);
             outlet.needs_flush |= match frame {
                 // The peer forgets its lanes to a deleted queue, so the deletion must be durable.
                 Frame::Advert(advert) => advert.state.refusal == Some(LaneRefusal::Gone),
-                Frame::ToSource { body: ToSource::Credit(_) | ToSource::Written { .. }, .. } => false,
+                Frame::ToSource {
+                    body: ToSource::Credit(_) | ToSource::Written { .. },
+                    ..
+                } => false,
                 _ => true,
             };
         }
@@ -115,12 +128,20 @@ impl Outlets {
         self.0.get(&id).is_none_or(|outlet| outlet.ending)
     }
 
-    pub(super) fn end<'a>(&mut self, cx: &mut Context, id: SessionRef, queues: impl Iterator<Item = &'a QueueId>) {
+    pub(super) fn end<'a>(
+        &mut self,
+        cx: &mut Context,
+        id: SessionRef,
+        queues: impl Iterator<Item = &'a QueueId>,
+    ) {
         let Some(outlet) = self.0.get_mut(&id) else {
             return cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
         };
         outlet.ending = true;
-        outlet.unfinished.insert(SortedSet::new()).extend(queues.copied());
+        outlet
+            .unfinished
+            .insert(SortedSet::new())
+            .extend(queues.copied());
     }
 
     /// Notes which of the ending sessions a queue is done with.
@@ -133,7 +154,11 @@ impl Outlets {
     }
 
     pub(super) fn pop_waiting(&mut self) -> Option<QueueId> {
-        self.0.values_mut().find(|outlet| outlet.can_resume())?.waiting.pop()
+        self.0
+            .values_mut()
+            .find(|outlet| outlet.can_resume())?
+            .waiting
+            .pop()
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {
@@ -141,23 +166,34 @@ impl Outlets {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_quiet = |outlet: &Outlet| outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty);
-        self.0.values().any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
+        let is_quiet =
+            |outlet: &Outlet| outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty);
+        self.0
+            .values()
+            .any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
     }
 
     pub(super) fn flush(&mut self, cx: &mut Context) {
         for (&id, outlet) in self.0.iter_mut() {
             if !outlet.frames.is_empty() {
                 let frames = id.event(PeerEvent::Send(std::mem::take(&mut outlet.frames).into()));
-                let must_wait = std::mem::take(&mut outlet.needs_flush) || cx.storage.durable() < outlet.held_until;
-                if !must_wait || std::mem::take(&mut outlet.has_transfers) && planted(Planted::SendBeforeLeave) {
+                let must_wait = std::mem::take(&mut outlet.needs_flush)
+                    || cx.storage.durable() < outlet.held_until;
+                if !must_wait
+                    || std::mem::take(&mut outlet.has_transfers)
+                        && planted(Planted::SendBeforeLeave)
+                {
                     cx.outbox.send(id.shard, frames);
                 } else {
                     outlet.held_until = cx.storage.last_written();
                     cx.send_when_durable(id.shard, frames);
                 }
             }
-            if outlet.unfinished.take_if(|queues| queues.is_empty()).is_some() {
+            if outlet
+                .unfinished
+                .take_if(|queues| queues.is_empty())
+                .is_some()
+            {
                 cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
             }
         }

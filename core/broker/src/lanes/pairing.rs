@@ -15,7 +15,9 @@ use crate::content;
 use crate::mail::{Principal, Session};
 use packhorse_access::Right;
 use packhorse_lane::Tag;
-use packhorse_lane::wire::{Advert, Audience, CATALOG_VERSION, Frame, LaneRefusal, QueueState, TopicFrame};
+use packhorse_lane::wire::{
+    Advert, Audience, CATALOG_VERSION, Frame, LaneRefusal, QueueState, TopicFrame,
+};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
@@ -90,7 +92,11 @@ impl Pairing {
             evacuates: false,
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
-            audience: env.shared.forwarders.get(env.id).map(|forwarder| forwarder.audience),
+            audience: env
+                .shared
+                .forwarders
+                .get(env.id)
+                .map(|forwarder| forwarder.audience),
             passage: Passage::default(),
             reports: Reports::default(),
             exchange: Exchange::default(),
@@ -99,22 +105,43 @@ impl Pairing {
     }
 
     pub(super) fn authorize(&mut self, env: &Env<'_>, name: &QueueName) {
-        let Session { terms, principal, .. } = &*self.session;
-        let has = |right| env.cx.access.authorize(principal, right, name.as_str()).is_ok();
-        (self.may_send, self.may_receive) = (terms.sends && has(Right::Receive), terms.receives && has(Right::Send));
+        let Session {
+            terms, principal, ..
+        } = &*self.session;
+        let has = |right| {
+            env.cx
+                .access
+                .authorize(principal, right, name.as_str())
+                .is_ok()
+        };
+        (self.may_send, self.may_receive) = (
+            terms.sends && has(Right::Receive),
+            terms.receives && has(Right::Send),
+        );
         // In a cluster, the owner of an exclusive queue may be on another node.
         self.may_send &= self.session.is_cluster() || !env.queues.is_exclusive(env.id);
         if env.cx.may_use_temporary(principal, name) {
             // Only a peer that is not the home needs permission to take replies, which are somebody else's.
             (self.may_send, self.may_receive) = (self.may_send || !terms.receives, terms.receives);
         }
-        self.trusts_senders =
-            env.cx.access.is_open() || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
+        self.trusts_senders = env.cx.access.is_open()
+            || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
     }
 
     /// Checks the user id of an arriving message, as for a producer's. `start` is the first part of `whole` bytes.
-    pub(super) fn allows_sender(&self, env: &Env<'_>, head: &Head, start: &[u8], whole: u64) -> bool {
-        let is_allowed = |user_id| env.cx.access.check_user_id(&self.session.principal, user_id).is_ok();
+    pub(super) fn allows_sender(
+        &self,
+        env: &Env<'_>,
+        head: &Head,
+        start: &[u8],
+        whole: u64,
+    ) -> bool {
+        let is_allowed = |user_id| {
+            env.cx
+                .access
+                .check_user_id(&self.session.principal, user_id)
+                .is_ok()
+        };
         self.trusts_senders || content::stored_user_id(head, start, whole).is_some_and(is_allowed)
     }
 
@@ -148,13 +175,17 @@ impl Pairing {
         } else if !self.may_receive {
             Some(LaneRefusal::Unauthorized)
         } else {
-            (env.shared.draining && self.passage.intake != Intake::Returned).then_some(LaneRefusal::Draining)
+            (env.shared.draining && self.passage.intake != Intake::Returned)
+                .then_some(LaneRefusal::Draining)
         }
     }
 
     /// Returns whether a polling consumer should wait for this peer.
     pub(super) fn may_supply(&self, env: &Env<'_>) -> bool {
-        let is_expected = self.exchange.asked_ms.map_or(self.remote.supply > 0, |at| env.now_ms() < at + ANSWER_MS);
+        let is_expected = self
+            .exchange
+            .asked_ms
+            .map_or(self.remote.supply > 0, |at| env.now_ms() < at + ANSWER_MS);
         is_expected && self.refusal(env).is_none()
     }
 
@@ -163,17 +194,37 @@ impl Pairing {
     }
 
     pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert) {
-        let (Advert { queue, question, answer, mut state, .. }, now_ms) = (advert, env.now_ms());
-        self.exchange.asked_ms = self.exchange.asked_ms.filter(|_| answer < self.exchange.question).map(|_| now_ms);
+        let (
+            Advert {
+                queue,
+                question,
+                answer,
+                mut state,
+                ..
+            },
+            now_ms,
+        ) = (advert, env.now_ms());
+        self.exchange.asked_ms = self
+            .exchange
+            .asked_ms
+            .filter(|_| answer < self.exchange.question)
+            .map(|_| now_ms);
         // Successive queues of one name may live on different shards, whose adverts can overtake each other.
-        let is_stale = if queue == QueueId(0) { self.remote_exists } else { queue < self.remote_id };
+        let is_stale = if queue == QueueId(0) {
+            self.remote_exists
+        } else {
+            queue < self.remote_id
+        };
         if is_stale {
             return;
         }
         self.remote_exists = queue != QueueId(0) && state.refusal != Some(LaneRefusal::Gone);
-        self.exchange.owes_answer |= question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
+        self.exchange.owes_answer |=
+            question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
         (self.remote_id, self.exchange.peer_question) = (queue.max(self.remote_id), question);
-        if state.demand.contains(&env.broker().into()) || state.demand.len() > self.session.terms.max_hops.into() {
+        if state.demand.contains(&env.broker().into())
+            || state.demand.len() > self.session.terms.max_hops.into()
+        {
             state.demand = Vec::new();
         }
         if !self.has_demand() {
@@ -184,12 +235,19 @@ impl Pairing {
         if state.refusal == Some(LaneRefusal::Gone) {
             (self.exchange.retry_at_ms, self.exchange.retry_delay_ms) = (now_ms + RETRY_MS.0, 0);
         }
-        let new_refusal = state.refusal.filter(|new| *new != LaneRefusal::Closing && self.remote.refusal != Some(*new));
-        if let Some(refusal) = new_refusal.filter(|_| self.pushes() && self.backlog > 0 && !self.passage.is_homed) {
+        let new_refusal = state
+            .refusal
+            .filter(|new| *new != LaneRefusal::Closing && self.remote.refusal != Some(*new));
+        if let Some(refusal) =
+            new_refusal.filter(|_| self.pushes() && self.backlog > 0 && !self.passage.is_homed)
+        {
             let (peer, why) = (&self.session.label.node, describe_refusal(refusal).text);
             env.warn(&format!("messages cannot go to broker \"{peer}\": {why}"));
         }
-        self.remote = QueueState { selectors: within_limits(state.selectors), ..state };
+        self.remote = QueueState {
+            selectors: within_limits(state.selectors),
+            ..state
+        };
     }
 
     /// Sends an advert if the peer needs one. A poll asks for the peer's, which may not show the newest messages yet.
@@ -207,7 +265,11 @@ impl Pairing {
             evacuates: self.evacuates,
             withholds: self.withholds(env.ready()),
             refusal,
-            demand: if refusal.is_none() { demand } else { Vec::new() },
+            demand: if refusal.is_none() {
+                demand
+            } else {
+                Vec::new()
+            },
             selectors: Vec::new(),
         };
         let asks = polls && refusal.is_none() && self.session.terms.on_demand
@@ -219,14 +281,24 @@ impl Pairing {
             self.exchange.asked_ms.get_or_insert(env.now_ms());
         }
         if asks || self.exchange.owes_answer || self.remote_exists && self.is_news(env, &state) {
-            self.send(env, name, QueueState { selectors: self.selectors.clone(), ..state });
+            self.send(
+                env,
+                name,
+                QueueState {
+                    selectors: self.selectors.clone(),
+                    ..state
+                },
+            );
         }
     }
 
     fn seeks_remote(&mut self, env: &mut Env<'_>, name: &QueueName, state: &QueueState) -> bool {
-        let insists = self.lookup_hops.map_or_else(|| self.pushes() && self.backlog > 0, |hops| hops > 0);
+        let insists = self
+            .lookup_hops
+            .map_or_else(|| self.pushes() && self.backlog > 0, |hops| hops > 0);
         if insists && env.has_reached(self.exchange.retry_at_ms) {
-            self.exchange.retry_delay_ms = (self.exchange.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
+            self.exchange.retry_delay_ms =
+                (self.exchange.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
             self.exchange.retry_at_ms = env.now_ms() + self.exchange.retry_delay_ms;
             return true;
         }
@@ -234,14 +306,21 @@ impl Pairing {
         let is_named = || self.session.terms.include.has_name(name.as_str());
         match &self.exchange.sent {
             _ if self.lookup_hops.is_some() => false,
-            None if self.passage.is_homed || self.passage.report.lends || self.passage.report.holds => true,
+            None if self.passage.is_homed
+                || self.passage.report.lends
+                || self.passage.report.holds =>
+            {
+                true
+            }
             None => state.supply > 0 || !state.demand.is_empty() || state.withholds && is_named(),
             Some((sent, _)) => sent.demand.is_empty() && !state.demand.is_empty(),
         }
     }
 
     fn is_news(&self, env: &mut Env<'_>, state: &QueueState) -> bool {
-        let Some((sent, sent_ms)) = &self.exchange.sent else { return true };
+        let Some((sent, sent_ms)) = &self.exchange.sent else {
+            return true;
+        };
         let essence = |of: &QueueState| (of.supply > 0, of.evacuates, of.withholds, of.refusal);
         essence(sent) != essence(state)
             || sent.demand != state.demand
@@ -250,14 +329,26 @@ impl Pairing {
     }
 
     fn send(&mut self, env: &mut Env<'_>, name: &QueueName, state: QueueState) {
-        let Exchange { question, peer_question: answer, .. } = self.exchange;
-        (self.exchange.sent, self.exchange.owes_answer) = (Some((state.clone(), env.now_ms())), false);
+        let Exchange {
+            question,
+            peer_question: answer,
+            ..
+        } = self.exchange;
+        (self.exchange.sent, self.exchange.owes_answer) =
+            (Some((state.clone(), env.now_ms())), false);
         let kind = match env.id.kind() {
             _ if self.lookup_hops.is_some() => replies::ADVERT_KIND,
             QueueKind::Subscription => SUBSCRIPTION_ADVERT,
             _ => 0,
         };
-        let advert = Advert { kind, name: name.clone(), queue: env.id, question, answer, state };
+        let advert = Advert {
+            kind,
+            name: name.clone(),
+            queue: env.id,
+            question,
+            answer,
+            state,
+        };
         let frame = match self.audience {
             Some(audience) => Frame::Topic(TopicFrame::Advert { audience, advert }),
             None => Frame::Advert(advert),
@@ -269,9 +360,19 @@ impl Pairing {
     pub(super) fn dissolve(mut self, env: &mut Env<'_>, name: &QueueName) {
         if let Some(plain) = &mut self.plain {
             plain.dissolve(env, &self.session, name);
-        } else if self.exchange.sent.is_some() || self.exchange.question > 0 || self.exchange.owes_answer {
+        } else if self.exchange.sent.is_some()
+            || self.exchange.question > 0
+            || self.exchange.owes_answer
+        {
             self.exchange.question = 0;
-            self.send(env, name, QueueState { refusal: Some(LaneRefusal::Gone), ..QueueState::default() });
+            self.send(
+                env,
+                name,
+                QueueState {
+                    refusal: Some(LaneRefusal::Gone),
+                    ..QueueState::default()
+                },
+            );
         }
     }
 }

@@ -82,15 +82,26 @@ impl Intake {
 
 impl Cargo {
     #[inline]
-    pub(super) fn includes(&self, own: BrokerId, sequence: Sequence, origin: Option<&Origin>) -> bool {
+    pub(super) fn includes(
+        &self,
+        own: BrokerId,
+        sequence: Sequence,
+        origin: Option<&Origin>,
+    ) -> bool {
         let lender = || Origin::lender(&origin?.route);
         self.below.is_none_or(|below| sequence < below)
             && match self.scope {
                 Scope::All => true,
-                Scope::PublishedAt(node) => origin.is_some_and(|origin| origin.route.starts_with(&node.0)),
-                Scope::NotBorrowed(former) => lender().is_none_or(|node| node == own || Some(node) == former),
+                Scope::PublishedAt(node) => {
+                    origin.is_some_and(|origin| origin.route.starts_with(&node.0))
+                }
+                Scope::NotBorrowed(former) => {
+                    lender().is_none_or(|node| node == own || Some(node) == former)
+                }
                 Scope::LentBy(node) => lender() == Some(node),
-                Scope::Inherited(former) => lender().is_some_and(|node| node == former || node == own),
+                Scope::Inherited(former) => {
+                    lender().is_some_and(|node| node == former || node == own)
+                }
                 Scope::NotLentBy(node) => lender() != Some(node),
             }
     }
@@ -100,7 +111,8 @@ impl Cargo {
     }
 
     pub(super) fn lends(&self, head: &Head) -> bool {
-        self.lending == Lending::Everything || self.lending == Lending::Groups && head.flags.has(HeadFlags::GROUPED)
+        self.lending == Lending::Everything
+            || self.lending == Lending::Groups && head.flags.has(HeadFlags::GROUPED)
     }
 }
 
@@ -113,7 +125,10 @@ pub(super) struct Reports {
 
 impl Pairing {
     pub(super) fn heard(&self) -> Option<CustodyReport> {
-        self.reports.heard.filter(|(queue, _)| *queue == self.remote_id && self.remote_exists).map(|(_, report)| report)
+        self.reports
+            .heard
+            .filter(|(queue, _)| *queue == self.remote_id && self.remote_exists)
+            .map(|(_, report)| report)
     }
 
     pub(super) fn says(&self, what: fn(CustodyReport) -> bool) -> bool {
@@ -123,8 +138,18 @@ impl Pairing {
     /// It must precede the visit's confirms: a lender takes the latest report to cover all that is confirmed.
     pub(super) fn send_report(&mut self, env: &mut Env<'_>) {
         let (target, report) = (self.remote_id, self.passage.report);
-        if self.is_node() && self.remote_exists && self.reports.told.replace((target, report)) != self.reports.told {
-            env.shared.outlets.send(Some(self.session.id), &Frame::Custody { source: env.id, target, report });
+        if self.is_node()
+            && self.remote_exists
+            && self.reports.told.replace((target, report)) != self.reports.told
+        {
+            env.shared.outlets.send(
+                Some(self.session.id),
+                &Frame::Custody {
+                    source: env.id,
+                    target,
+                    report,
+                },
+            );
         }
     }
 }

@@ -25,17 +25,35 @@ pub(super) struct PlainLink {
 
 impl PlainLinks {
     fn link(&mut self, role: LinkRole) -> &mut PlainLink {
-        if role == LinkRole::Consumer { &mut self.push } else { &mut self.pull }
+        if role == LinkRole::Consumer {
+            &mut self.push
+        } else {
+            &mut self.pull
+        }
     }
 
-    fn set_windows(&mut self, env: &mut Env<'_>, session: &Session, name: &QueueName, push: u32, pull: u32) {
+    fn set_windows(
+        &mut self,
+        env: &mut Env<'_>,
+        session: &Session,
+        name: &QueueName,
+        push: u32,
+        pull: u32,
+    ) {
         for (role, window) in [(LinkRole::Consumer, push), (LinkRole::Producer, pull)] {
             let link = self.link(role);
             if std::mem::replace(&mut link.window, window) != window {
                 link.status.get_or_insert_default();
                 link.meter.label = Some(session.label.clone());
-                let event = PeerEvent::Window { queue: env.id, name: name.clone(), role, window };
-                env.cx.outbox.send(session.id.shard, session.id.event(event));
+                let event = PeerEvent::Window {
+                    queue: env.id,
+                    name: name.clone(),
+                    role,
+                    window,
+                };
+                env.cx
+                    .outbox
+                    .send(session.id.shard, session.id.event(event));
             }
         }
     }
@@ -52,31 +70,67 @@ impl Station {
     /// is pulled for local consumers, and pushed only while there are none.
     pub(super) fn steer_plain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
         let (pairing, demand) = (&self.pairings[at], self.activity.demand);
-        let (session, Some(stats)) = (pairing.session.clone(), env.queue().map(|queue| queue.stats())) else { return };
+        let (session, Some(stats)) = (
+            pairing.session.clone(),
+            env.queue().map(|queue| queue.stats()),
+        ) else {
+            return;
+        };
         let (terms, has_consumers) = (&session.terms, demand.consumers > demand.bridges);
-        let to_same_peer = self.pairings.iter().map(|p| &p.session).filter(|s| s.plain && s.address == session.address);
-        let is_duplex = to_same_peer.clone().any(|s| s.terms.sends) && to_same_peer.clone().any(|s| s.terms.receives);
+        let to_same_peer = self
+            .pairings
+            .iter()
+            .map(|p| &p.session)
+            .filter(|s| s.plain && s.address == session.address);
+        let is_duplex = to_same_peer.clone().any(|s| s.terms.sends)
+            && to_same_peer.clone().any(|s| s.terms.receives);
         let pull = if pairing.refusal(env).is_some() || is_duplex && !has_consumers {
             0
         } else if is_duplex || terms.on_demand {
             let supplied = stats.ready.saturating_sub(demand.unwanted) + stats.staged;
-            self.want(env, pairing).saturating_sub(supplied).min(terms.window.into()) as u32
+            self.want(env, pairing)
+                .saturating_sub(supplied)
+                .min(terms.window.into()) as u32
         } else {
             terms.window
         };
-        let Some(links) = &mut self.pairings[at].plain else { return };
+        let Some(links) = &mut self.pairings[at].plain else {
+            return;
+        };
         let yields = has_consumers && (is_duplex || terms.on_demand && terms.prefer_local);
-        let has_supply = stats.ready > 0 || links.push.window > 0 || env.cx.network.cluster.is_some();
-        let pushes = terms.sends && has_supply && !yields && !env.shared.outlets.is_ending(session.id);
+        let has_supply =
+            stats.ready > 0 || links.push.window > 0 || env.cx.network.cluster.is_some();
+        let pushes =
+            terms.sends && has_supply && !yields && !env.shared.outlets.is_ending(session.id);
         // The credit of a pushing link is no reason to pull.
         let pull = if links.push.window > 0 { 0 } else { pull };
-        links.set_windows(env, &session, name, if pushes { terms.window } else { 0 }, pull);
+        links.set_windows(
+            env,
+            &session,
+            name,
+            if pushes { terms.window } else { 0 },
+            pull,
+        );
     }
 
-    pub(super) fn on_plain_status(&mut self, env: &Env<'_>, session: SessionRef, role: LinkRole, status: PlainStatus) {
-        let Some(links) = self.pairing(session).and_then(|pairing| pairing.plain.as_mut()) else { return };
+    pub(super) fn on_plain_status(
+        &mut self,
+        env: &Env<'_>,
+        session: SessionRef,
+        role: LinkRole,
+        status: PlainStatus,
+    ) {
+        let Some(links) = self
+            .pairing(session)
+            .and_then(|pairing| pairing.plain.as_mut())
+        else {
+            return;
+        };
         let link = links.link(role);
-        link.meter.totals.add(&Traffic { moving: 0, ..status.traffic });
+        link.meter.totals.add(&Traffic {
+            moving: 0,
+            ..status.traffic
+        });
         if status.traffic.confirmed_total + status.traffic.received_total > 0 {
             link.meter.progress_ms = Some(env.now_ms());
         }
@@ -89,7 +143,11 @@ pub(super) fn create_pulled_queues(cx: &mut Context, topology: &mut Topology, se
     if !(session.plain && session.terms.receives && session.id.shard == cx.shard()) {
         return;
     }
-    let names = session.terms.include.names().filter_map(|text| QueueName::new(text).ok());
+    let names = session
+        .terms
+        .include
+        .names()
+        .filter_map(|text| QueueName::new(text).ok());
     for name in names.filter(|name| session.terms.covers(name)) {
         if topology.directory().by_name(name.as_str()).is_none() {
             topology.require(cx, name, Waiter::Nobody);

@@ -54,7 +54,11 @@ struct Progress {
 
 impl<T> Default for Waiters<T> {
     fn default() -> Self {
-        Waiters { queue: VecDeque::new(), last_number: 0, sessions: SortedMap::default() }
+        Waiters {
+            queue: VecDeque::new(),
+            last_number: 0,
+            sessions: SortedMap::default(),
+        }
     }
 }
 
@@ -62,19 +66,38 @@ impl<T> Waiters<T> {
     fn push(&mut self, cx: &Context, except: Option<SessionRef>, reply: T) {
         self.last_number += 1;
         let deadline_ms = cx.now.mono_ms() + TIMEOUT_MS;
-        self.queue.push_back(Waiter { number: self.last_number, deadline_ms, except, reply });
+        self.queue.push_back(Waiter {
+            number: self.last_number,
+            deadline_ms,
+            except,
+            reply,
+        });
     }
 
     fn awaits(&self, waiter: &Waiter<T>, node: &Session) -> bool {
-        let answered = self.sessions.get(&node.id).map_or(0, |progress| progress.answered);
+        let answered = self
+            .sessions
+            .get(&node.id)
+            .map_or(0, |progress| progress.answered);
         node.reports_standing && waiter.except != Some(node.id) && answered < waiter.number
     }
 
     /// Sends `Sync` to each node whose answer is needed, unless an earlier one is unanswered.
     fn ask(&mut self, outlets: &mut Outlets, relay: bool) {
         // Two waiters in a row never leave out the same session.
-        let is_needed = |node: &Session| self.queue.iter().rev().take(2).any(|waiter| self.awaits(waiter, node));
-        for id in outlets.sessions().filter(|node| is_needed(node)).map(|node| node.id).collect::<Vec<_>>() {
+        let is_needed = |node: &Session| {
+            self.queue
+                .iter()
+                .rev()
+                .take(2)
+                .any(|waiter| self.awaits(waiter, node))
+        };
+        for id in outlets
+            .sessions()
+            .filter(|node| is_needed(node))
+            .map(|node| node.id)
+            .collect::<Vec<_>>()
+        {
             let progress = self.sessions.entry(id).or_default();
             if progress.asked.is_none() {
                 progress.asked = Some(self.last_number);
@@ -90,9 +113,17 @@ impl<T> Waiters<T> {
     }
 
     /// Takes the first waiter if its wait is over, with a node that has failed to answer in time.
-    fn pop<'a>(&mut self, cx: &Context, outlets: &'a Outlets, is_held: bool) -> Option<(T, Option<&'a Session>)> {
+    fn pop<'a>(
+        &mut self,
+        cx: &Context,
+        outlets: &'a Outlets,
+        is_held: bool,
+    ) -> Option<(T, Option<&'a Session>)> {
         let first = self.queue.front()?;
-        let late = outlets.sessions().find(|node| self.awaits(first, node)).map(|node| &**node);
+        let late = outlets
+            .sessions()
+            .find(|node| self.awaits(first, node))
+            .map(|node| &**node);
         if (is_held || late.is_some()) && cx.now.mono_ms() < first.deadline_ms {
             return None;
         }
@@ -110,7 +141,11 @@ impl Propagation {
     }
 
     pub(super) fn next_due_ms(&self) -> Option<u64> {
-        self.own.deadline_ms().into_iter().chain(self.relayed.deadline_ms()).min()
+        self.own
+            .deadline_ms()
+            .into_iter()
+            .chain(self.relayed.deadline_ms())
+            .min()
     }
 
     pub(super) fn end_sessions(&mut self, is_up: impl Fn(SessionRef) -> bool) {
@@ -120,7 +155,12 @@ impl Propagation {
         self.received.retain(|(session, _)| is_up(*session));
     }
 
-    pub(super) fn hold(&mut self, cx: &mut Context, queues: &QueueSet, acknowledgement: Box<Acknowledgement>) {
+    pub(super) fn hold(
+        &mut self,
+        cx: &mut Context,
+        queues: &QueueSet,
+        acknowledgement: Box<Acknowledgement>,
+    ) {
         if queues.topics().is_propagated(acknowledgement.queue) {
             cx.when_durable(acknowledgement.due);
         } else if acknowledgement.link.is_none() {
@@ -133,7 +173,11 @@ impl Propagation {
 
     /// Stops waiting for a link that has closed. Its consumer leaves the queue only when the link's shard is answered.
     pub(super) fn cancel(&mut self, cx: &mut Context, link: LinkRef) {
-        let at = self.own.queue.iter().position(|waiter| waiter.reply.link == Some(link));
+        let at = self
+            .own
+            .queue
+            .iter()
+            .position(|waiter| waiter.reply.link == Some(link));
         if let Some(waiter) = at.and_then(|at| self.own.queue.remove(at)) {
             cx.when_durable(waiter.reply.due);
         }
@@ -142,12 +186,17 @@ impl Propagation {
     /// Continues by mail, behind the creation of the queues of virtual topics that earlier frames have asked for.
     pub(super) fn on_sync(&mut self, cx: &mut Context, from: SessionRef, relay: bool) {
         if self.received.insert((from, relay)) {
-            cx.outbox.post(Body::Lanes(LanesMail::SyncReceived { from, relay }));
+            cx.outbox
+                .post(Body::Lanes(LanesMail::SyncReceived { from, relay }));
         }
     }
 
     pub(super) fn on_synced(&mut self, from: SessionRef, relay: bool) {
-        if relay { self.own.on_answer(from) } else { self.relayed.on_answer(from) }
+        if relay {
+            self.own.on_answer(from)
+        } else {
+            self.relayed.on_answer(from)
+        }
     }
 
     fn answer(&mut self, outlets: &mut Outlets, to: SessionRef, relay: bool) {
@@ -157,7 +206,13 @@ impl Propagation {
 
     /// Releases what needs no further answer. Asks for the missing answers if the nodes have the current lists.
     #[inline]
-    pub(super) fn update(&mut self, cx: &mut Context, queues: &mut QueueSet, outlets: &mut Outlets, may_ask: bool) {
+    pub(super) fn update(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        outlets: &mut Outlets,
+        may_ask: bool,
+    ) {
         if self.own.queue.is_empty() && self.relayed.queue.is_empty() {
             return;
         }

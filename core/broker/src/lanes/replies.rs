@@ -35,45 +35,74 @@ pub(super) struct ReplyPath {
 
 impl ReplyPath {
     pub(super) fn new(name: &QueueName) -> Option<Box<ReplyPath>> {
-        Temporary::parse(name.as_str())
-            .map(|parts| Box::new(ReplyPath { home: parts.home, hops: MAX_HOPS, lost_ms: None }))
+        Temporary::parse(name.as_str()).map(|parts| {
+            Box::new(ReplyPath {
+                home: parts.home,
+                hops: MAX_HOPS,
+                lost_ms: None,
+            })
+        })
     }
 }
 
 /// Returns the session as a temporary name sees it. Replies travel against the direction of their requests, and
 /// under names that no operator can list, so of a bridge's terms only the exclusions apply.
-pub(super) fn reply_session(cx: &Context, session: &Session, name: &QueueName) -> Option<Arc<Session>> {
+pub(super) fn reply_session(
+    cx: &Context,
+    session: &Session,
+    name: &QueueName,
+) -> Option<Arc<Session>> {
     let home = Temporary::parse(name.as_str())?.home;
     if session.plain || session.terms.exclude.matches(name.as_str()) {
         return None;
     }
     let (sends, receives) = (home != cx.storage.broker_id(), home != session.peer());
-    let terms =
-        Terms { sends, receives, on_demand: true, prefer_local: false, max_hops: MAX_HOPS, ..session.bare_terms() };
+    let terms = Terms {
+        sends,
+        receives,
+        on_demand: true,
+        prefer_local: false,
+        max_hops: MAX_HOPS,
+        ..session.bare_terms()
+    };
     Some(session.with_terms(terms))
 }
 
 impl Lanes {
     /// Registry only: handles an advert for a temporary name that the connection's shard did not know.
     pub(super) fn on_lookup(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
-        let Some(from) = self.shared.outlets.session(id).cloned() else { return };
+        let Some(from) = self.shared.outlets.session(id).cloned() else {
+            return;
+        };
         let hops = advert.state.supply.min(MAX_HOPS.into()) as u8;
         if advert.question > 0
             && hops > 1
             && host.topology.temporary(&advert.name).is_none()
             && self.can_pass_on(host.cx, &from, &advert.name)
-            && let Ok(queue) = host.topology.define_temporary(host.cx, advert.name.clone(), from.principal.user())
+            && let Ok(queue) =
+                host.topology
+                    .define_temporary(host.cx, advert.name.clone(), from.principal.user())
         {
             let proxy = queue.id;
             host.queues.create(host.cx, host.topology, queue);
-            self.at(host, proxy, |station, _| station.reply_path.iter_mut().for_each(|path| path.hops = hops - 1));
+            self.at(host, proxy, |station, _| {
+                station
+                    .reply_path
+                    .iter_mut()
+                    .for_each(|path| path.hops = hops - 1)
+            });
         }
         self.on_resolved(host, id, advert);
     }
 
     fn can_pass_on(&self, cx: &Context, from: &Session, name: &QueueName) -> bool {
-        let upstream = reply_session(cx, from, name).filter(|_| cx.may_use_temporary(&from.principal, name));
-        let mut others = self.shared.outlets.sessions().filter_map(|other| reply_session(cx, other, name));
+        let upstream =
+            reply_session(cx, from, name).filter(|_| cx.may_use_temporary(&from.principal, name));
+        let mut others = self
+            .shared
+            .outlets
+            .sessions()
+            .filter_map(|other| reply_session(cx, other, name));
         upstream.is_some_and(|upstream| others.any(|other| relays(&other, &upstream)))
     }
 }
@@ -82,7 +111,11 @@ impl Station {
     /// The home takes all that fits, with or without consumers.
     pub(super) fn demand_at_home(&self, env: &Env<'_>) -> Option<Demand> {
         let is_home = self.reply_path.as_ref()?.home == env.broker();
-        is_home.then(|| Demand { consumers: 1, credit: u32::MAX.into(), ..Demand::default() })
+        is_home.then(|| Demand {
+            consumers: 1,
+            credit: u32::MAX.into(),
+            ..Demand::default()
+        })
     }
 
     /// Begins the visit of a transient queue: steers the lookups, and ends the proxy and lanes that have no future.
@@ -96,18 +129,26 @@ impl Station {
         // Neither end of these lanes survives its queue, so there is no tomb to reconcile with.
         let is_deleted = env.queue().is_none();
         let has_ended = |lane: LaneId| {
-            let mut to_peer = self.pairings.iter().filter(|pairing| pairing.session.peer() == lane.peer);
-            is_deleted || to_peer.any(|pairing| (pairing.remote_id, !pairing.remote_exists) > (lane.peer_queue, false))
+            let mut to_peer = self
+                .pairings
+                .iter()
+                .filter(|pairing| pairing.session.peer() == lane.peer);
+            is_deleted
+                || to_peer.any(|pairing| {
+                    (pairing.remote_id, !pairing.remote_exists) > (lane.peer_queue, false)
+                })
         };
         for mut lane in self.incoming.extract_if(.., |lane| has_ended(lane.id)) {
             lane.conclude(env, None);
             lane.forget(env);
         }
-        for mut lane in
-            self.outgoing.extract_if(.., |lane| has_ended(lane.id) || lane.released == Some(LaneRefusal::Gone))
-        {
+        for mut lane in self.outgoing.extract_if(.., |lane| {
+            has_ended(lane.id) || lane.released == Some(LaneRefusal::Gone)
+        }) {
             let (epoch, numbers) = (lane.source().used(), lane.source().moving());
-            let left = env.queues.change(env.cx, env.id, |queue, turn, _| queue.left(lane.id, epoch, numbers, turn));
+            let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
+                queue.left(lane.id, epoch, numbers, turn)
+            });
             if let Some(count @ 1..) = left.map(|left| left.count) {
                 env.warn(&format!(
                     "{count} messages may be lost, because the broker that passed them on has restarted"
@@ -122,9 +163,16 @@ impl ReplyPath {
     /// Tells the pairings whether to look the name up. Returns the reason if the proxy must end.
     fn steer(&mut self, env: &mut Env<'_>, pairings: &mut [Pairing]) -> Option<&'static str> {
         let is_home = |pairing: &Pairing| pairing.session.peer() == self.home;
-        let has_way = pairings.iter().any(|pairing| pairing.may_send && pairing.has_demand());
+        let has_way = pairings
+            .iter()
+            .any(|pairing| pairing.may_send && pairing.has_demand());
         // A node announces the end of its destinations, so its replies wait for as long as it is a member.
-        let is_node = env.cx.members.others.get(&self.home).is_some_and(|member| !member.is_legacy);
+        let is_node = env
+            .cx
+            .members
+            .others
+            .get(&self.home)
+            .is_some_and(|member| !member.is_legacy);
         let says_gone = |pairing: &Pairing| match pairing.remote.refusal {
             Some(LaneRefusal::Gone) => is_home(pairing) || !has_way && !is_node,
             Some(LaneRefusal::NotFound) => is_home(pairing),
@@ -135,7 +183,12 @@ impl ReplyPath {
         }
         let is_neighbor = pairings.iter().any(is_home);
         for pairing in pairings {
-            let asks = pairing.may_send && if is_neighbor { is_home(pairing) } else { !has_way };
+            let asks = pairing.may_send
+                && if is_neighbor {
+                    is_home(pairing)
+                } else {
+                    !has_way
+                };
             pairing.lookup_hops = Some(if asks { self.hops } else { 0 });
         }
         self.lost_ms = (!has_way && !is_node).then(|| self.lost_ms.unwrap_or(env.now_ms()));

@@ -21,12 +21,24 @@ const BOUNCE_ALARM_MS: u64 = 60_000;
 /// Lanes per shard that get an alarm of their own.
 const MAX_ALARMS: usize = 10;
 /// Stalls that are part of normal operation.
-const HARMLESS: [&str; 5] = ["no-demand", "paused", "not-forwardable", "closing", "draining"];
+const HARMLESS: [&str; 5] = [
+    "no-demand",
+    "paused",
+    "not-forwardable",
+    "closing",
+    "draining",
+];
 
 pub(super) fn describe_refusal(refusal: LaneRefusal) -> Stall {
     let (code, text) = match refusal {
-        LaneRefusal::Unauthorized => ("unauthorized", "the bridge's user has no permission for this queue"),
-        LaneRefusal::NotFound => ("not-found", "the destination has no such queue and does not create it"),
+        LaneRefusal::Unauthorized => (
+            "unauthorized",
+            "the bridge's user has no permission for this queue",
+        ),
+        LaneRefusal::NotFound => (
+            "not-found",
+            "the destination has no such queue and does not create it",
+        ),
         LaneRefusal::Gone => ("gone", "the destination queue was deleted"),
         LaneRefusal::Draining => ("draining", "the destination is being drained"),
         LaneRefusal::Closing => ("closing", "the connection is closing"),
@@ -39,8 +51,12 @@ pub(super) fn describe_conflict(conflict: Conflict) -> Stall {
         Conflict::SourceOlder => ("source-older", "source"),
         Conflict::TargetOlder => ("target-older", "destination"),
     };
-    let advice = "run `packhorse cluster abandon-peer` to continue, which may deliver messages twice";
-    Stall::new(code, format!("the data directory of the lane's {end} was restored from an older copy; {advice}"))
+    let advice =
+        "run `packhorse cluster abandon-peer` to continue, which may deliver messages twice";
+    Stall::new(
+        code,
+        format!("the data directory of the lane's {end} was restored from an older copy; {advice}"),
+    )
 }
 
 fn describe_shortage(shortage: Shortage) -> Stall {
@@ -53,21 +69,34 @@ fn describe_shortage(shortage: Shortage) -> Stall {
 
 pub(super) fn describe_refused(reason: MessageRefusal) -> Stall {
     let (code, text) = match reason {
-        MessageRefusal::Busy => ("target-full", "the destination has no capacity for the next message"),
-        MessageRefusal::TooLarge => ("not-forwardable", "a message is too large for the destination"),
-        MessageRefusal::Sender => {
-            ("unauthorized", "a message has another user's id; grant the bridge's user `manage` on the queue")
-        }
+        MessageRefusal::Busy => (
+            "target-full",
+            "the destination has no capacity for the next message",
+        ),
+        MessageRefusal::TooLarge => (
+            "not-forwardable",
+            "a message is too large for the destination",
+        ),
+        MessageRefusal::Sender => (
+            "unauthorized",
+            "a message has another user's id; grant the bridge's user `manage` on the queue",
+        ),
     };
     Stall::new(code, text)
 }
 
 fn awaiting_home() -> Stall {
-    Stall::new("no-home", "the queue needs a home, and the node that assigns homes has not answered")
+    Stall::new(
+        "no-home",
+        "the queue needs a home, and the node that assigns homes has not answered",
+    )
 }
 
 fn disconnected() -> (LinkState, Option<Stall>) {
-    (LinkState::Connecting, Some(Stall::new("disconnected", "the peer is not connected")))
+    (
+        LinkState::Connecting,
+        Some(Stall::new("disconnected", "the peer is not connected")),
+    )
 }
 
 /// A lane, or a pairing that should have one.
@@ -81,14 +110,26 @@ struct Row {
 
 impl Row {
     fn label(&self, known: &SortedMap<BrokerId, Arc<Label>>) -> Arc<Label> {
-        self.label.as_ref().or(known.get(&self.peer)).cloned().unwrap_or_else(|| {
-            let node = format!("{:032x}", u128::from_be_bytes(self.peer.0));
-            Arc::new(Label { peer: self.peer, node, bridge: None, is_local: false })
-        })
+        self.label
+            .as_ref()
+            .or(known.get(&self.peer))
+            .cloned()
+            .unwrap_or_else(|| {
+                let node = format!("{:032x}", u128::from_be_bytes(self.peer.0));
+                Arc::new(Label {
+                    peer: self.peer,
+                    node,
+                    bridge: None,
+                    is_local: false,
+                })
+            })
     }
 
     fn traffic(&self) -> Traffic {
-        Traffic { stalled: self.is_stalled().into(), ..self.report.traffic }
+        Traffic {
+            stalled: self.is_stalled().into(),
+            ..self.report.traffic
+        }
     }
 
     fn into_report(self, survey: &Survey, queue: QueueId, name: &str) -> LaneReport {
@@ -104,9 +145,17 @@ impl Row {
     }
 
     fn is_stalled(&self) -> bool {
-        let LaneReport { stall, traffic, state, .. } = &self.report;
+        let LaneReport {
+            stall,
+            traffic,
+            state,
+            ..
+        } = &self.report;
         let has_work = traffic.backlog + traffic.moving > 0 || *state == LinkState::Refused;
-        has_work && stall.as_ref().is_some_and(|stall| !HARMLESS.contains(&stall.code))
+        has_work
+            && stall
+                .as_ref()
+                .is_some_and(|stall| !HARMLESS.contains(&stall.code))
     }
 }
 
@@ -119,11 +168,23 @@ struct Inspection<'a> {
 
 impl Inspection<'_> {
     fn rows(&self) -> Vec<Row> {
-        let Station { outgoing, incoming, pairings, .. } = self.station;
-        let lanes =
-            outgoing.iter().map(|lane| self.outgoing(lane)).chain(incoming.iter().map(|lane| self.incoming(lane)));
+        let Station {
+            outgoing,
+            incoming,
+            pairings,
+            ..
+        } = self.station;
+        let lanes = outgoing
+            .iter()
+            .map(|lane| self.outgoing(lane))
+            .chain(incoming.iter().map(|lane| self.incoming(lane)));
         lanes
-            .chain(pairings.iter().flat_map(|p| [true, false].map(|out| self.without_lane(p, out))).flatten())
+            .chain(
+                pairings
+                    .iter()
+                    .flat_map(|p| [true, false].map(|out| self.without_lane(p, out)))
+                    .flatten(),
+            )
             .collect()
     }
 
@@ -143,58 +204,121 @@ impl Inspection<'_> {
 
     /// Returns the backlog for a peer, and what holds it up before any lane is involved.
     fn supply(&self, pairing: &Pairing) -> (u64, LinkState, Option<Stall>) {
-        let unforwardable =
-            "the ready messages came from this peer, exceed the hop limit, or have a size or user id that it refuses";
-        let is_wanted = pairing.pushes() || pairing.has_demand() && self.station.activity.demand.consumers == 0;
+        let unforwardable = "the ready messages came from this peer, exceed the hop limit, or have a size or user id that it refuses";
+        let is_wanted =
+            pairing.pushes() || pairing.has_demand() && self.station.activity.demand.consumers == 0;
         match pairing.remote.refusal {
-            _ if self.queue.is_some_and(Queue::is_paused) => {
-                (self.ready(), LinkState::Up, Some(Stall::new("paused", "the queue is paused")))
-            }
-            _ if pairing.withholds(self.ready()) => {
-                (self.ready(), LinkState::Refused, Some(describe_refusal(LaneRefusal::Unauthorized)))
-            }
-            Some(refusal) => (pairing.backlog, LinkState::Refused, Some(describe_refusal(refusal))),
+            _ if self.queue.is_some_and(Queue::is_paused) => (
+                self.ready(),
+                LinkState::Up,
+                Some(Stall::new("paused", "the queue is paused")),
+            ),
+            _ if pairing.withholds(self.ready()) => (
+                self.ready(),
+                LinkState::Refused,
+                Some(describe_refusal(LaneRefusal::Unauthorized)),
+            ),
+            Some(refusal) => (
+                pairing.backlog,
+                LinkState::Refused,
+                Some(describe_refusal(refusal)),
+            ),
             None if pairing.says(|it| it.wants_home) && !pairing.passage.is_homed => {
                 (pairing.backlog, LinkState::Up, Some(awaiting_home()))
             }
-            None if is_wanted && pairing.backlog == 0 && self.ready() > 0 => {
-                (0, LinkState::Up, Some(Stall::new("not-forwardable", unforwardable)))
-            }
+            None if is_wanted && pairing.backlog == 0 && self.ready() > 0 => (
+                0,
+                LinkState::Up,
+                Some(Stall::new("not-forwardable", unforwardable)),
+            ),
             None => {
-                let lacks_demand = pairing.backlog > 0 && !pairing.pushes() && !pairing.has_demand();
-                (pairing.backlog, LinkState::Up, lacks_demand.then(|| describe_shortage(Shortage::NoDemand)))
+                let lacks_demand =
+                    pairing.backlog > 0 && !pairing.pushes() && !pairing.has_demand();
+                (
+                    pairing.backlog,
+                    LinkState::Up,
+                    lacks_demand.then(|| describe_shortage(Shortage::NoDemand)),
+                )
             }
         }
     }
 
     fn outgoing(&self, lane: &Outgoing) -> Row {
-        let pairing =
-            self.station.pairings.iter().find(|p| Some(p.session.id) == lane.session && p.session.terms.sends);
-        let (backlog, state, stall) = pairing.map_or((0, LinkState::Disabled, None), |pairing| self.supply(pairing));
+        let pairing = self
+            .station
+            .pairings
+            .iter()
+            .find(|p| Some(p.session.id) == lane.session && p.session.terms.sends);
+        let (backlog, state, stall) = pairing.map_or((0, LinkState::Disabled, None), |pairing| {
+            self.supply(pairing)
+        });
         let (phase, waited_ms) = (lane.source().phase(), self.now_ms - lane.waiting_since_ms);
         let is_overdue = (lane.moving() > 0 || phase == Phase::Proposed) && waited_ms >= STALL_MS;
-        let overdue = || Stall::new("no-progress", format!("the peer has not answered for {} s", waited_ms / 1000));
-        let shortage =
-            lane.shortage().map(describe_shortage).or(lane.refused.map(describe_refused)).filter(|_| backlog > 0);
+        let overdue = || {
+            Stall::new(
+                "no-progress",
+                format!("the peer has not answered for {} s", waited_ms / 1000),
+            )
+        };
+        let shortage = lane
+            .shortage()
+            .map(describe_shortage)
+            .or(lane.refused.map(describe_refused))
+            .filter(|_| backlog > 0);
         let (state, stall) = match (phase, lane.released) {
-            (Phase::Conflict(conflict), _) => (LinkState::Refused, Some(describe_conflict(conflict))),
+            (Phase::Conflict(conflict), _) => {
+                (LinkState::Refused, Some(describe_conflict(conflict)))
+            }
             _ if lane.session.is_none() => disconnected(),
             (_, Some(refusal)) => (LinkState::Refused, Some(describe_refusal(refusal))),
             (Phase::Proposed, _) => (LinkState::Handshaking, is_overdue.then(overdue)),
             _ => (state, is_overdue.then(overdue).or(stall).or(shortage)),
         };
-        let backlog = if lane.session.is_none() && lane.is_open() { self.ready() } else { backlog };
-        let traffic = self.traffic(&lane.meter, backlog, self.queue.map_or(0, |queue| queue.moving_on(lane.id)));
+        let backlog = if lane.session.is_none() && lane.is_open() {
+            self.ready()
+        } else {
+            backlog
+        };
+        let traffic = self.traffic(
+            &lane.meter,
+            backlog,
+            self.queue.map_or(0, |queue| queue.moving_on(lane.id)),
+        );
         let (epoch, credit) = (lane.source().epoch(), lane.credit());
-        let report = LaneReport { outgoing: true, state, stall, epoch, credit, traffic, ..LaneReport::default() };
-        Row { peer: lane.id.peer, peer_queue: lane.id.peer_queue, label: lane.meter.label.clone(), report }
+        let report = LaneReport {
+            outgoing: true,
+            state,
+            stall,
+            epoch,
+            credit,
+            traffic,
+            ..LaneReport::default()
+        };
+        Row {
+            peer: lane.id.peer,
+            peer_queue: lane.id.peer_queue,
+            label: lane.meter.label.clone(),
+            report,
+        }
     }
 
     fn incoming(&self, lane: &Incoming) -> Row {
         let (peer, peer_queue) = (lane.id.peer, lane.id.peer_queue);
-        let pairings = self.station.pairings.iter().filter(|p| (p.session.peer(), p.remote_id) == (peer, peer_queue));
-        let backlog = pairings.clone().map(|pairing| pairing.remote.supply).max().unwrap_or(0).min(u32::MAX.into());
-        let withheld = pairings.clone().any(|pairing| pairing.remote.withholds).then_some(LaneRefusal::Unauthorized);
+        let pairings = self
+            .station
+            .pairings
+            .iter()
+            .filter(|p| (p.session.peer(), p.remote_id) == (peer, peer_queue));
+        let backlog = pairings
+            .clone()
+            .map(|pairing| pairing.remote.supply)
+            .max()
+            .unwrap_or(0)
+            .min(u32::MAX.into());
+        let withheld = pairings
+            .clone()
+            .any(|pairing| pairing.remote.withholds)
+            .then_some(LaneRefusal::Unauthorized);
         let (state, stall) = match (lane.conflict, lane.refusal.or(withheld)) {
             (Some(conflict), _) => (LinkState::Refused, Some(describe_conflict(conflict))),
             _ if self.lanes.shared.outlets.newest_to(peer).is_none() => disconnected(),
@@ -202,41 +326,89 @@ impl Inspection<'_> {
             _ if self.queue.and_then(|queue| Gate::of(queue)) == Some(&Gate::closed()) => {
                 (LinkState::Up, Some(awaiting_home()))
             }
-            _ => (LinkState::Up, lane.credit.shortage.filter(|_| backlog > 0).map(describe_shortage)),
+            _ => (
+                LinkState::Up,
+                lane.credit
+                    .shortage
+                    .filter(|_| backlog > 0)
+                    .map(describe_shortage),
+            ),
         };
-        let (epoch, credit, traffic) = (lane.target.epoch(), lane.outstanding(), self.traffic(&lane.meter, backlog, 0));
-        let report = LaneReport { state, stall, epoch, credit, traffic, ..LaneReport::default() };
-        Row { peer, peer_queue, label: lane.meter.label.clone(), report }
+        let (epoch, credit, traffic) = (
+            lane.target.epoch(),
+            lane.outstanding(),
+            self.traffic(&lane.meter, backlog, 0),
+        );
+        let report = LaneReport {
+            state,
+            stall,
+            epoch,
+            credit,
+            traffic,
+            ..LaneReport::default()
+        };
+        Row {
+            peer,
+            peer_queue,
+            label: lane.meter.label.clone(),
+            report,
+        }
     }
 
     fn without_lane(&self, pairing: &Pairing, outgoing: bool) -> Option<Row> {
         let (peer, idle) = (pairing.session.peer(), Meter::default());
-        let mut report = LaneReport { outgoing, traffic: self.traffic(&idle, 0, 0), ..LaneReport::default() };
+        let mut report = LaneReport {
+            outgoing,
+            traffic: self.traffic(&idle, 0, 0),
+            ..LaneReport::default()
+        };
         if let Some(links) = &pairing.plain {
-            let (link, backlog) = if outgoing { (&links.push, self.ready()) } else { (&links.pull, 0) };
+            let (link, backlog) = if outgoing {
+                (&links.push, self.ready())
+            } else {
+                (&links.pull, 0)
+            };
             let status = link.status.clone()?;
             let is_full = match outgoing {
                 true => backlog > 0 && status.credit == 0,
                 false => self.queue.is_some_and(|queue| queue.full().is_some()),
             };
-            let shortage = (is_full && status.state == LinkState::Up).then(|| describe_shortage(Shortage::Full));
-            (report.state, report.stall, report.credit) = (status.state, status.stall.or(shortage), status.credit);
+            let shortage = (is_full && status.state == LinkState::Up)
+                .then(|| describe_shortage(Shortage::Full));
+            (report.state, report.stall, report.credit) =
+                (status.state, status.stall.or(shortage), status.credit);
             report.traffic = self.traffic(&link.meter, backlog, status.traffic.moving);
         } else if outgoing {
-            let is_expected = pairing.session.terms.sends && (!pairing.session.is_cluster() || pairing.evacuates);
+            let is_expected =
+                pairing.session.terms.sends && (!pairing.session.is_cluster() || pairing.evacuates);
             if !is_expected || self.ready() == 0 || self.station.lane_of(pairing).is_some() {
                 return None;
             }
             (report.traffic.backlog, report.state, report.stall) = self.supply(pairing);
             if !pairing.pushes() && !pairing.remote_exists && pairing.may_send {
-                (report.state, report.stall) = (LinkState::Up, Some(describe_shortage(Shortage::NoDemand)));
+                (report.state, report.stall) =
+                    (LinkState::Up, Some(describe_shortage(Shortage::NoDemand)));
             }
-        } else if pairing.remote.withholds && self.station.incoming.iter().all(|lane| lane.id.peer != peer) {
-            (report.state, report.stall) = (LinkState::Refused, Some(describe_refusal(LaneRefusal::Unauthorized)));
+        } else if pairing.remote.withholds
+            && self
+                .station
+                .incoming
+                .iter()
+                .all(|lane| lane.id.peer != peer)
+        {
+            (report.state, report.stall) = (
+                LinkState::Refused,
+                Some(describe_refusal(LaneRefusal::Unauthorized)),
+            );
         } else {
             return None;
         }
-        Some(Row { peer, peer_queue: pairing.remote_id, label: Some(pairing.session.label.clone()), report })
+        Some(Row {
+            peer,
+            peer_queue: pairing.remote_id,
+            label: Some(pairing.session.label.clone()),
+            report,
+        })
     }
 }
 
@@ -248,17 +420,33 @@ impl Lanes {
         queues: &'a QueueSet,
         first: QueueId,
     ) -> impl Iterator<Item = (QueueId, &'a str, Row)> {
-        self.stations.range(first..).flat_map(move |(&id, station)| {
-            let name = station.name.as_ref().map_or("", |name| name.as_str());
-            let inspection = Inspection { lanes: self, station, queue: queues.get(id), now_ms: cx.now.mono_ms() };
-            inspection.rows().into_iter().map(move |row| (id, name, row))
-        })
+        self.stations
+            .range(first..)
+            .flat_map(move |(&id, station)| {
+                let name = station.name.as_ref().map_or("", |name| name.as_str());
+                let inspection = Inspection {
+                    lanes: self,
+                    station,
+                    queue: queues.get(id),
+                    now_ms: cx.now.mono_ms(),
+                };
+                inspection
+                    .rows()
+                    .into_iter()
+                    .map(move |row| (id, name, row))
+            })
     }
 
     /// Merges this shard's lanes into a page, which keeps one lane too many to show that more follow.
     fn list(&self, cx: &Context, queues: &QueueSet, filter: &LaneFilter, survey: &mut Survey) {
-        let length = filter.limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
-        let first = filter.id.as_ref().or(filter.after.as_ref()).map_or(QueueId(0), |id| position(id).0);
+        let length = filter
+            .limit
+            .map_or(usize::MAX, |limit| limit.saturating_add(1));
+        let first = filter
+            .id
+            .as_ref()
+            .or(filter.after.as_ref())
+            .map_or(QueueId(0), |id| position(id).0);
         let mut page: Vec<LaneReport> = Vec::new();
         for (queue, name, row) in self.rows(cx, queues, first) {
             if page.len() >= length && position(&page[length - 1].id).0 < queue {
@@ -271,12 +459,18 @@ impl Lanes {
                 (&filter.bridge, lane.bridge.as_ref()),
             ];
             let is_later = filter.after.as_deref().map(position) < Some(position(&lane.id));
-            if is_later && wanted.iter().all(|(only, value)| only.is_none() || only.as_ref() == *value) {
+            if is_later
+                && wanted
+                    .iter()
+                    .all(|(only, value)| only.is_none() || only.as_ref() == *value)
+            {
                 page.push(lane);
             }
         }
         survey.lanes.append(&mut page);
-        sort_by(&mut survey.lanes, |a, b| position(&a.id).cmp(&position(&b.id)));
+        sort_by(&mut survey.lanes, |a, b| {
+            position(&a.id).cmp(&position(&b.id))
+        });
         survey.lanes.truncate(length);
     }
 
@@ -288,16 +482,32 @@ impl Lanes {
         for queue in queues.iter() {
             let stats = queue.stats();
             survey.messages += stats.depth + stats.staged;
-            let may_leave = stats.ready > 0 && matches!(queue.id().kind(), QueueKind::Queue | QueueKind::Forwarder);
-            let covering = survey.backlogs.iter_mut().filter(|(terms, _)| may_leave && terms.covers(queue.name()));
+            let may_leave = stats.ready > 0
+                && matches!(queue.id().kind(), QueueKind::Queue | QueueKind::Forwarder);
+            let covering = survey
+                .backlogs
+                .iter_mut()
+                .filter(|(terms, _)| may_leave && terms.covers(queue.name()));
             covering.for_each(|(_, backlog)| *backlog += stats.ready);
         }
         for station in self.stations.values() {
-            let is_home = station.custody.as_ref().is_some_and(|custody| custody.is_home());
-            survey.open_lanes += u64::from(is_home && self.shared.draining && !cx.members.others.is_empty());
-            let outgoing = station.outgoing.iter().filter(|lane| lane.is_open() && lane.session.is_some()).count();
+            let is_home = station
+                .custody
+                .as_ref()
+                .is_some_and(|custody| custody.is_home());
             survey.open_lanes +=
-                (outgoing + station.incoming.iter().filter(|lane| lane.target.is_open()).count()) as u64;
+                u64::from(is_home && self.shared.draining && !cx.members.others.is_empty());
+            let outgoing = station
+                .outgoing
+                .iter()
+                .filter(|lane| lane.is_open() && lane.session.is_some())
+                .count();
+            survey.open_lanes += (outgoing
+                + station
+                    .incoming
+                    .iter()
+                    .filter(|lane| lane.target.is_open())
+                    .count()) as u64;
         }
         for (label, totals) in self.shared.retired.iter() {
             survey.sums.entry(label.clone()).or_default().0.add(totals);
@@ -309,8 +519,16 @@ impl Lanes {
                 row.report.traffic.backlog = 0;
             }
             traffic.add(&row.traffic());
-            if let Some(stall) = row.report.stall.as_ref().filter(|_| first.is_none() && row.is_stalled()) {
-                *first = Some(Stall::new(stall.code, format!("queue \"{name}\": {}", stall.text)));
+            if let Some(stall) = row
+                .report
+                .stall
+                .as_ref()
+                .filter(|_| first.is_none() && row.is_stalled())
+            {
+                *first = Some(Stall::new(
+                    stall.code,
+                    format!("queue \"{name}\": {}", stall.text),
+                ));
             }
         }
     }
@@ -318,29 +536,63 @@ impl Lanes {
     pub(crate) fn alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         let (mut alarms, mut in_doubt, mut stalled) = (self.stranded_alarms(cx, queues), 0, 0);
         for (_, name, row) in self.rows(cx, queues, QueueId(0)) {
-            let LaneReport { stall: Some(stall), traffic, state, .. } = &row.report else { continue };
-            let has_lasted = *state == LinkState::Refused || traffic.last_progress_ms.is_none_or(|ms| ms >= STALL_MS);
+            let LaneReport {
+                stall: Some(stall),
+                traffic,
+                state,
+                ..
+            } = &row.report
+            else {
+                continue;
+            };
+            let has_lasted = *state == LinkState::Refused
+                || traffic.last_progress_ms.is_none_or(|ms| ms >= STALL_MS);
             if *state == LinkState::Connecting {
                 in_doubt += traffic.moving;
             } else if row.is_stalled() && has_lasted {
                 stalled += 1;
                 let peer = row.label.as_ref().map_or("", |label| &label.node);
-                let text = || format!("the lane of queue \"{name}\" with broker \"{peer}\" is stalled: {}", stall.text);
-                alarms.extend((stalled <= MAX_ALARMS).then(|| Alarm { code: "lane-stalled", text: text() }));
+                let text = || {
+                    format!(
+                        "the lane of queue \"{name}\" with broker \"{peer}\" is stalled: {}",
+                        stall.text
+                    )
+                };
+                alarms.extend((stalled <= MAX_ALARMS).then(|| Alarm {
+                    code: "lane-stalled",
+                    text: text(),
+                }));
             }
         }
         if stalled > MAX_ALARMS {
-            let text = format!("{} more lanes are stalled; see `packhorse lane list`", stalled - MAX_ALARMS);
-            alarms.push(Alarm { code: "lane-stalled", text });
+            let text = format!(
+                "{} more lanes are stalled; see `packhorse lane list`",
+                stalled - MAX_ALARMS
+            );
+            alarms.push(Alarm {
+                code: "lane-stalled",
+                text,
+            });
         }
         if in_doubt > 0 {
             let advice = "reconnect it, or run `packhorse cluster abandon-peer` if it is lost";
-            let text = format!("{in_doubt} messages are held because a disconnected peer may have them; {advice}");
-            alarms.push(Alarm { code: "messages-in-doubt", text });
+            let text = format!(
+                "{in_doubt} messages are held because a disconnected peer may have them; {advice}"
+            );
+            alarms.push(Alarm {
+                code: "messages-in-doubt",
+                text,
+            });
         }
         alarms.extend(self.custody_alarms(cx, queues));
-        let bounces = |lane: &Outgoing| lane.bounced_ms.is_some_and(|at| cx.now.mono_ms() < at + BOUNCE_ALARM_MS);
-        let bouncing = self.stations.values().filter(|station| station.outgoing.iter().any(bounces));
+        let bounces = |lane: &Outgoing| {
+            lane.bounced_ms
+                .is_some_and(|at| cx.now.mono_ms() < at + BOUNCE_ALARM_MS)
+        };
+        let bouncing = self
+            .stations
+            .values()
+            .filter(|station| station.outgoing.iter().any(bounces));
         alarms.extend(bouncing.filter_map(|station| station.name.as_ref()).take(MAX_ALARMS).map(|name| Alarm {
             code: "messages-bouncing",
             text: format!("messages of queue \"{name}\" keep moving between brokers; check for consumers that fail"),
@@ -351,7 +603,10 @@ impl Lanes {
 
 fn lane_id(queue: QueueId, outgoing: bool, peer: BrokerId, peer_queue: QueueId) -> String {
     let (direction, tag) = (if outgoing { "out" } else { "in" }, Tag::from(peer).value);
-    format!("{queue}-{direction}-{:08x}-{peer_queue}", (tag ^ (tag >> 32)) as u32)
+    format!(
+        "{queue}-{direction}-{:08x}-{peer_queue}",
+        (tag ^ (tag >> 32)) as u32
+    )
 }
 
 /// Returns the id under which operators know an outgoing lane.
@@ -361,5 +616,13 @@ pub(crate) fn outgoing_lane_id(lane: LaneId) -> String {
 
 /// Lanes are ordered by the number of the local queue, with which their id begins.
 fn position(id: &str) -> (QueueId, &str) {
-    (QueueId(id.split('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)), id)
+    (
+        QueueId(
+            id.split('-')
+                .next()
+                .and_then(|number| number.parse().ok())
+                .unwrap_or(0),
+        ),
+        id,
+    )
 }

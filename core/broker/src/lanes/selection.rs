@@ -50,19 +50,32 @@ pub(super) enum Local {
 impl Rules {
     /// Returns how far from home a message is once it has reached the peer.
     pub(super) fn hops(&self, route: &Route) -> u8 {
-        route.hops_to(self.own).unwrap_or(0).saturating_add(self.max_hops.is_some().into())
+        route
+            .hops_to(self.own)
+            .unwrap_or(0)
+            .saturating_add(self.max_hops.is_some().into())
     }
 
     /// Returns how long the local consumers must have been idle before a message may go, or `None` if it never may.
     fn delay_ms(&self, route: &Route) -> Option<u64> {
         if route.hops_to(self.peer).is_none() || self.evacuates {
-            return self.max_hops.is_none_or(|max| self.hops(route) <= max).then_some(0);
+            return self
+                .max_hops
+                .is_none_or(|max| self.hops(route) <= max)
+                .then_some(0);
         }
         let excess = route.transfers().checked_sub(self.options.max_bounces);
-        let hold_ms = excess.map_or(1, |excess| (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS));
+        let hold_ms = excess.map_or(1, |excess| {
+            (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS)
+        });
         let delay_ms = self.options.return_delay_ms;
         Some(match self.local {
-            _ if self.has_successor && excess.is_none() && delay_ms <= LaneOptions::default().return_delay_ms => 0,
+            _ if self.has_successor
+                && excess.is_none()
+                && delay_ms <= LaneOptions::default().return_delay_ms =>
+            {
+                0
+            }
             Local::Present => delay_ms.max(hold_ms),
             Local::Absent => delay_ms.max(1),
             // An operator who has raised the delay wants messages to wait for their consumer's return.
@@ -102,9 +115,14 @@ impl Selection {
         &mut self,
         rules: Rules,
         idle_ms: u64,
-    ) -> (&mut LaneCursor, impl FnMut(Sequence, u64, Option<&Origin>) -> bool) {
-        if self.rules != Some(rules) || self.shortest_delay_ms.is_some_and(|delay| delay <= idle_ms) {
-            (self.cursor, self.rules, self.shortest_delay_ms) = (LaneCursor::default(), Some(rules), None);
+    ) -> (
+        &mut LaneCursor,
+        impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) {
+        if self.rules != Some(rules) || self.shortest_delay_ms.is_some_and(|delay| delay <= idle_ms)
+        {
+            (self.cursor, self.rules, self.shortest_delay_ms) =
+                (LaneCursor::default(), Some(rules), None);
         }
         let (shortest, excluded) = (&mut self.shortest_delay_ms, &self.excluded);
         // Neighbors usually have the same route.
@@ -113,16 +131,26 @@ impl Selection {
             let is_acceptable = length <= rules.max_bytes
                 && !excluded.contains(&sequence)
                 && rules.cargo.includes(rules.own, sequence, origin);
-            let Some(Origin { route, .. }) = origin else { return is_acceptable };
+            let Some(Origin { route, .. }) = origin else {
+                return is_acceptable;
+            };
             if last.0 != *route {
                 // The rest of its group would overtake a lent message that waited.
                 let rules = Rules {
-                    evacuates: rules.evacuates || rules.max_hops.is_none() && Origin::lender(route).is_some(),
+                    evacuates: rules.evacuates
+                        || rules.max_hops.is_none() && Origin::lender(route).is_some(),
                     ..rules
                 };
-                last = (route.clone(), Route::decode(route).map_or(Some(0), |route| rules.delay_ms(&route)));
+                last = (
+                    route.clone(),
+                    Route::decode(route).map_or(Some(0), |route| rules.delay_ms(&route)),
+                );
             }
-            *shortest = shortest.iter().copied().chain(last.1.filter(|delay| *delay > idle_ms)).min();
+            *shortest = shortest
+                .iter()
+                .copied()
+                .chain(last.1.filter(|delay| *delay > idle_ms))
+                .min();
             is_acceptable && last.1.is_some_and(|delay| delay <= idle_ms)
         };
         (&mut self.cursor, filter)

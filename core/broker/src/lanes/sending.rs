@@ -37,7 +37,8 @@ impl Station {
             }
         }
         // Peers take turns when messages come one at a time.
-        self.pairings.rotate_left(first_served.map_or(0, |at| at + 1));
+        self.pairings
+            .rotate_left(first_served.map_or(0, |at| at + 1));
     }
 
     /// Tells the queue how many messages the consumers on other nodes are waiting for, which are no backlog.
@@ -45,28 +46,44 @@ impl Station {
         let Some(queue) = env.queue() else { return };
         let before = queue.peer_credit();
         let policy = queue.policy();
-        let is_needed = policy.queue_type.is_some() || policy.limit_ready_only || policy.ttl_ms + policy.max_ttl_ms > 0;
+        let is_needed = policy.queue_type.is_some()
+            || policy.limit_ready_only
+            || policy.ttl_ms + policy.max_ttl_ms > 0;
 
         let mut credit = 0;
         if is_needed && !self.activity.demand.stopped {
-            credit = (0..self.pairings.len()).map(|at| self.credit_of_node(env, at)).sum::<u64>();
+            credit = (0..self.pairings.len())
+                .map(|at| self.credit_of_node(env, at))
+                .sum::<u64>();
         }
 
         let credit = u32::try_from(credit).unwrap_or(u32::MAX);
         if credit == 0 && before > 0 && env.ready() > 0 {
-            env.queues.change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(0));
+            env.queues
+                .change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(0));
         } else if credit != before {
-            env.queues.lend(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
+            env.queues
+                .lend(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
         }
     }
 
     /// Returns how many messages a node would take, whatever is in them. It is at least 1 if more credit will follow.
     fn credit_of_node(&self, env: &mut Env<'_>, at: usize) -> u64 {
         let pairing = &self.pairings[at];
-        let Pairing { session, remote, passage, .. } = pairing;
-        let is_prompt =
-            env.cx.network.cluster.as_ref().is_some_and(|it| it.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
-        let wants = pairing.pushes() || is_prompt && pairing.has_demand() && remote.selectors.is_empty();
+        let Pairing {
+            session,
+            remote,
+            passage,
+            ..
+        } = pairing;
+        let is_prompt = env
+            .cx
+            .network
+            .cluster
+            .as_ref()
+            .is_some_and(|it| it.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
+        let wants =
+            pairing.pushes() || is_prompt && pairing.has_demand() && remote.selectors.is_empty();
         if !wants
             || !session.is_cluster()
             || !pairing.remote_exists
@@ -94,14 +111,26 @@ impl Station {
     /// A draining node sends each queue to one other node, which keeps the order. One with consumers is preferred.
     fn choose_evacuation(&mut self, env: &Env<'_>, name: &QueueName) {
         let rank = |pairing: &&Pairing| {
-            let shortage = self.lane_of(pairing).and_then(|at| self.outgoing[at].shortage());
+            let shortage = self
+                .lane_of(pairing)
+                .and_then(|at| self.outgoing[at].shortage());
             let is_full = matches!(shortage, Some(Shortage::Full | Shortage::Disk));
             let refuses = pairing.remote_exists && pairing.remote.refusal.is_some();
-            let is_missing =
-                !pairing.remote_exists && (!env.cx.config.auto_create || env.id.kind() == QueueKind::Subscription);
-            (refuses, is_missing, is_full, !pairing.has_demand(), !pairing.evacuates, pairing.session.peer())
+            let is_missing = !pairing.remote_exists
+                && (!env.cx.config.auto_create || env.id.kind() == QueueKind::Subscription);
+            (
+                refuses,
+                is_missing,
+                is_full,
+                !pairing.has_demand(),
+                !pairing.evacuates,
+                pairing.session.peer(),
+            )
         };
-        let is_retained = || env.id.kind() == QueueKind::Queue && env.shared.retaining.iter().any(|it| it.covers(name));
+        let is_retained = || {
+            env.id.kind() == QueueKind::Queue
+                && env.shared.retaining.iter().any(|it| it.covers(name))
+        };
         let evacuates = env.shared.draining && !is_retained();
         let nodes = self.pairings.iter().filter(|pairing| {
             evacuates
@@ -111,7 +140,8 @@ impl Station {
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
         self.pairings.iter_mut().for_each(|pairing| {
-            pairing.evacuates = chosen == Some(pairing.session.id) || pairing.passage.flow == Flow::Pushed
+            pairing.evacuates =
+                chosen == Some(pairing.session.id) || pairing.passage.flow == Flow::Pushed
         });
     }
 
@@ -119,37 +149,67 @@ impl Station {
     pub(super) fn route_to(&self, env: &Env<'_>, peer: BrokerId) -> Option<usize> {
         let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
             || self.reply_path.is_some()
-            || env.cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute)
-                && env.queue().is_none_or(|queue| !packhorse_model::is_system_queue(queue.name().as_str()));
-        let usable =
-            self.pairings.iter().enumerate().filter(|(_, Pairing { session, may_send, evacuates, passage, .. })| {
-                let is_enabled =
-                    !session.is_cluster() || redistributes || passage.is_homed || session.is_pushed(*evacuates);
+            || env
+                .cx
+                .network
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.redistribute)
+                && env
+                    .queue()
+                    .is_none_or(|queue| !packhorse_model::is_system_queue(queue.name().as_str()));
+        let usable = self.pairings.iter().enumerate().filter(
+            |(
+                _,
+                Pairing {
+                    session,
+                    may_send,
+                    evacuates,
+                    passage,
+                    ..
+                },
+            )| {
+                let is_enabled = !session.is_cluster()
+                    || redistributes
+                    || passage.is_homed
+                    || session.is_pushed(*evacuates);
                 session.peer() == peer
                     && *may_send
                     && is_enabled
                     && !session.plain
                     && !env.shared.outlets.is_ending(session.id)
-            });
-        usable.max_by_key(|(_, pairing)| (pairing.pushes(), pairing.session.id)).map(|(at, _)| at)
+            },
+        );
+        usable
+            .max_by_key(|(_, pairing)| (pairing.pushes(), pairing.session.id))
+            .map(|(at, _)| at)
     }
 
     pub(super) fn lane_of(&self, pairing: &Pairing) -> Option<usize> {
         let remote = (pairing.session.peer(), pairing.remote_id);
-        self.outgoing.iter().position(|lane| (lane.id.peer, lane.id.peer_queue) == remote)
+        self.outgoing
+            .iter()
+            .position(|lane| (lane.id.peer, lane.id.peer_queue) == remote)
     }
 
     /// Reconciles a lane after a reconnect, or closes it if it is not wanted. Returns whether it must be remembered.
     fn maintain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) -> bool {
-        let LaneId { peer, peer_queue, .. } = self.outgoing[at].id;
+        let LaneId {
+            peer, peer_queue, ..
+        } = self.outgoing[at].id;
         let route = self.route_to(env, peer).map(|route| &self.pairings[route]);
         let is_gone = route.is_some_and(|p| (p.remote_id, !p.remote_exists) > (peer_queue, false));
         let lane = &mut self.outgoing[at];
-        let is_drained =
-            env.shared.draining && env.ready() + route.map_or(0, |to| delayed(env, to)) + lane.moving() == 0;
-        let wanted = route.filter(|p| !is_gone && !is_drained && p.remote.refusal.is_none() && lane.released.is_none());
+        let is_drained = env.shared.draining
+            && env.ready() + route.map_or(0, |to| delayed(env, to)) + lane.moving() == 0;
+        let wanted = route.filter(|p| {
+            !is_gone && !is_drained && p.remote.refusal.is_none() && lane.released.is_none()
+        });
         let wanted = wanted.map(|pairing| pairing.session.id);
-        let Some(session) = wanted.or(lane.session).or(env.shared.outlets.newest_to(peer)) else {
+        let Some(session) = wanted
+            .or(lane.session)
+            .or(env.shared.outlets.newest_to(peer))
+        else {
             lane.await_peer(env);
             return true;
         };
@@ -170,9 +230,18 @@ impl Station {
         let pairing = &self.pairings[at];
         // Upstream gets its credit from this lane's, before any message is here.
         // An upstream relay has no supply of its own, and shows its need by attaching a lane.
-        let has_lane = |other: &Pairing| self.incoming.iter().any(|lane| lane.session == Some(other.session.id));
-        let may_supply = |other: &Pairing| other.remote.supply > 0 || other.session.plain || has_lane(other);
-        let is_relay = || self.pairings.iter().any(|p| may_supply(p) && pairing.relays_to(p));
+        let has_lane = |other: &Pairing| {
+            self.incoming
+                .iter()
+                .any(|lane| lane.session == Some(other.session.id))
+        };
+        let may_supply =
+            |other: &Pairing| other.remote.supply > 0 || other.session.plain || has_lane(other);
+        let is_relay = || {
+            self.pairings
+                .iter()
+                .any(|p| may_supply(p) && pairing.relays_to(p))
+        };
         let is_needed = pairing.backlog > 0 && (pairing.pushes() || pairing.has_demand())
             || pairing.has_demand() && !env.shared.draining && is_relay();
         let id = LaneId {
@@ -182,7 +251,9 @@ impl Station {
             peer_queue: pairing.remote_id,
         };
         // Messages on their way to a deleted queue of the same name may come back, and must not be overtaken.
-        let is_blocked = |lane: &Outgoing| lane.id.peer == id.peer && (lane.moving() > 0 || lane.released.is_some());
+        let is_blocked = |lane: &Outgoing| {
+            lane.id.peer == id.peer && (lane.moving() > 0 || lane.released.is_some())
+        };
         if !is_needed
             || !pairing.remote_exists
             || pairing.remote.refusal.is_some()
@@ -201,9 +272,14 @@ impl Station {
     /// Sends a peer its share, in proportion to the credit of the lanes still to be served. Returns whether it got any.
     fn offer(&mut self, env: &mut Env<'_>, at: usize, total_credit: &mut u64) -> bool {
         let lane = self.lane_of(&self.pairings[at]);
-        let (surplus, credit) =
-            (self.surplus(env, &self.pairings[at]), lane.map_or(0, |lane| self.outgoing[lane].credit()));
-        let share = surplus.saturating_mul(credit).div_ceil((*total_credit).max(1)).min(credit);
+        let (surplus, credit) = (
+            self.surplus(env, &self.pairings[at]),
+            lane.map_or(0, |lane| self.outgoing[lane].credit()),
+        );
+        let share = surplus
+            .saturating_mul(credit)
+            .div_ceil((*total_credit).max(1))
+            .min(credit);
         *total_credit -= credit;
         // Searching without demand would pass over all returning messages each time that a consumer leaves.
         if surplus == 0 || !self.pairings[at].pushes() && !self.pairings[at].has_demand() {
@@ -211,19 +287,34 @@ impl Station {
             return false;
         }
         let idle_ms = self.idle_ms(env, &self.pairings[at]);
-        let (pairing, mut lane) = (&mut self.pairings[at], lane.map(|lane| &mut self.outgoing[lane]));
+        let (pairing, mut lane) = (
+            &mut self.pairings[at],
+            lane.map(|lane| &mut self.outgoing[lane]),
+        );
         let rules = rules(env, pairing, lane.as_deref(), &self.activity);
-        pairing.selection.exclude(env, lane.iter_mut().flat_map(|lane| lane.rejected.drain(..)));
+        pairing.selection.exclude(
+            env,
+            lane.iter_mut().flat_map(|lane| lane.rejected.drain(..)),
+        );
         let (cursor, mut filter) = pairing.selection.prepare(rules, idle_ms.unwrap_or(0));
-        let sent = lane.map_or(0, |lane| lane.send_messages(env, &rules, share, cursor, &mut filter));
-        if let Some(custody) = &mut self.custody
-            && self.outgoing.iter_mut().any(|lane| std::mem::take(&mut lane.has_lent))
-        {
-            custody.loans.on_lent(env, rules.peer, pairing.passage.report.is_exclusive);
-        }
-        let backlog = env.queues.lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-            queue.backlog_matching(rules.peer, cursor, filter, contents, turn, out)
+        let sent = lane.map_or(0, |lane| {
+            lane.send_messages(env, &rules, share, cursor, &mut filter)
         });
+        if let Some(custody) = &mut self.custody
+            && self
+                .outgoing
+                .iter_mut()
+                .any(|lane| std::mem::take(&mut lane.has_lent))
+        {
+            custody
+                .loans
+                .on_lent(env, rules.peer, pairing.passage.report.is_exclusive);
+        }
+        let backlog =
+            env.queues
+                .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
+                    queue.backlog_matching(rules.peer, cursor, filter, contents, turn, out)
+                });
         match backlog {
             Some(Backlog::Ready) => pairing.backlog = surplus - sent,
             Some(Backlog::Searching) => {
@@ -260,10 +351,15 @@ impl Station {
             return env.ready();
         }
         let refuses = self.activity.refusing_ms.is_some();
-        let surplus = env.ready().saturating_sub(if refuses { 0 } else { self.activity.demand.credit });
+        let surplus = env.ready().saturating_sub(if refuses {
+            0
+        } else {
+            self.activity.demand.credit
+        });
         let delay_ms = match &env.cx.network.cluster {
             Some(cluster)
-                if cluster.redistribution_delay_ms <= BRIDGE_DELAY_MS && has_successor(&self.activity, pairing) =>
+                if cluster.redistribution_delay_ms <= BRIDGE_DELAY_MS
+                    && has_successor(&self.activity, pairing) =>
             {
                 0
             }
@@ -289,7 +385,8 @@ impl Station {
                 && p.remote.demand.len() < path.len()
                 && covers(&p.remote.selectors, &pairing.remote.selectors)
         };
-        path.len() > 1 && self.pairings.iter().any(is_shorter) || self.is_exclusive_elsewhere(env, pairing)
+        path.len() > 1 && self.pairings.iter().any(is_shorter)
+            || self.is_exclusive_elsewhere(env, pairing)
     }
 
     /// Returns how long messages have had a reason to return to a peer, if they have one now.
@@ -300,19 +397,29 @@ impl Station {
             .refusing_ms
             .or(self.activity.active_ms)
             .max(pairing.pushes().then_some(pairing.remote_demand_since_ms));
-        let has_reason =
-            (self.activity.demand.credit == 0 || self.activity.refusing_ms.is_some()) && pairing.has_demand();
+        let has_reason = (self.activity.demand.credit == 0 || self.activity.refusing_ms.is_some())
+            && pairing.has_demand();
         has_reason.then(|| env.now_ms() - since_ms.unwrap_or(0))
     }
 }
 
 fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &Activity) -> Rules {
-    let Pairing { session, remote, evacuates, .. } = pairing;
-    let hops_beyond = if pairing.pushes() { 0 } else { remote.demand.len().saturating_sub(1) as u8 };
+    let Pairing {
+        session,
+        remote,
+        evacuates,
+        ..
+    } = pairing;
+    let hops_beyond = if pairing.pushes() {
+        0
+    } else {
+        remote.demand.len().saturating_sub(1) as u8
+    };
     Rules {
         own: env.broker(),
         peer: session.peer(),
-        max_hops: (!session.is_cluster()).then(|| session.terms.max_hops.saturating_sub(hops_beyond)),
+        max_hops: (!session.is_cluster())
+            .then(|| session.terms.max_hops.saturating_sub(hops_beyond)),
         max_bytes: lane
             .filter(|lane| !lane.dead_letters(env))
             .and_then(Outgoing::max_message_bytes)
@@ -322,7 +429,11 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         cargo: pairing.passage.cargo,
         takes_delayed: takes_delayed(env, pairing),
         has_successor: has_successor(activity, pairing),
-        local: if pairing.is_node() { activity.local } else { Local::Present },
+        local: if pairing.is_node() {
+            activity.local
+        } else {
+            Local::Present
+        },
         options: env.cx.network.lanes,
     }
 }
@@ -330,15 +441,23 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
 /// Returns whether a node's consumers have come after the last local one left. Behind a balancer, that is how a
 /// consumer returns, so messages wait for it no longer unless an operator has raised the delays.
 fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
-    let has_left_before = activity.active_ms.is_some_and(|at_ms| at_ms <= pairing.remote_demand_since_ms);
+    let has_left_before = activity
+        .active_ms
+        .is_some_and(|at_ms| at_ms <= pairing.remote_demand_since_ms);
     activity.demand.consumers == 0 && has_left_before && pairing.is_node() && pairing.has_demand()
 }
 
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
-    (env.shared.draining || pairing.passage.cargo.includes_delayed) && pairing.pushes() && pairing.is_node()
+    (env.shared.draining || pairing.passage.cargo.includes_delayed)
+        && pairing.pushes()
+        && pairing.is_node()
 }
 
 /// Returns how many messages go to a peer although they are not due.
 fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
-    if takes_delayed(env, pairing) { env.queue().map_or(0, |queue| queue.stats().scheduled) } else { 0 }
+    if takes_delayed(env, pairing) {
+        env.queue().map_or(0, |queue| queue.stats().scheduled)
+    } else {
+        0
+    }
 }

@@ -58,7 +58,8 @@ pub(super) struct Activity {
 impl Activity {
     /// Returns when consumers that have just left will count as absent.
     pub(super) fn absent_at_ms(&self) -> Option<u64> {
-        (self.local == Local::Present && self.demand.consumers == 0).then_some(self.left_ms + ABSENT_MS)
+        (self.local == Local::Present && self.demand.consumers == 0)
+            .then_some(self.left_ms + ABSENT_MS)
     }
 
     /// What held at the last visit has held until now.
@@ -68,23 +69,34 @@ impl Activity {
         if demand.consumers > 0 {
             self.local = Local::Present;
         } else if before.consumers > 0 {
-            let total = env.queue().map_or(0, |queue| queue.stats().acknowledged_total);
-            self.local =
-                if std::mem::replace(&mut self.acknowledged, total) < total { Local::Finished } else { Local::Present };
+            let total = env
+                .queue()
+                .map_or(0, |queue| queue.stats().acknowledged_total);
+            self.local = if std::mem::replace(&mut self.acknowledged, total) < total {
+                Local::Finished
+            } else {
+                Local::Present
+            };
             self.left_ms = now_ms;
         }
         if self.absent_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             self.local = Local::Absent;
         }
         let is_active = before.credit > 0 || demand.credit > 0;
-        self.active_ms = self.active_ms.max(demand.credited_ms).max(is_active.then_some(now_ms));
+        self.active_ms = self
+            .active_ms
+            .max(demand.credited_ms)
+            .max(is_active.then_some(now_ms));
         let keeps_up = demand.credit > 0 && ready <= demand.credit;
         if std::mem::replace(&mut self.keeps_up, keeps_up) || ready <= demand.credit {
             self.kept_up_ms = self.active_ms;
         }
         self.refusing_ms = (demand.unwanted > 0).then(|| self.refusing_ms.unwrap_or(now_ms));
         self.is_dormant = demand.consumers == 0
-            || demand.credit == 0 && self.active_ms.is_none_or(|at_ms| env.has_reached(at_ms + DORMANT_MS));
+            || demand.credit == 0
+                && self
+                    .active_ms
+                    .is_none_or(|at_ms| env.has_reached(at_ms + DORMANT_MS));
         self.polls = demand.polls != before.polls && demand.credit > ready;
     }
 }
@@ -93,7 +105,9 @@ impl Station {
     pub(super) fn recover(&mut self, env: &Env<'_>, lane: &RecoveredLane) {
         self.name = self.name.take().or(QueueName::decode(&lane.label).ok());
         match lane.id.role {
-            LaneRole::Source => push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms())),
+            LaneRole::Source => {
+                push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()))
+            }
             LaneRole::Target => push_exact(&mut self.incoming, Incoming::recover(lane)),
         }
     }
@@ -107,7 +121,9 @@ impl Station {
     }
 
     pub(super) fn pairing(&mut self, session: SessionRef) -> Option<&mut Pairing> {
-        self.pairings.iter_mut().find(|pairing| pairing.session.id == session)
+        self.pairings
+            .iter_mut()
+            .find(|pairing| pairing.session.id == session)
     }
 
     #[inline]
@@ -122,11 +138,20 @@ impl Station {
     }
 
     fn pair(&mut self, env: &mut Env<'_>) {
-        self.name = env.queue().map(|queue| queue.name().clone()).or(self.name.take());
+        self.name = env
+            .queue()
+            .map(|queue| queue.name().clone())
+            .or(self.name.take());
         let Some(name) = &self.name else { return };
-        self.reply_path = self.reply_path.take().or_else(|| ReplyPath::new(name)).filter(|_| env.id.is_transient());
+        self.reply_path = self
+            .reply_path
+            .take()
+            .or_else(|| ReplyPath::new(name))
+            .filter(|_| env.id.is_transient());
         let outlets = &env.shared.outlets;
-        let is_over = |pairing: &mut Pairing| env.queue().is_none() || outlets.session(pairing.session.id).is_none();
+        let is_over = |pairing: &mut Pairing| {
+            env.queue().is_none() || outlets.session(pairing.session.id).is_none()
+        };
         let over: Vec<_> = self.pairings.extract_if(.., is_over).collect();
         for session in outlets.sessions().filter(|_| env.queue().is_some()) {
             let carrier = match self.reply_path {
@@ -134,16 +159,30 @@ impl Station {
                 None => env.carrier(session, name),
             };
             let Some(session) = carrier else { continue };
-            match self.pairings.iter_mut().find(|pairing| pairing.session.id == session.id) {
+            match self
+                .pairings
+                .iter_mut()
+                .find(|pairing| pairing.session.id == session.id)
+            {
                 // The next hop of a forwarder may have changed.
                 Some(pairing) => pairing.session = session,
-                None => push_exact(&mut self.pairings, Pairing::new(env, session, self.reply_path.is_some())),
+                None => push_exact(
+                    &mut self.pairings,
+                    Pairing::new(env, session, self.reply_path.is_some()),
+                ),
             }
         }
-        over.into_iter().for_each(|pairing| pairing.dissolve(env, name));
-        self.pairings.iter_mut().for_each(|pairing| pairing.authorize(env, name));
-        self.outgoing.iter_mut().for_each(|lane| lane.check_session(env));
-        self.incoming.iter_mut().for_each(|lane| lane.check_session(env));
+        over.into_iter()
+            .for_each(|pairing| pairing.dissolve(env, name));
+        self.pairings
+            .iter_mut()
+            .for_each(|pairing| pairing.authorize(env, name));
+        self.outgoing
+            .iter_mut()
+            .for_each(|lane| lane.check_session(env));
+        self.incoming
+            .iter_mut()
+            .for_each(|lane| lane.check_session(env));
     }
 
     pub(super) fn visit(&mut self, env: &mut Env<'_>) {
@@ -151,7 +190,11 @@ impl Station {
             self.renew_pairings(env);
             self.maintain_reply_path(env);
         }
-        match env.queues.demand(env.id).map(|demand| self.demand_at_home(env).unwrap_or(demand)) {
+        match env
+            .queues
+            .demand(env.id)
+            .map(|demand| self.demand_at_home(env).unwrap_or(demand))
+        {
             Some(demand) => self.activity.update(env, demand),
             None => self.generation = None,
         }
@@ -164,14 +207,20 @@ impl Station {
             self.send_with_leftovers(env, &name);
             self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);
-            env.queues.watch(env.id, !self.pairings.is_empty() || self.custody.is_some(), holds_drains);
+            env.queues.watch(
+                env.id,
+                !self.pairings.is_empty() || self.custody.is_some(),
+                holds_drains,
+            );
         }
         if env.id.kind() == QueueKind::Forwarder {
             env.delete_unused_forwarder(!self.incoming.is_empty());
         }
         self.reply_path.take_if(|_| env.queue().is_none());
         env.shared.outlets.finish(env.id, |session| {
-            self.outgoing.iter().any(|lane| lane.session == Some(session) && lane.is_open())
+            self.outgoing
+                .iter()
+                .any(|lane| lane.session == Some(session) && lane.is_open())
                 || self.incoming.iter().any(|lane| lane.is_closing_on(session))
         });
     }
@@ -182,16 +231,40 @@ impl Station {
         }
     }
 
-    pub(super) fn on_source_frame(&mut self, env: &mut Env<'_>, from: &Session, source: QueueId, body: ToTarget<'_>) {
-        let id = LaneId { queue: env.id, role: LaneRole::Target, peer: from.peer(), peer_queue: source };
-        let via = self.pairings.iter().find(|pairing| pairing.session.id == from.id && pairing.may_receive);
-        match (self.incoming.iter().position(|lane| lane.id == id), body, &self.name) {
+    pub(super) fn on_source_frame(
+        &mut self,
+        env: &mut Env<'_>,
+        from: &Session,
+        source: QueueId,
+        body: ToTarget<'_>,
+    ) {
+        let id = LaneId {
+            queue: env.id,
+            role: LaneRole::Target,
+            peer: from.peer(),
+            peer_queue: source,
+        };
+        let via = self
+            .pairings
+            .iter()
+            .find(|pairing| pairing.session.id == from.id && pairing.may_receive);
+        match (
+            self.incoming.iter().position(|lane| lane.id == id),
+            body,
+            &self.name,
+        ) {
             (Some(at), ToTarget::Transfer(transfer), _) => {
                 self.incoming[at].on_transfer(env, transfer, via, &self.outgoing)
             }
-            (Some(at), ToTarget::Chunk { epoch, number, bytes }, _) => {
-                self.incoming[at].on_chunk(env, epoch, number, bytes, via)
-            }
+            (
+                Some(at),
+                ToTarget::Chunk {
+                    epoch,
+                    number,
+                    bytes,
+                },
+                _,
+            ) => self.incoming[at].on_chunk(env, epoch, number, bytes, via),
             (Some(at), ToTarget::Request(request), Some(name)) => {
                 self.incoming[at].on_request(env, from, name, request)
             }
@@ -204,9 +277,20 @@ impl Station {
                 push_exact(&mut self.incoming, lane);
             }
             (None, ToTarget::Request(Request::Propose { epoch, .. }), _) => {
-                let reason = if env.queue().is_some() { LaneRefusal::Unauthorized } else { LaneRefusal::Gone };
+                let reason = if env.queue().is_some() {
+                    LaneRefusal::Unauthorized
+                } else {
+                    LaneRefusal::Gone
+                };
                 let body = ToSource::Release { epoch, reason };
-                env.shared.outlets.send(Some(from.id), &Frame::ToSource { source, target: env.id, body });
+                env.shared.outlets.send(
+                    Some(from.id),
+                    &Frame::ToSource {
+                        source,
+                        target: env.id,
+                        body,
+                    },
+                );
             }
             _ => {}
         }
@@ -215,18 +299,38 @@ impl Station {
     /// A peer has one lane per queue, plus those of deleted namesakes whose end got lost.
     fn admits(&self, env: &Env<'_>, new: LaneId) -> bool {
         const MAX_LANES_PER_PEER: usize = 1024;
-        let lanes = self.incoming.iter().filter(|lane| lane.id.peer == new.peer).count();
+        let lanes = self
+            .incoming
+            .iter()
+            .filter(|lane| lane.id.peer == new.peer)
+            .count();
         env.queue().is_some() && lanes < MAX_LANES_PER_PEER
     }
 
-    pub(super) fn on_target_frame(&mut self, env: &mut Env<'_>, from: &Session, target: QueueId, body: ToSource) {
-        let lane = self.outgoing.iter_mut().find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
+    pub(super) fn on_target_frame(
+        &mut self,
+        env: &mut Env<'_>,
+        from: &Session,
+        target: QueueId,
+        body: ToSource,
+    ) {
+        let lane = self
+            .outgoing
+            .iter_mut()
+            .find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
         match (lane.filter(|lane| lane.is_open()), body) {
             (Some(lane), body) => lane.on_frame(env, from.id, body),
             // The frame that closed the lane was lost with its connection.
             (None, ToSource::Release { epoch, .. }) => {
                 let body = ToTarget::Request(Request::Close { epoch });
-                env.shared.outlets.send(Some(from.id), &Frame::ToTarget { source: env.id, target, body });
+                env.shared.outlets.send(
+                    Some(from.id),
+                    &Frame::ToTarget {
+                        source: env.id,
+                        target,
+                        body,
+                    },
+                );
             }
             (None, _) => {}
         }
@@ -234,18 +338,28 @@ impl Station {
 
     pub(super) fn on_large(&mut self, env: &mut Env<'_>, event: LargeEvent) {
         match event {
-            LargeEvent::Written(file, bytes) => {
-                self.incoming.iter_mut().for_each(|lane| lane.on_written(env, file, bytes))
-            }
-            LargeEvent::Synced(file) => self.incoming.iter_mut().for_each(|lane| lane.on_synced(env, file)),
-            LargeEvent::Read(token, chunk) => {
-                self.outgoing.iter_mut().for_each(|lane| lane.on_read(env, token, chunk.as_deref()))
-            }
+            LargeEvent::Written(file, bytes) => self
+                .incoming
+                .iter_mut()
+                .for_each(|lane| lane.on_written(env, file, bytes)),
+            LargeEvent::Synced(file) => self
+                .incoming
+                .iter_mut()
+                .for_each(|lane| lane.on_synced(env, file)),
+            LargeEvent::Read(token, chunk) => self
+                .outgoing
+                .iter_mut()
+                .for_each(|lane| lane.on_read(env, token, chunk.as_deref())),
         }
     }
 
     pub(super) fn abandon(&mut self, env: &mut Env<'_>, abandonment: &mut Abandonment) {
-        let Abandonment { peer, lanes, messages, .. } = abandonment;
+        let Abandonment {
+            peer,
+            lanes,
+            messages,
+            ..
+        } = abandonment;
         for mut lane in self.outgoing.extract_if(.., |lane| lane.id.peer == *peer) {
             *messages += lane.reclaim_in_doubt(env, "their destination was abandoned");
             *lanes += 1;

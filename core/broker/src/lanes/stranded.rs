@@ -36,19 +36,39 @@ impl Lanes {
     ) -> Vec<Backlog<'a>> {
         let mut ways = SortedMap::new();
         let is_cut_off = |backlog: &Backlog<'a>| {
-            let find = || self.topics.interests.ways(cx, backlog.topic, &|neighbor| !is_gone(neighbor));
+            let find = || {
+                self.topics
+                    .interests
+                    .ways(cx, backlog.topic, &|neighbor| !is_gone(neighbor))
+            };
             let ways = ways.entry(backlog.topic).or_insert_with(find);
-            let is_renamed = |other: &Audience| key_of(*other).is_some_and(|key| Some(key) == key_of(backlog.audience));
-            backlog.is_orphan || !(ways.contains_key(&backlog.audience) || ways.keys().any(is_renamed))
+            let is_renamed = |other: &Audience| {
+                key_of(*other).is_some_and(|key| Some(key) == key_of(backlog.audience))
+            };
+            backlog.is_orphan
+                || !(ways.contains_key(&backlog.audience) || ways.keys().any(is_renamed))
         };
-        self.shared.forwarders.backlogs(queues).filter(is_cut_off).collect()
+        self.shared
+            .forwarders
+            .backlogs(queues)
+            .filter(is_cut_off)
+            .collect()
     }
 
     /// Returns whether a neighbor is not defined any more, or its bridge leads to another broker by now.
     fn is_obsolete(&self, neighbor: &Neighbor) -> bool {
-        let mut sessions = self.shared.outlets.sessions().filter(|session| neighbor.is_local && session.label.is_local);
-        self.topics.defined.as_ref().is_some_and(|defined| !defined.has(neighbor))
-            || sessions.any(|session| session.label.bridge == neighbor.bridge && session.peer() != neighbor.peer)
+        let mut sessions = self
+            .shared
+            .outlets
+            .sessions()
+            .filter(|session| neighbor.is_local && session.label.is_local);
+        self.topics
+            .defined
+            .as_ref()
+            .is_some_and(|defined| !defined.has(neighbor))
+            || sessions.any(|session| {
+                session.label.bridge == neighbor.bridge && session.peer() != neighbor.peer
+            })
     }
 
     fn stranded<'a>(&'a self, cx: &Context, queues: &'a QueueSet) -> Vec<Backlog<'a>> {
@@ -56,13 +76,29 @@ impl Lanes {
     }
 
     /// Protects the messages that wait for some neighbors, also those of subscriptions that are not durable.
-    pub(super) fn keep_messages_for(&mut self, cx: &mut Context, queues: &QueueSet, is_gone: NeighborFilter<'_>) {
-        let ids: Vec<_> = self.cut_off_without(cx, queues, is_gone).iter().map(|backlog| backlog.id).collect();
-        ids.into_iter().for_each(|id| self.shared.forwarders.keep(cx, id));
+    pub(super) fn keep_messages_for(
+        &mut self,
+        cx: &mut Context,
+        queues: &QueueSet,
+        is_gone: NeighborFilter<'_>,
+    ) {
+        let ids: Vec<_> = self
+            .cut_off_without(cx, queues, is_gone)
+            .iter()
+            .map(|backlog| backlog.id)
+            .collect();
+        ids.into_iter()
+            .for_each(|id| self.shared.forwarders.keep(cx, id));
     }
 
     /// Follows a reload. The subscriptions behind a bridge that may have been renamed count until the new one connects.
-    pub(super) fn on_bridge_removed(&mut self, cx: &mut Context, queues: &QueueSet, name: &str, may_be_renamed: bool) {
+    pub(super) fn on_bridge_removed(
+        &mut self,
+        cx: &mut Context,
+        queues: &QueueSet,
+        name: &str,
+        may_be_renamed: bool,
+    ) {
         self.keep_messages_for(cx, queues, &|neighbor| neighbor.is_bridge(name));
         if !may_be_renamed {
             self.withdraw_from_bridge(cx, name);
@@ -74,55 +110,110 @@ impl Lanes {
         if session.is_cluster() {
             return false;
         }
-        let (current, dialed) = (Neighbor::of(session), self.topics.interests.former_names(session));
+        let (current, dialed) = (
+            Neighbor::of(session),
+            self.topics.interests.former_names(session),
+        );
         let defined = self.topics.defined.as_ref().filter(|_| current.is_local);
-        let is_undefined = |old: &Neighbor| old.is_local && defined.is_some_and(|defined| !defined.has(old));
-        let is_former = |old: &Neighbor| old.peer == current.peer && (dialed.contains(old) || is_undefined(old));
-        self.topics.interests.forget(cx, &|old| *old != current && is_former(old))
+        let is_undefined =
+            |old: &Neighbor| old.is_local && defined.is_some_and(|defined| !defined.has(old));
+        let is_former = |old: &Neighbor| {
+            old.peer == current.peer && (dialed.contains(old) || is_undefined(old))
+        };
+        self.topics
+            .interests
+            .forget(cx, &|old| *old != current && is_former(old))
     }
 
     /// Lets an operator's removal of a bridge go ahead, unless it would lose messages without being forced.
-    pub(super) fn remove_bridge(&mut self, cx: &mut Context, queues: &mut QueueSet, removal: BridgeRemoval) {
-        let BridgeRemoval { id, ref name, force, ref peers } = removal;
+    pub(super) fn remove_bridge(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        removal: BridgeRemoval,
+    ) {
+        let BridgeRemoval {
+            id,
+            ref name,
+            force,
+            ref peers,
+        } = removal;
         let mut waiting = self.cut_off_without(cx, queues, &|neighbor| neighbor.is_bridge(name));
-        waiting.retain(|backlog| !backlog.is_orphan || backlog.next_hop.is_some_and(|peer| peers.contains(&peer)));
+        waiting.retain(|backlog| {
+            !backlog.is_orphan || backlog.next_hop.is_some_and(|peer| peers.contains(&peer))
+        });
         let (ids, messages) = total(&waiting);
         if messages > 0 && !force {
             let detail = format!(
                 "{messages} topic messages wait for bridge \"{name}\"; let it deliver them, or remove it with --force \
                  (force=true) to discard them"
             );
-            return cx.outbox.reply(id, Reply::Refused(conflict("bridge-in-use", detail)));
+            return cx
+                .outbox
+                .reply(id, Reply::Refused(conflict("bridge-in-use", detail)));
         }
         self.discard(cx, queues, ids);
         self.withdraw_from_bridge(cx, name);
-        cx.outbox.post(Body::Peers(PeersMail::BridgeReleased(Box::new(removal), messages)));
+        cx.outbox.post(Body::Peers(PeersMail::BridgeReleased(
+            Box::new(removal),
+            messages,
+        )));
     }
 
     /// Discards the stranded messages, and stops collecting more for their brokers.
-    pub(super) fn discard_stranded(&mut self, cx: &mut Context, queues: &mut QueueSet, command: u64) {
+    pub(super) fn discard_stranded(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        command: u64,
+    ) {
         let stranded = self.stranded(cx, queues);
         let peers = SortedSet::from_iter(stranded.iter().filter_map(|backlog| backlog.next_hop));
         let (ids, messages) = total(&stranded);
-        let neighbors = self.topics.interests.neighbors().filter(|it| peers.contains(&it.peer) && self.is_obsolete(it));
+        let neighbors = self
+            .topics
+            .interests
+            .neighbors()
+            .filter(|it| peers.contains(&it.peer) && self.is_obsolete(it));
         let obsolete = SortedSet::from_iter(neighbors.cloned());
-        self.topics.interests.forget(cx, &|neighbor| obsolete.contains(neighbor));
-        obsolete.iter().filter(|it| it.bridge.is_none()).for_each(|node| self.topics.hearsay.abandon(node.peer));
+        self.topics
+            .interests
+            .forget(cx, &|neighbor| obsolete.contains(neighbor));
+        obsolete
+            .iter()
+            .filter(|it| it.bridge.is_none())
+            .for_each(|node| self.topics.hearsay.abandon(node.peer));
         self.discard(cx, queues, ids);
-        cx.outbox.post(Body::Peers(PeersMail::Reply(command, Box::new(NetworkReply::Discarded(messages)))));
+        cx.outbox.post(Body::Peers(PeersMail::Reply(
+            command,
+            Box::new(NetworkReply::Discarded(messages)),
+        )));
     }
 
     fn discard(&mut self, cx: &mut Context, queues: &mut QueueSet, ids: Vec<QueueId>) {
-        ids.into_iter().for_each(|id| self.shared.forwarders.delete(cx, queues, id, DiscardReason::Purged));
+        ids.into_iter().for_each(|id| {
+            self.shared
+                .forwarders
+                .delete(cx, queues, id, DiscardReason::Purged)
+        });
         self.review();
     }
 
     pub(super) fn stranded_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         let mut stranded = self.stranded(cx, queues);
         sort_by(&mut stranded, |a, b| a.topic.cmp(b.topic));
-        let topics = || stranded.chunk_by(|a, b| a.topic == b.topic).map(|same| (same[0].topic, total(same).1));
-        let others: u64 = topics().skip(MAX_ALARMS).map(|(_, messages)| messages).sum();
-        let named = topics().take(MAX_ALARMS).map(|(name, messages)| (format!("topic \"{name}\""), messages));
+        let topics = || {
+            stranded
+                .chunk_by(|a, b| a.topic == b.topic)
+                .map(|same| (same[0].topic, total(same).1))
+        };
+        let others: u64 = topics()
+            .skip(MAX_ALARMS)
+            .map(|(_, messages)| messages)
+            .sum();
+        let named = topics()
+            .take(MAX_ALARMS)
+            .map(|(name, messages)| (format!("topic \"{name}\""), messages));
         let alarm = |(topics, messages)| Alarm {
             code: "messages-stranded",
             text: format!(
@@ -130,10 +221,16 @@ impl Lanes {
                  to; connect that broker again, or run `packhorse cluster discard-stranded`"
             ),
         };
-        named.chain((others > 0).then(|| ("further topics".into(), others))).map(alarm).collect()
+        named
+            .chain((others > 0).then(|| ("further topics".into(), others)))
+            .map(alarm)
+            .collect()
     }
 }
 
 fn total(backlogs: &[Backlog<'_>]) -> (Vec<QueueId>, u64) {
-    (backlogs.iter().map(|backlog| backlog.id).collect(), backlogs.iter().map(|backlog| backlog.messages).sum())
+    (
+        backlogs.iter().map(|backlog| backlog.id).collect(),
+        backlogs.iter().map(|backlog| backlog.messages).sum(),
+    )
 }

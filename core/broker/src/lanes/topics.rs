@@ -10,7 +10,8 @@ use crate::queues::QueueSet;
 use crate::topology::{Waiter, is_uniform};
 use packhorse_access::Right;
 use packhorse_lane::wire::{
-    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
+    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, QueueState,
+    Standing, TopicFrame, Wire,
 };
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
@@ -58,7 +59,14 @@ impl TopicExchange {
 
     pub(super) fn next_due_ms(&self) -> Option<u64> {
         let lists_ms = self.is_outdated.then_some(self.paused_until_ms);
-        [lists_ms, self.interests.next_expiry_ms(), self.propagation.next_due_ms()].into_iter().flatten().min()
+        [
+            lists_ms,
+            self.interests.next_expiry_ms(),
+            self.propagation.next_due_ms(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }
 
@@ -89,16 +97,28 @@ impl Lanes {
     pub(crate) fn route_topics(&mut self, host: &mut Host<'_>, pattern: &Pattern) {
         self.topics.is_outdated |= !self.shared.outlets.is_empty();
         let local = host.queues.topics();
-        if self.topics.interests.is_empty() && self.shared.forwarders.is_empty() && !local.lacks_forwarders() {
+        if self.topics.interests.is_empty()
+            && self.shared.forwarders.is_empty()
+            && !local.lacks_forwarders()
+        {
             return;
         }
         let names = if pattern.has_wildcards() {
-            SortedSet::from_iter(local.sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned())
+            SortedSet::from_iter(
+                local
+                    .sources_matching(pattern)
+                    .chain(self.shared.forwarders.topics(pattern))
+                    .cloned(),
+            )
         } else {
             SortedSet::from_iter([pattern.as_name().clone()])
         };
         for name in names.iter().filter(|name| !name.is_temporary()) {
-            for id in self.shared.forwarders.route(host, &self.topics.interests, name) {
+            for id in self
+                .shared
+                .forwarders
+                .route(host, &self.topics.interests, name)
+            {
                 self.stations.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
             }
@@ -119,16 +139,28 @@ impl Lanes {
             return;
         }
         let (topics, now_ms) = (&mut self.topics, host.cx.now.mono_ms());
-        let has_expired = topics.interests.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
-        if std::mem::replace(&mut topics.generation, self.shared.generation) != topics.generation || has_expired {
+        let has_expired = topics
+            .interests
+            .next_expiry_ms()
+            .is_some_and(|at_ms| at_ms <= now_ms);
+        if std::mem::replace(&mut topics.generation, self.shared.generation) != topics.generation
+            || has_expired
+        {
             let is_up = |session| self.shared.outlets.session(session).is_some();
             topics.interests.expire(now_ms, is_up);
-            topics.hearsay.end_sessions(host.cx, &mut topics.interests, is_up);
+            topics
+                .hearsay
+                .end_sessions(host.cx, &mut topics.interests, is_up);
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session| is_up(*session));
-            let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
-            host.subscriptions().retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
+            let nodes = self
+                .shared
+                .outlets
+                .sessions()
+                .filter(|session| session.is_cluster());
+            host.subscriptions()
+                .retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
             self.route_topics(host, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
@@ -137,52 +169,102 @@ impl Lanes {
         if self.topics.is_outdated && now_ms >= self.topics.paused_until_ms {
             self.send_interests(host.cx, host.queues);
         }
-        self.topics.propagation.update(host.cx, host.queues, &mut self.shared.outlets, !self.topics.is_outdated);
+        self.topics.propagation.update(
+            host.cx,
+            host.queues,
+            &mut self.shared.outlets,
+            !self.topics.is_outdated,
+        );
     }
 
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let (topics, mut work) = (&mut self.topics, 0);
-        let all_names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES, &|_| false));
-        let other_names =
-            LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES, &|it| is_uniform(cx, it)));
+        let all_names = LazyCell::new(|| {
+            queues
+                .topics()
+                .named_subscriptions(MAX_LIST_BYTES, &|_| false)
+        });
+        let other_names = LazyCell::new(|| {
+            queues
+                .topics()
+                .named_subscriptions(MAX_LIST_BYTES, &|it| is_uniform(cx, it))
+        });
         let outlets = &mut self.shared.outlets;
-        for session in outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>() {
+        for session in outlets
+            .sessions()
+            .filter(|session| session.carries_topics)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
             // The lists leave out what is in the catalog, so the node must keep its old ones until it has that.
             if is_synchronizing(cx, &session) {
                 continue;
             }
-            let names = || if has_catalog(&session) { &*other_names } else { &*all_names };
+            let names = || {
+                if has_catalog(&session) {
+                    &*other_names
+                } else {
+                    &*all_names
+                }
+            };
             let sent = topics.sent.entry(session.id).or_default();
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
-            let mut wanted = if receives { topics.interests.wanted_from(cx, queues, &session) } else { Vec::new() };
+            let mut wanted = if receives {
+                topics.interests.wanted_from(cx, queues, &session)
+            } else {
+                Vec::new()
+            };
             // Any other way to the same audience is better than one into a draining node.
-            wanted.iter_mut().for_each(|interest| interest.interrupted |= self.shared.draining);
+            wanted
+                .iter_mut()
+                .for_each(|interest| interest.interrupted |= self.shared.draining);
             work += wanted.len().max(queues.topics().bindings().count());
             // The names go first, because they say which of the interests are no-local.
             if session.is_cluster() && sent.names.as_ref() != Some(names()) {
-                outlets.send_topic(session.id, TopicFrame::Named(sent.names.insert(names().clone()).clone()));
+                outlets.send_topic(
+                    session.id,
+                    TopicFrame::Named(sent.names.insert(names().clone()).clone()),
+                );
             }
             if sent.interests.as_ref() != Some(&wanted) {
-                let hands_over = self.shared.draining && session.is_cluster() && !has_catalog(&session);
-                for (_, binding) in queues.topics().bindings().filter(|(_, it)| hands_over && it.is_durable()) {
+                let hands_over =
+                    self.shared.draining && session.is_cluster() && !has_catalog(&session);
+                for (_, binding) in queues
+                    .topics()
+                    .bindings()
+                    .filter(|(_, it)| hands_over && it.is_durable())
+                {
                     outlets.send_topic(session.id, TopicFrame::Handover(binding.encode().into()));
                 }
-                outlets.send_topic(session.id, TopicFrame::Interests(sent.interests.insert(wanted).clone()));
+                outlets.send_topic(
+                    session.id,
+                    TopicFrame::Interests(sent.interests.insert(wanted).clone()),
+                );
             }
             if session.reports_standing {
-                topics.hearsay.send(outlets, &session, &topics.interests, queues);
+                topics
+                    .hearsay
+                    .send(outlets, &session, &topics.interests, queues);
                 if sent.standing.replace(topics.standing) != sent.standing {
                     outlets.send_topic(session.id, TopicFrame::Standing(topics.standing));
                 }
             }
         }
-        (topics.is_outdated, topics.paused_until_ms) = (false, cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64);
+        (topics.is_outdated, topics.paused_until_ms) =
+            (false, cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64);
     }
 
     /// Stops collecting messages for the other end of a bridge, and tells it to do the same.
     pub(super) fn withdraw_from_bridge(&mut self, cx: &mut Context, name: &str) {
-        self.topics.interests.forget(cx, &|neighbor| neighbor.is_bridge(name));
-        for session in self.shared.outlets.sessions().filter(|session| Neighbor::of(session).is_bridge(name)) {
+        self.topics
+            .interests
+            .forget(cx, &|neighbor| neighbor.is_bridge(name));
+        for session in self
+            .shared
+            .outlets
+            .sessions()
+            .filter(|session| Neighbor::of(session).is_bridge(name))
+        {
             self.topics.withdrawn.insert(session.id);
         }
         self.topics.paused_until_ms = 0;
@@ -194,83 +276,162 @@ impl Lanes {
         if self.topics.removing.remove(&key) {
             return;
         }
-        let nodes = self
-            .shared
-            .outlets
-            .sessions()
-            .filter(|session| session.is_cluster() && session.carries_topics && !has_catalog(session));
+        let nodes = self.shared.outlets.sessions().filter(|session| {
+            session.is_cluster() && session.carries_topics && !has_catalog(session)
+        });
         for session in nodes.map(|session| session.id).collect::<Vec<_>>() {
-            self.shared.outlets.send_topic(session, TopicFrame::Unsubscribed { key });
+            self.shared
+                .outlets
+                .send_topic(session, TopicFrame::Unsubscribed { key });
         }
     }
 
-    pub(super) fn on_topic_frame(&mut self, host: &mut Host<'_>, from: &Session, frame: TopicFrame) {
+    pub(super) fn on_topic_frame(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        frame: TopicFrame,
+    ) {
         match frame {
             TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
                 let mut changed = self.topics.interests.replace(host.cx, from, interests);
                 let is_renamed = self.forget_former_names(host.cx, from);
-                if is_renamed || changed.iter().filter(|pattern| pattern.has_wildcards()).count() > 1 {
+                if is_renamed
+                    || changed
+                        .iter()
+                        .filter(|pattern| pattern.has_wildcards())
+                        .count()
+                        > 1
+                {
                     changed = SortedSet::from_iter([Pattern::any()]);
                 }
-                changed.iter().for_each(|pattern| self.route_topics(host, pattern));
+                changed
+                    .iter()
+                    .for_each(|pattern| self.route_topics(host, pattern));
                 if from.is_cluster() {
                     self.topics.hearsay.on_own_list(from);
                 }
                 if from.is_cluster() && !from.reports_standing {
-                    host.cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
+                    host.cx
+                        .outbox
+                        .post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
                 }
             }
-            TopicFrame::Hearsay { node, interests } if from.is_cluster() && node != host.cx.storage.broker_id() => {
+            TopicFrame::Hearsay { node, interests }
+                if from.is_cluster() && node != host.cx.storage.broker_id() =>
+            {
                 let informant = Some((from.peer(), from.id));
-                if self.topics.hearsay.learn(host.cx, &mut self.topics.interests, node, interests, informant) {
+                if self.topics.hearsay.learn(
+                    host.cx,
+                    &mut self.topics.interests,
+                    node,
+                    interests,
+                    informant,
+                ) {
                     self.route_topics(host, &Pattern::any());
                 }
             }
             TopicFrame::VirtualQueues(names) if from.is_cluster() => {
                 self.topics.hearsay.on_virtual_queues(host, from, names)
             }
-            TopicFrame::Sync { relay } if from.is_cluster() => self.topics.propagation.on_sync(host.cx, from.id, relay),
+            TopicFrame::Sync { relay } if from.is_cluster() => {
+                self.topics.propagation.on_sync(host.cx, from.id, relay)
+            }
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
             TopicFrame::Standing(standing) if from.is_cluster() => {
                 // The standing follows all hearsay that a session begins with.
-                if self.topics.interests.untracked.remove_outdated(from.peer(), from.id) {
+                if self
+                    .topics
+                    .interests
+                    .untracked
+                    .remove_outdated(from.peer(), from.id)
+                {
                     self.route_topics(host, &Pattern::any());
                 }
-                host.cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, standing)))
+                host.cx
+                    .outbox
+                    .post(Body::Peers(PeersMail::Heard(from.id, standing)))
             }
-            TopicFrame::Advert { audience, advert } => self.on_forwarder_advert(host, from, audience, advert),
+            TopicFrame::Advert { audience, advert } => {
+                self.on_forwarder_advert(host, from, audience, advert)
+            }
             TopicFrame::Unsubscribed { key } if from.is_cluster() => {
-                let named = host.queues.topics().bindings().find(|(_, binding)| binding.digest() == Some(key));
-                if let Some(id) = named.map(|(id, _)| id).filter(|id| host.queues.topics().consumers(*id) == 0) {
+                let named = host
+                    .queues
+                    .topics()
+                    .bindings()
+                    .find(|(_, binding)| binding.digest() == Some(key));
+                if let Some(id) = named
+                    .map(|(id, _)| id)
+                    .filter(|id| host.queues.topics().consumers(*id) == 0)
+                {
                     self.topics.removing.insert(key);
-                    host.subscriptions().end_subscription(id, DiscardReason::Unsubscribed);
+                    host.subscriptions()
+                        .end_subscription(id, DiscardReason::Unsubscribed);
                 }
             }
             TopicFrame::Named(names) if from.is_cluster() => {
-                let changed = host.subscriptions().set_names_of(from.peer(), !has_catalog(from), names);
+                let changed =
+                    host.subscriptions()
+                        .set_names_of(from.peer(), !has_catalog(from), names);
                 self.renew_pairings(host.cx, changed);
             }
-            TopicFrame::Handover(definition) if from.is_cluster() => take_over(host, from, &definition),
+            TopicFrame::Handover(definition) if from.is_cluster() => {
+                take_over(host, from, &definition)
+            }
             _ => {}
         }
     }
 
-    fn on_forwarder_advert(&mut self, host: &mut Host<'_>, from: &Session, audience: Audience, advert: Advert) {
+    fn on_forwarder_advert(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        audience: Audience,
+        advert: Advert,
+    ) {
         let (topic, pattern) = (&advert.name, Pattern::of_topic(&advert.name));
-        let is_carried =
-            from.terms.receives && from.terms.covers(topic) && !pattern.has_wildcards() && !topic.is_temporary();
-        let may_send = host.cx.access.rights(&from.principal, topic.as_str()).contains(Right::Send);
-        if is_carried && may_send && advert.state.supply > 0 && self.shared.forwarders.find(topic, audience).is_none() {
+        let is_carried = from.terms.receives
+            && from.terms.covers(topic)
+            && !pattern.has_wildcards()
+            && !topic.is_temporary();
+        let may_send = host
+            .cx
+            .access
+            .rights(&from.principal, topic.as_str())
+            .contains(Right::Send);
+        if is_carried
+            && may_send
+            && advert.state.supply > 0
+            && self.shared.forwarders.find(topic, audience).is_none()
+        {
             self.shared.forwarders.require(host, topic, audience);
             self.route_topics(host, &pattern);
         }
         if let Some(id) = self.shared.forwarders.find(topic, audience) {
-            self.at(host, id, |station, env| station.on_advert(env, from.id, advert));
+            self.at(host, id, |station, env| {
+                station.on_advert(env, from.id, advert)
+            });
         } else if advert.question > 0 {
-            let refusal = Some(if may_send { LaneRefusal::NotFound } else { LaneRefusal::Unauthorized });
-            let state = QueueState { refusal, ..QueueState::default() };
-            let advert = Advert { queue: QueueId(0), question: 0, answer: advert.question, state, ..advert };
-            self.shared.outlets.send_topic(from.id, TopicFrame::Advert { audience, advert });
+            let refusal = Some(if may_send {
+                LaneRefusal::NotFound
+            } else {
+                LaneRefusal::Unauthorized
+            });
+            let state = QueueState {
+                refusal,
+                ..QueueState::default()
+            };
+            let advert = Advert {
+                queue: QueueId(0),
+                question: 0,
+                answer: advert.question,
+                state,
+                ..advert
+            };
+            self.shared
+                .outlets
+                .send_topic(from.id, TopicFrame::Advert { audience, advert });
         }
     }
 }
@@ -286,14 +447,40 @@ pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {
 
 /// Creates a durable subscription of a draining node here. Lanes then bring its messages.
 fn take_over(host: &mut Host<'_>, from: &Session, definition: &[u8]) {
-    let Ok(ref binding @ Binding { key: Some(ref key), .. }) = Binding::decode(definition) else { return };
-    if !key.durable || host.queues.topics().find_subscription(host.topology, key).is_some() {
+    let Ok(
+        ref binding @ Binding {
+            key: Some(ref key), ..
+        },
+    ) = Binding::decode(definition)
+    else {
+        return;
+    };
+    if !key.durable
+        || host
+            .queues
+            .topics()
+            .find_subscription(host.topology, key)
+            .is_some()
+    {
         return;
     }
-    if let Err(error) = host.subscriptions().create_subscription(&from.principal, binding, REGISTRY) {
-        host.cx.outbox.warn(format!("cannot take over {key} from a draining node: {}", error.text));
-    } else if !binding.topic.has_wildcards() && host.topology.directory().topic(binding.topic.as_str()).is_none() {
+    if let Err(error) = host
+        .subscriptions()
+        .create_subscription(&from.principal, binding, REGISTRY)
+    {
+        host.cx.outbox.warn(format!(
+            "cannot take over {key} from a draining node: {}",
+            error.text
+        ));
+    } else if !binding.topic.has_wildcards()
+        && host
+            .topology
+            .directory()
+            .topic(binding.topic.as_str())
+            .is_none()
+    {
         let topic = Address::Topic(binding.topic.as_name().clone());
-        host.topology.require_address(host.cx, &from.principal, topic, Waiter::Nobody);
+        host.topology
+            .require_address(host.cx, &from.principal, topic, Waiter::Nobody);
     }
 }

@@ -25,21 +25,35 @@ impl Transit {
             (self.previous, self.period_end_ms) = (self.current.take(), now_ms + PERIOD_MS);
         }
         let difference = now_ms.wrapping_sub(stamp_ms) as i64;
-        let current = *self.current.insert(self.current.map_or(difference, |least| least.min(difference)));
-        difference.abs_diff(self.previous.map_or(current, |least| least.min(current))).saturating_sub(MARGIN_MS)
+        let current = *self.current.insert(
+            self.current
+                .map_or(difference, |least| least.min(difference)),
+        );
+        difference
+            .abs_diff(self.previous.map_or(current, |least| least.min(current)))
+            .saturating_sub(MARGIN_MS)
     }
 }
 
 /// Converts the times of a head to the age and the remaining time to live, as a transfer carries them.
 pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
     if head.due_ms().is_some() {
-        return Head { arrived_ms: head.arrived_ms.saturating_sub(now_ms), ..*head };
+        return Head {
+            arrived_ms: head.arrived_ms.saturating_sub(now_ms),
+            ..*head
+        };
     }
-    let mut from_now = Head { arrived_ms: now_ms, ..*head };
+    let mut from_now = Head {
+        arrived_ms: now_ms,
+        ..*head
+    };
     if let Some(at_ms) = head.expires_ms() {
         from_now.expire_at(at_ms);
     }
-    Head { arrived_ms: now_ms.saturating_sub(head.arrived_ms), ..from_now }
+    Head {
+        arrived_ms: now_ms.saturating_sub(head.arrived_ms),
+        ..from_now
+    }
 }
 
 /// Counts time in transit against the head of a transfer.
@@ -47,17 +61,37 @@ pub(super) fn aged(head: Head, transit_ms: u64) -> Head {
     if head.due_ms().is_some() {
         return relative(&head, transit_ms);
     }
-    let left = relative(&Head { arrived_ms: 0, ..head }, transit_ms);
-    Head { arrived_ms: head.arrived_ms.saturating_add(transit_ms), ..left }
+    let left = relative(
+        &Head {
+            arrived_ms: 0,
+            ..head
+        },
+        transit_ms,
+    );
+    Head {
+        arrived_ms: head.arrived_ms.saturating_add(transit_ms),
+        ..left
+    }
 }
 
 /// Converts the head of a transfer to this broker's clock, which may be younger than the message.
 pub(super) fn localize(head: Head, now_ms: u64) -> Head {
     if head.due_ms().is_some() {
-        return Head { arrived_ms: now_ms + head.arrived_ms.min(MAX_DURATION_MS), ..head };
+        return Head {
+            arrived_ms: now_ms + head.arrived_ms.min(MAX_DURATION_MS),
+            ..head
+        };
     }
-    let mut local = Head { arrived_ms: now_ms.saturating_sub(head.arrived_ms), ..head };
-    match (Head { arrived_ms: now_ms, ..head }).expires_ms() {
+    let mut local = Head {
+        arrived_ms: now_ms.saturating_sub(head.arrived_ms),
+        ..head
+    };
+    match (Head {
+        arrived_ms: now_ms,
+        ..head
+    })
+    .expires_ms()
+    {
         // A time to live of 0 means none, so an expired message travels with 1 ms.
         Some(at_ms) if at_ms == now_ms + 1 => local.expire_at(now_ms),
         Some(at_ms) => local.expire_at(at_ms),
@@ -73,8 +107,14 @@ mod tests {
     #[test]
     fn clock_offset_and_drift_do_not_count_as_transit() {
         for (offset_ms, per_million) in [(0, 999_500), (1 << 40, 1_000_500), (77, 1_000_000)] {
-            let (mut transit, stamp) = (Transit::default(), |ms: u64| offset_ms + ms * per_million / 1_000_000);
-            assert!((0..10_000).map(|beat| beat * 2_500).all(|ms| transit.observe(stamp(ms), ms + 3) == 0));
+            let (mut transit, stamp) = (Transit::default(), |ms: u64| {
+                offset_ms + ms * per_million / 1_000_000
+            });
+            assert!(
+                (0..10_000)
+                    .map(|beat| beat * 2_500)
+                    .all(|ms| transit.observe(stamp(ms), ms + 3) == 0)
+            );
             assert!((5_950..=6_000).contains(&transit.observe(stamp(25_000_000), 25_006_003)));
         }
     }

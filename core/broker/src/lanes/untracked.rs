@@ -23,12 +23,20 @@ impl Untracked {
         let informant = from.map(|(id, _)| id);
         let is_listed = self.0.len() < MAX_ENTRIES || self.0.contains_key(&(Some(node), informant));
         let key = (is_listed.then_some(node), informant);
-        self.0.insert(key, self.0.get(&key).map_or(from, |earlier| from.max(*earlier))).is_none()
+        self.0
+            .insert(
+                key,
+                self.0.get(&key).map_or(from, |earlier| from.max(*earlier)),
+            )
+            .is_none()
     }
 
     /// Removes nodes that have reported for themselves or were abandoned. Returns whether there were any.
     pub(super) fn remove_nodes(&mut self, is_gone: &dyn Fn(BrokerId) -> bool) -> bool {
-        self.0.extract_if(.., |(node, _), _| node.is_some_and(is_gone)).count() > 0
+        self.0
+            .extract_if(.., |(node, _), _| node.is_some_and(is_gone))
+            .count()
+            > 0
     }
 
     /// Removes what the database has said. The caller must take in its current list next.
@@ -39,7 +47,12 @@ impl Untracked {
     /// Removes what a node said only on earlier sessions, once it has sent all that it knows on `session`.
     /// Returns whether there was anything.
     pub(super) fn remove_outdated(&mut self, informant: BrokerId, session: SessionRef) -> bool {
-        self.0.extract_if(.., |_, from| from.is_some_and(|(id, on)| id == informant && on < session)).count() > 0
+        self.0
+            .extract_if(.., |_, from| {
+                from.is_some_and(|(id, on)| id == informant && on < session)
+            })
+            .count()
+            > 0
     }
 }
 
@@ -51,7 +64,10 @@ mod tests {
     #[test]
     fn unlisted_nodes_count_until_their_informant_no_longer_names_them() {
         let node = |number: usize| BrokerId((number as u128).to_be_bytes());
-        let session = |number| SessionRef { connection: ConnectionId(number), shard: ShardId(0) };
+        let session = |number| SessionRef {
+            connection: ConnectionId(number),
+            shard: ShardId(0),
+        };
         let (mut untracked, informant) = (Untracked::default(), node(0));
         for number in 1..=2 * MAX_ENTRIES {
             untracked.insert(node(number), Some((informant, session(1))));
@@ -60,8 +76,14 @@ mod tests {
         assert!(!untracked.insert(node(2 * MAX_ENTRIES), Some((informant, session(2)))));
         assert!(untracked.remove_nodes(&|_| true));
         untracked.remove_stored();
-        assert!(!untracked.remove_outdated(node(1), session(3)), "another node cannot speak for the informant");
-        assert!(!untracked.remove_outdated(informant, session(2)), "the informant has repeated itself");
+        assert!(
+            !untracked.remove_outdated(node(1), session(3)),
+            "another node cannot speak for the informant"
+        );
+        assert!(
+            !untracked.remove_outdated(informant, session(2)),
+            "the informant has repeated itself"
+        );
         assert!(!untracked.is_empty());
         assert!(untracked.remove_outdated(informant, session(3)) && untracked.is_empty());
     }

@@ -19,7 +19,12 @@ pub(super) struct Grant {
 
 impl TxnWork {
     /// Checks the login, binds the connection to its user, and counts it against the user's limit until it is closed.
-    pub(crate) fn admit(&mut self, broker: &Broker<'_>, user: &Principal, xa_mode: XaMode) -> Result<(), Error> {
+    pub(crate) fn admit(
+        &mut self,
+        broker: &Broker<'_>,
+        user: &Principal,
+        xa_mode: XaMode,
+    ) -> Result<(), Error> {
         self.xa_mode = xa_mode;
         broker.check_login(user)?;
         self.user = user.clone();
@@ -36,19 +41,33 @@ pub(crate) fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> 
     if prefix.is_empty() || !broker.topology.hosts().by_prefix().contains_key(&prefix) {
         return Ok(());
     }
-    let text =
-        format!("only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\"");
+    let text = format!(
+        "only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\""
+    );
     Err(Error::new(ErrorKind::NotImplemented, text))
 }
 
 impl Addresses<'_> {
-    pub(super) fn authorize(&self, user: &Principal, right: Right, queue: &QueueName) -> Result<(), Error> {
+    pub(super) fn authorize(
+        &self,
+        user: &Principal,
+        right: Right,
+        queue: &QueueName,
+    ) -> Result<(), Error> {
         if self.cx.may_use_temporary(user, queue) {
             return Ok(());
         }
         if right == Right::Send {
-            let is_topic = || self.topology.directory().by_address(&Address::Topic(queue.clone())).is_some();
-            return Ok(self.cx.access.authorize_send(user, queue.as_str(), is_topic)?);
+            let is_topic = || {
+                self.topology
+                    .directory()
+                    .by_address(&Address::Topic(queue.clone()))
+                    .is_some()
+            };
+            return Ok(self
+                .cx
+                .access
+                .authorize_send(user, queue.as_str(), is_topic)?);
         }
         Ok(self.cx.access.authorize(user, right, queue.as_str())?)
     }
@@ -76,22 +95,51 @@ impl Broker<'_> {
         queue: Option<QueueName>,
     ) -> Result<(), Error> {
         if user.user().is_some() && !self.links.grants.contains_key(&link) {
-            queue.iter().try_for_each(|queue| self.addresses().authorize(&user, right, queue))?;
+            queue
+                .iter()
+                .try_for_each(|queue| self.addresses().authorize(&user, right, queue))?;
             let _permit = self.cx.access.acquire(&user, Resource::Link)?;
-            self.links.grants.insert(link, Grant { user, right, queue, _permit });
+            self.links.grants.insert(
+                link,
+                Grant {
+                    user,
+                    right,
+                    queue,
+                    _permit,
+                },
+            );
         }
         Ok(())
     }
 
     /// Replaces the users, and ends the links and transactions that depend on a revoked right.
-    pub(crate) fn set_access(&mut self, access: Arc<Access>, mut deliver: impl FnMut(&mut Self, ConnectionId, Event)) {
+    pub(crate) fn set_access(
+        &mut self,
+        access: Arc<Access>,
+        mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
+    ) {
         let before = std::mem::replace(&mut self.cx.access, access);
         let check = |(link, grant): (&LinkRef, &Grant)| {
-            Some((*link, self.addresses().authorize(&grant.user, grant.right, grant.queue.as_ref()?).err()?))
+            Some((
+                *link,
+                self.addresses()
+                    .authorize(&grant.user, grant.right, grant.queue.as_ref()?)
+                    .err()?,
+            ))
         };
         // These do not wait for the end of the turn, so that no further message gets through.
-        for (link, error) in self.links.grants.iter().filter_map(check).collect::<Vec<_>>() {
-            deliver(self, link.connection, Event::Link(link, Answer::Ended(error)));
+        for (link, error) in self
+            .links
+            .grants
+            .iter()
+            .filter_map(check)
+            .collect::<Vec<_>>()
+        {
+            deliver(
+                self,
+                link.connection,
+                Event::Link(link, Answer::Ended(error)),
+            );
         }
         self.branches().fail_revoked_work(&before);
     }

@@ -20,13 +20,22 @@ fn slot(session: DuplicateId) -> u16 {
 
 impl Links {
     pub(crate) fn recover_ordered_session(&mut self, meta: &Meta) {
-        let session = meta.value.as_deref().and_then(|value| value.try_into().ok()).map(DuplicateId);
-        self.ordered_sessions.extend(session.map(|session| (slot(session), session)));
+        let session = meta
+            .value
+            .as_deref()
+            .and_then(|value| value.try_into().ok())
+            .map(DuplicateId);
+        self.ordered_sessions
+            .extend(session.map(|session| (slot(session), session)));
     }
 
     pub(super) fn note_ordered_session(&mut self, cx: &mut Context, session: DuplicateId) {
         if self.ordered_sessions.insert(slot(session), session) != Some(session) {
-            cx.storage.set_meta(MetaKind::OrderedSession, slot(session).to_be_bytes().into(), Some(session.0.into()));
+            cx.storage.set_meta(
+                MetaKind::OrderedSession,
+                slot(session).to_be_bytes().into(),
+                Some(session.0.into()),
+            );
         }
     }
 }

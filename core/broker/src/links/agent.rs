@@ -25,8 +25,8 @@ use super::{Broker, Producer, ProducerSpec, Publish, Published, TxnWork};
 use crate::content::classic::Stamp;
 use crate::error::Error;
 use crate::mail::{
-    AGENT, AGENT_COMMANDS, AgentMail, Answer, Census, ClientKey, LinkRef, Pacing, Payload, Principal, ProducerSignal,
-    REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
+    AGENT, AGENT_COMMANDS, AgentMail, Answer, Census, ClientKey, LinkRef, Pacing, Payload,
+    Principal, ProducerSignal, REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
 };
 use crate::topology::Route;
 use advisories::Advisories;
@@ -36,11 +36,29 @@ use requests::Requests;
 use rerouting::{Rerouter, Source};
 use scheduler::Scheduler;
 
-const SCHEDULER_LINK: LinkRef = LinkRef { shard: REGISTRY, slot: u32::MAX, connection: AGENT, link: 0, generation: 1 };
-const REPLY_LINK: LinkRef = LinkRef { generation: 2, ..SCHEDULER_LINK };
-const REROUTING_LINK: LinkRef = LinkRef { generation: 3, ..SCHEDULER_LINK };
-const DECLARATION_LINK: LinkRef = LinkRef { generation: 4, ..SCHEDULER_LINK };
-const DELAY_LINK: LinkRef = LinkRef { generation: 5, ..SCHEDULER_LINK };
+const SCHEDULER_LINK: LinkRef = LinkRef {
+    shard: REGISTRY,
+    slot: u32::MAX,
+    connection: AGENT,
+    link: 0,
+    generation: 1,
+};
+const REPLY_LINK: LinkRef = LinkRef {
+    generation: 2,
+    ..SCHEDULER_LINK
+};
+const REROUTING_LINK: LinkRef = LinkRef {
+    generation: 3,
+    ..SCHEDULER_LINK
+};
+const DECLARATION_LINK: LinkRef = LinkRef {
+    generation: 4,
+    ..SCHEDULER_LINK
+};
+const DELAY_LINK: LinkRef = LinkRef {
+    generation: 5,
+    ..SCHEDULER_LINK
+};
 /// The first id of the commands that declarations run.
 const DECLARATION_COMMANDS: u64 = AGENT_COMMANDS.start + (1 << 59);
 /// The sweep for the messages of deleted hosts runs one command at a time, under this id.
@@ -83,19 +101,35 @@ impl Agent {
                 self.delayed.start(broker);
             }
             AgentMail::Recovered => self.declarations.on_recovered(broker),
-            AgentMail::Declare(link, user, request) => self.declarations.on_request(broker, link, user, request),
-            AgentMail::Manage(id, user, name, action) => {
-                self.declarations.on_action(broker, Requester::Command(id), user, name, action)
+            AgentMail::Declare(link, user, request) => {
+                self.declarations.on_request(broker, link, user, request)
             }
-            AgentMail::Publish(id, user, to, message) => self.publications.begin(broker, id, user, &to, &message),
+            AgentMail::Manage(id, user, name, action) => {
+                self.declarations
+                    .on_action(broker, Requester::Command(id), user, name, action)
+            }
+            AgentMail::Publish(id, user, to, message) => {
+                self.publications.begin(broker, id, user, &to, &message)
+            }
             AgentMail::HostDeleted(prefix) => {
                 self.declarations.connections.expel(broker, &prefix);
                 self.host_sweep.begin(broker);
             }
             AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
             AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
-                let census = broker.queues.consumers(broker.cx).census(queue).unwrap_or_default();
-                broker.cx.respond(caller, Census { is_recent, ..census }.encode());
+                let census = broker
+                    .queues
+                    .consumers(broker.cx)
+                    .census(queue)
+                    .unwrap_or_default();
+                broker.cx.respond(
+                    caller,
+                    Census {
+                        is_recent,
+                        ..census
+                    }
+                    .encode(),
+                );
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
             AgentMail::Unused(queue) => self.declarations.on_unused(broker, queue),
@@ -105,29 +139,54 @@ impl Agent {
             AgentMail::Subscribed(REROUTING_LINK, queue, consumer) => {
                 self.dead_letters.on_subscribed(broker, queue, consumer)
             }
-            AgentMail::Subscribed(DELAY_LINK, queue, consumer) => self.delayed.on_subscribed(broker, queue, consumer),
-            AgentMail::Subscribed(_, queue, consumer) => self.scheduler.on_subscribed(broker, queue, consumer),
+            AgentMail::Subscribed(DELAY_LINK, queue, consumer) => {
+                self.delayed.on_subscribed(broker, queue, consumer)
+            }
+            AgentMail::Subscribed(_, queue, consumer) => {
+                self.scheduler.on_subscribed(broker, queue, consumer)
+            }
             AgentMail::Request(link, request) => self.requests.call_nodes(broker, link, request),
             AgentMail::Inventory(inventory) => self.requests.on_inventory(broker, inventory),
-            AgentMail::CommandReply(SWEEP_COMMAND, reply) => self.host_sweep.on_reply(broker, reply),
-            AgentMail::CommandReply(REQUEST_COMMAND, reply) => self.requests.on_reply(broker, reply),
+            AgentMail::CommandReply(SWEEP_COMMAND, reply) => {
+                self.host_sweep.on_reply(broker, reply)
+            }
+            AgentMail::CommandReply(REQUEST_COMMAND, reply) => {
+                self.requests.on_reply(broker, reply)
+            }
             AgentMail::CommandReply(id, reply) => self.advisories.on_read(broker, id, reply),
-            AgentMail::Watch(origin, watcher, new) => self.advisories.watch(broker, origin, watcher, new),
+            AgentMail::Watch(origin, watcher, new) => {
+                self.advisories.watch(broker, origin, watcher, new)
+            }
             AgentMail::Interest(interest) => {
-                if std::mem::replace(&mut broker.cx.advisories, interest).period != interest.period {
+                if std::mem::replace(&mut broker.cx.advisories, interest).period != interest.period
+                {
                     let all = broker.links.presence.all().collect();
-                    broker.cx.outbox.send(REGISTRY, AgentMail::Events(interest.period, all, true).into());
+                    broker.cx.outbox.send(
+                        REGISTRY,
+                        AgentMail::Events(interest.period, all, true).into(),
+                    );
                 }
             }
-            AgentMail::Events(period, events, is_all) => self.advisories.on_events(broker, period, events, is_all),
-            AgentMail::Unread(advisory, queue, sequence) => self.advisories.read(broker, advisory, queue, sequence),
+            AgentMail::Events(period, events, is_all) => {
+                self.advisories.on_events(broker, period, events, is_all)
+            }
+            AgentMail::Unread(advisory, queue, sequence) => {
+                self.advisories.read(broker, advisory, queue, sequence)
+            }
         }
         self.requests.advance(broker, &mut self.scheduler);
     }
 
-    pub(crate) fn on_link_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
+    pub(crate) fn on_link_answer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        answer: Answer,
+    ) {
         match answer {
-            _ if link.link == publications::LINK => self.publications.on_answer(broker, link, answer),
+            _ if link.link == publications::LINK => {
+                self.publications.on_answer(broker, link, answer)
+            }
             _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
             _ if link == REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
             _ if link == DELAY_LINK => self.delayed.on_answer(broker, answer),
@@ -139,7 +198,12 @@ impl Agent {
         self.requests.advance(broker, &mut self.scheduler);
     }
 
-    pub(crate) fn on_service_event(&mut self, broker: &mut Broker<'_>, service: Service, event: ServiceEvent) {
+    pub(crate) fn on_service_event(
+        &mut self,
+        broker: &mut Broker<'_>,
+        service: Service,
+        event: ServiceEvent,
+    ) {
         if service == Service::Advisories {
             return self.advisories.serve(broker, event);
         } else if service == Service::Declarations {
@@ -158,7 +222,10 @@ impl Agent {
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [
-            ("service requests", self.requests.len() + self.declarations.len() + self.publications.len()),
+            (
+                "service requests",
+                self.requests.len() + self.declarations.len() + self.publications.len(),
+            ),
             ("advisory watchers", self.advisories.len()),
         ]
     }
@@ -173,10 +240,18 @@ struct Sender {
 
 impl Sender {
     fn new(link: LinkRef) -> Sender {
-        let spec = ProducerSpec { numbering: None, bridges: false };
-        let mut producer = Producer::new(link, Principal::System, ClientKey::NONE, Route::NONE, spec);
+        let spec = ProducerSpec {
+            numbering: None,
+            bridges: false,
+        };
+        let mut producer =
+            Producer::new(link, Principal::System, ClientKey::NONE, Route::NONE, spec);
         producer.waive_credit();
-        Sender { producer, txns: TxnWork::default(), sent: 0 }
+        Sender {
+            producer,
+            txns: TxnWork::default(),
+            sent: 0,
+        }
     }
 
     /// Publishes a message that has been addressed.
@@ -187,18 +262,36 @@ impl Sender {
         txn: Option<TxnHandle>,
     ) -> Result<(), Error> {
         let payload = Payload::Slice(&content);
-        let message = Publish { head, payload, confirm: None, identity: None, txn, pacing: Pacing::Refusable };
+        let message = Publish {
+            head,
+            payload,
+            confirm: None,
+            identity: None,
+            txn,
+            pacing: Pacing::Refusable,
+        };
         check(broker.publish(&mut self.producer, &mut self.txns, message))
     }
 
     /// Sends the message that `write` returns, unless the requester's address is gone or full.
-    fn reply(&mut self, broker: &mut Broker<'_>, to: &str, write: impl FnOnce(Stamp<'_>) -> Option<(Head, Vec<u8>)>) {
+    fn reply(
+        &mut self,
+        broker: &mut Broker<'_>,
+        to: &str,
+        write: impl FnOnce(Stamp<'_>) -> Option<(Head, Vec<u8>)>,
+    ) {
         self.sent += 1;
         let sender = &format!("ID:packhorse-{:x}", broker.cx.incarnation);
-        let stamp =
-            Stamp { sender, number: self.sent, broker_ms: broker.cx.broker_ms(), wall_ms: broker.cx.now.wall_ms };
+        let stamp = Stamp {
+            sender,
+            number: self.sent,
+            broker_ms: broker.cx.broker_ms(),
+            wall_ms: broker.cx.now.wall_ms,
+        };
         if let Some(message) = write(stamp)
-            && broker.check_message(&mut self.producer, Some((to, Some(false))), || None).is_ok()
+            && broker
+                .check_message(&mut self.producer, Some((to, Some(false))), || None)
+                .is_ok()
         {
             drop(self.send(broker, message, None));
         }
@@ -207,8 +300,11 @@ impl Sender {
     /// Publishes what has waited for a signal. Returns the first refusal.
     fn resume(&mut self, broker: &mut Broker<'_>, signal: ProducerSignal) -> Result<(), Error> {
         broker.on_signal(&mut self.producer, &self.txns, signal, 0);
-        let results = std::iter::from_fn(|| broker.publish_backlog(&mut self.producer, &mut self.txns));
-        Vec::from_iter(results).into_iter().try_for_each(|resumed| check(resumed.result))
+        let results =
+            std::iter::from_fn(|| broker.publish_backlog(&mut self.producer, &mut self.txns));
+        Vec::from_iter(results)
+            .into_iter()
+            .try_for_each(|resumed| check(resumed.result))
     }
 
     fn has_backlog(&self) -> bool {
@@ -217,5 +313,9 @@ impl Sender {
 }
 
 fn check(result: Published) -> Result<(), Error> {
-    if let Published::Refused(error) = result { Err(error) } else { Ok(()) }
+    if let Published::Refused(error) = result {
+        Err(error)
+    } else {
+        Ok(())
+    }
 }

@@ -34,7 +34,9 @@ const CALL_TIMEOUT_MS: u64 = 10_000;
 
 /// Returns whether other nodes may hold messages of the queue.
 pub(super) fn spans_nodes(cx: &Context, queue: QueueId) -> bool {
-    cx.network.cluster.is_some() && is_ordinary(queue) && !(cx.members.is_complete && cx.members.others.is_empty())
+    cx.network.cluster.is_some()
+        && is_ordinary(queue)
+        && !(cx.members.is_complete && cx.members.others.is_empty())
 }
 
 fn is_ordinary(queue: QueueId) -> bool {
@@ -63,14 +65,28 @@ impl Browsers {
         options: &ConsumerOptions,
     ) {
         self.last_number += 1;
-        let cursor = CursorId { shard: cx.shard().0, number: self.last_number, queue: name.clone() };
-        let selector = options.selector.as_ref().map(|selector| selector.text().to_owned());
+        let cursor = CursorId {
+            shard: cx.shard().0,
+            number: self.last_number,
+            queue: name.clone(),
+        };
+        let selector = options
+            .selector
+            .as_ref()
+            .map(|selector| selector.text().to_owned());
         self.numbers.insert(link, self.last_number);
-        self.by_number.entry(self.last_number).or_insert(Browse::new(cx, link, queue, cursor, selector)).advance(cx);
+        self.by_number
+            .entry(self.last_number)
+            .or_insert(Browse::new(cx, link, queue, cursor, selector))
+            .advance(cx);
     }
 
     pub(super) fn close(&mut self, cx: &mut Context, link: LinkRef) {
-        if let Some(browse) = self.numbers.remove(&link).and_then(|number| self.by_number.remove(&number)) {
+        if let Some(browse) = self
+            .numbers
+            .remove(&link)
+            .and_then(|number| self.by_number.remove(&number))
+        {
             browse.close(cx);
         }
     }
@@ -78,11 +94,16 @@ impl Browsers {
     /// As `Request::Credit` for a queue.
     #[cold]
     pub(super) fn set_credit(&mut self, cx: &mut Context, link: LinkRef, limit: u64, drain: bool) {
-        self.change(cx, self.number_of(link), |browse, _| browse.set_credit(limit, drain));
+        self.change(cx, self.number_of(link), |browse, _| {
+            browse.set_credit(limit, drain)
+        });
     }
 
     pub(super) fn on_queue_deleted(&mut self, cx: &mut Context, queue: QueueId) {
-        let affected = self.by_number.values_mut().filter(|browse| browse.queue == queue);
+        let affected = self
+            .by_number
+            .values_mut()
+            .filter(|browse| browse.queue == queue);
         affected.for_each(|browse| browse.fail(cx, Error::deleted()));
     }
 
@@ -90,7 +111,12 @@ impl Browsers {
         self.numbers.get(&link).copied().unwrap_or(NO_BROWSER)
     }
 
-    fn change(&mut self, cx: &mut Context, number: u64, change: impl FnOnce(&mut Browse, &mut Context)) {
+    fn change(
+        &mut self,
+        cx: &mut Context,
+        number: u64,
+        change: impl FnOnce(&mut Browse, &mut Context),
+    ) {
         if let Some(browse) = self.by_number.get_mut(&number) {
             change(browse, cx);
             browse.advance(cx);
@@ -109,49 +135,100 @@ pub(crate) struct Browsing<'a, 'b>(pub(crate) &'a mut Broker<'b>);
 
 impl Browsing<'_, '_> {
     /// Reads a part of a file on the holder's node, which arrives as `Answer::LargeLoaded`.
-    pub(crate) fn load_chunk(self, link: LinkRef, holder: Holder, file: LargeId, range: Range<u64>) {
+    pub(crate) fn load_chunk(
+        self,
+        link: LinkRef,
+        holder: Holder,
+        file: LargeId,
+        range: Range<u64>,
+    ) {
         let Broker { cx, links, .. } = self.0;
-        let request = Request::Chunk { file: file.0, offset: range.start, length: (range.end - range.start) as u32 };
-        links.browsers.change(cx, links.browsers.number_of(link), |browse, _| browse.load(holder.node, request));
+        let request = Request::Chunk {
+            file: file.0,
+            offset: range.start,
+            length: (range.end - range.start) as u32,
+        };
+        links
+            .browsers
+            .change(cx, links.browsers.number_of(link), |browse, _| {
+                browse.load(holder.node, request)
+            });
     }
 
     /// Handles an answer for a link of [`CURSORS`].
     pub(crate) fn on_queue_answer(self, link: LinkRef, answer: Answer) {
-        self.0.links.cursors.on_queue_answer(self.0.cx, self.0.queues, link, answer);
+        self.0
+            .links
+            .cursors
+            .on_queue_answer(self.0.cx, self.0.queues, link, answer);
     }
 
     pub(crate) fn on_event(self, event: ServiceEvent) {
-        let Broker { cx, queues, links, .. } = self.0;
+        let Broker {
+            cx, queues, links, ..
+        } = self.0;
         match event {
             ServiceEvent::Request(caller, payload) => self.on_request(caller, payload),
             ServiceEvent::Response { token, result, .. } => {
                 let source = (token % (1 << SOURCE_BITS)) as usize;
-                links.browsers.change(cx, token >> SOURCE_BITS, |browse, cx| browse.on_response(cx, source, result))
+                links
+                    .browsers
+                    .change(cx, token >> SOURCE_BITS, |browse, cx| {
+                        browse.on_response(cx, source, result)
+                    })
             }
             ServiceEvent::Timer(NO_BROWSER) => links.cursors.expire(cx, queues),
             ServiceEvent::Timer(number) => links.browsers.change(cx, number, Browse::on_timer),
-            ServiceEvent::MembersChanged(_) => links.browsers.by_number.values_mut().for_each(|it| it.advance(cx)),
+            ServiceEvent::MembersChanged(_) => links
+                .browsers
+                .by_number
+                .values_mut()
+                .for_each(|it| it.advance(cx)),
             ServiceEvent::Started | ServiceEvent::Defined(..) => {}
         }
     }
 
     /// A cursor is on the shard of its queue, so the registry passes most requests on.
     fn on_request(self, caller: Caller, payload: Bytes) {
-        let Broker { cx, topology, queues, links, .. } = self.0;
-        let Ok(request) = Request::decode(&payload) else { return cx.respond(caller, Vec::new()) };
+        let Broker {
+            cx,
+            topology,
+            queues,
+            links,
+            ..
+        } = self.0;
+        let Ok(request) = Request::decode(&payload) else {
+            return cx.respond(caller, Vec::new());
+        };
         let (queue, shard) = match &request {
-            Request::Open { cursor, .. } | Request::Read { cursor, .. } | Request::Close(cursor) => {
-                let queue = topology.directory().by_name(cursor.queue.as_str()).map(|queue| queue.id);
-                (queue.filter(|id| is_ordinary(*id)), queue.map(|id| cx.outbox.owner(id)))
+            Request::Open { cursor, .. }
+            | Request::Read { cursor, .. }
+            | Request::Close(cursor) => {
+                let queue = topology
+                    .directory()
+                    .by_name(cursor.queue.as_str())
+                    .map(|queue| queue.id);
+                (
+                    queue.filter(|id| is_ordinary(*id)),
+                    queue.map(|id| cx.outbox.owner(id)),
+                )
             }
-            Request::Wake(cursor) => (None, (cursor.shard < cx.config.shards).then_some(ShardId(cursor.shard))),
+            Request::Wake(cursor) => (
+                None,
+                (cursor.shard < cx.config.shards).then_some(ShardId(cursor.shard)),
+            ),
             Request::Chunk { .. } => (None, None),
         };
         if let Some(shard) = shard.filter(|shard| *shard != cx.shard()) {
-            return cx.outbox.send(shard, Service::Browsing.event(ServiceEvent::Request(caller, payload)));
+            return cx.outbox.send(
+                shard,
+                Service::Browsing.event(ServiceEvent::Request(caller, payload)),
+            );
         }
         if let Request::Wake(cursor) = &request {
-            links.browsers.change(cx, cursor.number, |browse, _| browse.on_wake(caller.node));
+            links
+                .browsers
+                .change(cx, cursor.number, |browse, _| browse.on_wake(caller.node));
         }
         links.cursors.on_request(cx, queues, caller, queue, request);
     }

@@ -9,7 +9,9 @@ mod wire;
 
 use super::{Broker, Links};
 use crate::context::Context;
-use crate::mail::{Body, ClientIdClaim, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY, ServiceEvent};
+use crate::mail::{
+    Body, ClientIdClaim, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY, ServiceEvent,
+};
 use arbiter::Arbiter;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap};
 use packhorse_sasl::scram;
@@ -33,15 +35,28 @@ impl ClientIds {
     }
 
     pub(super) fn on_mail(&mut self, cx: &mut Context, id: Arc<str>, mail: ClientIdMail) {
-        let id = if id.len() > MAX_KEY_BYTES { format!("{:02x?}", scram::hmac(b"", id.as_bytes())).into() } else { id };
+        let id = if id.len() > MAX_KEY_BYTES {
+            format!("{:02x?}", scram::hmac(b"", id.as_bytes())).into()
+        } else {
+            id
+        };
         match mail {
             ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
             ClientIdMail::Release(connection) => {
-                let Some(waiting) = self.table.get_mut(&id).and_then(|rivals| rivals.remove(connection)) else {
+                let Some(waiting) = self
+                    .table
+                    .get_mut(&id)
+                    .and_then(|rivals| rivals.remove(connection))
+                else {
                     return;
                 };
-                self.table.remove(&id).into_iter().for_each(|rivals| self.arbiter.end(cx, &id, &rivals));
-                waiting.into_iter().for_each(|claim| self.claim(cx, &id, claim));
+                self.table
+                    .remove(&id)
+                    .into_iter()
+                    .for_each(|rivals| self.arbiter.end(cx, &id, &rivals));
+                waiting
+                    .into_iter()
+                    .for_each(|claim| self.claim(cx, &id, claim));
             }
         }
     }
@@ -50,7 +65,10 @@ impl ClientIds {
         if let Some(rivals) = self.table.get_mut(id) {
             return rivals.add(&mut cx.outbox, claim);
         }
-        let rivals = self.table.entry(id.clone()).or_insert(Rivals::new(claim, self.arbiter.next_stamp(cx)));
+        let rivals = self
+            .table
+            .entry(id.clone())
+            .or_insert(Rivals::new(claim, self.arbiter.next_stamp(cx)));
         self.arbiter.begin(cx, id, rivals);
     }
 
@@ -62,7 +80,9 @@ impl ClientIds {
 impl Links {
     pub(crate) fn serve_client_ids(&mut self, cx: &mut Context, event: ServiceEvent) {
         if cx.shard() == REGISTRY {
-            self.client_ids.arbiter.on_event(cx, &mut self.client_ids.table, event);
+            self.client_ids
+                .arbiter
+                .on_event(cx, &mut self.client_ids.table, event);
         }
     }
 }
@@ -76,8 +96,16 @@ impl Broker<'_> {
         user: &Principal,
         exclusivity: Option<Exclusivity>,
     ) {
-        let claim = ClientIdClaim { connection, shard: self.cx.shard(), user: user.user().cloned(), exclusivity };
-        self.cx.outbox.send(REGISTRY, Body::Links(LinksMail::ClientIds(client_id, ClientIdMail::Claim(claim))));
+        let claim = ClientIdClaim {
+            connection,
+            shard: self.cx.shard(),
+            user: user.user().cloned(),
+            exclusivity,
+        };
+        self.cx.outbox.send(
+            REGISTRY,
+            Body::Links(LinksMail::ClientIds(client_id, ClientIdMail::Claim(claim))),
+        );
     }
 
     pub(crate) fn has_durable_subscriptions(&self, client_id: &str) -> bool {
@@ -86,6 +114,12 @@ impl Broker<'_> {
 
     /// Withdraws a claim, granted or not, after the connection's links were closed.
     pub(crate) fn release_client_id(&mut self, connection: ConnectionId, client_id: Arc<str>) {
-        self.cx.outbox.send(REGISTRY, Body::Links(LinksMail::ClientIds(client_id, ClientIdMail::Release(connection))));
+        self.cx.outbox.send(
+            REGISTRY,
+            Body::Links(LinksMail::ClientIds(
+                client_id,
+                ClientIdMail::Release(connection),
+            )),
+        );
     }
 }

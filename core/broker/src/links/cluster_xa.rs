@@ -12,8 +12,8 @@ use super::{Branches, Broker};
 use crate::context::Context;
 use crate::io::decode_answer;
 use crate::mail::{
-    Body, Caller, LinksMail, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, XaMail, XaMode, XaQuery,
-    XaRequest,
+    Body, Caller, LinksMail, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, XaMail,
+    XaMode, XaQuery, XaRequest,
 };
 use packhorse_access::Role;
 use packhorse_lane::wire::Wire;
@@ -89,16 +89,39 @@ pub(crate) struct ClusterXa<'a> {
 
 impl<'a> ClusterXa<'a> {
     pub(crate) fn of(broker: &'a mut Broker<'_>) -> ClusterXa<'a> {
-        let Broker { cx, topology, queues, transactions, links, .. } = broker;
-        ClusterXa { branches: Branches { cx, topology, queues, transactions }, state: &mut links.searches }
+        let Broker {
+            cx,
+            topology,
+            queues,
+            transactions,
+            links,
+            ..
+        } = broker;
+        ClusterXa {
+            branches: Branches {
+                cx,
+                topology,
+                queues,
+                transactions,
+            },
+            state: &mut links.searches,
+        }
     }
 
     /// Handles mail on the registry, and forwards it there from any other shard.
     pub(super) fn on_mail(&mut self, mail: XaMail) {
         let cx = &mut *self.branches.cx;
         match mail {
-            _ if cx.shard() != REGISTRY => cx.outbox.send(REGISTRY, Body::Links(LinksMail::Xa(Box::new(mail)))),
-            XaMail::CancelStart(to) => _ = self.state.requests.entry(to).and_modify(|is_canceled| *is_canceled = true),
+            _ if cx.shard() != REGISTRY => cx
+                .outbox
+                .send(REGISTRY, Body::Links(LinksMail::Xa(Box::new(mail)))),
+            XaMail::CancelStart(to) => {
+                _ = self
+                    .state
+                    .requests
+                    .entry(to)
+                    .and_modify(|is_canceled| *is_canceled = true)
+            }
             XaMail::Request(request) => {
                 self.state.requests.insert(request.to, false);
                 self.submit(request);
@@ -118,16 +141,25 @@ impl<'a> ClusterXa<'a> {
             _ if state.requests.len() > MAX_REQUESTS => return self.fail(request),
             XaQuery::Branch { xid, .. } => match state.lines.get_mut(xid) {
                 Some(line) => return line.waiting.push_back(request),
-                None => (Phase::Survey, Page::default(), Some((branches.standing(xid), state.sightings.nodes(xid)))),
+                None => (
+                    Phase::Survey,
+                    Page::default(),
+                    Some((branches.standing(xid), state.sightings.nodes(xid))),
+                ),
             },
             XaQuery::Recover { .. } if state.scans.len() >= MAX_SCANS => return self.fail(request),
             XaQuery::Recover { after, max } => {
                 state.scans.insert(request.to);
-                (Phase::Survey, branches.recoverable(&request.user, after.clone(), *max), None)
+                (
+                    Phase::Survey,
+                    branches.recoverable(&request.user, after.clone(), *max),
+                    None,
+                )
             }
             XaQuery::Status(token) => (Phase::Run(token.broker), Page::default(), None),
         };
-        let is_doomed = matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
+        let is_doomed =
+            matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
         let mut search = Search::new(request, page, is_doomed);
         if let Some((standing, begun_at)) = known {
             search.note(branches.cx.storage.broker_id(), standing, begun_at);
@@ -151,19 +183,38 @@ impl<'a> ClusterXa<'a> {
     }
 
     fn ask(&mut self, token: u64) {
-        let (cx, Some(search)) = (&mut *self.branches.cx, self.state.searches.get_mut(&token)) else { return };
+        let (cx, Some(search)) = (&mut *self.branches.cx, self.state.searches.get_mut(&token))
+        else {
+            return;
+        };
         search.ask(cx, token);
-        cx.set_timer(Service::Transactions, token, Some(cx.now.mono_ms() + RETRY_MS));
+        cx.set_timer(
+            Service::Transactions,
+            token,
+            Some(cx.now.mono_ms() + RETRY_MS),
+        );
         self.advance(token);
     }
 
     fn advance(&mut self, token: u64) {
-        let (cx, Searches { searches, sightings, unresponsive, .. }) = (&mut *self.branches.cx, &mut *self.state);
-        let step = searches.get(&token).map_or(Step::Wait, |search| search.next_step(cx, sightings, unresponsive));
+        let (
+            cx,
+            Searches {
+                searches,
+                sightings,
+                unresponsive,
+                ..
+            },
+        ) = (&mut *self.branches.cx, &mut *self.state);
+        let step = searches.get(&token).map_or(Step::Wait, |search| {
+            search.next_step(cx, sightings, unresponsive)
+        });
         if let Step::Wait = step {
             return;
         }
-        let Some(search) = searches.remove(&token) else { return };
+        let Some(search) = searches.remove(&token) else {
+            return;
+        };
         cx.set_timer(Service::Transactions, token, None);
         if let Step::Enter(phase) = step {
             return self.enter(search, phase);
@@ -172,9 +223,15 @@ impl<'a> ClusterXa<'a> {
             self.state.end_report(xid);
         }
         let lines = &mut self.state.lines;
-        let line = if let XaQuery::Branch { xid, .. } = &search.request.query { lines.remove(xid) } else { None };
+        let line = if let XaQuery::Branch { xid, .. } = &search.request.query {
+            lines.remove(xid)
+        } else {
+            None
+        };
         self.finish(search.request, step);
-        line.into_iter().flat_map(|line| line.waiting).for_each(|request| self.submit(request));
+        line.into_iter()
+            .flat_map(|line| line.waiting)
+            .for_each(|request| self.submit(request));
     }
 
     fn finish(&mut self, request: XaRequest, step: Step) {
@@ -188,7 +245,11 @@ impl<'a> ClusterXa<'a> {
     }
 
     fn fail(&mut self, request: XaRequest) {
-        let answer = decode_answer(request.to, matches!(request.query, XaQuery::Status(_)), None);
+        let answer = decode_answer(
+            request.to,
+            matches!(request.query, XaQuery::Status(_)),
+            None,
+        );
         self.finish(request, Step::Answer(answer));
     }
 
@@ -199,20 +260,37 @@ impl<'a> ClusterXa<'a> {
             }
             ServiceEvent::Request(caller, payload) => self.serve(caller, &payload),
             ServiceEvent::Timer(token) => self.ask(token),
-            ServiceEvent::Response { token, from, result } => {
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } => {
                 if result.is_err() {
                     self.state.unresponsive.insert(from);
                 } else if self.state.unresponsive.remove(&from) {
                     self.announce(from);
                 }
-                let response = result.ok().and_then(|payload| Response::decode(&payload).ok());
+                let response = result
+                    .ok()
+                    .and_then(|payload| Response::decode(&payload).ok());
                 let has_more = matches!(response, Some(Response::Page { more: true, .. }));
-                match (self.state.searches.get_mut(&token), response.unwrap_or(Response::Failed)) {
-                    (Some(search), response) => search.on_response(self.branches.cx, from, response),
-                    (None, Response::Duplicates(hashes)) => drop(self.branches.fail_duplicates(hashes)),
+                match (
+                    self.state.searches.get_mut(&token),
+                    response.unwrap_or(Response::Failed),
+                ) {
+                    (Some(search), response) => {
+                        search.on_response(self.branches.cx, from, response)
+                    }
+                    (None, Response::Duplicates(hashes)) => {
+                        drop(self.branches.fail_duplicates(hashes))
+                    }
                     _ => {}
                 }
-                if has_more { self.ask(token) } else { self.advance(token) }
+                if has_more {
+                    self.ask(token)
+                } else {
+                    self.advance(token)
+                }
             }
             _ => {}
         }
@@ -221,7 +299,9 @@ impl<'a> ClusterXa<'a> {
     fn on_members_changed(&mut self, before: &Members) {
         let members = self.branches.cx.members.clone();
         self.state.sightings.retain_members(self.branches.cx);
-        self.state.unresponsive.retain(|node| members.others.contains_key(node));
+        self.state
+            .unresponsive
+            .retain(|node| members.others.contains_key(node));
         for (node, member) in members.others.iter() {
             match member.path {
                 path if path == before.others.get(node).and_then(|member| member.path) => {}
@@ -239,26 +319,52 @@ impl<'a> ClusterXa<'a> {
         let hashes = Vec::from_iter(self.branches.announced().iter().map(hash));
         if !hashes.is_empty() {
             let payload = Request::Announce(hashes).encode();
-            self.branches.cx.call(node, Service::Transactions, ANNOUNCEMENT, ANNOUNCEMENT_TIMEOUT_MS, payload);
+            self.branches.cx.call(
+                node,
+                Service::Transactions,
+                ANNOUNCEMENT,
+                ANNOUNCEMENT_TIMEOUT_MS,
+                payload,
+            );
         }
     }
 }
 
 impl Branches<'_> {
     /// Runs a request as a broker outside a cluster would.
-    fn run_here(&mut self, XaRequest { to, user, mode, query }: XaRequest) {
+    fn run_here(
+        &mut self,
+        XaRequest {
+            to,
+            user,
+            mode,
+            query,
+        }: XaRequest,
+    ) {
         let input = match query {
-            XaQuery::Branch { xid, verb, start } => Input::Xa { to, xid, verb, start },
-            XaQuery::Recover { after, max } => Input::Recover { to, scan: Scan::After(after), max },
+            XaQuery::Branch { xid, verb, start } => Input::Xa {
+                to,
+                xid,
+                verb,
+                start,
+            },
+            XaQuery::Recover { after, max } => Input::Recover {
+                to,
+                scan: Scan::After(after),
+                max,
+            },
             XaQuery::WorkDropped(xid) => return self.on_work_dropped(to, &user, xid),
             XaQuery::Status(token) => {
-                return self.transactions.tell_sessions(self.cx, SessionInput::Status { to, token });
+                return self
+                    .transactions
+                    .tell_sessions(self.cx, SessionInput::Status { to, token });
             }
         };
         if mode != XaMode::Explicit {
             self.on_implicit(&user, input, mode == XaMode::Replaying);
         } else if self.cx.access.role(&user) == Some(Role::Admin) {
-            self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input));
+            self.transactions
+                .on_mail(self.cx, self.queues, TransactionsMail::Home(input));
         } else {
             self.on_restricted(&user, input);
         }

@@ -119,7 +119,12 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn new(link: LinkRef, queue: QueueId, id: ConsumerId, spec: ConsumerSpec) -> Consumer {
+    pub(super) fn new(
+        link: LinkRef,
+        queue: QueueId,
+        id: ConsumerId,
+        spec: ConsumerSpec,
+    ) -> Consumer {
         Consumer {
             link,
             queue,
@@ -168,22 +173,43 @@ impl Consumer {
                 self.bridge_window = Some(limit);
                 self.pass_credit(broker, window);
             }
-            Control::RevokeCredit => self.pass_credit(broker, Window { credit: 0, drain: false }),
+            Control::RevokeCredit => self.pass_credit(
+                broker,
+                Window {
+                    credit: 0,
+                    drain: false,
+                },
+            ),
             Control::ReturnPending => self.return_pending(broker, &Outcome::ReturnUnseen),
-            Control::AbandonPending => self.return_pending(broker, &Outcome::ReturnLost { attempted: false }),
+            Control::AbandonPending => {
+                self.return_pending(broker, &Outcome::ReturnLost { attempted: false })
+            }
             Control::Halt(answer_to) => {
                 self.halted = true;
                 self.report_blocked_credit(broker, 0);
                 if self.id == ALL_NODES {
-                    broker.links.browsers.set_credit(broker.cx, self.link, 0, false);
+                    broker
+                        .links
+                        .browsers
+                        .set_credit(broker.cx, self.link, 0, false);
                 }
-                broker.request(self.queue, Request::Halt { consumer: self.id, answer_to });
+                broker.request(
+                    self.queue,
+                    Request::Halt {
+                        consumer: self.id,
+                        answer_to,
+                    },
+                );
             }
             Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
             Control::SetRole(role) => broker.request(self.queue, Request::SetRole(self.id, role)),
             Control::EndHalt => self.halted = false,
-            Control::RetainOnRollback => self.tell_queue(broker, Input::Retain { consumer: self.id }),
-            Control::MarkExactly => self.tell_queue(broker, Input::MarkExactly { consumer: self.id }),
+            Control::RetainOnRollback => {
+                self.tell_queue(broker, Input::Retain { consumer: self.id })
+            }
+            Control::MarkExactly => {
+                self.tell_queue(broker, Input::MarkExactly { consumer: self.id })
+            }
             Control::Committed(delivery) => _ = self.unsettled.remove(delivery),
             Control::Redelivered(delivery) if let Some(key) = self.unsettled.get(delivery) => {
                 self.tell_queue(broker, Input::Redelivered { key })
@@ -210,7 +236,11 @@ impl Consumer {
     /// Returns the node that has a message, if this is a browser of all nodes.
     #[inline]
     pub(crate) fn holder_of(&self, broker: &Broker<'_>, key: DeliveryKey) -> Option<Holder> {
-        if self.id == ALL_NODES { broker.links.browsers.holder(broker.cx, self.link, key) } else { None }
+        if self.id == ALL_NODES {
+            broker.links.browsers.holder(broker.cx, self.link, key)
+        } else {
+            None
+        }
     }
 
     /// Returns how many deliveries are pending or unsettled.
@@ -268,8 +298,14 @@ impl Consumer {
         let key = deliver.key;
         txns.delivered += 1;
         let delivery = (!self.spec.subscription.pre_settled).then(|| self.unsettled.insert(key));
-        let (Acquisition::In(handle), Some(id)) = (self.acquisition, delivery) else { return (delivery, None) };
-        (delivery, self.acquire_in(txns, handle, id, key).map(|txn| (txn, handle)))
+        let (Acquisition::In(handle), Some(id)) = (self.acquisition, delivery) else {
+            return (delivery, None);
+        };
+        (
+            delivery,
+            self.acquire_in(txns, handle, id, key)
+                .map(|txn| (txn, handle)),
+        )
     }
 
     /// Returns the total of deliveries that `credit` covers.
@@ -291,23 +327,41 @@ impl Consumer {
             return;
         }
         let ahead = self.received + self.read_ahead(broker.config());
-        let mut covered = if self.blocked { self.received } else { self.covered(window.credit) };
+        let mut covered = if self.blocked {
+            self.received
+        } else {
+            self.covered(window.credit)
+        };
         if let Some(window) = self.bridge_window {
-            covered = covered.min(self.received + u64::from(window).saturating_sub(self.in_flight()));
+            covered =
+                covered.min(self.received + u64::from(window).saturating_sub(self.in_flight()));
         }
         self.granted = covered.min(ahead);
         if self.id == ALL_NODES {
-            return broker.links.browsers.set_credit(broker.cx, self.link, self.granted, window.drain && !self.blocked);
+            return broker.links.browsers.set_credit(
+                broker.cx,
+                self.link,
+                self.granted,
+                window.drain && !self.blocked,
+            );
         }
 
         // The queue must know of the client's credit at all times, so it learns of a block before the credit is withdrawn.
         if self.blocked {
-            self.report_blocked_credit(broker, self.covered(window.credit).saturating_sub(self.received) as u32);
+            self.report_blocked_credit(
+                broker,
+                self.covered(window.credit).saturating_sub(self.received) as u32,
+            );
         }
         let further = (covered - self.granted) as u32;
         broker.request(
             self.queue,
-            Request::Credit { consumer: self.id, limit: self.granted, further, drain: window.drain && !self.blocked },
+            Request::Credit {
+                consumer: self.id,
+                limit: self.granted,
+                further,
+                drain: window.drain && !self.blocked,
+            },
         );
         if !self.blocked {
             self.report_blocked_credit(broker, 0);
@@ -318,14 +372,26 @@ impl Consumer {
     fn report_blocked_credit(&mut self, broker: &mut Broker<'_>, credit: u32) {
         if credit != self.blocked_credit && !self.spec.subscription.browses {
             self.blocked_credit = credit;
-            self.tell_queue(broker, Input::BlockedCredit { consumer: self.id, credit });
+            self.tell_queue(
+                broker,
+                Input::BlockedCredit {
+                    consumer: self.id,
+                    credit,
+                },
+            );
         }
     }
 
     /// Passes more credit to the queue when half of the read-ahead is used. Call it after each delivery.
     #[inline]
-    pub(crate) fn top_up_credit(&mut self, broker: &mut Broker<'_>, window: impl FnOnce() -> Window) {
-        if !self.blocked && self.granted.saturating_sub(self.received) <= self.read_ahead(broker.config()) / 2 {
+    pub(crate) fn top_up_credit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        window: impl FnOnce() -> Window,
+    ) {
+        if !self.blocked
+            && self.granted.saturating_sub(self.received) <= self.read_ahead(broker.config()) / 2
+        {
             let window = window();
             if self.covered(window.credit) > self.granted {
                 self.pass_credit(broker, window);
@@ -384,7 +450,12 @@ impl Consumer {
     }
 
     /// Ends a delivery whose file is damaged.
-    pub(crate) fn end_unreadable(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>) {
+    pub(crate) fn end_unreadable(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        id: Option<DeliveryId>,
+    ) {
         if let Some(id) = id {
             self.unsettled.remove(id);
         }
@@ -395,15 +466,25 @@ impl Consumer {
     pub(crate) fn pass_over(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
         if let Some(key) = self.unsettled.remove(delivery) {
             let outcome = match self.bridge_window {
-                Some(_) => Outcome::Reject { detail: "too large for the bridge's destination".into() },
-                None => Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::new() },
+                Some(_) => Outcome::Reject {
+                    detail: "too large for the bridge's destination".into(),
+                },
+                None => Outcome::ReturnModified {
+                    undeliverable_here: true,
+                    annotations: Bytes::new(),
+                },
             };
             self.settle_key(broker, key, outcome, None);
         }
     }
 
     /// Voids the credit of a consumer whose transaction is ending, and returns its pending deliveries.
-    pub(crate) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
+    pub(crate) fn stop_acquiring(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        window: Window,
+    ) {
         self.set_acquisition(txns, Acquisition::Suspended);
         self.return_pending(broker, &Outcome::ReturnUnseen);
         self.pass_credit(broker, window);
@@ -418,22 +499,55 @@ impl Consumer {
 
     /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
     fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: &dyn Fn(DeliveryId) -> bool) {
-        let sent = self.unsettled.take_all().map(|(id, key)| (key, was_seen(id)));
-        let mut deliveries: Vec<_> = sent.chain(self.pending.drain(..).map(|deliver| (deliver.key, false))).collect();
+        let sent = self
+            .unsettled
+            .take_all()
+            .map(|(id, key)| (key, was_seen(id)));
+        let mut deliveries: Vec<_> = sent
+            .chain(self.pending.drain(..).map(|deliver| (deliver.key, false)))
+            .collect();
         deliveries.sort_unstable();
         for (key, seen) in deliveries {
-            self.settle_key(broker, key, if seen { RETURN_SEEN } else { Outcome::ReturnUnseen }, None);
+            self.settle_key(
+                broker,
+                key,
+                if seen {
+                    RETURN_SEEN
+                } else {
+                    Outcome::ReturnUnseen
+                },
+                None,
+            );
         }
     }
 
     /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get the link's name.
-    pub(crate) fn leave_queue(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+    pub(crate) fn leave_queue(
+        mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        reason: CloseReason,
+    ) {
         self.set_acquisition(txns, Acquisition::Suspended);
         if reason == CloseReason::Shutdown {
-            broker.request(self.queue, Request::Credit { consumer: self.id, limit: 0, further: 0, drain: false });
+            broker.request(
+                self.queue,
+                Request::Credit {
+                    consumer: self.id,
+                    limit: 0,
+                    further: 0,
+                    drain: false,
+                },
+            );
             self.return_pending(broker, &Outcome::ReturnUnseen);
         }
-        broker.request(self.queue, Request::Unsubscribe { consumer: self.id, reason });
+        broker.request(
+            self.queue,
+            Request::Unsubscribe {
+                consumer: self.id,
+                reason,
+            },
+        );
         broker.release_name(self.link);
     }
 }
@@ -442,11 +556,19 @@ impl Broker<'_> {
     /// Borrows the body of a delivery that was dispatched in this turn.
     #[inline]
     pub(crate) fn body(&self, place: Resident) -> &[u8] {
-        self.cx.storage.cache().look(place).expect("a dispatched body stays cached for the turn")
+        self.cx
+            .storage
+            .cache()
+            .look(place)
+            .expect("a dispatched body stays cached for the turn")
     }
 
     /// As [`Broker::body`], but the bytes outlive the turn.
     pub(crate) fn share_body(&self, place: Resident) -> Bytes {
-        self.cx.storage.cache().get(place).expect("a dispatched body stays cached for the turn")
+        self.cx
+            .storage
+            .cache()
+            .get(place)
+            .expect("a dispatched body stays cached for the turn")
     }
 }

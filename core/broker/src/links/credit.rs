@@ -53,7 +53,10 @@ impl CreditPolicy {
     #[inline]
     fn target(&self, config: &Config) -> u32 {
         let by_size = config.link_credit_bytes / self.mean_bytes.max(1);
-        by_size.clamp(1, u64::from(config.link_credit_max)).min(self.share).min(self.window.into()) as u32
+        by_size
+            .clamp(1, u64::from(config.link_credit_max))
+            .min(self.share)
+            .min(self.window.into()) as u32
     }
 
     /// Returns a cautious estimate of the size of the next messages.
@@ -66,8 +69,13 @@ impl Producer {
     /// Tops the credit up when half is used, and reduces it when messages have become much larger.
     #[inline]
     pub(super) fn renew(&mut self, broker: &mut Broker<'_>, credit: u32) -> Option<u32> {
-        let (target, pressure) = (self.credit.target(broker.config()), broker.cx.storage.pressure());
-        if credit > target / 2 && credit / 2 <= target && !pressure.low_space || self.credit.window == 0 {
+        let (target, pressure) = (
+            self.credit.target(broker.config()),
+            broker.cx.storage.pressure(),
+        );
+        if credit > target / 2 && credit / 2 <= target && !pressure.low_space
+            || self.credit.window == 0
+        {
             return None;
         }
         if pressure.withholds_credit || pressure.low_space {
@@ -88,15 +96,30 @@ impl Producer {
         if self.credit.asked_with.is_none() {
             (self.credit.asked_with, self.credit.registered) = (Some(credit), true);
             let (mean_bytes, bridges) = (self.credit.expected_bytes(), self.credit.bridges());
-            broker.request(self.route.queue, Request::Capacity(Claim { from: self.link, mean_bytes, bridges }));
+            broker.request(
+                self.route.queue,
+                Request::Capacity(Claim {
+                    from: self.link,
+                    mean_bytes,
+                    bridges,
+                }),
+            );
         }
     }
 
-    pub(super) fn on_capacity(&mut self, broker: &mut Broker<'_>, credit: u32, share: u64) -> Option<u32> {
+    pub(super) fn on_capacity(
+        &mut self,
+        broker: &mut Broker<'_>,
+        credit: u32,
+        share: u64,
+    ) -> Option<u32> {
         // The queue has not counted the messages that arrived after the link asked.
         let uncounted = self.credit.asked_with.take()?.saturating_sub(credit);
         self.credit.share = share;
-        let granted = self.credit.target(broker.config()).saturating_sub(uncounted);
+        let granted = self
+            .credit
+            .target(broker.config())
+            .saturating_sub(uncounted);
         self.renew(broker, granted).or(Some(granted))
     }
 
@@ -116,9 +139,17 @@ impl Producer {
         self.credit.share = if txns.works_in_any(&offer.failed) {
             FAILED_TXN_CREDIT
         } else if txns.may_deadlock(offer.work) || txns.works_in_any(&offer.fillers) {
-            let by_size = offer.bytes.map(|bytes| bytes / self.credit.expected_bytes());
+            let by_size = offer
+                .bytes
+                .map(|bytes| bytes / self.credit.expected_bytes());
             // If nothing fits, one more message shows the queue which transaction is waiting.
-            offer.messages.into_iter().chain(by_size).min().unwrap_or(u64::MAX).max(1)
+            offer
+                .messages
+                .into_iter()
+                .chain(by_size)
+                .min()
+                .unwrap_or(u64::MAX)
+                .max(1)
         } else {
             return None;
         };
@@ -142,7 +173,13 @@ impl Producer {
         if self.credit.registered {
             broker.request(self.route.queue, Request::CloseProducer { from: self.link });
         }
-        let CreditPolicy { mean_bytes, window, .. } = self.credit;
-        self.credit = CreditPolicy { mean_bytes, window, ..CreditPolicy::new(false) };
+        let CreditPolicy {
+            mean_bytes, window, ..
+        } = self.credit;
+        self.credit = CreditPolicy {
+            mean_bytes,
+            window,
+            ..CreditPolicy::new(false)
+        };
     }
 }

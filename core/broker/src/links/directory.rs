@@ -38,7 +38,10 @@ pub(crate) enum DirectoryEvent {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Watch<'a> {
     /// The queues that match a pattern now, and unless the connection only browses, every later one.
-    Queues { patterns: &'a [Pattern], browses: bool },
+    Queues {
+        patterns: &'a [Pattern],
+        browses: bool,
+    },
     /// The temporary destinations that its user may see.
     Temporaries,
     /// The queues and topics on which its user has a right.
@@ -69,7 +72,11 @@ fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEven
     let is_ordinary = (is_topic || id.kind() == QueueKind::Queue)
         && !id.is_transient()
         && !packhorse_model::is_system_queue(name.as_str());
-    is_ordinary.then(|| DirectoryEvent::Ordinary { name: name.clone(), is_topic, exists })
+    is_ordinary.then(|| DirectoryEvent::Ordinary {
+        name: name.clone(),
+        is_topic,
+        exists,
+    })
 }
 
 fn existing(queue: &QueueDefinition) -> Option<DirectoryEvent> {
@@ -85,45 +92,86 @@ impl Broker<'_> {
         what: Watch<'_>,
     ) -> Result<Vec<DirectoryEvent>, Error> {
         if let Watch::Ordinary = what {
-            self.links.directory.of_ordinary.insert(connection, user.clone());
+            self.links
+                .directory
+                .of_ordinary
+                .insert(connection, user.clone());
             let directory = self.topology.directory();
-            let all = directory.queues().chain(directory.topics(None)).filter_map(existing);
+            let all = directory
+                .queues()
+                .chain(directory.topics(None))
+                .filter_map(existing);
             return Ok(all.filter(|event| self.may_see(user, event)).collect());
         }
         let Watch::Queues { patterns, browses } = what else {
-            self.links.directory.of_temporaries.insert(connection, user.clone());
-            let elsewhere = self.links.temporaries.index.except(self.cx.storage.broker_id());
+            self.links
+                .directory
+                .of_temporaries
+                .insert(connection, user.clone());
+            let elsewhere = self
+                .links
+                .temporaries
+                .index
+                .except(self.cx.storage.broker_id());
             let all = self.links.directory.temporaries.values().chain(elsewhere);
-            let events = all.cloned().map(|about| DirectoryEvent::Temporary { about, exists: true });
+            let events = all.cloned().map(|about| DirectoryEvent::Temporary {
+                about,
+                exists: true,
+            });
             return Ok(events.filter(|event| self.may_see(user, event)).collect());
         };
-        let right = if browses { Right::Browse } else { Right::Receive };
-        patterns.iter().try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
+        let right = if browses {
+            Right::Browse
+        } else {
+            Right::Receive
+        };
+        patterns
+            .iter()
+            .try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
         if !browses {
-            self.links.directory.of_ordinary.insert(connection, user.clone());
+            self.links
+                .directory
+                .of_ordinary
+                .insert(connection, user.clone());
         }
         let queues = self.topology.directory().queues();
-        let matching = queues.filter(|queue| patterns.iter().any(|pattern| pattern.matches(queue.name.as_str())));
+        let matching = queues.filter(|queue| {
+            patterns
+                .iter()
+                .any(|pattern| pattern.matches(queue.name.as_str()))
+        });
         Ok(matching.filter_map(existing).collect())
     }
 
     fn may_see(&self, user: &Principal, event: &DirectoryEvent) -> bool {
         let temporary = match event {
-            DirectoryEvent::Ordinary { name, .. } => return !self.cx.access.rights(user, name.as_str()).is_empty(),
+            DirectoryEvent::Ordinary { name, .. } => {
+                return !self.cx.access.rights(user, name.as_str()).is_empty();
+            }
             DirectoryEvent::Temporary { about, .. } => about,
         };
-        let is_own = temporary.creator.as_ref() == user.user() && self.cx.may_use_temporary(user, &temporary.name);
+        let is_own = temporary.creator.as_ref() == user.user()
+            && self.cx.may_use_temporary(user, &temporary.name);
         is_own || self.cx.access.role(user) == Some(Role::Admin)
     }
 
     /// Returns the temporary destination with this name, if it exists and belongs to the user of `consumer`.
-    pub(crate) fn own_temporary(&self, consumer: LinkRef, name: &QueueName) -> Option<&TemporaryInfo> {
+    pub(crate) fn own_temporary(
+        &self,
+        consumer: LinkRef,
+        name: &QueueName,
+    ) -> Option<&TemporaryInfo> {
         let temporary = if self.cx.members.others.is_empty() {
-            self.links.directory.temporaries.get(&self.topology.temporary(name)?)?
+            self.links
+                .directory
+                .temporaries
+                .get(&self.topology.temporary(name)?)?
         } else {
             // During a partition, two users can choose the same name. Only the full name then leads to the right one.
             let mut namesakes = self.links.temporaries.index.namesakes(name);
-            self.addresses().locate_temporary(name).filter(|it| namesakes.all(|other| other.creator == it.creator))?
+            self.addresses()
+                .locate_temporary(name)
+                .filter(|it| namesakes.all(|other| other.creator == it.creator))?
         };
         let user = || self.links.grants.get(&consumer)?.user.user();
         (self.cx.access.is_open() || temporary.creator.as_ref() == user()).then_some(temporary)
@@ -133,29 +181,61 @@ impl Broker<'_> {
         existing(self.topology.directory().by_id(id)?)
     }
 
-    pub(super) fn on_temporary_created(&mut self, id: QueueId, alias: Option<Arc<str>>) -> Option<DirectoryEvent> {
+    pub(super) fn on_temporary_created(
+        &mut self,
+        id: QueueId,
+        alias: Option<Arc<str>>,
+    ) -> Option<DirectoryEvent> {
         let name = self.topology.directory().by_id(id)?.name.clone();
         let alias = alias.unwrap_or_else(|| name.as_str().into());
         let creator = self.topology.creator(id).cloned();
-        let earlier = self.links.temporaries.index.namesakes(&name).map(|other| other.created_ms.saturating_add(1));
+        let earlier = self
+            .links
+            .temporaries
+            .index
+            .namesakes(&name)
+            .map(|other| other.created_ms.saturating_add(1));
         let created_ms = earlier.fold(self.cx.wall_ms(), u64::max);
-        let info = TemporaryInfo { is_topic: id.kind() == QueueKind::Topic, alias, name, creator, created_ms };
+        let info = TemporaryInfo {
+            is_topic: id.kind() == QueueKind::Topic,
+            alias,
+            name,
+            creator,
+            created_ms,
+        };
         self.links.temporaries.index.insert(info.clone());
         TemporaryService(self).on_changed(&info.name);
         self.links.directory.temporaries.insert(id, info.clone());
-        Some(DirectoryEvent::Temporary { about: info, exists: true })
+        Some(DirectoryEvent::Temporary {
+            about: info,
+            exists: true,
+        })
     }
 
-    pub(super) fn on_queue_deleted(&mut self, id: QueueId, name: &QueueName) -> Option<DirectoryEvent> {
-        let Some(info) = self.links.directory.temporaries.remove(&id) else { return ordinary(id, name, false) };
+    pub(super) fn on_queue_deleted(
+        &mut self,
+        id: QueueId,
+        name: &QueueName,
+    ) -> Option<DirectoryEvent> {
+        let Some(info) = self.links.directory.temporaries.remove(&id) else {
+            return ordinary(id, name, false);
+        };
         // A client that has reconnected may have created it again already.
         if self.topology.temporary(&info.name).is_some() {
             return None;
         }
         self.links.temporaries.index.remove(&info.name);
         TemporaryService(self).on_changed(&info.name);
-        let exists = self.links.temporaries.index.namesakes(&info.name).any(|other| other.creator == info.creator);
-        (!exists).then_some(DirectoryEvent::Temporary { about: info, exists })
+        let exists = self
+            .links
+            .temporaries
+            .index
+            .namesakes(&info.name)
+            .any(|other| other.creator == info.creator);
+        (!exists).then_some(DirectoryEvent::Temporary {
+            about: info,
+            exists,
+        })
     }
 
     pub(super) fn announce(
@@ -168,7 +248,9 @@ impl Broker<'_> {
             DirectoryEvent::Ordinary { .. } => &self.links.directory.of_ordinary,
             DirectoryEvent::Temporary { .. } => &self.links.directory.of_temporaries,
         };
-        let told = watchers.iter().filter(|(_, user)| self.may_see(user, &event));
+        let told = watchers
+            .iter()
+            .filter(|(_, user)| self.may_see(user, &event));
         for connection in told.map(|(connection, _)| *connection).collect::<Vec<_>>() {
             deliver(self, connection, Event::Directory(event.clone()));
         }

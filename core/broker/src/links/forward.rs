@@ -22,28 +22,65 @@ const VERBS: [(&str, Verb); 5] = [
 
 impl TxnWork {
     /// Returns what to ask the other nodes if this node's answer is not enough.
-    pub(super) fn fallback(&self, broker: &Broker<'_>, to: ReplyTo, request: &TxnRequest) -> Option<Box<Forward>> {
+    pub(super) fn fallback(
+        &self,
+        broker: &Broker<'_>,
+        to: ReplyTo,
+        request: &TxnRequest,
+    ) -> Option<Box<Forward>> {
         if !broker.cx.network.shares_database {
             return None;
         }
         // These verbs concern only prepared branches, all of which the database knows.
-        let may_be_unprepared = !matches!(request, TxnRequest::Branch { verb: Verb::Commit | Verb::Forget, .. });
-        let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, may_be_unprepared, owner, text });
+        let may_be_unprepared = !matches!(
+            request,
+            TxnRequest::Branch {
+                verb: Verb::Commit | Verb::Forget,
+                ..
+            }
+        );
+        let forwarded = |owner, text| {
+            Forward::Request(ForwardedRequest {
+                to,
+                may_be_unprepared,
+                owner,
+                text,
+            })
+        };
         Some(Box::new(match request {
             TxnRequest::Branch { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
                 let user = self.user.for_other_node().unwrap_or_default();
-                forwarded(TxnOwner::OfBranch(xid.clone()), format!("{verb} {xid} {user}"))
+                forwarded(
+                    TxnOwner::OfBranch(xid.clone()),
+                    format!("{verb} {xid} {user}"),
+                )
             }
             TxnRequest::Status(token) => {
                 let session = u128::from_be_bytes(self.scoped(token.session).0);
-                forwarded(TxnOwner::Broker(token.broker), format!("status {session} {}", token.counter))
+                forwarded(
+                    TxnOwner::Broker(token.broker),
+                    format!("status {session} {}", token.counter),
+                )
             }
             TxnRequest::Recover { after, max } => {
                 let is_admin = broker.cx.access.role(&self.user) == Some(Role::Admin);
-                let client_prefix = if is_admin { "".into() } else { self.user.client_name(&"".into()) };
-                let local = Page { xids: Vec::new(), more: false };
-                Forward::Scan(BranchScan { to, local, after: after.clone(), max: (*max).max(1), client_prefix })
+                let client_prefix = if is_admin {
+                    "".into()
+                } else {
+                    self.user.client_name(&"".into())
+                };
+                let local = Page {
+                    xids: Vec::new(),
+                    more: false,
+                };
+                Forward::Scan(BranchScan {
+                    to,
+                    local,
+                    after: after.clone(),
+                    max: (*max).max(1),
+                    client_prefix,
+                })
             }
             _ => return None,
         }))
@@ -53,10 +90,20 @@ impl TxnWork {
 impl Branches<'_> {
     /// Runs another node's request, on the registry. The command's id travels in the reply address.
     pub(super) fn on_forwarded(&mut self, id: u64, request: &str) {
-        let control = Control { connection: OTHER_NODES, number: (id >> 32) as u32, shard: REGISTRY };
-        let to = ReplyTo { control, question: id as u32 };
+        let control = Control {
+            connection: OTHER_NODES,
+            number: (id >> 32) as u32,
+            shard: REGISTRY,
+        };
+        let to = ReplyTo {
+            control,
+            question: id as u32,
+        };
         if self.submit_forwarded(to, request).is_none() {
-            self.answer_forwarded(&TxnAnswer::Reply { to, reply: Reply::Code(Code::ResourceFailure) });
+            self.answer_forwarded(&TxnAnswer::Reply {
+                to,
+                reply: Reply::Code(Code::ResourceFailure),
+            });
         }
     }
 
@@ -66,14 +113,27 @@ impl Branches<'_> {
         match (words.next()?, words.next()?, words.next()?) {
             ("status", session, counter) => {
                 let session = ClientSession(session.parse::<u128>().ok()?.to_be_bytes());
-                let token = Token { broker: self.cx.storage.broker_id(), session, counter: counter.parse().ok()? };
-                self.transactions.tell_sessions(self.cx, SessionInput::Status { to, token });
+                let token = Token {
+                    broker: self.cx.storage.broker_id(),
+                    session,
+                    counter: counter.parse().ok()?,
+                };
+                self.transactions
+                    .tell_sessions(self.cx, SessionInput::Status { to, token });
             }
             (verb, xid, user) => {
                 let (_, verb) = VERBS.into_iter().find(|(name, _)| *name == verb)?;
-                let user =
-                    if user.is_empty() { Principal::Guest(None) } else { self.cx.access.principal_from_node(user)? };
-                let input = Input::Xa { to, xid: Xid::parse(xid).ok()?, verb, start: None };
+                let user = if user.is_empty() {
+                    Principal::Guest(None)
+                } else {
+                    self.cx.access.principal_from_node(user)?
+                };
+                let input = Input::Xa {
+                    to,
+                    xid: Xid::parse(xid).ok()?,
+                    verb,
+                    start: None,
+                };
                 match self.cx.access.role(&user)? {
                     Role::Admin => self.cx.outbox.tell_home(input),
                     _ => self.on_restricted(&user, input),
@@ -87,21 +147,35 @@ impl Branches<'_> {
     pub(crate) fn answer_forwarded(&mut self, answer: &TxnAnswer) {
         if let Some((to, text)) = encode_answer(answer) {
             let id = u64::from(to.control.number) << 32 | u64::from(to.question);
-            self.cx.outbox.reply(id, command::Reply::Network(NetworkReply::Forwarded(text)));
+            self.cx
+                .outbox
+                .reply(id, command::Reply::Network(NetworkReply::Forwarded(text)));
         }
     }
 }
 
 /// Takes the question's fallback, if `answer` calls for it.
 pub(super) fn take_fallback(txns: &mut TxnWork, answer: &TxnAnswer) -> Option<Box<Forward>> {
-    let (TxnAnswer::Reply { to, reply: Reply::Code(Code::NotThere | Code::ResourceFailure) | Reply::Xids(_) }
-    | TxnAnswer::Status { to, status: TxStatus::NotMine }) = answer
+    let (TxnAnswer::Reply {
+        to,
+        reply: Reply::Code(Code::NotThere | Code::ResourceFailure) | Reply::Xids(_),
+    }
+    | TxnAnswer::Status {
+        to,
+        status: TxStatus::NotMine,
+    }) = answer
     else {
         return None;
     };
     let mut forward = txns.questions.get_mut(&to.question)?.fallback.take()?;
     match (&mut *forward, answer) {
-        (Forward::Scan(scan), TxnAnswer::Reply { reply: Reply::Xids(page), .. }) => scan.local.clone_from(page),
+        (
+            Forward::Scan(scan),
+            TxnAnswer::Reply {
+                reply: Reply::Xids(page),
+                ..
+            },
+        ) => scan.local.clone_from(page),
         (Forward::Scan(_), _) => return None,
         (Forward::Request(request), TxnAnswer::Reply { reply, .. }) => {
             request.may_be_unprepared &= reply.code() != Code::NotThere

@@ -4,20 +4,33 @@
 //! more work, and the front end then discards that work.
 
 use super::{Branches, Broker, TxnWork};
-use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer, XaMode};
+use crate::mail::{
+    Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer, XaMode,
+};
 use packhorse_access::Role;
 use packhorse_model::{ConnectionId, Xid};
 use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Cause, Code, Completed, Input, Reply};
 
 impl TxnWork {
-    pub(super) fn submit_implicit(&self, broker: &mut Broker<'_>, connection: ConnectionId, input: HomeInput) {
-        broker.transactions.prepare_request(broker.cx, broker.queues, connection);
+    pub(super) fn submit_implicit(
+        &self,
+        broker: &mut Broker<'_>,
+        connection: ConnectionId,
+        input: HomeInput,
+    ) {
+        broker
+            .transactions
+            .prepare_request(broker.cx, broker.queues, connection);
         let replays = self.xa_mode == XaMode::Replaying;
         if broker.cx.shard() == REGISTRY {
             broker.branches().on_implicit(&self.user, input, replays);
         } else {
-            let mail = LinksMail::ImplicitXa { user: self.user.clone(), input: Box::new(input), replays };
+            let mail = LinksMail::ImplicitXa {
+                user: self.user.clone(),
+                input: Box::new(input),
+                replays,
+            };
             broker.cx.outbox.send(REGISTRY, Body::Links(mail));
         }
     }
@@ -32,11 +45,17 @@ impl Branches<'_> {
         {
             match self.infer_verb(xid, *verb, replays) {
                 Ok(inferred) => *verb = inferred,
-                Err(code) => return self.cx.outbox.answer_txn(TxnAnswer::Reply { to: *to, reply: Reply::Code(code) }),
+                Err(code) => {
+                    return self.cx.outbox.answer_txn(TxnAnswer::Reply {
+                        to: *to,
+                        reply: Reply::Code(code),
+                    });
+                }
             }
         }
         if is_admin {
-            self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input));
+            self.transactions
+                .on_mail(self.cx, self.queues, TransactionsMail::Home(input));
         } else {
             self.on_restricted(user, input);
         }
@@ -46,7 +65,8 @@ impl Branches<'_> {
     fn infer_verb(&self, xid: &Xid, verb: Verb, replays: bool) -> Result<Verb, Code> {
         let (state, outcome) = self.transactions.home().standing(xid, self.cx.broker_ms());
         // This may be a join or a resume. A second branch of the name would commit only the rest of the work.
-        if let (Verb::Start, State::None, Some(Completed::RolledBack(cause))) = (verb, state, outcome)
+        if let (Verb::Start, State::None, Some(Completed::RolledBack(cause))) =
+            (verb, state, outcome)
             && !replays
             && cause != Cause::Asked
         {

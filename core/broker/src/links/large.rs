@@ -25,7 +25,8 @@ impl WholeReads {
 impl Broker<'_> {
     /// Reserves memory for all of a file, and returns whether there was enough.
     pub(crate) fn try_read_whole(&mut self, link: LinkRef, length: u64) -> bool {
-        let fits = self.links.whole_reads.from_files.values().sum::<u64>() + length <= self.whole_read_limit();
+        let fits = self.links.whole_reads.from_files.values().sum::<u64>() + length
+            <= self.whole_read_limit();
         if fits {
             self.links.whole_reads.from_files.insert(link, length);
         }
@@ -43,7 +44,10 @@ impl Broker<'_> {
 
     /// Reads a part of a file, which arrives as `Answer::LargeLoaded`.
     pub(crate) fn load_chunk(&mut self, link: LinkRef, file: LargeId, range: Range<u64>) {
-        self.cx.storage.large().read(link, file, range.start, (range.end - range.start) as u32);
+        self.cx
+            .storage
+            .large()
+            .read(link, file, range.start, (range.end - range.start) as u32);
     }
 
     /// Sends bytes back as `Answer::LargeLoaded` in a later turn, as if they came from a file.

@@ -9,13 +9,19 @@ use std::sync::Arc;
 
 pub(crate) enum NodeQuery<'a> {
     /// `bare_is_topic` says whether a name without a prefix means a topic. With `None`, the directory decides.
-    Address { address: &'a str, bare_is_topic: Option<bool> },
+    Address {
+        address: &'a str,
+        bare_is_topic: Option<bool>,
+    },
     /// A new temporary destination, which is created when `link` opens with its address.
     ///
     /// The link must be closed as `Opening` if that open fails, even at once.
     Temporary { link: LinkRef, is_topic: bool },
     /// The topic of an existing durable subscription.
-    Subscription { key: SubscriptionKey, user: &'a Principal },
+    Subscription {
+        key: SubscriptionKey,
+        user: &'a Principal,
+    },
 }
 
 #[derive(Default)]
@@ -62,9 +68,12 @@ impl Broker<'_> {
         if let Some(Temporary { is_topic, .. }) = Temporary::parse(name)
             && let Ok(name) = QueueName::new(name)
         {
-            let is_here = self.topology.temporary(&name).is_some() || self.links.temporaries.has_owner(&name);
+            let is_here =
+                self.topology.temporary(&name).is_some() || self.links.temporaries.has_owner(&name);
             let exists = is_here || !addresses.has_temporary_ended(&name);
-            let own = addresses.locate_temporary(&name).filter(|it| it.creator.as_ref() == user.user());
+            let own = addresses
+                .locate_temporary(&name)
+                .filter(|it| it.creator.as_ref() == user.user());
             return Existing {
                 is_queue: exists && !is_topic,
                 is_topic: exists && is_topic,
@@ -74,47 +83,85 @@ impl Broker<'_> {
             };
         }
 
-        let subscription = subscription.and_then(|key| self.visible_subscription(user, key)).map(|(id, binding)| {
-            addresses.authorize(user, Right::Receive, binding.topic.as_name())?;
-            let is_configured = self.topology.is_configured(self.cx, id, user);
-            Ok(FoundSubscription { binding: binding.clone(), is_configured })
-        });
+        let subscription = subscription
+            .and_then(|key| self.visible_subscription(user, key))
+            .map(|(id, binding)| {
+                addresses.authorize(user, Right::Receive, binding.topic.as_name())?;
+                let is_configured = self.topology.is_configured(self.cx, id, user);
+                Ok(FoundSubscription {
+                    binding: binding.clone(),
+                    is_configured,
+                })
+            });
         if self.cx.hides(user, name) {
             // The client goes on to create the destination, and so learns which right it lacks.
-            return Existing { auto_creates: true, subscription, ..Existing::default() };
+            return Existing {
+                auto_creates: true,
+                subscription,
+                ..Existing::default()
+            };
         }
 
         Existing {
             is_queue: directory.by_name(name).is_some(),
             is_topic: directory.topic(name).is_some(),
-            auto_creates: self.topology.address_policy(&self.cx.config, name).auto_create,
+            auto_creates: self
+                .topology
+                .address_policy(&self.cx.config, name)
+                .auto_create,
             subscription,
             ..Existing::default()
         }
     }
 
-    fn visible_subscription(&self, user: &Principal, key: &SubscriptionKey) -> Option<(QueueId, &Arc<Binding>)> {
+    fn visible_subscription(
+        &self,
+        user: &Principal,
+        key: &SubscriptionKey,
+    ) -> Option<(QueueId, &Arc<Binding>)> {
         let found = self.topology.subscriptions().by_key(key);
         found.filter(|(_, binding)| !self.cx.hides(user, binding.topic.as_str()))
     }
 
     pub(crate) fn find_node(&mut self, query: NodeQuery<'_>) -> FoundNode {
         match query {
-            NodeQuery::Address { address, bare_is_topic } => {
-                let bare_is_topic = bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(address));
+            NodeQuery::Address {
+                address,
+                bare_is_topic,
+            } => {
+                let bare_is_topic =
+                    bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(address));
                 let is_topic = self.addresses().means_topic(address, bare_is_topic);
-                FoundNode { bare_is_topic, is_topic, ..FoundNode::default() }
+                FoundNode {
+                    bare_is_topic,
+                    is_topic,
+                    ..FoundNode::default()
+                }
             }
             NodeQuery::Temporary { link, is_topic } => {
                 let address = Some(self.name_temporary(link, is_topic).to_string());
-                FoundNode { address, bare_is_topic: is_topic, is_topic, ..FoundNode::default() }
+                FoundNode {
+                    address,
+                    bare_is_topic: is_topic,
+                    is_topic,
+                    ..FoundNode::default()
+                }
             }
             NodeQuery::Subscription { key, user } => {
-                let binding = self.visible_subscription(user, &key).map(|(_, binding)| binding.clone());
-                let address = binding.as_ref().map(|binding| match binding.topic.as_str() {
-                    topic if !topic.contains('/') && self.addresses().means_topic(topic, true) => topic.into(),
-                    topic => format!("topic://{topic}"),
-                });
+                let binding = self
+                    .visible_subscription(user, &key)
+                    .map(|(_, binding)| binding.clone());
+                let address = binding
+                    .as_ref()
+                    .map(|binding| match binding.topic.as_str() {
+                        topic
+                            if !topic.contains('/')
+                                && self.addresses().means_topic(topic, true) =>
+                        {
+                            topic.into()
+                        }
+                        topic => format!("topic://{topic}"),
+                    });
                 let text = || {
                     format!(
                         "the attach has no source, and there is no durable subscription {:?}",
@@ -122,7 +169,13 @@ impl Broker<'_> {
                     )
                 };
                 let missing = binding.is_none().then(|| self.cx.not_found(text()));
-                FoundNode { address, bare_is_topic: true, is_topic: true, binding, missing }
+                FoundNode {
+                    address,
+                    bare_is_topic: true,
+                    is_topic: true,
+                    binding,
+                    missing,
+                }
             }
         }
     }

@@ -3,11 +3,14 @@
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or `Answer::Ended`.
 
 use super::relay::Addressee;
-use super::{AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec, browsing};
+use super::{
+    AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec,
+    browsing,
+};
 use crate::error::Error;
 use crate::mail::{
-    AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName, LinkRef, LinkRole,
-    Numbering, OpenStep, Principal, REGISTRY, Request, Subscription,
+    AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName,
+    LinkRef, LinkRole, Numbering, OpenStep, Principal, REGISTRY, Request, Subscription,
 };
 use crate::topology::{Route, ServiceName, check_new_name, check_not_service};
 use packhorse_access::Right;
@@ -54,7 +57,10 @@ pub(crate) enum LinkSpec {
 
 impl LinkSpec {
     /// A producer without numbering, for a client.
-    pub(crate) const PRODUCER: LinkSpec = LinkSpec::Producer(ProducerSpec { numbering: None, bridges: false });
+    pub(crate) const PRODUCER: LinkSpec = LinkSpec::Producer(ProducerSpec {
+        numbering: None,
+        bridges: false,
+    });
 
     fn right(&self) -> Right {
         match self {
@@ -89,14 +95,24 @@ impl Addresses<'_> {
     }
 
     /// Checks that `user` may create the missing destination by using it.
-    pub(super) fn check_auto_create(&self, user: &Principal, address: &Address) -> Result<(), Error> {
+    pub(super) fn check_auto_create(
+        &self,
+        user: &Principal,
+        address: &Address,
+    ) -> Result<(), Error> {
         let name = address.name();
         check_new_name(name)?;
         match Temporary::parse(name.as_str()) {
             Some(_) if self.has_temporary_ended(name) => Err(Error::temporary_missing(name)),
-            None if !self.topology.address_policy(&self.cx.config, name.as_str()).auto_create => {
+            None if !self
+                .topology
+                .address_policy(&self.cx.config, name.as_str())
+                .auto_create =>
+            {
                 let kind = address.kind();
-                let text = format!("there is no {kind} \"{name}\", and {kind}s are not created on first use here");
+                let text = format!(
+                    "there is no {kind} \"{name}\", and {kind}s are not created on first use here"
+                );
                 Err(self.cx.not_found(text))
             }
             _ => self.authorize(user, Right::Create, name),
@@ -107,10 +123,15 @@ impl Addresses<'_> {
 impl Broker<'_> {
     /// Closes a link that has not finished opening, also after `Answer::Ended`.
     pub(crate) fn cancel_open(&mut self, link: LinkRef) {
-        if let Some(Opening { spec: LinkSpec::Consumer(_), .. }) = self.links.opening.remove(&link)
+        if let Some(Opening {
+            spec: LinkSpec::Consumer(_),
+            ..
+        }) = self.links.opening.remove(&link)
             && self.cx.network.cluster.is_some()
         {
-            self.cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::OpenCancelled(link)));
+            self.cx
+                .outbox
+                .send(REGISTRY, Body::Lanes(LanesMail::OpenCancelled(link)));
         }
         self.release_name(link);
     }
@@ -120,7 +141,9 @@ impl Broker<'_> {
         self.links.presence.close_link(self.cx, link);
         self.links.browsers.close(self.cx, link);
         self.delete_temporary(link);
-        self.cx.outbox.post(Body::Frontend(FrontendMail::Release(link)));
+        self.cx
+            .outbox
+            .post(Body::Frontend(FrontendMail::Release(link)));
     }
 
     /// Begins to open a link. Fails at once if the address is unusable.
@@ -131,9 +154,16 @@ impl Broker<'_> {
         destination: Destination<'_>,
         mut spec: LinkSpec,
     ) -> Result<(), Error> {
-        let Destination { address, bare_is_topic, client_id, link_name, peer } = destination;
-        let exchange =
-            address.filter(|_| spec.right() == Right::Send).map(|it| self.addresses().find_exchange_address(user, it));
+        let Destination {
+            address,
+            bare_is_topic,
+            client_id,
+            link_name,
+            peer,
+        } = destination;
+        let exchange = address
+            .filter(|_| spec.right() == Right::Send)
+            .map(|it| self.addresses().find_exchange_address(user, it));
         let exchange = exchange.transpose()?.flatten();
         let (address, options) = address
             .filter(|_| exchange.is_none())
@@ -144,19 +174,29 @@ impl Broker<'_> {
         if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
         }
-        let role = if let LinkSpec::Producer(_) = spec { LinkRole::Producer } else { LinkRole::Consumer };
-        let address = address.map(|address| self.addresses().parse_address(address, bare_is_topic)).transpose()?;
+        let role = if let LinkSpec::Producer(_) = spec {
+            LinkRole::Producer
+        } else {
+            LinkRole::Consumer
+        };
+        let address = address
+            .map(|address| self.addresses().parse_address(address, bare_is_topic))
+            .transpose()?;
         // A link that cannot open must not take over another one.
         if let Some(address) = &address {
             let name = address.name().as_str();
             let is_usable = match role {
                 LinkRole::Producer => is_service(address),
-                LinkRole::Consumer => !is_system_queue(name) && self.topology.directory().by_address(address).is_some(),
+                LinkRole::Consumer => {
+                    !is_system_queue(name)
+                        && self.topology.directory().by_address(address).is_some()
+                }
             };
             if !is_usable {
                 check_not_service(name)?;
             }
-            self.addresses().authorize(user, spec.right(), address.name())?;
+            self.addresses()
+                .authorize(user, spec.right(), address.name())?;
             if role == LinkRole::Consumer {
                 self.check_temporary_consumer(link, address.name())?;
                 if address.kind() == packhorse_model::QueueKind::Queue {
@@ -164,10 +204,24 @@ impl Broker<'_> {
                 }
             }
         }
-        let name = Arc::new(LinkName { name: link_name, container: client_id, role, user: user.clone() });
-        self.links
-            .opening
-            .insert(link, Opening { user: user.clone(), address, exchange, spec, name, peer, has_created: false });
+        let name = Arc::new(LinkName {
+            name: link_name,
+            container: client_id,
+            role,
+            user: user.clone(),
+        });
+        self.links.opening.insert(
+            link,
+            Opening {
+                user: user.clone(),
+                address,
+                exchange,
+                spec,
+                name,
+                peer,
+                has_created: false,
+            },
+        );
         // The claim visits every shard, so all know a new temporary destination before the peer learns its name.
         if !self.create_temporary(link, user) {
             self.claim_name(link);
@@ -177,7 +231,11 @@ impl Broker<'_> {
 
     pub(super) fn claim_name(&mut self, link: LinkRef) {
         if let Some(Opening { name, peer, .. }) = self.links.opening.get(&link) {
-            self.cx.outbox.post(Body::Frontend(FrontendMail::Claim { name: name.clone(), link, peer: peer.clone() }));
+            self.cx.outbox.post(Body::Frontend(FrontendMail::Claim {
+                name: name.clone(),
+                link,
+                peer: peer.clone(),
+            }));
         }
     }
 
@@ -190,39 +248,77 @@ impl Broker<'_> {
             }
             OpenStep::Resolve => self.resolve(link).err().and_then(ended),
             OpenStep::ProducerRegistered { queue, floor } => {
-                let Opening { user, mut address, exchange, spec: LinkSpec::Producer(spec), name, .. } =
-                    self.links.opening.remove(&link)?
+                let Opening {
+                    user,
+                    mut address,
+                    exchange,
+                    spec: LinkSpec::Producer(spec),
+                    name,
+                    ..
+                } = self.links.opening.remove(&link)?
                 else {
                     return None;
                 };
                 let service = address.take_if(|address| is_service(address));
-                let route = if address.is_some() { self.topology.route(queue) } else { Some(Route::NONE) };
-                let Some(route) = route else { return ended(Error::deleted_while_opening()) };
+                let route = if address.is_some() {
+                    self.topology.route(queue)
+                } else {
+                    Some(Route::NONE)
+                };
+                let Some(route) = route else {
+                    return ended(Error::deleted_while_opening());
+                };
                 self.links.producers.insert((queue, link));
-                let mut producer = Box::new(Producer::new(link, user, ClientKey::of(&name.container), route, spec));
-                producer
-                    .relay
-                    .iter_mut()
-                    .for_each(|relay| relay.fixed = service.clone().map(Addressee::Service).or(exchange.clone()));
+                let mut producer = Box::new(Producer::new(
+                    link,
+                    user,
+                    ClientKey::of(&name.container),
+                    route,
+                    spec,
+                ));
+                producer.relay.iter_mut().for_each(|relay| {
+                    relay.fixed = service.clone().map(Addressee::Service).or(exchange.clone())
+                });
                 if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
-                    self.links.presence.open_link(self.cx, link, name, address, None);
+                    self.links
+                        .presence
+                        .open_link(self.cx, link, name, address, None);
                 }
                 Some(Event::ProducerOpened { producer, floor })
             }
             OpenStep::Subscribed { queue, consumer } if link.connection == AGENT => {
-                self.cx.outbox.post(AgentMail::Subscribed(link, queue, consumer).into());
+                self.cx
+                    .outbox
+                    .post(AgentMail::Subscribed(link, queue, consumer).into());
                 None
             }
             OpenStep::Subscribed { queue, consumer } => {
-                let Some(Opening { spec: LinkSpec::Consumer(spec), name, address: Some(address), has_created, .. }) =
-                    self.links.opening.remove(&link)
+                let Some(Opening {
+                    spec: LinkSpec::Consumer(spec),
+                    name,
+                    address: Some(address),
+                    has_created,
+                    ..
+                }) = self.links.opening.remove(&link)
                 else {
-                    if !self.links.cursors.on_subscribed(self.cx, self.queues, link, consumer) {
-                        self.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Clean });
+                    if !self
+                        .links
+                        .cursors
+                        .on_subscribed(self.cx, self.queues, link, consumer)
+                    {
+                        self.request(
+                            queue,
+                            Request::Unsubscribe {
+                                consumer,
+                                reason: CloseReason::Clean,
+                            },
+                        );
                     }
                     return None;
                 };
-                self.links.presence.open_link(self.cx, link, name, address, Some(&spec));
+                self.links
+                    .presence
+                    .open_link(self.cx, link, name, address, Some(&spec));
                 let mut consumer = Box::new(Consumer::new(link, queue, consumer, spec));
                 consumer.has_created = has_created;
                 Some(Event::ConsumerOpened(consumer))
@@ -231,24 +327,58 @@ impl Broker<'_> {
     }
 
     fn resolve(&mut self, link: LinkRef) -> Result<(), Error> {
-        let Some(Opening { user, address, spec, .. }) = self.links.opening.get(&link) else { return Ok(()) };
+        let Some(Opening {
+            user,
+            address,
+            spec,
+            ..
+        }) = self.links.opening.get(&link)
+        else {
+            return Ok(());
+        };
         // The node of a temporary destination may have become known meanwhile. A consumer stays with its own.
         let to_locate = address.as_ref().filter(|_| spec.right() == Right::Send);
-        let located = to_locate.and_then(|address| self.addresses().temporary_address(address.name()));
+        let located =
+            to_locate.and_then(|address| self.addresses().temporary_address(address.name()));
         // The link that this one took over has closed by now, and no longer counts against the user's limit.
-        self.admit_link(link, user.clone(), spec.right(), address.as_ref().map(Address::name).cloned())?;
+        self.admit_link(
+            link,
+            user.clone(),
+            spec.right(),
+            address.as_ref().map(Address::name).cloned(),
+        )?;
         if located.is_some() {
-            self.links.opening.entry(link).and_modify(|opening| opening.address = located);
+            self.links
+                .opening
+                .entry(link)
+                .and_modify(|opening| opening.address = located);
         }
-        let Opening { user, address, spec, .. } = &self.links.opening[&link];
-        let Some(address) = address.as_ref().filter(|it| spec.right() != Right::Send || !is_service(it)) else {
-            self.cx.outbox.post(OpenStep::ProducerRegistered { queue: Route::NONE.queue, floor: None }.of(link));
+        let Opening {
+            user,
+            address,
+            spec,
+            ..
+        } = &self.links.opening[&link];
+        let Some(address) = address
+            .as_ref()
+            .filter(|it| spec.right() != Right::Send || !is_service(it))
+        else {
+            self.cx.outbox.post(
+                OpenStep::ProducerRegistered {
+                    queue: Route::NONE.queue,
+                    floor: None,
+                }
+                .of(link),
+            );
             return Ok(());
         };
         if let (Address::Topic(name), LinkSpec::Consumer(spec)) = (address, spec)
-            && (self.topology.directory().by_address(address).is_some() || Pattern::of_topic(name).has_wildcards())
+            && (self.topology.directory().by_address(address).is_some()
+                || Pattern::of_topic(name).has_wildcards())
         {
-            self.cx.outbox.send(REGISTRY, spec.join(link, user, name).into());
+            self.cx
+                .outbox
+                .send(REGISTRY, spec.join(link, user, name).into());
             return Ok(());
         }
         let Some(route) = self.topology.resolve(address)? else {
@@ -257,30 +387,67 @@ impl Broker<'_> {
                 return Err(Error::temporary_missing(address.name()));
             }
             let (user, address) = (user.clone(), address.clone());
-            self.links.opening.entry(link).and_modify(|opening| opening.has_created = true);
+            self.links
+                .opening
+                .entry(link)
+                .and_modify(|opening| opening.has_created = true);
             TemporaryService(self).require(&user, address, link, false);
             return Ok(());
         };
         // The link may have waited while another connection created the queue.
         if spec.right() != Right::Send && matches!(address, Address::Queue(_)) {
-            self.addresses().check_not_exclusive(link, address.name().as_str())?;
+            self.addresses()
+                .check_not_exclusive(link, address.name().as_str())?;
         }
         match *spec {
-            LinkSpec::Producer(ProducerSpec { numbering: None, .. }) => {
-                self.cx.outbox.post(OpenStep::ProducerRegistered { queue: route.queue, floor: None }.of(link));
+            LinkSpec::Producer(ProducerSpec {
+                numbering: None, ..
+            }) => {
+                self.cx.outbox.post(
+                    OpenStep::ProducerRegistered {
+                        queue: route.queue,
+                        floor: None,
+                    }
+                    .of(link),
+                );
             }
-            LinkSpec::Producer(ProducerSpec { numbering: Some(mut numbering), .. }) => {
+            LinkSpec::Producer(ProducerSpec {
+                numbering: Some(mut numbering),
+                ..
+            }) => {
                 numbering.producer = ProducerId(user.scope(numbering.producer.0));
-                self.request(route.queue, Request::OpenProducer { from: link, numbering });
+                self.request(
+                    route.queue,
+                    Request::OpenProducer {
+                        from: link,
+                        numbering,
+                    },
+                );
             }
             LinkSpec::Consumer(ref spec)
                 if spec.subscription.browses && browsing::spans_nodes(self.cx, route.queue) =>
             {
-                self.links.browsers.open(self.cx, link, (route.queue, address.name()), &spec.options);
+                self.links.browsers.open(
+                    self.cx,
+                    link,
+                    (route.queue, address.name()),
+                    &spec.options,
+                );
             }
-            LinkSpec::Consumer(ConsumerSpec { subscription, ref options, .. }) => {
+            LinkSpec::Consumer(ConsumerSpec {
+                subscription,
+                ref options,
+                ..
+            }) => {
                 let options = Box::new(options.clone());
-                self.request(route.queue, Request::Subscribe { from: link, subscription, options });
+                self.request(
+                    route.queue,
+                    Request::Subscribe {
+                        from: link,
+                        subscription,
+                        options,
+                    },
+                );
             }
         }
         Ok(())

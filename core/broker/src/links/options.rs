@@ -12,8 +12,12 @@ use std::sync::Arc;
 const PRIORITY: [&str; 2] = ["consumer-priority", "consumer.priority"];
 const EXCLUSIVE: [&str; 2] = ["exclusive", "consumer.exclusive"];
 /// Options of ActiveMQ Classic that have no effect, as over OpenWire (`docs/missing-features.md`).
-const IGNORED: [&str; 4] =
-    ["consumer.dispatchAsync", "consumer.maximumPendingMessageLimit", "producer.dispatchAsync", "producer.windowSize"];
+const IGNORED: [&str; 4] = [
+    "consumer.dispatchAsync",
+    "consumer.maximumPendingMessageLimit",
+    "producer.dispatchAsync",
+    "producer.windowSize",
+];
 
 /// What an address asks of a consumer. A producer checks the options and ignores them.
 #[derive(Debug, Default)]
@@ -28,7 +32,10 @@ pub(crate) struct AddressOptions {
 }
 
 fn pairs(options: &str) -> impl Iterator<Item = (&str, &str)> {
-    let pairs = options.trim_start_matches('?').split('&').filter(|pair| !pair.is_empty());
+    let pairs = options
+        .trim_start_matches('?')
+        .split('&')
+        .filter(|pair| !pair.is_empty());
     pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
 
@@ -37,23 +44,46 @@ impl AddressOptions {
     pub(crate) fn from_query(text: &str) -> Result<AddressOptions, Error> {
         let mut options = AddressOptions::default();
         for (key, value) in pairs(text) {
-            let invalid =
-                |rule: &str| Error::new(ErrorKind::Invalid, format!("address option \"{key:.64}={value:.64}\" {rule}"));
-            let flag = || value.to_ascii_lowercase().parse().map_err(|_| invalid("must be true or false"));
+            let invalid = |rule: &str| {
+                Error::new(
+                    ErrorKind::Invalid,
+                    format!("address option \"{key:.64}={value:.64}\" {rule}"),
+                )
+            };
+            let flag = || {
+                value
+                    .to_ascii_lowercase()
+                    .parse()
+                    .map_err(|_| invalid("must be true or false"))
+            };
             match key {
                 _ if PRIORITY.contains(&key) => {
-                    options.priority = Some(value.parse().map_err(|_| invalid("must be a 32-bit integer"))?);
+                    options.priority = Some(
+                        value
+                            .parse()
+                            .map_err(|_| invalid("must be a 32-bit integer"))?,
+                    );
                 }
                 _ if EXCLUSIVE.contains(&key) => options.exclusive = Some(flag()?),
                 "consumer.noLocal" => options.no_local = flag()?,
                 "consumer.retroactive" => options.is_retroactive = flag()?,
                 "consumer.prefetchSize" => {
-                    options.prefetch = Some(value.parse().map_err(|_| invalid("must be a number of messages"))?);
+                    options.prefetch = Some(
+                        value
+                            .parse()
+                            .map_err(|_| invalid("must be a number of messages"))?,
+                    );
                 }
                 "consumer.selector" if value.is_empty() => {}
                 "consumer.selector" => {
-                    let selector = Selector::parse(&percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy());
-                    options.selector = Some(selector.map_err(|error| invalid(&format!("is invalid: {error}")))?.into());
+                    let selector = Selector::parse(
+                        &percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy(),
+                    );
+                    options.selector = Some(
+                        selector
+                            .map_err(|error| invalid(&format!("is invalid: {error}")))?
+                            .into(),
+                    );
                 }
                 _ if IGNORED.contains(&key) => {}
                 _ => {
@@ -73,13 +103,20 @@ impl AddressOptions {
         spec.options.exclusive = self.exclusive.unwrap_or(spec.options.exclusive);
         spec.options.selector = self.selector.or(spec.options.selector.take());
         spec.topic.is_retroactive |= self.is_retroactive;
-        spec.topic.no_local = self.no_local.then(|| ClientKey::of(client_id)).or(spec.topic.no_local);
+        spec.topic.no_local = self
+            .no_local
+            .then(|| ClientKey::of(client_id))
+            .or(spec.topic.no_local);
     }
 }
 
 impl Addresses<'_> {
     /// Splits an address into its name and its options, unless a destination has the whole text as its name.
-    pub(super) fn split_address<'a>(&self, address: &'a str, bare_is_topic: bool) -> (&'a str, &'a str) {
+    pub(super) fn split_address<'a>(
+        &self,
+        address: &'a str,
+        bare_is_topic: bool,
+    ) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);
         // No link has ever reached a name with one of these options.
         let is_literal = !options.is_empty()
@@ -87,7 +124,11 @@ impl Addresses<'_> {
             && self
                 .parse_address(address, bare_is_topic)
                 .is_ok_and(|whole| self.topology.directory().by_address(&whole).is_some());
-        if is_literal { (address, "") } else { (name, options) }
+        if is_literal {
+            (address, "")
+        } else {
+            (name, options)
+        }
     }
 }
 

@@ -9,7 +9,10 @@ use packhorse_store::OtherNode;
 impl Broker<'_> {
     /// Returns the name in an address that this node has nothing for, if it may be a topic on another node.
     pub(crate) fn unknown_topic(&self, address: &str) -> Option<QueueName> {
-        let parsed = self.addresses().parse_address(address, self.addresses().is_only_topic(address)).ok()?;
+        let parsed = self
+            .addresses()
+            .parse_address(address, self.addresses().is_only_topic(address))
+            .ok()?;
         let may_be_topic = parsed.kind() == QueueKind::Topic || parsed.name().as_str() == address;
         let is_missing = matches!(self.topology.resolve(&parsed), Ok(None));
         (may_be_topic && is_missing && !parsed.name().is_temporary()).then(|| parsed.name().clone())
@@ -17,7 +20,12 @@ impl Broker<'_> {
 
     /// Begins to create a topic that another node has, whether or not topics are created on first use.
     pub(crate) fn copy_topic(&mut self, name: QueueName) {
-        self.topology.require_address(self.cx, &Principal::System, Address::Topic(name), Waiter::Nobody);
+        self.topology.require_address(
+            self.cx,
+            &Principal::System,
+            Address::Topic(name),
+            Waiter::Nobody,
+        );
     }
 
     /// Returns the name of a producer's topic, if it has one.
@@ -29,7 +37,11 @@ impl Broker<'_> {
     /// Returns whether the producer's messages would now reach the subscriptions of `nodes`. If not, that is arranged.
     pub(crate) fn require_routes(&mut self, producer: &Producer, nodes: Vec<OtherNode>) -> bool {
         let topic = producer.route.queue;
-        if !self.queues.topics().reaches_all(self.topology, topic, &nodes) {
+        if !self
+            .queues
+            .topics()
+            .reaches_all(self.topology, topic, &nodes)
+        {
             self.cx.outbox.post(Body::Lanes(LanesMail::Missed(nodes)));
             return false;
         }

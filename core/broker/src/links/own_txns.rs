@@ -26,17 +26,34 @@ impl OwnTxns {
 impl TxnWork {
     /// Returns whether the transaction was begun by [`Broker::begin_own`], and not by the client.
     pub(super) fn is_brokers_own(&self, handle: TxnHandle) -> bool {
-        self.get(handle).is_some_and(|(_, control)| control.connection.0 >= FIRST_CONNECTION)
+        self.get(handle)
+            .is_some_and(|(_, control)| control.connection.0 >= FIRST_CONNECTION)
     }
 }
 
 impl Broker<'_> {
     /// `client` names the transaction for operators.
-    pub(super) fn begin_own(&mut self, txns: &mut TxnWork, client: &str) -> Result<TxnHandle, Error> {
+    pub(super) fn begin_own(
+        &mut self,
+        txns: &mut TxnWork,
+        client: &str,
+    ) -> Result<TxnHandle, Error> {
         self.links.own_txns.count += 1;
         let connection = ConnectionId(FIRST_CONNECTION + self.links.own_txns.count);
-        let control = Control { connection, number: 0, shard: self.cx.shard() };
-        match self.transactions.begin_own(self.cx, self.queues, ReplyTo { control, question: 0 }, client) {
+        let control = Control {
+            connection,
+            number: 0,
+            shard: self.cx.shard(),
+        };
+        match self.transactions.begin_own(
+            self.cx,
+            self.queues,
+            ReplyTo {
+                control,
+                question: 0,
+            },
+            client,
+        ) {
             Reply::Declared(txn) => Ok(txns.associate(txn, control, None)),
             reply => Err(failure(reply)),
         }
@@ -47,7 +64,15 @@ impl Broker<'_> {
         let (txn, control) = txns.get(handle).expect("the transaction has begun");
         txns.remove(handle);
         self.links.own_txns.ending.insert(control.connection, link);
-        let input = Input::Discharge { to: ReplyTo { control, question: 0 }, txn, fail: false, token: None };
+        let input = Input::Discharge {
+            to: ReplyTo {
+                control,
+                question: 0,
+            },
+            txn,
+            fail: false,
+            token: None,
+        };
         self.transactions.submit(self.cx, self.queues, input);
     }
 
@@ -64,16 +89,28 @@ impl Broker<'_> {
         }
         let error = match answer {
             // The store has failed and the process is ending.
-            TxnAnswer::Reply { reply: Reply::InDoubt, .. } => return,
-            TxnAnswer::Reply { reply: Reply::RolledBack(Cause::Full), .. } => {
-                Some(Error::new(ErrorKind::Full, "one of the message's destinations is full, so none has stored it"))
-            }
+            TxnAnswer::Reply {
+                reply: Reply::InDoubt,
+                ..
+            } => return,
+            TxnAnswer::Reply {
+                reply: Reply::RolledBack(Cause::Full),
+                ..
+            } => Some(Error::new(
+                ErrorKind::Full,
+                "one of the message's destinations is full, so none has stored it",
+            )),
             TxnAnswer::Reply { reply, .. } => (reply.code() != Code::Ok).then(|| failure(reply)),
             _ => return,
         };
         if let Some(link) = self.links.own_txns.ending.remove(&connection) {
-            self.transactions.submit(self.cx, self.queues, Input::ConnectionLost { connection });
-            self.resume_backlog(link, ProducerSignal::Committed(error.map(Box::new)), deliver);
+            self.transactions
+                .submit(self.cx, self.queues, Input::ConnectionLost { connection });
+            self.resume_backlog(
+                link,
+                ProducerSignal::Committed(error.map(Box::new)),
+                deliver,
+            );
         }
     }
 }

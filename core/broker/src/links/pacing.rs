@@ -9,7 +9,8 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::io::Level;
 use crate::mail::{
-    Answer, Body, LinkRef, LinksMail, Pacing, Pause, ProducerSignal, QueuesMail, Receipt, Request, TxnAnswer, TxnHandle,
+    Answer, Body, LinkRef, LinksMail, Pacing, Pause, ProducerSignal, QueuesMail, Receipt, Request,
+    TxnAnswer, TxnHandle,
 };
 use crate::topology::Route;
 use packhorse_model::{ConnectionId, ShardId, SortedMap};
@@ -29,7 +30,8 @@ fn all_of(connection: ConnectionId) -> RangeInclusive<(ConnectionId, Pause)> {
 }
 
 fn wake(cx: &mut Context, link: LinkRef) {
-    cx.outbox.answer(link, Answer::Producer(ProducerSignal::StoreChanged));
+    cx.outbox
+        .answer(link, Answer::Producer(ProducerSignal::StoreChanged));
 }
 
 impl Pauses {
@@ -50,16 +52,32 @@ impl Pauses {
     }
 
     pub(super) fn on_space_freed(&mut self, cx: &mut Context) {
-        self.0.extract_if(.., |(_, reason), _| *reason == Pause::Disk).for_each(|(_, link)| wake(cx, link));
+        self.0
+            .extract_if(.., |(_, reason), _| *reason == Pause::Disk)
+            .for_each(|(_, link)| wake(cx, link));
     }
 }
 
 impl TxnWork {
     /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not full, or
     /// `Answer::Rejected` if it rejects messages.
-    pub(crate) fn await_credit(&mut self, broker: &mut Broker<'_>, address: &str, receipt: Receipt) -> bool {
-        let found = broker.addresses().find_recipient(&self.user, address, false);
-        let Ok(Recipient::Found(Route { queue, limited: true, .. })) = found else { return false };
+    pub(crate) fn await_credit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        address: &str,
+        receipt: Receipt,
+    ) -> bool {
+        let found = broker
+            .addresses()
+            .find_recipient(&self.user, address, false);
+        let Ok(Recipient::Found(Route {
+            queue,
+            limited: true,
+            ..
+        })) = found
+        else {
+            return false;
+        };
         self.may_be_blocked = true;
         broker.request(queue, Request::AwaitCredit(receipt));
         true
@@ -67,9 +85,17 @@ impl TxnWork {
 
     /// Forgets the pauses of a closed connection, and tells the queues that may withhold its answers.
     pub(super) fn end_pacing(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
-        broker.links.pauses.0.extract_if(all_of(connection), |_, _| true).for_each(drop);
+        broker
+            .links
+            .pauses
+            .0
+            .extract_if(all_of(connection), |_, _| true)
+            .for_each(drop);
         if std::mem::take(&mut self.may_be_blocked) {
-            broker.cx.outbox.send_to_all(|| Body::Queues(QueuesMail::ConnectionClosed(connection)));
+            broker
+                .cx
+                .outbox
+                .send_to_all(|| Body::Queues(QueuesMail::ConnectionClosed(connection)));
         }
     }
 
@@ -80,7 +106,9 @@ impl TxnWork {
         handle: TxnHandle,
         answer: TxnAnswer,
     ) -> Option<TxnAnswer> {
-        let Some(queue) = self.pop_limited(handle) else { return Some(answer) };
+        let Some(queue) = self.pop_limited(handle) else {
+            return Some(answer);
+        };
         broker.request(queue, Request::WithholdCommit(Box::new(answer)));
         None
     }
@@ -89,17 +117,31 @@ impl TxnWork {
 impl Broker<'_> {
     /// Returns whether a connection must not be read, because of what it has published without credit.
     pub(crate) fn pauses_connection(&self, connection: ConnectionId) -> bool {
-        self.links.pauses.0.range(all_of(connection)).next().is_some()
+        self.links
+            .pauses
+            .0
+            .range(all_of(connection))
+            .next()
+            .is_some()
     }
 
     /// As [`Broker::pauses_connection`], but not for the moments in which another shard catches up.
     pub(crate) fn blocks_connection(&self, connection: ConnectionId) -> bool {
-        self.links.pauses.0.range(all_of(connection)).any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
+        self.links
+            .pauses
+            .0
+            .range(all_of(connection))
+            .any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
     }
 
     /// Refuses a message that arrives below the disk's watermark, or else pauses its connection.
     #[cold]
-    pub(super) fn on_low_space(&mut self, from: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Result<(), Error> {
+    pub(super) fn on_low_space(
+        &mut self,
+        from: LinkRef,
+        txns: &TxnWork,
+        message: &Publish<'_>,
+    ) -> Result<(), Error> {
         if message.pacing.is_unrefusable() {
             self.links.pauses.insert(self.cx, from, Pause::Disk);
             self.links.starved.insert(from);
@@ -114,11 +156,18 @@ impl Broker<'_> {
     pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
         message.pacing.is_unrefusable()
             && self.cx.storage.pressure().low_space
-            && !self.cx.storage.has_space_for(&message.head, &message.payload)
+            && !self
+                .cx
+                .storage
+                .has_space_for(&message.head, &message.payload)
     }
 
     /// Fails for a message that still awaits space although its producer has closed.
-    pub(super) fn check_space_after_close(&mut self, from: LinkRef, message: &Publish<'_>) -> Result<(), Error> {
+    pub(super) fn check_space_after_close(
+        &mut self,
+        from: LinkRef,
+        message: &Publish<'_>,
+    ) -> Result<(), Error> {
         if !self.awaits_space(message) {
             return Ok(());
         }
@@ -128,9 +177,18 @@ impl Broker<'_> {
     }
 
     /// Accounts for a message without credit that is about to go to its queue.
-    pub(super) fn pace(&mut self, from: LinkRef, route: Route, txns: &mut TxnWork, message: &Publish<'_>) {
+    pub(super) fn pace(
+        &mut self,
+        from: LinkRef,
+        route: Route,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+    ) {
         txns.may_be_blocked |= route.limited;
-        if let Some(handle) = message.txn.filter(|_| route.limited && message.pacing != Pacing::Windowed) {
+        if let Some(handle) = message
+            .txn
+            .filter(|_| route.limited && message.pacing != Pacing::Windowed)
+        {
             txns.note_limited(handle, route.queue);
             if message.pacing.is_unrefusable() {
                 self.request(route.queue, Request::PauseIfExhausted(from));
@@ -142,17 +200,32 @@ impl Broker<'_> {
         txns.forwarded_bytes += message.payload.bytes_in_memory() as u32 + MAIL_BYTES;
         if txns.forwarded_bytes >= FORWARD_BYTES {
             txns.forwarded_bytes = 0;
-            for shard in (0..self.cx.config.shards).map(ShardId).filter(|shard| *shard != from.shard) {
+            for shard in (0..self.cx.config.shards)
+                .map(ShardId)
+                .filter(|shard| *shard != from.shard)
+            {
                 self.links.pauses.insert(self.cx, from, Pause::Shard(shard));
-                self.cx.outbox.send(shard, Body::Links(LinksMail::CatchUp(from)));
+                self.cx
+                    .outbox
+                    .send(shard, Body::Links(LinksMail::CatchUp(from)));
             }
         }
     }
 
     /// Lists the producers that wait for this shard's queues, and its own producers that wait for disk space.
     pub(crate) fn blocked(&self) -> Vec<Blocked> {
-        let starved = self.links.starved.iter().filter(|_| self.cx.storage.pressure().low_space);
-        let disk = Blocked { address: None, links: starved.map(|link| link.id()).collect() };
-        self.queues.blocked().chain(Some(disk).filter(|disk| !disk.links.is_empty())).collect()
+        let starved = self
+            .links
+            .starved
+            .iter()
+            .filter(|_| self.cx.storage.pressure().low_space);
+        let disk = Blocked {
+            address: None,
+            links: starved.map(|link| link.id()).collect(),
+        };
+        self.queues
+            .blocked()
+            .chain(Some(disk).filter(|disk| !disk.links.is_empty()))
+            .collect()
     }
 }

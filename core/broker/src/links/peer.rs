@@ -2,7 +2,9 @@
 
 use super::Broker;
 use crate::command::Stall;
-use crate::mail::{Body, LanesMail, LinkRole, Opened, PeersMail, PlainStatus, REGISTRY, SessionRef};
+use crate::mail::{
+    Body, LanesMail, LinkRole, Opened, PeersMail, PlainStatus, REGISTRY, SessionRef,
+};
 use packhorse_model::QueueId;
 
 pub(crate) enum PeerReport {
@@ -26,14 +28,22 @@ impl Broker<'_> {
     pub(crate) fn report_peer(&mut self, session: SessionRef, report: PeerReport) {
         let outbox = &mut self.cx.outbox;
         match report {
-            PeerReport::Opened(opened) => outbox.send(REGISTRY, Body::Peers(PeersMail::Opened(opened))),
-            PeerReport::Received(bytes) => outbox.post(Body::Lanes(LanesMail::Received(session, bytes))),
-            PeerReport::Plain(queue, role, status) => {
-                outbox.send(outbox.owner(queue), Body::Lanes(LanesMail::Plain(session, queue, role, status)))
+            PeerReport::Opened(opened) => {
+                outbox.send(REGISTRY, Body::Peers(PeersMail::Opened(opened)))
             }
+            PeerReport::Received(bytes) => {
+                outbox.post(Body::Lanes(LanesMail::Received(session, bytes)))
+            }
+            PeerReport::Plain(queue, role, status) => outbox.send(
+                outbox.owner(queue),
+                Body::Lanes(LanesMail::Plain(session, queue, role, status)),
+            ),
             PeerReport::Closed { dial, why } => {
                 outbox.send_to_all(|| Body::Lanes(LanesMail::Down(session)));
-                outbox.send(REGISTRY, Body::Peers(PeersMail::Closed { session, dial, why }));
+                outbox.send(
+                    REGISTRY,
+                    Body::Peers(PeersMail::Closed { session, dial, why }),
+                );
             }
         }
     }

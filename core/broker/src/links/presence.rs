@@ -3,7 +3,8 @@
 use super::{Broker, ConsumerSpec};
 use crate::context::Context;
 use crate::mail::{
-    Advisory, AdvisoryKind, AgentMail, ConsumerKey, LinkName, LinkRef, LinkRole, Principal, REGISTRY, Watcher,
+    Advisory, AdvisoryKind, AgentMail, ConsumerKey, LinkName, LinkRef, LinkRole, Principal,
+    REGISTRY, Watcher,
 };
 use packhorse_model::{Address, ConnectionId, Pattern, SortedMap};
 use packhorse_selector::Selector;
@@ -62,25 +63,47 @@ impl Presence {
         self.ids.insert(link, id);
     }
 
-    fn describe_link(&self, (connection, generation): (ConnectionId, u32), link: &Link) -> Advisory {
+    fn describe_link(
+        &self,
+        (connection, generation): (ConnectionId, u32),
+        link: &Link,
+    ) -> Advisory {
         Advisory {
-            kind: if link.name.role == LinkRole::Producer { AdvisoryKind::Producer } else { AdvisoryKind::Consumer },
+            kind: if link.name.role == LinkRole::Producer {
+                AdvisoryKind::Producer
+            } else {
+                AdvisoryKind::Consumer
+            },
             key: (connection.0, generation.into()),
             destination: link.address.name().to_string(),
             is_topic: matches!(link.address, Address::Topic(_)),
-            connection_id: self.connections.get(&connection).and_then(|it| it.id.as_deref()).map(String::from),
+            connection_id: self
+                .connections
+                .get(&connection)
+                .and_then(|it| it.id.as_deref())
+                .map(String::from),
             link_id: link.id,
             client_id: link.name.container.to_string(),
             user: link.name.user.user().map(Arc::to_string),
-            selector: link.selector.as_ref().map(|selector| selector.written_text().into()),
+            selector: link
+                .selector
+                .as_ref()
+                .map(|selector| selector.written_text().into()),
             subscription: link.subscription.as_deref().map(String::from),
             ..Advisory::default()
         }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = Advisory> {
-        let connections = self.connections.iter().filter_map(|(id, connection)| connection.describe(*id));
-        connections.chain(self.links.iter().map(|(key, link)| self.describe_link(*key, link)))
+        let connections = self
+            .connections
+            .iter()
+            .filter_map(|(id, connection)| connection.describe(*id));
+        connections.chain(
+            self.links
+                .iter()
+                .map(|(key, link)| self.describe_link(*key, link)),
+        )
     }
 
     pub(super) fn open_link(
@@ -91,10 +114,21 @@ impl Presence {
         address: Address,
         spec: Option<&ConsumerSpec>,
     ) {
-        let (key, id) = ((at.connection, at.generation), self.ids.remove(&at).unwrap_or((0, at.generation.into())));
+        let (key, id) = (
+            (at.connection, at.generation),
+            self.ids.remove(&at).unwrap_or((0, at.generation.into())),
+        );
         let selector = spec.and_then(|spec| spec.options.selector.clone());
-        let subscription = spec.and_then(|spec| spec.topic.key.as_ref()).map(|key| key.name.as_str().into());
-        let link = Link { id, name, address, selector, subscription };
+        let subscription = spec
+            .and_then(|spec| spec.topic.key.as_ref())
+            .map(|key| key.name.as_str().into());
+        let link = Link {
+            id,
+            name,
+            address,
+            selector,
+            subscription,
+        };
         if cx.advisories.kinds != 0 {
             cx.advise(self.describe_link(key, &link));
         }
@@ -109,10 +143,16 @@ impl Presence {
     }
 
     pub(super) fn close_connection(&mut self, cx: &mut Context, id: ConnectionId) {
-        let Some(connection) = self.connections.remove(&id) else { return };
+        let Some(connection) = self.connections.remove(&id) else {
+            return;
+        };
         if let Some(origin) = connection.watches {
-            let nothing = Watcher { user: Principal::Guest(None), topics: Vec::new() };
-            cx.outbox.send(REGISTRY, AgentMail::Watch(origin, nothing, None).into());
+            let nothing = Watcher {
+                user: Principal::Guest(None),
+                topics: Vec::new(),
+            };
+            cx.outbox
+                .send(REGISTRY, AgentMail::Watch(origin, nothing, None).into());
         }
         advise_end(cx, (id.0, u64::MAX));
     }
@@ -120,16 +160,31 @@ impl Presence {
 
 fn advise_end(cx: &mut Context, key: (u64, u64)) {
     if cx.advisories.kinds != 0 {
-        cx.advise(Advisory { key, has_ended: true, ..Advisory::default() });
+        cx.advise(Advisory {
+            key,
+            has_ended: true,
+            ..Advisory::default()
+        });
     }
 }
 
 impl Broker<'_> {
     /// Notes that a client has logged in.
-    pub(crate) fn add_client(&mut self, id: ConnectionId, client_id: Arc<str>, peer: Arc<str>, user: Principal) {
+    pub(crate) fn add_client(
+        &mut self,
+        id: ConnectionId,
+        client_id: Arc<str>,
+        peer: Arc<str>,
+        user: Principal,
+    ) {
         let connection = self.links.presence.connections.entry(id).or_default();
-        if connection.client.replace((client_id, peer, user)).is_none() && self.cx.advisories.kinds != 0 {
-            connection.describe(id).into_iter().for_each(|advisory| self.cx.advise(advisory));
+        if connection.client.replace((client_id, peer, user)).is_none()
+            && self.cx.advisories.kinds != 0
+        {
+            connection
+                .describe(id)
+                .into_iter()
+                .for_each(|advisory| self.cx.advise(advisory));
         }
     }
 
@@ -142,7 +197,18 @@ impl Broker<'_> {
     ) {
         if let Some(connection) = self.links.presence.connections.get_mut(&origin.connection) {
             connection.watches = (!topics.is_empty()).then_some(origin);
-            self.cx.outbox.send(REGISTRY, AgentMail::Watch(origin, Watcher { user: user.clone(), topics }, new).into());
+            self.cx.outbox.send(
+                REGISTRY,
+                AgentMail::Watch(
+                    origin,
+                    Watcher {
+                        user: user.clone(),
+                        topics,
+                    },
+                    new,
+                )
+                .into(),
+            );
         }
     }
 }

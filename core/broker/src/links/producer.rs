@@ -13,14 +13,15 @@ use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, OnDuplicate, Pacing, Payload, Principal,
-    ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
+    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, OnDuplicate, Pacing,
+    Payload, Principal, ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
 };
 use crate::topology::Route;
 use copies::Copies;
 use import::Import;
 use packhorse_model::{
-    Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId, TxnId,
+    Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
+    TxnId,
 };
 use packhorse_txn::{Cause, Part};
 use std::collections::VecDeque;
@@ -115,14 +116,22 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(link: LinkRef, user: Principal, client: ClientKey, route: Route, spec: ProducerSpec) -> Producer {
+    pub(super) fn new(
+        link: LinkRef,
+        user: Principal,
+        client: ClientKey,
+        route: Route,
+        spec: ProducerSpec,
+    ) -> Producer {
         Producer {
             link,
             route,
             relay: (route.queue == Route::NONE.queue).then(Box::default),
             credit: CreditPolicy::new(spec.bridges),
             transacted_duplicates: OnDuplicate::Skip,
-            numbered_as: spec.numbering.map(|numbering| Box::new(ProducerId(user.scope(numbering.producer.0)))),
+            numbered_as: spec
+                .numbering
+                .map(|numbering| Box::new(ProducerId(user.scope(numbering.producer.0)))),
             user,
             client,
             upload: None,
@@ -135,9 +144,18 @@ impl Producer {
 
     #[inline]
     pub(crate) fn producer_state(&self) -> ProducerState {
-        let (is_relay, has_backlog) =
-            (self.relay.as_ref().is_some_and(|relay| relay.fixed.is_none()), !self.backlog.is_empty());
-        ProducerState { link: self.link, is_relay, has_backlog, is_finished: self.closed && !has_backlog }
+        let (is_relay, has_backlog) = (
+            self.relay
+                .as_ref()
+                .is_some_and(|relay| relay.fixed.is_none()),
+            !self.backlog.is_empty(),
+        );
+        ProducerState {
+            link: self.link,
+            is_relay,
+            has_backlog,
+            is_finished: self.closed && !has_backlog,
+        }
     }
 
     /// Declares that the protocol has no credit, so that the producer takes no share of its queue's capacity.
@@ -152,15 +170,25 @@ impl Producer {
     pub(crate) fn scope(&self, identity: Identity) -> Identity {
         match (identity, self.numbered_as.as_deref()) {
             (Identity::Id(id), _) if self.credit.bridges() => Identity::Id(DuplicateId::of(&id.0)),
-            (Identity::Number(numbered), Some(&producer)) => Identity::Number(Numbered { producer, ..numbered }),
+            (Identity::Number(numbered), Some(&producer)) => Identity::Number(Numbered {
+                producer,
+                ..numbered
+            }),
             _ => identity,
         }
     }
 
     /// Returns whether the connection must not be read for this link, given whether that is so now.
     pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
-        let buffered = self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.unwritten());
-        !self.closed && buffered > if paused { BUFFERED_BYTES / 2 } else { BUFFERED_BYTES }
+        let buffered =
+            self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.unwritten());
+        !self.closed
+            && buffered
+                > if paused {
+                    BUFFERED_BYTES / 2
+                } else {
+                    BUFFERED_BYTES
+                }
     }
 
     /// Takes in a signal that a backlogged message has waited for.
@@ -170,19 +198,29 @@ impl Producer {
                 if let Some(upload) = &mut self.upload {
                     upload.on_written(id, written);
                 }
-                if let Some(Backlogged { to: Plan::Import(import), .. }) = self.backlog.front_mut() {
+                if let Some(Backlogged {
+                    to: Plan::Import(import),
+                    ..
+                }) = self.backlog.front_mut()
+                {
                     import.on_written(id, written);
                 }
             }
             ProducerSignal::SpoolRead(chunk)
-                if let Some(Backlogged { to: Plan::Import(import), .. }) = self.backlog.front_mut() =>
+                if let Some(Backlogged {
+                    to: Plan::Import(import),
+                    ..
+                }) = self.backlog.front_mut() =>
             {
                 import.on_read(chunk)
             }
-            ProducerSignal::LargeSynced(id) => {
-                self.backlog.iter_mut().for_each(|waiting| waiting.unsynced.retain(|other| *other != id))
-            }
-            ProducerSignal::DestinationCreated(error) if let Some(first) = self.backlog.front_mut() => {
+            ProducerSignal::LargeSynced(id) => self
+                .backlog
+                .iter_mut()
+                .for_each(|waiting| waiting.unsynced.retain(|other| *other != id)),
+            ProducerSignal::DestinationCreated(error)
+                if let Some(first) = self.backlog.front_mut() =>
+            {
                 match &mut first.to {
                     Plan::Direct(to) => to.on_created(error),
                     Plan::Copies(copies) => copies.on_created(error),
@@ -190,7 +228,10 @@ impl Producer {
                 }
             }
             ProducerSignal::Committed(error)
-                if let Some(Backlogged { to: to @ Plan::Request(_), .. }) = self.backlog.front_mut() =>
+                if let Some(Backlogged {
+                    to: to @ Plan::Request(_),
+                    ..
+                }) = self.backlog.front_mut() =>
             {
                 *to = Plan::Served(error.map_or(Ok(()), |error| Err(*error)))
             }
@@ -213,7 +254,11 @@ impl Broker<'_> {
         user_id: impl FnOnce() -> Option<&'m [u8]>,
     ) -> Result<bool, Error> {
         if let Some((to, bare_is_topic)) = to {
-            self.address_message(from, to, bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(to)))?;
+            self.address_message(
+                from,
+                to,
+                bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(to)),
+            )?;
         }
         if !self.cx.access.is_open()
             && let Some(user_id) = user_id()
@@ -224,13 +269,21 @@ impl Broker<'_> {
     }
 
     /// Sets the destination of a relay's next message.
-    fn address_message(&self, from: &mut Producer, to: &str, bare_is_topic: bool) -> Result<(), Error> {
+    fn address_message(
+        &self,
+        from: &mut Producer,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<(), Error> {
         let relay = from.relay.as_mut().expect("the producer is a relay");
         let addressee = relay.look_up(&self.addresses(), &from.user, to, bare_is_topic)?;
         from.route.default_durable = match &addressee {
             Addressee::One(Recipient::Found(route)) => route.default_durable,
             Addressee::One(Recipient::Missing(Address::Queue(name) | Address::Topic(name))) => {
-                self.topology.address_policy(&self.cx.config, name.as_str()).queue.default_durable
+                self.topology
+                    .address_policy(&self.cx.config, name.as_str())
+                    .queue
+                    .default_durable
             }
             _ => true,
         };
@@ -239,23 +292,39 @@ impl Broker<'_> {
     }
 
     /// As [`Broker::check_message`], for a relay's message that goes to all of `members` or to none.
-    pub(crate) fn address_composite(&self, from: &mut Producer, members: &[String]) -> Result<bool, Error> {
+    pub(crate) fn address_composite(
+        &self,
+        from: &mut Producer,
+        members: &[String],
+    ) -> Result<bool, Error> {
         let (mut addresses, mut default_durable) = (Vec::new(), false);
         for member in members {
-            addresses.extend(self.address_of(&self.addresses().find_recipient(&from.user, member, false)?));
+            addresses.extend(
+                self.address_of(&self.addresses().find_recipient(&from.user, member, false)?),
+            );
             default_durable |= self.check_message(from, Some((member, Some(false))), || None)?;
         }
-        from.relay.as_mut().expect("the producer is a relay").next = Some(Addressee::Several(addresses));
+        from.relay.as_mut().expect("the producer is a relay").next =
+            Some(Addressee::Several(addresses));
         Ok(default_durable)
     }
 
     #[inline]
-    pub(crate) fn publish(&mut self, from: &mut Producer, txns: &mut TxnWork, message: Publish<'_>) -> Published {
+    pub(crate) fn publish(
+        &mut self,
+        from: &mut Producer,
+        txns: &mut TxnWork,
+        message: Publish<'_>,
+    ) -> Published {
         txns.published += 1;
         from.credit.observe(message.payload.length());
         let to = match &mut from.relay {
             None => Addressee::One(Recipient::Found(from.route)),
-            Some(relay) => relay.next.take().or_else(|| relay.fixed.clone()).expect("a relayed message was addressed"),
+            Some(relay) => relay
+                .next
+                .take()
+                .or_else(|| relay.fixed.clone())
+                .expect("a relayed message was addressed"),
         };
         if !from.uses_credit
             && self.cx.storage.pressure().low_space
@@ -301,7 +370,9 @@ impl Broker<'_> {
             Ok(Plan::Direct(Recipient::Found(route))) if self.may_publish_now(from, &message) => {
                 return self.publish_now(from, route, txns, message);
             }
-            Ok(Plan::Copies(mut copies)) if copies.are_ready(&message) && self.may_publish_now(from, &message) => {
+            Ok(Plan::Copies(mut copies))
+                if copies.are_ready(&message) && self.may_publish_now(from, &message) =>
+            {
                 return from.publish_copies(self, &mut copies, txns, &message);
             }
             Ok(plan) => plan,
@@ -314,70 +385,124 @@ impl Broker<'_> {
             unsynced.extend(&copies.files);
         }
         if !matches!(to, Plan::Direct(Recipient::Found(_))) && from.backlog.is_empty() {
-            self.cx.outbox.answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
+            self.cx
+                .outbox
+                .answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
         }
-        let Publish { head, payload, confirm, identity, txn, pacing } = message;
+        let Publish {
+            head,
+            payload,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        } = message;
         txns.count_backlog(txn, 1);
         from.backlog_bytes += payload.bytes_in_memory();
-        let message = Publish { head, payload: payload.into_owned(), confirm, identity, txn, pacing };
-        from.backlog.push_back(Backlogged { message, to, unsynced });
+        let message = Publish {
+            head,
+            payload: payload.into_owned(),
+            confirm,
+            identity,
+            txn,
+            pacing,
+        };
+        from.backlog.push_back(Backlogged {
+            message,
+            to,
+            unsynced,
+        });
         Published::Pending
     }
 
     /// Publishes the next message of the backlog, if it is ready.
-    pub(crate) fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
-        let first = from.backlog.front_mut().filter(|first| first.unsynced.is_empty())?;
+    pub(crate) fn publish_backlog(
+        &mut self,
+        from: &mut Producer,
+        txns: &mut TxnWork,
+    ) -> Option<Resumed> {
+        let first = from
+            .backlog
+            .front_mut()
+            .filter(|first| first.unsynced.is_empty())?;
         if !from.closed && self.awaits_space(&first.message) {
             self.links.starved.insert(from.link);
             return None;
         }
         let progress = match &mut first.to {
             Plan::Import(_) => return self.continue_import(from, txns),
-            Plan::Direct(to) => {
-                self.poll_recipient(from.link, &from.user, to).map_ok(|route| *to = Recipient::Found(route))
-            }
+            Plan::Direct(to) => self
+                .poll_recipient(from.link, &from.user, to)
+                .map_ok(|route| *to = Recipient::Found(route)),
             // No queue has the message then, which is more than the end of one destination.
-            Plan::Copies(_) => from.poll_copies(self, txns).map_err(|error| match error.kind {
-                ErrorKind::Deleted | ErrorKind::Lapsed => Error { kind: ErrorKind::RolledBack, ..error },
-                _ => error,
-            }),
+            Plan::Copies(_) => from
+                .poll_copies(self, txns)
+                .map_err(|error| match error.kind {
+                    ErrorKind::Deleted | ErrorKind::Lapsed => Error {
+                        kind: ErrorKind::RolledBack,
+                        ..error
+                    },
+                    _ => error,
+                }),
             Plan::Request(request) => {
-                self.cx.outbox.send(REGISTRY, AgentMail::Request(from.link, *request.take()?).into());
+                self.cx.outbox.send(
+                    REGISTRY,
+                    AgentMail::Request(from.link, *request.take()?).into(),
+                );
                 Poll::Pending
             }
             Plan::Served(result) => Poll::Ready(result.clone()),
         };
-        let Poll::Ready(progress) = progress else { return None };
+        let Poll::Ready(progress) = progress else {
+            return None;
+        };
         let Backlogged { message, to, .. } = from.backlog.pop_front()?;
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
         let (confirm, txn) = (message.confirm, message.txn);
         let result = match to {
             Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
-            to if let Err(error) = progress.and_then(|()| self.check_space_after_close(from.link, &message)) => {
+            to if let Err(error) =
+                progress.and_then(|()| self.check_space_after_close(from.link, &message)) =>
+            {
                 self.discard_planned(txns, &message, to);
                 self.refuse_copies(from.link, confirm, error)
             }
             Plan::Copies(mut copies) => from.publish_copies(self, &mut copies, txns, &message),
             Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
             Plan::Served(_) => self.complete(from.link, txns, &message),
-            Plan::Import(_) | Plan::Direct(_) | Plan::Request(_) => unreachable!("the message is ready"),
+            Plan::Import(_) | Plan::Direct(_) | Plan::Request(_) => {
+                unreachable!("the message is ready")
+            }
         };
-        Some(Resumed { confirm, txn, result })
+        Some(Resumed {
+            confirm,
+            txn,
+            result,
+        })
     }
 
     /// Answers a message for which no queue answers.
     fn complete(&mut self, link: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Published {
-        if let Some((handle, state)) = message.txn.and_then(|handle| Some((handle, txns.txn_state(handle)?))) {
+        if let Some((handle, state)) = message
+            .txn
+            .and_then(|handle| Some((handle, txns.txn_state(handle)?)))
+        {
             return Published::Staged(state.txn, handle);
         }
-        message.confirm.into_iter().for_each(|tag| self.cx.storage.confirm(link, tag, &mut self.cx.outbox));
+        message
+            .confirm
+            .into_iter()
+            .for_each(|tag| self.cx.storage.confirm(link, tag, &mut self.cx.outbox));
         Published::Pending
     }
 
     fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: Plan) {
         match to {
-            Plan::Copies(copies) => copies.files.iter().for_each(|file| self.cx.storage.large().abort(*file)),
+            Plan::Copies(copies) => copies
+                .files
+                .iter()
+                .for_each(|file| self.cx.storage.large().abort(*file)),
             Plan::Import(import) => import.abort(self),
             Plan::Direct(_) | Plan::Request(_) | Plan::Served(_) => {}
         }
@@ -408,9 +533,22 @@ impl Broker<'_> {
         {
             self.join_limited(from.link, relay, route.queue);
         }
-        let Publish { head, payload, confirm, identity, txn, pacing } = message;
+        let Publish {
+            head,
+            payload,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        } = message;
         let (completion, result) = match txn {
-            None => (Completion::Enqueue { from: from.link, confirm }, Published::Pending),
+            None => (
+                Completion::Enqueue {
+                    from: from.link,
+                    confirm,
+                },
+                Published::Pending,
+            ),
             Some(handle) => match self.add_message_to(txns, handle, route.queue, &head, &payload) {
                 Ok(txn) => (Completion::Stage(txn), Published::Staged(txn, handle)),
                 Err(error) => {
@@ -420,10 +558,20 @@ impl Broker<'_> {
             },
         };
         let on_duplicate = match txn {
-            Some(handle) if identity.is_some() && !txns.is_brokers_own(handle) => from.transacted_duplicates,
+            Some(handle) if identity.is_some() && !txns.is_brokers_own(handle) => {
+                from.transacted_duplicates
+            }
             _ => OnDuplicate::Skip,
         };
-        let message = Message { head, payload, identity, on_duplicate, completion, publisher: from.client, pacing };
+        let message = Message {
+            head,
+            payload,
+            identity,
+            on_duplicate,
+            completion,
+            publisher: from.client,
+            pacing,
+        };
         self.queues.publish(self.cx, route.queue, message);
         result
     }
@@ -438,22 +586,38 @@ impl Broker<'_> {
         payload: &Payload<'_>,
     ) -> Result<TxnId, Error> {
         let Some((txn, control)) = txns.work_in(handle) else {
-            return Err(Error::new(ErrorKind::UnknownTransaction, "the transaction has ended meanwhile"));
+            return Err(Error::new(
+                ErrorKind::UnknownTransaction,
+                "the transaction has ended meanwhile",
+            ));
         };
         // The queue would refuse this too, but only the link can tell the producer why.
-        if !self.cx.storage.has_space_for(&head.for_queue(queue), payload) {
+        if !self
+            .cx
+            .storage
+            .has_space_for(&head.for_queue(queue), payload)
+        {
             txns.fail_txn(self, handle, Cause::OperationFailed);
             return Err(Error::disk_full());
         }
-        let part = Part { adds: 1, bytes: payload.length(), ..Part::default() };
-        self.transactions.add_work(self.cx, self.queues, txn, control, queue, part)?;
+        let part = Part {
+            adds: 1,
+            bytes: payload.length(),
+            ..Part::default()
+        };
+        self.transactions
+            .add_work(self.cx, self.queues, txn, control, queue, part)?;
         Ok(txn)
     }
 
     /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after each message.
     #[inline]
     pub(crate) fn renew_credit(&mut self, of: &mut Producer, credit: u32) -> Option<u32> {
-        if of.closed || !of.uses_credit { None } else { of.renew(self, credit) }
+        if of.closed || !of.uses_credit {
+            None
+        } else {
+            of.renew(self, credit)
+        }
     }
 
     /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may be ready afterwards.
@@ -507,9 +671,15 @@ impl Broker<'_> {
                 self.leave_limited(link, relay);
             }
             self.abort_large(&mut producer);
-            if producer.backlog.front().is_some_and(|first| first.message.pacing.is_unrefusable()) {
+            if producer
+                .backlog
+                .front()
+                .is_some_and(|first| first.message.pacing.is_unrefusable())
+            {
                 // The message may have been waiting for disk space, which only an open producer does.
-                self.cx.outbox.answer(link, Answer::Producer(ProducerSignal::Backlogged));
+                self.cx
+                    .outbox
+                    .answer(link, Answer::Producer(ProducerSignal::Backlogged));
             }
             self.release_name(link);
             if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
@@ -552,13 +722,20 @@ impl Broker<'_> {
             orphan.update_backlog(signal);
             self.publish_orphaned(orphan);
         } else {
-            deliver(self, link.connection, Event::Link(link, Answer::Producer(signal)));
+            deliver(
+                self,
+                link.connection,
+                Event::Link(link, Answer::Producer(signal)),
+            );
         }
     }
 
     /// Publishes the ready part of a lost producer's backlog, and keeps the rest.
     fn publish_orphaned(&mut self, mut producer: Producer) {
-        while self.publish_backlog(&mut producer, &mut TxnWork::default()).is_some() {}
+        while self
+            .publish_backlog(&mut producer, &mut TxnWork::default())
+            .is_some()
+        {}
         if !producer.backlog.is_empty() {
             self.links.orphans.insert(producer.link, producer);
         }

@@ -20,10 +20,18 @@ impl ReceivedLetters {
     /// Records a delivery if it is a dead letter with a duplicate id. `start` is the first part of its content.
     #[cold]
     pub(crate) fn record(&mut self, message: &Deliver, start: &[u8], limit: u32) {
-        let Some(letter) = message.dead_letter() else { return };
-        let Some(id) = stated_duplicate_id(&message.head, start, message.content.length()) else { return };
+        let Some(letter) = message.dead_letter() else {
+            return;
+        };
+        let Some(id) = stated_duplicate_id(&message.head, start, message.content.length()) else {
+            return;
+        };
 
-        if self.replacements.insert(id, replacement(id, letter)).is_none() {
+        if self
+            .replacements
+            .insert(id, replacement(id, letter))
+            .is_none()
+        {
             self.order.push_back(id);
         }
         if self.order.len() > limit as usize
@@ -36,7 +44,9 @@ impl ReceivedLetters {
     /// Returns the identity under which the connection publishes a message.
     pub(crate) fn identify(&self, identity: Identity) -> Identity {
         match identity {
-            Identity::Id(id) if let Some(replacement) = self.replacements.get(&id) => Identity::Id(*replacement),
+            Identity::Id(id) if let Some(replacement) = self.replacements.get(&id) => {
+                Identity::Id(*replacement)
+            }
             _ => identity,
         }
     }

@@ -91,14 +91,22 @@ impl Relay {
             && (latest.text.as_str(), latest.bare_is_topic) == (to, bare_is_topic)
             && let Some(route) = addresses.topology.route(*queue)
         {
-            return addresses.authorize(user, Right::Send, name).map(|()| Addressee::One(Recipient::Found(route)));
+            return addresses
+                .authorize(user, Right::Send, name)
+                .map(|()| Addressee::One(Recipient::Found(route)));
         }
         let found = addresses.find_addressee(user, to, bare_is_topic)?;
         if let Addressee::One(Recipient::Found(Route { queue, .. })) = found {
-            let name = addresses.topology.directory().by_id(queue).map(|it| it.name.clone());
+            let name = addresses
+                .topology
+                .directory()
+                .by_id(queue)
+                .map(|it| it.name.clone());
             // The name of a temporary destination can come to mean another node's.
-            (latest.queue, latest.bare_is_topic) =
-                (Some(queue).zip(name.filter(|it| !it.is_temporary())), bare_is_topic);
+            (latest.queue, latest.bare_is_topic) = (
+                Some(queue).zip(name.filter(|it| !it.is_temporary())),
+                bare_is_topic,
+            );
             to.clone_into(&mut latest.text);
         }
         Ok(found)
@@ -106,15 +114,28 @@ impl Relay {
 }
 
 impl Addresses<'_> {
-    pub(super) fn find_recipient(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Recipient, Error> {
+    pub(super) fn find_recipient(
+        &self,
+        user: &Principal,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<Recipient, Error> {
         match self.find_addressee(user, to, bare_is_topic)? {
             Addressee::One(recipient) => Ok(recipient),
-            _ => Err(Error::new(ErrorKind::Invalid, format!("\"{to:.255}\" must name a queue or a topic here"))),
+            _ => Err(Error::new(
+                ErrorKind::Invalid,
+                format!("\"{to:.255}\" must name a queue or a topic here"),
+            )),
         }
     }
 
     #[inline]
-    pub(super) fn find_addressee(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Addressee, Error> {
+    pub(super) fn find_addressee(
+        &self,
+        user: &Principal,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<Addressee, Error> {
         if let Some(exchange) = self.find_exchange_address(user, to)? {
             return Ok(exchange);
         }
@@ -124,13 +145,17 @@ impl Addresses<'_> {
         }
         let address = self.parse_address(to, bare_is_topic)?;
         if ServiceName::parse(address.name().as_str()).is_some() {
-            return self.authorize(user, Right::Send, address.name()).map(|()| Addressee::Service(address));
+            return self
+                .authorize(user, Right::Send, address.name())
+                .map(|()| Addressee::Service(address));
         }
         check_not_service(address.name().as_str())?;
         self.authorize(user, Right::Send, address.name())?;
         match self.topology.resolve(&address)? {
             Some(route) => Ok(Addressee::One(Recipient::Found(route))),
-            None => self.check_auto_create(user, &address).map(|()| Addressee::One(Recipient::Missing(address))),
+            None => self
+                .check_auto_create(user, &address)
+                .map(|()| Addressee::One(Recipient::Missing(address))),
         }
     }
 }
@@ -166,7 +191,9 @@ impl Broker<'_> {
         if relay.limited.insert(queue) {
             self.request(queue, Request::OpenRelay { from: link });
             if relay.limited.len().is_power_of_two() {
-                relay.limited.retain(|queue| self.topology.route(*queue).is_some());
+                relay
+                    .limited
+                    .retain(|queue| self.topology.route(*queue).is_some());
             }
         }
     }

@@ -6,9 +6,18 @@ use packhorse_model::{QueueId, QueueKind};
 
 impl Consumer {
     pub(crate) fn consumer_report(&self, broker: &Broker<'_>) -> LinkReport {
-        let role = if self.spec.subscription.browses { "browser" } else { "consumer" };
+        let role = if self.spec.subscription.browses {
+            "browser"
+        } else {
+            "consumer"
+        };
         LinkReport {
-            selector: self.spec.options.selector.as_ref().map(|selector| format!("{:.1000}", selector.text())),
+            selector: self
+                .spec
+                .options
+                .selector
+                .as_ref()
+                .map(|selector| format!("{:.1000}", selector.text())),
             unsettled: self.unsettled.len() as u64,
             ..broker.link_report(role, self.queue)
         }
@@ -21,11 +30,20 @@ impl Broker<'_> {
     }
 
     fn link_report(&self, role: &'static str, id: QueueId) -> LinkReport {
-        let name = self.topology.directory().by_id(id).map(|queue| queue.name.to_string());
+        let name = self
+            .topology
+            .directory()
+            .by_id(id)
+            .map(|queue| queue.name.to_string());
         let (address, queue) = match id.kind() {
             QueueKind::Topic => (name.map(|name| format!("topic://{name}")), None),
             _ => (name.clone(), name),
         };
-        LinkReport { role, address, queue, ..LinkReport::default() }
+        LinkReport {
+            role,
+            address,
+            queue,
+            ..LinkReport::default()
+        }
     }
 }

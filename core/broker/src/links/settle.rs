@@ -15,7 +15,10 @@ use packhorse_txn::{Cause, Control, Part};
 
 /// Begins the detail of a rejection that the broker has made in place of a consumer.
 pub(crate) const UNCONVERTIBLE: &str = "cannot be converted";
-pub(crate) const RETURN_SEEN: Outcome = Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::new() };
+pub(crate) const RETURN_SEEN: Outcome = Outcome::ReturnSeen {
+    undeliverable_here: false,
+    annotations: Bytes::new(),
+};
 
 /// The peer's decision on one delivery.
 #[derive(Debug)]
@@ -64,7 +67,10 @@ impl Unsettled {
     }
 
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = (DeliveryId, DeliveryKey)> + use<> {
-        std::mem::take(self).keys.into_iter().map(|(index, key)| (DeliveryId(index), key))
+        std::mem::take(self)
+            .keys
+            .into_iter()
+            .map(|(index, key)| (DeliveryId(index), key))
     }
 
     #[inline]
@@ -85,7 +91,10 @@ impl Consumer {
     /// Returns the transaction that an unsettled delivery is part of.
     #[inline]
     pub(crate) fn enlisted_in(&self, delivery: DeliveryId) -> Option<TxnHandle> {
-        self.unsettled.enlisted.get(&delivery).map(|enlisted| enlisted.txn)
+        self.unsettled
+            .enlisted
+            .get(&delivery)
+            .map(|enlisted| enlisted.txn)
     }
 
     pub(super) fn acquire_in(
@@ -96,20 +105,43 @@ impl Consumer {
         key: DeliveryKey,
     ) -> Option<TxnId> {
         let txn_id = txns.txn_state(txn).filter(|state| state.is_active)?.txn;
-        txns.hold(txn, TransactedDelivery { link: self.link, id, key, confirm: None, pending: Pending::Acquired });
-        self.unsettled.enlisted.insert(id, Enlisted { txn, outcome: None });
+        txns.hold(
+            txn,
+            TransactedDelivery {
+                link: self.link,
+                id,
+                key,
+                confirm: None,
+                pending: Pending::Acquired,
+            },
+        );
+        self.unsettled
+            .enlisted
+            .insert(id, Enlisted { txn, outcome: None });
         Some(txn_id)
     }
 
     #[inline]
-    pub(crate) fn settle(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, settlement: Settlement) -> Settling {
-        let Settlement { delivery, outcome, confirm, txn } = settlement;
+    pub(crate) fn settle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        settlement: Settlement,
+    ) -> Settling {
+        let Settlement {
+            delivery,
+            outcome,
+            confirm,
+            txn,
+        } = settlement;
         let outcome = outcome.unwrap_or_else(|| self.spec.default_outcome.clone());
         if let Some(txn) = txn.filter(|_| !self.spec.subscription.browses) {
             self.settle_in(broker, txns, txn, delivery, outcome, confirm);
             return Settling::Silent;
         }
-        let Some(key) = self.unsettled.remove(delivery) else { return Settling::Silent };
+        let Some(key) = self.unsettled.remove(delivery) else {
+            return Settling::Silent;
+        };
         self.settle_key(broker, key, outcome, confirm)
     }
 
@@ -124,9 +156,23 @@ impl Consumer {
         if self.spec.subscription.browses {
             return confirm.map_or(Settling::Silent, Settling::Confirm);
         }
-        let receipt = confirm.map(|tag| Receipt { link: self.link, tag });
-        broker.request(self.queue, Request::Settle { key, outcome, receipt });
-        if confirm.is_some() { Settling::Pending } else { Settling::Silent }
+        let receipt = confirm.map(|tag| Receipt {
+            link: self.link,
+            tag,
+        });
+        broker.request(
+            self.queue,
+            Request::Settle {
+                key,
+                outcome,
+                receipt,
+            },
+        );
+        if confirm.is_some() {
+            Settling::Pending
+        } else {
+            Settling::Silent
+        }
     }
 
     fn settle_in(
@@ -145,7 +191,10 @@ impl Consumer {
                 return txns.fail_txn(broker, other, Cause::OperationFailed);
             }
             // The first outcome stands, but the peer may have stopped waiting for a confirm.
-            Some(&Enlisted { outcome: Some(index), .. }) => {
+            Some(&Enlisted {
+                outcome: Some(index),
+                ..
+            }) => {
                 if confirm.is_none() {
                     self.unsettled.remove(id);
                     txns.waive_confirm(handle, index);
@@ -154,8 +203,14 @@ impl Consumer {
             }
             _ => {}
         }
-        let key = if confirm.is_none() { self.unsettled.remove(id) } else { self.unsettled.keys.get(id.0).copied() };
-        let Some(key) = key else { return txns.fail_txn(broker, handle, Cause::Stale) };
+        let key = if confirm.is_none() {
+            self.unsettled.remove(id)
+        } else {
+            self.unsettled.keys.get(id.0).copied()
+        };
+        let Some(key) = key else {
+            return txns.fail_txn(broker, handle, Cause::Stale);
+        };
         let pending = match txns.consume_in(handle) {
             None => Pending::Late(outcome),
             Some((txn, control)) => {
@@ -170,9 +225,24 @@ impl Consumer {
                 Pending::Staged
             }
         };
-        let outcome = txns.hold(handle, TransactedDelivery { link: self.link, id, key, confirm, pending });
+        let outcome = txns.hold(
+            handle,
+            TransactedDelivery {
+                link: self.link,
+                id,
+                key,
+                confirm,
+                pending,
+            },
+        );
         if confirm.is_some() {
-            self.unsettled.enlisted.insert(id, Enlisted { txn: handle, outcome });
+            self.unsettled.enlisted.insert(
+                id,
+                Enlisted {
+                    txn: handle,
+                    outcome,
+                },
+            );
         }
     }
 
@@ -189,7 +259,9 @@ impl Consumer {
         if self.spec.subscription.browses || !self.unsettled.enlisted.is_empty() {
             return 0;
         }
-        let Some((txn, control)) = txns.consume_in(handle) else { return 0 };
+        let Some((txn, control)) = txns.consume_in(handle) else {
+            return 0;
+        };
         let keys = txns.key_buffer();
         keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));
         if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
@@ -210,7 +282,9 @@ impl Consumer {
         handle: TxnHandle,
         deliveries: impl Iterator<Item = DeliveryId>,
     ) {
-        let Some((txn, control)) = txns.consume_in(handle) else { return };
+        let Some((txn, control)) = txns.consume_in(handle) else {
+            return;
+        };
         let keys = txns.key_buffer();
         keys.extend(deliveries.filter_map(|id| self.unsettled.get(id)));
         if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
@@ -219,14 +293,33 @@ impl Consumer {
     }
 
     /// Registers settlements with the transaction's home. Returns whether it took them.
-    fn add_removals(&self, broker: &mut Broker<'_>, txn: TxnId, control: Control, count: usize) -> bool {
-        let part = Part { removes: count as u64, ..Part::default() };
-        let Err(why) = broker.transactions.add_work(broker.cx, broker.queues, txn, control, self.queue, part) else {
+    fn add_removals(
+        &self,
+        broker: &mut Broker<'_>,
+        txn: TxnId,
+        control: Control,
+        count: usize,
+    ) -> bool {
+        let part = Part {
+            removes: count as u64,
+            ..Part::default()
+        };
+        let Err(why) =
+            broker
+                .transactions
+                .add_work(broker.cx, broker.queues, txn, control, self.queue, part)
+        else {
             return true;
         };
-        let deliveries = if count == 1 { "a delivery".to_string() } else { format!("{count} deliveries") };
-        let text =
-            format!("the settlement of {deliveries} in transaction {txn} was refused: {}", Error::from(why).text);
+        let deliveries = if count == 1 {
+            "a delivery".to_string()
+        } else {
+            format!("{count} deliveries")
+        };
+        let text = format!(
+            "the settlement of {deliveries} in transaction {txn} was refused: {}",
+            Error::from(why).text
+        );
         broker.log(Level::Info, self.link.connection, text);
         false
     }
@@ -241,11 +334,21 @@ impl Consumer {
         committed: bool,
         is_sending: bool,
     ) -> Result<Settling, Error> {
-        let TransactedDelivery { id, key, confirm, pending, .. } = delivery;
+        let TransactedDelivery {
+            id,
+            key,
+            confirm,
+            pending,
+            ..
+        } = delivery;
         // The id may have been settled and reused.
         let is_unsettled = self.unsettled.keys.get(id.0) == Some(&key);
-        let only_acquired =
-            is_unsettled && self.unsettled.enlisted.get(&id).is_some_and(|enlisted| enlisted.outcome.is_none());
+        let only_acquired = is_unsettled
+            && self
+                .unsettled
+                .enlisted
+                .get(&id)
+                .is_some_and(|enlisted| enlisted.outcome.is_none());
         let outcome = match (pending, committed, confirm) {
             (Pending::Acquired, ..) if !only_acquired => return Ok(Settling::Silent),
             // The delivery stays with the link, outside any transaction.
@@ -254,7 +357,8 @@ impl Consumer {
                 return Ok(Settling::Silent);
             }
             (Pending::Acquired, false, _) if is_sending => {
-                let text = "a transaction was rolled back during a delivery that was acquired in it";
+                let text =
+                    "a transaction was rolled back during a delivery that was acquired in it";
                 return Err(Error::new(ErrorKind::RolledBack, text));
             }
             // The peer may still settle the delivery, so its id stays taken. The queue will ignore the stale key.

@@ -66,7 +66,11 @@ impl Spool {
         if !broker.cx.storage.can_store(self.buffer.len() as u64) {
             self.refuse(broker, Error::disk_full());
         } else if !self.buffer.is_empty() {
-            broker.cx.storage.large().append_to_spool(id, Bytes::copy_from_slice(&self.buffer));
+            broker
+                .cx
+                .storage
+                .large()
+                .append_to_spool(id, Bytes::copy_from_slice(&self.buffer));
             self.buffer.clear();
         }
     }
@@ -121,9 +125,10 @@ impl SpoolReader {
         let large = broker.cx.storage.large();
         match self {
             _ if range.is_empty() => large.defer(Client::Spool(link), Bytes::new()),
-            SpoolReader::Memory(body) => {
-                large.defer(Client::Spool(link), body.slice(range.start as usize..range.end as usize))
-            }
+            SpoolReader::Memory(body) => large.defer(
+                Client::Spool(link),
+                body.slice(range.start as usize..range.end as usize),
+            ),
             SpoolReader::File(id) => large.read_spool(link, *id, range),
         }
     }

@@ -1,7 +1,9 @@
 //! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that subscription's queue.
 
 use super::{Addresses, ConsumerSpec};
-use crate::mail::{Binding, ClientKey, Definer, Join, LinkRef, Origin, Principal, SubscriptionKey, TopicsMail};
+use crate::mail::{
+    Binding, ClientKey, Definer, Join, LinkRef, Origin, Principal, SubscriptionKey, TopicsMail,
+};
 use packhorse_model::{Address, Pattern, QueueName};
 
 /// The subscription that a consumer of a topic asks for. The default is one of its own, which ends with the link.
@@ -30,9 +32,15 @@ impl ConsumerSpec {
             key: spec.key.clone(),
             shared: spec.shared,
             topic: Pattern::of_topic(topic),
-            selector: options.selector.take().filter(|selector| !selector.text().trim().is_empty()),
+            selector: options
+                .selector
+                .take()
+                .filter(|selector| !selector.text().trim().is_empty()),
             no_local: spec.no_local,
-            origin: Origin { definer: Definer::Client, core_filter: spec.core_filter.clone() },
+            origin: Origin {
+                definer: Definer::Client,
+                core_filter: spec.core_filter.clone(),
+            },
         };
 
         TopicsMail::Join(Box::new(Join {
@@ -53,11 +61,19 @@ impl Addresses<'_> {
     /// Returns whether a name without a prefix means a topic when the peer has named no kind: no queue has it.
     pub(crate) fn is_only_topic(&self, name: &str) -> bool {
         // Invalid options are left for the opening to refuse.
-        let name = if self.split_address(name, false).1.is_empty() { name } else { self.split_address(name, true).0 };
-        self.topology.directory().topic(name).is_some() && self.topology.directory().by_name(name).is_none()
+        let name = if self.split_address(name, false).1.is_empty() {
+            name
+        } else {
+            self.split_address(name, true).0
+        };
+        self.topology.directory().topic(name).is_some()
+            && self.topology.directory().by_name(name).is_none()
     }
 
     pub(crate) fn means_topic(&self, address: &str, bare_is_topic: bool) -> bool {
-        matches!(self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic), Ok(Address::Topic(_)))
+        matches!(
+            self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic),
+            Ok(Address::Topic(_))
+        )
     }
 }

@@ -33,7 +33,9 @@ impl Tallies {
     pub(crate) fn concerns(&self, link: LinkRef, answer: &Answer) -> bool {
         !self.0.is_empty()
             && match *answer {
-                Answer::Confirmed { first, last } => self.0.range((link, first)..=(link, last)).next().is_some(),
+                Answer::Confirmed { first, last } => {
+                    self.0.range((link, first)..=(link, last)).next().is_some()
+                }
                 Answer::Rejected { tag, .. } => self.awaits(link, tag),
                 _ => false,
             }
@@ -42,10 +44,12 @@ impl Tallies {
     /// Returns what the link is to be told.
     pub(crate) fn combine(&mut self, link: LinkRef, answer: Answer) -> Vec<Answer> {
         match answer {
-            Answer::Confirmed { first, last } => {
-                (first..=last).filter_map(|tag| self.count_one(link, tag, None)).collect()
+            Answer::Confirmed { first, last } => (first..=last)
+                .filter_map(|tag| self.count_one(link, tag, None))
+                .collect(),
+            Answer::Rejected { tag, error } => {
+                Vec::from_iter(self.count_one(link, tag, Some(error.into())))
             }
-            Answer::Rejected { tag, error } => Vec::from_iter(self.count_one(link, tag, Some(error.into()))),
             other => vec![other],
         }
     }
@@ -55,15 +59,26 @@ impl Tallies {
             (*missing, *first_error) = (*missing - 1, graver(first_error.take(), error));
             return None;
         }
-        Some(match graver(self.0.remove(&(link, tag)).and_then(|(_, first)| first), error) {
-            _ if tag == CREDIT_TAG => Answer::Producer(ProducerSignal::StoreChanged),
-            Some(error) => Answer::Rejected { tag, error: *error },
-            None => Answer::Confirmed { first: tag, last: tag },
-        })
+        Some(
+            match graver(
+                self.0.remove(&(link, tag)).and_then(|(_, first)| first),
+                error,
+            ) {
+                _ if tag == CREDIT_TAG => Answer::Producer(ProducerSignal::StoreChanged),
+                Some(error) => Answer::Rejected { tag, error: *error },
+                None => Answer::Confirmed {
+                    first: tag,
+                    last: tag,
+                },
+            },
+        )
     }
 }
 
 /// A publisher to an exchange ignores that a queue was deleted, so that must not hide another error.
 fn graver(first: Option<Box<Error>>, second: Option<Box<Error>>) -> Option<Box<Error>> {
-    first.into_iter().chain(second).min_by_key(|error| matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed))
+    first
+        .into_iter()
+        .chain(second)
+        .min_by_key(|error| matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed))
 }

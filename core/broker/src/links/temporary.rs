@@ -31,7 +31,13 @@ pub(super) struct Temporaries {
 }
 
 impl Temporaries {
-    pub(super) fn insert(&mut self, link: LinkRef, name: QueueName, shard: ShardId, alias: Option<Arc<str>>) {
+    pub(super) fn insert(
+        &mut self,
+        link: LinkRef,
+        name: QueueName,
+        shard: ShardId,
+        alias: Option<Arc<str>>,
+    ) {
         self.by_creator.insert(link, (name.clone(), shard, alias));
         self.owners.insert(name, link.connection);
     }
@@ -54,12 +60,18 @@ impl<'a> Addresses<'a> {
     pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
         let (index, home) = (&self.temporaries.index, home_of(name)?);
         // A home that cannot tell may have a destination of another user under this name.
-        let is_known = home == self.cx.storage.broker_id() || self.is_reachable(home) || index.get(name).is_some();
+        let is_known = home == self.cx.storage.broker_id()
+            || self.is_reachable(home)
+            || index.get(name).is_some();
         index.current(name).filter(|_| is_known)
     }
 
     fn is_reachable(&self, node: BrokerId) -> bool {
-        self.cx.members.others.get(&node).is_some_and(|member| member.path.is_some() && !member.is_legacy)
+        self.cx
+            .members
+            .others
+            .get(&node)
+            .is_some_and(|member| member.path.is_some() && !member.is_legacy)
     }
 
     /// A temporary name says itself what it is. The proxy for a temporary topic of another broker is a queue.
@@ -73,7 +85,11 @@ impl<'a> Addresses<'a> {
             (name, parts) = (&found.name, Temporary::parse(found.name.as_str())?);
         }
         let is_topic = parts.is_topic && parts.home == self.cx.storage.broker_id();
-        Some(if is_topic { Address::Topic(name.clone()) } else { Address::Queue(name.clone()) })
+        Some(if is_topic {
+            Address::Topic(name.clone())
+        } else {
+            Address::Queue(name.clone())
+        })
     }
 
     /// Returns whether no other broker need be asked about a temporary name that has no queue here.
@@ -84,19 +100,37 @@ impl<'a> Addresses<'a> {
     }
 
     /// Fails if `name` is a temporary destination of another user, unless `user` is an administrator.
-    pub(super) fn check_temporary_creator(&self, user: &Principal, name: &QueueName) -> Result<(), Error> {
+    pub(super) fn check_temporary_creator(
+        &self,
+        user: &Principal,
+        name: &QueueName,
+    ) -> Result<(), Error> {
         if self.temporaries.index.get(name).is_some()
             && let Some(home) = home_of(name).and_then(|home| self.cx.members.others.get(&home))
         {
-            let text = format!("the temporary destination \"{name}\" can be deleted only on node \"{}\"", home.name);
+            let text = format!(
+                "the temporary destination \"{name}\" can be deleted only on node \"{}\"",
+                home.name
+            );
             return Err(Error::new(ErrorKind::Unauthorized, text));
         }
-        let Some(id) = self.topology.temporary(name).filter(|_| name.is_temporary()) else { return Ok(()) };
-        let is_creator = self.topology.creator(id).is_some_and(|creator| Some(creator) == user.user());
+        let Some(id) = self
+            .topology
+            .temporary(name)
+            .filter(|_| name.is_temporary())
+        else {
+            return Ok(());
+        };
+        let is_creator = self
+            .topology
+            .creator(id)
+            .is_some_and(|creator| Some(creator) == user.user());
         if is_creator || self.cx.access.role(user) == Some(Role::Admin) {
             return Ok(());
         }
-        let text = format!("\"{name}\" is a temporary destination; only its creator and administrators can delete it");
+        let text = format!(
+            "\"{name}\" is a temporary destination; only its creator and administrators can delete it"
+        );
         Err(Error::new(ErrorKind::Unauthorized, text))
     }
 }
@@ -105,22 +139,46 @@ impl Broker<'_> {
     /// Names a new temporary destination, which is created when `link` opens with that address.
     /// If the open fails, even at once, call [`Broker::cancel_open`].
     pub(crate) fn name_temporary(&mut self, link: LinkRef, is_topic: bool) -> QueueName {
-        let name = Temporary::name(is_topic, self.cx.storage.broker_id(), u128::from_be_bytes(self.nonce()));
-        self.links.temporaries.insert(link, name.clone(), if is_topic { REGISTRY } else { link.shard }, None);
+        let name = Temporary::name(
+            is_topic,
+            self.cx.storage.broker_id(),
+            u128::from_be_bytes(self.nonce()),
+        );
+        self.links.temporaries.insert(
+            link,
+            name.clone(),
+            if is_topic { REGISTRY } else { link.shard },
+            None,
+        );
         name
     }
 
     /// Begins to create the destination that was named for `link`. Returns whether there is one.
     pub(super) fn create_temporary(&mut self, link: LinkRef, user: &Principal) -> bool {
-        let Some((name, shard, alias)) = self.links.temporaries.by_creator.get(&link).cloned() else { return false };
-        let mail = QueuesMail::CreateTemporary(NewTemporary { name, alias, creator: link, user: user.user().cloned() });
+        let Some((name, shard, alias)) = self.links.temporaries.by_creator.get(&link).cloned()
+        else {
+            return false;
+        };
+        let mail = QueuesMail::CreateTemporary(NewTemporary {
+            name,
+            alias,
+            creator: link,
+            user: user.user().cloned(),
+        });
         self.cx.outbox.send(shard, Body::Queues(mail));
         true
     }
 
     /// Continues to open the link that has created a destination, once the other nodes know of that.
     pub(super) fn announce_temporary(&mut self, link: LinkRef) {
-        match self.links.temporaries.by_creator.get(&link).filter(|_| !self.cx.members.others.is_empty()).cloned() {
+        match self
+            .links
+            .temporaries
+            .by_creator
+            .get(&link)
+            .filter(|_| !self.cx.members.others.is_empty())
+            .cloned()
+        {
             Some((name, ..)) => TemporaryService(self).when_announced(name, Asker::Creator(link)),
             None => self.claim_name(link),
         }
@@ -128,8 +186,14 @@ impl Broker<'_> {
 
     /// Answers when the other nodes know what the connection has just deleted. Returns whether there is anything.
     pub(super) fn await_deleted_temporaries(&mut self, receipt: Receipt) -> bool {
-        let deleted = self.links.temporaries.deleted.take_if(|(by, _)| *by == receipt.link.connection);
-        let Some((_, name)) = deleted else { return false };
+        let deleted = self
+            .links
+            .temporaries
+            .deleted
+            .take_if(|(by, _)| *by == receipt.link.connection);
+        let Some((_, name)) = deleted else {
+            return false;
+        };
         TemporaryService(self).when_announced(name, Asker::Barrier(receipt));
         true
     }
@@ -141,21 +205,35 @@ impl Broker<'_> {
             if !self.cx.members.others.is_empty() {
                 self.links.temporaries.deleted = Some((link.connection, name.clone()));
             }
-            self.cx.outbox.send(shard, Body::Queues(QueuesMail::DeleteTemporary(name, Some(link))));
+            self.cx.outbox.send(
+                shard,
+                Body::Queues(QueuesMail::DeleteTemporary(name, Some(link))),
+            );
         }
     }
 
     /// Fails if `name` is a temporary destination of another connection.
-    pub(super) fn check_temporary_consumer(&self, link: LinkRef, name: &QueueName) -> Result<(), Error> {
-        if !name.is_temporary() || self.links.temporaries.owners.get(name) == Some(&link.connection) {
+    pub(super) fn check_temporary_consumer(
+        &self,
+        link: LinkRef,
+        name: &QueueName,
+    ) -> Result<(), Error> {
+        if !name.is_temporary() || self.links.temporaries.owners.get(name) == Some(&link.connection)
+        {
             return Ok(());
         }
         let addresses = self.addresses();
         if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
             let doubt = possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node));
-            return Err(missing(self.cx, name, doubt.filter(|_| !addresses.has_temporary_ended(name))));
+            return Err(missing(
+                self.cx,
+                name,
+                doubt.filter(|_| !addresses.has_temporary_ended(name)),
+            ));
         }
-        let text = format!("only the connection that created the temporary destination \"{name}\" may consume from it");
+        let text = format!(
+            "only the connection that created the temporary destination \"{name}\" may consume from it"
+        );
         Err(Error::new(ErrorKind::Unauthorized, text))
     }
 }

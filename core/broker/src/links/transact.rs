@@ -10,7 +10,9 @@ use crate::mail::{LinkRef, TxnAnswer, TxnHandle, XaMail, XaQuery, XaRequest};
 use packhorse_access::Role;
 use packhorse_model::{ClientSession, ConnectionId, Token, TxnId, Xid};
 use packhorse_txn::state::Verb;
-use packhorse_txn::{Cause, Code, Input, NoWork, Reply, ReplyTo, Scan, SessionInput, Start, TxStatus};
+use packhorse_txn::{
+    Cause, Code, Input, NoWork, Reply, ReplyTo, Scan, SessionInput, Start, TxStatus,
+};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -62,8 +64,13 @@ impl TxnRequest {
     pub(crate) fn ends(&self, txns: &TxnWork, control: LinkRef) -> Option<(TxnHandle, bool)> {
         match self {
             TxnRequest::Discharge { handle, fail, .. } => Some((*handle, *fail)),
-            TxnRequest::Branch { xid, verb: verb @ (Verb::End | Verb::Suspend | Verb::Fail) } => {
-                let handle = txns.begun_by(control.control()).find(|handle| txns.xid(*handle) == Some(xid))?;
+            TxnRequest::Branch {
+                xid,
+                verb: verb @ (Verb::End | Verb::Suspend | Verb::Fail),
+            } => {
+                let handle = txns
+                    .begun_by(control.control())
+                    .find(|handle| txns.xid(*handle) == Some(xid))?;
                 Some((handle, *verb == Verb::Fail))
             }
             _ => None,
@@ -126,71 +133,157 @@ impl TxnWork {
         let to = self.next_reply_address(asker.link);
         let kind = match &request {
             TxnRequest::Declare { .. } => QuestionKind::Begin(None),
-            TxnRequest::Start { xid, verb: Verb::Join | Verb::Resume, .. } => QuestionKind::Rejoin(xid.clone()),
+            TxnRequest::Start {
+                xid,
+                verb: Verb::Join | Verb::Resume,
+                ..
+            } => QuestionKind::Rejoin(xid.clone()),
             TxnRequest::Start { xid, .. } => QuestionKind::Begin(Some(xid.clone())),
             &TxnRequest::Discharge { handle, fail, .. } => QuestionKind::Discharge { handle, fail },
             _ => QuestionKind::Other,
         };
         let fallback = self.fallback(broker, to, &request);
-        self.questions.insert(to.question, Question { asker, kind, fallback });
+        self.questions.insert(
+            to.question,
+            Question {
+                asker,
+                kind,
+                fallback,
+            },
+        );
         let ends = request.ends(self, asker.link);
         // Whatever has been revoked, a connection may end its own work.
         let role = broker.cx.access.role(&self.user);
         if ends.is_none() && role == Some(Role::Viewer) {
             let (user, role) = (self.user.name(), Role::Viewer);
-            let text = format!("user {user:?} cannot use transactions; the role {role} is read-only");
+            let text =
+                format!("user {user:?} cannot use transactions; the role {role} is read-only");
             let error = Error::new(ErrorKind::Unauthorized, text);
             return broker.cx.outbox.answer_txn(TxnAnswer::Denied { to, error });
         }
         let input = match request {
-            TxnRequest::Declare { client } => Input::Declare { to, client: self.client_name(&client) },
-            TxnRequest::Discharge { handle, fail, token } => {
+            TxnRequest::Declare { client } => Input::Declare {
+                to,
+                client: self.client_name(&client),
+            },
+            TxnRequest::Discharge {
+                handle,
+                fail,
+                token,
+            } => {
                 let Some((txn, control)) = self.get(handle) else {
-                    return broker.cx.outbox.answer_txn(TxnAnswer::Reply { to, reply: Reply::Unknown });
+                    return broker.cx.outbox.answer_txn(TxnAnswer::Reply {
+                        to,
+                        reply: Reply::Unknown,
+                    });
                 };
                 self.deactivate(handle);
-                let token = token.map(|token| Token { session: self.scoped(token.session), ..token });
+                let token = token.map(|token| Token {
+                    session: self.scoped(token.session),
+                    ..token
+                });
                 // The home knows the transaction under the control link that began it.
-                Input::Discharge { to: ReplyTo { control, ..to }, txn, fail, token }
+                Input::Discharge {
+                    to: ReplyTo { control, ..to },
+                    txn,
+                    fail,
+                    token,
+                }
             }
-            TxnRequest::Start { xid, verb, timeout_ms, client } => {
+            TxnRequest::Start {
+                xid,
+                verb,
+                timeout_ms,
+                client,
+            } => {
                 let client = self.client_name(&client);
-                let start = Start { timeout_ms, local_work: self.has_local_work(to.control), client };
-                Input::Xa { to, xid, verb, start: Some(start) }
+                let start = Start {
+                    timeout_ms,
+                    local_work: self.has_local_work(to.control),
+                    client,
+                };
+                Input::Xa {
+                    to,
+                    xid,
+                    verb,
+                    start: Some(start),
+                }
             }
             TxnRequest::Branch { xid, verb } => {
                 match ends {
                     // Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
-                    Some((handle, _)) if self.deactivate(handle) => self.mark_txn(broker, TxnMark::Watched(handle)),
+                    Some((handle, _)) if self.deactivate(handle) => {
+                        self.mark_txn(broker, TxnMark::Watched(handle))
+                    }
                     Some((handle, _)) => drop(self.remove(handle)),
                     None => {}
                 }
-                Input::Xa { to, xid, verb, start: None }
+                Input::Xa {
+                    to,
+                    xid,
+                    verb,
+                    start: None,
+                }
             }
-            TxnRequest::WorkDropped(xid) => return self.search_nodes(broker, to, XaQuery::WorkDropped(xid)),
+            TxnRequest::WorkDropped(xid) => {
+                return self.search_nodes(broker, to, XaQuery::WorkDropped(xid));
+            }
             TxnRequest::Recover { after, max } if spans_nodes(broker.cx) => {
-                return self.search_nodes(broker, to, XaQuery::Recover { after, max: max.max(1) });
+                return self.search_nodes(
+                    broker,
+                    to,
+                    XaQuery::Recover {
+                        after,
+                        max: max.max(1),
+                    },
+                );
             }
-            TxnRequest::Recover { after, max } => Input::Recover { to, scan: Scan::After(after), max },
+            TxnRequest::Recover { after, max } => Input::Recover {
+                to,
+                scan: Scan::After(after),
+                max,
+            },
             TxnRequest::Status(token) => {
-                let token = Token { session: self.scoped(token.session), ..token };
+                let token = Token {
+                    session: self.scoped(token.session),
+                    ..token
+                };
                 if broker.cx.members.others.contains_key(&token.broker) {
                     return self.search_nodes(broker, to, XaQuery::Status(token));
                 }
-                return broker.transactions.tell_sessions(broker.cx, SessionInput::Status { to, token });
+                return broker
+                    .transactions
+                    .tell_sessions(broker.cx, SessionInput::Status { to, token });
             }
         };
         if ends.is_none()
             && spans_nodes(broker.cx)
-            && let Input::Xa { xid, verb, start, .. } = input
+            && let Input::Xa {
+                xid, verb, start, ..
+            } = input
         {
             return self.search_nodes(broker, to, XaQuery::Branch { xid, verb, start });
         }
-        if self.xa_mode != XaMode::Explicit && matches!(input, Input::Xa { verb: Verb::Start | Verb::Prepare, .. }) {
+        if self.xa_mode != XaMode::Explicit
+            && matches!(
+                input,
+                Input::Xa {
+                    verb: Verb::Start | Verb::Prepare,
+                    ..
+                }
+            )
+        {
             return self.submit_implicit(broker, asker.link.connection, input);
         }
-        if role != Some(Role::Admin) && ends.is_none() && matches!(input, Input::Xa { .. } | Input::Recover { .. }) {
-            return broker.branches().submit_restricted(asker.link.connection, self.user.clone(), input);
+        if role != Some(Role::Admin)
+            && ends.is_none()
+            && matches!(input, Input::Xa { .. } | Input::Recover { .. })
+        {
+            return broker.branches().submit_restricted(
+                asker.link.connection,
+                self.user.clone(),
+                input,
+            );
         }
         broker.transactions.submit(broker.cx, broker.queues, input);
     }
@@ -203,12 +296,22 @@ impl TxnWork {
 
     fn next_reply_address(&mut self, link: LinkRef) -> ReplyTo {
         self.last_question = self.last_question.wrapping_add(1);
-        ReplyTo { control: link.control(), question: self.last_question }
+        ReplyTo {
+            control: link.control(),
+            question: self.last_question,
+        }
     }
 
     fn search_nodes(&self, broker: &mut Broker<'_>, to: ReplyTo, query: XaQuery) {
-        broker.transactions.prepare_request(broker.cx, broker.queues, to.control.connection);
-        let request = XaRequest { to, user: self.user.clone(), mode: self.xa_mode, query };
+        broker
+            .transactions
+            .prepare_request(broker.cx, broker.queues, to.control.connection);
+        let request = XaRequest {
+            to,
+            user: self.user.clone(),
+            mode: self.xa_mode,
+            query,
+        };
         ClusterXa::of(broker).on_mail(XaMail::Request(request));
     }
 
@@ -219,7 +322,10 @@ impl TxnWork {
                 && link.is_none_or(|link| link == asker.link)
                 && broker.cx.has_catalog()
             {
-                ClusterXa::of(broker).on_mail(XaMail::CancelStart(ReplyTo { control: asker.link.control(), question }));
+                ClusterXa::of(broker).on_mail(XaMail::CancelStart(ReplyTo {
+                    control: asker.link.control(),
+                    question,
+                }));
             }
         }
     }
@@ -236,26 +342,39 @@ impl TxnWork {
             return (ended, None);
         }
         if let Some(handle) = committed_locally(self, &answer) {
-            let Some(due) = self.withhold_commit(broker, handle, answer) else { return (ended, None) };
+            let Some(due) = self.withhold_commit(broker, handle, answer) else {
+                return (ended, None);
+            };
             answer = due;
         }
         let response = match answer {
-            TxnAnswer::Reply { to, reply } => self
+            TxnAnswer::Reply { to, reply } => {
+                self.questions.remove(&to.question).and_then(|question| {
+                    Some((question.asker, respond(self, question, reply, &mut ended)?))
+                })
+            }
+            TxnAnswer::Status { to, status } => self
                 .questions
                 .remove(&to.question)
-                .and_then(|question| Some((question.asker, respond(self, question, reply, &mut ended)?))),
-            TxnAnswer::Status { to, status } => {
-                self.questions.remove(&to.question).map(|question| (question.asker, TxnResponse::Status(status)))
-            }
-            TxnAnswer::Denied { to, error } => {
-                self.questions.remove(&to.question).map(|question| (question.asker, TxnResponse::Failed(error)))
-            }
-            TxnAnswer::Decided { handle, committed, .. } => {
-                ended = Ended { deliveries: self.remove(handle), committed };
+                .map(|question| (question.asker, TxnResponse::Status(status))),
+            TxnAnswer::Denied { to, error } => self
+                .questions
+                .remove(&to.question)
+                .map(|question| (question.asker, TxnResponse::Failed(error))),
+            TxnAnswer::Decided {
+                handle, committed, ..
+            } => {
+                ended = Ended {
+                    deliveries: self.remove(handle),
+                    committed,
+                };
                 None
             }
             TxnAnswer::Refused { control, txn, why } => {
-                let text = format!("work in transaction {txn} was refused: {}", Error::from(why).text);
+                let text = format!(
+                    "work in transaction {txn} was refused: {}",
+                    Error::from(why).text
+                );
                 broker.log(Level::Info, control.connection, text);
                 None
             }
@@ -266,7 +385,9 @@ impl TxnWork {
     pub(crate) fn mark_txn(&self, broker: &mut Broker<'_>, mark: TxnMark) {
         match mark {
             TxnMark::Failed(handle, cause) => self.fail_txn(broker, handle, cause),
-            TxnMark::AllFailed(cause) => self.active().for_each(|handle| self.fail_txn(broker, handle, cause)),
+            TxnMark::AllFailed(cause) => self
+                .active()
+                .for_each(|handle| self.fail_txn(broker, handle, cause)),
             TxnMark::Watched(handle) if let Some((txn, control)) = self.get(handle) => {
                 broker.transactions.watch(broker.cx, txn, control, handle)
             }
@@ -277,23 +398,51 @@ impl TxnWork {
     /// Marks a transaction rollback-only, because one of its operations failed.
     pub(super) fn fail_txn(&self, broker: &mut Broker<'_>, handle: TxnHandle, cause: Cause) {
         if let Some((txn, _)) = self.get(handle) {
-            broker.transactions.submit(broker.cx, broker.queues, Input::Failed { txn, cause });
+            broker
+                .transactions
+                .submit(broker.cx, broker.queues, Input::Failed { txn, cause });
         }
     }
 
     /// Rolls back the active transactions of a control link. They must have no acquirers left.
     ///
     /// Also returns the number of requests to begin one that will now get no response.
-    pub(crate) fn close_control(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> (Ended, usize) {
+    pub(crate) fn close_control(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+    ) -> (Ended, usize) {
         self.cancel_starts(broker, Some(link));
-        broker.transactions.submit(broker.cx, broker.queues, Input::ControlLost { control: link.control() });
+        broker.transactions.submit(
+            broker.cx,
+            broker.queues,
+            Input::ControlLost {
+                control: link.control(),
+            },
+        );
         let begins = |question: &Question| {
-            question.asker.link == link && matches!(question.kind, QuestionKind::Begin(_) | QuestionKind::Rejoin(_))
+            question.asker.link == link
+                && matches!(
+                    question.kind,
+                    QuestionKind::Begin(_) | QuestionKind::Rejoin(_)
+                )
         };
-        let abandoned = self.questions.extract_if(.., |_, question| begins(question)).count();
+        let abandoned = self
+            .questions
+            .extract_if(.., |_, question| begins(question))
+            .count();
         let handles: Vec<_> = self.begun_by(link.control()).collect();
-        let deliveries = handles.into_iter().flat_map(|handle| self.remove(handle)).collect();
-        (Ended { deliveries, committed: false }, abandoned)
+        let deliveries = handles
+            .into_iter()
+            .flat_map(|handle| self.remove(handle))
+            .collect();
+        (
+            Ended {
+                deliveries,
+                committed: false,
+            },
+            abandoned,
+        )
     }
 
     /// Joins a connection to a client session whose next commit will have the number `next`.
@@ -307,7 +456,9 @@ impl TxnWork {
         let session = self.scoped(session);
         self.client_session = Some(session);
         broker.links.client_sessions.insert((session, connection));
-        broker.transactions.tell_sessions(broker.cx, SessionInput::Open { session, next });
+        broker
+            .transactions
+            .tell_sessions(broker.cx, SessionInput::Open { session, next });
     }
 
     /// Rolls back all unprepared work of a connection, after its links were closed.
@@ -315,28 +466,45 @@ impl TxnWork {
         self.permit = None;
         self.cancel_starts(broker, None);
         broker.links.directory.forget(connection);
-        broker.links.presence.close_connection(broker.cx, connection);
+        broker
+            .links
+            .presence
+            .close_connection(broker.cx, connection);
         self.end_pacing(broker, connection);
         if let Some(session) = self.client_session.take() {
             broker.links.client_sessions.remove(&(session, connection));
         }
-        broker.transactions.on_connection_closed(broker.cx, broker.queues, connection);
+        broker
+            .transactions
+            .on_connection_closed(broker.cx, broker.queues, connection);
     }
 }
 
 /// Returns the local transaction whose commit `answer` confirms.
 fn committed_locally(txns: &TxnWork, answer: &TxnAnswer) -> Option<TxnHandle> {
-    let TxnAnswer::Reply { to, reply } = answer else { return None };
+    let TxnAnswer::Reply { to, reply } = answer else {
+        return None;
+    };
     match txns.questions.get(&to.question)?.kind {
-        QuestionKind::Discharge { handle, fail: false } if reply.code() == Code::Ok => Some(handle),
+        QuestionKind::Discharge {
+            handle,
+            fail: false,
+        } if reply.code() == Code::Ok => Some(handle),
         _ => None,
     }
 }
 
-fn respond(txns: &mut TxnWork, question: Question, reply: Reply, ended: &mut Ended) -> Option<TxnResponse> {
+fn respond(
+    txns: &mut TxnWork,
+    question: Question,
+    reply: Reply,
+    ended: &mut Ended,
+) -> Option<TxnResponse> {
     Some(match (question.kind, reply) {
         // The store has failed and the process is ending. Any answer would be mistaken for an outcome.
-        (QuestionKind::Begin(None) | QuestionKind::Discharge { .. }, Reply::InDoubt) => return None,
+        (QuestionKind::Begin(None) | QuestionKind::Discharge { .. }, Reply::InDoubt) => {
+            return None;
+        }
         (QuestionKind::Begin(xid), Reply::Declared(txn) | Reply::Started(txn)) => {
             TxnResponse::Begun(txn, txns.associate(txn, question.asker.link.control(), xid))
         }
@@ -349,11 +517,21 @@ fn respond(txns: &mut TxnWork, question: Question, reply: Reply, ended: &mut End
         (QuestionKind::Begin(None), reply) => TxnResponse::Failed(failure(reply)),
         (QuestionKind::Discharge { handle, fail }, reply) => {
             let succeeded = reply.code() == Code::Ok;
-            let rolled_back = matches!(reply, Reply::RolledBack(_)) || ROLLBACK_CODES.contains(&reply.code().wire());
-            *ended = Ended { deliveries: txns.remove(handle), committed: succeeded && !fail };
-            if succeeded || fail && rolled_back { TxnResponse::Discharged } else { TxnResponse::Failed(failure(reply)) }
+            let rolled_back = matches!(reply, Reply::RolledBack(_))
+                || ROLLBACK_CODES.contains(&reply.code().wire());
+            *ended = Ended {
+                deliveries: txns.remove(handle),
+                committed: succeeded && !fail,
+            };
+            if succeeded || fail && rolled_back {
+                TxnResponse::Discharged
+            } else {
+                TxnResponse::Failed(failure(reply))
+            }
         }
-        (QuestionKind::Begin(Some(_)) | QuestionKind::Rejoin(_) | QuestionKind::Other, reply) => TxnResponse::Xa(reply),
+        (QuestionKind::Begin(Some(_)) | QuestionKind::Rejoin(_) | QuestionKind::Other, reply) => {
+            TxnResponse::Xa(reply)
+        }
     })
 }
 
@@ -363,7 +541,12 @@ pub(super) fn failure(reply: Reply) -> Error {
         Reply::Unknown => NoWork::Unknown.into(),
         Reply::RolledBack(cause) => cause.into(),
         Reply::Code(Code::RolledBackTimeout) => Cause::Timeout.into(),
-        Reply::Code(Code::NotThere) => Error::new(ErrorKind::UnknownTransaction, "there is no such branch"),
-        reply => Error::new(ErrorKind::RolledBack, format!("the transaction was not committed: {}", reply.code())),
+        Reply::Code(Code::NotThere) => {
+            Error::new(ErrorKind::UnknownTransaction, "there is no such branch")
+        }
+        reply => Error::new(
+            ErrorKind::RolledBack,
+            format!("the transaction was not committed: {}", reply.code()),
+        ),
     }
 }

@@ -12,37 +12,67 @@ const SCAN_CHUNK: usize = 256;
 
 impl Branches<'_> {
     /// Sends an XA request of a user who is no administrator to the registry, which knows the branches.
-    pub(super) fn submit_restricted(&mut self, connection: ConnectionId, user: Principal, input: HomeInput) {
-        self.transactions.prepare_request(self.cx, self.queues, connection);
+    pub(super) fn submit_restricted(
+        &mut self,
+        connection: ConnectionId,
+        user: Principal,
+        input: HomeInput,
+    ) {
+        self.transactions
+            .prepare_request(self.cx, self.queues, connection);
         if self.cx.shard() == REGISTRY {
             self.on_restricted(&user, input);
         } else {
-            self.cx.outbox.send(REGISTRY, Body::Links(LinksMail::Restricted { user, input: Box::new(input) }));
+            self.cx.outbox.send(
+                REGISTRY,
+                Body::Links(LinksMail::Restricted {
+                    user,
+                    input: Box::new(input),
+                }),
+            );
         }
     }
 
     pub(super) fn on_restricted(&mut self, user: &Principal, input: HomeInput) {
         let answer = match &input {
-            Input::Recover { to, scan: Scan::After(after), max } => {
-                TxnAnswer::Reply { to: *to, reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))) }
-            }
+            Input::Recover {
+                to,
+                scan: Scan::After(after),
+                max,
+            } => TxnAnswer::Reply {
+                to: *to,
+                reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))),
+            },
             // Any XA code would tell a transaction manager with the wrong login that the branch is finished.
-            Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => {
-                TxnAnswer::Denied { to: *to, error: not_owner(user, xid) }
+            Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => TxnAnswer::Denied {
+                to: *to,
+                error: not_owner(user, xid),
+            },
+            _ => {
+                return self.transactions.on_mail(
+                    self.cx,
+                    self.queues,
+                    TransactionsMail::Home(input),
+                );
             }
-            _ => return self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input)),
         };
         self.cx.outbox.answer_txn(answer);
     }
 
     /// Returns whether the branch exists and `user` may not decide it.
     pub(super) fn is_foreign(&self, user: &Principal, xid: &Xid) -> bool {
-        self.transactions.home().branch(xid, self.cx.broker_ms()).is_some_and(|branch| !self.may_decide(user, &branch))
+        self.transactions
+            .home()
+            .branch(xid, self.cx.broker_ms())
+            .is_some_and(|branch| !self.may_decide(user, &branch))
     }
 
     pub(super) fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
         let chunks = std::iter::from_fn(|| {
-            let chunk = self.transactions.home().branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
+            let chunk =
+                self.transactions
+                    .home()
+                    .branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
             after = chunk.last()?.xid.clone();
             Some(chunk)
         });
@@ -51,8 +81,15 @@ impl Branches<'_> {
             .flatten()
             .filter(|branch| branch.state.listed() && (is_admin || self.may_decide(user, branch)))
             .fuse();
-        let xids = listed.by_ref().filter_map(|branch| branch.xid).take(max.max(1) as usize).collect();
-        Page { xids, more: listed.next().is_some() }
+        let xids = listed
+            .by_ref()
+            .filter_map(|branch| branch.xid)
+            .take(max.max(1) as usize)
+            .collect();
+        Page {
+            xids,
+            more: listed.next().is_some(),
+        }
     }
 
     fn may_decide(&self, user: &Principal, branch: &View) -> bool {
@@ -60,9 +97,11 @@ impl Branches<'_> {
         let may_decide_part = |(queue, part): &(QueueId, Part)| {
             // A branch from before users were configured belongs to whoever could have done its work.
             self.has_right(access, user, Right::Manage, *queue)
-                || owner.is_none() && rights_for(part).all(|right| self.has_right(access, user, right, *queue))
+                || owner.is_none()
+                    && rights_for(part).all(|right| self.has_right(access, user, right, *queue))
         };
-        owner == user.user().map(|name| &**name) || !branch.parts.is_empty() && branch.parts.iter().all(may_decide_part)
+        owner == user.user().map(|name| &**name)
+            || !branch.parts.is_empty() && branch.parts.iter().all(may_decide_part)
     }
 
     fn has_right(&self, access: &Access, user: &Principal, right: Right, queue: QueueId) -> bool {
@@ -73,16 +112,33 @@ impl Branches<'_> {
     /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared ones are unaffected.
     pub(super) fn fail_revoked_work(&mut self, before: &Access) {
         let (home, now_ms) = (self.transactions.home(), self.cx.broker_ms());
-        for txn in home.locals(None, usize::MAX, now_ms).into_iter().chain(home.branches(None, usize::MAX, now_ms)) {
-            let Some(owner) = split_client(&txn.client).0.and_then(|name| before.principal(name)) else { continue };
-            let is_revoked = |right, queue| {
-                self.has_right(before, &owner, right, queue) && !self.has_right(&self.cx.access, &owner, right, queue)
+        for txn in home
+            .locals(None, usize::MAX, now_ms)
+            .into_iter()
+            .chain(home.branches(None, usize::MAX, now_ms))
+        {
+            let Some(owner) = split_client(&txn.client)
+                .0
+                .and_then(|name| before.principal(name))
+            else {
+                continue;
             };
-            if txn.parts.iter().any(|(queue, part)| rights_for(part).any(|right| is_revoked(right, *queue))) {
+            let is_revoked = |right, queue| {
+                self.has_right(before, &owner, right, queue)
+                    && !self.has_right(&self.cx.access, &owner, right, queue)
+            };
+            if txn
+                .parts
+                .iter()
+                .any(|(queue, part)| rights_for(part).any(|right| is_revoked(right, *queue)))
+            {
                 self.transactions.submit(
                     self.cx,
                     self.queues,
-                    Input::Failed { txn: txn.txn, cause: Cause::OperationFailed },
+                    Input::Failed {
+                        txn: txn.txn,
+                        cause: Cause::OperationFailed,
+                    },
                 );
             }
         }
@@ -99,5 +155,10 @@ pub(super) fn not_owner(user: &Principal, xid: &Xid) -> Error {
 }
 
 fn rights_for(part: &Part) -> impl Iterator<Item = Right> {
-    [(part.adds > 0).then_some(Right::Send), (part.removes > 0).then_some(Right::Receive)].into_iter().flatten()
+    [
+        (part.adds > 0).then_some(Right::Send),
+        (part.removes > 0).then_some(Right::Receive),
+    ]
+    .into_iter()
+    .flatten()
 }

@@ -87,12 +87,18 @@ pub(crate) struct TxnWork {
 impl TxnWork {
     /// Prepares for a new login on the same socket. Late answers for the previous one are ignored.
     pub(crate) fn reset(&mut self) {
-        *self = TxnWork { last_handle: self.last_handle, last_question: self.last_question, ..TxnWork::default() };
+        *self = TxnWork {
+            last_handle: self.last_handle,
+            last_question: self.last_question,
+            ..TxnWork::default()
+        };
     }
 
     /// Returns the name under which homes know this connection's client and user.
     pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {
-        self.client_name.get_or_insert_with(|| self.user.client_name(client_id)).clone()
+        self.client_name
+            .get_or_insert_with(|| self.user.client_name(client_id))
+            .clone()
     }
 
     /// Returns the id under which the broker knows a client session of this user.
@@ -100,7 +106,12 @@ impl TxnWork {
         ClientSession(self.user.scope(session.0))
     }
 
-    pub(crate) fn associate(&mut self, txn: TxnId, control: Control, xid: Option<Xid>) -> TxnHandle {
+    pub(crate) fn associate(
+        &mut self,
+        txn: TxnId,
+        control: Control,
+        xid: Option<Xid>,
+    ) -> TxnHandle {
         self.last_handle += 1;
         let association = Association {
             txn,
@@ -115,37 +126,54 @@ impl TxnWork {
             acquirers: SortedSet::new(),
             deliveries: Vec::new(),
         };
-        self.associations.insert(TxnHandle(self.last_handle), association);
+        self.associations
+            .insert(TxnHandle(self.last_handle), association);
         TxnHandle(self.last_handle)
     }
 
     /// Stops taking work under `handle`. Returns whether deliveries wait for the outcome.
     pub(crate) fn deactivate(&mut self, handle: TxnHandle) -> bool {
-        self.associations.get_mut(&handle).is_some_and(|association| {
-            association.active = false;
-            !association.deliveries.is_empty()
-        })
+        self.associations
+            .get_mut(&handle)
+            .is_some_and(|association| {
+                association.active = false;
+                !association.deliveries.is_empty()
+            })
     }
 
     pub(super) fn remove(&mut self, handle: TxnHandle) -> Vec<TransactedDelivery> {
-        self.associations.remove(&handle).map(|association| association.deliveries).unwrap_or_default()
+        self.associations
+            .remove(&handle)
+            .map(|association| association.deliveries)
+            .unwrap_or_default()
     }
 
     #[inline]
     pub(crate) fn txn_state(&self, handle: TxnHandle) -> Option<TxnState> {
-        let Association { txn, active, xid, .. } = self.associations.get(&handle)?;
-        Some(TxnState { txn: *txn, is_active: *active, is_branch: xid.is_some() })
+        let Association {
+            txn, active, xid, ..
+        } = self.associations.get(&handle)?;
+        Some(TxnState {
+            txn: *txn,
+            is_active: *active,
+            is_branch: xid.is_some(),
+        })
     }
 
     /// Returns the transaction and the control link that began the association.
     pub(super) fn get(&self, handle: TxnHandle) -> Option<(TxnId, Control)> {
-        self.associations.get(&handle).map(|association| (association.txn, association.control))
+        self.associations
+            .get(&handle)
+            .map(|association| (association.txn, association.control))
     }
 
     /// Notes work in the transaction, if it still takes work.
     #[inline]
     pub(super) fn work_in(&mut self, handle: TxnHandle) -> Option<(TxnId, Control)> {
-        let association = self.associations.get_mut(&handle).filter(|association| association.active)?;
+        let association = self
+            .associations
+            .get_mut(&handle)
+            .filter(|association| association.active)?;
         association.has_work = true;
         Some((association.txn, association.control))
     }
@@ -153,14 +181,19 @@ impl TxnWork {
     /// Like [`TxnWork::work_in`], for the settlement of deliveries.
     #[inline]
     pub(super) fn consume_in(&mut self, handle: TxnHandle) -> Option<(TxnId, Control)> {
-        let association = self.associations.get_mut(&handle).filter(|association| association.active)?;
+        let association = self
+            .associations
+            .get_mut(&handle)
+            .filter(|association| association.active)?;
         (association.has_work, association.has_consumed) = (true, true);
         Some((association.txn, association.control))
     }
 
     /// Returns whether this connection, by waiting for a queue occupied by `work`, may be part of a deadlock.
     pub(super) fn may_deadlock(&self, work: OpenWork) -> bool {
-        self.associations.values().any(|other| other.active && (work.fills || (work.consumes && other.has_consumed)))
+        self.associations
+            .values()
+            .any(|other| other.active && (work.fills || (work.consumes && other.has_consumed)))
     }
 
     pub(super) fn works_in_any(&self, sorted: &[TxnId]) -> bool {
@@ -170,12 +203,16 @@ impl TxnWork {
     }
 
     pub(super) fn active(&self) -> impl Iterator<Item = TxnHandle> {
-        self.associations.iter().filter(|(_, association)| association.active).map(|(handle, _)| *handle)
+        self.associations
+            .iter()
+            .filter(|(_, association)| association.active)
+            .map(|(handle, _)| *handle)
     }
 
     /// Returns the active associations that `control` began.
     pub(crate) fn begun_by(&self, control: Control) -> impl Iterator<Item = TxnHandle> {
-        self.active().filter(move |handle| self.associations[handle].control == control)
+        self.active()
+            .filter(move |handle| self.associations[handle].control == control)
     }
 
     pub(super) fn xid(&self, handle: TxnHandle) -> Option<&Xid> {
@@ -183,12 +220,16 @@ impl TxnWork {
     }
 
     pub(super) fn has_local_work(&self, control: Control) -> bool {
-        self.associations.values().any(|other| other.control == control && other.xid.is_none() && other.has_work)
+        self.associations
+            .values()
+            .any(|other| other.control == control && other.xid.is_none() && other.has_work)
     }
 
     /// Returns whether a message of the transaction has not reached its queue. Its work must not end before that.
     pub(crate) fn has_backlog(&self, handle: TxnHandle) -> bool {
-        self.associations.get(&handle).is_some_and(|association| association.backlog > 0)
+        self.associations
+            .get(&handle)
+            .is_some_and(|association| association.backlog > 0)
     }
 
     pub(super) fn count_backlog(&mut self, handle: Option<TxnHandle>, change: isize) {
@@ -205,19 +246,26 @@ impl TxnWork {
 
     /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it may be what frees space.
     pub(super) fn pop_limited(&mut self, handle: TxnHandle) -> Option<QueueId> {
-        let association = self.associations.get_mut(&handle).filter(|association| !association.has_consumed)?;
+        let association = self
+            .associations
+            .get_mut(&handle)
+            .filter(|association| !association.has_consumed)?;
         association.committed = true;
         association.limited.pop_first()
     }
 
     /// Returns whether a local transaction has its outcome, even if a full queue withholds the answer.
     pub(crate) fn is_decided(&self, handle: TxnHandle) -> bool {
-        self.associations.get(&handle).is_none_or(|association| association.committed)
+        self.associations
+            .get(&handle)
+            .is_none_or(|association| association.committed)
     }
 
     /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction ends.
     pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> SortedSet<LinkRef> {
-        self.acquirers(handle).map(std::mem::take).unwrap_or_default()
+        self.acquirers(handle)
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     /// Returns the consumers whose credit is for the transaction.
@@ -226,7 +274,11 @@ impl TxnWork {
     }
 
     /// Keeps a delivery until the transaction ends. Returns its index.
-    pub(super) fn hold(&mut self, handle: TxnHandle, delivery: TransactedDelivery) -> Option<usize> {
+    pub(super) fn hold(
+        &mut self,
+        handle: TxnHandle,
+        delivery: TransactedDelivery,
+    ) -> Option<usize> {
         let deliveries = &mut self.associations.get_mut(&handle)?.deliveries;
         deliveries.push(delivery);
         Some(deliveries.len() - 1)
@@ -257,8 +309,16 @@ mod tests {
 
     #[test]
     fn a_closing_link_rolls_back_only_its_own_active_transactions() {
-        let txn = |number| TxnId { run: 3, number, home: ShardId(1) };
-        let control = |number| Control { connection: ConnectionId(1), number, shard: ShardId(0) };
+        let txn = |number| TxnId {
+            run: 3,
+            number,
+            home: ShardId(1),
+        };
+        let control = |number| Control {
+            connection: ConnectionId(1),
+            number,
+            shard: ShardId(0),
+        };
         let mut txns = TxnWork::default();
         let mine = txns.associate(txn(5), control(1), None);
         let ending = txns.associate(txn(6), control(1), None);

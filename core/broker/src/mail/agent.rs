@@ -4,7 +4,9 @@ use super::{Body, Caller, Census, Declaration, LinkRef, Principal};
 use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
-use packhorse_model::{Address, ConnectionId, Head, Pattern, QueueId, QueueName, ShardId, SortedMap};
+use packhorse_model::{
+    Address, ConnectionId, Head, Pattern, QueueId, QueueName, ShardId, SortedMap,
+};
 use packhorse_queue::ConsumerId;
 use std::sync::Arc;
 
@@ -152,9 +154,16 @@ impl AdvisoryKind {
     /// Returns the kinds that patterns below `ActiveMQ.Advisory` can match.
     pub(crate) fn bits_of(topics: &[Pattern]) -> u8 {
         let is_named = |word| {
-            topics.iter().filter_map(|it| it.as_str().split('.').nth(2)).any(|it| [word, "*", "#"].contains(&it))
+            topics
+                .iter()
+                .filter_map(|it| it.as_str().split('.').nth(2))
+                .any(|it| [word, "*", "#"].contains(&it))
         };
-        AdvisoryKind::ALL.iter().filter(|(_, word)| is_named(*word)).map(|(kind, _)| kind.bit()).sum()
+        AdvisoryKind::ALL
+            .iter()
+            .filter(|(_, word)| is_named(*word))
+            .map(|(kind, _)| kind.bit())
+            .sum()
     }
 }
 
@@ -186,7 +195,9 @@ impl Advisory {
     /// Returns the destination as an OpenWire client names it.
     pub(crate) fn shown_destination(&self) -> String {
         self.alias.clone().unwrap_or_else(|| {
-            self.destination.strip_suffix('#').map_or(self.destination.clone(), |start| format!("{start}>"))
+            self.destination
+                .strip_suffix('#')
+                .map_or(self.destination.clone(), |start| format!("{start}>"))
         })
     }
 
@@ -195,7 +206,11 @@ impl Advisory {
         if self.kind == AdvisoryKind::Connection {
             return format!("ActiveMQ.Advisory.{word}");
         }
-        let temporary = if self.kind == AdvisoryKind::DeadLetter && self.alias.is_some() { "Temp" } else { "" };
+        let temporary = if self.kind == AdvisoryKind::DeadLetter && self.alias.is_some() {
+            "Temp"
+        } else {
+            ""
+        };
         format!(
             "ActiveMQ.Advisory.{word}.{temporary}{}.{}",
             if self.is_topic { "Topic" } else { "Queue" },

@@ -21,14 +21,22 @@ pub(crate) struct Members {
 impl Members {
     /// Returns whether a session leads to a node that has exchanged its catalog with this one.
     pub(crate) fn is_synchronized(&self, node: BrokerId, session: SessionRef) -> bool {
-        let member = self.others.get(&node).filter(|member| !member.is_synchronizing);
-        member.and_then(|member| member.path).is_some_and(|path| path.session == session)
+        let member = self
+            .others
+            .get(&node)
+            .filter(|member| !member.is_synchronizing);
+        member
+            .and_then(|member| member.path)
+            .is_some_and(|path| path.session == session)
     }
 
     /// Returns the nodes that calls reach through a relay, and to which a circuit is about to open.
     pub(crate) fn awaiting_circuit(&self) -> impl Iterator<Item = BrokerId> {
         let is_relayed = |member: &Member| member.path.is_some_and(|path| path.relay.is_some());
-        self.others.iter().filter(move |(_, member)| is_relayed(member)).map(|(node, _)| *node)
+        self.others
+            .iter()
+            .filter(move |(_, member)| is_relayed(member))
+            .map(|(node, _)| *node)
     }
 }
 
@@ -130,7 +138,14 @@ impl Kind {
 
     /// Returns whether every shard needs the definition to route messages. A single broker keeps these in its catalog too.
     pub(crate) fn is_routing(self) -> bool {
-        matches!(self, Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue | Kind::VirtualHost)
+        matches!(
+            self,
+            Kind::Forward
+                | Kind::Exchange
+                | Kind::Binding
+                | Kind::DeclaredQueue
+                | Kind::VirtualHost
+        )
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -157,9 +172,11 @@ impl Kind {
             Kind::User => Service::Users,
             Kind::Home => Service::Homes,
             Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
-            Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue | Kind::VirtualHost => {
-                Service::Definitions
-            }
+            Kind::Forward
+            | Kind::Exchange
+            | Kind::Binding
+            | Kind::DeclaredQueue
+            | Kind::VirtualHost => Service::Definitions,
         }
     }
 }
@@ -175,7 +192,11 @@ pub(crate) enum ServiceEvent {
     /// On the registry. Any shard may respond.
     Request(Caller, Bytes),
     /// On the calling shard, exactly once per call.
-    Response { token: u64, from: BrokerId, result: Result<Bytes, CallError> },
+    Response {
+        token: u64,
+        from: BrokerId,
+        result: Result<Bytes, CallError>,
+    },
     /// On the shard that set the timer with this token.
     Timer(u64),
 }
@@ -265,5 +286,7 @@ pub(crate) fn hex(broker: BrokerId) -> String {
 }
 
 pub(crate) fn parse_hex(text: &str) -> Option<BrokerId> {
-    u128::from_str_radix(&text.replace('-', ""), 16).ok().map(|id| BrokerId(id.to_be_bytes()))
+    u128::from_str_radix(&text.replace('-', ""), 16)
+        .ok()
+        .map(|id| BrokerId(id.to_be_bytes()))
 }

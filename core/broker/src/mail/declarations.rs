@@ -22,7 +22,9 @@ impl ExchangeKind {
 
     pub(crate) fn by_name(name: &str) -> Option<ExchangeKind> {
         use ExchangeKind::{Direct, Fanout, Headers, Topic};
-        [Direct, Fanout, Topic, Headers].into_iter().find(|kind| kind.name() == name)
+        [Direct, Fanout, Topic, Headers]
+            .into_iter()
+            .find(|kind| kind.name() == name)
     }
 }
 
@@ -84,11 +86,15 @@ wire_struct! {
 impl DeclaredQueue {
     /// Returns an argument, or else what the policy says.
     pub(crate) fn effective(&self, name: &str) -> Option<&str> {
-        self.argument(name).or_else(|| self.argument(name.strip_prefix("x-")?))
+        self.argument(name)
+            .or_else(|| self.argument(name.strip_prefix("x-")?))
     }
 
     pub(crate) fn argument(&self, name: &str) -> Option<&str> {
-        self.arguments.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.arguments
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     pub(crate) fn expires_ms(&self) -> Option<u64> {
@@ -97,7 +103,10 @@ impl DeclaredQueue {
 
     /// Returns the exchange for dead letters, and the routing key that replaces theirs.
     pub(crate) fn dead_letter_route(&self) -> Option<(&str, Option<&str>)> {
-        Some((self.effective("x-dead-letter-exchange")?, self.effective("x-dead-letter-routing-key")))
+        Some((
+            self.effective("x-dead-letter-exchange")?,
+            self.effective("x-dead-letter-routing-key"),
+        ))
     }
 }
 
@@ -218,24 +227,58 @@ mod tests {
 
     #[test]
     fn the_census_of_an_older_node_counts_no_message_as_unacknowledged() {
-        let census = Census { depth: 3, unacknowledged: 2, ..Census::default() };
+        let census = Census {
+            depth: 3,
+            unacknowledged: 2,
+            ..Census::default()
+        };
         let response = census.encode();
         let older_response = &response[..response.len() - (0_u64, false).encode().len()];
 
         assert_eq!(Census::from_response(&response), Some(census));
-        assert_eq!(Census::from_response(older_response), Some(Census { unacknowledged: 0, ..census }));
+        assert_eq!(
+            Census::from_response(older_response),
+            Some(Census {
+                unacknowledged: 0,
+                ..census
+            })
+        );
     }
 
     #[test]
     fn the_first_stored_formats_still_open() {
-        let exchange =
-            Exchange { kind: ExchangeKind::Topic, durable: true, alternate: Some("a".into()), ..Exchange::default() };
-        assert_eq!(Exchange::decode(b"\x02\0\x01\0\0\x01\0\0\0\x01a\0"), Ok(exchange));
-        let binding =
-            ExchangeBinding { source: "e".into(), destination: "q".into(), key: "k".into(), ..Default::default() };
-        assert_eq!(ExchangeBinding::decode(b"\0\0\0\x01e\0\0\0\0\x01q\0\0\0\x01k\0\0\0\0"), Ok(binding));
-        assert_eq!(HostLimits::decode(b"\0\x01\0\0\0\x07"), Ok(HostLimits { connections: None, queues: Some(7) }));
-        let queue = DeclaredQueue::decode(b"\x01\0\0\0\0\0\x01\0\0\0\x09x-expires\0\0\0\x015\0").unwrap();
-        assert_eq!((queue.durable, queue.auto_delete, queue.expires_ms()), (true, false, Some(5)));
+        let exchange = Exchange {
+            kind: ExchangeKind::Topic,
+            durable: true,
+            alternate: Some("a".into()),
+            ..Exchange::default()
+        };
+        assert_eq!(
+            Exchange::decode(b"\x02\0\x01\0\0\x01\0\0\0\x01a\0"),
+            Ok(exchange)
+        );
+        let binding = ExchangeBinding {
+            source: "e".into(),
+            destination: "q".into(),
+            key: "k".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            ExchangeBinding::decode(b"\0\0\0\x01e\0\0\0\0\x01q\0\0\0\x01k\0\0\0\0"),
+            Ok(binding)
+        );
+        assert_eq!(
+            HostLimits::decode(b"\0\x01\0\0\0\x07"),
+            Ok(HostLimits {
+                connections: None,
+                queues: Some(7)
+            })
+        );
+        let queue =
+            DeclaredQueue::decode(b"\x01\0\0\0\0\0\x01\0\0\0\x09x-expires\0\0\0\x015\0").unwrap();
+        assert_eq!(
+            (queue.durable, queue.auto_delete, queue.expires_ms()),
+            (true, false, Some(5))
+        );
     }
 }

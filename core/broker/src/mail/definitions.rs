@@ -15,7 +15,11 @@ pub(crate) enum DefinitionsMail {
     SetSettings(QueueId, PolicyPatch, Choosers),
     /// To each shard in turn, which looks for producers, and then to the queue's. Answered by `Done`, or by `Settled`
     /// if the queue is deleted.
-    CheckUse { id: QueueId, check: UseCheck, visited: u16 },
+    CheckUse {
+        id: QueueId,
+        check: UseCheck,
+        visited: u16,
+    },
     /// To the registry.
     Done { id: QueueId, is_used: bool },
     /// To the shard of a subscription that is about to end: moves its messages to another queue.

@@ -26,18 +26,38 @@ pub(crate) struct LinkRef {
 impl LinkRef {
     /// Returns the range of all pairs that begin with `key`, for an ordered index of links.
     pub(crate) fn all_under<K: Copy>(key: K) -> RangeInclusive<(K, LinkRef)> {
-        let first = LinkRef { shard: ShardId(0), slot: 0, connection: ConnectionId(0), link: 0, generation: 0 };
-        (key, first)..=(key, LinkRef { shard: ShardId(u16::MAX), ..first })
+        let first = LinkRef {
+            shard: ShardId(0),
+            slot: 0,
+            connection: ConnectionId(0),
+            link: 0,
+            generation: 0,
+        };
+        (key, first)
+            ..=(
+                key,
+                LinkRef {
+                    shard: ShardId(u16::MAX),
+                    ..first
+                },
+            )
     }
 
     /// Returns the id under which operators know this link.
     pub(crate) fn id(self) -> ClientId {
-        ClientId { connection: self.connection.0, number: self.generation }
+        ClientId {
+            connection: self.connection.0,
+            number: self.generation,
+        }
     }
 
     /// Returns the name under which transaction homes know this link.
     pub(crate) fn control(self) -> Control {
-        Control { connection: self.connection, number: self.generation, shard: self.shard }
+        Control {
+            connection: self.connection,
+            number: self.generation,
+            shard: self.shard,
+        }
     }
 }
 
@@ -210,10 +230,7 @@ pub(crate) enum TxnAnswer {
         reply: packhorse_txn::Reply,
     },
     /// The user may not make this request, and nothing has changed.
-    Denied {
-        to: ReplyTo,
-        error: Error,
-    },
+    Denied { to: ReplyTo, error: Error },
     /// A home on another shard refused work that the peer was already answered for.
     Refused {
         control: Control,
@@ -221,10 +238,7 @@ pub(crate) enum TxnAnswer {
         why: NoWork,
     },
     /// The outcome of a commit whose reply was lost.
-    Status {
-        to: ReplyTo,
-        status: TxStatus,
-    },
+    Status { to: ReplyTo, status: TxStatus },
     /// A watched branch has an outcome, whoever decided it.
     Decided {
         control: Control,
@@ -238,7 +252,9 @@ impl TxnAnswer {
     /// Returns the recipient.
     pub(crate) fn control(&self) -> Control {
         match self {
-            TxnAnswer::Reply { to, .. } | TxnAnswer::Status { to, .. } | TxnAnswer::Denied { to, .. } => to.control,
+            TxnAnswer::Reply { to, .. }
+            | TxnAnswer::Status { to, .. }
+            | TxnAnswer::Denied { to, .. } => to.control,
             TxnAnswer::Refused { control, .. } | TxnAnswer::Decided { control, .. } => *control,
         }
     }

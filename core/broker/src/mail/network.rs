@@ -1,11 +1,15 @@
 //! Messages about other brokers: between the front end of a connection, the lanes of each shard, and the registry.
 
 use super::{Body, ClusterMail, Due, LinkRef, LinkRole, LinksMail, Principal, REGISTRY};
-use crate::command::{LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic};
+use crate::command::{
+    LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic,
+};
 use crate::options::{Bridge, Cluster, HostPort, NetworkOptions};
 use bytes::Bytes;
 use packhorse_lane::wire::{Advert, Control, Frame, Patterns, Standing, Terms};
-use packhorse_model::{BrokerId, ConnectionId, LargeId, Pattern, QueueId, QueueName, ShardId, SortedMap, SortedSet};
+use packhorse_model::{
+    BrokerId, ConnectionId, LargeId, Pattern, QueueId, QueueName, ShardId, SortedMap, SortedSet,
+};
 use packhorse_store::OtherNode;
 use std::sync::Arc;
 
@@ -23,7 +27,10 @@ pub(crate) struct SessionRef {
 
 impl SessionRef {
     pub(crate) fn circuit(number: u64) -> SessionRef {
-        SessionRef { connection: ConnectionId(FIRST_CIRCUIT + number), shard: REGISTRY }
+        SessionRef {
+            connection: ConnectionId(FIRST_CIRCUIT + number),
+            shard: REGISTRY,
+        }
     }
 
     /// Returns whether the session runs through a third node instead of a socket.
@@ -41,7 +48,10 @@ impl SessionRef {
         if self.is_circuit() {
             return ClusterMail::Circuit(self, event).into();
         }
-        Body::Links(LinksMail::Peer { connection: self.connection, event })
+        Body::Links(LinksMail::Peer {
+            connection: self.connection,
+            event,
+        })
     }
 
     pub(crate) fn frame(self, frame: &Frame<'_>) -> Body {
@@ -88,12 +98,27 @@ impl Session {
     /// Returns the terms without their patterns, for a queue that these do not apply to.
     pub(crate) fn bare_terms(&self) -> Terms {
         let (include, exclude) = Default::default();
-        Terms { bridge: self.terms.bridge.clone(), include, exclude, ..self.terms }
+        Terms {
+            bridge: self.terms.bridge.clone(),
+            include,
+            exclude,
+            ..self.terms
+        }
     }
 
     pub(crate) fn with_terms(&self, terms: Terms) -> Arc<Session> {
-        let (label, principal, address) = (self.label.clone(), self.principal.clone(), self.address.clone());
-        Arc::new(Session { terms, label, principal, address, ..*self })
+        let (label, principal, address) = (
+            self.label.clone(),
+            self.principal.clone(),
+            self.address.clone(),
+        );
+        Arc::new(Session {
+            terms,
+            label,
+            principal,
+            address,
+            ..*self
+        })
     }
 }
 

@@ -3,7 +3,9 @@
 use super::{Answer, ClientKey, LinkRef, TxnAnswer};
 use crate::error::Error;
 use bytes::Bytes;
-use packhorse_model::{Content, Head, Identity, LargeId, Outcome, Overlay, ProducerId, Purpose, Resolution, TxnId};
+use packhorse_model::{
+    Content, Head, Identity, LargeId, Outcome, Overlay, ProducerId, Purpose, Resolution, TxnId,
+};
 use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey, Input};
 
 #[derive(Debug)]
@@ -115,8 +117,24 @@ pub(crate) struct Message<'a> {
 
 impl Message<'_> {
     pub(crate) fn into_owned(self) -> Message<'static> {
-        let Message { head, payload, identity, on_duplicate, completion, publisher, pacing } = self;
-        Message { head, payload: payload.into_owned(), identity, on_duplicate, completion, publisher, pacing }
+        let Message {
+            head,
+            payload,
+            identity,
+            on_duplicate,
+            completion,
+            publisher,
+            pacing,
+        } = self;
+        Message {
+            head,
+            payload: payload.into_owned(),
+            identity,
+            on_duplicate,
+            completion,
+            publisher,
+            pacing,
+        }
     }
 }
 
@@ -192,7 +210,11 @@ impl Payload<'_> {
     }
 
     pub(crate) fn bytes_in_memory(&self) -> u64 {
-        if self.file().is_some() { 0 } else { self.length() }
+        if self.file().is_some() {
+            0
+        } else {
+            self.length()
+        }
     }
 
     pub(crate) fn file(&self) -> Option<LargeId> {
@@ -241,7 +263,10 @@ pub(crate) struct Receipt {
 
 impl Receipt {
     pub(crate) fn refusal(self, error: Error) -> Answer {
-        Answer::Rejected { tag: self.tag, error }
+        Answer::Rejected {
+            tag: self.tag,
+            error,
+        }
     }
 }
 

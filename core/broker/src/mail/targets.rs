@@ -81,7 +81,12 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new(from: ShardId) -> Report {
-        Report { from, rounds: 0, positions: Vec::new(), fills: Vec::new() }
+        Report {
+            from,
+            rounds: 0,
+            positions: Vec::new(),
+            fills: Vec::new(),
+        }
     }
 }
 

@@ -43,15 +43,24 @@ pub(crate) const MAX_MEMBERS: usize = 256;
 impl SubscriptionKey {
     /// Returns the key of one topic of a durable composite. A control character keeps it apart from users' names.
     pub(crate) fn of_member(client_id: Option<&str>, name: &str, index: usize) -> SubscriptionKey {
-        let name = if index == 0 { name.into() } else { format!("{name}\u{1f}{index}") };
-        SubscriptionKey { client_id: client_id.map(String::from), name, durable: true }
+        let name = if index == 0 {
+            name.into()
+        } else {
+            format!("{name}\u{1f}{index}")
+        };
+        SubscriptionKey {
+            client_id: client_id.map(String::from),
+            name,
+            durable: true,
+        }
     }
 
     /// Returns the keys of the members of a durable composite that come before this one.
     pub(crate) fn preceding_members(&self) -> impl Iterator<Item = SubscriptionKey> {
         let (name, index) = self.name.rsplit_once('\u{1f}').unwrap_or_default();
         let count = index.parse().unwrap_or(0).min(MAX_MEMBERS);
-        (0..count).map(move |index| SubscriptionKey::of_member(self.client_id.as_deref(), name, index))
+        (0..count)
+            .map(move |index| SubscriptionKey::of_member(self.client_id.as_deref(), name, index))
     }
 
     pub(crate) fn digest(&self) -> u64 {
@@ -62,7 +71,9 @@ impl SubscriptionKey {
 impl std::fmt::Display for SubscriptionKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "subscription {:?}", self.name)?;
-        self.client_id.iter().try_for_each(|client_id| write!(f, " of client {client_id:?}"))
+        self.client_id
+            .iter()
+            .try_for_each(|client_id| write!(f, " of client {client_id:?}"))
     }
 }
 
@@ -107,7 +118,10 @@ impl Origin {
     pub(crate) fn merge(&self, newer: &Origin) -> Origin {
         Origin {
             definer: self.definer.max(newer.definer),
-            core_filter: newer.core_filter.clone().or_else(|| self.core_filter.clone()),
+            core_filter: newer
+                .core_filter
+                .clone()
+                .or_else(|| self.core_filter.clone()),
         }
     }
 
@@ -119,7 +133,11 @@ impl Origin {
     }
 
     pub(crate) fn get_trailing(input: &mut &[u8]) -> Result<Origin, Malformed> {
-        if input.is_empty() { Ok(Origin::default()) } else { Origin::get(input) }
+        if input.is_empty() {
+            Ok(Origin::default())
+        } else {
+            Origin::get(input)
+        }
     }
 }
 
@@ -133,12 +151,18 @@ impl Binding {
 
     pub(crate) fn from_stored(mut input: &[u8]) -> Result<Binding, Malformed> {
         let binding = Binding::get(&mut input)?;
-        Ok(Binding { origin: Origin::get_trailing(&mut input)?, ..binding })
+        Ok(Binding {
+            origin: Origin::get_trailing(&mut input)?,
+            ..binding
+        })
     }
 
     /// Returns the selector without what a protocol has added and without surrounding blanks. It is empty for none.
     pub(crate) fn written_selector(&self) -> &str {
-        self.selector.as_deref().map_or("", Selector::written_text).trim()
+        self.selector
+            .as_deref()
+            .map_or("", Selector::written_text)
+            .trim()
     }
 
     pub(crate) fn is_durable(&self) -> bool {
@@ -151,11 +175,20 @@ impl Binding {
 
     /// Identifies a named subscription in a cluster. One name with different filters makes different subscriptions.
     pub(crate) fn digest(&self) -> Option<u64> {
-        self.key.is_some().then(|| stable_hash(&Binding { shared: false, ..self.clone() }.encode()))
+        self.key.is_some().then(|| {
+            stable_hash(
+                &Binding {
+                    shared: false,
+                    ..self.clone()
+                }
+                .encode(),
+            )
+        })
     }
 
     pub(crate) fn takes_same_messages(&self, other: &Binding) -> bool {
-        (&self.topic, &self.selector, self.no_local) == (&other.topic, &other.selector, other.no_local)
+        (&self.topic, &self.selector, self.no_local)
+            == (&other.topic, &other.selector, other.no_local)
     }
 }
 
@@ -169,7 +202,11 @@ impl Wire<'_> for Binding {
     }
 
     fn get(input: &mut &[u8]) -> Result<Binding, Malformed> {
-        let parse = |text| Selector::parse(text).map(Arc::new).map_err(|_| Malformed("selector"));
+        let parse = |text| {
+            Selector::parse(text)
+                .map(Arc::new)
+                .map_err(|_| Malformed("selector"))
+        };
         Ok(Binding {
             key: Wire::get(input)?,
             shared: Wire::get(input)?,
@@ -237,9 +274,25 @@ mod tests {
     fn the_stored_form_of_a_subscription_is_stable() {
         let stored = b"\x01\x01\0\0\0\x01c\0\0\0\x01s\x01\0\0\0\0\x02t*\x01\0\0\0\x03a=1\x01\0\0\0\0\0\0\0\x07";
         let binding = Binding::decode(stored).unwrap();
-        assert_eq!(binding.key, Some(SubscriptionKey { client_id: Some("c".into()), name: "s".into(), durable: true }));
-        assert_eq!((binding.topic.as_str(), binding.selector_text()), ("t*", Some("a=1")));
-        assert_eq!((binding.shared, binding.no_local, binding.encode()), (false, Some(ClientKey(7)), stored.to_vec()));
-        assert_eq!(Binding::from_stored(stored).unwrap().origin, Origin::default());
+        assert_eq!(
+            binding.key,
+            Some(SubscriptionKey {
+                client_id: Some("c".into()),
+                name: "s".into(),
+                durable: true
+            })
+        );
+        assert_eq!(
+            (binding.topic.as_str(), binding.selector_text()),
+            ("t*", Some("a=1"))
+        );
+        assert_eq!(
+            (binding.shared, binding.no_local, binding.encode()),
+            (false, Some(ClientKey(7)), stored.to_vec())
+        );
+        assert_eq!(
+            Binding::from_stored(stored).unwrap().origin,
+            Origin::default()
+        );
     }
 }

@@ -57,14 +57,21 @@ pub struct HostPort {
 impl HostPort {
     /// Creates an address.
     pub fn new(host: impl Into<String>, port: u16) -> HostPort {
-        HostPort { host: host.into(), port }
+        HostPort {
+            host: host.into(),
+            port,
+        }
     }
 }
 
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let HostPort { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
     }
 }
 
@@ -213,25 +220,54 @@ impl Bridge {
     pub fn check(&self) -> Result<(), ConfigError> {
         check_name("bridge.name", &self.name)?;
         check_address("bridge.peer", &self.peer)?;
-        for (setting, patterns, least) in [("bridge.include", &self.include, 1), ("bridge.exclude", &self.exclude, 0)] {
+        for (setting, patterns, least) in [
+            ("bridge.include", &self.include, 1),
+            ("bridge.exclude", &self.exclude, 0),
+        ] {
             if !(least..=MAX_PATTERNS).contains(&(patterns.len() as u64)) {
-                let rule = format!("must have {least} to {MAX_PATTERNS} patterns; \"#\" matches every queue");
-                return Err(invalid(setting, format!("{} patterns", patterns.len()), rule));
+                let rule = format!(
+                    "must have {least} to {MAX_PATTERNS} patterns; \"#\" matches every queue"
+                );
+                return Err(invalid(
+                    setting,
+                    format!("{} patterns", patterns.len()),
+                    rule,
+                ));
             }
-            let wildcards = patterns.iter().filter(|pattern| pattern.contains(['*', '#'])).count();
+            let wildcards = patterns
+                .iter()
+                .filter(|pattern| pattern.contains(['*', '#']))
+                .count();
             if wildcards > Patterns::MAX_WILDCARDS {
                 let rule = format!("must have at most {} of them", Patterns::MAX_WILDCARDS);
-                return Err(invalid(setting, format!("{wildcards} patterns with wildcards"), rule));
+                return Err(invalid(
+                    setting,
+                    format!("{wildcards} patterns with wildcards"),
+                    rule,
+                ));
             }
             for pattern in patterns {
-                Pattern::new(pattern).map_err(|why| invalid(setting, format!("{pattern:?}"), why))?;
+                Pattern::new(pattern)
+                    .map_err(|why| invalid(setting, format!("{pattern:?}"), why))?;
             }
         }
         if self.password.is_some() && self.user.is_none() {
-            return Err(invalid("bridge.user", "\"\"", "must be given together with a password"));
+            return Err(invalid(
+                "bridge.user",
+                "\"\"",
+                "must be given together with a password",
+            ));
         }
-        check_range("bridge.max_hops", self.max_hops.into(), 1..=Bridge::MAX_HOPS.into())?;
-        check_range("bridge.window", self.window.into(), 1..=Bridge::MAX_WINDOW.into())
+        check_range(
+            "bridge.max_hops",
+            self.max_hops.into(),
+            1..=Bridge::MAX_HOPS.into(),
+        )?;
+        check_range(
+            "bridge.window",
+            self.window.into(),
+            1..=Bridge::MAX_WINDOW.into(),
+        )
     }
 }
 
@@ -276,10 +312,20 @@ impl Cluster {
     fn check(&self) -> Result<(), ConfigError> {
         check_name("cluster.name", &self.name)?;
         if self.secret.0.is_empty() {
-            return Err(invalid("cluster.secret", "\"\"", "must be set, to the same value on every node"));
+            return Err(invalid(
+                "cluster.secret",
+                "\"\"",
+                "must be set, to the same value on every node",
+            ));
         }
-        self.seeds.iter().try_for_each(|seed| check_address("cluster.join", seed))?;
-        check_range("cluster.redistribution_delay_ms", self.redistribution_delay_ms, 0..=DAY_MS)
+        self.seeds
+            .iter()
+            .try_for_each(|seed| check_address("cluster.join", seed))?;
+        check_range(
+            "cluster.redistribution_delay_ms",
+            self.redistribution_delay_ms,
+            0..=DAY_MS,
+        )
     }
 }
 
@@ -298,7 +344,11 @@ pub struct LaneOptions {
 
 impl Default for LaneOptions {
     fn default() -> LaneOptions {
-        LaneOptions { return_delay_ms: 1_000, max_bounces: 8, reclaim_after_ms: 0 }
+        LaneOptions {
+            return_delay_ms: 1_000,
+            max_bounces: 8,
+            reclaim_after_ms: 0,
+        }
     }
 }
 
@@ -345,18 +395,32 @@ impl NetworkOptions {
         for bridge in &self.bridges {
             bridge.check()?;
             if !names.insert(&bridge.name) {
-                return Err(invalid("bridge.name", format!("{:?}", bridge.name), "must be unique"));
+                return Err(invalid(
+                    "bridge.name",
+                    format!("{:?}", bridge.name),
+                    "must be unique",
+                ));
             }
         }
-        check_range("lanes.return_delay_ms", self.lanes.return_delay_ms, 0..=DAY_MS)?;
+        check_range(
+            "lanes.return_delay_ms",
+            self.lanes.return_delay_ms,
+            0..=DAY_MS,
+        )?;
         check_range("lanes.max_bounces", self.lanes.max_bounces.into(), 1..=200)?;
-        check_range("lanes.reclaim_after_ms", self.lanes.reclaim_after_ms, 0..=365 * DAY_MS)?;
+        check_range(
+            "lanes.reclaim_after_ms",
+            self.lanes.reclaim_after_ms,
+            0..=365 * DAY_MS,
+        )?;
         self.cluster.as_ref().map_or(Ok(()), Cluster::check)
     }
 }
 
 fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
-    QueueName::new(name).map(drop).map_err(|why| invalid(setting, format!("{name:?}"), why))
+    QueueName::new(name)
+        .map(drop)
+        .map_err(|why| invalid(setting, format!("{name:?}"), why))
 }
 
 fn check_address(setting: &'static str, address: &HostPort) -> Result<(), ConfigError> {

@@ -42,7 +42,9 @@ impl Peers {
     /// Notes at the start whether this broker brings definitions. Those of a node that has only served while it was
     /// waiting to join rank below the cluster's, and need no comparison.
     pub(super) fn note_own_definitions(&mut self, cx: &mut Context) {
-        let Some(cluster) = &cx.network.cluster else { return };
+        let Some(cluster) = &cx.network.cluster else {
+            return;
+        };
         let is_new = if cx.network.shares_database {
             // The nodes of a database share their definitions without meeting.
             self.join.is_first_run && self.known.values().all(|peer| peer.cluster.is_none())
@@ -51,7 +53,11 @@ impl Peers {
         };
 
         let users = cx.access.users().filter(|_| cx.network.shares_users);
-        let has_users = users.is_some_and(|users| users.iter().any(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID));
+        let has_users = users.is_some_and(|users| {
+            users
+                .iter()
+                .any(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
+        });
         if is_new && (has_users || cx.catalog.has_deliberate_definitions()) {
             self.facts.set(cx, facts::ALONE, Some(1));
         }
@@ -78,16 +84,26 @@ impl Peers {
     }
 
     fn is_applicant(&self, cx: &Context) -> bool {
-        let Some(cluster) = &cx.network.cluster else { return false };
+        let Some(cluster) = &cx.network.cluster else {
+            return false;
+        };
         self.facts.has(facts::ALONE) && (cx.network.shares_database || !self.is_first_seed(cluster))
     }
 
     /// Returns whether the peer may be welcomed only after a comparison.
     pub(super) fn must_compare(&self, cx: &Context, connection: &Connection) -> bool {
-        let Some(node) = connection.opened.member else { return false };
-        let can_compare = connection.hello.as_ref().is_some_and(|hello| hello.version >= COMPARISON_VERSION);
+        let Some(node) = connection.opened.member else {
+            return false;
+        };
+        let can_compare = connection
+            .hello
+            .as_ref()
+            .is_some_and(|hello| hello.version >= COMPARISON_VERSION);
         // Two nodes share their catalog already if only the name of their cluster is new.
-        let is_former_peer = self.known.get(&node).is_some_and(|peer| peer.cluster.is_some());
+        let is_former_peer = self
+            .known
+            .get(&node)
+            .is_some_and(|peer| peer.cluster.is_some());
         self.is_applicant(cx) && can_compare && !is_former_peer && !connection.comparison.has_passed
     }
 
@@ -100,10 +116,18 @@ impl Peers {
 
     /// Sends the request and the answer that are due. They wait until this broker's users are in its catalog.
     pub(super) fn send_comparison_frames(&mut self, cx: &mut Context, session: SessionRef) {
-        let must_wait =
-            self.connections.get(&session).is_some_and(|connection| connection.comparison.to_answer.is_some())
-                && self.is_catching_up(cx);
-        let Some(connection) = self.connections.get_mut(&session).filter(|_| cx.catalog.was_in_force()) else { return };
+        let must_wait = self
+            .connections
+            .get(&session)
+            .is_some_and(|connection| connection.comparison.to_answer.is_some())
+            && self.is_catching_up(cx);
+        let Some(connection) = self
+            .connections
+            .get_mut(&session)
+            .filter(|_| cx.catalog.was_in_force())
+        else {
+            return;
+        };
         if let Some(after) = connection.comparison.to_ask.take() {
             send(cx, session, Control::Compare { after });
         }
@@ -111,20 +135,34 @@ impl Peers {
         if must_wait {
             return;
         }
-        let Some(after) = connection.comparison.to_answer.take() else { return };
+        let Some(after) = connection.comparison.to_answer.take() else {
+            return;
+        };
         let answer = if self.is_new_node(cx) {
             Control::NothingToCompare
         } else {
-            let Page { definitions, through, is_last } = cx.catalog.page(after, &|_, _| false);
-            Control::Definitions { definitions, through, is_last }
+            let Page {
+                definitions,
+                through,
+                is_last,
+            } = cx.catalog.page(after, &|_, _| false);
+            Control::Definitions {
+                definitions,
+                through,
+                is_last,
+            }
         };
         send(cx, session, answer);
     }
 
     /// Returns whether this node is still reading the catalog of another, so that its own would show too little.
     fn is_catching_up(&self, cx: &Context) -> bool {
-        let is_unread = |node: &Connection| node.is_accepted() && !node.is_caught_up && !node.is_legacy();
-        let mut nodes = self.connections.values().filter(|connection| connection.opened.member.is_some());
+        let is_unread =
+            |node: &Connection| node.is_accepted() && !node.is_caught_up && !node.is_legacy();
+        let mut nodes = self
+            .connections
+            .values()
+            .filter(|connection| connection.opened.member.is_some());
         !cx.members.is_complete && nodes.any(is_unread)
     }
 
@@ -133,9 +171,16 @@ impl Peers {
         !self.facts.has(facts::ALONE) && cx.network.cluster.as_ref().is_some_and(is_joining)
     }
 
-    pub(super) fn on_definitions(&mut self, cx: &mut Context, session: SessionRef, page: Page) -> Result<(), Stall> {
+    pub(super) fn on_definitions(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+        page: Page,
+    ) -> Result<(), Stall> {
         let is_applicant = self.is_applicant(cx);
-        let Some(Connection { comparison, .. }) = self.connections.get_mut(&session) else { return Ok(()) };
+        let Some(Connection { comparison, .. }) = self.connections.get_mut(&session) else {
+            return Ok(());
+        };
         // Another node may have accepted this broker meanwhile.
         if !is_applicant {
             return self.welcome(cx, session);
@@ -155,7 +200,8 @@ impl Peers {
 
         if conflicts != self.join_conflicts {
             for conflict in conflicts.iter().take(MAX_LOGGED) {
-                cx.outbox.warn(format!("cannot join the cluster: {conflict}"));
+                cx.outbox
+                    .warn(format!("cannot join the cluster: {conflict}"));
             }
             self.join_conflicts = conflicts;
         }
@@ -163,7 +209,11 @@ impl Peers {
     }
 
     /// A new node would carry conflicting definitions into the cluster.
-    pub(super) fn on_new_node(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+    pub(super) fn on_new_node(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+    ) -> Result<(), Stall> {
         if !self.join_conflicts.is_empty() {
             return Err(self.refusal_for_conflicts());
         }
@@ -175,7 +225,9 @@ impl Peers {
 
     /// Prepares the catalog for the merge, when this broker and another node have welcomed each other.
     pub(super) fn admit(&mut self, cx: &mut Context, session: SessionRef, node: BrokerId) {
-        let Some(connection) = self.connections.get_mut(&session) else { return };
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return;
+        };
         let overlap = std::mem::take(&mut connection.comparison.overlap);
         if self.facts.has(facts::ALONE) {
             overlap.reconcile(cx, node);
@@ -192,10 +244,18 @@ impl Peers {
         if conflicts.len() > MAX_NAMED {
             list += &format!("; and {} more in its log", conflicts.len() - MAX_NAMED);
         }
-        Stall::new(CONFLICT, format!("the joining broker stays out until these are changed or removed on it: {list}"))
+        Stall::new(
+            CONFLICT,
+            format!(
+                "the joining broker stays out until these are changed or removed on it: {list}"
+            ),
+        )
     }
 
     pub(super) fn conflict_alarm(&self) -> Option<Alarm> {
-        (!self.join_conflicts.is_empty()).then(|| Alarm { code: CONFLICT, text: self.refusal_for_conflicts().text })
+        (!self.join_conflicts.is_empty()).then(|| Alarm {
+            code: CONFLICT,
+            text: self.refusal_for_conflicts().text,
+        })
     }
 }

@@ -19,10 +19,24 @@ impl Bridges {
     /// Returns the bridges in force, by name.
     pub(super) fn all(&self, cx: &Context) -> SortedMap<String, Bridge> {
         let in_force = |bridge: &Bridge| {
-            let enabled = self.switched.get(&bridge.name).copied().unwrap_or(bridge.enabled);
-            (bridge.name.clone(), Bridge { enabled, ..bridge.clone() })
+            let enabled = self
+                .switched
+                .get(&bridge.name)
+                .copied()
+                .unwrap_or(bridge.enabled);
+            (
+                bridge.name.clone(),
+                Bridge {
+                    enabled,
+                    ..bridge.clone()
+                },
+            )
         };
-        self.stored.values().chain(&cx.network.bridges).map(in_force).collect()
+        self.stored
+            .values()
+            .chain(&cx.network.bridges)
+            .map(in_force)
+            .collect()
     }
 
     pub(super) fn get<'a>(&'a self, cx: &'a Context, name: &str) -> Option<&'a Bridge> {
@@ -42,7 +56,11 @@ impl Bridges {
     }
 
     pub(super) fn put(&mut self, cx: &mut Context, bridge: Bridge) {
-        cx.storage.set_meta(MetaKind::Bridge, bridge.name.encode(), Some(encode_bridge(&bridge)));
+        cx.storage.set_meta(
+            MetaKind::Bridge,
+            bridge.name.encode(),
+            Some(encode_bridge(&bridge)),
+        );
         self.reset_switch(cx, &bridge.name);
         self.recover(bridge);
     }
@@ -54,23 +72,39 @@ impl Bridges {
     }
 
     pub(super) fn switch(&mut self, cx: &mut Context, name: &str, enabled: bool) {
-        if self.get(cx, name).is_some_and(|bridge| bridge.enabled == enabled) {
+        if self
+            .get(cx, name)
+            .is_some_and(|bridge| bridge.enabled == enabled)
+        {
             return self.reset_switch(cx, name);
         }
-        cx.storage.set_meta(MetaKind::BridgeSwitch, name.encode(), Some(enabled.encode()));
+        cx.storage.set_meta(
+            MetaKind::BridgeSwitch,
+            name.encode(),
+            Some(enabled.encode()),
+        );
         self.switched.insert(name.into(), enabled);
     }
 
     /// Drops what the configuration has made obsolete, so that it does not take effect again after a later change.
     pub(super) fn prune(&mut self, cx: &mut Context) {
-        let shadowed: Vec<_> =
-            cx.network.bridges.iter().filter_map(|bridge| self.stored.remove(&bridge.name)).collect();
+        let shadowed: Vec<_> = cx
+            .network
+            .bridges
+            .iter()
+            .filter_map(|bridge| self.stored.remove(&bridge.name))
+            .collect();
         for Bridge { name, .. } in shadowed {
             cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
-            cx.outbox.info(format!("bridge \"{name}\" is now defined by the configuration file"));
+            cx.outbox.info(format!(
+                "bridge \"{name}\" is now defined by the configuration file"
+            ));
         }
         for (name, enabled) in self.switched.clone() {
-            if self.get(cx, &name).is_some_and(|bridge| bridge.enabled == enabled) {
+            if self
+                .get(cx, &name)
+                .is_some_and(|bridge| bridge.enabled == enabled)
+            {
                 self.reset_switch(cx, &name);
             }
         }
@@ -78,18 +112,24 @@ impl Bridges {
 
     /// Drops the state of bridges that a reload removes. A start without the file keeps it, as it may be a mistake.
     pub(super) fn before_reload(&mut self, cx: &mut Context, new: &[Bridge]) {
-        let may_be_renamed = new.iter().any(|bridge| self.get(cx, &bridge.name).is_none());
+        let may_be_renamed = new
+            .iter()
+            .any(|bridge| self.get(cx, &bridge.name).is_none());
         for Bridge { name, .. } in &cx.network.clone().bridges {
             if new.iter().all(|bridge| bridge.name != *name) {
                 self.reset_switch(cx, name);
-                cx.outbox.post(Body::Lanes(LanesMail::BridgeRemoved { name: name.clone(), may_be_renamed }));
+                cx.outbox.post(Body::Lanes(LanesMail::BridgeRemoved {
+                    name: name.clone(),
+                    may_be_renamed,
+                }));
             }
         }
     }
 
     fn reset_switch(&mut self, cx: &mut Context, name: &str) {
         if self.switched.remove(name).is_some() {
-            cx.storage.set_meta(MetaKind::BridgeSwitch, name.encode(), None);
+            cx.storage
+                .set_meta(MetaKind::BridgeSwitch, name.encode(), None);
         }
     }
 }
@@ -101,7 +141,12 @@ pub(super) fn configured<'a>(cx: &'a Context, name: &str) -> Option<&'a Bridge> 
 
 /// Returns what a checked bridge carries, seen from the broker that dials.
 pub(super) fn terms(bridge: &Bridge) -> Terms {
-    let parse = |patterns: &[String]| patterns.iter().filter_map(|pattern| Pattern::new(pattern).ok()).collect();
+    let parse = |patterns: &[String]| {
+        patterns
+            .iter()
+            .filter_map(|pattern| Pattern::new(pattern).ok())
+            .collect()
+    };
     Terms {
         bridge: QueueName::new(&bridge.name).ok(),
         sends: bridge.direction != BridgeDirection::Pull,

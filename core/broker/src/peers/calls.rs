@@ -39,7 +39,11 @@ impl Peers {
                 Ok(Request::Bridges) => self.begin_survey(cx, Subject::BridgesFor(caller)),
                 Err(_) => cx.respond(caller, Vec::new()),
             },
-            ServiceEvent::Response { token, from, result } => {
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } => {
                 let payload = result.unwrap_or_default();
                 self.removal.on_response(cx, token, from, &payload);
                 self.remote_bridges.on_response(cx, token, from, &payload);
@@ -49,6 +53,7 @@ impl Peers {
 
     pub(super) fn begin_survey(&self, cx: &mut Context, subject: Subject) {
         let survey = self.survey(cx, 0, subject);
-        cx.outbox.post(Body::Lanes(LanesMail::Survey(Box::new(survey))));
+        cx.outbox
+            .post(Body::Lanes(LanesMail::Survey(Box::new(survey))));
     }
 }

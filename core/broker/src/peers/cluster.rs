@@ -16,24 +16,60 @@ impl Peers {
             return Vec::new();
         }
 
-        let cluster = cx.network.cluster.clone().filter(|_| !self.facts.has(facts::FORGOTTEN));
-        let Some(cluster) = cluster.map(Arc::new) else { return Vec::new() };
-        let known = self.known_members(&cluster).filter_map(|id| Some((self.known[&id].address.as_ref()?, id)));
-        let reported = self.connections.values().flat_map(|connection| &connection.members);
-        let others = reported.map(|member| (&member.address, member.broker)).chain(known);
-        let others = others.filter(|(_, id)| *id != cx.storage.broker_id()).map(|(at, id)| (host_port(at), Some(id)));
-        let all = cluster.seeds.iter().chain(&cluster.discovered).map(|seed| (seed.clone(), None)).chain(others);
-        all.map(|(address, id)| (DialPlan::Node(address, cluster.clone()), id)).collect()
+        let cluster = cx
+            .network
+            .cluster
+            .clone()
+            .filter(|_| !self.facts.has(facts::FORGOTTEN));
+        let Some(cluster) = cluster.map(Arc::new) else {
+            return Vec::new();
+        };
+        let known = self
+            .known_members(&cluster)
+            .filter_map(|id| Some((self.known[&id].address.as_ref()?, id)));
+        let reported = self
+            .connections
+            .values()
+            .flat_map(|connection| &connection.members);
+        let others = reported
+            .map(|member| (&member.address, member.broker))
+            .chain(known);
+        let others = others
+            .filter(|(_, id)| *id != cx.storage.broker_id())
+            .map(|(at, id)| (host_port(at), Some(id)));
+        let all = cluster
+            .seeds
+            .iter()
+            .chain(&cluster.discovered)
+            .map(|seed| (seed.clone(), None))
+            .chain(others);
+        all.map(|(address, id)| (DialPlan::Node(address, cluster.clone()), id))
+            .collect()
     }
 
-    pub(super) fn known_members<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = BrokerId> + 'a {
-        self.known.iter().filter(|(_, peer)| peer.cluster.as_ref() == Some(&cluster.name)).map(|(id, _)| *id)
+    pub(super) fn known_members<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = BrokerId> + 'a {
+        self.known
+            .iter()
+            .filter(|(_, peer)| peer.cluster.as_ref() == Some(&cluster.name))
+            .map(|(id, _)| *id)
     }
 
     /// Tells all connected nodes about each other.
     pub(super) fn announce_members(&self, cx: &mut Context) {
-        let nodes = || self.connections.values().filter(|c| c.stage == Stage::Up && c.opened.member.is_some());
-        let member = |c: &Connection| Some(Member { broker: c.opened.member?, address: c.advertised_address()? });
+        let nodes = || {
+            self.connections
+                .values()
+                .filter(|c| c.stage == Stage::Up && c.opened.member.is_some())
+        };
+        let member = |c: &Connection| {
+            Some(Member {
+                broker: c.opened.member?,
+                address: c.advertised_address()?,
+            })
+        };
         let frame = Frame::Control(Control::Members(nodes().filter_map(member).collect()));
         for session in nodes().map(|connection| connection.opened.session) {
             cx.outbox.send(session.shard, session.frame(&frame));

@@ -36,7 +36,16 @@ pub(super) struct Dial {
 
 impl Dial {
     fn new(plan: DialPlan) -> Dial {
-        Dial { plan, token: None, retry_at_ms: 0, failures: 0, stall: None, broker: None, peer: None, connects: 0 }
+        Dial {
+            plan,
+            token: None,
+            retry_at_ms: 0,
+            failures: 0,
+            stall: None,
+            broker: None,
+            peer: None,
+            connects: 0,
+        }
     }
 
     /// Returns whether the address is a seed that led to this node. It is still retried, but quietly: behind a load
@@ -76,11 +85,15 @@ impl Dials {
     }
 
     pub(super) fn by_token(&self, token: u64) -> Option<(&DialKey, &Dial)> {
-        self.dials.iter().find(|(_, dial)| dial.token == Some(token))
+        self.dials
+            .iter()
+            .find(|(_, dial)| dial.token == Some(token))
     }
 
     pub(super) fn by_token_mut(&mut self, token: u64) -> Option<&mut Dial> {
-        self.dials.values_mut().find(|dial| dial.token == Some(token))
+        self.dials
+            .values_mut()
+            .find(|dial| dial.token == Some(token))
     }
 
     /// Sets what to dial, each with the broker that is expected there. A changed plan starts over.
@@ -92,7 +105,10 @@ impl Dials {
                 DialPlan::Node(address, _) => DialKey::Node(address.clone()),
             };
             let kept = old.remove(&key).filter(|dial| dial.plan == plan);
-            let dial = self.dials.entry(key).or_insert_with(|| kept.unwrap_or_else(|| Dial::new(plan)));
+            let dial = self
+                .dials
+                .entry(key)
+                .or_insert_with(|| kept.unwrap_or_else(|| Dial::new(plan)));
             dial.broker = dial.broker.or(broker);
         }
     }
@@ -118,27 +134,46 @@ impl Dials {
             };
             self.last_token += 1;
             dial.token = Some(self.last_token);
-            cx.outbox.effect(Effect::Connect { token: self.last_token, address, tls: tls.map(Box::new) });
+            cx.outbox.effect(Effect::Connect {
+                token: self.last_token,
+                address,
+                tls: tls.map(Box::new),
+            });
         }
         next
     }
 
     /// Ends an attempt or connection, and schedules the next. A repeated failure is logged once.
     pub(super) fn fail(&mut self, cx: &mut Context, token: u64, why: Stall) {
-        let Some(dial) = self.by_token_mut(token) else { return };
-        let max_ms = if why.is_refusal() { MAX_REFUSED_RETRY_MS } else { MAX_RETRY_MS };
+        let Some(dial) = self.by_token_mut(token) else {
+            return;
+        };
+        let max_ms = if why.is_refusal() {
+            MAX_REFUSED_RETRY_MS
+        } else {
+            MAX_RETRY_MS
+        };
         let delay_ms = (FIRST_RETRY_MS << dial.failures.min(10)).min(max_ms);
         dial.retry_at_ms = cx.now.mono_ms() + delay_ms - cx.random() % (delay_ms / 2);
         (dial.token, dial.failures) = (None, dial.failures.saturating_add(1));
-        let is_repeated = dial.stall.replace(why.clone()).is_some_and(|last| last == why);
+        let is_repeated = dial
+            .stall
+            .replace(why.clone())
+            .is_some_and(|last| last == why);
         if !is_repeated && !dial.is_own_seed() {
-            let level = if why.code == "closing" { Level::Info } else { Level::Warn };
+            let level = if why.code == "closing" {
+                Level::Info
+            } else {
+                Level::Warn
+            };
             cx.outbox.log(level, None, format!("{dial}: {}", why.text));
         }
     }
 
     /// Makes all attempts due, after an operator has removed the cause of a refusal.
     pub(super) fn retry_now(&mut self) {
-        self.dials.values_mut().for_each(|dial| (dial.retry_at_ms, dial.failures) = (0, 0));
+        self.dials
+            .values_mut()
+            .for_each(|dial| (dial.retry_at_ms, dial.failures) = (0, 0));
     }
 }

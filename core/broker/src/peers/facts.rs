@@ -46,7 +46,12 @@ impl Facts {
 
     /// Removes the facts that begin with `prefix`, and adds one for `value`.
     pub(super) fn replace(&mut self, cx: &mut Context, prefix: &str, value: Option<&str>) {
-        for name in Vec::from_iter(self.0.keys().filter(|name| name.starts_with(prefix)).cloned()) {
+        for name in Vec::from_iter(
+            self.0
+                .keys()
+                .filter(|name| name.starts_with(prefix))
+                .cloned(),
+        ) {
             self.set(cx, &name, None);
         }
         if let Some(value) = value {
@@ -56,7 +61,11 @@ impl Facts {
 
     pub(super) fn set(&mut self, cx: &mut Context, name: &str, value: Option<u16>) {
         if self.0.remove(name) != value {
-            cx.storage.set_meta(MetaKind::NodeFact, name.as_bytes().to_vec(), value.map(|value| value.encode()));
+            cx.storage.set_meta(
+                MetaKind::NodeFact,
+                name.as_bytes().to_vec(),
+                value.map(|value| value.encode()),
+            );
         }
         self.0.extend(value.map(|value| (name.into(), value)));
     }
@@ -72,6 +81,12 @@ pub(super) fn is_marked(cx: &Context, prefix: &str, node: BrokerId) -> bool {
 
 /// Returns the other nodes that can take over from a draining one.
 pub(super) fn active_nodes(cx: &Context) -> impl Iterator<Item = BrokerId> {
-    let reachable = cx.members.others.iter().filter(|(_, member)| member.path.is_some() && !member.is_legacy);
-    reachable.map(|(node, _)| *node).filter(|node| !is_marked(cx, DRAINING_NODE, *node))
+    let reachable = cx
+        .members
+        .others
+        .iter()
+        .filter(|(_, member)| member.path.is_some() && !member.is_legacy);
+    reachable
+        .map(|(node, _)| *node)
+        .filter(|node| !is_marked(cx, DRAINING_NODE, *node))
 }

@@ -39,11 +39,16 @@ fn secret_hash(cx: &Context) -> Option<u16> {
 
 impl Peers {
     fn has_node_up(&self) -> bool {
-        self.connections.values().any(|c| c.opened.member.is_some() && c.stage == Stage::Up)
+        self.connections
+            .values()
+            .any(|c| c.opened.member.is_some() && c.stage == Stage::Up)
     }
 
     fn node_dials(&self) -> impl Iterator<Item = &Dial> {
-        self.dials.iter().filter(|(key, _)| matches!(key, DialKey::Node(_))).map(|(_, dial)| dial)
+        self.dials
+            .iter()
+            .filter(|(key, _)| matches!(key, DialKey::Node(_)))
+            .map(|(_, dial)| dial)
     }
 
     pub(super) fn on_accepted_by_node(&mut self, cx: &mut Context) {
@@ -57,12 +62,18 @@ impl Peers {
         let is_verdict = is_member && why.text.starts_with(Stall::BY_PEER);
         match why.code {
             "node-removed" if is_verdict => {
-                [facts::REMOVED, facts::FORGOTTEN].into_iter().for_each(|fact| self.facts.set(cx, fact, Some(1)));
+                [facts::REMOVED, facts::FORGOTTEN]
+                    .into_iter()
+                    .for_each(|fact| self.facts.set(cx, fact, Some(1)));
             }
             // The lease decides which process is a database's node.
             _ if self.has_node_up() || cx.network.shares_database => {}
-            "duplicate-broker" | "forked-or-restored" if is_verdict => self.facts.set(cx, facts::COPY, Some(1)),
-            "duplicate-broker" if !is_member => self.readiness.has_met_original |= !self.readiness.is_verified,
+            "duplicate-broker" | "forked-or-restored" if is_verdict => {
+                self.facts.set(cx, facts::COPY, Some(1))
+            }
+            "duplicate-broker" if !is_member => {
+                self.readiness.has_met_original |= !self.readiness.is_verified
+            }
             _ => {}
         }
     }
@@ -82,19 +93,30 @@ impl Peers {
     pub(super) fn update_readiness(&mut self, cx: &mut Context) -> Option<u64> {
         let closure = self.closure(cx);
         if std::mem::replace(&mut self.readiness.closure, closure) != closure {
-            closure.iter().for_each(|closure| cx.outbox.warn(closure.refusal().detail));
+            closure
+                .iter()
+                .for_each(|closure| cx.outbox.warn(closure.refusal().detail));
             cx.outbox.send_to_all(|| Body::Closure(closure));
         }
-        let deadline_ms = *self.readiness.deadline_ms.get_or_insert(cx.now.mono_ms() + VERIFY_MS);
-        let nodes = || self.connections.values().filter(|connection| connection.opened.member.is_some());
+        let deadline_ms = *self
+            .readiness
+            .deadline_ms
+            .get_or_insert(cx.now.mono_ms() + VERIFY_MS);
+        let nodes = || {
+            self.connections
+                .values()
+                .filter(|connection| connection.opened.member.is_some())
+        };
         let is_alone = nodes().next().is_none() && self.node_dials().all(|dial| dial.failures > 0);
         let is_answered = closure.is_some() || nodes().any(|node| node.heard().is_some());
-        self.readiness.is_verified |=
-            is_alone || is_answered || cx.network.shares_database || deadline_ms <= cx.now.mono_ms();
+        self.readiness.is_verified |= is_alone
+            || is_answered
+            || cx.network.shares_database
+            || deadline_ms <= cx.now.mono_ms();
         let (is_verified, is_new) = (self.readiness.is_verified, self.known.is_empty());
-        for (id, _) in
-            self.readiness.waiters.extract_if(.., |(_, has_messages)| is_verified || is_new && !*has_messages)
-        {
+        for (id, _) in self.readiness.waiters.extract_if(.., |(_, has_messages)| {
+            is_verified || is_new && !*has_messages
+        }) {
             cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
         }
         (!is_verified).then_some(deadline_ms)
@@ -114,18 +136,31 @@ impl Peers {
         self.check_not_apart(cx)?;
         let (code, detail) = match self.closure(cx) {
             Some(closure) => return Err(closure.refusal()),
-            None if self.draining => ("draining", "this node is draining or drained; connect to another node"),
+            None if self.draining => (
+                "draining",
+                "this node is draining or drained; connect to another node",
+            ),
             None if !self.join_conflicts.is_empty() => (
                 admission::CONFLICT,
                 "this broker's definitions keep it out of its cluster; `packhorse status` lists them",
             ),
-            None if self.has_wrong_secret(cx) => ("wrong-secret", "the other nodes refuse this node's cluster.secret"),
+            None if self.has_wrong_secret(cx) => (
+                "wrong-secret",
+                "the other nodes refuse this node's cluster.secret",
+            ),
             None => return self.check_joined(),
         };
-        Err(Refusal { kind: RefusalKind::Unavailable, code, detail: detail.into() })
+        Err(Refusal {
+            kind: RefusalKind::Unavailable,
+            code,
+            detail: detail.into(),
+        })
     }
 
     pub(super) fn closure_alarm(&self) -> Option<Alarm> {
-        self.readiness.closure.map(Closure::refusal).map(|Refusal { code, detail, .. }| Alarm { code, text: detail })
+        self.readiness
+            .closure
+            .map(Closure::refusal)
+            .map(|Refusal { code, detail, .. }| Alarm { code, text: detail })
     }
 }

@@ -35,9 +35,14 @@ impl Peers {
     pub(crate) fn recover(&mut self, cx: &mut Context, kind: MetaKind, meta: &Meta) {
         cx.has_peers |= kind == MetaKind::Peer;
         if cx.shard() == REGISTRY
-            && let Err(malformed) = self.restore(kind, &meta.key, meta.value.as_deref().unwrap_or_default())
+            && let Err(malformed) =
+                self.restore(kind, &meta.key, meta.value.as_deref().unwrap_or_default())
         {
-            cx.outbox.log(Level::Error, None, format!("a stored bridge or peer is ignored: {malformed}"));
+            cx.outbox.log(
+                Level::Error,
+                None,
+                format!("a stored bridge or peer is ignored: {malformed}"),
+            );
         }
     }
 
@@ -45,8 +50,12 @@ impl Peers {
         match kind {
             MetaKind::Lineage => self.lineage = Wire::decode(value)?,
             MetaKind::Peer => drop(self.known.insert(Wire::decode(key)?, Wire::decode(value)?)),
-            MetaKind::Bridge => self.bridges.recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
-            MetaKind::BridgeSwitch => self.bridges.recover_switch(Wire::decode(key)?, Wire::decode(value)?),
+            MetaKind::Bridge => self
+                .bridges
+                .recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
+            MetaKind::BridgeSwitch => self
+                .bridges
+                .recover_switch(Wire::decode(key)?, Wire::decode(value)?),
             MetaKind::UsersFile => self.users.file = Wire::decode(value)?,
             MetaKind::NodeFact => self.facts.recover(key, Wire::decode(value)?),
             MetaKind::JoinedCluster => self.join.stored = Some(Wire::decode(value)?),
@@ -59,14 +68,22 @@ impl Peers {
 
 pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
     let mut out = (bridge.peer.host.as_str(), bridge.peer.port).encode();
-    bridge.tls.clone().map(|tls| (tls.ca_file, (tls.cert_file, tls.key_file))).put(&mut out);
+    bridge
+        .tls
+        .clone()
+        .map(|tls| (tls.ca_file, (tls.cert_file, tls.key_file)))
+        .put(&mut out);
     bridge.user.put(&mut out);
     bridge.password.as_ref().map(Secret::expose).put(&mut out);
     bridge.include.put(&mut out);
     bridge.exclude.put(&mut out);
-    [bridge.mode.as_str(), bridge.direction.as_str(), bridge.protocol.as_str()]
-        .iter()
-        .for_each(|word| word.put(&mut out));
+    [
+        bridge.mode.as_str(),
+        bridge.direction.as_str(),
+        bridge.protocol.as_str(),
+    ]
+    .iter()
+    .for_each(|word| word.put(&mut out));
     bridge.max_hops.put(&mut out);
     bridge.window.put(&mut out);
     bridge.prefer_local.put(&mut out);
@@ -80,7 +97,11 @@ pub(super) fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, M
     Ok(Bridge {
         name,
         peer: host_port(&Wire::get(input)?),
-        tls: Option::get(input)?.map(|(ca_file, (cert_file, key_file))| DialTls { ca_file, cert_file, key_file }),
+        tls: Option::get(input)?.map(|(ca_file, (cert_file, key_file))| DialTls {
+            ca_file,
+            cert_file,
+            key_file,
+        }),
         user: Wire::get(input)?,
         password: Option::<&str>::get(input)?.map(Secret::new),
         include: Wire::get(input)?,
@@ -108,7 +129,10 @@ mod tests {
             b"\0\0\0\x01h\x16\x28\x01\x01\0\0\0\x02ca\0\0\x01\0\0\0\x01u\x01\0\0\0\x01p\0\0\0\x01\0\0\0\x01#\0\0\0\0\
                        \0\0\0\x06static\0\0\0\x04push\0\0\0\x04auto\x08\0\0\x40\0\x01\0\x01\0\0\0\x01v\x01";
         let bridge = Bridge {
-            tls: Some(DialTls { ca_file: Some("ca".into()), ..DialTls::default() }),
+            tls: Some(DialTls {
+                ca_file: Some("ca".into()),
+                ..DialTls::default()
+            }),
             user: Some("u".into()),
             password: Some(Secret::new("p")),
             include: vec!["#".into()],

@@ -23,7 +23,13 @@ wire_struct! {
     }
 }
 
-fn counters(BridgeReport { connects_total, traffic, .. }: &mut BridgeReport) -> [&mut u64; 10] {
+fn counters(
+    BridgeReport {
+        connects_total,
+        traffic,
+        ..
+    }: &mut BridgeReport,
+) -> [&mut u64; 10] {
     [
         connects_total,
         &mut traffic.lanes,
@@ -52,15 +58,33 @@ impl Status {
     }
 
     fn fill(self, report: &mut BridgeReport) {
-        let states = [LinkState::Handshaking, LinkState::Up, LinkState::Refused, LinkState::Disabled];
-        report.state = states.into_iter().find(|state| state.as_str() == self.state).unwrap_or_default();
+        let states = [
+            LinkState::Handshaking,
+            LinkState::Up,
+            LinkState::Refused,
+            LinkState::Disabled,
+        ];
+        report.state = states
+            .into_iter()
+            .find(|state| state.as_str() == self.state)
+            .unwrap_or_default();
         report.stall = self.stall.map(|(code, text)| {
-            let mut codes = Stall::REFUSALS.into_iter().chain(["unreachable", "connection-lost", "closing"]);
-            Stall::new(codes.find(|known| *known == code).unwrap_or("stalled"), text)
+            let mut codes =
+                Stall::REFUSALS
+                    .into_iter()
+                    .chain(["unreachable", "connection-lost", "closing"]);
+            Stall::new(
+                codes.find(|known| *known == code).unwrap_or("stalled"),
+                text,
+            )
         });
         report.protocol = self.protocol.as_deref().and_then(BridgeProtocol::parse);
-        (report.peer_name, report.traffic.last_progress_ms) = (self.peer_name, self.last_progress_ms);
-        counters(report).into_iter().zip(self.counters).for_each(|(counter, value)| *counter = value);
+        (report.peer_name, report.traffic.last_progress_ms) =
+            (self.peer_name, self.last_progress_ms);
+        counters(report)
+            .into_iter()
+            .zip(self.counters)
+            .for_each(|(counter, value)| *counter = value);
     }
 }
 
@@ -79,29 +103,88 @@ struct Listing {
 
 pub(super) fn respond(cx: &mut Context, caller: Caller, reports: Vec<BridgeReport>) {
     let payload = Vec::from_iter(reports.into_iter().map(Status::of)).encode();
-    cx.respond(caller, if payload.len() <= MAX_CALL_BYTES { payload } else { Vec::new() });
+    cx.respond(
+        caller,
+        if payload.len() <= MAX_CALL_BYTES {
+            payload
+        } else {
+            Vec::new()
+        },
+    );
 }
 
 impl RemoteBridges {
-    pub(super) fn reply(&mut self, cx: &mut Context, id: u64, only: Option<(String, bool)>, local: Vec<BridgeReport>) {
-        let mut reports = SortedMap::from_iter(local.into_iter().map(|it| (it.definition.name.clone(), (None, it))));
-        for Placement { node, bridge, .. } in placement::list(cx, only.as_ref().map(|(name, _)| name.as_str())) {
-            let name = node.map(|node| cx.members.others.get(&node).map_or_else(|| hex(node), |it| it.name.clone()));
-            let stall = Some(Stall::new("node-unreachable", "the node that runs the bridge has not reported on it"));
-            let definition = Bridge { password: None, ..bridge };
-            let unknown = BridgeReport { definition, stall, node: name, ..BridgeReport::default() };
-            reports.entry(unknown.definition.name.clone()).or_insert((node, unknown));
+    pub(super) fn reply(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        only: Option<(String, bool)>,
+        local: Vec<BridgeReport>,
+    ) {
+        let mut reports = SortedMap::from_iter(
+            local
+                .into_iter()
+                .map(|it| (it.definition.name.clone(), (None, it))),
+        );
+        for Placement { node, bridge, .. } in
+            placement::list(cx, only.as_ref().map(|(name, _)| name.as_str()))
+        {
+            let name = node.map(|node| {
+                cx.members
+                    .others
+                    .get(&node)
+                    .map_or_else(|| hex(node), |it| it.name.clone())
+            });
+            let stall = Some(Stall::new(
+                "node-unreachable",
+                "the node that runs the bridge has not reported on it",
+            ));
+            let definition = Bridge {
+                password: None,
+                ..bridge
+            };
+            let unknown = BridgeReport {
+                definition,
+                stall,
+                node: name,
+                ..BridgeReport::default()
+            };
+            reports
+                .entry(unknown.definition.name.clone())
+                .or_insert((node, unknown));
         }
         let awaited = SortedSet::from_iter(reports.values().filter_map(|(node, _)| *node));
-        awaited.iter().for_each(|node| call(cx, *node, id, &Request::Bridges));
-        self.advance(cx, id, Listing { only, reports, awaited });
+        awaited
+            .iter()
+            .for_each(|node| call(cx, *node, id, &Request::Bridges));
+        self.advance(
+            cx,
+            id,
+            Listing {
+                only,
+                reports,
+                awaited,
+            },
+        );
     }
 
-    pub(super) fn on_response(&mut self, cx: &mut Context, id: u64, from: BrokerId, payload: &[u8]) {
-        let Some(mut listing) = self.0.remove(&id) else { return };
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        from: BrokerId,
+        payload: &[u8],
+    ) {
+        let Some(mut listing) = self.0.remove(&id) else {
+            return;
+        };
         listing.awaited.remove(&from);
         for status in Vec::<Status>::decode(payload).unwrap_or_default() {
-            if let Some((_, report)) = listing.reports.get_mut(&status.name).filter(|(node, _)| *node == Some(from)) {
+            if let Some((_, report)) = listing
+                .reports
+                .get_mut(&status.name)
+                .filter(|(node, _)| *node == Some(from))
+            {
                 status.fill(report);
             }
         }
@@ -114,9 +197,18 @@ impl RemoteBridges {
             return;
         }
         let reply = match listing.only {
-            None => NetworkReply::Bridges(listing.reports.into_values().map(|(_, report)| report).collect()),
+            None => NetworkReply::Bridges(
+                listing
+                    .reports
+                    .into_values()
+                    .map(|(_, report)| report)
+                    .collect(),
+            ),
             Some((name, new)) => match listing.reports.remove(&name) {
-                Some((_, report)) => NetworkReply::Bridge { bridge: report.into(), new },
+                Some((_, report)) => NetworkReply::Bridge {
+                    bridge: report.into(),
+                    new,
+                },
                 None => return cx.outbox.reply(id, Reply::Refused(no_bridge(&name))),
             },
         };

@@ -8,7 +8,9 @@ use super::{Peers, host_port};
 use crate::catalog::Change;
 use crate::command::{LinkState, NetworkReply, Refusal, Reply, conflict, missing};
 use crate::context::Context;
-use crate::mail::{AbandonCause, Body, Caller, Kind, PeersMail, REGISTRY, Service, Survey, hex, parse_hex};
+use crate::mail::{
+    AbandonCause, Body, Caller, Kind, PeersMail, REGISTRY, Service, Survey, hex, parse_hex,
+};
 use crate::options::HostPort;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
@@ -46,40 +48,76 @@ pub(super) struct Departure {
 }
 
 fn removed_nodes(cx: &Context) -> impl Iterator<Item = (BrokerId, RemovedNode)> {
-    cx.catalog.list(Kind::Node, REMOVED_NODE).filter_map(|record| {
-        Some((parse_hex(&record.name[REMOVED_NODE.len()..])?, Wire::decode(cx.catalog.value_of(record)?).ok()?))
-    })
+    cx.catalog
+        .list(Kind::Node, REMOVED_NODE)
+        .filter_map(|record| {
+            Some((
+                parse_hex(&record.name[REMOVED_NODE.len()..])?,
+                Wire::decode(cx.catalog.value_of(record)?).ok()?,
+            ))
+        })
 }
 
 /// Returns whether a seed is only what is left of a removed node.
 pub(super) fn is_removed_seed(cx: &Context, seed: &HostPort, broker: Option<BrokerId>) -> bool {
-    removed_nodes(cx).any(|(id, node)| Some(id) == broker || node.address.is_some_and(|at| host_port(&at) == *seed))
+    removed_nodes(cx).any(|(id, node)| {
+        Some(id) == broker || node.address.is_some_and(|at| host_port(&at) == *seed)
+    })
 }
 
 impl Removal {
     /// `is_forgotten` says that another node has stored the removal of this one.
-    pub(super) fn request(&mut self, cx: &mut Context, id: u64, name: &str, is_forgotten: bool) -> Result<(), Refusal> {
+    pub(super) fn request(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        name: &str,
+        is_forgotten: bool,
+    ) -> Result<(), Refusal> {
         if cx.network.cluster.is_none() {
-            return Err(conflict("not-clustered", "this broker is in no cluster, so it has no node to remove".into()));
+            return Err(conflict(
+                "not-clustered",
+                "this broker is in no cluster, so it has no node to remove".into(),
+            ));
         }
-        let (own, is_named) = (cx.storage.broker_id(), |id, node: &str| node == name || parse_hex(name) == Some(id));
-        let others = cx.members.others.iter().map(|(id, member)| (*id, &member.name));
+        let (own, is_named) = (cx.storage.broker_id(), |id, node: &str| {
+            node == name || parse_hex(name) == Some(id)
+        });
+        let others = cx
+            .members
+            .others
+            .iter()
+            .map(|(id, member)| (*id, &member.name));
         let mut nodes = SortedMap::from_iter(others.chain([(own, &cx.config.broker_name)]));
         nodes.retain(|id, node| is_named(*id, node) && !is_marked(cx, REMOVED_NODE, *id));
         let nodes = Vec::from_iter(nodes.keys().copied());
-        let is_unheard = is_marked(cx, REMOVED_NODE, own) && !is_forgotten && !cx.network.shares_database;
+        let is_unheard =
+            is_marked(cx, REMOVED_NODE, own) && !is_forgotten && !cx.network.shares_database;
         match nodes[..] {
             [] if is_unheard && is_named(own, &cx.config.broker_name) => {
-                cx.outbox.reply(id, Reply::Network(NetworkReply::Removal { obstacle: Some(UNHEARD.into()) }));
+                cx.outbox.reply(
+                    id,
+                    Reply::Network(NetworkReply::Removal {
+                        obstacle: Some(UNHEARD.into()),
+                    }),
+                );
             }
             [] if removed_nodes(cx).any(|(id, node)| is_named(id, &node.name)) => {
                 reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
             }
             [] => {
-                let detail = format!("the cluster has no node {name:?}; `packhorse cluster status` lists the nodes");
+                let detail = format!(
+                    "the cluster has no node {name:?}; `packhorse cluster status` lists the nodes"
+                );
                 return Err(missing("node-not-found", detail));
             }
-            [node] if cx.members.others.get(&node).is_some_and(|member| member.path.is_none()) => {
+            [node]
+                if cx
+                    .members
+                    .others
+                    .get(&node)
+                    .is_some_and(|member| member.path.is_none()) =>
+            {
                 let detail = format!(
                     "node {name:?} is unreachable and may hold messages; start it, or give up its messages with \
                      `packhorse cluster abandon-peer` on each remaining node"
@@ -102,11 +140,21 @@ impl Removal {
         Ok(())
     }
 
-    pub(super) fn on_response(&mut self, cx: &mut Context, id: u64, node: BrokerId, payload: &[u8]) {
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        node: BrokerId,
+        payload: &[u8],
+    ) {
         if !self.asked.remove(&id) {
             return;
         }
-        let waiting = |obstacle| Reply::Network(NetworkReply::Removal { obstacle: Some(obstacle) });
+        let waiting = |obstacle| {
+            Reply::Network(NetworkReply::Removal {
+                obstacle: Some(obstacle),
+            })
+        };
         let reply = match Response::decode(payload) {
             _ if is_marked(cx, REMOVED_NODE, node) && node != cx.storage.broker_id() => {
                 return reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
@@ -120,7 +168,9 @@ impl Removal {
 }
 
 fn check_versions(cx: &Context) -> Result<(), Refusal> {
-    let Some(old) = cx.members.others.values().find(|member| member.is_legacy) else { return Ok(()) };
+    let Some(old) = cx.members.others.values().find(|member| member.is_legacy) else {
+        return Ok(());
+    };
     let detail = format!(
         "node {:?} has a version without this command; upgrade it, or use `packhorse cluster drain` and `abandon-peer`",
         old.name
@@ -128,7 +178,8 @@ fn check_versions(cx: &Context) -> Result<(), Refusal> {
     Err(conflict("node-outdated", detail))
 }
 
-const UNHEARD: &str = "the node is empty, and must keep running until it has told another node of its removal";
+const UNHEARD: &str =
+    "the node is empty, and must keep running until it has told another node of its removal";
 const NO_SUCCESSOR: &str =
     "no other node is reachable and active, so none can take over; start one or cancel its drain";
 
@@ -142,23 +193,55 @@ impl Peers {
             self.update(cx);
             cx.set_timer(Service::Lifecycle, 0, Some(cx.now.mono_ms()));
         }
-        let obstacle = self.removal.departure.as_ref().and_then(|departure| departure.obstacle.clone());
-        cx.respond(caller, Response::Leaving(obstacle.unwrap_or_else(|| "the node is draining".into())).encode());
+        let obstacle = self
+            .removal
+            .departure
+            .as_ref()
+            .and_then(|departure| departure.obstacle.clone());
+        cx.respond(
+            caller,
+            Response::Leaving(obstacle.unwrap_or_else(|| "the node is draining".into())).encode(),
+        );
     }
 
     pub(super) fn on_departure_surveyed(&mut self, cx: &mut Context, survey: &Survey) {
         let obstacle = self.removal_obstacle(cx, survey);
-        let Some(departure) = &mut self.removal.departure else { return };
+        let Some(departure) = &mut self.removal.departure else {
+            return;
+        };
         if obstacle.is_some() || !departure.was_empty {
-            *departure = Departure { was_empty: obstacle.is_none(), obstacle };
-            return cx.set_timer(Service::Lifecycle, 0, Some(cx.now.mono_ms() + SURVEY_INTERVAL_MS));
+            *departure = Departure {
+                was_empty: obstacle.is_none(),
+                obstacle,
+            };
+            return cx.set_timer(
+                Service::Lifecycle,
+                0,
+                Some(cx.now.mono_ms() + SURVEY_INTERVAL_MS),
+            );
         }
         self.removal.departure = None;
         self.facts.set(cx, facts::REMOVED, Some(1));
-        let address = cx.network.cluster.as_ref().and_then(|it| it.advertise.clone()).map(|at| (at.host, at.port));
-        let (own, node) = (cx.storage.broker_id(), RemovedNode { name: cx.config.broker_name.clone(), address });
+        let address = cx
+            .network
+            .cluster
+            .as_ref()
+            .and_then(|it| it.advertise.clone())
+            .map(|at| (at.host, at.port));
+        let (own, node) = (
+            cx.storage.broker_id(),
+            RemovedNode {
+                name: cx.config.broker_name.clone(),
+                address,
+            },
+        );
         cx.define(Kind::Node, &hex(own), None, Change::Explicit);
-        cx.define(Kind::Node, &mark(REMOVED_NODE, own), Some(node.encode()), Change::Explicit);
+        cx.define(
+            Kind::Node,
+            &mark(REMOVED_NODE, own),
+            Some(node.encode()),
+            Change::Explicit,
+        );
         self.update_readiness(cx);
     }
 
@@ -169,20 +252,34 @@ impl Peers {
         } else if report.drained {
             return None;
         }
-        let mut involved = report.peers.iter().filter(|peer| peer.state == LinkState::Up || peer.traffic.lanes > 0);
+        let mut involved = report
+            .peers
+            .iter()
+            .filter(|peer| peer.state == LinkState::Up || peer.traffic.lanes > 0);
         let stall = involved.find_map(|peer| {
-            let stall = peer.stall.as_ref().filter(|stall| stall.code != super::reports::RELAYED)?;
+            let stall = peer
+                .stall
+                .as_ref()
+                .filter(|stall| stall.code != super::reports::RELAYED)?;
             Some(format!("node {:?}: {}", peer.node.as_ref()?, stall.text))
         });
         let otherwise = "they are moving, or wait for a prepared transaction, a paused queue or a lost peer; see \
                          `packhorse tx list` and `packhorse lane list`";
-        let cause = report.drain_obstacle.or(stall).unwrap_or_else(|| otherwise.into());
-        Some(format!("{} messages and {} open lanes are left; {cause}", survey.messages, survey.open_lanes))
+        let cause = report
+            .drain_obstacle
+            .or(stall)
+            .unwrap_or_else(|| otherwise.into());
+        Some(format!(
+            "{} messages and {} open lanes are left; {cause}",
+            survey.messages, survey.open_lanes
+        ))
     }
 
     pub(super) fn on_node_defined(&mut self, cx: &mut Context, name: &str) {
         match name.strip_prefix(REMOVED_NODE).and_then(parse_hex) {
-            Some(node) if node == cx.storage.broker_id() => self.facts.set(cx, facts::REMOVED, Some(1)),
+            Some(node) if node == cx.storage.broker_id() => {
+                self.facts.set(cx, facts::REMOVED, Some(1))
+            }
             Some(node) if self.known.contains_key(&node) => {
                 // The node stops telling others of its removal once it is refused, so the record must be durable.
                 cx.catalog.hold();
@@ -212,7 +309,12 @@ impl Peers {
         }
         let own = cx.storage.broker_id();
         if is_marked(cx, DRAINING_NODE, own) != self.draining {
-            cx.define(Kind::Node, &mark(DRAINING_NODE, own), self.draining.then(Vec::new), Change::Explicit);
+            cx.define(
+                Kind::Node,
+                &mark(DRAINING_NODE, own),
+                self.draining.then(Vec::new),
+                Change::Explicit,
+            );
         }
     }
 }

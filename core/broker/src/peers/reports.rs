@@ -3,7 +3,9 @@
 use super::connection::{Connection, Stage};
 use super::dials::Dial;
 use super::{DialKey, Peers, bridges, facts, host_port, placement, remote_bridges, removal};
-use crate::command::{Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply, PeerReport, Reply, Stall, Traffic};
+use crate::command::{
+    Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply, PeerReport, Reply, Stall, Traffic,
+};
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
 use crate::options::{Bridge, BridgeProtocol};
@@ -19,14 +21,29 @@ impl Peers {
     pub(super) fn survey(&self, cx: &Context, id: u64, subject: Subject) -> Survey {
         let labels = self.known.iter().map(|(&peer, known)| {
             let (bridge, is_local) = known.bridge.clone().unzip();
-            (peer, Arc::new(Label { peer, node: known.node.clone(), bridge, is_local: is_local == Some(true) }))
+            (
+                peer,
+                Arc::new(Label {
+                    peer,
+                    node: known.node.clone(),
+                    bridge,
+                    is_local: is_local == Some(true),
+                }),
+            )
         });
-        let down = self.bridges.all(cx).into_values().filter(|bridge| self.bridge_state(bridge).0 != LinkState::Up);
+        let down = self
+            .bridges
+            .all(cx)
+            .into_values()
+            .filter(|bridge| self.bridge_state(bridge).0 != LinkState::Up);
         Survey {
             id,
             subject,
             labels: labels.collect(),
-            backlogs: down.map(|bridge| (bridges::terms(&bridge), 0)).filter(|(terms, _)| terms.sends).collect(),
+            backlogs: down
+                .map(|bridge| (bridges::terms(&bridge), 0))
+                .filter(|(terms, _)| terms.sends)
+                .collect(),
             sums: SortedMap::default(),
             lanes: Vec::new(),
             messages: 0,
@@ -38,11 +55,25 @@ impl Peers {
         let reply = match &survey.subject {
             Subject::LocalBridges => NetworkReply::Bridges(self.bridge_reports(cx, &survey)),
             Subject::Bridges => {
-                return self.remote_bridges.reply(cx, survey.id, None, self.bridge_reports(cx, &survey));
+                return self.remote_bridges.reply(
+                    cx,
+                    survey.id,
+                    None,
+                    self.bridge_reports(cx, &survey),
+                );
             }
             Subject::Bridge { name, new } => {
-                let local = self.bridges.all(cx).remove(name).map(|bridge| self.bridge_report(cx, bridge, &survey));
-                return self.remote_bridges.reply(cx, survey.id, Some((name.clone(), *new)), Vec::from_iter(local));
+                let local = self
+                    .bridges
+                    .all(cx)
+                    .remove(name)
+                    .map(|bridge| self.bridge_report(cx, bridge, &survey));
+                return self.remote_bridges.reply(
+                    cx,
+                    survey.id,
+                    Some((name.clone(), *new)),
+                    Vec::from_iter(local),
+                );
             }
             Subject::BridgesFor(caller) => {
                 return remote_bridges::respond(cx, *caller, self.bridge_reports(cx, &survey));
@@ -52,7 +83,10 @@ impl Peers {
                 let limit = filter.limit.unwrap_or(usize::MAX);
                 let more = survey.lanes.len() > limit;
                 survey.lanes.truncate(limit);
-                NetworkReply::Lanes { lanes: survey.lanes, more }
+                NetworkReply::Lanes {
+                    lanes: survey.lanes,
+                    more,
+                }
             }
             Subject::Cluster => NetworkReply::Cluster(Box::new(self.cluster_report(cx, &survey))),
         };
@@ -60,8 +94,17 @@ impl Peers {
     }
 
     /// Returns the best state among some connections, or else that of the attempts to connect.
-    fn state(&self, dial: Option<&Dial>, is_wanted: &dyn Fn(&Connection) -> bool) -> (LinkState, Option<Stall>) {
-        let is_up = self.connections.values().filter(|c| is_wanted(c)).map(|c| c.stage == Stage::Up).max();
+    fn state(
+        &self,
+        dial: Option<&Dial>,
+        is_wanted: &dyn Fn(&Connection) -> bool,
+    ) -> (LinkState, Option<Stall>) {
+        let is_up = self
+            .connections
+            .values()
+            .filter(|c| is_wanted(c))
+            .map(|c| c.stage == Stage::Up)
+            .max();
         match (is_up, dial.and_then(|dial| dial.stall.clone())) {
             (Some(true), _) => (LinkState::Up, None),
             (_, Some(stall)) if stall.is_refusal() => (LinkState::Refused, Some(stall)),
@@ -78,32 +121,62 @@ impl Peers {
             return (LinkState::Disabled, Some(Peers::held_stall(bridge)));
         }
         let key = DialKey::Bridge(bridge.name.clone());
-        self.state(self.dials.get(&key), &|connection| connection.dial.as_ref() == Some(&key))
+        self.state(self.dials.get(&key), &|connection| {
+            connection.dial.as_ref() == Some(&key)
+        })
     }
 
     fn bridge_reports(&self, cx: &Context, survey: &Survey) -> Vec<BridgeReport> {
-        self.bridges.all(cx).into_values().map(|bridge| self.bridge_report(cx, bridge, survey)).collect()
+        self.bridges
+            .all(cx)
+            .into_values()
+            .map(|bridge| self.bridge_report(cx, bridge, survey))
+            .collect()
     }
 
     fn bridge_report(&self, cx: &Context, bridge: Bridge, survey: &Survey) -> BridgeReport {
-        let (terms, dial) = (bridges::terms(&bridge), self.dials.get(&DialKey::Bridge(bridge.name.clone())));
+        let (terms, dial) = (
+            bridges::terms(&bridge),
+            self.dials.get(&DialKey::Bridge(bridge.name.clone())),
+        );
         let (state, stall) = self.bridge_state(&bridge);
-        let (mut traffic, lane_stall) = sum(survey, &|label| label.is_local && label.bridge == terms.bridge);
-        if let Some((_, backlog)) = survey.backlogs.iter().find(|(down, _)| down.bridge == terms.bridge) {
+        let (mut traffic, lane_stall) = sum(survey, &|label| {
+            label.is_local && label.bridge == terms.bridge
+        });
+        if let Some((_, backlog)) = survey
+            .backlogs
+            .iter()
+            .find(|(down, _)| down.bridge == terms.bridge)
+        {
             traffic.backlog = *backlog;
         }
         let (peer_name, protocol) = dial.and_then(|dial| dial.peer.clone()).unzip();
-        let names_no_queue = bridge.include.iter().all(|pattern| pattern.contains(['*', '#']));
-        let pulls_nothing =
-            names_no_queue && protocol == Some(BridgeProtocol::Amqp) && terms.receives && traffic.lanes == 0;
-        let hint = "a plain AMQP peer cannot list its queues; include them by name, or create them here";
-        let is_everywhere = placement::list(cx, Some(&bridge.name)).iter().any(|it| it.node.is_none());
+        let names_no_queue = bridge
+            .include
+            .iter()
+            .all(|pattern| pattern.contains(['*', '#']));
+        let pulls_nothing = names_no_queue
+            && protocol == Some(BridgeProtocol::Amqp)
+            && terms.receives
+            && traffic.lanes == 0;
+        let hint =
+            "a plain AMQP peer cannot list its queues; include them by name, or create them here";
+        let is_everywhere = placement::list(cx, Some(&bridge.name))
+            .iter()
+            .any(|it| it.node.is_none());
         BridgeReport {
-            node: (cx.network.cluster.is_some() && !is_everywhere).then(|| cx.config.broker_name.clone()),
+            node: (cx.network.cluster.is_some() && !is_everywhere)
+                .then(|| cx.config.broker_name.clone()),
             from_config: bridges::configured(cx, &bridge.name).is_some(),
-            definition: Bridge { password: None, enabled: bridge.enabled && !self.is_held(&bridge), ..bridge },
+            definition: Bridge {
+                password: None,
+                enabled: bridge.enabled && !self.is_held(&bridge),
+                ..bridge
+            },
             state,
-            stall: stall.or(lane_stall).or_else(|| pulls_nothing.then(|| Stall::new("not-found", hint))),
+            stall: stall
+                .or(lane_stall)
+                .or_else(|| pulls_nothing.then(|| Stall::new("not-found", hint))),
             protocol,
             peer_name,
             connects_total: dial.map_or(0, |dial| dial.connects),
@@ -134,16 +207,25 @@ impl Peers {
 
     /// Returns the other nodes by name, and then the addresses that no node has answered at.
     fn nodes(&self, cx: &Context) -> Vec<PeerReport> {
-        let Some(cluster) = cx.network.cluster.as_ref().filter(|_| !self.facts.has(facts::FORGOTTEN)) else {
+        let Some(cluster) = cx
+            .network
+            .cluster
+            .as_ref()
+            .filter(|_| !self.facts.has(facts::FORGOTTEN))
+        else {
             return Vec::new();
         };
         let mut nodes = Vec::new();
         for id in self.known_members(cluster) {
             let (known, broker) = (&self.known[&id], Some(id));
             let address = known.address.as_ref().map(host_port);
-            let dial = address.clone().and_then(|address| self.dials.get(&DialKey::Node(address)));
+            let dial = address
+                .clone()
+                .and_then(|address| self.dials.get(&DialKey::Node(address)));
             let (state, stall) = self.state(dial, &|connection| connection.opened.member == broker);
-            let stall = stall.or((state != LinkState::Up).then(|| Stall::new("disconnected", "it is not connected")));
+            let stall = stall
+                .or((state != LinkState::Up)
+                    .then(|| Stall::new("disconnected", "it is not connected")));
             let stall = stall.or_else(|| self.detour(id, dial));
             nodes.push(PeerReport {
                 node: Some(known.node.clone()),
@@ -160,8 +242,15 @@ impl Peers {
                 && !removal::is_removed_seed(cx, address, dial.broker)
                 && (dial.broker.is_none() || nodes.iter().all(|node| node.broker != dial.broker))
             {
-                let (state, stall) = self.state(Some(dial), &|connection| connection.dial.as_ref() == Some(key));
-                nodes.push(PeerReport { address: Some(address.clone()), state, stall, ..PeerReport::default() });
+                let (state, stall) = self.state(Some(dial), &|connection| {
+                    connection.dial.as_ref() == Some(key)
+                });
+                nodes.push(PeerReport {
+                    address: Some(address.clone()),
+                    state,
+                    stall,
+                    ..PeerReport::default()
+                });
             }
         }
         nodes
@@ -169,22 +258,53 @@ impl Peers {
 
     /// Explains why a node is connected through a third one, if it is.
     fn detour(&self, node: BrokerId, dial: Option<&Dial>) -> Option<Stall> {
-        let up = self.connections.values().find(|c| c.stage == Stage::Up && c.opened.member == Some(node))?;
-        let why = dial.and_then(|dial| dial.stall.as_ref()).map_or("it is not connected", |stall| &stall.text);
-        let text = || format!("messages go {}, because the direct link is down: {why}", up.opened.address);
-        up.opened.session.is_circuit().then(|| Stall::new(RELAYED, text()))
+        let up = self
+            .connections
+            .values()
+            .find(|c| c.stage == Stage::Up && c.opened.member == Some(node))?;
+        let why = dial
+            .and_then(|dial| dial.stall.as_ref())
+            .map_or("it is not connected", |stall| &stall.text);
+        let text = || {
+            format!(
+                "messages go {}, because the direct link is down: {why}",
+                up.opened.address
+            )
+        };
+        up.opened
+            .session
+            .is_circuit()
+            .then(|| Stall::new(RELAYED, text()))
     }
 
     pub(crate) fn alarms(&self, cx: &Context) -> Vec<Alarm> {
-        let bridges = self.dials.iter().filter(|(key, _)| matches!(key, DialKey::Bridge(_))).filter_map(|(_, dial)| {
-            Some(Alarm { code: "bridge-down", text: format!("{dial}: {}", dial.stall.as_ref()?.text) })
-        });
+        let bridges = self
+            .dials
+            .iter()
+            .filter(|(key, _)| matches!(key, DialKey::Bridge(_)))
+            .filter_map(|(_, dial)| {
+                Some(Alarm {
+                    code: "bridge-down",
+                    text: format!("{dial}: {}", dial.stall.as_ref()?.text),
+                })
+            });
         let nodes = self.nodes(cx).into_iter().filter_map(|peer| {
-            let name = peer.node.or(peer.address.map(|address| address.to_string()))?;
-            Some(Alarm { code: "peer-down", text: format!("cluster node \"{name}\": {}", peer.stall?.text) })
+            let name = peer
+                .node
+                .or(peer.address.map(|address| address.to_string()))?;
+            Some(Alarm {
+                code: "peer-down",
+                text: format!("cluster node \"{name}\": {}", peer.stall?.text),
+            })
         });
-        let refusal = self.refusal.clone().filter(|(_, at_ms)| cx.now.mono_ms() < at_ms + REFUSAL_ALARM_MS);
-        let refusal = refusal.map(|(text, _)| Alarm { code: "peer-refused", text });
+        let refusal = self
+            .refusal
+            .clone()
+            .filter(|(_, at_ms)| cx.now.mono_ms() < at_ms + REFUSAL_ALARM_MS);
+        let refusal = refusal.map(|(text, _)| Alarm {
+            code: "peer-refused",
+            text,
+        });
         self.closure_alarm()
             .or_else(|| self.conflict_alarm())
             .or_else(|| self.join_alarm(cx))

@@ -45,7 +45,8 @@ impl Peers {
             if self.facts.value_of(DATABASE).is_some() {
                 source = source.or(options.database.as_ref());
             }
-            self.facts.replace(cx, DATABASE, options.database.as_deref());
+            self.facts
+                .replace(cx, DATABASE, options.database.as_deref());
         }
         if let Some(source) = source {
             self.facts.replace(cx, RESTORED, Some(&short_hash(source)));
@@ -80,12 +81,16 @@ impl Peers {
     /// Notes that an operator has started, added or removed a bridge.
     pub(super) fn set_started(&mut self, cx: &mut Context, name: &str, is_started: bool) {
         if self.facts.value_of(RESTORED).is_some() {
-            self.facts.set(cx, &format!("{STARTED}{name}"), is_started.then_some(1));
+            self.facts
+                .set(cx, &format!("{STARTED}{name}"), is_started.then_some(1));
         }
     }
 
     pub(super) fn held_stall(bridge: &Bridge) -> Stall {
-        let start = format!("packhorse bridge start {}", packhorse_access::shell_word(&bridge.name));
+        let start = format!(
+            "packhorse bridge start {}",
+            packhorse_access::shell_word(&bridge.name)
+        );
         Stall::new(
             CODE,
             format!(
@@ -96,7 +101,10 @@ impl Peers {
 
     /// Returns why this node neither dials nor accepts other nodes, if it does not.
     pub(super) fn apart_stall(&self, cx: &Context) -> Option<Stall> {
-        let id = self.facts.value_of(RESTORED).filter(|_| self.facts.has(APART))?;
+        let id = self
+            .facts
+            .value_of(RESTORED)
+            .filter(|_| self.facts.has(APART))?;
         let cluster = cx.network.cluster.as_ref()?;
         let has_others = !cluster.seeds.is_empty()
             || !cluster.discovered.is_empty()
@@ -115,14 +123,30 @@ impl Peers {
             return Ok(());
         }
         let detail = "this node was restored from a backup and stays out of its cluster; see `packhorse status`";
-        Err(Refusal { kind: RefusalKind::Unavailable, code: CODE, detail: detail.into() })
+        Err(Refusal {
+            kind: RefusalKind::Unavailable,
+            code: CODE,
+            detail: detail.into(),
+        })
     }
 
     pub(super) fn restore_alarms(&self, cx: &Context) -> Vec<Alarm> {
         let mut texts = Vec::from_iter(self.apart_stall(cx).map(|stall| stall.text));
-        for bridge in self.bridges.all(cx).values().filter(|bridge| self.is_held(bridge)) {
-            texts.push(format!("bridge \"{}\": {}", bridge.name, Peers::held_stall(bridge).text));
+        for bridge in self
+            .bridges
+            .all(cx)
+            .values()
+            .filter(|bridge| self.is_held(bridge))
+        {
+            texts.push(format!(
+                "bridge \"{}\": {}",
+                bridge.name,
+                Peers::held_stall(bridge).text
+            ));
         }
-        texts.into_iter().map(|text| Alarm { code: CODE, text }).collect()
+        texts
+            .into_iter()
+            .map(|text| Alarm { code: CODE, text })
+            .collect()
     }
 }

@@ -42,9 +42,21 @@ wire_struct! {
 
 impl Summary {
     fn of(users: &Users, revision: Option<u64>) -> Summary {
-        let hashes = |user| fields::split(user).into_iter().map(|(name, value)| (name, stable_hash(&value))).collect();
+        let hashes = |user| {
+            fields::split(user)
+                .into_iter()
+                .map(|(name, value)| (name, stable_hash(&value)))
+                .collect()
+        };
         let secret = stable_hash(users.secret());
-        Summary { revision, secret, users: users.iter().map(|(name, user)| (name.into(), hashes(user))).collect() }
+        Summary {
+            revision,
+            secret,
+            users: users
+                .iter()
+                .map(|(name, user)| (name.into(), hashes(user)))
+                .collect(),
+        }
     }
 }
 
@@ -90,7 +102,8 @@ impl SharedUsers {
 
     pub(super) fn execute(&mut self, cx: &mut Context, id: u64, command: UserCommand) {
         let is_shared = cx.network.shares_users && cx.network.cluster.is_some();
-        self.is_stale &= is_shared && !matches!(command, UserCommand::Exchange(_) | UserCommand::Read);
+        self.is_stale &=
+            is_shared && !matches!(command, UserCommand::Exchange(_) | UserCommand::Read);
         let result = match command {
             UserCommand::Watch => {
                 self.notify(cx);
@@ -103,12 +116,19 @@ impl SharedUsers {
                 return;
             }
             _ if !is_shared => None,
-            UserCommand::AwaitReplication => return reply_when_replicated(cx, id, NetworkReply::Done),
-            UserCommand::CheckGuest { grants_access } => match self.check_guest(cx, grants_access) {
-                Ok(()) => None,
-                Err(refusal) => return cx.outbox.reply(id, Reply::Refused(refusal)),
-            },
-            UserCommand::Read => records::read(cx, self.source(cx)).map(|users| StoredUsers { users, revision: None }),
+            UserCommand::AwaitReplication => {
+                return reply_when_replicated(cx, id, NetworkReply::Done);
+            }
+            UserCommand::CheckGuest { grants_access } => {
+                match self.check_guest(cx, grants_access) {
+                    Ok(()) => None,
+                    Err(refusal) => return cx.outbox.reply(id, Reply::Refused(refusal)),
+                }
+            }
+            UserCommand::Read => records::read(cx, self.source(cx)).map(|users| StoredUsers {
+                users,
+                revision: None,
+            }),
             UserCommand::Exchange(file) => match self.exchange(cx, file.as_deref()) {
                 // The file must not get a revision that a crash would make unknown.
                 Some(new) if Some(&new) != file.as_deref() => {
@@ -117,24 +137,49 @@ impl SharedUsers {
                 unchanged => unchanged,
             },
         };
-        cx.outbox.reply(id, Reply::Network(result.map(Box::new).map_or(NetworkReply::Done, NetworkReply::Users)));
+        cx.outbox.reply(
+            id,
+            Reply::Network(
+                result
+                    .map(Box::new)
+                    .map_or(NetworkReply::Done, NetworkReply::Users),
+            ),
+        );
     }
 
     fn check_guest(&self, cx: &Context, grants_access: bool) -> Result<(), Refusal> {
-        let others = || cx.members.others.values().filter(|member| !member.is_legacy);
-        let (nodes, reached) = (others().count() + 1, others().filter(is_current).count() + 1);
+        let others = || {
+            cx.members
+                .others
+                .values()
+                .filter(|member| !member.is_legacy)
+        };
+        let (nodes, reached) = (
+            others().count() + 1,
+            others().filter(is_current).count() + 1,
+        );
         let is_cut_off = nodes > 1 && !self.has_synchronized || reached * 2 < nodes;
-        if cx.members.is_complete && cx.catalog.get(Kind::User, LOGIN).is_none() && !(grants_access && is_cut_off) {
+        if cx.members.is_complete
+            && cx.catalog.get(Kind::User, LOGIN).is_none()
+            && !(grants_access && is_cut_off)
+        {
             return Ok(());
         }
         let detail = "this node has not caught up with its cluster, which may require a login for this change; try again \
                       when `packhorse cluster status` shows the other nodes as up, or add a user with --data DIR";
-        Err(Refusal { kind: RefusalKind::Unavailable, code: "not-joined", detail: detail.into() })
+        Err(Refusal {
+            kind: RefusalKind::Unavailable,
+            code: "not-joined",
+            detail: detail.into(),
+        })
     }
 
     fn source(&self, cx: &Context) -> BrokerId {
         let importer = || Some(cx.catalog.get(Kind::User, IMPORTERS)?.values.first()?.0);
-        self.file.source.or_else(importer).unwrap_or(cx.storage.broker_id())
+        self.file
+            .source
+            .or_else(importer)
+            .unwrap_or(cx.storage.broker_id())
     }
 
     fn exchange(&mut self, cx: &mut Context, file: Option<&StoredUsers>) -> Option<StoredUsers> {
@@ -154,8 +199,9 @@ impl SharedUsers {
             decline_imports(cx, source);
         }
         let FileState { seen, offered, .. } = &mut self.file;
-        let is_result =
-            |summary: &Summary| summary.revision.is_some() && *summary == Summary::of(&users, summary.revision);
+        let is_result = |summary: &Summary| {
+            summary.revision.is_some() && *summary == Summary::of(&users, summary.revision)
+        };
         let revision = if is_result(seen) {
             seen.revision
         } else {
@@ -165,18 +211,27 @@ impl SharedUsers {
             offered.revision
         };
         if self.file != before {
-            cx.storage.set_meta(MetaKind::UsersFile, Vec::new(), Some(self.file.encode()));
+            cx.storage
+                .set_meta(MetaKind::UsersFile, Vec::new(), Some(self.file.encode()));
         }
         Some(StoredUsers { users, revision })
     }
 
     fn take_in(&mut self, cx: &mut Context, StoredUsers { users, revision }: &StoredUsers) {
         if cx.catalog.get(Kind::User, LOGIN).is_none() {
-            cx.define(Kind::User, LOGIN, Some(users.secret().encode()), Change::Implicit);
+            cx.define(
+                Kind::User,
+                LOGIN,
+                Some(users.secret().encode()),
+                Change::Implicit,
+            );
         }
         let (new, FileState { seen, offered, .. }) = (Summary::of(users, *revision), &self.file);
         if offered.revision.is_none() {
-            for (name, user) in users.iter().filter(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID) {
+            for (name, user) in users
+                .iter()
+                .filter(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
+            {
                 self.file.source = Some(cx.storage.broker_id());
                 cx.define(Kind::User, IMPORTERS, Some(Vec::new()), Change::Imported);
                 records::create(cx, name, user, Change::Imported);
@@ -189,8 +244,7 @@ impl SharedUsers {
                 _ if *revision == seen.revision => seen,
                 _ if *revision == offered.revision => offered,
                 _ => {
-                    let text =
-                        "users.toml is an older copy or that of another node, and is replaced by the cluster's users";
+                    let text = "users.toml is an older copy or that of another node, and is replaced by the cluster's users";
                     return cx.outbox.warn(text.into());
                 }
             };
@@ -201,25 +255,41 @@ impl SharedUsers {
 }
 
 fn record_edits(cx: &mut Context, source: BrokerId, old: &Summary, users: &Users) {
-    let mut old = SortedMap::from_iter(old.users.iter().map(|(name, hashes)| (name.as_str(), hashes)));
+    let mut old = SortedMap::from_iter(
+        old.users
+            .iter()
+            .map(|(name, hashes)| (name.as_str(), hashes)),
+    );
     for (name, user) in users.iter() {
-        let (hashes, new) =
-            (SortedMap::from_iter(old.remove(name).into_iter().flatten().cloned()), fields::split(user));
-        let differs = |field: &str| hashes.get(field).copied() != new.get(field).map(|value| stable_hash(value));
+        let (hashes, new) = (
+            SortedMap::from_iter(old.remove(name).into_iter().flatten().cloned()),
+            fields::split(user),
+        );
+        let differs = |field: &str| {
+            hashes.get(field).copied() != new.get(field).map(|value| stable_hash(value))
+        };
         if !differs(fields::ID) {
-            for field in SortedSet::from_iter(hashes.keys().chain(new.keys()).filter(|field| differs(field))) {
+            for field in SortedSet::from_iter(
+                hashes
+                    .keys()
+                    .chain(new.keys())
+                    .filter(|field| differs(field)),
+            ) {
                 records::amend(cx, source, name, &new, field);
             }
         } else if user.id != StoredUsers::FIRST_ADMIN_ID {
             records::create(cx, name, user, Change::Explicit);
         }
     }
-    old.keys().for_each(|name| cx.define(Kind::User, name, None, Change::Explicit));
+    old.keys()
+        .for_each(|name| cx.define(Kind::User, name, None, Change::Explicit));
 }
 
 /// The administrator from the settings stays local until this node knows that the cluster has none.
 fn add_first_admin(cx: &mut Context, file: &Users, users: &mut Users) {
-    if let Some((name, user)) = file.iter().find(|(_, user)| user.id == StoredUsers::FIRST_ADMIN_ID)
+    if let Some((name, user)) = file
+        .iter()
+        .find(|(_, user)| user.id == StoredUsers::FIRST_ADMIN_ID)
         && !users.has_admin()
         && cx.catalog.get(Kind::User, name).is_none()
         && let Ok(added) = users.add(name, user.id)

@@ -2,7 +2,9 @@
 
 use super::is_recorded;
 use crate::context::Context;
-use crate::mail::{Fill, Payload, Position, REGISTRY, Report, Round, RoundCopy, RoundMessage, TopicsMail};
+use crate::mail::{
+    Fill, Payload, Position, REGISTRY, Report, Round, RoundCopy, RoundMessage, TopicsMail,
+};
 use crate::per_slot::PerSlot;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, OnFull, Overlay, QueueId, Resident};
@@ -53,19 +55,40 @@ impl Intake {
 
     /// Enqueues or reserves the copies of a round.
     pub(crate) fn on_round(&mut self, cx: &mut Context, queues: &mut impl Targets, round: Round) {
-        let Round { bodies, messages, copies, awaits_release } = round;
-        let mut bodies = Bodies { bytes: bodies.into_boxed_slice().into(), stored: None, volatile: None };
+        let Round {
+            bodies,
+            messages,
+            copies,
+            awaits_release,
+        } = round;
+        let mut bodies = Bodies {
+            bytes: bodies.into_boxed_slice().into(),
+            stored: None,
+            volatile: None,
+        };
         self.reserved.extend(awaits_release.then(Vec::new));
         let number = self.released + self.reserved.len() as u64;
         let report = self.report.get_or_insert_with(|| Report::new(cx.shard()));
         report.rounds += 1;
-        for RoundCopy { to, message: index, is_annotated } in copies {
-            let RoundMessage { head, content, applies_defaults, ref annotations } = messages[index as usize];
+        for RoundCopy {
+            to,
+            message: index,
+            is_annotated,
+        } in copies
+        {
+            let RoundMessage {
+                head,
+                content,
+                applies_defaults,
+                ref annotations,
+            } = messages[index as usize];
             let mut head = head.for_queue(to);
             let stored = is_recorded(&head, matches!(content, Content::Large { .. }));
             let Some((slot, queue)) = queues.find(to) else {
                 // The deletion reaches the store before the record, which then ignores this copy.
-                report.positions.extend(stored.then_some(Position { sequence: 0, head }));
+                report
+                    .positions
+                    .extend(stored.then_some(Position { sequence: 0, head }));
                 continue;
             };
             if applies_defaults {
@@ -81,15 +104,36 @@ impl Intake {
             }
             let content = bodies.cache(cx, index, content, &head);
             let annotations = annotations.clone().filter(|_| is_annotated);
-            let overlay = annotations.map(|annotations| Box::new(Overlay { annotations, dead_letter: None }));
+            let overlay = annotations.map(|annotations| {
+                Box::new(Overlay {
+                    annotations,
+                    dead_letter: None,
+                })
+            });
             // A copy behind a reserved one is released with it.
             let release = target.last_reserved.checked_sub(self.released + 1);
             let input = match release {
-                Some(_) => Input::ReserveCopy { head, content, stored, overlay },
-                None => Input::Enqueue(Enqueue { head, content, stored: None, overlay }),
+                Some(_) => Input::ReserveCopy {
+                    head,
+                    content,
+                    stored,
+                    overlay,
+                },
+                None => Input::Enqueue(Enqueue {
+                    head,
+                    content,
+                    stored: None,
+                    overlay,
+                }),
             };
-            let sequence = queues.apply(cx, slot, input).sequence().expect("a new entry has a sequence number");
-            let key = EntryKey { queue: to, sequence };
+            let sequence = queues
+                .apply(cx, slot, input)
+                .sequence()
+                .expect("a new entry has a sequence number");
+            let key = EntryKey {
+                queue: to,
+                sequence,
+            };
             if let Some(round) = release {
                 self.reserved[round as usize].push((key, head.level()));
             }
@@ -104,7 +148,11 @@ impl Intake {
     /// Shows the entries of the oldest round to consumers, because its record is durable.
     pub(crate) fn on_release(&mut self, cx: &mut Context, queues: &mut impl Targets) {
         self.released += 1;
-        for (EntryKey { queue, sequence }, level) in self.reserved.pop_front().expect("a release follows its round") {
+        for (EntryKey { queue, sequence }, level) in self
+            .reserved
+            .pop_front()
+            .expect("a release follows its round")
+        {
             if let Some((slot, _)) = queues.find(queue) {
                 queues.apply(cx, slot, Input::Arrived { level, sequence });
             }
@@ -114,8 +162,14 @@ impl Intake {
     /// Reports the occupancy of a queue after its dispatch, unless the publishing shard can work it out.
     pub(crate) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
         let (target, (messages, bytes)) = (self.targets.get_or_default(slot), queue.occupancy());
-        let offset = (messages.wrapping_sub(target.received.0), bytes.wrapping_sub(target.received.1));
-        let fill = Fill { offset, drops_oldest: queue.on_full() == OnFull::DropOldest };
+        let offset = (
+            messages.wrapping_sub(target.received.0),
+            bytes.wrapping_sub(target.received.1),
+        );
+        let fill = Fill {
+            offset,
+            drops_oldest: queue.on_full() == OnFull::DropOldest,
+        };
         if std::mem::replace(&mut target.reported, fill) != fill {
             self.report(cx).fills.push((queue.id(), fill));
         }
@@ -133,7 +187,8 @@ impl Intake {
     /// Mails the report. The turn's batch must be submitted before the mail leaves, because the record may depend on it.
     pub(crate) fn send_report(&mut self, cx: &mut Context) {
         if let Some(report) = self.report.take() {
-            cx.outbox.send(REGISTRY, TopicsMail::Report(Box::new(report)).into());
+            cx.outbox
+                .send(REGISTRY, TopicsMail::Report(Box::new(report)).into());
         }
     }
 
@@ -154,7 +209,9 @@ impl Intake {
 
     /// Returns whether a message whose producer may have its confirm is still on the way to the queue's consumers.
     pub(crate) fn awaits_copies(&self, slot: usize) -> bool {
-        self.targets.get(slot).is_some_and(|target| target.poll != Poll::Idle || target.last_reserved > self.released)
+        self.targets
+            .get(slot)
+            .is_some_and(|target| target.poll != Poll::Idle || target.last_reserved > self.released)
     }
 
     /// Counts the rounds that await their release.
@@ -175,13 +232,19 @@ struct Bodies {
 impl Bodies {
     #[inline]
     fn cache(&mut self, cx: &mut Context, message: u32, content: Content, head: &Head) -> Content {
-        let Content::Body(place @ Resident { offset, length, .. }) = content else { return content };
+        let Content::Body(place @ Resident { offset, length, .. }) = content else {
+            return content;
+        };
         if head.persistent() {
-            let buffer = *self.stored.get_or_insert_with(|| cx.storage.cache_stored(self.bytes.clone()));
+            let buffer = *self
+                .stored
+                .get_or_insert_with(|| cx.storage.cache_stored(self.bytes.clone()));
             return Content::Body(Resident { buffer, ..place });
         }
         self.volatile.take_if(|(cached, _)| *cached != message);
         let body = Payload::Slice(&self.bytes[offset as usize..][..length as usize]);
-        self.volatile.get_or_insert_with(|| (message, cx.storage.keep(body, false).0)).1
+        self.volatile
+            .get_or_insert_with(|| (message, cx.storage.keep(body, false).0))
+            .1
     }
 }

@@ -4,7 +4,9 @@ use super::is_recorded;
 use crate::context::Context;
 use crate::mail::{Fill, Payload, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId, SortedMap, SortedSet};
+use packhorse_model::{
+    Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId, SortedMap, SortedSet,
+};
 use packhorse_store::{Op, Stored, Ticket};
 use std::collections::VecDeque;
 
@@ -71,7 +73,12 @@ pub(crate) struct Rounds {
 
 impl Rounds {
     pub(crate) fn add_queue(&mut self, id: QueueId, shard: ShardId) -> RemoteQueue {
-        let queue = RemoteQueue(self.queues.insert(Mirror { id, shard, reported: Fill::default(), sent: (0, 0) }));
+        let queue = RemoteQueue(self.queues.insert(Mirror {
+            id,
+            shard,
+            reported: Fill::default(),
+            sent: (0, 0),
+        }));
         self.by_id.insert(id, queue);
         queue
     }
@@ -92,7 +99,11 @@ impl Rounds {
 
     /// Returns the messages and bytes in a queue. Every copy counts at once, and a removal once it is reported.
     pub(crate) fn occupancy(&self, queue: RemoteQueue) -> (u64, u64) {
-        let Mirror { reported: Fill { offset, .. }, sent, .. } = self.queues[queue.0];
+        let Mirror {
+            reported: Fill { offset, .. },
+            sent,
+            ..
+        } = self.queues[queue.0];
         (sent.0.wrapping_add(offset.0), sent.1.wrapping_add(offset.1))
     }
 
@@ -119,8 +130,19 @@ impl Rounds {
         copy: &RemoteCopy<'_>,
         keep: impl FnOnce(&mut Context) -> Stored,
     ) {
-        let RemoteCopy { serial, head, payload, applies_defaults, annotations } = *copy;
-        let Mirror { id, shard, ref mut sent, .. } = self.queues[to.0];
+        let RemoteCopy {
+            serial,
+            head,
+            payload,
+            applies_defaults,
+            annotations,
+        } = *copy;
+        let Mirror {
+            id,
+            shard,
+            ref mut sent,
+            ..
+        } = self.queues[to.0];
         *sent = (sent.0 + 1, sent.1 + payload.length());
         let destination = self.destination(shard);
         let (round, unanswered) = destination.open.get_or_insert_default();
@@ -134,26 +156,58 @@ impl Rounds {
                     length: payload.length() as u32,
                 }),
             };
-            round.bodies.extend_from_slice(payload.bytes().unwrap_or_default());
-            round.messages.push(RoundMessage { head, content, applies_defaults, annotations: None });
+            round
+                .bodies
+                .extend_from_slice(payload.bytes().unwrap_or_default());
+            round.messages.push(RoundMessage {
+                head,
+                content,
+                applies_defaults,
+                annotations: None,
+            });
             bytes += size_of::<RoundMessage>() + payload.bytes_in_memory() as usize;
         }
         let message = round.messages.len() - 1;
         if let Some(annotations) = annotations {
-            round.messages[message].annotations.get_or_insert_with(|| annotations.clone());
+            round.messages[message]
+                .annotations
+                .get_or_insert_with(|| annotations.clone());
         }
-        round.copies.push(RoundCopy { to: id, message: message as u32, is_annotated: annotations.is_some() });
+        round.copies.push(RoundCopy {
+            to: id,
+            message: message as u32,
+            is_annotated: annotations.is_some(),
+        });
         (unanswered.copies, unanswered.bytes) = (unanswered.copies + 1, unanswered.bytes + bytes);
         let head = head.for_queue(id);
         if is_recorded(&head, payload.file().is_some()) {
             let content = keep(cx);
             let batch = cx.storage.batch();
             unanswered.placeholders.push(batch.ops().len());
-            batch.push(Op::Enqueue { queue: id, sequence: 0, head, content, volatile: !head.persistent() });
+            batch.push(Op::Enqueue {
+                queue: id,
+                sequence: 0,
+                head,
+                content,
+                volatile: !head.persistent(),
+            });
             if let Some(annotations) = annotations.filter(|_| head.persistent()).cloned() {
-                let (entry, overlay) =
-                    (EntryKey { queue: id, sequence: 0 }, Overlay { annotations, dead_letter: None });
-                batch.push(Op::Redeliver { entry, deliveries: 0, attempts: 0, overlay: Some(Box::new(overlay)) });
+                let (entry, overlay) = (
+                    EntryKey {
+                        queue: id,
+                        sequence: 0,
+                    },
+                    Overlay {
+                        annotations,
+                        dead_letter: None,
+                    },
+                );
+                batch.push(Op::Redeliver {
+                    entry,
+                    deliveries: 0,
+                    attempts: 0,
+                    overlay: Some(Box::new(overlay)),
+                });
             }
             hold(cx, shard, round, unanswered);
         }
@@ -169,7 +223,8 @@ impl Rounds {
     fn destination(&mut self, shard: ShardId) -> &mut Destination {
         let index = usize::from(shard.0);
         if self.destinations.len() <= index {
-            self.destinations.resize_with(index + 1, Destination::default);
+            self.destinations
+                .resize_with(index + 1, Destination::default);
         }
         self.has_open_round = true;
         &mut self.destinations[index]
@@ -185,10 +240,13 @@ impl Rounds {
             return;
         }
         for (destination, shard) in self.destinations.iter_mut().zip(0..) {
-            let Some((round, unanswered)) = destination.open.take() else { continue };
+            let Some((round, unanswered)) = destination.open.take() else {
+                continue;
+            };
             destination.last_message = None;
             destination.sent.push_back(unanswered);
-            cx.outbox.send(ShardId(shard), TargetMail::Round(Box::new(round)).into());
+            cx.outbox
+                .send(ShardId(shard), TargetMail::Round(Box::new(round)).into());
         }
     }
 
@@ -196,13 +254,23 @@ impl Rounds {
     pub(crate) fn on_report(&mut self, cx: &mut Context, report: &Report) {
         let mut positions = report.positions.iter().copied();
         for _ in 0..report.rounds {
-            let sent = self.destinations[usize::from(report.from.0)].sent.pop_front();
-            let Unanswered { bytes, held, placeholders, .. } = sent.expect("a report answers a round");
+            let sent = self.destinations[usize::from(report.from.0)]
+                .sent
+                .pop_front();
+            let Unanswered {
+                bytes,
+                held,
+                placeholders,
+                ..
+            } = sent.expect("a report answers a round");
             self.unanswered_bytes -= bytes;
             if let Some(ticket) = held {
                 let ops = cx.storage.complete_held(ticket);
                 for at in placeholders {
-                    place(&mut ops[at..], positions.next().expect("each recorded copy has a position"));
+                    place(
+                        &mut ops[at..],
+                        positions.next().expect("each recorded copy has a position"),
+                    );
                 }
             }
         }
@@ -215,13 +283,19 @@ impl Rounds {
     }
 
     pub(crate) fn copies_in_transit(&self) -> u64 {
-        let rounds = self.destinations.iter().flat_map(|to| to.sent.iter().chain(to.open.iter().map(|(_, open)| open)));
+        let rounds = self
+            .destinations
+            .iter()
+            .flat_map(|to| to.sent.iter().chain(to.open.iter().map(|(_, open)| open)));
         rounds.map(|round| round.copies).sum()
     }
 
     /// Counts the rounds that have not been answered.
     pub(crate) fn len(&self) -> usize {
-        self.destinations.iter().map(|to| to.sent.len() + usize::from(to.open.is_some())).sum()
+        self.destinations
+            .iter()
+            .map(|to| to.sent.len() + usize::from(to.open.is_some()))
+            .sum()
     }
 }
 
@@ -236,10 +310,25 @@ fn hold(cx: &mut Context, shard: ShardId, round: &mut Round, unanswered: &mut Un
 
 /// Fills in the placeholder at the start of `ops`, and the overlay that may follow it.
 fn place(ops: &mut [Op], position: Position) {
-    let [Op::Enqueue { queue, sequence, head, .. }, rest @ ..] = ops else { unreachable!("not a placeholder") };
+    let [
+        Op::Enqueue {
+            queue,
+            sequence,
+            head,
+            ..
+        },
+        rest @ ..,
+    ] = ops
+    else {
+        unreachable!("not a placeholder")
+    };
     (*sequence, *head) = (position.sequence, position.head);
     if let Some(Op::Redeliver { entry, .. }) = rest.first_mut()
-        && *entry == (EntryKey { queue: *queue, sequence: 0 })
+        && *entry
+            == (EntryKey {
+                queue: *queue,
+                sequence: 0,
+            })
     {
         entry.sequence = position.sequence;
     }

@@ -40,7 +40,8 @@ impl AutoDelete {
         let since_us = state.since_us.get_or_insert(cx.now.mono_us);
         if cx.now.mono_us >= *since_us + delay_us {
             (*since_us, state.is_probed) = (cx.now.mono_us, true);
-            cx.outbox.send(ShardId(0), Body::Links(LinksMail::Probe(queue.id())));
+            cx.outbox
+                .send(ShardId(0), Body::Links(LinksMail::Probe(queue.id())));
         }
         Some(*since_us + delay_us)
     }

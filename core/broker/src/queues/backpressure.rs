@@ -24,30 +24,57 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    pub(super) fn request_capacity(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, claim: Claim) {
+    pub(super) fn request_capacity(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        id: QueueId,
+        claim: Claim,
+    ) {
         // The links of a deleted queue are about to end.
         let Some(slot) = slots.find(id) else { return };
         slots.wake(slot);
         let queue = &slots[slot];
-        if !self.capacity.request(cx, slot, queue, self.waiting.of(slot), claim)
+        if !self
+            .capacity
+            .request(cx, slot, queue, self.waiting.of(slot), claim)
             && let Some(limit) = queue.full()
         {
-            cx.record_notice(Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));
+            cx.record_notice(Some(queue.name()), Notice::Blocked, || {
+                describe_full(queue, limit)
+            });
         }
     }
 
-    pub(super) fn await_credit(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, receipt: Receipt) {
+    pub(super) fn await_credit(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        id: QueueId,
+        receipt: Receipt,
+    ) {
         let Receipt { link, tag } = receipt;
         if let Some(slot) = slots.find(id)
-            && let Err(error) = self.refusals.check_credit(slot, &slots[slot], link.connection)
+            && let Err(error) = self
+                .refusals
+                .check_credit(slot, &slots[slot], link.connection)
         {
             return cx.outbox.answer(link, Answer::Rejected { tag, error });
         }
-        self.overflows.withhold(cx, slots, id, Withheld::Confirm(link, tag));
+        self.overflows
+            .withhold(cx, slots, id, Withheld::Confirm(link, tag));
     }
 
-    pub(super) fn close_producer(&mut self, cx: &mut Context, driver: &mut Driver, id: QueueId, link: LinkRef) {
-        let Some(slot) = driver.slots.find(id) else { return };
+    pub(super) fn close_producer(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        id: QueueId,
+        link: LinkRef,
+    ) {
+        let Some(slot) = driver.slots.find(id) else {
+            return;
+        };
         self.capacity.close_producer(slot, link);
         // A topic tells the shards of its subscriptions how many producers wait.
         if id.kind() == QueueKind::Topic {
@@ -64,7 +91,12 @@ impl Backpressure {
 
     pub(super) fn blocked_links(&self, slot: usize) -> SortedSet<ClientId> {
         let mut links = SortedSet::new();
-        links.extend(self.capacity.blocked(slot).chain(self.waiting.of(slot).links()).map(LinkRef::id));
+        links.extend(
+            self.capacity
+                .blocked(slot)
+                .chain(self.waiting.of(slot).links())
+                .map(LinkRef::id),
+        );
         self.overflows.add_blocked(slot, &mut links);
         links
     }
@@ -72,9 +104,15 @@ impl Backpressure {
     pub(super) fn blocked(&self, slots: &Slots) -> impl Iterator<Item = Blocked> {
         slots.iter().filter_map(|(slot, queue)| {
             let (name, links) = (queue.name(), self.blocked_links(slot));
-            let prefix = if queue.id().kind() == QueueKind::Topic { "topic://" } else { "" };
-            (!links.is_empty())
-                .then(|| Blocked { address: Some(format!("{prefix}{name}")), links: Vec::from_iter(links) })
+            let prefix = if queue.id().kind() == QueueKind::Topic {
+                "topic://"
+            } else {
+                ""
+            };
+            (!links.is_empty()).then(|| Blocked {
+                address: Some(format!("{prefix}{name}")),
+                links: Vec::from_iter(links),
+            })
         })
     }
 }

@@ -19,7 +19,11 @@ const STALL_CHECK_US: u64 = 100_000;
 
 impl Claim {
     fn share(self, queue: &Queue, producers: u64) -> Option<u64> {
-        let limit = if self.bridges { capacity_for_peers(queue, self.mean_bytes) } else { u64::MAX };
+        let limit = if self.bridges {
+            capacity_for_peers(queue, self.mean_bytes)
+        } else {
+            u64::MAX
+        };
         Some(queue.share(producers, self.mean_bytes)?.min(limit)).filter(|share| *share > 0)
     }
 }
@@ -35,8 +39,11 @@ struct Producers {
 }
 
 impl Empty for Producers {
-    const EMPTY: &'static Producers =
-        &Producers { links: SortedSet::new(), blocked: SortedMap::new(), check_at_us: None };
+    const EMPTY: &'static Producers = &Producers {
+        links: SortedSet::new(),
+        blocked: SortedMap::new(),
+        check_at_us: None,
+    };
 }
 
 impl Producers {
@@ -55,8 +62,11 @@ impl Producers {
             return;
         }
         self.blocked.retain(|&link, claim| {
-            let Some(share) = claim.share(queue, count) else { return true };
-            cx.outbox.answer(link, Answer::Producer(ProducerSignal::Capacity { share }));
+            let Some(share) = claim.share(queue, count) else {
+                return true;
+            };
+            cx.outbox
+                .answer(link, Answer::Producer(ProducerSignal::Capacity { share }));
             false
         });
     }
@@ -64,7 +74,10 @@ impl Producers {
     /// Lets each blocked client send one message. Relays would otherwise take all capacity that becomes free.
     fn grant_one_each(&mut self, cx: &mut Context) {
         for (link, _) in self.blocked.extract_if(.., |_, claim| !claim.bridges) {
-            cx.outbox.answer(link, Answer::Producer(ProducerSignal::Capacity { share: 1 }));
+            cx.outbox.answer(
+                link,
+                Answer::Producer(ProducerSignal::Capacity { share: 1 }),
+            );
         }
     }
 
@@ -76,10 +89,21 @@ impl Producers {
         if !work.fills && !work.consumes && failed.is_empty() && fillers.is_empty() {
             return;
         }
-        let (messages, bytes) = if waiting.is_empty() { queue.free_below_ceiling() } else { (Some(0), None) };
+        let (messages, bytes) = if waiting.is_empty() {
+            queue.free_below_ceiling()
+        } else {
+            (Some(0), None)
+        };
         for &link in self.blocked.keys() {
-            let offer = Overdraft { messages, bytes, work, fillers: Arc::clone(&fillers), failed: Arc::clone(&failed) };
-            cx.outbox.answer(link, Answer::Producer(ProducerSignal::Overdraft(offer)));
+            let offer = Overdraft {
+                messages,
+                bytes,
+                work,
+                fillers: Arc::clone(&fillers),
+                failed: Arc::clone(&failed),
+            };
+            cx.outbox
+                .answer(link, Answer::Producer(ProducerSignal::Overdraft(offer)));
         }
     }
 }
@@ -120,7 +144,10 @@ impl Capacity {
         // A new producer may stay idle with its credit. Giving the n-th one 1/n² keeps the sum below twice the limit.
         let share = claim.share(queue, if is_new { count * count } else { count });
         if let Some(share) = share.filter(|_| waiting.is_empty()) {
-            cx.outbox.answer(claim.from, Answer::Producer(ProducerSignal::Capacity { share }));
+            cx.outbox.answer(
+                claim.from,
+                Answer::Producer(ProducerSignal::Capacity { share }),
+            );
             return true;
         }
         producers.blocked.insert(claim.from, claim);
@@ -153,8 +180,12 @@ impl Capacity {
         admitted: bool,
     ) -> bool {
         let (producers, now_us) = (&mut self.0[slot], cx.now.mono_us);
-        let check_is_due = producers.check_at_us.take_if(|at_us| *at_us <= now_us).is_some();
-        let rejected = check_is_due && waiting.reject_stalled(cx, driver, slot, |link| producers.links.contains(&link));
+        let check_is_due = producers
+            .check_at_us
+            .take_if(|at_us| *at_us <= now_us)
+            .is_some();
+        let rejected = check_is_due
+            && waiting.reject_stalled(cx, driver, slot, |link| producers.links.contains(&link));
         let (queue, waiting) = (&driver.slots[slot], waiting.of(slot));
         if waiting.is_empty() {
             producers.unblock(cx, queue);
@@ -165,8 +196,10 @@ impl Capacity {
         if check_is_due {
             producers.offer_overdraft(cx, queue, waiting);
         }
-        let may_stall = !waiting.is_idle() || (!producers.blocked.is_empty() && queue.transactions().next().is_some());
-        producers.check_at_us = may_stall.then(|| producers.check_at_us.unwrap_or(now_us + STALL_CHECK_US));
+        let may_stall = !waiting.is_idle()
+            || (!producers.blocked.is_empty() && queue.transactions().next().is_some());
+        producers.check_at_us =
+            may_stall.then(|| producers.check_at_us.unwrap_or(now_us + STALL_CHECK_US));
         admitted || rejected
     }
 }

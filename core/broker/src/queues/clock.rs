@@ -17,18 +17,24 @@ pub(super) struct ClockWatch {
 
 impl ClockWatch {
     pub(super) fn check(&mut self, cx: &mut Context, has_timers: bool) {
-        let Some(previous) = self.previous.replace(cx.now).filter(|_| has_timers) else { return };
+        let Some(previous) = self.previous.replace(cx.now).filter(|_| has_timers) else {
+            return;
+        };
         let origin = |now: Now| now.wall_ms.saturating_sub_unsigned(now.mono_ms());
         let step_ms = origin(cx.now).saturating_sub(origin(previous));
         if step_ms.unsigned_abs() >= MIN_STEP_MS {
             cx.storage.set_meta(MetaKind::ClockJump, Vec::new(), None);
-            let text = format!("the system clock jumped by {step_ms} ms; delays and expiry times are not affected");
+            let text = format!(
+                "the system clock jumped by {step_ms} ms; delays and expiry times are not affected"
+            );
             cx.outbox.info(text);
         }
     }
 
     /// Shortens the wait for a timer to the time of the next check.
     pub(super) fn limit(&self, deadline_us: u64) -> u64 {
-        self.previous.map_or(deadline_us, |previous| deadline_us.min(previous.mono_us + CHECK_INTERVAL_US))
+        self.previous.map_or(deadline_us, |previous| {
+            deadline_us.min(previous.mono_us + CHECK_INTERVAL_US)
+        })
     }
 }

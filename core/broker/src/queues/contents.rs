@@ -45,22 +45,46 @@ impl Prefixes {
     }
 
     /// Returns the prefix of a large message. If that must be read first, its queue is dispatched afterwards.
-    pub(super) fn fetch(&mut self, cx: &mut Context, key: EntryKey, file: LargeId, whole: u64) -> Option<&[u8]> {
+    pub(super) fn fetch(
+        &mut self,
+        cx: &mut Context,
+        key: EntryKey,
+        file: LargeId,
+        whole: u64,
+    ) -> Option<&[u8]> {
         if !self.cached.contains_key(&file) {
-            self.request(key, Read { file, whole, limit: FIRST_READ_BYTES });
+            self.request(
+                key,
+                Read {
+                    file,
+                    whole,
+                    limit: FIRST_READ_BYTES,
+                },
+            );
             self.submit_reads(cx);
         }
         self.cached.get(&file).map(Box::as_ref)
     }
 
     /// Returns whether the file was readable, unless a longer read must follow or nobody waits for it.
-    pub(super) fn on_read(&mut self, cx: &mut Context, key: EntryKey, start: Option<Bytes>) -> Option<bool> {
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context,
+        key: EntryKey,
+        start: Option<Bytes>,
+    ) -> Option<bool> {
         let read = self.reading.remove(&key)?;
         let start = start.filter(|start| start.len() as u64 == read.whole.min(read.limit.into()));
         if let Some(start) = &start {
             let length = content::fields_length(start);
             if length.is_none() && read.limit < FIELDS_BYTES {
-                self.request(key, Read { limit: FIELDS_BYTES, ..read });
+                self.request(
+                    key,
+                    Read {
+                        limit: FIELDS_BYTES,
+                        ..read
+                    },
+                );
                 self.submit_reads(cx);
                 return None;
             }
@@ -100,26 +124,72 @@ pub(super) struct ShardContents<'a> {
 impl<'a> ShardContents<'a> {
     /// Also returns the turn, because that borrows from the same storage.
     #[inline]
-    pub(super) fn new(cx: &'a mut Context, prefixes: &'a mut Prefixes, queue: &Queue) -> (Turn<'a>, Self) {
-        let (broker, wall_offset_ms) = (cx.storage.broker_id(), cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms()));
+    pub(super) fn new(
+        cx: &'a mut Context,
+        prefixes: &'a mut Prefixes,
+        queue: &Queue,
+    ) -> (Turn<'a>, Self) {
+        let (broker, wall_offset_ms) = (
+            cx.storage.broker_id(),
+            cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms()),
+        );
         let (turn, cache) = cx.storage.turn_with_cache(cx.now);
-        (turn, ShardContents { cache, prefixes, broker, queue: queue.name().clone(), wall_offset_ms })
+        (
+            turn,
+            ShardContents {
+                cache,
+                prefixes,
+                broker,
+                queue: queue.name().clone(),
+                wall_offset_ms,
+            },
+        )
     }
 }
 
 impl Contents for ShardContents<'_> {
     fn inspect(&mut self, message: Inspected<'_>, read: &mut dyn FnMut(&dyn Fields)) {
-        let (Inspected { key, head, content, deliveries, overlay, .. }, prefixes) = (message, &mut *self.prefixes);
+        let (
+            Inspected {
+                key,
+                head,
+                content,
+                deliveries,
+                overlay,
+                ..
+            },
+            prefixes,
+        ) = (message, &mut *self.prefixes);
         let start = match content {
-            Content::Body(place) => self.cache.look(place).expect("an inspected body is resident"),
+            Content::Body(place) => self
+                .cache
+                .look(place)
+                .expect("an inspected body is resident"),
             Content::Large { id, length } => match prefixes.cached.get(&id) {
                 Some(prefix) => prefix,
-                None => return prefixes.request(key, Read { file: id, whole: length, limit: FIRST_READ_BYTES }),
+                None => {
+                    return prefixes.request(
+                        key,
+                        Read {
+                            file: id,
+                            whole: length,
+                            limit: FIRST_READ_BYTES,
+                        },
+                    );
+                }
             },
         };
-        let location =
-            Location { broker: self.broker, entry: key, queue: &self.queue, wall_offset_ms: self.wall_offset_ms };
-        read(&MessageFields::new(&head, start, content.length()).with_history(deliveries, overlay).at(location));
+        let location = Location {
+            broker: self.broker,
+            entry: key,
+            queue: &self.queue,
+            wall_offset_ms: self.wall_offset_ms,
+        };
+        read(
+            &MessageFields::new(&head, start, content.length())
+                .with_history(deliveries, overlay)
+                .at(location),
+        );
     }
 
     fn has_visited(&self, origin: &Origin, broker: BrokerId) -> bool {

@@ -16,7 +16,10 @@ use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
 /// What a borrower does with a queue.
-pub(crate) trait Action<R>: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R {}
+pub(crate) trait Action<R>:
+    FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R
+{
+}
 
 impl<R, F: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R> Action<R> for F {}
 
@@ -40,7 +43,11 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(seed: Seed) -> Driver {
-        Driver { slots: Slots::new(seed), subscribers: Subscribers::new(seed), ..Driver::default() }
+        Driver {
+            slots: Slots::new(seed),
+            subscribers: Subscribers::new(seed),
+            ..Driver::default()
+        }
     }
 
     /// Gives an input to a queue, unless the queue was deleted.
@@ -62,7 +69,8 @@ impl Driver {
 
     /// Gives an input to a queue and schedules the queue. The caller must run the effects.
     pub(super) fn handle(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
-        let answer = self.slots[slot].handle(input, &mut cx.storage.turn(cx.now), &mut self.effects);
+        let answer =
+            self.slots[slot].handle(input, &mut cx.storage.turn(cx.now), &mut self.effects);
         self.slots.await_durable(slot);
         self.slots.wake(slot);
         answer
@@ -73,7 +81,8 @@ impl Driver {
     pub(super) fn dispatch(&mut self, cx: &mut Context, slot: usize) -> bool {
         let queue = &mut self.slots[slot];
         let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
-        let has_more = queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
+        let has_more =
+            queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
         self.prefixes.submit_reads(cx);
         self.run_effects(cx, slot);
         has_more
@@ -81,7 +90,11 @@ impl Driver {
 
     /// Lends a queue for something that its consumers and producers cannot notice.
     pub(super) fn lend<R>(&mut self, cx: &mut Context, slot: usize, act: impl Action<R>) -> R {
-        let result = act(&mut self.slots[slot], &mut cx.storage.turn(cx.now), &mut self.effects);
+        let result = act(
+            &mut self.slots[slot],
+            &mut cx.storage.turn(cx.now),
+            &mut self.effects,
+        );
         self.slots.await_durable(slot);
         if !self.effects.is_empty() {
             self.run_effects(cx, slot);
@@ -91,7 +104,12 @@ impl Driver {
     }
 
     /// Lends a queue, and schedules its dispatch.
-    pub(super) fn change<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
+    pub(super) fn change<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl Action<R>,
+    ) -> Option<R> {
         let slot = self.slots.find(id)?;
         self.slots.wake(slot);
         Some(self.lend(cx, slot, act))
@@ -129,7 +147,10 @@ impl Driver {
         let mut overlay = None;
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Deliver(deliver) => self.subscribers.deliver(cx, queue, &deliver, overlay.take()),
+                Effect::Deliver(deliver) => {
+                    self.subscribers
+                        .deliver(cx, queue, &deliver, overlay.take())
+                }
                 Effect::Overlay(next) => overlay = Some(next),
                 Effect::Load(load) => cx.storage.load(load),
                 Effect::Relocate(relocation) => self.relocations.begin(cx, queue.id(), relocation),
@@ -140,7 +161,10 @@ impl Driver {
                 Effect::Moved { token, .. } => cx.outbox.post(CommandStep::Moved.of(token)),
                 Effect::Discard(file) => cx.storage.large().abort(file),
                 Effect::Ahead(ops) => self.staged.write_ahead(cx, ops),
-                Effect::Gathered(part) => self.staged.hand_over(cx, queue.id(), *part, self.sources.get_mut(slot)),
+                Effect::Gathered(part) => {
+                    self.staged
+                        .hand_over(cx, queue.id(), *part, self.sources.get_mut(slot))
+                }
                 Effect::Damaged { sequence, .. } => {
                     let text = format!(
                         "queue {}: entry {sequence} is damaged: its body failed its checksum or could not be read",

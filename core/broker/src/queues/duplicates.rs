@@ -44,7 +44,9 @@ impl IdBudget {
         let now_ms = cx.broker_ms();
         let mut counts = BinaryHeap::new();
         self.queues.retain(|id| {
-            let Some(slot) = slots.find(*id) else { return false };
+            let Some(slot) = slots.find(*id) else {
+                return false;
+            };
             counts.push((slots[slot].ids_known(now_ms), slot));
             true
         });
@@ -71,30 +73,70 @@ impl Publisher<'_> {
         numbering: Numbering,
     ) {
         let Some(slot) = self.driver.slots.find(id) else {
-            return cx.outbox.answer(link, Answer::Ended(Error::deleted_while_opening()));
+            return cx
+                .outbox
+                .answer(link, Answer::Ended(Error::deleted_while_opening()));
         };
-        let Numbering { producer, lowest, next } = numbering;
-        if let queue::Answer::Floor(floor) = self.driver.apply(cx, slot, Input::OpenProducer { producer, lowest, next })
-        {
-            let step = OpenStep::ProducerRegistered { queue: id, floor: Some(floor) };
+        let Numbering {
+            producer,
+            lowest,
+            next,
+        } = numbering;
+        if let queue::Answer::Floor(floor) = self.driver.apply(
+            cx,
+            slot,
+            Input::OpenProducer {
+                producer,
+                lowest,
+                next,
+            },
+        ) {
+            let step = OpenStep::ProducerRegistered {
+                queue: id,
+                floor: Some(floor),
+            };
             cx.send_when_durable(link.shard, step.of(link));
         }
     }
 
     /// Returns whether a queue has stored a message with the id of one from another node. Otherwise it records the id,
     /// and the caller must store the message in this turn.
-    pub(crate) fn is_repeated(&mut self, cx: &mut Context, queue: QueueId, id: DuplicateId, persistent: bool) -> bool {
-        let (Some(slot), identity) = (self.driver.slots.find(queue), Identity::Id(id)) else { return false };
-        match self.driver.apply(cx, slot, Input::Look { identity, txn: None }) {
+    pub(crate) fn is_repeated(
+        &mut self,
+        cx: &mut Context,
+        queue: QueueId,
+        id: DuplicateId,
+        persistent: bool,
+    ) -> bool {
+        let (Some(slot), identity) = (self.driver.slots.find(queue), Identity::Id(id)) else {
+            return false;
+        };
+        match self.driver.apply(
+            cx,
+            slot,
+            Input::Look {
+                identity,
+                txn: None,
+            },
+        ) {
             queue::Answer::Known(Known::Stored) => {
-                cx.record_notice(Some(self.driver.slots[slot].name()), Notice::Duplicate, || {
-                    "the queue has seen the same duplicate id from another node".into()
-                });
+                cx.record_notice(
+                    Some(self.driver.slots[slot].name()),
+                    Notice::Duplicate,
+                    || "the queue has seen the same duplicate id from another node".into(),
+                );
                 return true;
             }
             queue::Answer::Known(Known::New) => {
                 self.id_budget.enforce(cx, &mut self.driver.slots, slot);
-                self.driver.apply(cx, slot, Input::Identify { identity, persistent });
+                self.driver.apply(
+                    cx,
+                    slot,
+                    Input::Identify {
+                        identity,
+                        persistent,
+                    },
+                );
             }
             // The transaction that claims the id may roll back, and this message is already confirmed.
             _ => {}
@@ -112,12 +154,32 @@ impl Publisher<'_> {
     /// Returns whether the message passes duplicate detection. If not, it has been answered.
     #[inline]
     pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
-        message.identity.as_ref().is_none_or(|identity| self.check_identity(cx, slot, identity, message))
+        message
+            .identity
+            .as_ref()
+            .is_none_or(|identity| self.check_identity(cx, slot, identity, message))
     }
 
-    fn check_identity(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) -> bool {
-        let txn = if let Completion::Stage(txn) = message.completion { Some(txn) } else { None };
-        let queue::Answer::Known(known) = self.driver.apply(cx, slot, Input::Look { identity: *identity, txn }) else {
+    fn check_identity(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        identity: &Identity,
+        message: &Message<'_>,
+    ) -> bool {
+        let txn = if let Completion::Stage(txn) = message.completion {
+            Some(txn)
+        } else {
+            None
+        };
+        let queue::Answer::Known(known) = self.driver.apply(
+            cx,
+            slot,
+            Input::Look {
+                identity: *identity,
+                txn,
+            },
+        ) else {
             unreachable!("a queue answers a lookup with what it knows")
         };
         let (kind, cause, problem) = match known {
@@ -128,9 +190,11 @@ impl Publisher<'_> {
                 return true;
             }
             Known::Stored if txn.is_none() && planted(Planted::StoreAgain) => return true,
-            Known::Stored if message.on_duplicate == OnDuplicate::FailTransaction => {
-                (ErrorKind::Duplicate, Cause::DuplicateId, "the queue has seen its id before".to_string())
-            }
+            Known::Stored if message.on_duplicate == OnDuplicate::FailTransaction => (
+                ErrorKind::Duplicate,
+                Cause::DuplicateId,
+                "the queue has seen its id before".to_string(),
+            ),
             Known::Stored => {
                 self.drop_duplicate(cx, slot, identity, message);
                 return false;
@@ -138,12 +202,21 @@ impl Publisher<'_> {
             Known::Lost => {
                 let problem = "the queue no longer remembers whether it was stored before; \
                                check that before sending it under a new number";
-                (ErrorKind::DuplicateUnknown, Cause::NumberLost, problem.to_string())
+                (
+                    ErrorKind::DuplicateUnknown,
+                    Cause::NumberLost,
+                    problem.to_string(),
+                )
             }
             Known::Undecided(txn) => {
-                let problem =
-                    format!("it is part of the undecided transaction {txn}; send it again when that has ended");
-                (ErrorKind::DuplicateUndecided, Cause::NumberUndecided, problem)
+                let problem = format!(
+                    "it is part of the undecided transaction {txn}; send it again when that has ended"
+                );
+                (
+                    ErrorKind::DuplicateUndecided,
+                    Cause::NumberUndecided,
+                    problem,
+                )
             }
         };
         let subject = match identity {
@@ -158,18 +231,39 @@ impl Publisher<'_> {
 
     /// Completes the publish of a duplicate without storing it. The confirm waits until the original is durable.
     #[cold]
-    fn drop_duplicate(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) {
+    fn drop_duplicate(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        identity: &Identity,
+        message: &Message<'_>,
+    ) {
         cx.storage.discard(&message.payload);
-        cx.record_notice(Some(self.driver.slots[slot].name()), Notice::Duplicate, || match identity {
-            Identity::Number(_) => "the producer sent the same message number before".into(),
-            Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
-        });
+        cx.record_notice(
+            Some(self.driver.slots[slot].name()),
+            Notice::Duplicate,
+            || match identity {
+                Identity::Number(_) => "the producer sent the same message number before".into(),
+                Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
+            },
+        );
         match message.completion {
-            Completion::Enqueue { from, confirm: Some(tag) } => cx.storage.confirm(from, tag, &mut cx.outbox),
+            Completion::Enqueue {
+                from,
+                confirm: Some(tag),
+            } => cx.storage.confirm(from, tag, &mut cx.outbox),
             Completion::Enqueue { confirm: None, .. } => {}
             Completion::Stage(txn) => {
                 let bytes = message.payload.length();
-                self.driver.apply(cx, slot, Input::StageDuplicate { txn, identity: *identity, bytes });
+                self.driver.apply(
+                    cx,
+                    slot,
+                    Input::StageDuplicate {
+                        txn,
+                        identity: *identity,
+                        bytes,
+                    },
+                );
             }
         }
     }

@@ -22,7 +22,9 @@ impl Endings {
 
     /// Returns whether the deletion of a queue must wait, and begins the wait if so.
     pub(super) fn must_postpone(&mut self, slots: &Slots, id: QueueId) -> bool {
-        let Some(queue) = slots.get(id) else { return false };
+        let Some(queue) = slots.get(id) else {
+            return false;
+        };
         self.limits.entry(id).or_insert(queue.next_sequence());
 
         let must_wait = self.is_waiting(slots, id);
@@ -34,7 +36,9 @@ impl Endings {
 
     /// Returns whether a postponed deletion still has to wait.
     pub(super) fn is_waiting(&self, slots: &Slots, id: QueueId) -> bool {
-        let (Some(queue), Some(limit)) = (slots.get(id), self.limits.get(&id)) else { return false };
+        let (Some(queue), Some(limit)) = (slots.get(id), self.limits.get(&id)) else {
+            return false;
+        };
         queue.has_dead_letters_below(*limit)
     }
 
@@ -53,6 +57,10 @@ impl Endings {
         if self.temporaries.is_empty() {
             return Vec::new();
         }
-        self.temporaries.keys().copied().filter(|id| !self.is_waiting(slots, *id)).collect()
+        self.temporaries
+            .keys()
+            .copied()
+            .filter(|id| !self.is_waiting(slots, *id))
+            .collect()
     }
 }

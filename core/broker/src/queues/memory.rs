@@ -39,15 +39,21 @@ impl Memory {
     #[inline]
     pub(super) fn update(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
         let footprint = self.footprints.get_or_default(slot);
-        cx.storage.update_claim(&mut footprint.claim, queue.unpaged());
+        cx.storage
+            .update_claim(&mut footprint.claim, queue.unpaged());
         let entries = queue.index_bytes();
-        self.index_bytes -= std::mem::replace(&mut footprint.index_bytes, entries + entries.min(1) * BACKLOG_BYTES);
+        self.index_bytes -= std::mem::replace(
+            &mut footprint.index_bytes,
+            entries + entries.min(1) * BACKLOG_BYTES,
+        );
         self.index_bytes += footprint.index_bytes;
         self.idle.mark_used(slot, cx.now.mono_us);
     }
 
     pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize) {
-        let Some(mut footprint) = self.footprints.remove(slot) else { return };
+        let Some(mut footprint) = self.footprints.remove(slot) else {
+            return;
+        };
         cx.storage.update_claim(&mut footprint.claim, (0, 0));
         self.index_bytes -= footprint.index_bytes;
     }
@@ -69,24 +75,37 @@ impl Memory {
     }
 
     pub(super) fn claim_loaded(&mut self, cx: &mut Context, slot: usize, loaded: &Loaded) {
-        cx.storage.claim_loaded(&mut self.footprints.get_or_default(slot).claim, loaded);
+        cx.storage
+            .claim_loaded(&mut self.footprints.get_or_default(slot).claim, loaded);
     }
 
     /// Shrinks each queue once its entries are recovered, because none becomes idle before all are.
     pub(super) fn on_recovered(&mut self, slots: &mut Slots, queue: QueueId) {
-        if let Some(slot) =
-            self.recovering.replace(queue).filter(|last| *last != queue).and_then(|last| slots.find(last))
+        if let Some(slot) = self
+            .recovering
+            .replace(queue)
+            .filter(|last| *last != queue)
+            .and_then(|last| slots.find(last))
         {
             slots[slot].shrink_to_fit();
         }
     }
 
     /// Shrinks the queues that have become idle, and calls `on_idle` with the slot of each.
-    pub(super) fn shrink_idle(&mut self, slots: &mut Slots, now_us: u64, mut on_idle: impl FnMut(usize)) {
+    pub(super) fn shrink_idle(
+        &mut self,
+        slots: &mut Slots,
+        now_us: u64,
+        mut on_idle: impl FnMut(usize),
+    ) {
         self.idle.sweep(now_us, |slot| {
-            let Some(queue) = slots.occupant(slot) else { return };
+            let Some(queue) = slots.occupant(slot) else {
+                return;
+            };
             queue.shrink_to_fit();
-            self.footprints.remove_if(slot, |footprint| footprint.index_bytes == 0 && footprint.claim.is_empty());
+            self.footprints.remove_if(slot, |footprint| {
+                footprint.index_bytes == 0 && footprint.claim.is_empty()
+            });
             on_idle(slot);
         });
     }

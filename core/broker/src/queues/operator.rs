@@ -22,9 +22,12 @@ impl Operator<'_> {
         if self.driver.slots.get(id).map(Queue::is_paused) != Some(!paused) {
             return;
         }
-        self.driver.change(self.cx, id, |queue, _, _| queue.set_paused(paused));
+        self.driver
+            .change(self.cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
-            self.cx.storage.set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
+            self.cx
+                .storage
+                .set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
         }
     }
 
@@ -38,10 +41,16 @@ impl Operator<'_> {
 
     /// Returns how many of the entries could be deleted.
     pub(crate) fn delete_entries(&mut self, id: QueueId, sequences: &[Sequence]) -> u64 {
-        let Some(slot) = self.driver.slots.find(id) else { return 0 };
+        let Some(slot) = self.driver.slots.find(id) else {
+            return 0;
+        };
         let Operator { driver, cx } = self;
-        let deleted = driver
-            .change(cx, id, |queue, turn, _| sequences.iter().filter(|at| queue.delete_entry(**at, turn)).count());
+        let deleted = driver.change(cx, id, |queue, turn, _| {
+            sequences
+                .iter()
+                .filter(|at| queue.delete_entry(**at, turn))
+                .count()
+        });
         driver.relocations.settle_removed(cx, &driver.slots[slot]);
         deleted.unwrap_or(0) as u64
     }
@@ -54,21 +63,47 @@ impl Operator<'_> {
         payload: Payload<'_>,
         message: NewMessage,
     ) -> Result<(), Error> {
-        let slot = self.slot_with_capacity(id, payload.length()).inspect_err(|_| self.cx.storage.discard(&payload))?;
+        let slot = self
+            .slot_with_capacity(id, payload.length())
+            .inspect_err(|_| self.cx.storage.discard(&payload))?;
         let Operator { driver, cx } = self;
         let mut head = head.for_queue(id);
         driver.slots[slot].apply_durability(&mut head);
         driver.slots[slot].apply_default_times(&mut head);
         let (content, stored) = cx.storage.keep(payload, head.persistent());
-        let entered = driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
-        let sequence = entered.sequence().expect("an enqueued entry has a sequence number");
+        let entered = driver.apply(
+            cx,
+            slot,
+            Input::Enqueue(Enqueue {
+                head,
+                content,
+                stored,
+                overlay: None,
+            }),
+        );
+        let sequence = entered
+            .sequence()
+            .expect("an enqueued entry has a sequence number");
         if stored.is_none() {
-            cx.storage.register_volatile(content, head.level(), EntryKey { queue: id, sequence });
+            cx.storage.register_volatile(
+                content,
+                head.level(),
+                EntryKey {
+                    queue: id,
+                    sequence,
+                },
+            );
         }
-        let overlay =
-            message.dead_letter.map(|letter| Box::new(Overlay { dead_letter: Some(letter), ..Overlay::default() }));
+        let overlay = message.dead_letter.map(|letter| {
+            Box::new(Overlay {
+                dead_letter: Some(letter),
+                ..Overlay::default()
+            })
+        });
         if overlay.is_some() || message.deliveries > 0 {
-            driver.lend(cx, slot, |queue, turn, _| queue.restore_history(sequence, message.deliveries, overlay, turn));
+            driver.lend(cx, slot, |queue, turn, _| {
+                queue.restore_history(sequence, message.deliveries, overlay, turn)
+            });
         }
         Ok(())
     }
@@ -79,6 +114,9 @@ impl Operator<'_> {
         if queue.takes(length) && queue.share(1, length).is_some() {
             return Ok(slot);
         }
-        Err(Error::new(ErrorKind::Full, describe_full(queue, queue.full().unwrap_or(Limit::Bytes))))
+        Err(Error::new(
+            ErrorKind::Full,
+            describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
+        ))
     }
 }

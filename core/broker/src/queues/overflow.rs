@@ -54,9 +54,12 @@ struct Overflow {
 impl Overflow {
     /// Returns how much of the allowance is in use. It follows from the queue's depth, so a restart does not reset it.
     fn used_bytes(&self, queue: &Queue) -> u64 {
-        let ((messages, bytes), (excess_messages, excess_bytes)) = (queue.occupancy(), queue.excess());
+        let ((messages, bytes), (excess_messages, excess_bytes)) =
+            (queue.occupancy(), queue.excess());
         let mean_bytes = (bytes / messages.max(1)).max(MIN_BYTES);
-        excess_bytes.max(excess_messages * mean_bytes).max(self.withheld.len() as u64 * MIN_BYTES)
+        excess_bytes
+            .max(excess_messages * mean_bytes)
+            .max(self.withheld.len() as u64 * MIN_BYTES)
     }
 
     #[cold]
@@ -69,7 +72,9 @@ impl Overflow {
         let is_due = |(before, answer): &mut ((u64, u64), Withheld)| {
             // A transaction's messages came before its answer, and may fill the queue exactly.
             let own = u64::from(matches!(answer, Withheld::Commit(_)));
-            may_deadlock || !queue.is_full_without(self.total.0 - before.0 + own, self.total.1 - before.1 + own)
+            may_deadlock
+                || !queue
+                    .is_full_without(self.total.0 - before.0 + own, self.total.1 - before.1 + own)
         };
         while let Some((_, answer)) = self.withheld.pop_front_if(is_due) {
             answer.release(cx);
@@ -79,7 +84,10 @@ impl Overflow {
     fn resume(&mut self, cx: &mut Context, queue: QueueId) {
         self.is_exhausted = false;
         for link in std::mem::take(&mut self.paused).into_values() {
-            cx.outbox.send(link.shard, Body::Links(LinksMail::Resume(link, Pause::Queue(queue))));
+            cx.outbox.send(
+                link.shard,
+                Body::Links(LinksMail::Resume(link, Pause::Queue(queue))),
+            );
         }
     }
 }
@@ -94,7 +102,10 @@ fn describe(queue: &Queue) -> String {
 }
 
 fn describe_exhausted(queue: &Queue, allowance: u64) -> String {
-    format!("{}, and its overflow allowance is used up (limits.overflow_bytes = {allowance})", describe(queue))
+    format!(
+        "{}, and its overflow allowance is used up (limits.overflow_bytes = {allowance})",
+        describe(queue)
+    )
 }
 
 #[derive(Debug, Default)]
@@ -120,22 +131,35 @@ impl Overflows {
         message: &mut Message<'_>,
     ) -> Result<(), Rejection> {
         slots.wake(slot);
-        let (queue, overflow, allowance) = (&slots[slot], self.queues.get_or_default(slot), self.allowance);
+        let (queue, overflow, allowance) = (
+            &slots[slot],
+            self.queues.get_or_default(slot),
+            self.allowance,
+        );
         let used = overflow.used_bytes(queue);
         if used >= allowance {
             overflow.is_exhausted = true;
             if !message.pacing.is_unrefusable() {
                 let error = Error::new(ErrorKind::Full, describe_exhausted(queue, allowance));
-                return Err(Rejection { error, cause: Cause::Full });
+                return Err(Rejection {
+                    error,
+                    cause: Cause::Full,
+                });
             }
         }
         if let Completion::Enqueue { from, confirm } = &mut message.completion
-            && (!matches!(message.pacing, Pacing::Bridged | Pacing::Windowed) || used >= allowance / 2)
+            && (!matches!(message.pacing, Pacing::Bridged | Pacing::Windowed)
+                || used >= allowance / 2)
             && let Some(tag) = confirm.take()
         {
-            overflow.withheld.push_back((overflow.total, Withheld::Confirm(*from, tag)));
+            overflow
+                .withheld
+                .push_back((overflow.total, Withheld::Confirm(*from, tag)));
         }
-        overflow.total = (overflow.total.0 + 1, overflow.total.1 + message.payload.length());
+        overflow.total = (
+            overflow.total.0 + 1,
+            overflow.total.1 + message.payload.length(),
+        );
         cx.record_notice(Some(queue.name()), Notice::Overflowed, || describe(queue));
         if let Completion::Enqueue { from, .. } = message.completion
             && used >= allowance
@@ -145,17 +169,34 @@ impl Overflows {
         Ok(())
     }
 
-    pub(super) fn pause_if_exhausted(&mut self, cx: &mut Context, slot: usize, queue: &Queue, link: LinkRef) {
+    pub(super) fn pause_if_exhausted(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        queue: &Queue,
+        link: LinkRef,
+    ) {
         if let Some(overflow) = self.queues.get_mut(slot)
             && overflow.is_exhausted
             && overflow.paused.insert(link.connection, link).is_none()
         {
-            cx.outbox.send(link.shard, Body::Links(LinksMail::Pause(link, Pause::Queue(queue.id()))));
-            cx.record_notice(Some(queue.name()), Notice::Paused, || describe_exhausted(queue, self.allowance));
+            cx.outbox.send(
+                link.shard,
+                Body::Links(LinksMail::Pause(link, Pause::Queue(queue.id()))),
+            );
+            cx.record_notice(Some(queue.name()), Notice::Paused, || {
+                describe_exhausted(queue, self.allowance)
+            });
         }
     }
 
-    pub(super) fn withhold(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, answer: Withheld) {
+    pub(super) fn withhold(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        id: QueueId,
+        answer: Withheld,
+    ) {
         let Some(slot) = slots.find(id).filter(|slot| blocks(&slots[*slot])) else {
             return answer.release(cx);
         };
@@ -167,7 +208,9 @@ impl Overflows {
     /// Releases answers and connections after a dispatch, as far as the queue has shrunk.
     #[inline]
     pub(super) fn serve(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
-        let Some(overflow) = self.queues.get_mut(slot) else { return };
+        let Some(overflow) = self.queues.get_mut(slot) else {
+            return;
+        };
         if !blocks(queue) {
             return self.end(cx, slot, queue.id());
         }
@@ -183,19 +226,30 @@ impl Overflows {
     pub(super) fn end(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
         if let Some(mut overflow) = self.queues.remove(slot) {
             overflow.resume(cx, queue);
-            overflow.withheld.into_iter().for_each(|(_, answer)| answer.release(cx));
+            overflow
+                .withheld
+                .into_iter()
+                .for_each(|(_, answer)| answer.release(cx));
         }
     }
 
     /// Stops withholding the answers of a closed connection, which would otherwise still count as blocked.
-    pub(super) fn release_connection(&mut self, cx: &mut Context, slots: &mut Slots, connection: ConnectionId) {
+    pub(super) fn release_connection(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        connection: ConnectionId,
+    ) {
         for (slot, overflow) in self.queues.iter_mut() {
             overflow.paused.remove(&connection);
             let is_closed = |(_, answer): &(_, Withheld)| answer.connection() == connection;
             if overflow.withheld.iter().any(is_closed) {
-                let (closed, open): (VecDeque<_>, _) = overflow.withheld.drain(..).partition(is_closed);
+                let (closed, open): (VecDeque<_>, _) =
+                    overflow.withheld.drain(..).partition(is_closed);
                 overflow.withheld = open;
-                closed.into_iter().for_each(|(_, answer)| answer.release(cx));
+                closed
+                    .into_iter()
+                    .for_each(|(_, answer)| answer.release(cx));
                 slots.wake(slot);
             }
         }
@@ -203,7 +257,9 @@ impl Overflows {
 
     /// Adds the links that wait for a confirm or are paused, and the other connections that wait for a commit.
     pub(super) fn add_blocked(&self, slot: usize, links: &mut SortedSet<ClientId>) {
-        let Some(overflow) = self.queues.get(slot) else { return };
+        let Some(overflow) = self.queues.get(slot) else {
+            return;
+        };
         links.extend(overflow.paused.values().map(|link| link.id()));
         for (_, answer) in &overflow.withheld {
             if let Withheld::Confirm(link, _) = answer {
@@ -211,8 +267,15 @@ impl Overflows {
             }
         }
         for (_, answer) in &overflow.withheld {
-            let id = ClientId { connection: answer.connection().0, number: 0 };
-            if links.range(id..).next().is_none_or(|link| link.connection != id.connection) {
+            let id = ClientId {
+                connection: answer.connection().0,
+                number: 0,
+            };
+            if links
+                .range(id..)
+                .next()
+                .is_none_or(|link| link.connection != id.connection)
+            {
                 links.insert(id);
             }
         }
@@ -222,13 +285,23 @@ impl Overflows {
         self.queues.iter().filter_map(|(slot, overflow)| {
             let (queue, allowance) = (&slots[slot], self.allowance);
             if overflow.is_exhausted {
-                let effect = "sends are refused, and connections that send asynchronously are paused";
+                let effect =
+                    "sends are refused, and connections that send asynchronously are paused";
                 let text = format!("{}: {effect}", describe_exhausted(queue, allowance));
-                return Some(Alarm { code: "queue-overflow-exhausted", text });
+                return Some(Alarm {
+                    code: "queue-overflow-exhausted",
+                    text,
+                });
             }
             let used = Some(overflow.used_bytes(queue)).filter(|used| *used > 0)?;
-            let text = format!("{}, and uses {used} of {allowance} bytes of overflow allowance", describe(queue));
-            Some(Alarm { code: "queue-overflow", text })
+            let text = format!(
+                "{}, and uses {used} of {allowance} bytes of overflow allowance",
+                describe(queue)
+            );
+            Some(Alarm {
+                code: "queue-overflow",
+                text,
+            })
         })
     }
 }

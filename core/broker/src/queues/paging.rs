@@ -32,11 +32,26 @@ pub(super) struct Paging {
 
 impl Paging {
     /// Lets queues page if the store can, with the given largest window or one that follows from the memory budget.
-    pub(super) fn configure(old: Option<Paging>, cx: &Context, window: Option<Window>) -> Option<Paging> {
+    pub(super) fn configure(
+        old: Option<Paging>,
+        cx: &Context,
+        window: Option<Window>,
+    ) -> Option<Paging> {
         let budget = cx.config.memory_bytes / u64::from(cx.config.shards) / BUDGET_BYTES_PER_ENTRY;
-        let window = window.unwrap_or(Window::new((budget / 2).clamp(PAGE_ENTRIES, u32::MAX.into()), PAGE_ENTRIES));
-        let (resident, used, pins) = old.map(|old| (old.resident, old.used, old.pins)).unwrap_or_default();
-        cx.storage.is_paged().then_some(Paging { window, max_entries: window.entries, resident, used, pins })
+        let window = window.unwrap_or(Window::new(
+            (budget / 2).clamp(PAGE_ENTRIES, u32::MAX.into()),
+            PAGE_ENTRIES,
+        ));
+        let (resident, used, pins) = old
+            .map(|old| (old.resident, old.used, old.pins))
+            .unwrap_or_default();
+        cx.storage.is_paged().then_some(Paging {
+            window,
+            max_entries: window.entries,
+            resident,
+            used,
+            pins,
+        })
     }
 
     /// Recovery joins pages up to this size. A store with very many queues has several shorter ones for each.
@@ -46,7 +61,13 @@ impl Paging {
 
     /// Follows a queue's dispatch. Returns whether it has more to do at once.
     #[inline]
-    pub(super) fn page(&mut self, cx: &mut Context, slot: usize, queue: &mut Queue, is_crowded: bool) -> bool {
+    pub(super) fn page(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        queue: &mut Queue,
+        is_crowded: bool,
+    ) -> bool {
         let mut window = self.window;
         if is_crowded && queue.consumer_demand().0 == 0 {
             window.entries = window.page_entries.div_ceil(MIN_WINDOW_DIVISOR);
@@ -68,7 +89,8 @@ impl Paging {
             self.resident.resize(slot + 1, 0);
         }
         let now = resident.min(self.window.entries) as u32;
-        self.used = self.used + u64::from(now) - u64::from(std::mem::replace(&mut self.resident[slot], now));
+        self.used = self.used + u64::from(now)
+            - u64::from(std::mem::replace(&mut self.resident[slot], now));
     }
 
     /// Submits the load that a queue waits for, and resumes the commands whose entries it has loaded.
@@ -85,8 +107,15 @@ impl Paging {
     /// Adapts the window to what the queues use.
     #[inline]
     pub(super) fn resize_window(&mut self, slots: &mut Slots) {
-        let Paging { window, max_entries, used, .. } = self;
-        if *used / 2 > *max_entries && window.entries > window.page_entries.div_ceil(MIN_WINDOW_DIVISOR) {
+        let Paging {
+            window,
+            max_entries,
+            used,
+            ..
+        } = self;
+        if *used / 2 > *max_entries
+            && window.entries > window.page_entries.div_ceil(MIN_WINDOW_DIVISOR)
+        {
             window.entries /= 2;
         } else if *used < *max_entries / 4 && window.entries < *max_entries {
             window.entries = (window.entries * 2).min(*max_entries);
@@ -115,7 +144,8 @@ impl Paging {
         }
         queue.pin(command, sequences);
         let must_wait = queue.is_loading_pins();
-        self.pins.insert(command, (queue.id(), must_wait.then(retry)));
+        self.pins
+            .insert(command, (queue.id(), must_wait.then(retry)));
         self.request_page(cx, queue);
         !must_wait
     }
@@ -134,7 +164,11 @@ impl Paging {
 
     #[cold]
     fn resume_commands(&mut self, cx: &mut Context, queue: QueueId) {
-        for (&id, (_, command)) in self.pins.iter_mut().filter(|(_, (other, _))| *other == queue) {
+        for (&id, (_, command)) in self
+            .pins
+            .iter_mut()
+            .filter(|(_, (other, _))| *other == queue)
+        {
             if let Some(command) = command.take() {
                 cx.outbox.post(CommandStep::Run(command).of(id));
             }

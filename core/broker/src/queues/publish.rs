@@ -48,7 +48,10 @@ impl Publisher<'_> {
             return self.admit_without_credit(cx, slot, message);
         }
         let waiting = &mut self.backpressure.waiting;
-        if waiting.of(slot).holds_back(&self.driver.slots[slot], &message) {
+        if waiting
+            .of(slot)
+            .holds_back(&self.driver.slots[slot], &message)
+        {
             waiting.hold(cx, self.driver, slot, message)
         } else {
             self.admit(cx, slot, message)
@@ -60,13 +63,18 @@ impl Publisher<'_> {
     pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
         let mut admitted = 0;
         while admitted < DISPATCH_RUN
-            && let Some(message) =
-                self.backpressure.waiting.pop_admitted(slot, &self.driver.slots[slot], cx.now.mono_us)
+            && let Some(message) = self.backpressure.waiting.pop_admitted(
+                slot,
+                &self.driver.slots[slot],
+                cx.now.mono_us,
+            )
         {
             self.publish_waited(cx, slot, message);
             admitted += 1;
         }
-        let Backpressure { capacity, waiting, .. } = self.backpressure;
+        let Backpressure {
+            capacity, waiting, ..
+        } = self.backpressure;
         capacity.serve(cx, self.driver, waiting, slot, admitted > 0)
     }
 
@@ -95,8 +103,14 @@ impl Publisher<'_> {
     fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let queue = &self.driver.slots[slot];
         let id = queue.id();
-        if queue.limited() && queue.on_full() == OnFull::Block && queue.never_fits(message.payload.length()) {
-            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, slot, &message);
+        if queue.limited()
+            && queue.on_full() == OnFull::Block
+            && queue.never_fits(message.payload.length())
+        {
+            return self
+                .backpressure
+                .waiting
+                .reject_at_ceiling(cx, self.driver, slot, &message);
         }
         if let Err(rejection) = check_limits(cx, queue, &message) {
             return rejection.send(cx, self.driver, id, &message);
@@ -112,16 +126,26 @@ impl Publisher<'_> {
             && queue.on_full() == OnFull::Block
             && queue.never_fits(message.payload.length())
         {
-            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, slot, &message);
+            return self
+                .backpressure
+                .waiting
+                .reject_at_ceiling(cx, self.driver, slot, &message);
         }
         let mut checked = check_limits(cx, queue, &message);
         if is_full && checked.is_ok() {
-            checked = self.backpressure.overflows.add_excess(cx, &mut self.driver.slots, slot, &mut message);
+            checked = self.backpressure.overflows.add_excess(
+                cx,
+                &mut self.driver.slots,
+                slot,
+                &mut message,
+            );
         }
         match checked {
             Ok(()) => self.accept(cx, slot, message),
             Err(rejection) => {
-                self.backpressure.refusals.on_rejected(slot, &self.driver.slots[slot], &message);
+                self.backpressure
+                    .refusals
+                    .on_rejected(slot, &self.driver.slots[slot], &message);
                 rejection.send(cx, self.driver, id, &message);
             }
         }
@@ -137,7 +161,8 @@ impl Publisher<'_> {
         let queue = &self.driver.slots[slot];
         queue.apply_default_times(&mut message.head);
         super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
-        if cx.advisories.includes(AdvisoryKind::NoConsumer) && queue.id().kind() == QueueKind::Queue {
+        if cx.advisories.includes(AdvisoryKind::NoConsumer) && queue.id().kind() == QueueKind::Queue
+        {
             cx.advise_no_consumer(queue, message.head, message.payload.bytes());
         }
         match message.completion {
@@ -147,17 +172,29 @@ impl Publisher<'_> {
                 let must_wait = match id.kind() {
                     QueueKind::Topic => {
                         self.auto_delete.mark_used(slot);
-                        TopicsMut { topics: self.topics, driver: self.driver }.publish_to_topic(cx, slot, message)
+                        TopicsMut {
+                            topics: self.topics,
+                            driver: self.driver,
+                        }
+                        .publish_to_topic(cx, slot, message)
                     }
                     _ => enqueue(cx, self.driver, slot, message),
                 };
                 match confirm {
                     // A row of the outbox must be deleted in the batch of its message.
-                    Some(tag) if cx.remote_homes.contains(id) && from.connection != STORE_OUTBOX => {
+                    Some(tag)
+                        if cx.remote_homes.contains(id) && from.connection != STORE_OUTBOX =>
+                    {
                         cx.remote_homes.confirm(id, from, tag)
                     }
                     Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
-                    Some(tag) => cx.outbox.answer(from, Answer::Confirmed { first: tag, last: tag }),
+                    Some(tag) => cx.outbox.answer(
+                        from,
+                        Answer::Confirmed {
+                            first: tag,
+                            last: tag,
+                        },
+                    ),
                     None => {}
                 }
             }
@@ -167,26 +204,64 @@ impl Publisher<'_> {
 
 /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
 #[inline(always)]
-pub(super) fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: Message<'_>) -> bool {
-    let Message { head, payload, identity, .. } = message;
+pub(super) fn enqueue(
+    cx: &mut Context,
+    driver: &mut Driver,
+    mut slot: usize,
+    message: Message<'_>,
+) -> bool {
+    let Message {
+        head,
+        payload,
+        identity,
+        ..
+    } = message;
     let planted_fault = |fault| identity.is_none() && planted(fault);
     if cx.storage.cache().is_short() && planted_fault(Planted::DropWhenFull) {
         return false;
     }
     if planted_fault(Planted::WrongQueue) {
-        let other = driver.slots.iter().find(|(index, other)| *index != slot && !other.dead_letters());
+        let other = driver
+            .slots
+            .iter()
+            .find(|(index, other)| *index != slot && !other.dead_letters());
         slot = other.map_or(slot, |(index, _)| index);
     }
     let persistent = head.persistent();
     let (content, stored) = cx.storage.keep(payload, persistent);
-    let entered = driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
+    let entered = driver.apply(
+        cx,
+        slot,
+        Input::Enqueue(Enqueue {
+            head,
+            content,
+            stored,
+            overlay: None,
+        }),
+    );
     if stored.is_none() {
-        let sequence = entered.sequence().expect("an enqueued entry has a sequence number");
-        cx.storage.register_volatile(content, head.level(), EntryKey { queue: driver.slots[slot].id(), sequence });
+        let sequence = entered
+            .sequence()
+            .expect("an enqueued entry has a sequence number");
+        cx.storage.register_volatile(
+            content,
+            head.level(),
+            EntryKey {
+                queue: driver.slots[slot].id(),
+                sequence,
+            },
+        );
     }
     if let Some(identity) = identity {
         // The identity shares the message's batch, so a crash keeps both or neither.
-        driver.apply(cx, slot, Input::Identify { identity, persistent });
+        driver.apply(
+            cx,
+            slot,
+            Input::Identify {
+                identity,
+                persistent,
+            },
+        );
     }
     persistent && !planted_fault(Planted::ConfirmEarly)
 }

@@ -34,7 +34,12 @@ struct Meter {
 impl Meter {
     #[inline]
     fn record(&mut self, (enqueued, acknowledged): (u64, u64), at_us: u64) {
-        let mut sample = Sample { at_us, enqueued, acknowledged, steps: 0 };
+        let mut sample = Sample {
+            at_us,
+            enqueued,
+            acknowledged,
+            steps: 0,
+        };
         match self.latest {
             Some(latest) if latest.acknowledged == acknowledged => return,
             Some(latest) if at_us - latest.at_us < MAX_PAUSE_US => {
@@ -52,7 +57,8 @@ impl Meter {
         let (first, latest) = (self.windows[0], self.latest?);
         let span_us = latest.at_us - first.at_us;
         let interval_us = span_us.checked_div(latest.steps - first.steps)?;
-        let is_steady = now_us - latest.at_us <= (PAUSE_INTERVALS * interval_us).clamp(MIN_PAUSE_US, MAX_PAUSE_US);
+        let is_steady = now_us - latest.at_us
+            <= (PAUSE_INTERVALS * interval_us).clamp(MIN_PAUSE_US, MAX_PAUSE_US);
         let per_second = |count: u64, us: u64| count as f64 * 1e6 / us as f64;
         (is_steady && span_us >= MIN_SPAN_US).then(|| Rates {
             enqueued: per_second(enqueued - first.enqueued, now_us - first.at_us),
@@ -71,13 +77,17 @@ impl Meters {
         match (queue.totals_during_backlog(), self.0.get_mut(slot)) {
             (None, Some(meter)) => meter.latest = None,
             (Some(totals), Some(meter)) => meter.record(totals, now_us),
-            (Some(totals), None) if queue.consumer_demand().0 > 0 => self.0.get_or_default(slot).record(totals, now_us),
+            (Some(totals), None) if queue.consumer_demand().0 > 0 => {
+                self.0.get_or_default(slot).record(totals, now_us)
+            }
             _ => {}
         }
     }
 
     pub(super) fn rates(&self, slot: usize, queue: &Queue, now_us: u64) -> Option<Rates> {
-        self.0.get(slot)?.rates(queue.totals_during_backlog()?.0, now_us)
+        self.0
+            .get(slot)?
+            .rates(queue.totals_during_backlog()?.0, now_us)
     }
 
     pub(super) fn shrink(&mut self, slot: usize) {

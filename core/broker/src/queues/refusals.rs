@@ -28,26 +28,47 @@ impl Refusals {
     #[cold]
     pub(super) fn on_rejected(&mut self, slot: usize, queue: &Queue, message: &Message<'_>) {
         let length = message.payload.length();
-        if let Completion::Enqueue { from, confirm: None } = message.completion
+        if let Completion::Enqueue {
+            from,
+            confirm: None,
+        } = message.completion
             && queue.refuses(length).is_some()
         {
-            let is_oversized = queue.settings().limits.max_bytes.is_some_and(|limit| length > limit);
-            *self.latest.get_or_default(slot) =
-                Dropped { length, oversized_from: is_oversized.then_some(from.connection) };
+            let is_oversized = queue
+                .settings()
+                .limits
+                .max_bytes
+                .is_some_and(|limit| length > limit);
+            *self.latest.get_or_default(slot) = Dropped {
+                length,
+                oversized_from: is_oversized.then_some(from.connection),
+            };
         }
     }
 
     /// Forgets the dropped message after a dispatch, if it would fit now.
     #[inline]
     pub(super) fn on_dispatched(&mut self, slot: usize, queue: &Queue) {
-        self.latest.remove_if(slot, |dropped| queue.refuses(dropped.length).is_none());
+        self.latest
+            .remove_if(slot, |dropped| queue.refuses(dropped.length).is_none());
     }
 
     /// Fails if a connection's request for credit must be refused.
-    pub(super) fn check_credit(&mut self, slot: usize, queue: &Queue, asker: ConnectionId) -> Result<(), Error> {
+    pub(super) fn check_credit(
+        &mut self,
+        slot: usize,
+        queue: &Queue,
+        asker: ConnectionId,
+    ) -> Result<(), Error> {
         let length = match self.latest.get(slot) {
-            Some(&Dropped { length, oversized_from: None }) => length,
-            Some(&Dropped { length, oversized_from: Some(sender) }) if sender == asker => {
+            Some(&Dropped {
+                length,
+                oversized_from: None,
+            }) => length,
+            Some(&Dropped {
+                length,
+                oversized_from: Some(sender),
+            }) if sender == asker => {
                 self.latest.remove(slot);
                 length
             }

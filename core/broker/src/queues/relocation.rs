@@ -14,7 +14,8 @@ use crate::topology::{DeadLetterMark, Topology, Waiter};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Content, EntryKey, Head, Overlay, QueueId, QueueName, REROUTING_QUEUE, Reason, Resident, Sequence, SortedMap,
+    Content, EntryKey, Head, Overlay, QueueId, QueueName, REROUTING_QUEUE, Reason, Resident,
+    Sequence, SortedMap,
 };
 use packhorse_queue::{DeliveryKey, Input, MoveKind, Queue, Relocation};
 use packhorse_store::{Op, Stored};
@@ -44,7 +45,13 @@ pub(crate) struct Move {
 
 impl Move {
     pub(crate) fn new(to: QueueId) -> Move {
-        Move { to, moved: 0, refused: false, is_selective: false, replacement: None }
+        Move {
+            to,
+            moved: 0,
+            refused: false,
+            is_selective: false,
+            replacement: None,
+        }
     }
 }
 
@@ -58,21 +65,49 @@ pub(super) struct Relocations {
 }
 
 impl Relocations {
-    pub(super) fn begin(&mut self, cx: &mut Context, queue: QueueId, mut relocation: Box<Relocation>) {
-        if relocation.token.is_some() && cx.network.cluster.is_some() && relocation.overlay.annotations.is_empty() {
+    pub(super) fn begin(
+        &mut self,
+        cx: &mut Context,
+        queue: QueueId,
+        mut relocation: Box<Relocation>,
+    ) {
+        if relocation.token.is_some()
+            && cx.network.cluster.is_some()
+            && relocation.overlay.annotations.is_empty()
+        {
             // The target's home may know the duplicate id, and exempts only messages with an overlay.
             const EMPTY_MAP: &[u8] = &[0xc1, 1, 0];
             relocation.overlay.annotations = Bytes::from_static(EMPTY_MAP);
         }
-        let from = EntryKey { queue, sequence: relocation.key.sequence };
-        let replacement = self.move_of(&relocation).and_then(|progress| progress.replacement.clone());
-        self.in_flight.insert(from, InFlight { relocation, spilled: false, replacement });
+        let from = EntryKey {
+            queue,
+            sequence: relocation.key.sequence,
+        };
+        let replacement = self
+            .move_of(&relocation)
+            .and_then(|progress| progress.replacement.clone());
+        self.in_flight.insert(
+            from,
+            InFlight {
+                relocation,
+                spilled: false,
+                replacement,
+            },
+        );
         cx.outbox.post(Body::Queues(QueuesMail::Route(from)));
     }
 
     /// Holds `receipt` back if the delivery is being relocated. Returns whether it is.
-    pub(super) fn hold_receipt(&mut self, queue: QueueId, key: DeliveryKey, receipt: Receipt) -> bool {
-        let from = EntryKey { queue, sequence: key.sequence };
+    pub(super) fn hold_receipt(
+        &mut self,
+        queue: QueueId,
+        key: DeliveryKey,
+        receipt: Receipt,
+    ) -> bool {
+        let from = EntryKey {
+            queue,
+            sequence: key.sequence,
+        };
         let relocates = self.in_flight.contains_key(&from);
         if relocates {
             self.receipts.insert(from, receipt);
@@ -88,14 +123,17 @@ impl Relocations {
 
     /// Completes the settlements of waiting dead letters that were purged or found damaged.
     pub(super) fn settle_removed(&mut self, cx: &mut Context, queue: &Queue) {
-        for (_, receipt) in self.receipts.extract_if(entries_of(queue.id()), |from, _| !queue.is_doomed(from.sequence))
-        {
+        for (_, receipt) in self.receipts.extract_if(entries_of(queue.id()), |from, _| {
+            !queue.is_doomed(from.sequence)
+        }) {
             cx.when_durable(Due::Settled(receipt));
         }
     }
 
     pub(super) fn remove_queue(&mut self, cx: &mut Context, queue: QueueId) {
-        self.in_flight.extract_if(entries_of(queue), |_, _| true).for_each(drop);
+        self.in_flight
+            .extract_if(entries_of(queue), |_, _| true)
+            .for_each(drop);
         for (_, receipt) in self.receipts.extract_if(entries_of(queue), |_, _| true) {
             cx.when_durable(Due::Settled(receipt));
         }
@@ -108,9 +146,24 @@ impl Relocations {
 
 impl Operator<'_> {
     /// Begins to move at most `limit` messages. The move ends with `CommandStep::Moved`.
-    pub(crate) fn begin_move(&mut self, command: u64, from: QueueId, to: QueueId, limit: u64, strip_ttl: bool) {
+    pub(crate) fn begin_move(
+        &mut self,
+        command: u64,
+        from: QueueId,
+        to: QueueId,
+        limit: u64,
+        strip_ttl: bool,
+    ) {
         self.driver.relocations.moves.insert(command, Move::new(to));
-        self.driver.apply_to(self.cx, from, Input::Move { token: command, limit, strip_ttl });
+        self.driver.apply_to(
+            self.cx,
+            from,
+            Input::Move {
+                token: command,
+                limit,
+                strip_ttl,
+            },
+        );
     }
 
     /// As [`Operator::begin_move`], for the given entries.
@@ -123,7 +176,9 @@ impl Operator<'_> {
         progress: Move,
     ) {
         self.driver.relocations.moves.insert(command, progress);
-        self.driver.change(self.cx, from, |queue, turn, out| queue.move_entries(command, sequences, kind, turn, out));
+        self.driver.change(self.cx, from, |queue, turn, out| {
+            queue.move_entries(command, sequences, kind, turn, out)
+        });
     }
 
     /// Ends a move, finished or not, and returns its progress.
@@ -135,19 +190,37 @@ impl Operator<'_> {
 /// Carries out the steps of relocations.
 impl Driver {
     /// Looks up the target of a relocation and asks it for a position.
-    pub(super) fn route_relocation(&mut self, cx: &mut Context, topology: &mut Topology, from: EntryKey) {
-        let Some(InFlight { relocation, spilled, replacement }) = self.relocations.in_flight.get_mut(&from) else {
+    pub(super) fn route_relocation(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        from: EntryKey,
+    ) {
+        let Some(InFlight {
+            relocation,
+            spilled,
+            replacement,
+        }) = self.relocations.in_flight.get_mut(&from)
+        else {
             return;
         };
-        if relocation.token.is_none() && topology.has_private_letters(&cx.config, from.queue, reason_of(relocation)) {
+        if relocation.token.is_none()
+            && topology.has_private_letters(&cx.config, from.queue, reason_of(relocation))
+        {
             let key = relocation.key;
             self.relocations.in_flight.remove(&from);
-            self.change(cx, from.queue, |queue, turn, out| queue.discard_private(key, turn, out));
+            self.change(cx, from.queue, |queue, turn, out| {
+                queue.discard_private(key, turn, out)
+            });
             return;
         }
 
         let target = match relocation.token {
-            Some(command) => self.relocations.moves.get(&command).map(|progress| progress.to),
+            Some(command) => self
+                .relocations
+                .moves
+                .get(&command)
+                .map(|progress| progress.to),
             None => {
                 let name = &*topology.dead_letter_target(cx, from.queue, reason_of(relocation));
                 if name == REROUTING_QUEUE
@@ -165,57 +238,125 @@ impl Driver {
                 target
             }
         };
-        let Some(to) = target else { return self.postpone_relocation(cx, from) };
+        let Some(to) = target else {
+            return self.postpone_relocation(cx, from);
+        };
         relocation.stored |= *spilled;
         if let Some((head, bytes)) = replacement {
             // The target loads the new body from the store, even if the message is not persistent.
-            relocation.content = Content::Body(Resident { buffer: 0, offset: 0, length: bytes.len() as u32 });
-            (relocation.head, relocation.stored, *relocation.overlay) = (*head, true, Overlay::default());
+            relocation.content = Content::Body(Resident {
+                buffer: 0,
+                offset: 0,
+                length: bytes.len() as u32,
+            });
+            (relocation.head, relocation.stored, *relocation.overlay) =
+                (*head, true, Overlay::default());
         }
-        let Relocation { head, stored, deliveries, .. } = **relocation;
+        let Relocation {
+            head,
+            stored,
+            deliveries,
+            ..
+        } = **relocation;
         let (content, bytes) = match relocation.content {
             // Buffer numbers mean nothing on another shard.
             Content::Body(place) if !cx.owns(to) => {
-                let bytes = if stored { None } else { cx.storage.cache().get(place) };
+                let bytes = if stored {
+                    None
+                } else {
+                    cx.storage.cache().get(place)
+                };
                 (Content::Body(Resident { buffer: 0, ..place }), bytes)
             }
             content => (content, None),
         };
-        let entry = RelocatedEntry { head, content, bytes, stored, deliveries, overlay: relocation.overlay.clone() };
-        cx.outbox.send(cx.outbox.owner(to), Body::Queues(QueuesMail::Reserve { from, to, entry }));
+        let entry = RelocatedEntry {
+            head,
+            content,
+            bytes,
+            stored,
+            deliveries,
+            overlay: relocation.overlay.clone(),
+        };
+        cx.outbox.send(
+            cx.outbox.owner(to),
+            Body::Queues(QueuesMail::Reserve { from, to, entry }),
+        );
     }
 
     /// Reserves a position in the target queue `id`, and answers the source.
-    pub(super) fn reserve_position(&mut self, cx: &mut Context, from: EntryKey, id: QueueId, entry: RelocatedEntry) {
-        let RelocatedEntry { head, mut content, bytes, stored, deliveries, overlay } = entry;
+    pub(super) fn reserve_position(
+        &mut self,
+        cx: &mut Context,
+        from: EntryKey,
+        id: QueueId,
+        entry: RelocatedEntry,
+    ) {
+        let RelocatedEntry {
+            head,
+            mut content,
+            bytes,
+            stored,
+            deliveries,
+            overlay,
+        } = entry;
         let mut answer = QueuesMail::NotReserved(from);
-        if let Some(slot) = self.slots.find(id).filter(|slot| self.slots[*slot].takes(content.length()))
+        if let Some(slot) = self
+            .slots
+            .find(id)
+            .filter(|slot| self.slots[*slot].takes(content.length()))
             && !id.is_transient()
         {
             if let (Content::Body(place), Some(bytes)) = (&mut content, bytes) {
-                *place = Resident { buffer: cx.storage.cache_volatile(bytes, Vec::new()), offset: 0, ..*place };
+                *place = Resident {
+                    buffer: cx.storage.cache_volatile(bytes, Vec::new()),
+                    offset: 0,
+                    ..*place
+                };
             }
-            let reserved = self.apply(cx, slot, Input::Reserve { head, content, stored, deliveries, overlay });
+            let reserved = self.apply(
+                cx,
+                slot,
+                Input::Reserve {
+                    head,
+                    content,
+                    stored,
+                    deliveries,
+                    overlay,
+                },
+            );
             if let Some(sequence) = reserved.sequence() {
-                let to = EntryKey { queue: id, sequence };
+                let to = EntryKey {
+                    queue: id,
+                    sequence,
+                };
                 if !stored {
                     cx.storage.register_volatile(content, head.level(), to);
                 }
-                answer = QueuesMail::Reserved { from, to, level: head.level() };
+                answer = QueuesMail::Reserved {
+                    from,
+                    to,
+                    level: head.level(),
+                };
             }
         }
-        cx.outbox.send(cx.outbox.owner(from.queue), Body::Queues(answer));
+        cx.outbox
+            .send(cx.outbox.owner(from.queue), Body::Queues(answer));
     }
 
     /// Handles a refusal by the target: a dead letter is retried later, and a move ends.
     pub(super) fn postpone_relocation(&mut self, cx: &mut Context, from: EntryKey) {
-        let Some((slot, relocation)) = self.take_relocation(from) else { return };
+        let Some((slot, relocation)) = self.take_relocation(from) else {
+            return;
+        };
         if let Some(progress) = self.relocations.move_of(&relocation) {
             progress.refused = true;
         }
         let queue = &self.slots[slot];
         if relocation.token.is_none() && reason_of(&relocation) == Reason::Expired {
-            cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || "the expiry queue is full".into());
+            cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || {
+                "the expiry queue is full".into()
+            });
         } else if relocation.token.is_none() && !queue.jammed() {
             let text = format!(
                 "queue \"{}\": message {} stays here, because the dead-letter queue cannot take it",
@@ -224,29 +365,69 @@ impl Driver {
             );
             cx.outbox.warn(text);
         }
-        self.apply(cx, slot, Input::RelocateFailed { key: relocation.key });
+        self.apply(
+            cx,
+            slot,
+            Input::RelocateFailed {
+                key: relocation.key,
+            },
+        );
     }
 
     /// Writes the record that moves the entry to its reserved position.
-    pub(super) fn write_relocation(&mut self, cx: &mut Context, from: EntryKey, to: EntryKey, level: u8) {
+    pub(super) fn write_relocation(
+        &mut self,
+        cx: &mut Context,
+        from: EntryKey,
+        to: EntryKey,
+        level: u8,
+    ) {
         let target_shard = cx.outbox.owner(to.queue);
         let EntryKey { queue, sequence } = to;
         let release = |arrived| {
-            let input = if arrived { Input::Arrived { level, sequence } } else { Input::Abandon { level, sequence } };
-            Body::Queues(QueuesMail::Request { queue, request: Request::Input(input) })
+            let input = if arrived {
+                Input::Arrived { level, sequence }
+            } else {
+                Input::Abandon { level, sequence }
+            };
+            Body::Queues(QueuesMail::Request {
+                queue,
+                request: Request::Input(input),
+            })
         };
-        let replacement = self.relocations.in_flight.get_mut(&from).and_then(|entry| entry.replacement.take());
+        let replacement = self
+            .relocations
+            .in_flight
+            .get_mut(&from)
+            .and_then(|entry| entry.replacement.take());
         let Some((slot, relocation)) = self.take_relocation(from) else {
             return cx.outbox.send(target_shard, release(false));
         };
-        let Relocation { key, stored, token, .. } = *relocation;
-        let moved =
-            self.apply(cx, slot, Input::Relocate { key, to, stored: stored && replacement.is_none() }).settled();
+        let Relocation {
+            key, stored, token, ..
+        } = *relocation;
+        let moved = self
+            .apply(
+                cx,
+                slot,
+                Input::Relocate {
+                    key,
+                    to,
+                    stored: stored && replacement.is_none(),
+                },
+            )
+            .settled();
         if let Some((head, bytes)) = replacement.filter(|_| moved) {
             // The source has acknowledged the original in the same batch, so a crash keeps exactly one of the two.
             let batch = cx.storage.batch();
             let content = Stored::Body(batch.share_body(bytes));
-            batch.push(Op::Enqueue { queue, sequence, head, content, volatile: !head.persistent() });
+            batch.push(Op::Enqueue {
+                queue,
+                sequence,
+                head,
+                content,
+                volatile: !head.persistent(),
+            });
         }
         // A non-persistent message must not overtake persistent ones that wait for their flush.
         if moved {
@@ -260,7 +441,12 @@ impl Driver {
         if let Some(progress) = self.relocations.move_of(&relocation) {
             progress.moved += u64::from(moved);
         }
-        if let Some(letter) = relocation.overlay.dead_letter.as_ref().filter(|_| moved && token.is_none()) {
+        if let Some(letter) = relocation
+            .overlay
+            .dead_letter
+            .as_ref()
+            .filter(|_| moved && token.is_none())
+        {
             self.log_dead_letter(cx, slot, from.sequence, letter.reason);
             if cx.advisories.kinds != 0 {
                 advise(cx, &self.slots[slot], to, &relocation);
@@ -274,7 +460,13 @@ impl Driver {
         Some((self.slots.find(from.queue)?, relocation))
     }
 
-    fn log_dead_letter(&mut self, cx: &mut Context, slot: usize, sequence: Sequence, reason: Reason) {
+    fn log_dead_letter(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        sequence: Sequence,
+        reason: Reason,
+    ) {
         let name = self.slots[slot].name();
         if reason == Reason::BrokerCrash {
             let text = format!(
@@ -283,7 +475,9 @@ impl Driver {
             );
             cx.outbox.warn(text);
         } else {
-            cx.record_notice(Some(name), Notice::DeadLettered(reason), || format!("reason {}", reason.as_str()));
+            cx.record_notice(Some(name), Notice::DeadLettered(reason), || {
+                format!("reason {}", reason.as_str())
+            });
         }
     }
 }
@@ -296,13 +490,18 @@ fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation:
         route: topology.dead_letter_route(&cx.access, name),
     };
 
-    relocation.overlay.annotations = Mark::DeadLetterRoute.add_to_overlay(&relocation.overlay, &mark.encode());
+    relocation.overlay.annotations =
+        Mark::DeadLetterRoute.add_to_overlay(&relocation.overlay, &mark.encode());
     source.annotate_relocation(relocation.key, relocation.overlay.annotations.clone());
 }
 
 #[cold]
 fn advise(cx: &mut Context, from: &Queue, to: EntryKey, relocation: &Relocation) {
-    let content = if let Content::Body(place) = relocation.content { cx.storage.cache().get(place) } else { None };
+    let content = if let Content::Body(place) = relocation.content {
+        cx.storage.cache().get(place)
+    } else {
+        None
+    };
     let expired = (reason_of(relocation) == Reason::Expired).then_some(AdvisoryKind::Expired);
     for kind in expired.into_iter().chain([AdvisoryKind::DeadLetter]) {
         cx.advise_relocation(kind, from, to, relocation.head, content.as_deref());
@@ -311,9 +510,17 @@ fn advise(cx: &mut Context, from: &Queue, to: EntryKey, relocation: &Relocation)
 
 /// Returns why an entry that no operator moves leaves its queue.
 fn reason_of(relocation: &Relocation) -> Reason {
-    relocation.overlay.dead_letter.as_ref().expect("a dead letter has its history").reason
+    relocation
+        .overlay
+        .dead_letter
+        .as_ref()
+        .expect("a dead letter has its history")
+        .reason
 }
 
 fn entries_of(queue: QueueId) -> RangeInclusive<EntryKey> {
-    EntryKey { queue, sequence: 0 }..=EntryKey { queue, sequence: Sequence::MAX }
+    EntryKey { queue, sequence: 0 }..=EntryKey {
+        queue,
+        sequence: Sequence::MAX,
+    }
 }

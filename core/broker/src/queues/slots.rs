@@ -31,7 +31,10 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn new(seed: Seed) -> Slots {
-        Slots { by_id: seed.map(), ..Slots::default() }
+        Slots {
+            by_id: seed.map(),
+            ..Slots::default()
+        }
     }
 
     /// Returns the slot of a queue, unless its deletion has begun.
@@ -61,7 +64,12 @@ impl Slots {
     pub(super) fn insert(&mut self, mut queue: Queue) -> usize {
         queue.set_seed(*self.by_id.hasher());
         let id = queue.id();
-        let slot = self.slots.insert(QueueSlot { queue, is_ready: false, is_awaiting: false, deadline: None });
+        let slot = self.slots.insert(QueueSlot {
+            queue,
+            is_ready: false,
+            is_awaiting: false,
+            deadline: None,
+        });
         self.by_id.insert(id, slot);
         slot
     }

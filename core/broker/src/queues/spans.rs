@@ -13,9 +13,18 @@ const MAX_SPANS: usize = 8192;
 #[inline]
 pub(super) fn on_enqueue(cx: &mut Context, queue: &Queue, head: &Head, payload: &Payload<'_>) {
     if cx.spans.is_some()
-        && let Some(parent) = payload.bytes().and_then(|content| trace_parent(head, content))
+        && let Some(parent) = payload
+            .bytes()
+            .and_then(|content| trace_parent(head, content))
     {
-        record(cx, queue, parent, head, payload.length(), SpanEvent::Enqueue);
+        record(
+            cx,
+            queue,
+            parent,
+            head,
+            payload.length(),
+            SpanEvent::Enqueue,
+        );
     }
 }
 
@@ -23,20 +32,42 @@ pub(super) fn on_enqueue(cx: &mut Context, queue: &Queue, head: &Head, payload: 
 pub(super) fn on_deliver(cx: &mut Context, queue: &Queue, entry: &Deliver) {
     if cx.spans.is_some()
         && let Content::Body(place) = entry.content()
-        && let Some(parent) = cx.storage.cache().look(place).and_then(|content| trace_parent(&entry.head(), content))
+        && let Some(parent) = cx
+            .storage
+            .cache()
+            .look(place)
+            .and_then(|content| trace_parent(&entry.head(), content))
     {
-        let event = SpanEvent::Deliver { sequence: entry.sequence, deliveries: entry.deliveries };
+        let event = SpanEvent::Deliver {
+            sequence: entry.sequence,
+            deliveries: entry.deliveries,
+        };
         record(cx, queue, parent, &entry.head(), place.length.into(), event);
     }
 }
 
 #[cold]
-fn record(cx: &mut Context, queue: &Queue, parent: TraceParent, head: &Head, bytes: u64, event: SpanEvent) {
+fn record(
+    cx: &mut Context,
+    queue: &Queue,
+    parent: TraceParent,
+    head: &Head,
+    bytes: u64,
+    event: SpanEvent,
+) {
     let (id, end_unix_ms) = (cx.random().max(1), cx.now.wall_ms);
     let duration_ms = cx.broker_ms().saturating_sub(head.arrived_ms);
     let Some(buffer) = &mut cx.spans else { return };
     if buffer.spans.len() < MAX_SPANS {
-        buffer.spans.push(Span { parent, id, queue: queue.name().clone(), event, end_unix_ms, duration_ms, bytes });
+        buffer.spans.push(Span {
+            parent,
+            id,
+            queue: queue.name().clone(),
+            event,
+            end_unix_ms,
+            duration_ms,
+            bytes,
+        });
     } else {
         buffer.dropped += 1;
     }

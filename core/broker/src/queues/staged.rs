@@ -11,7 +11,8 @@ use super::topics::Source;
 use crate::context::Context;
 use crate::mail::{ClientKey, HomeInput, Message, Pacing, Request};
 use packhorse_model::{
-    Content, EntryKey, HeadFlags, Outcome, Purpose, QueueId, Recent, Resolution, Sequence, ShardId, TxnId,
+    Content, EntryKey, HeadFlags, Outcome, Purpose, QueueId, Recent, Resolution, Sequence, ShardId,
+    TxnId,
 };
 use packhorse_queue::{self as queue, DeliveryKey, Input};
 use packhorse_store::{Op, RecoveredOp, TxOps, TxnPart};
@@ -42,7 +43,11 @@ enum Stage {
 impl Part {
     /// Changes the bodies and keeps the count of pinned bytes up to date.
     #[inline]
-    fn edit<R>(&mut self, cx: &mut Context, change: impl FnOnce(&mut Pieces, &mut Context) -> R) -> R {
+    fn edit<R>(
+        &mut self,
+        cx: &mut Context,
+        change: impl FnOnce(&mut Pieces, &mut Context) -> R,
+    ) -> R {
         let before = self.pieces.bytes();
         let result = change(&mut self.pieces, cx);
         cx.storage.repin(before, self.pieces.bytes());
@@ -70,9 +75,19 @@ impl Staged {
     }
 
     fn stages(&self, queue: QueueId) -> impl Iterator<Item = (TxnId, Stage)> {
-        let first = TxnId { run: 0, number: 0, home: ShardId(0) };
-        let last = TxnId { run: u64::MAX, number: u64::MAX, home: ShardId(u16::MAX) };
-        self.parts.range((queue, first)..=(queue, last)).map(|((_, txn), part)| (*txn, part.stage))
+        let first = TxnId {
+            run: 0,
+            number: 0,
+            home: ShardId(0),
+        };
+        let last = TxnId {
+            run: u64::MAX,
+            number: u64::MAX,
+            home: ShardId(u16::MAX),
+        };
+        self.parts
+            .range((queue, first)..=(queue, last))
+            .map(|((_, txn), part)| (*txn, part.stage))
     }
 
     #[inline]
@@ -88,7 +103,14 @@ impl Staged {
 
     /// Drops the body of a message that arrived after its transaction was rolled back.
     #[cold]
-    fn remove_last(&mut self, cx: &mut Context, queue: QueueId, txn: TxnId, kind: Kind, content: Content) {
+    fn remove_last(
+        &mut self,
+        cx: &mut Context,
+        queue: QueueId,
+        txn: TxnId,
+        kind: Kind,
+        content: Content,
+    ) {
         let part = self.part(queue, txn);
         part.edit(cx, |pieces, _| pieces.remove_last(kind, content));
         if part.stage == Stage::Open && part.pieces.is_empty() {
@@ -114,7 +136,12 @@ impl Staged {
         gathered: queue::Gathered,
         topic: Option<&mut Source>,
     ) {
-        let queue::Gathered { txn, mut part, persistent, volatile } = gathered;
+        let queue::Gathered {
+            txn,
+            mut part,
+            persistent,
+            volatile,
+        } = gathered;
         let staged = self.part(queue, txn);
         staged.stage = Stage::HandedOver;
         if let Some(topic) = topic {
@@ -122,34 +149,63 @@ impl Staged {
         }
         staged.first = part.numbers.map(|numbers| numbers.first).or(staged.first);
         part.pieces = staged.pieces.share(&mut part.ops);
-        cx.outbox.tell_home(HomeInput::Gathered { txn, queue, answer: Gathered::Ready { part, persistent, volatile } });
+        cx.outbox.tell_home(HomeInput::Gathered {
+            txn,
+            queue,
+            answer: Gathered::Ready {
+                part,
+                persistent,
+                volatile,
+            },
+        });
     }
 
     /// Writes operations of a large part ahead of the transaction's record.
     pub(super) fn write_ahead(&mut self, cx: &mut Context, mut ahead: Box<TxOps>) {
         if let Some(part) = self.parts.get_mut(&(ahead.queue, ahead.txn)) {
-            part.edit(cx, |pieces, cx| pieces.hand_over(&mut ahead.ops, cx.storage.batch()));
+            part.edit(cx, |pieces, cx| {
+                pieces.hand_over(&mut ahead.ops, cx.storage.batch())
+            });
         }
         cx.storage.batch().push(Op::TxOps(ahead));
     }
 
     /// Unpins the bodies that a decision releases. Returns the cache buffers of those that are still needed.
-    pub(super) fn resolve(&mut self, cx: &mut Context, queue: QueueId, txn: TxnId, resolution: Resolution) -> Vec<u64> {
+    pub(super) fn resolve(
+        &mut self,
+        cx: &mut Context,
+        queue: QueueId,
+        txn: TxnId,
+        resolution: Resolution,
+    ) -> Vec<u64> {
         let released = if resolution == Resolution::Prepared {
             self.parts.get_mut(&(queue, txn)).map(|part| {
                 part.stage = Stage::Prepared;
                 (part.edit(cx, |pieces, _| pieces.take_persistent()), None)
             })
         } else {
-            let committed = self.remove(cx, queue, txn).filter(|_| resolution == Resolution::Commit);
+            let committed = self
+                .remove(cx, queue, txn)
+                .filter(|_| resolution == Resolution::Commit);
             committed.map(|part| (part.pieces.take_all(), part.first))
         };
         let (pieces, first) = released.unwrap_or_default();
-        let entry =
-            |(level, index): (u8, u32)| (level, EntryKey { queue, sequence: first.unwrap_or(0) + u64::from(index) });
-        let cache = |Piece { bytes, kind, adds, .. }| match kind {
+        let entry = |(level, index): (u8, u32)| {
+            (
+                level,
+                EntryKey {
+                    queue,
+                    sequence: first.unwrap_or(0) + u64::from(index),
+                },
+            )
+        };
+        let cache = |Piece {
+                         bytes, kind, adds, ..
+                     }| match kind {
             Kind::Persistent => cx.storage.cache_stored(bytes.into_bytes()),
-            Kind::Volatile => cx.storage.cache_volatile(bytes.into_bytes(), adds.into_iter().map(entry).collect()),
+            Kind::Volatile => cx
+                .storage
+                .cache_volatile(bytes.into_bytes(), adds.into_iter().map(entry).collect()),
         };
         pieces.into_iter().map(cache).collect()
     }
@@ -159,25 +215,53 @@ impl Staged {
 /// with it, so there the transaction continues as if it had committed just before.
 pub(super) fn fail_for_deletion(cx: &mut Context, queue: QueueId, txn: TxnId) {
     if !queue.is_transient() {
-        cx.outbox.tell_home(HomeInput::Failed { txn, cause: Cause::QueueGone });
+        cx.outbox.tell_home(HomeInput::Failed {
+            txn,
+            cause: Cause::QueueGone,
+        });
     }
 }
 
 /// Answers a home that asks for its part in a deleted queue, by the rule of [`fail_for_deletion`].
 pub(super) fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
-    let empty = Gathered::Ready { part: TxnPart::default(), persistent: false, volatile: 0 };
-    let answer = if queue.is_transient() { empty } else { Gathered::Gone };
-    cx.outbox.tell_home(HomeInput::Gathered { txn, queue, answer });
+    let empty = Gathered::Ready {
+        part: TxnPart::default(),
+        persistent: false,
+        volatile: 0,
+    };
+    let answer = if queue.is_transient() {
+        empty
+    } else {
+        Gathered::Gone
+    };
+    cx.outbox
+        .tell_home(HomeInput::Gathered { txn, queue, answer });
 }
 
 /// Adds operations to parts, and gathers the parts for their homes.
 impl Driver {
     #[inline]
-    pub(super) fn stage(&mut self, cx: &mut Context, slot: usize, txn: TxnId, message: Message<'_>) {
-        let Message { mut head, payload, identity, publisher, pacing, .. } = message;
+    pub(super) fn stage(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        txn: TxnId,
+        message: Message<'_>,
+    ) {
+        let Message {
+            mut head,
+            payload,
+            identity,
+            publisher,
+            pacing,
+            ..
+        } = message;
         // Of the protocols without credit, only RabbitMQ's state a duration, which counts from the commit. A queue that
         // they have not declared counts that way only for a time to live that is implied.
-        if head.has_relative_ttl() && pacing != Pacing::Credit && self.slots[slot].policy().queue_type.is_none() {
+        if head.has_relative_ttl()
+            && pacing != Pacing::Credit
+            && self.slots[slot].policy().queue_type.is_none()
+        {
             head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
         }
 
@@ -185,7 +269,19 @@ impl Driver {
         let part = self.staged.part(id, txn);
         part.publisher = publisher;
         let content = part.edit(cx, |pieces, _| pieces.add(head.level(), kind, payload));
-        if !self.apply(cx, slot, Input::StageEnqueue { txn, head, content, identity: identity.as_ref() }).settled() {
+        if !self
+            .apply(
+                cx,
+                slot,
+                Input::StageEnqueue {
+                    txn,
+                    head,
+                    content,
+                    identity: identity.as_ref(),
+                },
+            )
+            .settled()
+        {
             self.staged.remove_last(cx, id, txn, kind, content);
         }
     }
@@ -203,25 +299,54 @@ impl Driver {
         {
             merge_earlier_annotations(queue, key, &mut outcome);
         }
-        self.stage_removal(cx, id, txn, &[key], Input::StageSettle { txn, key, outcome });
+        self.stage_removal(
+            cx,
+            id,
+            txn,
+            &[key],
+            Input::StageSettle { txn, key, outcome },
+        );
     }
 
     /// Stages the acknowledgement of several deliveries from a queue of any shard.
-    pub(super) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
+    pub(super) fn stage_accept(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        txn: TxnId,
+        keys: &[DeliveryKey],
+    ) {
         if cx.owns(id) {
             self.stage_removal(cx, id, txn, keys, Input::StageAccept { txn, keys });
         } else {
-            forward(cx, id, Request::StageAccept { txn, keys: keys.to_vec() });
+            forward(
+                cx,
+                id,
+                Request::StageAccept {
+                    txn,
+                    keys: keys.to_vec(),
+                },
+            );
         }
     }
 
-    fn stage_removal(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey], input: Input<'_>) {
+    fn stage_removal(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        txn: TxnId,
+        keys: &[DeliveryKey],
+        input: Input<'_>,
+    ) {
         let Some(slot) = self.slots.find(id) else {
             return fail_for_deletion(cx, id, txn);
         };
         // A failure must reach the home before the part that this operation may complete.
         if !self.handle(cx, slot, input).settled() {
-            cx.outbox.tell_home(HomeInput::Failed { txn, cause: Cause::Stale });
+            cx.outbox.tell_home(HomeInput::Failed {
+                txn,
+                cause: Cause::Stale,
+            });
             // If the rollback overtook this operation, the queue still has the deliveries as acquired. Their link has
             // forgotten them, so nothing else would return them before the consumer closes.
             for &key in keys {
@@ -232,20 +357,48 @@ impl Driver {
     }
 
     /// Asks a queue for a transaction's part.
-    pub(super) fn gather(&mut self, cx: &mut Context, slot: usize, txn: TxnId, operations: u64, purpose: Purpose) {
+    pub(super) fn gather(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        txn: TxnId,
+        operations: u64,
+        purpose: Purpose,
+    ) {
         self.staged.part(self.slots[slot].id(), txn).stage = Stage::Requested;
-        self.apply(cx, slot, Input::Gather { txn, operations, purpose });
+        self.apply(
+            cx,
+            slot,
+            Input::Gather {
+                txn,
+                operations,
+                purpose,
+            },
+        );
     }
 
-    pub(super) fn drop_refused(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, operations: u64) {
-        let Some(slot) = self.slots.find(id) else { return };
-        if self.apply(cx, slot, Input::DropRefused { txn, operations }).settled() {
+    pub(super) fn drop_refused(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        txn: TxnId,
+        operations: u64,
+    ) {
+        let Some(slot) = self.slots.find(id) else {
+            return;
+        };
+        if self
+            .apply(cx, slot, Input::DropRefused { txn, operations })
+            .settled()
+        {
             self.staged.remove(cx, id, txn);
         }
     }
 
     pub(super) fn recover_branch_op(&mut self, cx: &mut Context, op: Box<RecoveredOp>) {
-        let Some(slot) = self.slots.find(op.queue) else { return };
+        let Some(slot) = self.slots.find(op.queue) else {
+            return;
+        };
         self.staged.part(op.queue, op.txn).stage = Stage::Prepared;
         self.apply(cx, slot, Input::RecoveredOp(op));
     }

@@ -7,12 +7,16 @@ use crate::content;
 use crate::context::Context;
 use crate::error::Error;
 use crate::mail::{
-    AgentMail, Answer, Census, CloseReason, ConsumerRole, Deliver, LinkRef, OpenStep, REGISTRY, Receipt, Subscription,
-    TopicsMail,
+    AgentMail, Answer, Census, CloseReason, ConsumerRole, Deliver, LinkRef, OpenStep, REGISTRY,
+    Receipt, Subscription, TopicsMail,
 };
 use crate::storage::Due;
-use packhorse_model::{Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed, SortedMap, SortedSet};
-use packhorse_queue::{self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Past, Queue};
+use packhorse_model::{
+    Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed, SortedMap, SortedSet,
+};
+use packhorse_queue::{
+    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Past, Queue,
+};
 
 #[derive(Debug)]
 struct Subscriber {
@@ -35,22 +39,34 @@ pub(super) struct Subscribers {
 
 impl Subscribers {
     pub(super) fn new(seed: Seed) -> Subscribers {
-        Subscribers { by_id: seed.map(), ..Subscribers::default() }
+        Subscribers {
+            by_id: seed.map(),
+            ..Subscribers::default()
+        }
     }
 
     /// Counts what must end with its connection, which the agent's consumers do not.
     pub(super) fn len(&self) -> usize {
-        let own = self
-            .by_queue
-            .iter()
-            .filter(|(_, id)| self.link_of(*id).is_some_and(|it| it.connection == crate::mail::AGENT));
+        let own = self.by_queue.iter().filter(|(_, id)| {
+            self.link_of(*id)
+                .is_some_and(|it| it.connection == crate::mail::AGENT)
+        });
         self.by_id.len().max(self.by_queue.len()) + self.drains.len() - own.count()
     }
 
     fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {
         self.last_id += 1;
         let id = ConsumerId(self.last_id);
-        self.by_id.insert(id, Subscriber { link, slot, subscription, further: 0, role: None });
+        self.by_id.insert(
+            id,
+            Subscriber {
+                link,
+                slot,
+                subscription,
+                further: 0,
+                role: None,
+            },
+        );
         self.by_queue.insert((slot, id));
         id
     }
@@ -71,20 +87,29 @@ impl Subscribers {
     }
 
     pub(super) fn links_of(&self, slot: usize) -> impl Iterator<Item = LinkRef> {
-        self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).map(|(_, id)| self.by_id[id].link)
+        self.by_queue
+            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .map(|(_, id)| self.by_id[id].link)
     }
 
     fn active(&self, slot: usize) -> impl Iterator<Item = &Subscriber> {
-        let all = self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).map(|(_, id)| &self.by_id[id]);
+        let all = self
+            .by_queue
+            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .map(|(_, id)| &self.by_id[id]);
         all.filter(|it| !it.subscription.browses && !it.role.is_some_and(ConsumerRole::is_passive))
     }
 
     /// Ends the links of a deleted queue's consumers.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
-        while let Some(&(_, id)) = self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).next()
+        while let Some(&(_, id)) = self
+            .by_queue
+            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .next()
             && let Some(subscriber) = self.remove(id)
         {
-            cx.outbox.answer(subscriber.link, Answer::Ended(Error::deleted_queue(queue)));
+            cx.outbox
+                .answer(subscriber.link, Answer::Ended(Error::deleted_queue(queue)));
         }
     }
 
@@ -97,19 +122,36 @@ impl Subscribers {
         entry: &queue::Deliver,
         mut overlay: Option<Box<Overlay>>,
     ) {
-        let Some(&Subscriber { link, .. }) = self.by_id.get(&entry.consumer) else { return };
+        let Some(&Subscriber { link, .. }) = self.by_id.get(&entry.consumer) else {
+            return;
+        };
         super::spans::on_deliver(cx, queue, entry);
         let (key, content) = (entry.key(), entry.content());
         if overlay.is_none() && entry.has_overlay() {
-            overlay = queue.overlay(key.level, key.sequence).cloned().map(Box::new);
+            overlay = queue
+                .overlay(key.level, key.sequence)
+                .cloned()
+                .map(Box::new);
         }
         let body = match content {
             Content::Body(place) if link.shard != cx.shard() => cx.storage.cache().get(place),
             _ => None,
         };
         let deliveries = entry.deliveries;
-        let past = if deliveries > 0 { queue.past(key) } else { Past::default() };
-        let deliver = Deliver { key, head: entry.head(), content, body, deliveries, past, overlay };
+        let past = if deliveries > 0 {
+            queue.past(key)
+        } else {
+            Past::default()
+        };
+        let deliver = Deliver {
+            key,
+            head: entry.head(),
+            content,
+            body,
+            deliveries,
+            past,
+            overlay,
+        };
         cx.outbox.answer(link, Answer::Deliver(deliver));
     }
 }
@@ -124,7 +166,10 @@ pub(crate) struct Consumers<'a> {
 
 impl Consumers<'_> {
     fn topics(&self) -> TopicView<'_> {
-        TopicView { topics: self.topics, driver: self.driver }
+        TopicView {
+            topics: self.topics,
+            driver: self.driver,
+        }
     }
 
     pub(super) fn subscribe(
@@ -135,17 +180,36 @@ impl Consumers<'_> {
         options: ConsumerOptions,
     ) {
         let Some(slot) = self.driver.slots.find(id) else {
-            return self.cx.outbox.answer(from, Answer::Ended(Error::deleted_while_opening()));
+            return self
+                .cx
+                .outbox
+                .answer(from, Answer::Ended(Error::deleted_while_opening()));
         };
         let consumer = self.driver.subscribers.insert(from, slot, subscription);
-        let Subscription { pre_settled, browses, bridges } = subscription;
+        let Subscription {
+            pre_settled,
+            browses,
+            bridges,
+        } = subscription;
         self.watches.demand_mut(slot).bridges += u64::from(bridges);
-        let input = if browses { Input::Browse { consumer } } else { Input::Subscribe { consumer, pre_settled } };
+        let input = if browses {
+            Input::Browse { consumer }
+        } else {
+            Input::Subscribe {
+                consumer,
+                pre_settled,
+            }
+        };
         self.driver.apply(self.cx, slot, input);
         self.driver.slots[slot].set_consumer_options(consumer, options);
-        let subscribed = OpenStep::Subscribed { queue: id, consumer }.of(from);
+        let subscribed = OpenStep::Subscribed {
+            queue: id,
+            consumer,
+        }
+        .of(from);
         if self.cx.must_propagate(id) && !browses && !self.topics().is_propagated(id) {
-            self.cx.when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
+            self.cx
+                .when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
             // The subscription may be new.
             self.cx.send_when_durable(from.shard, subscribed);
@@ -155,7 +219,9 @@ impl Consumers<'_> {
     }
 
     pub(super) fn unsubscribe(&mut self, consumer: ConsumerId, reason: CloseReason) {
-        let Some(subscriber) = self.driver.subscribers.remove(consumer) else { return };
+        let Some(subscriber) = self.driver.subscribers.remove(consumer) else {
+            return;
+        };
         let demand = self.watches.demand_mut(subscriber.slot);
         demand.credit -= u64::from(subscriber.further);
         demand.bridges -= u64::from(subscriber.subscription.bridges);
@@ -164,7 +230,10 @@ impl Consumers<'_> {
             // A failing bridge is not the fault of any message.
             _ if subscriber.subscription.bridges => Input::Evict { consumer },
             CloseReason::Stolen | CloseReason::Shutdown => Input::Evict { consumer },
-            _ => Input::Unsubscribe { consumer, lost: reason != CloseReason::Clean },
+            _ => Input::Unsubscribe {
+                consumer,
+                lost: reason != CloseReason::Clean,
+            },
         };
         self.driver.apply(self.cx, subscriber.slot, input);
         if reason != CloseReason::Shutdown {
@@ -189,14 +258,21 @@ impl Consumers<'_> {
     }
 
     fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
-        if role.is_some_and(|role| !role.is_passive()) && self.driver.subscribers.active(slot).next().is_none() {
-            self.cx.outbox.send(REGISTRY, AgentMail::Unused(self.driver.slots[slot].id()).into());
+        if role.is_some_and(|role| !role.is_passive())
+            && self.driver.subscribers.active(slot).next().is_none()
+        {
+            self.cx.outbox.send(
+                REGISTRY,
+                AgentMail::Unused(self.driver.slots[slot].id()).into(),
+            );
         }
     }
 
     pub(crate) fn census(&self, queue: QueueId) -> Option<Census> {
         let slot = self.driver.slots.find(queue)?;
-        let (queue, active) = (&self.driver.slots[slot], || self.driver.subscribers.active(slot));
+        let (queue, active) = (&self.driver.slots[slot], || {
+            self.driver.subscribers.active(slot)
+        });
         let stats = queue.stats();
         Some(Census {
             messages: queue.ready(),
@@ -209,24 +285,40 @@ impl Consumers<'_> {
         })
     }
 
-    pub(super) fn set_credit(&mut self, consumer: ConsumerId, limit: u64, further: u32, drain: bool) {
-        let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else { return };
+    pub(super) fn set_credit(
+        &mut self,
+        consumer: ConsumerId,
+        limit: u64,
+        further: u32,
+        drain: bool,
+    ) {
+        let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else {
+            return;
+        };
         let (slot, consumes) = (subscriber.slot, !subscriber.subscription.browses);
         if consumes {
             let demand = self.watches.demand_mut(slot);
-            demand.credit =
-                demand.credit + u64::from(further) - u64::from(std::mem::replace(&mut subscriber.further, further));
+            demand.credit = demand.credit + u64::from(further)
+                - u64::from(std::mem::replace(&mut subscriber.further, further));
         }
         if drain {
-            self.driver.subscribers.drains.insert(consumer, (limit, self.cx.now.mono_ms()));
-            self.topics.on_drain(self.cx, slot, self.driver.slots[slot].id());
+            self.driver
+                .subscribers
+                .drains
+                .insert(consumer, (limit, self.cx.now.mono_ms()));
+            self.topics
+                .on_drain(self.cx, slot, self.driver.slots[slot].id());
         } else {
             self.driver.subscribers.drains.remove(&consumer);
         }
-        self.driver.apply(self.cx, slot, Input::Credit { consumer, limit });
+        self.driver
+            .apply(self.cx, slot, Input::Credit { consumer, limit });
         let queue = &mut self.driver.slots[slot];
         queue.expect_credit(consumer, further);
-        self.watches.note_credit(slot, self.cx.now.mono_ms(), drain, || consumes && queue.credit_of(consumer) > 0);
+        self.watches
+            .note_credit(slot, self.cx.now.mono_ms(), drain, || {
+                consumes && queue.credit_of(consumer) > 0
+            });
     }
 
     #[cold]
@@ -242,16 +334,24 @@ impl Consumers<'_> {
         }
         let mut drains = std::mem::take(&mut self.driver.subscribers.drains);
         drains.retain(|&consumer, &mut (limit, since_ms)| {
-            let Subscriber { link, slot, subscription, .. } = self.driver.subscribers.by_id[&consumer];
+            let Subscriber {
+                link,
+                slot,
+                subscription,
+                ..
+            } = self.driver.subscribers.by_id[&consumer];
             let queue = &self.driver.slots[slot];
             let is_held = (self.watches.holds_drains(slot) || self.topics().awaits_fan_out(slot))
                 && !subscription.browses
                 && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
             // A matching queue may stay busy with other consumers' messages.
-            let is_busy = self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
-            let waits = queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
+            let is_busy =
+                self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
+            let waits =
+                queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
             if !waits {
-                self.driver.apply(self.cx, slot, Input::Credit { consumer, limit: 0 });
+                self.driver
+                    .apply(self.cx, slot, Input::Credit { consumer, limit: 0 });
                 self.cx.outbox.answer(link, Answer::Drained { limit });
             }
             waits
@@ -260,10 +360,18 @@ impl Consumers<'_> {
     }
 
     #[inline]
-    pub(super) fn settle(&mut self, id: QueueId, key: DeliveryKey, mut outcome: Outcome, receipt: Option<Receipt>) {
+    pub(super) fn settle(
+        &mut self,
+        id: QueueId,
+        key: DeliveryKey,
+        mut outcome: Outcome,
+        receipt: Option<Receipt>,
+    ) {
         let settled = self.driver.slots.find(id).is_some_and(|slot| {
             merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
-            self.driver.apply(self.cx, slot, Input::Settle { key, outcome }).settled()
+            self.driver
+                .apply(self.cx, slot, Input::Settle { key, outcome })
+                .settled()
         });
         // A dead letter's settlement is complete only when the entry is in the dead-letter queue.
         if let Some(receipt) = receipt
@@ -277,7 +385,8 @@ impl Consumers<'_> {
 /// A consumer names only the annotations to add, but the queue stores all that were ever added.
 #[inline]
 pub(super) fn merge_earlier_annotations(queue: &Queue, key: DeliveryKey, outcome: &mut Outcome) {
-    if let Outcome::ReturnSeen { annotations, .. } | Outcome::ReturnModified { annotations, .. } = outcome
+    if let Outcome::ReturnSeen { annotations, .. } | Outcome::ReturnModified { annotations, .. } =
+        outcome
         && !annotations.is_empty()
         && let Some(overlay) = queue.overlay(key.level, key.sequence)
         && !overlay.annotations.is_empty()

@@ -39,14 +39,27 @@ impl Reservation {
         if let Some(displaced) = self.displaced {
             storage.set_meta(MetaKind::ReservedId, displaced.0.encode(), None);
         }
-        storage.set_meta(MetaKind::ReservedId, self.id.0.encode(), Some((self.serial, &*self.user).encode()));
+        storage.set_meta(
+            MetaKind::ReservedId,
+            self.id.0.encode(),
+            Some((self.serial, &*self.user).encode()),
+        );
     }
 }
 
 impl ReservedIds {
     /// Reserves the connection id in `alias` for `user`, unless that user has it. Fails if it belongs to another user.
-    pub(super) fn reserve(&mut self, alias: &str, user: Option<&Arc<str>>) -> Result<Option<Reservation>, Error> {
-        let id = DuplicateId::of(alias.rsplit_once(':').map_or(alias, |(id, _)| id).as_bytes());
+    pub(super) fn reserve(
+        &mut self,
+        alias: &str,
+        user: Option<&Arc<str>>,
+    ) -> Result<Option<Reservation>, Error> {
+        let id = DuplicateId::of(
+            alias
+                .rsplit_once(':')
+                .map_or(alias, |(id, _)| id)
+                .as_bytes(),
+        );
         match (self.users.get(&id), user) {
             (Some(holder), _) if Some(holder) != user => {
                 let text = "another user has created temporary destinations under this connection id; use another id";
@@ -56,7 +69,12 @@ impl ReservedIds {
                 let displaced = self.make_room(user);
                 let serial = self.next_serial;
                 self.insert(id, serial, user.clone());
-                Ok(Some(Reservation { id, serial, user: user.clone(), displaced }))
+                Ok(Some(Reservation {
+                    id,
+                    serial,
+                    user: user.clone(),
+                    displaced,
+                }))
             }
             _ => Ok(None),
         }
@@ -64,24 +82,36 @@ impl ReservedIds {
 
     pub(super) fn recover(&mut self, meta: &Meta) {
         if let Ok(id) = <[u8; 16]>::decode(&meta.key)
-            && let Ok((serial, user)) = <(u64, &str)>::decode(meta.value.as_deref().unwrap_or_default())
+            && let Ok((serial, user)) =
+                <(u64, &str)>::decode(meta.value.as_deref().unwrap_or_default())
         {
             self.insert(DuplicateId(id), serial, user.into());
         }
     }
 
     fn insert(&mut self, id: DuplicateId, serial: u64, user: Arc<str>) {
-        self.by_user.entry(user.clone()).or_default().insert(serial, id);
+        self.by_user
+            .entry(user.clone())
+            .or_default()
+            .insert(serial, id);
         self.users.insert(id, user);
         self.next_serial = self.next_serial.max(serial.saturating_add(1));
     }
 
     /// Ends a reservation if one more for `user` would exceed a limit, and returns its id.
     fn make_room(&mut self, user: &Arc<str>) -> Option<DuplicateId> {
-        let loser = if self.by_user.get(user).is_some_and(|ids| ids.len() >= RESERVED_PER_USER) {
+        let loser = if self
+            .by_user
+            .get(user)
+            .is_some_and(|ids| ids.len() >= RESERVED_PER_USER)
+        {
             user.clone()
         } else if self.users.len() >= RESERVED_IN_ALL {
-            self.by_user.iter().max_by_key(|(_, ids)| ids.len())?.0.clone()
+            self.by_user
+                .iter()
+                .max_by_key(|(_, ids)| ids.len())?
+                .0
+                .clone()
         } else {
             return None;
         };
@@ -102,13 +132,22 @@ mod tests {
 
     #[test]
     fn a_user_displaces_only_its_own_ids() {
-        let (mut ids, ann, eve) = (ReservedIds::default(), Arc::<str>::from("ann"), Arc::<str>::from("eve"));
+        let (mut ids, ann, eve) = (
+            ReservedIds::default(),
+            Arc::<str>::from("ann"),
+            Arc::<str>::from("eve"),
+        );
         assert!(ids.reserve("ID:ann:1", Some(&ann)).is_ok());
         for number in 0..2 * RESERVED_PER_USER {
-            assert!(ids.reserve(&format!("ID:eve-{number}:1"), Some(&eve)).is_ok());
+            assert!(
+                ids.reserve(&format!("ID:eve-{number}:1"), Some(&eve))
+                    .is_ok()
+            );
         }
         assert_eq!(ids.users.len(), 1 + RESERVED_PER_USER);
-        assert!(ids.reserve("ID:ann:2", Some(&eve)).is_err() && ids.reserve("ID:ann:2", None).is_err());
+        assert!(
+            ids.reserve("ID:ann:2", Some(&eve)).is_err() && ids.reserve("ID:ann:2", None).is_err()
+        );
         assert!(ids.reserve("ID:eve-0:1", Some(&ann)).is_ok());
     }
 }

@@ -28,7 +28,9 @@ use deferred::Deferred;
 use hosted::Hosted;
 use limits::LimitedSources;
 use packhorse_lane::wire::Audience;
-use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId, SortedMap, SortedSet};
+use packhorse_model::{
+    Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId, SortedMap, SortedSet,
+};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::{Bindings, Names, subscribes_to};
 use packhorse_selector::Selector;
@@ -129,7 +131,8 @@ fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
 }
 
 fn announce(cx: &mut Context, topics: Pattern) {
-    cx.outbox.post(Body::Lanes(LanesMail::TopicsChanged(topics)));
+    cx.outbox
+        .post(Body::Lanes(LanesMail::TopicsChanged(topics)));
 }
 
 impl Topics {
@@ -156,7 +159,11 @@ impl Topics {
     /// Counts what must not outlast the clients.
     pub(super) fn transient_len(&self) -> usize {
         let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
-        transient + self.detours.len() + self.polls.len() + self.rounds.len() + self.hosted.transient_len()
+        transient
+            + self.detours.len()
+            + self.polls.len()
+            + self.rounds.len()
+            + self.hosted.transient_len()
     }
 }
 
@@ -168,7 +175,10 @@ pub(crate) struct TopicsMut<'a> {
 
 impl TopicsMut<'_> {
     fn view(&self) -> TopicView<'_> {
-        TopicView { topics: self.topics, driver: self.driver }
+        TopicView {
+            topics: self.topics,
+            driver: self.driver,
+        }
     }
 
     pub(super) fn add_topic(&mut self, cx: &mut Context, slot: usize) {
@@ -179,15 +189,30 @@ impl TopicsMut<'_> {
     /// Reports the messages that a topic or forwarder could give to no subscription.
     #[cold]
     fn report_unrouted(&mut self, cx: &mut Context, slot: usize) {
-        let count = self.driver.sources.get_mut(slot).map_or(0, |source| std::mem::take(&mut source.unreported));
+        let count = self
+            .driver
+            .sources
+            .get_mut(slot)
+            .map_or(0, |source| std::mem::take(&mut source.unreported));
         let reason = DiscardReason::Unrouted;
-        cx.record_discards(&self.driver.slots[slot], reason, count, reason.description());
+        cx.record_discards(
+            &self.driver.slots[slot],
+            reason,
+            count,
+            reason.description(),
+        );
     }
 
     fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
         let name = self.driver.slots[slot].name().clone();
         self.driver.slots[slot].set_fans_out(true);
-        self.driver.sources.insert(slot, Box::new(Source { audience, ..Source::default() }));
+        self.driver.sources.insert(
+            slot,
+            Box::new(Source {
+                audience,
+                ..Source::default()
+            }),
+        );
         for subscription in self.topics.by_pattern.matching(&name) {
             self.connect_subscription(slot, subscription, 0);
         }
@@ -197,7 +222,9 @@ impl TopicsMut<'_> {
 
     fn close_source(&mut self, cx: &mut Context, slot: usize) {
         self.report_unrouted(cx, slot);
-        let Some(mut source) = self.driver.sources.remove(slot) else { return };
+        let Some(mut source) = self.driver.sources.remove(slot) else {
+            return;
+        };
         let queue = &mut self.driver.slots[slot];
         queue.set_fans_out(false);
         source.publishers.retain(cx, queue.id(), |_| false);
@@ -211,9 +238,19 @@ impl TopicsMut<'_> {
     }
 
     /// Makes a queue a target of all matching sources. With `gets_backlog`, also of what they hold now.
-    fn bind(&mut self, cx: &mut Context, id: QueueId, name: QueueName, binding: Arc<Binding>, gets_backlog: bool) {
+    fn bind(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        name: QueueName,
+        binding: Arc<Binding>,
+        gets_backlog: bool,
+    ) {
         let pattern = binding.topic.clone();
-        let served = binding.digest().map(|key| self.disconnect_stand_ins(key, &pattern)).unwrap_or_default();
+        let served = binding
+            .digest()
+            .map(|key| self.disconnect_stand_ins(key, &pattern))
+            .unwrap_or_default();
         let place = match self.driver.slots.find(id) {
             Some(slot) => Place::Slot(slot),
             None => Place::Remote(self.topics.rounds.add_queue(id, cx.outbox.owner(id))),
@@ -231,8 +268,11 @@ impl TopicsMut<'_> {
         };
         self.topics.bound.insert(id, queue);
         for source in self.topics.sources.matching(&pattern) {
-            let since =
-                if gets_backlog || served.contains(&source) { 0 } else { self.driver.slots[source].next_sequence() };
+            let since = if gets_backlog || served.contains(&source) {
+                0
+            } else {
+                self.driver.slots[source].next_sequence()
+            };
             self.connect_subscription(source, id, since);
         }
         announce(cx, pattern);
@@ -240,25 +280,50 @@ impl TopicsMut<'_> {
 
     fn bind_virtual(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
         if let Some(topic) = virtual_topic_of(&name) {
-            let binding =
-                Binding { key: None, shared: true, topic, selector: None, no_local: None, origin: Default::default() };
+            let binding = Binding {
+                key: None,
+                shared: true,
+                topic,
+                selector: None,
+                no_local: None,
+                origin: Default::default(),
+            };
             self.bind(cx, id, name, Arc::new(binding), true);
         }
     }
 
     /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.
     fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> SortedSet<usize> {
-        let of_key = self.topics.stand_ins.iter().filter(|(_, other)| **other == key).map(|(id, _)| *id);
-        let matches = |id: &QueueId| self.driver.slots.get(*id).is_some_and(|it| subscribes_to(pattern, it.name()));
+        let of_key = self
+            .topics
+            .stand_ins
+            .iter()
+            .filter(|(_, other)| **other == key)
+            .map(|(id, _)| *id);
+        let matches = |id: &QueueId| {
+            self.driver
+                .slots
+                .get(*id)
+                .is_some_and(|it| subscribes_to(pattern, it.name()))
+        };
         let ids: Vec<_> = of_key.filter(matches).collect();
-        let sources = SortedSet::from_iter(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
+        let sources =
+            SortedSet::from_iter(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
         ids.into_iter().for_each(|id| self.disconnect(id));
         sources
     }
 
     fn unbind(&mut self, cx: &mut Context, id: QueueId) {
         self.disconnect(id);
-        let Some(BoundQueue { name, binding, place, .. }) = self.topics.bound.remove(&id) else { return };
+        let Some(BoundQueue {
+            name,
+            binding,
+            place,
+            ..
+        }) = self.topics.bound.remove(&id)
+        else {
+            return;
+        };
         self.topics.by_pattern.remove(&binding.topic, id);
         self.topics.by_name.remove(&(name, id));
         if let Place::Remote(queue) = place {
@@ -271,14 +336,41 @@ impl TopicsMut<'_> {
     }
 
     fn connect_subscription(&mut self, source: usize, id: QueueId, since: Sequence) {
-        let BoundQueue { ref binding, place, ref preceding, .. } = self.topics.bound[&id];
-        if preceding.iter().any(|pattern| subscribes_to(pattern, self.driver.slots[source].name())) {
+        let BoundQueue {
+            ref binding,
+            place,
+            ref preceding,
+            ..
+        } = self.topics.bound[&id];
+        if preceding
+            .iter()
+            .any(|pattern| subscribes_to(pattern, self.driver.slots[source].name()))
+        {
             return;
         }
-        let audience = self.driver.sources.get(source).and_then(|source| source.audience);
-        if audience.is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience)) {
-            let (selectors, is_annotated) = (Vec::from_iter(binding.selector.clone()), binding.topic.has_wildcards());
-            self.connect(source, id, Target { place, is_annotated, selectors, no_local: binding.no_local, since });
+        let audience = self
+            .driver
+            .sources
+            .get(source)
+            .and_then(|source| source.audience);
+        if audience
+            .is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience))
+        {
+            let (selectors, is_annotated) = (
+                Vec::from_iter(binding.selector.clone()),
+                binding.topic.has_wildcards(),
+            );
+            self.connect(
+                source,
+                id,
+                Target {
+                    place,
+                    is_annotated,
+                    selectors,
+                    no_local: binding.no_local,
+                    since,
+                },
+            );
         }
     }
 
@@ -296,7 +388,10 @@ impl TopicsMut<'_> {
     }
 
     fn source_mut(&mut self, slot: usize) -> &mut Source {
-        self.driver.sources.get_mut(slot).expect("the queue fans out")
+        self.driver
+            .sources
+            .get_mut(slot)
+            .expect("the queue fans out")
     }
 
     /// Forgets a topic, subscription or forwarder that is being deleted. A topic takes its subscriptions with it.
@@ -324,10 +419,17 @@ impl TopicsMut<'_> {
     }
 
     /// Makes a forwarder deliver to the local subscriptions of `audience`, or stop that.
-    pub(crate) fn deliver_forwarded(&mut self, cx: &mut Context, forwarder: QueueId, audience: Option<Audience>) {
+    pub(crate) fn deliver_forwarded(
+        &mut self,
+        cx: &mut Context,
+        forwarder: QueueId,
+        audience: Option<Audience>,
+    ) {
         match (self.driver.slots.find(forwarder), audience) {
             (Some(slot), None) => self.close_source(cx, slot),
-            (Some(slot), Some(_)) if self.driver.sources.get(slot).is_none() => self.open_source(slot, audience),
+            (Some(slot), Some(_)) if self.driver.sources.get(slot).is_none() => {
+                self.open_source(slot, audience)
+            }
             _ => {}
         }
     }
@@ -340,17 +442,29 @@ impl TopicsMut<'_> {
         selectors: Vec<Arc<Selector>>,
         cluster_key: Option<u64>,
     ) {
-        let Some(slot) = self.driver.slots.find(id) else { return };
+        let Some(slot) = self.driver.slots.find(id) else {
+            return;
+        };
         self.disconnect(id);
-        self.topics.forwarders.insert(self.driver.slots[slot].name(), slot);
+        self.topics
+            .forwarders
+            .insert(self.driver.slots[slot].name(), slot);
         if let Some(source) = topic.and_then(|topic| self.driver.slots.find(topic)) {
             let no_local = cluster_key.and_then(|key| self.topics.elsewhere.no_local(key));
             self.connect(
                 source,
                 id,
-                Target { place: Place::Slot(slot), is_annotated: false, selectors, no_local, since: 0 },
+                Target {
+                    place: Place::Slot(slot),
+                    is_annotated: false,
+                    selectors,
+                    no_local,
+                    since: 0,
+                },
             );
-            self.topics.stand_ins.extend(cluster_key.map(|key| (id, key)));
+            self.topics
+                .stand_ins
+                .extend(cluster_key.map(|key| (id, key)));
         }
     }
 }
@@ -365,17 +479,26 @@ pub(crate) struct TopicView<'a> {
 impl<'a> TopicView<'a> {
     /// Returns whether a queue of this shard has a consumer.
     pub(crate) fn has_subscribers(self, id: QueueId) -> bool {
-        self.driver.slots.find(id).is_some_and(|slot| self.driver.subscribers.links_of(slot).next().is_some())
+        self.driver
+            .slots
+            .find(id)
+            .is_some_and(|slot| self.driver.subscribers.links_of(slot).next().is_some())
     }
 
     /// Counts the consumers of a subscription of any shard.
     pub(crate) fn consumers(self, id: QueueId) -> u64 {
-        self.topics.bound.get(&id).map_or(0, |queue| queue.consumers)
+        self.topics
+            .bound
+            .get(&id)
+            .map_or(0, |queue| queue.consumers)
     }
 
     /// Returns the name of a subscription's queue, and its messages and bytes.
     pub(crate) fn describe(self, id: QueueId) -> Option<(&'a QueueName, (u64, u64))> {
-        self.topics.bound.get(&id).map(|queue| (&queue.name, self.occupancy(queue.place)))
+        self.topics
+            .bound
+            .get(&id)
+            .map(|queue| (&queue.name, self.occupancy(queue.place)))
     }
 
     /// Counts the copies that have left their topic, and may not have reached the shard of their queue.
@@ -394,7 +517,11 @@ impl<'a> TopicView<'a> {
 
     /// Returns all subscriptions.
     pub(crate) fn bindings(self) -> impl Iterator<Item = (QueueId, &'a Binding)> {
-        self.topics.bound.iter().filter(|(id, _)| !id.has_virtual_topic()).map(|(id, queue)| (*id, &*queue.binding))
+        self.topics
+            .bound
+            .iter()
+            .filter(|(id, _)| !id.has_virtual_topic())
+            .map(|(id, queue)| (*id, &*queue.binding))
     }
 
     /// Returns the subscriptions in the order of their queues' names, starting after the name `after`.
@@ -402,45 +529,83 @@ impl<'a> TopicView<'a> {
         self,
         after: Option<&'a str>,
     ) -> impl Iterator<Item = &'a (QueueName, QueueId)> {
-        let start = after.and_then(|name| QueueName::new(name).ok()).map(|name| (name, QueueId(u64::MAX)));
-        let rest = self.topics.by_name.range((start.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let start = after
+            .and_then(|name| QueueName::new(name).ok())
+            .map(|name| (name, QueueId(u64::MAX)));
+        let rest = self.topics.by_name.range((
+            start.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
         rest.filter(move |(name, id)| !id.has_virtual_topic() && Some(name.as_str()) > after)
     }
 
     pub(crate) fn virtual_queues(self) -> impl Iterator<Item = &'a QueueName> {
-        self.topics.bound.iter().filter(|(id, _)| id.has_virtual_topic()).map(|(_, queue)| &queue.name)
+        self.topics
+            .bound
+            .iter()
+            .filter(|(id, _)| id.has_virtual_topic())
+            .map(|(_, queue)| &queue.name)
     }
 
     /// Returns the subscriptions that get the messages of `topic`.
-    pub(crate) fn bindings_of(self, topic: &QueueName) -> impl Iterator<Item = &'a Binding> + use<'a> {
-        let ids = self.topics.by_pattern.matching(topic).into_iter().filter(|id| !id.has_virtual_topic());
+    pub(crate) fn bindings_of(
+        self,
+        topic: &QueueName,
+    ) -> impl Iterator<Item = &'a Binding> + use<'a> {
+        let ids = self
+            .topics
+            .by_pattern
+            .matching(topic)
+            .into_iter()
+            .filter(|id| !id.has_virtual_topic());
         ids.filter_map(move |id| self.binding(id))
     }
 
     /// Returns the subscriptions that name `topic` without a wildcard.
-    pub(crate) fn exact_subscriptions(self, topic: &QueueName) -> impl Iterator<Item = QueueId> + use<'a> {
-        self.topics.by_pattern.exact(topic).filter(|id| !id.has_virtual_topic())
+    pub(crate) fn exact_subscriptions(
+        self,
+        topic: &QueueName,
+    ) -> impl Iterator<Item = QueueId> + use<'a> {
+        self.topics
+            .by_pattern
+            .exact(topic)
+            .filter(|id| !id.has_virtual_topic())
     }
 
     /// Returns the names of the topics, and of the forwarders that fan out, that `pattern` matches.
-    pub(crate) fn sources_matching(self, pattern: &'a Pattern) -> impl Iterator<Item = &'a QueueName> {
+    pub(crate) fn sources_matching(
+        self,
+        pattern: &'a Pattern,
+    ) -> impl Iterator<Item = &'a QueueName> {
         self.topics.sources.names_matching(pattern)
     }
 
     pub(crate) fn topic_report(self, id: QueueId) -> Option<TopicReport> {
         let slot = self.driver.slots.find(id)?;
         let queue = &self.driver.slots[slot];
-        let (Source { targets, published, unrouted, .. }, stats) = (self.driver.sources.get(slot)?, queue.stats());
+        let (
+            Source {
+                targets,
+                published,
+                unrouted,
+                ..
+            },
+            stats,
+        ) = (self.driver.sources.get(slot)?, queue.stats());
         let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
         let forwarders = self.topics.forwarders.named(queue.name()).iter();
         let outgoing = forwarders.filter(|slot| self.driver.sources.get(**slot).is_none());
         Some(TopicReport {
             name: queue.name().to_string(),
-            subscriptions: of_kind(QueueKind::Subscription).chain(of_kind(QueueKind::Queue)).count() as u64,
+            subscriptions: of_kind(QueueKind::Subscription)
+                .chain(of_kind(QueueKind::Queue))
+                .count() as u64,
             published_total: *published,
             unrouted_total: *unrouted,
             pending: stats.depth + stats.staged,
-            forwarding: outgoing.map(|slot| self.driver.slots[*slot].occupancy().0).sum(),
+            forwarding: outgoing
+                .map(|slot| self.driver.slots[*slot].occupancy().0)
+                .sum(),
         })
     }
 }

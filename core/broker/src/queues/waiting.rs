@@ -41,7 +41,10 @@ enum Sender {
 impl Sender {
     fn of(message: &Message<'_>) -> Sender {
         match message.completion {
-            Completion::Enqueue { from, confirm: Some(_) } => Sender::Link(from),
+            Completion::Enqueue {
+                from,
+                confirm: Some(_),
+            } => Sender::Link(from),
             Completion::Enqueue { confirm: None, .. } => Sender::Settled,
             Completion::Stage(txn) => Sender::Txn(txn),
         }
@@ -102,12 +105,20 @@ impl Waiting {
 
     /// Returns the length of the message that is admitted next, or 0.
     pub(super) fn next_length(&self) -> u64 {
-        self.messages.first_key_value().map_or(0, |(_, message)| message.payload.length())
+        self.messages
+            .first_key_value()
+            .map_or(0, |(_, message)| message.payload.length())
     }
 
     /// Returns the links that wait for the confirm of a message here.
     pub(super) fn links(&self) -> impl Iterator<Item = LinkRef> {
-        self.senders.keys().filter_map(|sender| if let Sender::Link(link) = sender { Some(*link) } else { None })
+        self.senders.keys().filter_map(|sender| {
+            if let Sender::Link(link) = sender {
+                Some(*link)
+            } else {
+                None
+            }
+        })
     }
 
     pub(super) fn failed(&self) -> impl Iterator<Item = TxnId> {
@@ -128,7 +139,8 @@ impl Waiting {
             OnFull::DropOldest => self.drops_may_fail && queue.is_over_limit(),
             OnFull::Reject => false,
         };
-        can_wait && (is_relayed && queue.full().is_some() || queue.exceeds_ceiling(length).is_some())
+        can_wait
+            && (is_relayed && queue.full().is_some() || queue.exceeds_ceiling(length).is_some())
     }
 
     fn has_failed(&self, message: &Message<'_>) -> bool {
@@ -138,18 +150,30 @@ impl Waiting {
     /// Returns whether a new message must go to [`WaitingMessages::hold`] instead of the queue.
     #[inline]
     pub(super) fn holds_back(&self, queue: &Queue, message: &Message<'_>) -> bool {
-        !self.is_empty() || (queue.limited() && (self.lacks_capacity(queue, message) || self.has_failed(message)))
+        !self.is_empty()
+            || (queue.limited()
+                && (self.lacks_capacity(queue, message) || self.has_failed(message)))
     }
 
     fn push(&mut self, message: Message<'static>, now_us: u64) {
-        let number = self.messages.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.senders.entry(Sender::of(&message)).or_default().push_back((number, now_us));
+        let number = self
+            .messages
+            .last_key_value()
+            .map_or(0, |(last, _)| last + 1);
+        self.senders
+            .entry(Sender::of(&message))
+            .or_default()
+            .push_back((number, now_us));
         self.messages.insert(number, message);
     }
 
     /// Returns the sender of the first message, if that fits.
     fn next_sender(&self, queue: &Queue) -> Option<Sender> {
-        self.messages.values().next().filter(|message| !self.lacks_capacity(queue, message)).map(Sender::of)
+        self.messages
+            .values()
+            .next()
+            .filter(|message| !self.lacks_capacity(queue, message))
+            .map(Sender::of)
     }
 
     fn is_relay(&self, sender: Sender) -> bool {
@@ -159,8 +183,14 @@ impl Waiting {
     /// Returns the sender of each relayed message that has waited for `timeout_us`.
     fn timed_out(&self, now_us: u64, timeout_us: u64) -> Vec<Sender> {
         let mut senders = Vec::new();
-        for (&sender, arrivals) in self.senders.iter().filter(|(sender, _)| self.is_relay(**sender)) {
-            let late = arrivals.iter().take_while(|(_, at_us)| now_us.saturating_sub(*at_us) >= timeout_us);
+        for (&sender, arrivals) in self
+            .senders
+            .iter()
+            .filter(|(sender, _)| self.is_relay(**sender))
+        {
+            let late = arrivals
+                .iter()
+                .take_while(|(_, at_us)| now_us.saturating_sub(*at_us) >= timeout_us);
             senders.extend(late.map(|_| sender));
         }
         senders
@@ -176,22 +206,33 @@ impl Waiting {
     }
 
     /// Returns the senders that must stop waiting.
-    fn stalled(&mut self, queue: &Queue, now_us: u64, is_attached: impl Fn(LinkRef) -> bool) -> Vec<Sender> {
+    fn stalled(
+        &mut self,
+        queue: &Queue,
+        now_us: u64,
+        is_attached: impl Fn(LinkRef) -> bool,
+    ) -> Vec<Sender> {
         let filled_by_transactions = queue.open_work(self.next_length()).fills;
         let (mut stalled, mut deadlocked) = (Vec::new(), Vec::new());
         for (&sender, arrivals) in &self.senders {
             let (_, since_us) = arrivals[0];
             let waited_us = now_us.saturating_sub(since_us.max(self.admitted_at_us));
             match sender {
-                Sender::Txn(txn) if queue.is_rolled_back(txn) || waited_us >= WAIT_TIMEOUT_US => stalled.push(sender),
+                Sender::Txn(txn) if queue.is_rolled_back(txn) || waited_us >= WAIT_TIMEOUT_US => {
+                    stalled.push(sender)
+                }
                 _ if waited_us < DEADLOCK_TIMEOUT_US => {}
                 Sender::Txn(txn)
-                    if filled_by_transactions || self.fillers.contains(&txn) || queue.has_consumed(txn) =>
+                    if filled_by_transactions
+                        || self.fillers.contains(&txn)
+                        || queue.has_consumed(txn) =>
                 {
                     deadlocked.push(sender)
                 }
                 // The message reached the queue after its link had closed.
-                Sender::Link(link) if !is_attached(link) && !self.is_relay(sender) => stalled.push(sender),
+                Sender::Link(link) if !is_attached(link) && !self.is_relay(sender) => {
+                    stalled.push(sender)
+                }
                 _ => {}
             }
         }
@@ -233,7 +274,10 @@ impl WaitingMessages {
     }
 
     pub(super) fn count_relays(&self) -> usize {
-        self.queues.iter().map(|(_, waiting)| waiting.relays.len()).sum()
+        self.queues
+            .iter()
+            .map(|(_, waiting)| waiting.relays.len())
+            .sum()
     }
 
     pub(super) fn open_relay(&mut self, slot: usize, link: LinkRef) {
@@ -241,7 +285,13 @@ impl WaitingMessages {
     }
 
     /// Forgets a producer, and rejects its unsettled messages, because its close is answered only after them.
-    pub(super) fn close_producer(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, link: LinkRef) {
+    pub(super) fn close_producer(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        slot: usize,
+        link: LinkRef,
+    ) {
         self.queues[slot].relays.remove(&link);
         // A link also leaves when the limits are removed, and then its messages are about to be admitted.
         if driver.slots[slot].limited() {
@@ -259,15 +309,33 @@ impl WaitingMessages {
     }
 
     /// Looks up whether a queue that drops its oldest messages can rely on its dead-letter queue.
-    pub(super) fn check_dead_letter_queue(&mut self, cx: &Context, topology: &Topology, slot: usize, queue: &Queue) {
-        let target = topology.directory().by_name(&topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
-        self.queues[slot].drops_may_fail =
-            queue.jammed() || target.and_then(|target| topology.route(target.id)).is_some_and(|route| route.limited);
+    pub(super) fn check_dead_letter_queue(
+        &mut self,
+        cx: &Context,
+        topology: &Topology,
+        slot: usize,
+        queue: &Queue,
+    ) {
+        let target = topology.directory().by_name(&topology.dead_letter_target(
+            cx,
+            queue.id(),
+            Reason::Overflow,
+        ));
+        self.queues[slot].drops_may_fail = queue.jammed()
+            || target
+                .and_then(|target| topology.route(target.id))
+                .is_some_and(|route| route.limited);
     }
 
     /// Makes a message wait, or rejects it if that is pointless or the memory for waiting messages is used up.
     #[cold]
-    pub(super) fn hold(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, message: Message<'_>) {
+    pub(super) fn hold(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        slot: usize,
+        message: Message<'_>,
+    ) {
         let waiting = &mut self.queues[slot];
         let budget = cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(cx.config.shards);
         if waiting.has_failed(&message) || self.bytes + memory_of(&message) > budget {
@@ -275,26 +343,44 @@ impl WaitingMessages {
         }
         self.bytes += memory_of(&message);
         let sender = Sender::of(&message);
-        let link_credit =
-            (cx.config.link_credit_bytes / message.payload.length().max(1)).min(cx.config.link_credit_max.into());
+        let link_credit = (cx.config.link_credit_bytes / message.payload.length().max(1))
+            .min(cx.config.link_credit_max.into());
         waiting.push(message.into_owned(), cx.now.mono_us);
         driver.slots.wake(slot);
-        if waiting.is_relay(sender) && waiting.senders[&sender].len() as u64 > (link_credit / 2).max(1) {
+        if waiting.is_relay(sender)
+            && waiting.senders[&sender].len() as u64 > (link_credit / 2).max(1)
+        {
             self.reject_oldest(cx, driver, slot, sender);
         }
     }
 
     /// Returns whether the sender had a message to reject.
-    fn reject_oldest(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, sender: Sender) -> bool {
-        self.pop(slot, sender).map(|message| self.reject_at_ceiling(cx, driver, slot, &message)).is_some()
+    fn reject_oldest(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        slot: usize,
+        sender: Sender,
+    ) -> bool {
+        self.pop(slot, sender)
+            .map(|message| self.reject_at_ceiling(cx, driver, slot, &message))
+            .is_some()
     }
 
     fn pop(&mut self, slot: usize, sender: Sender) -> Option<Message<'static>> {
-        self.queues.get_mut(slot)?.pop(sender).inspect(|message| self.bytes -= memory_of(message))
+        self.queues
+            .get_mut(slot)?
+            .pop(sender)
+            .inspect(|message| self.bytes -= memory_of(message))
     }
 
     /// Takes the first message of a queue, if it fits now.
-    pub(super) fn pop_admitted(&mut self, slot: usize, queue: &Queue, now_us: u64) -> Option<Message<'static>> {
+    pub(super) fn pop_admitted(
+        &mut self,
+        slot: usize,
+        queue: &Queue,
+        now_us: u64,
+    ) -> Option<Message<'static>> {
         let message = self.pop(slot, self.queues[slot].next_sender(queue)?)?;
         self.queues[slot].admitted_at_us = now_us;
         Some(message)
@@ -333,8 +419,19 @@ impl WaitingMessages {
     }
 
     /// Rejects the messages that waited for a queue that is now deleted.
-    pub(super) fn remove_queue(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, id: QueueId) {
-        for message in self.queues.remove(slot).into_iter().flat_map(|waiting| waiting.messages.into_values()) {
+    pub(super) fn remove_queue(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        slot: usize,
+        id: QueueId,
+    ) {
+        for message in self
+            .queues
+            .remove(slot)
+            .into_iter()
+            .flat_map(|waiting| waiting.messages.into_values())
+        {
             self.bytes -= memory_of(&message);
             Rejection::deleted().send(cx, driver, id, &message);
         }
@@ -362,10 +459,17 @@ impl WaitingMessages {
         match message.completion {
             Completion::Stage(txn) => drop(self.queues[slot].failed.insert(txn)),
             // The producer expects a queue that blocks to lose nothing, and has no other way to learn of this.
-            Completion::Enqueue { from, confirm: None } => cx.outbox.answer(from, Answer::Ended(error.clone())),
+            Completion::Enqueue {
+                from,
+                confirm: None,
+            } => cx.outbox.answer(from, Answer::Ended(error.clone())),
             Completion::Enqueue { .. } => {}
         }
         driver.slots.wake(slot);
-        Rejection { error, cause: Cause::Full }.send(cx, driver, id, message);
+        Rejection {
+            error,
+            cause: Cause::Full,
+        }
+        .send(cx, driver, id, message);
     }
 }

@@ -20,7 +20,13 @@ struct Watch {
 
 impl Watch {
     fn is_unused(&self) -> bool {
-        let Demand { bridges, credit, polls, stopped, .. } = self.demand;
+        let Demand {
+            bridges,
+            credit,
+            polls,
+            stopped,
+            ..
+        } = self.demand;
         !self.is_watched && !self.holds_drains && !stopped && bridges + credit + polls == 0
     }
 }
@@ -56,13 +62,21 @@ pub(crate) fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     }
 
     let (messages, bytes) = queue.free_capacity();
-    messages.into_iter().chain(bytes.map(|bytes| bytes.div_ceil(mean_bytes.max(1)))).min().unwrap_or(u64::MAX)
+    messages
+        .into_iter()
+        .chain(bytes.map(|bytes| bytes.div_ceil(mean_bytes.max(1))))
+        .min()
+        .unwrap_or(u64::MAX)
 }
 
 /// Returns whether a queue may deliver only once it has a home. A node of an older version would ignore one.
 pub(crate) fn needs_home(cx: &Context, queue: &Queue) -> bool {
     Gate::wants_home(queue)
-        && cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute || queue.policy().home.is_some())
+        && cx
+            .network
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.redistribute || queue.policy().home.is_some())
         && !cx.members.others.values().any(|member| member.is_legacy)
 }
 
@@ -118,7 +132,9 @@ impl Watches {
     }
 
     pub(super) fn holds_drains(&self, slot: usize) -> bool {
-        self.queues.get(slot).is_some_and(|watch| watch.holds_drains)
+        self.queues
+            .get(slot)
+            .is_some_and(|watch| watch.holds_drains)
     }
 
     /// Returns the part of the demand that the queue does not know, for its subscribers to update.
@@ -127,25 +143,49 @@ impl Watches {
     }
 
     /// Records that a consumer has granted credit. A drain is held until the lanes have seen it.
-    pub(super) fn note_credit(&mut self, slot: usize, now_ms: u64, drain: bool, has_credit: impl FnOnce() -> bool) {
+    pub(super) fn note_credit(
+        &mut self,
+        slot: usize,
+        now_ms: u64,
+        drain: bool,
+        has_credit: impl FnOnce() -> bool,
+    ) {
         if !((drain || self.is_watched(slot)) && has_credit()) {
             return;
         }
-        let Watch { is_watched, holds_drains, demand } = self.queues.get_or_default(slot);
+        let Watch {
+            is_watched,
+            holds_drains,
+            demand,
+        } = self.queues.get_or_default(slot);
         demand.credited_ms = Some(now_ms);
         if drain {
-            (demand.polls, demand.polled_ms, *holds_drains) = (demand.polls + 1, now_ms, *is_watched);
+            (demand.polls, demand.polled_ms, *holds_drains) =
+                (demand.polls + 1, now_ms, *is_watched);
         }
     }
 
     pub(super) fn demand(&self, slot: usize, queue: &Queue) -> Demand {
         // Nothing leaves, and other brokers send nothing for consumers that cannot get it.
         if queue.is_paused() {
-            return Demand { stopped: true, ..Demand::default() };
+            return Demand {
+                stopped: true,
+                ..Demand::default()
+            };
         }
         let (consumers, credit) = queue.consumer_demand();
         let selects = queue.has_selector_demand() && queue.exclusive_consumer().is_none();
-        let demand = self.queues.get(slot).map(|watch| watch.demand).unwrap_or_default();
-        Demand { consumers, selects, credit: credit + demand.credit, unwanted: queue.unwanted(), ..demand }
+        let demand = self
+            .queues
+            .get(slot)
+            .map(|watch| watch.demand)
+            .unwrap_or_default();
+        Demand {
+            consumers,
+            selects,
+            credit: credit + demand.credit,
+            unwanted: queue.unwanted(),
+            ..demand
+        }
     }
 }

@@ -20,7 +20,10 @@ const MAX_TOKEN_LIFE_MS: i64 = 10 * 365 * 86_400_000;
 /// What a client presents in one step of a login.
 pub(crate) enum Credentials<'a> {
     /// For a protocol without SASL. A client that gives no password may be known by its certificate.
-    Password { user: Option<&'a str>, password: Option<&'a str> },
+    Password {
+        user: Option<&'a str>,
+        password: Option<&'a str>,
+    },
     /// A SASL mechanism, with the client's first message if it has sent one.
     Sasl(Mechanism, Option<&'a [u8]>),
     /// The response to a challenge.
@@ -64,11 +67,20 @@ pub(super) struct Admission {
 
 impl Admission {
     pub(super) fn new(deadline_ms: Option<u64>) -> Admission {
-        Admission { wait: Wait::Handshake, deadline_ms, expires_ms: None, claims: Vec::new(), is_logged_out: false }
+        Admission {
+            wait: Wait::Handshake,
+            deadline_ms,
+            expires_ms: None,
+            claims: Vec::new(),
+            is_logged_out: false,
+        }
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        earliest(self.deadline_ms.filter(|_| self.wait != Wait::Verdict), self.expires_ms)
+        earliest(
+            self.deadline_ms.filter(|_| self.wait != Wait::Verdict),
+            self.expires_ms,
+        )
     }
 
     pub(super) fn end_handshake(&mut self) {
@@ -82,7 +94,11 @@ impl Admission {
             return Some(Notice::Revoked(expired()));
         }
         self.deadline_ms = None;
-        Some(if self.wait == Wait::ClientId { Notice::ClientIdInUse } else { Notice::LoginTimeout })
+        Some(if self.wait == Wait::ClientId {
+            Notice::ClientIdInUse
+        } else {
+            Notice::LoginTimeout
+        })
     }
 
     pub(super) fn on_client_id(&mut self, event: ClientIdEvent, now_ms: u64) -> Option<Notice> {
@@ -95,7 +111,10 @@ impl Admission {
                     "the client id \"{}\" may be held on a cluster node that is unreachable; retry later or at another node",
                     clip(self.claims.last()?)
                 );
-                Some(Notice::ClientIdUnavailable(Error::new(ErrorKind::NotJoined, text)))
+                Some(Notice::ClientIdUnavailable(Error::new(
+                    ErrorKind::NotJoined,
+                    text,
+                )))
             }
             _ if self.wait != Wait::ClientId => None,
             ClientIdEvent::Granted => {
@@ -117,18 +136,34 @@ fn expired() -> Error {
 impl Session {
     /// Returns the SASL mechanisms to offer, strongest first.
     pub(crate) fn sasl_mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
-        Mechanism::SUPPORTED.iter().copied().filter(|m| broker.access().offers(*m, &self.login.channel)).collect()
+        Mechanism::SUPPORTED
+            .iter()
+            .copied()
+            .filter(|m| broker.access().offers(*m, &self.login.channel))
+            .collect()
     }
 
     /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind `Limit` is temporary.
-    pub(crate) fn log_in(&mut self, broker: &mut Broker<'_>, credentials: Credentials<'_>) -> Result<LoginStep, Error> {
+    pub(crate) fn log_in(
+        &mut self,
+        broker: &mut Broker<'_>,
+        credentials: Credentials<'_>,
+    ) -> Result<LoginStep, Error> {
         let login = &mut self.login;
         let step = match credentials {
-            Credentials::Password { user, password } => login.authenticate_password(broker, user, password),
-            Credentials::Sasl(mechanism, response) => login.authenticate(broker, mechanism, response),
+            Credentials::Password { user, password } => {
+                login.authenticate_password(broker, user, password)
+            }
+            Credentials::Sasl(mechanism, response) => {
+                login.authenticate(broker, mechanism, response)
+            }
             Credentials::Response(response) => login.continue_login(broker, response),
-            Credentials::NodeIntroduction(node, introduction) => node.challenge_node(broker, introduction),
-            Credentials::NodeProof(node, proof) => Ok(login.throttle_node_login(broker, node.check_node(proof))),
+            Credentials::NodeIntroduction(node, introduction) => {
+                node.challenge_node(broker, introduction)
+            }
+            Credentials::NodeProof(node, proof) => {
+                Ok(login.throttle_node_login(broker, node.check_node(proof)))
+            }
         };
         if std::mem::take(&mut self.admission.is_logged_out) {
             self.txns.reset();
@@ -136,13 +171,22 @@ impl Session {
         self.advance_login(step)
     }
 
-    pub(super) fn on_verdict(&mut self, broker: &mut Broker<'_>, verdict: Verdict) -> Option<Notice> {
-        let step = (self.admission.wait == Wait::Verdict).then(|| self.login.finish_login(broker, verdict))?;
+    pub(super) fn on_verdict(
+        &mut self,
+        broker: &mut Broker<'_>,
+        verdict: Verdict,
+    ) -> Option<Notice> {
+        let step = (self.admission.wait == Wait::Verdict)
+            .then(|| self.login.finish_login(broker, verdict))?;
         Some(Notice::Login(self.advance_login(step)))
     }
 
     fn advance_login(&mut self, step: Result<LoginStep, Error>) -> Result<LoginStep, Error> {
-        self.admission.wait = if let Ok(LoginStep::Pending) = step { Wait::Verdict } else { Wait::Handshake };
+        self.admission.wait = if let Ok(LoginStep::Pending) = step {
+            Wait::Verdict
+        } else {
+            Wait::Handshake
+        };
         if let Ok(LoginStep::Accepted(user, _)) = &step {
             self.peer.user = user.clone();
         }
@@ -153,26 +197,51 @@ impl Session {
     ///
     /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
     pub(crate) fn admit(&mut self, broker: &mut Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
-        let left_ms = self.peer.user.expires_ms().map(|at| (at - broker.env().wall_ms).clamp(0, MAX_TOKEN_LIFE_MS));
-        let result =
-            if left_ms == Some(0) { Err(expired()) } else { self.txns.admit(broker, &self.peer.user, xa_mode) };
+        let left_ms = self
+            .peer
+            .user
+            .expires_ms()
+            .map(|at| (at - broker.env().wall_ms).clamp(0, MAX_TOKEN_LIFE_MS));
+        let result = if left_ms == Some(0) {
+            Err(expired())
+        } else {
+            self.txns.admit(broker, &self.peer.user, xa_mode)
+        };
         self.admission.expires_ms = left_ms.map(|ms| broker.mono_ms() + ms as u64);
         self.peer.is_authenticated |= result.is_ok();
         // AMQP states the client id after the login, and is then admitted again.
-        if result.is_ok() && self.peer.user != Principal::System && !self.peer.client_id.is_empty() {
-            let super::Peer { origin, client_id, address, user, .. } = &self.peer;
-            broker.add_client(origin.connection, client_id.clone(), address.clone(), user.clone());
+        if result.is_ok() && self.peer.user != Principal::System && !self.peer.client_id.is_empty()
+        {
+            let super::Peer {
+                origin,
+                client_id,
+                address,
+                user,
+                ..
+            } = &self.peer;
+            broker.add_client(
+                origin.connection,
+                client_id.clone(),
+                address.clone(),
+                user.clone(),
+            );
         }
-        self.admission.deadline_ms =
-            result.is_err().then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
+        self.admission.deadline_ms = result
+            .is_err()
+            .then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
         result
     }
 
     /// As [`Session::admit`] with explicit XA, and then acts on what the client has stated.
-    pub(crate) fn admit_client(&mut self, broker: &mut Broker<'_>, client: Introduction) -> Result<(), Error> {
+    pub(crate) fn admit_client(
+        &mut self,
+        broker: &mut Broker<'_>,
+        client: Introduction,
+    ) -> Result<(), Error> {
         self.admit(broker, XaMode::Explicit)?;
         if let Some((session, next)) = client.client_session {
-            self.txns.join_session(broker, self.peer.origin.connection, session, next);
+            self.txns
+                .join_session(broker, self.peer.origin.connection, session, next);
         }
         if client.claims_id {
             self.claim_client_id(broker, self.peer.client_id.clone(), client.exclusivity);
@@ -181,8 +250,18 @@ impl Session {
     }
 
     /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`] follows.
-    pub(crate) fn claim_client_id(&mut self, broker: &mut Broker<'_>, id: Arc<str>, exclusivity: Option<Exclusivity>) {
-        broker.claim_client_id(self.peer.origin.connection, id.clone(), &self.peer.user, exclusivity);
+    pub(crate) fn claim_client_id(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: Arc<str>,
+        exclusivity: Option<Exclusivity>,
+    ) {
+        broker.claim_client_id(
+            self.peer.origin.connection,
+            id.clone(),
+            &self.peer.user,
+            exclusivity,
+        );
         (self.admission.wait, self.admission.deadline_ms) = (Wait::ClientId, None);
         self.admission.claims.push(id);
     }
@@ -192,7 +271,11 @@ impl Session {
     /// The newest goes first, so that it is free when a successor gets the one before it.
     pub(crate) fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
         let connection = self.peer.origin.connection;
-        self.admission.claims.drain(..).rev().for_each(|id| broker.release_client_id(connection, id));
+        self.admission
+            .claims
+            .drain(..)
+            .rev()
+            .for_each(|id| broker.release_client_id(connection, id));
         self.admission.end_handshake();
     }
 
@@ -202,7 +285,8 @@ impl Session {
     pub(crate) fn log_out(&mut self, broker: &mut Broker<'_>) {
         self.admission.expires_ms = None;
         if !std::mem::replace(&mut self.admission.is_logged_out, true) {
-            self.txns.close_connection(broker, self.peer.origin.connection);
+            self.txns
+                .close_connection(broker, self.peer.origin.connection);
         }
         self.release_client_ids(broker);
     }

@@ -13,18 +13,21 @@ mod unacked;
 pub(crate) use groups::{Member, Sources};
 pub(crate) use links::Temporaries;
 pub(crate) use receipts::Reply;
-pub(crate) use subscriptions::{AckMode, AckTarget, Encoder, Found, Heading, SubscriberTarget, Terms};
+pub(crate) use subscriptions::{
+    AckMode, AckTarget, Encoder, Found, Heading, SubscriberTarget, Terms,
+};
 pub(crate) use unacked::AckId;
 
 use super::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
-    Asker, Broker, ConsumerSpec, Control, DirectoryEvent, Event, LinkSpec, Operation, Published, TxnMark, TxnRequest,
-    TxnResponse,
+    Asker, Broker, ConsumerSpec, Control, DirectoryEvent, Event, LinkSpec, Operation, Published,
+    TxnMark, TxnRequest, TxnResponse,
 };
 use crate::mail::{
-    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, Receipt, SubscriptionKey, TxnAnswer, TxnHandle,
+    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, Receipt, SubscriptionKey,
+    TxnAnswer, TxnHandle,
 };
 use bytes::Bytes;
 use exchanges::Unbound;
@@ -142,7 +145,11 @@ fn invalid(text: String) -> Error {
 }
 
 fn check(result: Published) -> Result<(), Error> {
-    if let Published::Refused(error) = result { Err(error) } else { Ok(()) }
+    if let Published::Refused(error) = result {
+        Err(error)
+    } else {
+        Ok(())
+    }
 }
 
 impl<E: Encoder> Channel<E> {
@@ -170,7 +177,12 @@ impl<E: Encoder> Channel<E> {
     #[inline]
     pub(crate) fn channel_state(&self) -> ChannelState {
         let (is_waiting, has_relay) = (self.wait.is_some(), self.producers.relay.is_some());
-        ChannelState { command: self.command, is_waiting, is_closing: self.is_closing, has_relay }
+        ChannelState {
+            command: self.command,
+            is_waiting,
+            is_closing: self.is_closing,
+            has_relay,
+        }
     }
 
     pub(crate) fn find_transaction(&self, name: &str) -> Result<TxnHandle, Error> {
@@ -187,7 +199,9 @@ impl<E: Encoder> Channel<E> {
     ) -> Result<bool, Error> {
         let interrupts = match &command {
             Command::Unsubscribe { .. } | Command::Close => self.subscriptions.is_streaming(),
-            Command::Settle { last, .. } => self.output.fill().is_mid_frame && self.subscriptions.is_being_sent(*last),
+            Command::Settle { last, .. } => {
+                self.output.fill().is_mid_frame && self.subscriptions.is_being_sent(*last)
+            }
             _ => false,
         };
         if interrupts {
@@ -204,57 +218,96 @@ impl<E: Encoder> Channel<E> {
                 self.open(broker, link, Some(name.as_str()), LinkSpec::PRODUCER)?;
                 self.producers.creating = Some((alias, name));
             }
-            Command::OpenRelay => {
-                self.next_link().and_then(|link| self.open(broker, link, None, LinkSpec::PRODUCER))?
+            Command::OpenRelay => self
+                .next_link()
+                .and_then(|link| self.open(broker, link, None, LinkSpec::PRODUCER))?,
+            Command::Upload(bytes) => {
+                self.session
+                    .upload(broker, self.producers.relay(), Upload::Append(bytes))?
             }
-            Command::Upload(bytes) => self.session.upload(broker, self.producers.relay(), Upload::Append(bytes))?,
             Command::Publish(message) => self.publish(broker, message)?,
-            Command::Subscribe { sources, spec, terms }
-                if sources.members.len() > 1 || !sources.patterns.is_empty() =>
-            {
-                self.open_group(broker, sources, spec, *terms, receipt.map_or(0, |_| self.command))?
-            }
-            Command::Subscribe { sources, spec, terms } => {
+            Command::Subscribe {
+                sources,
+                spec,
+                terms,
+            } if sources.members.len() > 1 || !sources.patterns.is_empty() => self.open_group(
+                broker,
+                sources,
+                spec,
+                *terms,
+                receipt.map_or(0, |_| self.command),
+            )?,
+            Command::Subscribe {
+                sources,
+                spec,
+                terms,
+            } => {
                 let link = self.next_link()?;
-                self.subscriptions.expect(terms, receipt.map_or(0, |_| self.command));
+                self.subscriptions
+                    .expect(terms, receipt.map_or(0, |_| self.command));
                 let address = &sources.members[0].address;
                 let Some((exchange, key)) = crate::topology::exchange_address(address) else {
-                    return self.open(broker, link, Some(address), LinkSpec::Consumer(spec)).and(Ok(true));
+                    return self
+                        .open(broker, link, Some(address), LinkSpec::Consumer(spec))
+                        .and(Ok(true));
                 };
                 self.unbound = Some(Unbound::new(broker, link, exchange, key, spec)?.into());
-                self.check_link_limit(broker).and_then(|()| self.continue_binding(broker))?;
+                self.check_link_limit(broker)
+                    .and_then(|()| self.continue_binding(broker))?;
             }
-            Command::Unsubscribe { subscriber, durable } => {
+            Command::Unsubscribe {
+                subscriber,
+                durable,
+            } => {
                 if let Some(subscriber) = subscriber {
                     self.close_subscription(broker, subscriber, CloseReason::Clean);
                 }
                 if let Some(key) = durable {
                     let (link, operation) = (self.next_link()?, Operation::RemoveSubscription(key));
                     self.wait = Some(Wait::Removal(link));
-                    broker.operate(Receipt { link, tag: self.command }, &self.session.peer.user, operation)?;
+                    broker.operate(
+                        Receipt {
+                            link,
+                            tag: self.command,
+                        },
+                        &self.session.peer.user,
+                        operation,
+                    )?;
                 }
             }
             Command::Settle { last, failure, txn } => self.settle(broker, last, failure, txn),
             Command::Begin(name) if self.transactions.contains_key(name) => {
-                return Err(invalid(format!("transaction \"{}\" is already open", clip(name))));
+                return Err(invalid(format!(
+                    "transaction \"{}\" is already open",
+                    clip(name)
+                )));
             }
             Command::Begin(name) => {
                 let client = self.session.peer.client_id.clone();
-                self.transact(broker, Wait::Begin(name.into()), TxnRequest::Declare { client });
+                self.transact(
+                    broker,
+                    Wait::Begin(name.into()),
+                    TxnRequest::Declare { client },
+                );
             }
             Command::End { name, commits } => {
                 let handle = self.find_transaction(name)?;
                 self.transactions.remove(name);
                 self.receipts.expect_answer(self.command);
                 self.end_transaction(broker, handle, commits);
-                let request = TxnRequest::Discharge { handle, fail: !commits, token: None };
+                let request = TxnRequest::Discharge {
+                    handle,
+                    fail: !commits,
+                    token: None,
+                };
                 self.transact(broker, Wait::Outcome(handle), request);
             }
             Command::Nothing => {}
             Command::Close => {
                 self.close_channel(broker, CloseReason::Clean, None);
                 // Without a receipt, the end of the socket is the reply.
-                self.receipts.force_barrier(broker, self.session.peer.origin, self.command);
+                self.receipts
+                    .force_barrier(broker, self.session.peer.origin, self.command);
             }
         }
         Ok(true)
@@ -262,23 +315,46 @@ impl<E: Encoder> Channel<E> {
 
     fn declare(&self, broker: &mut Broker<'_>, request: Declaration) -> Result<(), Error> {
         let peer = &self.session.peer;
-        broker.operate(Receipt { link: peer.origin, tag: 0 }, &peer.user, Operation::Declare(request.into())).map(drop)
+        broker
+            .operate(
+                Receipt {
+                    link: peer.origin,
+                    tag: 0,
+                },
+                &peer.user,
+                Operation::Declare(request.into()),
+            )
+            .map(drop)
     }
 
     fn continue_binding(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
-        let Some(unbound) = &mut self.unbound else { return Ok(()) };
+        let Some(unbound) = &mut self.unbound else {
+            return Ok(());
+        };
         if let Some(step) = unbound.steps.next() {
             self.wait = Some(Wait::Declaration);
             return self.declare(broker, step);
         }
-        let (address, spec) = (format!("queue://{}", unbound.queue), LinkSpec::Consumer(unbound.spec.clone()));
-        self.next_link().and_then(|link| self.open(broker, link, Some(&address), spec))
+        let (address, spec) = (
+            format!("queue://{}", unbound.queue),
+            LinkSpec::Consumer(unbound.spec.clone()),
+        );
+        self.next_link()
+            .and_then(|link| self.open(broker, link, Some(&address), spec))
     }
 
     fn next_link(&mut self) -> Result<LinkRef, Error> {
-        let exhausted = || Error::new(ErrorKind::Limit, "the connection has used up its link numbers; connect again");
+        let exhausted = || {
+            Error::new(
+                ErrorKind::Limit,
+                "the connection has used up its link numbers; connect again",
+            )
+        };
         self.last_link = self.last_link.checked_add(1).ok_or_else(exhausted)?;
-        Ok(LinkRef { generation: self.last_link, ..self.session.peer.origin })
+        Ok(LinkRef {
+            generation: self.last_link,
+            ..self.session.peer.origin
+        })
     }
 
     /// Opens a link under a name that takes over no other.
@@ -296,8 +372,9 @@ impl<E: Encoder> Channel<E> {
     fn check_link_limit(&self, broker: &Broker<'_>) -> Result<(), Error> {
         let limit = broker.config().max_links;
         if self.count_links() + self.groups.len() + self.producers.owners.len() >= limit as usize {
-            let text =
-                format!("a connection may have {limit} subscriptions and temporary destinations (limits.max_links)");
+            let text = format!(
+                "a connection may have {limit} subscriptions and temporary destinations (limits.max_links)"
+            );
             return Err(Error::new(ErrorKind::Limit, text));
         }
         Ok(())
@@ -317,17 +394,40 @@ impl<E: Encoder> Channel<E> {
     }
 
     fn publish(&mut self, broker: &mut Broker<'_>, message: Message<'_>) -> Result<(), Error> {
-        let confirm = if message.txn.is_none() { self.receipts.expect_answer(self.command) } else { None };
-        let pacing = if confirm.is_some() || message.txn.is_some() { Pacing::Refusable } else { Pacing::Unrefusable };
+        let confirm = if message.txn.is_none() {
+            self.receipts.expect_answer(self.command)
+        } else {
+            None
+        };
+        let pacing = if confirm.is_some() || message.txn.is_some() {
+            Pacing::Refusable
+        } else {
+            Pacing::Unrefusable
+        };
         let relay = self.producers.relay();
-        let result = self.session.publish(broker, relay, Message { confirm, pacing, ..message })?;
+        let result = self.session.publish(
+            broker,
+            relay,
+            Message {
+                confirm,
+                pacing,
+                ..message
+            },
+        )?;
         self.wait = relay.producer_state().has_backlog.then_some(Wait::Backlog);
         check(result)
     }
 
     fn transact(&mut self, broker: &mut Broker<'_>, wait: Wait, request: TxnRequest) {
         self.wait = Some(wait);
-        self.session.txns.transact(broker, Asker { link: self.session.peer.origin, tag: self.command }, request);
+        self.session.txns.transact(
+            broker,
+            Asker {
+                link: self.session.peer.origin,
+                tag: self.command,
+            },
+            request,
+        );
     }
 
     /// Abandons the running command, and answers it with an error. `txn` is a transaction that must not commit without it.
@@ -344,7 +444,9 @@ impl<E: Encoder> Channel<E> {
             let _ = self.session.upload(broker, relay, Upload::Abort);
         }
         if let Some(handle) = txn {
-            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
         if let Some(id) = receipt {
             self.receipts.add(self.command, id);
@@ -355,7 +457,9 @@ impl<E: Encoder> Channel<E> {
     fn cancel_wait(&mut self, broker: &mut Broker<'_>) {
         match self.wait.take() {
             Some(Wait::Open(link)) => broker.cancel_open(link),
-            Some(Wait::Group(number)) => self.close_subscription(broker, number, CloseReason::Clean),
+            Some(Wait::Group(number)) => {
+                self.close_subscription(broker, number, CloseReason::Clean)
+            }
             _ => {}
         }
     }
@@ -365,7 +469,12 @@ impl<E: Encoder> Channel<E> {
     fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<u64>, error: &Error) {
         if self.logged.admit(error.kind, broker.mono_ms()) {
             let peer = &self.session.peer;
-            let text = format!("a {} frame from {} failed: {}", E::PROTOCOL, peer.address, error.text);
+            let text = format!(
+                "a {} frame from {} failed: {}",
+                E::PROTOCOL,
+                peer.address,
+                error.text
+            );
             broker.log(Level::Warn, peer.origin.connection, text);
         }
         self.receipts.fail(command, &error.text);
@@ -377,11 +486,16 @@ impl<E: Encoder> Channel<E> {
 
     /// Makes the finished commands durable, if a receipt waits for that.
     pub(crate) fn end_input(&mut self, broker: &mut Broker<'_>) {
-        self.receipts.request_barrier(broker, self.session.peer.origin, self.command - 1);
+        self.receipts
+            .request_barrier(broker, self.session.peer.origin, self.command - 1);
     }
 
     /// An error belongs to the running command.
-    pub(crate) fn handle_event(&mut self, broker: &mut Broker<'_>, event: Event) -> Result<(), Error> {
+    pub(crate) fn handle_event(
+        &mut self,
+        broker: &mut Broker<'_>,
+        event: Event,
+    ) -> Result<(), Error> {
         match event {
             Event::Link(link, answer) => return self.on_answer(broker, link, answer),
             Event::Transaction(answer) => self.on_txn_answer(broker, answer),
@@ -400,16 +514,24 @@ impl<E: Encoder> Channel<E> {
                 }
                 self.add_subscriber(broker, consumer.into())
             }
-            Event::Directory(DirectoryEvent::Ordinary { name, is_topic: false, exists: true }) => {
-                self.extend_groups(broker, &name)
-            }
+            Event::Directory(DirectoryEvent::Ordinary {
+                name,
+                is_topic: false,
+                exists: true,
+            }) => self.extend_groups(broker, &name),
             _ => {}
         }
         Ok(())
     }
 
-    fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) -> Result<(), Error> {
-        let is_awaited = matches!(self.wait, Some(Wait::Open(other) | Wait::Removal(other)) if other == link);
+    fn on_answer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        answer: Answer,
+    ) -> Result<(), Error> {
+        let is_awaited =
+            matches!(self.wait, Some(Wait::Open(other) | Wait::Removal(other)) if other == link);
         match answer {
             Answer::LargeLoaded(_) if self.session.peer.is_lost => {}
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
@@ -422,18 +544,26 @@ impl<E: Encoder> Channel<E> {
                     }
                 }
             }
-            Answer::Confirmed { first, last } => (first..=last).for_each(|command| self.receipts.on_answer(command)),
+            Answer::Confirmed { first, last } => {
+                (first..=last).for_each(|command| self.receipts.on_answer(command))
+            }
             Answer::Settled { tag } if link == self.session.peer.origin => {
                 self.receipts.on_barrier(tag);
                 self.flush(broker);
             }
             Answer::Settled { .. } if is_awaited => self.wait = None,
             Answer::Settled { tag } => self.receipts.on_answer(tag),
-            Answer::Rejected { error, .. } | Answer::Ended(error) if is_awaited => return Err(error),
+            Answer::Rejected { error, .. } | Answer::Ended(error) if is_awaited => {
+                return Err(error);
+            }
             Answer::Rejected { tag, error } => self.refuse(broker, Some(tag), &error),
             Answer::Discarded(error) => self.refuse(broker, None, &error),
             Answer::Producer(signal)
-                if let Some(relay) = self.producers.relay.as_mut().filter(|it| it.producer_state().link == link) =>
+                if let Some(relay) = self
+                    .producers
+                    .relay
+                    .as_mut()
+                    .filter(|it| it.producer_state().link == link) =>
             {
                 if let Some(resumed) = self.session.on_signal(broker, relay, signal, 0).0.pop() {
                     self.wait = None;
@@ -443,7 +573,10 @@ impl<E: Encoder> Channel<E> {
             Answer::Ended(error)
                 if let Some(Wait::Group(number)) = self.wait
                     && !self.subscriptions.is_streaming()
-                    && self.groups.get(number).is_some_and(|group| group.links.contains(&link.generation)) =>
+                    && self
+                        .groups
+                        .get(number)
+                        .is_some_and(|group| group.links.contains(&link.generation)) =>
             {
                 return Err(error);
             }
@@ -453,12 +586,16 @@ impl<E: Encoder> Channel<E> {
             },
             // The protocol cannot tell the client that one subscription has ended.
             Answer::Ended(error)
-                if let Some(terms) = self
-                    .subscriptions
-                    .terms(link.generation)
-                    .or(self.groups.of_link(link.generation).map(|group| &group.terms)) =>
+                if let Some(terms) = self.subscriptions.terms(link.generation).or(self
+                    .groups
+                    .of_link(link.generation)
+                    .map(|group| &group.terms)) =>
             {
-                self.fail_channel(broker, CloseReason::Stolen, &format!("{}: {}", terms.destination, error.text));
+                self.fail_channel(
+                    broker,
+                    CloseReason::Stolen,
+                    &format!("{}: {}", terms.destination, error.text),
+                );
             }
             _ => {}
         }
@@ -468,7 +605,9 @@ impl<E: Encoder> Channel<E> {
     fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
         // No delivery waits for the outcome, because acknowledgements in a transaction ask for no confirm.
         match self.session.txns.on_txn_answer(broker, answer).1 {
-            Some((_, TxnResponse::Begun(_, handle))) if let Some(Wait::Begin(name)) = self.wait.take() => {
+            Some((_, TxnResponse::Begun(_, handle)))
+                if let Some(Wait::Begin(name)) = self.wait.take() =>
+            {
                 self.transactions.insert(name, handle);
             }
             Some((asker, TxnResponse::Discharged)) => self.receipts.on_answer(asker.tag),
@@ -478,7 +617,9 @@ impl<E: Encoder> Channel<E> {
             }
             _ => {}
         }
-        self.wait.take_if(|wait| matches!(*wait, Wait::Outcome(handle) if self.session.txns.is_decided(handle)));
+        self.wait.take_if(
+            |wait| matches!(*wait, Wait::Outcome(handle) if self.session.txns.is_decided(handle)),
+        );
     }
 
     /// Writes what waits, as far as there is space. Receipts go first.
@@ -493,46 +634,101 @@ impl<E: Encoder> Channel<E> {
 
     /// `has_unread` tells whether input waits behind the running command.
     pub(crate) fn finish_turn(&mut self, broker: &mut Broker<'_>, has_unread: bool) -> Status {
-        let is_finished = self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
+        let is_finished =
+            self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
         if is_finished {
             // The output keeps these back if a message is incomplete, or the client would take them for its body.
-            while let Some(reply) = self.receipts.pop_due().or_else(|| self.failure.take().map(|reply| *reply)) {
-                self.encoder.reply(&mut self.output, &reply, self.session.peer.is_authenticated);
+            while let Some(reply) = self
+                .receipts
+                .pop_due()
+                .or_else(|| self.failure.take().map(|reply| *reply))
+            {
+                self.encoder
+                    .reply(&mut self.output, &reply, self.session.peer.is_authenticated);
             }
         } else {
             self.flush(broker);
         }
         let pause = (has_unread || self.receipts.is_full()).then_some(Pause::Broker);
         let has_output = !self.output.fill().is_empty;
-        self.session.end_turn(broker, Turn { has_output, pause, deadline_ms: None, is_finished })
+        self.session.end_turn(
+            broker,
+            Turn {
+                has_output,
+                pause,
+                deadline_ms: None,
+                is_finished,
+            },
+        )
     }
 
     /// Closes the channel for a reason that no command has caused.
-    pub(crate) fn fail_channel(&mut self, broker: &mut Broker<'_>, reason: CloseReason, text: &str) {
-        self.close_channel(broker, reason, Some(Failure { text, of_command: None }));
+    pub(crate) fn fail_channel(
+        &mut self,
+        broker: &mut Broker<'_>,
+        reason: CloseReason,
+        text: &str,
+    ) {
+        self.close_channel(
+            broker,
+            reason,
+            Some(Failure {
+                text,
+                of_command: None,
+            }),
+        );
     }
 
     /// Closes all links and rolls back open transactions. The remaining receipts follow, and then any `failure`.
-    pub(crate) fn close_channel(&mut self, broker: &mut Broker<'_>, reason: CloseReason, failure: Option<Failure<'_>>) {
+    pub(crate) fn close_channel(
+        &mut self,
+        broker: &mut Broker<'_>,
+        reason: CloseReason,
+        failure: Option<Failure<'_>>,
+    ) {
         if std::mem::replace(&mut self.is_closing, true) {
             return;
         }
         if let Some(Failure { text, of_command }) = failure {
-            let (level, peer) =
-                (if reason == CloseReason::Shutdown { Level::Debug } else { Level::Warn }, &self.session.peer);
-            let line = format!("{} connection from {} closed: {text}", E::PROTOCOL, peer.address);
+            let (level, peer) = (
+                if reason == CloseReason::Shutdown {
+                    Level::Debug
+                } else {
+                    Level::Warn
+                },
+                &self.session.peer,
+            );
+            let line = format!(
+                "{} connection from {} closed: {text}",
+                E::PROTOCOL,
+                peer.address
+            );
             broker.log(level, peer.origin.connection, line);
             if of_command.is_some() {
                 self.receipts.cancel(self.command);
             }
             let receipt = of_command.flatten().map(Box::from);
-            self.failure = Some(Box::new(Reply { receipt, error: Some(text.into()) }));
+            self.failure = Some(Box::new(Reply {
+                receipt,
+                error: Some(text.into()),
+            }));
         }
         self.cancel_wait(broker);
         self.close_subscribers(broker, reason);
-        for producer in self.producers.relay.take().into_iter().chain(self.producers.owners.drain(..)) {
-            let kept = self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost);
-            assert!(kept.is_none(), "the link layer takes over a lost producer's backlog");
+        for producer in self
+            .producers
+            .relay
+            .take()
+            .into_iter()
+            .chain(self.producers.owners.drain(..))
+        {
+            let kept = self
+                .session
+                .close_link(broker, Link::Producer(producer), CloseReason::Lost);
+            assert!(
+                kept.is_none(),
+                "the link layer takes over a lost producer's backlog"
+            );
         }
         if self.unbound.is_some() && reason != CloseReason::Shutdown {
             drop(self.declare(broker, Declaration::Release));

@@ -52,19 +52,34 @@ impl Download {
         // A consumer may take a browsed message, and its file with it. Only AMQP can abort a delivery that has begun.
         let may_vanish = browses && target.is_some_and(|target| target != Target::Amqp10);
         let source = match message.content {
-            Content::Body(place) => Source::Memory(message.body.clone().unwrap_or_else(|| broker.share_body(place))),
+            Content::Body(place) => Source::Memory(
+                message
+                    .body
+                    .clone()
+                    .unwrap_or_else(|| broker.share_body(place)),
+            ),
             Content::Large { id, .. } if may_vanish && broker.try_read_whole(link, length) => {
                 Source::Preloading(id, Vec::with_capacity(length as usize))
             }
             Content::Large { id, .. } => Source::File(id),
         };
         let converter = target.map(|target| Converter::new(&message.head, length, target));
-        Download { link, source, holder, length, offset: 0, converter, is_reading: false }
+        Download {
+            link,
+            source,
+            holder,
+            length,
+            offset: 0,
+            converter,
+            is_reading: false,
+        }
     }
 
     /// Returns whether more chunks follow.
     pub(super) fn has_unread(&self) -> bool {
-        self.converter.as_ref().map_or(self.offset < self.length, |converter| !converter.is_done())
+        self.converter
+            .as_ref()
+            .map_or(self.offset < self.length, |converter| !converter.is_done())
     }
 
     /// Returns whether the read in progress begins at the start of the content.
@@ -74,7 +89,9 @@ impl Download {
 
     fn next_read(&self) -> Range<u64> {
         match &self.converter {
-            Some(converter) if !matches!(self.source, Source::Preloading(..)) => converter.next_read(),
+            Some(converter) if !matches!(self.source, Source::Preloading(..)) => {
+                converter.next_read()
+            }
             _ => self.offset..self.length.min(self.offset + CHUNK_BYTES),
         }
     }
@@ -86,7 +103,9 @@ impl Download {
         }
         let Range { start, end } = self.next_read();
         match &self.source {
-            Source::Memory(content) => broker.defer_chunk(self.link, content.slice(start as usize..end as usize)),
+            Source::Memory(content) => {
+                broker.defer_chunk(self.link, content.slice(start as usize..end as usize))
+            }
             _ if start == end => broker.defer_chunk(self.link, Bytes::new()),
             Source::File(file) | Source::Preloading(file, _) => match self.holder {
                 Some(holder) => Browsing(broker).load_chunk(self.link, holder, *file, start..end),
@@ -96,11 +115,18 @@ impl Download {
     }
 
     /// Handles `Answer::LargeLoaded`.
-    pub(super) fn on_loaded(&mut self, broker: &mut Broker<'_>, chunk: Option<Bytes>) -> Result<Progress, Failure> {
+    pub(super) fn on_loaded(
+        &mut self,
+        broker: &mut Broker<'_>,
+        chunk: Option<Bytes>,
+    ) -> Result<Progress, Failure> {
         let Range { start, end } = self.next_read();
         let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == end - start) else {
             if let Source::File(file) | Source::Preloading(file, _) = self.source {
-                let text = format!("large message {}: its file cannot be read or is damaged at byte {start}", file.0);
+                let text = format!(
+                    "large message {}: its file cannot be read or is damaged at byte {start}",
+                    file.0
+                );
                 broker.log(Level::Warn, self.link.connection, text);
             }
             return Err(Failure::Unreadable);
@@ -115,7 +141,9 @@ impl Download {
             return Ok(Progress::Preparing);
         }
         match &mut self.converter {
-            Some(converter) => converter.push(&chunk).map_err(|why| Failure::Unconvertible(why.into())),
+            Some(converter) => converter
+                .push(&chunk)
+                .map_err(|why| Failure::Unconvertible(why.into())),
             None => Ok(Progress::Chunk(chunk)),
         }
     }

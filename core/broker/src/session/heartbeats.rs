@@ -23,8 +23,21 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn start(&mut self, Intervals { send_ms, timeout_ms, initial_delay_ms }: Intervals, now_ms: u64) {
-        *self = Heartbeats { send_ms, timeout_ms, received_ms: now_ms + initial_delay_ms, sent_ms: now_ms };
+    pub(super) fn start(
+        &mut self,
+        Intervals {
+            send_ms,
+            timeout_ms,
+            initial_delay_ms,
+        }: Intervals,
+        now_ms: u64,
+    ) {
+        *self = Heartbeats {
+            send_ms,
+            timeout_ms,
+            received_ms: now_ms + initial_delay_ms,
+            sent_ms: now_ms,
+        };
     }
 
     pub(super) fn on_received(&mut self, now_ms: u64) {

@@ -49,7 +49,12 @@ pub(crate) enum LoginStep {
 impl Login {
     /// `secret` must be unique to the connection and unknown to peers.
     pub(super) fn new(connection: ConnectionId, channel: Channel, secret: u64) -> Login {
-        Login { connection, channel, secret, state: State::Idle }
+        Login {
+            connection,
+            channel,
+            secret,
+            state: State::Idle,
+        }
     }
 
     /// Begins a login. `response` is the client's first message, if it has sent one.
@@ -84,15 +89,24 @@ impl Login {
             }
             Claim::Scram(first) => {
                 let attempt = access.attempt(&self.channel, first.user(), Proof::Checked(false));
-                let nonce = scram::hmac(&self.secret.to_le_bytes(), &broker.env().wall_ms.to_le_bytes());
+                let nonce = scram::hmac(
+                    &self.secret.to_le_bytes(),
+                    &broker.env().wall_ms.to_le_bytes(),
+                );
                 let (server, challenge) = first.challenge(attempt.hash.scram.clone(), &nonce[..18]);
                 self.state = State::AwaitsProof(Box::new((server, attempt)));
                 return Ok(LoginStep::Challenge(challenge));
             }
             Claim::External { user } => {
-                let identity = self.channel.identity.as_deref().filter(|name| user.is_none_or(|user| user == *name));
+                let identity = self
+                    .channel
+                    .identity
+                    .as_deref()
+                    .filter(|name| user.is_none_or(|user| user == *name));
                 let principal = identity.and_then(|name| access.principal(name));
-                principal.ok_or_else(|| refusal("the client asked to be another user than its certificate names"))?
+                principal.ok_or_else(|| {
+                    refusal("the client asked to be another user than its certificate names")
+                })?
             }
         };
         Ok(LoginStep::Accepted(principal, None))
@@ -113,19 +127,27 @@ impl Login {
             ("", password) if access.provider_for("", password) != Some(Provider::Oidc) => {
                 self.authenticate(broker, Mechanism::Anonymous, None)
             }
-            _ if !access.is_open() && !access.admits_secrets(channel) => {
-                Err(refusal("a password from beyond loopback needs TLS, unless auth.allow_plaintext is set"))
-            }
-            (user, password) => {
-                self.authenticate(broker, Mechanism::Plain, Some(format!("\0{user}\0{password}").as_bytes()))
-            }
+            _ if !access.is_open() && !access.admits_secrets(channel) => Err(refusal(
+                "a password from beyond loopback needs TLS, unless auth.allow_plaintext is set",
+            )),
+            (user, password) => self.authenticate(
+                broker,
+                Mechanism::Plain,
+                Some(format!("\0{user}\0{password}").as_bytes()),
+            ),
         }
     }
 
     /// Takes the client's response to a challenge.
-    pub(super) fn continue_login(&mut self, broker: &mut Broker<'_>, response: &[u8]) -> Result<LoginStep, Error> {
+    pub(super) fn continue_login(
+        &mut self,
+        broker: &mut Broker<'_>,
+        response: &[u8],
+    ) -> Result<LoginStep, Error> {
         match std::mem::take(&mut self.state) {
-            State::AwaitsFirstMessage(mechanism) => self.authenticate(broker, mechanism, Some(response)),
+            State::AwaitsFirstMessage(mechanism) => {
+                self.authenticate(broker, mechanism, Some(response))
+            }
             State::AwaitsProof(exchange) => {
                 let (server, mut attempt) = *exchange;
                 let final_data = server.finish(response);
@@ -136,8 +158,16 @@ impl Login {
         }
     }
 
-    fn submit_attempt(&mut self, broker: &mut Broker<'_>, attempt: Attempt, final_data: Option<Vec<u8>>) -> LoginStep {
-        self.state = State::AwaitsVerdict { attempt: self.request_check(broker, attempt), final_data };
+    fn submit_attempt(
+        &mut self,
+        broker: &mut Broker<'_>,
+        attempt: Attempt,
+        final_data: Option<Vec<u8>>,
+    ) -> LoginStep {
+        self.state = State::AwaitsVerdict {
+            attempt: self.request_check(broker, attempt),
+            final_data,
+        };
         LoginStep::Pending
     }
 
@@ -148,26 +178,43 @@ impl Login {
         result: Result<LoginStep, Error>,
     ) -> LoginStep {
         // No user's name contains a colon.
-        let attempt = broker.access().attempt(&self.channel, ":cluster", Proof::Checked(result.is_ok()));
-        self.state = State::Throttled { attempt: self.request_check(broker, attempt), result: Box::new(result) };
+        let attempt =
+            broker
+                .access()
+                .attempt(&self.channel, ":cluster", Proof::Checked(result.is_ok()));
+        self.state = State::Throttled {
+            attempt: self.request_check(broker, attempt),
+            result: Box::new(result),
+        };
         LoginStep::Pending
     }
 
     fn request_check(&self, broker: &mut Broker<'_>, attempt: Attempt) -> Arc<Attempt> {
         let attempt = Arc::new(attempt);
-        broker
-            .effect(Effect::CheckLogin(LoginCheck { connection: self.connection, attempt: Arc::downgrade(&attempt) }));
+        broker.effect(Effect::CheckLogin(LoginCheck {
+            connection: self.connection,
+            attempt: Arc::downgrade(&attempt),
+        }));
         attempt
     }
 
     /// Handles `Event::Login`. An error of kind `Limit` is temporary.
-    pub(super) fn finish_login(&mut self, broker: &mut Broker<'_>, verdict: Verdict) -> Result<LoginStep, Error> {
+    pub(super) fn finish_login(
+        &mut self,
+        broker: &mut Broker<'_>,
+        verdict: Verdict,
+    ) -> Result<LoginStep, Error> {
         match std::mem::take(&mut self.state) {
-            State::AwaitsVerdict { attempt, .. } | State::Throttled { attempt, .. } if verdict == Verdict::Busy => {
+            State::AwaitsVerdict { attempt, .. } | State::Throttled { attempt, .. }
+                if verdict == Verdict::Busy =>
+            {
                 Err(Error::new(ErrorKind::Limit, attempt.why_unchecked()))
             }
             State::Throttled { result, .. } => *result,
-            State::AwaitsVerdict { attempt, final_data } => match broker.access().conclude(&attempt, verdict) {
+            State::AwaitsVerdict {
+                attempt,
+                final_data,
+            } => match broker.access().conclude(&attempt, verdict) {
                 Some(principal) => Ok(LoginStep::Accepted(principal, final_data)),
                 None => Err(refusal(broker.access().describe_failure(&attempt))),
             },
@@ -183,8 +230,12 @@ pub(super) fn refusal(text: impl Into<String>) -> Error {
 
 fn not_offered(access: &Access, mechanism: Mechanism, channel: &Channel) -> Error {
     let why = match (mechanism, &channel.identity) {
-        _ if access.is_open() => "without a configured user, only ANONYMOUS and PLAIN from loopback are accepted",
-        (Mechanism::Anonymous, _) => "users are configured, so the client needs a name and password or a certificate",
+        _ if access.is_open() => {
+            "without a configured user, only ANONYMOUS and PLAIN from loopback are accepted"
+        }
+        (Mechanism::Anonymous, _) => {
+            "users are configured, so the client needs a name and password or a certificate"
+        }
         (Mechanism::Plain, _) if !access.admits_secrets(channel) => {
             "use TLS or SCRAM-SHA-256, or set auth.allow_plaintext"
         }
@@ -197,5 +248,8 @@ fn not_offered(access: &Access, mechanism: Mechanism, channel: &Channel) -> Erro
         }
         _ => "see auth.mechanisms and auth.anonymous",
     };
-    refusal(format!("mechanism \"{}\" is not offered: {why}", mechanism.name()))
+    refusal(format!(
+        "mechanism \"{}\" is not offered: {why}",
+        mechanism.name()
+    ))
 }

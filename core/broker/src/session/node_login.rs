@@ -37,8 +37,18 @@ impl NodeLogin {
     pub(super) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
         let (nonce, env) = (broker.nonce(), broker.env());
         let (id, incarnation, cluster) = (env.id, env.incarnation, env.network.cluster.as_ref()?);
-        let own = Introduction { cluster: QueueName::new(&cluster.name).ok()?, broker: id, incarnation, nonce };
-        Some(NodeLogin { secret: cluster.secret.clone(), dials, own, peer: None })
+        let own = Introduction {
+            cluster: QueueName::new(&cluster.name).ok()?,
+            broker: id,
+            incarnation,
+            nonce,
+        };
+        Some(NodeLogin {
+            secret: cluster.secret.clone(),
+            dials,
+            own,
+            peer: None,
+        })
     }
 
     pub(super) fn introduction(&self) -> Vec<u8> {
@@ -57,24 +67,34 @@ impl NodeLogin {
     /// Checks the peer's proof, and returns its broker id.
     pub(super) fn verify(&self, proof: &[u8]) -> Result<BrokerId, Stall> {
         let peer = self.peer()?;
-        let is_valid =
-            Key::try_from(proof).is_ok_and(|proof| keys_equal(&proof, &self.sign(!self.dials, peer, &self.own)));
-        is_valid.then_some(peer.broker).ok_or_else(NodeLogin::wrong_secret)
+        let is_valid = Key::try_from(proof)
+            .is_ok_and(|proof| keys_equal(&proof, &self.sign(!self.dials, peer, &self.own)));
+        is_valid
+            .then_some(peer.broker)
+            .ok_or_else(NodeLogin::wrong_secret)
     }
 
     pub(super) fn wrong_secret() -> Stall {
-        Stall::new("wrong-secret", "wrong cluster secret: cluster.secret must be the same on every node")
+        Stall::new(
+            "wrong-secret",
+            "wrong cluster secret: cluster.secret must be the same on every node",
+        )
     }
 
     fn peer(&self) -> Result<&Introduction, Stall> {
         match &self.peer {
-            None => Err(Stall::new("protocol-error", "the peer's cluster login is malformed")),
+            None => Err(Stall::new(
+                "protocol-error",
+                "the peer's cluster login is malformed",
+            )),
             Some(peer) if peer.broker == self.own.broker => {
                 Err(Stall::same_broker(peer.incarnation == self.own.incarnation))
             }
             Some(peer) if peer.cluster != self.own.cluster => {
-                let text =
-                    format!("the peer is in cluster \"{}\", and this node in \"{}\"", peer.cluster, self.own.cluster);
+                let text = format!(
+                    "the peer is in cluster \"{}\", and this node in \"{}\"",
+                    peer.cluster, self.own.cluster
+                );
                 Err(Stall::new("wrong-cluster", text))
             }
             Some(peer) => Ok(peer),
@@ -82,7 +102,12 @@ impl NodeLogin {
     }
 
     fn sign(&self, prover_dials: bool, prover: &Introduction, verifier: &Introduction) -> Key {
-        let message = [(NodeLogin::MECHANISM, prover_dials).encode(), prover.encode(), verifier.encode()].concat();
+        let message = [
+            (NodeLogin::MECHANISM, prover_dials).encode(),
+            prover.encode(),
+            verifier.encode(),
+        ]
+        .concat();
         hmac(self.secret.expose().as_bytes(), &message)
     }
 }
@@ -93,8 +118,18 @@ mod tests {
 
     fn side(broker: u8, nonce: u8, secret: &str, dials: bool) -> NodeLogin {
         let (cluster, broker) = (QueueName::new("c").unwrap(), BrokerId([broker; 16]));
-        let own = Introduction { cluster, broker, incarnation: 1, nonce: [nonce; 16] };
-        NodeLogin { secret: Secret::new(secret), dials, own, peer: None }
+        let own = Introduction {
+            cluster,
+            broker,
+            incarnation: 1,
+            nonce: [nonce; 16],
+        };
+        NodeLogin {
+            secret: Secret::new(secret),
+            dials,
+            own,
+            peer: None,
+        }
     }
 
     fn introduce(mut dialer: NodeLogin, mut acceptor: NodeLogin) -> (NodeLogin, NodeLogin) {
@@ -108,11 +143,20 @@ mod tests {
         let (dialer, acceptor) = introduce(side(1, 1, "s", true), side(2, 2, "s", false));
         let proof = dialer.proof().unwrap();
         assert_eq!(acceptor.verify(&proof), Ok(BrokerId([1; 16])));
-        assert_eq!(dialer.verify(&acceptor.proof().unwrap()), Ok(BrokerId([2; 16])));
-        assert_eq!(dialer.verify(&proof), Err(NodeLogin::wrong_secret()), "reflected");
-        for (what, other) in
-            [("replayed", side(2, 3, "s", false)), ("secret", side(2, 2, "t", false)), ("role", side(2, 2, "s", true))]
-        {
+        assert_eq!(
+            dialer.verify(&acceptor.proof().unwrap()),
+            Ok(BrokerId([2; 16]))
+        );
+        assert_eq!(
+            dialer.verify(&proof),
+            Err(NodeLogin::wrong_secret()),
+            "reflected"
+        );
+        for (what, other) in [
+            ("replayed", side(2, 3, "s", false)),
+            ("secret", side(2, 2, "t", false)),
+            ("role", side(2, 2, "s", true)),
+        ] {
             assert_eq!(
                 introduce(side(1, 1, "s", true), other).1.verify(&proof),
                 Err(NodeLogin::wrong_secret()),

@@ -42,14 +42,25 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn with_limit(limit: usize, separates_frames: bool) -> Output {
-        Output { bytes: Vec::new(), written: 0, limit, trailer: None, boundaries: separates_frames.then(VecDeque::new) }
+        Output {
+            bytes: Vec::new(),
+            written: 0,
+            limit,
+            trailer: None,
+            boundaries: separates_frames.then(VecDeque::new),
+        }
     }
 
     #[inline]
     pub(crate) fn fill(&self) -> Fill {
         let (length, is_mid_frame) = (self.bytes.len() - self.written, self.trailer.is_some());
         let has_space = length < self.limit;
-        Fill { is_empty: length == 0, has_space, is_mid_frame, is_ready: has_space && !is_mid_frame }
+        Fill {
+            is_empty: length == 0,
+            has_space,
+            is_mid_frame,
+            is_ready: has_space && !is_mid_frame,
+        }
     }
 
     /// Returns the buffer to which the next frame is to be appended.
@@ -69,7 +80,8 @@ impl Output {
             Piece::Open { trailer } => self.trailer = Some(trailer),
             Piece::Chunk { bytes, is_last } => {
                 self.bytes.extend_from_slice(bytes);
-                self.bytes.extend(self.trailer.take_if(|_| is_last).unwrap_or_default());
+                self.bytes
+                    .extend(self.trailer.take_if(|_| is_last).unwrap_or_default());
             }
         }
     }
@@ -91,7 +103,10 @@ impl Output {
             let dropped = std::mem::take(&mut self.written);
             self.bytes.drain(..dropped);
             self.bytes.shrink_to(KEPT_BYTES);
-            self.boundaries.iter_mut().flatten().for_each(|end| *end -= dropped);
+            self.boundaries
+                .iter_mut()
+                .flatten()
+                .for_each(|end| *end -= dropped);
         }
         was_full && self.fill().has_space
     }

@@ -44,48 +44,80 @@ pub(crate) struct PeerLogin {
 
 impl PeerLogin {
     /// Takes one step of the login at a broker that this one has dialed.
-    pub(crate) fn log_in_at_peer(&mut self, broker: &mut Broker<'_>, step: DialStep<'_>) -> Result<DialReply, Stall> {
+    pub(crate) fn log_in_at_peer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        step: DialStep<'_>,
+    ) -> Result<DialReply, Stall> {
         match (step, &mut self.node) {
             (DialStep::Mechanisms(DialPlan::Bridge(bridge), offered), _) => {
-                let started = Negotiator::start(&credentials(bridge), offered.iter().copied(), broker.nonce());
+                let started = Negotiator::start(
+                    &credentials(bridge),
+                    offered.iter().copied(),
+                    broker.nonce(),
+                );
                 let (negotiator, response) = started.map_err(login_refused)?;
-                Ok(DialReply::Begin(self.bridge.insert(negotiator).mechanism().name(), response))
+                Ok(DialReply::Begin(
+                    self.bridge.insert(negotiator).mechanism().name(),
+                    response,
+                ))
             }
             (DialStep::Mechanisms(DialPlan::Node(..), offered), node) => {
-                let login = NodeLogin::new(broker, true).filter(|_| offered.contains(&NodeLogin::MECHANISM));
+                let login = NodeLogin::new(broker, true)
+                    .filter(|_| offered.contains(&NodeLogin::MECHANISM));
                 let text = "the peer is in no cluster; start it with --cluster";
                 let login = login.ok_or_else(|| Stall::new("wrong-cluster", text))?;
-                Ok(DialReply::Begin(NodeLogin::MECHANISM, node.insert(login).introduction()))
+                Ok(DialReply::Begin(
+                    NodeLogin::MECHANISM,
+                    node.insert(login).introduction(),
+                ))
             }
             (DialStep::Challenge(challenge), Some(login)) => {
                 login.meet(challenge);
                 Ok(DialReply::Response(login.proof()?.into()))
             }
-            (DialStep::Challenge(challenge), None) => {
-                self.negotiator()?.respond(challenge).map(DialReply::Response).map_err(login_refused)
-            }
+            (DialStep::Challenge(challenge), None) => self
+                .negotiator()?
+                .respond(challenge)
+                .map(DialReply::Response)
+                .map_err(login_refused),
             (DialStep::Accepted(data), node) => {
                 match node.take() {
                     Some(login) => self.member = Some(login.verify(data.unwrap_or_default())?),
                     None => self.negotiator()?.finish(data).map_err(login_refused)?,
                 }
                 // Some brokers refuse a second connection with the same client id, even while the first is half-open.
-                let (unique, node) = (u128::from_be_bytes(broker.nonce()) as u32, &broker.env().config.broker_name);
-                Ok(DialReply::Open(format!("{}-bridge-{unique:08x}", &node[..node.floor_char_boundary(100)])))
+                let (unique, node) = (
+                    u128::from_be_bytes(broker.nonce()) as u32,
+                    &broker.env().config.broker_name,
+                );
+                Ok(DialReply::Open(format!(
+                    "{}-bridge-{unique:08x}",
+                    &node[..node.floor_char_boundary(100)]
+                )))
             }
             (DialStep::Refused, Some(_)) => Err(NodeLogin::wrong_secret()),
-            (DialStep::Refused, None) => Err(login_refused("the peer refused the login; check the user and password")),
+            (DialStep::Refused, None) => Err(login_refused(
+                "the peer refused the login; check the user and password",
+            )),
             (DialStep::Unavailable, _) => Err(login_refused("the peer cannot check logins now")),
         }
     }
 
     fn negotiator(&mut self) -> Result<&mut Negotiator, Stall> {
-        self.bridge.as_mut().ok_or_else(|| login_refused("the peer offered no mechanism"))
+        self.bridge
+            .as_mut()
+            .ok_or_else(|| login_refused("the peer offered no mechanism"))
     }
 
     /// Takes the introduction of a node that has dialed this one, and returns the challenge.
-    pub(super) fn challenge_node(&mut self, broker: &mut Broker<'_>, introduction: &[u8]) -> Result<LoginStep, Error> {
-        let mut login = NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
+    pub(super) fn challenge_node(
+        &mut self,
+        broker: &mut Broker<'_>,
+        introduction: &[u8],
+    ) -> Result<LoginStep, Error> {
+        let mut login =
+            NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
         // Even an unsuitable node gets the challenge, from which it can tell its operator what is wrong.
         login.meet(introduction);
         Ok(LoginStep::Challenge(self.node.insert(login).introduction()))
@@ -93,9 +125,15 @@ impl PeerLogin {
 
     /// Checks a node's response to the challenge.
     pub(super) fn check_node(&mut self, proof: &[u8]) -> Result<LoginStep, Error> {
-        let login = self.node.take().ok_or_else(|| refusal("a response without a challenge"))?;
+        let login = self
+            .node
+            .take()
+            .ok_or_else(|| refusal("a response without a challenge"))?;
         self.member = Some(login.verify(proof).map_err(|why| refusal(why.text))?);
-        Ok(LoginStep::Accepted(Principal::System, Some(login.proof().map_err(|why| refusal(why.text))?.into())))
+        Ok(LoginStep::Accepted(
+            Principal::System,
+            Some(login.proof().map_err(|why| refusal(why.text))?.into()),
+        ))
     }
 }
 
@@ -106,9 +144,15 @@ fn login_refused(why: impl std::fmt::Display) -> Stall {
 /// Many brokers offer only PLAIN, so a bridge without TLS falls back to it, unless its peer must be Packhorse.
 fn credentials(bridge: &Bridge) -> Credentials {
     let mut credentials = Credentials::default();
-    let password = bridge.password.as_ref().map_or("", |password| password.expose());
+    let password = bridge
+        .password
+        .as_ref()
+        .map_or("", |password| password.expose());
     credentials.password = bridge.user.clone().map(|user| (user, password.into()));
-    credentials.certificate = bridge.tls.as_ref().is_some_and(|tls| tls.cert_file.is_some());
+    credentials.certificate = bridge
+        .tls
+        .as_ref()
+        .is_some_and(|tls| tls.cert_file.is_some());
     credentials.allow_plain = bridge.tls.is_some() || bridge.protocol != BridgeProtocol::Lanes;
     credentials.max_iterations = MAX_ITERATIONS;
     credentials

@@ -53,12 +53,19 @@ pub(crate) enum Upload {
 
 impl Session {
     /// An error discards the message.
-    pub(crate) fn upload(&mut self, broker: &mut Broker<'_>, from: &mut Producer, step: Upload) -> Result<(), Error> {
+    pub(crate) fn upload(
+        &mut self,
+        broker: &mut Broker<'_>,
+        from: &mut Producer,
+        step: Upload,
+    ) -> Result<(), Error> {
         let written = match &step {
-            Upload::Append(bytes) if bytes.len() <= LARGE_FROM_BYTES => broker.write_large(from, bytes.clone()),
-            Upload::Append(bytes) => {
-                bytes.chunks(LARGE_FROM_BYTES).try_for_each(|chunk| broker.write_large(from, bytes.slice_ref(chunk)))
+            Upload::Append(bytes) if bytes.len() <= LARGE_FROM_BYTES => {
+                broker.write_large(from, bytes.clone())
             }
+            Upload::Append(bytes) => bytes
+                .chunks(LARGE_FROM_BYTES)
+                .try_for_each(|chunk| broker.write_large(from, bytes.slice_ref(chunk))),
             Upload::Abort => Ok(()),
         };
         if written.is_err() || matches!(step, Upload::Abort) {
@@ -76,7 +83,14 @@ impl Session {
         from: &mut Producer,
         message: Message<'_>,
     ) -> Result<Published, Error> {
-        let Message { head, body, confirm, identity, txn, pacing } = message;
+        let Message {
+            head,
+            body,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        } = message;
         let identity = identity.map(|identity| self.identify(from, identity, txn));
         let payload = match body {
             Body::Small(payload) => payload,
@@ -86,12 +100,30 @@ impl Session {
             }
             Body::Uploaded => broker.finish_large(from),
             Body::Spooled(body, importer) => {
-                let message = Publish { head, payload: Payload::Slice(&[]), confirm, identity, txn, pacing };
+                let message = Publish {
+                    head,
+                    payload: Payload::Slice(&[]),
+                    confirm,
+                    identity,
+                    txn,
+                    pacing,
+                };
                 self.reading.observe(from, self.uses_credit);
                 return Ok(broker.publish_spooled(from, &mut self.txns, message, body, *importer));
             }
         };
-        let result = broker.publish(from, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
+        let result = broker.publish(
+            from,
+            &mut self.txns,
+            Publish {
+                head,
+                payload,
+                confirm,
+                identity,
+                txn,
+                pacing,
+            },
+        );
         self.reading.observe(from, self.uses_credit);
         Ok(result)
     }

@@ -8,7 +8,9 @@ use crate::content;
 use crate::content::stream::{Outline, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, UNCONVERTIBLE, Window};
+use crate::links::{
+    Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, UNCONVERTIBLE, Window,
+};
 use crate::mail::{Answer, CloseReason, Deliver, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, TxnId};
@@ -74,13 +76,28 @@ pub(crate) trait Sink {
         false
     }
 
-    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent>;
+    fn send(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent>;
 
     /// Tells of a large message before any of it is read.
-    fn announce(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, is_converted: bool) -> Result<(), Unsent>;
+    fn announce(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        is_converted: bool,
+    ) -> Result<(), Unsent>;
 
     /// Encodes what precedes the body. Returns whether that completes the delivery.
-    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent>;
+    fn begin(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent>;
 
     fn append(&mut self, broker: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent>;
 
@@ -115,7 +132,11 @@ pub(crate) struct Pump {
 
 impl From<Box<Consumer>> for Pump {
     fn from(consumer: Box<Consumer>) -> Pump {
-        Pump { consumer, streaming: None, has_stale_read: false }
+        Pump {
+            consumer,
+            streaming: None,
+            has_stale_read: false,
+        }
     }
 }
 
@@ -202,7 +223,8 @@ impl Pump {
 
     /// Answers the peer's drain if it is complete. Returns whether it was.
     fn finish_drain(&mut self, sink: &mut impl Sink) -> bool {
-        let is_complete = !self.is_blocked(sink) && sink.window().drain && self.consumer.take_drained();
+        let is_complete =
+            !self.is_blocked(sink) && sink.window().drain && self.consumer.take_drained();
         if is_complete {
             sink.drained();
         }
@@ -221,33 +243,56 @@ impl Pump {
         if message.dead_letter().is_some()
             && let Content::Body(place) = message.content
         {
-            let content = message.body.as_deref().unwrap_or_else(|| broker.body(place));
-            txns.received_letters.record(&message, content, broker.env().config.duplicate_ids.max);
+            let content = message
+                .body
+                .as_deref()
+                .unwrap_or_else(|| broker.body(place));
+            txns.received_letters
+                .record(&message, content, broker.env().config.duplicate_ids.max);
         }
 
         let (target, mut is_converted) = (sink.target(), false);
         // The OpenWire encoder converts a body in memory itself.
         if !matches!(target, Target::OpenWire(_)) && content::needs_conversion(&message.head) {
-            let Some(is_whole) = self.convert(broker, &mut message) else { return Ok(()) };
+            let Some(is_whole) = self.convert(broker, &mut message) else {
+                return Ok(());
+            };
             is_converted = !is_whole;
         }
         let (id, txn) = self.consumer.register_delivery(txns, &message);
-        let mut delivery = Delivery { id, txn, queue: self.consumer.state().queue, message, holder: None };
+        let mut delivery = Delivery {
+            id,
+            txn,
+            queue: self.consumer.state().queue,
+            message,
+            holder: None,
+        };
         if let Some(holder) = self.consumer.holder_of(broker, delivery.message.key) {
             (delivery.queue, delivery.holder) = (holder.queue, Some(holder));
             // The other encoders derive an id from the head, so they take it unchanged and use the holder's clock.
             if target == Target::Amqp10 {
-                delivery.message.head = holder.localize(delivery.message.head, broker.env().broker_ms);
+                delivery.message.head =
+                    holder.localize(delivery.message.head, broker.env().broker_ms);
             }
         }
         let (Content::Body(place), false) = (delivery.message.content, is_converted) else {
-            return self.announce(broker, txns, delivery, is_converted || target != Target::Amqp10, sink);
+            return self.announce(
+                broker,
+                txns,
+                delivery,
+                is_converted || target != Target::Amqp10,
+                sink,
+            );
         };
         if u64::from(place.length) >= S::SHARE_FROM_BYTES && delivery.message.body.is_none() {
             delivery.message.body = Some(broker.share_body(place));
         }
         let shared = delivery.message.body.clone();
-        let sent = sink.send(broker, &mut delivery, shared.as_deref().unwrap_or_else(|| broker.body(place)));
+        let sent = sink.send(
+            broker,
+            &mut delivery,
+            shared.as_deref().unwrap_or_else(|| broker.body(place)),
+        );
         self.end(broker, txns, &delivery, sent, sink)
     }
 
@@ -256,14 +301,26 @@ impl Pump {
     /// Returns false if the message must be converted in chunks, and `None` if it was dead-lettered instead.
     #[inline(never)]
     fn convert(&mut self, broker: &mut Broker<'_>, message: &mut Deliver) -> Option<bool> {
-        let Content::Body(place) = &mut message.content else { return Some(false) };
-        let converted =
-            content::to_amqp10(&message.head, message.body.as_deref().unwrap_or_else(|| broker.body(*place)));
-        let converted = converted.map_err(|why| self.reject(broker, message.key, None, &why.into())).ok()?;
-        let Some(body) = converted else { return Some(false) };
+        let Content::Body(place) = &mut message.content else {
+            return Some(false);
+        };
+        let converted = content::to_amqp10(
+            &message.head,
+            message
+                .body
+                .as_deref()
+                .unwrap_or_else(|| broker.body(*place)),
+        );
+        let converted = converted
+            .map_err(|why| self.reject(broker, message.key, None, &why.into()))
+            .ok()?;
+        let Some(body) = converted else {
+            return Some(false);
+        };
         // The queue has kept even a pre-settled message, in case the conversion fails.
         if self.consumer.state().subscription.pre_settled {
-            self.consumer.end_with(broker, message.key, None, Outcome::Acknowledge);
+            self.consumer
+                .end_with(broker, message.key, None, Outcome::Acknowledge);
         }
         (place.length, message.body) = (body.len() as u32, Some(body));
         Some(true)
@@ -282,9 +339,20 @@ impl Pump {
             return self.refuse(broker, &delivery, why);
         }
         let (target, state) = (is_converted.then(|| sink.target()), self.consumer.state());
-        let download =
-            Download::new(broker, state.link, &delivery.message, delivery.holder, target, state.subscription.browses);
-        self.streaming = Some(Box::new(Streaming { delivery, download, outline: None, has_begun: !is_converted }));
+        let download = Download::new(
+            broker,
+            state.link,
+            &delivery.message,
+            delivery.holder,
+            target,
+            state.subscription.browses,
+        );
+        self.streaming = Some(Box::new(Streaming {
+            delivery,
+            download,
+            outline: None,
+            has_begun: !is_converted,
+        }));
         self.continue_streaming(broker, txns, sink)
     }
 
@@ -295,11 +363,23 @@ impl Pump {
         chunk: Option<Bytes>,
         sink: &mut impl Sink,
     ) -> Result<(), Stopped> {
-        let Some(Streaming { delivery, download, outline, .. }) = self.streaming.as_deref_mut() else { return Ok(()) };
+        let Some(Streaming {
+            delivery,
+            download,
+            outline,
+            ..
+        }) = self.streaming.as_deref_mut()
+        else {
+            return Ok(());
+        };
         if download.reads_first_chunk()
             && let Some(start) = &chunk
         {
-            txns.received_letters.record(&delivery.message, start, broker.env().config.duplicate_ids.max);
+            txns.received_letters.record(
+                &delivery.message,
+                start,
+                broker.env().config.duplicate_ids.max,
+            );
         }
 
         match download.on_loaded(broker, chunk) {
@@ -319,7 +399,8 @@ impl Pump {
             }
             Err(Failure::Unreadable) => {
                 sink.abort();
-                self.consumer.end_unreadable(broker, delivery.message.key, delivery.id);
+                self.consumer
+                    .end_unreadable(broker, delivery.message.key, delivery.id);
                 self.drop_streaming(broker);
             }
         }
@@ -333,7 +414,13 @@ impl Pump {
         txns: &mut TxnWork,
         sink: &mut impl Sink,
     ) -> Result<(), Stopped> {
-        let Some(Streaming { delivery, download, outline, has_begun }) = self.streaming.as_deref_mut() else {
+        let Some(Streaming {
+            delivery,
+            download,
+            outline,
+            has_begun,
+        }) = self.streaming.as_deref_mut()
+        else {
             return Ok(());
         };
         if let Some(outline) = outline.take_if(|_| sink.can_continue()) {
@@ -354,7 +441,9 @@ impl Pump {
 
     /// Gives up the large message, if there is one. Returns whether the answer to a read is still to come.
     fn drop_streaming(&mut self, broker: &mut Broker<'_>) -> bool {
-        self.streaming.take().is_some_and(|streaming| streaming.download.release(broker))
+        self.streaming
+            .take()
+            .is_some_and(|streaming| streaming.download.release(broker))
     }
 
     fn end_streaming(
@@ -364,10 +453,16 @@ impl Pump {
         sent: Result<(), Unsent>,
         sink: &impl Sink,
     ) -> Result<(), Stopped> {
-        let Streaming { delivery, download, .. } = *self.streaming.take().expect("a large message is being sent");
+        let Streaming {
+            delivery, download, ..
+        } = *self
+            .streaming
+            .take()
+            .expect("a large message is being sent");
         download.release(broker);
         if sent.is_ok() && delivery.id.is_none() {
-            self.consumer.end_with(broker, delivery.message.key, None, Outcome::Acknowledge);
+            self.consumer
+                .end_with(broker, delivery.message.key, None, Outcome::Acknowledge);
         }
         self.end(broker, txns, &delivery, sent, sink)
     }
@@ -385,15 +480,31 @@ impl Pump {
             return self.refuse(broker, delivery, why);
         }
         if let Some(delivery) = delivery.id.filter(|_| sink.settles_when_written()) {
-            self.consumer.settle(broker, txns, Settlement { delivery, outcome: None, confirm: None, txn: None });
+            self.consumer.settle(
+                broker,
+                txns,
+                Settlement {
+                    delivery,
+                    outcome: None,
+                    confirm: None,
+                    txn: None,
+                },
+            );
         }
         Ok(())
     }
 
     #[cold]
-    fn refuse(&mut self, broker: &mut Broker<'_>, delivery: &Delivery, why: Unsent) -> Result<(), Stopped> {
+    fn refuse(
+        &mut self,
+        broker: &mut Broker<'_>,
+        delivery: &Delivery,
+        why: Unsent,
+    ) -> Result<(), Stopped> {
         match (why, delivery.id) {
-            (Unsent::Unconvertible(error), id) => self.reject(broker, delivery.message.key, id, &error),
+            (Unsent::Unconvertible(error), id) => {
+                self.reject(broker, delivery.message.key, id, &error)
+            }
             (Unsent::TooLarge(text), Some(id)) => {
                 broker.log(Level::Warn, self.consumer.state().link.connection, text);
                 self.consumer.pass_over(broker, id);
@@ -405,10 +516,21 @@ impl Pump {
 
     /// Dead-letters a message that the consumer's protocol cannot carry. A browser only skips it.
     #[cold]
-    fn reject(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>, why: &Error) {
+    fn reject(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        id: Option<DeliveryId>,
+        why: &Error,
+    ) {
         let detail = format!("{UNCONVERTIBLE}: {}", why.text);
-        broker.log(Level::Warn, self.consumer.state().link.connection, format!("message {} {detail}", key.sequence));
-        self.consumer.end_with(broker, key, id, Outcome::Reject { detail });
+        broker.log(
+            Level::Warn,
+            self.consumer.state().link.connection,
+            format!("message {} {detail}", key.sequence),
+        );
+        self.consumer
+            .end_with(broker, key, id, Outcome::Reject { detail });
     }
 
     /// As [`Consumer::control`]. A large message that is taken back is no longer read.
@@ -419,7 +541,12 @@ impl Pump {
         self.has_stale_read |= takes_back && self.drop_streaming(broker);
     }
 
-    pub(super) fn close(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+    pub(super) fn close(
+        mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        reason: CloseReason,
+    ) {
         self.drop_streaming(broker);
         self.consumer.leave_queue(broker, txns, reason);
     }

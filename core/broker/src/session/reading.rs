@@ -51,6 +51,9 @@ impl Reading {
             || !self.congested.is_empty()
             || self.credited_producers > 0 && broker.pressure().pauses_reading
             || self.is_uncredited && broker.pauses_connection(connection);
-        (by_broker.then_some(Pause::Broker).or(turn.pause), lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS))
+        (
+            by_broker.then_some(Pause::Broker).or(turn.pause),
+            lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS),
+        )
     }
 }

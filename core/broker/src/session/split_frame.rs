@@ -22,10 +22,22 @@ impl SplitFrame {
             *length = shortened.to_be_bytes();
             shortened as usize
         };
-        shorten(frame.last_chunk_mut().expect("the front ends with a length"));
-        let frame_length = 4 + shorten(frame.first_chunk_mut().expect("the front starts with a length"));
+        shorten(
+            frame
+                .last_chunk_mut()
+                .expect("the front ends with a length"),
+        );
+        let frame_length = 4 + shorten(
+            frame
+                .first_chunk_mut()
+                .expect("the front starts with a length"),
+        );
 
-        SplitFrame { fields_left: frame_length - frame.len(), frame, body_left: body_length }
+        SplitFrame {
+            fields_left: frame_length - frame.len(),
+            frame,
+            body_left: body_length,
+        }
     }
 
     /// Takes the frame's next bytes off `input`, and returns those that belong to the body.

@@ -75,7 +75,9 @@ impl Session {
             TxnCommand::RollBackStopped(..) => None,
         };
         match ends {
-            Some((handle, false)) if links.has_partial_delivery(handle) => return Err(Unfinished::PartialDelivery),
+            Some((handle, false)) if links.has_partial_delivery(handle) => {
+                return Err(Unfinished::PartialDelivery);
+            }
             Some((handle, _)) if self.txns.has_backlog(handle) => return Err(Unfinished::Backlog),
             Some((handle, _)) => self.stop_acquirers(broker, handle, links),
             None => {}
@@ -83,17 +85,30 @@ impl Session {
         match command {
             TxnCommand::Request(asker, request) => self.txns.transact(broker, asker, request),
             TxnCommand::Stop(handle) => _ = self.txns.deactivate(handle),
-            TxnCommand::RollBackStopped(asker, handle) => {
-                self.txns.transact(broker, asker, TxnRequest::Discharge { handle, fail: true, token: None })
-            }
+            TxnCommand::RollBackStopped(asker, handle) => self.txns.transact(
+                broker,
+                asker,
+                TxnRequest::Discharge {
+                    handle,
+                    fail: true,
+                    token: None,
+                },
+            ),
         }
         Ok(())
     }
 
-    fn stop_acquirers(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, links: &mut impl TxnLinks) {
+    fn stop_acquirers(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        links: &mut impl TxnLinks,
+    ) {
         for link in self.txns.take_acquirers(handle) {
             if let Some(end) = links.consumer_end(link) {
-                end.pump.consumer.stop_acquiring(broker, &mut self.txns, end.window);
+                end.pump
+                    .consumer
+                    .stop_acquiring(broker, &mut self.txns, end.window);
             }
         }
     }
@@ -109,20 +124,38 @@ impl Session {
         let (deliveries, committed);
         match event {
             TxnEvent::Answer(answer) => {
-                (Ended { deliveries, committed }, concluded.response) = self.txns.on_txn_answer(broker, answer)
+                (
+                    Ended {
+                        deliveries,
+                        committed,
+                    },
+                    concluded.response,
+                ) = self.txns.on_txn_answer(broker, answer)
             }
             TxnEvent::ControlClosed(link) => {
                 for handle in self.txns.begun_by(link.control()).collect::<Vec<_>>() {
                     self.stop_acquirers(broker, handle, links);
                 }
-                (Ended { deliveries, committed }, concluded.abandoned) = self.txns.close_control(broker, link);
+                (
+                    Ended {
+                        deliveries,
+                        committed,
+                    },
+                    concluded.abandoned,
+                ) = self.txns.close_control(broker, link);
             }
         }
         for delivery in deliveries {
             let link = delivery.link;
             let has_failed = concluded.failed.iter().any(|(failed, _)| *failed == link);
-            let Some(end) = links.consumer_end(link).filter(|_| !has_failed) else { continue };
-            match end.pump.consumer.complete_transacted(broker, delivery, committed, end.is_sending) {
+            let Some(end) = links.consumer_end(link).filter(|_| !has_failed) else {
+                continue;
+            };
+            match end
+                .pump
+                .consumer
+                .complete_transacted(broker, delivery, committed, end.is_sending)
+            {
                 Ok(settling) => links.on_completed(link, settling),
                 Err(error) => concluded.failed.push((link, error)),
             }

@@ -13,8 +13,19 @@ pub(super) fn execute(
     match command {
         ClientCommand::List(kind, filter) => list(connections, broker, kind, &filter),
         ClientCommand::Close(kind, id, reason) => {
-            let found = list(connections, broker, kind, &ClientFilter { ids: vec![id], ..ClientFilter::default() });
-            if let Some(frontend) = connections.by_id(ConnectionId(id.connection)).filter(|_| !found.is_empty()) {
+            let found = list(
+                connections,
+                broker,
+                kind,
+                &ClientFilter {
+                    ids: vec![id],
+                    ..ClientFilter::default()
+                },
+            );
+            if let Some(frontend) = connections
+                .by_id(ConnectionId(id.connection))
+                .filter(|_| !found.is_empty())
+            {
                 frontend.dismiss(broker, kind, id.number, &reason);
             }
             found
@@ -22,16 +33,28 @@ pub(super) fn execute(
     }
 }
 
-fn list(connections: &Connections, broker: &Broker<'_>, kind: ClientKind, filter: &ClientFilter) -> Vec<ClientReport> {
+fn list(
+    connections: &Connections,
+    broker: &Broker<'_>,
+    kind: ClientKind,
+    filter: &ClientFilter,
+) -> Vec<ClientReport> {
     let mut ids: Vec<_> = match filter.connection {
         Some(id) => vec![ConnectionId(id)],
         None if filter.ids.is_empty() => connections.ids().collect(),
-        None => filter.ids.iter().map(|id| ConnectionId(id.connection)).collect(),
+        None => filter
+            .ids
+            .iter()
+            .map(|id| ConnectionId(id.connection))
+            .collect(),
     };
     ids.retain(|id| filter.after.is_none_or(|after| id.0 >= after.connection));
     sort_by(&mut ids, ConnectionId::cmp);
     ids.dedup();
     let limit = filter.limit.unwrap_or(usize::MAX);
     let frontends = ids.into_iter().filter_map(|id| connections.get(id));
-    frontends.flat_map(|frontend| frontend.inspect(broker, kind, filter, limit)).take(limit).collect()
+    frontends
+        .flat_map(|frontend| frontend.inspect(broker, kind, filter, limit))
+        .take(limit)
+        .collect()
 }

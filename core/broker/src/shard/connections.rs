@@ -63,11 +63,27 @@ impl Connections {
     }
 
     /// Adds a connection. `create` gets the origin of its links and a secret derived from the node's seed.
-    pub(super) fn insert(&mut self, id: ConnectionId, create: impl FnOnce(LinkRef, u64) -> Frontend) {
+    pub(super) fn insert(
+        &mut self,
+        id: ConnectionId,
+        create: impl FnOnce(LinkRef, u64) -> Frontend,
+    ) {
         let slot = self.slots.vacant_key();
-        let origin = LinkRef { shard: self.shard, slot: slot as u32, connection: id, link: 0, generation: 0 };
+        let origin = LinkRef {
+            shard: self.shard,
+            slot: slot as u32,
+            connection: id,
+            link: 0,
+            generation: 0,
+        };
         let frontend = create(origin, self.by_id.hasher().hash_one(id));
-        self.slots.insert(ConnectionSlot { id, frontend, state: State::Idle, timer_ms: None, header_bytes: Some(0) });
+        self.slots.insert(ConnectionSlot {
+            id,
+            frontend,
+            state: State::Idle,
+            timer_ms: None,
+            header_bytes: Some(0),
+        });
         self.by_id.insert(id, slot);
         self.touch(slot);
     }
@@ -75,7 +91,10 @@ impl Connections {
     /// Returns an open connection, and marks it for the end of the turn.
     #[inline]
     fn touch(&mut self, slot: usize) -> Option<&mut ConnectionSlot> {
-        let connection = self.slots.get_mut(slot).filter(|connection| connection.state != State::Closed)?;
+        let connection = self
+            .slots
+            .get_mut(slot)
+            .filter(|connection| connection.state != State::Closed)?;
         if std::mem::replace(&mut connection.state, State::Touched) == State::Idle {
             self.touched.push(slot);
         }
@@ -91,7 +110,8 @@ impl Connections {
     }
 
     pub(super) fn by_id(&mut self, id: ConnectionId) -> Option<&mut Frontend> {
-        self.touch(*self.by_id.get(&id)?).map(|connection| &mut connection.frontend)
+        self.touch(*self.by_id.get(&id)?)
+            .map(|connection| &mut connection.frontend)
     }
 
     #[inline]
@@ -139,7 +159,11 @@ impl Connections {
                 connection.frontend.shrink();
             }
         });
-        while let Some(&(_, slot)) = self.timers.first().filter(|(at, _)| *at <= broker.mono_ms()) {
+        while let Some(&(_, slot)) = self
+            .timers
+            .first()
+            .filter(|(at, _)| *at <= broker.mono_ms())
+        {
             self.timers.pop_first();
             if let Some(connection) = self.touch(slot) {
                 connection.timer_ms = None;
@@ -157,7 +181,9 @@ impl Connections {
                     connection.state = State::Closed;
                     self.closed.push(slot);
                 }
-                Status::Open { deadline_ms: Some(at) } if connection.timer_ms.is_none_or(|timer| at < timer) => {
+                Status::Open {
+                    deadline_ms: Some(at),
+                } if connection.timer_ms.is_none_or(|timer| at < timer) => {
                     if let Some(old) = connection.timer_ms.replace(at) {
                         self.timers.remove(&(old, slot));
                     }
@@ -169,11 +195,16 @@ impl Connections {
     }
 
     pub(super) fn output(&self, id: ConnectionId) -> impl Iterator<Item = &[u8]> {
-        self.by_id.get(&id).into_iter().flat_map(|slot| self.slots[*slot].frontend.output())
+        self.by_id
+            .get(&id)
+            .into_iter()
+            .flat_map(|slot| self.slots[*slot].frontend.output())
     }
 
     pub(super) fn written(&mut self, broker: &mut Broker<'_>, id: ConnectionId, count: usize) {
-        let Some(&slot) = self.by_id.get(&id) else { return };
+        let Some(&slot) = self.by_id.get(&id) else {
+            return;
+        };
         self.note_traffic(broker, slot, count);
         if self.slots[slot].frontend.written(broker, count) {
             self.touch(slot);
@@ -181,12 +212,18 @@ impl Connections {
     }
 
     pub(super) fn receive(&mut self, broker: &mut Broker<'_>, id: ConnectionId, bytes: &[u8]) {
-        let Some(&slot) = self.by_id.get(&id) else { return };
+        let Some(&slot) = self.by_id.get(&id) else {
+            return;
+        };
         self.note_traffic(broker, slot, bytes.len());
         if let Some(connection) = self.touch(slot) {
-            let Some(held) = connection.header_bytes.take() else { return connection.frontend.receive(broker, bytes) };
+            let Some(held) = connection.header_bytes.take() else {
+                return connection.frontend.receive(broker, bytes);
+            };
             let bytes = &[&SHARED_HEADER[..held.into()], bytes].concat();
-            if SHARED_HEADER.starts_with(bytes) && matches!(connection.frontend, Frontend::Amqp10(_)) {
+            if SHARED_HEADER.starts_with(bytes)
+                && matches!(connection.frontend, Frontend::Amqp10(_))
+            {
                 connection.header_bytes = Some(bytes.len() as u8);
                 return;
             }
@@ -211,7 +248,10 @@ impl Connections {
 
     /// Returns the earliest timer, in monotonic microseconds.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        let timer = self.timers.first().map(|(at_ms, _)| at_ms.saturating_mul(1000));
+        let timer = self
+            .timers
+            .first()
+            .map(|(at_ms, _)| at_ms.saturating_mul(1000));
         timer.into_iter().chain(self.idle.next_deadline()).min()
     }
 
@@ -220,7 +260,9 @@ impl Connections {
     }
 
     pub(super) fn reports(&self) -> impl Iterator<Item = Report> {
-        self.slots.iter().map(|(_, connection)| connection.frontend.report())
+        self.slots
+            .iter()
+            .map(|(_, connection)| connection.frontend.report())
     }
 
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 4] {
@@ -228,7 +270,10 @@ impl Connections {
             ("connections", self.by_id.len()),
             ("connection timers", self.timers.len()),
             ("links", self.reports().map(|report| report.links).sum()),
-            ("transactions of connections", self.reports().map(|report| report.transactions).sum()),
+            (
+                "transactions of connections",
+                self.reports().map(|report| report.transactions).sum(),
+            ),
         ]
     }
 }

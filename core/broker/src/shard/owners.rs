@@ -10,7 +10,10 @@ use crate::definitions::{Definitions, Reconciler};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
-use crate::links::{Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES, TemporaryService};
+use crate::links::{
+    Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES,
+    TemporaryService,
+};
 use crate::mail::{AGENT, Answer, Body, LinkRef, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
@@ -78,44 +81,98 @@ impl Owners {
     }
 
     pub(super) fn broker(&mut self) -> Broker<'_> {
-        Broker::new(&mut self.cx, &mut self.topology, &mut self.queues, &mut self.transactions, &mut self.links)
+        Broker::new(
+            &mut self.cx,
+            &mut self.topology,
+            &mut self.queues,
+            &mut self.transactions,
+            &mut self.links,
+        )
     }
 
     fn reconciler(&mut self) -> Reconciler<'_> {
-        let Owners { cx, topology, queues, links, definitions, .. } = self;
-        Reconciler { state: definitions, cx, topology, queues, links }
+        let Owners {
+            cx,
+            topology,
+            queues,
+            links,
+            definitions,
+            ..
+        } = self;
+        Reconciler {
+            state: definitions,
+            cx,
+            topology,
+            queues,
+            links,
+        }
     }
 
     pub(super) fn executor(&mut self) -> Executor<'_> {
-        let Owners { cx, topology, queues, transactions, admin, .. } = self;
-        Executor { admin, cx, topology, queues, transactions }
+        let Owners {
+            cx,
+            topology,
+            queues,
+            transactions,
+            admin,
+            ..
+        } = self;
+        Executor {
+            admin,
+            cx,
+            topology,
+            queues,
+            transactions,
+        }
     }
 
     pub(super) fn deliver(&mut self, connections: &mut Connections, body: Body) {
-        let Owners { cx, topology, queues, .. } = self;
+        let Owners {
+            cx,
+            topology,
+            queues,
+            ..
+        } = self;
         match body {
             Body::Access(access) => {
                 self.lanes.review();
                 let mut broker = self.broker();
-                broker.set_access(access, |broker, id, event| connections.notify(broker, id, event));
-                connections.for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
+                broker.set_access(access, |broker, id, event| {
+                    connections.notify(broker, id, event)
+                });
+                connections
+                    .for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
             }
             Body::Agent(mail) => connections.agent.on_mail(&mut self.broker(), *mail),
             Body::Definitions(mail) => self.reconciler().on_mail(*mail),
             Body::Closure(closure) => {
                 cx.closure = closure;
-                connections.for_each(|_, frontend| frontend.on_event(&mut self.broker(), Event::AccessChanged));
+                connections.for_each(|_, frontend| {
+                    frontend.on_event(&mut self.broker(), Event::AccessChanged)
+                });
             }
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
-            Body::Lanes(mail) => self.lanes.on_mail(&mut Host { cx, topology, queues }, mail),
+            Body::Lanes(mail) => self.lanes.on_mail(
+                &mut Host {
+                    cx,
+                    topology,
+                    queues,
+                },
+                mail,
+            ),
             Body::Peers(mail) => self.peers.on_mail(cx, mail),
             Body::Cluster(mail) => self.cluster.on_mail(cx, *mail),
             Body::Service(service, event) => self.serve(connections, service, *event),
-            Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| connections.notify(broker, id, event)),
+            Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| {
+                connections.notify(broker, id, event)
+            }),
             Body::Admin(mail) => self.executor().on_mail(mail),
-            Body::Frontend(mail) => self.names.on_mail(&mut self.cx.outbox, self.cx.now.mono_ms(), mail),
+            Body::Frontend(mail) => {
+                self.names
+                    .on_mail(&mut self.cx.outbox, self.cx.now.mono_ms(), mail)
+            }
         }
     }
 
@@ -126,15 +183,29 @@ impl Owners {
             Service::Transactions => ClusterXa::of(&mut self.broker()).on_event(event),
             Service::ClientIds => self.links.serve_client_ids(&mut self.cx, event),
             Service::Homes => {
-                let Owners { cx, topology, queues, .. } = self;
-                self.lanes.on_service(&mut Host { cx, topology, queues }, event);
+                let Owners {
+                    cx,
+                    topology,
+                    queues,
+                    ..
+                } = self;
+                self.lanes.on_service(
+                    &mut Host {
+                        cx,
+                        topology,
+                        queues,
+                    },
+                    event,
+                );
             }
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())
-                .on_event(event, |broker, id, event| connections.notify(broker, id, event)),
-            Service::Requests | Service::Advisories | Service::Declarations => {
-                connections.agent.on_service_event(&mut self.broker(), service, event)
-            }
+                .on_event(event, |broker, id, event| {
+                    connections.notify(broker, id, event)
+                }),
+            Service::Requests | Service::Advisories | Service::Declarations => connections
+                .agent
+                .on_service_event(&mut self.broker(), service, event),
             Service::Management => self.admin.management.on_event(&mut self.cx, event),
         }
     }
@@ -171,7 +242,9 @@ impl Owners {
                     OTHER_NODES => self.broker().branches().answer_forwarded(&answer),
                     _ => self
                         .broker()
-                        .deliver_txn_answer(answer, |broker, id, event| connections.notify(broker, id, event)),
+                        .deliver_txn_answer(answer, |broker, id, event| {
+                            connections.notify(broker, id, event)
+                        }),
                 }
             }
             self.deliver_events(connections);
@@ -180,7 +253,9 @@ impl Owners {
 
     /// Returns whether another turn is needed at once.
     pub(super) fn has_work(&self) -> bool {
-        let Context { outbox, storage, .. } = &self.cx;
+        let Context {
+            outbox, storage, ..
+        } = &self.cx;
         self.queues.has_ready()
             || self.queues.has_unsent()
             || outbox.has_events()
@@ -197,7 +272,12 @@ impl Owners {
 }
 
 #[inline(always)]
-fn deliver_answer(broker: &mut Broker<'_>, connections: &mut Connections, link: LinkRef, answer: Answer) {
+fn deliver_answer(
+    broker: &mut Broker<'_>,
+    connections: &mut Connections,
+    link: LinkRef,
+    answer: Answer,
+) {
     if let Some(frontend) = connections.by_link(link) {
         frontend.on_event(broker, Event::Link(link, answer));
     } else if link.connection == CURSORS {
@@ -205,6 +285,8 @@ fn deliver_answer(broker: &mut Broker<'_>, connections: &mut Connections, link: 
     } else if link.connection == AGENT {
         connections.agent.on_link_answer(broker, link, answer);
     } else {
-        connections.store_outbox.on_event(broker, Event::Link(link, answer));
+        connections
+            .store_outbox
+            .on_event(broker, Event::Link(link, answer));
     }
 }

@@ -28,7 +28,12 @@ pub(super) struct StoreEvents {
 }
 
 impl StoreEvents {
-    pub(super) fn poll(&mut self, store: &mut impl Store, owners: &mut Owners, connections: &mut Connections) {
+    pub(super) fn poll(
+        &mut self,
+        store: &mut impl Store,
+        owners: &mut Owners,
+        connections: &mut Connections,
+    ) {
         let before = owners.cx.storage.pressure();
         let mut events = std::mem::take(&mut self.events);
         store.poll(&mut events);
@@ -40,7 +45,11 @@ impl StoreEvents {
             owners.deliver_events(connections);
         }
         self.events = events;
-        owners.cx.storage.large().answer_deferred(&mut owners.cx.outbox);
+        owners
+            .cx
+            .storage
+            .large()
+            .answer_deferred(&mut owners.cx.outbox);
         owners.cx.storage.update_pressure(store);
         let pressure = owners.cx.storage.pressure();
         if pressure != before {
@@ -53,7 +62,13 @@ impl StoreEvents {
     }
 
     fn handle(&mut self, event: Event, owners: &mut Owners, connections: &mut Connections) {
-        let Owners { cx, queues, transactions, links, .. } = owners;
+        let Owners {
+            cx,
+            queues,
+            transactions,
+            links,
+            ..
+        } = owners;
         let shortage = self.shortage(cx);
         match event {
             // In this order, what is committed or enqueued is visible before it is confirmed.
@@ -68,9 +83,13 @@ impl StoreEvents {
                 None => queues.on_loaded(cx, &loaded),
             },
             Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),
-            Event::LargeWritten { id, written } => cx.storage.large().on_written(id, written, &mut cx.outbox),
+            Event::LargeWritten { id, written } => {
+                cx.storage.large().on_written(id, written, &mut cx.outbox)
+            }
             Event::LargeSynced { id, .. } => cx.storage.large().on_synced(id, &mut cx.outbox),
-            Event::LargeLoaded { token, bytes } => cx.storage.large().on_read(token, bytes, &mut cx.outbox),
+            Event::LargeLoaded { token, bytes } => {
+                cx.storage.large().on_read(token, bytes, &mut cx.outbox)
+            }
             Event::LowSpace { low } => {
                 cx.storage.set_low_space(low);
                 links.on_pressure_changed(cx);
@@ -80,7 +99,11 @@ impl StoreEvents {
                 transactions.submit(cx, queues, HomeInput::Space { full });
             }
             Event::Outbox(news) => {
-                return connections.store_outbox.on_store_event(&mut owners.broker(), news.0, news.1);
+                return connections.store_outbox.on_store_event(
+                    &mut owners.broker(),
+                    news.0,
+                    news.1,
+                );
             }
             Event::Failed(failure) => {
                 self.failed = true;
@@ -97,8 +120,16 @@ impl StoreEvents {
 
     /// Describes a lack of disk space. All shards share the disk, so only one of them reports it.
     fn shortage(&self, cx: &Context) -> Option<&'static str> {
-        let full = if self.has_reserve { NO_SPACE } else { STORE_FULL };
-        let text = if self.no_space { Some(full) } else { cx.storage.pressure().low_space.then_some(LOW_SPACE) };
+        let full = if self.has_reserve {
+            NO_SPACE
+        } else {
+            STORE_FULL
+        };
+        let text = if self.no_space {
+            Some(full)
+        } else {
+            cx.storage.pressure().low_space.then_some(LOW_SPACE)
+        };
         text.filter(|_| cx.shard() == REGISTRY)
     }
 
@@ -109,6 +140,9 @@ impl StoreEvents {
                 text: "the store has failed: nothing is confirmed any more".into(),
             });
         }
-        self.shortage(cx).map(|text| Alarm { code: "disk-full", text: text.into() })
+        self.shortage(cx).map(|text| Alarm {
+            code: "disk-full",
+            text: text.into(),
+        })
     }
 }

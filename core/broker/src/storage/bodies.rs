@@ -29,18 +29,34 @@ impl Storage {
     ///
     /// If the store does not get the body, the caller must pass its entry to [`Storage::register_volatile`].
     #[inline]
-    pub(crate) fn keep(&mut self, payload: Payload<'_>, persistent: bool) -> (Content, Option<Stored>) {
+    pub(crate) fn keep(
+        &mut self,
+        payload: Payload<'_>,
+        persistent: bool,
+    ) -> (Content, Option<Stored>) {
         match payload {
-            Payload::Large { id, length } => (Content::Large { id, length }, Some(Stored::Large { id, length })),
+            Payload::Large { id, length } => (
+                Content::Large { id, length },
+                Some(Stored::Large { id, length }),
+            ),
             Payload::Slice(bytes) => self.copy(bytes, persistent),
-            Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => self.copy(&bytes, persistent),
+            Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => {
+                self.copy(&bytes, persistent)
+            }
             Payload::Shared(bytes) if persistent => {
                 let body = self.batch.share_body(bytes);
                 self.in_batch(body)
             }
             Payload::Shared(bytes) => {
                 let length = bytes.len() as u32;
-                (Content::Body(Resident { buffer: self.cache_volatile(bytes, Vec::new()), offset: 0, length }), None)
+                (
+                    Content::Body(Resident {
+                        buffer: self.cache_volatile(bytes, Vec::new()),
+                        offset: 0,
+                        length,
+                    }),
+                    None,
+                )
             }
         }
     }
@@ -61,7 +77,11 @@ impl Storage {
         }
         let offset = self.volatile.bytes.len() as u32;
         self.volatile.bytes.extend_from_slice(bytes);
-        Resident { buffer: self.volatile.number, offset, length: bytes.len() as u32 }
+        Resident {
+            buffer: self.volatile.number,
+            offset,
+            length: bytes.len() as u32,
+        }
     }
 
     /// Locates a body of the batch in the cache, which gets the batch's pieces at the end of the turn.
@@ -74,14 +94,20 @@ impl Storage {
         if self.piece_buffers[piece] == 0 {
             self.piece_buffers[piece] = self.ring.open();
         }
-        let resident = Resident { buffer: self.piece_buffers[piece], offset: body.offset, length: body.length };
+        let resident = Resident {
+            buffer: self.piece_buffers[piece],
+            offset: body.offset,
+            length: body.length,
+        };
         (Content::Body(resident), Some(Stored::Body(body)))
     }
 
     /// Records that the cache holds the only copy of an entry's body, which must be spilled before eviction.
     pub(crate) fn register_volatile(&mut self, content: Content, level: u8, key: EntryKey) {
         match content {
-            Content::Body(place) if place.buffer == self.volatile.number => self.volatile.entries.push((level, key)),
+            Content::Body(place) if place.buffer == self.volatile.number => {
+                self.volatile.entries.push((level, key))
+            }
             Content::Body(place) => self.ring.also_in(place.buffer, (level, key)),
             Content::Large { .. } => {}
         }
@@ -119,8 +145,21 @@ impl Storage {
     }
 
     /// Loads bodies for an operator's command.
-    pub(crate) fn peek(&mut self, command: u64, queue: QueueId, level: u8, from: Sequence, count: u32) {
-        let load = Load { queue, level, from, count, bytes: PEEK_BYTES };
+    pub(crate) fn peek(
+        &mut self,
+        command: u64,
+        queue: QueueId,
+        level: u8,
+        from: Sequence,
+        count: u32,
+    ) {
+        let load = Load {
+            queue,
+            level,
+            from,
+            count,
+            bytes: PEEK_BYTES,
+        };
         self.peeks.push((load, command));
         self.load(load);
     }
@@ -143,30 +182,51 @@ impl Storage {
         if self.volatile.number == 0 {
             return;
         }
-        let next = VolatileBuffer { bytes: self.ring.buffer_for(self.volatile.bytes.len()), ..Default::default() };
-        let VolatileBuffer { number, mut bytes, entries } = std::mem::replace(&mut self.volatile, next);
+        let next = VolatileBuffer {
+            bytes: self.ring.buffer_for(self.volatile.bytes.len()),
+            ..Default::default()
+        };
+        let VolatileBuffer {
+            number,
+            mut bytes,
+            entries,
+        } = std::mem::replace(&mut self.volatile, next);
         if bytes.len() < bytes.capacity() / 2 {
             bytes.shrink_to_fit();
         }
         // With many subscribers, the list of entries outweighs the bodies that they share.
-        let held = BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
-        self.ring.fill_volatile(number, Bytes::from(bytes), held, entries);
+        let held =
+            BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
+        self.ring
+            .fill_volatile(number, Bytes::from(bytes), held, entries);
     }
 
     /// Takes the turn's batch unless it is empty. Its bodies stay in the cache.
     pub(super) fn take_batch(&mut self) -> Option<Batch> {
         if self.batch.is_empty() {
-            debug_assert!(self.piece_buffers.is_empty(), "every body belongs to an operation");
+            debug_assert!(
+                self.piece_buffers.is_empty(),
+                "every body belongs to an operation"
+            );
             return None;
         }
         // The next turn will probably need about as much as this one.
         let copied = self.batch.copied_bytes();
-        let mut next = Batch::with_buffer(if copied == 0 { Vec::new() } else { self.ring.buffer_for(copied) });
+        let mut next = Batch::with_buffer(if copied == 0 {
+            Vec::new()
+        } else {
+            self.ring.buffer_for(copied)
+        });
         next.reserve(self.batch.ops().len());
         let mut batch = std::mem::replace(&mut self.batch, next);
         batch.shrink();
         let capacity = batch.copied_capacity();
-        for (index, (piece, buffer)) in batch.seal().iter().zip(self.piece_buffers.drain(..)).enumerate() {
+        for (index, (piece, buffer)) in batch
+            .seal()
+            .iter()
+            .zip(self.piece_buffers.drain(..))
+            .enumerate()
+        {
             if buffer != 0 {
                 let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
                 self.ring.fill(buffer, piece.clone(), held, self.ticket);
@@ -200,9 +260,17 @@ impl Storage {
         while let Some(spill) = self.next_spill() {
             let mut piece = None;
             for &(level, key) in &spill.entries {
-                let Some((head, place)) = spill_entry(level, key, spill.buffer, &mut self.batch) else { continue };
-                let piece = *piece.get_or_insert_with(|| self.batch.share_piece(spill.bytes.clone()));
-                let content = Stored::Body(Body { piece, offset: place.offset, length: place.length });
+                let Some((head, place)) = spill_entry(level, key, spill.buffer, &mut self.batch)
+                else {
+                    continue;
+                };
+                let piece =
+                    *piece.get_or_insert_with(|| self.batch.share_piece(spill.bytes.clone()));
+                let content = Stored::Body(Body {
+                    piece,
+                    offset: place.offset,
+                    length: place.length,
+                });
                 self.batch.push(Op::Enqueue {
                     queue: key.queue,
                     sequence: key.sequence,
@@ -211,7 +279,14 @@ impl Storage {
                     volatile: true,
                 });
             }
-            self.ring.spilled(spill, if piece.is_some() { self.ticket } else { Ticket(0) });
+            self.ring.spilled(
+                spill,
+                if piece.is_some() {
+                    self.ticket
+                } else {
+                    Ticket(0)
+                },
+            );
         }
     }
 }

@@ -12,7 +12,10 @@ pub(crate) struct Confirms<W> {
 
 impl<W> Confirms<W> {
     pub(crate) fn new() -> Confirms<W> {
-        Confirms { waiting: VecDeque::new(), durable: Ticket(0) }
+        Confirms {
+            waiting: VecDeque::new(),
+            durable: Ticket(0),
+        }
     }
 
     /// The last durable ticket.
@@ -27,13 +30,19 @@ impl<W> Confirms<W> {
 
     /// `work` is due when `after` is durable. Tickets come in ascending order.
     pub(crate) fn wait(&mut self, after: Ticket, work: W) {
-        debug_assert!(self.waiting.back().is_none_or(|(last, _)| *last <= after), "tickets ascend");
+        debug_assert!(
+            self.waiting.back().is_none_or(|(last, _)| *last <= after),
+            "tickets ascend"
+        );
         self.waiting.push_back((after, work));
     }
 
     /// The work added last, if it waits for the same ticket: it may be made to cover more.
     pub(crate) fn last_mut(&mut self, after: Ticket) -> Option<&mut W> {
-        self.waiting.back_mut().filter(|(ticket, _)| *ticket == after).map(|(_, work)| work)
+        self.waiting
+            .back_mut()
+            .filter(|(ticket, _)| *ticket == after)
+            .map(|(_, work)| work)
     }
 
     /// The store says that everything up to here is durable.
@@ -44,7 +53,9 @@ impl<W> Confirms<W> {
 
     /// The next due work, in the order it was added.
     pub(crate) fn release(&mut self) -> Option<W> {
-        self.waiting.pop_front_if(|(ticket, _)| *ticket <= self.durable).map(|(_, work)| work)
+        self.waiting
+            .pop_front_if(|(ticket, _)| *ticket <= self.durable)
+            .map(|(_, work)| work)
     }
 }
 
@@ -60,7 +71,10 @@ mod tests {
         }
         assert_eq!(confirms.release(), None);
         confirms.durable_up_to(Ticket(2));
-        assert_eq!([confirms.release(), confirms.release(), confirms.release()], [Some('a'), Some('b'), Some('c')]);
+        assert_eq!(
+            [confirms.release(), confirms.release(), confirms.release()],
+            [Some('a'), Some('b'), Some('c')]
+        );
         assert_eq!(confirms.release(), None);
         confirms.durable_up_to(Ticket(3));
         assert_eq!((confirms.release(), confirms.len()), (None, 1));
@@ -73,10 +87,22 @@ mod tests {
         assert_eq!(confirms.last_mut(Ticket(1)), None);
         confirms.wait(Ticket(1), 'a');
         confirms.wait(Ticket(1), 'b');
-        assert_eq!(confirms.last_mut(Ticket(1)), Some(&mut 'b'), "not the first of that ticket");
-        assert_eq!(confirms.last_mut(Ticket(2)), None, "what waits for an earlier ticket is due too early for it");
+        assert_eq!(
+            confirms.last_mut(Ticket(1)),
+            Some(&mut 'b'),
+            "not the first of that ticket"
+        );
+        assert_eq!(
+            confirms.last_mut(Ticket(2)),
+            None,
+            "what waits for an earlier ticket is due too early for it"
+        );
         confirms.wait(Ticket(2), 'c');
-        assert_eq!(confirms.last_mut(Ticket(1)), None, "nothing may be added behind what waits for a later one");
+        assert_eq!(
+            confirms.last_mut(Ticket(1)),
+            None,
+            "nothing may be added behind what waits for a later one"
+        );
         assert_eq!(confirms.last_mut(Ticket(2)), Some(&mut 'c'));
     }
 }

@@ -26,7 +26,8 @@ impl HeldBatches {
             return Some(batch);
         }
         self.bytes += batch.content_bytes() as u64;
-        self.batches.push_back((ticket, batch, std::mem::take(&mut self.awaited)));
+        self.batches
+            .push_back((ticket, batch, std::mem::take(&mut self.awaited)));
         None
     }
 
@@ -39,7 +40,9 @@ impl HeldBatches {
     }
 
     pub(super) fn has_complete(&self) -> bool {
-        self.batches.front().is_some_and(|(.., awaited)| *awaited == 0)
+        self.batches
+            .front()
+            .is_some_and(|(.., awaited)| *awaited == 0)
     }
 
     #[inline]

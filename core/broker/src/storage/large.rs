@@ -1,7 +1,10 @@
 //! Large bodies, which stream into and out of files of their own.
 
 use super::spools::Spools;
-use crate::mail::{Answer, Body, CommandStep, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal, QueuesMail};
+use crate::mail::{
+    Answer, Body, CommandStep, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal,
+    QueuesMail,
+};
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, LargeId, QueueId, ShardId, SortedMap};
@@ -25,7 +28,10 @@ impl Client {
             Client::Command(id) => outbox.post(CommandStep::Chunk(bytes).of(id)),
             Client::Link(link) => outbox.answer(link, Answer::LargeLoaded(bytes)),
             Client::Spool(link) => signal_backlog(link, ProducerSignal::SpoolRead(bytes), outbox),
-            Client::Lanes(queue) => outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Read(token, bytes)))),
+            Client::Lanes(queue) => outbox.post(Body::Lanes(LanesMail::Large(
+                queue,
+                LargeEvent::Read(token, bytes),
+            ))),
             Client::Prefix(key) => outbox.post(Body::Queues(QueuesMail::PrefixRead(key, bytes))),
         }
     }
@@ -67,7 +73,10 @@ pub(crate) struct LargeBodies {
 
 impl LargeBodies {
     pub(super) fn new(run: u64, shard: ShardId) -> LargeBodies {
-        LargeBodies { id_prefix: run << 40 | u64::from(shard.0) << 32, ..LargeBodies::default() }
+        LargeBodies {
+            id_prefix: run << 40 | u64::from(shard.0) << 32,
+            ..LargeBodies::default()
+        }
     }
 
     /// Creates a file whose progress is reported to `writer`.
@@ -95,16 +104,33 @@ impl LargeBodies {
     }
 
     /// Returns the token of the read.
-    pub(crate) fn read(&mut self, reader: impl Into<Client>, id: LargeId, offset: u64, length: u32) -> u64 {
+    pub(crate) fn read(
+        &mut self,
+        reader: impl Into<Client>,
+        id: LargeId,
+        offset: u64,
+        length: u32,
+    ) -> u64 {
         let read = self.register_read(reader.into(), id, offset, length);
         self.reads.push(read);
         self.last_token
     }
 
-    pub(super) fn register_read(&mut self, reader: Client, id: LargeId, offset: u64, length: u32) -> LoadLarge {
+    pub(super) fn register_read(
+        &mut self,
+        reader: Client,
+        id: LargeId,
+        offset: u64,
+        length: u32,
+    ) -> LoadLarge {
         self.last_token += 1;
         self.readers.insert(self.last_token, reader);
-        LoadLarge { token: self.last_token, id, offset, length }
+        LoadLarge {
+            token: self.last_token,
+            id,
+            offset,
+            length,
+        }
     }
 
     /// Answers a read from memory in the next turn, so that a long conversion does not hold up the shard.
@@ -120,14 +146,17 @@ impl LargeBodies {
 
     pub(crate) fn on_written(&mut self, id: LargeId, written: u64, outbox: &mut Outbox) {
         match self.writers.get(&id.0).copied() {
-            Some(Client::Link(link)) => signal_backlog(link, ProducerSignal::LargeWritten { id, written }, outbox),
+            Some(Client::Link(link)) => {
+                signal_backlog(link, ProducerSignal::LargeWritten { id, written }, outbox)
+            }
             Some(Client::Spool(origin)) => {
                 self.on_spool_written(origin.connection, id, written);
                 outbox.answer(origin, Answer::Producer(ProducerSignal::StoreChanged));
             }
-            Some(Client::Lanes(queue)) => {
-                outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Written(id, written))))
-            }
+            Some(Client::Lanes(queue)) => outbox.post(Body::Lanes(LanesMail::Large(
+                queue,
+                LargeEvent::Written(id, written),
+            ))),
             Some(Client::Prefix(_) | Client::Command(_)) | None => {}
         }
     }
@@ -135,8 +164,12 @@ impl LargeBodies {
     pub(crate) fn on_synced(&mut self, id: LargeId, outbox: &mut Outbox) {
         match self.writers.remove(&id.0) {
             Some(Client::Command(command)) => outbox.post(CommandStep::FileSynced(id).of(command)),
-            Some(Client::Link(link)) => signal_backlog(link, ProducerSignal::LargeSynced(id), outbox),
-            Some(Client::Lanes(queue)) => outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Synced(id)))),
+            Some(Client::Link(link)) => {
+                signal_backlog(link, ProducerSignal::LargeSynced(id), outbox)
+            }
+            Some(Client::Lanes(queue)) => {
+                outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Synced(id))))
+            }
             Some(Client::Prefix(_) | Client::Spool(_)) | None => {}
         }
     }

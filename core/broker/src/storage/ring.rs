@@ -15,9 +15,17 @@ enum Slot {
     /// Bytes are still being copied into it; its place in the order is taken.
     Open,
     /// Bodies that are in the store, or will be once the ticket is durable.
-    Stored { bytes: Bytes, held: usize, after: Ticket },
+    Stored {
+        bytes: Bytes,
+        held: usize,
+        after: Ticket,
+    },
     /// Bodies of non-persistent entries that no store has.
-    Volatile { bytes: Bytes, held: usize, entries: Vec<(u8, EntryKey)> },
+    Volatile {
+        bytes: Bytes,
+        held: usize,
+        entries: Vec<(u8, EntryKey)>,
+    },
     /// Nothing was put into it.
     Empty,
 }
@@ -88,7 +96,13 @@ const UNCLAIMED_BYTES: u64 = 4 << 20;
 impl Ring {
     /// A ring for about `budget` bytes, and what it pins besides.
     pub(crate) fn new(budget: u64, pinned_max: u64) -> Ring {
-        Ring { oldest: 1, volatile_from: 1, budget, pinned_max, ..Ring::default() }
+        Ring {
+            oldest: 1,
+            volatile_from: 1,
+            budget,
+            pinned_max,
+            ..Ring::default()
+        }
     }
 
     /// Numbers below this one are not in memory.
@@ -118,7 +132,10 @@ impl Ring {
 
     /// Replaces `before` of the pinned bytes by `after`.
     pub(crate) fn repin(&mut self, before: u64, after: u64) {
-        debug_assert!(before <= self.pinned + after, "only pinned bytes are released");
+        debug_assert!(
+            before <= self.pinned + after,
+            "only pinned bytes are released"
+        );
         self.pinned = (self.pinned + after).saturating_sub(before);
     }
 
@@ -138,7 +155,9 @@ impl Ring {
     /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the allocator. What exceeds
     /// three quarters displaces the rest of the cache, down to [`LEAST_BYTES`].
     pub(super) fn reserve(&mut self, bytes: u64) {
-        let excess = bytes.saturating_sub(self.budget / 4 * 3).min((self.budget / 4).saturating_sub(LEAST_BYTES));
+        let excess = bytes
+            .saturating_sub(self.budget / 4 * 3)
+            .min((self.budget / 4).saturating_sub(LEAST_BYTES));
         self.reserved = self.budget / 4 + bytes.min(self.budget / 2) + excess;
     }
 
@@ -188,17 +207,39 @@ impl Ring {
     /// Bytes of an opened buffer that the store gets with this ticket, and the memory they hold. `Ticket(0)`: the store has
     /// them already.
     pub(crate) fn fill(&mut self, buffer: u64, bytes: Bytes, held: usize, after: Ticket) {
-        self.set(buffer, if bytes.is_empty() { Slot::Empty } else { Slot::Stored { bytes, held, after } });
+        self.set(
+            buffer,
+            if bytes.is_empty() {
+                Slot::Empty
+            } else {
+                Slot::Stored { bytes, held, after }
+            },
+        );
     }
 
     /// Bytes of an opened buffer that nothing else has, and the memory they hold.
-    pub(crate) fn fill_volatile(&mut self, buffer: u64, bytes: Bytes, held: usize, entries: Vec<(u8, EntryKey)>) {
-        self.set(buffer, Slot::Volatile { bytes, held, entries });
+    pub(crate) fn fill_volatile(
+        &mut self,
+        buffer: u64,
+        bytes: Bytes,
+        held: usize,
+        entries: Vec<(u8, EntryKey)>,
+    ) {
+        self.set(
+            buffer,
+            Slot::Volatile {
+                bytes,
+                held,
+                entries,
+            },
+        );
     }
 
     /// Another entry has its body in this buffer of non-persistent bodies.
     pub(crate) fn also_in(&mut self, buffer: u64, entry: (u8, EntryKey)) {
-        let slot = buffer.checked_sub(self.oldest).and_then(|index| self.slots.get_mut(index as usize));
+        let slot = buffer
+            .checked_sub(self.oldest)
+            .and_then(|index| self.slots.get_mut(index as usize));
         if let Some(Slot::Volatile { entries, .. }) = slot {
             entries.push(entry);
         }
@@ -206,10 +247,22 @@ impl Ring {
 
     /// The entries of a spilled buffer are on their way into the store with this ticket.
     pub(crate) fn spilled(&mut self, spill: Spill, after: Ticket) {
-        let Spill { buffer, bytes, held, .. } = spill;
+        let Spill {
+            buffer,
+            bytes,
+            held,
+            ..
+        } = spill;
         // None of its entries lives any more.
         let none = after == Ticket(0);
-        self.set(buffer, if none { Slot::Empty } else { Slot::Stored { bytes, held, after } });
+        self.set(
+            buffer,
+            if none {
+                Slot::Empty
+            } else {
+                Slot::Stored { bytes, held, after }
+            },
+        );
     }
 
     /// The bytes of a body, shared; `None` if it is not in memory.
@@ -262,7 +315,15 @@ impl Ring {
     }
 
     /// Returns a buffer with the entries that still need it, and frees it if there are none.
-    pub(super) fn put_back(&mut self, Spill { buffer, bytes, held, entries }: Spill) {
+    pub(super) fn put_back(
+        &mut self,
+        Spill {
+            buffer,
+            bytes,
+            held,
+            entries,
+        }: Spill,
+    ) {
         if entries.is_empty() {
             self.set(buffer, Slot::Empty);
             self.keep(bytes);
@@ -293,15 +354,29 @@ impl Ring {
     fn oldest_volatile(&mut self) -> Option<Spill> {
         let from = self.volatile_from.max(self.oldest);
         let index = (from - self.oldest) as usize;
-        let (slot, buffer) =
-            self.slots.iter_mut().skip(index).zip(from..).find(|(slot, _)| matches!(slot, Slot::Volatile { .. }))?;
-        let Slot::Volatile { bytes, held, entries } = std::mem::replace(slot, Slot::Open) else {
+        let (slot, buffer) = self
+            .slots
+            .iter_mut()
+            .skip(index)
+            .zip(from..)
+            .find(|(slot, _)| matches!(slot, Slot::Volatile { .. }))?;
+        let Slot::Volatile {
+            bytes,
+            held,
+            entries,
+        } = std::mem::replace(slot, Slot::Open)
+        else {
             unreachable!("matched above")
         };
         self.bytes -= held as u64;
         self.volatile -= 1;
         self.volatile_from = buffer + 1;
-        Some(Spill { buffer, bytes, held, entries })
+        Some(Spill {
+            buffer,
+            bytes,
+            held,
+            entries,
+        })
     }
 
     /// Keeps the memory of an evicted buffer, if nobody else has a part of it.
@@ -326,7 +401,10 @@ impl Ring {
 
     fn set(&mut self, number: u64, slot: Slot) {
         let index = (number - self.oldest) as usize;
-        debug_assert!(matches!(self.slots[index], Slot::Open), "buffer {number} is filled once");
+        debug_assert!(
+            matches!(self.slots[index], Slot::Open),
+            "buffer {number} is filled once"
+        );
         match &slot {
             Slot::Stored { held, after, .. } => {
                 self.bytes += *held as u64;
@@ -349,14 +427,23 @@ mod tests {
     use packhorse_model::QueueId;
 
     fn place(buffer: u64, offset: u32, length: u32) -> Resident {
-        Resident { buffer, offset, length }
+        Resident {
+            buffer,
+            offset,
+            length,
+        }
     }
 
     #[test]
     fn a_buffer_stays_until_its_ticket_is_durable() {
         let mut ring = Ring::new(10, 0);
         let first = ring.open();
-        ring.fill(first, Bytes::from_static(b"0123456789abcdef"), 16, Ticket(1));
+        ring.fill(
+            first,
+            Bytes::from_static(b"0123456789abcdef"),
+            16,
+            Ticket(1),
+        );
         assert_eq!(ring.look(place(first, 2, 3)), Some(&b"234"[..]));
         assert!(ring.reclaim(Ticket(0)).is_none());
         assert_eq!(ring.look(place(first, 2, 3)), Some(&b"234"[..]));
@@ -373,7 +460,11 @@ mod tests {
         assert!(ring.reclaim(Ticket(9)).is_none());
         assert_eq!(ring.look(place(filled, 0, 3)), Some(&b"xyz"[..]));
         assert_eq!(ring.look(place(open, 0, 1)), None);
-        assert_eq!(ring.look(place(open, 0, 0)), Some(&[][..]), "of nothing there is always all");
+        assert_eq!(
+            ring.look(place(open, 0, 0)),
+            Some(&[][..]),
+            "of nothing there is always all"
+        );
         ring.fill(open, Bytes::new(), 0, Ticket(0));
         assert!(ring.reclaim(Ticket(9)).is_none());
         assert_eq!(ring.oldest(), filled);
@@ -382,11 +473,17 @@ mod tests {
     #[test]
     fn bodies_that_exist_nowhere_else_are_spilled_first() {
         let mut ring = Ring::new(4, 0);
-        let key = EntryKey { queue: QueueId(1), sequence: 7 };
+        let key = EntryKey {
+            queue: QueueId(1),
+            sequence: 7,
+        };
         let buffer = ring.open();
         ring.fill_volatile(buffer, Bytes::from_static(b"volatile"), 8, vec![(4, key)]);
         let spill = ring.reclaim(Ticket(0)).expect("memory is short");
-        assert_eq!((&spill.bytes[..], &spill.entries[..]), (&b"volatile"[..], &[(4, key)][..]));
+        assert_eq!(
+            (&spill.bytes[..], &spill.entries[..]),
+            (&b"volatile"[..], &[(4, key)][..])
+        );
         ring.spilled(spill, Ticket(3));
         assert_eq!(ring.look(place(buffer, 0, 8)), Some(&b"volatile"[..]));
         assert!(ring.reclaim(Ticket(2)).is_none());
@@ -400,7 +497,15 @@ mod tests {
         let first = ring.open();
         ring.fill(first, Bytes::from_static(b"stored"), 6, Ticket(1));
         let buffers = [ring.open(), ring.open()];
-        let key = |sequence| vec![(4, EntryKey { queue: QueueId(1), sequence })];
+        let key = |sequence| {
+            vec![(
+                4,
+                EntryKey {
+                    queue: QueueId(1),
+                    sequence,
+                },
+            )]
+        };
         // Filled the other way round.
         ring.fill_volatile(buffers[1], Bytes::from_static(b"two"), 3, key(2));
         let spill = ring.reclaim(Ticket(0)).expect("memory is short");
@@ -414,19 +519,28 @@ mod tests {
         ring.spilled(spill, Ticket(0));
         assert_eq!(ring.bytes(), 9);
         assert!(ring.reclaim(Ticket(2)).is_none());
-        assert_eq!((ring.bytes(), ring.oldest()), (3, buffers[1]), "within the budget again");
+        assert_eq!(
+            (ring.bytes(), ring.oldest()),
+            (3, buffers[1]),
+            "within the budget again"
+        );
     }
 
     #[test]
     fn loads_wait_while_memory_is_short_but_for_one() {
         let mut ring = Ring::new(1 << 20, 0);
-        assert!(ring.has_room_for_load(0) && ring.has_room_for_load(2) && !ring.has_room_for_load(3));
+        assert!(
+            ring.has_room_for_load(0) && ring.has_room_for_load(2) && !ring.has_room_for_load(3)
+        );
         let batch = ring.open();
         ring.fill(batch, Bytes::from_static(b"unflushed"), 2 << 20, Ticket(1));
         assert!(ring.has_room_for_load(0) && !ring.has_room_for_load(1));
         let read = ring.open();
         ring.fill(read, Bytes::from_static(b"read"), 300 << 10, Ticket(0));
-        assert!(!ring.has_room_for_load(0), "it cannot be evicted before the batch");
+        assert!(
+            !ring.has_room_for_load(0),
+            "it cannot be evicted before the batch"
+        );
         assert!(ring.reclaim(Ticket(1)).is_none());
         assert!(ring.has_room_for_load(0) && ring.has_room_for_load(1));
         let mut tiny = Ring::new(0, 0);

@@ -14,7 +14,13 @@ pub(crate) struct SpoolId {
 }
 
 fn all_of(connection: ConnectionId) -> RangeInclusive<SpoolId> {
-    SpoolId { connection, file: LargeId(0) }..=SpoolId { connection, file: LargeId(u64::MAX) }
+    SpoolId {
+        connection,
+        file: LargeId(0),
+    }..=SpoolId {
+        connection,
+        file: LargeId(u64::MAX),
+    }
 }
 
 #[derive(Debug, Default)]
@@ -33,14 +39,19 @@ pub(super) struct Spools(SortedMap<SpoolId, SpoolFile>);
 
 impl Spools {
     fn get(&mut self, id: SpoolId) -> &mut SpoolFile {
-        self.0.get_mut(&id).expect("a spool is kept while it is in use")
+        self.0
+            .get_mut(&id)
+            .expect("a spool is kept while it is in use")
     }
 }
 
 impl LargeBodies {
     /// Creates a spool. `origin` is woken whenever a part of it has been written.
     pub(crate) fn create_spool(&mut self, origin: LinkRef) -> SpoolId {
-        let id = SpoolId { connection: origin.connection, file: self.create(Client::Spool(origin)) };
+        let id = SpoolId {
+            connection: origin.connection,
+            file: self.create(Client::Spool(origin)),
+        };
         self.spools.0.insert(id, SpoolFile::default());
         id
     }
@@ -53,10 +64,19 @@ impl LargeBodies {
     /// Returns how many bytes of a connection's spools still wait for the store.
     #[inline]
     pub(crate) fn unwritten_spool_bytes(&self, connection: ConnectionId) -> u64 {
-        self.spools.0.range(all_of(connection)).map(|(_, spool)| spool.submitted - spool.written).sum()
+        self.spools
+            .0
+            .range(all_of(connection))
+            .map(|(_, spool)| spool.submitted - spool.written)
+            .sum()
     }
 
-    pub(super) fn on_spool_written(&mut self, connection: ConnectionId, file: LargeId, written: u64) {
+    pub(super) fn on_spool_written(
+        &mut self,
+        connection: ConnectionId,
+        file: LargeId,
+        written: u64,
+    ) {
         let spool = self.spools.get(SpoolId { connection, file });
         spool.written = written;
         if spool.written == spool.submitted {
@@ -70,7 +90,12 @@ impl LargeBodies {
 
     /// Reads a range, which arrives as `ProducerSignal::SpoolRead`.
     pub(crate) fn read_spool(&mut self, reader: LinkRef, id: SpoolId, range: Range<u64>) {
-        let read = self.register_read(Client::Spool(reader), id.file, range.start, (range.end - range.start) as u32);
+        let read = self.register_read(
+            Client::Spool(reader),
+            id.file,
+            range.start,
+            (range.end - range.start) as u32,
+        );
         let spool = self.spools.get(id);
         if spool.written == spool.submitted {
             self.reads.push(read);
@@ -92,7 +117,12 @@ impl LargeBodies {
 
     /// Drops the spools of a connection that has ended.
     pub(crate) fn drop_spools_of(&mut self, connection: ConnectionId) {
-        let ids: Vec<SpoolId> = self.spools.0.range(all_of(connection)).map(|(id, _)| *id).collect();
+        let ids: Vec<SpoolId> = self
+            .spools
+            .0
+            .range(all_of(connection))
+            .map(|(id, _)| *id)
+            .collect();
         for id in ids {
             self.drop_spool(id);
         }

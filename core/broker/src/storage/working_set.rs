@@ -41,15 +41,24 @@ impl Storage {
     }
 
     pub(crate) fn claim_loaded(&mut self, claim: &mut CacheClaim, loaded: &Loaded) {
-        let lengths = loaded.bodies.iter().filter_map(|body| body.range).map(|(_, length)| u64::from(length));
-        self.set_claim(claim, claim.bytes + lengths.map(|length| MESSAGE_BYTES + length).sum::<u64>());
+        let lengths = loaded
+            .bodies
+            .iter()
+            .filter_map(|body| body.range)
+            .map(|(_, length)| u64::from(length));
+        self.set_claim(
+            claim,
+            claim.bytes + lengths.map(|length| MESSAGE_BYTES + length).sum::<u64>(),
+        );
     }
 
     fn set_claim(&mut self, claim: &mut CacheClaim, bytes: u64) {
         self.ring.unclaim(claim.buffer, claim.bytes);
         // Recovered and large messages add to a queue's content without being cached.
         let cached = self.ring.bytes() + self.batch.content_bytes() as u64;
-        claim.bytes = bytes.min(cached).min(claim.live_bytes.saturating_mul(MAX_CLAIM_FACTOR));
+        claim.bytes = bytes
+            .min(cached)
+            .min(claim.live_bytes.saturating_mul(MAX_CLAIM_FACTOR));
         claim.buffer = self.ring.claim(claim.bytes);
     }
 
@@ -70,10 +79,15 @@ impl Storage {
             let mut last: Option<(Resident, Resident)> = None;
             let blocked = old.entries.iter().position(|&(level, key)| {
                 !vacate(level, key, old.buffer, &mut |from| {
-                    let to = last.filter(|(same, _)| *same == from).map(|(_, to)| to).unwrap_or_else(|| {
-                        copied += from.length as usize;
-                        self.copy_volatile(&old.bytes[from.offset as usize..][..from.length as usize])
-                    });
+                    let to = last
+                        .filter(|(same, _)| *same == from)
+                        .map(|(_, to)| to)
+                        .unwrap_or_else(|| {
+                            copied += from.length as usize;
+                            self.copy_volatile(
+                                &old.bytes[from.offset as usize..][..from.length as usize],
+                            )
+                        });
                     last = Some((from, to));
                     self.register_volatile(Content::Body(to), level, key);
                     self.ring.claim(MESSAGE_BYTES + u64::from(to.length));

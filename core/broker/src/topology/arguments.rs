@@ -9,14 +9,24 @@ use packhorse_queue::ConsumerOptions;
 use std::ops::RangeInclusive;
 
 /// The beginnings of the arguments that RabbitMQ or its plugins act on, and Packhorse cannot.
-const UNSUPPORTED: [&str; 6] =
-    ["x-stream-", "x-max-age", "x-initial-cluster-size", "x-credit", "x-message-deduplication", "x-cache-"];
+const UNSUPPORTED: [&str; 6] = [
+    "x-stream-",
+    "x-max-age",
+    "x-initial-cluster-size",
+    "x-credit",
+    "x-message-deduplication",
+    "x-cache-",
+];
 
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
 /// What a classic queue of RabbitMQ does by default, and how a quorum queue differs.
-const CLASSIC: [(&str, &str); 4] =
-    [("max_deliveries", "0"), ("prioritized", "false"), ("discard_expired", "true"), ("dead_letter", REROUTING_QUEUE)];
+const CLASSIC: [(&str, &str); 4] = [
+    ("max_deliveries", "0"),
+    ("prioritized", "false"),
+    ("discard_expired", "true"),
+    ("dead_letter", REROUTING_QUEUE),
+];
 const QUORUM: [(&str, &str); 2] = [("max_deliveries", "21"), ("prioritized", "true")];
 
 #[derive(Clone, Copy)]
@@ -32,38 +42,62 @@ fn refuse<T>(text: String) -> Result<T, Error> {
 
 /// Encodes the arguments of a binding, so that equal ones have equal bytes.
 pub(crate) fn canonical(table: Table<'_>) -> bytes::Bytes {
-    let mut entries = Vec::from_iter(table.iter().map(|(name, it)| (name, it.as_integer().map_or(it, Value::I64))));
+    let mut entries = Vec::from_iter(
+        table
+            .iter()
+            .map(|(name, it)| (name, it.as_integer().map_or(it, Value::I64))),
+    );
     entries.sort_by_key(|(name, _)| *name);
     Table::encode(entries).into()
 }
 
 fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
     let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-");
-    table.iter().filter(move |(name, value)| counts(name) && *value != Value::Void).map(move |(name, value)| Argument {
-        owner,
-        name,
-        value,
-    })
+    table
+        .iter()
+        .filter(move |(name, value)| counts(name) && *value != Value::Void)
+        .map(move |(name, value)| Argument { owner, name, value })
 }
 
 impl<'a> Argument<'a> {
     fn invalid<T>(self, rule: &str) -> Result<T, Error> {
-        let value = self.value.as_text().map_or_else(|| format!("{:?}", self.value), |text| format!("{text:?}"));
-        refuse(format!("invalid arg '{}' for {}: {rule}, got {value:.60}", self.name.escape_debug(), self.owner))
+        let value = self
+            .value
+            .as_text()
+            .map_or_else(|| format!("{:?}", self.value), |text| format!("{text:?}"));
+        refuse(format!(
+            "invalid arg '{}' for {}: {rule}, got {value:.60}",
+            self.name.escape_debug(),
+            self.owner
+        ))
     }
 
     /// Refuses an argument that has no effect here, if it would have one in RabbitMQ.
     fn ignore(self) -> Result<(), Error> {
-        if UNSUPPORTED.iter().any(|prefix| self.name.starts_with(prefix)) {
+        if UNSUPPORTED
+            .iter()
+            .any(|prefix| self.name.starts_with(prefix))
+        {
             return self.invalid("it is not supported");
         }
         Ok(())
     }
 
     fn number(self, range: RangeInclusive<i64>) -> Result<i64, Error> {
-        let number = self.value.as_integer().filter(|number| range.contains(number));
-        number
-            .map_or_else(|| self.invalid(&format!("must be an integer from {} to {}", range.start(), range.end())), Ok)
+        let number = self
+            .value
+            .as_integer()
+            .filter(|number| range.contains(number));
+        number.map_or_else(
+            || {
+                self.invalid(&format!(
+                    "must be an integer from {} to {}",
+                    range.start(),
+                    range.end()
+                ))
+            },
+            Ok,
+        )
     }
 
     fn text(self) -> Result<&'a str, Error> {
@@ -75,13 +109,26 @@ impl<'a> Argument<'a> {
 }
 
 /// Returns a queue's arguments as text, and the settings that they stand for.
-pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
+pub(crate) fn queue(
+    name: &QueueName,
+    table: Table<'_>,
+) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
     let is_quorum = table.get("x-queue-type") == Some("quorum".into());
-    let (owner, mut shown, mut settings) =
-        (format!("queue {:.120}", super::located(name.as_str())), SortedMap::new(), PolicyPatch::default());
-    let mut set = |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
-    CLASSIC.iter().chain(QUORUM.iter().filter(|_| is_quorum)).try_for_each(|(setting, value)| set(*setting, value))?;
-    if table.iter().any(|(name, _)| matches!(name, "x-max-length" | "x-max-length-bytes" | "x-overflow")) {
+    let (owner, mut shown, mut settings) = (
+        format!("queue {:.120}", super::located(name.as_str())),
+        SortedMap::new(),
+        PolicyPatch::default(),
+    );
+    let mut set =
+        |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
+    CLASSIC
+        .iter()
+        .chain(QUORUM.iter().filter(|_| is_quorum))
+        .try_for_each(|(setting, value)| set(*setting, value))?;
+    if table
+        .iter()
+        .any(|(name, _)| matches!(name, "x-max-length" | "x-max-length-bytes" | "x-overflow"))
+    {
         set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
     }
     for argument in significant(&owner, table) {
@@ -92,7 +139,9 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
             ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
             ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
             ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
-            ("x-message-ttl", _) if value.as_integer() == Some(0) => set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?,
+            ("x-message-ttl", _) if value.as_integer() == Some(0) => {
+                set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?
+            }
             ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
             ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
             ("x-max-length", _) => set("max_messages", &argument.number(0..=i64::MAX)?)?,
@@ -101,14 +150,22 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
                 .number(0..=255)
                 .and_then(|max| set("max_priority", &max).and(set("prioritized", &(max > 0))))?,
             // RabbitMQ counts the deliveries after the first.
-            ("x-delivery-limit", _) => set("max_deliveries", &(argument.number(-1..=i32::MAX.into())? + 1))?,
+            ("x-delivery-limit", _) => set(
+                "max_deliveries",
+                &(argument.number(-1..=i32::MAX.into())? + 1),
+            )?,
             ("x-single-active-consumer", _) if value == Value::Bool(false) => continue,
-            ("x-single-active-consumer", _) if value == Value::Bool(true) => set("exclusive", &true)?,
-            ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
-            ("x-dead-letter-exchange", _) => {
-                argument.text().and(set("expiry", &REROUTING_QUEUE)).and(set("discard_expired", &false))?
+            ("x-single-active-consumer", _) if value == Value::Bool(true) => {
+                set("exclusive", &true)?
             }
-            ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => _ = argument.text()?,
+            ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
+            ("x-dead-letter-exchange", _) => argument
+                .text()
+                .and(set("expiry", &REROUTING_QUEUE))
+                .and(set("discard_expired", &false))?,
+            ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => {
+                _ = argument.text()?
+            }
             ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
             _ => {
                 argument.ignore()?;
@@ -117,7 +174,10 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
         }
         shown.insert(
             argument.name.into(),
-            value.as_integer().map_or_else(|| value.as_text().unwrap_or("true").into(), |it| it.to_string()),
+            value.as_integer().map_or_else(
+                || value.as_text().unwrap_or("true").into(),
+                |it| it.to_string(),
+            ),
         );
     }
     Ok((shown.into_iter().collect(), settings))
@@ -134,19 +194,34 @@ pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> 
     }
     let Some(kind) = ExchangeKind::by_name(kind) else {
         let known = "direct, fanout, topic, headers, or x-delayed-message with one of these as x-delayed-type";
-        return refuse(format!("unknown exchange type '{}': must be {known}", kind.escape_debug()));
+        return refuse(format!(
+            "unknown exchange type '{}': must be {known}",
+            kind.escape_debug()
+        ));
     };
-    Ok(Exchange { kind, delays, alternate, ..Exchange::default() })
+    Ok(Exchange {
+        kind,
+        delays,
+        alternate,
+        ..Exchange::default()
+    })
 }
 
 /// Also returns the time that the consumer has for an acknowledgement, in milliseconds.
-pub(crate) fn consumer_options(table: Table<'_>, is_exclusive: bool) -> Result<(ConsumerOptions, Option<u64>), Error> {
+pub(crate) fn consumer_options(
+    table: Table<'_>,
+    is_exclusive: bool,
+) -> Result<(ConsumerOptions, Option<u64>), Error> {
     let (mut options, mut timeout_ms) = (ConsumerOptions::default(), None);
     options.exclusive = is_exclusive;
     for argument in significant("a consumer", table) {
         match argument.name {
-            "x-priority" => options.priority = argument.number(i32::MIN.into()..=i32::MAX.into())? as i32,
-            CONSUMER_TIMEOUT => timeout_ms = Some(argument.number(1..=MAX_DURATION_MS.cast_signed())? as u64),
+            "x-priority" => {
+                options.priority = argument.number(i32::MIN.into()..=i32::MAX.into())? as i32
+            }
+            CONSUMER_TIMEOUT => {
+                timeout_ms = Some(argument.number(1..=MAX_DURATION_MS.cast_signed())? as u64)
+            }
             _ => argument.ignore()?,
         }
     }

@@ -20,7 +20,12 @@ impl Creators {
     /// Records the creator in the batch that creates the queue.
     pub(super) fn record(&mut self, cx: &mut Context, id: QueueId, user: Arc<str>) {
         store(cx, id, Some(&user));
-        cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Creator { id, user: user.clone() }));
+        cx.outbox.send_to_others(|| {
+            Body::Topology(TopologyMail::Creator {
+                id,
+                user: user.clone(),
+            })
+        });
         self.insert(id, user);
     }
 
@@ -37,7 +42,9 @@ impl Creators {
     }
 
     pub(super) fn remove(&mut self, cx: &mut Context, queue: QueueId) {
-        let Some(user) = self.by_queue.remove(&queue) else { return };
+        let Some(user) = self.by_queue.remove(&queue) else {
+            return;
+        };
         if cx.shard() == REGISTRY {
             store(cx, queue, None);
         }
@@ -57,22 +64,33 @@ impl Creators {
 
 impl Topology {
     /// Fails if `name` is an exclusive queue, unless `user` has declared it or is an administrator.
-    pub(crate) fn check_exclusive_user(&self, cx: &Context, user: &Principal, name: &str) -> Result<(), Error> {
+    pub(crate) fn check_exclusive_user(
+        &self,
+        cx: &Context,
+        user: &Principal,
+        name: &str,
+    ) -> Result<(), Error> {
         if !self.exchanges.is_exclusive(name) || cx.access.role(user) == Some(Role::Admin) {
             return Ok(());
         }
 
-        let creator = self.directory.by_name(name).and_then(|queue| self.creators.of(queue.id));
+        let creator = self
+            .directory
+            .by_name(name)
+            .and_then(|queue| self.creators.of(queue.id));
         if creator.is_some() && creator == user.user() {
             return Ok(());
         }
-        let text = format!("\"{name}\" is an exclusive queue; only its user and administrators can read or manage it");
+        let text = format!(
+            "\"{name}\" is an exclusive queue; only its user and administrators can read or manage it"
+        );
         Err(Error::new(ErrorKind::Unauthorized, text))
     }
 }
 
 fn store(cx: &mut Context, queue: QueueId, user: Option<&str>) {
     if !queue.is_transient() {
-        cx.storage.set_meta(MetaKind::Creator, queue.encode(), user.map(Vec::from));
+        cx.storage
+            .set_meta(MetaKind::Creator, queue.encode(), user.map(Vec::from));
     }
 }

@@ -29,8 +29,15 @@ wire_struct! {
 impl StoredUser {
     /// Returns `None` for a guest and for the broker itself.
     pub(crate) fn of(user: &Principal) -> Option<StoredUser> {
-        let id = if let Principal::User { id, .. } = user { Some(*id) } else { None };
-        Some(StoredUser { login: user.for_other_node()?, id })
+        let id = if let Principal::User { id, .. } = user {
+            Some(*id)
+        } else {
+            None
+        };
+        Some(StoredUser {
+            login: user.for_other_node()?,
+            id,
+        })
     }
 
     /// Returns the user, unless it was removed.
@@ -52,10 +59,22 @@ wire_struct! {
 }
 
 impl Declarer {
-    fn new(access: &Access, user: &Principal, queue: &str, declared: &DeclaredQueue) -> Option<Declarer> {
+    fn new(
+        access: &Access,
+        user: &Principal,
+        queue: &str,
+        declared: &DeclaredQueue,
+    ) -> Option<Declarer> {
         let is_by_routing_key = declared.dead_letter_route()? == ("", None);
-        let targets = if is_by_routing_key { send_patterns(access, user, split_host(queue).0) } else { Vec::new() };
-        Some(Declarer { user: StoredUser::of(user)?, targets })
+        let targets = if is_by_routing_key {
+            send_patterns(access, user, split_host(queue).0)
+        } else {
+            Vec::new()
+        };
+        Some(Declarer {
+            user: StoredUser::of(user)?,
+            targets,
+        })
     }
 
     /// Returns whether the user may send dead letters to a queue that their routing key names.
@@ -67,7 +86,9 @@ impl Declarer {
     }
 
     fn has_lost_right(&self, access: &Access, target: &str, is_exchange: bool) -> bool {
-        let Some(user) = self.user.principal(access) else { return false };
+        let Some(user) = self.user.principal(access) else {
+            return false;
+        };
         if is_exchange {
             access.authorize_route(&user, target).is_err()
         } else {
@@ -78,7 +99,9 @@ impl Declarer {
 
 /// Returns the patterns on which a user may send in the virtual host with this prefix.
 fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern> {
-    let Ok(Some(account)) = access.effective_account(user) else { return Vec::new() };
+    let Ok(Some(account)) = access.effective_account(user) else {
+        return Vec::new();
+    };
     if account.role == Role::Admin {
         return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
     }
@@ -105,8 +128,14 @@ pub(super) fn read_declarers(declared: &DeclaredQueue, rest: &[u8]) -> Vec<Decla
     {
         return declarers;
     }
-    let creator = declared.creator.clone().map(|login| StoredUser { login, id: None });
-    Vec::from_iter(creator.map(|user| Declarer { user, targets: Vec::new() }))
+    let creator = declared
+        .creator
+        .clone()
+        .map(|login| StoredUser { login, id: None });
+    Vec::from_iter(creator.map(|user| Declarer {
+        user,
+        targets: Vec::new(),
+    }))
 }
 
 wire_enum! {
@@ -136,9 +165,16 @@ wire_struct! {
 impl Topology {
     /// Returns the route of a message that dies in `queue` now.
     pub(crate) fn dead_letter_route(&self, access: &Access, queue: &str) -> DeadLetterRoute {
-        let Some(declared) = self.exchanges.queues().get(queue) else { return DeadLetterRoute::Unknown };
-        let Some((exchange, key)) = declared.dead_letter_route() else { return DeadLetterRoute::Discard };
-        let allowed = DeadLetterRoute::Exchange { exchange: exchange.into(), key: key.map(Into::into) };
+        let Some(declared) = self.exchanges.queues().get(queue) else {
+            return DeadLetterRoute::Unknown;
+        };
+        let Some((exchange, key)) = declared.dead_letter_route() else {
+            return DeadLetterRoute::Discard;
+        };
+        let allowed = DeadLetterRoute::Exchange {
+            exchange: exchange.into(),
+            key: key.map(Into::into),
+        };
 
         // A queue of the broker itself or of a guest rests on nobody's rights.
         let declarers = self.exchanges.declarers(queue);
@@ -150,7 +186,10 @@ impl Topology {
             ("", None) => return DeadLetterRoute::ByRoutingKey(declarers.to_vec()),
             ("", Some(target)) | (target, _) => [split_host(queue).0, target].concat(),
         };
-        if declarers.iter().all(|declarer| declarer.has_lost_right(access, &target, !exchange.is_empty())) {
+        if declarers
+            .iter()
+            .all(|declarer| declarer.has_lost_right(access, &target, !exchange.is_empty()))
+        {
             return DeadLetterRoute::Denied;
         }
         allowed
@@ -164,15 +203,27 @@ impl Topology {
         name: &str,
         new: &DeclaredQueue,
     ) {
-        let declared = DeclaredQueue { creator: user.for_other_node(), ..new.clone() };
+        let declared = DeclaredQueue {
+            creator: user.for_other_node(),
+            ..new.clone()
+        };
         let declarers = Vec::from_iter(Declarer::new(&cx.access, user, name, new));
-        self.define_route(cx, Kind::DeclaredQueue, name, Some((declared, declarers).encode()));
+        self.define_route(
+            cx,
+            Kind::DeclaredQueue,
+            name,
+            Some((declared, declarers).encode()),
+        );
     }
 
     /// Registry only: lets a queue's dead-letter route also rest on `user`, who must have the rights for it.
     pub(crate) fn add_declarer(&mut self, cx: &mut Context, user: &Principal, name: &str) {
-        let Some(declared) = self.exchanges.queues().get(name) else { return };
-        let Some(new) = Declarer::new(&cx.access, user, name, declared) else { return };
+        let Some(declared) = self.exchanges.queues().get(name) else {
+            return;
+        };
+        let Some(new) = Declarer::new(&cx.access, user, name, declared) else {
+            return;
+        };
         let known = self.exchanges.declarers(name);
         if known.is_empty() || known.contains(&new) {
             return;
@@ -196,8 +247,17 @@ mod tests {
 
     #[test]
     fn a_record_without_declarers_rests_on_its_creator() {
-        let declared = DeclaredQueue { creator: Some("ann".into()), ..DeclaredQueue::default() };
-        let creator = Declarer { user: StoredUser { login: "ann".into(), id: None }, targets: Vec::new() };
+        let declared = DeclaredQueue {
+            creator: Some("ann".into()),
+            ..DeclaredQueue::default()
+        };
+        let creator = Declarer {
+            user: StoredUser {
+                login: "ann".into(),
+                id: None,
+            },
+            targets: Vec::new(),
+        };
         assert_eq!(read_declarers(&declared, &[]), [creator]);
     }
 }

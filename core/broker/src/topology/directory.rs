@@ -2,7 +2,8 @@
 
 use crate::mail::QueueDefinition;
 use packhorse_model::{
-    Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap, split_host,
+    Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap,
+    split_host,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -23,14 +24,19 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(super) fn new(shards: u16, seed: Seed) -> Directory {
-        Directory { shards, by_id: seed.map(), ..Directory::default() }
+        Directory {
+            shards,
+            by_id: seed.map(),
+            ..Directory::default()
+        }
     }
 
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
         if let Some(names) = self.namespace(id) {
             // A subscription and the one that it replaces may be announced by different shards, in either order.
-            let is_newer =
-                |other: &QueueId| [id, *other].map(QueueId::kind) == [QueueKind::Subscription; 2] && *other > id;
+            let is_newer = |other: &QueueId| {
+                [id, *other].map(QueueId::kind) == [QueueKind::Subscription; 2] && *other > id
+            };
             if !names.get(&name).is_some_and(is_newer) {
                 names.insert(name.clone(), id);
             }
@@ -41,7 +47,14 @@ impl Directory {
         if settings != self.recent_settings {
             self.recent_settings = settings;
         }
-        self.by_id.insert(id, Box::new(QueueDefinition { id, name, settings: self.recent_settings.clone() }));
+        self.by_id.insert(
+            id,
+            Box::new(QueueDefinition {
+                id,
+                name,
+                settings: self.recent_settings.clone(),
+            }),
+        );
     }
 
     /// Replaces the settings of a queue, unless it was deleted.
@@ -55,7 +68,10 @@ impl Directory {
         let queue = self.by_id.remove(&id)?;
         self.count(id, &queue.name, -1);
         // The name may belong to a newer queue by now.
-        if let Some(names) = self.namespace(id).filter(|names| names.get(&queue.name) == Some(&id)) {
+        if let Some(names) = self
+            .namespace(id)
+            .filter(|names| names.get(&queue.name) == Some(&id))
+        {
             names.remove(&queue.name);
         }
         Some(*queue)
@@ -64,8 +80,13 @@ impl Directory {
     fn count(&mut self, id: QueueId, name: &QueueName, change: isize) {
         if id.kind() == QueueKind::Queue && !id.is_transient() {
             let prefix = split_host(name.as_str()).0;
-            let count = self.counts.remove(prefix).unwrap_or(0).saturating_add_signed(change);
-            self.counts.extend((count > 0).then(|| (prefix.into(), count)));
+            let count = self
+                .counts
+                .remove(prefix)
+                .unwrap_or(0)
+                .saturating_add_signed(change);
+            self.counts
+                .extend((count > 0).then(|| (prefix.into(), count)));
         }
     }
 
@@ -78,7 +99,10 @@ impl Directory {
     }
 
     pub(crate) fn count_temporary(&self) -> usize {
-        self.by_id.values().filter(|queue| queue.id.is_transient() && queue.name.is_temporary()).count()
+        self.by_id
+            .values()
+            .filter(|queue| queue.id.is_transient() && queue.name.is_temporary())
+            .count()
     }
 
     pub(crate) fn by_name(&self, name: &str) -> Option<&QueueDefinition> {
@@ -103,9 +127,17 @@ impl Directory {
     }
 
     /// Returns the topics in name order, starting after the name `after`.
-    pub(crate) fn topics<'d>(&'d self, after: Option<&'d str>) -> impl Iterator<Item = &'d QueueDefinition> {
-        let names = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.topics.range::<str>(names).filter_map(|(_, id)| self.by_id(*id))
+    pub(crate) fn topics<'d>(
+        &'d self,
+        after: Option<&'d str>,
+    ) -> impl Iterator<Item = &'d QueueDefinition> {
+        let names = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        self.topics
+            .range::<str>(names)
+            .filter_map(|(_, id)| self.by_id(*id))
     }
 
     pub(crate) fn by_address(&self, address: &Address) -> Option<&QueueDefinition> {
@@ -126,7 +158,10 @@ impl Directory {
         after: Option<&'d str>,
     ) -> impl Iterator<Item = &'d QueueDefinition> {
         self.by_name
-            .range::<str>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+            .range::<str>((
+                after.map_or(Bound::Unbounded, Bound::Excluded),
+                Bound::Unbounded,
+            ))
             .filter(move |(_, id)| id.owner(self.shards) == owner)
             .filter_map(|(_, id)| self.by_id(*id))
     }
@@ -146,7 +181,12 @@ mod tests {
         for (id, text) in [(1, "c"), (2, "a"), (3, "b"), (5, "d")] {
             directory.insert(QueueId(id), name(text), Arc::default());
         }
-        let page = |after| -> Vec<_> { directory.owned(ShardId(1), after).map(|k| k.name.as_str()).collect() };
+        let page = |after| -> Vec<_> {
+            directory
+                .owned(ShardId(1), after)
+                .map(|k| k.name.as_str())
+                .collect()
+        };
         assert_eq!(page(None), ["b", "c", "d"]);
         assert_eq!(page(Some("b")), ["c", "d"]);
         assert_eq!(page(Some("a")), ["b", "c", "d"]);

@@ -9,7 +9,9 @@ use crate::mail::{Exchange, ExchangeBinding, ExchangeChange, ExchangeKind, Kind,
 use packhorse_access::Right;
 use packhorse_amqp091::Table;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, DuplicateId, QueueKind, QueueName, host_of, is_system_queue, split_host};
+use packhorse_model::{
+    Address, DuplicateId, QueueKind, QueueName, host_of, is_system_queue, split_host,
+};
 use std::sync::Arc;
 
 const MAX_EXCHANGES: usize = 100_000;
@@ -24,14 +26,21 @@ pub(crate) struct ExchangeEditor<'a> {
 
 /// Describes a full name as RabbitMQ does.
 pub(crate) fn located(name: &str) -> String {
-    format!("'{}' in vhost '{}'", split_host(name).1.escape_debug(), host_of(name).escape_debug())
+    format!(
+        "'{}' in vhost '{}'",
+        split_host(name).1.escape_debug(),
+        host_of(name).escape_debug()
+    )
 }
 
 fn check_same_host(from: &str, to: &str) -> Result<(), Error> {
     if split_host(from).0 == split_host(to).0 {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::Invalid, format!("exchange {} cannot route to {}", located(from), located(to))))
+    Err(Error::new(
+        ErrorKind::Invalid,
+        format!("exchange {} cannot route to {}", located(from), located(to)),
+    ))
 }
 
 pub(crate) fn missing(what: &str, name: &str) -> Error {
@@ -45,17 +54,27 @@ pub(crate) fn check_equivalent(
     field: &str,
     [received, current]: [Option<impl ToString>; 2],
 ) -> Result<(), Error> {
-    let [received, current] =
-        [received, current].map(|value| value.map_or("none".into(), |it| format!("'{}'", it.to_string())));
+    let [received, current] = [received, current]
+        .map(|value| value.map_or("none".into(), |it| format!("'{}'", it.to_string())));
     let text = || {
-        format!("inequivalent arg '{field}' for {what} {}: received {received} but current is {current}", located(name))
+        format!(
+            "inequivalent arg '{field}' for {what} {}: received {received} but current is {current}",
+            located(name)
+        )
     };
-    if received == current { Ok(()) } else { Err(Error::new(ErrorKind::Invalid, text())) }
+    if received == current {
+        Ok(())
+    } else {
+        Err(Error::new(ErrorKind::Invalid, text()))
+    }
 }
 
 fn check_not_default(name: &str) -> Result<(), Error> {
     if split_host(name).1.is_empty() {
-        Err(Error::new(ErrorKind::Unauthorized, "operation not permitted on the default exchange"))
+        Err(Error::new(
+            ErrorKind::Unauthorized,
+            "operation not permitted on the default exchange",
+        ))
     } else {
         Ok(())
     }
@@ -73,7 +92,10 @@ fn check_not_reserved(name: &str) -> Result<(), Error> {
 }
 
 fn record_name(binding: &ExchangeBinding) -> String {
-    format!("{:032x}", u128::from_be_bytes(DuplicateId::of(&binding.encode()).0))
+    format!(
+        "{:032x}",
+        u128::from_be_bytes(DuplicateId::of(&binding.encode()).0)
+    )
 }
 
 impl ExchangeEditor<'_> {
@@ -87,22 +109,43 @@ impl ExchangeEditor<'_> {
             ExchangeChange::Declare(name, exchange) => self.declare(user, &name, exchange),
             ExchangeChange::Delete { name, if_unused } => {
                 check_not_reserved(&name)?;
-                let is_own =
-                    self.find(&name).ok().is_none_or(|it| it.creator.as_deref() == user.user().map(|name| &**name));
-                self.cx.access.authorize(user, Right::Delete, &name).or_else(|error| {
-                    if is_own { self.cx.access.authorize(user, Right::Create, &name) } else { Err(error) }
-                })?;
-                if if_unused && self.topology.exchanges.bindings_from(&name).next().is_some() {
-                    return Err(Error::new(ErrorKind::Invalid, format!("exchange {} in use", located(&name))));
+                let is_own = self
+                    .find(&name)
+                    .ok()
+                    .is_none_or(|it| it.creator.as_deref() == user.user().map(|name| &**name));
+                self.cx
+                    .access
+                    .authorize(user, Right::Delete, &name)
+                    .or_else(|error| {
+                        if is_own {
+                            self.cx.access.authorize(user, Right::Create, &name)
+                        } else {
+                            Err(error)
+                        }
+                    })?;
+                if if_unused
+                    && self
+                        .topology
+                        .exchanges
+                        .bindings_from(&name)
+                        .next()
+                        .is_some()
+                {
+                    return Err(Error::new(
+                        ErrorKind::Invalid,
+                        format!("exchange {} in use", located(&name)),
+                    ));
                 }
                 let bindings = self.remove(&name);
                 self.unbind(bindings);
                 Ok(())
             }
-            ExchangeChange::Bind(binding) => self.authorize_binding(user, &binding).and_then(|()| self.bind(&binding)),
-            ExchangeChange::Unbind(binding) => {
-                self.authorize_binding(user, &binding).map(|()| self.unbind(vec![binding.into()]))
-            }
+            ExchangeChange::Bind(binding) => self
+                .authorize_binding(user, &binding)
+                .and_then(|()| self.bind(&binding)),
+            ExchangeChange::Unbind(binding) => self
+                .authorize_binding(user, &binding)
+                .map(|()| self.unbind(vec![binding.into()])),
         }
     }
 
@@ -115,7 +158,11 @@ impl ExchangeEditor<'_> {
     }
 
     fn find(&self, name: &str) -> Result<&Exchange, Error> {
-        self.topology.exchanges.all().get(name).ok_or_else(|| missing("exchange", name))
+        self.topology
+            .exchanges
+            .all()
+            .get(name)
+            .ok_or_else(|| missing("exchange", name))
     }
 
     fn declare(&mut self, user: &Principal, name: &str, new: Exchange) -> Result<(), Error> {
@@ -126,21 +173,51 @@ impl ExchangeEditor<'_> {
                 "exchange",
                 name,
                 "type",
-                both.map(|it| Some(if it.delays { "x-delayed-message" } else { it.kind.name() })),
+                both.map(|it| {
+                    Some(if it.delays {
+                        "x-delayed-message"
+                    } else {
+                        it.kind.name()
+                    })
+                }),
             )?;
-            check_equivalent("exchange", name, "x-delayed-type", both.map(|it| Some(it.kind.name())))?;
+            check_equivalent(
+                "exchange",
+                name,
+                "x-delayed-type",
+                both.map(|it| Some(it.kind.name())),
+            )?;
             check_equivalent("exchange", name, "durable", both.map(|it| Some(it.durable)))?;
-            check_equivalent("exchange", name, "auto_delete", both.map(|it| Some(it.auto_delete)))?;
-            check_equivalent("exchange", name, "internal", both.map(|it| Some(it.internal)))?;
-            return check_equivalent("exchange", name, "alternate-exchange", both.map(|it| it.alternate.as_ref()));
+            check_equivalent(
+                "exchange",
+                name,
+                "auto_delete",
+                both.map(|it| Some(it.auto_delete)),
+            )?;
+            check_equivalent(
+                "exchange",
+                name,
+                "internal",
+                both.map(|it| Some(it.internal)),
+            )?;
+            return check_equivalent(
+                "exchange",
+                name,
+                "alternate-exchange",
+                both.map(|it| it.alternate.as_ref()),
+            );
         }
         check_not_reserved(name)?;
-        self.cx.access.authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
+        self.cx
+            .access
+            .authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
         self.topology.hosts.limits_for(self.cx, name)?;
         if let Some(alternate) = &new.alternate {
             check_not_default(alternate).and(check_same_host(name, alternate))?;
             self.cx.access.authorize(user, Right::Receive, name)?;
-            self.cx.access.authorize_route(user, QueueName::new(alternate)?.as_str())?;
+            self.cx
+                .access
+                .authorize_route(user, QueueName::new(alternate)?.as_str())?;
         }
         if self.topology.exchanges.all().len() >= MAX_EXCHANGES {
             return Err(Error::new(
@@ -148,7 +225,15 @@ impl ExchangeEditor<'_> {
                 format!("cannot create exchange '{name}': there can be at most {MAX_EXCHANGES}"),
             ));
         }
-        self.create(Kind::Exchange, name, Exchange { creator: user.user().map(Arc::to_string), ..new }.encode())
+        self.create(
+            Kind::Exchange,
+            name,
+            Exchange {
+                creator: user.user().map(Arc::to_string),
+                ..new
+            }
+            .encode(),
+        )
     }
 
     fn create(&mut self, kind: Kind, name: &str, value: Vec<u8>) -> Result<(), Error> {
@@ -162,20 +247,31 @@ impl ExchangeEditor<'_> {
     fn authorize_binding(&self, user: &Principal, binding: &ExchangeBinding) -> Result<(), Error> {
         check_not_default(&binding.source).and(check_not_default(&binding.destination))?;
         check_same_host(&binding.source, &binding.destination)?;
-        self.cx.access.authorize(user, Right::Receive, &binding.source)?;
+        self.cx
+            .access
+            .authorize(user, Right::Receive, &binding.source)?;
         Ok(self.cx.access.authorize_route(user, &binding.destination)?)
     }
 
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<(), Error> {
-        let (kind, to, name) = (self.find(&binding.source)?.kind, &binding.destination, record_name(binding));
-        let queue =
-            self.topology.directory.by_name(to).filter(|it| it.id.kind() == QueueKind::Queue && !it.id.is_transient());
+        let (kind, to, name) = (
+            self.find(&binding.source)?.kind,
+            &binding.destination,
+            record_name(binding),
+        );
+        let queue = self
+            .topology
+            .directory
+            .by_name(to)
+            .filter(|it| it.id.kind() == QueueKind::Queue && !it.id.is_transient());
         if binding.to_exchange {
             self.find(to)?;
         } else if queue.is_none() || is_system_queue(to) {
             return Err(missing("queue", to));
         }
-        let mode = Table(&binding.arguments).get("x-match").filter(|_| kind == ExchangeKind::Headers);
+        let mode = Table(&binding.arguments)
+            .get("x-match")
+            .filter(|_| kind == ExchangeKind::Headers);
         let text = match mode.map(|mode| mode.as_text().unwrap_or_default()) {
             Some(mode) if !matches!(mode, "all" | "any" | "all-with-x" | "any-with-x") => {
                 format!("x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'")
@@ -186,7 +282,9 @@ impl ExchangeEditor<'_> {
                 binding.arguments.len()
             ),
             _ if self.topology.exchanges.binding_bytes() + binding.weight() > MAX_BINDING_BYTES => {
-                format!("cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes")
+                format!(
+                    "cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes"
+                )
             }
             _ => return self.create(Kind::Binding, &name, binding.encode()),
         };
@@ -218,8 +316,15 @@ impl ExchangeEditor<'_> {
     fn unbind(&mut self, mut bindings: Vec<Arc<ExchangeBinding>>) {
         while let Some(binding) = bindings.pop() {
             if self.erase(Kind::Binding, &record_name(&binding))
-                && self.find(&binding.source).is_ok_and(|source| source.auto_delete)
-                && self.topology.exchanges.bindings_from(&binding.source).next().is_none()
+                && self
+                    .find(&binding.source)
+                    .is_ok_and(|source| source.auto_delete)
+                && self
+                    .topology
+                    .exchanges
+                    .bindings_from(&binding.source)
+                    .next()
+                    .is_none()
             {
                 bindings.extend(self.remove(&binding.source));
             }
@@ -228,7 +333,12 @@ impl ExchangeEditor<'_> {
 
     /// Removes a virtual host that has no queues, with its exchanges and its part in forwarding rules.
     pub(crate) fn remove_host(&mut self, prefix: &str) {
-        let names = self.topology.exchanges.all().range(Arc::<str>::from(prefix)..).map(|(name, _)| name.clone());
+        let names = self
+            .topology
+            .exchanges
+            .all()
+            .range(Arc::<str>::from(prefix)..)
+            .map(|(name, _)| name.clone());
         for name in Vec::from_iter(names.take_while(|name| name.starts_with(prefix))) {
             let bindings = self.remove(&name);
             self.unbind(bindings);
@@ -239,8 +349,10 @@ impl ExchangeEditor<'_> {
 
     /// Removes the rules whose source is in a virtual host, and that host's addresses from the other rules.
     fn remove_forwarding(&mut self, prefix: &str) {
-        let is_in_host =
-            |text: &str| Address::parse(text).is_ok_and(|address| split_host(address.name().as_str()).0 == prefix);
+        let is_in_host = |text: &str| {
+            Address::parse(text)
+                .is_ok_and(|address| split_host(address.name().as_str()).0 == prefix)
+        };
 
         for mut rule in Vec::from_iter(self.topology.forwarding().definitions()) {
             let targets = rule.to.len();
@@ -248,10 +360,14 @@ impl ExchangeEditor<'_> {
 
             if is_in_host(&rule.from) || rule.to.is_empty() {
                 self.erase(Kind::Forward, &rule.name);
-                self.cx.outbox.info(format!("forwarding rule {:?} deleted with its virtual host", rule.name));
+                self.cx.outbox.info(format!(
+                    "forwarding rule {:?} deleted with its virtual host",
+                    rule.name
+                ));
             } else if rule.to.len() < targets {
                 let rest = Rule::new(&rule).expect("a rule stays valid with fewer targets");
-                self.topology.define_route(self.cx, Kind::Forward, &rule.name, Some(rest.encode()));
+                self.topology
+                    .define_route(self.cx, Kind::Forward, &rule.name, Some(rest.encode()));
             }
         }
     }
@@ -259,6 +375,12 @@ impl ExchangeEditor<'_> {
     /// Removes the declaration and the bindings of a queue that is gone.
     pub(crate) fn forget_queue(&mut self, name: &str) {
         self.erase(Kind::DeclaredQueue, name);
-        self.unbind(self.topology.exchanges.bindings_to(name, false).cloned().collect());
+        self.unbind(
+            self.topology
+                .exchanges
+                .bindings_to(name, false)
+                .cloned()
+                .collect(),
+        );
     }
 }

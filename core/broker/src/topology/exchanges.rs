@@ -71,30 +71,45 @@ pub(crate) fn exchange_address(text: &str) -> Option<(String, String)> {
     let rest = text.strip_prefix("/exchange")?;
     let rest = rest.strip_prefix('s').unwrap_or(rest).strip_prefix('/')?;
     let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
-    let decode = |text| Some(packhorse_model::unescape(text).ok()?.into_owned()).filter(|it| it.len() <= 255);
+    let decode = |text| {
+        Some(packhorse_model::unescape(text).ok()?.into_owned()).filter(|it| it.len() <= 255)
+    };
     decode(exchange).zip(decode(key))
 }
 
 impl ExchangeBinding {
     /// Estimates its memory on one shard.
     pub(super) fn weight(&self) -> usize {
-        let texts = self.source.len() + self.destination.len() + self.key.len() + self.arguments.len();
+        let texts =
+            self.source.len() + self.destination.len() + self.key.len() + self.arguments.len();
         512 + texts + 96 * self.key.split('.').count()
     }
 
     fn matches(&self, headers: Table<'_>) -> bool {
         let arguments = Table(&self.arguments);
-        let mode = arguments.get("x-match").and_then(Value::as_text).unwrap_or("all");
-        let mut wanted = arguments
-            .iter()
-            .filter(|(name, _)| *name != "x-match" && (mode.ends_with("-with-x") || !name.starts_with("x-")));
+        let mode = arguments
+            .get("x-match")
+            .and_then(Value::as_text)
+            .unwrap_or("all");
+        let mut wanted = arguments.iter().filter(|(name, _)| {
+            *name != "x-match" && (mode.ends_with("-with-x") || !name.starts_with("x-"))
+        });
         let is_met = |(name, wanted): (&str, Value<'_>)| {
             let is_equal = |found: Value<'_>| {
-                found == wanted || found.as_integer().is_some_and(|it| wanted.as_integer() == Some(it))
+                found == wanted
+                    || found
+                        .as_integer()
+                        .is_some_and(|it| wanted.as_integer() == Some(it))
             };
-            headers.get(name).is_some_and(|found| wanted == Value::Void || is_equal(found))
+            headers
+                .get(name)
+                .is_some_and(|found| wanted == Value::Void || is_equal(found))
         };
-        if mode.starts_with("any") { wanted.any(is_met) } else { wanted.all(is_met) }
+        if mode.starts_with("any") {
+            wanted.any(is_met)
+        } else {
+            wanted.all(is_met)
+        }
     }
 }
 
@@ -120,7 +135,16 @@ impl Exchanges {
         for (name, kind) in PREDEFINED {
             let name = Arc::<str>::from([prefix, name].concat());
             self.by_name.remove(&name);
-            self.by_name.extend(exists.then(|| (name, Exchange { kind, durable: true, ..Exchange::default() })));
+            self.by_name.extend(exists.then(|| {
+                (
+                    name,
+                    Exchange {
+                        kind,
+                        durable: true,
+                        ..Exchange::default()
+                    },
+                )
+            }));
         }
     }
 
@@ -133,7 +157,9 @@ impl Exchanges {
     }
 
     pub(crate) fn is_exclusive(&self, queue: &str) -> bool {
-        self.queues.get(queue).is_some_and(|declared| declared.owner.is_some())
+        self.queues
+            .get(queue)
+            .is_some_and(|declared| declared.owner.is_some())
     }
 
     pub(super) fn declarers(&self, queue: &str) -> &[Declarer] {
@@ -150,8 +176,14 @@ impl Exchanges {
         self.binding_bytes
     }
 
-    pub(crate) fn bindings_from(&self, exchange: &str) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
-        self.by_source.get(exchange).into_iter().flat_map(SortedSet::iter)
+    pub(crate) fn bindings_from(
+        &self,
+        exchange: &str,
+    ) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
+        self.by_source
+            .get(exchange)
+            .into_iter()
+            .flat_map(SortedSet::iter)
     }
 
     pub(crate) fn bindings_to(
@@ -171,7 +203,8 @@ impl Exchanges {
         match kind {
             Kind::Exchange => {
                 self.by_name.remove(name);
-                self.by_name.extend(Exchange::get(value).map(|it| (name.into(), it)));
+                self.by_name
+                    .extend(Exchange::get(value).map(|it| (name.into(), it)));
             }
             Kind::DeclaredQueue => self.set_queue(name, value),
             _ => self.set_binding(name, ExchangeBinding::get(value).ok().map(Arc::new)),
@@ -180,17 +213,23 @@ impl Exchanges {
 
     /// An empty record removes the declaration.
     fn set_queue(&mut self, name: &str, mut record: &[u8]) {
-        let exclusive_key =
-            |queue: &DeclaredQueue| queue.owner.map(|(_, (_, connection))| (connection, name.to_owned()));
+        let exclusive_key = |queue: &DeclaredQueue| {
+            queue
+                .owner
+                .map(|(_, (_, connection))| (connection, name.to_owned()))
+        };
 
         self.declarers.remove(name);
         if let Some(key) = self.queues.remove(name).as_ref().and_then(exclusive_key) {
             self.exclusive.remove(&key);
         }
 
-        let Ok(queue) = DeclaredQueue::get(&mut record) else { return };
+        let Ok(queue) = DeclaredQueue::get(&mut record) else {
+            return;
+        };
         if queue.dead_letter_route().is_some() {
-            self.declarers.insert(name.into(), read_declarers(&queue, record));
+            self.declarers
+                .insert(name.into(), read_declarers(&queue, record));
         }
         self.exclusive.extend(exclusive_key(&queue));
         self.queues.insert(name.into(), queue);
@@ -198,8 +237,14 @@ impl Exchanges {
 
     fn set_binding(&mut self, name: &str, new: Option<Arc<ExchangeBinding>>) {
         if let Some(old) = self.bindings.remove(name) {
-            for (index, end) in [(&mut self.by_source, &old.source), (&mut self.by_destination, &old.destination)] {
-                if index.get_mut(end).is_some_and(|all| all.remove(&old) && all.is_empty()) {
+            for (index, end) in [
+                (&mut self.by_source, &old.source),
+                (&mut self.by_destination, &old.destination),
+            ] {
+                if index
+                    .get_mut(end)
+                    .is_some_and(|all| all.remove(&old) && all.is_empty())
+                {
                     index.remove(end);
                 }
             }
@@ -207,15 +252,23 @@ impl Exchanges {
             self.binding_bytes -= old.weight();
         }
         let Some(new) = new else { return };
-        self.by_source.entry(new.source.clone()).or_default().insert(new.clone());
-        self.by_destination.entry(new.destination.clone()).or_default().insert(new.clone());
+        self.by_source
+            .entry(new.source.clone())
+            .or_default()
+            .insert(new.clone());
+        self.by_destination
+            .entry(new.destination.clone())
+            .or_default()
+            .insert(new.clone());
         self.keys.insert(&new.source, &new.key, new.clone());
         self.binding_bytes += new.weight();
         self.bindings.insert(name.into(), new);
     }
 
     fn entry(&self, name: &str) -> Option<(&Arc<str>, &Exchange)> {
-        self.by_name.range::<str>((Bound::Included(name), Bound::Included(name))).next()
+        self.by_name
+            .range::<str>((Bound::Included(name), Bound::Included(name)))
+            .next()
     }
 
     /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so loops end.
@@ -242,7 +295,11 @@ impl Exchanges {
         mut visit: impl FnMut(&str),
         mut holds: impl FnMut(&str) -> bool,
     ) {
-        let Search { keys: states, reached, sorted } = search;
+        let Search {
+            keys: states,
+            reached,
+            sorted,
+        } = search;
         let mut next = self.entry(first);
         let mut done = 0;
 
@@ -258,18 +315,30 @@ impl Exchanges {
             let mut is_routed = false;
             let mut follow = |binding: &Arc<ExchangeBinding>| {
                 is_routed = headers.is_some();
-                if binding.to_exchange { reach(&binding.destination) } else { visit(&binding.destination) }
+                if binding.to_exchange {
+                    reach(&binding.destination)
+                } else {
+                    visit(&binding.destination)
+                }
             };
 
             let is_held = exchange.delays && holds(name);
             match exchange.kind {
                 _ if is_held => {}
-                ExchangeKind::Direct => keys.iter().flat_map(|key| self.keys.exact(name, key)).for_each(follow),
-                ExchangeKind::Topic => keys.iter().for_each(|key| self.keys.matching(name, key, states, &mut follow)),
-                ExchangeKind::Headers if let Some(headers) = headers => {
-                    self.bindings_from(name).filter(|it| it.matches(headers)).for_each(follow)
+                ExchangeKind::Direct => keys
+                    .iter()
+                    .flat_map(|key| self.keys.exact(name, key))
+                    .for_each(follow),
+                ExchangeKind::Topic => keys
+                    .iter()
+                    .for_each(|key| self.keys.matching(name, key, states, &mut follow)),
+                ExchangeKind::Headers if let Some(headers) = headers => self
+                    .bindings_from(name)
+                    .filter(|it| it.matches(headers))
+                    .for_each(follow),
+                ExchangeKind::Fanout | ExchangeKind::Headers => {
+                    self.bindings_from(name).for_each(follow)
                 }
-                ExchangeKind::Fanout | ExchangeKind::Headers => self.bindings_from(name).for_each(follow),
             }
             if let Some(alternate) = &exchange.alternate
                 && !is_routed

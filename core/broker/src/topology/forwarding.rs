@@ -24,7 +24,9 @@ fn parse_address(field: &str, text: &str) -> Result<(Address, Option<Pattern>), 
     let address = Address::parse(text.trim()).map_err(|why| format!("{field}: {why}"))?;
     check_new_name(address.name()).map_err(|why| format!("{field}: {}", why.text))?;
     if address.name().is_temporary() {
-        return Err(format!("{field}: {text:?} must not be a temporary destination"));
+        return Err(format!(
+            "{field}: {text:?} must not be a temporary destination"
+        ));
     }
     let pattern = Pattern::of_topic(address.name());
     Ok((address, Some(pattern).filter(Pattern::has_wildcards)))
@@ -32,18 +34,32 @@ fn parse_address(field: &str, text: &str) -> Result<(Address, Option<Pattern>), 
 
 impl Rule {
     pub(crate) fn new(definition: &ForwardingRule) -> Result<Rule, String> {
-        let ForwardingRule { name, from, to, selector, redirect } = definition;
+        let ForwardingRule {
+            name,
+            from,
+            to,
+            selector,
+            redirect,
+        } = definition;
         QueueName::new(name).map_err(|why| format!("name: {why}"))?;
         if !(1..=MAX_MEMBERS).contains(&to.len()) {
-            return Err(format!("to: must have 1 to {MAX_MEMBERS} addresses, got {}", to.len()));
+            return Err(format!(
+                "to: must have 1 to {MAX_MEMBERS} addresses, got {}",
+                to.len()
+            ));
         }
         let target = |text: &String| match parse_address("to", text)? {
             (address, None) => Ok(address),
             _ => Err(format!("to: {text:?} must not have wildcards")),
         };
         let (from, wildcards) = parse_address("from", from)?;
-        let selector = selector.as_deref().filter(|text| !text.trim().is_empty()).map(Selector::parse);
-        let selector = selector.transpose().map_err(|why| format!("selector: {why}"))?;
+        let selector = selector
+            .as_deref()
+            .filter(|text| !text.trim().is_empty())
+            .map(Selector::parse);
+        let selector = selector
+            .transpose()
+            .map_err(|why| format!("selector: {why}"))?;
         Ok(Rule {
             from,
             wildcards,
@@ -58,23 +74,41 @@ impl Rule {
             name: name.into(),
             from: self.from.qualified(),
             to: self.to.iter().map(Address::qualified).collect(),
-            selector: self.selector.as_ref().map(|selector| selector.text().into()),
+            selector: self
+                .selector
+                .as_ref()
+                .map(|selector| selector.text().into()),
             redirect: self.redirects,
         }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let ForwardingRule { from, to, selector, redirect, .. } = self.definition("");
+        let ForwardingRule {
+            from,
+            to,
+            selector,
+            redirect,
+            ..
+        } = self.definition("");
         ((from, to), (selector, redirect)).encode()
     }
 
     pub(super) fn decode(name: &str, mut value: &[u8]) -> Option<Rule> {
         let ((from, to), (selector, redirect)) = Wire::get(&mut value).ok()?;
-        Rule::new(&ForwardingRule { name: name.into(), from, to, selector, redirect }).ok()
+        Rule::new(&ForwardingRule {
+            name: name.into(),
+            from,
+            to,
+            selector,
+            redirect,
+        })
+        .ok()
     }
 
     fn applies_to(&self, address: &Address) -> bool {
-        let Some(pattern) = &self.wildcards else { return self.from == *address };
+        let Some(pattern) = &self.wildcards else {
+            return self.from == *address;
+        };
         self.from.kind() == address.kind()
             && pattern.matches(address.name().as_str())
             && !address.name().is_temporary()
@@ -98,7 +132,8 @@ impl ForwardingRule {
     pub fn check_all(all: &[&ForwardingRule]) -> Result<(), (usize, String)> {
         let mut rules = Rules::default();
         for (index, definition) in all.iter().enumerate() {
-            let rule = Rule::new(definition).and_then(|rule| rules.check(&definition.name, &rule).map(|()| rule));
+            let rule = Rule::new(definition)
+                .and_then(|rule| rules.check(&definition.name, &rule).map(|()| rule));
             rules.set(&definition.name, Some(rule.map_err(|why| (index, why))?));
         }
         Ok(())
@@ -123,7 +158,9 @@ impl Rules {
     }
 
     pub(crate) fn definitions(&self) -> impl Iterator<Item = ForwardingRule> {
-        self.by_name.iter().map(|(name, rule)| rule.definition(name))
+        self.by_name
+            .iter()
+            .map(|(name, rule)| rule.definition(name))
     }
 
     pub(super) fn set(&mut self, name: &str, rule: Option<Rule>) {
@@ -136,15 +173,25 @@ impl Rules {
             self.by_source.remove(&source);
         }
         if let Some(rule) = rule {
-            self.by_source.entry(source(&rule)).or_default().insert(name.into());
+            self.by_source
+                .entry(source(&rule))
+                .or_default()
+                .insert(name.into());
             self.by_name.insert(name.into(), rule);
         }
     }
 
     /// Returns the rules for an address, with their names.
-    pub(crate) fn of<'a>(&'a self, address: &Address) -> impl Iterator<Item = (&'a String, &'a Rule)> {
+    pub(crate) fn of<'a>(
+        &'a self,
+        address: &Address,
+    ) -> impl Iterator<Item = (&'a String, &'a Rule)> {
         let names = [Some(address.clone()), None].map(|source| self.by_source.get(&source));
-        let rules = names.into_iter().flatten().flat_map(SortedSet::iter).map(|name| (name, &self.by_name[name]));
+        let rules = names
+            .into_iter()
+            .flatten()
+            .flat_map(SortedSet::iter)
+            .map(|name| (name, &self.by_name[name]));
         rules.filter(move |(_, rule)| rule.applies_to(address))
     }
 
@@ -153,11 +200,17 @@ impl Rules {
         if self.by_name.len() >= MAX_RULES && self.get(name).is_none() {
             return Err(format!("there can be at most {MAX_RULES} forwarding rules"));
         }
-        let is_full = |names: &SortedSet<String>| names.len() >= MAX_WILDCARD_RULES && !names.contains(name);
+        let is_full =
+            |names: &SortedSet<String>| names.len() >= MAX_WILDCARD_RULES && !names.contains(name);
         if rule.wildcards.is_some() && self.by_source.get(&None).is_some_and(is_full) {
-            return Err(format!("at most {MAX_WILDCARD_RULES} forwarding rules can have wildcards"));
+            return Err(format!(
+                "at most {MAX_WILDCARD_RULES} forwarding rules can have wildcards"
+            ));
         }
-        let (mut open, mut seen) = (Vec::from_iter(rule.to.iter().map(|to| (to, name))), SortedSet::new());
+        let (mut open, mut seen) = (
+            Vec::from_iter(rule.to.iter().map(|to| (to, name))),
+            SortedSet::new(),
+        );
         while let Some((address, by)) = open.pop() {
             if rule.applies_to(address) {
                 return Err(format!(
@@ -167,7 +220,9 @@ impl Rules {
             }
             if seen.insert(address) {
                 let next = self.of(address).filter(|(other, _)| *other != name);
-                open.extend(next.flat_map(|(by, rule)| rule.to.iter().map(move |to| (to, by.as_str()))));
+                open.extend(
+                    next.flat_map(|(by, rule)| rule.to.iter().map(move |to| (to, by.as_str()))),
+                );
             }
         }
         Ok(())
@@ -175,8 +230,13 @@ impl Rules {
 
     /// Returns the distinct addresses that keep a message for `sources`, of which there is at least one. `matches`
     /// evaluates a selector, or returns `None` to allow for both results.
-    pub(crate) fn expand(&self, sources: &[Address], matches: impl Fn(&Selector) -> Option<bool>) -> Vec<Address> {
-        let (mut open, mut seen, mut keepers) = (Vec::from_iter(sources), SortedSet::new(), Vec::new());
+    pub(crate) fn expand(
+        &self,
+        sources: &[Address],
+        matches: impl Fn(&Selector) -> Option<bool>,
+    ) -> Vec<Address> {
+        let (mut open, mut seen, mut keepers) =
+            (Vec::from_iter(sources), SortedSet::new(), Vec::new());
         while let Some(address) = open.pop() {
             if !seen.insert(address) {
                 continue;
@@ -190,7 +250,11 @@ impl Rules {
             keepers.extend((!is_redirected).then(|| address.clone()));
         }
         // Two nodes can each define a part of a loop at the same time.
-        if keepers.is_empty() { sources[..1].to_vec() } else { keepers }
+        if keepers.is_empty() {
+            sources[..1].to_vec()
+        } else {
+            keepers
+        }
     }
 }
 
@@ -200,11 +264,21 @@ mod tests {
 
     #[test]
     fn the_first_stored_format_still_opens() {
-        let rule = Rule::decode("r", b"\0\0\0\x09queue://a\0\0\0\x01\0\0\0\x09topic://b\x01\0\0\0\x03x=1\x01").unwrap();
+        let rule = Rule::decode(
+            "r",
+            b"\0\0\0\x09queue://a\0\0\0\x01\0\0\0\x09topic://b\x01\0\0\0\x03x=1\x01",
+        )
+        .unwrap();
         let (from, to) = ("queue://a".into(), vec!["topic://b".into()]);
         assert_eq!(
             rule.definition("r"),
-            ForwardingRule { name: "r".into(), from, to, selector: Some("x=1".into()), redirect: true }
+            ForwardingRule {
+                name: "r".into(),
+                from,
+                to,
+                selector: Some("x=1".into()),
+                redirect: true
+            }
         );
     }
 }

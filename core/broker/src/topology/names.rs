@@ -5,27 +5,53 @@ use packhorse_model::{QueueName, split_options};
 
 /// Where other brokers answer requests themselves. A final dot stands for any continuation.
 const SERVICES: [(&str, &str); 9] = [
-    (packhorse_model::DELAY_QUEUE, "direct use of the broker's queue for delayed exchanges"),
-    (packhorse_model::REROUTING_QUEUE, "direct use of the broker's queue for dead-letter exchanges"),
+    (
+        packhorse_model::DELAY_QUEUE,
+        "direct use of the broker's queue for delayed exchanges",
+    ),
+    (
+        packhorse_model::REROUTING_QUEUE,
+        "direct use of the broker's queue for dead-letter exchanges",
+    ),
     ("ActiveMQ.Scheduler.", "a queue or topic of the scheduler"),
-    ("ActiveMQ.Statistics.", "a queue or topic of the statistics service"),
+    (
+        "ActiveMQ.Statistics.",
+        "a queue or topic of the statistics service",
+    ),
     ("ActiveMQ.Agent", "the command agent of ActiveMQ Classic"),
     ("activemq.management", "the management address of Artemis"),
-    ("activemq.management.", "a reply address of Artemis management"),
-    ("activemq.notifications", "the management notifications of Artemis"),
+    (
+        "activemq.management.",
+        "a reply address of Artemis management",
+    ),
+    (
+        "activemq.notifications",
+        "the management notifications of Artemis",
+    ),
     ("hornetq.management", "the management address of HornetQ"),
 ];
 
 /// Fails for the address of a service that Packhorse lacks. A queue would accept its requests and never answer them.
 pub(crate) fn check_not_service(name: &str) -> Result<(), Error> {
     // Clients of Artemis 1 put these before every name.
-    let bare = name.strip_prefix("jms.queue.").or(name.strip_prefix("jms.topic.")).unwrap_or(name);
+    let bare = name
+        .strip_prefix("jms.queue.")
+        .or(name.strip_prefix("jms.topic."))
+        .unwrap_or(name);
     let is_named = |service: &str| {
-        let start = if service.ends_with('.') { bare.get(..service.len()) } else { Some(bare) };
+        let start = if service.ends_with('.') {
+            bare.get(..service.len())
+        } else {
+            Some(bare)
+        };
         start.is_some_and(|start| start.eq_ignore_ascii_case(service))
     };
-    let Some((_, meaning)) = SERVICES.iter().find(|(service, _)| is_named(service)) else { return Ok(()) };
-    let text = format!("\"{name:.255}\" names {meaning}, which is not supported; use the HTTP API or the command line");
+    let Some((_, meaning)) = SERVICES.iter().find(|(service, _)| is_named(service)) else {
+        return Ok(());
+    };
+    let text = format!(
+        "\"{name:.255}\" names {meaning}, which is not supported; use the HTTP API or the command line"
+    );
     Err(Error::new(ErrorKind::NotImplemented, text))
 }
 
@@ -33,7 +59,9 @@ pub(crate) fn check_not_service(name: &str) -> Result<(), Error> {
 pub(crate) fn check_new_name(name: &QueueName) -> Result<(), Error> {
     let (plain, options) = split_options(name.as_str());
     if !options.is_empty() {
-        let text = format!("\"{name}\" ends with address options, which cannot be part of a new name; use \"{plain}\"");
+        let text = format!(
+            "\"{name}\" ends with address options, which cannot be part of a new name; use \"{plain}\""
+        );
         return Err(Error::new(ErrorKind::Invalid, text));
     }
     check_not_service(plain)
@@ -58,7 +86,9 @@ impl ServiceName<'_> {
         match name.strip_prefix("ActiveMQ.Statistics.")? {
             "Broker" => Some(ServiceName::BrokerStatistics),
             "Subscription" => Some(ServiceName::SubscriptionStatistics),
-            rest => Some(ServiceName::DestinationStatistics(rest.strip_prefix("Destination")?.trim_start_matches('.'))),
+            rest => Some(ServiceName::DestinationStatistics(
+                rest.strip_prefix("Destination")?.trim_start_matches('.'),
+            )),
         }
     }
 }

@@ -8,13 +8,16 @@ mod defaults;
 use super::{Topology, default_settings};
 use crate::config::Config;
 use crate::context::Context;
-use crate::mail::{Body, Choosers, DeclaredQueue, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail};
+use crate::mail::{
+    Body, Choosers, DeclaredQueue, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail,
+};
 use crate::options::Options;
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    AddressRule, NAME_LIMIT_BYTES, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings,
-    REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet, split_host,
+    AddressRule, NAME_LIMIT_BYTES, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind,
+    QueueName, QueueSettings, REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet,
+    split_host,
 };
 use packhorse_store::{Meta, MetaKind};
 use std::borrow::Cow;
@@ -58,8 +61,13 @@ impl Policies {
     /// Forgets a queue's policy, and returns it along with the targets that the queue had chosen itself.
     fn take(&mut self, id: QueueId) -> (Option<Arc<Policy>>, Vec<QueueName>) {
         let policy = self.in_force.remove(&id);
-        let named = policy.iter().flat_map(|policy| policy.queue.dead_letter.iter().chain(&policy.expiry)).cloned();
-        let chosen = named.filter(|name| self.targets.remove(&(name.clone(), id))).collect();
+        let named = policy
+            .iter()
+            .flat_map(|policy| policy.queue.dead_letter.iter().chain(&policy.expiry))
+            .cloned();
+        let chosen = named
+            .filter(|name| self.targets.remove(&(name.clone(), id)))
+            .collect();
         (policy, chosen)
     }
 }
@@ -82,7 +90,11 @@ impl Topology {
         for id in self.policies.in_force.keys().copied().collect::<Vec<_>>() {
             self.refresh_policy(cx, id);
         }
-        for name in old.iter().chain(self.rules()).flat_map(|rule| rule.settings.targets()) {
+        for name in old
+            .iter()
+            .chain(self.rules())
+            .flat_map(|rule| rule.settings.targets())
+        {
             self.update_dead_letter_role(cx, name);
         }
     }
@@ -100,8 +112,11 @@ impl Topology {
     fn apply_rules(&self, config: &Config, address: &str, stored: QueueSettings) -> Policy {
         let mut policy = Policy::from(stored);
         policy.expiry = Some(self.policies.expiry_queue.clone());
-        (policy.discard_expired, policy.auto_create) = (self.policies.discard_expired, config.auto_create);
-        AddressRule::matching(self.rules(), address).iter().for_each(|rule| rule.settings.apply(&mut policy));
+        (policy.discard_expired, policy.auto_create) =
+            (self.policies.discard_expired, config.auto_create);
+        AddressRule::matching(self.rules(), address)
+            .iter()
+            .for_each(|rule| rule.settings.apply(&mut policy));
         policy
     }
 
@@ -128,7 +143,11 @@ impl Topology {
     }
 
     /// Returns a queue's own settings, without the protocol's defaults that address rules override.
-    pub(crate) fn own_settings_in_force(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
+    pub(crate) fn own_settings_in_force(
+        &self,
+        config: &Config,
+        queue: &QueueDefinition,
+    ) -> PolicyPatch {
         let mut own = self.own_settings(config, queue);
         if let Some(declaration) = self.declaration_of(queue)
             && let Some((_, choosers)) = self.policies.declared.get(&queue.id)
@@ -142,18 +161,24 @@ impl Topology {
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
         if packhorse_model::is_system_queue(queue.name.as_str()) {
             // A message that its destination refuses is tried again every second.
-            let mut policy = Policy::from(QueueSettings { delivery_limit: 0, ..QueueSettings::default() });
+            let mut policy = Policy::from(QueueSettings {
+                delivery_limit: 0,
+                ..QueueSettings::default()
+            });
             policy.redelivery_delay_ms = 1_000;
             return policy;
         }
         let is_declared = self.policies.declared.contains_key(&queue.id);
-        let stored = QueueSettings { delivery_limit: queue.settings.delivery_limit, ..QueueSettings::default() };
+        let stored = QueueSettings {
+            delivery_limit: queue.settings.delivery_limit,
+            ..QueueSettings::default()
+        };
         let mut policy = self.apply_rules(config, queue.address(), stored);
         policy.auto_delete &= !is_declared;
         own.apply(&mut policy);
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
-        policy.auto_delete &=
-            matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic) && !queue.id.is_transient();
+        policy.auto_delete &= matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic)
+            && !queue.id.is_transient();
         policy
     }
 
@@ -163,17 +188,30 @@ impl Topology {
     }
 
     fn share(&self, policy: Policy) -> Arc<Policy> {
-        if *self.policies.recent == policy { self.policies.recent.clone() } else { Arc::new(policy) }
+        if *self.policies.recent == policy {
+            self.policies.recent.clone()
+        } else {
+            Arc::new(policy)
+        }
     }
 
     /// Derives a queue's policy again. Tells the queue, its producers and its targets of any change.
     pub(super) fn refresh_policy(&mut self, cx: &mut Context, id: QueueId) {
-        let Some(queue) = self.directory.by_id(id) else { return };
+        let Some(queue) = self.directory.by_id(id) else {
+            return;
+        };
         let own = self.own_settings_in_force(&cx.config, queue);
         let policy = self.share(self.derive_policy(&cx.config, queue, &own));
         let (old, old_targets) = self.policies.take(id);
-        self.policies.targets.extend(own.targets().filter_map(|name| Some((QueueName::new(name).ok()?, id))));
-        for name in old_targets.iter().map(QueueName::as_str).chain(own.targets()) {
+        self.policies.targets.extend(
+            own.targets()
+                .filter_map(|name| Some((QueueName::new(name).ok()?, id))),
+        );
+        for name in old_targets
+            .iter()
+            .map(QueueName::as_str)
+            .chain(own.targets())
+        {
             self.update_dead_letter_role(cx, name);
         }
         if old.is_some_and(|old| old != policy) {
@@ -202,23 +240,52 @@ impl Topology {
 
     /// Stores a queue's own settings and tells all shards. The registry does this in the batch that creates the queue,
     /// and once that is durable, only the queue's shard does.
-    pub(super) fn record_own_settings(&mut self, cx: &mut Context, id: QueueId, own: PolicyPatch, choosers: Choosers) {
+    pub(super) fn record_own_settings(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    ) {
         store(cx, id, Some(encode(&own, &choosers)));
         cx.outbox.send_to_others(|| {
-            Body::Topology(TopologyMail::OwnSettings { id, own: own.clone(), choosers: choosers.clone() })
+            Body::Topology(TopologyMail::OwnSettings {
+                id,
+                own: own.clone(),
+                choosers: choosers.clone(),
+            })
         });
         self.set_own_settings(cx, id, own, choosers);
     }
 
-    pub(super) fn set_own_settings(&mut self, cx: &mut Context, id: QueueId, own: PolicyPatch, choosers: Choosers) {
+    pub(super) fn set_own_settings(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    ) {
         self.policies.declared.insert(id, (own, choosers));
         self.refresh_policy(cx, id);
     }
 
     /// Returns who has chosen the targets of a queue once `user` has given it the settings in `set`.
-    pub(crate) fn choosers_after(&self, id: QueueId, user: &Principal, set: &PolicyPatch) -> Choosers {
-        let mut choosers = self.policies.declared.get(&id).map(|(_, by)| by.clone()).unwrap_or_default();
-        for (setting, _) in set.iter().filter(|(setting, _)| setting.kind == SettingKind::Queue) {
+    pub(crate) fn choosers_after(
+        &self,
+        id: QueueId,
+        user: &Principal,
+        set: &PolicyPatch,
+    ) -> Choosers {
+        let mut choosers = self
+            .policies
+            .declared
+            .get(&id)
+            .map(|(_, by)| by.clone())
+            .unwrap_or_default();
+        for (setting, _) in set
+            .iter()
+            .filter(|(setting, _)| setting.kind == SettingKind::Queue)
+        {
             choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
         }
         choosers
@@ -234,10 +301,15 @@ impl Topology {
         unset: &[String],
     ) -> Choosers {
         let mut choosers = self.choosers_after(id, user, set);
-        for setting in PolicySetting::ALL.iter().filter(|setting| defaults::needs_chooser(setting.name)) {
+        for setting in PolicySetting::ALL
+            .iter()
+            .filter(|setting| defaults::needs_chooser(setting.name))
+        {
             if unset.iter().any(|name| name == setting.name) {
                 choosers.remove(setting.name);
-            } else if set.get(setting.name).is_some() && self.policy(id).is_some_and(|it| it.queue_type.is_some()) {
+            } else if set.get(setting.name).is_some()
+                && self.policy(id).is_some_and(|it| it.queue_type.is_some())
+            {
                 choosers.insert(setting.name, "".into());
             }
         }
@@ -246,8 +318,13 @@ impl Topology {
 
     /// Returns whether an operator has given a declared queue a setting that would otherwise be a protocol's default.
     pub(super) fn is_chosen(&self, id: QueueId, setting: &str) -> bool {
-        let choosers = self.policies.declared.get(&id).map(|(_, choosers)| choosers);
-        defaults::needs_chooser(setting) && choosers.is_some_and(|choosers| choosers.get(setting).is_some())
+        let choosers = self
+            .policies
+            .declared
+            .get(&id)
+            .map(|(_, choosers)| choosers);
+        defaults::needs_chooser(setting)
+            && choosers.is_some_and(|choosers| choosers.get(setting).is_some())
     }
 
     pub(super) fn is_declared(&self, id: QueueId) -> bool {
@@ -255,20 +332,35 @@ impl Topology {
     }
 
     pub(super) fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
-        let recorded = self.policies.declared.get(&source).and_then(|(_, choosers)| choosers.get(setting));
-        recorded.or_else(|| self.creators.of(source)).filter(|name| !name.is_empty())
+        let recorded = self
+            .policies
+            .declared
+            .get(&source)
+            .and_then(|(_, choosers)| choosers.get(setting));
+        recorded
+            .or_else(|| self.creators.of(source))
+            .filter(|name| !name.is_empty())
     }
 
     /// Returns the user who chose `name` as a target of the oldest queue that has it.
     pub(super) fn chooser_of_target(&self, name: &QueueName) -> Option<&Arc<str>> {
         let source = self.policies.source_of(name)?;
         let is_dead_letter = self.policy(source)?.queue.dead_letter.as_ref() == Some(name);
-        self.chooser(source, if is_dead_letter { "dead_letter" } else { "expiry" })
+        self.chooser(
+            source,
+            if is_dead_letter {
+                "dead_letter"
+            } else {
+                "expiry"
+            },
+        )
     }
 
     /// Takes in stored settings, after all queues. A crash during a deletion can leave them without their queue.
     pub(crate) fn recover_own_settings(&mut self, cx: &mut Context, meta: &Meta) {
-        let Some((id, own, choosers)) = decode(meta) else { return };
+        let Some((id, own, choosers)) = decode(meta) else {
+            return;
+        };
         self.set_own_settings(cx, id, own, choosers);
         if self.directory.by_id(id).is_none() {
             self.remove_policy(cx, id);
@@ -290,32 +382,65 @@ impl Topology {
 
     /// Returns the name of the queue that takes the messages that leave `source` for `reason`. That is the broker's
     /// default if the user who chose another has lost the right to send there. It is always in the source's virtual host.
-    pub(crate) fn dead_letter_target<'a>(&'a self, cx: &'a Context, source: QueueId, reason: Reason) -> Cow<'a, str> {
+    pub(crate) fn dead_letter_target<'a>(
+        &'a self,
+        cx: &'a Context,
+        source: QueueId,
+        reason: Reason,
+    ) -> Cow<'a, str> {
         let policy = self.policy(source);
         let (named, default) = match reason {
-            Reason::Expired => (policy.and_then(|policy| policy.expiry.as_ref()), self.policies.expiry_queue.as_str()),
-            _ => (policy.and_then(|policy| policy.queue.dead_letter.as_ref()), cx.config.dead_letter_queue.as_str()),
+            Reason::Expired => (
+                policy.and_then(|policy| policy.expiry.as_ref()),
+                self.policies.expiry_queue.as_str(),
+            ),
+            _ => (
+                policy.and_then(|policy| policy.queue.dead_letter.as_ref()),
+                cx.config.dead_letter_queue.as_str(),
+            ),
         };
-        let prefix = self.directory.by_id(source).map_or("", |queue| split_host(queue.name.as_str()).0);
+        let prefix = self
+            .directory
+            .by_id(source)
+            .map_or("", |queue| split_host(queue.name.as_str()).0);
         let within_host = |name: &'a str| match split_host(name) {
             (own, _) if own == prefix || name == REROUTING_QUEUE => Cow::Borrowed(name),
-            (_, local) => {
-                [prefix, &local[..local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len())]].concat().into()
-            }
+            (_, local) => [
+                prefix,
+                &local[..local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len())],
+            ]
+            .concat()
+            .into(),
         };
         let is_allowed = |name: &&'a QueueName| {
-            let chooser = self.chooser(source, if reason == Reason::Expired { "expiry" } else { "dead_letter" });
+            let chooser = self.chooser(
+                source,
+                if reason == Reason::Expired {
+                    "expiry"
+                } else {
+                    "dead_letter"
+                },
+            );
             name.as_str() == REROUTING_QUEUE
                 || !self.policies.targets.contains(&((*name).clone(), source))
                 || chooser
                     .and_then(|name| cx.access.user(name))
-                    .is_none_or(|user| user.rights(&within_host(name.as_str())).contains(Right::Send))
+                    .is_none_or(|user| {
+                        user.rights(&within_host(name.as_str()))
+                            .contains(Right::Send)
+                    })
         };
         within_host(named.filter(is_allowed).map_or(default, QueueName::as_str))
     }
 
     /// Replaces a target that a report shows by the queue that really takes those messages.
-    pub(crate) fn correct_target(&self, cx: &Context, source: QueueId, reason: Reason, shown: &mut Option<QueueName>) {
+    pub(crate) fn correct_target(
+        &self,
+        cx: &Context,
+        source: QueueId,
+        reason: Reason,
+        shown: &mut Option<QueueName>,
+    ) {
         if let Some(shown) = shown.as_mut().filter(|_| self.policy(source).is_some())
             && let Ok(actual) = QueueName::new(&self.dead_letter_target(cx, source, reason))
         {
@@ -333,13 +458,18 @@ pub(super) fn stored_settings(config: &Config, own: &PolicyPatch) -> QueueSettin
 
 fn store(cx: &mut Context, queue: QueueId, value: Option<Vec<u8>>) {
     if !queue.is_transient() {
-        cx.storage.set_meta(MetaKind::QueueSettings, queue.encode(), value);
+        cx.storage
+            .set_meta(MetaKind::QueueSettings, queue.encode(), value);
     }
 }
 
 pub(super) fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
-    let settings = own.iter().map(|(setting, value)| format!("{}={value}\n", setting.name));
-    let choosers = choosers.iter().map(|(setting, user)| format!("{setting}{CHOOSER_SUFFIX}={user}\n"));
+    let settings = own
+        .iter()
+        .map(|(setting, value)| format!("{}={value}\n", setting.name));
+    let choosers = choosers
+        .iter()
+        .map(|(setting, user)| format!("{setting}{CHOOSER_SUFFIX}={user}\n"));
     settings.chain(choosers).collect::<String>().into()
 }
 
@@ -350,8 +480,15 @@ fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
 
 pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
     let (mut own, mut choosers) = (PolicyPatch::default(), Choosers::default());
-    for (name, value) in str::from_utf8(text).ok()?.lines().filter_map(|line| line.split_once('=')) {
-        if let Some(setting) = name.strip_suffix(CHOOSER_SUFFIX).and_then(PolicySetting::find) {
+    for (name, value) in str::from_utf8(text)
+        .ok()?
+        .lines()
+        .filter_map(|line| line.split_once('='))
+    {
+        if let Some(setting) = name
+            .strip_suffix(CHOOSER_SUFFIX)
+            .and_then(PolicySetting::find)
+        {
             choosers.insert(setting.name, value.into());
         } else {
             // A setting of a later version has no effect here.

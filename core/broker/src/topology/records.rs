@@ -3,7 +3,9 @@
 use super::{Topology, policies};
 use crate::catalog::Change;
 use crate::context::Context;
-use crate::mail::{Binding, Choosers, Definer, Kind, Origin, QueueDefinition, REGISTRY, SubscriptionKey};
+use crate::mail::{
+    Binding, Choosers, Definer, Kind, Origin, QueueDefinition, REGISTRY, SubscriptionKey,
+};
 use bytes::Bytes;
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_model::{PolicyPatch, QueueId, QueueKind, SettingKind};
@@ -29,7 +31,11 @@ impl Wire<'_> for Record {
     }
 
     fn get(input: &mut &[u8]) -> Result<Record, Malformed> {
-        let mut record = Record { binding: Wire::get(input)?, settings: Wire::get(input)?, creator: Wire::get(input)? };
+        let mut record = Record {
+            binding: Wire::get(input)?,
+            settings: Wire::get(input)?,
+            creator: Wire::get(input)?,
+        };
         if let Some(binding) = &mut record.binding {
             binding.origin = Origin::get_trailing(input)?;
         }
@@ -48,7 +54,9 @@ impl Record {
     }
 
     pub(crate) fn has_filters_of(&self, binding: &Binding) -> bool {
-        self.binding.as_ref().is_some_and(|own| own.takes_same_messages(binding))
+        self.binding
+            .as_ref()
+            .is_some_and(|own| own.takes_same_messages(binding))
     }
 }
 
@@ -60,19 +68,36 @@ impl SubscriptionKey {
     }
 
     pub(crate) fn from_record_name(text: &str) -> SubscriptionKey {
-        let mut parts = text.rsplit('/').map(|part| part.replace("%2F", "/").replace("%25", "%"));
-        SubscriptionKey { name: parts.next().unwrap_or_default(), client_id: parts.next(), durable: true }
+        let mut parts = text
+            .rsplit('/')
+            .map(|part| part.replace("%2F", "/").replace("%25", "%"));
+        SubscriptionKey {
+            name: parts.next().unwrap_or_default(),
+            client_id: parts.next(),
+            durable: true,
+        }
     }
 }
 
 impl Topology {
     /// Returns the key of a queue's record, unless the queue belongs to this node alone.
-    pub(crate) fn record_key(&self, cx: &Context, queue: &QueueDefinition) -> Option<(Kind, String)> {
+    pub(crate) fn record_key(
+        &self,
+        cx: &Context,
+        queue: &QueueDefinition,
+    ) -> Option<(Kind, String)> {
         match queue.id.kind() {
             _ if queue.id.is_transient() || cx.shard() != REGISTRY || !cx.has_catalog() => None,
             QueueKind::Queue => Some((Kind::Queue, queue.name.to_string())),
             QueueKind::Topic => Some((Kind::Topic, queue.name.to_string())),
-            _ => Some((Kind::Subscription, self.subscriptions.by_id(queue.id)?.key.as_ref()?.record_name())),
+            _ => Some((
+                Kind::Subscription,
+                self.subscriptions
+                    .by_id(queue.id)?
+                    .key
+                    .as_ref()?
+                    .record_name(),
+            )),
         }
     }
 
@@ -82,14 +107,22 @@ impl Topology {
         let mut choosers = Choosers::default();
         for (setting, _) in own.iter() {
             if setting.kind == SettingKind::Queue {
-                choosers.insert(setting.name, self.chooser(queue.id, setting.name).cloned().unwrap_or_default());
+                choosers.insert(
+                    setting.name,
+                    self.chooser(queue.id, setting.name)
+                        .cloned()
+                        .unwrap_or_default(),
+                );
             } else if self.is_chosen(queue.id, setting.name) {
                 choosers.insert(setting.name, "".into());
             }
         }
         let is_declared = self.is_declared(queue.id) || own != PolicyPatch::default();
         Record {
-            binding: self.subscriptions.by_id(queue.id).map(|binding| (**binding).clone()),
+            binding: self
+                .subscriptions
+                .by_id(queue.id)
+                .map(|binding| (**binding).clone()),
             settings: is_declared.then(|| policies::encode(&own, &choosers).into()),
             creator: self.creators.of(queue.id).map(ToString::to_string),
         }
@@ -97,12 +130,16 @@ impl Topology {
 
     /// Enters a queue in the catalog as it is on this node.
     pub(crate) fn write_record(&self, cx: &mut Context, queue: &QueueDefinition, change: Change) {
-        let Some((kind, name)) = self.record_key(cx, queue) else { return };
+        let Some((kind, name)) = self.record_key(cx, queue) else {
+            return;
+        };
         let mut record = self.record(cx, queue);
         if change == Change::Imported {
             // Differences without an effect must not count as conflicts.
             let deletes = || self.address_policy(&cx.config, queue.address()).auto_delete;
-            record.settings.take_if(|text| text.is_empty() && !deletes());
+            record
+                .settings
+                .take_if(|text| text.is_empty() && !deletes());
             record.creator = None;
             if let Some(binding) = &mut record.binding
                 && binding.origin.definer == Definer::Client
@@ -115,15 +152,28 @@ impl Topology {
 
     /// Without settings, a new queue must not displace one that another node has declared.
     pub(super) fn record_creation(&self, cx: &mut Context, queue: &QueueDefinition) {
-        let Some((kind, name)) = self.record_key(cx, queue) else { return };
+        let Some((kind, name)) = self.record_key(cx, queue) else {
+            return;
+        };
         if cx.catalog.value(kind, &name).is_none() {
             let has_settings = self.own_settings(&cx.config, queue) != PolicyPatch::default();
-            self.write_record(cx, queue, if has_settings { Change::Explicit } else { Change::Implicit });
+            self.write_record(
+                cx,
+                queue,
+                if has_settings {
+                    Change::Explicit
+                } else {
+                    Change::Implicit
+                },
+            );
         }
     }
 
     pub(super) fn record_deletion(&mut self, cx: &mut Context, queue: &QueueDefinition) {
-        if let Some((kind, name)) = self.record_key(cx, queue).filter(|_| !self.evicting.remove(&queue.id)) {
+        if let Some((kind, name)) = self
+            .record_key(cx, queue)
+            .filter(|_| !self.evicting.remove(&queue.id))
+        {
             cx.define(kind, &name, None, Change::Explicit);
         }
     }
@@ -139,38 +189,79 @@ impl Topology {
 
     /// Records that a subscription ends here, and on other nodes only if they have no messages for it.
     pub(crate) fn record_local_unsubscription(&self, cx: &mut Context, id: QueueId) {
-        if let Some(binding) = self.subscriptions.by_id(id).filter(|binding| binding.is_durable()) {
+        if let Some(binding) = self
+            .subscriptions
+            .by_id(id)
+            .filter(|binding| binding.is_durable())
+        {
             record_unsubscription(cx, binding, Change::Implicit);
         }
     }
 
     /// Records the subscription that a client or an operator has asked for. That also decides between differing filters.
     pub(crate) fn record_subscription(&self, cx: &mut Context, id: QueueId) {
-        let Some(binding) = self.subscriptions.by_id(id).filter(|it| it.is_durable() && cx.has_catalog()) else {
+        let Some(binding) = self
+            .subscriptions
+            .by_id(id)
+            .filter(|it| it.is_durable() && cx.has_catalog())
+        else {
             return;
         };
-        let name = binding.key.as_ref().map(SubscriptionKey::record_name).unwrap_or_default();
-        let current = Record::find(cx, Kind::Subscription, &name).filter(|record| record.has_filters_of(binding));
-        if current.as_ref().is_none_or(|record| record.binding.as_ref() != Some(binding)) || !is_uniform(cx, binding) {
+        let name = binding
+            .key
+            .as_ref()
+            .map(SubscriptionKey::record_name)
+            .unwrap_or_default();
+        let current = Record::find(cx, Kind::Subscription, &name)
+            .filter(|record| record.has_filters_of(binding));
+        if current
+            .as_ref()
+            .is_none_or(|record| record.binding.as_ref() != Some(binding))
+            || !is_uniform(cx, binding)
+        {
             let creator = self.creators.of(id).map(ToString::to_string);
-            let record = Record { binding: Some((**binding).clone()), creator, ..current.unwrap_or_default() };
-            cx.define(Kind::Subscription, &name, Some(record.encode()), Change::Explicit);
+            let record = Record {
+                binding: Some((**binding).clone()),
+                creator,
+                ..current.unwrap_or_default()
+            };
+            cx.define(
+                Kind::Subscription,
+                &name,
+                Some(record.encode()),
+                Change::Explicit,
+            );
         }
     }
 }
 
 /// Leaves a tombstone, unless the catalog has ended or replaced the subscription first.
 pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding, change: Change) {
-    let name = binding.key.as_ref().map(SubscriptionKey::record_name).unwrap_or_default();
-    if Record::find(cx, Kind::Subscription, &name).is_some_and(|record| record.has_filters_of(binding)) {
+    let name = binding
+        .key
+        .as_ref()
+        .map(SubscriptionKey::record_name)
+        .unwrap_or_default();
+    if Record::find(cx, Kind::Subscription, &name)
+        .is_some_and(|record| record.has_filters_of(binding))
+    {
         cx.define(Kind::Subscription, &name, None, change);
     }
 }
 
 /// Returns whether every node with a catalog has this subscription itself, so that none need forward messages to it.
 pub(crate) fn is_uniform(cx: &Context, binding: &Binding) -> bool {
-    let Some(key) = binding.key.as_ref().filter(|key| key.durable) else { return false };
-    let conflict = cx.catalog.conflicts().next().and_then(|_| cx.catalog.get(Kind::Subscription, &key.record_name()));
-    let mut values = conflict.into_iter().flat_map(|definition| &definition.values).filter_map(|(_, it)| it.as_ref());
+    let Some(key) = binding.key.as_ref().filter(|key| key.durable) else {
+        return false;
+    };
+    let conflict = cx
+        .catalog
+        .conflicts()
+        .next()
+        .and_then(|_| cx.catalog.get(Kind::Subscription, &key.record_name()));
+    let mut values = conflict
+        .into_iter()
+        .flat_map(|definition| &definition.values)
+        .filter_map(|(_, it)| it.as_ref());
     values.all(|value| Record::decode(value).is_ok_and(|record| record.has_filters_of(binding)))
 }

@@ -26,7 +26,11 @@ pub(crate) struct Route {
 
 impl Route {
     /// The route of a producer without an address. No queue has this id.
-    pub(crate) const NONE: Route = Route { queue: QueueId(0), default_durable: true, limited: false };
+    pub(crate) const NONE: Route = Route {
+        queue: QueueId(0),
+        default_durable: true,
+        limited: false,
+    };
 }
 
 impl Topology {
@@ -38,7 +42,10 @@ impl Topology {
     /// Returns whether a forwarding rule applies to a queue or topic.
     #[inline]
     pub(crate) fn is_forwarded(&self, id: QueueId) -> bool {
-        !self.forwarding.is_empty() && self.address_of(id).is_some_and(|it| self.forwarding.of(&it).next().is_some())
+        !self.forwarding.is_empty()
+            && self
+                .address_of(id)
+                .is_some_and(|it| self.forwarding.of(&it).next().is_some())
     }
 
     #[inline]
@@ -51,7 +58,13 @@ impl Topology {
     }
 
     /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in force.
-    pub(crate) fn define_route(&mut self, cx: &mut Context, kind: Kind, name: &str, value: Option<Vec<u8>>) {
+    pub(crate) fn define_route(
+        &mut self,
+        cx: &mut Context,
+        kind: Kind,
+        name: &str,
+        value: Option<Vec<u8>>,
+    ) {
         cx.define(kind, name, value, Change::Explicit);
         self.share_route(cx, kind, name);
     }
@@ -59,11 +72,18 @@ impl Topology {
     /// Registry only: gives all shards the catalog's value of such a definition.
     pub(crate) fn share_route(&mut self, cx: &mut Context, kind: Kind, name: &str) {
         let value = cx.catalog.value(kind, name).cloned();
-        cx.outbox
-            .send_to_others(|| Body::Topology(TopologyMail::Route { kind, name: name.into(), value: value.clone() }));
+        cx.outbox.send_to_others(|| {
+            Body::Topology(TopologyMail::Route {
+                kind,
+                name: name.into(),
+                value: value.clone(),
+            })
+        });
 
         let host = (kind == Kind::VirtualHost).then(|| host_prefix(name));
-        let generation = host.as_deref().and_then(|prefix| self.hosts.find_generation(prefix));
+        let generation = host
+            .as_deref()
+            .and_then(|prefix| self.hosts.find_generation(prefix));
         self.apply_route(kind, name, value.as_deref());
 
         if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
@@ -80,10 +100,12 @@ impl Topology {
 
     pub(crate) fn apply_route(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
         if kind == Kind::Forward {
-            self.forwarding.set(name, value.and_then(|value| Rule::decode(name, value)));
+            self.forwarding
+                .set(name, value.and_then(|value| Rule::decode(name, value)));
         } else if kind == Kind::VirtualHost {
             self.hosts.apply(name, value);
-            self.exchanges.predefine(&host_prefix(name), value.is_some() || name == "/");
+            self.exchanges
+                .predefine(&host_prefix(name), value.is_some() || name == "/");
         } else {
             self.exchanges.apply(kind, name, value);
         }
@@ -92,7 +114,11 @@ impl Topology {
     /// Returns the address of a queue or a topic, unless it was deleted.
     pub(crate) fn address_of(&self, id: QueueId) -> Option<Address> {
         let name = self.directory.by_id(id)?.name.clone();
-        Some(if id.kind() == QueueKind::Topic { Address::Topic(name) } else { Address::Queue(name) })
+        Some(if id.kind() == QueueKind::Topic {
+            Address::Topic(name)
+        } else {
+            Address::Queue(name)
+        })
     }
 
     /// Parses the address of a link. With `bare_is_topic`, a name without a prefix means a topic.
@@ -115,7 +141,10 @@ impl Topology {
     pub(crate) fn queue_name(&self, text: &str) -> Result<QueueName, Error> {
         match self.parse(text)? {
             Address::Queue(name) => Ok(name),
-            Address::Topic(_) => Err(Error::new(ErrorKind::Invalid, format!("\"{text}\" names a topic, not a queue"))),
+            Address::Topic(_) => Err(Error::new(
+                ErrorKind::Invalid,
+                format!("\"{text}\" names a topic, not a queue"),
+            )),
         }
     }
 
@@ -128,9 +157,14 @@ impl Topology {
 
     /// Returns the route to `address`, or `None` if its queue does not exist.
     pub(crate) fn resolve(&self, address: &Address) -> Result<Option<Route>, Error> {
-        let Some(queue) = self.directory.by_address(address) else { return check_publishable(address).map(|()| None) };
+        let Some(queue) = self.directory.by_address(address) else {
+            return check_publishable(address).map(|()| None);
+        };
         if queue.id.kind() == QueueKind::Subscription {
-            let text = format!("\"{}\" is the queue of a subscription; attach to its topic instead", queue.name);
+            let text = format!(
+                "\"{}\" is the queue of a subscription; attach to its topic instead",
+                queue.name
+            );
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         Ok(self.route(queue.id))
@@ -139,14 +173,21 @@ impl Topology {
     /// Returns the current route to a queue, or `None` if it was deleted.
     pub(crate) fn route(&self, queue: QueueId) -> Option<Route> {
         let settings = &self.policy(queue)?.queue;
-        Some(Route { queue, default_durable: settings.default_durable, limited: settings.limits.any() })
+        Some(Route {
+            queue,
+            default_durable: settings.default_durable,
+            limited: settings.limits.any(),
+        })
     }
 }
 
 /// Returns `VirtualTopic.T` for a queue named `Consumer.A.VirtualTopic.T`.
 pub(crate) fn virtual_topic_of(queue: &QueueName) -> Option<Pattern> {
     let (_, topic) = queue.as_str().strip_prefix("Consumer.")?.split_once('.')?;
-    QueueName::new(topic).ok().filter(|_| topic.starts_with("VirtualTopic.")).map(|topic| Pattern::of_topic(&topic))
+    QueueName::new(topic)
+        .ok()
+        .filter(|_| topic.starts_with("VirtualTopic."))
+        .map(|topic| Pattern::of_topic(&topic))
 }
 
 /// Fails for a pattern, which only subscribers may use.

@@ -6,10 +6,14 @@ use crate::catalog::Change;
 use crate::context::Context;
 use crate::error::Error;
 use crate::io::Level;
-use crate::mail::{Binding, Body, Definer, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
+use crate::mail::{
+    Binding, Body, Definer, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail,
+};
 use packhorse_access::Role;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId, SortedMap};
+use packhorse_model::{
+    Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId, SortedMap,
+};
 use packhorse_store::{Meta, MetaKind, Op};
 use std::sync::Arc;
 
@@ -33,9 +37,14 @@ impl Subscriptions {
     }
 
     pub(crate) fn has_durable(&self, client_id: &str) -> bool {
-        let first = SubscriptionKey { client_id: Some(client_id.into()), name: String::new(), durable: false };
+        let first = SubscriptionKey {
+            client_id: Some(client_id.into()),
+            name: String::new(),
+            durable: false,
+        };
         let keys = self.by_key.range(&first..).map(|(key, _)| key);
-        keys.take_while(|key| key.client_id == first.client_id).any(|key| key.durable)
+        keys.take_while(|key| key.client_id == first.client_id)
+            .any(|key| key.durable)
     }
 
     /// Returns the previous definition.
@@ -44,7 +53,12 @@ impl Subscriptions {
         if let Some(key) = old.as_ref().and_then(|old| old.key.as_ref()) {
             self.by_key.remove(key);
         }
-        self.by_key.extend(binding.as_ref().and_then(|binding| binding.key.clone()).map(|key| (key, id)));
+        self.by_key.extend(
+            binding
+                .as_ref()
+                .and_then(|binding| binding.key.clone())
+                .map(|key| (key, id)),
+        );
         self.by_id.extend(binding.map(|binding| (id, binding)));
         old
     }
@@ -60,10 +74,17 @@ impl Topology {
     ///
     /// Without a record of who defined it, that holds if an administrator other than `user` has created it.
     pub(crate) fn is_configured(&self, cx: &Context, id: QueueId, user: &Principal) -> bool {
-        match self.subscriptions.by_id(id).map(|binding| binding.origin.definer) {
+        match self
+            .subscriptions
+            .by_id(id)
+            .map(|binding| binding.origin.definer)
+        {
             Some(Definer::Operator) => true,
             Some(Definer::Unknown) if !id.is_transient() => {
-                let creator = self.creators.of(id).filter(|creator| Some(*creator) != user.user());
+                let creator = self
+                    .creators
+                    .of(id)
+                    .filter(|creator| Some(*creator) != user.user());
                 let account = creator.and_then(|creator| cx.access.user(creator));
                 account.is_some_and(|account| account.role == Role::Admin)
             }
@@ -72,7 +93,12 @@ impl Topology {
     }
 
     /// Sets or removes a definition. The registry also stores the change and passes it on.
-    pub(crate) fn define_subscription(&mut self, cx: &mut Context, id: QueueId, mut binding: Option<Arc<Binding>>) {
+    pub(crate) fn define_subscription(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        mut binding: Option<Arc<Binding>>,
+    ) {
         // A node that has not heard of the origin, or whose release does not know origins, must not erase it.
         if let Some(new) = &mut binding
             && let Some(current) = self.subscriptions.by_id(id)
@@ -83,16 +109,26 @@ impl Topology {
 
         let old = self.subscriptions.set(id, binding.clone());
         if old != binding && cx.shard() == REGISTRY && !id.is_transient() {
-            old.iter().filter(|_| binding.is_none()).for_each(|old| record_unsubscription(cx, old, Change::Explicit));
-            cx.storage.set_meta(MetaKind::Subscription, id.encode(), binding.as_deref().map(Binding::to_stored));
-            cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Subscription(id, binding.clone())));
+            old.iter()
+                .filter(|_| binding.is_none())
+                .for_each(|old| record_unsubscription(cx, old, Change::Explicit));
+            cx.storage.set_meta(
+                MetaKind::Subscription,
+                id.encode(),
+                binding.as_deref().map(Binding::to_stored),
+            );
+            cx.outbox
+                .send_to_others(|| Body::Topology(TopologyMail::Subscription(id, binding.clone())));
         }
     }
 
     pub(crate) fn recover_subscription(&mut self, cx: &mut Context, meta: &Meta) {
         let binding = Binding::from_stored(meta.value.as_deref().unwrap_or_default());
         // Continuing without the definition would delete the subscription's messages.
-        let (id, binding) = QueueId::decode(&meta.key).ok().zip(binding.ok()).expect("a stored subscription is valid");
+        let (id, binding) = QueueId::decode(&meta.key)
+            .ok()
+            .zip(binding.ok())
+            .expect("a stored subscription is valid");
         self.subscriptions.set(id, Some(binding.into()));
         if self.directory.by_id(id).is_none() {
             self.define_subscription(cx, id, None);
@@ -110,17 +146,36 @@ impl Topology {
         replaced: Option<QueueId>,
         consumer_shard: ShardId,
     ) -> Result<QueueDefinition, Error> {
-        let id = if binding.is_durable() { self.next_id } else { self.new_transient_id(cx, consumer_shard)? };
-        let is_free = |name: &QueueName| {
-            self.directory.by_name(name.as_str()).is_none_or(|QueueDefinition { id, .. }| {
-                Some(*id) == replaced || id.kind() == QueueKind::Subscription && self.subscriptions.by_id(*id).is_none()
-            })
+        let id = if binding.is_durable() {
+            self.next_id
+        } else {
+            self.new_transient_id(cx, consumer_shard)?
         };
-        let name = binding.key.as_ref().map(|key| queue_name(binding, key)).filter(is_free);
+        let is_free = |name: &QueueName| {
+            self.directory
+                .by_name(name.as_str())
+                .is_none_or(|QueueDefinition { id, .. }| {
+                    Some(*id) == replaced
+                        || id.kind() == QueueKind::Subscription
+                            && self.subscriptions.by_id(*id).is_none()
+                })
+        };
+        let name = binding
+            .key
+            .as_ref()
+            .map(|key| queue_name(binding, key))
+            .filter(is_free);
         // The queues of one subscription pair by name, so every node must come to the same one.
-        let hashed =
-            || Some(with_suffix(&format!("{}::", binding.topic), binding.key.as_ref()?.digest())).filter(is_free);
-        let name = name.or_else(hashed).unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
+        let hashed = || {
+            Some(with_suffix(
+                &format!("{}::", binding.topic),
+                binding.key.as_ref()?.digest(),
+            ))
+            .filter(is_free)
+        };
+        let name = name
+            .or_else(hashed)
+            .unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
         let id = if id.is_transient() {
             id.with_kind(QueueKind::Subscription)
         } else {
@@ -128,11 +183,17 @@ impl Topology {
                 self.check_creation(cx, creator, QueueKind::Subscription, &name)?;
             }
             let id = self.draw_id(QueueKind::Subscription);
-            creator.into_iter().for_each(|user| self.creators.record(cx, id, user.clone()));
+            creator
+                .into_iter()
+                .for_each(|user| self.creators.record(cx, id, user.clone()));
             id
         };
         self.creating.insert(Address::Queue(name.clone()), id);
-        Ok(QueueDefinition { id, name, settings: default_settings(&cx.config).into() })
+        Ok(QueueDefinition {
+            id,
+            name,
+            settings: default_settings(&cx.config).into(),
+        })
     }
 
     /// Registry only: writes the record of a forwarder, which the caller must create at once. Forwarders have an
@@ -151,9 +212,22 @@ impl Topology {
             cx.outbox.log(Level::Error, None, text);
             return None;
         }
-        let (id, name, settings) = (self.draw_id(QueueKind::Forwarder), topic.clone(), default_settings(&cx.config));
-        let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
-        cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
+        let (id, name, settings) = (
+            self.draw_id(QueueKind::Forwarder),
+            topic.clone(),
+            default_settings(&cx.config),
+        );
+        let queue = QueueDefinition {
+            id,
+            name: name.clone(),
+            settings: settings.clone().into(),
+        };
+        cx.storage.batch().push(Op::QueueCreate {
+            id,
+            name,
+            settings,
+            reserved: FIRST_RESERVE,
+        });
         Some(queue)
     }
 }
@@ -166,7 +240,9 @@ fn queue_name(binding: &Binding, key: &SubscriptionKey) -> QueueName {
     let parts = || key.client_id.iter().chain([&key.name]);
     let escaped: Vec<_> = parts().map(|part| part.replace(is_reserved, "_")).collect();
     let text = format!("{}::{}", binding.topic, escaped.join("/"));
-    let name = QueueName::new(&text).ok().filter(|_| key.durable && parts().eq(&escaped));
+    let name = QueueName::new(&text)
+        .ok()
+        .filter(|_| key.durable && parts().eq(&escaped));
     name.unwrap_or_else(|| with_suffix(&text, key.digest()))
 }
 

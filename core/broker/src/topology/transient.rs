@@ -5,7 +5,9 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, QueueDefinition, QueuesMail};
-use packhorse_model::{Address, AddressRule, QueueId, QueueKind, QueueName, Reason, ShardId, Temporary};
+use packhorse_model::{
+    Address, AddressRule, QueueId, QueueKind, QueueName, Reason, ShardId, Temporary,
+};
 use std::sync::Arc;
 
 /// The ids of one run. Those of a later run are higher, so another broker never confuses them.
@@ -15,7 +17,10 @@ const RUNS: u64 = 1 << 17;
 impl Topology {
     /// Returns the queue behind a temporary name: the destination itself, or a proxy for that of another broker.
     pub(crate) fn temporary(&self, name: &QueueName) -> Option<QueueId> {
-        self.directory.by_name(name.as_str()).or_else(|| self.directory.topic(name.as_str())).map(|queue| queue.id)
+        self.directory
+            .by_name(name.as_str())
+            .or_else(|| self.directory.topic(name.as_str()))
+            .map(|queue| queue.id)
     }
 
     /// Returns the user who created a queue, unless that was done without an account.
@@ -25,16 +30,29 @@ impl Topology {
 
     /// Returns whether the messages that leave a queue for `reason` must stay out of other queues. That holds for a
     /// temporary destination, unless the target was chosen for temporary destinations in particular.
-    pub(crate) fn has_private_letters(&self, config: &Config, source: QueueId, reason: Reason) -> bool {
-        let Some(queue) = self.directory.by_id(source) else { return false };
+    pub(crate) fn has_private_letters(
+        &self,
+        config: &Config,
+        source: QueueId,
+        reason: Reason,
+    ) -> bool {
+        let Some(queue) = self.directory.by_id(source) else {
+            return false;
+        };
         if Temporary::parse(queue.address()).is_none() {
             return false;
         }
 
-        let setting = if reason == Reason::Expired { "expiry" } else { "dead_letter" };
+        let setting = if reason == Reason::Expired {
+            "expiry"
+        } else {
+            "dead_letter"
+        };
         let has_rule = AddressRule::matching(self.rules(), queue.address())
             .iter()
-            .any(|rule| rule.pattern.as_str().starts_with("$temp.") && rule.settings.get(setting).is_some());
+            .any(|rule| {
+                rule.pattern.as_str().starts_with("$temp.") && rule.settings.get(setting).is_some()
+            });
         !has_rule && self.own_settings(config, queue).get(setting).is_none()
     }
 
@@ -45,18 +63,25 @@ impl Topology {
         name: QueueName,
         user: Option<&Arc<str>>,
     ) -> Result<QueueDefinition, Error> {
-        let is_topic =
-            Temporary::parse(name.as_str()).is_some_and(|parts| parts.is_topic && parts.home == cx.storage.broker_id());
-        let id = self.new_transient_id(cx, cx.shard())?.with_kind(if is_topic {
-            QueueKind::Topic
-        } else {
-            QueueKind::Queue
-        });
+        let is_topic = Temporary::parse(name.as_str())
+            .is_some_and(|parts| parts.is_topic && parts.home == cx.storage.broker_id());
+        let id = self
+            .new_transient_id(cx, cx.shard())?
+            .with_kind(if is_topic {
+                QueueKind::Topic
+            } else {
+                QueueKind::Queue
+            });
         if let Some(user) = user {
-            cx.access.check_queue_limit(user, self.creators.count(user))?;
+            cx.access
+                .check_queue_limit(user, self.creators.count(user))?;
             self.creators.record(cx, id, user.clone());
         }
-        Ok(QueueDefinition { id, name, settings: default_settings(&cx.config).into() })
+        Ok(QueueDefinition {
+            id,
+            name,
+            settings: default_settings(&cx.config).into(),
+        })
     }
 
     /// Registry only: begins to create a proxy, if the missing temporary destination may be on another broker.
@@ -66,7 +91,10 @@ impl Topology {
         name: &QueueName,
         user: Option<&Arc<str>>,
     ) -> Result<(), Error> {
-        if !cx.has_peers || Temporary::parse(name.as_str()).is_none_or(|parts| parts.home == cx.storage.broker_id()) {
+        if !cx.has_peers
+            || Temporary::parse(name.as_str())
+                .is_none_or(|parts| parts.home == cx.storage.broker_id())
+        {
             return Err(Error::temporary_missing(name));
         }
         let queue = self.define_temporary(cx, name.clone(), user)?;
@@ -78,13 +106,22 @@ impl Topology {
     /// Returns the id for a new transient queue of shard `owner`. Fails at the limit on the number of queues.
     ///
     /// Only the registry names another shard, and only for subscriptions, so their kind keeps these ids apart.
-    pub(super) fn new_transient_id(&mut self, cx: &Context, owner: ShardId) -> Result<QueueId, Error> {
+    pub(super) fn new_transient_id(
+        &mut self,
+        cx: &Context,
+        owner: ShardId,
+    ) -> Result<QueueId, Error> {
         if let Some(limit) = self.describe_limit() {
-            return Err(Error::new(ErrorKind::Limit, format!("cannot create a temporary queue: {limit}")));
+            return Err(Error::new(
+                ErrorKind::Limit,
+                format!("cannot create a temporary queue: {limit}"),
+            ));
         }
         self.transient_count += 1;
         let shards = u64::from(cx.config.shards);
         let first = QueueId::FIRST_TRANSIENT.0 + cx.storage.run() % RUNS * IDS_PER_RUN;
-        Ok(QueueId((first / shards + self.transient_count) * shards + u64::from(owner.0)))
+        Ok(QueueId(
+            (first / shards + self.transient_count) * shards + u64::from(owner.0),
+        ))
     }
 }

@@ -19,7 +19,10 @@ pub(crate) struct VirtualHosts {
 
 impl Default for VirtualHosts {
     fn default() -> VirtualHosts {
-        VirtualHosts { limits: [Default::default()].into_iter().collect(), generations: SortedMap::new() }
+        VirtualHosts {
+            limits: [Default::default()].into_iter().collect(),
+            generations: SortedMap::new(),
+        }
     }
 }
 
@@ -27,9 +30,21 @@ impl Topology {
     /// Registry only: creates a virtual host, or replaces its limits.
     pub(crate) fn define_host(&mut self, cx: &mut Context, name: &str, limits: HostLimits) {
         // It is the version of the tombstone, so nodes that create the same host at once agree on it.
-        let next_generation = || cx.catalog.get(Kind::VirtualHost, name).map_or(0, |tombstone| tombstone.version);
-        let generation = self.hosts.find_generation(&host_prefix(name)).unwrap_or_else(next_generation);
-        self.define_route(cx, Kind::VirtualHost, name, Some((limits, generation).encode()));
+        let next_generation = || {
+            cx.catalog
+                .get(Kind::VirtualHost, name)
+                .map_or(0, |tombstone| tombstone.version)
+        };
+        let generation = self
+            .hosts
+            .find_generation(&host_prefix(name))
+            .unwrap_or_else(next_generation);
+        self.define_route(
+            cx,
+            Kind::VirtualHost,
+            name,
+            Some((limits, generation).encode()),
+        );
     }
 }
 
@@ -42,7 +57,8 @@ impl VirtualHosts {
         let mut value = value.unwrap_or_default();
         if let Ok(limits) = HostLimits::get(&mut value) {
             // Earlier releases stored no generation.
-            self.generations.insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
+            self.generations
+                .insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
             self.limits.insert(prefix, limits);
         } else if host == "/" {
             self.limits.insert(prefix, HostLimits::default());
@@ -75,7 +91,10 @@ impl VirtualHosts {
     /// Fails unless the host of a full name exists.
     pub(crate) fn limits_for(&self, cx: &Context, name: &str) -> Result<HostLimits, Error> {
         let missing = || cx.not_found(format!("vhost {} not found", host_of(name).escape_debug()));
-        self.limits.get(split_host(name).0).copied().ok_or_else(missing)
+        self.limits
+            .get(split_host(name).0)
+            .copied()
+            .ok_or_else(missing)
     }
 
     /// `count` returns how many queues the host has.
@@ -95,8 +114,9 @@ impl VirtualHosts {
             )),
             Some(limit) if is_queue && !name.is_temporary() && count() >= limit as usize => {
                 let local = split_host(name.as_str()).1;
-                let text =
-                    format!("cannot declare queue '{local}': queue limit in vhost '{host}' ({limit}) is reached");
+                let text = format!(
+                    "cannot declare queue '{local}': queue limit in vhost '{host}' ({limit}) is reached"
+                );
                 Err(Error::new(ErrorKind::Limit, text))
             }
             _ => Ok(()),

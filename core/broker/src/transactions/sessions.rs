@@ -21,7 +21,10 @@ pub(super) struct ClientSessions {
 
 impl ClientSessions {
     pub(super) fn new(broker: BrokerId) -> ClientSessions {
-        ClientSessions { table: Sessions::new(SessionsConfig::new(broker)), queries: SortedMap::new() }
+        ClientSessions {
+            table: Sessions::new(SessionsConfig::new(broker)),
+            queries: SortedMap::new(),
+        }
     }
 
     pub(super) fn open_queries(&self) -> usize {
@@ -31,19 +34,37 @@ impl ClientSessions {
     /// Handles an input on the registry, and forwards it there from any other shard.
     pub(super) fn handle(&mut self, cx: &mut Context, input: SessionInput) {
         if cx.shard() != REGISTRY {
-            return cx.outbox.send(REGISTRY, Body::Transactions(TransactionsMail::Session(input)));
+            return cx.outbox.send(
+                REGISTRY,
+                Body::Transactions(TransactionsMail::Session(input)),
+            );
         }
         let mut effects = Vec::new();
         self.table.handle(input, cx.broker_ms(), &mut effects);
         for effect in effects {
             match effect {
-                SessionEffect::Admitted { txn, granted } => cx.outbox.tell_home(HomeInput::Admitted { txn, granted }),
+                SessionEffect::Admitted { txn, granted } => {
+                    cx.outbox.tell_home(HomeInput::Admitted { txn, granted })
+                }
                 SessionEffect::CloseOthers { session, but } => {
-                    self.queries.insert(but, Query { pending_shards: cx.config.shards, status: None });
-                    cx.outbox.send_to_all(|| Body::Links(LinksMail::CloseOthers { session, but }));
+                    self.queries.insert(
+                        but,
+                        Query {
+                            pending_shards: cx.config.shards,
+                            status: None,
+                        },
+                    );
+                    cx.outbox
+                        .send_to_all(|| Body::Links(LinksMail::CloseOthers { session, but }));
                 }
                 SessionEffect::Status { to, status } => {
-                    self.queries.entry(to).or_insert(Query { pending_shards: 0, status: None }).status = Some(status);
+                    self.queries
+                        .entry(to)
+                        .or_insert(Query {
+                            pending_shards: 0,
+                            status: None,
+                        })
+                        .status = Some(status);
                     self.answer_if_complete(cx, to);
                 }
             }
@@ -51,13 +72,19 @@ impl ClientSessions {
     }
 
     pub(super) fn on_others_closed(&mut self, cx: &mut Context, to: ReplyTo) {
-        let Some(query) = self.queries.get_mut(&to) else { return };
+        let Some(query) = self.queries.get_mut(&to) else {
+            return;
+        };
         query.pending_shards = query.pending_shards.saturating_sub(1);
         self.answer_if_complete(cx, to);
     }
 
     fn answer_if_complete(&mut self, cx: &mut Context, to: ReplyTo) {
-        if let Some(&Query { pending_shards: 0, status: Some(status) }) = self.queries.get(&to) {
+        if let Some(&Query {
+            pending_shards: 0,
+            status: Some(status),
+        }) = self.queries.get(&to)
+        {
             self.queries.remove(&to);
             cx.outbox.answer_txn(TxnAnswer::Status { to, status });
         }

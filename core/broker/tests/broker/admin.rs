@@ -11,17 +11,30 @@ fn refusal(reply: Reply) -> Refusal {
 }
 
 fn delete(world: &mut World, name: &str, force: bool) -> Reply {
-    world.ask(Command::QueueDelete { name: name.into(), force, by: None })
+    world.ask(Command::QueueDelete {
+        name: name.into(),
+        force,
+        by: None,
+    })
 }
 
 #[test]
 fn a_queue_is_created_once_and_the_answer_waits_for_its_record() {
     each(|world| {
         world.hold_store();
-        let patch = QueuePatch { max_deliveries: Some(3), ..QueuePatch::default() };
-        let put = Command::QueuePut { name: "q".into(), patch: patch.clone() };
+        let patch = QueuePatch {
+            max_deliveries: Some(3),
+            ..QueuePatch::default()
+        };
+        let put = Command::QueuePut {
+            name: "q".into(),
+            patch: patch.clone(),
+        };
         let last = usize::from(world.kind.shards) - 1;
-        let (a, b) = (world.command(0, put.clone()), world.command(last, put.clone()));
+        let (a, b) = (
+            world.command(0, put.clone()),
+            world.command(last, put.clone()),
+        );
         world.run();
         assert!(world.reply(a).is_none() && world.reply(b).is_none());
         world.flush();
@@ -37,7 +50,10 @@ fn a_queue_is_created_once_and_the_answer_waits_for_its_record() {
         }
         assert_eq!(new, 1, "one of them has made it");
         world.free_store();
-        assert!(matches!(world.put("q", patch), Reply::Created { new: false, .. }));
+        assert!(matches!(
+            world.put("q", patch),
+            Reply::Created { new: false, .. }
+        ));
     });
 }
 
@@ -47,14 +63,23 @@ fn creations_under_way_with_other_settings_conflict() {
         world.hold_store();
         let put = |limit| Command::QueuePut {
             name: "q".into(),
-            patch: QueuePatch { max_deliveries: Some(limit), ..QueuePatch::default() },
+            patch: QueuePatch {
+                max_deliveries: Some(limit),
+                ..QueuePatch::default()
+            },
         };
         let (a, b) = (world.command(0, put(3)), world.command(0, put(4)));
         world.run();
         world.free_store();
-        assert!(matches!(world.reply(a), Some(Reply::Created { new: true, .. })));
+        assert!(matches!(
+            world.reply(a),
+            Some(Reply::Created { new: true, .. })
+        ));
         let refusal = refusal(world.reply(b).expect("an answer"));
-        assert_eq!((refusal.kind, refusal.code), (RefusalKind::Conflict, "queue-exists"));
+        assert_eq!(
+            (refusal.kind, refusal.code),
+            (RefusalKind::Conflict, "queue-exists")
+        );
     });
 }
 
@@ -63,12 +88,33 @@ fn other_arguments_on_an_existing_queue_are_a_conflict_that_names_the_difference
     each(|world| {
         world.declare("q");
         for (patch, words) in [
-            (QueuePatch { max_deliveries: Some(3), ..QueuePatch::default() }, "max_deliveries is 10, requested 3"),
-            (QueuePatch { default_durable: Some(false), ..QueuePatch::default() }, "default_durable is true"),
-            (QueuePatch { dead_letter: Some("d".into()), ..QueuePatch::default() }, "dead_letter is none, requested d"),
+            (
+                QueuePatch {
+                    max_deliveries: Some(3),
+                    ..QueuePatch::default()
+                },
+                "max_deliveries is 10, requested 3",
+            ),
+            (
+                QueuePatch {
+                    default_durable: Some(false),
+                    ..QueuePatch::default()
+                },
+                "default_durable is true",
+            ),
+            (
+                QueuePatch {
+                    dead_letter: Some("d".into()),
+                    ..QueuePatch::default()
+                },
+                "dead_letter is none, requested d",
+            ),
         ] {
             let refusal = refusal(world.put("q", patch));
-            assert_eq!((refusal.kind, refusal.code), (RefusalKind::Conflict, "queue-exists"));
+            assert_eq!(
+                (refusal.kind, refusal.code),
+                (RefusalKind::Conflict, "queue-exists")
+            );
             assert!(refusal.detail.contains(words), "{}", refusal.detail);
         }
     });
@@ -79,9 +125,15 @@ fn names_have_rules() {
     each(|world| {
         for name in ["", "a\tb", &"x".repeat(256)] {
             let refusal = refusal(world.put(name, QueuePatch::default()));
-            assert_eq!((refusal.kind, refusal.code), (RefusalKind::Invalid, "invalid-name"));
+            assert_eq!(
+                (refusal.kind, refusal.code),
+                (RefusalKind::Invalid, "invalid-name")
+            );
         }
-        let patch = QueuePatch { dead_letter: Some("\n".into()), ..QueuePatch::default() };
+        let patch = QueuePatch {
+            dead_letter: Some("\n".into()),
+            ..QueuePatch::default()
+        };
         assert_eq!(refusal(world.put("q", patch)).kind, RefusalKind::Invalid);
     });
 }
@@ -92,7 +144,10 @@ fn what_is_not_there_is_not_found() {
         let get = refusal(world.ask(Command::QueueGet { name: "nix".into() }));
         let gone = refusal(delete(world, "nix", true));
         for refusal in [get, gone] {
-            assert_eq!((refusal.kind, refusal.code), (RefusalKind::NotFound, "queue-not-found"));
+            assert_eq!(
+                (refusal.kind, refusal.code),
+                (RefusalKind::NotFound, "queue-not-found")
+            );
             assert!(refusal.detail.contains("nix"));
         }
     });
@@ -109,12 +164,21 @@ fn lists_go_by_pages_over_the_shards() {
         for shard in 0..usize::from(world.kind.shards) {
             let mut after = None;
             loop {
-                let Reply::Queues(page) = world.ask_at(shard, Command::QueueList { after: after.clone(), limit: 4 })
-                else {
+                let Reply::Queues(page) = world.ask_at(
+                    shard,
+                    Command::QueueList {
+                        after: after.clone(),
+                        limit: 4,
+                    },
+                ) else {
                     panic!("a page")
                 };
                 assert!(page.queues.len() <= 4);
-                assert!(page.queues.iter().all(|queue| usize::from(queue.shard) == shard));
+                assert!(
+                    page.queues
+                        .iter()
+                        .all(|queue| usize::from(queue.shard) == shard)
+                );
                 assert!(page.queues.is_sorted_by(|a, b| a.name < b.name));
                 after = page.queues.last().map(|queue| queue.name.clone());
                 all.extend(page.queues.into_iter().map(|queue| queue.name));
@@ -139,7 +203,10 @@ fn a_queue_in_use_is_deleted_only_by_force() {
         world.run();
         for (name, words) in [("full", "1 messages"), ("read", "1 consumers")] {
             let refusal = refusal(delete(world, name, false));
-            assert_eq!((refusal.kind, refusal.code), (RefusalKind::Conflict, "queue-in-use"));
+            assert_eq!(
+                (refusal.kind, refusal.code),
+                (RefusalKind::Conflict, "queue-in-use")
+            );
             assert!(refusal.detail.contains(words), "{}", refusal.detail);
         }
         assert_eq!(delete(world, "full", true), Reply::Deleted { messages: 1 });
@@ -160,17 +227,33 @@ fn deleting_ends_the_links_and_waits_for_its_record() {
         }
         world.run();
         world.hold_store();
-        let id = world.command(0, Command::QueueDelete { name: "q".into(), force: true, by: None });
+        let id = world.command(
+            0,
+            Command::QueueDelete {
+                name: "q".into(),
+                force: true,
+                by: None,
+            },
+        );
         world.run();
         assert!(world.reply(id).is_none());
         world.free_store();
         assert_eq!(world.reply(id), Some(Reply::Deleted { messages: 4 }));
         for (client, link) in [(c, s), (c, r), (d, t), (d, u)] {
-            assert_eq!(world[client].links[link].ended.as_deref(), Some("amqp:resource-deleted"));
+            assert_eq!(
+                world[client].links[link].ended.as_deref(),
+                Some("amqp:resource-deleted")
+            );
         }
-        assert!(matches!(world.ask(Command::QueueGet { name: "q".into() }), Reply::Refused(_)));
+        assert!(matches!(
+            world.ask(Command::QueueGet { name: "q".into() }),
+            Reply::Refused(_)
+        ));
         world.restart();
-        assert!(matches!(world.ask(Command::QueueGet { name: "q".into() }), Reply::Refused(_)));
+        assert!(matches!(
+            world.ask(Command::QueueGet { name: "q".into() }),
+            Reply::Refused(_)
+        ));
     });
 }
 
@@ -208,7 +291,14 @@ fn deleting_while_messages_and_attaches_are_under_way_answers_everybody() {
         world.hold_store();
         world[c].send(s, number(1));
         world.run();
-        let id = world.command(0, Command::QueueDelete { name: "q".into(), force: true, by: None });
+        let id = world.command(
+            0,
+            Command::QueueDelete {
+                name: "q".into(),
+                force: true,
+                by: None,
+            },
+        );
         world.turn();
         world[c].send(s, number(2));
         let d = world.client("d");
@@ -216,9 +306,15 @@ fn deleting_while_messages_and_attaches_are_under_way_answers_everybody() {
         world.run();
         world.free_store();
         assert!(matches!(world.reply(id), Some(Reply::Deleted { .. })));
-        assert_eq!(world[c].links[s].ended.as_deref(), Some("amqp:resource-deleted"));
+        assert_eq!(
+            world[c].links[s].ended.as_deref(),
+            Some("amqp:resource-deleted")
+        );
         let diary = &world[d].links[r];
-        assert!(diary.attached || diary.ended.is_some(), "an answer in any case");
+        assert!(
+            diary.attached || diary.ended.is_some(),
+            "an answer in any case"
+        );
     });
 }
 
@@ -233,24 +329,47 @@ fn counters_right_after_each_step() {
         }
         world.run();
         let counters = world.queue("q").counters;
-        assert_eq!((counters.ready, counters.acquired, counters.depth), (2, 3, 5));
-        assert_eq!((counters.consumers, counters.credit, counters.enqueued_total), (1, 0, 5));
+        assert_eq!(
+            (counters.ready, counters.acquired, counters.depth),
+            (2, 3, 5)
+        );
+        assert_eq!(
+            (counters.consumers, counters.credit, counters.enqueued_total),
+            (1, 0, 5)
+        );
         assert_eq!(counters.bytes, 5 * 21);
         world[c].accept(r, 0);
         world[c].release(r, 1);
         world[c].modify(r, 2, true, false, &[]);
         world.run();
         let counters = world.queue("q").counters;
-        assert_eq!((counters.ready, counters.acquired, counters.depth), (4, 0, 4));
-        assert_eq!((counters.acknowledged_total, counters.redelivered_total), (1, 0));
+        assert_eq!(
+            (counters.ready, counters.acquired, counters.depth),
+            (4, 0, 4)
+        );
+        assert_eq!(
+            (counters.acknowledged_total, counters.redelivered_total),
+            (1, 0)
+        );
         assert_eq!(counters.bytes, 4 * 21);
         world[c].credit(r, 4);
         world.run();
-        assert_eq!(world.queue("q").counters.redelivered_total, 1, "it counts when it is delivered again");
+        assert_eq!(
+            world.queue("q").counters.redelivered_total,
+            1,
+            "it counts when it is delivered again"
+        );
         world[c].reject(r, 3, "x", "y");
         world.run();
         let counters = world.queue("q").counters;
-        assert_eq!((counters.acquired, counters.depth, counters.dead_lettered_total), (3, 3, 1));
+        assert_eq!(
+            (
+                counters.acquired,
+                counters.depth,
+                counters.dead_lettered_total
+            ),
+            (3, 3, 1)
+        );
         assert_eq!(world.queue("DLQ").counters.enqueued_total, 1);
     });
 }

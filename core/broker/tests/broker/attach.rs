@@ -3,8 +3,8 @@
 use crate::world::{P, World, each, each_with, number};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    Attach, AttachTarget, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols, Target, ValueWriter,
-    put_descriptor, put_string, put_symbol, put_symbolic_descriptor,
+    Attach, AttachTarget, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols, Target,
+    ValueWriter, put_descriptor, put_string, put_symbol, put_symbolic_descriptor,
 };
 use packhorse_broker::{Command, Reply};
 
@@ -51,7 +51,10 @@ fn without_auto_create_an_unknown_queue_is_not_found() {
             let p = world.peer_open("c");
             world[p].attach_sender("s", 0, "nowhere");
             world.run();
-            assert_eq!(world[p].said(), ["attach s receiver null", "detach 0 closed amqp:not-found"]);
+            assert_eq!(
+                world[p].said(),
+                ["attach s receiver null", "detach 0 closed amqp:not-found"]
+            );
         },
     );
 }
@@ -90,7 +93,10 @@ fn one_queue_has_three_spellings() {
             let link = world[c].sender(address);
             world.run();
             world[c].send(link, number(1));
-            assert!(world[c].links[link].answer.contains(address), "the answer repeats the address asked for");
+            assert!(
+                world[c].links[link].answer.contains(address),
+                "the answer repeats the address asked for"
+            );
         }
         world.run();
         assert_eq!(world.queue("or ders").counters.ready, 3);
@@ -134,7 +140,10 @@ fn sequence_3_what_is_not_there_yet_is_not_implemented() {
     each(|world| {
         let p = world.peer_open("c");
         let senders = [
-            AttachTarget::Target(Target { address: Some("amq.topic/e"), ..Target::default() }),
+            AttachTarget::Target(Target {
+                address: Some("amq.topic/e"),
+                ..Target::default()
+            }),
             AttachTarget::Target(Target {
                 address: Some("amq.topic/t"),
                 capabilities: Symbols::from_slice(&["topic"]),
@@ -143,15 +152,36 @@ fn sequence_3_what_is_not_there_yet_is_not_implemented() {
         ];
         for terminus in senders {
             let said = refused(world, p, &target(terminus));
-            assert_eq!(said, ["attach l receiver null", "detach 0 closed amqp:not-implemented"], "{terminus:?}");
+            assert_eq!(
+                said,
+                [
+                    "attach l receiver null",
+                    "detach 0 closed amqp:not-implemented"
+                ],
+                "{terminus:?}"
+            );
         }
         let receivers = [
-            Source { address: Some("$management"), ..Source::default() },
-            Source { address: Some("amq.topic/t"), capabilities: Symbols::from_slice(&["topic"]), ..Source::default() },
+            Source {
+                address: Some("$management"),
+                ..Source::default()
+            },
+            Source {
+                address: Some("amq.topic/t"),
+                capabilities: Symbols::from_slice(&["topic"]),
+                ..Source::default()
+            },
         ];
         for terminus in receivers {
             let said = refused(world, p, &source(terminus));
-            assert_eq!(said, ["attach l sender null", "detach 0 closed amqp:not-implemented"], "{terminus:?}");
+            assert_eq!(
+                said,
+                [
+                    "attach l sender null",
+                    "detach 0 closed amqp:not-implemented"
+                ],
+                "{terminus:?}"
+            );
         }
         assert!(world.logged("not supported"));
     });
@@ -178,10 +208,20 @@ fn a_selector_by_either_descriptor_is_echoed_and_unknown_filters_are_left_out() 
             });
             let filter = Map::from_encoded(&encoded, &Limits::default()).unwrap();
             let c = world.client(key);
-            let link =
-                world[c].attach(0, &source(Source { address: Some("q"), filter: Some(filter), ..Source::default() }));
+            let link = world[c].attach(
+                0,
+                &source(Source {
+                    address: Some("q"),
+                    filter: Some(filter),
+                    ..Source::default()
+                }),
+            );
             world.run();
-            assert!(world[c].links[link].answer.contains("color"), "{key}: {}", world[c].links[link].answer);
+            assert!(
+                world[c].links[link].answer.contains("color"),
+                "{key}: {}",
+                world[c].links[link].answer
+            );
         }
         let mut encoded = Vec::new();
         ValueWriter::map(&mut encoded, |map| {
@@ -192,11 +232,19 @@ fn a_selector_by_either_descriptor_is_echoed_and_unknown_filters_are_left_out() 
         });
         let filter = Map::from_encoded(&encoded, &Limits::default()).unwrap();
         let c = world.client("other");
-        let attach = source(Source { address: Some("q"), filter: Some(filter), ..Source::default() });
+        let attach = source(Source {
+            address: Some("q"),
+            filter: Some(filter),
+            ..Source::default()
+        });
         let link = world[c].attach(0, &attach);
         world.run();
         assert!(world[c].links[link].attached);
-        assert!(!world[c].links[link].answer.contains("color"), "{}", world[c].links[link].answer);
+        assert!(
+            !world[c].links[link].answer.contains("color"),
+            "{}",
+            world[c].links[link].answer
+        );
     });
 }
 
@@ -206,10 +254,16 @@ fn a_missing_terminus_is_a_look_up_and_nothing_is_found() {
         let p = world.peer_open("c");
         let mut attach = source(Source::default());
         attach.source = None;
-        assert_eq!(refused(world, p, &attach), ["attach l sender null", "detach 0 closed amqp:not-found"]);
+        assert_eq!(
+            refused(world, p, &attach),
+            ["attach l sender null", "detach 0 closed amqp:not-found"]
+        );
         let mut attach = target(AttachTarget::Target(Target::default()));
         attach.target = None;
-        assert_eq!(refused(world, p, &attach), ["attach l receiver null", "detach 0 closed amqp:not-found"]);
+        assert_eq!(
+            refused(world, p, &attach),
+            ["attach l receiver null", "detach 0 closed amqp:not-found"]
+        );
     });
 }
 
@@ -220,7 +274,13 @@ fn sequence_3_a_transfer_in_flight_on_a_refused_link_is_dropped() {
         world[p].attach_sender("s", 0, "amq.topic/e");
         world[p].transfer(0, 0, &number(1));
         world.run();
-        assert_eq!(world[p].said(), ["attach s receiver null", "detach 0 closed amqp:not-implemented"]);
+        assert_eq!(
+            world[p].said(),
+            [
+                "attach s receiver null",
+                "detach 0 closed amqp:not-implemented"
+            ]
+        );
         world[p].detach(0, true);
         world[p].attach_sender("s", 0, "q");
         world.run();
@@ -236,7 +296,11 @@ fn the_answer_says_what_is_held() {
             address: Some("q"),
             durable: packhorse_amqp10::codec::TerminusDurability::UnsettledState,
             expiry_policy: packhorse_amqp10::codec::TerminusExpiryPolicy::Never,
-            outcomes: Symbols::from_slice(&["amqp:accepted:list", "amqp:released:list", "example:other:list"]),
+            outcomes: Symbols::from_slice(&[
+                "amqp:accepted:list",
+                "amqp:released:list",
+                "example:other:list",
+            ]),
             default_outcome: Some(packhorse_amqp10::codec::Outcome::Accepted),
             capabilities: Symbols::from_slice(&["queue", "shared"]),
             ..Source::default()
@@ -250,10 +314,22 @@ fn the_answer_says_what_is_held() {
         let (answer, _) = Attach::decode(&frames.last().unwrap()[8..], &limits).unwrap();
         let source = answer.source.unwrap();
         assert_eq!(source.address, Some("q"));
-        assert_eq!(source.durable, packhorse_amqp10::codec::TerminusDurability::default());
-        assert_eq!(source.expiry_policy, packhorse_amqp10::codec::TerminusExpiryPolicy::default());
-        assert_eq!(source.outcomes.iter().collect::<Vec<_>>(), ["amqp:accepted:list", "amqp:released:list"]);
-        assert_eq!(source.default_outcome, Some(packhorse_amqp10::codec::Outcome::Accepted));
+        assert_eq!(
+            source.durable,
+            packhorse_amqp10::codec::TerminusDurability::default()
+        );
+        assert_eq!(
+            source.expiry_policy,
+            packhorse_amqp10::codec::TerminusExpiryPolicy::default()
+        );
+        assert_eq!(
+            source.outcomes.iter().collect::<Vec<_>>(),
+            ["amqp:accepted:list", "amqp:released:list"]
+        );
+        assert_eq!(
+            source.default_outcome,
+            Some(packhorse_amqp10::codec::Outcome::Accepted)
+        );
         assert_eq!(source.capabilities.iter().collect::<Vec<_>>(), ["queue"]);
         assert_eq!(answer.snd_settle_mode, SenderSettleMode::Settled);
         assert_eq!(answer.rcv_settle_mode, ReceiverSettleMode::Second);
@@ -273,7 +349,11 @@ fn the_peer_leaves_while_its_queue_is_being_created() {
         world.run();
         world.flush();
         let said = world[p].said();
-        assert_eq!(said.last().map(String::as_str), Some("detach 0 closed"), "{said:?}");
+        assert_eq!(
+            said.last().map(String::as_str),
+            Some("detach 0 closed"),
+            "{said:?}"
+        );
         assert_eq!(world.queue("slow").counters.consumers, 0);
         let c = world.client("gone");
         world[c].receiver("slower", 1);
@@ -294,7 +374,8 @@ fn names_differ_by_role() {
         world.run();
         let said = world[p].said();
         assert!(
-            said.contains(&"attach same receiver".into()) && said.contains(&"attach same sender".into()),
+            said.contains(&"attach same receiver".into())
+                && said.contains(&"attach same sender".into()),
             "{said:?}"
         );
         assert!(!said.iter().any(|s| s.starts_with("detach")), "{said:?}");
@@ -310,7 +391,9 @@ fn a_queue_created_by_an_attach_stays() {
         world[c].close();
         world.run();
         world.restart();
-        let reply = world.ask(Command::QueueGet { name: "kept".into() });
+        let reply = world.ask(Command::QueueGet {
+            name: "kept".into(),
+        });
         assert!(matches!(reply, Reply::Queue(_)), "{reply:?}");
     });
 }
@@ -325,7 +408,11 @@ fn a_link_name_that_is_too_long_is_refused_and_hurts_no_other_link() {
         world[p].attach_sender(&"n".repeat(2000), 1, "q");
         world.run();
         let said = world[p].said();
-        assert!(said.last().is_some_and(|s| s.starts_with("detach 1 closed amqp:")), "{said:?}");
+        assert!(
+            said.last()
+                .is_some_and(|s| s.starts_with("detach 1 closed amqp:")),
+            "{said:?}"
+        );
         world[p].detach(1, true);
         world[p].transfer(0, 0, &number(1));
         world.run();

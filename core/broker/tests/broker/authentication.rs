@@ -19,13 +19,27 @@ fn log_in(world: &mut World, p: P, mechanism: &str, response: &[u8]) -> String {
 fn with_users_loopback_needs_a_password_too() {
     each(|world| {
         world.set_users(users(&[("ann", "")]));
-        let attempts =
-            [("PLAIN", ANN, "ok"), ("PLAIN", b"\0ann\0guess", "auth"), ("PLAIN", b"\0guess\0secret", "auth")];
-        for (mechanism, response, outcome) in attempts.into_iter().chain([("ANONYMOUS", &b""[..], "auth")]) {
+        let attempts = [
+            ("PLAIN", ANN, "ok"),
+            ("PLAIN", b"\0ann\0guess", "auth"),
+            ("PLAIN", b"\0guess\0secret", "auth"),
+        ];
+        for (mechanism, response, outcome) in
+            attempts
+                .into_iter()
+                .chain([("ANONYMOUS", &b""[..], "auth")])
+        {
             let p = world.peer();
-            assert_eq!(log_in(world, p, mechanism, response), format!("SCRAM-SHA-256 PLAIN, outcome {outcome}"));
+            assert_eq!(
+                log_in(world, p, mechanism, response),
+                format!("SCRAM-SHA-256 PLAIN, outcome {outcome}")
+            );
         }
-        assert!(world.logged("wrong password for user \"ann\"") && !world.logged("guess") && !world.logged("secret"));
+        assert!(
+            world.logged("wrong password for user \"ann\"")
+                && !world.logged("guess")
+                && !world.logged("secret")
+        );
         let p = world.peer();
         world[p].raw(&PROTOCOL_HEADER);
         world.run();
@@ -38,15 +52,24 @@ fn plain_beyond_loopback_needs_tls_or_a_setting() {
     each(|world| {
         world.set_users(users(&[("ann", "")]));
         let p = world.remote_peer(Security::default());
-        assert_eq!(log_in(world, p, "PLAIN", ANN), "SCRAM-SHA-256, outcome auth");
+        assert_eq!(
+            log_in(world, p, "PLAIN", ANN),
+            "SCRAM-SHA-256, outcome auth"
+        );
         assert!(world.logged("auth.allow_plaintext"));
         let p = world.remote_peer(Security::tls(None));
-        assert_eq!(log_in(world, p, "PLAIN", ANN), "SCRAM-SHA-256 PLAIN, outcome ok");
+        assert_eq!(
+            log_in(world, p, "PLAIN", ANN),
+            "SCRAM-SHA-256 PLAIN, outcome ok"
+        );
         let mut policy = Policy::default();
         policy.allow_plaintext = true;
         world.set_access(None, policy);
         let p = world.remote_peer(Security::default());
-        assert_eq!(log_in(world, p, "PLAIN", ANN), "SCRAM-SHA-256 PLAIN, outcome ok");
+        assert_eq!(
+            log_in(world, p, "PLAIN", ANN),
+            "SCRAM-SHA-256 PLAIN, outcome ok"
+        );
     });
 }
 
@@ -75,8 +98,14 @@ fn guests_can_be_allowed_on_loopback_but_cannot_take_a_users_name() {
         world.fill("q", [1]);
         world.client_as(0, "c", Some("anybody"));
         let (local, remote) = (world.peer(), world.remote_peer(Security::tls(None)));
-        assert_eq!(log_in(world, local, "PLAIN", b"\0ann\0guess"), "PLAIN ANONYMOUS, outcome auth");
-        assert_eq!(log_in(world, remote, "ANONYMOUS", b""), "SCRAM-SHA-256 PLAIN, outcome auth");
+        assert_eq!(
+            log_in(world, local, "PLAIN", b"\0ann\0guess"),
+            "PLAIN ANONYMOUS, outcome auth"
+        );
+        assert_eq!(
+            log_in(world, remote, "ANONYMOUS", b""),
+            "SCRAM-SHA-256 PLAIN, outcome auth"
+        );
     });
 }
 
@@ -89,7 +118,13 @@ fn the_first_user_ends_guests_and_the_last_removal_does_not_bring_them_back() {
         world.set_users(users(&[]));
         world.set_access(None, Policy::default());
         world[early].raw(&PROTOCOL_HEADER);
-        world[early].frame(0, |out| Open { container_id: "bare", ..Open::default() }.encode(out));
+        world[early].frame(0, |out| {
+            Open {
+                container_id: "bare",
+                ..Open::default()
+            }
+            .encode(out)
+        });
         world[early].begin(10);
         world[early].attach_sender("s", 0, "q");
         world.run();
@@ -103,16 +138,27 @@ fn a_waiting_login_ends_with_its_connection_or_its_password() {
         world.set_users(users(&[("ann", "")]));
         world.held_logins = Some(Vec::new());
         let [impatient, outdated] = [world.peer(), world.peer()];
-        [impatient, outdated].into_iter().for_each(|p| world[p].login("PLAIN", Some(ANN)));
+        [impatient, outdated]
+            .into_iter()
+            .for_each(|p| world[p].login("PLAIN", Some(ANN)));
         world.run();
-        assert!(!world.peer_pipe(impatient).paused, "a paused socket would hide the hang-up");
+        assert!(
+            !world.peer_pipe(impatient).paused,
+            "a paused socket would hide the hang-up"
+        );
         world.cut_pipe(world[impatient].pipe, Lost::Eof);
         let mut changed = users(&[("ann", "")]);
         changed.get_mut("ann").unwrap().password = None;
         world.set_users(changed);
         let held = world.held_logins.take().unwrap();
-        assert_eq!(held.iter().map(|(_, check)| check.attempt.strong_count()).sum::<usize>(), 1);
-        held.into_iter().for_each(|(shard, check)| world.check_login(shard, check));
+        assert_eq!(
+            held.iter()
+                .map(|(_, check)| check.attempt.strong_count())
+                .sum::<usize>(),
+            1
+        );
+        held.into_iter()
+            .for_each(|(shard, check)| world.check_login(shard, check));
         world.run();
         assert_eq!(world[outdated].said().last().unwrap(), "outcome auth");
     });

@@ -2,11 +2,14 @@
 //! from other connections.
 
 use crate::coordinator::{
-    answer, ask, commit, controlled, declare, discharge, end, forget, prepare, recover, rollback, start,
+    answer, ask, commit, controlled, declare, discharge, end, forget, prepare, recover, rollback,
+    start,
 };
 use crate::world::{C, Msg, World, each, each_with, number};
 use packhorse_amqp10::codec::{Modified, Outcome, Rejected};
-use packhorse_amqp10::transaction::{Request, XaCommit, XaPrepare, XaRecover, XaStart, XaXid, flags};
+use packhorse_amqp10::transaction::{
+    Request, XaCommit, XaPrepare, XaRecover, XaStart, XaXid, flags,
+};
 use packhorse_broker::{By, Command, Reply};
 use packhorse_model::Xid;
 
@@ -86,12 +89,20 @@ fn the_whole_tour() {
         let w = prepared(world);
         assert_eq!(recover(world, w.c, w.control), [X]);
         assert_eq!(prepare(world, w.c, w.control, X), "xa 0", "asked again");
-        assert_eq!(commit(world, w.c, w.control, X, true), "xa -6", "it is prepared");
+        assert_eq!(
+            commit(world, w.c, w.control, X, true),
+            "xa -6",
+            "it is prepared"
+        );
         assert_eq!(end(world, w.c, w.control, X, flags::SUCCESS), "xa -6");
         assert_eq!(start(world, w.c, w.control, X, flags::JOIN), "xa -6");
         assert_eq!(forget(world, w.c, w.control, X), "xa -6");
         assert_eq!(commit(world, w.c, w.control, X, false), "xa 0");
-        assert_eq!(commit(world, w.c, w.control, X, false), "xa 0", "remembered");
+        assert_eq!(
+            commit(world, w.c, w.control, X, false),
+            "xa 0",
+            "remembered"
+        );
         assert!(recover(world, w.c, w.control).is_empty());
         world[w.c].close();
         world.run();
@@ -142,7 +153,11 @@ fn fs_24_a_prepared_branch_survives_and_is_rolled_back() {
         world[k].credit(r, 10);
         world.run();
         assert_eq!(world[k].numbers(r), [2, 0, 1, 3]);
-        let deliveries: Vec<u32> = world[k].links[r].got.iter().map(|got| got.deliveries()).collect();
+        let deliveries: Vec<u32> = world[k].links[r]
+            .got
+            .iter()
+            .map(|got| got.deliveries())
+            .collect();
         assert_eq!(&deliveries[1..3], [1, 1], "they were seen");
         world[k].accept_all(r);
         world.run();
@@ -175,7 +190,11 @@ fn fs_26_fs_27_a_prepare_whose_answer_is_missing_was_written_or_never_was() {
         for seed in 0..12 {
             let w = worked(world);
             world.hold_store();
-            let request = XaPrepare { format_id: 1, global_id: X, branch_qualifier: b"b" };
+            let request = XaPrepare {
+                format_id: 1,
+                global_id: X,
+                branch_qualifier: b"b",
+            };
             let token = world[w.c].request(w.control, &Request::Prepare(request));
             world.run();
             assert_eq!(answer(world, w.c, w.control, token), "nothing");
@@ -193,7 +212,12 @@ fn fs_26_fs_27_a_prepare_whose_answer_is_missing_was_written_or_never_was() {
             assert_eq!(numbers(world), [0, 1, 2, 3]);
         }
     });
-    assert!(never.get() > 5 && written.get() > 5, "both happen: {} {}", never.get(), written.get());
+    assert!(
+        never.get() > 5 && written.get() > 5,
+        "both happen: {} {}",
+        never.get(),
+        written.get()
+    );
 }
 
 #[test]
@@ -203,7 +227,12 @@ fn fs_28_fs_29_a_decision_whose_answer_is_missing_is_asked_for_again() {
         for seed in 0..12 {
             let w = prepared(world);
             world.hold_store();
-            let request = XaCommit { format_id: 1, global_id: X, branch_qualifier: b"b", one_phase: false };
+            let request = XaCommit {
+                format_id: 1,
+                global_id: X,
+                branch_qualifier: b"b",
+                one_phase: false,
+            };
             let token = world[w.c].request(w.control, &Request::Commit(request));
             world.run();
             assert_eq!(answer(world, w.c, w.control, token), "nothing");
@@ -220,7 +249,12 @@ fn fs_28_fs_29_a_decision_whose_answer_is_missing_is_asked_for_again() {
             assert_eq!(numbers(world), [2, 3, 10, 11]);
         }
     });
-    assert!(open.get() > 5 && decided.get() > 5, "both happen: {} {}", open.get(), decided.get());
+    assert!(
+        open.get() > 5 && decided.get() > 5,
+        "both happen: {} {}",
+        open.get(),
+        decided.get()
+    );
 }
 
 #[test]
@@ -256,7 +290,11 @@ fn fs_31_again_and_again() {
         world.crash(9);
         assert_eq!(numbers(world), [2, 3, 10, 11]);
         let (m, control) = manager(world);
-        assert_eq!(commit(world, m, control, X, false), "xa 0", "remembered over crashes");
+        assert_eq!(
+            commit(world, m, control, X, false),
+            "xa 0",
+            "remembered over crashes"
+        );
         assert_eq!(forget(world, m, control, X), "xa -4");
     });
 }
@@ -281,9 +319,18 @@ fn fs_33_two_branches_in_one_queue() {
         let x = worker(world, "x", 4);
         let second = world[x.c].controller(0, "second");
         world.run();
-        let (one, two) = (begin(world, x.c, x.control, X), begin(world, x.c, second, b"Y"));
+        let (one, two) = (
+            begin(world, x.c, x.control, X),
+            begin(world, x.c, second, b"Y"),
+        );
         for at in 0..4 {
-            world[x.c].decide_in(if at % 2 == 0 { &one } else { &two }, x.r, at, ACCEPTED, true);
+            world[x.c].decide_in(
+                if at % 2 == 0 { &one } else { &two },
+                x.r,
+                at,
+                ACCEPTED,
+                true,
+            );
         }
         world.run();
         for (control, g) in [(x.control, X), (second, b"Y")] {
@@ -305,11 +352,12 @@ fn fs_34_what_another_branch_holds_cannot_be_acknowledged() {
         let w = prepared(world);
         // The same delivery, said to be acknowledged in another branch and outside of any.
         let txn = begin(world, w.c, w.control, b"Y");
-        let state =
-            packhorse_amqp10::codec::DeliveryState::Transactional(packhorse_amqp10::codec::TransactionalState {
+        let state = packhorse_amqp10::codec::DeliveryState::Transactional(
+            packhorse_amqp10::codec::TransactionalState {
                 txn_id: &txn,
                 outcome: ACCEPTED,
-            });
+            },
+        );
         for state in [state, packhorse_amqp10::codec::DeliveryState::Accepted] {
             let disposition = packhorse_amqp10::codec::Disposition {
                 role: packhorse_amqp10::codec::Role::Receiver,
@@ -330,7 +378,11 @@ fn fs_34_what_another_branch_holds_cannot_be_acknowledged() {
             world.run();
         }
         assert_eq!(end(world, w.c, w.control, b"Y", flags::SUCCESS), "xa 0");
-        assert_eq!(prepare(world, w.c, w.control, b"Y"), "xa 103", "XA_RBINTEGRITY");
+        assert_eq!(
+            prepare(world, w.c, w.control, b"Y"),
+            "xa 103",
+            "XA_RBINTEGRITY"
+        );
         assert_eq!(counts(world), [2, 2, 2, 4], "X is as it was");
         assert_eq!(commit(world, w.c, w.control, X, false), "xa 0");
     });
@@ -378,8 +430,17 @@ fn fs_37_a_branch_that_takes_too_long() {
     each(|world| {
         world.fill("q", 0..1);
         let w = worker(world, "x", 1);
-        let start = XaStart { format_id: 1, global_id: X, branch_qualifier: b"b", flags: 0, timeout: 1_000 };
-        assert_eq!(ask(world, w.c, w.control, &Request::Start(start)), "declared");
+        let start = XaStart {
+            format_id: 1,
+            global_id: X,
+            branch_qualifier: b"b",
+            flags: 0,
+            timeout: 1_000,
+        };
+        assert_eq!(
+            ask(world, w.c, w.control, &Request::Start(start)),
+            "declared"
+        );
         let txn = world[w.c].links[w.control].declared.last().unwrap().clone();
         world[w.c].decide_in(&txn, w.r, 0, ACCEPTED, true);
         let k = world.client("k");
@@ -387,18 +448,39 @@ fn fs_37_a_branch_that_takes_too_long() {
         world.pass(990);
         assert!(world[k].links[r].got.is_empty());
         world.pass(20);
-        assert_eq!((world[k].numbers(r), world[k].links[r].got[0].deliveries()), (vec![0], 1));
+        assert_eq!(
+            (world[k].numbers(r), world[k].links[r].got[0].deliveries()),
+            (vec![0], 1)
+        );
         let late = world[w.c].send_in(&txn, w.s, number(1), false);
         world.run();
         // Where the branch's home is another shard, the refusal comes behind the answer.
-        let told = world[w.c].links[w.s].outcomes.iter().find(|(t, _)| *t == late).unwrap().1.clone();
+        let told = world[w.c].links[w.s]
+            .outcomes
+            .iter()
+            .find(|(t, _)| *t == late)
+            .unwrap()
+            .1
+            .clone();
         assert!(
-            ["in transaction rejected amqp:transaction:timeout", "in transaction accepted"].contains(&&told[..]),
+            [
+                "in transaction rejected amqp:transaction:timeout",
+                "in transaction accepted"
+            ]
+            .contains(&&told[..]),
             "{told}"
         );
-        assert_eq!(end(world, w.c, w.control, X, flags::SUCCESS), "xa 106", "XA_RBTIMEOUT");
+        assert_eq!(
+            end(world, w.c, w.control, X, flags::SUCCESS),
+            "xa 106",
+            "XA_RBTIMEOUT"
+        );
         assert_eq!(prepare(world, w.c, w.control, X), "xa 106");
-        assert_eq!(prepare(world, w.c, w.control, X), "xa 106", "remembered for a while");
+        assert_eq!(
+            prepare(world, w.c, w.control, X),
+            "xa 106",
+            "remembered for a while"
+        );
         assert_eq!(counts(world), [0, 0, 0, 1]);
     });
 }
@@ -450,11 +532,21 @@ fn fs_39_names_differ_by_their_format_and_have_bounds() {
         let second = world[c].controller(0, "second");
         world.run();
         for (link, format_id) in [(control, 1), (second, 2)] {
-            let start = XaStart { format_id, global_id: X, branch_qualifier: b"", flags: 0, timeout: 0 };
+            let start = XaStart {
+                format_id,
+                global_id: X,
+                branch_qualifier: b"",
+                flags: 0,
+                timeout: 0,
+            };
             assert_eq!(ask(world, c, link, &Request::Start(start)), "declared");
         }
         for part in [&[7; 64][..], &[7; 65]] {
-            let prepare = XaPrepare { format_id: 1, global_id: b"", branch_qualifier: part };
+            let prepare = XaPrepare {
+                format_id: 1,
+                global_id: b"",
+                branch_qualifier: part,
+            };
             let code = if part.len() > 64 { "xa -5" } else { "xa -4" };
             assert_eq!(ask(world, c, control, &Request::Prepare(prepare)), code);
         }
@@ -474,8 +566,15 @@ fn fs_40_suspended_here_and_resumed_elsewhere() {
         let late = world[w.c].send_in(&first, w.s, number(9), false);
         world.run();
         let told = &world[w.c].links[w.s].outcomes;
-        assert_eq!(told.iter().find(|(t, _)| *t == late).unwrap().1, "rejected amqp:transaction:unknown-id");
-        assert_eq!(rollback(world, w.c, w.control, X), "xa -6", "it is suspended, and still there");
+        assert_eq!(
+            told.iter().find(|(t, _)| *t == late).unwrap().1,
+            "rejected amqp:transaction:unknown-id"
+        );
+        assert_eq!(
+            rollback(world, w.c, w.control, X),
+            "xa -6",
+            "it is suspended, and still there"
+        );
         assert_eq!(start(world, w.c, w.control, X, flags::RESUME), "declared");
         assert_eq!(end(world, w.c, w.control, X, flags::SUSPEND), "xa 0");
         let (other, theirs) = controlled(world, "other");
@@ -530,7 +629,11 @@ fn fs_42_one_branch_over_two_connections() {
         world[other].send_in(&joined, s, number(10), false);
         world.run();
         assert_eq!(end(world, w.c, w.control, X, flags::SUCCESS), "xa 0");
-        assert_eq!(prepare(world, w.c, w.control, X), "xa -6", "the other one still works in it");
+        assert_eq!(
+            prepare(world, w.c, w.control, X),
+            "xa -6",
+            "the other one still works in it"
+        );
         assert_eq!(end(world, other, theirs, X, flags::SUCCESS), "xa 0");
         assert_eq!(prepare(world, other, theirs, X), "xa 0");
         world.crash(10);
@@ -545,14 +648,31 @@ fn fs_42_one_branch_over_two_connections() {
 fn fs_43_a_queue_with_work_in_doubt_is_not_deleted() {
     each(|world| {
         prepared(world);
-        let by = || Some(By { who: "me".into(), reason: "it has to go".into() });
-        let code = world.refused(Command::QueueDelete { name: "q".into(), force: false, by: by() });
+        let by = || {
+            Some(By {
+                who: "me".into(),
+                reason: "it has to go".into(),
+            })
+        };
+        let code = world.refused(Command::QueueDelete {
+            name: "q".into(),
+            force: false,
+            by: by(),
+        });
         assert_eq!(code, "queue-in-doubt");
-        let reply = world.ask(Command::QueueDelete { name: "q".into(), force: true, by: by() });
+        let reply = world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: by(),
+        });
         assert!(matches!(reply, Reply::Deleted { .. }), "{reply:?}");
         let (m, control) = manager(world);
         assert_eq!(recover(world, m, control), [X]);
-        assert_eq!(commit(world, m, control, X, false), "xa 6", "XA_HEURRB: there was no other queue");
+        assert_eq!(
+            commit(world, m, control, X, false),
+            "xa 6",
+            "XA_HEURRB: there was no other queue"
+        );
         assert_eq!(forget(world, m, control, X), "xa 0");
         assert!(recover(world, m, control).is_empty());
     });
@@ -599,7 +719,11 @@ fn local_work_and_a_branch_do_not_go_together() {
         let txn = declare(world, w.c, w.control);
         world[w.c].send_in(&txn, w.s, number(1), false);
         world.run();
-        assert_eq!(start(world, w.c, w.control, X, flags::NONE), "xa -9", "XAER_OUTSIDE");
+        assert_eq!(
+            start(world, w.c, w.control, X, flags::NONE),
+            "xa -9",
+            "XAER_OUTSIDE"
+        );
         assert_eq!(discharge(world, w.c, w.control, &txn, false), "accepted");
         begin(world, w.c, w.control, X);
     });
@@ -612,7 +736,13 @@ fn other_outcomes_wait_for_the_decision() {
         let w = worker(world, "x", 4);
         for (at, g, commits) in [(0, b"A", true), (1, b"B", false)] {
             let txn = begin(world, w.c, w.control, g);
-            world[w.c].decide_in(&txn, w.r, at, Some(Outcome::Rejected(Rejected::default())), true);
+            world[w.c].decide_in(
+                &txn,
+                w.r,
+                at,
+                Some(Outcome::Rejected(Rejected::default())),
+                true,
+            );
             world[w.c].decide_in(&txn, w.r, at + 2, ACCEPTED, true);
             world.run();
             assert_eq!(end(world, w.c, w.control, g, flags::SUCCESS), "xa 0");
@@ -639,9 +769,18 @@ fn other_outcomes_survive_with_their_branch() {
             world.fill("q", 0..4);
             let w = worker(world, "x", 4);
             let txn = begin(world, w.c, w.control, g);
-            let failed = Modified { delivery_failed: true, undeliverable_here: false, message_annotations: None };
+            let failed = Modified {
+                delivery_failed: true,
+                undeliverable_here: false,
+                message_annotations: None,
+            };
             let rejected = Outcome::Rejected(Rejected::default());
-            let outcomes = [Outcome::Released, Outcome::Modified(failed), rejected, Outcome::Accepted];
+            let outcomes = [
+                Outcome::Released,
+                Outcome::Modified(failed),
+                rejected,
+                Outcome::Accepted,
+            ];
             for (at, outcome) in outcomes.into_iter().enumerate() {
                 world[w.c].decide_in(&txn, w.r, at, Some(outcome), true);
             }
@@ -657,10 +796,20 @@ fn other_outcomes_survive_with_their_branch() {
                 assert_eq!(rollback(world, m, control, g), "xa 0");
             }
             world.crash(2);
-            let (left, letters): (&[(u64, u32)], &[u64]) =
-                if commits { (&[(0, 0), (1, 1)], &[2]) } else { (&[(0, 1), (1, 1), (2, 1), (3, 1)], &[]) };
+            let (left, letters): (&[(u64, u32)], &[u64]) = if commits {
+                (&[(0, 0), (1, 1)], &[2])
+            } else {
+                (&[(0, 1), (1, 1), (2, 1), (3, 1)], &[])
+            };
             assert_eq!(world.take("q"), left);
-            assert_eq!(world.take("DLQ").iter().map(|(n, _)| *n).collect::<Vec<_>>(), letters);
+            assert_eq!(
+                world
+                    .take("DLQ")
+                    .iter()
+                    .map(|(n, _)| *n)
+                    .collect::<Vec<_>>(),
+                letters
+            );
         }
     });
 }
@@ -683,8 +832,17 @@ fn many_branches_are_listed_in_pages_that_fit_the_peers_frames() {
         let mut pages = 0;
         loop {
             let last = world[c].links[control].listed.last().cloned();
-            let after = last.as_deref().map(|g| XaXid { format_id: 1, global_id: g, branch_qualifier: b"b" });
-            let answer = ask(world, c, control, &Request::Recover(XaRecover { after, max: 1000 }));
+            let after = last.as_deref().map(|g| XaXid {
+                format_id: 1,
+                global_id: g,
+                branch_qualifier: b"b",
+            });
+            let answer = ask(
+                world,
+                c,
+                control,
+                &Request::Recover(XaRecover { after, max: 1000 }),
+            );
             pages += 1;
             if answer == "xa 0" {
                 break;
@@ -701,7 +859,14 @@ fn many_branches_are_listed_in_pages_that_fit_the_peers_frames() {
 
 /// What an operator does with X.
 fn decide(world: &mut World, act: packhorse_broker::TxAct) -> bool {
-    let by = By { who: "me".into(), reason: "the manager is gone".into() };
-    let reply = world.ask(Command::TxDecide { xid: Xid::parse("1:58:62").unwrap(), act, by });
+    let by = By {
+        who: "me".into(),
+        reason: "the manager is gone".into(),
+    };
+    let reply = world.ask(Command::TxDecide {
+        xid: Xid::parse("1:58:62").unwrap(),
+        act,
+        by,
+    });
     matches!(reply, Reply::Decided { .. })
 }

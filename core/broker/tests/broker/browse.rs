@@ -16,14 +16,27 @@ fn a_browser_sees_everything_once_in_order_and_holds_nothing() {
         world.run();
         let b = world[c].browser("q", 100);
         world.run();
-        assert!(world[c].links[b].answer.contains("copy"), "{}", world[c].links[b].answer);
+        assert!(
+            world[c].links[b].answer.contains("copy"),
+            "{}",
+            world[c].links[b].answer
+        );
         assert_eq!(world[c].numbers(b), [2, 0, 1, 3]);
         let counters = world.queue("q").counters;
-        assert_eq!((counters.ready, counters.acquired, counters.consumers), (4, 0, 1));
+        assert_eq!(
+            (counters.ready, counters.acquired, counters.consumers),
+            (4, 0, 1)
+        );
         let r = world[c].receiver("q", 100);
         world.run();
         assert_eq!(world[c].numbers(r), [2, 0, 1, 3]);
-        assert!(world[c].links[r].got.iter().all(|got| got.deliveries() == 0), "a look is no delivery");
+        assert!(
+            world[c].links[r]
+                .got
+                .iter()
+                .all(|got| got.deliveries() == 0),
+            "a look is no delivery"
+        );
         assert_eq!(world[c].accept_all(r), 4);
         world.run();
         assert_eq!(world[c].numbers(b), [2, 0, 1, 3], "once each");
@@ -37,7 +50,11 @@ fn what_a_browser_says_of_a_message_has_no_effect() {
         each(|world| {
             world.fill("q", 0..5);
             let c = world.client("c");
-            let terms = ReceiverTerms { rcv, browses: true, ..ReceiverTerms::default() };
+            let terms = ReceiverTerms {
+                rcv,
+                browses: true,
+                ..ReceiverTerms::default()
+            };
             let b = world[c].receiver_with(0, "b", "q", terms);
             world.run();
             assert_eq!(world[c].numbers(b), [0, 1, 2, 3, 4]);
@@ -45,15 +62,28 @@ fn what_a_browser_says_of_a_message_has_no_effect() {
             world[c].release(b, 1);
             world[c].reject(b, 2, "x", "y");
             world[c].modify(b, 3, true, true, &[("x-opt-mine", "lost")]);
-            world[c].decide(b, 4, Some(packhorse_amqp10::codec::DeliveryState::Accepted), false);
+            world[c].decide(
+                b,
+                4,
+                Some(packhorse_amqp10::codec::DeliveryState::Accepted),
+                false,
+            );
             world.run();
-            assert!(world[c].links[b].got[4].settled_later, "who asks for an answer gets one");
+            assert!(
+                world[c].links[b].got[4].settled_later,
+                "who asks for an answer gets one"
+            );
             assert_eq!(world.queue("q").counters.ready, 5);
             assert!(!world.exists("DLQ"));
             let r = world[c].receiver("q", 10);
             world.run();
             assert_eq!(world[c].numbers(r), [0, 1, 2, 3, 4]);
-            assert!(world[c].links[r].got.iter().all(|got| got.deliveries() == 0));
+            assert!(
+                world[c].links[r]
+                    .got
+                    .iter()
+                    .all(|got| got.deliveries() == 0)
+            );
             assert_eq!(world[c].links[r].got[3].annotation("x-opt-mine"), None);
             // And its end brings nothing back.
             world[c].detach(b, true);
@@ -82,7 +112,10 @@ fn a_drain_ends_a_browse_and_later_arrivals_are_seen_while_the_link_stays() {
         let e = world[c].browser("empty", 10);
         world[c].drain(e);
         world.run();
-        assert_eq!((world[c].links[e].drained, world[c].numbers(e).len()), (1, 0));
+        assert_eq!(
+            (world[c].links[e].drained, world[c].numbers(e).len()),
+            (1, 0)
+        );
     });
 }
 
@@ -102,7 +135,13 @@ fn credit_bounds_a_browser_and_its_place_outlives_what_stood_there() {
         world[c].credit(b, 100);
         world.run();
         assert_eq!(world[c].numbers(b), [0, 1, 2, 5, 6, 7, 8, 9]);
-        assert_eq!(world.ask(Command::QueuePurge { name: "q".into(), by: None }), Reply::Purged { messages: 5 });
+        assert_eq!(
+            world.ask(Command::QueuePurge {
+                name: "q".into(),
+                by: None
+            }),
+            Reply::Purged { messages: 5 }
+        );
         world.fill("q", [10]);
         assert_eq!(world[c].numbers(b), [0, 1, 2, 5, 6, 7, 8, 9, 10]);
     });
@@ -153,13 +192,24 @@ fn browsers_and_consumers_hinder_each_other_in_nothing() {
     each(|world| {
         world.fill("q", 0..2000);
         let c = world.client("c");
-        let settled = ReceiverTerms { snd: SenderSettleMode::Settled, credit: 5000, ..ReceiverTerms::default() };
-        let browsing = ReceiverTerms { browses: true, ..settled };
+        let settled = ReceiverTerms {
+            snd: SenderSettleMode::Settled,
+            credit: 5000,
+            ..ReceiverTerms::default()
+        };
+        let browsing = ReceiverTerms {
+            browses: true,
+            ..settled
+        };
         let b = world[c].receiver_with(0, "b", "q", browsing);
         let r = world[c].receiver_with(0, "r", "q", settled);
         let again = world[c].browser("q", 5000);
         world.run();
-        assert_eq!(world[c].numbers(r), (0..2000).collect::<Vec<_>>(), "a consumer gets all");
+        assert_eq!(
+            world[c].numbers(r),
+            (0..2000).collect::<Vec<_>>(),
+            "a consumer gets all"
+        );
         for browser in [b, again] {
             let seen = world[c].numbers(browser);
             assert!(seen.is_sorted_by(|a, b| a < b), "in order, once each");
@@ -193,7 +243,11 @@ fn a_durable_subscription_that_asks_for_copies_consumes() {
     each(|world| {
         world.fill("q", 0..3);
         let c = world.client("c");
-        let terms = ReceiverTerms { browses: true, durable: true, ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            browses: true,
+            durable: true,
+            ..ReceiverTerms::default()
+        };
         let r = world[c].receiver_with(0, "sub", "q", terms);
         world.run();
         assert_eq!(world.queue("q").counters.acquired, 3);

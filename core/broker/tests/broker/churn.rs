@@ -16,17 +16,26 @@ fn the_names_of_closed_links_are_released() {
     each(|world| {
         for round in 0..12 {
             let c = world.client(&format!("container{round}"));
-            let links = [world[c].sender("q"), world[c].receiver("q", 1), world[c].browser("q", 1)];
+            let links = [
+                world[c].sender("q"),
+                world[c].receiver("q", 1),
+                world[c].browser("q", 1),
+            ];
             world.run();
             assert_eq!(size(world, "link names"), 3);
             match round % 4 {
-                0 => links.into_iter().for_each(|link| world[c].detach(link, true)),
+                0 => links
+                    .into_iter()
+                    .for_each(|link| world[c].detach(link, true)),
                 1 => world[c].end(0),
                 2 => world[c].close(),
                 _ => world.kill(c),
             }
             world.run();
-            assert_eq!(["link names", "links", "producers", "subscribers"].map(|table| size(world, table)), [0; 4]);
+            assert_eq!(
+                ["link names", "links", "producers", "subscribers"].map(|table| size(world, table)),
+                [0; 4]
+            );
         }
     });
 }
@@ -38,7 +47,15 @@ fn takeovers_use_no_attempt_and_raise_an_alarm_when_repeated() {
         let mut peers = Vec::new();
         for round in 0..25 {
             let c = world.client("replica");
-            let link = world[c].receiver_with(0, "worker", "q", ReceiverTerms { credit: 10, ..Default::default() });
+            let link = world[c].receiver_with(
+                0,
+                "worker",
+                "q",
+                ReceiverTerms {
+                    credit: 10,
+                    ..Default::default()
+                },
+            );
             world.run();
             peers.push(world.pipe_of(c).id.0);
             assert_eq!(world[c].numbers(link), [0, 1, 2]);
@@ -46,7 +63,9 @@ fn takeovers_use_no_attempt_and_raise_an_alarm_when_repeated() {
             assert_eq!(world.alarms() == ["link-takeover"], round >= 3);
         }
         assert!(!world.exists("DLQ"));
-        let Reply::Shard(report) = world.ask_at(0, Command::Status) else { panic!("not a report") };
+        let Reply::Shard(report) = world.ask_at(0, Command::Status) else {
+            panic!("not a report")
+        };
         let expected = format!(
             "link \"worker\" of container \"replica\" was taken over 24 times, last by peer:{} from peer:{}; \
              give each client its own container id or link name",
@@ -63,7 +82,8 @@ fn unsettled_deliveries_of_a_branch_end_whoever_decides_it() {
     for decider in ["commit", "rollback", "one phase", "operator", "timeout"] {
         each(|world| {
             world.fill("q", 0..2);
-            let ((c, control), (other, other_control)) = (controlled(world, "worker"), controlled(world, "manager"));
+            let ((c, control), (other, other_control)) =
+                (controlled(world, "worker"), controlled(world, "manager"));
             let r = world[c].receiver("q", 2);
             assert_eq!(start(world, c, control, b"x", flags::NONE), "declared");
             let txn = world[c].links[control].declared[0].clone();
@@ -78,14 +98,37 @@ fn unsettled_deliveries_of_a_branch_end_whoever_decides_it() {
                 "rollback" => assert_eq!(rollback(world, other, other_control, b"x"), "xa 0"),
                 "timeout" => (0..31).for_each(|_| world.pass(10_000)),
                 "operator" => {
-                    let by = By { who: "operator".into(), reason: "test".into() };
-                    world.ask(Command::TxDecide { xid: Xid::new(1, b"x", b"b").unwrap(), act: TxAct::Commit, by });
+                    let by = By {
+                        who: "operator".into(),
+                        reason: "test".into(),
+                    };
+                    world.ask(Command::TxDecide {
+                        xid: Xid::new(1, b"x", b"b").unwrap(),
+                        act: TxAct::Commit,
+                        by,
+                    });
                 }
-                _ => assert_eq!(commit(world, other, other_control, b"x", decider == "one phase"), "xa 0"),
+                _ => assert_eq!(
+                    commit(world, other, other_control, b"x", decider == "one phase"),
+                    "xa 0"
+                ),
             }
-            assert!(world[c].links[r].got.iter().all(|got| got.settled_later), "{decider}");
-            assert_eq!(world.queue("q").counters.ready, if matches!(decider, "rollback" | "timeout") { 2 } else { 0 });
-            assert_eq!(["transactions of connections", "watched branches"].map(|table| size(world, table)), [0; 2]);
+            assert!(
+                world[c].links[r].got.iter().all(|got| got.settled_later),
+                "{decider}"
+            );
+            assert_eq!(
+                world.queue("q").counters.ready,
+                if matches!(decider, "rollback" | "timeout") {
+                    2
+                } else {
+                    0
+                }
+            );
+            assert_eq!(
+                ["transactions of connections", "watched branches"].map(|table| size(world, table)),
+                [0; 2]
+            );
         });
     }
 }

@@ -17,14 +17,25 @@ fn a_peer_that_has_logged_in_may_open_a_day_later() {
         });
         world.run();
         world.pass(86_400_000);
-        let Reply::Shard(report) = world.ask_at(0, Command::Status) else { panic!("a report") };
+        let Reply::Shard(report) = world.ask_at(0, Command::Status) else {
+            panic!("a report")
+        };
         assert_eq!(report.connections, 2);
         for (p, early) in peers {
             world[p].raw(&PROTOCOL_HEADER[early..]);
-            world[p].frame(0, |out| Open { container_id: "pool", ..Open::default() }.encode(out));
+            world[p].frame(0, |out| {
+                Open {
+                    container_id: "pool",
+                    ..Open::default()
+                }
+                .encode(out)
+            });
             world[p].begin(100);
             world.run();
-            assert_eq!(world[p].said()[2..], ["outcome ok", "header 0", "open", "begin"]);
+            assert_eq!(
+                world[p].said()[2..],
+                ["outcome ok", "header 0", "open", "begin"]
+            );
         }
     });
 }
@@ -40,8 +51,14 @@ fn a_configured_open_timeout_replaces_the_login_timeout() {
             world.pass(29_000);
             assert!(!world.logged("timed out"));
             world.pass(7_000);
-            assert!(world.peer_pipe(p).closed && world.logged("timed out after 30000 ms waiting for the open frame"));
-            assert_eq!(world[p].said()[3..], ["header 0", "open", "close amqp:resource-limit-exceeded"]);
+            assert!(
+                world.peer_pipe(p).closed
+                    && world.logged("timed out after 30000 ms waiting for the open frame")
+            );
+            assert_eq!(
+                world[p].said()[3..],
+                ["header 0", "open", "close amqp:resource-limit-exceeded"]
+            );
         },
     );
 }
@@ -63,11 +80,17 @@ fn a_peer_that_skips_or_abandons_the_login_times_out() {
 #[test]
 fn plain_without_an_initial_response_is_challenged_once() {
     each(|world| {
-        for (response, outcome) in [(&b"\0guest\0secret"[..], "outcome ok"), (b"", "outcome auth")] {
+        for (response, outcome) in [
+            (&b"\0guest\0secret"[..], "outcome ok"),
+            (b"", "outcome auth"),
+        ] {
             let p = world.peer();
             world[p].login("PLAIN", None);
             world.run();
-            assert!(world[p].frames[1].ends_with(b"\x00\x53\x42\xc0\x03\x01\xa0\x00"), "an empty challenge");
+            assert!(
+                world[p].frames[1].ends_with(b"\x00\x53\x42\xc0\x03\x01\xa0\x00"),
+                "an empty challenge"
+            );
             world[p].sasl(|out| SaslResponse { response }.encode(out));
             world.run();
             assert_eq!(world[p].said()[3..], [outcome]);
@@ -82,14 +105,18 @@ fn a_footer_before_the_body_is_passed_on_unchanged() {
         let (s, r) = (world[c].sender("q"), world[c].receiver("q", 10));
         let dead = world[c].receiver("DLQ", 10);
         for (at, length) in [2, 1_100_000].into_iter().enumerate() {
-            let mut message = b"\x00\x53\x73\x45\x00\x53\x78\xc1\x08\x02\xa1\x03sum\x52\x01".to_vec();
+            let mut message =
+                b"\x00\x53\x73\x45\x00\x53\x78\xc1\x08\x02\xa1\x03sum\x52\x01".to_vec();
             write_data(&mut message, &vec![7; length]);
             world[c].send(s, message.clone());
             world.run();
             world[c].reject(r, at, "app:failed", "on purpose");
             world.run();
             for link in [r, dead] {
-                assert!(world[c].links[link].got[at].view().bare_and_footer() == message, "{length} bytes");
+                assert!(
+                    world[c].links[link].got[at].view().bare_and_footer() == message,
+                    "{length} bytes"
+                );
             }
         }
     });
@@ -117,6 +144,11 @@ fn a_handle_or_channel_may_be_reused_before_its_end_is_answered() {
         }
         world.run();
         world[p].transfer(0, 0, &crate::world::number(2));
-        assert_eq!(world.take("q"), [(0, 0), (1, 0), (2, 0)], "{:?}", world[p].said());
+        assert_eq!(
+            world.take("q"),
+            [(0, 0), (1, 0), (2, 0)],
+            "{:?}",
+            world[p].said()
+        );
     });
 }

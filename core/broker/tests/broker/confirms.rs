@@ -2,7 +2,8 @@
 
 use crate::world::{Msg, SenderTerms, each, number};
 use packhorse_amqp10::codec::{
-    DeliveryState, Disposition, ReceiverSettleMode, Role, SenderSettleMode, TransactionalState, Transfer,
+    DeliveryState, Disposition, ReceiverSettleMode, Role, SenderSettleMode, TransactionalState,
+    Transfer,
 };
 
 #[test]
@@ -63,7 +64,11 @@ fn confirms_are_ranges_in_order() {
         world.run();
         assert_eq!(world[p].said(), [""; 0]);
         world.flush();
-        let said: Vec<_> = world[p].said().into_iter().filter(|s| s.starts_with("disp")).collect();
+        let said: Vec<_> = world[p]
+            .said()
+            .into_iter()
+            .filter(|s| s.starts_with("disp"))
+            .collect();
         assert_eq!(said, ["disp(0-99, accepted, settled)"]);
         world.free_store();
     });
@@ -80,11 +85,21 @@ fn ids_may_wrap_and_ranges_do_not_go_across() {
             world[p].transfer(0, n, &number(u64::from(n)));
         }
         world.run();
-        let said: Vec<_> = world[p].said().into_iter().filter(|s| s.starts_with("disp")).collect();
+        let said: Vec<_> = world[p]
+            .said()
+            .into_iter()
+            .filter(|s| s.starts_with("disp"))
+            .collect();
         let all = said.join(" ");
-        assert!(!all.contains("4294967294-1") && !all.contains("4294967295-0"), "{all}");
+        assert!(
+            !all.contains("4294967294-1") && !all.contains("4294967295-0"),
+            "{all}"
+        );
         assert_eq!(world.queue("q").counters.ready, 4);
-        let told: usize = said.iter().map(|s| if s.contains('-') { 2 } else { 1 }).sum();
+        let told: usize = said
+            .iter()
+            .map(|s| if s.contains('-') { 2 } else { 1 })
+            .sum();
         assert_eq!(told, 4, "{all}");
     });
 }
@@ -98,7 +113,10 @@ fn pre_settled_messages_get_no_answer_and_are_there() {
             0,
             "settled",
             "q",
-            SenderTerms { snd: SenderSettleMode::Settled, ..SenderTerms::default() },
+            SenderTerms {
+                snd: SenderSettleMode::Settled,
+                ..SenderTerms::default()
+            },
         );
         world.run();
         world[c].send_as(s, number(1), true, 0);
@@ -126,7 +144,13 @@ fn order_holds_per_producer() {
         let r = world[c].receiver("q", 1000);
         world.run();
         let numbers = world[c].numbers(r);
-        let of = |low: bool| numbers.iter().copied().filter(|n| (*n < 1000) == low).collect::<Vec<_>>();
+        let of = |low: bool| {
+            numbers
+                .iter()
+                .copied()
+                .filter(|n| (*n < 1000) == low)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(of(true), (0..300).collect::<Vec<_>>());
         assert_eq!(of(false), (1000..1300).collect::<Vec<_>>());
     });
@@ -146,8 +170,16 @@ fn higher_priorities_first_and_above_nine_is_nine() {
         let r = world[c].receiver("q", 10);
         world.run();
         assert_eq!(world[c].numbers(r), [3, 4, 5, 2, 6, 1]);
-        let said: Vec<_> = world[c].links[r].got.iter().map(|got| got.header().priority).collect();
-        assert_eq!(said, [Some(9), Some(255), Some(9), Some(4), None, Some(0)], "priorities leave as they came");
+        let said: Vec<_> = world[c].links[r]
+            .got
+            .iter()
+            .map(|got| got.header().priority)
+            .collect();
+        assert_eq!(
+            said,
+            [Some(9), Some(255), Some(9), Some(4), None, Some(0)],
+            "priorities leave as they came"
+        );
     });
 }
 
@@ -160,10 +192,12 @@ fn sequence_4_settle_second_in() {
             role: Role::Sender,
             rcv_settle_mode: ReceiverSettleMode::Second,
             source: Some(packhorse_amqp10::codec::Source::default()),
-            target: Some(packhorse_amqp10::codec::AttachTarget::Target(packhorse_amqp10::codec::Target {
-                address: Some("q"),
-                ..packhorse_amqp10::codec::Target::default()
-            })),
+            target: Some(packhorse_amqp10::codec::AttachTarget::Target(
+                packhorse_amqp10::codec::Target {
+                    address: Some("q"),
+                    ..packhorse_amqp10::codec::Target::default()
+                },
+            )),
             initial_delivery_count: Some(0),
             ..packhorse_amqp10::codec::Attach::default()
         });
@@ -256,7 +290,10 @@ fn a_transaction_that_is_not_known_is_rejected_or_ends_the_link() {
         world[p].attach_sender("s", 0, "q");
         world.run();
         world[p].said();
-        let state = DeliveryState::Transactional(TransactionalState { txn_id: b"t1", outcome: None });
+        let state = DeliveryState::Transactional(TransactionalState {
+            txn_id: b"t1",
+            outcome: None,
+        });
         let transfer = Transfer {
             handle: 0,
             delivery_id: Some(0),
@@ -269,12 +306,22 @@ fn a_transaction_that_is_not_known_is_rejected_or_ends_the_link() {
         world.run();
         assert_eq!(
             world[p].said(),
-            ["disp(0, rejected amqp:transaction:unknown-id, settled)", "disp(1, accepted, settled)"]
+            [
+                "disp(0, rejected amqp:transaction:unknown-id, settled)",
+                "disp(1, accepted, settled)"
+            ]
         );
-        let transfer = Transfer { settled: Some(true), delivery_id: Some(2), ..transfer };
+        let transfer = Transfer {
+            settled: Some(true),
+            delivery_id: Some(2),
+            ..transfer
+        };
         world[p].transfer_as(&transfer, &number(3));
         world.run();
-        assert_eq!(world[p].said(), ["detach 0 closed amqp:transaction:unknown-id"]);
+        assert_eq!(
+            world[p].said(),
+            ["detach 0 closed amqp:transaction:unknown-id"]
+        );
         assert_eq!(world.queue("q").counters.ready, 1);
     });
 }
@@ -294,7 +341,14 @@ fn sequence_8_an_aborted_delivery_gets_no_answer() {
             ..Transfer::default()
         };
         world[p].transfer_as(&first, &number(1)[..5]);
-        world[p].transfer_as(&Transfer { handle: 0, aborted: true, ..Transfer::default() }, b"");
+        world[p].transfer_as(
+            &Transfer {
+                handle: 0,
+                aborted: true,
+                ..Transfer::default()
+            },
+            b"",
+        );
         world[p].transfer(0, 6, &number(2));
         world.run();
         assert_eq!(world[p].said(), ["disp(6, accepted, settled)"]);
@@ -314,7 +368,12 @@ fn credit_is_renewed_and_bounded_by_bytes() {
         world.run();
         assert_eq!(world[c].unsent(s), 0, "credit was renewed");
         for n in 0..200 {
-            world[c].send_as(s, Msg::new(n).length(100_000).durable(false).bytes(), true, 0);
+            world[c].send_as(
+                s,
+                Msg::new(n).length(100_000).durable(false).bytes(),
+                true,
+                0,
+            );
         }
         world.run();
         let credit = world[c].engine.credit(world[c].links[s].id);

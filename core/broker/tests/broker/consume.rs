@@ -36,7 +36,11 @@ fn credit_is_obeyed_and_raised() {
         assert_eq!(world.queue("q").counters.credit, 60);
         world[c].credit(r, 0);
         world.run();
-        assert_eq!(world.queue("q").counters.credit, 0, "credit can be taken back");
+        assert_eq!(
+            world.queue("q").counters.credit,
+            0,
+            "credit can be taken back"
+        );
     });
 }
 
@@ -61,7 +65,14 @@ fn sequence_5_drain_with_two_ready_and_then_with_credit_0() {
         world[p].said();
         world[p].flow(0, 0, 5, true);
         world.run();
-        assert_eq!(world[p].said(), ["transfer 0:0 [21]", "transfer 0:1 [21]", "flow 0 (5, 0, drain)"]);
+        assert_eq!(
+            world[p].said(),
+            [
+                "transfer 0:0 [21]",
+                "transfer 0:1 [21]",
+                "flow 0 (5, 0, drain)"
+            ]
+        );
         world[p].flow(0, 5, 0, true);
         world.run();
         assert_eq!(world[p].said(), ["flow 0 (5, 0, drain)"]);
@@ -89,11 +100,22 @@ fn drain_with_more_ready_than_credit_is_answered() {
         world[p].flow(0, 0, 5, true);
         world.run();
         let said = world[p].said();
-        assert_eq!(said.iter().filter(|s| s.starts_with("transfer")).count(), 5, "{said:?}");
-        assert_eq!(said.last().map(String::as_str), Some("flow 0 (5, 0, drain)"));
+        assert_eq!(
+            said.iter().filter(|s| s.starts_with("transfer")).count(),
+            5,
+            "{said:?}"
+        );
+        assert_eq!(
+            said.last().map(String::as_str),
+            Some("flow 0 (5, 0, drain)")
+        );
         world[p].flow(0, 5, 0, true);
         world.run();
-        assert_eq!(world[p].said(), ["flow 0 (5, 0, drain)"], "with credit 0 at once");
+        assert_eq!(
+            world[p].said(),
+            ["flow 0 (5, 0, drain)"],
+            "with credit 0 at once"
+        );
     });
 }
 
@@ -130,7 +152,11 @@ fn drain_waits_for_the_session_window() {
         let r = world[c].receiver("q", 20);
         world[c].drain(r);
         world.run();
-        assert_eq!(world[c].numbers(r), (0..20).collect::<Vec<_>>(), "all that credit allows comes before the answer");
+        assert_eq!(
+            world[c].numbers(r),
+            (0..20).collect::<Vec<_>>(),
+            "all that credit allows comes before the answer"
+        );
         assert_eq!(world[c].links[r].drained, 1);
         world[c].credit(r, 20);
         world[c].drain(r);
@@ -150,7 +176,11 @@ fn drain_brings_all_that_is_ready_however_often_the_window_closes_meanwhile() {
             let r = world[c].receiver("q", 1_000);
             world[c].drain(r);
             world.run();
-            assert_eq!((world[c].links[r].got.len(), world[c].links[r].drained), (600, 1), "window {window}");
+            assert_eq!(
+                (world[c].links[r].got.len(), world[c].links[r].drained),
+                (600, 1),
+                "window {window}"
+            );
         });
     }
 }
@@ -223,7 +253,10 @@ fn acquiring_in_a_transaction_that_nobody_knows_ends_the_link() {
         world[p].said();
         world[p].flow_in(b"1", 0, 0, 3);
         world.run();
-        assert_eq!(world[p].said(), ["detach 0 closed amqp:transaction:unknown-id"]);
+        assert_eq!(
+            world[p].said(),
+            ["detach 0 closed amqp:transaction:unknown-id"]
+        );
         assert_eq!(world.queue("q").counters.consumers, 0);
     });
 }
@@ -238,8 +271,15 @@ fn links_take_turns_in_a_tiny_window() {
         world.run();
         for link in links {
             assert_eq!(world[c].numbers(link).len(), 50);
-            let ids: Vec<u32> = world[c].links[link].got.iter().map(|got| got.delivery).collect();
-            assert!(ids[0] < 20 && ids.windows(2).all(|pair| pair[1] - pair[0] < 20), "{ids:?}");
+            let ids: Vec<u32> = world[c].links[link]
+                .got
+                .iter()
+                .map(|got| got.delivery)
+                .collect();
+            assert!(
+                ids[0] < 20 && ids.windows(2).all(|pair| pair[1] - pair[0] < 20),
+                "{ids:?}"
+            );
         }
     });
 }
@@ -289,7 +329,10 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer_and_loses_nothing() {
             let r = world[c].receiver("q", 10_000);
             world.run();
             let acquired = world.queue("q").counters.acquired;
-            assert!((15..=80).contains(&acquired), "about 64 KiB of 4 KB each: {acquired}");
+            assert!(
+                (15..=80).contains(&acquired),
+                "about 64 KiB of 4 KB each: {acquired}"
+            );
             let other = world.client("other");
             let o = world[other].receiver("q", 10);
             world.run();
@@ -312,7 +355,9 @@ fn links_of_a_session_share_its_window() {
             fill(world, queue, 0..40);
         }
         let c = world.narrow_client("c", 3, 512);
-        let links: Vec<_> = ["a", "b", "c"].map(|queue| world[c].receiver(queue, 100)).into();
+        let links: Vec<_> = ["a", "b", "c"]
+            .map(|queue| world[c].receiver(queue, 100))
+            .into();
         world.run();
         for link in links {
             assert_eq!(world[c].numbers(link), (0..40).collect::<Vec<_>>());
@@ -324,15 +369,26 @@ fn links_of_a_session_share_its_window() {
 fn consumers_take_turns() {
     each(|world| {
         let clients: Vec<_> = (0..3).map(|n| world.client(&format!("c{n}"))).collect();
-        let links: Vec<_> = clients.iter().map(|c| world[*c].receiver("q", 100)).collect();
+        let links: Vec<_> = clients
+            .iter()
+            .map(|c| world[*c].receiver("q", 100))
+            .collect();
         world.run();
         for n in 0..30 {
             fill(world, "q", n..n + 1);
         }
-        let counts: Vec<_> = clients.iter().zip(&links).map(|(c, r)| world[*c].numbers(*r).len()).collect();
+        let counts: Vec<_> = clients
+            .iter()
+            .zip(&links)
+            .map(|(c, r)| world[*c].numbers(*r).len())
+            .collect();
         assert_eq!(counts, [10, 10, 10]);
         fill(world, "q", 30..90);
-        let counts: Vec<_> = clients.iter().zip(&links).map(|(c, r)| world[*c].numbers(*r).len()).collect();
+        let counts: Vec<_> = clients
+            .iter()
+            .zip(&links)
+            .map(|(c, r)| world[*c].numbers(*r).len())
+            .collect();
         assert_eq!(counts.iter().sum::<usize>(), 90);
         assert!(counts.iter().all(|n| (20..=40).contains(n)), "{counts:?}");
     });
@@ -343,7 +399,11 @@ fn pre_settled_deliveries_are_gone_at_dispatch() {
     each(|world| {
         fill(world, "q", 0..5);
         let c = world.client("c");
-        let terms = ReceiverTerms { snd: SenderSettleMode::Settled, credit: 3, ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            snd: SenderSettleMode::Settled,
+            credit: 3,
+            ..ReceiverTerms::default()
+        };
         let r = world[c].receiver_with(0, "r", "q", terms);
         world.run();
         assert_eq!(world[c].numbers(r), [0, 1, 2]);
@@ -363,7 +423,10 @@ fn a_message_over_the_links_limit_is_passed_over() {
         world[f].send(0, number(2));
         world.run();
         let c = world.client("c");
-        let terms = ReceiverTerms { max_message_size: Some(1_000), ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            max_message_size: Some(1_000),
+            ..ReceiverTerms::default()
+        };
         let r = world[c].receiver_with(0, "small", "q", terms);
         world.run();
         assert_eq!(world[c].numbers(r), [0, 2]);
@@ -372,7 +435,11 @@ fn a_message_over_the_links_limit_is_passed_over() {
         let big = world[c].receiver("q", 10);
         world.run();
         assert_eq!(world[c].numbers(big), [1]);
-        assert_eq!(world[c].links[big].got[0].deliveries(), 0, "nobody saw it before");
+        assert_eq!(
+            world[c].links[big].got[0].deliveries(),
+            0,
+            "nobody saw it before"
+        );
     });
 }
 

@@ -7,7 +7,11 @@ fn content(world: &mut World) -> Vec<(u64, u32)> {
     let c = world.client("reader");
     let r = world[c].receiver("q", 10_000);
     world.run();
-    world[c].links[r].got.iter().map(|got| (got.number(), got.deliveries())).collect()
+    world[c].links[r]
+        .got
+        .iter()
+        .map(|got| (got.number(), got.deliveries()))
+        .collect()
 }
 
 #[test]
@@ -77,8 +81,18 @@ fn what_may_have_been_delivered_is_flagged_and_nothing_else() {
         world.crash(1);
         let there = content(world);
         assert_eq!(there.len(), 600);
-        assert!(there.iter().all(|(n, deliveries)| *n >= given || *deliveries == 1), "no under-reporting");
-        assert!(there.iter().all(|(n, deliveries)| *n < 512 || *deliveries == 0), "ranges of 256 at most two");
+        assert!(
+            there
+                .iter()
+                .all(|(n, deliveries)| *n >= given || *deliveries == 1),
+            "no under-reporting"
+        );
+        assert!(
+            there
+                .iter()
+                .all(|(n, deliveries)| *n < 512 || *deliveries == 0),
+            "ranges of 256 at most two"
+        );
         let d = world.client("d");
         let u = world[d].receiver("untouched", 1);
         world.run();
@@ -141,7 +155,11 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
         world[c].send(s, number(1));
         world.run();
         let before = world.queue("q").id;
-        world.ask(packhorse_broker::Command::QueueDelete { name: "q".into(), force: true, by: None });
+        world.ask(packhorse_broker::Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        });
         world.restart();
         world.declare("q");
         let after = world.queue("q").id;
@@ -159,8 +177,11 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
             world.run();
             let d = world[c].receiver("DLQ", 10);
             world.run();
-            let sequence: u64 =
-                world[c].links[d].got[0].annotation("x-opt-packhorse-original-sequence").unwrap().parse().unwrap();
+            let sequence: u64 = world[c].links[d].got[0]
+                .annotation("x-opt-packhorse-original-sequence")
+                .unwrap()
+                .parse()
+                .unwrap();
             world[c].accept_all(d);
             world.run();
             assert!(sequence > last, "{sequence} after {last}");
@@ -193,7 +214,11 @@ fn many_restarts_in_a_row() {
             world.run();
             world[c].send(s, number(round));
             world.run();
-            if round % 2 == 0 { world.restart() } else { world.crash(round) }
+            if round % 2 == 0 {
+                world.restart()
+            } else {
+                world.crash(round)
+            }
         }
         let there: Vec<u64> = content(world).iter().map(|(n, _)| *n).collect();
         assert_eq!(there, [0, 1, 2, 3, 4, 5]);

@@ -38,11 +38,27 @@ fn a_rejected_message_goes_to_the_dead_letter_queue_with_its_history() {
         assert_eq!(world.queue("orders").counters.dead_lettered_total, 1);
         let got = read(world, "DLQ");
         assert_eq!(got.number(), 7);
-        assert_eq!(got.annotation("x-opt-packhorse-reason").as_deref(), Some("rejected"));
-        assert_eq!(got.annotation("x-opt-packhorse-detail").as_deref(), Some("app:broken: no such customer"));
-        assert_eq!(got.annotation("x-opt-packhorse-original-address").as_deref(), Some("orders"));
-        assert!(got.annotation("x-opt-packhorse-original-sequence").is_some());
-        assert_eq!(got.annotation("x-opt-packhorse-deliveries").as_deref(), Some("2"));
+        assert_eq!(
+            got.annotation("x-opt-packhorse-reason").as_deref(),
+            Some("rejected")
+        );
+        assert_eq!(
+            got.annotation("x-opt-packhorse-detail").as_deref(),
+            Some("app:broken: no such customer")
+        );
+        assert_eq!(
+            got.annotation("x-opt-packhorse-original-address")
+                .as_deref(),
+            Some("orders")
+        );
+        assert!(
+            got.annotation("x-opt-packhorse-original-sequence")
+                .is_some()
+        );
+        assert_eq!(
+            got.annotation("x-opt-packhorse-deliveries").as_deref(),
+            Some("2")
+        );
         assert_eq!(got.annotation("x-opt-mine").as_deref(), Some("kept"));
         assert_eq!(got.header().ttl, None, "the time to live is gone");
         assert_eq!(got.header().durable, Some(true));
@@ -57,23 +73,40 @@ fn attempts_are_limited_to_ten() {
         world[c].send(0, number(1));
         world.run();
         for round in 0..10 {
-            assert_eq!(world[c].links[1].got.len(), round + 1, "attempt {}", round + 1);
+            assert_eq!(
+                world[c].links[1].got.len(),
+                round + 1,
+                "attempt {}",
+                round + 1
+            );
             world[c].modify(1, round, true, false, &[]);
             world[c].credit(1, 1);
             world.run();
         }
         assert_eq!(world[c].links[1].got.len(), 10);
         let got = read(world, "DLQ");
-        assert_eq!(got.annotation("x-opt-packhorse-reason").as_deref(), Some("delivery-limit"));
-        assert_eq!(got.annotation("x-opt-packhorse-deliveries").as_deref(), Some("10"));
+        assert_eq!(
+            got.annotation("x-opt-packhorse-reason").as_deref(),
+            Some("delivery-limit")
+        );
+        assert_eq!(
+            got.annotation("x-opt-packhorse-deliveries").as_deref(),
+            Some("10")
+        );
     });
 }
 
 #[test]
 fn a_queue_names_its_own_limit_and_dead_letter_queue() {
     each(|world| {
-        world
-            .put("q", QueuePatch { max_deliveries: Some(2), dead_letter: Some("graves".into()), ..Default::default() });
+        world.put(
+            "q",
+            QueuePatch {
+                max_deliveries: Some(2),
+                dead_letter: Some("graves".into()),
+                ..Default::default()
+            },
+        );
         let c = both(world, "q", 10);
         world[c].send(0, number(1));
         world.run();
@@ -82,7 +115,10 @@ fn a_queue_names_its_own_limit_and_dead_letter_queue() {
         world[c].modify(1, 1, true, false, &[]);
         world.run();
         assert_eq!(read(world, "graves").number(), 1);
-        assert!(matches!(world.ask(Command::QueueGet { name: "DLQ".into() }), Reply::Refused(_)));
+        assert!(matches!(
+            world.ask(Command::QueueGet { name: "DLQ".into() }),
+            Reply::Refused(_)
+        ));
     });
 }
 
@@ -228,7 +264,11 @@ fn a_dead_letter_keeps_its_priority_and_large_body() {
         world.run();
         let got = read(world, "DLQ");
         assert_eq!((got.number(), got.header().priority), (1, Some(7)));
-        assert_eq!(got.annotation("x-opt-packhorse-original-address").as_deref(), Some("q"));
+        assert_eq!(
+            got.annotation("x-opt-packhorse-original-address")
+                .as_deref(),
+            Some("q")
+        );
     });
 }
 
@@ -240,9 +280,21 @@ fn without_room_it_waits_here_and_so_does_the_reply() {
         world[c].send(0, number(1));
         world.run();
         world.hold_store();
-        let delete = world.command(0, Command::QueueDelete { name: "DLQ".into(), force: true, by: None });
+        let delete = world.command(
+            0,
+            Command::QueueDelete {
+                name: "DLQ".into(),
+                force: true,
+                by: None,
+            },
+        );
         world.run();
-        world[c].decide(1, 0, Some(DeliveryState::Rejected(Default::default())), false);
+        world[c].decide(
+            1,
+            0,
+            Some(DeliveryState::Rejected(Default::default())),
+            false,
+        );
         world.run();
         assert_eq!(world.queue("q").counters.scheduled, 1);
         world.free_store();
@@ -250,7 +302,10 @@ fn without_room_it_waits_here_and_so_does_the_reply() {
         assert!(!world[c].links[1].got[0].settled_later);
         world[c].detach(1, false);
         world.run();
-        assert_eq!(world[c].links[1].ended, None, "the answer to the disposition comes first");
+        assert_eq!(
+            world[c].links[1].ended, None,
+            "the answer to the disposition comes first"
+        );
         world.pass(1_500);
         assert_eq!(world[c].links[1].ended.as_deref(), Some(""));
         assert_eq!(world.queue("DLQ").counters.ready, 1);
@@ -265,15 +320,30 @@ fn deleting_the_source_answers_whoever_waits() {
         world[c].send(0, number(1));
         world.run();
         world.hold_store();
-        world[c].decide(1, 0, Some(DeliveryState::Rejected(Default::default())), false);
+        world[c].decide(
+            1,
+            0,
+            Some(DeliveryState::Rejected(Default::default())),
+            false,
+        );
         world.run();
-        world.command(0, Command::QueueDelete { name: "q".into(), force: true, by: None });
+        world.command(
+            0,
+            Command::QueueDelete {
+                name: "q".into(),
+                force: true,
+                by: None,
+            },
+        );
         world.run();
         world[c].close();
         world.run();
         world.free_store();
         assert_eq!(world[c].closed.as_deref(), Some(""));
-        assert_eq!((world.exists("q"), world.queue("DLQ").counters.depth), (false, 1));
+        assert_eq!(
+            (world.exists("q"), world.queue("DLQ").counters.depth),
+            (false, 1)
+        );
     });
 }
 
@@ -305,7 +375,13 @@ fn a_message_that_is_rejected_just_before_its_temporary_queue_ends_arrives() {
 #[test]
 fn the_deletion_of_a_queue_waits_for_its_dead_letters() {
     each(|world| {
-        world.put("orders", QueuePatch { dead_letter: Some("failed".into()), ..QueuePatch::default() });
+        world.put(
+            "orders",
+            QueuePatch {
+                dead_letter: Some("failed".into()),
+                ..QueuePatch::default()
+            },
+        );
         let c = both(world, "orders", 1);
         world[c].send(0, Msg::new(7).durable(true).bytes());
         world.run();
@@ -314,7 +390,14 @@ fn the_deletion_of_a_queue_waits_for_its_dead_letters() {
         world.hold_store();
         world[c].reject(1, 0, "amqp:decode-error", "");
         world.run();
-        let deletion = world.command(0, Command::QueueDelete { name: "orders".into(), force: true, by: None });
+        let deletion = world.command(
+            0,
+            Command::QueueDelete {
+                name: "orders".into(),
+                force: true,
+                by: None,
+            },
+        );
         world.run();
         world.free_store();
         world.run();

@@ -9,15 +9,22 @@ use crate::topics::{DURABLE, PLAIN, Sub, TOPIC, URGENT, unsubscribe};
 use crate::world::{Mesh, Msg, World, each, meshes, number, paged};
 use packhorse_amqp10::codec::Outcome;
 use packhorse_broker::DiscardReason::{self, *};
-use packhorse_broker::{Command, Discards, MessageCommand, Removal, Reply, TopicCommand, TopicReply};
+use packhorse_broker::{
+    Command, Discards, MessageCommand, Removal, Reply, TopicCommand, TopicReply,
+};
 use packhorse_model::ShardId;
 use packhorse_store::{Batch, Store};
 
 fn discards(world: &mut World) -> Vec<(DiscardReason, u64)> {
     let mut all = Discards::default();
     for shard in 0..usize::from(world.kind.shards) {
-        let Reply::Shard(report) = world.ask_at(shard, Command::Status) else { panic!("no status") };
-        report.discards.iter().for_each(|(reason, count)| all.add(reason, count));
+        let Reply::Shard(report) = world.ask_at(shard, Command::Status) else {
+            panic!("no status")
+        };
+        report
+            .discards
+            .iter()
+            .for_each(|(reason, count)| all.add(reason, count));
     }
     all.iter().collect()
 }
@@ -27,11 +34,29 @@ fn discards(world: &mut World) -> Vec<(DiscardReason, u64)> {
 fn assert_discarded(world: &mut World, name: &str, reason: DiscardReason, count: u64) {
     assert_eq!(discards(world), [(reason, count)]);
     world.pass(10_000);
-    let (name, reason) = (format!("\"{name}"), format!("): reason {}: ", reason.as_str()));
-    let lines = world.logs.iter().map(|(_, text)| text).filter(|text| text.contains(&name) && text.contains(&reason));
-    let count_in = |line: &String| line.split_once("(count: ")?.1.split([' ', ')']).next()?.parse::<u64>().ok();
+    let (name, reason) = (
+        format!("\"{name}"),
+        format!("): reason {}: ", reason.as_str()),
+    );
+    let lines = world
+        .logs
+        .iter()
+        .map(|(_, text)| text)
+        .filter(|text| text.contains(&name) && text.contains(&reason));
+    let count_in = |line: &String| {
+        line.split_once("(count: ")?
+            .1
+            .split([' ', ')'])
+            .next()?
+            .parse::<u64>()
+            .ok()
+    };
     let counts: Vec<_> = lines.filter_map(count_in).collect();
-    assert!(counts.len() <= 2 && counts.iter().sum::<u64>() == count, "{:?}", world.logs);
+    assert!(
+        counts.len() <= 2 && counts.iter().sum::<u64>() == count,
+        "{:?}",
+        world.logs
+    );
 }
 
 fn with_backlog(world: &mut World) {
@@ -50,8 +75,15 @@ fn acknowledged_dead_lettered_and_moved_messages_are_not_discarded() {
         let r = world[c].receiver("q", 1);
         world.run();
         world[c].reject(r, 0, "app:bad", "no");
-        world.ask(Command::QueueMove { from: "q".into(), to: "other".into(), limit: 1 });
-        assert_eq!(["q", "DLQ", "Expiry", "other"].map(|name| world.queue(name).counters.depth), [0, 1, 1, 1]);
+        world.ask(Command::QueueMove {
+            from: "q".into(),
+            to: "other".into(),
+            limit: 1,
+        });
+        assert_eq!(
+            ["q", "DLQ", "Expiry", "other"].map(|name| world.queue(name).counters.depth),
+            [0, 1, 1, 1]
+        );
         assert_eq!(discards(world), []);
     });
 }
@@ -60,8 +92,18 @@ fn acknowledged_dead_lettered_and_moved_messages_are_not_discarded() {
 fn a_purge_is_counted_beyond_the_life_of_its_queue() {
     each(|world| {
         world.fill("q", 0..300);
-        assert_eq!(world.ask(Command::QueuePurge { name: "q".into(), by: None }), Reply::Purged { messages: 300 });
-        world.ask(Command::QueueDelete { name: "q".into(), force: false, by: None });
+        assert_eq!(
+            world.ask(Command::QueuePurge {
+                name: "q".into(),
+                by: None
+            }),
+            Reply::Purged { messages: 300 }
+        );
+        world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: false,
+            by: None,
+        });
         assert_discarded(world, "q", Purged, 300);
     });
 }
@@ -73,7 +115,13 @@ fn an_interrupted_purge_reports_what_it_removed() {
             |_| {},
             |world| {
                 world.fill("q", 0..6_000);
-                let purge = world.command(0, Command::QueuePurge { name: "q".into(), by: None });
+                let purge = world.command(
+                    0,
+                    Command::QueuePurge {
+                        name: "q".into(),
+                        by: None,
+                    },
+                );
                 while !world.logged("reason purged") {
                     assert!(world.turn() | world.turn());
                 }
@@ -81,14 +129,28 @@ fn an_interrupted_purge_reports_what_it_removed() {
                 if stops {
                     world.stop();
                 } else {
-                    world.command(0, Command::QueueDelete { name: "q".into(), force: true, by: None });
+                    world.command(
+                        0,
+                        Command::QueueDelete {
+                            name: "q".into(),
+                            force: true,
+                            by: None,
+                        },
+                    );
                 }
                 world.run();
                 world.free_store();
                 world.run();
-                let Some(Reply::Refused(refusal)) = world.reply(purge) else { panic!("the purge was interrupted") };
+                let Some(Reply::Refused(refusal)) = world.reply(purge) else {
+                    panic!("the purge was interrupted")
+                };
                 let (_, purged) = discards(world)[0];
-                assert!(refusal.detail.contains(&format!(" {purged} messages were purged")), "{purged}: {refusal:?}");
+                assert!(
+                    refusal
+                        .detail
+                        .contains(&format!(" {purged} messages were purged")),
+                    "{purged}: {refusal:?}"
+                );
             },
         );
     }
@@ -99,8 +161,15 @@ fn deleted_messages_are_counted() {
     each(|world| {
         world.fill("q", 0..3);
         let (queue, sequences) = (world.queue("q").id, vec![1, 3, 9]);
-        let command = MessageCommand::Remove { queue, sequences, removal: Removal::Delete };
-        world.ask(Command::Messages { queue: "q".into(), command });
+        let command = MessageCommand::Remove {
+            queue,
+            sequences,
+            removal: Removal::Delete,
+        };
+        world.ask(Command::Messages {
+            queue: "q".into(),
+            command,
+        });
         assert_discarded(world, "q", MessageDeleted, 2);
     });
 }
@@ -112,7 +181,11 @@ fn a_deleted_queue_counts_its_ready_and_delivered_messages() {
         let c = world.client("c");
         world[c].receiver("q", 1);
         world.run();
-        let reply = world.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+        let reply = world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        });
         assert_eq!(reply, Reply::Deleted { messages: 3 });
         assert_discarded(world, "q", QueueDeleted, 3);
     });
@@ -122,7 +195,10 @@ fn a_deleted_queue_counts_its_ready_and_delivered_messages() {
 fn a_deleted_topic_counts_the_messages_of_its_subscriptions() {
     each(|world| {
         with_backlog(world);
-        let reply = world.ask(Command::Topics(TopicCommand::Delete { name: TOPIC.into(), force: true }));
+        let reply = world.ask(Command::Topics(TopicCommand::Delete {
+            name: TOPIC.into(),
+            force: true,
+        }));
         assert_eq!(reply, Reply::Topics(TopicReply::Deleted("t".into(), 3)));
         assert_discarded(world, "t::", TopicDeleted, 3);
     });
@@ -138,7 +214,10 @@ fn unsubscribing_is_counted_for_clients_and_operators() {
     });
     each(|world| {
         with_backlog(world);
-        world.ask(Command::Topics(TopicCommand::SubscriptionDelete { name: "s".into(), force: true }));
+        world.ask(Command::Topics(TopicCommand::SubscriptionDelete {
+            name: "s".into(),
+            force: true,
+        }));
         assert_discarded(world, "t::", Unsubscribed, 3);
     });
 }
@@ -147,7 +226,11 @@ fn unsubscribing_is_counted_for_clients_and_operators() {
 fn a_replaced_subscription_is_counted() {
     each(|world| {
         with_backlog(world);
-        Sub { selector: URGENT, ..DURABLE }.take(world, "a");
+        Sub {
+            selector: URGENT,
+            ..DURABLE
+        }
+        .take(world, "a");
         assert_discarded(world, "t::", SubscriptionReplaced, 3);
     });
 }
@@ -160,7 +243,10 @@ fn a_subscription_that_waits_for_a_transaction_keeps_the_reason_of_its_end() {
         let (link, txn) = (DURABLE.attach(world, c, 1), declare(world, c, control));
         world[c].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
         world.run();
-        world.ask(Command::Topics(TopicCommand::Delete { name: TOPIC.into(), force: true }));
+        world.ask(Command::Topics(TopicCommand::Delete {
+            name: TOPIC.into(),
+            force: true,
+        }));
         assert_eq!(discards(world), []);
         discharge(world, c, control, &txn, false);
         assert_discarded(world, "t::", TopicDeleted, 2);
@@ -191,7 +277,11 @@ fn superseded_messages_are_counted() {
 fn messages_without_a_matching_subscription_are_counted() {
     each(|world| {
         (0..20).for_each(|n| world.fill(TOPIC, [n]));
-        Sub { selector: URGENT, ..DURABLE }.take(world, "a");
+        Sub {
+            selector: URGENT,
+            ..DURABLE
+        }
+        .take(world, "a");
         let (c, control) = controlled(world, "c");
         let (link, txn) = (world[c].sender(TOPIC), declare(world, c, control));
         world[c].send_in(&txn, link, number(20), false);
@@ -209,8 +299,13 @@ fn routine_discards_cannot_hide_the_name_of_a_purged_queue() {
             (0..110).for_each(|n| world.fill(&format!("topic://t{n}"), [0]));
             for name in ["a", "b", "c", "d"] {
                 world.fill(name, [0]);
-                world.ask(Command::QueuePurge { name: name.into(), by: None });
-                assert!(world.logged(&format!("queue \"{name}\": messages were discarded (count: 1): reason purged")));
+                world.ask(Command::QueuePurge {
+                    name: name.into(),
+                    by: None,
+                });
+                assert!(world.logged(&format!(
+                    "queue \"{name}\": messages were discarded (count: 1): reason purged"
+                )));
             }
         },
     );
@@ -283,7 +378,10 @@ fn messages_that_a_damaged_store_lacks_are_counted() {
             let (queue, mut batch) = (world.queue("q").id, Batch::default());
             batch.acknowledge(queue, 51);
             // The other shard is idle, so it does not notice that its ticket was used.
-            world.memory.handle(ShardId(1 - queue.owner(2).0)).submit(batch);
+            world
+                .memory
+                .handle(ShardId(1 - queue.owner(2).0))
+                .submit(batch);
             world.errors_expected = true;
             assert_eq!(crate::timers::take(world, "q").len(), 99);
             assert_discarded(world, "q", Missing, 1);

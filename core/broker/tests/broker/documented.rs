@@ -8,10 +8,19 @@ fn jms_features_are_advertised_and_container_ids_may_repeat_unless_exclusive() {
         let clients = [world.client("same id"), world.client("same id")];
         world.run();
         for c in clients {
-            assert!(!world.pipe_of(c).closed && world[c].open_answer.contains("offered_capabilities"));
+            assert!(
+                !world.pipe_of(c).closed && world[c].open_answer.contains("offered_capabilities")
+            );
             // Without these, Qpid JMS opens a link per destination, refuses a delay, and cannot enforce a client id.
-            for capability in ["ANONYMOUS-RELAY", "DELAYED_DELIVERY", "sole-connection-for-container"] {
-                assert!(world[c].open_answer.contains(capability), "update docs/amqp.md: {capability}");
+            for capability in [
+                "ANONYMOUS-RELAY",
+                "DELAYED_DELIVERY",
+                "sole-connection-for-container",
+            ] {
+                assert!(
+                    world[c].open_answer.contains(capability),
+                    "update docs/amqp.md: {capability}"
+                );
             }
         }
     });

@@ -4,13 +4,17 @@ use crate::coordinator::{controlled, end, rollback, start};
 use crate::transactions::{raw, ready, received};
 use crate::world::{P, ReceiverTerms, World, each, four_shards, number};
 use packhorse_amqp10::codec::{
-    Attach, Begin, DeliveryState, Detach, Discharge, Outcome, Role, Source, Symbols, TransactionalState, Transfer,
+    Attach, Begin, DeliveryState, Detach, Discharge, Outcome, Role, Source, Symbols,
+    TransactionalState, Transfer,
 };
 use packhorse_amqp10::transaction::{Request, flags};
 use packhorse_broker::Command;
 
 fn in_txn<'a>(txn_id: &'a [u8], outcome: Option<Outcome<'a>>) -> Option<DeliveryState<'a>> {
-    Some(DeliveryState::Transactional(TransactionalState { txn_id, outcome }))
+    Some(DeliveryState::Transactional(TransactionalState {
+        txn_id,
+        outcome,
+    }))
 }
 
 /// Sends a message to `q` in the transaction, commits, and checks that this fails.
@@ -23,11 +27,19 @@ fn assert_commit_fails(world: &mut World, p: P, txn: &[u8]) {
         ..Transfer::default()
     };
     world[p].transfer_as(&transfer, &number(9));
-    world[p].request(0, 2, &Request::Discharge(Discharge { txn_id: txn, fail: false }));
+    world[p].request(
+        0,
+        2,
+        &Request::Discharge(Discharge {
+            txn_id: txn,
+            fail: false,
+        }),
+    );
     world.run();
     let said = world[p].said();
     assert!(
-        said.iter().any(|line| line.starts_with("disp(2") && line.contains("amqp:transaction:rollback")),
+        said.iter()
+            .any(|line| line.starts_with("disp(2") && line.contains("amqp:transaction:rollback")),
         "{said:?}"
     );
     assert_eq!(ready(world, &["q"]), [0]);
@@ -41,9 +53,20 @@ fn a_late_accept_of_a_rolled_back_acquisition_acknowledges_nothing() {
         world[p].attach_receiver("r", 2, "in");
         world[p].flow_in(&txn, 2, 0, 2);
         world.run();
-        world[p].request(0, 1, &Request::Discharge(Discharge { txn_id: &txn, fail: true }));
+        world[p].request(
+            0,
+            1,
+            &Request::Discharge(Discharge {
+                txn_id: &txn,
+                fail: true,
+            }),
+        );
         world.run();
-        assert_eq!(ready(world, &["in"]), [2], "credit that is pipelined behind the attach acquires too");
+        assert_eq!(
+            ready(world, &["in"]),
+            [2],
+            "credit that is pipelined behind the attach acquires too"
+        );
         world[p].flow(2, 2, 2, false);
         world.run();
         for (first, last, depth) in [(0, 1, 2), (2, 3, 0)] {
@@ -61,7 +84,11 @@ fn assert_refused_acknowledgements_return(world: &mut World, settled: bool) {
         let (queue, xid) = (format!("q{}", round % 4), [round]);
         let r = received(world, c, &queue, 1..=6, 6);
         assert_eq!(start(world, c, control, &xid, flags::NONE), "declared");
-        let txn = world[c].links[control].declared.last().expect("the branch has started").clone();
+        let txn = world[c].links[control]
+            .declared
+            .last()
+            .expect("the branch has started")
+            .clone();
         (0..31).for_each(|_| world.pass(10_000));
         for at in 0..6 {
             world[c].decide_in(&txn, r, at, Some(Outcome::Accepted), settled);
@@ -70,8 +97,15 @@ fn assert_refused_acknowledgements_return(world: &mut World, settled: bool) {
         world.run();
         assert_eq!(end(world, c, control, &xid, flags::SUCCESS), "xa 106");
         assert_eq!(rollback(world, c, control, &xid), "xa 0");
-        assert_eq!(world.take(&queue), [1, 2, 3, 4, 5, 6].map(|number| (number, 1)), "round {round}");
-        assert!(settled || world[c].links[r].got.iter().all(|got| got.settled_later), "round {round}");
+        assert_eq!(
+            world.take(&queue),
+            [1, 2, 3, 4, 5, 6].map(|number| (number, 1)),
+            "round {round}"
+        );
+        assert!(
+            settled || world[c].links[r].got.iter().all(|got| got.settled_later),
+            "round {round}"
+        );
     }
 }
 
@@ -96,7 +130,14 @@ fn an_outcome_right_behind_the_rollback_of_its_acquisition_returns_the_message_f
             world[p].attach_receiver("r", 2, "in");
             world[p].flow_in(&txn, 2, 0, 1);
             world.run();
-            world[p].request(0, 1, &Request::Discharge(Discharge { txn_id: &txn, fail: true }));
+            world[p].request(
+                0,
+                1,
+                &Request::Discharge(Discharge {
+                    txn_id: &txn,
+                    fail: true,
+                }),
+            );
             world[p].dispose(0, 0, Some(DeliveryState::Accepted), settled);
             world.run();
             assert_eq!(world.take("in"), [(1, 1)], "settled: {settled}");
@@ -109,7 +150,13 @@ fn the_failure_of_another_session_fails_the_transaction() {
     each(|world| {
         let (p, txn) = raw(world);
         world[p].frame(1, |out| Begin::default().encode(out));
-        world[p].frame(1, |out| Detach { handle: 7, ..Detach::default() }.encode(out));
+        world[p].frame(1, |out| {
+            Detach {
+                handle: 7,
+                ..Detach::default()
+            }
+            .encode(out)
+        });
         assert_commit_fails(world, p, &txn);
     });
 }
@@ -119,7 +166,11 @@ fn an_outcome_that_the_source_does_not_allow_fails_the_transaction() {
     each(|world| {
         world.fill("in", [1]);
         let (p, txn) = raw(world);
-        let source = Source { address: Some("in"), outcomes: Symbols::one("amqp:released:list"), ..Source::default() };
+        let source = Source {
+            address: Some("in"),
+            outcomes: Symbols::one("amqp:released:list"),
+            ..Source::default()
+        };
         world[p].attach(&Attach {
             name: "r",
             handle: 2,
@@ -149,7 +200,11 @@ fn a_range_that_covers_an_ended_link_fails_the_transaction() {
                 world[thief].receiver_with(0, "a", "a", ReceiverTerms::default());
                 world.run();
             } else {
-                world.ask(Command::QueueDelete { name: "a".into(), force: true, by: None });
+                world.ask(Command::QueueDelete {
+                    name: "a".into(),
+                    force: true,
+                    by: None,
+                });
             }
             world[p].dispose(0, 1, in_txn(&txn, Some(Outcome::Accepted)), true);
             assert_commit_fails(world, p, &txn);

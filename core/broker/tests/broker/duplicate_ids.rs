@@ -29,7 +29,11 @@ fn sent(world: &mut World, (c, s): (C, usize), msg: &Msg) -> String {
     let token = world[c].send(s, msg.bytes());
     world.run();
     let outcomes = &world[c].links[s].outcomes;
-    outcomes.iter().find(|(of, _)| *of == token).map(|(_, state)| state.clone()).unwrap_or_default()
+    outcomes
+        .iter()
+        .find(|(of, _)| *of == token)
+        .map(|(_, state)| state.clone())
+        .unwrap_or_default()
 }
 
 fn producer(world: &mut World, queue: &str) -> (C, usize) {
@@ -85,7 +89,11 @@ fn fs_47_a_retry_under_the_same_id_is_present_exactly_once() {
             world.free_store();
             let link = producer(world, "q");
             for n in 0..6 {
-                assert_eq!(sent(world, link, &with_id(n, &n.to_string())), "accepted", "{n}");
+                assert_eq!(
+                    sent(world, link, &with_id(n, &n.to_string())),
+                    "accepted",
+                    "{n}"
+                );
             }
             assert_eq!(numbers(world, "q"), [0, 1, 2, 3, 4, 5]);
         });
@@ -105,7 +113,11 @@ fn each_queue_remembers_so_many_for_so_long() {
             // A start knows their order by the millisecond.
             world.pass(1);
         }
-        assert_eq!(numbers(world, "q"), [1, 2, 4, 5], "the third id made it forget the first");
+        assert_eq!(
+            numbers(world, "q"),
+            [1, 2, 4, 5],
+            "the third id made it forget the first"
+        );
         world.restart();
         let link = producer(world, "q");
         assert_eq!(sent(world, link, &with_id(6, "z")), "accepted");
@@ -137,7 +149,10 @@ fn all_queues_together_remember_so_many() {
             }
             let many = ["m1", "m2", "m3", "m4"].map(|queue| producer(world, queue));
             for n in 0..200 {
-                assert_eq!(sent(world, many[n as usize % 4], &with_id(n, &n.to_string())), "accepted");
+                assert_eq!(
+                    sent(world, many[n as usize % 4], &with_id(n, &n.to_string())),
+                    "accepted"
+                );
             }
             for n in 0..4 {
                 assert_eq!(sent(world, few, &with_id(n, &n.to_string())), "accepted");
@@ -145,9 +160,14 @@ fn all_queues_together_remember_so_many() {
             assert_eq!(world.queue("few").counters.duplicates_total, 4);
             // The last first, for what is stored again makes others be forgotten.
             for n in (0..200).rev() {
-                assert_eq!(sent(world, many[n as usize % 4], &with_id(n, &n.to_string())), "accepted");
+                assert_eq!(
+                    sent(world, many[n as usize % 4], &with_id(n, &n.to_string())),
+                    "accepted"
+                );
             }
-            let known: u64 = (1..=4).map(|n| world.queue(&format!("m{n}")).counters.duplicates_total).sum();
+            let known: u64 = (1..=4)
+                .map(|n| world.queue(&format!("m{n}")).counters.duplicates_total)
+                .sum();
             assert!((1..=140).contains(&known), "{known} of 200 were remembered");
         },
     );
@@ -175,7 +195,10 @@ fn in_transactions_an_id_counts_with_the_commit() {
         assert_eq!(prepare(world, c, control, b"x"), "xa 0");
         world.crash(2);
         let link = producer(world, "q");
-        assert_eq!(sent(world, link, &with_id(5, "y")), "rejected packhorse:dedup-undecided");
+        assert_eq!(
+            sent(world, link, &with_id(5, "y")),
+            "rejected packhorse:dedup-undecided"
+        );
         let (c, control) = controlled(world, "manager");
         assert_eq!(commit(world, c, control, b"x", false), "xa 0");
         world.crash(3);
@@ -190,12 +213,18 @@ fn large_ones_have_ids_and_others_are_told_what_is_wrong() {
     each(|world| {
         let link = producer(world, "q");
         for n in [0, 0] {
-            assert_eq!(sent(world, link, &with_id(n, "large").length(2 << 20)), "accepted");
+            assert_eq!(
+                sent(world, link, &with_id(n, "large").length(2 << 20)),
+                "accepted"
+            );
         }
         assert_eq!((world.counts("q").0, world.memory.large_files()), (1, 1));
         let wrong = Msg::new(1).sections(&section(|out| put_ulong(out, 1)));
         assert_eq!(sent(world, link, &wrong), "rejected amqp:invalid-field");
-        assert_eq!(sent(world, link, &with_id(2, &"x".repeat(256))), "rejected amqp:invalid-field");
+        assert_eq!(
+            sent(world, link, &with_id(2, &"x".repeat(256))),
+            "rejected amqp:invalid-field"
+        );
         assert_eq!(world.counts("q").0, 1);
     });
 }

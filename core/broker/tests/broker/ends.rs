@@ -22,7 +22,11 @@ fn rest(world: &mut World) -> Vec<(u64, u32)> {
     let c = world.client("rest");
     let r = world[c].receiver("q", 1000);
     world.run();
-    let all = world[c].links[r].got.iter().map(|got| (got.number(), got.deliveries())).collect();
+    let all = world[c].links[r]
+        .got
+        .iter()
+        .map(|got| (got.number(), got.deliveries()))
+        .collect();
     world[c].close();
     world.run();
     all
@@ -48,10 +52,16 @@ fn a_link_that_we_end_ourselves_returns_what_it_holds_as_seen() {
     each(|world| {
         let c = holding(world, 3);
         // A transaction that nobody knows ends the link; the application may have worked on all of them.
-        let unknown = DeliveryState::Transactional(TransactionalState { txn_id: b"none", outcome: None });
+        let unknown = DeliveryState::Transactional(TransactionalState {
+            txn_id: b"none",
+            outcome: None,
+        });
         world[c].decide(1, 1, Some(unknown), true);
         world.run();
-        assert_eq!(world[c].links[1].ended.as_deref(), Some("amqp:transaction:unknown-id"));
+        assert_eq!(
+            world[c].links[1].ended.as_deref(),
+            Some("amqp:transaction:unknown-id")
+        );
         assert_eq!(rest(world), [(1, 1), (2, 1), (3, 1)]);
     });
 }
@@ -59,7 +69,11 @@ fn a_link_that_we_end_ourselves_returns_what_it_holds_as_seen() {
 /// A client that ends in error has not said what it saw (simulator, seeds 6360, 6793, 7490: its broker was silent for too long).
 #[test]
 fn what_a_client_ends_with_an_error_returns_what_it_holds_as_seen() {
-    let error = Error { condition: "amqp:resource-limit-exceeded", description: None, info: None };
+    let error = Error {
+        condition: "amqp:resource-limit-exceeded",
+        description: None,
+        info: None,
+    };
     for how in 0..3 {
         each(|world| {
             let c = holding(world, 2);
@@ -147,7 +161,11 @@ fn after_an_abrupt_disconnect_deliveries_count_and_attempts_for_the_oldest() {
         world.run();
         world.kill(c);
         world.run();
-        assert_eq!(rest(world), [(2, 1), (3, 1)], "ten attempts of the first, none of the others");
+        assert_eq!(
+            rest(world),
+            [(2, 1), (3, 1)],
+            "ten attempts of the first, none of the others"
+        );
         assert_eq!(world.queue("DLQ").counters.ready, 1);
     });
 }
@@ -167,7 +185,10 @@ fn our_detach_comes_after_the_confirms() {
         world.run();
         assert_eq!(world[p].said(), [""; 0]);
         world.free_store();
-        assert_eq!(world[p].said(), ["disp(0-2, accepted, settled)", "detach 0 closed"]);
+        assert_eq!(
+            world[p].said(),
+            ["disp(0-2, accepted, settled)", "detach 0 closed"]
+        );
     });
 }
 
@@ -211,7 +232,10 @@ fn our_close_comes_after_the_confirms_of_all_links() {
         world.free_store();
         let mut said = world[p].said();
         assert_eq!(said.pop().as_deref(), Some("close"));
-        let told: usize = said.iter().map(|s| if s.contains('-') { 2 } else { 1 }).sum();
+        let told: usize = said
+            .iter()
+            .map(|s| if s.contains('-') { 2 } else { 1 })
+            .sum();
         assert_eq!(told, 2, "{said:?}");
         assert!(world.peer_pipe(p).closed);
     });
@@ -233,7 +257,10 @@ fn our_detach_comes_after_the_replies_to_dispositions() {
         world.run();
         assert_eq!(world[p].said(), [""; 0]);
         world.free_store();
-        assert_eq!(world[p].said(), ["sender's disp(0-1, settled)", "detach 0 closed"]);
+        assert_eq!(
+            world[p].said(),
+            ["sender's disp(0-1, settled)", "detach 0 closed"]
+        );
         assert_eq!(world.counts("q"), (0, 0, 2, 2));
     });
 }
@@ -251,7 +278,11 @@ fn dispositions_after_a_suspending_detach_have_no_effect_here() {
         world[p].dispose(0, 0, Some(DeliveryState::Accepted), true);
         world.run();
         let said = world[p].said();
-        assert_eq!(said.last().map(String::as_str), Some("detach 0"), "{said:?}");
+        assert_eq!(
+            said.last().map(String::as_str),
+            Some("detach 0"),
+            "{said:?}"
+        );
         // It was given back by then: at least once.
         assert_eq!(rest(world), [(1, 0), (2, 0)]);
     });
@@ -308,7 +339,10 @@ fn a_session_fault_ends_that_session_only() {
         world[p].begin(100);
         world[p].attach_sender("s", 0, "q");
         world.run();
-        assert_eq!(world[p].said(), ["begin", "attach s receiver", "flow 0 (0, 5000)"]);
+        assert_eq!(
+            world[p].said(),
+            ["begin", "attach s receiver", "flow 0 (0, 5000)"]
+        );
         world[p].transfer(0, 0, &number(1));
         world.run();
         assert_eq!(world[p].said(), ["disp(0, accepted, settled)"]);
@@ -343,7 +377,10 @@ fn sessions_of_one_connection_are_independent() {
         let s = world[c].sender("q");
         let t = world[c].sender_with(second, "t", "q", crate::world::SenderTerms::default());
         let r = world[c].receiver("q", 2);
-        let terms = crate::world::ReceiverTerms { credit: 2, ..crate::world::ReceiverTerms::default() };
+        let terms = crate::world::ReceiverTerms {
+            credit: 2,
+            ..crate::world::ReceiverTerms::default()
+        };
         let u = world[c].receiver_with(second, "u", "q", terms);
         world.run();
         for n in 0..2 {
@@ -351,8 +388,14 @@ fn sessions_of_one_connection_are_independent() {
             world[c].send(t, number(10 + n));
         }
         world.run();
-        assert_eq!((world[c].confirmed(s), world[c].confirmed(t)), (vec![0, 1], vec![0, 1]));
-        assert_eq!((world[c].links[r].got.len(), world[c].links[u].got.len()), (2, 2));
+        assert_eq!(
+            (world[c].confirmed(s), world[c].confirmed(t)),
+            (vec![0, 1], vec![0, 1])
+        );
+        assert_eq!(
+            (world[c].links[r].got.len(), world[c].links[u].got.len()),
+            (2, 2)
+        );
         // Delivery-ids are counted per session.
         assert_eq!(world[c].links[r].got[1].delivery, 1);
         assert_eq!(world[c].links[u].got[1].delivery, 1);
@@ -363,7 +406,11 @@ fn sessions_of_one_connection_are_independent() {
         world[c].credit(u, 10);
         world.run();
         assert_eq!(world[c].confirmed(t), [0, 1, 2]);
-        assert_eq!(world[c].links[u].got.len(), 5, "what the other session held comes here");
+        assert_eq!(
+            world[c].links[u].got.len(),
+            5,
+            "what the other session held comes here"
+        );
         assert_eq!(world.queue("q").counters.consumers, 1);
     });
 }

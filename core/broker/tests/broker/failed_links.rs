@@ -2,7 +2,8 @@
 
 use crate::world::{P, World, each, number};
 use packhorse_amqp10::codec::{
-    Attach, Coordinator, DeliveryState, Discharge, Role, Source, Symbols, TransactionalState, Transfer,
+    Attach, Coordinator, DeliveryState, Discharge, Role, Source, Symbols, TransactionalState,
+    Transfer,
 };
 use packhorse_amqp10::transaction::Request;
 use packhorse_broker::Command;
@@ -15,7 +16,11 @@ fn leaves_after(fail: impl Fn(&mut World, P)) {
             fail(world, p);
             world.run();
             let said = world[p].said();
-            assert!(said.iter().any(|frame| frame.starts_with("detach") && frame.contains("amqp:")), "{said:?}");
+            assert!(
+                said.iter()
+                    .any(|frame| frame.starts_with("detach") && frame.contains("amqp:")),
+                "{said:?}"
+            );
             if detaches {
                 world[p].detach(0, true);
             }
@@ -36,7 +41,10 @@ fn attach_coordinator(world: &mut World, p: P) {
     world[p].attach(&Attach {
         name: "control",
         role: Role::Sender,
-        source: Some(Source { outcomes: Symbols::from_slice(&["amqp:accepted:list"]), ..Source::default() }),
+        source: Some(Source {
+            outcomes: Symbols::from_slice(&["amqp:accepted:list"]),
+            ..Source::default()
+        }),
         target: Some(Coordinator::default().into()),
         initial_delivery_count: Some(0),
         ..Attach::default()
@@ -55,14 +63,24 @@ fn transfer(id: u32, settled: bool) -> Transfer<'static> {
 }
 
 fn in_txn(txn_id: &[u8]) -> Option<DeliveryState<'_>> {
-    Some(DeliveryState::Transactional(TransactionalState { txn_id, outcome: None }))
+    Some(DeliveryState::Transactional(TransactionalState {
+        txn_id,
+        outcome: None,
+    }))
 }
 
 #[test]
 fn after_the_discharge_of_an_unknown_transaction() {
     leaves_after(|world, p| {
         attach_coordinator(world, p);
-        world[p].request(0, 0, &Request::Discharge(Discharge { txn_id: b"unknown", fail: false }));
+        world[p].request(
+            0,
+            0,
+            &Request::Discharge(Discharge {
+                txn_id: b"unknown",
+                fail: false,
+            }),
+        );
     });
 }
 
@@ -84,7 +102,13 @@ fn after_a_refused_settled_message_behind_an_unconfirmed_one() {
             world[p].attach_sender("s", 0, "q");
             world.run();
             world[p].transfer(0, 0, &number(0));
-            world[p].transfer_as(&Transfer { state, ..transfer(1, true) }, b"nonsense");
+            world[p].transfer_as(
+                &Transfer {
+                    state,
+                    ..transfer(1, true)
+                },
+                b"nonsense",
+            );
         });
     }
 }
@@ -101,6 +125,10 @@ fn after_the_deletion_of_a_consumers_queue() {
         world[p].attach_receiver("r", 0, "q");
         world[p].flow(0, 0, 5, false);
         world.run();
-        world.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+        world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        });
     });
 }

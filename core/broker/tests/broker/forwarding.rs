@@ -3,13 +3,21 @@
 use crate::permissions::{run_as, users};
 use crate::stomp::{drain, sends};
 use crate::world::{Msg, World, each, number};
-use packhorse_broker::{Command, ForwardingRule, OnFull, QueueLimits, QueuePatch, Reply, RoutingCommand, TopicCommand};
+use packhorse_broker::{
+    Command, ForwardingRule, OnFull, QueueLimits, QueuePatch, Reply, RoutingCommand, TopicCommand,
+};
 
 /// Defines `FROM + TO...`, which copies, or `FROM > TO...`, which redirects. ` if SELECTOR` may follow.
 pub(crate) fn rule(text: &str) -> Command {
     let (route, selector) = text.split_once(" if ").unwrap_or((text, ""));
-    let (words, mut rule) = (Vec::from_iter(route.split(' ').map(String::from)), ForwardingRule::default());
-    (rule.name, rule.selector) = (format!("to-{}", words[2].replace("://", "-")), Some(selector.into()));
+    let (words, mut rule) = (
+        Vec::from_iter(route.split(' ').map(String::from)),
+        ForwardingRule::default(),
+    );
+    (rule.name, rule.selector) = (
+        format!("to-{}", words[2].replace("://", "-")),
+        Some(selector.into()),
+    );
     (rule.from, rule.redirect, rule.to) = (words[0].clone(), words[1] == ">", words[2..].to_vec());
     Command::Topics(TopicCommand::Routing(RoutingCommand::RulePut(rule)))
 }
@@ -20,28 +28,57 @@ fn define(world: &mut World, text: &str) {
 }
 
 fn numbers(world: &mut World, queue: &str) -> Vec<u64> {
-    world.take(queue).into_iter().map(|(number, _)| number).collect()
+    world
+        .take(queue)
+        .into_iter()
+        .map(|(number, _)| number)
+        .collect()
 }
 
 pub(crate) fn limit(world: &mut World, queue: &str, on_full: OnFull) {
-    let limits = QueueLimits { max_messages: Some(2), max_bytes: None, on_full };
-    world.put(queue, QueuePatch { limits: Some(limits), ..QueuePatch::default() });
+    let limits = QueueLimits {
+        max_messages: Some(2),
+        max_bytes: None,
+        on_full,
+    };
+    world.put(
+        queue,
+        QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        },
+    );
 }
 
 #[test]
 fn rules_copy_redirect_chain_and_survive_a_restart() {
     each(|world| {
-        for text in ["q + audit topic://t", "q > red if color = 'red'", "red + last audit"] {
+        for text in [
+            "q + audit topic://t",
+            "q > red if color = 'red'",
+            "red + last audit",
+        ] {
             define(world, text);
         }
         world.restart();
         let (c, subscriber) = (world.stomp(""), world.stomp(""));
         subscriber.expect(world, "SUBSCRIBE id:0 destination:/topic/t", "");
-        c.expect(world, "SEND destination:q|1; SEND destination:q color:red|2; SEND destination:q|3", "");
+        c.expect(
+            world,
+            "SEND destination:q|1; SEND destination:q color:red|2; SEND destination:q|3",
+            "",
+        );
         subscriber.expect(world, "", "1, 2, 3");
-        world.ask(Command::Topics(TopicCommand::Routing(RoutingCommand::RuleDelete("to-audit".into()))));
+        world.ask(Command::Topics(TopicCommand::Routing(
+            RoutingCommand::RuleDelete("to-audit".into()),
+        )));
         c.expect(world, "SEND destination:q|4", "");
-        for (queue, expected) in [("q", "1, 3, 4"), ("audit", "1, 2, 3"), ("red", "2"), ("last", "2")] {
+        for (queue, expected) in [
+            ("q", "1, 3, 4"),
+            ("audit", "1, 2, 3"),
+            ("red", "2"),
+            ("last", "2"),
+        ] {
             drain(world, queue, expected);
         }
     });
@@ -53,7 +90,10 @@ fn loops_and_ordinary_users_are_refused() {
         define(world, "a.1 + b");
         define(world, "b > topic://c");
         for text in ["x + x", "topic://c + a.1", "topic://* > z b", "a.* + a.2"] {
-            assert!(format!("{:?}", world.ask(rule(text))).contains("would form a loop"), "{text}");
+            assert!(
+                format!("{:?}", world.ask(rule(text))).contains("would form a loop"),
+                "{text}"
+            );
         }
         world.set_users(users(&[("ann", "")]));
         assert_eq!(run_as(world, "ann", rule("secret + mine")), "forbidden");
@@ -79,8 +119,14 @@ fn a_crash_keeps_all_copies_of_a_message_or_none() {
             world.crash(seed);
             world.free_store();
             let kept = numbers(world, "q");
-            assert!(kept.len() > confirmed && kept.iter().copied().eq(0..kept.len() as u64), "{kept:?}");
-            assert_eq!([numbers(world, "a"), numbers(world, "b")], [kept.clone(), kept]);
+            assert!(
+                kept.len() > confirmed && kept.iter().copied().eq(0..kept.len() as u64),
+                "{kept:?}"
+            );
+            assert_eq!(
+                [numbers(world, "a"), numbers(world, "b")],
+                [kept.clone(), kept]
+            );
         });
     }
 }
@@ -93,13 +139,23 @@ fn copies_keep_their_order_whatever_their_size_and_number() {
         let link = world[c].sender("q");
         world.run();
         for n in 0..6 {
-            world[c].send(link, Msg::new(n).durable(true).length(if n % 3 == 1 { 2 << 20 } else { 100 }).bytes());
+            world[c].send(
+                link,
+                Msg::new(n)
+                    .durable(true)
+                    .length(if n % 3 == 1 { 2 << 20 } else { 100 })
+                    .bytes(),
+            );
         }
         world.run();
         assert_eq!(world[c].confirmed(link).len(), 6);
         world.fill("q", 6..3000);
         world.restart();
-        assert!(["a", "b"].iter().all(|queue| numbers(world, queue).into_iter().eq(0..3000)));
+        assert!(
+            ["a", "b"]
+                .iter()
+                .all(|queue| numbers(world, queue).into_iter().eq(0..3000))
+        );
         assert_eq!(world.counts("q").0, 0);
     });
 }
@@ -109,7 +165,9 @@ fn copies_share_the_outcome_of_the_senders_transaction() {
     each(|world| {
         define(world, "q + a");
         for (body, end) in [("1", "ABORT"), ("2", "COMMIT")] {
-            let frames = format!("BEGIN transaction:t; SEND destination:q transaction:t|{body}; {end} transaction:t");
+            let frames = format!(
+                "BEGIN transaction:t; SEND destination:q transaction:t|{body}; {end} transaction:t"
+            );
             world.stomp("").expect(world, &frames, "");
         }
         drain(world, "q", "2");
@@ -120,9 +178,10 @@ fn copies_share_the_outcome_of_the_senders_transaction() {
 #[test]
 fn a_full_destination_delays_or_refuses_the_send() {
     each(|world| {
-        for (on_full, answers, later, kept) in
-            [(OnFull::Block, "RECEIPT 1", "RECEIPT 1", "1, 2, 3"), (OnFull::Reject, "RECEIPT 1, ERROR 1", "", "1, 2")]
-        {
+        for (on_full, answers, later, kept) in [
+            (OnFull::Block, "RECEIPT 1", "RECEIPT 1", "1, 2, 3"),
+            (OnFull::Reject, "RECEIPT 1, ERROR 1", "", "1, 2"),
+        ] {
             let (source, full) = (&format!("to-{on_full:?}"), on_full.as_str());
             limit(world, full, on_full);
             define(world, &format!("{source} + {full}"));
@@ -144,7 +203,9 @@ fn a_duplicate_is_recognized_per_source() {
     each(|world| {
         define(world, "in.* > a b");
         for source in ["1", "1", "2"] {
-            let frame = format!("SEND destination:in.{source} _AMQ_DUPL_ID:x persistent:true receipt:1|{source}");
+            let frame = format!(
+                "SEND destination:in.{source} _AMQ_DUPL_ID:x persistent:true receipt:1|{source}"
+            );
             world.stomp("").expect(world, &frame, "RECEIPT 1");
             world.restart();
         }

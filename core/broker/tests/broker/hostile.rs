@@ -1,7 +1,9 @@
 //! Peers that break rules: whatever bytes come, the broker goes on for everybody else, and nothing of theirs stays behind.
 
 use crate::world::{Msg, P, World, each, number};
-use packhorse_amqp10::codec::{DeliveryState, Discharge, Modified, Outcome, Rejected, TransactionalState, Transfer};
+use packhorse_amqp10::codec::{
+    DeliveryState, Discharge, Modified, Outcome, Rejected, TransactionalState, Transfer,
+};
 use packhorse_amqp10::transaction::{Request, XaEnd, XaRecover, XaStart, flags};
 
 fn dice(state: &mut u64, sides: usize) -> usize {
@@ -26,7 +28,9 @@ fn foretold(world: &mut World, life: &[u8], shard: usize) -> Vec<u8> {
     let number = u64::from_be_bytes(id[10..18].try_into().unwrap()) + 1;
     id[10..18].copy_from_slice(&number.to_be_bytes());
     let mut bytes = life.to_vec();
-    let places: Vec<usize> = (0..life.len() - ID.len()).filter(|at| life[*at..].starts_with(&ID)).collect();
+    let places: Vec<usize> = (0..life.len() - ID.len())
+        .filter(|at| life[*at..].starts_with(&ID))
+        .collect();
     assert!(places.len() > 5);
     for at in places {
         bytes[at..at + ID.len()].copy_from_slice(&id);
@@ -47,34 +51,118 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
     peer.request(3, 20, &Request::Declare);
     let declares = peer.written().len();
     for n in 0..4 {
-        peer.transfer(0, n, &Msg::new(u64::from(n)).durable(n.is_multiple_of(2)).length(40).bytes());
+        peer.transfer(
+            0,
+            n,
+            &Msg::new(u64::from(n))
+                .durable(n.is_multiple_of(2))
+                .length(40)
+                .bytes(),
+        );
     }
-    let first =
-        Transfer { handle: 0, delivery_id: Some(9), delivery_tag: Some(b"nine"), more: true, ..Transfer::default() };
+    let first = Transfer {
+        handle: 0,
+        delivery_id: Some(9),
+        delivery_tag: Some(b"nine"),
+        more: true,
+        ..Transfer::default()
+    };
     peer.transfer_as(&first, &number(9)[..7]);
-    peer.transfer_as(&Transfer { handle: 0, ..Transfer::default() }, &number(9)[7..]);
+    peer.transfer_as(
+        &Transfer {
+            handle: 0,
+            ..Transfer::default()
+        },
+        &number(9)[7..],
+    );
     peer.dispose(0, 0, Some(DeliveryState::Accepted), true);
-    peer.dispose(1, 2, Some(DeliveryState::Rejected(Rejected::default())), false);
-    let modified = Modified { delivery_failed: true, undeliverable_here: true, message_annotations: None };
+    peer.dispose(
+        1,
+        2,
+        Some(DeliveryState::Rejected(Rejected::default())),
+        false,
+    );
+    let modified = Modified {
+        delivery_failed: true,
+        undeliverable_here: true,
+        message_annotations: None,
+    };
     peer.dispose(3, 3, Some(DeliveryState::Modified(modified)), true);
-    let start = XaStart { format_id: 1, global_id: b"g", branch_qualifier: b"", flags: 0, timeout: 0 };
-    let end = XaEnd { format_id: 1, global_id: b"g", branch_qualifier: b"", flags: flags::SUCCESS };
+    let start = XaStart {
+        format_id: 1,
+        global_id: b"g",
+        branch_qualifier: b"",
+        flags: 0,
+        timeout: 0,
+    };
+    let end = XaEnd {
+        format_id: 1,
+        global_id: b"g",
+        branch_qualifier: b"",
+        flags: flags::SUCCESS,
+    };
     peer.request(3, 21, &Request::Start(start));
     peer.request(3, 22, &Request::End(end));
-    peer.request(3, 23, &Request::Recover(XaRecover { after: None, max: 9 }));
-    let state = DeliveryState::Transactional(TransactionalState { txn_id: &ID, outcome: Some(Outcome::Accepted) });
+    peer.request(
+        3,
+        23,
+        &Request::Recover(XaRecover {
+            after: None,
+            max: 9,
+        }),
+    );
+    let state = DeliveryState::Transactional(TransactionalState {
+        txn_id: &ID,
+        outcome: Some(Outcome::Accepted),
+    });
     for (n, settled) in [(30, false), (31, true)] {
         let tag = [n as u8];
         let settled = Some(settled);
-        let posted = Transfer { handle: 0, delivery_id: Some(n), delivery_tag: Some(&tag), ..Transfer::default() };
-        peer.transfer_as(&Transfer { settled, state: Some(state), ..posted }, &number(u64::from(n)));
+        let posted = Transfer {
+            handle: 0,
+            delivery_id: Some(n),
+            delivery_tag: Some(&tag),
+            ..Transfer::default()
+        };
+        peer.transfer_as(
+            &Transfer {
+                settled,
+                state: Some(state),
+                ..posted
+            },
+            &number(u64::from(n)),
+        );
     }
-    let large = Transfer { delivery_id: Some(32), delivery_tag: Some(b"l"), state: Some(state), ..Transfer::default() };
-    peer.transfer_as(&Transfer { more: true, ..large }, &number(32)[..9]);
-    peer.transfer_as(&Transfer { handle: 0, ..Transfer::default() }, &number(32)[9..]);
+    let large = Transfer {
+        delivery_id: Some(32),
+        delivery_tag: Some(b"l"),
+        state: Some(state),
+        ..Transfer::default()
+    };
+    peer.transfer_as(
+        &Transfer {
+            more: true,
+            ..large
+        },
+        &number(32)[..9],
+    );
+    peer.transfer_as(
+        &Transfer {
+            handle: 0,
+            ..Transfer::default()
+        },
+        &number(32)[9..],
+    );
     peer.dispose(0, 3, Some(state), false);
     peer.dispose(0, 3, Some(state), true);
-    peer.request(3, 24, &Request::Discharge(Discharge { txn_id: &ID, fail: false }));
+    peer.request(
+        3,
+        24,
+        &Request::Discharge(Discharge {
+            txn_id: &ID,
+            fail: false,
+        }),
+    );
     peer.flow(1, 4, 3, true);
     peer.detach(1, true);
     peer.detach(0, false);
@@ -99,7 +187,10 @@ fn still_serves(world: &mut World) {
     world.run();
     world[c].send(s, number(7));
     world.run();
-    assert_eq!((world[c].numbers(r), world[c].confirmed(s)), (vec![7], vec![0]));
+    assert_eq!(
+        (world[c].numbers(r), world[c].confirmed(s)),
+        (vec![7], vec![0])
+    );
     world[c].accept_all(r);
     for queue in ["q", "DLQ"] {
         let r = world[c].receiver(queue, 100_000);
@@ -108,7 +199,11 @@ fn still_serves(world: &mut World) {
             world[c].accept(r, at);
         }
         world.run();
-        assert_eq!(world.queue(queue).counters.consumers, 1, "nobody else is left");
+        assert_eq!(
+            world.queue(queue).counters.consumers,
+            1,
+            "nobody else is left"
+        );
         assert_eq!(world.queue(queue).counters.depth, 0);
     }
     world[c].close();
@@ -165,11 +260,21 @@ fn a_life_in_which_nothing_is_changed_works_in_a_transaction() {
         let p = world.peer_at(0, true);
         live(world, p, &bytes, waits);
         let said = world[p].said();
-        assert!(said.iter().any(|line| line.contains("Transactional")), "{said:?}");
+        assert!(
+            said.iter().any(|line| line.contains("Transactional")),
+            "{said:?}"
+        );
         // What it says of deliveries 0 to 3 it has said before, outside of the transaction.
-        assert!(said.contains(&"disp(24, rejected amqp:transaction:rollback, settled)".to_string()), "{said:?}");
+        assert!(
+            said.contains(&"disp(24, rejected amqp:transaction:rollback, settled)".to_string()),
+            "{said:?}"
+        );
         let counters = world.queue("q").counters;
-        assert_eq!((counters.staged, counters.removing), (0, 0), "nothing of it stays behind");
+        assert_eq!(
+            (counters.staged, counters.removing),
+            (0, 0),
+            "nothing of it stays behind"
+        );
     });
 }
 
@@ -184,14 +289,27 @@ fn frames_in_any_order() {
                 let n = dice(&mut state, 12) as u32;
                 let peer = &mut world[p];
                 match dice(&mut state, 18) {
-                    0 => peer.attach_sender(["a", "b"][n as usize % 2], handle, ["q", "DLQ"][n as usize % 2]),
-                    1 => peer.attach_receiver(["a", "b"][n as usize % 2], handle, ["q", "DLQ"][n as usize % 2]),
+                    0 => peer.attach_sender(
+                        ["a", "b"][n as usize % 2],
+                        handle,
+                        ["q", "DLQ"][n as usize % 2],
+                    ),
+                    1 => peer.attach_receiver(
+                        ["a", "b"][n as usize % 2],
+                        handle,
+                        ["q", "DLQ"][n as usize % 2],
+                    ),
                     2 => peer.detach(handle, n.is_multiple_of(2)),
                     3 => peer.flow(handle, n, n * 3, n.is_multiple_of(3)),
                     4..=6 => peer.transfer(handle, n, &number(u64::from(n))),
                     7 => peer.dispose(n, n + 3, Some(DeliveryState::Accepted), n.is_multiple_of(2)),
                     8 => peer.dispose(0, n, Some(DeliveryState::Released), n.is_multiple_of(2)),
-                    9 => peer.dispose(0, n, Some(DeliveryState::Rejected(Rejected::default())), n.is_multiple_of(2)),
+                    9 => peer.dispose(
+                        0,
+                        n,
+                        Some(DeliveryState::Rejected(Rejected::default())),
+                        n.is_multiple_of(2),
+                    ),
                     10 if n == 0 => peer.end(),
                     11 if n == 0 => peer.begin(n),
                     12 => {
@@ -210,11 +328,22 @@ fn frames_in_any_order() {
                     13 => peer.attach_controller(["a", "c"][n as usize % 2], handle),
                     14 => peer.request(handle, n, &Request::Declare),
                     15 => {
-                        let state = TransactionalState { txn_id: &ID, outcome: Some(Outcome::Accepted) };
-                        peer.dispose(0, n, Some(DeliveryState::Transactional(state)), n.is_multiple_of(2));
+                        let state = TransactionalState {
+                            txn_id: &ID,
+                            outcome: Some(Outcome::Accepted),
+                        };
+                        peer.dispose(
+                            0,
+                            n,
+                            Some(DeliveryState::Transactional(state)),
+                            n.is_multiple_of(2),
+                        );
                     }
                     16 => {
-                        let discharge = Discharge { txn_id: &ID, fail: n.is_multiple_of(2) };
+                        let discharge = Discharge {
+                            txn_id: &ID,
+                            fail: n.is_multiple_of(2),
+                        };
                         peer.request(handle, n, &Request::Discharge(discharge));
                     }
                     _ => {

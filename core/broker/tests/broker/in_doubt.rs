@@ -4,7 +4,9 @@ use crate::coordinator::{ask, commit, controlled, end, forget, prepare, recover,
 use crate::world::{C, World, each, in_one, number};
 use packhorse_amqp10::codec::Outcome;
 use packhorse_amqp10::transaction::flags;
-use packhorse_broker::{By, Command, Refusal, RefusalKind, Reply, TxAct, TxPage, TxReport, TxState};
+use packhorse_broker::{
+    By, Command, Refusal, RefusalKind, Reply, TxAct, TxPage, TxReport, TxState,
+};
 use packhorse_model::Xid;
 
 fn xid(g: &[u8]) -> Xid {
@@ -12,15 +14,26 @@ fn xid(g: &[u8]) -> Xid {
 }
 
 fn by(reason: &str) -> By {
-    By { who: "ann".into(), reason: reason.into() }
+    By {
+        who: "ann".into(),
+        reason: reason.into(),
+    }
 }
 
 fn decide(g: &[u8], act: TxAct) -> Command {
-    Command::TxDecide { xid: xid(g), act, by: by("the manager is gone") }
+    Command::TxDecide {
+        xid: xid(g),
+        act,
+        by: by("the manager is gone"),
+    }
 }
 
 fn delete(name: &str, by: Option<By>) -> Command {
-    Command::QueueDelete { name: name.into(), force: true, by }
+    Command::QueueDelete {
+        name: name.into(),
+        force: true,
+        by,
+    }
 }
 
 fn refusal(reply: Option<Reply>) -> Refusal {
@@ -32,13 +45,19 @@ fn refusal(reply: Option<Reply>) -> Refusal {
 
 fn decided(reply: Option<Reply>) -> TxReport {
     match reply {
-        Some(Reply::Decided { branch: Some(report) }) => *report,
+        Some(Reply::Decided {
+            branch: Some(report),
+        }) => *report,
         other => panic!("it is decided: {other:?}"),
     }
 }
 
 fn list(world: &mut World, states: &[TxState], limit: usize) -> TxPage {
-    match world.ask(Command::TxList { after: None, states: states.to_vec(), limit }) {
+    match world.ask(Command::TxList {
+        after: None,
+        states: states.to_vec(),
+        limit,
+    }) {
         Reply::Transactions(page) => page,
         other => panic!("{other:?}"),
     }
@@ -71,9 +90,10 @@ fn in_doubt(world: &mut World, g: &[u8], adds: &[&str]) {
 
 #[test]
 fn fs_41_the_manager_hears_what_an_operator_decided_until_it_forgets() {
-    for (act, code, state) in
-        [(TxAct::Commit, "xa 7", TxState::HeuristicCommitted), (TxAct::Rollback, "xa 6", TxState::HeuristicRolledBack)]
-    {
+    for (act, code, state) in [
+        (TxAct::Commit, "xa 7", TxState::HeuristicCommitted),
+        (TxAct::Rollback, "xa 6", TxState::HeuristicRolledBack),
+    ] {
         each(|world| {
             world.declare("b");
             in_doubt(world, b"x", &["b"]);
@@ -91,7 +111,10 @@ fn fs_41_the_manager_hears_what_an_operator_decided_until_it_forgets() {
                 _ => world.ask(decide(b"x", act)),
             };
             let report = match reply {
-                Reply::Transaction(report) | Reply::Decided { branch: Some(report) } => report,
+                Reply::Transaction(report)
+                | Reply::Decided {
+                    branch: Some(report),
+                } => report,
                 other => panic!("{other:?}"),
             };
             assert_eq!(report.view.state, state);
@@ -102,8 +125,13 @@ fn fs_41_the_manager_hears_what_an_operator_decided_until_it_forgets() {
             assert_eq!(rollback(world, c, control, b"x"), code);
             assert_eq!(commit(world, c, control, b"x", false), code);
             let page = list(world, &[], 9);
-            let told = page.transactions[0].decided().expect("it is told until it is forgotten");
-            assert_eq!((told.who.as_str(), told.reason.as_str()), ("ann", "the manager is gone"));
+            let told = page.transactions[0]
+                .decided()
+                .expect("it is told until it is forgotten");
+            assert_eq!(
+                (told.who.as_str(), told.reason.as_str()),
+                ("ann", "the manager is gone")
+            );
             assert_eq!(forget(world, c, control, b"x"), "xa 0");
             assert_eq!(recover(world, c, control), [[0u8; 0]; 0]);
             assert_eq!(list(world, &[], 9), TxPage::default());
@@ -126,13 +154,38 @@ fn fs_43_a_queue_with_work_in_doubt_goes_only_for_a_reason() {
             world.declare(queue);
         }
         in_doubt(world, b"x", &["b", "d"]);
-        for (force, by) in [(false, None), (true, None), (false, Some(by("x"))), (true, Some(by(" ")))] {
-            let refusal = refusal(Some(world.ask(Command::QueueDelete { name: "b".into(), force, by })));
-            assert_eq!((refusal.kind, refusal.code), (RefusalKind::Conflict, "queue-in-doubt"));
-            assert!(refusal.detail.contains(&xid(b"x").to_string()), "{}", refusal.detail);
+        for (force, by) in [
+            (false, None),
+            (true, None),
+            (false, Some(by("x"))),
+            (true, Some(by(" "))),
+        ] {
+            let refusal = refusal(Some(world.ask(Command::QueueDelete {
+                name: "b".into(),
+                force,
+                by,
+            })));
+            assert_eq!(
+                (refusal.kind, refusal.code),
+                (RefusalKind::Conflict, "queue-in-doubt")
+            );
+            assert!(
+                refusal.detail.contains(&xid(b"x").to_string()),
+                "{}",
+                refusal.detail
+            );
         }
-        assert_eq!((world.queue("b").counters.prepared_in, world.queue("a").counters.prepared_out), (1, 1));
-        assert!(matches!(world.ask(delete("b", Some(by("no room")))), Reply::Deleted { .. }));
+        assert_eq!(
+            (
+                world.queue("b").counters.prepared_in,
+                world.queue("a").counters.prepared_out
+            ),
+            (1, 1)
+        );
+        assert!(matches!(
+            world.ask(delete("b", Some(by("no room")))),
+            Reply::Deleted { .. }
+        ));
         assert!(!world.exists("b") && world.logged("only in queue \"b\" by operator \"ann\""));
         let show = |world: &mut World| match world.ask(Command::TxShow { xid: xid(b"x") }) {
             Reply::Transaction(report) => *report,
@@ -140,12 +193,30 @@ fn fs_43_a_queue_with_work_in_doubt_goes_only_for_a_reason() {
         };
         for _ in 0..2 {
             let report = show(world);
-            assert_eq!(report.view.state, TxState::Prepared, "the rest is in doubt as before");
-            let mut names: Vec<_> = report.parts.iter().filter_map(|part| part.name.clone()).collect();
+            assert_eq!(
+                report.view.state,
+                TxState::Prepared,
+                "the rest is in doubt as before"
+            );
+            let mut names: Vec<_> = report
+                .parts
+                .iter()
+                .filter_map(|part| part.name.clone())
+                .collect();
             names.sort();
             assert_eq!(names, ["a", "d"]);
-            assert_eq!((report.lost.len(), report.lost[0].by.who.as_str()), (1, "ann"));
-            assert!(report.lost[0].by.reason.contains("queue \"b\" deleted: no room"), "{:?}", report.lost);
+            assert_eq!(
+                (report.lost.len(), report.lost[0].by.who.as_str()),
+                (1, "ann")
+            );
+            assert!(
+                report.lost[0]
+                    .by
+                    .reason
+                    .contains("queue \"b\" deleted: no room"),
+                "{:?}",
+                report.lost
+            );
             world.crash(5);
         }
         let (c, control) = controlled(world, "manager");
@@ -159,7 +230,10 @@ fn fs_43_a_queue_with_work_in_doubt_goes_only_for_a_reason() {
 fn fs_43_a_branch_whose_only_queue_goes_is_rolled_back() {
     each(|world| {
         in_doubt(world, b"x", &[]);
-        assert!(matches!(world.ask(delete("a", Some(by("moved")))), Reply::Deleted { .. }));
+        assert!(matches!(
+            world.ask(delete("a", Some(by("moved")))),
+            Reply::Deleted { .. }
+        ));
         let (c, control) = controlled(world, "manager");
         assert_eq!(commit(world, c, control, b"x", false), "xa 6");
         world.crash(1);
@@ -185,9 +259,20 @@ fn a_deletion_waits_for_the_decisions_that_are_on_their_way() {
             assert_eq!(world.reply(id), None);
         }
         world.free_store();
-        assert_eq!(decided(world.reply(commit)).view.state, TxState::HeuristicCommitted);
-        assert_eq!(world.reply(gone), Some(Reply::Deleted { messages: 1 }), "with the message that was committed");
-        assert_eq!(refusal(world.reply(again)).code, "branch-decided", "a decision is made once");
+        assert_eq!(
+            decided(world.reply(commit)).view.state,
+            TxState::HeuristicCommitted
+        );
+        assert_eq!(
+            world.reply(gone),
+            Some(Reply::Deleted { messages: 1 }),
+            "with the message that was committed"
+        );
+        assert_eq!(
+            refusal(world.reply(again)).code,
+            "branch-decided",
+            "a decision is made once"
+        );
     });
 }
 
@@ -202,18 +287,64 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             assert_eq!(refusal.code, code);
             assert!(refusal.detail.contains(words), "{}", refusal.detail);
         };
-        in_state(world, b"y", TxAct::Commit, "branch-not-in-doubt", "is associated");
-        in_state(world, b"y", TxAct::Forget, "branch-not-in-doubt", "their timeout");
+        in_state(
+            world,
+            b"y",
+            TxAct::Commit,
+            "branch-not-in-doubt",
+            "is associated",
+        );
+        in_state(
+            world,
+            b"y",
+            TxAct::Forget,
+            "branch-not-in-doubt",
+            "their timeout",
+        );
         assert_eq!(end(world, c, control, b"y", flags::FAIL), "xa 0");
-        in_state(world, b"y", TxAct::Rollback, "branch-not-in-doubt", "is rollback-only");
-        in_state(world, b"x", TxAct::Forget, "branch-in-doubt", "commit it or roll it back first");
-        in_state(world, b"z", TxAct::Rollback, "branch-not-found", "there is no branch");
-        assert_eq!(world.refused(Command::TxShow { xid: xid(b"z") }), "branch-not-found");
-        for who in [By { who: String::new(), reason: "r".into() }, by("")] {
-            let command = Command::TxDecide { xid: xid(b"x"), act: TxAct::Commit, by: who };
+        in_state(
+            world,
+            b"y",
+            TxAct::Rollback,
+            "branch-not-in-doubt",
+            "is rollback-only",
+        );
+        in_state(
+            world,
+            b"x",
+            TxAct::Forget,
+            "branch-in-doubt",
+            "commit it or roll it back first",
+        );
+        in_state(
+            world,
+            b"z",
+            TxAct::Rollback,
+            "branch-not-found",
+            "there is no branch",
+        );
+        assert_eq!(
+            world.refused(Command::TxShow { xid: xid(b"z") }),
+            "branch-not-found"
+        );
+        for who in [
+            By {
+                who: String::new(),
+                reason: "r".into(),
+            },
+            by(""),
+        ] {
+            let command = Command::TxDecide {
+                xid: xid(b"x"),
+                act: TxAct::Commit,
+                by: who,
+            };
             assert_eq!(world.refused(command), "reason-missing");
         }
-        assert!(matches!(world.ask(decide(b"x", TxAct::Rollback)), Reply::Decided { branch: Some(_) }));
+        assert!(matches!(
+            world.ask(decide(b"x", TxAct::Rollback)),
+            Reply::Decided { branch: Some(_) }
+        ));
         in_state(
             world,
             b"x",
@@ -221,8 +352,17 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             "branch-decided",
             "heuristically-rolled-back already by ann (the manager is gone)",
         );
-        assert_eq!(world.ask(decide(b"x", TxAct::Forget)), Reply::Decided { branch: None });
-        in_state(world, b"x", TxAct::Forget, "branch-not-found", "completed or forgotten");
+        assert_eq!(
+            world.ask(decide(b"x", TxAct::Forget)),
+            Reply::Decided { branch: None }
+        );
+        in_state(
+            world,
+            b"x",
+            TxAct::Forget,
+            "branch-not-found",
+            "completed or forgotten",
+        );
     });
 }
 
@@ -236,7 +376,10 @@ fn whoever_waits_for_a_decision_when_the_broker_stops_is_told() {
         world.stop();
         world.run();
         assert_eq!(refusal(world.reply(id)).code, "broker-stopping");
-        assert_eq!(world.refused(decide(b"x", TxAct::Commit)), "broker-stopping");
+        assert_eq!(
+            world.refused(decide(b"x", TxAct::Commit)),
+            "broker-stopping"
+        );
         world.free_store();
     });
 }
@@ -263,7 +406,10 @@ fn figures_count_what_is_where_it_is() {
             sum.0
         };
         let stats = figures(world);
-        assert_eq!((stats.local, stats.branches, stats.in_doubt, stats.heuristic), (2, 1, 1, 0));
+        assert_eq!(
+            (stats.local, stats.branches, stats.in_doubt, stats.heuristic),
+            (2, 1, 1, 0)
+        );
         assert!((2_000..3_000).contains(&stats.in_doubt_age_ms), "{stats:?}");
         let mut locals = 0;
         for shard in 0..usize::from(world.kind.shards) {
@@ -275,14 +421,24 @@ fn figures_count_what_is_where_it_is() {
         assert_eq!(locals, 2);
         decided(Some(world.ask(decide(b"x", TxAct::Rollback))));
         let stats = figures(world);
-        assert_eq!((stats.in_doubt, stats.in_doubt_age_ms, stats.heuristic, stats.heuristic_decisions), (0, 0, 1, 1));
+        assert_eq!(
+            (
+                stats.in_doubt,
+                stats.in_doubt_age_ms,
+                stats.heuristic,
+                stats.heuristic_decisions
+            ),
+            (0, 0, 1, 1)
+        );
     });
 }
 
 /// A list looks at a bounded number of branches in one turn: who wants few of many gets pages with few in them, or none.
 #[test]
 fn a_list_of_few_among_many_comes_in_slices() {
-    let many = |config: &mut packhorse_broker::Config| config.transactions.max_open_per_connection = 10_000;
+    let many = |config: &mut packhorse_broker::Config| {
+        config.transactions.max_open_per_connection = 10_000
+    };
     in_one(many, |world| {
         in_doubt(world, &[255, 255], &[]);
         let (c, control) = controlled(world, "c");
@@ -294,12 +450,19 @@ fn a_list_of_few_among_many_comes_in_slices() {
         let first = list(world, &[TxState::Prepared], 10);
         assert!(first.transactions.is_empty() && first.next.is_some());
         let after = first.next;
-        let second = match world.ask(Command::TxList { after, states: vec![TxState::Prepared], limit: 10 }) {
+        let second = match world.ask(Command::TxList {
+            after,
+            states: vec![TxState::Prepared],
+            limit: 10,
+        }) {
             Reply::Transactions(page) => page,
             other => panic!("{other:?}"),
         };
         assert_eq!((second.transactions.len(), second.next), (1, None));
         let page = list(world, &[TxState::Idle], 100);
-        assert_eq!((page.transactions.len(), page.next), (100, Some(xid(&99u16.to_be_bytes()))));
+        assert_eq!(
+            (page.transactions.len(), page.next),
+            (100, Some(xid(&99u16.to_be_bytes())))
+        );
     });
 }

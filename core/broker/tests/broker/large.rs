@@ -13,7 +13,9 @@ use packhorse_broker::{Command, Reply};
 const BIG: usize = 3 << 20;
 
 fn big(number: u64) -> Vec<u8> {
-    Msg::new(number).length(BIG + number as usize * 1000).bytes()
+    Msg::new(number)
+        .length(BIG + number as usize * 1000)
+        .bytes()
 }
 
 /// A client with a sender (link 0) on `q`.
@@ -50,7 +52,11 @@ fn small_ones_behind_a_large_one_keep_their_order() {
     each(|world| {
         let c = sender(world);
         for n in 0..8 {
-            let bytes = if n % 3 == 1 { big(n) } else { Msg::new(n).durable(n % 2 == 0).bytes() };
+            let bytes = if n % 3 == 1 {
+                big(n)
+            } else {
+                Msg::new(n).durable(n % 2 == 0).bytes()
+            };
             world[c].send(0, bytes);
         }
         world.run();
@@ -101,7 +107,10 @@ fn a_large_one_does_not_stop_other_links_of_its_session() {
             world.turn();
         }
         assert_eq!(world[c].numbers(s).len(), 50, "the small ones are through");
-        assert!(world[c].numbers(r).is_empty(), "while the large one is under way");
+        assert!(
+            world[c].numbers(r).is_empty(),
+            "while the large one is under way"
+        );
         world.run();
         assert_eq!(world[c].numbers(r), [1]);
     });
@@ -122,7 +131,10 @@ fn a_large_one_survives_a_crash_once_confirmed() {
             world.crash(seed);
             world.free_store();
             let numbers = received(world);
-            assert!([&[1][..], &[1, 2], &[1, 2, 3]].contains(&&numbers[..]), "{numbers:?}");
+            assert!(
+                [&[1][..], &[1, 2], &[1, 2, 3]].contains(&&numbers[..]),
+                "{numbers:?}"
+            );
         });
     }
 }
@@ -244,7 +256,11 @@ fn a_part_that_was_read_for_an_earlier_link_does_not_come_into_a_message_of_the_
         let c = world.client("reader");
         let first = world[c].receiver("a", 10);
         world.run();
-        assert_eq!(world[c].numbers(first), [7], "a part of what is behind it is being read");
+        assert_eq!(
+            world[c].numbers(first),
+            [7],
+            "a part of what is behind it is being read"
+        );
         world[c].detach(first, true);
         world.run();
         assert_eq!(world[c].links[first].ended.as_deref(), Some(""));
@@ -254,7 +270,10 @@ fn a_part_that_was_read_for_an_earlier_link_does_not_come_into_a_message_of_the_
         world.run();
         assert_eq!(world[c].numbers(second), [2]);
         let (got, sent) = (&world[c].links[second].got[0].bytes, big(2));
-        assert!(got.len() >= sent.len() - 100 && sent.ends_with(&got[100..]), "what was sent is what came");
+        assert!(
+            got.len() >= sent.len() - 100 && sent.ends_with(&got[100..]),
+            "what was sent is what came"
+        );
     });
 }
 
@@ -268,12 +287,18 @@ fn garbage_behind_the_first_mebibyte_is_rejected() {
         world[c].send(0, bytes);
         world[c].send(0, number(2));
         world.run();
-        assert_eq!(world[c].links[0].outcomes[0], (0, "rejected amqp:decode-error".into()));
+        assert_eq!(
+            world[c].links[0].outcomes[0],
+            (0, "rejected amqp:decode-error".into())
+        );
         let mut cut = big(3);
         cut.truncate(cut.len() - 10);
         world[c].send(0, cut);
         world.run();
-        assert_eq!(world[c].links[0].outcomes[2], (2, "rejected amqp:decode-error".into()));
+        assert_eq!(
+            world[c].links[0].outcomes[2],
+            (2, "rejected amqp:decode-error".into())
+        );
         assert_eq!(received(world), [2]);
     });
 }
@@ -313,14 +338,38 @@ fn the_message_limit_is_checked_as_bytes_arrive() {
             };
             world[p].transfer_as(&first, parts.next().unwrap());
             for part in parts.by_ref().take(3) {
-                world[p].transfer_as(&Transfer { handle: 0, more: true, ..Transfer::default() }, part);
+                world[p].transfer_as(
+                    &Transfer {
+                        handle: 0,
+                        more: true,
+                        ..Transfer::default()
+                    },
+                    part,
+                );
             }
             world.run();
-            assert_eq!(world[p].said(), [""; 0], "2,000,000 bytes are within the limit");
-            world[p].transfer_as(&Transfer { handle: 0, more: true, ..Transfer::default() }, parts.next().unwrap());
+            assert_eq!(
+                world[p].said(),
+                [""; 0],
+                "2,000,000 bytes are within the limit"
+            );
+            world[p].transfer_as(
+                &Transfer {
+                    handle: 0,
+                    more: true,
+                    ..Transfer::default()
+                },
+                parts.next().unwrap(),
+            );
             world.run();
-            assert_eq!(world[p].said(), ["detach 0 closed amqp:link:message-size-exceeded"]);
-            assert!(world.logged("2500000") && world.logged("2097152"), "thing, limit and value");
+            assert_eq!(
+                world[p].said(),
+                ["detach 0 closed amqp:link:message-size-exceeded"]
+            );
+            assert!(
+                world.logged("2500000") && world.logged("2097152"),
+                "thing, limit and value"
+            );
             assert!(received(world).is_empty());
         },
     );
@@ -416,10 +465,20 @@ fn one_whose_link_is_over_because_its_queue_is_deleted_leaves_no_file() {
             world.memory.hold_files(true);
             world[c].send_as(0, big(1), settled, 0);
             world.run();
-            let delete = world.command(shard, Command::QueueDelete { name: "q".into(), force: true, by: None });
+            let delete = world.command(
+                shard,
+                Command::QueueDelete {
+                    name: "q".into(),
+                    force: true,
+                    by: None,
+                },
+            );
             world.run();
             assert!(matches!(world.reply(delete), Some(Reply::Deleted { .. })));
-            assert_eq!(world[c].links[0].ended.as_deref(), Some("amqp:resource-deleted"));
+            assert_eq!(
+                world[c].links[0].ended.as_deref(),
+                Some("amqp:resource-deleted")
+            );
             assert_eq!(world.memory.large_files(), 1);
             world.memory.hold_files(false);
             world.run();
@@ -440,7 +499,14 @@ fn one_whose_queue_is_deleted_before_it_is_safe_leaves_no_file() {
             world.run();
             assert_eq!(world.memory.large_files(), 1);
             let shard = usize::from(world.queue("q").shard);
-            let delete = world.command(shard, Command::QueueDelete { name: "q".into(), force: true, by: None });
+            let delete = world.command(
+                shard,
+                Command::QueueDelete {
+                    name: "q".into(),
+                    force: true,
+                    by: None,
+                },
+            );
             world.run();
             world.free_store();
             world.run();
@@ -465,7 +531,14 @@ fn file_cut_to(left: usize, aborted: bool) {
         world.run();
         if aborted {
             // What was begun has used its credit.
-            assert_eq!(world[c].links[r].got.iter().map(|got| got.aborted).collect::<Vec<_>>(), [true]);
+            assert_eq!(
+                world[c].links[r]
+                    .got
+                    .iter()
+                    .map(|got| got.aborted)
+                    .collect::<Vec<_>>(),
+                [true]
+            );
             world[c].credit(r, 1);
             world.run();
         }
@@ -478,7 +551,13 @@ fn file_cut_to(left: usize, aborted: bool) {
         world[c].close();
         world.run();
         assert!(received(world).is_empty(), "nobody is offered it again");
-        assert_eq!((world.queue("q").counters.depth, world.queue("q").counters.damaged), (1, 1));
+        assert_eq!(
+            (
+                world.queue("q").counters.depth,
+                world.queue("q").counters.damaged
+            ),
+            (1, 1)
+        );
     });
 }
 
@@ -500,7 +579,10 @@ fn one_over_the_links_limit_is_passed_over() {
         world[f].send(0, number(2));
         world.run();
         let c = world.client("c");
-        let terms = ReceiverTerms { max_message_size: Some(1_000_000), ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            max_message_size: Some(1_000_000),
+            ..ReceiverTerms::default()
+        };
         let r = world[c].receiver_with(0, "small", "q", terms);
         world.run();
         assert_eq!(world[c].numbers(r), [2]);
@@ -518,7 +600,10 @@ fn one_that_is_sent_settled_is_sent_whole_before_its_file_goes() {
             world[f].send(0, number(2));
             world.run();
             let c = world.client("c");
-            let terms = ReceiverTerms { snd: SenderSettleMode::Settled, ..ReceiverTerms::default() };
+            let terms = ReceiverTerms {
+                snd: SenderSettleMode::Settled,
+                ..ReceiverTerms::default()
+            };
             if crash {
                 world.pipe_of(c).room = 1_000_000;
             }

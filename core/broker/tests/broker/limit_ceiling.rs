@@ -4,15 +4,27 @@ use crate::world::{C, Msg, World, each, in_one, number};
 use packhorse_broker::{Command, OnFull, QueueLimits, QueuePatch};
 
 pub(crate) fn messages(max: u64) -> QueueLimits {
-    QueueLimits { max_messages: Some(max), ..QueueLimits::default() }
+    QueueLimits {
+        max_messages: Some(max),
+        ..QueueLimits::default()
+    }
 }
 
 pub(crate) fn bytes(max: u64) -> QueueLimits {
-    QueueLimits { max_bytes: Some(max), ..QueueLimits::default() }
+    QueueLimits {
+        max_bytes: Some(max),
+        ..QueueLimits::default()
+    }
 }
 
 pub(crate) fn create(world: &mut World, name: &str, limits: QueueLimits) {
-    world.put(name, QueuePatch { limits: Some(limits), ..QueuePatch::default() });
+    world.put(
+        name,
+        QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        },
+    );
 }
 
 /// Attaches `count` producers to the queue `q`, one after the other.
@@ -29,8 +41,16 @@ fn attach(world: &mut World, count: u64) -> Vec<(C, usize)> {
 pub(crate) fn assert_within_ceiling(world: &mut World, name: &str) {
     let queue = world.queue(name);
     let (limits, counters) = (queue.settings.limits, queue.counters);
-    assert!(limits.max_messages.is_none_or(|max| counters.depth + counters.staged <= 2 * max), "{counters:?}");
-    assert!(limits.max_bytes.is_none_or(|max| counters.bytes <= 2 * max), "{counters:?}");
+    assert!(
+        limits
+            .max_messages
+            .is_none_or(|max| counters.depth + counters.staged <= 2 * max),
+        "{counters:?}"
+    );
+    assert!(
+        limits.max_bytes.is_none_or(|max| counters.bytes <= 2 * max),
+        "{counters:?}"
+    );
 }
 
 /// Consumes from a queue until nothing more comes, checking the ceiling at each step.
@@ -50,7 +70,11 @@ pub(crate) fn consume(world: &mut World, name: &str) -> Vec<u64> {
 
 #[test]
 fn producers_attached_beforehand_stay_within_twice_the_limit() {
-    for (limits, count, settled) in [(messages(100), 20, false), (messages(3), 10, true), (bytes(1_000), 15, false)] {
+    for (limits, count, settled) in [
+        (messages(100), 20, false),
+        (messages(3), 10, true),
+        (bytes(1_000), 15, false),
+    ] {
         each(|world| {
             create(world, "q", limits);
             let each_sends = |p: u64| p * 1_000..p * 1_000 + 120 / (p + 1);
@@ -64,7 +88,11 @@ fn producers_attached_beforehand_stay_within_twice_the_limit() {
             world.pass(5_000);
             let mut all = consume(world, "q");
             all.sort_by_key(|n| n / 1_000);
-            assert_eq!(all, (0..count).flat_map(each_sends).collect::<Vec<_>>(), "each producer's, in order");
+            assert_eq!(
+                all,
+                (0..count).flat_map(each_sends).collect::<Vec<_>>(),
+                "each producer's, in order"
+            );
         });
     }
 }
@@ -89,7 +117,10 @@ fn a_byte_limit_holds_when_messages_become_larger() {
         create(world, "q", bytes(20_000));
         let (c, s) = attach(world, 1)[0];
         for n in 0..90 {
-            world[c].send(s, Msg::new(n).length(if n < 50 { 10 } else { 9_000 }).bytes());
+            world[c].send(
+                s,
+                Msg::new(n).length(if n < 50 { 10 } else { 9_000 }).bytes(),
+            );
             if n < 50 {
                 world.run();
             }
@@ -107,8 +138,15 @@ fn a_message_larger_than_twice_the_byte_limit_is_rejected() {
             world[c].send(s, Msg::new(n).length(length).bytes());
         }
         assert_eq!(consume(world, "q"), [1]);
-        assert_eq!(world[c].links[s].outcomes[0].1, "rejected amqp:resource-limit-exceeded");
-        assert!(world[c].links[s].why.contains("1000 bytes"), "{}", world[c].links[s].why);
+        assert_eq!(
+            world[c].links[s].outcomes[0].1,
+            "rejected amqp:resource-limit-exceeded"
+        );
+        assert!(
+            world[c].links[s].why.contains("1000 bytes"),
+            "{}",
+            world[c].links[s].why
+        );
     });
 }
 
@@ -116,14 +154,24 @@ fn a_message_larger_than_twice_the_byte_limit_is_rejected() {
 fn drop_oldest_holds_its_limit_when_the_dead_letter_queue_is_full() {
     each(|world| {
         create(world, "DLQ", bytes(1));
-        create(world, "q", QueueLimits { on_full: OnFull::DropOldest, ..messages(5) });
+        create(
+            world,
+            "q",
+            QueueLimits {
+                on_full: OnFull::DropOldest,
+                ..messages(5)
+            },
+        );
         let (c, s) = attach(world, 1)[0];
         for n in 0..100 {
             world[c].send(s, number(n));
         }
         world.run();
         assert_within_ceiling(world, "q");
-        world.ask(Command::QueueChange { name: "DLQ".into(), limits: QueueLimits::default() });
+        world.ask(Command::QueueChange {
+            name: "DLQ".into(),
+            limits: QueueLimits::default(),
+        });
         world.pass(1_100);
         assert_eq!(world[c].confirmed(s).len(), 100);
         assert_eq!(consume(world, "q"), [95, 96, 97, 98, 99]);
@@ -160,13 +208,20 @@ fn a_close_is_answered_while_a_message_waits() {
 fn a_waiting_message_is_answered_when_the_limit_or_the_queue_is_removed() {
     each(|world| {
         let (c, s) = waiting_producer(world, false);
-        world.ask(Command::QueueChange { name: "q".into(), limits: QueueLimits::default() });
+        world.ask(Command::QueueChange {
+            name: "q".into(),
+            limits: QueueLimits::default(),
+        });
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 1);
     });
     each(|world| {
         let (c, s) = waiting_producer(world, false);
-        world.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+        world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        });
         world[c].close();
         world.run();
         assert!(world.pipe_of(c).closed && world[c].confirmed(s).is_empty());
@@ -185,8 +240,15 @@ fn memory_for_waiting_messages_is_bounded() {
                 world.run();
             }
             let (c, s) = producers[11];
-            assert_eq!(world[c].links[s].outcomes[0].1, "rejected amqp:resource-limit-exceeded");
-            assert_eq!(consume(world, "q"), [0, 1, 2, 3], "two stored, and two in a quarter of this shard's memory");
+            assert_eq!(
+                world[c].links[s].outcomes[0].1,
+                "rejected amqp:resource-limit-exceeded"
+            );
+            assert_eq!(
+                consume(world, "q"),
+                [0, 1, 2, 3],
+                "two stored, and two in a quarter of this shard's memory"
+            );
         },
     );
 }
@@ -195,10 +257,23 @@ fn memory_for_waiting_messages_is_bounded() {
 fn drop_oldest_at_exactly_its_limit_takes_a_large_message() {
     each(|world| {
         create(world, "DLQ", bytes(1_000_000));
-        create(world, "q", QueueLimits { max_messages: Some(10), on_full: OnFull::DropOldest, ..bytes(10_000) });
+        create(
+            world,
+            "q",
+            QueueLimits {
+                max_messages: Some(10),
+                on_full: OnFull::DropOldest,
+                ..bytes(10_000)
+            },
+        );
         let (c, s) = attach(world, 1)[0];
         for n in 0..11 {
-            world[c].send(s, Msg::new(n).length(if n < 10 { 900 } else { 12_000 }).bytes());
+            world[c].send(
+                s,
+                Msg::new(n)
+                    .length(if n < 10 { 900 } else { 12_000 })
+                    .bytes(),
+            );
             world.run();
         }
         assert_eq!(world[c].confirmed(s).len(), 11);

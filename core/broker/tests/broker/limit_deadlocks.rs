@@ -22,12 +22,22 @@ impl Worker {
     fn new(world: &mut World, name: &str, queue: &str) -> Worker {
         let (c, control) = controlled(world, name);
         let sender = world[c].sender(queue);
-        Worker { c, control, sender, txn: declare(world, c, control) }
+        Worker {
+            c,
+            control,
+            sender,
+            txn: declare(world, c, control),
+        }
     }
 
     fn send(&self, world: &mut World, count: u64) {
         for n in 0..count {
-            world[self.c].send_in(&self.txn, self.sender, Msg::new(n).length(100).bytes(), false);
+            world[self.c].send_in(
+                &self.txn,
+                self.sender,
+                Msg::new(n).length(100).bytes(),
+                false,
+            );
         }
         world.run();
     }
@@ -48,11 +58,18 @@ fn finish(world: &mut World, workers: &[Worker], seconds: u64) -> Vec<String> {
         let mut answers = Vec::new();
         for (w, request) in workers.iter().zip(&mut requests) {
             if request.is_none() && world[w.c].unsent(w.sender) == 0 {
-                let commit = Request::Discharge(Discharge { txn_id: &w.txn, fail: false });
+                let commit = Request::Discharge(Discharge {
+                    txn_id: &w.txn,
+                    fail: false,
+                });
                 *request = Some(world[w.c].request(w.control, &commit));
                 world.run();
             }
-            answers.extend(request.map(|token| answer(world, w.c, w.control, token)).filter(|a| a != "nothing"));
+            answers.extend(
+                request
+                    .map(|token| answer(world, w.c, w.control, token))
+                    .filter(|a| a != "nothing"),
+            );
         }
         assert_within_ceiling(world, "q");
         if answers.len() == workers.len() {
@@ -60,7 +77,10 @@ fn finish(world: &mut World, workers: &[Worker], seconds: u64) -> Vec<String> {
         }
         world.pass(100);
     }
-    panic!("a transaction still waits: {requests:?}, {:?}", world.queue("q").counters);
+    panic!(
+        "a transaction still waits: {requests:?}, {:?}",
+        world.queue("q").counters
+    );
 }
 
 #[test]
@@ -76,11 +96,19 @@ fn a_transaction_over_the_limit_commits_or_fails_under_every_policy() {
                 create(world, "q", QueueLimits { on_full, ..limits });
                 let mut workers = [Worker::new(world, "w", "q")];
                 workers[0].send(world, count);
-                assert_eq!(finish(world, &workers, 3), [expected], "{on_full:?}, {count}");
+                assert_eq!(
+                    finish(world, &workers, 3),
+                    [expected],
+                    "{on_full:?}, {count}"
+                );
                 assert_eq!(consume(world, "q").is_empty(), expected == ROLLED_BACK);
                 workers[0].txn = declare(world, workers[0].c, workers[0].control);
                 workers[0].send(world, 3);
-                assert_eq!(finish(world, &workers, 1), [COMMITTED], "the link is still usable");
+                assert_eq!(
+                    finish(world, &workers, 1),
+                    [COMMITTED],
+                    "the link is still usable"
+                );
             });
         }
     }
@@ -95,7 +123,13 @@ fn a_branch_over_the_limit_prepares_or_fails() {
             let sender = world[c].sender("q");
             start(world, c, control, b"g", flags::NONE);
             let txn = world[c].links[control].declared[0].clone();
-            Worker { c, control, sender, txn }.send(world, count);
+            Worker {
+                c,
+                control,
+                sender,
+                txn,
+            }
+            .send(world, count);
             world.pass(2_000);
             assert_eq!(world[c].unsent(sender), 0);
             end(world, c, control, b"g", flags::SUCCESS);
@@ -115,7 +149,10 @@ fn transactions_that_together_fill_a_queue_all_end_and_some_commit() {
             for count in [5, more] {
                 workers.iter().for_each(|worker| worker.send(world, count));
             }
-            let committed = finish(world, &workers, 5).iter().filter(|answer| *answer == COMMITTED).count();
+            let committed = finish(world, &workers, 5)
+                .iter()
+                .filter(|answer| *answer == COMMITTED)
+                .count();
             assert_eq!(committed, expected);
             assert_eq!(consume(world, "q").len(), committed * (5 + more as usize));
         });
@@ -141,7 +178,11 @@ fn transactions_that_each_fill_the_queue_that_the_other_needs_commit() {
 
 #[test]
 fn a_transaction_consumes_from_and_sends_to_the_same_full_queue() {
-    for (count, expected, depth) in [(1, COMMITTED, 10), (3, COMMITTED, 12), (50, ROLLED_BACK, 10)] {
+    for (count, expected, depth) in [
+        (1, COMMITTED, 10),
+        (3, COMMITTED, 12),
+        (50, ROLLED_BACK, 10),
+    ] {
         each(|world| {
             create(world, "q", messages(10));
             world.fill("q", 0..10);
@@ -184,7 +225,10 @@ fn a_transaction_keeps_waiting_for_a_slow_transacted_consumer() {
         producer.send(world, 3);
         world.pass(40_000);
         assert_eq!(world[producer.c].unsent(producer.sender), 1);
-        assert_eq!(discharge(world, consumer.c, consumer.control, &consumer.txn, false), COMMITTED);
+        assert_eq!(
+            discharge(world, consumer.c, consumer.control, &consumer.txn, false),
+            COMMITTED
+        );
         assert_eq!(finish(world, &[producer], 1), [COMMITTED]);
     });
 }
@@ -193,10 +237,18 @@ fn a_transaction_keeps_waiting_for_a_slow_transacted_consumer() {
 fn more_transacted_producers_than_the_ceiling_all_commit() {
     each(|world| {
         create(world, "q", messages(2));
-        let workers: Vec<Worker> = (0..10).map(|n| Worker::new(world, &format!("w{n}"), "q")).collect();
+        let workers: Vec<Worker> = (0..10)
+            .map(|n| Worker::new(world, &format!("w{n}"), "q"))
+            .collect();
         for w in &workers {
             w.send(world, 1);
-            world[w.c].request(w.control, &Request::Discharge(Discharge { txn_id: &w.txn, fail: false }));
+            world[w.c].request(
+                w.control,
+                &Request::Discharge(Discharge {
+                    txn_id: &w.txn,
+                    fail: false,
+                }),
+            );
         }
         world.run();
         world.pass(5_000);
@@ -209,7 +261,12 @@ fn the_overdraft_of_a_new_producer_follows_its_message_size() {
     each(|world| {
         create(world, "q", bytes(20_000));
         let mut worker = Worker::new(world, "w", "q");
-        world[worker.c].send_in(&worker.txn, worker.sender, Msg::new(0).length(20_000).bytes(), false);
+        world[worker.c].send_in(
+            &worker.txn,
+            worker.sender,
+            Msg::new(0).length(20_000).bytes(),
+            false,
+        );
         world.run();
         worker.sender = world[worker.c].sender("q");
         worker.send(world, 60);

@@ -4,27 +4,52 @@ use crate::world::{C, Msg, World, each, number};
 use packhorse_broker::{Command, Limit, OnFull, QueueLimits, QueuePatch, Reply};
 
 fn messages(max: u64, on_full: OnFull) -> QueueLimits {
-    QueueLimits { max_messages: Some(max), max_bytes: None, on_full }
+    QueueLimits {
+        max_messages: Some(max),
+        max_bytes: None,
+        on_full,
+    }
 }
 
 fn bytes(max: u64, on_full: OnFull) -> QueueLimits {
-    QueueLimits { max_messages: None, max_bytes: Some(max), on_full }
+    QueueLimits {
+        max_messages: None,
+        max_bytes: Some(max),
+        on_full,
+    }
 }
 
 fn declare(world: &mut World, name: &str, limits: QueueLimits) {
-    let reply = world.put(name, QueuePatch { limits: Some(limits), ..QueuePatch::default() });
-    assert!(matches!(reply, Reply::Created { new: true, .. }), "{reply:?}");
+    let reply = world.put(
+        name,
+        QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        },
+    );
+    assert!(
+        matches!(reply, Reply::Created { new: true, .. }),
+        "{reply:?}"
+    );
 }
 
 fn change(world: &mut World, name: &str, limits: QueueLimits) {
-    match world.ask(Command::QueueChange { name: name.into(), limits }) {
+    match world.ask(Command::QueueChange {
+        name: name.into(),
+        limits,
+    }) {
         Reply::Changed { queue } => assert_eq!(queue.settings.limits, limits),
         other => panic!("{other:?}"),
     }
 }
 
 /// A producer with messages for a queue.
-fn producer(world: &mut World, name: &str, queue: &str, numbers: impl IntoIterator<Item = u64>) -> (C, usize) {
+fn producer(
+    world: &mut World,
+    name: &str,
+    queue: &str,
+    numbers: impl IntoIterator<Item = u64>,
+) -> (C, usize) {
     let c = world.client(name);
     let s = world[c].sender(queue);
     world.run();
@@ -42,7 +67,10 @@ fn a_full_queue_gives_no_credit_until_there_is_room() {
         let (c, s) = producer(world, "p", "q", 0..100);
         assert_eq!(world[c].confirmed(s).len(), 10);
         let queue = world.queue("q");
-        assert_eq!((queue.counters.ready, queue.full), (10, Some(Limit::Messages)));
+        assert_eq!(
+            (queue.counters.ready, queue.full),
+            (10, Some(Limit::Messages))
+        );
         let r = world[c].receiver("q", 4);
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 10, "what is held counts");
@@ -68,8 +96,9 @@ fn a_full_queue_gives_no_credit_until_there_is_room() {
 fn producers_share_the_room_and_none_is_left_behind() {
     each(|world| {
         declare(world, "q", messages(20, OnFull::Block));
-        let producers: Vec<_> =
-            (0..5u64).map(|n| producer(world, &format!("p{n}"), "q", n * 100..n * 100 + 50)).collect();
+        let producers: Vec<_> = (0..5u64)
+            .map(|n| producer(world, &format!("p{n}"), "q", n * 100..n * 100 + 50))
+            .collect();
         let depth = world.queue("q").counters.depth;
         // Each may have had its share of what was free when it asked.
         assert!((20..=20 + 5 * 20).contains(&depth), "{depth}");
@@ -86,7 +115,12 @@ fn producers_share_the_room_and_none_is_left_behind() {
         }
         let mut all = world[c].numbers(r);
         all.sort_unstable();
-        assert_eq!(all, (0..5u64).flat_map(|n| n * 100..n * 100 + 50).collect::<Vec<_>>());
+        assert_eq!(
+            all,
+            (0..5u64)
+                .flat_map(|n| n * 100..n * 100 + 50)
+                .collect::<Vec<_>>()
+        );
         for (c, s) in producers {
             assert_eq!(world[c].confirmed(s).len(), 50, "none is stuck");
         }
@@ -108,7 +142,10 @@ fn a_link_to_another_queue_of_the_same_connection_goes_on() {
         }
         let r = world[c].receiver("free", 1000);
         world.run();
-        assert_eq!((world[c].confirmed(s).len(), world[c].confirmed(free).len()), (5, 500));
+        assert_eq!(
+            (world[c].confirmed(s).len(), world[c].confirmed(free).len()),
+            (5, 500)
+        );
         assert_eq!(world[c].numbers(r).len(), 500);
         world.kill(c);
         world.run();
@@ -118,7 +155,11 @@ fn a_link_to_another_queue_of_the_same_connection_goes_on() {
         world.run();
         world[c].accept_all(r);
         world.run();
-        assert_eq!(world[c].numbers(r), [0, 1, 2, 3, 4, 99], "who is gone has no share any more");
+        assert_eq!(
+            world[c].numbers(r),
+            [0, 1, 2, 3, 4, 99],
+            "who is gone has no share any more"
+        );
     });
 }
 
@@ -135,7 +176,11 @@ fn bytes_are_limited_too() {
         world.run();
         let queue = world.queue("q");
         // The first credit took them for small ones.
-        assert!((10..100).contains(&queue.counters.depth), "{}", queue.counters.depth);
+        assert!(
+            (10..100).contains(&queue.counters.depth),
+            "{}",
+            queue.counters.depth
+        );
         assert_eq!(queue.full, Some(Limit::Bytes));
         let r = world[c].receiver("q", 1000);
         for _ in 0..300 {
@@ -157,7 +202,10 @@ fn a_queue_that_rejects_says_why() {
         let mut outcomes = world[c].links[s].outcomes.clone();
         outcomes.sort();
         let words: Vec<_> = outcomes.iter().map(|(_, words)| words.as_str()).collect();
-        assert_eq!(words, ["accepted", "accepted", "accepted", rejected, rejected]);
+        assert_eq!(
+            words,
+            ["accepted", "accepted", "accepted", rejected, rejected]
+        );
         assert_eq!(world.queue("q").full, Some(Limit::Messages));
         world[c].send_as(s, number(7), true, 0);
         world.run();
@@ -188,13 +236,26 @@ fn a_queue_that_drops_keeps_the_youngest_and_the_oldest_are_dead_letters() {
         let (p, s) = producer(world, "p", "q", 0..12);
         assert_eq!(world[p].confirmed(s).len(), 12, "producers go on");
         let counters = world.queue("q").counters;
-        assert_eq!((counters.depth, counters.acquired, counters.dead_lettered_total), (5, 2, 7));
+        assert_eq!(
+            (
+                counters.depth,
+                counters.acquired,
+                counters.dead_lettered_total
+            ),
+            (5, 2, 7)
+        );
         let d = world[c].receiver("DLQ", 100);
         world.run();
         let mut dropped = world[c].numbers(d);
         let got = &world[c].links[d].got[0];
-        assert_eq!(got.annotation("x-opt-packhorse-reason").as_deref(), Some("overflow"));
-        assert_eq!(got.annotation("x-opt-packhorse-deliveries").as_deref(), Some("0"));
+        assert_eq!(
+            got.annotation("x-opt-packhorse-reason").as_deref(),
+            Some("overflow")
+        );
+        assert_eq!(
+            got.annotation("x-opt-packhorse-deliveries").as_deref(),
+            Some("0")
+        );
         assert!(dropped.is_sorted(), "the oldest first: {dropped:?}");
         world[c].release(r, 0);
         world[c].release(r, 1);
@@ -212,20 +273,35 @@ fn a_queue_that_drops_keeps_the_youngest_and_the_oldest_are_dead_letters() {
 #[test]
 fn a_dead_letter_queue_limits_only_bytes_and_what_finds_no_room_waits_with_an_alarm() {
     each(|world| {
-        let limits = QueueLimits { max_messages: Some(1), max_bytes: Some(100), on_full: OnFull::DropOldest };
+        let limits = QueueLimits {
+            max_messages: Some(1),
+            max_bytes: Some(100),
+            on_full: OnFull::DropOldest,
+        };
         declare(world, "DLQ", limits);
         declare(world, "q", messages(2, OnFull::DropOldest));
         let (p, s) = producer(world, "p", "q", 0..40);
         let dead = world.queue("DLQ");
-        assert_eq!(dead.counters.dead_lettered_total, 0, "nothing is dropped there");
-        assert!(dead.counters.depth > 1 && dead.counters.bytes <= 100, "bytes are limited there, messages are not");
+        assert_eq!(
+            dead.counters.dead_lettered_total, 0,
+            "nothing is dropped there"
+        );
+        assert!(
+            dead.counters.depth > 1 && dead.counters.bytes <= 100,
+            "bytes are limited there, messages are not"
+        );
         let counters = world.queue("q").counters;
         assert!(counters.scheduled > 0 && counters.ready <= 40);
-        assert_eq!(counters.depth + dead.counters.depth, world[p].confirmed(s).len() as u64);
+        assert_eq!(
+            counters.depth + dead.counters.depth,
+            world[p].confirmed(s).len() as u64
+        );
         let alarms = |world: &mut World| -> Vec<&'static str> {
             let mut codes = Vec::new();
             for shard in 0..usize::from(world.kind.shards) {
-                let Reply::Shard(report) = world.ask_at(shard, Command::Status) else { panic!("figures") };
+                let Reply::Shard(report) = world.ask_at(shard, Command::Status) else {
+                    panic!("figures")
+                };
                 codes.extend(report.alarms.into_iter().map(|alarm| alarm.code));
             }
             codes
@@ -238,7 +314,11 @@ fn a_dead_letter_queue_limits_only_bytes_and_what_finds_no_room_waits_with_an_al
             world.pass(1_100);
         }
         assert_eq!(alarms(world), [""; 0]);
-        assert_eq!(world[p].confirmed(s).len(), 40, "its producers have gone on");
+        assert_eq!(
+            world[p].confirmed(s).len(),
+            40,
+            "its producers have gone on"
+        );
         assert_eq!(world.queue("q").counters.depth, 2);
         dead.extend(world.take("q").into_iter().map(|(n, _)| n));
         dead.sort_unstable();
@@ -256,7 +336,13 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 6);
         world.hold_store();
-        let id = world.command(0, Command::QueueChange { name: "q".into(), limits: QueueLimits::default() });
+        let id = world.command(
+            0,
+            Command::QueueChange {
+                name: "q".into(),
+                limits: QueueLimits::default(),
+            },
+        );
         world.run();
         assert_eq!(world.reply(id), None, "it is not durable");
         world.free_store();
@@ -272,14 +358,28 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
         assert_eq!(world[c].confirmed(s).len(), 40);
         world.restart();
         let queue = world.queue("q");
-        assert_eq!((queue.settings.limits, queue.full), (messages(40, OnFull::Block), Some(Limit::Messages)));
+        assert_eq!(
+            (queue.settings.limits, queue.full),
+            (messages(40, OnFull::Block), Some(Limit::Messages))
+        );
         let (c, s) = producer(world, "p2", "q", [1]);
         assert_eq!(world[c].confirmed(s).len(), 0);
         let put = world.put("q", QueuePatch::default());
-        let Reply::Refused(refusal) = put else { panic!("{put:?}") };
-        assert!(refusal.detail.contains("max_messages is 40, requested none"), "{}", refusal.detail);
+        let Reply::Refused(refusal) = put else {
+            panic!("{put:?}")
+        };
+        assert!(
+            refusal
+                .detail
+                .contains("max_messages is 40, requested none"),
+            "{}",
+            refusal.detail
+        );
         assert_eq!(
-            world.refused(Command::QueueChange { name: "nix".into(), limits: QueueLimits::default() }),
+            world.refused(Command::QueueChange {
+                name: "nix".into(),
+                limits: QueueLimits::default()
+            }),
             "queue-not-found"
         );
     });

@@ -12,7 +12,11 @@ fn anonymous_from_loopback() {
         world[p].raw(&SASL_PROTOCOL_HEADER);
         world.run();
         assert_eq!(world[p].said(), ["header 3", "mechanisms PLAIN ANONYMOUS"]);
-        let init = packhorse_amqp10::codec::SaslInit { mechanism: "ANONYMOUS", initial_response: None, hostname: None };
+        let init = packhorse_amqp10::codec::SaslInit {
+            mechanism: "ANONYMOUS",
+            initial_response: None,
+            hostname: None,
+        };
         world[p].sasl(|out| init.encode(out));
         world.run();
         assert_eq!(world[p].said(), ["outcome ok"]);
@@ -36,7 +40,14 @@ fn sequence_1_everything_in_one_write() {
         world[p].attach_sender("s", 0, "q");
         world.run();
         let said = world[p].said();
-        let before = ["header 3", "mechanisms PLAIN ANONYMOUS", "outcome ok", "header 0", "open", "begin"];
+        let before = [
+            "header 3",
+            "mechanisms PLAIN ANONYMOUS",
+            "outcome ok",
+            "header 0",
+            "open",
+            "begin",
+        ];
         assert_eq!(said[..6], before);
         assert_eq!(said[6..], ["attach s receiver", "flow 0 (0, 5000)"]);
     });
@@ -47,7 +58,13 @@ fn a_bare_header_is_enough_from_loopback() {
     each(|world| {
         let p = world.peer();
         world[p].raw(&PROTOCOL_HEADER);
-        world[p].frame(0, |out| Open { container_id: "bare", ..Open::default() }.encode(out));
+        world[p].frame(0, |out| {
+            Open {
+                container_id: "bare",
+                ..Open::default()
+            }
+            .encode(out)
+        });
         world.run();
         assert_eq!(world[p].said(), ["header 0", "open"]);
     });
@@ -66,7 +83,11 @@ fn from_elsewhere_nobody_is_let_in() {
                 world[p].login(mechanism, Some(b"\0guest\0guest"));
                 world.run();
                 let said = world[p].said();
-                assert_eq!(said.last().map(String::as_str), Some("outcome auth"), "{said:?}");
+                assert_eq!(
+                    said.last().map(String::as_str),
+                    Some("outcome auth"),
+                    "{said:?}"
+                );
             }
             assert!(world.peer_pipe(p).closed);
         }
@@ -79,7 +100,10 @@ fn an_unknown_mechanism_fails_in_sasl() {
         let p = world.peer();
         world[p].login("KERBEROS", Some(b"x"));
         world.run();
-        assert_eq!(world[p].said(), ["header 3", "mechanisms PLAIN ANONYMOUS", "outcome auth"]);
+        assert_eq!(
+            world[p].said(),
+            ["header 3", "mechanisms PLAIN ANONYMOUS", "outcome auth"]
+        );
         assert!(world.peer_pipe(p).closed);
         assert!(world.logged("mechanism \"KERBEROS\" is not offered"));
     });
@@ -88,12 +112,23 @@ fn an_unknown_mechanism_fails_in_sasl() {
 #[test]
 fn a_malformed_plain_response_fails_in_sasl() {
     each(|world| {
-        for response in [&b""[..], b"guest", b"\0guest", b"\0\0secret", b"\0guest\0a\0b", b"\0\xff\0secret"] {
+        for response in [
+            &b""[..],
+            b"guest",
+            b"\0guest",
+            b"\0\0secret",
+            b"\0guest\0a\0b",
+            b"\0\xff\0secret",
+        ] {
             let p = world.peer();
             world[p].login("PLAIN", Some(response));
             world.run();
             let said = world[p].said();
-            assert_eq!(said.last().map(String::as_str), Some("outcome auth"), "{response:?}");
+            assert_eq!(
+                said.last().map(String::as_str),
+                Some("outcome auth"),
+                "{response:?}"
+            );
             assert!(world.peer_pipe(p).closed);
         }
     });
@@ -102,7 +137,12 @@ fn a_malformed_plain_response_fails_in_sasl() {
 #[test]
 fn a_foreign_header_is_answered_by_ours_and_the_end() {
     each(|world| {
-        for header in [b"AMQP\x01\x01\x08\x00", b"AMQP\x02\x01\x00\x00", b"GET / HT", b"AMQP\x01\x01\x00\x0a"] {
+        for header in [
+            b"AMQP\x01\x01\x08\x00",
+            b"AMQP\x02\x01\x00\x00",
+            b"GET / HT",
+            b"AMQP\x01\x01\x00\x0a",
+        ] {
             let p = world.peer();
             world[p].raw(header);
             world.run();
@@ -116,10 +156,16 @@ fn a_foreign_header_is_answered_by_ours_and_the_end() {
 fn a_tls_hello_is_named_in_the_log() {
     each(|world| {
         let p = world.peer();
-        world[p].raw(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03]);
+        world[p].raw(&[
+            0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03,
+        ]);
         world.run();
         assert!(world.peer_pipe(p).closed);
-        assert!(world.logged("speaks TLS to a port without TLS"), "{:?}", world.logs);
+        assert!(
+            world.logged("speaks TLS to a port without TLS"),
+            "{:?}",
+            world.logs
+        );
     });
 }
 
@@ -144,7 +190,11 @@ fn a_frame_over_the_limit_is_a_framing_error_with_thing_limit_and_value() {
         world[p].raw(&[2, 0, 0, 0]);
         world.run();
         assert_eq!(world[p].said(), ["close amqp:connection:framing-error"]);
-        assert!(world.logged("2097152") && world.logged("1048576"), "{:?}", world.logs);
+        assert!(
+            world.logged("2097152") && world.logged("1048576"),
+            "{:?}",
+            world.logs
+        );
     });
 }
 
@@ -191,7 +241,10 @@ fn a_silent_peer_is_cut_at_twice_our_idle_time_out_and_its_messages_come_back() 
             assert_eq!(world.counts("q"), (0, 1, 1, 0));
             world.pass(2_000);
             let said = world[p].said();
-            assert!(said.contains(&"close amqp:resource-limit-exceeded".to_string()), "{said:?}");
+            assert!(
+                said.contains(&"close amqp:resource-limit-exceeded".to_string()),
+                "{said:?}"
+            );
             assert_eq!(world.counts("q"), (1, 0, 1, 0));
         },
     );
@@ -210,8 +263,14 @@ fn connections_sessions_and_links_are_counted() {
         let mut look = |world: &mut crate::world::World| {
             sums = (0, 0, 0);
             for shard in 0..usize::from(world.kind.shards) {
-                let Reply::Shard(report) = world.ask_at(shard, Command::Status) else { panic!("a report") };
-                sums = (sums.0 + report.connections, sums.1 + report.sessions, sums.2 + report.links);
+                let Reply::Shard(report) = world.ask_at(shard, Command::Status) else {
+                    panic!("a report")
+                };
+                sums = (
+                    sums.0 + report.connections,
+                    sums.1 + report.sessions,
+                    sums.2 + report.links,
+                );
             }
             sums
         };
@@ -235,6 +294,13 @@ fn much_input_may_be_pipelined_behind_the_login() {
         (0..200).for_each(|handle| world[p].attach_sender(&format!("{handle:0200}"), handle, "q"));
         assert!(world[p].written().len() > packhorse_amqp10::Limits::default().held_bytes);
         world.run();
-        assert_eq!(world[p].said().iter().filter(|line| line.starts_with("attach")).count(), 200);
+        assert_eq!(
+            world[p]
+                .said()
+                .iter()
+                .filter(|line| line.starts_with("attach"))
+                .count(),
+            200
+        );
     });
 }

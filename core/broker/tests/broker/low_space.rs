@@ -5,7 +5,10 @@ use packhorse_model::ShardId;
 use packhorse_store::{Capacity, Store};
 
 fn set_body_bytes(world: &World, body_bytes: u64) {
-    world.memory.set_capacity(Capacity { body_bytes, ..Capacity::UNLIMITED });
+    world.memory.set_capacity(Capacity {
+        body_bytes,
+        ..Capacity::UNLIMITED
+    });
 }
 
 #[test]
@@ -29,7 +32,12 @@ fn producers_pause_and_resume_while_consumers_go_on() {
 
 #[test]
 fn a_message_in_flight_is_stored_if_it_fits_and_rejected_otherwise() {
-    for (length, body_bytes, stored) in [(1_000, 2_000, 1), (1_000, 500, 0), (2 << 20, 4 << 20, 1), (2 << 20, 500, 0)] {
+    for (length, body_bytes, stored) in [
+        (1_000, 2_000, 1),
+        (1_000, 500, 0),
+        (2 << 20, 4 << 20, 1),
+        (2 << 20, 500, 0),
+    ] {
         each(|world| {
             let c = world.client("c");
             let s = world[c].sender("q");
@@ -41,7 +49,10 @@ fn a_message_in_flight_is_stored_if_it_fits_and_rejected_otherwise() {
             world.run();
             assert_eq!(world[c].confirmed(s).len(), stored, "{length} bytes");
             assert_eq!(world.logged("the data disk is full"), stored == 0);
-            assert_eq!((world.take("q").len(), world.memory.large_files()), (stored, 0));
+            assert_eq!(
+                (world.take("q").len(), world.memory.large_files()),
+                (stored, 0)
+            );
         });
     }
 }
@@ -73,7 +84,10 @@ fn unflushed_bytes_stay_near_what_the_reserve_can_take() {
     in_one(
         |_| {},
         |world| {
-            world.memory.set_capacity(Capacity { unflushed_bytes: 100_000, ..Capacity::UNLIMITED });
+            world.memory.set_capacity(Capacity {
+                unflushed_bytes: 100_000,
+                ..Capacity::UNLIMITED
+            });
             let c = world.client("c");
             let s = world[c].sender("q");
             world.run();

@@ -9,7 +9,9 @@ mod selectors;
 use crate::address_settings::update;
 use crate::world::{C, Msg, World};
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::codec::{self, Attach, AttachTarget, Map, Properties, Role, Source, Target, ValueWriter};
+use packhorse_amqp10::codec::{
+    self, Attach, AttachTarget, Map, Properties, Role, Source, Target, ValueWriter,
+};
 use packhorse_amqp10::message::Section;
 
 /// A message with these properties, and with the application property `x`.
@@ -29,18 +31,36 @@ pub(crate) fn tagged(number: u64, x: u64) -> Msg {
 }
 
 pub(crate) fn grouped(number: u64, group: &str) -> Msg {
-    described(number, 0, Properties { group_id: Some(group), ..Properties::default() })
+    described(
+        number,
+        0,
+        Properties {
+            group_id: Some(group),
+            ..Properties::default()
+        },
+    )
 }
 
 pub(crate) fn closing(number: u64, group: &str) -> Msg {
-    described(number, 0, Properties { group_id: Some(group), group_sequence: Some(u32::MAX), ..Properties::default() })
+    described(
+        number,
+        0,
+        Properties {
+            group_id: Some(group),
+            group_sequence: Some(u32::MAX),
+            ..Properties::default()
+        },
+    )
 }
 
 /// Sends to the queue `q`.
 pub(crate) fn send(world: &mut World, messages: impl IntoIterator<Item = Msg>) {
     let c = world.client("producer");
     let s = world[c].sender("q");
-    let count = messages.into_iter().map(|message| world[c].send(s, message.bytes())).count();
+    let count = messages
+        .into_iter()
+        .map(|message| world[c].send(s, message.bytes()))
+        .count();
     world.run();
     assert_eq!(world[c].confirmed(s).len(), count);
     world[c].close();
@@ -49,7 +69,17 @@ pub(crate) fn send(world: &mut World, messages: impl IntoIterator<Item = Msg>) {
 
 /// Attaches a consumer to the queue `q`.
 pub(crate) fn select(world: &mut World, c: C, selector: &str, credit: u32) -> usize {
-    attach(world, c, Source { address: Some("q"), ..Source::default() }, selector, None, credit)
+    attach(
+        world,
+        c,
+        Source {
+            address: Some("q"),
+            ..Source::default()
+        },
+        selector,
+        None,
+        credit,
+    )
 }
 
 fn attach(
@@ -67,10 +97,22 @@ fn attach(
         codec::put_descriptor(value, 0x0000_468C_0000_0004);
         codec::put_string(value, selector);
     });
-    let source = Some(Source { filter: Map::from_encoded(&filter, &Limits::default()).ok(), ..source });
+    let source = Some(Source {
+        filter: Map::from_encoded(&filter, &Limits::default()).ok(),
+        ..source
+    });
     let target = Some(AttachTarget::Target(Target::default()));
-    let link = world[c]
-        .attach(0, &Attach { name: &name, role: Role::Receiver, source, target, properties, ..Attach::default() });
+    let link = world[c].attach(
+        0,
+        &Attach {
+            name: &name,
+            role: Role::Receiver,
+            source,
+            target,
+            properties,
+            ..Attach::default()
+        },
+    );
     world[c].credit(link, credit);
     world.run();
     link

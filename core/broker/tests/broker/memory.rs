@@ -53,7 +53,10 @@ fn persistent_bodies_are_evicted_and_read_again() {
         let used = memory(world);
         assert!(used <= 80 << 10, "{used} bytes");
         for credit in [1000, 7] {
-            assert_eq!(drain(world, credit).len(), if credit == 1000 { 200 } else { 0 });
+            assert_eq!(
+                drain(world, credit).len(),
+                if credit == 1000 { 200 } else { 0 }
+            );
         }
         assert_eq!(world.counts("q"), (0, 0, 200, 200));
     });
@@ -167,7 +170,11 @@ fn a_store_that_is_behind_gets_no_new_credit() {
             let t = world[late].sender("q");
             world.run();
             assert!(world[late].links[t].attached);
-            assert_eq!(world[late].engine.credit(world[late].links[t].id), 0, "a new link gets none");
+            assert_eq!(
+                world[late].engine.credit(world[late].links[t].id),
+                0,
+                "a new link gets none"
+            );
             world.free_store();
             assert_eq!(world[c].unsent(0), 0);
             assert_eq!(world[c].confirmed(0).len(), 40);
@@ -187,7 +194,10 @@ fn credit_given_before_is_honored_until_publishing_connections_are_not_read() {
         let reader = world.client("reader");
         let r = world[reader].receiver("other", 1);
         world.run();
-        assert!(world[reader].links[r].ended.is_none(), "who does not publish is read");
+        assert!(
+            world[reader].links[r].ended.is_none(),
+            "who does not publish is read"
+        );
         assert!(!world.pipe_of(reader).paused);
         world.free_store();
         assert_eq!(world[c].confirmed(0).len(), 170);
@@ -206,15 +216,24 @@ fn a_failed_store_stops_confirms_and_says_why() {
         world.hold_store();
         world[c].send(s, number(2));
         world.run();
-        world.memory.fail("fdatasync of segment 3: Input/output error");
+        world
+            .memory
+            .fail("fdatasync of segment 3: Input/output error");
         world.run();
         world.memory.flush_all();
         world.run();
-        assert!(world.failed.as_deref().is_some_and(|what| what.contains("segment 3")));
+        assert!(
+            world
+                .failed
+                .as_deref()
+                .is_some_and(|what| what.contains("segment 3"))
+        );
         world[c].send(s, Msg::new(3).durable(true).bytes());
         world.run();
         assert_eq!(world[c].confirmed(s), [0]);
-        let Reply::Shard(report) = world.ask(Command::Status) else { panic!("a report") };
+        let Reply::Shard(report) = world.ask(Command::Status) else {
+            panic!("a report")
+        };
         assert_eq!(report.alarms[0].code, "store-failed");
     });
 }
@@ -312,7 +331,10 @@ fn waiting_non_persistent_bodies_neither_pin_memory_nor_reach_the_store() {
             assert!(memory(world) < 5 << 20);
             world[c].send(s, Msg::new(round).durable(false).bytes());
         });
-        assert_eq!((drain(world, 100), unflushed(world)), (Vec::from_iter(0..16), 0));
+        assert_eq!(
+            (drain(world, 100), unflushed(world)),
+            (Vec::from_iter(0..16), 0)
+        );
         world.free_store();
     });
 }
@@ -362,7 +384,10 @@ fn a_fast_consumer_gets_its_whole_credit_between_two_flushes() {
                 world.pass(5);
                 received.push(world[c].accept_all(r));
             }
-            assert!(received.iter().rev().take(3).all(|count| *count >= 1_000), "{received:?}");
+            assert!(
+                received.iter().rev().take(3).all(|count| *count >= 1_000),
+                "{received:?}"
+            );
             world.free_store();
         },
     );

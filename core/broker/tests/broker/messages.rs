@@ -2,7 +2,8 @@
 
 use crate::world::{Msg, World, each, number};
 use packhorse_amqp10::codec::{
-    Header, Properties, ValueWriter, put_descriptor, put_double, put_string, put_symbol, put_ubyte, put_uint, put_ulong,
+    Header, Properties, ValueWriter, put_descriptor, put_double, put_string, put_symbol, put_ubyte,
+    put_uint, put_ulong,
 };
 use packhorse_amqp10::message::{write_annotations, write_data};
 
@@ -37,13 +38,23 @@ fn annotations(out: &mut Vec<u8>, code: u64, pairs: &[(&str, &str)]) {
 fn bare_message_footer_and_message_annotations_leave_as_the_same_bytes() {
     each(|world| {
         let mut rest = Vec::new();
-        annotations(&mut rest, 0x72, &[("x-opt-color", "red"), ("unknown-key", "stays")]);
-        let properties =
-            Properties { subject: Some("s"), correlation_id: None, content_type: Some("t"), ..Properties::default() };
+        annotations(
+            &mut rest,
+            0x72,
+            &[("x-opt-color", "red"), ("unknown-key", "stays")],
+        );
+        let properties = Properties {
+            subject: Some("s"),
+            correlation_id: None,
+            content_type: Some("t"),
+            ..Properties::default()
+        };
         properties.encode(&mut rest);
         put_descriptor(&mut rest, 0x74);
         // In wider encodings than needed, which must not be made narrower: {"k": 7}.
-        rest.extend_from_slice(&[0xd1, 0, 0, 0, 15, 0, 0, 0, 2, 0xb1, 0, 0, 0, 1, b'k', 0x70, 0, 0, 0, 7]);
+        rest.extend_from_slice(&[
+            0xd1, 0, 0, 0, 15, 0, 0, 0, 2, 0xb1, 0, 0, 0, 1, b'k', 0x70, 0, 0, 0, 7,
+        ]);
         put_descriptor(&mut rest, 0x76);
         ValueWriter::list(&mut rest, |items| {
             put_double(items.next(), 1.5);
@@ -51,13 +62,29 @@ fn bare_message_footer_and_message_annotations_leave_as_the_same_bytes() {
         });
         annotations(&mut rest, 0x78, &[("x-opt-signature", "abc")]);
         let mut message = Vec::new();
-        Header { durable: Some(true), ..Header::default() }.encode(&mut message);
+        Header {
+            durable: Some(true),
+            ..Header::default()
+        }
+        .encode(&mut message);
         annotations(&mut message, 0x71, &[("x-opt-hop", "here")]);
         message.extend_from_slice(&rest);
         let got = through(world, message, 0);
-        assert!(got.bytes.ends_with(&rest), "from the message annotations on, not a bit differs");
-        assert!(got.view().delivery_annotations().is_none(), "delivery annotations live one hop");
-        assert_eq!(got.header(), Header { durable: Some(true), ..Header::default() });
+        assert!(
+            got.bytes.ends_with(&rest),
+            "from the message annotations on, not a bit differs"
+        );
+        assert!(
+            got.view().delivery_annotations().is_none(),
+            "delivery annotations live one hop"
+        );
+        assert_eq!(
+            got.header(),
+            Header {
+                durable: Some(true),
+                ..Header::default()
+            }
+        );
     });
 }
 
@@ -67,19 +94,43 @@ fn a_header_that_says_nothing_is_left_out() {
         let got = through(world, number(1), 0);
         assert_eq!(got.bytes, number(1));
         let mut first = Vec::new();
-        Header { first_acquirer: Some(true), delivery_count: Some(7), ..Header::default() }.encode(&mut first);
+        Header {
+            first_acquirer: Some(true),
+            delivery_count: Some(7),
+            ..Header::default()
+        }
+        .encode(&mut first);
         first.extend_from_slice(&number(2));
         let got = through(world, first, 0);
-        assert_eq!(got.bytes, number(2), "first-acquirer and delivery-count are ours");
+        assert_eq!(
+            got.bytes,
+            number(2),
+            "first-acquirer and delivery-count are ours"
+        );
     });
 }
 
 #[test]
 fn durable_goes_out_only_if_the_producer_said_so() {
     each(|world| {
-        assert_eq!(through(world, Msg::new(1).durable(true).bytes(), 0).header().durable, Some(true));
-        assert_eq!(through(world, Msg::new(1).durable(false).bytes(), 0).header().durable, None);
-        assert_eq!(through(world, Msg::new(1).priority(3).bytes(), 0).header().durable, None);
+        assert_eq!(
+            through(world, Msg::new(1).durable(true).bytes(), 0)
+                .header()
+                .durable,
+            Some(true)
+        );
+        assert_eq!(
+            through(world, Msg::new(1).durable(false).bytes(), 0)
+                .header()
+                .durable,
+            None
+        );
+        assert_eq!(
+            through(world, Msg::new(1).priority(3).bytes(), 0)
+                .header()
+                .durable,
+            None
+        );
     });
 }
 
@@ -95,7 +146,11 @@ fn ttl_goes_out_reduced_by_the_time_spent_here() {
         world.pass(20_000);
         let r = world[c].receiver("q", 10);
         world.run();
-        let ttls: Vec<_> = world[c].links[r].got.iter().map(|got| got.header().ttl).collect();
+        let ttls: Vec<_> = world[c].links[r]
+            .got
+            .iter()
+            .map(|got| got.header().ttl)
+            .collect();
         assert_eq!(ttls, [Some(40_000), None], "0 means no expiry");
     });
 }
@@ -148,17 +203,32 @@ fn what_is_persistent() {
         });
         assert!(survives(world, Msg::new(1).durable(true).bytes()));
         assert!(!survives(world, Msg::new(1).durable(false).bytes()));
-        assert!(survives(world, number(1)), "without a header as the queue says");
-        assert!(survives(world, Msg::new(1).priority(7).bytes()), "a header that does not say either");
-        assert!(!survives(world, Msg::new(1).sections(&jms).bytes()), "JMS leaves the header out for not persistent");
-        assert!(survives(world, Msg::new(1).durable(true).sections(&jms).bytes()));
+        assert!(
+            survives(world, number(1)),
+            "without a header as the queue says"
+        );
+        assert!(
+            survives(world, Msg::new(1).priority(7).bytes()),
+            "a header that does not say either"
+        );
+        assert!(
+            !survives(world, Msg::new(1).sections(&jms).bytes()),
+            "JMS leaves the header out for not persistent"
+        );
+        assert!(survives(
+            world,
+            Msg::new(1).durable(true).sections(&jms).bytes()
+        ));
     });
 }
 
 #[test]
 fn a_queue_may_say_that_silence_is_not_durable() {
     each(|world| {
-        let patch = packhorse_broker::QueuePatch { default_durable: Some(false), ..Default::default() };
+        let patch = packhorse_broker::QueuePatch {
+            default_durable: Some(false),
+            ..Default::default()
+        };
         world.put("q", patch);
         assert!(!survives(world, number(1)));
         assert!(survives(world, Msg::new(1).durable(true).bytes()));
@@ -179,7 +249,9 @@ fn another_message_format_is_opaque_bytes() {
 #[test]
 fn every_size_around_the_frames_goes_through() {
     each(|world| {
-        for length in [8, 100, 4_000, 4_096, 65_000, 65_536, 70_000, 262_000, 262_200, 300_000, 1_048_000] {
+        for length in [
+            8, 100, 4_000, 4_096, 65_000, 65_536, 70_000, 262_000, 262_200, 300_000, 1_048_000,
+        ] {
             let bytes = Msg::new(length).length(length as usize).bytes();
             let got = through(world, bytes.clone(), 0);
             assert_eq!(got.bytes.len(), bytes.len());
@@ -192,8 +264,15 @@ fn every_size_around_the_frames_goes_through() {
 fn a_message_without_a_body_passes() {
     each(|world| {
         let mut only_properties = Vec::new();
-        Properties { subject: Some("alone"), ..Properties::default() }.encode(&mut only_properties);
-        assert_eq!(through(world, only_properties.clone(), 0).bytes, only_properties);
+        Properties {
+            subject: Some("alone"),
+            ..Properties::default()
+        }
+        .encode(&mut only_properties);
+        assert_eq!(
+            through(world, only_properties.clone(), 0).bytes,
+            only_properties
+        );
     });
 }
 

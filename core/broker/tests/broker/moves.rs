@@ -8,7 +8,11 @@ fn move_all(from: &str, to: &str) -> Command {
 }
 
 fn move_some(from: &str, to: &str, limit: u64) -> Command {
-    Command::QueueMove { from: from.into(), to: to.into(), limit }
+    Command::QueueMove {
+        from: from.into(),
+        to: to.into(),
+        limit,
+    }
 }
 
 fn numbers(taken: &[(u64, u32)]) -> Vec<u64> {
@@ -43,7 +47,10 @@ fn messages_keep_their_order_and_their_deliveries_and_the_answer_waits_for_the_r
         world.run();
         assert_eq!(world.reply(id), Some(Reply::Moved { messages: 599 }));
         let counters = world.queue("q").counters;
-        assert_eq!((counters.depth, counters.acquired, counters.moved_total), (1, 1, 599));
+        assert_eq!(
+            (counters.depth, counters.acquired, counters.moved_total),
+            (1, 1, 599)
+        );
         assert_eq!(world.queue("to").counters.ready, 600);
         let taken = world.take("to");
         let expected = [1000, 0, 1].into_iter().chain(3..600);
@@ -58,7 +65,13 @@ fn messages_keep_their_order_and_their_deliveries_and_the_answer_waits_for_the_r
 fn attempts_begin_again() {
     each(|world| {
         for name in ["q", "to"] {
-            world.put(name, QueuePatch { max_deliveries: Some(2), ..QueuePatch::default() });
+            world.put(
+                name,
+                QueuePatch {
+                    max_deliveries: Some(2),
+                    ..QueuePatch::default()
+                },
+            );
         }
         world.fill("q", [1]);
         let c = world.client("c");
@@ -69,10 +82,17 @@ fn attempts_begin_again() {
         assert_eq!(world.ask(move_all("q", "to")), Reply::Moved { messages: 1 });
         let r = world[c].receiver("to", 10);
         world.run();
-        assert_eq!(world[c].links[r].got[0].annotation("x-opt-mine").as_deref(), Some("kept"));
+        assert_eq!(
+            world[c].links[r].got[0].annotation("x-opt-mine").as_deref(),
+            Some("kept")
+        );
         world[c].modify(r, 0, true, false, &[]);
         world.run();
-        assert_eq!(world[c].links[r].got.len(), 2, "it was the first attempt there");
+        assert_eq!(
+            world[c].links[r].got.len(),
+            2,
+            "it was the first attempt there"
+        );
         world[c].modify(r, 1, true, false, &[]);
         world.run();
         assert_eq!(world.queue("to").counters.dead_lettered_total, 1);
@@ -90,11 +110,20 @@ fn a_limit_takes_the_oldest_and_what_comes_later_stays() {
             world[c].send(s, Msg::new(n).priority(priority).bytes());
         }
         world.run();
-        assert_eq!(world.ask(move_some("q", "to", 3)), Reply::Moved { messages: 3 });
+        assert_eq!(
+            world.ask(move_some("q", "to", 3)),
+            Reply::Moved { messages: 3 }
+        );
         assert_eq!(numbers(&world.take("to")), [1, 0, 2]);
         assert_eq!(numbers(&world.take("q")), [3]);
-        assert_eq!(world.ask(move_some("q", "to", 3)), Reply::Moved { messages: 0 });
-        assert_eq!(world.ask(move_some("q", "to", 0)), Reply::Moved { messages: 0 });
+        assert_eq!(
+            world.ask(move_some("q", "to", 3)),
+            Reply::Moved { messages: 0 }
+        );
+        assert_eq!(
+            world.ask(move_some("q", "to", 0)),
+            Reply::Moved { messages: 0 }
+        );
         world.fill("q", 0..1000);
         let id = world.command(0, move_all("q", "to"));
         world.turn();
@@ -135,12 +164,22 @@ fn a_dead_letter_that_is_moved_keeps_its_history() {
         world.run();
         world[c].reject(r, 0, "app:broken", "no such customer");
         world.run();
-        assert_eq!(world.ask(move_all("DLQ", "again")), Reply::Moved { messages: 1 });
+        assert_eq!(
+            world.ask(move_all("DLQ", "again")),
+            Reply::Moved { messages: 1 }
+        );
         let r = world[c].receiver("again", 1);
         world.run();
         let got = &world[c].links[r].got[0];
-        assert_eq!(got.annotation("x-opt-packhorse-reason").as_deref(), Some("rejected"));
-        assert_eq!(got.annotation("x-opt-packhorse-original-address").as_deref(), Some("q"));
+        assert_eq!(
+            got.annotation("x-opt-packhorse-reason").as_deref(),
+            Some("rejected")
+        );
+        assert_eq!(
+            got.annotation("x-opt-packhorse-original-address")
+                .as_deref(),
+            Some("q")
+        );
     });
 }
 
@@ -157,8 +196,14 @@ fn a_move_into_the_dead_letter_queue_ends_the_time_to_live() {
             world[c].send(s, Msg::new(n).ttl(1_000_000).bytes());
         }
         world.run();
-        assert_eq!(world.ask(move_some("q", "DLQ", 1)), Reply::Moved { messages: 1 });
-        assert_eq!(world.ask(move_some("q", "to", 1)), Reply::Moved { messages: 1 });
+        assert_eq!(
+            world.ask(move_some("q", "DLQ", 1)),
+            Reply::Moved { messages: 1 }
+        );
+        assert_eq!(
+            world.ask(move_some("q", "to", 1)),
+            Reply::Moved { messages: 1 }
+        );
         let (d, t) = (world[c].receiver("DLQ", 1), world[c].receiver("to", 1));
         world.run();
         assert_eq!(world[c].links[d].got[0].header().ttl, None);
@@ -170,7 +215,10 @@ fn a_move_into_the_dead_letter_queue_ends_the_time_to_live() {
 fn a_queue_to_move_to_is_created_as_an_attach_would_create_it() {
     each(|world| {
         world.fill("q", 0..5);
-        assert_eq!(world.ask(move_all("q", "fresh")), Reply::Moved { messages: 5 });
+        assert_eq!(
+            world.ask(move_all("q", "fresh")),
+            Reply::Moved { messages: 5 }
+        );
         assert_eq!(world.queue("fresh").counters.ready, 5);
         assert_eq!(world.refused(move_all("nix", "q")), "queue-not-found");
         assert_eq!(world.refused(move_all("q", "q")), "same-queue");
@@ -190,8 +238,17 @@ fn a_queue_to_move_to_is_created_as_an_attach_would_create_it() {
 fn a_full_queue_takes_no_more_and_the_rest_stays_in_its_place() {
     each(|world| {
         declare(world);
-        let limits = QueueLimits { max_messages: Some(7), ..QueueLimits::default() };
-        assert!(matches!(world.ask(Command::QueueChange { name: "to".into(), limits }), Reply::Changed { .. }));
+        let limits = QueueLimits {
+            max_messages: Some(7),
+            ..QueueLimits::default()
+        };
+        assert!(matches!(
+            world.ask(Command::QueueChange {
+                name: "to".into(),
+                limits
+            }),
+            Reply::Changed { .. }
+        ));
         world.fill("q", 0..20);
         assert_eq!(world.ask(move_all("q", "to")), Reply::Moved { messages: 7 });
         assert_eq!(world.refused(move_all("q", "to")), "queue-full");
@@ -215,7 +272,14 @@ fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_
                     world.stop();
                     None
                 } else {
-                    Some(world.command(0, Command::QueueDelete { name: victim.into(), force: true, by: None }))
+                    Some(world.command(
+                        0,
+                        Command::QueueDelete {
+                            name: victim.into(),
+                            force: true,
+                            by: None,
+                        },
+                    ))
                 };
                 world.run();
                 if let Some(gone) = gone {
@@ -225,7 +289,10 @@ fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_
                 let moved = match &reply {
                     Reply::Moved { messages } => *messages,
                     Reply::Refused(refusal) => {
-                        assert!(["queue-not-found", "queue-full", "broker-stopping"].contains(&refusal.code));
+                        assert!(
+                            ["queue-not-found", "queue-full", "broker-stopping"]
+                                .contains(&refusal.code)
+                        );
                         0
                     }
                     other => panic!("{other:?}"),
@@ -234,14 +301,18 @@ fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_
                     "q" => assert!(world.queue("to").counters.ready >= moved),
                     "to" => {
                         let left = world.queue("q").counters;
-                        assert_eq!((left.ready, left.ready + left.moved_total), (left.depth, 2000));
+                        assert_eq!(
+                            (left.ready, left.ready + left.moved_total),
+                            (left.depth, 2000)
+                        );
                         // A queue of this name that came after it is another one.
                         let taken = world.take("q");
                         assert!(taken.iter().zip(taken.iter().skip(1)).all(|(a, b)| a < b));
                     }
                     _ => {
                         world.restart();
-                        let mut all = [numbers(&world.take("q")), numbers(&world.take("to"))].concat();
+                        let mut all =
+                            [numbers(&world.take("q")), numbers(&world.take("to"))].concat();
                         all.sort_unstable();
                         assert_eq!(all, (0..2000).collect::<Vec<_>>());
                     }
@@ -270,7 +341,11 @@ fn a_moved_message_is_never_in_two_places_nor_in_none_over_a_crash() {
             world.free_store();
             let (left, moved) = (world.take("q"), world.take("to"));
             let (left, moved) = (numbers(&left), numbers(&moved));
-            assert_eq!(moved, (0..moved.len() as u64).collect::<Vec<_>>(), "the oldest, in order");
+            assert_eq!(
+                moved,
+                (0..moved.len() as u64).collect::<Vec<_>>(),
+                "the oldest, in order"
+            );
             assert_eq!(left, (moved.len() as u64..300).collect::<Vec<_>>());
         });
     }
@@ -292,7 +367,11 @@ fn one_that_is_not_persistent_does_not_overtake_those_that_are() {
         world.hold_store();
         let id = world.command(0, move_all("q", "to"));
         world.run();
-        assert_eq!(world[c].links[r].got.len(), 0, "the last one waits for those before it");
+        assert_eq!(
+            world[c].links[r].got.len(),
+            0,
+            "the last one waits for those before it"
+        );
         world.free_store();
         world.run();
         assert_eq!(world.reply(id), Some(Reply::Moved { messages: 4 }));

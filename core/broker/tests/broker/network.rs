@@ -40,7 +40,11 @@ impl Sub<'_> {
         let c = mesh[node].client(client_id);
         let link = self.attach(&mut mesh[node], c, 0);
         mesh.run();
-        assert!(mesh[node][c].links[link].attached, "{}", mesh[node][c].links[link].why);
+        assert!(
+            mesh[node][c].links[link].attached,
+            "{}",
+            mesh[node][c].links[link].why
+        );
         mesh[node][c].credit(link, 100_000);
         mesh[node].run();
         (c, link)
@@ -70,7 +74,10 @@ pub(crate) fn unsubscribe_at(mesh: &mut Mesh, node: usize, c: world::C, name: &s
 fn send(mesh: &mut Mesh, node: usize, queue: &str, messages: impl IntoIterator<Item = Msg>) {
     let c = mesh[node].client("producer");
     let s = mesh[node][c].sender(queue);
-    let count = messages.into_iter().map(|message| mesh[node][c].send(s, message.bytes())).count();
+    let count = messages
+        .into_iter()
+        .map(|message| mesh[node][c].send(s, message.bytes()))
+        .count();
     mesh[node].run();
     // A confirm may wait for the queue's home.
     for ms in [0, 1_000] {
@@ -83,9 +90,19 @@ fn send(mesh: &mut Mesh, node: usize, queue: &str, messages: impl IntoIterator<I
 }
 
 fn limit(mesh: &mut Mesh, node: usize, queue: &str, max_messages: u64) {
-    let limits = QueueLimits { max_messages: Some(max_messages), max_bytes: None, on_full: OnFull::Reject };
+    let limits = QueueLimits {
+        max_messages: Some(max_messages),
+        max_bytes: None,
+        on_full: OnFull::Reject,
+    };
     mesh.execute(
         node,
-        Command::QueuePut { name: queue.into(), patch: QueuePatch { limits: Some(limits), ..QueuePatch::default() } },
+        Command::QueuePut {
+            name: queue.into(),
+            patch: QueuePatch {
+                limits: Some(limits),
+                ..QueuePatch::default()
+            },
+        },
     );
 }

@@ -9,11 +9,21 @@ use packhorse_model::{OnFull, QueueLimits};
 pub(crate) const LOST: &str = "rejected packhorse:dedup-lost";
 
 pub(crate) fn opening(lowest: u64, next: u64) -> Opening {
-    Opening { producer: [7; 16], lowest, next }
+    Opening {
+        producer: [7; 16],
+        lowest,
+        next,
+    }
 }
 
 /// A client, and its link as this producer; the answer has come.
-pub(crate) fn attached(world: &mut World, name: &str, address: &str, lowest: u64, next: u64) -> (C, usize) {
+pub(crate) fn attached(
+    world: &mut World,
+    name: &str,
+    address: &str,
+    lowest: u64,
+    next: u64,
+) -> (C, usize) {
     let c = world.client(name);
     let s = world[c].numbered_sender(address, opening(lowest, next));
     world.run();
@@ -26,7 +36,11 @@ pub(crate) fn sent(world: &mut World, (c, s): (C, usize), n: u64, lowest: u64) -
     let token = world[c].send_numbered(s, number(n), n, lowest);
     world.run();
     let outcomes = &world[c].links[s].outcomes;
-    outcomes.iter().find(|(of, _)| *of == token).map(|(_, state)| state.clone()).unwrap_or_default()
+    outcomes
+        .iter()
+        .find(|(of, _)| *of == token)
+        .map(|(_, state)| state.clone())
+        .unwrap_or_default()
 }
 
 fn floor(world: &World, (c, s): (C, usize)) -> Option<u64> {
@@ -68,7 +82,11 @@ fn fs_47_a_retry_under_the_same_number_is_present_exactly_once() {
             assert_eq!(sent(world, link, 0, 0), "accepted");
             world.hold_store();
             for n in 1..5 {
-                assert_eq!(sent(world, link, n, 1), "", "nothing is confirmed before it is safe");
+                assert_eq!(
+                    sent(world, link, n, 1),
+                    "",
+                    "nothing is confirmed before it is safe"
+                );
                 if n == 2 {
                     world.flush();
                 }
@@ -140,19 +158,31 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
         world.kill(link.0);
         world.pass(600_001);
         let link = attached(world, "late", "q", 0, 1);
-        assert_eq!((floor(world, link), sent(world, link, 0, 0)), (Some(1), LOST.into()));
+        assert_eq!(
+            (floor(world, link), sent(world, link, 0, 0)),
+            (Some(1), LOST.into())
+        );
         // What it sends for the first time is taken, and known.
-        assert_eq!([1, 1].map(|n| sent(world, link, n, 0)), ["accepted", "accepted"]);
+        assert_eq!(
+            [1, 1].map(|n| sent(world, link, n, 0)),
+            ["accepted", "accepted"]
+        );
         // The same for a link that stands all the time.
         world.pass(600_001);
-        assert_eq!([2, 2, 1].map(|n| sent(world, link, n, 1)), ["accepted", "accepted", LOST]);
+        assert_eq!(
+            [2, 2, 1].map(|n| sent(world, link, n, 1)),
+            ["accepted", "accepted", LOST]
+        );
         assert_eq!(numbers(world, "q"), [0, 1, 2]);
         // A start forgets as well.
         world.kill(link.0);
         world.pass(600_001);
         world.restart();
         let link = attached(world, "last", "q", 2, 3);
-        assert_eq!((floor(world, link), sent(world, link, 2, 2)), (Some(3), LOST.into()));
+        assert_eq!(
+            (floor(world, link), sent(world, link, 2, 2)),
+            (Some(3), LOST.into())
+        );
         assert_eq!(numbers(world, "q"), [0; 0]);
     });
 }
@@ -160,16 +190,34 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
 #[test]
 fn a_queue_takes_its_producers_with_it_and_a_refusal_keeps_no_number() {
     each(|world| {
-        let limits = QueueLimits { max_messages: Some(1), max_bytes: None, on_full: OnFull::Reject };
-        let limit = QueuePatch { limits: Some(limits), ..QueuePatch::default() };
+        let limits = QueueLimits {
+            max_messages: Some(1),
+            max_bytes: None,
+            on_full: OnFull::Reject,
+        };
+        let limit = QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        };
         world.put("q", limit);
         let link = attached(world, "c", "q", 0, 0);
         assert_eq!(sent(world, link, 0, 0), "accepted");
-        assert_eq!(sent(world, link, 1, 0), "rejected amqp:resource-limit-exceeded");
+        assert_eq!(
+            sent(world, link, 1, 0),
+            "rejected amqp:resource-limit-exceeded"
+        );
         assert_eq!(numbers(world, "q"), [0]);
-        assert_eq!([1, 0].map(|n| sent(world, link, n, 0)), ["accepted", "accepted"], "taken now; taken before");
+        assert_eq!(
+            [1, 0].map(|n| sent(world, link, n, 0)),
+            ["accepted", "accepted"],
+            "taken now; taken before"
+        );
         assert_eq!(numbers(world, "q"), [1]);
-        world.ask(Command::QueueDelete { name: "q".into(), force: false, by: None });
+        world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: false,
+            by: None,
+        });
         world.run();
         let link = attached(world, "d", "q", 0, 2);
         assert_eq!(
@@ -233,15 +281,26 @@ fn others_are_told_what_is_wrong() {
         let (c, s) = link;
         world[c].send(s, number(1));
         world.run();
-        assert_eq!(world[c].links[s].ended.as_deref(), Some("amqp:invalid-field"), "a delivery-tag of another kind");
+        assert_eq!(
+            world[c].links[s].ended.as_deref(),
+            Some("amqp:invalid-field"),
+            "a delivery-tag of another kind"
+        );
         let s = world[c].numbered_sender("q", opening(0, 0));
         world.run();
         world[c].send_numbered(s, number(1), 1, 2);
         world.run();
-        assert_eq!(world[c].links[s].ended.as_deref(), Some("amqp:invalid-field"), "confirmed, and sent again");
+        assert_eq!(
+            world[c].links[s].ended.as_deref(),
+            Some("amqp:invalid-field"),
+            "confirmed, and sent again"
+        );
         let s = world[c].numbered_sender("q", opening(1, 0));
         world.run();
-        assert_eq!(world[c].links[s].ended.as_deref(), Some("amqp:invalid-field"));
+        assert_eq!(
+            world[c].links[s].ended.as_deref(),
+            Some("amqp:invalid-field")
+        );
         assert_eq!(numbers(world, "q"), [0; 0]);
     });
 }

@@ -1,7 +1,9 @@
 //! Numbered messages in transactions: a number counts once its transaction is committed, is free again after a rollback, and is told to be
 //! undecided in between.
 
-use crate::coordinator::{answer, commit, controlled, declare, discharge, end, prepare, rollback, start};
+use crate::coordinator::{
+    answer, commit, controlled, declare, discharge, end, prepare, rollback, start,
+};
 use crate::numbered::{LOST, attached, numbers, opening, sent};
 use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::codec::Discharge;
@@ -81,7 +83,13 @@ fn what_is_sent_again_after_a_commit_whose_answer_was_lost_is_stored_once() {
             world[c].send_numbered_in(&txn, s, number(3), 3);
             world.run();
             world.hold_store();
-            let token = world[c].request(control, &Request::Discharge(Discharge { txn_id: &txn, fail: false }));
+            let token = world[c].request(
+                control,
+                &Request::Discharge(Discharge {
+                    txn_id: &txn,
+                    fail: false,
+                }),
+            );
             world.run();
             assert_eq!(answer(world, c, control, token), "nothing");
             if seed == 0 {
@@ -96,7 +104,10 @@ fn what_is_sent_again_after_a_commit_whose_answer_was_lost_is_stored_once() {
             let w = worker(world, "again", "q", 4);
             assert_eq!(committed(world, w, &[1, 2, 3]), "accepted");
             // Outside of transactions as well.
-            assert_eq!([0, 3].map(|n| sent(world, (w.0, w.2), n, 0)), ["accepted", "accepted"]);
+            assert_eq!(
+                [0, 3].map(|n| sent(world, (w.0, w.2), n, 0)),
+                ["accepted", "accepted"]
+            );
             assert_eq!(numbers(world, "q"), [0, 1, 2, 3]);
         });
     }
@@ -114,7 +125,10 @@ fn a_number_in_an_open_transaction_is_undecided_for_others() {
         world.run();
         let other = worker(world, "other", "q", 2);
         assert_eq!(sent(world, (other.0, other.2), 0, 0), UNDECIDED);
-        assert_eq!(committed(world, other, &[2, 1]), "rejected amqp:transaction:rollback");
+        assert_eq!(
+            committed(world, other, &[2, 1]),
+            "rejected amqp:transaction:rollback"
+        );
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
         assert_eq!(committed(world, other, &[2, 1]), "accepted");
         assert_eq!(numbers(world, "q"), [0, 1, 2]);
@@ -155,9 +169,16 @@ fn a_number_in_doubt_is_undecided_until_the_manager_has_decided() {
             started_again(world, how);
             let w = worker(world, "again", "q", 1);
             assert_eq!(sent(world, (w.0, w.2), 0, 0), UNDECIDED);
-            assert_eq!(committed(world, w, &[0]), "rejected amqp:transaction:rollback");
+            assert_eq!(
+                committed(world, w, &[0]),
+                "rejected amqp:transaction:rollback"
+            );
             let (m, control) = controlled(world, "manager");
-            let said = if commits { commit(world, m, control, X, false) } else { rollback(world, m, control, X) };
+            let said = if commits {
+                commit(world, m, control, X, false)
+            } else {
+                rollback(world, m, control, X)
+            };
             assert_eq!(said, "xa 0");
             started_again(world, how);
             let link = attached(world, "late", "q", 0, 1);
@@ -170,17 +191,28 @@ fn a_number_in_doubt_is_undecided_until_the_manager_has_decided() {
 #[test]
 fn an_operators_decision_decides_numbers_too() {
     let xid = || Xid::new(1, X, b"b").unwrap();
-    let by = || By { who: "ann".into(), reason: "the manager is gone".into() };
+    let by = || By {
+        who: "ann".into(),
+        reason: "the manager is gone".into(),
+    };
     for (how, act) in (0..3).flat_map(|how| [(how, TxAct::Commit), (how, TxAct::Rollback)]) {
         each(|world| {
             in_doubt(world, &["a", "b"]);
             started_again(world, how);
             // One queue goes by force, and takes its part with it.
-            let gone = world.ask(Command::QueueDelete { name: "b".into(), force: true, by: Some(by()) });
+            let gone = world.ask(Command::QueueDelete {
+                name: "b".into(),
+                force: true,
+                by: Some(by()),
+            });
             assert!(!matches!(gone, Reply::Refused(_)), "{gone:?}");
             let link = attached(world, "c", "a", 0, 1);
             assert_eq!(sent(world, link, 0, 0), UNDECIDED);
-            let reply = world.ask(Command::TxDecide { xid: xid(), act, by: by() });
+            let reply = world.ask(Command::TxDecide {
+                xid: xid(),
+                act,
+                by: by(),
+            });
             assert!(matches!(reply, Reply::Decided { .. }), "{reply:?}");
             started_again(world, how);
             let link = attached(world, "d", "a", 0, 1);
@@ -201,7 +233,10 @@ fn a_transaction_with_a_message_that_may_be_there_is_not_committed() {
         world.kill(link.0);
         world.pass(600_001);
         let w = worker(world, "late", "q", 1);
-        assert_eq!(committed(world, w, &[1, 0]), "rejected amqp:transaction:rollback");
+        assert_eq!(
+            committed(world, w, &[1, 0]),
+            "rejected amqp:transaction:rollback"
+        );
         assert_eq!(committed(world, w, &[1]), "accepted");
         assert_eq!(numbers(world, "q"), [0, 1]);
     });

@@ -2,7 +2,8 @@
 
 use crate::world::{C, ReceiverTerms, World, each, number};
 use packhorse_amqp10::codec::{
-    DeliveryState, Disposition, Modified, Outcome, Received, ReceiverSettleMode, Role, TransactionalState,
+    DeliveryState, Disposition, Modified, Outcome, Received, ReceiverSettleMode, Role,
+    TransactionalState,
 };
 
 /// A client with a sender (link 0) and a receiver (link 1) on queue `q`, with messages 1 to `count` delivered.
@@ -20,7 +21,10 @@ fn delivered(world: &mut World, count: u64, terms: ReceiverTerms<'_>) -> C {
 }
 
 fn credit(credit: u32) -> ReceiverTerms<'static> {
-    ReceiverTerms { credit, ..ReceiverTerms::default() }
+    ReceiverTerms {
+        credit,
+        ..ReceiverTerms::default()
+    }
 }
 
 #[test]
@@ -106,9 +110,11 @@ fn undeliverable_here_never_comes_to_this_link_again() {
 fn annotations_of_modified_merge_and_replace() {
     each(|world| {
         let c = delivered(world, 1, credit(1));
-        for (at, pairs) in
-            [(0, &[("x-opt-a", "1"), ("x-opt-b", "1")][..]), (1, &[("x-opt-b", "2"), ("x-opt-c", "2")]), (2, &[])]
-        {
+        for (at, pairs) in [
+            (0, &[("x-opt-a", "1"), ("x-opt-b", "1")][..]),
+            (1, &[("x-opt-b", "2"), ("x-opt-c", "2")]),
+            (2, &[]),
+        ] {
             world[c].modify(1, at, true, false, pairs);
             world[c].credit(1, 1);
             world.run();
@@ -132,16 +138,26 @@ fn settled_without_a_state_is_the_default_outcome_or_released() {
         assert_eq!(world.counts("q"), (1, 0, 1, 0));
         world[c].detach(1, true);
         world.run();
-        let modified = Modified { delivery_failed: true, ..Modified::default() };
-        let terms =
-            ReceiverTerms { credit: 1, default_outcome: Some(Outcome::Modified(modified)), ..ReceiverTerms::default() };
+        let modified = Modified {
+            delivery_failed: true,
+            ..Modified::default()
+        };
+        let terms = ReceiverTerms {
+            credit: 1,
+            default_outcome: Some(Outcome::Modified(modified)),
+            ..ReceiverTerms::default()
+        };
         let r = world[c].receiver_with(0, "with default", "q", terms);
         world.run();
         world[c].decide(r, 0, None, true);
         world[c].credit(r, 1);
         world.run();
         assert_eq!(world[c].links[r].got[1].deliveries(), 1);
-        let terms = ReceiverTerms { credit: 1, default_outcome: Some(Outcome::Accepted), ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            credit: 1,
+            default_outcome: Some(Outcome::Accepted),
+            ..ReceiverTerms::default()
+        };
         world[c].release(r, 1);
         world[c].detach(r, true);
         let r = world[c].receiver_with(0, "accepting", "q", terms);
@@ -156,7 +172,15 @@ fn settled_without_a_state_is_the_default_outcome_or_released() {
 fn unsettled_without_a_state_or_with_received_is_no_last_word() {
     each(|world| {
         let c = delivered(world, 1, credit(1));
-        world[c].decide(1, 0, Some(DeliveryState::Received(Received { section_number: 1, section_offset: 3 })), false);
+        world[c].decide(
+            1,
+            0,
+            Some(DeliveryState::Received(Received {
+                section_number: 1,
+                section_offset: 3,
+            })),
+            false,
+        );
         world.run();
         world[c].decide(1, 0, None, false);
         world.run();
@@ -194,14 +218,21 @@ fn a_decision_is_final() {
 #[test]
 fn sequence_4_settle_second_out_is_settled_by_us_after_the_flush() {
     each(|world| {
-        let terms = ReceiverTerms { rcv: ReceiverSettleMode::Second, credit: 10, ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            rcv: ReceiverSettleMode::Second,
+            credit: 10,
+            ..ReceiverTerms::default()
+        };
         let c = delivered(world, 4, terms);
         world.hold_store();
         world[c].decide(1, 0, Some(DeliveryState::Accepted), false);
         world[c].decide(1, 1, Some(DeliveryState::Accepted), false);
         world.run();
         assert_eq!(world.counts("q").3, 2);
-        assert!(!world[c].links[1].got[0].settled_later, "not before it is durable");
+        assert!(
+            !world[c].links[1].got[0].settled_later,
+            "not before it is durable"
+        );
         world.flush();
         assert!(world[c].links[1].got[0].settled_later && world[c].links[1].got[1].settled_later);
         // Where nothing is written, there is nothing to wait for.
@@ -217,12 +248,26 @@ fn any_unsettled_disposition_gets_a_reply_when_durable() {
     each(|world| {
         let c = delivered(world, 3, credit(3));
         world.hold_store();
-        let modified = Modified { delivery_failed: true, ..Modified::default() };
+        let modified = Modified {
+            delivery_failed: true,
+            ..Modified::default()
+        };
         world[c].decide(1, 0, Some(DeliveryState::Accepted), false);
         world[c].decide(1, 1, Some(DeliveryState::Modified(modified)), false);
-        world[c].decide(1, 2, Some(DeliveryState::Rejected(Default::default())), false);
+        world[c].decide(
+            1,
+            2,
+            Some(DeliveryState::Rejected(Default::default())),
+            false,
+        );
         world.run();
-        let told = |world: &World| world[c].links[1].got.iter().filter(|got| got.settled_later).count();
+        let told = |world: &World| {
+            world[c].links[1]
+                .got
+                .iter()
+                .filter(|got| got.settled_later)
+                .count()
+        };
         assert_eq!(told(world), 0);
         // The dead-letter queue first, then the message's way into it, between shards too.
         world.flush();
@@ -238,10 +283,16 @@ fn any_unsettled_disposition_gets_a_reply_when_durable() {
 fn an_outcome_that_is_not_known_ends_the_link() {
     each(|world| {
         let c = delivered(world, 1, credit(1));
-        let state = DeliveryState::Transactional(TransactionalState { txn_id: b"t", outcome: None });
+        let state = DeliveryState::Transactional(TransactionalState {
+            txn_id: b"t",
+            outcome: None,
+        });
         world[c].decide(1, 0, Some(state), true);
         world.run();
-        assert_eq!(world[c].links[1].ended.as_deref(), Some("amqp:transaction:unknown-id"));
+        assert_eq!(
+            world[c].links[1].ended.as_deref(),
+            Some("amqp:transaction:unknown-id")
+        );
         assert_eq!(world.counts("q"), (1, 0, 1, 0));
     });
 }
@@ -262,7 +313,9 @@ fn an_outcome_the_source_does_not_name_ends_the_link() {
                 outcomes: packhorse_amqp10::codec::Symbols::from_slice(&["amqp:accepted:list"]),
                 ..Default::default()
             }),
-            target: Some(packhorse_amqp10::codec::AttachTarget::Target(Default::default())),
+            target: Some(packhorse_amqp10::codec::AttachTarget::Target(
+                Default::default(),
+            )),
             ..Default::default()
         });
         world[p].flow(0, 0, 1, false);

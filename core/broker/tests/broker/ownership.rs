@@ -1,6 +1,8 @@
 //! One user cannot take over another's links, branches, commit tokens or producer numbers.
 
-use crate::coordinator::{ask, commit, controlled, declare, end, forget, prepare, recover, rollback, start};
+use crate::coordinator::{
+    ask, commit, controlled, declare, end, forget, prepare, recover, rollback, start,
+};
 use crate::permissions::{connect, state, users};
 use crate::world::{C, World, each, number};
 use packhorse_amqp10::producer::Opening;
@@ -9,8 +11,13 @@ use packhorse_model::ShardId;
 use packhorse_store::Store;
 
 const REJECTED: &str = "rejected amqp:unauthorized-access";
-const USERS: &[(&str, &str)] =
-    &[("ann", ""), ("bob", ""), ("root", "admin"), ("manager", "q=manage"), ("other", "r=all")];
+const USERS: &[(&str, &str)] = &[
+    ("ann", ""),
+    ("bob", ""),
+    ("root", "admin"),
+    ("manager", "q=manage"),
+    ("other", "r=all"),
+];
 
 /// Sends one message to `q` in a branch, and ends the work.
 fn work(world: &mut World, (c, control): (C, usize), xid: &[u8]) {
@@ -33,7 +40,11 @@ fn the_same_client_id_and_link_name_take_over_only_ones_own_link() {
         world.set_users(users(USERS));
         let (ann, _) = connect(world, "ann");
         let link = world[ann].receiver("q", 1);
-        for (user, expected) in [("bob", "open"), ("root", "open"), ("ann", "amqp:link:stolen")] {
+        for (user, expected) in [
+            ("bob", "open"),
+            ("root", "open"),
+            ("ann", "amqp:link:stolen"),
+        ] {
             let (c, _) = connect(world, user);
             world[c].receiver("q", 1);
             assert_eq!(state(world, ann, link), expected, "{user}");
@@ -49,11 +60,14 @@ fn a_branch_is_for_its_owner_and_managers_also_after_a_crash() {
                 for user in ["bob", "other"] {
                     let (c, control) = connect(world, user);
                     assert!(recover(world, c, control).is_empty());
-                    let starts =
-                        [flags::NONE, flags::JOIN, flags::RESUME].map(|flags| start(world, c, control, b"x", flags));
+                    let starts = [flags::NONE, flags::JOIN, flags::RESUME]
+                        .map(|flags| start(world, c, control, b"x", flags));
                     assert_eq!(starts, [REJECTED; 3]);
                     assert_eq!(end(world, c, control, b"x", flags::FAIL), REJECTED);
-                    assert_eq!([prepare, rollback, forget].map(|verb| verb(world, c, control, b"x")), [REJECTED; 3]);
+                    assert_eq!(
+                        [prepare, rollback, forget].map(|verb| verb(world, c, control, b"x")),
+                        [REJECTED; 3]
+                    );
                     assert_eq!(
                         [false, true].map(|one_phase| commit(world, c, control, b"x", one_phase)),
                         [REJECTED; 2]
@@ -112,14 +126,34 @@ fn a_commit_token_cannot_be_fenced_or_read_by_another_user() {
         let (broker, session, counter) = (world.memory.handle(ShardId(0)).broker().0, [7; 16], 0);
         let status = |world: &mut World, user| {
             let (c, control) = connect(world, user);
-            ask(world, c, control, &Request::TxStatus(TxStatus { broker, session, counter })).to_lowercase()
+            ask(
+                world,
+                c,
+                control,
+                &Request::TxStatus(TxStatus {
+                    broker,
+                    session,
+                    counter,
+                }),
+            )
+            .to_lowercase()
         };
         let (c, control) = connect(world, "ann");
         let (s, txn) = (world[c].sender("q"), declare(world, c, control));
         world[c].send_in(&txn, s, number(1), false);
         assert!(status(world, "bob").contains("expired"));
         assert_eq!(
-            ask(world, c, control, &Request::TxCommit(TxCommit { txn_id: &txn, broker, session, counter })),
+            ask(
+                world,
+                c,
+                control,
+                &Request::TxCommit(TxCommit {
+                    txn_id: &txn,
+                    broker,
+                    session,
+                    counter
+                })
+            ),
             "accepted"
         );
         crash(world);
@@ -134,11 +168,21 @@ fn another_users_producer_numbers_suppress_no_message() {
         for (user, next, depth) in [("bob", 0, 1), ("ann", 0, 2), ("ann", 1, 2)] {
             crash(world);
             let (c, _) = connect(world, user);
-            let s = world[c].numbered_sender("q", Opening { producer: [7; 16], lowest: 0, next });
+            let s = world[c].numbered_sender(
+                "q",
+                Opening {
+                    producer: [7; 16],
+                    lowest: 0,
+                    next,
+                },
+            );
             world.run();
             world[c].send_numbered(s, number(0), 0, 0);
             world.run();
-            assert_eq!((world[c].confirmed(s).len(), world.queue("q").counters.depth), (1, depth));
+            assert_eq!(
+                (world[c].confirmed(s).len(), world.queue("q").counters.depth),
+                (1, depth)
+            );
         }
     });
 }

@@ -21,14 +21,25 @@ fn deep(test: impl Fn(&mut World)) {
 #[track_caller]
 fn run_bounded(world: &mut World) {
     while world.turn() | world.turn() {
-        assert!(world.resident_entries() <= BOUND, "{} entries are in memory", world.resident_entries());
+        assert!(
+            world.resident_entries() <= BOUND,
+            "{} entries are in memory",
+            world.resident_entries()
+        );
     }
-    assert!(world.resident_entries() <= BOUND, "{} entries stay in memory", world.resident_entries());
+    assert!(
+        world.resident_entries() <= BOUND,
+        "{} entries stay in memory",
+        world.resident_entries()
+    );
     world.audit();
 }
 
 fn ask(world: &mut World, queue: &str, command: MessageCommand) -> MessageReply {
-    match world.ask(Command::Messages { queue: queue.into(), command }) {
+    match world.ask(Command::Messages {
+        queue: queue.into(),
+        command,
+    }) {
         Reply::Messages(reply) => reply,
         other => panic!("{other:?}"),
     }
@@ -37,7 +48,11 @@ fn ask(world: &mut World, queue: &str, command: MessageCommand) -> MessageReply 
 #[test]
 fn a_start_loads_nothing_and_readers_see_priority_order() {
     deep(|world| {
-        send(world, "q", (0..DEPTH).map(|n| Msg::new(n).priority((n % 3) as u8)));
+        send(
+            world,
+            "q",
+            (0..DEPTH).map(|n| Msg::new(n).priority((n % 3) as u8)),
+        );
         run_bounded(world);
         world.restart();
         assert_eq!((world.resident_entries(), world.counts("q").0), (0, DEPTH));
@@ -47,10 +62,16 @@ fn a_start_loads_nothing_and_readers_see_priority_order() {
         run_bounded(world);
         let consumer = world[c].receiver("q", 10_000);
         run_bounded(world);
-        assert_eq!([&world[c].numbers(browser), &world[c].numbers(consumer)], [&expected; 2]);
+        assert_eq!(
+            [&world[c].numbers(browser), &world[c].numbers(consumer)],
+            [&expected; 2]
+        );
         world.kill(c);
         world.run();
-        assert_eq!(world.take("q"), Vec::from_iter(expected.iter().map(|n| (*n, 1))));
+        assert_eq!(
+            world.take("q"),
+            Vec::from_iter(expected.iter().map(|n| (*n, 1)))
+        );
     });
 }
 
@@ -62,7 +83,11 @@ fn transactional_and_non_persistent_backlogs_are_paged() {
         (0..DEPTH).for_each(|n| _ = world[c].send_in(&txn, s, number(n), false));
         world.run();
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
-        send(world, "q", (DEPTH..2 * DEPTH).map(|n| Msg::new(n).durable(false).length(100)));
+        send(
+            world,
+            "q",
+            (DEPTH..2 * DEPTH).map(|n| Msg::new(n).durable(false).length(100)),
+        );
         run_bounded(world);
         assert_eq!(take(world, "q"), Vec::from_iter(0..2 * DEPTH));
     });
@@ -71,7 +96,13 @@ fn transactional_and_non_persistent_backlogs_are_paged() {
 #[test]
 fn selectors_and_groups_pass_over_a_backlog() {
     deep(|world| {
-        send(world, "q", (0..DEPTH).map(|n| grouped(n, "g")).chain([tagged(DEPTH, 7), tagged(DEPTH + 1, 9)]));
+        send(
+            world,
+            "q",
+            (0..DEPTH)
+                .map(|n| grouped(n, "g"))
+                .chain([tagged(DEPTH, 7), tagged(DEPTH + 1, 9)]),
+        );
         let c = world.client("c");
         let owner = select(world, c, "", 1);
         let others = ["x = 1", "x = 7", "x > 8", ""].map(|selector| {
@@ -80,7 +111,10 @@ fn selectors_and_groups_pass_over_a_backlog() {
             run_bounded(world);
             link
         });
-        assert_eq!(others.map(|link| world[c].numbers(link)), [vec![], vec![DEPTH], vec![DEPTH + 1], vec![]]);
+        assert_eq!(
+            others.map(|link| world[c].numbers(link)),
+            [vec![], vec![DEPTH], vec![DEPTH + 1], vec![]]
+        );
         world[c].detach(owner, true);
         run_bounded(world);
         assert_eq!(world[c].numbers(others[3]), Vec::from_iter(0..DEPTH));
@@ -91,8 +125,16 @@ fn selectors_and_groups_pass_over_a_backlog() {
 fn delays_and_expiry_in_any_order_end_on_time() {
     deep(|world| {
         let seconds = |n: u64| 1 + n * 7 % 5;
-        send(world, "later", (0..DEPTH).map(|n| delayed(n, seconds(n) as i64 * 1000)));
-        send(world, "q", (0..DEPTH).map(|n| Msg::new(n).ttl(seconds(n) as u32 * 1000)));
+        send(
+            world,
+            "later",
+            (0..DEPTH).map(|n| delayed(n, seconds(n) as i64 * 1000)),
+        );
+        send(
+            world,
+            "q",
+            (0..DEPTH).map(|n| Msg::new(n).ttl(seconds(n) as u32 * 1000)),
+        );
         world.pass(500);
         for second in 1..=5 {
             run_bounded(world);
@@ -100,8 +142,14 @@ fn delays_and_expiry_in_any_order_end_on_time() {
                 world.restart();
             }
             world.pass(1000);
-            assert_eq!([world.counts("later").0, world.counts("Expiry").0], [DEPTH / 5, DEPTH / 5 * second]);
-            assert_eq!(take(world, "later"), Vec::from_iter((0..DEPTH).filter(|n| seconds(*n) == second)));
+            assert_eq!(
+                [world.counts("later").0, world.counts("Expiry").0],
+                [DEPTH / 5, DEPTH / 5 * second]
+            );
+            assert_eq!(
+                take(world, "later"),
+                Vec::from_iter((0..DEPTH).filter(|n| seconds(*n) == second))
+            );
         }
     });
 }
@@ -113,25 +161,58 @@ fn operators_reach_every_message() {
         let (mut scan, mut listed, mut next) = (Scan::default(), Vec::new(), Some(0));
         while let Some(from) = next {
             (scan.from, scan.content_bytes) = (from, 100);
-            let MessageReply::Slice(slice) = ask(world, "q", MessageCommand::Scan(scan.clone())) else { panic!() };
-            listed.extend(slice.messages.iter().filter(|m| m.content.is_some()).map(|m| m.sequence));
+            let MessageReply::Slice(slice) = ask(world, "q", MessageCommand::Scan(scan.clone()))
+            else {
+                panic!()
+            };
+            listed.extend(
+                slice
+                    .messages
+                    .iter()
+                    .filter(|m| m.content.is_some())
+                    .map(|m| m.sequence),
+            );
             next = slice.next;
             run_bounded(world);
         }
         assert_eq!(listed, Vec::from_iter(1..=DEPTH));
         let explained = ask(world, "q", MessageCommand::Explain(Some(1_500)));
         assert!(matches!(explained, MessageReply::Diagnosis(found) if found.message.is_some()));
-        for (sequences, removal) in
-            [(vec![701, 2_001], Removal::Delete), (vec![901, 2_501], Removal::Move("to".into()))]
-        {
-            let command = MessageCommand::Remove { queue: world.queue("q").id, sequences, removal };
-            assert_eq!(ask(world, "q", command), MessageReply::Done { messages: 2, stopped: None });
+        for (sequences, removal) in [
+            (vec![701, 2_001], Removal::Delete),
+            (vec![901, 2_501], Removal::Move("to".into())),
+        ] {
+            let command = MessageCommand::Remove {
+                queue: world.queue("q").id,
+                sequences,
+                removal,
+            };
+            assert_eq!(
+                ask(world, "q", command),
+                MessageReply::Done {
+                    messages: 2,
+                    stopped: None
+                }
+            );
         }
-        let moved = world.ask(Command::QueueMove { from: "q".into(), to: "to".into(), limit: 799 });
+        let moved = world.ask(Command::QueueMove {
+            from: "q".into(),
+            to: "to".into(),
+            limit: 799,
+        });
         assert_eq!(moved, Reply::Moved { messages: 799 });
-        assert_eq!(take(world, "to"), Vec::from_iter([900, 2_500].into_iter().chain(0..700).chain(701..800)));
+        assert_eq!(
+            take(world, "to"),
+            Vec::from_iter([900, 2_500].into_iter().chain(0..700).chain(701..800))
+        );
         send(world, "q", (0..803).map(|n| delayed(n, 100_000 - n as i64)));
-        let purge = world.command(0, Command::QueuePurge { name: "q".into(), by: None });
+        let purge = world.command(
+            0,
+            Command::QueuePurge {
+                name: "q".into(),
+                by: None,
+            },
+        );
         run_bounded(world);
         assert_eq!(world.reply(purge), Some(Reply::Purged { messages: DEPTH }));
     });
@@ -145,7 +226,8 @@ fn many_queues_share_one_budget() {
             world.fill(&format!("q{queue}"), 0..90);
             run_bounded(world);
         }
-        (0..40).for_each(|queue| assert_eq!(take(world, &format!("q{queue}")), Vec::from_iter(0..90)));
+        (0..40)
+            .for_each(|queue| assert_eq!(take(world, &format!("q{queue}")), Vec::from_iter(0..90)));
         world.fill("q0", 0..90);
         assert_eq!(world.resident_entries(), 90, "the window has grown again");
     });
@@ -178,7 +260,10 @@ fn entries_that_the_store_has_lost_are_reported_and_block_nothing() {
         // The other shard is idle from here on, so it does not notice that its ticket was used.
         let (queue, mut batch) = (world.queue("q").id, Batch::default());
         batch.acknowledge(queue, 51);
-        world.memory.handle(ShardId(1 - queue.owner(2).0)).submit(batch);
+        world
+            .memory
+            .handle(ShardId(1 - queue.owner(2).0))
+            .submit(batch);
         world.errors_expected = true;
         assert_eq!(take(world, "q"), Vec::from_iter((0..50).chain(51..100)));
         assert!(world.logged("the store is damaged: 1 messages") && world.counts("q").0 == 0);
@@ -194,8 +279,15 @@ fn a_purge_or_move_is_answered_when_its_temporary_queue_ends() {
         world.fill(&name, 0..10);
         let shard = world.pipe_of(c).shard;
         let commands = [
-            Command::QueuePurge { name: name.clone(), by: None },
-            Command::QueueMove { from: name, to: "to".into(), limit: 10 },
+            Command::QueuePurge {
+                name: name.clone(),
+                by: None,
+            },
+            Command::QueueMove {
+                from: name,
+                to: "to".into(),
+                limit: 10,
+            },
         ];
         let ids = commands.map(|command| world.command(shard, command));
         world[c].detach(creator, true);
@@ -211,10 +303,14 @@ fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
         let (mut latest, mut next, mut state) = (std::collections::BTreeMap::new(), 0, 7_u64);
         for round in 0..12 {
             let messages = Vec::from_iter((next..next + DEPTH / 3).map(|n| {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                state = state
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1);
                 let key = if round < 4 { n } else { state >> 33 } % DEPTH;
                 latest.insert(key, n);
-                tagged(n, key).priority((n % 2) as u8).length(20 + (n % 50) as usize)
+                tagged(n, key)
+                    .priority((n % 2) as u8)
+                    .length(20 + (n % 50) as usize)
             }));
             next += DEPTH / 3;
             let c = world.client("c");

@@ -18,10 +18,15 @@ pub(crate) fn users(definitions: &[(&str, &str)]) -> Users {
     let mut users = Users::new([1; 32]);
     for (name, words) in definitions {
         let user = users.add(name, 0).unwrap();
-        user.password = Some(PasswordHash { argon2id: "secret".into(), scram: Verifier::decoy(b"", name) });
+        user.password = Some(PasswordHash {
+            argon2id: "secret".into(),
+            scram: Verifier::decoy(b"", name),
+        });
         for word in words.split_whitespace() {
             match word.split_once('=') {
-                Some((pattern, rights)) => user.grant(pattern.parse().unwrap(), rights.parse().unwrap()).unwrap(),
+                Some((pattern, rights)) => user
+                    .grant(pattern.parse().unwrap(), rights.parse().unwrap())
+                    .unwrap(),
                 None => user.role = word.parse().unwrap(),
             }
         }
@@ -41,11 +46,21 @@ pub(crate) fn connect(world: &mut World, user: &str) -> (C, usize) {
 pub(crate) fn state(world: &mut World, c: C, link: usize) -> String {
     world.run();
     let link = &world[c].links[link];
-    if link.attached { "open".into() } else { link.ended.clone().unwrap() }
+    if link.attached {
+        "open".into()
+    } else {
+        link.ended.clone().unwrap()
+    }
 }
 
 pub(crate) fn run_as(world: &mut World, user: &str, command: Command) -> &'static str {
-    match world.ask(Command::As { user: Principal::User { name: user.into(), id: 0 }, command: Box::new(command) }) {
+    match world.ask(Command::As {
+        user: Principal::User {
+            name: user.into(),
+            id: 0,
+        },
+        command: Box::new(command),
+    }) {
         Reply::Refused(refusal) => refusal.code,
         _ => "done",
     }
@@ -54,21 +69,33 @@ pub(crate) fn run_as(world: &mut World, user: &str, command: Command) -> &'stati
 fn put(name: &str, dead_letter: Option<&str>) -> Command {
     Command::QueuePut {
         name: name.into(),
-        patch: QueuePatch { dead_letter: dead_letter.map(Into::into), ..QueuePatch::default() },
+        patch: QueuePatch {
+            dead_letter: dead_letter.map(Into::into),
+            ..QueuePatch::default()
+        },
     }
 }
 
 #[test]
 fn each_role_and_right_against_each_operation() {
     for (definition, expected) in [
-        ("admin", "send receive browse auto-create declare xa-start xa-recover show create purge delete"),
+        (
+            "admin",
+            "send receive browse auto-create declare xa-start xa-recover show create purge delete",
+        ),
         ("viewer", "browse show"),
-        ("", "send receive browse auto-create declare xa-start xa-recover show create"),
+        (
+            "",
+            "send receive browse auto-create declare xa-start xa-recover show create",
+        ),
         ("a.*=send", "send declare xa-start xa-recover show"),
         ("a.*=receive", "receive declare xa-start xa-recover show"),
         ("a.*=browse", "browse declare xa-start xa-recover show"),
         ("a.*=create", "declare xa-start xa-recover show create"),
-        ("a.*=create #=send", "send auto-create declare xa-start xa-recover show create"),
+        (
+            "a.*=create #=send",
+            "send auto-create declare xa-start xa-recover show create",
+        ),
         ("a.*=delete", "declare xa-start xa-recover show delete"),
         ("a.*=manage", "declare xa-start xa-recover show purge"),
         // The second pattern matches the spelling of the address, but not the queue's name.
@@ -78,8 +105,12 @@ fn each_role_and_right_against_each_operation() {
             world.declare("a.q");
             world.set_users(users(&[("u", definition)]));
             let ((c, control), q) = (connect(world, "u"), "queue://a.q");
-            let links =
-                [world[c].sender(q), world[c].receiver(q, 1), world[c].browser(q, 1), world[c].sender("a.auto")];
+            let links = [
+                world[c].sender(q),
+                world[c].receiver(q, 1),
+                world[c].browser(q, 1),
+                world[c].sender("a.auto"),
+            ];
             let results = [
                 ("send", state(world, c, links[0])),
                 ("receive", state(world, c, links[1])),
@@ -87,11 +118,51 @@ fn each_role_and_right_against_each_operation() {
                 ("auto-create", state(world, c, links[3])),
                 ("declare", ask(world, c, control, &Request::Declare)),
                 ("xa-start", start(world, c, control, b"x", flags::NONE)),
-                ("xa-recover", ask(world, c, control, &Request::Recover(XaRecover { after: None, max: 1 }))),
-                ("show", run_as(world, "u", Command::QueueGet { name: q.into() }).into()),
-                ("create", run_as(world, "u", put("queue://a.new", None)).into()),
-                ("purge", run_as(world, "u", Command::QueuePurge { name: q.into(), by: None }).into()),
-                ("delete", run_as(world, "u", Command::QueueDelete { name: q.into(), force: true, by: None }).into()),
+                (
+                    "xa-recover",
+                    ask(
+                        world,
+                        c,
+                        control,
+                        &Request::Recover(XaRecover {
+                            after: None,
+                            max: 1,
+                        }),
+                    ),
+                ),
+                (
+                    "show",
+                    run_as(world, "u", Command::QueueGet { name: q.into() }).into(),
+                ),
+                (
+                    "create",
+                    run_as(world, "u", put("queue://a.new", None)).into(),
+                ),
+                (
+                    "purge",
+                    run_as(
+                        world,
+                        "u",
+                        Command::QueuePurge {
+                            name: q.into(),
+                            by: None,
+                        },
+                    )
+                    .into(),
+                ),
+                (
+                    "delete",
+                    run_as(
+                        world,
+                        "u",
+                        Command::QueueDelete {
+                            name: q.into(),
+                            force: true,
+                            by: None,
+                        },
+                    )
+                    .into(),
+                ),
             ];
             for (operation, result) in results {
                 let as_expected = match expected.split(' ').any(|allowed| allowed == operation) {
@@ -115,14 +186,27 @@ fn revoking_a_right_ends_only_its_links_and_returns_their_messages() {
         let (bob, _) = connect(world, "bob");
         let successor = world[bob].receiver("q", 1);
         world.set_users(users(&[("ann", "q=send"), ("bob", "")]));
-        assert_eq!([state(world, ann, s), state(world, ann, r)], ["open", DENIED]);
-        assert!(world[ann].links[r].why.ends_with("packhorse permission grant ann q receive"));
-        assert_eq!((world[ann].numbers(r), world[bob].numbers(successor)), (vec![1], vec![1]));
+        assert_eq!(
+            [state(world, ann, s), state(world, ann, r)],
+            ["open", DENIED]
+        );
+        assert!(
+            world[ann].links[r]
+                .why
+                .ends_with("packhorse permission grant ann q receive")
+        );
+        assert_eq!(
+            (world[ann].numbers(r), world[bob].numbers(successor)),
+            (vec![1], vec![1])
+        );
 
         let mut recreated = users(&[("ann", "q=send"), ("bob", "")]);
         recreated.get_mut("ann").unwrap().id = 1;
         world.set_users(recreated);
-        assert_eq!((world[ann].closed.as_deref(), world[bob].closed.as_deref()), (Some(DENIED), None));
+        assert_eq!(
+            (world[ann].closed.as_deref(), world[bob].closed.as_deref()),
+            (Some(DENIED), None)
+        );
     });
 }
 
@@ -140,7 +224,10 @@ fn revoking_a_right_fails_the_open_transactions_that_used_it() {
             txn
         });
         world.set_users(users(&[("ann", "kept=send")]));
-        assert_eq!(discharge(world, c, control, &revoked, false), "rejected amqp:transaction:rollback");
+        assert_eq!(
+            discharge(world, c, control, &revoked, false),
+            "rejected amqp:transaction:rollback"
+        );
         assert_eq!(discharge(world, c, control, &kept, false), "accepted");
     });
 }
@@ -154,12 +241,25 @@ fn a_message_can_name_only_its_own_sender() {
         for (length, format) in [(20, 0), (20, 7), (3 << 19, 0), (3 << 19, 7)] {
             for user_id in ["", "ann", "bob"] {
                 let mut properties = Vec::new();
-                Properties { user_id: Some(user_id.as_bytes()), ..Properties::default() }.encode(&mut properties);
+                Properties {
+                    user_id: Some(user_id.as_bytes()),
+                    ..Properties::default()
+                }
+                .encode(&mut properties);
                 world.run();
-                world[c].send_as(s, Msg::new(1).sections(&properties).length(length).bytes(), false, format);
+                world[c].send_as(
+                    s,
+                    Msg::new(1).sections(&properties).length(length).bytes(),
+                    false,
+                    format,
+                );
                 world.run();
                 let (_, outcome) = world[c].links[s].outcomes.pop().unwrap();
-                assert_eq!(outcome.contains(DENIED), user_id == "bob", "{length} {format} {user_id}: {outcome}");
+                assert_eq!(
+                    outcome.contains(DENIED),
+                    user_id == "bob",
+                    "{length} {format} {user_id}: {outcome}"
+                );
             }
         }
         assert_eq!(world.queue("q").counters.depth, 8);
@@ -171,7 +271,10 @@ fn a_dead_letter_target_needs_the_right_to_send_to_it() {
     each(|world| {
         world.declare("target");
         world.set_users(users(&[("ann", "q=all missing=send")]));
-        assert_eq!(run_as(world, "ann", put("q", Some("/queues/target"))), "forbidden");
+        assert_eq!(
+            run_as(world, "ann", put("q", Some("/queues/target"))),
+            "forbidden"
+        );
         assert_eq!(run_as(world, "ann", put("q", Some("missing"))), "forbidden");
         world.set_users(users(&[("ann", "q=all target=send")]));
         assert_eq!(run_as(world, "ann", put("q", Some("target"))), "done");
@@ -184,13 +287,20 @@ fn a_dead_letter_target_needs_the_right_to_send_to_it() {
             world[c].reject(r, at, "amqp:decode-error", "");
             world.run();
         }
-        assert_eq!(["target", "DLQ"].map(|queue| world.queue(queue).counters.depth), [1, 1]);
+        assert_eq!(
+            ["target", "DLQ"].map(|queue| world.queue(queue).counters.depth),
+            [1, 1]
+        );
     });
 }
 
 #[test]
 fn naming_a_dead_letter_queue_needs_access_to_the_messages() {
-    for (right, expected) in [("send", "forbidden"), ("receive", "done"), ("manage", "done")] {
+    for (right, expected) in [
+        ("send", "forbidden"),
+        ("receive", "done"),
+        ("manage", "done"),
+    ] {
         each(|world| {
             world.set_users(users(&[("ann", &format!("q=create,{right} mine=all"))]));
             assert_eq!(run_as(world, "ann", put("q", Some("mine"))), expected);
@@ -212,9 +322,17 @@ fn connections_and_links_are_limited_across_shards() {
         let third = world.unopened_client("ann");
         assert_eq!(world[third].closed.as_deref(), Some(LIMIT));
 
-        for (c, name, expected) in [(first, "one", "open"), (second, "two", LIMIT), (second, "one", "open")] {
+        for (c, name, expected) in [
+            (first, "one", "open"),
+            (second, "two", LIMIT),
+            (second, "one", "open"),
+        ] {
             let link = world[c].sender_with(0, name, "q", SenderTerms::default());
-            assert_eq!(state(world, c, link), expected, "a link that takes over another needs no extra capacity");
+            assert_eq!(
+                state(world, c, link),
+                expected,
+                "a link that takes over another needs no extra capacity"
+            );
         }
         world.pass(20_000);
         assert!(world.peer_pipe(silent).closed);
@@ -234,12 +352,29 @@ fn the_queue_limit_counts_existing_queues_of_one_user() {
         world.set_users(limited.clone());
         let [ann, bob] = ["ann", "bob"].map(|user| world.client_as(1, "app", Some(user)));
         let links = ["a", "b", "c"].map(|queue| world[ann].sender(queue));
-        assert_eq!(links.map(|link| state(world, ann, link)), ["open", "open", LIMIT]);
+        assert_eq!(
+            links.map(|link| state(world, ann, link)),
+            ["open", "open", LIMIT]
+        );
         let (_, of_bob) = (world[ann].sender("shared"), world[bob].sender("shared"));
         assert_eq!(state(world, bob, of_bob), "open");
-        assert_eq!(run_as(world, "ann", Command::QueueDelete { name: "a".into(), force: true, by: None }), "done");
+        assert_eq!(
+            run_as(
+                world,
+                "ann",
+                Command::QueueDelete {
+                    name: "a".into(),
+                    force: true,
+                    by: None
+                }
+            ),
+            "done"
+        );
         world.crash(1);
         world.set_users(limited);
-        assert_eq!(["c", "d"].map(|queue| run_as(world, "ann", put(queue, None))), ["done", "queue-limit"]);
+        assert_eq!(
+            ["c", "d"].map(|queue| run_as(world, "ann", put(queue, None))),
+            ["done", "queue-limit"]
+        );
     });
 }

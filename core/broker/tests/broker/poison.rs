@@ -35,7 +35,8 @@ fn fill(world: &mut World) {
 }
 
 #[test]
-fn fs_58_a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_at_the_fifth_start() {
+fn fs_58_a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_at_the_fifth_start()
+{
     for credit in [1, 5, 100] {
         each(|world| {
             fill(world);
@@ -47,16 +48,33 @@ fn fs_58_a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_
             assert_eq!(take(world, credit), None);
             assert_eq!(world.queue("q").counters.depth, 0, "the others flow");
             assert_eq!(world.queue("q").counters.dead_lettered_total, 1);
-            assert!(world.logged("queue \"q\": message ") && world.logged("is quarantined"), "{:?}", world.logs);
+            assert!(
+                world.logged("queue \"q\": message ") && world.logged("is quarantined"),
+                "{:?}",
+                world.logs
+            );
             let c = world.client("operator");
             let d = world[c].receiver("DLQ", 10);
             world.run();
             let got = world[c].links[d].got[0].clone();
             assert_eq!((world[c].numbers(d), got.deliveries()), (vec![POISON], 0));
-            assert_eq!(got.annotation("x-opt-packhorse-reason").as_deref(), Some("broker-crash"));
-            assert_eq!(got.annotation("x-opt-packhorse-original-address").as_deref(), Some("q"));
-            assert_eq!(got.annotation("x-opt-packhorse-deliveries").as_deref(), Some("1"));
-            assert!(got.annotation("x-opt-packhorse-detail").is_some_and(|words| words.contains("three times")));
+            assert_eq!(
+                got.annotation("x-opt-packhorse-reason").as_deref(),
+                Some("broker-crash")
+            );
+            assert_eq!(
+                got.annotation("x-opt-packhorse-original-address")
+                    .as_deref(),
+                Some("q")
+            );
+            assert_eq!(
+                got.annotation("x-opt-packhorse-deliveries").as_deref(),
+                Some("1")
+            );
+            assert!(
+                got.annotation("x-opt-packhorse-detail")
+                    .is_some_and(|words| words.contains("three times"))
+            );
         });
     }
 }
@@ -118,6 +136,10 @@ fn a_consumer_that_says_nothing_keeps_others_waiting_for_a_tenth_of_a_second_onl
         world.pass(150);
         assert_eq!(world[c].numbers(r), [0, 1]);
         world.pass(10_000);
-        assert_eq!(world[c].numbers(r), (0..12).collect::<Vec<_>>(), "nothing else has to happen for that");
+        assert_eq!(
+            world[c].numbers(r),
+            (0..12).collect::<Vec<_>>(),
+            "nothing else has to happen for that"
+        );
     });
 }

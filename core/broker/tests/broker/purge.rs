@@ -5,7 +5,10 @@ use packhorse_amqp10::codec::{DeliveryState, Rejected};
 use packhorse_broker::{Command, OnFull, QueueLimits, QueuePatch, RefusalKind, Reply};
 
 fn purge(name: &str) -> Command {
-    Command::QueuePurge { name: name.into(), by: None }
+    Command::QueuePurge {
+        name: name.into(),
+        by: None,
+    }
 }
 
 #[test]
@@ -27,7 +30,11 @@ fn a_purge_takes_what_nobody_holds_and_its_answer_waits_for_the_record() {
         let c = world.client("again");
         let r = world[c].receiver("q", 100);
         world.run();
-        assert_eq!(world[c].numbers(r), [0, 1, 2], "what was held comes back, what was purged does not");
+        assert_eq!(
+            world[c].numbers(r),
+            [0, 1, 2],
+            "what was held comes back, what was purged does not"
+        );
     });
 }
 
@@ -56,12 +63,24 @@ fn a_purge_of_many_goes_over_turns_and_leaves_what_comes_later() {
 #[test]
 fn a_purge_is_answered_once_when_its_queue_goes_or_the_broker_stops() {
     each(|world| {
-        let Reply::Refused(refusal) = world.ask(purge("nix")) else { panic!("there is none") };
-        assert_eq!((refusal.kind, refusal.code), (RefusalKind::NotFound, "queue-not-found"));
+        let Reply::Refused(refusal) = world.ask(purge("nix")) else {
+            panic!("there is none")
+        };
+        assert_eq!(
+            (refusal.kind, refusal.code),
+            (RefusalKind::NotFound, "queue-not-found")
+        );
         world.fill("q", 0..6000);
         let id = world.command(0, purge("q"));
         world.turn();
-        let gone = world.command(0, Command::QueueDelete { name: "q".into(), force: true, by: None });
+        let gone = world.command(
+            0,
+            Command::QueueDelete {
+                name: "q".into(),
+                force: true,
+                by: None,
+            },
+        );
         world.run();
         assert!(matches!(world.reply(gone), Some(Reply::Deleted { .. })));
         match world.reply(id) {
@@ -72,8 +91,13 @@ fn a_purge_is_answered_once_when_its_queue_goes_or_the_broker_stops() {
         world.stop();
         let late = world.command(0, purge("q"));
         world.run();
-        let Some(Reply::Refused(refusal)) = world.reply(late) else { panic!("it is stopping") };
-        assert_eq!((refusal.kind, refusal.code), (RefusalKind::Unavailable, "broker-stopping"));
+        let Some(Reply::Refused(refusal)) = world.reply(late) else {
+            panic!("it is stopping")
+        };
+        assert_eq!(
+            (refusal.kind, refusal.code),
+            (RefusalKind::Unavailable, "broker-stopping")
+        );
     });
 }
 
@@ -82,16 +106,34 @@ fn a_purge_is_answered_once_when_its_queue_goes_or_the_broker_stops() {
 #[test]
 fn who_waits_for_a_dead_letter_that_is_purged_gets_an_answer() {
     each(|world| {
-        let limits = QueueLimits { max_messages: None, max_bytes: Some(1), on_full: OnFull::Reject };
-        world.put("DLQ", QueuePatch { limits: Some(limits), ..QueuePatch::default() });
+        let limits = QueueLimits {
+            max_messages: None,
+            max_bytes: Some(1),
+            on_full: OnFull::Reject,
+        };
+        world.put(
+            "DLQ",
+            QueuePatch {
+                limits: Some(limits),
+                ..QueuePatch::default()
+            },
+        );
         world.fill("q", [0]);
         let c = world.client("c");
         let r = world[c].receiver("q", 1);
         world.run();
-        world[c].decide(r, 0, Some(DeliveryState::Rejected(Rejected::default())), false);
+        world[c].decide(
+            r,
+            0,
+            Some(DeliveryState::Rejected(Rejected::default())),
+            false,
+        );
         world.run();
         assert_eq!(world.queue("q").counters.scheduled, 1);
-        assert!(!world[c].links[r].got[0].settled_later, "it is not decided what becomes of it");
+        assert!(
+            !world[c].links[r].got[0].settled_later,
+            "it is not decided what becomes of it"
+        );
         assert_eq!(world.ask(purge("q")), Reply::Purged { messages: 1 });
         assert!(world[c].links[r].got[0].settled_later);
         world[c].detach(r, true);

@@ -82,7 +82,12 @@ impl Play {
             0 => world.narrow_client(&container, 1 + self.dice.roll(6) as u32, 512),
             _ => world.client_at(self.dice.roll(2) as usize, &container),
         };
-        self.hands.push(Hand { client, senders: Vec::new(), receivers: Vec::new(), read: BTreeMap::new() });
+        self.hands.push(Hand {
+            client,
+            senders: Vec::new(),
+            receivers: Vec::new(),
+            read: BTreeMap::new(),
+        });
     }
 
     fn step(&mut self, world: &mut World) {
@@ -104,7 +109,11 @@ impl Play {
             35 => world.flush(),
             36 => world.free_store(),
             37 => {
-                let room = if self.dice.roll(2) == 0 { usize::MAX } else { self.dice.roll(20_000) as usize };
+                let room = if self.dice.roll(2) == 0 {
+                    usize::MAX
+                } else {
+                    self.dice.roll(20_000) as usize
+                };
                 let pipe = world.pipe_of(self.hands[at].client);
                 pipe.room = room;
             }
@@ -123,9 +132,14 @@ impl Play {
             return;
         }
         let queue = self.dice.roll(3) as usize;
-        let rcv = self.dice.pick(&[ReceiverSettleMode::First, ReceiverSettleMode::Second]);
+        let rcv = self
+            .dice
+            .pick(&[ReceiverSettleMode::First, ReceiverSettleMode::Second]);
         let name = format!("s{} {}", hand.senders.len(), world[hand.client].links.len());
-        let terms = SenderTerms { rcv, ..SenderTerms::default() };
+        let terms = SenderTerms {
+            rcv,
+            ..SenderTerms::default()
+        };
         let link = world[hand.client].sender_with(0, &name, QUEUES[queue], terms);
         hand.senders.push((link, queue));
     }
@@ -142,13 +156,23 @@ impl Play {
         } else {
             SenderSettleMode::Unsettled
         };
-        let rcv = self.dice.pick(&[ReceiverSettleMode::First, ReceiverSettleMode::Second]);
+        let rcv = self
+            .dice
+            .pick(&[ReceiverSettleMode::First, ReceiverSettleMode::Second]);
         let name = format!("r{}", self.dice.roll(3));
-        let taken = hand.receivers.iter().any(|(link, _)| world[hand.client].links[*link].name == name);
+        let taken = hand
+            .receivers
+            .iter()
+            .any(|(link, _)| world[hand.client].links[*link].name == name);
         if taken {
             return;
         }
-        let terms = ReceiverTerms { snd, rcv, credit: self.dice.roll(30) as u32, ..ReceiverTerms::default() };
+        let terms = ReceiverTerms {
+            snd,
+            rcv,
+            credit: self.dice.roll(30) as u32,
+            ..ReceiverTerms::default()
+        };
         let link = world[hand.client].receiver_with(0, &name, ALL[queue], terms);
         hand.receivers.push((link, queue));
     }
@@ -168,10 +192,17 @@ impl Play {
                 1..=6 => 20_000,
                 _ => 8 + self.dice.roll(600) as usize,
             };
-            let message = Msg::new(number).durable(durable).priority(priority).length(length);
+            let message = Msg::new(number)
+                .durable(durable)
+                .priority(priority)
+                .length(length);
             let token = world[hand.client].send(link, message.bytes());
             let client = hand.client;
-            self.book.sent.push(Sent { queue, durable, by: Some((client, link, token)) });
+            self.book.sent.push(Sent {
+                queue,
+                durable,
+                by: Some((client, link, token)),
+            });
         }
     }
 
@@ -181,7 +212,9 @@ impl Play {
             return;
         }
         let (link, _) = self.dice.pick(&hand.receivers);
-        if world[hand.client].links[link].ended.is_some() || !world[hand.client].links[link].attached {
+        if world[hand.client].links[link].ended.is_some()
+            || !world[hand.client].links[link].attached
+        {
             return;
         }
         match self.dice.roll(4) {
@@ -206,7 +239,13 @@ impl Play {
                         let settled = self.dice.roll(3) > 0;
                         world[client].decide(link, at, Some(DeliveryState::Accepted), settled);
                         let step = self.book.step;
-                        self.book.taken.push(Taken { number, client, link, at, step });
+                        self.book.taken.push(Taken {
+                            number,
+                            client,
+                            link,
+                            at,
+                            step,
+                        });
                     }
                     7 => world[client].release(link, at),
                     8 => world[client].modify(link, at, true, false, &[("x-opt-try", "again")]),
@@ -268,9 +307,15 @@ impl Play {
                     let number = got.number();
                     let sent = &self.book.sent[number as usize];
                     let dead = got.annotation("x-opt-packhorse-reason").is_some();
-                    assert_eq!(ALL[*queue] == "DLQ", dead, "message {number} is in its place");
+                    assert_eq!(
+                        ALL[*queue] == "DLQ",
+                        dead,
+                        "message {number} is in its place"
+                    );
                     assert!(dead || sent.queue == *queue);
-                    self.book.seen.push((number, self.book.step, hand.client, *link));
+                    self.book
+                        .seen
+                        .push((number, self.book.step, hand.client, *link));
                     if got.settled {
                         self.book.settled.insert(number);
                     }
@@ -278,15 +323,21 @@ impl Play {
                 *from += count;
                 diary.ended.is_none()
             });
-            hand.senders.retain(|(link, _)| world[hand.client].links[*link].ended.is_none());
+            hand.senders
+                .retain(|(link, _)| world[hand.client].links[*link].ended.is_none());
         }
     }
 
     /// Notes what was confirmed so far.
     fn note_confirmed(&mut self, world: &World) {
         for (number, sent) in self.book.sent.iter().enumerate() {
-            let Some((client, link, token)) = sent.by else { continue };
-            let outcomes = world[client].links[link].outcomes.iter().filter(|(of, _)| *of == token);
+            let Some((client, link, token)) = sent.by else {
+                continue;
+            };
+            let outcomes = world[client].links[link]
+                .outcomes
+                .iter()
+                .filter(|(of, _)| *of == token);
             for (_, state) in outcomes {
                 assert_eq!(state, "accepted", "nothing is refused");
                 self.book.confirmed.insert(number as u64);
@@ -300,9 +351,11 @@ impl Play {
         self.note_confirmed(world);
         let book = &mut self.book;
         let sent = &book.sent;
-        book.confirmed.retain(|number| sent[*number as usize].durable);
+        book.confirmed
+            .retain(|number| sent[*number as usize].durable);
         // Whatever was taken before may have been told too late; what became durable is gone for good, and counts below.
-        book.maybe.extend(book.taken.drain(..).map(|taken| taken.number));
+        book.maybe
+            .extend(book.taken.drain(..).map(|taken| taken.number));
         book.seen.clear();
         book.killed.clear();
         book.sent.iter_mut().for_each(|sent| sent.by = None);
@@ -323,13 +376,17 @@ impl Play {
         self.note_confirmed(world);
         let mut read = BTreeSet::new();
         let stolen = |world: &World, client: C, link: usize| {
-            world[client].links[link].ended.as_deref().is_some_and(|condition| !condition.is_empty())
+            world[client].links[link]
+                .ended
+                .as_deref()
+                .is_some_and(|condition| !condition.is_empty())
         };
         // An acceptance counts for sure where we were told so, or where its link lived on.
         let mut sure = BTreeMap::new();
         for taken in &self.book.taken {
             let got = &world[taken.client].links[taken.link].got[taken.at];
-            let lived = !stolen(world, taken.client, taken.link) && !self.book.killed.contains(&taken.client.0);
+            let lived = !stolen(world, taken.client, taken.link)
+                && !self.book.killed.contains(&taken.client.0);
             if got.settled_later || lived {
                 sure.insert(taken.number, taken.step);
             } else {
@@ -338,7 +395,8 @@ impl Play {
         }
         for (number, step, client, link) in &self.book.seen {
             // What was on its way to a link that was stolen may be seen late.
-            let again = sure.get(number).is_some_and(|taken| step > taken) && !stolen(world, *client, *link);
+            let again = sure.get(number).is_some_and(|taken| step > taken)
+                && !stolen(world, *client, *link);
             assert!(!again, "message {number} came again after it was taken");
         }
         for hand in std::mem::take(&mut self.hands) {
@@ -346,12 +404,24 @@ impl Play {
         }
         world.run();
         let counters = sum(world);
-        assert_eq!((counters.acquired, counters.consumers, counters.credit, counters.staged), (0, 0, 0, 0));
+        assert_eq!(
+            (
+                counters.acquired,
+                counters.consumers,
+                counters.credit,
+                counters.staged
+            ),
+            (0, 0, 0, 0)
+        );
         assert_eq!(
             counters.depth,
             counters.ready,
             "{counters:?} {:?}",
-            world.logs.iter().filter(|l| l.0 > packhorse_broker::Level::Info).collect::<Vec<_>>()
+            world
+                .logs
+                .iter()
+                .filter(|l| l.0 > packhorse_broker::Level::Info)
+                .collect::<Vec<_>>()
         );
         let reader = world.client("the last");
         for queue in ALL {
@@ -376,12 +446,18 @@ impl Play {
             let taken = sure.contains_key(number) || self.book.maybe.contains(number);
             let there = taken || read.contains(number);
             let given_away = QUEUES[self.book.sent[*number as usize].queue] == "c";
-            assert!(there || given_away, "message {number} was confirmed and is lost");
+            assert!(
+                there || given_away,
+                "message {number} was confirmed and is lost"
+            );
         }
         let counters = sum(world);
         assert_eq!(counters.depth, 0, "everything drains");
         if !self.book.crashed {
-            assert_eq!(counters.enqueued_total, counters.acknowledged_total + counters.dead_lettered_total);
+            assert_eq!(
+                counters.enqueued_total,
+                counters.acknowledged_total + counters.dead_lettered_total
+            );
         }
         assert_eq!(counters.bytes, 0);
     }
@@ -399,7 +475,11 @@ fn sum(world: &mut World) -> Counters {
 
 fn play(world: &mut World, seed: u64, steps: usize, crash_every: usize) {
     let dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-    let mut play = Play { dice, book: Book::default(), hands: Vec::new() };
+    let mut play = Play {
+        dice,
+        book: Book::default(),
+        hands: Vec::new(),
+    };
     for step in 1..=steps {
         play.step(world);
         if step % crash_every == 0 {
@@ -413,7 +493,10 @@ fn play(world: &mut World, seed: u64, steps: usize, crash_every: usize) {
 fn nothing_is_lost_doubled_or_stuck() {
     for seed in 1..=12 {
         eprintln!("seed {seed}");
-        each_with(|config| config.delivery_limit = 4, |world| play(world, seed, 300, usize::MAX));
+        each_with(
+            |config| config.delivery_limit = 4,
+            |world| play(world, seed, 300, usize::MAX),
+        );
     }
 }
 
@@ -435,6 +518,9 @@ fn nor_with_little_memory_and_output() {
 fn nor_over_crashes() {
     for seed in 401..=408 {
         eprintln!("seed {seed}");
-        each_with(|config| config.memory_bytes = 256 << 10, |world| play(world, seed, 300, 70));
+        each_with(
+            |config| config.memory_bytes = 256 << 10,
+            |world| play(world, seed, 300, 70),
+        );
     }
 }

@@ -9,10 +9,15 @@ use packhorse_model::SCHEDULER_QUEUE;
 
 pub(crate) const FIVE_TIMES: &str =
     "persistent:true AMQ_SCHEDULED_DELAY:500 AMQ_SCHEDULED_PERIOD:1000 AMQ_SCHEDULED_REPEAT:4";
-pub(crate) const ACTION: &str = "SEND destination:/topic/ActiveMQ.Scheduler.Management AMQ_SCHEDULER_ACTION";
+pub(crate) const ACTION: &str =
+    "SEND destination:/topic/ActiveMQ.Scheduler.Management AMQ_SCHEDULER_ACTION";
 
 fn schedule(world: &mut World) {
-    world.stomp("").expect(world, &format!("SEND destination:q {FIVE_TIMES} receipt:1|x"), "RECEIPT 1");
+    world.stomp("").expect(
+        world,
+        &format!("SEND destination:q {FIVE_TIMES} receipt:1|x"),
+        "RECEIPT 1",
+    );
 }
 
 #[test]
@@ -26,7 +31,13 @@ fn each_repetition_is_a_message_of_its_own() {
         }
         let got = drain(world, "q", "x, x, x, x, x");
         assert_ne!(got[0].get("message-id"), got[1].get("message-id"));
-        assert_eq!((got[0].get("AMQ_SCHEDULED_REPEAT"), world.counts(SCHEDULER_QUEUE).0), ("absent", 0));
+        assert_eq!(
+            (
+                got[0].get("AMQ_SCHEDULED_REPEAT"),
+                world.counts(SCHEDULER_QUEUE).0
+            ),
+            ("absent", 0)
+        );
     });
 }
 
@@ -64,11 +75,15 @@ fn a_refused_repetition_is_tried_again() {
 fn a_cron_entry_fires_until_it_is_removed() {
     each(|world| {
         let c = world.stomp("");
-        world.pipes[c.pipe].to_broker.extend(b"SEND\ndestination:q\nAMQ_SCHEDULED_CRON:* * * * *\n\nx\0");
+        world.pipes[c.pipe]
+            .to_broker
+            .extend(b"SEND\ndestination:q\nAMQ_SCHEDULED_CRON:* * * * *\n\nx\0");
         world.run();
         world.restart();
         world.pass(180_000);
-        world.stomp("").expect(world, &format!("{ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
+        world
+            .stomp("")
+            .expect(world, &format!("{ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
         world.pass(120_000);
         drain(world, "q", "x, x, x");
     });
@@ -80,12 +95,26 @@ fn schedules_and_single_delays_can_be_browsed_and_removed() {
         for (body, left) in [("x", "y"), ("y", "x, x, x, x, x")] {
             schedule(world);
             let c = world.stomp("");
-            c.expect(world, "SEND destination:q persistent:true AMQ_SCHEDULED_DELAY:900|y", "");
-            let browse = format!("SUBSCRIBE id:0 destination:/temp-queue/r; {ACTION}:BROWSE reply-to:/temp-queue/r");
+            c.expect(
+                world,
+                "SEND destination:q persistent:true AMQ_SCHEDULED_DELAY:900|y",
+                "",
+            );
+            let browse = format!(
+                "SUBSCRIBE id:0 destination:/temp-queue/r; {ACTION}:BROWSE reply-to:/temp-queue/r"
+            );
             let found = c.exchange(world, &browse);
             assert_eq!(found.len(), 2, "{found:?}");
-            let id = found.iter().find(|job| job.summary() == body).unwrap().get("scheduledJobId");
-            c.expect(world, &format!("{ACTION}:REMOVE scheduledJobId:{id} receipt:1"), "RECEIPT 1");
+            let id = found
+                .iter()
+                .find(|job| job.summary() == body)
+                .unwrap()
+                .get("scheduledJobId");
+            c.expect(
+                world,
+                &format!("{ACTION}:REMOVE scheduledJobId:{id} receipt:1"),
+                "RECEIPT 1",
+            );
             world.crash(1);
             world.pass(10_000);
             drain(world, "q", left);
@@ -97,9 +126,16 @@ fn schedules_and_single_delays_can_be_browsed_and_removed() {
 fn a_user_reaches_only_the_schedules_of_permitted_destinations() {
     each(|world| {
         schedule(world);
-        world.set_users(users(&[("ann", "ActiveMQ.#=send,receive r=send,receive,create")]));
+        world.set_users(users(&[(
+            "ann",
+            "ActiveMQ.#=send,receive r=send,receive,create",
+        )]));
         let ann = world.stomp("login:ann passcode:secret");
-        ann.expect(world, &format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r"), "");
+        ann.expect(
+            world,
+            &format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r"),
+            "",
+        );
         ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
         for frame in [
             format!("{ACTION}:BROWSE reply-to:q"),
@@ -107,7 +143,9 @@ fn a_user_reaches_only_the_schedules_of_permitted_destinations() {
             format!("SEND destination:{SCHEDULER_QUEUE}"),
             format!("SUBSCRIBE id:1 destination:{SCHEDULER_QUEUE}"),
         ] {
-            world.stomp("login:ann passcode:secret").expect(world, &frame, "ERROR");
+            world
+                .stomp("login:ann passcode:secret")
+                .expect(world, &frame, "ERROR");
         }
         world.pass(10_000);
         assert_eq!(world.counts("q").0, 5);
@@ -119,11 +157,25 @@ fn a_revoked_right_ends_the_requests_of_an_open_connection() {
     const REPLIES: &str = "r=send,receive,create";
     each(|world| {
         schedule(world);
-        world.set_users(users(&[("ann", &format!("ActiveMQ.#=send q=browse,manage {REPLIES}"))]));
-        let (ann, browse) = (world.stomp("login:ann passcode:secret"), format!("{ACTION}:BROWSE reply-to:r"));
-        ann.expect(world, &format!("SUBSCRIBE id:0 destination:r; {browse}"), "x");
+        world.set_users(users(&[(
+            "ann",
+            &format!("ActiveMQ.#=send q=browse,manage {REPLIES}"),
+        )]));
+        let (ann, browse) = (
+            world.stomp("login:ann passcode:secret"),
+            format!("{ACTION}:BROWSE reply-to:r"),
+        );
+        ann.expect(
+            world,
+            &format!("SUBSCRIBE id:0 destination:r; {browse}"),
+            "x",
+        );
         world.set_users(users(&[("ann", &format!("ActiveMQ.#=send {REPLIES}"))]));
-        ann.expect(world, &format!("{browse}; {ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
+        ann.expect(
+            world,
+            &format!("{browse}; {ACTION}:REMOVEALL receipt:1"),
+            "RECEIPT 1",
+        );
         world.set_users(users(&[("ann", &format!("q=browse,manage {REPLIES}"))]));
         ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:2"), "ERROR 2");
         world.pass(10_000);
@@ -144,10 +196,18 @@ fn a_schedule_creates_its_queue_only_with_the_right_of_its_user() {
             world.declare("q");
             world.set_users(users(&[("ann", "q=send")]));
             let send = format!("SEND destination:q {FIVE_TIMES} receipt:1|x");
-            world.stomp("login:ann passcode:secret").expect(world, &send, "RECEIPT 1");
+            world
+                .stomp("login:ann passcode:secret")
+                .expect(world, &send, "RECEIPT 1");
 
-            world.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
-            world.set_users(users(&Vec::from_iter(permissions.map(|permissions| ("ann", permissions)))));
+            world.ask(Command::QueueDelete {
+                name: "q".into(),
+                force: true,
+                by: None,
+            });
+            world.set_users(users(&Vec::from_iter(
+                permissions.map(|permissions| ("ann", permissions)),
+            )));
             world.pass(2_000);
             assert_eq!(world.exists("q"), is_created, "{permissions:?}");
 
@@ -155,7 +215,11 @@ fn a_schedule_creates_its_queue_only_with_the_right_of_its_user() {
                 world.declare("q");
             }
             world.pass(20_000);
-            assert_eq!(world.counts("q").0, if stays { 5 } else { 0 }, "{permissions:?}");
+            assert_eq!(
+                world.counts("q").0,
+                if stays { 5 } else { 0 },
+                "{permissions:?}"
+            );
         });
     }
 }
@@ -168,7 +232,11 @@ fn a_later_user_of_the_same_name_does_not_own_a_schedule() {
         world.set_users(users(&[("ann", &format!("q=send {PERMISSIONS}"))]));
         let browse = format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r");
         let ann = world.stomp("login:ann passcode:secret");
-        ann.expect(world, &format!("SEND destination:q {FIVE_TIMES}|x; {browse}"), "x");
+        ann.expect(
+            world,
+            &format!("SEND destination:q {FIVE_TIMES}|x; {browse}"),
+            "x",
+        );
 
         let mut later = users(&[("ann", PERMISSIONS)]);
         later.get_mut("ann").unwrap().id = 1;

@@ -3,7 +3,9 @@
 use crate::permissions::users;
 use crate::world::{P, World, each, each_with};
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::codec::{Map, Open, PROTOCOL_HEADER, Symbols, ValueWriter, put_symbol, put_uint};
+use packhorse_amqp10::codec::{
+    Map, Open, PROTOCOL_HEADER, Symbols, ValueWriter, put_symbol, put_uint,
+};
 
 const OPENED: [&str; 2] = ["open", "begin"];
 const REFUSED: [&str; 2] = ["open", "close amqp:invalid-field"];
@@ -22,7 +24,9 @@ pub(crate) fn dial_as(world: &mut World, container_id: &str, user: &str, policy:
     let open = Open {
         container_id,
         desired_capabilities: Symbols::one("sole-connection-for-container"),
-        properties: Map::from_encoded(&properties, &Limits::default()).ok().filter(|_| policy > 0),
+        properties: Map::from_encoded(&properties, &Limits::default())
+            .ok()
+            .filter(|_| policy > 0),
         ..Open::default()
     };
     let p = world.peer();
@@ -38,7 +42,11 @@ pub(crate) fn frames(world: &mut World, p: P) -> Vec<String> {
     world[p]
         .said()
         .into_iter()
-        .filter(|frame| ["open", "begin", "close"].iter().any(|name| frame.starts_with(name)))
+        .filter(|frame| {
+            ["open", "begin", "close"]
+                .iter()
+                .any(|name| frame.starts_with(name))
+        })
         .collect()
 }
 
@@ -95,7 +103,10 @@ fn policy_1_closes_older_connections_and_returns_their_messages() {
         world.run();
         let first = dial(world, "ann", 1);
         assert_eq!(frames(world, first), OPENED);
-        assert!(old.iter().all(|c| world[*c].closed.as_deref() == Some("amqp:resource-locked")));
+        assert!(
+            old.iter()
+                .all(|c| world[*c].closed.as_deref() == Some("amqp:resource-locked"))
+        );
         assert_eq!(world.take("q"), [(1, 1)]);
         let second = dial(world, "ann", 1);
         assert!(mentions(world, first, "sole-connection-enforcement"));
@@ -128,7 +139,11 @@ fn an_exclusive_id_also_keeps_out_a_connection_that_does_not_ask() {
         world[other].hello("app");
         world.run();
         world.pass(1_000);
-        assert!(mentions(world, other, "amqp:connection-establishment-failed"));
+        assert!(mentions(
+            world,
+            other,
+            "amqp:connection-establishment-failed"
+        ));
         assert_eq!(frames(world, other), REFUSED);
     });
 }

@@ -3,7 +3,10 @@
 use crate::world::{C, ReceiverTerms, SenderTerms, World, each, number};
 
 fn terms(credit: u32) -> ReceiverTerms<'static> {
-    ReceiverTerms { credit, ..ReceiverTerms::default() }
+    ReceiverTerms {
+        credit,
+        ..ReceiverTerms::default()
+    }
 }
 
 /// A client of this container with `count` messages of `q` in its hands on a receiver named `name`.
@@ -31,10 +34,21 @@ fn by_another_connection_of_the_same_container_on_the_same_or_another_shard() {
             let new = world.client_as(shard, "me", None);
             world[new].receiver_with(0, "name", "q", terms(100));
             world.run();
-            assert_eq!(world[old].links[0].ended.as_deref(), Some("amqp:link:stolen"));
+            assert_eq!(
+                world[old].links[0].ended.as_deref(),
+                Some("amqp:link:stolen")
+            );
             assert!(world[new].links[0].attached);
-            assert_eq!(world[new].numbers(0), [1, 3], "its deliveries came back first");
-            let counts = world[new].links[0].got.iter().map(|got| got.deliveries()).collect::<Vec<_>>();
+            assert_eq!(
+                world[new].numbers(0),
+                [1, 3],
+                "its deliveries came back first"
+            );
+            let counts = world[new].links[0]
+                .got
+                .iter()
+                .map(|got| got.deliveries())
+                .collect::<Vec<_>>();
             assert_eq!(counts, [1, 1], "the application may have seen them");
             assert_eq!(world.queue("q").counters.consumers, 1);
             world[new].accept_all(0);
@@ -102,7 +116,10 @@ fn not_by_another_user_nor_another_container_nor_in_the_other_direction() {
         let thief = world.client_as(1, "me", Some("alice"));
         world[thief].receiver_with(0, "name", "q", terms(1));
         world.run();
-        assert_eq!(world[old].links[0].ended.as_deref(), Some("amqp:link:stolen"));
+        assert_eq!(
+            world[old].links[0].ended.as_deref(),
+            Some("amqp:link:stolen")
+        );
         assert_eq!(world.queue("q").counters.consumers, 4);
     });
 }
@@ -119,7 +136,10 @@ fn a_producers_link_too_and_what_it_sent_counts() {
         let new = world.client_as(1, "me", None);
         let t = world[new].sender_with(0, "name", "q", SenderTerms::default());
         world.run();
-        assert_eq!(world[old].links[s].ended.as_deref(), Some("amqp:link:stolen"));
+        assert_eq!(
+            world[old].links[s].ended.as_deref(),
+            Some("amqp:link:stolen")
+        );
         world[new].send(t, number(2));
         world.run();
         world.free_store();
@@ -148,7 +168,10 @@ fn back_and_forth_many_times() {
             }
         }
         world.run();
-        let attached: Vec<_> = links.iter().filter(|(c, link)| world[*c].links[*link].attached).collect();
+        let attached: Vec<_> = links
+            .iter()
+            .filter(|(c, link)| world[*c].links[*link].attached)
+            .collect();
         assert_eq!(attached.len(), 1, "one link is left");
         let (c, link) = *attached[0];
         assert_eq!(world.queue("q").counters.consumers, 1);
@@ -179,14 +202,20 @@ fn stolen_and_killed_at_once() {
 fn attached_on_two_shards_in_one_turn_exactly_one_stands() {
     each(|world| {
         for round in 0..4 {
-            let clients = [world.client_as(round % 2, "me", None), world.client_as(1 - round % 2, "me", None)];
+            let clients = [
+                world.client_as(round % 2, "me", None),
+                world.client_as(1 - round % 2, "me", None),
+            ];
             for c in clients {
                 world[c].receiver_with(0, "name", "q", terms(5));
                 world[c].sender_with(0, "name", "q", SenderTerms::default());
             }
             world.run();
             for link in [0, 1] {
-                let standing = clients.iter().filter(|c| world[**c].links[link].attached).count();
+                let standing = clients
+                    .iter()
+                    .filter(|c| world[**c].links[link].attached)
+                    .count();
                 assert_eq!(standing, 1, "link {link} in round {round}");
             }
             assert_eq!(world.queue("q").counters.consumers, 1);

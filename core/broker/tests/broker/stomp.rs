@@ -16,12 +16,19 @@ use crate::world::{Received, World};
 #[track_caller]
 pub(crate) fn drain(world: &mut World, queue: &str, expected: &str) -> Vec<Received> {
     let client = world.stomp("");
-    let received = client.expect(world, &format!("SUBSCRIBE id:0 destination:{queue}"), expected);
+    let received = client.expect(
+        world,
+        &format!("SUBSCRIBE id:0 destination:{queue}"),
+        expected,
+    );
     client.expect(world, "DISCONNECT", "");
     received
 }
 
 /// Returns a `SEND` with these headers for each character of `bodies`.
 pub(crate) fn sends(headers: &str, bodies: &str) -> String {
-    bodies.chars().map(|body| format!("SEND {headers}|{body};")).collect()
+    bodies
+        .chars()
+        .map(|body| format!("SEND {headers}|{body};"))
+        .collect()
 }

@@ -22,7 +22,10 @@ fn peers_are_told_and_everything_is_durable_first() {
         world.stop();
         world.run();
         for client in [c, d] {
-            assert_eq!(world[client].closed.as_deref(), Some("amqp:connection:forced"));
+            assert_eq!(
+                world[client].closed.as_deref(),
+                Some("amqp:connection:forced")
+            );
         }
         let late = world.pipe(0, true);
         world.run();
@@ -57,7 +60,10 @@ fn not_before_what_was_submitted_is_durable() {
         world.stop();
         world.run();
         world.pass(10_000);
-        assert!(world.stopped.is_empty(), "a settled message without an answer counts too");
+        assert!(
+            world.stopped.is_empty(),
+            "a settled message without an answer counts too"
+        );
         world.flush();
         assert_eq!(world.stopped.len(), usize::from(world.kind.shards));
     });

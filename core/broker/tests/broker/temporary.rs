@@ -13,12 +13,29 @@ pub(crate) const TOPIC: &str = "temporary-topic";
 pub(crate) fn attach_target(world: &mut World, c: C, target: Target<'_>) -> usize {
     let name = format!("t{}", world[c].links.len());
     let (source, target) = (Some(Source::default()), Some(target.into()));
-    world[c].attach(0, &Attach { name: &name, role: Role::Sender, source, target, ..Attach::default() })
+    world[c].attach(
+        0,
+        &Attach {
+            name: &name,
+            role: Role::Sender,
+            source,
+            target,
+            ..Attach::default()
+        },
+    )
 }
 
 /// Creates a destination as Qpid JMS does. Returns the creating link and the address.
 pub(crate) fn create(world: &mut World, c: C, kind: &str) -> (usize, String) {
-    let link = attach_target(world, c, Target { dynamic: true, capabilities: Symbols::one(kind), ..Target::default() });
+    let link = attach_target(
+        world,
+        c,
+        Target {
+            dynamic: true,
+            capabilities: Symbols::one(kind),
+            ..Target::default()
+        },
+    );
     world.run();
     (link, world[c].links[link].address.clone())
 }
@@ -32,12 +49,19 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 let (owner, (other, control)) = (world.client("owner"), controlled(world, "other"));
                 let batches = world.memory.submitted();
                 let (creator, address) = create(world, owner, kind);
-                assert!(world[owner].links[creator].answer.contains("lifetime-policy"));
+                assert!(
+                    world[owner].links[creator]
+                        .answer
+                        .contains("lifetime-policy")
+                );
                 let totals = world.ask_at(0, Command::Topics(TopicCommand::Totals(0)));
                 assert!(
                     matches!(totals, Reply::Topics(TopicReply::Totals(totals)) if totals.temporary_destinations == 1)
                 );
-                let (r, s) = (world[owner].receiver(&address, 10), world[other].sender(&address));
+                let (r, s) = (
+                    world[owner].receiver(&address, 10),
+                    world[other].sender(&address),
+                );
                 world.run();
                 world[other].send(s, Msg::new(1).durable(true).bytes());
                 let txn = declare(world, other, control);
@@ -48,8 +72,14 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 assert_eq!(world[owner].links[r].got[0].header().durable, Some(true));
                 world[owner].accept(r, 0);
                 world[owner].detach(creator, true);
-                assert_eq!([state(world, owner, r), state(world, other, s)], ["amqp:resource-deleted"; 2]);
-                for late in [world[other].sender(&address), world[other].receiver(&address, 1)] {
+                assert_eq!(
+                    [state(world, owner, r), state(world, other, s)],
+                    ["amqp:resource-deleted"; 2]
+                );
+                for late in [
+                    world[other].sender(&address),
+                    world[other].receiver(&address, 1),
+                ] {
                     assert_eq!(state(world, other, late), "amqp:not-found");
                 }
                 assert_eq!(world.memory.submitted(), batches);
@@ -62,12 +92,26 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
 fn a_dynamic_source_is_private_and_ends_with_its_connection() {
     each(|world| {
         let (owner, other) = (world.client("owner"), world.client("other"));
-        let source = Some(Source { dynamic: true, ..Source::default() });
-        let r = world[owner].attach(0, &Attach { name: "r", role: Role::Receiver, source, ..Attach::default() });
+        let source = Some(Source {
+            dynamic: true,
+            ..Source::default()
+        });
+        let r = world[owner].attach(
+            0,
+            &Attach {
+                name: "r",
+                role: Role::Receiver,
+                source,
+                ..Attach::default()
+            },
+        );
         world[owner].credit(r, 1);
         world.run();
         let address = world[owner].links[r].address.clone();
-        for link in [world[other].receiver(&address, 1), world[other].browser(&address, 1)] {
+        for link in [
+            world[other].receiver(&address, 1),
+            world[other].browser(&address, 1),
+        ] {
             assert_eq!(state(world, other, link), DENIED);
         }
         world.fill(&address, 0..2);
@@ -75,7 +119,10 @@ fn a_dynamic_source_is_private_and_ends_with_its_connection() {
         world.kill(owner);
         world.run();
         assert!(!world.exists(&address) && world.logged("undelivered messages were dropped"));
-        assert!(matches!(world.put(&address, QueuePatch::default()), Reply::Refused(_)));
+        assert!(matches!(
+            world.put(&address, QueuePatch::default()),
+            Reply::Refused(_)
+        ));
     });
 }
 
@@ -112,7 +159,9 @@ fn a_transaction_survives_the_end_of_its_reply_queue() {
         let (creator, address) = create(world, owner, QUEUE);
         let senders = [world[c].sender(&address), world[c].sender("q")];
         let txn = declare(world, c, control);
-        senders.into_iter().for_each(|s| _ = world[c].send_in(&txn, s, number(1), false));
+        senders
+            .into_iter()
+            .for_each(|s| _ = world[c].send_in(&txn, s, number(1), false));
         world.run();
         world[owner].detach(creator, true);
         world.run();
@@ -128,7 +177,9 @@ fn a_prepared_branch_commits_after_a_crash_has_taken_its_reply_queue() {
         let senders = [create(world, c, QUEUE).0, world[c].sender("q")];
         start(world, c, control, b"g", 0);
         let txn = world[c].links[control].declared[0].clone();
-        senders.into_iter().for_each(|s| _ = world[c].send_in(&txn, s, number(1), false));
+        senders
+            .into_iter()
+            .for_each(|s| _ = world[c].send_in(&txn, s, number(1), false));
         world.run();
         end(world, c, control, b"g", flags::SUCCESS);
         assert_eq!(prepare(world, c, control, b"g"), "xa 0");
@@ -145,7 +196,11 @@ fn a_persistent_message_is_not_moved_into_a_temporary_queue() {
         let c = world.client("c");
         let (_, to) = create(world, c, QUEUE);
         world.fill("q", [1]);
-        world.refused(Command::QueueMove { from: "q".into(), to, limit: 1 });
+        world.refused(Command::QueueMove {
+            from: "q".into(),
+            to,
+            limit: 1,
+        });
         assert_eq!(world.take("q"), [(1, 0)]);
     });
 }
@@ -153,12 +208,20 @@ fn a_persistent_message_is_not_moved_into_a_temporary_queue() {
 #[test]
 fn replies_need_no_permission_but_roles_and_limits_apply() {
     each(|world| {
-        let mut users = users(&[("client", "rpc=send"), ("service", "rpc=receive"), ("eve", "viewer")]);
+        let mut users = users(&[
+            ("client", "rpc=send"),
+            ("service", "rpc=receive"),
+            ("eve", "viewer"),
+        ]);
         users.get_mut("client").unwrap().limits.queues = Some(1);
         world.set_users(users);
-        let [client, service, eve] = ["client", "service", "eve"].map(|user| connect(world, user).0);
+        let [client, service, eve] =
+            ["client", "service", "eve"].map(|user| connect(world, user).0);
         let (creator, address) = create(world, client, QUEUE);
-        let (r, s) = (world[client].receiver(&address, 1), world[service].sender(&address));
+        let (r, s) = (
+            world[client].receiver(&address, 1),
+            world[service].sender(&address),
+        );
         world[service].send(s, number(1));
         for link in [world[eve].sender(&address), create(world, eve, QUEUE).0] {
             assert_eq!(state(world, eve, link), DENIED);

@@ -5,18 +5,37 @@ use packhorse_amqp10::codec::{Attach, AttachTarget, Coordinator, Role, Source, S
 use packhorse_broker::{OnFull, QueueLimits, QueuePatch};
 
 fn source(address: &str) -> Source<'_> {
-    Source { address: Some(address), ..Source::default() }
+    Source {
+        address: Some(address),
+        ..Source::default()
+    }
 }
 
 fn target(address: &str) -> AttachTarget<'_> {
-    Target { address: Some(address), ..Target::default() }.into()
+    Target {
+        address: Some(address),
+        ..Target::default()
+    }
+    .into()
 }
 
-fn attach(world: &mut World, c: C, role: Role, source: Source<'_>, target: AttachTarget<'_>) -> usize {
+fn attach(
+    world: &mut World,
+    c: C,
+    role: Role,
+    source: Source<'_>,
+    target: AttachTarget<'_>,
+) -> usize {
     let name = &format!("link{}", world[c].links.len());
     let initial_delivery_count = (role == Role::Sender).then_some(0);
-    let attach =
-        Attach { name, role, source: Some(source), target: Some(target), initial_delivery_count, ..Attach::default() };
+    let attach = Attach {
+        name,
+        role,
+        source: Some(source),
+        target: Some(target),
+        initial_delivery_count,
+        ..Attach::default()
+    };
     let link = world[c].attach(0, &attach);
     world.run();
     assert!(world[c].links[link].attached);
@@ -29,11 +48,19 @@ fn the_reply_echoes_the_peers_terminus() {
         let c = world.client("c");
         for (role, source, target) in [
             (Role::Sender, source("my-own"), target("q")),
-            (Role::Sender, source("my-own"), Coordinator::default().into()),
+            (
+                Role::Sender,
+                source("my-own"),
+                Coordinator::default().into(),
+            ),
             (Role::Receiver, source("q"), target("my-own")),
         ] {
             let link = attach(world, c, role, source, target);
-            assert!(world[c].links[link].answer.contains("\"my-own\""), "{}", world[c].links[link].answer);
+            assert!(
+                world[c].links[link].answer.contains("\"my-own\""),
+                "{}",
+                world[c].links[link].answer
+            );
         }
     });
 }
@@ -50,8 +77,18 @@ fn an_echo_that_exceeds_the_peers_frame_size_is_left_out() {
 #[test]
 fn a_producer_that_does_not_allow_rejected_is_detached_with_the_error() {
     each(|world| {
-        let limits = QueueLimits { max_messages: Some(1), max_bytes: None, on_full: OnFull::Reject };
-        world.put("q", QueuePatch { limits: Some(limits), ..QueuePatch::default() });
+        let limits = QueueLimits {
+            max_messages: Some(1),
+            max_bytes: None,
+            on_full: OnFull::Reject,
+        };
+        world.put(
+            "q",
+            QueuePatch {
+                limits: Some(limits),
+                ..QueuePatch::default()
+            },
+        );
         world.fill("q", [0]);
         for (txn, bytes, condition) in [
             (&b"unknown"[..], number(1), "amqp:transaction:unknown-id"),
@@ -59,7 +96,10 @@ fn a_producer_that_does_not_allow_rejected_is_detached_with_the_error() {
             (b"", number(1), "amqp:resource-limit-exceeded"),
         ] {
             let c = world.client(condition);
-            let accepted_only = Source { outcomes: Symbols::one("amqp:accepted:list"), ..Source::default() };
+            let accepted_only = Source {
+                outcomes: Symbols::one("amqp:accepted:list"),
+                ..Source::default()
+            };
             let link = attach(world, c, Role::Sender, accepted_only, target("q"));
             world[c].send_in(txn, link, bytes, false);
             world.run();

@@ -25,18 +25,28 @@ fn annotated(number: u64, key: &str, put: impl Fn(&mut Vec<u8>)) -> Msg {
 }
 
 pub(crate) fn delayed(number: u64, delay_ms: i64) -> Msg {
-    annotated(number, "x-opt-delivery-delay", |out| codec::put_long(out, delay_ms))
+    annotated(number, "x-opt-delivery-delay", |out| {
+        codec::put_long(out, delay_ms)
+    })
 }
 
 pub(crate) fn expiring_at(number: u64, wall_ms: i64) -> Msg {
     let mut section = Vec::new();
-    Properties { subject: Some("kept"), absolute_expiry_time: Some(wall_ms), ..Properties::default() }
-        .encode(&mut section);
+    Properties {
+        subject: Some("kept"),
+        absolute_expiry_time: Some(wall_ms),
+        ..Properties::default()
+    }
+    .encode(&mut section);
     Msg::new(number).sections(&section)
 }
 
 /// Sends messages and returns their outcomes.
-pub(crate) fn send(world: &mut World, address: &str, messages: impl IntoIterator<Item = Msg>) -> Vec<String> {
+pub(crate) fn send(
+    world: &mut World,
+    address: &str,
+    messages: impl IntoIterator<Item = Msg>,
+) -> Vec<String> {
     let c = world.client("sender");
     let s = world[c].sender(address);
     world.run();
@@ -46,23 +56,42 @@ pub(crate) fn send(world: &mut World, address: &str, messages: impl IntoIterator
     world.run();
     world[c].close();
     world.run();
-    world[c].links[s].outcomes.iter().map(|(_, outcome)| outcome.clone()).collect()
+    world[c].links[s]
+        .outcomes
+        .iter()
+        .map(|(_, outcome)| outcome.clone())
+        .collect()
 }
 
 pub(crate) fn take(world: &mut World, queue: &str) -> Vec<u64> {
-    world.take(queue).into_iter().map(|(number, _)| number).collect()
+    world
+        .take(queue)
+        .into_iter()
+        .map(|(number, _)| number)
+        .collect()
 }
 
 #[test]
 fn messages_expire_anywhere_in_a_queue_without_consumers() {
     each(|world| {
-        let message = |n: u64| Msg::new(n).ttl(if n % 2 == 1 { 500 } else { 0 }).durable(n < 400);
+        let message = |n: u64| {
+            Msg::new(n)
+                .ttl(if n % 2 == 1 { 500 } else { 0 })
+                .durable(n < 400)
+        };
         send(world, "q", (0..800).map(message));
         world.pass(499);
         assert!(!world.exists("Expiry"));
         world.pass(1);
         let counters = world.queue("q").counters;
-        assert_eq!((counters.depth, counters.expired_total, counters.dead_lettered_total), (400, 400, 0));
+        assert_eq!(
+            (
+                counters.depth,
+                counters.expired_total,
+                counters.dead_lettered_total
+            ),
+            (400, 400, 0)
+        );
         let mut expired = take(world, "Expiry");
         expired.sort_unstable();
         assert!(expired.into_iter().eq((1..800).step_by(2)));
@@ -78,7 +107,12 @@ fn an_expired_message_has_its_reason_and_no_expiry_time() {
         send(
             world,
             "q",
-            [expiring_at(1, now - DAY_MS), expiring_at(2, now + 100).ttl(9_000), large, expiring_at(4, 0)],
+            [
+                expiring_at(1, now - DAY_MS),
+                expiring_at(2, now + 100).ttl(9_000),
+                large,
+                expiring_at(4, 0),
+            ],
         );
         assert_eq!(ready(world, &["q", "Expiry"]), [3, 1]);
         world.pass(200);
@@ -88,9 +122,22 @@ fn an_expired_message_has_its_reason_and_no_expiry_time() {
         world.run();
         assert_eq!(world[c].numbers(r), [1, 2, 3]);
         for got in &world[c].links[r].got {
-            assert_eq!(got.annotation("x-opt-packhorse-reason").as_deref(), Some("expired"));
-            assert_eq!(got.annotation("x-opt-packhorse-original-address").as_deref(), Some("q"));
-            assert_eq!(got.view().properties(), Properties { subject: Some("kept"), ..Properties::default() });
+            assert_eq!(
+                got.annotation("x-opt-packhorse-reason").as_deref(),
+                Some("expired")
+            );
+            assert_eq!(
+                got.annotation("x-opt-packhorse-original-address")
+                    .as_deref(),
+                Some("q")
+            );
+            assert_eq!(
+                got.view().properties(),
+                Properties {
+                    subject: Some("kept"),
+                    ..Properties::default()
+                }
+            );
             assert_eq!(got.header().ttl, None);
         }
     });
@@ -107,7 +154,10 @@ fn a_delivered_message_expires_only_if_it_returns() {
         world[c].accept(r, 0);
         world[c].release(r, 1);
         world.run();
-        assert_eq!((world[c].numbers(r), take(world, "Expiry")), (vec![1, 2], vec![2]));
+        assert_eq!(
+            (world[c].numbers(r), take(world, "Expiry")),
+            (vec![1, 2], vec![2])
+        );
     });
 }
 
@@ -115,9 +165,16 @@ fn a_delivered_message_expires_only_if_it_returns() {
 fn a_full_expiry_queue_loses_nothing_and_blocks_no_other_message() {
     each(|world| {
         declare(world, "Expiry", "max_bytes=1");
-        send(world, "q", (0..300).map(|n| Msg::new(n).ttl(10)).chain([Msg::new(300)]));
+        send(
+            world,
+            "q",
+            (0..300).map(|n| Msg::new(n).ttl(10)).chain([Msg::new(300)]),
+        );
         world.pass(10);
-        assert_eq!((take(world, "q"), world.alarms()), (vec![300], vec!["expiry-queue-full"]));
+        assert_eq!(
+            (take(world, "q"), world.alarms()),
+            (vec![300], vec!["expiry-queue-full"])
+        );
         update(world, "Expiry", "max_bytes=");
         world.pass(1_000);
         assert_eq!((take(world, "Expiry").len(), world.alarms()), (300, vec![]));
@@ -127,24 +184,52 @@ fn a_full_expiry_queue_loses_nothing_and_blocks_no_other_message() {
 #[test]
 fn delayed_messages_arrive_on_time_and_hold_back_no_others() {
     each(|world| {
-        let at = |n, wall_ms| annotated(n, "x-opt-delivery-time", move |out| codec::put_timestamp(out, wall_ms));
+        let at = |n, wall_ms| {
+            annotated(n, "x-opt-delivery-time", move |out| {
+                codec::put_timestamp(out, wall_ms)
+            })
+        };
         let (c, now) = (world.client("c"), world.now.wall_ms);
         let r = world[c].receiver("q", 9);
         let never = [delayed(6, i64::MAX), delayed(7, 900).ttl(150)];
-        let others = [delayed(1, 200).durable(false), at(2, now + 100), Msg::new(3), at(4, i64::MIN), delayed(5, -1)];
+        let others = [
+            delayed(1, 200).durable(false),
+            at(2, now + 100),
+            Msg::new(3),
+            at(4, i64::MIN),
+            delayed(5, -1),
+        ];
         send(world, "q", never.into_iter().chain(others));
         world.pass(100);
-        assert_eq!((world[c].numbers(r), world.queue("q").counters.scheduled), (vec![3, 4, 5], 4));
+        assert_eq!(
+            (world[c].numbers(r), world.queue("q").counters.scheduled),
+            (vec![3, 4, 5], 4)
+        );
         world.pass(101);
-        assert_eq!((world[c].numbers(r), take(world, "Expiry")), (vec![3, 4, 5, 2, 1], vec![7]));
-        assert_eq!(world.ask(Command::QueuePurge { name: "q".into(), by: None }), Reply::Purged { messages: 1 });
+        assert_eq!(
+            (world[c].numbers(r), take(world, "Expiry")),
+            (vec![3, 4, 5, 2, 1], vec![7])
+        );
+        assert_eq!(
+            world.ask(Command::QueuePurge {
+                name: "q".into(),
+                by: None
+            }),
+            Reply::Purged { messages: 1 }
+        );
     });
 }
 
 #[test]
 fn a_delay_that_is_no_number_is_rejected() {
     each(|world| {
-        let outcomes = send(world, "q", [annotated(1, "x-opt-delivery-delay", |out| codec::put_string(out, "soon"))]);
+        let outcomes = send(
+            world,
+            "q",
+            [annotated(1, "x-opt-delivery-delay", |out| {
+                codec::put_string(out, "soon")
+            })],
+        );
         assert!(outcomes[0].starts_with("rejected"), "{outcomes:?}");
         assert_eq!(world.queue("q").counters.depth, 0);
     });
@@ -158,7 +243,15 @@ fn all_times_survive_clock_steps_and_crashes() {
             let (c, now) = (world.client("c"), world.now.wall_ms);
             let r = received(world, c, "q", [1], 1);
             world[c].modify(r, 0, true, false, &[]);
-            send(world, "q", [delayed(2, 5_000), expiring_at(3, now + 5_000), expiring_at(4, now + 60 * DAY_MS)]);
+            send(
+                world,
+                "q",
+                [
+                    delayed(2, 5_000),
+                    expiring_at(3, now + 5_000),
+                    expiring_at(4, now + 60 * DAY_MS),
+                ],
+            );
             world.now.wall_ms += step_ms;
             world.pass(2_000);
             world.crash(1);
@@ -166,7 +259,10 @@ fn all_times_survive_clock_steps_and_crashes() {
             let counters = world.queue("q").counters;
             assert_eq!((counters.scheduled, counters.ready), (2, 2));
             world.pass(20);
-            assert_eq!((take(world, "q"), take(world, "Expiry")), (vec![1, 2, 4], vec![3]));
+            assert_eq!(
+                (take(world, "q"), take(world, "Expiry")),
+                (vec![1, 2, 4], vec![3])
+            );
         });
     }
 }
@@ -203,14 +299,25 @@ fn a_backoff_leaves_nothing_in_the_store_however_it_ends() {
             world[c].modify(r, 0, true, false, &[]);
         }
         world.run();
-        world.ask(Command::QueuePurge { name: "purged".into(), by: None });
-        world.ask(Command::QueueDelete { name: "deleted".into(), force: true, by: None });
+        world.ask(Command::QueuePurge {
+            name: "purged".into(),
+            by: None,
+        });
+        world.ask(Command::QueueDelete {
+            name: "deleted".into(),
+            force: true,
+            by: None,
+        });
         world.pass(100);
         assert_eq!(take(world, "Expiry"), [1]);
         let (mut store, mut found) = (world.memory.restart(1).handle(ShardId(0)), Vec::new());
         while store.recover(100, &mut found) {}
         found.retain(|item| matches!(item, Recovered::Meta(meta) if (40..48).contains(&meta.kind)));
-        assert_eq!(found.len(), 2, "only the settings of two queues remain: {found:?}");
+        assert_eq!(
+            found.len(),
+            2,
+            "only the settings of two queues remain: {found:?}"
+        );
     });
 }
 
@@ -237,12 +344,18 @@ fn time_runs_during_a_prepared_branch_and_takes_effect_at_its_end() {
             let (c, control) = controlled(world, "c");
             if commits {
                 txn::commit(world, c, control, b"g", false);
-                assert_eq!((take(world, "q"), take(world, "Expiry")), (vec![3], vec![2]));
+                assert_eq!(
+                    (take(world, "q"), take(world, "Expiry")),
+                    (vec![3], vec![2])
+                );
                 world.pass(1_001);
                 assert_eq!(take(world, "q"), [4]);
             } else {
                 txn::rollback(world, c, control, b"g");
-                assert_eq!((world.queue("q").counters.depth, take(world, "Expiry")), (0, vec![1]));
+                assert_eq!(
+                    (world.queue("q").counters.depth, take(world, "Expiry")),
+                    (0, vec![1])
+                );
             }
         });
     }
@@ -257,19 +370,31 @@ fn each_subscription_delays_and_expires_its_own_copy() {
             let (listener, r) = PLAIN.listen(world, "present");
             let (c, control) = controlled(world, "c");
             let (s, id) = (world[c].sender(TOPIC), txn::declare(world, c, control));
-            for message in [delayed(1, 200).ttl(300), Msg::new(2), Msg::new(3).ttl(50)].map(|message| message.bytes()) {
-                _ = if transacted { world[c].send_in(&id, s, message, false) } else { world[c].send(s, message) };
+            for message in [delayed(1, 200).ttl(300), Msg::new(2), Msg::new(3).ttl(50)]
+                .map(|message| message.bytes())
+            {
+                _ = if transacted {
+                    world[c].send_in(&id, s, message, false)
+                } else {
+                    world[c].send(s, message)
+                };
             }
             world.run();
             assert_eq!(txn::discharge(world, c, control, &id, false), "accepted");
             assert_eq!(world.queue("t::away/s").counters.scheduled, 3);
             world.pass(101);
-            assert_eq!((world[listener].numbers(r), take(world, "Expiry")), (vec![2], vec![3, 3]));
+            assert_eq!(
+                (world[listener].numbers(r), take(world, "Expiry")),
+                (vec![2], vec![3, 3])
+            );
             world.pass(100);
             assert_eq!(world[listener].numbers(r), [2, 1]);
             world.crash(1);
             world.pass(100);
-            assert_eq!((DURABLE.take(world, "away"), take(world, "Expiry")), (vec![2], vec![1]));
+            assert_eq!(
+                (DURABLE.take(world, "away"), take(world, "Expiry")),
+                (vec![2], vec![1])
+            );
         });
     }
 }
@@ -277,10 +402,22 @@ fn each_subscription_delays_and_expires_its_own_copy() {
 #[test]
 fn a_link_that_desires_delayed_delivery_is_offered_it() {
     each(|world| {
-        let target = Some(codec::Target { address: Some("q"), ..Default::default() }.into());
-        let (c, desired_capabilities) = (world.client("c"), codec::Symbols::one("DELAYED_DELIVERY"));
-        let attach =
-            codec::Attach { name: "s", role: codec::Role::Sender, target, desired_capabilities, ..Default::default() };
+        let target = Some(
+            codec::Target {
+                address: Some("q"),
+                ..Default::default()
+            }
+            .into(),
+        );
+        let (c, desired_capabilities) =
+            (world.client("c"), codec::Symbols::one("DELAYED_DELIVERY"));
+        let attach = codec::Attach {
+            name: "s",
+            role: codec::Role::Sender,
+            target,
+            desired_capabilities,
+            ..Default::default()
+        };
         let link = world[c].attach(0, &attach);
         world.run();
         assert!(world[c].links[link].answer.contains("DELAYED_DELIVERY"));

@@ -9,8 +9,9 @@ use super::state::{Mode, Session};
 use super::terminus::{Terminus, check_address, unsupported};
 use super::xa::XaCall;
 use super::{
-    AckMode, Address, ConsumerOptions, DeliveryKey, Error, ErrorKind, Incoming, LinkKey, Machine, Notice, Origin,
-    Outcome, Outgoing, ProducerOptions, ProducerStatus, Reply, SessionKey, XaVerb, Xid,
+    AckMode, Address, ConsumerOptions, DeliveryKey, Error, ErrorKind, Incoming, LinkKey, Machine,
+    Notice, Origin, Outcome, Outgoing, ProducerOptions, ProducerStatus, Reply, SessionKey, XaVerb,
+    Xid,
 };
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -36,18 +37,33 @@ pub struct ConsumerStatus {
 impl Machine {
     fn session(&mut self, key: SessionKey) -> Result<(&mut Session, &mut Context), Error> {
         self.check()?;
-        let session = self.sessions.get_mut(&key).ok_or_else(|| Error::closed("session"))?;
+        let session = self
+            .sessions
+            .get_mut(&key)
+            .ok_or_else(|| Error::closed("session"))?;
         session.check()?;
         Ok((session, &mut self.cx))
     }
 
     fn producer(&mut self, key: LinkKey) -> Option<(&mut Producer, &mut Context)> {
-        Some((self.sessions.get_mut(&key.session)?.producers.get_mut(&key.number)?, &mut self.cx))
+        Some((
+            self.sessions
+                .get_mut(&key.session)?
+                .producers
+                .get_mut(&key.number)?,
+            &mut self.cx,
+        ))
     }
 
     fn consumer(&mut self, key: LinkKey) -> Result<(&mut Consumer, &mut Context), Error> {
         let (session, cx) = self.session(key.session)?;
-        Ok((session.consumers.get_mut(&key.number).ok_or_else(|| Error::closed("consumer"))?, cx))
+        Ok((
+            session
+                .consumers
+                .get_mut(&key.number)
+                .ok_or_else(|| Error::closed("consumer"))?,
+            cx,
+        ))
     }
 
     /// Opens a session. Close it even if the ticket fails.
@@ -57,7 +73,11 @@ impl Machine {
 
     /// Opens a session that works in XA branches. Close it even if the ticket fails.
     pub fn open_xa_session(&mut self, ticket: u64) -> Result<SessionKey, Error> {
-        if self.cx.is_packhorse() { self.add_session(Mode::Xa, ticket) } else { Err(unsupported("XA over AMQP")) }
+        if self.cx.is_packhorse() {
+            self.add_session(Mode::Xa, ticket)
+        } else {
+            Err(unsupported("XA over AMQP"))
+        }
     }
 
     fn add_session(&mut self, mode: Mode, ticket: u64) -> Result<SessionKey, Error> {
@@ -65,7 +85,8 @@ impl Machine {
         let exhausted = || illegal("the connection has used up its session numbers; open another");
         self.last_session = self.last_session.checked_add(1).ok_or_else(exhausted)?;
         let (key, request) = (SessionKey(self.last_session), self.cx.request(ticket));
-        self.sessions.insert(key, Session::new(&self.cx, key, mode, request));
+        self.sessions
+            .insert(key, Session::new(&self.cx, key, mode, request));
         self.is_dirty = true;
         Ok(key)
     }
@@ -90,24 +111,57 @@ impl Machine {
     /// Commits a transacted session's work. Without any, it repeats the error of the last commit until that is cleared.
     pub fn commit(&mut self, key: SessionKey, ticket: u64) -> Result<(), Error> {
         let allowed = |mode| mode == Mode::Local(AckMode::Transacted);
-        self.enqueue(key, Action::Commit, ticket, allowed, "commit needs a transacted session")
+        self.enqueue(
+            key,
+            Action::Commit,
+            ticket,
+            allowed,
+            "commit needs a transacted session",
+        )
     }
 
     /// Undoes a transacted session's sends, and has its received messages redelivered in order.
     pub fn rollback(&mut self, key: SessionKey, ticket: u64) -> Result<(), Error> {
         let allowed = |mode| mode == Mode::Local(AckMode::Transacted);
-        self.enqueue(key, Action::Rollback, ticket, allowed, "rollback needs a transacted session; use recover")
+        self.enqueue(
+            key,
+            Action::Rollback,
+            ticket,
+            allowed,
+            "rollback needs a transacted session; use recover",
+        )
     }
 
     /// Has the unacknowledged messages of a session without transactions redelivered in order.
     pub fn recover(&mut self, key: SessionKey, ticket: u64) -> Result<(), Error> {
         let allowed = |mode: Mode| !mode.is_transactional();
-        self.enqueue(key, Action::Rollback, ticket, allowed, "recover is not allowed in a transaction; use rollback")
+        self.enqueue(
+            key,
+            Action::Rollback,
+            ticket,
+            allowed,
+            "recover is not allowed in a transaction; use rollback",
+        )
     }
 
     /// Applies an XA verb to a branch.
-    pub fn xa(&mut self, key: SessionKey, verb: XaVerb, xid: Xid, ticket: u64) -> Result<(), Error> {
-        self.enqueue_xa(key, XaCall::Verb { verb, xid, sent_to: None, is_repeat: false }, ticket)
+    pub fn xa(
+        &mut self,
+        key: SessionKey,
+        verb: XaVerb,
+        xid: Xid,
+        ticket: u64,
+    ) -> Result<(), Error> {
+        self.enqueue_xa(
+            key,
+            XaCall::Verb {
+                verb,
+                xid,
+                sent_to: None,
+                is_repeat: false,
+            },
+            ticket,
+        )
     }
 
     /// Lists the prepared and heuristically completed branches, as [`Reply::Branches`].
@@ -116,7 +170,13 @@ impl Machine {
     }
 
     fn enqueue_xa(&mut self, key: SessionKey, call: XaCall, ticket: u64) -> Result<(), Error> {
-        self.enqueue(key, Action::Xa(call), ticket, |mode| mode == Mode::Xa, "XA operations need an XA session")
+        self.enqueue(
+            key,
+            Action::Xa(call),
+            ticket,
+            |mode| mode == Mode::Xa,
+            "XA operations need an XA session",
+        )
     }
 
     fn enqueue(
@@ -131,7 +191,10 @@ impl Machine {
         if !allowed(session.mode) {
             return Err(illegal(otherwise));
         }
-        session.operations.push_back(Operation { request: Some(cx.request(ticket)), action });
+        session.operations.push_back(Operation {
+            request: Some(cx.request(ticket)),
+            action,
+        });
         self.is_dirty = true;
         Ok(())
     }
@@ -152,7 +215,10 @@ impl Machine {
         let is_numbered = may_resend && !options.at_most_once && !session.mode.is_transactional();
         let (key, request) = (session.next_link()?, cx.request(ticket));
         let link = Link::new(cx, key, options.link_name.take(), Some(request));
-        session.producers.insert(key.number, Producer::new(link, address, options, is_numbered));
+        session.producers.insert(
+            key.number,
+            Producer::new(link, address, options, is_numbered),
+        );
         self.is_dirty = true;
         Ok(key)
     }
@@ -166,11 +232,15 @@ impl Machine {
         ticket: u64,
     ) -> Result<LinkKey, Error> {
         let (session, cx) = self.session(session)?;
-        options.at_most_once &= !session.mode.is_transactional() && !matches!(origin, Origin::Browse(_));
+        options.at_most_once &=
+            !session.mode.is_transactional() && !matches!(origin, Origin::Browse(_));
         let (key, terminus) = (session.next_link()?, Terminus { origin, options });
         terminus.check_support(cx)?;
         let (name, request) = (terminus.link_name(cx, key)?, cx.request(ticket));
-        session.consumers.insert(key.number, Consumer::new(Link::new(cx, key, name, Some(request)), terminus));
+        session.consumers.insert(
+            key.number,
+            Consumer::new(Link::new(cx, key, name, Some(request)), terminus),
+        );
         self.is_dirty = true;
         Ok(key)
     }
@@ -178,7 +248,11 @@ impl Machine {
     /// Closes a producer after its pending sends, or a consumer. Seen deliveries stay with the session.
     pub fn close_link(&mut self, key: LinkKey, ticket: u64) {
         let request = self.cx.request(ticket);
-        match self.sessions.get_mut(&key.session).and_then(|session| session.links().find(|link| link.key == key)) {
+        match self
+            .sessions
+            .get_mut(&key.session)
+            .and_then(|session| session.links().find(|link| link.key == key))
+        {
             Some(link) => link.close(&mut self.cx, request),
             None => self.cx.finish(request, Ok(Reply::Done)),
         }
@@ -186,23 +260,38 @@ impl Machine {
     }
 
     /// Takes `message` and uses the ticket, unless the buffer is full or a commit or rollback is in progress.
-    pub fn poll_send(&mut self, key: LinkKey, message: &mut Outgoing, ticket: u64) -> Poll<Result<(), Error>> {
+    pub fn poll_send(
+        &mut self,
+        key: LinkKey,
+        message: &mut Outgoing,
+        ticket: u64,
+    ) -> Poll<Result<(), Error>> {
         let (session, cx) = self.session(key.session)?;
         let takes_work = session.takes_work()?;
-        let producer = session.producers.get_mut(&key.number).ok_or_else(|| Error::closed("producer"))?;
+        let producer = session
+            .producers
+            .get_mut(&key.number)
+            .ok_or_else(|| Error::closed("producer"))?;
         if !takes_work || !producer.has_capacity() && !producer.link.is_closing() {
             return producer.link.wait();
         }
         session.work.is_dirty = session.mode.is_transactional();
-        let mut result = message.problem.take().map_or_else(|| producer.link.check("producer"), Err);
+        let mut result = message
+            .problem
+            .take()
+            .map_or_else(|| producer.link.check("producer"), Err);
         if message.is_delayed && !cx.broker.offers("DELAYED_DELIVERY") {
             result = Err(unsupported("delivery delay"));
         }
         match &result {
-            Err(error) if session.work.is_dirty => drop(session.work.failure.get_or_insert_with(|| error.clone())),
+            Err(error) if session.work.is_dirty => {
+                drop(session.work.failure.get_or_insert_with(|| error.clone()))
+            }
             Err(_) => {}
             // The commit will report the failure.
-            Ok(()) if session.work.failure.is_some() => cx.notices.push_back(Notice::Done(ticket, Ok(Reply::Done))),
+            Ok(()) if session.work.failure.is_some() => {
+                cx.notices.push_back(Notice::Done(ticket, Ok(Reply::Done)))
+            }
             Ok(()) => {
                 // A message behind unwritten ones waits for the same event as they do.
                 let is_first = !producer.has_unwritten();
@@ -214,9 +303,18 @@ impl Machine {
     }
 
     /// Appends encoded bytes to the streamed message with `ticket`. Returns false if that send has already finished.
-    pub fn poll_upload(&mut self, key: LinkKey, ticket: u64, chunk: &Bytes, is_last: bool) -> Poll<bool> {
-        let poll =
-            self.producer(key).map_or(Poll::Ready(false), |(producer, _)| producer.poll_upload(ticket, chunk, is_last));
+    pub fn poll_upload(
+        &mut self,
+        key: LinkKey,
+        ticket: u64,
+        chunk: &Bytes,
+        is_last: bool,
+    ) -> Poll<bool> {
+        let poll = self
+            .producer(key)
+            .map_or(Poll::Ready(false), |(producer, _)| {
+                producer.poll_upload(ticket, chunk, is_last)
+            });
         self.is_dirty |= poll.is_ready();
         poll
     }
@@ -231,7 +329,9 @@ impl Machine {
 
     /// Returns a producer's progress, or zeros if it is closed.
     pub fn producer_status(&mut self, key: LinkKey) -> ProducerStatus {
-        self.producer(key).map(|(producer, cx)| producer.status(cx)).unwrap_or_default()
+        self.producer(key)
+            .map(|(producer, cx)| producer.status(cx))
+            .unwrap_or_default()
     }
 
     /// Fails if a consumer is closed or has failed. Otherwise the next change is reported by [`Notice::Ready`].
@@ -245,10 +345,17 @@ impl Machine {
     pub fn poll_receive(&mut self, key: LinkKey) -> Poll<Result<Incoming, Error>> {
         let (session, cx) = self.session(key.session)?;
         let takes_work = session.takes_work();
-        let consumer = session.consumers.get_mut(&key.number).ok_or_else(|| Error::closed("consumer"))?;
+        let consumer = session
+            .consumers
+            .get_mut(&key.number)
+            .ok_or_else(|| Error::closed("consumer"))?;
         consumer.link.check("consumer")?;
         let (browses, was_paused) = (consumer.terminus.browses(), consumer.needs_pause());
-        let Some(taken) = (if browses || takes_work? { consumer.take(cx, session.generation) } else { None }) else {
+        let Some(taken) = (if browses || takes_work? {
+            consumer.take(cx, session.generation)
+        } else {
+            None
+        }) else {
             return consumer.link.wait();
         };
         session.work.is_dirty |= session.mode.is_transactional() && !browses;
@@ -264,9 +371,22 @@ impl Machine {
 
     /// Makes a consumer without prefetch fetch one message, unless one is on its way. Returns whether it did.
     pub fn pull(&mut self, key: LinkKey) -> bool {
-        let Ok((Consumer { terminus, credit, inbox, .. }, _)) = self.consumer(key) else { return false };
-        let is_needed =
-            terminus.options.prefetch == 0 && credit.requested == 0 && inbox.len() == 0 && !inbox.is_assembling();
+        let Ok((
+            Consumer {
+                terminus,
+                credit,
+                inbox,
+                ..
+            },
+            _,
+        )) = self.consumer(key)
+        else {
+            return false;
+        };
+        let is_needed = terminus.options.prefetch == 0
+            && credit.requested == 0
+            && inbox.len() == 0
+            && !inbox.is_assembling();
         credit.requested += u32::from(is_needed);
         self.is_dirty |= is_needed;
         is_needed
@@ -295,7 +415,18 @@ impl Machine {
 
     /// Returns the state of a consumer's buffer, or zeros if it is closed.
     pub fn consumer_status(&mut self, key: LinkKey) -> ConsumerStatus {
-        let Ok((Consumer { link, inbox, credit, terminus, has_created, .. }, cx)) = self.consumer(key) else {
+        let Ok((
+            Consumer {
+                link,
+                inbox,
+                credit,
+                terminus,
+                has_created,
+                ..
+            },
+            cx,
+        )) = self.consumer(key)
+        else {
             return ConsumerStatus::default();
         };
         let prefetching = link.attached().filter(|_| terminus.options.prefetch > 0);
@@ -315,29 +446,45 @@ impl Machine {
         if consumer.link.attached().is_none() {
             return consumer.link.wait();
         }
-        Poll::Ready(consumer.address.as_deref().ok_or_else(|| Error::protocol("a source has no address")))
+        Poll::Ready(
+            consumer
+                .address
+                .as_deref()
+                .ok_or_else(|| Error::protocol("a source has no address")),
+        )
     }
 
     /// Gives a delivery its outcome. With a ticket, the broker confirms when the outcome is durable.
     ///
     /// Accepting a delivery that already has an outcome does nothing.
-    pub fn settle(&mut self, key: DeliveryKey, outcome: Outcome, ticket: Option<u64>) -> Result<(), Error> {
+    pub fn settle(
+        &mut self,
+        key: DeliveryKey,
+        outcome: Outcome,
+        ticket: Option<u64>,
+    ) -> Result<(), Error> {
         let (session, cx) = self.session(key.consumer.session)?;
         if ticket.is_some() && session.mode.is_transactional() {
-            return Err(illegal("in a transaction, outcomes are confirmed by the commit"));
+            return Err(illegal(
+                "in a transaction, outcomes are confirmed by the commit",
+            ));
         }
         // Artemis does not answer an unsettled outcome, and RabbitMQ ends the session.
         if ticket.is_some() && !cx.is_packhorse() {
             return Err(unsupported("confirmed acknowledgements"));
         }
-        let (may_repeat, request) =
-            (outcome == Outcome::Accept && ticket.is_none(), ticket.map(|ticket| cx.request(ticket)));
+        let (may_repeat, request) = (
+            outcome == Outcome::Accept && ticket.is_none(),
+            ticket.map(|ticket| cx.request(ticket)),
+        );
         let error = match session.settle(cx, key, outcome, request) {
             Ok(false) if !may_repeat => illegal("the delivery has already been settled"),
             Ok(_) => return Ok(()),
             Err(error) => error,
         };
-        let Some(request) = request else { return Err(error) };
+        let Some(request) = request else {
+            return Err(error);
+        };
         cx.finish(request, Err(error));
         Ok(())
     }
@@ -346,7 +493,9 @@ impl Machine {
     pub fn poll_body(&mut self, key: DeliveryKey) -> Poll<Result<Option<Bytes>, Error>> {
         let (consumer, cx) = self.consumer(key.consumer)?;
         let was_paused = consumer.needs_pause();
-        let Poll::Ready(chunk) = consumer.inbox.pop_chunk(key.serial) else { return consumer.link.wait() };
+        let Poll::Ready(chunk) = consumer.inbox.pop_chunk(key.serial) else {
+            return consumer.link.wait();
+        };
         self.is_dirty |= was_paused || consumer.is_credit_due(cx);
         Poll::Ready(chunk)
     }

@@ -84,8 +84,17 @@ impl Consumer {
     }
 
     pub(super) fn attach(&mut self, cx: &mut Context, session: SessionId, epoch: u32) {
-        let enrollment = Enrollment { consumer: self.link.key.number, first: Tag { epoch, ..cx.config.first_tag } };
-        if let Err(error) = self.link.on_attach_sent(self.terminus.attach(cx, session, &self.link, enrollment)) {
+        let enrollment = Enrollment {
+            consumer: self.link.key.number,
+            first: Tag {
+                epoch,
+                ..cx.config.first_tag
+            },
+        };
+        if let Err(error) = self
+            .link
+            .on_attach_sent(self.terminus.attach(cx, session, &self.link, enrollment))
+        {
             self.fail(cx, &error);
         }
     }
@@ -98,12 +107,19 @@ impl Consumer {
         }
         self.address = source.address.map(String::from);
         self.is_enrolled = reply.offered_capabilities.contains(rollback::CAPABILITY);
-        self.has_created |= reply.offered_capabilities.contains(packhorse_amqp10::CREATED_CAPABILITY);
+        self.has_created |= reply
+            .offered_capabilities
+            .contains(packhorse_amqp10::CREATED_CAPABILITY);
         self.credit.set_outstanding(cx.engine(), id, 0);
         self.link.on_attached(cx, id);
     }
 
-    pub(super) fn on_transfer(&mut self, cx: &mut Context, frame: &TransferEvent<'_>, epoch: u32) -> Result<(), Error> {
+    pub(super) fn on_transfer(
+        &mut self,
+        cx: &mut Context,
+        frame: &TransferEvent<'_>,
+        epoch: u32,
+    ) -> Result<(), Error> {
         if frame.first {
             self.begin_delivery(cx, frame, epoch);
         }
@@ -117,8 +133,15 @@ impl Consumer {
             self.update_credit(cx, frame.link);
             cx.engine().settle_now();
         }
-        if frame.aborted && serial.and_then(|serial| self.unsettled.find(serial)).is_some() {
-            return Err(Error::new(ErrorKind::Rejected, "the broker aborted a message while it was being read"));
+        if frame.aborted
+            && serial
+                .and_then(|serial| self.unsettled.find(serial))
+                .is_some()
+        {
+            return Err(Error::new(
+                ErrorKind::Rejected,
+                "the broker aborted a message while it was being read",
+            ));
         }
         Ok(())
     }
@@ -127,9 +150,14 @@ impl Consumer {
         let tag = Tag::read(frame.tag).filter(|_| self.is_enrolled);
         let is_current = tag.is_none_or(|tag| tag.epoch == epoch);
         let id = (!frame.settled).then_some(frame.delivery_id);
-        let envelope = Envelope { serial: self.next_serial, id, tag_id: tag.map(|tag| tag.id) };
+        let envelope = Envelope {
+            serial: self.next_serial,
+            id,
+            tag_id: tag.map(|tag| tag.id),
+        };
         self.next_serial += 1;
-        self.inbox.begin(envelope, is_current && self.flow != Flow::Stopping);
+        self.inbox
+            .begin(envelope, is_current && self.flow != Flow::Stopping);
         match self.flow {
             Flow::RollingBack(_) => {}
             _ if !is_current => drop(cx.engine().discount_delivery(frame.link, frame.delivery_id)),
@@ -139,13 +167,27 @@ impl Consumer {
     }
 
     /// Takes the next message, which counts as seen from now on. An error comes with the key of its message.
-    pub(super) fn take(&mut self, cx: &mut Context, generation: u64) -> Option<Result<Incoming, (DeliveryKey, Error)>> {
-        let Buffered { envelope, bytes, extent } = self.inbox.pop()?;
-        let key = DeliveryKey { consumer: self.link.key, serial: envelope.serial, generation };
+    pub(super) fn take(
+        &mut self,
+        cx: &mut Context,
+        generation: u64,
+    ) -> Option<Result<Incoming, (DeliveryKey, Error)>> {
+        let Buffered {
+            envelope,
+            bytes,
+            extent,
+        } = self.inbox.pop()?;
+        let key = DeliveryKey {
+            consumer: self.link.key,
+            serial: envelope.serial,
+            generation,
+        };
         if extent == Extent::TooLarge {
             self.unwanted.extend(envelope.id);
             let max = self.terminus.options.max_message_bytes;
-            let text = format!("the next message exceeds {max} bytes; raise max_message_bytes or use stream_above");
+            let text = format!(
+                "the next message exceeds {max} bytes; raise max_message_bytes or use stream_above"
+            );
             self.link.fail(cx, &Error::new(ErrorKind::TooLarge, text));
             return self.link.error.clone().map(|error| Err((key, error)));
         }
@@ -155,7 +197,9 @@ impl Consumer {
             (Some(id), _) if !self.terminus.browses() => self.unsettled.push(envelope.serial, id),
             // Another broker may consume what it was asked to copy. Left unsettled, such messages return.
             (Some(id), Some(link)) if cx.is_packhorse() && !is_streamed => {
-                let _ = cx.engine().settle_incoming(link, id, Some(&DeliveryState::Accepted), true);
+                let _ = cx
+                    .engine()
+                    .settle_incoming(link, id, Some(&DeliveryState::Accepted), true);
             }
             _ => {}
         }
@@ -163,9 +207,19 @@ impl Consumer {
         let layout = match MessageView::parse_prefix(&bytes, length, &Limits::default()) {
             Ok(view) => view.map(|view| *view.layout()),
             Err(_) if self.terminus.options.accept_undecodable => None,
-            Err(why) => return Some(Err((key, Error::new(ErrorKind::Decode, format!("malformed message: {why}"))))),
+            Err(why) => {
+                return Some(Err((
+                    key,
+                    Error::new(ErrorKind::Decode, format!("malformed message: {why}")),
+                )));
+            }
         };
-        Some(Ok(Incoming { key, bytes, layout, is_streamed }))
+        Some(Ok(Incoming {
+            key,
+            bytes,
+            layout,
+            is_streamed,
+        }))
     }
 
     pub(super) fn is_stale(&self, serial: u64) -> bool {
@@ -183,13 +237,18 @@ impl Consumer {
 
     pub(super) fn settle_all(&mut self, cx: &mut Context, outcome: &Outcome) {
         if let Some(link) = self.link.attached().filter(|_| self.terminus.acquires()) {
-            self.unsettled.send_all(cx, link, outcome, self.inbox.arriving());
+            self.unsettled
+                .send_all(cx, link, outcome, self.inbox.arriving());
         }
     }
 
     /// Stops buffering a body that the application has not read to its end. Returns whether it is still arriving.
     pub(super) fn skip_unread_body(&mut self, cx: &mut Context) -> bool {
-        let Some(serial) = self.inbox.arriving().filter(|serial| self.unsettled.find(*serial).is_some()) else {
+        let Some(serial) = self
+            .inbox
+            .arriving()
+            .filter(|serial| self.unsettled.find(*serial).is_some())
+        else {
             return false;
         };
         self.inbox.discard_body(serial);
@@ -199,14 +258,22 @@ impl Consumer {
 
     /// Returns whether the next [`Consumer::advance`] would change the credit.
     pub(super) fn is_credit_due(&self, cx: &mut Context) -> bool {
-        let due = |id| self.credit.due(cx.engine().credit(id), &self.terminus.options, &self.inbox);
+        let due = |id| {
+            self.credit
+                .due(cx.engine().credit(id), &self.terminus.options, &self.inbox)
+        };
         self.flow == Flow::Running && self.link.attached().and_then(due).is_some()
     }
 
     /// Returns whether only the session window can stop the broker: in a streamed body, or if it ignores lowered credit.
     pub(super) fn needs_pause(&self) -> bool {
-        let excess = self.inbox.bytes().checked_sub(self.terminus.options.prefetch_bytes);
-        excess.is_some_and(|excess| self.inbox.is_streaming() || excess > MAX_EXCESS_BYTES && self.inbox.len() > 2)
+        let excess = self
+            .inbox
+            .bytes()
+            .checked_sub(self.terminus.options.prefetch_bytes);
+        excess.is_some_and(|excess| {
+            self.inbox.is_streaming() || excess > MAX_EXCESS_BYTES && self.inbox.len() > 2
+        })
     }
 
     fn is_full(&self) -> bool {
@@ -214,7 +281,8 @@ impl Consumer {
     }
 
     fn is_quiet(&self, cx: &mut Context, id: LinkId) -> bool {
-        self.credit.outstanding(cx.engine(), id) == 0 && (self.inbox.arriving().is_none() || self.inbox.is_streaming())
+        self.credit.outstanding(cx.engine(), id) == 0
+            && (self.inbox.arriving().is_none() || self.inbox.is_streaming())
     }
 
     /// Issues credit, or proceeds with closing. A closing link stays attached while the session `is_busy`.
@@ -223,15 +291,22 @@ impl Consumer {
             self.credit.repeat_drain_if_due(cx, id);
         }
         let holds_seen = self.terminus.acquires() && self.unsettled.len() > 0;
-        let is_needed = is_busy || holds_seen || self.unsettled.awaits_confirms() || self.inbox.is_streaming();
+        let is_needed =
+            is_busy || holds_seen || self.unsettled.awaits_confirms() || self.inbox.is_streaming();
         match self.link.state {
             LinkState::Attached(id) if self.link.is_usable() => self.update_credit(cx, id),
             _ if self.link.is_usable() => {}
             // Packhorse returns the deliveries of a closed link as unseen. Other brokers may count an attempt.
-            LinkState::Attached(_) if is_needed || !cx.is_packhorse() && self.terminus.acquires() => {
+            LinkState::Attached(_)
+                if is_needed || !cx.is_packhorse() && self.terminus.acquires() =>
+            {
                 if self.stop(cx) {
                     self.release_unwanted(cx);
-                    if is_needed { self.link.finish_close(cx) } else { self.detach(cx) }
+                    if is_needed {
+                        self.link.finish_close(cx)
+                    } else {
+                        self.detach(cx)
+                    }
                 }
             }
             _ => self.detach(cx),
@@ -250,7 +325,10 @@ impl Consumer {
         if self.flow != Flow::Running {
             return;
         }
-        if let Some(credit) = self.credit.due(cx.engine().credit(id), &self.terminus.options, &self.inbox) {
+        if let Some(credit) =
+            self.credit
+                .due(cx.engine().credit(id), &self.terminus.options, &self.inbox)
+        {
             self.credit.grant(cx.engine(), id, credit);
         }
         if self.is_full() || self.is_quiet(cx, id) {
@@ -269,7 +347,9 @@ impl Consumer {
 
     /// Discards the unseen messages and drains the link. Returns whether nothing more can arrive.
     pub(super) fn stop(&mut self, cx: &mut Context) -> bool {
-        let Some(id) = self.link.attached() else { return true };
+        let Some(id) = self.link.attached() else {
+            return true;
+        };
         self.set_flow(Flow::Stopping);
         self.inbox.discard_unseen(&mut self.unwanted);
         self.credit.drain(cx, id);
@@ -277,17 +357,29 @@ impl Consumer {
     }
 
     pub(super) fn release_unwanted(&mut self, cx: &mut Context) {
-        let Some(link) = self.link.attached() else { return };
+        let Some(link) = self.link.attached() else {
+            return;
+        };
         for id in self.unwanted.drain(..) {
-            let _ = cx.engine().settle_incoming(link, id, Some(&DeliveryState::Released), true);
+            let _ = cx
+                .engine()
+                .settle_incoming(link, id, Some(&DeliveryState::Released), true);
         }
     }
 
     /// Returns this consumer's part of a rollback request.
     pub(super) fn position(&self, resumes: bool) -> Position {
         let resumes = resumes && self.link.is_usable();
-        let credit = if resumes { Credit::window(&self.terminus.options, &self.inbox) } else { 0 };
-        Position { consumer: self.link.key.number, credit, last_seen: self.last_seen }
+        let credit = if resumes {
+            Credit::window(&self.terminus.options, &self.inbox)
+        } else {
+            0
+        };
+        Position {
+            consumer: self.link.key.number,
+            credit,
+            last_seen: self.last_seen,
+        }
     }
 
     pub(super) fn on_rollback_sent(&mut self, cx: &mut Context, position: &Position) {
@@ -296,7 +388,12 @@ impl Consumer {
         self.flow = Flow::RollingBack(position.credit);
     }
 
-    pub(super) fn on_rollback_answered(&mut self, cx: &mut Context, session: SessionId, delivery_count: u32) {
+    pub(super) fn on_rollback_answered(
+        &mut self,
+        cx: &mut Context,
+        session: SessionId,
+        delivery_count: u32,
+    ) {
         if let (Some(id), Flow::RollingBack(credit)) = (self.link.attached(), self.flow) {
             cx.engine().forget_deliveries(session, id);
             let _ = cx.engine().reset_credit(id, delivery_count, credit);

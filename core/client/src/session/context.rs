@@ -64,10 +64,16 @@ impl BrokerInfo {
     pub(super) fn read(frame: &OpenFrame<'_>) -> BrokerInfo {
         let open = frame.decode();
         let properties = open.properties.unwrap_or_default();
-        let servers = properties.get("failover-server-list").and_then(|list| list.as_list()).unwrap_or_default();
+        let servers = properties
+            .get("failover-server-list")
+            .and_then(|list| list.as_list())
+            .unwrap_or_default();
         BrokerInfo {
             container_id: open.container_id.into(),
-            product: properties.get("product").and_then(|name| name.as_text()).map(String::from),
+            product: properties
+                .get("product")
+                .and_then(|name| name.as_text())
+                .map(String::from),
             id: crate::broker_id(frame),
             capabilities: open.offered_capabilities.iter().map(String::from).collect(),
             failover_servers: servers.iter().filter_map(FailoverServer::read).collect(),
@@ -75,17 +81,30 @@ impl BrokerInfo {
     }
 
     pub(super) fn offers(&self, capability: &str) -> bool {
-        self.capabilities.iter().any(|offered| offered == capability)
+        self.capabilities
+            .iter()
+            .any(|offered| offered == capability)
     }
 }
 
 impl FailoverServer {
     fn read(entry: Value<'_>) -> Option<FailoverServer> {
         let entry = entry.as_map()?;
-        let (text, port) = (|key| entry.get(key)?.as_text().map(String::from), entry.get("port")?);
+        let (text, port) = (
+            |key| entry.get(key)?.as_text().map(String::from),
+            entry.get("port")?,
+        );
         // Artemis sends the port as a string.
-        let port = port.as_integer().or_else(|| port.as_text()?.parse().ok())?.try_into().ok()?;
-        Some(FailoverServer { host: text("network-host")?, port, scheme: text("scheme") })
+        let port = port
+            .as_integer()
+            .or_else(|| port.as_text()?.parse().ok())?
+            .try_into()
+            .ok()?;
+        Some(FailoverServer {
+            host: text("network-host")?,
+            port,
+            scheme: text("scheme"),
+        })
     }
 }
 
@@ -146,7 +165,11 @@ impl Context {
     pub(super) fn next_token(&mut self) -> Option<TxStatus> {
         let broker = self.broker.id.filter(|_| self.config.reconnects)?;
         self.next_commit += 1;
-        Some(TxStatus { broker, session: self.config.id, counter: self.next_commit - 1 })
+        Some(TxStatus {
+            broker,
+            session: self.config.id,
+            counter: self.next_commit - 1,
+        })
     }
 
     pub(super) fn request(&mut self, ticket: u64) -> RequestId {
@@ -155,43 +178,75 @@ impl Context {
 
     /// Starts a request timeout that no caller waits for.
     pub(super) fn watchdog(&mut self) -> RequestId {
-        self.add_request(None, Some(self.now_ms.saturating_add(millis(self.config.request_timeout).max(1))))
+        self.add_request(
+            None,
+            Some(
+                self.now_ms
+                    .saturating_add(millis(self.config.request_timeout).max(1)),
+            ),
+        )
     }
 
     pub(super) fn is_watchdog(&self, id: RequestId) -> bool {
-        self.requests.get(&id).is_some_and(|request| request.ticket.is_none())
+        self.requests
+            .get(&id)
+            .is_some_and(|request| request.ticket.is_none())
     }
 
     fn add_request(&mut self, ticket: Option<u64>, deadline_ms: Option<u64>) -> RequestId {
         self.last_request += 1;
-        self.requests.insert(RequestId(self.last_request), Request { ticket, deadline_ms });
+        self.requests.insert(
+            RequestId(self.last_request),
+            Request {
+                ticket,
+                deadline_ms,
+            },
+        );
         RequestId(self.last_request)
     }
 
     pub(super) fn finish(&mut self, id: RequestId, result: Result<Reply, Error>) {
-        if let Some(Request { ticket: Some(ticket), .. }) = self.requests.remove(&id) {
+        if let Some(Request {
+            ticket: Some(ticket),
+            ..
+        }) = self.requests.remove(&id)
+        {
             self.notices.push_back(Notice::Done(ticket, result));
         }
     }
 
-    pub(super) fn finish_all(&mut self, ids: impl IntoIterator<Item = RequestId>, result: &Result<Reply, Error>) {
-        ids.into_iter().for_each(|id| self.finish(id, result.clone()));
+    pub(super) fn finish_all(
+        &mut self,
+        ids: impl IntoIterator<Item = RequestId>,
+        result: &Result<Reply, Error>,
+    ) {
+        ids.into_iter()
+            .for_each(|id| self.finish(id, result.clone()));
     }
 
     pub(super) fn fail_requests(&mut self, error: &Error) {
         let requests = core::mem::take(&mut self.requests).into_values();
-        self.notices.extend(requests.filter_map(|request| Some(Notice::Done(request.ticket?, Err(error.clone())))));
+        self.notices.extend(
+            requests.filter_map(|request| Some(Notice::Done(request.ticket?, Err(error.clone())))),
+        );
     }
 
     pub(super) fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        for request in self.requests.values_mut().rev().take_while(|request| request.deadline_ms.is_none()) {
+        for request in self
+            .requests
+            .values_mut()
+            .rev()
+            .take_while(|request| request.deadline_ms.is_none())
+        {
             request.deadline_ms = Some(now_ms.saturating_add(millis(self.config.request_timeout)));
         }
     }
 
     /// Returns the request that expires first, and its deadline.
     pub(super) fn oldest_request(&self) -> Option<(RequestId, u64)> {
-        self.requests.first_key_value().and_then(|(id, request)| Some((*id, request.deadline_ms?)))
+        self.requests
+            .first_key_value()
+            .and_then(|(id, request)| Some((*id, request.deadline_ms?)))
     }
 }

@@ -57,18 +57,36 @@ impl Coordinator {
     }
 
     /// Sends a request behind all earlier settlements. Returns false if it must be tried again later.
-    pub(super) fn send(&mut self, cx: &mut Context, purpose: Purpose, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let Some(id) = self.link.attached().filter(|_| !self.unanswered.contains(&purpose)) else { return false };
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Context,
+        purpose: Purpose,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> bool {
+        let Some(id) = self
+            .link
+            .attached()
+            .filter(|_| !self.unanswered.contains(&purpose))
+        else {
+            return false;
+        };
         let mut message = Vec::new();
         encode(&mut message);
         cx.engine().settle_now();
-        let is_sent = cx.client.send(id, purpose as u64, false, &[Piece::Copy(&message)]).is_ok();
+        let is_sent = cx
+            .client
+            .send(id, purpose as u64, false, &[Piece::Copy(&message)])
+            .is_ok();
         self.unanswered.extend(is_sent.then_some(purpose));
         is_sent
     }
 
     pub(super) fn next_token(&self, cx: &mut Context) -> Option<TxStatus> {
-        if self.uses_tokens { cx.next_token() } else { None }
+        if self.uses_tokens {
+            cx.next_token()
+        } else {
+            None
+        }
     }
 
     pub(super) fn commit(
@@ -79,9 +97,17 @@ impl Coordinator {
         token: Option<TxStatus>,
     ) -> bool {
         self.send(cx, purpose, |out| match token {
-            Some(TxStatus { broker, session, counter }) => {
-                Request::TxCommit(TxCommit { txn_id, broker, session, counter }).encode(out)
-            }
+            Some(TxStatus {
+                broker,
+                session,
+                counter,
+            }) => Request::TxCommit(TxCommit {
+                txn_id,
+                broker,
+                session,
+                counter,
+            })
+            .encode(out),
             None => encode_commit(out, txn_id),
         })
     }
@@ -91,7 +117,8 @@ impl Coordinator {
     }
 
     fn needs_registration(&self, cx: &Context) -> bool {
-        let is_current = |(broker, at_ms)| Some(broker) == cx.broker.id && cx.now_ms < at_ms + REGISTRATION_MS;
+        let is_current =
+            |(broker, at_ms)| Some(broker) == cx.broker.id && cx.now_ms < at_ms + REGISTRATION_MS;
         self.uses_tokens && !self.registration.is_some_and(is_current)
     }
 
@@ -102,20 +129,36 @@ impl Coordinator {
 }
 
 impl Session {
-    pub(super) fn attach_coordinator(&mut self, cx: &mut Context, session: SessionId) -> Result<(), Error> {
+    pub(super) fn attach_coordinator(
+        &mut self,
+        cx: &mut Context,
+        session: SessionId,
+    ) -> Result<(), Error> {
         let link = &mut self.coordinator.link;
-        if !link.needs_attach() || !self.mode.is_transactional() && !self.consumers.values().any(|c| c.is_enrolled()) {
+        if !link.needs_attach()
+            || !self.mode.is_transactional() && !self.consumers.values().any(|c| c.is_enrolled())
+        {
             return Ok(());
         }
-        let options = ControllerOptions { name: &link.name, xa: self.mode == Mode::Xa, token: link.key.token() };
+        let options = ControllerOptions {
+            name: &link.name,
+            xa: self.mode == Mode::Xa,
+            token: link.key.token(),
+        };
         link.on_attach_sent(cx.client.controller(session, &options))
     }
 
-    pub(super) fn on_coordinator_attached(&mut self, cx: &mut Context, id: LinkId, reply: &Attach<'_>) {
+    pub(super) fn on_coordinator_attached(
+        &mut self,
+        cx: &mut Context,
+        id: LinkId,
+        reply: &Attach<'_>,
+    ) {
         if self.mode == Mode::Xa && !reply.offered_capabilities.contains(XA_CAPABILITY) {
             return self.fail(cx, &unsupported("XA over AMQP"));
         }
-        self.coordinator.uses_tokens = cx.config.reconnects && reply.offered_capabilities.contains(STATUS_CAPABILITY);
+        self.coordinator.uses_tokens =
+            cx.config.reconnects && reply.offered_capabilities.contains(STATUS_CAPABILITY);
         self.coordinator.link.on_attached(cx, id);
     }
 
@@ -133,7 +176,9 @@ impl Session {
         match (coordinator.fence, &self.work.id) {
             // Another Packhorse broker may share a database with the token's, and then forwards the question.
             (Some(_), _) if cx.broker.id.is_none() => self.on_fenced(cx, TxOutcome::NotMine),
-            (Some(token), _) => drop(coordinator.send(cx, Purpose::Fence, |out| Request::TxStatus(token).encode(out))),
+            (Some(token), _) => drop(coordinator.send(cx, Purpose::Fence, |out| {
+                Request::TxStatus(token).encode(out)
+            })),
             _ if self.mode != Mode::Local(AckMode::Transacted)
                 || coordinator.unanswered.contains(&Purpose::Register) => {}
             (None, None) if coordinator.declares_early || !self.stage.is_at_broker() => {
@@ -149,13 +194,25 @@ impl Session {
         }
     }
 
-    pub(super) fn on_coordinator_answer(&mut self, cx: &mut Context, token: u64, state: Option<&DeliveryState<'_>>) {
+    pub(super) fn on_coordinator_answer(
+        &mut self,
+        cx: &mut Context,
+        token: u64,
+        state: Option<&DeliveryState<'_>>,
+    ) {
         let unanswered = &mut self.coordinator.unanswered;
-        let Some(index) = unanswered.iter().position(|purpose| *purpose as u64 == token) else { return };
+        let Some(index) = unanswered
+            .iter()
+            .position(|purpose| *purpose as u64 == token)
+        else {
+            return;
+        };
         match (unanswered.swap_remove(index), crate::response(state)) {
             (Purpose::Operation, _) => self.on_operation_answer(cx, state),
             (Purpose::Declare, Response::Declared(id)) => self.work.id = Some(id.into()),
-            (Purpose::Declare, _) if self.coordinator.declares_early => self.coordinator.declares_early = false,
+            (Purpose::Declare, _) if self.coordinator.declares_early => {
+                self.coordinator.declares_early = false
+            }
             // A failed registration is not repeated at once. At worst, a later commit is reported as in doubt.
             (Purpose::Register, _) => self.coordinator.on_committed(cx),
             (Purpose::Fence, Response::Status(outcome)) => self.on_fenced(cx, outcome),
@@ -168,11 +225,16 @@ impl Session {
         let lost = |text| Error::new(ErrorKind::ConnectionLost, text);
         let result = match outcome {
             TxOutcome::Committed => Ok(()),
-            TxOutcome::RolledBack => Err(lost("the connection was lost during the commit").rolled_back()),
-            TxOutcome::NotMine => Err(lost("the connection failed over to another broker").in_doubt("commit")),
-            TxOutcome::Expired => {
-                Err(lost("the broker no longer has the state of this client session").in_doubt("commit"))
+            TxOutcome::RolledBack => {
+                Err(lost("the connection was lost during the commit").rolled_back())
             }
+            TxOutcome::NotMine => {
+                Err(lost("the connection failed over to another broker").in_doubt("commit"))
+            }
+            TxOutcome::Expired => Err(lost(
+                "the broker no longer has the state of this client session",
+            )
+            .in_doubt("commit")),
         };
         self.on_commit_resolved(cx, result);
     }

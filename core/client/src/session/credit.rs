@@ -23,12 +23,18 @@ pub(super) struct Credit {
 impl Credit {
     /// Returns how many messages may be buffered or in flight.
     pub(super) fn window(options: &ConsumerOptions, inbox: &Inbox) -> u32 {
-        let by_size = (options.prefetch_bytes / inbox.mean_bytes().max(1)).clamp(1, MAX_CREDIT as usize);
+        let by_size =
+            (options.prefetch_bytes / inbox.mean_bytes().max(1)).clamp(1, MAX_CREDIT as usize);
         options.prefetch.min(by_size as u32)
     }
 
     /// Returns the credit to issue in place of `current`, if a change is due.
-    pub(super) fn due(&self, current: u32, options: &ConsumerOptions, inbox: &Inbox) -> Option<u32> {
+    pub(super) fn due(
+        &self,
+        current: u32,
+        options: &ConsumerOptions,
+        inbox: &Inbox,
+    ) -> Option<u32> {
         let window = Credit::window(options, inbox);
         let held = inbox.len() as u32 + u32::from(inbox.arriving().is_some());
         let wanted = if inbox.bytes() >= options.prefetch_bytes {
@@ -58,7 +64,12 @@ impl Credit {
     }
 
     pub(super) fn repeat_drain_if_due(&mut self, cx: &mut Context, link: LinkId) {
-        if self.repeat_ms.take_if(|at_ms| *at_ms <= cx.now_ms).is_some() && cx.engine().draining(link) {
+        if self
+            .repeat_ms
+            .take_if(|at_ms| *at_ms <= cx.now_ms)
+            .is_some()
+            && cx.engine().draining(link)
+        {
             self.send_drain(cx, link);
         }
     }
@@ -70,10 +81,15 @@ impl Credit {
 
     /// Returns how many more deliveries may arrive.
     pub(super) fn outstanding(&self, engine: &Connection, link: LinkId) -> u32 {
-        engine.delivery_count(link).map_or(0, |count| self.limit.wrapping_sub(count).cast_signed().max(0) as u32)
+        engine.delivery_count(link).map_or(0, |count| {
+            self.limit.wrapping_sub(count).cast_signed().max(0) as u32
+        })
     }
 
     pub(super) fn set_outstanding(&mut self, engine: &Connection, link: LinkId, credit: u32) {
-        self.limit = engine.delivery_count(link).unwrap_or(0).wrapping_add(credit);
+        self.limit = engine
+            .delivery_count(link)
+            .unwrap_or(0)
+            .wrapping_add(credit);
     }
 }

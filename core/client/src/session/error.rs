@@ -94,10 +94,16 @@ impl Error {
     /// This is false for [`ErrorKind::InDoubt`], where a retry may duplicate, and for errors that would only recur.
     pub fn is_retry_safe(&self) -> bool {
         match self.kind() {
-            ErrorKind::Unreachable | ErrorKind::ConnectionLost | ErrorKind::Timeout | ErrorKind::ResourceLimit => true,
+            ErrorKind::Unreachable
+            | ErrorKind::ConnectionLost
+            | ErrorKind::Timeout
+            | ErrorKind::ResourceLimit => true,
             ErrorKind::TransactionRolledBack => !self.0.would_recur,
             ErrorKind::InDoubt => false,
-            _ => self.condition() == Some(DEDUP_UNDECIDED) || self.xa_code() == Some(super::xa::XA_RETRY),
+            _ => {
+                self.condition() == Some(DEDUP_UNDECIDED)
+                    || self.xa_code() == Some(super::xa::XA_RETRY)
+            }
         }
     }
 
@@ -120,18 +126,29 @@ impl Error {
     #[must_use]
     pub fn context(&self, kind: ErrorKind, what: &str) -> Error {
         let would_recur = !self.is_retry_safe() && self.kind() != ErrorKind::InDoubt;
-        Error(Arc::new(Details { kind, would_recur, text: format!("{what}: {self}"), ..Details::clone(&self.0) }))
+        Error(Arc::new(Details {
+            kind,
+            would_recur,
+            text: format!("{what}: {self}"),
+            ..Details::clone(&self.0)
+        }))
     }
 
     pub(super) fn rolled_back(&self) -> Error {
-        self.context(ErrorKind::TransactionRolledBack, "the transaction was rolled back")
+        self.context(
+            ErrorKind::TransactionRolledBack,
+            "the transaction was rolled back",
+        )
     }
 
     pub(super) fn in_doubt(&self, what: &str) -> Error {
         if self.kind() == ErrorKind::InDoubt {
             return self.clone();
         }
-        self.context(ErrorKind::InDoubt, &format!("the outcome of the {what} is unknown"))
+        self.context(
+            ErrorKind::InDoubt,
+            &format!("the outcome of the {what} is unknown"),
+        )
     }
 
     pub(super) fn with_xa_code(mut self, code: i32) -> Error {
@@ -144,25 +161,32 @@ impl Error {
     }
 
     pub(super) fn stale() -> Error {
-        let text = "the delivery is from before a rollback, recover or reconnect; wait for its redelivery";
+        let text =
+            "the delivery is from before a rollback, recover or reconnect; wait for its redelivery";
         Error::new(ErrorKind::Stale, text)
     }
 
     pub(super) fn rejected(error: Option<codec::Error<'_>>) -> Error {
-        let Some(error) = error else { return Error::new(ErrorKind::Rejected, "the broker refused without a reason") };
+        let Some(error) = error else {
+            return Error::new(ErrorKind::Rejected, "the broker refused without a reason");
+        };
         let kind = match error.condition {
             "amqp:not-found" | "amqp:resource-deleted" => ErrorKind::NotFound,
             "amqp:unauthorized-access" => ErrorKind::Unauthorized,
             "amqp:resource-limit-exceeded" => ErrorKind::ResourceLimit,
             "amqp:link:message-size-exceeded" => ErrorKind::TooLarge,
             "amqp:not-implemented" => ErrorKind::Unsupported,
-            "amqp:transaction:rollback" | "amqp:transaction:timeout" => ErrorKind::TransactionRolledBack,
+            "amqp:transaction:rollback" | "amqp:transaction:timeout" => {
+                ErrorKind::TransactionRolledBack
+            }
             DEDUP_LOST => ErrorKind::InDoubt,
             _ => ErrorKind::Rejected,
         };
         Error(Arc::new(Details {
             kind,
-            text: Reason::Peer(error).to_string().replace(char::is_control, " "),
+            text: Reason::Peer(error)
+                .to_string()
+                .replace(char::is_control, " "),
             condition: Some(error.condition.into()),
             description: error.description.map(String::from),
             xa_code: None,
@@ -179,15 +203,18 @@ impl Error {
     }
 
     pub(super) fn protocol(what: impl fmt::Display) -> Error {
-        Error::new(ErrorKind::Protocol, format!("the broker violated AMQP 1.0: {what}"))
+        Error::new(
+            ErrorKind::Protocol,
+            format!("the broker violated AMQP 1.0: {what}"),
+        )
     }
 
     pub(super) fn failure(failure: &Failure) -> Error {
         match failure {
             Failure::Fault(fault) => Error::protocol(fault),
-            Failure::LoginRefused { code: SaslCode::SysTemp } => {
-                Error::new(ErrorKind::Unreachable, failure.to_string())
-            }
+            Failure::LoginRefused {
+                code: SaslCode::SysTemp,
+            } => Error::new(ErrorKind::Unreachable, failure.to_string()),
             _ => Error::new(ErrorKind::Unauthorized, failure.to_string()),
         }
     }

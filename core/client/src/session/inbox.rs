@@ -101,35 +101,67 @@ impl Inbox {
 
     /// Starts a delivery. Unless it is `wanted`, its frames are discarded.
     pub(super) fn begin(&mut self, envelope: Envelope, wanted: bool) {
-        self.arriving = Some((envelope, if wanted { Sink::Assemble(Vec::new()) } else { Sink::Discard }));
+        self.arriving = Some((
+            envelope,
+            if wanted {
+                Sink::Assemble(Vec::new())
+            } else {
+                Sink::Discard
+            },
+        ));
     }
 
     /// Takes a frame of the current delivery.
     pub(super) fn push(&mut self, frame: &TransferEvent<'_>, options: &ConsumerOptions) {
-        let Some((envelope, mut sink)) = self.arriving.take() else { return };
+        let Some((envelope, mut sink)) = self.arriving.take() else {
+            return;
+        };
         match &mut sink {
             _ if frame.aborted => {
                 self.discard_body(envelope.serial);
-                let unseen = self.ready.pop_back_if(|last| last.envelope.serial == envelope.serial);
+                let unseen = self
+                    .ready
+                    .pop_back_if(|last| last.envelope.serial == envelope.serial);
                 self.bytes -= unseen.map_or(0, |message| message.bytes.len());
             }
-            Sink::Assemble(bytes) if bytes.len() + frame.payload.len() > options.max_message_bytes => {
-                self.append(Buffered { envelope, bytes: Bytes::new(), extent: Extent::TooLarge });
+            Sink::Assemble(bytes)
+                if bytes.len() + frame.payload.len() > options.max_message_bytes =>
+            {
+                self.append(Buffered {
+                    envelope,
+                    bytes: Bytes::new(),
+                    extent: Extent::TooLarge,
+                });
                 sink = Sink::Discard;
             }
             Sink::Assemble(bytes) => {
                 bytes.extend_from_slice(frame.payload);
-                if frame.last || options.stream_above.is_some_and(|above| bytes.len() > above) && has_binary_body(bytes)
+                if frame.last
+                    || options
+                        .stream_above
+                        .is_some_and(|above| bytes.len() > above)
+                        && has_binary_body(bytes)
                 {
                     let bytes = core::mem::take(bytes).into_boxed_slice().into();
-                    let extent = if frame.last { Extent::Whole } else { Extent::Streamed };
-                    self.append(Buffered { envelope, bytes, extent });
+                    let extent = if frame.last {
+                        Extent::Whole
+                    } else {
+                        Extent::Streamed
+                    };
+                    self.append(Buffered {
+                        envelope,
+                        bytes,
+                        extent,
+                    });
                     sink = Sink::Stream;
                 }
             }
             Sink::Stream if !frame.payload.is_empty() => {
                 self.bytes += frame.payload.len();
-                self.bodies.entry(envelope.serial).or_default().push_back(Bytes::copy_from_slice(frame.payload));
+                self.bodies
+                    .entry(envelope.serial)
+                    .or_default()
+                    .push_back(Bytes::copy_from_slice(frame.payload));
             }
             Sink::Stream | Sink::Discard => {}
         }
@@ -148,11 +180,18 @@ impl Inbox {
     }
 
     pub(super) fn pop(&mut self) -> Option<Buffered> {
-        self.ready.pop_front().inspect(|message| self.bytes -= message.bytes.len())
+        self.ready
+            .pop_front()
+            .inspect(|message| self.bytes -= message.bytes.len())
     }
 
     pub(super) fn pop_chunk(&mut self, serial: u64) -> Poll<Result<Option<Bytes>, Error>> {
-        match self.bodies.get_mut(&serial).ok_or_else(Error::stale)?.pop_front() {
+        match self
+            .bodies
+            .get_mut(&serial)
+            .ok_or_else(Error::stale)?
+            .pop_front()
+        {
             None if self.arriving() == Some(serial) => Poll::Pending,
             chunk => Poll::Ready(Ok(chunk.inspect(|chunk| self.bytes -= chunk.len()))),
         }
@@ -160,8 +199,18 @@ impl Inbox {
 
     /// Drops the rest of a streamed body, including frames that have yet to arrive.
     pub(super) fn discard_body(&mut self, serial: u64) {
-        self.bytes -= self.bodies.remove(&serial).iter().flatten().map(Bytes::len).sum::<usize>();
-        if let Some((_, sink)) = self.arriving.as_mut().filter(|(envelope, _)| envelope.serial == serial) {
+        self.bytes -= self
+            .bodies
+            .remove(&serial)
+            .iter()
+            .flatten()
+            .map(Bytes::len)
+            .sum::<usize>();
+        if let Some((_, sink)) = self
+            .arriving
+            .as_mut()
+            .filter(|(envelope, _)| envelope.serial == serial)
+        {
             *sink = Sink::Discard;
         }
     }
@@ -181,7 +230,9 @@ impl Inbox {
     /// Drops what depends on the link. Complete messages that the broker has settled stay, since they will not return.
     pub(super) fn on_link_lost(&mut self, keeps_settled: bool) {
         let arriving = self.arriving.take().map(|(envelope, _)| envelope.serial);
-        arriving.into_iter().for_each(|serial| self.discard_body(serial));
+        arriving
+            .into_iter()
+            .for_each(|serial| self.discard_body(serial));
         for message in core::mem::take(&mut self.ready) {
             let Envelope { serial, id, .. } = message.envelope;
             if keeps_settled && id.is_none() && arriving != Some(serial) {

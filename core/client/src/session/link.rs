@@ -30,13 +30,30 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(cx: &Context, key: LinkKey, name: Option<String>, opening: Option<RequestId>) -> Link {
+    pub(super) fn new(
+        cx: &Context,
+        key: LinkKey,
+        name: Option<String>,
+        opening: Option<RequestId>,
+    ) -> Link {
         let name = name.unwrap_or_else(|| format!("{:032x}", cx.unique_id(key)));
-        Link { key, name, state: LinkState::Detached, error: None, opening, closing: None, has_waiter: false }
+        Link {
+            key,
+            name,
+            state: LinkState::Detached,
+            error: None,
+            opening,
+            closing: None,
+            has_waiter: false,
+        }
     }
 
     pub(super) fn attached(&self) -> Option<LinkId> {
-        if let LinkState::Attached(id) = self.state { Some(id) } else { None }
+        if let LinkState::Attached(id) = self.state {
+            Some(id)
+        } else {
+            None
+        }
     }
 
     pub(super) fn needs_attach(&self) -> bool {
@@ -58,7 +75,11 @@ impl Link {
 
     /// Fails if the application can no longer use the link.
     pub(super) fn check(&self, role: &str) -> Result<(), Error> {
-        if self.is_closing() { Err(Error::closed(role)) } else { self.error.clone().map_or(Ok(()), Err) }
+        if self.is_closing() {
+            Err(Error::closed(role))
+        } else {
+            self.error.clone().map_or(Ok(()), Err)
+        }
     }
 
     pub(super) fn on_attach_sent(&mut self, result: Result<LinkId, Misuse>) -> Result<(), Error> {
@@ -101,12 +122,18 @@ impl Link {
     }
 
     pub(super) fn finish_close(&mut self, cx: &mut Context) {
-        cx.finish_all(self.closing.iter_mut().flat_map(core::mem::take), &Ok(Reply::Done));
+        cx.finish_all(
+            self.closing.iter_mut().flat_map(core::mem::take),
+            &Ok(Reply::Done),
+        );
     }
 
     /// Answers the pending calls of `close` with an error. The link closes all the same.
     pub(super) fn fail_close(&mut self, cx: &mut Context, error: &Error) {
-        cx.finish_all(self.closing.iter_mut().flat_map(core::mem::take), &Err(error.clone()));
+        cx.finish_all(
+            self.closing.iter_mut().flat_map(core::mem::take),
+            &Err(error.clone()),
+        );
     }
 
     /// Makes the next [`Link::wake`] notify the caller.

@@ -61,19 +61,33 @@ impl Machine {
     ///
     /// `now_ms` is monotonic time from any origin, the same in all calls.
     pub fn connect(&mut self, login: Login, hostname: Option<String>, now_ms: u64) {
-        let Config { id, client_id, reconnects, idle_timeout, .. } = &self.cx.config;
+        let Config {
+            id,
+            client_id,
+            reconnects,
+            idle_timeout,
+            ..
+        } = &self.cx.config;
         let number = u128::from_be_bytes(*id);
         let options = Options {
-            container_id: client_id.clone().unwrap_or_else(|| format!("packhorse-client-{:016x}", number >> 64)),
+            container_id: client_id
+                .clone()
+                .unwrap_or_else(|| format!("packhorse-client-{:016x}", number >> 64)),
             hostname,
             login,
-            limits: Limits { output_bytes: 16 * OUTPUT_BYTES, ..Limits::default() },
+            limits: Limits {
+                output_bytes: 16 * OUTPUT_BYTES,
+                ..Limits::default()
+            },
             // The engine allows twice the time that it announces.
             idle_timeout_ms: (millis(*idle_timeout) / 2).try_into().unwrap_or(0),
             incoming_window: SMALL_WINDOW,
             handshake_ms: u32::MAX,
             seed: number as u64,
-            commits: reconnects.then_some(Commits { session: *id, next: self.cx.next_commit }),
+            commits: reconnects.then_some(Commits {
+                session: *id,
+                next: self.cx.next_commit,
+            }),
         };
         self.cx.client = Client::new(options, now_ms);
         self.cx.client.avoids_uuid = true;
@@ -84,7 +98,9 @@ impl Machine {
     /// Reports that the socket is gone. The sessions continue after the next [`Machine::connect`].
     pub fn disconnect(&mut self, cause: &Error) {
         if core::mem::replace(&mut self.transport, Transport::Offline) == Transport::Online {
-            self.sessions.values_mut().for_each(|session| session.on_disconnect(&mut self.cx, cause));
+            self.sessions
+                .values_mut()
+                .for_each(|session| session.on_disconnect(&mut self.cx, cause));
         }
     }
 
@@ -105,11 +121,15 @@ impl Machine {
     pub fn close(&mut self, ticket: u64) {
         let request = self.cx.request(ticket);
         match &self.error {
-            Some(error) if error.kind() != ErrorKind::Closed => self.cx.finish(request, Err(error.clone())),
+            Some(error) if error.kind() != ErrorKind::Closed => {
+                self.cx.finish(request, Err(error.clone()))
+            }
             Some(_) => self.cx.finish(request, Ok(Reply::Done)),
             None => self.closing.get_or_insert_default().push(request),
         }
-        self.sessions.values_mut().for_each(|session| session.close(&mut self.cx, None));
+        self.sessions
+            .values_mut()
+            .for_each(|session| session.close(&mut self.cx, None));
         self.is_dirty = true;
     }
 
@@ -159,7 +179,10 @@ impl Machine {
     /// Moves the bytes for the socket to the end of `out`, and returns their number.
     pub fn take_output(&mut self, out: &mut Vec<u8>) -> usize {
         let count = self.cx.client.output_len();
-        self.cx.client.output().for_each(|chunk| out.extend_from_slice(chunk));
+        self.cx
+            .client
+            .output()
+            .for_each(|chunk| out.extend_from_slice(chunk));
         self.cx.client.written(count);
         count
     }
@@ -171,10 +194,23 @@ impl Machine {
             .values()
             .flat_map(|session| session.producers.values())
             .filter_map(|producer| producer.deadline_ms(self.cx.now_ms));
-        let consumers = self.sessions.values().flat_map(|session| session.consumers.values());
-        let drains = consumers.filter_map(|consumer| consumer.credit.repeat_ms).filter(|at_ms| *at_ms > self.cx.now_ms);
-        let heartbeat = self.cx.client.next_deadline().filter(|_| self.transport != Transport::Offline);
-        sends.chain(drains).chain(heartbeat).chain(self.cx.oldest_request().map(|(_, deadline_ms)| deadline_ms)).min()
+        let consumers = self
+            .sessions
+            .values()
+            .flat_map(|session| session.consumers.values());
+        let drains = consumers
+            .filter_map(|consumer| consumer.credit.repeat_ms)
+            .filter(|at_ms| *at_ms > self.cx.now_ms);
+        let heartbeat = self
+            .cx
+            .client
+            .next_deadline()
+            .filter(|_| self.transport != Transport::Offline);
+        sends
+            .chain(drains)
+            .chain(heartbeat)
+            .chain(self.cx.oldest_request().map(|(_, deadline_ms)| deadline_ms))
+            .min()
     }
 
     /// Applies timeouts and produces the output that is due. Call it also while there is no connection.
@@ -195,14 +231,18 @@ impl Machine {
             !is_closed
         });
         if is_online && let Err(Failure::Fault(_)) = self.cx.client.on_tick(now_ms) {
-            let text = format!("the broker has sent nothing for {:?}", self.cx.config.idle_timeout);
+            let text = format!(
+                "the broker has sent nothing for {:?}",
+                self.cx.config.idle_timeout
+            );
             return Err(Error::new(ErrorKind::Timeout, text));
         }
         if self.closing.is_some() && self.sessions.is_empty() {
             let _ = self.cx.client.close(now_ms);
             if !is_online || self.cx.client.phase() == Phase::Over {
                 let result = self.close_error.take().map_or(Ok(Reply::Done), Err);
-                self.cx.finish_all(self.closing.take().into_iter().flatten(), &result);
+                self.cx
+                    .finish_all(self.closing.take().into_iter().flatten(), &result);
                 self.fail(&Error::closed("connection"));
             }
         }
@@ -212,13 +252,27 @@ impl Machine {
 
     fn expire_requests(&mut self) -> Result<(), Error> {
         let mut result = Ok(());
-        while let Some((request, _)) = self.cx.oldest_request().filter(|(_, at_ms)| *at_ms <= self.cx.now_ms) {
-            let text = format!("the broker did not complete the request within {:?}", self.cx.config.request_timeout);
+        while let Some((request, _)) = self
+            .cx
+            .oldest_request()
+            .filter(|(_, at_ms)| *at_ms <= self.cx.now_ms)
+        {
+            let text = format!(
+                "the broker did not complete the request within {:?}",
+                self.cx.config.request_timeout
+            );
             let error = Error::new(ErrorKind::Timeout, text);
-            if self.closing.as_ref().is_some_and(|requests| requests.contains(&request)) {
+            if self
+                .closing
+                .as_ref()
+                .is_some_and(|requests| requests.contains(&request))
+            {
                 self.fail(&error);
             }
-            if self.sessions.values_mut().any(|session| session.on_timeout(&mut self.cx, request, &error))
+            if self
+                .sessions
+                .values_mut()
+                .any(|session| session.on_timeout(&mut self.cx, request, &error))
                 && self.is_online()
             {
                 result = Err(error.clone());
@@ -234,9 +288,17 @@ impl Machine {
     /// The connection has ended. Write the remaining output, drop the socket and call [`Machine::disconnect`].
     pub fn read(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Error> {
         let mut partial = core::mem::take(&mut self.partial_frame);
-        let mut input = Input { partial: &mut partial, fresh: bytes };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh: bytes,
+        };
         self.cx.now_ms = now_ms;
-        while let Some(event) = self.cx.client.next(&mut input, now_ms).map_err(|failure| Error::failure(&failure))? {
+        while let Some(event) = self
+            .cx
+            .client
+            .next(&mut input, now_ms)
+            .map_err(|failure| Error::failure(&failure))?
+        {
             self.on_event(event)?;
         }
         self.partial_frame = partial;
@@ -245,13 +307,19 @@ impl Machine {
 
     fn on_event(&mut self, event: Event<'_>) -> Result<(), Error> {
         match event {
-            Event::Message(frame) => {
-                self.on_link(frame.token, |session, cx, link| session.on_transfer(cx, link, &frame))
-            }
+            Event::Message(frame) => self.on_link(frame.token, |session, cx, link| {
+                session.on_transfer(cx, link, &frame)
+            }),
             Event::Outcomes { state } => self.on_outcomes(state.as_ref()),
             Event::Confirmed => self.on_confirmed(),
-            Event::Attached { link: id, token, frame } => {
-                self.on_link(token, |session, cx, link| session.on_attached(cx, link, id, &frame.decode()));
+            Event::Attached {
+                link: id,
+                token,
+                frame,
+            } => {
+                self.on_link(token, |session, cx, link| {
+                    session.on_attached(cx, link, id, &frame.decode())
+                });
             }
             Event::LinkLost(lost) => {
                 self.on_link(lost.token, |session, cx, link| {
@@ -284,7 +352,11 @@ impl Machine {
             Event::Closed { reason } if self.closing.is_none() || !self.sessions.is_empty() => {
                 let error = Error::ended(&reason);
                 let is_refusal = error.kind() == ErrorKind::Unauthorized;
-                let kind = if is_refusal { ErrorKind::Unauthorized } else { ErrorKind::ConnectionLost };
+                let kind = if is_refusal {
+                    ErrorKind::Unauthorized
+                } else {
+                    ErrorKind::ConnectionLost
+                };
                 return Err(error.context(kind, "the broker closed the connection"));
             }
             _ => {}

@@ -67,7 +67,10 @@ impl LinkKey {
     }
 
     fn from_token(token: u64) -> LinkKey {
-        LinkKey { session: SessionKey((token >> 32) as u32), number: token as u32 }
+        LinkKey {
+            session: SessionKey((token >> 32) as u32),
+            number: token as u32,
+        }
     }
 }
 

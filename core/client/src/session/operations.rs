@@ -47,7 +47,10 @@ impl Stage {
 impl Session {
     pub(super) fn close(&mut self, cx: &mut Context, request: Option<RequestId>) {
         if self.closing.is_none() {
-            self.operations.push_back(Operation { request: None, action: Action::Close });
+            self.operations.push_back(Operation {
+                request: None,
+                action: Action::Close,
+            });
         }
         self.closing.get_or_insert_default().extend(request);
         self.links().for_each(|link| link.wake(cx));
@@ -61,7 +64,8 @@ impl Session {
                 (Stage::Queued, Action::Rollback) => self.begin_rewind(cx, Ok(Reply::Done)),
                 (Stage::Queued, Action::Xa(_)) => self.send_xa(cx),
                 (Stage::Queued, Action::Close)
-                    if self.mode.is_transactional() || self.producers.values().all(|producer| producer.is_idle()) =>
+                    if self.mode.is_transactional()
+                        || self.producers.values().all(|producer| producer.is_idle()) =>
                 {
                     self.begin_rewind(cx, Ok(Reply::Done));
                 }
@@ -79,7 +83,8 @@ impl Session {
             return self.begin_rewind(cx, Err(failure.rolled_back()));
         }
         if !self.work.is_dirty {
-            return self.finish_operation(cx, self.commit_error.clone().map_or(Ok(Reply::Done), Err));
+            return self
+                .finish_operation(cx, self.commit_error.clone().map_or(Ok(Reply::Done), Err));
         }
         if self.stage_work(cx)
             && let Some(id) = &self.work.id
@@ -105,7 +110,11 @@ impl Session {
         is_complete
     }
 
-    pub(super) fn on_operation_answer(&mut self, cx: &mut Context, state: Option<&DeliveryState<'_>>) {
+    pub(super) fn on_operation_answer(
+        &mut self,
+        cx: &mut Context,
+        state: Option<&DeliveryState<'_>>,
+    ) {
         match (&self.stage, crate::response(state)) {
             (Stage::Committing(_), Response::Accepted) => {
                 self.coordinator.on_committed(cx);
@@ -130,7 +139,10 @@ impl Session {
     pub(super) fn finish_operation(&mut self, cx: &mut Context, result: Result<Reply, Error>) {
         self.stage = Stage::Queued;
         match self.operations.pop_front() {
-            Some(Operation { action: Action::Close, .. }) => self.fail(cx, &Error::closed("session")),
+            Some(Operation {
+                action: Action::Close,
+                ..
+            }) => self.fail(cx, &Error::closed("session")),
             Some(Operation { request, action }) => {
                 cx.finish_all(request, &result);
                 self.commit_error = result.err().filter(|_| matches!(action, Action::Commit));
@@ -144,7 +156,9 @@ impl Session {
     pub(super) fn interrupt_operation(&mut self, cx: &mut Context, cause: &Error) {
         match self.stage {
             Stage::Queued | Stage::Resolving => {}
-            Stage::Committing(Some(token)) => (self.stage, self.coordinator.fence) = (Stage::Resolving, Some(token)),
+            Stage::Committing(Some(token)) => {
+                (self.stage, self.coordinator.fence) = (Stage::Resolving, Some(token))
+            }
             Stage::Committing(None) => self.finish_operation(cx, Err(cause.in_doubt("commit"))),
             Stage::XaSent => self.interrupt_xa(cx, cause),
             Stage::Rewinding(..) => {
@@ -159,7 +173,10 @@ impl Session {
 
     /// Returns what `cause` means for the caller of the first operation, if that is given up.
     fn operation_error(&self, cause: &Error) -> Error {
-        match (&self.stage, self.operations.front().map(|operation| &operation.action)) {
+        match (
+            &self.stage,
+            self.operations.front().map(|operation| &operation.action),
+        ) {
             (Stage::Committing(_) | Stage::Resolving, _) => cause.in_doubt("commit"),
             (Stage::Rewinding(_, Err(error)), _) => error.clone(),
             (_, Some(Action::Xa(call))) => call.error(cause),
@@ -175,14 +192,31 @@ impl Session {
     }
 
     /// Handles the expiry of a request, if it is this session's. Returns whether the broker has stopped answering.
-    pub(super) fn on_timeout(&mut self, cx: &mut Context, request: RequestId, cause: &Error) -> bool {
-        if self.closing.as_ref().is_some_and(|requests| requests.contains(&request)) {
+    pub(super) fn on_timeout(
+        &mut self,
+        cx: &mut Context,
+        request: RequestId,
+        cause: &Error,
+    ) -> bool {
+        if self
+            .closing
+            .as_ref()
+            .is_some_and(|requests| requests.contains(&request))
+        {
             self.fail(cx, cause);
-        } else if self.consumers.values().any(|consumer| consumer.unsettled.awaits(request)) {
+        } else if self
+            .consumers
+            .values()
+            .any(|consumer| consumer.unsettled.awaits(request))
+        {
             cx.finish(request, Err(cause.in_doubt("acknowledgement")));
             return true;
         }
-        let Some(index) = self.operations.iter().position(|operation| operation.request == Some(request)) else {
+        let Some(index) = self
+            .operations
+            .iter()
+            .position(|operation| operation.request == Some(request))
+        else {
             return false;
         };
         if cx.is_watchdog(request) && matches!(self.channel, Channel::Begun(_)) {

@@ -70,17 +70,26 @@ pub struct Address {
 impl Address {
     /// Names a queue, where each message goes to one consumer.
     pub fn queue(name: impl Into<String>) -> Address {
-        Address { name: name.into(), kind: Some("queue") }
+        Address {
+            name: name.into(),
+            kind: Some("queue"),
+        }
     }
 
     /// Names a topic, where each message goes to every subscription.
     pub fn topic(name: impl Into<String>) -> Address {
-        Address { name: name.into(), kind: Some("topic") }
+        Address {
+            name: name.into(),
+            kind: Some("topic"),
+        }
     }
 
     /// Passes `text` to the broker unchanged, and leaves it to the broker whether that names a queue or a topic.
     pub fn verbatim(text: impl Into<String>) -> Address {
-        Address { name: text.into(), kind: None }
+        Address {
+            name: text.into(),
+            kind: None,
+        }
     }
 
     pub(super) fn capabilities(&self) -> Symbols<'static> {
@@ -118,17 +127,29 @@ pub struct Subscription {
 impl Subscription {
     /// Keeps messages while its one consumer is away. The connection needs a client id.
     pub fn durable(name: impl Into<String>) -> Subscription {
-        Subscription { name: name.into(), durable: true, shared: false }
+        Subscription {
+            name: name.into(),
+            durable: true,
+            shared: false,
+        }
     }
 
     /// Divides messages among its consumers, and ends with the last of them.
     pub fn shared(name: impl Into<String>) -> Subscription {
-        Subscription { name: name.into(), durable: false, shared: true }
+        Subscription {
+            name: name.into(),
+            durable: false,
+            shared: true,
+        }
     }
 
     /// Divides messages among its consumers, and keeps them while there is none.
     pub fn shared_durable(name: impl Into<String>) -> Subscription {
-        Subscription { name: name.into(), durable: true, shared: true }
+        Subscription {
+            name: name.into(),
+            durable: true,
+            shared: true,
+        }
     }
 }
 
@@ -163,19 +184,28 @@ impl ProducerOptions {
 
     /// Sets the bytes of unconfirmed messages above which a send waits. The default is 4 MiB.
     pub fn buffer_bytes(self, buffer_bytes: usize) -> Self {
-        Self { buffer_bytes, ..self }
+        Self {
+            buffer_bytes,
+            ..self
+        }
     }
 
     /// Sets how long the broker may neither take nor confirm a message before the pending sends fail.
     ///
     /// The default is 60 s. [`Duration::MAX`] waits indefinitely for a full queue.
     pub fn send_timeout(self, send_timeout: Duration) -> Self {
-        Self { send_timeout, ..self }
+        Self {
+            send_timeout,
+            ..self
+        }
     }
 
     /// Sends without confirms: a send succeeds once it is queued for the socket. Transactions ignore this.
     pub fn at_most_once(self, at_most_once: bool) -> Self {
-        Self { at_most_once, ..self }
+        Self {
+            at_most_once,
+            ..self
+        }
     }
 
     /// Continues the numbers of an earlier producer, for an application that resends its unconfirmed messages itself.
@@ -183,12 +213,18 @@ impl ProducerOptions {
     /// Sends get consecutive numbers from the lowest unconfirmed one on, so repeat every message from there, in order.
     /// Packhorse stores each number once, and fails a send with [`InDoubt`](super::ErrorKind::InDoubt) if it cannot tell.
     pub fn numbering(self, numbering: &Numbering) -> Self {
-        Self { resume: Some(numbering.opening()), ..self }
+        Self {
+            resume: Some(numbering.opening()),
+            ..self
+        }
     }
 
     /// Sets the AMQP link name, which must be unique among the producers of a client id. The default is generated.
     pub fn link_name(self, name: impl Into<String>) -> Self {
-        Self { link_name: Some(name.into()), ..self }
+        Self {
+            link_name: Some(name.into()),
+            ..self
+        }
     }
 }
 
@@ -242,26 +278,38 @@ impl ConsumerOptions {
     ///
     /// Messages that are already in flight at that point are still buffered.
     pub fn prefetch_bytes(self, bytes: usize) -> Self {
-        Self { prefetch_bytes: bytes.max(1), ..self }
+        Self {
+            prefetch_bytes: bytes.max(1),
+            ..self
+        }
     }
 
     /// Sets the largest message that is assembled in memory. The default is 256 MiB.
     ///
     /// A larger one stays at the broker and fails the consumer with [`TooLarge`](super::ErrorKind::TooLarge).
     pub fn max_message_bytes(self, max_message_bytes: usize) -> Self {
-        Self { max_message_bytes, ..self }
+        Self {
+            max_message_bytes,
+            ..self
+        }
     }
 
     /// Hands over a binary message once `bytes` of it have arrived, so that its body can be read as a stream.
     ///
     /// An unread body pauses the whole session, so give such a consumer a session of its own.
     pub fn stream_above(self, bytes: usize) -> Self {
-        Self { stream_above: Some(bytes), ..self }
+        Self {
+            stream_above: Some(bytes),
+            ..self
+        }
     }
 
     /// Receives only messages that match a JMS selector, such as `color = 'red' AND size > 2`.
     pub fn selector(self, selector: impl Into<String>) -> Self {
-        Self { selector: Some(selector.into()).filter(|text| !text.trim().is_empty()), ..self }
+        Self {
+            selector: Some(selector.into()).filter(|text| !text.trim().is_empty()),
+            ..self
+        }
     }
 
     /// Ranks the consumer: it gets a message only if none with a higher priority can take it. The default is 0.
@@ -276,21 +324,33 @@ impl ConsumerOptions {
 
     /// Receives through a named subscription. The address is then taken as a topic.
     pub fn subscription(self, subscription: Subscription) -> Self {
-        Self { subscription: Some(subscription), ..self }
+        Self {
+            subscription: Some(subscription),
+            ..self
+        }
     }
 
     /// Lets the broker remove messages as it sends them, so prefetched ones can be lost. Transactions ignore this.
     pub fn at_most_once(self, at_most_once: bool) -> Self {
-        Self { at_most_once, ..self }
+        Self {
+            at_most_once,
+            ..self
+        }
     }
 
     /// Delivers a malformed message with its raw bytes as the body. By default it is rejected, and `receive` fails once.
     pub fn accept_undecodable(self, accept_undecodable: bool) -> Self {
-        Self { accept_undecodable, ..self }
+        Self {
+            accept_undecodable,
+            ..self
+        }
     }
 
     /// Sets the AMQP link name, which must be unique among the consumers of a client id. The default is generated.
     pub fn link_name(self, name: impl Into<String>) -> Self {
-        Self { link_name: Some(name.into()), ..self }
+        Self {
+            link_name: Some(name.into()),
+            ..self
+        }
     }
 }

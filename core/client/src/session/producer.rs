@@ -111,8 +111,15 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(link: Link, address: Address, options: ProducerOptions, is_numbered: bool) -> Producer {
-        let (first_number, unused_number) = options.resume.map_or((0, 0), |opening| (opening.lowest, opening.next));
+    pub(super) fn new(
+        link: Link,
+        address: Address,
+        options: ProducerOptions,
+        is_numbered: bool,
+    ) -> Producer {
+        let (first_number, unused_number) = options
+            .resume
+            .map_or((0, 0), |opening| (opening.lowest, opening.next));
         Producer {
             link,
             address,
@@ -158,26 +165,50 @@ impl Producer {
     }
 
     pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
-        self.has_unwritten() && self.waiting_since_ms.is_some_and(|since_ms| since_ms + STALL_MS <= now_ms)
+        self.has_unwritten()
+            && self
+                .waiting_since_ms
+                .is_some_and(|since_ms| since_ms + STALL_MS <= now_ms)
     }
 
     /// Returns when the producer will have stalled, or else when its sends time out.
     pub(super) fn deadline_ms(&self, now_ms: u64) -> Option<u64> {
-        let stall_ms = if self.has_unwritten() && !self.is_stalled(now_ms) { STALL_MS } else { u64::MAX };
-        Some(self.waiting_since_ms?.saturating_add(stall_ms.min(millis(self.options.send_timeout))))
+        let stall_ms = if self.has_unwritten() && !self.is_stalled(now_ms) {
+            STALL_MS
+        } else {
+            u64::MAX
+        };
+        Some(
+            self.waiting_since_ms?
+                .saturating_add(stall_ms.min(millis(self.options.send_timeout))),
+        )
     }
 
     pub(super) fn push(&mut self, message: Outgoing, ticket: u64) {
         if message.is_streamed {
-            self.upload = Some(Upload { ticket, chunk: Bytes::new(), is_complete: false });
+            self.upload = Some(Upload {
+                ticket,
+                chunk: Bytes::new(),
+                is_complete: false,
+            });
         }
         let cost = ENTRY_BYTES + message.head.len() + message.body.len();
         self.buffered_bytes += cost;
-        self.queue.push_back(Entry { ticket: Some(ticket), message, cost, was_sent: false, is_flagged: false });
+        self.queue.push_back(Entry {
+            ticket: Some(ticket),
+            message,
+            cost,
+            was_sent: false,
+            is_flagged: false,
+        });
     }
 
     pub(super) fn poll_upload(&mut self, ticket: u64, chunk: &Bytes, is_last: bool) -> Poll<bool> {
-        match self.upload.as_mut().filter(|upload| upload.ticket == ticket) {
+        match self
+            .upload
+            .as_mut()
+            .filter(|upload| upload.ticket == ticket)
+        {
             None => Poll::Ready(false),
             Some(upload) if !upload.chunk.is_empty() => self.link.wait(),
             Some(upload) => {
@@ -188,16 +219,31 @@ impl Producer {
     }
 
     pub(super) fn abort_upload(&mut self, cx: &mut Context, ticket: u64) {
-        if self.upload.as_ref().is_some_and(|upload| upload.ticket == ticket && !upload.is_complete) {
-            let error = Error::new(ErrorKind::Io, "a streamed message was abandoned before its end");
+        if self
+            .upload
+            .as_ref()
+            .is_some_and(|upload| upload.ticket == ticket && !upload.is_complete)
+        {
+            let error = Error::new(
+                ErrorKind::Io,
+                "a streamed message was abandoned before its end",
+            );
             self.finish(cx, self.queue.len() - 1, Err(error));
         }
     }
 
     pub(super) fn attach(&mut self, cx: &mut Context, session: SessionId) {
-        let producer =
-            self.options.resume.map_or(cx.unique_id(self.link.key).to_be_bytes(), |opening| opening.producer);
-        let opening = Opening { producer, lowest: self.first_number, next: self.unused_number.max(self.first_number) };
+        let producer = self
+            .options
+            .resume
+            .map_or(cx.unique_id(self.link.key).to_be_bytes(), |opening| {
+                opening.producer
+            });
+        let opening = Opening {
+            producer,
+            lowest: self.first_number,
+            next: self.unused_number.max(self.first_number),
+        };
         let properties = if self.is_numbered && !self.uses_duplicate_ids && cx.is_packhorse() {
             opening.encoded()
         } else {
@@ -208,8 +254,18 @@ impl Producer {
             name: &self.link.name,
             role: Role::Sender,
             snd_settle_mode: settle_mode(self.options.at_most_once),
-            source: Some(Source { outcomes: OUTCOMES, ..Source::default() }),
-            target: Some(Target { address: Some(&self.address.name), capabilities, ..Target::default() }.into()),
+            source: Some(Source {
+                outcomes: OUTCOMES,
+                ..Source::default()
+            }),
+            target: Some(
+                Target {
+                    address: Some(&self.address.name),
+                    capabilities,
+                    ..Target::default()
+                }
+                .into(),
+            ),
             properties: Map::from_encoded(&properties, &Limits::default()).ok(),
             ..Attach::default()
         };
@@ -226,9 +282,15 @@ impl Producer {
         if !floor.is_some_and(|floor| is_known(floor) || self.options.resume.is_some()) {
             // This broker cannot recognize the old numbers, and would refuse them.
             self.first_number = self.first_number.max(self.unused_number);
-            for Entry { message, is_flagged, .. } in self.queue.iter_mut().filter(|entry| entry.was_sent) {
+            for Entry {
+                message,
+                is_flagged,
+                ..
+            } in self.queue.iter_mut().filter(|entry| entry.was_sent)
+            {
                 *is_flagged = true;
-                message.head = flag_duplicate(&message.head).unwrap_or_else(|| message.head.clone());
+                message.head =
+                    flag_duplicate(&message.head).unwrap_or_else(|| message.head.clone());
             }
         }
         self.link.on_attached(cx, id);
@@ -236,8 +298,15 @@ impl Producer {
 
     /// Writes one turn's worth of messages, in the transaction `txn_id` if given. Returns whether it wrote anything.
     pub(super) fn transmit(&mut self, cx: &mut Context, txn_id: Option<&[u8]>) -> bool {
-        let Some(id) = self.link.attached() else { return false };
-        let state = txn_id.map(|txn_id| DeliveryState::Transactional(TransactionalState { txn_id, outcome: None }));
+        let Some(id) = self.link.attached() else {
+            return false;
+        };
+        let state = txn_id.map(|txn_id| {
+            DeliveryState::Transactional(TransactionalState {
+                txn_id,
+                outcome: None,
+            })
+        });
         let (start, mut is_progress) = (cx.engine().output_len(), false);
         while self.has_unwritten() && cx.engine().output_len() - start < TURN_BYTES {
             if self.queue[self.cursor].ticket.is_none() {
@@ -257,16 +326,28 @@ impl Producer {
         }
         let written = cx.engine().output_len() - start;
         self.bytes_written += written as u64;
-        self.waiting_since_ms.take_if(|_| is_progress && written > 0);
+        self.waiting_since_ms
+            .take_if(|_| is_progress && written > 0);
         written > 0
     }
 
     /// Writes the message at the cursor, or a part of it. Returns whether it is complete.
-    fn write(&mut self, cx: &mut Context, id: LinkId, state: Option<&DeliveryState<'_>>) -> Result<bool, Misuse> {
+    fn write(
+        &mut self,
+        cx: &mut Context,
+        id: LinkId,
+        state: Option<&DeliveryState<'_>>,
+    ) -> Result<bool, Misuse> {
         if self.remainder.is_some() {
             return self.write_remainder(cx, id);
         }
-        let Outgoing { head, body, is_streamed, has_duplicate_id, .. } = &self.queue[self.cursor].message;
+        let Outgoing {
+            head,
+            body,
+            is_streamed,
+            has_duplicate_id,
+            ..
+        } = &self.queue[self.cursor].message;
         if self.is_numbered && cx.is_packhorse() && *has_duplicate_id != self.uses_duplicate_ids {
             // Reattach in the other mode once the earlier messages are confirmed.
             if self.cursor == 0 {
@@ -276,7 +357,10 @@ impl Producer {
             return Ok(false);
         }
         let (engine, size) = (cx.engine(), head.len() + body.len());
-        if engine.peer_max_message_size(id).is_some_and(|max| max > 0 && size as u64 > max) {
+        if engine
+            .peer_max_message_size(id)
+            .is_some_and(|max| max > 0 && size as u64 > max)
+        {
             return Err(Misuse::TooLarge);
         }
         if !engine.sendable(id) {
@@ -284,10 +368,19 @@ impl Producer {
         }
         let number = self.first_number + self.cursor as u64;
         self.unused_number = self.unused_number.max(number + 1);
-        let tag = Tag { number, lowest: self.first_number }.bytes();
+        let tag = Tag {
+            number,
+            lowest: self.first_number,
+        }
+        .bytes();
         let tag = self.numbered_at.map(|_| &tag[..]);
-        let params =
-            SendParams { token: number, tag, settled: self.options.at_most_once, state, ..SendParams::default() };
+        let params = SendParams {
+            token: number,
+            tag,
+            settled: self.options.at_most_once,
+            state,
+            ..SendParams::default()
+        };
         if !is_streamed && size <= CHUNK_BYTES {
             match engine.send(id, &params, &[Piece::Copy(head), Piece::Share(body)]) {
                 // The session window is too small for all frames.
@@ -301,13 +394,24 @@ impl Producer {
     }
 
     fn write_remainder(&mut self, cx: &mut Context, id: LinkId) -> Result<bool, Misuse> {
-        let upload = self.upload.as_mut().filter(|_| self.queue[self.cursor].message.is_streamed);
+        let upload = self
+            .upload
+            .as_mut()
+            .filter(|_| self.queue[self.cursor].message.is_streamed);
         let is_complete = upload.as_ref().is_none_or(|upload| upload.is_complete);
-        let parts = self.remainder.iter_mut().flatten().chain(upload.map(|upload| &mut upload.chunk));
+        let parts = self
+            .remainder
+            .iter_mut()
+            .flatten()
+            .chain(upload.map(|upload| &mut upload.chunk));
         let (mut parts, mut empty) = (parts.filter(|part| !part.is_empty()), Bytes::new());
         let part = parts.next().unwrap_or(&mut empty);
         let is_last = is_complete && part.len() <= CHUNK_BYTES && parts.next().is_none();
-        let sent = cx.engine().send_chunk(id, Piece::Share(&part.slice(..part.len().min(CHUNK_BYTES))), is_last)?;
+        let sent = cx.engine().send_chunk(
+            id,
+            Piece::Share(&part.slice(..part.len().min(CHUNK_BYTES))),
+            is_last,
+        )?;
         part.advance(sent.consumed);
         if sent.consumed > 0 {
             self.link.wake(cx);
@@ -333,8 +437,12 @@ impl Producer {
     fn refuse(&mut self, cx: &mut Context, id: LinkId, misuse: Misuse) {
         let Entry { cost, message, .. } = &self.queue[self.cursor];
         let max = cx.engine().peer_max_message_size(id).unwrap_or(0);
-        let too_large =
-            |what: &str| Error::new(ErrorKind::TooLarge, format!("{what} exceeds the broker's limit of {max} bytes"));
+        let too_large = |what: &str| {
+            Error::new(
+                ErrorKind::TooLarge,
+                format!("{what} exceeds the broker's limit of {max} bytes"),
+            )
+        };
         let error = match misuse {
             Misuse::TooLarge if message.is_streamed => too_large("the streamed message"),
             Misuse::TooLarge => too_large(&format!("the message of {} bytes", cost - ENTRY_BYTES)),
@@ -343,21 +451,38 @@ impl Producer {
         self.finish(cx, self.cursor, Err(error));
     }
 
-    pub(super) fn on_outcome(&mut self, cx: &mut Context, number: u64, result: Result<Reply, Error>) {
+    pub(super) fn on_outcome(
+        &mut self,
+        cx: &mut Context,
+        number: u64,
+        result: Result<Reply, Error>,
+    ) {
         if let Some(index) = number.checked_sub(self.first_number) {
             self.finish(cx, index as usize, result);
         }
     }
 
     fn finish(&mut self, cx: &mut Context, index: usize, result: Result<Reply, Error>) {
-        let Some(ticket) = self.queue.get_mut(index).and_then(|entry| entry.ticket.take()) else { return };
+        let Some(ticket) = self
+            .queue
+            .get_mut(index)
+            .and_then(|entry| entry.ticket.take())
+        else {
+            return;
+        };
         if index == self.cursor
             && let (Some(_), Some(id)) = (self.remainder.take(), self.link.attached())
         {
             let _ = cx.engine().abort_delivery(id);
         }
         let is_flagged = self.queue[index].is_flagged;
-        let result = result.map_err(|error| if is_flagged { error.in_doubt("send") } else { error });
+        let result = result.map_err(|error| {
+            if is_flagged {
+                error.in_doubt("send")
+            } else {
+                error
+            }
+        });
         if let Err(error) = &result {
             self.failure.get_or_insert_with(|| error.clone());
         }
@@ -381,7 +506,15 @@ impl Producer {
     }
 
     fn fail_entry(&mut self, cx: &mut Context, index: usize, error: &Error) {
-        self.finish(cx, index, Err(if self.queue[index].was_sent { error.in_doubt("send") } else { error.clone() }));
+        self.finish(
+            cx,
+            index,
+            Err(if self.queue[index].was_sent {
+                error.in_doubt("send")
+            } else {
+                error.clone()
+            }),
+        );
     }
 
     pub(super) fn fail_pending(&mut self, cx: &mut Context, error: &Error) {
@@ -397,7 +530,10 @@ impl Producer {
 
     pub(super) fn on_disconnect(&mut self, cx: &mut Context, cause: &Error) {
         (self.link.state, self.cursor, self.remainder) = (LinkState::Detached, 0, None);
-        while let Some(index) = self.queue.iter().position(|entry| entry.message.is_streamed && entry.ticket.is_some())
+        while let Some(index) = self
+            .queue
+            .iter()
+            .position(|entry| entry.message.is_streamed && entry.ticket.is_some())
         {
             self.fail_entry(cx, index, cause);
         }
@@ -405,7 +541,10 @@ impl Producer {
 
     /// Applies the send timeout and proceeds with closing. Returns whether the producer can be removed.
     pub(super) fn advance(&mut self, cx: &mut Context) -> bool {
-        let awaits_source = self.upload.as_ref().is_some_and(|upload| upload.chunk.is_empty() && !upload.is_complete);
+        let awaits_source = self
+            .upload
+            .as_ref()
+            .is_some_and(|upload| upload.chunk.is_empty() && !upload.is_complete);
         let timeout = self.options.send_timeout;
         if self.is_idle() || awaits_source {
             self.waiting_since_ms = None;
@@ -430,15 +569,18 @@ impl Producer {
 /// Translates the broker's outcome of a send.
 pub(super) fn send_result(state: Option<&DeliveryState<'_>>) -> Result<Reply, Error> {
     let outcome = match state {
-        Some(DeliveryState::Transactional(state)) => state.outcome.or(Some(codec::Outcome::Accepted)),
+        Some(DeliveryState::Transactional(state)) => {
+            state.outcome.or(Some(codec::Outcome::Accepted))
+        }
         state => state.and_then(DeliveryState::outcome),
     };
     match outcome {
         Some(codec::Outcome::Accepted) => Ok(Reply::Done),
         Some(codec::Outcome::Rejected(rejected)) => Err(Error::rejected(rejected.error)),
-        Some(codec::Outcome::Released | codec::Outcome::Modified(_)) => {
-            Err(Error::new(ErrorKind::Rejected, "the broker returned the message; check that the address has a queue"))
-        }
+        Some(codec::Outcome::Released | codec::Outcome::Modified(_)) => Err(Error::new(
+            ErrorKind::Rejected,
+            "the broker returned the message; check that the address has a queue",
+        )),
         _ => Err(Error::protocol("a message was settled without a known outcome").in_doubt("send")),
     }
 }
@@ -452,7 +594,11 @@ fn flag_duplicate(head: &[u8]) -> Option<Vec<u8>> {
         codec::put_boolean(map.next(), true);
     });
     let mut flagged = head[..view.layout().content_start()].to_vec();
-    merge_annotations(&mut flagged, view.message_annotations(), &Map::from_encoded(&flag, &limits).ok()?);
+    merge_annotations(
+        &mut flagged,
+        view.message_annotations(),
+        &Map::from_encoded(&flag, &limits).ok()?,
+    );
     flagged.extend_from_slice(view.bare_and_footer());
     Some(flagged)
 }

@@ -34,9 +34,16 @@ impl Session {
     }
 
     pub(super) fn abandon_work(&mut self, cx: &mut Context) {
-        let rolled_back = Err(Error::new(ErrorKind::TransactionRolledBack, "the transaction was rolled back"));
-        self.producers.values_mut().for_each(|producer| producer.abandon(cx, &rolled_back));
-        self.consumers.values_mut().for_each(|consumer| consumer.unsettled.forget_outcomes());
+        let rolled_back = Err(Error::new(
+            ErrorKind::TransactionRolledBack,
+            "the transaction was rolled back",
+        ));
+        self.producers
+            .values_mut()
+            .for_each(|producer| producer.abandon(cx, &rolled_back));
+        self.consumers
+            .values_mut()
+            .for_each(|consumer| consumer.unsettled.forget_outcomes());
     }
 
     fn participants(&mut self) -> impl Iterator<Item = &mut Consumer> {
@@ -53,7 +60,8 @@ impl Session {
         let mut must_wait = false;
         for consumer in self.consumers.values_mut() {
             must_wait |= consumer.skip_unread_body(cx) && consumer.unsettled.has_deferred_outcome();
-            must_wait |= matches!(consumer.link.state, LinkState::Attaching(_)) || consumer.unsettled.awaits_confirms();
+            must_wait |= matches!(consumer.link.state, LinkState::Attaching(_))
+                || consumer.unsettled.awaits_confirms();
         }
         if must_wait {
             return;
@@ -61,30 +69,55 @@ impl Session {
         let has_extension = self.coordinator.link.error.is_none()
             && (1..=MAX_CONSUMERS).contains(&self.participants().count())
             && self.participants().all(|consumer| consumer.is_enrolled());
-        let sent = if has_extension { self.request_rollback(cx) } else { self.rewind_by_standard(cx) };
+        let sent = if has_extension {
+            self.request_rollback(cx)
+        } else {
+            self.rewind_by_standard(cx)
+        };
         if let (Some(sent), Stage::Rewinding(step, _)) = (sent, &mut self.stage) {
             *step = sent;
             // A transaction without work at the broker is kept for the next round.
-            self.work = Work { id: self.work.id.take().filter(|_| !self.work.is_staged), ..Work::default() };
+            self.work = Work {
+                id: self.work.id.take().filter(|_| !self.work.is_staged),
+                ..Work::default()
+            };
         }
     }
 
     fn request_rollback(&mut self, cx: &mut Context) -> Option<Rewind> {
         let resumes = self.closing.is_none();
-        let consumers = self.participants().map(|consumer| consumer.position(resumes)).collect();
+        let consumers = self
+            .participants()
+            .map(|consumer| consumer.position(resumes))
+            .collect();
         let txn_id = self.work.id.as_deref().filter(|_| self.work.is_staged);
-        let request = Rollback { epoch: self.epoch, consumers, txn_id };
-        if !self.coordinator.send(cx, Purpose::Operation, |out| request.encode(out)) {
+        let request = Rollback {
+            epoch: self.epoch,
+            consumers,
+            txn_id,
+        };
+        if !self
+            .coordinator
+            .send(cx, Purpose::Operation, |out| request.encode(out))
+        {
             return None;
         }
         let positions = request.consumers;
         self.epoch = self.epoch.wrapping_add(1);
-        self.participants().zip(&positions).for_each(|(consumer, position)| consumer.on_rollback_sent(cx, position));
+        self.participants()
+            .zip(&positions)
+            .for_each(|(consumer, position)| consumer.on_rollback_sent(cx, position));
         Some(Rewind::Requested(positions))
     }
 
     fn rewind_by_standard(&mut self, cx: &mut Context) -> Option<Rewind> {
-        if self.participants().map(|consumer| consumer.stop(cx)).filter(|is_quiet| !is_quiet).count() > 0 {
+        if self
+            .participants()
+            .map(|consumer| consumer.stop(cx))
+            .filter(|is_quiet| !is_quiet)
+            .count()
+            > 0
+        {
             return None;
         }
         if self.mode != Mode::Xa {
@@ -99,20 +132,28 @@ impl Session {
             return None;
         };
         let request = Request::Discharge(Discharge { txn_id, fail: true });
-        self.coordinator.send(cx, Purpose::Operation, |out| request.encode(out)).then_some(Rewind::Discharging)
+        self.coordinator
+            .send(cx, Purpose::Operation, |out| request.encode(out))
+            .then_some(Rewind::Discharging)
     }
 
     pub(super) fn on_rewind_answer(&mut self, cx: &mut Context, state: Option<&DeliveryState<'_>>) {
-        let (Stage::Rewinding(Rewind::Requested(positions), _), Channel::Begun(id)) = (&self.stage, self.channel)
+        let (Stage::Rewinding(Rewind::Requested(positions), _), Channel::Begun(id)) =
+            (&self.stage, self.channel)
         else {
             // A broker that refuses the discharge has already rolled the transaction back.
             return self.restart_consumers(cx);
         };
-        let result =
-            state.and_then(RollbackResult::read).filter(|result| result.delivery_counts.len() == positions.len());
-        let Some(result) = result else { return self.fail(cx, &refusal(&crate::response(state))) };
+        let result = state
+            .and_then(RollbackResult::read)
+            .filter(|result| result.delivery_counts.len() == positions.len());
+        let Some(result) = result else {
+            return self.fail(cx, &refusal(&crate::response(state)));
+        };
         for (position, count) in positions.iter().zip(result.delivery_counts) {
-            if let (Some(consumer), Some(count)) = (self.consumers.get_mut(&position.consumer), count) {
+            if let (Some(consumer), Some(count)) =
+                (self.consumers.get_mut(&position.consumer), count)
+            {
                 consumer.on_rollback_answered(cx, id, count);
             }
         }
@@ -120,13 +161,17 @@ impl Session {
     }
 
     fn restart_consumers(&mut self, cx: &mut Context) {
-        self.participants().for_each(|consumer| consumer.restart(cx, &Error::stale()));
+        self.participants()
+            .for_each(|consumer| consumer.restart(cx, &Error::stale()));
         self.finish_rewind(cx);
     }
 
     pub(super) fn finish_rewind(&mut self, cx: &mut Context) {
         if let Stage::Rewinding(_, result) = core::mem::replace(&mut self.stage, Stage::Queued) {
-            self.work = Work { id: self.work.id.take(), ..Work::default() };
+            self.work = Work {
+                id: self.work.id.take(),
+                ..Work::default()
+            };
             self.finish_operation(cx, result);
         }
     }

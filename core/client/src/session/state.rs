@@ -89,7 +89,10 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(cx: &Context, key: SessionKey, mode: Mode, opening: RequestId) -> Session {
-        let last_link = LinkKey { session: key, number: 0 };
+        let last_link = LinkKey {
+            session: key,
+            number: 0,
+        };
         Session {
             mode,
             channel: Channel::None,
@@ -113,20 +116,34 @@ impl Session {
     }
 
     pub(super) fn next_link(&mut self) -> Result<LinkKey, Error> {
-        let exhausted =
-            || Error::new(ErrorKind::IllegalState, "the session has used up its link numbers; open another");
+        let exhausted = || {
+            Error::new(
+                ErrorKind::IllegalState,
+                "the session has used up its link numbers; open another",
+            )
+        };
         self.last_link.number = self.last_link.number.checked_add(1).ok_or_else(exhausted)?;
         Ok(self.last_link)
     }
 
     /// Fails if the application can no longer use the session.
     pub(super) fn check(&self) -> Result<(), Error> {
-        if self.closing.is_some() { Err(Error::closed("session")) } else { self.error.clone().map_or(Ok(()), Err) }
+        if self.closing.is_some() {
+            Err(Error::closed("session"))
+        } else {
+            self.error.clone().map_or(Ok(()), Err)
+        }
     }
 
     pub(super) fn is_restored(&self) -> bool {
-        !self.producers.values().any(|producer| producer.link.awaits_restore())
-            && !self.consumers.values().any(|consumer| consumer.link.awaits_restore())
+        !self
+            .producers
+            .values()
+            .any(|producer| producer.link.awaits_restore())
+            && !self
+                .consumers
+                .values()
+                .any(|consumer| consumer.link.awaits_restore())
     }
 
     /// Returns whether a message may be sent or received now.
@@ -155,12 +172,18 @@ impl Session {
             self.update_window(cx, id);
         }
         if let Some(error) = &self.close_error {
-            for consumer in self.consumers.values_mut().filter(|consumer| consumer.terminus.acquires()) {
+            for consumer in self
+                .consumers
+                .values_mut()
+                .filter(|consumer| consumer.terminus.acquires())
+            {
                 consumer.link.fail_close(cx, error);
             }
         }
-        self.consumers.retain(|_, consumer| !consumer.finish_if_closed(cx));
-        let is_closed = self.closing.is_some() && self.error.is_some() && self.channel == Channel::None;
+        self.consumers
+            .retain(|_, consumer| !consumer.finish_if_closed(cx));
+        let is_closed =
+            self.closing.is_some() && self.error.is_some() && self.channel == Channel::None;
         if is_closed {
             let result = self.close_error.clone().map_or(Ok(Reply::Done), Err);
             cx.finish_all(self.closing.take().into_iter().flatten(), &result);
@@ -180,12 +203,18 @@ impl Session {
                 Err(misuse) => self.fail(cx, &Error::misuse(misuse)),
             }
         }
-        let Channel::Begun(id) = self.channel else { return };
+        let Channel::Begun(id) = self.channel else {
+            return;
+        };
         if let Err(error) = self.attach_coordinator(cx, id) {
             return self.on_coordinator_lost(cx, &error);
         }
         self.prepare_transaction(cx);
-        for producer in self.producers.values_mut().filter(|producer| producer.link.needs_attach()) {
+        for producer in self
+            .producers
+            .values_mut()
+            .filter(|producer| producer.link.needs_attach())
+        {
             if !producer.link.is_closing() || !producer.is_idle() {
                 producer.attach(cx, id);
             }
@@ -200,10 +229,14 @@ impl Session {
 
     fn advance_producers(&mut self, cx: &mut Context) {
         if cx.may_transmit && (self.work.id.is_some() || !self.mode.is_transactional()) {
-            for turn in [(Excluded(self.last_producer), Unbounded), (Unbounded, Included(self.last_producer))] {
+            for turn in [
+                (Excluded(self.last_producer), Unbounded),
+                (Unbounded, Included(self.last_producer)),
+            ] {
                 for (number, producer) in self.producers.range_mut(turn) {
                     if producer.transmit(cx, self.work.id.as_deref()) {
-                        (self.last_producer, self.work.is_staged) = (*number, self.work.id.is_some());
+                        (self.last_producer, self.work.is_staged) =
+                            (*number, self.work.id.is_some());
                     }
                 }
             }
@@ -216,18 +249,33 @@ impl Session {
             !is_closed
         });
         // A broker can detect a deadlock between full queues only if it knows what the transaction has consumed.
-        if self.producers.values().any(|producer| producer.is_stalled(cx.now_ms)) {
+        if self
+            .producers
+            .values()
+            .any(|producer| producer.is_stalled(cx.now_ms))
+        {
             self.enlist(cx, 0);
-        } else if self.consumers.values().any(|consumer| consumer.unsettled.len() > ENLIST_ABOVE) {
+        } else if self
+            .consumers
+            .values()
+            .any(|consumer| consumer.unsettled.len() > ENLIST_ABOVE)
+        {
             self.enlist(cx, 1);
         }
     }
 
     fn advance_consumers(&mut self, cx: &mut Context, id: SessionId) {
         // A closed consumer keeps its link's name while it holds seen messages, which a transaction can take over.
-        let is_wanted =
-            |name: &str| self.consumers.values().any(|new| new.link.needs_attach() && new.link.name == name);
-        if self.consumers.values().any(|old| old.is_lingering() && is_wanted(&old.link.name)) {
+        let is_wanted = |name: &str| {
+            self.consumers
+                .values()
+                .any(|new| new.link.needs_attach() && new.link.name == name)
+        };
+        if self
+            .consumers
+            .values()
+            .any(|old| old.is_lingering() && is_wanted(&old.link.name))
+        {
             self.enlist(cx, 0);
         }
         let mut names_in_use = Vec::new();
@@ -241,7 +289,9 @@ impl Session {
                 consumer.attach(cx, id, self.epoch);
             }
             consumer.advance(cx, self.stage.is_at_broker());
-            if consumer.is_lingering() && (self.mode.is_transactional() || consumer.unsettled.len() == 0) {
+            if consumer.is_lingering()
+                && (self.mode.is_transactional() || consumer.unsettled.len() == 0)
+            {
                 names_in_use.push(consumer.link.name.clone());
             }
         }
@@ -253,14 +303,28 @@ impl Session {
             Some(_) => SMALL_WINDOW,
             None => LARGE_WINDOW,
         };
-        cx.engine().set_incoming_window(id, self.consumers.values().map(window).min().unwrap_or(SMALL_WINDOW));
+        cx.engine().set_incoming_window(
+            id,
+            self.consumers
+                .values()
+                .map(window)
+                .min()
+                .unwrap_or(SMALL_WINDOW),
+        );
     }
 
     /// Settles the seen deliveries in the transaction, except each consumer's newest `keep` and an incomplete one.
     pub(super) fn enlist(&mut self, cx: &mut Context, keep: usize) {
         let Some(txn_id) = &self.work.id else { return };
-        for consumer in self.consumers.values_mut().filter(|consumer| consumer.terminus.acquires()) {
-            let incomplete = consumer.inbox.arriving().and_then(|serial| consumer.unsettled.find(serial));
+        for consumer in self
+            .consumers
+            .values_mut()
+            .filter(|consumer| consumer.terminus.acquires())
+        {
+            let incomplete = consumer
+                .inbox
+                .arriving()
+                .and_then(|serial| consumer.unsettled.find(serial));
             let count = incomplete.unwrap_or(consumer.unsettled.len().saturating_sub(keep));
             if let Some(link) = consumer.link.attached().filter(|_| count > 0) {
                 consumer.unsettled.enlist(cx, link, txn_id, count);
@@ -278,18 +342,27 @@ impl Session {
         confirm: Option<RequestId>,
     ) -> Result<bool, Error> {
         let Some(consumer) = self.consumers.get_mut(&key.consumer.number) else {
-            return if key.generation == self.generation { Ok(false) } else { Err(Error::stale()) };
+            return if key.generation == self.generation {
+                Ok(false)
+            } else {
+                Err(Error::stale())
+            };
         };
-        if consumer.is_stale(key.serial) || self.stage.is_rewinding() && consumer.terminus.acquires() {
+        if consumer.is_stale(key.serial)
+            || self.stage.is_rewinding() && consumer.terminus.acquires()
+        {
             return Err(Error::stale());
         }
         let acquires = consumer.terminus.acquires();
-        let is_cumulative = acquires && self.mode == Mode::Local(AckMode::Client) && outcome == Outcome::Accept;
+        let is_cumulative =
+            acquires && self.mode == Mode::Local(AckMode::Client) && outcome == Outcome::Accept;
         let is_new = consumer.unsettled.decide(key.serial, outcome, confirm);
         let is_unconfirmed = is_cumulative || is_new && confirm.is_none();
         self.has_unconfirmed_acks |= is_unconfirmed && acquires && !self.mode.is_transactional();
         if is_cumulative {
-            self.consumers.values_mut().for_each(|consumer| consumer.settle_all(cx, &Outcome::Accept));
+            self.consumers
+                .values_mut()
+                .for_each(|consumer| consumer.settle_all(cx, &Outcome::Accept));
         } else if !acquires || !self.mode.is_transactional() {
             consumer.send_outcome(cx, key.serial);
         }
@@ -297,11 +370,24 @@ impl Session {
     }
 
     pub(super) fn links(&mut self) -> impl Iterator<Item = &mut Link> {
-        let producers = self.producers.values_mut().map(|producer| &mut producer.link);
-        producers.chain(self.consumers.values_mut().map(|consumer| &mut consumer.link))
+        let producers = self
+            .producers
+            .values_mut()
+            .map(|producer| &mut producer.link);
+        producers.chain(
+            self.consumers
+                .values_mut()
+                .map(|consumer| &mut consumer.link),
+        )
     }
 
-    pub(super) fn on_attached(&mut self, cx: &mut Context, number: u32, id: LinkId, reply: &Attach<'_>) {
+    pub(super) fn on_attached(
+        &mut self,
+        cx: &mut Context,
+        number: u32,
+        id: LinkId,
+        reply: &Attach<'_>,
+    ) {
         if let Some(producer) = self.producers.get_mut(&number) {
             producer.on_attached(cx, id, reply);
         } else if let Some(consumer) = self.consumers.get_mut(&number) {
@@ -316,7 +402,11 @@ impl Session {
             if producer.link.on_detached() {
                 producer.fail(cx, error);
             }
-        } else if self.consumers.get_mut(&number).is_some_and(|consumer| consumer.link.on_detached()) {
+        } else if self
+            .consumers
+            .get_mut(&number)
+            .is_some_and(|consumer| consumer.link.on_detached())
+        {
             self.fail_consumer(cx, number, error);
         } else if number == 0 && self.coordinator.link.on_detached() {
             self.on_coordinator_lost(cx, error);
@@ -324,7 +414,9 @@ impl Session {
     }
 
     pub(super) fn on_transfer(&mut self, cx: &mut Context, number: u32, frame: &TransferEvent<'_>) {
-        let Some(consumer) = self.consumers.get_mut(&number) else { return };
+        let Some(consumer) = self.consumers.get_mut(&number) else {
+            return;
+        };
         let completed = consumer.inbox.arriving().filter(|_| frame.last);
         if let Err(error) = consumer.on_transfer(cx, frame, self.epoch) {
             self.fail_consumer(cx, number, &error);
@@ -334,7 +426,9 @@ impl Session {
     }
 
     fn fail_consumer(&mut self, cx: &mut Context, number: u32, error: &Error) {
-        let Some(consumer) = self.consumers.get_mut(&number) else { return };
+        let Some(consumer) = self.consumers.get_mut(&number) else {
+            return;
+        };
         if self.work.is_dirty && consumer.terminus.acquires() && consumer.unsettled.len() > 0 {
             self.work.failure.get_or_insert_with(|| error.clone());
         }
@@ -363,21 +457,31 @@ impl Session {
             }
             producer.on_disconnect(cx, cause);
         }
-        self.consumers.values_mut().for_each(|consumer| consumer.on_disconnect(cx, cause));
+        self.consumers
+            .values_mut()
+            .for_each(|consumer| consumer.on_disconnect(cx, cause));
         self.interrupt_operation(cx, cause);
     }
 
     /// Ends the session for good, and fails everything that waits for it.
     pub(super) fn fail(&mut self, cx: &mut Context, error: &Error) {
         if let Channel::Beginning(id) | Channel::Begun(id) = self.channel {
-            self.channel = cx.engine().end(id, None).map_or(Channel::None, |()| Channel::Ending);
+            self.channel = cx
+                .engine()
+                .end(id, None)
+                .map_or(Channel::None, |()| Channel::Ending);
         }
         let error = &self.error.get_or_insert_with(|| error.clone()).clone();
         cx.finish_all(self.opening.take(), &Err(error.clone()));
         self.coordinator.on_disconnect();
-        self.links().for_each(|link| link.state = LinkState::Detached);
-        self.producers.values_mut().for_each(|producer| producer.fail(cx, error));
-        self.consumers.values_mut().for_each(|consumer| consumer.fail(cx, error));
+        self.links()
+            .for_each(|link| link.state = LinkState::Detached);
+        self.producers
+            .values_mut()
+            .for_each(|producer| producer.fail(cx, error));
+        self.consumers
+            .values_mut()
+            .for_each(|consumer| consumer.fail(cx, error));
         self.fail_operations(cx, error);
     }
 }

@@ -9,8 +9,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    Attach, Map, Role, SenderSettleMode, Source, Symbols, Target, TerminusDurability, TerminusExpiryPolicy,
-    ValueWriter, put_boolean, put_descriptor, put_int, put_string, put_symbol, put_value,
+    Attach, Map, Role, SenderSettleMode, Source, Symbols, Target, TerminusDurability,
+    TerminusExpiryPolicy, ValueWriter, put_boolean, put_descriptor, put_int, put_string,
+    put_symbol, put_value,
 };
 use packhorse_amqp10::engine::{LinkId, Misuse, SessionId};
 use packhorse_amqp10::rollback::Enrollment;
@@ -44,7 +45,10 @@ impl Terminus {
     }
 
     pub(super) fn is_durable(&self) -> bool {
-        self.options.subscription.as_ref().is_some_and(|subscription| subscription.durable)
+        self.options
+            .subscription
+            .as_ref()
+            .is_some_and(|subscription| subscription.durable)
     }
 
     /// Returns whether deliveries stay at the broker until they are settled, so that a rollback affects them.
@@ -55,10 +59,14 @@ impl Terminus {
     /// Refuses what the broker would ignore without saying so in its reply.
     pub(super) fn check_support(&self, cx: &Context) -> Result<(), Error> {
         match (&self.origin, &self.options.subscription) {
-            (_, Some(Subscription { shared: true, .. })) if !cx.broker.offers(SHARED_SUBSCRIPTIONS) => {
+            (_, Some(Subscription { shared: true, .. }))
+                if !cx.broker.offers(SHARED_SUBSCRIPTIONS) =>
+            {
                 Err(unsupported("shared subscriptions"))
             }
-            _ if self.options.exclusive && !cx.is_packhorse() => Err(unsupported("exclusive consumers")),
+            _ if self.options.exclusive && !cx.is_packhorse() => {
+                Err(unsupported("exclusive consumers"))
+            }
             _ if !echoes_termini(cx) => Ok(()),
             _ if self.options.selector.is_some() => Err(unsupported("selectors")),
             (Origin::Unsubscribe(_), _) | (_, Some(_)) => Err(unsupported("subscriptions")),
@@ -76,13 +84,24 @@ impl Terminus {
             (Origin::Unsubscribe(name), _) | (_, Some(Subscription { name, .. }))
                 if name.is_empty() || name.contains('|') =>
             {
-                invalid(format!("a subscription name must not be empty or contain |, got {name:?}"))
+                invalid(format!(
+                    "a subscription name must not be empty or contain |, got {name:?}"
+                ))
             }
-            (Origin::Unsubscribe(name), _) => Ok(Some(if is_global { format!("{name}|global") } else { name.clone() })),
-            (_, Some(Subscription { name, shared: true, .. })) => Ok(Some(format!("{name}|{:x}", cx.unique_id(key)))),
-            (_, Some(Subscription { name, .. })) if is_global => {
-                invalid(format!("the durable subscription {name:?} needs a client id; set one on the connection"))
-            }
+            (Origin::Unsubscribe(name), _) => Ok(Some(if is_global {
+                format!("{name}|global")
+            } else {
+                name.clone()
+            })),
+            (
+                _,
+                Some(Subscription {
+                    name, shared: true, ..
+                }),
+            ) => Ok(Some(format!("{name}|{:x}", cx.unique_id(key)))),
+            (_, Some(Subscription { name, .. })) if is_global => invalid(format!(
+                "the durable subscription {name:?} needs a client id; set one on the connection"
+            )),
             (_, Some(Subscription { name, .. })) => Ok(Some(name.clone())),
             (_, None) => Ok(self.options.link_name.clone()),
         }
@@ -104,7 +123,8 @@ impl Terminus {
                 put_string(value, selector);
             });
         }
-        let properties = self.properties((self.acquires() && cx.is_packhorse()).then_some(enrollment));
+        let properties =
+            self.properties((self.acquires() && cx.is_packhorse()).then_some(enrollment));
         let (is_global, limits) = (cx.config.client_id.is_none(), Limits::default());
         let source = self.source(is_global, Map::from_encoded(&filter, &limits).ok());
         let attach = Attach {
@@ -134,7 +154,10 @@ impl Terminus {
             return enrolled;
         }
         ValueWriter::map(&mut all, |map| {
-            for (key, value) in Map::from_encoded(&enrolled, &Limits::default()).unwrap_or_default().iter() {
+            for (key, value) in Map::from_encoded(&enrolled, &Limits::default())
+                .unwrap_or_default()
+                .iter()
+            {
                 put_value(map.next(), &key);
                 put_value(map.next(), &value);
             }
@@ -150,24 +173,36 @@ impl Terminus {
 
     fn source<'a>(&'a self, is_global: bool, filter: Option<Map<'a>>) -> Option<Source<'a>> {
         let expiry_policy = TerminusExpiryPolicy::LinkDetach;
-        let mut source = Source { filter, expiry_policy, outcomes: OUTCOMES, ..Source::default() };
+        let mut source = Source {
+            filter,
+            expiry_policy,
+            outcomes: OUTCOMES,
+            ..Source::default()
+        };
         match &self.origin {
             Origin::Unsubscribe(_) => return None,
-            Origin::Temporary => (source.dynamic, source.capabilities) = (true, Symbols::one("temporary-queue")),
+            Origin::Temporary => {
+                (source.dynamic, source.capabilities) = (true, Symbols::one("temporary-queue"))
+            }
             Origin::Consume(address) | Origin::Browse(address) => {
                 source.address = Some(&address.name);
                 source.capabilities = match self.options.subscription {
                     Some(Subscription { shared: true, .. }) if is_global => {
                         Symbols::from_slice(&["topic", "shared", "global"])
                     }
-                    Some(Subscription { shared: true, .. }) => Symbols::from_slice(&["topic", "shared"]),
+                    Some(Subscription { shared: true, .. }) => {
+                        Symbols::from_slice(&["topic", "shared"])
+                    }
                     Some(_) => Symbols::one("topic"),
                     None => address.capabilities(),
                 };
             }
         }
         if self.is_durable() {
-            (source.durable, source.expiry_policy) = (TerminusDurability::UnsettledState, TerminusExpiryPolicy::Never);
+            (source.durable, source.expiry_policy) = (
+                TerminusDurability::UnsettledState,
+                TerminusExpiryPolicy::Never,
+            );
         }
         source.distribution_mode = (self.browses() || self.is_durable()).then_some("copy");
         Some(source)
@@ -175,7 +210,12 @@ impl Terminus {
 
     /// Checks the source in the broker's reply, which omits what the broker ignores.
     pub(super) fn verify(&self, source: &Source<'_>) -> Result<(), Error> {
-        if self.options.selector.is_some() && source.filter.and_then(|filter| filter.get(SELECTOR_KEY)).is_none() {
+        if self.options.selector.is_some()
+            && source
+                .filter
+                .and_then(|filter| filter.get(SELECTOR_KEY))
+                .is_none()
+        {
             Err(unsupported("selectors"))
         } else if self.browses() && source.distribution_mode != Some("copy") {
             Err(unsupported("browsing"))
@@ -199,9 +239,16 @@ pub(super) fn check_address(cx: &Context, address: &Address) -> Result<(), Error
 }
 
 pub(super) fn settle_mode(at_most_once: bool) -> SenderSettleMode {
-    if at_most_once { SenderSettleMode::Settled } else { SenderSettleMode::Unsettled }
+    if at_most_once {
+        SenderSettleMode::Settled
+    } else {
+        SenderSettleMode::Unsettled
+    }
 }
 
 pub(super) fn unsupported(feature: &str) -> Error {
-    Error::new(ErrorKind::Unsupported, format!("this broker does not support {feature}"))
+    Error::new(
+        ErrorKind::Unsupported,
+        format!("this broker does not support {feature}"),
+    )
 }

@@ -29,14 +29,26 @@ pub enum Outcome {
 
 impl Outcome {
     /// Returns the message to its queue as a failed attempt.
-    pub const RETRY: Outcome = Outcome::Modify { failed: true, undeliverable_here: false };
+    pub const RETRY: Outcome = Outcome::Modify {
+        failed: true,
+        undeliverable_here: false,
+    };
 
     fn state(&self) -> DeliveryState<'_> {
         let verdict = match *self {
             Outcome::Accept => Verdict::Accept,
             Outcome::Release => Verdict::Release,
-            Outcome::Modify { failed, undeliverable_here } => Verdict::Modify { failed, undeliverable_here },
-            Outcome::Reject(ref description) => Verdict::Reject { condition: "amqp:precondition-failed", description },
+            Outcome::Modify {
+                failed,
+                undeliverable_here,
+            } => Verdict::Modify {
+                failed,
+                undeliverable_here,
+            },
+            Outcome::Reject(ref description) => Verdict::Reject {
+                condition: "amqp:precondition-failed",
+                description,
+            },
         };
         verdict.state()
     }
@@ -76,36 +88,71 @@ impl Unsettled {
     }
 
     pub(super) fn push(&mut self, serial: u64, id: u32) {
-        self.seen.push_back(Seen { serial, id, outcome: None });
+        self.seen.push_back(Seen {
+            serial,
+            id,
+            outcome: None,
+        });
     }
 
     pub(super) fn find(&self, serial: u64) -> Option<usize> {
         match self.seen.front() {
             Some(oldest) if oldest.serial == serial => Some(0),
-            _ => self.seen.binary_search_by_key(&serial, |seen| seen.serial).ok(),
+            _ => self
+                .seen
+                .binary_search_by_key(&serial, |seen| seen.serial)
+                .ok(),
         }
     }
 
     /// Records the outcome of a delivery. Returns false if it already has one.
-    pub(super) fn decide(&mut self, serial: u64, outcome: Outcome, confirm: Option<RequestId>) -> bool {
-        let Some(index) = self.find(serial).filter(|index| self.seen[*index].outcome.is_none()) else { return false };
+    pub(super) fn decide(
+        &mut self,
+        serial: u64,
+        outcome: Outcome,
+        confirm: Option<RequestId>,
+    ) -> bool {
+        let Some(index) = self
+            .find(serial)
+            .filter(|index| self.seen[*index].outcome.is_none())
+        else {
+            return false;
+        };
         self.seen[index].outcome = Some(outcome);
-        self.confirms.extend(confirm.map(|request| (self.seen[index].id, request)));
+        self.confirms
+            .extend(confirm.map(|request| (self.seen[index].id, request)));
         true
     }
 
     /// Sends the outcome of the delivery at `index`, if it has one.
     pub(super) fn send(&mut self, cx: &mut Context, link: LinkId, index: usize) {
-        let Seen { id, outcome: Some(outcome), .. } = &self.seen[index] else { return };
+        let Seen {
+            id,
+            outcome: Some(outcome),
+            ..
+        } = &self.seen[index]
+        else {
+            return;
+        };
         let (id, settled) = (*id, !self.confirms.contains_key(id));
-        if cx.engine().settle_incoming(link, id, Some(&outcome.state()), settled) != Ok(true) {
+        if cx
+            .engine()
+            .settle_incoming(link, id, Some(&outcome.state()), settled)
+            != Ok(true)
+        {
             cx.finish_all(self.confirms.remove(&id), &Err(Error::stale()));
         }
         self.seen.remove(index);
     }
 
     /// Gives `outcome` to all deliveries that have none, and sends all but the one that is still `arriving`.
-    pub(super) fn send_all(&mut self, cx: &mut Context, link: LinkId, outcome: &Outcome, arriving: Option<u64>) {
+    pub(super) fn send_all(
+        &mut self,
+        cx: &mut Context,
+        link: LinkId,
+        outcome: &Outcome,
+        arriving: Option<u64>,
+    ) {
         while let Some(seen) = self.seen.front_mut() {
             seen.outcome.get_or_insert_with(|| outcome.clone());
             if arriving == Some(seen.serial) {
@@ -118,7 +165,11 @@ impl Unsettled {
     /// Settles the oldest `count` deliveries in a transaction.
     pub(super) fn enlist(&mut self, cx: &mut Context, link: LinkId, txn_id: &[u8], count: usize) {
         for Seen { id, outcome, .. } in self.seen.drain(..count) {
-            let outcome = outcome.as_ref().unwrap_or(&Outcome::Accept).state().outcome();
+            let outcome = outcome
+                .as_ref()
+                .unwrap_or(&Outcome::Accept)
+                .state()
+                .outcome();
             let state = DeliveryState::Transactional(TransactionalState { txn_id, outcome });
             let _ = cx.engine().settle_incoming(link, id, Some(&state), true);
         }
@@ -136,6 +187,9 @@ impl Unsettled {
     /// Forgets all deliveries, which the broker has taken back.
     pub(super) fn clear(&mut self, cx: &mut Context, cause: &Error) {
         self.seen.clear();
-        cx.finish_all(core::mem::take(&mut self.confirms).into_values(), &Err(cause.in_doubt("acknowledgement")));
+        cx.finish_all(
+            core::mem::take(&mut self.confirms).into_values(),
+            &Err(cause.in_doubt("acknowledgement")),
+        );
     }
 }

@@ -12,7 +12,8 @@ use core::fmt;
 use core::time::Duration;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::transaction::{
-    Request, Response, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaResult, XaRollback, XaStart, XaXid, flags,
+    Request, Response, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaResult, XaRollback,
+    XaStart, XaXid, flags,
 };
 
 const XA_OK: i32 = 0;
@@ -41,15 +42,30 @@ impl Xid {
     ///
     /// # Errors
     /// [`ErrorKind::InvalidArgument`] if `format_id` is -1 or one of the other parts exceeds 64 bytes.
-    pub fn new(format_id: i32, global_id: impl AsRef<[u8]>, branch_qualifier: impl AsRef<[u8]>) -> Result<Xid, Error> {
-        let (global_id, branch_qualifier) = (global_id.as_ref().to_vec(), branch_qualifier.as_ref().to_vec());
+    pub fn new(
+        format_id: i32,
+        global_id: impl AsRef<[u8]>,
+        branch_qualifier: impl AsRef<[u8]>,
+    ) -> Result<Xid, Error> {
+        let (global_id, branch_qualifier) = (
+            global_id.as_ref().to_vec(),
+            branch_qualifier.as_ref().to_vec(),
+        );
         let longest = global_id.len().max(branch_qualifier.len());
         let problem = match format_id {
             -1 => "the format id of an xid must not be -1".into(),
             _ if longest > MAX_PART_BYTES => {
-                format!("each part of an xid must have at most {MAX_PART_BYTES} bytes, got {longest}")
+                format!(
+                    "each part of an xid must have at most {MAX_PART_BYTES} bytes, got {longest}"
+                )
             }
-            _ => return Ok(Xid { format_id, global_id, branch_qualifier }),
+            _ => {
+                return Ok(Xid {
+                    format_id,
+                    global_id,
+                    branch_qualifier,
+                });
+            }
         };
         Err(Error::new(ErrorKind::InvalidArgument, problem))
     }
@@ -70,13 +86,20 @@ impl Xid {
     }
 
     fn wire(&self) -> XaXid<'_> {
-        XaXid { format_id: self.format_id, global_id: &self.global_id, branch_qualifier: &self.branch_qualifier }
+        XaXid {
+            format_id: self.format_id,
+            global_id: &self.global_id,
+            branch_qualifier: &self.branch_qualifier,
+        }
     }
 }
 
 impl fmt::Debug for Xid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (global, qualifier) = (self.global_id.escape_ascii(), self.branch_qualifier.escape_ascii());
+        let (global, qualifier) = (
+            self.global_id.escape_ascii(),
+            self.branch_qualifier.escape_ascii(),
+        );
         write!(f, "Xid({}, \"{global}\", \"{qualifier}\")", self.format_id)
     }
 }
@@ -119,10 +142,36 @@ impl XaVerb {
     }
 
     fn request(self, xid: &Xid) -> Request<'_> {
-        let XaXid { format_id, global_id, branch_qualifier } = xid.wire();
-        let start = |flags, timeout| Request::Start(XaStart { format_id, global_id, branch_qualifier, flags, timeout });
-        let end = |flags| Request::End(XaEnd { format_id, global_id, branch_qualifier, flags });
-        let commit = |one_phase| Request::Commit(XaCommit { format_id, global_id, branch_qualifier, one_phase });
+        let XaXid {
+            format_id,
+            global_id,
+            branch_qualifier,
+        } = xid.wire();
+        let start = |flags, timeout| {
+            Request::Start(XaStart {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags,
+                timeout,
+            })
+        };
+        let end = |flags| {
+            Request::End(XaEnd {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags,
+            })
+        };
+        let commit = |one_phase| {
+            Request::Commit(XaCommit {
+                format_id,
+                global_id,
+                branch_qualifier,
+                one_phase,
+            })
+        };
         match self {
             XaVerb::Start(timeout) => start(flags::NONE, millis(timeout)),
             XaVerb::Join => start(flags::JOIN, 0),
@@ -130,18 +179,35 @@ impl XaVerb {
             XaVerb::End => end(flags::SUCCESS),
             XaVerb::Suspend => end(flags::SUSPEND),
             XaVerb::Fail => end(flags::FAIL),
-            XaVerb::Prepare => Request::Prepare(XaPrepare { format_id, global_id, branch_qualifier }),
+            XaVerb::Prepare => Request::Prepare(XaPrepare {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
             XaVerb::Commit => commit(false),
             XaVerb::CommitOnePhase => commit(true),
-            XaVerb::Rollback => Request::Rollback(XaRollback { format_id, global_id, branch_qualifier }),
-            XaVerb::Forget => Request::Forget(XaForget { format_id, global_id, branch_qualifier }),
+            XaVerb::Rollback => Request::Rollback(XaRollback {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
+            XaVerb::Forget => Request::Forget(XaForget {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
         }
     }
 }
 
 pub(super) enum XaCall {
     /// `sent_to` is the broker that may have carried out the verb.
-    Verb { verb: XaVerb, xid: Xid, sent_to: Option<[u8; 16]>, is_repeat: bool },
+    Verb {
+        verb: XaVerb,
+        xid: Xid,
+        sent_to: Option<[u8; 16]>,
+        is_repeat: bool,
+    },
     /// Holds the pages so far.
     Recover(Vec<Xid>),
 }
@@ -150,7 +216,11 @@ impl XaCall {
     /// Returns the error for a call that is given up without an answer.
     pub(super) fn error(&self, cause: &Error) -> Error {
         match self {
-            XaCall::Verb { verb, sent_to: Some(_), .. } if !verb.starts() && !verb.ends() => cause.in_doubt("XA verb"),
+            XaCall::Verb {
+                verb,
+                sent_to: Some(_),
+                ..
+            } if !verb.starts() && !verb.ends() => cause.in_doubt("XA verb"),
             _ => cause.clone(),
         }
         .with_xa_code(XAER_RMFAIL)
@@ -159,7 +229,11 @@ impl XaCall {
 
 impl Session {
     fn xa_call(&mut self) -> &mut XaCall {
-        let Some(Operation { action: Action::Xa(call), .. }) = self.operations.front_mut() else {
+        let Some(Operation {
+            action: Action::Xa(call),
+            ..
+        }) = self.operations.front_mut()
+        else {
             unreachable!("the first operation is an XA call")
         };
         call
@@ -169,11 +243,21 @@ impl Session {
         let is_sent = match self.xa_call() {
             XaCall::Recover(found) => {
                 let after = found.last().cloned();
-                let request = Request::Recover(XaRecover { after: after.as_ref().map(Xid::wire), max: RECOVER_PAGE });
-                self.coordinator.send(cx, Purpose::Operation, |out| request.encode(out))
+                let request = Request::Recover(XaRecover {
+                    after: after.as_ref().map(Xid::wire),
+                    max: RECOVER_PAGE,
+                });
+                self.coordinator
+                    .send(cx, Purpose::Operation, |out| request.encode(out))
             }
-            XaCall::Verb { sent_to: Some(broker), .. } if Some(*broker) != cx.broker.id => {
-                let cause = Error::new(ErrorKind::ConnectionLost, "the connection failed over to another broker");
+            XaCall::Verb {
+                sent_to: Some(broker),
+                ..
+            } if Some(*broker) != cx.broker.id => {
+                let cause = Error::new(
+                    ErrorKind::ConnectionLost,
+                    "the connection failed over to another broker",
+                );
                 let error = self.xa_call().error(&cause);
                 return self.finish_operation(cx, Err(error));
             }
@@ -184,7 +268,10 @@ impl Session {
         };
         if is_sent {
             self.stage = Stage::XaSent;
-            if let XaCall::Verb { sent_to, is_repeat, .. } = self.xa_call() {
+            if let XaCall::Verb {
+                sent_to, is_repeat, ..
+            } = self.xa_call()
+            {
                 *is_repeat = core::mem::replace(sent_to, cx.broker.id).is_some();
             }
         }
@@ -192,7 +279,10 @@ impl Session {
 
     fn send_verb(&mut self, cx: &mut Context, mut verb: XaVerb, xid: &Xid) -> bool {
         if let Some(current) = self.work.branch.as_ref().filter(|_| verb.starts()) {
-            let error = Error::new(ErrorKind::Xa, format!("the session must first end its work in {current:?}"));
+            let error = Error::new(
+                ErrorKind::Xa,
+                format!("the session must first end its work in {current:?}"),
+            );
             self.finish_operation(cx, Err(error.with_xa_code(XAER_PROTO)));
             return false;
         }
@@ -210,23 +300,39 @@ impl Session {
             }
         }
         self.coordinator.fence.is_none()
-            && self.coordinator.send(cx, Purpose::Operation, |out| verb.request(xid).encode(out))
+            && self
+                .coordinator
+                .send(cx, Purpose::Operation, |out| verb.request(xid).encode(out))
     }
 
     pub(super) fn on_xa_answer(&mut self, cx: &mut Context, response: &Response<'_>) {
-        let XaCall::Verb { verb, xid, is_repeat, .. } = self.xa_call() else {
+        let XaCall::Verb {
+            verb,
+            xid,
+            is_repeat,
+            ..
+        } = self.xa_call()
+        else {
             return self.on_recover_page(cx, response);
         };
         let may_be_gone = *is_repeat && matches!(verb, XaVerb::Rollback | XaVerb::Forget);
         let (verb, xid) = (*verb, xid.clone());
         let mut result = match response {
             Response::Declared(id) if verb.starts() => {
-                self.work = Work { id: Some(id.to_vec()), branch: Some(xid), ..Work::default() };
+                self.work = Work {
+                    id: Some(id.to_vec()),
+                    branch: Some(xid),
+                    ..Work::default()
+                };
                 return self.finish_operation(cx, Ok(Reply::Done));
             }
             Response::Result(XaResult { code: XA_OK, .. }) => Ok(Reply::Done),
-            Response::Result(XaResult { code: XA_RDONLY, .. }) => Ok(Reply::ReadOnly),
-            Response::Result(XaResult { code: XAER_NOTA, .. }) if may_be_gone => Ok(Reply::Done),
+            Response::Result(XaResult {
+                code: XA_RDONLY, ..
+            }) => Ok(Reply::ReadOnly),
+            Response::Result(XaResult {
+                code: XAER_NOTA, ..
+            }) if may_be_gone => Ok(Reply::Done),
             _ => Err(xa_error(response)),
         };
         if verb.ends()
@@ -236,7 +342,9 @@ impl Session {
             result = Err(cause.rolled_back().with_xa_code(XA_RBROLLBACK));
         }
         // The branch's messages may be back in their queues, ahead of the prefetched ones.
-        if (result.is_err() || matches!(verb, XaVerb::Rollback | XaVerb::Fail)) && self.work.branch.is_none() {
+        if (result.is_err() || matches!(verb, XaVerb::Rollback | XaVerb::Fail))
+            && self.work.branch.is_none()
+        {
             self.begin_rewind(cx, result);
         } else {
             self.finish_operation(cx, result);
@@ -249,10 +357,15 @@ impl Session {
         else {
             return self.finish_operation(cx, Err(xa_error(response)));
         };
-        let appended = page.xids(&Limits::default()).map_err(Error::protocol).and_then(|xids| {
-            xids.iter()
-                .try_for_each(|x| Xid::new(x.format_id, x.global_id, x.branch_qualifier).map(|xid| found.push(xid)))
-        });
+        let appended = page
+            .xids(&Limits::default())
+            .map_err(Error::protocol)
+            .and_then(|xids| {
+                xids.iter().try_for_each(|x| {
+                    Xid::new(x.format_id, x.global_id, x.branch_qualifier)
+                        .map(|xid| found.push(xid))
+                })
+            });
         if appended.is_ok() && page.more {
             self.stage = Stage::Queued;
         } else {
@@ -271,11 +384,23 @@ impl Session {
 }
 
 fn xa_error(response: &Response<'_>) -> Error {
-    let Response::Result(XaResult { code, description, .. }) = *response else { return refusal(response) };
+    let Response::Result(XaResult {
+        code, description, ..
+    }) = *response
+    else {
+        return refusal(response);
+    };
     let kind = match code {
         XA_RBROLLBACK..=XA_RBEND => ErrorKind::TransactionRolledBack,
         XAER_RMFAIL => ErrorKind::InDoubt,
         _ => ErrorKind::Xa,
     };
-    Error::new(kind, format!("XA code {code}: {}", description.unwrap_or("no description"))).with_xa_code(code)
+    Error::new(
+        kind,
+        format!(
+            "XA code {code}: {}",
+            description.unwrap_or("no description")
+        ),
+    )
+    .with_xa_code(code)
 }

@@ -2,10 +2,12 @@
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{AttachTarget, DeliveryState, Error, Open, Role, SaslCode};
-use packhorse_amqp10::engine::{Connection, Event as Peer, Input, LinkId, LinkReply, Piece, SendParams, ServerConfig};
+use packhorse_amqp10::engine::{
+    Connection, Event as Peer, Input, LinkId, LinkReply, Piece, SendParams, ServerConfig,
+};
 use packhorse_client_core::{
-    Body, Client, Decision, Draft, Event, Failure, Joiner, Login, Options, ReceiverOptions, SenderOptions,
-    SenderSettleMode, Verdict,
+    Body, Client, Decision, Draft, Event, Failure, Joiner, Login, Options, ReceiverOptions,
+    SenderOptions, SenderSettleMode, Verdict,
 };
 use std::collections::VecDeque;
 
@@ -23,9 +25,18 @@ struct Server {
 
 impl Server {
     fn new(mechanisms: &[&str]) -> Server {
-        let limits = Limits { frame_bytes: 1024, ..Limits::default() };
-        let mut connection =
-            Connection::server(ServerConfig { limits, incoming_window: 8, ..ServerConfig::default() }, 0);
+        let limits = Limits {
+            frame_bytes: 1024,
+            ..Limits::default()
+        };
+        let mut connection = Connection::server(
+            ServerConfig {
+                limits,
+                incoming_window: 8,
+                ..ServerConfig::default()
+            },
+            0,
+        );
         connection.sasl_mechanisms(mechanisms);
         Server {
             connection,
@@ -40,7 +51,10 @@ impl Server {
 
     fn turn(&mut self, fresh: &[u8]) {
         let mut held = std::mem::take(&mut self.held);
-        let mut input = Input { partial: &mut held, fresh };
+        let mut input = Input {
+            partial: &mut held,
+            fresh,
+        };
         while let Some(event) = self.connection.next(&mut input, 0).unwrap() {
             self.on(event);
         }
@@ -51,14 +65,29 @@ impl Server {
 
     fn on(&mut self, event: Peer<'_>) {
         match event {
-            Peer::SaslInit { mechanism, initial_response, .. } => {
+            Peer::SaslInit {
+                mechanism,
+                initial_response,
+                ..
+            } => {
                 if mechanism == "PLAIN" {
                     self.plain = initial_response.map(<[u8]>::to_vec);
                 }
                 let known = mechanism != "PLAIN" || self.plain.as_deref() == Some(b"\0me\0secret");
-                self.connection.sasl_outcome(if known { SaslCode::Ok } else { SaslCode::Auth }, None).unwrap();
+                self.connection
+                    .sasl_outcome(if known { SaslCode::Ok } else { SaslCode::Auth }, None)
+                    .unwrap();
             }
-            Peer::Opened(_) => self.connection.open(&Open { container_id: "server", ..Open::default() }, 0).unwrap(),
+            Peer::Opened(_) => self
+                .connection
+                .open(
+                    &Open {
+                        container_id: "server",
+                        ..Open::default()
+                    },
+                    0,
+                )
+                .unwrap(),
             Peer::Attach(attach) => {
                 let frame = attach.frame.decode();
                 let target = match frame.target {
@@ -66,10 +95,18 @@ impl Server {
                     _ => None,
                 };
                 if [target, frame.source.and_then(|s| s.address)].contains(&Some("forbidden")) {
-                    let error = Error { condition: "amqp:unauthorized-access", description: Some("no"), info: None };
+                    let error = Error {
+                        condition: "amqp:unauthorized-access",
+                        description: Some("no"),
+                        info: None,
+                    };
                     return self.connection.refuse_link(attach.link, &error).unwrap();
                 }
-                let reply = LinkReply { source: frame.source, target: frame.target, ..LinkReply::default() };
+                let reply = LinkReply {
+                    source: frame.source,
+                    target: frame.target,
+                    ..LinkReply::default()
+                };
                 self.connection.accept_link(attach.link, &reply).unwrap();
                 match attach.role {
                     Role::Receiver => self.connection.grant(attach.link, 5).unwrap(),
@@ -85,13 +122,22 @@ impl Server {
                     if !transfer.settled {
                         let accepted = DeliveryState::Accepted;
                         self.connection
-                            .settle_incoming(transfer.link, transfer.delivery_id, Some(&accepted), true)
+                            .settle_incoming(
+                                transfer.link,
+                                transfer.delivery_id,
+                                Some(&accepted),
+                                true,
+                            )
                             .unwrap();
                     }
                     self.connection.grant(transfer.link, 5).unwrap();
                 }
             }
-            Peer::Disposition { session, ours: true, .. } => {
+            Peer::Disposition {
+                session,
+                ours: true,
+                ..
+            } => {
                 let outcomes = self.connection.outcomes().to_vec();
                 for outcome in outcomes {
                     let message = self.out[outcome.token as usize].take().unwrap();
@@ -99,11 +145,18 @@ impl Server {
                         self.queue.push_front(message);
                     }
                     if !outcome.settled {
-                        self.connection.settle_outgoing(session, outcome.delivery_id).unwrap();
+                        self.connection
+                            .settle_outgoing(session, outcome.delivery_id)
+                            .unwrap();
                     }
                 }
             }
-            Peer::Detached { link, closed, answered, .. } => {
+            Peer::Detached {
+                link,
+                closed,
+                answered,
+                ..
+            } => {
                 self.receivers.retain(|l| *l != link);
                 if !answered {
                     self.connection.detach(link, closed, None).unwrap();
@@ -117,13 +170,22 @@ impl Server {
 
     fn dispatch(&mut self) {
         for link in self.receivers.clone() {
-            while let Some(message) = self.queue.front().filter(|_| self.connection.sendable(link)) {
+            while let Some(message) = self
+                .queue
+                .front()
+                .filter(|_| self.connection.sendable(link))
+            {
                 if !self.connection.fits(link, message.len()) {
                     return;
                 }
                 let token = self.out.len() as u64;
-                let params = SendParams { token, ..SendParams::default() };
-                self.connection.send(link, &params, &[Piece::Copy(message)]).unwrap();
+                let params = SendParams {
+                    token,
+                    ..SendParams::default()
+                };
+                self.connection
+                    .send(link, &params, &[Piece::Copy(message)])
+                    .unwrap();
                 self.out.push(self.queue.pop_front());
             }
             if self.connection.draining(link) && self.queue.is_empty() {
@@ -142,8 +204,19 @@ struct Pair {
 
 impl Pair {
     fn new(login: Login, mechanisms: &[&str], cut: usize) -> Pair {
-        let client = Client::new(Options { login, ..Options::default() }, 0);
-        Pair { client, held: Vec::new(), server: Server::new(mechanisms), cut }
+        let client = Client::new(
+            Options {
+                login,
+                ..Options::default()
+            },
+            0,
+        );
+        Pair {
+            client,
+            held: Vec::new(),
+            server: Server::new(mechanisms),
+            cut,
+        }
     }
 
     /// Moves bytes until both are silent; `on` sees the client's events.
@@ -160,7 +233,10 @@ impl Pair {
             let back: Vec<u8> = self.server.connection.output().flatten().copied().collect();
             self.server.connection.advance_output(back.len());
             for piece in back.chunks(self.cut) {
-                let mut input = Input { partial: &mut self.held, fresh: piece };
+                let mut input = Input {
+                    partial: &mut self.held,
+                    fresh: piece,
+                };
                 while let Some(event) = self.client.next(&mut input, 0)? {
                     on(&mut self.client, event);
                 }
@@ -190,21 +266,40 @@ fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cu
                 Event::Opened(frame) => {
                     assert_eq!(frame.decode().container_id, "server");
                     let session = client.begin(1).unwrap();
-                    let options =
-                        SenderOptions { name: "s", address: Some("q"), settle: SenderSettleMode::Mixed, token: 10 };
+                    let options = SenderOptions {
+                        name: "s",
+                        address: Some("q"),
+                        settle: SenderSettleMode::Mixed,
+                        token: 10,
+                    };
                     sender = Some(client.sender(session, &options).unwrap());
-                    let options = ReceiverOptions { name: "r", address: "q", presettled: false, credit: 3, token: 11 };
+                    let options = ReceiverOptions {
+                        name: "r",
+                        address: "q",
+                        presettled: false,
+                        credit: 3,
+                        token: 11,
+                    };
                     client.receiver(session, &options).unwrap();
                 }
                 Event::Outcomes { state } => {
                     assert_eq!(state, Some(DeliveryState::Accepted));
-                    outcomes.extend(client.outcomes().iter().map(|o| (o.token, o.link_token, o.state)));
+                    outcomes.extend(
+                        client
+                            .outcomes()
+                            .iter()
+                            .map(|o| (o.token, o.link_token, o.state)),
+                    );
                 }
                 Event::Message(transfer) => {
                     assert_eq!(transfer.token, 11);
                     if let Some(message) = joiner.push(&transfer) {
                         got.push(message.to_vec());
-                        assert!(client.settle(transfer.link, transfer.delivery_id, Verdict::Accept).unwrap());
+                        assert!(
+                            client
+                                .settle(transfer.link, transfer.delivery_id, Verdict::Accept)
+                                .unwrap()
+                        );
                         client.grant(transfer.link, 3).unwrap();
                     }
                 }
@@ -216,12 +311,25 @@ fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cu
                 if !client.fits(link, message(next).len()) {
                     break;
                 }
-                client.send(link, 100 + next as u64, false, &[Piece::Copy(&message(next))]).unwrap();
+                client
+                    .send(
+                        link,
+                        100 + next as u64,
+                        false,
+                        &[Piece::Copy(&message(next))],
+                    )
+                    .unwrap();
                 next += 1;
             }
         })
         .unwrap();
-        assert_eq!(outcomes, (0..10).map(|n| (100 + n, 10, Decision::Accepted)).collect::<Vec<_>>(), "cut {cut}");
+        assert_eq!(
+            outcomes,
+            (0..10)
+                .map(|n| (100 + n, 10, Decision::Accepted))
+                .collect::<Vec<_>>(),
+            "cut {cut}"
+        );
         assert!(got == (0..10).map(message).collect::<Vec<_>>());
         assert!(pair.server.out.iter().all(Option::is_none), "all settled");
     }
@@ -242,7 +350,12 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
         match event {
             Event::Opened(_) => {
                 let session = client.begin(0).unwrap();
-                let options = SenderOptions { name: "s", address: None, settle: SenderSettleMode::Unsettled, token: 0 };
+                let options = SenderOptions {
+                    name: "s",
+                    address: None,
+                    settle: SenderSettleMode::Unsettled,
+                    token: 0,
+                };
                 sender = Some(client.sender(session, &options).unwrap());
             }
             Event::Outcomes { .. } => accepted.extend(client.outcomes().iter().map(|o| o.token)),
@@ -253,7 +366,12 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
             Step::TakeBack if client.sendable(link) => {
                 assert!(!client.fits(link, large.len()));
                 client.begin_message(link, 1, false).unwrap();
-                assert!(!client.send_part(link, Piece::Copy(&large[..3000]), false).unwrap().done);
+                assert!(
+                    !client
+                        .send_part(link, Piece::Copy(&large[..3000]), false)
+                        .unwrap()
+                        .done
+                );
                 client.abort_message(link).unwrap();
                 step = Step::Begin;
             }
@@ -262,8 +380,14 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
                 step = Step::Go(0);
             }
             Step::Go(at) => {
-                let sent = client.send_part(link, Piece::Copy(&large[at..]), true).unwrap();
-                step = if sent.done { Step::Done } else { Step::Go(at + sent.consumed) };
+                let sent = client
+                    .send_part(link, Piece::Copy(&large[at..]), true)
+                    .unwrap();
+                step = if sent.done {
+                    Step::Done
+                } else {
+                    Step::Go(at + sent.consumed)
+                };
             }
             _ => {}
         }
@@ -283,11 +407,21 @@ fn a_refused_link_is_told_with_the_reason_and_the_rest_goes_on() {
             let session = client.begin(0).unwrap();
             for (token, address) in [(1, "forbidden"), (2, "q")] {
                 let name = format!("r{token}");
-                let options = ReceiverOptions { name: &name, address, presettled: false, credit: 1, token };
+                let options = ReceiverOptions {
+                    name: &name,
+                    address,
+                    presettled: false,
+                    credit: 1,
+                    token,
+                };
                 client.receiver(session, &options).unwrap();
             }
-            let options =
-                SenderOptions { name: "s", address: Some("forbidden"), settle: SenderSettleMode::Mixed, token: 3 };
+            let options = SenderOptions {
+                name: "s",
+                address: Some("forbidden"),
+                settle: SenderSettleMode::Mixed,
+                token: 3,
+            };
             client.sender(session, &options).unwrap();
         }
         Event::Attached { token, .. } => attached.push(token),
@@ -312,14 +446,28 @@ fn a_drain_is_answered_and_a_given_back_message_comes_again() {
     pair.run(|client, event| match event {
         Event::Opened(_) => {
             let session = client.begin(0).unwrap();
-            let options = ReceiverOptions { name: "r", address: "q", presettled: false, credit: 10, token: 5 };
+            let options = ReceiverOptions {
+                name: "r",
+                address: "q",
+                presettled: false,
+                credit: 10,
+                token: 5,
+            };
             client.receiver(session, &options).unwrap();
         }
         Event::Message(transfer) => {
             deliveries += 1;
-            let verdict =
-                [Verdict::Release, Verdict::Modify { failed: true, undeliverable_here: false }, Verdict::Accept];
-            client.settle(transfer.link, transfer.delivery_id, verdict[deliveries - 1]).unwrap();
+            let verdict = [
+                Verdict::Release,
+                Verdict::Modify {
+                    failed: true,
+                    undeliverable_here: false,
+                },
+                Verdict::Accept,
+            ];
+            client
+                .settle(transfer.link, transfer.delivery_id, verdict[deliveries - 1])
+                .unwrap();
             if deliveries == 3 {
                 assert_eq!(client.credit(transfer.link), 7);
                 client.drain(transfer.link).unwrap();
@@ -345,16 +493,28 @@ fn a_drain_is_answered_and_a_given_back_message_comes_again() {
 #[test]
 fn a_careful_receiver_hears_when_its_acknowledgement_is_safe() {
     let mut pair = Pair::new(Login::Anonymous, &["ANONYMOUS"], 64);
-    pair.server.queue.extend([message(1), message(2), message(3)]);
+    pair.server
+        .queue
+        .extend([message(1), message(2), message(3)]);
     let (mut decided, mut confirmed) = (Vec::new(), Vec::new());
     pair.run(|client, event| match event {
         Event::Opened(_) => {
             let session = client.begin(0).unwrap();
-            let options = ReceiverOptions { name: "r", address: "q", presettled: false, credit: 10, token: 5 };
+            let options = ReceiverOptions {
+                name: "r",
+                address: "q",
+                presettled: false,
+                credit: 10,
+                token: 5,
+            };
             client.careful_receiver(session, &options).unwrap();
         }
         Event::Message(transfer) if transfer.last => {
-            assert!(client.decide(transfer.link, transfer.delivery_id, Verdict::Accept).unwrap());
+            assert!(
+                client
+                    .decide(transfer.link, transfer.delivery_id, Verdict::Accept)
+                    .unwrap()
+            );
             decided.push(transfer.delivery_id);
         }
         Event::Confirmed => confirmed.extend(client.outcomes().iter().map(|o| o.delivery_id)),
@@ -367,7 +527,10 @@ fn a_careful_receiver_hears_when_its_acknowledgement_is_safe() {
 
 #[test]
 fn logins_succeed_or_say_why_not() {
-    let plain = |password: &str| Login::Plain { user: "me".into(), password: password.into() };
+    let plain = |password: &str| Login::Plain {
+        user: "me".into(),
+        password: password.into(),
+    };
     let opened = |login: Login, mechanisms: &[&str]| {
         let mut pair = Pair::new(login, mechanisms, 3);
         let mut opened = false;
@@ -376,7 +539,18 @@ fn logins_succeed_or_say_why_not() {
         end.map(|()| opened)
     };
     assert_eq!(opened(plain("secret"), &["PLAIN", "ANONYMOUS"]), Ok(true));
-    assert_eq!(opened(plain("wrong"), &["PLAIN"]), Err(Failure::LoginRefused { code: SaslCode::Auth }));
-    let offered = Failure::NoMechanism { wanted: "ANONYMOUS", offered: "PLAIN EXTERNAL".into() };
-    assert_eq!(opened(Login::Anonymous, &["PLAIN", "EXTERNAL"]), Err(offered));
+    assert_eq!(
+        opened(plain("wrong"), &["PLAIN"]),
+        Err(Failure::LoginRefused {
+            code: SaslCode::Auth
+        })
+    );
+    let offered = Failure::NoMechanism {
+        wanted: "ANONYMOUS",
+        offered: "PLAIN EXTERNAL".into(),
+    };
+    assert_eq!(
+        opened(Login::Anonymous, &["PLAIN", "EXTERNAL"]),
+        Err(offered)
+    );
 }

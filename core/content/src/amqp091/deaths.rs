@@ -12,8 +12,16 @@ use packhorse_model::Reason;
 const HEADER: &str = "x-death";
 /// Older entries are dropped, so that the headers keep fitting into a frame.
 const MAX_ENTRIES: usize = 64;
-const FIRST: [&str; 3] = ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
-const LAST: [&str; 3] = ["x-last-death-queue", "x-last-death-reason", "x-last-death-exchange"];
+const FIRST: [&str; 3] = [
+    "x-first-death-queue",
+    "x-first-death-reason",
+    "x-first-death-exchange",
+];
+const LAST: [&str; 3] = [
+    "x-last-death-queue",
+    "x-last-death-reason",
+    "x-last-death-exchange",
+];
 
 /// A message's departure from a queue.
 pub struct Death<'a> {
@@ -34,10 +42,21 @@ pub struct Death<'a> {
 
 /// Returns the queue, the reason and all fields of each earlier death, latest first.
 pub fn deaths(headers: Table<'_>) -> impl Iterator<Item = (&str, &str, Table<'_>)> {
-    headers.get(HEADER).into_iter().flat_map(Value::items).take(MAX_ENTRIES).filter_map(|entry| {
-        let Value::Table(entry) = entry else { return None };
-        Some((entry.get("queue")?.as_text()?, entry.get("reason")?.as_text()?, entry))
-    })
+    headers
+        .get(HEADER)
+        .into_iter()
+        .flat_map(Value::items)
+        .take(MAX_ENTRIES)
+        .filter_map(|entry| {
+            let Value::Table(entry) = entry else {
+                return None;
+            };
+            Some((
+                entry.get("queue")?.as_text()?,
+                entry.get("reason")?.as_text()?,
+                entry,
+            ))
+        })
 }
 
 impl Death<'_> {
@@ -52,7 +71,11 @@ impl Death<'_> {
 
     /// Returns the headers that may describe earlier deaths.
     fn earlier_headers(&self) -> Table<'_> {
-        if self.continues_history { self.message.1.headers.unwrap_or_default() } else { Table::default() }
+        if self.continues_history {
+            self.message.1.headers.unwrap_or_default()
+        } else {
+            Table::default()
+        }
     }
 
     fn history(&self) -> Vec<u8> {
@@ -62,44 +85,81 @@ impl Death<'_> {
         let earlier = |name| same.first()?.2.get(name);
         Value::from(from.key).put(&mut keys);
         let fields = [
-            ("count", Value::I64(earlier("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1))),
+            (
+                "count",
+                Value::I64(
+                    earlier("count")
+                        .and_then(Value::as_integer)
+                        .unwrap_or(0)
+                        .saturating_add(1),
+                ),
+            ),
             ("reason", self.reason_name().into()),
             ("queue", self.queue.into()),
-            ("time", earlier("time").unwrap_or(Value::Timestamp(self.wall_ms / 1000))),
+            (
+                "time",
+                earlier("time").unwrap_or(Value::Timestamp(self.wall_ms / 1000)),
+            ),
             ("exchange", from.exchange.into()),
             ("routing-keys", Value::Array(Array(&keys))),
         ];
-        let expiration = properties.expiration.map(|text| ("original-expiration", Value::String(text)));
+        let expiration = properties
+            .expiration
+            .map(|text| ("original-expiration", Value::String(text)));
         Value::Table(Table(&Table::encode(fields.into_iter().chain(expiration)))).put(&mut out);
-        others.into_iter().for_each(|(.., entry)| Value::Table(entry).put(&mut out));
+        others
+            .into_iter()
+            .for_each(|(.., entry)| Value::Table(entry).put(&mut out));
         out
     }
 
     /// Records the death in AMQP 1.0 content, or in its first part, and removes the expiry time.
     pub fn record(&self, content: &[u8], to: Envelope<'_>) -> Vec<u8> {
-        let (view, (from, shown), history) = (MessageView::stored(content), self.message, self.history());
+        let (view, (from, shown), history) =
+            (MessageView::stored(content), self.message, self.history());
         let old = extras(&view).unwrap_or(Properties {
             delivery_mode: shown.delivery_mode,
             priority: shown.priority,
             ..Properties::default()
         });
         let is_first = self.earlier_headers().get(FIRST[0]).is_none();
-        let names = if is_first { [FIRST, LAST].concat() } else { LAST.to_vec() };
-        let is_kept = |name: &str| name != HEADER && name != amqp10::DUPLICATE_ID && !names.contains(&name);
+        let names = if is_first {
+            [FIRST, LAST].concat()
+        } else {
+            LAST.to_vec()
+        };
+        let is_kept =
+            |name: &str| name != HEADER && name != amqp10::DUPLICATE_ID && !names.contains(&name);
         let kept = old
             .headers
             .unwrap_or_default()
             .iter()
             .filter(|(name, _)| is_kept(name) && (*name != "CC" || self.keeps_routing_keys));
-        let (headers, mut extras, mut out) =
-            (Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))])), Vec::new(), Vec::new());
-        Properties { headers: Some(Table(&headers)), expiration: None, ..old }.encode(&mut extras);
+        let (headers, mut extras, mut out) = (
+            Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))])),
+            Vec::new(),
+            Vec::new(),
+        );
+        Properties {
+            headers: Some(Table(&headers)),
+            expiration: None,
+            ..old
+        }
+        .encode(&mut extras);
         put_annotations(&mut out, to, Some(&extras), view.message_annotations());
-        codec::Properties { absolute_expiry_time: None, ..view.properties() }.encode(&mut out);
+        codec::Properties {
+            absolute_expiry_time: None,
+            ..view.properties()
+        }
+        .encode(&mut out);
         codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
         ValueWriter::map(&mut out, |map| {
             copy_entries(map, view.application_properties(), is_kept);
-            for (name, text) in names.iter().zip([self.queue, self.reason_name(), from.exchange].iter().cycle()) {
+            for (name, text) in names.iter().zip(
+                [self.queue, self.reason_name(), from.exchange]
+                    .iter()
+                    .cycle(),
+            ) {
                 codec::put_string(map.next(), name);
                 codec::put_string(map.next(), text);
             }

@@ -30,7 +30,10 @@ fn millis(seconds: u64) -> Option<i64> {
 
 /// Takes a property that is text, and leaves any other.
 fn take_text<'a>(property: &mut Option<&'a [u8]>, must_be_ascii: bool) -> Option<&'a str> {
-    str::from_utf8((*property)?).ok().filter(|text| !must_be_ascii || text.is_ascii()).inspect(|_| *property = None)
+    str::from_utf8((*property)?)
+        .ok()
+        .filter(|text| !must_be_ascii || text.is_ascii())
+        .inspect(|_| *property = None)
 }
 
 /// Returns whether a header can be an application property.
@@ -57,7 +60,9 @@ fn put_simple(out: &mut Vec<u8>, value: Value<'_>) {
         Value::F64(value) => codec::put_double(out, value),
         Value::Bytes(value) => codec::put_binary(out, value),
 
-        Value::Timestamp(seconds) if let Some(at_ms) = millis(seconds) => codec::put_timestamp(out, at_ms),
+        Value::Timestamp(seconds) if let Some(at_ms) = millis(seconds) => {
+            codec::put_timestamp(out, at_ms)
+        }
         _ if let Some(text) = value.as_text() => codec::put_string(out, text),
         _ => codec::put_null(out),
     }
@@ -101,7 +106,11 @@ impl Incoming<'_> {
     pub fn encode(&self, buffers: &mut Buffers, out: &mut Vec<u8>) -> Result<Arrival, Error> {
         let (head, mut duplicate_id) = (self.head()?, None);
         self.put_fields(buffers, is_simple, out);
-        if self.properties.headers.is_some_and(|headers| !headers.0.is_empty()) {
+        if self
+            .properties
+            .headers
+            .is_some_and(|headers| !headers.0.is_empty())
+        {
             match MessageView::parse(out, &Limits::default()) {
                 Ok(view) => duplicate_id = amqp10::duplicate_id(&view)?,
                 // Unlike application properties, a table may repeat a name.
@@ -115,7 +124,8 @@ impl Incoming<'_> {
     }
 
     fn head(&self) -> Result<Head, Error> {
-        let mut head = amqp10::opaque_head(0, self.properties.delivery_mode == Some(2), self.broker_ms);
+        let mut head =
+            amqp10::opaque_head(0, self.properties.delivery_mode == Some(2), self.broker_ms);
         if head.persistent() {
             head.flags = head.flags.with(HeadFlags::DURABLE_SAID);
         }
@@ -129,17 +139,42 @@ impl Incoming<'_> {
                     format!("invalid expiration '{text:.40}': must be 0 to {MAX_DURATION_MS} milliseconds"),
                 )
             })?;
-            head.expire_at(head.arrived_ms + if ttl_ms == 0 { Incoming::IMMEDIATE_MS } else { ttl_ms });
+            head.expire_at(
+                head.arrived_ms
+                    + if ttl_ms == 0 {
+                        Incoming::IMMEDIATE_MS
+                    } else {
+                        ttl_ms
+                    },
+            );
         }
         Ok(head)
     }
 
-    fn put_fields(&self, Buffers { table, other }: &mut Buffers, is_mapped: fn(Value<'_>) -> bool, out: &mut Vec<u8>) {
+    fn put_fields(
+        &self,
+        Buffers { table, other }: &mut Buffers,
+        is_mapped: fn(Value<'_>) -> bool,
+        out: &mut Vec<u8>,
+    ) {
         [&mut *table, other, out].into_iter().for_each(Vec::clear);
-        let headers = || self.properties.headers.unwrap_or_default().iter().filter(|(name, _)| *name != "BCC");
-        headers().filter(|(_, value)| !is_mapped(*value)).for_each(|(name, value)| value.put_entry(name, table));
-        let (mut extras, mut binary_id) =
-            (Properties { headers: self.properties.headers.and(Some(Table(table))), ..self.properties }, Vec::new());
+        let headers = || {
+            self.properties
+                .headers
+                .unwrap_or_default()
+                .iter()
+                .filter(|(name, _)| *name != "BCC")
+        };
+        headers()
+            .filter(|(_, value)| !is_mapped(*value))
+            .for_each(|(name, value)| value.put_entry(name, table));
+        let (mut extras, mut binary_id) = (
+            Properties {
+                headers: self.properties.headers.and(Some(Table(table))),
+                ..self.properties
+            },
+            Vec::new(),
+        );
         let properties = codec::Properties {
             message_id: take_text(&mut extras.message_id, false).map(MessageId::String),
             user_id: extras.user_id.take(),
@@ -149,7 +184,10 @@ impl Incoming<'_> {
                 .map(|text| correlation_id(text, &mut binary_id)),
             content_type: take_text(&mut extras.content_type, true),
             content_encoding: take_text(&mut extras.content_encoding, true),
-            creation_time: extras.timestamp.and_then(millis).inspect(|_| extras.timestamp = None),
+            creation_time: extras
+                .timestamp
+                .and_then(millis)
+                .inspect(|_| extras.timestamp = None),
             ..Default::default()
         };
         extras.encode(other);

@@ -33,7 +33,9 @@ impl Mark {
 
     /// Returns the value in AMQP 1.0 content, or in its first part.
     pub fn read(self, content: &[u8]) -> Option<&[u8]> {
-        MessageView::stored(content).message_annotation(self.name())?.as_binary()
+        MessageView::stored(content)
+            .message_annotation(self.name())?
+            .as_binary()
     }
 
     /// Returns AMQP 1.0 content, or its first part, with another value or without one.
@@ -54,7 +56,10 @@ impl Mark {
 
     /// Returns the value in an overlay.
     pub fn read_overlay(self, overlay: &Overlay) -> Option<&[u8]> {
-        Map::from_encoded(&overlay.annotations, &crate::lenient_limits()).ok()?.get(self.name())?.as_binary()
+        Map::from_encoded(&overlay.annotations, &crate::lenient_limits())
+            .ok()?
+            .get(self.name())?
+            .as_binary()
     }
 
     /// Returns the annotations of an overlay with another value.
@@ -74,17 +79,23 @@ impl Mark {
 pub fn end_delay(content: &[u8], delay_ms: u64) -> Vec<u8> {
     let content = Mark::DelayedRoute.replace(content, None);
     let view = MessageView::stored(&content);
-    let Some(header) = view.application_property(DELAY_HEADER) else { return content };
+    let Some(header) = view.application_property(DELAY_HEADER) else {
+        return content;
+    };
 
     let mut out = content[..view.layout().application_properties().start].to_vec();
     codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut out, |map| {
-        copy_entries(map, view.application_properties(), |name| name != DELAY_HEADER);
+        copy_entries(map, view.application_properties(), |name| {
+            name != DELAY_HEADER
+        });
 
         let negated = 0i64.saturating_sub_unsigned(delay_ms);
         codec::put_string(map.next(), DELAY_HEADER);
         match i32::try_from(negated) {
-            Ok(short) if !matches!(header.data(), Data::Long(_)) => codec::put_int(map.next(), short),
+            Ok(short) if !matches!(header.data(), Data::Long(_)) => {
+                codec::put_int(map.next(), short)
+            }
             _ => codec::put_long(map.next(), negated),
         }
     });

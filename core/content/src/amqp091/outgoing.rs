@@ -36,7 +36,12 @@ fn put_header(name: &str, data: Data<'_>, out: &mut Vec<u8>) {
         Data::Timestamp(at_ms @ 0..) => Value::Timestamp(at_ms.cast_unsigned() / 1000),
         Data::String(text) | Data::Symbol(text) => text.into(),
         Data::Null => Value::Void,
-        other => return property_text(other).as_deref().map_or(Value::Void, Value::from).put_entry(name, out),
+        other => {
+            return property_text(other)
+                .as_deref()
+                .map_or(Value::Void, Value::from)
+                .put_entry(name, out);
+        }
     };
     value.put_entry(name, out);
 }
@@ -47,7 +52,15 @@ pub fn describe<'a>(
     queue: &'a str,
     buffers: &'a mut Buffers,
 ) -> (Envelope<'a>, Properties<'a>) {
-    let (Outgoing { view, properties: stored, delivery, .. }, Buffers { table, other }) = (message, buffers);
+    let (
+        Outgoing {
+            view,
+            properties: stored,
+            delivery,
+            ..
+        },
+        Buffers { table, other },
+    ) = (message, buffers);
     let extras = extras(view).unwrap_or_else(|| Properties {
         delivery_mode: Some(1 + u8::from(delivery.head.persistent())),
         priority: delivery.head.stated_priority(),
@@ -73,40 +86,69 @@ pub fn describe<'a>(
     }
 
     other.clear();
-    let [message_id, correlation_id] =
-        [(stored.message_id, "x-message-id"), (stored.correlation_id, "x-correlation-id")].map(|(id, header)| {
-            let (text, start) =
-                (if let MessageId::String(text) = id? { text.into() } else { jms_correlation_id(id?) }, other.len());
-            if text.len() > MAX_SHORT_BYTES {
-                Value::from(&*text).put_entry(header, table);
-                return None;
-            }
-            other.extend_from_slice(text.as_bytes());
-            Some(start..other.len())
-        });
+    let [message_id, correlation_id] = [
+        (stored.message_id, "x-message-id"),
+        (stored.correlation_id, "x-correlation-id"),
+    ]
+    .map(|(id, header)| {
+        let (text, start) = (
+            if let MessageId::String(text) = id? {
+                text.into()
+            } else {
+                jms_correlation_id(id?)
+            },
+            other.len(),
+        );
+        if text.len() > MAX_SHORT_BYTES {
+            Value::from(&*text).put_entry(header, table);
+            return None;
+        }
+        other.extend_from_slice(text.as_bytes());
+        Some(start..other.len())
+    });
     let reply_to = stored.reply_to.map(|text| {
-        let (name, start) =
-            (text.strip_prefix("queue://").or(text.strip_prefix("/queues/")).unwrap_or(text), other.len());
+        let (name, start) = (
+            text.strip_prefix("queue://")
+                .or(text.strip_prefix("/queues/"))
+                .unwrap_or(text),
+            other.len(),
+        );
         if Temporary::parse(name).is_some() {
             other.extend(DIRECT_REPLY_TO.bytes().chain([b'.']));
         }
         other.extend_from_slice(name.as_bytes());
         start..other.len()
     });
-    let [message_id, correlation_id, reply_to] = [message_id, correlation_id, reply_to].map(|range| other.get(range?));
+    let [message_id, correlation_id, reply_to] =
+        [message_id, correlation_id, reply_to].map(|range| other.get(range?));
     let properties = Properties {
         headers: (extras.headers.is_some() || !table.is_empty()).then_some(Table(table)),
-        content_type: message.content_type().map(str::as_bytes).or(extras.content_type),
-        content_encoding: stored.content_encoding.map(str::as_bytes).or(extras.content_encoding),
+        content_type: message
+            .content_type()
+            .map(str::as_bytes)
+            .or(extras.content_type),
+        content_encoding: stored
+            .content_encoding
+            .map(str::as_bytes)
+            .or(extras.content_encoding),
         message_id: message_id.or(extras.message_id),
         correlation_id: correlation_id.or(extras.correlation_id),
         reply_to: reply_to.or(extras.reply_to),
-        timestamp: stored.creation_time.and_then(|at_ms| u64::try_from(at_ms / 1000).ok()).or(extras.timestamp),
+        timestamp: stored
+            .creation_time
+            .and_then(|at_ms| u64::try_from(at_ms / 1000).ok())
+            .or(extras.timestamp),
         message_type: stored.subject.map(str::as_bytes).or(extras.message_type),
         // Any sender can write the extras, but the broker has checked this field.
         user_id: stored.user_id,
         ..extras
     };
     let text = |name| view.message_annotation(name)?.as_text();
-    (Envelope { exchange: text(EXCHANGE).unwrap_or_default(), key: text(ROUTING_KEY).unwrap_or(queue) }, properties)
+    (
+        Envelope {
+            exchange: text(EXCHANGE).unwrap_or_default(),
+            key: text(ROUTING_KEY).unwrap_or(queue),
+        },
+        properties,
+    )
 }

@@ -14,14 +14,26 @@ use std::fmt::Write;
 pub const FIELDS_BYTES: u32 = 1 << 20;
 
 /// What follows `ID:` when an id is not a plain string.
-const ID_TYPES: [&str; 5] = ["AMQP_UUID:", "AMQP_ULONG:", "AMQP_BINARY:", "AMQP_STRING:", "AMQP_NO_PREFIX:"];
+const ID_TYPES: [&str; 5] = [
+    "AMQP_UUID:",
+    "AMQP_ULONG:",
+    "AMQP_BINARY:",
+    "AMQP_STRING:",
+    "AMQP_NO_PREFIX:",
+];
 
 /// Returns an application property, or else an annotation if the name has their prefix.
 fn property<'a>(view: &MessageView<'a>, name: &str) -> Value<'a> {
     match view.application_property(name) {
         Some(value) => convert(value),
-        None if name.starts_with("x-") => view.message_annotation(name).map_or(Value::Null, convert),
-        None => text(if name == CONTENT_TYPE { shown_content_type(view) } else { None }),
+        None if name.starts_with("x-") => {
+            view.message_annotation(name).map_or(Value::Null, convert)
+        }
+        None => text(if name == CONTENT_TYPE {
+            shown_content_type(view)
+        } else {
+            None
+        }),
     }
 }
 
@@ -31,28 +43,47 @@ pub(crate) fn field<'a>(view: &MessageView<'a>, field: Field<'_>) -> Value<'a> {
     let timestamp = || properties().creation_time.unwrap_or(0);
     match field {
         Field::Property(name) => property(view, name),
-        Field::MessageId => properties().message_id.map(jms_message_id).map_or(Value::Null, Value::Text),
-        Field::CorrelationId => properties().correlation_id.map(jms_correlation_id).map_or(Value::Null, Value::Text),
+        Field::MessageId => properties()
+            .message_id
+            .map(jms_message_id)
+            .map_or(Value::Null, Value::Text),
+        Field::CorrelationId => properties()
+            .correlation_id
+            .map(jms_correlation_id)
+            .map_or(Value::Null, Value::Text),
         Field::Timestamp => Value::Integer(timestamp()),
         Field::Type => text(properties().subject),
         Field::Expiration => Value::Integer(properties().absolute_expiry_time.unwrap_or(0)),
         Field::DeliveryTime => Value::Integer(times::delivery_time(view, timestamp())),
-        Field::ReplyTo => reply_to(view).map_or(Value::Null, |target| Value::Text(target.jms_name().into())),
+        Field::ReplyTo => {
+            reply_to(view).map_or(Value::Null, |target| Value::Text(target.jms_name().into()))
+        }
         Field::GroupId => text(properties().group_id),
-        Field::GroupSequence => Value::Integer(properties().group_sequence.unwrap_or(0).cast_signed().into()),
+        Field::GroupSequence => Value::Integer(
+            properties()
+                .group_sequence
+                .unwrap_or(0)
+                .cast_signed()
+                .into(),
+        ),
         Field::UserId => {
             let id = properties().user_id.filter(|id| !id.is_empty());
             id.map_or(Value::Null, |id| Value::Text(String::from_utf8_lossy(id)))
         }
-        Field::DeliveryMode | Field::Priority | Field::Redelivered | Field::DeliveryCount | Field::Destination => {
-            Value::Null
-        }
+        Field::DeliveryMode
+        | Field::Priority
+        | Field::Redelivered
+        | Field::DeliveryCount
+        | Field::Destination => Value::Null,
     }
 }
 
 /// Returns an annotation that a consumer or the broker has added to a message.
 pub(crate) fn added_annotation<'a>(overlay: Option<&'a Overlay>, name: &str) -> Option<Value<'a>> {
-    Map::from_encoded(&overlay?.annotations, &Limits::default()).ok()?.get(name).map(convert)
+    Map::from_encoded(&overlay?.annotations, &Limits::default())
+        .ok()?
+        .get(name)
+        .map(convert)
 }
 
 fn text(text: Option<&str>) -> Value<'_> {
@@ -83,7 +114,10 @@ pub(crate) fn jms_message_id(id: MessageId<'_>) -> Cow<'_, str> {
 }
 
 pub(crate) fn jms_correlation_id(id: MessageId<'_>) -> Cow<'_, str> {
-    let looks_typed = |id: &str| id.strip_prefix("ID:").is_some_and(|id| ID_TYPES.iter().any(|t| id.starts_with(t)));
+    let looks_typed = |id: &str| {
+        id.strip_prefix("ID:")
+            .is_some_and(|id| ID_TYPES.iter().any(|t| id.starts_with(t)))
+    };
     match id {
         MessageId::String(id) if looks_typed(id) => format!("ID:AMQP_STRING:{id}").into(),
         MessageId::String(id) => id.into(),
@@ -102,12 +136,18 @@ pub(crate) fn jms_correlation_id(id: MessageId<'_>) -> Cow<'_, str> {
 /// Parses the JMS notation of an AMQP id, so that a requester finds its own message id in the reply.
 pub(crate) fn typed_id<'a>(id: &'a str, binary: &'a mut Vec<u8>) -> Option<MessageId<'a>> {
     let unhex = |hex: &str| -> Option<Vec<u8>> {
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+        (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok())
+            .collect()
     };
     match id.strip_prefix("ID:AMQP_")?.split_once(':')? {
         ("NO_PREFIX" | "STRING", text) => Some(MessageId::String(text)),
         ("ULONG", number) => number.parse().ok().map(MessageId::Ulong),
-        ("UUID", uuid) => unhex(&uuid.replace('-', ""))?.try_into().ok().map(MessageId::Uuid),
+        ("UUID", uuid) => unhex(&uuid.replace('-', ""))?
+            .try_into()
+            .ok()
+            .map(MessageId::Uuid),
         ("BINARY", hex) => {
             *binary = unhex(hex)?;
             Some(MessageId::Binary(binary))

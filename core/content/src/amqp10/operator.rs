@@ -16,13 +16,28 @@ impl StoredMessage<'_> {
             return self.as_amqp10().encoded();
         }
         let (content, mut out) = (self.content.as_ref()?, Vec::new());
-        let overlay = Some(Box::new(Overlay { dead_letter: None, ..self.overlay.clone() }));
-        let mut front =
-            Front { head: self.head, deliveries: self.deliveries, overlay, stamp: None, qualifies_reply_to: false };
+        let overlay = Some(Box::new(Overlay {
+            dead_letter: None,
+            ..self.overlay.clone()
+        }));
+        let mut front = Front {
+            head: self.head,
+            deliveries: self.deliveries,
+            overlay,
+            stamp: None,
+            qualifies_reply_to: false,
+        };
         if self.head.persistent() {
             front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
         }
-        let replaced = put_front(&mut out, &front, content, self.bytes, self.now_ms, &Limits::default())?;
+        let replaced = put_front(
+            &mut out,
+            &front,
+            content,
+            self.bytes,
+            self.now_ms,
+            &Limits::default(),
+        )?;
         out.extend_from_slice(&content[replaced..]);
         Some(out)
     }
@@ -40,7 +55,14 @@ impl NewMessage {
             read_times(&view, &mut opaque_head(0, true, 0), 0).map_err(|error| error.text)?;
         }
         let (encoded, format) = (encoded.into(), ContentFormat::Amqp10);
-        Ok(NewMessage { encoded, format, message_format, deliveries: 0, delay_ms: None, dead_letter: None })
+        Ok(NewMessage {
+            encoded,
+            format,
+            message_format,
+            deliveries: 0,
+            delay_ms: None,
+            dead_letter: None,
+        })
     }
 
     /// Returns the encoded size in bytes.
@@ -68,8 +90,14 @@ impl NewMessage {
             head.delay_by(self.delay_ms.unwrap_or(0));
             return (head, self.encoded.clone());
         }
-        let (0, Ok(view)) = (self.message_format, MessageView::parse(&self.encoded, &Limits::default())) else {
-            return (opaque_head(self.message_format, true, broker_ms), self.encoded.clone());
+        let (0, Ok(view)) = (
+            self.message_format,
+            MessageView::parse(&self.encoded, &Limits::default()),
+        ) else {
+            return (
+                opaque_head(self.message_format, true, broker_ms),
+                self.encoded.clone(),
+            );
         };
         let (mut head, start) = read(&view, false, broker_ms);
         if let Some(delay_ms) = self.delay_ms {

@@ -24,7 +24,11 @@ impl Stamp {
     /// The time tells messages apart that got the same sequence number in a restored data directory.
     #[cold]
     pub fn new(broker: BrokerId, entry: EntryKey, head: &Head) -> Box<Stamp> {
-        let id = format!("{PREFIX}{:032x}/{entry}/{}", u128::from_be_bytes(broker.0), head.arrived_ms);
+        let id = format!(
+            "{PREFIX}{:032x}/{entry}/{}",
+            u128::from_be_bytes(broker.0),
+            head.arrived_ms
+        );
         Box::new(Stamp { id })
     }
 
@@ -39,13 +43,27 @@ impl Stamp {
         now_ms: u64,
         limits: &Limits,
     ) -> Option<usize> {
-        let mut front = Front { stamp: None, qualifies_reply_to: false, ..front.clone() };
+        let mut front = Front {
+            stamp: None,
+            qualifies_reply_to: false,
+            ..front.clone()
+        };
         // The peer does not know that the queue made the message persistent.
         if front.head.persistent() {
             front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
         }
         let Ok(Some(view)) = MessageView::parse_prefix(content, Some(whole), limits) else {
-            return put_front(out, &Front { overlay: None, ..front }, content, whole, now_ms, limits);
+            return put_front(
+                out,
+                &Front {
+                    overlay: None,
+                    ..front
+                },
+                content,
+                whole,
+                now_ms,
+                limits,
+            );
         };
         let (overlay, mut annotation) = (front.overlay.get_or_insert_default(), Vec::new());
         ValueWriter::map(&mut annotation, |map| {
@@ -60,21 +78,35 @@ impl Stamp {
         overlay.annotations = merge_annotations(&overlay.annotations, &annotation);
         let replaced = put_front(out, &front, content, whole, now_ms, limits)?;
         let original = view.application_property(DUPLICATE_ID);
-        let original = original.filter(|id| !id.is_null() && id.as_text().is_none_or(|id| !id.starts_with(PREFIX)));
-        let has = |name| view.application_property(name).is_some_and(|value| !value.is_null());
+        let original = original
+            .filter(|id| !id.is_null() && id.as_text().is_none_or(|id| !id.starts_with(PREFIX)));
+        let has = |name| {
+            view.application_property(name)
+                .is_some_and(|value| !value.is_null())
+        };
         let needs_job_id = has(schedule::DELAY) && !has(schedule::JOB_ID);
         let is_replaced = |key: &str| {
             key == DUPLICATE_ID
                 || (key == ORIGINAL_ID && original.is_some())
                 || (key == schedule::JOB_ID && needs_job_id)
         };
-        let (section, body) = (view.layout().application_properties(), view.layout().body_start());
-        let section = if section.is_empty() { body..body } else { section };
+        let (section, body) = (
+            view.layout().application_properties(),
+            view.layout().body_start(),
+        );
+        let section = if section.is_empty() {
+            body..body
+        } else {
+            section
+        };
         out.extend_from_slice(&content[replaced..section.start]);
         codec::put_descriptor(out, Section::ApplicationProperties.code().into());
         ValueWriter::map(out, |map| {
             let properties = view.application_properties().unwrap_or_default();
-            for (key, value) in properties.iter().filter(|(key, _)| !key.as_text().is_some_and(is_replaced)) {
+            for (key, value) in properties
+                .iter()
+                .filter(|(key, _)| !key.as_text().is_some_and(is_replaced))
+            {
                 codec::put_value(map.next(), &key);
                 codec::put_value(map.next(), &value);
             }

@@ -19,7 +19,10 @@ pub fn read_times(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) -> Resu
     let has_key = |map: Option<Map<'_>>, prefix: &str| {
         let has_prefix = |key: &str| key.starts_with(prefix);
         map.is_some_and(|map| {
-            map.items().len() > prefix.len() && map.iter().any(|(key, _)| key.as_text().is_some_and(has_prefix))
+            map.items().len() > prefix.len()
+                && map
+                    .iter()
+                    .any(|(key, _)| key.as_text().is_some_and(has_prefix))
         })
     };
     if has_key(view.message_annotations(), schedule::ANNOTATION_PREFIX)
@@ -38,7 +41,11 @@ fn delay_ms(view: &MessageView<'_>, wall_ms: i64) -> Result<i64, Error> {
         Some(at_ms) => at_ms.saturating_sub(wall_ms),
         None => millis(view, DELIVERY_DELAY)?.unwrap_or(schedule.delay_ms.cast_signed()),
     };
-    Ok(if schedule.repeats() { delay_ms.max(1) } else { delay_ms })
+    Ok(if schedule.repeats() {
+        delay_ms.max(1)
+    } else {
+        delay_ms
+    })
 }
 
 /// Returns `JMSDeliveryTime` for a message with this timestamp.
@@ -48,7 +55,11 @@ pub(crate) fn delivery_time(view: &MessageView<'_>, timestamp: i64) -> i64 {
 
 #[inline]
 pub(super) fn read_expiry(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) {
-    expire_at(head, view.properties().absolute_expiry_time.unwrap_or(0), wall_ms);
+    expire_at(
+        head,
+        view.properties().absolute_expiry_time.unwrap_or(0),
+        wall_ms,
+    );
 }
 
 /// Applies an expiry time that the content states. Clients send 0 for a message that never expires.
@@ -57,7 +68,9 @@ pub(crate) fn expire_at(head: &mut Head, stated_ms: i64, wall_ms: i64) {
     if stated_ms <= 0 {
         return;
     }
-    let at_ms = head.arrived_ms.saturating_add_signed(stated_ms.saturating_sub(wall_ms).max(0));
+    let at_ms = head
+        .arrived_ms
+        .saturating_add_signed(stated_ms.saturating_sub(wall_ms).max(0));
     head.flags = head.flags.with(HeadFlags::ABSOLUTE_EXPIRY);
     if head.ttl_ms == 0 {
         head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
@@ -66,15 +79,24 @@ pub(crate) fn expire_at(head: &mut Head, stated_ms: i64, wall_ms: i64) {
 }
 
 fn millis(view: &MessageView<'_>, annotation: &str) -> Result<Option<i64>, Error> {
-    let Some(value) = view.message_annotation(annotation).filter(|value| !value.is_null()) else { return Ok(None) };
+    let Some(value) = view
+        .message_annotation(annotation)
+        .filter(|value| !value.is_null())
+    else {
+        return Ok(None);
+    };
     let millis = match value.data() {
         Data::Double(millis) if millis.is_finite() => Some(millis.ceil() as i64),
         Data::String(text) => text.trim().parse().ok(),
-        _ => value.as_integer().map(|millis| i64::try_from(millis).unwrap_or(i64::MAX)),
+        _ => value
+            .as_integer()
+            .map(|millis| i64::try_from(millis).unwrap_or(i64::MAX)),
     };
     millis.map(Some).ok_or_else(|| {
         let value = format!("{value:?}");
-        let text = format!("message annotation {annotation} must be a number of milliseconds, got {value:.60}");
+        let text = format!(
+            "message annotation {annotation} must be a number of milliseconds, got {value:.60}"
+        );
         Error::new(ErrorKind::Invalid, text)
     })
 }
@@ -82,7 +104,9 @@ fn millis(view: &MessageView<'_>, annotation: &str) -> Result<Option<i64>, Error
 /// Returns the `ttl` for the header of a delivery. It is at least 1, because 0 would mean that it never expires.
 #[inline]
 pub(super) fn remaining_ttl(head: &Head, now_ms: u64) -> Option<u32> {
-    let at_ms = head.expires_ms().filter(|_| !head.flags.has(HeadFlags::TTL_IMPLIED))?;
+    let at_ms = head
+        .expires_ms()
+        .filter(|_| !head.flags.has(HeadFlags::TTL_IMPLIED))?;
     Some(u32::try_from(at_ms.saturating_sub(now_ms).max(1)).unwrap_or(u32::MAX))
 }
 

@@ -3,7 +3,9 @@
 use super::{KINDS, MESSAGE_TYPE};
 use crate::openwire::{NULL_OBJECT, Scalar, binary_kind, body_scalar};
 use packhorse_amqp10::codec::{self, Data, ValueWriter};
-use packhorse_amqp10::message::{BodySection, MessageView, write_data, write_sequence, write_value};
+use packhorse_amqp10::message::{
+    BodySection, MessageView, write_data, write_sequence, write_value,
+};
 use packhorse_artemis::{Properties, PropertyWriter, Text, Value, Wire, kind, put_text};
 use packhorse_openwire::{MessageKind, Primitive};
 
@@ -29,7 +31,11 @@ pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Value<'_>) -> bool {
         }
         Value::Text(text) => {
             // A code unit becomes at most three bytes.
-            let front: &[u8] = if text.count_units() <= 85 { &[STRING8, 0] } else { &[STRING32, 0, 0, 0, 0] };
+            let front: &[u8] = if text.count_units() <= 85 {
+                &[STRING8, 0]
+            } else {
+                &[STRING32, 0, 0, 0, 0]
+            };
             out.extend_from_slice(front);
             let (start, width, is_exact) = (out.len(), front.len() - 1, text.append_to(out));
             let length = ((out.len() - start) as u32).to_be_bytes();
@@ -46,16 +52,37 @@ pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<
     match kind {
         kind::PLAIN => {}
         kind::BYTES => write_data(out, std::mem::take(input)),
-        kind::OBJECT => write_data(out, if input.is_empty() { NULL_OBJECT } else { Wire::get(input).ok()? }),
+        kind::OBJECT => write_data(
+            out,
+            if input.is_empty() {
+                NULL_OBJECT
+            } else {
+                Wire::get(input).ok()?
+            },
+        ),
         kind::TEXT => {
-            let text = if input.is_empty() { None } else { Option::<Text<'_>>::get(input).ok()? };
-            write_value(out, |out| is_exact = put_amqp10(out, text.map_or(Value::Null, Value::Text)));
+            let text = if input.is_empty() {
+                None
+            } else {
+                Option::<Text<'_>>::get(input).ok()?
+            };
+            write_value(out, |out| {
+                is_exact = put_amqp10(out, text.map_or(Value::Null, Value::Text))
+            });
         }
         kind::MAP => {
-            let entries = if input.is_empty() { Properties::default() } else { Properties::get(input).ok()? };
-            let items = entries.iter().flat_map(|(key, value)| [Value::Text(key), value]);
+            let entries = if input.is_empty() {
+                Properties::default()
+            } else {
+                Properties::get(input).ok()?
+            };
+            let items = entries
+                .iter()
+                .flat_map(|(key, value)| [Value::Text(key), value]);
             write_value(out, |out| {
-                ValueWriter::map(out, |map| items.for_each(|item| is_exact &= put_amqp10(map.next(), item)))
+                ValueWriter::map(out, |map| {
+                    items.for_each(|item| is_exact &= put_amqp10(map.next(), item))
+                })
             });
         }
         kind::STREAM => write_sequence(out, |list| {
@@ -69,7 +96,10 @@ pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<
 }
 
 /// Returns false if no AMQP value holds the item exactly.
-pub(crate) fn stream_item_to_amqp10(input: &mut &[u8], out: &mut Vec<u8>) -> Result<bool, packhorse_artemis::Error> {
+pub(crate) fn stream_item_to_amqp10(
+    input: &mut &[u8],
+    out: &mut Vec<u8>,
+) -> Result<bool, packhorse_artemis::Error> {
     if input[0] != Value::TEXT {
         return Value::get(input).map(|value| value != Value::Null && put_amqp10(out, value));
     }
@@ -93,7 +123,9 @@ fn typed(value: Primitive<'_>) -> Value<'_> {
         Primitive::Double(number) => Value::Double(number),
         Primitive::Bytes(bytes) => Value::Bytes(bytes),
         Primitive::Null => Value::Null,
-        Primitive::String(_) | Primitive::Map(_) | Primitive::List(_) => unreachable!("these are no typed scalars"),
+        Primitive::String(_) | Primitive::Map(_) | Primitive::List(_) => {
+            unreachable!("these are no typed scalars")
+        }
     }
 }
 
@@ -106,9 +138,13 @@ pub(super) fn put_entry(map: &mut PropertyWriter<'_>, name: &str, value: Scalar<
 
 /// Returns the Core type and body. A body that fits no type becomes bytes, in its AMQP encoding.
 pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
-    let stated =
-        view.message_annotation(MESSAGE_TYPE).and_then(|code| KINDS.get(usize::try_from(code.as_integer()?).ok()?));
-    let (stated, is_object) = (stated.copied().unwrap_or(kind::PLAIN), binary_kind(view) == MessageKind::Object);
+    let stated = view
+        .message_annotation(MESSAGE_TYPE)
+        .and_then(|code| KINDS.get(usize::try_from(code.as_integer()?).ok()?));
+    let (stated, is_object) = (
+        stated.copied().unwrap_or(kind::PLAIN),
+        binary_kind(view) == MessageKind::Object,
+    );
     let mut parts = view.body().filter_map(|section| match section {
         BodySection::Data(bytes) => Some(bytes),
         BodySection::Value(value) => value.as_binary(),
@@ -125,7 +161,11 @@ pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (
         }
         (Some(bytes), None, _) if !is_object => return (kind::BYTES, bytes),
         (Some(first), second, _) => {
-            [first].into_iter().chain(second).chain(parts).for_each(|part| out.extend_from_slice(part));
+            [first]
+                .into_iter()
+                .chain(second)
+                .chain(parts)
+                .for_each(|part| out.extend_from_slice(part));
             if is_object {
                 out.splice(..0, (out.len() as u32).to_be_bytes());
             }
@@ -138,12 +178,30 @@ pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (
             _ => None,
         },
         (.., Some(BodySection::Sequence(_))) => {
-            let lists = view.body().filter_map(|s| if let BodySection::Sequence(list) = s { Some(list) } else { None });
+            let lists = view.body().filter_map(|s| {
+                if let BodySection::Sequence(list) = s {
+                    Some(list)
+                } else {
+                    None
+                }
+            });
             put_stream(out, lists.flat_map(|list| list.iter()))
         }
-        _ => return (stated, if matches!(stated, kind::TEXT | kind::MAP) { &[0] } else { &[] }),
+        _ => {
+            return (
+                stated,
+                if matches!(stated, kind::TEXT | kind::MAP) {
+                    &[0]
+                } else {
+                    &[]
+                },
+            );
+        }
     };
-    converted.map_or((kind::BYTES, &view.bytes()[view.layout().body_start()..]), |kind| (kind, &out[..]))
+    converted.map_or(
+        (kind::BYTES, &view.bytes()[view.layout().body_start()..]),
+        |kind| (kind, &out[..]),
+    )
 }
 
 fn put_body_text(out: &mut Vec<u8>, text: &str) -> u8 {
@@ -157,7 +215,11 @@ fn put_map(out: &mut Vec<u8>, map: codec::Map<'_>) -> Option<u8> {
     for (key, value) in map.iter() {
         put_entry(&mut writer, key.as_text()?, body_scalar(value.data())?);
     }
-    out.splice(..0, [1].into_iter().chain((map.iter().count() as u32).to_be_bytes()));
+    out.splice(
+        ..0,
+        [1].into_iter()
+            .chain((map.iter().count() as u32).to_be_bytes()),
+    );
     Some(kind::MAP)
 }
 

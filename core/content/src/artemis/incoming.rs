@@ -19,7 +19,11 @@ const MAX_INFLATED_BYTES: usize = 1 << 20;
 
 /// Returns the broker's name for a temporary destination that a client has named `alias`.
 pub fn temporary_name(alias: &str, is_topic: bool, home: BrokerId) -> QueueName {
-    Temporary::name(is_topic, home, u128::from_be_bytes(DuplicateId::of(alias.as_bytes()).0))
+    Temporary::name(
+        is_topic,
+        home,
+        u128::from_be_bytes(DuplicateId::of(alias.as_bytes()).0),
+    )
 }
 
 /// A message's header, and what its connection adds to it.
@@ -49,7 +53,9 @@ pub(crate) fn incomplete_zlib() -> Error {
 }
 
 pub(crate) fn body_too_large(limit: u64, length: u64) -> Error {
-    invalid(format!("a body must have at most {limit} bytes after decompression, got {length} or more"))
+    invalid(format!(
+        "a body must have at most {limit} bytes after decompression, got {length} or more"
+    ))
 }
 
 /// The values of the reserved properties, in the order of their names.
@@ -62,8 +68,14 @@ fn reserved_index(name: Text<'_>) -> Option<usize> {
 impl<'a> Reserved<'a> {
     fn of(header: &Header<'a>) -> Reserved<'a> {
         let mut values = [None; _];
-        for (name, value) in header.properties.iter().filter(|(_, value)| *value != Value::Null) {
-            reserved_index(name).into_iter().for_each(|index| values[index] = Some(value));
+        for (name, value) in header
+            .properties
+            .iter()
+            .filter(|(_, value)| *value != Value::Null)
+        {
+            reserved_index(name)
+                .into_iter()
+                .for_each(|index| values[index] = Some(value));
         }
         Reserved(values)
     }
@@ -80,19 +92,35 @@ impl<'a> Reserved<'a> {
 
     #[inline]
     fn text<'b>(&self, name: &str, buffer: &'b mut Vec<u8>) -> Result<Option<&'b str>, Error> {
-        let Some(value) = self.get(name) else { return Ok(None) };
-        Ok(Some(value.as_text().ok_or_else(|| wrong_type(name, "a string", value))?.read(buffer)))
+        let Some(value) = self.get(name) else {
+            return Ok(None);
+        };
+        Ok(Some(
+            value
+                .as_text()
+                .ok_or_else(|| wrong_type(name, "a string", value))?
+                .read(buffer),
+        ))
     }
 
     #[inline]
     fn integer(&self, name: &str) -> Result<Option<i64>, Error> {
-        self.get(name).map(|value| value.as_integer().ok_or_else(|| wrong_type(name, "an integer", value))).transpose()
+        self.get(name)
+            .map(|value| {
+                value
+                    .as_integer()
+                    .ok_or_else(|| wrong_type(name, "an integer", value))
+            })
+            .transpose()
     }
 }
 
 #[cold]
 fn wrong_type(name: &str, wanted: &str, value: Value<'_>) -> Error {
-    invalid(format!("property {name} must be {wanted}, got {:.60}", format!("{value:?}")))
+    invalid(format!(
+        "property {name} must be {wanted}, got {:.60}",
+        format!("{value:?}")
+    ))
 }
 
 impl Incoming<'_> {
@@ -142,8 +170,16 @@ impl Incoming<'_> {
         let (arrival, start) = self.read_arrival(out)?;
         let fields = Bytes::copy_from_slice(&out[start..]);
 
-        let body = CoreBody { kind: self.header.kind, length, is_compressed: reserved.is_compressed() };
-        Ok((arrival, start, Importer::core(body, fields, raw_fields, self.limits)))
+        let body = CoreBody {
+            kind: self.header.kind,
+            length,
+            is_compressed: reserved.is_compressed(),
+        };
+        Ok((
+            arrival,
+            start,
+            Importer::core(body, fields, raw_fields, self.limits),
+        ))
     }
 
     /// Checks an AMQP message. Also returns the offset at which its content starts.
@@ -154,7 +190,13 @@ impl Incoming<'_> {
         let (mut head, start) = amqp10::read(&view, self.header.durable, self.broker_ms);
         amqp10::read_times(&view, &mut head, self.wall_ms)?;
         // As on Artemis, a dead letter that is sent back keeps its id, and so fails its transaction.
-        Ok((Arrival { head, duplicate_id: amqp10::stated_duplicate_id(&view)? }, start))
+        Ok((
+            Arrival {
+                head,
+                duplicate_id: amqp10::stated_duplicate_id(&view)?,
+            },
+            start,
+        ))
     }
 
     /// Returns `None` if the result would exceed [`MAX_INFLATED_BYTES`].
@@ -164,7 +206,9 @@ impl Incoming<'_> {
         let mut out = Vec::new();
         while out.len() <= MAX_INFLATED_BYTES {
             let before = (input.len(), out.len());
-            let is_end = inflater.inflate(&mut input, &mut out, CHUNK_BYTES as usize).map_err(|_| incomplete_zlib())?;
+            let is_end = inflater
+                .inflate(&mut input, &mut out, CHUNK_BYTES as usize)
+                .map_err(|_| incomplete_zlib())?;
             if out.len() as u64 > self.limits.body_bytes {
                 return Err(body_too_large(self.limits.body_bytes, out.len() as u64));
             }
@@ -185,21 +229,51 @@ impl Incoming<'_> {
         buffers: &mut Buffers,
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        let (header, [id, reply_to, correlation, subject, group, user, content_type]) =
-            (self.header, &mut buffers.texts);
+        let (
+            header,
+            [
+                id,
+                reply_to,
+                correlation,
+                subject,
+                group,
+                user,
+                content_type,
+            ],
+        ) = (self.header, &mut buffers.texts);
         let (kind, mut temporary) = (if is_raw { kind::BYTES } else { header.kind }, None);
-        let reply_to = reserved.text(property::REPLY_TO, reply_to)?.map(|text| self.reply_to(text, &mut temporary));
-        let delivery_time = reserved.integer(property::DELIVERY_TIME)?.filter(|at_ms| *at_ms > 0);
+        let reply_to = reserved
+            .text(property::REPLY_TO, reply_to)?
+            .map(|text| self.reply_to(text, &mut temporary));
+        let delivery_time = reserved
+            .integer(property::DELIVERY_TIME)?
+            .filter(|at_ms| *at_ms > 0);
         let codes = [
-            (MESSAGE_TYPE, KINDS.iter().position(|known| *known == kind).map(|code| code as i8)),
+            (
+                MESSAGE_TYPE,
+                KINDS
+                    .iter()
+                    .position(|known| *known == kind)
+                    .map(|code| code as i8),
+            ),
             ("x-opt-jms-dest", Some(self.to.jms_kind())),
             ("x-opt-jms-reply-to", reply_to.map(Target::jms_kind)),
             (RAW_KIND, is_raw.then_some(header.kind.cast_signed())),
         ];
         out.clear();
-        message::write_header(out, Some(header.durable), Some(header.priority).filter(|it| *it != 4), None, None, None);
+        message::write_header(
+            out,
+            Some(header.durable),
+            Some(header.priority).filter(|it| *it != 4),
+            None,
+            None,
+            None,
+        );
         message::write_annotations(out, |map| {
-            for (key, code) in codes.into_iter().filter_map(|(key, code)| Some((key, code?))) {
+            for (key, code) in codes
+                .into_iter()
+                .filter_map(|(key, code)| Some((key, code?)))
+            {
                 codec::put_symbol(map.next(), key);
                 codec::put_byte(map.next(), code);
             }
@@ -208,10 +282,17 @@ impl Incoming<'_> {
                 codec::put_long(map.next(), at_ms);
             }
         });
-        let content_type = reserved.text(property::CONTENT_TYPE, content_type)?.filter(|text| text.is_ascii());
+        let content_type = reserved
+            .text(property::CONTENT_TYPE, content_type)?
+            .filter(|text| text.is_ascii());
         let fields = Properties {
-            message_id: header.uuid.map(|uuid| MessageId::String(message_id(uuid, id))),
-            user_id: self.user.or(reserved.text(property::USER_ID, user)?).map(str::as_bytes),
+            message_id: header
+                .uuid
+                .map(|uuid| MessageId::String(message_id(uuid, id))),
+            user_id: self
+                .user
+                .or(reserved.text(property::USER_ID, user)?)
+                .map(str::as_bytes),
             to: Some(self.to.name),
             subject: reserved.text(property::TYPE, subject)?,
             reply_to: reply_to.map(|target| target.name),
@@ -223,31 +304,46 @@ impl Incoming<'_> {
             },
             content_type: match kind {
                 kind::OBJECT => Some(JAVA_OBJECT),
-                kind::BYTES => content_type.filter(|text| *text != JAVA_OBJECT).or(Some(OCTET_STREAM)),
+                kind::BYTES => content_type
+                    .filter(|text| *text != JAVA_OBJECT)
+                    .or(Some(OCTET_STREAM)),
                 _ => content_type,
             },
             absolute_expiry_time: Some(header.expiration).filter(|at_ms| *at_ms > 0),
             creation_time: Some(header.timestamp).filter(|at_ms| *at_ms != 0),
             group_id: reserved.text(property::GROUP_ID, group)?,
-            group_sequence: reserved.integer(property::GROUP_SEQUENCE)?.map(|number| number as u32),
+            group_sequence: reserved
+                .integer(property::GROUP_SEQUENCE)?
+                .map(|number| number as u32),
             ..Properties::default()
         };
         fields.encode(out);
-        let mut others = header.properties.iter().filter(|(name, _)| reserved_index(*name).is_none()).peekable();
+        let mut others = header
+            .properties
+            .iter()
+            .filter(|(name, _)| reserved_index(*name).is_none())
+            .peekable();
         if others.peek().is_some() {
             codec::put_descriptor(out, Section::ApplicationProperties.code().into());
             let items = others.flat_map(|(name, value)| [Value::Text(name), value]);
-            ValueWriter::map(out, |map| items.for_each(|item| _ = put_amqp10(map.next(), item)));
+            ValueWriter::map(out, |map| {
+                items.for_each(|item| _ = put_amqp10(map.next(), item))
+            });
         }
         Ok(())
     }
 
     fn reply_to<'t>(&self, text: &'t str, temporary: &'t mut Option<QueueName>) -> Target<'t> {
-        let prefixed = PREFIXES.iter().enumerate().find_map(|(code, prefix)| Some((code, text.strip_prefix(prefix)?)));
+        let prefixed = PREFIXES
+            .iter()
+            .enumerate()
+            .find_map(|(code, prefix)| Some((code, text.strip_prefix(prefix)?)));
         let (code, mut name) = prefixed.unwrap_or((0, text));
         let is_topic = code % 2 == 1;
         if code >= 2 && Temporary::parse(name).is_none() {
-            name = temporary.insert(temporary_name(name, is_topic, self.home)).as_str();
+            name = temporary
+                .insert(temporary_name(name, is_topic, self.home))
+                .as_str();
         }
         Target { name, is_topic }
     }

@@ -10,7 +10,9 @@ use crate::stream::Outline;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId};
 use packhorse_amqp10::message::MessageView;
-use packhorse_artemis::{ANYCAST, Header, MULTICAST, Message, PropertyWriter, Text, Value, kind, property};
+use packhorse_artemis::{
+    ANYCAST, Header, MULTICAST, Message, PropertyWriter, Text, Value, kind, property,
+};
 use packhorse_model::{DuplicateId, HeadFlags};
 use packhorse_openwire::MessageKind;
 
@@ -33,14 +35,22 @@ pub struct Outgoing<'a> {
 
 impl Outgoing<'_> {
     /// Converts a message, given all of its content in the AMQP 1.0 format.
-    pub fn whole<'b>(&self, content: &'b [u8], buffers: &'b mut Buffers, body: &'b mut Vec<u8>) -> Message<'b> {
-        let parsed =
-            (self.delivery.head.message_format == 0).then(|| MessageView::stored_whole(content, &Limits::default()));
+    pub fn whole<'b>(
+        &self,
+        content: &'b [u8],
+        buffers: &'b mut Buffers,
+        body: &'b mut Vec<u8>,
+    ) -> Message<'b> {
+        let parsed = (self.delivery.head.message_format == 0)
+            .then(|| MessageView::stored_whole(content, &Limits::default()));
         let (view, (kind, body)) = match parsed {
             Some(Ok(view)) => (view, body::from_amqp10(&view, body)),
             _ => (MessageView::stored(&[]), (kind::BYTES, content)),
         };
-        Message { body, header: self.header(&view, kind, None, buffers) }
+        Message {
+            body,
+            header: self.header(&view, kind, None, buffers),
+        }
     }
 
     /// Converts a message whose body follows in chunks.
@@ -53,17 +63,34 @@ impl Outgoing<'_> {
             MessageKind::Stream => kind::STREAM,
             MessageKind::Bytes | MessageKind::Blob => kind::BYTES,
         };
-        self.header(&MessageView::stored(&outline.fields), kind, Some(outline.length), buffers)
+        self.header(
+            &MessageView::stored(&outline.fields),
+            kind,
+            Some(outline.length),
+            buffers,
+        )
     }
 
-    fn header<'b>(&self, view: &MessageView<'_>, kind: u8, large: Option<u64>, buffers: &'b mut Buffers) -> Header<'b> {
+    fn header<'b>(
+        &self,
+        view: &MessageView<'_>,
+        kind: u8,
+        large: Option<u64>,
+        buffers: &'b mut Buffers,
+    ) -> Header<'b> {
         let (Delivery { head, overlay, .. }, fields) = (self.delivery, view.properties());
         let mut map = PropertyWriter::new(&mut buffers.properties);
         self.put_headers(view, &fields, &mut map);
         self.put_properties(view, &mut map);
-        large.into_iter().for_each(|length| map.put(property::LARGE_SIZE, Value::Long(length.cast_signed())));
+        large
+            .into_iter()
+            .for_each(|length| map.put(property::LARGE_SIZE, Value::Long(length.cast_signed())));
         let uuid = fields.message_id.map(|id| match id {
-            MessageId::String(text) if let Some(uuid) = text.strip_prefix("ID:").and_then(parse_uuid) => uuid,
+            MessageId::String(text)
+                if let Some(uuid) = text.strip_prefix("ID:").and_then(parse_uuid) =>
+            {
+                uuid
+            }
             _ => {
                 let text = jms_message_id(id);
                 map.put_text(property::NATIVE_ID, &[&text]);
@@ -75,64 +102,123 @@ impl Outgoing<'_> {
             }
         });
         let is_pattern = self.source.is_topic && self.source.name.contains(['*', '#', '>']);
-        let topic =
-            is_pattern.then(|| derived::annotated_topic(overlay).or_else(|| amqp10::destination(view))).flatten();
-        let raw_kind = (kind == kind::BYTES).then(|| view.message_annotation(RAW_KIND)?.as_integer()).flatten();
+        let topic = is_pattern
+            .then(|| derived::annotated_topic(overlay).or_else(|| amqp10::destination(view)))
+            .flatten();
+        let raw_kind = (kind == kind::BYTES)
+            .then(|| view.message_annotation(RAW_KIND)?.as_integer())
+            .flatten();
         Header {
             id: self.id,
-            address: Some(Text::new(topic.unwrap_or(self.source).name, &mut buffers.texts[0])),
+            address: Some(Text::new(
+                topic.unwrap_or(self.source).name,
+                &mut buffers.texts[0],
+            )),
             uuid,
             kind: raw_kind.map_or(kind, |kind| kind as u8),
             durable: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
-            expiration: derived::expiration(head, fields.absolute_expiry_time.unwrap_or(0), self.wall_offset_ms),
+            expiration: derived::expiration(
+                head,
+                fields.absolute_expiry_time.unwrap_or(0),
+                self.wall_offset_ms,
+            ),
             timestamp: fields.creation_time.unwrap_or(0),
             priority: head.shown_priority().min(9),
             properties: map.finish(),
         }
     }
 
-    fn put_headers(&self, view: &MessageView<'_>, fields: &codec::Properties<'_>, map: &mut PropertyWriter<'_>) {
-        map.put(property::ROUTING_TYPE, Value::Byte(if self.source.is_topic { MULTICAST } else { ANYCAST }));
+    fn put_headers(
+        &self,
+        view: &MessageView<'_>,
+        fields: &codec::Properties<'_>,
+        map: &mut PropertyWriter<'_>,
+    ) {
+        map.put(
+            property::ROUTING_TYPE,
+            Value::Byte(if self.source.is_topic {
+                MULTICAST
+            } else {
+                ANYCAST
+            }),
+        );
         let texts = [
             (property::TYPE, fields.subject),
             (property::GROUP_ID, fields.group_id),
-            (property::USER_ID, fields.user_id.filter(|id| !id.is_empty()).and_then(|id| str::from_utf8(id).ok())),
-            (property::CONTENT_TYPE, fields.content_type.and_then(|_| amqp10::shown_content_type(view))),
+            (
+                property::USER_ID,
+                fields
+                    .user_id
+                    .filter(|id| !id.is_empty())
+                    .and_then(|id| str::from_utf8(id).ok()),
+            ),
+            (
+                property::CONTENT_TYPE,
+                fields
+                    .content_type
+                    .and_then(|_| amqp10::shown_content_type(view)),
+            ),
         ];
-        texts.into_iter().for_each(|(name, text)| text.into_iter().for_each(|text| map.put_text(name, &[text])));
+        texts.into_iter().for_each(|(name, text)| {
+            text.into_iter()
+                .for_each(|text| map.put_text(name, &[text]))
+        });
         match fields.correlation_id {
-            Some(MessageId::Binary(bytes)) => map.put(property::CORRELATION_ID, Value::Bytes(bytes)),
+            Some(MessageId::Binary(bytes)) => {
+                map.put(property::CORRELATION_ID, Value::Bytes(bytes))
+            }
             Some(MessageId::String(text)) => map.put_text(property::CORRELATION_ID, &[text]),
             Some(id) => map.put_text(property::CORRELATION_ID, &[&jms_correlation_id(id)]),
             None => {}
         }
         if let Some(target) = fields.reply_to.and_then(|_| amqp10::reply_to(view)) {
             let name = (self.alias_of)(target.name).unwrap_or(target.name);
-            map.put_text(property::REPLY_TO, &[PREFIXES[target.jms_kind() as usize], name]);
+            map.put_text(
+                property::REPLY_TO,
+                &[PREFIXES[target.jms_kind() as usize], name],
+            );
         }
         if let Some(number) = fields.group_sequence {
             map.put(property::GROUP_SEQUENCE, Value::Int(number.cast_signed()));
         }
-        if let Some(at_ms) = view.message_annotation(amqp10::DELIVERY_TIME).and_then(|value| value.as_integer()) {
+        if let Some(at_ms) = view
+            .message_annotation(amqp10::DELIVERY_TIME)
+            .and_then(|value| value.as_integer())
+        {
             map.put(property::DELIVERY_TIME, Value::Long(at_ms as i64));
         }
     }
 
     fn put_properties(&self, view: &MessageView<'_>, map: &mut PropertyWriter<'_>) {
-        let letter = self.delivery.overlay.and_then(|overlay| overlay.dead_letter.as_ref());
+        let letter = self
+            .delivery
+            .overlay
+            .and_then(|overlay| overlay.dead_letter.as_ref());
         if let Some(letter) = letter {
             let queue = letter.address.as_str();
-            let values =
-                [derived::sent_to(queue, amqp10::destination(view)).name, queue, derived::failure_cause(letter)];
-            LETTER.into_iter().zip(values).for_each(|(name, value)| map.put_text(name, &[value]));
+            let values = [
+                derived::sent_to(queue, amqp10::destination(view)).name,
+                queue,
+                derived::failure_cause(letter),
+            ];
+            LETTER
+                .into_iter()
+                .zip(values)
+                .for_each(|(name, value)| map.put_text(name, &[value]));
         }
         // Otherwise a producer could claim another user's name, or make the client skip or misread the message.
         let is_taken = |name: &&str| {
-            property::RESERVED.contains(name) || *name == "JMSXUserID" || letter.is_some() && LETTER.contains(name)
+            property::RESERVED.contains(name)
+                || *name == "JMSXUserID"
+                || letter.is_some() && LETTER.contains(name)
         };
         for (name, value) in view.application_properties().unwrap_or_default().iter() {
             if let Some(name) = name.as_text().filter(|name| !is_taken(name)) {
-                put_entry(map, name, body_scalar(value.data()).unwrap_or_else(|| property_scalar(value.data())));
+                put_entry(
+                    map,
+                    name,
+                    body_scalar(value.data()).unwrap_or_else(|| property_scalar(value.data())),
+                );
             }
         }
     }

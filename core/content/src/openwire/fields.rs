@@ -13,14 +13,19 @@ pub(crate) struct MessageFields<'a> {
 
 impl<'a> MessageFields<'a> {
     pub(crate) fn new(start: &'a [u8]) -> Self {
-        let properties = Message::from_stored(start).and_then(|message| message.properties()).unwrap_or_default();
+        let properties = Message::from_stored(start)
+            .and_then(|message| message.properties())
+            .unwrap_or_default();
         MessageFields { start, properties }
     }
 
     /// Returns the destination, unless it is temporary or the message names an earlier one.
     pub(crate) fn destination(&self) -> Option<Target<'a>> {
         target(
-            Message::from_stored(self.start).ok().filter(|message| message.original_destination.is_none())?.destination,
+            Message::from_stored(self.start)
+                .ok()
+                .filter(|message| message.original_destination.is_none())?
+                .destination,
         )
     }
 
@@ -30,7 +35,9 @@ impl<'a> MessageFields<'a> {
             Some(Primitive::Boolean(value)) => Value::Bool(value),
             Some(Primitive::Float(number)) => Value::Float(number),
             Some(Primitive::Double(number)) => Value::Double(number),
-            Some(value) => value.as_integer().map_or_else(|| Value::Text(values::display(value)), Value::Integer),
+            Some(value) => value
+                .as_integer()
+                .map_or_else(|| Value::Text(values::display(value)), Value::Integer),
         }
     }
 
@@ -48,12 +55,18 @@ impl<'a> MessageFields<'a> {
             Field::DeliveryTime => self.header(|m| Value::Integer(delivery_time(&m))),
             Field::Type => self.header(|m| text(m.jms_type)),
             Field::Expiration => self.header(|m| Value::Integer(m.expiration)),
-            Field::Destination => self.header(|m| displayed(m.original_destination.unwrap_or(m.destination))),
+            Field::Destination => {
+                self.header(|m| displayed(m.original_destination.unwrap_or(m.destination)))
+            }
             Field::ReplyTo => self.header(|m| m.reply_to.map_or(Value::Null, displayed)),
             Field::GroupId => self.header(|m| text(m.group_id)),
             Field::GroupSequence => self.header(|m| Value::Integer(m.group_sequence.into())),
-            Field::UserId => self.header(|m| text(user_id(&m).and_then(|id| Text::from_bytes(id).ok()))),
-            Field::DeliveryMode | Field::Priority | Field::Redelivered | Field::DeliveryCount => Value::Null,
+            Field::UserId => {
+                self.header(|m| text(user_id(&m).and_then(|id| Text::from_bytes(id).ok())))
+            }
+            Field::DeliveryMode | Field::Priority | Field::Redelivered | Field::DeliveryCount => {
+                Value::Null
+            }
         }
     }
 }

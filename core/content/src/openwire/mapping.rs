@@ -17,5 +17,9 @@ pub(super) const MESSAGE_KINDS: [MessageKind; 6] = [
 ];
 
 /// The index is the value of [`DESTINATION_TYPE`] and [`REPLY_TO_TYPE`].
-pub(super) const DESTINATION_KINDS: [DestinationKind; 4] =
-    [DestinationKind::Queue, DestinationKind::Topic, DestinationKind::TempQueue, DestinationKind::TempTopic];
+pub(super) const DESTINATION_KINDS: [DestinationKind; 4] = [
+    DestinationKind::Queue,
+    DestinationKind::Topic,
+    DestinationKind::TempQueue,
+    DestinationKind::TempTopic,
+];

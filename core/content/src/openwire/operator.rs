@@ -25,13 +25,28 @@ impl StoredMessage<'_> {
         if self.head.format == ContentFormat::Amqp10 {
             return Cow::Borrowed(self);
         }
-        let message = self.content.as_ref().and_then(|content| Message::from_stored(content).ok());
-        let whole = message.filter(|_| self.is_complete()).and_then(|m| convert(&m, MAX_INFLATED_BYTES).ok()?);
+        let message = self
+            .content
+            .as_ref()
+            .and_then(|content| Message::from_stored(content).ok());
+        let whole = message
+            .filter(|_| self.is_complete())
+            .and_then(|m| convert(&m, MAX_INFLATED_BYTES).ok()?);
         let missing = u64::from(whole.is_none());
         let content = whole.or_else(|| preview(&message?));
-        let bytes = content.as_ref().map_or(self.bytes, |content| content.len() as u64 + missing);
-        let head = Head { format: ContentFormat::Amqp10, ..self.head };
-        Cow::Owned(StoredMessage { head, content, bytes, ..self.clone() })
+        let bytes = content
+            .as_ref()
+            .map_or(self.bytes, |content| content.len() as u64 + missing);
+        let head = Head {
+            format: ContentFormat::Amqp10,
+            ..self.head
+        };
+        Cow::Owned(StoredMessage {
+            head,
+            content,
+            bytes,
+            ..self.clone()
+        })
     }
 
     /// Returns the input for [`NewMessage::from_openwire`], if this is a complete OpenWire message.
@@ -52,12 +67,17 @@ fn preview(message: &Message<'_>) -> Option<Bytes> {
     let (content, mut out) = (message.content.unwrap_or_default(), Vec::new());
     let start = match message.kind {
         MessageKind::Blob => message.blob.url.unwrap_or_default().as_bytes(),
-        MessageKind::Text if !message.compressed => content.get(size_of::<i32>()..).unwrap_or_default(),
+        MessageKind::Text if !message.compressed => {
+            content.get(size_of::<i32>()..).unwrap_or_default()
+        }
         _ => content,
     };
     // The start of a text may end inside a character.
-    let decoded = (0..4).find_map(|cut| Text::from_bytes(&start[..start.len().saturating_sub(cut)]).ok());
-    let text = decoded.filter(|_| message.kind == MessageKind::Text).map(Text::to_str);
+    let decoded =
+        (0..4).find_map(|cut| Text::from_bytes(&start[..start.len().saturating_sub(cut)]).ok());
+    let text = decoded
+        .filter(|_| message.kind == MessageKind::Text)
+        .map(Text::to_str);
     let start = text.as_deref().map_or(start, str::as_bytes);
     put_fields(&mut out, message).ok()?;
     out.extend_from_slice(DATA_SECTION);
@@ -72,26 +92,47 @@ impl NewMessage {
     /// # Errors
     /// Why a producer could not send it.
     pub fn from_openwire(stored: Vec<u8>) -> Result<NewMessage, String> {
-        let checked = Message::from_stored(&stored).map_err(Error::from).and_then(|message| {
-            check_fields_length(stored.len() - message.content.unwrap_or_default().len())?;
-            read(&message, 0, 0)
-        });
-        let Head { format, message_format, .. } = checked.map_err(|error| error.text)?;
+        let checked = Message::from_stored(&stored)
+            .map_err(Error::from)
+            .and_then(|message| {
+                check_fields_length(stored.len() - message.content.unwrap_or_default().len())?;
+                read(&message, 0, 0)
+            });
+        let Head {
+            format,
+            message_format,
+            ..
+        } = checked.map_err(|error| error.text)?;
         let encoded = stored.into();
-        Ok(NewMessage { encoded, format, message_format, deliveries: 0, delay_ms: None, dead_letter: None })
+        Ok(NewMessage {
+            encoded,
+            format,
+            message_format,
+            deliveries: 0,
+            delay_ms: None,
+            dead_letter: None,
+        })
     }
 
     /// Returns the message as an AMQP 1.0 producer would send it, if it can be converted.
     pub fn to_amqp10(&self) -> Option<Vec<u8>> {
-        let Some(message) = self.openwire() else { return Some(self.encoded.to_vec()) };
+        let Some(message) = self.openwire() else {
+            return Some(self.encoded.to_vec());
+        };
         let (head, mut out) = (super::head(&message, 0, 0), Vec::new());
-        Header { durable: Some(head.persistent()), priority: Some(head.shown_priority()), ..Header::default() }
-            .encode(&mut out);
+        Header {
+            durable: Some(head.persistent()),
+            priority: Some(head.shown_priority()),
+            ..Header::default()
+        }
+        .encode(&mut out);
         out.extend_from_slice(&convert(&message, MAX_IMPORTED_BYTES).ok()??);
         Some(out)
     }
 
     pub(crate) fn openwire(&self) -> Option<Message<'_>> {
-        Message::from_stored(&self.encoded).ok().filter(|_| self.format == ContentFormat::OpenWire)
+        Message::from_stored(&self.encoded)
+            .ok()
+            .filter(|_| self.format == ContentFormat::OpenWire)
     }
 }

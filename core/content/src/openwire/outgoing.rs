@@ -41,7 +41,11 @@ pub struct Scratch {
 }
 
 /// Returns the message to dispatch, given all of its content. The caller sets the counters of the delivery.
-pub fn outgoing<'a>(source: &Source<'a>, content: &'a [u8], scratch: &'a mut Scratch) -> Result<Message<'a>, Error> {
+pub fn outgoing<'a>(
+    source: &Source<'a>,
+    content: &'a [u8],
+    scratch: &'a mut Scratch,
+) -> Result<Message<'a>, Error> {
     if scratch.converted.body.capacity() > KEPT_BYTES {
         *scratch = Scratch::default();
     }
@@ -52,20 +56,34 @@ pub fn outgoing<'a>(source: &Source<'a>, content: &'a [u8], scratch: &'a mut Scr
     if let Some(name) = temporary_reply_to(&message)
         && Temporary::parse(name.as_str()).is_some_and(|temporary| temporary.home != source.broker)
     {
-        message.reply_to = Some(from_amqp10::destination(name.as_str(), None, source.broker, &mut scratch.reply_to)?);
+        message.reply_to = Some(from_amqp10::destination(
+            name.as_str(),
+            None,
+            source.broker,
+            &mut scratch.reply_to,
+        )?);
     }
     message.cluster = None;
     message.broker_out_time = source.wall_ms;
-    message.broker_in_time =
-        source.wall_ms.saturating_sub_unsigned(source.broker_ms.saturating_sub(source.head.arrived_ms));
-    let letter = source.overlay.and_then(|overlay| overlay.dead_letter.as_deref());
+    message.broker_in_time = source
+        .wall_ms
+        .saturating_sub_unsigned(source.broker_ms.saturating_sub(source.head.arrived_ms));
+    let letter = source
+        .overlay
+        .and_then(|overlay| overlay.dead_letter.as_deref());
     if let Some(topic) = derived::annotated_topic(source.overlay) {
         message.destination = destination(topic);
     }
     set_destination(&mut message, source.destination, letter);
     let (needs_job_id, is_misread) = examine_properties(&message, source.strings);
     if letter.is_some() || needs_job_id || is_misread {
-        let properties = with_history(&message, needs_job_id, letter, source.strings, &mut scratch.properties)?;
+        let properties = with_history(
+            &message,
+            needs_job_id,
+            letter,
+            source.strings,
+            &mut scratch.properties,
+        )?;
         message.marshalled_properties = Some(properties);
     }
     let wall_offset_ms = source.wall_ms.saturating_sub_unsigned(source.broker_ms);
@@ -74,17 +92,28 @@ pub fn outgoing<'a>(source: &Source<'a>, content: &'a [u8], scratch: &'a mut Scr
 }
 
 /// The client detects duplicates per destination, so the copies of a message in two queues must each name their own.
-fn set_destination<'a>(message: &mut Message<'a>, consumed: Destination<'a>, letter: Option<&'a DeadLetter>) {
-    let is_wildcard = || consumed.name.to_str().split('.').any(|segment| matches!(segment, "*" | ">"));
+fn set_destination<'a>(
+    message: &mut Message<'a>,
+    consumed: Destination<'a>,
+    letter: Option<&'a DeadLetter>,
+) {
+    let is_wildcard = || {
+        consumed
+            .name
+            .to_str()
+            .split('.')
+            .any(|segment| matches!(segment, "*" | ">"))
+    };
     if consumed.kind == DestinationKind::Topic && message.destination != consumed && is_wildcard() {
         message.destination.kind = DestinationKind::Topic;
         return;
     }
-    let sent_to = Some(std::mem::replace(&mut message.destination, consumed)).filter(|to| to.name != consumed.name);
+    let sent_to = Some(std::mem::replace(&mut message.destination, consumed))
+        .filter(|to| to.name != consumed.name);
     let earlier = match letter {
-        Some(letter) if !sent_to.is_some_and(|to| is_temporary(to.kind)) => {
-            Some(destination(derived::sent_to(letter.address.as_str(), sent_to.and_then(target))))
-        }
+        Some(letter) if !sent_to.is_some_and(|to| is_temporary(to.kind)) => Some(destination(
+            derived::sent_to(letter.address.as_str(), sent_to.and_then(target)),
+        )),
         _ => sent_to,
     };
     let earlier = earlier.filter(|earlier| check_destination(*earlier).is_ok());
@@ -92,12 +121,20 @@ fn set_destination<'a>(message: &mut Message<'a>, consumed: Destination<'a>, let
 }
 
 fn destination(Target { name, is_topic }: Target<'_>) -> Destination<'_> {
-    Destination { kind: if is_topic { DestinationKind::Topic } else { DestinationKind::Queue }, name: name.into() }
+    Destination {
+        kind: if is_topic {
+            DestinationKind::Topic
+        } else {
+            DestinationKind::Queue
+        },
+        name: name.into(),
+    }
 }
 
 /// Returns whether the properties need a job id, and whether the client would misread one of their strings.
 fn examine_properties(message: &Message<'_>, strings: Strings) -> (bool, bool) {
-    let (properties, mut is_scheduled, mut is_misread) = (message.properties().unwrap_or_default(), false, false);
+    let (properties, mut is_scheduled, mut is_misread) =
+        (message.properties().unwrap_or_default(), false, false);
     for (name, value) in properties.iter() {
         is_scheduled |= name.as_bytes() == schedule::DELAY.as_bytes();
         is_misread |= strings.misreads(value);
@@ -108,7 +145,11 @@ fn examine_properties(message: &Message<'_>, strings: Strings) -> (bool, bool) {
 /// Returns whether forwarding the message would delay it again. Its head cannot tell, because a queue clears the delay
 /// when that ends.
 pub(super) fn needs_job_id(properties: Map<'_>) -> bool {
-    let has = |name| properties.get(name).is_some_and(|value| value != Primitive::Null);
+    let has = |name| {
+        properties
+            .get(name)
+            .is_some_and(|value| value != Primitive::Null)
+    };
     has(schedule::DELAY) && !has(schedule::JOB_ID)
 }
 
@@ -132,12 +173,20 @@ fn with_history<'a>(
         }
     }
     if let Some(letter) = letter {
-        strings.put(&mut properties, FAILURE_CAUSE, Primitive::String(derived::failure_cause(letter).into()));
+        strings.put(
+            &mut properties,
+            FAILURE_CAUSE,
+            Primitive::String(derived::failure_cause(letter).into()),
+        );
         properties.put(ORIGINAL_EXPIRATION, Primitive::Long(message.expiration));
     }
     if needs_job_id {
         let id = message.message_id.to_string();
-        strings.put(&mut properties, schedule::JOB_ID, Primitive::String(id.as_str().into()));
+        strings.put(
+            &mut properties,
+            schedule::JOB_ID,
+            Primitive::String(id.as_str().into()),
+        );
     }
     Ok(out)
 }

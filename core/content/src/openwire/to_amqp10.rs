@@ -10,7 +10,9 @@ use crate::schedule;
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
-use packhorse_amqp10::message::{MessageView, Section, write_annotations, write_data, write_sequence, write_value};
+use packhorse_amqp10::message::{
+    MessageView, Section, write_annotations, write_data, write_sequence, write_value,
+};
 use packhorse_model::QueueName;
 use packhorse_openwire::{Body, Map, Message, MessageKind, Primitive, Text};
 
@@ -37,7 +39,10 @@ pub(crate) fn blob_error() -> Error {
     invalid("only OpenWire consumers can receive a blob message".into())
 }
 
-pub(super) fn convert(message: &Message<'_>, max_inflated_bytes: usize) -> Result<Option<Bytes>, Error> {
+pub(super) fn convert(
+    message: &Message<'_>,
+    max_inflated_bytes: usize,
+) -> Result<Option<Bytes>, Error> {
     let mut inflated = Vec::new();
     let body = match message.body(&mut inflated, max_inflated_bytes) {
         Err(packhorse_openwire::Error::InflatedTooLarge(_)) => return Ok(None),
@@ -50,10 +55,14 @@ pub(super) fn convert(message: &Message<'_>, max_inflated_bytes: usize) -> Resul
         Body::Bytes(bytes) => write_data(&mut out, bytes),
         Body::Object(bytes) => write_data(&mut out, bytes.unwrap_or(NULL_OBJECT)),
         Body::Text(text) => {
-            write_value(&mut out, |out| put_amqp10(out, text.map_or(Primitive::Null, Primitive::String)));
+            write_value(&mut out, |out| {
+                put_amqp10(out, text.map_or(Primitive::Null, Primitive::String))
+            });
         }
         Body::Map(map) => write_value(&mut out, |out| put_amqp10(out, Primitive::Map(map))),
-        Body::Stream(list) => write_sequence(&mut out, |to| list.iter().for_each(|item| put_amqp10(to.next(), item))),
+        Body::Stream(list) => write_sequence(&mut out, |to| {
+            list.iter().for_each(|item| put_amqp10(to.next(), item))
+        }),
         Body::Blob(_) => return Err(blob_error()),
     }
     checked(out).map(Some)
@@ -71,26 +80,54 @@ pub(super) fn put_fields(out: &mut Vec<u8>, message: &Message<'_>) -> Result<(),
     let (properties, mut is_scheduled, mut content_type) = (message.properties()?, false, None);
     for (name, value) in properties.iter() {
         is_scheduled |= name.as_bytes() == schedule::DELAY.as_bytes();
-        if [CONTENT_TYPE, CLASSIC_CONTENT_TYPE].iter().any(|known| known.as_bytes() == name.as_bytes()) {
-            content_type = value.as_text().and_then(|text| str::from_utf8(text.as_bytes()).ok());
+        if [CONTENT_TYPE, CLASSIC_CONTENT_TYPE]
+            .iter()
+            .any(|known| known.as_bytes() == name.as_bytes())
+        {
+            content_type = value
+                .as_text()
+                .and_then(|text| str::from_utf8(text.as_bytes()).ok());
         }
     }
     let is_delayed = is_scheduled && needs_job_id(properties);
-    put_annotations(out, message, (is_delayed && message.timestamp != 0).then(|| delivery_time(message)));
+    put_annotations(
+        out,
+        message,
+        (is_delayed && message.timestamp != 0).then(|| delivery_time(message)),
+    );
     put_properties(out, message, content_type.filter(|text| text.is_ascii()));
-    put_application_properties(out, properties, is_delayed.then(|| message.message_id.to_string()).as_deref());
+    put_application_properties(
+        out,
+        properties,
+        is_delayed
+            .then(|| message.message_id.to_string())
+            .as_deref(),
+    );
     Ok(())
 }
 
 fn put_annotations(out: &mut Vec<u8>, message: &Message<'_>, delivery_time: Option<i64>) {
     let destination_code = |kind| DESTINATION_KINDS.iter().position(|known| *known == kind);
     let codes = [
-        (MESSAGE_TYPE, MESSAGE_KINDS.iter().position(|known| *known == message.kind)),
+        (
+            MESSAGE_TYPE,
+            MESSAGE_KINDS
+                .iter()
+                .position(|known| *known == message.kind),
+        ),
         (DESTINATION_TYPE, destination_code(message.destination.kind)),
-        (REPLY_TO_TYPE, message.reply_to.and_then(|reply_to| destination_code(reply_to.kind))),
+        (
+            REPLY_TO_TYPE,
+            message
+                .reply_to
+                .and_then(|reply_to| destination_code(reply_to.kind)),
+        ),
     ];
     write_annotations(out, |map| {
-        for (key, code) in codes.into_iter().filter_map(|(key, code)| Some((key, code?))) {
+        for (key, code) in codes
+            .into_iter()
+            .filter_map(|(key, code)| Some((key, code?)))
+        {
             codec::put_symbol(map.next(), key);
             codec::put_byte(map.next(), code as i8);
         }
@@ -104,16 +141,24 @@ fn put_annotations(out: &mut Vec<u8>, message: &Message<'_>, delivery_time: Opti
 fn put_properties(out: &mut Vec<u8>, message: &Message<'_>, content_type: Option<&str>) {
     let (message_id, temporary) = (message.message_id.to_string(), temporary_reply_to(message));
     let reply_to = message.reply_to.map(|reply_to| reply_to.name);
-    let [to, reply_to, subject, correlation_id, group_id] =
-        [Some(message.destination.name), reply_to, message.jms_type, message.correlation_id, message.group_id]
-            .map(|text| text.map(Text::to_str));
+    let [to, reply_to, subject, correlation_id, group_id] = [
+        Some(message.destination.name),
+        reply_to,
+        message.jms_type,
+        message.correlation_id,
+        message.group_id,
+    ]
+    .map(|text| text.map(Text::to_str));
     let mut binary_id = Vec::new();
     let properties = Properties {
         message_id: Some(MessageId::String(&message_id)),
         user_id: user_id(message),
         to: to.as_deref(),
         subject: subject.as_deref(),
-        reply_to: temporary.as_ref().map(QueueName::as_str).or(reply_to.as_deref()),
+        reply_to: temporary
+            .as_ref()
+            .map(QueueName::as_str)
+            .or(reply_to.as_deref()),
         correlation_id: correlation_id
             .as_deref()
             .map(|id| typed_id(id, &mut binary_id).unwrap_or(MessageId::String(id))),
@@ -125,7 +170,8 @@ fn put_properties(out: &mut Vec<u8>, message: &Message<'_>, content_type: Option
         absolute_expiry_time: (message.expiration > 0).then_some(message.expiration),
         creation_time: (message.timestamp != 0).then_some(message.timestamp),
         group_id: group_id.as_deref(),
-        group_sequence: (message.group_sequence != 0).then_some(message.group_sequence.cast_unsigned()),
+        group_sequence: (message.group_sequence != 0)
+            .then_some(message.group_sequence.cast_unsigned()),
         ..Properties::default()
     };
     properties.encode(out);
@@ -141,11 +187,16 @@ fn put_application_properties(out: &mut Vec<u8>, properties: Map<'_>, job_id: Op
             codec::put_string(map.next(), schedule::JOB_ID);
             codec::put_string(map.next(), id);
         }
-        for (name, value) in properties.iter().filter(|(name, _)| job_id.is_none() || *name != schedule::JOB_ID) {
+        for (name, value) in properties
+            .iter()
+            .filter(|(name, _)| job_id.is_none() || *name != schedule::JOB_ID)
+        {
             codec::put_string(map.next(), &name.to_str());
             match value {
                 //= amqp10 3.2.5 (values are of simple types only)
-                Primitive::Map(_) | Primitive::List(_) => codec::put_string(map.next(), &display(value)),
+                Primitive::Map(_) | Primitive::List(_) => {
+                    codec::put_string(map.next(), &display(value))
+                }
                 _ => put_amqp10(map.next(), value),
             }
         }

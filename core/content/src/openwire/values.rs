@@ -17,7 +17,12 @@ pub enum Strings {
 }
 
 impl Strings {
-    pub(super) fn put<'k>(self, map: &mut MapWriter<'_>, key: impl Into<Text<'k>>, value: Primitive<'_>) {
+    pub(super) fn put<'k>(
+        self,
+        map: &mut MapWriter<'_>,
+        key: impl Into<Text<'k>>,
+        value: Primitive<'_>,
+    ) {
         match (self, value) {
             (Strings::Standard, Primitive::String(text)) => map.put_utf8(key, &text.to_str()),
             _ => map.put(key, value),
@@ -26,7 +31,13 @@ impl Strings {
 
     /// Returns whether a value is a string that the client would misread.
     pub(super) fn misreads(self, value: Primitive<'_>) -> bool {
-        let Some(bytes) = value.as_text().map(Text::as_bytes).filter(|bytes| !bytes.is_ascii()) else { return false };
+        let Some(bytes) = value
+            .as_text()
+            .map(Text::as_bytes)
+            .filter(|bytes| !bytes.is_ascii())
+        else {
+            return false;
+        };
         match self {
             Strings::Modified => bytes.iter().any(|byte| *byte >= 0xf0),
             Strings::Standard => str::from_utf8(bytes).is_err(),
@@ -48,7 +59,9 @@ pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Primitive<'_>) {
         Primitive::Float(number) => codec::put_float(out, number),
         Primitive::String(text) => codec::put_string(out, &text.to_str()),
         Primitive::Bytes(bytes) => codec::put_binary(out, bytes),
-        Primitive::List(list) => ValueWriter::list(out, |to| list.iter().for_each(|item| put_amqp10(to.next(), item))),
+        Primitive::List(list) => ValueWriter::list(out, |to| {
+            list.iter().for_each(|item| put_amqp10(to.next(), item))
+        }),
         Primitive::Map(map) => ValueWriter::map(out, |to| {
             for (key, value) in map.iter() {
                 codec::put_string(to.next(), &key.to_str());
@@ -76,9 +89,15 @@ pub(crate) fn display(value: Primitive<'_>) -> Cow<'_, str> {
         Primitive::Double(number) => format!("{number:?}"),
         Primitive::Float(number) => format!("{number:?}"),
         Primitive::Bytes(bytes) => hex(bytes),
-        Primitive::List(list) => format!("[{}]", list.iter().map(display).collect::<Vec<_>>().join(", ")),
+        Primitive::List(list) => format!(
+            "[{}]",
+            list.iter().map(display).collect::<Vec<_>>().join(", ")
+        ),
         Primitive::Map(map) => {
-            let entries: Vec<_> = map.iter().map(|(key, value)| format!("{key}={}", display(value))).collect();
+            let entries: Vec<_> = map
+                .iter()
+                .map(|(key, value)| format!("{key}={}", display(value)))
+                .collect();
             format!("{{{}}}", entries.join(", "))
         }
     })
@@ -122,9 +141,10 @@ pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
         Data::Ubyte(number) => Typed(Primitive::Short(number.into())),
         Data::Ushort(number) => Typed(Primitive::Int(number.into())),
         Data::Uint(number) => Typed(Primitive::Long(number.into())),
-        Data::Ulong(number) => {
-            number.try_into().map_or_else(|_| Text(number.to_string().into()), |long| Typed(Primitive::Long(long)))
-        }
+        Data::Ulong(number) => number.try_into().map_or_else(
+            |_| Text(number.to_string().into()),
+            |long| Typed(Primitive::Long(long)),
+        ),
         Data::Float(number) => Typed(Primitive::Float(number)),
         Data::Double(number) => Typed(Primitive::Double(number)),
         Data::String(text) | Data::Symbol(text) => Text(text.into()),
@@ -154,19 +174,30 @@ pub(crate) fn property_text(data: Data<'_>) -> Option<Cow<'_, str>> {
 
 fn hex(bytes: &[u8]) -> String {
     let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect()
+    nibbles
+        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
+        .collect()
 }
 
 /// Formats an IEEE 754 decimal in its binary integer encoding, so that `new BigDecimal(text)` reads a finite one.
 fn decimal(bytes: &[u8], exponent_bits: usize, bias: i32) -> String {
-    let bits = bytes.iter().fold(0, |bits, &byte| (bits << 8) | u128::from(byte));
+    let bits = bytes
+        .iter()
+        .fold(0, |bits, &byte| (bits << 8) | u128::from(byte));
     let low = |value: u128, count: usize| value & ((1 << count) - 1);
-    let (sign, width) = (if bytes[0] < 0x80 { "" } else { "-" }, 8 * bytes.len() - 1 - exponent_bits);
+    let (sign, width) = (
+        if bytes[0] < 0x80 { "" } else { "-" },
+        8 * bytes.len() - 1 - exponent_bits,
+    );
     let (implied, width) = match (bytes[0] >> 2) & 0b11111 {
         0b11111 => return "NaN".into(),
         0b11110 => return format!("{sign}Infinity"),
         0b11000.. => (1 << width, width - 2),
         _ => (0, width),
     };
-    format!("{sign}{}E{}", implied | low(bits, width), low(bits >> width, exponent_bits) as i32 - bias)
+    format!(
+        "{sign}{}E{}",
+        implied | low(bits, width),
+        low(bits >> width, exponent_bits) as i32 - bias
+    )
 }

@@ -75,7 +75,10 @@ pub struct Incoming<'a> {
 impl Incoming<'_> {
     /// Replaces `out` with the content that precedes the bytes of the body.
     pub fn encode(&self, body: Body, out: &mut Vec<u8>) -> Result<Arrival, Error> {
-        let durable = self.frame.flag("persistent").unwrap_or(self.default_durable);
+        let durable = self
+            .frame
+            .flag("persistent")
+            .unwrap_or(self.default_durable);
         let priority = self.frame.value("priority", "a number from 0 to 9")?;
         out.clear();
         message::write_header(out, Some(durable), priority, None, None, None);
@@ -83,14 +86,22 @@ impl Incoming<'_> {
         self.properties(&mut Vec::new())?.encode(out);
         self.put_application_properties(out);
 
-        let view = MessageView::parse(out, &Limits::default())
-            .map_err(|error| Error::new(ErrorKind::Invalid, format!("the headers cannot be stored: {error}")))?;
+        let view = MessageView::parse(out, &Limits::default()).map_err(|error| {
+            Error::new(
+                ErrorKind::Invalid,
+                format!("the headers cannot be stored: {error}"),
+            )
+        })?;
         let (mut head, start) = amqp10::read(&view, durable, self.broker_ms);
         amqp10::read_times(&view, &mut head, self.wall_ms)?;
         let duplicate_id = amqp10::duplicate_id(&view)?;
         out.drain(..start);
 
-        let (section, constructor) = if body.is_text { (Section::Value, STRING32) } else { (Section::Data, BINARY32) };
+        let (section, constructor) = if body.is_text {
+            (Section::Value, STRING32)
+        } else {
+            (Section::Data, BINARY32)
+        };
         codec::put_descriptor(out, section.code().into());
         if self.transformed != Some(Ok(())) {
             out.push(constructor);
@@ -105,8 +116,13 @@ impl Incoming<'_> {
             _ if body.is_text => TEXT_MESSAGE,
             _ => BYTES_MESSAGE,
         };
-        let always = [("x-opt-jms-msg-type", message_type), ("x-opt-jms-dest", self.to.jms_kind())];
-        let reply_to = self.reply_to.map(|target| ("x-opt-jms-reply-to", target.jms_kind()));
+        let always = [
+            ("x-opt-jms-msg-type", message_type),
+            ("x-opt-jms-dest", self.to.jms_kind()),
+        ];
+        let reply_to = self
+            .reply_to
+            .map(|target| ("x-opt-jms-reply-to", target.jms_kind()));
         message::write_annotations(out, |map| {
             for (key, value) in always.into_iter().chain(reply_to) {
                 codec::put_symbol(map.next(), key);
@@ -127,24 +143,41 @@ impl Incoming<'_> {
             to: Some(self.to.name),
             subject: frame.get("type"),
             reply_to: self.reply_to.map(|target| target.name),
-            correlation_id: frame.get("correlation-id").map(|text| correlation_id(text, binary_id)),
+            correlation_id: frame
+                .get("correlation-id")
+                .map(|text| correlation_id(text, binary_id)),
             content_type: frame.get("content-type").filter(|text| text.is_ascii()),
             absolute_expiry_time: frame.value("expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
-            creation_time: Some(frame.get("timestamp").and_then(|text| text.parse().ok()).unwrap_or(self.wall_ms)),
+            creation_time: Some(
+                frame
+                    .get("timestamp")
+                    .and_then(|text| text.parse().ok())
+                    .unwrap_or(self.wall_ms),
+            ),
             group_id: frame.get("JMSXGroupID"),
-            group_sequence: frame.value("JMSXGroupSeq", "a 32-bit integer")?.map(i32::cast_unsigned),
+            group_sequence: frame
+                .value("JMSXGroupSeq", "a 32-bit integer")?
+                .map(i32::cast_unsigned),
             ..Properties::default()
         })
     }
 
     fn put_application_properties(&self, out: &mut Vec<u8>) {
-        let is_mapped = |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
-        let error = self.transformed.as_ref().and_then(|result| result.as_ref().err());
+        let is_mapped =
+            |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
+        let error = self
+            .transformed
+            .as_ref()
+            .and_then(|result| result.as_ref().err());
         let error = error
             .filter(|_| self.frame.get(TRANSFORMATION_ERROR).is_none())
             .map(|text| (TRANSFORMATION_ERROR, text.as_str()));
-        let mut properties =
-            self.frame.headers().filter(|&(name, value)| !is_mapped(name, value)).chain(error).peekable();
+        let mut properties = self
+            .frame
+            .headers()
+            .filter(|&(name, value)| !is_mapped(name, value))
+            .chain(error)
+            .peekable();
         if properties.peek().is_some() {
             codec::put_descriptor(out, Section::ApplicationProperties.code().into());
             ValueWriter::map(out, |map| {
@@ -157,15 +190,26 @@ impl Incoming<'_> {
     }
 
     fn delay_ms(&self) -> Result<u64, Error> {
-        if !self.frame.headers().any(|(name, _)| name.starts_with(schedule::PREFIX)) {
+        if !self
+            .frame
+            .headers()
+            .any(|(name, _)| name.starts_with(schedule::PREFIX))
+        {
             return Ok(0);
         }
-        Ok(schedule::Schedule::read("header", |name| self.frame.get(name).map(Into::into))?.head_delay_ms())
+        Ok(
+            schedule::Schedule::read("header", |name| self.frame.get(name).map(Into::into))?
+                .head_delay_ms(),
+        )
     }
 }
 
 /// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame shows that id.
 pub(crate) fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
-    let is_exact = |id: &MessageId<'_>| !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text;
-    amqp10::typed_id(text, binary).filter(is_exact).unwrap_or(MessageId::String(text))
+    let is_exact = |id: &MessageId<'_>| {
+        !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text
+    };
+    amqp10::typed_id(text, binary)
+        .filter(is_exact)
+        .unwrap_or(MessageId::String(text))
 }

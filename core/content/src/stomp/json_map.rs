@@ -24,7 +24,9 @@ fn items(value: &Value) -> &[Value] {
 }
 
 fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), String::from)
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), String::from)
 }
 
 fn put_value(out: &mut Vec<u8>, kind: &str, text: &str) -> Option<()> {
@@ -34,7 +36,9 @@ fn put_value(out: &mut Vec<u8>, kind: &str, text: &str) -> Option<()> {
     match kind {
         "string" => codec::put_string(out, text),
         "null" => codec::put_null(out),
-        "byte-array" => codec::put_binary(out, &STANDARD.decode(text.replace(['\r', '\n'], "")).ok()?),
+        "byte-array" => {
+            codec::put_binary(out, &STANDARD.decode(text.replace(['\r', '\n'], "")).ok()?)
+        }
         "boolean" => put(out, text, codec::put_boolean)?,
         "char" => put(out, text, codec::put_char)?,
         "byte" => put(out, text, codec::put_byte)?,
@@ -50,9 +54,18 @@ fn put_value(out: &mut Vec<u8>, kind: &str, text: &str) -> Option<()> {
 
 fn read_entry(entry: &Value) -> Option<(String, Vec<u8>)> {
     let (name, more) = items(&entry["string"]).split_first()?;
-    let others = entry.as_object()?.iter().filter(|(kind, _)| *kind != "string");
-    let mut values = more.iter().map(|it| ("string", it)).chain(others.map(|(kind, it)| (kind.as_str(), it)));
-    let ((kind, value), mut out) = (values.next().filter(|_| values.next().is_none())?, Vec::new());
+    let others = entry
+        .as_object()?
+        .iter()
+        .filter(|(kind, _)| *kind != "string");
+    let mut values = more
+        .iter()
+        .map(|it| ("string", it))
+        .chain(others.map(|(kind, it)| (kind.as_str(), it)));
+    let ((kind, value), mut out) = (
+        values.next().filter(|_| values.next().is_none())?,
+        Vec::new(),
+    );
     let [value] = items(value) else { return None };
     put_value(&mut out, kind, &text(value)).map(|()| (text(name), out))
 }
@@ -63,7 +76,9 @@ pub fn check_transformation(name: &str, length: u64) -> Result<(), String> {
         return Err(unsupported(name));
     }
     if length > MAX_BYTES as u64 {
-        return Err(format!("a map must have at most {MAX_BYTES} bytes of JSON, got {length}"));
+        return Err(format!(
+            "a map must have at most {MAX_BYTES} bytes of JSON, got {length}"
+        ));
     }
     Ok(())
 }
@@ -72,15 +87,28 @@ pub fn check_transformation(name: &str, length: u64) -> Result<(), String> {
 pub fn transform(name: &str, body: &[u8]) -> Result<Vec<u8>, String> {
     check_transformation(name, body.len() as u64)?;
 
-    let document: Value = serde_json::from_slice(body).map_err(|error| format!("invalid JSON: {error}"))?;
-    let only = |value: &'_ Value, key| value.as_object().is_some_and(|it| it.keys().all(|other| other == key));
+    let document: Value =
+        serde_json::from_slice(body).map_err(|error| format!("invalid JSON: {error}"))?;
+    let only = |value: &'_ Value, key| {
+        value
+            .as_object()
+            .is_some_and(|it| it.keys().all(|other| other == key))
+    };
     let maps = items(&document["map"]);
-    if maps.is_empty() || !only(&document, "map") || !maps.iter().all(|map| map == "" || only(map, "entry")) {
+    if maps.is_empty()
+        || !only(&document, "map")
+        || !maps.iter().all(|map| map == "" || only(map, "entry"))
+    {
         return Err(r#"a map must have the form {"map":{"entry":[...]}}"#.into());
     }
-    let read = |entry| read_entry(entry).ok_or_else(|| format!("invalid map entry {:.100}", entry.to_string()));
-    let entries: BTreeMap<_, _> =
-        maps.iter().flat_map(|map| items(&map["entry"])).map(read).collect::<Result<_, _>>()?;
+    let read = |entry| {
+        read_entry(entry).ok_or_else(|| format!("invalid map entry {:.100}", entry.to_string()))
+    };
+    let entries: BTreeMap<_, _> = maps
+        .iter()
+        .flat_map(|map| items(&map["entry"]))
+        .map(read)
+        .collect::<Result<_, _>>()?;
     let mut out = Vec::new();
     ValueWriter::map(&mut out, |map| {
         for (name, value) in &entries {
@@ -92,7 +120,9 @@ pub fn transform(name: &str, body: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 pub(super) fn unsupported(name: &str) -> String {
-    format!("the transformation {name:.40} is not supported for this message; maps of up to 1 MiB support {NAME}")
+    format!(
+        "the transformation {name:.40} is not supported for this message; maps of up to 1 MiB support {NAME}"
+    )
 }
 
 /// Returns `None` if the map has a key or a value that JMS does not allow.
@@ -100,7 +130,9 @@ pub(super) fn write(map: Map<'_>) -> Option<String> {
     let entry = |(name, value): (codec::Value<'_>, codec::Value<'_>)| {
         let name = json!(name.as_text()?);
         let (kind, value) = match value.data() {
-            Data::String(text) | Data::Symbol(text) => return Some(json!({ "string": [name, text] }).to_string()),
+            Data::String(text) | Data::Symbol(text) => {
+                return Some(json!({ "string": [name, text] }).to_string());
+            }
             Data::Null => ("null", json!("")),
             Data::Boolean(it) => ("boolean", json!(it)),
             Data::Char(it) => ("char", json!(it)),
@@ -115,9 +147,11 @@ pub(super) fn write(map: Map<'_>) -> Option<String> {
         // The name must come first.
         Some(format!(r#"{{"string":{name},"{kind}":{value}}}"#))
     };
-    Some(match &map.iter().map(entry).collect::<Option<Vec<_>>>()?[..] {
-        [] => r#"{"map":""}"#.into(),
-        [only] => format!(r#"{{"map":{{"entry":{only}}}}}"#),
-        entries => format!(r#"{{"map":{{"entry":[{}]}}}}"#, entries.join(",")),
-    })
+    Some(
+        match &map.iter().map(entry).collect::<Option<Vec<_>>>()?[..] {
+            [] => r#"{"map":""}"#.into(),
+            [only] => format!(r#"{{"map":{{"entry":{only}}}}}"#),
+            entries => format!(r#"{{"map":{{"entry":[{}]}}}}"#, entries.join(",")),
+        },
+    )
 }

@@ -52,19 +52,31 @@ pub struct Outgoing<'a> {
 impl<'a> Outgoing<'a> {
     /// Describes a message, given all of its content in the AMQP 1.0 format.
     pub fn whole(delivery: Delivery<'a>, content: &'a [u8]) -> Outgoing<'a> {
-        let parsed =
-            (delivery.head.message_format == 0).then(|| MessageView::stored_whole(content, &Limits::default()));
+        let parsed = (delivery.head.message_format == 0)
+            .then(|| MessageView::stored_whole(content, &Limits::default()));
         let (view, (kind, body)) = match parsed {
             Some(Ok(view)) => (view, read_body(&view)),
             _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
         };
-        Outgoing { delivery, view, properties: view.properties(), kind, transformed: None, body, unread: 0 }
+        Outgoing {
+            delivery,
+            view,
+            properties: view.properties(),
+            kind,
+            transformed: None,
+            body,
+            unread: 0,
+        }
     }
 
     /// Describes a message without its body, given the first part of its content. Only AMQP 1.0 content has fields.
     pub fn fields(head: &'a Head, start: &'a [u8]) -> Outgoing<'a> {
         let view = MessageView::stored(if crate::is_standard(head) { start } else { &[] });
-        let delivery = Delivery { head, deliveries: 0, overlay: None };
+        let delivery = Delivery {
+            head,
+            deliveries: 0,
+            overlay: None,
+        };
         Outgoing {
             delivery,
             view,
@@ -100,7 +112,11 @@ impl<'a> Outgoing<'a> {
         if self.kind != Kind::Encoded && self.properties.content_type != Some(amqp10::JAVA_OBJECT) {
             return;
         }
-        let Some(name) = wanted.or_else(|| self.view.application_property(TRANSFORMATION)?.as_text()) else { return };
+        let Some(name) =
+            wanted.or_else(|| self.view.application_property(TRANSFORMATION)?.as_text())
+        else {
+            return;
+        };
         if matches!(name, json_map::NAME | "jms-json")
             && self.unread == 0
             && let Some(BodySection::Value(value)) = self.view.body().next()
@@ -115,18 +131,27 @@ impl<'a> Outgoing<'a> {
 
     /// Returns the message's id, if every version of STOMP can repeat it in an `ACK`.
     pub fn message_id(&self) -> Option<Cow<'a, str>> {
-        let is_plain = |id: &str| !id.is_empty() && id.trim() == id && !id.contains(char::is_control);
-        self.properties.message_id.map(id_text).filter(|id| is_plain(id))
+        let is_plain =
+            |id: &str| !id.is_empty() && id.trim() == id && !id.contains(char::is_control);
+        self.properties
+            .message_id
+            .map(id_text)
+            .filter(|id| is_plain(id))
     }
 
     /// Returns the topic of a message that was published to one.
     pub fn topic(&self) -> Option<Target<'a>> {
-        self.destination().map(|target| Target { is_topic: true, ..target })
+        self.destination().map(|target| Target {
+            is_topic: true,
+            ..target
+        })
     }
 
     /// Returns whether the message is a dead letter.
     pub fn is_dead_letter(&self) -> bool {
-        self.delivery.overlay.is_some_and(|overlay| overlay.dead_letter.is_some())
+        self.delivery
+            .overlay
+            .is_some_and(|overlay| overlay.dead_letter.is_some())
     }
 
     /// Returns where the message says that it was sent.
@@ -135,53 +160,106 @@ impl<'a> Outgoing<'a> {
     }
 
     pub(crate) fn content_type(&self) -> Option<&'a str> {
-        if self.kind == Kind::Encoded { Some(ENCODED) } else { self.properties.content_type }
+        if self.kind == Kind::Encoded {
+            Some(ENCODED)
+        } else {
+            self.properties.content_type
+        }
     }
 
     /// Returns where replies go.
     pub fn reply_to(&self) -> Option<Target<'a>> {
-        self.properties.reply_to.and_then(|_| amqp10::reply_to(&self.view))
+        self.properties
+            .reply_to
+            .and_then(|_| amqp10::reply_to(&self.view))
     }
 
     /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time into wall-clock time.
     pub fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64) {
-        let (Delivery { head, deliveries, overlay }, properties) = (self.delivery, &self.properties);
+        let (
+            Delivery {
+                head,
+                deliveries,
+                overlay,
+            },
+            properties,
+        ) = (self.delivery, &self.properties);
         let stated_expiry = properties.absolute_expiry_time.unwrap_or(0).max(0);
         let letter = overlay.and_then(|overlay| overlay.dead_letter.as_ref());
         let has_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
         let content_type = self.content_type();
         frame
-            .optional("content-length", has_length.then_some(self.body.len() as u64 + self.unread))
-            .optional("amq-msg-type", (has_length && self.kind == Kind::Text).then_some("text"))
+            .optional(
+                "content-length",
+                has_length.then_some(self.body.len() as u64 + self.unread),
+            )
+            .optional(
+                "amq-msg-type",
+                (has_length && self.kind == Kind::Text).then_some("text"),
+            )
             .optional("content-type", content_type)
-            .header("persistent", head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID))
+            .header(
+                "persistent",
+                head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
+            )
             .header("priority", head.shown_priority().min(9))
             .header("timestamp", properties.creation_time.unwrap_or(0))
-            .header("expires", derived::expiration(head, stated_expiry, wall_offset_ms))
+            .header(
+                "expires",
+                derived::expiration(head, stated_expiry, wall_offset_ms),
+            )
             .optional("redelivered", (deliveries > 0).then_some(true))
-            .optional("JMSXDeliveryCount", (deliveries > 0).then_some(u64::from(deliveries) + 1))
+            .optional(
+                "JMSXDeliveryCount",
+                (deliveries > 0).then_some(u64::from(deliveries) + 1),
+            )
             .optional("correlation-id", properties.correlation_id.map(id_text))
             .optional("type", properties.subject)
             .optional("JMSXGroupID", properties.group_id)
             .optional(
                 "JMSXGroupSeq",
-                properties.group_sequence.or(properties.group_id.map(|_| 0)).map(u32::cast_signed),
+                properties
+                    .group_sequence
+                    .or(properties.group_id.map(|_| 0))
+                    .map(u32::cast_signed),
             )
-            .optional("JMSXUserID", properties.user_id.filter(|id| !id.is_empty()).map(String::from_utf8_lossy));
+            .optional(
+                "JMSXUserID",
+                properties
+                    .user_id
+                    .filter(|id| !id.is_empty())
+                    .map(String::from_utf8_lossy),
+            );
         if let Some(letter) = letter {
-            frame.header("original-destination", derived::sent_to(letter.address.as_str(), self.destination()));
-            frame.header(FAILURE_CAUSE, derived::failure_cause(letter)).header(ORIGINAL_EXPIRATION, stated_expiry);
+            frame.header(
+                "original-destination",
+                derived::sent_to(letter.address.as_str(), self.destination()),
+            );
+            frame
+                .header(FAILURE_CAUSE, derived::failure_cause(letter))
+                .header(ORIGINAL_EXPIRATION, stated_expiry);
         }
         if let Some((name, value)) = &self.transformed {
             frame.header(name, value);
         }
         let is_written = |name: &str| match name {
-            _ if self.transformed.as_ref().is_some_and(|(written, _)| *written == name) => true,
+            _ if self
+                .transformed
+                .as_ref()
+                .is_some_and(|(written, _)| *written == name) =>
+            {
+                true
+            }
             CONTENT_TYPE => content_type.is_some(),
             "original-destination" | FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_some(),
             _ => name.is_empty() || is_reserved(name),
         };
-        for (name, value) in self.view.application_properties().unwrap_or_default().iter() {
+        for (name, value) in self
+            .view
+            .application_properties()
+            .unwrap_or_default()
+            .iter()
+        {
             if let Some(name) = name.as_text().filter(|name| !is_written(name.trim())) {
                 frame.optional(name, property_text(value.data()));
             }
@@ -190,7 +268,11 @@ impl<'a> Outgoing<'a> {
 }
 
 fn id_text(id: MessageId<'_>) -> Cow<'_, str> {
-    if let MessageId::String(text) = id { text.into() } else { jms_correlation_id(id) }
+    if let MessageId::String(text) = id {
+        text.into()
+    } else {
+        jms_correlation_id(id)
+    }
 }
 
 fn read_body<'a>(view: &MessageView<'a>) -> (Kind, Cow<'a, [u8]>) {
@@ -203,9 +285,23 @@ fn read_body<'a>(view: &MessageView<'a>) -> (Kind, Cow<'a, [u8]>) {
             BodySection::Value(value) if let Some(text) = value.as_text() => {
                 return (Kind::Text, text.as_bytes().into());
             }
-            BodySection::Value(value) if let Some(bytes) = value.as_binary() => return (Kind::Bytes, bytes.into()),
-            _ => return (Kind::Encoded, view.bytes()[view.layout().body_start()..].into()),
+            BodySection::Value(value) if let Some(bytes) = value.as_binary() => {
+                return (Kind::Bytes, bytes.into());
+            }
+            _ => {
+                return (
+                    Kind::Encoded,
+                    view.bytes()[view.layout().body_start()..].into(),
+                );
+            }
         }
     }
-    (if view.layout().body_kind() == Some(Section::Data) { Kind::Bytes } else { Kind::Text }, joined)
+    (
+        if view.layout().body_kind() == Some(Section::Data) {
+            Kind::Bytes
+        } else {
+            Kind::Text
+        },
+        joined,
+    )
 }

@@ -62,15 +62,30 @@ impl Extent {
         };
         //= amqp10 1.2 (the upper four bits of a constructor give the width of the value or of its size)
         let width = if constructor & 0x10 == 0 { 1 } else { 4 };
-        let number = |at: usize| Some(rest.get(at..at + width)?.iter().fold(0, |n, byte| n << 8 | u32::from(*byte)));
+        let number = |at: usize| {
+            Some(
+                rest.get(at..at + width)?
+                    .iter()
+                    .fold(0, |n, byte| n << 8 | u32::from(*byte)),
+            )
+        };
         let (header, size, count) = match constructor >> 4 {
             ..=4 => (0, 0, 0),
             category @ 5..=9 => (0, 1 << (category - 5), 0),
             0xa | 0xb => (width, width as u64 + u64::from(number(0)?), 0),
-            _ => (2 * width, width as u64 + u64::from(number(0)?), number(width)?),
+            _ => (
+                2 * width,
+                width as u64 + u64::from(number(0)?),
+                number(width)?,
+            ),
         };
         let constructor_end = bytes.len() - rest.len();
-        Some(Extent { of, header: constructor_end + header, length: constructor_end as u64 + size, count })
+        Some(Extent {
+            of,
+            header: constructor_end + header,
+            length: constructor_end as u64 + size,
+            count,
+        })
     }
 
     /// Skips the header of the next value.
@@ -85,7 +100,11 @@ impl Extent {
 }
 
 pub(super) fn after_descriptor(described: &[u8]) -> Option<&[u8]> {
-    Some(Value::first(described.get(1..)?, &Limits::default()).ok()?.1)
+    Some(
+        Value::first(described.get(1..)?, &Limits::default())
+            .ok()?
+            .1,
+    )
 }
 
 /// Returns the fields and the plan for the body, unless more than `start` of the content is needed.
@@ -96,10 +115,17 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
     let view = MessageView::stored(start);
     let (fields, body) = start.split_at(view.layout().body_start());
     let (at, stated) = (fields.len() as u64, stated_kind(&view));
-    let empty = Plan::verbatim(stated.filter(|_| target != Target::Stomp).unwrap_or_default(), at..at);
+    let empty = Plan::verbatim(
+        stated
+            .filter(|_| target != Target::Stomp)
+            .unwrap_or_default(),
+        at..at,
+    );
     let Some(section) = view.layout().body_kind() else {
         // Either more fields follow, or there is only a footer.
-        let is_complete = MessageView::parse_prefix(start, Some(total), &Limits::default()).ok()?.is_some();
+        let is_complete = MessageView::parse_prefix(start, Some(total), &Limits::default())
+            .ok()?
+            .is_some();
         return is_complete.then(|| (Bytes::copy_from_slice(fields), empty));
     };
     let value = after_descriptor(body)?;
@@ -107,11 +133,21 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
     let (inside, end) = (value_at + extent.header as u64, value_at + extent.length);
     let (binary, is_single) = (binary_kind(&view), end == total);
     let sections = |kind, section| Plan::new(kind, at, vec![Amqp10(Part::Sections(section))]);
-    let text = |coding| Plan::new(MessageKind::Text, inside, vec![Sized(vec![extent.run(coding)])]);
+    let text = |coding| {
+        Plan::new(
+            MessageKind::Text,
+            inside,
+            vec![Sized(vec![extent.run(coding)])],
+        )
+    };
     let encoded = Plan::verbatim(MessageKind::Bytes, value_at..end);
     let plan = match (section, extent.of, target) {
         (Section::Data, _, _) => {
-            let bytes = if is_single { Plan::verbatim(binary, inside..end) } else { sections(binary, Section::Data) };
+            let bytes = if is_single {
+                Plan::verbatim(binary, inside..end)
+            } else {
+                sections(binary, Section::Data)
+            };
             if stated == Some(MessageKind::Text) && target != Target::Stomp {
                 let mut plan = text(Coding::CheckedModified);
                 plan.parts.push(Amqp10(Part::EndOfBody));
@@ -122,11 +158,14 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
         }
         (_, Type::Null, _) => empty,
         (_, Type::Binary, _) => Plan::verbatim(binary, inside..end),
-        (_, Type::String | Type::Symbol, Target::Stomp) => Plan::verbatim(MessageKind::Text, inside..end),
-        (_, _, Target::Stomp | Target::Core | Target::Amqp10) => Plan::verbatim(MessageKind::Stream, at..total),
-        (Section::Sequence, _, _) => {
-            sections(MessageKind::Stream, Section::Sequence).or(Plan::verbatim(MessageKind::Bytes, at..total))
+        (_, Type::String | Type::Symbol, Target::Stomp) => {
+            Plan::verbatim(MessageKind::Text, inside..end)
         }
+        (_, _, Target::Stomp | Target::Core | Target::Amqp10) => {
+            Plan::verbatim(MessageKind::Stream, at..total)
+        }
+        (Section::Sequence, _, _) => sections(MessageKind::Stream, Section::Sequence)
+            .or(Plan::verbatim(MessageKind::Bytes, at..total)),
         (_, Type::String, _) => text(Coding::Modified),
         (_, Type::Map, Target::OpenWire(strings)) => {
             let parts = vec![Number(extent.count / 2), items(extent, Some(strings))];
@@ -160,7 +199,11 @@ pub(in crate::stream) enum Part {
 
 fn items(of: Extent, in_map: Option<Strings>) -> pass::Part {
     let has_keys = of.of == Type::Map;
-    Amqp10(Part::Items { left: of.count >> u32::from(has_keys), has_keys, in_map })
+    Amqp10(Part::Items {
+        left: of.count >> u32::from(has_keys),
+        has_keys,
+        in_map,
+    })
 }
 
 impl Part {
@@ -170,19 +213,39 @@ impl Part {
             Part::Sections(section) if has_body(input) => {
                 *input = after_descriptor(input).ok_or_else(pass::truncated)?;
                 let extent = Extent::enter(input)?;
-                let inside = if section == Section::Data { extent.run(Coding::Copy) } else { items(extent, None) };
+                let inside = if section == Section::Data {
+                    extent.run(Coding::Copy)
+                } else {
+                    items(extent, None)
+                };
                 out.then([inside, Amqp10(self)]);
             }
             Part::EndOfBody if has_body(input) => return Err(unfit()),
             Part::Sections(_) | Part::EndOfBody | Part::Items { left: 0, .. } => {}
-            Part::Items { left, has_keys, in_map } => {
+            Part::Items {
+                left,
+                has_keys,
+                in_map,
+            } => {
                 if has_keys {
-                    small_value(input).and_then(map_key).ok_or_else(unfit)?.encode_short(&mut out.bytes);
+                    small_value(input)
+                        .and_then(map_key)
+                        .ok_or_else(unfit)?
+                        .encode_short(&mut out.bytes);
                 }
-                out.then([Amqp10(Part::Value { in_map }), Amqp10(Part::Items { left: left - 1, has_keys, in_map })]);
+                out.then([
+                    Amqp10(Part::Value { in_map }),
+                    Amqp10(Part::Items {
+                        left: left - 1,
+                        has_keys,
+                        in_map,
+                    }),
+                ]);
             }
             Part::Value { in_map } => match small_value(input) {
-                Some(value) => put_body_value(&mut out.bytes, value.data(), in_map).ok_or_else(unfit)?,
+                Some(value) => {
+                    put_body_value(&mut out.bytes, value.data(), in_map).ok_or_else(unfit)?
+                }
                 None => open(Extent::enter(input)?, in_map, out)?,
             },
         }
@@ -192,7 +255,8 @@ impl Part {
 
 /// Takes the next value if it fits into the window.
 pub(super) fn small_value<'a>(input: &mut &'a [u8]) -> Option<Value<'a>> {
-    let (value, _) = Value::first(&input[..input.len().min(WINDOW_BYTES)], &Limits::default()).ok()?;
+    let (value, _) =
+        Value::first(&input[..input.len().min(WINDOW_BYTES)], &Limits::default()).ok()?;
     *input = &input[value.as_bytes().len()..];
     Some(value)
 }
@@ -202,12 +266,26 @@ fn open(extent: Extent, in_map: Option<Strings>, out: &mut Writer) -> Result<(),
     let nested = || items(extent, Some(Strings::Modified));
     let (start, inside) = match extent.of {
         Type::String | Type::Symbol => {
-            let coding = if in_map == Some(Strings::Standard) { Coding::Standard } else { Coding::Modified };
-            (ValueStart::String(0), [Sized(vec![extent.run(coding)])].into())
+            let coding = if in_map == Some(Strings::Standard) {
+                Coding::Standard
+            } else {
+                Coding::Modified
+            };
+            (
+                ValueStart::String(0),
+                [Sized(vec![extent.run(coding)])].into(),
+            )
         }
-        Type::Binary => (ValueStart::Bytes(0), [Sized(vec![extent.run(Coding::Copy)])].into()),
-        Type::Map if in_map.is_some() => (ValueStart::Map(0), vec![Number(extent.count / 2), nested()]),
-        Type::List if in_map.is_some() => (ValueStart::List(0), vec![Number(extent.count), nested()]),
+        Type::Binary => (
+            ValueStart::Bytes(0),
+            [Sized(vec![extent.run(Coding::Copy)])].into(),
+        ),
+        Type::Map if in_map.is_some() => {
+            (ValueStart::Map(0), vec![Number(extent.count / 2), nested()])
+        }
+        Type::List if in_map.is_some() => {
+            (ValueStart::List(0), vec![Number(extent.count), nested()])
+        }
         _ => return Err(unfit()),
     };
     out.bytes.push(start.code());

@@ -15,13 +15,20 @@ const PRESENT: u8 = 1;
 
 pub(super) fn adapt(plan: Plan) -> Plan {
     match (plan.kind, plan.length) {
-        (MessageKind::Text, _) => {
-            Plan { parts: vec![Literal(&[PRESENT]), Utf16, Sized(plan.parts)], length: None, ..plan }
-        }
-        (MessageKind::Object, None) => Plan { parts: vec![Sized(plan.parts)], ..plan },
-        (MessageKind::Object, Some(length)) => {
-            Plan { parts: [vec![Number(length as u32)], plan.parts].concat(), length: Some(length + 4), ..plan }
-        }
+        (MessageKind::Text, _) => Plan {
+            parts: vec![Literal(&[PRESENT]), Utf16, Sized(plan.parts)],
+            length: None,
+            ..plan
+        },
+        (MessageKind::Object, None) => Plan {
+            parts: vec![Sized(plan.parts)],
+            ..plan
+        },
+        (MessageKind::Object, Some(length)) => Plan {
+            parts: [vec![Number(length as u32)], plan.parts].concat(),
+            length: Some(length + 4),
+            ..plan
+        },
         _ => plan,
     }
 }
@@ -31,7 +38,9 @@ pub(super) fn recoder(kind: MessageKind, fields: &[u8]) -> pass::Part {
     if kind == MessageKind::Map {
         return ToCore(Part::Map);
     }
-    ToCore(Part::Stream { may_be_value: stated_kind(&MessageView::stored(fields)) == Some(MessageKind::Stream) })
+    ToCore(Part::Stream {
+        may_be_value: stated_kind(&MessageView::stored(fields)) == Some(MessageKind::Stream),
+    })
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +69,11 @@ impl Part {
         match self {
             Part::Map if next_section(input) == Some(Section::Value) => {
                 let count = enter_section(input, Type::Map)? / 2;
-                out.then([Literal(&[PRESENT]), Number(count), ToCore(Part::Entries(count))]);
+                out.then([
+                    Literal(&[PRESENT]),
+                    Number(count),
+                    ToCore(Part::Entries(count)),
+                ]);
             }
             Part::Map => return Err(unfit()),
             Part::Entries(0) | Part::Items(0) => {}
@@ -77,7 +90,13 @@ impl Part {
                 _ => return Err(unfit()),
             },
             Part::Sequences if next_section(input).is_some() => {
-                out.then([Part::Items(enter_section(input, Type::List)?), Part::Sequences].map(ToCore));
+                out.then(
+                    [
+                        Part::Items(enter_section(input, Type::List)?),
+                        Part::Sequences,
+                    ]
+                    .map(ToCore),
+                );
             }
             Part::Sequences => {}
             Part::Items(left) => {
@@ -98,7 +117,11 @@ fn next_section(input: &[u8]) -> Option<Section> {
 fn enter_section(input: &mut &[u8], expected: Type) -> Result<u32, Error> {
     *input = after_descriptor(input).ok_or_else(pass::truncated)?;
     let extent = Extent::enter(input)?;
-    if extent.of == expected { Ok(extent.count) } else { Err(unfit()) }
+    if extent.of == expected {
+        Ok(extent.count)
+    } else {
+        Err(unfit())
+    }
 }
 
 fn map_key(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
@@ -136,7 +159,10 @@ fn stream_item(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
     out.bytes.extend([Value::TEXT, PRESENT]);
     let slot = out.reserve();
     let start = out.position() + size_of::<u32>() as u64;
-    out.then([Sized(vec![extent.run(Coding::Utf16)]), ToCore(Part::EndUnits { slot, start })]);
+    out.then([
+        Sized(vec![extent.run(Coding::Utf16)]),
+        ToCore(Part::EndUnits { slot, start }),
+    ]);
     Ok(())
 }
 

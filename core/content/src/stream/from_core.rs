@@ -17,10 +17,22 @@ pub(crate) struct Body {
 /// Returns the parts that store any body as bytes, and the length of their output if that is known.
 pub(super) fn bytes_parts(body: Body) -> (Vec<pass::Part>, Option<u64>) {
     if body.is_compressed {
-        return (vec![Literal(DATA), Literal(BINARY), Sized(vec![Run(None, Coding::Copy)])], None);
+        return (
+            vec![
+                Literal(DATA),
+                Literal(BINARY),
+                Sized(vec![Run(None, Coding::Copy)]),
+            ],
+            None,
+        );
     }
 
-    let parts = vec![Literal(DATA), Literal(BINARY), Number(body.length as u32), Run(None, Coding::Copy)];
+    let parts = vec![
+        Literal(DATA),
+        Literal(BINARY),
+        Number(body.length as u32),
+        Run(None, Coding::Copy),
+    ];
     let header_bytes = DATA.len() + BINARY.len() + size_of::<u32>();
     (parts, Some(header_bytes as u64 + body.length))
 }
@@ -30,8 +42,16 @@ pub(super) fn typed_parts(kind: u8) -> Option<Vec<pass::Part>> {
     let mut parts = match kind {
         kind::OBJECT => vec![Literal(DATA), FromCore(Part::Bytes)],
         kind::TEXT => vec![Literal(VALUE), FromCore(Part::OptionalText)],
-        kind::MAP => vec![Literal(VALUE), Literal(MAP), Sized(vec![FromCore(Part::Map)])],
-        kind::STREAM => vec![Literal(SEQUENCE), Literal(LIST), Sized(vec![FromCore(Part::Stream)])],
+        kind::MAP => vec![
+            Literal(VALUE),
+            Literal(MAP),
+            Sized(vec![FromCore(Part::Map)]),
+        ],
+        kind::STREAM => vec![
+            Literal(SEQUENCE),
+            Literal(LIST),
+            Sized(vec![FromCore(Part::Stream)]),
+        ],
         _ => return None,
     };
     parts.push(FromCore(Part::End));
@@ -64,19 +84,32 @@ impl Part {
         match self {
             Part::Bytes => {
                 let length: u32 = read(input)?;
-                out.then([Literal(BINARY), Number(length), Run(Some(length.into()), Coding::Copy)]);
+                out.then([
+                    Literal(BINARY),
+                    Number(length),
+                    Run(Some(length.into()), Coding::Copy),
+                ]);
             }
             Part::Text => text(input, out)?,
             Part::OptionalText => {
                 let is_present: bool = read(input)?;
-                out.then([if is_present { FromCore(Part::Text) } else { Literal(NULL) }]);
+                out.then([if is_present {
+                    FromCore(Part::Text)
+                } else {
+                    Literal(NULL)
+                }]);
             }
             Part::Map => {
                 let count = read::<Option<u32>>(input)?.unwrap_or(0);
-                out.then([Number(count.checked_mul(2).ok_or_else(inexact)?), FromCore(Part::Entries(count))]);
+                out.then([
+                    Number(count.checked_mul(2).ok_or_else(inexact)?),
+                    FromCore(Part::Entries(count)),
+                ]);
             }
             Part::Entries(0) => {}
-            Part::Entries(left) => out.then([Part::Text, Part::Value, Part::Entries(left - 1)].map(FromCore)),
+            Part::Entries(left) => {
+                out.then([Part::Text, Part::Value, Part::Entries(left - 1)].map(FromCore))
+            }
             Part::Value => value(input, out)?,
             Part::Stream => {
                 let slot = out.reserve();
@@ -84,7 +117,10 @@ impl Part {
             }
             Part::Items { slot, count } if input.is_empty() => out.fill(slot, count),
             Part::Items { slot, count } => {
-                out.then([FromCore(Part::Items { slot, count: count + 1 })]);
+                out.then([FromCore(Part::Items {
+                    slot,
+                    count: count + 1,
+                })]);
                 stream_item(input, out)?;
             }
             Part::End if input.is_empty() => {}
@@ -112,15 +148,22 @@ fn convert_small(
 }
 
 fn text(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
-    if !convert_small(input, |window| Ok(put_amqp10(&mut out.bytes, Value::Text(Wire::get(window)?))))? {
+    if !convert_small(input, |window| {
+        Ok(put_amqp10(&mut out.bytes, Value::Text(Wire::get(window)?)))
+    })? {
         let length: u32 = read(input)?;
-        out.then([Literal(STRING), Sized(vec![Run(Some(length.into()), Coding::FromUtf16)])]);
+        out.then([
+            Literal(STRING),
+            Sized(vec![Run(Some(length.into()), Coding::FromUtf16)]),
+        ]);
     }
     Ok(())
 }
 
 fn value(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
-    if convert_small(input, |window| Ok(put_amqp10(&mut out.bytes, Value::get(window)?)))? {
+    if convert_small(input, |window| {
+        Ok(put_amqp10(&mut out.bytes, Value::get(window)?))
+    })? {
         return Ok(());
     }
 
@@ -133,7 +176,9 @@ fn value(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
 }
 
 fn stream_item(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
-    if convert_small(input, |window| stream_item_to_amqp10(window, &mut out.bytes))? {
+    if convert_small(input, |window| {
+        stream_item_to_amqp10(window, &mut out.bytes)
+    })? {
         return Ok(());
     }
 

@@ -38,7 +38,9 @@ impl CoreLimits {
     pub fn check_stored(self, length: u64) -> Result<(), Error> {
         if length > self.stored_bytes {
             let limit = self.stored_bytes;
-            let text = format!("a message must have at most {limit} bytes (limits.max_message_bytes), got {length}");
+            let text = format!(
+                "a message must have at most {limit} bytes (limits.max_message_bytes), got {length}"
+            );
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         Ok(())
@@ -56,7 +58,11 @@ struct Form {
 
 impl Form {
     fn verbatim(front: Bytes, length: u64) -> Form {
-        Form { front, parts: vec![Part::Run(Some(length), Coding::Copy)], length: Some(length) }
+        Form {
+            front,
+            parts: vec![Part::Run(Some(length), Coding::Copy)],
+            length: Some(length),
+        }
     }
 }
 
@@ -85,7 +91,15 @@ pub struct Importer {
 
 impl Importer {
     fn new(form: Form, fallback: Option<Form>, total: u64) -> Importer {
-        Importer { form, fallback, is_compressed: false, limits: None, total, offset: 0, stage: Stage::Starting }
+        Importer {
+            form,
+            fallback,
+            is_compressed: false,
+            limits: None,
+            total,
+            offset: 0,
+            stage: Stage::Starting,
+        }
     }
 
     /// Stores a body of `length` bytes unchanged behind `front`.
@@ -95,24 +109,49 @@ impl Importer {
 
     /// Stores a body unchanged: behind `text_front` if it is UTF-8, and otherwise behind `bytes_front`.
     pub fn text_or_bytes(text_front: Bytes, bytes_front: Bytes, length: u64) -> Importer {
-        let text = Form { front: text_front, parts: vec![Part::Run(Some(length), Coding::CheckedCopy)], length: None };
+        let text = Form {
+            front: text_front,
+            parts: vec![Part::Run(Some(length), Coding::CheckedCopy)],
+            length: None,
+        };
         Importer::new(text, Some(Form::verbatim(bytes_front, length)), length)
     }
 
     /// Stores a Core body as AMQP behind `fields`. If no AMQP value holds it exactly, it follows `raw_fields` as bytes.
-    pub(crate) fn core(body: from_core::Body, fields: Bytes, raw_fields: Bytes, limits: CoreLimits) -> Importer {
+    pub(crate) fn core(
+        body: from_core::Body,
+        fields: Bytes,
+        raw_fields: Bytes,
+        limits: CoreLimits,
+    ) -> Importer {
         let as_bytes = |front| {
             let (parts, length) = from_core::bytes_parts(body);
-            Form { front, parts, length }
+            Form {
+                front,
+                parts,
+                length,
+            }
         };
         let importer = match from_core::typed_parts(body.kind) {
-            Some(parts) => {
-                Importer::new(Form { front: fields, parts, length: None }, Some(as_bytes(raw_fields)), body.length)
+            Some(parts) => Importer::new(
+                Form {
+                    front: fields,
+                    parts,
+                    length: None,
+                },
+                Some(as_bytes(raw_fields)),
+                body.length,
+            ),
+            None if body.kind == packhorse_artemis::kind::BYTES => {
+                Importer::new(as_bytes(fields), None, body.length)
             }
-            None if body.kind == packhorse_artemis::kind::BYTES => Importer::new(as_bytes(fields), None, body.length),
             None => Importer::new(as_bytes(raw_fields), None, body.length),
         };
-        Importer { is_compressed: body.is_compressed, limits: Some(limits), ..importer }
+        Importer {
+            is_compressed: body.is_compressed,
+            limits: Some(limits),
+            ..importer
+        }
     }
 
     /// Returns whether all of the stored content was produced.
@@ -159,7 +198,12 @@ impl Importer {
         Ok(ImportStep::Measuring)
     }
 
-    fn measure(&mut self, mut pass: Pass, chunk: Bytes, is_last: bool) -> Result<ImportStep, Error> {
+    fn measure(
+        &mut self,
+        mut pass: Pass,
+        chunk: Bytes,
+        is_last: bool,
+    ) -> Result<ImportStep, Error> {
         if pass.push(chunk, is_last).is_err() {
             // The last form takes any bytes, so only their decompression can have failed.
             self.form = self.fallback.take().ok_or_else(incomplete_zlib)?;
@@ -185,7 +229,14 @@ impl Importer {
         }
 
         self.offset = 0;
-        self.stage = Stage::Writing(Pass::new(&self.form.parts, self.is_compressed, Some(lengths)));
-        Ok(ImportStep::Front { bytes: self.form.front.clone(), stored_length })
+        self.stage = Stage::Writing(Pass::new(
+            &self.form.parts,
+            self.is_compressed,
+            Some(lengths),
+        ));
+        Ok(ImportStep::Front {
+            bytes: self.form.front.clone(),
+            stored_length,
+        })
     }
 }

@@ -13,8 +13,14 @@ use packhorse_openwire::{self as wire, Message, MessageKind, Primitive, Text, Va
 const PREFIX_BYTES: usize = 4;
 
 /// Returns the converted fields and the plan for the body, unless more than `start` of the content is needed.
-pub(super) fn plan(start: &[u8], total: u64, target: Target) -> Result<Option<(Bytes, Plan)>, Error> {
-    let Ok(message) = Message::from_stored(start) else { return Ok(None) };
+pub(super) fn plan(
+    start: &[u8],
+    total: u64,
+    target: Target,
+) -> Result<Option<(Bytes, Plan)>, Error> {
+    let Ok(message) = Message::from_stored(start) else {
+        return Ok(None);
+    };
     let (content, kind) = (message.content.unwrap_or_default(), message.kind);
     if content.len() < PREFIX_BYTES && (start.len() as u64) < total {
         return Ok(None);
@@ -22,16 +28,29 @@ pub(super) fn plan(start: &[u8], total: u64, target: Target) -> Result<Option<(B
     let fields = &start[..start.len() - content.len()];
     let (mut at, is_amqp) = (fields.len() as u64, target == Target::Amqp10);
     if let Target::OpenWire(_) = target {
-        return Ok(Some((Bytes::copy_from_slice(fields), Plan::verbatim(kind, at..total))));
+        return Ok(Some((
+            Bytes::copy_from_slice(fields),
+            Plan::verbatim(kind, at..total),
+        )));
     }
     let (is_compressed, mut length) = (message.compressed && at < total, None);
     let parts = match kind {
         MessageKind::Plain => Vec::new(),
         MessageKind::Bytes | MessageKind::Object => {
             let mut stated = (!is_compressed).then_some(total - at);
-            length = stated.map(|bytes| bytes + if is_amqp { (DATA.len() + BINARY.len() + 4) as u64 } else { 0 });
+            length = stated.map(|bytes| {
+                bytes
+                    + if is_amqp {
+                        (DATA.len() + BINARY.len() + 4) as u64
+                    } else {
+                        0
+                    }
+            });
             if is_compressed && kind == MessageKind::Bytes {
-                (stated, at) = (Some(read_length(&mut &*content)?.into()), at + PREFIX_BYTES as u64);
+                (stated, at) = (
+                    Some(read_length(&mut &*content)?.into()),
+                    at + PREFIX_BYTES as u64,
+                );
             }
             let mut body = Run(stated, Coding::Copy);
             if kind == MessageKind::Object && stated == Some(0) {
@@ -39,16 +58,29 @@ pub(super) fn plan(start: &[u8], total: u64, target: Target) -> Result<Option<(B
             }
             match (is_amqp, length.and(stated)) {
                 (false, _) => vec![body],
-                (true, Some(bytes)) => vec![Literal(DATA), Literal(BINARY), Number(bytes as u32), body],
+                (true, Some(bytes)) => {
+                    vec![Literal(DATA), Literal(BINARY), Number(bytes as u32), body]
+                }
                 (true, None) => vec![Literal(DATA), Literal(BINARY), Sized(vec![body])],
             }
         }
         MessageKind::Text => vec![OpenWire(Part::TextBody { is_amqp })],
         MessageKind::Map => vec![Literal(VALUE), OpenWire(Part::MapBody)],
-        MessageKind::Stream => vec![Literal(SEQUENCE), Literal(LIST), Sized(vec![OpenWire(Part::StreamBody)])],
+        MessageKind::Stream => vec![
+            Literal(SEQUENCE),
+            Literal(LIST),
+            Sized(vec![OpenWire(Part::StreamBody)]),
+        ],
         MessageKind::Blob => return Err(blob_error()),
     };
-    Ok(Some((fields_to_amqp10(&message)?, Plan { is_compressed, length, ..Plan::new(kind, at, parts) })))
+    Ok(Some((
+        fields_to_amqp10(&message)?,
+        Plan {
+            is_compressed,
+            length,
+            ..Plan::new(kind, at, parts)
+        },
+    )))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +108,14 @@ impl Part {
         match self {
             Part::TextBody { is_amqp } => {
                 let is_null = matches!(input, [] | [0xff, 0xff, 0xff, 0xff]);
-                let text = Run(Some(if is_null { 0 } else { read_length(input)?.into() }), Coding::Standard);
+                let text = Run(
+                    Some(if is_null {
+                        0
+                    } else {
+                        read_length(input)?.into()
+                    }),
+                    Coding::Standard,
+                );
                 match (is_amqp, is_null) {
                     (false, _) => out.then([text]),
                     (true, false) => out.then([Literal(VALUE), Literal(STRING), Sized(vec![text])]),
@@ -84,7 +123,11 @@ impl Part {
                 }
             }
             Part::MapBody => {
-                let count = if input.is_empty() { 0 } else { read_int(input)?.max(0) };
+                let count = if input.is_empty() {
+                    0
+                } else {
+                    read_int(input)?.max(0)
+                };
                 open(ValueStart::Map(count.cast_unsigned()), out);
             }
             Part::StreamBody => {
@@ -93,7 +136,13 @@ impl Part {
             }
             Part::Stream { slot, count } if input.is_empty() => out.fill(slot, count),
             Part::Stream { slot, count } => {
-                out.then([OpenWire(Part::Value), OpenWire(Part::Stream { slot, count: count + 1 })]);
+                out.then([
+                    OpenWire(Part::Value),
+                    OpenWire(Part::Stream {
+                        slot,
+                        count: count + 1,
+                    }),
+                ]);
             }
             Part::Items { left: 0, .. } => {}
             Part::Items { left, has_keys } => {
@@ -102,7 +151,13 @@ impl Part {
                     let key = take(input, u16::from_be_bytes([length[0], length[1]]).into())?;
                     codec::put_string(&mut out.bytes, &Text::from_bytes(key)?.to_str());
                 }
-                out.then([OpenWire(Part::Value), OpenWire(Part::Items { left: left - 1, has_keys })]);
+                out.then([
+                    OpenWire(Part::Value),
+                    OpenWire(Part::Items {
+                        left: left - 1,
+                        has_keys,
+                    }),
+                ]);
             }
             Part::Value => match Primitive::decode_first(&input[..input.len().min(WINDOW_BYTES)]) {
                 Ok((value, length)) => {
@@ -121,10 +176,22 @@ impl Part {
 fn open(start: ValueStart, out: &mut Writer) {
     let items = |left, has_keys| OpenWire(Part::Items { left, has_keys });
     out.then(match start {
-        ValueStart::String(length) => [Literal(STRING), Sized(vec![Run(Some(length.into()), Coding::Standard)])],
-        ValueStart::Bytes(length) => [Literal(BINARY), Sized(vec![Run(Some(length.into()), Coding::Copy)])],
-        ValueStart::Map(count) => [Literal(MAP), Sized(vec![Number(2 * count), items(count, true)])],
-        ValueStart::List(count) => [Literal(LIST), Sized(vec![Number(count), items(count, false)])],
+        ValueStart::String(length) => [
+            Literal(STRING),
+            Sized(vec![Run(Some(length.into()), Coding::Standard)]),
+        ],
+        ValueStart::Bytes(length) => [
+            Literal(BINARY),
+            Sized(vec![Run(Some(length.into()), Coding::Copy)]),
+        ],
+        ValueStart::Map(count) => [
+            Literal(MAP),
+            Sized(vec![Number(2 * count), items(count, true)]),
+        ],
+        ValueStart::List(count) => [
+            Literal(LIST),
+            Sized(vec![Number(count), items(count, false)]),
+        ],
     });
 }
 
@@ -136,5 +203,7 @@ fn read_int(input: &mut &[u8]) -> Result<i32, Error> {
 
 fn read_length(input: &mut &[u8]) -> Result<u32, Error> {
     let length = read_int(input)?;
-    length.try_into().map_err(|_| wire::Error::NegativeLength(length).into())
+    length
+        .try_into()
+        .map_err(|_| wire::Error::NegativeLength(length).into())
 }

@@ -69,7 +69,10 @@ impl Writer {
     }
 
     /// Puts these parts in front of the remaining ones.
-    pub(super) fn then(&mut self, parts: impl IntoIterator<Item = Part, IntoIter: DoubleEndedIterator>) {
+    pub(super) fn then(
+        &mut self,
+        parts: impl IntoIterator<Item = Part, IntoIter: DoubleEndedIterator>,
+    ) {
         self.stack.extend(parts.into_iter().rev());
     }
 
@@ -78,7 +81,8 @@ impl Writer {
         if self.next_slot == self.lengths.len() {
             self.lengths.push(0);
         }
-        self.bytes.extend_from_slice(&self.lengths[self.next_slot].to_be_bytes());
+        self.bytes
+            .extend_from_slice(&self.lengths[self.next_slot].to_be_bytes());
         self.next_slot += 1;
         self.next_slot - 1
     }
@@ -94,22 +98,37 @@ impl Writer {
             Part::Number(number) => self.bytes.extend_from_slice(&number.to_be_bytes()),
             Part::Sized(parts) => {
                 let slot = self.reserve();
-                self.stack.push(Part::EndSized { slot, start: self.position() });
+                self.stack.push(Part::EndSized {
+                    slot,
+                    start: self.position(),
+                });
                 self.then(parts);
             }
             Part::EndSized { slot, start } => self.fill(slot, (self.position() - start) as u32),
             Part::Utf16 => self.coding = Some(Coding::Utf16),
-            Part::Run(left, coding) => self.run(left, self.coding.unwrap_or(coding), input, is_end)?,
+            Part::Run(left, coding) => {
+                self.run(left, self.coding.unwrap_or(coding), input, is_end)?
+            }
             Part::OpenWire(part) => part.step(input, self)?,
             Part::Amqp10(part) => part.step(input, self)?,
             Part::FromCore(part) => part.step(input, self)?,
             Part::ToCore(part) => part.step(input, self)?,
         }
         // Each level of nesting leaves at most two parts on the stack.
-        if self.stack.len() > 2 * usize::from(MAX_DEPTH) + 4 { Err(wire::Error::TooDeep.into()) } else { Ok(()) }
+        if self.stack.len() > 2 * usize::from(MAX_DEPTH) + 4 {
+            Err(wire::Error::TooDeep.into())
+        } else {
+            Ok(())
+        }
     }
 
-    fn run(&mut self, left: Option<u64>, coding: Coding, input: &mut &[u8], is_end: bool) -> Result<(), Error> {
+    fn run(
+        &mut self,
+        left: Option<u64>,
+        coding: Coding,
+        input: &mut &[u8],
+        is_end: bool,
+    ) -> Result<(), Error> {
         let length = match left {
             Some(left) if left <= input.len() as u64 => left as usize,
             Some(_) if is_end => return Err(truncated()),
@@ -120,7 +139,8 @@ impl Writer {
                     Coding::FromUtf16 => whole_utf16_characters(input),
                     _ => whole_characters(input),
                 };
-                self.stack.push(Part::Run(left.map(|left| left - length as u64), coding));
+                self.stack
+                    .push(Part::Run(left.map(|left| left - length as u64), coding));
                 length
             }
         };
@@ -131,13 +151,21 @@ impl Writer {
             }
             Coding::Copy | Coding::CheckedCopy => self.bytes.extend_from_slice(piece),
             Coding::FromUtf16 => {
-                if !packhorse_artemis::Text::from_units(piece).is_some_and(|text| text.append_to(&mut self.bytes)) {
+                if !packhorse_artemis::Text::from_units(piece)
+                    .is_some_and(|text| text.append_to(&mut self.bytes))
+                {
                     return Err(from_core::inexact());
                 }
             }
-            Coding::Utf16 => packhorse_artemis::Text::encode(&Text::from_bytes(piece)?.to_str(), &mut self.bytes),
-            Coding::Standard => self.bytes.extend_from_slice(Text::from_bytes(piece)?.to_str().as_bytes()),
-            Coding::Modified | Coding::CheckedModified => Text::from_bytes(piece)?.encode_modified(&mut self.bytes),
+            Coding::Utf16 => {
+                packhorse_artemis::Text::encode(&Text::from_bytes(piece)?.to_str(), &mut self.bytes)
+            }
+            Coding::Standard => self
+                .bytes
+                .extend_from_slice(Text::from_bytes(piece)?.to_str().as_bytes()),
+            Coding::Modified | Coding::CheckedModified => {
+                Text::from_bytes(piece)?.encode_modified(&mut self.bytes)
+            }
         }
         Ok(())
     }
@@ -161,10 +189,20 @@ impl Pass {
     /// The first pass has no `lengths`.
     pub(super) fn new(parts: &[Part], is_compressed: bool, lengths: Option<Vec<u32>>) -> Pass {
         let is_measuring = lengths.is_none();
-        let mut writer = Writer { lengths: lengths.unwrap_or_default(), ..Writer::default() };
+        let mut writer = Writer {
+            lengths: lengths.unwrap_or_default(),
+            ..Writer::default()
+        };
         writer.then(parts.to_vec());
         let inflater = is_compressed.then(Default::default);
-        Pass { inflater, has_backlog: false, input: Vec::new(), input_bytes: 0, is_measuring, writer }
+        Pass {
+            inflater,
+            has_backlog: false,
+            input: Vec::new(),
+            input_bytes: 0,
+            is_measuring,
+            writer,
+        }
     }
 
     pub(super) fn has_backlog(&self) -> bool {
@@ -194,7 +232,11 @@ impl Pass {
         self.input_bytes += (self.input.len() - before) as u64;
 
         let mut input = &self.input[..];
-        while let Some(part) = self.writer.stack.pop_if(|_| is_end || input.len() >= WINDOW_BYTES) {
+        while let Some(part) = self
+            .writer
+            .stack
+            .pop_if(|_| is_end || input.len() >= WINDOW_BYTES)
+        {
             self.writer.step(part, &mut input, is_end)?;
         }
         self.input = input.to_vec();
@@ -218,14 +260,24 @@ impl Pass {
         let is_end = inflater.inflate(&mut rest, &mut self.input, CHUNK_BYTES as usize)?;
         *stored = stored.slice_ref(rest);
         self.has_backlog = self.input.len() == full || !stored.is_empty();
-        if is_last && !is_end && !self.has_backlog { Err(wire::Error::InvalidCompression.into()) } else { Ok(is_end) }
+        if is_last && !is_end && !self.has_backlog {
+            Err(wire::Error::InvalidCompression.into())
+        } else {
+            Ok(is_end)
+        }
     }
 }
 
 /// Returns the length of `text` without its last character, which may be incomplete. A surrogate pair stays together.
 fn whole_characters(text: &[u8]) -> usize {
-    let end = (text.len() - 4..text.len()).rfind(|&at| !matches!(text[at], 0x80..0xc0)).unwrap_or(text.len());
-    if matches!(text[end - 3..end], [0xed, 0xa0..0xb0, _]) { end - 3 } else { end }
+    let end = (text.len() - 4..text.len())
+        .rfind(|&at| !matches!(text[at], 0x80..0xc0))
+        .unwrap_or(text.len());
+    if matches!(text[end - 3..end], [0xed, 0xa0..0xb0, _]) {
+        end - 3
+    } else {
+        end
+    }
 }
 
 /// As [`whole_characters`], for UTF-16 with the low byte first.
@@ -245,7 +297,8 @@ pub(super) fn truncated() -> Error {
 
 pub(super) fn check_length(length: u64) -> Result<(), Error> {
     if length > MAX_LENGTH {
-        let text = format!("a converted body must have at most {MAX_LENGTH} bytes, got {length} or more");
+        let text =
+            format!("a converted body must have at most {MAX_LENGTH} bytes, got {length} or more");
         return Err(Error::new(ErrorKind::Limit, text));
     }
     Ok(())

@@ -6,7 +6,9 @@ use crate::amqp10::opaque_head;
 use crate::openwire::{Scratch, Source, outgoing};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, ValueWriter};
-use packhorse_amqp10::message::{BodySection, MessageView, write_annotations, write_data, write_sequence, write_value};
+use packhorse_amqp10::message::{
+    BodySection, MessageView, write_annotations, write_data, write_sequence, write_value,
+};
 use packhorse_model::{BrokerId, EntryKey, QueueId};
 use packhorse_openwire::{Destination, List, Map, MapWriter, Message, Primitive, Text};
 
@@ -21,12 +23,25 @@ fn long_text() -> String {
     "a\0é€😀".repeat(70_000)
 }
 
-fn stream(format: ContentFormat, content: &[u8], target: Target) -> Result<(Outline, Vec<u8>), Error> {
-    let mut converter = Converter::new(&Head { format, ..opaque_head(0, true, 0) }, content.len() as u64, target);
+fn stream(
+    format: ContentFormat,
+    content: &[u8],
+    target: Target,
+) -> Result<(Outline, Vec<u8>), Error> {
+    let mut converter = Converter::new(
+        &Head {
+            format,
+            ..opaque_head(0, true, 0)
+        },
+        content.len() as u64,
+        target,
+    );
     let (mut outline, mut body) = (None, Vec::new());
     while !converter.is_done() {
         let Range { start, end } = converter.next_read();
-        match converter.push(&Bytes::copy_from_slice(&content[start as usize..end as usize]))? {
+        match converter.push(&Bytes::copy_from_slice(
+            &content[start as usize..end as usize],
+        ))? {
             Progress::Preparing => {}
             Progress::Ready(ready) => outline = Some(ready),
             Progress::Chunk(chunk) => {
@@ -41,23 +56,38 @@ fn stream(format: ContentFormat, content: &[u8], target: Target) -> Result<(Outl
 }
 
 fn stored(kind: MessageKind, content: &[u8], compressed: bool) -> Vec<u8> {
-    let mut deflated =
-        if kind == MessageKind::Bytes { (content.len() as u32).to_be_bytes().into() } else { Vec::new() };
+    let mut deflated = if kind == MessageKind::Bytes {
+        (content.len() as u32).to_be_bytes().into()
+    } else {
+        Vec::new()
+    };
     if compressed {
         deflated.extend(miniz_oxide::deflate::compress_to_vec_zlib(content, 1));
     }
     let content = Some(if compressed { &deflated[..] } else { content });
-    written(|out| Message { kind, content, compressed, ..Message::default() }.store(out))
+    written(|out| {
+        Message {
+            kind,
+            content,
+            compressed,
+            ..Message::default()
+        }
+        .store(out)
+    })
 }
 
 /// Returns the body as a tree, which does not depend on the widths of the encoding.
 fn decoded_body(content: &[u8]) -> String {
     fn tree(value: codec::Value<'_>) -> String {
         match value.data() {
-            codec::Data::Map(map) => {
-                map.iter().map(|(key, value)| format!("{}={{{}}}", tree(key), tree(value))).collect()
-            }
-            codec::Data::List(list) => list.iter().map(|item| format!("[{}]", tree(item))).collect(),
+            codec::Data::Map(map) => map
+                .iter()
+                .map(|(key, value)| format!("{}={{{}}}", tree(key), tree(value)))
+                .collect(),
+            codec::Data::List(list) => list
+                .iter()
+                .map(|item| format!("[{}]", tree(item)))
+                .collect(),
             codec::Data::String(text) => format!("'{text}'"),
             other => format!("{other:?}"),
         }
@@ -65,7 +95,10 @@ fn decoded_body(content: &[u8]) -> String {
     let view = MessageView::parse(content, &Limits::default()).unwrap();
     let section = |section| match section {
         BodySection::Data(bytes) => format!("data {}", bytes.escape_ascii()),
-        BodySection::Sequence(list) => list.iter().map(|item| format!("item {}", tree(item))).collect(),
+        BodySection::Sequence(list) => list
+            .iter()
+            .map(|item| format!("item {}", tree(item)))
+            .collect(),
         BodySection::Value(value) => tree(value),
     };
     view.body().map(section).collect()
@@ -81,7 +114,9 @@ fn every_openwire_body_streams_to_the_same_amqp_body() {
             .chain([long, Primitive::Bytes(&[7; 90_000])])
             .for_each(|value| value.encode(out));
     });
-    let inner = written(|out| MapWriter::new(out).put("list", Primitive::List(List::decode(&values).unwrap())));
+    let inner = written(|out| {
+        MapWriter::new(out).put("list", Primitive::List(List::decode(&values).unwrap()))
+    });
     let map = written(|out| {
         let mut map = MapWriter::new(out);
         map.put("text", long);
@@ -91,23 +126,39 @@ fn every_openwire_body_streams_to_the_same_amqp_body() {
     for (kind, content) in [
         (MessageKind::Bytes, text.as_bytes()),
         (MessageKind::Object, text.as_bytes()),
-        (MessageKind::Text, &written(|out| Text::from(text.as_str()).encode_long(out))),
+        (
+            MessageKind::Text,
+            &written(|out| Text::from(text.as_str()).encode_long(out)),
+        ),
         (MessageKind::Text, &[0xff; 4]),
         (MessageKind::Map, &map),
         (MessageKind::Stream, &values),
     ] {
-        let whole =
-            decoded_body(&NewMessage::from_openwire(stored(kind, content, false)).unwrap().to_amqp10().unwrap());
+        let whole = decoded_body(
+            &NewMessage::from_openwire(stored(kind, content, false))
+                .unwrap()
+                .to_amqp10()
+                .unwrap(),
+        );
         for compressed in [false, true] {
             let stored = stored(kind, content, compressed);
             let (outline, body) = stream(ContentFormat::OpenWire, &stored, Target::Amqp10).unwrap();
-            assert!(decoded_body(&[&outline.fields[..], &body].concat()) == whole, "{kind:?} {compressed}");
+            assert!(
+                decoded_body(&[&outline.fields[..], &body].concat()) == whole,
+                "{kind:?} {compressed}"
+            );
             let expected = match kind {
                 MessageKind::Map | MessageKind::Stream => &body,
                 _ if content.len() == 4 => &[][..],
                 _ => text.as_bytes(),
             };
-            assert!(stream(ContentFormat::OpenWire, &stored, Target::Stomp).unwrap().1 == expected, "{kind:?}");
+            assert!(
+                stream(ContentFormat::OpenWire, &stored, Target::Stomp)
+                    .unwrap()
+                    .1
+                    == expected,
+                "{kind:?}"
+            );
         }
     }
 }
@@ -151,7 +202,11 @@ fn every_amqp_body_streams_to_the_same_openwire_body() {
         [&data[..], &data, &footer].concat(),
         [stated(5), data.clone()].concat(),
         [stated(5), data.repeat(2)].concat(),
-        [stated(5), written(|out| write_data(out, &vec![0xff; 300_000]))].concat(),
+        [
+            stated(5),
+            written(|out| write_data(out, &vec![0xff; 300_000])),
+        ]
+        .concat(),
         written(|out| write_value(out, |out| codec::put_string(out, &text))),
         written(|out| write_value(out, |out| codec::put_binary(out, text.as_bytes()))),
         map(|out| codec::put_string(out, "list")),
@@ -159,7 +214,11 @@ fn every_amqp_body_streams_to_the_same_openwire_body() {
         [stated(4), list.clone()].concat(),
         list,
         sequence.repeat(2),
-        [sequence, written(|out| write_sequence(out, |list| ValueWriter::list(list.next(), items)))].concat(),
+        [
+            sequence,
+            written(|out| write_sequence(out, |list| ValueWriter::list(list.next(), items))),
+        ]
+        .concat(),
         [stated(5), footer].concat(),
     ]
     .into_iter()
@@ -168,15 +227,34 @@ fn every_amqp_body_streams_to_the_same_openwire_body() {
         for strings in [Strings::Standard, Strings::Modified] {
             let (head, mut scratch) = (opaque_head(0, true, 0), Scratch::default());
             let whole = outgoing(&source(&head, strings), &content, &mut scratch).unwrap();
-            let (outline, body) = stream(ContentFormat::Amqp10, &content, Target::OpenWire(strings)).unwrap();
-            assert!(outline.kind == whole.kind && body == whole.content.unwrap_or_default(), "{number} {strings:?}");
+            let (outline, body) =
+                stream(ContentFormat::Amqp10, &content, Target::OpenWire(strings)).unwrap();
+            assert!(
+                outline.kind == whole.kind && body == whole.content.unwrap_or_default(),
+                "{number} {strings:?}"
+            );
         }
     }
 }
 
 fn source(head: &Head, strings: Strings) -> Source<'_> {
-    let (entry, destination) = (EntryKey { queue: QueueId(1), sequence: 1 }, Destination::default());
-    Source { head, overlay: None, broker: BrokerId([1; 16]), entry, destination, strings, broker_ms: 0, wall_ms: 0 }
+    let (entry, destination) = (
+        EntryKey {
+            queue: QueueId(1),
+            sequence: 1,
+        },
+        Destination::default(),
+    );
+    Source {
+        head,
+        overlay: None,
+        broker: BrokerId([1; 16]),
+        entry,
+        destination,
+        strings,
+        broker_ms: 0,
+        wall_ms: 0,
+    }
 }
 
 #[test]
@@ -189,15 +267,24 @@ fn a_malformed_body_fails_before_anything_is_sent() {
         stored(MessageKind::Text, &text[..text.len() - 1], false),
         stored(MessageKind::Text, &invalid, false),
         compressed[..compressed.len() - 100].to_vec(),
-        stored(MessageKind::Stream, &b"\x0c\0\0\0\x01".repeat(100_000), false),
+        stored(
+            MessageKind::Stream,
+            &b"\x0c\0\0\0\x01".repeat(100_000),
+            false,
+        ),
         stored(MessageKind::Map, &[0x7f; 300_000], false),
         stored(MessageKind::Blob, &[], false),
     ] {
-        let head = Head { format: ContentFormat::OpenWire, ..opaque_head(0, true, 0) };
+        let head = Head {
+            format: ContentFormat::OpenWire,
+            ..opaque_head(0, true, 0)
+        };
         let mut converter = Converter::new(&head, content.len() as u64, Target::Amqp10);
         loop {
             let Range { start, end } = converter.next_read();
-            let Ok(progress) = converter.push(&Bytes::copy_from_slice(&content[start as usize..end as usize])) else {
+            let Ok(progress) = converter.push(&Bytes::copy_from_slice(
+                &content[start as usize..end as usize],
+            )) else {
                 break;
             };
             assert!(matches!(progress, Progress::Preparing));

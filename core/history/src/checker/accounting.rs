@@ -54,10 +54,18 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn new(queues: &Queues) -> Ledger {
         let expectations = queues.all.iter().map(|queue| {
-            let quiet = queue.readings.iter().filter(|reading| reading.counters.quiet);
-            quiet.skip(queue.quiet.len().saturating_sub(READINGS_MAX)).map(|&reading| Expected::new(reading)).collect()
+            let quiet = queue
+                .readings
+                .iter()
+                .filter(|reading| reading.counters.quiet);
+            quiet
+                .skip(queue.quiet.len().saturating_sub(READINGS_MAX))
+                .map(|&reading| Expected::new(reading))
+                .collect()
         });
-        Ledger { expectations: expectations.collect() }
+        Ledger {
+            expectations: expectations.collect(),
+        }
     }
 
     /// Adds one message to the ranges of every reading that it may affect.
@@ -65,10 +73,17 @@ impl Ledger {
         for reached in case.reach {
             let is_home = reached.queue == case.sent.queue;
             for expected in &mut self.expectations[reached.queue as usize] {
-                let known = Known { record, case, at: expected.reading.at };
+                let known = Known {
+                    record,
+                    case,
+                    at: expected.reading.at,
+                };
                 // A move reports only how many messages it moved, so this message may be in any queue that it can have
                 // reached.
-                let moved = case.reach.iter().any(|other| other.queue != case.sent.queue && other.at <= known.at);
+                let moved = case
+                    .reach
+                    .iter()
+                    .any(|other| other.queue != case.sent.queue && other.at <= known.at);
                 let here = |certainty| match (certainty, moved, is_home) {
                     (Certainty::No, ..) | (_, false, false) => Certainty::No,
                     (_, true, _) => Certainty::Maybe,
@@ -79,7 +94,11 @@ impl Ledger {
                     present => present,
                 };
                 expected.depth.add(here(present));
-                expected.enqueued.add(if is_home { known.stored() } else { here(known.stored()) });
+                expected.enqueued.add(if is_home {
+                    known.stored()
+                } else {
+                    here(known.stored())
+                });
                 expected.acknowledged.add(here(known.acknowledged()));
                 expected.dead_lettered.add(here(known.dead_lettered()));
             }
@@ -88,7 +107,9 @@ impl Ledger {
 
     /// Compares every reading with its allowed ranges.
     pub(super) fn judge(&self, record: &Record, report: &mut Report) {
-        for (number, (queue, expectations)) in record.queues.all.iter().zip(&self.expectations).enumerate() {
+        for (number, (queue, expectations)) in
+            record.queues.all.iter().zip(&self.expectations).enumerate()
+        {
             for reading in &queue.readings {
                 let counters = &reading.counters;
                 let named = [
@@ -101,7 +122,13 @@ impl Ledger {
                 ];
                 for (name, value) in named {
                     if let Some(value) = value.filter(|value| *value < 0) {
-                        add(record, number as u32, reading, report, &format!("counter {name} is negative: {value}"));
+                        add(
+                            record,
+                            number as u32,
+                            reading,
+                            report,
+                            &format!("counter {name} is negative: {value}"),
+                        );
                     }
                 }
             }
@@ -110,7 +137,8 @@ impl Ledger {
                 let at = expected.reading.at;
                 let since = queue.drained_before(at).unwrap_or(0);
                 let mut expected = *expected;
-                let purged = i64::try_from(record.operations.purged(number as u32, since, at)).unwrap_or(i64::MAX);
+                let purged = i64::try_from(record.operations.purged(number as u32, since, at))
+                    .unwrap_or(i64::MAX);
                 expected.depth.least = expected.depth.least.saturating_sub(purged).max(0);
                 expected.depth.most = expected.depth.most.saturating_sub(purged);
                 // A queue that was deleted and recreated restarts its totals.
@@ -124,16 +152,33 @@ impl Ledger {
 impl Expected {
     fn new(reading: Reading) -> Expected {
         let none = Bounds::default();
-        Expected { reading, depth: none, enqueued: none, acknowledged: none, dead_lettered: none }
+        Expected {
+            reading,
+            depth: none,
+            enqueued: none,
+            acknowledged: none,
+            dead_lettered: none,
+        }
     }
 
     fn judge(&self, record: &Record, queue: u32, report: &mut Report) {
         let counters = &self.reading.counters;
         let mut bounded = vec![("depth", counters.depth, self.depth)];
-        let up_to_depth = Bounds { least: 0, most: self.depth.most };
+        let up_to_depth = Bounds {
+            least: 0,
+            most: self.depth.most,
+        };
         bounded.push(("ready", counters.ready, up_to_depth));
         let nobody = Bounds::default();
-        bounded.push(("acquired", counters.acquired, if self.reading.unattended { nobody } else { up_to_depth }));
+        bounded.push((
+            "acquired",
+            counters.acquired,
+            if self.reading.unattended {
+                nobody
+            } else {
+                up_to_depth
+            },
+        ));
         // Totals restart with the broker process, so they are checked only until it first ends.
         if !self.reading.after_end {
             bounded.push(("enqueued", counters.enqueued, self.enqueued));
@@ -141,8 +186,14 @@ impl Expected {
             bounded.push(("dead_lettered", counters.dead_lettered, self.dead_lettered));
         }
         for (name, value, Bounds { least, most }) in bounded {
-            if let Some(value) = value.filter(|value| *value >= 0 && !(least..=most).contains(value)) {
-                let range = if least == most { least.to_string() } else { format!("{least} to {most}") };
+            if let Some(value) =
+                value.filter(|value| *value >= 0 && !(least..=most).contains(value))
+            {
+                let range = if least == most {
+                    least.to_string()
+                } else {
+                    format!("{least} to {most}")
+                };
                 let what = format!("counter {name} is {value}, but the history implies {range}");
                 add(record, queue, &self.reading, report, &what);
             }
@@ -151,7 +202,14 @@ impl Expected {
 }
 
 fn add(record: &Record, queue: u32, reading: &Reading, report: &mut Report, sentence: &str) {
-    record.violation(report, Invariant::Accounting, None, Some(queue), &[("counters", reading.place)], sentence);
+    record.violation(
+        report,
+        Invariant::Accounting,
+        None,
+        Some(queue),
+        &[("counters", reading.place)],
+        sentence,
+    );
 }
 
 /// What the history shows about one message at a quiet time `at`, when nothing was in flight.
@@ -163,7 +221,10 @@ pub(super) struct Known<'r> {
 
 impl Known<'_> {
     fn seen_before(&self) -> impl Iterator<Item = &Receipt> {
-        self.case.receipts.iter().filter(|receipt| receipt.at <= self.at)
+        self.case
+            .receipts
+            .iter()
+            .filter(|receipt| receipt.at <= self.at)
     }
 
     /// Returns whether the broker had stored the message.
@@ -177,34 +238,55 @@ impl Known<'_> {
         }
         let confirmed = sent.answer == Answer::Confirmed;
         // Nothing was in flight, so a message that was observed later must already have been stored.
-        let seen = !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted;
-        if confirmed || seen { Certainty::Yes } else { Certainty::Maybe }
+        let seen =
+            !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted;
+        if confirmed || seen {
+            Certainty::Yes
+        } else {
+            Certainty::Maybe
+        }
     }
 
     /// Like `stored`, for a message sent in a transaction, which may be in doubt even at a quiet time.
     fn stored_in(&self, transaction: &Transaction) -> Certainty {
         let sent = self.case.sent;
-        if transaction.commit_from.is_none_or(|(from, _)| from > self.at) {
+        if transaction
+            .commit_from
+            .is_none_or(|(from, _)| from > self.at)
+        {
             return Certainty::No;
         }
         let told = sent.answer == Answer::Confirmed && sent.answer_at <= self.at;
         // A local transaction whose commit was requested is decided once nothing is in flight.
         let seen = match transaction.xid {
-            None => !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted,
+            None => {
+                !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted
+            }
             Some(_) => self.seen_before().next().is_some(),
         };
-        if told || seen { Certainty::Yes } else { Certainty::Maybe }
+        if told || seen {
+            Certainty::Yes
+        } else {
+            Certainty::Maybe
+        }
     }
 
     /// Returns whether an acknowledgement of the message had taken effect.
     fn acknowledged(&self) -> Certainty {
         let mut known = Certainty::No;
-        for receipt in self.seen_before().filter(|receipt| receipt.end_at <= self.at) {
+        for receipt in self
+            .seen_before()
+            .filter(|receipt| receipt.end_at <= self.at)
+        {
             match receipt.end {
-                End::Acknowledged if receipt.is_confirmed() && receipt.confirm_at <= self.at => return Certainty::Yes,
+                End::Acknowledged if receipt.is_confirmed() && receipt.confirm_at <= self.at => {
+                    return Certainty::Yes;
+                }
                 End::Acknowledged | End::AcknowledgedInTx if receipt.tx != NONE => {
                     let transaction = self.record.transactions.get(receipt.tx);
-                    let asked = transaction.and_then(|one| one.commit_from).is_some_and(|(from, _)| from <= self.at);
+                    let asked = transaction
+                        .and_then(|one| one.commit_from)
+                        .is_some_and(|(from, _)| from <= self.at);
                     known = if asked { Certainty::Maybe } else { known };
                 }
                 End::Acknowledged if self.arrived(receipt) => return Certainty::Yes,
@@ -221,7 +303,12 @@ impl Known<'_> {
     /// Returns whether the message may have been in flight to a pre-settled link when that ended, in any queue that it
     /// can have reached. It then counts as acknowledged although no client saw it.
     fn lost_presettled(&self) -> bool {
-        let lost = |queue| self.record.queues.get(queue).lost_presettled(self.case.sent.at, self.at);
+        let lost = |queue| {
+            self.record
+                .queues
+                .get(queue)
+                .lost_presettled(self.case.sent.at, self.at)
+        };
         self.case.reach.iter().any(|reached| lost(reached.queue))
     }
 
@@ -232,27 +319,47 @@ impl Known<'_> {
             return true;
         }
         let consumer = self.record.consumers.get(receipt.consumer);
-        let broken = consumer.detached.filter(|detached| !(detached.orderly && detached.answered));
+        let broken = consumer
+            .detached
+            .filter(|detached| !(detached.orderly && detached.answered));
         let broker = self.record.queues.get(receipt.queue).broker;
         // A pre-settled delivery is settled when the broker sends it, which may be long before it is observed.
-        let since = if consumer.presettled { receipt.from } else { receipt.end_at };
-        broken.is_none_or(|detached| detached.at > self.at) && !self.record.ended_between(broker, since, self.at)
+        let since = if consumer.presettled {
+            receipt.from
+        } else {
+            receipt.end_at
+        };
+        broken.is_none_or(|detached| detached.at > self.at)
+            && !self.record.ended_between(broker, since, self.at)
     }
 
     /// Returns whether the message had been dead-lettered.
     fn dead_lettered(&self) -> Certainty {
         let found = self.case.fates.iter().find(|fate| fate.dead);
         if let Some(fate) = found {
-            return if fate.at <= self.at { Certainty::Yes } else { Certainty::Maybe };
+            return if fate.at <= self.at {
+                Certainty::Yes
+            } else {
+                Certainty::Maybe
+            };
         }
         let tried = self.seen_before().any(|receipt| match receipt.end {
             End::Rejected | End::Failed | End::RolledBack => true,
-            End::Open => self.record.consumers.get(receipt.consumer).detached.is_some_and(|detached| !detached.orderly),
+            End::Open => self
+                .record
+                .consumers
+                .get(receipt.consumer)
+                .detached
+                .is_some_and(|detached| !detached.orderly),
             End::Acknowledged | End::AcknowledgedInTx => !self.arrived(receipt),
             // A release in a transaction may have been rolled back, which counts as an attempt.
             End::GivenBack | End::Declined => receipt.returned_in != NONE,
         });
-        if tried { Certainty::Maybe } else { Certainty::No }
+        if tried {
+            Certainty::Maybe
+        } else {
+            Certainty::No
+        }
     }
 
     /// Returns the time by which the send was certainly no longer in flight: it was answered, its connection or process
@@ -279,7 +386,9 @@ impl Known<'_> {
         // The message is absent if its queue was seen empty after the send had completed.
         let rested = self.in_flight_until();
         let queue = self.record.queues.get(sent.queue);
-        let seen_empty = queue.drained_before(self.at).is_some_and(|drained| rested.is_some_and(|at| at <= drained));
+        let seen_empty = queue
+            .drained_before(self.at)
+            .is_some_and(|drained| rested.is_some_and(|at| at <= drained));
         if seen_empty && sent.damaged_at.is_none() {
             return Certainty::No;
         }
@@ -299,31 +408,52 @@ impl Known<'_> {
             || self.dead_lettered() != Certainty::No
             || (!sent.persistent && self.record.ended_between(queue.broker, sent.at, self.at))
             || self.lost_presettled();
-        if doubtful { Certainty::Maybe } else { Certainty::Yes }
+        if doubtful {
+            Certainty::Maybe
+        } else {
+            Certainty::Yes
+        }
     }
 
     /// Returns whether a delete, or a purge without a reply, may have removed the message. Purges with a known count
     /// are subtracted from the depth as a whole instead.
     fn may_be_removed(&self) -> bool {
-        self.removers().any(|operation| operation.messages.is_none() || operation.what == OperationKind::Delete)
+        self.removers().any(|operation| {
+            operation.messages.is_none() || operation.what == OperationKind::Delete
+        })
     }
 
     fn removers(&self) -> impl Iterator<Item = &Operation> {
-        let all = self.case.removers.iter().map(|index| &self.record.operations.all[*index as usize]);
+        let all = self
+            .case
+            .removers
+            .iter()
+            .map(|index| &self.record.operations.all[*index as usize]);
         all.filter(|operation| operation.at <= self.at)
     }
 
     /// Returns whether the message may be held by an undecided branch that acknowledged it.
     fn hidden(&self) -> bool {
-        self.case.receipts.iter().filter(|receipt| receipt.tx != NONE && receipt.end_at <= self.at).any(|receipt| {
-            let transaction = self.record.transactions.get(receipt.tx);
-            transaction.is_some_and(|transaction| transaction.xid.is_some() && !transaction.over(self.at))
-        })
+        self.case
+            .receipts
+            .iter()
+            .filter(|receipt| receipt.tx != NONE && receipt.end_at <= self.at)
+            .any(|receipt| {
+                let transaction = self.record.transactions.get(receipt.tx);
+                transaction.is_some_and(|transaction| {
+                    transaction.xid.is_some() && !transaction.over(self.at)
+                })
+            })
     }
 
     /// Returns whether the message must exist, either in its own queue or in a dead-letter queue.
     pub(super) fn must_exist(&self) -> bool {
-        let Case { sent, fates, misrouted, .. } = self.case;
+        let Case {
+            sent,
+            fates,
+            misrouted,
+            ..
+        } = self.case;
         let queue = self.record.queues.get(sent.queue);
         sent.answer == Answer::Confirmed
             && sent.answer_at <= self.at

@@ -60,7 +60,11 @@ pub(super) struct Atomic {
 
 impl Proof {
     pub(super) fn new(case: &Case<'_>, at: u64, events: [(&'static str, Place); 2]) -> Proof {
-        Proof { message: case.id, at, events }
+        Proof {
+            message: case.id,
+            at,
+            events,
+        }
     }
 }
 
@@ -77,12 +81,30 @@ impl Atomic {
 
     /// Notes that a message was delivered or browsed. If a transaction sent it, checks that it was allowed to be
     /// visible.
-    pub(super) fn shown(&mut self, record: &Record, case: &Case<'_>, at: u64, place: Place, how: &'static str) {
+    pub(super) fn shown(
+        &mut self,
+        record: &Record,
+        case: &Case<'_>,
+        at: u64,
+        place: Place,
+        how: &'static str,
+    ) {
         let (sent, slack) = (case.sent, record.options.slack_ns);
-        let Some(transaction) = record.transactions.get(sent.tx) else { return };
-        self.seen(sent.tx, Proof::new(case, at, [("sent", sent.place), (how, place)]));
-        let events = [("sent", sent.place), ("rolled back", sent.answer_place), (how, place)];
-        let early = transaction.commit_from.is_none_or(|(from, _)| at.saturating_add(slack) < from);
+        let Some(transaction) = record.transactions.get(sent.tx) else {
+            return;
+        };
+        self.seen(
+            sent.tx,
+            Proof::new(case, at, [("sent", sent.place), (how, place)]),
+        );
+        let events = [
+            ("sent", sent.place),
+            ("rolled back", sent.answer_place),
+            (how, place),
+        ];
+        let early = transaction
+            .commit_from
+            .is_none_or(|(from, _)| at.saturating_add(slack) < from);
         if transaction.undecided(at, slack) {
             let what = "visible although the branch that sent it is in doubt";
             self.pending(sent.tx, Invariant::Prepared, case, &events, what);
@@ -122,55 +144,122 @@ impl Atomic {
         events: &[(&'static str, Place)],
         sentence: &'static str,
     ) {
-        let pending =
-            Pending { invariant, message: case.id, queue: case.sent.queue, events: events.to_vec(), sentence };
+        let pending = Pending {
+            invariant,
+            message: case.id,
+            queue: case.sent.queue,
+            events: events.to_vec(),
+            sentence,
+        };
         self.works.entry(tx).or_default().pending.push(pending);
     }
 
     pub(super) fn judge(&self, record: &Record, report: &mut Report) {
         for (tx, work) in &self.works {
-            let Some(transaction) = record.transactions.get(*tx) else { continue };
+            let Some(transaction) = record.transactions.get(*tx) else {
+                continue;
+            };
             report.count_checked(Invariant::Atomicity, 1);
             // A mixed outcome also suppresses the deferred violations, except those of I7.
-            let said =
-                transaction.outcome() == Outcome::Mixed || work.check_partly_applied(record, transaction, report);
-            for Pending { invariant, message, queue, events, sentence } in &work.pending {
+            let said = transaction.outcome() == Outcome::Mixed
+                || work.check_partly_applied(record, transaction, report);
+            for Pending {
+                invariant,
+                message,
+                queue,
+                events,
+                sentence,
+            } in &work.pending
+            {
                 if !said || *invariant == Invariant::Prepared {
-                    record.violation(report, *invariant, Some(*message), Some(*queue), events, sentence);
+                    record.violation(
+                        report,
+                        *invariant,
+                        Some(*message),
+                        Some(*queue),
+                        events,
+                        sentence,
+                    );
                 }
             }
         }
-        for transaction in record.transactions.all.iter().filter(|one| one.has_conflicting_outcomes()) {
-            let places = [("told", transaction.committed), ("told", transaction.rolled_back)];
-            let what = format!("{}: reported both as committed and as rolled back", transaction.name());
-            record.violation(report, Invariant::Atomicity, None, None, &moments(&places), &what);
+        for transaction in record
+            .transactions
+            .all
+            .iter()
+            .filter(|one| one.has_conflicting_outcomes())
+        {
+            let places = [
+                ("told", transaction.committed),
+                ("told", transaction.rolled_back),
+            ];
+            let what = format!(
+                "{}: reported both as committed and as rolled back",
+                transaction.name()
+            );
+            record.violation(
+                report,
+                Invariant::Atomicity,
+                None,
+                None,
+                &moments(&places),
+                &what,
+            );
         }
     }
 }
 
 impl Work {
     /// Reports a violation of I6 if the transaction was partly applied, and returns whether it was.
-    fn check_partly_applied(&self, record: &Record, transaction: &Transaction, report: &mut Report) -> bool {
-        let Some(yes) = self.seen.or(self.gone) else { return false };
+    fn check_partly_applied(
+        &self,
+        record: &Record,
+        transaction: &Transaction,
+        report: &mut Report,
+    ) -> bool {
+        let Some(yes) = self.seen.or(self.gone) else {
+            return false;
+        };
         // The commit happened no later than its reply, its first visible effect, or the next quiet reading.
         let told = transaction.committed.map(|(at, _)| at);
-        let signs = [self.seen, self.gone].into_iter().flatten().map(|proof| proof.at);
+        let signs = [self.seen, self.gone]
+            .into_iter()
+            .flatten()
+            .map(|proof| proof.at);
         let rest = record.quiet_after(transaction.last_asked());
         let by = signs.chain(told).chain(rest).min().unwrap_or(u64::MAX);
         let missing = self.missing.filter(|proof| proof.at >= by);
-        let Some(no) = self.back.or(missing) else { return false };
+        let Some(no) = self.back.or(missing) else {
+            return false;
+        };
         let what = match (self.seen.is_some(), self.back.is_some()) {
-            (true, true) => "one of its sends is visible, but a message that it acknowledged was redelivered",
+            (true, true) => {
+                "one of its sends is visible, but a message that it acknowledged was redelivered"
+            }
             (true, false) => "one of its sends is visible, but another is missing",
-            (false, true) => "one message that it acknowledged was removed, but another was redelivered",
-            (false, false) => "a message that it acknowledged was removed, but one of its sends is missing",
+            (false, true) => {
+                "one message that it acknowledged was removed, but another was redelivered"
+            }
+            (false, false) => {
+                "a message that it acknowledged was removed, but one of its sends is missing"
+            }
         };
         let mut events: Vec<(&'static str, Place)> = Vec::new();
         events.extend(moments(&[("commit asked", transaction.commit_from)]));
-        events.extend(moments(&[("committed", transaction.committed), ("rolled back", transaction.rolled_back)]));
+        events.extend(moments(&[
+            ("committed", transaction.committed),
+            ("rolled back", transaction.rolled_back),
+        ]));
         events.extend(yes.events.into_iter().chain(no.events));
         let what = format!("{}: {what}", transaction.name());
-        record.violation(report, Invariant::Atomicity, Some(no.message), None, &events, &what);
+        record.violation(
+            report,
+            Invariant::Atomicity,
+            Some(no.message),
+            None,
+            &events,
+            &what,
+        );
         true
     }
 }
@@ -183,5 +272,8 @@ fn first(slot: &mut Option<Proof>, proof: Proof) {
 
 /// Returns the labeled locations of those `moments` that exist.
 pub(super) fn moments(moments: &[(&'static str, Option<Moment>)]) -> Vec<(&'static str, Place)> {
-    moments.iter().filter_map(|(what, moment)| moment.map(|(_, place)| (*what, place))).collect()
+    moments
+        .iter()
+        .filter_map(|(what, moment)| moment.map(|(_, place)| (*what, place)))
+        .collect()
 }

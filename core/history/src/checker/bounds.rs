@@ -6,8 +6,22 @@ use crate::report::{Invariant, Report};
 /// Reports every gauge reading above its limit.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     report.count_checked(Invariant::Bounds, record.gauges);
-    for Excess { place, kind, target, value, most } in &record.excesses {
+    for Excess {
+        place,
+        kind,
+        target,
+        value,
+        most,
+    } in &record.excesses
+    {
         let what = format!("{kind} of {target} is {value}, above the limit of {most}");
-        record.violation(report, Invariant::Bounds, None, None, &[("measured", *place)], &what);
+        record.violation(
+            report,
+            Invariant::Bounds,
+            None,
+            None,
+            &[("measured", *place)],
+            &what,
+        );
     }
 }

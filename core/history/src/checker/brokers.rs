@@ -25,7 +25,15 @@ pub(crate) struct Brokers {
 impl Default for Brokers {
     fn default() -> Brokers {
         let (by_name, faults) = (SortedMap::new(), SortedMap::new());
-        Brokers { all: vec![Broker { up: true, ends: Vec::new(), faults: 0 }], by_name, faults }
+        Brokers {
+            all: vec![Broker {
+                up: true,
+                ends: Vec::new(),
+                faults: 0,
+            }],
+            by_name,
+            faults,
+        }
     }
 }
 
@@ -44,7 +52,11 @@ impl Brokers {
             return *index;
         }
         let index = self.all.len() as u32;
-        self.all.push(Broker { up: true, ends: Vec::new(), faults: 0 });
+        self.all.push(Broker {
+            up: true,
+            ends: Vec::new(),
+            faults: 0,
+        });
         self.by_name.insert(name.to_owned(), index);
         index
     }
@@ -78,17 +90,22 @@ impl Brokers {
 
     fn concerned(&self, broker: u32) -> impl Iterator<Item = &Broker> {
         let all = self.all.iter().enumerate();
-        all.filter(move |(index, _)| Brokers::concerns(*index as u32, broker)).map(|(_, broker)| broker)
+        all.filter(move |(index, _)| Brokers::concerns(*index as u32, broker))
+            .map(|(_, broker)| broker)
     }
 
     /// Returns whether a broker is up and has no active fault.
     pub(crate) fn is_healthy(&self, broker: u32) -> bool {
-        self.concerned(broker).all(|broker| broker.up && broker.faults == 0)
+        self.concerned(broker)
+            .all(|broker| broker.up && broker.faults == 0)
     }
 
     /// Returns when the broker last ended, or 0. Links attached before that time are dead.
     pub(crate) fn last_end(&self, broker: u32) -> u64 {
-        self.concerned(broker).filter_map(|broker| broker.ends.last().copied()).max().unwrap_or(0)
+        self.concerned(broker)
+            .filter_map(|broker| broker.ends.last().copied())
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns whether the broker has ever ended.
@@ -98,16 +115,25 @@ impl Brokers {
 
     /// Returns the first time at or after `from` at which the broker ended.
     pub(crate) fn first_end(&self, broker: u32, from: u64) -> Option<u64> {
-        self.concerned(broker).flat_map(|broker| &broker.ends).copied().filter(|at| *at >= from).min()
+        self.concerned(broker)
+            .flat_map(|broker| &broker.ends)
+            .copied()
+            .filter(|at| *at >= from)
+            .min()
     }
 
     /// Returns how often any broker ended in `from..=to`.
     pub(crate) fn count_ends(&self, from: u64, to: u64) -> usize {
-        self.all.iter().flat_map(|broker| &broker.ends).filter(|at| (from..=to).contains(at)).count()
+        self.all
+            .iter()
+            .flat_map(|broker| &broker.ends)
+            .filter(|at| (from..=to).contains(at))
+            .count()
     }
 
     /// Returns whether the broker ended in `from..=to`.
     pub(crate) fn ended_between(&self, broker: u32, from: u64, to: u64) -> bool {
-        self.concerned(broker).any(|broker| broker.ends.iter().any(|at| (from..=to).contains(at)))
+        self.concerned(broker)
+            .any(|broker| broker.ends.iter().any(|at| (from..=to).contains(at)))
     }
 }

@@ -40,20 +40,40 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
     for browsed in &record.browsed {
         let browser = &record.browsers[&browsed.consumer];
         let mut add = |before: &[(&'static str, Place)], invariant, sentence| {
-            let events = [before, &[("browser", browser.place), ("shown", browsed.place)]].concat();
-            record.violation(report, invariant, Some(browsed.message), Some(browser.queue), &events, sentence);
+            let events = [
+                before,
+                &[("browser", browser.place), ("shown", browsed.place)],
+            ]
+            .concat();
+            record.violation(
+                report,
+                invariant,
+                Some(browsed.message),
+                Some(browser.queue),
+                &events,
+                sentence,
+            );
         };
         let Some(sent) = record.messages.sent(browsed.message) else {
-            add(&[], Invariant::Phantom, "shown to a browser, but never sent");
+            add(
+                &[],
+                Invariant::Phantom,
+                "shown to a browser, but never sent",
+            );
             continue;
         };
         let slack = record.options.slack_ns;
         record.messages.collect(sent.seen, &mut receipts);
         record.operations.reach(sent, slack, &mut reach);
-        let known = |reached: &Reached| reached.queue == browser.queue && reached.at <= browsed.at + slack;
+        let known =
+            |reached: &Reached| reached.queue == browser.queue && reached.at <= browsed.at + slack;
         let gone = || {
-            let answered = |receipt: &&Receipt| receipt.end == End::Acknowledged && receipt.is_confirmed();
-            receipts.iter().filter(answered).find(|receipt| receipt.confirm_at + slack < browser.at)
+            let answered =
+                |receipt: &&Receipt| receipt.end == End::Acknowledged && receipt.is_confirmed();
+            receipts
+                .iter()
+                .filter(answered)
+                .find(|receipt| receipt.confirm_at + slack < browser.at)
         };
         let case = Case {
             id: browsed.message,
@@ -67,25 +87,35 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
         atomic.shown(record, &case, browsed.at, browsed.place, "shown");
         // A message that an in-doubt branch acknowledged must be hidden.
         let hidden = || {
-            let mut in_tx = receipts.iter().filter(|receipt| receipt.end_at + slack < browser.at);
+            let mut in_tx = receipts
+                .iter()
+                .filter(|receipt| receipt.end_at + slack < browser.at);
             in_tx.find(|receipt| {
                 let transaction = record.transactions.get(receipt.tx);
                 transaction.is_some_and(|one| {
                     let part = (receipt.queue, receipt.end_at);
-                    let in_doubt = one.in_doubt(browser.at, slack) && one.undecided(browsed.at, slack);
+                    let in_doubt =
+                        one.in_doubt(browser.at, slack) && one.undecided(browsed.at, slack);
                     in_doubt && !record.forced(one, part, browsed.at)
                 })
             })
         };
         if let Some(receipt) = hidden() {
-            let events = [("acknowledged", receipt.end_place), ("shown", browsed.place)];
+            let events = [
+                ("acknowledged", receipt.end_place),
+                ("shown", browsed.place),
+            ];
             let what = "shown to a browser although the branch that acknowledged it is in doubt";
             atomic.pending(receipt.tx, Invariant::Prepared, &case, &events, what);
         }
         let sent_place = ("sent", sent.place);
         if sent.answer == Answer::Refused {
             let events = [sent_place, ("refused", sent.answer_place)];
-            add(&events, Invariant::Phantom, "shown to a browser although the send was refused");
+            add(
+                &events,
+                Invariant::Phantom,
+                "shown to a browser although the send was refused",
+            );
         } else if !browsed.crc_ok {
             let what = "shown to a browser with a different body than was sent";
             add(&[sent_place], Invariant::Phantom, what);
@@ -93,16 +123,25 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             let what = "shown to a browser of a queue that it was neither sent nor moved to";
             add(&[sent_place], Invariant::Phantom, what);
         } else if let Some(receipt) = gone() {
-            let events = [sent_place, ("acknowledged", receipt.end_place), ("confirmed", receipt.confirm_place)];
+            let events = [
+                sent_place,
+                ("acknowledged", receipt.end_place),
+                ("confirmed", receipt.confirm_place),
+            ];
             let what = "shown to a browser that attached after its acknowledgement was confirmed";
             add(&events, Invariant::Phantom, what);
         }
         if let Some(first) = by_message.insert((browsed.consumer, browsed.message), *browsed) {
             let events = [sent_place, ("shown", first.place)];
-            add(&events, Invariant::SilentDuplicate, "shown twice to the same browser");
+            add(
+                &events,
+                Invariant::SilentDuplicate,
+                "shown twice to the same browser",
+            );
             continue;
         }
-        if sent.in_tx() || sent.delayed || !record.operations.keeps_order(browser.queue, sent.queue) {
+        if sent.in_tx() || sent.delayed || !record.operations.keeps_order(browser.queue, sent.queue)
+        {
             continue;
         }
         // A message that a consumer held during one move, and then released, can have been moved after later messages.
@@ -110,7 +149,12 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
         if browser.queue != sent.queue && receipts.iter().any(was_away) {
             continue;
         }
-        let key = (browsed.consumer, browsed.message.producer, sent.queue, sent.priority);
+        let key = (
+            browsed.consumer,
+            browsed.message.producer,
+            sent.queue,
+            sent.priority,
+        );
         match highest.get(&key) {
             Some(before) if before.message.sequence > browsed.message.sequence => {
                 if maybe_late(record, sent) {

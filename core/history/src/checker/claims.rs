@@ -32,19 +32,36 @@ pub(super) struct Claims {
 impl Claims {
     pub(super) fn new(record: &Record) -> Claims {
         let mut shown: SortedMap<MessageId, Vec<(u32, u64, Place)>> = SortedMap::new();
-        if record.operations.all.iter().any(|one| matches!(one.what, OperationKind::Move(_))) {
+        if record
+            .operations
+            .all
+            .iter()
+            .any(|one| matches!(one.what, OperationKind::Move(_)))
+        {
             for browsed in &record.browsed {
                 let queue = record.browsers[&browsed.consumer].queue;
-                shown.entry(browsed.message).or_default().push((queue, browsed.at, browsed.place));
+                shown
+                    .entry(browsed.message)
+                    .or_default()
+                    .push((queue, browsed.at, browsed.place));
             }
         }
-        Claims { missing: Vec::new(), moved: Vec::new(), shown }
+        Claims {
+            missing: Vec::new(),
+            moved: Vec::new(),
+            shown,
+        }
     }
 
     /// Adds a missing message that a purge or delete could explain.
     pub(super) fn miss(&mut self, case: &Case<'_>, events: &[(&'static str, Place)]) {
         let (message, queue, operations) = (case.id, case.sent.queue, case.removers.to_vec());
-        self.missing.push(Claim { message, queue, events: events.to_vec(), operations });
+        self.missing.push(Claim {
+            message,
+            queue,
+            events: events.to_vec(),
+            operations,
+        });
     }
 
     /// Adds a claim for each queue in which the message was seen without having been sent there.
@@ -54,14 +71,28 @@ impl Claims {
         }
         let slack = record.options.slack_ns;
         for reached in &case.reach[1..] {
-            let received = case.receipts.iter().filter(|receipt| receipt.queue == reached.queue);
+            let received = case
+                .receipts
+                .iter()
+                .filter(|receipt| receipt.queue == reached.queue);
             let received = received.map(|receipt| (receipt.at, receipt.place));
             let shown = self.shown.get(&case.id).into_iter().flatten();
-            let shown = shown.filter(|(queue, ..)| *queue == reached.queue).map(|(_, at, place)| (*at, *place));
-            let Some((at, place)) = received.chain(shown).min() else { continue };
-            let operations = record.operations.movers(case.reach, reached.queue, at, slack);
+            let shown = shown
+                .filter(|(queue, ..)| *queue == reached.queue)
+                .map(|(_, at, place)| (*at, *place));
+            let Some((at, place)) = received.chain(shown).min() else {
+                continue;
+            };
+            let operations = record
+                .operations
+                .movers(case.reach, reached.queue, at, slack);
             let events = vec![("sent", case.sent.place), ("seen", place)];
-            self.moved.push(Claim { message: case.id, queue: reached.queue, events, operations });
+            self.moved.push(Claim {
+                message: case.id,
+                queue: reached.queue,
+                events,
+                operations,
+            });
         }
     }
 
@@ -73,15 +104,41 @@ impl Claims {
     }
 }
 
-fn explain(record: &Record, claims: &[Claim], invariant: Invariant, sentence: &'static str, report: &mut Report) {
-    let mut explanation = Explanation::new(record.operations.all.iter().map(|operation| operation.messages));
+fn explain(
+    record: &Record,
+    claims: &[Claim],
+    invariant: Invariant,
+    sentence: &'static str,
+    report: &mut Report,
+) {
+    let mut explanation = Explanation::new(
+        record
+            .operations
+            .all
+            .iter()
+            .map(|operation| operation.messages),
+    );
     for claim in claims {
         if explanation.find(claim.operations.clone()) {
             continue;
         }
-        let operations = claim.operations.iter().map(|index| &record.operations.all[*index as usize]);
+        let operations = claim
+            .operations
+            .iter()
+            .map(|index| &record.operations.all[*index as usize]);
         let mut events = claim.events.clone();
-        events.extend(operations.take(4).map(|operation| ("operator", operation.place)));
-        record.violation(report, invariant, Some(claim.message), Some(claim.queue), &events, sentence);
+        events.extend(
+            operations
+                .take(4)
+                .map(|operation| ("operator", operation.place)),
+        );
+        record.violation(
+            report,
+            invariant,
+            Some(claim.message),
+            Some(claim.queue),
+            &events,
+            sentence,
+        );
     }
 }

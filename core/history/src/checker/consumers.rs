@@ -46,7 +46,11 @@ impl Consumer {
 
     /// Returns whether deliveries may still be in flight to the link.
     pub(crate) fn may_get_more(&self) -> bool {
-        self.received < self.grants.back().map_or_else(|| self.limit.unwrap_or(u64::MAX), |(limit, _)| *limit)
+        self.received
+            < self
+                .grants
+                .back()
+                .map_or_else(|| self.limit.unwrap_or(u64::MAX), |(limit, _)| *limit)
     }
 
     /// Records a grant of credit.
@@ -55,7 +59,11 @@ impl Consumer {
         self.limit = Some(limit);
         self.credit_place = place;
         // The broker may already have used credit that is withdrawn, so a lower limit does not change the grants.
-        if self.grants.back().is_none_or(|(highest, _)| *highest < limit) {
+        if self
+            .grants
+            .back()
+            .is_none_or(|(highest, _)| *highest < limit)
+        {
             self.grants.push_back((limit, at));
         }
     }
@@ -70,7 +78,10 @@ impl Consumer {
 
     /// Returns the latest delivery of some lower priority that was certainly sent after `time`.
     pub(crate) fn lower_after(&self, priority: u8, time: u64) -> Option<u32> {
-        self.last.iter().find(|last| last.0 < priority && last.1 > time).map(|last| last.2)
+        self.last
+            .iter()
+            .find(|last| last.0 < priority && last.1 > time)
+            .map(|last| last.2)
     }
 
     /// Counts a delivery, and returns the earliest time at which it can have been sent.
@@ -106,7 +117,12 @@ impl Consumers {
     pub(crate) fn add(&mut self, id: u32, file: u32, queue: u32, attached_at: u64) -> u32 {
         let index = self.all.len() as u32;
         self.by_id.insert(id, index);
-        self.all.push(Consumer { file, queue, attached_at, ..Consumer::default() });
+        self.all.push(Consumer {
+            file,
+            queue,
+            attached_at,
+            ..Consumer::default()
+        });
         index
     }
 

@@ -38,32 +38,68 @@ pub(super) struct DeadLetters<'r> {
 impl<'r> DeadLetters<'r> {
     pub(super) fn new(record: &'r Record) -> DeadLetters<'r> {
         let mut reasons = vec![""; record.messages.reasons.len()];
-        record.messages.reasons.iter().for_each(|(reason, index)| reasons[*index as usize] = reason);
-        let is_lost = |link: &u32| record.consumers.get(*link).detached.is_none_or(|detached| !detached.answered);
-        let lost_links: Vec<u32> = (0..record.consumers.all.len() as u32).filter(is_lost).collect();
+        record
+            .messages
+            .reasons
+            .iter()
+            .for_each(|(reason, index)| reasons[*index as usize] = reason);
+        let is_lost = |link: &u32| {
+            record
+                .consumers
+                .get(*link)
+                .detached
+                .is_none_or(|detached| !detached.answered)
+        };
+        let lost_links: Vec<u32> = (0..record.consumers.all.len() as u32)
+            .filter(is_lost)
+            .collect();
         let charged = Explanation::new(lost_links.iter().map(|_| Some(1)));
-        DeadLetters { record, reasons, lost_links, charged }
+        DeadLetters {
+            record,
+            reasons,
+            lost_links,
+            charged,
+        }
     }
 
     pub(super) fn judge(&mut self, case: &Case<'_>, report: &mut Report) {
         let record = self.record;
-        let (Some(policy), Some(letter)) = (&record.policy, case.fates.iter().rfind(|fate| fate.dead)) else { return };
+        let (Some(policy), Some(letter)) =
+            (&record.policy, case.fates.iter().rfind(|fate| fate.dead))
+        else {
+            return;
+        };
         report.count_checked(Invariant::DeadLetter, 1);
         let reason = self.reasons[letter.reason as usize];
-        if case.misrouted || policy.allows(reason) || case.receipts.iter().any(|receipt| receipt.end == End::Rejected) {
+        if case.misrouted
+            || policy.allows(reason)
+            || case
+                .receipts
+                .iter()
+                .any(|receipt| receipt.end == End::Rejected)
+        {
             return;
         }
-        let failures = case.receipts.iter().filter(|receipt| self.may_have_failed(receipt)).count() as u32;
+        let failures = case
+            .receipts
+            .iter()
+            .filter(|receipt| self.may_have_failed(receipt))
+            .count() as u32;
         let mut links = self.links_that_may_have_held(case, letter);
         let is_explained = match (policy.delivery_limit, reason) {
             (1.., "delivery-limit") => self.charge(&links, failures..policy.delivery_limit),
             // A client library dead-letters at one delivery beyond its limit, and crashes add one to the count.
-            _ if [policy.delivery_limit, policy.client_limit].iter().any(|limit| (1..=failures).contains(limit)) => {
+            _ if [policy.delivery_limit, policy.client_limit]
+                .iter()
+                .any(|limit| (1..=failures).contains(limit)) =>
+            {
                 true
             }
             _ => {
                 links.retain(|index| self.was_cut(*index));
-                reason == "rejected" && policy.client_limit > 0 && self.charge(&links, failures..policy.client_limit)
+                reason == "rejected"
+                    && policy.client_limit > 0
+                    && self.charge(&links, failures..policy.client_limit)
             }
         };
         if !is_explained {
@@ -85,14 +121,23 @@ impl<'r> DeadLetters<'r> {
     fn was_cut(&self, index: u32) -> bool {
         let link = self.record.consumers.get(self.lost_links[index as usize]);
         let broker = self.record.queues.get(link.queue).broker;
-        link.detached.is_some_and(|detached| !self.record.ended_between(broker, link.attached_at, detached.at))
+        link.detached.is_some_and(|detached| {
+            !self
+                .record
+                .ended_between(broker, link.attached_at, detached.at)
+        })
     }
 
     fn may_have_failed(&self, receipt: &Receipt) -> bool {
         match receipt.end {
             End::Failed | End::RolledBack | End::AcknowledgedInTx | End::Rejected => true,
             // Some protocols count what the application saw before it closed the consumer.
-            End::Open => self.record.consumers.get(receipt.consumer).detached.is_some_and(|detached| detached.orderly),
+            End::Open => self
+                .record
+                .consumers
+                .get(receipt.consumer)
+                .detached
+                .is_some_and(|detached| detached.orderly),
             // A release in a transaction counts if that rolls back.
             End::Declined => receipt.returned_in != NONE,
             End::Acknowledged | End::GivenBack => false,
@@ -106,8 +151,12 @@ impl<'r> DeadLetters<'r> {
             let link = self.record.consumers.get(self.lost_links[*index as usize]);
             case.reach.iter().any(|reached| reached.queue == link.queue)
                 && link.attached_at <= letter.at.saturating_add(options.slack_ns)
-                && link.detached.is_none_or(|detached| case.sent.at <= detached.at.saturating_add(options.unaware_ns))
+                && link.detached.is_none_or(|detached| {
+                    case.sent.at <= detached.at.saturating_add(options.unaware_ns)
+                })
         };
-        (0..self.lost_links.len() as u32).filter(may_have_held).collect()
+        (0..self.lost_links.len() as u32)
+            .filter(may_have_held)
+            .collect()
     }
 }

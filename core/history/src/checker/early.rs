@@ -27,7 +27,11 @@ impl ClockFaults {
         }
         let name = (kind.to_owned(), target.to_owned());
         if start {
-            self.0.push(ClockFault { name, from: at, to: u64::MAX });
+            self.0.push(ClockFault {
+                name,
+                from: at,
+                to: u64::MAX,
+            });
         } else if let Some(fault) = self.0.iter_mut().rfind(|fault| fault.name == name) {
             fault.to = at;
         }
@@ -41,27 +45,64 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     let mut check = |what: &'static str, (at, place), limit: &str, limit_ms: u64| {
         let ends = record.brokers.count_ends(sent.at, at) as u64;
         // A broker measures its downtime with the wall clock.
-        if ends > 0 && record.clock_faults.0.iter().any(|fault| fault.from <= at && sent.at <= fault.to) {
+        if ends > 0
+            && record
+                .clock_faults
+                .0
+                .iter()
+                .any(|fault| fault.from <= at && sent.at <= fault.to)
+        {
             return;
         }
         report.count_checked(Invariant::Early, 1);
         let elapsed_ns = at.saturating_sub(sent.at);
-        if elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends < limit_ms {
-            let sentence =
-                format!("{what} {} ms after the send, but its {limit} is {limit_ms} ms", elapsed_ns / 1_000_000);
-            case.violates(record, report, Invariant::Early, &[("sent", sent.place), (what, place)], &sentence);
+        if elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends
+            < limit_ms
+        {
+            let sentence = format!(
+                "{what} {} ms after the send, but its {limit} is {limit_ms} ms",
+                elapsed_ns / 1_000_000
+            );
+            case.violates(
+                record,
+                report,
+                Invariant::Early,
+                &[("sent", sent.place), (what, place)],
+                &sentence,
+            );
         }
     };
     // An operator can move a message back after it has expired during its delay.
     if let Some(first) = case.receipts.first().filter(|_| sent.delayed) {
-        let delay_ms = if sent.ttl && case.reach.len() > 1 { delay_ms.min(ttl_ms) } else { delay_ms };
+        let delay_ms = if sent.ttl && case.reach.len() > 1 {
+            delay_ms.min(ttl_ms)
+        } else {
+            delay_ms
+        };
         check("delivered", (first.at, first.place), "delay", delay_ms);
     }
-    let Some(expired) = case.fates.iter().rfind(|fate| !fate.dead) else { return };
+    let Some(expired) = case.fates.iter().rfind(|fate| !fate.dead) else {
+        return;
+    };
     if sent.ttl {
-        check("expired", (expired.at, expired.place), "time to live", ttl_ms);
-    } else if record.policy.as_ref().is_some_and(|policy| !policy.allows("expired")) {
+        check(
+            "expired",
+            (expired.at, expired.place),
+            "time to live",
+            ttl_ms,
+        );
+    } else if record
+        .policy
+        .as_ref()
+        .is_some_and(|policy| !policy.allows("expired"))
+    {
         let events = [("sent", sent.place), ("expired", expired.place)];
-        case.violates(record, report, Invariant::Early, &events, "expired, but it has no time to live");
+        case.violates(
+            record,
+            report,
+            Invariant::Early,
+            &events,
+            "expired, but it has no time to live",
+        );
     }
 }

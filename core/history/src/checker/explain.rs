@@ -16,7 +16,11 @@ pub(super) struct Explanation {
 impl Explanation {
     pub(super) fn new(capacity: impl Iterator<Item = Option<u64>>) -> Explanation {
         let capacity: Vec<_> = capacity.collect();
-        Explanation { taken: vec![Vec::new(); capacity.len()], capacity, candidates: Vec::new() }
+        Explanation {
+            taken: vec![Vec::new(); capacity.len()],
+            capacity,
+            candidates: Vec::new(),
+        }
     }
 
     /// Adds a message that one of `operations` must explain. Returns false if none can take it.
@@ -33,7 +37,9 @@ impl Explanation {
             if std::mem::replace(&mut visited[operation], true) {
                 continue;
             }
-            if self.capacity[operation].is_none_or(|capacity| (self.taken[operation].len() as u64) < capacity) {
+            if self.capacity[operation]
+                .is_none_or(|capacity| (self.taken[operation].len() as u64) < capacity)
+            {
                 self.taken[operation].push(message);
                 return true;
             }
@@ -58,8 +64,14 @@ mod tests {
         let mut explanation = Explanation::new([Some(1), Some(1), None].into_iter());
         assert!(explanation.find(vec![0, 1]));
         assert!(explanation.find(vec![0]), "the first moves to 1");
-        assert!(!explanation.find(vec![0, 1]), "there are two places for three");
-        assert!(explanation.find(vec![1, 2]) && explanation.find(vec![2]), "2 takes any number");
+        assert!(
+            !explanation.find(vec![0, 1]),
+            "there are two places for three"
+        );
+        assert!(
+            explanation.find(vec![1, 2]) && explanation.find(vec![2]),
+            "2 takes any number"
+        );
         assert!(!explanation.find(vec![]));
     }
 }

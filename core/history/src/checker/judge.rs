@@ -47,7 +47,14 @@ impl Case<'_> {
         events: &[(&'static str, Place)],
         sentence: &str,
     ) {
-        record.violation(report, invariant, Some(self.id), Some(self.sent.queue), events, sentence);
+        record.violation(
+            report,
+            invariant,
+            Some(self.id),
+            Some(self.sent.queue),
+            events,
+            sentence,
+        );
     }
 }
 
@@ -61,21 +68,43 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     let mut claims = Claims::new(record);
     let mut dead_letters = DeadLetters::new(record);
     let mut atomic = Atomic::default();
-    let dead: Vec<u32> =
-        record.options.dead_letter_queues.iter().filter_map(|name| record.queues.number(name)).collect();
-    let mut gaps_used: Vec<Vec<bool>> = record.queues.all.iter().map(|queue| vec![false; queue.gaps.len()]).collect();
+    let dead: Vec<u32> = record
+        .options
+        .dead_letter_queues
+        .iter()
+        .filter_map(|name| record.queues.number(name))
+        .collect();
+    let mut gaps_used: Vec<Vec<bool>> = record
+        .queues
+        .all
+        .iter()
+        .map(|queue| vec![false; queue.gaps.len()])
+        .collect();
     for producer in &record.messages.producers {
         for sent in &producer.sent {
             record.messages.collect(sent.seen, &mut all);
-            record.operations.reach(sent, record.options.slack_ns, &mut reach);
+            record
+                .operations
+                .reach(sent, record.options.slack_ns, &mut reach);
             receipts.clear();
-            receipts.extend(all.iter().filter(|receipt| can_be_from(record, &reach, receipt)));
-            let dead = if all.is_empty() && !sent.ttl { &[] } else { &dead[..] };
+            receipts.extend(
+                all.iter()
+                    .filter(|receipt| can_be_from(record, &reach, receipt)),
+            );
+            let dead = if all.is_empty() && !sent.ttl {
+                &[]
+            } else {
+                &dead[..]
+            };
             let heard = |receipt: &Receipt| {
                 let detached = record.consumers.get(receipt.consumer).detached;
-                receipt.is_confirmed() || detached.is_some_and(|detached| detached.orderly && detached.answered)
+                receipt.is_confirmed()
+                    || detached.is_some_and(|detached| detached.orderly && detached.answered)
             };
-            let removers = record.operations.removers(&reach, &all, dead, heard, record.options.slack_ns);
+            let removers =
+                record
+                    .operations
+                    .removers(&reach, &all, dead, heard, record.options.slack_ns);
             fates.clear();
             fates.extend(record.messages.fates(sent.seen));
             let case = Case {
@@ -87,7 +116,10 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 removers: &removers,
                 fates: &fates,
             };
-            let judge = Judge { record, case: &case };
+            let judge = Judge {
+                record,
+                case: &case,
+            };
             report.count_checked(Invariant::Order, u64::from(!receipts.is_empty()));
             for twice in [Invariant::SilentDuplicate, Invariant::Counts] {
                 report.count_checked(twice, u64::from(receipts.len() > 1));
@@ -112,9 +144,24 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     let answered = record.totals.acknowledged_confirmed;
     report.count_checked(Invariant::Phantom, record.totals.received);
     report.count_checked(Invariant::Duplicate, answered);
-    report
-        .count_checked(Invariant::Stuck, record.files.iter().filter(|file| file.consumes).map(|file| file.ticks).sum());
-    report.count_checked(Invariant::Accounting, record.queues.all.iter().map(|queue| queue.quiet.len() as u64).sum());
+    report.count_checked(
+        Invariant::Stuck,
+        record
+            .files
+            .iter()
+            .filter(|file| file.consumes)
+            .map(|file| file.ticks)
+            .sum(),
+    );
+    report.count_checked(
+        Invariant::Accounting,
+        record
+            .queues
+            .all
+            .iter()
+            .map(|queue| queue.quiet.len() as u64)
+            .sum(),
+    );
     never_sent(record, report);
     claims.judge(record, report);
     super::browse::judge(record, &mut atomic, report);
@@ -126,7 +173,10 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     ledger.judge(record, report);
     report.totals = Totals {
         files: record.files.len() as u64,
-        unknown: record.totals.sent - record.totals.confirmed - record.totals.refused - record.totals.rolled_back,
+        unknown: record.totals.sent
+            - record.totals.confirmed
+            - record.totals.refused
+            - record.totals.rolled_back,
         not_judged_for_loss: report.totals.not_judged_for_loss,
         ..record.totals
     };
@@ -137,14 +187,26 @@ fn can_be_from(record: &Record, reach: &[Reached], receipt: &Receipt) -> bool {
     // The destination queue is always allowed. A delivery that seems to precede its send has nothing to do with moves.
     let home = reach[0].queue == receipt.queue;
     let latest = receipt.at.saturating_add(record.options.slack_ns);
-    home || reach.iter().any(|reached| reached.queue == receipt.queue && reached.at <= latest)
+    home || reach
+        .iter()
+        .any(|reached| reached.queue == receipt.queue && reached.at <= latest)
 }
 
 fn never_sent(record: &Record, report: &mut Report) {
     for &(place, whole, queue) in &record.unreadable {
-        let what =
-            if whole { "received a message from another run" } else { "received a body without a valid message id" };
-        record.violation(report, Invariant::Phantom, None, Some(queue), &[("received", place)], what);
+        let what = if whole {
+            "received a message from another run"
+        } else {
+            "received a body without a valid message id"
+        };
+        record.violation(
+            report,
+            Invariant::Phantom,
+            None,
+            Some(queue),
+            &[("received", place)],
+            what,
+        );
     }
     let mut orphans: Vec<_> = record.messages.orphans.iter().collect();
     sort_by_key(&mut orphans, |(id, _)| **id);
@@ -152,9 +214,21 @@ fn never_sent(record: &Record, report: &mut Report) {
     for (id, seen) in orphans {
         record.messages.collect(*seen, &mut receipts);
         let mut events: Vec<_> = receipts.iter().map(|one| ("received", one.place)).collect();
-        events.extend(record.messages.fates(*seen).map(|fate| ("found", fate.place)));
+        events.extend(
+            record
+                .messages
+                .fates(*seen)
+                .map(|fate| ("found", fate.place)),
+        );
         let queue = receipts.first().map(|one| one.queue);
-        record.violation(report, Invariant::Phantom, Some(*id), queue, &events, "received, but never sent");
+        record.violation(
+            report,
+            Invariant::Phantom,
+            Some(*id),
+            queue,
+            &events,
+            "received, but never sent",
+        );
     }
 }
 
@@ -177,8 +251,15 @@ struct Judge<'r, 'c> {
 }
 
 impl Judge<'_, '_> {
-    fn add(&self, report: &mut Report, invariant: Invariant, events: &[(&'static str, Place)], sentence: &str) {
-        self.case.violates(self.record, report, invariant, events, sentence);
+    fn add(
+        &self,
+        report: &mut Report,
+        invariant: Invariant,
+        events: &[(&'static str, Place)],
+        sentence: &str,
+    ) {
+        self.case
+            .violates(self.record, report, invariant, events, sentence);
     }
 
     fn slack(&self) -> u64 {
@@ -195,17 +276,39 @@ impl Judge<'_, '_> {
         }
         let Some(first) = all.first() else { return };
         if sent.answer == Answer::Refused {
-            let events = [("sent", sent.place), ("refused", sent.answer_place), ("received", first.place)];
-            self.add(report, Invariant::Phantom, &events, "received although the send was refused");
+            let events = [
+                ("sent", sent.place),
+                ("refused", sent.answer_place),
+                ("received", first.place),
+            ];
+            self.add(
+                report,
+                Invariant::Phantom,
+                &events,
+                "received although the send was refused",
+            );
         }
-        if let Some(wrong) = all.iter().find(|receipt| !can_be_from(self.record, self.case.reach, receipt)) {
+        if let Some(wrong) = all
+            .iter()
+            .find(|receipt| !can_be_from(self.record, self.case.reach, receipt))
+        {
             let queue = &self.record.queues.get(wrong.queue).name;
             let events = [("sent", sent.place), ("received", wrong.place)];
-            self.add(report, Invariant::Phantom, &events, &format!("received from the wrong queue, {queue}"));
+            self.add(
+                report,
+                Invariant::Phantom,
+                &events,
+                &format!("received from the wrong queue, {queue}"),
+            );
         }
         if let Some(wrong) = all.iter().find(|receipt| !receipt.crc_ok) {
             let events = [("sent", sent.place), ("received", wrong.place)];
-            self.add(report, Invariant::Phantom, &events, "received with a different body than was sent");
+            self.add(
+                report,
+                Invariant::Phantom,
+                &events,
+                "received with a different body than was sent",
+            );
         }
         self.not_here(report);
     }
@@ -213,14 +316,22 @@ impl Judge<'_, '_> {
     /// Checks I2: a message must not be redelivered to a link that returned it as undeliverable-here. This does not
     /// apply to messages that may have been moved.
     fn not_here(&self, report: &mut Report) {
-        if self.case.reach.len() > 1 || self.record.queues.get(self.case.sent.queue).spread == Some(Spread::AnyRoute) {
+        if self.case.reach.len() > 1
+            || self.record.queues.get(self.case.sent.queue).spread == Some(Spread::AnyRoute)
+        {
             return;
         }
         let receipts = self.case.receipts;
         for declined in receipts.iter().filter(|receipt| receipt.not_here) {
-            let again = |receipt: &&Receipt| receipt.consumer == declined.consumer && receipt.place > declined.place;
+            let again = |receipt: &&Receipt| {
+                receipt.consumer == declined.consumer && receipt.place > declined.place
+            };
             if let Some(again) = receipts.iter().find(again) {
-                let events = [("received", declined.place), ("given back", declined.end_place), ("again", again.place)];
+                let events = [
+                    ("received", declined.place),
+                    ("given back", declined.end_place),
+                    ("again", again.place),
+                ];
                 let what = "redelivered to a link that had returned it as undeliverable-here";
                 self.add(report, Invariant::Phantom, &events, what);
                 return;
@@ -234,7 +345,13 @@ impl Judge<'_, '_> {
     ///
     /// Returns true if the message is or may be lost.
     fn lost(&self, claims: &mut Claims, atomic: &mut Atomic, report: &mut Report) -> bool {
-        let Case { sent, receipts, misrouted, fates, .. } = self.case;
+        let Case {
+            sent,
+            receipts,
+            misrouted,
+            fates,
+            ..
+        } = self.case;
         let safe_at = match (sent.answer, receipts.first()) {
             (Answer::Confirmed, _) => sent.answer_at,
             (Answer::Unknown, Some(first)) if sent.persistent => first.at,
@@ -261,18 +378,31 @@ impl Judge<'_, '_> {
             }
         };
         report.count_checked(Invariant::Lost, u64::from(sent.persistent));
-        let last = receipts.last().map_or(Place::default(), |receipt| receipt.place);
-        let ended = receipts.last().map_or(Place::default(), |receipt| receipt.end_place);
+        let last = receipts
+            .last()
+            .map_or(Place::default(), |receipt| receipt.place);
+        let ended = receipts
+            .last()
+            .map_or(Place::default(), |receipt| receipt.end_place);
         let events = [
             ("sent", sent.place),
-            (if sent.answer == Answer::Confirmed { "confirmed" } else { "unanswered" }, sent.answer_place),
+            (
+                if sent.answer == Answer::Confirmed {
+                    "confirmed"
+                } else {
+                    "unanswered"
+                },
+                sent.answer_place,
+            ),
             ("last received", last),
             ("given back", ended),
             ("seen empty", drained),
         ];
         // A transaction with an unknown outcome acknowledged the message. Since the message is gone, that transaction
         // committed.
-        let mut in_doubt = receipts.iter().filter(|receipt| receipt.end == End::AcknowledgedInTx);
+        let mut in_doubt = receipts
+            .iter()
+            .filter(|receipt| receipt.end == End::AcknowledgedInTx);
         if let Some(first) = in_doubt.next() {
             if in_doubt.next().is_none() && self.case.removers.is_empty() {
                 let signs = [("acknowledged", first.end_place), ("seen empty", drained)];
@@ -286,16 +416,26 @@ impl Judge<'_, '_> {
             claims.miss(self.case, &events);
             return true;
         }
-        if let Some(undone) = receipts.iter().rev().find(|receipt| receipt.end == End::RolledBack) {
+        if let Some(undone) = receipts
+            .iter()
+            .rev()
+            .find(|receipt| receipt.end == End::RolledBack)
+        {
             let signs = [("acknowledged", undone.end_place), ("seen empty", drained)];
             atomic.gone(undone.tx, Proof::new(self.case, empty_at, signs));
-            let what =
-                "acknowledged in a transaction that did not commit and never redelivered, but its queue is empty";
+            let what = "acknowledged in a transaction that did not commit and never redelivered, but its queue is empty";
             atomic.pending(undone.tx, Invariant::Lost, self.case, &events, what);
             return true;
         }
         if sent.in_tx() && receipts.is_empty() {
-            atomic.missing(sent.tx, Proof::new(self.case, empty_at, [("sent", sent.place), ("seen empty", drained)]));
+            atomic.missing(
+                sent.tx,
+                Proof::new(
+                    self.case,
+                    empty_at,
+                    [("sent", sent.place), ("seen empty", drained)],
+                ),
+            );
             let what = "sent in a committed transaction and never received, but its queue is empty";
             atomic.pending(sent.tx, Invariant::Lost, self.case, &events, what);
             return true;
@@ -317,20 +457,36 @@ impl Judge<'_, '_> {
         let queue = self.record.queues.get(sent.queue);
         // Every queue that could hold the message must have been seen empty.
         let seen_empty = |reached: &Reached| {
-            let since = if reached.queue == sent.queue { safe_at } else { reached.at };
-            self.record.queues.get(reached.queue).drained.last().copied().filter(|(at, _)| *at >= since)
+            let since = if reached.queue == sent.queue {
+                safe_at
+            } else {
+                reached.at
+            };
+            self.record
+                .queues
+                .get(reached.queue)
+                .drained
+                .last()
+                .copied()
+                .filter(|(at, _)| *at >= since)
         };
         let empty: Option<Vec<(u64, Place)>> = self.case.reach.iter().map(seen_empty).collect();
-        let Some(empty) = empty else { return Absence::NotLooked };
+        let Some(empty) = empty else {
+            return Absence::NotLooked;
+        };
         let empty_at = empty.iter().map(|(at, _)| *at).min();
-        let (Some(empty_at), Some((drained_at, drained))) = (empty_at, empty.into_iter().max()) else {
+        let (Some(empty_at), Some((drained_at, drained))) = (empty_at, empty.into_iter().max())
+        else {
             return Absence::NotLooked;
         };
         if !sent.persistent && self.record.ended_between(queue.broker, sent.at, u64::MAX) {
             return Absence::Excused;
         }
         let presettled = |reached: &Reached| {
-            self.record.queues.get(reached.queue).lost_presettled(sent.at.saturating_sub(self.slack()), u64::MAX)
+            self.record
+                .queues
+                .get(reached.queue)
+                .lost_presettled(sent.at.saturating_sub(self.slack()), u64::MAX)
         };
         if self.case.reach.iter().any(presettled) {
             return Absence::Excused;
@@ -338,23 +494,46 @@ impl Judge<'_, '_> {
         // The message may be in an expiry or dead-letter queue that was not seen empty.
         let options = &self.record.options;
         let elsewhere = (sent.ttl && !self.record.was_drained(&options.expiry_queues, drained_at))
-            || (!receipts.is_empty() && !self.record.was_drained(&options.dead_letter_queues, drained_at));
-        if elsewhere { Absence::MayBeElsewhere } else { Absence::Gone { empty_at, drained } }
+            || (!receipts.is_empty()
+                && !self
+                    .record
+                    .was_drained(&options.dead_letter_queues, drained_at));
+        if elsewhere {
+            Absence::MayBeElsewhere
+        } else {
+            Absence::Gone { empty_at, drained }
+        }
     }
 
     /// Collects evidence for I6: if a message from a transaction with an unknown outcome is provably gone, the
     /// transaction did not commit.
     fn unseen(&self, atomic: &mut Atomic) {
-        let Case { sent, receipts, misrouted, fates, .. } = self.case;
-        let Some(transaction) = self.record.transactions.get(sent.tx) else { return };
+        let Case {
+            sent,
+            receipts,
+            misrouted,
+            fates,
+            ..
+        } = self.case;
+        let Some(transaction) = self.record.transactions.get(sent.tx) else {
+            return;
+        };
         atomic.worked(sent.tx);
-        let nobody = receipts.is_empty() && fates.is_empty() && !misrouted && self.case.removers.is_empty();
+        let nobody =
+            receipts.is_empty() && fates.is_empty() && !misrouted && self.case.removers.is_empty();
         if sent.answer != Answer::Unknown || sent.damaged_at.is_some() || !nobody {
             return;
         }
         let since = transaction.commit_from.map_or(0, |(at, _)| at);
         if let Absence::Gone { empty_at, drained } = self.absence(since) {
-            atomic.missing(sent.tx, Proof::new(self.case, empty_at, [("sent", sent.place), ("seen empty", drained)]));
+            atomic.missing(
+                sent.tx,
+                Proof::new(
+                    self.case,
+                    empty_at,
+                    [("sent", sent.place), ("seen empty", drained)],
+                ),
+            );
         }
     }
 
@@ -366,17 +545,37 @@ impl Judge<'_, '_> {
         let receipts = self.case.receipts;
         let mut wrong = false;
         for first in receipts.iter().filter(|receipt| receipt.tx != NONE) {
-            let Some(transaction) = self.record.transactions.get(first.tx) else { continue };
+            let Some(transaction) = self.record.transactions.get(first.tx) else {
+                continue;
+            };
             atomic.worked(first.tx);
-            let again = receipts.iter().find(|again| again.place != first.place && self.sent_after(first, again));
+            let again = receipts
+                .iter()
+                .find(|again| again.place != first.place && self.sent_after(first, again));
             let again = again.map(|again| (again.at, again.place));
             let fate = self.case.fates.last().map(|fate| (fate.at, fate.place));
-            let Some((at, place)) = again.or(fate) else { continue };
-            if self.record.forced(transaction, (first.queue, first.end_at), at) {
+            let Some((at, place)) = again.or(fate) else {
+                continue;
+            };
+            if self
+                .record
+                .forced(transaction, (first.queue, first.end_at), at)
+            {
                 continue;
             }
-            atomic.back(first.tx, Proof::new(self.case, at, [("acknowledged", first.end_place), ("again", place)]));
-            let events = [("received", first.place), ("acknowledged", first.end_place), ("again", place)];
+            atomic.back(
+                first.tx,
+                Proof::new(
+                    self.case,
+                    at,
+                    [("acknowledged", first.end_place), ("again", place)],
+                ),
+            );
+            let events = [
+                ("received", first.place),
+                ("acknowledged", first.end_place),
+                ("again", place),
+            ];
             wrong |= transaction.undecided(at, self.slack()) || first.is_confirmed();
             if transaction.undecided(at, self.slack()) {
                 let what = "redelivered although the branch that acknowledged it is in doubt";
@@ -392,23 +591,45 @@ impl Judge<'_, '_> {
     /// Checks I7: a queue must not be reported empty while an in-doubt branch holds the message there.
     fn drained_in_doubt(&self, atomic: &mut Atomic) {
         let Case { sent, receipts, .. } = self.case;
-        let acknowledged = receipts.iter().map(|one| (one.tx, (one.queue, one.end_at), one.end_place));
-        for (tx, part, place) in std::iter::once((sent.tx, (sent.queue, sent.at), sent.place)).chain(acknowledged) {
+        let acknowledged = receipts
+            .iter()
+            .map(|one| (one.tx, (one.queue, one.end_at), one.end_place));
+        for (tx, part, place) in
+            std::iter::once((sent.tx, (sent.queue, sent.at), sent.place)).chain(acknowledged)
+        {
             let queue = part.0;
-            let Some(transaction) = self.record.transactions.get(tx).filter(|one| one.prepared.is_some()) else {
+            let Some(transaction) = self
+                .record
+                .transactions
+                .get(tx)
+                .filter(|one| one.prepared.is_some())
+            else {
                 continue;
             };
-            let volatile =
-                !sent.persistent && self.record.ended_between(self.record.queues.get(queue).broker, sent.at, u64::MAX);
-            let excused = volatile || sent.damaged_at.is_some() || sent.ttl || sent.answer == Answer::Refused;
+            let volatile = !sent.persistent
+                && self.record.ended_between(
+                    self.record.queues.get(queue).broker,
+                    sent.at,
+                    u64::MAX,
+                );
+            let excused =
+                volatile || sent.damaged_at.is_some() || sent.ttl || sent.answer == Answer::Refused;
             if excused {
                 continue;
             }
             let mut drained = self.record.queues.get(queue).drained.iter();
-            let wrong = |at: u64| transaction.in_doubt(at, self.slack()) && !self.record.forced(transaction, part, at);
+            let wrong = |at: u64| {
+                transaction.in_doubt(at, self.slack()) && !self.record.forced(transaction, part, at)
+            };
             if let Some((_, empty)) = drained.find(|(at, _)| wrong(*at)) {
-                let prepared = transaction.prepared.map_or(Place::default(), |(_, place)| place);
-                let events = [("in the branch", place), ("prepared", prepared), ("seen empty", *empty)];
+                let prepared = transaction
+                    .prepared
+                    .map_or(Place::default(), |(_, place)| place);
+                let events = [
+                    ("in the branch", place),
+                    ("prepared", prepared),
+                    ("seen empty", *empty),
+                ];
                 let what = "held by an in-doubt branch, but its queue was reported empty";
                 atomic.pending(tx, Invariant::Prepared, self.case, &events, what);
                 return;
@@ -419,12 +640,18 @@ impl Judge<'_, '_> {
     /// Checks I3, I4 and I10 by comparing the message's deliveries with each other.
     fn check_duplicates(&self, report: &mut Report) {
         let receipts = self.case.receipts;
-        let confirmed =
-            |receipt: &&Receipt| receipt.is_confirmed() && receipt.end == End::Acknowledged && receipt.tx == NONE;
+        let confirmed = |receipt: &&Receipt| {
+            receipt.is_confirmed() && receipt.end == End::Acknowledged && receipt.tx == NONE
+        };
         if let Some(acknowledged) = receipts.iter().find(confirmed)
             && let Some(fate) = self.case.fates.first()
         {
-            self.after_acknowledgement(acknowledged, fate.place, "it was found in another queue", report);
+            self.after_acknowledgement(
+                acknowledged,
+                fate.place,
+                "it was found in another queue",
+                report,
+            );
             return;
         }
         if receipts.len() < 2 {
@@ -432,8 +659,11 @@ impl Judge<'_, '_> {
         }
         for first in receipts.iter().filter(confirmed) {
             let again = receipts.iter().find(|again| {
-                let both = again.is_confirmed() && again.end == End::Acknowledged && again.place > first.place;
-                again.place != first.place && (both || (first.confirm_at <= again.at && self.sent_after(first, again)))
+                let both = again.is_confirmed()
+                    && again.end == End::Acknowledged
+                    && again.place > first.place;
+                again.place != first.place
+                    && (both || (first.confirm_at <= again.at && self.sent_after(first, again)))
             });
             if let Some(again) = again {
                 self.after_acknowledgement(first, again.place, "it was received again", report);
@@ -445,14 +675,25 @@ impl Judge<'_, '_> {
         }
     }
 
-    fn after_acknowledgement(&self, first: &Receipt, again: Place, what: &str, report: &mut Report) {
+    fn after_acknowledgement(
+        &self,
+        first: &Receipt,
+        again: Place,
+        what: &str,
+        report: &mut Report,
+    ) {
         let events = [
             ("received", first.place),
             ("acknowledged", first.end_place),
             ("confirmed", first.confirm_place),
             ("again", again),
         ];
-        self.add(report, Invariant::Duplicate, &events, &format!("its acknowledgement was confirmed, and {what}"));
+        self.add(
+            report,
+            Invariant::Duplicate,
+            &events,
+            &format!("its acknowledgement was confirmed, and {what}"),
+        );
     }
 
     /// Returns whether the broker must have sent `later` after `first`, unless it violated another invariant.
@@ -464,13 +705,18 @@ impl Judge<'_, '_> {
         // which it does only after recording it, unless it was in flight when the link closed. Or the broker died in
         // between, so that both counts may derive from the state on disk.
         let closed = self.record.consumers.get(later.consumer).detached;
-        let unread = closed.is_some_and(|closed| closed.orderly && closed.at <= first.at + self.slack());
+        let unread =
+            closed.is_some_and(|closed| closed.orderly && closed.at <= first.at + self.slack());
         let broker = self.record.queues.get(first.queue).broker;
         let died = self.record.ended_between(broker, later.from, first.at);
         // A lost link need not raise a count that is above 0, and its client may read its last deliveries much later.
         // The client may even ask for a detach before it notices the loss.
         let was_lost = later.count > 0 && closed.is_some_and(|closed| !closed.answered);
-        later.count == first.count && first.at + self.slack() < later.at && !unread && !died && !was_lost
+        later.count == first.count
+            && first.at + self.slack() < later.at
+            && !unread
+            && !died
+            && !was_lost
     }
 
     /// Returns whether `later` was sent after `first`, judging only by links and times.
@@ -485,13 +731,23 @@ impl Judge<'_, '_> {
     /// reported one.
     fn check_unflagged_duplicates(&self, report: &mut Report) -> bool {
         let mut before: Option<&Receipt> = None;
-        for receipt in self.case.receipts.iter().filter(|receipt| receipt.is_unflagged()) {
+        for receipt in self
+            .case
+            .receipts
+            .iter()
+            .filter(|receipt| receipt.is_unflagged())
+        {
             if let Some(first) = before
                 && !self.returned_unseen(first, receipt.at)
                 && !self.returned_unseen(receipt, first.at)
             {
-                let events = [("received", first.place), ("ended", first.end_place), ("received again", receipt.place)];
-                let what = "delivered again without the redelivered flag, and not released in between";
+                let events = [
+                    ("received", first.place),
+                    ("ended", first.end_place),
+                    ("received again", receipt.place),
+                ];
+                let what =
+                    "delivered again without the redelivered flag, and not released in between";
                 self.add(report, Invariant::SilentDuplicate, &events, what);
                 return true;
             }
@@ -509,7 +765,11 @@ impl Judge<'_, '_> {
                 let closed = self.record.consumers.get(receipt.consumer).detached;
                 closed.is_some_and(|closed| closed.orderly && closed.at <= latest)
             }
-            End::Acknowledged | End::AcknowledgedInTx | End::RolledBack | End::Failed | End::Rejected => false,
+            End::Acknowledged
+            | End::AcknowledgedInTx
+            | End::RolledBack
+            | End::Failed
+            | End::Rejected => false,
         }
     }
 
@@ -517,12 +777,22 @@ impl Judge<'_, '_> {
     fn check_counts(&self, report: &mut Report) {
         let receipts = self.case.receipts;
         for (index, later) in receipts.iter().enumerate() {
-            for first in receipts[index.saturating_sub(NEIGHBORS)..index].iter().rev() {
+            for first in receipts[index.saturating_sub(NEIGHBORS)..index]
+                .iter()
+                .rev()
+            {
                 let lower = later.count < first.count || (first.redelivered && !later.redelivered);
                 if lower && self.certainly_after(first, later) {
                     let events = [("received", first.place), ("received again", later.place)];
-                    let flag = |one: &Receipt| if one.redelivered { "redelivered" } else { "not redelivered" };
-                    let [before, after] = [first, later].map(|one| format!("{} ({})", one.count, flag(one)));
+                    let flag = |one: &Receipt| {
+                        if one.redelivered {
+                            "redelivered"
+                        } else {
+                            "not redelivered"
+                        }
+                    };
+                    let [before, after] =
+                        [first, later].map(|one| format!("{} ({})", one.count, flag(one)));
                     let what = format!("its delivery count was {before} and later {after}");
                     self.add(report, Invariant::Counts, &events, &what);
                     return;
@@ -533,10 +803,19 @@ impl Judge<'_, '_> {
 
     /// Checks I9: the message must not have been ready throughout one of its queue's delivery gaps.
     fn stuck(&self, used: &mut [bool], report: &mut Report) {
-        let Case { sent, receipts, misrouted, fates, .. } = self.case;
+        let Case {
+            sent,
+            receipts,
+            misrouted,
+            fates,
+            ..
+        } = self.case;
         let queue = self.record.queues.get(sent.queue);
         // Consider a moved message only while it was in its original queue.
-        let receipts = &receipts[..receipts.iter().position(|one| one.queue != sent.queue).unwrap_or(receipts.len())];
+        let receipts = &receipts[..receipts
+            .iter()
+            .position(|one| one.queue != sent.queue)
+            .unwrap_or(receipts.len())];
         if queue.gaps.is_empty() || sent.answer != Answer::Confirmed || sent.ttl || sent.delayed {
             return;
         }
@@ -555,8 +834,12 @@ impl Judge<'_, '_> {
             if let Some(ready) = ready {
                 self.stuck_between(ready, receipt.at, Some(receipt), used, report);
             }
-            gone |= matches!(receipt.end, End::Acknowledged | End::AcknowledgedInTx | End::Rejected);
-            ready = (receipt.end == End::GivenBack && !gone).then_some((receipt.end_at, receipt.from));
+            gone |= matches!(
+                receipt.end,
+                End::Acknowledged | End::AcknowledgedInTx | End::Rejected
+            );
+            ready =
+                (receipt.end == End::GivenBack && !gone).then_some((receipt.end_at, receipt.from));
         }
         if let Some(ready) = ready {
             self.stuck_between(ready, u64::MAX, None, used, report);
@@ -577,10 +860,19 @@ impl Judge<'_, '_> {
             return;
         }
         // An operator may have removed the message.
-        let taken = self.record.operations.first_on(sent.queue, takeable.saturating_sub(self.slack()));
+        let taken = self
+            .record
+            .operations
+            .first_on(sent.queue, takeable.saturating_sub(self.slack()));
         let until = until.min(taken.unwrap_or(u64::MAX));
         let first = queue.gaps.partition_point(|gap| gap.to <= ready);
-        for (gap, used) in queue.gaps.iter().zip(used).skip(first).take_while(|(gap, _)| gap.from < until) {
+        for (gap, used) in queue
+            .gaps
+            .iter()
+            .zip(used)
+            .skip(first)
+            .take_while(|(gap, _)| gap.from < until)
+        {
             let (from, to) = (gap.from.max(ready + self.slack()), gap.to.min(until));
             if *used || to.saturating_sub(from) < self.record.options.stuck_ns {
                 continue;
@@ -591,10 +883,15 @@ impl Judge<'_, '_> {
             let events = [
                 ("confirmed", sent.answer_place),
                 ("credit", consumer.credit_place),
-                ("received", then.map_or(Place::default(), |receipt| receipt.place)),
+                (
+                    "received",
+                    then.map_or(Place::default(), |receipt| receipt.place),
+                ),
             ];
             let gap_ms = (to - from) / 1_000_000;
-            let what = format!("ready while a consumer had credit, but nothing was delivered for {gap_ms} ms");
+            let what = format!(
+                "ready while a consumer had credit, but nothing was delivered for {gap_ms} ms"
+            );
             self.add(report, Invariant::Stuck, &events, &what);
         }
     }
@@ -612,7 +909,11 @@ impl Record {
         sentence: &str,
     ) {
         let evidence = |&(what, place): &(&'static str, Place)| {
-            place.is_some().then(|| Evidence { what, file: self.files[place.file()].name.clone(), line: place.line() })
+            place.is_some().then(|| Evidence {
+                what,
+                file: self.files[place.file()].name.clone(),
+                line: place.line(),
+            })
         };
         report.add(invariant, || Violation {
             invariant,
@@ -626,7 +927,8 @@ impl Record {
     /// Returns whether `broker` ended between `from` and `to`, allowing for clock slack.
     pub(super) fn ended_between(&self, broker: u32, from: u64, to: u64) -> bool {
         let slack = self.options.slack_ns;
-        self.brokers.ended_between(broker, from.saturating_sub(slack), to.saturating_add(slack))
+        self.brokers
+            .ended_between(broker, from.saturating_sub(slack), to.saturating_add(slack))
     }
 
     /// Returns whether all named queues were seen empty at or after `after`. A queue that the history never mentions
@@ -634,7 +936,10 @@ impl Record {
     fn was_drained(&self, names: &[String], after: u64) -> bool {
         let slack = self.options.slack_ns;
         names.iter().all(|name| {
-            let last = self.queues.find(name).and_then(|queue| queue.drained.last());
+            let last = self
+                .queues
+                .find(name)
+                .and_then(|queue| queue.drained.last());
             last.is_some_and(|(at, _)| at + slack >= after)
         })
     }

@@ -81,7 +81,10 @@ pub(crate) struct Seen {
 
 impl Seen {
     /// The state of a message that has not been observed.
-    pub(crate) const NOTHING: Seen = Seen { receipts: NONE, fates: NONE };
+    pub(crate) const NOTHING: Seen = Seen {
+        receipts: NONE,
+        fates: NONE,
+    };
 }
 
 /// The outcome of a delivery, as its consumer recorded it.
@@ -190,7 +193,10 @@ impl Producer {
         let guess = usize::try_from(sequence.checked_sub(first)?).ok()?;
         match self.sent.get(guess) {
             Some(sent) if sent.sequence == sequence => Some(guess),
-            _ => self.sent.binary_search_by_key(&sequence, |sent| sent.sequence).ok(),
+            _ => self
+                .sent
+                .binary_search_by_key(&sequence, |sent| sent.sequence)
+                .ok(),
         }
     }
 }
@@ -225,7 +231,10 @@ impl Messages {
     pub(crate) fn send(&mut self, id: u32, mut sent: Sent) -> Result<(), u64> {
         let index = self.producer(id).unwrap_or_else(|| {
             let index = self.producers.len() as u32;
-            self.producers.push(Producer { id, sent: Vec::new() });
+            self.producers.push(Producer {
+                id,
+                sent: Vec::new(),
+            });
             self.by_id.insert(id, index);
             index
         });
@@ -233,7 +242,11 @@ impl Messages {
             sent.seen = seen;
         }
         let producer = &mut self.producers[index as usize];
-        if let Some(last) = producer.sent.last().filter(|last| last.sequence >= sent.sequence) {
+        if let Some(last) = producer
+            .sent
+            .last()
+            .filter(|last| last.sequence >= sent.sequence)
+        {
             return Err(last.sequence);
         }
         producer.sent.push(sent);
@@ -272,7 +285,13 @@ impl Messages {
     }
 
     /// Records that a message was found in a dead-letter queue with `reason` or, without one, in an expiry queue.
-    pub(crate) fn found(&mut self, message: MessageId, at: u64, place: Place, reason: Option<&str>) {
+    pub(crate) fn found(
+        &mut self,
+        message: MessageId,
+        at: u64,
+        place: Place,
+        reason: Option<&str>,
+    ) {
         let dead = reason.is_some();
         let reason = reason.map_or(NONE, |reason| {
             let count = self.reasons.len() as u32;
@@ -281,7 +300,13 @@ impl Messages {
         let index = self.fates.len() as u32;
         let seen = self.seen_mut(message);
         let next = std::mem::replace(&mut seen.fates, index);
-        self.fates.push(Fate { at, place, dead, reason, next });
+        self.fates.push(Fate {
+            at,
+            place,
+            dead,
+            reason,
+            next,
+        });
     }
 
     /// Returns the latest delivery of `message` to `consumer` that satisfies `wanted`.
@@ -295,7 +320,9 @@ impl Messages {
             Some(sent) => sent.seen,
             None => *self.orphans.get(&message)?,
         };
-        let (index, _) = self.chain(seen).find(|(_, receipt)| receipt.consumer == consumer && wanted(receipt))?;
+        let (index, _) = self
+            .chain(seen)
+            .find(|(_, receipt)| receipt.consumer == consumer && wanted(receipt))?;
         self.receipts.get_mut(index as usize)
     }
 
@@ -314,6 +341,9 @@ impl Messages {
 
     /// Returns a message's sightings in dead-letter and expiry queues, newest first.
     pub(crate) fn fates(&self, seen: Seen) -> impl Iterator<Item = Fate> + '_ {
-        std::iter::successors(self.fates.get(seen.fates as usize), |fate| self.fates.get(fate.next as usize)).copied()
+        std::iter::successors(self.fates.get(seen.fates as usize), |fate| {
+            self.fates.get(fate.next as usize)
+        })
+        .copied()
     }
 }

@@ -104,7 +104,9 @@ pub fn check_network<R: BufRead>(
     let mut merge = BinaryHeap::new();
     for (name, reader) in files {
         let Some(source) = Source::open(name.clone(), reader)? else {
-            report.note(format!("{name}: skipped, because the file ends before the end of its header"));
+            report.note(format!(
+                "{name}: skipped, because the file ends before the end of its header"
+            ));
             continue;
         };
         check_same_run(&sources, &source)?;
@@ -115,7 +117,9 @@ pub fn check_network<R: BufRead>(
     while let Some(Reverse((at, index, begins))) = merge.pop() {
         let source = &mut sources[index];
         if begins {
-            record.begin(index, at).map_err(|what| HistoryError::new(source.name(), 1, what))?;
+            record
+                .begin(index, at)
+                .map_err(|what| HistoryError::new(source.name(), 1, what))?;
         } else {
             take(&mut record, index, source)?;
         }
@@ -137,7 +141,11 @@ pub fn check_network<R: BufRead>(
     Ok(report)
 }
 
-fn take<R: BufRead>(record: &mut Record, index: usize, source: &Source<R>) -> Result<(), HistoryError> {
+fn take<R: BufRead>(
+    record: &mut Record,
+    index: usize,
+    source: &Source<R>,
+) -> Result<(), HistoryError> {
     let event = source.event()?;
     record
         .event(index, source.line(), source.at_ns(), &event)
@@ -145,11 +153,20 @@ fn take<R: BufRead>(record: &mut Record, index: usize, source: &Source<R>) -> Re
 }
 
 /// Checks that a file has the same run and clock as the files before it.
-fn check_same_run<R: BufRead>(sources: &[Source<R>], source: &Source<R>) -> Result<(), HistoryError> {
-    let Some(first) = sources.first() else { return Ok(()) };
+fn check_same_run<R: BufRead>(
+    sources: &[Source<R>],
+    source: &Source<R>,
+) -> Result<(), HistoryError> {
+    let Some(first) = sources.first() else {
+        return Ok(());
+    };
     let (one, other) = (first.header(), source.header());
     let differs = |what: &str| {
-        HistoryError::new(source.name(), 1, format!("this file belongs to another {what} than {}", first.name()))
+        HistoryError::new(
+            source.name(),
+            1,
+            format!("this file belongs to another {what} than {}", first.name()),
+        )
     };
     if one.run != other.run {
         return Err(differs("run"));
@@ -163,7 +180,11 @@ fn check_same_run<R: BufRead>(sources: &[Source<R>], source: &Source<R>) -> Resu
 
 fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report) {
     for source in sources.iter().filter(|source| source.is_cut()) {
-        report.note(format!("{}:{}: the last line is incomplete and was skipped", source.name(), source.line()));
+        report.note(format!(
+            "{}:{}: the last line is incomplete and was skipped",
+            source.name(),
+            source.line()
+        ));
     }
     let killed = record.files.iter().filter(|file| !file.ended).count();
     if killed > 0 {
@@ -172,11 +193,22 @@ fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report
             record.files.len()
         ));
     }
-    let silent = record.files.iter().filter(|file| file.consumes && file.ticks == 0).count();
+    let silent = record
+        .files
+        .iter()
+        .filter(|file| file.consumes && file.ticks == 0)
+        .count();
     if silent > 0 {
-        report.note(format!("{silent} consuming processes recorded no `tick`: I9 is not checked for their queues"));
+        report.note(format!(
+            "{silent} consuming processes recorded no `tick`: I9 is not checked for their queues"
+        ));
     }
-    let many = record.queues.all.iter().filter(|queue| queue.quiet.len() > accounting::READINGS_MAX).count();
+    let many = record
+        .queues
+        .all
+        .iter()
+        .filter(|queue| queue.quiet.len() > accounting::READINGS_MAX)
+        .count();
     if many > 0 {
         report.note(format!(
             "{many} queues have more than {} quiet readings: I12 checked only the most recent ones",

@@ -54,27 +54,48 @@ impl Operations {
     /// Records a request or, if `event` has a message count, its reply. Fails if a request reuses a number, or if a
     /// reply has no matching unanswered request.
     pub(crate) fn record(&mut self, event: Operation) -> Result<(), String> {
-        let Operation { id, what, queue, at, messages, .. } = event;
+        let Operation {
+            id,
+            what,
+            queue,
+            at,
+            messages,
+            ..
+        } = event;
         match (self.all.iter_mut().find(|known| known.id == id), messages) {
             (None, None) => self.all.push(event),
-            (Some(_), None) => return Err(format!("operation {id} begins again; operation numbers must be unique")),
+            (Some(_), None) => {
+                return Err(format!(
+                    "operation {id} begins again; operation numbers must be unique"
+                ));
+            }
             (Some(known), Some(_)) if (known.what, known.queue) == (what, queue) => {
                 if known.messages.is_some() {
                     return Err(format!("a second answer to operation {id}"));
                 }
                 (known.until, known.messages) = (at, messages);
             }
-            (_, Some(_)) => return Err(format!("an answer to operation {id}, which has no matching request")),
+            (_, Some(_)) => {
+                return Err(format!(
+                    "an answer to operation {id}, which has no matching request"
+                ));
+            }
         }
         Ok(())
     }
 
     /// Runs after all files are read. An unanswered operation can take effect until its broker ends.
     pub(crate) fn finish(&mut self, brokers: &Brokers, queues: &Queues) {
-        for operation in self.all.iter_mut().filter(|operation| operation.messages.is_none()) {
+        for operation in self
+            .all
+            .iter_mut()
+            .filter(|operation| operation.messages.is_none())
+        {
             let queue = queues.get(operation.queue);
             // The history does not say which broker of a shared queue was asked.
-            let end = brokers.first_end(queue.broker, operation.at).filter(|_| queue.spread.is_none());
+            let end = brokers
+                .first_end(queue.broker, operation.at)
+                .filter(|_| queue.spread.is_none());
             operation.until = end.unwrap_or(u64::MAX);
         }
     }
@@ -82,14 +103,25 @@ impl Operations {
     /// Replaces the contents of `into` with the queues that a message can have reached, starting with its destination.
     pub(crate) fn reach(&self, sent: &Sent, slack: u64, into: &mut Vec<Reached>) {
         into.clear();
-        into.push(Reached { queue: sent.queue, at: sent.at });
+        into.push(Reached {
+            queue: sent.queue,
+            at: sent.at,
+        });
         let mut changed = true;
         while changed {
             changed = false;
             for operation in &self.all {
-                let OperationKind::Move(target) = operation.what else { continue };
-                let from = into.iter().find(|reached| reached.queue == operation.queue).map(|reached| reached.at);
-                let Some(from) = from.filter(|from| *from <= operation.until.saturating_add(slack)) else { continue };
+                let OperationKind::Move(target) = operation.what else {
+                    continue;
+                };
+                let from = into
+                    .iter()
+                    .find(|reached| reached.queue == operation.queue)
+                    .map(|reached| reached.at);
+                let Some(from) = from.filter(|from| *from <= operation.until.saturating_add(slack))
+                else {
+                    continue;
+                };
                 let at = from.max(operation.at);
                 match into.iter_mut().find(|reached| reached.queue == target) {
                     Some(known) if known.at <= at => {}
@@ -126,7 +158,11 @@ impl Operations {
         heard: impl Fn(&Receipt) -> bool,
         slack: u64,
     ) -> Vec<u32> {
-        let seen_from = receipts.iter().map(|receipt| receipt.from).max().unwrap_or(0);
+        let seen_from = receipts
+            .iter()
+            .map(|receipt| receipt.from)
+            .max()
+            .unwrap_or(0);
         let can = |operation: &Operation| {
             // The message was certainly delivered after this operation.
             if operation.until.saturating_add(slack) < seen_from {
@@ -153,12 +189,17 @@ impl Operations {
     }
 
     fn indexes(&self, can: impl Fn(&Operation) -> bool) -> Vec<u32> {
-        (0..self.all.len() as u32).filter(|index| can(&self.all[*index as usize])).collect()
+        (0..self.all.len() as u32)
+            .filter(|index| can(&self.all[*index as usize]))
+            .collect()
     }
 
     /// Returns the earliest start of any operation that may have taken messages from `queue` at or after `from`.
     pub(crate) fn first_on(&self, queue: u32, from: u64) -> Option<u64> {
-        let here = self.all.iter().filter(|operation| operation.queue == queue && operation.until >= from);
+        let here = self
+            .all
+            .iter()
+            .filter(|operation| operation.queue == queue && operation.until >= from);
         here.map(|operation| operation.at).min()
     }
 
@@ -166,7 +207,9 @@ impl Operations {
     /// and they cannot arrive by two routes.
     pub(crate) fn keeps_order(&self, queue: u32, home: u32) -> bool {
         self.all.iter().all(|operation| match operation.what {
-            OperationKind::Move(target) if target == queue => home != queue && operation.queue == home,
+            OperationKind::Move(target) if target == queue => {
+                home != queue && operation.queue == home
+            }
             // After a move into `home`, a message may pass through `queue` a second time.
             OperationKind::Move(target) => target != home,
             _ => true,
@@ -175,39 +218,66 @@ impl Operations {
 
     /// Returns whether an operator acted on `queue` or moved messages into it.
     pub(crate) fn touched(&self, queue: u32) -> bool {
-        self.all.iter().any(|one| one.queue == queue || one.what == OperationKind::Move(queue))
+        self.all
+            .iter()
+            .any(|one| one.queue == queue || one.what == OperationKind::Move(queue))
     }
 
     /// Returns the purges and deletes of `queue` that can have taken effect between two times. If forced, they also
     /// removed in-doubt work.
-    pub(crate) fn emptied(&self, queue: u32, from: u64, until: u64) -> impl Iterator<Item = &Operation> {
-        let here = self.all.iter().filter(move |one| one.queue == queue && !matches!(one.what, OperationKind::Move(_)));
+    pub(crate) fn emptied(
+        &self,
+        queue: u32,
+        from: u64,
+        until: u64,
+    ) -> impl Iterator<Item = &Operation> {
+        let here = self
+            .all
+            .iter()
+            .filter(move |one| one.queue == queue && !matches!(one.what, OperationKind::Move(_)));
         here.filter(move |one| one.at <= until && one.until >= from)
     }
 
     /// Returns a lower bound for the number of messages purged from `queue` between two times.
     pub(crate) fn purged(&self, queue: u32, after: u64, until: u64) -> u64 {
-        let here = self.all.iter().filter(|one| one.queue == queue && one.what == OperationKind::Purge);
-        here.filter(|one| one.at >= after && one.until <= until).filter_map(|one| one.messages).sum()
+        let here = self
+            .all
+            .iter()
+            .filter(|one| one.queue == queue && one.what == OperationKind::Purge);
+        here.filter(|one| one.at >= after && one.until <= until)
+            .filter_map(|one| one.messages)
+            .sum()
     }
 
     /// Returns whether `queue` may have been deleted before `at`.
     pub(crate) fn may_be_new(&self, queue: u32, at: u64) -> bool {
-        self.all.iter().any(|one| one.queue == queue && one.what == OperationKind::Delete && one.at <= at)
+        self.all
+            .iter()
+            .any(|one| one.queue == queue && one.what == OperationKind::Delete && one.at <= at)
     }
 }
 
 impl Record {
     /// Returns whether a forced purge or delete may have rolled back the branch's work in `queue`, done at `since`, by
     /// time `at` and before the branch completed.
-    pub(crate) fn forced(&self, transaction: &Transaction, (queue, since): (u32, u64), at: u64) -> bool {
+    pub(crate) fn forced(
+        &self,
+        transaction: &Transaction,
+        (queue, since): (u32, u64),
+        at: u64,
+    ) -> bool {
         let slack = self.options.slack_ns;
-        let mut emptied = self.operations.emptied(queue, since.saturating_sub(slack), at.saturating_add(slack));
-        transaction.xid.is_some() && emptied.any(|one| !transaction.over(one.at.saturating_sub(slack)))
+        let mut emptied =
+            self.operations
+                .emptied(queue, since.saturating_sub(slack), at.saturating_add(slack));
+        transaction.xid.is_some()
+            && emptied.any(|one| !transaction.over(one.at.saturating_sub(slack)))
     }
 }
 
 fn was_there(reach: &[Reached], operation: &Operation, slack: u64) -> bool {
     let mut reach = reach.iter();
-    reach.any(|reached| reached.queue == operation.queue && reached.at <= operation.until.saturating_add(slack))
+    reach.any(|reached| {
+        reached.queue == operation.queue && reached.at <= operation.until.saturating_add(slack)
+    })
 }

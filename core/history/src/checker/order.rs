@@ -37,12 +37,17 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         // delivery, and priority.
         let mut later: Map<(u32, u32, u8), Receipt> = Seed::fixed(6).map();
         for sent in producer.sent.iter().rev() {
-            if sent.in_tx() || sent.delayed || sent.answer == Answer::Refused || record.queues.get(sent.queue).filtered
+            if sent.in_tx()
+                || sent.delayed
+                || sent.answer == Answer::Refused
+                || record.queues.get(sent.queue).filtered
             {
                 continue;
             }
             record.messages.collect(sent.seen, &mut scratch);
-            let Some(&first) = scratch.first() else { continue };
+            let Some(&first) = scratch.first() else {
+                continue;
+            };
             if !record.operations.keeps_order(first.queue, sent.queue) {
                 continue;
             }
@@ -57,8 +62,13 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 && !may_be_unavailable(record, sent, &first, seen);
             if overtaken {
                 let message = MessageId::new(producer.id, sent.sequence);
-                let events = [("sent", sent.place), ("overtaken by", seen.place), ("first received", first.place)];
-                let what = "dispatched after a later message of the same producer had been received";
+                let events = [
+                    ("sent", sent.place),
+                    ("overtaken by", seen.place),
+                    ("first received", first.place),
+                ];
+                let what =
+                    "dispatched after a later message of the same producer had been received";
                 add(record, message, sent, &events, what, report);
             }
             if first.at < seen.at {
@@ -87,12 +97,21 @@ impl Entered {
             return self.tx != NONE && self.message.sequence < other.message.sequence;
         }
         let ((by, here), (from, there)) = (self.by, other.from);
-        if here.file() == there.file() { here < there } else { by.saturating_add(slack) < from }
+        if here.file() == there.file() {
+            here < there
+        } else {
+            by.saturating_add(slack) < from
+        }
     }
 }
 
 /// Checks the order for a producer that sends in transactions.
-fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Receipt>, report: &mut Report) {
+fn of_transactions(
+    record: &Record,
+    producer: &Producer,
+    scratch: &mut Vec<Receipt>,
+    report: &mut Report,
+) {
     let slack = record.options.slack_ns;
     let mut all: Vec<((u32, u32, u8), Entered, bool)> = Vec::new();
     for sent in &producer.sent {
@@ -101,10 +120,16 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
             continue;
         }
         record.messages.collect(sent.seen, scratch);
-        let Some(first) = scratch.first().copied() else { continue };
+        let Some(first) = scratch.first().copied() else {
+            continue;
+        };
         let transaction = record.transactions.get(sent.tx);
-        let told = (sent.answer == Answer::Confirmed).then_some((sent.answer_at, sent.answer_place));
-        let Some(from) = transaction.map_or(Some((sent.at, sent.place)), |one| one.commit_from) else { continue };
+        let told =
+            (sent.answer == Answer::Confirmed).then_some((sent.answer_at, sent.answer_place));
+        let Some(from) = transaction.map_or(Some((sent.at, sent.place)), |one| one.commit_from)
+        else {
+            continue;
+        };
         for (index, receipt) in record.messages.chain(sent.seen) {
             let by = told.unwrap_or((first.at, first.place));
             let entered = Entered {
@@ -114,22 +139,42 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
                 by,
                 receipt: (index, receipt),
             };
-            all.push(((sent.queue, receipt.queue, sent.priority), entered, receipt.place == first.place));
+            all.push((
+                (sent.queue, receipt.queue, sent.priority),
+                entered,
+                receipt.place == first.place,
+            ));
         }
     }
     // Check each link's deliveries in arrival order.
     all.sort_by_key(|(key, entered, _)| (*key, entered.receipt.1.consumer, entered.receipt.0));
-    for link in all.chunk_by(|one, other| (one.0, one.1.receipt.1.consumer) == (other.0, other.1.receipt.1.consumer)) {
+    for link in all.chunk_by(|one, other| {
+        (one.0, one.1.receipt.1.consumer) == (other.0, other.1.receipt.1.consumer)
+    }) {
         // `latest` is the delivered message whose plain send or commit was requested last. `last` is the highest
         // delivered message of each transaction.
         let mut latest: [Option<Entered>; 2] = [None; 2];
         let mut last: Map<u32, Entered> = Seed::fixed(11).map();
         for (_, entered, _) in link {
-            let overtakers = [last.get(&entered.tx).copied(), latest[0], latest[1]].into_iter().flatten();
-            let overtaker = overtakers.into_iter().find(|other| entered.before(other, slack));
+            let overtakers = [last.get(&entered.tx).copied(), latest[0], latest[1]]
+                .into_iter()
+                .flatten();
+            let overtaker = overtakers
+                .into_iter()
+                .find(|other| entered.before(other, slack));
             if let Some(overtaker) = overtaker.filter(|_| entered.receipt.1.is_unflagged()) {
-                let (message, receipt, earlier) = (entered.message, entered.receipt.0, overtaker.receipt.0);
-                on_one_link(record, &Disorder { message, receipt, earlier }, scratch, report);
+                let (message, receipt, earlier) =
+                    (entered.message, entered.receipt.0, overtaker.receipt.0);
+                on_one_link(
+                    record,
+                    &Disorder {
+                        message,
+                        receipt,
+                        earlier,
+                    },
+                    scratch,
+                    report,
+                );
             }
             let latest = &mut latest[usize::from(entered.tx != NONE)];
             if latest.is_none_or(|known| known.from < entered.from) {
@@ -155,7 +200,9 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
             while let Some(other) = later.pop_if(|other| other.from > entered.by) {
                 earliest(&mut seen[usize::from(other.tx != NONE)], other);
             }
-            let overtakers = [seen_by_tx.get(&entered.tx).copied(), seen[0], seen[1]].into_iter().flatten();
+            let overtakers = [seen_by_tx.get(&entered.tx).copied(), seen[0], seen[1]]
+                .into_iter()
+                .flatten();
             let overtaker = overtakers.into_iter().find(|other| {
                 let (seen, first) = (&other.receipt.1, &entered.receipt.1);
                 seen.at.saturating_add(slack) < first.from
@@ -181,19 +228,34 @@ fn earliest<'e>(slot: &mut Option<&'e Entered>, entered: &'e Entered) {
 
 fn overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &mut Report) {
     let (first, seen) = (&entered.receipt.1, &overtaker.receipt.1);
-    let Some(sent) = record.messages.sent(entered.message) else { return };
+    let Some(sent) = record.messages.sent(entered.message) else {
+        return;
+    };
     if first.is_unflagged() && !may_be_unavailable(record, sent, first, seen) {
-        let events = [("sent", sent.place), ("overtaken by", seen.place), ("first received", first.place)];
+        let events = [
+            ("sent", sent.place),
+            ("overtaken by", seen.place),
+            ("first received", first.place),
+        ];
         let what = "dispatched after a message that entered the queue later had been received";
         add(record, entered.message, sent, &events, what, report);
     }
 }
 
-fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>, report: &mut Report) {
+fn on_one_link(
+    record: &Record,
+    disorder: &Disorder,
+    scratch: &mut Vec<Receipt>,
+    report: &mut Report,
+) {
     let message = disorder.message;
-    let (receipt, earlier) =
-        (record.messages.receipts[disorder.receipt as usize], record.messages.receipts[disorder.earlier as usize]);
-    let Some(sent) = record.messages.sent(message) else { return };
+    let (receipt, earlier) = (
+        record.messages.receipts[disorder.receipt as usize],
+        record.messages.receipts[disorder.earlier as usize],
+    );
+    let Some(sent) = record.messages.sent(message) else {
+        return;
+    };
     if !record.operations.keeps_order(receipt.queue, sent.queue) {
         return;
     }
@@ -208,8 +270,15 @@ fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>,
                 other.at <= receipt.at + record.options.slack_ns
             })
     });
-    if !came_back && sent.answer != Answer::Refused && !may_be_unavailable(record, sent, &receipt, &earlier) {
-        let events = [("sent", sent.place), ("overtaken by", earlier.place), ("first received", receipt.place)];
+    if !came_back
+        && sent.answer != Answer::Refused
+        && !may_be_unavailable(record, sent, &receipt, &earlier)
+    {
+        let events = [
+            ("sent", sent.place),
+            ("overtaken by", earlier.place),
+            ("first received", receipt.place),
+        ];
         let what = "delivered after a later message of the same producer on the same link";
         add(record, message, sent, &events, what, report);
     }
@@ -218,11 +287,18 @@ fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>,
 /// Checks a priority inversion: a message followed one of lower priority on the same link, although it was confirmed
 /// before the credit for that one existed. This is a violation only if it was the message's first delivery, no other
 /// consumer can have held it meanwhile, and no operator acted on the queue.
-fn check_priority_inversion(record: &Record, inversion: &Disorder, scratch: &mut Vec<Receipt>, report: &mut Report) {
+fn check_priority_inversion(
+    record: &Record,
+    inversion: &Disorder,
+    scratch: &mut Vec<Receipt>,
+    report: &mut Report,
+) {
     let message = inversion.message;
     let of = |index: u32| record.messages.receipts[index as usize];
     let (receipt, lower) = (of(inversion.receipt), of(inversion.earlier));
-    let Some(sent) = record.messages.sent(message) else { return };
+    let Some(sent) = record.messages.sent(message) else {
+        return;
+    };
     if receipt.queue != sent.queue
         || record.queues.get(sent.queue).spread.is_some()
         || record.queues.get(sent.queue).filtered
@@ -232,7 +308,10 @@ fn check_priority_inversion(record: &Record, inversion: &Disorder, scratch: &mut
         return;
     }
     record.messages.collect(sent.seen, scratch);
-    if scratch.first().is_none_or(|first| first.place != receipt.place) {
+    if scratch
+        .first()
+        .is_none_or(|first| first.place != receipt.place)
+    {
         return;
     }
     let events = [
@@ -249,8 +328,14 @@ fn check_priority_inversion(record: &Record, inversion: &Disorder, scratch: &mut
 /// was closed and the broker replied. A delivery that was returned in a transaction waits for that transaction instead,
 /// and does not count.
 fn certainly_back(record: &Record, earlier: &Receipt, later: &Receipt) -> bool {
-    let (link, next) = (record.consumers.get(earlier.consumer), record.consumers.get(later.consumer));
-    let back_at = link.detached.filter(|detached| detached.orderly && detached.answered).map(|over| over.answered_at);
+    let (link, next) = (
+        record.consumers.get(earlier.consumer),
+        record.consumers.get(later.consumer),
+    );
+    let back_at = link
+        .detached
+        .filter(|detached| detached.orderly && detached.answered)
+        .map(|over| over.answered_at);
     earlier.consumer != later.consumer
         && earlier.returned_in == NONE
         && matches!(earlier.end, End::Open | End::GivenBack | End::Declined)
@@ -277,13 +362,19 @@ fn may_be_unavailable(record: &Record, sent: &Sent, first: &Receipt, overtaker: 
     if sent.ttl && record.ended_between(record.queues.get(sent.queue).broker, sent.at, first.at) {
         return true;
     }
-    let here = [Some(sent.queue), Some(first.queue).filter(|queue| *queue != sent.queue)];
-    here.into_iter().flatten().flat_map(|queue| &record.queues.get(queue).unread).any(|unread| {
-        unread.consumer != first.consumer
-            && unread.attached_at <= overtaker.at + slack
-            && unread.over_at + slack >= sent.at
-            && unread.detached_at <= first.at + slack
-    })
+    let here = [
+        Some(sent.queue),
+        Some(first.queue).filter(|queue| *queue != sent.queue),
+    ];
+    here.into_iter()
+        .flatten()
+        .flat_map(|queue| &record.queues.get(queue).unread)
+        .any(|unread| {
+            unread.consumer != first.consumer
+                && unread.attached_at <= overtaker.at + slack
+                && unread.over_at + slack >= sent.at
+                && unread.detached_at <= first.at + slack
+        })
 }
 
 fn add(
@@ -295,6 +386,13 @@ fn add(
     report: &mut Report,
 ) {
     if record.queues.get(sent.queue).spread != Some(Spread::AnyRoute) {
-        record.violation(report, Invariant::Order, Some(message), Some(sent.queue), events, sentence);
+        record.violation(
+            report,
+            Invariant::Order,
+            Some(message),
+            Some(sent.queue),
+            events,
+            sentence,
+        );
     }
 }

@@ -11,12 +11,28 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     if record.surveys.is_empty() {
         return;
     }
-    let first = record.found.partition_point(|found| found.message < case.id);
-    let of_message = record.found[first..].iter().take_while(|found| found.message == case.id);
-    for (index, survey) in record.surveys.iter().enumerate().filter(|(_, survey)| survey.complete) {
-        let here = of_message.clone().filter(|found| found.survey as usize == index);
+    let first = record
+        .found
+        .partition_point(|found| found.message < case.id);
+    let of_message = record.found[first..]
+        .iter()
+        .take_while(|found| found.message == case.id);
+    for (index, survey) in record
+        .surveys
+        .iter()
+        .enumerate()
+        .filter(|(_, survey)| survey.complete)
+    {
+        let here = of_message
+            .clone()
+            .filter(|found| found.survey as usize == index);
         let count = here.clone().count();
-        let wanted = (Known { record, case, at: survey.at }).must_exist();
+        let wanted = (Known {
+            record,
+            case,
+            at: survey.at,
+        })
+        .must_exist();
         report.count_checked(Invariant::Place, u64::from(wanted || count > 0));
         let misrouted = here.clone().find(|found| !may_be_in(record, case, found));
         if (count == 1 && misrouted.is_none()) || (count == 0 && !wanted) {
@@ -24,7 +40,10 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         }
         let mut events = vec![("sent", case.sent.place), ("survey", survey.place)];
         events.extend(here.clone().map(|found| ("found", found.place)));
-        let places = here.map(|found| record.queues.get(found.queue).name.as_str()).collect::<Vec<_>>().join(", ");
+        let places = here
+            .map(|found| record.queues.get(found.queue).name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ");
         let what = match count {
             0 => "confirmed and not consumed, but in no queue of any broker".to_owned(),
             1 => format!("found in {places}, which it was neither sent nor moved to"),
@@ -40,5 +59,9 @@ fn may_be_in(record: &Record, case: &Case<'_>, found: &Found) -> bool {
     let name = &record.queues.get(found.queue).name;
     let options = &record.options;
     let aside = options.dead_letter_queues.contains(name) || options.expiry_queues.contains(name);
-    aside || case.reach.iter().any(|reached| reached.queue == found.queue)
+    aside
+        || case
+            .reach
+            .iter()
+            .any(|reached| reached.queue == found.queue)
 }

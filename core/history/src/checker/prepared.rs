@@ -14,8 +14,19 @@ use packhorse_model::{SortedMap, SortedSet};
 
 /// Checks every `recover` list and every reply to an XA verb.
 pub(super) fn judge(record: &Record, report: &mut Report) {
-    let branches = || record.transactions.all.iter().filter(|one| one.xid.is_some());
-    report.count_checked(Invariant::Prepared, branches().filter(|branch| branch.prepared.is_some()).count() as u64);
+    let branches = || {
+        record
+            .transactions
+            .all
+            .iter()
+            .filter(|one| one.xid.is_some())
+    };
+    report.count_checked(
+        Invariant::Prepared,
+        branches()
+            .filter(|branch| branch.prepared.is_some())
+            .count() as u64,
+    );
     for list in &record.transactions.lists {
         report.count_checked(Invariant::Prepared, 1);
         let mut listed: SortedSet<&str> = SortedSet::new();
@@ -24,8 +35,9 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             let what = if !listed.insert(xid) {
                 Some("listed twice by recover")
             } else {
-                branch
-                    .map_or(Some("listed by recover, but never started"), |branch| wrongly_listed(record, branch, list))
+                branch.map_or(Some("listed by recover, but never started"), |branch| {
+                    wrongly_listed(record, branch, list)
+                })
             };
             if let Some(what) = what {
                 report_violation(record, xid, branch, ("listed", list.place), what, report);
@@ -35,18 +47,38 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             let xid = branch.xid.as_deref().unwrap_or_default();
             if !listed.contains(xid) && must_be_listed(record, branch, list) {
                 let what = "in doubt, but not listed by recover";
-                report_violation(record, xid, Some(branch), ("listed", list.place), what, report);
+                report_violation(
+                    record,
+                    xid,
+                    Some(branch),
+                    ("listed", list.place),
+                    what,
+                    report,
+                );
             }
         }
     }
     let parts = parts(record);
-    for (index, branch) in record.transactions.all.iter().enumerate().filter(|(_, one)| one.xid.is_some()) {
+    for (index, branch) in record
+        .transactions
+        .all
+        .iter()
+        .enumerate()
+        .filter(|(_, one)| one.xid.is_some())
+    {
         let parts = parts.get(&(index as u32));
         for asked in &branch.asked {
             if let Some(what) = wrongly_answered(record, branch, asked, parts) {
                 let answered = asked.answer.map_or(Place::default(), |(_, place, _)| place);
                 let xid = branch.xid.as_deref().unwrap_or_default();
-                report_violation(record, xid, Some(branch), ("answered", answered), what, report);
+                report_violation(
+                    record,
+                    xid,
+                    Some(branch),
+                    ("answered", answered),
+                    what,
+                    report,
+                );
             }
         }
     }
@@ -59,14 +91,31 @@ type Parts = SortedMap<u32, u64>;
 /// is not needed then.
 fn parts(record: &Record) -> SortedMap<u32, Parts> {
     let mut all: SortedMap<u32, Parts> = SortedMap::new();
-    if record.operations.all.iter().all(|operation| matches!(operation.what, OperationKind::Move(_))) {
+    if record
+        .operations
+        .all
+        .iter()
+        .all(|operation| matches!(operation.what, OperationKind::Move(_)))
+    {
         return all;
     }
-    let sent = record.messages.producers.iter().flat_map(|producer| &producer.sent);
+    let sent = record
+        .messages
+        .producers
+        .iter()
+        .flat_map(|producer| &producer.sent);
     let sent = sent.map(|sent| (sent.tx, sent.queue, sent.at));
-    let acknowledged = record.messages.receipts.iter().map(|one| (one.tx, one.queue, one.end_at));
+    let acknowledged = record
+        .messages
+        .receipts
+        .iter()
+        .map(|one| (one.tx, one.queue, one.end_at));
     for (tx, queue, at) in sent.chain(acknowledged) {
-        if record.transactions.get(tx).is_some_and(|transaction| transaction.xid.is_some()) {
+        if record
+            .transactions
+            .get(tx)
+            .is_some_and(|transaction| transaction.xid.is_some())
+        {
             let since = all.entry(tx).or_default().entry(queue).or_insert(at);
             *since = at.min(*since);
         }
@@ -83,34 +132,43 @@ fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<
         return Some("listed by recover before any prepare request");
     }
     let over = |asked: &Request| match (asked.kind, asked.answer) {
-        (RequestKind::Commit | RequestKind::Rollback | RequestKind::Forget, Some((at, _, code::OK))) => {
-            at.saturating_add(slack) < list.asked_at
-        }
+        (
+            RequestKind::Commit | RequestKind::Rollback | RequestKind::Forget,
+            Some((at, _, code::OK)),
+        ) => at.saturating_add(slack) < list.asked_at,
         (RequestKind::Prepare, Some((at, _, code))) => {
-            (code == code::READ_ONLY || code::rolled_back(code)) && at.saturating_add(slack) < list.asked_at
+            (code == code::READ_ONLY || code::rolled_back(code))
+                && at.saturating_add(slack) < list.asked_at
         }
         _ => false,
     };
     let decided = |asked: &Request| asked.may_be_heuristic_decision() && asked.at <= latest;
     let operated = branch.asked.iter().any(decided)
-        && !branch.asked.iter().any(|asked| asked.kind == RequestKind::Forget && over(asked));
-    (branch.asked.iter().any(over) && !operated).then_some("listed by recover after it had completed")
+        && !branch
+            .asked
+            .iter()
+            .any(|asked| asked.kind == RequestKind::Forget && over(asked));
+    (branch.asked.iter().any(over) && !operated)
+        .then_some("listed by recover after it had completed")
 }
 
 /// Returns whether the branch was in doubt, or heuristically decided and not forgotten, for the whole duration of the
 /// `recover` request.
 fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
     let slack = record.options.slack_ns;
-    if !Brokers::concerns(branch.broker, list.broker) || (list.broker == Brokers::ALL && branch.broker != Brokers::ALL)
+    if !Brokers::concerns(branch.broker, list.broker)
+        || (list.broker == Brokers::ALL && branch.broker != Brokers::ALL)
     {
         return false;
     }
     let known = |at: u64| at.saturating_add(slack) <= list.asked_at;
-    let forgotten = |asked: &Request| asked.may_forget() && asked.at <= list.at.saturating_add(slack);
+    let forgotten =
+        |asked: &Request| asked.may_forget() && asked.at <= list.at.saturating_add(slack);
     if branch.asked.iter().any(forgotten) {
         return false;
     }
-    let in_doubt = branch.prepared.is_some_and(|(at, _)| known(at)) && branch.undecided(list.at, slack);
+    let in_doubt =
+        branch.prepared.is_some_and(|(at, _)| known(at)) && branch.undecided(list.at, slack);
     in_doubt || branch.decided.is_some_and(known)
 }
 
@@ -123,28 +181,43 @@ fn wrongly_answered(
 ) -> Option<&'static str> {
     let slack = record.options.slack_ns;
     let (at, _, code) = asked.answer?;
-    if !matches!(asked.kind, RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback) {
+    if !matches!(
+        asked.kind,
+        RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback
+    ) {
         return None;
     }
     let latest = at.saturating_add(slack);
-    let others = || branch.asked.iter().filter(|other| other.place != asked.place && other.at <= latest);
+    let others = || {
+        branch
+            .asked
+            .iter()
+            .filter(|other| other.place != asked.place && other.at <= latest)
+    };
     // A forced purge or delete rolls back the branch's part in that queue, which changes the branch's outcome.
     let forced = || {
         let mut parts = parts.into_iter().flatten();
         parts.any(|(queue, since)| {
-            record.operations.emptied(*queue, since.saturating_sub(slack), latest).next().is_some()
+            record
+                .operations
+                .emptied(*queue, since.saturating_sub(slack), latest)
+                .next()
+                .is_some()
         })
     };
     let operated = || forced() || others().any(Request::may_be_heuristic_decision);
     let prepared = branch.prepared.is_some_and(|(since, place)| {
-        place != asked.answer.map_or(Place::default(), |(_, place, _)| place) && since.saturating_add(slack) <= asked.at
+        place != asked.answer.map_or(Place::default(), |(_, place, _)| place)
+            && since.saturating_add(slack) <= asked.at
     });
     match code {
         code::MIXED | code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED | code::HAZARD => {
-            (!operated()).then_some("reported as heuristically completed without an operator's decision")
+            (!operated())
+                .then_some("reported as heuristically completed without an operator's decision")
         }
         code::NOT_THERE if prepared => {
-            let decided = others().any(|other| other.may_commit() || other.may_roll_back() || other.may_forget());
+            let decided = others()
+                .any(|other| other.may_commit() || other.may_roll_back() || other.may_forget());
             (!decided && !forced()).then_some("prepared and undecided, but unknown to the broker")
         }
         code if code::rolled_back(code) && prepared && asked.kind != RequestKind::Rollback => {
@@ -164,8 +237,19 @@ fn report_violation(
     report: &mut Report,
 ) {
     let mut events = branch.map_or_else(Vec::new, |branch| {
-        moments(&[("begun", branch.begun), ("prepared", branch.prepared), ("commit asked", branch.commit_from)])
+        moments(&[
+            ("begun", branch.begun),
+            ("prepared", branch.prepared),
+            ("commit asked", branch.commit_from),
+        ])
     });
     events.push(event);
-    record.violation(report, Invariant::Prepared, None, None, &events, &format!("branch {xid}: {what}"));
+    record.violation(
+        report,
+        Invariant::Prepared,
+        None,
+        None,
+        &events,
+        &format!("branch {xid}: {what}"),
+    );
 }

@@ -77,12 +77,16 @@ impl Queue {
 
     /// Returns the time of the first quiet reading at or after `at`.
     pub(crate) fn quiet_after(&self, at: u64) -> Option<u64> {
-        self.quiet.get(self.quiet.partition_point(|quiet| *quiet < at)).copied()
+        self.quiet
+            .get(self.quiet.partition_point(|quiet| *quiet < at))
+            .copied()
     }
 
     /// Returns whether a message sent at `sent` may have been lost with a pre-settled link before `until`.
     pub(crate) fn lost_presettled(&self, sent: u64, until: u64) -> bool {
-        self.presettled_lost.iter().any(|(from, over)| *from <= until && *over >= sent)
+        self.presettled_lost
+            .iter()
+            .any(|(from, over)| *from <= until && *over >= sent)
     }
 
     /// Ends the current period without deliveries, because an event at `now` ends or explains it. Records the period as
@@ -90,7 +94,14 @@ impl Queue {
     ///
     /// `alive` has the time of each file's last tick. Links attached before the broker last ended died with its
     /// previous process.
-    pub(crate) fn interrupt(&mut self, now: u64, stuck_ns: u64, links: &Consumers, alive: &[u64], brokers: &Brokers) {
+    pub(crate) fn interrupt(
+        &mut self,
+        now: u64,
+        stuck_ns: u64,
+        links: &Consumers,
+        alive: &[u64],
+        brokers: &Brokers,
+    ) {
         let since = std::mem::replace(&mut self.since, now);
         if !brokers.is_healthy(self.broker) || now.saturating_sub(since) < stuck_ns {
             return;
@@ -112,7 +123,11 @@ impl Queue {
         if let Some(consumer) = with_credit
             && to.saturating_sub(since) >= stuck_ns
         {
-            self.gaps.push(Gap { from: since, to, consumer });
+            self.gaps.push(Gap {
+                from: since,
+                to,
+                consumer,
+            });
         }
     }
 }
@@ -128,13 +143,22 @@ pub(crate) struct Queues {
 impl Queues {
     /// Returns the index of the named queue, and adds the queue at time `now` if it is new.
     pub(crate) fn index(&mut self, name: &str, now: u64) -> u32 {
-        if self.all.get(self.last as usize).is_some_and(|queue| queue.name == name) {
+        if self
+            .all
+            .get(self.last as usize)
+            .is_some_and(|queue| queue.name == name)
+        {
             return self.last;
         }
         self.last = self.number(name).unwrap_or_else(|| {
             let index = self.all.len() as u32;
             self.by_name.insert(name.to_owned(), index);
-            self.all.push(Queue { name: name.to_owned(), broker: Brokers::ALL, since: now, ..Queue::default() });
+            self.all.push(Queue {
+                name: name.to_owned(),
+                broker: Brokers::ALL,
+                since: now,
+                ..Queue::default()
+            });
             index
         });
         self.last
@@ -142,7 +166,9 @@ impl Queues {
 
     /// Returns the named queue, if the history mentions it.
     pub(crate) fn find(&self, name: &str) -> Option<&Queue> {
-        self.by_name.get(name).map(|index| &self.all[*index as usize])
+        self.by_name
+            .get(name)
+            .map(|index| &self.all[*index as usize])
     }
 
     /// Returns the index of the named queue, if the history mentions it.
@@ -155,8 +181,12 @@ impl Queues {
         for queue in &mut self.all {
             queue.drained.sort_unstable();
             sort_by_key(&mut queue.readings, |reading| reading.at);
-            queue.quiet =
-                queue.readings.iter().filter(|reading| reading.counters.quiet).map(|reading| reading.at).collect();
+            queue.quiet = queue
+                .readings
+                .iter()
+                .filter(|reading| reading.counters.quiet)
+                .map(|reading| reading.at)
+                .collect();
         }
     }
 

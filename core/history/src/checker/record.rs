@@ -106,22 +106,35 @@ pub(crate) struct Record {
 
 impl Record {
     pub(crate) fn new(options: Options) -> Record {
-        Record { options, ..Record::default() }
+        Record {
+            options,
+            ..Record::default()
+        }
     }
 
     /// Registers a file and returns its index.
     pub(crate) fn add_file(&mut self, name: &str, header: &Header) -> usize {
         let (name, process) = (name.to_owned(), header.process.clone());
-        self.files.push(File { name, process, incarnation: header.incarnation, ..File::default() });
+        self.files.push(File {
+            name,
+            process,
+            incarnation: header.incarnation,
+            ..File::default()
+        });
         self.alive.push(0);
         self.files.len() - 1
     }
 
     /// Notes that the file's process has started, which closes the links of its earlier incarnations.
     pub(crate) fn begin(&mut self, file: usize, at: u64) -> Result<(), String> {
-        let (process, incarnation) = (self.files[file].process.clone(), self.files[file].incarnation);
+        let (process, incarnation) = (
+            self.files[file].process.clone(),
+            self.files[file].incarnation,
+        );
         self.files[file].begun = true;
-        let Some(before) = self.newest.insert(process.clone(), incarnation) else { return Ok(()) };
+        let Some(before) = self.newest.insert(process.clone(), incarnation) else {
+            return Ok(());
+        };
         if before >= incarnation {
             return Err(format!(
                 "process {process} already has incarnation {before}; a later file must have a higher one, got {incarnation}"
@@ -146,11 +159,26 @@ impl Record {
     }
 
     /// Ingests one event. Fails if it contradicts earlier events.
-    pub(crate) fn event(&mut self, file: usize, line: u64, at: u64, event: &Event<'_>) -> Result<(), String> {
+    pub(crate) fn event(
+        &mut self,
+        file: usize,
+        line: u64,
+        at: u64,
+        event: &Event<'_>,
+    ) -> Result<(), String> {
         self.totals.events += 1;
         let place = Place::new(file, line);
         match *event {
-            Event::Send { message, queue, persistent, ttl_ms, delay_ms, priority, tx, .. } => {
+            Event::Send {
+                message,
+                queue,
+                persistent,
+                ttl_ms,
+                delay_ms,
+                priority,
+                tx,
+                ..
+            } => {
                 self.totals.sent += 1;
                 let queue = self.queues.index(queue, at);
                 if (ttl_ms, delay_ms) != (0, 0) {
@@ -181,11 +209,21 @@ impl Record {
                 })?;
             }
             Event::SentOk { message } => self.answered(message, Answer::Confirmed, at, place)?,
-            Event::SentRejected { message, .. } => self.answered(message, Answer::Refused, at, place)?,
+            Event::SentRejected { message, .. } => {
+                self.answered(message, Answer::Refused, at, place)?
+            }
             Event::SentUnknown { message } => self.answered(message, Answer::Unknown, at, place)?,
-            Event::Attach { consumer, queue, presettled, filtered } => {
-                if self.consumers.find(consumer).is_some() || self.browsers.contains_key(&consumer) {
-                    return Err(format!("consumer {consumer} attaches again; link numbers must be unique"));
+            Event::Attach {
+                consumer,
+                queue,
+                presettled,
+                filtered,
+            } => {
+                if self.consumers.find(consumer).is_some() || self.browsers.contains_key(&consumer)
+                {
+                    return Err(format!(
+                        "consumer {consumer} attaches again; link numbers must be unique"
+                    ));
                 }
                 let queue = self.queues.index(queue, at);
                 let index = self.attach(consumer, file, queue, at, at);
@@ -203,7 +241,15 @@ impl Record {
                 }
                 self.consumers.get_mut(index).grant(credit, at, place);
             }
-            Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok, .. } => {
+            Event::Recv {
+                message,
+                consumer,
+                queue,
+                delivery_count,
+                redelivered,
+                crc_ok,
+                ..
+            } => {
                 let queue = self.queues.index(queue, at);
                 let index = match self.consumers.find(consumer) {
                     Some(_) => self.link(consumer, file)?,
@@ -215,24 +261,48 @@ impl Record {
                 receipt.crc_ok = crc_ok;
                 self.receive(message, receipt);
             }
-            Event::Ack { message, consumer, confirmed: true, .. } => self.confirm_ack(message, consumer, at, place)?,
-            Event::Ack { message, consumer, confirmed: false, tx } => {
+            Event::Ack {
+                message,
+                consumer,
+                confirmed: true,
+                ..
+            } => self.confirm_ack(message, consumer, at, place)?,
+            Event::Ack {
+                message,
+                consumer,
+                confirmed: false,
+                tx,
+            } => {
                 self.totals.acknowledged += 1;
                 let Some(tx) = tx else {
-                    return self.settled(message, consumer, End::Acknowledged, at, place).map(drop);
+                    return self
+                        .settled(message, consumer, End::Acknowledged, at, place)
+                        .map(drop);
                 };
                 let tx = self.transactions.index(tx);
-                if let Some(receipt) = self.settled(message, consumer, End::AcknowledgedInTx, at, place)? {
+                if let Some(receipt) =
+                    self.settled(message, consumer, End::AcknowledgedInTx, at, place)?
+                {
                     receipt.tx = tx;
                 }
             }
-            Event::Release { message, consumer, tx } => {
-                self.returned(message, consumer, (End::GivenBack, tx), at, place)?
-            }
-            Event::Reject { message, consumer, tx } => {
-                self.returned(message, consumer, (End::Rejected, tx), at, place)?
-            }
-            Event::Modified { message, consumer, delivery_failed, undeliverable_here, tx } => {
+            Event::Release {
+                message,
+                consumer,
+                tx,
+            } => self.returned(message, consumer, (End::GivenBack, tx), at, place)?,
+            Event::Reject {
+                message,
+                consumer,
+                tx,
+            } => self.returned(message, consumer, (End::Rejected, tx), at, place)?,
+            Event::Modified {
+                message,
+                consumer,
+                delivery_failed,
+                undeliverable_here,
+                tx,
+            } => {
                 let end = match (delivery_failed, undeliverable_here) {
                     (true, _) => End::Failed,
                     (false, true) => End::Declined,
@@ -241,16 +311,30 @@ impl Record {
                 self.returned(message, consumer, (end, tx), at, place)?;
                 if undeliverable_here
                     && let Some(index) = self.consumers.find(consumer)
-                    && let Some(receipt) = self.messages.newest(message, index, |receipt| receipt.end != End::Open)
+                    && let Some(receipt) = self
+                        .messages
+                        .newest(message, index, |receipt| receipt.end != End::Open)
                 {
                     receipt.not_here = true;
                 }
             }
-            Event::Detach { consumer, confirmed: true, .. } => {
+            Event::Detach {
+                consumer,
+                confirmed: true,
+                ..
+            } => {
                 let index = self.link(consumer, file)?;
                 let link = self.consumers.get_mut(index);
-                let Some(Detached { at: asked_at, orderly: true, answered, answered_at }) = &mut link.detached else {
-                    return Err(format!("an answer to consumer {consumer}, which has not requested a detach"));
+                let Some(Detached {
+                    at: asked_at,
+                    orderly: true,
+                    answered,
+                    answered_at,
+                }) = &mut link.detached
+                else {
+                    return Err(format!(
+                        "an answer to consumer {consumer}, which has not requested a detach"
+                    ));
                 };
                 // Every delivery to the link is recorded, so none was released unread.
                 (*answered, *answered_at) = (true, at);
@@ -259,7 +343,11 @@ impl Record {
                 queue.unread.retain(|unread| unread.consumer != index);
                 queue.presettled_lost.retain(|(from, _)| *from != at);
             }
-            Event::Detach { consumer, orderly, confirmed: false } => {
+            Event::Detach {
+                consumer,
+                orderly,
+                confirmed: false,
+            } => {
                 let index = self.link(consumer, file)?;
                 if self.consumers.get(index).detached.is_some() {
                     return Err(format!("consumer {consumer} has been detached before"));
@@ -269,12 +357,20 @@ impl Record {
             Event::Detached { consumer } => {
                 let index = self.link(consumer, file)?;
                 let link = self.consumers.get_mut(index);
-                let Some(detached) = link.detached.as_mut().filter(|detached| detached.orderly) else {
-                    return Err(format!("an answer to consumer {consumer}, which has not requested a detach"));
+                let Some(detached) = link.detached.as_mut().filter(|detached| detached.orderly)
+                else {
+                    return Err(format!(
+                        "an answer to consumer {consumer}, which has not requested a detach"
+                    ));
                 };
                 (detached.answered, detached.answered_at) = (true, at);
                 let queue = self.queues.get_mut(link.queue);
-                if let Some(unread) = queue.unread.iter_mut().rev().find(|unread| unread.consumer == index) {
+                if let Some(unread) = queue
+                    .unread
+                    .iter_mut()
+                    .rev()
+                    .find(|unread| unread.consumer == index)
+                {
                     unread.over_at = at;
                 }
             }
@@ -295,7 +391,13 @@ impl Record {
                 let after_end = self.brokers.has_ended(self.queues.get(index).broker);
                 let queue = self.queues.get_mut(index);
                 let unattended = queue.attached.is_empty();
-                queue.readings.push(Reading { at, place, counters, unattended, after_end });
+                queue.readings.push(Reading {
+                    at,
+                    place,
+                    counters,
+                    unattended,
+                    after_end,
+                });
             }
             Event::Broker { change } => self.changed(Brokers::ALL, change, at),
             Event::Node { broker, change } => {
@@ -307,24 +409,49 @@ impl Record {
                 let queue = self.queues.index(queue, at);
                 self.queues.get_mut(queue).broker = broker;
             }
-            Event::Fault { kind, target, start } => {
+            Event::Fault {
+                kind,
+                target,
+                start,
+            } => {
                 self.interrupt_all(self.brokers.find(target), at);
                 self.brokers.fault(kind, target, start);
                 self.clock_faults.note(kind, target, start, at);
             }
-            Event::Policy { delivery_limit, client_limit, reasons } => {
+            Event::Policy {
+                delivery_limit,
+                client_limit,
+                reasons,
+            } => {
                 let reasons = reasons.split_whitespace().map(str::to_owned).collect();
-                if self.policy.replace(Policy { delivery_limit, client_limit, reasons }).is_some() {
+                if self
+                    .policy
+                    .replace(Policy {
+                        delivery_limit,
+                        client_limit,
+                        reasons,
+                    })
+                    .is_some()
+                {
                     return Err("a run must have at most one `policy` event".to_owned());
                 }
             }
-            Event::Subscribed { queue, topic, priority } => {
+            Event::Subscribed {
+                queue,
+                topic,
+                priority,
+            } => {
                 let queue = self.queues.index(queue, at);
-                self.subscriptions.subscribe(queue, topic, priority, (at, place));
+                self.subscriptions
+                    .subscribe(queue, topic, priority, (at, place));
             }
-            Event::Publish { message, topic, priority } => {
-                self.subscriptions.publish(message, topic, priority, (at, place))?
-            }
+            Event::Publish {
+                message,
+                topic,
+                priority,
+            } => self
+                .subscriptions
+                .publish(message, topic, priority, (at, place))?,
             Event::Published { message } => self.subscriptions.confirm(message, (at, place))?,
             Event::Copy { message, queue } => {
                 let queue = self.queues.index(queue, at);
@@ -333,53 +460,132 @@ impl Record {
             Event::Damaged { message } if self.subscriptions.excuse(message) => {}
             Event::Damaged { message } => {
                 let sent = self.messages.sent_mut(message);
-                let sent = sent.ok_or_else(|| format!("message {message} is damaged, which has not been sent"))?;
+                let sent = sent.ok_or_else(|| {
+                    format!("message {message} is damaged, which has not been sent")
+                })?;
                 sent.damaged_at.get_or_insert(at);
             }
-            Event::Survey { start: true } => self.surveys.push(Survey { at, place, complete: false }),
+            Event::Survey { start: true } => self.surveys.push(Survey {
+                at,
+                place,
+                complete: false,
+            }),
             Event::Survey { start: false } => {
                 let survey = self.surveys.last_mut().filter(|survey| !survey.complete);
-                survey.ok_or("the end of a survey that has not begun")?.complete = true;
+                survey
+                    .ok_or("the end of a survey that has not begun")?
+                    .complete = true;
             }
             Event::Present { message, queue } => {
                 if self.surveys.last().is_none_or(|survey| survey.complete) {
-                    return Err(format!("message {message} is found while there is no survey"));
+                    return Err(format!(
+                        "message {message} is found while there is no survey"
+                    ));
                 }
                 let (survey, queue) = (self.surveys.len() as u32 - 1, self.queues.index(queue, at));
-                self.found.push(Found { message, survey, place, queue });
+                self.found.push(Found {
+                    message,
+                    survey,
+                    place,
+                    queue,
+                });
             }
-            Event::Purge { operation: id, queue, deletes, messages } => {
-                let what = if deletes { OperationKind::Delete } else { OperationKind::Purge };
+            Event::Purge {
+                operation: id,
+                queue,
+                deletes,
+                messages,
+            } => {
+                let what = if deletes {
+                    OperationKind::Delete
+                } else {
+                    OperationKind::Purge
+                };
                 let queue = self.queues.index(queue, at);
                 self.interrupt(queue, at);
-                self.operations.record(Operation { id, what, queue, at, place, until: u64::MAX, messages })?;
+                self.operations.record(Operation {
+                    id,
+                    what,
+                    queue,
+                    at,
+                    place,
+                    until: u64::MAX,
+                    messages,
+                })?;
             }
-            Event::Move { operation: id, queue, target, messages } => {
+            Event::Move {
+                operation: id,
+                queue,
+                target,
+                messages,
+            } => {
                 let target = self.queues.index(target, at);
                 self.interrupt(target, at);
                 let what = OperationKind::Move(target);
                 let queue = self.queues.index(queue, at);
                 self.interrupt(queue, at);
-                self.operations.record(Operation { id, what, queue, at, place, until: u64::MAX, messages })?;
+                self.operations.record(Operation {
+                    id,
+                    what,
+                    queue,
+                    at,
+                    place,
+                    until: u64::MAX,
+                    messages,
+                })?;
             }
             Event::Browser { consumer, queue } => {
                 let queue = self.queues.index(queue, at);
-                let browser = Browser { at, place, queue, file: file as u32 };
-                if self.consumers.find(consumer).is_some() || self.browsers.insert(consumer, browser).is_some() {
-                    return Err(format!("browser {consumer} attaches again; link numbers must be unique"));
+                let browser = Browser {
+                    at,
+                    place,
+                    queue,
+                    file: file as u32,
+                };
+                if self.consumers.find(consumer).is_some()
+                    || self.browsers.insert(consumer, browser).is_some()
+                {
+                    return Err(format!(
+                        "browser {consumer} attaches again; link numbers must be unique"
+                    ));
                 }
             }
-            Event::Browsed { message, consumer, crc_ok } => {
-                if self.browsers.get(&consumer).is_none_or(|browser| browser.file as usize != file) {
+            Event::Browsed {
+                message,
+                consumer,
+                crc_ok,
+            } => {
+                if self
+                    .browsers
+                    .get(&consumer)
+                    .is_none_or(|browser| browser.file as usize != file)
+                {
                     return Err(format!("browser {consumer} has not attached in this file"));
                 }
-                self.browsed.push(Browsed { message, consumer, at, place, crc_ok });
+                self.browsed.push(Browsed {
+                    message,
+                    consumer,
+                    at,
+                    place,
+                    crc_ok,
+                });
             }
-            Event::Gauge { kind, target, value, most } => {
+            Event::Gauge {
+                kind,
+                target,
+                value,
+                most,
+            } => {
                 self.gauges += 1;
                 if value > most {
                     let (kind, target) = (kind.to_owned(), target.to_owned());
-                    self.excesses.push(Excess { place, kind, target, value, most });
+                    self.excesses.push(Excess {
+                        place,
+                        kind,
+                        target,
+                        value,
+                        most,
+                    });
                 }
             }
             Event::Tick => {
@@ -400,13 +606,17 @@ impl Record {
             Event::CommitOk { tx } => self.transactions.answered(tx, Some(true), (at, place))?,
             Event::CommitUnknown { tx } => self.transactions.answered(tx, None, (at, place))?,
             Event::RollbackOk { tx } => self.transactions.answered(tx, Some(false), (at, place))?,
-            Event::Xa { verb, xid, code } => self.transactions.xa(xid, RequestKind::from(verb), code, (at, place))?,
+            Event::Xa { verb, xid, code } => {
+                self.transactions
+                    .xa(xid, RequestKind::from(verb), code, (at, place))?
+            }
             Event::RecoverList { xids, broker } => {
                 let broker = broker.map_or(Brokers::ALL, |broker| self.brokers.index(broker));
                 self.transactions.list(xids, broker, (at, place))?;
             }
             Event::Decide { xid, commit, code } => {
-                self.transactions.xa(xid, RequestKind::Decide { commit }, code, (at, place))?
+                self.transactions
+                    .xa(xid, RequestKind::Decide { commit }, code, (at, place))?
             }
         }
         Ok(())
@@ -418,8 +628,10 @@ impl Record {
         self.interrupt_all(Brokers::ALL, last);
         self.queues.finish();
         self.operations.finish(&self.brokers, &self.queues);
-        self.transactions.finish(&mut self.messages, &mut self.totals, self.options.slack_ns);
-        self.found.sort_by_key(|found| (found.message, found.survey, found.place));
+        self.transactions
+            .finish(&mut self.messages, &mut self.totals, self.options.slack_ns);
+        self.found
+            .sort_by_key(|found| (found.message, found.survey, found.place));
     }
 
     /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not yet sent. A client
@@ -428,10 +640,20 @@ impl Record {
         let (last_end, unaware_ns) = (self.brokers.last_end(broker), self.options.unaware_ns);
         for (index, link) in self.consumers.all.iter().enumerate() {
             let queue = self.queues.get_mut(link.queue);
-            let may_exist = link.detached.is_none_or(|end| !end.answered && end.at.saturating_add(unaware_ns) >= at);
+            let may_exist = link
+                .detached
+                .is_none_or(|end| !end.answered && end.at.saturating_add(unaware_ns) >= at);
             let is_current = link.attached_at >= last_end || queue.spread.is_some();
-            if Brokers::concerns(broker, queue.broker) && is_current && may_exist && link.may_get_more() {
-                let over_at = if is_requested { at.saturating_add(unaware_ns) } else { at };
+            if Brokers::concerns(broker, queue.broker)
+                && is_current
+                && may_exist
+                && link.may_get_more()
+            {
+                let over_at = if is_requested {
+                    at.saturating_add(unaware_ns)
+                } else {
+                    at
+                };
                 queue.unread.push(Unread {
                     consumer: index as u32,
                     attached_at: link.attached_at,
@@ -448,12 +670,21 @@ impl Record {
             self.note_orderly_stop(broker, at, code.is_none());
         }
         self.totals.broker_ends += u64::from(change != BrokerChange::Start);
-        self.brokers.changed(broker, change == BrokerChange::Start, at);
+        self.brokers
+            .changed(broker, change == BrokerChange::Start, at);
     }
 
-    fn answered(&mut self, message: MessageId, answer: Answer, at: u64, place: Place) -> Result<(), String> {
+    fn answered(
+        &mut self,
+        message: MessageId,
+        answer: Answer,
+        at: u64,
+        place: Place,
+    ) -> Result<(), String> {
         let Some(sent) = self.messages.sent_mut(message) else {
-            return Err(format!("an answer for message {message}, which has not been sent"));
+            return Err(format!(
+                "an answer for message {message}, which has not been sent"
+            ));
         };
         if sent.answer_place.is_some() {
             if sent.answer != Answer::Unknown {
@@ -477,7 +708,9 @@ impl Record {
 
     fn link(&self, consumer: u32, file: usize) -> Result<u32, String> {
         let Some(index) = self.consumers.find(consumer) else {
-            return Err(format!("consumer {consumer} has neither attached nor received"));
+            return Err(format!(
+                "consumer {consumer} has neither attached nor received"
+            ));
         };
         let other = self.consumers.get(index).file as usize;
         if other != file {
@@ -491,7 +724,9 @@ impl Record {
 
     fn attach(&mut self, consumer: u32, file: usize, queue: u32, at: u64, attached_at: u64) -> u32 {
         self.interrupt(queue, at);
-        let index = self.consumers.add(consumer, file as u32, queue, attached_at);
+        let index = self
+            .consumers
+            .add(consumer, file as u32, queue, attached_at);
         self.queues.get_mut(queue).attached.push(index);
         self.files[file].consumers.push(index);
         self.files[file].consumes = true;
@@ -502,15 +737,33 @@ impl Record {
         let queue = self.consumers.get(index).queue;
         self.interrupt(queue, at);
         let link = self.consumers.get_mut(index);
-        link.detached = Some(Detached { at, orderly, answered: false, answered_at: 0 });
+        link.detached = Some(Detached {
+            at,
+            orderly,
+            answered: false,
+            answered_at: 0,
+        });
         let queue = self.queues.get_mut(queue);
         queue.attached.retain(|other| *other != index);
         // If the broker died, the link ended with it. Otherwise the broker may notice the end only later.
         let died = queue.spread.is_none()
-            && self.brokers.ended_between(queue.broker, link.attached_at, at + self.options.slack_ns);
-        let over_at = if died { at } else { at + self.options.unaware_ns };
+            && self.brokers.ended_between(
+                queue.broker,
+                link.attached_at,
+                at + self.options.slack_ns,
+            );
+        let over_at = if died {
+            at
+        } else {
+            at + self.options.unaware_ns
+        };
         if orderly && link.may_get_more() {
-            queue.unread.push(Unread { consumer: index, attached_at: link.attached_at, detached_at: at, over_at });
+            queue.unread.push(Unread {
+                consumer: index,
+                attached_at: link.attached_at,
+                detached_at: at,
+                over_at,
+            });
         }
         if link.presettled && (!orderly || link.may_get_more()) {
             queue.presettled_lost.push((at, over_at));
@@ -527,11 +780,14 @@ impl Record {
             (receipt.end_at, receipt.end_place) = (receipt.at, receipt.place);
         }
         if message == MessageId::NONE {
-            self.unreadable.push((receipt.place, receipt.crc_ok, receipt.queue));
+            self.unreadable
+                .push((receipt.place, receipt.crc_ok, receipt.queue));
             return;
         }
         let index = self.messages.receive(message, receipt);
-        let Some(sent) = self.messages.sent_mut(message) else { return };
+        let Some(sent) = self.messages.sent_mut(message) else {
+            return;
+        };
         if sent.in_tx() || sent.delayed {
             return;
         }
@@ -540,16 +796,29 @@ impl Record {
         if sent.persistent && answer == Answer::Confirmed && receipt.is_unflagged() {
             let ready_at = answer_at.saturating_add(self.options.slack_ns);
             if let Some(earlier) = link.lower_after(priority, ready_at) {
-                self.inversions.push(Disorder { message, receipt: index, earlier });
+                self.inversions.push(Disorder {
+                    message,
+                    receipt: index,
+                    earlier,
+                });
             }
         }
         link.note_delivery(priority, receipt.from, index);
-        let key = (receipt.consumer, message.producer, sent.queue, sent.priority);
+        let key = (
+            receipt.consumer,
+            message.producer,
+            sent.queue,
+            sent.priority,
+        );
         let highest = self.highest.entry(key).or_insert((message.sequence, index));
         if message.sequence > highest.0 {
             *highest = (message.sequence, index);
         } else if message.sequence < highest.0 && receipt.is_unflagged() {
-            self.disorders.push(Disorder { message, receipt: index, earlier: highest.1 });
+            self.disorders.push(Disorder {
+                message,
+                receipt: index,
+                earlier: highest.1,
+            });
         }
     }
 
@@ -566,9 +835,14 @@ impl Record {
             return Ok(None);
         }
         let index = self.consumers.find(consumer);
-        let receipt = index.and_then(|index| self.messages.newest(message, index, |receipt| receipt.end == End::Open));
+        let receipt = index.and_then(|index| {
+            self.messages
+                .newest(message, index, |receipt| receipt.end == End::Open)
+        });
         let Some(receipt) = receipt else {
-            return Err(format!("consumer {consumer} settles message {message}, which it does not hold"));
+            return Err(format!(
+                "consumer {consumer} settles message {message}, which it does not hold"
+            ));
         };
         (receipt.end, receipt.end_at, receipt.end_place) = (end, at, place);
         Ok(Some(receipt))
@@ -590,17 +864,26 @@ impl Record {
         Ok(())
     }
 
-    fn confirm_ack(&mut self, message: MessageId, consumer: u32, at: u64, place: Place) -> Result<(), String> {
+    fn confirm_ack(
+        &mut self,
+        message: MessageId,
+        consumer: u32,
+        at: u64,
+        place: Place,
+    ) -> Result<(), String> {
         if message == MessageId::NONE {
             return Ok(());
         }
         let index = self.consumers.find(consumer);
         let acknowledged = |receipt: &Receipt| {
-            matches!(receipt.end, End::Acknowledged | End::AcknowledgedInTx) && !receipt.is_confirmed()
+            matches!(receipt.end, End::Acknowledged | End::AcknowledgedInTx)
+                && !receipt.is_confirmed()
         };
         let receipt = index.and_then(|index| self.messages.newest(message, index, acknowledged));
         let Some(receipt) = receipt else {
-            return Err(format!("an answer to consumer {consumer}, which has not acknowledged message {message}"));
+            return Err(format!(
+                "an answer to consumer {consumer}, which has not acknowledged message {message}"
+            ));
         };
         (receipt.confirm_at, receipt.confirm_place) = (at, place);
         self.totals.acknowledged_confirmed += u64::from(receipt.tx == NONE);
@@ -609,11 +892,21 @@ impl Record {
 
     /// Returns the time of the first quiet counter reading of any queue at or after `at`.
     pub(crate) fn quiet_after(&self, at: u64) -> Option<u64> {
-        self.queues.all.iter().filter_map(|queue| queue.quiet_after(at)).min()
+        self.queues
+            .all
+            .iter()
+            .filter_map(|queue| queue.quiet_after(at))
+            .min()
     }
 
     fn interrupt(&mut self, queue: u32, now: u64) {
-        self.queues.get_mut(queue).interrupt(now, self.options.stuck_ns, &self.consumers, &self.alive, &self.brokers);
+        self.queues.get_mut(queue).interrupt(
+            now,
+            self.options.stuck_ns,
+            &self.consumers,
+            &self.alive,
+            &self.brokers,
+        );
     }
 
     /// Ends the current delivery gap of every queue of a broker.

@@ -35,15 +35,25 @@ impl Subscriptions {
         if let Some(index) = self.topic_indexes.get(name) {
             return *index;
         }
-        self.topic_indexes.insert(name.to_owned(), self.topics.len());
+        self.topic_indexes
+            .insert(name.to_owned(), self.topics.len());
         self.topics.push(SortedMap::new());
         self.topics.len() - 1
     }
 
     /// A subscription that is resumed keeps the time of its first acknowledgement.
-    pub(crate) fn subscribe(&mut self, queue: u32, topic: &str, least_priority: u8, acknowledged: Moment) {
+    pub(crate) fn subscribe(
+        &mut self,
+        queue: u32,
+        topic: &str,
+        least_priority: u8,
+        acknowledged: Moment,
+    ) {
         let topic = self.topic(topic);
-        self.topics[topic].entry(queue).or_insert(Subscription { least_priority, acknowledged });
+        self.topics[topic].entry(queue).or_insert(Subscription {
+            least_priority,
+            acknowledged,
+        });
     }
 
     pub(crate) fn publish(
@@ -53,16 +63,25 @@ impl Subscriptions {
         priority: u8,
         sent: Moment,
     ) -> Result<(), String> {
-        let publication = Publication { priority, sent, confirmed: None, is_damaged: false, topic: self.topic(topic) };
+        let publication = Publication {
+            priority,
+            sent,
+            confirmed: None,
+            is_damaged: false,
+            topic: self.topic(topic),
+        };
         self.publications
             .insert(message, publication)
-            .map_or(Ok(()), |_| Err(format!("message {message} is published twice")))
+            .map_or(Ok(()), |_| {
+                Err(format!("message {message} is published twice"))
+            })
     }
 
     pub(crate) fn confirm(&mut self, message: MessageId, confirmed: Moment) -> Result<(), String> {
         let publication = self.publications.get_mut(&message);
-        publication.ok_or_else(|| format!("confirm for message {message}, which was not published"))?.confirmed =
-            Some(confirmed);
+        publication
+            .ok_or_else(|| format!("confirm for message {message}, which was not published"))?
+            .confirmed = Some(confirmed);
         Ok(())
     }
 
@@ -72,23 +91,37 @@ impl Subscriptions {
 
     /// Notes that the harness has damaged a message. Returns whether that was published to a topic.
     pub(crate) fn excuse(&mut self, message: MessageId) -> bool {
-        self.publications.get_mut(&message).map(|publication| publication.is_damaged = true).is_some()
+        self.publications
+            .get_mut(&message)
+            .map(|publication| publication.is_damaged = true)
+            .is_some()
     }
 }
 
 pub(super) fn judge(record: &Record, report: &mut Report) {
-    let Subscriptions { topics, publications, copies, .. } = &record.subscriptions;
-    let precedes = |(at, place): Moment, (later_at, later): Moment| match place.file() == later.file() {
-        true => place < later,
-        false => at.saturating_add(record.options.slack_ns) < later_at,
-    };
+    let Subscriptions {
+        topics,
+        publications,
+        copies,
+        ..
+    } = &record.subscriptions;
+    let precedes =
+        |(at, place): Moment, (later_at, later): Moment| match place.file() == later.file() {
+            true => place < later,
+            false => at.saturating_add(record.options.slack_ns) < later_at,
+        };
     for (&message, publication) in publications {
-        let Some(confirmed) = publication.confirmed.filter(|_| !publication.is_damaged) else { continue };
+        let Some(confirmed) = publication.confirmed.filter(|_| !publication.is_damaged) else {
+            continue;
+        };
         for (&queue, subscription) in &topics[publication.topic] {
             let is_owed = publication.priority >= subscription.least_priority
                 && precedes(subscription.acknowledged, publication.sent);
             let drained = record.queues.get(queue).drained.last();
-            let Some(drained) = drained.filter(|drained| is_owed && precedes(confirmed, **drained)) else { continue };
+            let Some(drained) = drained.filter(|drained| is_owed && precedes(confirmed, **drained))
+            else {
+                continue;
+            };
             report.count_checked(Invariant::Subscription, 1);
             if copies.contains(&(message, queue)) {
                 continue;
@@ -99,8 +132,16 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 ("confirmed", confirmed.1),
                 ("seen empty", drained.1),
             ];
-            let what = "the subscription existed before this confirmed publish, but never delivered it";
-            record.violation(report, Invariant::Subscription, Some(message), Some(queue), &events, what);
+            let what =
+                "the subscription existed before this confirmed publish, but never delivered it";
+            record.violation(
+                report,
+                Invariant::Subscription,
+                Some(message),
+                Some(queue),
+                &events,
+                what,
+            );
         }
     }
 }

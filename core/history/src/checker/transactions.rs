@@ -75,7 +75,9 @@ impl Request {
         match (self.kind, self.answer) {
             (RequestKind::Commit | RequestKind::Decide { commit: true }, None) => true,
             (RequestKind::Prepare, Some((_, _, code))) => code == code::READ_ONLY,
-            (RequestKind::Commit, Some((_, _, code))) => may_have_acted(code) && !code::rolled_back(code),
+            (RequestKind::Commit, Some((_, _, code))) => {
+                may_have_acted(code) && !code::rolled_back(code)
+            }
             (RequestKind::Decide { commit: true }, Some((_, _, code))) => code == code::OK,
             _ => false,
         }
@@ -93,7 +95,8 @@ impl Request {
 
     /// Returns whether this request may be an operator's decision that took effect.
     pub(crate) fn may_be_heuristic_decision(&self) -> bool {
-        matches!(self.kind, RequestKind::Decide { .. }) && (self.may_commit() || self.may_roll_back())
+        matches!(self.kind, RequestKind::Decide { .. })
+            && (self.may_commit() || self.may_roll_back())
     }
 
     /// Returns whether this request may have made the broker forget the branch.
@@ -105,8 +108,14 @@ impl Request {
 /// Returns whether a commit or rollback with this reply may have taken effect. For a mixed outcome, that refers to the
 /// remaining parts.
 fn may_have_acted(code: i32) -> bool {
-    let was_decided = matches!(code, code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED);
-    let was_refused = matches!(code, code::RETRY | code::NOT_THERE | code::INVALID | code::PROTOCOL);
+    let was_decided = matches!(
+        code,
+        code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED
+    );
+    let was_refused = matches!(
+        code,
+        code::RETRY | code::NOT_THERE | code::INVALID | code::PROTOCOL
+    );
     !was_decided && !was_refused
 }
 
@@ -150,7 +159,12 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     fn new(id: Option<u64>, xid: Option<&str>) -> Transaction {
-        Transaction { id, xid: xid.map(Into::into), broker: Brokers::ALL, ..Transaction::default() }
+        Transaction {
+            id,
+            xid: xid.map(Into::into),
+            broker: Brokers::ALL,
+            ..Transaction::default()
+        }
     }
 
     /// Returns the transaction's name for reports.
@@ -179,12 +193,16 @@ impl Transaction {
 
     /// Returns the earliest time at which the prepared branch can have been decided.
     pub(crate) fn decided_from(&self) -> u64 {
-        self.commit_from.map_or(u64::MAX, |(at, _)| at).min(self.rollback_from.unwrap_or(u64::MAX))
+        self.commit_from
+            .map_or(u64::MAX, |(at, _)| at)
+            .min(self.rollback_from.unwrap_or(u64::MAX))
     }
 
     /// Returns whether the branch was certainly prepared and undecided at `at`.
     pub(crate) fn in_doubt(&self, at: u64, slack: u64) -> bool {
-        self.prepared.is_some_and(|(since, _)| since.saturating_add(slack) <= at) && self.undecided(at, slack)
+        self.prepared
+            .is_some_and(|(since, _)| since.saturating_add(slack) <= at)
+            && self.undecided(at, slack)
     }
 
     /// Returns whether the branch was prepared at some time and was certainly not decided before `at`.
@@ -218,7 +236,9 @@ impl Transaction {
             if asked.may_roll_back() {
                 self.rollback_from = Some(self.rollback_from.unwrap_or(u64::MAX).min(asked.at));
             }
-            let Some((at, place, code)) = asked.answer else { continue };
+            let Some((at, place, code)) = asked.answer else {
+                continue;
+            };
             let moment = (at, place);
             match (asked.kind, code) {
                 (RequestKind::Prepare, code::OK) => first(&mut self.prepared, moment),
@@ -236,9 +256,18 @@ impl Transaction {
                 {
                     first(&mut self.rolled_back, moment);
                 }
-                (RequestKind::Commit | RequestKind::Rollback, code::MIXED | code::HAZARD) => self.mixed = true,
+                (RequestKind::Commit | RequestKind::Rollback, code::MIXED | code::HAZARD) => {
+                    self.mixed = true
+                }
                 (RequestKind::Decide { commit }, code::OK) => {
-                    first(if commit { &mut self.committed } else { &mut self.rolled_back }, moment);
+                    first(
+                        if commit {
+                            &mut self.committed
+                        } else {
+                            &mut self.rolled_back
+                        },
+                        moment,
+                    );
                     self.decided = Some(self.decided.unwrap_or(u64::MAX).min(at));
                 }
                 _ => {}
@@ -302,7 +331,13 @@ impl Transactions {
     }
 
     /// Records the start of a transaction. Fails if its number or xid was already begun.
-    pub(crate) fn begin(&mut self, id: u64, xid: Option<&str>, broker: u32, moment: Moment) -> Result<(), String> {
+    pub(crate) fn begin(
+        &mut self,
+        id: u64,
+        xid: Option<&str>,
+        broker: u32,
+        moment: Moment,
+    ) -> Result<(), String> {
         let index = self.index(id);
         if let Some(xid) = xid {
             match self.by_xid.get(xid) {
@@ -310,14 +345,19 @@ impl Transactions {
                     return Err(format!("branch {xid} begins again; xids must be unique"));
                 }
                 // Take over the verbs of other processes that were read before this event.
-                Some(other) => self.all[index as usize].asked = std::mem::take(&mut self.all[*other as usize].asked),
+                Some(other) => {
+                    self.all[index as usize].asked =
+                        std::mem::take(&mut self.all[*other as usize].asked)
+                }
                 None => {}
             }
             self.by_xid.insert(xid.into(), index);
         }
         let transaction = &mut self.all[index as usize];
         if transaction.begun.is_some() {
-            return Err(format!("transaction {id} begins again; transaction numbers must be unique"));
+            return Err(format!(
+                "transaction {id} begins again; transaction numbers must be unique"
+            ));
         }
         (transaction.begun, transaction.broker) = (Some(moment), broker);
         transaction.xid = xid.map(Into::into);
@@ -329,7 +369,9 @@ impl Transactions {
         let index = self.index(id);
         let transaction = &mut self.all[index as usize];
         match transaction.commit_from {
-            _ if transaction.xid.is_some() => Err(format!("transaction {id} is a branch and must use the XA events")),
+            _ if transaction.xid.is_some() => Err(format!(
+                "transaction {id} is a branch and must use the XA events"
+            )),
             Some(_) => Err(format!("the commit of transaction {id} is asked for again")),
             None => {
                 transaction.commit_from = Some(moment);
@@ -340,54 +382,103 @@ impl Transactions {
 
     /// Records a local transaction's reported outcome: committed (`Some(true)`), rolled back (`Some(false)`) or unknown
     /// (`None`).
-    pub(crate) fn answered(&mut self, id: u64, committed: Option<bool>, moment: Moment) -> Result<(), String> {
+    pub(crate) fn answered(
+        &mut self,
+        id: u64,
+        committed: Option<bool>,
+        moment: Moment,
+    ) -> Result<(), String> {
         let index = self.index(id);
         let transaction = &mut self.all[index as usize];
         if transaction.xid.is_some() {
-            return Err(format!("transaction {id} is a branch and must use the XA events"));
+            return Err(format!(
+                "transaction {id} is a branch and must use the XA events"
+            ));
         }
         if committed != Some(false) && transaction.commit_from.is_none() {
-            return Err(format!("an answer to the commit of transaction {id}, which was not asked for"));
+            return Err(format!(
+                "an answer to the commit of transaction {id}, which was not asked for"
+            ));
         }
         // A client that is killed after recording an outcome may ask again. The first answer counts.
         match (committed, transaction.committed, transaction.rolled_back) {
             (Some(true), first, None) => transaction.committed = first.or(Some(moment)),
             (Some(false), None, first) => transaction.rolled_back = first.or(Some(moment)),
-            (Some(_), ..) => return Err(format!("a second answer for transaction {id} contradicts the first")),
+            (Some(_), ..) => {
+                return Err(format!(
+                    "a second answer for transaction {id} contradicts the first"
+                ));
+            }
             (None, ..) => {}
         }
         Ok(())
     }
 
     /// Records a request for a branch or, with `code`, its reply in the same file. Fails on a reply without a request.
-    pub(crate) fn xa(&mut self, xid: &str, kind: RequestKind, code: Option<i32>, moment: Moment) -> Result<(), String> {
+    pub(crate) fn xa(
+        &mut self,
+        xid: &str,
+        kind: RequestKind,
+        code: Option<i32>,
+        moment: Moment,
+    ) -> Result<(), String> {
         let (at, place) = moment;
         let branch = self.branch(xid);
         let Some(code) = code else {
-            branch.asked.push(Request { kind, at, place, answer: None });
+            branch.asked.push(Request {
+                kind,
+                at,
+                place,
+                answer: None,
+            });
             return Ok(());
         };
-        let mut open = branch.asked.iter_mut().rev().filter(|asked| asked.answer.is_none());
+        let mut open = branch
+            .asked
+            .iter_mut()
+            .rev()
+            .filter(|asked| asked.answer.is_none());
         let asked = open.find(|asked| asked.kind == kind && asked.place.file() == place.file());
         let Some(asked) = asked else {
-            return Err(format!("an answer for branch {xid}, which has no matching request"));
+            return Err(format!(
+                "an answer for branch {xid}, which has no matching request"
+            ));
         };
         asked.answer = Some((at, place, code));
         Ok(())
     }
 
     /// Records a `recover` request or, with `xids`, its reply in the same file. Fails on a reply without a request.
-    pub(crate) fn list(&mut self, xids: Option<&str>, broker: u32, moment: Moment) -> Result<(), String> {
+    pub(crate) fn list(
+        &mut self,
+        xids: Option<&str>,
+        broker: u32,
+        moment: Moment,
+    ) -> Result<(), String> {
         let (at, place) = moment;
         let Some(xids) = xids else {
             self.asking.insert(place.file(), (at, broker));
             return Ok(());
         };
-        let Some((asked_at, broker)) = self.asking.remove(&place.file()).filter(|(_, asked)| *asked == broker) else {
+        let Some((asked_at, broker)) = self
+            .asking
+            .remove(&place.file())
+            .filter(|(_, asked)| *asked == broker)
+        else {
             return Err("a list of branches that was not asked for".to_owned());
         };
-        let xids = xids.split(' ').filter(|xid| !xid.is_empty()).map(Into::into).collect();
-        self.lists.push(List { asked_at, at, place, broker, xids });
+        let xids = xids
+            .split(' ')
+            .filter(|xid| !xid.is_empty())
+            .map(Into::into)
+            .collect();
+        self.lists.push(List {
+            asked_at,
+            at,
+            place,
+            broker,
+            xids,
+        });
         Ok(())
     }
 
@@ -400,16 +491,26 @@ impl Transactions {
             transaction.conclude();
             let outcome = transaction.outcome();
             totals.transactions_committed += u64::from(outcome == Outcome::Committed);
-            totals.transactions_unknown += u64::from(matches!(outcome, Outcome::Unknown | Outcome::Mixed));
+            totals.transactions_unknown +=
+                u64::from(matches!(outcome, Outcome::Unknown | Outcome::Mixed));
         }
         let late = |transaction: &Transaction, at: u64, place: Place| {
-            transaction.commit_from.is_some_and(|(commit_at, commit)| match place.file() == commit.file() {
-                true => place > commit,
-                false => at > commit_at.saturating_add(slack),
+            transaction.commit_from.is_some_and(|(commit_at, commit)| {
+                match place.file() == commit.file() {
+                    true => place > commit,
+                    false => at > commit_at.saturating_add(slack),
+                }
             })
         };
-        for sent in messages.producers.iter_mut().flat_map(|producer| &mut producer.sent) {
-            let Some(transaction) = self.get(sent.tx).filter(|_| sent.answer != Answer::Refused) else { continue };
+        for sent in messages
+            .producers
+            .iter_mut()
+            .flat_map(|producer| &mut producer.sent)
+        {
+            let Some(transaction) = self.get(sent.tx).filter(|_| sent.answer != Answer::Refused)
+            else {
+                continue;
+            };
             let outcome = match transaction.outcome() {
                 Outcome::Mixed => Outcome::Unknown,
                 // Work that follows the commit request is not part of the transaction.
@@ -418,18 +519,33 @@ impl Transactions {
             };
             // The reply to the send itself only meant that the transaction accepted the message.
             let (answer, (at, place)) = match outcome {
-                Outcome::Committed => (Answer::Confirmed, transaction.committed.unwrap_or_default()),
-                Outcome::NotCommitted => (Answer::RolledBack, transaction.rolled_back.unwrap_or_default()),
+                Outcome::Committed => {
+                    (Answer::Confirmed, transaction.committed.unwrap_or_default())
+                }
+                Outcome::NotCommitted => (
+                    Answer::RolledBack,
+                    transaction.rolled_back.unwrap_or_default(),
+                ),
                 Outcome::Unknown | Outcome::Mixed => (Answer::Unknown, Moment::default()),
             };
             (sent.answer, sent.answer_at, sent.answer_place) = (answer, at, place);
             totals.confirmed += u64::from(answer == Answer::Confirmed);
             totals.rolled_back += u64::from(answer == Answer::RolledBack);
         }
-        for receipt in messages.receipts.iter_mut().filter(|receipt| receipt.returned_in != NONE) {
-            let Some(transaction) = self.get(receipt.returned_in) else { continue };
+        for receipt in messages
+            .receipts
+            .iter_mut()
+            .filter(|receipt| receipt.returned_in != NONE)
+        {
+            let Some(transaction) = self.get(receipt.returned_in) else {
+                continue;
+            };
             let late = late(transaction, receipt.end_at, receipt.end_place);
-            let outcome = if late { Outcome::NotCommitted } else { transaction.outcome() };
+            let outcome = if late {
+                Outcome::NotCommitted
+            } else {
+                transaction.outcome()
+            };
             receipt.not_here &= outcome == Outcome::Committed;
             receipt.end = match (outcome, receipt.end) {
                 // A rollback returns the delivery as failed, whatever its intended outcome.
@@ -439,19 +555,29 @@ impl Transactions {
                 (_, end) => end,
             };
         }
-        for receipt in messages.receipts.iter_mut().filter(|receipt| receipt.tx != NONE) {
-            let Some(transaction) = self.get(receipt.tx).filter(|_| receipt.end == End::AcknowledgedInTx) else {
+        for receipt in messages
+            .receipts
+            .iter_mut()
+            .filter(|receipt| receipt.tx != NONE)
+        {
+            let Some(transaction) = self
+                .get(receipt.tx)
+                .filter(|_| receipt.end == End::AcknowledgedInTx)
+            else {
                 continue;
             };
             (receipt.confirm_at, receipt.confirm_place) = Moment::default();
             match transaction.outcome() {
                 Outcome::Unknown | Outcome::Mixed => {}
-                _ if late(transaction, receipt.end_at, receipt.end_place) => receipt.end = End::RolledBack,
+                _ if late(transaction, receipt.end_at, receipt.end_place) => {
+                    receipt.end = End::RolledBack
+                }
                 Outcome::NotCommitted => receipt.end = End::RolledBack,
                 Outcome::Committed => {
                     receipt.end = End::Acknowledged;
                     totals.acknowledged_confirmed += 1;
-                    (receipt.confirm_at, receipt.confirm_place) = transaction.committed.unwrap_or_default();
+                    (receipt.confirm_at, receipt.confirm_place) =
+                        transaction.committed.unwrap_or_default();
                 }
             }
         }

@@ -1,7 +1,9 @@
 //! Tests the binary encoding: it round-trips the same events in fewer bytes, and handles truncation and errors like
 //! JSON.
 
-use super::format::{check, events_of_1, events_up_to_2, events_up_to_3, every_event, first_line, read_back};
+use super::format::{
+    check, events_of_1, events_up_to_2, events_up_to_3, every_event, first_line, read_back,
+};
 use super::story::*;
 use packhorse_history::{BinaryWriter, Event, Header, JsonlWriter, Source};
 
@@ -14,14 +16,20 @@ const VERSION_4: &[u8] = include_bytes!("../fixtures/version-4.bin");
 fn written(header: &Header, events: &[Event<'_>]) -> Vec<u8> {
     let mut writer = BinaryWriter::new(Vec::new(), header).expect("a vector takes everything");
     for (index, event) in events.iter().enumerate() {
-        writer.put(2_000 + index as u64, event).expect("a vector takes everything");
+        writer
+            .put(2_000 + index as u64, event)
+            .expect("a vector takes everything");
     }
     writer.into_inner().expect("a vector takes everything")
 }
 
 #[test]
 fn every_event_round_trips() {
-    read_back("written", &written(&first_line(), &every_event()), &every_event());
+    read_back(
+        "written",
+        &written(&first_line(), &every_event()),
+        &every_event(),
+    );
 }
 
 #[test]
@@ -47,16 +55,32 @@ fn version_4_is_read_and_written() {
 
 #[test]
 fn decreasing_times_and_repeated_names_round_trip() {
-    let mut writer = BinaryWriter::new(Vec::new(), &header(0, 0, 5)).expect("a vector takes everything");
-    let named = [(u64::MAX, "a"), (0, "b"), (7, "a"), (6, ""), (9, "b"), (9, ""), (10, "a")];
+    let mut writer =
+        BinaryWriter::new(Vec::new(), &header(0, 0, 5)).expect("a vector takes everything");
+    let named = [
+        (u64::MAX, "a"),
+        (0, "b"),
+        (7, "a"),
+        (6, ""),
+        (9, "b"),
+        (9, ""),
+        (10, "a"),
+    ];
     for (at, queue) in named {
-        writer.put(at, &Event::Drained { queue }).expect("a vector takes everything");
+        writer
+            .put(at, &Event::Drained { queue })
+            .expect("a vector takes everything");
     }
     let bytes = writer.into_inner().expect("a vector takes everything");
-    let mut source = Source::open("b".to_owned(), bytes.as_slice()).expect("it is a history").expect("not empty");
+    let mut source = Source::open("b".to_owned(), bytes.as_slice())
+        .expect("it is a history")
+        .expect("not empty");
     for (at, queue) in named {
         assert!(source.advance().expect("a record"));
-        assert_eq!((source.at_ns(), source.event()), (at, Ok(Event::Drained { queue })));
+        assert_eq!(
+            (source.at_ns(), source.event()),
+            (at, Ok(Event::Drained { queue }))
+        );
     }
     assert!(!source.advance().expect("the end"));
 }
@@ -68,12 +92,20 @@ fn short_life() -> [Event<'static>; 5] {
 
 #[test]
 fn the_binary_form_is_a_fifth_of_the_size_of_json() {
-    let events: Vec<_> = (0..100).flat_map(|n| [send(n), sent_ok(n), recv(n, 1, 0), ack(n, 1), ack_ok(n, 1)]).collect();
-    let mut writer = JsonlWriter::new(Vec::new(), &header(0, 0, 0)).expect("a vector takes everything");
+    let events: Vec<_> = (0..100)
+        .flat_map(|n| [send(n), sent_ok(n), recv(n, 1, 0), ack(n, 1), ack_ok(n, 1)])
+        .collect();
+    let mut writer =
+        JsonlWriter::new(Vec::new(), &header(0, 0, 0)).expect("a vector takes everything");
     for event in &events {
-        writer.put(2_000_000_000, event).expect("a vector takes everything");
+        writer
+            .put(2_000_000_000, event)
+            .expect("a vector takes everything");
     }
-    let json = writer.into_inner().expect("a vector takes everything").len();
+    let json = writer
+        .into_inner()
+        .expect("a vector takes everything")
+        .len();
     let binary = written(&header(0, 0, 0), &events).len();
     assert!(binary * 5 < json, "{binary} bytes against {json}");
 }
@@ -82,14 +114,25 @@ fn the_binary_form_is_a_fifth_of_the_size_of_json() {
 fn binary_and_json_files_are_checked_together_and_records_are_numbered_like_lines() {
     let binary = written(&header(1, 0, 0), &short_life());
     let again = [attach(2), recv(0, 2, 1)];
-    let mut writer = JsonlWriter::new(Vec::new(), &header(2, 0, 0)).expect("a vector takes everything");
+    let mut writer =
+        JsonlWriter::new(Vec::new(), &header(2, 0, 0)).expect("a vector takes everything");
     for event in &again {
-        writer.put(9_000_000, event).expect("a vector takes everything");
+        writer
+            .put(9_000_000, event)
+            .expect("a vector takes everything");
     }
     let json = writer.into_inner().expect("a vector takes everything");
     let report = check(&[("binary", &binary), ("json", &json)]).expect("both are histories");
-    let events: Vec<_> = report.violations()[0].events.iter().map(|one| (one.file.as_str(), one.line)).collect();
-    assert_eq!(events, [("binary", 4), ("binary", 5), ("binary", 6), ("json", 3)], "{report}");
+    let events: Vec<_> = report.violations()[0]
+        .events
+        .iter()
+        .map(|one| (one.file.as_str(), one.line))
+        .collect();
+    assert_eq!(
+        events,
+        [("binary", 4), ("binary", 5), ("binary", 6), ("json", 3)],
+        "{report}"
+    );
 }
 
 #[test]
@@ -100,11 +143,23 @@ fn a_file_truncated_at_any_byte_is_accepted() {
         ends.push(written(&header(0, 0, 0), &short_life()[..count]).len());
     }
     for length in 0..=whole.len() {
-        let report = check(&[("cut", &whole[..length])]).unwrap_or_else(|error| panic!("cut after {length}: {error}"));
+        let report = check(&[("cut", &whole[..length])])
+            .unwrap_or_else(|error| panic!("cut after {length}: {error}"));
         let records = ends.iter().filter(|end| **end <= length).count() as u64;
-        assert_eq!(report.totals.events, records.saturating_sub(1), "cut after {length} bytes");
-        let noted = report.notes().iter().any(|note| note.contains("incomplete"));
-        assert_eq!(noted, records > 0 && !ends.contains(&length), "cut after {length} bytes: {report}");
+        assert_eq!(
+            report.totals.events,
+            records.saturating_sub(1),
+            "cut after {length} bytes"
+        );
+        let noted = report
+            .notes()
+            .iter()
+            .any(|note| note.contains("incomplete"));
+        assert_eq!(
+            noted,
+            records > 0 && !ends.contains(&length),
+            "cut after {length} bytes: {report}"
+        );
     }
 }
 
@@ -130,13 +185,26 @@ fn errors_name_the_file_and_record() {
         (&[14, 0, 12, 3], "queue number 3 has no name yet"),
         (&[14, 0, 12, 0, 9, b'a'], "ends in a text"),
         (&[14, 0, 12, 0, 1, 0xff], "field `queue` is not UTF-8"),
-        (&[tick, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], "above 2^64"),
+        (
+            &[
+                tick, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f,
+            ],
+            "above 2^64",
+        ),
     ] {
         let error = check(&[("wrong", &with(record))]).expect_err(what);
-        assert_eq!((error.file.as_str(), error.line), ("wrong", 3), "{what}: {error}");
+        assert_eq!(
+            (error.file.as_str(), error.line),
+            ("wrong", 3),
+            "{what}: {error}"
+        );
         assert!(error.what.contains(what), "{what}: {error}");
     }
-    assert!(check(&[("right", &with(&[tick, 0]))]).expect("a tick").is_clean());
+    assert!(
+        check(&[("right", &with(&[tick, 0]))])
+            .expect("a tick")
+            .is_clean()
+    );
 }
 
 #[test]

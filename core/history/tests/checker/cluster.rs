@@ -11,12 +11,22 @@ fn kinds(group: Option<&str>, observe: impl FnOnce(&mut ClusterOracle)) -> Strin
     }
     observe(&mut oracle);
     (0..3).for_each(|number| oracle.acknowledge(number));
-    oracle.violations().iter().filter_map(|line| line.split(':').next()).collect::<Vec<_>>().join(" ")
+    oracle
+        .violations()
+        .iter()
+        .filter_map(|line| line.split(':').next())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
 fn a_group_has_one_consumer_at_a_time() {
-    for (consumer, held, expected) in [(2, 15..30, ""), (3, 20..30, ""), (3, 19..30, "owner"), (3, 12..12, "owner")] {
+    for (consumer, held, expected) in [
+        (2, 15..30, ""),
+        (3, 20..30, ""),
+        (3, 19..30, "owner"),
+        (3, 12..12, "owner"),
+    ] {
         let found = kinds(Some("g"), |oracle| {
             oracle.consume(1, consumer, held);
             oracle.consume(0, 2, 10..20);
@@ -48,10 +58,19 @@ fn a_new_owner_begins_with_the_oldest_unacknowledged_message() {
             }
         })
     };
-    assert_eq!(check(&[(0, 2, true), (1, 2, false), (0, 3, true), (1, 3, true)]), "");
+    assert_eq!(
+        check(&[(0, 2, true), (1, 2, false), (0, 3, true), (1, 3, true)]),
+        ""
+    );
     assert_eq!(check(&[(1, 2, false), (0, 3, false)]), "order");
-    assert_eq!(check(&[(0, 2, true), (1, 3, false), (0, 3, false)]), "order");
-    assert_eq!(check(&[(0, 2, false), (1, 3, true), (0, 4, false)]), "order");
+    assert_eq!(
+        check(&[(0, 2, true), (1, 3, false), (0, 3, false)]),
+        "order"
+    );
+    assert_eq!(
+        check(&[(0, 2, false), (1, 3, true), (0, 4, false)]),
+        "order"
+    );
 }
 
 #[test]
@@ -69,8 +88,18 @@ fn waiting_is_bounded_while_there_is_no_fault() {
 
 #[test]
 fn a_confirmed_message_is_consumed_once() {
-    assert_eq!(kinds(None, |oracle| (2..4).for_each(|consumer| oracle.consume(0, consumer, 0..0))), "duplicate");
-    assert_eq!(kinds(None, |oracle| assert!(!oracle.deliver(3, 2, 0))), "phantom");
+    assert_eq!(
+        kinds(None, |oracle| (2..4).for_each(|consumer| oracle.consume(
+            0,
+            consumer,
+            0..0
+        ))),
+        "duplicate"
+    );
+    assert_eq!(
+        kinds(None, |oracle| assert!(!oracle.deliver(3, 2, 0))),
+        "phantom"
+    );
     let found = kinds(None, |oracle| {
         let [confirmed, _] = [1, 2].map(|sender| oracle.send("q", None, sender));
         oracle.confirm(confirmed, 0);
@@ -84,7 +113,11 @@ fn all_nodes_have_the_same_definitions_and_every_acknowledged_one() {
     let mut oracle = ClusterOracle::default();
     assert_eq!(oracle.catalog_difference(&[node("1"), node("1")]), None);
     assert!(oracle.catalog_difference(&[node("1"), node("2")]).is_some());
-    assert!(oracle.catalog_difference(&[Definitions::new(), node("1")]).is_some());
+    assert!(
+        oracle
+            .catalog_difference(&[Definitions::new(), node("1")])
+            .is_some()
+    );
     oracle.define("lost".into());
     assert!(oracle.catalog_difference(&[node("1"), node("1")]).is_some());
 }

@@ -7,8 +7,12 @@ use proptest::prelude::*;
 
 fn check(seed: u64, steps: usize, fault: Fault) -> (Report, bool) {
     let run = World::run(seed, steps, fault);
-    let sources = run.files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice()));
-    let report = check_files(sources, &Options::default()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let sources = run
+        .files
+        .iter()
+        .map(|(name, bytes)| (name.clone(), bytes.as_slice()));
+    let report = check_files(sources, &Options::default())
+        .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     (report, run.exercised)
 }
 
@@ -41,9 +45,17 @@ fn caught(fault: Fault, invariant: Invariant, wanted: u32) {
             continue;
         }
         exercised += 1;
-        assert!(report.count(invariant) > 0, "seed {seed}: {fault:?} was not found\n{report}");
-        let others = report.violations().iter().filter(|one| one.invariant != invariant);
-        let others = others.filter(|one| one.invariant != Invariant::Accounting).count();
+        assert!(
+            report.count(invariant) > 0,
+            "seed {seed}: {fault:?} was not found\n{report}"
+        );
+        let others = report
+            .violations()
+            .iter()
+            .filter(|one| one.invariant != invariant);
+        let others = others
+            .filter(|one| one.invariant != Invariant::Accounting)
+            .count();
         assert_eq!(others, 0, "seed {seed}: {fault:?}\n{report}");
         if exercised == wanted {
             return;

@@ -112,12 +112,34 @@ impl Broker {
     }
 
     /// Enqueues a message from `link`. Returns whether it can be confirmed without a flush.
-    pub(crate) fn enqueue(&mut self, queue: usize, link: u32, id: MessageId, priority: u8, persistent: bool) -> bool {
+    pub(crate) fn enqueue(
+        &mut self,
+        queue: usize,
+        link: u32,
+        id: MessageId,
+        priority: u8,
+        persistent: bool,
+    ) -> bool {
         let order = self.next_order;
         self.next_order += 1;
-        let behind = self.queues[queue].iter().any(|one| one.priority == priority && one.state == State::Staged);
-        let state = if persistent || behind { State::Staged } else { State::Ready };
-        let entry = Entry { id, priority, persistent, order, state, deliveries: 0, attempts: 0, declined: Vec::new() };
+        let behind = self.queues[queue]
+            .iter()
+            .any(|one| one.priority == priority && one.state == State::Staged);
+        let state = if persistent || behind {
+            State::Staged
+        } else {
+            State::Ready
+        };
+        let entry = Entry {
+            id,
+            priority,
+            persistent,
+            order,
+            state,
+            deliveries: 0,
+            attempts: 0,
+            declined: Vec::new(),
+        };
         self.enqueued[queue] += 1;
         if persistent {
             self.pending.push(Op::Enqueue(queue, entry.clone()));
@@ -149,7 +171,12 @@ impl Broker {
                 }
             }
         }
-        for entry in self.queues.iter_mut().flatten().filter(|entry| entry.state == State::Staged) {
+        for entry in self
+            .queues
+            .iter_mut()
+            .flatten()
+            .filter(|entry| entry.state == State::Staged)
+        {
             entry.state = State::Ready;
         }
         std::mem::take(&mut self.waiting)
@@ -163,7 +190,10 @@ impl Broker {
         for (queue, durable) in self.durable.iter_mut().enumerate() {
             self.enqueued[queue] = 0;
             self.acknowledged[queue] = 0;
-            for entry in durable.values_mut().filter(|entry| self.marked.contains(&(queue, entry.order / RANGE))) {
+            for entry in durable
+                .values_mut()
+                .filter(|entry| self.marked.contains(&(queue, entry.order / RANGE)))
+            {
                 entry.deliveries += 1;
             }
             let mut entries: Vec<Entry> = durable.values().cloned().collect();
@@ -181,7 +211,8 @@ impl Broker {
             .iter()
             .enumerate()
             .filter(|(_, entry)| entry.state == State::Ready && !entry.declined.contains(&link));
-        let (index, _) = ready.min_by_key(|(_, entry)| (std::cmp::Reverse(entry.priority), entry.order))?;
+        let (index, _) =
+            ready.min_by_key(|(_, entry)| (std::cmp::Reverse(entry.priority), entry.order))?;
         let entry = &mut self.queues[queue][index];
         entry.state = State::Held(link);
         self.marked.insert((queue, entry.order / RANGE));
@@ -191,7 +222,9 @@ impl Broker {
     /// Settles a delivery. Has no effect if the link no longer holds the entry.
     pub(crate) fn settle(&mut self, queue: usize, link: u32, id: MessageId, outcome: Outcome) {
         let held = |entry: &Entry| entry.id == id && entry.state == State::Held(link);
-        let Some(index) = self.queues[queue].iter().position(held) else { return };
+        let Some(index) = self.queues[queue].iter().position(held) else {
+            return;
+        };
         match outcome {
             Outcome::Accept { reply } => {
                 self.queues[queue].remove(index);
@@ -220,7 +253,8 @@ impl Broker {
         }
         // Do not redeliver the entry before its new count is durable.
         entry.state = State::Staged;
-        self.pending.push(Op::Count(queue, entry.id, entry.deliveries, entry.attempts));
+        self.pending
+            .push(Op::Count(queue, entry.id, entry.deliveries, entry.attempts));
     }
 
     fn dead_letter(&mut self, queue: usize, index: usize) {
@@ -233,7 +267,10 @@ impl Broker {
 
     /// Closes a link gracefully, which releases its deliveries unchanged.
     pub(crate) fn close(&mut self, queue: usize, link: u32) {
-        for entry in self.queues[queue].iter_mut().filter(|entry| entry.state == State::Held(link)) {
+        for entry in self.queues[queue]
+            .iter_mut()
+            .filter(|entry| entry.state == State::Held(link))
+        {
             entry.state = State::Ready;
         }
     }
@@ -241,13 +278,19 @@ impl Broker {
     /// Handles a lost connection. The client may have seen its deliveries, so they count as failed.
     pub(crate) fn cut(&mut self, queue: usize, link: u32) {
         self.waiting.retain(|(to, _)| *to != link);
-        while let Some(index) = self.queues[queue].iter().position(|entry| entry.state == State::Held(link)) {
+        while let Some(index) = self.queues[queue]
+            .iter()
+            .position(|entry| entry.state == State::Held(link))
+        {
             self.failed(queue, index);
         }
     }
 
     pub(crate) fn held(&self, queue: usize) -> usize {
-        self.queues[queue].iter().filter(|entry| matches!(entry.state, State::Held(_))).count()
+        self.queues[queue]
+            .iter()
+            .filter(|entry| matches!(entry.state, State::Held(_)))
+            .count()
     }
 }
 
@@ -257,7 +300,8 @@ impl Broker {
     pub(crate) fn forget(&mut self, queue: usize, id: MessageId) {
         self.queues[queue].retain(|entry| entry.id != id);
         self.durable[queue].remove(&id);
-        self.pending.retain(|op| !matches!(op, Op::Enqueue(_, entry) if entry.id == id));
+        self.pending
+            .retain(|op| !matches!(op, Op::Enqueue(_, entry) if entry.id == id));
     }
 
     /// Restores an entry that was already acknowledged.

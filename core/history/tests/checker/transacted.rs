@@ -7,7 +7,8 @@
 use super::story::{begin, commit, commit_ok, commit_unknown, rollback_ok};
 use super::transacted_reference::{Answer, Broker, QUEUES, Stage};
 use packhorse_history::{
-    BrokerChange, Event, Header, Invariant, JsonlWriter, MessageId, Options, Report, XaVerb, check_files,
+    BrokerChange, Event, Header, Invariant, JsonlWriter, MessageId, Options, Report, XaVerb,
+    check_files,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -124,7 +125,13 @@ impl World {
         world.quiesce();
         for (index, client) in std::mem::take(&mut world.clients).into_iter().enumerate() {
             let name = format!("client-{index}-{}", client.incarnation);
-            world.finished.push((name, client.writer.into_inner().expect("a vector takes everything")));
+            world.finished.push((
+                name,
+                client
+                    .writer
+                    .into_inner()
+                    .expect("a vector takes everything"),
+            ));
         }
         let exercised = world.exercised || world.broker.lose_half_of_commit == Some(true);
         (world.finished, exercised)
@@ -156,7 +163,10 @@ impl World {
     }
 
     fn below(&mut self, end: usize) -> usize {
-        self.random = self.random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        self.random = self
+            .random
+            .wrapping_mul(0x5851_f42d_4c95_7f2d)
+            .wrapping_add(0x1405_7b7e_f767_814f);
         (self.random >> 33) as usize % end.max(1)
     }
 
@@ -165,7 +175,10 @@ impl World {
     }
 
     fn put(&mut self, client: usize, at_us: u64, event: Event<'_>) {
-        self.clients[client].writer.put(at_us * 1_000, &event).expect("a vector takes everything");
+        self.clients[client]
+            .writer
+            .put(at_us * 1_000, &event)
+            .expect("a vector takes everything");
     }
 
     /// Records an observation, with a timestamp that may be slightly early. It is lost if the process is killed before
@@ -178,13 +191,24 @@ impl World {
     /// Records an action and flushes it before it is performed.
     fn act(&mut self, client: usize, event: Event<'_>) {
         self.put(client, self.now_us, event);
-        self.clients[client].writer.flush().expect("a vector takes everything");
+        self.clients[client]
+            .writer
+            .flush()
+            .expect("a vector takes everything");
     }
 
     fn xa(&mut self, client: usize, verb: XaVerb, tx: u64, code: Option<i32>) {
         let xid = self.xids[&tx].clone();
-        let event = Event::Xa { verb, xid: &xid, code };
-        if code.is_some() { self.observe(client, event) } else { self.act(client, event) }
+        let event = Event::Xa {
+            verb,
+            xid: &xid,
+            code,
+        };
+        if code.is_some() {
+            self.observe(client, event)
+        } else {
+            self.act(client, event)
+        }
     }
 
     fn step(&mut self) {
@@ -223,27 +247,47 @@ impl World {
         for _ in 0..most {
             let one = &mut self.clients[client];
             let (connection, queue) = (one.connection, one.queue);
-            let Some(message) = one.to_broker.pop_front() else { return };
+            let Some(message) = one.to_broker.pop_front() else {
+                return;
+            };
             let broker = &mut self.broker;
             match message {
                 ToBroker::Begin(tx, branch) => broker.begin(connection, tx, branch),
-                ToBroker::Send(None, to, id, persistent) => broker.enqueue(connection, to, id, persistent),
-                ToBroker::Send(Some(tx), to, id, persistent) => broker.send_in(connection, tx, to, id, persistent),
+                ToBroker::Send(None, to, id, persistent) => {
+                    broker.enqueue(connection, to, id, persistent)
+                }
+                ToBroker::Send(Some(tx), to, id, persistent) => {
+                    broker.send_in(connection, tx, to, id, persistent)
+                }
                 ToBroker::Ack(None, id) => broker.acknowledge(connection, queue, id),
                 ToBroker::Ack(Some(tx), id) => broker.acknowledge_in(connection, tx, queue, id),
                 ToBroker::Prepare(tx) => {
                     if !broker.prepare(connection, tx) {
-                        one.to_client.push_back(ToClient::NotThere(tx, XaVerb::Prepare));
+                        one.to_client
+                            .push_back(ToClient::NotThere(tx, XaVerb::Prepare));
                     }
                 }
                 ToBroker::Decide(tx, commit) => {
                     if !broker.decide(connection, tx, commit) && self.xids.contains_key(&tx) {
                         let answer = match broker.decided.get(&tx) {
-                            Some(same) if *same == commit => ToClient::Answer(Answer::Decided(tx, commit)),
-                            _ => ToClient::NotThere(tx, if commit { XaVerb::Commit } else { XaVerb::Rollback }),
+                            Some(same) if *same == commit => {
+                                ToClient::Answer(Answer::Decided(tx, commit))
+                            }
+                            _ => ToClient::NotThere(
+                                tx,
+                                if commit {
+                                    XaVerb::Commit
+                                } else {
+                                    XaVerb::Rollback
+                                },
+                            ),
                         };
                         // While a decision waits for its flush, repeated requests get no reply.
-                        if broker.transactions.get(&tx).is_none_or(|one| one.stage != Stage::OnItsWay) {
+                        if broker
+                            .transactions
+                            .get(&tx)
+                            .is_none_or(|one| one.stage != Stage::OnItsWay)
+                        {
                             one.to_client.push_back(answer);
                         }
                     }
@@ -255,7 +299,10 @@ impl World {
 
     fn flush(&mut self) {
         for (connection, answer) in self.broker.flush() {
-            let told = self.clients.iter_mut().find(|client| client.connection == connection);
+            let told = self
+                .clients
+                .iter_mut()
+                .find(|client| client.connection == connection);
             if let Some(client) = told {
                 client.to_client.push_back(ToClient::Answer(answer));
             }
@@ -267,20 +314,32 @@ impl World {
         if one.connection == 0 || one.credit == 0 {
             return false;
         }
-        let Some((id, count)) = self.broker.dispatch(one.queue, one.connection) else { return false };
+        let Some((id, count)) = self.broker.dispatch(one.queue, one.connection) else {
+            return false;
+        };
         one.credit -= 1;
         one.to_client.push_back(ToClient::Delivery(id, count));
         true
     }
 
     fn kill_broker(&mut self) {
-        self.act(HARNESS, Event::Broker { change: BrokerChange::Kill });
+        self.act(
+            HARNESS,
+            Event::Broker {
+                change: BrokerChange::Kill,
+            },
+        );
         for client in 0..CLIENTS {
             self.lose(client);
         }
         self.broker.crash();
         self.now_us += 20_000;
-        self.observe(HARNESS, Event::Broker { change: BrokerChange::Start });
+        self.observe(
+            HARNESS,
+            Event::Broker {
+                change: BrokerChange::Start,
+            },
+        );
     }
 
     // --- client side
@@ -304,7 +363,14 @@ impl World {
         if connection == 0 {
             return;
         }
-        self.observe(client, Event::Detach { consumer: connection, orderly: false, confirmed: false });
+        self.observe(
+            client,
+            Event::Detach {
+                consumer: connection,
+                orderly: false,
+                confirmed: false,
+            },
+        );
         if wait == Wait::Commit && client < TRANSACTORS {
             self.observe(client, commit_unknown(tx));
             self.unknown.push((client, tx));
@@ -320,7 +386,8 @@ impl World {
         let mut killed = std::mem::replace(&mut self.clients[client], next);
         // Do not flush: observations since the last action are lost with the process.
         let bytes = std::mem::take(killed.writer.get_mut());
-        self.finished.push((format!("client-{client}-{}", killed.incarnation), bytes));
+        self.finished
+            .push((format!("client-{client}-{}", killed.incarnation), bytes));
         self.unknown.retain(|(of, _)| *of != client);
     }
 
@@ -335,9 +402,19 @@ impl World {
         }
         if self.clients[client].granted < 5 {
             let consumer = self.clients[client].connection;
-            self.act(client, Event::Credit { consumer, credit: 12 });
+            self.act(
+                client,
+                Event::Credit {
+                    consumer,
+                    credit: 12,
+                },
+            );
             let one = &mut self.clients[client];
-            let unread = one.to_client.iter().filter(|one| matches!(one, ToClient::Delivery(..))).count() as u32;
+            let unread = one
+                .to_client
+                .iter()
+                .filter(|one| matches!(one, ToClient::Delivery(..)))
+                .count() as u32;
             (one.granted, one.credit) = (12, 12 - unread);
         }
         let plain = client > MANAGER;
@@ -351,8 +428,18 @@ impl World {
                 let at = self.below(self.clients[client].holds.len());
                 let message = self.clients[client].holds.remove(at);
                 let consumer = self.clients[client].connection;
-                self.act(client, Event::Ack { message, consumer, confirmed: false, tx });
-                self.clients[client].to_broker.push_back(ToBroker::Ack(tx, message));
+                self.act(
+                    client,
+                    Event::Ack {
+                        message,
+                        consumer,
+                        confirmed: false,
+                        tx,
+                    },
+                );
+                self.clients[client]
+                    .to_broker
+                    .push_back(ToBroker::Ack(tx, message));
             }
             8 | 9 if client == MANAGER => {
                 self.xa(client, XaVerb::Prepare, self.clients[client].tx, None);
@@ -377,7 +464,12 @@ impl World {
     fn connect(&mut self, client: usize) {
         let (consumer, queue) = (self.next_connection, self.below(QUEUES));
         self.next_connection += 1;
-        let attach = Event::Attach { consumer, queue: NAMES[queue], presettled: false, filtered: false };
+        let attach = Event::Attach {
+            consumer,
+            queue: NAMES[queue],
+            presettled: false,
+            filtered: false,
+        };
         self.act(client, attach);
         let one = &mut self.clients[client];
         (one.connection, one.queue, one.granted, one.credit) = (consumer, queue, 0, 0);
@@ -387,11 +479,24 @@ impl World {
             if self.one_in(2) {
                 self.flush();
                 let committed = self.broker.decided.get(&tx) == Some(&true);
-                self.observe(client, if committed { commit_ok(tx) } else { rollback_ok(tx) });
+                self.observe(
+                    client,
+                    if committed {
+                        commit_ok(tx)
+                    } else {
+                        rollback_ok(tx)
+                    },
+                );
             }
         }
         if client == MANAGER {
-            self.act(client, Event::RecoverList { xids: None, broker: None });
+            self.act(
+                client,
+                Event::RecoverList {
+                    xids: None,
+                    broker: None,
+                },
+            );
             self.clients[client].wait = Wait::List;
             self.clients[client].to_broker.push_back(ToBroker::Recover);
         }
@@ -403,12 +508,21 @@ impl World {
         self.clients[client].tx = tx;
         if client == MANAGER {
             let xid = format!("1:{tx:x}:");
-            self.act(client, Event::TxBegin { tx, xid: Some(&xid), broker: None });
+            self.act(
+                client,
+                Event::TxBegin {
+                    tx,
+                    xid: Some(&xid),
+                    broker: None,
+                },
+            );
             self.xids.insert(tx, xid);
         } else {
             self.act(client, begin(tx));
         }
-        self.clients[client].to_broker.push_back(ToBroker::Begin(tx, client == MANAGER));
+        self.clients[client]
+            .to_broker
+            .push_back(ToBroker::Begin(tx, client == MANAGER));
     }
 
     fn send(&mut self, client: usize, tx: Option<u64>) {
@@ -427,45 +541,85 @@ impl World {
             tx,
         };
         self.act(client, send);
-        self.clients[client].to_broker.push_back(ToBroker::Send(tx, queue, message, persistent));
+        self.clients[client]
+            .to_broker
+            .push_back(ToBroker::Send(tx, queue, message, persistent));
     }
 
     fn read(&mut self, client: usize, most: usize) {
         for _ in 0..most {
             let one = &mut self.clients[client];
             let (consumer, queue) = (one.connection, one.queue);
-            let Some(message) = one.to_client.pop_front() else { return };
+            let Some(message) = one.to_client.pop_front() else {
+                return;
+            };
             match message {
                 ToClient::Delivery(message, delivery_count) => {
                     one.granted = one.granted.saturating_sub(1);
                     one.holds.push(message);
                     let redelivered = delivery_count > 0;
                     let (queue, crc_ok, tx) = (NAMES[queue], true, None);
-                    let recv = Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok, tx };
+                    let recv = Event::Recv {
+                        message,
+                        consumer,
+                        queue,
+                        delivery_count,
+                        redelivered,
+                        crc_ok,
+                        tx,
+                    };
                     self.observe(client, recv);
                 }
-                ToClient::Answer(Answer::Confirmed(message)) => self.observe(client, Event::SentOk { message }),
+                ToClient::Answer(Answer::Confirmed(message)) => {
+                    self.observe(client, Event::SentOk { message })
+                }
                 ToClient::Answer(Answer::Acknowledged(message)) => {
-                    self.observe(client, Event::Ack { message, consumer, confirmed: true, tx: None });
+                    self.observe(
+                        client,
+                        Event::Ack {
+                            message,
+                            consumer,
+                            confirmed: true,
+                            tx: None,
+                        },
+                    );
                 }
                 ToClient::Answer(Answer::Decided(tx, committed)) if self.xids.contains_key(&tx) => {
-                    let verb = if committed { XaVerb::Commit } else { XaVerb::Rollback };
+                    let verb = if committed {
+                        XaVerb::Commit
+                    } else {
+                        XaVerb::Rollback
+                    };
                     self.xa(client, verb, tx, Some(0));
                     self.decided(client, tx);
                 }
                 ToClient::Answer(Answer::Decided(tx, committed)) => {
-                    self.observe(client, if committed { commit_ok(tx) } else { rollback_ok(tx) });
+                    self.observe(
+                        client,
+                        if committed {
+                            commit_ok(tx)
+                        } else {
+                            rollback_ok(tx)
+                        },
+                    );
                     (self.clients[client].tx, self.clients[client].wait) = (0, Wait::Nothing);
                 }
                 ToClient::Answer(Answer::Prepared(tx)) => {
                     self.xa(client, XaVerb::Prepare, tx, Some(0));
-                    self.clients[client].writer.flush().expect("a vector takes everything");
+                    self.clients[client]
+                        .writer
+                        .flush()
+                        .expect("a vector takes everything");
                     self.in_doubt.insert(tx);
                     // Log the decision before sending it. Sometimes the manager disconnects instead and leaves the
                     // branch in doubt.
                     let commit = !self.one_in(3);
                     self.log.insert(tx, commit);
-                    if self.one_in(3) { self.cut(client) } else { self.decide(client, tx, commit) }
+                    if self.one_in(3) {
+                        self.cut(client)
+                    } else {
+                        self.decide(client, tx, commit)
+                    }
                 }
                 ToClient::NotThere(gone, verb) => {
                     self.xa(client, verb, gone, Some(-4));
@@ -474,7 +628,13 @@ impl World {
                 ToClient::List(listed) => {
                     let xids: Vec<&str> = listed.iter().map(|tx| self.xids[tx].as_str()).collect();
                     let xids = xids.join(" ");
-                    self.observe(client, Event::RecoverList { xids: Some(&xids), broker: None });
+                    self.observe(
+                        client,
+                        Event::RecoverList {
+                            xids: Some(&xids),
+                            broker: None,
+                        },
+                    );
                     self.clients[client].wait = Wait::Nothing;
                     // Leave some branches in doubt until a later recovery.
                     for tx in listed {
@@ -489,7 +649,16 @@ impl World {
     }
 
     fn decide(&mut self, client: usize, tx: u64, commit: bool) {
-        self.xa(client, if commit { XaVerb::Commit } else { XaVerb::Rollback }, tx, None);
+        self.xa(
+            client,
+            if commit {
+                XaVerb::Commit
+            } else {
+                XaVerb::Rollback
+            },
+            tx,
+            None,
+        );
         self.in_doubt.remove(&tx);
         let one = &mut self.clients[client];
         if one.tx == tx {
@@ -511,7 +680,9 @@ impl World {
         if self.exercised {
             return;
         }
-        let Some(tx) = self.in_doubt.first().copied() else { return };
+        let Some(tx) = self.in_doubt.first().copied() else {
+            return;
+        };
         if self.fault == Fault::Forget && self.broker.prepared().contains(&tx) {
             self.broker.forget(tx);
             self.exercised = true;
@@ -542,7 +713,10 @@ impl World {
             self.now_us += 3_000;
             self.read(client, usize::MAX);
             self.cut(client);
-            self.clients[client].writer.flush().expect("a vector takes everything");
+            self.clients[client]
+                .writer
+                .flush()
+                .expect("a vector takes everything");
         }
         self.flush();
         self.now_us += 100_000;
@@ -606,7 +780,10 @@ impl World {
                 break;
             }
         }
-        self.clients[MANAGER].writer.flush().expect("a vector takes everything");
+        self.clients[MANAGER]
+            .writer
+            .flush()
+            .expect("a vector takes everything");
     }
 
     fn drain(&mut self, last: bool) {
@@ -614,22 +791,71 @@ impl World {
             self.now_us += 10_000;
             let consumer = self.next_connection;
             self.next_connection += 1;
-            let attach = Event::Attach { consumer, queue: name, presettled: false, filtered: false };
+            let attach = Event::Attach {
+                consumer,
+                queue: name,
+                presettled: false,
+                filtered: false,
+            };
             self.act(HARNESS, attach);
-            self.act(HARNESS, Event::Credit { consumer, credit: u32::MAX });
+            self.act(
+                HARNESS,
+                Event::Credit {
+                    consumer,
+                    credit: u32::MAX,
+                },
+            );
             while let Some((message, delivery_count)) = self.broker.dispatch(queue, consumer) {
                 self.now_us += 100;
                 let (redelivered, crc_ok, tx) = (delivery_count > 0, true, None);
-                let recv = Event::Recv { message, consumer, queue: name, delivery_count, redelivered, crc_ok, tx };
+                let recv = Event::Recv {
+                    message,
+                    consumer,
+                    queue: name,
+                    delivery_count,
+                    redelivered,
+                    crc_ok,
+                    tx,
+                };
                 self.act(HARNESS, recv);
-                self.act(HARNESS, Event::Ack { message, consumer, confirmed: false, tx });
+                self.act(
+                    HARNESS,
+                    Event::Ack {
+                        message,
+                        consumer,
+                        confirmed: false,
+                        tx,
+                    },
+                );
                 self.broker.acknowledge(consumer, queue, message);
                 self.broker.flush();
                 self.now_us += 3_000;
-                self.act(HARNESS, Event::Ack { message, consumer, confirmed: true, tx });
+                self.act(
+                    HARNESS,
+                    Event::Ack {
+                        message,
+                        consumer,
+                        confirmed: true,
+                        tx,
+                    },
+                );
             }
-            self.act(HARNESS, Event::Detach { consumer, orderly: true, confirmed: false });
-            self.act(HARNESS, Event::Detach { consumer, orderly: true, confirmed: true });
+            self.act(
+                HARNESS,
+                Event::Detach {
+                    consumer,
+                    orderly: true,
+                    confirmed: false,
+                },
+            );
+            self.act(
+                HARNESS,
+                Event::Detach {
+                    consumer,
+                    orderly: true,
+                    confirmed: true,
+                },
+            );
             self.now_us += 5_000;
             if last && self.broker.queues[queue].is_empty() {
                 self.act(HARNESS, Event::Drained { queue: name });
@@ -644,8 +870,11 @@ impl World {
 
 fn check(seed: u64, steps: usize, fault: Fault) -> (Report, bool) {
     let (files, exercised) = World::run(seed, steps, fault);
-    let sources = files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice()));
-    let report = check_files(sources, &Options::default()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let sources = files
+        .iter()
+        .map(|(name, bytes)| (name.clone(), bytes.as_slice()));
+    let report = check_files(sources, &Options::default())
+        .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     (report, exercised)
 }
 
@@ -667,8 +896,9 @@ fn the_simulation_covers_every_transaction_outcome() {
         let (report, _) = check(seed, 3_000, Fault::None);
         totals.0 += report.totals.transactions_committed;
         totals.1 += report.totals.transactions_unknown;
-        totals.2 +=
-            report.totals.transactions - report.totals.transactions_committed - report.totals.transactions_unknown;
+        totals.2 += report.totals.transactions
+            - report.totals.transactions_committed
+            - report.totals.transactions_unknown;
         totals.3 += report.judged(Invariant::Atomicity);
         totals.4 += report.judged(Invariant::Prepared);
     }
@@ -688,9 +918,14 @@ fn caught(fault: Fault, invariant: Invariant, also: &[Invariant], wanted: u32) {
             continue;
         }
         exercised += 1;
-        assert!(report.count(invariant) > 0, "seed {seed}: {fault:?} was not found\n{report}");
-        let others =
-            report.violations().iter().filter(|one| one.invariant != invariant && !also.contains(&one.invariant));
+        assert!(
+            report.count(invariant) > 0,
+            "seed {seed}: {fault:?} was not found\n{report}"
+        );
+        let others = report
+            .violations()
+            .iter()
+            .filter(|one| one.invariant != invariant && !also.contains(&one.invariant));
         assert_eq!(others.count(), 0, "seed {seed}: {fault:?}\n{report}");
         if exercised == wanted {
             return;
@@ -725,7 +960,12 @@ fn early_delivery_of_a_message_sent_in_doubt_is_found() {
     caught(
         Fault::ShowStaged,
         Invariant::Prepared,
-        &[Invariant::Atomicity, Invariant::Phantom, Invariant::SilentDuplicate, Invariant::Duplicate],
+        &[
+            Invariant::Atomicity,
+            Invariant::Phantom,
+            Invariant::SilentDuplicate,
+            Invariant::Duplicate,
+        ],
         20,
     );
 }

@@ -77,28 +77,59 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    pub(crate) fn enqueue(&mut self, connection: u32, queue: usize, id: MessageId, persistent: bool) {
-        self.pending.push((connection, Op::Enqueue(queue, id, persistent), Answer::Confirmed(id)));
+    pub(crate) fn enqueue(
+        &mut self,
+        connection: u32,
+        queue: usize,
+        id: MessageId,
+        persistent: bool,
+    ) {
+        self.pending.push((
+            connection,
+            Op::Enqueue(queue, id, persistent),
+            Answer::Confirmed(id),
+        ));
     }
 
     pub(crate) fn acknowledge(&mut self, connection: u32, queue: usize, id: MessageId) {
         let mut entries = self.queues[queue].iter_mut();
-        if let Some(entry) = entries.find(|entry| entry.id == id && entry.state == State::Held(connection)) {
+        if let Some(entry) =
+            entries.find(|entry| entry.id == id && entry.state == State::Held(connection))
+        {
             entry.state = State::Removing(0);
-            self.pending.push((connection, Op::Gone(queue, id), Answer::Acknowledged(id)));
+            self.pending
+                .push((connection, Op::Gone(queue, id), Answer::Acknowledged(id)));
         }
     }
 
     fn transaction(&mut self, connection: u32, tx: u64) -> Option<&mut Tx> {
-        self.transactions.get_mut(&tx).filter(|one| one.connection == connection && one.stage == Stage::Open)
+        self.transactions
+            .get_mut(&tx)
+            .filter(|one| one.connection == connection && one.stage == Stage::Open)
     }
 
     pub(crate) fn begin(&mut self, connection: u32, tx: u64, branch: bool) {
         let stage = Stage::Open;
-        self.transactions.insert(tx, Tx { connection, branch, stage, sends: Vec::new(), acks: Vec::new() });
+        self.transactions.insert(
+            tx,
+            Tx {
+                connection,
+                branch,
+                stage,
+                sends: Vec::new(),
+                acks: Vec::new(),
+            },
+        );
     }
 
-    pub(crate) fn send_in(&mut self, connection: u32, tx: u64, queue: usize, id: MessageId, persistent: bool) {
+    pub(crate) fn send_in(
+        &mut self,
+        connection: u32,
+        tx: u64,
+        queue: usize,
+        id: MessageId,
+        persistent: bool,
+    ) {
         if let Some(one) = self.transaction(connection, tx) {
             one.sends.push((queue, id, persistent));
         }
@@ -106,7 +137,9 @@ impl Broker {
 
     pub(crate) fn acknowledge_in(&mut self, connection: u32, tx: u64, queue: usize, id: MessageId) {
         let held = |entry: &&mut Entry| entry.id == id && entry.state == State::Held(connection);
-        let Some(entry) = self.queues[queue].iter_mut().find(held) else { return };
+        let Some(entry) = self.queues[queue].iter_mut().find(held) else {
+            return;
+        };
         entry.state = State::Removing(tx);
         if let Some(one) = self.transaction(connection, tx) {
             one.acks.push((queue, id));
@@ -115,9 +148,13 @@ impl Broker {
 
     /// Handles a prepare request. Returns false if the branch is no longer open.
     pub(crate) fn prepare(&mut self, connection: u32, tx: u64) -> bool {
-        let there = self.transaction(connection, tx).map(|one| one.stage = Stage::OnItsWay).is_some();
+        let there = self
+            .transaction(connection, tx)
+            .map(|one| one.stage = Stage::OnItsWay)
+            .is_some();
         if there {
-            self.pending.push((connection, Op::Prepare(tx), Answer::Prepared(tx)));
+            self.pending
+                .push((connection, Op::Prepare(tx), Answer::Prepared(tx)));
         }
         there
     }
@@ -129,9 +166,18 @@ impl Broker {
             Stage::OnItsWay => false,
             Stage::Prepared => true,
         };
-        let there = self.transactions.get_mut(&tx).filter(own).map(|one| one.stage = Stage::OnItsWay).is_some();
+        let there = self
+            .transactions
+            .get_mut(&tx)
+            .filter(own)
+            .map(|one| one.stage = Stage::OnItsWay)
+            .is_some();
         if there {
-            self.pending.push((connection, Op::Decide(tx, commit), Answer::Decided(tx, commit)));
+            self.pending.push((
+                connection,
+                Op::Decide(tx, commit),
+                Answer::Decided(tx, commit),
+            ));
         }
         there
     }
@@ -145,7 +191,10 @@ impl Broker {
                 Op::Enqueue(queue, id, persistent) => self.appear(queue, id, persistent),
                 Op::Gone(queue, id) => self.vanish(queue, id),
                 Op::Prepare(tx) => {
-                    let one = self.transactions.get_mut(&tx).expect("nothing touches it meanwhile");
+                    let one = self
+                        .transactions
+                        .get_mut(&tx)
+                        .expect("nothing touches it meanwhile");
                     one.stage = Stage::Prepared;
                     self.durable_branches.insert(tx, one.clone());
                 }
@@ -159,7 +208,11 @@ impl Broker {
     }
 
     fn appear(&mut self, queue: usize, id: MessageId, persistent: bool) {
-        let entry = Entry { id, deliveries: 0, state: State::Ready };
+        let entry = Entry {
+            id,
+            deliveries: 0,
+            state: State::Ready,
+        };
         if persistent {
             self.durable[queue].push(entry.clone());
         }
@@ -173,18 +226,33 @@ impl Broker {
 
     /// Commits or rolls back a transaction's work.
     pub(crate) fn end(&mut self, tx: u64, commit: bool) {
-        let Some(mut one) = self.transactions.remove(&tx) else { return };
+        let Some(mut one) = self.transactions.remove(&tx) else {
+            return;
+        };
         self.decided.insert(tx, commit);
         if commit {
             if self.lose_half_of_commit == Some(false)
-                && one.sends.iter().filter(|(_, _, persistent)| *persistent).count() > 1
+                && one
+                    .sends
+                    .iter()
+                    .filter(|(_, _, persistent)| *persistent)
+                    .count()
+                    > 1
             {
-                let at = one.sends.iter().position(|(_, _, persistent)| *persistent).expect("there are two");
+                let at = one
+                    .sends
+                    .iter()
+                    .position(|(_, _, persistent)| *persistent)
+                    .expect("there are two");
                 one.sends.remove(at);
                 self.lose_half_of_commit = Some(true);
             }
-            one.sends.into_iter().for_each(|(queue, id, persistent)| self.appear(queue, id, persistent));
-            one.acks.into_iter().for_each(|(queue, id)| self.vanish(queue, id));
+            one.sends
+                .into_iter()
+                .for_each(|(queue, id, persistent)| self.appear(queue, id, persistent));
+            one.acks
+                .into_iter()
+                .for_each(|(queue, id)| self.vanish(queue, id));
         } else {
             self.give_back(State::Removing(tx));
         }
@@ -211,7 +279,12 @@ impl Broker {
     pub(crate) fn cut(&mut self, connection: u32) {
         self.give_back(State::Held(connection));
         let mine = |one: &Tx| one.connection == connection && one.stage == Stage::Open;
-        let gone: Vec<u64> = self.transactions.iter().filter(|(_, one)| mine(one)).map(|(tx, _)| *tx).collect();
+        let gone: Vec<u64> = self
+            .transactions
+            .iter()
+            .filter(|(_, one)| mine(one))
+            .map(|(tx, _)| *tx)
+            .collect();
         gone.into_iter().for_each(|tx| self.end(tx, false));
     }
 
@@ -220,13 +293,19 @@ impl Broker {
         self.pending.clear();
         self.transactions = self.durable_branches.clone();
         for (queue, durable) in self.durable.iter_mut().enumerate() {
-            for entry in durable.iter_mut().filter(|entry| self.marked.contains(&entry.id)) {
+            for entry in durable
+                .iter_mut()
+                .filter(|entry| self.marked.contains(&entry.id))
+            {
                 entry.deliveries += 1;
             }
             self.queues[queue].clone_from(durable);
             for entry in &mut self.queues[queue] {
                 entry.state = State::Ready;
-                let by = self.transactions.iter().find(|(_, one)| one.acks.contains(&(queue, entry.id)));
+                let by = self
+                    .transactions
+                    .iter()
+                    .find(|(_, one)| one.acks.contains(&(queue, entry.id)));
                 entry.state = by.map_or(State::Ready, |(tx, _)| State::Removing(*tx));
             }
         }
@@ -236,7 +315,9 @@ impl Broker {
     }
 
     pub(crate) fn dispatch(&mut self, queue: usize, connection: u32) -> Option<(MessageId, u32)> {
-        let entry = self.queues[queue].iter_mut().find(|entry| entry.state == State::Ready)?;
+        let entry = self.queues[queue]
+            .iter_mut()
+            .find(|entry| entry.state == State::Ready)?;
         entry.state = State::Held(connection);
         self.marked.insert(entry.id);
         Some((entry.id, entry.deliveries))
@@ -257,7 +338,9 @@ impl Broker {
     /// acknowledged.
     pub(crate) fn expose(&mut self, tx: u64, sent: bool) -> bool {
         if sent {
-            let Some(&(queue, id, persistent)) = self.transactions.get(&tx).and_then(|one| one.sends.first()) else {
+            let Some(&(queue, id, persistent)) =
+                self.transactions.get(&tx).and_then(|one| one.sends.first())
+            else {
                 return false;
             };
             self.appear(queue, id, persistent);

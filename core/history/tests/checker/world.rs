@@ -22,7 +22,12 @@ pub(crate) struct Run {
 }
 
 enum ToBroker {
-    Transfer { queue: usize, id: MessageId, priority: u8, persistent: bool },
+    Transfer {
+        queue: usize,
+        id: MessageId,
+        priority: u8,
+        persistent: bool,
+    },
     Settle(MessageId, Outcome),
     Credit(u32),
     Close,
@@ -31,7 +36,11 @@ enum ToBroker {
 enum ToClient {
     Answer(Answer),
     Refused(MessageId),
-    Delivery { id: MessageId, count: u32, intact: bool },
+    Delivery {
+        id: MessageId,
+        count: u32,
+        intact: bool,
+    },
 }
 
 struct Link {
@@ -121,9 +130,18 @@ impl World {
         }
         for (index, process) in std::mem::take(&mut world.processes).into_iter().enumerate() {
             let name = format!("process-{index}-{}", process.incarnation);
-            world.finished.push((name, process.writer.into_inner().expect("a vector takes everything")));
+            world.finished.push((
+                name,
+                process
+                    .writer
+                    .into_inner()
+                    .expect("a vector takes everything"),
+            ));
         }
-        Run { files: world.finished, exercised: world.exercised }
+        Run {
+            files: world.finished,
+            exercised: world.exercised,
+        }
     }
 
     fn process(&mut self, process: usize, incarnation: u32) -> Process {
@@ -137,11 +155,20 @@ impl World {
             wall_ns: 1,
         };
         let writer = JsonlWriter::new(Vec::new(), &header).expect("a vector takes everything");
-        Process { writer, notes: Vec::new(), incarnation, stopped: false, links: Vec::new() }
+        Process {
+            writer,
+            notes: Vec::new(),
+            incarnation,
+            stopped: false,
+            links: Vec::new(),
+        }
     }
 
     fn below(&mut self, end: u64) -> u64 {
-        self.random = self.random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        self.random = self
+            .random
+            .wrapping_mul(0x5851_f42d_4c95_7f2d)
+            .wrapping_add(0x1405_7b7e_f767_814f);
         (self.random >> 33) % end.max(1)
     }
 
@@ -163,7 +190,10 @@ impl World {
     }
 
     fn put(&mut self, process: usize, at_us: u64, event: Event<'_>) {
-        self.processes[process].writer.put(at_us * 1_000, &event).expect("a vector takes everything");
+        self.processes[process]
+            .writer
+            .put(at_us * 1_000, &event)
+            .expect("a vector takes everything");
     }
 
     fn step(&mut self) {
@@ -198,23 +228,37 @@ impl World {
     /// Serves every link, because I9 requires a delivery within a second.
     fn serve(&mut self) {
         self.served_us = self.now_us;
-        while self.any_link(|link| link.connected && !link.to_broker.is_empty()).is_some() {
+        while self
+            .any_link(|link| link.connected && !link.to_broker.is_empty())
+            .is_some()
+        {
             self.broker_reads();
         }
         self.flush();
         for process in 0..self.processes.len() {
             for link in 0..self.processes[process].links.len() {
-                while self.processes[process].links[link].connected && self.deliver(process, link) {}
+                while self.processes[process].links[link].connected && self.deliver(process, link) {
+                }
             }
         }
     }
 
     fn kill_broker(&mut self) {
-        self.act(HARNESS, Event::Broker { change: BrokerChange::Kill });
+        self.act(
+            HARNESS,
+            Event::Broker {
+                change: BrokerChange::Kill,
+            },
+        );
         self.cut_all();
         self.broker.crash();
         self.now_us += 10_000 + self.below(100_000);
-        self.observe(HARNESS, Event::Broker { change: BrokerChange::Start });
+        self.observe(
+            HARNESS,
+            Event::Broker {
+                change: BrokerChange::Start,
+            },
+        );
     }
 
     fn cut_all(&mut self) {
@@ -241,14 +285,20 @@ impl World {
         link.connected = false;
         link.to_broker.clear();
         let length = link.to_client.len();
-        link.to_client.truncate(if keep == 3 { length } else { length * keep / 3 });
+        link.to_client
+            .truncate(if keep == 3 { length } else { length * keep / 3 });
     }
 
     fn any_link(&mut self, wanted: impl Fn(&Link) -> bool) -> Option<(usize, usize)> {
         let mut found = Vec::new();
         for (process, one) in self.processes.iter().enumerate() {
-            found
-                .extend(one.links.iter().enumerate().filter(|(_, link)| wanted(link)).map(|(link, _)| (process, link)));
+            found.extend(
+                one.links
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, link)| wanted(link))
+                    .map(|(link, _)| (process, link)),
+            );
         }
         if found.is_empty() {
             return None;
@@ -258,19 +308,38 @@ impl World {
     }
 
     fn broker_reads(&mut self) {
-        let Some((process, index)) = self.any_link(|link| link.connected && !link.to_broker.is_empty()) else { return };
+        let Some((process, index)) =
+            self.any_link(|link| link.connected && !link.to_broker.is_empty())
+        else {
+            return;
+        };
         for _ in 0..1 + self.below(5) {
             let refuse = self.one_in(20);
             let link = &mut self.processes[process].links[index];
-            let Some(message) = link.to_broker.pop_front() else { return };
+            let Some(message) = link.to_broker.pop_front() else {
+                return;
+            };
             match message {
-                ToBroker::Transfer { id, .. } if refuse => link.to_client.push_back(ToClient::Refused(id)),
-                ToBroker::Transfer { queue, id, priority, persistent } => {
-                    if self.broker.enqueue(queue, link.number, id, priority, persistent) {
-                        link.to_client.push_back(ToClient::Answer(Answer::Confirmed(id)));
+                ToBroker::Transfer { id, .. } if refuse => {
+                    link.to_client.push_back(ToClient::Refused(id))
+                }
+                ToBroker::Transfer {
+                    queue,
+                    id,
+                    priority,
+                    persistent,
+                } => {
+                    if self
+                        .broker
+                        .enqueue(queue, link.number, id, priority, persistent)
+                    {
+                        link.to_client
+                            .push_back(ToClient::Answer(Answer::Confirmed(id)));
                     }
                 }
-                ToBroker::Settle(id, outcome) => self.broker.settle(link.queue, link.number, id, outcome),
+                ToBroker::Settle(id, outcome) => {
+                    self.broker.settle(link.queue, link.number, id, outcome)
+                }
                 ToBroker::Credit(credit) => link.credit = credit,
                 ToBroker::Close => {
                     link.connected = false;
@@ -282,7 +351,9 @@ impl World {
     }
 
     fn broker_sends(&mut self) {
-        if let Some((process, link)) = self.any_link(|link| link.connected && link.consumes && link.credit > 0) {
+        if let Some((process, link)) =
+            self.any_link(|link| link.connected && link.consumes && link.credit > 0)
+        {
             for _ in 0..1 + self.below(4) {
                 self.deliver(process, link);
             }
@@ -294,16 +365,28 @@ impl World {
         if link.credit == 0 {
             return false;
         }
-        let Some(entry) = self.broker.dispatch(link.queue, link.number) else { return false };
+        let Some(entry) = self.broker.dispatch(link.queue, link.number) else {
+            return false;
+        };
         link.credit -= 1;
-        link.to_client.push_back(ToClient::Delivery { id: entry.id, count: entry.deliveries, intact: true });
+        link.to_client.push_back(ToClient::Delivery {
+            id: entry.id,
+            count: entry.deliveries,
+            intact: true,
+        });
         true
     }
 
     fn flush(&mut self) {
         for (number, answer) in self.broker.flush() {
-            let links = self.processes.iter_mut().flat_map(|process| &mut process.links);
-            if let Some(link) = links.into_iter().find(|link| link.number == number && link.connected) {
+            let links = self
+                .processes
+                .iter_mut()
+                .flat_map(|process| &mut process.links);
+            if let Some(link) = links
+                .into_iter()
+                .find(|link| link.number == number && link.connected)
+            {
                 link.to_client.push_back(ToClient::Answer(answer));
             }
         }
@@ -327,7 +410,8 @@ impl World {
         let mut killed = std::mem::replace(&mut self.processes[process], next);
         // Do not flush: observations since the last action are lost with the process.
         let bytes = std::mem::take(killed.writer.get_mut());
-        self.finished.push((format!("process-{process}-{}", killed.incarnation), bytes));
+        self.finished
+            .push((format!("process-{process}-{}", killed.incarnation), bytes));
     }
 
     fn client(&mut self, process: usize) {
@@ -351,7 +435,11 @@ impl World {
         if self.remove_if_drained(process, link) {
             return;
         }
-        if process < PRODUCERS { self.produce(process, link) } else { self.consume(process, link) }
+        if process < PRODUCERS {
+            self.produce(process, link)
+        } else {
+            self.consume(process, link)
+        }
     }
 
     fn open(&mut self, process: usize, consumes: bool) {
@@ -363,7 +451,12 @@ impl World {
 
     fn link(&mut self, process: usize, consumes: bool, number: u32, queue: usize) {
         if consumes {
-            let attach = Event::Attach { consumer: number, queue: QUEUES[queue], presettled: false, filtered: false };
+            let attach = Event::Attach {
+                consumer: number,
+                queue: QUEUES[queue],
+                presettled: false,
+                filtered: false,
+            };
             self.act(process, attach);
         }
         self.processes[process].links.push(Link {
@@ -393,7 +486,14 @@ impl World {
             return true;
         }
         if one.consumes {
-            self.observe(process, Event::Detach { consumer: one.number, orderly: false, confirmed: false });
+            self.observe(
+                process,
+                Event::Detach {
+                    consumer: one.number,
+                    orderly: false,
+                    confirmed: false,
+                },
+            );
         }
         for message in one.unanswered {
             self.observe(process, Event::SentUnknown { message });
@@ -425,7 +525,12 @@ impl World {
             let link = &mut self.processes[process].links[link];
             link.unanswered.insert(id);
             if link.connected {
-                link.to_broker.push_back(ToBroker::Transfer { queue, id, priority, persistent });
+                link.to_broker.push_back(ToBroker::Transfer {
+                    queue,
+                    id,
+                    priority,
+                    persistent,
+                });
             }
         }
     }
@@ -439,7 +544,14 @@ impl World {
         }
         if self.one_in(40) {
             let number = self.processes[process].links[link].number;
-            self.act(process, Event::Detach { consumer: number, orderly: true, confirmed: false });
+            self.act(
+                process,
+                Event::Detach {
+                    consumer: number,
+                    orderly: true,
+                    confirmed: false,
+                },
+            );
             let held = std::mem::take(&mut self.processes[process].links[link].holds);
             self.given_back.extend(held);
             // The broker handles the detach after the earlier requests. The client may or may not read up to the reply.
@@ -451,7 +563,9 @@ impl World {
             link.to_broker.push_back(ToBroker::Close);
             while link.connected && !link.to_broker.is_empty() {
                 match link.to_broker.pop_front() {
-                    Some(ToBroker::Settle(id, outcome)) => self.broker.settle(link.queue, link.number, id, outcome),
+                    Some(ToBroker::Settle(id, outcome)) => {
+                        self.broker.settle(link.queue, link.number, id, outcome)
+                    }
                     Some(ToBroker::Close) => {
                         link.connected = false;
                         self.broker.close(link.queue, link.number);
@@ -465,7 +579,14 @@ impl World {
                 self.given_back.extend(held);
                 if reached {
                     // Flush this at once, because without it the checker would excuse a swap.
-                    self.act(process, Event::Detach { consumer: number, orderly: true, confirmed: true });
+                    self.act(
+                        process,
+                        Event::Detach {
+                            consumer: number,
+                            orderly: true,
+                            confirmed: true,
+                        },
+                    );
                 }
             } else {
                 link.to_client.clear();
@@ -491,10 +612,15 @@ impl World {
         let link = &mut self.processes[process].links[link];
         link.granted = credit;
         // Unread deliveries count against the new credit, as with the AMQP link's delivery-count.
-        let unread = link.to_client.iter().filter(|one| matches!(one, ToClient::Delivery { .. })).count() as u32;
+        let unread = link
+            .to_client
+            .iter()
+            .filter(|one| matches!(one, ToClient::Delivery { .. }))
+            .count() as u32;
         let left = credit.saturating_sub(unread);
         if link.connected {
-            link.to_broker.retain(|one| !matches!(one, ToBroker::Credit(_)));
+            link.to_broker
+                .retain(|one| !matches!(one, ToBroker::Credit(_)));
             link.credit = 0;
             link.to_broker.push_back(ToBroker::Credit(left));
         }
@@ -512,15 +638,36 @@ impl World {
     fn settle(&mut self, process: usize, link: usize, message: MessageId, outcome: Outcome) {
         let consumer = self.processes[process].links[link].number;
         let event = match outcome {
-            Outcome::Accept { .. } => Event::Ack { message, consumer, confirmed: false, tx: None },
-            Outcome::Release => Event::Release { message, consumer, tx: None },
-            Outcome::Decline => {
-                Event::Modified { message, consumer, delivery_failed: false, undeliverable_here: true, tx: None }
-            }
-            Outcome::Fail => {
-                Event::Modified { message, consumer, delivery_failed: true, undeliverable_here: false, tx: None }
-            }
-            Outcome::Reject => Event::Reject { message, consumer, tx: None },
+            Outcome::Accept { .. } => Event::Ack {
+                message,
+                consumer,
+                confirmed: false,
+                tx: None,
+            },
+            Outcome::Release => Event::Release {
+                message,
+                consumer,
+                tx: None,
+            },
+            Outcome::Decline => Event::Modified {
+                message,
+                consumer,
+                delivery_failed: false,
+                undeliverable_here: true,
+                tx: None,
+            },
+            Outcome::Fail => Event::Modified {
+                message,
+                consumer,
+                delivery_failed: true,
+                undeliverable_here: false,
+                tx: None,
+            },
+            Outcome::Reject => Event::Reject {
+                message,
+                consumer,
+                tx: None,
+            },
         };
         self.act(process, event);
         if matches!(outcome, Outcome::Release | Outcome::Decline) {
@@ -543,7 +690,9 @@ impl World {
         for _ in 0..most {
             let one = &mut self.processes[process].links[link];
             let (consumer, queue) = (one.number, one.queue);
-            let Some(message) = one.to_client.pop_front() else { return };
+            let Some(message) = one.to_client.pop_front() else {
+                return;
+            };
             match message {
                 ToClient::Answer(Answer::Confirmed(id)) => {
                     one.unanswered.remove(&id);
@@ -552,11 +701,27 @@ impl World {
                 }
                 ToClient::Refused(id) => {
                     one.unanswered.remove(&id);
-                    self.observe(process, Event::SentRejected { message: id, reason: "full" });
+                    self.observe(
+                        process,
+                        Event::SentRejected {
+                            message: id,
+                            reason: "full",
+                        },
+                    );
                 }
                 ToClient::Answer(Answer::Acknowledged(id)) => {
-                    self.processes[process].notes.push(Note::Acknowledged(queue, id));
-                    self.observe(process, Event::Ack { message: id, consumer, confirmed: true, tx: None });
+                    self.processes[process]
+                        .notes
+                        .push(Note::Acknowledged(queue, id));
+                    self.observe(
+                        process,
+                        Event::Ack {
+                            message: id,
+                            consumer,
+                            confirmed: true,
+                            tx: None,
+                        },
+                    );
                 }
                 ToClient::Delivery { id, count, intact } => {
                     one.granted = one.granted.saturating_sub(1);
@@ -585,7 +750,10 @@ impl World {
             self.processes[process].stopped = false;
         }
         for _ in 0..3 {
-            while self.any_link(|link| link.connected && !link.to_broker.is_empty()).is_some() {
+            while self
+                .any_link(|link| link.connected && !link.to_broker.is_empty())
+                .is_some()
+            {
                 self.broker_reads();
             }
             self.flush();
@@ -603,7 +771,10 @@ impl World {
     }
 
     fn flush_file(&mut self, process: usize) {
-        self.processes[process].writer.flush().expect("a vector takes everything");
+        self.processes[process]
+            .writer
+            .flush()
+            .expect("a vector takes everything");
         for note in std::mem::take(&mut self.processes[process].notes) {
             match note {
                 Note::Confirmed(id) => {
@@ -627,7 +798,13 @@ impl World {
             acknowledged: Some(self.broker.acknowledged[queue]),
             dead_lettered: None,
         };
-        self.observe(HARNESS, Event::Counters { queue: QUEUES[queue], counters });
+        self.observe(
+            HARNESS,
+            Event::Counters {
+                queue: QUEUES[queue],
+                counters,
+            },
+        );
     }
 
     /// Closes all client links, and consumes the remaining messages on the harness's own links.
@@ -639,13 +816,34 @@ impl World {
                 }
                 let orderly = self.one_in(2);
                 if orderly {
-                    self.act(link.process, Event::Detach { consumer: link.number, orderly, confirmed: false });
+                    self.act(
+                        link.process,
+                        Event::Detach {
+                            consumer: link.number,
+                            orderly,
+                            confirmed: false,
+                        },
+                    );
                     self.given_back.extend(link.holds);
                     self.broker.close(link.queue, link.number);
-                    self.observe(link.process, Event::Detach { consumer: link.number, orderly, confirmed: true });
+                    self.observe(
+                        link.process,
+                        Event::Detach {
+                            consumer: link.number,
+                            orderly,
+                            confirmed: true,
+                        },
+                    );
                 } else {
                     self.broker.cut(link.queue, link.number);
-                    self.observe(link.process, Event::Detach { consumer: link.number, orderly, confirmed: false });
+                    self.observe(
+                        link.process,
+                        Event::Detach {
+                            consumer: link.number,
+                            orderly,
+                            confirmed: false,
+                        },
+                    );
                 }
             }
             self.flush_file(process);
@@ -656,7 +854,13 @@ impl World {
         }
         self.now_us += 10_000;
         for message in self.broker.dead.clone() {
-            self.observe(HARNESS, Event::Dlq { message, reason: "attempts" });
+            self.observe(
+                HARNESS,
+                Event::Dlq {
+                    message,
+                    reason: "attempts",
+                },
+            );
         }
         self.now_us += 10_000;
         self.observe(HARNESS, Event::Drained { queue: "DLQ" });
@@ -678,9 +882,21 @@ impl World {
         }
         self.now_us += 5_000;
         self.observe(HARNESS, Event::Tick);
-        self.act(HARNESS, Event::Detach { consumer: number, orderly: true, confirmed: false });
+        self.act(
+            HARNESS,
+            Event::Detach {
+                consumer: number,
+                orderly: true,
+                confirmed: false,
+            },
+        );
         self.now_us += 5_000;
-        self.observe(HARNESS, Event::Drained { queue: QUEUES[queue] });
+        self.observe(
+            HARNESS,
+            Event::Drained {
+                queue: QUEUES[queue],
+            },
+        );
         self.now_us += 5_000;
         let wrong_by = i64::from(self.fault == Fault::Counter && !self.exercised);
         self.exercised |= wrong_by != 0;
@@ -692,7 +908,8 @@ impl World {
         while let Some(id) = self.processes[HARNESS].links[link].holds.pop() {
             self.settle(HARNESS, link, id, Outcome::Accept { reply: true });
             let number = self.processes[HARNESS].links[link].number;
-            self.broker.settle(queue, number, id, Outcome::Accept { reply: true });
+            self.broker
+                .settle(queue, number, id, Outcome::Accept { reply: true });
             self.processes[HARNESS].links[link].to_broker.clear();
         }
         self.flush();
@@ -747,9 +964,11 @@ impl World {
                 let counts = &self.counts;
                 let seen_once = |id| counts.get(&id).is_some_and(|seen| seen.contains(&0));
                 // Pick a message that was never released, which would excuse the missing flag.
-                let back = entries
-                    .iter_mut()
-                    .find(|entry| entry.deliveries > 0 && seen_once(entry.id) && !self.given_back.contains(&entry.id));
+                let back = entries.iter_mut().find(|entry| {
+                    entry.deliveries > 0
+                        && seen_once(entry.id)
+                        && !self.given_back.contains(&entry.id)
+                });
                 if let Some(entry) = back {
                     entry.deliveries = 0;
                     self.exercised = true;
@@ -758,17 +977,22 @@ impl World {
             Fault::CountDown => {
                 let counts = &self.counts;
                 let highest = |id| counts.get(&id).and_then(|seen| seen.iter().copied().max());
-                let back = entries.iter_mut().find(|entry| highest(entry.id).is_some_and(|count| count >= 2));
+                let back = entries
+                    .iter_mut()
+                    .find(|entry| highest(entry.id).is_some_and(|count| count >= 2));
                 if let Some(entry) = back {
                     entry.deliveries = highest(entry.id).unwrap_or(2) - 1;
                     self.exercised = true;
                 }
             }
             Fault::Swap => {
-                let fresh: Vec<usize> = (0..entries.len()).filter(|&index| entries[index].deliveries == 0).collect();
+                let fresh: Vec<usize> = (0..entries.len())
+                    .filter(|&index| entries[index].deliveries == 0)
+                    .collect();
                 let pair = fresh.windows(2).find(|pair| {
                     let (one, other) = (&entries[pair[0]], &entries[pair[1]]);
-                    let same = one.id.producer == other.id.producer && one.priority == other.priority;
+                    let same =
+                        one.id.producer == other.id.producer && one.priority == other.priority;
                     same && !self.counts.contains_key(&one.id) && one.state == other.state
                 });
                 if let Some(&[one, other]) = pair {
@@ -780,19 +1004,27 @@ impl World {
             }
             Fault::Phantom => {
                 let id = MessageId::new(1_000_000, 1);
-                self.processes[HARNESS].links[link].to_client.push_back(ToClient::Delivery {
-                    id,
-                    count: 0,
-                    intact: true,
-                });
+                self.processes[HARNESS].links[link]
+                    .to_client
+                    .push_back(ToClient::Delivery {
+                        id,
+                        count: 0,
+                        intact: true,
+                    });
                 self.take_one(queue, link);
                 self.exercised = true;
             }
             Fault::Body => {
                 let number = self.processes[HARNESS].links[link].number;
                 if let Some(entry) = self.broker.dispatch(queue, number) {
-                    let delivery = ToClient::Delivery { id: entry.id, count: entry.deliveries, intact: false };
-                    self.processes[HARNESS].links[link].to_client.push_back(delivery);
+                    let delivery = ToClient::Delivery {
+                        id: entry.id,
+                        count: entry.deliveries,
+                        intact: false,
+                    };
+                    self.processes[HARNESS].links[link]
+                        .to_client
+                        .push_back(delivery);
                     self.take_one(queue, link);
                     self.exercised = true;
                 }
@@ -800,8 +1032,9 @@ impl World {
             Fault::Silence => {
                 let confirmed = &self.confirmed;
                 let counts = &self.counts;
-                let ready =
-                    entries.iter().any(|entry| confirmed.contains(&entry.id) && !counts.contains_key(&entry.id));
+                let ready = entries
+                    .iter()
+                    .any(|entry| confirmed.contains(&entry.id) && !counts.contains_key(&entry.id));
                 if ready {
                     for _ in 0..12 {
                         self.now_us += 100_000;

@@ -84,7 +84,10 @@ impl Header {
         let store = r.take(16).ok()?.try_into().ok()?;
         let (number, salt, run) = (r.u64().ok()?, r.u32().ok()?, r.u32().ok()?);
         let (block, seen) = (r.u64().ok()?, r.u64().ok()?);
-        let place = Place { segment: r.u32().ok()?, offset: r.u32().ok()? };
+        let place = Place {
+            segment: r.u32().ok()?,
+            offset: r.u32().ok()?,
+        };
         let (broker_ms, wall_ms) = (r.u64().ok()?, r.u64().ok()? as i64);
         let (next_queue, length) = (r.u64().ok()?, r.u64().ok()?);
         let (chain, sum) = (r.u32().ok()?, r.u32().ok()?);
@@ -96,7 +99,24 @@ impl Header {
         if !READS.contains(&version) {
             return Some(Err(version));
         }
-        let moment = Moment { store, run, block, chain, place, broker_ms, wall_ms, stopped };
-        Some(Ok(Header { moment, number, salt, seen, next_queue, length, sum }))
+        let moment = Moment {
+            store,
+            run,
+            block,
+            chain,
+            place,
+            broker_ms,
+            wall_ms,
+            stopped,
+        };
+        Some(Ok(Header {
+            moment,
+            number,
+            salt,
+            seen,
+            next_queue,
+            length,
+            sum,
+        }))
     }
 }

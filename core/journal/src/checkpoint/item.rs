@@ -142,35 +142,90 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             let (name, settings) = (record::name(r.text()?)?, record::settings(&mut r)?);
             let mut marks = Marks::default();
             marks.ranges.extend(Ranges::new(r)?);
-            Item::Queue { id, facts: Facts { name, settings: settings.into(), next, reserved, marks } }
+            Item::Queue {
+                id,
+                facts: Facts {
+                    name,
+                    settings: settings.into(),
+                    next,
+                    reserved,
+                    marks,
+                },
+            }
         }
-        code::LISTED => Item::Listed { queue: queue(&mut r)?, ranges: Ranges::new(r)? },
+        code::LISTED => Item::Listed {
+            queue: queue(&mut r)?,
+            ranges: Ranges::new(r)?,
+        },
         code::ENTRY => {
-            let (key, stored, head) =
-                (record::key(&mut r)?, stored(&mut r, flags & LARGE != 0)?, record::head(&mut r)?);
-            Item::Entry { key, head, stored, note: numbers(&mut r, flags)? }
+            let (key, stored, head) = (
+                record::key(&mut r)?,
+                stored(&mut r, flags & LARGE != 0)?,
+                record::head(&mut r)?,
+            );
+            Item::Entry {
+                key,
+                head,
+                stored,
+                note: numbers(&mut r, flags)?,
+            }
         }
-        code::PAGE => Item::Page { queue: queue(&mut r)?, page: Page::decode(&mut r)? },
-        code::ENTRIES => Item::Entries { queue: queue(&mut r)?, entries: page::decode(r.bytes()?, |_| true)? },
-        code::NUMBERS => Item::Numbers { key: record::key(&mut r)?, note: numbers(&mut r, flags)? },
-        code::MOVED => Item::Moved { key: record::key(&mut r)?, stored: stored(&mut r, flags & LARGE != 0)? },
+        code::PAGE => Item::Page {
+            queue: queue(&mut r)?,
+            page: Page::decode(&mut r)?,
+        },
+        code::ENTRIES => Item::Entries {
+            queue: queue(&mut r)?,
+            entries: page::decode(r.bytes()?, |_| true)?,
+        },
+        code::NUMBERS => Item::Numbers {
+            key: record::key(&mut r)?,
+            note: numbers(&mut r, flags)?,
+        },
+        code::MOVED => Item::Moved {
+            key: record::key(&mut r)?,
+            stored: stored(&mut r, flags & LARGE != 0)?,
+        },
         code::SEGMENT => {
             let (id, salt) = (r.u32()?, r.u32()?);
-            Item::Segment(Held { id, salt, end: r.u64()?, listed: r.u64()?, whole: r.u64()? })
+            Item::Segment(Held {
+                id,
+                salt,
+                end: r.u64()?,
+                listed: r.u64()?,
+                whole: r.u64()?,
+            })
         }
-        code::ORIGINS => Item::Origins { queue: queue(&mut r)?, runs: record::lanes::origins(&mut r)? },
-        record::code::LANE_OPEN..=record::code::LANE_FORGET => Item::Lane(record::lanes::lane(code, flags, &mut r)?),
+        code::ORIGINS => Item::Origins {
+            queue: queue(&mut r)?,
+            runs: record::lanes::origins(&mut r)?,
+        },
+        record::code::LANE_OPEN..=record::code::LANE_FORGET => {
+            Item::Lane(record::lanes::lane(code, flags, &mut r)?)
+        }
         record::code::VALUE => Item::Value(record::lanes::value(flags, &mut r)?),
-        transactions::code::BRANCH..=transactions::code::DUPLICATE_ID => transactions::decode(code, flags, r)?,
+        transactions::code::BRANCH..=transactions::code::DUPLICATE_ID => {
+            transactions::decode(code, flags, r)?
+        }
         _ => return Err(Malformed),
     })
 }
 
 pub(super) fn stored(r: &mut Reader<'_>, large: bool) -> Result<Stored, Malformed> {
     Ok(if large {
-        Stored::Large { id: LargeId(r.u64()?), length: r.u64()? }
+        Stored::Large {
+            id: LargeId(r.u64()?),
+            length: r.u64()?,
+        }
     } else {
-        Stored::Body { place: Place { segment: r.u32()?, offset: r.u32()? }, length: r.u32()?, crc: r.u32()? }
+        Stored::Body {
+            place: Place {
+                segment: r.u32()?,
+                offset: r.u32()?,
+            },
+            length: r.u32()?,
+            crc: r.u32()?,
+        }
     })
 }
 
@@ -178,17 +233,32 @@ fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
     let (deliveries, attempts) = (r.u32()?, r.u32()?);
     let suspect = if flags & SUSPECT != 0 {
         let (crashes, marked, at_ms) = (r.u32()?, r.u32()?, r.u64()?);
-        Some(Box::new(Suspect { blame: Blame(crashes), marked_ms: (marked != 0).then_some(at_ms) }))
+        Some(Box::new(Suspect {
+            blame: Blame(crashes),
+            marked_ms: (marked != 0).then_some(at_ms),
+        }))
     } else {
         None
     };
-    let overlay = if flags & OVERLAY != 0 { Some(Box::new(record::overlay(r)?)) } else { None };
-    Ok(Note { deliveries, attempts, overlay, large: None, suspect })
+    let overlay = if flags & OVERLAY != 0 {
+        Some(Box::new(record::overlay(r)?))
+    } else {
+        None
+    };
+    Ok(Note {
+        deliveries,
+        attempts,
+        overlay,
+        large: None,
+        suspect,
+    })
 }
 
 pub(super) fn put_stored(out: &mut Vec<u8>, stored: &Stored) {
     match *stored {
-        Stored::Body { place, length, crc } => put_u32s(out, &[place.segment, place.offset, length, crc]),
+        Stored::Body { place, length, crc } => {
+            put_u32s(out, &[place.segment, place.offset, length, crc])
+        }
         Stored::Large { id, length } => put_u64s(out, &[id.0, length]),
     }
 }
@@ -216,7 +286,14 @@ pub(super) fn flags(stored: Option<&Stored>, note: Option<&Note>) -> u8 {
 
 /// Writes the table of segments, which ends a checkpoint.
 pub(crate) fn put_segments(out: &mut Vec<u8>, held: impl Iterator<Item = Held>) {
-    for Held { id, salt, end, listed, whole } in held {
+    for Held {
+        id,
+        salt,
+        end,
+        listed,
+        whole,
+    } in held
+    {
         let start = open(out, code::SEGMENT, 0);
         put_u32(out, id);
         put_u32(out, salt);

@@ -9,16 +9,48 @@ use packhorse_store::{LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
 
 /// Writes the operations that rebuild a lane.
 pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
-    let RecoveredLane { id, epoch: current, label, mut open } = lane;
+    let RecoveredLane {
+        id,
+        epoch: current,
+        label,
+        mut open,
+    } = lane;
     let is_closed = open.iter().all(|open| open.epoch != current);
     // The epoch that is opened last becomes the current one.
     sort_by_key(&mut open, |open| open.epoch == current);
-    for RecoveredEpoch { epoch, floor, handovers } in open {
-        put_lane(out, id, &LaneOp::Open { epoch, label: label.clone() });
-        put_lane(out, id, &LaneOp::Leave { epoch, floor, handovers });
+    for RecoveredEpoch {
+        epoch,
+        floor,
+        handovers,
+    } in open
+    {
+        put_lane(
+            out,
+            id,
+            &LaneOp::Open {
+                epoch,
+                label: label.clone(),
+            },
+        );
+        put_lane(
+            out,
+            id,
+            &LaneOp::Leave {
+                epoch,
+                floor,
+                handovers,
+            },
+        );
     }
     if is_closed {
-        put_lane(out, id, &LaneOp::Open { epoch: current, label });
+        put_lane(
+            out,
+            id,
+            &LaneOp::Open {
+                epoch: current,
+                label,
+            },
+        );
         put_lane(out, id, &LaneOp::Close { up_to: current });
     }
 }

@@ -14,12 +14,12 @@ use crate::page::Paging;
 use crate::record::{Encoded, End, start_meta};
 use bytes::Bytes;
 use packhorse_model::{
-    ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueLimits, QueueName,
-    QueueSettings, Reason, ShardId, TxnId, Xid,
+    ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueLimits,
+    QueueName, QueueSettings, Reason, ShardId, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, BLAME_MS, Batch, Decide, Figures, Load, Op, PASSED, Prepare, RESERVE, Recovered, Remember,
-    Stored as Content, TxOps, TxnOp, TxnPart,
+    Ahead, BLAME_MS, Batch, Decide, Figures, Load, Op, PASSED, Prepare, RESERVE, Recovered,
+    Remember, Stored as Content, TxOps, TxnOp, TxnPart,
 };
 use pages::PageFile;
 use std::collections::BTreeMap;
@@ -65,7 +65,10 @@ impl History {
         let next = self.next.get_mut(&queue.0).expect("it is a queue");
         // Gaps are legal.
         *next += 1 + self.draw.next() % 3 / 2;
-        EntryKey { queue, sequence: *next }
+        EntryKey {
+            queue,
+            sequence: *next,
+        }
     }
 
     fn some_queue(&mut self) -> QueueId {
@@ -96,19 +99,36 @@ impl History {
                 leaving: self.below(4) == 0,
             })
         });
-        Box::new(Overlay { annotations, dead_letter })
+        Box::new(Overlay {
+            annotations,
+            dead_letter,
+        })
     }
 
     fn settings(&mut self) -> QueueSettings {
         let max_messages = (self.below(2) == 0).then(|| self.below(100));
-        let limits = QueueLimits { max_messages, ..QueueLimits::default() };
-        QueueSettings { delivery_limit: self.below(100) as u32, limits, ..QueueSettings::default() }
+        let limits = QueueLimits {
+            max_messages,
+            ..QueueLimits::default()
+        };
+        QueueSettings {
+            delivery_limit: self.below(100) as u32,
+            limits,
+            ..QueueSettings::default()
+        }
     }
 
     fn op(&mut self, batch: &mut Batch) {
-        let what = if self.next.is_empty() { 99 } else { self.below(160) };
+        let what = if self.next.is_empty() {
+            99
+        } else {
+            self.below(160)
+        };
         let entry = match self.live.len() as u64 {
-            0 => EntryKey { queue: QueueId(1), sequence: 1 },
+            0 => EntryKey {
+                queue: QueueId(1),
+                sequence: 1,
+            },
             n => self.live[self.draw.next() as usize % n as usize],
         };
         match what {
@@ -116,45 +136,83 @@ impl History {
                 let queue = self.some_queue();
                 let (key, head, volatile) = (self.new_key(queue), self.head(), self.below(8) == 0);
                 let content = match self.below(8) {
-                    0 => Content::Large { id: LargeId(self.draw.next()), length: 5 },
+                    0 => Content::Large {
+                        id: LargeId(self.draw.next()),
+                        length: 5,
+                    },
                     n => Content::Body(batch.copy_body(&vec![n as u8; n as usize])),
                 };
-                batch.push(Op::Enqueue { queue, sequence: key.sequence, head, content, volatile });
+                batch.push(Op::Enqueue {
+                    queue,
+                    sequence: key.sequence,
+                    head,
+                    content,
+                    volatile,
+                });
                 self.live.push(key);
             }
             40..58 => {
-                let (queue, first, last) = (entry.queue, entry.sequence, entry.sequence + self.below(3));
+                let (queue, first, last) =
+                    (entry.queue, entry.sequence, entry.sequence + self.below(3));
                 batch.push(Op::Acknowledge { queue, first, last });
-                self.live.retain(|k| k.queue != queue || k.sequence < first || k.sequence > last);
+                self.live
+                    .retain(|k| k.queue != queue || k.sequence < first || k.sequence > last);
             }
             58..72 => {
                 let (deliveries, attempts) = (self.below(9) as u32, 1);
                 let overlay = (self.below(3) == 0).then(|| self.overlay());
-                batch.push(Op::Redeliver { entry, deliveries, attempts, overlay });
+                batch.push(Op::Redeliver {
+                    entry,
+                    deliveries,
+                    attempts,
+                    overlay,
+                });
             }
             72..85 => {
                 let to = self.some_queue();
                 let (to, head, overlay) = (self.new_key(to), self.head(), self.overlay());
-                batch.push(Op::Relocate { from: entry, to, head, deliveries: 3, attempts: 2, overlay });
+                batch.push(Op::Relocate {
+                    from: entry,
+                    to,
+                    head,
+                    deliveries: 3,
+                    attempts: 2,
+                    overlay,
+                });
                 if self.live.contains(&entry) {
                     self.live.retain(|key| *key != entry);
                     self.live.push(to);
                 }
             }
             85..88 => {
-                batch.push(Op::DispatchMark { queue: entry.queue, first: entry.sequence / 8 * 8, count: 24 });
+                batch.push(Op::DispatchMark {
+                    queue: entry.queue,
+                    first: entry.sequence / 8 * 8,
+                    count: 24,
+                });
             }
             88..92 | 126.. => {
                 let first = entry.sequence.saturating_sub(self.below(40));
                 let young = CRASH_MS - BLAME_MS + 1;
                 let at_ms = [0, young | PASSED, young][self.below(8).min(2) as usize];
-                batch.push(Op::ExactMark { queue: entry.queue, first, last: entry.sequence, at_ms });
+                batch.push(Op::ExactMark {
+                    queue: entry.queue,
+                    first,
+                    last: entry.sequence,
+                    at_ms,
+                });
             }
-            92..94 => batch.push(Op::QueueChange { id: entry.queue, settings: self.settings() }),
+            92..94 => batch.push(Op::QueueChange {
+                id: entry.queue,
+                settings: self.settings(),
+            }),
             94..=98 if self.below(2) == 0 => self.numbered(batch),
             94..96 => {
                 let up_to = self.draw.next() % (5 * RESERVE);
-                batch.push(Op::Reserve { queue: entry.queue, up_to });
+                batch.push(Op::Reserve {
+                    queue: entry.queue,
+                    up_to,
+                });
             }
             100..126 => self.transaction(batch),
             96 if self.next.len() > 1 => {
@@ -168,7 +226,12 @@ impl History {
                 let (id, settings) = (QueueId(self.queues), self.settings());
                 let name = QueueName::new(&format!("queue {}", id.0)).unwrap();
                 self.next.insert(id.0, 0);
-                batch.push(Op::QueueCreate { id, name, settings, reserved: RESERVE });
+                batch.push(Op::QueueCreate {
+                    id,
+                    name,
+                    settings,
+                    reserved: RESERVE,
+                });
             }
         }
     }
@@ -190,11 +253,19 @@ impl History {
 }
 
 fn place(n: u32) -> Place {
-    Place { segment: n / 4 + 1, offset: n % 4 * 4096 + 4096 }
+    Place {
+        segment: n / 4 + 1,
+        offset: n % 4 * 4096 + 4096,
+    }
 }
 
 /// Returns the items of a complete checkpoint, taken in slices of `most` entries. Calls `between` between slices.
-fn take(index: &mut Index, boundary: Place, most: usize, mut between: impl FnMut(&mut Index)) -> (Vec<u8>, Walk) {
+fn take(
+    index: &mut Index,
+    boundary: Place,
+    most: usize,
+    mut between: impl FnMut(&mut Index),
+) -> (Vec<u8>, Walk) {
     let mut walk = Walk::new(index, boundary);
     let mut out = Vec::new();
     while !walk.done() {
@@ -205,7 +276,13 @@ fn take(index: &mut Index, boundary: Place, most: usize, mut between: impl FnMut
     }
     walk.moved(index, &mut out);
     index.watch(false);
-    let held = walk.segments().map(|id| Held { id, salt: 7, end: 1, listed: 0, whole: walk.held(id) });
+    let held = walk.segments().map(|id| Held {
+        id,
+        salt: 7,
+        end: 1,
+        listed: 0,
+        whole: walk.held(id),
+    });
     put_segments(&mut out, held.collect::<Vec<_>>().into_iter());
     (out, walk)
 }
@@ -215,8 +292,12 @@ fn fold(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> Fold 
     let mut fold = Fold::new(REMEMBER);
     let held = fold.load(next_queue, &[items]).unwrap();
     // A segment that the checkpoint does not name is gone.
-    let read = &mut |extent| file.read(extent).filter(|_| held.iter().any(|h| h.id == extent.place.segment));
-    tail.iter().for_each(|(meta, content)| fold.apply_with(meta, *content, read).unwrap());
+    let read = &mut |extent| {
+        file.read(extent)
+            .filter(|_| held.iter().any(|h| h.id == extent.place.segment))
+    };
+    tail.iter()
+        .for_each(|(meta, content)| fold.apply_with(meta, *content, read).unwrap());
     fold.list_pages(read).unwrap();
     fold
 }
@@ -228,8 +309,17 @@ fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<
     let mut places = Vec::new();
     for queue in (1..=queues).map(QueueId) {
         for level in [0, 4, 9] {
-            let load = Load { queue, level, from: 0, count: 100_000, bytes: u32::MAX };
-            places.push(format!("{queue} {level} {:?}", compaction::with_original_places(file.find(&index, load))));
+            let load = Load {
+                queue,
+                level,
+                from: 0,
+                count: 100_000,
+                bytes: u32::MAX,
+            };
+            places.push(format!(
+                "{queue} {level} {:?}",
+                compaction::with_original_places(file.find(&index, load))
+            ));
         }
     }
     (recovered, places, index)
@@ -242,12 +332,17 @@ fn start(run: u32) -> Vec<u8> {
 
 #[test]
 fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
-    let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) = (0, 0, 0, 0, [0; 3], 0);
+    let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) =
+        (0, 0, 0, 0, [0; 3], 0);
     // Coverage counters: checkpoint items by kind, and recovered transaction state by kind.
     let (mut items_of, mut told) = ([0; 11], [0; 6]);
     let mut compacted = 0;
     for seed in 0..1400 {
-        let mut history = History { draw: Draw::new(seed), with_lanes: seed >= 640, ..empty() };
+        let mut history = History {
+            draw: Draw::new(seed),
+            with_lanes: seed >= 640,
+            ..empty()
+        };
         // The checkpoint is taken in the third of four runs. The first three end in a crash or, for the highest seeds,
         // a kill.
         let starts = [(2, 6), (3, FIRST), (4, 39)];
@@ -255,7 +350,14 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
             Some((run, _)) => {
                 history.start();
                 let is_killed = seed >= 1100;
-                (if is_killed { start_meta(*run, RESERVE, End::Stop) } else { start(*run) }, place(n as u32))
+                (
+                    if is_killed {
+                        start_meta(*run, RESERVE, End::Stop)
+                    } else {
+                        start(*run)
+                    },
+                    place(n as u32),
+                )
             }
             None => history.block(n as u32),
         });
@@ -263,7 +365,9 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         let covered = FIRST + 1 + history.below(39 - FIRST as u64) as usize;
         let most = 1 + history.below(4) as usize;
         let mut before = Fold::new(REMEMBER);
-        all[..=FIRST].iter().for_each(|(meta, content)| before.apply(meta, *content).unwrap());
+        all[..=FIRST]
+            .iter()
+            .for_each(|(meta, content)| before.apply(meta, *content).unwrap());
         // The index applies transactions in slices, some of which fall between the checkpoint's slices.
         let mut slices = Draw::new(seed + 1);
         let mut index = Index::new(2);
@@ -287,7 +391,8 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         (FIRST + 1..covered).for_each(|_| apply(&mut index, &mut file, &mut applied));
         take_in(&mut index);
         if seed % 3 == 0 {
-            compacted += compaction::empty_segment(&mut index, &mut file, 2 + seed as u32 % 4, most);
+            compacted +=
+                compaction::empty_segment(&mut index, &mut file, 2 + seed as u32 % 4, most);
         }
         let (items, _) = take(&mut index, place(covered as u32), most, |index| {
             behind += usize::from(index.is_behind());
@@ -320,7 +425,8 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         // A queue that is created after the covered block is accounted for again when its block is replayed.
         let next_queue = index.next_queue();
         let mut whole = Fold::new(REMEMBER);
-        all.iter().for_each(|(meta, content)| whole.apply(meta, *content).unwrap());
+        all.iter()
+            .for_each(|(meta, content)| whole.apply(meta, *content).unwrap());
         let (expected, places, _) = facts(whole, &file, history.queues);
         for thing in expected.iter().flatten() {
             match thing {
@@ -349,12 +455,28 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
             assert_eq!(index.live_in(segment), walk.held(segment), "seed {seed}");
         }
         let again = fold(index.next_queue(), &items, &file, &[]);
-        assert_eq!(facts(again, &file, history.queues).0, expected, "seed {seed}, the second");
+        assert_eq!(
+            facts(again, &file, history.queues).0,
+            expected,
+            "seed {seed}, the second"
+        );
     }
-    assert!(items_of.iter().all(|n| *n > 200), "items of transactions and lanes, by kind: {items_of:?}");
-    assert!(told.iter().all(|n| *n > 300), "operations, branches, completed ones, sessions, producers: {told:?}");
-    assert!(compacted > 500, "bodies and pages that compaction moved: {compacted}");
-    assert!(moved > 100 && noted > 1000 && between > 1000 && behind > 100, "{moved} {noted} {between} {behind}");
+    assert!(
+        items_of.iter().all(|n| *n > 200),
+        "items of transactions and lanes, by kind: {items_of:?}"
+    );
+    assert!(
+        told.iter().all(|n| *n > 300),
+        "operations, branches, completed ones, sessions, producers: {told:?}"
+    );
+    assert!(
+        compacted > 500,
+        "bodies and pages that compaction moved: {compacted}"
+    );
+    assert!(
+        moved > 100 && noted > 1000 && between > 1000 && behind > 100,
+        "{moved} {noted} {between} {behind}"
+    );
     assert!(
         crashes[0] > 500 && crashes[1] > 30 && crashes[2] > 0 && passed > 0,
         "suspects that were blamed so often: {crashes:?}, and that passed: {passed}"
@@ -366,13 +488,30 @@ fn a_long_queue_costs_a_few_bytes() {
     let mut index = Index::new(1);
     let mut batch = Batch::default();
     let (queue, name) = (QueueId(1), QueueName::new("long").unwrap());
-    batch.push(Op::QueueCreate { id: queue, name, settings: QueueSettings::default(), reserved: RESERVE });
+    batch.push(Op::QueueCreate {
+        id: queue,
+        name,
+        settings: QueueSettings::default(),
+        reserved: RESERVE,
+    });
     for sequence in 0..100_000 {
         let content = Content::Body(batch.copy_body(b"x"));
-        let head = Head { priority: 4, arrived_ms: 1, ..History::head(&mut empty()) };
-        batch.push(Op::Enqueue { queue, sequence, head, content, volatile: false });
+        let head = Head {
+            priority: 4,
+            arrived_ms: 1,
+            ..History::head(&mut empty())
+        };
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head,
+            content,
+            volatile: false,
+        });
     }
-    index.apply(&Encoded::new(batch).meta, place(0), &mut Vec::new()).unwrap();
+    index
+        .apply(&Encoded::new(batch).meta, place(0), &mut Vec::new())
+        .unwrap();
     index.pager.rules = Paging::new(10_000, 0);
     PageFile::default().write(&mut index, 1);
     let (items, _) = take(&mut index, place(1_000_000), 8192, |_| {});
@@ -380,21 +519,49 @@ fn a_long_queue_costs_a_few_bytes() {
     // Acknowledge every other entry, which is the worst case for encoding ranges.
     let mut batch = Batch::default();
     (0..50_000).for_each(|n| batch.acknowledge(queue, 2 * n));
-    index.apply(&Encoded::new(batch).meta, place(4), &mut Vec::new()).unwrap();
+    index
+        .apply(&Encoded::new(batch).meta, place(4), &mut Vec::new())
+        .unwrap();
     let (items, _) = take(&mut index, place(1_000_000), 8192, |_| {});
     assert!(items.len() < 101_000, "{} bytes for 50,000", items.len());
 }
 
 fn empty() -> History {
     let transactions = transactions::Transactions::default();
-    History { draw: Draw::new(0), next: BTreeMap::new(), live: Vec::new(), queues: 0, with_lanes: false, transactions }
+    History {
+        draw: Draw::new(0),
+        next: BTreeMap::new(),
+        live: Vec::new(),
+        queues: 0,
+        with_lanes: false,
+        transactions,
+    }
 }
 
 fn header() -> Header {
-    let place = Place { segment: 6, offset: 7 };
-    let moment =
-        Moment { store: [3; 16], run: 3, block: 4, chain: 5, place, broker_ms: 9, wall_ms: -10, stopped: true };
-    Header { moment, number: 1, salt: 2, seen: 8, next_queue: 11, length: 12, sum: 13 }
+    let place = Place {
+        segment: 6,
+        offset: 7,
+    };
+    let moment = Moment {
+        store: [3; 16],
+        run: 3,
+        block: 4,
+        chain: 5,
+        place,
+        broker_ms: 9,
+        wall_ms: -10,
+        stopped: true,
+    };
+    Header {
+        moment,
+        number: 1,
+        salt: 2,
+        seen: 8,
+        next_queue: 11,
+        length: 12,
+        sum: 13,
+    }
 }
 
 #[test]
@@ -425,8 +592,15 @@ fn incomplete_or_reordered_sections_are_rejected() {
         sum = finish_section(&mut section, sum);
         bytes.extend(section);
     }
-    let header = Header { length: bytes.len() as u64, sum, ..header() };
-    assert_eq!(sections(&header, &bytes).unwrap(), [&b"12345678"[..], b"", b"abcdefghijklmnop"]);
+    let header = Header {
+        length: bytes.len() as u64,
+        sum,
+        ..header()
+    };
+    assert_eq!(
+        sections(&header, &bytes).unwrap(),
+        [&b"12345678"[..], b"", b"abcdefghijklmnop"]
+    );
     for bit in 0..bytes.len() * 8 {
         let mut bad = bytes.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
@@ -440,29 +614,78 @@ fn incomplete_or_reordered_sections_are_rejected() {
 #[test]
 fn a_large_branch_is_written_in_slices_while_it_completes() {
     let mut index = Index::new(1);
-    let mut history = History { draw: Draw::new(1), ..empty() };
+    let mut history = History {
+        draw: Draw::new(1),
+        ..empty()
+    };
     let (queue, name) = (QueueId(1), QueueName::new("big").unwrap());
     let mut block = 0;
     let mut apply = |index: &mut Index, op: Op, batch: Batch| {
         let mut batch = batch;
         batch.push(op);
         block += 4;
-        index.apply(&Encoded::new(batch).meta, place(block), &mut Vec::new()).unwrap();
+        index
+            .apply(&Encoded::new(batch).meta, place(block), &mut Vec::new())
+            .unwrap();
     };
-    let create = Op::QueueCreate { id: queue, name, settings: QueueSettings::default(), reserved: RESERVE };
+    let create = Op::QueueCreate {
+        id: queue,
+        name,
+        settings: QueueSettings::default(),
+        reserved: RESERVE,
+    };
     apply(&mut index, create, Batch::default());
-    let txn = TxnId { run: 1, number: 1, home: ShardId(0) };
+    let txn = TxnId {
+        run: 1,
+        number: 1,
+        home: ShardId(0),
+    };
     let mut batch = Batch::default();
     let ops: Vec<TxnOp> = (0..20_000)
-        .map(|index| TxnOp::Enqueue { index, head: history.head(), content: Content::Body(batch.copy_body(b"x")) })
+        .map(|index| TxnOp::Enqueue {
+            index,
+            head: history.head(),
+            content: Content::Body(batch.copy_body(b"x")),
+        })
         .collect();
-    apply(&mut index, Op::TxOps(Box::new(TxOps { txn, queue, record: 0, ops })), batch);
+    apply(
+        &mut index,
+        Op::TxOps(Box::new(TxOps {
+            txn,
+            queue,
+            record: 0,
+            ops,
+        })),
+        batch,
+    );
     let xid = Xid::new(1, b"big", b"").unwrap();
-    let ahead = Ahead { records: 1, ops: 20_000, bytes: 20_000 };
-    let part = TxnPart { ahead, ..TxnPart::default() };
-    let parts = vec![(queue, part, Figures { adds: 20_000, removes: 0, bytes: 20_000 })];
+    let ahead = Ahead {
+        records: 1,
+        ops: 20_000,
+        bytes: 20_000,
+    };
+    let part = TxnPart {
+        ahead,
+        ..TxnPart::default()
+    };
+    let parts = vec![(
+        queue,
+        part,
+        Figures {
+            adds: 20_000,
+            removes: 0,
+            bytes: 20_000,
+        },
+    )];
     let (client, wall_ms, at_ms) = ("".into(), 0, 0);
-    let prepare = Prepare { txn, xid: xid.clone(), client, parts, wall_ms, at_ms };
+    let prepare = Prepare {
+        txn,
+        xid: xid.clone(),
+        client,
+        parts,
+        wall_ms,
+        at_ms,
+    };
     apply(&mut index, Op::Prepare(Box::new(prepare)), Batch::default());
     let take_in = |index: &mut Index| {
         let mut slices = 0;
@@ -478,10 +701,19 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
     while !walk.done() {
         let mut section = Vec::new();
         walk.slice(&mut index, &mut section, 8192);
-        assert!(section.len() < 200_000, "{} bytes in a slice", section.len());
+        assert!(
+            section.len() < 200_000,
+            "{} bytes in a slice",
+            section.len()
+        );
         let mut items = Items::new(&section);
         while let Some(item) = items.next().unwrap() {
-            if let Item::Operations { works, in_doubt: true, .. } = item {
+            if let Item::Operations {
+                works,
+                in_doubt: true,
+                ..
+            } = item
+            {
                 assert!(works.len() <= 8192);
                 told += works.len();
             }
@@ -489,14 +721,23 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
         slices += 1;
         // The branch is rolled back after the first slice, but the checkpoint still records it as it was.
         if !std::mem::replace(&mut ended, true) {
-            let decide = Decide { xid: xid.clone(), commit: false, numbers: Vec::new(), at_ms: 1 };
+            let decide = Decide {
+                xid: xid.clone(),
+                commit: false,
+                numbers: Vec::new(),
+                at_ms: 1,
+            };
             apply(&mut index, Op::Decide(Box::new(decide)), Batch::default());
         }
     }
     assert_eq!(told, 20_000);
     assert!(slices >= 6, "{slices}");
     assert_eq!(walk.held(3), 20_000, "its bodies are held");
-    assert_eq!(index.live_in(3), 20_000 - 1024, "the record itself takes in no more than a slice");
+    assert_eq!(
+        index.live_in(3),
+        20_000 - 1024,
+        "the record itself takes in no more than a slice"
+    );
     take_in(&mut index);
     assert_eq!(index.live_in(3), 0, "and live no more");
 }

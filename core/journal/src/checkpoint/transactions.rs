@@ -40,36 +40,79 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
     let r = &mut r;
     Ok(match code {
         code::BRANCH => {
-            let (txn, at_ms, wall_ms, volatile) = (transactions::txn(r)?, r.u64()?, r.u64()? as i64, r.u64()?);
+            let (txn, at_ms, wall_ms, volatile) =
+                (transactions::txn(r)?, r.u64()?, r.u64()? as i64, r.u64()?);
             let (xid, client) = (transactions::xid(r)?, r.text()?.into());
             let lost: Result<Vec<LostPart>, Malformed> = (0..r.u32()?).map(|_| lost(r)).collect();
             let decided = if flags & DECIDED == 0 {
                 None
             } else {
-                Some(Box::new(transactions::heuristic(r, flags & COMMITTED != 0)?))
+                Some(Box::new(transactions::heuristic(
+                    r,
+                    flags & COMMITTED != 0,
+                )?))
             };
-            let facts = Arc::new(Facts { xid, client, wall_ms, at_ms });
-            Item::Branch { txn, branch: Branch { facts, parts: SortedMap::new(), lost: lost?, volatile, decided } }
+            let facts = Arc::new(Facts {
+                xid,
+                client,
+                wall_ms,
+                at_ms,
+            });
+            Item::Branch {
+                txn,
+                branch: Branch {
+                    facts,
+                    parts: SortedMap::new(),
+                    lost: lost?,
+                    volatile,
+                    decided,
+                },
+            }
         }
-        code::AHEAD => Item::Ahead { txn: transactions::txn(r)?, queue: QueueId(r.u64()?), records: r.u32()? },
+        code::AHEAD => Item::Ahead {
+            txn: transactions::txn(r)?,
+            queue: QueueId(r.u64()?),
+            records: r.u32()?,
+        },
         code::OPERATIONS => {
             let (txn, queue) = (transactions::txn(r)?, QueueId(r.u64()?));
             let works = transactions::works(r, stored)?;
-            Item::Operations { txn, queue, works, in_doubt: flags & IN_DOUBT != 0 }
+            Item::Operations {
+                txn,
+                queue,
+                works,
+                in_doubt: flags & IN_DOUBT != 0,
+            }
         }
         code::COMPLETED => {
             let (at_ms, order) = (r.u64()?, r.u64()?);
             let xid = transactions::xid(r)?;
-            Item::Completed { xid, outcome: Outcome { committed: flags & COMMITTED != 0, at_ms, order } }
+            Item::Completed {
+                xid,
+                outcome: Outcome {
+                    committed: flags & COMMITTED != 0,
+                    at_ms,
+                    order,
+                },
+            }
         }
-        code::SESSION => Item::Session { id: ClientSession(transactions::id(r)?), session: session(r)? },
+        code::SESSION => Item::Session {
+            id: ClientSession(transactions::id(r)?),
+            session: session(r)?,
+        },
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(r)?));
-            Item::Producer { key, producer: session(r)? }
+            Item::Producer {
+                key,
+                producer: session(r)?,
+            }
         }
         code::DUPLICATE_ID => {
             let key = (QueueId(r.u64()?), DuplicateId(transactions::id(r)?));
-            Item::DuplicateId { key, at_ms: r.u64()? }
+            Item::DuplicateId {
+                key,
+                at_ms: r.u64()?,
+            }
         }
         _ => return Err(Malformed),
     })
@@ -77,12 +120,21 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
 
 /// Reads the numbers of a session or a producer, which end its item.
 fn session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
-    Ok(Session { floor: r.u64()?, used_ms: r.u64()?, runs: Ranges::new(r.clone())?.collect() })
+    Ok(Session {
+        floor: r.u64()?,
+        used_ms: r.u64()?,
+        runs: Ranges::new(r.clone())?.collect(),
+    })
 }
 
 fn lost(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
     let (queue, wall_ms) = (QueueId(r.u64()?), r.u64()? as i64);
-    Ok(LostPart { queue, who: r.text()?.into(), reason: r.text()?.into(), wall_ms })
+    Ok(LostPart {
+        queue,
+        who: r.text()?.into(),
+        reason: r.text()?.into(),
+        wall_ms,
+    })
 }
 
 /// A list of operations that is not yet completely written.
@@ -125,7 +177,12 @@ impl TransactionWriter {
 
     /// Writes the next item, and queues its operations for later. Returns false if the budget is used up or no item is
     /// left.
-    fn next(&mut self, transactions: &mut Transactions, budget: &mut usize, out: &mut Vec<u8>) -> bool {
+    fn next(
+        &mut self,
+        transactions: &mut Transactions,
+        budget: &mut usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
         if let Some((txn, branch)) = transactions.branches.next_in_snapshot(budget) {
             *budget = budget.saturating_sub(BRANCH_COST);
             put_branch(out, txn, &branch);
@@ -139,8 +196,14 @@ impl TransactionWriter {
             put_u32(out, ahead.records);
             close(out, start);
             self.add(txn, queue, false, ahead.part.lists);
-        } else if let Some((xid, outcome)) = transactions.completed.outcomes.next_in_snapshot(budget) {
-            let start = open(out, code::COMPLETED, if outcome.committed { COMMITTED } else { 0 });
+        } else if let Some((xid, outcome)) =
+            transactions.completed.outcomes.next_in_snapshot(budget)
+        {
+            let start = open(
+                out,
+                code::COMPLETED,
+                if outcome.committed { COMMITTED } else { 0 },
+            );
             put_u64s(out, &[outcome.at_ms, outcome.order]);
             put_xid(out, &xid);
             close(out, start);
@@ -150,14 +213,17 @@ impl TransactionWriter {
             put_u64s(out, &[session.floor, session.used_ms]);
             put_ranges(out, session.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, producer), known)) = transactions.producers.entries.next_in_snapshot(budget) {
+        } else if let Some(((queue, producer), known)) =
+            transactions.producers.entries.next_in_snapshot(budget)
+        {
             let start = open(out, code::PRODUCER, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
             put_u64s(out, &[known.floor, known.used_ms]);
             put_ranges(out, known.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, id), at_ms)) = transactions.ids.entries.next_in_snapshot(budget) {
+        } else if let Some(((queue, id), at_ms)) = transactions.ids.entries.next_in_snapshot(budget)
+        {
             let start = open(out, code::DUPLICATE_ID, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
@@ -169,8 +235,20 @@ impl TransactionWriter {
         true
     }
 
-    fn add(&mut self, txn: TxnId, queue: QueueId, in_doubt: bool, lists: Vec<Arc<Vec<StoredWork>>>) {
-        self.lists.extend(lists.into_iter().map(|works| List { txn, queue, in_doubt, works, from: 0 }));
+    fn add(
+        &mut self,
+        txn: TxnId,
+        queue: QueueId,
+        in_doubt: bool,
+        lists: Vec<Arc<Vec<StoredWork>>>,
+    ) {
+        self.lists.extend(lists.into_iter().map(|works| List {
+            txn,
+            queue,
+            in_doubt,
+            works,
+            from: 0,
+        }));
     }
 }
 
@@ -183,25 +261,51 @@ impl List {
             free_bytes = free_bytes.saturating_sub(bytes(work));
             fits
         };
-        let count = self.works[self.from..].iter().take(*budget).take_while(fits).count();
+        let count = self.works[self.from..]
+            .iter()
+            .take(*budget)
+            .take_while(fits)
+            .count();
         *budget -= count;
-        let start = open(out, code::OPERATIONS, if self.in_doubt { IN_DOUBT } else { 0 });
+        let start = open(
+            out,
+            code::OPERATIONS,
+            if self.in_doubt { IN_DOUBT } else { 0 },
+        );
         put_txn(out, self.txn);
         put_u64(out, self.queue.0);
         put_u32(out, count as u32);
         for work in &self.works[self.from..self.from + count] {
             match work {
-                Work::Add { index, head, content } => {
+                Work::Add {
+                    index,
+                    head,
+                    content,
+                } => {
                     put_add(out, *index, head, matches!(content, Stored::Large { .. }));
                     put_stored(out, content);
                     if let Stored::Body { place, .. } = content {
                         whole.add(place.segment, 1);
                     }
                 }
-                Work::Remove { sequence, deliveries, attempts, redelivery } => {
-                    put_remove(out, *sequence, (*deliveries, *attempts), redelivery.as_deref());
+                Work::Remove {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery,
+                } => {
+                    put_remove(
+                        out,
+                        *sequence,
+                        (*deliveries, *attempts),
+                        redelivery.as_deref(),
+                    );
                 }
-                Work::Number { producer, number, floor } => put_number(out, *producer, *number, *floor),
+                Work::Number {
+                    producer,
+                    number,
+                    floor,
+                } => put_number(out, *producer, *number, *floor),
                 Work::DuplicateId(id) => put_id(out, *id),
             }
         }
@@ -214,23 +318,45 @@ impl List {
 /// Estimates the encoded size of an operation.
 fn bytes(work: &StoredWork) -> usize {
     let overlay = match work {
-        Work::Remove { redelivery: Some(back), .. } => back.overlay.as_deref(),
+        Work::Remove {
+            redelivery: Some(back),
+            ..
+        } => back.overlay.as_deref(),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
     };
-    let detail = |overlay: &Overlay| overlay.dead_letter.as_ref().map_or(0, |letter| letter.detail.len());
+    let detail = |overlay: &Overlay| {
+        overlay
+            .dead_letter
+            .as_ref()
+            .map_or(0, |letter| letter.detail.len())
+    };
     OPERATION_BYTES + overlay.map_or(0, |overlay| overlay.annotations.len() + detail(overlay))
 }
 
 fn put_branch(out: &mut Vec<u8>, txn: TxnId, branch: &Branch) {
-    let Branch { facts, lost, volatile, decided, parts: _ } = branch;
-    let flags = decided.as_ref().map_or(0, |decided| DECIDED | if decided.commit { COMMITTED } else { 0 });
+    let Branch {
+        facts,
+        lost,
+        volatile,
+        decided,
+        parts: _,
+    } = branch;
+    let flags = decided.as_ref().map_or(0, |decided| {
+        DECIDED | if decided.commit { COMMITTED } else { 0 }
+    });
     let start = open(out, code::BRANCH, flags);
     put_txn(out, txn);
     put_u64s(out, &[facts.at_ms, facts.wall_ms as u64, *volatile]);
     put_xid(out, &facts.xid);
     put_bytes(out, facts.client.as_bytes());
     put_u32(out, lost.len() as u32);
-    for LostPart { queue, who, reason, wall_ms } in lost {
+    for LostPart {
+        queue,
+        who,
+        reason,
+        wall_ms,
+    } in lost
+    {
         put_u64s(out, &[queue.0, *wall_ms as u64]);
         put_bytes(out, who.as_bytes());
         put_bytes(out, reason.as_bytes());

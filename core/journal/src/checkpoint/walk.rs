@@ -64,7 +64,12 @@ impl Walk {
     /// Starts a walk. From now on, the index remembers relocated entries and the current state of the transactions.
     pub(crate) fn new(index: &mut Index, boundary: Place) -> Walk {
         index.watch(true);
-        Walk { boundary, at: At::Transactions, writer: TransactionWriter::default(), whole: Tally::default() }
+        Walk {
+            boundary,
+            at: At::Transactions,
+            writer: TransactionWriter::default(),
+            whole: Tally::default(),
+        }
     }
 
     /// Returns whether the whole index has been written.
@@ -91,7 +96,10 @@ impl Walk {
             match self.at.clone() {
                 At::Transactions => {
                     let transactions = &mut index.transactions;
-                    if self.writer.write_slice(transactions, &mut entries, out, &mut self.whole) {
+                    if self
+                        .writer
+                        .write_slice(transactions, &mut entries, out, &mut self.whole)
+                    {
                         self.at = At::After(None);
                     }
                 }
@@ -127,14 +135,23 @@ impl Walk {
     fn queue(&mut self, index: &mut Index, id: QueueId, out: &mut Vec<u8>) {
         let queue = index.queue(id).expect("ids are those of queues");
         queue.normalize_marks();
-        let Facts { name, settings, next, reserved, marks } = &queue.facts;
+        let Facts {
+            name,
+            settings,
+            next,
+            reserved,
+            marks,
+        } = &queue.facts;
         let start = open(out, code::QUEUE, 0);
         put_u64s(out, &[id.0, *next, *reserved]);
         put_bytes(out, name.as_str().as_bytes());
         put_settings(out, settings);
         put_ranges(out, marks.ranges.iter().copied());
         close(out, start);
-        self.at = At::Pages { queue: id, after: None };
+        self.at = At::Pages {
+            queue: id,
+            after: None,
+        };
     }
 
     fn pages(
@@ -150,7 +167,8 @@ impl Walk {
         let Some(queue) = index.queue(id) else { return };
         for (key, page) in queue.pages.iter_after(after) {
             if !page.volatile {
-                page.pins().for_each(|used| self.whole.add(used.segment, used.bodies.into()));
+                page.pins()
+                    .for_each(|used| self.whole.add(used.segment, used.bodies.into()));
                 let start = open(out, code::PAGE, 0);
                 put_u64(out, id.0);
                 page.put(out);
@@ -158,19 +176,32 @@ impl Walk {
             }
             *entries = entries.saturating_sub(NOTE_COST);
             if *entries == 0 || out.len() >= SLICE_BYTES {
-                self.at = At::Pages { queue: id, after: Some(key) };
+                self.at = At::Pages {
+                    queue: id,
+                    after: Some(key),
+                };
                 return;
             }
         }
     }
 
-    fn entries(&mut self, index: &mut Index, id: QueueId, from: Sequence, entries: &mut usize, out: &mut Vec<u8>) {
+    fn entries(
+        &mut self,
+        index: &mut Index,
+        id: QueueId,
+        from: Sequence,
+        entries: &mut usize,
+        out: &mut Vec<u8>,
+    ) {
         self.at = At::Origins { queue: id, from: 0 };
         let Some(queue) = index.queue(id) else { return };
         let mut encoder = Encoder::default();
         for entry in queue.entries_from(from, None) {
             if *entries == 0 || out.len() + encoder.bytes.len() >= SLICE_BYTES {
-                self.at = At::Entries { queue: id, from: entry.sequence };
+                self.at = At::Entries {
+                    queue: id,
+                    from: entry.sequence,
+                };
                 break;
             }
             let note = queue.note(entry.sequence);
@@ -192,13 +223,27 @@ impl Walk {
         put_entries(out, id, &encoder);
     }
 
-    fn origins(&mut self, index: &mut Index, id: QueueId, from: Sequence, entries: &mut usize, out: &mut Vec<u8>) {
+    fn origins(
+        &mut self,
+        index: &mut Index,
+        id: QueueId,
+        from: Sequence,
+        entries: &mut usize,
+        out: &mut Vec<u8>,
+    ) {
         self.at = At::After(Some(id));
         let Some(queue) = index.queue(id) else { return };
         let mut rest = queue.origins.iter_from(from);
-        let runs: Vec<_> = rest.by_ref().take(ORIGIN_RUNS.min(*entries)).cloned().collect();
+        let runs: Vec<_> = rest
+            .by_ref()
+            .take(ORIGIN_RUNS.min(*entries))
+            .cloned()
+            .collect();
         if let Some(next) = rest.next() {
-            self.at = At::Origins { queue: id, from: next.first };
+            self.at = At::Origins {
+                queue: id,
+                from: next.first,
+            };
         }
         if !runs.is_empty() {
             *entries -= runs.len();
@@ -233,7 +278,13 @@ fn put_entries(out: &mut Vec<u8>, queue: QueueId, entries: &Encoder<'_>) {
 fn put_entry(out: &mut Vec<u8>, queue: QueueId, entry: &Entry, note: &Note) {
     let stored = entry.stored(Some(note));
     let start = open(out, code::ENTRY, flags(Some(&stored), Some(note)));
-    put_key(out, EntryKey { queue, sequence: entry.sequence });
+    put_key(
+        out,
+        EntryKey {
+            queue,
+            sequence: entry.sequence,
+        },
+    );
     put_stored(out, &stored);
     put_head(out, &entry.head);
     put_numbers(out, note);

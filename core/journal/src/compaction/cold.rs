@@ -15,8 +15,17 @@ pub(crate) const COLD_END: u64 = 0;
 impl DiskOp {
     /// Returns whether this is a write of compaction.
     pub fn is_cold_write(&self) -> bool {
-        let DiskOp::Write { name: FileName::Segment(_), pieces, .. } = self else { return false };
-        pieces.first().is_some_and(|head| block::has_magic(head) && head[4..].starts_with(&COLD_RUN.to_le_bytes()))
+        let DiskOp::Write {
+            name: FileName::Segment(_),
+            pieces,
+            ..
+        } = self
+        else {
+            return false;
+        };
+        pieces.first().is_some_and(|head| {
+            block::has_magic(head) && head[4..].starts_with(&COLD_RUN.to_le_bytes())
+        })
     }
 }
 
@@ -30,7 +39,11 @@ pub(crate) struct ColdSegment {
 
 impl ColdSegment {
     pub(crate) fn new(segment: Segment) -> ColdSegment {
-        ColdSegment { segment, blocks: 0, chain: 0 }
+        ColdSegment {
+            segment,
+            blocks: 0,
+            chain: 0,
+        }
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -44,13 +57,19 @@ impl ColdSegment {
 
     /// Where the content of the next block begins, if it has `meta` bytes of metadata.
     pub(super) fn content_place(&self, meta: usize) -> Place {
-        Place { segment: self.segment.id, offset: (self.segment.offset + (HEADER + meta) as u64) as u32 }
+        Place {
+            segment: self.segment.id,
+            offset: (self.segment.offset + (HEADER + meta) as u64) as u32,
+        }
     }
 
     /// Returns the write that appends a block with one batch and makes it durable.
     pub(super) fn append(&mut self, meta: &[u8], content: Vec<u8>) -> DiskOp {
         let length = (HEADER + meta.len() + content.len()) as u64;
-        assert!(block::padded(length) <= self.free_bytes(), "a step is planned to fit its cold segment");
+        assert!(
+            block::padded(length) <= self.free_bytes(),
+            "a step is planned to fit its cold segment"
+        );
         self.blocks += 1;
         let header = BlockHeader {
             run: COLD_RUN,
@@ -68,6 +87,11 @@ impl ColdSegment {
         pieces.extend(block::padding(length));
         let offset = self.segment.offset;
         self.segment.offset += header.padded();
-        DiskOp::Write { name: FileName::Segment(self.segment.id), offset, pieces, sync: true }
+        DiskOp::Write {
+            name: FileName::Segment(self.segment.id),
+            offset,
+            pieces,
+            sync: true,
+        }
     }
 }

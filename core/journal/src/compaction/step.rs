@@ -88,7 +88,11 @@ impl Step {
 
     /// Reserves bytes. `needed` includes the bytes that must be in the same block.
     fn admit(&mut self, bytes: usize, needed: usize) -> Admission {
-        let limit = if self.is_empty() { self.capacity } else { self.capacity.min(MAX_BYTES) };
+        let limit = if self.is_empty() {
+            self.capacity
+        } else {
+            self.capacity.min(MAX_BYTES)
+        };
         if needed > self.segment_capacity {
             Admission::TooLarge
         } else if self.bytes + bytes > limit {
@@ -103,7 +107,11 @@ impl Step {
     /// The bytes that an entry's body adds to the step.
     fn cost(&self, entry: &Entry, copies: &Copies) -> usize {
         let id = body_id(entry);
-        if copies.contains_key(&id) || self.unread.contains_key(&id) { 0 } else { ENQUEUE_BYTES + id.1 as usize }
+        if copies.contains_key(&id) || self.unread.contains_key(&id) {
+            0
+        } else {
+            ENQUEUE_BYTES + id.1 as usize
+        }
     }
 
     pub(super) fn add_reference(&mut self, reference: Reference, copies: &Copies) -> Admission {
@@ -111,7 +119,10 @@ impl Step {
         let admission = self.admit(cost, cost);
         if admission == Admission::Added {
             if cost > 0 {
-                self.unread.insert(body_id(&reference.entry), (reference.queue, reference.entry));
+                self.unread.insert(
+                    body_id(&reference.entry),
+                    (reference.queue, reference.entry),
+                );
             }
             self.references.push(reference);
             self.entries += 1;
@@ -144,8 +155,12 @@ impl Step {
         wanted: impl Fn(Sequence, u32) -> bool,
         copies: &Copies,
     ) -> (Admission, Sequence) {
-        let page_bytes = PAGE_BYTES + page.extent.length as usize + entries.len() * MAX_ENTRY_GROWTH;
-        let mut bodies = entries.iter().map(|paged| paged.entry).filter(|e| wanted(e.sequence, e.place.segment));
+        let page_bytes =
+            PAGE_BYTES + page.extent.length as usize + entries.len() * MAX_ENTRY_GROWTH;
+        let mut bodies = entries
+            .iter()
+            .map(|paged| paged.entry)
+            .filter(|e| wanted(e.sequence, e.place.segment));
         // The page is admitted together with its first body, so that every step makes progress.
         let (mut next, mut unreserved) = (bodies.next(), page_bytes);
         let outcome = loop {
@@ -166,7 +181,13 @@ impl Step {
             }
         };
         if unreserved == 0 {
-            self.pages.push(PageCopy { queue, key, old: page.extent, new: None, entries });
+            self.pages.push(PageCopy {
+                queue,
+                key,
+                old: page.extent,
+                new: None,
+                entries,
+            });
         }
         outcome
     }
@@ -177,7 +198,8 @@ impl Step {
         let mut end = start.offset + length;
         self.reading.push_back(first);
         while let Some(&(place, length)) = self.unread.keys().next() {
-            let is_near = place.segment == start.segment && place.offset <= end.saturating_add(GAP_BYTES);
+            let is_near =
+                place.segment == start.segment && place.offset <= end.saturating_add(GAP_BYTES);
             if !is_near || place.offset + length - start.offset > READ_BYTES {
                 break;
             }
@@ -189,13 +211,20 @@ impl Step {
 
     /// Keeps the bodies of a read that match their checksums. Returns the segment of each other one.
     pub(super) fn on_bodies(&mut self, bytes: &[u8]) -> Vec<u32> {
-        let start = self.reading.front().map_or(0, |(_, entry)| entry.place.offset);
+        let start = self
+            .reading
+            .front()
+            .map_or(0, |(_, entry)| entry.place.offset);
         let mut failed = Vec::new();
-        self.content.reserve_exact(self.bytes.saturating_sub(self.content.len()));
+        self.content
+            .reserve_exact(self.bytes.saturating_sub(self.content.len()));
         for (queue, entry) in self.reading.drain(..) {
             let (place, length) = body_id(&entry);
             let at = (place.offset - start) as usize;
-            match bytes.get(at..at + length as usize).filter(|body| crc(0, body) == entry.crc) {
+            match bytes
+                .get(at..at + length as usize)
+                .filter(|body| crc(0, body) == entry.crc)
+            {
                 Some(body) => {
                     self.content.extend_from_slice(body);
                     self.verified.push((queue, entry));
@@ -208,11 +237,14 @@ impl Step {
 
     /// Returns the write of the step's block, once, and adds its bodies to `copies`.
     pub(super) fn write(&mut self, cold: &mut ColdSegment, copies: &mut Copies) -> Option<DiskOp> {
-        if std::mem::replace(&mut self.is_written, true) || (self.verified.is_empty() && self.pages.is_empty()) {
+        if std::mem::replace(&mut self.is_written, true)
+            || (self.verified.is_empty() && self.pages.is_empty())
+        {
             return None;
         }
-        let mut place =
-            cold.content_place(BATCH_BYTES + self.verified.len() * ENQUEUE_BYTES + self.pages.len() * PAGE_BYTES);
+        let mut place = cold.content_place(
+            BATCH_BYTES + self.verified.len() * ENQUEUE_BYTES + self.pages.len() * PAGE_BYTES,
+        );
         let start = place;
         for (_, entry) in &self.verified {
             copies.insert(body_id(entry), place);
@@ -224,15 +256,25 @@ impl Step {
                 entry.place = copies.get(&body_id(entry)).copied().unwrap_or(entry.place);
             }
             let mut encoder = Encoder::default();
-            page.entries.iter().for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
-            let extent = Extent { place, length: encoder.bytes.len() as u32, crc: crc(0, &encoder.bytes) };
+            page.entries
+                .iter()
+                .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+            let extent = Extent {
+                place,
+                length: encoder.bytes.len() as u32,
+                crc: crc(0, &encoder.bytes),
+            };
             self.content.extend_from_slice(&encoder.bytes);
             place.offset += extent.length;
             page.new = Some(extent);
             extents.push((page.queue, extent));
         }
         let meta = copies_meta(&self.verified, &extents);
-        assert_eq!(cold.content_place(meta.len()), start, "the records of copies have a fixed size");
+        assert_eq!(
+            cold.content_place(meta.len()),
+            start,
+            "the records of copies have a fixed size"
+        );
         Some(cold.append(&meta, std::mem::take(&mut self.content)))
     }
 
@@ -243,8 +285,21 @@ impl Step {
                 index.move_body(reference, *place);
             }
         }
-        for PageCopy { queue, key, old, new, entries } in self.pages {
-            index.move_page(queue, key, old, new.expect("a step with pages is written"), &entries);
+        for PageCopy {
+            queue,
+            key,
+            old,
+            new,
+            entries,
+        } in self.pages
+        {
+            index.move_page(
+                queue,
+                key,
+                old,
+                new.expect("a step with pages is written"),
+                &entries,
+            );
         }
     }
 }

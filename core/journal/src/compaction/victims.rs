@@ -40,17 +40,36 @@ pub(crate) struct Selector {
 
 impl Selector {
     pub(crate) fn new(allowance: u64) -> Selector {
-        Selector { allowance, ..Selector::default() }
+        Selector {
+            allowance,
+            ..Selector::default()
+        }
     }
 
     /// Returns the victims of the next pass, the emptiest first, if the segments that consumers have left alone since the last
     /// call exceed twice their live bytes by more than the allowance. `segments` are in order of id.
-    pub(crate) fn select(&mut self, segments: impl Iterator<Item = Occupancy>, segment_bytes: u64) -> SortedSet<u32> {
+    pub(crate) fn select(
+        &mut self,
+        segments: impl Iterator<Item = Occupancy>,
+        segment_bytes: u64,
+    ) -> SortedSet<u32> {
         let mut sparse: Vec<Occupancy> = segments.filter(Occupancy::is_sparse).collect();
-        let previous = std::mem::replace(&mut self.previous, sparse.iter().map(|s| (s.id, s.weight())).collect());
-        sparse.retain(|s| previous.get(&s.id).is_some_and(|before| s.weight() >= before - before / 8));
+        let previous = std::mem::replace(
+            &mut self.previous,
+            sparse.iter().map(|s| (s.id, s.weight())).collect(),
+        );
+        sparse.retain(|s| {
+            previous
+                .get(&s.id)
+                .is_some_and(|before| s.weight() >= before - before / 8)
+        });
         self.is_unsettled = sparse.len() < self.previous.len();
-        if sparse.iter().map(|s| s.size.saturating_sub(2 * s.weight())).sum::<u64>() <= self.allowance {
+        if sparse
+            .iter()
+            .map(|s| s.size.saturating_sub(2 * s.weight()))
+            .sum::<u64>()
+            <= self.allowance
+        {
             return SortedSet::new();
         }
         // Equally sparse segments keep their order, which is by id.
@@ -74,14 +93,22 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn select(selector: &mut Selector, live_mib: &[u64]) -> Vec<u32> {
-        let segments =
-            (1..).zip(live_mib).map(|(id, mib)| Occupancy { id, size: 64 * MIB, bodies: *mib, bytes: mib * MIB });
+        let segments = (1..).zip(live_mib).map(|(id, mib)| Occupancy {
+            id,
+            size: 64 * MIB,
+            bodies: *mib,
+            bytes: mib * MIB,
+        });
         selector.select(segments, 64 * MIB).into_iter().collect()
     }
 
     fn select_twice(live_mib: &[u64]) -> Vec<u32> {
         let mut selector = Selector::new(64 * MIB);
-        assert_eq!(select(&mut selector, live_mib), [], "a segment is not chosen when it is first seen");
+        assert_eq!(
+            select(&mut selector, live_mib),
+            [],
+            "a segment is not chosen when it is first seen"
+        );
         select(&mut selector, live_mib)
     }
 

@@ -21,19 +21,32 @@ pub(super) struct Listed {
 
 impl Listed {
     fn contains(&self, key: EntryKey) -> bool {
-        let Some(ranges) = self.ranges.get(&key.queue) else { return false };
-        ranges.get(ranges.partition_point(|range| range.1 < key.sequence)).is_some_and(|range| range.0 <= key.sequence)
+        let Some(ranges) = self.ranges.get(&key.queue) else {
+            return false;
+        };
+        ranges
+            .get(ranges.partition_point(|range| range.1 < key.sequence))
+            .is_some_and(|range| range.0 <= key.sequence)
     }
 }
 
 fn with_note(sequence: Sequence, head: Head, stored: Stored, note: Note) -> Paged {
-    Paged::new(sequence, head, stored, (!note.is_empty()).then(|| Box::new(note)))
+    Paged::new(
+        sequence,
+        head,
+        stored,
+        (!note.is_empty()).then(|| Box::new(note)),
+    )
 }
 
 impl Fold {
     /// Loads the sections of a checkpoint. Returns the segments that hold live data. The blocks of those with listed
     /// entries must be passed to [`Fold::fill`].
-    pub(crate) fn load(&mut self, next_queue: u64, sections: &[&[u8]]) -> Result<Vec<Held>, Malformed> {
+    pub(crate) fn load(
+        &mut self,
+        next_queue: u64,
+        sections: &[&[u8]],
+    ) -> Result<Vec<Held>, Malformed> {
         self.index.restore_next_queue(next_queue);
         let mut held = Vec::new();
         for section in sections {
@@ -43,7 +56,10 @@ impl Fold {
             }
         }
         // Each priority level lists its own ascending ranges.
-        self.listed.ranges.values_mut().for_each(|ranges| ranges.sort_unstable());
+        self.listed
+            .ranges
+            .values_mut()
+            .for_each(|ranges| ranges.sort_unstable());
         self.index.hold_prepared();
         Ok(held)
     }
@@ -52,36 +68,82 @@ impl Fold {
         let index = &mut self.index;
         match item {
             Item::Listed { queue, .. }
-            | Item::Entry { key: EntryKey { queue, .. }, .. }
+            | Item::Entry {
+                key: EntryKey { queue, .. },
+                ..
+            }
             | Item::Entries { queue, .. }
             | Item::Page { queue, .. }
-            | Item::Numbers { key: EntryKey { queue, .. }, .. }
-                if index.get(queue).is_none() =>
-            {
+            | Item::Numbers {
+                key: EntryKey { queue, .. },
+                ..
+            } if index.get(queue).is_none() => {
                 return Err(Malformed);
             }
             Item::Queue { id, facts } => index.restore_queue(id, facts, Runs::default()),
-            Item::Listed { queue, ranges } => self.listed.ranges.entry(queue).or_default().extend(ranges),
-            Item::Entry { key, head, stored, note } => {
+            Item::Listed { queue, ranges } => {
+                self.listed.ranges.entry(queue).or_default().extend(ranges)
+            }
+            Item::Entry {
+                key,
+                head,
+                stored,
+                note,
+            } => {
                 index.restore(key.queue, with_note(key.sequence, head, stored, note));
             }
-            Item::Entries { queue, entries } => entries.into_iter().for_each(|paged| index.restore(queue, paged)),
+            Item::Entries { queue, entries } => entries
+                .into_iter()
+                .for_each(|paged| index.restore(queue, paged)),
             Item::Page { queue, page } => index.add_page(queue, page),
             Item::Numbers { key, note } => drop(self.listed.notes.insert(key, note)),
             Item::Moved { key, stored } => index.record_source(key, stored),
-            Item::Origins { queue, runs } => index.queue(queue).ok_or(Malformed)?.origins.extend(runs),
+            Item::Origins { queue, runs } => {
+                index.queue(queue).ok_or(Malformed)?.origins.extend(runs)
+            }
             Item::Lane(op) => index.apply_lane(op.0, op.1),
             Item::Value(meta) => index.values.apply(*meta),
             Item::Segment(segment) => held.push(segment),
             Item::Branch { txn, branch } => index.transactions.restore(txn, branch),
-            Item::Ahead { txn, queue, records } => {
-                index.transactions.open.insert((txn, queue), Open { records, ..Open::default() })
+            Item::Ahead {
+                txn,
+                queue,
+                records,
+            } => index.transactions.open.insert(
+                (txn, queue),
+                Open {
+                    records,
+                    ..Open::default()
+                },
+            ),
+            Item::Operations {
+                txn,
+                queue,
+                works,
+                in_doubt: false,
+            } => {
+                index
+                    .transactions
+                    .open
+                    .get_mut(&(txn, queue))
+                    .ok_or(Malformed)?
+                    .push(works);
             }
-            Item::Operations { txn, queue, works, in_doubt: false } => {
-                index.transactions.open.get_mut(&(txn, queue)).ok_or(Malformed)?.push(works);
-            }
-            Item::Operations { txn, queue, works, in_doubt: true } => {
-                index.transactions.branches.get_mut(&txn).ok_or(Malformed)?.parts.entry(queue).or_default().push(works);
+            Item::Operations {
+                txn,
+                queue,
+                works,
+                in_doubt: true,
+            } => {
+                index
+                    .transactions
+                    .branches
+                    .get_mut(&txn)
+                    .ok_or(Malformed)?
+                    .parts
+                    .entry(queue)
+                    .or_default()
+                    .push(works);
             }
             Item::Completed { xid, outcome } => index.transactions.completed.restore(xid, outcome),
             Item::Session { id, session } => index.transactions.sessions.insert(id, session),
@@ -97,17 +159,42 @@ impl Fold {
         while let Some(record) = records.next()? {
             match record {
                 Record::Batch { content } => batch.advance(content)?,
-                Record::Enqueue { queue, sequence, head, content, volatile: false } => {
-                    found += u64::from(self.fill_entry(EntryKey { queue, sequence }, head, content, batch.start)?);
+                Record::Enqueue {
+                    queue,
+                    sequence,
+                    head,
+                    content,
+                    volatile: false,
+                } => {
+                    found += u64::from(self.fill_entry(
+                        EntryKey { queue, sequence },
+                        head,
+                        content,
+                        batch.start,
+                    )?);
                 }
                 Record::Transaction(record) => {
-                    let Transactional::Commit(commit) = &*record else { continue };
+                    let Transactional::Commit(commit) = &*record else {
+                        continue;
+                    };
                     for part in &commit.parts {
-                        let Some(numbers) = part.numbers else { continue };
+                        let Some(numbers) = part.numbers else {
+                            continue;
+                        };
                         for work in &part.works {
-                            let Work::Add { index, head, content } = *work else { continue };
+                            let Work::Add {
+                                index,
+                                head,
+                                content,
+                            } = *work
+                            else {
+                                continue;
+                            };
                             let sequence = numbers.first.saturating_add(u64::from(index));
-                            let key = EntryKey { queue: part.queue, sequence };
+                            let key = EntryKey {
+                                queue: part.queue,
+                                sequence,
+                            };
                             found += u64::from(self.fill_entry(key, head, content, batch.start)?);
                         }
                     }
@@ -119,12 +206,21 @@ impl Fold {
     }
 
     /// Adds an entry if the checkpoint lists it. Returns whether it does.
-    fn fill_entry(&mut self, key: EntryKey, head: Head, content: Where, batch: Place) -> Result<bool, Malformed> {
+    fn fill_entry(
+        &mut self,
+        key: EntryKey,
+        head: Head,
+        content: Where,
+        batch: Place,
+    ) -> Result<bool, Malformed> {
         if !self.listed.contains(key) || matches!(content, Where::Large { .. }) {
             return Ok(false);
         }
         let note = self.listed.notes.remove(&key).unwrap_or_default();
-        self.index.restore(key.queue, with_note(key.sequence, head, content.at(batch)?, note));
+        self.index.restore(
+            key.queue,
+            with_note(key.sequence, head, content.at(batch)?, note),
+        );
         Ok(true)
     }
 }

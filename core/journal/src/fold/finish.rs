@@ -7,60 +7,126 @@ use crate::record::transactions::Work;
 use crate::transactions::{self, Branch};
 use packhorse_model::QueueId;
 use packhorse_store::{
-    Figures, Recovered, RecoveredBranch, RecoveredOp, RecoveredPage, RecoveredProducer, RecoveredSession, RecoveredWork,
+    Figures, Recovered, RecoveredBranch, RecoveredOp, RecoveredPage, RecoveredProducer,
+    RecoveredSession, RecoveredWork,
 };
 use std::mem::take;
 
 pub(super) fn recovered_queue(id: QueueId, queue: &QueueIndex) -> Recovered {
-    let Facts { name, settings, next, reserved, .. } = queue.facts.clone();
-    Recovered::Queue { id, name, settings: (*settings).clone(), next, reserved }
+    let Facts {
+        name,
+        settings,
+        next,
+        reserved,
+        ..
+    } = queue.facts.clone();
+    Recovered::Queue {
+        id,
+        name,
+        settings: (*settings).clone(),
+        next,
+        reserved,
+    }
 }
 
 impl Fold {
     /// Fills the empty `live` index at broker time `now_ms`. Returns what each shard recovers, queues first, and the
     /// number of entries.
-    pub(crate) fn finish(mut self, live: &mut Index, shards: u16, now_ms: u64) -> (Vec<Vec<Recovered>>, u64) {
+    pub(crate) fn finish(
+        mut self,
+        live: &mut Index,
+        shards: u16,
+        now_ms: u64,
+    ) -> (Vec<Vec<Recovered>>, u64) {
         self.index.transactions.expire_all(now_ms);
         self.prune_origins();
         let (total, next_queue) = (self.entry_count(), self.index.next_queue());
-        let queues = self.index.queues().map(|(id, queue)| recovered_queue(id, queue));
-        let directory: Vec<_> = queues.chain([Recovered::NextQueueId(QueueId(next_queue))]).collect();
+        let queues = self
+            .index
+            .queues()
+            .map(|(id, queue)| recovered_queue(id, queue));
+        let directory: Vec<_> = queues
+            .chain([Recovered::NextQueueId(QueueId(next_queue))])
+            .collect();
         let mut recovered = vec![directory; usize::from(shards)];
         let (ops, rest) = self.recovered_transactions(shards);
         let lanes = self.recovered_lanes(shards);
         live.restore_next_queue(next_queue);
         (live.lanes, live.values) = (take(&mut self.index.lanes), take(&mut self.index.values));
         // A listed entry takes several times the memory of an indexed one.
-        let (rules, resident) =
-            (live.pager.rules, self.index.queues().map(|(_, queue)| queue.resident()).sum::<usize>());
-        let max_listed =
-            if resident > rules.resident_entries { rules.min_entries().min(4) } else { rules.min_entries() };
+        let (rules, resident) = (
+            live.pager.rules,
+            self.index
+                .queues()
+                .map(|(_, queue)| queue.resident())
+                .sum::<usize>(),
+        );
+        let max_listed = if resident > rules.resident_entries {
+            rules.min_entries().min(4)
+        } else {
+            rules.min_entries()
+        };
         for id in self.index.queue_ids() {
-            self.finish_queue(id, max_listed, live, &mut recovered[usize::from(id.owner(shards).0)]);
+            self.finish_queue(
+                id,
+                max_listed,
+                live,
+                &mut recovered[usize::from(id.owner(shards).0)],
+            );
         }
         live.restore_transactions(self.index.transactions);
-        recovered.iter_mut().zip(ops).for_each(|(out, ops)| out.extend(ops));
+        recovered
+            .iter_mut()
+            .zip(ops)
+            .for_each(|(out, ops)| out.extend(ops));
         recovered[0].extend(rest);
-        recovered.iter_mut().zip(lanes).for_each(|(out, lanes)| out.extend(lanes));
+        recovered
+            .iter_mut()
+            .zip(lanes)
+            .for_each(|(out, lanes)| out.extend(lanes));
         (recovered, total)
     }
 
     /// Moves a queue into the live index, and appends what its shard recovers besides the pages on disk.
-    fn finish_queue(&mut self, id: QueueId, max_listed: usize, live: &mut Index, out: &mut Vec<Recovered>) {
+    fn finish_queue(
+        &mut self,
+        id: QueueId,
+        max_listed: usize,
+        live: &mut Index,
+        out: &mut Vec<Recovered>,
+    ) {
         let mut queue = self.index.take_queue(id).expect("it was just listed");
-        let (mut notes, origins) =
-            queue.contents().map(|c| (take(&mut c.notes), take(&mut c.origins))).unwrap_or_default();
+        let (mut notes, origins) = queue
+            .contents()
+            .map(|c| (take(&mut c.notes), take(&mut c.origins)))
+            .unwrap_or_default();
         let (rules, moving) = (live.pager.rules, live.lanes.moving(id));
         let summarize = self.summarize && queue.resident() > max_listed;
         live.restore_queue(id, queue.facts.clone(), origins);
-        queue.pages.iter().for_each(|page| live.add_page(id, page.clone()));
+        queue
+            .pages
+            .iter()
+            .for_each(|page| live.add_page(id, page.clone()));
         let paged = self.paged.remove(&id).unwrap_or_default();
-        let mut listed: Vec<_> = paged.into_iter().map(|paged| Box::new(paged.recovered(id))).collect();
+        let mut listed: Vec<_> = paged
+            .into_iter()
+            .map(|paged| Box::new(paged.recovered(id)))
+            .collect();
         let mut summaries: Vec<RecoveredPage> = Vec::new();
         for &entry in queue.entries_from(0, None) {
-            let paged = Paged { entry, note: notes.remove(&entry.sequence) };
-            let is_special = queue.held.contains(&entry.sequence) || moving.contains(&entry.sequence);
-            if summarize && !is_special && paged.note.as_ref().is_none_or(|note| note.is_pageable(usize::MAX)) {
+            let paged = Paged {
+                entry,
+                note: notes.remove(&entry.sequence),
+            };
+            let is_special =
+                queue.held.contains(&entry.sequence) || moving.contains(&entry.sequence);
+            if summarize
+                && !is_special
+                && paged
+                    .note
+                    .as_ref()
+                    .is_none_or(|note| note.is_pageable(usize::MAX))
+            {
                 let open = summaries.pop_if(|page| page.count() < rules.page_entries as u64);
                 let mut page = open.unwrap_or_else(|| RecoveredPage::new(id));
                 page.push(entry.sequence, &entry.head, entry.length.into());
@@ -71,15 +137,28 @@ impl Fold {
             live.restore(id, paged);
         }
         listed.sort_by_cached_key(|entry| entry.key.sequence);
-        out.extend(summaries.into_iter().map(|page| Recovered::Page(Box::new(page))));
+        out.extend(
+            summaries
+                .into_iter()
+                .map(|page| Recovered::Page(Box::new(page))),
+        );
         out.extend(listed.into_iter().map(Recovered::Entry));
     }
 
     /// Drops the origins that have no entry, such as those of volatile messages.
     pub(super) fn prune_origins(&mut self) {
         for id in self.index.queue_ids() {
-            let Some(queue) = self.index.queue(id).filter(|queue| !queue.origins.is_empty()) else { continue };
-            let mut live: Vec<_> = queue.entries_from(0, None).map(|entry| (entry.sequence, entry.sequence)).collect();
+            let Some(queue) = self
+                .index
+                .queue(id)
+                .filter(|queue| !queue.origins.is_empty())
+            else {
+                continue;
+            };
+            let mut live: Vec<_> = queue
+                .entries_from(0, None)
+                .map(|entry| (entry.sequence, entry.sequence))
+                .collect();
             live.extend(queue.pages.iter().flat_map(|page| page.members.ranges()));
             live.sort_unstable();
             let mut gap_start = 0;
@@ -105,43 +184,96 @@ impl Fold {
             by_shard[owner(lane.id.queue)].push(Recovered::Lane(Box::new(lane)));
         }
         for out in &mut by_shard {
-            out.extend(self.index.values.iter_after(None).map(|meta| Recovered::Meta(Box::new(meta.clone()))));
+            out.extend(
+                self.index
+                    .values
+                    .iter_after(None)
+                    .map(|meta| Recovered::Meta(Box::new(meta.clone()))),
+            );
         }
         by_shard
     }
 
     /// Returns for each shard the operations of branches, the producers and the duplicate ids. The second result is for
     /// shard 0: the branches themselves, completed branches and client sessions.
-    pub(super) fn recovered_transactions(&self, shards: u16) -> (Vec<Vec<Recovered>>, Vec<Recovered>) {
+    pub(super) fn recovered_transactions(
+        &self,
+        shards: u16,
+    ) -> (Vec<Vec<Recovered>>, Vec<Recovered>) {
         let mut ops: Vec<Vec<Recovered>> = (0..shards).map(|_| Vec::new()).collect();
         let mut rest = Vec::new();
-        for (txn, Branch { facts, parts, lost, volatile, decided }) in self.index.transactions.branches.iter() {
+        for (
+            txn,
+            Branch {
+                facts,
+                parts,
+                lost,
+                volatile,
+                decided,
+            },
+        ) in self.index.transactions.branches.iter()
+        {
             let mut figures = Vec::with_capacity(parts.len());
             for (queue, part) in parts {
                 let out = &mut ops[usize::from(queue.owner(shards).0)];
                 let mut survived = Figures::default();
                 for work in part.works() {
                     let op = match work.clone() {
-                        Work::Add { index, head, content } => {
+                        Work::Add {
+                            index,
+                            head,
+                            content,
+                        } => {
                             let content = content.content();
                             survived.adds += 1;
                             survived.bytes += content.length();
-                            RecoveredWork::Enqueue { index, head, content }
+                            RecoveredWork::Enqueue {
+                                index,
+                                head,
+                                content,
+                            }
                         }
-                        Work::Remove { sequence, deliveries, attempts, redelivery } => {
+                        Work::Remove {
+                            sequence,
+                            deliveries,
+                            attempts,
+                            redelivery,
+                        } => {
                             survived.removes += 1;
-                            RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery }
+                            RecoveredWork::Acknowledge {
+                                sequence,
+                                deliveries,
+                                attempts,
+                                redelivery,
+                            }
                         }
-                        Work::Number { producer, number, floor } => RecoveredWork::Number { producer, number, floor },
+                        Work::Number {
+                            producer,
+                            number,
+                            floor,
+                        } => RecoveredWork::Number {
+                            producer,
+                            number,
+                            floor,
+                        },
                         Work::DuplicateId(id) => RecoveredWork::DuplicateId(id),
                     };
-                    out.push(Recovered::BranchOp(Box::new(RecoveredOp { txn: *txn, queue: *queue, op })));
+                    out.push(Recovered::BranchOp(Box::new(RecoveredOp {
+                        txn: *txn,
+                        queue: *queue,
+                        op,
+                    })));
                 }
                 if survived != Figures::default() {
                     figures.push((*queue, survived));
                 }
             }
-            let transactions::Facts { xid, client, wall_ms, at_ms } = &**facts;
+            let transactions::Facts {
+                xid,
+                client,
+                wall_ms,
+                at_ms,
+            } = &**facts;
             rest.push(Recovered::Branch(Box::new(RecoveredBranch {
                 txn: *txn,
                 xid: xid.clone(),
@@ -155,27 +287,58 @@ impl Fold {
             })));
         }
         for (&(queue, producer), known) in self.index.transactions.producers.entries.iter() {
-            let runs = known.runs.iter().map(|(first, last)| (*first, *last)).collect();
+            let runs = known
+                .runs
+                .iter()
+                .map(|(first, last)| (*first, *last))
+                .collect();
             let (floor, used_ms) = (known.floor, known.used_ms);
-            let recovered = RecoveredProducer { queue, producer, floor, runs, used_ms };
+            let recovered = RecoveredProducer {
+                queue,
+                producer,
+                floor,
+                runs,
+                used_ms,
+            };
             ops[usize::from(queue.owner(shards).0)].push(Recovered::Producer(Box::new(recovered)));
         }
         for (&(queue, id), &at_ms) in self.index.transactions.ids.entries.iter() {
-            ops[usize::from(queue.owner(shards).0)].push(Recovered::DuplicateId { queue, id, at_ms });
+            ops[usize::from(queue.owner(shards).0)].push(Recovered::DuplicateId {
+                queue,
+                id,
+                at_ms,
+            });
         }
-        rest.extend(self.index.transactions.completed.by_time().map(|(xid, outcome)| Recovered::Completed {
-            xid: xid.clone(),
-            committed: outcome.committed,
-            at_ms: outcome.at_ms,
-        }));
-        rest.extend(self.index.transactions.sessions.entries.iter().map(|(id, session)| {
-            Recovered::Session(Box::new(RecoveredSession {
-                session: *id,
-                floor: session.floor,
-                runs: session.runs.iter().map(|(first, last)| (*first, *last)).collect(),
-                used_ms: session.used_ms,
-            }))
-        }));
+        rest.extend(
+            self.index
+                .transactions
+                .completed
+                .by_time()
+                .map(|(xid, outcome)| Recovered::Completed {
+                    xid: xid.clone(),
+                    committed: outcome.committed,
+                    at_ms: outcome.at_ms,
+                }),
+        );
+        rest.extend(
+            self.index
+                .transactions
+                .sessions
+                .entries
+                .iter()
+                .map(|(id, session)| {
+                    Recovered::Session(Box::new(RecoveredSession {
+                        session: *id,
+                        floor: session.floor,
+                        runs: session
+                            .runs
+                            .iter()
+                            .map(|(first, last)| (*first, *last))
+                            .collect(),
+                        used_ms: session.used_ms,
+                    }))
+                }),
+        );
         (ops, rest)
     }
 }

@@ -14,11 +14,21 @@ const MAX_DECODED: usize = 1024;
 pub(crate) type ReadPage<'a> = &'a mut dyn FnMut(Extent) -> Option<Bytes>;
 
 pub(super) fn damage(page: &Page, queue: &QueueName) -> Refused {
-    Refused::Page { place: page.extent.place, queue: queue.clone(), what: page.describe_damage(queue) }
+    Refused::Page {
+        place: page.extent.place,
+        queue: queue.clone(),
+        what: page.describe_damage(queue),
+    }
 }
 
-pub(super) fn read_entries(page: &Page, queue: &QueueName, read: ReadPage<'_>) -> Result<Vec<Paged>, Refused> {
-    read(page.extent).and_then(|bytes| page.read(&bytes).ok()).ok_or_else(|| damage(page, queue))
+pub(super) fn read_entries(
+    page: &Page,
+    queue: &QueueName,
+    read: ReadPage<'_>,
+) -> Result<Vec<Paged>, Refused> {
+    read(page.extent)
+        .and_then(|bytes| page.read(&bytes).ok())
+        .ok_or_else(|| damage(page, queue))
 }
 
 /// A cache of the bodies in pages, by the page's place.
@@ -27,32 +37,52 @@ pub(super) struct PagedBodies(Map<Place, Vec<(Sequence, Stored)>>);
 
 impl PagedBodies {
     /// Returns the body of an entry, if the entry is in a page.
-    pub(super) fn find(&mut self, index: &Index, key: EntryKey, read: ReadPage<'_>) -> Result<Option<Stored>, Refused> {
-        let Some(queue) = index.get(key.queue) else { return Ok(None) };
-        let Some(page) = queue.pages.find(key.sequence) else { return Ok(None) };
+    pub(super) fn find(
+        &mut self,
+        index: &Index,
+        key: EntryKey,
+        read: ReadPage<'_>,
+    ) -> Result<Option<Stored>, Refused> {
+        let Some(queue) = index.get(key.queue) else {
+            return Ok(None);
+        };
+        let Some(page) = queue.pages.find(key.sequence) else {
+            return Ok(None);
+        };
         if self.0.len() > MAX_DECODED {
             self.0.clear();
         }
         let bodies = self.0.entry(page.extent.place).or_default();
         if bodies.is_empty() {
             let entries = read_entries(page, &queue.facts.name, read)?;
-            bodies.extend(entries.iter().map(|paged| (paged.entry.sequence, paged.entry.stored(None))));
+            bodies.extend(
+                entries
+                    .iter()
+                    .map(|paged| (paged.entry.sequence, paged.entry.stored(None))),
+            );
         }
         let at = bodies.binary_search_by_key(&key.sequence, |body| body.0);
-        at.map(|at| Some(bodies[at].1)).map_err(|_| damage(page, &queue.facts.name))
+        at.map(|at| Some(bodies[at].1))
+            .map_err(|_| damage(page, &queue.facts.name))
     }
 }
 
 impl Fold {
     pub(crate) fn pages(&self) -> impl Iterator<Item = (QueueId, &Page)> {
-        self.index.queues().flat_map(|(id, queue)| queue.pages.iter().map(move |page| (id, page)))
+        self.index
+            .queues()
+            .flat_map(|(id, queue)| queue.pages.iter().map(move |page| (id, page)))
     }
 
     /// Reads all pages, so that [`Fold::finish`] lists their entries too. They stay paged in the index.
     pub(crate) fn list_pages(&mut self, read: ReadPage<'_>) -> Result<(), Refused> {
         for (id, queue) in self.index.queues() {
             for page in queue.pages.iter() {
-                self.paged.entry(id).or_default().extend(read_entries(page, &queue.facts.name, read)?);
+                self.paged.entry(id).or_default().extend(read_entries(
+                    page,
+                    &queue.facts.name,
+                    read,
+                )?);
             }
         }
         Ok(())

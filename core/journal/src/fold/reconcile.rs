@@ -7,7 +7,8 @@ use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
 use crate::transactions::StoredWork;
 use packhorse_model::{
-    ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId, sort_by_key,
+    ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId,
+    sort_by_key,
 };
 use packhorse_store::{Handover, LaneOp, Meta, RESERVE};
 use std::sync::Arc;
@@ -20,8 +21,24 @@ const MAX_HISTORY_ENTRIES: u64 = 1 << 19;
 /// An entry whose location is lost. Later records treat it like any other, and its body never passes a check.
 fn unlocated(sequence: Sequence) -> Paged {
     let (flags, format) = (HeadFlags::PERSISTENT, ContentFormat::default());
-    let head = Head { arrived_ms: 0, ttl_ms: 0, message_format: 0, priority: 4, flags, format };
-    Paged::new(sequence, head, Stored::Body { place: Place::default(), length: 0, crc: 1 }, None)
+    let head = Head {
+        arrived_ms: 0,
+        ttl_ms: 0,
+        message_format: 0,
+        priority: 4,
+        flags,
+        format,
+    };
+    Paged::new(
+        sequence,
+        head,
+        Stored::Body {
+            place: Place::default(),
+            length: 0,
+            crc: 1,
+        },
+        None,
+    )
 }
 
 fn sequences(page: &Page) -> impl Iterator<Item = Sequence> {
@@ -33,11 +50,21 @@ impl Fold {
     pub(crate) fn take_damaged_pages(&mut self, read: ReadPage<'_>) -> Vec<(QueueId, Page)> {
         let mut damaged = Vec::new();
         for id in self.index.queue_ids() {
-            let Some(queue) = self.index.queue(id) else { continue };
-            let mut is_intact = |page: &Page| read(page.extent).is_some_and(|bytes| page.extent.matches(&bytes));
-            let keys: Vec<PageKey> =
-                queue.pages.iter_after(None).filter(|(_, p)| !is_intact(p)).map(|(key, _)| key).collect();
-            damaged.extend(keys.into_iter().filter_map(|key| Some((id, queue.pages.take(key)?))));
+            let Some(queue) = self.index.queue(id) else {
+                continue;
+            };
+            let mut is_intact =
+                |page: &Page| read(page.extent).is_some_and(|bytes| page.extent.matches(&bytes));
+            let keys: Vec<PageKey> = queue
+                .pages
+                .iter_after(None)
+                .filter(|(_, p)| !is_intact(p))
+                .map(|(key, _)| key)
+                .collect();
+            damaged.extend(
+                keys.into_iter()
+                    .filter_map(|key| Some((id, queue.pages.take(key)?))),
+            );
         }
         damaged
     }
@@ -48,13 +75,19 @@ impl Fold {
             return;
         }
         for id in self.index.queue_ids() {
-            let Some(queue) = self.index.queue(id) else { continue };
-            let wanted = pages.iter().filter(|(owner, _)| *owner == id).flat_map(|(_, page)| sequences(page));
+            let Some(queue) = self.index.queue(id) else {
+                continue;
+            };
+            let wanted = pages
+                .iter()
+                .filter(|(owner, _)| *owner == id)
+                .flat_map(|(_, page)| sequences(page));
             let kept: Vec<Paged> = wanted.filter_map(|sequence| queue.take(sequence)).collect();
             if let Some(contents) = queue.contents() {
                 (contents.levels, contents.notes) = Default::default();
             }
-            kept.into_iter().for_each(|paged| self.index.restore(id, paged));
+            kept.into_iter()
+                .for_each(|paged| self.index.restore(id, paged));
         }
     }
 
@@ -62,7 +95,10 @@ impl Fold {
     pub(crate) fn replace_pages(&mut self, pages: &[(QueueId, Page)], history: &mut Fold) {
         for (id, page) in pages {
             for sequence in sequences(page) {
-                let found = history.index.queue(*id).and_then(|queue| queue.take(sequence));
+                let found = history
+                    .index
+                    .queue(*id)
+                    .and_then(|queue| queue.take(sequence));
                 let mut paged = found.unwrap_or_else(|| unlocated(sequence));
                 let note = paged.note.get_or_insert_default();
                 (note.deliveries, note.suspect) = (note.deliveries.max(1), None);
@@ -84,13 +120,18 @@ impl Fold {
 
     /// Resolves the contradictions that gaps leave. Returns the new id of each queue that has one.
     pub(crate) fn reconcile(&mut self, tolerance: &mut Tolerance) -> Map<QueueId, QueueId> {
-        self.index.restore_next_queue(self.index.next_queue() + SKIPPED_QUEUE_IDS);
+        self.index
+            .restore_next_queue(self.index.next_queue() + SKIPPED_QUEUE_IDS);
         for id in self.index.queue_ids() {
             let facts = &mut self.index.queue(id).expect("it was just listed").facts;
             facts.reserved = facts.reserved.saturating_add(RESERVE);
         }
         self.drop_repeated_removals();
-        let keys = self.index.values.iter_after(None).filter_map(|value| value.key[..].try_into().ok());
+        let keys = self
+            .index
+            .values
+            .iter_after(None)
+            .filter_map(|value| value.key[..].try_into().ok());
         let keys: SortedSet<u64> = keys.map(u64::from_be_bytes).collect();
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
         sort_by_key(&mut ids, |id| std::cmp::Reverse(id.serial()));
@@ -103,15 +144,17 @@ impl Fold {
                 "a queue whose definition is lost".to_owned()
             } else if is_orphan {
                 format!("subscription {name:?}, whose definition is lost,")
-            } else if id.kind() != QueueKind::Forwarder && !names.insert((id.kind(), name.clone())) {
+            } else if id.kind() != QueueKind::Forwarder && !names.insert((id.kind(), name.clone()))
+            {
                 format!("an earlier queue {name:?}, whose deletion is lost,")
             } else {
                 continue;
             };
             if let Some(new) = self.substitute(id) {
-                tolerance
-                    .problems
-                    .push(format!("the messages of {what} are in queue {:?}", substitute_name(id).as_str()));
+                tolerance.problems.push(format!(
+                    "the messages of {what} are in queue {:?}",
+                    substitute_name(id).as_str()
+                ));
                 renamed.insert(id, new);
             }
         }
@@ -121,23 +164,46 @@ impl Fold {
     /// Replaces a queue by an ordinary one with its messages and a substitute name, or drops it if nothing uses it.
     fn substitute(&mut self, id: QueueId) -> Option<QueueId> {
         let (mut queue, new) = (self.index.take_queue(id)?, QueueId(id.serial()));
-        let txns: Vec<TxnId> = self.index.transactions.branches.iter().map(|(txn, _)| *txn).collect();
+        let txns: Vec<TxnId> = self
+            .index
+            .transactions
+            .branches
+            .iter()
+            .map(|(txn, _)| *txn)
+            .collect();
         let mut parts = Vec::new();
         for txn in txns {
-            parts
-                .extend(self.index.transactions.branches.get_mut(&txn).and_then(|b| Some((txn, b.parts.remove(&id)?))));
+            parts.extend(
+                self.index
+                    .transactions
+                    .branches
+                    .get_mut(&txn)
+                    .and_then(|b| Some((txn, b.parts.remove(&id)?))),
+            );
         }
         self.index.transactions.on_queue_deleted(id);
         self.index.lanes.on_queue_deleted(id);
-        let values = self.index.values.iter_after(None).filter(|value| value.key[..] == id.0.to_be_bytes());
+        let values = self
+            .index
+            .values
+            .iter_after(None)
+            .filter(|value| value.key[..] == id.0.to_be_bytes());
         for value in values.cloned().collect::<Vec<_>>() {
-            self.index.values.apply(Meta { value: None, ..value });
+            self.index.values.apply(Meta {
+                value: None,
+                ..value
+            });
         }
         if parts.is_empty() && queue.resident() == 0 && queue.pages.is_empty() {
             return None;
         }
         for (txn, part) in parts {
-            self.index.transactions.branches.get_mut(&txn)?.parts.insert(new, part);
+            self.index
+                .transactions
+                .branches
+                .get_mut(&txn)?
+                .parts
+                .insert(new, part);
         }
         queue.facts.name = substitute_name(id);
         self.index.insert_queue(new, queue);
@@ -146,14 +212,27 @@ impl Fold {
 
     /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the later one keeps it.
     fn drop_repeated_removals(&mut self) {
-        let txns: Vec<TxnId> = self.index.transactions.branches.iter().map(|(txn, _)| *txn).collect();
+        let txns: Vec<TxnId> = self
+            .index
+            .transactions
+            .branches
+            .iter()
+            .map(|(txn, _)| *txn)
+            .collect();
         let mut held = SortedSet::new();
         for txn in txns.iter().rev() {
-            for (queue, part) in
-                self.index.transactions.branches.get_mut(txn).into_iter().flat_map(|b| b.parts.iter_mut())
+            for (queue, part) in self
+                .index
+                .transactions
+                .branches
+                .get_mut(txn)
+                .into_iter()
+                .flat_map(|b| b.parts.iter_mut())
             {
                 let mut is_first = |work: &StoredWork| !matches!(work, Work::Remove { sequence, .. } if !held.insert((*queue, *sequence)));
-                part.lists.iter_mut().for_each(|list| Arc::make_mut(list).retain(&mut is_first));
+                part.lists
+                    .iter_mut()
+                    .for_each(|list| Arc::make_mut(list).retain(&mut is_first));
             }
         }
     }
@@ -168,16 +247,26 @@ impl Fold {
         let mut moving = SortedSet::new();
         for lane in self.index.lanes.iter_after(None).collect::<Vec<_>>() {
             for open in lane.open.iter().rev() {
-                for run in open.handovers.iter().rev().filter(|run| run.tag == Handover::Moving) {
-                    for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
-                        let is_free = self
-                            .index
-                            .get(lane.id.queue)
-                            .is_some_and(|queue| queue.contains(sequence) && !queue.held.contains(&sequence));
+                for run in open
+                    .handovers
+                    .iter()
+                    .rev()
+                    .filter(|run| run.tag == Handover::Moving)
+                {
+                    for (number, sequence) in
+                        run.keys().map(|number| (number, run.value_of(number)))
+                    {
+                        let is_free = self.index.get(lane.id.queue).is_some_and(|queue| {
+                            queue.contains(sequence) && !queue.held.contains(&sequence)
+                        });
                         if !is_free || !moving.insert((lane.id.queue, sequence)) {
-                            self.index
-                                .lanes
-                                .apply(lane.id, LaneOp::Release { epoch: open.epoch, numbers: number..number + 1 });
+                            self.index.lanes.apply(
+                                lane.id,
+                                LaneOp::Release {
+                                    epoch: open.epoch,
+                                    numbers: number..number + 1,
+                                },
+                            );
                         }
                     }
                 }

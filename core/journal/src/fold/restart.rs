@@ -13,12 +13,18 @@ use packhorse_model::{Sequence, SortedSet};
 type MarkedRanges = [(Sequence, Sequence)];
 
 fn overlapping(marks: &MarkedRanges, first: Sequence, last: Sequence) -> &MarkedRanges {
-    &marks[marks.partition_point(|mark| mark.1 < first)..marks.partition_point(|mark| mark.0 <= last)]
+    &marks
+        [marks.partition_point(|mark| mark.1 < first)..marks.partition_point(|mark| mark.0 <= last)]
 }
 
 impl Fold {
     /// Ends the previous run, and reserves `jump` sequences in each queue for the next.
-    pub(super) fn restart(&mut self, end: End, jump: u64, read: ReadPage<'_>) -> Result<(), Refused> {
+    pub(super) fn restart(
+        &mut self,
+        end: End,
+        jump: u64,
+        read: ReadPage<'_>,
+    ) -> Result<(), Refused> {
         self.index.end_transactions();
         for id in self.index.queue_ids() {
             let moving = self.index.lanes.moving(id);
@@ -49,16 +55,23 @@ fn restart_pages(
     read: ReadPage<'_>,
 ) -> Result<Vec<Paged>, Refused> {
     let (name, mut unpaged) = (queue.facts.name.clone(), Vec::new());
-    let Some(Contents { pages, held, .. }) = queue.contents() else { return Ok(unpaged) };
+    let Some(Contents { pages, held, .. }) = queue.contents() else {
+        return Ok(unpaged);
+    };
     let suspected = if end == End::Stop { &[] } else { marks };
     let is_special = |first, last| {
-        [&*held, moving].iter().any(|set| set.range(first..=last).next().is_some())
+        [&*held, moving]
+            .iter()
+            .any(|set| set.range(first..=last).next().is_some())
             || !overlapping(suspected, first, last).is_empty()
     };
-    let due = pages.iter_after(None).filter(|(_, p)| p.stale || is_special(p.members.first(), p.members.last()));
+    let due = pages
+        .iter_after(None)
+        .filter(|(_, p)| p.stale || is_special(p.members.first(), p.members.last()));
     for key in due.map(|(key, _)| key).collect::<Vec<PageKey>>() {
         let page = pages.take(key).expect("it was just found");
-        let refreshed = read(page.extent).and_then(|bytes| page.refresh(&bytes, |n| is_special(n, n)).ok());
+        let refreshed =
+            read(page.extent).and_then(|bytes| page.refresh(&bytes, |n| is_special(n, n)).ok());
         let (rest, extracted) = refreshed.ok_or_else(|| damage(&page, &name))?;
         unpaged.extend(extracted);
         if let Some(page) = rest {
@@ -76,8 +89,18 @@ fn restart_pages(
 }
 
 /// Updates the entries in memory. An entry that is unmarked and has no note does not change.
-fn restart_entries(contents: &mut Contents, end: End, marks: &MarkedRanges, moving: &SortedSet<Sequence>) {
-    let Contents { levels, notes, held, .. } = contents;
+fn restart_entries(
+    contents: &mut Contents,
+    end: End,
+    marks: &MarkedRanges,
+    moving: &SortedSet<Sequence>,
+) {
+    let Contents {
+        levels,
+        notes,
+        held,
+        ..
+    } = contents;
     for (_, line) in levels.iter() {
         for &(first, last) in marks {
             for entry in line.from(first).take_while(|entry| entry.sequence <= last) {
@@ -90,8 +113,16 @@ fn restart_entries(contents: &mut Contents, end: End, marks: &MarkedRanges, movi
         // The consumer of a held entry has answered, so no crash is blamed on that entry.
         if moving.contains(&sequence) || held.contains(&sequence) {
             note.suspect = None;
-        } else if !note.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
-            restart_entry(note, !overlapping(marks, sequence, sequence).is_empty(), end);
+        } else if !note
+            .overlay
+            .as_ref()
+            .is_some_and(|overlay| overlay.leaves())
+        {
+            restart_entry(
+                note,
+                !overlapping(marks, sequence, sequence).is_empty(),
+                end,
+            );
         }
         !note.is_empty()
     });
@@ -99,7 +130,11 @@ fn restart_entries(contents: &mut Contents, end: End, marks: &MarkedRanges, movi
 
 fn restart_entry(note: &mut Note, is_marked: bool, end: End) {
     // A suspect is dispatched only under an exact mark, never under the mark of a range.
-    if note.suspect.as_ref().map_or(is_marked, |suspect| suspect.marked_ms.is_some()) {
+    if note
+        .suspect
+        .as_ref()
+        .map_or(is_marked, |suspect| suspect.marked_ms.is_some())
+    {
         note.deliveries = packhorse_store::after_interruption(note.deliveries, note.attempts);
     }
     match (end, &mut note.suspect) {

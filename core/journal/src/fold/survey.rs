@@ -11,7 +11,10 @@ use packhorse_store::{Recovered, RecoveredOp};
 impl Fold {
     /// The queues that outlive a run.
     pub(crate) fn queue_ids(&self) -> impl Iterator<Item = QueueId> {
-        self.index.queues().map(|(id, _)| id).filter(|id| !id.is_transient())
+        self.index
+            .queues()
+            .map(|(id, _)| id)
+            .filter(|id| !id.is_transient())
     }
 
     pub(crate) fn has_queue(&self, id: QueueId) -> bool {
@@ -30,11 +33,16 @@ impl Fold {
 
     /// The names of all queues.
     pub(crate) fn names(&self) -> Vec<QueueName> {
-        self.index.queues().map(|(_, queue)| queue.facts.name.clone()).collect()
+        self.index
+            .queues()
+            .map(|(_, queue)| queue.facts.name.clone())
+            .collect()
     }
 
     fn notes(&self) -> impl Iterator<Item = &Note> {
-        self.index.queues().flat_map(|(_, queue)| queue.notes.values().map(Box::as_ref))
+        self.index
+            .queues()
+            .flat_map(|(_, queue)| queue.notes.values().map(Box::as_ref))
     }
 
     /// Counts the entries that may have been with a consumer when the process died.
@@ -44,19 +52,35 @@ impl Fold {
 
     /// The large messages that entries refer to or transactions add, with their lengths.
     pub(crate) fn large(&self) -> SortedMap<LargeId, u64> {
-        let added = self.index.transactions.added().filter_map(|stored| match stored {
-            Stored::Large { id, length } => Some((id, length)),
-            Stored::Body { .. } => None,
-        });
-        self.notes().filter_map(|note| note.large).chain(added).collect()
+        let added = self
+            .index
+            .transactions
+            .added()
+            .filter_map(|stored| match stored {
+                Stored::Large { id, length } => Some((id, length)),
+                Stored::Body { .. } => None,
+            });
+        self.notes()
+            .filter_map(|note| note.large)
+            .chain(added)
+            .collect()
     }
 
     pub(crate) fn xid(&self, txn: TxnId) -> Option<&Xid> {
-        self.index.transactions.branches.get(&txn).map(|branch| &branch.facts.xid)
+        self.index
+            .transactions
+            .branches
+            .get(&txn)
+            .map(|branch| &branch.facts.xid)
     }
 
     pub(crate) fn branches_in_doubt(&self) -> u64 {
-        self.index.transactions.branches.iter().filter(|(_, branch)| branch.decided.is_none()).count() as u64
+        self.index
+            .transactions
+            .branches
+            .iter()
+            .filter(|(_, branch)| branch.decided.is_none())
+            .count() as u64
     }
 
     /// Counts entries and the messages that transactions add.
@@ -66,7 +90,9 @@ impl Fold {
 
     pub(super) fn entry_count(&self) -> u64 {
         let paged = self.pages().map(|(_, page)| page.members.len());
-        paged.chain(self.index.queues().map(|(_, queue)| queue.resident())).sum::<usize>() as u64
+        paged
+            .chain(self.index.queues().map(|(_, queue)| queue.resident()))
+            .sum::<usize>() as u64
     }
 
     /// Returns the next entries of a queue in ascending order: at most `limit`, and none only if there are no more.
@@ -78,18 +104,41 @@ impl Fold {
         read: ReadPage<'_>,
     ) -> Result<Vec<Paged>, Refused> {
         let queue = self.queue(id);
-        let pages: Vec<_> = queue.pages.first_in(from, Sequence::MAX, None).map(|(_, page)| page).collect();
+        let pages: Vec<_> = queue
+            .pages
+            .first_in(from, Sequence::MAX, None)
+            .map(|(_, page)| page)
+            .collect();
         // Beyond the end of one of these pages, the next page of its layer may come first.
-        let last = pages.iter().map(|page| page.members.last()).min().unwrap_or(Sequence::MAX);
-        let resident =
-            queue.entries_from(from, None).take_while(|entry| entry.sequence <= last).take(limit).map(|&entry| Paged {
+        let last = pages
+            .iter()
+            .map(|page| page.members.last())
+            .min()
+            .unwrap_or(Sequence::MAX);
+        let resident = queue
+            .entries_from(from, None)
+            .take_while(|entry| entry.sequence <= last)
+            .take(limit)
+            .map(|&entry| Paged {
                 entry,
-                note: queue.note(entry.sequence).map(|note| Box::new(Note { suspect: None, ..note.clone() })),
+                note: queue.note(entry.sequence).map(|note| {
+                    Box::new(Note {
+                        suspect: None,
+                        ..note.clone()
+                    })
+                }),
             });
         let mut entries: Vec<Paged> = resident.collect();
-        for page in pages.into_iter().filter(|page| page.members.intersects(from, last)) {
+        for page in pages
+            .into_iter()
+            .filter(|page| page.members.intersects(from, last))
+        {
             let all = super::pages::read_entries(page, &queue.facts.name, read)?;
-            entries.extend(all.into_iter().filter(|paged| (from..=last).contains(&paged.entry.sequence)).take(limit));
+            entries.extend(
+                all.into_iter()
+                    .filter(|paged| (from..=last).contains(&paged.entry.sequence))
+                    .take(limit),
+            );
         }
         entries.sort_by_cached_key(|paged| paged.entry.sequence);
         entries.truncate(limit);
@@ -98,25 +147,45 @@ impl Fold {
 
     /// The operations of all branches in order, each with the content that it adds.
     pub(crate) fn branch_ops(&self) -> Vec<(RecoveredOp, Option<Stored>)> {
-        let ops = self.recovered_transactions(1).0.into_iter().flatten().filter_map(|fact| match fact {
-            Recovered::BranchOp(op) => Some(*op),
-            _ => None,
-        });
-        let parts = self.index.transactions.branches.iter().flat_map(|(_, branch)| branch.parts.values());
-        ops.zip(parts.flat_map(|part| part.works()).map(StoredWork::content)).collect()
+        let ops = self
+            .recovered_transactions(1)
+            .0
+            .into_iter()
+            .flatten()
+            .filter_map(|fact| match fact {
+                Recovered::BranchOp(op) => Some(*op),
+                _ => None,
+            });
+        let parts = self
+            .index
+            .transactions
+            .branches
+            .iter()
+            .flat_map(|(_, branch)| branch.parts.values());
+        ops.zip(parts.flat_map(|part| part.works()).map(StoredWork::content))
+            .collect()
     }
 
     /// The queues and the next queue id, as a start recovers them.
     pub(crate) fn directory(&self) -> Vec<Recovered> {
-        let queues = self.queue_ids().map(|id| recovered_queue(id, self.queue(id)));
-        queues.chain([Recovered::NextQueueId(QueueId(self.index.next_queue()))]).collect()
+        let queues = self
+            .queue_ids()
+            .map(|id| recovered_queue(id, self.queue(id)));
+        queues
+            .chain([Recovered::NextQueueId(QueueId(self.index.next_queue()))])
+            .collect()
     }
 
     /// Everything that a start recovers besides queues and messages.
     pub(crate) fn other_facts(&mut self) -> Vec<Recovered> {
         self.prune_origins();
         let (ops, rest) = self.recovered_transactions(1);
-        let all = ops.into_iter().flatten().chain(rest).chain(self.recovered_lanes(1).into_iter().flatten());
-        all.filter(|fact| !matches!(fact, Recovered::BranchOp(_))).collect()
+        let all = ops
+            .into_iter()
+            .flatten()
+            .chain(rest)
+            .chain(self.recovered_lanes(1).into_iter().flatten());
+        all.filter(|fact| !matches!(fact, Recovered::BranchOp(_)))
+            .collect()
     }
 }

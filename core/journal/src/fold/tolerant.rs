@@ -31,22 +31,43 @@ impl Tolerance {
     pub(crate) fn new(fold: &Fold) -> Tolerance {
         let checkpointed = fold.index.queues().filter_map(|(id, queue)| {
             let paged = queue.pages.iter().map(|page| page.members.last());
-            Some((id, paged.chain(queue.entries_from(0, None).map(|entry| entry.sequence)).max()?))
+            Some((
+                id,
+                paged
+                    .chain(queue.entries_from(0, None).map(|entry| entry.sequence))
+                    .max()?,
+            ))
         });
-        let latest = fold.index.queues().map(|(id, queue)| (id, (queue.facts.next, 0))).collect();
-        Tolerance { latest, checkpointed: checkpointed.collect(), ..Tolerance::default() }
+        let latest = fold
+            .index
+            .queues()
+            .map(|(id, queue)| (id, (queue.facts.next, 0)))
+            .collect();
+        Tolerance {
+            latest,
+            checkpointed: checkpointed.collect(),
+            ..Tolerance::default()
+        }
     }
 
     /// Records a gap. Unless it follows all blocks that the checkpoint reflects, the checkpoint can hold later messages.
     pub(crate) fn on_gap(&mut self, follows_checkpoint: bool) {
-        for (id, last) in std::mem::take(&mut self.checkpointed).into_iter().filter(|_| follows_checkpoint) {
-            self.latest.entry(id).and_modify(|(next, _)| *next = last.saturating_add(1).max(*next));
+        for (id, last) in std::mem::take(&mut self.checkpointed)
+            .into_iter()
+            .filter(|_| follows_checkpoint)
+        {
+            self.latest
+                .entry(id)
+                .and_modify(|(next, _)| *next = last.saturating_add(1).max(*next));
         }
         self.gaps += 1;
     }
 
     /// The inclusive ranges of sequences that queues skip across gaps. A range has no end if no message follows it.
-    pub(crate) fn skipped_sequences(&self, fold: &Fold) -> Vec<(QueueId, Sequence, Option<Sequence>)> {
+    pub(crate) fn skipped_sequences(
+        &self,
+        fold: &Fold,
+    ) -> Vec<(QueueId, Sequence, Option<Sequence>)> {
         let mut skipped = self.skipped.clone();
         for id in fold.queue_ids() {
             let (next, gaps) = self.latest.get(&id).copied().unwrap_or_default();
@@ -72,9 +93,15 @@ pub(super) fn substitute_name(id: QueueId) -> QueueName {
 
 /// The sequences that a record gives to the messages of a transaction.
 fn committed_sequences(record: &Record<'_>) -> Vec<(QueueId, Numbers)> {
-    let Record::Transaction(record) = record else { return Vec::new() };
+    let Record::Transaction(record) = record else {
+        return Vec::new();
+    };
     match &**record {
-        Transactional::Commit(commit) => commit.parts.iter().filter_map(|p| Some((p.queue, p.numbers?))).collect(),
+        Transactional::Commit(commit) => commit
+            .parts
+            .iter()
+            .filter_map(|p| Some((p.queue, p.numbers?)))
+            .collect(),
         Transactional::Decide(decide) => decide.numbers.clone(),
         Transactional::Heuristic(heuristic) => heuristic.numbers.clone(),
         _ => Vec::new(),
@@ -95,9 +122,15 @@ impl Fold {
         let mut batch = BatchSpan::new(content);
         while let Some(mut record) = records.next()? {
             let one = |first| Some(Numbers { first, count: 1 });
-            let committed = if tolerance.gaps > 0 { committed_sequences(&record) } else { Vec::new() };
+            let committed = if tolerance.gaps > 0 {
+                committed_sequences(&record)
+            } else {
+                Vec::new()
+            };
             match &mut record {
-                Record::Enqueue { queue, sequence, .. } => self.admit(*queue, one(*sequence), tolerance)?,
+                Record::Enqueue {
+                    queue, sequence, ..
+                } => self.admit(*queue, one(*sequence), tolerance)?,
                 Record::Relocate { to, .. } => self.admit(to.queue, one(to.sequence), tolerance)?,
                 Record::Reinsert { entry, .. } => self.admit(entry.queue, None, tolerance)?,
                 Record::QueueCreate { id, .. } => {
@@ -109,14 +142,23 @@ impl Fold {
                 _ => {}
             }
             match self.replay(record, &mut batch, read) {
-                Err(Refused::Missing(what)) => tolerance.problems.push(format!("a record cannot be applied: {what}")),
+                Err(Refused::Missing(what)) => tolerance
+                    .problems
+                    .push(format!("a record cannot be applied: {what}")),
                 result => result?,
             }
             for (id, Numbers { first, count }) in committed {
-                let is_missing = |sequence| self.index.get(id).is_some_and(|queue| !queue.contains(sequence));
-                let mut missing = (first..first.saturating_add(count.into())).filter(|sequence| is_missing(*sequence));
+                let is_missing = |sequence| {
+                    self.index
+                        .get(id)
+                        .is_some_and(|queue| !queue.contains(sequence))
+                };
+                let mut missing = (first..first.saturating_add(count.into()))
+                    .filter(|sequence| is_missing(*sequence));
                 if let Some(first) = missing.next() {
-                    tolerance.skipped.push((id, first, Some(missing.next_back().unwrap_or(first))));
+                    tolerance
+                        .skipped
+                        .push((id, first, Some(missing.next_back().unwrap_or(first))));
                 }
             }
         }
@@ -132,12 +174,28 @@ impl Fold {
     ) -> Result<(), Refused> {
         let mut records = Records::new(meta);
         while let Some(record) = records.next()? {
-            let Record::Enqueue { queue, sequence, content: body, volatile: false, .. } = record else { continue };
+            let Record::Enqueue {
+                queue,
+                sequence,
+                content: body,
+                volatile: false,
+                ..
+            } = record
+            else {
+                continue;
+            };
             self.define_if_missing(queue, tolerance)?;
-            match self.index.queue(queue).and_then(|queue| queue.take(sequence)) {
+            match self
+                .index
+                .queue(queue)
+                .and_then(|queue| queue.take(sequence))
+            {
                 Some(Paged { entry, mut note }) => {
                     note.iter_mut().for_each(|note| note.large = None);
-                    self.index.restore(queue, Paged::new(sequence, entry.head, body.at(content)?, note));
+                    self.index.restore(
+                        queue,
+                        Paged::new(sequence, entry.head, body.at(content)?, note),
+                    );
                 }
                 None => self.replay(record, &mut BatchSpan::new(content), &mut |_| None)?,
             }
@@ -149,22 +207,39 @@ impl Fold {
         if !id.is_transient() && !self.has_queue(id) && !tolerance.deleted.contains(&id) {
             tolerance.undefined.insert(id);
             let (name, settings) = (substitute_name(id), QueueSettings::default());
-            let create = Record::QueueCreate { id, name, settings, reserved: 0 };
+            let create = Record::QueueCreate {
+                id,
+                name,
+                settings,
+                reserved: 0,
+            };
             self.replay(create, &mut BatchSpan::new(Place::default()), &mut |_| None)?;
         }
         Ok(())
     }
 
     /// Prepares for a record that adds messages to a queue.
-    fn admit(&mut self, id: QueueId, numbers: Option<Numbers>, tolerance: &mut Tolerance) -> Result<(), Refused> {
+    fn admit(
+        &mut self,
+        id: QueueId,
+        numbers: Option<Numbers>,
+        tolerance: &mut Tolerance,
+    ) -> Result<(), Refused> {
         if tolerance.gaps > 0 {
             self.define_if_missing(id, tolerance)?;
         }
-        numbers.into_iter().filter(|numbers| numbers.count > 0).for_each(|numbers| tolerance.on_added(id, numbers));
+        numbers
+            .into_iter()
+            .filter(|numbers| numbers.count > 0)
+            .for_each(|numbers| tolerance.on_added(id, numbers));
         Ok(())
     }
 
-    fn admit_transaction(&mut self, record: &mut Transactional, tolerance: &mut Tolerance) -> Result<(), Refused> {
+    fn admit_transaction(
+        &mut self,
+        record: &mut Transactional,
+        tolerance: &mut Tolerance,
+    ) -> Result<(), Refused> {
         let (txn, parts, what) = match record {
             Transactional::TxOps(ops) => {
                 // The record that discarded the earlier operations may be lost.
@@ -174,20 +249,31 @@ impl Fold {
                 return self.admit(ops.queue, None, tolerance);
             }
             Transactional::Decide(decide) => {
-                decide.numbers.iter().for_each(|(queue, numbers)| tolerance.on_added(*queue, *numbers));
+                decide
+                    .numbers
+                    .iter()
+                    .for_each(|(queue, numbers)| tolerance.on_added(*queue, *numbers));
                 return Ok(());
             }
-            Transactional::Commit(commit) => {
-                (commit.txn, &mut commit.parts, format!("committed transaction {}", commit.txn))
-            }
-            Transactional::Prepare(prepare) => (prepare.txn, &mut prepare.parts, format!("branch {}", prepare.xid)),
+            Transactional::Commit(commit) => (
+                commit.txn,
+                &mut commit.parts,
+                format!("committed transaction {}", commit.txn),
+            ),
+            Transactional::Prepare(prepare) => (
+                prepare.txn,
+                &mut prepare.parts,
+                format!("branch {}", prepare.xid),
+            ),
             _ => return Ok(()),
         };
         for part in parts {
             self.admit(part.queue, part.numbers, tolerance)?;
             if self.has_queue(part.queue) && self.accept_what_is_left(txn, part) {
                 let queue = self.queue_name(part.queue).as_str();
-                tolerance.problems.push(format!("{what} has lost some of its work in queue {queue:?}"));
+                tolerance.problems.push(format!(
+                    "{what} has lost some of its work in queue {queue:?}"
+                ));
             }
         }
         Ok(())
@@ -199,8 +285,12 @@ impl Fold {
             // Whatever went ahead was discarded in a gap.
             self.index.transactions.drop_open(&(txn, part.queue));
         }
-        let found =
-            self.index.transactions.open.get(&(txn, part.queue)).map_or((0, 0), |open| (open.records, open.ops));
+        let found = self
+            .index
+            .transactions
+            .open
+            .get(&(txn, part.queue))
+            .map_or((0, 0), |open| (open.records, open.ops));
         let differs = found != (part.ahead.records, part.ahead.ops);
         (part.ahead.records, part.ahead.ops) = found;
         differs

@@ -42,25 +42,48 @@ impl Index {
 
     /// Queues operations after those that are already pending.
     pub(super) fn defer(&mut self, queue: QueueId, part: Part, resolution: Resolution) {
-        if let Resolution::Commit { numbers: Some(Numbers { first, count }), .. } = resolution
+        if let Resolution::Commit {
+            numbers: Some(Numbers { first, count }),
+            ..
+        } = resolution
             && let Some(queue) = self.queues.get_mut(&queue)
         {
-            queue.facts.reserved = queue.facts.reserved.max(first.saturating_add(u64::from(count)));
+            queue.facts.reserved = queue
+                .facts
+                .reserved
+                .max(first.saturating_add(u64::from(count)));
         }
         if !part.is_empty() {
-            let Part { lists, numbered, returned } = part;
-            self.backlog.push_back(Task { queue, lists: lists.into(), done: 0, numbered, resolution, returned });
+            let Part {
+                lists,
+                numbered,
+                returned,
+            } = part;
+            self.backlog.push_back(Task {
+                queue,
+                lists: lists.into(),
+                done: 0,
+                numbered,
+                resolution,
+                returned,
+            });
         }
     }
 
     /// Applies at most `limit` pending operations, and returns the unused part of the limit. Appends to `unlinks` the
     /// files of large messages that lose their last reference. An error discards the remaining operations.
     #[cold]
-    pub(crate) fn catch_up(&mut self, mut limit: usize, unlinks: &mut Vec<LargeId>) -> Result<usize, Refused> {
+    pub(crate) fn catch_up(
+        &mut self,
+        mut limit: usize,
+        unlinks: &mut Vec<LargeId>,
+    ) -> Result<usize, Refused> {
         while limit > 0
             && let Some(mut task) = self.backlog.pop_front()
         {
-            let Some(list) = task.lists.front() else { continue };
+            let Some(list) = task.lists.front() else {
+                continue;
+            };
             let end = list.len().min(task.done.saturating_add(limit));
             limit -= end - task.done;
             let last = end == list.len();
@@ -70,7 +93,8 @@ impl Index {
                 && let Resolution::Commit { at_ms, .. } = task.resolution
                 && self.queues.contains_key(&task.queue)
             {
-                self.transactions.record_deduplication(task.queue, works, at_ms);
+                self.transactions
+                    .record_deduplication(task.queue, works, at_ms);
             }
             task.done = end;
             if last {
@@ -103,7 +127,10 @@ impl Index {
     /// decides which of these are kept or forgotten. Call it before a record about a producer, a duplicate id or a
     /// whole queue.
     #[cold]
-    pub(super) fn catch_up_for_deduplication(&mut self, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
+    pub(super) fn catch_up_for_deduplication(
+        &mut self,
+        unlinks: &mut Vec<LargeId>,
+    ) -> Result<(), Refused> {
         if self.backlog.iter().any(|task| task.numbered) {
             self.catch_up(usize::MAX, unlinks)?;
         }
@@ -115,12 +142,23 @@ impl Index {
     fn is_pending_for(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
         let mut tasks = self.backlog.iter().filter(|task| task.queue == id);
         // The entries that a rollback returns are not in `held` yet if their `Hold` is also pending.
-        let holds = tasks.clone().any(|task| matches!(task.resolution, Resolution::Hold));
-        let held = |queue: &QueueIndex| first <= last && queue.held.range(first..=last).next().is_some();
+        let holds = tasks
+            .clone()
+            .any(|task| matches!(task.resolution, Resolution::Hold));
+        let held =
+            |queue: &QueueIndex| first <= last && queue.held.range(first..=last).next().is_some();
         tasks.any(|task| match task.resolution {
             Resolution::Commit { numbers, .. } => {
-                let added = numbers.map(|n| (n.first, n.first.saturating_add(u64::from(n.count)).saturating_sub(1)));
-                added.into_iter().chain(task.returned).any(|(from, to)| from <= last && first <= to)
+                let added = numbers.map(|n| {
+                    (
+                        n.first,
+                        n.first.saturating_add(u64::from(n.count)).saturating_sub(1),
+                    )
+                });
+                added
+                    .into_iter()
+                    .chain(task.returned)
+                    .any(|(from, to)| from <= last && first <= to)
             }
             Resolution::Rollback => holds || self.queues.get(&id).is_some_and(|queue| held(queue)),
             _ => false,
@@ -140,7 +178,12 @@ impl Index {
                 self.add(id, works, numbers, unlinks)?;
                 self.acknowledge(id, gone(works), unlinks);
                 for work in works {
-                    if let Work::Remove { sequence, redelivery: Some(back), .. } = work {
+                    if let Work::Remove {
+                        sequence,
+                        redelivery: Some(back),
+                        ..
+                    } = work
+                    {
                         self.redeliver(id, *sequence, Redelivery::clone(back));
                     }
                 }
@@ -149,8 +192,22 @@ impl Index {
                 self.release_held(id, works);
                 self.drop_works(works, unlinks);
                 for work in works {
-                    if let Work::Remove { sequence, deliveries, attempts, .. } = *work {
-                        self.redeliver(id, sequence, Redelivery { deliveries, attempts, overlay: None });
+                    if let Work::Remove {
+                        sequence,
+                        deliveries,
+                        attempts,
+                        ..
+                    } = *work
+                    {
+                        self.redeliver(
+                            id,
+                            sequence,
+                            Redelivery {
+                                deliveries,
+                                attempts,
+                                overlay: None,
+                            },
+                        );
                     }
                 }
             }
@@ -166,7 +223,11 @@ impl Index {
 
     /// Stops holding the entries that these operations remove.
     fn release_held(&mut self, id: QueueId, works: &[StoredWork]) {
-        if let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.held.is_empty()) {
+        if let Some(queue) = self
+            .queues
+            .get_mut(&id)
+            .filter(|queue| !queue.held.is_empty())
+        {
             removed(works).for_each(|sequence| _ = queue.held.remove(&sequence));
         }
     }
@@ -190,7 +251,11 @@ fn removed(works: &[StoredWork]) -> impl Iterator<Item = Sequence> {
 /// The entries that a commit removes. Consecutive sequences form one range, because most are acknowledged in order.
 fn gone(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
     let gone = works.iter().filter_map(|work| match work {
-        Work::Remove { sequence, redelivery: None, .. } => Some(*sequence),
+        Work::Remove {
+            sequence,
+            redelivery: None,
+            ..
+        } => Some(*sequence),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
     });
     let mut gone = gone.peekable();

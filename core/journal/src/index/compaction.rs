@@ -60,7 +60,11 @@ pub(crate) enum Cursor {
 
 impl Default for Cursor {
     fn default() -> Cursor {
-        Cursor::Parts { in_doubt: false, from: None, position: (0, 0) }
+        Cursor::Parts {
+            in_doubt: false,
+            from: None,
+            position: (0, 0),
+        }
     }
 }
 
@@ -79,19 +83,43 @@ struct Slice<'a> {
 
 impl Slice<'_> {
     /// Searches a part from `start`. Returns where to continue, unless the part is finished.
-    fn search_part(&mut self, (txn, queue): (TxnId, QueueId), part: &Part, start: Position) -> Option<Position> {
+    fn search_part(
+        &mut self,
+        (txn, queue): (TxnId, QueueId),
+        part: &Part,
+        start: Position,
+    ) -> Option<Position> {
         for (list, works) in part.lists.iter().enumerate().skip(start.0) {
-            for (at, work) in works.iter().enumerate().skip(if list == start.0 { start.1 } else { 0 }) {
+            for (at, work) in
+                works
+                    .iter()
+                    .enumerate()
+                    .skip(if list == start.0 { start.1 } else { 0 })
+            {
                 if self.looks == 0 {
                     return Some((list, at));
                 }
                 self.looks -= 1;
-                if let Work::Add { index, head, content: Stored::Body { place, length, crc } } = *work
+                if let Work::Add {
+                    index,
+                    head,
+                    content: Stored::Body { place, length, crc },
+                } = *work
                     && self.segments.contains(&place.segment)
                 {
-                    let mut entry = Entry { sequence: index.into(), place, length, crc, head };
+                    let mut entry = Entry {
+                        sequence: index.into(),
+                        place,
+                        length,
+                        crc,
+                        head,
+                    };
                     entry.set_volatile();
-                    self.found.push(Pinned::Body(Reference { queue, entry, work: Some((txn, (list, at))) }));
+                    self.found.push(Pinned::Body(Reference {
+                        queue,
+                        entry,
+                        work: Some((txn, (list, at))),
+                    }));
                 }
             }
         }
@@ -101,14 +129,28 @@ impl Slice<'_> {
 
 impl Index {
     /// Looks at about `looks` entries, and returns what among them lies in `segments`.
-    pub(crate) fn find_pinned(&self, cursor: &mut Cursor, segments: &SortedSet<u32>, looks: usize) -> Vec<Pinned> {
-        let mut slice = Slice { segments, looks: looks.max(1), found: Vec::new() };
+    pub(crate) fn find_pinned(
+        &self,
+        cursor: &mut Cursor,
+        segments: &SortedSet<u32>,
+        looks: usize,
+    ) -> Vec<Pinned> {
+        let mut slice = Slice {
+            segments,
+            looks: looks.max(1),
+            found: Vec::new(),
+        };
         while slice.looks > 0 {
             *cursor = match *cursor {
-                Cursor::Parts { in_doubt, from, position } => self.search_parts(in_doubt, from, position, &mut slice),
+                Cursor::Parts {
+                    in_doubt,
+                    from,
+                    position,
+                } => self.search_parts(in_doubt, from, position, &mut slice),
                 Cursor::QueueAfter(before) => {
                     slice.looks = slice.looks.saturating_sub(ITEM_COST);
-                    self.queue_after(before).map_or(Cursor::Done, |queue| Cursor::Entries { queue, from: 0 })
+                    self.queue_after(before)
+                        .map_or(Cursor::Done, |queue| Cursor::Entries { queue, from: 0 })
                 }
                 Cursor::Entries { queue, from } => self.search_entries(queue, from, &mut slice),
                 Cursor::Pages { queue, after } => self.search_pages(queue, after, &mut slice),
@@ -125,40 +167,98 @@ impl Index {
         position: Position,
         slice: &mut Slice<'_>,
     ) -> Cursor {
-        let open = self.transactions.open.iter_from(from).map(|(key, open)| (*key, &open.part));
-        let branches = self.transactions.branches.iter_from(from.map(|(txn, _)| txn));
-        let branches = branches.flat_map(|(txn, branch)| branch.parts.iter().map(|(id, part)| ((*txn, *id), part)));
-        let parts: &mut dyn Iterator<Item = _> = if in_doubt { &mut { branches } } else { &mut { open } };
+        let open = self
+            .transactions
+            .open
+            .iter_from(from)
+            .map(|(key, open)| (*key, &open.part));
+        let branches = self
+            .transactions
+            .branches
+            .iter_from(from.map(|(txn, _)| txn));
+        let branches = branches
+            .flat_map(|(txn, branch)| branch.parts.iter().map(|(id, part)| ((*txn, *id), part)));
+        let parts: &mut dyn Iterator<Item = _> = if in_doubt {
+            &mut { branches }
+        } else {
+            &mut { open }
+        };
         for (key, part) in parts.filter(|(key, _)| Some(*key) >= from) {
-            if let Some(position) = slice.search_part(key, part, if Some(key) == from { position } else { (0, 0) }) {
-                return Cursor::Parts { in_doubt, from: Some(key), position };
+            if let Some(position) =
+                slice.search_part(key, part, if Some(key) == from { position } else { (0, 0) })
+            {
+                return Cursor::Parts {
+                    in_doubt,
+                    from: Some(key),
+                    position,
+                };
             }
             slice.looks = slice.looks.saturating_sub(ITEM_COST);
         }
-        if in_doubt { Cursor::QueueAfter(None) } else { Cursor::Parts { in_doubt: true, from: None, position: (0, 0) } }
+        if in_doubt {
+            Cursor::QueueAfter(None)
+        } else {
+            Cursor::Parts {
+                in_doubt: true,
+                from: None,
+                position: (0, 0),
+            }
+        }
     }
 
     fn search_entries(&self, queue: QueueId, from: Sequence, slice: &mut Slice<'_>) -> Cursor {
-        for entry in self.queues.get(&queue).into_iter().flat_map(|index| index.entries_from(from, None)) {
+        for entry in self
+            .queues
+            .get(&queue)
+            .into_iter()
+            .flat_map(|index| index.entries_from(from, None))
+        {
             if slice.looks == 0 {
-                return Cursor::Entries { queue, from: entry.sequence };
+                return Cursor::Entries {
+                    queue,
+                    from: entry.sequence,
+                };
             }
             slice.looks -= 1;
             if slice.segments.contains(&entry.place.segment) {
-                slice.found.push(Pinned::Body(Reference { queue, entry: *entry, work: None }));
+                slice.found.push(Pinned::Body(Reference {
+                    queue,
+                    entry: *entry,
+                    work: None,
+                }));
             }
         }
         Cursor::Pages { queue, after: None }
     }
 
-    fn search_pages(&self, queue: QueueId, after: Option<PageKey>, slice: &mut Slice<'_>) -> Cursor {
-        for (key, page) in self.queues.get(&queue).into_iter().flat_map(|index| index.pages.iter_after(after)) {
-            if page.pins().any(|used| slice.segments.contains(&used.segment)) {
-                slice.found.push(Pinned::Page { queue, key, from: 0 });
+    fn search_pages(
+        &self,
+        queue: QueueId,
+        after: Option<PageKey>,
+        slice: &mut Slice<'_>,
+    ) -> Cursor {
+        for (key, page) in self
+            .queues
+            .get(&queue)
+            .into_iter()
+            .flat_map(|index| index.pages.iter_after(after))
+        {
+            if page
+                .pins()
+                .any(|used| slice.segments.contains(&used.segment))
+            {
+                slice.found.push(Pinned::Page {
+                    queue,
+                    key,
+                    from: 0,
+                });
             }
             slice.looks = slice.looks.saturating_sub(ITEM_COST + page.usage().count());
             if slice.looks == 0 {
-                return Cursor::Pages { queue, after: Some(key) };
+                return Cursor::Pages {
+                    queue,
+                    after: Some(key),
+                };
             }
         }
         Cursor::QueueAfter(Some(queue))
@@ -184,11 +284,17 @@ impl Index {
         let (from, length) = (entry.place, entry.without_flags().length);
         let found = match work {
             Some((txn, position)) => match self.work_mut(txn, queue, position) {
-                Some(Work::Add { content: Stored::Body { place, length, .. }, .. }) => Some((place, *length)),
+                Some(Work::Add {
+                    content: Stored::Body { place, length, .. },
+                    ..
+                }) => Some((place, *length)),
                 _ => None,
             },
             None => self.queues.get_mut(&queue).and_then(|index| {
-                let own = index.levels.iter_mut().find_map(|(_, line)| line.get_mut(entry.sequence))?;
+                let own = index
+                    .levels
+                    .iter_mut()
+                    .find_map(|(_, line)| line.get_mut(entry.sequence))?;
                 let length = own.without_flags().length;
                 Some((&mut own.place, length))
             }),
@@ -200,7 +306,12 @@ impl Index {
         }
     }
 
-    fn work_mut(&mut self, txn: TxnId, queue: QueueId, (list, at): Position) -> Option<&mut StoredWork> {
+    fn work_mut(
+        &mut self,
+        txn: TxnId,
+        queue: QueueId,
+        (list, at): Position,
+    ) -> Option<&mut StoredWork> {
         let part = match self.transactions.branches.get_mut(&txn) {
             Some(branch) => branch.parts.get_mut(&queue)?,
             None => &mut self.transactions.open.get_mut(&(txn, queue))?.part,
@@ -209,12 +320,28 @@ impl Index {
     }
 
     /// Replaces the bytes of the page at `old`, unless it has gone. The bytes at `new` hold `entries`.
-    pub(crate) fn move_page(&mut self, queue: QueueId, key: PageKey, old: Extent, new: Extent, entries: &[Paged]) {
-        let page = self.queues.get_mut(&queue).and_then(|index| index.pages.get_mut(key));
-        let Some(page) = page.filter(|page| page.extent == old) else { return };
-        page.pins().for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
+    pub(crate) fn move_page(
+        &mut self,
+        queue: QueueId,
+        key: PageKey,
+        old: Extent,
+        new: Extent,
+        entries: &[Paged],
+    ) {
+        let page = self
+            .queues
+            .get_mut(&queue)
+            .and_then(|index| index.pages.get_mut(key));
+        let Some(page) = page.filter(|page| page.extent == old) else {
+            return;
+        };
+        page.pins()
+            .for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
         page.replace_bytes(new, entries);
-        page.pins().for_each(|used| self.live.add_sized(used.segment, used.bodies.into(), used.bytes));
+        page.pins().for_each(|used| {
+            self.live
+                .add_sized(used.segment, used.bodies.into(), used.bytes)
+        });
         // They may hold old places. The next block resolves them again.
         self.pager.sources.clear();
     }

@@ -8,15 +8,32 @@ use packhorse_store::Load;
 impl Index {
     /// See [`crate::Log::export`].
     pub(crate) fn export(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
-        let part = self.transactions.branches.get(&txn).and_then(|branch| branch.parts.get(&load.queue));
-        let adds = part.into_iter().flat_map(|part| part.works()).filter_map(|work| match *work {
-            Work::Add { index, content: Stored::Body { place, length, crc }, head } => {
-                Some(Entry { sequence: index.into(), place, length, crc, head })
-            }
-            _ => None,
-        });
-        let mut found: Vec<Entry> =
-            adds.filter(|entry| entry.sequence >= load.from).take(load.count as usize).collect();
+        let part = self
+            .transactions
+            .branches
+            .get(&txn)
+            .and_then(|branch| branch.parts.get(&load.queue));
+        let adds = part
+            .into_iter()
+            .flat_map(|part| part.works())
+            .filter_map(|work| match *work {
+                Work::Add {
+                    index,
+                    content: Stored::Body { place, length, crc },
+                    head,
+                } => Some(Entry {
+                    sequence: index.into(),
+                    place,
+                    length,
+                    crc,
+                    head,
+                }),
+                _ => None,
+            });
+        let mut found: Vec<Entry> = adds
+            .filter(|entry| entry.sequence >= load.from)
+            .take(load.count as usize)
+            .collect();
         found.sort_by_cached_key(|entry| entry.sequence);
         let mut bytes = 0;
         let fitting = found.iter().take_while(|entry| {

@@ -36,12 +36,36 @@ pub(crate) struct Lookup {
 impl Lookup {
     pub(crate) fn new(request: Request) -> Lookup {
         let (queue, level, from, last, count, bytes_left) = match request {
-            Request::Bodies(l) => (l.queue, Some(l.level), l.from, Sequence::MAX, l.count, l.bytes.into()),
-            Request::Export(l) => (l.queue, None, l.from, Sequence::MAX, l.count, l.bytes.into()),
+            Request::Bodies(l) => (
+                l.queue,
+                Some(l.level),
+                l.from,
+                Sequence::MAX,
+                l.count,
+                l.bytes.into(),
+            ),
+            Request::Export(l) => (
+                l.queue,
+                None,
+                l.from,
+                Sequence::MAX,
+                l.count,
+                l.bytes.into(),
+            ),
             Request::Entries(l) => (l.queue, Some(l.level), l.first, l.last, l.count, i64::MAX),
         };
         let (found, pages, from) = (Vec::new(), Vec::new(), (count > 0).then_some(from));
-        Lookup { request, queue, found, pages, level, from, last, count: count as usize, bytes_left }
+        Lookup {
+            request,
+            queue,
+            found,
+            pages,
+            level,
+            from,
+            last,
+            count: count as usize,
+            bytes_left,
+        }
     }
 
     fn accepts(&self, queue: &QueueIndex, entry: &Entry) -> bool {
@@ -55,11 +79,22 @@ impl Lookup {
 
     /// The end of the step that begins at `from`, and the pages that it needs.
     fn plan<'a>(&self, queue: &'a QueueIndex, from: Sequence) -> (Sequence, Vec<&'a Page>) {
-        let mut pages: Vec<&Page> = queue.pages.first_in(from, self.last, self.level).map(|(_, page)| page).collect();
-        let last = match pages.iter().filter_map(|page| page.members.next(from)).min() {
+        let mut pages: Vec<&Page> = queue
+            .pages
+            .first_in(from, self.last, self.level)
+            .map(|(_, page)| page)
+            .collect();
+        let last = match pages
+            .iter()
+            .filter_map(|page| page.members.next(from))
+            .min()
+        {
             // What lies before the first page may be enough.
             Some(next) if next > from => next - 1,
-            _ => pages.iter().map(|page| page.members.last()).fold(self.last, Sequence::min),
+            _ => pages
+                .iter()
+                .map(|page| page.members.last())
+                .fold(self.last, Sequence::min),
         };
         pages.retain(|page| page.members.intersects(from, last));
         (last, pages)
@@ -81,30 +116,56 @@ impl Lookup {
 
 impl Index {
     /// Continues a search, skipping entries that are `gone`. Returns the page that it must wait for, if any.
-    pub(crate) fn search(&self, lookup: &mut Lookup, gone: impl Fn(Sequence) -> bool) -> Option<Extent> {
+    pub(crate) fn search(
+        &self,
+        lookup: &mut Lookup,
+        gone: impl Fn(Sequence) -> bool,
+    ) -> Option<Extent> {
         let queue = self.queues.get(&lookup.queue)?;
         while let Some(from) = lookup.from.filter(|from| *from <= lookup.last) {
             let (last, pages) = lookup.plan(queue, from);
-            let wanted =
-                |e: &Entry| (from..=last).contains(&e.sequence) && lookup.accepts(queue, e) && !gone(e.sequence);
+            let wanted = |e: &Entry| {
+                (from..=last).contains(&e.sequence) && lookup.accepts(queue, e) && !gone(e.sequence)
+            };
             let mut entries = Vec::new();
             for page in pages {
-                let own = lookup.pages.iter().find(|(place, _)| *place == page.extent.place).map(|(_, bytes)| bytes);
+                let own = lookup
+                    .pages
+                    .iter()
+                    .find(|(place, _)| *place == page.extent.place)
+                    .map(|(_, bytes)| bytes);
                 let Some(bytes) = own.or_else(|| self.pager.cached(page.extent.place)) else {
                     return Some(page.extent);
                 };
-                entries.extend(page.select(bytes, wanted).expect("the page has passed its checksum"));
+                entries.extend(
+                    page.select(bytes, wanted)
+                        .expect("the page has passed its checksum"),
+                );
             }
-            let resident = queue.entries_from(from, lookup.level).take_while(|entry| entry.sequence <= last);
-            entries.extend(resident.filter(|entry| wanted(entry)).take(lookup.count - lookup.found.len()).map(
-                |entry| {
-                    let needs_note = matches!(lookup.request, Request::Entries(_));
-                    let note = needs_note.then(|| queue.notes.get(&entry.sequence).cloned()).flatten();
-                    Paged { entry: *entry, note }
-                },
-            ));
+            let resident = queue
+                .entries_from(from, lookup.level)
+                .take_while(|entry| entry.sequence <= last);
+            entries.extend(
+                resident
+                    .filter(|entry| wanted(entry))
+                    .take(lookup.count - lookup.found.len())
+                    .map(|entry| {
+                        let needs_note = matches!(lookup.request, Request::Entries(_));
+                        let note = needs_note
+                            .then(|| queue.notes.get(&entry.sequence).cloned())
+                            .flatten();
+                        Paged {
+                            entry: *entry,
+                            note,
+                        }
+                    }),
+            );
             entries.sort_by_key(|paged| paged.entry.sequence);
-            lookup.from = if lookup.extend(entries) { last.checked_add(1) } else { None };
+            lookup.from = if lookup.extend(entries) {
+                last.checked_add(1)
+            } else {
+                None
+            };
             lookup.pages.clear();
         }
         None
@@ -112,6 +173,8 @@ impl Index {
 
     /// Returns whether a queue has this entry.
     pub(crate) fn contains(&self, id: QueueId, sequence: Sequence) -> bool {
-        self.queues.get(&id).is_some_and(|queue| queue.contains(sequence))
+        self.queues
+            .get(&id)
+            .is_some_and(|queue| queue.contains(sequence))
     }
 }

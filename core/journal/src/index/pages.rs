@@ -91,7 +91,8 @@ impl Pager {
     /// Accounts for a page that has left its queue.
     pub(super) fn release(&mut self, page: &Page, live: &mut Tally) {
         self.pages -= 1;
-        page.pins().for_each(|used| live.take(used.segment, used.bodies.into(), used.bytes));
+        page.pins()
+            .for_each(|used| live.take(used.segment, used.bodies.into(), used.bytes));
     }
 
     /// Removes the paged entries of an inclusive range.
@@ -104,7 +105,11 @@ impl Pager {
         live: &mut Tally,
     ) {
         queue.pages.remove(range.0, range.1, |key, page| {
-            if page.members.is_empty() { self.release(page, live) } else { self.on_stale(id, key) }
+            if page.members.is_empty() {
+                self.release(page, live)
+            } else {
+                self.on_stale(id, key)
+            }
         });
     }
 
@@ -114,7 +119,10 @@ impl Pager {
             // Many short queues. Each page is a step larger than the last, which balances the memory of a queue's
             // directory against that of its resident entries.
             resident if resident / 2 > self.rules.resident_entries => {
-                let (step, most) = (self.rules.first_page_entries() / 2, self.rules.min_entries());
+                let (step, most) = (
+                    self.rules.first_page_entries() / 2,
+                    self.rules.min_entries(),
+                );
                 (step * (2 + queue.pages.iter().take(most / step).count())).min(most)
             }
             resident if resident > self.rules.resident_entries => self.rules.min_entries(),
@@ -126,11 +134,19 @@ impl Pager {
     /// Returns whether the replay has grown enough to justify a checkpoint, and at least by `min_entries`.
     pub(crate) fn wants_checkpoint(&self, min_entries: u64) -> bool {
         self.replay_cost as u64 > min_entries
-            && self.replay_cost > self.rules.resident_entries.max(self.resident + self.pages * DIRECTORY_COST) / 2
+            && self.replay_cost
+                > self
+                    .rules
+                    .resident_entries
+                    .max(self.resident + self.pages * DIRECTORY_COST)
+                    / 2
     }
 
     pub(crate) fn cached(&self, place: Place) -> Option<&Bytes> {
-        self.cache.iter().rfind(|(at, _)| *at == place).map(|(_, bytes)| bytes)
+        self.cache
+            .iter()
+            .rfind(|(at, _)| *at == place)
+            .map(|(_, bytes)| bytes)
     }
 
     pub(crate) fn cache(&mut self, place: Place, bytes: Bytes) {
@@ -140,7 +156,10 @@ impl Pager {
     /// Evicts the oldest pages. One that is not durable stays, because it cannot be read yet.
     pub(crate) fn trim_cache(&mut self, durable_end: Place) {
         while self.cache.len() > self.rules.cached_pages().min(self.pages)
-            && self.cache.pop_front_if(|(place, _)| durable_end.covers(*place)).is_some()
+            && self
+                .cache
+                .pop_front_if(|(place, _)| durable_end.covers(*place))
+                .is_some()
         {}
     }
 }
@@ -148,7 +167,10 @@ impl Pager {
 impl Note {
     pub(crate) fn is_pageable(&self, max_bytes: usize) -> bool {
         let overlay_fits = self.overlay.as_ref().is_none_or(|overlay| {
-            let texts = overlay.dead_letter.as_ref().map_or(0, |l| l.detail.len() + l.address.as_str().len());
+            let texts = overlay
+                .dead_letter
+                .as_ref()
+                .map_or(0, |l| l.detail.len() + l.address.as_str().len());
             !overlay.leaves() && MAX_ENTRY_BYTES + overlay.annotations.len() + texts <= max_bytes
         });
         self.large.is_none() && self.suspect.is_none() && overlay_fits
@@ -164,7 +186,10 @@ impl QueueIndex {
     fn pageable(&self, max_entries: usize, max_bytes: usize) -> Vec<Entry> {
         let mut by_volatility = [Vec::new(), Vec::new()];
         for entry in self.entries_from(0, None) {
-            if self.note(entry.sequence).is_none_or(|note| note.is_pageable(max_bytes)) {
+            if self
+                .note(entry.sequence)
+                .is_none_or(|note| note.is_pageable(max_bytes))
+            {
                 let entries = &mut by_volatility[usize::from(entry.volatile())];
                 entries.push(*entry);
                 if entries.len() == max_entries {
@@ -172,7 +197,10 @@ impl QueueIndex {
                 }
             }
         }
-        by_volatility.into_iter().max_by_key(Vec::len).unwrap_or_default()
+        by_volatility
+            .into_iter()
+            .max_by_key(Vec::len)
+            .unwrap_or_default()
     }
 
     /// Encodes as many of the entries as fit, and drops the others from the list.
@@ -210,7 +238,9 @@ impl Index {
     /// Returns whether so many entries are in memory that pages should not wait for other work.
     pub(crate) fn is_overfull(&self) -> bool {
         let pager = &self.pager;
-        pager.resident - pager.resident / 4 > pager.rules.resident_entries && pager.lagging && self.can_page()
+        pager.resident - pager.resident / 4 > pager.rules.resident_entries
+            && pager.lagging
+            && self.can_page()
     }
 
     /// Takes about `budget` entries out of memory, as pages that fit in `free_bytes` bytes with their records.
@@ -226,7 +256,9 @@ impl Index {
             && self.can_page()
             && let Some(id) = self.pager.candidates.pop_front()
         {
-            let Some(queue) = self.queues.get_mut(&id) else { continue };
+            let Some(queue) = self.queues.get_mut(&id) else {
+                continue;
+            };
             let (resident, threshold) = (queue.resident(), self.pager.threshold(queue));
             if resident < threshold {
                 queue.until_candidate = rules.first_page_entries().min(threshold - resident);
@@ -240,15 +272,26 @@ impl Index {
             }
             self.pager.candidates.push_back(id);
             let bytes = queue.encode(&mut entries, max_bytes);
-            let Some(rest) = free_bytes.checked_sub(bytes.len() + PAGE_BYTES) else { break };
-            let extent = Extent { place: Place::default(), length: bytes.len() as u32, crc: crc(0, &bytes) };
+            let Some(rest) = free_bytes.checked_sub(bytes.len() + PAGE_BYTES) else {
+                break;
+            };
+            let extent = Extent {
+                place: Place::default(),
+                length: bytes.len() as u32,
+                crc: crc(0, &bytes),
+            };
             let page = Page::new(extent, &entries);
             queue.evict(&page);
-            page.usage().for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
+            page.usage()
+                .for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
             self.pager.resident -= entries.len();
             self.pager.replay_cost += entries.len();
             (free_bytes, budget) = (rest, budget.saturating_sub(entries.len()));
-            drafts.push(Draft { queue: id, page, bytes });
+            drafts.push(Draft {
+                queue: id,
+                page,
+                bytes,
+            });
         }
         self.pager.lagging = !self.pager.candidates.is_empty();
         drafts
@@ -256,7 +299,12 @@ impl Index {
 
     /// Adds drafted pages, whose bytes follow one another from `place`.
     pub(crate) fn place_pages(&mut self, drafts: Vec<Draft>, mut place: Place) {
-        for Draft { queue, mut page, bytes } in drafts {
+        for Draft {
+            queue,
+            mut page,
+            bytes,
+        } in drafts
+        {
             page.extent.place = place;
             self.pager.cache(place, bytes);
             place.offset += page.extent.length;
@@ -265,8 +313,13 @@ impl Index {
     }
 
     pub(crate) fn add_page(&mut self, id: QueueId, page: Page) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
-        page.pins().for_each(|used| self.live.add_sized(used.segment, used.bodies.into(), used.bytes));
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return;
+        };
+        page.pins().for_each(|used| {
+            self.live
+                .add_sized(used.segment, used.bodies.into(), used.bytes)
+        });
         self.pager.pages += 1;
         queue.highest = queue.highest.max(page.members.last());
         queue.pages.insert(page);
@@ -276,9 +329,20 @@ impl Index {
     /// Returns the pages that must be cached first, each with its entries.
     pub(crate) fn resolve_sources(&mut self, keys: &[EntryKey]) -> Vec<(Extent, Vec<EntryKey>)> {
         let mut by_page: SortedMap<Place, (&Page, Vec<EntryKey>)> = SortedMap::new();
-        for key in keys.iter().filter(|key| !self.pager.sources.contains_key(*key)) {
-            if let Some(page) = self.queues.get(&key.queue).and_then(|queue| queue.pages.find(key.sequence)) {
-                by_page.entry(page.extent.place).or_insert((page, Vec::new())).1.push(*key);
+        for key in keys
+            .iter()
+            .filter(|key| !self.pager.sources.contains_key(*key))
+        {
+            if let Some(page) = self
+                .queues
+                .get(&key.queue)
+                .and_then(|queue| queue.pages.find(key.sequence))
+            {
+                by_page
+                    .entry(page.extent.place)
+                    .or_insert((page, Vec::new()))
+                    .1
+                    .push(*key);
             }
         }
         let mut missing = Vec::new();
@@ -288,29 +352,53 @@ impl Index {
                 continue;
             };
             keys.sort_by_cached_key(|key| key.sequence);
-            let key_of = |entry: &Entry| EntryKey { sequence: entry.sequence, ..keys[0] };
+            let key_of = |entry: &Entry| EntryKey {
+                sequence: entry.sequence,
+                ..keys[0]
+            };
             let found = page.select(bytes, |entry| keys.binary_search(&key_of(entry)).is_ok());
             let found = found.expect("the page has passed its checksum");
-            self.pager.sources.extend(found.into_iter().map(|paged| (key_of(&paged.entry), paged.entry)));
+            self.pager.sources.extend(
+                found
+                    .into_iter()
+                    .map(|paged| (key_of(&paged.entry), paged.entry)),
+            );
         }
         missing
     }
 
     /// Where a page is, if it still needs a refresh.
     pub(crate) fn stale_extent(&self, id: QueueId, key: PageKey) -> Option<Extent> {
-        self.queues.get(&id)?.pages.get(key).filter(|page| page.stale).map(|page| page.extent)
+        self.queues
+            .get(&id)?
+            .pages
+            .get(key)
+            .filter(|page| page.stale)
+            .map(|page| page.extent)
     }
 
     /// Releases what the removed entries of a stale page keep alive. Returned entries move to memory, and so do a few
     /// scattered survivors, which can then share a new page with others.
-    pub(crate) fn refresh_page(&mut self, id: QueueId, key: PageKey, bytes: &[u8]) -> Result<(), Malformed> {
-        let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
-        let Some(page) = queue.pages.get(key) else { return Ok(()) };
-        let is_sparse = page.members.has_gaps() && page.members.len() < self.pager.rules.min_entries();
+    pub(crate) fn refresh_page(
+        &mut self,
+        id: QueueId,
+        key: PageKey,
+        bytes: &[u8],
+    ) -> Result<(), Malformed> {
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return Ok(());
+        };
+        let Some(page) = queue.pages.get(key) else {
+            return Ok(());
+        };
+        let is_sparse =
+            page.members.has_gaps() && page.members.len() < self.pager.rules.min_entries();
         let (rest, extracted) = page.refresh(bytes, |_| is_sparse)?;
         self.pager.release(page, &mut self.live);
         queue.pages.take(key);
-        extracted.into_iter().for_each(|paged| self.restore(id, paged));
+        extracted
+            .into_iter()
+            .for_each(|paged| self.restore(id, paged));
         if let Some(page) = rest {
             self.add_page(id, page);
         }
@@ -320,6 +408,12 @@ impl Index {
     /// Describes the loss of the page at `extent`, unless the page is no longer needed.
     pub(crate) fn describe_damage(&self, id: QueueId, extent: Extent) -> Option<String> {
         let queue = self.queues.get(&id)?;
-        Some(queue.pages.iter().find(|page| page.extent == extent)?.describe_damage(&queue.facts.name))
+        Some(
+            queue
+                .pages
+                .iter()
+                .find(|page| page.extent == extent)?
+                .describe_damage(&queue.facts.name),
+        )
     }
 }

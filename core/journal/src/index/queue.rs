@@ -43,7 +43,13 @@ static NO_CONTENTS: Contents = Contents {
 
 impl Contents {
     fn is_empty(&self) -> bool {
-        let Contents { levels, notes, pages, origins, held } = self;
+        let Contents {
+            levels,
+            notes,
+            pages,
+            origins,
+            held,
+        } = self;
         levels.iter().all(|(_, line)| line.len() == 0)
             && notes.is_empty()
             && pages.is_empty()
@@ -86,8 +92,18 @@ impl DerefMut for QueueIndex {
 
 impl QueueIndex {
     pub(super) fn new(facts: Facts, origins: Runs<Bytes>) -> QueueIndex {
-        let contents = (!origins.is_empty()).then(|| Box::new(Contents { origins, ..Contents::default() }));
-        QueueIndex { facts, contents, until_candidate: 1, highest: 0 }
+        let contents = (!origins.is_empty()).then(|| {
+            Box::new(Contents {
+                origins,
+                ..Contents::default()
+            })
+        });
+        QueueIndex {
+            facts,
+            contents,
+            until_candidate: 1,
+            highest: 0,
+        }
     }
 
     /// Returns the contents without allocating them.
@@ -100,21 +116,36 @@ impl QueueIndex {
     pub(super) fn insert(&mut self, entry: Entry, spares: &mut Spares) {
         let level = entry.head.level();
         self.highest = self.highest.max(entry.sequence);
-        let levels = &mut self.contents.get_or_insert_with(|| spares.0.pop().unwrap_or_default()).levels;
-        let at = levels.iter().position(|(own, _)| *own == level).unwrap_or_else(|| {
-            levels.reserve_exact(1);
-            levels.push((level, Line::default()));
-            levels.len() - 1
-        });
+        let levels = &mut self
+            .contents
+            .get_or_insert_with(|| spares.0.pop().unwrap_or_default())
+            .levels;
+        let at = levels
+            .iter()
+            .position(|(own, _)| *own == level)
+            .unwrap_or_else(|| {
+                levels.reserve_exact(1);
+                levels.push((level, Line::default()));
+                levels.len() - 1
+            });
         levels[at].1.insert(entry);
     }
 
     /// The entries in memory from `from` on, ascending, of one level or of all.
-    pub(crate) fn entries_from(&self, from: Sequence, level: Option<u8>) -> impl Iterator<Item = &Entry> {
-        let lines = self.levels.iter().filter(|(own, _)| level.is_none_or(|level| level == *own));
+    pub(crate) fn entries_from(
+        &self,
+        from: Sequence,
+        level: Option<u8>,
+    ) -> impl Iterator<Item = &Entry> {
+        let lines = self
+            .levels
+            .iter()
+            .filter(|(own, _)| level.is_none_or(|level| level == *own));
         let mut lines: Vec<_> = lines.map(|(_, line)| line.from(from).peekable()).collect();
         std::iter::from_fn(move || {
-            let heads = lines.iter_mut().filter_map(|line| Some((line.peek()?.sequence, line)));
+            let heads = lines
+                .iter_mut()
+                .filter_map(|line| Some((line.peek()?.sequence, line)));
             heads.min_by_key(|(sequence, _)| *sequence)?.1.next()
         })
     }
@@ -135,8 +166,16 @@ impl QueueIndex {
     /// A sequence below which no entry is live. An entry that is later reinserted below it comes with its own mark.
     fn floor(&self) -> Sequence {
         let first = |(_, line): &(u8, Line)| line.from(0).next().map(|e| e.sequence);
-        let paged = self.pages.first_in(0, Sequence::MAX, None).map(|(_, page)| page.members.first());
-        self.levels.iter().filter_map(first).chain(paged).min().unwrap_or(self.highest)
+        let paged = self
+            .pages
+            .first_in(0, Sequence::MAX, None)
+            .map(|(_, page)| page.members.first());
+        self.levels
+            .iter()
+            .filter_map(first)
+            .chain(paged)
+            .min()
+            .unwrap_or(self.highest)
     }
 
     /// Removes an entry from memory. The caller updates the counts.
@@ -146,7 +185,10 @@ impl QueueIndex {
         for (_, line) in levels {
             if let Some(entry) = line.get_mut(sequence).copied() {
                 line.remove(sequence, sequence, |_| {});
-                return Some(Paged { entry, note: notes.remove(&sequence) });
+                return Some(Paged {
+                    entry,
+                    note: notes.remove(&sequence),
+                });
             }
         }
         None

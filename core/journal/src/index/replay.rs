@@ -12,7 +12,12 @@ impl Index {
     /// A checkpoint is written while the index changes, so a replay repeats some of its effects, and counts of live bodies
     /// would be wrong. This index keeps none. [`crate::fold::Fold::finish`] computes them as it fills the live index.
     pub(crate) fn for_replay(remember: Remember) -> Index {
-        Index { is_replay: true, live: Tally::disabled(), transactions: Transactions::new(remember), ..Index::new(0) }
+        Index {
+            is_replay: true,
+            live: Tally::disabled(),
+            transactions: Transactions::new(remember),
+            ..Index::new(0)
+        }
     }
 
     pub(crate) fn get(&self, id: QueueId) -> Option<&QueueIndex> {
@@ -40,9 +45,22 @@ impl Index {
 
     /// Drops what does not survive the end of a run: unprepared transactions, and branches' removals of volatile entries.
     pub(crate) fn end_transactions(&mut self) {
-        for queue in self.queues.values_mut().filter(|queue| !queue.held.is_empty()) {
-            queue.held = queue.held.iter().copied().filter(|sequence| queue.contains(*sequence)).collect();
+        for queue in self
+            .queues
+            .values_mut()
+            .filter(|queue| !queue.held.is_empty())
+        {
+            queue.held = queue
+                .held
+                .iter()
+                .copied()
+                .filter(|sequence| queue.contains(*sequence))
+                .collect();
         }
-        self.transactions.start(|id, sequence| self.queues.get(&id).is_some_and(|queue| queue.contains(sequence)));
+        self.transactions.start(|id, sequence| {
+            self.queues
+                .get(&id)
+                .is_some_and(|queue| queue.contains(sequence))
+        });
     }
 }

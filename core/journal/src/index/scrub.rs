@@ -9,37 +9,76 @@ const STEP: usize = 256;
 
 impl Index {
     /// Advances a pass, skipping pages that are not before `durable_end`. Returns `None` at its end.
-    pub(crate) fn scrub(&self, stage: &mut Stage, durable_end: Place) -> Option<Option<(QueueId, Subject)>> {
+    pub(crate) fn scrub(
+        &self,
+        stage: &mut Stage,
+        durable_end: Place,
+    ) -> Option<Option<(QueueId, Subject)>> {
         for _ in 0..STEP {
             match *stage {
                 Stage::First => *stage = self.scrub_queue_after(None),
                 Stage::After(queue) => *stage = self.scrub_queue_after(Some(queue)),
-                Stage::Entries { queue: id, from, last } => {
-                    *stage = Stage::Pages { queue: id, after: None, last };
-                    let Some(queue) = self.queues.get(&id) else { continue };
-                    let mut rest = queue.entries_from(from, None).take_while(|entry| entry.sequence <= last);
-                    let entries: Vec<_> =
-                        rest.by_ref().take(STEP).map(|e| (e.sequence, e.stored(queue.note(e.sequence)))).collect();
+                Stage::Entries {
+                    queue: id,
+                    from,
+                    last,
+                } => {
+                    *stage = Stage::Pages {
+                        queue: id,
+                        after: None,
+                        last,
+                    };
+                    let Some(queue) = self.queues.get(&id) else {
+                        continue;
+                    };
+                    let mut rest = queue
+                        .entries_from(from, None)
+                        .take_while(|entry| entry.sequence <= last);
+                    let entries: Vec<_> = rest
+                        .by_ref()
+                        .take(STEP)
+                        .map(|e| (e.sequence, e.stored(queue.note(e.sequence))))
+                        .collect();
                     if let Some(next) = rest.next() {
-                        *stage = Stage::Entries { queue: id, from: next.sequence, last };
+                        *stage = Stage::Entries {
+                            queue: id,
+                            from: next.sequence,
+                            last,
+                        };
                     } else if entries.is_empty() {
                         continue;
                     }
                     return Some(Some((id, Subject::Entries(entries))));
                 }
-                Stage::Pages { queue: id, after, last } => {
+                Stage::Pages {
+                    queue: id,
+                    after,
+                    last,
+                } => {
                     *stage = Stage::After(id);
-                    let Some((key, page)) = self.queues.get(&id).and_then(|q| q.pages.iter_after(after).next()) else {
+                    let Some((key, page)) = self
+                        .queues
+                        .get(&id)
+                        .and_then(|q| q.pages.iter_after(after).next())
+                    else {
                         continue;
                     };
-                    *stage = Stage::Pages { queue: id, after: Some(key), last };
+                    *stage = Stage::Pages {
+                        queue: id,
+                        after: Some(key),
+                        last,
+                    };
                     if page.members.first() <= last && durable_end.covers(page.extent.place) {
                         return Some(Some((id, Subject::Page(page.clone()))));
                     }
                 }
                 Stage::Branches(after) => {
-                    let branches = self.transactions.branches.iter_from(after.map(|(txn, _)| txn));
-                    let mut parts = branches.flat_map(|(txn, b)| b.parts.iter().map(|(id, part)| ((*txn, *id), part)));
+                    let branches = self
+                        .transactions
+                        .branches
+                        .iter_from(after.map(|(txn, _)| txn));
+                    let mut parts = branches
+                        .flat_map(|(txn, b)| b.parts.iter().map(|(id, part)| ((*txn, *id), part)));
                     let (key, part) = parts.find(|(key, _)| after < Some(*key))?;
                     *stage = Stage::Branches(Some(key));
                     return Some(Some((key.1, Subject::Branch(key.0, part.lists.clone()))));
@@ -50,12 +89,21 @@ impl Index {
     }
 
     fn scrub_queue_after(&self, before: Option<QueueId>) -> Stage {
-        let next = self.queue_after(before).and_then(|queue| Some((queue, self.queues.get(&queue)?.highest)));
-        next.map_or(Stage::Branches(None), |(queue, last)| Stage::Entries { queue, from: 0, last })
+        let next = self
+            .queue_after(before)
+            .and_then(|queue| Some((queue, self.queues.get(&queue)?.highest)));
+        next.map_or(Stage::Branches(None), |(queue, last)| Stage::Entries {
+            queue,
+            from: 0,
+            last,
+        })
     }
 
     /// Returns whether a branch still has work in a queue.
     pub(crate) fn has_part(&self, txn: TxnId, queue: QueueId) -> bool {
-        self.transactions.branches.get(&txn).is_some_and(|branch| branch.parts.contains_key(&queue))
+        self.transactions
+            .branches
+            .get(&txn)
+            .is_some_and(|branch| branch.parts.contains_key(&queue))
     }
 }

@@ -4,7 +4,9 @@
 use super::{Index, Place, Stored, refer, release};
 use crate::page::Paged;
 use crate::record::transactions::{Transactional, Work};
-use crate::transactions::{EndedPart, Part, Refused, Resolution, StoredWork, Transactions, number, placed};
+use crate::transactions::{
+    EndedPart, Part, Refused, Resolution, StoredWork, Transactions, number, placed,
+};
 use packhorse_model::{LargeId, QueueId};
 use packhorse_store::Numbers;
 
@@ -30,10 +32,14 @@ impl Index {
                 }
                 Vec::new()
             }
-            Transactional::TxDrop { txn, queue } => Vec::from_iter(self.transactions.drop_open(&(txn, queue))),
+            Transactional::TxDrop { txn, queue } => {
+                Vec::from_iter(self.transactions.drop_open(&(txn, queue)))
+            }
             Transactional::Commit(commit) => {
                 let at_ms = commit.at_ms;
-                let (committed, ended) = self.transactions.commit(commit, |id| self.queues.contains_key(&id))?;
+                let (committed, ended) = self
+                    .transactions
+                    .commit(commit, |id| self.queues.contains_key(&id))?;
                 for (ahead, recorded) in committed {
                     let (queue, numbers) = (recorded.queue, recorded.numbers);
                     let works = placed(recorded.works, batch)?;
@@ -47,16 +53,26 @@ impl Index {
             }
             Transactional::Prepare(prepare) => {
                 for part in &prepare.parts {
-                    let works = part.works.iter().map(|work| work.clone().at(batch)).collect::<Result<Vec<_>, _>>()?;
+                    let works = part
+                        .works
+                        .iter()
+                        .map(|work| work.clone().at(batch))
+                        .collect::<Result<Vec<_>, _>>()?;
                     self.count(&works);
                     if !self.queues.contains_key(&part.queue) {
                         self.drop_works(&works, unlinks);
                     }
                 }
                 let txn = prepare.txn;
-                let ended = self.transactions.prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
+                let ended = self
+                    .transactions
+                    .prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
                 self.defer_ended(ended);
-                let parts = self.transactions.branches.get(&txn).map(|branch| branch.parts.clone());
+                let parts = self
+                    .transactions
+                    .branches
+                    .get(&txn)
+                    .map(|branch| branch.parts.clone());
                 for (queue, part) in parts.into_iter().flatten() {
                     self.defer(queue, part, Resolution::Hold);
                 }
@@ -72,14 +88,18 @@ impl Index {
 
     /// Queues the resolution of each part.
     pub(super) fn defer_ended(&mut self, ended: Vec<EndedPart>) {
-        ended.into_iter().for_each(|ended| self.defer(ended.queue, ended.part, ended.resolution));
+        ended
+            .into_iter()
+            .for_each(|ended| self.defer(ended.queue, ended.part, ended.resolution));
     }
 
     /// Counts the content that these operations add as live.
     fn count(&mut self, works: &[StoredWork]) {
         for content in works.iter().filter_map(Work::content) {
             match content {
-                Stored::Body { place, length, .. } => self.live.add_sized(place.segment, 1, length.into()),
+                Stored::Body { place, length, .. } => {
+                    self.live.add_sized(place.segment, 1, length.into())
+                }
                 Stored::Large { id, .. } => refer(&mut self.references, id),
             }
         }
@@ -89,7 +109,9 @@ impl Index {
     pub(super) fn drop_works(&mut self, works: &[StoredWork], unlinks: &mut Vec<LargeId>) {
         for content in works.iter().filter_map(Work::content) {
             match content {
-                Stored::Body { place, length, .. } => self.live.take(place.segment, 1, length.into()),
+                Stored::Body { place, length, .. } => {
+                    self.live.take(place.segment, 1, length.into())
+                }
                 Stored::Large { id, .. } => release(&mut self.references, id, unlinks),
             }
         }
@@ -108,7 +130,14 @@ impl Index {
             return Ok(());
         };
         for work in works {
-            let Work::Add { index, head, content } = *work else { continue };
+            let Work::Add {
+                index,
+                head,
+                content,
+            } = *work
+            else {
+                continue;
+            };
             let sequence = number(id, numbers, index)?;
             let Paged { entry, note } = Paged::new(sequence, head, content, None);
             self.pager.insert(id, queue, entry);
@@ -119,7 +148,10 @@ impl Index {
 
     /// Adopts the recovered transactions. All queues and entries must have been restored.
     pub(crate) fn restore_transactions(&mut self, transactions: Transactions) {
-        transactions.parts().flat_map(|(_, part, _)| &part.lists).for_each(|list| self.count(list));
+        transactions
+            .parts()
+            .flat_map(|(_, part, _)| &part.lists)
+            .for_each(|list| self.count(list));
         self.transactions = transactions;
         self.hold_prepared();
     }

@@ -160,14 +160,33 @@ impl Writer {
     }
 
     pub(super) fn status(&self) -> StoreStatus {
-        StoreStatus { durable_block: self.durable_block, ..self.status }
+        StoreStatus {
+            durable_block: self.durable_block,
+            ..self.status
+        }
     }
 
     /// Describes the log up to the last block, which ends at `place`, for a checkpoint.
     pub(super) fn moment(&self, place: Place, now: Now) -> Moment {
-        let Writer { store, run, last_block: block, chain, is_stopped: stopped, .. } = *self;
+        let Writer {
+            store,
+            run,
+            last_block: block,
+            chain,
+            is_stopped: stopped,
+            ..
+        } = *self;
         let (broker_ms, wall_ms) = (self.clock.broker_ms(now.mono_us), now.wall_ms);
-        Moment { store, run, block, chain, place, broker_ms, wall_ms, stopped }
+        Moment {
+            store,
+            run,
+            block,
+            chain,
+            place,
+            broker_ms,
+            wall_ms,
+            stopped,
+        }
     }
 
     /// Returns whether all batches and blocks are durable.
@@ -193,14 +212,25 @@ impl Writer {
     }
 
     /// Queues a batch. Returns its size.
-    pub(super) fn submit(&mut self, shard: u16, ticket: Ticket, mut batch: Encoded, now_us: u64) -> u64 {
+    pub(super) fn submit(
+        &mut self,
+        shard: u16,
+        ticket: Ticket,
+        mut batch: Encoded,
+        now_us: u64,
+    ) -> u64 {
         batch.stamp(shard, ticket.0);
         let bytes = batch.bytes() as u64;
         self.status.content_bytes += u64::from(batch.content);
         self.waiting_bytes += bytes;
         self.unflushed_bytes += bytes;
         self.waiting_urgent += usize::from(batch.urgent);
-        self.waiting.push_back(Waiting { shard, ticket, batch, at_us: now_us });
+        self.waiting.push_back(Waiting {
+            shard,
+            ticket,
+            batch,
+            at_us: now_us,
+        });
         bytes
     }
 
@@ -230,13 +260,23 @@ impl Writer {
 
     /// Returns whether a block should be built now. A batch that is not urgent may wait for `lazy_us`.
     /// `wants_empty_block` is asked only if there is nothing else to do.
-    pub(super) fn is_due(&self, now_us: u64, lazy_us: u64, wants_empty_block: impl FnOnce() -> bool) -> bool {
+    pub(super) fn is_due(
+        &self,
+        now_us: u64,
+        lazy_us: u64,
+        wants_empty_block: impl FnOnce() -> bool,
+    ) -> bool {
         let is_due_at_once = match (self.running_flush(), self.waiting.is_empty()) {
-            (None, false) => self.waiting_urgent > 0 || self.is_closing || self.waiting_bytes >= BLOCK_BYTES,
+            (None, false) => {
+                self.waiting_urgent > 0 || self.is_closing || self.waiting_bytes >= BLOCK_BYTES
+            }
             (None, true) => (self.is_closing && !self.is_proved) || wants_empty_block(),
             (Some((_, has_second)), _) => !has_second && self.waiting_bytes >= OVERLAP_BYTES,
         };
-        is_due_at_once || self.next_deadline(lazy_us).is_some_and(|at_us| at_us <= now_us)
+        is_due_at_once
+            || self
+                .next_deadline(lazy_us)
+                .is_some_and(|at_us| at_us <= now_us)
     }
 
     /// When a block becomes due if nothing else happens.
@@ -255,27 +295,51 @@ impl Writer {
     /// in `preferred_bytes`, so does the block.
     pub(super) fn plan(&self, max_bytes: u64, preferred_bytes: Option<u64>) -> BlockPlan {
         let (mut batches, mut meta_bytes, mut length) = (0, 0, HEADER as u64);
-        let fits =
-            |bytes: &u64| self.waiting.front().is_some_and(|first| length + first.batch.bytes() as u64 <= *bytes);
-        let limit = BLOCK_BYTES.min(max_bytes).min(preferred_bytes.filter(fits).unwrap_or(u64::MAX));
+        let fits = |bytes: &u64| {
+            self.waiting
+                .front()
+                .is_some_and(|first| length + first.batch.bytes() as u64 <= *bytes)
+        };
+        let limit = BLOCK_BYTES
+            .min(max_bytes)
+            .min(preferred_bytes.filter(fits).unwrap_or(u64::MAX));
         for Waiting { batch, .. } in &self.waiting {
             let bytes = batch.bytes() as u64;
             if batches > 0 && length + bytes > limit {
                 break;
             }
-            (batches, meta_bytes, length) = (batches + 1, meta_bytes + batch.meta.len(), length + bytes);
+            (batches, meta_bytes, length) =
+                (batches + 1, meta_bytes + batch.meta.len(), length + bytes);
         }
-        let relocated = self.waiting.range(..batches).flat_map(|w| &w.batch.relocated).copied().collect();
+        let relocated = self
+            .waiting
+            .range(..batches)
+            .flat_map(|w| &w.batch.relocated)
+            .copied()
+            .collect();
         let (batch_bytes, is_stop) = (length - HEADER as u64, batches == 0 && self.is_closing);
         if is_stop {
             meta_bytes = stop_meta().len();
             length += meta_bytes as u64;
         }
-        BlockPlan { batches, meta_bytes, length, relocated, batch_bytes, is_stop }
+        BlockPlan {
+            batches,
+            meta_bytes,
+            length,
+            relocated,
+            batch_bytes,
+            is_stop,
+        }
     }
 
     /// Encodes the planned block for the end of `segment`, and counts it as being flushed.
-    pub(super) fn build(&mut self, plan: &BlockPlan, pages: &PageBatch, segment: &Segment, now: Now) -> Block {
+    pub(super) fn build(
+        &mut self,
+        plan: &BlockPlan,
+        pages: &PageBatch,
+        segment: &Segment,
+        now: Now,
+    ) -> Block {
         let meta_bytes = plan.meta_bytes + pages.meta.len();
         let length = plan.length + pages.meta.len() as u64 + pages.content;
         let mut head = Vec::with_capacity(HEADER + meta_bytes);
@@ -287,7 +351,10 @@ impl Writer {
             head.extend_from_slice(&waiting.batch.meta);
             pieces.extend(waiting.batch.pieces.into_iter().filter(|p| !p.is_empty()));
             self.waiting_urgent -= usize::from(waiting.batch.urgent);
-            match tickets.iter_mut().find(|(shard, _)| *shard == waiting.shard) {
+            match tickets
+                .iter_mut()
+                .find(|(shard, _)| *shard == waiting.shard)
+            {
                 Some((_, ticket)) => *ticket = waiting.ticket,
                 None => tickets.push((waiting.shard, waiting.ticket)),
             }
@@ -315,7 +382,10 @@ impl Writer {
         pieces.extend(block::padding(length));
         (self.is_proved, self.is_stopped) = (plan.batches == 0, plan.is_stop);
         self.status.written_bytes += header.padded();
-        let place = |offset: u64| Place { segment: segment.id, offset: (segment.offset + offset) as u32 };
+        let place = |offset: u64| Place {
+            segment: segment.id,
+            offset: (segment.offset + offset) as u32,
+        };
         self.in_flight.push_back(InFlight {
             number: header.number,
             bytes: plan.batch_bytes,
@@ -325,8 +395,17 @@ impl Writer {
             unlinks: Vec::new(),
             end: place(header.padded()),
         });
-        let (content, pages) = (place((HEADER + meta_bytes) as u64), place(length - pages.content));
-        Block { header, pieces, content, pages, overhead_bytes: header.padded() - plan.batch_bytes }
+        let (content, pages) = (
+            place((HEADER + meta_bytes) as u64),
+            place(length - pages.content),
+        );
+        Block {
+            header,
+            pieces,
+            content,
+            pages,
+            overhead_bytes: header.padded() - plan.batch_bytes,
+        }
     }
 
     /// Keeps files of large messages until the last block is durable. Returns them if it is durable already.
@@ -339,8 +418,17 @@ impl Writer {
 
     /// Ends the flush of a block, and confirms the tickets of all blocks that are durable now. Returns the files of large
     /// messages that these blocks release.
-    pub(super) fn on_flushed(&mut self, number: u64, now_us: u64, shards: &mut Shards) -> Vec<LargeId> {
-        let block = self.in_flight.iter_mut().find(|block| block.number == number).expect("the block is in flight");
+    pub(super) fn on_flushed(
+        &mut self,
+        number: u64,
+        now_us: u64,
+        shards: &mut Shards,
+    ) -> Vec<LargeId> {
+        let block = self
+            .in_flight
+            .iter_mut()
+            .find(|block| block.number == number)
+            .expect("the block is in flight");
         block.is_flushed = true;
         let took = now_us.saturating_sub(block.started_us);
         self.status.flushes += 1;
@@ -353,7 +441,10 @@ impl Writer {
             (self.durable_block, self.durable_end) = (block.number, block.end);
             self.unflushed_bytes -= block.bytes;
             unlinks.extend(block.unlinks);
-            block.tickets.into_iter().for_each(|(shard, ticket)| shards.set_durable(shard, ticket));
+            block
+                .tickets
+                .into_iter()
+                .for_each(|(shard, ticket)| shards.set_durable(shard, ticket));
         }
         unlinks
     }

@@ -39,8 +39,13 @@ impl CompactionContext<'_> {
     /// A cold segment also costs the rest of the active one. Neither may come out of the reserve.
     fn has_space_for_cold_segment(&self) -> bool {
         let needed = self.supply.segment_bytes() * 3 / 2 + self.segments.active().free_bytes();
-        self.space.report(self.supply).is_none_or(|space| space.free_bytes >= needed)
-            && self.supply.ready_bytes().is_none_or(|bytes| bytes >= self.supply.max_block_bytes())
+        self.space
+            .report(self.supply)
+            .is_none_or(|space| space.free_bytes >= needed)
+            && self
+                .supply
+                .ready_bytes()
+                .is_none_or(|bytes| bytes >= self.supply.max_block_bytes())
     }
 
     /// Takes the supply's next segment unless the log is about to need it, and moves the log past it.
@@ -94,7 +99,10 @@ impl Compactor {
     /// See [`crate::Safeguards::compaction_allowance`].
     pub(super) fn new(allowance: Option<u64>, segment_bytes: u64) -> Compactor {
         let selector = Selector::new(allowance.unwrap_or(segment_bytes.max(MIN_ALLOWANCE)));
-        Compactor { selector, ..Compactor::default() }
+        Compactor {
+            selector,
+            ..Compactor::default()
+        }
     }
 
     pub(super) fn statistics(&self) -> Compaction {
@@ -108,7 +116,10 @@ impl Compactor {
     /// Returns whether the index may yet come to refer to copies in this segment.
     pub(super) fn pins(&self, segment: u32) -> bool {
         self.cold.as_ref().is_some_and(|cold| cold.id() == segment)
-            || self.pass.as_ref().is_some_and(|pass| pass.targets.contains(&segment))
+            || self
+                .pass
+                .as_ref()
+                .is_some_and(|pass| pass.targets.contains(&segment))
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
@@ -116,20 +127,32 @@ impl Compactor {
     }
 
     /// Begins a pass if one is worthwhile. Returns whether a later review may decide otherwise.
-    pub(super) fn plan(&mut self, cx: &CompactionContext<'_>, slice_entries: usize, now_us: u64) -> bool {
+    pub(super) fn plan(
+        &mut self,
+        cx: &CompactionContext<'_>,
+        slice_entries: usize,
+        now_us: u64,
+    ) -> bool {
         if self.pass.is_some() {
             return false;
         }
         self.postponed.retain(|_, until_us| *until_us > now_us);
         let (cold, postponed) = (self.cold.as_ref().map(ColdSegment::id), &self.postponed);
         let full = cx.segments.all().range(..cx.writer.durable_end().segment);
-        let candidates =
-            full.filter(|(id, _)| Some(**id) != cold && !postponed.contains_key(*id)).map(|(&id, kept)| {
+        let candidates = full
+            .filter(|(id, _)| Some(**id) != cold && !postponed.contains_key(*id))
+            .map(|(&id, kept)| {
                 let (bodies, bytes) = cx.index.occupancy(id);
-                Occupancy { id, size: kept.size, bodies, bytes }
+                Occupancy {
+                    id,
+                    size: kept.size,
+                    bodies,
+                    bytes,
+                }
             });
         let victims = self.selector.select(candidates, cx.supply.segment_bytes());
-        self.pass = (!victims.is_empty()).then(|| Pass::new(victims, cx.supply.max_block_bytes(), slice_entries));
+        self.pass = (!victims.is_empty())
+            .then(|| Pass::new(victims, cx.supply.max_block_bytes(), slice_entries));
         self.pass.is_none() && self.selector.is_unsettled
     }
 
@@ -145,7 +168,10 @@ impl Compactor {
         if self.next_deadline().is_none_or(|at_us| at_us > now_us) {
             return Progress::None;
         }
-        if cx.writer.is_closing() || cx.supply.is_full() || (self.wants_segment && !cx.has_space_for_cold_segment()) {
+        if cx.writer.is_closing()
+            || cx.supply.is_full()
+            || (self.wants_segment && !cx.has_space_for_cold_segment())
+        {
             return self.abandon_pass(cx, now_us);
         }
         self.not_before_us = now_us + YIELD_US;
@@ -155,14 +181,20 @@ impl Compactor {
             return Progress::None;
         }
         // Loads and checkpoints treat exactly the places before the log's durable end as readable and covered.
-        let is_ahead_of_log = self.cold.as_ref().is_some_and(|cold| cold.id() > cx.writer.durable_end().segment);
-        let Some(pass) = self.pass.as_mut().filter(|_| !is_ahead_of_log) else { return Progress::None };
+        let is_ahead_of_log = self
+            .cold
+            .as_ref()
+            .is_some_and(|cold| cold.id() > cx.writer.durable_end().segment);
+        let Some(pass) = self.pass.as_mut().filter(|_| !is_ahead_of_log) else {
+            return Progress::None;
+        };
         match pass.next(cx.index, self.cold.as_mut()) {
             Next::Io(op) => {
                 self.running = Some(match &op {
-                    DiskOp::Write { pieces, .. } => {
-                        Running::Write { started_us: now_us, bytes: pieces.iter().map(|p| p.len() as u64).sum() }
-                    }
+                    DiskOp::Write { pieces, .. } => Running::Write {
+                        started_us: now_us,
+                        bytes: pieces.iter().map(|p| p.len() as u64).sum(),
+                    },
                     _ => Running::Read,
                 });
                 Progress::Io(op)
@@ -186,7 +218,12 @@ impl Compactor {
         now_us: u64,
     ) -> Result<Progress, IoError> {
         self.not_before_us = now_us;
-        match (self.running.take().expect("an operation of compaction was running"), result) {
+        match (
+            self.running
+                .take()
+                .expect("an operation of compaction was running"),
+            result,
+        ) {
             (Running::Read, result) => {
                 let pass = self.pass.as_mut().expect("a pass outlasts its operations");
                 pass.on_read(result, cx.index, &mut self.statistics);
@@ -210,20 +247,30 @@ impl Compactor {
         let (write_us, review_us) = (std::mem::take(&mut self.write_us), reclaimer.review_us());
         let is_busy = reclaimer.last_batch_us() + review_us + write_us > now_us;
         self.not_before_us += if is_busy && !is_space_tight {
-            (write_us * PAUSE_FACTOR).clamp(review_us / MIN_PAUSE_FRACTION, MAX_PAUSE_REVIEWS * review_us)
+            (write_us * PAUSE_FACTOR).clamp(
+                review_us / MIN_PAUSE_FRACTION,
+                MAX_PAUSE_REVIEWS * review_us,
+            )
         } else {
             write_us.min(review_us)
         };
     }
 
     fn end_pass(&mut self, cx: &CompactionContext<'_>, now_us: u64) -> Progress {
-        let Some(pass) = self.pass.take() else { return Progress::None };
+        let Some(pass) = self.pass.take() else {
+            return Progress::None;
+        };
         self.wants_segment = false;
         for id in pass.victims {
             if cx.index.live_in(id) > 0 {
-                self.postponed.extend(pass.stuck.contains(&id).then_some((id, now_us + STUCK_US)));
+                self.postponed
+                    .extend(pass.stuck.contains(&id).then_some((id, now_us + STUCK_US)));
             } else if !pass.targets.is_empty() {
-                let size = cx.segments.all().get(&id).map_or(cx.supply.segment_bytes(), |kept| kept.size);
+                let size = cx
+                    .segments
+                    .all()
+                    .get(&id)
+                    .map_or(cx.supply.segment_bytes(), |kept| kept.size);
                 self.statistics.segments += 1;
                 self.statistics.emptied_bytes += size;
             }

@@ -42,29 +42,53 @@ impl Loads {
     pub(super) fn search(&mut self, shard: u16, mut lookup: Lookup, cx: &mut LoadContext<'_>) {
         let Lookup { queue, request, .. } = lookup;
         if cx.index.is_behind_in(queue) {
-            return self.parked.push_back((cx.writer.last_block(), shard, request));
+            return self
+                .parked
+                .push_back((cx.writer.last_block(), shard, request));
         }
-        let (gone, earlier) = (cx.writer.waiting_acknowledgements(queue), lookup.found.len());
-        if let Some(extent) = cx.index.search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1)) {
-            return cx.reads.await_page(queue, extent, Waiter::Lookup(shard, lookup));
+        let (gone, earlier) = (
+            cx.writer.waiting_acknowledgements(queue),
+            lookup.found.len(),
+        );
+        if let Some(extent) = cx
+            .index
+            .search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1))
+        {
+            return cx
+                .reads
+                .await_page(queue, extent, Waiter::Lookup(shard, lookup));
         }
         match request {
             Request::Entries(load) => {
-                let entries = lookup.found.into_iter().map(|e| RecoveredEntry { suspect: None, ..e.recovered(queue) });
-                cx.shards
-                    .send(shard, Event::EntriesLoaded(Box::new(LoadedEntries { load, entries: entries.collect() })));
+                let entries = lookup.found.into_iter().map(|e| RecoveredEntry {
+                    suspect: None,
+                    ..e.recovered(queue)
+                });
+                cx.shards.send(
+                    shard,
+                    Event::EntriesLoaded(Box::new(LoadedEntries {
+                        load,
+                        entries: entries.collect(),
+                    })),
+                );
             }
             Request::Bodies(load) | Request::Export(load) => {
-                let entries: Vec<Entry> = lookup.found.into_iter().map(|paged| paged.entry).collect();
+                let entries: Vec<Entry> =
+                    lookup.found.into_iter().map(|paged| paged.entry).collect();
                 let is_outdated = |entry: &Entry| {
-                    !cx.index.contains(queue, entry.sequence) || !cx.segments.all().contains_key(&entry.place.segment)
+                    !cx.index.contains(queue, entry.sequence)
+                        || !cx.segments.all().contains_key(&entry.place.segment)
                 };
                 if entries[..earlier].iter().any(is_outdated) {
                     // An entry was removed or compacted while the search waited for a page.
                     self.search(shard, Lookup::new(request), cx);
-                } else if entries.iter().any(|entry| entry.length > 0 && !cx.writer.durable_end().covers(entry.place)) {
+                } else if entries
+                    .iter()
+                    .any(|entry| entry.length > 0 && !cx.writer.durable_end().covers(entry.place))
+                {
                     // A body can be read only once its block is durable.
-                    self.parked.push_back((cx.writer.last_block(), shard, request));
+                    self.parked
+                        .push_back((cx.writer.last_block(), shard, request));
                 } else {
                     self.read_bodies(shard, load, entries, cx);
                 }
@@ -72,7 +96,13 @@ impl Loads {
         }
     }
 
-    pub(super) fn read_bodies(&mut self, shard: u16, load: Load, entries: Vec<Entry>, cx: &mut LoadContext<'_>) {
+    pub(super) fn read_bodies(
+        &mut self,
+        shard: u16,
+        load: Load,
+        entries: Vec<Entry>,
+        cx: &mut LoadContext<'_>,
+    ) {
         let (job, ops) = LoadJob::new(shard, load, entries);
         if job.done() {
             return cx.shards.send(shard, job.finish());
@@ -80,12 +110,23 @@ impl Loads {
         let id = self.next_job;
         self.next_job += 1;
         self.jobs.insert(id, job);
-        ops.into_iter().enumerate().for_each(|(read, op)| cx.reads.push(Purpose::Bodies { job: id, read }, op));
+        ops.into_iter()
+            .enumerate()
+            .for_each(|(read, op)| cx.reads.push(Purpose::Bodies { job: id, read }, op));
     }
 
     /// Ends one read of a load. `bytes` is `None` if it failed.
-    pub(super) fn on_read(&mut self, id: u64, read: usize, bytes: Option<Bytes>, shards: &mut Shards) {
-        let job = self.jobs.get_mut(&id).expect("a job is kept until its last read");
+    pub(super) fn on_read(
+        &mut self,
+        id: u64,
+        read: usize,
+        bytes: Option<Bytes>,
+        shards: &mut Shards,
+    ) {
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("a job is kept until its last read");
         if job.on_read(read, bytes) {
             let job = self.jobs.remove(&id).expect("it was just used");
             shards.send(job.shard, job.finish());
@@ -95,7 +136,9 @@ impl Loads {
     /// Retries the parked loads whose blocks are durable and applied.
     pub(super) fn unpark(&mut self, cx: &mut LoadContext<'_>) {
         while !cx.index.is_behind()
-            && let Some((_, shard, request)) = self.parked.pop_front_if(|load| load.0 <= cx.writer.durable_block())
+            && let Some((_, shard, request)) = self
+                .parked
+                .pop_front_if(|load| load.0 <= cx.writer.durable_block())
         {
             self.search(shard, Lookup::new(request), cx);
         }

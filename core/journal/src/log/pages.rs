@@ -22,16 +22,32 @@ pub(super) struct PageBatch {
 
 impl PageBatch {
     /// Drafts the pages for a block whose segment has `free_bytes` left, out of `segment_capacity`.
-    pub(super) fn draft(index: &mut Index, plan: &BlockPlan, free_bytes: u64, segment_capacity: u64) -> PageBatch {
-        let budget = plan.meta_bytes / META_BYTES_PER_ENTRY + EXTRA_PAGES * index.pager.rules.page_entries;
+    pub(super) fn draft(
+        index: &mut Index,
+        plan: &BlockPlan,
+        free_bytes: u64,
+        segment_capacity: u64,
+    ) -> PageBatch {
+        let budget =
+            plan.meta_bytes / META_BYTES_PER_ENTRY + EXTRA_PAGES * index.pager.rules.page_entries;
         let max_bytes = ((free_bytes - plan.length) as usize).saturating_sub(BATCH_BYTES);
         let drafts = index.draft_pages(budget, max_bytes, segment_capacity as usize);
         if drafts.is_empty() {
             return PageBatch::default();
         }
-        let pages: Vec<_> = drafts.iter().map(|draft| (draft.queue, draft.page.extent)).collect();
-        let content = pages.iter().map(|(_, extent)| u64::from(extent.length)).sum();
-        PageBatch { drafts, meta: copies_meta(&[], &pages), content }
+        let pages: Vec<_> = drafts
+            .iter()
+            .map(|draft| (draft.queue, draft.page.extent))
+            .collect();
+        let content = pages
+            .iter()
+            .map(|(_, extent)| u64::from(extent.length))
+            .sum();
+        PageBatch {
+            drafts,
+            meta: copies_meta(&[], &pages),
+            content,
+        }
     }
 }
 
@@ -58,13 +74,22 @@ impl Refresher {
     }
 
     pub(super) fn begin_round_if_due(&mut self, index: &mut Index, now_us: u64) {
-        if self.next_round_us.take_if(|at_us| *at_us <= now_us).is_some() {
+        if self
+            .next_round_us
+            .take_if(|at_us| *at_us <= now_us)
+            .is_some()
+        {
             self.round.append(&mut index.pager.stale);
         }
     }
 
     /// Reads the round's next page. Returns whether it left pages that are not durable yet for a later round.
-    pub(super) fn read_next(&mut self, index: &mut Index, durable_end: Place, reads: &mut Reads) -> bool {
+    pub(super) fn read_next(
+        &mut self,
+        index: &mut Index,
+        durable_end: Place,
+        reads: &mut Reads,
+    ) -> bool {
         let mut has_deferred = false;
         while !self.is_reading
             && index.can_page()
@@ -86,7 +111,13 @@ impl Refresher {
     }
 
     /// Ends the read of a page. Returns whether the page can be refreshed now. Otherwise it returns to the round.
-    pub(super) fn on_read(&mut self, queue: QueueId, key: PageKey, extent: Extent, index: &Index) -> bool {
+    pub(super) fn on_read(
+        &mut self,
+        queue: QueueId,
+        key: PageKey,
+        extent: Extent,
+        index: &Index,
+    ) -> bool {
         self.is_reading = false;
         let can_refresh = index.can_page() && index.stale_extent(queue, key) == Some(extent);
         if !can_refresh {
@@ -97,8 +128,21 @@ impl Refresher {
 }
 
 /// Fails if an unreadable page still has entries. Otherwise its segment may have been recycled during the read.
-pub(super) fn check_unneeded(index: &Index, queue: QueueId, extent: Extent, cause: &str) -> Result<(), IoError> {
-    let Some(what) = index.describe_damage(queue, extent) else { return Ok(()) };
-    let text = format!("{cause} at offset {}: {what}; run `packhorse journal verify`", extent.place.offset);
-    Err(IoError { kind: IoErrorKind::Other, text })
+pub(super) fn check_unneeded(
+    index: &Index,
+    queue: QueueId,
+    extent: Extent,
+    cause: &str,
+) -> Result<(), IoError> {
+    let Some(what) = index.describe_damage(queue, extent) else {
+        return Ok(());
+    };
+    let text = format!(
+        "{cause} at offset {}: {what}; run `packhorse journal verify`",
+        extent.place.offset
+    );
+    Err(IoError {
+        kind: IoErrorKind::Other,
+        text,
+    })
 }

@@ -73,11 +73,18 @@ impl Reads {
     }
 
     pub(super) fn push(&mut self, purpose: Purpose, op: DiskOp) {
-        self.insert(Read { purpose, op, is_retry: false });
+        self.insert(Read {
+            purpose,
+            op,
+            is_retry: false,
+        });
     }
 
     pub(super) fn retry(&mut self, read: Read) {
-        self.insert(Read { is_retry: true, ..read });
+        self.insert(Read {
+            is_retry: true,
+            ..read
+        });
     }
 
     /// Pages go first, because a block may be waiting. A large message asks for one part after another, so it would wait
@@ -89,7 +96,13 @@ impl Reads {
             Purpose::Page { .. } => self.queue.iter().take_while(is_page).count(),
             Purpose::Large { .. } => {
                 self.queue.len()
-                    - self.queue.iter().rev().take_while(is_body).count().saturating_sub(BODY_READS_PER_PART)
+                    - self
+                        .queue
+                        .iter()
+                        .rev()
+                        .take_while(is_body)
+                        .count()
+                        .saturating_sub(BODY_READS_PER_PART)
             }
             Purpose::Bodies { .. } => self.queue.len(),
         };
@@ -100,14 +113,20 @@ impl Reads {
         let waiters = self.waiters.entry(extent.place).or_default();
         waiters.push(waiter);
         if waiters.len() == 1 {
-            self.push(Purpose::Page { queue, extent }, DiskOp::read_at(extent.place, extent.length));
+            self.push(
+                Purpose::Page { queue, extent },
+                DiskOp::read_at(extent.place, extent.length),
+            );
         }
     }
 
     /// Removes and returns what waits for the page at `place`.
     pub(super) fn take_waiters(&mut self, place: Place) -> Vec<Waiter> {
         let waiters = self.waiters.remove(&place).unwrap_or_default();
-        self.blocking -= waiters.iter().filter(|waiter| matches!(waiter, Waiter::Relocation(_))).count();
+        self.blocking -= waiters
+            .iter()
+            .filter(|waiter| matches!(waiter, Waiter::Relocation(_)))
+            .count();
         waiters
     }
 
@@ -133,13 +152,20 @@ mod tests {
         let mut reads = Reads::default();
         (0..1000).for_each(|read| reads.push(Purpose::Bodies { job: 0, read }, DiskOp::Measure));
         for token in 0..3 {
-            let load = LoadLarge { token, id: LargeId(1), offset: 0, length: 1 };
+            let load = LoadLarge {
+                token,
+                id: LargeId(1),
+                offset: 0,
+                length: 1,
+            };
             reads.push(Purpose::Large { shard: 0, load }, DiskOp::Measure);
         }
-        let parts = std::iter::from_fn(|| reads.pop()).enumerate().filter_map(|(at, read)| match read.purpose {
-            Purpose::Large { load, .. } => Some((load.token, at)),
-            _ => None,
-        });
+        let parts = std::iter::from_fn(|| reads.pop())
+            .enumerate()
+            .filter_map(|(at, read)| match read.purpose {
+                Purpose::Large { load, .. } => Some((load.token, at)),
+                _ => None,
+            });
         assert_eq!(Vec::from_iter(parts), [(0, 8), (1, 17), (2, 26)]);
     }
 }

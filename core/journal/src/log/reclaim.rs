@@ -29,7 +29,14 @@ pub(super) struct Reclaimer {
 impl Reclaimer {
     pub(super) fn new(checkpoints: &Checkpointer, segment_bytes: u64, now_us: u64) -> Reclaimer {
         let (is_enabled, idle_us) = (checkpoints.is_enabled(), checkpoints.idle_us());
-        Reclaimer { is_enabled, segment_bytes, idle_us, review_at_us: Some(now_us), last_batch_us: now_us, older: None }
+        Reclaimer {
+            is_enabled,
+            segment_bytes,
+            idle_us,
+            review_at_us: Some(now_us),
+            last_batch_us: now_us,
+            older: None,
+        }
     }
 
     /// The interval between reviews.
@@ -52,7 +59,10 @@ impl Reclaimer {
 
     /// Returns whether a review must happen now.
     pub(super) fn begin_review(&mut self, now_us: u64) -> bool {
-        self.review_at_us.take_if(|at_us| *at_us <= now_us).is_some() && self.is_enabled
+        self.review_at_us
+            .take_if(|at_us| *at_us <= now_us)
+            .is_some()
+            && self.is_enabled
     }
 
     pub(super) fn on_batch(&mut self, now_us: u64) {
@@ -75,23 +85,37 @@ impl Reclaimer {
     /// The last block that both checkpoints cover, if segments may be freed now.
     pub(super) fn covered_block(&self, checkpoints: &Checkpointer) -> Option<u64> {
         // A running checkpoint may already name a segment that has become empty since.
-        self.older.as_ref().filter(|_| !checkpoints.is_running()).map(|older| older.block)
+        self.older
+            .as_ref()
+            .filter(|_| !checkpoints.is_running())
+            .map(|older| older.block)
     }
 
     /// Returns whether a start from one of the two checkpoints may read this segment.
     pub(super) fn is_checkpointed(&self, id: u32, checkpoints: &Checkpointer) -> bool {
         // The newest can name a cold segment that was still empty for the older one.
-        [self.older.as_ref(), checkpoints.newest()].iter().any(|c| c.is_none_or(|c| c.needs(id)))
+        [self.older.as_ref(), checkpoints.newest()]
+            .iter()
+            .any(|c| c.is_none_or(|c| c.needs(id)))
     }
 
     /// Returns whether enough of the `empty` segments, given by id and size, wait for a checkpoint. While the log is idle,
     /// one is enough.
-    pub(super) fn wants_checkpoint(&self, empty: &[(u32, u64)], checkpoints: &Checkpointer, now_us: u64) -> bool {
-        let bytes: u64 =
-            empty.iter().filter(|(id, _)| self.is_checkpointed(*id, checkpoints)).map(|(_, size)| size).sum();
+    pub(super) fn wants_checkpoint(
+        &self,
+        empty: &[(u32, u64)],
+        checkpoints: &Checkpointer,
+        now_us: u64,
+    ) -> bool {
+        let bytes: u64 = empty
+            .iter()
+            .filter(|(id, _)| self.is_checkpointed(*id, checkpoints))
+            .map(|(_, size)| size)
+            .sum();
         // A segment that is reused soon saves pre-writing a new one, which competes with the flushes.
-        let worthwhile =
-            (checkpoints.every_bytes() / 4).max(self.segment_bytes).max(CHECKPOINT_GAIN * checkpoints.last_bytes());
+        let worthwhile = (checkpoints.every_bytes() / 4)
+            .max(self.segment_bytes)
+            .max(CHECKPOINT_GAIN * checkpoints.last_bytes());
         bytes >= worthwhile || (bytes > 0 && now_us >= self.idle_from_us())
     }
 }

@@ -21,7 +21,13 @@ pub(super) struct Segments {
 impl Segments {
     pub(super) fn new(active: Segment, all: SortedMap<u32, SegmentInfo>) -> Segments {
         let total_bytes = all.values().map(|kept| kept.size).sum();
-        Segments { active, all, total_bytes, blocked_bytes: None, wants_roll: false }
+        Segments {
+            active,
+            all,
+            total_bytes,
+            blocked_bytes: None,
+            wants_roll: false,
+        }
     }
 
     pub(super) fn active(&self) -> &Segment {
@@ -47,7 +53,8 @@ impl Segments {
 
     /// The size of the block that the supply should prepare a segment for, if it should.
     pub(super) fn wanted_bytes(&self, is_wanted_early: bool) -> Option<u64> {
-        self.blocked_bytes.or((self.active.is_half_full() || self.wants_roll || is_wanted_early).then_some(UNIT))
+        self.blocked_bytes
+            .or((self.active.is_half_full() || self.wants_roll || is_wanted_early).then_some(UNIT))
     }
 
     pub(super) fn request_roll(&mut self) {

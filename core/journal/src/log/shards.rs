@@ -35,13 +35,24 @@ pub(super) struct Shards {
 impl Shards {
     /// `pages` is `None` if `recovered` lists every entry.
     pub(super) fn new(recovered: Vec<Vec<Recovered>>, pages: Option<Vec<Outline>>) -> Shards {
-        let mut shards: Vec<Shard> =
-            recovered.into_iter().map(|r| Shard { recovered: r.into(), ..Shard::default() }).collect();
+        let mut shards: Vec<Shard> = recovered
+            .into_iter()
+            .map(|r| Shard {
+                recovered: r.into(),
+                ..Shard::default()
+            })
+            .collect();
         let (is_paged, count) = (pages.is_some(), shards.len() as u16);
         for page in pages.into_iter().flatten() {
-            shards[usize::from(page.queue.owner(count).0)].pages.push_back(page);
+            shards[usize::from(page.queue.owner(count).0)]
+                .pages
+                .push_back(page);
         }
-        Shards { shards, wakes: Vec::new(), is_paged }
+        Shards {
+            shards,
+            wakes: Vec::new(),
+            is_paged,
+        }
     }
 
     pub(super) fn is_paged(&self) -> bool {
@@ -75,7 +86,10 @@ impl Shards {
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.shards.iter_mut().zip(0..).for_each(|(state, id)| state.wake(id, &mut self.wakes));
+        self.shards
+            .iter_mut()
+            .zip(0..)
+            .for_each(|(state, id)| state.wake(id, &mut self.wakes));
     }
 
     pub(super) fn take_wakes(&mut self, out: &mut Vec<ShardId>) {
@@ -87,18 +101,32 @@ impl Shards {
         state.is_woken = false;
         if state.durable > state.reported {
             state.reported = state.durable;
-            out.push(Event::Durable { up_to: state.durable });
+            out.push(Event::Durable {
+                up_to: state.durable,
+            });
         }
         out.append(&mut state.events);
     }
 
     /// Appends recovered items: queues first, then pages, then the rest. Returns whether more remain.
-    pub(super) fn recover(&mut self, shard: ShardId, limit: usize, out: &mut Vec<Recovered>) -> bool {
-        let Shard { recovered, pages, .. } = &mut self.shards[usize::from(shard.0)];
+    pub(super) fn recover(
+        &mut self,
+        shard: ShardId,
+        limit: usize,
+        out: &mut Vec<Recovered>,
+    ) -> bool {
+        let Shard {
+            recovered, pages, ..
+        } = &mut self.shards[usize::from(shard.0)];
         let next = || {
-            let queue =
-                recovered.pop_front_if(|next| matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_)));
-            let page = || pages.pop_front().map(|page| Recovered::Page(Box::new(page.recovered())));
+            let queue = recovered.pop_front_if(|next| {
+                matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_))
+            });
+            let page = || {
+                pages
+                    .pop_front()
+                    .map(|page| Recovered::Page(Box::new(page.recovered())))
+            };
             queue.or_else(page).or_else(|| recovered.pop_front())
         };
         out.extend(std::iter::from_fn(next).take(limit));

@@ -50,14 +50,17 @@ impl Retention {
     /// Returns whether a file that the log no longer needs must stay. Serving clients comes first: if the log
     /// `needs_space`, the snapshot is revoked instead.
     pub(super) fn must_keep(&mut self, name: FileName, needs_space: bool) -> bool {
-        let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else { return false };
+        let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
+            return false;
+        };
         let is_pinned = match name {
             FileName::Segment(id) => pins.segments.contains(&id),
             _ => pins.removals.is_some(),
         };
         if is_pinned && needs_space {
             pins.is_revoked = true;
-            self.removals.extend(pins.removals.take().into_iter().flatten());
+            self.removals
+                .extend(pins.removals.take().into_iter().flatten());
             return false;
         }
         is_pinned
@@ -74,25 +77,48 @@ impl Retention {
         if self.pins.is_some() {
             return None;
         }
-        let log = segments.all().range(newest.map_or(0, |newest| newest.segment)..=end.segment).map(|(id, _)| *id);
-        let segments: SortedSet<u32> = log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()).collect();
+        let log = segments
+            .all()
+            .range(newest.map_or(0, |newest| newest.segment)..=end.segment)
+            .map(|(id, _)| *id);
+        let segments: SortedSet<u32> = log
+            .chain(newest.into_iter().flat_map(|newest| &newest.held).copied())
+            .collect();
         let checkpoint = newest.map(|newest| (newest.slot, newest.number));
-        self.pins = Some(Pins { segments: segments.clone(), removals: Some(Vec::new()), is_revoked: false });
-        Some(Snapshot { head, end: end.offset.into(), checkpoint, segments })
+        self.pins = Some(Pins {
+            segments: segments.clone(),
+            removals: Some(Vec::new()),
+            is_revoked: false,
+        });
+        Some(Snapshot {
+            head,
+            end: end.offset.into(),
+            checkpoint,
+            segments,
+        })
     }
 
     /// Unpins a file that was copied. Large messages are copied before the first segment. Returns false if the snapshot
     /// was revoked.
     pub(super) fn release(&mut self, name: FileName) -> bool {
-        let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else { return false };
+        let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
+            return false;
+        };
         if let FileName::Segment(id) = name {
             pins.segments.remove(&id);
-            self.removals.extend(pins.removals.take().into_iter().flatten());
+            self.removals
+                .extend(pins.removals.take().into_iter().flatten());
         }
         true
     }
 
     pub(super) fn end_snapshot(&mut self) {
-        self.removals.extend(self.pins.take().and_then(|pins| pins.removals).into_iter().flatten());
+        self.removals.extend(
+            self.pins
+                .take()
+                .and_then(|pins| pins.removals)
+                .into_iter()
+                .flatten(),
+        );
     }
 }

@@ -30,7 +30,11 @@ pub(super) struct DiskSpace {
 
 impl DiskSpace {
     pub(super) fn new(monitor: Option<SpaceMonitor>, attic: Vec<FileName>) -> DiskSpace {
-        DiskSpace { monitor, is_full: [false; 2], attic }
+        DiskSpace {
+            monitor,
+            is_full: [false; 2],
+            attic,
+        }
     }
 
     pub(super) fn is_monitored(&self) -> bool {
@@ -38,11 +42,15 @@ impl DiskSpace {
     }
 
     pub(super) fn capacity(&self) -> Capacity {
-        self.monitor.as_ref().map_or(Capacity::UNLIMITED, SpaceMonitor::capacity)
+        self.monitor
+            .as_ref()
+            .map_or(Capacity::UNLIMITED, SpaceMonitor::capacity)
     }
 
     pub(super) fn report(&self, supply: &Supply) -> Option<Space> {
-        self.monitor.as_ref().map(|monitor| monitor.space(supply.spare_count()))
+        self.monitor
+            .as_ref()
+            .map(|monitor| monitor.space(supply.spare_count()))
     }
 
     pub(super) fn is_tight(&self) -> bool {
@@ -63,7 +71,11 @@ impl DiskSpace {
 
     /// How long a batch that nobody waits for may be delayed.
     pub(super) fn lazy_us(&self) -> u64 {
-        if self.is_low() { LAZY_LOW_SPACE_US } else { LAZY_US }
+        if self.is_low() {
+            LAZY_LOW_SPACE_US
+        } else {
+            LAZY_US
+        }
     }
 
     pub(super) fn set_full(&mut self, allocation: Allocation, is_full: bool, shards: &mut Shards) {
@@ -76,7 +88,8 @@ impl DiskSpace {
 
     /// Accounts for bytes that will be written. Returns whether that made a measurement due.
     pub(super) fn consume(&mut self, bytes: u64, shards: &mut Shards) -> bool {
-        self.update(shards, |monitor| monitor.consume(bytes)).unwrap_or(false)
+        self.update(shards, |monitor| monitor.consume(bytes))
+            .unwrap_or(false)
     }
 
     pub(super) fn measure_soon(&mut self) {
@@ -89,7 +102,9 @@ impl DiskSpace {
 
     /// Returns whether a measurement must begin now.
     pub(super) fn begin_measurement(&mut self, now_us: u64) -> bool {
-        self.monitor.as_mut().is_some_and(|monitor| monitor.begin_measurement(now_us))
+        self.monitor
+            .as_mut()
+            .is_some_and(|monitor| monitor.begin_measurement(now_us))
     }
 
     /// Ends a measurement, and deletes the files that the journal can spare if space is tight or low.
@@ -109,7 +124,11 @@ impl DiskSpace {
         }
     }
 
-    fn update<T>(&mut self, shards: &mut Shards, change: impl FnOnce(&mut SpaceMonitor) -> T) -> Option<T> {
+    fn update<T>(
+        &mut self,
+        shards: &mut Shards,
+        change: impl FnOnce(&mut SpaceMonitor) -> T,
+    ) -> Option<T> {
         let monitor = self.monitor.as_mut()?;
         let was_low = monitor.is_low();
         let result = change(monitor);

@@ -16,7 +16,10 @@ const SIMILAR_OVERLAY: u8 = 16;
 /// What the first entry is compared with.
 const ORIGIN: Entry = Entry {
     sequence: 0,
-    place: Place { segment: 0, offset: 0 },
+    place: Place {
+        segment: 0,
+        offset: 0,
+    },
     length: 0,
     crc: 0,
     head: Head {
@@ -38,7 +41,11 @@ pub(crate) struct Encoder<'a> {
 
 impl Default for Encoder<'_> {
     fn default() -> Self {
-        Encoder { bytes: Vec::new(), previous: ORIGIN, overlay: None }
+        Encoder {
+            bytes: Vec::new(),
+            previous: ORIGIN,
+            overlay: None,
+        }
     }
 }
 
@@ -49,15 +56,26 @@ impl<'a> Encoder<'a> {
         let (start, out) = (self.bytes.len(), &mut self.bytes);
         out.push(0);
         put_varint(out, entry.sequence - previous.sequence);
-        put_varint(out, zigzag(head.arrived_ms.wrapping_sub(previous.head.arrived_ms) as i64));
-        put_varint(out, zigzag((entry.place.offset.wrapping_sub(end_of(&previous)) as i32).into()));
+        put_varint(
+            out,
+            zigzag(head.arrived_ms.wrapping_sub(previous.head.arrived_ms) as i64),
+        );
+        put_varint(
+            out,
+            zigzag((entry.place.offset.wrapping_sub(end_of(&previous)) as i32).into()),
+        );
         put_varint(out, entry.length.into());
         put_u32(out, entry.crc);
         if entry.place.segment != previous.place.segment {
             out[start] |= SEGMENT;
             put_varint(out, entry.place.segment.into());
         }
-        if head != (Head { arrived_ms: head.arrived_ms, ..previous.head }) {
+        if head
+            != (Head {
+                arrived_ms: head.arrived_ms,
+                ..previous.head
+            })
+        {
             out[start] |= HEAD;
             put_varint(out, head.ttl_ms.into());
             put_varint(out, head.message_format.into());
@@ -67,10 +85,22 @@ impl<'a> Encoder<'a> {
         out[start] |= COUNTS;
         put_varint(out, note.deliveries.into());
         put_varint(out, note.attempts.into());
-        let Some(overlay) = note.overlay.as_deref() else { return };
-        if self.overlay.replace(overlay).is_some_and(|before| is_similar(before, overlay)) {
+        let Some(overlay) = note.overlay.as_deref() else {
+            return;
+        };
+        if self
+            .overlay
+            .replace(overlay)
+            .is_some_and(|before| is_similar(before, overlay))
+        {
             out[start] |= SIMILAR_OVERLAY;
-            put_varint(out, overlay.dead_letter.as_ref().map_or(0, |letter| letter.sequence));
+            put_varint(
+                out,
+                overlay
+                    .dead_letter
+                    .as_ref()
+                    .map_or(0, |letter| letter.sequence),
+            );
         } else {
             out[start] |= OVERLAY;
             put_overlay(out, overlay);
@@ -86,29 +116,51 @@ fn end_of(entry: &Entry) -> u32 {
 fn is_similar<'a>(a: &'a Overlay, b: &'a Overlay) -> bool {
     let rest = |overlay: &'a Overlay| {
         let letter = overlay.dead_letter.as_deref()?;
-        Some((letter.reason, &letter.detail, &letter.address, letter.deliveries, letter.leaving))
+        Some((
+            letter.reason,
+            &letter.detail,
+            &letter.address,
+            letter.deliveries,
+            letter.leaving,
+        ))
     };
     a.annotations == b.annotations && rest(a) == rest(b)
 }
 
 /// Decodes the entries that are `wanted`.
-pub(crate) fn decode(bytes: &[u8], wanted: impl Fn(&Entry) -> bool) -> Result<Vec<Paged>, Malformed> {
+pub(crate) fn decode(
+    bytes: &[u8],
+    wanted: impl Fn(&Entry) -> bool,
+) -> Result<Vec<Paged>, Malformed> {
     let (mut r, mut entries) = (Reader::new(bytes), Vec::new());
     let (mut entry, mut overlay) = (ORIGIN, Overlay::default());
     while !r.is_empty() {
         let flags = r.u8()?;
         advance(&mut entry, flags, &mut r)?;
-        let counts = if flags & COUNTS == 0 { None } else { Some((r.varint32()?, r.varint32()?)) };
+        let counts = if flags & COUNTS == 0 {
+            None
+        } else {
+            Some((r.varint32()?, r.varint32()?))
+        };
         if flags & OVERLAY != 0 {
             overlay = record::overlay(&mut r)?;
         } else if flags & SIMILAR_OVERLAY != 0 {
             let sequence: Sequence = r.varint()?;
-            overlay.dead_letter.iter_mut().for_each(|letter| letter.sequence = sequence);
+            overlay
+                .dead_letter
+                .iter_mut()
+                .for_each(|letter| letter.sequence = sequence);
         }
         if wanted(&entry) {
             let note = counts.map(|(deliveries, attempts)| {
-                let overlay = (flags & (OVERLAY | SIMILAR_OVERLAY) != 0).then(|| Box::new(overlay.clone()));
-                Box::new(Note { deliveries, attempts, overlay, ..Note::default() })
+                let overlay =
+                    (flags & (OVERLAY | SIMILAR_OVERLAY) != 0).then(|| Box::new(overlay.clone()));
+                Box::new(Note {
+                    deliveries,
+                    attempts,
+                    overlay,
+                    ..Note::default()
+                })
             });
             entries.push(Paged { entry, note });
         }
@@ -123,7 +175,10 @@ fn advance(entry: &mut Entry, flags: u8, r: &mut Reader<'_>) -> Result<(), Malfo
         return Err(Malformed);
     }
     entry.sequence = entry.sequence.checked_add(r.varint()?).ok_or(Malformed)?;
-    entry.head.arrived_ms = entry.head.arrived_ms.wrapping_add_signed(unzigzag(r.varint()?));
+    entry.head.arrived_ms = entry
+        .head
+        .arrived_ms
+        .wrapping_add_signed(unzigzag(r.varint()?));
     entry.place.offset = end_of(entry).wrapping_add(unzigzag(r.varint()?) as u32);
     (entry.length, entry.crc) = (r.varint32()?, r.u32()?);
     if flags & SEGMENT != 0 {

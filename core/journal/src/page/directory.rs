@@ -30,10 +30,12 @@ impl Pages {
 
     pub(crate) fn insert(&mut self, page: Page) {
         let (first, last) = (page.members.first(), page.members.last());
-        let fitting = self
-            .layers
-            .iter()
-            .position(|layer| layer.range(first..).next().is_none_or(|(_, next)| next.members.first() > last));
+        let fitting = self.layers.iter().position(|layer| {
+            layer
+                .range(first..)
+                .next()
+                .is_none_or(|(_, next)| next.members.first() > last)
+        });
         let layer = fitting.unwrap_or_else(|| {
             self.layers.reserve_exact(1);
             self.layers.push(SortedMap::new());
@@ -47,7 +49,10 @@ impl Pages {
     }
 
     pub(crate) fn get_mut(&mut self, key: PageKey) -> Option<&mut Page> {
-        self.layers.get_mut(key.layer)?.get_mut(&key.last).map(Box::as_mut)
+        self.layers
+            .get_mut(key.layer)?
+            .get_mut(&key.last)
+            .map(Box::as_mut)
     }
 
     pub(crate) fn take(&mut self, key: PageKey) -> Option<Page> {
@@ -57,11 +62,22 @@ impl Pages {
     }
 
     /// The pages that follow `after`, or all pages.
-    pub(crate) fn iter_after(&self, after: Option<PageKey>) -> impl Iterator<Item = (PageKey, &Page)> {
-        self.layers.iter().enumerate().skip(after.map_or(0, |key| key.layer)).flat_map(move |(layer, pages)| {
-            let from = after.filter(|key| key.layer == layer).map_or(Bound::Unbounded, |key| Bound::Excluded(key.last));
-            pages.range((from, Bound::Unbounded)).map(move |(&last, page)| (PageKey { layer, last }, &**page))
-        })
+    pub(crate) fn iter_after(
+        &self,
+        after: Option<PageKey>,
+    ) -> impl Iterator<Item = (PageKey, &Page)> {
+        self.layers
+            .iter()
+            .enumerate()
+            .skip(after.map_or(0, |key| key.layer))
+            .flat_map(move |(layer, pages)| {
+                let from = after
+                    .filter(|key| key.layer == layer)
+                    .map_or(Bound::Unbounded, |key| Bound::Excluded(key.last));
+                pages
+                    .range((from, Bound::Unbounded))
+                    .map(move |(&last, page)| (PageKey { layer, last }, &**page))
+            })
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Page> {
@@ -69,7 +85,10 @@ impl Pages {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Page> {
-        self.layers.iter_mut().flat_map(SortedMap::values_mut).map(Box::as_mut)
+        self.layers
+            .iter_mut()
+            .flat_map(SortedMap::values_mut)
+            .map(Box::as_mut)
     }
 
     /// For each layer, the first page with a member in the inclusive range and, if given, with entries of `level`.
@@ -79,25 +98,41 @@ impl Pages {
         last: Sequence,
         level: Option<u8>,
     ) -> impl Iterator<Item = (PageKey, &Page)> {
-        self.layers.iter().enumerate().filter_map(move |(layer, pages)| {
-            let mut pages = pages.range(first..).take_while(|(_, page)| page.members.first() <= last);
-            let (&last, page) = pages.find(|(_, page)| {
-                level.is_none_or(|level| page.has_level(level)) && page.members.intersects(first, last)
-            })?;
-            Some((PageKey { layer, last }, &**page))
-        })
+        self.layers
+            .iter()
+            .enumerate()
+            .filter_map(move |(layer, pages)| {
+                let mut pages = pages
+                    .range(first..)
+                    .take_while(|(_, page)| page.members.first() <= last);
+                let (&last, page) = pages.find(|(_, page)| {
+                    level.is_none_or(|level| page.has_level(level))
+                        && page.members.intersects(first, last)
+                })?;
+                Some((PageKey { layer, last }, &**page))
+            })
     }
 
     /// The page that holds this entry.
     pub(crate) fn find(&self, sequence: Sequence) -> Option<&Page> {
-        self.first_in(sequence, sequence, None).next().map(|(_, page)| page)
+        self.first_in(sequence, sequence, None)
+            .next()
+            .map(|(_, page)| page)
     }
 
     /// Removes the entries of an inclusive range. `changed` sees each page that becomes stale or empty; the latter are dropped.
-    pub(crate) fn remove(&mut self, first: Sequence, last: Sequence, mut changed: impl FnMut(PageKey, &Page)) {
+    pub(crate) fn remove(
+        &mut self,
+        first: Sequence,
+        last: Sequence,
+        mut changed: impl FnMut(PageKey, &Page),
+    ) {
         let mut emptied = Vec::new();
         for (layer, pages) in self.layers.iter_mut().enumerate() {
-            for (&end, page) in pages.iter_mut_from(first).take_while(|(_, page)| page.members.first() <= last) {
+            for (&end, page) in pages
+                .iter_mut_from(first)
+                .take_while(|(_, page)| page.members.first() <= last)
+            {
                 let key = PageKey { layer, last: end };
                 if page.members.remove(first, last) && (!page.stale || page.members.is_empty()) {
                     page.stale = true;

@@ -12,20 +12,31 @@ fn put_varints(out: &mut Vec<u8>, values: &[u64]) {
 
 pub(super) fn encode_usage(usage: &[Usage]) -> Box<[u8]> {
     let mut out = Vec::new();
-    usage.iter().for_each(|used| put_varints(&mut out, &[used.segment.into(), used.bodies.into(), used.bytes]));
+    usage.iter().for_each(|used| {
+        put_varints(
+            &mut out,
+            &[used.segment.into(), used.bodies.into(), used.bytes],
+        )
+    });
     // A copy, because the allocator may ignore a request to shrink by half.
     out[..].into()
 }
 
 fn read_usage(r: &mut Reader<'_>) -> Result<Usage, Malformed> {
-    Ok(Usage { segment: r.varint32()?, bodies: r.varint32()?, bytes: r.varint()? })
+    Ok(Usage {
+        segment: r.varint32()?,
+        bodies: r.varint32()?,
+        bytes: r.varint()?,
+    })
 }
 
 impl Page {
     /// What the page's bodies keep alive in each segment.
     pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
         let mut r = Reader::new(&self.usage);
-        std::iter::from_fn(move || (!r.is_empty()).then(|| read_usage(&mut r).expect("this process has encoded it")))
+        std::iter::from_fn(move || {
+            (!r.is_empty()).then(|| read_usage(&mut r).expect("this process has encoded it"))
+        })
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
@@ -36,17 +47,43 @@ impl Page {
         put_bytes(out, &self.summaries);
         put_varint(out, self.usage().count() as u64);
         out.extend_from_slice(&self.usage);
-        self.changes.as_deref().unwrap_or(&Changes::default()).put(out);
+        self.changes
+            .as_deref()
+            .unwrap_or(&Changes::default())
+            .put(out);
     }
 
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Page, Malformed> {
-        let extent = Extent { place: Place { segment: r.u32()?, offset: r.u32()? }, length: r.u32()?, crc: r.u32()? };
+        let extent = Extent {
+            place: Place {
+                segment: r.u32()?,
+                offset: r.u32()?,
+            },
+            length: r.u32()?,
+            crc: r.u32()?,
+        };
         let (stale, members, summaries) = (r.u8()? != 0, Members::decode(r)?, r.bytes()?);
-        let levels = decode_summaries(summaries)?.iter().fold(0, |levels, summary| levels | 1 << summary.level);
-        let usage = encode_usage(&(0..r.varint()?).map(|_| read_usage(r)).collect::<Result<Vec<_>, _>>()?);
+        let levels = decode_summaries(summaries)?
+            .iter()
+            .fold(0, |levels, summary| levels | 1 << summary.level);
+        let usage = encode_usage(
+            &(0..r.varint()?)
+                .map(|_| read_usage(r))
+                .collect::<Result<Vec<_>, _>>()?,
+        );
         let changes = Changes::decode(r)?;
-        let changes = (!changes.marks.is_empty() || !changes.returns.is_empty()).then(|| Box::new(changes));
-        Ok(Page { extent, members, usage, volatile: false, stale, levels, summaries: summaries.into(), changes })
+        let changes =
+            (!changes.marks.is_empty() || !changes.returns.is_empty()).then(|| Box::new(changes));
+        Ok(Page {
+            extent,
+            members,
+            usage,
+            volatile: false,
+            stale,
+            levels,
+            summaries: summaries.into(),
+            changes,
+        })
     }
 }
 
@@ -58,7 +95,15 @@ impl Changes {
         }
         put_varint(out, self.returns.len() as u64);
         for (&sequence, back) in &self.returns {
-            put_varints(out, &[sequence, back.deliveries.into(), back.attempts.into(), back.overlay.is_some().into()]);
+            put_varints(
+                out,
+                &[
+                    sequence,
+                    back.deliveries.into(),
+                    back.attempts.into(),
+                    back.overlay.is_some().into(),
+                ],
+            );
             if let Some(overlay) = &back.overlay {
                 put_overlay(out, overlay);
             }
@@ -68,12 +113,25 @@ impl Changes {
     fn decode(r: &mut Reader<'_>) -> Result<Changes, Malformed> {
         let mut changes = Changes::default();
         for _ in 0..r.varint()? {
-            changes.marks.push((r.varint()?, r.varint()?, r.varint32()?));
+            changes
+                .marks
+                .push((r.varint()?, r.varint()?, r.varint32()?));
         }
         for _ in 0..r.varint()? {
             let (sequence, deliveries, attempts) = (r.varint()?, r.varint32()?, r.varint32()?);
-            let overlay = if r.varint()? == 0 { None } else { Some(Box::new(record::overlay(r)?)) };
-            changes.returns.insert(sequence, Redelivery { deliveries, attempts, overlay });
+            let overlay = if r.varint()? == 0 {
+                None
+            } else {
+                Some(Box::new(record::overlay(r)?))
+            };
+            changes.returns.insert(
+                sequence,
+                Redelivery {
+                    deliveries,
+                    attempts,
+                    overlay,
+                },
+            );
         }
         Ok(changes)
     }
@@ -85,7 +143,18 @@ pub(super) fn encode_summaries(summaries: &[Summary]) -> Vec<u8> {
     for s in summaries.iter().filter(|summary| summary.count > 0) {
         out.push(s.level);
         let expires = s.expires_ms.wrapping_add(1);
-        put_varints(&mut out, &[s.first, s.last - s.first, s.count, s.bytes, s.arrived_ms, expires, s.delayed]);
+        put_varints(
+            &mut out,
+            &[
+                s.first,
+                s.last - s.first,
+                s.count,
+                s.bytes,
+                s.arrived_ms,
+                expires,
+                s.delayed,
+            ],
+        );
         if s.delayed > 0 {
             put_varints(&mut out, &[s.first_due_ms, s.last_due_ms]);
         }

@@ -34,9 +34,18 @@ impl Members {
 
     fn from_words(mut words: Vec<(u64, u64)>) -> Members {
         words.retain(|(_, bits)| *bits != 0);
-        let Some(&(word, bits)) = words.first() else { return Members::default() };
-        let len = words.iter().map(|(_, bits)| bits.count_ones() as usize).sum();
-        let mut members = Members { first: word * 64 + u64::from(bits.trailing_zeros()), len, words: words.into() };
+        let Some(&(word, bits)) = words.first() else {
+            return Members::default();
+        };
+        let len = words
+            .iter()
+            .map(|(_, bits)| bits.count_ones() as usize)
+            .sum();
+        let mut members = Members {
+            first: word * 64 + u64::from(bits.trailing_zeros()),
+            len,
+            words: words.into(),
+        };
         if members.last() - members.first == len as u64 - 1 {
             members.words = Box::default();
         }
@@ -71,10 +80,12 @@ impl Members {
         if !self.has_gaps() {
             return (!self.is_empty() && from <= self.last()).then_some(from.max(self.first));
         }
-        self.words[self.words.partition_point(|(word, _)| *word < from / 64)..].iter().find_map(|&(word, bits)| {
-            let bits = bits & mask(word, from, Sequence::MAX);
-            (bits != 0).then(|| word * 64 + u64::from(bits.trailing_zeros()))
-        })
+        self.words[self.words.partition_point(|(word, _)| *word < from / 64)..]
+            .iter()
+            .find_map(|&(word, bits)| {
+                let bits = bits & mask(word, from, Sequence::MAX);
+                (bits != 0).then(|| word * 64 + u64::from(bits.trailing_zeros()))
+            })
     }
 
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
@@ -94,13 +105,19 @@ impl Members {
         if !self.has_gaps() {
             let end = self.last();
             if first <= self.first {
-                (self.first, self.len) = (last.saturating_add(1), end.saturating_sub(last) as usize);
+                (self.first, self.len) =
+                    (last.saturating_add(1), end.saturating_sub(last) as usize);
                 return true;
             }
-            self.words = (self.first / 64..=end / 64).map(|word| (word, mask(word, self.first, end))).collect();
+            self.words = (self.first / 64..=end / 64)
+                .map(|word| (word, mask(word, self.first, end)))
+                .collect();
         }
         let mut words = std::mem::take(&mut self.words).into_vec();
-        for (word, bits) in words.iter_mut().filter(|(word, _)| (first / 64..=last / 64).contains(word)) {
+        for (word, bits) in words
+            .iter_mut()
+            .filter(|(word, _)| (first / 64..=last / 64).contains(word))
+        {
             *bits &= !mask(*word, first, last);
         }
         *self = Members::from_words(words);
@@ -113,7 +130,10 @@ impl Members {
             std::iter::from_fn(move || {
                 let low = bits.trailing_zeros();
                 let length = bits.checked_shr(low)?.trailing_ones();
-                let (first, last) = (word * 64 + u64::from(low), word * 64 + u64::from(low + length - 1));
+                let (first, last) = (
+                    word * 64 + u64::from(low),
+                    word * 64 + u64::from(low + length - 1),
+                );
                 bits &= !mask(word, first, last);
                 Some((first, last))
             })
@@ -147,16 +167,25 @@ impl Members {
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Members, Malformed> {
         let (mut words, mut next) = (Vec::new(), 0);
         for _ in 0..r.varint()? {
-            let word = r.varint()?.checked_add(next).filter(|word| *word < u64::MAX / 64).ok_or(Malformed)?;
+            let word = r
+                .varint()?
+                .checked_add(next)
+                .filter(|word| *word < u64::MAX / 64)
+                .ok_or(Malformed)?;
             words.push((word, r.u64()?));
             next = word + 1;
         }
         let members = if words.is_empty() {
-            Members { first: r.varint()?, len: r.varint32()? as usize, words: Box::default() }
+            Members {
+                first: r.varint()?,
+                len: r.varint32()? as usize,
+                words: Box::default(),
+            }
         } else {
             Members::from_words(words)
         };
-        let fits = (1..=MAX_ENTRIES).contains(&members.len) && members.first.checked_add(members.len as u64).is_some();
+        let fits = (1..=MAX_ENTRIES).contains(&members.len)
+            && members.first.checked_add(members.len as u64).is_some();
         fits.then_some(members).ok_or(Malformed)
     }
 }

@@ -7,32 +7,100 @@ use std::collections::BTreeSet;
 
 pub(crate) fn entry(sequence: Sequence) -> Entry {
     let (flags, format) = (HeadFlags::PERSISTENT, ContentFormat::Amqp10);
-    let head = Head { arrived_ms: sequence / 10, ttl_ms: 0, message_format: 0, priority: 4, flags, format };
-    Entry { sequence, place: Place { segment: 1, offset: sequence as u32 * 256 }, length: 256, crc: 7, head }
+    let head = Head {
+        arrived_ms: sequence / 10,
+        ttl_ms: 0,
+        message_format: 0,
+        priority: 4,
+        flags,
+        format,
+    };
+    Entry {
+        sequence,
+        place: Place {
+            segment: 1,
+            offset: sequence as u32 * 256,
+        },
+        length: 256,
+        crc: 7,
+        head,
+    }
 }
 
 fn random_entries(draw: &mut Draw) -> Vec<Paged> {
     let mut pick = || [0, 0, 1, u64::MAX, draw.next()][draw.next() as usize % 5];
     let entries = (0..40).map(|n| {
         let (ttl_ms, message_format, priority) = (pick() as u32, pick() as u32, pick() as u8);
-        let (flags, format) = (HeadFlags(pick() as u8), ContentFormat::from_code(1 + pick() as u8 % 2).unwrap());
-        let head = Head { arrived_ms: pick() / 2, ttl_ms, message_format, priority, flags, format };
-        let place = Place { segment: pick() as u32, offset: pick() as u32 };
-        let (reason, detail, address) = (Reason::Expired, (pick() % 2).to_string(), QueueName::new("a").unwrap());
-        let letter = DeadLetter { reason, detail, address, sequence: pick(), deliveries: 1, leaving: false };
-        let overlay = Overlay { annotations: "noted".into(), dead_letter: (pick() > 0).then(|| letter.into()) };
-        let note = Note { deliveries: pick() as u32, overlay: (pick() > 0).then(|| overlay.into()), ..Note::default() };
-        let entry = Entry { sequence: n * n, place, length: pick() as u32 / 2, crc: pick() as u32, head };
-        Paged { entry, note: (pick() > 0).then(|| note.into()) }
+        let (flags, format) = (
+            HeadFlags(pick() as u8),
+            ContentFormat::from_code(1 + pick() as u8 % 2).unwrap(),
+        );
+        let head = Head {
+            arrived_ms: pick() / 2,
+            ttl_ms,
+            message_format,
+            priority,
+            flags,
+            format,
+        };
+        let place = Place {
+            segment: pick() as u32,
+            offset: pick() as u32,
+        };
+        let (reason, detail, address) = (
+            Reason::Expired,
+            (pick() % 2).to_string(),
+            QueueName::new("a").unwrap(),
+        );
+        let letter = DeadLetter {
+            reason,
+            detail,
+            address,
+            sequence: pick(),
+            deliveries: 1,
+            leaving: false,
+        };
+        let overlay = Overlay {
+            annotations: "noted".into(),
+            dead_letter: (pick() > 0).then(|| letter.into()),
+        };
+        let note = Note {
+            deliveries: pick() as u32,
+            overlay: (pick() > 0).then(|| overlay.into()),
+            ..Note::default()
+        };
+        let entry = Entry {
+            sequence: n * n,
+            place,
+            length: pick() as u32 / 2,
+            crc: pick() as u32,
+            head,
+        };
+        Paged {
+            entry,
+            note: (pick() > 0).then(|| note.into()),
+        }
     });
     entries.collect()
 }
 
 fn write(entries: &[Paged]) -> (Page, Vec<u8>) {
     let mut encoder = Encoder::default();
-    entries.iter().for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
-    let extent = Extent { place: Place::default(), length: encoder.bytes.len() as u32, crc: crc(0, &encoder.bytes) };
-    (Page::new(extent, &entries.iter().map(|paged| paged.entry).collect::<Vec<_>>()), encoder.bytes)
+    entries
+        .iter()
+        .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+    let extent = Extent {
+        place: Place::default(),
+        length: encoder.bytes.len() as u32,
+        crc: crc(0, &encoder.bytes),
+    };
+    (
+        Page::new(
+            extent,
+            &entries.iter().map(|paged| paged.entry).collect::<Vec<_>>(),
+        ),
+        encoder.bytes,
+    )
 }
 
 #[test]
@@ -41,12 +109,25 @@ fn pages_are_read_back_and_damaged_ones_are_refused_without_a_panic() {
     for _ in 0..300 {
         let entries = random_entries(&mut draw);
         let (mut page, mut bytes) = write(&entries);
-        assert_eq!(format!("{:?}", page.read(&bytes).unwrap()), format!("{entries:?}"));
+        assert_eq!(
+            format!("{:?}", page.read(&bytes).unwrap()),
+            format!("{entries:?}")
+        );
         page.count_delivery(3, 90);
-        page.redeliver(4, Redelivery { deliveries: 2, attempts: 1, overlay: Some(Box::default()) });
+        page.redeliver(
+            4,
+            Redelivery {
+                deliveries: 2,
+                attempts: 1,
+                overlay: Some(Box::default()),
+            },
+        );
         let mut item = Vec::new();
         page.put(&mut item);
-        assert_eq!(format!("{:?}", Page::decode(&mut Reader::new(&item)).unwrap()), format!("{page:?}"));
+        assert_eq!(
+            format!("{:?}", Page::decode(&mut Reader::new(&item)).unwrap()),
+            format!("{page:?}")
+        );
         for _ in 0..9 {
             for target in [&mut bytes, &mut item] {
                 let at = draw.next() as usize % target.len();
@@ -54,14 +135,22 @@ fn pages_are_read_back_and_damaged_ones_are_refused_without_a_panic() {
             }
             assert!(page.read(&bytes).is_err());
             drop(decode(&bytes, |_| true));
-            drop(Page::decode(&mut Reader::new(&item)).map(|page| page.outline(QueueId(1)).recovered()));
+            drop(
+                Page::decode(&mut Reader::new(&item))
+                    .map(|page| page.outline(QueueId(1)).recovered()),
+            );
         }
     }
 }
 
 #[test]
 fn an_ordinary_entry_takes_ten_bytes() {
-    let entries: Vec<Paged> = (0..1000).map(|n| Paged { entry: entry(n), note: None }).collect();
+    let entries: Vec<Paged> = (0..1000)
+        .map(|n| Paged {
+            entry: entry(n),
+            note: None,
+        })
+        .collect();
     assert_eq!(write(&entries).1.len() / 1000, 10);
 }
 
@@ -69,16 +158,33 @@ fn an_ordinary_entry_takes_ten_bytes() {
 fn members_behave_like_a_set() {
     let mut draw = Draw::new(2);
     for round in 0..200 {
-        let mut model: BTreeSet<u64> = (round..400).filter(|_| draw.next().is_multiple_of(1 + round % 3)).collect();
+        let mut model: BTreeSet<u64> = (round..400)
+            .filter(|_| draw.next().is_multiple_of(1 + round % 3))
+            .collect();
         let mut members = Members::new(model.iter().copied());
         while let (Some(&lowest), Some(&highest)) = (model.first(), model.last()) {
-            assert_eq!((members.first(), members.last(), members.len()), (lowest, highest, model.len()));
-            assert!(members.ranges().flat_map(|(first, last)| first..=last).eq(model.iter().copied()));
+            assert_eq!(
+                (members.first(), members.last(), members.len()),
+                (lowest, highest, model.len())
+            );
+            assert!(
+                members
+                    .ranges()
+                    .flat_map(|(first, last)| first..=last)
+                    .eq(model.iter().copied())
+            );
             assert_eq!(members.has_gaps(), members.ranges().count() > 1);
             let first = [lowest, draw.next() % 410][draw.next() as usize % 2];
-            let last = if draw.next().is_multiple_of(20) { u64::MAX } else { first + draw.next() % 70 };
+            let last = if draw.next().is_multiple_of(20) {
+                u64::MAX
+            } else {
+                first + draw.next() % 70
+            };
             assert_eq!(members.next(first), model.range(first..).next().copied());
-            assert_eq!(members.remove(first, last), model.range(first..=last).next().is_some());
+            assert_eq!(
+                members.remove(first, last),
+                model.range(first..=last).next().is_some()
+            );
             model.retain(|n| !(first..=last).contains(n));
         }
         assert_eq!((members.len(), members.next(0)), (0, None));

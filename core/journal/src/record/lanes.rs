@@ -20,14 +20,24 @@ pub(crate) fn put_lane(out: &mut Vec<u8>, id: LaneId, op: &LaneOp) {
         LaneOp::Close { up_to } => (code::LANE_CLOSE, up_to),
         LaneOp::Forget => (code::LANE_FORGET, 0),
     };
-    let start = open(out, code, if id.role == LaneRole::Target { TARGET } else { 0 });
+    let start = open(
+        out,
+        code,
+        if id.role == LaneRole::Target {
+            TARGET
+        } else {
+            0
+        },
+    );
     put_u64(out, id.queue.0);
     out.extend_from_slice(&id.peer.0);
     put_u64(out, id.peer_queue.0);
     put_u64(out, epoch);
     match op {
         LaneOp::Open { label, .. } => put_bytes(out, label),
-        LaneOp::Leave { floor, handovers, .. } => {
+        LaneOp::Leave {
+            floor, handovers, ..
+        } => {
             put_u64(out, *floor);
             put_u32(out, handovers.len() as u32);
             for run in handovers {
@@ -46,19 +56,51 @@ pub(crate) fn put_lane(out: &mut Vec<u8>, id: LaneId, op: &LaneOp) {
 }
 
 #[inline(never)]
-pub(crate) fn lane(code: u8, flags: u8, r: &mut Reader<'_>) -> Result<Box<(LaneId, LaneOp)>, Malformed> {
-    let role = if flags & TARGET == 0 { LaneRole::Source } else { LaneRole::Target };
-    let id =
-        LaneId { queue: QueueId(r.u64()?), role, peer: BrokerId(transactions::id(r)?), peer_queue: QueueId(r.u64()?) };
+pub(crate) fn lane(
+    code: u8,
+    flags: u8,
+    r: &mut Reader<'_>,
+) -> Result<Box<(LaneId, LaneOp)>, Malformed> {
+    let role = if flags & TARGET == 0 {
+        LaneRole::Source
+    } else {
+        LaneRole::Target
+    };
+    let id = LaneId {
+        queue: QueueId(r.u64()?),
+        role,
+        peer: BrokerId(transactions::id(r)?),
+        peer_queue: QueueId(r.u64()?),
+    };
     let epoch = r.u64()?;
     let op = match code {
-        code::LANE_OPEN => LaneOp::Open { epoch, label: owned(r)? },
+        code::LANE_OPEN => LaneOp::Open {
+            epoch,
+            label: owned(r)?,
+        },
         code::LANE_LEAVE => {
-            let state = |r: &mut Reader<'_>| Ok(if r.u8()? == 0 { Handover::Moving } else { Handover::InDoubt });
-            LaneOp::Leave { epoch, floor: r.u64()?, handovers: runs(r, state)? }
+            let state = |r: &mut Reader<'_>| {
+                Ok(if r.u8()? == 0 {
+                    Handover::Moving
+                } else {
+                    Handover::InDoubt
+                })
+            };
+            LaneOp::Leave {
+                epoch,
+                floor: r.u64()?,
+                handovers: runs(r, state)?,
+            }
         }
-        code::LANE_RELEASE => LaneOp::Release { epoch, numbers: r.u64()?..r.u64()? },
-        code::LANE_ARRIVE => LaneOp::Arrive { epoch, floor: r.u64()?, origins: origins(r)? },
+        code::LANE_RELEASE => LaneOp::Release {
+            epoch,
+            numbers: r.u64()?..r.u64()?,
+        },
+        code::LANE_ARRIVE => LaneOp::Arrive {
+            epoch,
+            floor: r.u64()?,
+            origins: origins(r)?,
+        },
         code::LANE_CLOSE => LaneOp::Close { up_to: epoch },
         code::LANE_FORGET => LaneOp::Forget,
         _ => return Err(Malformed),
@@ -92,7 +134,11 @@ pub(crate) fn origins(r: &mut Reader<'_>) -> Result<Vec<OriginRun>, Malformed> {
 }
 
 pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
-    let start = open(out, code::VALUE, if meta.value.is_none() { DELETED } else { 0 });
+    let start = open(
+        out,
+        code::VALUE,
+        if meta.value.is_none() { DELETED } else { 0 },
+    );
     out.push(meta.kind);
     put_bytes(out, &meta.key);
     if let Some(value) = &meta.value {
@@ -104,11 +150,17 @@ pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
 #[cold]
 pub(crate) fn value(flags: u8, r: &mut Reader<'_>) -> Result<Box<Meta>, Malformed> {
     let (kind, key) = (r.u8()?, owned(r)?);
-    Ok(Box::new(Meta { kind, key, value: (flags & DELETED == 0).then(|| owned(r)).transpose()? }))
+    Ok(Box::new(Meta {
+        kind,
+        key,
+        value: (flags & DELETED == 0).then(|| owned(r)).transpose()?,
+    }))
 }
 
 fn put_run<T>(out: &mut Vec<u8>, run: &Run<T>) {
-    [run.first, run.count, run.value].into_iter().for_each(|n| put_varint(out, n));
+    [run.first, run.count, run.value]
+        .into_iter()
+        .for_each(|n| put_varint(out, n));
 }
 
 fn runs<T>(
@@ -118,7 +170,12 @@ fn runs<T>(
     let runs = (0..r.u32()?).map(|_| {
         let (first, count, value) = (r.varint()?, r.varint()?, r.varint()?);
         first.checked_add(count).ok_or(Malformed)?;
-        Ok(Run { first, count, value, tag: tag(r)? })
+        Ok(Run {
+            first,
+            count,
+            value,
+            tag: tag(r)?,
+        })
     });
     runs.collect()
 }

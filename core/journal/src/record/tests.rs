@@ -36,23 +36,63 @@ fn all() -> Batch {
     let shared = batch.share_body(Bytes::from_static(b"shared body"));
     let copied = batch.copy_body(b"copied body");
     let (id, length) = (LargeId(9), u64::MAX);
-    let contents = [Stored::Body(copied), Stored::Body(shared), Stored::Large { id, length }];
+    let contents = [
+        Stored::Body(copied),
+        Stored::Body(shared),
+        Stored::Large { id, length },
+    ];
     for (n, content) in contents.into_iter().enumerate() {
         let (sequence, volatile) = (n as u64, n == 1);
-        batch.push(Op::Enqueue { queue: Q, sequence, head: sample_head(), content, volatile });
+        batch.push(Op::Enqueue {
+            queue: Q,
+            sequence,
+            head: sample_head(),
+            content,
+            volatile,
+        });
     }
     for (first, last) in [(5, 5), (7, 900), (0, u64::MAX), (3, 4)] {
-        batch.push(Op::Acknowledge { queue: Q, first, last });
+        batch.push(Op::Acknowledge {
+            queue: Q,
+            first,
+            last,
+        });
     }
-    batch.push(Op::Acknowledge { queue: QueueId(1), first: 1, last: 1 });
-    let entry = EntryKey { queue: Q, sequence: 4 };
+    batch.push(Op::Acknowledge {
+        queue: QueueId(1),
+        first: 1,
+        last: 1,
+    });
+    let entry = EntryKey {
+        queue: Q,
+        sequence: 4,
+    };
     for overlay in [None, Some(sample_overlay()), Some(Box::default())] {
-        batch.push(Op::Redeliver { entry, deliveries: 5, attempts: 6, overlay });
+        batch.push(Op::Redeliver {
+            entry,
+            deliveries: 5,
+            attempts: 6,
+            overlay,
+        });
     }
-    let to = EntryKey { queue: QueueId(3), sequence: 8 };
+    let to = EntryKey {
+        queue: QueueId(3),
+        sequence: 8,
+    };
     let (head, overlay) = (sample_head(), sample_overlay());
-    batch.push(Op::Relocate { from: entry, to, head, deliveries: 1, attempts: 2, overlay });
-    batch.push(Op::DispatchMark { queue: Q, first: 256, count: 256 });
+    batch.push(Op::Relocate {
+        from: entry,
+        to,
+        head,
+        deliveries: 1,
+        attempts: 2,
+        overlay,
+    });
+    batch.push(Op::DispatchMark {
+        queue: Q,
+        first: 256,
+        count: 256,
+    });
     let settings = QueueSettings {
         default_durable: false,
         delivery_limit: 3,
@@ -60,15 +100,41 @@ fn all() -> Batch {
         limits: QueueLimits::default(),
     };
     let name = QueueName::new("grüße/€").unwrap();
-    batch.push(Op::QueueCreate { id: Q, name, settings: settings.clone(), reserved: 1 << 40 });
-    let limits = QueueLimits { max_messages: Some(7), max_bytes: None, on_full: OnFull::DropOldest };
-    batch.push(Op::QueueChange { id: Q, settings: QueueSettings { limits, ..settings } });
+    batch.push(Op::QueueCreate {
+        id: Q,
+        name,
+        settings: settings.clone(),
+        reserved: 1 << 40,
+    });
+    let limits = QueueLimits {
+        max_messages: Some(7),
+        max_bytes: None,
+        on_full: OnFull::DropOldest,
+    };
+    batch.push(Op::QueueChange {
+        id: Q,
+        settings: QueueSettings { limits, ..settings },
+    });
     batch.push(Op::QueueDelete { id: Q });
-    batch.push(Op::Reserve { queue: Q, up_to: 1 << 41 });
-    batch.push(Op::ExactMark { queue: Q, first: 7, last: 9, at_ms: 1 << 42 });
+    batch.push(Op::Reserve {
+        queue: Q,
+        up_to: 1 << 41,
+    });
+    batch.push(Op::ExactMark {
+        queue: Q,
+        first: 7,
+        last: 9,
+        at_ms: 1 << 42,
+    });
     for stored in [None, Some(u64::MAX)] {
         let producer = ProducerId([5; 16]);
-        batch.push(Op::Producer { queue: Q, producer, floor: 1 << 43, stored, at_ms: 1 << 44 });
+        batch.push(Op::Producer {
+            queue: Q,
+            producer,
+            floor: 1 << 43,
+            stored,
+            at_ms: 1 << 44,
+        });
     }
     batch
 }
@@ -81,9 +147,19 @@ fn decoded(encoded: &Encoded) -> Vec<String> {
     while let Some(record) = records.next().unwrap() {
         out.push(match record {
             Record::Batch { content } => format!("batch {content}"),
-            Record::Enqueue { queue, sequence, head, content: stored, volatile } => {
+            Record::Enqueue {
+                queue,
+                sequence,
+                head,
+                content: stored,
+                volatile,
+            } => {
                 let body = match stored {
-                    Where::Body { offset, length, crc: sum } => {
+                    Where::Body {
+                        offset,
+                        length,
+                        crc: sum,
+                    } => {
                         let body = &content[offset as usize..(offset + length) as usize];
                         assert_eq!(crc(0, body), sum);
                         String::from_utf8(body.to_vec()).unwrap()
@@ -111,7 +187,10 @@ fn each_operation_round_trips() {
         format!("enqueue {q}/0 copied body false"),
         format!("enqueue {q}/1 shared body true"),
         format!("enqueue {q}/2 large LargeId(9) {} false", u64::MAX),
-        format!("acknowledge {q} [(5, 5), (7, 900), (0, {}), (3, 4)]", u64::MAX),
+        format!(
+            "acknowledge {q} [(5, 5), (7, 900), (0, {}), (3, 4)]",
+            u64::MAX
+        ),
         "acknowledge 1 [(1, 1)]".to_string(),
         format!(
             "Redeliver {{ entry: EntryKey {{ queue: QueueId({q}), sequence: 4 }}, deliveries: 5, attempts: 6, overlay: None }}"
@@ -120,34 +199,66 @@ fn each_operation_round_trips() {
     let found = decoded(&Encoded::new(all()));
     assert_eq!(found[..expected.len()], expected);
     assert!(found[7].contains(&format!("{overlay:?}")), "{}", found[7]);
-    assert!(found[8].contains("Some(Overlay { annotations: b\"\", dead_letter: None })"), "{}", found[8]);
-    assert!(found[9].starts_with("Relocate") && found[9].contains(&format!("{overlay:?}")), "{}", found[9]);
-    assert!(found[10].contains("first: 256, count: 256"), "{}", found[10]);
+    assert!(
+        found[8].contains("Some(Overlay { annotations: b\"\", dead_letter: None })"),
+        "{}",
+        found[8]
+    );
+    assert!(
+        found[9].starts_with("Relocate") && found[9].contains(&format!("{overlay:?}")),
+        "{}",
+        found[9]
+    );
+    assert!(
+        found[10].contains("first: 256, count: 256"),
+        "{}",
+        found[10]
+    );
     for (at, words) in [
         (11, "grüße/€"),
         (11, "graveyard"),
         (11, "reserved: 1099511627776"),
         (11, "max_messages: None, max_bytes: None, on_full: Block"),
         (12, "delivery_limit: 3"),
-        (12, "max_messages: Some(7), max_bytes: None, on_full: DropOldest"),
+        (
+            12,
+            "max_messages: Some(7), max_bytes: None, on_full: DropOldest",
+        ),
     ] {
         assert!(found[at].contains(words), "{words}: {}", found[at]);
     }
     assert_eq!(found[13], format!("QueueDelete {{ id: QueueId({q}) }}"));
-    assert_eq!(found[14], format!("Reserve {{ queue: QueueId({q}), up_to: {} }}", 1u64 << 41));
-    let mark = format!("ExactMark {{ queue: QueueId({q}), first: 7, last: 9, at_ms: {} }}", 1u64 << 42);
+    assert_eq!(
+        found[14],
+        format!("Reserve {{ queue: QueueId({q}), up_to: {} }}", 1u64 << 41)
+    );
+    let mark = format!(
+        "ExactMark {{ queue: QueueId({q}), first: 7, last: 9, at_ms: {} }}",
+        1u64 << 42
+    );
     assert_eq!(found[15], mark);
     for (at, stored) in [(16, "None"), (17, "Some(18446744073709551615)")] {
         let key = format!("(QueueId({q}), ProducerId({:?}))", [5; 16]);
-        let numbers = format!("floor: {}, stored: {stored}, at_ms: {}", 1u64 << 43, 1u64 << 44);
-        assert_eq!(found[at], format!("Producer(Numbering {{ key: {key}, {numbers} }})"));
+        let numbers = format!(
+            "floor: {}, stored: {stored}, at_ms: {}",
+            1u64 << 43,
+            1u64 << 44
+        );
+        assert_eq!(
+            found[at],
+            format!("Producer(Numbering {{ key: {key}, {numbers} }})")
+        );
     }
     assert_eq!(found.len(), 18);
 }
 
 #[test]
 fn limits_round_trip_and_settings_of_earlier_versions_have_none() {
-    let limits = |max_messages, max_bytes, on_full| QueueLimits { max_messages, max_bytes, on_full };
+    let limits = |max_messages, max_bytes, on_full| QueueLimits {
+        max_messages,
+        max_bytes,
+        on_full,
+    };
     for limits in [
         QueueLimits::default(),
         limits(Some(0), None, OnFull::Block),
@@ -156,13 +267,21 @@ fn limits_round_trip_and_settings_of_earlier_versions_have_none() {
         limits(None, None, OnFull::Reject),
     ] {
         for default_durable in [false, true] {
-            let told = QueueSettings { default_durable, limits, ..QueueSettings::default() };
+            let told = QueueSettings {
+                default_durable,
+                limits,
+                ..QueueSettings::default()
+            };
             let mut out = Vec::new();
             put_settings(&mut out, &told);
             let mut reader = Reader::new(&out);
             assert_eq!(settings(&mut reader).ok(), Some(told));
             assert!(reader.is_empty());
-            assert_eq!(out.len() == 9, limits == QueueLimits::default(), "without limits they are as they were");
+            assert_eq!(
+                out.len() == 9,
+                limits == QueueLimits::default(),
+                "without limits they are as they were"
+            );
             // An unknown flag and an unknown overflow policy are refused.
             out[0] |= 4;
             assert!(settings(&mut Reader::new(&out)).is_err());
@@ -188,13 +307,22 @@ fn starts_and_stops_round_trip_and_a_version_1_start_implies_a_crash() {
     assert!(matches!(read(&stop_meta()), Some(Record::Stop)));
     for end in [End::Stop, End::Crash(0), End::Crash(u64::MAX)] {
         let meta = start_meta(7, 8, end);
-        assert!(matches!(read(&meta), Some(Record::Start { jump: 8, before }) if before == end), "{end:?}");
+        assert!(
+            matches!(read(&meta), Some(Record::Start { jump: 8, before }) if before == end),
+            "{end:?}"
+        );
     }
     let mut old = start_meta(7, 8, End::Stop);
     old.truncate(old.len() - 16);
     let at = old.len() - 20;
     old[at..at + 4].copy_from_slice(&24u32.to_le_bytes());
-    assert!(matches!(read(&old), Some(Record::Start { jump: 8, before: End::Crash(0) })));
+    assert!(matches!(
+        read(&old),
+        Some(Record::Start {
+            jump: 8,
+            before: End::Crash(0)
+        })
+    ));
 }
 
 #[test]
@@ -205,7 +333,11 @@ fn acknowledgements_cost_a_few_bytes_each() {
         batch.acknowledge(Q, 1_000_000_000 + sequence * 3);
     }
     let encoded = Encoded::new(batch);
-    assert!(encoded.meta.len() < 2_100, "{} bytes for 1,000", encoded.meta.len());
+    assert!(
+        encoded.meta.len() < 2_100,
+        "{} bytes for 1,000",
+        encoded.meta.len()
+    );
     assert!(encoded.meta.len().is_multiple_of(8));
 }
 
@@ -262,6 +394,12 @@ fn a_batch_is_never_partly_written() {
     let mut body = batch.copy_body(b"short");
     body.length = 6;
     let content = Stored::Body(body);
-    batch.push(Op::Enqueue { queue: Q, sequence: 1, head: sample_head(), content, volatile: false });
+    batch.push(Op::Enqueue {
+        queue: Q,
+        sequence: 1,
+        head: sample_head(),
+        content,
+        volatile: false,
+    });
     drop(Encoded::new(batch));
 }

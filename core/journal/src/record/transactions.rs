@@ -7,10 +7,12 @@ use super::{Where, close, code, head, open, overlay, put_head, put_overlay, put_
 use crate::bytes_io::{Malformed, Reader, crc, put_bytes, put_u32, put_u64, put_u64s};
 use bytes::Bytes;
 use packhorse_model::{
-    BrokerId, ClientSession, DuplicateId, Head, LargeId, ProducerId, QueueId, Sequence, ShardId, Token, TxnId, Xid,
+    BrokerId, ClientSession, DuplicateId, Head, LargeId, ProducerId, QueueId, Sequence, ShardId,
+    Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Body, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Redelivery, Stored, TxnOp, TxnPart,
+    Ahead, Body, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Redelivery, Stored,
+    TxnOp, TxnPart,
 };
 use std::cell::Cell;
 use std::sync::Arc;
@@ -55,7 +57,11 @@ pub(crate) enum Work<C> {
         redelivery: Option<Arc<Redelivery>>,
     },
     /// The producer's number for an added message.
-    Number { producer: ProducerId, number: u64, floor: u64 },
+    Number {
+        producer: ProducerId,
+        number: u64,
+        floor: u64,
+    },
     /// The duplicate id of an added message.
     DuplicateId(DuplicateId),
 }
@@ -97,7 +103,9 @@ impl Transactional {
             Transactional::Prepare(prepare) => (&[], &prepare.parts),
             _ => (&[], &[]),
         };
-        works.iter().chain(parts.iter().flat_map(|part| &part.works))
+        works
+            .iter()
+            .chain(parts.iter().flat_map(|part| &part.works))
     }
 
     /// Returns the entries of `queue` that this commit removes or this prepare holds.
@@ -107,10 +115,16 @@ impl Transactional {
             Transactional::Prepare(prepare) => (&prepare.parts, false),
             _ => (&[], false),
         };
-        let works = parts.iter().filter(move |part| part.queue == queue).flat_map(|part| &part.works);
+        let works = parts
+            .iter()
+            .filter(move |part| part.queue == queue)
+            .flat_map(|part| &part.works);
         works.filter_map(move |work| match work {
             // An entry that the commit returns stays loadable.
-            Work::Remove { redelivery: Some(_), .. } if returns => None,
+            Work::Remove {
+                redelivery: Some(_),
+                ..
+            } if returns => None,
             Work::Remove { sequence, .. } => Some(*sequence),
             Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
         })
@@ -173,12 +187,20 @@ impl Content<'_> {
     #[inline]
     pub(super) fn put(&self, out: &mut Vec<u8>, body: &Body) {
         let (from, length) = (body.offset as usize, body.length as usize);
-        let bytes = self.pieces.get(body.piece as usize).and_then(|piece| piece.get(from..from + length));
-        let bytes = bytes.unwrap_or_else(|| panic!("an operation names bytes outside its batch: {body:?}"));
+        let bytes = self
+            .pieces
+            .get(body.piece as usize)
+            .and_then(|piece| piece.get(from..from + length));
+        let bytes =
+            bytes.unwrap_or_else(|| panic!("an operation names bytes outside its batch: {body:?}"));
         let mut put = [0; 12];
         put[..4].copy_from_slice(&((self.starts[body.piece as usize] + from) as u32).to_le_bytes());
         put[4..8].copy_from_slice(&body.length.to_le_bytes());
-        let sum = self.latest.get().filter(|(latest, _)| latest == body).map_or_else(|| crc(0, bytes), |(_, sum)| sum);
+        let sum = self
+            .latest
+            .get()
+            .filter(|(latest, _)| latest == body)
+            .map_or_else(|| crc(0, bytes), |(_, sum)| sum);
         self.latest.set(Some((*body, sum)));
         put[8..].copy_from_slice(&sum.to_le_bytes());
         out.extend_from_slice(&put);
@@ -205,7 +227,12 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             let start = open(out, code::COMMIT, flags);
             put_txn(out, commit.txn);
             put_u64(out, commit.at_ms);
-            if let Some(Token { broker, session, counter }) = &commit.token {
+            if let Some(Token {
+                broker,
+                session,
+                counter,
+            }) = &commit.token
+            {
                 out.extend_from_slice(&broker.0);
                 out.extend_from_slice(&session.0);
                 put_u64(out, *counter);
@@ -230,16 +257,22 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
                 put_part(out, *queue, part, Some(figures), content, large);
             }
         }),
-        Op::Decide(decide) => put_record(out, code::DECIDE, if decide.commit { COMMIT } else { 0 }, |out| {
-            put_u64(out, decide.at_ms);
-            put_xid(out, &decide.xid);
-            put_numbers_of(out, &decide.numbers);
-        }),
-        Op::Heuristic(heuristic) => {
-            put_record(out, code::HEURISTIC, if heuristic.commit { COMMIT } else { 0 }, |out| {
-                put_heuristic(out, heuristic)
-            })
-        }
+        Op::Decide(decide) => put_record(
+            out,
+            code::DECIDE,
+            if decide.commit { COMMIT } else { 0 },
+            |out| {
+                put_u64(out, decide.at_ms);
+                put_xid(out, &decide.xid);
+                put_numbers_of(out, &decide.numbers);
+            },
+        ),
+        Op::Heuristic(heuristic) => put_record(
+            out,
+            code::HEURISTIC,
+            if heuristic.commit { COMMIT } else { 0 },
+            |out| put_heuristic(out, heuristic),
+        ),
         Op::Forget { xid } => put_record(out, code::FORGET, 0, |out| put_xid(out, xid)),
         other => unreachable!("no operation of a transaction: {other:?}"),
     }
@@ -247,27 +280,65 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
 
 /// Decodes the fields of a transaction record.
 #[cold]
-pub(super) fn decode(code: u8, flags: u8, r: &mut Reader<'_>) -> Result<Box<Transactional>, Malformed> {
+pub(super) fn decode(
+    code: u8,
+    flags: u8,
+    r: &mut Reader<'_>,
+) -> Result<Box<Transactional>, Malformed> {
     Ok(Box::new(match code {
         code::TX_OPS => {
             let (txn, queue, record) = (txn(r)?, QueueId(r.u64()?), r.u32()?);
-            Transactional::TxOps(TxOps { txn, queue, record, works: works(r, within)? })
+            Transactional::TxOps(TxOps {
+                txn,
+                queue,
+                record,
+                works: works(r, within)?,
+            })
         }
-        code::TX_DROP => Transactional::TxDrop { txn: txn(r)?, queue: QueueId(r.u64()?) },
+        code::TX_DROP => Transactional::TxDrop {
+            txn: txn(r)?,
+            queue: QueueId(r.u64()?),
+        },
         code::COMMIT => {
             let (txn, at_ms) = (txn(r)?, r.u64()?);
-            let token = if flags & TOKEN != 0 { Some(token(r)?) } else { None };
-            let xid = if flags & XID != 0 { Some(xid(r)?) } else { None };
-            Transactional::Commit(Commit { txn, parts: list(r, part)?, token, xid, at_ms })
+            let token = if flags & TOKEN != 0 {
+                Some(token(r)?)
+            } else {
+                None
+            };
+            let xid = if flags & XID != 0 {
+                Some(xid(r)?)
+            } else {
+                None
+            };
+            Transactional::Commit(Commit {
+                txn,
+                parts: list(r, part)?,
+                token,
+                xid,
+                at_ms,
+            })
         }
         code::PREPARE => {
             let (txn, at_ms, wall_ms) = (txn(r)?, r.u64()?, r.u64()? as i64);
             let (xid, client) = (xid(r)?, r.text()?.into());
-            Transactional::Prepare(Prepare { txn, xid, client, parts: list(r, part)?, wall_ms, at_ms })
+            Transactional::Prepare(Prepare {
+                txn,
+                xid,
+                client,
+                parts: list(r, part)?,
+                wall_ms,
+                at_ms,
+            })
         }
         code::DECIDE => {
             let (at_ms, xid, numbers) = (r.u64()?, xid(r)?, list(r, numbers_of)?);
-            Transactional::Decide(Decide { xid, commit: flags & COMMIT != 0, numbers, at_ms })
+            Transactional::Decide(Decide {
+                xid,
+                commit: flags & COMMIT != 0,
+                numbers,
+                at_ms,
+            })
         }
         code::HEURISTIC => Transactional::Heuristic(heuristic(r, flags & COMMIT != 0)?),
         code::FORGET => Transactional::Forget { xid: xid(r)? },
@@ -276,7 +347,10 @@ pub(super) fn decode(code: u8, flags: u8, r: &mut Reader<'_>) -> Result<Box<Tran
 }
 
 /// Reads a count followed by that many items.
-fn list<T>(r: &mut Reader<'_>, one: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+fn list<T>(
+    r: &mut Reader<'_>,
+    one: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
+) -> Result<Vec<T>, Malformed> {
     let count = r.u32()?;
     (0..count).map(|_| one(r)).collect()
 }
@@ -289,7 +363,11 @@ pub(crate) fn put_txn(out: &mut Vec<u8>, txn: TxnId) {
 
 pub(crate) fn txn(r: &mut Reader<'_>) -> Result<TxnId, Malformed> {
     let (run, number, home) = (r.u64()?, r.u64()?, r.u32()?);
-    Ok(TxnId { run, number, home: ShardId(u16::try_from(home).map_err(|_| Malformed)?) })
+    Ok(TxnId {
+        run,
+        number,
+        home: ShardId(u16::try_from(home).map_err(|_| Malformed)?),
+    })
 }
 
 pub(crate) fn put_xid(out: &mut Vec<u8>, xid: &Xid) {
@@ -305,7 +383,11 @@ pub(crate) fn xid(r: &mut Reader<'_>) -> Result<Xid, Malformed> {
 
 fn token(r: &mut Reader<'_>) -> Result<Token, Malformed> {
     let (broker, session) = (BrokerId(id(r)?), ClientSession(id(r)?));
-    Ok(Token { broker, session, counter: r.u64()? })
+    Ok(Token {
+        broker,
+        session,
+        counter: r.u64()?,
+    })
 }
 
 /// Reads a 16-byte id.
@@ -321,8 +403,16 @@ fn put_part(
     content: &Content<'_>,
     large: &mut Vec<LargeId>,
 ) {
-    debug_assert!(part.pieces.is_empty(), "the bodies of a part in a batch are in the batch");
-    let TxnPart { ops, ahead, numbers, .. } = part;
+    debug_assert!(
+        part.pieces.is_empty(),
+        "the bodies of a part in a batch are in the batch"
+    );
+    let TxnPart {
+        ops,
+        ahead,
+        numbers,
+        ..
+    } = part;
     put_u64(out, queue.0);
     let flag = |set, flag| if set { flag } else { 0 };
     let flags = flag(*ahead != Ahead::default(), AHEAD) | flag(numbers.is_some(), NUMBERS);
@@ -334,7 +424,12 @@ fn put_part(
     if let Some(numbers) = numbers {
         put_numbers(out, numbers);
     }
-    if let Some(Figures { adds, removes, bytes }) = figures {
+    if let Some(Figures {
+        adds,
+        removes,
+        bytes,
+    }) = figures
+    {
         put_u64s(out, &[*adds, *removes, *bytes]);
     }
     put_ops(out, ops, content, large);
@@ -347,14 +442,32 @@ fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
     }
     let ahead = match flags & AHEAD {
         0 => Ahead::default(),
-        _ => Ahead { records: r.u32()?, ops: r.u64()?, bytes: r.u64()? },
+        _ => Ahead {
+            records: r.u32()?,
+            ops: r.u64()?,
+            bytes: r.u64()?,
+        },
     };
-    let numbers = if flags & NUMBERS == 0 { None } else { Some(numbers(r)?) };
+    let numbers = if flags & NUMBERS == 0 {
+        None
+    } else {
+        Some(numbers(r)?)
+    };
     let figures = match flags & FIGURES {
         0 => Figures::default(),
-        _ => Figures { adds: r.u64()?, removes: r.u64()?, bytes: r.u64()? },
+        _ => Figures {
+            adds: r.u64()?,
+            removes: r.u64()?,
+            bytes: r.u64()?,
+        },
     };
-    Ok(Part { queue, ahead, numbers, figures, works: works(r, within)? })
+    Ok(Part {
+        queue,
+        ahead,
+        numbers,
+        figures,
+        works: works(r, within)?,
+    })
 }
 
 fn put_numbers(out: &mut Vec<u8>, numbers: &Numbers) {
@@ -363,7 +476,10 @@ fn put_numbers(out: &mut Vec<u8>, numbers: &Numbers) {
 }
 
 fn numbers(r: &mut Reader<'_>) -> Result<Numbers, Malformed> {
-    Ok(Numbers { first: r.u64()?, count: r.u32()? })
+    Ok(Numbers {
+        first: r.u64()?,
+        count: r.u32()?,
+    })
 }
 
 fn put_numbers_of(out: &mut Vec<u8>, numbers: &[(QueueId, Numbers)]) {
@@ -380,7 +496,16 @@ fn numbers_of(r: &mut Reader<'_>) -> Result<(QueueId, Numbers), Malformed> {
 
 /// Encodes a heuristic decision, except for `commit`, which the caller stores as a flag.
 pub(crate) fn put_heuristic(out: &mut Vec<u8>, heuristic: &Heuristic) {
-    let Heuristic { xid, outcome, commit: _, numbers, who, reason, wall_ms, at_ms } = heuristic;
+    let Heuristic {
+        xid,
+        outcome,
+        commit: _,
+        numbers,
+        who,
+        reason,
+        wall_ms,
+        at_ms,
+    } = heuristic;
     let (outcome, queue) = match outcome {
         HeuristicOutcome::Committed => (1, 0),
         HeuristicOutcome::RolledBack => (2, 0),
@@ -407,14 +532,27 @@ pub(crate) fn heuristic(r: &mut Reader<'_>, commit: bool) -> Result<Heuristic, M
         _ => return Err(Malformed),
     };
     let (xid, who, reason) = (xid(r)?, r.text()?.into(), r.text()?.into());
-    Ok(Heuristic { xid, outcome, commit, numbers: list(r, numbers_of)?, who, reason, wall_ms, at_ms })
+    Ok(Heuristic {
+        xid,
+        outcome,
+        commit,
+        numbers: list(r, numbers_of)?,
+        who,
+        reason,
+        wall_ms,
+        at_ms,
+    })
 }
 
 fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut Vec<LargeId>) {
     put_u32(out, ops.len() as u32);
     for op in ops {
         match op {
-            TxnOp::Enqueue { index, head, content: stored } => {
+            TxnOp::Enqueue {
+                index,
+                head,
+                content: stored,
+            } => {
                 put_add(out, *index, head, matches!(stored, Stored::Large { .. }));
                 match stored {
                     Stored::Body(body) => content.put(out, body),
@@ -424,10 +562,24 @@ fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut 
                     }
                 }
             }
-            TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery } => {
-                put_remove(out, *sequence, (*deliveries, *attempts), redelivery.as_deref());
+            TxnOp::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            } => {
+                put_remove(
+                    out,
+                    *sequence,
+                    (*deliveries, *attempts),
+                    redelivery.as_deref(),
+                );
             }
-            TxnOp::Number { producer, number, floor } => put_number(out, *producer, *number, *floor),
+            TxnOp::Number {
+                producer,
+                number,
+                floor,
+            } => put_number(out, *producer, *number, *floor),
             TxnOp::DuplicateId(id) => put_id(out, *id),
         }
     }
@@ -457,7 +609,12 @@ pub(crate) fn put_remove(
     put[9..13].copy_from_slice(&deliveries.to_le_bytes());
     put[13..].copy_from_slice(&attempts.to_le_bytes());
     out.extend_from_slice(&put);
-    if let Some(Redelivery { deliveries, attempts, overlay }) = redelivery {
+    if let Some(Redelivery {
+        deliveries,
+        attempts,
+        overlay,
+    }) = redelivery
+    {
         put_u32(out, *deliveries);
         put_u32(out, *attempts);
         overlay.iter().for_each(|overlay| put_overlay(out, overlay));
@@ -489,20 +646,36 @@ pub(crate) fn works<C>(
     let mut works = Vec::with_capacity(count.min(r.left() / REMOVE_BYTES));
     for _ in 0..count {
         works.push(match r.u8()? {
-            kind @ (ADD | ADD_LARGE) => {
-                Work::Add { index: r.u32()?, head: head(r)?, content: content(r, kind == ADD_LARGE)? }
-            }
+            kind @ (ADD | ADD_LARGE) => Work::Add {
+                index: r.u32()?,
+                head: head(r)?,
+                content: content(r, kind == ADD_LARGE)?,
+            },
             REMOVE => {
                 let (sequence, deliveries, attempts) = remove(r)?;
-                Work::Remove { sequence, deliveries, attempts, redelivery: None }
+                Work::Remove {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery: None,
+                }
             }
             kind @ (RETURN | RETURN_CHANGED) => {
                 let (sequence, deliveries, attempts) = remove(r)?;
                 let redelivery = Some(Arc::new(redelivery(r, kind == RETURN_CHANGED)?));
-                Work::Remove { sequence, deliveries, attempts, redelivery }
+                Work::Remove {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery,
+                }
             }
             DUPLICATE_ID => Work::DuplicateId(DuplicateId(id(r)?)),
-            NUMBER => Work::Number { producer: ProducerId(id(r)?), number: r.u64()?, floor: r.u64()? },
+            NUMBER => Work::Number {
+                producer: ProducerId(id(r)?),
+                number: r.u64()?,
+                floor: r.u64()?,
+            },
             _ => return Err(Malformed),
         });
     }
@@ -517,17 +690,32 @@ fn remove(r: &mut Reader<'_>) -> Result<(Sequence, u32, u32), Malformed> {
 
 fn redelivery(r: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed> {
     let (deliveries, attempts) = (r.u32()?, r.u32()?);
-    let overlay = if changed { Some(Box::new(overlay(r)?)) } else { None };
-    Ok(Redelivery { deliveries, attempts, overlay })
+    let overlay = if changed {
+        Some(Box::new(overlay(r)?))
+    } else {
+        None
+    };
+    Ok(Redelivery {
+        deliveries,
+        attempts,
+        overlay,
+    })
 }
 
 /// Reads the location of a message's content within its batch, or of its large-message file.
 #[inline]
 pub(super) fn within(r: &mut Reader<'_>, large: bool) -> Result<Where, Malformed> {
     Ok(if large {
-        Where::Large { id: LargeId(r.u64()?), length: r.u64()? }
+        Where::Large {
+            id: LargeId(r.u64()?),
+            length: r.u64()?,
+        }
     } else {
-        Where::Body { offset: r.u32()?, length: r.u32()?, crc: r.u32()? }
+        Where::Body {
+            offset: r.u32()?,
+            length: r.u32()?,
+            crc: r.u32()?,
+        }
     })
 }
 

@@ -39,8 +39,16 @@ fn flip(bytes: &mut [u8], bit: usize) {
 impl Scan<'_, '_> {
     /// Corrects the missing block if it is at this place and intact except for one bit of its header or metadata.
     /// Returns whether it did.
-    pub(super) fn correct_flipped_bit(&mut self, at: usize, offset: u64) -> Result<bool, JournalError> {
-        let Found { header: segment, size, .. } = self.segments[at];
+    pub(super) fn correct_flipped_bit(
+        &mut self,
+        at: usize,
+        offset: u64,
+    ) -> Result<bool, JournalError> {
+        let Found {
+            header: segment,
+            size,
+            ..
+        } = self.segments[at];
         let mut head = self.bytes(at, offset, HEADER as u32)?.to_vec();
         if head.len() < HEADER {
             return Ok(false);
@@ -53,20 +61,28 @@ impl Scan<'_, '_> {
                 && u64::from(header.length) <= UNCONFIRMED_BYTES
         };
         let mut bit = None;
-        let mut found = BlockHeader::decode(&head, segment.salt).map(|(header, _)| header).filter(is_next);
+        let mut found = BlockHeader::decode(&head, segment.salt)
+            .map(|(header, _)| header)
+            .filter(is_next);
         for candidate in 0..HEADER * 8 {
             if found.is_some() {
                 break;
             }
             flip(&mut head, candidate);
-            found = BlockHeader::decode(&head, segment.salt).map(|(header, _)| header).filter(is_next);
+            found = BlockHeader::decode(&head, segment.salt)
+                .map(|(header, _)| header)
+                .filter(is_next);
             match found {
                 Some(_) => bit = Some(candidate),
                 None => flip(&mut head, candidate),
             }
         }
-        let Some(header) = found else { return Ok(false) };
-        let mut meta = self.bytes(at, offset + HEADER as u64, header.meta)?.to_vec();
+        let Some(header) = found else {
+            return Ok(false);
+        };
+        let mut meta = self
+            .bytes(at, offset + HEADER as u64, header.meta)?
+            .to_vec();
         if meta.len() < header.meta as usize {
             return Ok(false);
         }
@@ -81,7 +97,12 @@ impl Scan<'_, '_> {
             }
         }
         let Some(bit) = bit else { return Ok(false) };
-        let block = Unproved { segment: at, offset, header, meta: Bytes::from(meta) };
+        let block = Unproved {
+            segment: at,
+            offset,
+            header,
+            meta: Bytes::from(meta),
+        };
         if !self.has_intact_bodies(&block)? {
             return Ok(false);
         }
@@ -91,7 +112,12 @@ impl Scan<'_, '_> {
         let mut bytes = self.disk.read(name, unit, UNIT as u32)?.to_vec();
         flip(&mut bytes, bit - (unit - offset) as usize * 8);
         let pieces = vec![Bytes::from(bytes)];
-        self.disk.run(DiskOp::Write { name, offset: unit, pieces, sync: true })?;
+        self.disk.run(DiskOp::Write {
+            name,
+            offset: unit,
+            pieces,
+            sync: true,
+        })?;
         self.window = super::Window::default();
         self.end.corrected.push((segment.id, offset));
         Ok(true)

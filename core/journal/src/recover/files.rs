@@ -34,7 +34,11 @@ pub(super) struct Files {
 impl Files {
     /// The block that a checkpoint must cover because earlier segments were freed, or 1 if none was.
     pub(super) fn covers(&self) -> u64 {
-        self.segments.iter().map(|s| s.header.covers).max().unwrap_or(1)
+        self.segments
+            .iter()
+            .map(|s| s.header.covers)
+            .max()
+            .unwrap_or(1)
     }
 
     pub(super) fn recycle_unused(&mut self, supply: &mut Supply) {
@@ -48,8 +52,16 @@ impl Files {
     }
 
     /// `newest` is the checkpoint that the start begins with.
-    pub(super) fn find(disk: &mut Disk<'_>, store: [u8; 16], newest: Option<&Summary>) -> Result<Files, JournalError> {
-        let mut files = Files { next_id: 1, next_pool: 1, ..Files::default() };
+    pub(super) fn find(
+        disk: &mut Disk<'_>,
+        store: [u8; 16],
+        newest: Option<&Summary>,
+    ) -> Result<Files, JournalError> {
+        let mut files = Files {
+            next_id: 1,
+            next_pool: 1,
+            ..Files::default()
+        };
         let names = [disk.list(Dir::Journal)?, disk.list(Dir::Pool)?].concat();
         let ids = names.iter().filter_map(|(name, _)| match name {
             FileName::Segment(id) => Some(*id),
@@ -59,7 +71,9 @@ impl Files {
         for &(name, size) in &names {
             match name {
                 FileName::Segment(id) => files.next_id = files.next_id.max(id + 1),
-                FileName::Pool(n) | FileName::PoolTemp(n) => files.next_pool = files.next_pool.max(n + 1),
+                FileName::Pool(n) | FileName::PoolTemp(n) => {
+                    files.next_pool = files.next_pool.max(n + 1)
+                }
                 _ => {}
             }
             // Sync what an earlier process left in the page cache, before anything is built on it.
@@ -71,10 +85,13 @@ impl Files {
             }
             let bytes = disk.read(name, 0, 2 * UNIT as u32)?;
             let in_pool = name.dir() == Dir::Pool;
-            let obsolete = newest.is_some_and(|n| matches!(name, FileName::Segment(id) if !n.needs(id)));
+            let obsolete =
+                newest.is_some_and(|n| matches!(name, FileName::Segment(id) if !n.needs(id)));
             let header = match SegmentHeader::decode(&bytes) {
                 HeaderState::Valid(header) => header,
-                HeaderState::Blank if in_pool && !bytes.get(UNIT as usize..).is_some_and(block::has_magic) => {
+                HeaderState::Blank
+                    if in_pool && !bytes.get(UNIT as usize..).is_some_and(block::has_magic) =>
+                {
                     files.spares.push((name, size));
                     continue;
                 }
@@ -84,7 +101,12 @@ impl Files {
                     continue;
                 }
                 HeaderState::Blank if verify::holds_blocks(disk, name, size)? => {
-                    return Err(damaged(name, 0, "the header is blank, but blocks follow it".into(), &Fold::default()));
+                    return Err(damaged(
+                        name,
+                        0,
+                        "the header is blank, but blocks follow it".into(),
+                        &Fold::default(),
+                    ));
                 }
                 HeaderState::Blank => {
                     files.unused.push((name, size));
@@ -94,7 +116,12 @@ impl Files {
                     return Err(JournalError::other_format(name, format!("format {found}")));
                 }
                 HeaderState::Damaged => {
-                    return Err(damaged(name, 0, "the header has an invalid checksum".into(), &Fold::default()));
+                    return Err(damaged(
+                        name,
+                        0,
+                        "the header has an invalid checksum".into(),
+                        &Fold::default(),
+                    ));
                 }
             };
             if header.store != store {
@@ -106,7 +133,9 @@ impl Files {
             }
             files.run = files.run.max(header.run);
             files.next_id = files.next_id.max(header.id + 1);
-            let first = bytes.get(UNIT as usize..).and_then(|b| BlockHeader::decode(b, header.salt));
+            let first = bytes
+                .get(UNIT as usize..)
+                .and_then(|b| BlockHeader::decode(b, header.salt));
             let blocks = first.is_some_and(|(b, _)| b.run == header.run);
             let cold = first.is_some_and(|(b, _)| b.run == COLD_RUN);
             let own_name = name == FileName::Segment(header.id);
@@ -131,7 +160,12 @@ impl Files {
                 }
                 disk.misnamed.insert(to, name);
             }
-            files.segments.push(Found { header, size, blocks, cold });
+            files.segments.push(Found {
+                header,
+                size,
+                blocks,
+                cold,
+            });
         }
         sort_by_key(&mut files.segments, |s| s.header.id);
         Ok(files)

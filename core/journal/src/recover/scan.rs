@@ -28,7 +28,12 @@ pub(super) struct Window {
 
 impl Default for Window {
     fn default() -> Window {
-        Window { name: FileName::Store, start: 0, bytes: Bytes::new(), stride: WINDOW }
+        Window {
+            name: FileName::Store,
+            start: 0,
+            bytes: Bytes::new(),
+            stride: WINDOW,
+        }
     }
 }
 
@@ -53,8 +58,13 @@ impl Window {
 
     /// Adapts the size of the next reads to the block that was just read.
     pub(super) fn adapt_to(&mut self, header: &BlockHeader) {
-        let metadata = block::padded(u64::from(header.meta) + u64::from(header.meta) / 4 + UNIT) as u32;
-        self.stride = if header.padded() > 2 * u64::from(metadata) { metadata } else { WINDOW.max(metadata) };
+        let metadata =
+            block::padded(u64::from(header.meta) + u64::from(header.meta) / 4 + UNIT) as u32;
+        self.stride = if header.padded() > 2 * u64::from(metadata) {
+            metadata
+        } else {
+            WINDOW.max(metadata)
+        };
     }
 }
 
@@ -116,7 +126,12 @@ impl<'a, 'd> Scan<'a, 'd> {
         head: Option<LogHead>,
     ) -> Scan<'a, 'd> {
         // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are durable.
-        let cut = segments.iter().filter(|s| s.header.cut).map(|s| s.header.first - 1).max().unwrap_or(0);
+        let cut = segments
+            .iter()
+            .filter(|s| s.header.cut)
+            .map(|s| s.header.first - 1)
+            .max()
+            .unwrap_or(0);
         let moment = checkpoint.map(|h| h.moment);
         let stop = (0, moment.map_or(UNIT, |m| u64::from(m.place.offset)));
         let end = LogEnd {
@@ -127,7 +142,17 @@ impl<'a, 'd> Scan<'a, 'd> {
             ..LogEnd::default()
         };
         let durable = cut.max(checkpoint.map_or(0, |h| h.seen));
-        Scan { disk, segments, window: Window::default(), fold, durable, unproved: VecDeque::new(), stop, head, end }
+        Scan {
+            disk,
+            segments,
+            window: Window::default(),
+            fold,
+            durable,
+            unproved: VecDeque::new(),
+            stop,
+            head,
+            end,
+        }
     }
 
     pub(super) fn run(&mut self) -> Result<(), JournalError> {
@@ -151,21 +176,34 @@ impl<'a, 'd> Scan<'a, 'd> {
             let limit = self.limit(at);
             let mut offset = if at == from { self.stop.1 } else { UNIT };
             while self.end.number < limit {
-                let Some(length) = self.block_at(at, offset)? else { break };
+                let Some(length) = self.block_at(at, offset)? else {
+                    break;
+                };
                 offset += length;
                 self.stop = (at, offset);
             }
-            self.end.ends.push(SegmentEnd { block: self.end.number, offset });
+            self.end.ends.push(SegmentEnd {
+                block: self.end.number,
+                offset,
+            });
         }
         Ok(())
     }
 
     /// The first block number that a later start's cut has voided in this segment.
     pub(super) fn limit(&self, at: usize) -> u64 {
-        self.segments[at + 1..].iter().find(|s| s.header.cut).map_or(u64::MAX, |s| s.header.first)
+        self.segments[at + 1..]
+            .iter()
+            .find(|s| s.header.cut)
+            .map_or(u64::MAX, |s| s.header.first)
     }
 
-    pub(super) fn bytes(&mut self, at: usize, offset: u64, length: u32) -> Result<Bytes, JournalError> {
+    pub(super) fn bytes(
+        &mut self,
+        at: usize,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes, JournalError> {
         let name = FileName::Segment(self.segments[at].header.id);
         self.window.bytes(self.disk, name, offset, length)
     }
@@ -174,8 +212,13 @@ impl<'a, 'd> Scan<'a, 'd> {
     fn block_at(&mut self, at: usize, offset: u64) -> Result<Option<u64>, JournalError> {
         let segment = self.segments[at];
         let bytes = self.bytes(at, offset, HEADER as u32)?;
-        let Some((header, sum)) = BlockHeader::decode(&bytes, segment.header.salt) else { return Ok(None) };
-        if header.run != segment.header.run || header.number != self.end.number || header.previous != self.end.chain {
+        let Some((header, sum)) = BlockHeader::decode(&bytes, segment.header.salt) else {
+            return Ok(None);
+        };
+        if header.run != segment.header.run
+            || header.number != self.end.number
+            || header.previous != self.end.chain
+        {
             return Ok(None);
         }
         let meta = self.bytes(at, offset + HEADER as u64, header.meta)?;
@@ -185,11 +228,19 @@ impl<'a, 'd> Scan<'a, 'd> {
             return Ok(None);
         }
         self.window.adapt_to(&header);
-        self.unproved.push_back(Unproved { segment: at, offset, header, meta });
+        self.unproved.push_back(Unproved {
+            segment: at,
+            offset,
+            header,
+            meta,
+        });
         self.end.number += 1;
         self.end.chain = sum;
         self.durable = self.durable.max(header.durable);
-        while let Some(block) = self.unproved.pop_front_if(|block| block.header.number <= self.durable) {
+        while let Some(block) = self
+            .unproved
+            .pop_front_if(|block| block.header.number <= self.durable)
+        {
             self.apply(&block)?;
         }
         Ok(Some(header.padded()))
@@ -198,8 +249,12 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn apply(&mut self, block: &Unproved) -> Result<(), JournalError> {
         let id = self.segments[block.segment].header.id;
         self.fold
-            .apply_with(&block.meta, content_of(id, block), &mut |extent| self.disk.read_page(extent))
-            .map_err(|refused| apply_error(refused, id, block.offset, block.header.number, &self.fold))?;
+            .apply_with(&block.meta, content_of(id, block), &mut |extent| {
+                self.disk.read_page(extent)
+            })
+            .map_err(|refused| {
+                apply_error(refused, id, block.offset, block.header.number, &self.fold)
+            })?;
         self.end.time = Some((block.header.broker_ms, block.header.wall_ms));
         self.end.stopped = block.meta == stop_meta();
         self.end.blocks += 1;
@@ -219,7 +274,11 @@ impl<'a, 'd> Scan<'a, 'd> {
             if self.end.number >= self.limit(at) {
                 continue;
             }
-            let Found { header: segment, size, .. } = self.segments[at];
+            let Found {
+                header: segment,
+                size,
+                ..
+            } = self.segments[at];
             let mut offset = if at == first { from } else { UNIT };
             while offset + UNIT <= size {
                 let bytes = self.bytes(at, offset, HEADER as u32)?;
@@ -228,7 +287,9 @@ impl<'a, 'd> Scan<'a, 'd> {
                     && header.number >= self.end.number
                 {
                     if header.number > self.end.number && header.durable >= self.end.number {
-                        return Err(self.damage("a block cannot be read, but a later block records it as confirmed"));
+                        return Err(self.damage(
+                            "a block cannot be read, but a later block records it as confirmed",
+                        ));
                     }
                     torn.get_or_insert((FileName::Segment(segment.id).to_string(), offset));
                 }
@@ -250,7 +311,10 @@ impl<'a, 'd> Scan<'a, 'd> {
             }
             self.end.number = block.header.number;
             self.end.chain = block.header.previous;
-            torn = Some((FileName::Segment(self.segments[block.segment].header.id).to_string(), block.offset));
+            torn = Some((
+                FileName::Segment(self.segments[block.segment].header.id).to_string(),
+                block.offset,
+            ));
             self.unproved.clear();
         }
         self.end.torn = torn;
@@ -260,7 +324,8 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn has_intact_bodies(&mut self, block: &Unproved) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);
-        let bodies = Fold::bodies_of(&block.meta, content).map_err(|_| unknown_record(id, block.header.number))?;
+        let bodies = Fold::bodies_of(&block.meta, content)
+            .map_err(|_| unknown_record(id, block.header.number))?;
         let bytes = self.bytes(block.segment, block.offset, block.header.length)?;
         Ok(bodies.iter().all(|(place, length, sum)| {
             let from = (u64::from(place.offset) - block.offset) as usize;
@@ -276,17 +341,36 @@ fn content_of(segment: u32, block: &Unproved) -> Place {
 
 pub(super) fn content_at(segment: u32, offset: u64, header: &BlockHeader) -> Place {
     let offset = offset + HEADER as u64 + u64::from(header.meta);
-    Place { segment, offset: u32::try_from(offset).unwrap_or(u32::MAX) }
+    Place {
+        segment,
+        offset: u32::try_from(offset).unwrap_or(u32::MAX),
+    }
 }
 
 /// The error for a block that cannot be applied.
-pub(super) fn apply_error(refused: Refused, segment: u32, offset: u64, block: u64, fold: &Fold) -> JournalError {
+pub(super) fn apply_error(
+    refused: Refused,
+    segment: u32,
+    offset: u64,
+    block: u64,
+    fold: &Fold,
+) -> JournalError {
     match refused {
         Refused::Malformed => unknown_record(segment, block),
-        Refused::Missing(what) => damaged(FileName::Segment(segment), offset, format!("block {block}: {what}"), fold),
+        Refused::Missing(what) => damaged(
+            FileName::Segment(segment),
+            offset,
+            format!("block {block}: {what}"),
+            fold,
+        ),
         Refused::Page { place, queue, what } => {
             let segment = FileName::Segment(place.segment).to_string();
-            JournalError::Damaged { segment, offset: place.offset.into(), what, queues: vec![queue] }
+            JournalError::Damaged {
+                segment,
+                offset: place.offset.into(),
+                what,
+                queues: vec![queue],
+            }
         }
     }
 }

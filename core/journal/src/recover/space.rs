@@ -26,7 +26,10 @@ impl Found {
     fn trim(&mut self, disk: &mut Disk<'_>, used: u64, min_gain: u64) -> Result<(), JournalError> {
         let length = used + TRIM_MARGIN;
         if used > UNIT && length + min_gain < self.size {
-            disk.try_allocate(DiskOp::Truncate { name: FileName::Segment(self.header.id), length })?;
+            disk.try_allocate(DiskOp::Truncate {
+                name: FileName::Segment(self.header.id),
+                length,
+            })?;
             self.size = length;
         }
         Ok(())
@@ -51,7 +54,10 @@ impl Disk<'_> {
 pub(super) fn check_volume(volume: Volume, segment_bytes: u64) -> Result<(), JournalError> {
     let needed = MIN_VOLUME_SEGMENTS * segment_bytes;
     if volume.total_bytes < needed {
-        return Err(JournalError::NoSpace { needed, path: Dir::Journal.path().into() });
+        return Err(JournalError::NoSpace {
+            needed,
+            path: Dir::Journal.path().into(),
+        });
     }
     Ok(())
 }
@@ -110,7 +116,8 @@ pub(super) fn preallocate(
     };
     let mut allocated = [false; 2];
     for slot in Slot::ALL {
-        allocated[slot as usize] = !exist[slot as usize] && ensure(FileName::SpareCheckpoint(slot))?;
+        allocated[slot as usize] =
+            !exist[slot as usize] && ensure(FileName::SpareCheckpoint(slot))?;
     }
     ensure(FileName::Ballast)?;
     Ok(allocated)

@@ -28,14 +28,25 @@ pub(crate) struct Replayed {
 
 /// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk` must absorb the writes.
 pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, JournalError> {
-    let mut disk = Disk { inner: disk, misnamed: SortedMap::new() };
+    let mut disk = Disk {
+        inner: disk,
+        misnamed: SortedMap::new(),
+    };
     let store = find_store(&mut disk, &mut Draw::new(0), None)?;
     let Replay { fold, end, .. } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
-    Ok(Replayed { fold, time: end.time, torn: end.torn, corrected: end.corrected })
+    Ok(Replayed {
+        fold,
+        time: end.time,
+        torn: end.torn,
+        corrected: end.corrected,
+    })
 }
 
 /// Reads `HEAD`, if it is intact and belongs to this store.
-pub(super) fn read_head(disk: &mut Disk<'_>, store: [u8; 16]) -> Result<Option<LogHead>, JournalError> {
+pub(super) fn read_head(
+    disk: &mut Disk<'_>,
+    store: [u8; 16],
+) -> Result<Option<LogHead>, JournalError> {
     if !disk.exists(FileName::Head)? {
         return Ok(None);
     }
@@ -45,9 +56,17 @@ pub(super) fn read_head(disk: &mut Disk<'_>, store: [u8; 16]) -> Result<Option<L
 
 /// Returns whether any unit of the file begins like a block. A segment's header is synced before its first block is written, so no
 /// crash leaves blocks behind a blank header.
-pub(super) fn holds_blocks(disk: &mut Disk<'_>, name: FileName, size: u64) -> Result<bool, JournalError> {
+pub(super) fn holds_blocks(
+    disk: &mut Disk<'_>,
+    name: FileName,
+    size: u64,
+) -> Result<bool, JournalError> {
     for offset in (0..size).step_by(READ_BYTES as usize) {
-        if disk.read(name, offset, READ_BYTES)?.chunks(UNIT as usize).any(block::has_magic) {
+        if disk
+            .read(name, offset, READ_BYTES)?
+            .chunks(UNIT as usize)
+            .any(block::has_magic)
+        {
             return Ok(true);
         }
     }
@@ -67,22 +86,40 @@ pub(super) fn check_large_files(
     let mut problems = Vec::new();
     for (id, length) in fold.large() {
         let (name, expected) = (FileName::Large(id.0), large::file_bytes(length));
-        let header = sizes.get(&name).map(|_| disk.read(name, 0, large::HEADER as u32)).transpose();
-        let header = if is_strict { header? } else { header.unwrap_or_default() };
-        match sizes.get(&name).zip(header.map(|bytes| LargeHeader::of(&bytes, id, &store))) {
-            Some((_, LargeHeader::Foreign)) => {
-                problems.push(format!("{name} belongs to another store and must be removed"))
-            }
+        let header = sizes
+            .get(&name)
+            .map(|_| disk.read(name, 0, large::HEADER as u32))
+            .transpose();
+        let header = if is_strict {
+            header?
+        } else {
+            header.unwrap_or_default()
+        };
+        match sizes
+            .get(&name)
+            .zip(header.map(|bytes| LargeHeader::of(&bytes, id, &store)))
+        {
+            Some((_, LargeHeader::Foreign)) => problems.push(format!(
+                "{name} belongs to another store and must be removed"
+            )),
             _ if !is_strict => {}
             None => problems.push(format!("{name} is missing")),
-            Some((size, _)) if *size < expected => problems.push(format!("{name} has {size} of {expected} bytes")),
+            Some((size, _)) if *size < expected => {
+                problems.push(format!("{name} has {size} of {expected} bytes"))
+            }
             Some((_, LargeHeader::Intact)) => {}
-            Some((_, LargeHeader::Damaged)) => problems.push(format!("{name} has a damaged header")),
+            Some((_, LargeHeader::Damaged)) => {
+                problems.push(format!("{name} has a damaged header"))
+            }
         }
     }
     let count = problems.len();
     problems.truncate(MAX_LISTED);
-    if count == 0 { Ok(()) } else { Err(JournalError::LargeFilesDamaged { count, problems }) }
+    if count == 0 {
+        Ok(())
+    } else {
+        Err(JournalError::LargeFilesDamaged { count, problems })
+    }
 }
 
 impl Found {
@@ -107,10 +144,18 @@ impl Scan<'_, '_> {
         match self.segments.get(at) {
             // A file's size is synced with its header, before the first block is written.
             Some(last)
-                if self.head.is_none() && last.blocks && last.is_truncated() && self.end.number < self.limit(at) =>
+                if self.head.is_none()
+                    && last.blocks
+                    && last.is_truncated()
+                    && self.end.number < self.limit(at) =>
             {
                 let what = format!("the file has {} of {} bytes", last.size, last.header.size);
-                Err(damaged(FileName::Segment(last.header.id), offset, what, &self.fold))
+                Err(damaged(
+                    FileName::Segment(last.header.id),
+                    offset,
+                    what,
+                    &self.fold,
+                ))
             }
             _ => Ok(()),
         }
@@ -122,23 +167,44 @@ impl Scan<'_, '_> {
         let (at, offset) = self.stop;
         let mut what = format!("block {}: {what}", self.end.number);
         let find = |id: u32| self.segments.iter().find(|segment| segment.header.id == id);
-        let head = self.head.filter(|head| head.block >= self.end.number).map(|head| head.segment);
+        let head = self
+            .head
+            .filter(|head| head.block >= self.end.number)
+            .map(|head| head.segment);
         if let Some(id) = head.filter(|id| find(*id).is_none()) {
             let what = format!("the file is missing, blank or replaced; {what}");
             return damaged(FileName::Segment(id), 0, what, &self.fold);
         }
-        let last = self.segments.get(at).filter(|segment| segment.header.first <= self.end.number);
+        let last = self
+            .segments
+            .get(at)
+            .filter(|segment| segment.header.first <= self.end.number);
         let last_id = last.map_or(0, |segment| segment.header.id);
-        let next = self.segments.iter().find(|segment| segment.header.id > last_id && segment.blocks);
-        let end_id = next.map(|segment| segment.header.id).or(head).unwrap_or(last_id);
-        let later = (last_id + 1..=end_id).filter(|id| find(*id).is_none_or(|s| s.header.first <= self.end.number));
-        let mut later: Vec<FileName> = later.rev().take(MAX_LISTED).map(FileName::Segment).collect();
+        let next = self
+            .segments
+            .iter()
+            .find(|segment| segment.header.id > last_id && segment.blocks);
+        let end_id = next
+            .map(|segment| segment.header.id)
+            .or(head)
+            .unwrap_or(last_id);
+        let later = (last_id + 1..=end_id)
+            .filter(|id| find(*id).is_none_or(|s| s.header.first <= self.end.number));
+        let mut later: Vec<FileName> = later
+            .rev()
+            .take(MAX_LISTED)
+            .map(FileName::Segment)
+            .collect();
         let has_space = last.is_some_and(|last| offset + UNIT <= last.size || last.is_truncated());
-        let (name, offset) =
-            later.pop_if(|_| !has_space).map_or((FileName::Segment(last_id), offset), |name| (name, 0));
+        let (name, offset) = later
+            .pop_if(|_| !has_space)
+            .map_or((FileName::Segment(last_id), offset), |name| (name, 0));
         if !later.is_empty() {
             let names: Vec<String> = later.iter().rev().map(FileName::to_string).collect();
-            what += &format!(" (or the missing or damaged file is {})", names.join(" or "));
+            what += &format!(
+                " (or the missing or damaged file is {})",
+                names.join(" or ")
+            );
         }
         damaged(name, offset, what, &self.fold)
     }

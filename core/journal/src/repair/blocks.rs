@@ -38,7 +38,13 @@ pub(super) struct Blocks {
 
 impl Blocks {
     pub(super) fn new(file: SegmentFile, salt: u32, offset: u64) -> Blocks {
-        Blocks { file, salt, offset, window_start: 0, window: Bytes::new() }
+        Blocks {
+            file,
+            salt,
+            offset,
+            window_start: 0,
+            window: Bytes::new(),
+        }
     }
 
     pub(super) fn next(&mut self, source: &mut Source<'_>) -> Option<Block> {
@@ -54,41 +60,67 @@ impl Blocks {
 
     fn read(&mut self, source: &mut Source<'_>, offset: u64, length: u32) -> Bytes {
         let length = u64::from(length).min(self.file.size.saturating_sub(offset));
-        if offset < self.window_start || offset + length > self.window_start + self.window.len() as u64 {
-            (self.window_start, self.window) =
-                (offset, source.read(self.file.name, offset, WINDOW_BYTES.max(length as u32)));
+        if offset < self.window_start
+            || offset + length > self.window_start + self.window.len() as u64
+        {
+            (self.window_start, self.window) = (
+                offset,
+                source.read(self.file.name, offset, WINDOW_BYTES.max(length as u32)),
+            );
         }
         let from = (offset - self.window_start) as usize;
-        self.window.slice(from..self.window.len().min(from + length as usize))
+        self.window
+            .slice(from..self.window.len().min(from + length as usize))
     }
 
     fn block_at(&mut self, source: &mut Source<'_>, offset: u64) -> Option<Block> {
-        let mut head: [u8; HEADER] = self.read(source, offset, HEADER as u32)[..].try_into().ok()?;
+        let mut head: [u8; HEADER] = self.read(source, offset, HEADER as u32)[..]
+            .try_into()
+            .ok()?;
         let mut corrected = BlockHeader::decode(&head, self.salt).is_none();
         if corrected {
             correct_header(&mut head, self.salt)?;
         }
         let (header, sum) = BlockHeader::decode(&head, self.salt)?;
         let start = offset + HEADER as u64;
-        let content = Place { segment: self.file.id, offset: u32::try_from(start + u64::from(header.meta)).ok()? };
+        let content = Place {
+            segment: self.file.id,
+            offset: u32::try_from(start + u64::from(header.meta)).ok()?,
+        };
         let mut meta = Some(self.read(source, start, header.meta));
-        if let Some(damaged) = meta.take_if(|meta| !BlockHeader::meta_holds(&head, meta, self.salt)) {
+        if let Some(damaged) = meta.take_if(|meta| !BlockHeader::meta_holds(&head, meta, self.salt))
+        {
             if corrected {
                 return None;
             }
             meta = self.correct_meta(source, &damaged, field(&head, META_SUM), content);
             corrected = meta.is_some();
         }
-        Some(Block { header, sum, offset, content, meta, corrected })
+        Some(Block {
+            header,
+            sum,
+            offset,
+            content,
+            meta,
+            corrected,
+        })
     }
 
     /// Other damage can look like one wrong bit by chance, so the result must also parse and match all its bodies.
-    fn correct_meta(&mut self, source: &mut Source<'_>, damaged: &[u8], sum: u32, content: Place) -> Option<Bytes> {
+    fn correct_meta(
+        &mut self,
+        source: &mut Source<'_>,
+        damaged: &[u8],
+        sum: u32,
+        content: Place,
+    ) -> Option<Bytes> {
         let (bit, mut meta) = (flipped_bit(self.salt, damaged, sum)?, damaged.to_vec());
         meta[bit / 8] ^= 1 << (bit % 8);
         let mut bodies = Fold::bodies_of(&meta, content).ok()?.into_iter();
         bodies
-            .all(|(place, length, sum)| crc(0, &self.read(source, place.offset.into(), length)) == sum)
+            .all(|(place, length, sum)| {
+                crc(0, &self.read(source, place.offset.into(), length)) == sum
+            })
             .then(|| meta.into())
     }
 }
@@ -103,7 +135,9 @@ fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
     }
     let (fields, sum) = (&head[..HEADER_SUM], field(head, HEADER_SUM));
     let difference = crc(salt, fields) ^ sum;
-    let in_sum = difference.is_power_of_two().then(|| HEADER_SUM * 8 + difference.trailing_zeros() as usize);
+    let in_sum = difference
+        .is_power_of_two()
+        .then(|| HEADER_SUM * 8 + difference.trailing_zeros() as usize);
     let bit = in_sum.or_else(|| flipped_bit(salt, fields, sum))?;
     head[bit / 8] ^= 1 << (bit % 8);
     Some(())
@@ -113,18 +147,31 @@ fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
 pub(super) fn find_salt(source: &mut Source<'_>, file: &SegmentFile) -> Option<u32> {
     let mut blocks = Blocks::new(*file, 0, UNIT);
     (UNIT..file.size).step_by(UNIT as usize).find_map(|offset| {
-        let head =
-            Some(blocks.read(source, offset, HEADER as u32)).filter(|head| head.len() == HEADER && has_magic(head))?;
+        let head = Some(blocks.read(source, offset, HEADER as u32))
+            .filter(|head| head.len() == HEADER && has_magic(head))?;
         let salt = seed_of(&head[..HEADER_SUM], field(&head, HEADER_SUM));
         let (header, _) = BlockHeader::decode(&head, salt)?;
-        BlockHeader::meta_holds(&head, &blocks.read(source, offset + HEADER as u64, header.meta), salt).then_some(salt)
+        BlockHeader::meta_holds(
+            &head,
+            &blocks.read(source, offset + HEADER as u64, header.meta),
+            salt,
+        )
+        .then_some(salt)
     })
 }
 
 /// Runs CRC32C backwards: returns the seed under which `bytes` have the checksum `sum`.
 fn seed_of(bytes: &[u8], sum: u32) -> u32 {
-    let unshift = |state: u32, _| if state >> 31 == 1 { (state ^ POLYNOMIAL) << 1 | 1 } else { state << 1 };
-    !bytes.iter().rev().fold(!sum, |state, byte| (0..8).fold(state, unshift) ^ u32::from(*byte))
+    let unshift = |state: u32, _| {
+        if state >> 31 == 1 {
+            (state ^ POLYNOMIAL) << 1 | 1
+        } else {
+            state << 1
+        }
+    };
+    !bytes.iter().rev().fold(!sum, |state, byte| {
+        (0..8).fold(state, unshift) ^ u32::from(*byte)
+    })
 }
 
 #[cfg(test)]
@@ -134,7 +181,10 @@ mod tests {
     #[test]
     fn the_seed_follows_from_the_checksum() {
         for seed in [0, 1, 0xdead_beef, u32::MAX] {
-            assert_eq!(seed_of(b"a block header", crc(seed, b"a block header")), seed);
+            assert_eq!(
+                seed_of(b"a block header", crc(seed, b"a block header")),
+                seed
+            );
         }
     }
 }

@@ -24,7 +24,11 @@ pub(crate) fn read_around_errors(
     offset: u64,
     length: u32,
 ) -> (Bytes, Option<(u64, String)>) {
-    let mut read = |offset, length| match disk.run(DiskOp::Read { name, offset, length }) {
+    let mut read = |offset, length| match disk.run(DiskOp::Read {
+        name,
+        offset,
+        length,
+    }) {
         Ok(IoDone::Read(bytes)) => Ok(bytes),
         Err(error) if error.kind != IoErrorKind::NotFound => Err(error),
         _ => Ok(Bytes::new()),
@@ -49,27 +53,45 @@ pub(crate) fn read_around_errors(
 }
 
 /// Calls `visit` with the position in `all` and the bytes of each body, or `None` if it is damaged. Skips large messages.
-pub(crate) fn read_bodies(read: Read<'_>, all: &[Stored], mut visit: impl FnMut(usize, Option<Bytes>)) {
-    let bodies = all.iter().enumerate().filter_map(|(position, stored)| match *stored {
-        Stored::Body { place, length, crc } => Some((place, length, crc, position)),
-        Stored::Large { .. } => None,
-    });
+pub(crate) fn read_bodies(
+    read: Read<'_>,
+    all: &[Stored],
+    mut visit: impl FnMut(usize, Option<Bytes>),
+) {
+    let bodies = all
+        .iter()
+        .enumerate()
+        .filter_map(|(position, stored)| match *stored {
+            Stored::Body { place, length, crc } => Some((place, length, crc, position)),
+            Stored::Large { .. } => None,
+        });
     let mut bodies: Vec<(Place, u32, u32, usize)> = bodies.collect();
     bodies.sort_unstable();
     let mut rest = &bodies[..];
     while let Some(&(start, mut span, ..)) = rest.first() {
         let mut count = 1;
-        for (place, length, ..) in rest[1..].iter().take_while(|body| body.0.segment == start.segment) {
+        for (place, length, ..) in rest[1..]
+            .iter()
+            .take_while(|body| body.0.segment == start.segment)
+        {
             let from = place.offset - start.offset;
-            if from > span.saturating_add(GAP_BYTES) || from.saturating_add(*length) > READ_BYTES.max(span) {
+            if from > span.saturating_add(GAP_BYTES)
+                || from.saturating_add(*length) > READ_BYTES.max(span)
+            {
                 break;
             }
             (span, count) = (span.max(from + length), count + 1);
         }
         let bytes = read(FileName::Segment(start.segment), start.offset.into(), span);
         for &(place, length, sum, position) in &rest[..count] {
-            let from = if length == 0 { 0 } else { (place.offset - start.offset) as usize };
-            let body = bytes.get(from..from + length as usize).filter(|body| crc(0, body) == sum);
+            let from = if length == 0 {
+                0
+            } else {
+                (place.offset - start.offset) as usize
+            };
+            let body = bytes
+                .get(from..from + length as usize)
+                .filter(|body| crc(0, body) == sum);
             visit(position, body.map(|body| bytes.slice_ref(body)));
         }
         rest = &rest[count..];
@@ -77,13 +99,23 @@ pub(crate) fn read_bodies(read: Read<'_>, all: &[Stored], mut visit: impl FnMut(
 }
 
 /// The parts of a large message in order; `None` for one that is damaged.
-pub(crate) fn large_parts(read: Read<'_>, id: LargeId, length: u64) -> impl Iterator<Item = Option<Bytes>> {
+pub(crate) fn large_parts(
+    read: Read<'_>,
+    id: LargeId,
+    length: u64,
+) -> impl Iterator<Item = Option<Bytes>> {
     (0..length).step_by(READ_BYTES as usize).map(move |start| {
         let size = (length - start).min(READ_BYTES.into()) as u32;
-        let DiskOp::Read { name, offset, length } = large::read_op(id, start, size) else {
+        let DiskOp::Read {
+            name,
+            offset,
+            length,
+        } = large::read_op(id, start, size)
+        else {
             unreachable!("it is a read")
         };
-        large::extract(id, start, size, read(name, offset, length)).filter(|part| part.len() == size as usize)
+        large::extract(id, start, size, read(name, offset, length))
+            .filter(|part| part.len() == size as usize)
     })
 }
 
@@ -101,7 +133,9 @@ impl LargeHeader {
     pub(crate) fn of(bytes: &[u8], id: LargeId, store: &[u8; 16]) -> LargeHeader {
         const STORE: std::ops::Range<usize> = 16..32;
         const SUMMED: usize = 40;
-        let is_valid = bytes.get(SUMMED..SUMMED + 4).is_some_and(|sum| sum == crc(0, &bytes[..SUMMED]).to_le_bytes());
+        let is_valid = bytes
+            .get(SUMMED..SUMMED + 4)
+            .is_some_and(|sum| sum == crc(0, &bytes[..SUMMED]).to_le_bytes());
         if large::is_header_of(id, store, bytes) {
             LargeHeader::Intact
         } else if is_valid && bytes[STORE] != *store {
@@ -113,5 +147,9 @@ impl LargeHeader {
 }
 
 pub(crate) fn large_header(read: Read<'_>, id: LargeId, store: &[u8; 16]) -> LargeHeader {
-    LargeHeader::of(&read(FileName::Large(id.0), 0, large::HEADER as u32), id, store)
+    LargeHeader::of(
+        &read(FileName::Large(id.0), 0, large::HEADER as u32),
+        id,
+        store,
+    )
 }

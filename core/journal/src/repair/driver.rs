@@ -22,8 +22,15 @@ pub(crate) fn run(disk: &mut dyn BlockingDisk, op: DiskOp) -> Result<IoDone, Jou
         _ => 0,
     };
     disk.run(op).map_err(|error| match error.kind {
-        IoErrorKind::NoSpace => JournalError::NoSpace { needed, path: subject.to_string() },
-        _ => JournalError::Fault { op: verb, path: subject.to_string(), error: error.text },
+        IoErrorKind::NoSpace => JournalError::NoSpace {
+            needed,
+            path: subject.to_string(),
+        },
+        _ => JournalError::Fault {
+            op: verb,
+            path: subject.to_string(),
+            error: error.text,
+        },
     })
 }
 
@@ -34,13 +41,23 @@ impl Driver<'_> {
             let mut is_busy = self.log.is_behind();
             self.log.catch_up();
             for lane in LANES {
-                let Some((id, op)) = self.log.next_io(lane, self.now) else { continue };
-                let result = if lane == Lane::Read { self.disk.run(op) } else { Ok(run(self.disk, op)?) };
+                let Some((id, op)) = self.log.next_io(lane, self.now) else {
+                    continue;
+                };
+                let result = if lane == Lane::Read {
+                    self.disk.run(op)
+                } else {
+                    Ok(run(self.disk, op)?)
+                };
                 self.log.on_io(id, result, self.now);
                 is_busy = true;
             }
             if let Some(failure) = self.log.failed() {
-                return Err(JournalError::Fault { op: "use", path: "the journal".into(), error: failure.what.clone() });
+                return Err(JournalError::Fault {
+                    op: "use",
+                    path: "the journal".into(),
+                    error: failure.what.clone(),
+                });
             }
             if is_busy || self.log.side_due() {
                 continue;
@@ -48,10 +65,18 @@ impl Driver<'_> {
             if is_done(&self.log) {
                 return Ok(());
             }
-            let deadlines = LANES.into_iter().filter_map(|lane| self.log.next_deadline(lane));
-            let at_us = deadlines.filter(|at| *at > self.now.mono_us).min().expect("a log with work has a deadline");
+            let deadlines = LANES
+                .into_iter()
+                .filter_map(|lane| self.log.next_deadline(lane));
+            let at_us = deadlines
+                .filter(|at| *at > self.now.mono_us)
+                .min()
+                .expect("a log with work has a deadline");
             let passed_ms = at_us / 1000 - self.now.mono_us / 1000;
-            self.now = Now { mono_us: at_us, wall_ms: self.now.wall_ms + passed_ms as i64 };
+            self.now = Now {
+                mono_us: at_us,
+                wall_ms: self.now.wall_ms + passed_ms as i64,
+            };
         }
     }
 }

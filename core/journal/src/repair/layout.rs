@@ -27,7 +27,9 @@ pub(super) struct SegmentFile {
 
 impl SegmentFile {
     pub(super) fn salt(&self, source: &mut Source<'_>) -> Option<u32> {
-        self.header.map(|header| header.salt).or_else(|| blocks::find_salt(source, self))
+        self.header
+            .map(|header| header.salt)
+            .or_else(|| blocks::find_salt(source, self))
     }
 }
 
@@ -40,15 +42,24 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) fn read(source: &mut Source<'_>, findings: &mut Findings) -> Result<Layout, JournalError> {
+    pub(super) fn read(
+        source: &mut Source<'_>,
+        findings: &mut Findings,
+    ) -> Result<Layout, JournalError> {
         let (mut files, mut checkpoints, mut identities) = (Vec::new(), Vec::new(), Vec::new());
         let mut layout = Layout::default();
         for dir in [Dir::Root, Dir::Journal, Dir::Pool] {
-            let fault = |error| JournalError::Fault { op: "list", path: Subject::Dir(dir).to_string(), error };
+            let fault = |error| JournalError::Fault {
+                op: "list",
+                path: Subject::Dir(dir).to_string(),
+                error,
+            };
             for (name, size) in source.list(dir).map_err(|error| fault(error.text))? {
                 let bytes = source.read(name, 0, size.min(UNIT) as u32);
                 match name {
-                    FileName::Store if is_unfinished(&bytes) => return Err(JournalError::Unfinished),
+                    FileName::Store if is_unfinished(&bytes) => {
+                        return Err(JournalError::Unfinished);
+                    }
                     FileName::Store => match decode_store(&bytes) {
                         Ok(store) => identities.push(store),
                         Err(found) if has_valid_checksum(&bytes) => {
@@ -59,14 +70,19 @@ impl Layout {
                     FileName::Head => layout.head = LogHead::decode(&bytes),
                     FileName::Checkpoint(slot) => {
                         let header = Header::decode(&bytes).transpose();
-                        let header =
-                            header.map_err(|version| JournalError::other_format(name, format!("format {version}")))?;
+                        let header = header.map_err(|version| {
+                            JournalError::other_format(name, format!("format {version}"))
+                        })?;
                         checkpoints.push((slot, header, size, bytes.iter().all(|byte| *byte == 0)));
                     }
-                    FileName::Segment(_) | FileName::Pool(_) => match SegmentHeader::decode(&bytes) {
+                    FileName::Segment(_) | FileName::Pool(_) => match SegmentHeader::decode(&bytes)
+                    {
                         HeaderState::Valid(header) => files.push((name, size, Some(header))),
                         HeaderState::Version(version) => {
-                            return Err(JournalError::other_format(name, format!("format {version}")));
+                            return Err(JournalError::other_format(
+                                name,
+                                format!("format {version}"),
+                            ));
                         }
                         HeaderState::Blank | HeaderState::Damaged => files.push((name, size, None)),
                     },
@@ -75,15 +91,21 @@ impl Layout {
             }
         }
         identities.extend(layout.head.map(|head| head.store));
-        identities.extend(checkpoints.iter().filter_map(|checkpoint| Some(checkpoint.1?.moment.store)));
+        identities.extend(
+            checkpoints
+                .iter()
+                .filter_map(|checkpoint| Some(checkpoint.1?.moment.store)),
+        );
         identities.extend(files.iter().filter_map(|file| Some(file.2?.store)));
-        layout.store = most_frequent(identities)
-            .ok_or_else(|| JournalError::other_format(FileName::Store, "no Packhorse store".into()))?;
+        layout.store = most_frequent(identities).ok_or_else(|| {
+            JournalError::other_format(FileName::Store, "no Packhorse store".into())
+        })?;
         layout.head.take_if(|head| head.store != layout.store);
         if layout.head.is_none() {
-            findings
-                .warnings
-                .push("HEAD is missing or unreadable, so a loss of the last blocks cannot be ruled out".into());
+            findings.warnings.push(
+                "HEAD is missing or unreadable, so a loss of the last blocks cannot be ruled out"
+                    .into(),
+            );
         }
         layout.choose_segments(files);
         layout.choose_checkpoint(source, checkpoints, findings);
@@ -101,7 +123,12 @@ impl Layout {
                 (None, FileName::Segment(id)) => id,
                 _ => continue,
             };
-            self.segments.entry(id).or_insert(SegmentFile { id, name, size, header });
+            self.segments.entry(id).or_insert(SegmentFile {
+                id,
+                name,
+                size,
+                header,
+            });
         }
     }
 
@@ -114,9 +141,13 @@ impl Layout {
     ) {
         let (mut unusable, count) = (Vec::new(), files.len());
         for (slot, header, size, is_blank) in files {
-            let own = header.filter(|header| header.moment.store == self.store && header.length <= size);
+            let own =
+                header.filter(|header| header.moment.store == self.store && header.length <= size);
             match own.filter(|header| load(source, slot, header).is_some()) {
-                Some(header) if self.checkpoint.is_some_and(|(_, newest)| newest.number >= header.number) => {}
+                Some(header)
+                    if self
+                        .checkpoint
+                        .is_some_and(|(_, newest)| newest.number >= header.number) => {}
                 Some(header) => self.checkpoint = Some((slot, header)),
                 None => unusable.push((FileName::Checkpoint(slot), header, is_blank)),
             }
@@ -124,56 +155,102 @@ impl Layout {
         let newest = self.checkpoint.map(|(_, header)| header);
         for (name, header, is_blank) in unusable {
             // A checkpoint overwrites the older file and writes its header last. A graceful stop completes one.
-            let is_older = header.zip(newest).is_some_and(|(header, newest)| header.number < newest.number);
+            let is_older = header
+                .zip(newest)
+                .is_some_and(|(header, newest)| header.number < newest.number);
             if (is_blank || is_older) && !newest.is_some_and(|newest| newest.moment.stopped) {
-                findings.warnings.push(format!("{name} is unusable: it was interrupted or is damaged"));
+                findings.warnings.push(format!(
+                    "{name} is unusable: it was interrupted or is damaged"
+                ));
             } else {
                 findings.problems.push(format!("{name} is damaged"));
             }
         }
-        if let Some((slot, _)) = self.checkpoint.filter(|(_, header)| count == 1 && header.number > 1) {
-            findings.warnings.push(format!("{} is missing", FileName::Checkpoint(slot.other())));
+        if let Some((slot, _)) = self
+            .checkpoint
+            .filter(|(_, header)| count == 1 && header.number > 1)
+        {
+            findings
+                .warnings
+                .push(format!("{} is missing", FileName::Checkpoint(slot.other())));
         }
     }
 
     /// Returns the content of the newest usable checkpoint.
-    pub(super) fn load_checkpoint(&self, source: &mut Source<'_>) -> Option<(Header, Fold, Vec<Held>)> {
+    pub(super) fn load_checkpoint(
+        &self,
+        source: &mut Source<'_>,
+    ) -> Option<(Header, Fold, Vec<Held>)> {
         let (slot, header) = self.checkpoint?;
         load(source, slot, &header).map(|(fold, held)| (header, fold, held))
     }
 
     /// Reads part of a file, finding a segment under whatever name it has.
-    pub(super) fn read_file(&self, source: &mut Source<'_>, name: FileName, offset: u64, length: u32) -> Bytes {
-        let FileName::Segment(id) = name else { return source.read(name, offset, length) };
-        self.segments.get(&id).map(|file| source.read(file.name, offset, length)).unwrap_or_default()
+    pub(super) fn read_file(
+        &self,
+        source: &mut Source<'_>,
+        name: FileName,
+        offset: u64,
+        length: u32,
+    ) -> Bytes {
+        let FileName::Segment(id) = name else {
+            return source.read(name, offset, length);
+        };
+        self.segments
+            .get(&id)
+            .map(|file| source.read(file.name, offset, length))
+            .unwrap_or_default()
     }
 
-    pub(super) fn read_page(&self, source: &mut Source<'_>, Extent { place, length, .. }: Extent) -> Option<Bytes> {
-        Some(self.read_file(source, FileName::Segment(place.segment), place.offset.into(), length))
+    pub(super) fn read_page(
+        &self,
+        source: &mut Source<'_>,
+        Extent { place, length, .. }: Extent,
+    ) -> Option<Bytes> {
+        Some(self.read_file(
+            source,
+            FileName::Segment(place.segment),
+            place.offset.into(),
+            length,
+        ))
     }
 
     /// The highest run that a header names.
     pub(super) fn last_run(&self) -> u32 {
-        let runs = self.segments.values().filter_map(|file| Some(file.header?.run));
-        runs.chain(self.checkpoint.map(|(_, header)| header.moment.run)).max().unwrap_or(0)
+        let runs = self
+            .segments
+            .values()
+            .filter_map(|file| Some(file.header?.run));
+        runs.chain(self.checkpoint.map(|(_, header)| header.moment.run))
+            .max()
+            .unwrap_or(0)
     }
 }
 
 fn load(source: &mut Source<'_>, slot: Slot, header: &Header) -> Option<(Fold, Vec<Held>)> {
-    let bytes = source.read(FileName::Checkpoint(slot), UNIT, header.length.try_into().ok()?);
+    let bytes = source.read(
+        FileName::Checkpoint(slot),
+        UNIT,
+        header.length.try_into().ok()?,
+    );
     let mut fold = Fold::new(Remember::unexpiring());
-    let held = fold.load(header.next_queue, &checkpoint::sections(header, &bytes)?).ok()?;
+    let held = fold
+        .load(header.next_queue, &checkpoint::sections(header, &bytes)?)
+        .ok()?;
     Some((fold, held))
 }
 
 /// Tells the `STORE` file of a newer format from one with a damaged version field.
 fn has_valid_checksum(store: &[u8]) -> bool {
-    store
-        .split_last_chunk()
-        .is_some_and(|(fields, sum)| store.starts_with(b"phSTORE") && crc(0, fields).to_le_bytes() == *sum)
+    store.split_last_chunk().is_some_and(|(fields, sum)| {
+        store.starts_with(b"phSTORE") && crc(0, fields).to_le_bytes() == *sum
+    })
 }
 
 fn most_frequent(mut identities: Vec<[u8; 16]>) -> Option<[u8; 16]> {
     identities.sort_unstable();
-    identities.chunk_by(PartialEq::eq).max_by_key(|equal| equal.len()).map(|equal| equal[0])
+    identities
+        .chunk_by(PartialEq::eq)
+        .max_by_key(|equal| equal.len())
+        .map(|equal| equal[0])
 }

@@ -52,35 +52,61 @@ fn replay_once(
     };
     let moment = checkpoint.map(|header| header.moment);
     let start = moment.map_or(Place::default(), |moment| moment.place);
-    let (mut next, mut chain, mut run) =
-        moment.map_or((1, 0, 0), |moment| (moment.block + 1, moment.chain, moment.run));
+    let (mut next, mut chain, mut run) = moment.map_or((1, 0, 0), |moment| {
+        (moment.block + 1, moment.chain, moment.run)
+    });
     let mut time = moment.map(|moment| (moment.broker_ms, moment.wall_ms));
     let seen = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
     let mut known = seen.max(layout.head.map_or(0, |head| head.block));
     let (mut tolerance, mut corrected) = (Tolerance::new(&fold), Vec::new());
     for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
-        known = known.max(file.header.filter(|header| header.cut).map_or(0, |header| header.first - 1));
-        let offset = if file.id == start.segment { start.offset.into() } else { UNIT };
+        known = known.max(
+            file.header
+                .filter(|header| header.cut)
+                .map_or(0, |header| header.first - 1),
+        );
+        let offset = if file.id == start.segment {
+            start.offset.into()
+        } else {
+            UNIT
+        };
         for_each_block(source, layout, file, offset, &mut |source, block| {
             let header = block.header;
             if header.run == COLD_RUN {
                 let meta = block.meta.filter(|_| use_copies);
-                return meta.map_or(Ok(()), |meta| fold.apply_copies(&meta, block.content, &mut tolerance));
+                return meta.map_or(Ok(()), |meta| {
+                    fold.apply_copies(&meta, block.content, &mut tolerance)
+                });
             }
             known = known.max(header.number);
             // A later run repeats the numbers of the blocks that it has discarded.
-            let Some(meta) = block.meta.filter(|_| header.number >= next || header.run > run) else { return Ok(()) };
+            let Some(meta) = block
+                .meta
+                .filter(|_| header.number >= next || header.run > run)
+            else {
+                return Ok(());
+            };
             if (header.number, header.previous) != (next, chain) {
                 let (first_block, from_ms) = (next.min(header.number), time.map(|time| time.1));
                 let last_block = Some(first_block.max(header.number - 1));
-                findings.gaps.push(Gap { first_block, last_block, from_ms, until_ms: Some(header.wall_ms) });
+                findings.gaps.push(Gap {
+                    first_block,
+                    last_block,
+                    from_ms,
+                    until_ms: Some(header.wall_ms),
+                });
                 tolerance.on_gap(next > seen);
             }
             corrected.extend(block.corrected.then_some((file.id, block.offset)));
             (next, chain, run) = (header.number + 1, block.sum, header.run);
             time = Some((header.broker_ms, header.wall_ms));
-            fold.apply_tolerantly(&meta, block.content, &mut |extent| layout.read_page(source, extent), &mut tolerance)
+            fold.apply_tolerantly(
+                &meta,
+                block.content,
+                &mut |extent| layout.read_page(source, extent),
+                &mut tolerance,
+            )
         })?;
     }
     if next <= known || layout.head.is_none() {
@@ -97,28 +123,45 @@ fn replay_once(
         for (id, first, last) in tolerance.skipped_sequences(&fold) {
             let id = renamed.get(&id).copied().unwrap_or(id);
             if fold.has_queue(id) {
-                findings.possibly_lost.push(Sequences { queue: fold.queue_name(id).clone(), first, last });
+                findings.possibly_lost.push(Sequences {
+                    queue: fold.queue_name(id).clone(),
+                    first,
+                    last,
+                });
             }
         }
     }
     findings.problems.append(&mut tolerance.problems);
-    Ok(Replayed { fold, time, torn: None, corrected })
+    Ok(Replayed {
+        fold,
+        time,
+        torn: None,
+        corrected,
+    })
 }
 
 /// Applies what a start applies, so that dispatched messages count a delivery and unfinished transactions are dropped.
-pub(super) fn end_run(fold: &mut Fold, source: &mut Source<'_>, layout: &Layout) -> Result<(), JournalError> {
-    fold.apply_with(&start_meta(0, RESERVE, End::Stop), Place::default(), &mut |extent| {
-        layout.read_page(source, extent)
-    })
+pub(super) fn end_run(
+    fold: &mut Fold,
+    source: &mut Source<'_>,
+    layout: &Layout,
+) -> Result<(), JournalError> {
+    fold.apply_with(
+        &start_meta(0, RESERVE, End::Stop),
+        Place::default(),
+        &mut |extent| layout.read_page(source, extent),
+    )
     .map_err(|refused| failure(refused, FileName::Store))
 }
 
 /// The error for what cannot be skipped: a record of a newer format, or a page that was readable a moment ago.
 pub(super) fn failure(refused: Refused, file: FileName) -> JournalError {
     match refused {
-        Refused::Page { place, what, .. } => {
-            JournalError::Fault { op: "read again", path: FileName::Segment(place.segment).to_string(), error: what }
-        }
+        Refused::Page { place, what, .. } => JournalError::Fault {
+            op: "read again",
+            path: FileName::Segment(place.segment).to_string(),
+            error: what,
+        },
         _ => JournalError::other_format(file, "an unknown record".into()),
     }
 }
@@ -131,13 +174,20 @@ fn for_each_block(
     offset: u64,
     visit: &mut dyn FnMut(&mut Source<'_>, Block) -> Result<(), Refused>,
 ) -> Result<(), JournalError> {
-    let Some(salt) = file.salt(source) else { return Ok(()) };
-    let mut later =
-        layout.segments.range((Bound::Excluded(file.id), Bound::Unbounded)).filter_map(|(_, file)| file.header);
-    let limit = later.find(|header| header.cut).map_or(u64::MAX, |cut| cut.first);
+    let Some(salt) = file.salt(source) else {
+        return Ok(());
+    };
+    let mut later = layout
+        .segments
+        .range((Bound::Excluded(file.id), Bound::Unbounded))
+        .filter_map(|(_, file)| file.header);
+    let limit = later
+        .find(|header| header.cut)
+        .map_or(u64::MAX, |cut| cut.first);
     let mut blocks = Blocks::new(*file, salt, offset);
-    while let Some(block) =
-        blocks.next(source).filter(|block| block.header.run == COLD_RUN || block.header.number < limit)
+    while let Some(block) = blocks
+        .next(source)
+        .filter(|block| block.header.run == COLD_RUN || block.header.number < limit)
     {
         visit(source, block).map_err(|refused| failure(refused, file.name))?;
     }
@@ -145,15 +195,29 @@ fn for_each_block(
 }
 
 /// Finds the entries that a checkpoint of format 6 or older lists by sequence only.
-fn find_listed(source: &mut Source<'_>, layout: &Layout, held: &[Held], fold: &mut Fold) -> Result<(), JournalError> {
+fn find_listed(
+    source: &mut Source<'_>,
+    layout: &Layout,
+    held: &[Held],
+    fold: &mut Fold,
+) -> Result<(), JournalError> {
     for held in held.iter().filter(|held| held.listed > 0) {
-        let Some(file) = layout.segments.get(&held.id) else { continue };
-        for_each_block(source, layout, file, UNIT, &mut |_, block| match block.meta {
-            Some(meta) if block.header.number < held.end => {
-                fold.fill(&meta, block.content).map(drop).map_err(Refused::from)
-            }
-            _ => Ok(()),
-        })?;
+        let Some(file) = layout.segments.get(&held.id) else {
+            continue;
+        };
+        for_each_block(
+            source,
+            layout,
+            file,
+            UNIT,
+            &mut |_, block| match block.meta {
+                Some(meta) if block.header.number < held.end => fold
+                    .fill(&meta, block.content)
+                    .map(drop)
+                    .map_err(Refused::from),
+                _ => Ok(()),
+            },
+        )?;
     }
     fold.add_unlocated_listed();
     Ok(())
@@ -171,28 +235,55 @@ fn rebuild_pages(
     let mut segments = SortedSet::new();
     for (id, page) in &pages {
         let (place, queue) = (page.extent.place, fold.queue_name(*id).clone());
-        let (file, what) = (FileName::Segment(place.segment), page.describe_damage(&queue));
+        let (file, what) = (
+            FileName::Segment(place.segment),
+            page.describe_damage(&queue),
+        );
         let problem = format!("{file} is damaged at byte {}: {what}", place.offset);
         if !findings.problems.contains(&problem) {
             findings.problems.push(problem);
         }
-        let (first, last, count) = (page.members.first(), page.members.last(), page.members.len() as u64);
-        findings.rebuilt.push(Messages { queue, branch: None, first, last, count });
-        let oldest = page.pins().map(|used| used.segment).fold(place.segment, u32::min);
-        let newest = page.pins().map(|used| used.segment).fold(place.segment, u32::max);
+        let (first, last, count) = (
+            page.members.first(),
+            page.members.last(),
+            page.members.len() as u64,
+        );
+        findings.rebuilt.push(Messages {
+            queue,
+            branch: None,
+            first,
+            last,
+            count,
+        });
+        let oldest = page
+            .pins()
+            .map(|used| used.segment)
+            .fold(place.segment, u32::min);
+        let newest = page
+            .pins()
+            .map(|used| used.segment)
+            .fold(place.segment, u32::max);
         segments.extend(layout.segments.range(oldest..=newest).map(|(id, _)| *id));
     }
     let mut history = Fold::new(Remember::default());
     let mut tolerance = Tolerance::new(&history);
     tolerance.on_gap(false);
     for file in segments.iter().map(|id| &layout.segments[id]) {
-        for_each_block(source, layout, file, UNIT, &mut |_, block| match block.meta {
-            Some(meta) if block.header.run == COLD_RUN => history.apply_copies(&meta, block.content, &mut tolerance),
-            Some(meta) if block.header.number <= checkpoint.moment.block => {
-                history.apply_tolerantly(&meta, block.content, &mut |_| None, &mut tolerance)
-            }
-            _ => Ok(()),
-        })?;
+        for_each_block(
+            source,
+            layout,
+            file,
+            UNIT,
+            &mut |_, block| match block.meta {
+                Some(meta) if block.header.run == COLD_RUN => {
+                    history.apply_copies(&meta, block.content, &mut tolerance)
+                }
+                Some(meta) if block.header.number <= checkpoint.moment.block => {
+                    history.apply_tolerantly(&meta, block.content, &mut |_| None, &mut tolerance)
+                }
+                _ => Ok(()),
+            },
+        )?;
         history.trim_to(&pages);
     }
     fold.replace_pages(&pages, &mut history);

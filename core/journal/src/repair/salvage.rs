@@ -12,7 +12,9 @@ use crate::record::Encoded;
 use crate::recover::{Safeguards, recover_after};
 use crate::space::fit_to_volume;
 use packhorse_model::{BrokerId, Now, QueueId, ShardId};
-use packhorse_store::{Batch, ImportTarget, Importer, Predecessor, Recovered, Remember, UncleanExit};
+use packhorse_store::{
+    Batch, ImportTarget, Importer, Predecessor, Recovered, Remember, UncleanExit,
+};
 
 const SHARD: ShardId = ShardId(0);
 /// Runs that are left unused after a gap. Ids of transactions and large messages derive from the run.
@@ -54,17 +56,39 @@ impl Inspection<'_> {
         now: Now,
     ) -> Result<Findings, JournalError> {
         let has_gaps = !self.findings.gaps.is_empty();
-        let options = Options { shards: 1, spare_segments: 0, remember: Remember::unexpiring(), ..options.clone() };
+        let options = Options {
+            shards: 1,
+            spare_segments: 0,
+            remember: Remember::unexpiring(),
+            ..options.clone()
+        };
         let volume = run(target, DiskOp::Measure)?.volume();
-        let options = volume.map_or_else(|| options.clone(), |volume| fit_to_volume(&options, volume));
+        let options =
+            volume.map_or_else(|| options.clone(), |volume| fit_to_volume(&options, volume));
         let elapsed_ms = |wall_ms| u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0);
         let predecessor = Predecessor {
             broker: BrokerId(self.layout.store),
-            run: (self.layout.last_run() + if self.findings.is_damaged() { SKIPPED_RUNS } else { 0 }).into(),
-            broker_ms: self.time.map_or(0, |(broker_ms, wall_ms)| broker_ms.saturating_add(elapsed_ms(wall_ms))),
+            run: (self.layout.last_run()
+                + if self.findings.is_damaged() {
+                    SKIPPED_RUNS
+                } else {
+                    0
+                })
+            .into(),
+            broker_ms: self.time.map_or(0, |(broker_ms, wall_ms)| {
+                broker_ms.saturating_add(elapsed_ms(wall_ms))
+            }),
         };
         let disk = &mut Unfinished(target);
-        let log = recover_after(disk, &options, Safeguards::default(), now, UncleanExit::Kill, Some(predecessor))?.log;
+        let log = recover_after(
+            disk,
+            &options,
+            Safeguards::default(),
+            now,
+            UncleanExit::Kill,
+            Some(predecessor),
+        )?
+        .log;
 
         let mut importer = Importer::begin(Driver { log, disk, now }, &self.fold.directory())?;
         let queues: Vec<QueueId> = self.fold.queue_ids().collect();
@@ -86,15 +110,24 @@ impl Inspection<'_> {
         if self.findings.has_losses() {
             self.fold.release_stale_handovers();
         }
-        let facts = self.fold.other_facts().into_iter().filter_map(|fact| match fact {
-            Recovered::Session(session) => session.latest_commits().map(Recovered::Session),
-            fact => Some(fact),
-        });
+        let facts = self
+            .fold
+            .other_facts()
+            .into_iter()
+            .filter_map(|fact| match fact {
+                Recovered::Session(session) => session.latest_commits().map(Recovered::Session),
+                fact => Some(fact),
+            });
         let mut driver = importer.finish(facts.collect())?;
         driver.log.close();
         driver.run_until(Log::settled)?;
         run(driver.disk, driver.log.head().write())?;
-        run(driver.disk, DiskOp::Sync { name: FileName::Head })?;
+        run(
+            driver.disk,
+            DiskOp::Sync {
+                name: FileName::Head,
+            },
+        )?;
         Ok(self.finish())
     }
 }

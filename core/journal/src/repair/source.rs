@@ -16,8 +16,17 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn new(disk: &'a mut dyn BlockingDisk, report: &'a mut dyn FnMut(Progress)) -> Source<'a> {
-        Source { disk, report, progress: Progress::default(), unreadable: SortedMap::new(), writes: Vec::new() }
+    pub(super) fn new(
+        disk: &'a mut dyn BlockingDisk,
+        report: &'a mut dyn FnMut(Progress),
+    ) -> Source<'a> {
+        Source {
+            disk,
+            report,
+            progress: Progress::default(),
+            unreadable: SortedMap::new(),
+            writes: Vec::new(),
+        }
     }
 
     /// See [`content::read_around_errors`].
@@ -33,15 +42,21 @@ impl<'a> Source<'a> {
 
     fn read_with_writes(&mut self, name: FileName, offset: u64, length: u32) -> Bytes {
         let bytes = self.read(name, offset, length);
-        self.writes.iter().filter(|write| write.0 == name).fold(bytes, |bytes, (_, at, written)| {
-            let mut bytes = bytes.to_vec();
-            for (position, byte) in (*at..).zip(written) {
-                if let Some(old) = position.checked_sub(offset).and_then(|n| bytes.get_mut(n as usize)) {
-                    *old = *byte;
+        self.writes
+            .iter()
+            .filter(|write| write.0 == name)
+            .fold(bytes, |bytes, (_, at, written)| {
+                let mut bytes = bytes.to_vec();
+                for (position, byte) in (*at..).zip(written) {
+                    if let Some(old) = position
+                        .checked_sub(offset)
+                        .and_then(|n| bytes.get_mut(n as usize))
+                    {
+                        *old = *byte;
+                    }
                 }
-            }
-            bytes.into()
-        })
+                bytes.into()
+            })
     }
 }
 
@@ -52,10 +67,19 @@ impl BlockingDisk for Source<'_> {
 
     fn run(&mut self, op: DiskOp) -> IoResult {
         match op {
-            DiskOp::Read { name, offset, length } => {
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } => {
                 return Ok(IoDone::Read(self.read_with_writes(name, offset, length)));
             }
-            DiskOp::Write { name, offset, pieces, .. } => self.writes.push((name, offset, pieces.concat())),
+            DiskOp::Write {
+                name,
+                offset,
+                pieces,
+                ..
+            } => self.writes.push((name, offset, pieces.concat())),
             _ => {}
         }
         Ok(IoDone::Done)

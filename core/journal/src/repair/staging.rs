@@ -23,10 +23,17 @@ pub fn begin_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
     let mark = [
         DiskOp::CreateDir { dir: Dir::Root },
         DiskOp::Create { name, length: 0 },
-        DiskOp::Write { name, offset: 0, pieces: vec![Bytes::from_static(MARKER)], sync: true },
+        DiskOp::Write {
+            name,
+            offset: 0,
+            pieces: vec![Bytes::from_static(MARKER)],
+            sync: true,
+        },
         DiskOp::SyncDir { dir: Dir::Root },
     ];
-    mark.into_iter().chain(Dir::ALL.map(|dir| DiskOp::CreateDir { dir })).try_for_each(|op| run(disk, op).map(drop))
+    mark.into_iter()
+        .chain(Dir::ALL.map(|dir| DiskOp::CreateDir { dir }))
+        .try_for_each(|op| run(disk, op).map(drop))
 }
 
 /// Turns an unfinished directory into a store. The content of all its files must be durable.
@@ -35,11 +42,20 @@ pub fn begin_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
 /// The disk has failed.
 pub fn finish_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
     let publish = [
-        DiskOp::Unlink { name: FileName::Store },
-        DiskOp::Rename { from: FileName::StoreTemp, to: FileName::Store },
+        DiskOp::Unlink {
+            name: FileName::Store,
+        },
+        DiskOp::Rename {
+            from: FileName::StoreTemp,
+            to: FileName::Store,
+        },
         DiskOp::SyncDir { dir: Dir::Root },
     ];
-    Dir::ALL.map(|dir| DiskOp::SyncDir { dir }).into_iter().chain(publish).try_for_each(|op| run(disk, op).map(drop))
+    Dir::ALL
+        .map(|dir| DiskOp::SyncDir { dir })
+        .into_iter()
+        .chain(publish)
+        .try_for_each(|op| run(disk, op).map(drop))
 }
 
 /// An unfinished directory as a new log sees it: empty, and without a size, so that the log allocates no reserve.
@@ -47,12 +63,21 @@ pub(super) struct Unfinished<'a>(pub(super) &'a mut dyn BlockingDisk);
 
 impl BlockingDisk for Unfinished<'_> {
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
-        Ok(self.0.list(dir)?.into_iter().filter(|(name, _)| *name != FileName::Store).collect())
+        Ok(self
+            .0
+            .list(dir)?
+            .into_iter()
+            .filter(|(name, _)| *name != FileName::Store)
+            .collect())
     }
 
     fn run(&mut self, op: DiskOp) -> IoResult {
         match op {
-            DiskOp::Rename { to: FileName::Store, .. } | DiskOp::Measure => Ok(IoDone::Done),
+            DiskOp::Rename {
+                to: FileName::Store,
+                ..
+            }
+            | DiskOp::Measure => Ok(IoDone::Done),
             op => self.0.run(op),
         }
     }

@@ -32,9 +32,27 @@ pub(super) type Visit<'a> = &'a mut dyn FnMut(&Fold, Item) -> Result<bool, Journ
 
 /// The message that an operation adds, with its index as the sequence.
 pub(super) fn added_entry(op: &RecoveredOp) -> Option<RecoveredEntry> {
-    let RecoveredWork::Enqueue { index, head, content } = op.op else { return None };
-    let key = EntryKey { queue: op.queue, sequence: index.into() };
-    Some(RecoveredEntry { key, head, content, deliveries: 0, attempts: 0, suspect: None, overlay: None })
+    let RecoveredWork::Enqueue {
+        index,
+        head,
+        content,
+    } = op.op
+    else {
+        return None;
+    };
+    let key = EntryKey {
+        queue: op.queue,
+        sequence: index.into(),
+    };
+    Some(RecoveredEntry {
+        key,
+        head,
+        content,
+        deliveries: 0,
+        attempts: 0,
+        suspect: None,
+        overlay: None,
+    })
 }
 
 struct Walk<'w, 'a> {
@@ -54,17 +72,35 @@ struct Walk<'w, 'a> {
 impl Inspection<'_> {
     /// Visits the entries of `queues`, each queue in order, and then the work of branches in them. Afterwards the fold
     /// lacks the damaged entries. Returns false if `visit` has stopped the walk.
-    pub(super) fn walk(&mut self, queues: &[QueueId], visit: Visit<'_>) -> Result<bool, JournalError> {
+    pub(super) fn walk(
+        &mut self,
+        queues: &[QueueId],
+        visit: Visit<'_>,
+    ) -> Result<bool, JournalError> {
         let (batch, large, open_losses, losses) = Default::default();
-        let mut walk =
-            Walk { inspection: self, visit, is_stopped: false, batch, batch_bytes: 0, large, open_losses, losses };
+        let mut walk = Walk {
+            inspection: self,
+            visit,
+            is_stopped: false,
+            batch,
+            batch_bytes: 0,
+            large,
+            open_losses,
+            losses,
+        };
         walk.entries(queues)?;
-        for (op, stored) in queues.iter().filter_map(|id| walk.inspection.work.remove(id)).flatten().collect::<Vec<_>>()
+        for (op, stored) in queues
+            .iter()
+            .filter_map(|id| walk.inspection.work.remove(id))
+            .flatten()
+            .collect::<Vec<_>>()
         {
             walk.push(Item::Work(op, None), stored)?;
         }
         walk.flush()?;
-        let Walk { losses, is_stopped, .. } = walk;
+        let Walk {
+            losses, is_stopped, ..
+        } = walk;
         for (queue, position) in losses {
             let Messages { first, last, .. } = self.findings.lost[position];
             self.fold.remove_entries(queue, first, last);
@@ -78,8 +114,11 @@ impl Walk<'_, '_> {
     /// body follow each other.
     fn entries(&mut self, queues: &[QueueId]) -> Result<(), JournalError> {
         let limit = (READ_AHEAD_ENTRIES / queues.len().max(1)).clamp(16, BATCH_ENTRIES);
-        let mut cursors: Vec<(VecDeque<Paged>, Option<Sequence>)> = vec![(VecDeque::new(), Some(0)); queues.len()];
-        let mut order: BinaryHeap<_> = (0..queues.len()).map(|n| Reverse((Place::default(), n))).collect();
+        let mut cursors: Vec<(VecDeque<Paged>, Option<Sequence>)> =
+            vec![(VecDeque::new(), Some(0)); queues.len()];
+        let mut order: BinaryHeap<_> = (0..queues.len())
+            .map(|n| Reverse((Place::default(), n)))
+            .collect();
         while let Some(Reverse((place, n))) = order.pop().filter(|_| !self.is_stopped) {
             let (ahead, from) = &mut cursors[n];
             if let Some(paged) = ahead.pop_front() {
@@ -88,13 +127,29 @@ impl Walk<'_, '_> {
                 self.push(Item::Entry(paged.recovered(queues[n]), None), Some(stored))?;
             }
             if let Some(from) = from.filter(|_| ahead.is_empty()) {
-                let Inspection { fold, layout, source, .. } = &mut *self.inspection;
-                let entries = fold.entries_from(queues[n], from, limit, &mut |extent| layout.read_page(source, extent));
-                *ahead = entries.map_err(|refused| failure(refused, FileName::Store))?.into();
+                let Inspection {
+                    fold,
+                    layout,
+                    source,
+                    ..
+                } = &mut *self.inspection;
+                let entries = fold.entries_from(queues[n], from, limit, &mut |extent| {
+                    layout.read_page(source, extent)
+                });
+                *ahead = entries
+                    .map_err(|refused| failure(refused, FileName::Store))?
+                    .into();
             }
-            order.extend(
-                ahead.front().map(|next| Reverse((if next.entry.large() { place } else { next.entry.place }, n))),
-            );
+            order.extend(ahead.front().map(|next| {
+                Reverse((
+                    if next.entry.large() {
+                        place
+                    } else {
+                        next.entry.place
+                    },
+                    n,
+                ))
+            }));
         }
         Ok(())
     }
@@ -102,7 +157,11 @@ impl Walk<'_, '_> {
     fn push(&mut self, item: Item, stored: Option<Stored>) -> Result<(), JournalError> {
         self.batch_bytes += stored.map_or(0, |stored| stored.content().length());
         self.batch.push((item, stored));
-        if self.batch.len() >= BATCH_ENTRIES || self.batch_bytes >= READ_BYTES.into() { self.flush() } else { Ok(()) }
+        if self.batch.len() >= BATCH_ENTRIES || self.batch_bytes >= READ_BYTES.into() {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     fn flush(&mut self) -> Result<(), JournalError> {
@@ -119,13 +178,19 @@ impl Walk<'_, '_> {
                 break;
             }
             let body = match stored.map(|stored| (stored, bodies.next().flatten())) {
-                Some((Stored::Large { id, length }, _)) => self.visit_large(id, length)?.then(Bytes::new),
+                Some((Stored::Large { id, length }, _)) => {
+                    self.visit_large(id, length)?.then(Bytes::new)
+                }
                 Some((_, body)) => body,
                 None => Some(Bytes::new()),
             };
             let (entry, txn, slot) = match &mut item {
                 Item::Entry(entry, slot) => (Some((entry.key, entry.content)), None, slot),
-                Item::Work(op, slot) => (added_entry(op).map(|entry| (entry.key, entry.content)), Some(op.txn), slot),
+                Item::Work(op, slot) => (
+                    added_entry(op).map(|entry| (entry.key, entry.content)),
+                    Some(op.txn),
+                    slot,
+                ),
                 Item::Large(_) => unreachable!("large content is not batched"),
             };
             if let Some((key, content)) = entry {
@@ -138,8 +203,18 @@ impl Walk<'_, '_> {
     }
 
     /// Adds a message to the findings. `size` is `None` if it is damaged.
-    fn count(&mut self, EntryKey { queue, sequence }: EntryKey, txn: Option<TxnId>, size: Option<u64>) {
-        let Inspection { findings, fold, source, .. } = &mut *self.inspection;
+    fn count(
+        &mut self,
+        EntryKey { queue, sequence }: EntryKey,
+        txn: Option<TxnId>,
+        size: Option<u64>,
+    ) {
+        let Inspection {
+            findings,
+            fold,
+            source,
+            ..
+        } = &mut *self.inspection;
         source.progress.messages += 1;
         if let Some(size) = size {
             (findings.messages, findings.bytes) = (findings.messages + 1, findings.bytes + size);
@@ -147,13 +222,27 @@ impl Walk<'_, '_> {
             return;
         }
         let position = *self.open_losses.entry((queue, txn)).or_insert_with(|| {
-            self.losses.extend(txn.is_none().then_some((queue, findings.lost.len())));
-            let (queue, branch) = (fold.queue_name(queue).clone(), txn.and_then(|txn| fold.xid(txn)).cloned());
-            findings.lost.push(Messages { queue, branch, first: sequence, last: sequence, count: 0 });
+            self.losses
+                .extend(txn.is_none().then_some((queue, findings.lost.len())));
+            let (queue, branch) = (
+                fold.queue_name(queue).clone(),
+                txn.and_then(|txn| fold.xid(txn)).cloned(),
+            );
+            findings.lost.push(Messages {
+                queue,
+                branch,
+                first: sequence,
+                last: sequence,
+                count: 0,
+            });
             findings.lost.len() - 1
         });
         let lost = &mut findings.lost[position];
-        (lost.first, lost.last, lost.count) = (lost.first.min(sequence), lost.last.max(sequence), lost.count + 1);
+        (lost.first, lost.last, lost.count) = (
+            lost.first.min(sequence),
+            lost.last.max(sequence),
+            lost.count + 1,
+        );
     }
 
     /// Returns whether the content is intact.
@@ -161,7 +250,13 @@ impl Walk<'_, '_> {
         if let Some(is_intact) = self.large.get(&id) {
             return Ok(*is_intact);
         }
-        let Inspection { layout, source, fold, findings, .. } = &mut *self.inspection;
+        let Inspection {
+            layout,
+            source,
+            fold,
+            findings,
+            ..
+        } = &mut *self.inspection;
         let read = &mut |name, offset, length| source.read(name, offset, length);
         let header = content::large_header(read, id, &layout.store);
         let mut is_intact = header != LargeHeader::Foreign;
@@ -174,11 +269,24 @@ impl Walk<'_, '_> {
                 };
                 (self.visit)(fold, Item::Large(LargeOp::Chunk { id, bytes }))?;
             }
-            (self.visit)(fold, Item::Large(if is_intact { LargeOp::End { id } } else { LargeOp::Abort { id } }))?;
+            (self.visit)(
+                fold,
+                Item::Large(if is_intact {
+                    LargeOp::End { id }
+                } else {
+                    LargeOp::Abort { id }
+                }),
+            )?;
         }
         if !is_intact || header != LargeHeader::Intact {
-            let what = if is_intact { "has a damaged header" } else { "is missing or damaged" };
-            findings.problems.push(format!("{} {what}", FileName::Large(id.0)));
+            let what = if is_intact {
+                "has a damaged header"
+            } else {
+                "is missing or damaged"
+            };
+            findings
+                .problems
+                .push(format!("{} {what}", FileName::Large(id.0)));
         }
         self.large.insert(id, is_intact);
         Ok(is_intact)

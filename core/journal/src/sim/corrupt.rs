@@ -64,31 +64,74 @@ impl Original {
         let is_fixture = n % 8 == 7;
         let (name, (disk, history, is_compacted)) = if is_fixture {
             let version = (n / 8) as usize % FIXTURES.len();
-            (format!("format {}", version + 1), (fixture(version, n), History::new(), false))
+            (
+                format!("format {}", version + 1),
+                (fixture(version, n), History::new(), false),
+            )
         } else {
             let workload = workload(n - n / 8);
-            (workload.name.into(), store(&workload, n, !n.is_multiple_of(3)))
+            (
+                workload.name.into(),
+                store(&workload, n, !n.is_multiple_of(3)),
+            )
         };
         // Fixtures have no HEAD, and without it a loss of the last block is undetectable.
-        let disk = if disk.content(FileName::Head).is_some() { disk } else { with_head(disk) };
+        let disk = if disk.content(FileName::Head).is_some() {
+            disk
+        } else {
+            with_head(disk)
+        };
         let contents = Contents::read(disk.clone(), true).expect("an undamaged store opens");
-        assert!(contents.messages.values().all(|(_, content)| content.is_some()), "{name} is damaged");
+        assert!(
+            contents
+                .messages
+                .values()
+                .all(|(_, content)| content.is_some()),
+            "{name} is damaged"
+        );
         let replayed = is_fixture.then(|| {
             let mut disk = disk.clone();
-            Slot::ALL.into_iter().for_each(|slot| disk.plant(FileName::Checkpoint(slot), None));
+            Slot::ALL
+                .into_iter()
+                .for_each(|slot| disk.plant(FileName::Checkpoint(slot), None));
             Contents::read(disk, true).expect("a fixture has its whole log")
         });
-        Original { name, disk, contents, replayed, history, is_compacted }
+        Original {
+            name,
+            disk,
+            contents,
+            replayed,
+            history,
+            is_compacted,
+        }
     }
 
     /// Checks a damaged copy. If a fixture's checkpoint was hit, the result of a full replay is correct too.
-    fn check(&self, disk: &SimDisk, verify_large_files: bool, outcomes: &mut Outcomes) -> Result<(), String> {
+    fn check(
+        &self,
+        disk: &SimDisk,
+        verify_large_files: bool,
+        outcomes: &mut Outcomes,
+    ) -> Result<(), String> {
         let (before, checkpoint) = (outcomes.clone(), FileName::Checkpoint(Slot::A));
-        check(&self.contents, &self.history, disk.clone(), verify_large_files, outcomes).or_else(|error| {
+        check(
+            &self.contents,
+            &self.history,
+            disk.clone(),
+            verify_large_files,
+            outcomes,
+        )
+        .or_else(|error| {
             let is_hit = disk.content(checkpoint) != self.disk.content(checkpoint);
             let replayed = self.replayed.as_ref().filter(|_| is_hit).ok_or(error)?;
             *outcomes = before;
-            check(replayed, &self.history, disk.clone(), verify_large_files, outcomes)
+            check(
+                replayed,
+                &self.history,
+                disk.clone(),
+                verify_large_files,
+                outcomes,
+            )
         })
     }
 }
@@ -105,8 +148,14 @@ fn fixture(index: usize, seed: u64) -> SimDisk {
 }
 
 fn with_head(mut disk: SimDisk) -> SimDisk {
-    crate::recover_with(&mut disk, &options(3), Default::default(), NOW, packhorse_store::UncleanExit::Kill)
-        .expect("a fixture opens");
+    crate::recover_with(
+        &mut disk,
+        &options(3),
+        Default::default(),
+        NOW,
+        packhorse_store::UncleanExit::Kill,
+    )
+    .expect("a fixture opens");
     disk
 }
 
@@ -119,14 +168,18 @@ pub fn corrupt(cases: Range<u64>) -> BTreeMap<&'static str, Outcomes> {
         let n = case / CASES_PER_STORE;
         current.take_if(|(built, _)| *built != n);
         let (_, original) = current.get_or_insert_with(|| (n, Original::new(n)));
-        let (mut disk, kind) = (original.disk.clone(), DAMAGE_KINDS[case as usize % DAMAGE_KINDS.len()]);
+        let (mut disk, kind) = (
+            original.disk.clone(),
+            DAMAGE_KINDS[case as usize % DAMAGE_KINDS.len()],
+        );
         let how = damage::inflict(&mut disk, &other, kind, &mut Draw::new(case));
         let outcomes = all.entry(kind).or_default();
         outcomes.compacted += u64::from(original.is_compacted);
         if let Err(error) = original.check(&disk, case.is_multiple_of(2), outcomes) {
-            outcomes
-                .failures
-                .push(format!("{error}\n  {}: {how}; again: cargo xtask corrupt --seed {case}", original.name));
+            outcomes.failures.push(format!(
+                "{error}\n  {}: {how}; again: cargo xtask corrupt --seed {case}",
+                original.name
+            ));
         }
     }
     all
@@ -155,15 +208,22 @@ fn check(
     let before = disk.clone();
     let verified = Inspection::open(&mut disk, &mut |_| {}).and_then(Inspection::verify);
     let verified = verified.map_err(|error| format!("verify failed: {error}"))?;
-    ensure(verified.is_damaged() || !is_noticed, || "a start notices damage, and verify does not".into())?;
+    ensure(verified.is_damaged() || !is_noticed, || {
+        "a start notices damage, and verify does not".into()
+    })?;
     ensure(is_noticed || !verified.has_losses(), || {
         format!("a start returns everything, and verify reports {verified:?}")
     })?;
     let mut target = SimDisk::new(0);
-    let findings = salvage_to(&mut disk, &mut target).map_err(|error| format!("salvage failed: {error}"))?;
-    ensure(findings == verified, || format!("verify reports {verified:?}, and salvage {findings:?}"))?;
-    let is_unchanged =
-        disk.names().eq(before.names()) && disk.names().all(|name| disk.content(name) == before.content(name));
+    let findings =
+        salvage_to(&mut disk, &mut target).map_err(|error| format!("salvage failed: {error}"))?;
+    ensure(findings == verified, || {
+        format!("verify reports {verified:?}, and salvage {findings:?}")
+    })?;
+    let is_unchanged = disk.names().eq(before.names())
+        && disk
+            .names()
+            .all(|name| disk.content(name) == before.content(name));
     ensure(is_unchanged, || "the source was changed".into())?;
 
     outcomes.saved_all += u64::from(!findings.has_losses());
@@ -171,10 +231,12 @@ fn check(
     outcomes.gaps += u64::from(!findings.gaps.is_empty());
     let mut target = target.crash(CrashMode::Lose, 0);
     let again = Inspection::open(&mut target, &mut |_| {}).and_then(Inspection::verify);
-    ensure(again.as_ref().is_ok_and(|again| !again.is_damaged()), || {
-        format!("the salvaged store verifies as {again:?}")
-    })?;
-    let saved = Contents::read(target, true).map_err(|error| format!("the salvaged store does not open: {error}"))?;
+    ensure(
+        again.as_ref().is_ok_and(|again| !again.is_damaged()),
+        || format!("the salvaged store verifies as {again:?}"),
+    )?;
+    let saved = Contents::read(target, true)
+        .map_err(|error| format!("the salvaged store does not open: {error}"))?;
     check_salvaged(expected, history, &saved, &findings)
         .map_err(|error| format!("{error}; the findings are {findings:?}"))
 }
@@ -187,59 +249,102 @@ fn check_start(
 ) -> Result<bool, String> {
     let mut found = match found {
         Err(error) => {
-            ensure(error.exit_code() == 65, || format!("a start fails with code {}: {error}", error.exit_code()))?;
-            ensure(error.to_string().contains("packhorse journal"), || format!("the error names no tool: {error}"))?;
+            ensure(error.exit_code() == 65, || {
+                format!("a start fails with code {}: {error}", error.exit_code())
+            })?;
+            ensure(error.to_string().contains("packhorse journal"), || {
+                format!("the error names no tool: {error}")
+            })?;
             outcomes.refused += 1;
             return Ok(true);
         }
         Ok(found) => found,
     };
     let mut is_reported = false;
-    for (key, (_, content)) in found.messages.iter_mut().filter(|(_, (_, content))| content.is_none()) {
-        *content = expected.messages.get(key).and_then(|(_, content)| content.clone());
+    for (key, (_, content)) in found
+        .messages
+        .iter_mut()
+        .filter(|(_, (_, content))| content.is_none())
+    {
+        *content = expected
+            .messages
+            .get(key)
+            .and_then(|(_, content)| content.clone());
         is_reported = true;
     }
-    ensure(found == *expected, || format!("a start succeeds, but {}", difference(expected, &found)))?;
-    *(if is_reported { &mut outcomes.reported } else { &mut outcomes.intact }) += 1;
+    ensure(found == *expected, || {
+        format!("a start succeeds, but {}", difference(expected, &found))
+    })?;
+    *(if is_reported {
+        &mut outcomes.reported
+    } else {
+        &mut outcomes.intact
+    }) += 1;
     Ok(is_reported)
 }
 
 fn difference(expected: &Contents, found: &Contents) -> String {
     let mut keys = expected.messages.keys().chain(found.messages.keys());
     if let Some(key) = keys.find(|key| expected.messages.get(key) != found.messages.get(key)) {
-        let [expected, found] = [expected, found].map(|contents| contents.messages.get(key).map(|(entry, _)| entry));
-        return format!("message {key:?} is {found:?} instead of {expected:?}, or has another content");
+        let [expected, found] =
+            [expected, found].map(|contents| contents.messages.get(key).map(|(entry, _)| entry));
+        return format!(
+            "message {key:?} is {found:?} instead of {expected:?}, or has another content"
+        );
     }
     let facts = expected.facts.symmetric_difference(&found.facts);
-    let dependent = expected.dependent_facts.symmetric_difference(&found.dependent_facts);
-    format!("these facts differ: {:?}", facts.chain(dependent).collect::<Vec<_>>())
+    let dependent = expected
+        .dependent_facts
+        .symmetric_difference(&found.dependent_facts);
+    format!(
+        "these facts differ: {:?}",
+        facts.chain(dependent).collect::<Vec<_>>()
+    )
 }
 
-fn check_salvaged(expected: &Contents, history: &History, saved: &Contents, findings: &Findings) -> Result<(), String> {
+fn check_salvaged(
+    expected: &Contents,
+    history: &History,
+    saved: &Contents,
+    findings: &Findings,
+) -> Result<(), String> {
     ensure(saved.messages.len() as u64 == findings.messages, || {
         format!("{} messages were saved", saved.messages.len())
     })?;
     if !findings.has_losses() {
-        return ensure(saved == expected, || format!("no loss is reported, but {}", difference(expected, saved)));
+        return ensure(saved == expected, || {
+            format!("no loss is reported, but {}", difference(expected, saved))
+        });
     }
     let names = |ranges: &[Messages], (xid, key): &Key| {
         let is_in = |r: &Messages| (r.first..=r.last).contains(&key.sequence) && r.branch == *xid;
-        ranges.iter().any(|range| Some(&range.queue) == expected.names.get(&key.queue) && is_in(range))
+        ranges
+            .iter()
+            .any(|range| Some(&range.queue) == expected.names.get(&key.queue) && is_in(range))
     };
     let has_gaps = !findings.gaps.is_empty();
     for (key, (entry, content)) in &saved.messages {
         let before = expected.messages.get(key);
         let is_outdated = has_gaps || names(&findings.rebuilt, key);
         let is_same = before.is_some_and(|before| (&before.0, &before.1) == (entry, content));
-        ensure(is_same || is_outdated, || format!("message {key:?} has changed or appeared"))?;
-        ensure((is_same && !has_gaps) || key.0.is_some() || entry.deliveries > 0, || {
-            format!("message {key:?} is not flagged")
+        ensure(is_same || is_outdated, || {
+            format!("message {key:?} has changed or appeared")
         })?;
+        ensure(
+            (is_same && !has_gaps) || key.0.is_some() || entry.deliveries > 0,
+            || format!("message {key:?} is not flagged"),
+        )?;
         // An xid can be used again, so a gap can bring back another branch under the same one.
         if let Some((_, body)) = before.filter(|_| key.0.is_none()) {
-            let is_earlier = |content| history.get(&key.1).is_some_and(|bodies| bodies.contains(content));
+            let is_earlier = |content| {
+                history
+                    .get(&key.1)
+                    .is_some_and(|bodies| bodies.contains(content))
+            };
             let is_own = content == body || content.as_ref().is_some_and(is_earlier);
-            ensure(content.is_some() && is_own, || format!("message {key:?} has another content"))?;
+            ensure(content.is_some() && is_own, || {
+                format!("message {key:?} has another content")
+            })?;
         }
     }
     if has_gaps {
@@ -251,13 +356,22 @@ fn check_salvaged(expected: &Contents, history: &History, saved: &Contents, find
             key.0.is_none() && has_name && entry.overlay.is_none() && !is_reinserted
         };
         let is_named = |key: &Key| {
-            let is_in = |r: &Sequences| (r.first..=r.last.unwrap_or(u64::MAX)).contains(&key.1.sequence);
+            let is_in =
+                |r: &Sequences| (r.first..=r.last.unwrap_or(u64::MAX)).contains(&key.1.sequence);
             names(&findings.lost, key)
-                || findings.possibly_lost.iter().any(|r| r.queue == expected.names[&key.1.queue] && is_in(r))
+                || findings
+                    .possibly_lost
+                    .iter()
+                    .any(|r| r.queue == expected.names[&key.1.queue] && is_in(r))
         };
-        let mut missing = expected.messages.iter().filter(|(key, _)| !saved.messages.contains_key(key));
+        let mut missing = expected
+            .messages
+            .iter()
+            .filter(|(key, _)| !saved.messages.contains_key(key));
         let unnamed = missing.find(|(key, (entry, _))| is_plain(key, entry) && !is_named(key));
-        return unnamed.map_or(Ok(()), |(key, _)| Err(format!("message {key:?} is missing, and no range names it")));
+        return unnamed.map_or(Ok(()), |(key, _)| {
+            Err(format!("message {key:?} is missing, and no range names it"))
+        });
     }
     for key in expected.messages.keys() {
         let is_saved = saved.messages.contains_key(key);
@@ -265,5 +379,7 @@ fn check_salvaged(expected: &Contents, history: &History, saved: &Contents, find
             format!("message {key:?} is wrongly reported; saved: {is_saved}")
         })?;
     }
-    ensure(saved.facts == expected.facts, || "queues, ids or values differ".into())
+    ensure(saved.facts == expected.facts, || {
+        "queues, ids or values differ".into()
+    })
 }

@@ -19,7 +19,9 @@ use crate::sim::workloads::end_branches;
 use crate::sim::{CrashMode, Sim, SimDisk, SimStore, When, Workload};
 use bytes::Bytes;
 use packhorse_model::{Now, ShardId, TxnId};
-use packhorse_store::{Batch, Event, LargeOp, Load, LoadLarge, Recovered, Store, Ticket, UncleanExit};
+use packhorse_store::{
+    Batch, Event, LargeOp, Load, LoadLarge, Recovered, Store, Ticket, UncleanExit,
+};
 use std::collections::BTreeMap;
 
 /// The number of turns in each preliminary run; see [`Workload::earlier`].
@@ -71,13 +73,21 @@ pub fn crash_everywhere(workload: &Workload, seed: u64, points: Points) -> Tally
 }
 
 /// Like [`crash_everywhere`], on a given empty disk.
-pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, points: Points) -> Tally {
+pub fn crash_everywhere_on(
+    mut disk: SimDisk,
+    workload: &Workload,
+    seed: u64,
+    points: Points,
+) -> Tally {
     let mut tally = Tally::default();
     disk.set_slow(workload.slow);
     let mut player = match Player::open(disk, workload, seed, Model::default()) {
         Ok(player) => player,
         Err(error) => {
-            tally.failures.push(format!("{} seed {seed}: the first start: {error}", workload.name));
+            tally.failures.push(format!(
+                "{} seed {seed}: the first start: {error}",
+                workload.name
+            ));
             return tally;
         }
     };
@@ -88,10 +98,18 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
         player.sim.settle();
         let mut state = player.state().clone();
         state.start();
-        player = match Player::open(player.sim.disk().crash(CrashMode::Kill, 0), workload, seed + earlier_run, state) {
+        player = match Player::open(
+            player.sim.disk().crash(CrashMode::Kill, 0),
+            workload,
+            seed + earlier_run,
+            state,
+        ) {
             Ok(player) => player,
             Err(error) => {
-                tally.failures.push(format!("{} seed {seed}: start {earlier_run}: {error}", workload.name));
+                tally.failures.push(format!(
+                    "{} seed {seed}: start {earlier_run}: {error}",
+                    workload.name
+                ));
                 return tally;
             }
         };
@@ -107,12 +125,25 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
                 sim.step(&mut |disk, id, op| {
                     tally.disk_ops += 1;
                     match op {
-                        DiskOp::Write { name: FileName::Checkpoint(_), offset: 0, .. } => tally.checkpoints += 1,
-                        DiskOp::Rename { from: FileName::Segment(_), .. } => tally.recycled += 1,
+                        DiskOp::Write {
+                            name: FileName::Checkpoint(_),
+                            offset: 0,
+                            ..
+                        } => tally.checkpoints += 1,
+                        DiskOp::Rename {
+                            from: FileName::Segment(_),
+                            ..
+                        } => tally.recycled += 1,
                         _ => {}
                     }
                     if points.has(tally.disk_ops) {
-                        let point = Point { workload, seed, n: tally.disk_ops, states, confirmed };
+                        let point = Point {
+                            workload,
+                            seed,
+                            n: tally.disk_ops,
+                            states,
+                            confirmed,
+                        };
                         point.crash(disk, id, op, &mut tally);
                     }
                 })
@@ -125,10 +156,16 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
     }
     tally.compacted = player.sim.compaction().segments;
     if player.confirmed + 1 != player.states.len() {
-        tally.failures.push(format!("{} seed {seed}: not all batches became durable", workload.name));
+        tally.failures.push(format!(
+            "{} seed {seed}: not all batches became durable",
+            workload.name
+        ));
     }
     if let Err(error) = player.read_back() {
-        tally.failures.push(format!("{} seed {seed}: at the end: {error}", workload.name));
+        tally.failures.push(format!(
+            "{} seed {seed}: at the end: {error}",
+            workload.name
+        ));
     }
     tally
 }
@@ -150,7 +187,11 @@ impl Point<'_> {
         let variants = [When::Before, When::During, When::After].map(|when| {
             let modes = match when {
                 When::Before => [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)],
-                When::During => [CrashMode::Torn(512), CrashMode::Torn(512), CrashMode::Torn(4096)],
+                When::During => [
+                    CrashMode::Torn(512),
+                    CrashMode::Torn(512),
+                    CrashMode::Torn(4096),
+                ],
                 When::After => [CrashMode::Kill, CrashMode::Lose, CrashMode::Torn(512)],
             };
             (when, modes[(draw.next() % 3) as usize])
@@ -164,7 +205,11 @@ impl Point<'_> {
                 disk.finish(id);
             }
             let left = disk.crash(mode, draw.next());
-            let mut case = Case { point: self, draw: Draw::new(draw.next()), tally };
+            let mut case = Case {
+                point: self,
+                draw: Draw::new(draw.next()),
+                tally,
+            };
             match case.check(left) {
                 Ok(()) => tally.passed += 1,
                 Err(error) => tally.failures.push(format!(
@@ -194,20 +239,27 @@ impl Case<'_> {
         if self.draw.next().is_multiple_of(10) {
             for n in 1.. {
                 let mut disk = left.clone();
-                let when = [When::Before, When::During, When::After][(self.draw.next() % 3) as usize];
+                let when =
+                    [When::Before, When::During, When::After][(self.draw.next() % 3) as usize];
                 disk.crash_at(n, when);
                 let seed = self.draw.next();
-                let Err((_, disk)) = open(disk, workload, seed) else { break };
+                let Err((_, disk)) = open(disk, workload, seed) else {
+                    break;
+                };
                 if !disk.crashed() {
-                    return Err(format!("the start that was to be cut off at its operation {n} failed before"));
+                    return Err(format!(
+                        "the start that was to be cut off at its operation {n} failed before"
+                    ));
                 }
-                let mode =
-                    [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)][(self.draw.next() % 3) as usize];
+                let mode = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)]
+                    [(self.draw.next() % 3) as usize];
                 let again = disk.crash(mode, self.draw.next());
                 let (states, confirmed) = (self.point.states, self.point.confirmed);
                 // The interrupted recovery may already have made its Start record durable.
                 self.recover_among(again, states, confirmed, 2)
-                    .map_err(|e| format!("after a second crash at operation {n} of the start: {e}"))?;
+                    .map_err(|e| {
+                        format!("after a second crash at operation {n} of the start: {e}")
+                    })?;
             }
         }
         let mut player = self.recover_among(left, self.point.states, self.point.confirmed, 1)?;
@@ -222,17 +274,25 @@ impl Case<'_> {
                 }
                 player.poll_events();
             }
-            let left = player.sim.disk().crash(CrashMode::Torn(512), self.draw.next());
+            let left = player
+                .sim
+                .disk()
+                .crash(CrashMode::Torn(512), self.draw.next());
             let (states, confirmed) = (std::mem::take(&mut player.states), player.confirmed);
             drop(player);
-            let mut again =
-                self.recover_among(left, &states, confirmed, 1).map_err(|e| format!("after more work: {e}"))?;
-            again.read_back().map_err(|e| format!("after more work: {e}"))?;
+            let mut again = self
+                .recover_among(left, &states, confirmed, 1)
+                .map_err(|e| format!("after more work: {e}"))?;
+            again
+                .read_back()
+                .map_err(|e| format!("after more work: {e}"))?;
             player = again;
         }
         // Decide the in-doubt branches, and check that their committed and returned messages can be read.
         end_branches(&mut player);
-        player.read_back().map_err(|e| format!("after the branches in doubt were decided: {e}"))
+        player
+            .read_back()
+            .map_err(|e| format!("after the branches in doubt were decided: {e}"))
     }
 
     /// Recovers the store, and finds the prefix of batches that it matches after one to `starts` restarts.
@@ -246,7 +306,8 @@ impl Case<'_> {
         self.tally.recoveries += 1;
         let seed = self.draw.next();
         let workload = self.point.workload;
-        let (sim, _) = open(left, workload, seed).map_err(|(e, _)| format!("the start failed: {e}"))?;
+        let (sim, _) =
+            open(left, workload, seed).map_err(|(e, _)| format!("the start failed: {e}"))?;
         let facts: Vec<Vec<Recovered>> = (0..workload.shards)
             .map(|shard| {
                 let mut out = Vec::new();
@@ -261,25 +322,52 @@ impl Case<'_> {
                 state.start();
                 match state.differs(&facts) {
                     None if kept < confirmed => {
-                        return Err(format!("only {kept} batches are there, {confirmed} were told durable"));
+                        return Err(format!(
+                            "only {kept} batches are there, {confirmed} were told durable"
+                        ));
                     }
                     None => return Ok(Player::new(sim, workload, seed, state)),
-                    Some(difference) if kept >= confirmed => nearest = format!("with {kept} batches {difference}"),
+                    Some(difference) if kept >= confirmed => {
+                        nearest = format!("with {kept} batches {difference}")
+                    }
                     Some(_) => {}
                 }
             }
         }
-        Err(format!("no prefix from {confirmed} to {} batches is what is there: {nearest}", states.len() - 1))
+        Err(format!(
+            "no prefix from {confirmed} to {} batches is what is there: {nearest}",
+            states.len() - 1
+        ))
     }
 }
 
-fn open(disk: SimDisk, workload: &Workload, seed: u64) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
-    let Workload { shards, segment_bytes, checkpoints, .. } = *workload;
+fn open(
+    disk: SimDisk,
+    workload: &Workload,
+    seed: u64,
+) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
+    let Workload {
+        shards,
+        segment_bytes,
+        checkpoints,
+        ..
+    } = *workload;
     // Use tiny slices, so that the index applies each transaction in several.
-    let options =
-        Options { segment_bytes, spare_segments: 1, checkpoints, slice_operations: 2, ..Options::new(shards, seed) };
-    let safeguards = Safeguards { compaction_allowance: Some(segment_bytes), ..Safeguards::default() };
-    let now = Now { mono_us: 5_000_000, wall_ms: 1_700_000_000_000 };
+    let options = Options {
+        segment_bytes,
+        spare_segments: 1,
+        checkpoints,
+        slice_operations: 2,
+        ..Options::new(shards, seed)
+    };
+    let safeguards = Safeguards {
+        compaction_allowance: Some(segment_bytes),
+        ..Safeguards::default()
+    };
+    let now = Now {
+        mono_us: 5_000_000,
+        wall_ms: 1_700_000_000_000,
+    };
     Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
 }
 
@@ -310,7 +398,9 @@ impl Player {
 
     fn new(sim: Sim, workload: &Workload, seed: u64, state: Model) -> Player {
         Player {
-            handles: (0..workload.shards).map(|shard| sim.handle(ShardId(shard))).collect(),
+            handles: (0..workload.shards)
+                .map(|shard| sim.handle(ShardId(shard)))
+                .collect(),
             next_large: sim.handle(ShardId(0)).run() << 32,
             next_txn: 0,
             sim,
@@ -349,7 +439,11 @@ impl Player {
     pub(super) fn draw_txn(&mut self) -> TxnId {
         self.next_txn += 1;
         let home = ShardId((self.draw.next() % self.handles.len() as u64) as u16);
-        TxnId { run: self.handles[0].run(), number: self.next_txn, home }
+        TxnId {
+            run: self.handles[0].run(),
+            number: self.next_txn,
+            home,
+        }
     }
 
     /// Submits a batch on a shard, unless it is empty.
@@ -373,9 +467,16 @@ impl Player {
         handle.large(LargeOp::Begin { id });
         let content = large_content(id.0, length);
         for chunk in content.chunks(30_000) {
-            handle.large(LargeOp::Chunk { id, bytes: Bytes::copy_from_slice(chunk) });
+            handle.large(LargeOp::Chunk {
+                id,
+                bytes: Bytes::copy_from_slice(chunk),
+            });
         }
-        handle.large(if abort { LargeOp::Abort { id } } else { LargeOp::End { id } });
+        handle.large(if abort {
+            LargeOp::Abort { id }
+        } else {
+            LargeOp::End { id }
+        });
         self.large.insert(id.0, content);
     }
 
@@ -399,8 +500,13 @@ impl Player {
                 match event {
                     Event::Durable { up_to } => self.durable[shard] = up_to,
                     Event::LargeSynced { id, length } => self.synced.push((id.0, length)),
-                    Event::Loaded(_) | Event::EntriesLoaded(_) | Event::LargeLoaded { .. } => self.answers.push(event),
-                    Event::LargeWritten { .. } | Event::Space { .. } | Event::LowSpace { .. } | Event::Outbox(_) => {}
+                    Event::Loaded(_) | Event::EntriesLoaded(_) | Event::LargeLoaded { .. } => {
+                        self.answers.push(event)
+                    }
+                    Event::LargeWritten { .. }
+                    | Event::Space { .. }
+                    | Event::LowSpace { .. }
+                    | Event::Outbox(_) => {}
                     Event::Failed(failure) => panic!("no fault was injected: {}", failure.what),
                 }
             }
@@ -421,7 +527,13 @@ impl Player {
         let state = self.state().clone();
         for queue in state.queues() {
             for level in [0, 4, 9] {
-                let load = Load { queue, level, from: 0, count: 10_000, bytes: u32::MAX };
+                let load = Load {
+                    queue,
+                    level,
+                    from: 0,
+                    count: 10_000,
+                    bytes: u32::MAX,
+                };
                 self.handles[0].load(load);
                 self.sim.settle();
                 self.poll_events();
@@ -429,7 +541,9 @@ impl Player {
                     return Err("a load was not answered".into());
                 };
                 let expected = state.entries.iter().filter_map(|(k, e)| match &e.content {
-                    Payload::Bytes(bytes) if k.queue == queue && e.head.level() == level && !e.held => {
+                    Payload::Bytes(bytes)
+                        if k.queue == queue && e.head.level() == level && !e.held =>
+                    {
                         Some((k.sequence, &bytes[..]))
                     }
                     _ => None,
@@ -437,19 +551,32 @@ impl Player {
                 let expected: Vec<(u64, &[u8])> = expected.collect();
                 if loaded.bodies.len() != expected.len() {
                     let (n, m) = (loaded.bodies.len(), expected.len());
-                    return Err(format!("queue {queue} level {level}: {n} bodies came and not {m}"));
+                    return Err(format!(
+                        "queue {queue} level {level}: {n} bodies came and not {m}"
+                    ));
                 }
                 for (body, (sequence, bytes)) in loaded.bodies.iter().zip(expected) {
-                    let found = body.range.map(|(at, n)| &loaded.buffer[at as usize..(at + n) as usize]);
+                    let found = body
+                        .range
+                        .map(|(at, n)| &loaded.buffer[at as usize..(at + n) as usize]);
                     if body.sequence != sequence || found != Some(bytes) {
-                        return Err(format!("queue {queue}: the body of {sequence} is wrong: {body:?}"));
+                        return Err(format!(
+                            "queue {queue}: the body of {sequence} is wrong: {body:?}"
+                        ));
                     }
                 }
             }
         }
         for entry in state.entries.values() {
-            let Payload::Large(id, length) = entry.content else { continue };
-            let load = LoadLarge { token: id, id: packhorse_model::LargeId(id), offset: 0, length: length as u32 + 1 };
+            let Payload::Large(id, length) = entry.content else {
+                continue;
+            };
+            let load = LoadLarge {
+                token: id,
+                id: packhorse_model::LargeId(id),
+                offset: 0,
+                length: length as u32 + 1,
+            };
             self.handles[0].load_large(load);
             self.sim.settle();
             self.poll_events();

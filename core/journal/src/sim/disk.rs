@@ -8,7 +8,9 @@ mod volume;
 
 use crate::bytes_io::Draw;
 use crate::head::LogHead;
-use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult};
+use crate::io::{
+    BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult,
+};
 use crate::sim::trouble::{Failure, Struck, Trouble, Troubles};
 use bytes::Bytes;
 use packhorse_model::{Planted, planted};
@@ -214,7 +216,11 @@ impl SimDisk {
     /// virtual time in µs at which the last of them ends.
     pub fn spare(&mut self, id: u64) -> Option<u64> {
         self.troubles.spare(id);
-        self.running.iter().rev().find(|(_, running)| running.slowed_by == Some(id)).map(|((at, _), _)| *at)
+        self.running
+            .iter()
+            .rev()
+            .find(|(_, running)| running.slowed_by == Some(id))
+            .map(|((at, _), _)| *at)
     }
 
     /// Cancels the remaining occurrences of all faults added with [`SimDisk::plant_trouble`].
@@ -230,12 +236,19 @@ impl SimDisk {
     /// Returns whether an operation is running, or a file other than `HEAD` has unsynced writes.
     pub fn busy(&self) -> bool {
         let head = self.names.get(&FileName::Head);
-        !self.running.is_empty() || self.files.iter().any(|(id, file)| Some(id) != head && !file.unsynced.is_empty())
+        !self.running.is_empty()
+            || self
+                .files
+                .iter()
+                .any(|(id, file)| Some(id) != head && !file.unsynced.is_empty())
     }
 
     /// Returns the total size of all files.
     pub fn bytes(&self) -> u64 {
-        self.names.values().map(|file| self.files[file].data.len() as u64).sum()
+        self.names
+            .values()
+            .map(|file| self.files[file].data.len() as u64)
+            .sum()
     }
 
     /// Limits how many more bytes creating files can allocate. `None` removes the limit.
@@ -250,7 +263,10 @@ impl SimDisk {
 
     /// Sets the virtual time. No operation may be running.
     pub fn set_now_us(&mut self, now_us: u64) {
-        assert!(self.running.is_empty(), "time does not jump while operations run");
+        assert!(
+            self.running.is_empty(),
+            "time does not jump while operations run"
+        );
         self.now_us = now_us;
     }
 
@@ -272,7 +288,10 @@ impl SimDisk {
     /// Corrupts a file from `offset` on, both on the device and in the cache. Unsynced writes are not changed, and may
     /// later overwrite the damage.
     pub fn damage(&mut self, name: FileName, offset: usize, change: impl Fn(&mut [u8])) {
-        let file = self.files.get_mut(&self.names[&name]).expect("a named file exists");
+        let file = self
+            .files
+            .get_mut(&self.names[&name])
+            .expect("a named file exists");
         for side in [&mut file.data, &mut file.synced] {
             if side.len() > offset {
                 change(&mut Arc::make_mut(side)[offset..]);
@@ -283,9 +302,14 @@ impl SimDisk {
     /// Writes a file's unsynced data to the device, as the kernel may do at any time. Call this before corrupting
     /// recently written data.
     pub fn write_back(&mut self, name: FileName) {
-        let file = self.files.get_mut(&self.names[&name]).expect("a named file exists");
+        let file = self
+            .files
+            .get_mut(&self.names[&name])
+            .expect("a named file exists");
         let synced = Arc::make_mut(&mut file.synced);
-        file.unsynced.drain(..).for_each(|write| put(synced, write.offset, &write.bytes));
+        file.unsynced
+            .drain(..)
+            .for_each(|write| put(synced, write.offset, &write.bytes));
     }
 
     /// Durably creates, replaces or, with `None`, removes a file, without a disk operation.
@@ -293,7 +317,14 @@ impl SimDisk {
         match content {
             Some(content) => {
                 let data = Arc::new(content);
-                self.files.insert(self.next_file, File { synced: data.clone(), data, ..File::default() });
+                self.files.insert(
+                    self.next_file,
+                    File {
+                        synced: data.clone(),
+                        data,
+                        ..File::default()
+                    },
+                );
                 self.names.insert(name, self.next_file);
                 self.synced_names.insert(name, self.next_file);
                 self.next_file += 1;
@@ -307,12 +338,19 @@ impl SimDisk {
 
     /// Writes `HEAD` to the cache. This takes no time and does not count as an operation, so no fault can hit it.
     pub(super) fn record_head(&mut self, head: LogHead) {
-        let file = self.names.get(&FileName::Head).and_then(|id| self.files.get_mut(id));
+        let file = self
+            .names
+            .get(&FileName::Head)
+            .and_then(|id| self.files.get_mut(id));
         if let Some(file) = file.filter(|_| !self.crashed) {
             let bytes = head.encode();
             put(Arc::make_mut(&mut file.data), 0, &bytes);
             file.writes += 1;
-            file.unsynced = vec![Unsynced { number: file.writes, offset: 0, bytes }];
+            file.unsynced = vec![Unsynced {
+                number: file.writes,
+                offset: 0,
+                bytes,
+            }];
         }
     }
 
@@ -324,16 +362,24 @@ impl SimDisk {
             _ => 30,
         };
         // One operation in 16 takes ten times as long as usual.
-        let stretch = if self.draw.next().is_multiple_of(16) { 10 } else { 1 };
+        let stretch = if self.draw.next().is_multiple_of(16) {
+            10
+        } else {
+            1
+        };
         let took = (mean / 2 + self.draw.next() % mean) * stretch * self.slow;
         let (running, stalled) = self.begin(id, op);
-        self.running.insert((self.now_us + took.max(1) + stalled, id), running);
+        self.running
+            .insert((self.now_us + took.max(1) + stalled, id), running);
     }
 
     /// Advances the time to `now_us`, and completes the next operation that is due by then.
     pub fn advance(&mut self, now_us: u64) -> Option<(IoId, IoResult)> {
         self.now_us = self.now_us.max(now_us);
-        let (key, _) = self.running.first_key_value().filter(|((at, _), _)| *at <= now_us)?;
+        let (key, _) = self
+            .running
+            .first_key_value()
+            .filter(|((at, _), _)| *at <= now_us)?;
         let key = *key;
         let running = self.running.remove(&key).expect("it was just seen");
         Some((running.id, self.end(running)))
@@ -341,7 +387,12 @@ impl SimDisk {
 
     /// Completes a running operation immediately and discards its result, to model a crash right after it.
     pub fn finish(&mut self, id: IoId) {
-        let key = self.running.keys().copied().find(|(_, i)| *i == id).expect("the operation is running");
+        let key = self
+            .running
+            .keys()
+            .copied()
+            .find(|(_, i)| *i == id)
+            .expect("the operation is running");
         let running = self.running.remove(&key).expect("it was just seen");
         let _unreported = self.end(running);
     }
@@ -349,7 +400,13 @@ impl SimDisk {
     /// Starts an operation and applies any fault. Also returns the injected delay in µs.
     fn begin(&mut self, id: IoId, op: DiskOp) -> (Running, u64) {
         self.ops += 1;
-        let mut running = Running { id, result: Ok(IoDone::Done), sync: None, sync_dir: None, slowed_by: None };
+        let mut running = Running {
+            id,
+            result: Ok(IoDone::Done),
+            sync: None,
+            sync_dir: None,
+            slowed_by: None,
+        };
         if let Some((fits, left, when)) = &mut self.crash_on
             && fits(&op)
         {
@@ -371,7 +428,10 @@ impl SimDisk {
             }
             running.sync = None;
             running.sync_dir = None;
-            running.result = Err(IoError { kind: IoErrorKind::Other, text: "the power is gone".into() });
+            running.result = Err(IoError {
+                kind: IoErrorKind::Other,
+                text: "the power is gone".into(),
+            });
             return (running, 0);
         }
         if let Some(at) = self.faults.iter().position(|f| f.op == self.ops) {
@@ -382,7 +442,10 @@ impl SimDisk {
                 let _lost = self.effect(&op, &mut running);
                 self.drop_unsynced(&mut running);
             }
-            running.result = Err(IoError { kind: fault.kind, text: "injected error".into() });
+            running.result = Err(IoError {
+                kind: fault.kind,
+                text: "injected error".into(),
+            });
             return (running, 0);
         }
         let mut stalled = 0;
@@ -390,18 +453,27 @@ impl SimDisk {
             Some(Failure::Slow(trouble, us)) => (stalled, running.slowed_by) = (us, Some(trouble)),
             Some(Failure::Write) => {
                 self.part_of_write(op, &mut running);
-                running.result = Err(IoError { kind: IoErrorKind::Other, text: "injected error".into() });
+                running.result = Err(IoError {
+                    kind: IoErrorKind::Other,
+                    text: "injected error".into(),
+                });
                 return (running, 0);
             }
             Some(Failure::Unsynced) => {
                 let _reported_as_failed = self.effect(&op, &mut running);
                 (running.sync, running.sync_dir) = (None, None);
-                running.result = Err(IoError { kind: IoErrorKind::Other, text: "injected error".into() });
+                running.result = Err(IoError {
+                    kind: IoErrorKind::Other,
+                    text: "injected error".into(),
+                });
                 return (running, 0);
             }
             Some(Failure::Error) => {
                 self.lost_sync(&op, &mut running);
-                running.result = Err(IoError { kind: IoErrorKind::Other, text: "injected error".into() });
+                running.result = Err(IoError {
+                    kind: IoErrorKind::Other,
+                    text: "injected error".into(),
+                });
                 return (running, 0);
             }
             None => {}
@@ -417,18 +489,41 @@ impl SimDisk {
 
     /// Applies a failed write: a random prefix of it, which is everything, nothing or ends at a sector boundary.
     fn part_of_write(&mut self, op: DiskOp, running: &mut Running) {
-        let DiskOp::Write { name, offset, pieces, .. } = op else { return };
+        let DiskOp::Write {
+            name,
+            offset,
+            pieces,
+            ..
+        } = op
+        else {
+            return;
+        };
         let bytes = pieces.concat();
         let kept = (self.draw.next() % (bytes.len() as u64 + 1)) as usize;
-        let kept = if kept < bytes.len() { kept.saturating_sub((offset as usize + kept) % SECTOR) } else { kept };
+        let kept = if kept < bytes.len() {
+            kept.saturating_sub((offset as usize + kept) % SECTOR)
+        } else {
+            kept
+        };
         let pieces = vec![Bytes::copy_from_slice(&bytes[..kept])];
-        let _reported_as_failed = self.effect(&DiskOp::Write { name, offset, pieces, sync: false }, running);
+        let _reported_as_failed = self.effect(
+            &DiskOp::Write {
+                name,
+                offset,
+                pieces,
+                sync: false,
+            },
+            running,
+        );
     }
 
     /// Applies a failed operation. A write still reaches the cache, but the pages that a failed sync covered count as
     /// clean and are never written again. Other operations have no effect.
     fn lost_sync(&mut self, op: &DiskOp, running: &mut Running) {
-        if matches!(op, DiskOp::Write { .. } | DiskOp::Sync { .. } | DiskOp::SyncDir { .. }) {
+        if matches!(
+            op,
+            DiskOp::Write { .. } | DiskOp::Sync { .. } | DiskOp::SyncDir { .. }
+        ) {
             let _reported_as_failed = self.effect(op, running);
         }
         self.drop_unsynced(running);
@@ -437,11 +532,17 @@ impl SimDisk {
     /// Discards the writes that a failed sync covered, except those that another running sync is already writing.
     fn drop_unsynced(&mut self, running: &mut Running) {
         running.sync_dir = None;
-        let Some((id, up_to)) = running.sync.take() else { return };
-        let others = self.running.values().filter_map(|other| other.sync.filter(|(file, _)| *file == id));
+        let Some((id, up_to)) = running.sync.take() else {
+            return;
+        };
+        let others = self
+            .running
+            .values()
+            .filter_map(|other| other.sync.filter(|(file, _)| *file == id));
         let under_way = others.map(|(_, covers)| covers).max().unwrap_or(0);
         let file = self.files.get_mut(&id).expect("a file being synced exists");
-        file.unsynced.retain(|write| write.number > up_to || write.number <= under_way);
+        file.unsynced
+            .retain(|write| write.number > up_to || write.number <= under_way);
     }
 
     /// Applies an operation's immediate effect on the cache, and notes in `running` what its completion will make
@@ -450,7 +551,9 @@ impl SimDisk {
         self.check_space(op)?;
         match op {
             DiskOp::CreateDir { .. } => {}
-            DiskOp::Measure => running.result = Ok(self.volume().map_or(IoDone::Done, IoDone::Measured)),
+            DiskOp::Measure => {
+                running.result = Ok(self.volume().map_or(IoDone::Done, IoDone::Measured))
+            }
             DiskOp::Truncate { name, length } => {
                 let id = self.find(*name)?;
                 let file = self.files.get_mut(&id).expect("a named file exists");
@@ -460,28 +563,51 @@ impl SimDisk {
             }
             DiskOp::Create { name, length } => {
                 if self.names.contains_key(name) {
-                    return Err(IoError { kind: IoErrorKind::Other, text: format!("{name} exists") });
+                    return Err(IoError {
+                        kind: IoErrorKind::Other,
+                        text: format!("{name} exists"),
+                    });
                 }
                 if let Some(free) = &mut self.free_bytes {
                     match free.checked_sub(*length) {
                         Some(rest) => *free = rest,
-                        None => return Err(IoError { kind: IoErrorKind::NoSpace, text: "no space".into() }),
+                        None => {
+                            return Err(IoError {
+                                kind: IoErrorKind::NoSpace,
+                                text: "no space".into(),
+                            });
+                        }
                     }
                 }
                 let file = self.next_file;
                 self.next_file += 1;
                 let data = Arc::new(vec![0; *length as usize]);
-                self.files.insert(file, File { data, ..File::default() });
+                self.files.insert(
+                    file,
+                    File {
+                        data,
+                        ..File::default()
+                    },
+                );
                 self.names.insert(*name, file);
                 self.name_op(NameOp::Create(*name, file));
             }
-            DiskOp::Write { name, offset, pieces, sync } => {
+            DiskOp::Write {
+                name,
+                offset,
+                pieces,
+                sync,
+            } => {
                 let id = self.find(*name)?;
                 let bytes = pieces.concat();
                 let file = self.files.get_mut(&id).expect("a named file exists");
                 put(Arc::make_mut(&mut file.data), *offset as usize, &bytes);
                 file.writes += 1;
-                file.unsynced.push(Unsynced { number: file.writes, offset: *offset as usize, bytes });
+                file.unsynced.push(Unsynced {
+                    number: file.writes,
+                    offset: *offset as usize,
+                    bytes,
+                });
                 if *sync && !skips_flush(*name) {
                     running.sync = Some((id, file.writes));
                 }
@@ -498,7 +624,9 @@ impl SimDisk {
                 let mut data = file.synced.to_vec();
                 data.resize(file.data.len().max(data.len()), 0);
                 // Dirty pages are not evicted.
-                file.unsynced.iter().for_each(|write| put(&mut data, write.offset, &write.bytes));
+                file.unsynced
+                    .iter()
+                    .for_each(|write| put(&mut data, write.offset, &write.bytes));
                 file.data = Arc::new(data);
             }
             DiskOp::SyncDir { dir } => running.sync_dir = Some((*dir, self.next_name_op)),
@@ -513,7 +641,11 @@ impl SimDisk {
                     self.name_op(NameOp::Unlink(*name));
                 }
             }
-            DiskOp::Read { name, offset, length } => {
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } => {
                 let data = &self.files[&self.find(*name)?].data;
                 let from = (*offset as usize).min(data.len());
                 let to = (from + *length as usize).min(data.len());
@@ -550,14 +682,21 @@ impl SimDisk {
                 !safe
             });
             // A durable name supersedes all earlier names of the file, whether or not they were durable.
-            let over = |number: u64, op: &NameOp| named.iter().any(|(file, n)| op.file() == Some(*file) && number < *n);
+            let over = |number: u64, op: &NameOp| {
+                named
+                    .iter()
+                    .any(|(file, n)| op.file() == Some(*file) && number < *n)
+            };
             self.name_ops.retain(|(number, op)| !over(*number, op));
         }
         running.result
     }
 
     fn find(&self, name: FileName) -> Result<u64, IoError> {
-        let not_found = || IoError { kind: IoErrorKind::NotFound, text: format!("{name} is not there") };
+        let not_found = || IoError {
+            kind: IoErrorKind::NotFound,
+            text: format!("{name} is not there"),
+        };
         self.names.get(&name).copied().ok_or_else(not_found)
     }
 
@@ -574,7 +713,17 @@ impl SimDisk {
             let draw = Draw::new(draw.next());
             let (crash_at, crash_on, crashed, running) = (None, None, false, BTreeMap::new());
             let (faults, troubles) = (Vec::new(), self.troubles.lasting());
-            return SimDisk { draw, crash_at, crash_on, crashed, running, faults, troubles, slow: 1, ..self.clone() };
+            return SimDisk {
+                draw,
+                crash_at,
+                crash_on,
+                crashed,
+                running,
+                faults,
+                troubles,
+                slow: 1,
+                ..self.clone()
+            };
         }
         let mut names = self.synced_names.clone();
         for (_, op) in &self.name_ops {
@@ -600,7 +749,14 @@ impl SimDisk {
                 CrashMode::Torn(grain) => Arc::new(torn(before, grain, &mut draw)),
                 CrashMode::Kill | CrashMode::Lose => before.synced.clone(),
             };
-            left.files.insert(*file, File { synced: data.clone(), data, ..File::default() });
+            left.files.insert(
+                *file,
+                File {
+                    synced: data.clone(),
+                    data,
+                    ..File::default()
+                },
+            );
         }
         left.synced_names = names.clone();
         left.names = names;
@@ -650,7 +806,9 @@ fn put(data: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 impl BlockingDisk for SimDisk {
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
         let names = self.names.iter().filter(|(name, _)| name.dir() == dir);
-        Ok(names.map(|(name, file)| (*name, self.files[file].data.len() as u64)).collect())
+        Ok(names
+            .map(|(name, file)| (*name, self.files[file].data.len() as u64))
+            .collect())
     }
 
     fn run(&mut self, op: DiskOp) -> IoResult {
@@ -668,12 +826,22 @@ mod tests {
     const NAME: FileName = FileName::Segment(1);
 
     fn write(disk: &mut SimDisk, offset: u64, byte: u8, n: usize, sync: bool) {
-        disk.run(DiskOp::Write { name: NAME, offset, pieces: vec![Bytes::from(vec![byte; n])], sync }).unwrap();
+        disk.run(DiskOp::Write {
+            name: NAME,
+            offset,
+            pieces: vec![Bytes::from(vec![byte; n])],
+            sync,
+        })
+        .unwrap();
     }
 
     fn disk() -> SimDisk {
         let mut disk = SimDisk::new(1);
-        disk.run(DiskOp::Create { name: NAME, length: 16384 }).unwrap();
+        disk.run(DiskOp::Create {
+            name: NAME,
+            length: 16384,
+        })
+        .unwrap();
         write(&mut disk, 0, 1, 8192, true);
         disk.run(DiskOp::SyncDir { dir: Dir::Journal }).unwrap();
         disk
@@ -684,13 +852,27 @@ mod tests {
         let mut disk = disk();
         write(&mut disk, 4096, 2, 8192, false);
         for seed in 0..20 {
-            for mode in [CrashMode::Kill, CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)] {
+            for mode in [
+                CrashMode::Kill,
+                CrashMode::Lose,
+                CrashMode::Torn(512),
+                CrashMode::Torn(4096),
+            ] {
                 let left = disk.crash(mode, seed);
                 let data = left.content(NAME).unwrap();
                 assert!(data[..4096].iter().all(|b| *b == 1));
                 assert!(data[4096..8192].iter().all(|b| *b == 1 || *b == 2));
-                let grain = if let CrashMode::Torn(grain) = mode { grain } else { 4096 };
-                assert!(data[4096..12288].chunks(grain).all(|c| c.iter().all(|b| *b == c[0])), "{mode:?}");
+                let grain = if let CrashMode::Torn(grain) = mode {
+                    grain
+                } else {
+                    4096
+                };
+                assert!(
+                    data[4096..12288]
+                        .chunks(grain)
+                        .all(|c| c.iter().all(|b| *b == c[0])),
+                    "{mode:?}"
+                );
                 match mode {
                     CrashMode::Kill => assert!(data[4096..12288].iter().all(|b| *b == 2)),
                     CrashMode::Lose => assert!(data[8192..].iter().all(|b| *b == 0)),
@@ -698,26 +880,57 @@ mod tests {
                 }
             }
         }
-        let all: Vec<Vec<u8>> =
-            (0..40).map(|seed| disk.crash(CrashMode::Torn(512), seed).content(NAME).unwrap().to_vec()).collect();
-        assert!(all.iter().any(|d| d.len() > 8192 && d[4096..12288].contains(&1) && d[4096..12288].contains(&2)));
+        let all: Vec<Vec<u8>> = (0..40)
+            .map(|seed| {
+                disk.crash(CrashMode::Torn(512), seed)
+                    .content(NAME)
+                    .unwrap()
+                    .to_vec()
+            })
+            .collect();
+        assert!(
+            all.iter().any(|d| d.len() > 8192
+                && d[4096..12288].contains(&1)
+                && d[4096..12288].contains(&2))
+        );
     }
 
     #[test]
     fn file_names_are_durable_once_their_directory_is_synced() {
         let mut disk = disk();
-        disk.run(DiskOp::Rename { from: NAME, to: FileName::Pool(1) }).unwrap();
+        disk.run(DiskOp::Rename {
+            from: NAME,
+            to: FileName::Pool(1),
+        })
+        .unwrap();
         assert!(disk.crash(CrashMode::Lose, 0).content(NAME).is_some());
-        assert!(disk.crash(CrashMode::Kill, 0).content(FileName::Pool(1)).is_some());
-        let kept = (0..32).filter(|s| disk.crash(CrashMode::Torn(512), *s).content(NAME).is_some()).count();
+        assert!(
+            disk.crash(CrashMode::Kill, 0)
+                .content(FileName::Pool(1))
+                .is_some()
+        );
+        let kept = (0..32)
+            .filter(|s| disk.crash(CrashMode::Torn(512), *s).content(NAME).is_some())
+            .count();
         assert!((1..31).contains(&kept), "{kept}");
         disk.run(DiskOp::SyncDir { dir: Dir::Pool }).unwrap();
         let left = disk.crash(CrashMode::Lose, 0);
         assert!(left.content(NAME).is_none() && left.content(FileName::Pool(1)).is_some());
         // A file whose name was never synced is lost, even if its data was.
-        disk.run(DiskOp::Create { name: FileName::Large(1), length: 0 }).unwrap();
-        disk.run(DiskOp::Sync { name: FileName::Large(1) }).unwrap();
-        assert!(disk.crash(CrashMode::Lose, 0).content(FileName::Large(1)).is_none());
+        disk.run(DiskOp::Create {
+            name: FileName::Large(1),
+            length: 0,
+        })
+        .unwrap();
+        disk.run(DiskOp::Sync {
+            name: FileName::Large(1),
+        })
+        .unwrap();
+        assert!(
+            disk.crash(CrashMode::Lose, 0)
+                .content(FileName::Large(1))
+                .is_none()
+        );
     }
 
     /// A file is renamed into another directory and back. Syncing the other directory last must not restore the
@@ -726,13 +939,25 @@ mod tests {
     fn a_durable_name_is_not_undone_by_an_earlier_operation() {
         let (free, again) = (FileName::Pool(1), FileName::Segment(2));
         let mut disk = disk();
-        disk.run(DiskOp::Rename { from: NAME, to: free }).unwrap();
-        disk.run(DiskOp::Rename { from: free, to: again }).unwrap();
+        disk.run(DiskOp::Rename {
+            from: NAME,
+            to: free,
+        })
+        .unwrap();
+        disk.run(DiskOp::Rename {
+            from: free,
+            to: again,
+        })
+        .unwrap();
         for dir in [Dir::Journal, Dir::Pool] {
             disk.run(DiskOp::SyncDir { dir }).unwrap();
             for mode in [CrashMode::Lose, CrashMode::Torn(512)] {
                 let left = disk.crash(mode, 5);
-                assert_eq!(left.names().collect::<Vec<_>>(), [again], "{dir:?} {mode:?}");
+                assert_eq!(
+                    left.names().collect::<Vec<_>>(),
+                    [again],
+                    "{dir:?} {mode:?}"
+                );
             }
         }
     }
@@ -742,32 +967,60 @@ mod tests {
         let mut disk = disk();
         let mut start = |id, offset, byte: u8| {
             let pieces = vec![Bytes::from(vec![byte; 512])];
-            disk.start(IoId(id), DiskOp::Write { name: NAME, offset, pieces, sync: true });
+            disk.start(
+                IoId(id),
+                DiskOp::Write {
+                    name: NAME,
+                    offset,
+                    pieces,
+                    sync: true,
+                },
+            );
         };
         start(1, 0, 2);
         start(2, 512, 3);
         disk.finish(IoId(2));
-        disk.run(DiskOp::Write { name: NAME, offset: 1024, pieces: vec![Bytes::from(vec![4; 512])], sync: false })
-            .unwrap();
+        disk.run(DiskOp::Write {
+            name: NAME,
+            offset: 1024,
+            pieces: vec![Bytes::from(vec![4; 512])],
+            sync: false,
+        })
+        .unwrap();
         disk.finish(IoId(1));
         let left = disk.crash(CrashMode::Lose, 0);
         let data = left.content(NAME).unwrap();
-        assert_eq!((data[0], data[512], data[1024]), (2, 3, 1), "the third write has no sync of its own");
+        assert_eq!(
+            (data[0], data[512], data[1024]),
+            (2, 3, 1),
+            "the third write has no sync of its own"
+        );
     }
 
     #[test]
     fn a_failed_sync_loses_the_writes_that_it_covered() {
         let mut disk = disk();
         write(&mut disk, 0, 3, 512, false);
-        disk.inject(SimFault { op: disk.ops() + 1, kind: IoErrorKind::Other });
+        disk.inject(SimFault {
+            op: disk.ops() + 1,
+            kind: IoErrorKind::Other,
+        });
         assert!(disk.run(DiskOp::Sync { name: NAME }).is_err());
         disk.run(DiskOp::Sync { name: NAME }).unwrap();
         assert_eq!(disk.content(NAME).unwrap()[0], 3, "the cache shows it");
         let mut without_cache = disk.crash(CrashMode::Kill, 0);
-        assert_eq!(without_cache.content(NAME).unwrap()[0], 3, "the next process sees it too");
+        assert_eq!(
+            without_cache.content(NAME).unwrap()[0],
+            3,
+            "the next process sees it too"
+        );
         without_cache.run(DiskOp::Uncache { name: NAME }).unwrap();
         assert_eq!(without_cache.content(NAME).unwrap()[0], 1);
-        assert_eq!(disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0], 1, "the medium does not have it");
+        assert_eq!(
+            disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0],
+            1,
+            "the medium does not have it"
+        );
     }
 
     #[test]
@@ -776,10 +1029,19 @@ mod tests {
             let mut disk = disk();
             disk.crash_at(2, when);
             disk.run(DiskOp::Sync { name: NAME }).unwrap();
-            let op = DiskOp::Write { name: NAME, offset: 0, pieces: vec![Bytes::from_static(&[9])], sync: true };
+            let op = DiskOp::Write {
+                name: NAME,
+                offset: 0,
+                pieces: vec![Bytes::from_static(&[9])],
+                sync: true,
+            };
             assert!(disk.run(op).is_err() && disk.crashed());
             assert!(disk.run(DiskOp::Sync { name: NAME }).is_err());
-            assert_eq!(disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0], synced, "{when:?}");
+            assert_eq!(
+                disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0],
+                synced,
+                "{when:?}"
+            );
             let kept = disk.crash(CrashMode::Kill, 0).content(NAME).unwrap()[0];
             assert_eq!(kept, if when == When::Before { 1 } else { 9 });
         }
@@ -792,7 +1054,12 @@ mod tests {
         disk.run(DiskOp::Sync { name: NAME }).unwrap();
         write(&mut disk, 0, 7, 1, true);
         disk.run(DiskOp::Sync { name: NAME }).unwrap();
-        let op = DiskOp::Write { name: NAME, offset: 0, pieces: vec![Bytes::from_static(&[9])], sync: true };
+        let op = DiskOp::Write {
+            name: NAME,
+            offset: 0,
+            pieces: vec![Bytes::from_static(&[9])],
+            sync: true,
+        };
         assert!(disk.run(op).is_err() && disk.crashed());
         assert_eq!(disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0], 7);
     }
@@ -803,11 +1070,29 @@ mod tests {
     fn a_failed_write_leaves_whole_sectors() {
         let mut kept = Vec::new();
         for seed in 0..200 {
-            let mut disk = SimDisk { draw: Draw::new(seed), ..disk() };
-            disk.plant_trouble(Trouble { id: 1, verb: Verb::Write, effect: Effect::Error, times: 1 });
-            let op = DiskOp::Write { name: NAME, offset: 700, pieces: vec![Bytes::from(vec![5; 3000])], sync: true };
+            let mut disk = SimDisk {
+                draw: Draw::new(seed),
+                ..disk()
+            };
+            disk.plant_trouble(Trouble {
+                id: 1,
+                verb: Verb::Write,
+                effect: Effect::Error,
+                times: 1,
+            });
+            let op = DiskOp::Write {
+                name: NAME,
+                offset: 700,
+                pieces: vec![Bytes::from(vec![5; 3000])],
+                sync: true,
+            };
             assert!(disk.run(op).is_err());
-            let there = disk.content(NAME).unwrap().iter().filter(|byte| **byte == 5).count();
+            let there = disk
+                .content(NAME)
+                .unwrap()
+                .iter()
+                .filter(|byte| **byte == 5)
+                .count();
             assert!(
                 there == 0 || there == 3000 || (700 + there).is_multiple_of(SECTOR),
                 "{there} bytes of a write at 700"
@@ -821,9 +1106,18 @@ mod tests {
     fn a_failed_sync_may_leave_its_writes_to_the_next_one() {
         let mut disk = disk();
         write(&mut disk, 0, 3, 512, false);
-        disk.plant_trouble(Trouble { id: 1, verb: Verb::Sync, effect: Effect::Unsynced, times: 1 });
+        disk.plant_trouble(Trouble {
+            id: 1,
+            verb: Verb::Sync,
+            effect: Effect::Unsynced,
+            times: 1,
+        });
         assert!(disk.run(DiskOp::Sync { name: NAME }).is_err());
-        assert_eq!(disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0], 1, "it is not safe");
+        assert_eq!(
+            disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0],
+            1,
+            "it is not safe"
+        );
         let mut left = disk.crash(CrashMode::Kill, 0);
         left.run(DiskOp::Uncache { name: NAME }).unwrap();
         assert_eq!(left.content(NAME).unwrap()[0], 3, "it is dirty still");
@@ -835,9 +1129,18 @@ mod tests {
     fn space_is_counted_when_files_are_made() {
         let mut disk = disk();
         disk.set_free_bytes(Some(100));
-        let error = disk.run(DiskOp::Create { name: FileName::Pool(1), length: 101 }).unwrap_err();
+        let error = disk
+            .run(DiskOp::Create {
+                name: FileName::Pool(1),
+                length: 101,
+            })
+            .unwrap_err();
         assert_eq!(error.kind, IoErrorKind::NoSpace);
-        disk.run(DiskOp::Create { name: FileName::Pool(1), length: 100 }).unwrap();
+        disk.run(DiskOp::Create {
+            name: FileName::Pool(1),
+            length: 100,
+        })
+        .unwrap();
     }
 
     #[test]

@@ -8,7 +8,8 @@ use crate::lanes::Lanes;
 use crate::values::Values;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, DuplicateId, EntryKey, Head, Origin, Overlay, ProducerId, QueueId, QueueName, QueueSettings, Sequence,
+    Content, DuplicateId, EntryKey, Head, Origin, Overlay, ProducerId, QueueId, QueueName,
+    QueueSettings, Sequence,
 };
 use packhorse_store::{Op, PASSED, RESERVE, Recovered, RecoveredEntry, Stored};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +81,17 @@ struct Producer {
 impl Entry {
     fn new(head: Head, content: Payload, volatile: bool) -> Entry {
         let (overlay, suspect, held) = (None, None, false);
-        Entry { head, volatile, content, deliveries: 0, attempts: 0, overlay, suspect, held, origin: None }
+        Entry {
+            head,
+            volatile,
+            content,
+            deliveries: 0,
+            attempts: 0,
+            overlay,
+            suspect,
+            held,
+            origin: None,
+        }
     }
 }
 
@@ -98,8 +109,16 @@ fn payload(stored: Stored, pieces: &[Bytes]) -> Payload {
 /// Returns whether recovered content matches the model's.
 fn same(expected: &Payload, found: &Content) -> bool {
     match (expected, found) {
-        (Payload::Bytes(bytes), Content::Body(body)) => body.length as usize == bytes.len() && body.buffer == 0,
-        (Payload::Large(id, length), Content::Large { id: found, length: n }) => found.0 == *id && n == length,
+        (Payload::Bytes(bytes), Content::Body(body)) => {
+            body.length as usize == bytes.len() && body.buffer == 0
+        }
+        (
+            Payload::Large(id, length),
+            Content::Large {
+                id: found,
+                length: n,
+            },
+        ) => found.0 == *id && n == length,
         _ => false,
     }
 }
@@ -109,15 +128,34 @@ impl Model {
     pub(crate) fn apply(&mut self, ops: &[Op], pieces: &[Bytes]) {
         for op in ops {
             match op {
-                Op::Enqueue { queue, sequence, head, content, volatile } => {
-                    let key = EntryKey { queue: *queue, sequence: *sequence };
+                Op::Enqueue {
+                    queue,
+                    sequence,
+                    head,
+                    content,
+                    volatile,
+                } => {
+                    let key = EntryKey {
+                        queue: *queue,
+                        sequence: *sequence,
+                    };
                     let entry = Entry::new(*head, payload(*content, pieces), *volatile);
-                    assert!(self.entries.insert(key, entry).is_none(), "the workload draws each number once");
+                    assert!(
+                        self.entries.insert(key, entry).is_none(),
+                        "the workload draws each number once"
+                    );
                 }
                 Op::Acknowledge { queue, first, last } => {
-                    self.entries.retain(|k, _| k.queue != *queue || !(*first..=*last).contains(&k.sequence));
+                    self.entries.retain(|k, _| {
+                        k.queue != *queue || !(*first..=*last).contains(&k.sequence)
+                    });
                 }
-                Op::Redeliver { entry, deliveries, attempts, overlay } => {
+                Op::Redeliver {
+                    entry,
+                    deliveries,
+                    attempts,
+                    overlay,
+                } => {
                     if let Some(e) = self.entries.get_mut(entry) {
                         (e.deliveries, e.attempts, e.suspect) = (*deliveries, *attempts, None);
                         if overlay.is_some() {
@@ -125,34 +163,77 @@ impl Model {
                         }
                     }
                 }
-                Op::Relocate { from, to, head, deliveries, attempts, overlay } => {
+                Op::Relocate {
+                    from,
+                    to,
+                    head,
+                    deliveries,
+                    attempts,
+                    overlay,
+                } => {
                     if let Some(mut e) = self.entries.remove(from) {
                         (e.head, e.deliveries, e.attempts) = (*head, *deliveries, *attempts);
                         (e.overlay, e.suspect, e.origin) = (Some(overlay.clone()), None, None);
                         self.entries.insert(*to, e);
                     }
                 }
-                Op::DispatchMark { queue, first, count } => {
-                    let queue = self.queues.get_mut(queue).expect("the workload marks queues that exist");
+                Op::DispatchMark {
+                    queue,
+                    first,
+                    count,
+                } => {
+                    let queue = self
+                        .queues
+                        .get_mut(queue)
+                        .expect("the workload marks queues that exist");
                     queue.marks.push((*first, first + u64::from(*count) - 1));
                 }
                 Op::ClearMarks { queue } => {
-                    self.queues.get_mut(queue).expect("the workload marks queues that exist").marks.clear();
+                    self.queues
+                        .get_mut(queue)
+                        .expect("the workload marks queues that exist")
+                        .marks
+                        .clear();
                 }
-                Op::ExactMark { queue, first, last, at_ms } => {
+                Op::ExactMark {
+                    queue,
+                    first,
+                    last,
+                    at_ms,
+                } => {
                     for (key, entry) in &mut self.entries {
                         if key.queue == *queue && (*first..=*last).contains(&key.sequence) {
-                            entry.suspect.iter_mut().for_each(|suspect| suspect.marked = Some(at_ms & PASSED != 0));
+                            entry
+                                .suspect
+                                .iter_mut()
+                                .for_each(|suspect| suspect.marked = Some(at_ms & PASSED != 0));
                         }
                     }
                 }
-                Op::QueueCreate { id, name, settings, reserved } => {
+                Op::QueueCreate {
+                    id,
+                    name,
+                    settings,
+                    reserved,
+                } => {
                     let (name, settings, reserved) = (name.clone(), settings.clone(), *reserved);
-                    self.queues.insert(*id, Queue { name, settings, next: 0, reserved, marks: Vec::new() });
+                    self.queues.insert(
+                        *id,
+                        Queue {
+                            name,
+                            settings,
+                            next: 0,
+                            reserved,
+                            marks: Vec::new(),
+                        },
+                    );
                     self.next_queue = id.0 + 1;
                 }
                 Op::QueueChange { id, settings } => {
-                    let queue = self.queues.get_mut(id).expect("the workload changes queues that exist");
+                    let queue = self
+                        .queues
+                        .get_mut(id)
+                        .expect("the workload changes queues that exist");
                     queue.settings = settings.clone();
                 }
                 Op::QueueDelete { id } => {
@@ -164,13 +245,24 @@ impl Model {
                     self.entries.retain(|k, _| k.queue != *id);
                 }
                 Op::Reserve { queue, up_to } => {
-                    let queue = self.queues.get_mut(queue).expect("the workload reserves for queues that exist");
+                    let queue = self
+                        .queues
+                        .get_mut(queue)
+                        .expect("the workload reserves for queues that exist");
                     queue.reserved = queue.reserved.max(*up_to);
                 }
-                Op::Producer { queue, producer, floor, stored, at_ms } => {
+                Op::Producer {
+                    queue,
+                    producer,
+                    floor,
+                    stored,
+                    at_ms,
+                } => {
                     self.numbered(*queue, *producer, *floor, *stored, *at_ms);
                 }
-                Op::DuplicateId { queue, id, at_ms } => drop(self.ids.insert((*queue, *id), *at_ms)),
+                Op::DuplicateId { queue, id, at_ms } => {
+                    drop(self.ids.insert((*queue, *id), *at_ms))
+                }
                 Op::TxOps(_)
                 | Op::TxDrop { .. }
                 | Op::Commit(_)
@@ -178,9 +270,18 @@ impl Model {
                 | Op::Decide(_)
                 | Op::Heuristic(_)
                 | Op::Forget { .. } => self.transaction(op, pieces),
-                Op::Reinsert { entry, head, content } => {
-                    let before = self.entries.insert(*entry, Entry::new(*head, payload(*content, pieces), false));
-                    assert!(before.is_none(), "the workload reinserts only entries that are gone");
+                Op::Reinsert {
+                    entry,
+                    head,
+                    content,
+                } => {
+                    let before = self
+                        .entries
+                        .insert(*entry, Entry::new(*head, payload(*content, pieces), false));
+                    assert!(
+                        before.is_none(),
+                        "the workload reinserts only entries that are gone"
+                    );
                 }
                 Op::Lane(op) => self.apply_lane(op.0, op.1.clone()),
                 Op::Meta(meta) => self.values.apply((**meta).clone()),
@@ -188,11 +289,22 @@ impl Model {
         }
     }
 
-    fn numbered(&mut self, queue: QueueId, producer: ProducerId, floor: u64, stored: Option<u64>, at_ms: u64) {
+    fn numbered(
+        &mut self,
+        queue: QueueId,
+        producer: ProducerId,
+        floor: u64,
+        stored: Option<u64>,
+        at_ms: u64,
+    ) {
         if stored.is_some() && !self.producers.contains_key(&(queue, producer)) {
             return;
         }
-        let new = Producer { floor, stored: BTreeSet::new(), used_ms: 0 };
+        let new = Producer {
+            floor,
+            stored: BTreeSet::new(),
+            used_ms: 0,
+        };
         let known = self.producers.entry((queue, producer)).or_insert(new);
         (known.floor, known.used_ms) = (known.floor.max(floor), known.used_ms.max(at_ms));
         known.stored.extend(stored);
@@ -209,17 +321,36 @@ impl Model {
                 continue;
             }
             // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
-            if entry.held || entry.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
+            if entry.held
+                || entry
+                    .overlay
+                    .as_ref()
+                    .is_some_and(|overlay| overlay.leaves())
+            {
                 continue;
             }
             let marks = &self.queues[&key.queue].marks;
-            let marked = marks.iter().any(|m| m.0 <= key.sequence && key.sequence <= m.1);
+            let marked = marks
+                .iter()
+                .any(|m| m.0 <= key.sequence && key.sequence <= m.1);
             match &mut entry.suspect {
-                Some(Suspect { crashes, passed, marked: Some(has_passed) }) => {
+                Some(Suspect {
+                    crashes,
+                    passed,
+                    marked: Some(has_passed),
+                }) => {
                     entry.deliveries = entry.deliveries.max(entry.attempts + 1);
-                    let crashes = if *has_passed { (*crashes).min(1) } else { *crashes + 1 };
+                    let crashes = if *has_passed {
+                        (*crashes).min(1)
+                    } else {
+                        *crashes + 1
+                    };
                     let passed = *passed + u32::from(*has_passed);
-                    entry.suspect = Some(Suspect { crashes, passed, marked: None });
+                    entry.suspect = Some(Suspect {
+                        crashes,
+                        passed,
+                        marked: None,
+                    });
                 }
                 Some(suspect) => *suspect = Suspect::default(),
                 None if marked => {
@@ -253,12 +384,20 @@ impl Model {
 
     /// Returns the sequence numbers of a queue's entries that no branch holds.
     pub(crate) fn sequences(&self, queue: QueueId) -> Vec<Sequence> {
-        self.entries.iter().filter(|(k, e)| k.queue == queue && !e.held).map(|(k, _)| k.sequence).collect()
+        self.entries
+            .iter()
+            .filter(|(k, e)| k.queue == queue && !e.held)
+            .map(|(k, _)| k.sequence)
+            .collect()
     }
 
     fn producers_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         let (mut found, mut ids) = (BTreeMap::new(), BTreeMap::new());
-        for (shard, item) in recovered.iter().enumerate().flat_map(|(shard, own)| own.iter().map(move |t| (shard, t))) {
+        for (shard, item) in recovered
+            .iter()
+            .enumerate()
+            .flat_map(|(shard, own)| own.iter().map(move |t| (shard, t)))
+        {
             let producer = match item {
                 Recovered::Producer(producer) => producer,
                 Recovered::DuplicateId { queue, id, at_ms } => {
@@ -270,14 +409,26 @@ impl Model {
             if usize::from(producer.queue.owner(recovered.len() as u16).0) != shard {
                 return Some(format!("shard {shard} is told of {producer:?}"));
             }
-            let stored = producer.runs.iter().flat_map(|(first, last)| *first..=*last).collect();
+            let stored = producer
+                .runs
+                .iter()
+                .flat_map(|(first, last)| *first..=*last)
+                .collect();
             let (floor, used_ms) = (producer.floor, producer.used_ms);
-            found.insert((producer.queue, producer.producer), Producer { floor, stored, used_ms });
+            found.insert(
+                (producer.queue, producer.producer),
+                Producer {
+                    floor,
+                    stored,
+                    used_ms,
+                },
+            );
         }
         if ids != self.ids {
             return Some(format!("ids are {ids:?} and not {:?}", self.ids));
         }
-        (found != self.producers).then(|| format!("producers are {found:?} and not {:?}", self.producers))
+        (found != self.producers)
+            .then(|| format!("producers are {found:?} and not {:?}", self.producers))
     }
 
     /// Compares the state that each shard recovered with this model, and describes the first difference.
@@ -285,7 +436,10 @@ impl Model {
         if let Some(difference) = self.transactions_differ(recovered) {
             return Some(difference);
         }
-        if let Some(difference) = self.producers_differ(recovered).or_else(|| self.lanes_differ(recovered)) {
+        if let Some(difference) = self
+            .producers_differ(recovered)
+            .or_else(|| self.lanes_differ(recovered))
+        {
             return Some(difference);
         }
         let mut entries: BTreeMap<EntryKey, &RecoveredEntry> = BTreeMap::new();
@@ -293,11 +447,20 @@ impl Model {
             let mut queues = BTreeMap::new();
             for item in own {
                 match item {
-                    Recovered::Queue { id, name, settings, next, reserved } => {
+                    Recovered::Queue {
+                        id,
+                        name,
+                        settings,
+                        next,
+                        reserved,
+                    } => {
                         queues.insert(*id, (name, settings, *next, *reserved));
                     }
                     Recovered::NextQueueId(id) if id.0 != self.next_queue => {
-                        return Some(format!("the next queue's id is {id} and not {}", self.next_queue));
+                        return Some(format!(
+                            "the next queue's id is {id} and not {}",
+                            self.next_queue
+                        ));
                     }
                     Recovered::NextQueueId(_) => {}
                     Recovered::BranchOp(_)
@@ -315,23 +478,32 @@ impl Model {
                     }
                 }
             }
-            let expected: BTreeMap<_, _> =
-                self.queues.iter().map(|(id, q)| (*id, (&q.name, &q.settings, q.next, q.reserved))).collect();
+            let expected: BTreeMap<_, _> = self
+                .queues
+                .iter()
+                .map(|(id, q)| (*id, (&q.name, &q.settings, q.next, q.reserved)))
+                .collect();
             if queues != expected {
                 return Some(format!("the queues are {queues:?} and not {expected:?}"));
             }
         }
         for (key, expected) in &self.entries {
-            let Some(found) = entries.remove(key) else { return Some(format!("entry {key} is missing")) };
+            let Some(found) = entries.remove(key) else {
+                return Some(format!("entry {key} is missing"));
+            };
             let same = same(&expected.content, &found.content)
                 && found.head == expected.head
                 && (found.deliveries, found.attempts) == (expected.deliveries, expected.attempts)
-                && found.suspect.map(|b| (b.crashes(), b.passed())) == expected.suspect.map(|s| (s.crashes, s.passed))
+                && found.suspect.map(|b| (b.crashes(), b.passed()))
+                    == expected.suspect.map(|s| (s.crashes, s.passed))
                 && found.overlay == expected.overlay;
             if !same {
                 return Some(format!("entry {key} is {found:?} and not {expected:?}"));
             }
         }
-        entries.keys().next().map(|key| format!("entry {key} should not be there"))
+        entries
+            .keys()
+            .next()
+            .map(|key| format!("entry {key} should not be there"))
     }
 }

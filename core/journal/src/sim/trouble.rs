@@ -25,7 +25,10 @@ impl Verb {
         match self {
             Verb::Read => matches!(op, DiskOp::Read { .. }),
             Verb::Write => matches!(op, DiskOp::Write { .. }),
-            Verb::Sync => matches!(op, DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. } | DiskOp::SyncDir { .. }),
+            Verb::Sync => matches!(
+                op,
+                DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. } | DiskOp::SyncDir { .. }
+            ),
             Verb::Rename => matches!(op, DiskOp::Rename { .. }),
             Verb::Create => matches!(op, DiskOp::Create { .. }),
             Verb::Any => true,
@@ -108,8 +111,16 @@ impl Troubles {
 
     /// Returns the faults that survive a restart, along with the hits that are not yet reported.
     pub(crate) fn lasting(&self) -> Troubles {
-        let planted = self.planted.iter().filter(|trouble| trouble.times > 1).copied().collect();
-        Troubles { planted, struck: self.struck.clone() }
+        let planted = self
+            .planted
+            .iter()
+            .filter(|trouble| trouble.times > 1)
+            .copied()
+            .collect();
+        Troubles {
+            planted,
+            struck: self.struck.clone(),
+        }
     }
 
     pub(crate) fn take_struck(&mut self, out: &mut Vec<Struck>) {
@@ -117,22 +128,32 @@ impl Troubles {
     }
 
     pub(crate) fn no_space(&mut self) {
-        self.struck.push(Struck { id: Struck::NO_SPACE, unread: None });
+        self.struck.push(Struck {
+            id: Struck::NO_SPACE,
+            unread: None,
+        });
     }
 
     /// Returns the effect of the first fault that matches `op`, if any, and logs the hit.
     pub(crate) fn strike(&mut self, op: &DiskOp) -> Option<Failure> {
-        let at = self.planted.iter().position(|trouble| trouble.verb.is(op))?;
+        let at = self
+            .planted
+            .iter()
+            .position(|trouble| trouble.verb.is(op))?;
         let trouble = &mut self.planted[at];
-        let Trouble { id, verb, effect, .. } = *trouble;
+        let Trouble {
+            id, verb, effect, ..
+        } = *trouble;
         trouble.times -= u64::from(trouble.times < u64::MAX);
         if trouble.times == 0 {
             self.planted.remove(at);
         }
         let unread = match op {
-            DiskOp::Read { name, offset, length } if !matches!(effect, Effect::Slow(_)) => {
-                Some((*name, *offset, *length))
-            }
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } if !matches!(effect, Effect::Slow(_)) => Some((*name, *offset, *length)),
             _ => None,
         };
         self.struck.push(Struck { id, unread });

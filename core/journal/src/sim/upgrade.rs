@@ -39,17 +39,24 @@ pub fn crash_upgrades(seed: u64) -> Tally {
         let expected = contents(old.clone(), seed).expect("a fixture opens");
         let ops = upgrade(old.clone(), seed).ops();
         tally.disk_ops += ops;
-        for (n, when) in (1..=ops).flat_map(|n| [(n, When::Before), (n, When::During), (n, When::After)]) {
+        for (n, when) in
+            (1..=ops).flat_map(|n| [(n, When::Before), (n, When::During), (n, When::After)])
+        {
             let mut disk = old.clone();
             disk.crash_at(n, when);
-            let modes = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096), CrashMode::Kill];
+            let modes = [
+                CrashMode::Lose,
+                CrashMode::Torn(512),
+                CrashMode::Torn(4096),
+                CrashMode::Kill,
+            ];
             let mode = modes[((seed + tally.recoveries) % 4) as usize];
             tally.recoveries += 1;
             match contents(upgrade(disk, seed).crash(mode, seed ^ n), !seed) {
                 Ok(found) if found == expected => tally.passed += 1,
-                found => {
-                    tally.failures.push(format!("format {version}, seed {seed}, {when:?} operation {n}: {found:?}"))
-                }
+                found => tally.failures.push(format!(
+                    "format {version}, seed {seed}, {when:?} operation {n}: {found:?}"
+                )),
             }
         }
     }
@@ -59,7 +66,10 @@ pub fn crash_upgrades(seed: u64) -> Tally {
 pub(super) fn plant(files: &[(&str, &[u8])], seed: u64) -> SimDisk {
     let mut disk = SimDisk::new(seed);
     for (base, bytes) in files {
-        let name = Dir::ALL.into_iter().find_map(|dir| FileName::parse(dir, base)).expect("a file of a store");
+        let name = Dir::ALL
+            .into_iter()
+            .find_map(|dir| FileName::parse(dir, base))
+            .expect("a file of a store");
         let mut content = bytes.to_vec();
         if name.dir() == Dir::Journal {
             content.resize(SEGMENT_BYTES, 0);
@@ -70,11 +80,25 @@ pub(super) fn plant(files: &[(&str, &[u8])], seed: u64) -> SimDisk {
 }
 
 fn open(disk: SimDisk, seed: u64) -> Result<Sim, (JournalError, Box<SimDisk>)> {
-    let checkpoints = Checkpoints { every_bytes: 4096, ..Checkpoints::default() };
-    let options =
-        Options { segment_bytes: SEGMENT_BYTES as u64, spare_segments: 0, checkpoints, ..Options::new(1, seed) };
-    let safeguards = Safeguards { paging: Some(Paging::new(2, 0)), verify_large_files: true, ..Safeguards::default() };
-    let now = Now { mono_us: 0, wall_ms: 1_800_000_000_000 };
+    let checkpoints = Checkpoints {
+        every_bytes: 4096,
+        ..Checkpoints::default()
+    };
+    let options = Options {
+        segment_bytes: SEGMENT_BYTES as u64,
+        spare_segments: 0,
+        checkpoints,
+        ..Options::new(1, seed)
+    };
+    let safeguards = Safeguards {
+        paging: Some(Paging::new(2, 0)),
+        verify_large_files: true,
+        ..Safeguards::default()
+    };
+    let now = Now {
+        mono_us: 0,
+        wall_ms: 1_800_000_000_000,
+    };
     Sim::open_with(disk, &options, safeguards, now, UncleanExit::Kill).map(|(sim, _)| sim)
 }
 
@@ -87,7 +111,10 @@ fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
     for round in 1..=2 {
         sim.advance(round * 100_000);
         let mut batch = Batch::default();
-        batch.push(Op::Reserve { queue: QueueId(1), up_to: 0 });
+        batch.push(Op::Reserve {
+            queue: QueueId(1),
+            up_to: 0,
+        });
         sim.handle(ShardId(0)).submit(batch);
     }
     sim.advance(300_000);
@@ -95,7 +122,10 @@ fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
 }
 
 /// Returns the recovered state and all bodies, without the sequence numbers that each startup reserves.
-fn contents(disk: SimDisk, seed: u64) -> Result<(Vec<Recovered>, Vec<Option<Bytes>>), JournalError> {
+fn contents(
+    disk: SimDisk,
+    seed: u64,
+) -> Result<(Vec<Recovered>, Vec<Option<Bytes>>), JournalError> {
     let sim = open(disk, seed).map_err(|(error, _)| error)?;
     let (mut handle, mut found, mut events) = (sim.handle(ShardId(0)), Vec::new(), Vec::new());
     while handle.recover(100, &mut found) {}
@@ -117,7 +147,9 @@ fn contents(disk: SimDisk, seed: u64) -> Result<(Vec<Recovered>, Vec<Option<Byte
     }
     handle.poll(&mut events);
     let bodies = events.into_iter().map(|event| {
-        let Event::Loaded(loaded) = event else { return None };
+        let Event::Loaded(loaded) = event else {
+            return None;
+        };
         let (at, length) = loaded.bodies.first()?.range?;
         Some(loaded.buffer.slice(at as usize..(at + length) as usize))
     });

@@ -10,8 +10,8 @@ use crate::sim::Player;
 use crate::sim::model::Payload;
 use bytes::Bytes;
 use packhorse_model::{
-    ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LargeId, OnFull, Overlay, ProducerId, QueueId,
-    QueueLimits, QueueName, QueueSettings, Reason, Sequence,
+    ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LargeId, OnFull, Overlay,
+    ProducerId, QueueId, QueueLimits, QueueName, QueueSettings, Reason, Sequence,
 };
 use packhorse_store::{Batch, Load, Op, PASSED, RESERVE, Stored};
 
@@ -50,16 +50,61 @@ pub fn workloads() -> Vec<Workload> {
         turn: small_confirms,
     };
     // Use slices so small that many changes happen between them.
-    let often = |every_bytes, slice_entries| Checkpoints { every_bytes, slice_entries, ..checkpoints };
+    let often = |every_bytes, slice_entries| Checkpoints {
+        every_bytes,
+        slice_entries,
+        ..checkpoints
+    };
     let mut all = vec![
-        Workload { name: "small-confirms", ..base },
-        Workload { name: "group-commit", shards: 3, slow: 4, turn: group_commit, ..base },
-        Workload { name: "large-messages", shards: 2, turns: 16, turn: large_messages, ..base },
-        Workload { name: "queues-come-and-go", shards: 2, turn: queues_come_and_go, ..base },
-        Workload { name: "relocations", shards: 2, turn: relocations, ..base },
-        Workload { name: "segment-changes", segment_bytes: 16 * 1024, turns: 20, turn: segment_changes, ..base },
-        Workload { name: "loads-during-flushes", shards: 2, slow: 3, turn: loads_during_flushes, ..base },
-        Workload { name: "lazy-acknowledgements", turn: lazy_acknowledgements, ..base },
+        Workload {
+            name: "small-confirms",
+            ..base
+        },
+        Workload {
+            name: "group-commit",
+            shards: 3,
+            slow: 4,
+            turn: group_commit,
+            ..base
+        },
+        Workload {
+            name: "large-messages",
+            shards: 2,
+            turns: 16,
+            turn: large_messages,
+            ..base
+        },
+        Workload {
+            name: "queues-come-and-go",
+            shards: 2,
+            turn: queues_come_and_go,
+            ..base
+        },
+        Workload {
+            name: "relocations",
+            shards: 2,
+            turn: relocations,
+            ..base
+        },
+        Workload {
+            name: "segment-changes",
+            segment_bytes: 16 * 1024,
+            turns: 20,
+            turn: segment_changes,
+            ..base
+        },
+        Workload {
+            name: "loads-during-flushes",
+            shards: 2,
+            slow: 3,
+            turn: loads_during_flushes,
+            ..base
+        },
+        Workload {
+            name: "lazy-acknowledgements",
+            turn: lazy_acknowledgements,
+            ..base
+        },
         Workload {
             name: "big-blocks-overlapping",
             segment_bytes: 1 << 20,
@@ -125,7 +170,14 @@ pub fn workloads() -> Vec<Workload> {
             turn: numbered,
             ..base
         },
-        Workload { name: "everything", shards: 3, segment_bytes: 32 * 1024, slow: 2, turn: everything, ..base },
+        Workload {
+            name: "everything",
+            shards: 3,
+            segment_bytes: 32 * 1024,
+            slow: 2,
+            turn: everything,
+            ..base
+        },
     ];
     all.push(Workload {
         name: "paging",
@@ -166,14 +218,22 @@ fn head(priority: u8, persistent: bool) -> Head {
         ttl_ms: 5,
         message_format: 0,
         priority,
-        flags: if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() },
+        flags: if persistent {
+            HeadFlags::PERSISTENT
+        } else {
+            HeadFlags::default()
+        },
         format: ContentFormat::Amqp10,
     }
 }
 
 /// Returns a random queue of `shard`, and creates one if there is none.
 fn queue_of(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
-    let own: Vec<QueueId> = player.state().queues().filter(|id| id.owner(shards).0 == shard).collect();
+    let own: Vec<QueueId> = player
+        .state()
+        .queues()
+        .filter(|id| id.owner(shards).0 == shard)
+        .collect();
     match own.len() as u64 {
         0 => create(player, batch, shard, shards),
         n => own[player.below(n) as usize],
@@ -182,26 +242,49 @@ fn queue_of(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> 
 
 fn create(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
     let first = player.state().next_queue().max(1);
-    let id = (first..).map(QueueId).find(|id| id.owner(shards).0 == shard).expect("each shard owns some id");
+    let id = (first..)
+        .map(QueueId)
+        .find(|id| id.owner(shards).0 == shard)
+        .expect("each shard owns some id");
     let name = QueueName::new(&format!("queue {}", id.0)).expect("a valid name");
-    batch.push(Op::QueueCreate { id, name, settings: QueueSettings::default(), reserved: RESERVE });
+    batch.push(Op::QueueCreate {
+        id,
+        name,
+        settings: QueueSettings::default(),
+        reserved: RESERVE,
+    });
     id
 }
 
 fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize, volatile: bool) {
     let sequence = player.draw_sequence(queue);
-    let body: Vec<u8> = (0..bytes).map(|i| (i as u64 * 31 + sequence) as u8).collect();
-    let body = if bytes < 4096 { batch.copy_body(&body) } else { batch.share_body(Bytes::from(body)) };
+    let body: Vec<u8> = (0..bytes)
+        .map(|i| (i as u64 * 31 + sequence) as u8)
+        .collect();
+    let body = if bytes < 4096 {
+        batch.copy_body(&body)
+    } else {
+        batch.share_body(Bytes::from(body))
+    };
     let priority = [4, 4, 4, 0, 200][player.below(5) as usize];
     let head = head(priority, !volatile);
-    batch.push(Op::Enqueue { queue, sequence, head, content: Stored::Body(body), volatile });
+    batch.push(Op::Enqueue {
+        queue,
+        sequence,
+        head,
+        content: Stored::Body(body),
+        volatile,
+    });
 }
 
 /// Returns a random entry that an earlier batch stored in `queue`.
 fn some_entry(player: &mut Player, queue: QueueId) -> Option<EntryKey> {
     let all = player.state().sequences(queue);
     let n = all.len() as u64;
-    (n > 0).then(|| EntryKey { queue, sequence: all[player.below(n) as usize] })
+    (n > 0).then(|| EntryKey {
+        queue,
+        sequence: all[player.below(n) as usize],
+    })
 }
 
 fn small_confirms(player: &mut Player, turn: u64) {
@@ -241,16 +324,29 @@ fn numbered(player: &mut Player, turn: u64) {
     let queue = queue_of(player, &mut batch, shard, 2);
     for _ in 0..player.below(4) {
         let producer = ProducerId([player.below(3) as u8; 16]);
-        let (floor, number) = (turn.saturating_sub(player.below(16)), turn + player.below(12));
+        let (floor, number) = (
+            turn.saturating_sub(player.below(16)),
+            turn + player.below(12),
+        );
         let stored = (player.below(4) > 0).then_some(number);
         if stored.is_some() {
             enqueue(player, &mut batch, queue, 50, false);
         }
-        batch.push(Op::Producer { queue, producer, floor, stored, at_ms: turn });
+        batch.push(Op::Producer {
+            queue,
+            producer,
+            floor,
+            stored,
+            at_ms: turn,
+        });
         if player.below(3) == 0 {
             enqueue(player, &mut batch, queue, 40, false);
             let id = DuplicateId([player.below(20) as u8; 16]);
-            batch.push(Op::DuplicateId { queue, id, at_ms: turn });
+            batch.push(Op::DuplicateId {
+                queue,
+                id,
+                at_ms: turn,
+            });
         }
     }
     if player.below(12) == 0 {
@@ -267,8 +363,17 @@ fn large_messages(player: &mut Player, turn: u64) {
     let queue = queue_of(player, &mut batch, shard, 2);
     for (id, length) in player.take_synced() {
         let sequence = player.draw_sequence(queue);
-        let content = Stored::Large { id: LargeId(id), length };
-        batch.push(Op::Enqueue { queue, sequence, head: head(4, true), content, volatile: false });
+        let content = Stored::Large {
+            id: LargeId(id),
+            length,
+        };
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head: head(4, true),
+            content,
+            volatile: false,
+        });
     }
     enqueue(player, &mut batch, queue, 100, false);
     if turn % 3 == 1
@@ -296,10 +401,16 @@ fn queues_come_and_go(player: &mut Player, turn: u64) {
     }
     if turn % 4 == 1 {
         let settings = settings(turn);
-        batch.push(Op::QueueChange { id: queue, settings });
+        batch.push(Op::QueueChange {
+            id: queue,
+            settings,
+        });
     }
     if turn % 5 == 2 {
-        batch.push(Op::Reserve { queue, up_to: (turn + 2) * RESERVE });
+        batch.push(Op::Reserve {
+            queue,
+            up_to: (turn + 2) * RESERVE,
+        });
     }
     player.submit(shard, batch);
     if turn % 4 == 3 {
@@ -319,14 +430,27 @@ fn letter(sequence: Sequence) -> Box<Overlay> {
         deliveries: 3,
         leaving: false,
     }));
-    Box::new(Overlay { annotations: Bytes::from_static(b"noted"), dead_letter })
+    Box::new(Overlay {
+        annotations: Bytes::from_static(b"noted"),
+        dead_letter,
+    })
 }
 
 fn relocate(player: &mut Player, batch: &mut Batch, from: EntryKey, to: QueueId) {
-    let to = EntryKey { queue: to, sequence: player.draw_sequence(to) };
+    let to = EntryKey {
+        queue: to,
+        sequence: player.draw_sequence(to),
+    };
     let overlay = letter(from.sequence);
     let persistent = !player.state().entries[&from].volatile;
-    batch.push(Op::Relocate { from, to, head: head(9, persistent), deliveries: 3, attempts: 2, overlay });
+    batch.push(Op::Relocate {
+        from,
+        to,
+        head: head(9, persistent),
+        deliveries: 3,
+        attempts: 2,
+        overlay,
+    });
 }
 
 fn relocations(player: &mut Player, turn: u64) {
@@ -381,13 +505,26 @@ fn steady_flow(player: &mut Player, turn: u64) {
     for queue in ids {
         let all = player.state().sequences(queue);
         // Acknowledge the oldest entries, but keep every seventh for a long time.
-        let gone = all.iter().rev().skip(3).filter(|n| *n % 7 != 0 || turn % 20 == 19);
+        let gone = all
+            .iter()
+            .rev()
+            .skip(3)
+            .filter(|n| *n % 7 != 0 || turn % 20 == 19);
         gone.for_each(|sequence| batch.acknowledge(queue, *sequence));
     }
     player.submit(0, batch);
     if turn.is_multiple_of(5) {
         let ids: Vec<QueueId> = player.state().queues().collect();
-        player.load(0, Load { queue: ids[0], level: 4, from: 0, count: 10, bytes: 100_000 });
+        player.load(
+            0,
+            Load {
+                queue: ids[0],
+                level: 4,
+                from: 0,
+                count: 10,
+                bytes: 100_000,
+            },
+        );
     }
 }
 
@@ -408,23 +545,42 @@ fn changes(player: &mut Player, turn: u64) {
         let mut batch = Batch::default();
         let ids: Vec<QueueId> = player.state().queues().collect();
         let queue = ids[player.below(ids.len() as u64) as usize];
-        let Some(entry) = some_entry(player, queue) else { continue };
+        let Some(entry) = some_entry(player, queue) else {
+            continue;
+        };
         match player.below(9) {
             0 | 1 => {
                 let overlay = player.below(2) == 0;
                 let annotations = Bytes::from(vec![turn as u8; 12]);
-                let overlay = overlay.then(|| Box::new(Overlay { annotations, dead_letter: None }));
-                batch.push(Op::Redeliver { entry, deliveries: turn as u32 + 1, attempts: 1, overlay });
+                let overlay = overlay.then(|| {
+                    Box::new(Overlay {
+                        annotations,
+                        dead_letter: None,
+                    })
+                });
+                batch.push(Op::Redeliver {
+                    entry,
+                    deliveries: turn as u32 + 1,
+                    attempts: 1,
+                    overlay,
+                });
             }
             2..=4 => {
                 let to = ids[player.below(ids.len() as u64) as usize];
                 relocate(player, &mut batch, entry, to);
             }
-            5 => batch.push(Op::DispatchMark { queue, first: entry.sequence / 256 * 256, count: 256 }),
+            5 => batch.push(Op::DispatchMark {
+                queue,
+                first: entry.sequence / 256 * 256,
+                count: 256,
+            }),
             6 if ids.len() > 2 && player.below(3) == 0 => batch.push(Op::QueueDelete { id: queue }),
             7 => {
                 let settings = settings(turn);
-                batch.push(Op::QueueChange { id: queue, settings });
+                batch.push(Op::QueueChange {
+                    id: queue,
+                    settings,
+                });
             }
             _ => batch.acknowledge(queue, entry.sequence),
         }
@@ -444,18 +600,42 @@ fn suspects(player: &mut Player, turn: u64) {
     player.submit(shard, batch);
     for _ in 0..4 {
         let mut batch = Batch::default();
-        let own: Vec<QueueId> = player.state().queues().filter(|id| id.owner(2).0 == shard).collect();
+        let own: Vec<QueueId> = player
+            .state()
+            .queues()
+            .filter(|id| id.owner(2).0 == shard)
+            .collect();
         let queue = own[player.below(own.len() as u64) as usize];
-        let Some(entry) = some_entry(player, queue) else { continue };
+        let Some(entry) = some_entry(player, queue) else {
+            continue;
+        };
         match player.below(10) {
             0..=4 => {
                 // A time in the far future counts as recent for any crash.
                 let passed = if player.below(4) == 0 { PASSED } else { 0 };
-                let (first, last, at_ms) = (entry.sequence, entry.sequence + player.below(3), (u64::MAX / 2) | passed);
-                batch.push(Op::ExactMark { queue, first, last, at_ms });
+                let (first, last, at_ms) = (
+                    entry.sequence,
+                    entry.sequence + player.below(3),
+                    (u64::MAX / 2) | passed,
+                );
+                batch.push(Op::ExactMark {
+                    queue,
+                    first,
+                    last,
+                    at_ms,
+                });
             }
-            5 => batch.push(Op::DispatchMark { queue, first: entry.sequence / 4 * 4, count: 4 }),
-            6 => batch.push(Op::Redeliver { entry, deliveries: turn as u32 + 1, attempts: 1, overlay: None }),
+            5 => batch.push(Op::DispatchMark {
+                queue,
+                first: entry.sequence / 4 * 4,
+                count: 4,
+            }),
+            6 => batch.push(Op::Redeliver {
+                entry,
+                deliveries: turn as u32 + 1,
+                attempts: 1,
+                overlay: None,
+            }),
             7 => relocate(player, &mut batch, entry, queue),
             8 if player.below(4) == 0 => drop(create(player, &mut batch, shard, 2)),
             _ => batch.acknowledge(queue, entry.sequence),
@@ -470,7 +650,16 @@ fn loads_during_flushes(player: &mut Player, turn: u64) {
     for queue in ids {
         let from = player.below(40);
         let count = 1 + player.below(20) as u32;
-        player.load(queue.owner(2).0, Load { queue, level: 4, from, count, bytes: 5_000 });
+        player.load(
+            queue.owner(2).0,
+            Load {
+                queue,
+                level: 4,
+                from,
+                count,
+                bytes: 5_000,
+            },
+        );
     }
     if turn % 2 == 1 {
         group_of_two(player);
@@ -503,15 +692,31 @@ fn lazy_acknowledgements(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     if let Some(entry) = some_entry(player, queue) {
         match turn % 3 {
-            0 => batch.push(Op::DispatchMark { queue, first: entry.sequence / 256 * 256, count: 256 }),
+            0 => batch.push(Op::DispatchMark {
+                queue,
+                first: entry.sequence / 256 * 256,
+                count: 256,
+            }),
             1 => {
                 let overlay = turn.is_multiple_of(2).then(|| {
                     let annotations = Bytes::from(vec![turn as u8; 20]);
-                    Box::new(Overlay { annotations, dead_letter: None })
+                    Box::new(Overlay {
+                        annotations,
+                        dead_letter: None,
+                    })
                 });
-                batch.push(Op::Redeliver { entry, deliveries: turn as u32, attempts: 1, overlay });
+                batch.push(Op::Redeliver {
+                    entry,
+                    deliveries: turn as u32,
+                    attempts: 1,
+                    overlay,
+                });
             }
-            _ => batch.push(Op::Acknowledge { queue, first: entry.sequence, last: entry.sequence + 2 }),
+            _ => batch.push(Op::Acknowledge {
+                queue,
+                first: entry.sequence,
+                last: entry.sequence + 2,
+            }),
         }
     }
     player.submit(0, batch);
@@ -549,8 +754,17 @@ fn everything(player: &mut Player, turn: u64) {
             }
             if let Some(entry) = some_entry(player, queue) {
                 match player.below(8) {
-                    0 => batch.push(Op::DispatchMark { queue, first: entry.sequence / 256 * 256, count: 256 }),
-                    1 => batch.push(Op::Redeliver { entry, deliveries: 2, attempts: 1, overlay: None }),
+                    0 => batch.push(Op::DispatchMark {
+                        queue,
+                        first: entry.sequence / 256 * 256,
+                        count: 256,
+                    }),
+                    1 => batch.push(Op::Redeliver {
+                        entry,
+                        deliveries: 2,
+                        attempts: 1,
+                        overlay: None,
+                    }),
                     2 => {
                         let to = queue_of(player, &mut batch, shard, 3);
                         relocate(player, &mut batch, entry, to);
@@ -569,26 +783,61 @@ fn everything(player: &mut Player, turn: u64) {
         let queue = queue_of(player, &mut batch, 0, 3);
         for (id, length) in synced {
             let sequence = player.draw_sequence(queue);
-            let content = Stored::Large { id: LargeId(id), length };
-            batch.push(Op::Enqueue { queue, sequence, head: head(0, true), content, volatile: false });
+            let content = Stored::Large {
+                id: LargeId(id),
+                length,
+            };
+            batch.push(Op::Enqueue {
+                queue,
+                sequence,
+                head: head(0, true),
+                content,
+                volatile: false,
+            });
         }
         player.submit(0, batch);
     }
     if turn.is_multiple_of(4) {
         player.large(0, 70_000, false);
     }
-    let large = player.state().entries.values().filter(|e| matches!(e.content, Payload::Large(..))).count();
+    let large = player
+        .state()
+        .entries
+        .values()
+        .filter(|e| matches!(e.content, Payload::Large(..)))
+        .count();
     let ids: Vec<QueueId> = player.state().queues().collect();
     if large > 0
         && let Some(queue) = ids.first()
     {
-        player.load(0, Load { queue: *queue, level: 4, from: 0, count: 100, bytes: 100_000 });
+        player.load(
+            0,
+            Load {
+                queue: *queue,
+                level: 4,
+                from: 0,
+                count: 100,
+                bytes: 100_000,
+            },
+        );
     }
 }
 
 /// Returns queue settings that identify the turn. Every other turn has limits.
 fn settings(turn: u64) -> QueueSettings {
-    let limits = QueueLimits { max_messages: Some(turn), max_bytes: None, on_full: OnFull::DropOldest };
-    let limits = if turn.is_multiple_of(2) { limits } else { QueueLimits::default() };
-    QueueSettings { delivery_limit: turn as u32, limits, ..QueueSettings::default() }
+    let limits = QueueLimits {
+        max_messages: Some(turn),
+        max_bytes: None,
+        on_full: OnFull::DropOldest,
+    };
+    let limits = if turn.is_multiple_of(2) {
+        limits
+    } else {
+        QueueLimits::default()
+    };
+    QueueSettings {
+        delivery_limit: turn as u32,
+        limits,
+        ..QueueSettings::default()
+    }
 }

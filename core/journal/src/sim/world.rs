@@ -1,6 +1,9 @@
 //! Runs the journal on the simulated disk, with shard handles like those of the real store. The test advances the
 //! virtual time.
-#![expect(clippy::disallowed_types, reason = "the handles of all shards and the test share one journal, on one thread")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "the handles of all shards and the test share one journal, on one thread"
+)]
 
 use crate::bytes_io::Draw;
 use crate::compaction::Compaction;
@@ -13,7 +16,8 @@ use crate::recover::{Recovery, Report, Safeguards, recover_with};
 use crate::sim::{CrashMode, SimDisk};
 use packhorse_model::{BrokerClock, BrokerId, Now, ShardId};
 use packhorse_store::{
-    Batch, Capacity, Event, LargeOp, Load, LoadEntries, LoadLarge, Recovered, Store, StoreStatus, Ticket, UncleanExit,
+    Batch, Capacity, Event, LargeOp, Load, LoadEntries, LoadLarge, Recovered, Store, StoreStatus,
+    Ticket, UncleanExit,
 };
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -46,7 +50,11 @@ impl Sim {
     ///
     /// # Errors
     /// As [`crate::recover()`]. The error also returns the disk in its resulting state.
-    pub fn open(disk: SimDisk, options: &Options, now: Now) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
+    pub fn open(
+        disk: SimDisk,
+        options: &Options,
+        now: Now,
+    ) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
         Sim::open_after(disk, options, now, UncleanExit::Crash)
     }
 
@@ -79,7 +87,18 @@ impl Sim {
                 disk.set_now_us(now.mono_us);
                 let draw = Draw::new(options.seed ^ log.run());
                 let shards = options.shards;
-                Ok((Sim { world: Rc::new(RefCell::new(World { log, disk, now, draw, shards })) }, report))
+                Ok((
+                    Sim {
+                        world: Rc::new(RefCell::new(World {
+                            log,
+                            disk,
+                            now,
+                            draw,
+                            shards,
+                        })),
+                    },
+                    report,
+                ))
             }
             Err(error) => Err((error, Box::new(disk))),
         }
@@ -87,8 +106,15 @@ impl Sim {
 
     /// The handle of a shard.
     pub fn handle(&self, shard: ShardId) -> SimStore {
-        assert!(shard.0 < self.world.borrow().shards, "there is no shard {}", shard.0);
-        SimStore { world: self.world.clone(), shard }
+        assert!(
+            shard.0 < self.world.borrow().shards,
+            "there is no shard {}",
+            shard.0
+        );
+        SimStore {
+            world: self.world.clone(),
+            shard,
+        }
     }
 
     /// Returns the virtual time.
@@ -127,7 +153,11 @@ impl Sim {
 
     /// Returns why the journal has failed, if it has.
     pub fn failure(&self) -> Option<String> {
-        self.world.borrow().log.failed().map(|failure| failure.what.clone())
+        self.world
+            .borrow()
+            .log
+            .failed()
+            .map(|failure| failure.what.clone())
     }
 
     /// Advances the time to the next event, or returns false if there is none. `look` sees each disk operation before
@@ -136,11 +166,16 @@ impl Sim {
         let mut world = self.world.borrow_mut();
         world.begin(look);
         // A periodic review of the segments does not count as an event, but the operations that it starts do.
-        while let Some(at) = world.next_event_us().filter(|at| world.is_only_a_review(*at)) {
+        while let Some(at) = world
+            .next_event_us()
+            .filter(|at| world.is_only_a_review(*at))
+        {
             world.step_to(at);
             world.begin(look);
         }
-        let Some(at) = world.next_event_us() else { return false };
+        let Some(at) = world.next_event_us() else {
+            return false;
+        };
         world.step_to(at);
         true
     }
@@ -148,7 +183,10 @@ impl Sim {
     /// Advances the time until all submitted batches are durable and all loads are answered.
     pub fn settle(&self) {
         while !self.world.borrow().log.quiet() {
-            assert!(self.step(&mut |_, _, _| {}), "what was submitted never becomes durable");
+            assert!(
+                self.step(&mut |_, _, _| {}),
+                "what was submitted never becomes durable"
+            );
         }
     }
 
@@ -161,7 +199,10 @@ impl Sim {
     pub fn stop(self) -> SimDisk {
         self.world.borrow_mut().log.close();
         while !self.world.borrow().log.settled() {
-            assert!(self.step(&mut |_, _, _| {}), "what was submitted never becomes durable");
+            assert!(
+                self.step(&mut |_, _, _| {}),
+                "what was submitted never becomes durable"
+            );
         }
         self.disk().crash(CrashMode::Kill, 0)
     }
@@ -205,7 +246,11 @@ impl World {
         lanes.rotate_left((self.draw.next() % 3) as usize);
         let mut again = true;
         // A flush that needs a new segment creates work for the side lane, so repeat until nothing is due.
-        while std::mem::take(&mut again) || self.log.side_due() || self.log.read_due() || self.log.flush_due(self.now) {
+        while std::mem::take(&mut again)
+            || self.log.side_due()
+            || self.log.read_due()
+            || self.log.flush_due(self.now)
+        {
             for lane in lanes {
                 if let Some((id, op)) = self.log.next_io(lane, self.now) {
                     look(&self.disk, id, &op);
@@ -217,21 +262,30 @@ impl World {
     }
 
     fn next_event_us(&self) -> Option<u64> {
-        let deadlines = [Lane::Flush, Lane::Side, Lane::Read].map(|lane| self.log.next_deadline(lane));
+        let deadlines =
+            [Lane::Flush, Lane::Side, Lane::Read].map(|lane| self.log.next_deadline(lane));
         // Skip deadlines in the past: they wait for an operation to complete, or were just handled.
-        let deadlines = deadlines.into_iter().flatten().filter(|at| *at > self.now.mono_us);
+        let deadlines = deadlines
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > self.now.mono_us);
         let slice = self.log.is_behind().then_some(self.now.mono_us + SLICE_US);
         let deadlines = deadlines.chain(slice);
         deadlines.chain(self.disk.next_completion()).min()
     }
 
     fn is_only_a_review(&self, at_us: u64) -> bool {
-        self.log.next_review_us() == Some(at_us) && self.disk.next_completion() != Some(at_us) && !self.log.is_behind()
+        self.log.next_review_us() == Some(at_us)
+            && self.disk.next_completion() != Some(at_us)
+            && !self.log.is_behind()
     }
 
     fn step_to(&mut self, at_us: u64) {
         let passed_ms = at_us / 1000 - self.now.mono_us / 1000;
-        self.now = Now { mono_us: at_us, wall_ms: self.now.wall_ms + passed_ms as i64 };
+        self.now = Now {
+            mono_us: at_us,
+            wall_ms: self.now.wall_ms + passed_ms as i64,
+        };
         while let Some((id, result)) = self.disk.advance(at_us) {
             let before = self.log.head();
             self.log.on_io(id, result, self.now);

@@ -36,9 +36,16 @@ impl Supply {
     /// Free bytes and the bytes of the next segment, less what the reserve lacks.
     pub(crate) fn bytes_beyond_reserve(&self) -> u64 {
         let missing = self.missing_spares() * self.segment_bytes;
-        let reserve = self.reserve.as_ref().filter(|reserve| !reserve.refused || missing == 0);
+        let reserve = self
+            .reserve
+            .as_ref()
+            .filter(|reserve| !reserve.refused || missing == 0);
         let next = match &self.next {
-            Next::Making { job, .. } if matches!(job.steps.front(), Some(DiskOp::Create { .. })) => 0,
+            Next::Making { job, .. }
+                if matches!(job.steps.front(), Some(DiskOp::Create { .. })) =>
+            {
+                0
+            }
             Next::Making { segment, .. } | Next::Ready(segment) => segment.size,
             Next::Idle | Next::Full { .. } => 0,
         };
@@ -50,7 +57,14 @@ impl Supply {
         if let Some(number) = self.pool.pop_front() {
             return Some(FileName::Pool(number));
         }
-        if let (Some(_), Fill::Filling { number, running: false, .. }) = (&self.reserve, &self.fill)
+        if let (
+            Some(_),
+            Fill::Filling {
+                number,
+                running: false,
+                ..
+            },
+        ) = (&self.reserve, &self.fill)
             && self.unwritten.is_empty()
         {
             self.unwritten.push_front(*number);
@@ -61,7 +75,10 @@ impl Supply {
 
     /// The size of a segment that is not made from a spare. It leaves half of the free space to checkpoints.
     pub(super) fn affordable_bytes(&self) -> u64 {
-        let half_free = self.reserve.as_ref().map_or(u64::MAX, |reserve| reserve.free_bytes / 2 / UNIT * UNIT);
+        let half_free = self
+            .reserve
+            .as_ref()
+            .map_or(u64::MAX, |reserve| reserve.free_bytes / 2 / UNIT * UNIT);
         self.segment_bytes.min(half_free)
     }
 
@@ -69,7 +86,10 @@ impl Supply {
     pub(super) fn spares_can_make_space(&self, size: u64) -> bool {
         let spare_bytes = self.spare_count() * self.segment_bytes;
         size > self.segment_bytes
-            && self.reserve.as_ref().is_some_and(|reserve| size <= reserve.free_bytes + spare_bytes)
+            && self
+                .reserve
+                .as_ref()
+                .is_some_and(|reserve| size <= reserve.free_bytes + spare_bytes)
     }
 
     /// Deletes the spares that exceed the reserve.
@@ -83,9 +103,15 @@ impl Supply {
 
     /// Deletes a spare so that another file can grow, and returns whether it did. The last spare is kept for a purge or a start.
     pub(crate) fn release_spare(&mut self, now_us: u64) -> bool {
-        let Some(reserve) = &mut self.reserve else { return false };
+        let Some(reserve) = &mut self.reserve else {
+            return false;
+        };
         reserve.not_before_us = now_us + 3 * RETRY_US;
-        let released = if self.spare_count() > 1 { self.take_spare() } else { None };
+        let released = if self.spare_count() > 1 {
+            self.take_spare()
+        } else {
+            None
+        };
         released.map(|name| self.discard(name)).is_some()
     }
 
@@ -103,23 +129,35 @@ impl Supply {
 
     /// Returns whether the reserve is down to two spares that free space cannot replace.
     pub(crate) fn is_nearly_exhausted(&self) -> bool {
-        self.spare_count() <= 2 && self.reserve.as_ref().is_some_and(|r| r.refused || r.free_bytes < self.segment_bytes)
+        self.spare_count() <= 2
+            && self
+                .reserve
+                .as_ref()
+                .is_some_and(|r| r.refused || r.free_bytes < self.segment_bytes)
     }
 
     /// Begins to allocate a spare that the reserve lacks.
     pub(super) fn allocate_io(&mut self, now_us: u64) -> Option<DiskOp> {
         let wanted = self.missing_spares() > 0 && (self.is_idle() || self.is_ready());
-        let reserve =
-            self.reserve.as_mut().filter(|r| wanted && r.allocating.is_none() && r.not_before_us <= now_us)?;
+        let reserve = self
+            .reserve
+            .as_mut()
+            .filter(|r| wanted && r.allocating.is_none() && r.not_before_us <= now_us)?;
         reserve.free_bytes = reserve.free_bytes.checked_sub(self.segment_bytes)?;
         let number = *reserve.allocating.insert(self.next_pool);
         self.next_pool += 1;
-        Some(DiskOp::Create { name: FileName::PoolTemp(number), length: self.segment_bytes })
+        Some(DiskOp::Create {
+            name: FileName::PoolTemp(number),
+            length: self.segment_bytes,
+        })
     }
 
     pub(super) fn allocate_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let reserve = self.reserve.as_mut().expect("only the reserve allocates");
-        let number = reserve.allocating.take().expect("an allocation was running");
+        let number = reserve
+            .allocating
+            .take()
+            .expect("an allocation was running");
         reserve.refused = result.is_err();
         match result {
             Ok(_) => self.unwritten.push_back(number),

@@ -23,7 +23,10 @@ pub(crate) struct Aged<K, V> {
 
 impl<K, V> Default for Aged<K, V> {
     fn default() -> Aged<K, V> {
-        Aged { entries: Watched::default(), by_age: SortedSet::new() }
+        Aged {
+            entries: Watched::default(),
+            by_age: SortedSet::new(),
+        }
     }
 }
 
@@ -47,7 +50,12 @@ impl<K: Ord + Copy, V: Dated> Aged<K, V> {
 
     /// Forgets the entries with keys from `first` to `last`.
     pub(super) fn remove_range(&mut self, first: K, last: K) {
-        let keys: Vec<K> = self.entries.keys_from(first).copied().take_while(|key| *key <= last).collect();
+        let keys: Vec<K> = self
+            .entries
+            .keys_from(first)
+            .copied()
+            .take_while(|key| *key <= last)
+            .collect();
         for key in keys {
             if let Some(value) = self.entries.remove(&key) {
                 self.by_age.remove(&(value.used_ms(), key));
@@ -62,12 +70,19 @@ impl<K: Ord + Copy, V: Dated> Aged<K, V> {
 
     /// Forgets the entries that have been unused for `keep_ms` at the broker time `at_ms`.
     pub(super) fn expire(&mut self, at_ms: u64, keep_ms: u64) {
-        while self.by_age.first().is_some_and(|(used_ms, _)| used_ms.saturating_add(keep_ms) <= at_ms) {
+        while self
+            .by_age
+            .first()
+            .is_some_and(|(used_ms, _)| used_ms.saturating_add(keep_ms) <= at_ms)
+        {
             self.drop_oldest();
         }
     }
 
     fn drop_oldest(&mut self) -> bool {
-        self.by_age.pop_first().map(|(_, key)| self.entries.remove(&key)).is_some()
+        self.by_age
+            .pop_first()
+            .map(|(_, key)| self.entries.remove(&key))
+            .is_some()
     }
 }

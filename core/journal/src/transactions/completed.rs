@@ -27,7 +27,14 @@ impl Completed {
     /// Records the outcome of a branch that has just completed.
     pub(crate) fn put(&mut self, xid: Xid, committed: bool, at_ms: u64, remember: &Remember) {
         let order = self.next;
-        self.restore(xid, Outcome { committed, at_ms, order });
+        self.restore(
+            xid,
+            Outcome {
+                committed,
+                at_ms,
+                order,
+            },
+        );
         while self.outcomes.len() > remember.branches_max as usize && self.drop_oldest(|_| true) {}
     }
 
@@ -35,7 +42,8 @@ impl Completed {
     pub(crate) fn restore(&mut self, xid: Xid, outcome: Outcome) {
         self.remove(&xid);
         self.next = self.next.max(outcome.order.saturating_add(1));
-        self.oldest.insert((outcome.at_ms, outcome.order), xid.clone());
+        self.oldest
+            .insert((outcome.at_ms, outcome.order), xid.clone());
         self.outcomes.insert(xid, outcome);
     }
 
@@ -51,14 +59,18 @@ impl Completed {
     }
 
     fn drop_oldest(&mut self, when: impl Fn(u64) -> bool) -> bool {
-        let Some((_, xid)) = self.oldest.pop_first_if(|age, _| when(age.0)) else { return false };
+        let Some((_, xid)) = self.oldest.pop_first_if(|age, _| when(age.0)) else {
+            return false;
+        };
         self.outcomes.remove(&xid);
         true
     }
 
     /// All outcomes, oldest first.
     pub(crate) fn by_time(&self) -> impl Iterator<Item = (&Xid, &Outcome)> {
-        self.oldest.values().filter_map(|xid| Some((xid, self.outcomes.get(xid)?)))
+        self.oldest
+            .values()
+            .filter_map(|xid| Some((xid, self.outcomes.get(xid)?)))
     }
 }
 
@@ -71,17 +83,28 @@ mod tests {
     }
 
     fn names(completed: &Completed) -> Vec<u8> {
-        completed.by_time().map(|(xid, _)| xid.global()[0]).collect()
+        completed
+            .by_time()
+            .map(|(xid, _)| xid.global()[0])
+            .collect()
     }
 
     #[test]
     fn the_oldest_are_forgotten_by_count_and_by_time() {
-        let remember = Remember { branches_max: 3, branches_ms: 100, ..Remember::default() };
+        let remember = Remember {
+            branches_max: 3,
+            branches_ms: 100,
+            ..Remember::default()
+        };
         let mut completed = Completed::default();
         for (n, at) in [(1, 10), (2, 10), (3, 20), (4, 15)] {
             completed.put(xid(n), n % 2 == 0, at, &remember);
         }
-        assert_eq!(names(&completed), [2, 4, 3], "by time, and by order where that is the same");
+        assert_eq!(
+            names(&completed),
+            [2, 4, 3],
+            "by time, and by order where that is the same"
+        );
         // A repeated XID has the age of its last outcome.
         completed.put(xid(2), false, 30, &remember);
         assert_eq!(names(&completed), [4, 3, 2]);

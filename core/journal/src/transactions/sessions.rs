@@ -26,10 +26,22 @@ pub(crate) type Sessions = Aged<ClientSession, Session>;
 
 impl Sessions {
     /// Records a session's commit with this number.
-    pub(crate) fn commit(&mut self, id: ClientSession, counter: u64, at_ms: u64, remember: &Remember) {
+    pub(crate) fn commit(
+        &mut self,
+        id: ClientSession,
+        counter: u64,
+        at_ms: u64,
+        remember: &Remember,
+    ) {
         if self.entries.get(&id).is_none() {
             // An unknown session may have been forgotten, so nothing is known about its lower numbers.
-            self.insert(id, Session { floor: counter, ..Session::default() });
+            self.insert(
+                id,
+                Session {
+                    floor: counter,
+                    ..Session::default()
+                },
+            );
         }
         self.update(id, |session| {
             session.used_ms = session.used_ms.max(at_ms);
@@ -54,17 +66,27 @@ impl Session {
     }
 
     pub(super) fn commit(&mut self, counter: u64, gaps_max: u32) {
-        if self.runs.range(..=counter).next_back().is_some_and(|(_, last)| counter <= *last) {
+        if self
+            .runs
+            .range(..=counter)
+            .next_back()
+            .is_some_and(|(_, last)| counter <= *last)
+        {
             return;
         }
         let first = match self.runs.range(..counter).next_back() {
             Some((first, last)) if last + 1 == counter => *first,
             _ => counter,
         };
-        let last = counter.checked_add(1).and_then(|next| self.runs.remove(&next)).unwrap_or(counter);
+        let last = counter
+            .checked_add(1)
+            .and_then(|next| self.runs.remove(&next))
+            .unwrap_or(counter);
         self.runs.insert(first, last);
         while self.runs.len() > gaps_max as usize + 1 {
-            let Some((_, last)) = self.runs.pop_first() else { break };
+            let Some((_, last)) = self.runs.pop_first() else {
+                break;
+            };
             self.floor = self.floor.max(last.saturating_add(1));
         }
     }
@@ -80,18 +102,30 @@ mod tests {
 
     #[test]
     fn numbers_are_runs_and_the_lowest_gaps_are_forgotten() {
-        let remember = Remember { gaps_max: 2, ..Remember::default() };
+        let remember = Remember {
+            gaps_max: 2,
+            ..Remember::default()
+        };
         let mut sessions = Sessions::default();
         for counter in [7, 9, 8, 3, 20, 9] {
             sessions.commit(id(1), counter, 5, &remember);
         }
         let session = sessions.entries.get(&id(1)).unwrap();
-        assert_eq!(session.floor, 7, "the first that was ever seen, although 3 is recorded too");
-        assert_eq!(session.runs, SortedMap::from_iter([(3, 3), (7, 9), (20, 20)]));
+        assert_eq!(
+            session.floor, 7,
+            "the first that was ever seen, although 3 is recorded too"
+        );
+        assert_eq!(
+            session.runs,
+            SortedMap::from_iter([(3, 3), (7, 9), (20, 20)])
+        );
         sessions.commit(id(1), 30, 6, &remember);
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (7, 6));
-        assert_eq!(session.runs, SortedMap::from_iter([(7, 9), (20, 20), (30, 30)]));
+        assert_eq!(
+            session.runs,
+            SortedMap::from_iter([(7, 9), (20, 20), (30, 30)])
+        );
         sessions.commit(id(1), u64::MAX, 1, &remember);
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (10, 6));
@@ -100,9 +134,19 @@ mod tests {
 
     #[test]
     fn the_sessions_that_were_used_longest_ago_are_forgotten() {
-        let remember = Remember { sessions_max: 2, sessions_ms: 100, ..Remember::default() };
+        let remember = Remember {
+            sessions_max: 2,
+            sessions_ms: 100,
+            ..Remember::default()
+        };
         let mut sessions = Sessions::default();
-        let known = |sessions: &Sessions| sessions.entries.iter().map(|(id, _)| id.0[0]).collect::<Vec<_>>();
+        let known = |sessions: &Sessions| {
+            sessions
+                .entries
+                .iter()
+                .map(|(id, _)| id.0[0])
+                .collect::<Vec<_>>()
+        };
         for (n, at) in [(1, 10), (2, 20), (1, 30), (3, 40)] {
             sessions.commit(id(n), 1, at, &remember);
         }

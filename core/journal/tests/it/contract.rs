@@ -21,15 +21,32 @@ struct Journal {
 }
 
 fn open(disk: SimDisk, shards: u16, mode: Mode) -> Journal {
-    let (paged, segment_bytes) = (mode != Mode::Plain, if mode == Mode::Compacted { 16 * 1024 } else { 64 * 1024 });
-    let options = Options { segment_bytes, remember: FEW, slice_operations: 2, ..Options::new(shards, 7) };
-    let now = Now { mono_us: 0, wall_ms: 1_000_000 };
+    let (paged, segment_bytes) = (
+        mode != Mode::Plain,
+        if mode == Mode::Compacted {
+            16 * 1024
+        } else {
+            64 * 1024
+        },
+    );
+    let options = Options {
+        segment_bytes,
+        remember: FEW,
+        slice_operations: 2,
+        ..Options::new(shards, 7)
+    };
+    let now = Now {
+        mono_us: 0,
+        wall_ms: 1_000_000,
+    };
     let mut safeguards = Safeguards::default();
     (safeguards.paged, safeguards.paging) = (paged, paged.then(|| Paging::new(3, 0)));
     safeguards.compaction_allowance = (mode == Mode::Compacted).then_some(0);
     let (sim, _) = Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
         .unwrap_or_else(|(error, _)| panic!("{error}"));
-    let handles = (0..shards).map(|shard| sim.handle(ShardId(shard))).collect();
+    let handles = (0..shards)
+        .map(|shard| sim.handle(ShardId(shard)))
+        .collect();
     Journal { sim, handles, mode }
 }
 
@@ -59,7 +76,12 @@ impl StoreUnderTest for Journal {
             }
             self.sim.step(&mut |_, _, _| {});
         }
-        let mode = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096), CrashMode::Kill][seed as usize % 4];
+        let mode = [
+            CrashMode::Lose,
+            CrashMode::Torn(512),
+            CrashMode::Torn(4096),
+            CrashMode::Kill,
+        ][seed as usize % 4];
         open(self.sim.disk().crash(mode, seed), shards, self.mode)
     }
 
@@ -73,16 +95,28 @@ impl StoreUnderTest for Journal {
     }
 }
 
-packhorse_store::contract_tests!(|shards| open(SimDisk::new(u64::from(shards)), shards, Mode::Plain));
+packhorse_store::contract_tests!(|shards| open(
+    SimDisk::new(u64::from(shards)),
+    shards,
+    Mode::Plain
+));
 
 mod paged {
     use super::*;
 
-    packhorse_store::contract_tests!(|shards| open(SimDisk::new(u64::from(shards)), shards, Mode::Paged));
+    packhorse_store::contract_tests!(|shards| open(
+        SimDisk::new(u64::from(shards)),
+        shards,
+        Mode::Paged
+    ));
 }
 
 mod compacted {
     use super::*;
 
-    packhorse_store::contract_tests!(|shards| open(SimDisk::new(u64::from(shards)), shards, Mode::Compacted));
+    packhorse_store::contract_tests!(|shards| open(
+        SimDisk::new(u64::from(shards)),
+        shards,
+        Mode::Compacted
+    ));
 }

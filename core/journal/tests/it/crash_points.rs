@@ -1,6 +1,8 @@
 //! Crashes at every disk operation of all workloads, as `cargo xtask crash-points` prints them.
 
-use packhorse_journal::sim::{Points, back_up_under_load, crash_everywhere, crash_salvages, crash_upgrades, workloads};
+use packhorse_journal::sim::{
+    Points, back_up_under_load, crash_everywhere, crash_salvages, crash_upgrades, workloads,
+};
 
 #[test]
 fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
@@ -10,15 +12,27 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     for workload in &all {
         let tally = crash_everywhere(workload, 1, Points::All);
         assert!(tally.disk_ops > 20, "{}: {tally:?}", workload.name);
-        assert!(!workload.name.starts_with("compaction") || tally.compacted >= 4, "{}: {tally:?}", workload.name);
+        assert!(
+            !workload.name.starts_with("compaction") || tally.compacted >= 4,
+            "{}: {tally:?}",
+            workload.name
+        );
         recoveries += tally.recoveries;
         checkpoints += tally.checkpoints;
         recycled += tally.recycled;
         failures.extend(tally.failures);
     }
-    assert!(failures.is_empty(), "{} failures, the first:\n{}", failures.len(), failures[0]);
+    assert!(
+        failures.is_empty(),
+        "{} failures, the first:\n{}",
+        failures.len(),
+        failures[0]
+    );
     assert!(recoveries >= 2000, "only {recoveries} recoveries");
-    assert!(checkpoints >= 20 && recycled >= 10, "{checkpoints} checkpoints, {recycled} segments used again");
+    assert!(
+        checkpoints >= 20 && recycled >= 10,
+        "{checkpoints} checkpoints, {recycled} segments used again"
+    );
 }
 
 #[test]

@@ -4,15 +4,31 @@
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Effect, Sim, SimDisk, SimFault, SimStore, Trouble, Verb};
 use packhorse_journal::{DiskOp, IoErrorKind, JournalError, Options};
-use packhorse_model::{ContentFormat, Head, HeadFlags, LargeId, Now, QueueId, QueueName, QueueSettings, ShardId};
-use packhorse_store::{Batch, Event, LargeOp, Load, LoadLarge, Op, RESERVE, Recovered, Store, Stored, Ticket};
+use packhorse_model::{
+    ContentFormat, Head, HeadFlags, LargeId, Now, QueueId, QueueName, QueueSettings, ShardId,
+};
+use packhorse_store::{
+    Batch, Event, LargeOp, Load, LoadLarge, Op, RESERVE, Recovered, Store, Stored, Ticket,
+};
 
 const QUEUE: QueueId = QueueId(1);
 const BATCHES: u64 = 30;
 
 fn open(disk: SimDisk) -> Result<Sim, (JournalError, Box<SimDisk>)> {
-    let options = Options { segment_bytes: 16 * 1024, spare_segments: 1, ..Options::new(2, 4) };
-    Sim::open(disk, &options, Now { mono_us: 0, wall_ms: 1 }).map(|(sim, _)| sim)
+    let options = Options {
+        segment_bytes: 16 * 1024,
+        spare_segments: 1,
+        ..Options::new(2, 4)
+    };
+    Sim::open(
+        disk,
+        &options,
+        Now {
+            mono_us: 0,
+            wall_ms: 1,
+        },
+    )
+    .map(|(sim, _)| sim)
 }
 
 /// The events that the two shards received.
@@ -35,7 +51,10 @@ impl Observed {
             for event in events {
                 match event {
                     Event::Durable { up_to } => {
-                        assert!(self.failed[shard].is_empty(), "nothing becomes durable after a failure");
+                        assert!(
+                            self.failed[shard].is_empty(),
+                            "nothing becomes durable after a failure"
+                        );
                         if shard == 0 {
                             self.durable = up_to;
                         }
@@ -44,7 +63,8 @@ impl Observed {
                     Event::LargeSynced { id, .. } => self.synced.push(id),
                     Event::Loaded(loaded) => {
                         self.loaded += 1;
-                        self.unreadable += loaded.bodies.iter().filter(|b| b.range.is_none()).count();
+                        self.unreadable +=
+                            loaded.bodies.iter().filter(|b| b.range.is_none()).count();
                     }
                     Event::Space { full } => self.full[shard].push(full),
                     Event::LargeWritten { .. }
@@ -61,7 +81,12 @@ impl Observed {
 fn enqueue(batch: &mut Batch, sequence: u64) {
     if sequence == 0 {
         let name = QueueName::new("orders").unwrap();
-        batch.push(Op::QueueCreate { id: QUEUE, name, settings: QueueSettings::default(), reserved: RESERVE });
+        batch.push(Op::QueueCreate {
+            id: QUEUE,
+            name,
+            settings: QueueSettings::default(),
+            reserved: RESERVE,
+        });
     }
     let head = Head {
         arrived_ms: 0,
@@ -72,7 +97,13 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
         format: ContentFormat::Amqp10,
     };
     let content = Stored::Body(batch.copy_body(&[sequence as u8; 1500]));
-    batch.push(Op::Enqueue { queue: QUEUE, sequence, head, content, volatile: false });
+    batch.push(Op::Enqueue {
+        queue: QUEUE,
+        sequence,
+        head,
+        content,
+        volatile: false,
+    });
 }
 
 /// Runs a workload over several segments: one entry per batch, a large message and loads. `ops` collects the disk
@@ -87,11 +118,20 @@ fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Observed {
         if sequence == 3 {
             let id = LargeId(1);
             handles[1].large(LargeOp::Begin { id });
-            handles[1].large(LargeOp::Chunk { id, bytes: Bytes::from(vec![1; 100_000]) });
+            handles[1].large(LargeOp::Chunk {
+                id,
+                bytes: Bytes::from(vec![1; 100_000]),
+            });
             handles[1].large(LargeOp::End { id });
         }
         if sequence % 5 == 4 {
-            handles[0].load(Load { queue: QUEUE, level: 4, from: 0, count: 100, bytes: 100_000 });
+            handles[0].load(Load {
+                queue: QUEUE,
+                level: 4,
+                from: 0,
+                count: 100,
+                bytes: 100_000,
+            });
         }
         for _ in 0..4 {
             sim.step(&mut |_, _, op| ops.push(op.clone()));
@@ -131,7 +171,10 @@ fn prepared() -> (SimDisk, Vec<DiskOp>) {
     let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
     let mut ops = Vec::new();
     let observed = play(&sim, &mut ops);
-    assert_eq!((observed.durable, observed.synced.len(), observed.loaded), (Ticket(BATCHES), 1, 6));
+    assert_eq!(
+        (observed.durable, observed.synced.len(), observed.loaded),
+        (Ticket(BATCHES), 1, 6)
+    );
     (disk, ops)
 }
 
@@ -142,16 +185,31 @@ fn a_failed_operation_fails_the_store_and_confirms_nothing() {
     let mut kinds = std::collections::BTreeSet::new();
     for (n, op) in ops.iter().enumerate() {
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
-        sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::Other }));
+        sim.with_disk(|disk| {
+            disk.inject(SimFault {
+                op: disk.ops() + n as u64 + 1,
+                kind: IoErrorKind::Other,
+            })
+        });
         let observed = play(&sim, &mut Vec::new());
         kinds.insert(op.verb());
         if let DiskOp::Read { .. } = op {
-            assert!(observed.failed[0].is_empty(), "a read that fails once is asked for once more");
-            assert_eq!((observed.unreadable, observed.durable), (0, Ticket(BATCHES)));
+            assert!(
+                observed.failed[0].is_empty(),
+                "a read that fails once is asked for once more"
+            );
+            assert_eq!(
+                (observed.unreadable, observed.durable),
+                (0, Ticket(BATCHES))
+            );
             continue;
         }
         for failed in &observed.failed {
-            let sentence = format!("the disk failed to {} {}: injected error", op.verb(), op.subject());
+            let sentence = format!(
+                "the disk failed to {} {}: injected error",
+                op.verb(),
+                op.subject()
+            );
             assert_eq!(failed, &[sentence], "operation {n}");
         }
         let mut handle = sim.handle(ShardId(0));
@@ -164,10 +222,17 @@ fn a_failed_operation_fails_the_store_and_confirms_nothing() {
                 "operation {n} {mode:?}: {there:?} of {:?}",
                 observed.durable
             );
-            assert_eq!(there, (0..there.len() as u64).collect::<Vec<_>>(), "operation {n} {mode:?}");
+            assert_eq!(
+                there,
+                (0..there.len() as u64).collect::<Vec<_>>(),
+                "operation {n} {mode:?}"
+            );
         }
     }
-    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), ["create", "read", "rename", "sync", "write"]);
+    assert_eq!(
+        kinds.into_iter().collect::<Vec<_>>(),
+        ["create", "read", "rename", "sync", "write"]
+    );
 }
 
 #[test]
@@ -181,24 +246,45 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
     }
     let id = LargeId(1);
     handle.large(LargeOp::Begin { id });
-    handle.large(LargeOp::Chunk { id, bytes: Bytes::from(vec![1; 100_000]) });
+    handle.large(LargeOp::Chunk {
+        id,
+        bytes: Bytes::from(vec![1; 100_000]),
+    });
     handle.large(LargeOp::End { id });
     sim.settle();
     let mut read = |times: u64| -> Vec<usize> {
         if times > 0 {
-            let trouble = Trouble { id: 7, verb: Verb::Read, effect: Effect::Error, times };
+            let trouble = Trouble {
+                id: 7,
+                verb: Verb::Read,
+                effect: Effect::Error,
+                times,
+            };
             sim.with_disk(|disk| disk.plant_trouble(trouble));
         }
         let mut events = Vec::new();
         handle.poll(&mut events);
         events.clear();
-        handle.load(Load { queue: QUEUE, level: 4, from: 0, count: 100, bytes: 100_000 });
+        handle.load(Load {
+            queue: QUEUE,
+            level: 4,
+            from: 0,
+            count: 100,
+            bytes: 100_000,
+        });
         sim.settle();
-        handle.load_large(LoadLarge { token: 1, id, offset: 0, length: 100_000 });
+        handle.load_large(LoadLarge {
+            token: 1,
+            id,
+            offset: 0,
+            length: 100_000,
+        });
         sim.settle();
         handle.poll(&mut events);
         let body = |e: &Event| match e {
-            Event::Loaded(loaded) => Some(loaded.bodies.iter().filter(|b| b.range.is_some()).count()),
+            Event::Loaded(loaded) => {
+                Some(loaded.bodies.iter().filter(|b| b.range.is_some()).count())
+            }
             Event::LargeLoaded { bytes, .. } => Some(bytes.as_ref().map_or(0, Bytes::len)),
             _ => None,
         };
@@ -207,7 +293,11 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
     assert_eq!(read(0), [3, 100_000]);
     assert_eq!(read(1), [3, 100_000], "once is no answer");
     assert_eq!(read(2), [0, 100_000]);
-    assert_eq!(read(3), [0, 100_000], "the one for the large one is the first of its own");
+    assert_eq!(
+        read(3),
+        [0, 100_000],
+        "the one for the large one is the first of its own"
+    );
     assert_eq!(read(4), [0, 0]);
     assert_eq!(read(0), [3, 100_000], "it was the disk, not what is on it");
 }
@@ -217,16 +307,30 @@ fn a_full_disk_is_waited_for() {
     let (disk, ops) = prepared();
     let (mut tried, mut said) = (0, 0);
     for (n, op) in ops.iter().enumerate() {
-        let large = matches!(op, DiskOp::Write { name, .. } if name.to_string().starts_with("large/"));
+        let large =
+            matches!(op, DiskOp::Write { name, .. } if name.to_string().starts_with("large/"));
         if !large && !matches!(op, DiskOp::Create { length: 1.., .. }) {
             continue;
         }
         tried += 1;
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
-        sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::NoSpace }));
+        sim.with_disk(|disk| {
+            disk.inject(SimFault {
+                op: disk.ops() + n as u64 + 1,
+                kind: IoErrorKind::NoSpace,
+            })
+        });
         let observed = play(&sim, &mut Vec::new());
-        assert!(observed.failed[0].is_empty(), "operation {n}: {:?}", observed.failed);
-        assert_eq!((observed.durable, observed.synced.len()), (Ticket(BATCHES), 1), "operation {n}");
+        assert!(
+            observed.failed[0].is_empty(),
+            "operation {n}: {:?}",
+            observed.failed
+        );
+        assert_eq!(
+            (observed.durable, observed.synced.len()),
+            (Ticket(BATCHES), 1),
+            "operation {n}"
+        );
         // Every shard is notified once when the disk is full and once when it has space. A failed spare segment needs
         // no notification.
         assert_eq!(observed.full[0], observed.full[1], "operation {n}");
@@ -247,9 +351,17 @@ fn a_disk_that_stays_full_delays_and_loses_nothing() {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     sim.with_disk(|disk| disk.set_free_bytes(Some(0)));
     let observed = play(&sim, &mut Vec::new());
-    assert!(observed.durable < Ticket(BATCHES) && observed.durable > Ticket(0), "{:?}", observed.durable);
+    assert!(
+        observed.durable < Ticket(BATCHES) && observed.durable > Ticket(0),
+        "{:?}",
+        observed.durable
+    );
     assert!(observed.failed[0].is_empty());
-    assert_eq!(observed.full, [[true], [true]], "said once, not at each attempt");
+    assert_eq!(
+        observed.full,
+        [[true], [true]],
+        "said once, not at each attempt"
+    );
     assert!(sim.handle(ShardId(0)).unflushed_bytes() > 0);
     sim.with_disk(|disk| disk.set_free_bytes(None));
     sim.settle();
@@ -266,7 +378,10 @@ fn a_failed_start_reports_the_cause_and_changes_nothing() {
     let disk = sim.disk().crash(CrashMode::Lose, 0);
     for n in 1.. {
         let mut failing = disk.clone();
-        failing.inject(SimFault { op: failing.ops() + n, kind: IoErrorKind::Other });
+        failing.inject(SimFault {
+            op: failing.ops() + n,
+            kind: IoErrorKind::Other,
+        });
         match open(failing) {
             Ok(_) => {
                 assert!(n > 15, "a start has more than {n} operations");
@@ -274,8 +389,14 @@ fn a_failed_start_reports_the_cause_and_changes_nothing() {
             }
             Err((error, after)) => {
                 assert_eq!(error.exit_code(), 70, "{error}");
-                assert!(error.to_string().starts_with("the disk failed to "), "{error}");
-                assert_eq!(found(after.crash(CrashMode::Torn(512), n)), (0..BATCHES).collect::<Vec<_>>());
+                assert!(
+                    error.to_string().starts_with("the disk failed to "),
+                    "{error}"
+                );
+                assert_eq!(
+                    found(after.crash(CrashMode::Torn(512), n)),
+                    (0..BATCHES).collect::<Vec<_>>()
+                );
             }
         }
     }
@@ -303,7 +424,11 @@ fn a_stalled_flush_is_overtaken_and_confirms_stay_in_order() {
     }
     let mut events = Vec::new();
     handle.poll(&mut events);
-    assert_eq!(events, [Event::Durable { up_to: Ticket(1) }], "the second flush is done, the first is not");
+    assert_eq!(
+        events,
+        [Event::Durable { up_to: Ticket(1) }],
+        "the second flush is done, the first is not"
+    );
     sim.settle();
     events.clear();
     handle.poll(&mut events);
@@ -318,14 +443,28 @@ fn a_start_after_a_failed_flush_does_not_rely_on_cached_data() {
             continue;
         }
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
-        sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::Other }));
+        sim.with_disk(|disk| {
+            disk.inject(SimFault {
+                op: disk.ops() + n as u64 + 1,
+                kind: IoErrorKind::Other,
+            })
+        });
         let observed = play(&sim, &mut Vec::new());
         assert_eq!(observed.failed[0].len(), 1, "operation {n}");
         // The process exits, restarts with the same page cache, and then the power fails.
-        let second = open(sim.disk().crash(CrashMode::Kill, 0)).unwrap_or_else(|(error, _)| panic!("{error}"));
+        let second = open(sim.disk().crash(CrashMode::Kill, 0))
+            .unwrap_or_else(|(error, _)| panic!("{error}"));
         let there = found(second.disk().crash(CrashMode::Lose, 0));
-        assert!(there.len() as u64 >= observed.durable.0, "operation {n}: {there:?} of {:?}", observed.durable);
-        assert_eq!(there, (0..there.len() as u64).collect::<Vec<_>>(), "operation {n}");
+        assert!(
+            there.len() as u64 >= observed.durable.0,
+            "operation {n}: {there:?} of {:?}",
+            observed.durable
+        );
+        assert_eq!(
+            there,
+            (0..there.len() as u64).collect::<Vec<_>>(),
+            "operation {n}"
+        );
     }
 }
 
@@ -348,6 +487,12 @@ fn enqueueing_a_large_message_before_it_is_durable_panics() {
         format: ContentFormat::Amqp10,
     };
     let content = Stored::Large { id, length: 0 };
-    batch.push(Op::Enqueue { queue: QUEUE, sequence: 1, head, content, volatile: false });
+    batch.push(Op::Enqueue {
+        queue: QUEUE,
+        sequence: 1,
+        head,
+        content,
+        volatile: false,
+    });
     handle.submit(batch);
 }

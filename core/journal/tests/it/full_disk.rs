@@ -30,16 +30,28 @@ impl Rig {
     }
 
     fn open(disk: SimDisk, live: Range<u64>) -> Rig {
-        let options = Options { checkpoints: Checkpoints::default(), ..small::options() };
-        let (sim, report) = Sim::open(disk, &options, Now::default()).unwrap_or_else(|(error, _)| panic!("{error}"));
+        let options = Options {
+            checkpoints: Checkpoints::default(),
+            ..small::options()
+        };
+        let (sim, report) = Sim::open(disk, &options, Now::default())
+            .unwrap_or_else(|(error, _)| panic!("{error}"));
         assert_eq!(report.messages, live.end - live.start);
-        let mut rig = Rig { sim, live, low: false, full: false };
+        let mut rig = Rig {
+            sim,
+            live,
+            low: false,
+            full: false,
+        };
         rig.poll();
         rig
     }
 
     fn restart(&mut self, crash: Option<CrashMode>) {
-        let disk = crash.map_or_else(|| self.sim.clone().stop(), |mode| self.sim.disk().crash(mode, self.live.end));
+        let disk = crash.map_or_else(
+            || self.sim.clone().stop(),
+            |mode| self.sim.disk().crash(mode, self.live.end),
+        );
         *self = Rig::open(disk, self.live.clone());
     }
 
@@ -57,7 +69,8 @@ impl Rig {
     }
 
     fn wait(&mut self, seconds: u64) {
-        self.sim.advance(self.sim.now().mono_us + seconds * 1_000_000);
+        self.sim
+            .advance(self.sim.now().mono_us + seconds * 1_000_000);
         self.poll();
     }
 
@@ -67,9 +80,14 @@ impl Rig {
         fill(&mut batch);
         batch.require_flush();
         self.sim.handle(ShardId(0)).submit(batch);
-        let done =
-            (0..2_000).any(|_| self.sim.step(&mut |_, _, _| {}) && self.sim.handle(ShardId(0)).unflushed_bytes() == 0);
-        assert!(done, "the log is stuck with {:?}", self.sim.disk().names().collect::<Vec<_>>());
+        let done = (0..2_000).any(|_| {
+            self.sim.step(&mut |_, _, _| {}) && self.sim.handle(ShardId(0)).unflushed_bytes() == 0
+        });
+        assert!(
+            done,
+            "the log is stuck with {:?}",
+            self.sim.disk().names().collect::<Vec<_>>()
+        );
         self.poll();
     }
 
@@ -78,7 +96,13 @@ impl Rig {
         self.live.end += 1;
         self.commit(|batch| {
             let content = Stored::Body(batch.copy_body(&vec![1; bytes as usize]));
-            batch.push(Op::Enqueue { queue: QUEUE, sequence, head: HEAD, content, volatile: false });
+            batch.push(Op::Enqueue {
+                queue: QUEUE,
+                sequence,
+                head: HEAD,
+                content,
+                volatile: false,
+            });
         });
     }
 
@@ -105,7 +129,12 @@ impl Rig {
     }
 }
 
-const ENDS: [Option<CrashMode>; 4] = [None, Some(CrashMode::Kill), Some(CrashMode::Lose), Some(CrashMode::Torn(512))];
+const ENDS: [Option<CrashMode>; 4] = [
+    None,
+    Some(CrashMode::Kill),
+    Some(CrashMode::Lose),
+    Some(CrashMode::Torn(512)),
+];
 
 #[test]
 fn a_store_that_fills_its_disk_warns_in_time_drains_and_resumes() {
@@ -115,7 +144,11 @@ fn a_store_that_fills_its_disk_warns_in_time_drains_and_resumes() {
         while rig.sim.handle(ShardId(0)).capacity().body_bytes >= bytes {
             rig.send(bytes);
         }
-        assert!(rig.low && (rig.live.end - rig.live.start) * bytes > VOLUME / 3, "cycle {cycle}: {:?}", rig.live);
+        assert!(
+            rig.low && (rig.live.end - rig.live.start) * bytes > VOLUME / 3,
+            "cycle {cycle}: {:?}",
+            rig.live
+        );
         rig.churn(60);
         rig.restart(ENDS[cycle % 4]);
         rig.drain();
@@ -150,13 +183,41 @@ fn an_outgoing_lane_drains_a_full_disk() {
     let mut rig = Rig::new(1);
     (0..100).for_each(|_| rig.send(3_000));
     rig.set_foreign_bytes(u64::MAX);
-    let lane = LaneId { queue: QUEUE, role: LaneRole::Source, peer: BrokerId([1; 16]), peer_queue: QUEUE };
-    rig.commit(|batch| batch.push(Op::lane(lane, LaneOp::Open { epoch: 1, label: Bytes::new() })));
+    let lane = LaneId {
+        queue: QUEUE,
+        role: LaneRole::Source,
+        peer: BrokerId([1; 16]),
+        peer_queue: QUEUE,
+    };
+    rig.commit(|batch| {
+        batch.push(Op::lane(
+            lane,
+            LaneOp::Open {
+                epoch: 1,
+                label: Bytes::new(),
+            },
+        ))
+    });
     while let Some(n) = rig.live.next() {
         let handovers = vec![Run::single(n, n, Handover::Moving)];
-        rig.commit(|batch| batch.push(Op::lane(lane, LaneOp::Leave { epoch: 1, floor: n + 1, handovers })));
         rig.commit(|batch| {
-            batch.push(Op::lane(lane, LaneOp::Release { epoch: 1, numbers: n..n + 1 }));
+            batch.push(Op::lane(
+                lane,
+                LaneOp::Leave {
+                    epoch: 1,
+                    floor: n + 1,
+                    handovers,
+                },
+            ))
+        });
+        rig.commit(|batch| {
+            batch.push(Op::lane(
+                lane,
+                LaneOp::Release {
+                    epoch: 1,
+                    numbers: n..n + 1,
+                },
+            ));
             batch.acknowledge(QUEUE, n);
         });
     }
@@ -189,7 +250,11 @@ fn the_reserve_makes_room_for_growing_checkpoints() {
     let mut rig = Rig::new(1);
     rig.commit(|batch| {
         for n in 0..600u128 {
-            batch.push(Op::DuplicateId { queue: QUEUE, id: DuplicateId(n.to_le_bytes()), at_ms: 0 });
+            batch.push(Op::DuplicateId {
+                queue: QUEUE,
+                id: DuplicateId(n.to_le_bytes()),
+                at_ms: 0,
+            });
         }
     });
     rig.send(100);
@@ -206,7 +271,10 @@ fn unfinished_large_messages_give_their_space_back() {
         let mut store = rig.sim.handle(ShardId(0));
         store.large(LargeOp::Begin { id });
         for _ in 0..VOLUME / 20_000 {
-            store.large(LargeOp::Chunk { id, bytes: Bytes::from(vec![1; 20_000]) });
+            store.large(LargeOp::Chunk {
+                id,
+                bytes: Bytes::from(vec![1; 20_000]),
+            });
             rig.wait(1);
         }
         assert!(rig.low && !rig.full, "the log itself has room");
@@ -218,7 +286,12 @@ fn unfinished_large_messages_give_their_space_back() {
         }
         rig.wait(2);
         assert!(!rig.low && !rig.full, "aborted: {aborted}");
-        assert!(rig.sim.disk().names().all(|name| !matches!(name.dir(), Dir::Large | Dir::Attic)));
+        assert!(
+            rig.sim
+                .disk()
+                .names()
+                .all(|name| !matches!(name.dir(), Dir::Large | Dir::Attic))
+        );
     }
 }
 
@@ -226,12 +299,26 @@ fn unfinished_large_messages_give_their_space_back() {
 fn the_end_of_a_backlog_wakes_the_shards_that_it_throttled() {
     let mut disk = SimDisk::new(1);
     disk.set_volume(VOLUME, 0);
-    let opened = Sim::open(disk, &Options { shards: 2, ..small::options() }, Now::default());
+    let opened = Sim::open(
+        disk,
+        &Options {
+            shards: 2,
+            ..small::options()
+        },
+        Now::default(),
+    );
     let (sim, _) = opened.unwrap_or_else(|(error, _)| panic!("{error}"));
     let (mut store, mut batch, mut woken) = (sim.handle(ShardId(0)), Batch::default(), Vec::new());
     small::make_queue(&mut batch);
-    let content = Stored::Body(batch.copy_body(&vec![1; store.capacity().unflushed_bytes as usize / 2]));
-    batch.push(Op::Enqueue { queue: QUEUE, sequence: 0, head: HEAD, content, volatile: false });
+    let content =
+        Stored::Body(batch.copy_body(&vec![1; store.capacity().unflushed_bytes as usize / 2]));
+    batch.push(Op::Enqueue {
+        queue: QUEUE,
+        sequence: 0,
+        head: HEAD,
+        content,
+        volatile: false,
+    });
     store.submit(batch);
     sim.settle();
     sim.take_wakes(&mut woken);
@@ -241,18 +328,26 @@ fn the_end_of_a_backlog_wakes_the_shards_that_it_throttled() {
 #[test]
 fn reserve_files_can_be_deleted_under_a_running_store() {
     let mut rig = Rig::new(1);
-    let is_reserve = |name: &FileName| name.dir() == Dir::Pool || matches!(name, FileName::SpareCheckpoint(_));
+    let is_reserve =
+        |name: &FileName| name.dir() == Dir::Pool || matches!(name, FileName::SpareCheckpoint(_));
     for name in rig.sim.disk().names().filter(is_reserve) {
         rig.sim.with_disk(|disk| disk.plant(name, None));
     }
     (0..30).for_each(|_| rig.send(3_000));
     rig.restart(None);
-    assert!(rig.sim.disk().names().any(|name| matches!(name, FileName::Checkpoint(_))));
+    assert!(
+        rig.sim
+            .disk()
+            .names()
+            .any(|name| matches!(name, FileName::Checkpoint(_)))
+    );
 }
 
 #[test]
 fn a_store_without_a_head_file_has_all_but_its_last_segment_trimmed() {
-    let mut disk = (0..4).fold(SimDisk::new(1), |disk, _| Rig::open(disk, 0..0).sim.disk().crash(CrashMode::Kill, 0));
+    let mut disk = (0..4).fold(SimDisk::new(1), |disk, _| {
+        Rig::open(disk, 0..0).sim.disk().crash(CrashMode::Kill, 0)
+    });
     disk.plant(FileName::Head, None);
     disk.set_volume(VOLUME, 0);
     let disk = Rig::open(disk, 0..0).sim.disk();
@@ -262,12 +357,22 @@ fn a_store_without_a_head_file_has_all_but_its_last_segment_trimmed() {
 
 #[test]
 fn crashes_on_a_tight_volume_leave_a_durable_prefix() {
-    for workload in workloads().iter().filter(|w| ["small-confirms", "segments-used-again"].contains(&w.name)) {
+    for workload in workloads()
+        .iter()
+        .filter(|w| ["small-confirms", "segments-used-again"].contains(&w.name))
+    {
         for segments in [16, 100] {
             let mut disk = SimDisk::new(segments);
-            disk.set_volume(100 * workload.segment_bytes, (100 - segments) * workload.segment_bytes);
+            disk.set_volume(
+                100 * workload.segment_bytes,
+                (100 - segments) * workload.segment_bytes,
+            );
             let tally = crash_everywhere_on(disk, workload, segments, Points::Each(7));
-            assert!(tally.failures.is_empty() && tally.passed > 10, "{}: {tally:?}", workload.name);
+            assert!(
+                tally.failures.is_empty() && tally.passed > 10,
+                "{}: {tally:?}",
+                workload.name
+            );
         }
     }
 }

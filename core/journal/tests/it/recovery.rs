@@ -2,14 +2,21 @@
 
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Dir, FileName, JournalError, Options, Report};
-use packhorse_model::{ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId};
+use packhorse_model::{
+    ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId,
+};
 use packhorse_store::{Batch, Event, Load, Op, RESERVE, Recovered, Store, Stored};
 
 const QUEUE: QueueId = QueueId(1);
 
 fn options() -> Options {
     // These tests cover only the log, so take no checkpoints.
-    Options { segment_bytes: 64 * 1024, spare_segments: 1, checkpoints: Checkpoints::never(), ..Options::new(1, 99) }
+    Options {
+        segment_bytes: 64 * 1024,
+        spare_segments: 1,
+        checkpoints: Checkpoints::never(),
+        ..Options::new(1, 99)
+    }
 }
 
 fn start(disk: SimDisk) -> Result<(Sim, Report), JournalError> {
@@ -17,7 +24,15 @@ fn start(disk: SimDisk) -> Result<(Sim, Report), JournalError> {
 }
 
 fn start_at(disk: SimDisk, wall_ms: i64) -> Result<(Sim, Report), JournalError> {
-    Sim::open(disk, &options(), Now { mono_us: 0, wall_ms }).map_err(|(error, _)| error)
+    Sim::open(
+        disk,
+        &options(),
+        Now {
+            mono_us: 0,
+            wall_ms,
+        },
+    )
+    .map_err(|(error, _)| error)
 }
 
 fn body(sequence: u64) -> Vec<u8> {
@@ -31,7 +46,12 @@ fn ten_blocks(sim: &Sim) {
         let mut batch = Batch::default();
         if sequence == 0 {
             let name = QueueName::new("orders").unwrap();
-            batch.push(Op::QueueCreate { id: QUEUE, name, settings: QueueSettings::default(), reserved: RESERVE });
+            batch.push(Op::QueueCreate {
+                id: QUEUE,
+                name,
+                settings: QueueSettings::default(),
+                reserved: RESERVE,
+            });
         }
         enqueue(&mut batch, sequence);
         handle.submit(batch);
@@ -49,7 +69,13 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
         format: ContentFormat::Amqp10,
     };
     let content = Stored::Body(batch.copy_body(&body(sequence)));
-    batch.push(Op::Enqueue { queue: QUEUE, sequence, head, content, volatile: false });
+    batch.push(Op::Enqueue {
+        queue: QUEUE,
+        sequence,
+        head,
+        content,
+        volatile: false,
+    });
 }
 
 /// The disk of a store that held ten entries when it crashed right after the last was confirmed.
@@ -91,14 +117,25 @@ fn entries(sim: &Sim) -> (Vec<u64>, Vec<u64>) {
             _ => None,
         })
         .collect();
-    handle.load(Load { queue: QUEUE, level: 4, from: 0, count: 100, bytes: 1 << 20 });
+    handle.load(Load {
+        queue: QUEUE,
+        level: 4,
+        from: 0,
+        count: 100,
+        bytes: 1 << 20,
+    });
     sim.settle();
     let mut events = Vec::new();
     handle.poll(&mut events);
-    let Some(Event::Loaded(loaded)) = events.pop() else { panic!("a load is answered") };
+    let Some(Event::Loaded(loaded)) = events.pop() else {
+        panic!("a load is answered")
+    };
     let whole = loaded.bodies.iter().filter_map(|b| {
         let (at, n) = b.range?;
-        assert_eq!(loaded.buffer[at as usize..(at + n) as usize], body(b.sequence));
+        assert_eq!(
+            loaded.buffer[at as usize..(at + n) as usize],
+            body(b.sequence)
+        );
         Some(b.sequence)
     });
     (there, whole.collect())
@@ -112,10 +149,30 @@ fn without(gone: u64) -> Vec<u64> {
 fn assert_damaged(disk: SimDisk, name: FileName, at: usize, queues: &[&str]) {
     let error = start(disk).err().expect("a confirmed block is damaged");
     assert_eq!(error.exit_code(), 65);
-    let JournalError::Damaged { segment, offset, queues: found, .. } = &error else { panic!("{error}") };
-    assert_eq!((segment, *offset), (&name.to_string(), at as u64), "{error}");
-    assert_eq!(found.iter().map(QueueName::as_str).collect::<Vec<_>>(), queues);
-    assert!(error.to_string().starts_with(&format!("{name} is damaged at byte {at}: ")), "{error}");
+    let JournalError::Damaged {
+        segment,
+        offset,
+        queues: found,
+        ..
+    } = &error
+    else {
+        panic!("{error}")
+    };
+    assert_eq!(
+        (segment, *offset),
+        (&name.to_string(), at as u64),
+        "{error}"
+    );
+    assert_eq!(
+        found.iter().map(QueueName::as_str).collect::<Vec<_>>(),
+        queues
+    );
+    assert!(
+        error
+            .to_string()
+            .starts_with(&format!("{name} is damaged at byte {at}: ")),
+        "{error}"
+    );
 }
 
 #[test]
@@ -157,21 +214,42 @@ fn fs_63_damaged_metadata_of_a_confirmed_block_is_refused() {
 fn fs_63_one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
     let whole = crashed();
     let (name, at) = block(&whole, 11);
-    let length = u32::from_le_bytes(whole.content(name).unwrap()[at + 40..at + 44].try_into().unwrap()) as usize;
-    let meta = 64 + u32::from_le_bytes(whole.content(name).unwrap()[at + 44..at + 48].try_into().unwrap()) as usize;
+    let length = u32::from_le_bytes(
+        whole.content(name).unwrap()[at + 40..at + 44]
+            .try_into()
+            .unwrap(),
+    ) as usize;
+    let meta = 64
+        + u32::from_le_bytes(
+            whole.content(name).unwrap()[at + 44..at + 48]
+                .try_into()
+                .unwrap(),
+        ) as usize;
     for bit in (0..length * 8).filter(|bit| *bit < meta * 8 || bit % 31 == 0) {
         let mut disk = whole.clone();
         disk.damage(name, at + bit / 8, |bytes| bytes[0] ^= 1 << (bit % 8));
         let (sim, report) = start(disk).unwrap();
         let in_body = bit >= meta * 8;
-        let mended = if in_body { vec![] } else { vec![(name.to_string(), at as u64)] };
-        assert_eq!((report.messages, report.torn, report.mended), (10, None, mended), "bit {bit}");
+        let mended = if in_body {
+            vec![]
+        } else {
+            vec![(name.to_string(), at as u64)]
+        };
+        assert_eq!(
+            (report.messages, report.torn, report.mended),
+            (10, None, mended),
+            "bit {bit}"
+        );
         let all: Vec<u64> = (0..10).collect();
         let readable = if in_body { without(9) } else { all.clone() };
         assert_eq!(entries(&sim), (all.clone(), readable.clone()), "bit {bit}");
         // The repair is durable, so the next recovery finds nothing wrong.
         let (sim, report) = start(sim.disk().crash(CrashMode::Lose, 1)).unwrap();
-        assert_eq!((report.messages, report.torn, report.mended.len()), (10, None, 0), "bit {bit}");
+        assert_eq!(
+            (report.messages, report.torn, report.mended.len()),
+            (10, None, 0),
+            "bit {bit}"
+        );
         assert_eq!(entries(&sim), (all, readable), "bit {bit}");
     }
 }
@@ -185,7 +263,10 @@ fn fs_63_a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two
     assert_eq!(at, 4096);
     disk.damage(name, at + 9, |bytes| bytes[0] ^= 4);
     let (sim, report) = start(disk).unwrap();
-    assert_eq!((report.messages, report.mended), (10, vec![(name.to_string(), at as u64)]));
+    assert_eq!(
+        (report.messages, report.mended),
+        (10, vec![(name.to_string(), at as u64)])
+    );
     assert_eq!(entries(&sim).1.len(), 10);
     // The repaired segment is kept.
     let (_, report) = start(sim.disk().crash(CrashMode::Lose, 1)).unwrap();
@@ -206,10 +287,16 @@ fn fs_63_a_damaged_unproven_last_block_is_a_torn_tail() {
     for offset in [0, 60, 64, 100, 1000] {
         let mut disk = crashed();
         let (name, at) = block(&disk, 11);
-        disk.damage(name, at + offset, |bytes| bytes[..4].iter_mut().for_each(|byte| *byte ^= 0x5a));
+        disk.damage(name, at + offset, |bytes| {
+            bytes[..4].iter_mut().for_each(|byte| *byte ^= 0x5a)
+        });
         let (sim, report) = start(disk).unwrap();
         // With a damaged header, the block cannot even be recognized as torn.
-        let torn = if offset < 64 { None } else { Some((name.to_string(), at as u64)) };
+        let torn = if offset < 64 {
+            None
+        } else {
+            Some((name.to_string(), at as u64))
+        };
         assert_eq!((report.messages, report.torn), (9, torn), "offset {offset}");
         assert_eq!(entries(&sim).0, (0..9).collect::<Vec<_>>());
     }
@@ -266,7 +353,11 @@ fn blocks_discarded_by_a_start_stay_discarded() {
     disk.damage(name, at + 70, |bytes| bytes[..3].fill(0x77));
     let (sim, _) = start(disk).unwrap();
     let mut disk = sim.disk().crash(CrashMode::Lose, 1);
-    assert_ne!(block(&disk, 11).0, name, "the start's own block has that number now");
+    assert_ne!(
+        block(&disk, 11).0,
+        name,
+        "the start's own block has that number now"
+    );
     disk.damage(name, at, |bytes| bytes.copy_from_slice(&whole[at..]));
     let (sim, report) = start(disk).unwrap();
     assert_eq!((report.messages, report.torn), (9, None));
@@ -294,34 +385,57 @@ fn a_missing_segment_is_noticed() {
     for gone in &names[..2] {
         let mut disk = disk();
         disk.plant(*gone, None);
-        assert!(matches!(start(disk), Err(JournalError::Damaged { .. })), "{gone} is missing");
+        assert!(
+            matches!(start(disk), Err(JournalError::Damaged { .. })),
+            "{gone} is missing"
+        );
     }
 }
 
 #[test]
 fn files_of_another_store_are_reported() {
     let mut disk = stopped();
-    let (other, _) = Sim::open(SimDisk::new(5), &Options { seed: 1, ..options() }, Now::default())
-        .unwrap_or_else(|(error, _)| panic!("{error}"));
+    let (other, _) = Sim::open(
+        SimDisk::new(5),
+        &Options {
+            seed: 1,
+            ..options()
+        },
+        Now::default(),
+    )
+    .unwrap_or_else(|(error, _)| panic!("{error}"));
     let other = other.stop();
     let name = other.names().find(|n| n.dir() == Dir::Journal).unwrap();
-    disk.plant(FileName::Segment(77), other.content(name).map(<[u8]>::to_vec));
+    disk.plant(
+        FileName::Segment(77),
+        other.content(name).map(<[u8]>::to_vec),
+    );
     let error = start(disk).err().expect("it is refused");
-    assert!(error.to_string().starts_with("journal/00000077.seg holds a segment of another store"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .starts_with("journal/00000077.seg holds a segment of another store"),
+        "{error}"
+    );
     assert_eq!(error.exit_code(), 65);
 
     let mut disk = stopped();
     disk.plant(FileName::Store, Some(b"something else entirely".to_vec()));
     let error = start(disk).err().expect("it is refused");
     assert!(
-        error.to_string().starts_with("STORE holds no Packhorse store, but this version supports formats 1 to 8;"),
+        error.to_string().starts_with(
+            "STORE holds no Packhorse store, but this version supports formats 1 to 8;"
+        ),
         "{error}"
     );
 
     let mut disk = stopped();
     disk.plant(FileName::Store, None);
     let error = start(disk).err().expect("it is refused");
-    assert!(error.to_string().contains("without its STORE file"), "{error}");
+    assert!(
+        error.to_string().contains("without its STORE file"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -337,8 +451,15 @@ fn segment_headers_take_precedence_over_file_names() {
 
     let mut disk = stopped();
     disk.plant(FileName::Pool(50), Some(content));
-    let error = start(disk).err().expect("one segment cannot be there twice");
-    assert!(error.to_string().contains("another file has the same segment number"), "{error}");
+    let error = start(disk)
+        .err()
+        .expect("one segment cannot be there twice");
+    assert!(
+        error
+            .to_string()
+            .contains("another file has the same segment number"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -360,7 +481,13 @@ fn a_start_without_space_reports_how_much_is_needed() {
     let mut disk = SimDisk::new(1);
     disk.set_free_bytes(Some(10_000));
     let error = start(disk).err().expect("there is no space");
-    assert_eq!(error, JournalError::NoSpace { needed: 65_536, path: "journal/00000001.seg".into() });
+    assert_eq!(
+        error,
+        JournalError::NoSpace {
+            needed: 65_536,
+            path: "journal/00000001.seg".into()
+        }
+    );
     assert_eq!(error.exit_code(), 70);
 }
 
@@ -375,7 +502,10 @@ fn unused_segments_and_spares_are_used_again() {
         sim.advance(5_000_000);
         disk = sim.stop();
     }
-    let files = disk.names().filter(|n| matches!(n.dir(), Dir::Journal | Dir::Pool)).count();
+    let files = disk
+        .names()
+        .filter(|n| matches!(n.dir(), Dir::Journal | Dir::Pool))
+        .count();
     // Each run needs one segment. In addition, one is prepared for use and one is a spare.
     assert!(files <= 21 + 3, "{files} files");
 }
@@ -386,13 +516,20 @@ fn fs_63_any_flipped_bit_is_noticed_or_costs_one_body() {
     let names: Vec<FileName> = whole.names().collect();
     let (mut seed, mut refused, mut costly) = (1u64, 0, 0);
     let mut random = |below: usize| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        seed = seed
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) as usize % below
     };
     for _ in 0..1500 {
         let mut disk = whole.clone();
         let name = names[random(names.len())];
-        let used = disk.content(name).unwrap().iter().rposition(|b| *b != 0).map_or(1, |at| at + 1);
+        let used = disk
+            .content(name)
+            .unwrap()
+            .iter()
+            .rposition(|b| *b != 0)
+            .map_or(1, |at| at + 1);
         let (at, bit) = (random(used), random(8));
         disk.damage(name, at, |bytes| bytes[0] ^= 1 << bit);
         match start(disk) {
@@ -409,7 +546,10 @@ fn fs_63_any_flipped_bit_is_noticed_or_costs_one_body() {
             }
         }
     }
-    assert!(refused > 50 && costly > 50, "{refused} refused, {costly} bodies lost");
+    assert!(
+        refused > 50 && costly > 50,
+        "{refused} refused, {costly} bodies lost"
+    );
 }
 
 #[test]

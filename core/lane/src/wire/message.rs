@@ -14,8 +14,14 @@ const KNOWN_FLAGS: u8 = HeadFlags::PERSISTENT.0
     | HeadFlags::ABSOLUTE_EXPIRY.0
     | HeadFlags::TTL_IMPLIED.0
     | HeadFlags::TTL_IN_SECONDS.0;
-const REASONS: [Reason; 6] =
-    [Reason::Rejected, Reason::DeliveryLimit, Reason::BrokerCrash, Reason::Overflow, Reason::Refused, Reason::Expired];
+const REASONS: [Reason; 6] = [
+    Reason::Rejected,
+    Reason::DeliveryLimit,
+    Reason::BrokerCrash,
+    Reason::Overflow,
+    Reason::Refused,
+    Reason::Expired,
+];
 
 wire_struct! {
     /// One message.
@@ -55,11 +61,19 @@ impl Wire<'_> for Head {
     }
 
     fn get(input: &mut &[u8]) -> Result<Head, Malformed> {
-        let (arrived_ms, ttl_ms, message_format) = (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
+        let (arrived_ms, ttl_ms, message_format) =
+            (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
         let [priority, flags, format]: [u8; 3] = Wire::get(input)?;
         let format = ContentFormat::from_code(format).ok_or(Malformed("content format"))?;
         let flags = HeadFlags(flags & KNOWN_FLAGS);
-        Ok(Head { arrived_ms, ttl_ms, message_format, priority, flags, format })
+        Ok(Head {
+            arrived_ms,
+            ttl_ms,
+            message_format,
+            priority,
+            flags,
+            format,
+        })
     }
 }
 
@@ -70,7 +84,10 @@ impl Wire<'_> for Overlay {
     }
 
     fn get(input: &mut &[u8]) -> Result<Overlay, Malformed> {
-        Ok(Overlay { annotations: Wire::get(input)?, dead_letter: Wire::get(input)? })
+        Ok(Overlay {
+            annotations: Wire::get(input)?,
+            dead_letter: Wire::get(input)?,
+        })
     }
 }
 
@@ -86,7 +103,10 @@ impl Wire<'_> for DeadLetter {
     fn get(input: &mut &[u8]) -> Result<DeadLetter, Malformed> {
         let code = u8::get(input)?;
         Ok(DeadLetter {
-            reason: REASONS.into_iter().find(|reason| *reason as u8 == code).ok_or(Malformed("dead-letter reason"))?,
+            reason: REASONS
+                .into_iter()
+                .find(|reason| *reason as u8 == code)
+                .ok_or(Malformed("dead-letter reason"))?,
             detail: Wire::get(input)?,
             address: Wire::get(input)?,
             sequence: Wire::get(input)?,

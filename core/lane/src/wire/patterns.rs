@@ -23,7 +23,9 @@ impl Patterns {
 
     /// Returns whether the set has exactly this name.
     pub fn has_name(&self, queue: &str) -> bool {
-        self.names.binary_search_by_key(&queue, Pattern::as_str).is_ok()
+        self.names
+            .binary_search_by_key(&queue, Pattern::as_str)
+            .is_ok()
     }
 
     /// Returns whether any pattern matches.
@@ -34,8 +36,9 @@ impl Patterns {
 
 impl FromIterator<Pattern> for Patterns {
     fn from_iter<I: IntoIterator<Item = Pattern>>(patterns: I) -> Patterns {
-        let (wildcards, mut names): (Vec<_>, _) =
-            patterns.into_iter().partition(|pattern| pattern.as_str().contains(['*', '#']));
+        let (wildcards, mut names): (Vec<_>, _) = patterns
+            .into_iter()
+            .partition(|pattern| pattern.as_str().contains(['*', '#']));
         names.sort_unstable();
         Patterns { names, wildcards }
     }
@@ -48,6 +51,8 @@ impl Wire<'_> for Patterns {
 
     fn get(input: &mut &[u8]) -> Result<Patterns, Malformed> {
         let patterns = Patterns::from_iter(Vec::<Pattern>::get(input)?);
-        (patterns.wildcards.len() <= Patterns::MAX_WILDCARDS).then_some(patterns).ok_or(Malformed("pattern list"))
+        (patterns.wildcards.len() <= Patterns::MAX_WILDCARDS)
+            .then_some(patterns)
+            .ok_or(Malformed("pattern list"))
     }
 }

@@ -93,7 +93,11 @@ impl Terms {
     /// Returns the same terms, seen from the other side.
     #[must_use]
     pub fn reversed(self) -> Terms {
-        Terms { sends: self.receives, receives: self.sends, ..self }
+        Terms {
+            sends: self.receives,
+            receives: self.sends,
+            ..self
+        }
     }
 }
 

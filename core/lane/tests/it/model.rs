@@ -4,7 +4,9 @@
 //! reorders and loses any frame, even across reconnects. A dropped rule is a fault of that host.
 
 use packhorse_lane::wire::{MessageRefusal, Request, Response};
-use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord, Target, TargetAction, TargetRecord};
+use packhorse_lane::{
+    Action, Phase, Source, SourceAction, SourceRecord, Target, TargetAction, TargetRecord,
+};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
 
@@ -31,7 +33,11 @@ enum Rule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Frame {
     Request(Request),
-    Transfer { epoch: u64, number: u64, message: usize },
+    Transfer {
+        epoch: u64,
+        number: u64,
+        message: usize,
+    },
     Response(Response),
 }
 
@@ -85,7 +91,8 @@ impl<End, Log: Clone + PartialEq> Side<End, Log> {
     }
 
     fn crash(&mut self, recover: impl FnOnce(&Log) -> End) {
-        (self.end, self.written, self.held) = (recover(&self.durable), self.durable.clone(), Vec::new());
+        (self.end, self.written, self.held) =
+            (recover(&self.durable), self.durable.clone(), Vec::new());
     }
 }
 
@@ -147,7 +154,9 @@ impl Lane {
                         Request::Void { .. } => Rule::ReclaimDurableBeforeVoid,
                         Request::Close { .. } => Rule::LeftDurableBeforeClose,
                     });
-                    state.source.send(Frame::Request(request), early, &mut state.network);
+                    state
+                        .source
+                        .send(Frame::Request(request), early, &mut state.network);
                 }
             }
         }
@@ -162,7 +171,9 @@ impl Lane {
         for entry in &mut log.entries {
             let is_named = match *entry {
                 Entry::Home(..) if !self.drops(Rule::LeftByNumber) => false,
-                Entry::Moving(of, number) | Entry::Home(of, number) => of == epoch && numbers.contains(&number),
+                Entry::Moving(of, number) | Entry::Home(of, number) => {
+                    of == epoch && numbers.contains(&number)
+                }
                 Entry::Available | Entry::Gone => false,
             };
             if is_named {
@@ -181,13 +192,26 @@ impl Lane {
                     side.written.epoch = epoch;
                     side.written.floors.push((epoch, 0));
                 }
-                Action::Write(TargetRecord::Close(epoch)) => side.written.floors.retain(|(open, _)| *open > epoch),
+                Action::Write(TargetRecord::Close(epoch)) => {
+                    side.written.floors.retain(|(open, _)| *open > epoch)
+                }
                 Action::Send(Response::Answer { epoch, mut floor }) => {
                     if self.drops(Rule::AnswerCountsEveryArrive) {
-                        floor = floor.min(side.durable.floors.iter().map(|(_, floor)| *floor).max().unwrap_or(0));
+                        floor = floor.min(
+                            side.durable
+                                .floors
+                                .iter()
+                                .map(|(_, floor)| *floor)
+                                .max()
+                                .unwrap_or(0),
+                        );
                     }
                     let early = self.drops(Rule::FenceDurableBeforeAnswering);
-                    side.send(Frame::Response(Response::Answer { epoch, floor }), early, &mut state.network);
+                    side.send(
+                        Frame::Response(Response::Answer { epoch, floor }),
+                        early,
+                        &mut state.network,
+                    );
                 }
                 Action::Send(response) => {
                     let early = self.drops(Rule::ArriveDurableBeforeConfirming);
@@ -201,23 +225,42 @@ impl Lane {
     fn leave(state: &mut State, message: usize) -> (u64, u64) {
         let Side { end, written, .. } = &mut state.source;
         let (epoch, number) = (end.epoch(), end.leave(1).start);
-        (written.entries[message], written.used, written.issued) = (Entry::Moving(epoch, number), epoch, number + 1);
+        (written.entries[message], written.used, written.issued) =
+            (Entry::Moving(epoch, number), epoch, number + 1);
         (epoch, number)
     }
 
     fn deliver(&self, state: &mut State, frame: Frame) {
         match frame {
-            Frame::Request(request) => self.at_target(state, |target, out| target.handle(request, out)),
-            Frame::Transfer { epoch, number, message } if state.target.end.expects(epoch, number) => {
+            Frame::Request(request) => {
+                self.at_target(state, |target, out| target.handle(request, out))
+            }
+            Frame::Transfer {
+                epoch,
+                number,
+                message,
+            } if state.target.end.expects(epoch, number) => {
                 state.target.written.copies[message] += 1;
                 *state.target.written.floors.last_mut().unwrap() = (epoch, number + 1);
                 self.at_target(state, |target, _| target.arrive());
             }
             Frame::Transfer { .. } => {}
-            Frame::Response(Response::Confirm { floor, .. }) if self.drops(Rule::EpochsInConfirms) => {
-                self.at_source(state, |end, out| end.handle(Response::Confirm { epoch: end.epoch(), floor }, out))
+            Frame::Response(Response::Confirm { floor, .. })
+                if self.drops(Rule::EpochsInConfirms) =>
+            {
+                self.at_source(state, |end, out| {
+                    end.handle(
+                        Response::Confirm {
+                            epoch: end.epoch(),
+                            floor,
+                        },
+                        out,
+                    )
+                })
             }
-            Frame::Response(response) => self.at_source(state, |source, out| source.handle(response, out)),
+            Frame::Response(response) => {
+                self.at_source(state, |source, out| source.handle(response, out))
+            }
         }
     }
 
@@ -225,27 +268,49 @@ impl Lane {
         let epoch = state.target.end.epoch();
         match fault {
             Fault::CrashSource => state.source.crash(|log| {
-                let moving =
-                    log.entries.iter().filter_map(|e| if let Entry::Moving(_, n) = e { Some(*n) } else { None });
-                Source::recover(log.epoch, log.used, moving.min().unwrap_or(log.issued)..log.issued)
+                let moving = log.entries.iter().filter_map(|e| {
+                    if let Entry::Moving(_, n) = e {
+                        Some(*n)
+                    } else {
+                        None
+                    }
+                });
+                Source::recover(
+                    log.epoch,
+                    log.used,
+                    moving.min().unwrap_or(log.issued)..log.issued,
+                )
             }),
-            Fault::CrashTarget => state.target.crash(|log| Target::recover(log.epoch, log.floors.clone())),
+            Fault::CrashTarget => state
+                .target
+                .crash(|log| Target::recover(log.epoch, log.floors.clone())),
             Fault::Refuse(frame) => {
                 state.network.remove(&frame);
-                self.at_target(state, |target, out| target.refuse(MessageRefusal::Busy, out));
+                self.at_target(state, |target, out| {
+                    target.refuse(MessageRefusal::Busy, out)
+                });
                 if self.drops(Rule::RefusedOutsideFloor) {
                     state.target.end.arrive();
                 }
             }
             Fault::Withdraw(message) => {
                 let (_, number) = Lane::leave(state, message);
-                self.at_source(state, |source, out| source.withdraw(number..number + 1, out));
+                self.at_source(state, |source, out| {
+                    source.withdraw(number..number + 1, out)
+                });
             }
             Fault::RepeatProposal => {
                 if self.drops(Rule::EqualEpochRefused) {
                     state.target.end = Target::recover(epoch - 1, Vec::new());
                 }
-                state.target.end.handle(Request::Propose { epoch, used: 0, issued: 0 }, &mut Vec::new());
+                state.target.end.handle(
+                    Request::Propose {
+                        epoch,
+                        used: 0,
+                        issued: 0,
+                    },
+                    &mut Vec::new(),
+                );
             }
             Fault::DeleteQueue if self.drops(Rule::FloorOutlivesQueue) => {
                 state.target.end = Target::recover(epoch, Vec::new())
@@ -256,7 +321,11 @@ impl Lane {
                 state.target.written.copies[message] -= 1;
                 state.target.durable.copies[message] -= 1;
                 let entry = &mut state.source.written.entries[message];
-                *entry = if let Entry::Moving(epoch, n) = *entry { Entry::Home(epoch, n) } else { Entry::Available };
+                *entry = if let Entry::Moving(epoch, n) = *entry {
+                    Entry::Home(epoch, n)
+                } else {
+                    Entry::Available
+                };
                 state.source.flush(&mut state.network);
             }
         }
@@ -272,23 +341,44 @@ impl Model for Lane {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        let State { source, target, network, .. } = state;
+        let State {
+            source,
+            target,
+            network,
+            ..
+        } = state;
         let is_active = source.end.phase() == Phase::Active;
-        let is_available = |m: &usize| matches!(source.written.entries[*m], Entry::Available | Entry::Home(..));
+        let is_available = |m: &usize| {
+            matches!(
+                source.written.entries[*m],
+                Entry::Available | Entry::Home(..)
+            )
+        };
         let next = (0..self.messages).find(is_available).filter(|_| is_active);
         steps.extend([Step::FlushSource, Step::FlushTarget]);
         steps.extend((source.end.epoch() < self.epochs).then_some(Step::Attach));
-        steps.extend((source.written.used > 0 && source.end.moving().is_empty()).then_some(Step::Close));
+        steps.extend(
+            (source.written.used > 0 && source.end.moving().is_empty()).then_some(Step::Close),
+        );
         steps.extend(next.map(Step::Leave));
         steps.extend(network.iter().copied().map(Step::Deliver));
         if state.faults < self.faults {
-            let is_expected =
-                |f: &Frame| matches!(*f, Frame::Transfer { epoch, number, .. } if target.end.expects(epoch, number));
+            let is_expected = |f: &Frame| matches!(*f, Frame::Transfer { epoch, number, .. } if target.end.expects(epoch, number));
             let mut faults = vec![Fault::CrashSource, Fault::CrashTarget, Fault::DeleteQueue];
             faults.extend(is_active.then_some(Fault::RepeatProposal));
             faults.extend(next.map(Fault::Withdraw));
-            faults.extend(network.iter().copied().filter(is_expected).map(Fault::Refuse));
-            faults.extend((0..self.messages).filter(|m| target.durable.copies[*m] > 0).map(Fault::ReturnHome));
+            faults.extend(
+                network
+                    .iter()
+                    .copied()
+                    .filter(is_expected)
+                    .map(Fault::Refuse),
+            );
+            faults.extend(
+                (0..self.messages)
+                    .filter(|m| target.durable.copies[*m] > 0)
+                    .map(Fault::ReturnHome),
+            );
             steps.extend(faults.into_iter().map(Step::Fault));
         }
     }
@@ -301,7 +391,15 @@ impl Model for Lane {
             Step::Leave(message) => {
                 let (epoch, number) = Lane::leave(&mut state, message);
                 let early = self.drops(Rule::LeaveDurableBeforeSending);
-                state.source.send(Frame::Transfer { epoch, number, message }, early, &mut state.network);
+                state.source.send(
+                    Frame::Transfer {
+                        epoch,
+                        number,
+                        message,
+                    },
+                    early,
+                    &mut state.network,
+                );
             }
             Step::FlushSource => state.source.flush(&mut state.network),
             Step::FlushTarget => state.target.flush(&mut state.network),
@@ -315,7 +413,9 @@ impl Model for Lane {
         if let Step::Deliver(frame) = step {
             state.network.remove(&frame);
         }
-        state.network.remove(&Frame::Request(Request::Close { epoch: 0 }));
+        state
+            .network
+            .remove(&Frame::Request(Request::Close { epoch: 0 }));
         state.faults += u8::from(matches!(step, Step::Fault(_)));
         Some(state)
     }
@@ -334,10 +434,15 @@ impl Model for Lane {
                 !matches!(source.end.phase(), Phase::Conflict(_))
                     && !source.written.entries.into_iter().any(is_forgotten)
             }),
-            Property::sometimes("all messages arrive and the lane closes", |lane: &Lane, state: &State| {
-                let all_gone = state.source.durable.entries[..lane.messages].iter().all(|entry| *entry == Entry::Gone);
-                all_gone && state.faults == lane.faults && !state.target.end.is_open()
-            }),
+            Property::sometimes(
+                "all messages arrive and the lane closes",
+                |lane: &Lane, state: &State| {
+                    let all_gone = state.source.durable.entries[..lane.messages]
+                        .iter()
+                        .all(|entry| *entry == Entry::Gone);
+                    all_gone && state.faults == lane.faults && !state.target.end.is_open()
+                },
+            ),
         ]
     }
 }
@@ -345,9 +450,20 @@ impl Model for Lane {
 #[test]
 fn every_interleaving_moves_each_message_exactly_once() {
     for (messages, epochs, faults) in [(2, 2, 2), (1, 3, 1)] {
-        let checker = Lane { dropped: None, messages, epochs, faults }.checker().spawn_dfs().join();
+        let checker = Lane {
+            dropped: None,
+            messages,
+            epochs,
+            faults,
+        }
+        .checker()
+        .spawn_dfs()
+        .join();
         checker.assert_properties();
-        println!("{messages} messages, {epochs} epochs, {faults} faults: {} states", checker.unique_state_count());
+        println!(
+            "{messages} messages, {epochs} epochs, {faults} faults: {} states",
+            checker.unique_state_count()
+        );
     }
 }
 
@@ -367,9 +483,23 @@ fn dropping_any_one_rule_breaks_the_lane() {
         (Rule::FloorOutlivesQueue, 1, 2, 1, EXACTLY_ONCE),
         (Rule::LeftByNumber, 1, 1, 1, EXACTLY_ONCE),
     ] {
-        let checker = Lane { dropped: Some(rule), messages, epochs, faults }.checker();
-        let checker = checker.finish_when(HasDiscoveries::AnyOf([broken].into())).spawn_bfs().join();
-        let path = checker.discovery(broken).unwrap_or_else(|| panic!("the model holds without {rule:?}"));
-        println!("without {rule:?}: fails after {} steps", path.into_actions().len());
+        let checker = Lane {
+            dropped: Some(rule),
+            messages,
+            epochs,
+            faults,
+        }
+        .checker();
+        let checker = checker
+            .finish_when(HasDiscoveries::AnyOf([broken].into()))
+            .spawn_bfs()
+            .join();
+        let path = checker
+            .discovery(broken)
+            .unwrap_or_else(|| panic!("the model holds without {rule:?}"));
+        println!(
+            "without {rule:?}: fails after {} steps",
+            path.into_actions().len()
+        );
     }
 }

@@ -30,22 +30,50 @@ fn hello() -> Hello {
         include: Patterns::from_iter([Pattern::any()]),
         exclude: Patterns::default(),
     };
-    Hello { version: 1, broker: BROKER, lineage, node: "a".into(), serial: 4, address: None, terms: Some(terms) }
+    Hello {
+        version: 1,
+        broker: BROKER,
+        lineage,
+        node: "a".into(),
+        serial: 4,
+        address: None,
+        terms: Some(terms),
+    }
 }
 
 fn transfer(route: &[u8]) -> Transfer<'_> {
-    let (flags, format, reason) = (HeadFlags::PERSISTENT, ContentFormat::Amqp10, Reason::Rejected);
-    let letter =
-        DeadLetter { reason, detail: "no".into(), address: name(), sequence: 1, deliveries: 2, leaving: false };
+    let (flags, format, reason) = (
+        HeadFlags::PERSISTENT,
+        ContentFormat::Amqp10,
+        Reason::Rejected,
+    );
+    let letter = DeadLetter {
+        reason,
+        detail: "no".into(),
+        address: name(),
+        sequence: 1,
+        deliveries: 2,
+        leaving: false,
+    };
     Transfer {
         epoch: 2,
         number: 0,
-        head: Head { arrived_ms: 1, ttl_ms: 2, message_format: 0, priority: 4, flags, format },
+        head: Head {
+            arrived_ms: 1,
+            ttl_ms: 2,
+            message_format: 0,
+            priority: 4,
+            flags,
+            format,
+        },
         deliveries: 3,
         attempts: 1,
         home_sequence: 5,
         route,
-        overlay: Some(Box::new(Overlay { annotations: vec![0xc1, 1, 0].into(), dead_letter: Some(Box::new(letter)) })),
+        overlay: Some(Box::new(Overlay {
+            annotations: vec![0xc1, 1, 0].into(),
+            dead_letter: Some(Box::new(letter)),
+        })),
         group: Some("g"),
         streamed: None,
         content: b"body",
@@ -54,26 +82,77 @@ fn transfer(route: &[u8]) -> Transfer<'_> {
 
 fn frames(route: &[u8]) -> Vec<Frame<'_>> {
     let (source, target, epoch) = (QueueId(1), QueueId(2), 2);
-    let to_target = |body| Frame::ToTarget { source, target, body };
-    let to_source = |body| Frame::ToSource { source, target, body };
+    let to_target = |body| Frame::ToTarget {
+        source,
+        target,
+        body,
+    };
+    let to_source = |body| Frame::ToSource {
+        source,
+        target,
+        body,
+    };
     let (demand, selectors) = (vec![BROKER.into()], vec![("x = 1".into(), 5)]);
-    let state = QueueState { supply: 3, demand, selectors, ..QueueState::default() };
+    let state = QueueState {
+        supply: 3,
+        demand,
+        selectors,
+        ..QueueState::default()
+    };
     vec![
         Frame::Control(Control::Hello(Box::new(hello()))),
         Frame::Control(Control::Welcome { token: 8 }),
         Frame::Ready,
-        Frame::Control(Control::Members(vec![Member { broker: BROKER, address: ("b".into(), 5672) }])),
-        Frame::Advert(Advert { kind: 0, name: name(), queue: source, question: 2, answer: 1, state }),
-        to_target(ToTarget::Request(Request::Propose { epoch, used: 0, issued: 0 })),
+        Frame::Control(Control::Members(vec![Member {
+            broker: BROKER,
+            address: ("b".into(), 5672),
+        }])),
+        Frame::Advert(Advert {
+            kind: 0,
+            name: name(),
+            queue: source,
+            question: 2,
+            answer: 1,
+            state,
+        }),
+        to_target(ToTarget::Request(Request::Propose {
+            epoch,
+            used: 0,
+            issued: 0,
+        })),
         to_source(ToSource::Response(Response::Answer { epoch, floor: 4 })),
-        to_source(ToSource::Credit(Credit { epoch, limit: 5, max_message_bytes: 9, shortage: Some(Shortage::Full) })),
+        to_source(ToSource::Credit(Credit {
+            epoch,
+            limit: 5,
+            max_message_bytes: 9,
+            shortage: Some(Shortage::Full),
+        })),
         to_target(ToTarget::Transfer(transfer(route))),
-        to_target(ToTarget::Chunk { epoch, number: 1, bytes: b"more" }),
-        to_source(ToSource::Written { epoch, number: 1, bytes: 4 }),
+        to_target(ToTarget::Chunk {
+            epoch,
+            number: 1,
+            bytes: b"more",
+        }),
+        to_source(ToSource::Written {
+            epoch,
+            number: 1,
+            bytes: 4,
+        }),
         to_source(ToSource::Response(Response::Confirm { epoch, floor: 1 })),
-        to_source(ToSource::Response(Response::Refuse { epoch, number: 1, reason: MessageRefusal::Busy })),
-        to_target(ToTarget::Request(Request::Void { epoch, from: 1, to: 3 })),
-        to_source(ToSource::Release { epoch, reason: LaneRefusal::Gone }),
+        to_source(ToSource::Response(Response::Refuse {
+            epoch,
+            number: 1,
+            reason: MessageRefusal::Busy,
+        })),
+        to_target(ToTarget::Request(Request::Void {
+            epoch,
+            from: 1,
+            to: 3,
+        })),
+        to_source(ToSource::Release {
+            epoch,
+            reason: LaneRefusal::Gone,
+        }),
         to_target(ToTarget::Request(Request::Close { epoch })),
         to_target(ToTarget::Forget),
     ]
@@ -83,9 +162,13 @@ fn frames(route: &[u8]) -> Vec<Frame<'_>> {
 fn version_1_is_written_and_read_unchanged() {
     let route = Route::new(BROKER, QueueId(1)).encode();
     let (mut written, mut stream) = (Vec::new(), VERSION_1);
-    frames(&route).iter().for_each(|frame| frame.write(&mut written));
+    frames(&route)
+        .iter()
+        .for_each(|frame| frame.write(&mut written));
     assert_eq!(written, VERSION_1);
-    let read: Vec<_> = std::iter::from_fn(|| Frame::read(&mut stream).unwrap()).map(|(frame, _)| frame).collect();
+    let read: Vec<_> = std::iter::from_fn(|| Frame::read(&mut stream).unwrap())
+        .map(|(frame, _)| frame)
+        .collect();
     assert_eq!(read, frames(&route));
 }
 
@@ -107,16 +190,22 @@ fn version_4_is_written_and_read_unchanged() {
         Frame::Topic(TopicFrame::Standing(Standing::Searching)),
         Frame::Topic(TopicFrame::Standing(Standing::SeedsAnswered)),
         Frame::Topic(TopicFrame::Standing(Standing::Joined)),
-        Frame::Topic(TopicFrame::Hearsay { node: BROKER, interests: vec![interest] }),
+        Frame::Topic(TopicFrame::Hearsay {
+            node: BROKER,
+            interests: vec![interest],
+        }),
         Frame::Topic(TopicFrame::VirtualQueues(vec![name()])),
         Frame::Topic(TopicFrame::Sync { relay: true }),
         Frame::Topic(TopicFrame::Synced { relay: false }),
     ];
     let (mut written, mut stream) = (Vec::new(), VERSION_4);
     frames[0].write_stamped(Some(1234), &mut written);
-    frames[1..].iter().for_each(|frame| frame.write(&mut written));
+    frames[1..]
+        .iter()
+        .for_each(|frame| frame.write(&mut written));
     assert_eq!(written, VERSION_4);
-    let (read, bytes): (Vec<_>, Vec<_>) = std::iter::from_fn(|| Frame::read(&mut stream).unwrap()).unzip();
+    let (read, bytes): (Vec<_>, Vec<_>) =
+        std::iter::from_fn(|| Frame::read(&mut stream).unwrap()).unzip();
     assert_eq!(read, frames);
     assert_eq!(Frame::stamp_ms(bytes[0]), Some(1234));
 }
@@ -125,15 +214,35 @@ fn version_4_is_written_and_read_unchanged() {
 fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
     use packhorse_lane::wire::{ClusterFrame, Definition, Envelope, Neighbor};
     let (from, to) = (BrokerId([1; 16]), BrokerId([2; 16]));
-    let envelope = Envelope { from, to, incarnation: 3, number: 4, service: 5, payload: "p".into() };
+    let envelope = Envelope {
+        from,
+        to,
+        incarnation: 3,
+        number: 4,
+        service: 5,
+        payload: "p".into(),
+    };
     let values = vec![(from, Some(vec![0; 3].into())), (to, None)];
-    let definitions = vec![Definition { kind: 4, name: "q".into(), version: 1 << 19, values }];
+    let definitions = vec![Definition {
+        kind: 4,
+        name: "q".into(),
+        version: 1 << 19,
+        values,
+    }];
     let frames = [
-        ClusterFrame::Neighbors(vec![Neighbor { broker: from, incarnation: 2, connection: 3 }]),
+        ClusterFrame::Neighbors(vec![Neighbor {
+            broker: from,
+            incarnation: 2,
+            connection: 3,
+        }]),
         ClusterFrame::Call(envelope.clone()),
         ClusterFrame::Response(envelope),
         ClusterFrame::Subscribe { after: 6 },
-        ClusterFrame::Page { definitions, through: 7, is_last: true },
+        ClusterFrame::Page {
+            definitions,
+            through: 7,
+            is_last: true,
+        },
         ClusterFrame::Stored,
         ClusterFrame::Relay,
         ClusterFrame::Relayed,
@@ -149,16 +258,37 @@ fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
 #[test]
 fn circuits_and_duplicate_ids_keep_the_encoding_of_version_5() {
     use packhorse_lane::wire::{ClusterFrame, Segment};
-    let fixture = &include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-5-circuits")[..];
-    let close = Segment::Close { code: "closing".into(), text: "why".into() };
+    let fixture =
+        &include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-5-circuits")[..];
+    let close = Segment::Close {
+        code: "closing".into(),
+        text: "why".into(),
+    };
     let frames = [
-        ClusterFrame::Forward { connection: 1, circuit: 2, segment: Segment::Open },
-        ClusterFrame::Forwarded { connection: 3, circuit: 2, segment: Segment::Data("p".into()) },
-        ClusterFrame::Forward { connection: 1, circuit: 2, segment: close },
+        ClusterFrame::Forward {
+            connection: 1,
+            circuit: 2,
+            segment: Segment::Open,
+        },
+        ClusterFrame::Forwarded {
+            connection: 3,
+            circuit: 2,
+            segment: Segment::Data("p".into()),
+        },
+        ClusterFrame::Forward {
+            connection: 1,
+            circuit: 2,
+            segment: close,
+        },
     ];
-    let frames = frames.into_iter().map(|frame| Frame::Control(Control::Cluster(Box::new(frame))));
+    let frames = frames
+        .into_iter()
+        .map(|frame| Frame::Control(Control::Cluster(Box::new(frame))));
     let (mut written, mut stream) = (Vec::new(), fixture);
-    for frame in frames.chain([Frame::DuplicateIds { target: QueueId(4), ids: vec![([5; 16], 6)] }]) {
+    for frame in frames.chain([Frame::DuplicateIds {
+        target: QueueId(4),
+        ids: vec![([5; 16], 6)],
+    }]) {
         frame.write(&mut written);
         assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
     }
@@ -167,9 +297,15 @@ fn circuits_and_duplicate_ids_keep_the_encoding_of_version_5() {
 
 #[test]
 fn appended_fields_are_ignored_and_a_huge_frame_is_refused_by_its_length() {
-    assert!(matches!(Frame::read(&mut &[0, 0, 0, 3, 2, 9, 9][..]), Ok(Some((Frame::Ready, _)))));
+    assert!(matches!(
+        Frame::read(&mut &[0, 0, 0, 3, 2, 9, 9][..]),
+        Ok(Some((Frame::Ready, _)))
+    ));
     assert_eq!(Frame::read(&mut &[0, 0, 0, 3, 2][..]), Ok(None));
-    assert_eq!(Frame::read(&mut &[255; 4][..]), Err(Malformed("frame length")));
+    assert_eq!(
+        Frame::read(&mut &[255; 4][..]),
+        Err(Malformed("frame length"))
+    );
 }
 
 #[test]

@@ -42,8 +42,12 @@ impl SettingKind {
             SettingKind::Factor => "a number from 1 to 1000",
             SettingKind::Overflow => "block, reject or drop-oldest",
             SettingKind::Queue => "the name of a queue, 1 to 255 bytes without control characters",
-            SettingKind::Node => "auto, or the name of a node, 1 to 255 bytes without control characters",
-            SettingKind::Property => "the name of a property, 1 to 255 bytes without control characters",
+            SettingKind::Node => {
+                "auto, or the name of a node, 1 to 255 bytes without control characters"
+            }
+            SettingKind::Property => {
+                "the name of a property, 1 to 255 bytes without control characters"
+            }
         }
     }
 }
@@ -129,7 +133,9 @@ impl PolicySetting {
 
     /// Returns the setting with this name.
     pub fn find(name: &str) -> Option<&'static PolicySetting> {
-        PolicySetting::ALL.iter().find(|setting| setting.name == name)
+        PolicySetting::ALL
+            .iter()
+            .find(|setting| setting.name == name)
     }
 
     /// Returns its value in `policy` as text, unless it is unset.
@@ -147,7 +153,13 @@ fn parse<T: core::str::FromStr>(text: &str) -> Option<T> {
 }
 
 fn optional<T>(parse: fn(&str) -> Option<T>) -> impl Fn(&str) -> Option<Option<T>> {
-    move |text| if text.is_empty() { Some(None) } else { parse(text).map(Some) }
+    move |text| {
+        if text.is_empty() {
+            Some(None)
+        } else {
+            parse(text).map(Some)
+        }
+    }
 }
 
 fn millis(text: &str) -> Option<u64> {
@@ -155,7 +167,9 @@ fn millis(text: &str) -> Option<u64> {
 }
 
 fn percent(text: &str) -> Option<u32> {
-    parse::<f64>(text).filter(|factor| (1.0..=1000.0).contains(factor)).map(|factor| (factor * 100.0 + 0.5) as u32)
+    parse::<f64>(text)
+        .filter(|factor| (1.0..=1000.0).contains(factor))
+        .map(|factor| (factor * 100.0 + 0.5) as u32)
 }
 
 fn name(text: &str) -> Option<QueueName> {

@@ -22,7 +22,10 @@ impl<K, V> SortedMap<K, V> {
 
     /// Creates an empty map without allocating.
     pub const fn new() -> Self {
-        SortedMap { chunks: Vec::new(), len: 0 }
+        SortedMap {
+            chunks: Vec::new(),
+            len: 0,
+        }
     }
 
     /// Returns the number of entries.
@@ -42,12 +45,19 @@ impl<K, V> SortedMap<K, V> {
 
     /// Returns the entries in ascending order.
     pub fn iter(&self) -> Iter<'_, K, V> {
-        Iter { chunks: &self.chunks, front: (0, 0), back: self.end() }
+        Iter {
+            chunks: &self.chunks,
+            front: (0, 0),
+            back: self.end(),
+        }
     }
 
     /// Returns the entries in ascending order, with mutable values.
     pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = (&K, &mut V)> {
-        self.chunks.iter_mut().flatten().map(|(key, value)| (&*key, value))
+        self.chunks
+            .iter_mut()
+            .flatten()
+            .map(|(key, value)| (&*key, value))
     }
 
     /// Returns the keys in ascending order.
@@ -83,13 +93,21 @@ impl<K, V> SortedMap<K, V> {
 
     /// Removes the entry with the smallest key.
     pub fn pop_first(&mut self) -> Option<(K, V)> {
-        if self.is_empty() { None } else { Some(self.remove_at(&mut (0, 0))) }
+        if self.is_empty() {
+            None
+        } else {
+            Some(self.remove_at(&mut (0, 0)))
+        }
     }
 
     /// Removes the entry with the smallest key if it satisfies `predicate`.
     pub fn pop_first_if(&mut self, predicate: impl FnOnce(&K, &V) -> bool) -> Option<(K, V)> {
         let (key, value) = self.first_key_value()?;
-        if predicate(key, value) { self.pop_first() } else { None }
+        if predicate(key, value) {
+            self.pop_first()
+        } else {
+            None
+        }
     }
 
     fn end(&self) -> Position {
@@ -104,10 +122,15 @@ impl<K, V> SortedMap<K, V> {
         if self.chunks.is_empty() {
             self.chunks.reserve_exact(1);
             // Many maps never get a second entry, and a `Vec` would begin with four.
-            self.chunks.insert(0, Vec::with_capacity((16 / size_of::<(K, V)>() + 1).min(2)));
+            self.chunks
+                .insert(0, Vec::with_capacity((16 / size_of::<(K, V)>() + 1).min(2)));
         } else if self.chunks[chunk].len() == Self::CHUNK {
             // Ascending keys leave chunks nearly full. Some entries move, so that one removal does not undo the split.
-            let kept = if index == Self::CHUNK { Self::CHUNK / 8 * 7 } else { Self::CHUNK / 2 };
+            let kept = if index == Self::CHUNK {
+                Self::CHUNK / 8 * 7
+            } else {
+                Self::CHUNK / 2
+            };
             let mut rest = self.chunks[chunk].split_off(kept);
             rest.reserve_exact(kept);
             self.chunks.insert(chunk + 1, rest);
@@ -126,7 +149,11 @@ impl<K, V> SortedMap<K, V> {
         let entry = self.chunks[position.0].remove(position.1);
         if self.chunks.len() > 1 {
             self.merge_with_next(position.0);
-            if let Some(moved_by) = position.0.checked_sub(1).and_then(|previous| self.merge_with_next(previous)) {
+            if let Some(moved_by) = position
+                .0
+                .checked_sub(1)
+                .and_then(|previous| self.merge_with_next(previous))
+            {
                 *position = (position.0 - 1, position.1 + moved_by);
             }
             *position = normalize(&self.chunks, *position);
@@ -154,8 +181,11 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let [others @ .., _] = self.chunks.as_slice() else { return ((0, 0), false) };
-        let chunk = others.partition_point(|chunk| chunk[chunk.len() - 1].0.borrow().cmp(key).is_lt());
+        let [others @ .., _] = self.chunks.as_slice() else {
+            return ((0, 0), false);
+        };
+        let chunk =
+            others.partition_point(|chunk| chunk[chunk.len() - 1].0.borrow().cmp(key).is_lt());
         match self.chunks[chunk].binary_search_by(|entry| entry.0.borrow().cmp(key)) {
             Ok(index) => ((chunk, index), true),
             Err(index) => ((chunk, index), false),
@@ -242,7 +272,11 @@ impl<K: Ord, V> SortedMap<K, V> {
             Bound::Excluded(key) => self.search(key).0,
             Bound::Unbounded => self.end(),
         };
-        Iter { chunks: &self.chunks, front, back: back.max(front) }
+        Iter {
+            chunks: &self.chunks,
+            front,
+            back: back.max(front),
+        }
     }
 
     /// Returns an iterator that removes and yields the entries in `range` that match. Those that it does not reach stay.
@@ -274,13 +308,21 @@ impl<K: Ord, V> SortedMap<K, V> {
     /// Returns the entries whose keys are not less than `start`, in ascending order, with mutable values.
     pub fn iter_mut_from(&mut self, start: K) -> impl Iterator<Item = (&K, &mut V)> {
         let ((chunk, index), _) = self.search(&start);
-        self.chunks[chunk..].iter_mut().flatten().skip(index).map(|(key, value)| (&*key, value))
+        self.chunks[chunk..]
+            .iter_mut()
+            .flatten()
+            .skip(index)
+            .map(|(key, value)| (&*key, value))
     }
 }
 
 /// Replaces the end of a chunk with the start of the next one, if there is one.
 fn normalize<T>(chunks: &[Vec<T>], (chunk, index): Position) -> Position {
-    if chunk + 1 < chunks.len() && index == chunks[chunk].len() { (chunk + 1, 0) } else { (chunk, index) }
+    if chunk + 1 < chunks.len() && index == chunks[chunk].len() {
+        (chunk + 1, 0)
+    } else {
+        (chunk, index)
+    }
 }
 
 /// A key that a [`SortedMap`] may not have yet.
@@ -445,11 +487,18 @@ mod tests {
     fn chunks_stay_dense_and_bounded() {
         let limit = SortedMap::<u64, u64>::CHUNK;
         let mut map: SortedMap<u64, u64> = (0..50_000).map(|key| (key, key)).collect();
-        assert!(map.chunks.len() * limit < 60_000, "ascending keys fill their chunks");
+        assert!(
+            map.chunks.len() * limit < 60_000,
+            "ascending keys fill their chunks"
+        );
         for step in [2, 6, 600, 60_000] {
             map.retain(|key, _| key % step == 0);
             assert!(map.chunks.iter().all(|chunk| chunk.capacity() == limit));
-            assert!(map.chunks.windows(2).all(|pair| pair[0].len() + pair[1].len() > limit / 2));
+            assert!(
+                map.chunks
+                    .windows(2)
+                    .all(|pair| pair[0].len() + pair[1].len() > limit / 2)
+            );
         }
     }
 }

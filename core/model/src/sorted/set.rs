@@ -49,7 +49,9 @@ impl<T> SortedSet<T> {
 impl<T: Ord> SortedSet<T> {
     /// Returns an iterator that removes and yields the items in `range`.
     pub fn extract(&mut self, range: impl RangeBounds<T>) -> impl Iterator<Item = T> {
-        self.0.extract_if(range, |_, ()| true).map(|(item, ())| item)
+        self.0
+            .extract_if(range, |_, ()| true)
+            .map(|(item, ())| item)
     }
 
     /// Visits the items in ascending order, and removes those for which `keep` returns false.
@@ -85,7 +87,11 @@ impl<T: Ord> SortedSet<T> {
 
     /// Returns whether the sets have no item in common. It visits only the items of the smaller set.
     pub fn is_disjoint(&self, other: &Self) -> bool {
-        let (small, large) = if self.len() < other.len() { (self, other) } else { (other, self) };
+        let (small, large) = if self.len() < other.len() {
+            (self, other)
+        } else {
+            (other, self)
+        };
         !small.iter().any(|item| large.contains(item))
     }
 

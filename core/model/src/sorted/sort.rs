@@ -5,7 +5,10 @@ use core::cmp::Ordering;
 
 /// Sorts stably. Allocates unless the items are in order already.
 pub fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
-    for (to, from) in sorting_swaps(items.len(), &|a, b| compare(&items[a], &items[b])).into_iter().enumerate() {
+    for (to, from) in sorting_swaps(items.len(), &|a, b| compare(&items[a], &items[b]))
+        .into_iter()
+        .enumerate()
+    {
         items.swap(to, from);
     }
 }

@@ -24,7 +24,11 @@ impl Demand {
 impl Consumer {
     /// Returns the credit that the client has issued, and that the link has not passed on yet.
     pub(super) fn promised(&self) -> u64 {
-        if self.leaving.is_some() { 0 } else { u64::from(self.further) + u64::from(self.blocked) }
+        if self.leaving.is_some() {
+            0
+        } else {
+            u64::from(self.further) + u64::from(self.blocked)
+        }
     }
 }
 
@@ -37,7 +41,9 @@ impl Consumers {
 
     pub(crate) fn set_blocked(&mut self, id: ConsumerId, credit: u32) {
         if let Some(index) = self.index(id) {
-            self.change(index, |consumer| consumer.blocked = credit.min(MAX_BLOCKED_CREDIT as u32));
+            self.change(index, |consumer| {
+                consumer.blocked = credit.min(MAX_BLOCKED_CREDIT as u32)
+            });
         }
     }
 
@@ -57,7 +63,10 @@ impl Consumers {
         for (id, index) in self.indexes() {
             let consumer = self.get(index);
             if (consumer.credit() > 0 || consumer.promised() > 0) && counts(id, index) {
-                demand.active = demand.active.saturating_add(consumer.credit()).saturating_add(consumer.further.into());
+                demand.active = demand
+                    .active
+                    .saturating_add(consumer.credit())
+                    .saturating_add(consumer.further.into());
                 demand.blocked += u64::from(consumer.blocked);
             }
         }

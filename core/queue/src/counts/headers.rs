@@ -35,7 +35,10 @@ impl HeaderSizes {
         {
             points.pop_back();
         }
-        points.push_back(Point { messages: last.messages + 1, bytes: last.bytes + bytes });
+        points.push_back(Point {
+            messages: last.messages + 1,
+            bytes: last.bytes + bytes,
+        });
 
         while points.len() > 2 && points[1].messages + kept <= last.messages {
             points.pop_front();
@@ -59,7 +62,10 @@ impl HeaderSizes {
     }
 
     fn bytes_before(&self, messages: u64) -> u64 {
-        let index = self.0.partition_point(|point| point.messages < messages).max(1);
+        let index = self
+            .0
+            .partition_point(|point| point.messages < messages)
+            .max(1);
         let (from, to) = (self.0[index - 1], self.0[index]);
         let share = u128::from(to.bytes - from.bytes) * u128::from(messages - from.messages);
         from.bytes + (share / u128::from(to.messages - from.messages)) as u64
@@ -78,7 +84,10 @@ mod tests {
         for bytes in [900, 5, 5, 7, 30] {
             sizes.record(bytes, 3);
         }
-        assert_eq!([(0, 4), (1, 2), (0, 0)].map(|(skipped, count)| sizes.sum(skipped, count)), [47, 12, 0].map(Some));
+        assert_eq!(
+            [(0, 4), (1, 2), (0, 0)].map(|(skipped, count)| sizes.sum(skipped, count)),
+            [47, 12, 0].map(Some)
+        );
     }
 
     #[test]

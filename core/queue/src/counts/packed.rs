@@ -23,12 +23,17 @@ impl Default for PackedCounts {
 impl PackedCounts {
     /// Does nothing unless the queue is empty.
     pub(crate) fn pack(&mut self) {
-        let PackedCounts::Unpacked(counts) = self else { return };
+        let PackedCounts::Unpacked(counts) = self else {
+            return;
+        };
         if counts.live() != (0, 0) {
             return;
         }
         let mut bytes = Vec::new();
-        for (index, total) in (0u8..).zip(counts.totals()).filter(|(_, total)| **total != 0) {
+        for (index, total) in (0u8..)
+            .zip(counts.totals())
+            .filter(|(_, total)| **total != 0)
+        {
             let length = total.ilog2() as usize / 8 + 1;
             bytes.extend([index, length as u8]);
             bytes.extend(&total.to_le_bytes()[..length]);
@@ -48,7 +53,10 @@ impl PackedCounts {
                 && *next == index
             {
                 let (value, rest) = rest.split_at(usize::from(*length));
-                *total = value.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+                *total = value
+                    .iter()
+                    .rev()
+                    .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
                 bytes = rest;
             }
         }
@@ -97,7 +105,10 @@ mod tests {
         let values = [0, 1, 255, 256, 0, 0, 1 << 32, u64::MAX, 65_535];
         for skip in 0..values.len() {
             let mut counts = PackedCounts::default();
-            counts.totals().zip(values.into_iter().cycle().skip(skip)).for_each(|(total, value)| *total = value);
+            counts
+                .totals()
+                .zip(values.into_iter().cycle().skip(skip))
+                .for_each(|(total, value)| *total = value);
             let before = counts.clone();
             counts.pack();
             assert_eq!((&*counts, &counts.with_totals()), (&Counts::EMPTY, &before));

@@ -15,7 +15,10 @@ pub struct IdBounds {
 }
 
 /// A broker that was down for long is the one that is sent to again.
-const DEFAULT_BOUNDS: IdBounds = IdBounds { max: 20_000, keep_ms: 86_400_000 };
+const DEFAULT_BOUNDS: IdBounds = IdBounds {
+    max: 20_000,
+    keep_ms: 86_400_000,
+};
 
 impl Default for IdBounds {
     fn default() -> IdBounds {
@@ -38,8 +41,12 @@ pub(crate) struct Ids {
 }
 
 impl Ids {
-    pub(super) const NONE: Ids =
-        Ids { bounds: DEFAULT_BOUNDS, known: SortedMap::new(), by_age: SortedMap::new(), count: 0 };
+    pub(super) const NONE: Ids = Ids {
+        bounds: DEFAULT_BOUNDS,
+        known: SortedMap::new(),
+        by_age: SortedMap::new(),
+        count: 0,
+    };
 
     pub(crate) fn bounds(&self) -> IdBounds {
         self.bounds
@@ -88,13 +95,17 @@ impl Ids {
 
     fn keep(&mut self, most: usize) {
         while self.known.len() > most {
-            let Some((_, oldest)) = self.by_age.pop_first() else { return };
+            let Some((_, oldest)) = self.by_age.pop_first() else {
+                return;
+            };
             self.known.remove(&oldest);
         }
     }
 
     fn expire(&mut self, now_ms: u64) {
-        while let Some((_, id)) = self.by_age.pop_first_if(|age, _| age.0.saturating_add(self.bounds.keep_ms) <= now_ms)
+        while let Some((_, id)) = self
+            .by_age
+            .pop_first_if(|age, _| age.0.saturating_add(self.bounds.keep_ms) <= now_ms)
         {
             self.known.remove(&id);
         }
@@ -109,29 +120,55 @@ mod tests {
     fn the_last_are_known_for_their_time() {
         let id = |n: u8| DuplicateId([n; 16]);
         let mut ids = Ids::default();
-        ids.set_bounds(IdBounds { max: 0, keep_ms: 100 });
+        ids.set_bounds(IdBounds {
+            max: 0,
+            keep_ms: 100,
+        });
         ids.take(id(1), 0);
         assert!(!ids.is_known(id(1), 0), "without a bound nothing is");
-        ids.set_bounds(IdBounds { max: 3, keep_ms: 100 });
+        ids.set_bounds(IdBounds {
+            max: 3,
+            keep_ms: 100,
+        });
         for n in 1..=4 {
             ids.take(id(n), u64::from(n));
         }
-        assert_eq!([1, 2, 3, 4].map(|n| ids.is_known(id(n), 10)), [false, true, true, true]);
-        assert_eq!([2, 3, 4].map(|n| ids.is_known(id(n), 103)), [false, false, true]);
+        assert_eq!(
+            [1, 2, 3, 4].map(|n| ids.is_known(id(n), 10)),
+            [false, true, true, true]
+        );
+        assert_eq!(
+            [2, 3, 4].map(|n| ids.is_known(id(n), 103)),
+            [false, false, true]
+        );
         // The same again, as after a start: it counts from then on.
         ids.take(id(4), 50);
         assert!(ids.is_known(id(4), 149) && !ids.is_known(id(4), 150));
         assert_eq!((ids.known.len(), ids.by_age.len()), (0, 0));
         [5, 6].into_iter().for_each(|n| ids.take(id(n), 200));
-        ids.set_bounds(IdBounds { max: 1, keep_ms: 100 });
+        ids.set_bounds(IdBounds {
+            max: 1,
+            keep_ms: 100,
+        });
         assert_eq!([5, 6].map(|n| ids.is_known(id(n), 200)), [false, true]);
         // At one time: those that came last are known, whatever they are.
-        ids.set_bounds(IdBounds { max: 3, keep_ms: 100 });
-        [4, 9, 1, 7, 3].into_iter().for_each(|n| ids.take(id(n), 300));
-        assert_eq!([6, 4, 9, 1, 7, 3].map(|n| ids.is_known(id(n), 300)), [false, false, false, true, true, true]);
+        ids.set_bounds(IdBounds {
+            max: 3,
+            keep_ms: 100,
+        });
+        [4, 9, 1, 7, 3]
+            .into_iter()
+            .for_each(|n| ids.take(id(n), 300));
+        assert_eq!(
+            [6, 4, 9, 1, 7, 3].map(|n| ids.is_known(id(n), 300)),
+            [false, false, false, true, true, true]
+        );
         assert_eq!((ids.known(300), ids.by_age.len()), (3, 3));
         ids.forget_half();
-        assert_eq!([1, 7, 3].map(|n| ids.is_known(id(n), 300)), [false, false, true]);
+        assert_eq!(
+            [1, 7, 3].map(|n| ids.is_known(id(n), 300)),
+            [false, false, true]
+        );
         assert_eq!((ids.known(400), ids.by_age.len()), (0, 0));
     }
 }

@@ -46,7 +46,10 @@ pub(super) struct Producers {
 }
 
 impl Producers {
-    pub(super) const NONE: Producers = Producers { known: SortedMap::new(), by_use: SortedSet::new() };
+    pub(super) const NONE: Producers = Producers {
+        known: SortedMap::new(),
+        by_use: SortedSet::new(),
+    };
 
     pub(super) fn knows(&self, producer: ProducerId) -> bool {
         self.known.contains_key(&producer)
@@ -54,12 +57,20 @@ impl Producers {
 
     /// Notes the ticket of the batch that stores a producer's latest message.
     pub(super) fn set_taken(&mut self, producer: ProducerId, ticket: Ticket) {
-        self.known.entry(producer).and_modify(|known| known.taken = ticket);
+        self.known
+            .entry(producer)
+            .and_modify(|known| known.taken = ticket);
     }
 
     /// A producer comes, with its lowest number that is not confirmed, and the next one that was never sent. Its floor, and whether it
     /// was not known.
-    pub(super) fn open(&mut self, id: ProducerId, lowest: u64, next: u64, now_ms: u64) -> (u64, bool) {
+    pub(super) fn open(
+        &mut self,
+        id: ProducerId,
+        lowest: u64,
+        next: u64,
+        now_ms: u64,
+    ) -> (u64, bool) {
         self.expire(now_ms);
         let known = self.known.contains_key(&id);
         let producer = self.used(id, next, now_ms);
@@ -93,18 +104,26 @@ impl Producers {
 
     /// The producer's floor.
     pub(super) fn floor(&self, numbered: &Numbered) -> u64 {
-        self.known.get(&numbered.producer).map_or(numbered.lowest, |known| known.floor.max(numbered.lowest))
+        self.known
+            .get(&numbered.producer)
+            .map_or(numbered.lowest, |known| known.floor.max(numbered.lowest))
     }
 
     /// The ticket after which all messages of a producer that were taken are safe.
     pub(super) fn taken(&self, producer: ProducerId) -> Ticket {
-        self.known.get(&producer).map_or(Ticket(0), |known| known.taken)
+        self.known
+            .get(&producer)
+            .map_or(Ticket(0), |known| known.taken)
     }
 
     /// The producer, used now; if it is not known, with this floor.
     fn used(&mut self, id: ProducerId, floor: u64, now_ms: u64) -> &mut Producer {
-        let producer =
-            self.known.entry(id).or_insert(Producer { floor, runs: Vec::new(), used_ms: now_ms, taken: Ticket(0) });
+        let producer = self.known.entry(id).or_insert(Producer {
+            floor,
+            runs: Vec::new(),
+            used_ms: now_ms,
+            taken: Ticket(0),
+        });
         if producer.used_ms != now_ms {
             self.by_use.remove(&(producer.used_ms, id));
             producer.used_ms = producer.used_ms.max(now_ms);
@@ -114,15 +133,31 @@ impl Producers {
     }
 
     pub(super) fn recovered(&mut self, recovered: RecoveredProducer) {
-        let RecoveredProducer { producer, floor, runs, used_ms, .. } = recovered;
+        let RecoveredProducer {
+            producer,
+            floor,
+            runs,
+            used_ms,
+            ..
+        } = recovered;
         self.by_use.insert((used_ms, producer));
-        self.known.insert(producer, Producer { floor, runs, used_ms, taken: Ticket(0) });
+        self.known.insert(
+            producer,
+            Producer {
+                floor,
+                runs,
+                used_ms,
+                taken: Ticket(0),
+            },
+        );
         self.bound();
     }
 
     fn bound(&mut self) {
         while self.known.len() > KEPT_MAX {
-            let Some((_, oldest)) = self.by_use.pop_first() else { return };
+            let Some((_, oldest)) = self.by_use.pop_first() else {
+                return;
+            };
             self.known.remove(&oldest);
         }
     }
@@ -144,7 +179,9 @@ impl Producer {
     }
 
     fn has(&self, number: u64) -> bool {
-        self.runs.get(self.at(number)).is_some_and(|(first, _)| *first <= number)
+        self.runs
+            .get(self.at(number))
+            .is_some_and(|(first, _)| *first <= number)
     }
 
     fn raise(&mut self, floor: u64) {
@@ -164,7 +201,10 @@ impl Producer {
         }
         let at = self.at(number);
         let joins_before = at > 0 && self.runs[at - 1].1 + 1 == number;
-        let joins_after = self.runs.get(at).is_some_and(|(first, _)| number + 1 == *first);
+        let joins_after = self
+            .runs
+            .get(at)
+            .is_some_and(|(first, _)| number + 1 == *first);
         match (joins_before, joins_after) {
             (true, true) => {
                 self.runs[at - 1].1 = self.runs[at].1;
@@ -192,7 +232,12 @@ mod tests {
     }
 
     fn numbered(number: u64, lowest: u64, fresh: bool) -> Numbered {
-        Numbered { producer: id(1), number, lowest, fresh }
+        Numbered {
+            producer: id(1),
+            number,
+            lowest,
+            fresh,
+        }
     }
 
     #[test]
@@ -200,14 +245,19 @@ mod tests {
         // A generator for the test's choices.
         let mut state = 1u64;
         let mut below = |n: u64| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % n
         };
         let mut seen = [0; 3];
         for _ in 0..200 {
             let mut producers = Producers::default();
             let mut floor = below(10);
-            assert_eq!(producers.open(id(1), floor.min(below(10)), floor, 0), (floor, true));
+            assert_eq!(
+                producers.open(id(1), floor.min(below(10)), floor, 0),
+                (floor, true)
+            );
             let mut taken = SortedSet::new();
             for _ in 0..100 {
                 let (number, lowest) = (below(60), below(30));
@@ -218,14 +268,20 @@ mod tests {
                     _ => Known::New,
                 };
                 assert_eq!(producers.look(&message, 0), expected);
-                seen[[Known::New, Known::Stored, Known::Lost].iter().position(|k| *k == expected).unwrap()] += 1;
+                seen[[Known::New, Known::Stored, Known::Lost]
+                    .iter()
+                    .position(|k| *k == expected)
+                    .unwrap()] += 1;
                 if expected == Known::New {
                     floor = floor.max(message.lowest);
                     taken.insert(number);
                     assert_eq!(producers.take(&message, 0), Some(floor));
                 }
                 let known = &producers.known[&id(1)];
-                assert!(known.runs.is_sorted_by(|a, b| a.1 + 1 < b.0) && known.runs.iter().all(|r| r.0 <= r.1));
+                assert!(
+                    known.runs.is_sorted_by(|a, b| a.1 + 1 < b.0)
+                        && known.runs.iter().all(|r| r.0 <= r.1)
+                );
                 assert!(known.runs.first().is_none_or(|run| run.0 >= floor));
             }
         }
@@ -235,18 +291,38 @@ mod tests {
     #[test]
     fn one_that_is_forgotten_is_never_taken_for_new() {
         let mut producers = Producers::default();
-        assert_eq!(producers.look(&numbered(0, 0, false), 0), Known::Lost, "it did not come");
+        assert_eq!(
+            producers.look(&numbered(0, 0, false), 0),
+            Known::Lost,
+            "it did not come"
+        );
         assert_eq!(producers.open(id(1), 0, 0, 0), (0, true));
-        assert_eq!(producers.look(&numbered(0, 0, false), KEPT_MS - 1), Known::New, "it was known all the time");
+        assert_eq!(
+            producers.look(&numbered(0, 0, false), KEPT_MS - 1),
+            Known::New,
+            "it was known all the time"
+        );
         producers.take(&numbered(0, 0, false), 5);
         assert_eq!(producers.open(id(1), 0, 1, KEPT_MS + 4), (0, false));
-        assert_eq!(producers.look(&numbered(0, 0, false), KEPT_MS + 5), Known::Stored, "it was used by coming again");
+        assert_eq!(
+            producers.look(&numbered(0, 0, false), KEPT_MS + 5),
+            Known::Stored,
+            "it was used by coming again"
+        );
         let later = 2 * KEPT_MS + 4;
         assert_eq!(producers.look(&numbered(0, 0, false), later), Known::Lost);
         // What was never sent can be taken all the same; of what is below nothing is known then.
         assert_eq!(producers.look(&numbered(7, 3, true), later), Known::New);
-        assert_eq!(producers.take(&numbered(7, 3, true), later), None, "more than this one may be forgotten");
-        assert_eq!(producers.open(id(1), 3, 7, later), (7, true), "until it is known that this is the highest");
+        assert_eq!(
+            producers.take(&numbered(7, 3, true), later),
+            None,
+            "more than this one may be forgotten"
+        );
+        assert_eq!(
+            producers.open(id(1), 3, 7, later),
+            (7, true),
+            "until it is known that this is the highest"
+        );
         assert_eq!(producers.take(&numbered(7, 3, true), later), Some(7));
         assert_eq!(producers.look(&numbered(6, 3, false), later), Known::Lost);
         assert_eq!(producers.look(&numbered(7, 3, false), later), Known::Stored);
@@ -255,8 +331,15 @@ mod tests {
             producers.open(id(n), 0, 0, later + 1);
         }
         assert_eq!(producers.known.len(), KEPT_MAX);
-        assert_eq!(producers.look(&numbered(7, 3, false), later + 1), Known::Lost);
-        assert_eq!(producers.open(id(1), 3, 8, later + 2), (8, true), "it begins with what it never sent");
+        assert_eq!(
+            producers.look(&numbered(7, 3, false), later + 1),
+            Known::Lost
+        );
+        assert_eq!(
+            producers.open(id(1), 3, 8, later + 2),
+            (8, true),
+            "it begins with what it never sent"
+        );
     }
 
     #[test]

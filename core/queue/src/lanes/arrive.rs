@@ -64,17 +64,46 @@ pub(crate) struct Arrivals<'a, 't> {
 
 impl Arrivals<'_, '_> {
     pub(crate) fn arrive(&mut self, arrival: Arrival) -> Arrived {
-        let Arrival { lane, epoch, number, message, mut deliveries, attempts, origin, home } = arrival;
+        let Arrival {
+            lane,
+            epoch,
+            number,
+            message,
+            mut deliveries,
+            attempts,
+            origin,
+            home,
+        } = arrival;
         // Consecutive arrivals share one operation, which stays behind their messages.
-        let is_same_epoch = |op: &LaneOp| matches!(op, LaneOp::Arrive { epoch: other, .. } if *other == epoch);
-        let earlier = self.turn.batch.pop_if(|op| matches!(op, Op::Lane(op) if op.0 == lane && is_same_epoch(&op.1)));
-        let mut op = earlier.unwrap_or_else(|| Op::lane(lane, LaneOp::Arrive { epoch, floor: 0, origins: Vec::new() }));
-        let Op::Lane(lane_op) = &mut op else { unreachable!("the operation belongs to a lane") };
-        let LaneOp::Arrive { floor, origins, .. } = &mut lane_op.1 else { unreachable!("the operation is an arrival") };
+        let is_same_epoch =
+            |op: &LaneOp| matches!(op, LaneOp::Arrive { epoch: other, .. } if *other == epoch);
+        let earlier = self
+            .turn
+            .batch
+            .pop_if(|op| matches!(op, Op::Lane(op) if op.0 == lane && is_same_epoch(&op.1)));
+        let mut op = earlier.unwrap_or_else(|| {
+            Op::lane(
+                lane,
+                LaneOp::Arrive {
+                    epoch,
+                    floor: 0,
+                    origins: Vec::new(),
+                },
+            )
+        });
+        let Op::Lane(lane_op) = &mut op else {
+            unreachable!("the operation belongs to a lane")
+        };
+        let LaneOp::Arrive { floor, origins, .. } = &mut lane_op.1 else {
+            unreachable!("the operation is an arrival")
+        };
         *floor = number.saturating_add(1).max(*floor);
 
-        let position =
-            if home { self.vacate_home(origin.sequence, &message, &mut deliveries) } else { Some(Position::Tail) };
+        let position = if home {
+            self.vacate_home(origin.sequence, &message, &mut deliveries)
+        } else {
+            Some(Position::Tail)
+        };
         let arrived = position.map_or(Arrived::Duplicate, |position| {
             let persistent = message.head.persistent();
             let sequence = self.stage_arrival(position, message, deliveries, attempts);
@@ -92,14 +121,23 @@ impl Arrivals<'_, '_> {
     /// Makes room for a message that comes home. Returns `None` if its entry is still here.
     ///
     /// The sequence number is the peer's claim. If it cannot be right, the message goes to the tail and replaces nothing.
-    fn vacate_home(&mut self, sequence: Sequence, message: &Enqueue, deliveries: &mut u32) -> Option<Position> {
+    fn vacate_home(
+        &mut self,
+        sequence: Sequence,
+        message: &Enqueue,
+        deliveries: &mut u32,
+    ) -> Option<Position> {
         let occupant = self.entries.find_live(sequence);
         let is_other_message = occupant.is_some_and(|(level, place, _)| {
             let packed = &self.entries.slot(level, place).packed;
             // A broker that was restored from a backup has given the number to a newer message.
             message.head.arrived_ms.saturating_add(CLOCK_TOLERANCE_MS) < packed.arrived_ms
                 || (level, packed.length(), packed.persistent())
-                    != (message.head.level(), message.content.length(), message.head.persistent())
+                    != (
+                        message.head.level(),
+                        message.content.length(),
+                        message.head.persistent(),
+                    )
         });
         if is_other_message
             || self.entries.is_paged(sequence)
@@ -111,14 +149,17 @@ impl Arrivals<'_, '_> {
         // A late answer to any handover of this entry must not remove what may now be the only copy.
         let mut was_in_doubt = false;
         while let Some((lane, epoch, number)) = self.lanes.handover_of(sequence) {
-            let released = self.lanes.release(lane, epoch, number..number + 1, self.turn);
+            let released = self
+                .lanes
+                .release(lane, epoch, number..number + 1, self.turn);
             was_in_doubt |= released.iter().any(|run| run.tag == Handover::InDoubt);
         }
         // The copy that was reclaimed may have been delivered.
         *deliveries = deliveries.saturating_add(u32::from(was_in_doubt));
         match occupant {
             Some((level, place, State::Moving)) => {
-                self.entries.transition_or_panic(level, place, Event::Left, self.turn)
+                self.entries
+                    .transition_or_panic(level, place, Event::Left, self.turn)
             }
             Some((.., state)) if was_in_doubt && state != State::Damaged => return None,
             Some(_) => return Some(Position::Tail),
@@ -129,32 +170,71 @@ impl Arrivals<'_, '_> {
 
     /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it were delivered before the
     /// floor is durable, a crash would make the source send it again.
-    fn stage_arrival(&mut self, position: Position, message: Enqueue, deliveries: u32, attempts: u32) -> Sequence {
-        let Enqueue { head, content, stored, mut overlay } = message;
-        assert!(!head.persistent() || stored.is_some(), "a persistent message is in the batch");
+    fn stage_arrival(
+        &mut self,
+        position: Position,
+        message: Enqueue,
+        deliveries: u32,
+        attempts: u32,
+    ) -> Sequence {
+        let Enqueue {
+            head,
+            content,
+            stored,
+            mut overlay,
+        } = message;
+        assert!(
+            !head.persistent() || stored.is_some(),
+            "a persistent message is in the batch"
+        );
         let sequence = match position {
             Position::Tail => self.entries.draw(1, self.turn).0,
             Position::Home(sequence) => sequence,
         };
-        let (level, entry) = (head.level(), EntryKey { queue: self.entries.id(), sequence });
-        let mut slot = Slot { sequence, packed: Packed::new(head, content, State::Staged) };
+        let (level, entry) = (
+            head.level(),
+            EntryKey {
+                queue: self.entries.id(),
+                sequence,
+            },
+        );
+        let mut slot = Slot {
+            sequence,
+            packed: Packed::new(head, content, State::Staged),
+        };
         slot.packed.set(Flag::Stored, stored.is_some());
         match stored {
             Some(content) if head.persistent() && position != Position::Tail => {
-                self.turn.batch.push(Op::Reinsert { entry, head, content });
-                self.marks.on_reinserted(self.entries.id(), sequence, self.turn);
+                self.turn.batch.push(Op::Reinsert {
+                    entry,
+                    head,
+                    content,
+                });
+                self.marks
+                    .on_reinserted(self.entries.id(), sequence, self.turn);
             }
             Some(content) => self.entries.store(sequence, head, content, self.turn),
             None => {}
         }
-        if let Some(letter) = overlay.as_mut().and_then(|overlay| overlay.dead_letter.as_mut()) {
+        if let Some(letter) = overlay
+            .as_mut()
+            .and_then(|overlay| overlay.dead_letter.as_mut())
+        {
             letter.leaving = false;
         }
         if head.persistent() && (deliveries > 0 || attempts > 0 || overlay.is_some()) {
-            self.turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay: overlay.clone() });
+            self.turn.batch.push(Op::Redeliver {
+                entry,
+                deliveries,
+                attempts,
+                overlay: overlay.clone(),
+            });
         }
-        self.entries.init_history(&mut slot, deliveries, attempts, overlay);
-        self.entries.counts_mut().born(State::Staged, content.length());
+        self.entries
+            .init_history(&mut slot, deliveries, attempts, overlay);
+        self.entries
+            .counts_mut()
+            .born(State::Staged, content.length());
         if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
             matcher.on_arrival(level, sequence, head.flags);
         }
@@ -164,7 +244,8 @@ impl Arrivals<'_, '_> {
         };
         if self.entries.id().is_transient() {
             // There is no record to wait for.
-            self.entries.end_reservation(level, sequence, Event::Durable, self.turn);
+            self.entries
+                .end_reservation(level, sequence, Event::Durable, self.turn);
         } else if position == Position::Tail {
             self.entries.stage(level, sequence, self.turn);
         } else {

@@ -80,11 +80,18 @@ pub enum Backlog {
 
 impl LaneCursor {
     fn level(&mut self, level: u8) -> &mut LevelCursor {
-        let at = self.levels.iter().position(|cursor| cursor.level == level).unwrap_or_else(|| {
-            self.levels.reserve_exact(1);
-            self.levels.push(LevelCursor { level, ..LevelCursor::default() });
-            self.levels.len() - 1
-        });
+        let at = self
+            .levels
+            .iter()
+            .position(|cursor| cursor.level == level)
+            .unwrap_or_else(|| {
+                self.levels.reserve_exact(1);
+                self.levels.push(LevelCursor {
+                    level,
+                    ..LevelCursor::default()
+                });
+                self.levels.len() - 1
+            });
         &mut self.levels[at]
     }
 
@@ -102,7 +109,9 @@ impl LaneCursor {
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Backlog {
         let mut budget = SKIP_BUDGET;
-        self.next_eligible(entries, &mut budget, &mut eligible).err().unwrap_or(Backlog::Ready)
+        self.next_eligible(entries, &mut budget, &mut eligible)
+            .err()
+            .unwrap_or(Backlog::Ready)
     }
 
     /// Returns the first ready entry of a level whose origin is `eligible`. It jumps over the entries without one.
@@ -117,10 +126,15 @@ impl LaneCursor {
         cursor.catch_up(list);
         for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
             let run = entries.origins().iter_from(cursor.from).next();
-            cursor.from = cursor.from.max(run.map_or(entries.next_sequence(), |run| run.first));
-            let (mut budget, is_eligible) =
-                (JUMP_BUDGET, |slot: &Slot| eligible(reader.origin(slot.sequence).as_ref()));
-            found = cursor.seek(list, &mut budget, is_eligible, |sequence| wanted = Some(sequence));
+            cursor.from = cursor
+                .from
+                .max(run.map_or(entries.next_sequence(), |run| run.first));
+            let (mut budget, is_eligible) = (JUMP_BUDGET, |slot: &Slot| {
+                eligible(reader.origin(slot.sequence).as_ref())
+            });
+            found = cursor.seek(list, &mut budget, is_eligible, |sequence| {
+                wanted = Some(sequence)
+            });
             if found != Err(Backlog::Searching) {
                 break;
             }
@@ -142,12 +156,21 @@ impl LaneCursor {
     ) -> Result<(u8, Place), Backlog> {
         for level in (0..10).rev() {
             let reader = entries.reader();
-            let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else { continue };
+            let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else {
+                continue;
+            };
             let cursor = self.level(level);
-            let is_eligible =
-                |slot: &Slot| eligible(slot.sequence, slot.packed.length(), reader.origin(slot.sequence).as_ref());
+            let is_eligible = |slot: &Slot| {
+                eligible(
+                    slot.sequence,
+                    slot.packed.length(),
+                    reader.origin(slot.sequence).as_ref(),
+                )
+            };
             let mut wanted = None;
-            let found = cursor.seek(list, budget, is_eligible, |sequence| wanted = Some(sequence));
+            let found = cursor.seek(list, budget, is_eligible, |sequence| {
+                wanted = Some(sequence)
+            });
             if let Some(sequence) = wanted {
                 entries.want_page(level, sequence);
             }
@@ -169,8 +192,12 @@ impl LevelCursor {
         if missed > latest.len() || self.revisit.len() > tracking_limit(list.ready()) {
             (self.from, self.revisit) = (0, SortedSet::new());
         } else if missed > 0 {
-            self.revisit
-                .extend(latest.range(latest.len() - missed..).filter(|sequence| **sequence < self.from).copied());
+            self.revisit.extend(
+                latest
+                    .range(latest.len() - missed..)
+                    .filter(|sequence| **sequence < self.from)
+                    .copied(),
+            );
         }
     }
 
@@ -196,7 +223,10 @@ impl LevelCursor {
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
         }
         loop {
-            match list.visible(&mut self.from, Sequence::MAX, budget, |_| false).ok_or(Backlog::Searching)? {
+            match list
+                .visible(&mut self.from, Sequence::MAX, budget, |_| false)
+                .ok_or(Backlog::Searching)?
+            {
                 Seen::Ready(sequence, place) if eligible(list.slot(place)) => {
                     self.from = sequence;
                     return Ok(place);

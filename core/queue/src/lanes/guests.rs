@@ -41,20 +41,32 @@ pub(crate) enum Verdict {
 
 /// A route begins with the id of its first broker.
 fn is_from(origin: Option<&Origin>, brokers: &[BrokerId]) -> bool {
-    origin.is_some_and(|origin| brokers.iter().any(|broker| origin.route.starts_with(&broker.0)))
+    origin.is_some_and(|origin| {
+        brokers
+            .iter()
+            .any(|broker| origin.route.starts_with(&broker.0))
+    })
 }
 
 impl Guests {
     /// Returns whether the queue has to take turns for a broker's messages, because the oldest ready one is another's.
     pub(crate) fn would_wait(entries: &mut IndexedEntries, broker: BrokerId) -> bool {
-        entries.first_ready().is_some_and(|first| !is_from(entries.reader().origin(first).as_ref(), &[broker]))
+        entries
+            .first_ready()
+            .is_some_and(|first| !is_from(entries.reader().origin(first).as_ref(), &[broker]))
     }
 
     /// Returns whether an earlier entry has come by another route than the guest `sequence`. A loan changes the route,
     /// so that entry may be of the guest's group.
     pub(crate) fn follows_other_route(entries: &IndexedEntries, sequence: Sequence) -> bool {
-        let Some(guest) = entries.reader().origin(sequence) else { return false };
-        let mut earlier = entries.origins().iter_from(0).take_while(|run| run.first < sequence).enumerate();
+        let Some(guest) = entries.reader().origin(sequence) else {
+            return false;
+        };
+        let mut earlier = entries
+            .origins()
+            .iter_from(0)
+            .take_while(|run| run.first < sequence)
+            .enumerate();
         earlier.any(|(count, run)| count == MAX_PASSED || run.tag != guest.route)
     }
 
@@ -66,12 +78,21 @@ impl Guests {
     }
 
     pub(crate) fn appetite(&self, selector: &str) -> u64 {
-        let missed = self.by_selector.get(selector).map_or(0, |rotation| rotation.missed);
-        if missed == 0 { 0 } else { (2 * missed).clamp(APPETITE.0, APPETITE.1) }
+        let missed = self
+            .by_selector
+            .get(selector)
+            .map_or(0, |rotation| rotation.missed);
+        if missed == 0 {
+            0
+        } else {
+            (2 * missed).clamp(APPETITE.0, APPETITE.1)
+        }
     }
 
     pub(crate) fn on_arrival(&mut self) {
-        self.by_selector.values_mut().for_each(|rotation| rotation.missed = 0);
+        self.by_selector
+            .values_mut()
+            .for_each(|rotation| rotation.missed = 0);
     }
 
     /// Returns the guest that a consumer gets in place of the first entry of `level`, if it is a guest's turn.
@@ -91,7 +112,11 @@ impl Guests {
     /// Ends a turn with a delivery.
     #[cold]
     pub(crate) fn on_delivered(entries: &mut IndexedEntries, selector: &str, was_guest: bool) {
-        if let Some(rotation) = entries.consumers_mut().guests.as_mut().and_then(|it| it.by_selector.get_mut(selector))
+        if let Some(rotation) = entries
+            .consumers_mut()
+            .guests
+            .as_mut()
+            .and_then(|it| it.by_selector.get_mut(selector))
         {
             rotation.guest_was_last = was_guest;
         }
@@ -108,15 +133,25 @@ impl Guests {
             if self.by_selector.len() >= MAX_SELECTORS {
                 self.by_selector.clear();
             }
-            self.by_selector.insert(selector.into(), Rotation::default());
+            self.by_selector
+                .insert(selector.into(), Rotation::default());
         }
-        let rotation = self.by_selector.get_mut(selector).filter(|rotation| !rotation.guest_was_last)?;
+        let rotation = self
+            .by_selector
+            .get_mut(selector)
+            .filter(|rotation| !rotation.guest_was_last)?;
         for _ in 0..MAX_PASSED {
-            let found = rotation.cursor.next_arrival(entries, level, &|origin| is_from(origin, &self.brokers));
+            let found = rotation
+                .cursor
+                .next_arrival(entries, level, &|origin| is_from(origin, &self.brokers));
             rotation.missed += u64::from(found == Err(Backlog::Empty));
             let place = found.ok()?;
             let slot = *entries.slot(level, place);
-            match if slot.packed.has(Flag::Restricted) { Verdict::Pass } else { judge(entries, place) } {
+            match if slot.packed.has(Flag::Restricted) {
+                Verdict::Pass
+            } else {
+                judge(entries, place)
+            } {
                 Verdict::Take => return Some(place),
                 Verdict::Leave => break,
                 Verdict::Pass => rotation.cursor.advance(level, slot.sequence),
@@ -134,7 +169,11 @@ impl Interleaving<'_> {
     /// Begins to interleave the messages that were published at `broker`, if a backlog would delay them.
     pub fn invite(&mut self, broker: BrokerId) {
         if self.0.is_matching() || Guests::would_wait(self.0, broker) {
-            self.0.consumers_mut().guests.get_or_insert_default().invite(broker);
+            self.0
+                .consumers_mut()
+                .guests
+                .get_or_insert_default()
+                .invite(broker);
         }
     }
 
@@ -147,11 +186,19 @@ impl Interleaving<'_> {
 
     /// Returns how many such messages the consumers with this selector would take beyond their credit.
     pub fn appetite(entries: &IndexedEntries, selector: &str) -> u64 {
-        entries.consumers().guests.as_ref().map_or(0, |guests| guests.appetite(selector))
+        entries
+            .consumers()
+            .guests
+            .as_ref()
+            .map_or(0, |guests| guests.appetite(selector))
     }
 
     /// Notes that messages are arriving, which uses up that appetite.
     pub fn on_arrival(&mut self) {
-        self.0.consumers_mut().guests.iter_mut().for_each(|guests| guests.on_arrival());
+        self.0
+            .consumers_mut()
+            .guests
+            .iter_mut()
+            .for_each(|guests| guests.on_arrival());
     }
 }

@@ -84,14 +84,28 @@ impl Departures<'_, '_> {
         &mut self,
         departure: Departure,
         departed: &mut Vec<Departed>,
-        mut next: impl FnMut(&mut IndexedEntries, Option<(u8, Sequence)>, &mut Vec<Effect>) -> Result<(u8, Place), Backlog>,
+        mut next: impl FnMut(
+            &mut IndexedEntries,
+            Option<(u8, Sequence)>,
+            &mut Vec<Effect>,
+        ) -> Result<(u8, Place), Backlog>,
     ) -> Backlog {
-        let Departure { lane, epoch, first_number, max_count, max_bytes } = departure;
+        let Departure {
+            lane,
+            epoch,
+            first_number,
+            max_count,
+            max_bytes,
+        } = departure;
         let (mut number, mut bytes, mut previous) = (first_number, 0, None);
         let (mut persistent, mut volatile) = (Vec::new(), Vec::new());
         let backlog = loop {
             let (level, place) = match next(self.cx.entries, previous, self.cx.out) {
-                Ok(_) if self.is_blocked || number - first_number >= max_count || bytes >= max_bytes => {
+                Ok(_)
+                    if self.is_blocked
+                        || number - first_number >= max_count
+                        || bytes >= max_bytes =>
+                {
                     break Backlog::Ready;
                 }
                 Ok(found) => found,
@@ -104,16 +118,36 @@ impl Departures<'_, '_> {
             }
             self.cx.transition(level, place, Event::Leave);
             previous = Some((level, slot.sequence));
-            self.cx.entries.load_ahead(level, slot.sequence, self.cx.turn.oldest_resident, self.cx.out);
+            self.cx.entries.load_ahead(
+                level,
+                slot.sequence,
+                self.cx.turn.oldest_resident,
+                self.cx.out,
+            );
             departed.push(self.departed(number, &slot));
-            let runs = if slot.packed.persistent() { &mut persistent } else { &mut volatile };
+            let runs = if slot.packed.persistent() {
+                &mut persistent
+            } else {
+                &mut volatile
+            };
             Run::single(number, slot.sequence, Handover::Moving).append_to(runs);
             number += 1;
             bytes += slot.packed.length();
         };
         if number > first_number {
-            persistent.iter().cloned().chain(volatile).for_each(|run| self.lanes.add_handover(lane, epoch, run));
-            self.cx.turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: number, handovers: persistent }));
+            persistent
+                .iter()
+                .cloned()
+                .chain(volatile)
+                .for_each(|run| self.lanes.add_handover(lane, epoch, run));
+            self.cx.turn.batch.push(Op::lane(
+                lane,
+                LaneOp::Leave {
+                    epoch,
+                    floor: number,
+                    handovers: persistent,
+                },
+            ));
         }
         backlog
     }
@@ -124,13 +158,24 @@ impl Departures<'_, '_> {
         departure: Departure,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Vec<Departed> {
-        let mut arrived: Vec<Sequence> = self.cx.entries.origins().iter_from(0).flat_map(|run| run.keys()).collect();
+        let mut arrived: Vec<Sequence> = self
+            .cx
+            .entries
+            .origins()
+            .iter_from(0)
+            .flat_map(|run| run.keys())
+            .collect();
         let mut departed = Vec::new();
         self.leave_each(departure, &mut departed, |entries, _, _| {
             while let Some(sequence) = arrived.pop() {
-                let found = entries.find_live(sequence).filter(|(_, _, state)| *state != State::Staged);
+                let found = entries
+                    .find_live(sequence)
+                    .filter(|(_, _, state)| *state != State::Staged);
                 let (level, place, state) = found.ok_or(Backlog::Ready)?;
-                let (length, origin) = (entries.slot(level, place).packed.length(), entries.reader().origin(sequence));
+                let (length, origin) = (
+                    entries.slot(level, place).packed.length(),
+                    entries.reader().origin(sequence),
+                );
                 if state == State::Available && eligible(sequence, length, origin.as_ref()) {
                     return Ok((level, place));
                 }
@@ -147,15 +192,31 @@ impl Departures<'_, '_> {
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Vec<Departed> {
         let (mut departed, mut bytes, mut cursor) = (Vec::new(), 0, (0, 0, 0));
-        while !self.is_blocked && (departed.len() as u64) < departure.max_count && bytes < departure.max_bytes {
-            let Some((sequence, level)) = self.cx.entries.timers().delayed_below(Sequence::MAX, &mut cursor) else {
+        while !self.is_blocked
+            && (departed.len() as u64) < departure.max_count
+            && bytes < departure.max_bytes
+        {
+            let Some((sequence, level)) = self
+                .cx
+                .entries
+                .timers()
+                .delayed_below(Sequence::MAX, &mut cursor)
+            else {
                 self.cx.entries.want_page_below(Sequence::MAX);
                 break;
             };
-            let place = self.cx.entries.find(level, sequence).expect("a scheduled entry is in its list");
+            let place = self
+                .cx
+                .entries
+                .find(level, sequence)
+                .expect("a scheduled entry is in its list");
             let (packed, due_ms) = (self.cx.entries.slot(level, place).packed, cursor.0);
             cursor.1 += 1;
-            if !eligible(sequence, packed.length(), self.cx.entries.reader().origin(sequence).as_ref()) {
+            if !eligible(
+                sequence,
+                packed.length(),
+                self.cx.entries.reader().origin(sequence).as_ref(),
+            ) {
                 continue;
             }
             if !packed.resident(self.cx.turn.oldest_resident) {
@@ -163,8 +224,11 @@ impl Departures<'_, '_> {
                 break;
             }
             self.cx.transition(level, place, Event::Due);
-            let one =
-                Departure { first_number: departure.first_number + departed.len() as u64, max_count: 1, ..departure };
+            let one = Departure {
+                first_number: departure.first_number + departed.len() as u64,
+                max_count: 1,
+                ..departure
+            };
             self.leave_each(one, &mut departed, |_, _, _| Ok((level, place)));
             keep_delay(self.cx.entries, level, place, true);
             let head = &mut departed.last_mut().expect("a resident entry leaves").head;
@@ -177,7 +241,13 @@ impl Departures<'_, '_> {
 
     fn load_delayed(&mut self, level: u8, from: Sequence) {
         if !self.cx.entries.is_loading(level) {
-            let load = Load { queue: self.cx.entries.id(), level, from, count: DELAYED_LOAD_COUNT, bytes: LOAD_BYTES };
+            let load = Load {
+                queue: self.cx.entries.id(),
+                level,
+                from,
+                count: DELAYED_LOAD_COUNT,
+                bytes: LOAD_BYTES,
+            };
             self.cx.entries.begin_load(load);
             self.cx.out.push(Effect::Load(load));
         }

@@ -100,7 +100,11 @@ impl Lanes {
                 if how == Reclaim::InDoubt {
                     cx.entries.ensure_history(level, place);
                 }
-                let event = if how == Reclaim::InDoubt { Event::ReclaimInDoubt } else { Event::Reclaim };
+                let event = if how == Reclaim::InDoubt {
+                    Event::ReclaimInDoubt
+                } else {
+                    Event::Reclaim
+                };
                 cx.transition(level, place, event);
                 if matches!(how, Reclaim::Refused(_) | Reclaim::Unreadable) {
                     cx.entries.end_delay(sequence, cx.turn);
@@ -108,7 +112,10 @@ impl Lanes {
                 match how {
                     Reclaim::InDoubt => {}
                     Reclaim::Refused(detail) if !cx.entries.dead_letters() => {
-                        let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
+                        let cause = Cause::Letter {
+                            reason: Reason::Refused,
+                            detail: detail.into(),
+                        };
                         relocations.divert(cx, level, place, cause);
                     }
                     Reclaim::Unreadable => cx.entries.set_aside(level, place, cx.turn, cx.out),
@@ -120,8 +127,17 @@ impl Lanes {
             }
         }
         if how == Reclaim::InDoubt && !in_doubt.is_empty() {
-            in_doubt.iter().for_each(|run| self.add_handover(lane, epoch, run.clone()));
-            cx.turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: 0, handovers: in_doubt }));
+            in_doubt
+                .iter()
+                .for_each(|run| self.add_handover(lane, epoch, run.clone()));
+            cx.turn.batch.push(Op::lane(
+                lane,
+                LaneOp::Leave {
+                    epoch,
+                    floor: 0,
+                    handovers: in_doubt,
+                },
+            ));
         }
         reclaimed
     }
@@ -134,19 +150,24 @@ impl Lanes {
         numbers: Range<u64>,
         turn: &mut Turn<'_>,
     ) -> Vec<HandoverRun> {
-        let Some(runs) = self.handovers.get_mut(&(lane, epoch)) else { return Vec::new() };
+        let Some(runs) = self.handovers.get_mut(&(lane, epoch)) else {
+            return Vec::new();
+        };
         let released: Vec<_> = core::iter::from_fn(|| runs.take_first(numbers.clone())).collect();
         if runs.is_empty() {
             self.handovers.remove(&(lane, epoch));
         }
         if !released.is_empty() {
-            turn.batch.push(Op::lane(lane, LaneOp::Release { epoch, numbers }));
+            turn.batch
+                .push(Op::lane(lane, LaneOp::Release { epoch, numbers }));
         }
         released
     }
 }
 
 fn find_moving(entries: &Entries, sequence: Sequence) -> (u8, Place) {
-    let (level, place, _) = entries.find_live(sequence).expect("a moving entry is in its list");
+    let (level, place, _) = entries
+        .find_live(sequence)
+        .expect("a moving entry is in its list");
     (level, place)
 }

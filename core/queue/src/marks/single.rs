@@ -26,21 +26,38 @@ impl Marks {
     /// Takes an entry that is not held and that no range covers. Returns whether it may go to the consumer now, or `None`
     /// if its range must be marked.
     #[cold]
-    pub(crate) fn mark_single(&mut self, cx: &mut Context<'_, '_>, consumer: u32, slot: &Slot) -> Option<bool> {
+    pub(crate) fn mark_single(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        consumer: u32,
+        slot: &Slot,
+    ) -> Option<bool> {
         let consumer = cx.entries.consumers().get(consumer);
         if !(consumer.retains || consumer.marks_exactly) || consumer.credit() != 1 {
             return None;
         }
         let (marks, sequence) = (self.single.get_or_insert_default(), slot.sequence);
         if marks.marked == Some(sequence) {
-            return Some(marks.marked.take_if(|_| slot.packed.resident(cx.turn.oldest_resident)).is_some());
+            return Some(
+                marks
+                    .marked
+                    .take_if(|_| slot.packed.resident(cx.turn.oldest_resident))
+                    .is_some(),
+            );
         }
         let rested_at_us = marks.rested_at_us.max(cx.turn.now.mono_us) + INTERVAL_US;
         if rested_at_us > cx.turn.now.mono_us + BURST * INTERVAL_US {
             return None;
         }
-        **marks = SingleMarks { marked: Some(sequence), rested_at_us };
-        cx.turn.batch.push(Op::DispatchMark { queue: cx.entries.id(), first: sequence, count: 1 });
+        **marks = SingleMarks {
+            marked: Some(sequence),
+            rested_at_us,
+        };
+        cx.turn.batch.push(Op::DispatchMark {
+            queue: cx.entries.id(),
+            first: sequence,
+            count: 1,
+        });
         cx.turn.batch.require_flush();
         cx.entries.hold(slot.packed.level(), sequence, cx.turn);
         Some(false)

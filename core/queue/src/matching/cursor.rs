@@ -21,7 +21,10 @@ impl Position {
     pub(super) const LAST: Position = Position(u64::MAX);
 
     pub(super) fn new(level: u8, sequence: Sequence) -> Position {
-        assert!(sequence >> SEQUENCE_BITS == 0, "a sequence number leaves room for the level");
+        assert!(
+            sequence >> SEQUENCE_BITS == 0,
+            "a sequence number leaves room for the level"
+        );
         Position(u64::from(9 - level) << SEQUENCE_BITS | sequence)
     }
 
@@ -44,7 +47,9 @@ impl Position {
 
     /// The place of the ready entry at this position.
     pub(super) fn place_in(self, entries: &Entries) -> Place {
-        entries.find(self.level(), self.sequence()).expect("a ready entry is in its list")
+        entries
+            .find(self.level(), self.sequence())
+            .expect("a ready entry is in its list")
     }
 }
 
@@ -63,7 +68,10 @@ pub(super) struct ReadyLog {
 
 impl ReadyLog {
     pub(super) fn new(end: Sequence) -> ReadyLog {
-        ReadyLog { end: [end; 10], ..ReadyLog::default() }
+        ReadyLog {
+            end: [end; 10],
+            ..ReadyLog::default()
+        }
     }
 
     pub(super) fn push(&mut self, position: Position, depth: u64) {
@@ -74,7 +82,8 @@ impl ReadyLog {
         } else {
             self.returns.push_back(position);
             self.total += 1;
-            self.returns.drain(..self.returns.len().saturating_sub(self.limit));
+            self.returns
+                .drain(..self.returns.len().saturating_sub(self.limit));
         }
     }
 }
@@ -108,14 +117,31 @@ impl Cursor {
     }
 
     /// Returns the next of all ready entries, or the position of a page that may have it.
-    pub(super) fn peek(&mut self, log: &ReadyLog, scan: &mut Scan<'_>) -> Result<Option<Position>, Pause> {
+    pub(super) fn peek(
+        &mut self,
+        log: &ReadyLog,
+        scan: &mut Scan<'_>,
+    ) -> Result<Option<Position>, Pause> {
         self.catch_up(log, scan)?;
         let returned = self.first_returned(scan)?;
         for level in (0..10).rev() {
-            let (from, end) = (&mut self.from[usize::from(level)], log.end[usize::from(level)]);
-            if let Some(list) = scan.entries.list(level).filter(|list| *from < end && list.may_have_ready()) {
-                let barrier = list.pages.barrier_from(*from).filter(|barrier| *barrier < end);
-                for slot in list.from(*from).take_while(|slot| slot.sequence < barrier.unwrap_or(end)) {
+            let (from, end) = (
+                &mut self.from[usize::from(level)],
+                log.end[usize::from(level)],
+            );
+            if let Some(list) = scan
+                .entries
+                .list(level)
+                .filter(|list| *from < end && list.may_have_ready())
+            {
+                let barrier = list
+                    .pages
+                    .barrier_from(*from)
+                    .filter(|barrier| *barrier < end);
+                for slot in list
+                    .from(*from)
+                    .take_while(|slot| slot.sequence < barrier.unwrap_or(end))
+                {
                     if slot.packed.state() == State::Available {
                         return Ok(earlier(returned, Some(Position::new(level, slot.sequence))));
                     }
@@ -161,7 +187,10 @@ impl Cursor {
         while self.returns_seen < log.total {
             let missed = (log.total - self.returns_seen) as usize;
             if missed > log.returns.len() || !self.has_moved() {
-                *self = Cursor { returns_seen: log.total, ..Cursor::default() };
+                *self = Cursor {
+                    returns_seen: log.total,
+                    ..Cursor::default()
+                };
             } else {
                 self.returns_seen += 1;
                 self.reconsider(log.returns[log.returns.len() - missed], log);
@@ -172,7 +201,11 @@ impl Cursor {
     }
 
     fn first_returned(&mut self, scan: &mut Scan<'_>) -> Result<Option<Position>, Pause> {
-        while self.revisit.first().is_some_and(|position| !scan.may_be_ready(*position)) {
+        while self
+            .revisit
+            .first()
+            .is_some_and(|position| !scan.may_be_ready(*position))
+        {
             self.revisit.pop_first();
             scan.spend(1)?;
         }

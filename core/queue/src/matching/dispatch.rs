@@ -45,7 +45,11 @@ enum Served {
 impl Matcher {
     /// Wakes those for whom something has become ready. Returns whether more can be done at once.
     fn prepare(&mut self, depth: u64, scan: &mut Scan<'_>, out: &mut Vec<Effect>) -> bool {
-        for _ in 0..if self.groups.is_releasing() { RELEASE_STEPS } else { 0 } {
+        for _ in 0..if self.groups.is_releasing() {
+            RELEASE_STEPS
+        } else {
+            0
+        } {
             if let Some(position) = self.groups.release() {
                 self.announce(position, depth);
             }
@@ -80,17 +84,24 @@ impl Matcher {
     ) -> Result<Option<Found>, Pause> {
         while !self.groups.is_releasing() {
             let next = self.searches.peek(search, &self.log, scan)?;
-            let pending = taker.consumer().and_then(|id| self.groups.first_pending(id));
-            let Some(position) = earlier(next, pending) else { return Ok(None) };
-            if self.searches.frontier(search).is_some_and(|frontier| frontier < position) {
+            let pending = taker
+                .consumer()
+                .and_then(|id| self.groups.first_pending(id));
+            let Some(position) = earlier(next, pending) else {
+                return Ok(None);
+            };
+            if self
+                .searches
+                .frontier(search)
+                .is_some_and(|frontier| frontier < position)
+            {
                 return Err(Pause::Index);
             }
             let slot = scan.ready(position).ok_or(Pause::Body(position))?;
             if eligible(slot)
-                && self
-                    .gate
-                    .as_ref()
-                    .is_none_or(|gate| taker.peer().is_some() || gate.admits(scan.entries.origin(slot.sequence)))
+                && self.gate.as_ref().is_none_or(|gate| {
+                    taker.peer().is_some() || gate.admits(scan.entries.origin(slot.sequence))
+                })
                 && let Some(found) = self.examine(search, slot, scan)?
                 && self.may_take(found, taker, search, scan)?
             {
@@ -106,34 +117,61 @@ impl Matcher {
         Err(Pause::Yield)
     }
 
-    fn examine(&mut self, search: SearchId, slot: &Slot, scan: &mut Scan<'_>) -> Result<Option<Found>, Pause> {
+    fn examine(
+        &mut self,
+        search: SearchId,
+        slot: &Slot,
+        scan: &mut Scan<'_>,
+    ) -> Result<Option<Found>, Pause> {
         let (position, seed) = (Position::new(slot.packed.level(), slot.sequence), scan.seed);
         let selector = self.searches.get_mut(search).selector.as_deref();
         let is_grouped = slot.packed.head().flags.has(HeadFlags::GROUPED);
         if selector.is_none() && !is_grouped {
-            return Ok(Some(Found { position, membership: None }));
+            return Ok(Some(Found {
+                position,
+                membership: None,
+            }));
         }
         scan.read(slot, |fields| {
             let membership = || is_grouped.then(|| Membership::read(fields, seed))?;
             selector
                 .is_none_or(|selector| matches(selector, fields))
-                .then(|| Found { position, membership: membership() })
+                .then(|| Found {
+                    position,
+                    membership: membership(),
+                })
         })
     }
 
     /// Parks or skips the entry if its group belongs to another.
     fn may_take(
         &mut self,
-        Found { position, membership }: Found,
+        Found {
+            position,
+            membership,
+        }: Found,
         taker: Owner,
         search: SearchId,
         scan: &Scan<'_>,
     ) -> Result<bool, Pause> {
-        let Some(Membership { group, .. }) = membership else { return Ok(true) };
-        if self.gate.as_ref().is_some_and(|gate| !gate.may_claim(taker)) && self.groups.owner(group).is_none() {
+        let Some(Membership { group, .. }) = membership else {
+            return Ok(true);
+        };
+        if self
+            .gate
+            .as_ref()
+            .is_some_and(|gate| !gate.may_claim(taker))
+            && self.groups.owner(group).is_none()
+        {
             return Ok(false);
         }
-        let Some(owner) = self.groups.owner(group).filter(|owner| !owner.includes(taker)) else { return Ok(true) };
+        let Some(owner) = self
+            .groups
+            .owner(group)
+            .filter(|owner| !owner.includes(taker))
+        else {
+            return Ok(true);
+        };
         if self.groups.parked() > scan.parking_limit() {
             if self.searches.get_mut(search).is_shared {
                 return Err(Pause::Shared);
@@ -142,7 +180,10 @@ impl Matcher {
         } else if let Some(consumer) = self.groups.park(position, group, owner) {
             self.members.wake(consumer);
         }
-        if owner.peer().is_some_and(|peer| self.was_given_back(peer, group, position, scan)) {
+        if owner
+            .peer()
+            .is_some_and(|peer| self.was_given_back(peer, group, position, scan))
+        {
             self.groups.close(group);
         }
         Ok(false)
@@ -153,39 +194,67 @@ impl Matcher {
         let is_complete = |member: &Member| self.searches.is_complete(member.search);
         let is_current = !self.has_news && !self.groups.is_releasing();
         self.members.is_standby(id)
-            || is_current && self.groups.first_pending(id).is_none() && self.members.get(id).is_none_or(is_complete)
+            || is_current
+                && self.groups.first_pending(id).is_none()
+                && self.members.get(id).is_none_or(is_complete)
     }
 }
 
 impl Matching {
     /// Returns whether a consumer neither has a selector nor waits for an exclusive one to leave.
     pub(crate) fn takes_any_message(&self, id: ConsumerId) -> bool {
-        let Some(Matcher { members, .. }) = self.matcher.as_deref() else { return true };
-        !members.is_standby(id) && members.get(id).is_some_and(|member| member.options.selector.is_none())
+        let Some(Matcher { members, .. }) = self.matcher.as_deref() else {
+            return true;
+        };
+        !members.is_standby(id)
+            && members
+                .get(id)
+                .is_some_and(|member| member.options.selector.is_none())
     }
 
     pub(super) fn claim_group(&mut self, entries: &Entries, found: Found, owner: Owner) {
-        let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else { return };
-        matcher.groups.claim(membership, owner, found.position, |position| {
-            let list = entries.reader().list(position.level());
-            let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
-            slot.is_some_and(|slot| slot.packed.state() != State::Gone)
-                || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
-        });
+        let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else {
+            return;
+        };
+        matcher
+            .groups
+            .claim(membership, owner, found.position, |position| {
+                let list = entries.reader().list(position.level());
+                let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
+                slot.is_some_and(|slot| slot.packed.state() != State::Gone)
+                    || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
+            });
     }
 
     /// Returns the next consumer that can take a message.
     fn next_member(&mut self, consumers: &Consumers) -> Option<Taker> {
-        let Matcher { members, searches, groups, .. } = self.matcher.as_deref_mut()?;
+        let Matcher {
+            members,
+            searches,
+            groups,
+            ..
+        } = self.matcher.as_deref_mut()?;
         while !groups.is_releasing() {
-            let (id, &Member { index, search, further, .. }) = members.next(searches.is_indexing())?;
+            let (
+                id,
+                &Member {
+                    index,
+                    search,
+                    further,
+                    ..
+                },
+            ) = members.next(searches.is_indexing())?;
             let consumer = consumers.get(index);
             if consumer.credit() == 0 || members.is_standby(id) {
                 members.withdraw(index);
                 if further > 0 && !members.is_standby(id) {
                     members.stall(index);
                 }
-            } else if let Some(own) = consumer.refused_below.as_ref().and_then(|_| searches.unshare(search)) {
+            } else if let Some(own) = consumer
+                .refused_below
+                .as_ref()
+                .and_then(|_| searches.unshare(search))
+            {
                 members.rotate(index, own);
             } else {
                 return Some((id, index, search));
@@ -195,11 +264,17 @@ impl Matching {
     }
 
     fn drop_unused_matcher(&mut self, entries: &Entries, is_matching: bool, now_ms: u64) {
-        let is_used = is_matching || self.has_groups() || self.keeps_last_values() || entries.policy().exclusive;
-        let Some(matcher) = &mut self.matcher else { return };
+        let is_used = is_matching
+            || self.has_groups()
+            || self.keeps_last_values()
+            || entries.policy().exclusive;
+        let Some(matcher) = &mut self.matcher else {
+            return;
+        };
         if is_used || matcher.gate.is_some() || !matcher.peers.is_empty() {
             matcher.unused_since_ms = None;
-        } else if entries.counts().live().0 == 0 || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
+        } else if entries.counts().live().0 == 0
+            || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
         {
             self.matcher = None;
         }
@@ -210,12 +285,21 @@ impl Matching {
 impl Dispatcher<'_, '_> {
     /// Makes up to `work` deliveries if the queue [is matching](crate::IndexedEntries::is_matching). Returns whether more can be done.
     #[inline(never)]
-    pub(crate) fn run_searches(&mut self, mut work: u32, is_paused: bool, contents: &mut dyn Contents) -> bool {
+    pub(crate) fn run_searches(
+        &mut self,
+        mut work: u32,
+        is_paused: bool,
+        contents: &mut dyn Contents,
+    ) -> bool {
         let is_matching = self.cx.entries.is_matching();
         let (matching, entries, _) = self.cx.entries.split_matching();
         matching.drop_unused_matcher(entries, is_matching, self.cx.turn.now.mono_ms());
         let (mut steps, depth) = (SCAN_STEPS, self.cx.entries.counts().live().0);
-        let (Some(matcher), mut scan) = self.cx.entries.scan(contents, self.cx.turn.oldest_resident, &mut steps) else {
+        let (Some(matcher), mut scan) =
+            self.cx
+                .entries
+                .scan(contents, self.cx.turn.oldest_resident, &mut steps)
+        else {
             return false;
         };
         let has_more = matcher.prepare(depth, &mut scan, self.cx.out);
@@ -236,12 +320,28 @@ impl Dispatcher<'_, '_> {
                 Served::Blocked => break,
             }
         }
-        has_more || self.cx.entries.matching_mut().active().groups.is_releasing()
+        has_more
+            || self
+                .cx
+                .entries
+                .matching_mut()
+                .active()
+                .groups
+                .is_releasing()
     }
 
-    fn serve(&mut self, (id, index, search): Taker, contents: &mut dyn Contents, steps: &mut u32) -> Served {
+    fn serve(
+        &mut self,
+        (id, index, search): Taker,
+        contents: &mut dyn Contents,
+        steps: &mut u32,
+    ) -> Served {
         let has_guests = self.cx.entries.consumers().guests.is_some();
-        let (Some(matcher), mut scan) = self.cx.entries.scan(contents, self.cx.turn.oldest_resident, steps) else {
+        let (Some(matcher), mut scan) =
+            self.cx
+                .entries
+                .scan(contents, self.cx.turn.oldest_resident, steps)
+        else {
             return Served::Blocked;
         };
         let exclusions = scan.exclusions;
@@ -252,12 +352,16 @@ impl Dispatcher<'_, '_> {
             }
             Ok(Some(found)) => return self.deliver_found(found, (id, index, search)),
             Ok(None) => matcher.members.sleep(index),
-            Err(Pause::Shared) => matcher.members.rotate(index, matcher.searches.unshare(search).unwrap_or(search)),
+            Err(Pause::Shared) => matcher
+                .members
+                .rotate(index, matcher.searches.unshare(search).unwrap_or(search)),
             Err(Pause::Index) => matcher.members.defer(index),
             Err(Pause::Prefix) => matcher.members.stall(index),
             Err(Pause::Body(position)) => {
                 matcher.members.stall(index);
-                self.cx.entries.load(position.level(), position.sequence(), self.cx.out);
+                self.cx
+                    .entries
+                    .load(position.level(), position.sequence(), self.cx.out);
             }
             Err(Pause::Yield) => {
                 matcher.members.rotate(index, search);
@@ -268,26 +372,51 @@ impl Dispatcher<'_, '_> {
     }
 
     #[cold]
-    fn deliver_in_turn(&mut self, first: Found, taker @ (id, _, search): Taker, contents: &mut dyn Contents) -> Served {
-        let selector = self.cx.entries.matching_mut().active().searches.get_mut(search).selector.clone();
+    fn deliver_in_turn(
+        &mut self,
+        first: Found,
+        taker @ (id, _, search): Taker,
+        contents: &mut dyn Contents,
+    ) -> Served {
+        let selector = self
+            .cx
+            .entries
+            .matching_mut()
+            .active()
+            .searches
+            .get_mut(search)
+            .selector
+            .clone();
         let (selector, level, mut guest) = (text(selector.as_ref()), first.position.level(), None);
         Guests::choose(self.cx.entries, selector, level, &mut |entries, place| {
             let (slot, mut steps) = (*entries.slot(level, place), SCAN_STEPS);
-            let (Some(matcher), mut scan) = entries.scan(contents, self.cx.turn.oldest_resident, &mut steps) else {
+            let (Some(matcher), mut scan) =
+                entries.scan(contents, self.cx.turn.oldest_resident, &mut steps)
+            else {
                 return Verdict::Leave;
             };
             match matcher.examine(search, &slot, &mut scan) {
                 Ok(None) => return Verdict::Pass,
                 Ok(Some(found)) => {
-                    let owner = found.membership.and_then(|membership| matcher.groups.owner(membership.group));
-                    guest = owner.is_none_or(|owner| owner == Owner::Consumer(id)).then_some(found);
-                    guest
-                        .take_if(|_| found.membership.is_some() && Guests::follows_other_route(entries, slot.sequence));
+                    let owner = found
+                        .membership
+                        .and_then(|membership| matcher.groups.owner(membership.group));
+                    guest = owner
+                        .is_none_or(|owner| owner == Owner::Consumer(id))
+                        .then_some(found);
+                    guest.take_if(|_| {
+                        found.membership.is_some()
+                            && Guests::follows_other_route(entries, slot.sequence)
+                    });
                 }
                 Err(Pause::Body(_)) => entries.load(level, slot.sequence, self.cx.out),
                 Err(_) => {}
             }
-            if guest.is_some() { Verdict::Take } else { Verdict::Leave }
+            if guest.is_some() {
+                Verdict::Take
+            } else {
+                Verdict::Leave
+            }
         });
         let served = self.deliver_found(guest.unwrap_or(first), taker);
         if matches!(served, Served::Delivered) {
@@ -297,7 +426,12 @@ impl Dispatcher<'_, '_> {
     }
 
     fn deliver_found(&mut self, found: Found, (id, index, search): Taker) -> Served {
-        if self.offer_entry(index, found.position.level(), found.position.place_in(self.cx.entries)) == Offer::Nothing {
+        if self.offer_entry(
+            index,
+            found.position.level(),
+            found.position.place_in(self.cx.entries),
+        ) == Offer::Nothing
+        {
             return Served::Blocked;
         }
         let (matching, entries, _) = self.cx.entries.split_matching();

@@ -39,7 +39,10 @@ fn lower_bound(keys: &[u32], key: u32) -> usize {
 
 /// Returns the start of a position's block, and its offset there.
 fn split(position: Position) -> (Position, u64) {
-    (Position::new(position.level(), position.sequence() / SPAN * SPAN), position.sequence() % SPAN)
+    (
+        Position::new(position.level(), position.sequence() / SPAN * SPAN),
+        position.sequence() % SPAN,
+    )
 }
 
 /// One step of a lookup.
@@ -68,7 +71,11 @@ impl Fingerprints {
     pub(super) fn insert(&mut self, position: Position, value: Digest, max_keys: u64) {
         let (start, offset) = split(position);
         let block = self.blocks.entry(start).or_default();
-        let has_keys = if block.end == 0 { self.keys < max_keys } else { !block.keys.is_empty() };
+        let has_keys = if block.end == 0 {
+            self.keys < max_keys
+        } else {
+            !block.keys.is_empty()
+        };
         if has_keys && let Err(at) = block.keys.binary_search(&key(value, offset)) {
             block.keys.insert(at, key(value, offset));
             self.keys += 1;
@@ -79,7 +86,9 @@ impl Fingerprints {
 
     pub(super) fn remove(&mut self, position: Position) {
         let (start, offset) = split(position);
-        let Some(block) = self.blocks.get_mut(&start) else { return };
+        let Some(block) = self.blocks.get_mut(&start) else {
+            return;
+        };
         block.members.remove(offset);
         if block.members.is_empty() {
             self.keys -= block.keys.len() as u64;
@@ -90,17 +99,26 @@ impl Fingerprints {
     /// Looks for `value` in the first block that reaches `from`.
     pub(super) fn probe(&self, value: Digest, from: Position) -> Option<Probe> {
         let (first, offset) = split(from);
-        let (start, block) = self.blocks.range(first..).find(|(start, block)| **start > first || block.end > offset)?;
+        let (start, block) = self
+            .blocks
+            .range(first..)
+            .find(|(start, block)| **start > first || block.end > offset)?;
         let offset = if *start == first { offset } else { 0 };
         let found = if block.keys.is_empty() {
             block.members.first_from(offset)
         } else {
             let keys = &block.keys[lower_bound(&block.keys, key(value, offset))..];
-            let same_value = keys.iter().take_while(|other| **other <= key(value, SPAN - 1));
-            same_value.map(|key| u64::from(*key) % SPAN).find(|offset| block.members.contains(*offset))
+            let same_value = keys
+                .iter()
+                .take_while(|other| **other <= key(value, SPAN - 1));
+            same_value
+                .map(|key| u64::from(*key) % SPAN)
+                .find(|offset| block.members.contains(*offset))
         };
         let at = |offset| Position::new(start.level(), start.sequence() + offset);
-        Some(found.map_or(Probe::Skip(at(block.end)), |offset| Probe::Candidate(at(offset))))
+        Some(found.map_or(Probe::Skip(at(block.end)), |offset| {
+            Probe::Candidate(at(offset))
+        }))
     }
 }
 
@@ -122,13 +140,20 @@ mod tests {
 
     #[test]
     fn lookups_are_exact_within_the_budget_and_complete_beyond_it() {
-        let (mut index, at) = (Fingerprints::default(), |sequence| Position::new(4, sequence));
+        let (mut index, at) = (Fingerprints::default(), |sequence| {
+            Position::new(4, sequence)
+        });
         (0..2 * SPAN).for_each(|n| index.insert(at(n), (n % 500, 0), SPAN));
         index.remove(at(507));
         let probes = [0, 8, 1_008, SPAN].map(|from| index.probe((7, 0), at(from)).unwrap());
         assert_eq!(
             probes,
-            [Probe::Candidate(at(7)), Probe::Candidate(at(1_007)), Probe::Skip(at(SPAN)), Probe::Candidate(at(SPAN))]
+            [
+                Probe::Candidate(at(7)),
+                Probe::Candidate(at(1_007)),
+                Probe::Skip(at(SPAN)),
+                Probe::Candidate(at(SPAN))
+            ]
         );
         assert_eq!(index.keys, SPAN);
         (0..2 * SPAN).for_each(|n| index.remove(at(n)));

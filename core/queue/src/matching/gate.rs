@@ -53,7 +53,11 @@ pub struct Gate {
 impl Gate {
     /// Returns the gate of a queue that waits for a home.
     pub fn closed() -> Gate {
-        Gate { is_homed: true, serving: Serving::Paused, ..Gate::default() }
+        Gate {
+            is_homed: true,
+            serving: Serving::Paused,
+            ..Gate::default()
+        }
     }
 
     /// Returns whether the settings or an exclusive consumer call for a home.
@@ -77,7 +81,10 @@ impl Gate {
         let (matching, entries, consumers) = queue.split_matching();
         let matcher = matching.require_matcher(entries, consumers);
         if self.serving == Serving::Standby {
-            matcher.members.iter().for_each(|(id, _)| matcher.groups.disown(Owner::Consumer(id)));
+            matcher
+                .members
+                .iter()
+                .for_each(|(id, _)| matcher.groups.disown(Owner::Consumer(id)));
         }
         matcher.members.set_serving(self.serving);
         matcher.searches.restart();
@@ -87,7 +94,8 @@ impl Gate {
     /// Returns whether a queue's gate keeps an entry from all of its consumers.
     pub fn blocks(queue: &IndexedEntries, sequence: Sequence) -> bool {
         Gate::of(queue).is_some_and(|gate| {
-            matches!(gate.serving, Serving::Paused | Serving::Standby) || !gate.admits(queue.reader().origin(sequence))
+            matches!(gate.serving, Serving::Paused | Serving::Standby)
+                || !gate.admits(queue.reader().origin(sequence))
         })
     }
 
@@ -106,7 +114,9 @@ impl Gate {
 
     /// A new home lends what it has inherited, so such an entry can come back under the home's own name.
     fn has_passed_home(&self, lender: Option<BrokerId>) -> bool {
-        lender.is_some() && self.only_from.is_some() && (lender == self.only_from || lender == self.home)
+        lender.is_some()
+            && self.only_from.is_some()
+            && (lender == self.only_from || lender == self.home)
     }
 
     pub(super) fn may_claim(&self, taker: Owner) -> bool {
@@ -128,7 +138,9 @@ impl Borrowed<'_> {
     /// Returns the lender of each run of such entries. Damaged ones never leave, so no lender may wait for them.
     pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
         let has_damage = self.0.any_damaged().is_some();
-        let is_damaged = move |sequence| has_damage && matches!(self.0.find_live(sequence), Some((.., State::Damaged)));
+        let is_damaged = move |sequence| {
+            has_damage && matches!(self.0.find_live(sequence), Some((.., State::Damaged)))
+        };
         self.0
             .origins()
             .iter_from(0)
@@ -136,13 +148,33 @@ impl Borrowed<'_> {
     }
 
     /// Returns a lender's first entry that no consumer or transaction holds, and whether it is known to be in a group.
-    pub fn first_waiting(self, lender: BrokerId, includes_delayed: bool) -> Option<(Sequence, bool)> {
-        let runs = self.0.origins().iter_from(0).filter(|run| Origin::lender(&run.tag) == Some(lender));
+    pub fn first_waiting(
+        self,
+        lender: BrokerId,
+        includes_delayed: bool,
+    ) -> Option<(Sequence, bool)> {
+        let runs = self
+            .0
+            .origins()
+            .iter_from(0)
+            .filter(|run| Origin::lender(&run.tag) == Some(lender));
         runs.flat_map(|run| run.keys()).find_map(|sequence| {
-            let Some((level, place, state)) = self.0.find_live(sequence) else { return Some((sequence, false)) };
+            let Some((level, place, state)) = self.0.find_live(sequence) else {
+                return Some((sequence, false));
+            };
             let waits = matches!(state, State::Staged | State::Available | State::Moving)
                 || includes_delayed && self.0.due_ms(level, sequence).is_some();
-            waits.then(|| (sequence, self.0.slot(level, place).packed.head().flags.has(HeadFlags::GROUPED)))
+            waits.then(|| {
+                (
+                    sequence,
+                    self.0
+                        .slot(level, place)
+                        .packed
+                        .head()
+                        .flags
+                        .has(HeadFlags::GROUPED),
+                )
+            })
         })
     }
 }

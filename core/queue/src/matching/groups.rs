@@ -29,11 +29,19 @@ impl Owner {
     }
 
     pub(super) fn consumer(self) -> Option<ConsumerId> {
-        if let Owner::Consumer(id) = self { Some(id) } else { None }
+        if let Owner::Consumer(id) = self {
+            Some(id)
+        } else {
+            None
+        }
     }
 
     pub(super) fn peer(self) -> Option<BrokerId> {
-        if let Owner::Peer(id, _) = self { Some(id) } else { None }
+        if let Owner::Peer(id, _) = self {
+            Some(id)
+        } else {
+            None
+        }
     }
 }
 
@@ -46,9 +54,14 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn read(fields: &dyn Fields, seed: Seed) -> Option<Membership> {
-        let Value::Text(group) = fields.get(Field::GroupId) else { return None };
+        let Value::Text(group) = fields.get(Field::GroupId) else {
+            return None;
+        };
         let closes = fields.get(Field::GroupSequence) == Value::Integer(-1);
-        (!group.is_empty()).then(|| Membership { group: seed.digest(&*group), closes })
+        (!group.is_empty()).then(|| Membership {
+            group: seed.digest(&*group),
+            closes,
+        })
     }
 }
 
@@ -99,7 +112,10 @@ impl Groups {
     }
 
     pub(super) fn skip(&mut self, position: Position, group: Digest) {
-        let group = self.all.get_mut(&group).expect("a skipped message has an owner");
+        let group = self
+            .all
+            .get_mut(&group)
+            .expect("a skipped message has an owner");
         self.skipping += usize::from(group.skipped.is_none());
         group.skipped = group.skipped.max(Some(position));
     }
@@ -113,15 +129,24 @@ impl Groups {
     }
 
     fn first_of(&self, owner: Owner) -> Option<Digest> {
-        self.by_owner.range((owner, (0, 0))..=(owner, (u64::MAX, u64::MAX))).next().map(|(_, group)| *group)
+        self.by_owner
+            .range((owner, (0, 0))..=(owner, (u64::MAX, u64::MAX)))
+            .next()
+            .map(|(_, group)| *group)
     }
 
     fn first_parked(&self, group: Digest) -> Option<Position> {
-        self.parked_by_group.range((group, Position::FIRST)..(group, Position::LAST)).next().map(|entry| entry.1)
+        self.parked_by_group
+            .range((group, Position::FIRST)..(group, Position::LAST))
+            .next()
+            .map(|entry| entry.1)
     }
 
     pub(super) fn first_pending(&self, id: ConsumerId) -> Option<Position> {
-        self.pending.range((id, Position::FIRST)..(id, Position::LAST)).next().map(|entry| entry.1)
+        self.pending
+            .range((id, Position::FIRST)..(id, Position::LAST))
+            .next()
+            .map(|entry| entry.1)
     }
 
     pub(super) fn remove_pending(&mut self, owner: Owner, position: Position) {
@@ -131,10 +156,17 @@ impl Groups {
     }
 
     /// Returns the consumer to wake, if the entry is new to it.
-    pub(super) fn park(&mut self, position: Position, group: Digest, owner: Owner) -> Option<ConsumerId> {
+    pub(super) fn park(
+        &mut self,
+        position: Position,
+        group: Digest,
+        owner: Owner,
+    ) -> Option<ConsumerId> {
         self.parked.insert(position, (group, owner));
         let is_new = self.parked_by_group.insert((group, position));
-        owner.consumer().filter(|id| is_new && self.pending.insert((*id, position)))
+        owner
+            .consumer()
+            .filter(|id| is_new && self.pending.insert((*id, position)))
     }
 
     pub(super) fn remove_entry(&mut self, position: Position) {
@@ -151,11 +183,19 @@ impl Groups {
     }
 
     pub(super) fn arrived_after_claim(&self, position: Position, group: Digest) -> bool {
-        self.arrivals.get(&position).is_some_and(|arrived_at| *arrived_at > self.all[&group].claimed_at)
+        self.arrivals
+            .get(&position)
+            .is_some_and(|arrived_at| *arrived_at > self.all[&group].claimed_at)
     }
 
     /// Records that `owner` got a message. `is_live` tells whether an entry is still in the queue.
-    pub(super) fn claim(&mut self, of: Membership, owner: Owner, latest: Position, is_live: impl Fn(Position) -> bool) {
+    pub(super) fn claim(
+        &mut self,
+        of: Membership,
+        owner: Owner,
+        latest: Position,
+        is_live: impl Fn(Position) -> bool,
+    ) {
         if of.closes {
             return self.close(of.group);
         }
@@ -164,7 +204,16 @@ impl Groups {
             self.forget_oldest(&is_live);
             self.forget_oldest(&is_live);
             self.by_owner.insert((owner, of.group));
-            self.all.insert(of.group, Group { owner, latest, skipped: None, claimed_at: self.clock, used_at: 0 });
+            self.all.insert(
+                of.group,
+                Group {
+                    owner,
+                    latest,
+                    skipped: None,
+                    claimed_at: self.clock,
+                    used_at: 0,
+                },
+            );
         }
         self.touch(of.group).latest = latest;
     }
@@ -172,15 +221,25 @@ impl Groups {
     fn touch(&mut self, id: Digest) -> &mut Group {
         let group = self.all.get_mut(&id).expect("a group in use has an owner");
         self.clock += 1;
-        self.by_use.remove(&core::mem::replace(&mut group.used_at, self.clock));
+        self.by_use
+            .remove(&core::mem::replace(&mut group.used_at, self.clock));
         self.by_use.insert(self.clock, id);
         group
     }
 
     fn forget_oldest(&mut self, is_live: impl Fn(Position) -> bool) {
-        let Some((_, &oldest)) = self.by_use.first_key_value().filter(|_| self.len() >= MAX_GROUPS) else { return };
-        let Group { latest, skipped, .. } = *self.touch(oldest);
-        if !is_live(latest) && !skipped.is_some_and(is_live) && self.first_parked(oldest).is_none() {
+        let Some((_, &oldest)) = self
+            .by_use
+            .first_key_value()
+            .filter(|_| self.len() >= MAX_GROUPS)
+        else {
+            return;
+        };
+        let Group {
+            latest, skipped, ..
+        } = *self.touch(oldest);
+        if !is_live(latest) && !skipped.is_some_and(is_live) && self.first_parked(oldest).is_none()
+        {
             self.close(oldest);
         }
     }
@@ -229,10 +288,21 @@ mod tests {
         let (mut groups, owner) = (Groups::default(), Owner::Consumer(ConsumerId(1)));
         groups.park(Position::new(5, 1), (1, 0), owner);
         for n in 0..MAX_GROUPS as u64 + 10 {
-            let membership = Membership { group: (n, 0), closes: false };
-            groups.claim(membership, owner, Position::new(4, n), |latest| latest.sequence() == 0);
+            let membership = Membership {
+                group: (n, 0),
+                closes: false,
+            };
+            groups.claim(membership, owner, Position::new(4, n), |latest| {
+                latest.sequence() == 0
+            });
         }
-        assert_eq!([groups.len(), groups.by_owner.len(), groups.by_use.len()], [MAX_GROUPS; 3]);
-        assert_eq!([0, 1, 2].map(|n| groups.owner((n, 0))), [Some(owner), Some(owner), None]);
+        assert_eq!(
+            [groups.len(), groups.by_owner.len(), groups.by_use.len()],
+            [MAX_GROUPS; 3]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|n| groups.owner((n, 0))),
+            [Some(owner), Some(owner), None]
+        );
     }
 }

@@ -67,12 +67,16 @@ impl Index {
     /// Takes one step towards the first entry at or after `from` that may have `value`.
     pub(super) fn probe(&self, value: Digest, from: Position) -> Option<Probe> {
         let exact = self.entries(value, from).next().map(Probe::Candidate);
-        exact.into_iter().chain(self.paged.probe(value, from)).min_by_key(|probe| probe.position())
+        exact
+            .into_iter()
+            .chain(self.paged.probe(value, from))
+            .min_by_key(|probe| probe.position())
     }
 
     pub(super) fn page_out(&mut self, position: Position, window: Window) {
         if let Some(value) = self.take(position) {
-            self.paged.insert(position, value, window.entries * FINGERPRINTS_PER_ENTRY);
+            self.paged
+                .insert(position, value, window.entries * FINGERPRINTS_PER_ENTRY);
         }
     }
 }
@@ -80,7 +84,11 @@ impl Index {
 impl Index<Prefixes> {
     /// Returns an entry other than `except` that has exactly this value.
     pub(super) fn other_entry(&self, value: Digest, except: Position) -> Option<Position> {
-        let candidates = self.by_value.0.range((value.0 as u32, (0, 0))..).take_while(|it| it.0 == value.0 as u32);
+        let candidates = self
+            .by_value
+            .0
+            .range((value.0 as u32, (0, 0))..)
+            .take_while(|it| it.0 == value.0 as u32);
         candidates
             .map(|it| Position::from_halves(it.1))
             .find(|at| *at != except && self.by_entry.get(at) == Some(&value))
@@ -122,18 +130,28 @@ impl<V: ByValue> Index<V> {
         loop {
             self.invalidate();
             self.frontier = self.cursor.peek(log, scan)?;
-            let Some(position) = self.frontier else { return Ok(None) };
+            let Some(position) = self.frontier else {
+                return Ok(None);
+            };
             scan.spend(cost(None))?;
             let value = match self.by_entry.get(&position) {
                 Some(known) => Ok(Some(*known)),
                 None => {
-                    let slot = scan.ready(position).ok_or_else(|| scan.want_page(position))?;
+                    let slot = scan
+                        .ready(position)
+                        .ok_or_else(|| scan.want_page(position))?;
                     scan.read(slot, &value_of)
                 }
             };
             if let (Err(Pause::Body(_)), None) = (value, self.loading) {
                 let (level, from) = (position.level(), position.sequence());
-                let load = Load { queue: scan.queue, level, from, count: LOAD_COUNT, bytes: LOAD_BYTES };
+                let load = Load {
+                    queue: scan.queue,
+                    level,
+                    from,
+                    count: LOAD_COUNT,
+                    bytes: LOAD_BYTES,
+                };
                 out.push(Effect::Load(*self.loading.insert(load)));
             }
             let value = value?;
@@ -153,13 +171,24 @@ mod tests {
 
     #[test]
     fn values_with_the_same_prefix_stay_apart() {
-        let (mut index, at) = (Index::<Prefixes>::default(), |sequence: u64| Position::new(4, 1 << 40 | sequence));
+        let (mut index, at) = (Index::<Prefixes>::default(), |sequence: u64| {
+            Position::new(4, 1 << 40 | sequence)
+        });
         for (sequence, value) in (0..).zip([(7, 1), (7, 2), (1 << 32 | 7, 1), (7, 1)]) {
             index.by_entry.insert(at(sequence), value);
             index.by_value.insert(value, at(sequence));
         }
-        assert_eq!([index.other_entry((7, 1), at(0)), index.other_entry((7, 2), at(1))], [Some(at(3)), None]);
+        assert_eq!(
+            [
+                index.other_entry((7, 1), at(0)),
+                index.other_entry((7, 2), at(1))
+            ],
+            [Some(at(3)), None]
+        );
         index.remove(at(3));
-        assert_eq!((index.other_entry((7, 1), at(0)), index.by_value.0.len()), (None, 3));
+        assert_eq!(
+            (index.other_entry((7, 1), at(0)), index.by_value.0.len()),
+            (None, 3)
+        );
     }
 }

@@ -63,34 +63,48 @@ impl Matching {
 
     #[inline]
     pub(crate) fn paged_key_bytes(&self) -> u64 {
-        self.last_values().map_or(0, |last_values| last_values.paged.memory_bytes())
+        self.last_values()
+            .map_or(0, |last_values| last_values.paged.memory_bytes())
     }
 
     /// Returns whether messages may be delivered before the superseded ones are removed.
     pub(crate) fn passes_values(&self) -> bool {
-        self.last_values().is_some_and(|last_values| last_values.passes_values)
+        self.last_values()
+            .is_some_and(|last_values| last_values.passes_values)
     }
 
     pub(crate) fn set_passes_values(&mut self, passes_values: bool) {
-        if let Some(Matcher { last_values: Some(last_values), .. }) = self.matcher_mut() {
+        if let Some(Matcher {
+            last_values: Some(last_values),
+            ..
+        }) = self.matcher_mut()
+        {
             last_values.passes_values = passes_values;
         }
     }
 
     /// Returns whether a ready message may turn out to be superseded.
     pub(crate) fn may_supersede(&self) -> bool {
-        self.last_values().is_some_and(|last_values| last_values.index.frontier().is_some())
+        self.last_values()
+            .is_some_and(|last_values| last_values.index.frontier().is_some())
     }
 
     pub(super) fn configure_last_values(&mut self, entries: &Entries, consumers: &Consumers) {
-        let applies =
-            !entries.dead_letters() && matches!(entries.id().kind(), QueueKind::Queue | QueueKind::Subscription);
+        let applies = !entries.dead_letters()
+            && matches!(
+                entries.id().kind(),
+                QueueKind::Queue | QueueKind::Subscription
+            );
         let key = entries.policy().last_value_key.clone().filter(|_| applies);
         if key.as_ref() != self.last_values().map(|last_values| &last_values.key) {
             let mut index = Index::default();
             index.invalidate();
-            self.require_matcher(entries, consumers).last_values =
-                key.map(|key| LastValues { key, index, paged: PagedKeys::default(), passes_values: false });
+            self.require_matcher(entries, consumers).last_values = key.map(|key| LastValues {
+                key,
+                index,
+                paged: PagedKeys::default(),
+                passes_values: false,
+            });
         }
     }
 }
@@ -102,29 +116,65 @@ impl Matching {
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
     let (mut steps, seed) = (SCAN_STEPS, cx.entries.matching().seed());
     let mut depth = Some(cx.entries.counts().live().0);
-    while let (Some(Matcher { last_values: Some(LastValues { key, index, paged, .. }), log, gate, .. }), mut scan) =
-        cx.entries.scan(contents, cx.turn.oldest_resident, &mut steps)
+    while let (
+        Some(Matcher {
+            last_values: Some(LastValues {
+                key, index, paged, ..
+            }),
+            log,
+            gate,
+            ..
+        }),
+        mut scan,
+    ) = cx
+        .entries
+        .scan(contents, cx.turn.oldest_resident, &mut steps)
     {
         if let Some(depth) = depth.take() {
             paged.collect(depth, |position| is_unchanged(&scan, position));
         }
         let field = Field::header(key).unwrap_or(Field::Property(key));
-        let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, cx.out) {
+        let (value, added) = match index.advance(
+            |fields| digest(seed, fields.get(field)),
+            log,
+            &mut scan,
+            cx.out,
+        ) {
             Ok(Some(added)) => added,
             Ok(None) => break,
             Err(Pause::Yield) => return Progress::OutOfBudget,
             Err(_) => return Progress::Blocked,
         };
-        let paged = paged.get(value).filter(|(at, _)| *at != added && is_unchanged(&scan, *at));
-        let Some(other) = index.other_entry(value, added).or(paged.map(|(at, _)| at)) else { continue };
-        let precedes =
-            |at: Position| gate.as_ref().is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())));
+        let paged = paged
+            .get(value)
+            .filter(|(at, _)| *at != added && is_unchanged(&scan, *at));
+        let Some(other) = index.other_entry(value, added).or(paged.map(|(at, _)| at)) else {
+            continue;
+        };
+        let precedes = |at: Position| {
+            gate.as_ref()
+                .is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())))
+        };
         let age = |at: Position| (!precedes(at), at.sequence());
-        let older = if age(other) < age(added) { other } else { added };
+        let older = if age(other) < age(added) {
+            other
+        } else {
+            added
+        };
         if let Some((_, length)) = paged.filter(|_| cx.entries.is_paged(older.sequence())) {
-            cx.entries.paging().restore_for_discard(older.level(), older.sequence(), length, cx.turn);
+            cx.entries.paging().restore_for_discard(
+                older.level(),
+                older.sequence(),
+                length,
+                cx.turn,
+            );
         }
-        cx.entries.discard(older.level(), older.place_in(cx.entries), DiscardReason::Superseded, cx.turn);
+        cx.entries.discard(
+            older.level(),
+            older.place_in(cx.entries),
+            DiscardReason::Superseded,
+            cx.turn,
+        );
         cx.entries.counts_mut().superseded += 1;
     }
     Progress::Done

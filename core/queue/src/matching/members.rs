@@ -33,7 +33,11 @@ pub(super) struct Member {
 
 impl Member {
     fn seniority(&self) -> (Reverse<bool>, Reverse<i32>, ConsumerId) {
-        (Reverse(self.options.exclusive), self.rank.priority, self.rank.id)
+        (
+            Reverse(self.options.exclusive),
+            self.rank.priority,
+            self.rank.id,
+        )
     }
 }
 
@@ -66,15 +70,21 @@ impl Members {
     }
 
     fn at(&self, index: u32) -> &Member {
-        self.all[index as usize].as_ref().expect("the index is that of a member")
+        self.all[index as usize]
+            .as_ref()
+            .expect("the index is that of a member")
     }
 
     fn at_mut(&mut self, index: u32) -> &mut Member {
-        self.all[index as usize].as_mut().expect("the index is that of a member")
+        self.all[index as usize]
+            .as_mut()
+            .expect("the index is that of a member")
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ConsumerId, &Member)> {
-        self.indexes.iter().map(|(id, index)| (*id, self.at(*index)))
+        self.indexes
+            .iter()
+            .map(|(id, index)| (*id, self.at(*index)))
     }
 
     pub(super) fn exclusive(&self) -> Option<ConsumerId> {
@@ -83,7 +93,10 @@ impl Members {
 
     pub(super) fn is_standby(&self, id: ConsumerId) -> bool {
         match self.serving {
-            Serving::All => self.exclusive.is_some_and(|exclusive| exclusive != id) && !self.polling.contains(&id),
+            Serving::All => {
+                self.exclusive.is_some_and(|exclusive| exclusive != id)
+                    && !self.polling.contains(&id)
+            }
             Serving::Exclusive => self.exclusive != Some(id),
             Serving::Paused | Serving::Standby => true,
         }
@@ -107,11 +120,28 @@ impl Members {
         !self.awake.is_empty()
     }
 
-    pub(super) fn add(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions, search: SearchId) {
+    pub(super) fn add(
+        &mut self,
+        id: ConsumerId,
+        index: u32,
+        options: ConsumerOptions,
+        search: SearchId,
+    ) {
         self.with_selector += u64::from(options.selector.is_some());
         self.with_priority += u64::from(options.priority != 0);
-        let rank = Rank { priority: Reverse(options.priority), last_turn: 0, id, index };
-        let member = Member { index, options, search, further: 0, rank };
+        let rank = Rank {
+            priority: Reverse(options.priority),
+            last_turn: 0,
+            id,
+            index,
+        };
+        let member = Member {
+            index,
+            options,
+            search,
+            further: 0,
+            rank,
+        };
         self.by_seniority.insert(member.seniority());
         self.indexes.insert(id, index);
         *grow_to(&mut self.all, index as usize) = Some(member);
@@ -131,7 +161,9 @@ impl Members {
     }
 
     pub(super) fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
-        let Some(seniority) = self.get(id).map(Member::seniority) else { return };
+        let Some(seniority) = self.get(id).map(Member::seniority) else {
+            return;
+        };
         self.by_seniority.remove(&seniority);
 
         match passive {
@@ -142,7 +174,8 @@ impl Members {
 
     fn candidate(&self, is_exclusive_queue: bool) -> Option<ConsumerId> {
         let is_eligible = |member: &Member| {
-            (is_exclusive_queue || member.options.exclusive) && self.by_seniority.contains(&member.seniority())
+            (is_exclusive_queue || member.options.exclusive)
+                && self.by_seniority.contains(&member.seniority())
         };
 
         let senior = self.by_seniority.first().map(|(.., id)| *id);
@@ -153,7 +186,11 @@ impl Members {
         }
 
         // In a cluster, an exclusive queue sends its messages only to a node that has an exclusive consumer.
-        if is_exclusive_queue { self.polling.first().copied() } else { None }
+        if is_exclusive_queue {
+            self.polling.first().copied()
+        } else {
+            None
+        }
     }
 
     /// Chooses the exclusive consumer, which keeps that role until it leaves or becomes passive. Returns it if it is new.
@@ -187,9 +224,16 @@ impl Members {
 
     /// Returns whose turn it is. While an index is incomplete, a higher priority may yet want any message.
     pub(super) fn next(&self, is_indexing: bool) -> Option<(ConsumerId, &Member)> {
-        let highest = (is_indexing && self.exclusive.is_none()).then(|| self.by_seniority.first()).flatten();
-        let awaited = highest.map(|(_, priority, _)| *priority).or(self.stalled.first().map(|rank| rank.priority));
-        let next = self.awake.first().filter(|next| awaited.is_none_or(|awaited| next.priority <= awaited))?;
+        let highest = (is_indexing && self.exclusive.is_none())
+            .then(|| self.by_seniority.first())
+            .flatten();
+        let awaited = highest
+            .map(|(_, priority, _)| *priority)
+            .or(self.stalled.first().map(|rank| rank.priority));
+        let next = self
+            .awake
+            .first()
+            .filter(|next| awaited.is_none_or(|awaited| next.priority <= awaited))?;
         Some((next.id, self.at(next.index)))
     }
 
@@ -208,7 +252,8 @@ impl Members {
 
     pub(super) fn wake_search(&mut self, search: SearchId) {
         let first = self.by_search.get(search).and_then(SmallSet::first);
-        self.awake.extend(first.filter(|rank| !self.stalled.contains(rank)));
+        self.awake
+            .extend(first.filter(|rank| !self.stalled.contains(rank)));
     }
 
     /// The consumer has found nothing.

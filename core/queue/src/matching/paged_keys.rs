@@ -33,7 +33,9 @@ impl PagedKeys {
     }
 
     pub(super) fn get(&self, value: Digest) -> Option<(Position, u32)> {
-        self.entries.get(&key(value)).map(|&(position, length)| (Position::from_halves(position), length))
+        self.entries
+            .get(&key(value))
+            .map(|&(position, length)| (Position::from_halves(position), length))
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
@@ -46,9 +48,13 @@ impl PagedKeys {
             *self = PagedKeys::default();
         }
         let is_due = self.entries.len() as u64 > 2 * depth;
-        let Some(from) = self.collecting.or(is_due.then_some([0; 3])) else { return };
+        let Some(from) = self.collecting.or(is_due.then_some([0; 3])) else {
+            return;
+        };
         self.collecting = self.entries.range(from..).nth(SLICE).map(|(key, _)| *key);
         let slice = from..=self.collecting.unwrap_or([u32::MAX; 3]);
-        self.entries.extract_if(slice, |_, (at, _)| !is_current(Position::from_halves(*at))).for_each(drop);
+        self.entries
+            .extract_if(slice, |_, (at, _)| !is_current(Position::from_halves(*at)))
+            .for_each(drop);
     }
 }

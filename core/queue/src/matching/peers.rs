@@ -47,7 +47,9 @@ impl Peer {
 
     /// Returns the selectors whose groups may have no consumer left.
     fn orphans(&self) -> impl Iterator<Item = &String> {
-        self.claims.iter().filter(|text| !self.searches.contains_key("") && !self.searches.contains_key(*text))
+        self.claims
+            .iter()
+            .filter(|text| !self.searches.contains_key("") && !self.searches.contains_key(*text))
     }
 
     fn has_credit(&self, search: SearchId) -> bool {
@@ -77,33 +79,59 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         contents: &'a mut dyn Contents,
         turn: &Turn<'_>,
     ) -> Option<Self> {
-        let (is_serving, matcher) =
-            (entries.is_matching() && entries.counts().of(State::Available) > 0, entries.matching_mut().matcher_mut()?);
-        if matcher.has_news || matcher.groups.is_releasing() || is_serving && matcher.members.any_awake() {
+        let (is_serving, matcher) = (
+            entries.is_matching() && entries.counts().of(State::Available) > 0,
+            entries.matching_mut().matcher_mut()?,
+        );
+        if matcher.has_news
+            || matcher.groups.is_releasing()
+            || is_serving && matcher.members.any_awake()
+        {
             return None;
         }
         let peer = matcher.peers.get_mut(&id)?;
         if !core::mem::replace(&mut cursor.has_matched, true) {
             peer.awake.extend(peer.credit.keys().copied());
-            peer.awake.iter().for_each(|search| matcher.searches.get_mut(*search).cursor = Cursor::default());
+            peer.awake
+                .iter()
+                .for_each(|search| matcher.searches.get_mut(*search).cursor = Cursor::default());
         }
-        let heads = peer.awake.iter().filter(|s| peer.has_credit(**s)).map(|s| (Position::FIRST, *s)).collect();
+        let heads = peer
+            .awake
+            .iter()
+            .filter(|s| peer.has_credit(**s))
+            .map(|s| (Position::FIRST, *s))
+            .collect();
         let oldest_resident = turn.oldest_resident;
-        Some(Merge { peer: id, heads, found: None, eligible, contents, oldest_resident, steps: LANE_STEPS })
+        Some(Merge {
+            peer: id,
+            heads,
+            found: None,
+            eligible,
+            contents,
+            oldest_resident,
+            steps: LANE_STEPS,
+        })
     }
 
     /// Returns the next entry. The one before it must have left.
-    pub(crate) fn next(&mut self, entries: &mut IndexedEntries, out: &mut Vec<Effect>) -> Result<(u8, Place), Backlog> {
+    pub(crate) fn next(
+        &mut self,
+        entries: &mut IndexedEntries,
+        out: &mut Vec<Effect>,
+    ) -> Result<(u8, Place), Backlog> {
         if let Some((found, search)) = self.found.take() {
             let (matching, entries, _) = entries.split_matching();
             matching.claim_for_peer(entries, found, self.peer, search);
             let peer = matching.active().peer(self.peer);
             *peer.sent.entry(search).or_default() += 1;
-            self.heads.extend(peer.has_credit(search).then_some((found.position, search)));
+            self.heads
+                .extend(peer.has_credit(search).then_some((found.position, search)));
         }
         let result = self.seek(entries);
         let matcher = entries.matching_mut().active();
-        matcher.wants_dispatch |= matcher.groups.is_releasing() || matcher.members.any_awake() && matcher.grouped > 0;
+        matcher.wants_dispatch |=
+            matcher.groups.is_releasing() || matcher.members.any_awake() && matcher.grouped > 0;
         match result {
             Ok(Some(position)) => Ok((position.level(), position.place_in(entries))),
             Ok(None) if !matcher.searches.is_indexing() => Err(Backlog::Empty),
@@ -117,14 +145,26 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
     }
 
     fn seek(&mut self, entries: &mut IndexedEntries) -> Result<Option<Position>, Pause> {
-        let (Some(matcher), mut scan) = entries.scan(self.contents, self.oldest_resident, &mut self.steps) else {
+        let (Some(matcher), mut scan) =
+            entries.scan(self.contents, self.oldest_resident, &mut self.steps)
+        else {
             return Ok(None);
         };
         let reader = scan.entries;
-        let mut eligible =
-            |s: &Slot| (self.eligible)(s.sequence, s.packed.length(), reader.origin(s.sequence).as_ref());
+        let mut eligible = |s: &Slot| {
+            (self.eligible)(
+                s.sequence,
+                s.packed.length(),
+                reader.origin(s.sequence).as_ref(),
+            )
+        };
         while let Some((_, search)) = self.heads.pop_first() {
-            let found = matcher.find(search, Owner::Peer(self.peer, Digest::default()), &mut eligible, &mut scan);
+            let found = matcher.find(
+                search,
+                Owner::Peer(self.peer, Digest::default()),
+                &mut eligible,
+                &mut scan,
+            );
             let position = match found {
                 // Only the earliest body is loaded, because the cache may not hold one for every search.
                 Ok(Some(Found { position, .. })) | Err(Pause::Body(position)) => position,
@@ -134,7 +174,11 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
                 }
                 Err(pause) => return Err(pause),
             };
-            if self.heads.first().is_none_or(|(other, _)| position <= *other) {
+            if self
+                .heads
+                .first()
+                .is_none_or(|(other, _)| position <= *other)
+            {
                 self.found = found?.map(|found| (found, search));
                 return Ok(Some(position));
             }
@@ -151,14 +195,27 @@ impl Matcher {
 
     /// Returns whether a peer that still has consumers has passed a group on. Its messages would circle if they kept
     /// following it. Orphaned groups are instead released together, once all messages are back.
-    pub(super) fn was_given_back(&self, peer: BrokerId, group: Digest, position: Position, scan: &Scan<'_>) -> bool {
+    pub(super) fn was_given_back(
+        &self,
+        peer: BrokerId,
+        group: Digest,
+        position: Position,
+        scan: &Scan<'_>,
+    ) -> bool {
         // A home also gets new messages from the node that owns their group.
         self.gate.as_ref().is_none_or(|gate| !gate.is_homed)
-            && self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none() && !peer.borrows)
+            && self
+                .peers
+                .get(&peer)
+                .is_some_and(|peer| peer.orphaned_ms.is_none() && !peer.borrows)
             && self.groups.arrived_after_claim(position, group)
-            && scan.entries.origin(position.sequence()).is_some_and(|origin| {
-                Origin::lender(&origin.route).is_none() && scan.contents.has_visited(&origin, peer)
-            })
+            && scan
+                .entries
+                .origin(position.sequence())
+                .is_some_and(|origin| {
+                    Origin::lender(&origin.route).is_none()
+                        && scan.contents.has_visited(&origin, peer)
+                })
     }
 
     pub(crate) fn on_arrival(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
@@ -169,27 +226,50 @@ impl Matcher {
 }
 
 impl Matching {
-    pub(crate) fn selector_demand(&self, entries: &IndexedEntries, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
-        let Matcher { members, searches, .. } = self.matcher.as_deref()?;
+    pub(crate) fn selector_demand(
+        &self,
+        entries: &IndexedEntries,
+        prefetches: bool,
+    ) -> Option<BTreeMap<&str, u64>> {
+        let Matcher {
+            members, searches, ..
+        } = self.matcher.as_deref()?;
         let mut demand = BTreeMap::new();
         for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
             let credit = entries.consumers().get(member.index).credit() + u64::from(member.further);
-            let least =
-                prefetches && (entries.counts().of(State::Available) == 0 || searches.is_complete(member.search));
-            *demand.entry(text(member.options.selector.as_ref())).or_default() += credit.max(least.into());
+            let least = prefetches
+                && (entries.counts().of(State::Available) == 0
+                    || searches.is_complete(member.search));
+            *demand
+                .entry(text(member.options.selector.as_ref()))
+                .or_default() += credit.max(least.into());
         }
         Some(demand)
     }
 
     pub(crate) fn has_selector_demand(&self) -> bool {
-        self.matcher.as_ref().is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
+        self.matcher
+            .as_ref()
+            .is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
     }
 
     fn claim_for_peer(&mut self, entries: &Entries, found: Found, id: BrokerId, search: SearchId) {
-        let Some(matcher) = self.matcher.as_deref_mut().filter(|_| found.membership.is_some()) else { return };
+        let Some(matcher) = self
+            .matcher
+            .as_deref_mut()
+            .filter(|_| found.membership.is_some())
+        else {
+            return;
+        };
         let peer = matcher.peers.entry(id).or_default();
-        let selector =
-            text(matcher.searches.get_mut(search).selector.as_ref().filter(|_| !peer.searches.contains_key("")));
+        let selector = text(
+            matcher
+                .searches
+                .get_mut(search)
+                .selector
+                .as_ref()
+                .filter(|_| !peer.searches.contains_key("")),
+        );
         if !peer.claims.contains(selector) {
             peer.claims.insert(selector.into());
         }
@@ -198,7 +278,10 @@ impl Matching {
     }
 
     pub(crate) fn restricts(&self, peer: BrokerId) -> bool {
-        self.matcher.as_ref().and_then(|matcher| matcher.peers.get(&peer)).is_some_and(|peer| !peer.demand.is_empty())
+        self.matcher
+            .as_ref()
+            .and_then(|matcher| matcher.peers.get(&peer))
+            .is_some_and(|peer| !peer.demand.is_empty())
     }
 }
 
@@ -206,25 +289,46 @@ impl Matching {
 impl IndexedEntries {
     /// Returns the peers that were given to [`IndexedEntries::set_peer_demand`] and not yet removed.
     pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
-        self.matching().matcher.iter().flat_map(|matcher| matcher.peers.keys().copied())
+        self.matching()
+            .matcher
+            .iter()
+            .flat_map(|matcher| matcher.peers.keys().copied())
     }
 
     /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
     pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
-        self.matching().matcher.as_ref()?.peers.get(&id)?.orphaned_ms
+        self.matching()
+            .matcher
+            .as_ref()?
+            .peers
+            .get(&id)?
+            .orphaned_ms
     }
 
     /// Notes whether a peer only borrows the messages of its groups.
     pub fn set_peer_borrows(&mut self, id: BrokerId, borrows: bool) {
-        if let Some(peer) = self.matching_mut().matcher.as_mut().and_then(|matcher| matcher.peers.get_mut(&id)) {
+        if let Some(peer) = self
+            .matching_mut()
+            .matcher
+            .as_mut()
+            .and_then(|matcher| matcher.peers.get_mut(&id))
+        {
             peer.borrows = borrows;
         }
     }
 
     /// Releases the groups whose consumers have left, and removes the peer if it has no demand.
     pub fn release_orphaned_groups(&mut self, id: BrokerId) {
-        let Matching { matcher: Some(matcher), seed } = self.matching_mut() else { return };
-        let Some(peer) = matcher.peers.get_mut(&id) else { return };
+        let Matching {
+            matcher: Some(matcher),
+            seed,
+        } = self.matching_mut()
+        else {
+            return;
+        };
+        let Some(peer) = matcher.peers.get_mut(&id) else {
+            return;
+        };
         if peer.orphaned_ms.take().is_some() {
             for text in Vec::from_iter(peer.orphans().cloned()) {
                 matcher.groups.disown(Owner::Peer(id, seed.digest(&text)));
@@ -239,12 +343,21 @@ impl IndexedEntries {
 
     /// Returns true once after a call for a peer has left work for [`crate::Queue::dispatch_with`].
     pub fn take_dispatch_request(&mut self) -> bool {
-        self.matching_mut().matcher.as_mut().is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
+        self.matching_mut()
+            .matcher
+            .as_mut()
+            .is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
     }
 
     /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
     /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
-    pub fn set_peer_demand(&mut self, id: BrokerId, demand: &[(String, u64)], is_confirmed: bool, now_ms: u64) {
+    pub fn set_peer_demand(
+        &mut self,
+        id: BrokerId,
+        demand: &[(String, u64)],
+        is_confirmed: bool,
+        now_ms: u64,
+    ) {
         let (matching, entries, consumers) = self.split_matching();
         let (seed, matcher) = (matching.seed, matching.require_matcher(entries, consumers));
         let peer = matcher.peers.entry(id).or_default();
@@ -257,12 +370,21 @@ impl IndexedEntries {
         let mut before = core::mem::take(&mut peer.searches);
         peer.demand = demand.into();
         for (text, credit) in demand {
-            let search = before.remove(text).or_else(|| peer.searches.get(text).copied()).or_else(|| {
-                let selector = if text.is_empty() { None } else { Some(Arc::new(Selector::parse(text).ok()?)) };
-                (matcher.has_news, matcher.wants_dispatch) = (true, true);
-                Some(matcher.searches.begin(selector, Some(id), seed)).inspect(|search| peer.wake(*search))
-            });
-            peer.searches.extend(search.map(|search| (text.clone(), search)));
+            let search = before
+                .remove(text)
+                .or_else(|| peer.searches.get(text).copied())
+                .or_else(|| {
+                    let selector = if text.is_empty() {
+                        None
+                    } else {
+                        Some(Arc::new(Selector::parse(text).ok()?))
+                    };
+                    (matcher.has_news, matcher.wants_dispatch) = (true, true);
+                    Some(matcher.searches.begin(selector, Some(id), seed))
+                        .inspect(|search| peer.wake(*search))
+                });
+            peer.searches
+                .extend(search.map(|search| (text.clone(), search)));
             peer.credit.extend(search.map(|search| (search, *credit)));
         }
         for search in before.into_values() {

@@ -92,7 +92,9 @@ impl<'a> Scan<'a> {
     /// A browser's steps count entries, and a long selector takes further ones.
     pub(crate) fn evaluate(&mut self, selector: &Selector, slot: &Slot) -> Option<bool> {
         let is_match = self.read(slot, |fields| matches(selector, fields)).ok()?;
-        *self.steps = self.steps.saturating_sub(cost(Some(selector)) / READ_STEPS - 1);
+        *self.steps = self
+            .steps
+            .saturating_sub(cost(Some(selector)) / READ_STEPS - 1);
         Some(is_match)
     }
 
@@ -103,7 +105,10 @@ impl<'a> Scan<'a> {
 
     pub(super) fn may_be_ready(&self, position: Position) -> bool {
         self.ready(position).is_some()
-            || self.entries.list(position.level()).is_some_and(|list| list.pages.may_be_ready(position.sequence()))
+            || self
+                .entries
+                .list(position.level())
+                .is_some_and(|list| list.pages.may_be_ready(position.sequence()))
     }
 
     pub(super) fn want_page(&mut self, position: Position) -> Pause {
@@ -113,30 +118,47 @@ impl<'a> Scan<'a> {
 
     /// Returns how many entries of groups may be parked.
     pub(super) fn parking_limit(&self) -> u64 {
-        self.pager.if_allocated().map_or(u64::MAX, |pager| pager.window_entries() / 2)
+        self.pager
+            .if_allocated()
+            .map_or(u64::MAX, |pager| pager.window_entries() / 2)
     }
 
     /// Charges for work that is done, so that every scan makes progress.
     pub(super) fn spend(&mut self, steps: u32) -> Result<(), Pause> {
         *self.steps = self.steps.saturating_sub(steps);
-        if *self.steps == 0 { Err(Pause::Yield) } else { Ok(()) }
+        if *self.steps == 0 {
+            Err(Pause::Yield)
+        } else {
+            Ok(())
+        }
     }
 
-    pub(super) fn read<R>(&mut self, slot: &Slot, read: impl Fn(&dyn Fields) -> R) -> Result<R, Pause> {
-        let Slot { sequence, ref packed } = *slot;
+    pub(super) fn read<R>(
+        &mut self,
+        slot: &Slot,
+        read: impl Fn(&dyn Fields) -> R,
+    ) -> Result<R, Pause> {
+        let Slot {
+            sequence,
+            ref packed,
+        } = *slot;
         if !packed.resident(self.oldest_resident) {
             return Err(Pause::Body(Position::new(packed.level(), sequence)));
         }
         let history = self.entries.history_of(slot);
         let message = Inspected {
-            key: EntryKey { queue: self.queue, sequence },
+            key: EntryKey {
+                queue: self.queue,
+                sequence,
+            },
             head: packed.head(),
             content: packed.content(),
             deliveries: history.map_or(0, |history| history.deliveries),
             overlay: history.and_then(|history| history.overlay.as_deref()),
         };
         let mut result = None;
-        self.contents.inspect(message, &mut |fields| result = Some(read(fields)));
+        self.contents
+            .inspect(message, &mut |fields| result = Some(read(fields)));
         *self.examined += u64::from(result.is_some());
         result.ok_or(Pause::Prefix)
     }
@@ -144,7 +166,10 @@ impl<'a> Scan<'a> {
 
 /// Returns the steps for reading a message and evaluating a selector.
 pub(super) fn cost(selector: Option<&Selector>) -> u32 {
-    READ_STEPS + selector.map_or(0, |selector| selector.text().len() / SELECTOR_BYTES_PER_STEP) as u32
+    READ_STEPS
+        + selector.map_or(0, |selector| {
+            selector.text().len() / SELECTOR_BYTES_PER_STEP
+        }) as u32
 }
 
 pub(super) fn matches(selector: &Selector, fields: &dyn Fields) -> bool {

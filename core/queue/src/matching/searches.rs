@@ -51,7 +51,10 @@ struct FieldIndex {
 }
 
 fn indexed_field(example: &Selector) -> Field<'_> {
-    example.equality().expect("an index is made for an equality").0
+    example
+        .equality()
+        .expect("an index is made for an equality")
+        .0
 }
 
 pub(super) fn text(selector: Option<&Arc<Selector>>) -> &str {
@@ -87,18 +90,35 @@ impl Searches {
         id
     }
 
-    pub(super) fn begin(&mut self, selector: Option<Arc<Selector>>, peer: Option<BrokerId>, seed: Seed) -> SearchId {
+    pub(super) fn begin(
+        &mut self,
+        selector: Option<Arc<Selector>>,
+        peer: Option<BrokerId>,
+        seed: Seed,
+    ) -> SearchId {
         let lookup = selector.as_ref().and_then(|selector| {
             let value = seed.digest(selector.equality()?.1);
             Some((self.index_for(selector)?, value))
         });
-        self.insert(Search { selector, peer, lookup, ..Search::default() })
+        self.insert(Search {
+            selector,
+            peer,
+            lookup,
+            ..Search::default()
+        })
     }
 
     /// Exchanges a shared search for a copy, whose user may pass entries that the others would take.
     pub(super) fn unshare(&mut self, id: SearchId) -> Option<SearchId> {
-        let shared = Some(&self.all[id]).filter(|search| search.is_shared)?.clone();
-        let copy = self.insert(Search { users: 0, is_shared: false, is_exhausted: false, ..shared });
+        let shared = Some(&self.all[id])
+            .filter(|search| search.is_shared)?
+            .clone();
+        let copy = self.insert(Search {
+            users: 0,
+            is_shared: false,
+            is_exhausted: false,
+            ..shared
+        });
         self.release(id);
         Some(copy)
     }
@@ -154,7 +174,11 @@ impl Searches {
 
     fn index_for(&mut self, selector: &Arc<Selector>) -> Option<usize> {
         let field = indexed_field(selector);
-        if let Some(at) = self.indexes.iter().position(|index| indexed_field(&index.example) == field) {
+        if let Some(at) = self
+            .indexes
+            .iter()
+            .position(|index| indexed_field(&index.example) == field)
+        {
             return Some(at);
         }
         let new = FieldIndex {
@@ -179,16 +203,29 @@ impl Searches {
     }
 
     /// Extends each index in use by one slice. Returns whether more can be done at once.
-    pub(super) fn update_indexes(&mut self, log: &ReadyLog, scan: &mut Scan<'_>, out: &mut Vec<Effect>) -> bool {
+    pub(super) fn update_indexes(
+        &mut self,
+        log: &ReadyLog,
+        scan: &mut Scan<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
         let (mut has_more, seed) = (false, scan.seed);
-        for FieldIndex { example, index, searches, .. } in self.indexes.iter_mut().filter(|field| field.users > 0) {
+        for FieldIndex {
+            example,
+            index,
+            searches,
+            ..
+        } in self.indexes.iter_mut().filter(|field| field.users > 0)
+        {
             let field = indexed_field(example);
-            let value_of = |fields: &dyn Fields| fields.get(field).key().map(|key| seed.digest(key));
+            let value_of =
+                |fields: &dyn Fields| fields.get(field).key().map(|key| seed.digest(key));
             *scan.steps = SCAN_STEPS;
             while let Ok(Some((value, position))) = index.advance(value_of, log, scan, out) {
                 for id in searches.get(value, 0) {
                     self.all[id].cursor.reconsider(position, log);
-                    self.woken.extend(core::mem::take(&mut self.all[id].is_exhausted).then_some(id));
+                    self.woken
+                        .extend(core::mem::take(&mut self.all[id].is_exhausted).then_some(id));
                     *scan.steps = scan.steps.saturating_sub(1);
                 }
             }
@@ -198,7 +235,9 @@ impl Searches {
     }
 
     pub(super) fn is_indexing(&self) -> bool {
-        self.indexes.iter().any(|field| field.users > 0 && field.index.frontier().is_some())
+        self.indexes
+            .iter()
+            .any(|field| field.users > 0 && field.index.frontier().is_some())
     }
 
     pub(super) fn frontier(&self, id: SearchId) -> Option<Position> {
@@ -217,9 +256,16 @@ impl Searches {
         log: &ReadyLog,
         scan: &mut Scan<'_>,
     ) -> Result<Option<Position>, Pause> {
-        let Search { cursor, lookup, is_exhausted, .. } = &mut self.all[id];
+        let Search {
+            cursor,
+            lookup,
+            is_exhausted,
+            ..
+        } = &mut self.all[id];
         let next = match *lookup {
-            Some((at, value)) => cursor.peek_among(|from| self.indexes[at].index.probe(value, from), scan)?,
+            Some((at, value)) => {
+                cursor.peek_among(|from| self.indexes[at].index.probe(value, from), scan)?
+            }
             None => cursor.peek(log, scan)?,
         };
         *is_exhausted = next.is_none();
@@ -245,6 +291,8 @@ impl Searches {
     }
 
     pub(super) fn take_woken(&mut self) -> impl Iterator<Item = (SearchId, Option<BrokerId>)> {
-        self.woken.drain(..).filter_map(|id| Some((id, self.all.get(id)?.peer)))
+        self.woken
+            .drain(..)
+            .filter_map(|id| Some((id, self.all.get(id)?.peer)))
     }
 }

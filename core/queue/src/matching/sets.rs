@@ -19,7 +19,10 @@ pub(super) struct SmallSet<T> {
 
 impl<T> Default for SmallSet<T> {
     fn default() -> Self {
-        SmallSet { first: None, rest: Lazy::default() }
+        SmallSet {
+            first: None,
+            rest: Lazy::default(),
+        }
     }
 }
 
@@ -29,7 +32,10 @@ impl<T: Copy + Ord + 'static> SmallSet<T> {
     }
 
     fn from(&self, from: T) -> impl Iterator<Item = T> {
-        self.first.filter(|first| *first >= from).into_iter().chain(self.rest.range(from..).copied())
+        self.first
+            .filter(|first| *first >= from)
+            .into_iter()
+            .chain(self.rest.range(from..).copied())
     }
 
     pub(super) fn insert(&mut self, value: T) {
@@ -80,7 +86,10 @@ impl<T> Default for SetsByDigest<T> {
 impl<T: Copy + Ord + 'static> SetsByDigest<T> {
     /// The elements of a digest's set that are not below `from`, ascending.
     pub(super) fn get(&self, digest: Digest, from: T) -> impl Iterator<Item = T> {
-        self.0.get(&digest).into_iter().flat_map(move |set| set.from(from))
+        self.0
+            .get(&digest)
+            .into_iter()
+            .flat_map(move |set| set.from(from))
     }
 
     pub(super) fn insert(&mut self, digest: Digest, value: T) {
@@ -88,7 +97,9 @@ impl<T: Copy + Ord + 'static> SetsByDigest<T> {
     }
 
     pub(super) fn remove(&mut self, digest: Digest, value: T) {
-        let Entry::Occupied(mut set) = self.0.entry(digest) else { return };
+        let Entry::Occupied(mut set) = self.0.entry(digest) else {
+            return;
+        };
         set.get_mut().remove(value);
         if set.get().first.is_none() {
             set.remove();

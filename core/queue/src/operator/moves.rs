@@ -52,7 +52,15 @@ impl Commands {
     /// Begins to move up to `left` ready entries below `below`. The caller may offer others itself.
     #[cold]
     pub(crate) fn begin_move(&mut self, token: u64, below: Sequence, left: u64, kind: MoveKind) {
-        self.moves.push_back(Mover { token, below, left, window: left.min(WINDOW), under_way: 0, moved: 0, kind });
+        self.moves.push_back(Mover {
+            token,
+            below,
+            left,
+            window: left.min(WINDOW),
+            under_way: 0,
+            moved: 0,
+            kind,
+        });
     }
 
     /// Goes on with moves as far as `work` goes.
@@ -64,10 +72,26 @@ impl Commands {
         work: &mut u32,
     ) -> Progress {
         while let Some(mover) = self.moves.front_mut() {
-            let Mover { token, below, left, window, under_way, moved, kind } = *mover;
-            let oldest = cx.entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
+            let Mover {
+                token,
+                below,
+                left,
+                window,
+                under_way,
+                moved,
+                kind,
+            } = *mover;
+            let oldest = cx
+                .entries
+                .oldest_ready()
+                .filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
-                if left > 0 && cx.entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
+                if left > 0
+                    && cx
+                        .entries
+                        .first_barrier()
+                        .is_some_and(|(barrier, _)| barrier < below)
+                {
                     return Progress::Blocked;
                 }
                 if under_way > 0 {
@@ -75,7 +99,10 @@ impl Commands {
                     return Progress::Blocked;
                 }
                 self.moves.pop_front();
-                cx.out.push(Effect::Moved { token, count: moved });
+                cx.out.push(Effect::Moved {
+                    token,
+                    count: moved,
+                });
                 continue;
             };
             if window == 0 {
@@ -85,7 +112,12 @@ impl Commands {
                 mover.window = left.min(WINDOW);
                 return Progress::Yielded;
             }
-            if !marks.may_leave(cx.entries, cx.entries.slot(level, place), left.min(below - sequence), cx.turn) {
+            if !marks.may_leave(
+                cx.entries,
+                cx.entries.slot(level, place),
+                left.min(below - sequence),
+                cx.turn,
+            ) {
                 return Progress::Blocked;
             }
             if *work == 0 {
@@ -104,7 +136,10 @@ impl Commands {
     }
 
     fn mover(&mut self, token: u64) -> &mut Mover {
-        self.moves.iter_mut().find(|m| m.token == token).expect("it is under way")
+        self.moves
+            .iter_mut()
+            .find(|m| m.token == token)
+            .expect("it is under way")
     }
 
     /// An entry that was offered is there now, or cannot be taken: then the move ends.

@@ -29,20 +29,36 @@ pub(super) struct Purge {
 
 impl Purge {
     /// Returns an entry to remove: one that nobody holds and nobody waits for.
-    fn next(&mut self, entries: &mut IndexedEntries, relocations: &Relocations) -> Option<(u8, Sequence)> {
-        if let Some((level, sequence, _)) = entries.oldest_ready().filter(|(_, sequence, _)| *sequence < self.below) {
+    fn next(
+        &mut self,
+        entries: &mut IndexedEntries,
+        relocations: &Relocations,
+    ) -> Option<(u8, Sequence)> {
+        if let Some((level, sequence, _)) = entries
+            .oldest_ready()
+            .filter(|(_, sequence, _)| *sequence < self.below)
+        {
             return Some((level, sequence));
         }
-        let delayed = entries.timers().delayed_below(self.below, &mut self.delayed);
+        let delayed = entries
+            .timers()
+            .delayed_below(self.below, &mut self.delayed);
         let scheduled = delayed.or_else(|| relocations.waiting_below(self.below));
-        scheduled.map(|(sequence, level)| (level, sequence)).or_else(|| entries.damaged_below(self.below))
+        scheduled
+            .map(|(sequence, level)| (level, sequence))
+            .or_else(|| entries.damaged_below(self.below))
     }
 }
 
 impl Commands {
     #[cold]
     pub(crate) fn begin_purge(&mut self, entries: &Entries, token: u64) {
-        self.purges.push_back(Purge { token, below: entries.next_sequence(), count: 0, delayed: Timer::default() });
+        self.purges.push_back(Purge {
+            token,
+            below: entries.next_sequence(),
+            count: 0,
+            delayed: Timer::default(),
+        });
     }
 
     /// Goes on with purges as far as `work` goes.
@@ -55,7 +71,10 @@ impl Commands {
     ) -> Progress {
         while let Some(purge) = self.purges.front_mut() {
             while let Some((level, sequence)) = purge.next(cx.entries, relocations) {
-                let place = cx.entries.find(level, sequence).expect("what is ready or set aside is in its list");
+                let place = cx
+                    .entries
+                    .find(level, sequence)
+                    .expect("what is ready or set aside is in its list");
                 let slot = cx.entries.slot(level, place);
                 let ready = slot.packed.state() == State::Available;
                 if ready && !marks.may_leave(cx.entries, slot, purge.below - sequence, cx.turn) {
@@ -71,7 +90,10 @@ impl Commands {
             if cx.entries.want_page_below(purge.below) {
                 return Progress::Blocked;
             }
-            cx.out.push(Effect::Purged { token: purge.token, count: purge.count });
+            cx.out.push(Effect::Purged {
+                token: purge.token,
+                count: purge.count,
+            });
             self.purges.pop_front();
         }
         Progress::Done

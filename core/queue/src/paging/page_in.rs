@@ -11,7 +11,11 @@ use packhorse_store::{LoadEntries, LoadedEntries, RecoveredEntry, Summary, Ticke
 
 impl Paging<'_> {
     /// Returns the next load, unless one is in flight.
-    pub(crate) fn begin_load(&mut self, window: Window, expiry_queue: &Target) -> Option<(LoadEntries, Ticket)> {
+    pub(crate) fn begin_load(
+        &mut self,
+        window: Window,
+        expiry_queue: &Target,
+    ) -> Option<(LoadEntries, Ticket)> {
         if self.pager.loading.is_some() {
             return None;
         }
@@ -42,17 +46,27 @@ impl Paging<'_> {
         }
         loop {
             let (level, sequence) = self.pager.wanted.pop_front()?;
-            let Some(&page) = self.entries.list(level).pages.covering(sequence) else { continue };
+            let Some(&page) = self.entries.list(level).pages.covering(sequence) else {
+                continue;
+            };
             let Summary { first, last, .. } = page.summary;
             let count = (sequence - first + window.load_entries()).min(window.page_entries) as u32;
-            let load = LoadEntries { queue: self.entries.id(), level, first, last, count };
+            let load = LoadEntries {
+                queue: self.entries.id(),
+                level,
+                first,
+                last,
+                count,
+            };
             self.pager.loading = Some(load);
             return Some((load, page.stored_by));
         }
     }
 
     fn is_in_a_page(&self, sequence: Sequence) -> bool {
-        self.entries.lists().any(|list| list.pages.covering(sequence).is_some())
+        self.entries
+            .lists()
+            .any(|list| list.pages.covering(sequence).is_some())
     }
 
     /// Takes the store's answer. Returns how many entries it lacks, or `None` if no such load is in flight.
@@ -72,11 +86,18 @@ impl Paging<'_> {
                 self.restore(entry, &mut page.summary, turn);
             }
         }
-        self.entries.list_mut(load.level).pages.touch(load.first..=end);
+        self.entries
+            .list_mut(load.level)
+            .pages
+            .touch(load.first..=end);
         if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_page_loaded();
         }
-        match self.pager.first_from(end + 1).filter(|first| *first <= load.last) {
+        match self
+            .pager
+            .first_from(end + 1)
+            .filter(|first| *first <= load.last)
+        {
             _ if page.summary.count == 0 => {}
             Some(first) => {
                 page.summary.first = first;
@@ -88,11 +109,27 @@ impl Paging<'_> {
     }
 
     /// Gives a paged, ready entry a slot without a load. Only its length is real, so the caller must discard it at once.
-    pub(crate) fn restore_for_discard(&mut self, level: u8, sequence: Sequence, length: u32, turn: &mut Turn<'_>) {
-        let last = self.entries.list(level).pages.covering(sequence).expect("a paged entry has a page").summary.last;
+    pub(crate) fn restore_for_discard(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        length: u32,
+        turn: &mut Turn<'_>,
+    ) {
+        let last = self
+            .entries
+            .list(level)
+            .pages
+            .covering(sequence)
+            .expect("a paged entry has a page")
+            .summary
+            .last;
         let mut page = self.take_page(level, last);
         let entry = RecoveredEntry {
-            key: EntryKey { queue: self.entries.id(), sequence },
+            key: EntryKey {
+                queue: self.entries.id(),
+                sequence,
+            },
             head: Head {
                 arrived_ms: page.summary.arrived_ms,
                 ttl_ms: 0,
@@ -101,7 +138,11 @@ impl Paging<'_> {
                 flags: HeadFlags::PERSISTENT,
                 format: ContentFormat::default(),
             },
-            content: Content::Body(Resident { buffer: 0, offset: 0, length }),
+            content: Content::Body(Resident {
+                buffer: 0,
+                offset: 0,
+                length,
+            }),
             deliveries: 0,
             attempts: 0,
             suspect: None,
@@ -110,7 +151,12 @@ impl Paging<'_> {
         self.pager.paged.remove(sequence);
         self.restore(entry, &mut page.summary, turn);
         // The answer to a load needs its page, even an empty one.
-        if page.summary.count > 0 || self.pager.loading.is_some_and(|load| (load.level, load.last) == (level, last)) {
+        if page.summary.count > 0
+            || self
+                .pager
+                .loading
+                .is_some_and(|load| (load.level, load.last) == (level, last))
+        {
             self.put_page(page, turn);
         } else if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_page_loaded();
@@ -119,12 +165,17 @@ impl Paging<'_> {
 
     /// Moves an entry from its page into its list.
     fn restore(&mut self, mut entry: RecoveredEntry, page: &mut Summary, turn: &mut Turn<'_>) {
-        if let Some(at_ms) = self.timers.commit_time(self.entries, entry.key.sequence, &entry.head) {
+        if let Some(at_ms) = self
+            .timers
+            .commit_time(self.entries, entry.key.sequence, &entry.head)
+        {
             entry.head.restart_ttl(at_ms);
         }
 
         let (sequence, head) = (entry.key.sequence, entry.head);
-        let was_delayed = head.due_ms().is_some_and(|due_ms| due_ms >= page.first_due_ms);
+        let was_delayed = head
+            .due_ms()
+            .is_some_and(|due_ms| due_ms >= page.first_due_ms);
         // A recovered summary may count too many entries as delayed. The last ones then make up for it.
         let counts_as_delayed = page.delayed == page.count || page.delayed > 0 && was_delayed;
         page.delayed -= u64::from(counts_as_delayed);
@@ -133,25 +184,51 @@ impl Paging<'_> {
         if head.due_ms().is_none() {
             page.arrived_ms = head.arrived_ms;
         }
-        let is_delayed = self.timers.resume_delay(self.entries, sequence, &head, turn);
-        let state = |is_delayed| if is_delayed { State::Scheduled } else { State::Available };
-        self.entries.counts_mut().shift(state(counts_as_delayed), state(is_delayed), 1, entry.content.length());
-        let Slot { mut packed, .. } = self.entries.unpack(RecoveredEntry { suspect: None, ..entry }, state(is_delayed));
+        let is_delayed = self
+            .timers
+            .resume_delay(self.entries, sequence, &head, turn);
+        let state = |is_delayed| {
+            if is_delayed {
+                State::Scheduled
+            } else {
+                State::Available
+            }
+        };
+        self.entries.counts_mut().shift(
+            state(counts_as_delayed),
+            state(is_delayed),
+            1,
+            entry.content.length(),
+        );
+        let Slot { mut packed, .. } = self.entries.unpack(
+            RecoveredEntry {
+                suspect: None,
+                ..entry
+            },
+            state(is_delayed),
+        );
         if is_delayed {
             packed.set_delayed(true);
         }
-        self.entries.list_mut(page.level).page_in(Slot { sequence, packed });
+        self.entries
+            .list_mut(page.level)
+            .page_in(Slot { sequence, packed });
         self.pager.needed.remove(&sequence);
         if is_delayed {
             return;
         }
-        self.matching.on_paged_in(self.entries, self.consumers, head.flags);
+        self.matching
+            .on_paged_in(self.entries, self.consumers, head.flags);
         if was_delayed || counts_as_delayed {
             self.recall_cursors(page.level, sequence);
         }
         if packed.is_timed() && self.entries.runs_timers() {
-            let place = self.entries.find(page.level, sequence).expect("a ready entry is in its list");
-            self.timers.watch_expiry(self.entries, page.level, place, turn);
+            let place = self
+                .entries
+                .find(page.level, sequence)
+                .expect("a ready entry is in its list");
+            self.timers
+                .watch_expiry(self.entries, page.level, place, turn);
         }
     }
 
@@ -160,12 +237,21 @@ impl Paging<'_> {
     fn write_off(&mut self, page: &Summary) -> u64 {
         self.entries.on_missing(page);
         let mut from = 0;
-        while let Some(sequence) = self.pager.first_from(from).filter(|sequence| *sequence <= page.last) {
+        while let Some(sequence) = self
+            .pager
+            .first_from(from)
+            .filter(|sequence| *sequence <= page.last)
+        {
             from = sequence + 1;
             if !self.is_in_a_page(sequence) {
                 self.pager.paged.remove(sequence);
             }
-            if self.entries.list(page.level).pages.covering(sequence).is_none()
+            if self
+                .entries
+                .list(page.level)
+                .pages
+                .covering(sequence)
+                .is_none()
                 && let Some(matcher) = self.matching.matcher_mut()
             {
                 matcher.on_unready(page.level, sequence, HeadFlags::default());
@@ -178,7 +264,13 @@ impl Paging<'_> {
 impl Pager {
     /// Returns how many bodies to load at `from`, up to `max`, and keeps their entries in memory meanwhile.
     /// If the entry itself must be loaded first, asks for that and returns `None`.
-    pub(crate) fn resident_run(&mut self, entries: &mut Entries, level: u8, from: Sequence, max: u32) -> Option<u32> {
+    pub(crate) fn resident_run(
+        &mut self,
+        entries: &mut Entries,
+        level: u8,
+        from: Sequence,
+        max: u32,
+    ) -> Option<u32> {
         let list = entries.try_list_mut(level)?;
         let state = list.find(from).map(|place| list.slot(place).packed.state());
         if !matches!(state, Some(State::Available | State::Acquired)) {
@@ -187,7 +279,9 @@ impl Pager {
         }
         let barrier = list.pages.barrier_from(from).unwrap_or(Sequence::MAX);
         let run = list.from(from).take_while(|slot| slot.sequence <= barrier);
-        let (count, last) = (1..=max.min(self.load_entries.max(1) as u32)).zip(run).last()?;
+        let (count, last) = (1..=max.min(self.load_entries.max(1) as u32))
+            .zip(run)
+            .last()?;
         let last = last.sequence;
         list.pages.touch(from..=last);
         Some(count)
@@ -195,10 +289,15 @@ impl Pager {
 
     /// Keeps the entries whose bodies have arrived, and asks for the next page if their reader is close to it.
     pub(crate) fn read_ahead(&mut self, entries: &mut Entries, level: u8, from: Sequence) {
-        let Some(list) = entries.try_list_mut(level) else { return };
+        let Some(list) = entries.try_list_mut(level) else {
+            return;
+        };
         list.pages.touch(from..=from);
         if let Some(barrier) = list.pages.barrier_from(from)
-            && list.from(from).nth(self.load_entries as usize).is_none_or(|slot| slot.sequence >= barrier)
+            && list
+                .from(from)
+                .nth(self.load_entries as usize)
+                .is_none_or(|slot| slot.sequence >= barrier)
         {
             self.want(level, barrier);
         }

@@ -42,12 +42,15 @@ impl Paging<'_> {
         pager.left = pager.left.min(resident);
         (pager.window_entries, pager.load_entries) = (window.entries, window.load_entries());
         // The margin keeps the cost of sweeps proportional to new entries, however many must stay.
-        let is_worthwhile = resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
+        let is_worthwhile =
+            resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
         let mut sweep = match pager.sweep.take() {
             Some(sweep) if resident > 0 => sweep,
             _ if resident > kept.entries && is_worthwhile => Box::new(self.begin_sweep(window)),
             _ => {
-                self.pager.release_if(|pager| pager.count == 0 && pager.pins.is_empty() && resident <= window.entries);
+                self.pager.release_if(|pager| {
+                    pager.count == 0 && pager.pins.is_empty() && resident <= window.entries
+                });
                 return false;
             }
         };
@@ -56,7 +59,12 @@ impl Paging<'_> {
             if higher == 0 {
                 return true;
             }
-            *sweep = Sweep { level: sweep.level + 1 + higher.trailing_zeros() as u8, from: 0, head: 0, ..*sweep };
+            *sweep = Sweep {
+                level: sweep.level + 1 + higher.trailing_zeros() as u8,
+                from: 0,
+                head: 0,
+                ..*sweep
+            };
         }
         self.pager.sweep = Some(sweep);
         true
@@ -65,20 +73,42 @@ impl Paging<'_> {
     /// Under the smallest windows there are very many queues, and one without consumers keeps neither head nor tail.
     fn kept(&self, window: Window) -> Window {
         let is_bare = window.entries < window.threshold() && self.consumers.len() == 0;
-        Window { entries: if is_bare { 0 } else { window.entries }, ..window }
+        Window {
+            entries: if is_bare { 0 } else { window.entries },
+            ..window
+        }
     }
 
     fn begin_sweep(&mut self, window: Window) -> Sweep {
         self.pager.left = self.pager.resident(self.entries);
-        let has_shrunk = core::mem::replace(&mut self.pager.swept_for, window.entries) > window.entries;
-        let ranges = 2 * window.part() / window.load_entries() / u64::from(self.entries.level_bits().count_ones());
+        let has_shrunk =
+            core::mem::replace(&mut self.pager.swept_for, window.entries) > window.entries;
+        let ranges = 2 * window.part()
+            / window.load_entries()
+            / u64::from(self.entries.level_bits().count_ones());
         for level in 0..10 {
-            let Some(List { pages, .. }) = self.entries.try_list_mut(level) else { continue };
-            if has_shrunk { pages.clear_recent() } else { pages.limit_recent(ranges) }
+            let Some(List { pages, .. }) = self.entries.try_list_mut(level) else {
+                continue;
+            };
+            if has_shrunk {
+                pages.clear_recent()
+            } else {
+                pages.limit_recent(ranges)
+            }
         }
-        let (tail, horizon) =
-            (self.entries.next_sequence().saturating_sub(self.kept(window).part()), self.timers.horizon(window.part()));
-        Sweep { level: self.entries.level_bits().trailing_zeros() as u8, from: 0, head: 0, tail, horizon }
+        let (tail, horizon) = (
+            self.entries
+                .next_sequence()
+                .saturating_sub(self.kept(window).part()),
+            self.timers.horizon(window.part()),
+        );
+        Sweep {
+            level: self.entries.level_bits().trailing_zeros() as u8,
+            from: 0,
+            head: 0,
+            tail,
+            horizon,
+        }
     }
 
     /// Returns whether the level has more to visit.
@@ -91,10 +121,16 @@ impl Paging<'_> {
     ) -> bool {
         let (list, head) = (
             self.entries.list(sweep.level),
-            self.kept(window).part().div_ceil(self.entries.level_bits().count_ones().into()),
+            self.kept(window)
+                .part()
+                .div_ceil(self.entries.level_bits().count_ones().into()),
         );
         let (mut victims, mut recent, start) = (Vec::new(), 0, sweep.from);
-        for slot in list.from(start).take(SLICE).take_while(|slot| slot.sequence < sweep.tail) {
+        for slot in list
+            .from(start)
+            .take(SLICE)
+            .take_while(|slot| slot.sequence < sweep.tail)
+        {
             sweep.from = slot.sequence + 1;
             if recent <= slot.sequence {
                 recent = list.pages.recent_from(slot.sequence);
@@ -117,24 +153,47 @@ impl Paging<'_> {
     }
 
     /// Returns whether the store can restore an entry, and neither a flag, a back-off nor a pin keeps its slot.
-    fn may_page(&self, &Slot { sequence, ref packed }: &Slot) -> bool {
+    fn may_page(
+        &self,
+        &Slot {
+            sequence,
+            ref packed,
+        }: &Slot,
+    ) -> bool {
         let is_waiting = match packed.state() {
             State::Available => true,
             State::Scheduled => !self.timers.backs_off(sequence),
             _ => false,
         };
         // A redelivery can change a last-value key, and a group may have the entry parked.
-        let must_stay_indexed = packed.history != NONE || packed.head().flags.has(HeadFlags::GROUPED);
+        let must_stay_indexed =
+            packed.history != NONE || packed.head().flags.has(HeadFlags::GROUPED);
         is_waiting
             && !(must_stay_indexed && self.matching.keeps_last_values())
             && packed.has(Flag::Stored)
-            && ![Flag::Large, Flag::Held, Flag::Restricted].into_iter().any(|flag| packed.has(flag))
-            && !self.pager.pins.values().any(|pinned| pinned.contains(sequence))
+            && ![Flag::Large, Flag::Held, Flag::Restricted]
+                .into_iter()
+                .any(|flag| packed.has(flag))
+            && !self
+                .pager
+                .pins
+                .values()
+                .any(|pinned| pinned.contains(sequence))
     }
 
     /// Moves the first of `victims` into one page. Returns how many it has dealt with.
-    fn fill_page(&mut self, level: u8, victims: &[Slot], window: Window, turn: &mut Turn<'_>) -> usize {
-        let loading = self.pager.loading.filter(|load| load.level == level).map(|load| load.last);
+    fn fill_page(
+        &mut self,
+        level: u8,
+        victims: &[Slot],
+        window: Window,
+        turn: &mut Turn<'_>,
+    ) -> usize {
+        let loading = self
+            .pager
+            .loading
+            .filter(|load| load.level == level)
+            .map(|load| load.last);
         let is_busy = |page: &Page| page.is_overdue || Some(page.summary.last) == loading;
         let (pages, first) = (&self.entries.list(level).pages, victims[0].sequence);
         let below = |end| victims.partition_point(|slot| slot.sequence < end);
@@ -148,34 +207,75 @@ impl Paging<'_> {
                         && !is_busy(page)
                         && pages.recent_from(page.summary.last) > first
                 });
-                let next = pages.at_or_after(first).map_or(Sequence::MAX, |next| next.summary.first);
+                let next = pages
+                    .at_or_after(first)
+                    .map_or(Sequence::MAX, |next| next.summary.first);
                 let free = window.page_entries - page.map_or(0, |page| page.summary.count);
-                (page, below(next.min(pages.recent_from(first))).min(free as usize))
+                (
+                    page,
+                    below(next.min(pages.recent_from(first))).min(free as usize),
+                )
             }
         };
         let last = page.map(|page| page.summary.last);
-        let mut summary = last.map_or(Summary::new(level), |last| self.take_page(level, last).summary);
+        let mut summary = last.map_or(Summary::new(level), |last| {
+            self.take_page(level, last).summary
+        });
         for slot in &victims[..count] {
-            summary.add(slot.sequence, &self.timers.suspend(slot), slot.packed.length());
+            summary.add(
+                slot.sequence,
+                &self.timers.suspend(slot),
+                slot.packed.length(),
+            );
             self.drop_slot(slot, window, turn);
         }
         let stored_by = Ticket(turn.ticket.0 - u64::from(turn.batch.is_empty()));
-        self.put_page(Page { summary, stored_by, is_overdue: false }, turn);
+        self.put_page(
+            Page {
+                summary,
+                stored_by,
+                is_overdue: false,
+            },
+            turn,
+        );
         count
     }
 
-    fn drop_slot(&mut self, slot @ &Slot { sequence, ref packed }: &Slot, window: Window, turn: &mut Turn<'_>) {
+    fn drop_slot(
+        &mut self,
+        slot @ &Slot {
+            sequence,
+            ref packed,
+        }: &Slot,
+        window: Window,
+        turn: &mut Turn<'_>,
+    ) {
         if packed.history != NONE {
             let history = self.entries.histories().get(packed.history);
-            let (entry, deliveries, attempts) =
-                (EntryKey { queue: self.entries.id(), sequence }, history.deliveries, history.attempts);
+            let (entry, deliveries, attempts) = (
+                EntryKey {
+                    queue: self.entries.id(),
+                    sequence,
+                },
+                history.deliveries,
+                history.attempts,
+            );
             let overlay = self.entries.histories_mut().remove(packed.history);
             // The history of a persistent entry is stored whenever it changes.
             if !packed.persistent() {
-                turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay });
+                turn.batch.push(Op::Redeliver {
+                    entry,
+                    deliveries,
+                    attempts,
+                    overlay,
+                });
             }
         }
-        if let Some(matcher) = self.matching.matcher_mut().filter(|_| packed.state() == State::Available) {
+        if let Some(matcher) = self
+            .matching
+            .matcher_mut()
+            .filter(|_| packed.state() == State::Available)
+        {
             matcher.on_paged_out(slot, window);
         }
         self.entries.list_mut(packed.level()).page_out(sequence);

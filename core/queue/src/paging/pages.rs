@@ -24,7 +24,11 @@ pub(super) struct Page {
 impl Page {
     pub(super) fn timer(&self) -> Option<Timer> {
         let at_ms = self.summary.first_due_ms.min(self.summary.expires_ms);
-        (at_ms != u64::MAX && !self.is_overdue).then_some((at_ms, self.summary.last, self.summary.level))
+        (at_ms != u64::MAX && !self.is_overdue).then_some((
+            at_ms,
+            self.summary.last,
+            self.summary.level,
+        ))
     }
 }
 
@@ -52,7 +56,10 @@ impl Pages {
         if self.barrier? >= from {
             return self.barrier;
         }
-        self.open.range(from..).next().map(|last| self.by_last[last].summary.first.max(from))
+        self.open
+            .range(from..)
+            .next()
+            .map(|last| self.by_last[last].summary.first.max(from))
     }
 
     pub(crate) fn may_be_ready(&self, sequence: Sequence) -> bool {
@@ -66,7 +73,11 @@ impl Pages {
     /// Returns the earliest arrival in the first page and in the first open one.
     pub(crate) fn arrived_ms(&self) -> Option<u64> {
         let open = self.open.first().map(|last| &self.by_last[last].summary);
-        self.summaries().take(1).chain(open).map(|page| page.arrived_ms).min()
+        self.summaries()
+            .take(1)
+            .chain(open)
+            .map(|page| page.arrived_ms)
+            .min()
     }
 
     pub(super) fn at_or_after(&self, sequence: Sequence) -> Option<&Page> {
@@ -74,15 +85,25 @@ impl Pages {
     }
 
     pub(super) fn covering(&self, sequence: Sequence) -> Option<&Page> {
-        self.at_or_after(sequence).filter(|page| page.summary.first <= sequence)
+        self.at_or_after(sequence)
+            .filter(|page| page.summary.first <= sequence)
     }
 
     pub(super) fn before(&self, sequence: Sequence) -> Option<&Page> {
-        self.by_last.range(..sequence).next_back().map(|(_, page)| page)
+        self.by_last
+            .range(..sequence)
+            .next_back()
+            .map(|(_, page)| page)
     }
 
     pub(super) fn insert(&mut self, page: Page) {
-        let Summary { first, last, count, delayed, .. } = page.summary;
+        let Summary {
+            first,
+            last,
+            count,
+            delayed,
+            ..
+        } = page.summary;
         self.by_last.insert(last, page);
         if count > delayed || page.is_overdue {
             self.open.insert(last);
@@ -92,20 +113,31 @@ impl Pages {
 
     pub(super) fn remove(&mut self, last: Sequence) -> Page {
         self.open.remove(&last);
-        self.barrier = self.open.first().map(|last| self.by_last[last].summary.first);
-        self.by_last.remove(&last).expect("a page is named by its last sequence number")
+        self.barrier = self
+            .open
+            .first()
+            .map(|last| self.by_last[last].summary.first);
+        self.by_last
+            .remove(&last)
+            .expect("a page is named by its last sequence number")
     }
 
     /// Notes that a range is being read.
     pub(super) fn touch(&mut self, range: RangeInclusive<Sequence>) {
-        let known = self.recent.iter().position(|known| known.contains(range.start()) && known.contains(range.end()));
+        let known = self
+            .recent
+            .iter()
+            .position(|known| known.contains(range.start()) && known.contains(range.end()));
         let range = known.and_then(|at| self.recent.remove(at)).unwrap_or(range);
         self.recent.truncate(MAX_RECENT - 1);
         self.recent.push_front(range);
     }
 
     pub(super) fn limit_recent(&mut self, ranges: u64) {
-        self.recent.allocated().into_iter().for_each(|recent| recent.truncate(MIN_RECENT.max(ranges as usize)));
+        self.recent
+            .allocated()
+            .into_iter()
+            .for_each(|recent| recent.truncate(MIN_RECENT.max(ranges as usize)));
     }
 
     pub(super) fn clear_recent(&mut self) {
@@ -115,6 +147,9 @@ impl Pages {
     /// Returns the first recently read position at or above `from`.
     pub(super) fn recent_from(&self, from: Sequence) -> Sequence {
         let ranges = self.recent.iter().filter(|range| *range.end() >= from);
-        ranges.map(|range| from.max(*range.start())).min().unwrap_or(Sequence::MAX)
+        ranges
+            .map(|range| from.max(*range.start()))
+            .min()
+            .unwrap_or(Sequence::MAX)
     }
 }

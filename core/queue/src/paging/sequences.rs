@@ -49,10 +49,17 @@ pub(super) struct SequenceSet {
 }
 
 impl SequenceSet {
-    pub(super) const EMPTY: SequenceSet = SequenceSet { range: 0..0, bitmaps: Lazy::NEW };
+    pub(super) const EMPTY: SequenceSet = SequenceSet {
+        range: 0..0,
+        bitmaps: Lazy::NEW,
+    };
 
     pub(super) fn insert(&mut self, new: Range<Sequence>) {
-        let old = if self.range.is_empty() { new.start..new.start } else { self.range.clone() };
+        let old = if self.range.is_empty() {
+            new.start..new.start
+        } else {
+            self.range.clone()
+        };
         if self.bitmaps.is_empty() && old.end == new.start && new.end - old.start <= SPAN {
             self.range = old.start..new.end;
         } else {
@@ -69,8 +76,11 @@ impl SequenceSet {
     fn set_bits(&mut self, Range { mut start, end }: Range<Sequence>) {
         while start < end {
             let count = (end - start).min(64 - start % 64);
-            *self.bitmaps.entry(start / SPAN).or_default().word(start % SPAN) |=
-                (u64::MAX >> (64 - count)) << (start % 64);
+            *self
+                .bitmaps
+                .entry(start / SPAN)
+                .or_default()
+                .word(start % SPAN) |= (u64::MAX >> (64 - count)) << (start % 64);
             start += count;
         }
     }
@@ -81,7 +91,10 @@ impl SequenceSet {
             return true;
         }
         self.expand();
-        let Some(bitmap) = self.bitmaps.get_mut(&(sequence / SPAN)).filter(|bitmap| bitmap.contains(sequence % SPAN))
+        let Some(bitmap) = self
+            .bitmaps
+            .get_mut(&(sequence / SPAN))
+            .filter(|bitmap| bitmap.contains(sequence % SPAN))
         else {
             return false;
         };
@@ -94,7 +107,10 @@ impl SequenceSet {
 
     pub(super) fn contains(&self, sequence: Sequence) -> bool {
         self.range.contains(&sequence)
-            || self.bitmaps.get(&(sequence / SPAN)).is_some_and(|bitmap| bitmap.contains(sequence % SPAN))
+            || self
+                .bitmaps
+                .get(&(sequence / SPAN))
+                .is_some_and(|bitmap| bitmap.contains(sequence % SPAN))
     }
 
     pub(super) fn first_from(&self, from: Sequence) -> Option<Sequence> {
@@ -102,11 +118,17 @@ impl SequenceSet {
             return (from < self.range.end).then(|| from.max(self.range.start));
         }
         let mut bitmaps = self.bitmaps.range(from / SPAN..);
-        bitmaps.find_map(|(at, bitmap)| Some(at * SPAN + bitmap.first_from(from.saturating_sub(at * SPAN))?))
+        bitmaps.find_map(|(at, bitmap)| {
+            Some(at * SPAN + bitmap.first_from(from.saturating_sub(at * SPAN))?)
+        })
     }
 
     pub(super) fn len(&self) -> u64 {
-        let bits = self.bitmaps.values().flat_map(|bitmap| bitmap.0).map(|word| u64::from(word.count_ones()));
+        let bits = self
+            .bitmaps
+            .values()
+            .flat_map(|bitmap| bitmap.0)
+            .map(|word| u64::from(word.count_ones()));
         self.range.end - self.range.start + bits.sum::<u64>()
     }
 }
@@ -131,8 +153,14 @@ mod tests {
             plain.extend(range);
         }
         for sequence in (0..5_000).map(|n| n * 37 % 5_000) {
-            assert_eq!((set.len(), set.contains(sequence)), (plain.len() as u64, plain.contains(&sequence)));
-            assert_eq!(set.first_from(sequence), plain.range(sequence..).next().copied());
+            assert_eq!(
+                (set.len(), set.contains(sequence)),
+                (plain.len() as u64, plain.contains(&sequence))
+            );
+            assert_eq!(
+                set.first_from(sequence),
+                plain.range(sequence..).next().copied()
+            );
             assert_eq!(set.remove(sequence), plain.remove(&sequence));
         }
         assert!(set.bitmaps.is_empty());

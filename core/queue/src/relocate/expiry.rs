@@ -11,24 +11,41 @@ const OFFERS_PER_DISPATCH: usize = 32;
 
 impl Relocations {
     pub(crate) fn expire(&mut self, cx: &mut Context<'_, '_>, level: u8, sequence: Sequence) {
-        let place = cx.entries.find(level, sequence).expect("a ready entry is in its list");
+        let place = cx
+            .entries
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
         if cx.entries.dead_letters() || cx.entries.name().as_str() == DELAY_QUEUE {
             // The entry arrived before the queue got this role, or its time to live is meant for a later queue.
             cx.entries.slot_mut(level, place).packed.clear_ttl();
         } else if cx.entries.policy().discard_expired {
-            cx.entries.discard(level, place, DiscardReason::Expired, cx.turn);
+            cx.entries
+                .discard(level, place, DiscardReason::Expired, cx.turn);
         } else {
-            self.divert_later(cx, level, place, Cause::Letter { reason: Reason::Expired, detail: String::new() });
+            self.divert_later(
+                cx,
+                level,
+                place,
+                Cause::Letter {
+                    reason: Reason::Expired,
+                    detail: String::new(),
+                },
+            );
             self.expired.defer((sequence, level));
         }
     }
 
     pub(crate) fn offer_expired(&mut self, cx: &mut Context<'_, '_>) {
         for _ in 0..OFFERS_PER_DISPATCH {
-            let Some((sequence, level)) = self.expired.pop_due(cx.turn.now.mono_us) else { return };
+            let Some((sequence, level)) = self.expired.pop_due(cx.turn.now.mono_us) else {
+                return;
+            };
             if cx.entries.policy().discard_expired {
                 // The setting changed while the entry waited.
-                let place = cx.entries.find(level, sequence).expect("an expired entry is in its list");
+                let place = cx
+                    .entries
+                    .find(level, sequence)
+                    .expect("an expired entry is in its list");
                 self.discard(cx.entries, level, place, DiscardReason::Expired, cx.turn);
             } else {
                 self.offer_relocation(cx, level, sequence);

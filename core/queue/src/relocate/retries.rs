@@ -23,8 +23,12 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(super) const EMPTY: Target =
-        Target { active: SortedMap::new(), timers: SortedSet::new(), backlog: SortedSet::new(), is_full: false };
+    pub(super) const EMPTY: Target = Target {
+        active: SortedMap::new(),
+        timers: SortedSet::new(),
+        backlog: SortedSet::new(),
+        is_full: false,
+    };
 
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
@@ -58,7 +62,11 @@ impl Target {
 
     /// Returns the next entry to offer now. The entry stays active until it is removed.
     pub(super) fn pop_due(&mut self, now_us: u64) -> Option<Entry> {
-        let entry = if self.timers.first().is_some_and(|(at_us, _)| *at_us <= now_us) {
+        let entry = if self
+            .timers
+            .first()
+            .is_some_and(|(at_us, _)| *at_us <= now_us)
+        {
             self.timers.pop_first()?.1
         } else if self.can_activate() {
             self.backlog.pop_first()?
@@ -75,7 +83,11 @@ impl Target {
 
     /// The monotonic time of the next offer, in microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        if self.can_activate() { Some(0) } else { self.timers.first().map(|(at_us, _)| *at_us) }
+        if self.can_activate() {
+            Some(0)
+        } else {
+            self.timers.first().map(|(at_us, _)| *at_us)
+        }
     }
 
     /// Number of entries that wait for an offer.
@@ -92,6 +104,11 @@ impl Target {
     /// entries first would activate others and then miss them while they are being offered.
     pub(super) fn waiting_below(&self, below: Sequence) -> Option<Entry> {
         let timed = self.timers.iter().map(|(_, entry)| entry);
-        self.backlog.first().into_iter().chain(timed).copied().find(|(sequence, _)| *sequence < below)
+        self.backlog
+            .first()
+            .into_iter()
+            .chain(timed)
+            .copied()
+            .find(|(sequence, _)| *sequence < below)
     }
 }

@@ -39,16 +39,28 @@ impl Settlement<'_, '_> {
     /// Expires a delivery whatever the broker's clock says, because its client would only discard it again.
     #[cold]
     pub(crate) fn expire_delivery(&mut self, key: DeliveryKey) {
-        let Some(place) = self.delivery(key) else { return };
+        let Some(place) = self.delivery(key) else {
+            return;
+        };
         if self.cx.entries.dead_letters() || self.cx.entries.policy().expiry.is_none() {
-            self.settle(key, Outcome::Reject { detail: String::from("the consumer found it expired") });
+            self.settle(
+                key,
+                Outcome::Reject {
+                    detail: String::from("the consumer found it expired"),
+                },
+            );
             return;
         }
         let history = self.cx.entries.slot(key.level, place).packed.history;
-        self.cx.entries.histories_mut().get_mut(history).owes_backoff = false;
+        self.cx
+            .entries
+            .histories_mut()
+            .get_mut(history)
+            .owes_backoff = false;
         self.settle(key, Outcome::ReturnUnseen);
         if self.cx.entries.slot(key.level, place).packed.state() == State::Available {
-            self.relocations.expire(&mut self.cx, key.level, key.sequence);
+            self.relocations
+                .expire(&mut self.cx, key.level, key.sequence);
         }
     }
 }

@@ -28,8 +28,14 @@ impl Backoff {
     pub fn decode(meta: &Meta) -> Option<Backoff> {
         let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_be_bytes);
         let (queue, sequence) = meta.key.split_at_checked(8)?;
-        let entry = EntryKey { queue: QueueId(number(queue)?), sequence: number(sequence)? };
-        Some(Backoff { entry, due_ms: number(meta.value.as_ref()?)? })
+        let entry = EntryKey {
+            queue: QueueId(number(queue)?),
+            sequence: number(sequence)?,
+        };
+        Some(Backoff {
+            entry,
+            due_ms: number(meta.value.as_ref()?)?,
+        })
     }
 }
 
@@ -41,15 +47,24 @@ pub(super) fn record(queue: QueueId, sequence: Sequence, due_ms: Option<u64>) ->
 
 impl Timers {
     /// Records the back-off of an entry whose delivery has failed. Returns when it ends, or `None` if there is none.
-    pub(crate) fn begin_backoff(&mut self, entries: &Entries, slot: &Slot, turn: &mut Turn<'_>) -> Option<u64> {
-        let delay_ms = entries.policy().backoff_ms(entries.histories().get(slot.packed.history).attempts);
+    pub(crate) fn begin_backoff(
+        &mut self,
+        entries: &Entries,
+        slot: &Slot,
+        turn: &mut Turn<'_>,
+    ) -> Option<u64> {
+        let delay_ms = entries
+            .policy()
+            .backoff_ms(entries.histories().get(slot.packed.history).attempts);
         if delay_ms == 0 {
             return None;
         }
         // Part of the current millisecond has passed.
-        let due_ms = (turn.broker_ms + 1 + delay_ms).min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));
+        let due_ms = (turn.broker_ms + 1 + delay_ms)
+            .min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));
         if slot.packed.persistent() {
-            turn.batch.push(record(entries.id(), slot.sequence, Some(due_ms)));
+            turn.batch
+                .push(record(entries.id(), slot.sequence, Some(due_ms)));
         }
         self.backoffs.insert(slot.sequence, due_ms);
         Some(due_ms)
@@ -63,7 +78,10 @@ impl Timers {
         backoff: Backoff,
         turn: &mut Turn<'_>,
     ) -> Option<(Timer, Place)> {
-        let Backoff { entry: EntryKey { sequence, .. }, due_ms } = backoff;
+        let Backoff {
+            entry: EntryKey { sequence, .. },
+            due_ms,
+        } = backoff;
         if let Some((level, place, State::Available)) = entries.find_live(sequence) {
             self.backoffs.insert(sequence, due_ms);
             return Some(((due_ms, sequence, level), place));

@@ -23,14 +23,25 @@ pub(crate) struct Commit {
 impl Commit {
     pub(crate) fn decode(meta: &Meta) -> Option<Commit> {
         let first = u64::from_be_bytes(meta.key.get(8..)?.try_into().ok()?);
-        let (&[end, at_ms, until_ms], []) = meta.value.as_ref()?.as_chunks::<8>() else { return None };
+        let (&[end, at_ms, until_ms], []) = meta.value.as_ref()?.as_chunks::<8>() else {
+            return None;
+        };
         let [end, at_ms, until_ms] = [end, at_ms, until_ms].map(u64::from_be_bytes);
-        Some(Commit { first, end, at_ms, until_ms })
+        Some(Commit {
+            first,
+            end,
+            at_ms,
+            until_ms,
+        })
     }
 }
 
 fn encode(numbers: &[u64]) -> Bytes {
-    numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<u8>>().into()
+    numbers
+        .iter()
+        .flat_map(|number| number.to_be_bytes())
+        .collect::<Vec<u8>>()
+        .into()
 }
 
 fn record(queue: QueueId, first: Sequence, value: Option<Bytes>) -> Op {
@@ -59,7 +70,13 @@ impl Commits {
     }
 
     /// Stores a commit, and deletes the oldest ones as far as their messages have expired or are below `floor`.
-    pub(crate) fn store(&mut self, queue: QueueId, commit: Commit, floor: Sequence, batch: &mut Batch) {
+    pub(crate) fn store(
+        &mut self,
+        queue: QueueId,
+        commit: Commit,
+        floor: Sequence,
+        batch: &mut Batch,
+    ) {
         while let Some((_, &oldest)) = self.0.first_key_value()
             && (oldest.end <= floor || oldest.until_ms <= commit.at_ms)
         {
@@ -67,7 +84,11 @@ impl Commits {
             batch.push(record(queue, oldest.first, None));
         }
 
-        batch.push(record(queue, commit.first, Some(encode(&[commit.end, commit.at_ms, commit.until_ms]))));
+        batch.push(record(
+            queue,
+            commit.first,
+            Some(encode(&[commit.end, commit.at_ms, commit.until_ms])),
+        ));
         self.0.insert(commit.first, commit);
     }
 

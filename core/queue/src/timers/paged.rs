@@ -16,15 +16,19 @@ pub(crate) struct Horizon {
 
 /// Returns the timer that a ready entry may have, or that of a delayed one.
 fn timer_of(Slot { sequence, packed }: &Slot) -> Option<Timer> {
-    let at_ms = if packed.state() == State::Scheduled { packed.head().due_ms() } else { packed.head().expires_ms() };
+    let at_ms = if packed.state() == State::Scheduled {
+        packed.head().due_ms()
+    } else {
+        packed.head().expires_ms()
+    };
     Some((at_ms?, *sequence, packed.level()))
 }
 
 impl Timers {
     /// Returns the horizon after `count` timers of each kind.
     pub(crate) fn horizon(&self, count: u64) -> Horizon {
-        let [delayed, expiring] =
-            [&self.delayed, &self.expiring].map(|timers| timers.iter().take(count as usize).max().copied());
+        let [delayed, expiring] = [&self.delayed, &self.expiring]
+            .map(|timers| timers.iter().take(count as usize).max().copied());
         Horizon { delayed, expiring }
     }
 
@@ -33,7 +37,9 @@ impl Timers {
             State::Scheduled => (&self.delayed, horizon.delayed),
             _ => (&self.expiring, horizon.expiring),
         };
-        let Some(timer) = timer_of(slot) else { return false };
+        let Some(timer) = timer_of(slot) else {
+            return false;
+        };
         if timers.contains(&timer) {
             Some(timer) <= horizon || timer.0 <= turn.broker_ms
         } else {
@@ -49,7 +55,11 @@ impl Timers {
     /// Removes an entry's timer. Returns its head with only the time that its page must watch.
     pub(crate) fn suspend(&mut self, slot: &Slot) -> Head {
         let (mut packed, is_delayed) = (slot.packed, slot.packed.state() == State::Scheduled);
-        let timers = if is_delayed { &mut self.delayed } else { &mut self.expiring };
+        let timers = if is_delayed {
+            &mut self.delayed
+        } else {
+            &mut self.expiring
+        };
         if !timer_of(slot).is_some_and(|timer| timers.remove(&timer)) || is_delayed {
             packed.clear_ttl();
         }
@@ -58,9 +68,19 @@ impl Timers {
     }
 
     /// Starts the timer of a loaded entry whose delay or back-off continues. Returns whether it does.
-    pub(crate) fn resume_delay(&mut self, entries: &Entries, sequence: Sequence, head: &Head, turn: &Turn<'_>) -> bool {
-        let delay = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms && entries.runs_timers());
-        let Some(due_ms) = self.backoffs.get(&sequence).copied().or(delay) else { return false };
+    pub(crate) fn resume_delay(
+        &mut self,
+        entries: &Entries,
+        sequence: Sequence,
+        head: &Head,
+        turn: &Turn<'_>,
+    ) -> bool {
+        let delay = head
+            .due_ms()
+            .filter(|due_ms| *due_ms > turn.broker_ms && entries.runs_timers());
+        let Some(due_ms) = self.backoffs.get(&sequence).copied().or(delay) else {
+            return false;
+        };
         self.add_delay((due_ms, sequence, head.level()), turn);
         true
     }

@@ -11,10 +11,12 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::{
-    Content, DeadLetter, Head, Identity, LargeId, Numbered, Overlay, Purpose, QueueId, QueueName, Reason, Resident,
-    Sequence, TxnId,
+    Content, DeadLetter, Head, Identity, LargeId, Numbered, Overlay, Purpose, QueueId, QueueName,
+    Reason, Resident, Sequence, TxnId,
 };
-use packhorse_store::{Ahead, Body, Figures, Numbers, Redelivery, Stored, Ticket, TxOps, TxnOp, TxnPart};
+use packhorse_store::{
+    Ahead, Body, Figures, Numbers, Redelivery, Stored, Ticket, TxOps, TxnOp, TxnPart,
+};
 
 /// What is not written weighs so much at most, bytes: bodies, overlays, and [`OP_BYTES`] for each operation.
 const AHEAD_BYTES: u64 = 1 << 20;
@@ -71,15 +73,28 @@ pub(crate) enum Destination {
 impl OnCommit {
     /// Returns what the transaction's record says of the entry with this history, in the queue `address`.
     pub(super) fn to_record(&self, address: &QueueName, history: &History) -> Redelivery {
-        let History { sequence, deliveries, attempts, .. } = *history;
+        let History {
+            sequence,
+            deliveries,
+            attempts,
+            ..
+        } = *history;
         let overlay = self.overlay.clone();
         match &self.destination {
-            Destination::Back(Event::CommitSeen) => {
-                Redelivery { deliveries: deliveries.saturating_add(1), attempts: attempts.saturating_add(1), overlay }
-            }
-            Destination::Back(_) => Redelivery { deliveries, attempts, overlay },
+            Destination::Back(Event::CommitSeen) => Redelivery {
+                deliveries: deliveries.saturating_add(1),
+                attempts: attempts.saturating_add(1),
+                overlay,
+            },
+            Destination::Back(_) => Redelivery {
+                deliveries,
+                attempts,
+                overlay,
+            },
             Destination::Letter { reason, detail } => {
-                let mut overlay = overlay.or_else(|| history.overlay.clone()).unwrap_or_default();
+                let mut overlay = overlay
+                    .or_else(|| history.overlay.clone())
+                    .unwrap_or_default();
                 overlay.dead_letter = Some(Box::new(DeadLetter {
                     reason: *reason,
                     detail: detail.clone(),
@@ -88,7 +103,11 @@ impl OnCommit {
                     deliveries: deliveries.saturating_add(1),
                     leaving: true,
                 }));
-                Redelivery { deliveries, attempts, overlay: Some(overlay) }
+                Redelivery {
+                    deliveries,
+                    attempts,
+                    overlay: Some(overlay),
+                }
             }
         }
     }
@@ -96,12 +115,23 @@ impl OnCommit {
     /// Reverses [`OnCommit::to_record`]. `deliveries` excludes the delivery that ended in the transaction.
     pub(super) fn recovered(record: &Redelivery, deliveries: u32) -> OnCommit {
         let mut overlay = record.overlay.clone();
-        let destination = match overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take()) {
-            Some(letter) => Destination::Letter { reason: letter.reason, detail: letter.detail },
+        let destination = match overlay
+            .as_mut()
+            .filter(|overlay| overlay.leaves())
+            .and_then(|o| o.dead_letter.take())
+        {
+            Some(letter) => Destination::Letter {
+                reason: letter.reason,
+                detail: letter.detail,
+            },
             None if record.deliveries > deliveries => Destination::Back(Event::CommitSeen),
             None => Destination::Back(Event::CommitUnseen),
         };
-        OnCommit { destination, overlay: overlay.filter(|overlay| **overlay != Overlay::default()), refused_by: None }
+        OnCommit {
+            destination,
+            overlay: overlay.filter(|overlay| **overlay != Overlay::default()),
+            refused_by: None,
+        }
     }
 }
 
@@ -174,7 +204,11 @@ impl Part {
         self.adds.push(Add { index, packed });
         self.added_bytes += content.length();
         self.next_index += 1;
-        let pieces = if persistent { &mut self.pieces } else { &mut self.volatile_pieces };
+        let pieces = if persistent {
+            &mut self.pieces
+        } else {
+            &mut self.volatile_pieces
+        };
         if let Content::Body(Resident { buffer, .. }) = content
             && pieces.last() != Some(&buffer)
         {
@@ -185,13 +219,25 @@ impl Part {
             return;
         }
         let content = match content {
-            Content::Body(Resident { buffer, offset, length }) => {
+            Content::Body(Resident {
+                buffer,
+                offset,
+                length,
+            }) => {
                 self.weight += u64::from(length);
-                Stored::Body(Body { piece: buffer as u32, offset, length })
+                Stored::Body(Body {
+                    piece: buffer as u32,
+                    offset,
+                    length,
+                })
             }
             Content::Large { id, length } => Stored::Large { id, length },
         };
-        self.write(TxnOp::Enqueue { index, head, content });
+        self.write(TxnOp::Enqueue {
+            index,
+            head,
+            content,
+        });
     }
 
     /// `op`: of an entry that survives a crash.
@@ -201,9 +247,17 @@ impl Part {
             self.volatile += 1;
             return;
         };
-        if let TxnOp::Acknowledge { redelivery: Some(back), .. } = &op {
+        if let TxnOp::Acknowledge {
+            redelivery: Some(back),
+            ..
+        } = &op
+        {
             let bytes = back.overlay.as_ref().map_or(0, |overlay| {
-                overlay.annotations.len() + overlay.dead_letter.as_ref().map_or(0, |letter| letter.detail.len())
+                overlay.annotations.len()
+                    + overlay
+                        .dead_letter
+                        .as_ref()
+                        .map_or(0, |letter| letter.detail.len())
             });
             self.overlays += bytes as u64;
             self.weight += bytes as u64;
@@ -216,9 +270,16 @@ impl Part {
         self.identities.push(identity);
         if persistent {
             self.write(match identity {
-                Identity::Number(Numbered { producer, number, lowest, .. }) => {
-                    TxnOp::Number { producer, number, floor: lowest }
-                }
+                Identity::Number(Numbered {
+                    producer,
+                    number,
+                    lowest,
+                    ..
+                }) => TxnOp::Number {
+                    producer,
+                    number,
+                    floor: lowest,
+                },
                 Identity::Id(id) => TxnOp::DuplicateId(id),
             });
         }
@@ -252,11 +313,21 @@ impl Part {
 
     #[inline]
     fn goes_ahead(&self, short: bool) -> bool {
-        self.weight >= if short { AHEAD_SHORT_BYTES } else { AHEAD_BYTES }
+        self.weight
+            >= if short {
+                AHEAD_SHORT_BYTES
+            } else {
+                AHEAD_BYTES
+            }
     }
 
     /// What goes ahead, if that is enough by now.
-    pub(super) fn take_ahead(&mut self, txn: TxnId, queue: QueueId, short: bool) -> Option<Box<TxOps>> {
+    pub(super) fn take_ahead(
+        &mut self,
+        txn: TxnId,
+        queue: QueueId,
+        short: bool,
+    ) -> Option<Box<TxOps>> {
         if !self.goes_ahead(short) {
             return None;
         }
@@ -268,7 +339,12 @@ impl Part {
         let others = OP_BYTES * ops.len() as u64 + core::mem::take(&mut self.overlays);
         self.ahead.bytes += core::mem::take(&mut self.weight) - others;
         self.pieces.clear();
-        Some(Box::new(TxOps { txn, queue, record, ops }))
+        Some(Box::new(TxOps {
+            txn,
+            queue,
+            record,
+            ops,
+        }))
     }
 
     /// Whether something went ahead that no record will name once it is rolled back.
@@ -278,7 +354,11 @@ impl Part {
 
     /// Makes the time to live count from the commit, for the messages that `restarts` selects. Returns when the last
     /// of them expires, if the store has earlier heads and must therefore be told the time of the commit.
-    pub(super) fn restart_ttls(&mut self, commit_ms: u64, restarts: impl Fn(&Head) -> bool) -> Option<u64> {
+    pub(super) fn restart_ttls(
+        &mut self,
+        commit_ms: u64,
+        restarts: impl Fn(&Head) -> bool,
+    ) -> Option<u64> {
         let (mut last_expiry_ms, mut needs_record) = (None, false);
         for Add { index, packed } in &mut self.adds {
             if !restarts(&packed.head()) {
@@ -313,11 +393,20 @@ impl Part {
     /// What the record is told.
     pub(super) fn take_record(&mut self, purpose: Purpose) -> TxnPart {
         match purpose {
-            Purpose::Decide => TxnPart { numbers: self.numbers, ..TxnPart::default() },
+            Purpose::Decide => TxnPart {
+                numbers: self.numbers,
+                ..TxnPart::default()
+            },
             Purpose::Commit | Purpose::Prepare => {
                 let ops = core::mem::take(&mut self.ops);
                 let (ahead, numbers, duplicates) = (self.ahead, self.numbers, self.duplicates);
-                TxnPart { ops, pieces: Vec::new(), ahead, numbers, duplicates }
+                TxnPart {
+                    ops,
+                    pieces: Vec::new(),
+                    ahead,
+                    numbers,
+                    duplicates,
+                }
             }
         }
     }
@@ -330,16 +419,26 @@ impl Part {
 
     /// It is committed: all pieces that are left are in the ring.
     pub(super) fn commit(&mut self, buffers: &[u64]) {
-        let mut left: Vec<u64> = self.pieces.drain(..).chain(self.volatile_pieces.drain(..)).collect();
+        let mut left: Vec<u64> = self
+            .pieces
+            .drain(..)
+            .chain(self.volatile_pieces.drain(..))
+            .collect();
         left.sort_unstable();
-        self.places.extend(left.into_iter().zip(buffers.iter().copied()));
+        self.places
+            .extend(left.into_iter().zip(buffers.iter().copied()));
         self.places.sort_unstable();
     }
 
     /// Where the body of an add is in the ring; what went ahead, or is from before this start, is not there.
     pub(super) fn at(&self, body: Resident) -> Resident {
-        let found = self.places.binary_search_by_key(&body.buffer, |(piece, _)| *piece);
-        Resident { buffer: found.map_or(0, |at| self.places[at].1), ..body }
+        let found = self
+            .places
+            .binary_search_by_key(&body.buffer, |(piece, _)| *piece);
+        Resident {
+            buffer: found.map_or(0, |at| self.places[at].1),
+            ..body
+        }
     }
 
     /// Of what is persistent and went ahead, or is a branch's in doubt, the store keeps the files, and drops them itself.

@@ -17,22 +17,48 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
     assert_eq!(rig.receive(Q, consumer, 90_000).len(), 90_000);
     let browser = ConsumerId(2);
     rig.handle(Q, Input::Browse { consumer: browser });
-    rig.handle(Q, Input::Credit { consumer: browser, limit: 90_010 });
+    rig.handle(
+        Q,
+        Input::Credit {
+            consumer: browser,
+            limit: 90_010,
+        },
+    );
     let mut slices = 0;
     while rig.dispatch(Q, 64) {
         slices += 1;
         assert!(slices <= 90_000 / STEPS + 1, "each entry is passed once");
     }
-    assert!(slices >= 90_000 / STEPS - 1, "{slices} slices: each is short");
-    let seen = |rig: &mut Rig| rig.take(browser).iter().map(|got| got.number()).collect::<Vec<_>>();
+    assert!(
+        slices >= 90_000 / STEPS - 1,
+        "{slices} slices: each is short"
+    );
+    let seen = |rig: &mut Rig| {
+        rig.take(browser)
+            .iter()
+            .map(|got| got.number())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(seen(&mut rig), (0..90_010).collect::<Vec<_>>());
-    rig.handle(Q, Input::Credit { consumer: browser, limit: 90_012 });
+    rig.handle(
+        Q,
+        Input::Credit {
+            consumer: browser,
+            limit: 90_012,
+        },
+    );
     assert!(!rig.dispatch(Q, 64), "it goes on where it was");
     assert_eq!(seen(&mut rig), [90_010, 90_011]);
     // Where it stands, all goes away; and the end of a long queue is as near as its front.
     rig.handle(Q, Input::Purge { token: 1 });
     while rig.dispatch(Q, 64) {}
-    rig.handle(Q, Input::Credit { consumer: browser, limit: 91_000 });
+    rig.handle(
+        Q,
+        Input::Credit {
+            consumer: browser,
+            limit: 91_000,
+        },
+    );
     while rig.dispatch(Q, 64) {}
     assert_eq!(seen(&mut rig), [0; 0]);
     assert!(rig.queue(Q).quiet_for(browser));

@@ -12,7 +12,13 @@ fn refused_by(count: u64) -> Rig {
     for id in 0..count {
         let consumer = rig.subscribe(Q, id);
         let got = rig.receive(Q, consumer, 1);
-        rig.settle(&got[0], Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::new() });
+        rig.settle(
+            &got[0],
+            Outcome::ReturnModified {
+                undeliverable_here: true,
+                annotations: Bytes::new(),
+            },
+        );
     }
     rig
 }
@@ -27,7 +33,11 @@ fn a_queue_goes_idle_when_every_consumer_has_refused_its_message() {
         rig.send(Q, 1, 4, false);
         assert!(!rig.dispatch(Q, 1), "a new message costs one offer");
         assert_eq!(rig.queue(Q).stats().acquired, 1);
-        assert_eq!(rig.drain(Q, count), [(0, 0)], "a consumer behind all the others gets the refused message");
+        assert_eq!(
+            rig.drain(Q, count),
+            [(0, 0)],
+            "a consumer behind all the others gets the refused message"
+        );
     }
 }
 
@@ -37,7 +47,13 @@ fn a_consumer_that_refused_everything_gets_what_another_one_refuses() {
     rig.send(Q, 1, 4, true);
     let got = rig.receive(Q, ConsumerId(0), 1);
     assert_eq!(rig.receive(Q, ConsumerId(1), 1), []);
-    rig.settle(&got[0], Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::new() });
+    rig.settle(
+        &got[0],
+        Outcome::ReturnModified {
+            undeliverable_here: true,
+            annotations: Bytes::new(),
+        },
+    );
     assert_eq!(rig.receive(Q, ConsumerId(1), 1)[0].number(), 1);
 }
 
@@ -48,7 +64,12 @@ fn waiting_dead_letters(count: u64) -> Rig {
     rig.send_all(count);
     let consumer = rig.subscribe(Q, 1);
     for got in rig.receive(Q, consumer, count) {
-        rig.settle(&got, Outcome::Reject { detail: String::new() });
+        rig.settle(
+            &got,
+            Outcome::Reject {
+                detail: String::new(),
+            },
+        );
     }
     rig.relocations.clear();
     rig
@@ -59,11 +80,23 @@ fn retries_for_a_full_dead_letter_queue_do_not_grow_with_the_backlog() {
     for count in [400, 4_000] {
         let mut rig = waiting_dead_letters(count);
         (0..30).for_each(|_| rig.pass(100));
-        assert_eq!((rig.relocations.len(), rig.queue(Q).waiting_for_room()), (3 * 256, count));
+        assert_eq!(
+            (rig.relocations.len(), rig.queue(Q).waiting_for_room()),
+            (3 * 256, count)
+        );
         rig.dead_letter_queue_full = false;
         rig.pass(1_000);
-        assert_eq!((rig.queue(Q).stats().depth, rig.queue(Q).next_deadline()), (0, None));
-        assert!(rig.drain(DLQ, 2).into_iter().map(|(number, _)| number).eq(0..count), "all arrive, in order");
+        assert_eq!(
+            (rig.queue(Q).stats().depth, rig.queue(Q).next_deadline()),
+            (0, None)
+        );
+        assert!(
+            rig.drain(DLQ, 2)
+                .into_iter()
+                .map(|(number, _)| number)
+                .eq(0..count),
+            "all arrive, in order"
+        );
     }
 }
 
@@ -72,6 +105,9 @@ fn a_purge_removes_waiting_dead_letters_without_offering_them() {
     let mut rig = waiting_dead_letters(1_000);
     rig.handle(Q, Input::Purge { token: 1 });
     rig.flush();
-    assert_eq!((rig.queue(Q).stats().purged_total, rig.relocations.len()), (1_000, 0));
+    assert_eq!(
+        (rig.queue(Q).stats().purged_total, rig.relocations.len()),
+        (1_000, 0)
+    );
     assert_eq!(rig.queue(Q).next_deadline(), None);
 }

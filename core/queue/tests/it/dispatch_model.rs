@@ -121,7 +121,11 @@ impl World {
     }
 
     fn priority(&self, number: u64) -> u8 {
-        if number + self.bounds.urgent >= self.bounds.messages { 9 } else { 4 }
+        if number + self.bounds.urgent >= self.bounds.messages {
+            9
+        } else {
+            4
+        }
     }
 
     fn act(&mut self, action: Action) {
@@ -150,12 +154,24 @@ impl World {
                 if failed {
                     *self.seen.ends.entry(number).or_default() += 1;
                 }
-                self.rig.settle(&got, if failed { seen() } else { Outcome::ReturnUnseen });
+                self.rig.settle(
+                    &got,
+                    if failed {
+                        seen()
+                    } else {
+                        Outcome::ReturnUnseen
+                    },
+                );
                 self.credit(who);
             }
             Action::Lose(who) => {
                 self.seen.lost += 1;
-                let held: Vec<u64> = self.open.keys().filter(|(by, _)| *by == who).map(|(_, number)| *number).collect();
+                let held: Vec<u64> = self
+                    .open
+                    .keys()
+                    .filter(|(by, _)| *by == who)
+                    .map(|(_, number)| *number)
+                    .collect();
                 for number in held {
                     self.let_go(who, number);
                     self.returned.insert(number);
@@ -171,14 +187,22 @@ impl World {
     }
 
     fn let_go(&mut self, who: usize, number: u64) -> Got {
-        self.seen.held.get_mut(&number).expect("it is held").remove(&who);
+        self.seen
+            .held
+            .get_mut(&number)
+            .expect("it is held")
+            .remove(&who);
         self.open.remove(&(who, number)).expect("it is held")
     }
 
     fn crash(&mut self, seed: u64) {
         self.seen.crashes += 1;
         for ((who, number), _) in std::mem::take(&mut self.open) {
-            self.seen.held.get_mut(&number).expect("it is held").remove(&who);
+            self.seen
+                .held
+                .get_mut(&number)
+                .expect("it is held")
+                .remove(&who);
             self.seen.ends.entry(number).or_insert(1);
         }
         // Whether it survived is not known to anybody; if it did, it is the same message.
@@ -203,7 +227,12 @@ impl World {
     /// Looks at what came and what is safe now.
     fn listen(&mut self) {
         let durable = self.rig.durable;
-        let came = [0, 1].map(|who| self.rig.take(self.consumers[who]).into_iter().map(move |got| (who, got)));
+        let came = [0, 1].map(|who| {
+            self.rig
+                .take(self.consumers[who])
+                .into_iter()
+                .map(move |got| (who, got))
+        });
         let mut came: Vec<(usize, Got)> = came.into_iter().flatten().collect();
         // As they were given.
         came.sort_by_key(|(_, got)| got.key.epoch);
@@ -226,7 +255,12 @@ impl World {
     fn delivered(&mut self, who: usize, got: &Got) {
         let number = got.number();
         let level = self.priority(number);
-        if self.seen.held.get(&number).is_some_and(|held| !held.is_empty()) {
+        if self
+            .seen
+            .held
+            .get(&number)
+            .is_some_and(|held| !held.is_empty())
+        {
             self.broken(HOLDERS);
         }
         if self.seen.settled.contains(&number) {
@@ -246,7 +280,13 @@ impl World {
     }
 
     fn actions(&self, out: &mut Vec<Action>) {
-        let Bounds { messages, returns, lost, crashes, .. } = self.bounds;
+        let Bounds {
+            messages,
+            returns,
+            lost,
+            crashes,
+            ..
+        } = self.bounds;
         if self.seen.sent < messages {
             out.push(Action::Send);
         }
@@ -261,7 +301,12 @@ impl World {
         }
         if self.seen.lost < lost {
             let busy = |who| self.open.keys().any(|(by, _)| *by == who);
-            out.extend([0, 1].into_iter().filter(|who| busy(*who)).map(Action::Lose));
+            out.extend(
+                [0, 1]
+                    .into_iter()
+                    .filter(|who| busy(*who))
+                    .map(Action::Lose),
+            );
         }
         if self.seen.crashes < crashes {
             let unsafe_batches = self.rig.ticket().0 - self.rig.durable.0 - 1;
@@ -289,7 +334,11 @@ impl World {
         }
         self.rig.flush();
         let depth = self.rig.queue(Q).stats().depth + self.rig.queue(DLQ).stats().depth;
-        let lost = self.seen.confirmed.iter().any(|n| !self.seen.acknowledged.contains(n) && !left.contains_key(n));
+        let lost = self
+            .seen
+            .confirmed
+            .iter()
+            .any(|n| !self.seen.acknowledged.contains(n) && !left.contains_key(n));
         let back = self.seen.settled.iter().any(|n| left.contains_key(n));
         let twice = left.values().any(|count| *count != 1);
         match (lost, back, twice || depth > 0) {
@@ -357,7 +406,10 @@ impl Dispatch {
     fn way(&self, actions: Vec<Action>) -> Way {
         let world = self.walk(&actions);
         let mut print = Print(DefaultHasher::new());
-        world.rig.write_all(&mut print).expect("a hasher takes all text");
+        world
+            .rig
+            .write_all(&mut print)
+            .expect("a hasher takes all text");
         world.seen.hash(&mut print.0);
         world.returned.hash(&mut print.0);
         write!(print, "{:?} {:?}", world.sending, world.settling).expect("a hasher takes all text");
@@ -366,7 +418,12 @@ impl Dispatch {
         let broken = world.seen.broken.or_else(|| world.end());
         // Nothing is learned from what follows a broken promise.
         next.retain(|_| broken.is_none());
-        Way { actions, print: print.0.finish(), next, broken }
+        Way {
+            actions,
+            print: print.0.finish(),
+            next,
+            broken,
+        }
     }
 }
 
@@ -399,24 +456,41 @@ impl Model for Dispatch {
     }
 
     fn properties(&self) -> Vec<Property<Dispatch>> {
-        let mut all: Vec<_> = [HOLDERS, SETTLED, FLAGGED, ORDER, LOST, LEFT].map(keeps).into();
+        let mut all: Vec<_> = [HOLDERS, SETTLED, FLAGGED, ORDER, LOST, LEFT]
+            .map(keeps)
+            .into();
         // That the bounds leave room for what matters.
         if self.bounds.messages > 1 {
-            all.push(Property::sometimes("both hold something", |_, way: &Way| {
-                [0, 1].iter().all(|who| way.next.iter().any(|a| matches!(a, Action::Acknowledge(w, _) if w == who)))
-            }));
+            all.push(Property::sometimes(
+                "both hold something",
+                |_, way: &Way| {
+                    [0, 1].iter().all(|who| {
+                        way.next
+                            .iter()
+                            .any(|a| matches!(a, Action::Acknowledge(w, _) if w == who))
+                    })
+                },
+            ));
         }
         if self.bounds.crashes > 0 {
-            all.push(Property::sometimes("a crash comes right after a return", |_, way: &Way| {
-                matches!(way.actions[..], [.., Action::Fail(..), Action::Crash(_)])
-            }));
+            all.push(Property::sometimes(
+                "a crash comes right after a return",
+                |_, way: &Way| matches!(way.actions[..], [.., Action::Fail(..), Action::Crash(_)]),
+            ));
         }
         all
     }
 }
 
 fn check(bounds: Bounds) -> usize {
-    let checker = Dispatch { bounds, planted: Planted::Nothing }.checker().threads(2).spawn_bfs().join();
+    let checker = Dispatch {
+        bounds,
+        planted: Planted::Nothing,
+    }
+    .checker()
+    .threads(2)
+    .spawn_bfs()
+    .join();
     checker.assert_properties();
     println!("{bounds:?}: {} unique states", checker.unique_state_count());
     checker.unique_state_count()
@@ -424,40 +498,80 @@ fn check(bounds: Bounds) -> usize {
 
 #[test]
 fn three_messages_and_no_end_of_the_process() {
-    let states = check(Bounds { messages: 3, urgent: 1, returns: 1, lost: 1, crashes: 0 });
+    let states = check(Bounds {
+        messages: 3,
+        urgent: 1,
+        returns: 1,
+        lost: 1,
+        crashes: 0,
+    });
     assert!(states > 1_000, "{states}");
 }
 
 #[test]
 fn two_messages_and_a_crash() {
-    let states = check(Bounds { messages: 2, urgent: 0, returns: 1, lost: 1, crashes: 1 });
+    let states = check(Bounds {
+        messages: 2,
+        urgent: 0,
+        returns: 1,
+        lost: 1,
+        crashes: 1,
+    });
     assert!(states > 1_000, "{states}");
 }
 
 #[test]
 fn one_message_and_three_crashes() {
-    let states = check(Bounds { messages: 1, urgent: 0, returns: 1, lost: 1, crashes: 3 });
+    let states = check(Bounds {
+        messages: 1,
+        urgent: 0,
+        returns: 1,
+        lost: 1,
+        crashes: 3,
+    });
     assert!(states > 100, "{states}");
 }
 
 /// A way whose last step breaks a promise.
 fn counterexample(planted: Planted) -> Option<(&'static str, Vec<Action>)> {
-    let bounds = Bounds { messages: 2, urgent: 0, returns: 1, lost: 0, crashes: 1 };
-    let checker = Dispatch { bounds, planted }.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    let bounds = Bounds {
+        messages: 2,
+        urgent: 0,
+        returns: 1,
+        lost: 0,
+        crashes: 1,
+    };
+    let checker = Dispatch { bounds, planted }
+        .checker()
+        .finish_when(HasDiscoveries::AnyFailures)
+        .spawn_bfs()
+        .join();
     let mut found: Vec<_> = checker.discoveries().into_iter().collect();
     found.retain(|(what, _)| [HOLDERS, SETTLED, FLAGGED, ORDER, LOST, LEFT].contains(what));
-    found.into_iter().map(|(what, path)| (what, path.into_actions())).min_by_key(|(_, actions)| actions.len())
+    found
+        .into_iter()
+        .map(|(what, path)| (what, path.into_actions()))
+        .min_by_key(|(_, actions)| actions.len())
 }
 
 #[test]
 fn a_wrong_rule_is_found() {
     let (what, actions) = counterexample(Planted::StartForgetsMarks).expect("it is found");
     assert_eq!(what, FLAGGED);
-    assert!(actions.iter().any(|a| matches!(a, Action::Crash(_))), "{actions:?}");
+    assert!(
+        actions.iter().any(|a| matches!(a, Action::Crash(_))),
+        "{actions:?}"
+    );
     let (what, actions) = counterexample(Planted::BothGetIt).expect("it is found");
-    assert!(what == HOLDERS && actions.ends_with(&[Action::Flush]), "{what} by {actions:?}");
+    assert!(
+        what == HOLDERS && actions.ends_with(&[Action::Flush]),
+        "{what} by {actions:?}"
+    );
     let (what, actions) = counterexample(Planted::AcknowledgementIsLost).expect("it is found");
     assert!([SETTLED, LEFT].contains(&what), "{what}");
-    assert!(actions.iter().any(|a| matches!(a, Action::Acknowledge(..))), "{actions:?}");
+    assert!(
+        actions.iter().any(|a| matches!(a, Action::Acknowledge(..))),
+        "{actions:?}"
+    );
     assert_eq!(counterexample(Planted::Nothing), None);
 }

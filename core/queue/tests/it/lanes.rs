@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use packhorse_model::{
-    BrokerId, Content, ContentFormat, Head, HeadFlags, LaneId, LaneRole, Now, Origin, Outcome, QueueId, QueueName,
-    QueueSettings, Reason, Resident, Sequence, ShardId,
+    BrokerId, Content, ContentFormat, Head, HeadFlags, LaneId, LaneRole, Now, Origin, Outcome,
+    QueueId, QueueName, QueueSettings, Reason, Resident, Sequence, ShardId,
 };
 use packhorse_queue::{
-    Arrival, Arrived, Backlog, ConsumerId, Deliver, Departed, Departure, Effect, Enqueue, Input, LaneCursor, Queue,
-    Reclaim, Turn,
+    Arrival, Arrived, Backlog, ConsumerId, Deliver, Departed, Departure, Effect, Enqueue, Input,
+    LaneCursor, Queue, Reclaim, Turn,
 };
 use packhorse_store::{Batch, Event, LaneOp, Memory, Op, RESERVE, Recovered, Store, Stored};
 use proptest::prelude::*;
@@ -16,8 +16,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 const ID: QueueId = QueueId(1);
-const OUT: LaneId = LaneId { queue: ID, role: LaneRole::Source, peer: BrokerId([2; 16]), peer_queue: ID };
-const IN: LaneId = LaneId { role: LaneRole::Target, ..OUT };
+const OUT: LaneId = LaneId {
+    queue: ID,
+    role: LaneRole::Source,
+    peer: BrokerId([2; 16]),
+    peer_queue: ID,
+};
+const IN: LaneId = LaneId {
+    role: LaneRole::Target,
+    ..OUT
+};
 
 struct Node {
     memory: Memory,
@@ -30,17 +38,35 @@ struct Node {
 }
 
 fn message(turn: &mut Turn<'_>, priority: u8, persistent: bool) -> Enqueue {
-    let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+    let flags = if persistent {
+        HeadFlags::PERSISTENT
+    } else {
+        HeadFlags::default()
+    };
     Enqueue {
-        head: Head { arrived_ms: 0, ttl_ms: 0, message_format: 0, priority, flags, format: ContentFormat::Amqp10 },
-        content: Content::Body(Resident { buffer: 1, offset: 0, length: 4 }),
+        head: Head {
+            arrived_ms: 0,
+            ttl_ms: 0,
+            message_format: 0,
+            priority,
+            flags,
+            format: ContentFormat::Amqp10,
+        },
+        content: Content::Body(Resident {
+            buffer: 1,
+            offset: 0,
+            length: 4,
+        }),
         stored: persistent.then(|| Stored::Body(turn.batch.copy_body(b"body"))),
         overlay: None,
     }
 }
 
 fn origin(sequence: Sequence) -> Origin {
-    Origin { route: Bytes::from_static(b"route"), sequence }
+    Origin {
+        route: Bytes::from_static(b"route"),
+        sequence,
+    }
 }
 
 impl Node {
@@ -49,20 +75,49 @@ impl Node {
         let (name, settings) = (QueueName::new("q").unwrap(), QueueSettings::default());
         let queue = Queue::new(ID, name.clone(), settings.clone(), 0, RESERVE, false);
         let mut batch = Batch::default();
-        batch.push(Op::QueueCreate { id: ID, name, settings, reserved: RESERVE });
+        batch.push(Op::QueueCreate {
+            id: ID,
+            name,
+            settings,
+            reserved: RESERVE,
+        });
         for lane in [OUT, IN] {
-            batch.push(Op::lane(lane, LaneOp::Open { epoch: 1, label: Bytes::new() }));
+            batch.push(Op::lane(
+                lane,
+                LaneOp::Open {
+                    epoch: 1,
+                    label: Bytes::new(),
+                },
+            ));
         }
         let (memory, cursor) = (Memory::new(1, true), LaneCursor::default());
-        let mut node = Node { memory, queue, batch, out: Vec::new(), cursor, issued: 0, consumers: 0 };
+        let mut node = Node {
+            memory,
+            queue,
+            batch,
+            out: Vec::new(),
+            cursor,
+            issued: 0,
+            consumers: 0,
+        };
         (0..count).for_each(|_| _ = node.send(4, true));
         node.flush();
         node
     }
 
     fn turn<T>(&mut self, act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> T) -> T {
-        let (ticket, batch) = (self.memory.handle(ShardId(0)).next_ticket(), &mut self.batch);
-        let mut turn = Turn { now: Now::default(), broker_ms: 0, ticket, batch, oldest_resident: 1, short: false };
+        let (ticket, batch) = (
+            self.memory.handle(ShardId(0)).next_ticket(),
+            &mut self.batch,
+        );
+        let mut turn = Turn {
+            now: Now::default(),
+            broker_ms: 0,
+            ticket,
+            batch,
+            oldest_resident: 1,
+            short: false,
+        };
         act(&mut self.queue, &mut turn, &mut self.out)
     }
 
@@ -83,7 +138,10 @@ impl Node {
         for event in events {
             match event {
                 Event::Durable { up_to } => self.input(Input::Durable { up_to }),
-                Event::Loaded(loaded) => self.input(Input::Loaded { buffer: 1, loaded: &loaded }),
+                Event::Loaded(loaded) => self.input(Input::Loaded {
+                    buffer: 1,
+                    loaded: &loaded,
+                }),
                 other => panic!("{other:?}"),
             }
         }
@@ -95,20 +153,33 @@ impl Node {
         while self.memory.handle(ShardId(0)).recover(100, &mut recovered) {}
         for item in recovered {
             match item {
-                Recovered::Queue { id, name, settings, next, reserved } => {
+                Recovered::Queue {
+                    id,
+                    name,
+                    settings,
+                    next,
+                    reserved,
+                } => {
                     self.queue = Queue::new(id, name, settings, next, reserved, false);
                 }
                 Recovered::Entry(entry) => self.input(Input::Recovered(entry)),
                 Recovered::Origins { run, .. } => self.queue.recover_origins(run),
-                Recovered::Lane(lane) => self.turn(|queue, turn, _| queue.recover_lane(&lane, turn)),
+                Recovered::Lane(lane) => {
+                    self.turn(|queue, turn, _| queue.recover_lane(&lane, turn))
+                }
                 _ => {}
             }
         }
     }
 
     fn send(&mut self, priority: u8, persistent: bool) -> Sequence {
-        let answer =
-            self.turn(|queue, turn, out| queue.handle(Input::Enqueue(message(turn, priority, persistent)), turn, out));
+        let answer = self.turn(|queue, turn, out| {
+            queue.handle(
+                Input::Enqueue(message(turn, priority, persistent)),
+                turn,
+                out,
+            )
+        });
         answer.sequence().unwrap()
     }
 
@@ -116,7 +187,16 @@ impl Node {
         self.turn(|queue, turn, _| {
             let (message, origin) = (message(turn, priority, persistent), origin(from));
             queue.arrive(
-                Arrival { lane: IN, epoch: 1, number: 0, message, deliveries: 0, attempts: 2, origin, home },
+                Arrival {
+                    lane: IN,
+                    epoch: 1,
+                    number: 0,
+                    message,
+                    deliveries: 0,
+                    attempts: 2,
+                    origin,
+                    home,
+                },
                 turn,
             )
         })
@@ -135,8 +215,9 @@ impl Node {
                 max_bytes: 9,
             };
             let eligible = |sequence, _, _: Option<&Origin>| eligible(sequence);
-            backlog =
-                self.turn(|queue, turn, out| queue.leave(departure, &mut cursor, eligible, &mut departed, turn, out));
+            backlog = self.turn(|queue, turn, out| {
+                queue.leave(departure, &mut cursor, eligible, &mut departed, turn, out)
+            });
             self.flush();
         }
         (self.cursor, self.issued) = (cursor, self.issued + departed.len() as u64);
@@ -151,21 +232,34 @@ impl Node {
     fn receive(&mut self, flushes: u32, outcome: Outcome) -> Option<Deliver> {
         self.consumers += 1;
         let consumer = ConsumerId(self.consumers);
-        self.input(Input::Subscribe { consumer, pre_settled: false });
+        self.input(Input::Subscribe {
+            consumer,
+            pre_settled: false,
+        });
         self.input(Input::Credit { consumer, limit: 1 });
         let delivery = (0..=flushes).find_map(|round| {
             if round > 0 {
                 self.flush();
             }
             self.turn(|queue, turn, out| queue.dispatch(turn, 100, out));
-            self.out
-                .iter()
-                .find_map(|effect| if let Effect::Deliver(delivery) = effect { Some(*delivery) } else { None })
+            self.out.iter().find_map(|effect| {
+                if let Effect::Deliver(delivery) = effect {
+                    Some(*delivery)
+                } else {
+                    None
+                }
+            })
         });
         if let Some(delivery) = delivery {
-            self.input(Input::Settle { key: delivery.key(), outcome });
+            self.input(Input::Settle {
+                key: delivery.key(),
+                outcome,
+            });
         }
-        self.input(Input::Unsubscribe { consumer, lost: false });
+        self.input(Input::Unsubscribe {
+            consumer,
+            lost: false,
+        });
         self.turn(|queue, turn, out| queue.dispatch(turn, 100, out));
         self.flush();
         delivery
@@ -192,22 +286,42 @@ struct Model {
 
 impl Model {
     fn ready(&self) -> impl Iterator<Item = Key> {
-        self.entries.iter().filter(|(_, entry)| entry.number.is_none()).map(|(key, _)| *key)
+        self.entries
+            .iter()
+            .filter(|(_, entry)| entry.number.is_none())
+            .map(|(key, _)| *key)
     }
 
     fn add(&mut self, key: Key, persistent: bool, origin: Option<Origin>) {
-        self.entries.insert(key, Entry { persistent, origin, number: None });
+        self.entries.insert(
+            key,
+            Entry {
+                persistent,
+                origin,
+                number: None,
+            },
+        );
     }
 
     fn leave(&mut self, node: &mut Node, count: u64) {
         let eligible = |sequence: Sequence| !sequence.is_multiple_of(5);
-        let expected: Vec<Key> = self.ready().filter(|key| eligible(key.1)).take(count as usize).collect();
+        let expected: Vec<Key> = self
+            .ready()
+            .filter(|key| eligible(key.1))
+            .take(count as usize)
+            .collect();
         let (first, departed) = (node.issued, node.leave(count, eligible));
         assert_eq!(departed.len(), expected.len());
         for ((key, departed), number) in expected.into_iter().zip(departed).zip(first..) {
             let entry = self.entries.get_mut(&key).unwrap();
-            assert_eq!((departed.number, departed.sequence, &departed.origin), (number, key.1, &entry.origin));
-            assert_eq!(departed.attempts, if entry.origin.is_some() { 2 } else { 0 });
+            assert_eq!(
+                (departed.number, departed.sequence, &departed.origin),
+                (number, key.1, &entry.origin)
+            );
+            assert_eq!(
+                departed.attempts,
+                if entry.origin.is_some() { 2 } else { 0 }
+            );
             entry.number = Some(number);
         }
     }
@@ -218,41 +332,72 @@ impl Model {
         let numbers = first..first + u64::from(b % 6);
         let is_named = |entry: &Entry| entry.number.is_some_and(|number| numbers.contains(&number));
         match action % 16 {
-            0..3 => self.add((Reverse(priority), node.send(priority, persistent)), persistent, None),
+            0..3 => self.add(
+                (Reverse(priority), node.send(priority, persistent)),
+                persistent,
+                None,
+            ),
             3 => {
                 for from in 0..3 {
-                    let Arrived::Stored(sequence) = node.arrive(from, false, priority, persistent) else {
+                    let Arrived::Stored(sequence) = node.arrive(from, false, priority, persistent)
+                    else {
                         panic!("not stored")
                     };
-                    self.add((Reverse(priority), sequence), persistent, Some(origin(from)));
+                    self.add(
+                        (Reverse(priority), sequence),
+                        persistent,
+                        Some(origin(from)),
+                    );
                 }
             }
             4..7 => self.leave(node, u64::from(a % 6)),
             7 | 8 => {
                 let before = self.abroad.len();
                 self.abroad.extend(
-                    self.entries.extract_if(.., |_, entry| is_named(entry)).map(|(key, entry)| (key, entry.persistent)),
+                    self.entries
+                        .extract_if(.., |_, entry| is_named(entry))
+                        .map(|(key, entry)| (key, entry.persistent)),
                 );
                 let resolved = node.turn(|queue, turn, _| queue.left(OUT, 1, numbers, turn));
                 assert_eq!(resolved.count as usize, self.abroad.len() - before);
             }
             9 | 10 => {
-                self.entries.values_mut().filter(|entry| is_named(entry)).for_each(|entry| entry.number = None);
+                self.entries
+                    .values_mut()
+                    .filter(|entry| is_named(entry))
+                    .for_each(|entry| entry.number = None);
                 node.reclaim(numbers, Reclaim::Plain);
             }
             11 | 12 => {
-                let moving =
-                    self.entries.iter().find(|(_, entry)| is_named(entry)).map(|(key, entry)| (*key, entry.persistent));
+                let moving = self
+                    .entries
+                    .iter()
+                    .find(|(_, entry)| is_named(entry))
+                    .map(|(key, entry)| (*key, entry.persistent));
                 if let Some((key, persistent)) = moving.or_else(|| self.abroad.pop()) {
-                    assert_eq!(node.arrive(key.1, true, key.0.0, persistent), Arrived::Stored(key.1));
+                    assert_eq!(
+                        node.arrive(key.1, true, key.0.0, persistent),
+                        Arrived::Stored(key.1)
+                    );
                     self.add(key, persistent, Some(origin(key.1)));
                 }
             }
             13 | 14 => {
                 let (expected, acknowledge) = (self.ready().next(), a < 128);
-                let delivery = node.receive(3, if acknowledge { Outcome::Acknowledge } else { Outcome::ReturnUnseen });
-                assert_eq!(delivery.map(|delivery| delivery.sequence), expected.map(|key| key.1));
-                self.entries.retain(|key, _| !acknowledge || Some(*key) != expected);
+                let delivery = node.receive(
+                    3,
+                    if acknowledge {
+                        Outcome::Acknowledge
+                    } else {
+                        Outcome::ReturnUnseen
+                    },
+                );
+                assert_eq!(
+                    delivery.map(|delivery| delivery.sequence),
+                    expected.map(|key| key.1)
+                );
+                self.entries
+                    .retain(|key, _| !acknowledge || Some(*key) != expected);
             }
             _ => {
                 node.restart();
@@ -287,7 +432,8 @@ proptest! {
 #[test]
 fn reclaimed_and_arrived_entries_wait_for_their_record() {
     let mut node = Node::with_messages(2);
-    node.receive(1, Outcome::Acknowledge).expect("the range is marked now");
+    node.receive(1, Outcome::Acknowledge)
+        .expect("the range is marked now");
     node.leave(1, |_| true);
     let changes: [fn(&mut Node); 3] = [
         |node| _ = node.reclaim(0..1, Reclaim::Plain),
@@ -313,20 +459,45 @@ fn a_late_answer_removes_only_spare_copies_of_entries_reclaimed_in_doubt() {
     let resolved = node.turn(|queue, turn, _| queue.left(OUT, 1, 0..3, turn));
     assert_eq!((resolved.count, resolved.duplicated), (1, vec![0]));
     assert_eq!(node.receive(3, Outcome::Acknowledge).unwrap().sequence, 2);
-    assert_eq!((node.queue.stats().depth, node.queue.handovers(OUT).count()), (0, 0));
+    assert_eq!(
+        (node.queue.stats().depth, node.queue.handovers(OUT).count()),
+        (0, 0)
+    );
 }
 
 #[test]
 fn a_false_claim_of_home_replaces_nothing() {
     let mut node = Node::with_messages(2);
     node.leave(1, |_| true);
-    assert_eq!(node.arrive(0, true, 7, true), Arrived::Stored(2), "another message is moving there");
-    assert_eq!(node.arrive(1, true, 4, true), Arrived::Stored(3), "the entry never left");
-    assert_eq!(node.arrive(u64::MAX, true, 4, true), Arrived::Stored(4), "the number was never drawn");
-    assert_eq!(node.batch.ops().iter().filter(|op| matches!(op, Op::Lane(_))).count(), 1);
+    assert_eq!(
+        node.arrive(0, true, 7, true),
+        Arrived::Stored(2),
+        "another message is moving there"
+    );
+    assert_eq!(
+        node.arrive(1, true, 4, true),
+        Arrived::Stored(3),
+        "the entry never left"
+    );
+    assert_eq!(
+        node.arrive(u64::MAX, true, 4, true),
+        Arrived::Stored(4),
+        "the number was never drawn"
+    );
+    assert_eq!(
+        node.batch
+            .ops()
+            .iter()
+            .filter(|op| matches!(op, Op::Lane(_)))
+            .count(),
+        1
+    );
     node.flush();
     node.restart();
-    assert_eq!((node.queue.stats().ready, node.queue.stats().moving), (4, 1));
+    assert_eq!(
+        (node.queue.stats().ready, node.queue.stats().moving),
+        (4, 1)
+    );
 }
 
 #[test]
@@ -337,11 +508,18 @@ fn moving_entries_survive_a_purge_and_can_be_refused_or_unreadable() {
     assert!(node.receive(2, Outcome::Acknowledge).is_none());
     node.reclaim(0..1, Reclaim::Refused("too large"));
     node.reclaim(1..2, Reclaim::Unreadable);
-    let [Effect::Relocate(relocation), Effect::Damaged { sequence: 1, .. }] = &node.out[..] else {
+    let [
+        Effect::Relocate(relocation),
+        Effect::Damaged { sequence: 1, .. },
+    ] = &node.out[..]
+    else {
         panic!("{:?}", node.out)
     };
     let letter = relocation.overlay.dead_letter.as_ref().unwrap();
-    assert_eq!((letter.reason, letter.detail.as_str(), letter.deliveries), (Reason::Refused, "too large", 0));
+    assert_eq!(
+        (letter.reason, letter.detail.as_str(), letter.deliveries),
+        (Reason::Refused, "too large", 0)
+    );
 }
 
 #[test]
@@ -352,7 +530,10 @@ fn a_lane_looks_at_an_ineligible_backlog_once() {
             looks += 1;
             sequence == 0
         });
-        assert_eq!(node.reclaim(departed[0].number..u64::MAX, Reclaim::Plain), [0]);
+        assert_eq!(
+            node.reclaim(departed[0].number..u64::MAX, Reclaim::Plain),
+            [0]
+        );
     }
     assert_eq!(looks, 9_999 + 100);
 }
@@ -361,7 +542,12 @@ fn a_lane_looks_at_an_ineligible_backlog_once() {
 fn a_lane_finds_every_entry_of_a_large_return() {
     let mut node = Node::with_messages(500);
     for _ in 0..2 {
-        assert!(node.leave(600, |_| true).iter().map(|departed| departed.sequence).eq(0..500));
+        assert!(
+            node.leave(600, |_| true)
+                .iter()
+                .map(|departed| departed.sequence)
+                .eq(0..500)
+        );
         node.reclaim(0..u64::MAX, Reclaim::Plain);
     }
 }
@@ -376,7 +562,10 @@ fn an_older_message_does_not_replace_one_that_has_its_number() {
     });
     node.flush();
     node.leave(1, |_| true);
-    assert_eq!((node.arrive(0, true, 4, true), node.queue.moving_on(OUT)), (Arrived::Stored(1), 1));
+    assert_eq!(
+        (node.arrive(0, true, 4, true), node.queue.moving_on(OUT)),
+        (Arrived::Stored(1), 1)
+    );
 }
 
 #[test]

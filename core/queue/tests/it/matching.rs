@@ -1,9 +1,12 @@
 //! The cost of selectors, in messages examined.
 
 use packhorse_model::{
-    BrokerId, Content, ContentFormat, Head, HeadFlags, Now, Origin, QueueId, QueueName, QueueSettings, Resident,
+    BrokerId, Content, ContentFormat, Head, HeadFlags, Now, Origin, QueueId, QueueName,
+    QueueSettings, Resident,
 };
-use packhorse_queue::{ConsumerId, ConsumerOptions, Contents, Effect, Enqueue, Input, Inspected, Queue, Turn};
+use packhorse_queue::{
+    ConsumerId, ConsumerOptions, Contents, Effect, Enqueue, Input, Inspected, Queue, Turn,
+};
 use packhorse_selector::{Field, Fields, Selector, Value};
 use packhorse_store::{Batch, Ticket};
 
@@ -29,7 +32,14 @@ impl Contents for Lengths {
 }
 
 fn turn(batch: &mut Batch) -> Turn<'_> {
-    Turn { now: Now::default(), broker_ms: 0, ticket: Ticket(1), batch, oldest_resident: 1, short: false }
+    Turn {
+        now: Now::default(),
+        broker_ms: 0,
+        ticket: Ticket(1),
+        batch,
+        oldest_resident: 1,
+        short: false,
+    }
 }
 
 fn handle(queue: &mut Queue, input: Input<'_>) {
@@ -38,13 +48,39 @@ fn handle(queue: &mut Queue, input: Input<'_>) {
 
 fn send(queue: &mut Queue, x: u64) {
     let (flags, format) = (HeadFlags::default(), ContentFormat::Amqp10);
-    let head = Head { arrived_ms: 0, ttl_ms: 0, message_format: 0, priority: 4, flags, format };
-    let content = Content::Body(Resident { buffer: 1, offset: 0, length: x as u32 });
-    handle(queue, Input::Enqueue(Enqueue { head, content, stored: None, overlay: None }));
+    let head = Head {
+        arrived_ms: 0,
+        ttl_ms: 0,
+        message_format: 0,
+        priority: 4,
+        flags,
+        format,
+    };
+    let content = Content::Body(Resident {
+        buffer: 1,
+        offset: 0,
+        length: x as u32,
+    });
+    handle(
+        queue,
+        Input::Enqueue(Enqueue {
+            head,
+            content,
+            stored: None,
+            overlay: None,
+        }),
+    );
 }
 
 fn backlog() -> Queue {
-    let mut queue = Queue::new(QueueId(1), QueueName::new("q").unwrap(), QueueSettings::default(), 1, 1 << 30, false);
+    let mut queue = Queue::new(
+        QueueId(1),
+        QueueName::new("q").unwrap(),
+        QueueSettings::default(),
+        1,
+        1 << 30,
+        false,
+    );
     (0..BACKLOG).for_each(|_| send(&mut queue, 0));
     queue
 }
@@ -52,9 +88,21 @@ fn backlog() -> Queue {
 fn subscribe(queue: &mut Queue, id: u64, selector: &str) {
     let (consumer, mut options) = (ConsumerId(id), ConsumerOptions::default());
     options.selector = Some(Selector::parse(selector).unwrap().into());
-    handle(queue, Input::Subscribe { consumer, pre_settled: true });
+    handle(
+        queue,
+        Input::Subscribe {
+            consumer,
+            pre_settled: true,
+        },
+    );
     queue.set_consumer_options(consumer, options);
-    handle(queue, Input::Credit { consumer, limit: 10 });
+    handle(
+        queue,
+        Input::Credit {
+            consumer,
+            limit: 10,
+        },
+    );
 }
 
 /// Dispatches until the queue is idle, and returns who got a message.
@@ -62,11 +110,25 @@ fn dispatch(queue: &mut Queue) -> Vec<u64> {
     let (mut out, mut has_more) = (Vec::new(), true);
     while has_more {
         let before = queue.matching_stats().examined_total;
-        has_more = queue.dispatch_with(&mut Lengths(0), &mut turn(&mut Batch::default()), 64, &mut out);
-        assert!(queue.matching_stats().examined_total - before <= 256, "a dispatch is one short slice");
+        has_more = queue.dispatch_with(
+            &mut Lengths(0),
+            &mut turn(&mut Batch::default()),
+            64,
+            &mut out,
+        );
+        assert!(
+            queue.matching_stats().examined_total - before <= 256,
+            "a dispatch is one short slice"
+        );
     }
     out.iter()
-        .filter_map(|effect| if let Effect::Deliver(one) = effect { Some(one.consumer.0) } else { None })
+        .filter_map(|effect| {
+            if let Effect::Deliver(one) = effect {
+                Some(one.consumer.0)
+            } else {
+                None
+            }
+        })
         .collect()
 }
 
@@ -74,7 +136,8 @@ fn dispatch(queue: &mut Queue) -> Vec<u64> {
 fn a_message_costs_the_same_for_any_number_of_consumers() {
     for (selector, reads) in [("x = ID", 2), ("x > 0", 1)] {
         let mut queue = backlog();
-        (1..=1_000).for_each(|id| subscribe(&mut queue, id, &selector.replace("ID", &id.to_string())));
+        (1..=1_000)
+            .for_each(|id| subscribe(&mut queue, id, &selector.replace("ID", &id.to_string())));
         let mut served = Vec::new();
         for x in 1..=1_000 {
             send(&mut queue, x);
@@ -82,7 +145,11 @@ fn a_message_costs_the_same_for_any_number_of_consumers() {
         }
         served.sort_unstable();
         assert_eq!(served, Vec::from_iter(1..=1_000), "{selector}");
-        assert_eq!(queue.matching_stats().examined_total, BACKLOG + reads * 1_000, "{selector}");
+        assert_eq!(
+            queue.matching_stats().examined_total,
+            BACKLOG + reads * 1_000,
+            "{selector}"
+        );
     }
 }
 
@@ -94,10 +161,20 @@ fn short_lived_consumers_do_not_examine_the_backlog_again() {
             send(&mut queue, id);
             subscribe(&mut queue, id, &selector.replace("ID", &id.to_string()));
             assert_eq!(dispatch(&mut queue), [id]);
-            handle(&mut queue, Input::Unsubscribe { consumer: ConsumerId(id), lost: false });
+            handle(
+                &mut queue,
+                Input::Unsubscribe {
+                    consumer: ConsumerId(id),
+                    lost: false,
+                },
+            );
             assert!(dispatch(&mut queue).is_empty());
         }
-        assert_eq!(queue.matching_stats().examined_total, BACKLOG + reads * 200, "{selector}");
+        assert_eq!(
+            queue.matching_stats().examined_total,
+            BACKLOG + reads * 200,
+            "{selector}"
+        );
         assert_eq!(queue.audit(), Ok(()));
     }
 }
@@ -108,7 +185,12 @@ fn a_long_search_does_not_hold_up_other_consumers() {
     subscribe(&mut queue, 1, "x > 0");
     subscribe(&mut queue, 2, "x = 0");
     while out.len() < 10 {
-        assert!(queue.dispatch_with(&mut Lengths(0), &mut turn(&mut Batch::default()), 64, &mut out));
+        assert!(queue.dispatch_with(
+            &mut Lengths(0),
+            &mut turn(&mut Batch::default()),
+            64,
+            &mut out
+        ));
     }
     assert!(queue.matching_stats().examined_total < BACKLOG / 2);
 }

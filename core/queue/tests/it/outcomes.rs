@@ -15,12 +15,20 @@ fn with_redelivery_delay(delay_ms: u64) -> (Rig, ConsumerId) {
 }
 
 fn failure(is_charged: bool) -> Outcome {
-    Outcome::Fail { detail: "no stock".into(), is_charged }
+    Outcome::Fail {
+        detail: "no stock".into(),
+        is_charged,
+    }
 }
 
 fn dead_letters(rig: &Rig) -> Vec<(Reason, &str)> {
-    let letters = rig.relocations.iter().map(|moved| moved.overlay.dead_letter.as_ref().unwrap());
-    letters.map(|letter| (letter.reason, letter.detail.as_str())).collect()
+    let letters = rig
+        .relocations
+        .iter()
+        .map(|moved| moved.overlay.dead_letter.as_ref().unwrap());
+    letters
+        .map(|letter| (letter.reason, letter.detail.as_str()))
+        .collect()
 }
 
 #[test]

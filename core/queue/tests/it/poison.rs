@@ -36,29 +36,53 @@ fn numbers(taken: &[(u64, u32)]) -> Vec<u64> {
 /// What the dead-letter queue holds: number, reason and deliveries.
 fn dead(rig: &mut Rig) -> Vec<(u64, Reason, u32)> {
     rig.flush();
-    let told = rig.relocations.iter().map(|r| r.overlay.dead_letter.clone().expect("a dead letter says why"));
-    let told: Vec<_> = told.map(|letter| (letter.sequence, letter.reason, letter.deliveries)).collect();
+    let told = rig.relocations.iter().map(|r| {
+        r.overlay
+            .dead_letter
+            .clone()
+            .expect("a dead letter says why")
+    });
+    let told: Vec<_> = told
+        .map(|letter| (letter.sequence, letter.reason, letter.deliveries))
+        .collect();
     assert_eq!(rig.queue(DLQ).stats().depth, told.len() as u64);
     told
 }
 
 #[test]
-fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_and_others_flow() {
+fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_and_others_flow()
+ {
     for window in [1, 2, 7, 100] {
         let mut rig = Rig::new(2);
         rig.send_all(20);
         for start in 1..=4u32 {
             let (taken, died) = life(&mut rig, window, 6);
             assert!(died, "start {start} window {window}");
-            let first = if start == 1 { (0..=6).collect::<Vec<_>>() } else { vec![6] };
-            assert_eq!(numbers(&taken), first, "start {start} window {window}: in order, the poison last");
-            assert_eq!(taken.last(), Some(&(6, u32::from(start > 1))), "it is flagged");
+            let first = if start == 1 {
+                (0..=6).collect::<Vec<_>>()
+            } else {
+                vec![6]
+            };
+            assert_eq!(
+                numbers(&taken),
+                first,
+                "start {start} window {window}: in order, the poison last"
+            );
+            assert_eq!(
+                taken.last(),
+                Some(&(6, u32::from(start > 1))),
+                "it is flagged"
+            );
             assert_eq!(dead(&mut rig), [], "start {start}");
             rig = rig.crash(u64::from(start));
         }
         let (taken, died) = life(&mut rig, window, 6);
         assert!(!died, "window {window}: nobody gets it any more");
-        assert_eq!(numbers(&taken), (7..20).collect::<Vec<_>>(), "window {window}");
+        assert_eq!(
+            numbers(&taken),
+            (7..20).collect::<Vec<_>>(),
+            "window {window}"
+        );
         assert_eq!(dead(&mut rig), [(6, Reason::BrokerCrash, 1)]);
         assert_eq!(rig.queue(Q).stats().dead_lettered_total, 1);
         // It stays there, and is a message like any other.
@@ -76,7 +100,11 @@ fn three_crashes_are_not_four() {
         assert!(life(&mut rig, 5, 0).1);
         rig = rig.crash(start);
     }
-    assert_eq!(rig.drain(Q, 1), [(0, 1)], "what waits behind it goes when it is settled");
+    assert_eq!(
+        rig.drain(Q, 1),
+        [(0, 1)],
+        "what waits behind it goes when it is settled"
+    );
     assert_eq!(dead(&mut rig), []);
 }
 
@@ -141,15 +169,27 @@ fn a_crash_without_its_delivery_in_between_takes_the_count_back() {
 
 #[test]
 fn a_stop_in_order_in_between_clears_it() {
-    assert_eq!(crashes_left(nearly().restart()), 4, "the first one only makes it a suspect");
+    assert_eq!(
+        crashes_left(nearly().restart()),
+        4,
+        "the first one only makes it a suspect"
+    );
     let mut rig = nearly();
     assert!(life(&mut rig, 1, 0).1);
-    assert_eq!(crashes_left(rig.restart()), 4, "also while it is with a consumer");
+    assert_eq!(
+        crashes_left(rig.restart()),
+        4,
+        "also while it is with a consumer"
+    );
 }
 
 #[test]
 fn returned_in_between_it_is_no_suspect() {
-    for outcome in [Outcome::ReturnUnseen, seen(), Outcome::ReturnLost { attempted: false }] {
+    for outcome in [
+        Outcome::ReturnUnseen,
+        seen(),
+        Outcome::ReturnLost { attempted: false },
+    ] {
         let mut rig = nearly();
         let consumer = rig.subscribe(Q, 7);
         let got = rig.receive(Q, consumer, 1);
@@ -203,7 +243,11 @@ fn suspects_of_a_window_share_one_flush_and_others_need_none() {
     // Bodies are read first.
     let before = rig.flushes();
     let got = rig.receive(Q, consumer, 100);
-    assert_eq!((got.len(), rig.flushes() - before), (100, 1), "all that present credit can take are marked together");
+    assert_eq!(
+        (got.len(), rig.flushes() - before),
+        (100, 1),
+        "all that present credit can take are marked together"
+    );
     let before = rig.flushes();
     let got: Vec<Got> = rig.receive(Q, consumer, 100);
     assert_eq!((got.len(), rig.flushes() - before), (100, 1));
@@ -222,25 +266,49 @@ fn one_that_was_blamed_twice_goes_alone_until_it_is_settled_or_a_tenth_of_a_seco
     rig.send_all(3);
     for start in 0..3 {
         let consumer = rig.subscribe(Q, 1);
-        assert_eq!(rig.receive(Q, consumer, 10).len(), 3, "all at once at start {start}");
+        assert_eq!(
+            rig.receive(Q, consumer, 10).len(),
+            3,
+            "all at once at start {start}"
+        );
         rig = rig.crash(start);
     }
     let consumer = rig.subscribe(Q, 1);
     let first = rig.receive(Q, consumer, 10);
-    assert_eq!(first.iter().map(Got::number).collect::<Vec<_>>(), [0], "now all of them were blamed twice");
+    assert_eq!(
+        first.iter().map(Got::number).collect::<Vec<_>>(),
+        [0],
+        "now all of them were blamed twice"
+    );
     rig.send(Q, 77, 9, true);
     rig.flush();
-    assert!(rig.take(consumer).is_empty(), "also another, whatever its priority");
+    assert!(
+        rig.take(consumer).is_empty(),
+        "also another, whatever its priority"
+    );
     rig.pass(80);
     assert!(rig.take(consumer).is_empty());
     rig.pass(40);
     let more: Vec<u64> = rig.take(consumer).iter().map(Got::number).collect();
-    assert_eq!(more, [77, 1], "then the next one, and what is no suspect before it");
+    assert_eq!(
+        more,
+        [77, 1],
+        "then the next one, and what is no suspect before it"
+    );
     assert!(rig.settle(&first[0], Outcome::Acknowledge));
     rig.flush();
-    assert!(rig.take(consumer).is_empty(), "that was not the one waited for");
+    assert!(
+        rig.take(consumer).is_empty(),
+        "that was not the one waited for"
+    );
     rig.pass(150);
-    assert_eq!(rig.take(consumer).iter().map(Got::number).collect::<Vec<_>>(), [2]);
+    assert_eq!(
+        rig.take(consumer)
+            .iter()
+            .map(Got::number)
+            .collect::<Vec<_>>(),
+        [2]
+    );
 }
 
 #[test]
@@ -255,7 +323,11 @@ fn a_mark_that_was_not_used_at_once_is_renewed() {
     rig.pass(60_000);
     let got = rig.receive(Q, consumer, 1);
     assert_eq!(got.len(), 1);
-    assert_eq!(crashes_left(rig.crash(1)), 0, "the time of its delivery counts, not that of the first mark");
+    assert_eq!(
+        crashes_left(rig.crash(1)),
+        0,
+        "the time of its delivery counts, not that of the first mark"
+    );
 }
 
 #[test]
@@ -266,7 +338,10 @@ fn in_a_dead_letter_queue_it_stays() {
     for start in 0..6 {
         let consumer = rig.subscribe(DLQ, 1);
         let got = rig.receive(DLQ, consumer, 1);
-        assert_eq!((got[0].number(), u64::from(got[0].deliveries)), (5, start.min(1)));
+        assert_eq!(
+            (got[0].number(), u64::from(got[0].deliveries)),
+            (5, start.min(1))
+        );
         rig = rig.crash(start);
     }
     assert_eq!(rig.relocations, []);
@@ -280,7 +355,11 @@ fn a_quarantined_one_that_is_purged_or_deleted_meanwhile_is_gone() {
     rig.handle(Q, Input::Purge { token: 1 });
     let consumer = rig.subscribe(Q, 1);
     assert!(rig.receive(Q, consumer, 10).is_empty());
-    assert_eq!(dead(&mut rig).len(), 1, "it is on its way before anything is purged");
+    assert_eq!(
+        dead(&mut rig).len(),
+        1,
+        "it is on its way before anything is purged"
+    );
     assert_eq!(rig.queue(Q).stats().depth, 0);
 }
 
@@ -304,7 +383,8 @@ fn hoard(rig: &mut Rig, window: u64, poison: Option<u64>) -> (Vec<u64>, u64, boo
         }
         let none_left = rig.queue(Q).stats().ready == 0;
         if held.len() as u64 == window || none_left {
-            held.drain(..).for_each(|got| assert!(rig.settle(&got, Outcome::Acknowledge)));
+            held.drain(..)
+                .for_each(|got| assert!(rig.settle(&got, Outcome::Acknowledge)));
             rig.credit(Q, consumer, window);
             rig.flush();
             if none_left && rig.queue(Q).stats().depth == 0 {
@@ -341,16 +421,27 @@ fn a_poison_one_among_a_thousand_that_were_blamed_is_found_and_nobody_else() {
         let mut gone = std::collections::BTreeSet::new();
         for start in 3..=4 {
             let (taken, ms, died) = hoard(&mut rig, 100, Some(poison));
-            assert!(died && ms <= 5_000, "start {start} poison {poison}: {ms} ms");
+            assert!(
+                died && ms <= 5_000,
+                "start {start} poison {poison}: {ms} ms"
+            );
             // Whatever a window filled, its consumer has settled.
             gone.extend(taken);
             rig = rig.crash(start);
         }
         let (taken, ms, died) = hoard(&mut rig, 100, Some(poison));
         assert!(!died && ms <= 8_000, "poison {poison}: {ms} ms");
-        assert_eq!(dead(&mut rig), [(poison, Reason::BrokerCrash, 1)], "at the fifth start, and none that is innocent");
+        assert_eq!(
+            dead(&mut rig),
+            [(poison, Reason::BrokerCrash, 1)],
+            "at the fifth start, and none that is innocent"
+        );
         gone.extend(taken);
-        assert_eq!(gone, (0..1_000).collect(), "poison {poison}: all others were delivered");
+        assert_eq!(
+            gone,
+            (0..1_000).collect(),
+            "poison {poison}: all others were delivered"
+        );
     }
 }
 
@@ -363,11 +454,15 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
     assert_eq!(rig.receive(Q, consumer, 100).len(), 100);
     let mut rig = rig.crash_with(1, |entry| entry.suspect = Some(blame));
     let all: Vec<_> = (0..consumers).map(|id| rig.subscribe(Q, id)).collect();
-    all.iter().for_each(|consumer| rig.credit(Q, *consumer, 1_000));
+    all.iter()
+        .for_each(|consumer| rig.credit(Q, *consumer, 1_000));
     let (mut ms, mut since, mut longest) = (0, 0, 0);
     while rig.queue(Q).stats().ready > 0 {
         // Nothing else happens in this queue.
-        let next = rig.queue(Q).next_deadline().map_or(ms + 10, |us| us.div_ceil(1000).max(ms + 1));
+        let next = rig
+            .queue(Q)
+            .next_deadline()
+            .map_or(ms + 10, |us| us.div_ceil(1000).max(ms + 1));
         rig.pass(next - ms);
         ms = next;
         longest = longest.max(ms - since);
@@ -387,11 +482,21 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
 fn i9_a_consumer_gets_something_each_second_beside_others_that_say_nothing() {
     for consumers in [1, 2, 3, 4, 5, 12] {
         for (live, blame, settles) in (0..consumers).flat_map(|live| {
-            let blames = [Blame(2), Blame(2 | 1 << 16), Blame(2 | 2 << 16), Blame(1 | 1 << 16)];
-            blames.into_iter().flat_map(move |blame| [(live, blame, false), (live, blame, true)])
+            let blames = [
+                Blame(2),
+                Blame(2 | 1 << 16),
+                Blame(2 | 2 << 16),
+                Blame(1 | 1 << 16),
+            ];
+            blames
+                .into_iter()
+                .flat_map(move |blame| [(live, blame, false), (live, blame, true)])
         }) {
             let ms = longest_wait(consumers, live, blame, settles);
-            assert!(ms <= 800, "{live} of {consumers}, {blame:?}, settles: {settles}: {ms} ms");
+            assert!(
+                ms <= 800,
+                "{live} of {consumers}, {blame:?}, settles: {settles}: {ms} ms"
+            );
         }
     }
 }
@@ -423,10 +528,17 @@ fn a_poison_one_that_takes_its_time_is_found_too() {
             rig = rig.crash(start);
             start += 1;
         }
-        let dead: Vec<u64> = rig.drain(DLQ, 2).iter().map(|(number, _)| *number).collect();
+        let dead: Vec<u64> = rig
+            .drain(DLQ, 2)
+            .iter()
+            .map(|(number, _)| *number)
+            .collect();
         assert!(dead.contains(&17), "after {delay_ms} ms: {dead:?}");
         assert_eq!(start, starts, "after {delay_ms} ms: {dead:?}");
-        assert!(delay_ms > 400 || dead.len() == 1, "after {delay_ms} ms: {dead:?}");
+        assert!(
+            delay_ms > 400 || dead.len() == 1,
+            "after {delay_ms} ms: {dead:?}"
+        );
     }
 }
 
@@ -444,5 +556,8 @@ fn a_suspect_may_be_purged_before_its_mark_is_durable() {
     rig.turns();
     rig.shrink(Q);
     rig.flush();
-    assert_eq!(Vec::from_iter(rig.take(consumer).iter().map(Got::number)), [1]);
+    assert_eq!(
+        Vec::from_iter(rig.take(consumer).iter().map(Got::number)),
+        [1]
+    );
 }

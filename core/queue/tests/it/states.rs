@@ -1,5 +1,8 @@
 //! The state machine of an entry, pair by pair, and its graph in `docs/states/entry.md`, which is generated from the code.
-#![expect(clippy::disallowed_methods, reason = "the snapshot is a file of the repository")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the snapshot is a file of the repository"
+)]
 
 use packhorse_queue::entry::{Event, Reason, Record, State, Transition, transition};
 use std::fmt::Write as _;
@@ -20,11 +23,23 @@ Gone       .          .               .         .                              .
 ";
 
 fn cell(state: State, event: Event) -> String {
-    let Ok(Transition { from, to, reason, deliveries, attempts, record }) = transition(state, event) else {
+    let Ok(Transition {
+        from,
+        to,
+        reason,
+        deliveries,
+        attempts,
+        record,
+    }) = transition(state, event)
+    else {
         return ".".into();
     };
     assert_eq!(from, state);
-    assert_eq!(reason.is_some(), to == State::Gone, "whoever is gone has a reason, and nobody else");
+    assert_eq!(
+        reason.is_some(),
+        to == State::Gone,
+        "whoever is gone has a reason, and nobody else"
+    );
     let mut text = format!("{to:?}");
     if let Some(reason) = reason {
         write!(text, ":{reason:?}").unwrap();
@@ -91,14 +106,27 @@ fn position(state: State, event: Event) -> (usize, usize) {
 
 #[test]
 fn every_pair_of_state_and_event_is_decided_as_the_table_says() {
-    let mut lines = TABLE.trim().lines().map(|l| l.split_whitespace().collect::<Vec<_>>());
+    let mut lines = TABLE
+        .trim()
+        .lines()
+        .map(|l| l.split_whitespace().collect::<Vec<_>>());
     let columns = lines.next().unwrap();
     let rows: Vec<_> = lines.collect();
-    assert_eq!((rows.len(), columns.len()), (State::ALL.len(), Event::VARIANTS.len()));
+    assert_eq!(
+        (rows.len(), columns.len()),
+        (State::ALL.len(), Event::VARIANTS.len())
+    );
     for (r, state) in State::ALL.into_iter().enumerate() {
         for (c, event) in Event::VARIANTS.iter().copied().enumerate() {
-            assert_eq!(position(state, event), (r, c), "ALL is in order and complete");
-            assert_eq!((rows[r][0], columns[c]), (&*format!("{state:?}"), &*format!("{event:?}")));
+            assert_eq!(
+                position(state, event),
+                (r, c),
+                "ALL is in order and complete"
+            );
+            assert_eq!(
+                (rows[r][0], columns[c]),
+                (&*format!("{state:?}"), &*format!("{event:?}"))
+            );
             assert_eq!(cell(state, event), rows[r][c + 1], "{state:?} {event:?}");
         }
     }
@@ -107,14 +135,21 @@ fn every_pair_of_state_and_event_is_decided_as_the_table_says() {
 #[test]
 fn depth_is_every_state_but_staged_and_gone() {
     for state in State::ALL {
-        assert_eq!(state.in_depth(), !matches!(state, State::Staged | State::Gone), "{state:?}");
+        assert_eq!(
+            state.in_depth(),
+            !matches!(state, State::Staged | State::Gone),
+            "{state:?}"
+        );
     }
 }
 
 #[test]
 fn a_refusal_names_state_and_event() {
     let illegal = transition(State::Gone, Event::Acknowledge).unwrap_err();
-    assert_eq!(illegal.to_string(), "an entry in state Gone cannot take the event Acknowledge");
+    assert_eq!(
+        illegal.to_string(),
+        "an entry in state Gone cannot take the event Acknowledge"
+    );
 }
 
 const INTRODUCTION: &str = "\
@@ -148,21 +183,39 @@ fn page() -> String {
     }
     for state in State::ALL {
         for &event in Event::VARIANTS {
-            let Ok(t) = transition(state, event) else { continue };
-            let to = if t.to == State::Gone { "[*]".into() } else { format!("{:?}", t.to) };
+            let Ok(t) = transition(state, event) else {
+                continue;
+            };
+            let to = if t.to == State::Gone {
+                "[*]".into()
+            } else {
+                format!("{:?}", t.to)
+            };
             writeln!(out, "    {state:?} --> {to} : {event:?}").unwrap();
         }
     }
     out.push_str("```\n\n| State | Event | Next state | Deliveries | Attempts | Record |\n|---|---|---|---|---|---|\n");
     for state in State::ALL {
         for &event in Event::VARIANTS {
-            let Ok(t) = transition(state, event) else { continue };
+            let Ok(t) = transition(state, event) else {
+                continue;
+            };
             let to = match t.reason {
                 Some(reason) => format!("{:?} ({})", t.to, word(reason)),
                 None => format!("{:?}", t.to),
             };
-            let record = if t.record == Record::None { "".into() } else { format!("`{:?}`", t.record) };
-            let plus = |n: u32| if n == 0 { String::new() } else { format!("+ {n}") };
+            let record = if t.record == Record::None {
+                "".into()
+            } else {
+                format!("`{:?}`", t.record)
+            };
+            let plus = |n: u32| {
+                if n == 0 {
+                    String::new()
+                } else {
+                    format!("+ {n}")
+                }
+            };
             writeln!(
                 out,
                 "| {state:?} | {event:?} | {to} | {} | {} | {record} |",
@@ -196,5 +249,8 @@ fn the_page_is_what_the_code_does() {
         std::fs::write(&path, &page).unwrap();
     }
     let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(kept == page, "docs/states/entry.md is not what the code does; UPDATE_SNAPSHOTS=1 rewrites it");
+    assert!(
+        kept == page,
+        "docs/states/entry.md is not what the code does; UPDATE_SNAPSHOTS=1 rewrites it"
+    );
 }

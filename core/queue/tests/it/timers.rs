@@ -9,7 +9,10 @@ fn a_backlog_expires_in_slices_and_a_full_target_is_offered_only_a_few() {
     policy.expiry = QueueName::new("DLQ").ok();
     rig.set_policy(policy);
     rig.send_all(5_000);
-    assert!(!rig.dispatch(Q, 0), "messages that are not due cost nothing");
+    assert!(
+        !rig.dispatch(Q, 0),
+        "messages that are not due cost nothing"
+    );
     assert_eq!(rig.queue(Q).next_deadline(), Some(60_000_000));
     rig.dead_letter_queue_full = true;
     rig.skip(60_000);
@@ -20,14 +23,23 @@ fn a_backlog_expires_in_slices_and_a_full_target_is_offered_only_a_few() {
     for _ in 0..500 {
         rig.dispatch(Q, 64);
     }
-    assert_eq!((rig.queue(Q).waiting_for_expiry_queue(), rig.relocations.len()), (5_000, 256));
+    assert_eq!(
+        (
+            rig.queue(Q).waiting_for_expiry_queue(),
+            rig.relocations.len()
+        ),
+        (5_000, 256)
+    );
     rig.dead_letter_queue_full = false;
     rig.skip(1_000);
     while rig.queue(Q).next_deadline().is_some() {
         rig.dispatch(Q, 64);
     }
     rig.flush();
-    assert_eq!((rig.take(consumer), rig.queue(DLQ).ready()), (vec![], 5_000));
+    assert_eq!(
+        (rig.take(consumer), rig.queue(DLQ).ready()),
+        (vec![], 5_000)
+    );
 }
 
 #[test]

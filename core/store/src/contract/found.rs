@@ -4,14 +4,14 @@
 
 use super::StoreUnderTest;
 use crate::{
-    Figures, Meta, OriginRun, Recovered, RecoveredBranch, RecoveredEntry, RecoveredLane, RecoveredProducer,
-    RecoveredSession, RecoveredWork,
+    Figures, Meta, OriginRun, Recovered, RecoveredBranch, RecoveredEntry, RecoveredLane,
+    RecoveredProducer, RecoveredSession, RecoveredWork,
 };
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use packhorse_model::{
-    ClientSession, Content, DuplicateId, EntryKey, LaneId, ProducerId, QueueId, QueueName, QueueSettings, Resident,
-    Sequence, ShardId, TxnId, Xid,
+    ClientSession, Content, DuplicateId, EntryKey, LaneId, ProducerId, QueueId, QueueName,
+    QueueSettings, Resident, Sequence, ShardId, TxnId, Xid,
 };
 
 /// The recovered state of all shards.
@@ -33,16 +33,28 @@ pub(super) struct Found {
 
 impl Found {
     pub(super) fn entry(&self, queue: QueueId, sequence: Sequence) -> &RecoveredEntry {
-        self.entries.get(&EntryKey { queue, sequence }).expect("the entry is recovered")
+        self.entries
+            .get(&EntryKey { queue, sequence })
+            .expect("the entry is recovered")
     }
 
     pub(super) fn sequences(&self, queue: QueueId) -> Vec<Sequence> {
-        self.entries.keys().filter(|k| k.queue == queue).map(|k| k.sequence).collect()
+        self.entries
+            .keys()
+            .filter(|k| k.queue == queue)
+            .map(|k| k.sequence)
+            .collect()
     }
 
     pub(super) fn add(&mut self, thing: Recovered) {
         match thing {
-            Recovered::Queue { id, name, settings, next, reserved } => {
+            Recovered::Queue {
+                id,
+                name,
+                settings,
+                next,
+                reserved,
+            } => {
                 self.queues.insert(id, (name, settings, next, reserved));
             }
             Recovered::NextQueueId(id) => self.next_queue = id.0,
@@ -51,14 +63,24 @@ impl Found {
                 assert!(same.is_none(), "an entry comes once");
             }
             Recovered::Page(_) => unreachable!("a page is added as its entries"),
-            Recovered::BranchOp(op) => self.parts.entry((op.txn, op.queue)).or_default().push(op.op),
+            Recovered::BranchOp(op) => self
+                .parts
+                .entry((op.txn, op.queue))
+                .or_default()
+                .push(op.op),
             Recovered::Branch(branch) => {
                 let same = self.branches.insert(branch.xid.clone(), *branch);
                 assert!(same.is_none(), "a branch comes once");
             }
-            Recovered::Completed { xid, committed, at_ms } => self.completed.push((xid, committed, at_ms)),
+            Recovered::Completed {
+                xid,
+                committed,
+                at_ms,
+            } => self.completed.push((xid, committed, at_ms)),
             Recovered::Producer(producer) => {
-                let same = self.producers.insert((producer.queue, producer.producer), *producer);
+                let same = self
+                    .producers
+                    .insert((producer.queue, producer.producer), *producer);
                 assert!(same.is_none(), "a producer comes once");
             }
             Recovered::DuplicateId { queue, id, at_ms } => {
@@ -82,32 +104,71 @@ impl Found {
     pub(super) fn check(&self) {
         for (id, (.., next, reserved)) in &self.queues {
             assert!(next < reserved, "queue {id} may draw numbers");
-            assert!(self.sequences(*id).iter().all(|s| s < next), "queue {id} draws no number twice");
+            assert!(
+                self.sequences(*id).iter().all(|s| s < next),
+                "queue {id} draws no number twice"
+            );
         }
-        assert!(self.ids.keys().all(|(queue, _)| self.queues.contains_key(queue)), "an id is its queue's");
+        assert!(
+            self.ids
+                .keys()
+                .all(|(queue, _)| self.queues.contains_key(queue)),
+            "an id is its queue's"
+        );
         for ((queue, _), producer) in &self.producers {
             assert!(self.queues.contains_key(queue), "a producer is its queue's");
             let runs = producer.runs.iter();
-            assert!(runs.clone().all(|(first, last)| producer.floor <= *first && first <= last));
-            assert!(runs.is_sorted_by(|before, run| before.1 < run.0 - 1), "runs are apart");
+            assert!(
+                runs.clone()
+                    .all(|(first, last)| producer.floor <= *first && first <= last)
+            );
+            assert!(
+                runs.is_sorted_by(|before, run| before.1 < run.0 - 1),
+                "runs are apart"
+            );
         }
         let mut told: Vec<(TxnId, QueueId)> = Vec::new();
         for branch in self.branches.values() {
             for (queue, figures) in &branch.parts {
-                let part = self.parts.get(&(branch.txn, *queue)).expect("a part that has figures is told");
-                assert_eq!(figures_of(part), *figures, "figures of {}'s part in queue {queue}", branch.xid);
+                let part = self
+                    .parts
+                    .get(&(branch.txn, *queue))
+                    .expect("a part that has figures is told");
+                assert_eq!(
+                    figures_of(part),
+                    *figures,
+                    "figures of {}'s part in queue {queue}",
+                    branch.xid
+                );
                 told.push((branch.txn, *queue));
             }
-            assert!(branch.parts.is_sorted_by_key(|(queue, _)| *queue), "parts come in the order of queues");
-            assert!(branch.decided.is_none() || branch.parts.is_empty(), "what is decided has no contents");
+            assert!(
+                branch.parts.is_sorted_by_key(|(queue, _)| *queue),
+                "parts come in the order of queues"
+            );
+            assert!(
+                branch.decided.is_none() || branch.parts.is_empty(),
+                "what is decided has no contents"
+            );
         }
-        assert!(self.parts.keys().all(|part| told.contains(part)), "what is told of a part is a branch's");
+        assert!(
+            self.parts.keys().all(|part| told.contains(part)),
+            "what is told of a part is a branch's"
+        );
         let mut held = BTreeMap::new();
         for ((txn, queue), part) in &self.parts {
             for work in part {
                 if let RecoveredWork::Acknowledge { sequence, .. } = *work {
-                    assert_eq!(self.entry(*queue, sequence).suspect, None, "what is held is not a suspect");
-                    assert_eq!(held.insert((queue, sequence), txn), None, "an entry is in one branch");
+                    assert_eq!(
+                        self.entry(*queue, sequence).suspect,
+                        None,
+                        "what is held is not a suspect"
+                    );
+                    assert_eq!(
+                        held.insert((queue, sequence), txn),
+                        None,
+                        "an entry is in one branch"
+                    );
                 }
             }
         }
@@ -120,7 +181,11 @@ impl Found {
 
 /// Returns content as recovery reports it, without the body in memory.
 pub(super) fn not_in_memory(length: usize) -> Content {
-    Content::Body(Resident { buffer: 0, offset: 0, length: length as u32 })
+    Content::Body(Resident {
+        buffer: 0,
+        offset: 0,
+        length: length as u32,
+    })
 }
 
 pub(super) fn figures_of(part: &[RecoveredWork]) -> Figures {
@@ -161,16 +226,34 @@ pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
     for shard in 0..shards {
         let mut all = Vec::new();
         while store.handle(ShardId(shard)).recover(7, &mut all) {}
-        assert!(all.iter().map(|thing| kind(thing).0).is_sorted(), "each kind comes in its turn");
-        let entries: Vec<EntryKey> =
-            all.iter().filter_map(|r| if let Recovered::Entry(e) = r { Some(e.key) } else { None }).collect();
-        assert!(entries.is_sorted_by(|a, b| a < b), "a queue's entries come in ascending order");
+        assert!(
+            all.iter().map(|thing| kind(thing).0).is_sorted(),
+            "each kind comes in its turn"
+        );
+        let entries: Vec<EntryKey> = all
+            .iter()
+            .filter_map(|r| {
+                if let Recovered::Entry(e) = r {
+                    Some(e.key)
+                } else {
+                    None
+                }
+            })
+            .collect();
+        assert!(
+            entries.is_sorted_by(|a, b| a < b),
+            "a queue's entries come in ascending order"
+        );
         let queues = found.queues.len();
         found.queues.clear();
         let meta = core::mem::take(&mut found.meta);
         for thing in all {
             match kind(&thing) {
-                (_, Some(queue)) => assert_eq!(queue.owner(shards), ShardId(shard), "a thing is its queue's owner's"),
+                (_, Some(queue)) => assert_eq!(
+                    queue.owner(shards),
+                    ShardId(shard),
+                    "a thing is its queue's owner's"
+                ),
                 (0 | 10, None) => {}
                 (_, None) => assert_eq!(shard, 0, "what is of the whole store is told to shard 0"),
             }
@@ -182,8 +265,14 @@ pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
                 found.add(thing);
             }
         }
-        assert!(shard == 0 || found.queues.len() == queues, "every shard has each queue");
-        assert!(shard == 0 || found.meta == meta, "every shard has each keyed value");
+        assert!(
+            shard == 0 || found.queues.len() == queues,
+            "every shard has each queue"
+        );
+        assert!(
+            shard == 0 || found.meta == meta,
+            "every shard has each keyed value"
+        );
     }
     found.check();
     found

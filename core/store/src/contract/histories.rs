@@ -19,7 +19,10 @@ use transactor::{Transactor, transact};
 /// Each shard has two queues for random operations, and a third that gets one entry per batch to show how many batches
 /// survived.
 const SHARDS: u16 = 2;
-const QUEUES: [[QueueId; 3]; 2] = [[QueueId(2), QueueId(4), QueueId(6)], [QueueId(3), QueueId(5), QueueId(7)]];
+const QUEUES: [[QueueId; 3]; 2] = [
+    [QueueId(2), QueueId(4), QueueId(6)],
+    [QueueId(3), QueueId(5), QueueId(7)],
+];
 
 /// The test's seeded random number generator.
 struct Random(u64);
@@ -49,16 +52,27 @@ impl State {
     /// Resets the state for a new run from what was recovered.
     fn begin(&mut self, found: &Found, run: u64, now_ms: u64) {
         let transactor = Transactor::new(found, run, now_ms, &self.transactor);
-        *self = State { transactor, ..State::default() };
+        *self = State {
+            transactor,
+            ..State::default()
+        };
         self.next = QUEUES.map(|ids| ids.map(|id| found.queues.get(&id).map_or(0, |q| q.2)));
         let held = found.parts.iter().flat_map(|((_, queue), part)| {
             part.iter().filter_map(|work| match work {
-                RecoveredWork::Enqueue { .. } | RecoveredWork::Number { .. } | RecoveredWork::DuplicateId(_) => None,
+                RecoveredWork::Enqueue { .. }
+                | RecoveredWork::Number { .. }
+                | RecoveredWork::DuplicateId(_) => None,
                 RecoveredWork::Acknowledge { sequence, .. } => Some((*queue, *sequence)),
             })
         });
         let held: BTreeSet<(QueueId, Sequence)> = held.collect();
-        let alive = |id| found.sequences(id).into_iter().filter(|s| !held.contains(&(id, *s))).collect();
+        let alive = |id| {
+            found
+                .sequences(id)
+                .into_iter()
+                .filter(|s| !held.contains(&(id, *s)))
+                .collect()
+        };
         self.alive = QUEUES.map(|ids| ids.map(alive));
     }
 }
@@ -78,23 +92,52 @@ pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>)
     for seed in 0..24 {
         history(make, seed, &mut coverage);
     }
-    assert!(!coverage.contains(&0), "histories meet all that there is of transactions and producers: {coverage:?}");
+    assert!(
+        !coverage.contains(&0),
+        "histories meet all that there is of transactions and producers: {coverage:?}"
+    );
 }
 
 /// Counts the kinds of transaction and producer state that were recovered, to check the test's coverage.
 fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
     let branches = found.branches.values();
     let in_doubt = branches.clone().filter(|b| b.decided.is_none());
-    let (over, parts) = (branches.clone().filter(|b| b.decided.is_some()).count(), |b: &RecoveredBranch| b.parts.len());
-    let lost = in_doubt.clone().filter(|b| !b.lost.is_empty() && parts(b) > 0).count();
-    let both = in_doubt.filter(|b| b.parts.iter().any(|(queue, _)| QUEUES[1].contains(queue)) && parts(b) > 1).count();
+    let (over, parts) = (
+        branches.clone().filter(|b| b.decided.is_some()).count(),
+        |b: &RecoveredBranch| b.parts.len(),
+    );
+    let lost = in_doubt
+        .clone()
+        .filter(|b| !b.lost.is_empty() && parts(b) > 0)
+        .count();
+    let both = in_doubt
+        .filter(|b| b.parts.iter().any(|(queue, _)| QUEUES[1].contains(queue)) && parts(b) > 1)
+        .count();
     let volatile = branches.filter(|b| b.volatile > 0).count();
-    let runs = found.producers.values().filter(|producer| producer.runs.len() > 1).count();
+    let runs = found
+        .producers
+        .values()
+        .filter(|producer| producer.runs.len() > 1)
+        .count();
     let work = found.parts.values().flatten();
-    let staged = work.filter(|work| matches!(work, RecoveredWork::Number { .. })).count();
-    let counts =
-        [over, lost, both, volatile, found.completed.len(), found.sessions.len(), runs, staged, found.ids.len()];
-    coverage.iter_mut().zip(counts).for_each(|(coverage, count)| *coverage += count);
+    let staged = work
+        .filter(|work| matches!(work, RecoveredWork::Number { .. }))
+        .count();
+    let counts = [
+        over,
+        lost,
+        both,
+        volatile,
+        found.completed.len(),
+        found.sessions.len(),
+        runs,
+        staged,
+        found.ids.len(),
+    ];
+    coverage
+        .iter_mut()
+        .zip(counts)
+        .for_each(|(coverage, count)| *coverage += count);
 }
 
 fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usize; 9]) {
@@ -114,7 +157,11 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
     store.settle();
     let mut state = State::default();
     for run in 0..4u64 {
-        state.begin(&expected_state(&image), store.handle(ShardId(0)).run(), store.handle(ShardId(0)).started_at_ms());
+        state.begin(
+            &expected_state(&image),
+            store.handle(ShardId(0)).run(),
+            store.handle(ShardId(0)).started_at_ms(),
+        );
         if run == 0 {
             state.next = [[0; 3]; 2];
         }
@@ -125,25 +172,40 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
             let shard = random.below(2) as usize;
             let build = batch(&mut random, shard, &mut state);
             let (ops, pieces) = build.0.clone().into_parts();
-            batches.push(Submitted { shard: shard as u16, ops, pieces });
+            batches.push(Submitted {
+                shard: shard as u16,
+                ops,
+                pieces,
+            });
             let ticket = build.submit(&mut store, shard as u16);
             assert!(ticket > Ticket(0));
             if random.below(5) == 0 || n == 3 {
                 store.settle();
                 state.settled();
-                settled = [0, 1].map(|shard| batches.iter().filter(|s| s.shard == shard).count() as u64);
+                settled =
+                    [0, 1].map(|shard| batches.iter().filter(|s| s.shard == shard).count() as u64);
             }
         }
         let orderly = random.below(4) == 0;
-        store = if orderly { store.restart(SHARDS) } else { store.crash(SHARDS, random.below(1 << 40)) };
+        store = if orderly {
+            store.restart(SHARDS)
+        } else {
+            store.crash(SHARDS, random.below(1 << 40))
+        };
         let found = recover(&mut store, SHARDS);
         let mut kept = [0u64; 2];
         for shard in 0..2 {
             let lines = found.sequences(QUEUES[shard][2]);
             kept[shard] = lines.iter().filter(|s| **s >= first_line[shard][2]).count() as u64;
-            let submitted = batches.iter().filter(|s| usize::from(s.shard) == shard).count() as u64;
+            let submitted = batches
+                .iter()
+                .filter(|s| usize::from(s.shard) == shard)
+                .count() as u64;
             let least = if orderly { submitted } else { settled[shard] };
-            assert!((least..=submitted).contains(&kept[shard]), "seed {seed} run {run}: {kept:?} of {submitted}");
+            assert!(
+                (least..=submitted).contains(&kept[shard]),
+                "seed {seed} run {run}: {kept:?} of {submitted}"
+            );
         }
         let mut seen = [0u64; 2];
         for batch in &batches {
@@ -154,22 +216,38 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
             }
         }
         // The exact marks have times in the far future, so they count as recent for any crash time.
-        image.start((!orderly).then_some(0), store.handle(ShardId(0)).started_at_ms());
+        image.start(
+            (!orderly).then_some(0),
+            store.handle(ShardId(0)).started_at_ms(),
+        );
         let expected = expected_state(&image);
         count_coverage(&found, coverage);
         assert_eq!(found, expected, "seed {seed} run {run}, kept {kept:?}");
         for id in QUEUES.iter().flatten() {
             for level in [0, 4, 9] {
-                let all = image.load(Load { queue: *id, level, from: 0, count: u32::MAX, bytes: u32::MAX });
+                let all = image.load(Load {
+                    queue: *id,
+                    level,
+                    from: 0,
+                    count: u32::MAX,
+                    bytes: u32::MAX,
+                });
                 let expected: Vec<(Sequence, Vec<u8>)> = all
                     .bodies
                     .iter()
                     .filter_map(|b| {
                         let (offset, length) = b.range?;
-                        Some((b.sequence, all.buffer[offset as usize..(offset + length) as usize].to_vec()))
+                        Some((
+                            b.sequence,
+                            all.buffer[offset as usize..(offset + length) as usize].to_vec(),
+                        ))
                     })
                     .collect();
-                assert_eq!(bodies(&mut store, SHARDS, *id, level), expected, "seed {seed} run {run} queue {id}");
+                assert_eq!(
+                    bodies(&mut store, SHARDS, *id, level),
+                    expected,
+                    "seed {seed} run {run} queue {id}"
+                );
             }
         }
     }
@@ -191,47 +269,101 @@ fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
             n => Some(random.below(n) as usize),
         };
         match (random.below(13), pick) {
-            (0 | 1, Some(at)) => build = build.acknowledge(id, state.alive[shard][queue].remove(at)),
+            (0 | 1, Some(at)) => {
+                build = build.acknowledge(id, state.alive[shard][queue].remove(at))
+            }
             (2, Some(at)) => {
-                let entry = EntryKey { queue: id, sequence: state.alive[shard][queue][at] };
+                let entry = EntryKey {
+                    queue: id,
+                    sequence: state.alive[shard][queue][at],
+                };
                 let overlay = (random.below(2) == 0).then(|| overlay("some"));
                 let deliveries = random.below(9) as u32;
-                build = build.op(Op::Redeliver { entry, deliveries, attempts: deliveries / 2, overlay });
+                build = build.op(Op::Redeliver {
+                    entry,
+                    deliveries,
+                    attempts: deliveries / 2,
+                    overlay,
+                });
                 state.fresh.insert(entry);
             }
             (3, Some(at)) => {
-                let from = EntryKey { queue: id, sequence: state.alive[shard][queue].remove(at) };
-                let to = EntryKey { queue: QUEUES[shard][1 - queue], sequence: draw(state, 1 - queue) };
+                let from = EntryKey {
+                    queue: id,
+                    sequence: state.alive[shard][queue].remove(at),
+                };
+                let to = EntryKey {
+                    queue: QUEUES[shard][1 - queue],
+                    sequence: draw(state, 1 - queue),
+                };
                 state.alive[shard][1 - queue].push(to.sequence);
                 state.fresh.insert(to);
                 let overlay = dead_letter(from.sequence);
-                build = build.op(Op::Relocate { from, to, head: head(9), deliveries: 1, attempts: 0, overlay });
+                build = build.op(Op::Relocate {
+                    from,
+                    to,
+                    head: head(9),
+                    deliveries: 1,
+                    attempts: 0,
+                    overlay,
+                });
             }
             (4, Some(at)) => {
                 let first = state.alive[shard][queue][at] / 256 * 256;
-                build = build.op(Op::DispatchMark { queue: id, first, count: 256 });
+                build = build.op(Op::DispatchMark {
+                    queue: id,
+                    first,
+                    count: 256,
+                });
             }
             (5, Some(at)) => {
                 let (first, at_ms) = (state.alive[shard][queue][at], u64::MAX / 2);
-                build = build.op(Op::ExactMark { queue: id, first, last: first + random.below(3), at_ms });
+                build = build.op(Op::ExactMark {
+                    queue: id,
+                    first,
+                    last: first + random.below(3),
+                    at_ms,
+                });
             }
             (6..=8, _) => build = transact(random, state, shard, build),
             (9, _) => {
                 let floor = random.below(8);
-                let (stored, at_ms) = ((random.below(4) > 0).then(|| random.below(24)), state.transactor.now_ms());
+                let (stored, at_ms) = (
+                    (random.below(4) > 0).then(|| random.below(24)),
+                    state.transactor.now_ms(),
+                );
                 let producer = producer(random.below(3));
-                build = build.op(Op::Producer { queue: id, producer, floor, stored, at_ms });
+                build = build.op(Op::Producer {
+                    queue: id,
+                    producer,
+                    floor,
+                    stored,
+                    at_ms,
+                });
                 if random.below(2) == 0 {
-                    build = build.op(Op::DuplicateId { queue: id, id: duplicate(random.below(40)), at_ms });
+                    build = build.op(Op::DuplicateId {
+                        queue: id,
+                        id: duplicate(random.below(40)),
+                        at_ms,
+                    });
                 }
             }
             _ => {
                 let sequence = draw(state, queue);
                 let body = vec![sequence as u8; [0, 10, 900][random.below(3) as usize]];
                 let volatile = random.below(6) == 0;
-                build = build.enqueue_at(id, sequence, head([0, 4, 9][random.below(3) as usize]), &body, volatile);
+                build = build.enqueue_at(
+                    id,
+                    sequence,
+                    head([0, 4, 9][random.below(3) as usize]),
+                    &body,
+                    volatile,
+                );
                 state.alive[shard][queue].push(sequence);
-                state.fresh.insert(EntryKey { queue: id, sequence });
+                state.fresh.insert(EntryKey {
+                    queue: id,
+                    sequence,
+                });
             }
         }
     }
@@ -242,7 +374,10 @@ fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
 /// Returns the state that recovery would report for `image`.
 fn expected_state(image: &Image) -> Found {
     let mut found = Found::default();
-    let items = image.recover_queues().into_iter().chain(image.recover_transactions(|_| true, true));
+    let items = image
+        .recover_queues()
+        .into_iter()
+        .chain(image.recover_transactions(|_| true, true));
     items.for_each(|item| found.add(item));
     let mut after = None;
     while let Some(entry) = image.recover_after(after, |id| id.owner(SHARDS) <= ShardId(SHARDS)) {

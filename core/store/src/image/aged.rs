@@ -13,7 +13,12 @@ pub(super) struct Aged<K, V> {
 
 impl<K: Ord + Copy, V> Aged<K, V> {
     pub(super) fn new(keep_ms: u64, max: u32) -> Aged<K, V> {
-        Aged { entries: BTreeMap::new(), by_age: BTreeSet::new(), keep_ms, max }
+        Aged {
+            entries: BTreeMap::new(),
+            by_age: BTreeSet::new(),
+            keep_ms,
+            max,
+        }
     }
 
     pub(super) fn entries(&self) -> &BTreeMap<K, (u64, V)> {
@@ -33,7 +38,9 @@ impl<K: Ord + Copy, V> Aged<K, V> {
     }
 
     pub(super) fn remove(&mut self, key: K) -> Option<(u64, V)> {
-        self.entries.remove(&key).inspect(|(used_ms, _)| _ = self.by_age.remove(&(*used_ms, key)))
+        self.entries
+            .remove(&key)
+            .inspect(|(used_ms, _)| _ = self.by_age.remove(&(*used_ms, key)))
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&K) -> bool) {

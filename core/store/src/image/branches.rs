@@ -4,22 +4,37 @@
 
 use super::{Entry, Image, Payload};
 use crate::{
-    Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered, RecoveredBranch,
-    RecoveredOp, RecoveredWork, Redelivery, Stored, TxOps, TxnOp, TxnPart,
+    Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered,
+    RecoveredBranch, RecoveredOp, RecoveredWork, Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use packhorse_model::{DuplicateId, EntryKey, Head, LargeId, ProducerId, QueueId, Sequence, TxnId, Xid};
+use packhorse_model::{
+    DuplicateId, EntryKey, Head, LargeId, ProducerId, QueueId, Sequence, TxnId, Xid,
+};
 
 /// One operation of a transaction, with its content.
 #[derive(Clone, Debug)]
 enum Work {
-    Enqueue { index: u32, head: Head, content: Payload },
-    Acknowledge { sequence: Sequence, deliveries: u32, attempts: u32, redelivery: Option<Arc<Redelivery>> },
-    Number { producer: ProducerId, number: u64, floor: u64 },
+    Enqueue {
+        index: u32,
+        head: Head,
+        content: Payload,
+    },
+    Acknowledge {
+        sequence: Sequence,
+        deliveries: u32,
+        attempts: u32,
+        redelivery: Option<Arc<Redelivery>>,
+    },
+    Number {
+        producer: ProducerId,
+        number: u64,
+        floor: u64,
+    },
     DuplicateId(DuplicateId),
 }
 
@@ -81,8 +96,16 @@ impl Image {
     /// Discards all parts in a deleted queue. An in-doubt branch remains without that part. The broker rolls such a
     /// part back by force before it deletes the queue.
     pub(super) fn drop_queue_parts(&mut self, queue: QueueId) {
-        let ahead = self.branches.ahead.extract_if(.., |(_, id), _| *id == queue).map(|(_, ahead)| ahead.work);
-        let parts = self.branches.branches.values_mut().filter_map(|branch| branch.parts.remove(&queue));
+        let ahead = self
+            .branches
+            .ahead
+            .extract_if(.., |(_, id), _| *id == queue)
+            .map(|(_, ahead)| ahead.work);
+        let parts = self
+            .branches
+            .branches
+            .values_mut()
+            .filter_map(|branch| branch.parts.remove(&queue));
         let gone: Vec<Work> = ahead.chain(parts).flatten().collect();
         self.drop_work(&gone);
     }
@@ -98,8 +121,13 @@ impl Image {
 
     /// Discards what a transaction wrote ahead in queues that its commit or prepare record does not list.
     fn drop_unlisted_parts(&mut self, txn: TxnId) {
-        let left: Vec<QueueId> =
-            self.branches.ahead.keys().filter(|(t, _)| *t == txn).map(|(_, queue)| *queue).collect();
+        let left: Vec<QueueId> = self
+            .branches
+            .ahead
+            .keys()
+            .filter(|(t, _)| *t == txn)
+            .map(|(_, queue)| *queue)
+            .collect();
         left.into_iter().for_each(|queue| self.tx_drop(txn, queue));
     }
 
@@ -124,12 +152,19 @@ impl Image {
         let mut parts = BTreeMap::new();
         let mut volatile = 0;
         for (queue, part, figures) in &prepare.parts {
-            let Some(work) = self.take_all_ops(prepare.txn, *queue, part, pieces) else { continue };
+            let Some(work) = self.take_all_ops(prepare.txn, *queue, part, pieces) else {
+                continue;
+            };
             let all = figures.adds + figures.removes;
-            volatile += all.checked_sub(messages(&work)).expect("a part's figures count all of its operations");
+            volatile += all
+                .checked_sub(messages(&work))
+                .expect("a part's figures count all of its operations");
             for work in &work {
                 if let Work::Acknowledge { sequence, .. } = *work
-                    && let Some(entry) = self.entry(&EntryKey { queue: *queue, sequence })
+                    && let Some(entry) = self.entry(&EntryKey {
+                        queue: *queue,
+                        sequence,
+                    })
                 {
                     assert!(!entry.held, "an entry is in one branch");
                     // The consumer settled the entry, so it did not cause a crash.
@@ -139,27 +174,69 @@ impl Image {
             parts.insert(*queue, work);
         }
         self.drop_unlisted_parts(prepare.txn);
-        let Prepare { txn, client, wall_ms, at_ms, .. } = prepare.clone();
-        let branch = Branch { txn, client, wall_ms, at_ms, parts, lost: Vec::new(), volatile, decided: None };
+        let Prepare {
+            txn,
+            client,
+            wall_ms,
+            at_ms,
+            ..
+        } = prepare.clone();
+        let branch = Branch {
+            txn,
+            client,
+            wall_ms,
+            at_ms,
+            parts,
+            lost: Vec::new(),
+            volatile,
+            decided: None,
+        };
         let before = self.branches.branches.insert(prepare.xid.clone(), branch);
         assert!(before.is_none(), "an xid is prepared once");
     }
 
     pub(super) fn decide(&mut self, decide: &Decide) {
-        let branch = self.branches.branches.remove(&decide.xid).expect("what is decided was prepared");
+        let branch = self
+            .branches
+            .branches
+            .remove(&decide.xid)
+            .expect("what is decided was prepared");
         assert!(branch.decided.is_none(), "a branch is decided once");
         self.end(branch.parts, decide.commit, &decide.numbers, decide.at_ms);
-        self.remembered.complete(&decide.xid, decide.commit, decide.at_ms);
+        self.remembered
+            .complete(&decide.xid, decide.commit, decide.at_ms);
     }
 
     pub(super) fn heuristic(&mut self, heuristic: &Heuristic) {
-        let branch = self.branches.branches.get_mut(&heuristic.xid).expect("what is decided was prepared");
+        let branch = self
+            .branches
+            .branches
+            .get_mut(&heuristic.xid)
+            .expect("what is decided was prepared");
         assert!(branch.decided.is_none(), "a branch is decided once");
         let parts = if let HeuristicOutcome::PartRolledBack(queue) = heuristic.outcome {
-            assert!(!heuristic.commit, "a part that is rolled back is not committed");
-            let Heuristic { who, reason, wall_ms, .. } = heuristic.clone();
-            branch.lost.push(LostPart { queue, who, reason, wall_ms });
-            branch.parts.remove(&queue).map(|work| (queue, work)).into_iter().collect()
+            assert!(
+                !heuristic.commit,
+                "a part that is rolled back is not committed"
+            );
+            let Heuristic {
+                who,
+                reason,
+                wall_ms,
+                ..
+            } = heuristic.clone();
+            branch.lost.push(LostPart {
+                queue,
+                who,
+                reason,
+                wall_ms,
+            });
+            branch
+                .parts
+                .remove(&queue)
+                .map(|work| (queue, work))
+                .into_iter()
+                .collect()
         } else {
             branch.decided = Some(Box::new(heuristic.clone()));
             core::mem::take(&mut branch.parts)
@@ -169,21 +246,45 @@ impl Image {
 
     pub(super) fn forget(&mut self, xid: &Xid) {
         let branch = self.branches.branches.remove(xid);
-        assert!(branch.is_none_or(|b| b.decided.is_some()), "a branch in doubt is not forgotten");
+        assert!(
+            branch.is_none_or(|b| b.decided.is_some()),
+            "a branch in doubt is not forgotten"
+        );
         self.remembered.forget(xid);
     }
 
     /// Returns all operations of a part: those written ahead, then those in the record. Returns `None` if the queue
     /// does not exist.
-    fn take_all_ops(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Option<Vec<Work>> {
+    fn take_all_ops(
+        &mut self,
+        txn: TxnId,
+        queue: QueueId,
+        part: &TxnPart,
+        pieces: &[Bytes],
+    ) -> Option<Vec<Work>> {
         if !self.queues.contains_key(&queue) {
             let work = self.work(&part.ops, pieces).0;
             self.drop_work(&work);
             return None;
         }
-        let Ahead { records, bytes, work: mut whole } = self.branches.ahead.remove(&(txn, queue)).unwrap_or_default();
-        let found = crate::Ahead { records, ops: messages(&whole), bytes };
-        assert_eq!(found, part.ahead, "what went ahead of {txn}'s record in queue {queue} is all there");
+        let Ahead {
+            records,
+            bytes,
+            work: mut whole,
+        } = self
+            .branches
+            .ahead
+            .remove(&(txn, queue))
+            .unwrap_or_default();
+        let found = crate::Ahead {
+            records,
+            ops: messages(&whole),
+            bytes,
+        };
+        assert_eq!(
+            found, part.ahead,
+            "what went ahead of {txn}'s record in queue {queue} is all there"
+        );
         whole.extend(self.work(&part.ops, pieces).0);
         Some(whole)
     }
@@ -192,26 +293,59 @@ impl Image {
     fn work(&mut self, ops: &[TxnOp], pieces: &[Bytes]) -> (Vec<Work>, u64) {
         let mut bytes = 0;
         let work = ops.iter().map(|op| match op.clone() {
-            TxnOp::Enqueue { index, head, content } => {
+            TxnOp::Enqueue {
+                index,
+                head,
+                content,
+            } => {
                 if let Stored::Body(body) = content {
                     bytes += u64::from(body.length);
                 }
-                Work::Enqueue { index, head, content: self.payload(content, pieces) }
+                Work::Enqueue {
+                    index,
+                    head,
+                    content: self.payload(content, pieces),
+                }
             }
-            TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery } => {
-                Work::Acknowledge { sequence, deliveries, attempts, redelivery }
-            }
-            TxnOp::Number { producer, number, floor } => Work::Number { producer, number, floor },
+            TxnOp::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            } => Work::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            },
+            TxnOp::Number {
+                producer,
+                number,
+                floor,
+            } => Work::Number {
+                producer,
+                number,
+                floor,
+            },
             TxnOp::DuplicateId(id) => Work::DuplicateId(id),
         });
         (work.collect(), bytes)
     }
 
     /// Commits or rolls back parts of a branch.
-    fn end(&mut self, parts: BTreeMap<QueueId, Vec<Work>>, commit: bool, numbers: &[(QueueId, Numbers)], at_ms: u64) {
+    fn end(
+        &mut self,
+        parts: BTreeMap<QueueId, Vec<Work>>,
+        commit: bool,
+        numbers: &[(QueueId, Numbers)],
+        at_ms: u64,
+    ) {
         for (queue, work) in parts {
             if commit {
-                let numbers = numbers.iter().find(|(q, _)| *q == queue).map(|(_, numbers)| *numbers);
+                let numbers = numbers
+                    .iter()
+                    .find(|(q, _)| *q == queue)
+                    .map(|(_, numbers)| *numbers);
                 self.commit_part(queue, work, numbers, at_ms);
             } else {
                 self.undo(queue, work);
@@ -221,15 +355,34 @@ impl Image {
 
     /// Commits a part: enqueues the added messages, removes or returns the settled entries, and records producer
     /// numbers and duplicate ids.
-    fn commit_part(&mut self, queue: QueueId, work: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
+    fn commit_part(
+        &mut self,
+        queue: QueueId,
+        work: Vec<Work>,
+        numbers: Option<Numbers>,
+        at_ms: u64,
+    ) {
         for work in work {
             match work {
-                Work::Enqueue { index, head, content } => {
-                    let Numbers { first, count } = numbers.expect("a commit has numbers for what it adds");
+                Work::Enqueue {
+                    index,
+                    head,
+                    content,
+                } => {
+                    let Numbers { first, count } =
+                        numbers.expect("a commit has numbers for what it adds");
                     assert!(index < count, "there is a number for each add");
-                    self.insert(queue, first + u64::from(index), Entry::new(head, content, false));
+                    self.insert(
+                        queue,
+                        first + u64::from(index),
+                        Entry::new(head, content, false),
+                    );
                 }
-                Work::Acknowledge { sequence, redelivery: Some(back), .. } => {
+                Work::Acknowledge {
+                    sequence,
+                    redelivery: Some(back),
+                    ..
+                } => {
                     if let Some(e) = self.entry(&EntryKey { queue, sequence }) {
                         (e.deliveries, e.attempts) = (back.deliveries, back.attempts);
                         (e.held, e.suspect) = (false, None);
@@ -238,14 +391,32 @@ impl Image {
                         }
                     }
                 }
-                Work::Acknowledge { sequence, redelivery: None, .. } => {
-                    if let Some(entry) = self.queues.get_mut(&queue).and_then(|q| q.entries.remove(&sequence)) {
+                Work::Acknowledge {
+                    sequence,
+                    redelivery: None,
+                    ..
+                } => {
+                    if let Some(entry) = self
+                        .queues
+                        .get_mut(&queue)
+                        .and_then(|q| q.entries.remove(&sequence))
+                    {
                         self.drop_content(&entry.content);
                     }
                 }
-                Work::Number { producer, number, floor } => {
+                Work::Number {
+                    producer,
+                    number,
+                    floor,
+                } => {
                     self.producers.expire(at_ms);
-                    self.producers.take((queue, producer), floor, Some(number), at_ms, self.gaps_max);
+                    self.producers.take(
+                        (queue, producer),
+                        floor,
+                        Some(number),
+                        at_ms,
+                        self.gaps_max,
+                    );
                 }
                 Work::DuplicateId(id) => {
                     self.ids.expire(at_ms);
@@ -260,7 +431,12 @@ impl Image {
         for work in work {
             match work {
                 Work::Enqueue { content, .. } => self.drop_content(&content),
-                Work::Acknowledge { sequence, deliveries, attempts, .. } => {
+                Work::Acknowledge {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    ..
+                } => {
                     if let Some(e) = self.entry(&EntryKey { queue, sequence }) {
                         (e.deliveries, e.attempts, e.held) = (deliveries, attempts, false);
                     }
@@ -280,7 +456,9 @@ impl Image {
                 let before = work.len();
                 work.retain(|work| match work {
                     Work::Enqueue { .. } | Work::Number { .. } | Work::DuplicateId(_) => true,
-                    Work::Acknowledge { sequence, .. } => entries.is_some_and(|e| e.contains_key(sequence)),
+                    Work::Acknowledge { sequence, .. } => {
+                        entries.is_some_and(|e| e.contains_key(sequence))
+                    }
                 });
                 branch.volatile += (before - work.len()) as u64;
             }
@@ -290,24 +468,47 @@ impl Image {
 
 impl Branches {
     /// Returns the operations of in-doubt branches in the queues that `owned` accepts.
-    pub(super) fn recover_ops(&self, owned: impl Fn(QueueId) -> bool) -> impl Iterator<Item = Recovered> {
-        let parts = self.branches.values().flat_map(|b| b.parts.iter().map(|(q, work)| (b.txn, *q, work)));
+    pub(super) fn recover_ops(
+        &self,
+        owned: impl Fn(QueueId) -> bool,
+    ) -> impl Iterator<Item = Recovered> {
+        let parts = self
+            .branches
+            .values()
+            .flat_map(|b| b.parts.iter().map(|(q, work)| (b.txn, *q, work)));
         let parts = parts.filter(move |(_, queue, _)| owned(*queue));
         parts.flat_map(|(txn, queue, work)| {
             work.iter().map(move |work| {
                 let op = match work {
-                    Work::Enqueue { index, head, content } => {
-                        RecoveredWork::Enqueue { index: *index, head: *head, content: content.recovered() }
-                    }
-                    Work::Acknowledge { sequence, deliveries, attempts, redelivery } => RecoveredWork::Acknowledge {
+                    Work::Enqueue {
+                        index,
+                        head,
+                        content,
+                    } => RecoveredWork::Enqueue {
+                        index: *index,
+                        head: *head,
+                        content: content.recovered(),
+                    },
+                    Work::Acknowledge {
+                        sequence,
+                        deliveries,
+                        attempts,
+                        redelivery,
+                    } => RecoveredWork::Acknowledge {
                         sequence: *sequence,
                         deliveries: *deliveries,
                         attempts: *attempts,
                         redelivery: redelivery.clone(),
                     },
-                    Work::Number { producer, number, floor } => {
-                        RecoveredWork::Number { producer: *producer, number: *number, floor: *floor }
-                    }
+                    Work::Number {
+                        producer,
+                        number,
+                        floor,
+                    } => RecoveredWork::Number {
+                        producer: *producer,
+                        number: *number,
+                        floor: *floor,
+                    },
                     Work::DuplicateId(id) => RecoveredWork::DuplicateId(*id),
                 };
                 Recovered::BranchOp(Box::new(RecoveredOp { txn, queue, op }))
@@ -335,17 +536,28 @@ impl Branches {
 
     /// Returns the files of the large messages that in-doubt branches add.
     pub(super) fn files(&self) -> impl Iterator<Item = LargeId> {
-        let work = self.branches.values().flat_map(|b| b.parts.values().flatten());
+        let work = self
+            .branches
+            .values()
+            .flat_map(|b| b.parts.values().flatten());
         work.filter_map(|work| match work {
-            Work::Enqueue { content: Payload::Large { id, .. }, .. } => Some(*id),
-            Work::Enqueue { .. } | Work::Acknowledge { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
+            Work::Enqueue {
+                content: Payload::Large { id, .. },
+                ..
+            } => Some(*id),
+            Work::Enqueue { .. }
+            | Work::Acknowledge { .. }
+            | Work::Number { .. }
+            | Work::DuplicateId(_) => None,
         })
     }
 }
 
 /// Counts the operations that add or remove a message.
 fn messages(work: &[Work]) -> u64 {
-    work.iter().filter(|work| !matches!(work, Work::Number { .. } | Work::DuplicateId(_))).count() as u64
+    work.iter()
+        .filter(|work| !matches!(work, Work::Number { .. } | Work::DuplicateId(_)))
+        .count() as u64
 }
 
 fn figures(work: &[Work]) -> Figures {

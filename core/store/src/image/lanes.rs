@@ -29,24 +29,44 @@ impl Image {
                 (lane.epoch, lane.label) = (*epoch, label.clone());
                 lane.open.entry(*epoch).or_default();
             }
-            LaneOp::Leave { epoch, floor, handovers } => {
+            LaneOp::Leave {
+                epoch,
+                floor,
+                handovers,
+            } => {
                 let open = self.open_epoch(id, *epoch);
                 open.floor = open.floor.max(*floor);
                 for run in handovers {
-                    open.handovers.extend(run.keys().map(|number| (number, (run.value_of(number), run.tag))));
+                    open.handovers.extend(
+                        run.keys()
+                            .map(|number| (number, (run.value_of(number), run.tag))),
+                    );
                 }
             }
             LaneOp::Release { epoch, numbers } => {
-                self.open_epoch(id, *epoch).handovers.retain(|number, _| !numbers.contains(number));
+                self.open_epoch(id, *epoch)
+                    .handovers
+                    .retain(|number, _| !numbers.contains(number));
             }
-            LaneOp::Arrive { epoch, floor, origins } => {
+            LaneOp::Arrive {
+                epoch,
+                floor,
+                origins,
+            } => {
                 let open = self.open_epoch(id, *epoch);
                 open.floor = open.floor.max(*floor);
                 for run in origins {
                     for sequence in run.keys() {
-                        let entry =
-                            self.entry(&EntryKey { queue: id.queue, sequence }).expect("an origin has an entry");
-                        entry.origin = Some(Origin { route: run.tag.clone(), sequence: run.value_of(sequence) });
+                        let entry = self
+                            .entry(&EntryKey {
+                                queue: id.queue,
+                                sequence,
+                            })
+                            .expect("an origin has an entry");
+                        entry.origin = Some(Origin {
+                            route: run.tag.clone(),
+                            sequence: run.value_of(sequence),
+                        });
                     }
                 }
             }
@@ -60,7 +80,10 @@ impl Image {
     }
 
     fn open_epoch(&mut self, id: LaneId, epoch: u64) -> &mut Epoch {
-        self.lanes.get_mut(&id).and_then(|lane| lane.open.get_mut(&epoch)).expect("the epoch is open")
+        self.lanes
+            .get_mut(&id)
+            .and_then(|lane| lane.open.get_mut(&epoch))
+            .expect("the epoch is open")
     }
 
     pub(super) fn apply_meta(&mut self, meta: &Meta) {
@@ -72,8 +95,13 @@ impl Image {
     }
 
     pub(super) fn end_handovers(&mut self, queue: QueueId) {
-        let lanes = self.lanes.range_mut(LaneId::first_of(queue)..).take_while(|(id, _)| id.queue == queue);
-        lanes.flat_map(|(_, lane)| lane.open.values_mut()).for_each(|open| open.handovers.clear());
+        let lanes = self
+            .lanes
+            .range_mut(LaneId::first_of(queue)..)
+            .take_while(|(id, _)| id.queue == queue);
+        lanes
+            .flat_map(|(_, lane)| lane.open.values_mut())
+            .for_each(|open| open.handovers.clear());
     }
 
     pub(super) fn moving(&self) -> BTreeSet<EntryKey> {
@@ -81,7 +109,10 @@ impl Image {
         for (id, lane) in &self.lanes {
             let handovers = lane.open.values().flat_map(|open| open.handovers.values());
             let handovers = handovers.filter(|(_, state)| *state == Handover::Moving);
-            moving.extend(handovers.map(|&(sequence, _)| EntryKey { queue: id.queue, sequence }));
+            moving.extend(handovers.map(|&(sequence, _)| EntryKey {
+                queue: id.queue,
+                sequence,
+            }));
         }
         moving
     }
@@ -93,10 +124,14 @@ impl Image {
             let mut runs = Vec::new();
             for (sequence, entry) in &contents.entries {
                 if let Some(origin) = &entry.origin {
-                    Run::single(*sequence, origin.sequence, origin.route.clone()).append_to(&mut runs);
+                    Run::single(*sequence, origin.sequence, origin.route.clone())
+                        .append_to(&mut runs);
                 }
             }
-            out.extend(runs.into_iter().map(|run| Recovered::Origins { queue, run }));
+            out.extend(
+                runs.into_iter()
+                    .map(|run| Recovered::Origins { queue, run }),
+            );
         }
         for (&id, lane) in self.lanes.iter().filter(|(id, _)| owned(id.queue)) {
             let open = lane.open.iter().map(|(&epoch, open)| {
@@ -104,12 +139,25 @@ impl Image {
                 for (&number, &(sequence, state)) in &open.handovers {
                     Run::single(number, sequence, state).append_to(&mut handovers);
                 }
-                RecoveredEpoch { epoch, floor: open.floor, handovers }
+                RecoveredEpoch {
+                    epoch,
+                    floor: open.floor,
+                    handovers,
+                }
             });
-            let lane = RecoveredLane { id, epoch: lane.epoch, label: lane.label.clone(), open: open.collect() };
+            let lane = RecoveredLane {
+                id,
+                epoch: lane.epoch,
+                label: lane.label.clone(),
+                open: open.collect(),
+            };
             out.push(Recovered::Lane(Box::new(lane)));
         }
-        out.extend(self.meta.values().map(|meta| Recovered::Meta(Box::new(meta.clone()))));
+        out.extend(
+            self.meta
+                .values()
+                .map(|meta| Recovered::Meta(Box::new(meta.clone()))),
+        );
         out
     }
 }

@@ -8,9 +8,20 @@ impl Image {
     /// Returns up to `limit` entries from `first` on, ending before the first one that must be listed.
     pub(crate) fn recover_page(&self, first: EntryKey, limit: usize) -> RecoveredPage {
         let (mut page, moving) = (RecoveredPage::new(first.queue), self.moving());
-        for (&sequence, entry) in self.queues[&first.queue].entries.range(first.sequence..).take(limit) {
-            let is_leaving = entry.overlay.as_ref().is_some_and(|overlay| overlay.leaves());
-            if entry.held || entry.suspect.is_some() || is_leaving || moving.contains(&EntryKey { sequence, ..first }) {
+        for (&sequence, entry) in self.queues[&first.queue]
+            .entries
+            .range(first.sequence..)
+            .take(limit)
+        {
+            let is_leaving = entry
+                .overlay
+                .as_ref()
+                .is_some_and(|overlay| overlay.leaves());
+            if entry.held
+                || entry.suspect.is_some()
+                || is_leaving
+                || moving.contains(&EntryKey { sequence, ..first })
+            {
                 break;
             }
             page.push(sequence, &entry.head, entry.content.recovered().length());
@@ -19,12 +30,28 @@ impl Image {
     }
 
     pub(crate) fn load_entries(&self, load: LoadEntries) -> LoadedEntries {
-        let LoadEntries { queue, level, first, last, count } = load;
-        let range = self.queues.get(&queue).into_iter().flat_map(|queue| queue.entries.range(first..=last));
-        let entries = range.filter(|(_, entry)| entry.head.level() == level).map(|(&sequence, entry)| RecoveredEntry {
-            suspect: None,
-            ..entry.recovered(EntryKey { queue, sequence })
-        });
-        LoadedEntries { load, entries: entries.take(count as usize).collect() }
+        let LoadEntries {
+            queue,
+            level,
+            first,
+            last,
+            count,
+        } = load;
+        let range = self
+            .queues
+            .get(&queue)
+            .into_iter()
+            .flat_map(|queue| queue.entries.range(first..=last));
+        let entries =
+            range
+                .filter(|(_, entry)| entry.head.level() == level)
+                .map(|(&sequence, entry)| RecoveredEntry {
+                    suspect: None,
+                    ..entry.recovered(EntryKey { queue, sequence })
+                });
+        LoadedEntries {
+            load,
+            entries: entries.take(count as usize).collect(),
+        }
     }
 }

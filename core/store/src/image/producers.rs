@@ -23,12 +23,25 @@ pub(super) type Producers = Aged<Key, Producer>;
 
 impl Producers {
     /// Applies [`crate::Op::Producer`].
-    pub(super) fn take(&mut self, key: Key, floor: u64, stored: Option<u64>, at_ms: u64, gaps_max: u32) {
+    pub(super) fn take(
+        &mut self,
+        key: Key,
+        floor: u64,
+        stored: Option<u64>,
+        at_ms: u64,
+        gaps_max: u32,
+    ) {
         let (used_ms, mut producer) = match self.remove(key) {
             Some(known) => known,
             // The producer may have been forgotten, along with other and possibly higher numbers.
             None if stored.is_some() => return,
-            None => (at_ms, Producer { floor, stored: BTreeSet::new() }),
+            None => (
+                at_ms,
+                Producer {
+                    floor,
+                    stored: BTreeSet::new(),
+                },
+            ),
         };
         producer.floor = producer.floor.max(floor);
         producer.stored.extend(stored);
@@ -41,11 +54,23 @@ impl Producers {
     }
 
     /// Returns the producers of the queues that `owned` accepts.
-    pub(super) fn recover(&self, owned: impl Fn(QueueId) -> bool) -> impl Iterator<Item = Recovered> {
-        self.entries().iter().filter(move |((queue, _), _)| owned(*queue)).map(|(&(queue, producer), (used_ms, p))| {
-            let (floor, runs, used_ms) = (p.floor, p.runs(), *used_ms);
-            Recovered::Producer(Box::new(RecoveredProducer { queue, producer, floor, runs, used_ms }))
-        })
+    pub(super) fn recover(
+        &self,
+        owned: impl Fn(QueueId) -> bool,
+    ) -> impl Iterator<Item = Recovered> {
+        self.entries()
+            .iter()
+            .filter(move |((queue, _), _)| owned(*queue))
+            .map(|(&(queue, producer), (used_ms, p))| {
+                let (floor, runs, used_ms) = (p.floor, p.runs(), *used_ms);
+                Recovered::Producer(Box::new(RecoveredProducer {
+                    queue,
+                    producer,
+                    floor,
+                    runs,
+                    used_ms,
+                }))
+            })
     }
 }
 

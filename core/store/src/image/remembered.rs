@@ -35,7 +35,13 @@ pub(super) struct Remembered {
 impl Remembered {
     pub(super) fn new(bounds: Remember) -> Remembered {
         let sessions = Aged::new(bounds.sessions_ms, bounds.sessions_max);
-        Remembered { bounds, outcomes: BTreeMap::new(), by_order: BTreeMap::new(), completed: 0, sessions }
+        Remembered {
+            bounds,
+            outcomes: BTreeMap::new(),
+            by_order: BTreeMap::new(),
+            completed: 0,
+            sessions,
+        }
     }
 
     /// Remembers that a branch completed at broker time `at_ms`.
@@ -43,10 +49,13 @@ impl Remembered {
         self.forget(xid);
         self.completed += 1;
         let order = (at_ms, self.completed);
-        self.outcomes.insert(xid.clone(), Outcome { committed, order });
+        self.outcomes
+            .insert(xid.clone(), Outcome { committed, order });
         self.by_order.insert(order, xid.clone());
         while self.outcomes.len() > self.bounds.branches_max as usize {
-            let Some((_, oldest)) = self.by_order.pop_first() else { break };
+            let Some((_, oldest)) = self.by_order.pop_first() else {
+                break;
+            };
             self.outcomes.remove(&oldest);
         }
         self.expire(at_ms);
@@ -60,14 +69,24 @@ impl Remembered {
 
     /// Remembers the commit that `token` identifies.
     pub(super) fn committed(&mut self, token: &Token, at_ms: u64) {
-        let Token { session, counter, .. } = *token;
+        let Token {
+            session, counter, ..
+        } = *token;
         // Expire first, so that an expired session starts afresh with its lower numbers unknown.
         self.expire(at_ms);
-        let new = (at_ms, Session { floor: counter, runs: BTreeMap::new() });
+        let new = (
+            at_ms,
+            Session {
+                floor: counter,
+                runs: BTreeMap::new(),
+            },
+        );
         let (used_ms, mut s) = self.sessions.remove(session).unwrap_or(new);
         s.commit(counter);
         while s.runs.len() as u64 > u64::from(self.bounds.gaps_max) + 1 {
-            let Some((_, last)) = s.runs.pop_first() else { break };
+            let Some((_, last)) = s.runs.pop_first() else {
+                break;
+            };
             s.floor = s.floor.max(last.saturating_add(1));
         }
         self.sessions.insert(session, used_ms.max(at_ms), s);
@@ -89,27 +108,45 @@ impl Remembered {
     pub(super) fn recover_completed(&self) -> impl Iterator<Item = Recovered> {
         self.by_order.iter().filter_map(|(&(at_ms, _), xid)| {
             let committed = self.outcomes.get(xid)?.committed;
-            Some(Recovered::Completed { xid: xid.clone(), committed, at_ms })
+            Some(Recovered::Completed {
+                xid: xid.clone(),
+                committed,
+                at_ms,
+            })
         })
     }
 
     pub(super) fn recover_sessions(&self) -> impl Iterator<Item = Recovered> {
-        self.sessions.entries().iter().map(|(&session, &(used_ms, ref s))| {
-            let runs = s.runs.iter().map(|(first, last)| (*first, *last)).collect();
-            Recovered::Session(Box::new(RecoveredSession { session, floor: s.floor, runs, used_ms }))
-        })
+        self.sessions
+            .entries()
+            .iter()
+            .map(|(&session, &(used_ms, ref s))| {
+                let runs = s.runs.iter().map(|(first, last)| (*first, *last)).collect();
+                Recovered::Session(Box::new(RecoveredSession {
+                    session,
+                    floor: s.floor,
+                    runs,
+                    used_ms,
+                }))
+            })
     }
 }
 
 impl Session {
     fn commit(&mut self, counter: u64) {
-        let before = self.runs.range(..=counter).next_back().map(|(first, last)| (*first, *last));
+        let before = self
+            .runs
+            .range(..=counter)
+            .next_back()
+            .map(|(first, last)| (*first, *last));
         let first = match before {
             Some((_, last)) if last >= counter => return,
             Some((first, last)) if last + 1 == counter => first,
             _ => counter,
         };
-        let after = counter.checked_add(1).and_then(|next| self.runs.remove(&next));
+        let after = counter
+            .checked_add(1)
+            .and_then(|next| self.runs.remove(&next));
         self.runs.insert(first, after.unwrap_or(counter));
     }
 }

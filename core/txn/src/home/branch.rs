@@ -2,7 +2,9 @@
 
 use super::{BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, check_limit, undo};
 use crate::state::{Deed, Facts, Mine, State, Step, Verb, transition};
-use crate::{Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Reply, ReplyTo, Scan, Start, Turn};
+use crate::{
+    Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Reply, ReplyTo, Scan, Start, Turn,
+};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
@@ -38,7 +40,11 @@ impl BranchRequest {
     /// Returns the control that this request would associate with the branch, if it is a start, join or resume.
     pub(super) fn joining_control(&self) -> Option<Control> {
         match self {
-            BranchRequest::Xa { control, verb: Verb::Start | Verb::Join | Verb::Resume, .. } => Some(*control),
+            BranchRequest::Xa {
+                control,
+                verb: Verb::Start | Verb::Join | Verb::Resume,
+                ..
+            } => Some(*control),
             _ => None,
         }
     }
@@ -53,9 +59,17 @@ impl BranchRequest {
 
 impl<P> Home<P> {
     /// Applies a request to a branch, or queues the request while the branch is in a transitional state.
-    pub(super) fn run_request(&mut self, xid: Xid, request: BranchRequest, turn: &Turn, out: &mut Vec<Effect<P>>) {
+    pub(super) fn run_request(
+        &mut self,
+        xid: Xid,
+        request: BranchRequest,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
         let id = self.names.get(&xid).copied();
-        let state = id.and_then(|id| self.txns.get(&id)).map_or(State::None, |txn| txn.state);
+        let state = id
+            .and_then(|id| self.txns.get(&id))
+            .map_or(State::None, |txn| txn.state);
         if !state.on_its_way() {
             // A loss that waited for one branch to end can reach the next branch with the same xid, which it must not
             // affect.
@@ -75,14 +89,24 @@ impl<P> Home<P> {
             Some(step) => self.apply_transition(xid, id, request, chosen, step, turn, out),
             None => {
                 let Some(id) = id else { return };
-                let Some(txn) = self.txns.get_mut(&id) else { return };
+                let Some(txn) = self.txns.get_mut(&id) else {
+                    return;
+                };
                 if let Some(to) = request.to()
-                    && let Err(reply) =
-                        check_limit(Limit::Waiting, self.config.waiting_max, txn.waiting.len(), Some(id))
+                    && let Err(reply) = check_limit(
+                        Limit::Waiting,
+                        self.config.waiting_max,
+                        txn.waiting.len(),
+                        Some(id),
+                    )
                 {
                     out.push(Effect::Reply { to, reply });
                 } else {
-                    self.waiting_joins.extend(request.joining_control().map(|control| (control.connection, id)));
+                    self.waiting_joins.extend(
+                        request
+                            .joining_control()
+                            .map(|control| (control.connection, id)),
+                    );
                     txn.waiting.push_back(request);
                 }
             }
@@ -91,7 +115,15 @@ impl<P> Home<P> {
 
     /// Checks the conditions for a start, join or resume that do not depend on the branch's state.
     fn check_start(&self, id: Option<TxnId>, request: &BranchRequest) -> Result<(), Reply> {
-        let BranchRequest::Xa { control, verb, start: Some(start), .. } = request else { return Ok(()) };
+        let BranchRequest::Xa {
+            control,
+            verb,
+            start: Some(start),
+            ..
+        } = request
+        else {
+            return Ok(());
+        };
         if start.local_work {
             return Err(Reply::Code(Code::Outside));
         }
@@ -99,16 +131,29 @@ impl<P> Home<P> {
             return Err(Reply::Code(Code::Protocol));
         }
         let begins = id.is_none() && *verb == Verb::Start;
-        let joins = id.is_some_and(|id| *verb != Verb::Start && !self.owners.contains(&(control.connection, id)));
+        let joins = id.is_some_and(|id| {
+            *verb != Verb::Start && !self.owners.contains(&(control.connection, id))
+        });
         if begins || joins {
             self.check_open_limit(control.connection)?;
         }
-        if begins { check_limit(Limit::Branches, self.config.branches_max, self.names.len(), None) } else { Ok(()) }
+        if begins {
+            check_limit(
+                Limit::Branches,
+                self.config.branches_max,
+                self.names.len(),
+                None,
+            )
+        } else {
+            Ok(())
+        }
     }
 
     /// Removes a lost connection or control from the branch. Returns whether it had taken part in the branch.
     fn remove_participant(&mut self, id: TxnId, lost: Lost) -> bool {
-        let Some(txn) = self.txns.get_mut(&id) else { return false };
+        let Some(txn) = self.txns.get_mut(&id) else {
+            return false;
+        };
         let (active, before) = (&mut self.active, txn.controls.len());
         txn.controls.retain(|(control, _)| {
             let stays = !lost.covers(control);
@@ -127,10 +172,16 @@ impl<P> Home<P> {
     /// Returns the association that a verb applies to: the caller's own or, if it has none and the branch is suspended,
     /// the first one.
     fn association(&self, id: TxnId, request: &BranchRequest) -> Option<(Control, bool)> {
-        let BranchRequest::Xa { control, .. } = *request else { return None };
+        let BranchRequest::Xa { control, .. } = *request else {
+            return None;
+        };
         let txn = self.txns.get(&id)?;
         let own = txn.controls.iter().find(|(c, _)| *c == control);
-        let any_suspended = || txn.controls.first().filter(|_| txn.state == State::Suspended);
+        let any_suspended = || {
+            txn.controls
+                .first()
+                .filter(|_| txn.state == State::Suspended)
+        };
         own.or_else(any_suspended).copied()
     }
 
@@ -144,10 +195,17 @@ impl<P> Home<P> {
     ) -> Facts {
         let Some(txn) = id.and_then(|id| self.txns.get(&id)) else {
             let memory = self.memory.get(xid, turn.broker_ms);
-            return Facts { memory, memory_durable: self.memory.is_durable(xid), ..Facts::default() };
+            return Facts {
+                memory,
+                memory_durable: self.memory.is_durable(xid),
+                ..Facts::default()
+            };
         };
-        let others =
-            |active| txn.controls.iter().any(|(c, a)| *a == active && chosen.is_none_or(|(chosen, _)| *c != chosen));
+        let others = |active| {
+            txn.controls
+                .iter()
+                .any(|(c, a)| *a == active && chosen.is_none_or(|(chosen, _)| *c != chosen))
+        };
         Facts {
             mine: match chosen {
                 None => Mine::None,
@@ -165,7 +223,10 @@ impl<P> Home<P> {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "one caller, which has just found all of it out")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "one caller, which has just found all of it out"
+    )]
     fn apply_transition(
         &mut self,
         xid: Xid,
@@ -178,7 +239,15 @@ impl<P> Home<P> {
     ) {
         let (verb, to) = (request.verb(), request.to());
         let Some(id) = id else {
-            if let (Deed::Begin, BranchRequest::Xa { control, start: Some(start), .. }) = (step.deed, request) {
+            if let (
+                Deed::Begin,
+                BranchRequest::Xa {
+                    control,
+                    start: Some(start),
+                    ..
+                },
+            ) = (step.deed, request)
+            {
                 let id = self.begin(xid, control, start, step.to, turn);
                 if step.to == State::Starting
                     && let Some(txn) = self.txns.get_mut(&id)
@@ -186,14 +255,19 @@ impl<P> Home<P> {
                     txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
                     self.write(id, turn, out);
                 } else {
-                    out.extend(to.map(|to| Effect::Reply { to, reply: Reply::Started(id) }));
+                    out.extend(to.map(|to| Effect::Reply {
+                        to,
+                        reply: Reply::Started(id),
+                    }));
                 }
             } else if let (Some(to), Some(code)) = (to, step.code) {
                 answer(to, code, out);
             }
             return;
         };
-        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(txn) = self.txns.get_mut(&id) else {
+            return;
+        };
         txn.state = step.to;
         match step.deed {
             Deed::Nothing | Deed::Begin => {}
@@ -209,7 +283,10 @@ impl<P> Home<P> {
                     }
                     self.active.insert(control, id);
                 }
-                out.extend(to.map(|to| Effect::Reply { to, reply: Reply::Started(id) }));
+                out.extend(to.map(|to| Effect::Reply {
+                    to,
+                    reply: Reply::Started(id),
+                }));
                 return;
             }
             Deed::Disassociate | Deed::Suspend | Deed::Undo => {
@@ -238,20 +315,28 @@ impl<P> Home<P> {
                     Purpose::Commit => Goal::Commit,
                     Purpose::Decide => Goal::DecideCommit,
                 };
-                txn.completion = Some(Box::new(Completion { by: request.into_audit(), ..Completion::new(goal, to) }));
+                txn.completion = Some(Box::new(Completion {
+                    by: request.into_audit(),
+                    ..Completion::new(goal, to)
+                }));
                 self.cancel_timeout(id);
                 self.gather(id, purpose, turn, out);
                 return;
             }
             Deed::Write => {
                 let goal = match (verb, &request) {
-                    (Verb::Force, BranchRequest::Operate { audit, .. }) if let Act::Force(queue) = audit.act => {
+                    (Verb::Force, BranchRequest::Operate { audit, .. })
+                        if let Act::Force(queue) = audit.act =>
+                    {
                         Goal::Force(queue)
                     }
                     (Verb::Forget | Verb::OperatorForget, _) => Goal::Forget,
                     _ => Goal::DecideRollback,
                 };
-                txn.completion = Some(Box::new(Completion { by: request.into_audit(), ..Completion::new(goal, to) }));
+                txn.completion = Some(Box::new(Completion {
+                    by: request.into_audit(),
+                    ..Completion::new(goal, to)
+                }));
                 self.write(id, turn, out);
                 return;
             }
@@ -263,7 +348,10 @@ impl<P> Home<P> {
         if step.to == State::None {
             // A branch without work completes here, with no record.
             let read_only = step.code == Some(Code::ReadOnly);
-            self.watches.resolve(id, read_only || verb == Verb::CommitOnePhase && step.code == Some(Code::Ok));
+            self.watches.resolve(
+                id,
+                read_only || verb == Verb::CommitOnePhase && step.code == Some(Code::Ok),
+            );
             self.take(id);
             if let Some(how) = step.remember {
                 self.memory.put(xid, how, turn.broker_ms, false);
@@ -275,15 +363,32 @@ impl<P> Home<P> {
     }
 
     /// Creates a branch. In the state `Starting`, the caller must write its record.
-    fn begin(&mut self, xid: Xid, control: Control, start: Start, state: State, turn: &Turn) -> TxnId {
+    fn begin(
+        &mut self,
+        xid: Xid,
+        control: Control,
+        start: Start,
+        state: State,
+        turn: &Turn,
+    ) -> TxnId {
         let longest = self.config.branch_timeout_max_ms;
-        let asked = if start.timeout_ms > 0 { start.timeout_ms } else { self.config.branch_timeout_ms };
+        let asked = if start.timeout_ms > 0 {
+            start.timeout_ms
+        } else {
+            self.config.branch_timeout_ms
+        };
         let timeout = match (asked, longest) {
             (asked, 0) => asked,
             (0, longest) => longest,
             (asked, longest) => asked.min(longest),
         };
-        let txn = Txn::new(Some(xid.clone()), start.client, state, turn.now.wall_ms, turn.broker_ms);
+        let txn = Txn::new(
+            Some(xid.clone()),
+            start.client,
+            state,
+            turn.now.wall_ms,
+            turn.broker_ms,
+        );
         let id = self.open(txn, control, timeout, turn);
         self.active.insert(control, id);
         self.memory.remove(&xid);
@@ -296,7 +401,11 @@ impl<P> Home<P> {
             Scan::After(after) => (after, None),
             Scan::Flags(flags) => {
                 let open = self.scans.get(&to.control).cloned();
-                let after = if flags & START_SCAN != 0 { Some(None) } else { open };
+                let after = if flags & START_SCAN != 0 {
+                    Some(None)
+                } else {
+                    open
+                };
                 let Some(after) = after.filter(|_| flags & !(START_SCAN | END_SCAN) == 0) else {
                     answer(to, Code::Invalid, out);
                     return;
@@ -306,19 +415,32 @@ impl<P> Home<P> {
         };
         let page = self.page(after.as_ref(), max);
         match keeps {
-            Some(true) => drop(self.scans.insert(to.control, page.xids.last().cloned().or(after))),
+            Some(true) => drop(
+                self.scans
+                    .insert(to.control, page.xids.last().cloned().or(after)),
+            ),
             Some(false) => drop(self.scans.remove(&to.control)),
             None => {}
         }
-        out.push(Effect::Reply { to, reply: Reply::Xids(Box::new(page)) });
+        out.push(Effect::Reply {
+            to,
+            reply: Reply::Xids(Box::new(page)),
+        });
     }
 
     /// Returns up to `max` of the xids that `recover` lists, starting after `after`.
     fn page(&self, after: Option<&Xid>, max: u32) -> Page {
         let from = after.map_or(Unbounded, Excluded);
         let listed = |id: &TxnId| self.txns.get(id).is_some_and(|txn| txn.state.listed());
-        let mut found = self.names.range((from, Unbounded)).filter(|(_, id)| listed(id)).map(|(xid, _)| xid);
+        let mut found = self
+            .names
+            .range((from, Unbounded))
+            .filter(|(_, id)| listed(id))
+            .map(|(xid, _)| xid);
         let xids = found.by_ref().take(max.max(1) as usize).cloned().collect();
-        Page { xids, more: found.next().is_some() }
+        Page {
+            xids,
+            more: found.next().is_some(),
+        }
     }
 }

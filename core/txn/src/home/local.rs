@@ -9,14 +9,29 @@ use alloc::vec::Vec;
 use packhorse_model::{Token, TxnId};
 
 impl<P> Home<P> {
-    pub(super) fn declare(&mut self, to: ReplyTo, client: Arc<str>, turn: &Turn, out: &mut Vec<Effect<P>>) {
+    pub(super) fn declare(
+        &mut self,
+        to: ReplyTo,
+        client: Arc<str>,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
         if let Err(reply) = self.check_open_limit(to.control.connection) {
             out.push(Effect::Reply { to, reply });
             return;
         }
-        let txn = Txn::new(None, client, State::Associated, turn.now.wall_ms, turn.broker_ms);
+        let txn = Txn::new(
+            None,
+            client,
+            State::Associated,
+            turn.now.wall_ms,
+            turn.broker_ms,
+        );
         let id = self.open(txn, to.control, self.config.local_timeout_ms, turn);
-        out.push(Effect::Reply { to, reply: Reply::Declared(id) });
+        out.push(Effect::Reply {
+            to,
+            reply: Reply::Declared(id),
+        });
     }
 
     pub(super) fn discharge(
@@ -28,30 +43,61 @@ impl<P> Home<P> {
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
-        let Some(txn) = self.txns.get_mut(&id).filter(|txn| txn.controls.contains(&(to.control, true))) else {
-            out.push(Effect::Reply { to, reply: Reply::Unknown });
+        let Some(txn) = self
+            .txns
+            .get_mut(&id)
+            .filter(|txn| txn.controls.contains(&(to.control, true)))
+        else {
+            out.push(Effect::Reply {
+                to,
+                reply: Reply::Unknown,
+            });
             return;
         };
         if let Some(xid) = txn.xid.clone() {
-            let verb = if fail { Verb::Rollback } else { Verb::CommitOnePhase };
+            let verb = if fail {
+                Verb::Rollback
+            } else {
+                Verb::CommitOnePhase
+            };
             let control = to.control;
             for (to, verb) in [(None, Verb::End), (Some(to), verb)] {
-                self.run_request(xid.clone(), BranchRequest::Xa { to, control, verb, start: None }, turn, out);
+                self.run_request(
+                    xid.clone(),
+                    BranchRequest::Xa {
+                        to,
+                        control,
+                        verb,
+                        start: None,
+                    },
+                    turn,
+                    out,
+                );
             }
             return;
         }
         match txn.state {
             State::Associated if fail => {
                 self.drop_local(id, out);
-                out.push(Effect::Reply { to, reply: Reply::RolledBack(Cause::Asked) });
+                out.push(Effect::Reply {
+                    to,
+                    reply: Reply::RolledBack(Cause::Asked),
+                });
             }
             State::Associated if txn.cause.is_none() => {
                 txn.state = State::Committing;
                 let mut completion = Completion::new(super::Goal::Commit, Some(to));
-                if let Some(Token { session, counter, .. }) = token {
+                if let Some(Token {
+                    session, counter, ..
+                }) = token
+                {
                     completion.token = token;
                     completion.admission = true;
-                    out.push(Effect::Admit { txn: id, counter, session });
+                    out.push(Effect::Admit {
+                        txn: id,
+                        counter,
+                        session,
+                    });
                 }
                 txn.completion = Some(Box::new(completion));
                 self.cancel_timeout(id);
@@ -60,10 +106,16 @@ impl<P> Home<P> {
             State::Associated | State::RollbackOnly => {
                 let cause = txn.cause.unwrap_or(Cause::OperationFailed);
                 self.drop_local(id, out);
-                out.push(Effect::Reply { to, reply: Reply::RolledBack(cause) });
+                out.push(Effect::Reply {
+                    to,
+                    reply: Reply::RolledBack(cause),
+                });
             }
             // The commit is already in progress, so the caller can no longer address the transaction.
-            _ => out.push(Effect::Reply { to, reply: Reply::Unknown }),
+            _ => out.push(Effect::Reply {
+                to,
+                reply: Reply::Unknown,
+            }),
         }
     }
 

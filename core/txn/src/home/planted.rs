@@ -17,7 +17,12 @@ impl<P> Home<P> {
         if planted(Planted::TimeOutPrepared)
             && let Some(xid) = self.drop_in_doubt(out)
         {
-            self.memory.put(xid, Completed::RolledBack(Cause::Timeout), turn.broker_ms, false);
+            self.memory.put(
+                xid,
+                Completed::RolledBack(Cause::Timeout),
+                turn.broker_ms,
+                false,
+            );
         }
     }
 
@@ -30,7 +35,10 @@ impl<P> Home<P> {
     }
 
     fn drop_in_doubt(&mut self, out: &mut Vec<Effect<P>>) -> Option<Xid> {
-        let (id, txn) = self.txns.iter().find(|(_, txn)| txn.state == State::Prepared)?;
+        let (id, txn) = self
+            .txns
+            .iter()
+            .find(|(_, txn)| txn.state == State::Prepared)?;
         let (id, parts) = (*id, txn.parts.clone());
         apply(id, parts, Resolution::Rollback, out);
         self.take(id)?.xid

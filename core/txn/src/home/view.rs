@@ -69,15 +69,25 @@ impl<P> Home<P> {
     /// Returns up to `max` branches after `after`, in xid order. A shorter list is the last page.
     #[must_use]
     pub fn branches(&self, after: Option<&Xid>, max: usize, broker_ms: u64) -> Vec<View> {
-        let names = self.names.range((after.map_or(Unbounded, Excluded), Unbounded));
-        names.filter_map(|(_, id)| self.view(*id, broker_ms)).take(max).collect()
+        let names = self
+            .names
+            .range((after.map_or(Unbounded, Excluded), Unbounded));
+        names
+            .filter_map(|(_, id)| self.view(*id, broker_ms))
+            .take(max)
+            .collect()
     }
 
     /// Returns up to `max` local transactions after `after`, in id order. A shorter list is the last page.
     #[must_use]
     pub fn locals(&self, after: Option<TxnId>, max: usize, broker_ms: u64) -> Vec<View> {
-        let txns = self.txns.range((after.map_or(Unbounded, Excluded), Unbounded));
-        txns.filter(|(_, txn)| txn.xid.is_none()).map(|(id, txn)| txn.view(*id, broker_ms)).take(max).collect()
+        let txns = self
+            .txns
+            .range((after.map_or(Unbounded, Excluded), Unbounded));
+        txns.filter(|(_, txn)| txn.xid.is_none())
+            .map(|(id, txn)| txn.view(*id, broker_ms))
+            .take(max)
+            .collect()
     }
 
     /// Returns the branch with this xid.
@@ -114,7 +124,9 @@ impl<P> Home<P> {
         for txn in self.names.values().filter_map(|id| self.txns.get(id)) {
             if matches!(txn.state, State::Prepared | State::Deciding) {
                 stats.in_doubt += 1;
-                stats.in_doubt_age_ms = stats.in_doubt_age_ms.max(broker_ms.saturating_sub(txn.at_ms));
+                stats.in_doubt_age_ms = stats
+                    .in_doubt_age_ms
+                    .max(broker_ms.saturating_sub(txn.at_ms));
             }
             stats.heuristic += u64::from(txn.state.heuristic().is_some());
         }
@@ -133,7 +145,11 @@ impl<P> Txn<P> {
             client: self.client.clone(),
             connections: self.connections.clone(),
             cause: self.cause,
-            parts: self.parts.iter().map(|(queue, part)| (*queue, *part)).collect(),
+            parts: self
+                .parts
+                .iter()
+                .map(|(queue, part)| (*queue, *part))
+                .collect(),
             lost: self.lost.clone(),
             volatile: self.volatile,
             decided: self.decided.as_deref().cloned(),

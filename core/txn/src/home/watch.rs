@@ -26,7 +26,10 @@ impl<P> Home<P> {
     ///
     /// Returns false if the branch has already been rolled back.
     pub fn watch(&mut self, id: TxnId) -> bool {
-        let undecided = self.txns.get(&id).is_some_and(|txn| txn.state != State::RollbackOnly);
+        let undecided = self
+            .txns
+            .get(&id)
+            .is_some_and(|txn| txn.state != State::RollbackOnly);
         if undecided {
             self.watches.undecided.insert(id);
         }
@@ -36,7 +39,11 @@ impl<P> Home<P> {
     /// Returns whether a timeout or an operator has undone work of a transaction without its client's knowledge.
     pub fn was_overruled(&self, id: TxnId) -> bool {
         self.txns.get(&id).is_some_and(|txn| {
-            txn.cause == Some(Cause::Timeout) || matches!(txn.state, State::HeuristicRolledBack | State::HeuristicMixed)
+            txn.cause == Some(Cause::Timeout)
+                || matches!(
+                    txn.state,
+                    State::HeuristicRolledBack | State::HeuristicMixed
+                )
         })
     }
 

@@ -115,7 +115,11 @@ impl Model {
 
     fn time(&mut self) {
         for note in self.branches.values_mut() {
-            if !note.in_doubt && note.decided.is_none() && note.undone.is_none() && note.until_ms <= self.ms {
+            if !note.in_doubt
+                && note.decided.is_none()
+                && note.undone.is_none()
+                && note.until_ms <= self.ms
+            {
                 note.undone = Some(Code::RolledBackTimeout);
             }
         }
@@ -142,7 +146,8 @@ impl Model {
     }
 
     fn crash(&mut self) {
-        self.branches.retain(|_, note| note.in_doubt || note.decided.is_some());
+        self.branches
+            .retain(|_, note| note.in_doubt || note.decided.is_some());
         self.ended.retain(|_, (_, durable, _)| *durable);
         self.full = false;
     }
@@ -152,7 +157,9 @@ impl Model {
         if matches!(verb, Verb::Start | Verb::Join | Verb::Resume) && busy {
             return Code::Protocol;
         }
-        let Some(mut note) = self.branches.remove(x) else { return self.ask_nothing(c, x, verb) };
+        let Some(mut note) = self.branches.remove(x) else {
+            return self.ask_nothing(c, x, verb);
+        };
         let idle = note.works.is_empty() && note.rests.is_empty();
         let suspended = note.works.is_empty() && !note.rests.is_empty();
         let unprepared = !note.in_doubt && note.decided.is_none();
@@ -268,11 +275,18 @@ impl Model {
     }
 
     fn ask_nothing(&mut self, c: Control, x: &Xid, verb: Verb) -> Code {
-        let ended = self.ended.get(x).filter(|(_, _, at)| at + MEMORY_MS > self.ms).map(|(how, ..)| *how);
+        let ended = self
+            .ended
+            .get(x)
+            .filter(|(_, _, at)| at + MEMORY_MS > self.ms)
+            .map(|(how, ..)| *how);
         match (verb, ended) {
             (Verb::Start, _) => {
                 self.ended.remove(x);
-                let mut note = ModelBranch { until_ms: self.ms + TIMEOUT_MS, ..ModelBranch::default() };
+                let mut note = ModelBranch {
+                    until_ms: self.ms + TIMEOUT_MS,
+                    ..ModelBranch::default()
+                };
                 note.join(c);
                 self.branches.insert(x.clone(), note);
                 Code::Ok
@@ -285,7 +299,9 @@ impl Model {
     }
 
     fn operate(&mut self, x: &Xid, act: Act) -> Code {
-        let Some(note) = self.branches.get_mut(x) else { return Code::NotThere };
+        let Some(note) = self.branches.get_mut(x) else {
+            return Code::NotThere;
+        };
         match (act, note.decided) {
             (Act::Force(queue), None) if note.in_doubt && note.queues.remove(&queue.0) => {
                 if note.queues.is_empty() {
@@ -315,7 +331,11 @@ impl Model {
 
     fn listed(&self) -> Vec<Xid> {
         let listed = |note: &ModelBranch| note.in_doubt || note.decided.is_some();
-        self.branches.iter().filter(|(_, note)| listed(note)).map(|(x, _)| x.clone()).collect()
+        self.branches
+            .iter()
+            .filter(|(_, note)| listed(note))
+            .map(|(x, _)| x.clone())
+            .collect()
     }
 }
 

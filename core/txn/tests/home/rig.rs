@@ -2,13 +2,16 @@
 //! home's effects against the log alone: nothing is applied before its record is durable, and nothing is undone while
 //! its record may become durable.
 
-use packhorse_model::{BrokerId, ClientSession, ConnectionId, Now, QueueId, ShardId, Token, TxnId, Xid};
+use packhorse_model::{
+    BrokerId, ClientSession, ConnectionId, Now, QueueId, ShardId, Token, TxnId, Xid,
+};
 use packhorse_store::Ticket;
 use packhorse_txn::state::Verb;
 use packhorse_txn::{
-    Act, Audit, Cause, Code, Config, Control, Decision, Effect, Gathered, Heuristic, Home, Input, LostPart, NoWork,
-    Part, Purpose, Record, Recovered, RecoveredBranch, Reply, ReplyTo, Resolution, Scan, SessionEffect, SessionInput,
-    Sessions, SessionsConfig, Start, Turn, TxStatus, Work,
+    Act, Audit, Cause, Code, Config, Control, Decision, Effect, Gathered, Heuristic, Home, Input,
+    LostPart, NoWork, Part, Purpose, Record, Recovered, RecoveredBranch, Reply, ReplyTo,
+    Resolution, Scan, SessionEffect, SessionInput, Sessions, SessionsConfig, Start, Turn, TxStatus,
+    Work,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,11 +30,17 @@ pub(crate) fn world() -> World {
 }
 
 pub(crate) fn lose(world: &mut World, connection: u64) {
-    world.handle(Input::ConnectionLost { connection: ConnectionId(connection) });
+    world.handle(Input::ConnectionLost {
+        connection: ConnectionId(connection),
+    });
 }
 
 pub(crate) fn control(connection: u64, number: u32) -> Control {
-    Control { connection: ConnectionId(connection), number, shard: ShardId((connection % 2) as u16) }
+    Control {
+        connection: ConnectionId(connection),
+        number,
+        shard: ShardId((connection % 2) as u16),
+    }
 }
 
 pub(crate) fn xid(n: u8) -> Xid {
@@ -41,9 +50,21 @@ pub(crate) fn xid(n: u8) -> Xid {
 /// A message in transit to a queue or to the session table.
 #[derive(Clone, Debug)]
 pub(crate) enum InFlight {
-    Operations { txn: TxnId, queue: QueueId, ops: Ops },
-    Gather { txn: TxnId, queue: QueueId, operations: u64 },
-    Admit { txn: TxnId, session: ClientSession, counter: u64 },
+    Operations {
+        txn: TxnId,
+        queue: QueueId,
+        ops: Ops,
+    },
+    Gather {
+        txn: TxnId,
+        queue: QueueId,
+        operations: u64,
+    },
+    Admit {
+        txn: TxnId,
+        session: ClientSession,
+        counter: u64,
+    },
 }
 
 /// A transaction's part in a queue.
@@ -121,8 +142,15 @@ impl World {
     }
 
     fn turn(&self) -> Turn {
-        let now = Now { mono_us: self.ms * 1000, wall_ms: self.ms as i64 };
-        Turn { now, broker_ms: self.ms, ticket: Ticket(self.written + 1) }
+        let now = Now {
+            mono_us: self.ms * 1000,
+            wall_ms: self.ms as i64,
+        };
+        Turn {
+            now,
+            broker_ms: self.ms,
+            ticket: Ticket(self.written + 1),
+        }
     }
 
     pub(crate) fn handle(&mut self, input: Input<Ops>) {
@@ -140,23 +168,70 @@ impl World {
         match effect {
             Effect::Reply { to, reply } => {
                 self.check_reply(to.question, &reply);
-                assert!(self.replies.insert(to.question, reply).is_none(), "one answer to a question");
+                assert!(
+                    self.replies.insert(to.question, reply).is_none(),
+                    "one answer to a question"
+                );
             }
             Effect::Refused { why, .. } => self.refused.push(why),
-            Effect::Gather { txn, queue, operations, purpose } => {
+            Effect::Gather {
+                txn,
+                queue,
+                operations,
+                purpose,
+            } => {
                 let there = purpose != Purpose::Decide || self.parts.contains_key(&(txn, queue));
-                assert!(there, "numbers are asked for of a queue that has no part of {txn}");
-                self.flights.push(InFlight::Gather { txn, queue, operations });
+                assert!(
+                    there,
+                    "numbers are asked for of a queue that has no part of {txn}"
+                );
+                self.flights.push(InFlight::Gather {
+                    txn,
+                    queue,
+                    operations,
+                });
             }
-            Effect::Admit { txn, counter, session } => self.flights.push(InFlight::Admit { txn, session, counter }),
-            Effect::Ended { counter, session, committed } => {
-                self.session(SessionInput::Ended { session, counter, committed });
+            Effect::Admit {
+                txn,
+                counter,
+                session,
+            } => self.flights.push(InFlight::Admit {
+                txn,
+                session,
+                counter,
+            }),
+            Effect::Ended {
+                counter,
+                session,
+                committed,
+            } => {
+                self.session(SessionInput::Ended {
+                    session,
+                    counter,
+                    committed,
+                });
             }
             Effect::Write(record) => self.log.push((self.written, *record)),
-            Effect::Apply { txn, queue, operations, resolution } => self.apply(txn, queue, operations, resolution),
-            Effect::Drop { txn, queue, operations } => {
-                let open = self.parts.get(&(txn, queue)).is_some_and(|staged| !staged.closed);
-                let undone = if open { self.parts.remove(&(txn, queue)).unwrap_or_default().ops } else { Ops::new() };
+            Effect::Apply {
+                txn,
+                queue,
+                operations,
+                resolution,
+            } => self.apply(txn, queue, operations, resolution),
+            Effect::Drop {
+                txn,
+                queue,
+                operations,
+            } => {
+                let open = self
+                    .parts
+                    .get(&(txn, queue))
+                    .is_some_and(|staged| !staged.closed);
+                let undone = if open {
+                    self.parts.remove(&(txn, queue)).unwrap_or_default().ops
+                } else {
+                    Ops::new()
+                };
                 self.owe(txn, queue, operations as i64 - undone.len() as i64);
             }
             Effect::Audit(audit) => self.audits.push(*audit),
@@ -172,15 +247,22 @@ impl World {
         for (ticket, record) in &self.log {
             let durable = *ticket <= self.durable;
             match record {
-                Record::Commit { txn: t, .. } if *t == txn => decided = Some((Decision::Commit, durable)),
+                Record::Commit { txn: t, .. } if *t == txn => {
+                    decided = Some((Decision::Commit, durable))
+                }
                 Record::Prepare { txn: t, xid, .. } if *t == txn => {
                     prepared = durable;
                     names.insert(xid.clone());
                 }
-                Record::Decide { xid, decision, .. } if names.contains(xid) => decided = Some((*decision, durable)),
+                Record::Decide { xid, decision, .. } if names.contains(xid) => {
+                    decided = Some((*decision, durable))
+                }
                 // Forcing the part in another queue does not affect this part.
-                Record::Heuristic { xid, outcome: Heuristic::PartRolledBack(q), .. }
-                    if names.contains(xid) && *q != queue => {}
+                Record::Heuristic {
+                    xid,
+                    outcome: Heuristic::PartRolledBack(q),
+                    ..
+                } if names.contains(xid) && *q != queue => {}
                 Record::Heuristic { xid, decision, .. } if names.contains(xid) => {
                     decided = Some((*decision, durable));
                 }
@@ -193,23 +275,43 @@ impl World {
 
     fn apply(&mut self, txn: TxnId, queue: QueueId, operations: u64, resolution: Resolution) {
         let (prepared, decided) = self.decision(txn, queue);
-        let writes = self.log.iter().any(|(_, r)| matches!(r, Record::Prepare { txn: t, .. } if *t == txn));
+        let writes = self
+            .log
+            .iter()
+            .any(|(_, r)| matches!(r, Record::Prepare { txn: t, .. } if *t == txn));
         let mut staged = self.parts.remove(&(txn, queue)).unwrap_or_default();
         match resolution {
             Resolution::Prepared => {
                 self.parts.insert((txn, queue), staged);
-                assert!(prepared && decided.is_none(), "told to be prepared before that is durable");
+                assert!(
+                    prepared && decided.is_none(),
+                    "told to be prepared before that is durable"
+                );
                 return;
             }
             Resolution::Commit => {
-                let needless = decided.is_none() && !writes && staged.ops.iter().all(|op| op % 2 == 1);
-                assert!(needless || decided == Some((Decision::Commit, true)), "committed without a durable record");
-                assert_eq!(staged.ops.len() as u64, operations, "committed before all of it is there");
-                assert!(staged.ops.iter().all(|op| !self.refused_ops.contains(op)), "committed what was refused");
+                let needless =
+                    decided.is_none() && !writes && staged.ops.iter().all(|op| op % 2 == 1);
+                assert!(
+                    needless || decided == Some((Decision::Commit, true)),
+                    "committed without a durable record"
+                );
+                assert_eq!(
+                    staged.ops.len() as u64,
+                    operations,
+                    "committed before all of it is there"
+                );
+                assert!(
+                    staged.ops.iter().all(|op| !self.refused_ops.contains(op)),
+                    "committed what was refused"
+                );
             }
             Resolution::Rollback => {
                 let told = decided == Some((Decision::Rollback, true));
-                assert!(told || decided.is_none() && !writes, "undone, and its record may become durable: {decided:?}");
+                assert!(
+                    told || decided.is_none() && !writes,
+                    "undone, and its record may become durable: {decided:?}"
+                );
                 self.owe(txn, queue, operations as i64 - staged.ops.len() as i64);
             }
         }
@@ -227,23 +329,48 @@ impl World {
 
     /// Asserts that a reply claims nothing that the durable log does not show.
     fn check_reply(&self, question: u32, reply: &Reply) {
-        let Some((xid, verb)) = self.asked.get(&question) else { return };
+        let Some((xid, verb)) = self.asked.get(&question) else {
+            return;
+        };
         let stored = self.stored(self.durable);
-        let completed = |how| stored.completed.iter().any(|(x, d, _)| x == xid && *d == how);
+        let completed = |how| {
+            stored
+                .completed
+                .iter()
+                .any(|(x, d, _)| x == xid && *d == how)
+        };
         match (verb, reply) {
             (Verb::Prepare, Reply::Code(Code::Ok)) => {
-                assert!(stored.branches.contains_key(xid), "prepared, and the log does not know");
+                assert!(
+                    stored.branches.contains_key(xid),
+                    "prepared, and the log does not know"
+                );
             }
             (Verb::Commit | Verb::CommitOnePhase, Reply::Code(Code::Ok)) => {
-                assert!(!stored.branches.contains_key(xid), "committed, and the log has it in doubt");
-                assert!(!completed(Decision::Rollback), "committed, and the log has it rolled back");
+                assert!(
+                    !stored.branches.contains_key(xid),
+                    "committed, and the log has it in doubt"
+                );
+                assert!(
+                    !completed(Decision::Rollback),
+                    "committed, and the log has it rolled back"
+                );
             }
             (Verb::Rollback, Reply::Code(Code::Ok)) => {
-                assert!(!stored.branches.contains_key(xid), "rolled back, and the log has it in doubt");
-                assert!(!completed(Decision::Commit), "rolled back, and the log has it committed");
+                assert!(
+                    !stored.branches.contains_key(xid),
+                    "rolled back, and the log has it in doubt"
+                );
+                assert!(
+                    !completed(Decision::Commit),
+                    "rolled back, and the log has it committed"
+                );
             }
             (Verb::Forget, Reply::Code(Code::Ok)) => {
-                assert!(!stored.branches.contains_key(xid), "forgotten, and a start would bring it back");
+                assert!(
+                    !stored.branches.contains_key(xid),
+                    "forgotten, and a start would bring it back"
+                );
             }
             _ => {}
         }
@@ -254,7 +381,9 @@ impl World {
         self.sessions.handle(input, self.ms, &mut out);
         for effect in out {
             match effect {
-                SessionEffect::Admitted { txn, granted } => self.handle(Input::Admitted { txn, granted }),
+                SessionEffect::Admitted { txn, granted } => {
+                    self.handle(Input::Admitted { txn, granted })
+                }
                 SessionEffect::CloseOthers { .. } => self.closed += 1,
                 SessionEffect::Status { status, .. } => self.statuses.push(status),
             }
@@ -263,12 +392,19 @@ impl World {
 
     pub(crate) fn status(&mut self, counter: u64) {
         let to = self.to(control(99, 0));
-        let token = Token { broker: BROKER, session: SESSION, counter };
+        let token = Token {
+            broker: BROKER,
+            session: SESSION,
+            counter,
+        };
         self.session(SessionInput::Status { to, token });
     }
 
     pub(crate) fn open_session(&mut self, next: u64) {
-        self.session(SessionInput::Open { session: SESSION, next });
+        self.session(SessionInput::Open {
+            session: SESSION,
+            next,
+        });
     }
 
     /// Delivers the in-transit message at index `at`. Returns false if it must wait for another one.
@@ -277,7 +413,10 @@ impl World {
             InFlight::Operations { txn, queue, ops } => {
                 self.flights.remove(at);
                 for op in ops {
-                    let closed = self.parts.get(&(txn, queue)).is_some_and(|staged| staged.closed);
+                    let closed = self
+                        .parts
+                        .get(&(txn, queue))
+                        .is_some_and(|staged| staged.closed);
                     if closed || self.owed.contains_key(&(txn, queue)) {
                         self.owe(txn, queue, -1);
                     } else {
@@ -285,14 +424,23 @@ impl World {
                     }
                 }
             }
-            InFlight::Gather { txn, queue, operations } => {
+            InFlight::Gather {
+                txn,
+                queue,
+                operations,
+            } => {
                 let staged = self.parts.entry((txn, queue)).or_default();
                 if (staged.ops.len() as u64) < operations {
                     return false;
                 }
                 staged.closed = true;
                 self.flights.remove(at);
-                let part: Ops = staged.ops.iter().copied().filter(|op| op % 2 == 0).collect();
+                let part: Ops = staged
+                    .ops
+                    .iter()
+                    .copied()
+                    .filter(|op| op % 2 == 0)
+                    .collect();
                 let answer = match staged.failed {
                     Some(cause) => Gathered::Failed(cause),
                     None => Gathered::Ready {
@@ -303,9 +451,17 @@ impl World {
                 };
                 self.handle(Input::Gathered { txn, queue, answer });
             }
-            InFlight::Admit { txn, session, counter } => {
+            InFlight::Admit {
+                txn,
+                session,
+                counter,
+            } => {
                 self.flights.remove(at);
-                self.session(SessionInput::Admit { txn, session, counter });
+                self.session(SessionInput::Admit {
+                    txn,
+                    session,
+                    counter,
+                });
             }
         }
         true
@@ -313,7 +469,9 @@ impl World {
 
     pub(crate) fn flush(&mut self, up_to: u64) {
         self.durable = self.durable.max(up_to.min(self.written));
-        self.handle(Input::Durable { up_to: Ticket(self.durable) });
+        self.handle(Input::Durable {
+            up_to: Ticket(self.durable),
+        });
     }
 
     /// Delivers all messages in transit, without flushing.
@@ -338,7 +496,10 @@ impl World {
 
     pub(crate) fn to(&mut self, control: Control) -> ReplyTo {
         self.questions += 1;
-        ReplyTo { control, question: self.questions }
+        ReplyTo {
+            control,
+            question: self.questions,
+        }
     }
 
     /// Sends an XA verb without waiting for the reply. Returns the request's number.
@@ -346,8 +507,17 @@ impl World {
         let to = self.to(control);
         self.asked.insert(to.question, (xid.clone(), verb));
         let start = matches!(verb, Verb::Start | Verb::Join | Verb::Resume);
-        let start = start.then(|| Start { timeout_ms, local_work: false, client: "test".into() });
-        self.handle(Input::Xa { to, xid: xid.clone(), verb, start });
+        let start = start.then(|| Start {
+            timeout_ms,
+            local_work: false,
+            client: "test".into(),
+        });
+        self.handle(Input::Xa {
+            to,
+            xid: xid.clone(),
+            verb,
+            start,
+        });
         to.question
     }
 
@@ -359,7 +529,10 @@ impl World {
     }
 
     pub(crate) fn code(&self, question: u32) -> Code {
-        self.replies.get(&question).expect("whoever reads a code has let its question be answered").code()
+        self.replies
+            .get(&question)
+            .expect("whoever reads a code has let its question be answered")
+            .code()
     }
 
     pub(crate) fn operate(&mut self, xid: &Xid, act: Act) -> Code {
@@ -370,7 +543,13 @@ impl World {
 
     pub(crate) fn operate_later(&mut self, xid: &Xid, act: Act) -> u32 {
         let to = self.to(control(77, 0));
-        self.handle(Input::Operate { to, xid: xid.clone(), act, who: "ann".into(), reason: "stuck".into() });
+        self.handle(Input::Operate {
+            to,
+            xid: xid.clone(),
+            act,
+            who: "ann".into(),
+            reason: "stuck".into(),
+        });
         to.question
     }
 
@@ -379,14 +558,37 @@ impl World {
         self.work_with(control, txn, queue, count, false)
     }
 
-    pub(crate) fn work_with(&mut self, control: Control, txn: TxnId, queue: u64, count: u64, volatile: bool) -> Ops {
+    pub(crate) fn work_with(
+        &mut self,
+        control: Control,
+        txn: TxnId,
+        queue: u64,
+        count: u64,
+        volatile: bool,
+    ) -> Ops {
         let queue = QueueId(queue);
-        let ops: Ops = (0..count).map(|n| (self.ops + n) * 2 + u64::from(volatile)).collect();
+        let ops: Ops = (0..count)
+            .map(|n| (self.ops + n) * 2 + u64::from(volatile))
+            .collect();
         self.ops += count;
-        let part = Part { adds: count, removes: 0, bytes: count * 10 };
-        self.flights.push(InFlight::Operations { txn, queue, ops: ops.clone() });
+        let part = Part {
+            adds: count,
+            removes: 0,
+            bytes: count * 10,
+        };
+        self.flights.push(InFlight::Operations {
+            txn,
+            queue,
+            ops: ops.clone(),
+        });
         let refused = self.refused.len();
-        self.handle(Input::Work(Work { txn, control, queue, part, sent: true }));
+        self.handle(Input::Work(Work {
+            txn,
+            control,
+            queue,
+            part,
+            sent: true,
+        }));
         if self.refused.len() > refused {
             self.refused_ops.extend(&ops);
         }
@@ -398,7 +600,10 @@ impl World {
     }
 
     pub(crate) fn txn(&self, xid: &Xid) -> TxnId {
-        self.home.branch(xid, self.ms).expect("the branch was begun").txn
+        self.home
+            .branch(xid, self.ms)
+            .expect("the branch was begun")
+            .txn
     }
 
     /// Starts a branch for `control`, with two operations in queue 1 and one in queue 2.
@@ -419,7 +624,10 @@ impl World {
 
     pub(crate) fn declare(&mut self, control: Control) -> TxnId {
         let to = self.to(control);
-        self.handle(Input::Declare { to, client: "test".into() });
+        self.handle(Input::Declare {
+            to,
+            client: "test".into(),
+        });
         match self.replies.get(&to.question) {
             Some(Reply::Declared(txn)) => *txn,
             other => panic!(
@@ -430,10 +638,25 @@ impl World {
         }
     }
 
-    pub(crate) fn discharge(&mut self, control: Control, txn: TxnId, fail: bool, counter: Option<u64>) -> u32 {
+    pub(crate) fn discharge(
+        &mut self,
+        control: Control,
+        txn: TxnId,
+        fail: bool,
+        counter: Option<u64>,
+    ) -> u32 {
         let to = self.to(control);
-        let token = counter.map(|counter| Token { broker: BROKER, session: SESSION, counter });
-        self.handle(Input::Discharge { to, txn, fail, token });
+        let token = counter.map(|counter| Token {
+            broker: BROKER,
+            session: SESSION,
+            counter,
+        });
+        self.handle(Input::Discharge {
+            to,
+            txn,
+            fail,
+            token,
+        });
         to.question
     }
 
@@ -450,23 +673,39 @@ impl World {
         let mut flags = 0x0100_0000;
         loop {
             let to = self.to(who);
-            self.handle(Input::Recover { to, scan: Scan::Flags(flags), max });
+            self.handle(Input::Recover {
+                to,
+                scan: Scan::Flags(flags),
+                max,
+            });
             let Some(Reply::Xids(page)) = self.replies.get(&to.question) else {
-                panic!("a scan that was begun is answered at once: {:?}", self.replies.get(&to.question))
+                panic!(
+                    "a scan that was begun is answered at once: {:?}",
+                    self.replies.get(&to.question)
+                )
             };
             assert!(page.xids.len() <= max as usize);
             all.extend(page.xids.iter().cloned());
             if !page.more {
                 return all;
             }
-            assert_eq!(page.xids.len(), max as usize, "a page is full when there are more");
+            assert_eq!(
+                page.xids.len(),
+                max as usize,
+                "a page is full when there are more"
+            );
             flags = 0;
         }
     }
 
     pub(crate) fn rolled_back(&self, txn: TxnId) -> bool {
-        let mut outcomes = self.applied.iter().filter(|(t, ..)| *t == txn).map(|(_, _, outcome, _)| *outcome);
-        outcomes.next() == Some(Resolution::Rollback) && outcomes.all(|outcome| outcome == Resolution::Rollback)
+        let mut outcomes = self
+            .applied
+            .iter()
+            .filter(|(t, ..)| *t == txn)
+            .map(|(_, _, outcome, _)| *outcome);
+        outcomes.next() == Some(Resolution::Rollback)
+            && outcomes.all(|outcome| outcome == Resolution::Rollback)
     }
 
     pub(crate) fn advance_ms(&mut self, ms: u64) {
@@ -495,20 +734,39 @@ impl World {
         self.home = Home::new(self.config);
         self.sessions = Sessions::new(SessionsConfig::new(BROKER));
         for (branch, ops) in stored.branches.into_values() {
-            let decided = !matches!(branch.decided, None | Some((Heuristic::PartRolledBack(_), _)));
+            let decided = !matches!(
+                branch.decided,
+                None | Some((Heuristic::PartRolledBack(_), _))
+            );
             for (queue, ops) in ops {
                 if !decided {
-                    self.parts.insert((branch.txn, queue), Staged { ops, closed: true, failed: None });
+                    self.parts.insert(
+                        (branch.txn, queue),
+                        Staged {
+                            ops,
+                            closed: true,
+                            failed: None,
+                        },
+                    );
                 }
             }
             self.handle(Input::Recovered(Box::new(Recovered::Branch(branch))));
         }
         for (xid, decision, at_ms) in stored.completed {
-            self.handle(Input::Recovered(Box::new(Recovered::Completed { xid, decision, at_ms })));
+            self.handle(Input::Recovered(Box::new(Recovered::Completed {
+                xid,
+                decision,
+                at_ms,
+            })));
         }
         if !stored.counters.is_empty() {
             let runs = stored.counters.iter().map(|n| (*n, *n)).collect();
-            self.session(SessionInput::Recovered { session: SESSION, floor: 0, runs, used_ms: self.ms });
+            self.session(SessionInput::Recovered {
+                session: SESSION,
+                floor: 0,
+                runs,
+                used_ms: self.ms,
+            });
         }
     }
 }
@@ -521,20 +779,41 @@ impl Stored {
 
     fn fold(&mut self, record: &Record<Ops>) {
         match record {
-            Record::Commit { parts, token, xid, at_ms, .. } => {
+            Record::Commit {
+                parts,
+                token,
+                xid,
+                at_ms,
+                ..
+            } => {
                 self.committed.extend(parts.iter().flat_map(|(_, ops)| ops));
                 self.counters.extend(token.map(|token| token.counter));
                 if let Some(xid) = xid {
                     self.complete(xid, Decision::Commit, *at_ms);
                 }
             }
-            Record::Prepare { txn, xid, parts, figures, client, wall_ms, at_ms } => {
+            Record::Prepare {
+                txn,
+                xid,
+                parts,
+                figures,
+                client,
+                wall_ms,
+                at_ms,
+            } => {
                 let mut volatile = 0;
                 let figures = figures.iter().filter_map(|(queue, part)| {
                     let (_, ops) = parts.iter().find(|(q, _)| q == queue).unwrap();
                     volatile += part.operations() - ops.len() as u64;
                     let adds = ops.len() as u64;
-                    (adds > 0).then_some((*queue, Part { adds, removes: 0, bytes: adds * 10 }))
+                    (adds > 0).then_some((
+                        *queue,
+                        Part {
+                            adds,
+                            removes: 0,
+                            bytes: adds * 10,
+                        },
+                    ))
                 });
                 let figures = figures.collect();
                 let branch = RecoveredBranch {
@@ -548,29 +827,60 @@ impl Stored {
                     volatile,
                     decided: None,
                 };
-                let ops = parts.iter().filter(|(_, ops)| !ops.is_empty()).cloned().collect();
+                let ops = parts
+                    .iter()
+                    .filter(|(_, ops)| !ops.is_empty())
+                    .cloned()
+                    .collect();
                 let before = self.branches.insert(xid.clone(), (branch, ops));
                 assert!(before.is_none(), "an xid is prepared once");
             }
-            Record::Decide { xid, decision, parts, at_ms } => {
-                let (_, ops) = self.branches.remove(xid).expect("what is decided was prepared");
+            Record::Decide {
+                xid,
+                decision,
+                parts,
+                at_ms,
+            } => {
+                let (_, ops) = self
+                    .branches
+                    .remove(xid)
+                    .expect("what is decided was prepared");
                 if *decision == Decision::Commit {
                     for (queue, ops) in &ops {
-                        assert!(parts.iter().any(|(q, drawn)| q == queue && drawn == ops), "numbers for all of it");
+                        assert!(
+                            parts.iter().any(|(q, drawn)| q == queue && drawn == ops),
+                            "numbers for all of it"
+                        );
                     }
                     self.committed.extend(ops.values().flatten());
                 }
                 self.complete(xid, *decision, *at_ms);
             }
-            Record::Heuristic { xid, outcome, decision, who, reason, wall_ms, .. } => {
-                let (branch, ops) = self.branches.get_mut(xid).expect("what is decided was prepared");
+            Record::Heuristic {
+                xid,
+                outcome,
+                decision,
+                who,
+                reason,
+                wall_ms,
+                ..
+            } => {
+                let (branch, ops) = self
+                    .branches
+                    .get_mut(xid)
+                    .expect("what is decided was prepared");
                 let (who, reason, wall_ms) = (who.clone(), reason.clone(), *wall_ms);
                 let act = match (outcome, decision) {
                     (Heuristic::PartRolledBack(queue), _) => {
                         branch.parts.retain(|(q, _)| q != queue);
                         ops.remove(queue);
                         let (who, reason) = (who.clone(), reason.clone());
-                        branch.lost.push(LostPart { queue: *queue, who, reason, wall_ms });
+                        branch.lost.push(LostPart {
+                            queue: *queue,
+                            who,
+                            reason,
+                            wall_ms,
+                        });
                         Act::Force(*queue)
                     }
                     (_, Decision::Commit) => {
@@ -579,7 +889,13 @@ impl Stored {
                     }
                     (_, Decision::Rollback) => Act::Rollback,
                 };
-                let audit = Audit { xid: xid.clone(), act, who, reason, wall_ms };
+                let audit = Audit {
+                    xid: xid.clone(),
+                    act,
+                    who,
+                    reason,
+                    wall_ms,
+                };
                 branch.decided = Some((*outcome, Box::new(audit)));
             }
             Record::Forget { xid } => {

@@ -4,7 +4,9 @@
 use crate::rig::{A, B, InFlight, World, control, lose, world, xid};
 use packhorse_model::{QueueId, ShardId, TxnId};
 use packhorse_txn::state::{State, Verb};
-use packhorse_txn::{Act, Cause, Code, Input, Limit, NoWork, Part, Record, Reply, Resolution, Scan, Work};
+use packhorse_txn::{
+    Act, Cause, Code, Input, Limit, NoWork, Part, Record, Reply, Resolution, Scan, Work,
+};
 
 #[test]
 fn a_timeout_never_affects_a_prepared_or_completing_transaction() {
@@ -36,7 +38,13 @@ fn an_operator_needs_a_name_a_reason_and_a_branch_in_doubt() {
     assert_eq!(world.operate(&xid(9), Act::Rollback), Code::NotThere);
     for (who, reason) in [("ann", " "), ("", "stuck")] {
         let to = world.to(a);
-        let input = Input::Operate { to, xid: x.clone(), act: Act::Rollback, who: who.into(), reason: reason.into() };
+        let input = Input::Operate {
+            to,
+            xid: x.clone(),
+            act: Act::Rollback,
+            who: who.into(),
+            reason: reason.into(),
+        };
         world.handle(input);
         assert_eq!(world.code(to.question), Code::Invalid);
     }
@@ -53,7 +61,10 @@ fn a_joined_branch_loses_one_of_its_connections() {
     world.work(b, txn, 1, 1);
     assert_eq!(world.refused, [NoWork::RolledBack(Cause::Lost)]);
     assert_eq!(world.xa(b, &x, Verb::End), Code::RolledBackCommunication);
-    assert_eq!(world.xa(b, &x, Verb::Prepare), Code::RolledBackCommunication);
+    assert_eq!(
+        world.xa(b, &x, Verb::Prepare),
+        Code::RolledBackCommunication
+    );
     assert!(world.parts.is_empty());
     // Losing only the control after its association has ended leaves the branch intact.
     world.working(a, &x);
@@ -71,9 +82,19 @@ fn a_deferred_connection_loss_does_not_affect_the_next_branch_with_that_xid() {
     let start = world.ask(b, &x, Verb::Start, 0);
     lose(&mut world, A.0);
     world.pump();
-    assert_eq!((world.code(commit), world.code(start)), (Code::Ok, Code::Ok));
-    assert_eq!(world.home.branch(&x, world.ms).unwrap().state, State::Associated);
-    assert_eq!(world.xa(b, &x, Verb::End), Code::Ok, "its own connection is there");
+    assert_eq!(
+        (world.code(commit), world.code(start)),
+        (Code::Ok, Code::Ok)
+    );
+    assert_eq!(
+        world.home.branch(&x, world.ms).unwrap().state,
+        State::Associated
+    );
+    assert_eq!(
+        world.xa(b, &x, Verb::End),
+        Code::Ok,
+        "its own connection is there"
+    );
 }
 
 #[test]
@@ -95,9 +116,20 @@ fn a_waiting_join_is_cancelled_when_its_connection_is_lost() {
         lose_b(&mut world);
         world.pump();
         assert_eq!(world.code(commit), Code::Ok);
-        assert!(!world.replies.contains_key(&start), "nobody is there to be answered");
-        assert_eq!(world.replies.contains_key(&other), !whole_connection, "another session of it is asked for");
-        assert_eq!(world.home.stats(world.ms).branches, 0, "no branch is left to a connection that is gone");
+        assert!(
+            !world.replies.contains_key(&start),
+            "nobody is there to be answered"
+        );
+        assert_eq!(
+            world.replies.contains_key(&other),
+            !whole_connection,
+            "another session of it is asked for"
+        );
+        assert_eq!(
+            world.home.stats(world.ms).branches,
+            0,
+            "no branch is left to a connection that is gone"
+        );
         // Reusing an xid writes a record first, and a join waits for that record.
         let start = world.ask(a, &x, Verb::Start, 0);
         world.ask(b, &x, Verb::Join, 0);
@@ -105,7 +137,11 @@ fn a_waiting_join_is_cancelled_when_its_connection_is_lost() {
         world.pump();
         assert_eq!(world.code(start), Code::Ok);
         assert_eq!(world.xa(a, &x, Verb::End), Code::Ok);
-        assert_eq!(world.xa(a, &x, Verb::Prepare), Code::ReadOnly, "nobody else works in it");
+        assert_eq!(
+            world.xa(a, &x, Verb::Prepare),
+            Code::ReadOnly,
+            "nobody else works in it"
+        );
     }
 }
 
@@ -113,20 +149,40 @@ fn a_waiting_join_is_cancelled_when_its_connection_is_lost() {
 fn a_queue_is_deleted_during_a_transaction() {
     for prepare in [true, false] {
         let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
-        let txn = if prepare { world.working(a, &x).0 } else { world.declare(a) };
+        let txn = if prepare {
+            world.working(a, &x).0
+        } else {
+            world.declare(a)
+        };
         if prepare {
             world.xa(a, &x, Verb::End);
         } else {
             world.work(a, txn, 1, 2);
             world.work(a, txn, 2, 1);
         }
-        let question = if prepare { world.ask(a, &x, Verb::Prepare, 0) } else { world.discharge(a, txn, false, None) };
-        world.flights.retain(|flight| !matches!(flight, InFlight::Gather { queue: QueueId(1), .. }));
+        let question = if prepare {
+            world.ask(a, &x, Verb::Prepare, 0)
+        } else {
+            world.discharge(a, txn, false, None)
+        };
+        world.flights.retain(|flight| {
+            !matches!(
+                flight,
+                InFlight::Gather {
+                    queue: QueueId(1),
+                    ..
+                }
+            )
+        });
         world.parts.remove(&(txn, QueueId(1)));
         world.settle();
         assert!(world.log.is_empty());
         let answer = packhorse_txn::Gathered::Gone;
-        world.handle(Input::Gathered { txn, queue: QueueId(1), answer });
+        world.handle(Input::Gathered {
+            txn,
+            queue: QueueId(1),
+            answer,
+        });
         world.pump();
         assert_eq!(world.code(question), Code::RolledBackOther);
         assert!(world.log.is_empty());
@@ -138,18 +194,39 @@ fn a_queue_is_gone_when_a_prepared_branch_is_committed() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let (txn, ops) = world.prepared(a, &x);
     let question = world.ask(a, &x, Verb::Commit, 0);
-    world.flights.retain(|flight| !matches!(flight, InFlight::Gather { queue: QueueId(2), .. }));
-    world.handle(Input::Gathered { txn, queue: QueueId(2), answer: packhorse_txn::Gathered::Gone });
+    world.flights.retain(|flight| {
+        !matches!(
+            flight,
+            InFlight::Gather {
+                queue: QueueId(2),
+                ..
+            }
+        )
+    });
+    world.handle(Input::Gathered {
+        txn,
+        queue: QueueId(2),
+        answer: packhorse_txn::Gathered::Gone,
+    });
     world.settle();
     // The log still has the part, because no record removed it. So check the record here instead of through the rig's
     // replay.
     let Some((_, Record::Heuristic { parts, who, .. })) = world.log.last() else {
-        panic!("a part is lost, so the branch ends mixed and stays until it is forgotten: {:?}", world.log.last())
+        panic!(
+            "a part is lost, so the branch ends mixed and stays until it is forgotten: {:?}",
+            world.log.last()
+        )
     };
-    assert_eq!((parts, who.as_str()), (&vec![(QueueId(1), ops[..2].to_vec())], "broker"));
+    assert_eq!(
+        (parts, who.as_str()),
+        (&vec![(QueueId(1), ops[..2].to_vec())], "broker")
+    );
     world.pump();
     assert_eq!(world.code(question), Code::HeuristicMixed);
-    assert_eq!(world.home.branch(&x, world.ms).unwrap().state, State::HeuristicMixed);
+    assert_eq!(
+        world.home.branch(&x, world.ms).unwrap().state,
+        State::HeuristicMixed
+    );
 }
 
 #[test]
@@ -159,9 +236,15 @@ fn a_failure_reported_too_late_changes_nothing() {
     world.xa(a, &x, Verb::End);
     let question = world.ask(a, &x, Verb::Prepare, 0);
     world.settle();
-    world.handle(Input::Failed { txn, cause: Cause::Full });
+    world.handle(Input::Failed {
+        txn,
+        cause: Cause::Full,
+    });
     world.pump();
-    world.handle(Input::Failed { txn, cause: Cause::Full });
+    world.handle(Input::Failed {
+        txn,
+        cause: Cause::Full,
+    });
     assert_eq!(world.code(question), Code::Ok);
     assert_eq!(world.home.branch(&x, world.ms).unwrap().cause, None);
     assert_eq!(world.xa(a, &x, Verb::Commit), Code::Ok);
@@ -201,7 +284,9 @@ fn remembered_outcomes_are_bounded_by_count() {
         world.prepared(a, &xid(n));
         world.xa(a, &xid(n), Verb::Commit);
     }
-    let codes: Vec<Code> = (1..=3).map(|n| world.xa(a, &xid(n), Verb::Commit)).collect();
+    let codes: Vec<Code> = (1..=3)
+        .map(|n| world.xa(a, &xid(n), Verb::Commit))
+        .collect();
     assert_eq!(codes, [Code::NotThere, Code::Ok, Code::Ok]);
     assert_eq!(world.home.stats(world.ms).remembered, 2);
 }
@@ -239,7 +324,10 @@ fn a_failed_store_leaves_outcomes_unknown() {
         assert_eq!(world.code(question), Code::ResourceFailure);
     }
     world.flush(9);
-    assert!(world.applied.is_empty(), "nothing is told to anybody any more");
+    assert!(
+        world.applied.is_empty(),
+        "nothing is told to anybody any more"
+    );
     let later = world.ask(a, &x, Verb::Rollback, 0);
     assert_eq!(world.code(later), Code::ResourceFailure);
 }
@@ -259,17 +347,33 @@ fn recover_takes_flags_and_cursors() {
         }
     };
     let (start, end) = (0x0100_0000, 0x0080_0000);
-    assert_eq!(ask(&mut world, Scan::Flags(0)), Err(Code::Invalid), "no scan is open");
+    assert_eq!(
+        ask(&mut world, Scan::Flags(0)),
+        Err(Code::Invalid),
+        "no scan is open"
+    );
     assert_eq!(ask(&mut world, Scan::Flags(start | 1)), Err(Code::Invalid));
-    assert_eq!(ask(&mut world, Scan::Flags(start)), Ok((vec![xid(1), xid(2)], true)));
+    assert_eq!(
+        ask(&mut world, Scan::Flags(start)),
+        Ok((vec![xid(1), xid(2)], true))
+    );
     assert_eq!(ask(&mut world, Scan::Flags(0)), Ok((vec![xid(3)], false)));
     assert_eq!(ask(&mut world, Scan::Flags(0)), Ok((vec![], false)));
     assert_eq!(ask(&mut world, Scan::Flags(end)), Ok((vec![], false)));
     assert_eq!(ask(&mut world, Scan::Flags(0)), Err(Code::Invalid));
-    assert_eq!(ask(&mut world, Scan::Flags(start | end)), Ok((vec![xid(1), xid(2)], true)));
+    assert_eq!(
+        ask(&mut world, Scan::Flags(start | end)),
+        Ok((vec![xid(1), xid(2)], true))
+    );
     assert_eq!(ask(&mut world, Scan::Flags(end)), Err(Code::Invalid));
-    assert_eq!(ask(&mut world, Scan::After(None)), Ok((vec![xid(1), xid(2)], true)));
-    assert_eq!(ask(&mut world, Scan::After(Some(xid(2)))), Ok((vec![xid(3)], false)));
+    assert_eq!(
+        ask(&mut world, Scan::After(None)),
+        Ok((vec![xid(1), xid(2)], true))
+    );
+    assert_eq!(
+        ask(&mut world, Scan::After(Some(xid(2)))),
+        Ok((vec![xid(3)], false))
+    );
 }
 
 #[test]
@@ -286,21 +390,33 @@ fn limit_errors_name_the_exceeded_limit() {
     world.declare(a);
     let local = world.declare(a);
     let to = world.to(a);
-    world.handle(Input::Declare { to, client: "test".into() });
+    world.handle(Input::Declare {
+        to,
+        client: "test".into(),
+    });
     let open = "open transactions per connection: 3 exceeds the limit of 2; commit or roll back one of them first";
     assert_eq!(text(&world, to.question), open);
     let question = world.ask(a, &xid(1), Verb::Start, 0);
-    assert_eq!((text(&world, question).as_str(), world.code(question)), (open, Code::ResourceError));
+    assert_eq!(
+        (text(&world, question).as_str(), world.code(question)),
+        (open, Code::ResourceError)
+    );
     // Staged bytes: the transaction is undone, and its commit reports the cause.
     world.work(a, local, 1, 3);
     world.work(a, local, 1, 1);
     let [NoWork::Limit(refusal)] = &world.refused[..] else {
-        panic!("40 bytes are beyond the limit of 30, so the second work is refused for that: {:?}", world.refused)
+        panic!(
+            "40 bytes are beyond the limit of 30, so the second work is refused for that: {:?}",
+            world.refused
+        )
     };
     let why = "bytes staged in a transaction: 40 exceeds the limit of 30; commit the work in smaller transactions";
     assert_eq!(refusal.to_string(), format!("transaction {local}: {why}"));
     assert!(world.rolled_back(local));
-    assert_eq!(world.commit(a, local), Reply::RolledBack(Cause::Limit(Limit::StagedBytes)));
+    assert_eq!(
+        world.commit(a, local),
+        Reply::RolledBack(Cause::Limit(Limit::StagedBytes))
+    );
     assert!(world.parts.is_empty() && world.log.is_empty());
     // Number of branches.
     world.prepared(b, &xid(1));
@@ -314,8 +430,13 @@ fn limit_errors_name_the_exceeded_limit() {
     world.ask(b, &xid(1), Verb::Commit, 0);
     world.ask(b, &xid(1), Verb::Commit, 0);
     let question = world.ask(b, &xid(1), Verb::Commit, 0);
-    let why = ": pending requests for a branch: 2 exceeds the limit of 1; wait for the pending responses";
-    assert!(text(&world, question).ends_with(why), "{}", text(&world, question));
+    let why =
+        ": pending requests for a branch: 2 exceeds the limit of 1; wait for the pending responses";
+    assert!(
+        text(&world, question).ends_with(why),
+        "{}",
+        text(&world, question)
+    );
     world.pump();
 }
 
@@ -329,7 +450,10 @@ fn local_transactions_are_all_or_nothing_and_end_once() {
     assert_eq!(world.commit(a, s), Reply::Committed);
     let question = world.discharge(a, t, true, None);
     assert_eq!(world.replies[&question], Reply::RolledBack(Cause::Asked));
-    assert_eq!(world.stored(world.durable).committed, committed.into_iter().collect());
+    assert_eq!(
+        world.stored(world.durable).committed,
+        committed.into_iter().collect()
+    );
     assert_eq!(world.commit(a, s), Reply::Unknown);
     // A late transfer of an ended transaction is refused, and never joins the next one.
     let next = world.declare(a);
@@ -374,7 +498,10 @@ fn a_branch_discharged_by_a_plain_client_is_committed_in_one_phase_or_rolled_bac
         let question = world.discharge(a, txn, fail, None);
         world.pump();
         assert_eq!(world.code(question), Code::Ok);
-        assert_eq!(world.stored(world.durable).committed.len(), if fail { 0 } else { ops.len() });
+        assert_eq!(
+            world.stored(world.durable).committed.len(),
+            if fail { 0 } else { ops.len() }
+        );
         assert_eq!(world.rolled_back(txn), fail);
         let question = world.discharge(a, txn, fail, None);
         assert_eq!(world.replies[&question], Reply::Unknown);
@@ -388,16 +515,35 @@ fn operators_see_names_ages_and_parts() {
     world.declare(a);
     world.advance_ms(5_000);
     let view = &world.home.branches(None, 10, world.ms)[0];
-    assert_eq!((view.txn, view.xid.as_ref(), view.state.word(), view.age_ms), (txn, Some(&x), "prepared", 5_000));
-    let part = |adds| Part { adds, removes: 0, bytes: adds * 10 };
+    assert_eq!(
+        (view.txn, view.xid.as_ref(), view.state.word(), view.age_ms),
+        (txn, Some(&x), "prepared", 5_000)
+    );
+    let part = |adds| Part {
+        adds,
+        removes: 0,
+        bytes: adds * 10,
+    };
     assert_eq!(view.parts, [(QueueId(1), part(2)), (QueueId(2), part(1))]);
     assert_eq!((&*view.client, view.connections.len()), ("test", 0));
     let stats = world.home.stats(world.ms);
-    assert_eq!((stats.local, stats.branches, stats.in_doubt, stats.in_doubt_age_ms), (1, 1, 1, 5_000));
+    assert_eq!(
+        (
+            stats.local,
+            stats.branches,
+            stats.in_doubt,
+            stats.in_doubt_age_ms
+        ),
+        (1, 1, 1, 5_000)
+    );
     assert_eq!(world.home.locals(None, 10, world.ms).len(), 1);
     assert!(world.home.branches(Some(&x), 10, world.ms).is_empty());
     world.crash();
-    assert_eq!(world.home.stats(world.ms).in_doubt_age_ms, 5_000, "a crash does not make it younger");
+    assert_eq!(
+        world.home.stats(world.ms).in_doubt_age_ms,
+        5_000,
+        "a crash does not make it younger"
+    );
 }
 
 #[test]
@@ -405,21 +551,46 @@ fn transaction_ids_round_trip() {
     let mut world = world();
     let txn = world.declare(control(1, 0));
     assert_eq!(TxnId::from_bytes(&txn.to_bytes()), Some(txn));
-    let far = TxnId { run: 0x0102_0304_0506_0708, home: ShardId(0x090a), number: 0x0b0c_0d0e_0f10_1112 };
-    assert_eq!(far.to_bytes()[..], (1..=18).collect::<Vec<u8>>(), "clients see run, home, number");
+    let far = TxnId {
+        run: 0x0102_0304_0506_0708,
+        home: ShardId(0x090a),
+        number: 0x0b0c_0d0e_0f10_1112,
+    };
+    assert_eq!(
+        far.to_bytes()[..],
+        (1..=18).collect::<Vec<u8>>(),
+        "clients see run, home, number"
+    );
     assert_eq!(TxnId::from_bytes(&far.to_bytes()), Some(far));
     assert_eq!(TxnId::from_bytes(&[0; 17]), None);
     assert_eq!(txn.to_string(), "1.0.1");
     world.crash();
-    assert_ne!(world.declare(control(1, 0)), txn, "no id is used again, in no run");
+    assert_ne!(
+        world.declare(control(1, 0)),
+        txn,
+        "no id is used again, in no run"
+    );
 }
 
 #[test]
 fn refused_work_that_was_not_sent_leaves_no_state() {
     let (mut world, a) = (world(), control(A.0, A.1));
-    let txn = TxnId { number: 99, ..world.declare(a) };
-    let part = Part { adds: 1, removes: 0, bytes: 1 };
-    world.handle(Input::Work(Work { txn, control: a, queue: QueueId(1), part, sent: false }));
+    let txn = TxnId {
+        number: 99,
+        ..world.declare(a)
+    };
+    let part = Part {
+        adds: 1,
+        removes: 0,
+        bytes: 1,
+    };
+    world.handle(Input::Work(Work {
+        txn,
+        control: a,
+        queue: QueueId(1),
+        part,
+        sent: false,
+    }));
     assert_eq!(world.refused, [NoWork::Unknown]);
     assert!(world.parts.is_empty() && world.applied.is_empty());
 }
@@ -437,12 +608,20 @@ fn refused_work_that_reaches_its_queue_rolls_back_an_open_branch() {
         assert_eq!(world.refused, [NoWork::Unknown]);
         // The rollback in queue 1 covers both the accepted and the refused operations.
         world.pump();
-        assert!(world.parts.is_empty() && world.owed.is_empty(), "{:?} {:?}", world.parts, world.owed);
+        assert!(
+            world.parts.is_empty() && world.owed.is_empty(),
+            "{:?} {:?}",
+            world.parts,
+            world.owed
+        );
         assert!(world.rolled_back(txn));
         if !idle {
             assert_eq!(world.xa(a, &x, Verb::End), Cause::OperationFailed.code());
         }
-        assert_eq!(world.xa(a, &x, Verb::Prepare), Cause::OperationFailed.code());
+        assert_eq!(
+            world.xa(a, &x, Verb::Prepare),
+            Cause::OperationFailed.code()
+        );
     }
 }
 
@@ -457,7 +636,12 @@ fn refused_work_that_arrives_while_parts_are_gathered_is_undone_with_them() {
     world.work(b, txn, 1, 3);
     world.pump();
     assert_eq!(world.code(prepare), Cause::OperationFailed.code());
-    assert!(world.parts.is_empty() && world.owed.is_empty(), "{:?} {:?}", world.parts, world.owed);
+    assert!(
+        world.parts.is_empty() && world.owed.is_empty(),
+        "{:?} {:?}",
+        world.parts,
+        world.owed
+    );
 }
 
 #[test]
@@ -476,8 +660,16 @@ fn refused_work_leaves_a_prepared_branch_as_it_is() {
         assert_eq!(world.refused, [NoWork::Unknown, NoWork::Unknown]);
         assert_eq!(world.recover(10), std::slice::from_ref(&x));
         assert_eq!(world.xa(a, &x, Verb::Commit), Code::Ok);
-        assert_eq!(world.stored(world.durable).committed, ops.into_iter().collect());
-        assert!(world.parts.is_empty() && world.owed.is_empty(), "{:?} {:?}", world.parts, world.owed);
+        assert_eq!(
+            world.stored(world.durable).committed,
+            ops.into_iter().collect()
+        );
+        assert!(
+            world.parts.is_empty() && world.owed.is_empty(),
+            "{:?} {:?}",
+            world.parts,
+            world.owed
+        );
     }
 }
 

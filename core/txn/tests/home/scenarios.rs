@@ -36,9 +36,16 @@ fn fs_37_a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
     assert_eq!(world.refused, [NoWork::RolledBack(Cause::Timeout)]);
     assert_eq!(world.xa(a, &x, Verb::End), Code::RolledBackTimeout);
     assert_eq!(world.xa(a, &x, Verb::Prepare), Code::RolledBackTimeout);
-    assert_eq!(world.xa(a, &x, Verb::Prepare), Code::RolledBackTimeout, "also when asked again");
+    assert_eq!(
+        world.xa(a, &x, Verb::Prepare),
+        Code::RolledBackTimeout,
+        "also when asked again"
+    );
     assert_eq!(world.xa(a, &x, Verb::Commit), Code::NotThere);
-    assert!(world.parts.is_empty(), "the late work is dropped where it arrives");
+    assert!(
+        world.parts.is_empty(),
+        "the late work is dropped where it arrives"
+    );
 }
 
 #[test]
@@ -62,7 +69,10 @@ h-committed       DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
 h-rolled-back     DUPID PROTO      PROTO      PROTO      PROTO      PROTO      PROTO       HEURRB  PROTO          HEURRB   OK
 h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      PROTO       HEURMIX PROTO          HEURMIX  OK
 ";
-    let mut lines = CELLS.trim_start_matches('\n').lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let mut lines = CELLS
+        .trim_start_matches('\n')
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let verbs = lines.next().unwrap();
     assert_eq!(verbs.len(), 11);
     let mut cells = 0;
@@ -70,7 +80,14 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
         for (at, verb) in Verb::ALL[..11].iter().enumerate() {
             assert_eq!(verbs[at], format!("{verb:?}"));
             // An unassociated control sends the verb. States that survive a crash are tested again after one.
-            let survives = ["prepared", "committed", "h-committed", "h-rolled-back", "h-mixed"].contains(&row[0]);
+            let survives = [
+                "prepared",
+                "committed",
+                "h-committed",
+                "h-rolled-back",
+                "h-mixed",
+            ]
+            .contains(&row[0]);
             for crash in [false, true].into_iter().take(1 + usize::from(survives)) {
                 let mut world = world();
                 drive_to_state(&mut world, row[0]);
@@ -78,8 +95,16 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
                     world.crash();
                 }
                 let code = world.xa(control(9, 0), &xid(1), *verb);
-                let name = code.name().trim_start_matches("XA_").trim_start_matches("XAER_");
-                assert_eq!(name, row[at + 1], "{} {verb:?} after a crash: {crash}", row[0]);
+                let name = code
+                    .name()
+                    .trim_start_matches("XA_")
+                    .trim_start_matches("XAER_");
+                assert_eq!(
+                    name,
+                    row[at + 1],
+                    "{} {verb:?} after a crash: {crash}",
+                    row[0]
+                );
                 cells += 1;
             }
         }
@@ -98,7 +123,9 @@ fn drive_to_state(world: &mut World, case: &str) {
         "rollback-only" => &[Verb::Start, Verb::Fail],
         "committed" => &[Verb::Start, Verb::End, Verb::Prepare, Verb::Commit],
         "rolled-back" => &[Verb::Start, Verb::End, Verb::Prepare, Verb::Rollback],
-        "prepared" | "h-committed" | "h-rolled-back" | "h-mixed" => &[Verb::Start, Verb::End, Verb::Prepare],
+        "prepared" | "h-committed" | "h-rolled-back" | "h-mixed" => {
+            &[Verb::Start, Verb::End, Verb::Prepare]
+        }
         other => panic!("the table has a row `{other}`, and nothing here brings a branch there"),
     };
     for verb in asked {
@@ -108,7 +135,10 @@ fn drive_to_state(world: &mut World, case: &str) {
             world.work(a, txn, 1, 2);
             world.work(a, txn, 2, 1);
             if case == "idle,stale" {
-                world.handle(Input::Failed { txn, cause: Cause::Stale });
+                world.handle(Input::Failed {
+                    txn,
+                    cause: Cause::Stale,
+                });
             }
         }
     }
@@ -128,14 +158,25 @@ fn drive_to_state(world: &mut World, case: &str) {
 fn fs_39_xids_differ_by_each_field_and_are_bounded() {
     let (mut world, a) = (world(), control(A.0, A.1));
     let x = Xid::new(1, b"g", b"b").unwrap();
-    for other in [Xid::new(2, b"g", b"b"), Xid::new(1, b"gb", b""), Xid::new(1, b"", b"gb")] {
+    for other in [
+        Xid::new(2, b"g", b"b"),
+        Xid::new(1, b"gb", b""),
+        Xid::new(1, b"", b"gb"),
+    ] {
         assert_ne!(other.clone().unwrap(), x);
         world.prepared(a, &other.unwrap());
     }
-    assert_eq!(world.xa(a, &x, Verb::Commit), Code::NotThere, "none of them is this one");
+    assert_eq!(
+        world.xa(a, &x, Verb::Commit),
+        Code::NotThere,
+        "none of them is this one"
+    );
     assert_eq!(world.recover(2).len(), 3);
     assert!(Xid::new(0, &[1; 64], &[2; 64]).is_ok());
-    let long = XidError::TooLong { part: "global id", bytes: 65 };
+    let long = XidError::TooLong {
+        part: "global id",
+        bytes: 65,
+    };
     assert_eq!(Xid::new(0, &[1; 65], &[2; 64]), Err(long));
     assert_eq!(
         Xid::new(0, &[1; 64], &[2; 65]).unwrap_err().to_string(),
@@ -148,16 +189,38 @@ fn fs_39_xids_differ_by_each_field_and_are_bounded() {
 fn fs_39_preconditions_of_start() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let to = world.to(a);
-    let start = Start { timeout_ms: 0, local_work: true, client: "test".into() };
-    world.handle(Input::Xa { to, xid: x.clone(), verb: Verb::Start, start: Some(start) });
+    let start = Start {
+        timeout_ms: 0,
+        local_work: true,
+        client: "test".into(),
+    };
+    world.handle(Input::Xa {
+        to,
+        xid: x.clone(),
+        verb: Verb::Start,
+        start: Some(start),
+    });
     assert_eq!(world.code(to.question), Code::Outside);
     world.working(a, &x);
-    assert_eq!(world.xa(a, &xid(2), Verb::Start), Code::Protocol, "it is in a branch already");
+    assert_eq!(
+        world.xa(a, &xid(2), Verb::Start),
+        Code::Protocol,
+        "it is in a branch already"
+    );
     assert_eq!(world.xa(a, &x, Verb::Join), Code::Protocol);
     assert_eq!(world.xa(a, &x, Verb::Suspend), Code::Ok);
-    assert_eq!(world.xa(a, &xid(2), Verb::Start), Code::Ok, "what rests does not count");
+    assert_eq!(
+        world.xa(a, &xid(2), Verb::Start),
+        Code::Ok,
+        "what rests does not count"
+    );
     let to = world.to(a);
-    world.handle(Input::Xa { to, xid: x, verb: Verb::Timeout, start: None });
+    world.handle(Input::Xa {
+        to,
+        xid: x,
+        verb: Verb::Timeout,
+        start: None,
+    });
     assert_eq!(world.code(to.question), Code::Invalid);
 }
 
@@ -167,8 +230,15 @@ fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
     let (txn, _) = world.working(a, &x);
     for resumes in [a, b] {
         assert_eq!(world.xa(a, &x, Verb::Suspend), Code::Ok);
-        assert_eq!(world.xa(b, &x, Verb::Rollback), Code::Protocol, "and the branch is still there");
-        assert_eq!(world.home.branch(&x, world.ms).unwrap().state, State::Suspended);
+        assert_eq!(
+            world.xa(b, &x, Verb::Rollback),
+            Code::Protocol,
+            "and the branch is still there"
+        );
+        assert_eq!(
+            world.home.branch(&x, world.ms).unwrap().state,
+            State::Suspended
+        );
         assert_eq!(world.xa(resumes, &x, Verb::Resume), Code::Ok);
         world.work(resumes, txn, 1, 1);
     }
@@ -192,8 +262,15 @@ fn fs_40_the_session_of_a_suspended_branch_closes() {
             world.handle(Input::ControlLost { control: a });
         }
         assert!(world.rolled_back(txn));
-        assert_eq!(world.xa(b, &x, Verb::Prepare), Code::RolledBackCommunication);
-        assert_eq!(world.xa(b, &x, Verb::Start), Code::Ok, "the xid is not stuck");
+        assert_eq!(
+            world.xa(b, &x, Verb::Prepare),
+            Code::RolledBackCommunication
+        );
+        assert_eq!(
+            world.xa(b, &x, Verb::Start),
+            Code::Ok,
+            "the xid is not stuck"
+        );
     }
 }
 
@@ -201,26 +278,54 @@ fn fs_40_the_session_of_a_suspended_branch_closes() {
 fn fs_41_a_heuristic_decision_survives_a_crash() {
     for (act, code, outcome) in [
         (Act::Commit, Code::HeuristicCommitted, Resolution::Commit),
-        (Act::Rollback, Code::HeuristicRolledBack, Resolution::Rollback),
+        (
+            Act::Rollback,
+            Code::HeuristicRolledBack,
+            Resolution::Rollback,
+        ),
     ] {
         let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
         let (txn, ops) = world.prepared(a, &x);
         assert_eq!(world.operate(&x, act), Code::Ok);
-        assert_eq!(world.applied.iter().filter(|(t, _, o, _)| *t == txn && *o == outcome).count(), 2);
-        assert_eq!((world.audits.len(), &*world.audits[0].who, &*world.audits[0].reason), (1, "ann", "stuck"));
+        assert_eq!(
+            world
+                .applied
+                .iter()
+                .filter(|(t, _, o, _)| *t == txn && *o == outcome)
+                .count(),
+            2
+        );
+        assert_eq!(
+            (
+                world.audits.len(),
+                &*world.audits[0].who,
+                &*world.audits[0].reason
+            ),
+            (1, "ann", "stuck")
+        );
         world.crash();
         assert_eq!(world.recover(5), slice::from_ref(&x));
         let view = world.home.branch(&x, world.ms).unwrap();
         let decided = view.decided.unwrap();
-        assert_eq!((decided.act, decided.who.as_str(), decided.reason.as_str()), (act, "ann", "stuck"));
+        assert_eq!(
+            (decided.act, decided.who.as_str(), decided.reason.as_str()),
+            (act, "ann", "stuck")
+        );
         assert_eq!(view.age_ms, 0);
         assert_eq!(world.xa(a, &x, Verb::Rollback), code);
         assert_eq!(world.xa(a, &x, Verb::Commit), code, "the state is kept");
-        assert_eq!(world.operate(&x, Act::Commit), code, "what is decided stays decided");
+        assert_eq!(
+            world.operate(&x, Act::Commit),
+            code,
+            "what is decided stays decided"
+        );
         assert_eq!(world.xa(a, &x, Verb::Forget), Code::Ok);
         assert!(world.recover(5).is_empty());
         let committed = world.stored(world.durable).committed;
-        assert!(ops.iter().all(|op| committed.contains(op) == (act == Act::Commit)));
+        assert!(
+            ops.iter()
+                .all(|op| committed.contains(op) == (act == Act::Commit))
+        );
         world.crash();
         assert_eq!(world.xa(a, &x, Verb::Forget), Code::NotThere);
     }
@@ -228,21 +333,37 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
 
 #[test]
 fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
-    for (decision, outcome) in [(Verb::Commit, Resolution::Commit), (Verb::Rollback, Resolution::Rollback)] {
+    for (decision, outcome) in [
+        (Verb::Commit, Resolution::Commit),
+        (Verb::Rollback, Resolution::Rollback),
+    ] {
         for crash in [false, true] {
             let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
             let (txn, ops) = world.prepared(a, &x);
             assert_eq!(world.operate(&x, Act::Force(QueueId(5))), Code::NotThere);
             assert_eq!(world.operate(&x, Act::Force(QueueId(1))), Code::Ok);
-            assert_eq!(world.applied, [(txn, QueueId(1), Resolution::Rollback, ops[..2].to_vec())]);
+            assert_eq!(
+                world.applied,
+                [(txn, QueueId(1), Resolution::Rollback, ops[..2].to_vec())]
+            );
             if crash {
                 world.crash();
             }
             let view = world.home.branch(&x, world.ms).unwrap();
-            assert_eq!((view.state, view.lost[0].queue), (State::Prepared, QueueId(1)));
-            assert_eq!(view.decided.unwrap().act, Act::Force(QueueId(1)), "crash or not");
+            assert_eq!(
+                (view.state, view.lost[0].queue),
+                (State::Prepared, QueueId(1))
+            );
+            assert_eq!(
+                view.decided.unwrap().act,
+                Act::Force(QueueId(1)),
+                "crash or not"
+            );
             assert_eq!(world.xa(a, &x, decision), Code::HeuristicMixed);
-            assert_eq!(world.applied[1..], [(txn, QueueId(2), outcome, ops[2..].to_vec())]);
+            assert_eq!(
+                world.applied[1..],
+                [(txn, QueueId(2), outcome, ops[2..].to_vec())]
+            );
             if crash {
                 world.crash();
             }
@@ -260,7 +381,11 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
     assert_eq!(world.xa(a, &x, Verb::Prepare), Code::Ok);
     assert_eq!(world.operate(&x, Act::Force(QueueId(1))), Code::Ok);
     world.crash();
-    assert_eq!(world.xa(a, &x, Verb::Commit), Code::HeuristicRolledBack, "there is no other queue");
+    assert_eq!(
+        world.xa(a, &x, Verb::Commit),
+        Code::HeuristicRolledBack,
+        "there is no other queue"
+    );
 }
 
 #[test]
@@ -271,7 +396,11 @@ fn fs_42_two_connections_in_one_branch() {
     assert_eq!(world.xa(b, &x, Verb::Join), Code::Ok);
     ops.extend(world.work(b, txn, 3, 2));
     assert_eq!(world.xa(a, &x, Verb::End), Code::Ok);
-    assert_eq!(world.xa(a, &x, Verb::Prepare), Code::Protocol, "the other still works in it");
+    assert_eq!(
+        world.xa(a, &x, Verb::Prepare),
+        Code::Protocol,
+        "the other still works in it"
+    );
     assert_eq!(world.xa(b, &x, Verb::End), Code::Ok);
     assert_eq!(world.xa(a, &x, Verb::Prepare), Code::Ok);
     world.crash();
@@ -297,16 +426,29 @@ fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
     world.flush(1);
     assert_eq!(world.recover(5), slice::from_ref(&x));
     world.pump();
-    assert_eq!((world.code(commit), world.code(heuristic)), (Code::Ok, Code::NotThere));
-    assert!(ops.iter().all(|op| world.stored(world.durable).committed.contains(op)));
+    assert_eq!(
+        (world.code(commit), world.code(heuristic)),
+        (Code::Ok, Code::NotThere)
+    );
+    assert!(
+        ops.iter()
+            .all(|op| world.stored(world.durable).committed.contains(op))
+    );
     // Disconnect before the prepare: the work is undone, and a late prepare reports the cause.
     let (txn, _) = world.working(a, &x);
     world.xa(a, &x, Verb::End);
     lose(&mut world, A.0);
     assert!(world.rolled_back(txn));
-    assert_eq!(world.xa(b, &x, Verb::Prepare), Code::RolledBackCommunication);
+    assert_eq!(
+        world.xa(b, &x, Verb::Prepare),
+        Code::RolledBackCommunication
+    );
     world.advance_ms(600_000);
-    assert_eq!(world.xa(b, &x, Verb::Prepare), Code::NotThere, "after some minutes it is forgotten");
+    assert_eq!(
+        world.xa(b, &x, Verb::Prepare),
+        Code::NotThere,
+        "after some minutes it is forgotten"
+    );
 }
 
 #[test]
@@ -321,7 +463,10 @@ fn fs_26_to_fs_29_crashes_around_the_records() {
         world.flush(flushed);
         world.crash();
         assert_eq!(world.recover(5).len(), listed);
-        assert_eq!(world.xa(a, &x, Verb::Prepare), [Code::NotThere, Code::Ok][listed]);
+        assert_eq!(
+            world.xa(a, &x, Verb::Prepare),
+            [Code::NotThere, Code::Ok][listed]
+        );
     }
     for flushed in [1, 2] {
         let mut world = world();
@@ -335,7 +480,10 @@ fn fs_26_to_fs_29_crashes_around_the_records() {
         assert_eq!(world.recover(5).len(), 2 - flushed as usize);
         assert_eq!(world.xa(a, &x, Verb::Commit), Code::Ok);
         assert_eq!(world.xa(a, &x, Verb::Commit), Code::Ok, "a retried commit");
-        assert!(ops.iter().all(|op| world.stored(world.durable).committed.contains(op)));
+        assert!(
+            ops.iter()
+                .all(|op| world.stored(world.durable).committed.contains(op))
+        );
         assert!(world.recover(5).is_empty());
     }
 }
@@ -419,7 +567,10 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     // A failed commit is reported as rolled back, whether it failed before or after its admission.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
-    world.handle(Input::Failed { txn, cause: Cause::Stale });
+    world.handle(Input::Failed {
+        txn,
+        cause: Cause::Stale,
+    });
     world.discharge(a, txn, false, Some(4));
     world.status(4);
     assert_eq!(world.statuses.pop(), Some(TxStatus::RolledBack));

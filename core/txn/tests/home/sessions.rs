@@ -1,7 +1,9 @@
 //! Tests the client session table in isolation: gaps, bounds and fences.
 
 use packhorse_model::{BrokerId, ClientSession, ConnectionId, ShardId, Token, TxnId};
-use packhorse_txn::{Control, ReplyTo, SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus};
+use packhorse_txn::{
+    Control, ReplyTo, SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus,
+};
 
 const BROKER: BrokerId = BrokerId([1; 16]);
 
@@ -14,7 +16,10 @@ impl Table {
     fn new(change: impl FnOnce(&mut SessionsConfig)) -> Table {
         let mut config = SessionsConfig::new(BROKER);
         change(&mut config);
-        Table { table: Sessions::new(config), ms: 0 }
+        Table {
+            table: Sessions::new(config),
+            ms: 0,
+        }
     }
 
     fn handle(&mut self, input: SessionInput) -> Vec<SessionEffect> {
@@ -24,20 +29,41 @@ impl Table {
     }
 
     fn admit(&mut self, session: u8, counter: u64) -> bool {
-        let txn = TxnId { run: 1, number: counter, home: ShardId(1) };
-        match self.handle(SessionInput::Admit { txn, session: ClientSession([session; 16]), counter })[..] {
+        let txn = TxnId {
+            run: 1,
+            number: counter,
+            home: ShardId(1),
+        };
+        match self.handle(SessionInput::Admit {
+            txn,
+            session: ClientSession([session; 16]),
+            counter,
+        })[..]
+        {
             [SessionEffect::Admitted { txn: same, granted }] if same == txn => granted,
-            ref other => panic!("to one admission the table answers once, about that transaction; it said {other:?}"),
+            ref other => panic!(
+                "to one admission the table answers once, about that transaction; it said {other:?}"
+            ),
         }
     }
 
     fn open(&mut self, session: u8, next: u64) {
-        let effects = self.handle(SessionInput::Open { session: ClientSession([session; 16]), next });
-        assert!(effects.is_empty(), "nobody is asked anything when a session is named: {effects:?}");
+        let effects = self.handle(SessionInput::Open {
+            session: ClientSession([session; 16]),
+            next,
+        });
+        assert!(
+            effects.is_empty(),
+            "nobody is asked anything when a session is named: {effects:?}"
+        );
     }
 
     fn end(&mut self, session: u8, counter: u64, committed: bool) -> Vec<SessionEffect> {
-        self.handle(SessionInput::Ended { session: ClientSession([session; 16]), counter, committed })
+        self.handle(SessionInput::Ended {
+            session: ClientSession([session; 16]),
+            counter,
+            committed,
+        })
     }
 
     fn commit(&mut self, session: u8, counter: u64) {
@@ -46,9 +72,20 @@ impl Table {
     }
 
     fn status_of(&mut self, broker: BrokerId, session: u8, counter: u64) -> Option<TxStatus> {
-        let control = Control { connection: ConnectionId(1), number: 0, shard: ShardId(0) };
-        let to = ReplyTo { control, question: 1 };
-        let token = Token { broker, session: ClientSession([session; 16]), counter };
+        let control = Control {
+            connection: ConnectionId(1),
+            number: 0,
+            shard: ShardId(0),
+        };
+        let to = ReplyTo {
+            control,
+            question: 1,
+        };
+        let token = Token {
+            broker,
+            session: ClientSession([session; 16]),
+            counter,
+        };
         let effects = self.handle(SessionInput::Status { to, token });
         status(&effects)
     }
@@ -75,10 +112,17 @@ fn numbers_commit_in_any_order_and_gaps_are_known() {
     assert!(!table.admit(1, 4), "a number commits once");
     for counter in 1..=10 {
         let committed = [1, 3, 4, 5, 9].contains(&counter);
-        let expected = if committed { TxStatus::Committed } else { TxStatus::RolledBack };
+        let expected = if committed {
+            TxStatus::Committed
+        } else {
+            TxStatus::RolledBack
+        };
         assert_eq!(table.status(1, counter), Some(expected), "{counter}");
     }
-    assert!(!table.admit(1, 2) && !table.admit(1, 10), "what was asked about does not commit any more");
+    assert!(
+        !table.admit(1, 2) && !table.admit(1, 10),
+        "what was asked about does not commit any more"
+    );
     table.commit(1, 11);
 }
 
@@ -98,9 +142,15 @@ fn commits_in_flight_are_awaited_others_are_fenced() {
 #[test]
 fn an_unknown_commit_status_is_reported_as_unknown() {
     let mut table = Table::new(|_| {});
-    assert_eq!(table.status_of(BrokerId([2; 16]), 1, 1), Some(TxStatus::NotMine));
+    assert_eq!(
+        table.status_of(BrokerId([2; 16]), 1, 1),
+        Some(TxStatus::NotMine)
+    );
     assert_eq!(table.status(1, 4), Some(TxStatus::Expired));
-    assert!(!table.admit(1, 4), "and can never become true behind the asker's back");
+    assert!(
+        !table.admit(1, 4),
+        "and can never become true behind the asker's back"
+    );
     assert_eq!(table.status(1, 4), Some(TxStatus::Expired));
     table.commit(1, 5);
     assert_eq!(table.status(1, 5), Some(TxStatus::Committed));
@@ -110,10 +160,18 @@ fn an_unknown_commit_status_is_reported_as_unknown() {
 fn a_forgotten_session_that_reopens_does_not_deny_earlier_commits() {
     let mut table = Table::new(|_| {});
     table.open(1, 1);
-    assert_eq!(table.status(1, 1), Some(TxStatus::RolledBack), "it is known, and this was never let in");
+    assert_eq!(
+        table.status(1, 1),
+        Some(TxStatus::RolledBack),
+        "it is known, and this was never let in"
+    );
     table.commit(1, 3);
     table.open(1, 4);
-    assert_eq!(table.status(1, 3), Some(TxStatus::Committed), "a second connection changes nothing");
+    assert_eq!(
+        table.status(1, 3),
+        Some(TxStatus::Committed),
+        "a second connection changes nothing"
+    );
     // The session expires and is reopened, and its client asks about an old commit.
     table.ms += 600_000;
     table.open(1, 4);
@@ -134,7 +192,11 @@ fn the_table_is_bounded_in_time_sessions_and_gaps() {
     table.ms = 599_999;
     assert_eq!(table.status(1, 1), Some(TxStatus::Committed));
     table.ms += 600_000;
-    assert_eq!(table.status(1, 1), Some(TxStatus::Expired), "ten minutes after its last use");
+    assert_eq!(
+        table.status(1, 1),
+        Some(TxStatus::Expired),
+        "ten minutes after its last use"
+    );
     for counter in [1, 3, 5] {
         table.commit(2, counter);
     }

@@ -1,5 +1,8 @@
 //! Checks every cell of the branch state table, and generates `docs/states/branch.md` from the code.
-#![expect(clippy::disallowed_methods, reason = "the snapshot is a file of the repository")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the snapshot is a file of the repository"
+)]
 
 use packhorse_txn::state::{Deed, Facts, Mine, State, Step, Verb, transition};
 use packhorse_txn::{Cause, Code, Completed, Purpose};
@@ -50,33 +53,112 @@ fo                wait    wait        wait        wait            wait          
 fn cases() -> Vec<(&'static str, State, Facts)> {
     use State as S;
     let none = Facts::default();
-    let memory = |outcome, durable| Facts { memory: Some(outcome), memory_durable: durable, ..none };
+    let memory = |outcome, durable| Facts {
+        memory: Some(outcome),
+        memory_durable: durable,
+        ..none
+    };
     let lost = Completed::RolledBack(Cause::Lost);
     let asked = Completed::RolledBack(Cause::Asked);
     let work = Facts { work: true, ..none };
-    let active = Facts { mine: Mine::Active, ..work };
-    let rests = Facts { mine: Mine::Suspended, ..work };
+    let active = Facts {
+        mine: Mine::Active,
+        ..work
+    };
+    let rests = Facts {
+        mine: Mine::Suspended,
+        ..work
+    };
     vec![
         ("N", S::None, none),
         ("N,committed", S::None, memory(Completed::Committed, true)),
-        ("N,nothing-done", S::None, memory(Completed::Committed, false)),
+        (
+            "N,nothing-done",
+            S::None,
+            memory(Completed::Committed, false),
+        ),
         ("N,lost", S::None, memory(lost, false)),
         ("N,rolled-back", S::None, memory(asked, true)),
         ("A", S::Associated, active),
-        ("A,stranger", S::Associated, Facts { others_active: true, ..work }),
-        ("A,two", S::Associated, Facts { others_active: true, ..active }),
-        ("A,other-rests", S::Associated, Facts { others_suspended: true, ..active }),
-        ("A,mine-rests", S::Associated, Facts { others_active: true, ..rests }),
+        (
+            "A,stranger",
+            S::Associated,
+            Facts {
+                others_active: true,
+                ..work
+            },
+        ),
+        (
+            "A,two",
+            S::Associated,
+            Facts {
+                others_active: true,
+                ..active
+            },
+        ),
+        (
+            "A,other-rests",
+            S::Associated,
+            Facts {
+                others_suspended: true,
+                ..active
+            },
+        ),
+        (
+            "A,mine-rests",
+            S::Associated,
+            Facts {
+                others_active: true,
+                ..rests
+            },
+        ),
         ("S", S::Suspended, rests),
-        ("S,two", S::Suspended, Facts { others_suspended: true, ..rests }),
+        (
+            "S,two",
+            S::Suspended,
+            Facts {
+                others_suspended: true,
+                ..rests
+            },
+        ),
         ("I", S::Idle, work),
         ("I,no-work", S::Idle, none),
-        ("I,stale", S::Idle, Facts { cause: Some(Cause::Stale), ..work }),
-        ("RO,timeout", S::RollbackOnly, Facts { mine: Mine::Active, cause: Some(Cause::Timeout), ..none }),
-        ("RO,failed-shared", S::RollbackOnly, Facts { others_active: true, cause: Some(Cause::WorkFailed), ..none }),
+        (
+            "I,stale",
+            S::Idle,
+            Facts {
+                cause: Some(Cause::Stale),
+                ..work
+            },
+        ),
+        (
+            "RO,timeout",
+            S::RollbackOnly,
+            Facts {
+                mine: Mine::Active,
+                cause: Some(Cause::Timeout),
+                ..none
+            },
+        ),
+        (
+            "RO,failed-shared",
+            S::RollbackOnly,
+            Facts {
+                others_active: true,
+                cause: Some(Cause::WorkFailed),
+                ..none
+            },
+        ),
         ("P", S::Prepared, work),
         ("P,disk-full", S::Prepared, Facts { full: true, ..work }),
-        ("P,queue-of-it", S::Prepared, Facts { has_part: true, ..work }),
+        (
+            "P,queue-of-it",
+            S::Prepared,
+            Facts {
+                has_part: true,
+                ..work
+            },
+        ),
         ("HC", S::HeuristicCommitted, work),
         ("HR", S::HeuristicRolledBack, work),
         ("HM", S::HeuristicMixed, work),
@@ -108,11 +190,19 @@ fn short(state: State) -> &'static str {
 }
 
 fn code(code: Code) -> &'static str {
-    code.name().trim_start_matches("XA_").trim_start_matches("XAER_")
+    code.name()
+        .trim_start_matches("XA_")
+        .trim_start_matches("XAER_")
 }
 
 fn cell(state: State, verb: Verb, facts: &Facts) -> String {
-    let Some(Step { code: answer, to, deed, remember }) = transition(state, verb, facts) else {
+    let Some(Step {
+        code: answer,
+        to,
+        deed,
+        remember,
+    }) = transition(state, verb, facts)
+    else {
         return "wait".into();
     };
     let mut text: String = answer.map_or("-", code).into();
@@ -164,21 +254,37 @@ fn position(verb: Verb) -> usize {
 
 #[test]
 fn every_case_of_state_and_verb_is_decided_as_the_table_says() {
-    let mut lines = TABLE.trim().lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let mut lines = TABLE
+        .trim()
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let columns = lines.next().unwrap();
     let rows: Vec<_> = lines.collect();
     let cases = cases();
-    assert_eq!((rows.len(), columns.len()), (cases.len(), Verb::ALL.len() + 1));
+    assert_eq!(
+        (rows.len(), columns.len()),
+        (cases.len(), Verb::ALL.len() + 1)
+    );
     for (row, (name, state, facts)) in rows.iter().zip(&cases) {
         assert_eq!((row[0], row.len()), (*name, columns.len()));
-        assert_eq!(name.split(',').next(), Some(short(*state)), "a case is named after its state");
+        assert_eq!(
+            name.split(',').next(),
+            Some(short(*state)),
+            "a case is named after its state"
+        );
         for (at, verb) in Verb::ALL.into_iter().enumerate() {
-            assert_eq!((position(verb), columns[at + 1]), (at, &*format!("{verb:?}")));
+            assert_eq!(
+                (position(verb), columns[at + 1]),
+                (at, &*format!("{verb:?}"))
+            );
             assert_eq!(cell(*state, verb, facts), row[at + 1], "{name} {verb:?}");
         }
     }
     for state in State::ALL {
-        assert!(cases.iter().any(|(_, of, _)| *of == state), "{state:?} has a row");
+        assert!(
+            cases.iter().any(|(_, of, _)| *of == state),
+            "{state:?} has a row"
+        );
     }
 }
 
@@ -225,11 +331,19 @@ wait meanwhile. Besides the XA verbs there are an operator's verbs, Force (a for
 /// Renders the page: a state diagram followed by the full table.
 fn page() -> String {
     let mut out = format!("{INTRODUCTION}\n```mermaid\nstateDiagram-v2\n");
-    let name = |state: State| if state == State::None { "[*]".to_owned() } else { format!("{state:?}") };
+    let name = |state: State| {
+        if state == State::None {
+            "[*]".to_owned()
+        } else {
+            format!("{state:?}")
+        }
+    };
     let mut arrows = Vec::new();
     for (_, state, facts) in cases() {
         for verb in Verb::ALL {
-            let Some(step) = transition(state, verb, &facts).filter(|step| step.to != state) else { continue };
+            let Some(step) = transition(state, verb, &facts).filter(|step| step.to != state) else {
+                continue;
+            };
             let arrow = format!("    {} --> {} : {verb:?}\n", name(state), name(step.to));
             if !arrows.contains(&arrow) {
                 arrows.push(arrow);
@@ -250,7 +364,9 @@ fn page() -> String {
     ] {
         writeln!(out, "    {from} --> {to} : durable").unwrap();
     }
-    out.push_str("```\n\nIn the tables, `later` means that the reply is sent once the record is durable.\n");
+    out.push_str(
+        "```\n\nIn the tables, `later` means that the reply is sent once the record is durable.\n",
+    );
     for (at, verb) in Verb::ALL.into_iter().enumerate() {
         write!(out, "\n## {verb:?}\n\n| State | Case | Reply | Next state | Action |\n|---|---|---|---|---|\n")
             .unwrap();
@@ -262,7 +378,11 @@ fn page() -> String {
                 continue;
             };
             let code = code.map_or("later", Code::name);
-            let to = if to == state { String::new() } else { format!("{to:?}") };
+            let to = if to == state {
+                String::new()
+            } else {
+                format!("{to:?}")
+            };
             let deed = match deed {
                 Deed::Nothing => "",
                 Deed::Begin => "begins",
@@ -287,5 +407,8 @@ fn the_generated_page_matches_the_code() {
         std::fs::write(&path, &page).unwrap();
     }
     let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(kept == page, "docs/states/branch.md is not what the code does; UPDATE_SNAPSHOTS=1 rewrites it");
+    assert!(
+        kept == page,
+        "docs/states/branch.md is not what the code does; UPDATE_SNAPSHOTS=1 rewrites it"
+    );
 }

@@ -31,7 +31,10 @@ impl PartialSchema for Settings {
             ]);
             object.property(
                 setting.name,
-                ObjectBuilder::new().schema_type(types).enum_values(words).description(Some(setting.help)),
+                ObjectBuilder::new()
+                    .schema_type(types)
+                    .enum_values(words)
+                    .description(Some(setting.help)),
             )
         };
         PolicySetting::ALL.iter().fold(object, add).into()
@@ -41,7 +44,9 @@ impl PartialSchema for Settings {
 fn json_type(kind: SettingKind) -> Type {
     match kind {
         SettingKind::Flag => Type::Boolean,
-        SettingKind::Count | SettingKind::SmallCount | SettingKind::Bytes | SettingKind::Millis => Type::Integer,
+        SettingKind::Count | SettingKind::SmallCount | SettingKind::Bytes | SettingKind::Millis => {
+            Type::Integer
+        }
         SettingKind::Factor => Type::Number,
         _ => Type::String,
     }

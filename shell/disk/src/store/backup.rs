@@ -42,20 +42,39 @@ impl Maintenance {
         let mut attempts = 1..ATTEMPTS;
         loop {
             let disk = self.read_only().ok_or_else(stopped)?;
-            let snapshot = self.with_log(|log| log.begin_snapshot()).ok_or_else(stopped)?.ok_or(BackupRefusal::Busy)?;
+            let snapshot = self
+                .with_log(|log| log.begin_snapshot())
+                .ok_or_else(stopped)?
+                .ok_or(BackupRefusal::Busy)?;
             let (pending, files) = Default::default();
-            let mut backup = Backup { store: self.clone(), disk, pending, files, offset: 0, is_done: false };
+            let mut backup = Backup {
+                store: self.clone(),
+                disk,
+                pending,
+                files,
+                offset: 0,
+                is_done: false,
+            };
             backup.files = match snapshot.files(&mut backup.disk) {
                 Ok(files) => files.into(),
                 Err(_) if attempts.next().is_some() => continue,
                 Err(error) => return Err(BackupRefusal::Failed(error.text)),
             };
-            let users = backup.disk.users().map_err(|error| BackupRefusal::Failed(error.to_string()))?;
-            let total = backup.files.iter().map(|file| file.copied_bytes + file.suffix.len() as u64).sum();
+            let users = backup
+                .disk
+                .users()
+                .map_err(|error| BackupRefusal::Failed(error.to_string()))?;
+            let total = backup
+                .files
+                .iter()
+                .map(|file| file.copied_bytes + file.suffix.len() as u64)
+                .sum();
             Frame::Begin(total).put(&mut backup.pending);
             if let Some(users) = users {
                 Frame::Users.put(&mut backup.pending);
-                users.chunks(CHUNK_BYTES).for_each(|chunk| put_data(&mut backup.pending, chunk));
+                users
+                    .chunks(CHUNK_BYTES)
+                    .for_each(|chunk| put_data(&mut backup.pending, chunk));
             }
             return Ok(backup);
         }
@@ -69,7 +88,13 @@ fn put_data(out: &mut Vec<u8>, bytes: &[u8]) {
 
 impl Backup {
     fn next_frames(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
-        let Some(&SnapshotFile { name, copied_bytes, ref suffix, .. }) = self.files.front() else {
+        let Some(&SnapshotFile {
+            name,
+            copied_bytes,
+            ref suffix,
+            ..
+        }) = self.files.front()
+        else {
             Frame::End.put(out);
             self.is_done = true;
             return Ok(());
@@ -84,7 +109,9 @@ impl Backup {
                 let length = (copied_bytes - self.offset).min(CHUNK_BYTES as u64) as u32;
                 let bytes = match self.disk.read(name, self.offset, length) {
                     Err(error) if error.kind == IoErrorKind::NotFound => Bytes::new(),
-                    result => result.map_err(|error| format!("the broker cannot read {name}: {}", error.text))?,
+                    result => result.map_err(|error| {
+                        format!("the broker cannot read {name}: {}", error.text)
+                    })?,
                 };
                 let is_short = bytes.len() < length as usize;
                 (bytes, is_short)
@@ -95,7 +122,11 @@ impl Backup {
         if self.offset < size && !is_short {
             return Ok(());
         }
-        if !self.store.with_log(|log| log.release_snapshot_file(name)).ok_or(STOPPED)? {
+        if !self
+            .store
+            .with_log(|log| log.release_snapshot_file(name))
+            .ok_or(STOPPED)?
+        {
             return Err(
                 "the data disk ran low on space, so the broker released files that the backup needed; free some \
                         space and try again"

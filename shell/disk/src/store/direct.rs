@@ -41,7 +41,10 @@ impl DirectWrites {
 
     fn disable(&mut self, why: &io::Error) {
         self.segment = None;
-        self.fallback.take().into_iter().for_each(|fallback| fallback(why));
+        self.fallback
+            .take()
+            .into_iter()
+            .for_each(|fallback| fallback(why));
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -58,8 +61,11 @@ impl DirectWrites {
 
     /// Returns the segment of a block, if the flusher that writes it must open that for the shards.
     pub(super) fn unopened(&self, block: &DiskOp) -> Option<FileName> {
-        let DiskOp::Write { name, .. } = block else { return None };
-        (self.fallback.is_some() && self.segment.as_ref().is_none_or(|open| open.name < *name)).then_some(*name)
+        let DiskOp::Write { name, .. } = block else {
+            return None;
+        };
+        (self.fallback.is_some() && self.segment.as_ref().is_none_or(|open| open.name < *name))
+            .then_some(*name)
     }
 }
 
@@ -95,7 +101,13 @@ struct Running {
 
 impl DirectWriter {
     pub(super) fn new(shared: Arc<Shared>, shard: ShardId) -> io::Result<DirectWriter> {
-        Ok(DirectWriter { shared, shard, ring: WriteRing::new(BUFFER_BYTES)?, running: None, wakes: Vec::new() })
+        Ok(DirectWriter {
+            shared,
+            shard,
+            ring: WriteRing::new(BUFFER_BYTES)?,
+            running: None,
+            wakes: Vec::new(),
+        })
     }
 
     pub(super) fn descriptor(&self) -> RawFd {
@@ -104,15 +116,28 @@ impl DirectWriter {
 
     /// Writes the next block if that is due and small, and otherwise leaves it to the flushers.
     pub(super) fn flush(&mut self, shared: &Shared, mut state: MutexGuard<'_, State>, now: Now) {
-        let State { log, direct, flushers, .. } = &mut *state;
+        let State {
+            log,
+            direct,
+            flushers,
+            ..
+        } = &mut *state;
         let is_free = !direct.is_running && direct.declined.is_none() && !flushers.is_writing();
-        if let Some(segment) = direct.segment.as_ref().filter(|_| is_free && log.unflushed_bytes() <= MAX_WAITING_BYTES)
+        if let Some(segment) = direct
+            .segment
+            .as_ref()
+            .filter(|_| is_free && log.unflushed_bytes() <= MAX_WAITING_BYTES)
             && log.flush_due(now)
         {
             if let Some((id, block)) = log.next_io(Lane::Flush, now) {
                 match direct_length(&block, segment) {
                     Some(length) => {
-                        let running = Running { id, block, length, segment: segment.clone() };
+                        let running = Running {
+                            id,
+                            block,
+                            length,
+                            segment: segment.clone(),
+                        };
                         direct.is_running = true;
                         log.take_wakes(&mut self.wakes);
                         shared.nudge(&state);
@@ -129,8 +154,15 @@ impl DirectWriter {
     }
 
     fn begin(&mut self, running: Running) {
-        let DiskOp::Write { offset, pieces, .. } = &running.block else { unreachable!("a block is one write") };
-        match self.ring.write(&running.segment.file, *offset, pieces, !planted(Planted::SkipFlush)) {
+        let DiskOp::Write { offset, pieces, .. } = &running.block else {
+            unreachable!("a block is one write")
+        };
+        match self.ring.write(
+            &running.segment.file,
+            *offset,
+            pieces,
+            !planted(Planted::SkipFlush),
+        ) {
             Ok(()) => self.running = Some(running),
             Err(error) => self.decline(running, Some(error)),
         }
@@ -147,13 +179,17 @@ impl DirectWriter {
 
     /// Reports the running write if it has ended, and returns whether it has. The caller must then see to the next block.
     pub(super) fn try_complete(&mut self) -> bool {
-        let Some(result) = self.running.as_ref().and_then(|_| self.ring.take_result()) else { return false };
+        let Some(result) = self.running.as_ref().and_then(|_| self.ring.take_result()) else {
+            return false;
+        };
         let running = self.running.take().expect("a write was running");
         // After any other error the data may be lost whatever a second attempt reports.
         match result.as_ref().map_err(Errno::from_io_error) {
             Ok(written) if *written < running.length => self.decline(running, None),
             Err(Some(Errno::AGAIN | Errno::INTR)) => self.decline(running, None),
-            Err(Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::CANCELED)) => self.decline(running, result.err()),
+            Err(Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::CANCELED)) => {
+                self.decline(running, result.err())
+            }
             _ => self.report(&running, result),
         }
         true
@@ -163,14 +199,21 @@ impl DirectWriter {
         let Shared { files, wake, .. } = &*self.shared;
         let mut state = self.shared.lock();
         state.direct.is_running = false;
-        state.log.on_io(running.id, result.map(|_| IoDone::Done).map_err(io_error), self.shared.now());
+        state.log.on_io(
+            running.id,
+            result.map(|_| IoDone::Done).map_err(io_error),
+            self.shared.now(),
+        );
         state.log.take_wakes(&mut self.wakes);
         self.shared.nudge(&state);
         let head = state.log.head();
         drop(state);
         files.record_head(head, Some(&running.segment));
         // This shard is about to poll.
-        self.wakes.drain(..).filter(|shard| *shard != self.shard).for_each(&**wake);
+        self.wakes
+            .drain(..)
+            .filter(|shard| *shard != self.shard)
+            .for_each(&**wake);
     }
 }
 
@@ -187,6 +230,9 @@ impl Drop for DirectWriter {
 
 /// Returns the length of a block, if it fits into a ring's buffer and belongs in the open segment.
 fn direct_length(block: &DiskOp, segment: &DirectSegment) -> Option<usize> {
-    let DiskOp::Write { name, pieces, .. } = block else { return None };
-    Some(pieces.iter().map(|piece| piece.len()).sum()).filter(|length| *name == segment.name && *length <= BUFFER_BYTES)
+    let DiskOp::Write { name, pieces, .. } = block else {
+        return None;
+    };
+    Some(pieces.iter().map(|piece| piece.len()).sum())
+        .filter(|length| *name == segment.name && *length <= BUFFER_BYTES)
 }

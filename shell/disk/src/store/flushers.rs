@@ -23,7 +23,11 @@ pub(super) struct Flushers {
 
 impl Flushers {
     pub(super) fn new() -> Flushers {
-        Flushers { sleeps_until: [None; 2], writing: 0, busy_poll: Some(BusyPoll::default()) }
+        Flushers {
+            sleeps_until: [None; 2],
+            writing: 0,
+            busy_poll: Some(BusyPoll::default()),
+        }
     }
 
     pub(super) fn set_busy_poll(&mut self, limit: Duration) {
@@ -46,7 +50,12 @@ fn has_work(State { log, direct, .. }: &State, now: Now) -> bool {
 /// Returns whether a sleeping flusher must be woken, because there is work or it would oversleep a delayed block.
 pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
     let is_due = has_work(state, now);
-    let State { log, direct, flushers, .. } = state;
+    let State {
+        log,
+        direct,
+        flushers,
+        ..
+    } = state;
     let Some(busy_poll) = &mut flushers.busy_poll else {
         shared.flush_wanted.fetch_or(is_due, Ordering::Relaxed);
         return false;
@@ -55,8 +64,13 @@ pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
         busy_poll.end(Instant::now());
     }
     // Whoever is writing looks at the time afterwards.
-    let deadline_us = || log.next_deadline(Lane::Flush).filter(|_| !flushers.is_writing() && !direct.is_running());
-    flushers.next_wake_us().is_some_and(|wake_us| is_due || deadline_us().is_some_and(|at_us| at_us < wake_us))
+    let deadline_us = || {
+        log.next_deadline(Lane::Flush)
+            .filter(|_| !flushers.is_writing() && !direct.is_running())
+    };
+    flushers
+        .next_wake_us()
+        .is_some_and(|wake_us| is_due || deadline_us().is_some_and(|at_us| at_us < wake_us))
 }
 
 pub(super) fn run(shared: &Shared, index: usize) {
@@ -65,11 +79,17 @@ pub(super) fn run(shared: &Shared, index: usize) {
     while !state.stop {
         let now = shared.now();
         let State { log, direct, .. } = &mut *state;
-        let next = direct.take_declined().or_else(|| (!direct.is_running()).then(|| log.next_io(Lane::Flush, now))?);
+        let next = direct
+            .take_declined()
+            .or_else(|| (!direct.is_running()).then(|| log.next_io(Lane::Flush, now))?);
         shared.nudge(&state);
         if let Some((id, block)) = next {
             // The other one watches this flush, writes a second block, or applies what this block decides.
-            if state.flushers.next_wake_us().is_some_and(|at_us| at_us == u64::MAX || has_work(&state, now)) {
+            if state
+                .flushers
+                .next_wake_us()
+                .is_some_and(|at_us| at_us == u64::MAX || has_work(&state, now))
+            {
                 shared.flush.notify_one();
             }
             let unopened = state.direct.unopened(&block);
@@ -77,7 +97,10 @@ pub(super) fn run(shared: &Shared, index: usize) {
             drop(state);
             let result = shared.files.run(block);
             // Before the report, while the segment cannot be reclaimed.
-            unopened.filter(|_| result.is_ok()).into_iter().for_each(|name| direct::open_segment(shared, name));
+            unopened
+                .filter(|_| result.is_ok())
+                .into_iter()
+                .for_each(|name| direct::open_segment(shared, name));
             state = shared.lock();
             state.flushers.writing -= 1;
             shared.report(state, Lane::Flush, id, result, &mut wakes);
@@ -87,7 +110,10 @@ pub(super) fn run(shared: &Shared, index: usize) {
             state = shared.lock();
         } else if std::mem::take(&mut has_flushed)
             && state.flushers.next_wake_us().is_some()
-            && let Some(mut busy_poll) = state.flushers.busy_poll.take_if(|poll| poll.begin(Instant::now()))
+            && let Some(mut busy_poll) = state
+                .flushers
+                .busy_poll
+                .take_if(|poll| poll.begin(Instant::now()))
         {
             shared.flush_wanted.store(false, Ordering::Relaxed);
             drop(state);
@@ -102,14 +128,29 @@ pub(super) fn run(shared: &Shared, index: usize) {
     }
 }
 
-fn sleep<'a>(shared: &Shared, mut state: MutexGuard<'a, State>, index: usize, now_us: u64) -> MutexGuard<'a, State> {
-    let timeout_us = match state.log.next_deadline(Lane::Flush).filter(|_| !state.direct.is_running()) {
+fn sleep<'a>(
+    shared: &Shared,
+    mut state: MutexGuard<'a, State>,
+    index: usize,
+    now_us: u64,
+) -> MutexGuard<'a, State> {
+    let timeout_us = match state
+        .log
+        .next_deadline(Lane::Flush)
+        .filter(|_| !state.direct.is_running())
+    {
         Some(at_us) => Some(at_us.saturating_sub(now_us).clamp(1, WATCH_US)),
         None => (!state.log.idle()).then_some(WATCH_US),
     };
     state.flushers.sleeps_until[index] = Some(timeout_us.map_or(u64::MAX, |us| now_us + us));
     let mut state = match timeout_us {
-        Some(us) => shared.flush.wait_timeout(state, Duration::from_micros(us)).expect(POISONED).0,
+        Some(us) => {
+            shared
+                .flush
+                .wait_timeout(state, Duration::from_micros(us))
+                .expect(POISONED)
+                .0
+        }
         None => shared.flush.wait(state).expect(POISONED),
     };
     state.flushers.sleeps_until[index] = None;
@@ -117,7 +158,10 @@ fn sleep<'a>(shared: &Shared, mut state: MutexGuard<'a, State>, index: usize, no
 }
 
 /// Applies a slice of a large transaction to the index.
-#[expect(clippy::disallowed_methods, reason = "the lock is not fair, so others need a time in which nobody holds it")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the lock is not fair, so others need a time in which nobody holds it"
+)]
 #[cold]
 fn catch_up(shared: &Shared, mut state: MutexGuard<'_, State>, wakes: &mut Vec<ShardId>) {
     state.log.catch_up();

@@ -17,8 +17,12 @@ pub(super) struct CompactionObserver {
 impl State {
     /// Returns the call of the observer, to be made without the lock, if compaction has news for it.
     pub(super) fn due_compaction_report(&mut self, now_us: u64) -> Option<impl FnOnce() + use<>> {
-        let observer = self.compaction_observer.as_mut().filter(|observer| observer.not_before_us <= now_us)?;
-        let (callback, before, after) = (observer.callback, observer.reported, self.log.compaction());
+        let observer = self
+            .compaction_observer
+            .as_mut()
+            .filter(|observer| observer.not_before_us <= now_us)?;
+        let (callback, before, after) =
+            (observer.callback, observer.reported, self.log.compaction());
         if (before.segments, before.read_errors) == (after.segments, after.read_errors) {
             return None;
         }
@@ -37,19 +41,28 @@ impl DiskStore {
     /// Calls `callback` with the previous and the current statistics when compaction has emptied a segment or failed to read
     /// one, at most every ten seconds. It runs on a thread of the store and must be quick.
     pub fn observe_compaction(&self, callback: fn(Compaction, Compaction)) {
-        let observer = CompactionObserver { callback, reported: Compaction::default(), not_before_us: 0 };
+        let observer = CompactionObserver {
+            callback,
+            reported: Compaction::default(),
+            not_before_us: 0,
+        };
         self.shared.lock().compaction_observer = Some(observer);
     }
 
     /// Returns a handle for any thread.
     pub fn maintenance(&self) -> Maintenance {
-        Maintenance { shared: Arc::downgrade(&self.shared) }
+        Maintenance {
+            shared: Arc::downgrade(&self.shared),
+        }
     }
 }
 
 impl Maintenance {
     /// Runs `action` under the log's lock, unless the store is closed.
-    pub(super) fn with_log<T>(&self, action: impl FnOnce(&mut packhorse_journal::Log) -> T) -> Option<T> {
+    pub(super) fn with_log<T>(
+        &self,
+        action: impl FnOnce(&mut packhorse_journal::Log) -> T,
+    ) -> Option<T> {
         let shared = self.shared.upgrade()?;
         let mut state = shared.lock();
         let result = action(&mut state.log);

@@ -20,7 +20,10 @@ impl Pressure {
     }
 
     pub(super) fn publish(&self, log: &Log) {
-        let Capacity { unflushed_bytes, body_bytes } = log.capacity();
+        let Capacity {
+            unflushed_bytes,
+            body_bytes,
+        } = log.capacity();
         self.unflushed_bytes.store(log.unflushed_bytes(), Relaxed);
         self.max_unflushed_bytes.store(unflushed_bytes, Relaxed);
         self.max_body_bytes.store(body_bytes, Relaxed);

@@ -2,7 +2,9 @@
 
 use super::Maintenance;
 use crate::read_only::ReadOnlyFiles;
-use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoResult, ScrubCursor, ScrubDamage};
+use packhorse_journal::{
+    BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoResult, ScrubCursor, ScrubDamage,
+};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,7 +39,9 @@ pub struct Scrub {
 }
 
 fn lock(report: &Mutex<ScrubReport>) -> MutexGuard<'_, ScrubReport> {
-    report.lock().expect("a panic under this lock ends the process")
+    report
+        .lock()
+        .expect("a panic under this lock ends the process")
 }
 
 impl Maintenance {
@@ -52,20 +56,35 @@ impl Maintenance {
         on_damage: impl Fn(&[ScrubDamage]) + Send + 'static,
     ) -> io::Result<Scrub> {
         let ((stop, stopped), report) = (channel(), Arc::<Mutex<ScrubReport>>::default());
-        let files = self.read_only().ok_or_else(|| io::Error::other("the store is closed"))?;
+        let files = self
+            .read_only()
+            .ok_or_else(|| io::Error::other("the store is closed"))?;
         let (store, owed) = (self.clone(), Duration::ZERO);
-        let mut scrubber = Scrubber { store, files, report: report.clone(), stopped, bytes_per_second, owed };
-        std::thread::Builder::new().name("store-scrub".into()).spawn(move || {
-            let mut pause = interval.min(FIRST_PASS_AFTER);
-            while scrubber.wait(pause) {
-                let started = Instant::now();
-                if scrubber.pass(&on_damage).is_none() {
-                    return;
+        let mut scrubber = Scrubber {
+            store,
+            files,
+            report: report.clone(),
+            stopped,
+            bytes_per_second,
+            owed,
+        };
+        std::thread::Builder::new()
+            .name("store-scrub".into())
+            .spawn(move || {
+                let mut pause = interval.min(FIRST_PASS_AFTER);
+                while scrubber.wait(pause) {
+                    let started = Instant::now();
+                    if scrubber.pass(&on_damage).is_none() {
+                        return;
+                    }
+                    pause = interval.saturating_sub(started.elapsed());
                 }
-                pause = interval.saturating_sub(started.elapsed());
-            }
-        })?;
-        Ok(Scrub { store: self.clone(), report, _stop: stop })
+            })?;
+        Ok(Scrub {
+            store: self.clone(),
+            report,
+            _stop: stop,
+        })
     }
 }
 
@@ -74,7 +93,8 @@ impl Scrub {
     pub fn report(&self) -> ScrubReport {
         let mut report = lock(&self.report);
         if !report.damage.is_empty() {
-            self.store.with_log(|log| report.damage.retain(|damage| log.is_still_stored(damage)));
+            self.store
+                .with_log(|log| report.damage.retain(|damage| log.is_still_stored(damage)));
         }
         report.clone()
     }
@@ -97,7 +117,9 @@ impl Scrubber {
     }
 
     fn throttle(&mut self, bytes: u64) {
-        self.owed += Duration::from_secs_f64(bytes.max(MIN_COST_BYTES) as f64 / self.bytes_per_second.max(1) as f64);
+        self.owed += Duration::from_secs_f64(
+            bytes.max(MIN_COST_BYTES) as f64 / self.bytes_per_second.max(1) as f64,
+        );
         if self.owed >= MIN_PAUSE {
             self.wait(self.owed);
             self.owed = Duration::ZERO;
@@ -107,7 +129,10 @@ impl Scrubber {
     /// Returns `None` if the scrub is to end.
     fn pass(&mut self, on_damage: &dyn Fn(&[ScrubDamage])) -> Option<()> {
         let mut cursor = ScrubCursor::default();
-        while let Some(step) = self.store.with_log(|log| log.next_scrub_step(&mut cursor))? {
+        while let Some(step) = self
+            .store
+            .with_log(|log| log.next_scrub_step(&mut cursor))?
+        {
             self.throttle(0);
             let mut found = step.check(self);
             self.wait(Duration::ZERO).then_some(())?;
@@ -117,7 +142,8 @@ impl Scrubber {
             let mut report = lock(&self.report);
             found.retain(|damage| !report.damage.contains(damage));
             for list in [&mut found, &mut report.damage] {
-                self.store.with_log(|log| list.retain(|damage| log.is_still_stored(damage)))?;
+                self.store
+                    .with_log(|log| list.retain(|damage| log.is_still_stored(damage)))?;
             }
             let room = MAX_REMEMBERED - report.damage.len();
             if !found.is_empty() {
@@ -137,7 +163,11 @@ impl BlockingDisk for Scrubber {
 
     fn run(&mut self, op: DiskOp) -> IoResult {
         let result = self.files.run(op);
-        let bytes = if let Ok(IoDone::Read(bytes)) = &result { bytes.len() as u64 } else { 0 };
+        let bytes = if let Ok(IoDone::Read(bytes)) = &result {
+            bytes.len() as u64
+        } else {
+            0
+        };
         lock(&self.report).bytes += bytes;
         self.throttle(bytes);
         result

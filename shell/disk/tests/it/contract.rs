@@ -14,8 +14,13 @@ struct OnDisk {
 }
 
 fn open(dir: TempDir, shards: u16) -> OnDisk {
-    let options = OpenOptions { segment_bytes: 64 * 1024, remember: FEW, ..OpenOptions::new(dir.path(), shards, 11) };
-    let (store, shards, _) = DiskStore::open(&options, Arc::new(|_| {})).unwrap_or_else(|error| panic!("{error}"));
+    let options = OpenOptions {
+        segment_bytes: 64 * 1024,
+        remember: FEW,
+        ..OpenOptions::new(dir.path(), shards, 11)
+    };
+    let (store, shards, _) =
+        DiskStore::open(&options, Arc::new(|_| {})).unwrap_or_else(|error| panic!("{error}"));
     OnDisk { dir, store, shards }
 }
 
@@ -46,4 +51,7 @@ impl StoreUnderTest for OnDisk {
     }
 }
 
-packhorse_store::contract_tests!(|shards| open(tempfile::tempdir().expect("a temporary directory"), shards));
+packhorse_store::contract_tests!(|shards| open(
+    tempfile::tempdir().expect("a temporary directory"),
+    shards
+));

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use packhorse_disk::{Checkpoints, DiskStore, OpenError, OpenOptions, OpenReport, ShardStore};
 use packhorse_model::{
-    Content, ContentFormat, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueName, QueueSettings,
+    Content, ContentFormat, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueName,
+    QueueSettings,
 };
 use packhorse_store::{
-    Batch, Event, LargeOp, Load, LoadLarge, Loaded, Op, Recovered, RecoveredEntry, Store, Stored, Ticket,
+    Batch, Event, LargeOp, Load, LoadLarge, Loaded, Op, Recovered, RecoveredEntry, Store, Stored,
+    Ticket,
 };
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
@@ -22,7 +24,10 @@ struct Bell {
 impl Bell {
     fn wait(&self) {
         let rung = self.rung.lock().unwrap();
-        let (mut rung, timeout) = self.rings.wait_timeout_while(rung, Duration::from_secs(30), |r| !*r).unwrap();
+        let (mut rung, timeout) = self
+            .rings
+            .wait_timeout_while(rung, Duration::from_secs(30), |r| !*r)
+            .unwrap();
         assert!(!timeout.timed_out(), "the store has not called for 30 s");
         *rung = false;
     }
@@ -36,7 +41,10 @@ struct Open {
 }
 
 fn options(dir: &Path) -> OpenOptions {
-    OpenOptions { segment_bytes: 256 * 1024, ..OpenOptions::new(dir, 2, 42) }
+    OpenOptions {
+        segment_bytes: 256 * 1024,
+        ..OpenOptions::new(dir, 2, 42)
+    }
 }
 
 fn open(dir: &Path) -> Open {
@@ -51,7 +59,12 @@ fn open_with(options: &OpenOptions) -> Open {
         rings.rings.notify_all();
     });
     let (store, shards, report) = DiskStore::open(options, wake).unwrap_or_else(|e| panic!("{e}"));
-    Open { store, shards, report, bell }
+    Open {
+        store,
+        shards,
+        report,
+        bell,
+    }
 }
 
 impl Open {
@@ -59,7 +72,10 @@ impl Open {
         let mut out = Vec::new();
         loop {
             self.shards[shard].poll(&mut out);
-            if out.iter().any(|e| matches!(e, Event::Durable { up_to } if *up_to >= ticket)) {
+            if out
+                .iter()
+                .any(|e| matches!(e, Event::Durable { up_to } if *up_to >= ticket))
+            {
                 return;
             }
             out.clear();
@@ -79,7 +95,13 @@ impl Open {
     }
 
     fn load(&mut self, shard: usize, queue: u64, count: u32) -> Loaded {
-        let load = Load { queue: QueueId(queue), level: 4, from: 0, count, bytes: 1 << 24 };
+        let load = Load {
+            queue: QueueId(queue),
+            level: 4,
+            from: 0,
+            count,
+            bytes: 1 << 24,
+        };
         self.shards[shard].load(load);
         self.wait_for(shard, |e| match e {
             Event::Loaded(loaded) => Some(*loaded),
@@ -96,9 +118,17 @@ impl Open {
             match thing {
                 Recovered::Queue { id, .. } => queues.push(id),
                 Recovered::Entry(entry) => entries.push(*entry),
-                Recovered::NextQueueId(_) | Recovered::Producer(_) | Recovered::DuplicateId { .. } => {}
-                Recovered::Page(_) | Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
-                Recovered::BranchOp(_) | Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
+                Recovered::NextQueueId(_)
+                | Recovered::Producer(_)
+                | Recovered::DuplicateId { .. } => {}
+                Recovered::Page(_)
+                | Recovered::Origins { .. }
+                | Recovered::Lane(_)
+                | Recovered::Meta(_) => {}
+                Recovered::BranchOp(_)
+                | Recovered::Branch(_)
+                | Recovered::Completed { .. }
+                | Recovered::Session(_) => {
                     unreachable!("no transactions here")
                 }
             }
@@ -139,7 +169,9 @@ fn enqueue(batch: &mut Batch, queue: u64, sequence: u64, body: &[u8]) {
 }
 
 fn body(sequence: u64) -> Vec<u8> {
-    (0..sequence * 7 % 3000).map(|i| (i * 7 + sequence) as u8).collect()
+    (0..sequence * 7 % 3000)
+        .map(|i| (i * 7 + sequence) as u8)
+        .collect()
 }
 
 #[test]
@@ -170,24 +202,41 @@ fn what_was_confirmed_is_there_after_a_drop_without_a_stop() {
     }
     s.wait_durable(0, last[0]);
     s.wait_durable(1, last[1]);
-    assert!(s.shards[0].status().segments > 3, "{:?}", s.shards[0].status());
+    assert!(
+        s.shards[0].status().segments > 3,
+        "{:?}",
+        s.shards[0].status()
+    );
     assert_eq!(s.shards[0].unflushed_bytes(), 0);
     drop(s);
 
     let mut s = open(dir.path());
-    assert_eq!((s.report.run, s.report.queues, s.report.store), (2, 2, identity));
+    assert_eq!(
+        (s.report.run, s.report.queues, s.report.store),
+        (2, 2, identity)
+    );
     for (shard, queue) in [(0, 2), (1, 1)] {
         let (queues, entries) = s.recovered(shard);
         assert_eq!(queues, [QueueId(1), QueueId(2)]);
         let expected: Vec<u64> = (0..600).filter(|n| !(n % 3 == 2 && n + 1 < 600)).collect();
-        assert_eq!(entries.iter().map(|e| e.key.sequence).collect::<Vec<_>>(), expected);
-        assert!(entries.iter().all(|e| e.key.queue == QueueId(queue) && e.head == head()));
+        assert_eq!(
+            entries.iter().map(|e| e.key.sequence).collect::<Vec<_>>(),
+            expected
+        );
+        assert!(
+            entries
+                .iter()
+                .all(|e| e.key.queue == QueueId(queue) && e.head == head())
+        );
         let loaded = s.load(shard, queue, 1000);
         assert_eq!(loaded.bodies.len(), expected.len());
         for (got, want) in loaded.bodies.iter().zip(expected) {
             let (at, length) = got.range.expect("the body is whole");
             assert_eq!(got.sequence, want);
-            assert_eq!(&loaded.buffer[at as usize..(at + length) as usize], body(want));
+            assert_eq!(
+                &loaded.buffer[at as usize..(at + length) as usize],
+                body(want)
+            );
         }
     }
 }
@@ -226,7 +275,10 @@ fn a_large_message_is_read_back_in_parts_and_removed_with_its_entry() {
     for file in [id, orphan] {
         s.shards[0].large(LargeOp::Begin { id: file });
         for chunk in content.chunks(10_000) {
-            s.shards[0].large(LargeOp::Chunk { id: file, bytes: Bytes::copy_from_slice(chunk) });
+            s.shards[0].large(LargeOp::Chunk {
+                id: file,
+                bytes: Bytes::copy_from_slice(chunk),
+            });
         }
         s.shards[0].large(LargeOp::End { id: file });
         let length = s.wait_for(0, |e| match e {
@@ -240,7 +292,10 @@ fn a_large_message_is_read_back_in_parts_and_removed_with_its_entry() {
         queue: QueueId(2),
         sequence: 1,
         head: head(),
-        content: Stored::Large { id, length: 300_000 },
+        content: Stored::Large {
+            id,
+            length: 300_000,
+        },
         volatile: false,
     });
     let ticket = s.shards[0].submit(batch);
@@ -249,19 +304,45 @@ fn a_large_message_is_read_back_in_parts_and_removed_with_its_entry() {
 
     let mut s = open(dir.path());
     assert_eq!(s.report.orphans, 1);
-    assert!(dir.path().join("large/attic").join(format!("{:016x}", orphan.0)).exists());
+    assert!(
+        dir.path()
+            .join("large/attic")
+            .join(format!("{:016x}", orphan.0))
+            .exists()
+    );
     let (_, entries) = s.recovered(0);
-    assert_eq!(entries[0].content, Content::Large { id, length: 300_000 });
-    for (token, (offset, length)) in
-        [(0, 10), (65_530, 20), (65_536, 131_072), (299_990, 100), (0, 400_000)].into_iter().enumerate()
+    assert_eq!(
+        entries[0].content,
+        Content::Large {
+            id,
+            length: 300_000
+        }
+    );
+    for (token, (offset, length)) in [
+        (0, 10),
+        (65_530, 20),
+        (65_536, 131_072),
+        (299_990, 100),
+        (0, 400_000),
+    ]
+    .into_iter()
+    .enumerate()
     {
-        s.shards[0].load_large(LoadLarge { token: token as u64, id, offset, length });
+        s.shards[0].load_large(LoadLarge {
+            token: token as u64,
+            id,
+            offset,
+            length,
+        });
         let bytes = s.wait_for(0, |e| match e {
             Event::LargeLoaded { token: t, bytes } if t == token as u64 => Some(bytes),
             _ => None,
         });
         let end = content.len().min((offset + u64::from(length)) as usize);
-        assert_eq!(bytes.expect("the file is whole"), &content[offset as usize..end]);
+        assert_eq!(
+            bytes.expect("the file is whole"),
+            &content[offset as usize..end]
+        );
     }
     let mut batch = Batch::default();
     batch.acknowledge(QueueId(2), 1);
@@ -284,11 +365,25 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
     let mut batch = Batch::default();
     for (sequence, id) in (1..).zip(ids.iter().copied()) {
         s.shards[0].large(LargeOp::Begin { id });
-        s.shards[0].large(LargeOp::Chunk { id, bytes: Bytes::from(vec![5; 200_000]) });
+        s.shards[0].large(LargeOp::Chunk {
+            id,
+            bytes: Bytes::from(vec![5; 200_000]),
+        });
         s.shards[0].large(LargeOp::End { id });
-        s.wait_for(0, |e| matches!(e, Event::LargeSynced { id: of, .. } if of == id).then_some(()));
-        let content = Stored::Large { id, length: 200_000 };
-        batch.push(Op::Enqueue { queue: QueueId(2), sequence, head: head(), content, volatile: false });
+        s.wait_for(0, |e| {
+            matches!(e, Event::LargeSynced { id: of, .. } if of == id).then_some(())
+        });
+        let content = Stored::Large {
+            id,
+            length: 200_000,
+        };
+        batch.push(Op::Enqueue {
+            queue: QueueId(2),
+            sequence,
+            head: head(),
+            content,
+            volatile: false,
+        });
     }
     batch.require_flush();
     let ticket = s.shards[0].submit(batch);
@@ -304,15 +399,28 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
     let lengths: Vec<Option<usize>> = (0..)
         .zip(&ids)
         .map(|(token, id)| {
-            s.shards[0].load_large(LoadLarge { token, id: *id, offset: 0, length: 200_000 });
+            s.shards[0].load_large(LoadLarge {
+                token,
+                id: *id,
+                offset: 0,
+                length: 200_000,
+            });
             s.wait_for(0, |e| match e {
-                Event::LargeLoaded { token: of, bytes } if of == token => Some(bytes.map(|bytes| bytes.len())),
+                Event::LargeLoaded { token: of, bytes } if of == token => {
+                    Some(bytes.map(|bytes| bytes.len()))
+                }
                 _ => None,
             })
         })
         .collect();
-    assert_eq!((lengths[0].unwrap_or(0), lengths[2], lengths[3]), (0, None, Some(200_000)));
-    assert!(lengths[1].is_none_or(|length| length < 200_000), "a part of it is not all of it");
+    assert_eq!(
+        (lengths[0].unwrap_or(0), lengths[2], lengths[3]),
+        (0, None, Some(200_000))
+    );
+    assert!(
+        lengths[1].is_none_or(|length| length < 200_000),
+        "a part of it is not all of it"
+    );
     // They go like others.
     let mut batch = Batch::default();
     (1..=4).for_each(|sequence| batch.acknowledge(QueueId(2), sequence));
@@ -335,12 +443,21 @@ fn relocated_entries_keep_their_body_across_shards() {
     s.shards[0].submit(batch);
     let mut batch = Batch::default();
     batch.push(Op::Relocate {
-        from: EntryKey { queue: QueueId(2), sequence: 5 },
-        to: EntryKey { queue: QueueId(1), sequence: 9 },
+        from: EntryKey {
+            queue: QueueId(2),
+            sequence: 5,
+        },
+        to: EntryKey {
+            queue: QueueId(1),
+            sequence: 9,
+        },
         head: head(),
         deliveries: 3,
         attempts: 2,
-        overlay: Box::new(Overlay { annotations: Bytes::from_static(b"note"), dead_letter: None }),
+        overlay: Box::new(Overlay {
+            annotations: Bytes::from_static(b"note"),
+            dead_letter: None,
+        }),
     });
     let ticket = s.shards[0].submit(batch);
     s.wait_durable(0, ticket);
@@ -350,12 +467,25 @@ fn relocated_entries_keep_their_body_across_shards() {
             s = open(dir.path());
             assert!(s.recovered(0).1.is_empty());
             let (_, entries) = s.recovered(1);
-            assert_eq!((entries[0].key.sequence, entries[0].deliveries, entries[0].attempts), (9, 3, 2));
-            assert_eq!(entries[0].overlay.as_ref().unwrap().annotations, &b"note"[..]);
+            assert_eq!(
+                (
+                    entries[0].key.sequence,
+                    entries[0].deliveries,
+                    entries[0].attempts
+                ),
+                (9, 3, 2)
+            );
+            assert_eq!(
+                entries[0].overlay.as_ref().unwrap().annotations,
+                &b"note"[..]
+            );
         }
         assert!(s.load(0, 2, 10).bodies.is_empty());
         let loaded = s.load(1, 1, 10);
-        assert_eq!((loaded.bodies[0].sequence, &loaded.buffer[..]), (9, &b"poison"[..]));
+        assert_eq!(
+            (loaded.bodies[0].sequence, &loaded.buffer[..]),
+            (9, &b"poison"[..])
+        );
     }
 }
 
@@ -388,7 +518,9 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
                     let mut events = Vec::new();
                     handle.poll(&mut events);
                     for event in events {
-                        let Event::Durable { up_to } = event else { panic!("{event:?}") };
+                        let Event::Durable { up_to } = event else {
+                            panic!("{event:?}")
+                        };
                         confirmed = up_to.0 + 1 - first;
                     }
                 }
@@ -398,13 +530,24 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
         .collect();
     let ends: Vec<_> = threads.into_iter().map(|t| t.join().unwrap()).collect();
     drop(s);
-    let told: Vec<(u64, u64)> = ends.iter().map(|(_, confirmed, sent)| (*confirmed, *sent)).collect();
+    let told: Vec<(u64, u64)> = ends
+        .iter()
+        .map(|(_, confirmed, sent)| (*confirmed, *sent))
+        .collect();
     drop(ends);
     let mut s = open(dir.path());
     for (shard, (confirmed, sent)) in told.into_iter().enumerate() {
-        let there: Vec<u64> = s.recovered(shard).1.iter().map(|e| e.key.sequence).collect();
+        let there: Vec<u64> = s
+            .recovered(shard)
+            .1
+            .iter()
+            .map(|e| e.key.sequence)
+            .collect();
         let n = there.len() as u64;
-        assert!((confirmed..=sent).contains(&n), "{n} of {confirmed} to {sent}");
+        assert!(
+            (confirmed..=sent).contains(&n),
+            "{n} of {confirmed} to {sent}"
+        );
         assert_eq!(there, (0..n).collect::<Vec<_>>());
     }
 }
@@ -412,8 +555,15 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
 #[test]
 fn a_steady_flow_uses_its_files_again_and_a_start_reads_little() {
     let dir = tempfile::tempdir().unwrap();
-    let checkpoints = Checkpoints { every_bytes: 600 * 1024, slice_entries: 20, ..Checkpoints::default() };
-    let options = OpenOptions { checkpoints, ..options(dir.path()) };
+    let checkpoints = Checkpoints {
+        every_bytes: 600 * 1024,
+        slice_entries: 20,
+        ..Checkpoints::default()
+    };
+    let options = OpenOptions {
+        checkpoints,
+        ..options(dir.path())
+    };
     for run in 0..3u64 {
         let mut it = open_with(&options);
         assert_eq!(it.report.messages, run, "one of each run stays");
@@ -449,8 +599,15 @@ fn a_steady_flow_uses_its_files_again_and_a_start_reads_little() {
 fn a_directory_has_one_user() {
     let dir = tempfile::tempdir().unwrap();
     let s = open(dir.path());
-    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {})).err().expect("it is in use");
-    assert_eq!(error, OpenError::InUse { dir: dir.path().display().to_string() });
+    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
+        .err()
+        .expect("it is in use");
+    assert_eq!(
+        error,
+        OpenError::InUse {
+            dir: dir.path().display().to_string()
+        }
+    );
     assert_eq!(error.exit_code(), 66);
     drop(s);
     open(dir.path());
@@ -465,7 +622,10 @@ fn world_readable_files_become_private() {
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
     let segment = std::fs::File::open(path).unwrap();
     drop(open(dir.path()));
-    assert_eq!(segment.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        segment.metadata().unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 }
 
 #[test]
@@ -476,14 +636,20 @@ fn a_directory_of_another_version_is_refused() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[8] = 9;
     std::fs::write(&path, bytes).unwrap();
-    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {})).err().expect("another version");
+    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
+        .err()
+        .expect("another version");
     assert!(
-        error.to_string().starts_with("STORE holds format 9, but this version supports formats 1 to 8;"),
+        error
+            .to_string()
+            .starts_with("STORE holds format 9, but this version supports formats 1 to 8;"),
         "{error}"
     );
     assert_eq!(error.exit_code(), 65);
     std::fs::remove_file(&path).unwrap();
-    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {})).err().expect("no STORE file");
+    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
+        .err()
+        .expect("no STORE file");
     assert_eq!(error.exit_code(), 65, "{error}");
 }
 
@@ -491,10 +657,23 @@ fn a_directory_of_another_version_is_refused() {
 fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut s = open(dir.path());
-    if !s.store.suits_direct_writes() || s.store.enable_direct_writes(&mut s.shards, |why| panic!("{why}")).is_err() {
+    if !s.store.suits_direct_writes()
+        || s.store
+            .enable_direct_writes(&mut s.shards, |why| panic!("{why}"))
+            .is_err()
+    {
         return println!("SKIPPED: this needs io_uring, and ext4 or XFS");
     }
-    let content = |sequence: u64| vec![sequence as u8; if sequence.is_multiple_of(17) { 150_000 } else { 3_000 }];
+    let content = |sequence: u64| {
+        vec![
+            sequence as u8;
+            if sequence.is_multiple_of(17) {
+                150_000
+            } else {
+                3_000
+            }
+        ]
+    };
     let (shard, mut events) = (usize::from(QueueId(1).owner(2).0), Vec::new());
     for sequence in 1..=100 {
         let mut batch = Batch::default();
@@ -502,7 +681,9 @@ fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
             create(&mut batch, 1);
         }
         enqueue(&mut batch, 1, sequence, &content(sequence));
-        let durable = Event::Durable { up_to: s.shards[shard].submit(batch) };
+        let durable = Event::Durable {
+            up_to: s.shards[shard].submit(batch),
+        };
         while !events.contains(&durable) {
             std::thread::yield_now();
             s.shards[shard].poll(&mut events);
@@ -510,7 +691,10 @@ fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
         // The read also brings the place of the next block into the page cache.
         let loaded = s.load(shard, 1, 100);
         let (at, length) = loaded.bodies.last().unwrap().range.unwrap();
-        assert_eq!(loaded.buffer[at as usize..][..length as usize], content(sequence));
+        assert_eq!(
+            loaded.buffer[at as usize..][..length as usize],
+            content(sequence)
+        );
     }
     // A shard that ends during a write must still report it.
     let mut batch = Batch::default();

@@ -12,7 +12,9 @@ pub(crate) fn check(access: &Access, headers: &HeaderMap) -> Result<(), Problem>
     if access.is_open() {
         check_host(host)?;
     }
-    text(header::ORIGIN).map_or(Ok(()), |origin| check_origin(origin, host, &access.policy().allowed_origins))
+    text(header::ORIGIN).map_or(Ok(()), |origin| {
+        check_origin(origin, host, &access.policy().allowed_origins)
+    })
 }
 
 /// Refuses any name that a page could have pointed at this machine.
@@ -21,20 +23,37 @@ fn check_host(host: &str) -> Result<(), Problem> {
         Some((v6, _)) => v6,
         None => host.rsplit_once(':').map_or(host, |(name, _)| name),
     };
-    let local = name.eq_ignore_ascii_case("localhost") || name.to_ascii_lowercase().ends_with(".localhost");
+    let local =
+        name.eq_ignore_ascii_case("localhost") || name.to_ascii_lowercase().ends_with(".localhost");
     if local || name.is_empty() || name.parse::<IpAddr>().is_ok() {
         return Ok(());
     }
-    let detail = format!("host {host:?}: without users the API answers to addresses and localhost only");
-    Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "host-not-allowed", detail))
+    let detail =
+        format!("host {host:?}: without users the API answers to addresses and localhost only");
+    Err(Problem::new(
+        StatusCode::MISDIRECTED_REQUEST,
+        "host-not-allowed",
+        detail,
+    ))
 }
 
 fn check_origin(origin: &str, host: &str, allowed: &[String]) -> Result<(), Problem> {
     // The scheme is not compared, because a proxy may have terminated TLS.
-    let is_own = origin.split_once("://").is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
-    if is_own || allowed.iter().any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(origin)) {
+    let is_own = origin
+        .split_once("://")
+        .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
+    if is_own
+        || allowed
+            .iter()
+            .any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(origin))
+    {
         return Ok(());
     }
-    let detail = format!("origin {origin:?} is neither the API's own nor listed in http.allowed_origins");
-    Err(Problem::new(StatusCode::FORBIDDEN, "origin-not-allowed", detail))
+    let detail =
+        format!("origin {origin:?} is neither the API's own nor listed in http.allowed_origins");
+    Err(Problem::new(
+        StatusCode::FORBIDDEN,
+        "origin-not-allowed",
+        detail,
+    ))
 }

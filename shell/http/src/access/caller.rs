@@ -27,17 +27,32 @@ struct Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if !self.method.is_safe() {
-            let (user, peer, status, change) =
-                (self.principal.name(), &*self.peer, self.status.get(), self.change.get());
+            let (user, peer, status, change) = (
+                self.principal.name(),
+                &*self.peer,
+                self.status.get(),
+                self.change.get(),
+            );
             // Someone may try to revoke a token by its secret instead of its name.
             let path = match self.uri.path().split_once("/tokens/") {
-                Some((user, token)) if token.starts_with(TOKEN_PREFIX) => &format!("{user}/tokens/(hidden)"),
-                _ if self.uri.path().strip_prefix("/api/v1/bridges/").is_some_and(crate::has_credentials) => {
+                Some((user, token)) if token.starts_with(TOKEN_PREFIX) => {
+                    &format!("{user}/tokens/(hidden)")
+                }
+                _ if self
+                    .uri
+                    .path()
+                    .strip_prefix("/api/v1/bridges/")
+                    .is_some_and(crate::has_credentials) =>
+                {
                     "/api/v1/bridges/(hidden)"
                 }
                 _ => self.uri.path(),
             };
-            let query = self.uri.query().map(audited_parameters).filter(|query| !query.is_empty());
+            let query = self
+                .uri
+                .query()
+                .map(audited_parameters)
+                .filter(|query| !query.is_empty());
             tracing::info!(target: "audit", user, peer, status, change, query, "audit: {} {path:.1000}", self.method);
         }
     }
@@ -46,9 +61,16 @@ impl Drop for Call {
 /// Omits unknown parameters, which may be misplaced secrets.
 fn audited_parameters(query: &str) -> String {
     let is_known = |pair: &&str| {
-        matches!(pair.split('=').next(), Some("force" | "reason" | "who" | "rights" | "cluster" | "node"))
+        matches!(
+            pair.split('=').next(),
+            Some("force" | "reason" | "who" | "rights" | "cluster" | "node")
+        )
     };
-    query.split('&').filter(is_known).collect::<Vec<_>>().join("&")
+    query
+        .split('&')
+        .filter(is_known)
+        .collect::<Vec<_>>()
+        .join("&")
 }
 
 impl Caller {
@@ -59,7 +81,9 @@ impl Caller {
         head: &Parts,
     ) -> Caller {
         let (peer, method, uri) = (channel.peer.clone(), head.method.clone(), head.uri.clone());
-        let role = accounts.as_ref().and_then(|accounts| accounts.access().role(&principal));
+        let role = accounts
+            .as_ref()
+            .and_then(|accounts| accounts.access().role(&principal));
         Caller(Arc::new(Call {
             principal,
             role,
@@ -77,7 +101,13 @@ impl Caller {
     }
 
     pub(crate) fn accounts(&self) -> Result<&Accounts, Problem> {
-        let missing = || Problem::new(StatusCode::NOT_IMPLEMENTED, "not-implemented", "this server has no user store");
+        let missing = || {
+            Problem::new(
+                StatusCode::NOT_IMPLEMENTED,
+                "not-implemented",
+                "this server has no user store",
+            )
+        };
         self.0.accounts.as_deref().ok_or_else(missing)
     }
 
@@ -85,7 +115,9 @@ impl Caller {
     pub(crate) fn check_unchanged(&self, access: &Access) -> Result<(), Error> {
         access.effective_account(self.principal())?;
         if self.0.accounts.is_some() && access.role(self.principal()) != self.0.role {
-            return Err(ErrorKind::Denied.error("the caller's role changed during the request; try again"));
+            return Err(
+                ErrorKind::Denied.error("the caller's role changed during the request; try again")
+            );
         }
         Ok(())
     }
@@ -93,7 +125,10 @@ impl Caller {
     /// Makes a queue command subject to the caller's permissions and limits.
     pub(crate) fn command(&self, command: Command) -> Command {
         match self.0.accounts {
-            Some(_) => Command::As { user: self.principal().clone(), command: Box::new(command) },
+            Some(_) => Command::As {
+                user: self.principal().clone(),
+                command: Box::new(command),
+            },
             None => command,
         }
     }

@@ -11,7 +11,12 @@ const RETRIES: u32 = 40;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn check(app: &App, method: &Method, route: &str) -> Result<(), Problem> {
-    if method.is_safe() || !app.node.accounts().is_some_and(|accounts| accounts.is_shared()) {
+    if method.is_safe()
+        || !app
+            .node
+            .accounts()
+            .is_some_and(|accounts| accounts.is_shared())
+    {
         return Ok(());
     }
     let grants_access = match route.trim_start_matches("/api/v1/") {
@@ -22,7 +27,12 @@ pub(super) async fn check(app: &App, method: &Method, route: &str) -> Result<(),
     };
     let mut retries = 0..RETRIES;
     loop {
-        match app.ask(Command::Network(NetworkCommand::Users(UserCommand::CheckGuest { grants_access }))).await? {
+        match app
+            .ask(Command::Network(NetworkCommand::Users(
+                UserCommand::CheckGuest { grants_access },
+            )))
+            .await?
+        {
             Reply::Network(_) => return Ok(()),
             refused if retries.next().is_none() => return Err(refusal(refused)),
             _ => tokio::time::sleep(RETRY_INTERVAL).await,

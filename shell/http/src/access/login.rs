@@ -37,21 +37,35 @@ pub(crate) async fn authenticate(
         let detail = "a login is required: send Basic credentials or a bearer token";
         Problem::new(StatusCode::UNAUTHORIZED, "login-required", detail)
     };
-    let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let (scheme, credentials) = value.and_then(|value| value.split_once(' ')).ok_or_else(missing)?;
+    let value = headers
+        .get(header::AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
+    let (scheme, credentials) = value
+        .and_then(|value| value.split_once(' '))
+        .ok_or_else(missing)?;
     if scheme.eq_ignore_ascii_case("basic") {
         let pair = decode_basic(credentials.trim()).ok_or_else(missing)?;
         let (user, password) = pair.split_once(':').ok_or_else(missing)?;
-        Ok((check_password(node, channel, user, password).await?, Scheme::Basic))
+        Ok((
+            check_password(node, channel, user, password).await?,
+            Scheme::Basic,
+        ))
     } else if scheme.eq_ignore_ascii_case("bearer") {
         if let Some(principal) = access.token_owner(credentials.trim(), crate::node::wall_ms()) {
             return Ok((principal, Scheme::Bearer));
         }
         if access.provider_for("", credentials.trim()) == Some(Provider::Oidc) {
-            return Ok((check_password(node, channel, "", credentials.trim()).await?, Scheme::Bearer));
+            return Ok((
+                check_password(node, channel, "", credentials.trim()).await?,
+                Scheme::Bearer,
+            ));
         }
         // A token cannot be guessed, but throttling also keeps failures from flooding the log.
-        check(node, &Arc::new(access.attempt(channel, "", Proof::Checked(false)))).await?;
+        check(
+            node,
+            &Arc::new(access.attempt(channel, "", Proof::Checked(false))),
+        )
+        .await?;
         Err(refuse(channel, "unknown or expired token"))
     } else {
         Err(missing())
@@ -62,7 +76,11 @@ pub(crate) async fn authenticate(
 pub(crate) fn require_privacy(node: &Node, channel: &Channel) -> Result<(), Problem> {
     if !node.access().admits_secrets(channel) {
         let detail = "a login from beyond loopback needs TLS: use https://, or set auth.allow_plaintext on the broker";
-        return Err(Problem::new(StatusCode::UNAUTHORIZED, "tls-required", detail));
+        return Err(Problem::new(
+            StatusCode::UNAUTHORIZED,
+            "tls-required",
+            detail,
+        ));
     }
     Ok(())
 }
@@ -76,12 +94,18 @@ pub(crate) async fn check_password(
     let access = node.access();
     let attempt = Arc::new(access.attempt(channel, user, Proof::Password(password.into())));
     let verdict = check(node, &attempt).await?;
-    node.access().conclude(&attempt, verdict).ok_or_else(|| refuse(channel, &access.describe_failure(&attempt)))
+    node.access()
+        .conclude(&attempt, verdict)
+        .ok_or_else(|| refuse(channel, &access.describe_failure(&attempt)))
 }
 
 fn refuse(channel: &Channel, failure: &str) -> Problem {
     tracing::warn!("HTTP login from {} refused: {failure}", channel.peer);
-    Problem::new(StatusCode::UNAUTHORIZED, "login-failed", "the user name, password or token is wrong")
+    Problem::new(
+        StatusCode::UNAUTHORIZED,
+        "login-failed",
+        "the user name, password or token is wrong",
+    )
 }
 
 /// Some clients, such as Python's requests, encode credentials as Latin-1.
@@ -91,17 +115,23 @@ fn decode_basic(credentials: &str) -> Option<String> {
 }
 
 async fn check(node: &Node, attempt: &Arc<Attempt>) -> Result<Verdict, Problem> {
-    let Some(checker) = node.checker() else { return Ok(Verdict::Wrong) };
+    let Some(checker) = node.checker() else {
+        return Ok(Verdict::Wrong);
+    };
     let (sender, verdict) = oneshot::channel();
     checker.check(Arc::downgrade(attempt), move |verdict| {
         // The client may have gone.
         let _ = sender.send(verdict);
     });
-    verdict.await.ok().filter(|verdict| *verdict != Verdict::Busy).ok_or_else(|| {
-        let detail = format!("{}; try again", attempt.why_unchecked());
-        match attempt.provider {
-            Some(_) => Problem::unavailable("provider-unavailable", detail),
-            None => Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-logins", detail),
-        }
-    })
+    verdict
+        .await
+        .ok()
+        .filter(|verdict| *verdict != Verdict::Busy)
+        .ok_or_else(|| {
+            let detail = format!("{}; try again", attempt.why_unchecked());
+            match attempt.provider {
+                Some(_) => Problem::unavailable("provider-unavailable", detail),
+                None => Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-logins", detail),
+            }
+        })
 }

@@ -29,8 +29,15 @@ impl Rule {
         if crate::rabbitmq::has_route(route) {
             return Some(Rule::Login);
         }
-        let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-        RULES.iter().find(|rule| (rule.0, rule.1) == (method, route)).map(|rule| rule.2)
+        let method = if method == Method::HEAD {
+            "GET"
+        } else {
+            method.as_str()
+        };
+        RULES
+            .iter()
+            .find(|rule| (rule.0, rule.1) == (method, route))
+            .map(|rule| rule.2)
     }
 
     /// Returns whether the route has a rule for any method.

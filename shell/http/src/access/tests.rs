@@ -24,7 +24,13 @@ impl UserStore for OneAdmin {
         let mut users = Users::new([0; 32]);
         let admin = users.add("admin", 0)?;
         admin.role = Role::Admin;
-        admin.add_token("test", Token { digest: Token::digest("secret"), expires_ms: None })?;
+        admin.add_token(
+            "test",
+            Token {
+                digest: Token::digest("secret"),
+                expires_ms: None,
+            },
+        )?;
         Ok(Some(users))
     }
 
@@ -34,7 +40,9 @@ impl UserStore for OneAdmin {
 }
 
 fn request(peer: &str) -> axum::http::request::Builder {
-    Request::get("/api/v1/status").extension(Peer(peer.parse().unwrap())).header("authorization", "Bearer secret")
+    Request::get("/api/v1/status")
+        .extension(Peer(peer.parse().unwrap()))
+        .header("authorization", "Bearer secret")
 }
 
 /// Returns the problem's code, or `served`. Without a policy there are no users.
@@ -42,25 +50,47 @@ async fn answer(policy: Option<&Policy>, request: axum::http::request::Builder) 
     let node = Arc::new(Node::new("test".into(), serde_json::Value::Null));
     if let Some(policy) = policy {
         node.set_users(
-            Accounts::open(OneAdmin, policy.clone(), drop).unwrap().into(),
+            Accounts::open(OneAdmin, policy.clone(), drop)
+                .unwrap()
+                .into(),
             Checker::start(Duration::ZERO).unwrap(),
         );
     }
-    let app = Arc::new(App { gateway: Gateway::new(1, Duration::ZERO, |_, _, _| {}).into(), node });
+    let app = Arc::new(App {
+        gateway: Gateway::new(1, Duration::ZERO, |_, _, _| {}).into(),
+        node,
+    });
     let served = any(async || r#"{"code": "served"}"#);
-    let router: axum::Router = axum::Router::new().route("/api/v1/status", served.clone()).route("/new", served);
-    let service = TowerToHyperService::new(router.layer(axum::middleware::from_fn_with_state(app, guard)));
+    let router: axum::Router = axum::Router::new()
+        .route("/api/v1/status", served.clone())
+        .route("/new", served);
+    let service =
+        TowerToHyperService::new(router.layer(axum::middleware::from_fn_with_state(app, guard)));
     let Ok(response) = service.call(request.body(String::new()).unwrap()).await;
-    assert!(!response.headers().contains_key(header::WWW_AUTHENTICATE), "no case here may ask for a password");
-    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
-    serde_json::from_slice::<serde_json::Value>(&body).unwrap()["code"].as_str().unwrap().into()
+    assert!(
+        !response.headers().contains_key(header::WWW_AUTHENTICATE),
+        "no case here may ask for a password"
+    );
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX)
+        .await
+        .unwrap();
+    serde_json::from_slice::<serde_json::Value>(&body).unwrap()["code"]
+        .as_str()
+        .unwrap()
+        .into()
 }
 
 #[tokio::test]
 async fn a_route_or_method_without_a_rule_is_denied_to_an_administrator() {
     let policy = Policy::default();
-    assert_eq!(answer(Some(&policy), request(LOCAL).uri("/new")).await, "no-rule");
-    assert_eq!(answer(Some(&policy), request(LOCAL).method("PUT")).await, "method-not-allowed");
+    assert_eq!(
+        answer(Some(&policy), request(LOCAL).uri("/new")).await,
+        "no-rule"
+    );
+    assert_eq!(
+        answer(Some(&policy), request(LOCAL).method("PUT")).await,
+        "method-not-allowed"
+    );
 }
 
 #[tokio::test]
@@ -68,7 +98,10 @@ async fn a_login_from_the_network_needs_tls_or_a_setting() {
     let mut policy = Policy::default();
     assert_eq!(answer(None, request(REMOTE)).await, "tls-required");
     assert_eq!(answer(Some(&policy), request(REMOTE)).await, "tls-required");
-    assert_eq!(answer(Some(&policy), request(REMOTE).extension(Encrypted)).await, "served");
+    assert_eq!(
+        answer(Some(&policy), request(REMOTE).extension(Encrypted)).await,
+        "served"
+    );
     policy.allow_plaintext = true;
     assert_eq!(answer(Some(&policy), request(REMOTE)).await, "served");
 }
@@ -76,16 +109,45 @@ async fn a_login_from_the_network_needs_tls_or_a_setting() {
 #[tokio::test]
 async fn foreign_pages_are_refused_with_and_without_users() {
     let mut policy = Policy::default();
-    policy.allowed_origins.push("https://console.example/".into());
+    policy
+        .allowed_origins
+        .push("https://console.example/".into());
     for (host, origin, without_users, with_users) in [
         ("localhost:1", "http://localhost:1", "served", "served"),
-        ("localhost:1", "http://localhost:2", "origin-not-allowed", "origin-not-allowed"),
-        ("localhost:1", "null", "origin-not-allowed", "origin-not-allowed"),
-        ("localhost:1", "https://console.example", "origin-not-allowed", "served"),
-        ("broker.example", "https://broker.example", "host-not-allowed", "served"),
+        (
+            "localhost:1",
+            "http://localhost:2",
+            "origin-not-allowed",
+            "origin-not-allowed",
+        ),
+        (
+            "localhost:1",
+            "null",
+            "origin-not-allowed",
+            "origin-not-allowed",
+        ),
+        (
+            "localhost:1",
+            "https://console.example",
+            "origin-not-allowed",
+            "served",
+        ),
+        (
+            "broker.example",
+            "https://broker.example",
+            "host-not-allowed",
+            "served",
+        ),
     ] {
         for (policy, expected) in [(None, without_users), (Some(&policy), with_users)] {
-            assert_eq!(answer(policy, request(LOCAL).header("host", host).header("origin", origin)).await, expected);
+            assert_eq!(
+                answer(
+                    policy,
+                    request(LOCAL).header("host", host).header("origin", origin)
+                )
+                .await,
+                expected
+            );
         }
     }
 }

@@ -18,28 +18,56 @@ impl BlockedLinks {
     pub(super) async fn fetch(app: &App) -> Result<BlockedLinks, Problem> {
         let mut all = SortedSet::new();
         for reply in app.gateway.ask_each(Command::Blocked).await? {
-            let Reply::Blocked(causes) = reply else { return Err(refusal(reply)) };
-            all.extend(causes.iter().flat_map(|cause| cause.links.iter().map(|link| (*link, cause.address.clone()))));
+            let Reply::Blocked(causes) = reply else {
+                return Err(refusal(reply));
+            };
+            all.extend(causes.iter().flat_map(|cause| {
+                cause
+                    .links
+                    .iter()
+                    .map(|link| (*link, cause.address.clone()))
+            }));
         }
         Ok(BlockedLinks(all))
     }
 
     /// Returns the state of a link, or of all links of a connection.
     pub(super) fn state(&self, id: ClientId) -> BlockedState {
-        let belongs = |link: ClientId| link == id || id.number == 0 && link.connection == id.connection;
-        let causes = self.0.range((id, None)..).take_while(|(link, _)| belongs(*link)).map(|(_, address)| address);
-        BlockedState { blocked: causes.clone().next().is_some(), blocked_by: causes.flatten().cloned().collect() }
+        let belongs =
+            |link: ClientId| link == id || id.number == 0 && link.connection == id.connection;
+        let causes = self
+            .0
+            .range((id, None)..)
+            .take_while(|(link, _)| belongs(*link))
+            .map(|(_, address)| address);
+        BlockedState {
+            blocked: causes.clone().next().is_some(),
+            blocked_by: causes.flatten().cloned().collect(),
+        }
     }
 }
 
 /// Merges the reports of all shards. The cause with the most producers comes first.
 pub(crate) fn blocked_producers(reports: &[Blocked]) -> Vec<BlockedProducers> {
     let mut by_address = SortedMap::<_, Vec<_>>::new();
-    reports.iter().for_each(|report| by_address.entry(&report.address).or_default().extend(&report.links));
+    reports.iter().for_each(|report| {
+        by_address
+            .entry(&report.address)
+            .or_default()
+            .extend(&report.links)
+    });
     let summary = |(address, links): (&Option<String>, Vec<&ClientId>)| {
         let connections: SortedSet<_> = links.iter().map(|link| link.connection).collect();
-        let connections = connections.iter().take(MAX_CONNECTIONS).map(u64::to_string).collect();
-        BlockedProducers { address: address.clone(), producers: links.len() as u64, connections }
+        let connections = connections
+            .iter()
+            .take(MAX_CONNECTIONS)
+            .map(u64::to_string)
+            .collect();
+        BlockedProducers {
+            address: address.clone(),
+            producers: links.len() as u64,
+            connections,
+        }
     };
     let mut all: Vec<_> = by_address.into_iter().map(summary).collect();
     sort_by_key(&mut all, |cause| std::cmp::Reverse(cause.producers));

@@ -4,12 +4,41 @@ use super::Found;
 use packhorse_api::clients::{Client, Connection, Link, Session};
 use packhorse_broker::{ClientReport, ConnectionReport, LinkReport};
 
-fn client(ConnectionReport { peer, user, container, .. }: ConnectionReport) -> Client {
-    Client { peer, user, container }
+fn client(
+    ConnectionReport {
+        peer,
+        user,
+        container,
+        ..
+    }: ConnectionReport,
+) -> Client {
+    Client {
+        peer,
+        user,
+        container,
+    }
 }
 
-pub(super) fn connection((blocked, ClientReport { id, connection, links, .. }): Found) -> Connection {
-    let ConnectionReport { protocol, encrypted, age_ms, sessions, published_total, delivered_total, .. } = connection;
+pub(super) fn connection(
+    (
+        blocked,
+        ClientReport {
+            id,
+            connection,
+            links,
+            ..
+        },
+    ): Found,
+) -> Connection {
+    let ConnectionReport {
+        protocol,
+        encrypted,
+        age_ms,
+        sessions,
+        published_total,
+        delivered_total,
+        ..
+    } = connection;
     Connection {
         id: id.to_string(),
         properties: connection.properties.iter().cloned().collect(),
@@ -26,12 +55,47 @@ pub(super) fn connection((blocked, ClientReport { id, connection, links, .. }): 
     }
 }
 
-pub(super) fn session((_, ClientReport { id, connection, links, .. }): Found) -> Session {
-    Session { id: id.to_string(), connection: id.connection.to_string(), client: client(connection), links }
+pub(super) fn session(
+    (
+        _,
+        ClientReport {
+            id,
+            connection,
+            links,
+            ..
+        },
+    ): Found,
+) -> Session {
+    Session {
+        id: id.to_string(),
+        connection: id.connection.to_string(),
+        client: client(connection),
+        links,
+    }
 }
 
-pub(super) fn link((blocked, ClientReport { id, connection, link, .. }): Found) -> Link {
-    let LinkReport { session, name, role, address, queue, selector, credit, unsettled, .. } = link.unwrap_or_default();
+pub(super) fn link(
+    (
+        blocked,
+        ClientReport {
+            id,
+            connection,
+            link,
+            ..
+        },
+    ): Found,
+) -> Link {
+    let LinkReport {
+        session,
+        name,
+        role,
+        address,
+        queue,
+        selector,
+        credit,
+        unsettled,
+        ..
+    } = link.unwrap_or_default();
     Link {
         id: id.to_string(),
         connection: id.connection.to_string(),

@@ -114,10 +114,20 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "create-token" => users::create_token(query),
         "revoke-token" => users::revoke_token(query),
         "remove-user" => users::remove(query),
-        _ => return Err(Problem::not_found("unknown-path", format!("there is no action {name:?}"))),
+        _ => {
+            return Err(Problem::not_found(
+                "unknown-path",
+                format!("there is no action {name:?}"),
+            ));
+        }
     };
-    if name.ends_with("-messages") && query.get("sequence").is_empty() && form.find("csrf").is_none() {
-        action.consequence.insert_str(0, &messages::count(visit).await?);
+    if name.ends_with("-messages")
+        && query.get("sequence").is_empty()
+        && form.find("csrf").is_none()
+    {
+        action
+            .consequence
+            .insert_str(0, &messages::count(visit).await?);
     }
     scope::offer(visit, name, form, &mut action).await?;
     Ok(action)
@@ -125,23 +135,40 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
 
 pub(super) async fn ask(visit: Visit, Path(name): Path<String>) -> Response {
     if !visit.is_admin {
-        return visit.respond(Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", "the role viewer is read-only")));
+        return visit.respond(Err(Problem::new(
+            StatusCode::FORBIDDEN,
+            "forbidden",
+            "the role viewer is read-only",
+        )));
     }
     let action = describe(&visit, &name, &Fields::default()).await;
-    visit
-        .respond(action.map(|action| Page::new(&action.title, &Dialog { visit: &visit, action: &action, error: None })))
+    visit.respond(action.map(|action| {
+        Page::new(
+            &action.title,
+            &Dialog {
+                visit: &visit,
+                action: &action,
+                error: None,
+            },
+        )
+    }))
 }
 
 pub(super) async fn perform(visit: Visit, Path(name): Path<String>, body: Body) -> Response {
-    try_perform(&visit, &name, body).await.unwrap_or_else(|problem| visit.respond(Err(problem)))
+    try_perform(&visit, &name, body)
+        .await
+        .unwrap_or_else(|problem| visit.respond(Err(problem)))
 }
 
 async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, Problem> {
     let form = Fields::read(body, FORM_BYTES).await?;
     check_csrf(&visit.csrf, form.get("csrf"))?;
     let mut action = describe(visit, name, &form).await?;
-    let result =
-        if name == definitions::IMPORT { action.import(visit, &form).await } else { action.run(visit, &form).await };
+    let result = if name == definitions::IMPORT {
+        action.import(visit, &form).await
+    } else {
+        action.run(visit, &form).await
+    };
     let problem = match result {
         Ok(Outcome::Previewed) => None,
         Ok(Outcome::Continues) => return Ok(Redirect::to("/console/operations").into_response()),
@@ -152,9 +179,22 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
         }
         Err(problem) => Some(problem),
     };
-    action.inputs.iter_mut().for_each(|input| input.value = form.get(input.name).into());
-    let (error, status) = problem.as_ref().map(|problem| (&*problem.detail, problem.status)).unzip();
-    let page = Page::new(&action.title, &Dialog { visit, action: &action, error });
+    action
+        .inputs
+        .iter_mut()
+        .for_each(|input| input.value = form.get(input.name).into());
+    let (error, status) = problem
+        .as_ref()
+        .map(|problem| (&*problem.detail, problem.status))
+        .unzip();
+    let page = Page::new(
+        &action.title,
+        &Dialog {
+            visit,
+            action: &action,
+            error,
+        },
+    );
     Ok(visit.respond(Ok(page.with_status(status.unwrap_or_default()))))
 }
 
@@ -184,15 +224,27 @@ impl Action {
 
     async fn run(&self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
         let mut body = self.body.clone();
-        for input in self.inputs.iter().filter(|input| input.name != scope::FIELD) {
-            let invalid = |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
+        for input in self
+            .inputs
+            .iter()
+            .filter(|input| input.name != scope::FIELD)
+        {
+            let invalid =
+                |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
             if let Some(value) = input.parse(form.get(input.name)).map_err(invalid)? {
                 body[input.name] = value;
             }
         }
-        let answer = visit.call(self.request.0.clone(), &self.request.1, &body).await?;
-        let continues = Operation::from_json(&answer).is_ok_and(|operation| operation.state != OperationState::Done);
-        Ok(if continues { Outcome::Continues } else { Outcome::Done(self.notice(&answer)) })
+        let answer = visit
+            .call(self.request.0.clone(), &self.request.1, &body)
+            .await?;
+        let continues = Operation::from_json(&answer)
+            .is_ok_and(|operation| operation.state != OperationState::Done);
+        Ok(if continues {
+            Outcome::Continues
+        } else {
+            Outcome::Done(self.notice(&answer))
+        })
     }
 
     fn notice(&self, answer: &Value) -> String {
@@ -200,7 +252,13 @@ impl Action {
             return format!("Copy the token {name} now, because it cannot be shown again: {token}");
         }
         let mut details = Vec::new();
-        if let Ok(Operation { messages, skipped, detail, .. }) = Operation::from_json(answer) {
+        if let Ok(Operation {
+            messages,
+            skipped,
+            detail,
+            ..
+        }) = Operation::from_json(answer)
+        {
             details.push(messages.of("message"));
             details.extend((skipped > 0).then(|| format!("{} skipped", skipped.grouped())));
             details.extend(detail.filter(|detail| !detail.is_empty()));
@@ -208,12 +266,21 @@ impl Action {
             details.push(messages.of("message"));
         } else if let Ok(Enqueued { messages, .. }) = Enqueued::from_json(answer) {
             details.push(messages.of("message"));
-        } else if let Ok(Reloaded { restart_required: names }) = Reloaded::from_json(answer) {
-            details.extend((!names.is_empty()).then(|| format!("restart to apply {}", names.join(", "))));
+        } else if let Ok(Reloaded {
+            restart_required: names,
+        }) = Reloaded::from_json(answer)
+        {
+            details.extend(
+                (!names.is_empty()).then(|| format!("restart to apply {}", names.join(", "))),
+            );
         }
         details.extend(scope::describe(answer));
         let details = details.join("; ");
-        if details.is_empty() { format!("{}.", self.done) } else { format!("{}: {details}.", self.done) }
+        if details.is_empty() {
+            format!("{}.", self.done)
+        } else {
+            format!("{}: {details}.", self.done)
+        }
     }
 }
 
@@ -223,15 +290,22 @@ pub(super) struct Notices(Mutex<VecDeque<(String, String)>>);
 
 impl Notices {
     fn add(&self, text: String) -> String {
-        let (mut notices, id) =
-            (self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner), uuid::Uuid::new_v4().to_string());
+        let (mut notices, id) = (
+            self.0
+                .lock()
+                .unwrap_or_else(std::sync::PoisonError::into_inner),
+            uuid::Uuid::new_v4().to_string(),
+        );
         notices.push_front((id.clone(), text));
         notices.truncate(MAX_NOTICES);
         id
     }
 
     pub(super) fn take(&self, id: &str) -> Option<String> {
-        let mut notices = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut notices = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         let index = notices.iter().position(|(known, _)| known == id)?;
         notices.remove(index).map(|(_, text)| text)
     }

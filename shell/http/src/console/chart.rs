@@ -29,21 +29,52 @@ impl Chart {
     /// Returns the charts of rates and depth, for a queue or the whole broker.
     pub(super) fn pair(visit: &Visit, queue: Option<QueueId>) -> [Chart; 2] {
         let samples = visit.console.history.samples(queue, visit.range());
-        let rates = samples.windows(2).map(|pair| (pair[1].at, pair[1].rates_since(&pair[0]).into()));
-        let depths = samples.iter().map(|sample| (sample.at, [sample.depth as f64, sample.unacknowledged as f64]));
-        let minutes = samples.first().map_or(1, |first| first.at.elapsed().as_secs().div_ceil(60).max(1));
+        let rates = samples
+            .windows(2)
+            .map(|pair| (pair[1].at, pair[1].rates_since(&pair[0]).into()));
+        let depths = samples.iter().map(|sample| {
+            (
+                sample.at,
+                [sample.depth as f64, sample.unacknowledged as f64],
+            )
+        });
+        let minutes = samples
+            .first()
+            .map_or(1, |first| first.at.elapsed().as_secs().div_ceil(60).max(1));
         [
-            Chart::new("Messages per second", ["In", "Out"], &Vec::from_iter(rates), minutes),
-            Chart::new("Depth", ["Total", "Unacknowledged"], &Vec::from_iter(depths), minutes),
+            Chart::new(
+                "Messages per second",
+                ["In", "Out"],
+                &Vec::from_iter(rates),
+                minutes,
+            ),
+            Chart::new(
+                "Depth",
+                ["Total", "Unacknowledged"],
+                &Vec::from_iter(depths),
+                minutes,
+            ),
         ]
     }
 
-    fn new(title: &'static str, labels: [&'static str; 2], data: &[(Instant, [f64; 2])], minutes: u64) -> Chart {
-        let top = round_up(data.iter().flat_map(|(_, values)| *values).fold(0.0, f64::max) as u64);
+    fn new(
+        title: &'static str,
+        labels: [&'static str; 2],
+        data: &[(Instant, [f64; 2])],
+        minutes: u64,
+    ) -> Chart {
+        let top = round_up(
+            data.iter()
+                .flat_map(|(_, values)| *values)
+                .fold(0.0, f64::max) as u64,
+        );
         let end = data.last().map_or_else(Instant::now, |(at, _)| *at);
         let lines = std::array::from_fn(|n| {
             let points = data.iter().map(|(at, values)| {
-                let (age, height) = ((end - *at).as_secs_f64() / (minutes * 60) as f64, values[n] / top as f64);
+                let (age, height) = (
+                    (end - *at).as_secs_f64() / (minutes * 60) as f64,
+                    values[n] / top as f64,
+                );
                 format!("{:.1},{:.1} ", 100.0 * (1.0 - age), 100.0 * (1.0 - height))
             });
             Line {
@@ -52,18 +83,29 @@ impl Chart {
                 points: points.collect(),
             }
         });
-        Chart { title, lines, top, minutes }
+        Chart {
+            title,
+            lines,
+            top,
+            minutes,
+        }
     }
 }
 
 impl Visit {
     fn range(&self) -> usize {
-        RANGES.iter().position(|(label, ..)| label.eq_ignore_ascii_case(self.query.get("range"))).unwrap_or(0)
+        RANGES
+            .iter()
+            .position(|(label, ..)| label.eq_ignore_ascii_case(self.query.get("range")))
+            .unwrap_or(0)
     }
 
     /// Returns the label and URL of each range, and whether it is shown.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (&'static str, String, bool)> {
-        RANGES.into_iter().enumerate().map(|(at, (label, ..))| (label, self.with("range", label), at == self.range()))
+        RANGES
+            .into_iter()
+            .enumerate()
+            .map(|(at, (label, ..))| (label, self.with("range", label), at == self.range()))
     }
 }
 

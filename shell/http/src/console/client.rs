@@ -18,18 +18,42 @@ pub(super) struct List<T> {
 
 impl Visit {
     /// `path` is relative to `/api/v1`. A null `body` is omitted.
-    pub(super) async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, Problem> {
-        let (_, mut answer) =
-            internal::call(&self.console.api, (self.peer, &self.principal), method, path, body).await?;
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, Problem> {
+        let (_, mut answer) = internal::call(
+            &self.console.api,
+            (self.peer, &self.principal),
+            method,
+            path,
+            body,
+        )
+        .await?;
         self.note_nodes(&answer);
         packhorse_api::nodes::widen(&mut answer);
         Ok(answer)
     }
 
     /// Sends a TOML document, which may be empty, and returns the response as it is.
-    pub(super) async fn call_raw(&self, method: Method, path: &str, document: &str) -> Result<Bytes, Problem> {
+    pub(super) async fn call_raw(
+        &self,
+        method: Method,
+        path: &str,
+        document: &str,
+    ) -> Result<Bytes, Problem> {
         let body = ("application/toml", document.into());
-        Ok(internal::call_raw(&self.console.api, (self.peer, &self.principal), method, path, body).await?.1)
+        Ok(internal::call_raw(
+            &self.console.api,
+            (self.peer, &self.principal),
+            method,
+            path,
+            body,
+        )
+        .await?
+        .1)
     }
 
     pub(super) async fn get<T: Response>(&self, path: &str) -> Result<T, Problem> {
@@ -47,7 +71,10 @@ impl Visit {
     /// Gets one page of a list.
     pub(super) async fn list<P: Page>(&self, path: &str) -> Result<List<P::Item>, Problem> {
         let page: P = self.get(path).await?;
-        Ok(List { next: page.next().map(Into::into), items: page.into_items() })
+        Ok(List {
+            next: page.next().map(Into::into),
+            items: page.into_items(),
+        })
     }
 
     /// Gets all pages of a list.

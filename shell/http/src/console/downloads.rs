@@ -10,22 +10,44 @@ use packhorse_api::nodes::split_id;
 
 /// The type is always `application/octet-stream`, so that no body runs as a page.
 fn attachment(visit: &Visit, name: &str, content: Result<Bytes, Problem>) -> Response {
-    let disposition = [(header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))];
-    content.map_or_else(|problem| visit.respond(Err(problem)), |content| (disposition, content).into_response())
+    let disposition = [(
+        header::CONTENT_DISPOSITION,
+        format!("attachment; filename=\"{name}\""),
+    )];
+    content.map_or_else(
+        |problem| visit.respond(Err(problem)),
+        |content| (disposition, content).into_response(),
+    )
 }
 
 pub(super) async fn definitions(visit: Visit) -> Response {
-    attachment(&visit, "definitions.toml", visit.call_raw(Method::GET, "/definitions", "").await)
+    attachment(
+        &visit,
+        "definitions.toml",
+        visit.call_raw(Method::GET, "/definitions", "").await,
+    )
 }
 
 pub(super) async fn body(visit: Visit) -> Response {
-    let number = String::from_iter(visit.query.get("sequence").chars().take_while(char::is_ascii_digit));
-    attachment(&visit, &format!("message-{number}.bin"), read_body(&visit).await)
+    let number = String::from_iter(
+        visit
+            .query
+            .get("sequence")
+            .chars()
+            .take_while(char::is_ascii_digit),
+    );
+    attachment(
+        &visit,
+        &format!("message-{number}.bin"),
+        read_body(&visit).await,
+    )
 }
 
 async fn read_body(visit: &Visit) -> Result<Bytes, Problem> {
     let Some((_, node)) = split_id(visit.query.get("sequence")) else {
-        return visit.call_raw(Method::GET, &format!("{}/body", message::path(visit)), "").await;
+        return visit
+            .call_raw(Method::GET, &format!("{}/body", message::path(visit)), "")
+            .await;
     };
     let message = message::get(visit).await?;
     if message.truncated {

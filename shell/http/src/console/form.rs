@@ -15,10 +15,13 @@ impl Fields {
     }
 
     pub(super) async fn read(body: Body, limit: usize) -> Result<Fields, Problem> {
-        axum::body::to_bytes(body, limit).await.map(|bytes| Fields::parse(&bytes)).map_err(|error| {
-            let detail = format!("cannot read the form: {error}; the limit is {limit} bytes");
-            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
-        })
+        axum::body::to_bytes(body, limit)
+            .await
+            .map(|bytes| Fields::parse(&bytes))
+            .map_err(|error| {
+                let detail = format!("cannot read the form: {error}; the limit is {limit} bytes");
+                Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
+            })
     }
 
     /// Returns a field's value. A missing field is empty.
@@ -32,15 +35,25 @@ impl Fields {
 
     /// Returns `path` with the named fields as its query.
     pub(super) fn forward(&self, path: &str, names: &[&str]) -> String {
-        url(path, &Vec::from_iter(names.iter().map(|name| (*name, self.get(name)))))
+        url(
+            path,
+            &Vec::from_iter(names.iter().map(|name| (*name, self.get(name)))),
+        )
     }
 }
 
 /// Appends the parameters that are not empty.
 pub(super) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
-    parameters.iter().filter(|(_, value)| !value.is_empty()).fold(path.into(), |url, (name, value)| {
-        format!("{url}{}{name}={}", if url.contains('?') { '&' } else { '?' }, encode(value))
-    })
+    parameters
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .fold(path.into(), |url, (name, value)| {
+            format!(
+                "{url}{}{name}={}",
+                if url.contains('?') { '&' } else { '?' },
+                encode(value)
+            )
+        })
 }
 
 /// Encodes a path segment or a parameter.

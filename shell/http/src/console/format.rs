@@ -16,11 +16,18 @@ pub(super) trait Number {
 
 impl Number for u64 {
     fn grouped(&self) -> String {
-        if *self < 1000 { self.to_string() } else { format!("{},{:03}", (self / 1000).grouped(), self % 1000) }
+        if *self < 1000 {
+            self.to_string()
+        } else {
+            format!("{},{:03}", (self / 1000).grouped(), self % 1000)
+        }
     }
 
     fn as_size(&self) -> String {
-        match [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(bits, _)| self >> bits > 0) {
+        match [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")]
+            .into_iter()
+            .find(|(bits, _)| self >> bits > 0)
+        {
             Some((bits, unit)) => format!("{:.1} {unit}", *self as f64 / f64::from(bits).exp2()),
             None => format!("{self} B"),
         }
@@ -37,7 +44,11 @@ impl Number for u64 {
     }
 
     fn of(&self, noun: &str) -> String {
-        format!("{} {noun}{}", self.grouped(), if *self == 1 { "" } else { "s" })
+        format!(
+            "{} {noun}{}",
+            self.grouped(),
+            if *self == 1 { "" } else { "s" }
+        )
     }
 }
 
@@ -63,18 +74,37 @@ pub(super) trait Text {
 
 impl Text for str {
     fn as_sentence(&self) -> String {
-        let begins_with_key = self.split(' ').next().is_some_and(|word| word.contains('_'));
+        let begins_with_key = self
+            .split(' ')
+            .next()
+            .is_some_and(|word| word.contains('_'));
         let mut chars = self.trim_end_matches('.').chars().peekable();
-        chars.next_if(|_| !begins_with_key).into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
+        chars
+            .next_if(|_| !begins_with_key)
+            .into_iter()
+            .flat_map(char::to_uppercase)
+            .chain(chars)
+            .chain(['.'])
+            .collect()
     }
 
     fn pieces(&self) -> Vec<Piece<'_>> {
         let (mut pieces, mut rest) = (Vec::new(), self);
-        while let Some(at) = [rest.find('"'), rest.find("`packhorse ")].into_iter().flatten().min() {
+        while let Some(at) = [rest.find('"'), rest.find("`packhorse ")]
+            .into_iter()
+            .flatten()
+            .min()
+        {
             let (is_quoted, inner) = (rest[at..].starts_with('"'), &rest[at + 1..]);
-            let Some(end) = find_end(inner, if is_quoted { '"' } else { '`' }) else { break };
+            let Some(end) = find_end(inner, if is_quoted { '"' } else { '`' }) else {
+                break;
+            };
             pieces.push(Piece::Prose(&rest[..at]));
-            pieces.push(if is_quoted { Piece::Quoted(&inner[..end]) } else { Piece::Command(&inner[..end]) });
+            pieces.push(if is_quoted {
+                Piece::Quoted(&inner[..end])
+            } else {
+                Piece::Command(&inner[..end])
+            });
             rest = &inner[end + 1..];
         }
         pieces.push(Piece::Prose(rest));
@@ -84,13 +114,19 @@ impl Text for str {
     fn as_form_value(&self) -> String {
         let mut html = String::with_capacity(self.len());
         for c in self.chars() {
-            if reorders(c) || "&<>\"'".contains(c) { html += &format!("&#{};", u32::from(c)) } else { html.push(c) }
+            if reorders(c) || "&<>\"'".contains(c) {
+                html += &format!("&#{};", u32::from(c))
+            } else {
+                html.push(c)
+            }
         }
         html
     }
 
     fn shortened(&self, limit: usize) -> String {
-        self.char_indices().nth(limit).map_or_else(|| self.into(), |(at, _)| format!("{}…", &self[..at]))
+        self.char_indices()
+            .nth(limit)
+            .map_or_else(|| self.into(), |(at, _)| format!("{}…", &self[..at]))
     }
 }
 
@@ -122,7 +158,11 @@ impl Json for Value {
     }
 
     fn plain(&self) -> String {
-        if self.is_null() { String::new() } else { crate::values::text_of(self) }
+        if self.is_null() {
+            String::new()
+        } else {
+            crate::values::text_of(self)
+        }
     }
 }
 
@@ -143,8 +183,13 @@ pub(super) fn amounts(rates: &super::meters::Rates) -> [String; 2] {
 pub(super) fn hex_dump(bytes: &[u8]) -> String {
     let line = |(index, line): (usize, &[u8])| {
         let hex = String::from_iter(line.iter().map(|byte| format!("{byte:02x} ")));
-        let text =
-            String::from_iter(line.iter().map(|&byte| if matches!(byte, b' '..=b'~') { byte.into() } else { '.' }));
+        let text = String::from_iter(line.iter().map(|&byte| {
+            if matches!(byte, b' '..=b'~') {
+                byte.into()
+            } else {
+                '.'
+            }
+        }));
         format!("{:08x}  {hex:48} {text}\n", index * 16)
     };
     bytes.chunks(16).enumerate().map(line).collect()
@@ -183,20 +228,34 @@ mod tests {
     #[test]
     fn indenting_keeps_order_numbers_and_strings() {
         let indented = indent_json(r#"{"z":[1.10, {}],"a" : "\\\" {,"}"#);
-        assert_eq!(indented.unwrap(), "{\n  \"z\": [\n    1.10,\n    {}\n  ],\n  \"a\": \"\\\\\\\" {,\"\n}");
+        assert_eq!(
+            indented.unwrap(),
+            "{\n  \"z\": [\n    1.10,\n    {}\n  ],\n  \"a\": \"\\\\\\\" {,\"\n}"
+        );
         assert_eq!(indent_json("]"), None);
     }
 
     #[test]
     fn quoted_text_is_never_a_command() {
-        let (name, command) = (r#"a\" `packhorse x` \\"#, r#"packhorse queue resume 'b"`'\''`packhorse y`'"#);
-        let expected =
-            [Piece::Prose("By "), Piece::Quoted(name), Piece::Prose("; "), Piece::Command(command), Piece::Prose(".")];
+        let (name, command) = (
+            r#"a\" `packhorse x` \\"#,
+            r#"packhorse queue resume 'b"`'\''`packhorse y`'"#,
+        );
+        let expected = [
+            Piece::Prose("By "),
+            Piece::Quoted(name),
+            Piece::Prose("; "),
+            Piece::Command(command),
+            Piece::Prose("."),
+        ];
         assert_eq!(format!("By \"{name}\"; `{command}`.").pieces(), expected);
     }
 
     #[test]
     fn numbers_get_separators_and_units() {
-        assert_eq!([1_002_003.grouped(), 1536.as_size(), 180_000.as_age()], ["1,002,003", "1.5 KiB", "3 min"]);
+        assert_eq!(
+            [1_002_003.grouped(), 1536.as_size(), 180_000.as_age()],
+            ["1,002,003", "1.5 KiB", "3 min"]
+        );
     }
 }

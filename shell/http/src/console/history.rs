@@ -33,14 +33,27 @@ pub(super) struct Sample {
 
 impl Sample {
     fn new(at: Instant, counters: &Counters) -> Sample {
-        let (enqueued, dequeued) = (counters.enqueued_total, counters.acknowledged_total + counters.moved_total);
-        Sample { at, depth: counters.depth, unacknowledged: counters.acquired, enqueued, dequeued }
+        let (enqueued, dequeued) = (
+            counters.enqueued_total,
+            counters.acknowledged_total + counters.moved_total,
+        );
+        Sample {
+            at,
+            depth: counters.depth,
+            unacknowledged: counters.acquired,
+            enqueued,
+            dequeued,
+        }
     }
 
     /// Returns the messages per second that came in and went out.
     pub(super) fn rates_since(&self, earlier: &Sample) -> (f64, f64) {
-        let rate = |now: u64, then| now.saturating_sub(then) as f64 / (self.at - earlier.at).as_secs_f64();
-        (rate(self.enqueued, earlier.enqueued), rate(self.dequeued, earlier.dequeued))
+        let rate =
+            |now: u64, then| now.saturating_sub(then) as f64 / (self.at - earlier.at).as_secs_f64();
+        (
+            rate(self.enqueued, earlier.enqueued),
+            rate(self.dequeued, earlier.dequeued),
+        )
     }
 }
 
@@ -50,18 +63,30 @@ pub(super) struct History(Mutex<SortedMap<Option<QueueId>, [VecDeque<Sample>; RA
 
 impl History {
     fn record(&self, samples: impl Iterator<Item = (Option<QueueId>, Sample)>) {
-        let mut all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut all = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         for (key, sample) in samples {
-            for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES) {
-                while series.pop_front_if(|first| first.at + length < sample.at).is_some() {}
-                if series.back().is_none_or(|last| sample.at >= last.at + spacing) {
+            for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES)
+            {
+                while series
+                    .pop_front_if(|first| first.at + length < sample.at)
+                    .is_some()
+                {}
+                if series
+                    .back()
+                    .is_none_or(|last| sample.at >= last.at + spacing)
+                {
                     series.push_back(sample);
                 }
             }
         }
         if let Some(excess @ 1..) = all.len().checked_sub(MAX_SERIES) {
-            let mut queues =
-                Vec::from_iter(all.iter().filter_map(|(key, series)| Some((series[0].back()?.at, (*key)?))));
+            let mut queues = Vec::from_iter(
+                all.iter()
+                    .filter_map(|(key, series)| Some((series[0].back()?.at, (*key)?))),
+            );
             queues.sort_unstable();
             for (_, stale) in &queues[..excess] {
                 all.remove(&Some(*stale));
@@ -71,17 +96,26 @@ impl History {
 
     /// Returns the samples of one of the [`RANGES`], followed by the latest two of all.
     pub(super) fn samples(&self, key: Option<QueueId>, range: usize) -> Vec<Sample> {
-        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let Some(series) = all.get(&key) else { return Vec::new() };
+        let all = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let Some(series) = all.get(&key) else {
+            return Vec::new();
+        };
         let latest = series[0].range(series[0].len().saturating_sub(2)..);
-        let earlier =
-            series[range].iter().take_while(|sample| latest.clone().all(|next| sample.at + SPACING <= next.at));
+        let earlier = series[range]
+            .iter()
+            .take_while(|sample| latest.clone().all(|next| sample.at + SPACING <= next.at));
         earlier.chain(latest.clone()).copied().collect()
     }
 
     /// Returns the latest rates, once there are two samples.
     pub(super) fn rates(&self, key: Option<QueueId>) -> Option<(f64, f64)> {
-        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let all = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut samples = all.get(&key)?[0].iter().rev();
         Some(samples.next()?.rates_since(samples.next()?))
     }
@@ -102,9 +136,17 @@ pub(super) async fn sample(console: Arc<Console>) {
         console.connection_meters.expire();
         for order in [QueueOrder::Attention, QueueOrder::Enqueued] {
             let query = SurveyQuery::new(QueueFilter::Lasting, order, BACKGROUND_QUEUES);
-            let (Ok(survey), now) = (survey(&console.app, query).await, Instant::now()) else { break };
-            let all = survey.queues.iter().map(|queue| (Some(queue.id), &queue.figures)).chain([(None, &survey.all)]);
-            console.history.record(all.map(|(key, figures)| (key, Sample::new(now, &figures.counters))));
+            let (Ok(survey), now) = (survey(&console.app, query).await, Instant::now()) else {
+                break;
+            };
+            let all = survey
+                .queues
+                .iter()
+                .map(|queue| (Some(queue.id), &queue.figures))
+                .chain([(None, &survey.all)]);
+            console
+                .history
+                .record(all.map(|(key, figures)| (key, Sample::new(now, &figures.counters))));
             queues = survey.matching;
             if queues <= BACKGROUND_QUEUES as u64 {
                 break;
@@ -121,9 +163,17 @@ mod tests {
     fn history_is_bounded_in_time_and_in_queues() {
         let (history, start) = (History::default(), Instant::now());
         for second in 0..=1000 {
-            let counters = Counters { enqueued_total: 5 * second, acknowledged_total: second, ..Counters::default() };
+            let counters = Counters {
+                enqueued_total: 5 * second,
+                acknowledged_total: second,
+                ..Counters::default()
+            };
             let sample = Sample::new(start + Duration::from_secs(second), &counters);
-            history.record([0, second].map(|id| (Some(QueueId(id)), sample)).into_iter());
+            history.record(
+                [0, second]
+                    .map(|id| (Some(QueueId(id)), sample))
+                    .into_iter(),
+            );
         }
         assert_eq!(history.0.lock().unwrap().len(), MAX_SERIES);
         assert_eq!(history.samples(Some(QueueId(0)), 0).len(), 301);
@@ -133,12 +183,20 @@ mod tests {
     #[test]
     fn each_range_is_covered_within_a_fixed_amount_of_memory() {
         let (history, start) = (History::default(), Instant::now());
-        history.record((0..60_000).map(|n| (None, Sample::new(start + n * SPACING, &Counters::default()))));
+        history.record(
+            (0..60_000).map(|n| (None, Sample::new(start + n * SPACING, &Counters::default()))),
+        );
         for (range, (_, length, spacing)) in RANGES.into_iter().enumerate() {
             let samples = history.samples(None, range);
-            assert!((length - spacing * 2..=length).contains(&(samples.last().unwrap().at - samples[0].at)));
+            assert!(
+                (length - spacing * 2..=length)
+                    .contains(&(samples.last().unwrap().at - samples[0].at))
+            );
         }
-        let slots: usize = history.0.lock().unwrap()[&None].iter().map(VecDeque::capacity).sum();
+        let slots: usize = history.0.lock().unwrap()[&None]
+            .iter()
+            .map(VecDeque::capacity)
+            .sum();
         assert!(MAX_SERIES * slots * size_of::<Sample>() < 16 << 20);
     }
 }

@@ -12,14 +12,22 @@ use packhorse_api::escape::{escape_where, reorders};
 /// Label, path, and the other pages of the section.
 const SECTIONS: &[(&str, &str, &[&str])] = &[
     ("Overview", "/", &[]),
-    ("Queues", "/console/queues", &["/console/queue", "/console/message"]),
+    (
+        "Queues",
+        "/console/queues",
+        &["/console/queue", "/console/message"],
+    ),
     ("Topics", "/console/topics", &["/console/topic"]),
     ("Exchanges", "/console/exchanges", &["/console/exchange"]),
     ("Forwarding", "/console/forwards", &[]),
     ("Dead letters", "/console/dead-letters", &[]),
     ("Transactions", "/console/transactions", &[]),
     ("Network", "/console/network", &[]),
-    ("Connections", "/console/connections", &["/console/connection"]),
+    (
+        "Connections",
+        "/console/connections",
+        &["/console/connection"],
+    ),
     ("Operations", "/console/operations", &[]),
     ("Users", "/console/users", &[]),
     ("Settings", "/console/settings", &[]),
@@ -51,7 +59,11 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(title: &str, content: &impl Template) -> Page {
-        Page { title: title.into(), html: content.to_string(), status: StatusCode::OK }
+        Page {
+            title: title.into(),
+            html: content.to_string(),
+            status: StatusCode::OK,
+        }
     }
 
     pub(super) fn with_status(self, status: StatusCode) -> Page {
@@ -70,9 +82,18 @@ impl Page {
 
     fn frame(&self, console: &Console, visit: Option<&Visit>) -> Response {
         let notice = visit.and_then(|visit| console.notices.take(visit.query.get("notice")));
-        let layout = Layout { broker: &console.app.node.name, page: self, visit, notice };
+        let layout = Layout {
+            broker: &console.app.node.name,
+            page: self,
+            visit,
+            notice,
+        };
         // Templates have no reordering characters of their own, so the whole page can be escaped.
-        (self.status, Html(escape_where(&layout.to_string(), reorders).into_owned())).into_response()
+        (
+            self.status,
+            Html(escape_where(&layout.to_string(), reorders).into_owned()),
+        )
+            .into_response()
     }
 }
 
@@ -83,13 +104,17 @@ pub(super) fn refusal(console: &Console, problem: &Problem) -> Response {
 
 impl Visit {
     pub(super) fn respond(&self, page: Result<Page, Problem>) -> Response {
-        page.unwrap_or_else(|problem| Page::failure(&problem)).frame(&self.console, Some(self))
+        page.unwrap_or_else(|problem| Page::failure(&problem))
+            .frame(&self.console, Some(self))
     }
 
     /// Returns the label and path of each section, and whether this page belongs to it.
     fn sections(&self) -> impl Iterator<Item = (&'static str, &'static str, bool)> {
         let here = self.uri.path();
-        let visible = SECTIONS.iter().filter(|(_, path, _)| self.is_admin || *path != "/console/users");
-        visible.map(move |&(label, path, pages)| (label, path, path == here || pages.contains(&here)))
+        let visible = SECTIONS
+            .iter()
+            .filter(|(_, path, _)| self.is_admin || *path != "/console/users");
+        visible
+            .map(move |&(label, path, pages)| (label, path, path == here || pages.contains(&here)))
     }
 }

@@ -42,7 +42,11 @@ pub(super) async fn show(State(console): State<Arc<Console>>, head: Parts) -> Re
     }
 }
 
-pub(super) async fn log_in(State(console): State<Arc<Console>>, head: Parts, body: Body) -> Response {
+pub(super) async fn log_in(
+    State(console): State<Arc<Console>>,
+    head: Parts,
+    body: Body,
+) -> Response {
     let form = match Fields::read(body, FORM_BYTES).await {
         Ok(form) => form,
         Err(problem) => return layout::refusal(&console, &problem),
@@ -53,18 +57,36 @@ pub(super) async fn log_in(State(console): State<Arc<Console>>, head: Parts, bod
             redirect_with_cookie(&head, own_page(query.get("next")), &cookie)
         }
         Err(problem) => {
-            let error = if problem.code == "login-failed" { "wrong user name or password" } else { &problem.detail };
+            let error = if problem.code == "login-failed" {
+                "wrong user name or password"
+            } else {
+                &problem.detail
+            };
             form_page(&console, &head, form.get("user"), Some(error))
         }
     }
 }
 
-pub(super) fn form_page(console: &Console, head: &Parts, user: &str, error: Option<&str>) -> Response {
+pub(super) fn form_page(
+    console: &Console,
+    head: &Parts,
+    user: &str,
+    error: Option<&str>,
+) -> Response {
     let query = Fields::parse(head.uri.query().unwrap_or_default().as_bytes());
     let link = |path| url(path, &[("next", query.get("next"))]);
     let sso_url = sso::provider(console).map(|_| link(sso::START));
-    let page = Page::new("Log in", &Login { user, error, action: link("/console/login"), sso_url });
-    page.with_status(error.map_or(StatusCode::OK, |_| StatusCode::FORBIDDEN)).for_anyone(console)
+    let page = Page::new(
+        "Log in",
+        &Login {
+            user,
+            error,
+            action: link("/console/login"),
+            sso_url,
+        },
+    );
+    page.with_status(error.map_or(StatusCode::OK, |_| StatusCode::FORBIDDEN))
+        .for_anyone(console)
 }
 
 async fn check_form(console: &Console, head: &Parts, form: &Fields) -> Result<String, Problem> {
@@ -75,7 +97,13 @@ async fn check_form(console: &Console, head: &Parts, form: &Fields) -> Result<St
     }
     // Taken first, so that a session cannot outlive a change of the password during the check.
     let access = node.access();
-    let principal = check_password(node, &channel, form.get("user").trim(), form.get("password")).await?;
+    let principal = check_password(
+        node,
+        &channel,
+        form.get("user").trim(),
+        form.get("password"),
+    )
+    .await?;
     open_session(console, head, &access, principal)
 }
 
@@ -94,8 +122,9 @@ pub(super) fn open_session(
 }
 
 pub(super) async fn log_out(visit: Visit, head: Parts, body: Body) -> Response {
-    if let Err(problem) =
-        Fields::read(body, FORM_BYTES).await.and_then(|form| check_csrf(&visit.csrf, form.get("csrf")))
+    if let Err(problem) = Fields::read(body, FORM_BYTES)
+        .await
+        .and_then(|form| check_csrf(&visit.csrf, form.get("csrf")))
     {
         return visit.respond(Err(problem));
     }
@@ -106,12 +135,18 @@ pub(super) async fn log_out(visit: Visit, head: Parts, body: Body) -> Response {
 /// Keeps a crafted link from leading to another site after the login.
 pub(super) fn own_page(next: &str) -> &str {
     let is_page = next.starts_with("/console/") && next != "/console/logout";
-    if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) { next } else { "/" }
+    if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) {
+        next
+    } else {
+        "/"
+    }
 }
 
 /// Browsers share cookies between ports, so brokers on one host need different names.
 fn cookie_name(headers: &HeaderMap, purpose: &str) -> String {
-    let port = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse::<u16>().ok());
+    let port = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse::<u16>().ok());
     format!("packhorse_{purpose}_{}", port.unwrap_or(0))
 }
 
@@ -122,20 +157,36 @@ pub(super) fn cookie(headers: &HeaderMap) -> &str {
 
 pub(super) fn cookie_for<'a>(headers: &'a HeaderMap, purpose: &str) -> &'a str {
     let prefix = cookie_name(headers, purpose) + "=";
-    let mut cookies =
-        headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    cookies.find_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(&prefix)).unwrap_or_default()
+    let mut cookies = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    cookies
+        .find_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(&prefix))
+        .unwrap_or_default()
 }
 
 /// Returns whether the browser uses TLS. Headers reveal TLS that a proxy has terminated.
 pub(super) fn uses_tls(head: &Parts) -> bool {
-    let says_https = |name| head.headers.get(name).is_some_and(|value| value.as_bytes().starts_with(b"https"));
-    head.extensions.get::<Encrypted>().is_some() || says_https("origin") || says_https("x-forwarded-proto")
+    let says_https = |name| {
+        head.headers
+            .get(name)
+            .is_some_and(|value| value.as_bytes().starts_with(b"https"))
+    };
+    head.extensions.get::<Encrypted>().is_some()
+        || says_https("origin")
+        || says_https("x-forwarded-proto")
 }
 
 pub(super) fn set_cookie(head: &Parts, purpose: &str, value: &str) -> (header::HeaderName, String) {
-    let (name, secure) = (cookie_name(&head.headers, purpose), if uses_tls(head) { "; Secure" } else { "" });
-    (header::SET_COOKIE, format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"))
+    let (name, secure) = (
+        cookie_name(&head.headers, purpose),
+        if uses_tls(head) { "; Secure" } else { "" },
+    );
+    (
+        header::SET_COOKIE,
+        format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"),
+    )
 }
 
 fn redirect_with_cookie(head: &Parts, location: &str, value: &str) -> Response {
@@ -148,8 +199,16 @@ mod tests {
 
     #[test]
     fn a_login_leads_only_to_pages_of_the_console() {
-        assert_eq!(own_page("/console/queue?name=a%20b"), "/console/queue?name=a%20b");
-        for next in ["", "//other.example", "https://other.example/console/", "/console/\r\nx: y"] {
+        assert_eq!(
+            own_page("/console/queue?name=a%20b"),
+            "/console/queue?name=a%20b"
+        );
+        for next in [
+            "",
+            "//other.example",
+            "https://other.example/console/",
+            "/console/\r\nx: y",
+        ] {
             assert_eq!(own_page(next), "/");
         }
     }

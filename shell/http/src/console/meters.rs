@@ -23,17 +23,33 @@ pub(super) struct Meters<K>(Mutex<HashMap<K, Reading>>);
 
 impl<K: Eq + Hash> Meters<K> {
     pub(super) fn read(&self, key: K, totals: [u64; 2], at: Instant) -> Rates {
-        let mut all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let last = all.entry(key).or_insert(Reading { at, totals, rates: None });
+        let mut all = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let last = all.entry(key).or_insert(Reading {
+            at,
+            totals,
+            rates: None,
+        });
         if at >= last.at + SPACING {
-            let rate = |n: usize| totals[n].saturating_sub(last.totals[n]) as f64 / (at - last.at).as_secs_f64();
-            *last = Reading { at, totals, rates: Some((rate(0), rate(1))) };
+            let rate = |n: usize| {
+                totals[n].saturating_sub(last.totals[n]) as f64 / (at - last.at).as_secs_f64()
+            };
+            *last = Reading {
+                at,
+                totals,
+                rates: Some((rate(0), rate(1))),
+            };
         }
         last.rates
     }
 
     pub(super) fn expire(&self) {
-        let mut all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut all = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         all.retain(|_, last| last.at.elapsed() < MAX_AGE);
         all.shrink_to_fit();
     }

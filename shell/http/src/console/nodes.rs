@@ -25,18 +25,32 @@ pub(super) struct NodeNotes {
 
 impl Visit {
     pub(super) fn notes(&self) -> MutexGuard<'_, NodeNotes> {
-        self.notes.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.notes
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     pub(super) fn note_nodes(&self, response: &Value) {
         let mut notes = self.notes();
         for node in parts(response) {
             notes.is_cluster = true;
-            notes.unknown.extend(node.is_unknown().then(|| (node.name.into(), node.error.into())));
+            notes.unknown.extend(
+                node.is_unknown()
+                    .then(|| (node.name.into(), node.error.into())),
+            );
         }
-        for (list, key, figure) in [("topics", "name", "published_total"), ("subscriptions", "queue", "messages")] {
-            for item in items(&response[list]).iter().filter(|item| !parts(item).is_empty()) {
-                notes.shares.insert(item[key].as_str().unwrap_or_default().into(), by_node(item, figure));
+        for (list, key, figure) in [
+            ("topics", "name", "published_total"),
+            ("subscriptions", "queue", "messages"),
+        ] {
+            for item in items(&response[list])
+                .iter()
+                .filter(|item| !parts(item).is_empty())
+            {
+                notes.shares.insert(
+                    item[key].as_str().unwrap_or_default().into(),
+                    by_node(item, figure),
+                );
             }
         }
     }
@@ -54,22 +68,43 @@ impl Visit {
     }
 
     /// Returns one queue or all, in name order, and the rest of the survey. Adds a sample to the page's charts.
-    pub(super) async fn survey(&self, filter: QueueFilter) -> Result<(Vec<QueueRow>, Survey), Problem> {
+    pub(super) async fn survey(
+        &self,
+        filter: QueueFilter,
+    ) -> Result<(Vec<QueueRow>, Survey), Problem> {
         let (console, is_one) = (&self.console, matches!(filter, QueueFilter::Named(_)));
         let nodes = Nodes::list(&console.app, &self.principal).await?;
-        let others = if nodes.is_alone() { Vec::new() } else { of_others(&nodes, &filter, None).await };
+        let others = if nodes.is_alone() {
+            Vec::new()
+        } else {
+            of_others(&nodes, &filter, None).await
+        };
         let mut query = SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
         (query.skips_others, query.hides_temporary) = (is_one, !is_one && !self.is_admin);
-        let (mut survey, now) = (crate::monitoring::survey(&console.app, query).await?, Instant::now());
+        let (mut survey, now) = (
+            crate::monitoring::survey(&console.app, query).await?,
+            Instant::now(),
+        );
         match survey.queues.first() {
             _ if !is_one => console.history.add(None, &survey.all.counters),
             Some(queue) => console.history.add(Some(queue.id), &queue.figures.counters),
             None => {}
         }
         let mut own = Vec::new();
-        for (id, counters) in survey.queues.iter().map(|queue| (queue.id, &queue.figures.counters)) {
-            let totals = [counters.enqueued_total, counters.acknowledged_total + counters.moved_total];
-            let rates = console.snapshots.meters.read(id.0, totals, now).or_else(|| console.history.rates(Some(id)));
+        for (id, counters) in survey
+            .queues
+            .iter()
+            .map(|queue| (queue.id, &queue.figures.counters))
+        {
+            let totals = [
+                counters.enqueued_total,
+                counters.acknowledged_total + counters.moved_total,
+            ];
+            let rates = console
+                .snapshots
+                .meters
+                .read(id.0, totals, now)
+                .or_else(|| console.history.rates(Some(id)));
             own.push((counters.depth, rates));
         }
         for other in &others {
@@ -84,11 +119,23 @@ impl Visit {
         for (at, queue) in std::mem::take(&mut survey.queues).into_iter().enumerate() {
             let ((here, rates), mut shares) = (own.get(at).copied().unwrap_or_default(), None);
             for other in &others {
-                let depth = other.queues.as_ref().map(|all| all.get(&queue.name).map_or(0, |it| it.counters.depth));
-                *shares.get_or_insert_with(|| format!("{}={}", console.app.node.name, here.grouped())) +=
-                    &format!(" {}={}", other.node, depth.map_or("unknown".into(), |depth| depth.grouped()));
+                let depth = other
+                    .queues
+                    .as_ref()
+                    .map(|all| all.get(&queue.name).map_or(0, |it| it.counters.depth));
+                *shares.get_or_insert_with(|| {
+                    format!("{}={}", console.app.node.name, here.grouped())
+                }) += &format!(
+                    " {}={}",
+                    other.node,
+                    depth.map_or("unknown".into(), |depth| depth.grouped())
+                );
             }
-            rows.push(QueueRow { shares, rates, ..QueueRow::new(queue.id, queue.name, queue.figures) });
+            rows.push(QueueRow {
+                shares,
+                rates,
+                ..QueueRow::new(queue.id, queue.name, queue.figures)
+            });
         }
         if rows.len() > own.len() {
             sort_by(&mut rows, |a, b| a.name.cmp(&b.name));

@@ -26,7 +26,9 @@ use std::sync::Arc;
 pub(super) fn routes() -> Router<Arc<Console>> {
     macro_rules! page {
         ($render:path) => {
-            get(erase(async |visit: Visit| visit.respond($render(&visit).await)))
+            get(erase(async |visit: Visit| {
+                visit.respond($render(&visit).await)
+            }))
         };
     }
     Router::new()

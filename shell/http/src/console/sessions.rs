@@ -25,7 +25,10 @@ struct Session {
 impl Session {
     fn is_valid(&self, access: &Access, now: Instant) -> bool {
         now < self.expires
-            && self.principal.expires_ms().is_none_or(|at| crate::node::wall_ms() < at)
+            && self
+                .principal
+                .expires_ms()
+                .is_none_or(|at| crate::node::wall_ms() < at)
             && matches!(access.effective_account(&self.principal), Ok(Some(user)) if user.password == self.password)
     }
 }
@@ -38,31 +41,56 @@ pub(super) struct Sessions {
 
 impl Sessions {
     pub(super) fn new() -> Sessions {
-        Sessions { by_digest: Mutex::default(), csrf_key: new_token() }
+        Sessions {
+            by_digest: Mutex::default(),
+            csrf_key: new_token(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, SortedMap<[u8; 32], Session>> {
-        self.by_digest.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.by_digest
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Begins a session and returns its cookie.
     pub(super) fn open(&self, access: &Access, principal: Principal, now: Instant) -> String {
         let mut sessions = self.lock();
         sessions.retain(|_, session| session.is_valid(access, now));
-        let own = sessions.iter().filter(|(_, session)| session.principal == principal);
+        let own = sessions
+            .iter()
+            .filter(|(_, session)| session.principal == principal);
         if own.clone().count() >= MAX_PER_USER
             && let Some((&oldest, _)) = own.min_by_key(|(_, session)| session.expires)
         {
             sessions.remove(&oldest);
         }
-        let (cookie, password) = (new_token(), access.user(principal.name()).and_then(|user| user.password.clone()));
-        sessions.insert(Token::digest(&cookie), Session { principal, password, expires: now + LIFETIME });
+        let (cookie, password) = (
+            new_token(),
+            access
+                .user(principal.name())
+                .and_then(|user| user.password.clone()),
+        );
+        sessions.insert(
+            Token::digest(&cookie),
+            Session {
+                principal,
+                password,
+                expires: now + LIFETIME,
+            },
+        );
         cookie
     }
 
     pub(super) fn user(&self, access: &Access, cookie: &str, now: Instant) -> Option<Principal> {
         let sessions = self.lock();
-        Some(sessions.get(&Token::digest(cookie)).filter(|session| session.is_valid(access, now))?.principal.clone())
+        Some(
+            sessions
+                .get(&Token::digest(cookie))
+                .filter(|session| session.is_valid(access, now))?
+                .principal
+                .clone(),
+        )
     }
 
     pub(super) fn close(&self, cookie: &str) {
@@ -71,7 +99,11 @@ impl Sessions {
 
     /// Returns the token that a user's forms carry. The cookie is empty without a session.
     pub(super) fn csrf_token(&self, principal: &Principal, cookie: &str) -> String {
-        URL_SAFE_NO_PAD.encode(Token::digest(&format!("{}\n{cookie}\n{}", principal.name(), self.csrf_key)))
+        URL_SAFE_NO_PAD.encode(Token::digest(&format!(
+            "{}\n{cookie}\n{}",
+            principal.name(),
+            self.csrf_key
+        )))
     }
 }
 
@@ -79,8 +111,7 @@ pub(super) fn check_csrf(expected: &str, submitted: &str) -> Result<(), Problem>
     if expected.as_bytes().ct_eq(submitted.as_bytes()).into() {
         return Ok(());
     }
-    let detail =
-        "nothing was changed, because the form has expired or comes from another site; reload it and try again";
+    let detail = "nothing was changed, because the form has expired or comes from another site; reload it and try again";
     Err(Problem::new(StatusCode::FORBIDDEN, "csrf", detail))
 }
 
@@ -96,7 +127,13 @@ mod tests {
         users.add("second", 2).unwrap();
         let access = Access::default().updated(Some(users), Policy::default());
         let (sessions, start) = (Sessions::new(), Instant::now());
-        let open = |name, s| sessions.open(&access, access.principal(name).unwrap(), start + Duration::from_secs(s));
+        let open = |name, s| {
+            sessions.open(
+                &access,
+                access.principal(name).unwrap(),
+                start + Duration::from_secs(s),
+            )
+        };
         let other = open("second", 0);
         let cookies = Vec::from_iter((0..=MAX_PER_USER as u64).map(|second| open("first", second)));
         let is_valid = |cookie: &str, now| sessions.user(&access, cookie, now).is_some();

@@ -24,8 +24,17 @@ const MAX_SNAPSHOTS: usize = 4;
 /// The symptom of a durable subscription whose subscriber is away, which is what such a subscription is for.
 pub(super) const OFFLINE: &str = "offline subscriber";
 /// From the least harmful symptom to the most harmful.
-const SYMPTOMS: [&str; 9] =
-    [OFFLINE, "paused", "backlog", "no consumer", "unacknowledged", "in doubt", "full", "damaged", "producers blocked"];
+const SYMPTOMS: [&str; 9] = [
+    OFFLINE,
+    "paused",
+    "backlog",
+    "no consumer",
+    "unacknowledged",
+    "in doubt",
+    "full",
+    "damaged",
+    "producers blocked",
+];
 
 pub(super) struct QueueRow {
     pub(super) id: QueueId,
@@ -44,9 +53,25 @@ pub(super) struct QueueRow {
 impl QueueRow {
     pub(super) fn new(id: QueueId, name: String, figures: QueueFigures) -> QueueRow {
         let is_subscription = id.kind() == QueueKind::Subscription;
-        let symptom = figures.symptom().map(|it| if is_subscription && it == "no consumer" { OFFLINE } else { it });
-        let harm = symptom.map_or(0, |it| 1 + SYMPTOMS.iter().take_while(|known| **known != it).count() as u64);
-        QueueRow { id, name, figures, shares: None, rates: None, symptom, harm }
+        let symptom = figures.symptom().map(|it| {
+            if is_subscription && it == "no consumer" {
+                OFFLINE
+            } else {
+                it
+            }
+        });
+        let harm = symptom.map_or(0, |it| {
+            1 + SYMPTOMS.iter().take_while(|known| **known != it).count() as u64
+        });
+        QueueRow {
+            id,
+            name,
+            figures,
+            shares: None,
+            rates: None,
+            symptom,
+            harm,
+        }
     }
 
     pub(super) fn tone(&self) -> &'static str {
@@ -93,7 +118,10 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     fn current(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Snapshot>>> {
-        let mut recent = self.recent.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut recent = self
+            .recent
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         recent.retain(|snapshot| snapshot.is_current());
         recent
     }
@@ -122,7 +150,16 @@ impl Snapshots {
             cluster = visit.call(Method::GET, "/status", &Value::Null).await?;
         }
         let (at, notes) = (Instant::now(), visit.notes().clone());
-        let snapshot = Arc::new(Snapshot { at, user, notes, queues, totals, dead_letters, status, cluster });
+        let snapshot = Arc::new(Snapshot {
+            at,
+            user,
+            notes,
+            queues,
+            totals,
+            dead_letters,
+            status,
+            cluster,
+        });
         let mut recent = self.current();
         recent.insert(0, Arc::clone(&snapshot));
         recent.truncate(MAX_SNAPSHOTS);

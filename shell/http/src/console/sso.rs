@@ -32,29 +32,57 @@ pub(super) fn provider(console: &Console) -> Option<Arc<dyn BrowserLogin>> {
 
 pub(super) async fn start(State(console): State<Arc<Console>>, head: Parts) -> Response {
     let secret = new_token();
-    let cookie = format!("secret={secret}&next={}; Max-Age=600", encode(own_page(query(&head).get("next"))));
-    match ask(&console, &head, move |provider, callback| provider.begin(&secret, callback)).await {
+    let cookie = format!(
+        "secret={secret}&next={}; Max-Age=600",
+        encode(own_page(query(&head).get("next")))
+    );
+    match ask(&console, &head, move |provider, callback| {
+        provider.begin(&secret, callback)
+    })
+    .await
+    {
         Ok(page) => ([set_cookie(&head, COOKIE, &cookie)], Redirect::to(&page)).into_response(),
         Err(problem) => form_page(&console, &head, "", Some(&problem.detail)),
     }
 }
 
 pub(super) async fn finish(State(console): State<Arc<Console>>, head: Parts) -> Response {
-    let (query, kept) = (query(&head), Fields::parse(cookie_for(&head.headers, COOKIE).as_bytes()));
+    let (query, kept) = (
+        query(&head),
+        Fields::parse(cookie_for(&head.headers, COOKIE).as_bytes()),
+    );
     let (secret, access) = (kept.get("secret").to_owned(), console.app.node.access());
     let principal = ask(&console, &head, move |provider, callback| {
         if query.get("code").is_empty() {
-            let reason =
-                String::from_iter(query.get("error").chars().filter(|c| matches!(c, 'a'..='z' | '_')).take(40));
-            return Err(ErrorKind::Denied.error(format!("the identity provider refused the login: {reason}")));
+            let reason = String::from_iter(
+                query
+                    .get("error")
+                    .chars()
+                    .filter(|c| matches!(c, 'a'..='z' | '_'))
+                    .take(40),
+            );
+            return Err(ErrorKind::Denied
+                .error(format!("the identity provider refused the login: {reason}")));
         }
-        access
-            .admit_identity(Provider::Oidc, &provider.finish(&secret, callback, query.get("state"), query.get("code"))?)
+        access.admit_identity(
+            Provider::Oidc,
+            &provider.finish(&secret, callback, query.get("state"), query.get("code"))?,
+        )
     });
-    match principal.await.and_then(|principal| open_session(&console, &head, &console.app.node.access(), principal)) {
+    match principal
+        .await
+        .and_then(|principal| open_session(&console, &head, &console.app.node.access(), principal))
+    {
         Ok(session) => {
-            let cookies = [set_cookie(&head, "session", &session), set_cookie(&head, COOKIE, "; Max-Age=0")];
-            (AppendHeaders(cookies), Redirect::to(own_page(kept.get("next")))).into_response()
+            let cookies = [
+                set_cookie(&head, "session", &session),
+                set_cookie(&head, COOKIE, "; Max-Age=0"),
+            ];
+            (
+                AppendHeaders(cookies),
+                Redirect::to(own_page(kept.get("next"))),
+            )
+                .into_response()
         }
         Err(problem) => form_page(&console, &head, "", Some(&problem.detail)),
     }
@@ -68,10 +96,20 @@ async fn ask<T: Send + 'static>(
 ) -> Result<T, Problem> {
     require_privacy(&console.app.node, &channel(&head.extensions))?;
     let refusal = |detail: String| Problem::new(StatusCode::FORBIDDEN, "login-failed", detail);
-    let provider = provider(console).ok_or_else(|| refusal("single sign-on needs oidc.client_id".into()))?;
-    let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let callback = format!("{}://{host}{CALLBACK}", if uses_tls(head) { "https" } else { "http" });
+    let provider =
+        provider(console).ok_or_else(|| refusal("single sign-on needs oidc.client_id".into()))?;
+    let host = head
+        .headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
+    let callback = format!(
+        "{}://{host}{CALLBACK}",
+        if uses_tls(head) { "https" } else { "http" }
+    );
     let permit = THREADS.acquire().await;
     let task = tokio::task::spawn_blocking(move || (step(&*provider, &callback), permit).0);
-    task.await.map_err(|error| refusal(error.to_string()))?.map_err(|error| refusal(error.text))
+    task.await
+        .map_err(|error| refusal(error.to_string()))?
+        .map_err(|error| refusal(error.text))
 }

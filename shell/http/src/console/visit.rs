@@ -33,10 +33,14 @@ pub(super) struct Visit {
 impl FromRequestParts<Arc<Console>> for Visit {
     type Rejection = Response;
 
-    async fn from_request_parts(head: &mut Parts, console: &Arc<Console>) -> Result<Visit, Response> {
+    async fn from_request_parts(
+        head: &mut Parts,
+        console: &Arc<Console>,
+    ) -> Result<Visit, Response> {
         Visit::begin(head, console).await.map_err(|problem| {
             if problem.code == "login-required" {
-                Redirect::to(&url("/console/login", &[("next", &head.uri.to_string())])).into_response()
+                Redirect::to(&url("/console/login", &[("next", &head.uri.to_string())]))
+                    .into_response()
             } else {
                 layout::refusal(console, &problem)
             }
@@ -46,9 +50,16 @@ impl FromRequestParts<Arc<Console>> for Visit {
 
 impl Visit {
     async fn begin(head: &Parts, console: &Arc<Console>) -> Result<Visit, Problem> {
-        let (node, channel, cookie) = (&console.app.node, channel(&head.extensions), login::cookie(&head.headers));
+        let (node, channel, cookie) = (
+            &console.app.node,
+            channel(&head.extensions),
+            login::cookie(&head.headers),
+        );
         require_privacy(node, &channel)?;
-        let principal = match console.sessions.user(&node.access(), cookie, Instant::now()) {
+        let principal = match console
+            .sessions
+            .user(&node.access(), cookie, Instant::now())
+        {
             Some(principal) => principal,
             None => authenticate(node, &channel, &head.headers).await?.0,
         };
@@ -58,7 +69,10 @@ impl Visit {
         }
         Ok(Visit {
             console: Arc::clone(console),
-            peer: *head.extensions.get().expect("the server adds the peer to each request"),
+            peer: *head
+                .extensions
+                .get()
+                .expect("the server adds the peer to each request"),
             csrf: console.sessions.csrf_token(&principal, cookie),
             principal,
             is_admin: role == Role::Admin,
@@ -76,17 +90,30 @@ impl Visit {
 
     /// Returns the URL of this page with one parameter replaced.
     pub(super) fn with(&self, name: &str, value: &str) -> String {
-        let query = Vec::from_iter(form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes()));
-        let kept =
-            query.iter().map(|(key, value)| (&**key, &**value)).filter(|(key, _)| ![name, "notice"].contains(key));
-        url(self.uri.path(), &Vec::from_iter(kept.chain([(name, value)])))
+        let query = Vec::from_iter(form_urlencoded::parse(
+            self.uri.query().unwrap_or_default().as_bytes(),
+        ));
+        let kept = query
+            .iter()
+            .map(|(key, value)| (&**key, &**value))
+            .filter(|(key, _)| ![name, "notice"].contains(key));
+        url(
+            self.uri.path(),
+            &Vec::from_iter(kept.chain([(name, value)])),
+        )
     }
 }
 
 /// Pages show the whole broker, so they are closed to users whose rights cover only some queues.
 pub(super) fn console_role(access: &Access, principal: &Principal) -> Result<Role, Problem> {
-    access.role(principal).filter(|role| matches!(role, Role::Admin | Role::Viewer)).ok_or_else(|| {
-        let detail = format!("the console needs the role viewer or admin, which user {:?} lacks", principal.name());
-        Problem::new(StatusCode::FORBIDDEN, "forbidden", detail)
-    })
+    access
+        .role(principal)
+        .filter(|role| matches!(role, Role::Admin | Role::Viewer))
+        .ok_or_else(|| {
+            let detail = format!(
+                "the console needs the role viewer or admin, which user {:?} lacks",
+                principal.name()
+            );
+            Problem::new(StatusCode::FORBIDDEN, "forbidden", detail)
+        })
 }

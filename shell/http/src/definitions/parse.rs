@@ -5,7 +5,9 @@ use crate::arguments::Arguments;
 use crate::exchanges::DeclarationArguments;
 use crate::topics::subscription_definition;
 use crate::upload::BOM;
-use crate::values::{find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of};
+use crate::values::{
+    find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of,
+};
 use crate::{check_tls_files, exchanges, has_credentials, parse_bridge, vhosts};
 use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use packhorse_api::topics::SubscriptionArguments;
@@ -40,11 +42,18 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
     let (mut definitions, mut lines) = (Vec::new(), BTreeMap::new());
     for (offset, definition) in tables {
         if let Some(first) = lines.insert(definition.identity(), line(offset)) {
-            return Err(format!("line {}: {} is already defined in line {first}", line(offset), definition.identity()));
+            return Err(format!(
+                "line {}: {} is already defined in line {first}",
+                line(offset),
+                definition.identity()
+            ));
         }
         definitions.push((line(offset), definition));
     }
-    Ok(Document { definitions, warnings: warnings.into_iter().map(locate).collect() })
+    Ok(Document {
+        definitions,
+        warnings: warnings.into_iter().map(locate).collect(),
+    })
 }
 
 /// Checks each table of a document of definitions by itself.
@@ -52,16 +61,20 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
 /// # Errors
 /// The first mistake, without its line.
 pub fn check_definitions(document: &str) -> Result<(), String> {
-    tables(document.as_bytes(), &mut Vec::new()).map(drop).map_err(|(_, why)| why)
+    tables(document.as_bytes(), &mut Vec::new())
+        .map(drop)
+        .map_err(|(_, why)| why)
 }
 
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
-    let text = str::from_utf8(bytes).map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
+    let text = str::from_utf8(bytes)
+        .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
-    let syntax = toml::Deserializer::parse(text).map_err(|error| (offset(&error), error.message().to_string()))?;
-    let kinds: BTreeMap<String, Vec<Spanned<Fields>>> =
-        serde::Deserialize::deserialize(syntax).map_err(|error| (offset(&error), EXPECTED.to_string()))?;
+    let syntax = toml::Deserializer::parse(text)
+        .map_err(|error| (offset(&error), error.message().to_string()))?;
+    let kinds: BTreeMap<String, Vec<Spanned<Fields>>> = serde::Deserialize::deserialize(syntax)
+        .map_err(|error| (offset(&error), EXPECTED.to_string()))?;
     let mut definitions = Vec::new();
     for (kind, tables) in kinds {
         for fields in tables {
@@ -118,12 +131,25 @@ impl Table {
     fn queue(mut self) -> Result<Definition, Mistake> {
         let name = self.take("name", queue_name)?;
         let read = |value: Spanned<Value>| {
-            let given = DeclarationArguments::deserialize(value.get_ref()).map_err(|error| error.to_string());
-            let declaration = given.and_then(|it| it.read().map_err(|problem| problem.detail)?.normalized(&name));
-            declaration.map(|it| it.0).map_err(|why| (value.span().start, format!("declaration: {why}")))
+            let given = DeclarationArguments::deserialize(value.get_ref())
+                .map_err(|error| error.to_string());
+            let declaration = given.and_then(|it| {
+                it.read()
+                    .map_err(|problem| problem.detail)?
+                    .normalized(&name)
+            });
+            declaration
+                .map(|it| it.0)
+                .map_err(|why| (value.span().start, format!("declaration: {why}")))
         };
         let declaration = self.fields.remove("declaration").map(read).transpose()?;
-        Ok(Definition::Queue(name, QueueState { declaration, ..self.state()? }))
+        Ok(Definition::Queue(
+            name,
+            QueueState {
+                declaration,
+                ..self.state()?
+            },
+        ))
     }
 
     /// Returns the string under `key`, and the other keys as the body of a request.
@@ -135,27 +161,46 @@ impl Table {
     }
 
     fn vhost(mut self) -> Result<Definition, Mistake> {
-        let host = self.split::<VhostArguments>("name").map(|(name, given)| vhosts::definition(name, &given))?;
-        host.check().map(|()| Definition::Vhost(host)).map_err(|why| self.locate(why))
+        let host = self
+            .split::<VhostArguments>("name")
+            .map(|(name, given)| vhosts::definition(name, &given))?;
+        host.check()
+            .map(|()| Definition::Vhost(host))
+            .map_err(|why| self.locate(why))
     }
 
     fn exchange(mut self) -> Result<Definition, Mistake> {
         let (name, given) = self.split::<ExchangeArguments>("name")?;
-        exchanges::definition(name, given).normalized().map(Definition::Exchange).map_err(|why| self.locate(why))
+        exchanges::definition(name, given)
+            .normalized()
+            .map(Definition::Exchange)
+            .map_err(|why| self.locate(why))
     }
 
     fn binding(mut self) -> Result<Definition, Mistake> {
         let (source, given) = self.split::<Binding>("source")?;
-        exchanges::binding_definition(source, given).map(Definition::Binding).map_err(|it| self.locate(it.detail))
+        exchanges::binding_definition(source, given)
+            .map(Definition::Binding)
+            .map_err(|it| self.locate(it.detail))
     }
 
     fn user(mut self) -> Result<Definition, Mistake> {
-        let read =
-            |text: &str| packhorse_auth::import_hash(text).ok_or("must be as `packhorse import` writes it".into());
-        let hash = self.fields.contains_key("password_hash").then(|| self.take("password_hash", read)).transpose()?;
-        let ((name, given), mut scratch) =
-            (self.split::<UserArguments>("name")?, packhorse_access::Users::new([0; 32]));
-        let user = scratch.add(&name, packhorse_auth::new_user_id()).map_err(|error| self.locate(error.text))?;
+        let read = |text: &str| {
+            packhorse_auth::import_hash(text)
+                .ok_or("must be as `packhorse import` writes it".into())
+        };
+        let hash = self
+            .fields
+            .contains_key("password_hash")
+            .then(|| self.take("password_hash", read))
+            .transpose()?;
+        let ((name, given), mut scratch) = (
+            self.split::<UserArguments>("name")?,
+            packhorse_access::Users::new([0; 32]),
+        );
+        let user = scratch
+            .add(&name, packhorse_auth::new_user_id())
+            .map_err(|error| self.locate(error.text))?;
         user.password = hash;
         crate::users::shapes::apply(given, user).map_err(|error| self.locate(error.text))?;
         Ok(Definition::User(name, user.clone().into()))
@@ -163,19 +208,31 @@ impl Table {
 
     fn topic(mut self) -> Result<Definition, Mistake> {
         let name = self.take("name", |text| match topic_pattern(text)? {
-            pattern if pattern.has_wildcards() => Err("only a subscription can have wildcards".into()),
+            pattern if pattern.has_wildcards() => {
+                Err("only a subscription can have wildcards".into())
+            }
             pattern => Ok(pattern.to_string()),
         })?;
         match self.fields.pop_first() {
-            Some((key, value)) => Err((value.span().start, format!("unknown key {key}; a topic has only a name"))),
+            Some((key, value)) => Err((
+                value.span().start,
+                format!("unknown key {key}; a topic has only a name"),
+            )),
             None => Ok(Definition::Topic(name)),
         }
     }
 
     fn subscription(mut self) -> Result<Definition, Mistake> {
-        let fields = self.fields.extract_if(.., |key, _| SubscriptionArguments::rule(key).is_some()).collect();
-        let mut own = Table { start: self.start, fields };
-        let parsed = SubscriptionArguments::from_object(own.object()).and_then(subscription_definition);
+        let fields = self
+            .fields
+            .extract_if(.., |key, _| SubscriptionArguments::rule(key).is_some())
+            .collect();
+        let mut own = Table {
+            start: self.start,
+            fields,
+        };
+        let parsed =
+            SubscriptionArguments::from_object(own.object()).and_then(subscription_definition);
         let mut subscription = parsed.map_err(|problem| own.locate(problem.detail))?;
         subscription.topic = own.take("topic", topic_pattern)?.to_string();
         if subscription.no_local && subscription.client_id.is_none() {
@@ -184,7 +241,9 @@ impl Table {
         subscription.shared |= subscription.client_id.is_none();
         subscription.selector.take_if(|text| text.trim().is_empty());
         if subscription.selector.is_some() {
-            own.take("selector", |text| Selector::parse(text).map_err(|error| error.to_string()))?;
+            own.take("selector", |text| {
+                Selector::parse(text).map_err(|error| error.to_string())
+            })?;
         }
         Ok(Definition::Subscription(subscription, self.state()?))
     }
@@ -199,10 +258,18 @@ impl Table {
 
     fn bridge(mut self) -> Result<Definition, Mistake> {
         let name = self.take("name", |name| {
-            if has_credentials(name) { Err("must not be a URL".into()) } else { Ok(name.to_string()) }
+            if has_credentials(name) {
+                Err("must not be a URL".into())
+            } else {
+                Ok(name.to_string())
+            }
         })?;
         let bridge = parse_bridge(&name, self.object()).map_err(|problem| self.locate(problem))?;
-        bridge.tls.iter().try_for_each(check_tls_files).map_err(|problem| self.locate(problem))?;
+        bridge
+            .tls
+            .iter()
+            .try_for_each(check_tls_files)
+            .map_err(|problem| self.locate(problem))?;
         Ok(Definition::Bridge(Box::new(bridge)))
     }
 
@@ -210,41 +277,64 @@ impl Table {
     fn state(self) -> Result<QueueState, Mistake> {
         let mut state = QueueState::default();
         for (key, value) in self.fields {
-            state.set(&key, value.get_ref()).map_err(|problem| (value.span().start, problem))?;
+            state
+                .set(&key, value.get_ref())
+                .map_err(|problem| (value.span().start, problem))?;
         }
         Ok(state)
     }
 
     /// Removes and parses a required string.
-    fn take<T>(&mut self, key: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, Mistake> {
-        let value = self.fields.remove(key).ok_or_else(|| (self.start, format!("{key} is required")))?;
-        let parsed = value.get_ref().as_str().ok_or_else(|| "must be a string".into()).and_then(parse);
+    fn take<T>(
+        &mut self,
+        key: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<T, Mistake> {
+        let value = self
+            .fields
+            .remove(key)
+            .ok_or_else(|| (self.start, format!("{key} is required")))?;
+        let parsed = value
+            .get_ref()
+            .as_str()
+            .ok_or_else(|| "must be a string".into())
+            .and_then(parse);
         parsed.map_err(|problem| (value.span().start, format!("{key}: {problem}")))
     }
 
     fn object(&self) -> Map<String, Value> {
-        self.fields.iter().map(|(key, value)| (key.clone(), value.get_ref().clone())).collect()
+        self.fields
+            .iter()
+            .map(|(key, value)| (key.clone(), value.get_ref().clone()))
+            .collect()
     }
 
     /// Attributes an error to the first key that it mentions, or else to the table.
     fn locate(&self, problem: String) -> Mistake {
-        let value = problem.split([' ', ':', ';']).find_map(|word| self.fields.get(word));
-        (value.map_or(self.start, |value| value.span().start), problem)
+        let value = problem
+            .split([' ', ':', ';'])
+            .find_map(|word| self.fields.get(word));
+        (
+            value.map_or(self.start, |value| value.span().start),
+            problem,
+        )
     }
 }
 
 impl QueueState {
     fn set(&mut self, key: &str, value: &Value) -> Result<(), String> {
         if key == "paused" {
-            self.paused =
-                parse_flag(&text_of(value)).ok_or_else(|| format!("paused = {value}: must be true or false"))?;
+            self.paused = parse_flag(&text_of(value))
+                .ok_or_else(|| format!("paused = {value}: must be true or false"))?;
             return Ok(());
         }
-        let setting = find_address_setting(key).map_err(|problem| problem.replacen("address setting", "setting", 1))?;
+        let setting = find_address_setting(key)
+            .map_err(|problem| problem.replacen("address setting", "setting", 1))?;
         if self.own.get(setting.name).is_some() {
             return Err(format!("{key}: {REPEATED}"));
         }
-        let text = parse_setting_value(setting, value).map_err(|rule| format!("{key} = {value}: {rule}"))?;
+        let text = parse_setting_value(setting, value)
+            .map_err(|rule| format!("{key} = {value}: {rule}"))?;
         if setting.kind == SettingKind::Queue && !text.is_empty() {
             queue_name(&text)?;
         }
@@ -260,5 +350,9 @@ fn queue_name(text: &str) -> Result<String, String> {
 }
 
 fn topic_pattern(text: &str) -> Result<Pattern, String> {
-    Ok(Pattern::of_topic(Address::parse(text).map_err(|error| error.to_string())?.name()))
+    Ok(Pattern::of_topic(
+        Address::parse(text)
+            .map_err(|error| error.to_string())?
+            .name(),
+    ))
 }

@@ -23,14 +23,15 @@ use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 const CONCURRENT_ORIGINS: usize = 256;
 
 const IN_USE: &str = "some messages were unacknowledged, in a transaction or otherwise not ready";
-const NO_ORIGIN: &str = "some messages are not dead letters, so they have no queue to return to; move them instead";
+const NO_ORIGIN: &str =
+    "some messages are not dead letters, so they have no queue to return to; move them instead";
 
 fn sequence(number: SequenceNumber) -> Result<Sequence, Problem> {
     match number {
         SequenceNumber::Number(number) => Ok(number),
-        SequenceNumber::Text(text) => {
-            text.parse().map_err(|_| invalid(format!("sequence {text:?}: must be a whole number")))
-        }
+        SequenceNumber::Text(text) => text
+            .parse()
+            .map_err(|_| invalid(format!("sequence {text:?}: must be a whole number"))),
     }
 }
 
@@ -96,7 +97,10 @@ pub(crate) async fn delete_messages(app: Shared, request: ApiRequest, body: Body
 
 async fn start(kind: OperationKind, app: Shared, request: ApiRequest, body: Body) -> Started {
     let (wait, queue) = (Wait::parse(&request.query)?, open(app, &request)?);
-    let text = body.as_ref().map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes))).unwrap_or_default();
+    let text = body
+        .as_ref()
+        .map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes)))
+        .unwrap_or_default();
     let arguments = BulkArguments::parse(body)?;
     request.caller.record_change(text);
     let (target, mut job) = (arguments.to.clone(), Job::new(&kind, arguments)?);
@@ -105,18 +109,33 @@ async fn start(kind: OperationKind, app: Shared, request: ApiRequest, body: Body
     let mut probe = job.scan.clone();
     probe.limit = 0;
     let slice = queue.advance(&mut probe).await?;
-    let checked = queue.remove(slice.queue.id, Vec::new(), job.removal.clone().unwrap_or(Removal::Delete)).await;
+    let checked = queue
+        .remove(
+            slice.queue.id,
+            Vec::new(),
+            job.removal.clone().unwrap_or(Removal::Delete),
+        )
+        .await;
     match (checked, &job.removal) {
         // A retry never creates a queue, because a deleted origin must stay deleted. An empty move does.
-        (Err(problem), Some(Removal::Retry { to, .. })) if problem.status == StatusCode::NOT_FOUND => {
-            queue.remove(slice.queue.id, Vec::new(), Removal::Move(to.clone())).await?
+        (Err(problem), Some(Removal::Retry { to, .. }))
+            if problem.status == StatusCode::NOT_FOUND =>
+        {
+            queue
+                .remove(slice.queue.id, Vec::new(), Removal::Move(to.clone()))
+                .await?
         }
         (checked, _) => checked?,
     };
     job.scan.below = probe.below;
 
     let progress = Progress::begin(&queue, kind, target, slice.queue.counters.depth)?;
-    operations::run(progress.clone(), wait, Box::pin(job.run(queue, slice.queue.id, progress))).await
+    operations::run(
+        progress.clone(),
+        wait,
+        Box::pin(job.run(queue, slice.queue.id, progress)),
+    )
+    .await
 }
 
 struct Job {
@@ -131,38 +150,86 @@ struct Job {
 
 impl Job {
     fn new(kind: &OperationKind, arguments: BulkArguments) -> Result<Job, Problem> {
-        let BulkArguments { to, state, selector, search, reason, origin, sequences, limit, all } = arguments;
-        let conditions = Conditions { state, selector, search, reason, origin };
+        let BulkArguments {
+            to,
+            state,
+            selector,
+            search,
+            reason,
+            origin,
+            sequences,
+            limit,
+            all,
+        } = arguments;
+        let conditions = Conditions {
+            state,
+            selector,
+            search,
+            reason,
+            origin,
+        };
         // An unset shell variable must not select every message.
-        if let Some((name, _)) = conditions.given().find(|(_, value)| value.trim().is_empty()) {
-            return Err(invalid(format!("{name} must not be empty; omit it to match all messages")));
+        if let Some((name, _)) = conditions
+            .given()
+            .find(|(_, value)| value.trim().is_empty())
+        {
+            return Err(invalid(format!(
+                "{name} must not be empty; omit it to match all messages"
+            )));
         }
-        let is_explicit =
-            all == Some(true) || limit.is_some() || sequences.is_some() || conditions.given().next().is_some();
+        let is_explicit = all == Some(true)
+            || limit.is_some()
+            || sequences.is_some()
+            || conditions.given().next().is_some();
         let removal = match (kind, to) {
             (OperationKind::Move, to) => {
-                Some(Removal::Move(to.ok_or_else(|| invalid("to is required: the queue to move to"))?))
+                Some(Removal::Move(to.ok_or_else(|| {
+                    invalid("to is required: the queue to move to")
+                })?))
             }
             (OperationKind::Retry, to) => to.map(|to| Removal::Retry { to, edited: None }),
             (_, Some(_)) => return Err(invalid("to is for a move or a retry, not for a deletion")),
             (_, None) if is_explicit => Some(Removal::Delete),
-            (_, None) => return Err(invalid("select the messages to delete, or set all to delete every message")),
+            (_, None) => {
+                return Err(invalid(
+                    "select the messages to delete, or set all to delete every message",
+                ));
+            }
         };
         let (mut scan, mut filter) = conditions.parse()?;
         if let Some(sequences) = sequences {
-            let sequences: SortedSet<_> = sequences.into_iter().map(sequence).collect::<Result<_, _>>()?;
+            let sequences: SortedSet<_> = sequences
+                .into_iter()
+                .map(sequence)
+                .collect::<Result<_, _>>()?;
             scan.from = sequences.first().copied().unwrap_or(0);
-            scan.below = sequences.iter().next_back().map_or(0, |last| last.saturating_add(1));
+            scan.below = sequences
+                .iter()
+                .next_back()
+                .map_or(0, |last| last.saturating_add(1));
             filter.sequences = Some(sequences);
         }
-        Ok(Job { scan, filter, removal, remaining: limit.unwrap_or(u64::MAX), refusals: SortedMap::new() })
+        Ok(Job {
+            scan,
+            filter,
+            removal,
+            remaining: limit.unwrap_or(u64::MAX),
+            refusals: SortedMap::new(),
+        })
     }
 
-    async fn run(mut self, queue: QueueHandle, id: QueueId, progress: Progress) -> Result<(), Problem> {
+    async fn run(
+        mut self,
+        queue: QueueHandle,
+        id: QueueId,
+        progress: Progress,
+    ) -> Result<(), Problem> {
         let mut scanned = 0;
         while self.remaining > 0 && self.scan.from < self.scan.below && progress.may_continue() {
             let mut slice = queue.advance(&mut self.scan).await?;
-            slice.messages.retain(|message| self.filter.matches(message));
+            slice
+                .messages
+                .retain(|message| self.filter.matches(message));
             let mut rest = &slice.messages[..];
             while self.remaining > 0 && !rest.is_empty() {
                 let batch;
@@ -170,7 +237,11 @@ impl Job {
                 match self.removal.clone() {
                     Some(removal) => {
                         let sequences = batch.iter().map(|message| message.sequence).collect();
-                        self.record(batch.len(), queue.remove(id, sequences, removal).await, &progress)?;
+                        self.record(
+                            batch.len(),
+                            queue.remove(id, sequences, removal).await,
+                            &progress,
+                        )?;
                     }
                     None => self.return_to_origins(&queue, id, batch, &progress).await?,
                 }
@@ -178,18 +249,31 @@ impl Job {
             scanned += slice.scanned;
             progress.update(|operation| operation.scanned = scanned);
         }
-        self.refusals.pop_first().map_or(Ok(()), |(_, problem)| Err(problem))
+        self.refusals
+            .pop_first()
+            .map_or(Ok(()), |(_, problem)| Err(problem))
     }
 
     /// Counts the result of a command that was offered this many messages.
-    fn record(&mut self, offered: usize, result: Result<Changed, Problem>, progress: &Progress) -> Result<(), Problem> {
-        let (offered, (removed, stopped)) = (offered as u64, result.unwrap_or_else(|problem| (0, Some(problem))));
+    fn record(
+        &mut self,
+        offered: usize,
+        result: Result<Changed, Problem>,
+        progress: &Progress,
+    ) -> Result<(), Problem> {
+        let (offered, (removed, stopped)) = (
+            offered as u64,
+            result.unwrap_or_else(|problem| (0, Some(problem))),
+        );
         self.remaining -= removed;
         progress.update(|operation| {
             operation.messages += removed;
             operation.scanned += offered;
         });
-        progress.skip(offered - removed, stopped.as_ref().map_or(IN_USE, |problem| &problem.detail));
+        progress.skip(
+            offered - removed,
+            stopped.as_ref().map_or(IN_USE, |problem| &problem.detail),
+        );
         stopped.map_or(Ok(()), Err)
     }
 
@@ -203,17 +287,30 @@ impl Job {
     ) -> Result<(), Problem> {
         let mut by_origin = SortedMap::<String, Vec<Sequence>>::new();
         for message in batch {
-            match message.overlay.dead_letter.as_ref().map(|letter| letter.address.as_str()) {
+            match message
+                .overlay
+                .dead_letter
+                .as_ref()
+                .map(|letter| letter.address.as_str())
+            {
                 None => progress.skip(1, NO_ORIGIN),
-                Some(origin) if let Some(problem) = self.refusals.get(origin) => progress.skip(1, &problem.detail),
-                Some(origin) => by_origin.entry(origin.into()).or_default().push(message.sequence),
+                Some(origin) if let Some(problem) = self.refusals.get(origin) => {
+                    progress.skip(1, &problem.detail)
+                }
+                Some(origin) => by_origin
+                    .entry(origin.into())
+                    .or_default()
+                    .push(message.sequence),
             }
         }
         // An origin gets one command per batch, and batches do not overlap, so its messages keep their order.
         for group in Vec::from_iter(by_origin).chunks(CONCURRENT_ORIGINS) {
             let mut commands = Vec::new();
             for (origin, sequences) in group {
-                let removal = Removal::Retry { to: origin.clone(), edited: None };
+                let removal = Removal::Retry {
+                    to: origin.clone(),
+                    edited: None,
+                };
                 commands.push(queue.remove(id, sequences.clone(), removal));
             }
             let mut failure = None;
@@ -236,8 +333,9 @@ impl Job {
 pub(super) fn advise_on_missing_origin(mut problem: Problem, origin: &str) -> Problem {
     let missing = format!("no queue \"{origin}\"");
     if problem.status == StatusCode::NOT_FOUND && problem.detail.contains(&missing) {
-        problem.detail =
-            format!("there is {missing} to return to; create it, or name another with `packhorse queue retry --to`");
+        problem.detail = format!(
+            "there is {missing} to return to; create it, or name another with `packhorse queue retry --to`"
+        );
     }
     problem
 }

@@ -23,15 +23,28 @@ const PAGE_GROUPS: usize = 10_000;
     get, path = "/api/v1/dead-letters",
     responses((status = 200, body = DeadLetterQueues, description = "Their names, in order"))
 ))]
-pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<DeadLetterQueues> {
-    Ok(Json(DeadLetterQueues { queues: queues(&app, request.caller.principal()).await? }))
+pub(crate) async fn list_queues(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<DeadLetterQueues> {
+    Ok(Json(DeadLetterQueues {
+        queues: queues(&app, request.caller.principal()).await?,
+    }))
 }
 
 /// Returns those that the user may browse.
 pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, Problem> {
     let mut names = Vec::new();
-    for reply in app.ask_each(Command::As { user: user.clone(), command: Box::new(Command::DeadLetterQueues) }).await? {
-        let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
+    for reply in app
+        .ask_each(Command::As {
+            user: user.clone(),
+            command: Box::new(Command::DeadLetterQueues),
+        })
+        .await?
+    {
+        let Reply::Queues(page) = reply else {
+            return Err(refusal(reply));
+        };
         names.extend(page.queues.into_iter().map(|queue| queue.name));
     }
     names.sort_unstable();
@@ -46,22 +59,32 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
 ))]
 pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
     request.query.allow(&["after"])?;
-    let (queue, started, mut scan, mut groups) =
-        (open(app, &request)?, Instant::now(), Scan::default(), SortedMap::new());
+    let (queue, started, mut scan, mut groups) = (
+        open(app, &request)?,
+        Instant::now(),
+        Scan::default(),
+        SortedMap::new(),
+    );
     scan.from = page_start(&request.query)?;
     let next = loop {
         let slice = queue.advance(&mut scan).await?;
         for message in slice.messages {
-            let Some(letter) = message.overlay.dead_letter else { continue };
-            let group = groups.entry((letter.reason, letter.address.clone())).or_insert_with(|| DeadLetterGroup {
-                reason: letter.reason.as_str().into(),
-                origin: letter.address.to_string(),
-                messages: 0,
-                oldest_age_ms: 0,
-                detail: letter.detail,
-            });
+            let Some(letter) = message.overlay.dead_letter else {
+                continue;
+            };
+            let group = groups
+                .entry((letter.reason, letter.address.clone()))
+                .or_insert_with(|| DeadLetterGroup {
+                    reason: letter.reason.as_str().into(),
+                    origin: letter.address.to_string(),
+                    messages: 0,
+                    oldest_age_ms: 0,
+                    detail: letter.detail,
+                });
             group.messages += 1;
-            group.oldest_age_ms = group.oldest_age_ms.max(message.now_ms.saturating_sub(message.head.arrived_ms));
+            group.oldest_age_ms = group
+                .oldest_age_ms
+                .max(message.now_ms.saturating_sub(message.head.arrived_ms));
         }
         if slice.next.is_none() || groups.len() >= PAGE_GROUPS || started.elapsed() >= PAGE_TIME {
             break slice.next.map(|next| (next - 1).to_string());

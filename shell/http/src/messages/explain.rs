@@ -16,8 +16,9 @@ use crate::request::ApiRequest;
 use axum::Json;
 use packhorse_api::messages::{Explanation, Finding};
 use packhorse_broker::{
-    BridgeDirection, BridgeReport, Cause, Command, Diagnosis, LaneFilter, LaneReport, LinkState, MessageCommand,
-    MessageReply, MessageReport, NetworkCommand, NetworkReply, Reply, RoutingCommand, Scan,
+    BridgeDirection, BridgeReport, Cause, Command, Diagnosis, LaneFilter, LaneReport, LinkState,
+    MessageCommand, MessageReply, MessageReport, NetworkCommand, NetworkReply, Reply,
+    RoutingCommand, Scan,
 };
 use packhorse_model::{Pattern, Sequence, ShardId, sort_by_key};
 
@@ -43,7 +44,9 @@ pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<
     let mut subject = Subject::new(app, &request)?;
     loop {
         if let Some((_, message)) = subject.find(0).await? {
-            return explain(&subject.queue, Some(message.sequence)).await.map(Json);
+            return explain(&subject.queue, Some(message.sequence))
+                .await
+                .map(Json);
         }
         if let Some(explanation) = among_dead_letters(&subject).await? {
             return Ok(Json(explanation));
@@ -59,10 +62,18 @@ async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Pr
     let (QueueHandle { app, user, name }, mut scan) = (&subject.queue, Scan::default());
     scan.origin = Some(crate::queues::resolve(app, name).await?);
     let had_sequence = |message: &MessageReport| {
-        message.overlay.dead_letter.as_ref().map(|letter| letter.sequence) == subject.sequence
+        message
+            .overlay
+            .dead_letter
+            .as_ref()
+            .map(|letter| letter.sequence)
+            == subject.sequence
     };
     for name in dead_letters::queues(app, user).await? {
-        let queue = QueueHandle { name, ..subject.queue.clone() };
+        let queue = QueueHandle {
+            name,
+            ..subject.queue.clone()
+        };
         let found = match subject.sequence {
             Some(_) => queue.find(scan.clone(), had_sequence).await?,
             None => subject.find_id(&queue, scan.clone()).await?,
@@ -71,14 +82,18 @@ async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Pr
             && let Some(letter) = &message.overlay.dead_letter
         {
             let main = dead_lettered(&queue.name, message.sequence, letter);
-            return Ok(Some(Explanation { main, ..explain(&queue, Some(message.sequence)).await? }));
+            return Ok(Some(Explanation {
+                main,
+                ..explain(&queue, Some(message.sequence)).await?
+            }));
         }
     }
     Ok(None)
 }
 
 async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Explanation, Problem> {
-    let MessageReply::Diagnosis(diagnosis) = queue.ask(MessageCommand::Explain(sequence)).await? else {
+    let MessageReply::Diagnosis(diagnosis) = queue.ask(MessageCommand::Explain(sequence)).await?
+    else {
         return Err(Problem::unexpected_reply());
     };
     let circumstances = investigate(queue, &diagnosis).await?;
@@ -87,8 +102,16 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
     if diagnosis.causes.contains(&Cause::Empty) {
         findings.extend(describe_bindings(queue, &diagnosis.queue.name).await?);
     }
-    let message = diagnosis.message.as_ref().map(|message| super::shapes::listed(message, &circumstances.links));
-    Ok(Explanation { queue: diagnosis.queue.name.clone(), main: findings.remove(0), also: findings, message })
+    let message = diagnosis
+        .message
+        .as_ref()
+        .map(|message| super::shapes::listed(message, &circumstances.links));
+    Ok(Explanation {
+        queue: diagnosis.queue.name.clone(),
+        main: findings.remove(0),
+        also: findings,
+        message,
+    })
 }
 
 /// Says what would fill an empty queue of AMQP 0-9-1.
@@ -99,17 +122,43 @@ async fn describe_bindings(
     const SHOWN: usize = 5;
     let mut all = exchanges::bindings(app, RoutingCommand::BindingsTo(name.into(), false)).await?;
     if all.is_empty() {
-        let why = format!("Queue {} has no binding, so it gets only what is sent to its name", quoted(name));
-        let declared = exchanges::declarations(app, vec![name.into()]).await?.pop().flatten();
-        return Ok(declared.map(|_| finding("bindings", false, why, "see `packhorse exchange bind --help`")));
+        let why = format!(
+            "Queue {} has no binding, so it gets only what is sent to its name",
+            quoted(name)
+        );
+        let declared = exchanges::declarations(app, vec![name.into()])
+            .await?
+            .pop()
+            .flatten();
+        return Ok(declared.map(|_| {
+            finding(
+                "bindings",
+                false,
+                why,
+                "see `packhorse exchange bind --help`",
+            )
+        }));
     }
     all.retain(|binding| !app.node.access().rights(user, &binding.source).is_empty());
-    let shown =
-        all.iter().take(SHOWN).map(|it| format!("exchange {} with the key {}", quoted(&it.source), quoted(&it.key)));
-    let shown = Vec::from_iter(shown.chain((all.len() > SHOWN).then(|| format!("and {} more", all.len() - SHOWN))));
+    let shown = all.iter().take(SHOWN).map(|it| {
+        format!(
+            "exchange {} with the key {}",
+            quoted(&it.source),
+            quoted(&it.key)
+        )
+    });
+    let shown = Vec::from_iter(
+        shown.chain((all.len() > SHOWN).then(|| format!("and {} more", all.len() - SHOWN))),
+    );
     let why = format!("Queue {} is bound to {}", quoted(name), shown.join(", "));
-    Ok((!all.is_empty())
-        .then(|| finding("bindings", false, why, "test a routing key with `packhorse exchange explain`")))
+    Ok((!all.is_empty()).then(|| {
+        finding(
+            "bindings",
+            false,
+            why,
+            "test a routing key with `packhorse exchange explain`",
+        )
+    }))
 }
 
 /// Looks up the links, branches, lanes and bridges that the causes refer to.
@@ -121,7 +170,11 @@ async fn investigate<'d>(
     let (mut is_paused, mut has_other_nodes) = (diagnosis.causes.contains(&Cause::Paused), false);
     for cause in &diagnosis.causes {
         match cause {
-            Cause::Held(holder) | Cause::NoCredit { oldest: Some(holder), .. } => links.push(holder.link),
+            Cause::Held(holder)
+            | Cause::NoCredit {
+                oldest: Some(holder),
+                ..
+            } => links.push(holder.link),
             Cause::NoCredit { link, .. }
             | Cause::Refused(link)
             | Cause::ExclusiveConsumer(link)
@@ -129,34 +182,62 @@ async fn investigate<'d>(
             Cause::InDoubt(txn) | Cause::InTransaction(txn) => {
                 for reply in app.gateway.ask_each(Command::TxFind(*txn)).await? {
                     if let Reply::Transactions(page) = reply {
-                        transactions.extend(page.transactions.into_iter().map(|report| report.view));
+                        transactions
+                            .extend(page.transactions.into_iter().map(|report| report.view));
                     }
                 }
             }
-            Cause::Scheduled(_) => is_paused = !pause::among(app, vec![diagnosis.queue.id]).await?.is_empty(),
+            Cause::Scheduled(_) => {
+                is_paused = !pause::among(app, vec![diagnosis.queue.id])
+                    .await?
+                    .is_empty()
+            }
             Cause::Empty => has_other_nodes = is_clustered(app).await?,
             Cause::NoConsumer => {
                 has_other_nodes = is_clustered(app).await?;
                 let mut bridges = network::bridges(app).await?.into_iter();
-                bridge =
-                    bridges.find(|bridge| bridge.state != LinkState::Up && forwards(bridge, &diagnosis.queue.name));
+                bridge = bridges.find(|bridge| {
+                    bridge.state != LinkState::Up && forwards(bridge, &diagnosis.queue.name)
+                });
             }
             _ => {}
         }
     }
-    let (lanes, incoming) = lanes_of(app, &diagnosis.queue.name).await?.into_iter().partition(|lane| lane.outgoing);
+    let (lanes, incoming) = lanes_of(app, &diagnosis.queue.name)
+        .await?
+        .into_iter()
+        .partition(|lane| lane.outgoing);
     let links = Links::fetch(app, user, links).await?;
-    Ok(Circumstances { diagnosis, links, transactions, lanes, incoming, bridge, is_paused, has_other_nodes })
+    Ok(Circumstances {
+        diagnosis,
+        links,
+        transactions,
+        lanes,
+        incoming,
+        bridge,
+        is_paused,
+        has_other_nodes,
+    })
 }
 
 async fn is_clustered(app: &App) -> Result<bool, Problem> {
-    Ok(!network::cluster(app, NetworkCommand::ClusterStatus).await?.peers.is_empty())
+    Ok(!network::cluster(app, NetworkCommand::ClusterStatus)
+        .await?
+        .peers
+        .is_empty())
 }
 
 async fn lanes_of(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
     let mut filter = LaneFilter::default();
     filter.queue = Some(queue.into());
-    match app.gateway.ask(ShardId(0), Command::Network(NetworkCommand::LaneList(filter))).await? {
+    match app
+        .gateway
+        .ask(
+            ShardId(0),
+            Command::Network(NetworkCommand::LaneList(filter)),
+        )
+        .await?
+    {
         Reply::Network(NetworkReply::Lanes { lanes, .. }) => Ok(lanes),
         other => Err(crate::api::refusal(other)),
     }
@@ -164,7 +245,11 @@ async fn lanes_of(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
 
 fn forwards(BridgeReport { definition, .. }: &BridgeReport, queue: &str) -> bool {
     let covers = |patterns: &[String]| {
-        patterns.iter().any(|text| Pattern::new(text).is_ok_and(|pattern| pattern.matches(queue)))
+        patterns
+            .iter()
+            .any(|text| Pattern::new(text).is_ok_and(|pattern| pattern.matches(queue)))
     };
-    definition.direction != BridgeDirection::Pull && covers(&definition.include) && !covers(&definition.exclude)
+    definition.direction != BridgeDirection::Pull
+        && covers(&definition.include)
+        && !covers(&definition.exclude)
 }

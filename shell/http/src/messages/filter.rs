@@ -21,7 +21,10 @@ const STATES: [(&str, MessageState); 10] = [
 ];
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
-    STATES.iter().find(|(_, other)| *other == state).map_or("gone", |(name, _)| name)
+    STATES
+        .iter()
+        .find(|(_, other)| *other == state)
+        .map_or("gone", |(name, _)| name)
 }
 
 /// A filter as users write it. A message must meet all conditions.
@@ -46,42 +49,85 @@ impl Conditions {
     /// Reads the conditions of a query that may also have the parameters `others`. Forms send unused fields empty.
     pub(super) fn from_query(query: &Parameters, others: &[&str]) -> Result<Conditions, Problem> {
         query.allow(&[&Conditions::NAMES, others].concat())?;
-        let [state, selector, search, reason, origin] =
-            Conditions::NAMES.map(|name| query.get(name).filter(|text| !text.trim().is_empty()).cloned());
-        Ok(Conditions { state, selector, search, reason, origin })
+        let [state, selector, search, reason, origin] = Conditions::NAMES.map(|name| {
+            query
+                .get(name)
+                .filter(|text| !text.trim().is_empty())
+                .cloned()
+        });
+        Ok(Conditions {
+            state,
+            selector,
+            search,
+            reason,
+            origin,
+        })
     }
 
     /// Returns the names and values of the conditions that are set.
     pub(super) fn given(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let values = [&self.state, &self.selector, &self.search, &self.reason, &self.origin];
-        Conditions::NAMES.into_iter().zip(values).filter_map(|(name, value)| Some((name, value.as_ref()?)))
+        let values = [
+            &self.state,
+            &self.selector,
+            &self.search,
+            &self.reason,
+            &self.origin,
+        ];
+        Conditions::NAMES
+            .into_iter()
+            .zip(values)
+            .filter_map(|(name, value)| Some((name, value.as_ref()?)))
     }
 
     /// Returns the part that the broker applies, and the rest.
     pub(super) fn parse(self) -> Result<(Scan, Filter), Problem> {
         let mut scan = Scan::default();
         let states = self.state.iter().flat_map(|states| states.split(','));
-        scan.states = states.map(|state| keyword("state", state, &STATES)).collect::<Result<_, _>>()?;
-        let reasons: Vec<_> = Reason::VARIANTS.iter().map(|reason| (reason.as_str(), reason.as_str())).collect();
-        scan.reason = self.reason.map(|reason| keyword("reason", &reason, &reasons)).transpose()?.map(Into::into);
+        scan.states = states
+            .map(|state| keyword("state", state, &STATES))
+            .collect::<Result<_, _>>()?;
+        let reasons: Vec<_> = Reason::VARIANTS
+            .iter()
+            .map(|reason| (reason.as_str(), reason.as_str()))
+            .collect();
+        scan.reason = self
+            .reason
+            .map(|reason| keyword("reason", &reason, &reasons))
+            .transpose()?
+            .map(Into::into);
         scan.origin = self.origin;
         let selector = self.selector.as_deref().map(Selector::parse).transpose();
-        let selector = selector.map_err(|error| Problem::bad("invalid-selector", error.to_string()))?;
+        let selector =
+            selector.map_err(|error| Problem::bad("invalid-selector", error.to_string()))?;
         scan.content_bytes = match (&self.search, &selector) {
             (Some(_), _) => MAX_MESSAGE_BYTES,
             (None, Some(_)) => PREFIX_BYTES,
             (None, None) => 0,
         };
-        Ok((scan, Filter { selector, search: self.search.map(|text| text.to_lowercase()), sequences: None }))
+        Ok((
+            scan,
+            Filter {
+                selector,
+                search: self.search.map(|text| text.to_lowercase()),
+                sequences: None,
+            },
+        ))
     }
 }
 
 fn keyword<T: Copy>(key: &str, text: &str, known: &[(&str, T)]) -> Result<T, Problem> {
     let word = text.trim().to_ascii_lowercase().replace(['_', ' '], "-");
-    known.iter().find(|(name, _)| *name == word).map(|(_, value)| *value).ok_or_else(|| {
-        let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
-        Problem::bad("invalid-parameter", format!("{key} {text:?}: must be one of {}", names.join(", ")))
-    })
+    known
+        .iter()
+        .find(|(name, _)| *name == word)
+        .map(|(_, value)| *value)
+        .ok_or_else(|| {
+            let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
+            Problem::bad(
+                "invalid-parameter",
+                format!("{key} {text:?}: must be one of {}", names.join(", ")),
+            )
+        })
 }
 
 pub(super) struct Filter {
@@ -99,10 +145,18 @@ impl Filter {
     pub(super) fn matches(&self, message: &MessageReport) -> bool {
         // An unreadable message would match `color IS NULL`.
         (message.content.is_some() || !self.reads_content())
-            && self.sequences.as_ref().is_none_or(|sequences| sequences.contains(&message.sequence))
-            && self.selector.as_ref().is_none_or(|selector| message.matches(selector))
+            && self
+                .sequences
+                .as_ref()
+                .is_none_or(|sequences| sequences.contains(&message.sequence))
+            && self
+                .selector
+                .as_ref()
+                .is_none_or(|selector| message.matches(selector))
             && self.search.as_ref().is_none_or(|text| {
-                String::from_utf8_lossy(&json::body(&message.stored())).to_lowercase().contains(text)
+                String::from_utf8_lossy(&json::body(&message.stored()))
+                    .to_lowercase()
+                    .contains(text)
             })
     }
 }

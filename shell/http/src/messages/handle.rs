@@ -4,7 +4,9 @@ use crate::access::Caller;
 use crate::api::{App, refusal};
 use crate::problem::Problem;
 use packhorse_access::{Error, Principal, Role};
-use packhorse_broker::{Command, MessageCommand, MessageReply, MessageReport, NewMessage, Removal, Reply, Scan, Slice};
+use packhorse_broker::{
+    Command, MessageCommand, MessageReply, MessageReport, NewMessage, Removal, Reply, Scan, Slice,
+};
 use packhorse_model::{QueueId, Sequence};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -29,18 +31,34 @@ impl QueueHandle {
     ) -> Result<(), Problem> {
         let access = self.app.node.access();
         match access.check_user_id(&self.user, message.user_id()) {
-            Err(error) if access.role(&self.user) != Some(Role::Admin) => Err(error.kind.error(explain(error)).into()),
+            Err(error) if access.role(&self.user) != Some(Role::Admin) => {
+                Err(error.kind.error(explain(error)).into())
+            }
             _ => Ok(()),
         }
     }
 
     pub(crate) fn new(app: Arc<App>, caller: &Caller, name: String) -> QueueHandle {
-        QueueHandle { app, user: caller.principal().clone(), name }
+        QueueHandle {
+            app,
+            user: caller.principal().clone(),
+            name,
+        }
     }
 
     pub(super) async fn ask(&self, command: MessageCommand) -> Result<MessageReply, Problem> {
-        let command = Box::new(Command::Messages { queue: self.name.clone(), command });
-        match self.app.ask(Command::As { user: self.user.clone(), command }).await? {
+        let command = Box::new(Command::Messages {
+            queue: self.name.clone(),
+            command,
+        });
+        match self
+            .app
+            .ask(Command::As {
+                user: self.user.clone(),
+                command,
+            })
+            .await?
+        {
             Reply::Messages(reply) => Ok(reply),
             other => Err(refusal(other)),
         }
@@ -59,7 +77,12 @@ impl QueueHandle {
         sequences: Vec<Sequence>,
         removal: Removal,
     ) -> Result<Changed, Problem> {
-        self.change(MessageCommand::Remove { queue, sequences, removal }).await
+        self.change(MessageCommand::Remove {
+            queue,
+            sequences,
+            removal,
+        })
+        .await
     }
 
     /// Waits until a scan that reads whole large messages may run. Other scans need no permit.

@@ -22,18 +22,30 @@ const READABLE_BYTES: u64 = 1 << 20;
 
 /// Returns whether this is the message id, as JSON shows it or as a JMS client prints it.
 pub(super) fn has_id(message: &StoredMessage<'_>, wanted: &str) -> bool {
-    let id = message.view().and_then(|view| view.properties().message_id).map(id_json);
-    message.jms_id().as_deref() == Some(wanted) || id.is_some_and(|id| id == wanted || id["base64"] == wanted)
+    let id = message
+        .view()
+        .and_then(|view| view.properties().message_id)
+        .map(id_json);
+    message.jms_id().as_deref() == Some(wanted)
+        || id.is_some_and(|id| id == wanted || id["base64"] == wanted)
 }
 
 /// Returns the body as far as it was read: text and binary data as they are, and other values as JSON.
 pub(super) fn body(message: &StoredMessage<'_>) -> Vec<u8> {
     let message = &*message.as_amqp10();
-    let Some(view) = message.view() else { return message.content.as_deref().unwrap_or_default().into() };
+    let Some(view) = message.view() else {
+        return message.content.as_deref().unwrap_or_default().into();
+    };
     if !message.is_complete() {
-        return view.bytes().get(view.layout().body_start() + BODY_FRAMING_BYTES..).unwrap_or_default().into();
+        return view
+            .bytes()
+            .get(view.layout().body_start() + BODY_FRAMING_BYTES..)
+            .unwrap_or_default()
+            .into();
     }
-    join_body(&view, |value| value.as_binary().or(value.as_text().map(str::as_bytes)))
+    join_body(&view, |value| {
+        value.as_binary().or(value.as_text().map(str::as_bytes))
+    })
 }
 
 /// Concatenates the body sections. A value for which `plain` has no bytes is written as JSON.
@@ -42,7 +54,9 @@ fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a 
     for section in view.body() {
         match section {
             BodySection::Data(bytes) => body.extend_from_slice(bytes),
-            BodySection::Value(value) if let Some(bytes) = plain(value) => body.extend_from_slice(bytes),
+            BodySection::Value(value) if let Some(bytes) = plain(value) => {
+                body.extend_from_slice(bytes)
+            }
             _ => body.extend_from_slice(section_json(section).to_string().as_bytes()),
         }
     }
@@ -52,7 +66,10 @@ fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a 
 /// Returns the header, the properties and the annotations, and the body if `with_body` and it is complete.
 pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
     let message = &*message.as_amqp10();
-    let encoded = message.encoded().filter(|_| message.head.message_format == 0).unwrap_or_default();
+    let encoded = message
+        .encoded()
+        .filter(|_| message.head.message_format == 0)
+        .unwrap_or_default();
     let total = message.is_complete().then_some(encoded.len() as u64);
     let mut object = match MessageView::parse_prefix(&encoded, total, &lenient_limits()) {
         Ok(Some(view)) if with_body && message.is_complete() => message_json(&view),
@@ -77,19 +94,30 @@ pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
 
 /// Returns an object from which [`parse`] restores the content byte for byte, or `None` if the
 /// content is incomplete.
-pub(super) fn export(message: &StoredMessage<'_>, sequence: Sequence, due_in_ms: Option<u64>) -> Option<Json> {
+pub(super) fn export(
+    message: &StoredMessage<'_>,
+    sequence: Sequence,
+    due_in_ms: Option<u64>,
+) -> Option<Json> {
     let readable = message.is_complete().then(|| message.as_amqp10())?;
     let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
     if let Some(original) = Original::of(&message.head) {
-        object.insert(original.field.into(), BASE64_STANDARD.encode((original.export)(message)?).into());
+        object.insert(
+            original.field.into(),
+            BASE64_STANDARD.encode((original.export)(message)?).into(),
+        );
     } else if parse(object.clone()).ok().map(|parsed| parsed.content()) != message.content {
-        object.insert("amqp".into(), BASE64_STANDARD.encode(message.encoded()?).into());
+        object.insert(
+            "amqp".into(),
+            BASE64_STANDARD.encode(message.encoded()?).into(),
+        );
     }
     if message.head.message_format != 0 {
         object.insert("message_format".into(), message.head.message_format.into());
     }
-    let states_delay =
-        object.get("annotations").is_some_and(|annotations| annotations.get("x-opt-delivery-delay").is_some());
+    let states_delay = object
+        .get("annotations")
+        .is_some_and(|annotations| annotations.get("x-opt-delivery-delay").is_some());
     if let Some(delay_ms) = due_in_ms.or(states_delay.then_some(0)) {
         object.insert("delay_ms".into(), delay_ms.into());
     }
@@ -108,11 +136,17 @@ fn head_json(view: &MessageView<'_>) -> Object {
     let (header, properties) = (view.header(), view.properties());
     let fields = [
         ("durable", json!(header.durable.unwrap_or(false))),
-        ("priority", json!(header.priority.unwrap_or(DEFAULT_PRIORITY))),
+        (
+            "priority",
+            json!(header.priority.unwrap_or(DEFAULT_PRIORITY)),
+        ),
         ("delivery_count", json!(header.delivery_count.unwrap_or(0))),
         ("ttl_ms", json!(header.ttl)),
         ("message_id", json!(properties.message_id.map(id_json))),
-        ("correlation_id", json!(properties.correlation_id.map(id_json))),
+        (
+            "correlation_id",
+            json!(properties.correlation_id.map(id_json)),
+        ),
         ("to", json!(properties.to)),
         ("reply_to", json!(properties.reply_to)),
         ("subject", json!(properties.subject)),
@@ -120,11 +154,24 @@ fn head_json(view: &MessageView<'_>) -> Object {
         ("content_encoding", json!(properties.content_encoding)),
         ("group_id", json!(properties.group_id)),
         ("creation_time", json!(properties.creation_time)),
-        ("absolute_expiry_time", json!(properties.absolute_expiry_time)),
-        ("properties", json!(view.application_properties().map(map_json))),
-        ("annotations", json!(view.message_annotations().map(map_json))),
+        (
+            "absolute_expiry_time",
+            json!(properties.absolute_expiry_time),
+        ),
+        (
+            "properties",
+            json!(view.application_properties().map(map_json)),
+        ),
+        (
+            "annotations",
+            json!(view.message_annotations().map(map_json)),
+        ),
     ];
-    fields.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.into(), value)).collect()
+    fields
+        .into_iter()
+        .filter(|(_, value)| !value.is_null())
+        .map(|(key, value)| (key.into(), value))
+        .collect()
 }
 
 fn body_json(view: &MessageView<'_>) -> Json {
@@ -150,18 +197,25 @@ fn id_json(id: MessageId<'_>) -> Json {
 }
 
 fn key_text(key: &Value<'_>) -> String {
-    key.as_text().map_or_else(|| value_json(key).to_string(), Into::into)
+    key.as_text()
+        .map_or_else(|| value_json(key).to_string(), Into::into)
 }
 
 fn map_json(map: Map<'_>) -> Json {
-    map.iter().map(|(key, value)| (key_text(&key), value_json(&value))).collect()
+    map.iter()
+        .map(|(key, value)| (key_text(&key), value_json(&value)))
+        .collect()
 }
 
 /// Returns an AMQP 1.0 value as JSON. Integers that JSON readers cannot hold exactly become strings.
 pub fn value_json(value: &Value<'_>) -> Json {
     const EXACT: i128 = 1 << 53;
     if let Some(number) = value.as_integer() {
-        return if number.abs() <= EXACT { (number as i64).into() } else { number.to_string().into() };
+        return if number.abs() <= EXACT {
+            (number as i64).into()
+        } else {
+            number.to_string().into()
+        };
     }
     match value.data() {
         Data::Null => Json::Null,
@@ -185,5 +239,8 @@ fn uuid_json(bytes: [u8; 16]) -> Json {
 }
 
 fn binary_json(bytes: &[u8]) -> Json {
-    str::from_utf8(bytes).map_or_else(|_| json!({ "base64": BASE64_STANDARD.encode(bytes) }), Json::from)
+    str::from_utf8(bytes).map_or_else(
+        |_| json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+        Json::from,
+    )
 }

@@ -37,7 +37,10 @@ pub(crate) async fn resume(app: Shared, request: ApiRequest) -> Answer<Paused> {
 async fn set(app: Shared, request: ApiRequest, paused: bool) -> Answer<Paused> {
     let queue = open(app, &request)?;
     queue.change(MessageCommand::Pause(paused)).await?;
-    Ok(Json(Paused { name: resolve(&queue.app, &queue.name).await?, paused }))
+    Ok(Json(Paused {
+        name: resolve(&queue.app, &queue.name).await?,
+        paused,
+    }))
 }
 
 /// Returns those of the queues that are paused.
@@ -46,7 +49,9 @@ pub(crate) async fn among(app: &App, queues: Vec<QueueId>) -> Result<SortedSet<Q
     // As in `Caller::command`, a gateway that is embedded without the runtime gets only the plain queue commands.
     if app.node.accounts().is_some() {
         for reply in app.gateway.ask_each(Command::QueuesPaused(queues)).await? {
-            let Reply::Paused(ids) = reply else { return Err(refusal(reply)) };
+            let Reply::Paused(ids) = reply else {
+                return Err(refusal(reply));
+            };
             paused.extend(ids);
         }
     }

@@ -7,7 +7,13 @@ use packhorse_broker::{QueueReport, Rates};
 /// Rates within this factor of each other count as equal.
 const TOLERANCE: f64 = 1.05;
 
-pub(super) fn describe(queue: &QueueReport, Rates { enqueued, acknowledged }: Rates) -> Finding {
+pub(super) fn describe(
+    queue: &QueueReport,
+    Rates {
+        enqueued,
+        acknowledged,
+    }: Rates,
+) -> Finding {
     let (name, depth, growth) = (&queue.name, queue.counters.depth, enqueued - acknowledged);
     let rates = format!(
         "Queue {} receives {} and its consumers take {}",
@@ -16,28 +22,56 @@ pub(super) fn describe(queue: &QueueReport, Rates { enqueued, acknowledged }: Ra
         per_second(acknowledged)
     );
     let slow = |outlook: &str| {
-        finding("slow-consumer", true, format!("{rates}, {outlook}"), "add consumers or make them faster")
+        finding(
+            "slow-consumer",
+            true,
+            format!("{rates}, {outlook}"),
+            "add consumers or make them faster",
+        )
     };
-    let fine = |outlook: &str| finding("delivering", false, format!("{rates}, {outlook}"), NO_ACTION);
+    let fine = |outlook: &str| {
+        finding(
+            "delivering",
+            false,
+            format!("{rates}, {outlook}"),
+            NO_ACTION,
+        )
+    };
     if queue.full.is_some() || queue.counters.blocked_producers > 0 {
         slow("and it is full now")
     } else if enqueued > acknowledged * TOLERANCE {
         slow(&match free_messages(queue) {
             Some(free) => format!("so it will be full in about {}", time_for(free, growth)),
-            None => format!("so it grows by {} until the disk is full, because it has no limit", per_second(growth)),
+            None => format!(
+                "so it grows by {} until the disk is full, because it has no limit",
+                per_second(growth)
+            ),
         })
     } else if acknowledged > enqueued * TOLERANCE {
-        fine(&format!("so it will be empty in about {}", time_for(depth, -growth)))
+        fine(&format!(
+            "so it will be empty in about {}",
+            time_for(depth, -growth)
+        ))
     } else {
         fine(&format!("so its depth stays near {depth}"))
     }
 }
 
 /// Returns how many more messages of the current mean size fit, or `None` without a limit.
-fn free_messages(QueueReport { settings, counters, .. }: &QueueReport) -> Option<u64> {
+fn free_messages(
+    QueueReport {
+        settings, counters, ..
+    }: &QueueReport,
+) -> Option<u64> {
     let mean_bytes = (counters.bytes / counters.depth.max(1)).max(1);
-    let by_count = settings.limits.max_messages.map(|max| max.saturating_sub(counters.depth + counters.staged));
-    let by_size = settings.limits.max_bytes.map(|max| max.saturating_sub(counters.bytes) / mean_bytes);
+    let by_count = settings
+        .limits
+        .max_messages
+        .map(|max| max.saturating_sub(counters.depth + counters.staged));
+    let by_size = settings
+        .limits
+        .max_bytes
+        .map(|max| max.saturating_sub(counters.bytes) / mean_bytes);
     by_count.into_iter().chain(by_size).min()
 }
 
@@ -46,6 +80,10 @@ fn time_for(messages: u64, rate: f64) -> String {
 }
 
 fn per_second(rate: f64) -> String {
-    let decimals = if rate == 0.0 || rate >= 10.0 { 0 } else { 1 + usize::from(rate < 1.0) };
+    let decimals = if rate == 0.0 || rate >= 10.0 {
+        0
+    } else {
+        1 + usize::from(rate < 1.0)
+    };
     format!("{rate:.decimals$} messages/s")
 }

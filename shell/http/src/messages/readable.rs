@@ -16,11 +16,14 @@ const TIMES: &[&str] = &[
 
 /// Returns the value of a message's field as a date in UTC, if that field is a time.
 pub fn message_date(field: &str, value: &Value) -> Option<String> {
-    let ms = value.as_i64().filter(|ms| *ms != 0 && TIMES.contains(&field))?;
+    let ms = value
+        .as_i64()
+        .filter(|ms| *ms != 0 && TIMES.contains(&field))?;
     Some(DateTime::from_timestamp_millis(ms)?.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
 
 /// Returns whether a body is not text. An incomplete one may end within a character.
 pub(super) fn is_binary(body: &[u8], is_complete: bool) -> bool {
-    body.contains(&0) || str::from_utf8(body).is_err_and(|error| is_complete || error.error_len().is_some())
+    body.contains(&0)
+        || str::from_utf8(body).is_err_and(|error| is_complete || error.error_len().is_some())
 }

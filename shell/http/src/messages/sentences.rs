@@ -3,7 +3,9 @@
 use super::rates;
 use crate::clients::Links;
 use packhorse_api::messages::Finding;
-use packhorse_broker::{BridgeReport, Cause, ClientId, Diagnosis, Holder, LaneReport, Limit, LinkState, OnFull, View};
+use packhorse_broker::{
+    BridgeReport, Cause, ClientId, Diagnosis, Holder, LaneReport, Limit, LinkState, OnFull, View,
+};
 use packhorse_model::{DeadLetter, Sequence, TxnId};
 
 /// A delivery or a transaction that has been open for this long counts as stuck.
@@ -13,7 +15,11 @@ pub(super) const NO_ACTION: &str = "no action is needed";
 const PROGRESSING: &str = "the consumers are working steadily, so no action is needed";
 
 pub(super) fn finding(cause: &'static str, stuck: bool, why: String, remedy: &str) -> Finding {
-    Finding { cause: cause.into(), stuck, explanation: format!("{why}; {remedy}.") }
+    Finding {
+        cause: cause.into(),
+        stuck,
+        explanation: format!("{why}; {remedy}."),
+    }
 }
 
 /// A diagnosis, and what other shards know about its causes.
@@ -37,7 +43,9 @@ impl Circumstances<'_> {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let causes = &self.diagnosis.causes;
         let at_peer = self.waiting_at_peer();
-        let local = causes.iter().filter(|cause| **cause != Cause::Empty || at_peer.is_none());
+        let local = causes
+            .iter()
+            .filter(|cause| **cause != Cause::Empty || at_peer.is_none());
         let rates = self.describe_rates();
         let others = local.filter(|cause| rates.is_none() || !self.is_explained_by_rates(cause));
         let mut findings: Vec<_> = others.map(|cause| self.describe(cause)).collect();
@@ -51,11 +59,20 @@ impl Circumstances<'_> {
 
     /// Describes the rates, if what was asked about waits for consumers that work steadily.
     fn describe_rates(&self) -> Option<Finding> {
-        let Diagnosis { queue, message, causes, rates, .. } = self.diagnosis;
+        let Diagnosis {
+            queue,
+            message,
+            causes,
+            rates,
+            ..
+        } = self.diagnosis;
         let is_held = |cause: &Cause| matches!(cause, Cause::Held(_));
-        let applies =
-            causes.iter().any(|cause| self.is_explained_by_rates(cause) && !(message.is_some() && is_held(cause)));
-        rates.filter(|_| applies && !self.is_paused).map(|rates| rates::describe(queue, rates))
+        let applies = causes.iter().any(|cause| {
+            self.is_explained_by_rates(cause) && !(message.is_some() && is_held(cause))
+        });
+        rates
+            .filter(|_| applies && !self.is_paused)
+            .map(|rates| rates::describe(queue, rates))
     }
 
     /// Returns whether a cause is normal while consumers work steadily.
@@ -63,7 +80,9 @@ impl Circumstances<'_> {
         match cause {
             Cause::Delivering | Cause::NoCredit { .. } | Cause::ExclusiveConsumer(_) => true,
             Cause::Held(holder) => self.is_prefetched(holder),
-            Cause::InTransaction(txn) => self.transaction(*txn).is_none_or(|view| view.age_ms < STUCK_MS),
+            Cause::InTransaction(txn) => self
+                .transaction(*txn)
+                .is_none_or(|view| view.age_ms < STUCK_MS),
             _ => false,
         }
     }
@@ -71,34 +90,53 @@ impl Circumstances<'_> {
     /// Returns whether a delivery has been held no longer than steady consumers need for all that they hold.
     fn is_prefetched(&self, holder: &Holder) -> bool {
         let acquired = self.diagnosis.queue.counters.acquired as f64;
-        self.diagnosis
-            .rates
-            .is_some_and(|rates| holder.held_ms < STUCK_MS + (acquired / rates.acknowledged * 1000.0) as u64)
+        self.diagnosis.rates.is_some_and(|rates| {
+            holder.held_ms < STUCK_MS + (acquired / rates.acknowledged * 1000.0) as u64
+        })
     }
 
     /// Describes the largest backlog that another broker has for this queue.
     fn waiting_at_peer(&self) -> Option<Finding> {
-        let lane = self.incoming.iter().max_by_key(|lane| lane.traffic.backlog)?;
+        let lane = self
+            .incoming
+            .iter()
+            .max_by_key(|lane| lane.traffic.backlog)?;
         if lane.traffic.backlog == 0 || self.diagnosis.message.is_some() || self.is_paused {
             return None;
         }
-        let why = format!("{} waiting at peer {}", self.subject(lane.traffic.backlog), quoted(&lane.peer));
+        let why = format!(
+            "{} waiting at peer {}",
+            self.subject(lane.traffic.backlog),
+            quoted(&lane.peer)
+        );
         let counters = &self.diagnosis.queue.counters;
         Some(match &lane.stall {
             None => finding("moving", false, format!("{why} to move here"), NO_ACTION),
             Some(stall) if stall.code != "no-demand" => {
-                let cause =
-                    if matches!(stall.code, "target-full" | "disk-full") { "target-full" } else { "bridge-down" };
+                let cause = if matches!(stall.code, "target-full" | "disk-full") {
+                    "target-full"
+                } else {
+                    "bridge-down"
+                };
                 let remedy = format!("fix that, and watch `packhorse lane show {}`", lane.id);
-                finding(cause, true, format!("{why} to move here, but {}", unmarked(&stall.text)), &remedy)
+                finding(
+                    cause,
+                    true,
+                    format!("{why} to move here, but {}", unmarked(&stall.text)),
+                    &remedy,
+                )
             }
             Some(_) if counters.consumers == 0 => {
-                let why = format!("{why}, and queue {} has no consumer here", quoted(&self.diagnosis.queue.name));
+                let why = format!(
+                    "{why}, and queue {} has no consumer here",
+                    quoted(&self.diagnosis.queue.name)
+                );
                 finding("no-consumer", false, why, "start a consumer here or there")
             }
             Some(_) => {
                 let why = format!("{why}, because no consumer here has credit for more");
-                let remedy = "the consumers must acknowledge messages and grant credit, or add a consumer";
+                let remedy =
+                    "the consumers must acknowledge messages and grant credit, or add a consumer";
                 finding("no-credit", !self.is_busy(), why, remedy)
             }
         })
@@ -107,7 +145,10 @@ impl Circumstances<'_> {
     /// Returns whether consumers hold messages, and none for long.
     fn is_busy(&self) -> bool {
         let is_recent = |holder: &Holder| holder.held_ms < STUCK_MS || self.is_prefetched(holder);
-        self.diagnosis.causes.iter().any(|cause| matches!(cause, Cause::Held(holder) if is_recent(holder)))
+        self.diagnosis
+            .causes
+            .iter()
+            .any(|cause| matches!(cause, Cause::Held(holder) if is_recent(holder)))
     }
 
     fn describe(&self, cause: &Cause) -> Finding {
@@ -115,41 +156,79 @@ impl Circumstances<'_> {
         let (queue, next) = (quoted(name), self.next_message());
         match cause {
             Cause::Empty if self.has_other_nodes => {
-                let remedy = "any messages on other nodes move here only while a consumer here has credit";
-                finding("empty", false, format!("Queue {queue} is empty on this node"), remedy)
+                let remedy =
+                    "any messages on other nodes move here only while a consumer here has credit";
+                finding(
+                    "empty",
+                    false,
+                    format!("Queue {queue} is empty on this node"),
+                    remedy,
+                )
             }
-            Cause::Empty => finding("empty", false, format!("Queue {queue} is empty"), "nothing is waiting"),
+            Cause::Empty => finding(
+                "empty",
+                false,
+                format!("Queue {queue} is empty"),
+                "nothing is waiting",
+            ),
             Cause::Delivering => {
-                let why = format!("{} being delivered in order", self.subject(counters.depth + counters.staged));
+                let why = format!(
+                    "{} being delivered in order",
+                    self.subject(counters.depth + counters.staged)
+                );
                 finding("delivering", false, why, NO_ACTION)
             }
             Cause::Paused => {
                 let why = if counters.ready == 0 && self.diagnosis.message.is_none() {
                     format!("Queue {queue} is paused and has no ready messages")
                 } else {
-                    format!("{} waiting because queue {queue} is paused", self.subject(counters.ready))
+                    format!(
+                        "{} waiting because queue {queue} is paused",
+                        self.subject(counters.ready)
+                    )
                 };
-                finding("paused", true, why, &format!("resume it with `packhorse queue resume {}`", quote(name)))
+                finding(
+                    "paused",
+                    true,
+                    why,
+                    &format!("resume it with `packhorse queue resume {}`", quote(name)),
+                )
             }
             Cause::NoConsumer => self.no_consumer(),
             Cause::NoCredit { link, oldest } => self.no_credit(*link, *oldest),
             Cause::NoMatchingSelector(selectors) => {
-                let why = format!("{next} matches no consumer's selector ({})", quoted(&selectors.join(" | ")));
-                let remedy = "attach a consumer with a matching selector, or move or delete the message";
+                let why = format!(
+                    "{next} matches no consumer's selector ({})",
+                    quoted(&selectors.join(" | "))
+                );
+                let remedy =
+                    "attach a consumer with a matching selector, or move or delete the message";
                 finding("no-matching-selector", true, why, remedy)
             }
             Cause::Refused(link) => {
                 let consumer = self.consumer(*link);
-                let why = format!("{next} was refused as undeliverable by every consumer, such as {consumer}");
-                finding("refused", true, why, "attach another consumer, or move or delete the message")
+                let why = format!(
+                    "{next} was refused as undeliverable by every consumer, such as {consumer}"
+                );
+                finding(
+                    "refused",
+                    true,
+                    why,
+                    "attach another consumer, or move or delete the message",
+                )
             }
-            Cause::GroupOwner { group, owner } => {
-                self.reserved("group-owner", &format!("the owner of group {}", quoted(group)), *owner)
-            }
+            Cause::GroupOwner { group, owner } => self.reserved(
+                "group-owner",
+                &format!("the owner of group {}", quoted(group)),
+                *owner,
+            ),
             Cause::Home(home) => {
                 let why = match home {
                     Some(home) => {
-                        format!("{next} waits for the queue's home, node {}, to choose a consumer", quoted(home))
+                        format!(
+                            "{next} waits for the queue's home, node {}, to choose a consumer",
+                            quoted(home)
+                        )
                     }
                     None => format!("{next} waits for the cluster to give the queue a home"),
                 };
@@ -161,11 +240,28 @@ impl Circumstances<'_> {
                 )
             }
             Cause::GroupAtPeer(group) => {
-                let why = format!("{next} is reserved for the owner of group {} on another broker", quoted(group));
-                finding("group-owner", true, why, "it moves when the consumer there has credit or leaves")
+                let why = format!(
+                    "{next} is reserved for the owner of group {} on another broker",
+                    quoted(group)
+                );
+                finding(
+                    "group-owner",
+                    true,
+                    why,
+                    "it moves when the consumer there has credit or leaves",
+                )
             }
-            Cause::ExclusiveConsumer(link) => self.reserved("exclusive-consumer", "the exclusive consumer", *link),
-            Cause::Held(holder @ Holder { link, sequence, held_ms, .. }) => {
+            Cause::ExclusiveConsumer(link) => {
+                self.reserved("exclusive-consumer", "the exclusive consumer", *link)
+            }
+            Cause::Held(
+                holder @ Holder {
+                    link,
+                    sequence,
+                    held_ms,
+                    ..
+                },
+            ) => {
                 let why = format!(
                     "Message {sequence} has been held by {} for {} without an acknowledgement",
                     self.consumer(*link),
@@ -174,28 +270,57 @@ impl Circumstances<'_> {
                 let close = format!("`packhorse link close {link}` returns it to the queue");
                 match *held_ms {
                     _ if self.is_prefetched(holder) => finding("held", false, why, PROGRESSING),
-                    ..STUCK_MS => {
-                        finding("held", false, why, &format!("this is normal, but if the consumer hangs, {close}"))
-                    }
-                    _ => finding("held", true, why, &format!("the consumer must settle it, or {close}")),
+                    ..STUCK_MS => finding(
+                        "held",
+                        false,
+                        why,
+                        &format!("this is normal, but if the consumer hangs, {close}"),
+                    ),
+                    _ => finding(
+                        "held",
+                        true,
+                        why,
+                        &format!("the consumer must settle it, or {close}"),
+                    ),
                 }
             }
             Cause::Scheduled(ms) => {
-                let which = if self.diagnosis.message.is_some() { "it" } else { "the next one" };
-                let why = format!("{} scheduled for later delivery", self.subject(counters.scheduled));
-                finding("scheduled", false, why, &format!("{which} becomes ready in {}", duration(*ms)))
+                let which = if self.diagnosis.message.is_some() {
+                    "it"
+                } else {
+                    "the next one"
+                };
+                let why = format!(
+                    "{} scheduled for later delivery",
+                    self.subject(counters.scheduled)
+                );
+                finding(
+                    "scheduled",
+                    false,
+                    why,
+                    &format!("{which} becomes ready in {}", duration(*ms)),
+                )
             }
             Cause::InTransaction(txn) => self.in_transaction(*txn),
             Cause::InDoubt(txn) => self.in_doubt(*txn),
             Cause::Moving(lane) => self.moving(lane),
             Cause::TargetFull { target, waiting } => {
                 let (subject, target) = (self.subject(*waiting), quoted(target));
-                let why = format!("{subject} waiting to be dead-lettered, but the target queue {target} is full");
-                finding("target-full", true, why, "retry or delete messages there, or raise its limit")
+                let why = format!(
+                    "{subject} waiting to be dead-lettered, but the target queue {target} is full"
+                );
+                finding(
+                    "target-full",
+                    true,
+                    why,
+                    "retry or delete messages there, or raise its limit",
+                )
             }
             Cause::Full => self.full(),
             Cause::Damaged(sequence) => {
-                let why = format!("Message {sequence} is damaged: its body failed its checksum or cannot be read");
+                let why = format!(
+                    "Message {sequence} is damaged: its body failed its checksum or cannot be read"
+                );
                 let remedy = format!(
                     "restore the data from a backup, or drop it with `packhorse message delete {} {sequence}`",
                     quote(name)
@@ -218,44 +343,87 @@ impl Circumstances<'_> {
         self.diagnosis
             .message
             .as_ref()
-            .map_or("The oldest ready message".into(), |message| format!("Message {}", message.sequence))
+            .map_or("The oldest ready message".into(), |message| {
+                format!("Message {}", message.sequence)
+            })
     }
 
     fn consumer(&self, link: ClientId) -> String {
         match self.links.get(link).map(|client| &client.connection) {
             Some(client) => {
-                format!("{} (user {}, {}, link {link})", quoted(&client.container), unmarked(&client.user), client.peer)
+                format!(
+                    "{} (user {}, {}, link {link})",
+                    quoted(&client.container),
+                    unmarked(&client.user),
+                    client.peer
+                )
             }
             None => format!("link {link}"),
         }
     }
 
     fn no_consumer(&self) -> Finding {
-        let (name, subject) = (&self.diagnosis.queue.name, self.subject(self.diagnosis.queue.counters.ready));
-        if let Some(BridgeReport { definition, state, stall, .. }) = &self.bridge {
+        let (name, subject) = (
+            &self.diagnosis.queue.name,
+            self.subject(self.diagnosis.queue.counters.ready),
+        );
+        if let Some(BridgeReport {
+            definition,
+            state,
+            stall,
+            ..
+        }) = &self.bridge
+        {
             let reason = unmarked(stall.as_ref().map_or(state.as_str(), |stall| &stall.text));
             let why = format!(
                 "{subject} waiting for bridge {} to peer {}, which is down ({reason})",
                 quoted(&definition.name),
                 definition.peer
             );
-            let start = format!("start it with `packhorse bridge start {}`", quote(&definition.name));
-            let remedy = if *state == LinkState::Disabled { &start } else { "forwarding resumes when it connects" };
+            let start = format!(
+                "start it with `packhorse bridge start {}`",
+                quote(&definition.name)
+            );
+            let remedy = if *state == LinkState::Disabled {
+                &start
+            } else {
+                "forwarding resumes when it connects"
+            };
             return finding("bridge-down", true, why, remedy);
         }
         let mut lanes = self.lanes.iter().filter(|lane| lane.traffic.backlog > 0);
         if let Some(lane) = lanes.clone().find(|lane| lane.stall.is_none()) {
-            let why = format!("{subject} in line for moving to peer {}", quoted(&lane.peer));
+            let why = format!(
+                "{subject} in line for moving to peer {}",
+                quoted(&lane.peer)
+            );
             return finding("moving", false, why, NO_ACTION);
         }
-        if let Some(LaneReport { peer, id, stall: Some(stall), .. }) = lanes.find(|lane| lane.traffic.stalled > 0) {
-            let why =
-                format!("{subject} waiting to move to peer {peer}, but {}", unmarked(&stall.text), peer = quoted(peer));
+        if let Some(LaneReport {
+            peer,
+            id,
+            stall: Some(stall),
+            ..
+        }) = lanes.find(|lane| lane.traffic.stalled > 0)
+        {
+            let why = format!(
+                "{subject} waiting to move to peer {peer}, but {}",
+                unmarked(&stall.text),
+                peer = quoted(peer)
+            );
             return match stall.code {
-                "target-full" | "disk-full" => {
-                    finding("target-full", true, why, "consume messages there, or give it more capacity")
-                }
-                _ => finding("bridge-down", true, why, &format!("fix that, and watch `packhorse lane show {id}`")),
+                "target-full" | "disk-full" => finding(
+                    "target-full",
+                    true,
+                    why,
+                    "consume messages there, or give it more capacity",
+                ),
+                _ => finding(
+                    "bridge-down",
+                    true,
+                    why,
+                    &format!("fix that, and watch `packhorse lane show {id}`"),
+                ),
             };
         }
         if let Some(message) = &self.diagnosis.message
@@ -263,21 +431,41 @@ impl Circumstances<'_> {
         {
             return dead_lettered(name, message.sequence, letter);
         }
-        let retry =
-            format!("inspect these dead letters and send them back with `packhorse queue retry {}`", quote(name));
-        let remedy = if self.diagnosis.is_dead_letter { &retry } else { "start a consumer on this queue" };
-        let why = format!("{subject} ready, but queue {} has no consumer", quoted(name));
+        let retry = format!(
+            "inspect these dead letters and send them back with `packhorse queue retry {}`",
+            quote(name)
+        );
+        let remedy = if self.diagnosis.is_dead_letter {
+            &retry
+        } else {
+            "start a consumer on this queue"
+        };
+        let why = format!(
+            "{subject} ready, but queue {} has no consumer",
+            quoted(name)
+        );
         // A peer reports only its demand, so a consumer without credit looks like no consumer at all.
-        let lacks_demand = |lane: &&LaneReport| lane.stall.as_ref().is_some_and(|stall| stall.code == "no-demand");
-        let remedy_there = format!("start a consumer, or run `packhorse queue explain {}` there", quote(name));
+        let lacks_demand = |lane: &&LaneReport| {
+            lane.stall
+                .as_ref()
+                .is_some_and(|stall| stall.code == "no-demand")
+        };
+        let remedy_there = format!(
+            "start a consumer, or run `packhorse queue explain {}` there",
+            quote(name)
+        );
         match self.lanes.iter().find(lacks_demand) {
             _ if self.diagnosis.is_dead_letter => finding("no-consumer", true, why, remedy),
             Some(LaneReport { peer, .. }) => {
-                let why = format!("{why} here, and no consumer at peer {peer} has credit", peer = quoted(peer));
+                let why = format!(
+                    "{why} here, and no consumer at peer {peer} has credit",
+                    peer = quoted(peer)
+                );
                 finding("no-credit", true, why, &remedy_there)
             }
             None if self.has_other_nodes => {
-                let why = format!("{why} here, and no consumer on another node is asking for messages");
+                let why =
+                    format!("{why} here, and no consumer on another node is asking for messages");
                 finding("no-consumer", true, why, "start a consumer on any node")
             }
             None => finding("no-consumer", true, why, remedy),
@@ -289,23 +477,46 @@ impl Circumstances<'_> {
             "{} ready, but the eligible consumers have no credit",
             self.subject(self.diagnosis.queue.counters.ready)
         );
-        let Some(Holder { link, sequence, held_ms, .. }) = oldest else {
-            let remedy = format!("a consumer such as {} must start receiving or grant credit", self.consumer(link));
+        let Some(Holder {
+            link,
+            sequence,
+            held_ms,
+            ..
+        }) = oldest
+        else {
+            let remedy = format!(
+                "a consumer such as {} must start receiving or grant credit",
+                self.consumer(link)
+            );
             return finding("no-credit", true, why, &remedy);
         };
-        let why = format!("{why}, and {} has held message {sequence} for {}", self.consumer(link), duration(held_ms));
+        let why = format!(
+            "{why}, and {} has held message {sequence} for {}",
+            self.consumer(link),
+            duration(held_ms)
+        );
         let remedy = "they must acknowledge messages and grant credit, or add a consumer";
         finding("no-credit", held_ms >= STUCK_MS, why, remedy)
     }
 
     fn reserved(&self, cause: &'static str, role: &str, link: ClientId) -> Finding {
-        let why = format!("{} is reserved for {role}, {}", self.next_message(), self.consumer(link));
+        let why = format!(
+            "{} is reserved for {role}, {}",
+            self.next_message(),
+            self.consumer(link)
+        );
         if self.diagnosis.rates.is_some() && self.is_busy() {
             return finding(cause, false, why, PROGRESSING);
         }
-        let remedy =
-            format!("that consumer must grant credit, or `packhorse link close {link}` lets another take over");
-        finding(cause, !self.is_busy(), format!("{why}, which is not taking it"), &remedy)
+        let remedy = format!(
+            "that consumer must grant credit, or `packhorse link close {link}` lets another take over"
+        );
+        finding(
+            cause,
+            !self.is_busy(),
+            format!("{why}, which is not taking it"),
+            &remedy,
+        )
     }
 
     fn transaction(&self, txn: TxnId) -> Option<&View> {
@@ -316,41 +527,81 @@ impl Circumstances<'_> {
     fn part_of(&self) -> String {
         match &self.diagnosis.message {
             Some(message) => format!("Message {} is part of", message.sequence),
-            None => format!("Queue {} has messages in", quoted(&self.diagnosis.queue.name)),
+            None => format!(
+                "Queue {} has messages in",
+                quoted(&self.diagnosis.queue.name)
+            ),
         }
     }
 
     fn in_transaction(&self, txn: TxnId) -> Finding {
         let view = self.transaction(txn);
-        let whose = view.map(|view| format!(" that {} began {} ago", quoted(&view.client), duration(view.age_ms)));
-        let why = format!("{} an open transaction{}", self.part_of(), whose.unwrap_or_default());
+        let whose = view.map(|view| {
+            format!(
+                " that {} began {} ago",
+                quoted(&view.client),
+                duration(view.age_ms)
+            )
+        });
+        let why = format!(
+            "{} an open transaction{}",
+            self.part_of(),
+            whose.unwrap_or_default()
+        );
         let stuck = view.is_some_and(|view| view.age_ms >= STUCK_MS);
         let remedy = "the client must commit or roll back, or close its connection to roll back";
         finding("in-transaction", stuck, why, remedy)
     }
 
     fn in_doubt(&self, txn: TxnId) -> Finding {
-        let Some(View { xid: Some(xid), age_ms, .. }) = self.transaction(txn) else {
+        let Some(View {
+            xid: Some(xid),
+            age_ms,
+            ..
+        }) = self.transaction(txn)
+        else {
             return self.describe(&Cause::Delivering);
         };
-        let why = format!("{} XA branch {xid}, which has been in doubt for {}", self.part_of(), duration(*age_ms));
-        let remedy =
-            format!("its transaction manager must decide it, or run `packhorse tx commit|rollback {xid} --reason …`");
+        let why = format!(
+            "{} XA branch {xid}, which has been in doubt for {}",
+            self.part_of(),
+            duration(*age_ms)
+        );
+        let remedy = format!(
+            "its transaction manager must decide it, or run `packhorse tx commit|rollback {xid} --reason …`"
+        );
         finding("in-doubt", true, why, &remedy)
     }
 
     fn moving(&self, id: &str) -> Finding {
-        let Some(lane) = self.lanes.iter().find(|lane| lane.id == id) else { return self.describe(&Cause::Delivering) };
-        let over = lane.bridge.as_ref().map_or(String::new(), |bridge| format!(" over bridge {}", quoted(bridge)));
-        let why = format!("{} moving to peer {}{over}", self.subject(lane.traffic.moving), quoted(&lane.peer));
-        match lane.stall.as_ref().filter(|stall| lane.state != LinkState::Up || stall.code == "no-progress") {
+        let Some(lane) = self.lanes.iter().find(|lane| lane.id == id) else {
+            return self.describe(&Cause::Delivering);
+        };
+        let over = lane.bridge.as_ref().map_or(String::new(), |bridge| {
+            format!(" over bridge {}", quoted(bridge))
+        });
+        let why = format!(
+            "{} moving to peer {}{over}",
+            self.subject(lane.traffic.moving),
+            quoted(&lane.peer)
+        );
+        match lane
+            .stall
+            .as_ref()
+            .filter(|stall| lane.state != LinkState::Up || stall.code == "no-progress")
+        {
             None => finding("moving", false, why, "the move ends when the peer confirms"),
             Some(stall) => {
                 let remedy = format!(
                     "bring the peer back, or run `packhorse cluster abandon-peer {}` if it is lost",
                     quote(&lane.peer)
                 );
-                finding("moving", true, format!("{why}, but {}", unmarked(&stall.text)), &remedy)
+                finding(
+                    "moving",
+                    true,
+                    format!("{why}, but {}", unmarked(&stall.text)),
+                    &remedy,
+                )
             }
         }
     }
@@ -358,13 +609,38 @@ impl Circumstances<'_> {
     fn full(&self) -> Finding {
         let (queue, limits) = (&self.diagnosis.queue, self.diagnosis.queue.settings.limits);
         let limit = queue.full.unwrap_or(Limit::Messages);
-        let maximum = if limit == Limit::Messages { limits.max_messages } else { limits.max_bytes }.unwrap_or_default();
-        let effect = if limits.on_full == OnFull::Reject { "rejects new messages" } else { "blocks its producers" };
-        let unit = if maximum == 1 { limit.as_str().trim_end_matches('s') } else { limit.as_str() };
-        let why = format!("Queue {} is full at {maximum} {unit} and {effect}", quoted(&queue.name));
+        let maximum = if limit == Limit::Messages {
+            limits.max_messages
+        } else {
+            limits.max_bytes
+        }
+        .unwrap_or_default();
+        let effect = if limits.on_full == OnFull::Reject {
+            "rejects new messages"
+        } else {
+            "blocks its producers"
+        };
+        let unit = if maximum == 1 {
+            limit.as_str().trim_end_matches('s')
+        } else {
+            limit.as_str()
+        };
+        let why = format!(
+            "Queue {} is full at {maximum} {unit} and {effect}",
+            quoted(&queue.name)
+        );
         let (name, flag) = (quote(&queue.name), format!("--max-{} N", limit.as_str()));
-        let arguments = if queue.name.starts_with('-') { format!("{flag} {name}") } else { format!("{name} {flag}") };
-        finding("full", true, why, &format!("consume messages, or run `packhorse queue update {arguments}`"))
+        let arguments = if queue.name.starts_with('-') {
+            format!("{flag} {name}")
+        } else {
+            format!("{name} {flag}")
+        };
+        finding(
+            "full",
+            true,
+            why,
+            &format!("consume messages, or run `packhorse queue update {arguments}`"),
+        )
     }
 }
 
@@ -376,13 +652,21 @@ pub(super) fn dead_lettered(queue: &str, sequence: Sequence, letter: &DeadLetter
         letter.reason.as_str(),
         queue = quoted(queue)
     );
-    let remedy = format!("send it back with `packhorse message retry {} {sequence}`", quote(queue));
+    let remedy = format!(
+        "send it back with `packhorse message retry {} {sequence}`",
+        quote(queue)
+    );
     finding("dead-lettered", true, why, &remedy)
 }
 
 /// Marks text that a user or client chose. It cannot end its own quotes, so it never reads as the broker's words.
 pub(super) fn quoted(text: &str) -> String {
-    format!("\"{}\"", format!("{text:.300}").replace('\\', r"\\").replace('"', "\\\""))
+    format!(
+        "\"{}\"",
+        format!("{text:.300}")
+            .replace('\\', r"\\")
+            .replace('"', "\\\"")
+    )
 }
 
 /// Removes the marks of commands and quotations from text that may contain a peer's words.
@@ -394,7 +678,10 @@ fn unmarked(text: &str) -> String {
 /// `--` before it, so no flag may follow.
 fn quote(name: &str) -> String {
     let separator = if name.starts_with('-') { "-- " } else { "" };
-    if name.chars().all(|c| c.is_alphanumeric() || "._-/:".contains(c)) {
+    if name
+        .chars()
+        .all(|c| c.is_alphanumeric() || "._-/:".contains(c))
+    {
         format!("{separator}{name}")
     } else {
         format!("{separator}'{}'", name.replace('\'', r"'\''"))

@@ -27,11 +27,21 @@ pub(super) fn whole(report: &MessageReport, links: &Links) -> Message {
 fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Message {
     let stored = report.stored();
     let readable = stored.as_amqp10();
-    let (mut fields, mut start) = (json::fields(&readable, readable.bytes <= max_body_bytes), json::body(&readable));
-    fields.entry(field!(MessageFields.dead_letter)).or_insert(Value::Null);
-    let unread = report.bytes.saturating_sub(report.content.as_ref().map_or(0, |content| content.len() as u64));
-    let binary_bytes =
-        super::readable::is_binary(&start, readable.is_complete()).then_some(start.len() as u64 + unread);
+    let (mut fields, mut start) = (
+        json::fields(&readable, readable.bytes <= max_body_bytes),
+        json::body(&readable),
+    );
+    fields
+        .entry(field!(MessageFields.dead_letter))
+        .or_insert(Value::Null);
+    let unread = report.bytes.saturating_sub(
+        report
+            .content
+            .as_ref()
+            .map_or(0, |content| content.len() as u64),
+    );
+    let binary_bytes = super::readable::is_binary(&start, readable.is_complete())
+        .then_some(start.len() as u64 + unread);
     start.truncate(PREVIEW_CHARS * 4);
     Message {
         sequence: report.sequence.to_string(),
@@ -52,7 +62,10 @@ fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Messag
                 held_ms: holder.held_ms,
             }
         }),
-        preview: String::from_utf8_lossy(&start).chars().take(PREVIEW_CHARS).collect(),
+        preview: String::from_utf8_lossy(&start)
+            .chars()
+            .take(PREVIEW_CHARS)
+            .collect(),
         binary_bytes,
         truncated: !fields.contains_key(field!(MessageFields.body)),
         body_base64: None,

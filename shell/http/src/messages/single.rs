@@ -46,24 +46,38 @@ impl Subject {
         request.query.allow(&[])?;
         let [name, sequence] = request.names()?;
         let id = sequence.strip_prefix("id=").unwrap_or(&sequence).into();
-        Ok(Subject { queue: QueueHandle::new(app, &request.caller, name), sequence: sequence.parse().ok(), id })
+        Ok(Subject {
+            queue: QueueHandle::new(app, &request.caller, name),
+            sequence: sequence.parse().ok(),
+            id,
+        })
     }
 
     pub(super) async fn find(&self, content_bytes: u64) -> Result<Option<Found>, Problem> {
-        let Some(sequence) = self.sequence else { return self.find_id(&self.queue, Scan::default()).await };
+        let Some(sequence) = self.sequence else {
+            return self.find_id(&self.queue, Scan::default()).await;
+        };
         let mut scan = Scan::default();
         (scan.from, scan.below) = (sequence, sequence.saturating_add(1));
         (scan.states, scan.content_bytes) = (MessageState::ALL.into(), content_bytes);
         self.queue.find(scan, |_| true).await
     }
 
-    pub(super) async fn find_id(&self, queue: &QueueHandle, mut scan: Scan) -> Result<Option<Found>, Problem> {
+    pub(super) async fn find_id(
+        &self,
+        queue: &QueueHandle,
+        mut scan: Scan,
+    ) -> Result<Option<Found>, Problem> {
         scan.content_bytes = PREFIX_BYTES;
-        queue.find(scan, |message| json::has_id(&message.stored(), &self.id)).await
+        queue
+            .find(scan, |message| json::has_id(&message.stored(), &self.id))
+            .await
     }
 
     async fn require(&self, content_bytes: u64) -> Result<Found, Problem> {
-        self.find(content_bytes).await?.ok_or_else(|| self.not_found())
+        self.find(content_bytes)
+            .await?
+            .ok_or_else(|| self.not_found())
     }
 
     pub(super) fn not_found(&self) -> Problem {
@@ -75,7 +89,11 @@ impl Subject {
     }
 
     async fn remove(&self, (queue, message): &Found, removal: Removal) -> Result<u64, Problem> {
-        match self.queue.remove(*queue, vec![message.sequence], removal).await? {
+        match self
+            .queue
+            .remove(*queue, vec![message.sequence], removal)
+            .await?
+        {
             (_, Some(problem)) => Err(problem),
             (0, None) => {
                 let state = state_name(self.require(0).await?.1.state);
@@ -100,7 +118,10 @@ pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Mess
     let subject = Subject::new(app, &request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
-    Ok(Json(super::shapes::whole(&message, &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?)))
+    Ok(Json(super::shapes::whole(
+        &message,
+        &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?,
+    )))
 }
 
 /// Download the body of a message
@@ -113,21 +134,41 @@ pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Mess
 ))]
 pub(crate) async fn get_body(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
     let mut subject = Subject::new(app, &request)?;
-    let (_, MessageReport { sequence, bytes, .. }) = subject.require(0).await?;
+    let (
+        _,
+        MessageReport {
+            sequence, bytes, ..
+        },
+    ) = subject.require(0).await?;
     if bytes > MAX_MESSAGE_BYTES {
-        let detail = format!("the message has {bytes} bytes; the limit for a download is {MAX_MESSAGE_BYTES}");
+        let detail = format!(
+            "the message has {bytes} bytes; the limit for a download is {MAX_MESSAGE_BYTES}"
+        );
         return Err(Problem::bad("message-too-large", detail));
     }
     subject.sequence = Some(sequence);
-    let permit = subject.queue.app.node.deep_scans.clone().acquire_owned().await;
+    let permit = subject
+        .queue
+        .app
+        .node
+        .deep_scans
+        .clone()
+        .acquire_owned()
+        .await;
     let (_, message) = subject.require(MAX_MESSAGE_BYTES).await?;
     let stored = message.stored();
     let readable = stored.as_amqp10();
     if !readable.is_complete() {
-        return Err(Problem::conflict("message-unreadable", format!("message {} cannot be read whole", subject.id)));
+        return Err(Problem::conflict(
+            "message-unreadable",
+            format!("message {} cannot be read whole", subject.id),
+        ));
     }
     // The permit lasts as long as the copy, however slowly that is read.
-    let body = Bytes::from_owner(Download { body: json::body(&readable), _permit: permit.ok() });
+    let body = Bytes::from_owner(Download {
+        body: json::body(&readable),
+        _permit: permit.ok(),
+    });
     Ok(([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], body).into_response())
 }
 
@@ -152,8 +193,13 @@ impl AsRef<[u8]> for Download {
 ))]
 pub(crate) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<Removed> {
     let subject = Subject::new(app, &request)?;
-    let messages = subject.remove(&subject.require(0).await?, Removal::Delete).await?;
-    Ok(Json(Removed { name: subject.queue.name, messages }))
+    let messages = subject
+        .remove(&subject.require(0).await?, Removal::Delete)
+        .await?;
+    Ok(Json(Removed {
+        name: subject.queue.name,
+        messages,
+    }))
 }
 
 /// Retry a dead letter, optionally edited
@@ -166,33 +212,62 @@ pub(crate) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<R
     request_body = MessageFields,
     responses((status = 200, body = Enqueued, description = "The message is back in the queue that it came from"))
 ))]
-pub(crate) async fn retry_message(app: Shared, request: ApiRequest, body: Body) -> Answer<Enqueued> {
+pub(crate) async fn retry_message(
+    app: Shared,
+    request: ApiRequest,
+    body: Body,
+) -> Answer<Enqueued> {
     let subject = Subject::new(app, &request)?;
     let changes = upload::object(&subject.queue.app, body).await?;
-    let found = subject.require(if changes.is_empty() { 0 } else { PREFIX_BYTES }).await?;
+    let found = subject
+        .require(if changes.is_empty() { 0 } else { PREFIX_BYTES })
+        .await?;
     let message = &found.1;
-    let Some(to) = message.overlay.dead_letter.as_ref().map(|letter| letter.address.to_string()) else {
-        let detail =
-            format!("message {} is not a dead letter, so it has no queue to return to; move it instead", subject.id);
+    let Some(to) = message
+        .overlay
+        .dead_letter
+        .as_ref()
+        .map(|letter| letter.address.to_string())
+    else {
+        let detail = format!(
+            "message {} is not a dead letter, so it has no queue to return to; move it instead",
+            subject.id
+        );
         return Err(Problem::conflict("not-a-dead-letter", detail));
     };
     if !changes.is_empty() && message.bytes > PREFIX_BYTES {
-        let detail = format!("the message has {} bytes; the limit for editing is {PREFIX_BYTES}", message.bytes);
+        let detail = format!(
+            "the message has {} bytes; the limit for editing is {PREFIX_BYTES}",
+            message.bytes
+        );
         return Err(Problem::bad("message-too-large", detail));
     }
-    let audit = format!("to {to}, edited: [{}]", Vec::from_iter(changes.keys().cloned()).join(", "));
+    let audit = format!(
+        "to {to}, edited: [{}]",
+        Vec::from_iter(changes.keys().cloned()).join(", ")
+    );
     let edited = (!changes.is_empty())
         .then(|| json::edit(&message.stored(), changes).map(Box::new))
         .transpose()
         .map_err(invalid_message)?;
     if let Some(edited) = &edited {
         let advice = |error| {
-            format!("{error}; to edit another user's message, remove the id with `--set user_id=` or \"user_id\": null")
+            format!(
+                "{error}; to edit another user's message, remove the id with `--set user_id=` or \"user_id\": null"
+            )
         };
         subject.queue.check_kept_user_id(edited, advice)?;
     }
     request.caller.record_change(audit);
-    let retried = subject.remove(&found, Removal::Retry { to: to.clone(), edited }).await;
+    let retried = subject
+        .remove(
+            &found,
+            Removal::Retry {
+                to: to.clone(),
+                edited,
+            },
+        )
+        .await;
     let messages = retried.map_err(|problem| advise_on_missing_origin(problem, &to))?;
     Ok(Json(Enqueued { name: to, messages }))
 }

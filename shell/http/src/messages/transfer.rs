@@ -47,9 +47,14 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
             None => json::parse(object),
         },
         Ok(_) => Err(r#"must be a JSON object, such as {"body": "text"}"#.into()),
-        Err(error) => Err(format!("must be one JSON object in UTF-8: {}", error.to_string().replace(" line 1 ", " "))),
+        Err(error) => Err(format!(
+            "must be one JSON object in UTF-8: {}",
+            error.to_string().replace(" line 1 ", " ")
+        )),
     };
-    parsed.map(Some).map_err(|problem| format!("line {number}: {problem}"))
+    parsed
+        .map(Some)
+        .map_err(|problem| format!("line {number}: {problem}"))
 }
 
 /// Export messages as JSON Lines
@@ -65,11 +70,19 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
     responses((status = 200, body = String, content_type = "application/x-ndjson", description = "One message per line"))
 ))]
 pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
-    let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
+    let (mut scan, filter) =
+        Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
     (scan.from, scan.content_bytes) = (page_start(&request.query)?, MAX_MESSAGE_BYTES);
     let remaining = request.query.whole_number("limit")?.unwrap_or(u64::MAX);
     let queue = open(app, &request)?;
-    let mut export = Export { _permit: queue.admit(&scan).await, queue, scan, filter, remaining, omitted: None };
+    let mut export = Export {
+        _permit: queue.admit(&scan).await,
+        queue,
+        scan,
+        filter,
+        remaining,
+        omitted: None,
+    };
     let first = export.next_lines().await?;
     let rest = stream::unfold(export, |mut export| async move {
         if export.remaining == 0 {
@@ -99,8 +112,11 @@ struct Export {
 impl Export {
     async fn next_lines(&mut self) -> Result<String, Problem> {
         let (slice, mut lines) = (self.queue.advance(&mut self.scan).await?, String::new());
-        for message in
-            slice.messages.iter().filter(|message| self.filter.matches(message)).take(self.remaining as usize)
+        for message in slice
+            .messages
+            .iter()
+            .filter(|message| self.filter.matches(message))
+            .take(self.remaining as usize)
         {
             self.remaining -= 1;
             match json::export(&message.stored(), message.sequence, message.due_in_ms) {
@@ -112,7 +128,11 @@ impl Export {
             self.remaining = 0;
         }
         if let Some((first, count)) = self.omitted.filter(|_| self.remaining == 0) {
-            let (subject, pronoun) = if count == 1 { ("message was", "it is") } else { ("messages were", "they are") };
+            let (subject, pronoun) = if count == 1 {
+                ("message was", "it is")
+            } else {
+                ("messages were", "they are")
+            };
             lines += &error_line(&format!(
                 "{count} {subject} left out, first sequence {first}: {pronoun} damaged, held by an in-doubt branch, \
                  or larger than {MAX_MESSAGE_BYTES} bytes"
@@ -123,7 +143,11 @@ impl Export {
 }
 
 fn error_line(detail: &str) -> String {
-    to_json(&ExportError { export_error: detail.into() }).to_string() + "\n"
+    to_json(&ExportError {
+        export_error: detail.into(),
+    })
+    .to_string()
+        + "\n"
 }
 
 /// Import messages from JSON Lines
@@ -144,18 +168,29 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
     // The broker checks this too, but only after the body has been read and parsed.
     crate::api::ready(&queue.app)?;
     queue.name = crate::queues::resolve(&queue.app, &queue.name).await?;
-    queue.app.node.access().authorize(&queue.user, Right::Send, &queue.name)?;
+    queue
+        .app
+        .node
+        .access()
+        .authorize(&queue.user, Right::Send, &queue.name)?;
     let (bytes, permit) = upload::read(&queue.app, body, MAX_IMPORT_BYTES).await?;
     let parsing = blocking(move || {
         let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
-        let messages = lines.filter_map(|(number, line)| parse_message_line(number, line).transpose());
-        messages.collect::<Result<Vec<_>, _>>().map(|messages| (messages, permit))
+        let messages =
+            lines.filter_map(|(number, line)| parse_message_line(number, line).transpose());
+        messages
+            .collect::<Result<Vec<_>, _>>()
+            .map(|messages| (messages, permit))
     });
     let parsed = parsing.await.ok_or_else(Problem::unexpected_reply)?;
-    let (messages, permit) = parsed.map_err(|problem| invalid_message(format!("{problem}; nothing was imported")))?;
+    let (messages, permit) =
+        parsed.map_err(|problem| invalid_message(format!("{problem}; nothing was imported")))?;
     for (number, message) in (1..).zip(&messages) {
-        let advice =
-            |error| format!("message {number}: {error}; only an administrator can import that; nothing was imported");
+        let advice = |error| {
+            format!(
+                "message {number}: {error}; only an administrator can import that; nothing was imported"
+            )
+        };
         queue.check_kept_user_id(message, advice)?;
     }
     let progress = Progress::begin(&queue, OperationKind::Import, None, messages.len() as u64)?;
@@ -167,7 +202,11 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
     operations::run(reported, wait, Box::pin(work)).await
 }
 
-async fn insert_all(queue: &QueueHandle, messages: Vec<NewMessage>, progress: &Progress) -> Result<(), Problem> {
+async fn insert_all(
+    queue: &QueueHandle,
+    messages: Vec<NewMessage>,
+    progress: &Progress,
+) -> Result<(), Problem> {
     let mut messages = messages.into_iter();
     loop {
         let (mut batch, mut bytes) = (Vec::new(), 0);

@@ -12,14 +12,46 @@ const MAX_LABELED: usize = 100;
 type Statistic = (&'static str, &'static str, fn(&Traffic) -> u64);
 
 const TRAFFIC: [Statistic; 8] = [
-    ("stalled", "Lanes that are refused or cannot move their backlog", |t| t.stalled),
-    ("backlog", "Ready messages that wait to move between brokers", |t| t.backlog),
-    ("moving", "Messages sent to other brokers and not yet confirmed", |t| t.moving),
-    ("sent_total", "Messages sent to other brokers, including repeats", |t| t.sent_total),
-    ("confirmed_total", "Messages confirmed by other brokers", |t| t.confirmed_total),
-    ("received_total", "Messages received from other brokers", |t| t.received_total),
-    ("refused_total", "Messages refused by the destination broker", |t| t.refused_total),
-    ("reclaimed_total", "Unconfirmed messages taken back into their queue", |t| t.reclaimed_total),
+    (
+        "stalled",
+        "Lanes that are refused or cannot move their backlog",
+        |t| t.stalled,
+    ),
+    (
+        "backlog",
+        "Ready messages that wait to move between brokers",
+        |t| t.backlog,
+    ),
+    (
+        "moving",
+        "Messages sent to other brokers and not yet confirmed",
+        |t| t.moving,
+    ),
+    (
+        "sent_total",
+        "Messages sent to other brokers, including repeats",
+        |t| t.sent_total,
+    ),
+    (
+        "confirmed_total",
+        "Messages confirmed by other brokers",
+        |t| t.confirmed_total,
+    ),
+    (
+        "received_total",
+        "Messages received from other brokers",
+        |t| t.received_total,
+    ),
+    (
+        "refused_total",
+        "Messages refused by the destination broker",
+        |t| t.refused_total,
+    ),
+    (
+        "reclaimed_total",
+        "Unconfirmed messages taken back into their queue",
+        |t| t.reclaimed_total,
+    ),
 ];
 
 /// The values of one scrape.
@@ -29,26 +61,73 @@ pub(crate) struct Network {
     pub(crate) cluster: ClusterReport,
 }
 
-pub(super) fn encode(out: &mut DescriptorEncoder<'_>, Network { bridges, cluster }: &Network) -> fmt::Result {
-    let peers_up = cluster.peers.iter().filter(|peer| peer.state == LinkState::Up).count();
-    metric(out, "cluster_peers", "Number of other cluster nodes that are known", cluster.peers.len() as u64)?;
-    metric(out, "cluster_peers_up", "Number of other cluster nodes that are connected", peers_up as u64)?;
-    metric(out, "cluster_draining", "1 while this node is draining", u64::from(cluster.draining))?;
-    metric(out, "lanes", "Number of incoming and outgoing lanes", cluster.traffic.lanes)?;
-    metric(out, "bridges", "Number of bridges that this broker defines", bridges.len() as u64)?;
-    let by_bridge =
-        |out: &mut DescriptorEncoder<'_>, name, help: &str, value: &dyn Fn(&BridgeReport) -> Option<u64>| {
-            let bridges = bridges.iter().take(MAX_LABELED);
-            let values = &mut bridges.filter_map(|bridge| Some((&*bridge.definition.name, value(bridge)?)));
-            labeled(out, &format!("bridge_{name}"), help, "bridge", values)
-        };
+pub(super) fn encode(
+    out: &mut DescriptorEncoder<'_>,
+    Network { bridges, cluster }: &Network,
+) -> fmt::Result {
+    let peers_up = cluster
+        .peers
+        .iter()
+        .filter(|peer| peer.state == LinkState::Up)
+        .count();
+    metric(
+        out,
+        "cluster_peers",
+        "Number of other cluster nodes that are known",
+        cluster.peers.len() as u64,
+    )?;
+    metric(
+        out,
+        "cluster_peers_up",
+        "Number of other cluster nodes that are connected",
+        peers_up as u64,
+    )?;
+    metric(
+        out,
+        "cluster_draining",
+        "1 while this node is draining",
+        u64::from(cluster.draining),
+    )?;
+    metric(
+        out,
+        "lanes",
+        "Number of incoming and outgoing lanes",
+        cluster.traffic.lanes,
+    )?;
+    metric(
+        out,
+        "bridges",
+        "Number of bridges that this broker defines",
+        bridges.len() as u64,
+    )?;
+    let by_bridge = |out: &mut DescriptorEncoder<'_>,
+                     name,
+                     help: &str,
+                     value: &dyn Fn(&BridgeReport) -> Option<u64>| {
+        let bridges = bridges.iter().take(MAX_LABELED);
+        let values =
+            &mut bridges.filter_map(|bridge| Some((&*bridge.definition.name, value(bridge)?)));
+        labeled(out, &format!("bridge_{name}"), help, "bridge", values)
+    };
     for (name, help, value) in TRAFFIC {
         metric(out, &format!("lane_{name}"), help, value(&cluster.traffic))?;
-        by_bridge(out, name, &format!("{help}, by bridge"), &|bridge| Some(value(&bridge.traffic)))?;
+        by_bridge(out, name, &format!("{help}, by bridge"), &|bridge| {
+            Some(value(&bridge.traffic))
+        })?;
     }
-    by_bridge(out, "up", "1 while the bridge is up", &|bridge| Some((bridge.state == LinkState::Up).into()))?;
-    by_bridge(out, "connects_total", "Times that the bridge came up", &|bridge| Some(bridge.connects_total))?;
-    by_bridge(out, "idle_seconds", "Time since the bridge last moved a message, in seconds", &|bridge| {
-        Some(bridge.traffic.last_progress_ms? / 1000)
-    })
+    by_bridge(out, "up", "1 while the bridge is up", &|bridge| {
+        Some((bridge.state == LinkState::Up).into())
+    })?;
+    by_bridge(
+        out,
+        "connects_total",
+        "Times that the bridge came up",
+        &|bridge| Some(bridge.connects_total),
+    )?;
+    by_bridge(
+        out,
+        "idle_seconds",
+        "Time since the bridge last moved a message, in seconds",
+        &|bridge| Some(bridge.traffic.last_progress_ms? / 1000),
+    )
 }

@@ -15,7 +15,11 @@ const BY_NODE: [(&str, &str, &str); 7] = [
     ("bytes", "Size of queued messages in bytes", "/totals/bytes"),
     ("consumers", "Attached consumers", "/totals/consumers"),
     ("connections", "Open connections", "/connections"),
-    ("transactions_in_doubt", "Prepared XA branches that await a decision", "/transactions/in_doubt"),
+    (
+        "transactions_in_doubt",
+        "Prepared XA branches that await a decision",
+        "/transactions/in_doubt",
+    ),
     ("alarms", "Active alarms", "/alarms"),
 ];
 
@@ -29,7 +33,12 @@ pub(crate) struct NodeSeries {
 }
 
 fn of_queue(counters: &Counters) -> [u64; 4] {
-    [counters.depth, counters.ready, counters.bytes, counters.consumers]
+    [
+        counters.depth,
+        counters.ready,
+        counters.bytes,
+        counters.consumers,
+    ]
 }
 
 impl NodeSeries {
@@ -43,7 +52,18 @@ impl NodeSeries {
         let [depth, ready, bytes, consumers] = of_queue(&report.totals);
         let (in_doubt, alarms) = (report.transactions.0.in_doubt, report.alarms.len() as u64);
         let mut series = NodeSeries {
-            nodes: vec![(name.into(), Some([depth, ready, bytes, consumers, report.connections, in_doubt, alarms]))],
+            nodes: vec![(
+                name.into(),
+                Some([
+                    depth,
+                    ready,
+                    bytes,
+                    consumers,
+                    report.connections,
+                    in_doubt,
+                    alarms,
+                ]),
+            )],
             dead_letters: vec![(name.into(), survey.dead_letters)],
             queues: survey
                 .queues
@@ -51,36 +71,73 @@ impl NodeSeries {
                 .map(|it| (it.name.clone(), name.into(), of_queue(&it.figures.counters)))
                 .collect(),
         };
-        let (statuses, surveys) =
-            tokio::join!(nodes::statuses(others), nodes::survey::of_others(others, &QueueFilter::Lasting, Some(top)));
+        let (statuses, surveys) = tokio::join!(
+            nodes::statuses(others),
+            nodes::survey::of_others(others, &QueueFilter::Lasting, Some(top))
+        );
         for ((node, status), survey) in statuses.into_iter().zip(surveys) {
             let (Some(status), Ok(queues)) = (status, survey.queues) else {
                 series.nodes.push((node, None));
                 continue;
             };
             let values = BY_NODE.map(|(.., place)| status.pointer(place).unwrap_or_default());
-            series.queues.extend(queues.into_iter().map(|(name, it)| (name, node.clone(), of_queue(&it.counters))));
-            series.dead_letters.push((node.clone(), survey.dead_letters));
-            series.nodes.push((node, Some(values.map(|value| value.as_u64().unwrap_or(items(value).len() as u64)))));
+            series.queues.extend(
+                queues
+                    .into_iter()
+                    .map(|(name, it)| (name, node.clone(), of_queue(&it.counters))),
+            );
+            series
+                .dead_letters
+                .push((node.clone(), survey.dead_letters));
+            series.nodes.push((
+                node,
+                Some(values.map(|value| value.as_u64().unwrap_or(items(value).len() as u64))),
+            ));
         }
         series
     }
 
     pub(super) fn encode(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let help = "1 if the cluster node answered this scrape; with 0 its other series are absent";
-        let reporting = &mut self.nodes.iter().map(|(node, values)| (node.as_str(), u64::from(values.is_some())));
+        let reporting = &mut self
+            .nodes
+            .iter()
+            .map(|(node, values)| (node.as_str(), u64::from(values.is_some())));
         labeled(out, "cluster_node_reporting", help, "node", reporting)?;
-        let counts = &mut self.dead_letters.iter().map(|(node, count)| (node.as_str(), *count));
-        labeled(out, "cluster_node_dead_letters", "Messages in dead-letter queues, by cluster node", "node", counts)?;
+        let counts = &mut self
+            .dead_letters
+            .iter()
+            .map(|(node, count)| (node.as_str(), *count));
+        labeled(
+            out,
+            "cluster_node_dead_letters",
+            "Messages in dead-letter queues, by cluster node",
+            "node",
+            counts,
+        )?;
         for (index, (name, help, _)) in BY_NODE.iter().enumerate() {
-            let values = &mut self.nodes.iter().filter_map(|(node, values)| Some((node.as_str(), (*values)?[index])));
-            labeled(out, &format!("cluster_node_{name}"), &format!("{help}, by cluster node"), "node", values)?;
+            let values = &mut self
+                .nodes
+                .iter()
+                .filter_map(|(node, values)| Some((node.as_str(), (*values)?[index])));
+            labeled(
+                out,
+                &format!("cluster_node_{name}"),
+                &format!("{help}, by cluster node"),
+                "node",
+                values,
+            )?;
         }
         for (index, (name, help, _)) in BY_NODE[..4].iter().enumerate() {
-            let (name, help) = (format!("cluster_queue_{name}"), format!("{help}, by queue and cluster node"));
+            let (name, help) = (
+                format!("cluster_queue_{name}"),
+                format!("{help}, by queue and cluster node"),
+            );
             let mut family = out.encode_descriptor(&name, &help, None, MetricType::Gauge)?;
             for (queue, node, values) in &self.queues {
-                family.encode_family(&[("queue", queue.as_str()), ("node", node)])?.encode_gauge(&values[index])?;
+                family
+                    .encode_family(&[("queue", queue.as_str()), ("node", node)])?
+                    .encode_gauge(&values[index])?;
             }
         }
         Ok(())

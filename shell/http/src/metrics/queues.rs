@@ -12,73 +12,167 @@ use std::fmt;
 type Statistic<Source, Value> = (&'static str, &'static str, fn(&Source) -> Value);
 
 const GAUGES: &[Statistic<QueueFigures, u64>] = &[
-    ("depth", "Queued messages in any state except staged", |q| q.counters.depth),
+    ("depth", "Queued messages in any state except staged", |q| {
+        q.counters.depth
+    }),
     ("ready", "Messages ready for delivery", |q| q.counters.ready),
-    ("scheduled", "Messages waiting for their delivery time", |q| q.counters.scheduled),
-    ("acquired", "Messages delivered to consumers and not yet settled", |q| q.counters.acquired),
-    ("moving", "Messages being moved to another queue", |q| q.counters.moving),
-    ("damaged", "Messages set aside because they cannot be read", |q| q.counters.damaged),
-    ("bytes", "Size of queued messages in bytes", |q| q.counters.bytes),
+    (
+        "scheduled",
+        "Messages waiting for their delivery time",
+        |q| q.counters.scheduled,
+    ),
+    (
+        "acquired",
+        "Messages delivered to consumers and not yet settled",
+        |q| q.counters.acquired,
+    ),
+    ("moving", "Messages being moved to another queue", |q| {
+        q.counters.moving
+    }),
+    (
+        "damaged",
+        "Messages set aside because they cannot be read",
+        |q| q.counters.damaged,
+    ),
+    ("bytes", "Size of queued messages in bytes", |q| {
+        q.counters.bytes
+    }),
     ("consumers", "Attached consumers", |q| q.counters.consumers),
-    ("credit", "Unused link credit of consumers", |q| q.counters.credit),
+    ("credit", "Unused link credit of consumers", |q| {
+        q.counters.credit
+    }),
     ("full", "1 while the queue is at a limit", |q| q.full.into()),
-    ("paused", "1 while deliveries are paused", |q| q.paused.into()),
+    ("paused", "1 while deliveries are paused", |q| {
+        q.paused.into()
+    }),
 ];
 
 const COUNTERS: &[Statistic<QueueFigures, u64>] = &[
-    ("enqueued", "Messages enqueued", |q| q.counters.enqueued_total),
-    ("acknowledged", "Messages acknowledged by consumers", |q| q.counters.acknowledged_total),
-    ("redelivered", "Repeated deliveries of messages", |q| q.counters.redelivered_total),
+    ("enqueued", "Messages enqueued", |q| {
+        q.counters.enqueued_total
+    }),
+    ("acknowledged", "Messages acknowledged by consumers", |q| {
+        q.counters.acknowledged_total
+    }),
+    ("redelivered", "Repeated deliveries of messages", |q| {
+        q.counters.redelivered_total
+    }),
     ("expired", "Messages expired", |q| q.counters.expired_total),
-    ("dead_lettered", "Messages moved to a dead-letter queue", |q| q.counters.dead_lettered_total),
-    ("moved", "Messages moved by an operator or to another broker", |q| q.counters.moved_total),
+    (
+        "dead_lettered",
+        "Messages moved to a dead-letter queue",
+        |q| q.counters.dead_lettered_total,
+    ),
+    (
+        "moved",
+        "Messages moved by an operator or to another broker",
+        |q| q.counters.moved_total,
+    ),
 ];
 
 const AGES: &[Statistic<QueueFigures, u64>] = &[
-    ("oldest_age_seconds", "Age of the oldest message in seconds", |q| q.oldest_age_ms),
-    ("oldest_unacknowledged_age_seconds", "Seconds since the oldest unacknowledged delivery", |q| {
-        q.oldest_unacknowledged_ms
-    }),
+    (
+        "oldest_age_seconds",
+        "Age of the oldest message in seconds",
+        |q| q.oldest_age_ms,
+    ),
+    (
+        "oldest_unacknowledged_age_seconds",
+        "Seconds since the oldest unacknowledged delivery",
+        |q| q.oldest_unacknowledged_ms,
+    ),
 ];
 
 const HISTOGRAMS: &[Statistic<Latency, Histogram>] = &[
-    ("delivery_latency_seconds", "Seconds from a message's arrival to its first delivery", |l| l.delivery),
-    ("acknowledgement_latency_seconds", "Seconds from a message's arrival to its acknowledgement", |l| {
-        l.acknowledgement
-    }),
+    (
+        "delivery_latency_seconds",
+        "Seconds from a message's arrival to its first delivery",
+        |l| l.delivery,
+    ),
+    (
+        "acknowledgement_latency_seconds",
+        "Seconds from a message's arrival to its acknowledgement",
+        |l| l.acknowledgement,
+    ),
 ];
 
 pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::Result {
     let omitted = survey.matching - survey.queues.len() as u64;
-    metric(out, "queues_omitted", "Queues without series of their own because of metrics.max_queues", omitted)?;
-    metric(out, "dead_letters", "Messages in dead-letter queues", survey.dead_letters)?;
+    metric(
+        out,
+        "queues_omitted",
+        "Queues without series of their own because of metrics.max_queues",
+        omitted,
+    )?;
+    metric(
+        out,
+        "dead_letters",
+        "Messages in dead-letter queues",
+        survey.dead_letters,
+    )?;
     let matching = survey.all.matching;
-    metric(out, "selector_consumers", "Queue consumers with a selector", matching.selector_consumers)?;
-    metric(out, "message_groups", "Message groups that have an owner", matching.groups)?;
+    metric(
+        out,
+        "selector_consumers",
+        "Queue consumers with a selector",
+        matching.selector_consumers,
+    )?;
+    metric(
+        out,
+        "message_groups",
+        "Message groups that have an owner",
+        matching.groups,
+    )?;
     metric(
         out,
         "messages_examined_total",
         "Reads of messages for selectors, groups and last values",
         matching.examined_total,
     )?;
-    metric(out, "messages_superseded_total", "Messages replaced in last-value queues", matching.superseded_total)?;
+    metric(
+        out,
+        "messages_superseded_total",
+        "Messages replaced in last-value queues",
+        matching.superseded_total,
+    )?;
     for (name, help, ms) in AGES {
-        metric(out, &format!("queue_{name}"), &format!("{help}, over all queues"), seconds(ms(&survey.all)))?;
-        by_queue(survey, out, name, help, MetricType::Gauge, |out, q| out.encode_gauge(&seconds(ms(&q.figures))))?;
+        metric(
+            out,
+            &format!("queue_{name}"),
+            &format!("{help}, over all queues"),
+            seconds(ms(&survey.all)),
+        )?;
+        by_queue(survey, out, name, help, MetricType::Gauge, |out, q| {
+            out.encode_gauge(&seconds(ms(&q.figures)))
+        })?;
     }
     for (name, help, value) in GAUGES {
-        by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| out.encode_gauge(&value(&queue.figures)))?;
+        by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| {
+            out.encode_gauge(&value(&queue.figures))
+        })?;
     }
     for (name, help, value) in COUNTERS {
-        by_queue(survey, out, name, help, MetricType::Counter, |out, queue| {
-            out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.figures), None)
-        })?;
+        by_queue(
+            survey,
+            out,
+            name,
+            help,
+            MetricType::Counter,
+            |out, queue| out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.figures), None),
+        )?;
     }
     for (name, help, value) in HISTOGRAMS {
         let (sum_name, sum_help) = (format!("queue_{name}"), format!("{help}, over all queues"));
         let mut sum = out.encode_descriptor(&sum_name, &sum_help, None, MetricType::Histogram)?;
         histogram(&mut sum, &value(&survey.latency))?;
-        by_queue(survey, out, name, help, MetricType::Histogram, |out, queue| histogram(out, &value(&queue.latency)))?;
+        by_queue(
+            survey,
+            out,
+            name,
+            help,
+            MetricType::Histogram,
+            |out, queue| histogram(out, &value(&queue.latency)),
+        )?;
     }
     Ok(())
 }
@@ -94,8 +188,15 @@ fn by_queue(
     let (name, help) = (format!("queue_detail_{name}"), format!("{help}, by queue"));
     let mut family = out.encode_descriptor(&name, &help, None, kind)?;
     survey.queues.iter().try_for_each(|queue| {
-        let role = if queue.figures.dead_letters { "dead-letter" } else { "work" };
-        encode(&mut family.encode_family(&[("queue", queue.name.as_str()), ("role", role)])?, queue)
+        let role = if queue.figures.dead_letters {
+            "dead-letter"
+        } else {
+            "work"
+        };
+        encode(
+            &mut family.encode_family(&[("queue", queue.name.as_str()), ("role", role)])?,
+            queue,
+        )
     })
 }
 
@@ -104,7 +205,10 @@ fn seconds(ms: u64) -> f64 {
 }
 
 fn histogram(out: &mut MetricEncoder<'_>, histogram: &Histogram) -> fmt::Result {
-    let buckets: Vec<_> = histogram.buckets().map(|(ms, count)| (ms.map_or(f64::INFINITY, seconds), count)).collect();
+    let buckets: Vec<_> = histogram
+        .buckets()
+        .map(|(ms, count)| (ms.map_or(f64::INFINITY, seconds), count))
+        .collect();
     let count = buckets.iter().map(|(_, count)| count).sum();
     out.encode_histogram::<NoLabelSet>(seconds(histogram.sum_ms()), count, &buckets, None)
 }

@@ -14,11 +14,31 @@ const MAX_LABELED: usize = 100;
 type Statistic = (&'static str, &'static str, fn(&TopicReport) -> u64);
 
 const BY_TOPIC: [Statistic; 5] = [
-    ("topic_subscriptions", "Subscriptions that match the topic", |topic| topic.subscriptions),
-    ("topic_published_total", "Messages published to the topic", |topic| topic.published_total),
-    ("topic_unrouted_total", "Messages of the topic that no subscription took", |topic| topic.unrouted_total),
-    ("topic_pending", "Messages of the topic that have not reached its subscriptions yet", |topic| topic.pending),
-    ("topic_forwarding", "Copies of the topic's messages that wait for other brokers", |topic| topic.forwarding),
+    (
+        "topic_subscriptions",
+        "Subscriptions that match the topic",
+        |topic| topic.subscriptions,
+    ),
+    (
+        "topic_published_total",
+        "Messages published to the topic",
+        |topic| topic.published_total,
+    ),
+    (
+        "topic_unrouted_total",
+        "Messages of the topic that no subscription took",
+        |topic| topic.unrouted_total,
+    ),
+    (
+        "topic_pending",
+        "Messages of the topic that have not reached its subscriptions yet",
+        |topic| topic.pending,
+    ),
+    (
+        "topic_forwarding",
+        "Copies of the topic's messages that wait for other brokers",
+        |topic| topic.forwarding,
+    ),
 ];
 
 /// The values of one scrape.
@@ -29,7 +49,14 @@ impl Topics {
     pub(crate) async fn gather(app: &App) -> Option<Topics> {
         // A gateway that is embedded without the runtime may not know topics.
         app.node.accounts()?;
-        match app.gateway.ask(ShardId(0), Command::Topics(TopicCommand::Totals(MAX_LABELED))).await {
+        match app
+            .gateway
+            .ask(
+                ShardId(0),
+                Command::Topics(TopicCommand::Totals(MAX_LABELED)),
+            )
+            .await
+        {
             Ok(Reply::Topics(TopicReply::Totals(totals))) => Some(Topics(totals)),
             _ => None,
         }
@@ -38,12 +65,41 @@ impl Topics {
 
 pub(super) fn encode(out: &mut DescriptorEncoder<'_>, Topics(totals): &Topics) -> fmt::Result {
     metric(out, "topics", "Number of topics", totals.topics)?;
-    metric(out, "temporary_destinations", "Number of temporary queues and topics", totals.temporary_destinations)?;
-    metric(out, "subscriptions", "Number of subscriptions", totals.subscriptions)?;
-    metric(out, "subscriptions_durable", "Number of durable subscriptions", totals.durable_subscriptions)?;
-    metric(out, "subscription_messages", "Unacknowledged messages in subscriptions", totals.subscription_messages)?;
+    metric(
+        out,
+        "temporary_destinations",
+        "Number of temporary queues and topics",
+        totals.temporary_destinations,
+    )?;
+    metric(
+        out,
+        "subscriptions",
+        "Number of subscriptions",
+        totals.subscriptions,
+    )?;
+    metric(
+        out,
+        "subscriptions_durable",
+        "Number of durable subscriptions",
+        totals.durable_subscriptions,
+    )?;
+    metric(
+        out,
+        "subscription_messages",
+        "Unacknowledged messages in subscriptions",
+        totals.subscription_messages,
+    )?;
     for (name, help, value) in BY_TOPIC {
-        labeled(out, name, help, "topic", &mut totals.first.iter().map(|topic| (&*topic.name, value(topic))))?;
+        labeled(
+            out,
+            name,
+            help,
+            "topic",
+            &mut totals
+                .first
+                .iter()
+                .map(|topic| (&*topic.name, value(topic))),
+        )?;
     }
     Ok(())
 }

@@ -32,23 +32,38 @@ impl Arguments for BridgeArguments {
 
 /// Applies the defaults and checks the result.
 pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Bridge, String> {
-    let (max_hops, window) = (number("max_hops", arguments.max_hops)?, number("window", arguments.window)?);
+    let (max_hops, window) = (
+        number("max_hops", arguments.max_hops)?,
+        number("window", arguments.window)?,
+    );
     if let Some(other) = arguments.name.as_ref().filter(|other| *other != name) {
-        return Err(format!("name = {other:?}: must match the name in the path, {name:?}"));
+        return Err(format!(
+            "name = {other:?}: must match the name in the path, {name:?}"
+        ));
     }
-    let url = arguments.peer.as_deref().ok_or("peer is required, such as amqp://HOST:5672")?;
+    let url = arguments
+        .peer
+        .as_deref()
+        .ok_or("peer is required, such as amqp://HOST:5672")?;
     let url = PeerUrl::parse(url).map_err(|rule| format!("peer: {rule}"))?;
     let mut bridge = Bridge::new(name, url.address());
     let mut tls = DialTls::default();
-    (tls.ca_file, tls.cert_file, tls.key_file) = (arguments.ca_file, arguments.cert_file, arguments.key_file);
+    (tls.ca_file, tls.cert_file, tls.key_file) =
+        (arguments.ca_file, arguments.cert_file, arguments.key_file);
     if !url.tls && tls != DialTls::default() {
         return Err("peer must start with amqps:// if a certificate or key is given".into());
     }
     bridge.tls = url.tls.then_some(tls);
     bridge.user = arguments.user.or(url.user);
     bridge.password = arguments.password.map(Secret::new).or(url.password);
-    bridge.include = arguments.include.ok_or("include is required; \"#\" matches every queue")?.into_list();
-    bridge.exclude = arguments.exclude.map(Patterns::into_list).unwrap_or_default();
+    bridge.include = arguments
+        .include
+        .ok_or("include is required; \"#\" matches every queue")?
+        .into_list();
+    bridge.exclude = arguments
+        .exclude
+        .map(Patterns::into_list)
+        .unwrap_or_default();
     bridge.mode = keyword("mode", arguments.mode, BridgeMode::parse)?;
     bridge.direction = keyword("direction", arguments.direction, BridgeDirection::parse)?;
     bridge.protocol = keyword("protocol", arguments.protocol, BridgeProtocol::parse)?;
@@ -57,20 +72,40 @@ pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Brid
     bridge.prefer_local = arguments.prefer_local.unwrap_or(bridge.prefer_local);
     bridge.address_prefix = arguments.address_prefix;
     // A virtual host in the URL is RabbitMQ's convention, and so is this way to select it.
-    bridge.hostname = arguments.hostname.or(url.virtual_host.map(|name| format!("vhost:{name}")));
+    bridge.hostname = arguments
+        .hostname
+        .or(url.virtual_host.map(|name| format!("vhost:{name}")));
     bridge.enabled = arguments.enabled.unwrap_or(bridge.enabled);
     bridge.check().map_err(|error| error.to_string())?;
     Ok(bridge)
 }
 
 fn number<T: TryFrom<u64>>(key: &str, number: Option<u64>) -> Result<Option<T>, String> {
-    let too_large = |number| format!("{key} = {number}: must be {}", BridgeArguments::rule(key).unwrap_or(""));
-    number.map(|number| T::try_from(number).map_err(|_| too_large(number))).transpose()
+    let too_large = |number| {
+        format!(
+            "{key} = {number}: must be {}",
+            BridgeArguments::rule(key).unwrap_or("")
+        )
+    };
+    number
+        .map(|number| T::try_from(number).map_err(|_| too_large(number)))
+        .transpose()
 }
 
-fn keyword<T: Default>(key: &str, word: Option<String>, parse: fn(&str) -> Option<T>) -> Result<T, String> {
-    let Some(word) = word else { return Ok(T::default()) };
-    parse(word.trim()).ok_or_else(|| format!("{key} = {word:?}: must be {}", BridgeArguments::rule(key).unwrap_or("")))
+fn keyword<T: Default>(
+    key: &str,
+    word: Option<String>,
+    parse: fn(&str) -> Option<T>,
+) -> Result<T, String> {
+    let Some(word) = word else {
+        return Ok(T::default());
+    };
+    parse(word.trim()).ok_or_else(|| {
+        format!(
+            "{key} = {word:?}: must be {}",
+            BridgeArguments::rule(key).unwrap_or("")
+        )
+    })
 }
 
 /// Parses the definition of a bridge, with the fields of `PUT /api/v1/bridges/{name}`.
@@ -78,7 +113,10 @@ fn keyword<T: Default>(key: &str, word: Option<String>, parse: fn(&str) -> Optio
 /// # Errors
 /// The field and the rule that it breaks. The text contains no password.
 pub fn parse_bridge(name: &str, fields: Map<String, Value>) -> Result<Bridge, String> {
-    into_bridge(BridgeArguments::from_object(fields).map_err(|problem| problem.detail)?, name)
+    into_bridge(
+        BridgeArguments::from_object(fields).map_err(|problem| problem.detail)?,
+        name,
+    )
 }
 
 /// Checks that the certificates and the key of an outgoing connection can be loaded.

@@ -1,7 +1,9 @@
 //! Turns the broker's reports into bridges, lanes and the cluster.
 
 use packhorse_api::network::{Bridge, Cluster, ClusterPeer, Lane, Progress};
-use packhorse_broker::{BridgeReport, ClusterReport, LaneReport, LinkState, PeerReport, Stall, Traffic};
+use packhorse_broker::{
+    BridgeReport, ClusterReport, LaneReport, LinkState, PeerReport, Stall, Traffic,
+};
 
 fn progress(state: LinkState, stall: Option<Stall>, traffic: Traffic) -> Progress {
     let (reason_code, reason) = stall.map(|stall| (stall.code.into(), stall.text)).unzip();
@@ -24,7 +26,11 @@ fn progress(state: LinkState, stall: Option<Stall>, traffic: Traffic) -> Progres
 
 pub(super) fn bridge(report: BridgeReport) -> Bridge {
     let definition = report.definition;
-    let scheme = if definition.tls.is_some() { "amqps" } else { "amqp" };
+    let scheme = if definition.tls.is_some() {
+        "amqps"
+    } else {
+        "amqp"
+    };
     let tls = definition.tls.unwrap_or_default();
     Bridge {
         name: definition.name,
@@ -54,22 +60,64 @@ pub(super) fn bridge(report: BridgeReport) -> Bridge {
 }
 
 pub(super) fn lane(report: LaneReport) -> Lane {
-    let LaneReport { id, queue, outgoing, peer, bridge, state, stall, epoch, credit, traffic, .. } = report;
+    let LaneReport {
+        id,
+        queue,
+        outgoing,
+        peer,
+        bridge,
+        state,
+        stall,
+        epoch,
+        credit,
+        traffic,
+        ..
+    } = report;
     let direction = if outgoing { "out" } else { "in" }.into();
-    Lane { id, queue, direction, peer, bridge, epoch, credit, progress: progress(state, stall, traffic) }
+    Lane {
+        id,
+        queue,
+        direction,
+        peer,
+        bridge,
+        epoch,
+        credit,
+        progress: progress(state, stall, traffic),
+    }
 }
 
 pub(super) fn cluster(report: ClusterReport) -> Cluster {
-    let ClusterReport { name, node, advertise, draining, drained, drain_obstacle, messages, peers, .. } = report;
+    let ClusterReport {
+        name,
+        node,
+        advertise,
+        draining,
+        drained,
+        drain_obstacle,
+        messages,
+        peers,
+        ..
+    } = report;
     let advertise = advertise.map(|address| address.to_string());
     let peers = peers.into_iter().map(peer).collect();
-    Cluster { name, node, advertise, draining, drained, drain_obstacle, messages, peers }
+    Cluster {
+        name,
+        node,
+        advertise,
+        draining,
+        drained,
+        drain_obstacle,
+        messages,
+        peers,
+    }
 }
 
 fn peer(report: PeerReport) -> ClusterPeer {
     ClusterPeer {
         node: report.node,
-        broker_id: report.broker.map(|id| uuid::Uuid::from_bytes(id.0).to_string()),
+        broker_id: report
+            .broker
+            .map(|id| uuid::Uuid::from_bytes(id.0).to_string()),
         address: report.address.map(|address| address.to_string()),
         progress: progress(report.state, report.stall, report.traffic),
     }

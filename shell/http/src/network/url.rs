@@ -29,8 +29,10 @@ impl PeerUrl {
     /// The rule that `text` breaks.
     pub fn parse(text: &str) -> Result<PeerUrl, &'static str> {
         let text = text.trim();
-        let (scheme, rest) =
-            text.split_once("://").filter(|(scheme, _)| !scheme.contains(':')).unwrap_or(("amqp", text));
+        let (scheme, rest) = text
+            .split_once("://")
+            .filter(|(scheme, _)| !scheme.contains(':'))
+            .unwrap_or(("amqp", text));
         let tls = match scheme.to_ascii_lowercase().as_str() {
             "amqp" | "tcp" => false,
             "amqps" | "amqp+ssl" | "ssl" | "tls" => true,
@@ -57,13 +59,18 @@ impl PeerUrl {
 
     /// Returns the address, by default with the standard port of the scheme.
     pub fn address(&self) -> HostPort {
-        HostPort::new(&self.host, self.port.unwrap_or(if self.tls { 5671 } else { 5672 }))
+        HostPort::new(
+            &self.host,
+            self.port.unwrap_or(if self.tls { 5671 } else { 5672 }),
+        )
     }
 }
 
 /// Returns whether a text seems to contain `USER:PASSWORD@`, also if it is percent-encoded.
 pub fn has_credentials(text: &str) -> bool {
-    percent_decode_str(text).skip_while(|&byte| byte != b':').any(|byte| byte == b'@')
+    percent_decode_str(text)
+        .skip_while(|&byte| byte != b':')
+        .any(|byte| byte == b'@')
 }
 
 fn host_and_port(text: &str) -> Result<(String, Option<u16>), &'static str> {
@@ -73,7 +80,11 @@ fn host_and_port(text: &str) -> Result<(String, Option<u16>), &'static str> {
     }
     let authority: Authority = text.parse().map_err(|_| HOST)?;
     let host = authority.host().trim_matches(['[', ']']);
-    if host.is_empty() || !host.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_:%".contains(&b)) {
+    if host.is_empty()
+        || !host
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b".-_:%".contains(&b))
+    {
         return Err(HOST);
     }
     let port = authority.port_u16().filter(|port| *port > 0);
@@ -94,14 +105,40 @@ mod tests {
             (" AMQPS://b/ ", "b:5671", None, None),
             (":7", "127.0.0.1:7", None, None),
             ("tcp://[::1]:61616", "[::1]:61616", None, None),
-            ("amqp://a%40b:p%3Aw@h/%2f", "h:5672", Some(("a@b", "p:w")), None),
-            ("ann:p@s://#?@h:2/shop", "h:2", Some(("ann", "p@s://#?")), Some("shop")),
+            (
+                "amqp://a%40b:p%3Aw@h/%2f",
+                "h:5672",
+                Some(("a@b", "p:w")),
+                None,
+            ),
+            (
+                "ann:p@s://#?@h:2/shop",
+                "h:2",
+                Some(("ann", "p@s://#?")),
+                Some("shop"),
+            ),
         ] {
             let url = PeerUrl::parse(text).unwrap();
-            assert_eq!((&*url.address().to_string(), url.virtual_host.as_deref()), (address, virtual_host));
-            assert_eq!(url.user.zip(url.password), login.map(|(user, password)| (user.into(), Secret::new(password))));
+            assert_eq!(
+                (&*url.address().to_string(), url.virtual_host.as_deref()),
+                (address, virtual_host)
+            );
+            assert_eq!(
+                url.user.zip(url.password),
+                login.map(|(user, password)| (user.into(), Secret::new(password)))
+            );
         }
-        for text in ["", "amqp://", "http://b", "b:0", "b:65536", "::1", "a,b", "b?x=1", "amqp://user:password"] {
+        for text in [
+            "",
+            "amqp://",
+            "http://b",
+            "b:0",
+            "b:65536",
+            "::1",
+            "a,b",
+            "b?x=1",
+            "amqp://user:password",
+        ] {
             assert!(PeerUrl::parse(text).is_err(), "{text}");
         }
     }

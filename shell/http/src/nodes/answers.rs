@@ -34,9 +34,18 @@ pub(super) struct NodeAnswer {
 impl NodeAnswer {
     pub(super) async fn read(node: &str, response: Response) -> NodeAnswer {
         let status = response.status().as_u16();
-        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
-        let body = serde_json::from_slice(&bytes).ok().filter(Value::is_object).unwrap_or_else(|| json!({}));
-        NodeAnswer { node: node.into(), status, body }
+        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
+            .await
+            .unwrap_or_default();
+        let body = serde_json::from_slice(&bytes)
+            .ok()
+            .filter(Value::is_object)
+            .unwrap_or_else(|| json!({}));
+        NodeAnswer {
+            node: node.into(),
+            status,
+            body,
+        }
     }
 
     pub(super) fn refusal(node: &str, problem: Problem) -> NodeAnswer {
@@ -69,7 +78,11 @@ impl NodeAnswer {
 
     /// Describes a failure, with the name of the node.
     pub(super) fn error(&self) -> String {
-        if self.is_missing() { self.detail().into() } else { format!("node {}: {}", self.node, self.detail()) }
+        if self.is_missing() {
+            self.detail().into()
+        } else {
+            format!("node {}: {}", self.node, self.detail())
+        }
     }
 
     /// Says that a refusal holds only for this node.
@@ -102,7 +115,9 @@ impl NodeAnswer {
             };
         };
         let mut entry = json!({ NODE: self.node, "outcome": "ok" });
-        fields.iter().for_each(|&field| entry[field] = subject[field].clone());
+        fields
+            .iter()
+            .for_each(|&field| entry[field] = subject[field].clone());
         entry
     }
 
@@ -113,7 +128,11 @@ impl NodeAnswer {
 
 impl IntoResponse for NodeAnswer {
     fn into_response(self) -> Response {
-        let kind = if self.is_ok() { "application/json" } else { "application/problem+json" };
+        let kind = if self.is_ok() {
+            "application/json"
+        } else {
+            "application/problem+json"
+        };
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
         (status, [(header::CONTENT_TYPE, kind)], Json(self.body)).into_response()
     }
@@ -127,14 +146,17 @@ pub(super) fn label(item: &mut Value, node: &str) {
 
 fn qualify(json: &mut Value, node: &str) {
     // No request takes the id of a queue or a transaction, and that of a lane is unique.
-    let keeps_id = ["shard", "xid", "epoch"].iter().any(|field| json.get(field).is_some());
+    let keeps_id = ["shard", "xid", "epoch"]
+        .iter()
+        .any(|field| json.get(field).is_some());
     match json {
         Value::String(id) => *id = format!("{id}@{node}"),
         Value::Array(items) => items.iter_mut().for_each(|item| qualify(item, node)),
         Value::Object(fields) if !keeps_id => {
             for (field, value) in fields {
-                if let "id" | "sequence" | "connection" | "session" | "link" | "holder" | "message" | "messages"
-                | "connections" | "sessions" | "links" | "operations" | "blocked" = field.as_str()
+                if let "id" | "sequence" | "connection" | "session" | "link" | "holder"
+                | "message" | "messages" | "connections" | "sessions" | "links"
+                | "operations" | "blocked" = field.as_str()
                 {
                     qualify(value, node);
                 }
@@ -147,7 +169,10 @@ fn qualify(json: &mut Value, node: &str) {
 /// Returns the field `cluster` with only the list of nodes.
 pub(super) fn cluster(answers: &[NodeAnswer], fields: &[&str]) -> Value {
     let mut cluster = json!({ "complete": !answers.iter().any(NodeAnswer::is_unknown) });
-    cluster[NODES] = answers.iter().map(|answer| answer.entry(answer.found(), fields)).collect();
+    cluster[NODES] = answers
+        .iter()
+        .map(|answer| answer.entry(answer.found(), fields))
+        .collect();
     cluster
 }
 
@@ -157,19 +182,30 @@ pub(super) fn failure(answers: &[NodeAnswer]) -> Option<NodeAnswer> {
     if !here.is_unknown() && answers.iter().any(NodeAnswer::is_ok) {
         return None;
     }
-    Some(match answers.iter().find(|answer| answer.is_unknown()).filter(|_| !here.is_unknown()) {
-        Some(other) => {
-            let detail =
-                format!("cannot tell whether it exists: the nodes that answered lack it, but {}", other.error());
-            NodeAnswer::unavailable(&here.node, detail)
-        }
-        None => here.clone(),
-    })
+    Some(
+        match answers
+            .iter()
+            .find(|answer| answer.is_unknown())
+            .filter(|_| !here.is_unknown())
+        {
+            Some(other) => {
+                let detail = format!(
+                    "cannot tell whether it exists: the nodes that answered lack it, but {}",
+                    other.error()
+                );
+                NodeAnswer::unavailable(&here.node, detail)
+            }
+            None => here.clone(),
+        },
+    )
 }
 
 /// Returns the answer of the node that has the subject, even if that is a conflict.
 pub(super) fn locate(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
-    let owner = answers.iter().position(NodeAnswer::is_ok).or_else(|| answers.iter().position(|it| it.status == 409));
+    let owner = answers
+        .iter()
+        .position(NodeAnswer::is_ok)
+        .or_else(|| answers.iter().position(|it| it.status == 409));
     match owner {
         Some(owner) => answers.swap_remove(owner).labeled(),
         None => failure(&answers).expect("no node has it"),
@@ -178,16 +214,34 @@ pub(super) fn locate(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
 
 pub(super) fn sum(answers: Vec<NodeAnswer>, figures: &[&str]) -> NodeAnswer {
     failure(&answers).unwrap_or_else(|| {
-        let copies = answers.iter().map(|answer| answer.found().cloned()).collect();
-        NodeAnswer { node: String::new(), status: 200, body: sum_copies(&answers, copies, figures) }
+        let copies = answers
+            .iter()
+            .map(|answer| answer.found().cloned())
+            .collect();
+        NodeAnswer {
+            node: String::new(),
+            status: 200,
+            body: sum_copies(&answers, copies, figures),
+        }
     })
 }
 
 /// Returns this node's copy of something with the field `cluster`. `copies` has an object or nothing for each node.
-pub(super) fn sum_copies(answers: &[NodeAnswer], copies: Vec<Option<Value>>, figures: &[&str]) -> Value {
+pub(super) fn sum_copies(
+    answers: &[NodeAnswer],
+    copies: Vec<Option<Value>>,
+    figures: &[&str],
+) -> Value {
     let mut sums = Map::new();
-    copies.iter().flatten().for_each(|copy| add(&mut sums, copy));
-    let entries = answers.iter().zip(&copies).map(|(answer, copy)| answer.entry(copy.as_ref(), figures)).collect();
+    copies
+        .iter()
+        .flatten()
+        .for_each(|copy| add(&mut sums, copy));
+    let entries = answers
+        .iter()
+        .zip(&copies)
+        .map(|(answer, copy)| answer.entry(copy.as_ref(), figures))
+        .collect();
     let is_absent = copies[0].is_none();
     let mut item = copies.into_iter().flatten().next().unwrap_or_default();
     for (field, sum) in sums.iter().filter(|_| is_absent) {
@@ -197,7 +251,10 @@ pub(super) fn sum_copies(answers: &[NodeAnswer], copies: Vec<Option<Value>>, fig
             _ => 0.into(),
         };
     }
-    sums.insert("complete".into(), (!answers.iter().any(NodeAnswer::is_unknown)).into());
+    sums.insert(
+        "complete".into(),
+        (!answers.iter().any(NodeAnswer::is_unknown)).into(),
+    );
     sums.insert(NODES.into(), entries);
     item[CLUSTER] = sums.into();
     item
@@ -210,9 +267,11 @@ fn add(sums: &mut Map<String, Value>, object: &Value) {
         let sum = match (field.as_str(), value.as_u64(), before.as_u64().unwrap_or(0)) {
             ("paused" | "full" | "partial", ..) => (*value == true || *before == true).into(),
             ("shard" | "shards" | "uptime_ms", ..) | (_, None, _) => continue,
-            ("queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms", Some(part), most) => {
-                most.max(part).into()
-            }
+            (
+                "queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms",
+                Some(part),
+                most,
+            ) => most.max(part).into(),
             (_, Some(part), sum) => sum.saturating_add(part).into(),
         };
         sums.insert(field.clone(), sum);
@@ -222,12 +281,17 @@ fn add(sums: &mut Map<String, Value>, object: &Value) {
 pub(super) fn status(answers: Vec<NodeAnswer>) -> NodeAnswer {
     let groups = ["totals", "transactions", "discarded"].map(|group| {
         let mut sums = Map::new();
-        answers.iter().filter_map(NodeAnswer::found).for_each(|status| add(&mut sums, &status[group]));
+        answers
+            .iter()
+            .filter_map(NodeAnswer::found)
+            .for_each(|status| add(&mut sums, &status[group]));
         (group, sums)
     });
     let mut answer = sum(answers, STATUS);
     if answer.is_ok() {
-        groups.into_iter().for_each(|(group, sums)| answer.body[CLUSTER][group] = sums.into());
+        groups
+            .into_iter()
+            .for_each(|(group, sums)| answer.body[CLUSTER][group] = sums.into());
     }
     answer
 }

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use packhorse_access::{Access, Principal, Token};
 use packhorse_broker::{
-    Command, MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, NoResponse, Reply,
+    Command, MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkCommand,
+    NetworkReply, NoResponse, Reply,
 };
 use packhorse_model::{ShardId, SortedSet};
 use serde_json::{Value, json};
@@ -57,14 +58,30 @@ impl Nodes {
         let others = if app.node.monitoring.get().is_none() || ready(app).is_err() {
             Vec::new()
         } else {
-            match app.ask(Command::Network(NetworkCommand::Management(ManagementCommand::Nodes))).await? {
-                Reply::Network(NetworkReply::Management(ManagementReply::Nodes { names, is_joining })) => {
-                    if is_joining { vec![UNNAMED.into()] } else { names }
+            match app
+                .ask(Command::Network(NetworkCommand::Management(
+                    ManagementCommand::Nodes,
+                )))
+                .await?
+            {
+                Reply::Network(NetworkReply::Management(ManagementReply::Nodes {
+                    names,
+                    is_joining,
+                })) => {
+                    if is_joining {
+                        vec![UNNAMED.into()]
+                    } else {
+                        names
+                    }
                 }
                 other => return Err(crate::api::refusal(other)),
             }
         };
-        Ok(Nodes { app: Arc::clone(app), principal: principal.clone(), others })
+        Ok(Nodes {
+            app: Arc::clone(app),
+            principal: principal.clone(),
+            others,
+        })
     }
 
     pub(crate) fn is_alone(&self) -> bool {
@@ -76,12 +93,24 @@ impl Nodes {
     }
 
     pub(super) fn choices(&self) -> String {
-        self.others.iter().fold(format!("one of the nodes {}", self.app.node.name), |all, node| all + ", " + node)
+        self.others.iter().fold(
+            format!("one of the nodes {}", self.app.node.name),
+            |all, node| all + ", " + node,
+        )
     }
 
     /// Returns the answer of this node, and then those of the others.
-    pub(super) async fn ask_all(&self, local: BoxFuture<'_, NodeAnswer>, call: &Call) -> Vec<NodeAnswer> {
-        join_all(Vec::from_iter([local].into_iter().chain(self.others.iter().map(|node| self.ask(node, call))))).await
+    pub(super) async fn ask_all(
+        &self,
+        local: BoxFuture<'_, NodeAnswer>,
+        call: &Call,
+    ) -> Vec<NodeAnswer> {
+        join_all(Vec::from_iter(
+            [local]
+                .into_iter()
+                .chain(self.others.iter().map(|node| self.ask(node, call))),
+        ))
+        .await
     }
 
     /// Asks the other nodes whose names follow `after`.
@@ -91,7 +120,11 @@ impl Nodes {
     }
 
     pub(super) fn ask(&self, node: &str, call: &Call) -> BoxFuture<'static, NodeAnswer> {
-        let (app, node, is_read) = (Arc::clone(&self.app), node.to_owned(), call.method.is_safe());
+        let (app, node, is_read) = (
+            Arc::clone(&self.app),
+            node.to_owned(),
+            call.method.is_safe(),
+        );
         let request = json!({
             "method": call.method.as_str(), "uri": call.uri, "content_type": call.content_type, "body": call.body,
             "node": app.node.name, "user": self.principal.for_other_node(),
@@ -99,7 +132,9 @@ impl Nodes {
         });
         let timeout_ms = match () {
             () if !is_read || super::parameter(&call.uri, "wait").is_some() => CHANGE_TIMEOUT_MS,
-            () if call.uri.contains("/messages") || call.uri.contains("/dead-letters") => SCAN_TIMEOUT_MS,
+            () if call.uri.contains("/messages") || call.uri.contains("/dead-letters") => {
+                SCAN_TIMEOUT_MS
+            }
             () => READ_TIMEOUT_MS,
         };
         let is_silent = is_read && app.node.silent.lock().contains(&node);
@@ -110,16 +145,24 @@ impl Nodes {
             };
             let why = match result {
                 Ok(payload) => match decode(&payload) {
-                    Some((status, body)) => return NodeAnswer { node, status, body }.with_qualified_ids(),
+                    Some((status, body)) => {
+                        return NodeAnswer { node, status, body }.with_qualified_ids();
+                    }
                     None => "sent a response that cannot be read",
                 },
-                Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",
+                Err(_) if node == UNNAMED => {
+                    "cannot be asked before this node has joined its cluster"
+                }
                 Err(NoResponse::Unreachable) => "is unreachable",
                 Err(NoResponse::Legacy) => "runs an older version and must be asked directly",
                 Err(NoResponse::Busy) => "has too many requests of other nodes",
-                Err(NoResponse::TooLarge) => &format!("takes at most {MAX_MANAGEMENT_BYTES} bytes from another node"),
+                Err(NoResponse::TooLarge) => {
+                    &format!("takes at most {MAX_MANAGEMENT_BYTES} bytes from another node")
+                }
                 Err(NoResponse::Unanswered) if is_read => "did not answer in time",
-                Err(NoResponse::Unanswered) => "did not answer in time, and may still carry out the request",
+                Err(NoResponse::Unanswered) => {
+                    "did not answer in time, and may still carry out the request"
+                }
             };
             NodeAnswer::unavailable(&node, format!("node {node} {why}"))
         })
@@ -128,12 +171,26 @@ impl Nodes {
 
 /// Returns whether a node promptly refuses an empty request. The task outlives the wait, so a distant node recovers too.
 async fn probe(app: &Arc<App>, node: &str) -> bool {
-    let task = tokio::spawn(exchange(Arc::clone(app), node.into(), READ_TIMEOUT_MS, Bytes::from_static(b"{}")));
+    let task = tokio::spawn(exchange(
+        Arc::clone(app),
+        node.into(),
+        READ_TIMEOUT_MS,
+        Bytes::from_static(b"{}"),
+    ));
     tokio::time::timeout(SILENT_TIMEOUT, task).await.is_ok()
 }
 
-async fn exchange(app: Arc<App>, node: String, timeout_ms: u64, payload: Bytes) -> Result<Bytes, NoResponse> {
-    let ask = ManagementCommand::Ask { node: node.clone(), timeout_ms, payload };
+async fn exchange(
+    app: Arc<App>,
+    node: String,
+    timeout_ms: u64,
+    payload: Bytes,
+) -> Result<Bytes, NoResponse> {
+    let ask = ManagementCommand::Ask {
+        node: node.clone(),
+        timeout_ms,
+        payload,
+    };
     let result = match command(&app, ask, Duration::from_millis(timeout_ms + 1000)).await {
         Some(ManagementReply::Response(result)) => result,
         _ => Err(NoResponse::Unanswered),
@@ -146,8 +203,20 @@ async fn exchange(app: Arc<App>, node: String, timeout_ms: u64, payload: Bytes) 
     result
 }
 
-pub(super) async fn command(app: &App, command: ManagementCommand, timeout: Duration) -> Option<ManagementReply> {
-    match app.gateway.begin(ShardId(0), Command::Network(NetworkCommand::Management(command))).finish(timeout).await {
+pub(super) async fn command(
+    app: &App,
+    command: ManagementCommand,
+    timeout: Duration,
+) -> Option<ManagementReply> {
+    match app
+        .gateway
+        .begin(
+            ShardId(0),
+            Command::Network(NetworkCommand::Management(command)),
+        )
+        .finish(timeout)
+        .await
+    {
         Ok(Reply::Network(NetworkReply::Management(reply))) => Some(reply),
         _ => None,
     }
@@ -155,14 +224,27 @@ pub(super) async fn command(app: &App, command: ManagementCommand, timeout: Dura
 
 fn decode(payload: &[u8]) -> Option<(u16, Value)> {
     let (status, body) = payload.split_first_chunk()?;
-    Some((u16::from_be_bytes(*status), serde_json::from_slice(body).ok().filter(Value::is_object)?))
+    Some((
+        u16::from_be_bytes(*status),
+        serde_json::from_slice(body).ok().filter(Value::is_object)?,
+    ))
 }
 
 /// Identifies a user's role and credentials. Until a conflict is resolved, one name can mean different people on two nodes.
 pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<String> {
-    let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
+    let hex = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    };
     let user = access.effective_account(principal).ok()??;
-    let password = user.password.as_ref().map_or("", |password| &password.argon2id);
+    let password = user
+        .password
+        .as_ref()
+        .map_or("", |password| &password.argon2id);
     let tokens = String::from_iter(user.tokens.values().map(|token| hex(&token.digest)));
-    Some(hex(&Token::digest(&format!("{} {password} {tokens}", user.role))))
+    Some(hex(&Token::digest(&format!(
+        "{} {password} {tokens}",
+        user.role
+    ))))
 }

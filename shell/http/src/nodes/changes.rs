@@ -12,13 +12,22 @@ use serde_json::{Value, json};
 
 pub(super) fn on_this_node(answer: NodeAnswer) -> Response {
     let note = "other nodes are asked only with --cluster or --node";
-    if answer.status == 404 { answer.with_note(note) } else { answer }.labeled().into_response()
+    if answer.status == 404 {
+        answer.with_note(note)
+    } else {
+        answer
+    }
+    .labeled()
+    .into_response()
 }
 
 /// Refuses a selection that would take other messages on each node, and makes a long purge answer in time.
 pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
     let arguments: Value = serde_json::from_str(&call.body).unwrap_or_default();
-    if names_sequence(route, &call.uri) || !arguments["sequences"].is_null() || !arguments["limit"].is_null() {
+    if names_sequence(route, &call.uri)
+        || !arguments["sequences"].is_null()
+        || !arguments["limit"].is_null()
+    {
         let detail = "sequence numbers and a limit apply to one node; name it with --node instead of --cluster";
         return Err(Problem::bad("invalid-argument", detail));
     }
@@ -30,15 +39,24 @@ pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
 
 /// Reports each node's result, and fails unless every node has done its part or is doing it.
 pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
-    if answers.iter().all(|answer| !answer.is_ok() && answer.body == answers[0].body) {
+    if answers
+        .iter()
+        .all(|answer| !answer.is_ok() && answer.body == answers[0].body)
+    {
         return answers.swap_remove(0);
     }
-    let (mut entries, mut errors, mut done, mut messages) = (Vec::new(), Vec::new(), Vec::new(), 0_u64);
+    let (mut entries, mut errors, mut done, mut messages) =
+        (Vec::new(), Vec::new(), Vec::new(), 0_u64);
     for answer in &answers {
         let outcome = match answer.status {
             _ if answer.is_missing() => "unknown",
             202 => "running",
-            200 if answer.body["state"].as_str().is_none_or(|state| state == "done") => "ok",
+            200 if answer.body["state"]
+                .as_str()
+                .is_none_or(|state| state == "done") =>
+            {
+                "ok"
+            }
             404 if lacks_subject(answer, call) => "absent",
             _ => "failed",
         };
@@ -54,17 +72,31 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     }
     let mut combined = if errors.is_empty() {
         let index = answers.iter().position(NodeAnswer::is_ok).unwrap_or(0);
-        let index = answers.iter().position(|answer| answer.status == 202).unwrap_or(index);
+        let index = answers
+            .iter()
+            .position(|answer| answer.status == 202)
+            .unwrap_or(index);
         answers[index].clone().labeled()
     } else {
         let is_retryable = answers.iter().any(|answer| answer.status >= 500);
-        let status = if is_retryable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
-        let done = if done.is_empty() { "no node".into() } else { format!("{} only", done.join(", ")) };
+        let status = if is_retryable {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            StatusCode::CONFLICT
+        };
+        let done = if done.is_empty() {
+            "no node".into()
+        } else {
+            format!("{} only", done.join(", "))
+        };
         let detail = format!("carried out on {done}; {}", errors.join("; "));
         NodeAnswer::refusal("", Problem::new(status, "cluster-incomplete", detail))
     };
     combined.body[CLUSTER] = json!({ "complete": errors.is_empty(), NODES: entries });
-    if answers.iter().any(|answer| answer.body["messages"].is_u64()) {
+    if answers
+        .iter()
+        .any(|answer| answer.body["messages"].is_u64())
+    {
         combined.body[CLUSTER]["messages"] = messages.into();
     }
     combined
@@ -73,7 +105,11 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
 /// A move or a retry also gets 404 if its destination is missing, and has then left messages behind.
 fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
     let (_, address) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
-    let name = if let Ok(Address::Queue(name)) = Address::parse(&address) { name.to_string() } else { address };
+    let name = if let Ok(Address::Queue(name)) = Address::parse(&address) {
+        name.to_string()
+    } else {
+        address
+    };
     call.method == Method::DELETE
         || answer.body["code"] == "message-not-found"
         || answer.detail() == format!("there is no queue \"{name}\"")

@@ -12,16 +12,33 @@ use packhorse_model::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
 /// Merges by key. The result ends where the first page ends, because that node may have more from there on.
-pub(super) fn merge(mut answers: Vec<NodeAnswer>, list: List, figures: &[&str], limit: usize) -> NodeAnswer {
+pub(super) fn merge(
+    mut answers: Vec<NodeAnswer>,
+    list: List,
+    figures: &[&str],
+    limit: usize,
+) -> NodeAnswer {
     if let Some(refusal) = failure(&answers) {
         return refusal;
     }
-    let mut next = answers.iter().filter_map(|answer| answer.body["next"].as_str()).min().map(str::to_owned);
-    let (mut copies, count) = (SortedMap::<String, Vec<Option<Value>>>::new(), answers.len());
+    let mut next = answers
+        .iter()
+        .filter_map(|answer| answer.body["next"].as_str())
+        .min()
+        .map(str::to_owned);
+    let (mut copies, count) = (
+        SortedMap::<String, Vec<Option<Value>>>::new(),
+        answers.len(),
+    );
     for (index, answer) in answers.iter_mut().enumerate() {
         for item in answer.body[list.field].as_array_mut().into_iter().flatten() {
-            if let Some(key) = item[list.key].as_str().filter(|key| next.as_deref().is_none_or(|next| *key <= next)) {
-                let of_key = copies.entry(key.into()).or_insert_with(|| vec![None; count]);
+            if let Some(key) = item[list.key]
+                .as_str()
+                .filter(|key| next.as_deref().is_none_or(|next| *key <= next))
+            {
+                let of_key = copies
+                    .entry(key.into())
+                    .or_insert_with(|| vec![None; count]);
                 of_key[index] = Some(item.take());
             }
         }
@@ -30,14 +47,25 @@ pub(super) fn merge(mut answers: Vec<NodeAnswer>, list: List, figures: &[&str], 
         next = copies.keys().nth(limit - 1).cloned();
     }
     let mut body = json!({ "next": next, CLUSTER: cluster(&answers, &[]) });
-    body[list.field] = copies.into_values().take(limit).map(|copies| sum_copies(&answers, copies, figures)).collect();
-    NodeAnswer { node: String::new(), status: 200, body }
+    body[list.field] = copies
+        .into_values()
+        .take(limit)
+        .map(|copies| sum_copies(&answers, copies, figures))
+        .collect();
+    NodeAnswer {
+        node: String::new(),
+        status: 200,
+        body,
+    }
 }
 
 /// Unites the names of the dead-letter queues.
 pub(super) fn unite(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
     failure(&answers).unwrap_or_else(|| {
-        let names = answers.iter().flat_map(|answer| items(&answer.body["queues"])).filter_map(Value::as_str);
+        let names = answers
+            .iter()
+            .flat_map(|answer| items(&answer.body["queues"]))
+            .filter_map(Value::as_str);
         let mut cluster = cluster(&answers, &["queues"]);
         cluster["queues"] = SortedSet::from_iter(names).iter().copied().collect();
         answers[0].body[CLUSTER] = cluster;
@@ -53,8 +81,14 @@ pub(super) async fn chain(
     list: List,
     query: &Parameters,
 ) -> Result<NodeAnswer, Problem> {
-    let from = |after| Call { uri: with_parameter(&call.uri, "after", after), ..call.clone() };
-    let cursor = query.get("after").and_then(|after| after.split_once('@')).filter(|(_, node)| nodes.contains(node));
+    let from = |after| Call {
+        uri: with_parameter(&call.uri, "after", after),
+        ..call.clone()
+    };
+    let cursor = query
+        .get("after")
+        .and_then(|after| after.split_once('@'))
+        .filter(|(_, node)| nodes.contains(node));
     let first = match cursor {
         Some((after, node)) => nodes.ask(node, &from(Some(after))).await,
         None => local.await,
@@ -70,12 +104,20 @@ pub(super) async fn chain(
     let needs_others = query.given("after").is_none() || first.body["next"].is_null();
     let mut answers = vec![first];
     if needs_others {
-        answers.extend(nodes.ask_others(cursor.map_or("", |(_, node)| node), &from(None)).await);
+        answers.extend(
+            nodes
+                .ask_others(cursor.map_or("", |(_, node)| node), &from(None))
+                .await,
+        );
     }
     if let Some(refusal) = failure(&answers).filter(|_| cursor.is_none()) {
         return Ok(refusal);
     }
-    let limit = if list.key.is_empty() { usize::MAX } else { query.limit()? };
+    let limit = if list.key.is_empty() {
+        usize::MAX
+    } else {
+        query.limit()?
+    };
     let mut wide = cluster(&answers, &[]);
     let (page, next, has_more) = concatenate(answers, &nodes.app.node.name, list, limit);
     (wide[list.field], wide["next"]) = (page.into(), next.into());
@@ -83,14 +125,27 @@ pub(super) async fn chain(
         (wide["more"], body["more"]) = (has_more.into(), (body["more"] == true).into());
     }
     body[CLUSTER] = wide;
-    Ok(NodeAnswer { node: String::new(), status: 200, body })
+    Ok(NodeAnswer {
+        node: String::new(),
+        status: 200,
+        body,
+    })
 }
 
 /// Returns a page, its cursor, and whether more items exist. Local transactions have no key, and so no cursor.
-fn concatenate(answers: Vec<NodeAnswer>, here: &str, list: List, limit: usize) -> (Vec<Value>, Option<String>, bool) {
+fn concatenate(
+    answers: Vec<NodeAnswer>,
+    here: &str,
+    list: List,
+    limit: usize,
+) -> (Vec<Value>, Option<String>, bool) {
     let cursor = |after: &Value, node: &str| {
         let (after, suffix) = (after.as_str()?, format!("@{node}"));
-        Some(if node == here || after.ends_with(&suffix) { after.into() } else { format!("{after}{suffix}") })
+        Some(if node == here || after.ends_with(&suffix) {
+            after.into()
+        } else {
+            format!("{after}{suffix}")
+        })
     };
     let (mut page, mut last) = (Vec::new(), None);
     for NodeAnswer { node, mut body, .. } in answers {

@@ -21,8 +21,13 @@ pub(super) async fn find(nodes: &Nodes, method: &Method, route: &str, uri: &str)
     }
 
     let (_, name) = segment(route, uri, "{name}")?;
-    let command = Command::As { user: nodes.principal.clone(), command: Box::new(Command::QueueGet { name }) };
-    let Ok(Reply::Queue(report)) = nodes.app.ask(command).await else { return None };
+    let command = Command::As {
+        user: nodes.principal.clone(),
+        command: Box::new(Command::QueueGet { name }),
+    };
+    let Ok(Reply::Queue(report)) = nodes.app.ask(command).await else {
+        return None;
+    };
 
     let is_shared = report.id.kind() == QueueKind::Queue && !report.id.is_transient();
     is_shared.then(|| packhorse_api::to_json(&render::queue(false, *report)))
@@ -43,8 +48,20 @@ impl Deletion {
         }
 
         let path = call.uri.split('?').next().unwrap_or_default();
-        for answer in nodes.ask_others("", &Call { uri: path.into(), ..Call::default() }).await {
-            if let Some(problem) = answer.found().and_then(|queue| self.obstacle(&answer.node, queue, call)) {
+        for answer in nodes
+            .ask_others(
+                "",
+                &Call {
+                    uri: path.into(),
+                    ..Call::default()
+                },
+            )
+            .await
+        {
+            if let Some(problem) = answer
+                .found()
+                .and_then(|queue| self.obstacle(&answer.node, queue, call))
+            {
                 return NodeAnswer::refusal(&answer.node, problem);
             }
         }

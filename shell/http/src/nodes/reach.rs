@@ -33,8 +33,23 @@ pub(crate) struct List {
     pub(super) key: &'static str,
 }
 
-const QUEUE: Figures = &["depth", "ready", "acquired", "scheduled", "moving", "bytes", "consumers", "paused"];
-const TOPIC: Figures = &["subscriptions", "published_total", "unrouted_total", "pending", "forwarding"];
+const QUEUE: Figures = &[
+    "depth",
+    "ready",
+    "acquired",
+    "scheduled",
+    "moving",
+    "bytes",
+    "consumers",
+    "paused",
+];
+const TOPIC: Figures = &[
+    "subscriptions",
+    "published_total",
+    "unrouted_total",
+    "pending",
+    "forwarding",
+];
 const SUBSCRIPTION: Figures = &["messages", "bytes", "consumers"];
 
 impl Reach {
@@ -60,15 +75,21 @@ impl Reach {
             ("GET", "operations") => Reach::Chained(list("operations", "")),
             ("GET", "transactions") => Reach::Chained(list("transactions", "xid")),
             ("GET", "bridges/{bridge}") => Reach::Anywhere,
-            ("GET", "queues/{name}/messages/{sequence}" | "queues/{name}/messages/{sequence}/explain") => {
-                Reach::Anywhere
-            }
+            (
+                "GET",
+                "queues/{name}/messages/{sequence}" | "queues/{name}/messages/{sequence}/explain",
+            ) => Reach::Anywhere,
             ("GET" | "POST", route) if route.starts_with("transactions/") => Reach::Anywhere,
-            ("GET" | "DELETE", "connections/{id}" | "sessions/{id}" | "links/{id}" | "operations/{id}") => Reach::One,
+            (
+                "GET" | "DELETE",
+                "connections/{id}" | "sessions/{id}" | "links/{id}" | "operations/{id}",
+            ) => Reach::One,
             ("GET", "lanes" | "lanes/{id}") => Reach::One,
             ("POST", "bridges/{bridge}/start" | "bridges/{bridge}/stop") => Reach::One,
             ("DELETE", "queues/{name}" | "topics/{name}" | "subscriptions/{name}") => Reach::Change,
-            ("DELETE", "queues/{name}/messages" | "queues/{name}/messages/{sequence}") => Reach::Change,
+            ("DELETE", "queues/{name}/messages" | "queues/{name}/messages/{sequence}") => {
+                Reach::Change
+            }
             ("POST", route) => match route.strip_prefix("queues/{name}/")? {
                 "pause" | "resume" | "messages/{sequence}/retry" => Reach::Change,
                 "messages/move" | "messages/retry" | "messages/delete" => Reach::Change,

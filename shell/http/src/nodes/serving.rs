@@ -42,8 +42,19 @@ async fn respond(app: Arc<App>, api: Router, number: u64, payload: Bytes) {
             break response;
         }
         // A shorter page still says where the next one begins.
-        let default = if uri.split('?').next().is_some_and(|path| path.ends_with("/messages")) { 100 } else { 1 };
-        let limit = parameter(&uri, "limit").and_then(|limit| limit.parse().ok()).unwrap_or(default).min(1000_usize);
+        let default = if uri
+            .split('?')
+            .next()
+            .is_some_and(|path| path.ends_with("/messages"))
+        {
+            100
+        } else {
+            1
+        };
+        let limit = parameter(&uri, "limit")
+            .and_then(|limit| limit.parse().ok())
+            .unwrap_or(default)
+            .min(1000_usize);
         if limit <= 1 || request["method"] != "GET" {
             let detail = format!(
                 "the response has {} bytes, and the limit between nodes is {MAX_MANAGEMENT_BYTES}; ask node {} directly",
@@ -54,12 +65,23 @@ async fn respond(app: Arc<App>, api: Router, number: u64, payload: Bytes) {
         }
         uri = with_parameter(&uri, "limit", Some(&(limit / 8).max(1).to_string()));
     };
-    command(&app, ManagementCommand::Respond(number, response.into()), Duration::ZERO).await;
+    command(
+        &app,
+        ManagementCommand::Respond(number, response.into()),
+        Duration::ZERO,
+    )
+    .await;
 }
 
 async fn encode(response: Response) -> Vec<u8> {
     let status = response.status().as_u16().to_be_bytes();
-    [&status[..], &axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default()].concat()
+    [
+        &status[..],
+        &axum::body::to_bytes(response.into_body(), usize::MAX)
+            .await
+            .unwrap_or_default(),
+    ]
+    .concat()
 }
 
 async fn run(app: &App, api: &Router, request: &Value, uri: &str) -> Result<Response, Problem> {
@@ -84,12 +106,17 @@ async fn run(app: &App, api: &Router, request: &Value, uri: &str) -> Result<Resp
 
 /// Accepts only a caller who could log in here in the same way.
 fn identify(access: &Access, request: &Value) -> Result<Principal, Problem> {
-    let is_same = |user: &Principal| account_digest(access, user).as_deref() == request["account"].as_str();
+    let is_same =
+        |user: &Principal| account_digest(access, user).as_deref() == request["account"].as_str();
     let detail = match request["user"].as_str() {
         None if access.is_open() => return Ok(Principal::Guest(None)),
         None => "that node requires a login".into(),
-        Some(name) if let Some(user) = access.principal_from_node(name).filter(is_same) => return Ok(user),
-        Some(name) => format!("user {name:?} is missing or different on that node; see `packhorse cluster catalog`"),
+        Some(name) if let Some(user) = access.principal_from_node(name).filter(is_same) => {
+            return Ok(user);
+        }
+        Some(name) => format!(
+            "user {name:?} is missing or different on that node; see `packhorse cluster catalog`"
+        ),
     };
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
 }

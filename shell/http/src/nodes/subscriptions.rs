@@ -32,11 +32,24 @@ impl Deletion {
         let mut spans_nodes = self.is_forced;
         if route == SUBSCRIPTION {
             let path = call.uri.split('?').next().unwrap_or_default();
-            let others = nodes.ask_others("", &Call { uri: path.into(), ..Call::default() }).await;
+            let others = nodes
+                .ask_others(
+                    "",
+                    &Call {
+                        uri: path.into(),
+                        ..Call::default()
+                    },
+                )
+                .await;
             // The queue of a non-durable subscription can have the name of an unrelated one on another node.
-            let mut durable = others.iter().filter(|answer| answer.is_ok() && answer.body["durable"] == true);
-            spans_nodes &= durable.clone().next().is_some() || others.iter().any(NodeAnswer::is_missing);
-            if let Some(holder) = durable.find(|answer| !self.is_forced && answer.body["messages"] != 0) {
+            let mut durable = others
+                .iter()
+                .filter(|answer| answer.is_ok() && answer.body["durable"] == true);
+            spans_nodes &=
+                durable.clone().next().is_some() || others.iter().any(NodeAnswer::is_missing);
+            if let Some(holder) =
+                durable.find(|answer| !self.is_forced && answer.body["messages"] != 0)
+            {
                 return in_use(holder);
             }
         }
@@ -54,7 +67,9 @@ impl Deletion {
     ) -> NodeAnswer {
         let mut answers = nodes.ask_all(local, call).await;
         let tolerates_missing = !self.needs_all && answers.iter().any(NodeAnswer::is_ok);
-        let missing = Vec::from_iter(answers.extract_if(.., |answer| tolerates_missing && answer.is_missing()));
+        let missing = Vec::from_iter(
+            answers.extract_if(.., |answer| tolerates_missing && answer.is_missing()),
+        );
         let mut combined = changes::combine(answers, call);
         if !missing.is_empty()
             && let Some(entries) = combined.body[CLUSTER][NODES].as_array_mut()
@@ -75,5 +90,8 @@ fn in_use(holder: &NodeAnswer) -> NodeAnswer {
         "subscription {} holds {} messages on node {node}; delete with force to lose them",
         body["queue"], body["messages"]
     );
-    NodeAnswer::refusal(node, Problem::new(StatusCode::CONFLICT, "subscription-in-use", detail))
+    NodeAnswer::refusal(
+        node,
+        Problem::new(StatusCode::CONFLICT, "subscription-in-use", detail),
+    )
 }

@@ -27,46 +27,82 @@ pub(crate) struct NodeSurvey {
 }
 
 /// Asks for the `top` lasting queues that most need attention, or else for all that pass `filter` and are not idle.
-pub(crate) async fn of_others(nodes: &Nodes, filter: &QueueFilter, top: Option<usize>) -> Vec<NodeSurvey> {
+pub(crate) async fn of_others(
+    nodes: &Nodes,
+    filter: &QueueFilter,
+    top: Option<usize>,
+) -> Vec<NodeSurvey> {
     let uri = match (top, filter) {
         (Some(top), _) => format!("{PATH}?top={top}"),
         (_, QueueFilter::Named(name)) => with_parameter(PATH, "name", Some(name)),
         (_, QueueFilter::Containing(text)) => with_parameter(PATH, "search", Some(text)),
         _ => PATH.into(),
     };
-    let answers = nodes.ask_others("", &Call { uri, ..Call::default() }).await;
-    Vec::from_iter(
-        answers.into_iter().map(|answer| NodeSurvey {
+    let answers = nodes
+        .ask_others(
+            "",
+            &Call {
+                uri,
+                ..Call::default()
+            },
+        )
+        .await;
+    Vec::from_iter(answers.into_iter().map(|answer| {
+        NodeSurvey {
             queues: answer
                 .found()
                 .map(|body| items(&body["queues"]).iter().map(decode).collect())
                 .ok_or_else(|| answer.error()),
             dead_letters: number(&answer.body["dead_letters"]),
             node: answer.node,
-        }),
-    )
+        }
+    }))
 }
 
-pub(super) async fn answer(app: &App, principal: &Principal, uri: &str) -> Result<Response, Problem> {
+pub(super) async fn answer(
+    app: &App,
+    principal: &Principal,
+    uri: &str,
+) -> Result<Response, Problem> {
     let Some(role @ (Role::Admin | Role::Viewer)) = app.node.access().role(principal) else {
-        return Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", "a survey needs the role viewer or admin"));
+        return Err(Problem::new(
+            StatusCode::FORBIDDEN,
+            "forbidden",
+            "a survey needs the role viewer or admin",
+        ));
     };
     let all = |filter| SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
-    let mut query = match (parameter(uri, "top").and_then(|top| top.parse().ok()), parameter(uri, "name")) {
+    let mut query = match (
+        parameter(uri, "top").and_then(|top| top.parse().ok()),
+        parameter(uri, "name"),
+    ) {
         (Some(top), _) => SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, top),
         (_, Some(name)) => all(QueueFilter::Named(name)),
-        _ => all(QueueFilter::Containing(parameter(uri, "search").unwrap_or_default())),
+        _ => all(QueueFilter::Containing(
+            parameter(uri, "search").unwrap_or_default(),
+        )),
     };
     query.hides_temporary = role == Role::Viewer;
     let omits_idle = matches!(query.filter, QueueFilter::Containing(_));
     let (survey, mut rows) = (survey(app, query).await?, Vec::new());
     for mut queue in survey.queues {
-        let QueueFigures { full, paused, dead_letters, .. } = queue.figures;
+        let QueueFigures {
+            full,
+            paused,
+            dead_letters,
+            ..
+        } = queue.figures;
         let flags = u64::from(full) | u64::from(paused) << 1 | u64::from(dead_letters) << 2;
-        let numbers = Vec::from_iter([flags].into_iter().chain(columns(&mut queue.figures).map(|number| *number)));
+        let numbers = Vec::from_iter(
+            [flags]
+                .into_iter()
+                .chain(columns(&mut queue.figures).map(|number| *number)),
+        );
         if !omits_idle || queue.id.is_transient() || numbers.iter().any(|number| *number > 0) {
             rows.push(Value::from_iter(
-                [Value::from(queue.name)].into_iter().chain(numbers.into_iter().map(Value::from)),
+                [Value::from(queue.name)]
+                    .into_iter()
+                    .chain(numbers.into_iter().map(Value::from)),
             ));
         }
     }
@@ -76,7 +112,12 @@ pub(super) async fn answer(app: &App, principal: &Principal, uri: &str) -> Resul
 }
 
 fn columns(figures: &mut QueueFigures) -> [&mut u64; 17] {
-    let QueueFigures { counters: c, oldest_age_ms, oldest_unacknowledged_ms, .. } = figures;
+    let QueueFigures {
+        counters: c,
+        oldest_age_ms,
+        oldest_unacknowledged_ms,
+        ..
+    } = figures;
     [
         &mut c.depth,
         &mut c.ready,
@@ -105,7 +146,11 @@ fn number(value: &Value) -> u64 {
 
 fn decode(row: &Value) -> (String, QueueFigures) {
     let (mut figures, flags) = (QueueFigures::default(), number(&row[1]));
-    (figures.full, figures.paused, figures.dead_letters) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-    columns(&mut figures).into_iter().zip(2_usize..).for_each(|(column, index)| *column = number(&row[index]));
+    (figures.full, figures.paused, figures.dead_letters) =
+        (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+    columns(&mut figures)
+        .into_iter()
+        .zip(2_usize..)
+        .for_each(|(column, index)| *column = number(&row[index]));
     (row[0].as_str().unwrap_or_default().into(), figures)
 }

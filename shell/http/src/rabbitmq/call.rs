@@ -30,14 +30,36 @@ pub(super) struct Call {
 impl Call {
     pub(super) async fn read(server: Arc<Server>, request: Request) -> Result<Call, Problem> {
         let (mut head, body) = request.into_parts();
-        let (caller, peer) = head.extensions.remove().zip(head.extensions.remove()).expect("the guard has run");
-        let body = match crate::upload::read_limited(body, BODY_BYTES).await?.trim_ascii() {
+        let (caller, peer) = head
+            .extensions
+            .remove()
+            .zip(head.extensions.remove())
+            .expect("the guard has run");
+        let body = match crate::upload::read_limited(body, BODY_BYTES)
+            .await?
+            .trim_ascii()
+        {
             [] => Map::new(),
-            text => serde_json::from_slice(text)
-                .map_err(|error| Problem::bad("invalid-body", format!("the body is not a JSON object: {error}")))?,
+            text => serde_json::from_slice(text).map_err(|error| {
+                Problem::bad(
+                    "invalid-body",
+                    format!("the body is not a JSON object: {error}"),
+                )
+            })?,
         };
-        let reason = head.headers.get("x-reason").and_then(|text| text.to_str().ok()).map(String::from);
-        Ok(Call { server, caller, query: Parameters::of(&head.uri), body: body.into(), reason, peer })
+        let reason = head
+            .headers
+            .get("x-reason")
+            .and_then(|text| text.to_str().ok())
+            .map(String::from);
+        Ok(Call {
+            server,
+            caller,
+            query: Parameters::of(&head.uri),
+            body: body.into(),
+            reason,
+            peer,
+        })
     }
 
     pub(super) fn app(&self) -> &App {
@@ -51,19 +73,38 @@ impl Call {
     /// Reads a field of the body, which RabbitMQ also accepts in quotes.
     pub(super) fn flag(&self, field: &str, default: bool) -> Result<bool, Problem> {
         let value = &self.body[field];
-        let given = value.as_bool().or_else(|| value.as_str()?.parse().ok()).or(value.is_null().then_some(default));
-        given.ok_or_else(|| Problem::bad("invalid-argument", format!("{field} = {value}: must be true or false")))
+        let given = value
+            .as_bool()
+            .or_else(|| value.as_str()?.parse().ok())
+            .or(value.is_null().then_some(default));
+        given.ok_or_else(|| {
+            Problem::bad(
+                "invalid-argument",
+                format!("{field} = {value}: must be true or false"),
+            )
+        })
     }
 
     pub(super) fn arguments(&self) -> Map<String, Value> {
-        self.body["arguments"].as_object().cloned().unwrap_or_default()
+        self.body["arguments"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Returns the full name for a name in a virtual host, which must exist and be open to the user.
     pub(super) async fn qualify(&self, host: &str, name: &str) -> Result<String, Problem> {
         let (prefix, full) = (host_prefix(host), host_prefix(host) + name);
-        self.app().node.access().authorize_host(self.caller.principal(), &prefix)?;
-        if split_host(&full).0 != prefix || crate::vhosts::all(self.app()).await?.iter().all(|it| it.name != host) {
+        self.app()
+            .node
+            .access()
+            .authorize_host(self.caller.principal(), &prefix)?;
+        if split_host(&full).0 != prefix
+            || crate::vhosts::all(self.app())
+                .await?
+                .iter()
+                .all(|it| it.name != host)
+        {
             return Err(Problem::not_found(
                 "vhost-not-found",
                 format!("there is no virtual host {host:?} with the name {name:?}"),
@@ -74,26 +115,50 @@ impl Call {
 
     /// Returns the prefix of the virtual host that a list is limited to.
     pub(super) async fn scope(&self, host: Option<&str>) -> Result<Option<String>, Problem> {
-        Ok(if let Some(host) = host { Some(self.qualify(host, "").await?) } else { None })
+        Ok(if let Some(host) = host {
+            Some(self.qualify(host, "").await?)
+        } else {
+            None
+        })
     }
 
-    pub(super) async fn change(&self, method: Method, path: &str, body: &Value) -> Result<StatusCode, Problem> {
-        Ok(internal::call(&self.server.api, (self.peer, self.caller.principal()), method, path, body).await?.0)
+    pub(super) async fn change(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<StatusCode, Problem> {
+        Ok(internal::call(
+            &self.server.api,
+            (self.peer, self.caller.principal()),
+            method,
+            path,
+            body,
+        )
+        .await?
+        .0)
     }
 
     /// The figures are those of the whole cluster.
     pub(super) async fn get<T: Response>(&self, path: &str) -> Result<T, Problem> {
         let user = (self.peer, self.caller.principal());
-        let (_, mut answer) = internal::call(&self.server.api, user, Method::GET, path, &Value::Null).await?;
+        let (_, mut answer) =
+            internal::call(&self.server.api, user, Method::GET, path, &Value::Null).await?;
         packhorse_api::nodes::widen(&mut answer);
         T::from_json(&answer).map_err(unreadable)
     }
 
     /// Gets the pages of a list that may have names with `prefix`.
-    pub(super) async fn list<P: Page>(&self, path: &str, prefix: &str) -> Result<Vec<P::Item>, Problem> {
+    pub(super) async fn list<P: Page>(
+        &self,
+        path: &str,
+        prefix: &str,
+    ) -> Result<Vec<P::Item>, Problem> {
         let (mut items, mut next) = (Vec::new(), Some(prefix.to_owned()));
         while let Some(after) = next.filter(|after| after.starts_with(prefix)) {
-            let page: P = self.get(&format!("{path}?limit=1000&after={}", encode(&after))).await?;
+            let page: P = self
+                .get(&format!("{path}?limit=1000&after={}", encode(&after)))
+                .await?;
             next = page.next().map(String::from);
             items.extend(page.into_items());
         }

@@ -15,8 +15,18 @@ use serde_json::{Value, json};
 type Ends<'a> = [&'a str; 4];
 
 fn show(exchange: &Exchange) -> Value {
-    let Exchange { name, kind, delayed, durable, auto_delete, internal, alternate } = exchange;
-    let alternate = alternate.iter().map(|name| ("alternate-exchange", split_host(name).1));
+    let Exchange {
+        name,
+        kind,
+        delayed,
+        durable,
+        auto_delete,
+        internal,
+        alternate,
+    } = exchange;
+    let alternate = alternate
+        .iter()
+        .map(|name| ("alternate-exchange", split_host(name).1));
     json!({
         "name": split_host(name).1, "vhost": host_of(name), "type": if *delayed { "x-delayed-message" } else { kind },
         "durable": durable, "auto_delete": auto_delete, "internal": internal,
@@ -25,14 +35,19 @@ fn show(exchange: &Exchange) -> Value {
 }
 
 async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Exchange>, Problem> {
-    let mut all = call.list::<ExchangePage>("/exchanges", prefix.unwrap_or_default()).await?;
+    let mut all = call
+        .list::<ExchangePage>("/exchanges", prefix.unwrap_or_default())
+        .await?;
     all.retain(|exchange| prefix.is_none_or(|prefix| prefix == split_host(&exchange.name).0));
     Ok(all)
 }
 
 pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
     let all = fetch(call, call.scope(host).await?.as_deref()).await?;
-    let hosts = crate::vhosts::all(call.app()).await?.into_iter().filter(|it| host.is_none_or(|host| it.name == host));
+    let hosts = crate::vhosts::all(call.app())
+        .await?
+        .into_iter()
+        .filter(|it| host.is_none_or(|host| it.name == host));
     let defaults = hosts.map(|it| Exchange {
         name: host_prefix(&it.name),
         kind: "direct".into(),
@@ -48,26 +63,57 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         call.body["type"].as_str().unwrap_or_default(),
         &read_arguments(call.arguments())?,
     );
-    let ExchangeDefinition { kind, delayed, alternate, .. } =
-        new.map_err(|why| Problem::bad("invalid-exchange", why))?;
-    let [durable, auto_delete, internal] =
-        [call.flag("durable", true)?, call.flag("auto_delete", false)?, call.flag("internal", false)?].map(Some);
-    let body =
-        ExchangeArguments { kind: Some(kind), delayed: Some(delayed), durable, auto_delete, internal, alternate };
-    call.change(Method::PUT, &format!("/exchanges/{}", encode(name)), &json!(body)).await
+    let ExchangeDefinition {
+        kind,
+        delayed,
+        alternate,
+        ..
+    } = new.map_err(|why| Problem::bad("invalid-exchange", why))?;
+    let [durable, auto_delete, internal] = [
+        call.flag("durable", true)?,
+        call.flag("auto_delete", false)?,
+        call.flag("internal", false)?,
+    ]
+    .map(Some);
+    let body = ExchangeArguments {
+        kind: Some(kind),
+        delayed: Some(delayed),
+        durable,
+        auto_delete,
+        internal,
+        alternate,
+    };
+    call.change(
+        Method::PUT,
+        &format!("/exchanges/{}", encode(name)),
+        &json!(body),
+    )
+    .await
 }
 
 pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Problem> {
     if call.query.flag("if-unused")? && !bindings_from(call, name.into()).await?.is_empty() {
-        return Err(Problem::bad("exchange-in-use", format!("exchange {name:?} has bindings")));
+        return Err(Problem::bad(
+            "exchange-in-use",
+            format!("exchange {name:?} has bindings"),
+        ));
     }
-    call.change(Method::DELETE, &format!("/exchanges/{}", encode(name)), &Value::Null).await
+    call.change(
+        Method::DELETE,
+        &format!("/exchanges/{}", encode(name)),
+        &Value::Null,
+    )
+    .await
 }
 
 /// Tells the bindings between two ends apart.
 fn properties_key(BindingDefinition { key, arguments, .. }: &BindingDefinition) -> String {
     if arguments.is_empty() {
-        return if key.is_empty() { "~".into() } else { encode(key).to_string() };
+        return if key.is_empty() {
+            "~".into()
+        } else {
+            encode(key).to_string()
+        };
     }
     let digest = DuplicateId::of(json!(show_arguments(arguments)).to_string().as_bytes());
     format!("{}~{:x}", encode(key), u128::from_be_bytes(digest.0) >> 64)
@@ -102,7 +148,10 @@ async fn query(call: &Call, command: RoutingCommand) -> Result<Vec<BindingDefini
 pub(super) async fn all_bindings(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
     let prefix = call.scope(host).await?;
     let mut all = Vec::from_iter(
-        queues::fetch(call, prefix.as_deref()).await?.into_iter().map(|queue| implicit_binding(queue.name)),
+        queues::fetch(call, prefix.as_deref())
+            .await?
+            .into_iter()
+            .map(|queue| implicit_binding(queue.name)),
     );
     for exchange in fetch(call, prefix.as_deref()).await? {
         all.extend(exchanges::bindings_from(call.app(), &exchange.name).await?);
@@ -111,25 +160,58 @@ pub(super) async fn all_bindings(call: &Call, host: Option<&str>) -> Result<Vec<
 }
 
 pub(super) async fn bindings_from(call: &Call, name: String) -> Result<Vec<Value>, Problem> {
-    Ok(query(call, RoutingCommand::BindingList(name, 0..usize::MAX)).await?.iter().map(show_binding).collect())
+    Ok(
+        query(call, RoutingCommand::BindingList(name, 0..usize::MAX))
+            .await?
+            .iter()
+            .map(show_binding)
+            .collect(),
+    )
 }
 
-pub(super) async fn bindings_to(call: &Call, name: String, is_exchange: bool) -> Result<Vec<Value>, Problem> {
-    let implicit = if is_exchange { None } else { Some(implicit_binding(queues::fetch_one(call, &name).await?.name)) };
+pub(super) async fn bindings_to(
+    call: &Call,
+    name: String,
+    is_exchange: bool,
+) -> Result<Vec<Value>, Problem> {
+    let implicit = if is_exchange {
+        None
+    } else {
+        Some(implicit_binding(queues::fetch_one(call, &name).await?.name))
+    };
     let others = query(call, RoutingCommand::BindingsTo(name, is_exchange)).await?;
     Ok(implicit.iter().chain(&others).map(show_binding).collect())
 }
 
-pub(super) async fn between(call: &Call, [host, from, kind, to]: Ends<'_>) -> Result<Vec<BindingDefinition>, Problem> {
-    let mut all = query(call, RoutingCommand::BindingsTo(call.qualify(host, to).await?, kind == "e")).await?;
+pub(super) async fn between(
+    call: &Call,
+    [host, from, kind, to]: Ends<'_>,
+) -> Result<Vec<BindingDefinition>, Problem> {
+    let mut all = query(
+        call,
+        RoutingCommand::BindingsTo(call.qualify(host, to).await?, kind == "e"),
+    )
+    .await?;
     all.retain(|binding| split_host(&binding.source).1 == from);
     Ok(all)
 }
 
-pub(super) async fn bind(call: &Call, [host, from, kind, to]: Ends<'_>) -> Result<StatusCode, Problem> {
-    let (from, to) = (call.qualify(host, from).await?, call.qualify(host, to).await?);
+pub(super) async fn bind(
+    call: &Call,
+    [host, from, kind, to]: Ends<'_>,
+) -> Result<StatusCode, Problem> {
+    let (from, to) = (
+        call.qualify(host, from).await?,
+        call.qualify(host, to).await?,
+    );
     let body = json!({ "destination": to, "to_exchange": kind == "e", "key": call.body["routing_key"], "arguments": call.arguments() });
-    call.change(Method::POST, &format!("/exchanges/{}/bind", encode(&from)), &body).await.and(Ok(StatusCode::CREATED))
+    call.change(
+        Method::POST,
+        &format!("/exchanges/{}/bind", encode(&from)),
+        &body,
+    )
+    .await
+    .and(Ok(StatusCode::CREATED))
 }
 
 /// Some clients give the routing key without the escapes of `properties_key`.
@@ -138,8 +220,10 @@ pub(super) async fn unbind(call: &Call, ends: Ends<'_>, key: &str) -> Result<Sta
         .await?
         .into_iter()
         .find(|it| properties_key(it) == key || it.key == key && it.arguments.is_empty());
-    let binding =
-        found.ok_or_else(|| Problem::not_found("binding-not-found", format!("there is no binding {key:?}")))?;
+    let binding = found.ok_or_else(|| {
+        Problem::not_found("binding-not-found", format!("there is no binding {key:?}"))
+    })?;
     let path = format!("/exchanges/{}/unbind", encode(&binding.source));
-    call.change(Method::POST, &path, &json!(binding_shape(binding))).await
+    call.change(Method::POST, &path, &json!(binding_shape(binding)))
+        .await
 }

@@ -28,7 +28,10 @@ const FIELDS: [(&str, &str); 9] = [
 ];
 
 fn invalid(field: &str, value: &Value, rule: &str) -> Problem {
-    Problem::bad("invalid-argument", format!("{field:.100} = {:.100}: {rule}", value.to_string()))
+    Problem::bad(
+        "invalid-argument",
+        format!("{field:.100} = {:.100}: {rule}", value.to_string()),
+    )
 }
 
 fn number(value: &Value) -> Option<u64> {
@@ -36,7 +39,9 @@ fn number(value: &Value) -> Option<u64> {
 }
 
 fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
-    body[field].as_str().ok_or_else(|| invalid(field, &body[field], "must be a string"))
+    body[field]
+        .as_str()
+        .ok_or_else(|| invalid(field, &body[field], "must be a string"))
 }
 
 fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
@@ -44,7 +49,13 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
     let payload = match text(body, "payload_encoding")? {
         "string" => BASE64_STANDARD.encode(text(body, "payload")?),
         "base64" => text(body, "payload")?.into(),
-        other => return Err(invalid("payload_encoding", &other.into(), "must be string or base64")),
+        other => {
+            return Err(invalid(
+                "payload_encoding",
+                &other.into(),
+                "must be string or base64",
+            ));
+        }
     };
     let annotations = json!({ "x-exchange": exchange, "x-routing-key": key });
     let mut message = json!({ "body": { "base64": payload }, "annotations": annotations });
@@ -53,13 +64,18 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
             ("delivery_mode", Some(mode @ (1 | 2))) => ("durable", json!(mode == 2)),
             ("expiration", Some(ms @ 1..)) => ("ttl_ms", json!(ms)),
             ("timestamp", Some(seconds)) => ("creation_time", json!(seconds.saturating_mul(1000))),
-            (name, _) if let Some((_, field)) = FIELDS.iter().find(|it| it.0 == name) => (*field, value.clone()),
+            (name, _) if let Some((_, field)) = FIELDS.iter().find(|it| it.0 == name) => {
+                (*field, value.clone())
+            }
             _ => return Err(invalid(name, value, UNSUPPORTED)),
         };
         message[field] = value;
     }
     let headers = &body["properties"]["headers"];
-    match ["CC", "BCC", "x-delay"].into_iter().find(|name| headers.get(name).is_some()) {
+    match ["CC", "BCC", "x-delay"]
+        .into_iter()
+        .find(|name| headers.get(name).is_some())
+    {
         Some(name) => Err(invalid(name, &headers[name], UNSUPPORTED)),
         None => Ok(message),
     }
@@ -67,12 +83,25 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
 
 /// Stores the copies one by one, so an error may follow some of them.
 pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<Value, Problem> {
-    let (exchange, key) = (if exchange == "amq.default" { "" } else { exchange }, text(&call.body, "routing_key")?);
+    let (exchange, key) = (
+        if exchange == "amq.default" {
+            ""
+        } else {
+            exchange
+        },
+        text(&call.body, "routing_key")?,
+    );
     if key.len() > usize::from(u8::MAX) {
-        return Err(invalid("routing_key", &key.into(), "must have at most 255 bytes"));
+        return Err(invalid(
+            "routing_key",
+            &key.into(),
+            "must have at most 255 bytes",
+        ));
     }
     let message = compose(&call.body, exchange, key)?;
-    let name = call.qualify(host, if exchange.is_empty() { key } else { exchange }).await?;
+    let name = call
+        .qualify(host, if exchange.is_empty() { key } else { exchange })
+        .await?;
     let access = call.app().node.access();
     if exchange.is_empty() {
         access.authorize(call.caller.principal(), Right::Send, &name)?;
@@ -82,10 +111,17 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
 
     let queues = if exchange.is_empty() {
         vec![name]
-    } else if exchanges::all(call.app()).await?.iter().any(|it| it.name == name && it.internal) {
+    } else if exchanges::all(call.app())
+        .await?
+        .iter()
+        .any(|it| it.name == name && it.internal)
+    {
         return Err(invalid("exchange", &exchange.into(), "is internal"));
     } else {
-        let headers = message["properties"].as_object().cloned().unwrap_or_default();
+        let headers = message["properties"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
         exchanges::route(call.app(), name, key.into(), read_arguments(headers)?).await?
     };
     let mut routed = false;
@@ -94,7 +130,8 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
         let send = async {
             // The send alone would create a missing queue.
             call.change(Method::GET, &path, &Value::Null).await?;
-            call.change(Method::POST, &format!("{path}/messages"), &message).await
+            call.change(Method::POST, &format!("{path}/messages"), &message)
+                .await
         };
         match send.await {
             Ok(_) => routed = true,
@@ -107,13 +144,23 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
 
 fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem> {
     let limit = number(&request["truncate"]).unwrap_or(u64::MAX);
-    let payload = message.body_base64.and_then(|text| BASE64_STANDARD.decode(text).ok());
-    let payload = payload.filter(|payload| message.bytes <= MAX_BODY_BYTES || limit <= payload.len() as u64);
+    let payload = message
+        .body_base64
+        .and_then(|text| BASE64_STANDARD.decode(text).ok());
+    let payload =
+        payload.filter(|payload| message.bytes <= MAX_BODY_BYTES || limit <= payload.len() as u64);
     let mut payload = payload.ok_or_else(|| {
-        let detail = format!("a message has {} bytes; the limit without `truncate` is {MAX_BODY_BYTES}", message.bytes);
+        let detail = format!(
+            "a message has {} bytes; the limit without `truncate` is {MAX_BODY_BYTES}",
+            message.bytes
+        );
         Problem::bad("message-too-large", detail)
     })?;
-    let bytes = if message.bytes > MAX_BODY_BYTES { message.bytes } else { payload.len() as u64 };
+    let bytes = if message.bytes > MAX_BODY_BYTES {
+        message.bytes
+    } else {
+        payload.len() as u64
+    };
     payload.truncate(limit.try_into().unwrap_or(usize::MAX));
     let (encoding, payload) = match str::from_utf8(&payload) {
         Ok(text) if request["encoding"] != "base64" => ("string", text.to_owned()),
@@ -121,12 +168,27 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
     };
     let fields = Value::from(message.fields);
     let derived = [
-        ("delivery_mode", json!(1 + u8::from(fields["durable"] == true))),
-        ("expiration", json!(fields["ttl_ms"].as_u64().map(|ms| ms.to_string()))),
-        ("timestamp", json!(fields["creation_time"].as_u64().map(|ms| ms / 1000))),
+        (
+            "delivery_mode",
+            json!(1 + u8::from(fields["durable"] == true)),
+        ),
+        (
+            "expiration",
+            json!(fields["ttl_ms"].as_u64().map(|ms| ms.to_string())),
+        ),
+        (
+            "timestamp",
+            json!(fields["creation_time"].as_u64().map(|ms| ms / 1000)),
+        ),
     ];
-    let all = FIELDS.into_iter().map(|(name, field)| (name, fields[field].clone())).chain(derived);
-    let properties: Map<_, _> = all.filter(|it| !it.1.is_null()).map(|(name, value)| (name.into(), value)).collect();
+    let all = FIELDS
+        .into_iter()
+        .map(|(name, field)| (name, fields[field].clone()))
+        .chain(derived);
+    let properties: Map<_, _> = all
+        .filter(|it| !it.1.is_null())
+        .map(|(name, value)| (name.into(), value))
+        .collect();
     let annotation = |name: &str| fields["annotations"][name].as_str();
     Ok(json!({
         "payload": payload, "payload_encoding": encoding, "payload_bytes": bytes, "properties": properties,
@@ -140,13 +202,31 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
     let removes = match text(&call.body, "ackmode")? {
         "ack_requeue_true" | "reject_requeue_true" => false,
         "ack_requeue_false" => true,
-        other => return Err(invalid("ackmode", &other.into(), "must be ack_requeue_true or ack_requeue_false")),
+        other => {
+            return Err(invalid(
+                "ackmode",
+                &other.into(),
+                "must be ack_requeue_true or ack_requeue_false",
+            ));
+        }
     };
     let count = number(&call.body["count"]).filter(|count| (1..=MAX_COUNT).contains(count));
-    let count = count.ok_or_else(|| invalid("count", &call.body["count"], &format!("must be 1 to {MAX_COUNT}")))?;
-    let (list, mut found, mut after) = (format!("/queues/{}/messages", encode(queue)), Vec::new(), Some(String::new()));
+    let count = count.ok_or_else(|| {
+        invalid(
+            "count",
+            &call.body["count"],
+            &format!("must be 1 to {MAX_COUNT}"),
+        )
+    })?;
+    let (list, mut found, mut after) = (
+        format!("/queues/{}/messages", encode(queue)),
+        Vec::new(),
+        Some(String::new()),
+    );
     while let (Some(cursor), limit @ 1..) = (after, count.saturating_sub(found.len() as u64)) {
-        let page: MessagePage = call.get(&format!("{list}?state=ready&limit={limit}{cursor}")).await?;
+        let page: MessagePage = call
+            .get(&format!("{list}?state=ready&limit={limit}{cursor}"))
+            .await?;
         after = page.next.map(|next| format!("&after={}", encode(&next)));
         for listed in page.messages {
             let path = format!("{list}/{}", encode(&listed.sequence));
@@ -158,9 +238,15 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
     }
     let mut messages = Vec::new();
     for (message, path) in found {
-        let failure = if removes { call.change(Method::DELETE, &path, &Value::Null).await.err() } else { None };
+        let failure = if removes {
+            call.change(Method::DELETE, &path, &Value::Null).await.err()
+        } else {
+            None
+        };
         match failure {
-            Some(problem) if problem.status == StatusCode::FORBIDDEN && messages.is_empty() => return Err(problem),
+            Some(problem) if problem.status == StatusCode::FORBIDDEN && messages.is_empty() => {
+                return Err(problem);
+            }
             Some(problem) if problem.status.is_client_error() => {}
             _ => messages.push(message),
         }

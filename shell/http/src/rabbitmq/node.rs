@@ -18,7 +18,8 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
         tokio::time::sleep(MIN_INTERVAL).await;
         status = call.get("/status").await?;
     }
-    let exchanges = crate::exchanges::all(call.app()).await?.len() + crate::vhosts::all(call.app()).await?.len();
+    let exchanges = crate::exchanges::all(call.app()).await?.len()
+        + crate::vhosts::all(call.app()).await?.len();
     Ok(json!({
         "product_name": "Packhorse", "product_version": status.version, "rabbitmq_version": RABBITMQ_VERSION,
         "management_version": RABBITMQ_VERSION, "node": status.name, "cluster_name": status.name, "rates_mode": "basic",
@@ -42,22 +43,44 @@ pub(super) fn user(call: &Call) -> Value {
 
 pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
     let all = call.list::<VhostPage>("/vhosts", "").await?;
-    Ok(all.iter().map(|host| json!({ "name": host.name, "default_queue_type": "classic", "tracing": false })).collect())
+    Ok(all
+        .iter()
+        .map(|host| json!({ "name": host.name, "default_queue_type": "classic", "tracing": false }))
+        .collect())
 }
 
 pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
-    let old = crate::vhosts::all(call.app()).await?.into_iter().find(|host| host.name == name).unwrap_or_default();
+    let old = crate::vhosts::all(call.app())
+        .await?
+        .into_iter()
+        .find(|host| host.name == name)
+        .unwrap_or_default();
     let limits = json!({ "max_connections": old.max_connections, "max_queues": old.max_queues });
-    call.change(Method::PUT, &format!("/vhosts/{}", encode(name)), &limits).await
+    call.change(Method::PUT, &format!("/vhosts/{}", encode(name)), &limits)
+        .await
 }
 
 pub(super) async fn delete_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
-    call.change(Method::DELETE, &format!("/vhosts/{}?force=true", encode(name)), &Value::Null).await
+    call.change(
+        Method::DELETE,
+        &format!("/vhosts/{}?force=true", encode(name)),
+        &Value::Null,
+    )
+    .await
 }
 
 pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
     let show = |Connection {
-                    id, client, protocol, vhost, properties, encrypted, age_ms, sessions, blocked, ..
+                    id,
+                    client,
+                    protocol,
+                    vhost,
+                    properties,
+                    encrypted,
+                    age_ms,
+                    sessions,
+                    blocked,
+                    ..
                 }| {
         let (host, port) = client.peer.rsplit_once(':').unwrap_or_default();
         json!({
@@ -68,12 +91,25 @@ pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
             "user_provided_name": client.container, "client_properties": properties,
         })
     };
-    Ok(call.list::<ConnectionPage>("/connections", "").await?.into_iter().map(show).collect())
+    Ok(call
+        .list::<ConnectionPage>("/connections", "")
+        .await?
+        .into_iter()
+        .map(show)
+        .collect())
 }
 
 pub(super) async fn close_connection(call: &Call, name: &str) -> Result<StatusCode, Problem> {
     let found = lists::find(connections(call).await?, "name", name)?;
-    let reason = call.reason.as_deref().or(call.body["reason"].as_str()).unwrap_or("Closed via management plugin");
-    let path = format!("/connections/{}?reason={}", encode(found["id"].as_str().unwrap_or_default()), encode(reason));
+    let reason = call
+        .reason
+        .as_deref()
+        .or(call.body["reason"].as_str())
+        .unwrap_or("Closed via management plugin");
+    let path = format!(
+        "/connections/{}?reason={}",
+        encode(found["id"].as_str().unwrap_or_default()),
+        encode(reason)
+    );
     call.change(Method::DELETE, &path, &Value::Null).await
 }

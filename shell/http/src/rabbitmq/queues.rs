@@ -19,21 +19,33 @@ pub(super) fn depths(it: &Counts) -> Value {
 }
 
 pub(super) async fn fetch_one(call: &Call, name: &str) -> Result<Queue, Problem> {
-    call.get(&format!("/queues/{}", encode(&format!("queue://{name}")))).await
+    call.get(&format!("/queues/{}", encode(&format!("queue://{name}"))))
+        .await
 }
 
 pub(super) async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Queue>, Problem> {
-    let mut all = call.list::<QueuePage>("/queues", prefix.unwrap_or_default()).await?;
+    let mut all = call
+        .list::<QueuePage>("/queues", prefix.unwrap_or_default())
+        .await?;
     all.retain(|queue| {
-        !is_system_queue(&queue.name) && prefix.is_none_or(|prefix| prefix == split_host(&queue.name).0)
+        !is_system_queue(&queue.name)
+            && prefix.is_none_or(|prefix| prefix == split_host(&queue.name).0)
     });
     Ok(all)
 }
 
 fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Value {
-    let all = declared.map(|it| show_arguments(&it.arguments)).unwrap_or_default();
-    let kind = all.get("x-queue-type").or(all.get("queue-type")).cloned().unwrap_or("classic".into());
-    let (arguments, policy): (Map<_, _>, Map<_, _>) = all.into_iter().partition(|(name, _)| name.starts_with("x-"));
+    let all = declared
+        .map(|it| show_arguments(&it.arguments))
+        .unwrap_or_default();
+    let kind = all
+        .get("x-queue-type")
+        .or(all.get("queue-type"))
+        .cloned()
+        .unwrap_or("classic".into());
+    let (arguments, policy): (Map<_, _>, Map<_, _>) = all
+        .into_iter()
+        .partition(|(name, _)| name.starts_with("x-"));
     let mut shown = json!({
         "name": split_host(&queue.name).1, "vhost": host_of(&queue.name), "node": call.app().node.name, "type": kind,
         "durable": declared.is_none_or(|it| it.durable), "auto_delete": declared.is_some_and(|it| it.auto_delete),
@@ -41,19 +53,35 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
         "state": if queue.counts.blocked_producers > 0 { "flow" } else { "running" }, "consumers": queue.counts.consumers,
         "message_bytes": queue.counts.bytes, "message_stats": call.server.rates.show(&queue.name, &queue.counts),
     });
-    depths(&queue.counts).as_object().into_iter().flatten().for_each(|(key, count)| shown[key] = count.clone());
+    depths(&queue.counts)
+        .as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(key, count)| shown[key] = count.clone());
     shown
 }
 
 async fn show_all(call: &Call, queues: &[Queue]) -> Result<Vec<Value>, Problem> {
-    let declared = declarations(call.app(), queues.iter().map(|queue| queue.name.clone()).collect()).await?;
-    Ok(queues.iter().zip(declared).map(|(queue, declared)| show(call, queue, declared.as_ref())).collect())
+    let declared = declarations(
+        call.app(),
+        queues.iter().map(|queue| queue.name.clone()).collect(),
+    )
+    .await?;
+    Ok(queues
+        .iter()
+        .zip(declared)
+        .map(|(queue, declared)| show(call, queue, declared.as_ref()))
+        .collect())
 }
 
 pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
     let prefix = call.scope(host).await?;
     let mut all = fetch(call, prefix.as_deref()).await?;
-    if call.server.rates.begin(all.iter().map(|queue| (&*queue.name, &queue.counts))) {
+    if call
+        .server
+        .rates
+        .begin(all.iter().map(|queue| (&*queue.name, &queue.counts)))
+    {
         tokio::time::sleep(MIN_INTERVAL).await;
         all = fetch(call, prefix.as_deref()).await?;
     }
@@ -74,35 +102,63 @@ pub(super) async fn qualify_shared(call: &Call, host: &str, name: &str) -> Resul
     let full_name = call.qualify(host, name).await?;
 
     // A user without any right on the queue learns nothing about it, and is refused by the operation itself.
-    let is_visible = !call.app().node.access().rights(call.caller.principal(), &full_name).is_empty();
+    let is_visible = !call
+        .app()
+        .node
+        .access()
+        .rights(call.caller.principal(), &full_name)
+        .is_empty();
     let declared = declarations(call.app(), vec![full_name.clone()]).await?;
     if is_visible && declared.iter().flatten().any(|queue| queue.exclusive) {
-        let detail = format!("cannot obtain exclusive access to locked queue '{name}' in vhost '{host}'");
+        let detail =
+            format!("cannot obtain exclusive access to locked queue '{name}' in vhost '{host}'");
         return Err(Problem::bad("queue-locked", detail));
     }
     Ok(full_name)
 }
 
 pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Problem> {
-    let arguments = call.arguments().into_iter().filter(|(name, _)| name.starts_with("x-")).collect();
+    let arguments = call
+        .arguments()
+        .into_iter()
+        .filter(|(name, _)| name.starts_with("x-"))
+        .collect();
     let given = DeclarationArguments {
         durable: Some(call.flag("durable", true)?),
         auto_delete: call.flag("auto_delete", false)?,
         arguments,
     };
-    let status = fetch_one(call, &name).await.map_or(StatusCode::CREATED, |_| StatusCode::OK);
-    ask_as(call.app(), &call.caller, RoutingCommand::QueueDeclare(name, given.read()?)).await.and(Ok(status))
+    let status = fetch_one(call, &name)
+        .await
+        .map_or(StatusCode::CREATED, |_| StatusCode::OK);
+    ask_as(
+        call.app(),
+        &call.caller,
+        RoutingCommand::QueueDeclare(name, given.read()?),
+    )
+    .await
+    .and(Ok(status))
 }
 
 pub(super) async fn delete(call: &Call, name: String) -> Result<StatusCode, Problem> {
     let (if_unused, if_empty) = (call.query.flag("if-unused")?, call.query.flag("if-empty")?);
     fetch_one(call, &name).await?;
-    ask_as(call.app(), &call.caller, RoutingCommand::QueueDelete { name, if_unused, if_empty })
-        .await
-        .and(Ok(StatusCode::OK))
+    ask_as(
+        call.app(),
+        &call.caller,
+        RoutingCommand::QueueDelete {
+            name,
+            if_unused,
+            if_empty,
+        },
+    )
+    .await
+    .and(Ok(StatusCode::OK))
 }
 
 pub(super) async fn purge(call: &Call, name: String) -> Result<StatusCode, Problem> {
     fetch_one(call, &name).await?;
-    ask_as(call.app(), &call.caller, RoutingCommand::QueuePurge(name)).await.and(Ok(StatusCode::OK))
+    ask_as(call.app(), &call.caller, RoutingCommand::QueuePurge(name))
+        .await
+        .and(Ok(StatusCode::OK))
 }

@@ -6,14 +6,45 @@ use packhorse_api::topics::{Subscription, SubscriptionArguments, Topic};
 use packhorse_broker::{SubscriptionDefinition, SubscriptionReport, TopicReport};
 
 pub(super) fn topic(report: TopicReport) -> Topic {
-    let TopicReport { name, subscriptions, published_total, unrouted_total, pending, forwarding, .. } = report;
-    Topic { name, subscriptions, published_total, unrouted_total, pending, forwarding }
+    let TopicReport {
+        name,
+        subscriptions,
+        published_total,
+        unrouted_total,
+        pending,
+        forwarding,
+        ..
+    } = report;
+    Topic {
+        name,
+        subscriptions,
+        published_total,
+        unrouted_total,
+        pending,
+        forwarding,
+    }
 }
 
 pub(super) fn subscription(report: SubscriptionReport) -> Subscription {
-    let SubscriptionReport { queue, definition, durable, consumers, messages, bytes, .. } = report;
+    let SubscriptionReport {
+        queue,
+        definition,
+        durable,
+        consumers,
+        messages,
+        bytes,
+        ..
+    } = report;
     let configured = !definition.is_client_defined;
-    let SubscriptionDefinition { topic, name, client_id, shared, selector, no_local, .. } = definition;
+    let SubscriptionDefinition {
+        topic,
+        name,
+        client_id,
+        shared,
+        selector,
+        no_local,
+        ..
+    } = definition;
     Subscription {
         queue,
         topic,
@@ -43,9 +74,14 @@ impl Arguments for SubscriptionArguments {
     ];
 }
 
-pub(crate) fn subscription_definition(arguments: SubscriptionArguments) -> Result<SubscriptionDefinition, Problem> {
+pub(crate) fn subscription_definition(
+    arguments: SubscriptionArguments,
+) -> Result<SubscriptionDefinition, Problem> {
     if arguments.topic.is_empty() || arguments.name.is_empty() {
-        return Err(Problem::bad("invalid-argument", "a subscription must have a topic and a name"));
+        return Err(Problem::bad(
+            "invalid-argument",
+            "a subscription must have a topic and a name",
+        ));
     }
     let mut definition = SubscriptionDefinition::default();
     definition.topic = arguments.topic;

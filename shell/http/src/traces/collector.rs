@@ -13,7 +13,8 @@ use tokio_rustls::TlsConnector;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const TRACES_PATH: &str = "/v1/traces";
-const URL_RULE: &str = "must be a URL such as http://localhost:4318, without a query or credentials";
+const URL_RULE: &str =
+    "must be a URL such as http://localhost:4318, without a query or credentials";
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -39,18 +40,44 @@ impl TraceCollector {
             "https" => (true, 443),
             _ => return Err(URL_RULE.into()),
         };
-        let uri: Uri = format!("http://{rest}").parse().ok().filter(|_| !rest.contains(['@', '?'])).ok_or(URL_RULE)?;
-        let authority = uri.authority().filter(|authority| !authority.host().is_empty()).ok_or(URL_RULE)?;
+        let uri: Uri = format!("http://{rest}")
+            .parse()
+            .ok()
+            .filter(|_| !rest.contains(['@', '?']))
+            .ok_or(URL_RULE)?;
+        let authority = uri
+            .authority()
+            .filter(|authority| !authority.host().is_empty())
+            .ok_or(URL_RULE)?;
         let has_port = authority.as_str() != authority.host();
         Ok(TraceCollector {
             host: authority.host().trim_matches(['[', ']']).into(),
-            port: if has_port { authority.port_u16().ok_or(URL_RULE)? } else { default_port },
-            path: format!("{}{TRACES_PATH}", uri.path().trim_end_matches('/').trim_end_matches(TRACES_PATH)),
+            port: if has_port {
+                authority.port_u16().ok_or(URL_RULE)?
+            } else {
+                default_port
+            },
+            path: format!(
+                "{}{TRACES_PATH}",
+                uri.path()
+                    .trim_end_matches('/')
+                    .trim_end_matches(TRACES_PATH)
+            ),
             headers: HeaderMap::from_iter([
-                (header::HOST, authority.as_str().parse().map_err(|_| URL_RULE)?),
-                (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
+                (
+                    header::HOST,
+                    authority.as_str().parse().map_err(|_| URL_RULE)?,
+                ),
+                (
+                    header::CONTENT_TYPE,
+                    HeaderValue::from_static("application/json"),
+                ),
             ]),
-            tls: encrypted.then(|| tls.load()).transpose().map_err(|error| error.to_string())?.map(Into::into),
+            tls: encrypted
+                .then(|| tls.load())
+                .transpose()
+                .map_err(|error| error.to_string())?
+                .map(Into::into),
         })
     }
 
@@ -58,8 +85,10 @@ impl TraceCollector {
     pub fn with_headers(mut self, list: &str) -> Option<TraceCollector> {
         for pair in list.split(',').filter(|pair| !pair.trim().is_empty()) {
             let (name, value) = pair.split_once('=')?;
-            let value = HeaderValue::try_from(Vec::from_iter(percent_decode_str(value.trim()))).ok()?;
-            self.headers.insert(HeaderName::try_from(name.trim()).ok()?, value);
+            let value =
+                HeaderValue::try_from(Vec::from_iter(percent_decode_str(value.trim()))).ok()?;
+            self.headers
+                .insert(HeaderName::try_from(name.trim()).ok()?, value);
         }
         Some(self)
     }
@@ -77,9 +106,15 @@ impl TraceCollector {
         };
         let mut request = Request::post(&self.path).body(Full::new(body))?;
         request.headers_mut().clone_from(&self.headers);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         // Dropping the sender ends the connection, whose errors also fail the request.
-        let status = async move { sender.send_request(request).await.map(|response| response.status()) };
+        let status = async move {
+            sender
+                .send_request(request)
+                .await
+                .map(|response| response.status())
+        };
         Ok(tokio::join!(status, connection).0?)
     }
 }
@@ -96,10 +131,18 @@ mod tests {
             ("HTTP://otel/otlp/", "otel 80 /otlp/v1/traces"),
             ("http://[::1]:9/v1/traces", "::1 9 /v1/traces"),
         ] {
-            let TraceCollector { host, port, path, .. } = parse(url).unwrap();
+            let TraceCollector {
+                host, port, path, ..
+            } = parse(url).unwrap();
             assert_eq!(format!("{host} {port} {path}"), expected);
         }
-        for url in ["grpc://otel", "http://", "otel:99999", "http://user:secret@otel", "a b"] {
+        for url in [
+            "grpc://otel",
+            "http://",
+            "otel:99999",
+            "http://user:secret@otel",
+            "a b",
+        ] {
             assert_eq!(parse(url).err().as_deref(), Some(URL_RULE), "{url}");
         }
     }

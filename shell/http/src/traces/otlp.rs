@@ -11,10 +11,15 @@ const FLAGS: u32 = 0x301;
 
 pub(super) fn encode(broker: &str, spans: &[Span]) -> Bytes {
     let version = env!("CARGO_PKG_VERSION");
-    let service =
-        [text("service.name", "packhorse"), text("service.instance.id", broker), text("service.version", version)];
+    let service = [
+        text("service.name", "packhorse"),
+        text("service.instance.id", broker),
+        text("service.version", version),
+    ];
     let scope = json!({ "scope": { "name": "packhorse" }, "spans": Value::from_iter(spans.iter().map(span)) });
-    json!({ "resourceSpans": [{ "resource": { "attributes": service }, "scopeSpans": [scope] }] }).to_string().into()
+    json!({ "resourceSpans": [{ "resource": { "attributes": service }, "scopeSpans": [scope] }] })
+        .to_string()
+        .into()
 }
 
 fn span(span: &Span) -> Value {
@@ -23,9 +28,16 @@ fn span(span: &Span) -> Value {
         text("messaging.destination.name", span.queue.as_str()),
         number("messaging.message.envelope.size", span.bytes),
     ];
-    let (operation, kind) = if let SpanEvent::Deliver { sequence, deliveries } = span.event {
+    let (operation, kind) = if let SpanEvent::Deliver {
+        sequence,
+        deliveries,
+    } = span.event
+    {
         attributes.push(number("messaging.packhorse.sequence", sequence));
-        attributes.push(number("messaging.packhorse.delivery_count", deliveries.into()));
+        attributes.push(number(
+            "messaging.packhorse.delivery_count",
+            deliveries.into(),
+        ));
         ("deliver", KIND_PRODUCER)
     } else {
         ("enqueue", KIND_CONSUMER)

@@ -43,8 +43,13 @@ struct Answer {
 impl Answer {
     async fn read(response: Response) -> Answer {
         let status = response.status().as_u16();
-        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
-        Answer { status, body: serde_json::from_slice(&body).unwrap_or_default() }
+        let body = to_bytes(response.into_body(), usize::MAX)
+            .await
+            .unwrap_or_default();
+        Answer {
+            status,
+            body: serde_json::from_slice(&body).unwrap_or_default(),
+        }
     }
 
     fn parse(text: Option<String>) -> Option<Answer> {
@@ -55,7 +60,11 @@ impl Answer {
 impl IntoResponse for Answer {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let kind = if status.is_success() { "application/json" } else { "application/problem+json" };
+        let kind = if status.is_success() {
+            "application/json"
+        } else {
+            "application/problem+json"
+        };
         (status, [(header::CONTENT_TYPE, kind)], Json(self.body)).into_response()
     }
 }
@@ -67,13 +76,22 @@ pub(crate) async fn include_other_nodes(
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let Some(holder) = app.node.holder.get().filter(|_| asked.query.get("kind").is_none_or(|kind| kind != "local"))
+    let Some(holder) = app
+        .node
+        .holder
+        .get()
+        .filter(|_| asked.query.get("kind").is_none_or(|kind| kind != "local"))
     else {
         return Ok(next.run(request).await);
     };
     let (head, body) = request.into_parts();
-    let too_large =
-        |_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", format!("the limit is {BODY_BYTES} bytes"));
+    let too_large = |_| {
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "body-too-large",
+            format!("the limit is {BODY_BYTES} bytes"),
+        )
+    };
     let body = to_bytes(body, BODY_BYTES).await.map_err(too_large)?;
     let forwarded = json!(Forwarded {
         method: head.method.to_string(),
@@ -84,7 +102,12 @@ pub(crate) async fn include_other_nodes(
     });
     let local = next.run(Request::from_parts(head, body.into())).await;
     let unavailable = |detail| Problem::unavailable("node-unavailable", detail);
-    let ask = async |xid| holder.forward(xid, forwarded.to_string()).await.map_err(unavailable);
+    let ask = async |xid| {
+        holder
+            .forward(xid, forwarded.to_string())
+            .await
+            .map_err(unavailable)
+    };
     match (xid(&asked).ok(), local.status()) {
         (Some(xid), StatusCode::NOT_FOUND) => match ask(Some(xid)).await?.pop() {
             Some((node, answer)) => Answer::parse(answer).map(Answer::into_response).ok_or_else(|| {
@@ -111,7 +134,10 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
     let (mut pages, mut unavailable) = (vec![local], Vec::new());
     for (node, answer) in others {
         match Answer::parse(answer) {
-            Some(Answer { status: 200, mut body }) => {
+            Some(Answer {
+                status: 200,
+                mut body,
+            }) => {
                 body[field!(TransactionPage.transactions)]
                     .as_array_mut()
                     .into_iter()
@@ -123,32 +149,64 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
         }
     }
     let parse = |xid: &Value| Xid::parse(xid.as_str()?).ok();
-    let mut next = pages.iter().filter_map(|page| parse(&page[field!(TransactionPage.next)])).min();
-    let mut branches: Vec<_> =
-        pages.iter().filter_map(|page| page[field!(TransactionPage.transactions)].as_array()).flatten().collect();
+    let mut next = pages
+        .iter()
+        .filter_map(|page| parse(&page[field!(TransactionPage.next)]))
+        .min();
+    let mut branches: Vec<_> = pages
+        .iter()
+        .filter_map(|page| page[field!(TransactionPage.transactions)].as_array())
+        .flatten()
+        .collect();
     branches.retain(|branch| next.is_none() || parse(&branch[field!(Transaction.xid)]) <= next);
     branches.sort_by_cached_key(|branch| parse(&branch[field!(Transaction.xid)]));
     if branches.len() > limit {
         branches.truncate(limit);
-        next = branches.last().and_then(|last| parse(&last[field!(Transaction.xid)]));
+        next = branches
+            .last()
+            .and_then(|last| parse(&last[field!(Transaction.xid)]));
     }
     let unavailable_nodes = Some(unavailable).filter(|nodes| !nodes.is_empty());
-    let mut page = packhorse_api::to_json(&TransactionPage { unavailable_nodes, ..shapes::page(Vec::new(), next) });
+    let mut page = packhorse_api::to_json(&TransactionPage {
+        unavailable_nodes,
+        ..shapes::page(Vec::new(), next)
+    });
     // The branches stay JSON, because a newer node may report fields that this one does not know.
     page[field!(TransactionPage.transactions)] = branches.into_iter().cloned().collect();
     page
 }
 
 /// Runs a request from [`LeaseHolder::forward`](crate::LeaseHolder::forward) on this node alone.
-pub async fn answer_forwarded(gateway: Arc<Gateway>, node: Arc<Node>, request: &str) -> Option<String> {
-    let Forwarded { method, uri, body, user, node: origin } = serde_json::from_str(request).ok()?;
-    let request = Request::builder().method(&*method).uri(uri).header(header::CONTENT_TYPE, "application/json");
+pub async fn answer_forwarded(
+    gateway: Arc<Gateway>,
+    node: Arc<Node>,
+    request: &str,
+) -> Option<String> {
+    let Forwarded {
+        method,
+        uri,
+        body,
+        user,
+        node: origin,
+    } = serde_json::from_str(request).ok()?;
+    let request = Request::builder()
+        .method(&*method)
+        .uri(uri)
+        .header(header::CONTENT_TYPE, "application/json");
     let (mut head, body) = request.body(Body::from(body)).ok()?.into_parts();
-    let principal = user.map_or(Some(Principal::Guest(None)), |name| node.access().principal_from_node(&name))?;
-    let channel = Channel { peer: format!("node {origin}").into(), ..Channel::default() };
+    let principal = user.map_or(Some(Principal::Guest(None)), |name| {
+        node.access().principal_from_node(&name)
+    })?;
+    let channel = Channel {
+        peer: format!("node {origin}").into(),
+        ..Channel::default()
+    };
     let caller = Caller::new(principal, node.accounts(), &channel, &head);
     head.extensions.insert(caller);
-    let router: axum::Router = crate::routes::transactions().with_state(Arc::new(App { gateway, node }));
-    let Ok(response) = TowerToHyperService::new(router).call(Request::from_parts(head, body)).await;
+    let router: axum::Router =
+        crate::routes::transactions().with_state(Arc::new(App { gateway, node }));
+    let Ok(response) = TowerToHyperService::new(router)
+        .call(Request::from_parts(head, body))
+        .await;
     serde_json::to_string(&Answer::read(response).await).ok()
 }

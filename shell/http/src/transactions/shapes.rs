@@ -3,8 +3,8 @@
 use super::IN_DOUBT;
 use packhorse_access::split_client;
 use packhorse_api::transactions::{
-    Decision, Figures, Lost, Message, MessageAction, OperatorAction, Part, Transaction, TransactionKind,
-    TransactionPage,
+    Decision, Figures, Lost, Message, MessageAction, OperatorAction, Part, Transaction,
+    TransactionKind, TransactionPage,
 };
 use packhorse_broker::{Act, Audit, TxFigures, TxMessage, TxReport};
 use packhorse_model::Xid;
@@ -26,11 +26,17 @@ fn decision(audit: &Audit) -> Decision {
 pub(super) fn transaction(report: TxReport) -> Transaction {
     let view = &report.view;
     let xid = view.xid.as_ref();
-    let sum = |figure: fn(&packhorse_broker::Part) -> u64| report.parts.iter().map(|p| figure(&p.part)).sum();
+    let sum = |figure: fn(&packhorse_broker::Part) -> u64| {
+        report.parts.iter().map(|p| figure(&p.part)).sum()
+    };
     Transaction {
         id: view.txn.to_string(),
         node: None,
-        kind: if xid.is_some() { TransactionKind::Branch } else { TransactionKind::Local },
+        kind: if xid.is_some() {
+            TransactionKind::Branch
+        } else {
+            TransactionKind::Local
+        },
         xid: xid.map(|xid| xid.to_string()),
         xid_base64: xid.map(|xid| xid.base64()),
         xid_sql: xid.map(|xid| xid.sql()),
@@ -40,7 +46,11 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
         since_unix_ms: view.wall_ms,
         client: split_client(&view.client).1.into(),
         user: split_client(&view.client).0.map(Into::into),
-        connections: view.connections.iter().map(|connection| connection.0.to_string()).collect(),
+        connections: view
+            .connections
+            .iter()
+            .map(|connection| connection.0.to_string())
+            .collect(),
         cause: view.cause.map(|cause| cause.to_string()),
         adds: sum(|part| part.adds),
         removes: sum(|part| part.removes),
@@ -75,12 +85,22 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
 pub(super) fn page(reports: Vec<TxReport>, next: Option<Xid>) -> TransactionPage {
     let transactions = reports.into_iter().map(transaction).collect();
     let (more, next) = (next.is_some(), next.map(|xid| xid.to_string()));
-    TransactionPage { transactions, next, more, unavailable_nodes: None, other_nodes_error: None }
+    TransactionPage {
+        transactions,
+        next,
+        more,
+        unavailable_nodes: None,
+        other_nodes_error: None,
+    }
 }
 
 pub(super) fn message(message: TxMessage) -> Message {
     Message {
-        does: if message.removes.is_some() { MessageAction::Remove } else { MessageAction::Add },
+        does: if message.removes.is_some() {
+            MessageAction::Remove
+        } else {
+            MessageAction::Add
+        },
         sequence: message.removes.map(|sequence| sequence.to_string()),
         bytes: message.length,
         priority: message.priority,

@@ -6,17 +6,26 @@ use crate::arguments::{Arguments, Body};
 use crate::request::ApiRequest;
 use axum::Json;
 use packhorse_access::Rights;
-use packhorse_api::users::{GrantArguments, Permission, PermissionPage, User, UserPage, UserPermission};
+use packhorse_api::users::{
+    GrantArguments, Permission, PermissionPage, User, UserPage, UserPermission,
+};
 
 fn by_user(page: UserPage) -> PermissionPage {
-    let of_user = |User { name, permissions, .. }| {
-        permissions.into_iter().map(move |Permission { pattern, rights }| UserPermission {
-            user: name.clone(),
-            pattern,
-            rights,
-        })
+    let of_user = |User {
+                       name, permissions, ..
+                   }| {
+        permissions
+            .into_iter()
+            .map(move |Permission { pattern, rights }| UserPermission {
+                user: name.clone(),
+                pattern,
+                rights,
+            })
     };
-    PermissionPage { permissions: page.users.into_iter().flat_map(of_user).collect(), next: page.next }
+    PermissionPage {
+        permissions: page.users.into_iter().flat_map(of_user).collect(),
+        next: page.next,
+    }
 }
 
 impl Arguments for GrantArguments {
@@ -43,7 +52,10 @@ pub(crate) async fn list_permissions(request: ApiRequest) -> Answer<PermissionPa
     responses((status = 200, body = PermissionPage, description = "All permissions of the user"))
 ))]
 pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPage> {
-    Ok(Json(by_user(UserPage { users: vec![find(&request)?], next: None })))
+    Ok(Json(by_user(UserPage {
+        users: vec![find(&request)?],
+        next: None,
+    })))
 }
 
 /// Grant rights
@@ -63,7 +75,9 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
     let rights: Rights = GrantArguments::parse(body)?.rights.join(",").parse()?;
     request.caller.record_change(format!("grant {rights}"));
     edit_user(request.caller, name, move |user| {
-        shapes::patterns(&pattern)?.into_iter().try_for_each(|pattern| user.grant(pattern, rights))
+        shapes::patterns(&pattern)?
+            .into_iter()
+            .try_for_each(|pattern| user.grant(pattern, rights))
     })
     .await
 }
@@ -82,10 +96,16 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
 ))]
 pub(crate) async fn revoke(request: ApiRequest) -> Answer<User> {
     let [name, pattern] = names(&request, &["rights"])?;
-    let rights: Rights = request.query.get("rights").map_or("all", String::as_str).parse()?;
+    let rights: Rights = request
+        .query
+        .get("rights")
+        .map_or("all", String::as_str)
+        .parse()?;
     request.caller.record_change(format!("revoke {rights}"));
     edit_user(request.caller, name, move |user| {
-        shapes::patterns(&pattern)?.iter().try_for_each(|pattern| user.revoke(pattern, rights))
+        shapes::patterns(&pattern)?
+            .iter()
+            .try_for_each(|pattern| user.revoke(pattern, rights))
     })
     .await
 }

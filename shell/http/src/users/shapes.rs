@@ -14,7 +14,10 @@ pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
         role: user.role.to_string(),
         has_password: user.password.is_some(),
         permissions: permissions
-            .map(|(pattern, rights)| Permission { pattern: pattern.spelling(), rights: rights.names() })
+            .map(|(pattern, rights)| Permission {
+                pattern: pattern.spelling(),
+                rights: rights.names(),
+            })
             .collect(),
         default_permissions: user.has_default_permissions(),
         max_connections: user.limits.connections,
@@ -23,7 +26,10 @@ pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
         tokens: user
             .tokens
             .iter()
-            .map(|(name, token)| Token { name: name.clone(), expires_ms: token.expires_ms })
+            .map(|(name, token)| Token {
+                name: name.clone(),
+                expires_ms: token.expires_ms,
+            })
             .collect(),
     }
 }
@@ -37,7 +43,10 @@ impl Arguments for UserArguments {
     const RULES: &[(&str, &str)] = &[
         ("password", "a string or null"),
         ("role", "admin, viewer or user"),
-        ("permissions", "a list of objects with a pattern and a list of rights"),
+        (
+            "permissions",
+            "a list of objects with a pattern and a list of rights",
+        ),
         ("max_connections", "a whole number or null"),
         ("max_links", "a whole number or null"),
         ("max_queues", "a whole number or null"),
@@ -46,17 +55,29 @@ impl Arguments for UserArguments {
 
 /// Describes a change for the audit line.
 pub(super) fn describe(arguments: &UserArguments) -> String {
-    let password = arguments.password.as_ref().map(|password| password.as_ref().map(|_| "(hidden)".into()));
-    serde_json::to_string(&UserArguments { password, ..arguments.clone() }).expect("all keys are strings")
+    let password = arguments
+        .password
+        .as_ref()
+        .map(|password| password.as_ref().map(|_| "(hidden)".into()));
+    serde_json::to_string(&UserArguments {
+        password,
+        ..arguments.clone()
+    })
+    .expect("all keys are strings")
 }
 
-pub(crate) fn apply(arguments: UserArguments, user: &mut packhorse_access::User) -> Result<(), Error> {
+pub(crate) fn apply(
+    arguments: UserArguments,
+    user: &mut packhorse_access::User,
+) -> Result<(), Error> {
     user.role = arguments.role.map_or(Ok(user.role), |role| role.parse())?;
     if let Some(permissions) = arguments.permissions {
         user.permissions = Some(BTreeMap::new());
         for permission in permissions {
             let rights = permission.rights.join(",").parse()?;
-            patterns(&permission.pattern)?.into_iter().try_for_each(|pattern| user.grant(pattern, rights))?;
+            patterns(&permission.pattern)?
+                .into_iter()
+                .try_for_each(|pattern| user.grant(pattern, rights))?;
         }
     }
     user.limits.connections = arguments.max_connections.unwrap_or(user.limits.connections);

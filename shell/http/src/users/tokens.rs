@@ -12,8 +12,13 @@ use packhorse_access::{ErrorKind, Token as StoredToken};
 use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
 
 impl Arguments for TokenArguments {
-    const RULES: &[(&str, &str)] =
-        &[("name", "a string"), ("ttl_ms", "a positive whole number of milliseconds, or a duration such as 90d")];
+    const RULES: &[(&str, &str)] = &[
+        ("name", "a string"),
+        (
+            "ttl_ms",
+            "a positive whole number of milliseconds, or a duration such as 90d",
+        ),
+    ];
 }
 
 /// List the tokens of a user
@@ -23,7 +28,9 @@ impl Arguments for TokenArguments {
     responses((status = 200, body = TokenList, description = "The tokens, without their secrets"))
 ))]
 pub(crate) async fn list_tokens(request: ApiRequest) -> Answer<TokenList> {
-    Ok(Json(TokenList { tokens: find(&request)?.tokens }))
+    Ok(Json(TokenList {
+        tokens: find(&request)?.tokens,
+    }))
 }
 
 /// Create a token
@@ -34,21 +41,37 @@ pub(crate) async fn list_tokens(request: ApiRequest) -> Answer<TokenList> {
     responses((status = 201, body = NewToken, description = "The token is durable"))
 ))]
 pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswer<NewToken> {
-    let ([user], TokenArguments { name, ttl_ms }) = (names(&request, &[])?, TokenArguments::parse(body)?);
+    let ([user], TokenArguments { name, ttl_ms }) =
+        (names(&request, &[])?, TokenArguments::parse(body)?);
     if ttl_ms == Some(0) {
         let rule = TokenArguments::rule("ttl_ms").unwrap_or_default();
-        return Err(Problem::bad("invalid-argument", format!("ttl_ms = 0: must be {rule}")));
+        return Err(Problem::bad(
+            "invalid-argument",
+            format!("ttl_ms = 0: must be {rule}"),
+        ));
     }
     let (token, now_ms) = (packhorse_auth::new_token(), wall_ms());
-    let (digest @ [a, b, c, d, ..], expires_ms) =
-        (StoredToken::digest(&token), ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl)));
+    let (digest @ [a, b, c, d, ..], expires_ms) = (
+        StoredToken::digest(&token),
+        ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl)),
+    );
     let name = name.unwrap_or_else(|| format!("token-{:08x}", u32::from_be_bytes([a, b, c, d])));
-    request.caller.record_change(format!("create token {name:.255}"));
+    request
+        .caller
+        .record_change(format!("create token {name:.255}"));
     edit(request.caller, move |users| {
         let user = users.get_mut(&user)?;
-        user.tokens.retain(|_, token| token.expires_ms.is_none_or(|at| now_ms < at));
+        user.tokens
+            .retain(|_, token| token.expires_ms.is_none_or(|at| now_ms < at));
         user.add_token(&name, StoredToken { digest, expires_ms })?;
-        Ok((StatusCode::CREATED, Json(NewToken { name, token, expires_ms })))
+        Ok((
+            StatusCode::CREATED,
+            Json(NewToken {
+                name,
+                token,
+                expires_ms,
+            }),
+        ))
     })
     .await
 }
@@ -65,6 +88,11 @@ pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswe
 pub(crate) async fn revoke_token(request: ApiRequest) -> Answer<User> {
     let [name, token] = names(&request, &[])?;
     // The error omits the name, which may be the secret by mistake.
-    let missing = || ErrorKind::NotFound.error("the user has no token of this name; see `packhorse token list`");
-    edit_user(request.caller, name, move |user| user.tokens.remove(&token).map(drop).ok_or_else(missing)).await
+    let missing = || {
+        ErrorKind::NotFound.error("the user has no token of this name; see `packhorse token list`")
+    };
+    edit_user(request.caller, name, move |user| {
+        user.tokens.remove(&token).map(drop).ok_or_else(missing)
+    })
+    .await
 }

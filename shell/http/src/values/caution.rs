@@ -13,9 +13,14 @@ pub fn duration_caution(text: &str) -> Option<String> {
 
 /// Says that whitespace or an invisible character at either end is part of a name or value.
 pub fn name_caution(text: &str) -> Option<String> {
-    let trimmed = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}'));
-    (trimmed != text)
-        .then(|| format!("{text:?} is used with its leading or trailing whitespace, and differs from {trimmed:?}"))
+    let trimmed = text.trim_matches(|c: char| {
+        c.is_whitespace() || matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}')
+    });
+    (trimmed != text).then(|| {
+        format!(
+            "{text:?} is used with its leading or trailing whitespace, and differs from {trimmed:?}"
+        )
+    })
 }
 
 /// Says how a doubtful value of an address setting is understood. `key` is the name as it was written.

@@ -15,7 +15,10 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     check_digits(text)?;
     let text = text.trim().to_ascii_lowercase();
     let text = text.strip_prefix('+').unwrap_or(&text);
-    let text = text.strip_suffix("bytes").or_else(|| text.strip_suffix("byte")).unwrap_or(text);
+    let text = text
+        .strip_suffix("bytes")
+        .or_else(|| text.strip_suffix("byte"))
+        .unwrap_or(text);
     // Without a multiplier, "1.000" is more likely one thousand than one byte.
     if text.contains('.') && !text.contains(['k', 'm', 'g', 't', 'p', 'e']) {
         return Err(RULE.into());
@@ -44,9 +47,11 @@ pub fn parse_millis(text: &str) -> Result<u64, String> {
     if let Some(millis) = parse_count(text) {
         return Ok(millis);
     }
-    let duration = parse_duration(text).map_err(|rule| format!("{rule}, or a number of milliseconds"))?;
+    let duration =
+        parse_duration(text).map_err(|rule| format!("{rule}, or a number of milliseconds"))?;
     // Rounding down could produce 0, which disables most timeouts.
-    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).map_err(|_| format!("must be at most {} ms", u64::MAX))
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000))
+        .map_err(|_| format!("must be at most {} ms", u64::MAX))
 }
 
 fn check_digits(text: &str) -> Result<(), String> {
@@ -89,7 +94,9 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
-        for text in ["", "MB", "-1", "1.000", "1.5 B", "1,5GB", "10 s", "10ms", "99EiB", "10%", "1€"] {
+        for text in [
+            "", "MB", "-1", "1.000", "1.5 B", "1,5GB", "10 s", "10ms", "99EiB", "10%", "1€",
+        ] {
             assert!(parse_size(text).is_err(), "{text}");
         }
     }
@@ -116,7 +123,16 @@ mod tests {
         ] {
             assert_eq!(parse_millis(text), Ok(millis), "{text}");
         }
-        for text in ["", "s", "-1", "-1s", "1.5", "10MB", "99999999999999999999", "18446744073709551615s"] {
+        for text in [
+            "",
+            "s",
+            "-1",
+            "-1s",
+            "1.5",
+            "10MB",
+            "99999999999999999999",
+            "18446744073709551615s",
+        ] {
             assert!(parse_millis(text).is_err(), "{text}");
         }
     }

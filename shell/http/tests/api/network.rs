@@ -18,27 +18,48 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
             NetworkReply::Bridges(names.map(bridge).collect())
         }
         NetworkCommand::BridgeGet(name) | NetworkCommand::BridgeEnable { name, .. } => {
-            NetworkReply::Bridge { bridge: Box::new(bridge(name)), new: false }
+            NetworkReply::Bridge {
+                bridge: Box::new(bridge(name)),
+                new: false,
+            }
         }
         NetworkCommand::BridgePut(definition) => {
             let mut bridge = Box::<BridgeReport>::default();
-            assert_eq!(definition.password, definition.user.as_ref().map(|_| Secret::new("hunter2")));
+            assert_eq!(
+                definition.password,
+                definition.user.as_ref().map(|_| Secret::new("hunter2"))
+            );
             bridge.definition = *definition;
             NetworkReply::Bridge { bridge, new: true }
         }
         NetworkCommand::LaneList(filter) => {
             let wanted = filter.id.or(filter.queue);
-            let mut ids = names.filter(|id| Some(id) > filter.after.as_ref() && wanted.iter().all(|only| only == id));
-            let lanes = ids.by_ref().take(filter.limit.unwrap_or(usize::MAX)).map(|id| {
-                let mut lane = LaneReport::default();
-                lane.id = id;
-                lane
+            let mut ids = names.filter(|id| {
+                Some(id) > filter.after.as_ref() && wanted.iter().all(|only| only == id)
             });
-            NetworkReply::Lanes { lanes: lanes.collect(), more: ids.next().is_some() }
+            let lanes = ids
+                .by_ref()
+                .take(filter.limit.unwrap_or(usize::MAX))
+                .map(|id| {
+                    let mut lane = LaneReport::default();
+                    lane.id = id;
+                    lane
+                });
+            NetworkReply::Lanes {
+                lanes: lanes.collect(),
+                more: ids.next().is_some(),
+            }
         }
-        NetworkCommand::ClusterStatus | NetworkCommand::ClusterDrain(_) => NetworkReply::Cluster(Box::default()),
-        NetworkCommand::Catalog | NetworkCommand::ResolveConflicts { .. } => NetworkReply::Catalog(Box::default()),
-        NetworkCommand::AbandonPeer(_) => NetworkReply::Abandoned { lanes: 1, messages: 2 },
+        NetworkCommand::ClusterStatus | NetworkCommand::ClusterDrain(_) => {
+            NetworkReply::Cluster(Box::default())
+        }
+        NetworkCommand::Catalog | NetworkCommand::ResolveConflicts { .. } => {
+            NetworkReply::Catalog(Box::default())
+        }
+        NetworkCommand::AbandonPeer(_) => NetworkReply::Abandoned {
+            lanes: 1,
+            messages: 2,
+        },
         _ => NetworkReply::Done,
     }
 }
@@ -58,14 +79,27 @@ pub(crate) fn body(method: &str, path: &str) -> Option<&'static str> {
 fn lists_are_paged_and_metric_labels_are_bounded() {
     let broker = start(HttpLimits::default());
     for list in ["bridges", "lanes"] {
-        for (query, count, next) in [("", 100, json!("n099")), ("?after=n099&limit=50", 50, json!(null))] {
+        for (query, count, next) in [
+            ("", 100, json!("n099")),
+            ("?after=n099&limit=50", 50, json!(null)),
+        ] {
             let (_, page) = broker.ask("GET", &format!("/api/v1/{list}{query}"), "");
-            assert_eq!((page[list].as_array().unwrap().len(), &page["next"]), (count, &next), "{list}{query}");
+            assert_eq!(
+                (page[list].as_array().unwrap().len(), &page["next"]),
+                (count, &next),
+                "{list}{query}"
+            );
         }
     }
-    assert_eq!(broker.ask("GET", "/api/v1/lanes/other", "").1["code"], "lane-not-found");
+    assert_eq!(
+        broker.ask("GET", "/api/v1/lanes/other", "").1["code"],
+        "lane-not-found"
+    );
     let metrics = broker.text("GET", "/metrics");
-    assert!(metrics.contains("\npackhorse_bridge_sent_total{bridge=\"n000\"} 7\n"), "{metrics}");
+    assert!(
+        metrics.contains("\npackhorse_bridge_sent_total{bridge=\"n000\"} 7\n"),
+        "{metrics}"
+    );
     assert_eq!(metrics.matches("\npackhorse_bridge_up{").count(), 100);
     broker.server.stop();
 }
@@ -75,10 +109,25 @@ fn a_definition_is_checked_and_its_password_is_never_shown() {
     let broker = start(HttpLimits::default());
     for (key, value, status, expected) in [
         ("mode", json!("Dynamic"), 201, r#""mode":"dynamic""#),
-        ("exclude", json!("a.#, b\\,c"), 201, r#""exclude":["a.#","b,c"]"#),
-        ("peer", json!("amqps://ann:hunter2@b/shop"), 201, r#""hostname":"vhost:shop""#),
+        (
+            "exclude",
+            json!("a.#, b\\,c"),
+            201,
+            r#""exclude":["a.#","b,c"]"#,
+        ),
+        (
+            "peer",
+            json!("amqps://ann:hunter2@b/shop"),
+            201,
+            r#""hostname":"vhost:shop""#,
+        ),
         ("peer", json!("amqp://ann:hunter2"), 400, "the port must be"),
-        ("peer", json!(["amqp://ann:hunter2@b"]), 400, "must be one URL"),
+        (
+            "peer",
+            json!(["amqp://ann:hunter2@b"]),
+            400,
+            "must be one URL",
+        ),
         ("password", json!(["hunter2"]), 400, "must be a string"),
         ("pasword", json!("hunter2"), 400, "unknown argument pasword"),
         ("direction", json!("up"), 400, "must be push, pull or both"),
@@ -90,15 +139,33 @@ fn a_definition_is_checked_and_its_password_is_never_shown() {
         body[key] = value;
         let (actual, answer) = broker.ask("PUT", "/api/v1/bridges/b", &body.to_string());
         let answer = answer.to_string();
-        assert!(actual == status && answer.contains(expected) && !answer.contains("hunter2"), "{body}: {answer}");
+        assert!(
+            actual == status && answer.contains(expected) && !answer.contains("hunter2"),
+            "{body}: {answer}"
+        );
     }
     for (method, path, body) in [
-        ("PUT", "bridges/ann%3Ahunter2%40b", r#"{"peer": "b", "include": "q"}"#),
-        ("PUT", "bridges/b", r#"{"peer": "amqps://b", "include": "q", "ca_file": "missing.pem"}"#),
-        ("POST", "cluster/abandon-peer", r#"{"peer": "amqp://ann:hunter2@b"}"#),
+        (
+            "PUT",
+            "bridges/ann%3Ahunter2%40b",
+            r#"{"peer": "b", "include": "q"}"#,
+        ),
+        (
+            "PUT",
+            "bridges/b",
+            r#"{"peer": "amqps://b", "include": "q", "ca_file": "missing.pem"}"#,
+        ),
+        (
+            "POST",
+            "cluster/abandon-peer",
+            r#"{"peer": "amqp://ann:hunter2@b"}"#,
+        ),
     ] {
         let (status, answer) = broker.ask(method, &format!("/api/v1/{path}"), body);
-        assert!(status == 400 && !answer.to_string().contains("hunter2"), "{path}: {answer}");
+        assert!(
+            status == 400 && !answer.to_string().contains("hunter2"),
+            "{path}: {answer}"
+        );
     }
     broker.server.stop();
 }

@@ -10,7 +10,9 @@ pub(crate) fn play(command: RoutingCommand) -> Reply {
         RoutingCommand::ExchangeList(..) => RoutingReply::Exchanges(Vec::new()),
         RoutingCommand::ExchangePut(exchange) => RoutingReply::Exchange(exchange, true),
         RoutingCommand::HostList => RoutingReply::Hosts(Vec::new()),
-        RoutingCommand::HostPut(_) | RoutingCommand::HostDelete(_) => RoutingReply::Host(Default::default(), false),
+        RoutingCommand::HostPut(_) | RoutingCommand::HostDelete(_) => {
+            RoutingReply::Host(Default::default(), false)
+        }
         RoutingCommand::Route(..) => RoutingReply::Queues(Vec::new()),
         RoutingCommand::BindingsTo(..) => RoutingReply::Bindings(Vec::new()),
         RoutingCommand::Declarations(names) => RoutingReply::Declarations(vec![None; names.len()]),

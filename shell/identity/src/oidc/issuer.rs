@@ -36,7 +36,10 @@ pub(super) struct Published {
 
 impl Published {
     /// Returns the keys that may have signed a token.
-    pub(super) fn keys_for<'a>(&'a self, header: &'a Header) -> impl Iterator<Item = &'a DecodingKey> {
+    pub(super) fn keys_for<'a>(
+        &'a self,
+        header: &'a Header,
+    ) -> impl Iterator<Item = &'a DecodingKey> {
         let fits = |(key, jwk): &&(DecodingKey, Value)| {
             key.family().algorithms().contains(&header.alg)
                 && header.kid.as_ref().is_none_or(|id| jwk["kid"] == *id)
@@ -76,15 +79,26 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(super) fn secure_url(text: &str) -> Option<Url> {
-    Url::parse(text).ok().filter(|url| url.scheme() == "https" || url.scheme() == "http" && is_loopback(url))
+    Url::parse(text)
+        .ok()
+        .filter(|url| url.scheme() == "https" || url.scheme() == "http" && is_loopback(url))
 }
 
 impl Issuer {
     pub(super) fn new(options: &OidcOptions) -> Result<Issuer, (&'static str, String)> {
-        let url = options.issuer.trim().trim_end_matches(DISCOVERY_PATH).trim_end_matches('/');
-        let uses_tls = secure_url(url).ok_or(("oidc.issuer", URL_RULE.into()))?.scheme() == "https";
-        let tls =
-            uses_tls.then(|| options.tls.load()).transpose().map_err(|error| ("oidc.ca_file", error.to_string()))?;
+        let url = options
+            .issuer
+            .trim()
+            .trim_end_matches(DISCOVERY_PATH)
+            .trim_end_matches('/');
+        let uses_tls = secure_url(url)
+            .ok_or(("oidc.issuer", URL_RULE.into()))?
+            .scheme()
+            == "https";
+        let tls = uses_tls
+            .then(|| options.tls.load())
+            .transpose()
+            .map_err(|error| ("oidc.ca_file", error.to_string()))?;
         Ok(Issuer {
             url: url.into(),
             tls,
@@ -125,7 +139,10 @@ impl Issuer {
 
     fn refresh(&self, previous_end: Option<Instant>) {
         if let Some(ended) = previous_end {
-            #[expect(clippy::disallowed_methods, reason = "paces requests, on a thread that only asks the provider")]
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "paces requests, on a thread that only asks the provider"
+            )]
             std::thread::sleep(MIN_INTERVAL.saturating_sub(ended.elapsed()));
         }
 
@@ -144,17 +161,30 @@ impl Issuer {
         let metadata = Metadata::deserialize(self.request(&url, None, &[])?);
         let metadata = metadata.map_err(|error| unavailable(format!("{url}: {error}")))?;
         if metadata.issuer.trim_end_matches('/') != self.url {
-            return Err(unavailable(format!("{url} names the issuer {:?}; correct oidc.issuer", metadata.issuer)));
+            return Err(unavailable(format!(
+                "{url} names the issuer {:?}; correct oidc.issuer",
+                metadata.issuer
+            )));
         }
         let set = self.request(&metadata.jwks_uri, None, &[])?;
         // An error document with the status 200 must not count as the withdrawal of every key.
         let Some(listed) = set["keys"].as_array() else {
-            return Err(unavailable(format!("{}: the response has no list of keys", metadata.jwks_uri)));
+            return Err(unavailable(format!(
+                "{}: the response has no list of keys",
+                metadata.jwks_uri
+            )));
         };
 
-        let usable =
-            |jwk: &Value| Some((DecodingKey::from_jwk(&Deserialize::deserialize(jwk).ok()?).ok()?, jwk.clone()));
-        Ok(Published { metadata, keys: listed.iter().filter_map(usable).collect() })
+        let usable = |jwk: &Value| {
+            Some((
+                DecodingKey::from_jwk(&Deserialize::deserialize(jwk).ok()?).ok()?,
+                jwk.clone(),
+            ))
+        };
+        Ok(Published {
+            metadata,
+            keys: listed.iter().filter_map(usable).collect(),
+        })
     }
 
     /// Gets a JSON document, or posts `form` for one unless that is empty.
@@ -164,7 +194,8 @@ impl Issuer {
         authorization: Option<String>,
         form: &[(&str, &str)],
     ) -> Result<Value, Error> {
-        self.exchange(url, authorization, form).map_err(|error| unavailable(format!("{url}: {error}")))
+        self.exchange(url, authorization, form)
+            .map_err(|error| unavailable(format!("{url}: {error}")))
     }
 
     fn exchange(
@@ -175,27 +206,50 @@ impl Issuer {
     ) -> Result<Value, Box<dyn std::error::Error>> {
         let parsed = secure_url(url).filter(|url| (url.scheme() == "https") == self.tls.is_some());
         let parsed = parsed.ok_or("an endpoint must be a URL with the scheme of oidc.issuer")?;
-        let config = ureq::Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
-        let config = config.timeout_global(Some(TIMEOUT)).accept("application/json").build();
+        let config = ureq::Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false);
+        let config = config
+            .timeout_global(Some(TIMEOUT))
+            .accept("application/json")
+            .build();
         let agent = match &self.tls {
-            Some(tls) => packhorse_https::agent(config, Arc::clone(tls), packhorse_tls::server_name(host(&parsed))?),
+            Some(tls) => packhorse_https::agent(
+                config,
+                Arc::clone(tls),
+                packhorse_tls::server_name(host(&parsed))?,
+            ),
             None => config.new_agent(),
         };
         let (url, login) = (parsed.as_str(), authorization.iter());
         let mut response = match form {
-            [] => login.fold(agent.get(url), |request, value| request.header("authorization", value)).call(),
+            [] => login
+                .fold(agent.get(url), |request, value| {
+                    request.header("authorization", value)
+                })
+                .call(),
             _ => login
-                .fold(agent.post(url), |request, value| request.header("authorization", value))
+                .fold(agent.post(url), |request, value| {
+                    request.header("authorization", value)
+                })
                 .send_form(form.to_vec()),
         }?;
         let body = serde_json::from_slice::<Value>(
-            &response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec()?,
+            &response
+                .body_mut()
+                .with_config()
+                .limit(MAX_RESPONSE_BYTES)
+                .read_to_vec()?,
         );
         if !response.status().is_success() {
             let body = body.unwrap_or_default();
-            return Err(
-                format!("status {} {:.100}", response.status(), body["error"].as_str().unwrap_or_default()).into()
-            );
+            return Err(format!(
+                "status {} {:.100}",
+                response.status(),
+                body["error"].as_str().unwrap_or_default()
+            )
+            .into());
         }
         Ok(body?)
     }

@@ -39,8 +39,11 @@ impl Verifier<Vec<u8>> for PublicKey {
                     _ => return Err(Error::new()),
                 };
                 // Some providers publish the modulus with a sign byte.
-                RsaPublicKeyComponents { n: n.strip_prefix(&[0]).unwrap_or(n), e: &e[..] }
-                    .verify(parameters, message, proof)
+                RsaPublicKeyComponents {
+                    n: n.strip_prefix(&[0]).unwrap_or(n),
+                    e: &e[..],
+                }
+                .verify(parameters, message, proof)
             }
             DecodingKeyKind::SecretOrDer(point) => {
                 let algorithm: &'static dyn signature::VerificationAlgorithm = match self.0 {

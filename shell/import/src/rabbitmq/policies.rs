@@ -18,10 +18,19 @@ const QUEUE_KEYS: [&str; 9] = [
 ];
 
 /// RabbitMQ passes over a whole policy if it has a key that the type of the queue does not support.
-const NOT_FOR_CLASSIC: &[&str] =
-    &["delivery-limit", "dead-letter-strategy", "target-group-size", "max-in-memory-length", "max-in-memory-bytes"];
+const NOT_FOR_CLASSIC: &[&str] = &[
+    "delivery-limit",
+    "dead-letter-strategy",
+    "target-group-size",
+    "max-in-memory-length",
+    "max-in-memory-bytes",
+];
 const NOT_FOR_QUORUM: &[&str] = &["queue-mode", "queue-master-locator"];
-const ONLY_FOR_STREAMS: &[&str] = &["max-age", "initial-cluster-size", "stream-max-segment-size-bytes"];
+const ONLY_FOR_STREAMS: &[&str] = &[
+    "max-age",
+    "initial-cluster-size",
+    "stream-max-segment-size-bytes",
+];
 
 const NO_DELIVERY_LIMIT: i64 = -1;
 
@@ -33,18 +42,29 @@ struct NamePattern {
 
 impl NamePattern {
     fn new(expression: &str) -> Result<NamePattern, regex_lite::Error> {
-        let lookahead = expression.strip_prefix("^(?!").and_then(|rest| rest.split_once(')'));
+        let lookahead = expression
+            .strip_prefix("^(?!")
+            .and_then(|rest| rest.split_once(')'));
         match lookahead {
-            Some((excluded, rest)) if !excluded.contains('(') && !rest.contains('|') => Ok(NamePattern {
-                required: Regex::new(&format!("^(?:{rest})"))?,
-                excluded: Some(Regex::new(&format!("^(?:{excluded})"))?),
+            Some((excluded, rest)) if !excluded.contains('(') && !rest.contains('|') => {
+                Ok(NamePattern {
+                    required: Regex::new(&format!("^(?:{rest})"))?,
+                    excluded: Some(Regex::new(&format!("^(?:{excluded})"))?),
+                })
+            }
+            _ => Ok(NamePattern {
+                required: Regex::new(expression)?,
+                excluded: None,
             }),
-            _ => Ok(NamePattern { required: Regex::new(expression)?, excluded: None }),
         }
     }
 
     fn matches(&self, name: &str) -> bool {
-        self.required.is_match(name) && !self.excluded.as_ref().is_some_and(|excluded| excluded.is_match(name))
+        self.required.is_match(name)
+            && !self
+                .excluded
+                .as_ref()
+                .is_some_and(|excluded| excluded.is_match(name))
     }
 }
 
@@ -73,7 +93,10 @@ impl<'v> Policy<'v> {
         let pattern = NamePattern::new(text(&body["pattern"]));
 
         if let Err(error) = &pattern {
-            translator.omit(&what, &format!("{error}; it is left out, and so are the policies of lower priority"));
+            translator.omit(
+                &what,
+                &format!("{error}; it is left out, and so are the policies of lower priority"),
+            );
         } else {
             for key in definition.keys() {
                 let why = if QUEUE_KEYS.contains(&key.as_str()) {
@@ -83,7 +106,10 @@ impl<'v> Policy<'v> {
                 };
                 translator.omit(&what, &format!("{key} {why}"));
             }
-            if definition.get("overflow").is_some_and(|overflow| overflow == "reject-publish-dlx") {
+            if definition
+                .get("overflow")
+                .is_some_and(|overflow| overflow == "reject-publish-dlx")
+            {
                 translator.omit(&what, "reject-publish-dlx becomes reject-publish");
             }
         }
@@ -99,26 +125,45 @@ impl<'v> Policy<'v> {
     }
 
     fn may_apply(&self, queue: &Value, kind: &str) -> bool {
-        let unsupported = if kind == "quorum" { NOT_FOR_QUORUM } else { NOT_FOR_CLASSIC };
+        let unsupported = if kind == "quorum" {
+            NOT_FOR_QUORUM
+        } else {
+            NOT_FOR_CLASSIC
+        };
         self.host == host(queue)
             && (matches!(self.apply_to, "all" | "queues") || self.apply_to.starts_with(kind))
-            && !unsupported.iter().chain(ONLY_FOR_STREAMS).any(|key| self.definition.contains_key(*key))
+            && !unsupported
+                .iter()
+                .chain(ONLY_FOR_STREAMS)
+                .any(|key| self.definition.contains_key(*key))
             && !(self.mirrors && kind == "quorum")
-            && self.pattern.as_ref().is_none_or(|pattern| pattern.matches(text(&queue["name"])))
+            && self
+                .pattern
+                .as_ref()
+                .is_none_or(|pattern| pattern.matches(text(&queue["name"])))
     }
 }
 
 /// Returns the definition of the policy with the highest priority.
 fn definition_for(policies: &[Policy<'_>], queue: &Value, kind: &str) -> Map<String, Value> {
-    let candidates = Vec::from_iter(policies.iter().filter(|policy| policy.may_apply(queue, kind)));
-    let Some(first) = candidates.iter().max_by_key(|policy| policy.priority) else { return Map::new() };
+    let candidates = Vec::from_iter(
+        policies
+            .iter()
+            .filter(|policy| policy.may_apply(queue, kind)),
+    );
+    let Some(first) = candidates.iter().max_by_key(|policy| policy.priority) else {
+        return Map::new();
+    };
     if first.pattern.is_some() {
         return first.definition.clone();
     }
 
     // Any of them may apply, and may raise the default limit of a quorum queue.
     let mut definition = Map::new();
-    if candidates.iter().any(|policy| policy.definition.contains_key("delivery-limit")) {
+    if candidates
+        .iter()
+        .any(|policy| policy.definition.contains_key("delivery-limit"))
+    {
         definition.insert("delivery-limit".into(), NO_DELIVERY_LIMIT.into());
     }
     definition
@@ -133,7 +178,9 @@ pub(super) struct Policies<'v> {
 
 impl<'v> Policies<'v> {
     pub(super) fn read(translator: &mut Translator<'_>, root: &'v Value) -> Policies<'v> {
-        let is_version_3 = ["rabbit_version", "rabbitmq_version"].iter().any(|key| text(&root[key]).starts_with("3."));
+        let is_version_3 = ["rabbit_version", "rabbitmq_version"]
+            .iter()
+            .any(|key| text(&root[key]).starts_with("3."));
         let of_users = list(&root["policies"])
             .iter()
             .map(|item| Policy::read(translator, "policy", item, item, is_version_3))
@@ -141,10 +188,22 @@ impl<'v> Policies<'v> {
         let of_operators = list(&root["parameters"])
             .iter()
             .filter(|item| item["component"] == "operator_policy")
-            .map(|item| Policy::read(translator, "operator policy", item, &item["value"], is_version_3))
+            .map(|item| {
+                Policy::read(
+                    translator,
+                    "operator policy",
+                    item,
+                    &item["value"],
+                    is_version_3,
+                )
+            })
             .collect();
 
-        Policies { of_users, of_operators, has_default_delivery_limit: !is_version_3 }
+        Policies {
+            of_users,
+            of_operators,
+            has_default_delivery_limit: !is_version_3,
+        }
     }
 
     /// Returns the arguments, without `x-`, that a queue of the type `kind` gets beside its own.
@@ -160,14 +219,22 @@ impl<'v> Policies<'v> {
         }
 
         if kind == "quorum" && !self.has_default_delivery_limit {
-            definition.entry("delivery-limit").or_insert(NO_DELIVERY_LIMIT.into());
+            definition
+                .entry("delivery-limit")
+                .or_insert(NO_DELIVERY_LIMIT.into());
         }
 
         // Without this, the queue would drop its oldest messages where RabbitMQ refuses new ones.
-        if definition.get("overflow").is_some_and(|overflow| overflow == "reject-publish-dlx") {
+        if definition
+            .get("overflow")
+            .is_some_and(|overflow| overflow == "reject-publish-dlx")
+        {
             definition.insert("overflow".into(), "reject-publish".into());
         }
 
-        QUEUE_KEYS.iter().filter_map(|key| definition.remove_entry(*key)).collect()
+        QUEUE_KEYS
+            .iter()
+            .filter_map(|key| definition.remove_entry(*key))
+            .collect()
     }
 }

@@ -6,19 +6,33 @@ use regex_lite::Regex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-pub(super) const PREDEFINED: [&str; 5] = ["amq.direct", "amq.fanout", "amq.topic", "amq.headers", "amq.match"];
+pub(super) const PREDEFINED: [&str; 5] = [
+    "amq.direct",
+    "amq.fanout",
+    "amq.topic",
+    "amq.headers",
+    "amq.match",
+];
 /// The name by which a permission refers to the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
 const FIELDS: [&str; 3] = ["configure", "write", "read"];
 
 pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
-    let (name, what) = (text(&user["name"]), format!("user {:?}", text(&user["name"])));
+    let (name, what) = (
+        text(&user["name"]),
+        format!("user {:?}", text(&user["name"])),
+    );
     if name == "guest" {
         return translator
             .omit(&what, "RabbitMQ admits it only on loopback; `packhorse user add guest` admits it from anywhere");
     }
-    let mut tags =
-        Vec::from_iter(list(&user["tags"]).iter().map(text).chain(text(&user["tags"]).split(',')).map(str::trim));
+    let mut tags = Vec::from_iter(
+        list(&user["tags"])
+            .iter()
+            .map(text)
+            .chain(text(&user["tags"]).split(','))
+            .map(str::trim),
+    );
     tags.retain(|tag| !matches!(*tag, "" | "management"));
     let mut fields = json!({ "name": name, "password": user["password"], "max_connections": user["limits"]["max-connections"].as_u64() });
     match text(&user["password_hash"]) {
@@ -33,17 +47,28 @@ pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Va
     }
 
     // A later permission replaces an earlier one for the same host.
-    let own = list(&root["permissions"]).iter().filter(|permission| permission["user"] == name);
+    let own = list(&root["permissions"])
+        .iter()
+        .filter(|permission| permission["user"] == name);
     let by_host = BTreeMap::from_iter(own.map(|permission| (host(permission), permission)));
 
     if tags.contains(&"administrator") {
         fields["role"] = "admin".into();
-        translator.omit(&what, "as an administrator, it has every right in every vhost, whatever its permissions were");
+        translator.omit(
+            &what,
+            "as an administrator, it has every right in every vhost, whatever its permissions were",
+        );
     } else {
         for tag in &tags {
-            translator.omit(&what, &format!("the tag {tag} is left out; the roles are user, viewer and admin"));
+            translator.omit(
+                &what,
+                &format!("the tag {tag} is left out; the roles are user, viewer and admin"),
+            );
         }
-        fields["permissions"] = by_host.values().flat_map(|permission| grants(translator, root, permission)).collect();
+        fields["permissions"] = by_host
+            .values()
+            .flat_map(|permission| grants(translator, root, permission))
+            .collect();
     }
     translator.define("user", name.into(), &what, &fields);
 }
@@ -53,15 +78,33 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
     let topics = list(&root["topic_permissions"])
         .iter()
         .filter(|it| it["user"] == permission["user"] && host(it) == host(permission));
-    for field in FIELDS.into_iter().filter(|field| !matches!(text(&permission[field]), "" | "^$")) {
-        let what =
-            format!("permission {field} of user {:?} in vhost {:?}", text(&permission["user"]), host(permission));
-        let is_limited =
-            |it: &&Value| it[field].as_str().is_some_and(|keys| exact_pattern(keys).as_deref() != Some("#"));
-        let withheld = Vec::from_iter(topics.clone().filter(is_limited).map(|it| text(&it["exchange"])));
+    for field in FIELDS
+        .into_iter()
+        .filter(|field| !matches!(text(&permission[field]), "" | "^$"))
+    {
+        let what = format!(
+            "permission {field} of user {:?} in vhost {:?}",
+            text(&permission["user"]),
+            host(permission)
+        );
+        let is_limited = |it: &&Value| {
+            it[field]
+                .as_str()
+                .is_some_and(|keys| exact_pattern(keys).as_deref() != Some("#"))
+        };
+        let withheld = Vec::from_iter(
+            topics
+                .clone()
+                .filter(is_limited)
+                .map(|it| text(&it["exchange"])),
+        );
         withheld.iter().for_each(|name| {
-            translator
-                .omit(&what, &format!("exchange {name:?} is left out, because rights cannot depend on routing keys"))
+            translator.omit(
+                &what,
+                &format!(
+                    "exchange {name:?} is left out, because rights cannot depend on routing keys"
+                ),
+            )
         });
         let expression = text(&permission[field]);
         let regex = match Regex::new(expression) {
@@ -75,7 +118,10 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
         let mut names = match exact_pattern(expression) {
             Some(pattern) if withheld.is_empty() => vec![pattern],
             _ => {
-                translator.omit(&what, &format!("{expression:?} is granted only for the names in this file"));
+                translator.omit(
+                    &what,
+                    &format!("{expression:?} is granted only for the names in this file"),
+                );
                 let mut names = defined_names(translator, &prefix);
                 names.retain(|name| regex.is_match(name) && !withheld.contains(&name.as_str()));
                 names
@@ -84,7 +130,11 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
 
         // Only `write` on the default exchange lets a client send to a queue by its name, and then to every queue.
         let sends_to_queues = field == "write" && regex.is_match(DEFAULT_EXCHANGE);
-        if sends_to_queues && !names.iter().any(|name| name == "#" || name == DEFAULT_EXCHANGE) {
+        if sends_to_queues
+            && !names
+                .iter()
+                .any(|name| name == "#" || name == DEFAULT_EXCHANGE)
+        {
             names.push(DEFAULT_EXCHANGE.into());
         }
 
@@ -94,8 +144,12 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
             _ if sends_to_queues => &["send"],
             _ => &["route"],
         };
-        let patterns = names.iter().flat_map(|name| Pattern::new(&format!("{prefix}{name}")));
-        grants.extend(patterns.map(|pattern| json!({ "pattern": pattern.spelling(), "rights": rights })));
+        let patterns = names
+            .iter()
+            .flat_map(|name| Pattern::new(&format!("{prefix}{name}")));
+        grants.extend(
+            patterns.map(|pattern| json!({ "pattern": pattern.spelling(), "rights": rights })),
+        );
     }
     grants
 }
@@ -105,7 +159,10 @@ fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
     let mut names = Vec::from(PREDEFINED.map(String::from));
     for (kind, full_name) in &translator.defined {
         let (own_prefix, name) = split_host(full_name);
-        if matches!(*kind, "queue" | "exchange") && own_prefix == prefix && !name.contains(['*', '#']) {
+        if matches!(*kind, "queue" | "exchange")
+            && own_prefix == prefix
+            && !name.contains(['*', '#'])
+        {
             names.push(name.into());
         }
     }
@@ -114,14 +171,23 @@ fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
 
 /// Returns the pattern that matches the same names, if the expression has a usual form.
 fn exact_pattern(expression: &str) -> Option<String> {
-    let open = [".*$", ".*", ".+$", ".+"].iter().find_map(|end| expression.strip_suffix(end));
+    let open = [".*$", ".*", ".+$", ".+"]
+        .iter()
+        .find_map(|end| expression.strip_suffix(end));
     if let Some("" | "^") = open {
         return Some("#".into());
     }
     let rest = open.unwrap_or(expression).strip_prefix('^')?;
-    let (name, tail) = rest.strip_suffix(r"\.").zip(Some(".*.#")).or(rest.strip_suffix('$').zip(Some("")))?;
-    let is_literal =
-        name.split(r"\.").all(|part| !part.is_empty() && part.chars().all(|c| c.is_alphanumeric() || "_-".contains(c)));
+    let (name, tail) = rest
+        .strip_suffix(r"\.")
+        .zip(Some(".*.#"))
+        .or(rest.strip_suffix('$').zip(Some("")))?;
+    let is_literal = name.split(r"\.").all(|part| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|c| c.is_alphanumeric() || "_-".contains(c))
+    });
     is_literal.then(|| name.replace('\\', "") + tail)
 }
 
@@ -132,12 +198,22 @@ mod tests {
     #[test]
     fn an_exact_pattern_matches_the_same_names() {
         for expression in [".*", "^.*$", r"^a\..*", r"^a\.b\.", r"^a\.b$"] {
-            let (pattern, regex) =
-                (Pattern::new(&exact_pattern(expression).unwrap()).unwrap(), Regex::new(expression).unwrap());
+            let (pattern, regex) = (
+                Pattern::new(&exact_pattern(expression).unwrap()).unwrap(),
+                Regex::new(expression).unwrap(),
+            );
             for name in ["a", "ab", "a.b", "a.b.c", "b.a.b"] {
-                assert_eq!(pattern.matches(name), regex.is_match(name), "{expression} {name}");
+                assert_eq!(
+                    pattern.matches(name),
+                    regex.is_match(name),
+                    "{expression} {name}"
+                );
             }
         }
-        assert!(["^a.*", r"a\..*", "^a.b$", "^(a|b)$", r"^a\.*", ""].iter().all(|it| exact_pattern(it).is_none()));
+        assert!(
+            ["^a.*", r"a\..*", "^a.b$", "^(a|b)$", r"^a\.*", ""]
+                .iter()
+                .all(|it| exact_pattern(it).is_none())
+        );
     }
 }

@@ -16,10 +16,14 @@ use std::sync::{Arc, Mutex};
 static SERIAL: Mutex<()> = Mutex::new(());
 
 /// Opens a store as `serve` does. Returns the result of `work`, or the exit code.
-fn serve<T>(location: &Location, work: impl FnOnce(&mut dyn Store, &dyn Fn()) -> T) -> Result<T, u8> {
+fn serve<T>(
+    location: &Location,
+    work: impl FnOnce(&mut dyn Store, &dyn Fn()) -> T,
+) -> Result<T, u8> {
     match location {
         Location::Journal(dir) => {
-            let mut options = packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
+            let mut options =
+                packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
             options.segment_bytes = 1 << 20;
             let (store, mut shards, _) =
                 DiskStore::open(&options, Arc::new(|_| {})).map_err(|error| error.exit_code())?;
@@ -31,7 +35,8 @@ fn serve<T>(location: &Location, work: impl FnOnce(&mut dyn Store, &dyn Fn()) ->
             let mut standby = Standby::connect(database, node, LeaseOptions::default()).unwrap();
             let lease = standby.poll().map_err(|error| error.exit_code())?.unwrap();
             let (store, mut shards, _) =
-                SqlStore::open(&lease, packhorse_sql::OpenOptions::new(1), Arc::new(|_| {})).unwrap();
+                SqlStore::open(&lease, packhorse_sql::OpenOptions::new(1), Arc::new(|_| {}))
+                    .unwrap();
             let result = work(&mut shards[0], &|| store.settle().unwrap());
             store.shutdown().unwrap();
             lease.release().unwrap();
@@ -49,7 +54,10 @@ fn interrupt(from: &Location, to: &Location, step: &Progress) {
         }
     };
     let result = catch_unwind(AssertUnwindSafe(|| migrate(from, to, &mut report)));
-    assert!(result.as_ref().is_err_and(|panic| panic.is::<()>()), "{step:?} was not reached: {result:?}");
+    assert!(
+        result.as_ref().is_err_and(|panic| panic.is::<()>()),
+        "{step:?} was not reached: {result:?}"
+    );
 }
 
 fn node(server: &Postgres, name: &str) -> Location {
@@ -64,27 +72,51 @@ fn node(server: &Postgres, name: &str) -> Location {
 #[test]
 fn pg_16_a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_finished() {
     let _serial = SERIAL.lock();
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let (journal, postgres) = (Location::Journal(dir.path().into()), node(&server, "a"));
     serve(&journal, |store, settle| sample::write(store, settle)).unwrap();
-    let identity = |location| serve(location, |store, _| (store.broker(), store.run(), store.started_at_ms()));
+    let identity = |location| {
+        serve(location, |store, _| {
+            (store.broker(), store.run(), store.started_at_ms())
+        })
+    };
 
     for (from, to) in [(&journal, &postgres), (&postgres, &journal)] {
-        for step in [Progress::Copying(Default::default()), Progress::Verifying(Default::default()), Progress::Sealing]
-        {
+        for step in [
+            Progress::Copying(Default::default()),
+            Progress::Verifying(Default::default()),
+            Progress::Sealing,
+        ] {
             interrupt(from, to, &step);
-            assert_eq!([from, to].map(|store| identity(store).err()), [None, Some(65)], "{step:?}");
+            assert_eq!(
+                [from, to].map(|store| identity(store).err()),
+                [None, Some(65)],
+                "{step:?}"
+            );
         }
         let before = identity(from).unwrap();
         interrupt(from, to, &Progress::Activating);
-        assert_eq!([from, to].map(|store| identity(store).err()), [Some(65), Some(65)]);
-        assert_eq!(migrate(from, &node(&server, "other"), &mut drop).unwrap_err().exit_code(), 65);
+        assert_eq!(
+            [from, to].map(|store| identity(store).err()),
+            [Some(65), Some(65)]
+        );
+        assert_eq!(
+            migrate(from, &node(&server, "other"), &mut drop)
+                .unwrap_err()
+                .exit_code(),
+            65
+        );
         for _ in 0..2 {
             assert_eq!(migrate(from, to, &mut drop), Ok(None));
         }
         let after = identity(to).unwrap();
-        assert!(after.0 == before.0 && after.1 > before.1 && after.2 >= before.2, "{before:?} became {after:?}");
+        assert!(
+            after.0 == before.0 && after.1 > before.1 && after.2 >= before.2,
+            "{before:?} became {after:?}"
+        );
         assert_eq!(identity(from), Err(65));
     }
     serve(&journal, |store, settle| sample::check(store, settle)).unwrap();
@@ -93,22 +125,45 @@ fn pg_16_a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_f
 #[test]
 fn a_migration_keeps_shared_bodies_and_never_overwrites_another_broker() {
     let _serial = SERIAL.lock();
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
-    let [first, second, missing] = ["first", "second", "missing"].map(|name| Location::Journal(dir.path().join(name)));
+    let [first, second, missing] =
+        ["first", "second", "missing"].map(|name| Location::Journal(dir.path().join(name)));
     for journal in [&first, &second] {
         serve(journal, |store, settle| sample::write(store, settle)).unwrap();
     }
     let (postgres, unknown) = (node(&server, "a"), node(&server, "b"));
     let refusal = |from, to| migrate(from, to, &mut drop).unwrap_err().exit_code();
-    assert_eq!([refusal(&missing, &postgres), refusal(&postgres, &missing)], [64, 64]);
+    assert_eq!(
+        [refusal(&missing, &postgres), refusal(&postgres, &missing)],
+        [64, 64]
+    );
     assert_eq!(serve(&first, |_, _| refusal(&first, &postgres)), Ok(66));
 
     let users_file = |name| dir.path().join(name).join("users.toml");
-    ["first", "second"].into_iter().for_each(|name| std::fs::write(users_file(name), name).unwrap());
-    assert_eq!(migrate(&first, &postgres, &mut drop).unwrap().unwrap().messages, 12);
-    assert_eq!(server.query("SELECT count(*), count(DISTINCT body) FROM packhorse.ref WHERE sequence >= 8"), ["4|2"]);
-    for (from, to) in [(&second, &postgres), (&postgres, &second), (&second, &first), (&unknown, &missing)] {
+    ["first", "second"]
+        .into_iter()
+        .for_each(|name| std::fs::write(users_file(name), name).unwrap());
+    assert_eq!(
+        migrate(&first, &postgres, &mut drop)
+            .unwrap()
+            .unwrap()
+            .messages,
+        12
+    );
+    assert_eq!(
+        server
+            .query("SELECT count(*), count(DISTINCT body) FROM packhorse.ref WHERE sequence >= 8"),
+        ["4|2"]
+    );
+    for (from, to) in [
+        (&second, &postgres),
+        (&postgres, &second),
+        (&second, &first),
+        (&unknown, &missing),
+    ] {
         assert_eq!(refusal(from, to), 64, "{from} to {to}");
     }
     assert!(!dir.path().join("missing").exists());
@@ -116,10 +171,20 @@ fn a_migration_keeps_shared_bodies_and_never_overwrites_another_broker() {
 
     let mut steps = Vec::new();
     migrate(&second, &unknown, &mut |step| steps.push(step)).unwrap();
-    assert!(steps.iter().any(|step| matches!(step, Progress::Warning(text) if text.contains("users"))));
+    assert!(
+        steps
+            .iter()
+            .any(|step| matches!(step, Progress::Warning(text) if text.contains("users")))
+    );
     server.query("UPDATE packhorse.ref SET bytes = 'x' WHERE sequence = 1");
     let error = migrate(&postgres, &missing, &mut drop).unwrap_err();
-    assert!(error.exit_code() == 65 && error.text.starts_with("message 1 of queue"), "{error}");
+    assert!(
+        error.exit_code() == 65 && error.text.starts_with("message 1 of queue"),
+        "{error}"
+    );
     assert_eq!(serve(&postgres, |_, _| ()), Ok(()));
-    assert_eq!(std::fs::read_to_string(users_file("missing")).unwrap(), "first");
+    assert_eq!(
+        std::fs::read_to_string(users_file("missing")).unwrap(),
+        "first"
+    );
 }

@@ -31,13 +31,19 @@ impl Newcomers {
 
 impl<M: Machine, H: Host> Reactor<M, H> {
     pub(super) fn evict_newcomers(&mut self, now: Now) {
-        if self.newcomers.next_deadline().is_none_or(|at| now.mono_us < at) {
+        if self
+            .newcomers
+            .next_deadline()
+            .is_none_or(|at| now.mono_us < at)
+        {
             return;
         }
         self.newcomers.next_check_us = now.mono_us + RECHECK_US;
         let is_crowded = self.dealer.is_crowded();
         self.newcomers.queue.retain(|&(id, grace_ends_us)| {
-            let Some(connection) = self.connections.get_mut(&id.0) else { return false };
+            let Some(connection) = self.connections.get_mut(&id.0) else {
+                return false;
+            };
             if connection.is_open() && self.machine.is_authenticated(id) {
                 connection.slot.unauthenticated = None;
                 return false;
@@ -46,12 +52,16 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 return true;
             }
             if connection.is_open() && !self.ending.contains(&(id.0, true)) {
-                self.machine.handle(lost(id.0, Lost::Error(REASON.into())), now, &mut self.effects);
+                self.machine.handle(
+                    lost(id.0, Lost::Error(REASON.into())),
+                    now,
+                    &mut self.effects,
+                );
             }
             self.connections.remove(&id.0);
-            self.newcomers
-                .log
-                .warn(&*self.host, |count| format!("closed {count} connections without a login: {REASON}"));
+            self.newcomers.log.warn(&*self.host, |count| {
+                format!("closed {count} connections without a login: {REASON}")
+            });
             false
         });
     }

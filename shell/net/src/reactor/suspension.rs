@@ -12,7 +12,11 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
         for (id, connection) in self.connections.drain() {
             if connection.is_open() && !self.ending.iter().any(|(ending, _)| *ending == id) {
-                self.machine.handle(lost(id, Lost::Error("the broker is suspended".into())), now, &mut self.effects);
+                self.machine.handle(
+                    lost(id, Lost::Error("the broker is suspended".into())),
+                    now,
+                    &mut self.effects,
+                );
             }
         }
         // The machine's turn may be over, and the losses need another.

@@ -21,9 +21,16 @@ impl Tcp {
         // The socket works without these options, and a dead one fails at the first read.
         let socket = SockRef::from(&stream);
         let _ = socket.set_tcp_nodelay(true);
-        let probes = TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
+        let probes = TcpKeepalive::new()
+            .with_time(Duration::from_secs(60))
+            .with_interval(Duration::from_secs(10));
         let _ = socket.set_tcp_keepalive(&probes);
-        Tcp { stream, readable: false, end_pending: false, writable: true }
+        Tcp {
+            stream,
+            readable: false,
+            end_pending: false,
+            writable: true,
+        }
     }
 
     pub(crate) fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -63,7 +70,9 @@ impl Write for Tcp {
             _ => socket.send_vectored(slices),
         };
         match result.as_ref().map_err(io::Error::kind) {
-            Ok(&bytes) => self.writable = bytes == slices.iter().map(|slice| slice.len()).sum::<usize>(),
+            Ok(&bytes) => {
+                self.writable = bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()
+            }
             Err(ErrorKind::WouldBlock) => self.writable = false,
             Err(ErrorKind::Interrupted) => {}
             Err(_) => (self.readable, self.end_pending) = (true, true),
@@ -78,6 +87,11 @@ impl Write for Tcp {
 
 /// Describes the ends of a connection for its shard.
 pub(crate) fn endpoint(peer: SocketAddr, local: SocketAddr) -> Endpoint {
-    let loopback = peer.ip().to_canonical().is_loopback() && local.ip().to_canonical().is_loopback();
-    Endpoint { peer: peer.to_string(), local: local.to_string(), loopback }
+    let loopback =
+        peer.ip().to_canonical().is_loopback() && local.ip().to_canonical().is_loopback();
+    Endpoint {
+        peer: peer.to_string(),
+        local: local.to_string(),
+        loopback,
+    }
 }

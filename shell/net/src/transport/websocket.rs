@@ -31,16 +31,36 @@ pub(crate) struct WebSocket {
 
 impl WebSocket {
     /// `received` is what followed the upgrade request.
-    pub(crate) fn new(transport: Transport, received: Vec<u8>, options: &WebSocketOptions) -> WebSocket {
+    pub(crate) fn new(
+        transport: Transport,
+        received: Vec<u8>,
+        options: &WebSocketOptions,
+    ) -> WebSocket {
         let limit = Some(options.max_message_before_login_bytes);
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
             .write_buffer_size(0)
-            .max_write_buffer_size(WRITE_BYTES + if options.text_frames { WRITE_FRAME_BYTES } else { WRITE_BYTES })
+            .max_write_buffer_size(
+                WRITE_BYTES
+                    + if options.text_frames {
+                        WRITE_FRAME_BYTES
+                    } else {
+                        WRITE_BYTES
+                    },
+            )
             .max_frame_size(limit)
             .max_message_size(limit);
-        let lower = Lower { transport, reads_left: 0, blocked: false };
-        let socket = tungstenite::WebSocket::from_partially_read(lower, received, Role::Server, Some(config));
+        let lower = Lower {
+            transport,
+            reads_left: 0,
+            blocked: false,
+        };
+        let socket = tungstenite::WebSocket::from_partially_read(
+            lower,
+            received,
+            Role::Server,
+            Some(config),
+        );
         WebSocket {
             socket,
             unread: Bytes::new(),
@@ -60,7 +80,9 @@ impl WebSocket {
 
     pub(super) fn update_limits(&mut self, is_authenticated: impl FnOnce() -> bool) {
         if let limit @ Some(_) = self.limit_after_login.take_if(|_| is_authenticated()) {
-            self.socket.set_config(|config| (config.max_frame_size, config.max_message_size) = (limit, limit));
+            self.socket.set_config(|config| {
+                (config.max_frame_size, config.max_message_size) = (limit, limit)
+            });
         }
     }
 
@@ -74,7 +96,9 @@ impl WebSocket {
 
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
-            let Some(message) = self.next_message()? else { return Ok(0) };
+            let Some(message) = self.next_message()? else {
+                return Ok(0);
+            };
             self.unread = message;
         }
         let bytes = self.unread.split_to(buffer.len().min(self.unread.len()));
@@ -89,18 +113,28 @@ impl WebSocket {
         self.has_input = message.is_ok();
         let (code, reason) = match message {
             Ok(Message::Binary(bytes)) if !bytes.is_empty() => return Ok(Some(bytes)),
-            Ok(Message::Text(text)) if self.text_frames && !text.is_empty() => return Ok(Some(text.into())),
+            Ok(Message::Text(text)) if self.text_frames && !text.is_empty() => {
+                return Ok(Some(text.into()));
+            }
             Ok(Message::Close(_))
             | Err(Error::ConnectionClosed | Error::AlreadyClosed)
             | Err(Error::Protocol(ProtocolError::ResetWithoutClosingHandshake)) => return Ok(None),
-            Ok(Message::Text(_)) if !self.text_frames => {
-                (CloseCode::Unsupported, "WebSocket messages must be binary, got text".into())
-            }
+            Ok(Message::Text(_)) if !self.text_frames => (
+                CloseCode::Unsupported,
+                "WebSocket messages must be binary, got text".into(),
+            ),
             Ok(_) => return Err(ErrorKind::WouldBlock.into()),
             Err(Error::Io(error)) => return Err(error),
             Err(Error::Capacity(CapacityError::MessageTooLong { size, max_size })) => {
-                let rule = self.limit_after_login.map_or("(websocket.max_message_bytes)", |_| "before the login");
-                (CloseCode::Size, format!("a WebSocket message must be at most {max_size} bytes {rule}, got {size}"))
+                let rule = self
+                    .limit_after_login
+                    .map_or("(websocket.max_message_bytes)", |_| "before the login");
+                (
+                    CloseCode::Size,
+                    format!(
+                        "a WebSocket message must be at most {max_size} bytes {rule}, got {size}"
+                    ),
+                )
             }
             Err(error) => (CloseCode::Protocol, error.to_string()),
         };
@@ -116,7 +150,10 @@ impl WebSocket {
         }
         let mut lengths = slices.iter().map(|slice| slice.len());
         let length = if self.text_frames {
-            lengths.find(|length| *length > 0).unwrap_or(0).min(WRITE_FRAME_BYTES)
+            lengths
+                .find(|length| *length > 0)
+                .unwrap_or(0)
+                .min(WRITE_FRAME_BYTES)
         } else {
             lengths.sum::<usize>().min(WRITE_BYTES)
         };
@@ -129,7 +166,8 @@ impl WebSocket {
             message.extend_from_slice(&slice[..slice.len().min(length - message.len())]);
         }
         let message = if self.text_frames {
-            String::from_utf8(message).map_or_else(|error| Message::binary(error.into_bytes()), Message::text)
+            String::from_utf8(message)
+                .map_or_else(|error| Message::binary(error.into_bytes()), Message::text)
         } else {
             Message::binary(message)
         };
@@ -185,7 +223,11 @@ impl Write for Lower {
             accepted = self.transport.write(&[IoSlice::new(bytes)])?;
         }
         self.blocked = accepted < bytes.len();
-        if accepted == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(accepted) }
+        if accepted == 0 {
+            Err(ErrorKind::WouldBlock.into())
+        } else {
+            Ok(accepted)
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

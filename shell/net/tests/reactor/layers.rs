@@ -45,14 +45,26 @@ impl Server {
         Server::with_layers(scheme, limits, |_| {})
     }
 
-    fn with_layers(scheme: Scheme, limits: HandshakeLimits, adjust: impl FnOnce(&mut Layers)) -> Server {
-        let world = world(2, Limits { connections: limits.connections, linger: NEVER });
+    fn with_layers(
+        scheme: Scheme,
+        limits: HandshakeLimits,
+        adjust: impl FnOnce(&mut Layers),
+    ) -> Server {
+        let world = world(
+            2,
+            Limits {
+                connections: limits.connections,
+                linger: NEVER,
+            },
+        );
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&dir);
         let (files, mut tls) = (ca.server(&["localhost"]), ServerOptions::default());
-        (tls.cert_file, tls.key_file, tls.client_ca_file) = (files.cert, Some(files.key), Some(ca.cert.clone()));
+        (tls.cert_file, tls.key_file, tls.client_ca_file) =
+            (files.cert, Some(files.key), Some(ca.cert.clone()));
         let mut websocket = WebSocketOptions::new(&["lines"]);
-        (websocket.allowed_origins, websocket.max_message_bytes) = (vec!["https://App.example/".into()], 200_000);
+        (websocket.allowed_origins, websocket.max_message_bytes) =
+            (vec!["https://App.example/".into()], 200_000);
         let mut layers = Layers::default();
         layers.tls = (scheme != Scheme::Ws).then(|| SharedServerTls::new(tls.load().unwrap()));
         layers.tls_preamble = Some(*b"STARTTLS");
@@ -60,14 +72,28 @@ impl Server {
         adjust(&mut layers);
         let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let (address, listeners) = (bound.address(), vec![(bound.listen().unwrap(), layers)]);
-        let handshaker =
-            Handshaker::start(listeners, world.admission.clone(), limits, Arc::clone(&world.host)).unwrap();
-        Server { world, scheme, address, handshaker, ca, dir }
+        let handshaker = Handshaker::start(
+            listeners,
+            world.admission.clone(),
+            limits,
+            Arc::clone(&world.host),
+        )
+        .unwrap();
+        Server {
+            world,
+            scheme,
+            address,
+            handshaker,
+            ca,
+            dir,
+        }
     }
 
     fn tcp(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
         stream
     }
 
@@ -81,17 +107,24 @@ impl Server {
     fn encrypt(&self, tcp: TcpStream) -> Box<dyn Stream> {
         let mut options = ClientOptions::default();
         options.ca_file = Some(self.ca.cert.clone());
-        let connection = ClientConnection::new(options.load().unwrap(), server_name("localhost").unwrap()).unwrap();
+        let connection =
+            ClientConnection::new(options.load().unwrap(), server_name("localhost").unwrap())
+                .unwrap();
         Box::new(StreamOwned::new(connection, tcp))
     }
 
     fn websocket(&self) -> WebSocket<Box<dyn Stream>> {
-        tungstenite::client("ws://localhost/any/path", self.stream()).unwrap().0
+        tungstenite::client("ws://localhost/any/path", self.stream())
+            .unwrap()
+            .0
     }
 
     fn await_report(&self, expected: &str) {
         let mut reports = Vec::new();
-        while !reports.last().is_some_and(|report: &String| report.contains(expected)) {
+        while !reports
+            .last()
+            .is_some_and(|report: &String| report.contains(expected))
+        {
             let report = self.world.told.recv_timeout(Duration::from_secs(60));
             reports.push(report.unwrap_or_else(|_| panic!("no {expected:?} in {reports:?}")));
         }
@@ -99,8 +132,13 @@ impl Server {
 }
 
 fn assert_closed(mut stream: TcpStream) {
-    let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset)), "{end:?}");
+    let end = stream
+        .read_to_end(&mut Vec::new())
+        .map_err(|error| error.kind());
+    assert!(
+        matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset)),
+        "{end:?}"
+    );
 }
 
 fn ask(socket: &mut WebSocket<impl Stream>, lines: impl Into<String>) -> Message {
@@ -112,9 +150,17 @@ fn ask(socket: &mut WebSocket<impl Stream>, lines: impl Into<String>) -> Message
 fn tls_carries_bulk_data_through_a_pause_and_ends_with_close_notify() {
     let server = Server::start(Scheme::Tls);
     let mut stream = server.stream();
-    let sent = format!("pause\n{}big {BIG}\ncount\n", format!("junk {:5000}\n", "").repeat(200));
+    let sent = format!(
+        "pause\n{}big {BIG}\ncount\n",
+        format!("junk {:5000}\n", "").repeat(200)
+    );
     stream.write_all(sent.as_bytes()).unwrap();
-    let expected = [b"paused\n", &pattern(BIG)[..], format!("{}\n", sent.len()).as_bytes()].concat();
+    let expected = [
+        b"paused\n",
+        &pattern(BIG)[..],
+        format!("{}\n", sent.len()).as_bytes(),
+    ]
+    .concat();
     let mut received = vec![0; expected.len()];
     stream.read_exact(&mut received).unwrap();
     assert!(received == expected);
@@ -142,7 +188,10 @@ fn only_a_get_request_is_taken_for_websocket() {
     for scheme in [Scheme::Ws, Scheme::Wss] {
         let limits = HandshakeLimits::new(100, 100, NEVER);
         let server = Server::with_layers(scheme, limits, |layers| layers.detect_websocket = true);
-        assert_eq!(ask(&mut server.websocket(), "close\n"), Message::binary("bye\n"));
+        assert_eq!(
+            ask(&mut server.websocket(), "close\n"),
+            Message::binary("bye\n")
+        );
         let mut stream = server.stream();
         stream.write_all(b"GARBAGE\nclose\n").unwrap();
         assert_eq!(std::io::read_to_string(stream).unwrap(), "bye\n");
@@ -153,13 +202,22 @@ fn only_a_get_request_is_taken_for_websocket() {
 fn websocket_messages_form_one_stream() {
     for server in [Scheme::Ws, Scheme::Wss].map(Server::start) {
         let mut socket = server.websocket();
-        let fragment = |text: &'static str, kind, last| Message::Frame(Frame::message(text, OpCode::Data(kind), last));
+        let fragment = |text: &'static str, kind, last| {
+            Message::Frame(Frame::message(text, OpCode::Data(kind), last))
+        };
         socket.write(fragment("ec", Data::Binary, false)).unwrap();
         (0..20_000).for_each(|_| socket.write(fragment("", Data::Continue, false)).unwrap());
-        for message in [Message::Ping("p".into()), fragment("ho", Data::Continue, true), Message::binary("")] {
+        for message in [
+            Message::Ping("p".into()),
+            fragment("ho", Data::Continue, true),
+            Message::binary(""),
+        ] {
             socket.write(message).unwrap();
         }
-        assert_eq!(ask(&mut socket, format!(" a\nbig {BIG}\n")), Message::Pong("p".into()));
+        assert_eq!(
+            ask(&mut socket, format!(" a\nbig {BIG}\n")),
+            Message::Pong("p".into())
+        );
         let mut received = Vec::new();
         while received.len() < BIG + 2 {
             received.extend_from_slice(&socket.read().unwrap().into_data());
@@ -181,15 +239,33 @@ fn a_websocket_message_must_be_binary_and_within_the_limit() {
     for (greeting, limit) in [("echo\n", 16 << 10), ("login\n", 200_000)] {
         let mut socket = server.websocket();
         ask(&mut socket, greeting);
-        assert_eq!(ask(&mut socket, format!("junk{}\necho\n", " ".repeat(limit - 10))), Message::binary("\n"));
-        let header = [&[0x82, 0xff][..], &(limit as u64 + 1).to_be_bytes(), &[0; 4]].concat();
+        assert_eq!(
+            ask(
+                &mut socket,
+                format!("junk{}\necho\n", " ".repeat(limit - 10))
+            ),
+            Message::binary("\n")
+        );
+        let header = [
+            &[0x82, 0xff][..],
+            &(limit as u64 + 1).to_be_bytes(),
+            &[0; 4],
+        ]
+        .concat();
         socket.get_mut().write_all(&header).unwrap();
-        let Message::Close(Some(close)) = socket.read().unwrap() else { panic!("not closed") };
-        assert!(close.code == CloseCode::Size && close.reason.contains(&limit.to_string()), "{close}");
+        let Message::Close(Some(close)) = socket.read().unwrap() else {
+            panic!("not closed")
+        };
+        assert!(
+            close.code == CloseCode::Size && close.reason.contains(&limit.to_string()),
+            "{close}"
+        );
     }
     let mut socket = server.websocket();
     socket.send(Message::text("echo\n")).unwrap();
-    assert!(matches!(socket.read().unwrap(), Message::Close(Some(close)) if close.code == CloseCode::Unsupported));
+    assert!(
+        matches!(socket.read().unwrap(), Message::Close(Some(close)) if close.code == CloseCode::Unsupported)
+    );
 }
 
 #[test]
@@ -202,14 +278,26 @@ fn an_upgrade_needs_an_allowed_origin_and_subprotocol() {
         )
     };
     for (request, expected) in [
-        (upgrade("Sec-WebSocket-Protocol: binary, lines"), "sec-websocket-protocol: lines"),
-        (upgrade("Sec-WebSocket-Protocol: mqtt"), "must be lines, got mqtt"),
+        (
+            upgrade("Sec-WebSocket-Protocol: binary, lines"),
+            "sec-websocket-protocol: lines",
+        ),
+        (
+            upgrade("Sec-WebSocket-Protocol: mqtt"),
+            "must be lines, got mqtt",
+        ),
         (upgrade("Origin: https://app.example"), " 101 "),
         (upgrade("Origin: https://app.example.org"), " 403 "),
         (upgrade("Origin: null"), " 403 "),
         (upgrade("Host: [::1]:1\r\nOrigin: http://[::1]:1"), " 101 "),
-        (upgrade("Host: localhost:1\r\nOrigin: http://localhost:2"), " 403 "),
-        (upgrade("Host: rebound.example\r\nOrigin: http://rebound.example"), " 403 "),
+        (
+            upgrade("Host: localhost:1\r\nOrigin: http://localhost:2"),
+            " 403 ",
+        ),
+        (
+            upgrade("Host: rebound.example\r\nOrigin: http://rebound.example"),
+            " 403 ",
+        ),
         (format!("{:a<16384}", "GET / HTTP/1.1\r\nCookie: "), " 431 "),
         ("GET / HTTP/1.1\r\n\r\n".into(), "only WebSocket"),
         ("AMQP\0\x01\0\0".into(), "only WebSocket"),
@@ -225,22 +313,32 @@ fn an_upgrade_needs_an_allowed_origin_and_subprotocol() {
 #[test]
 fn stalled_handshakes_make_room_for_good_clients() {
     for (connections, handshakes) in [(100, 6), (8, 100)] {
-        let server = Server::with_limits(Scheme::Wss, HandshakeLimits::new(connections, handshakes, NEVER));
+        let server = Server::with_limits(
+            Scheme::Wss,
+            HandshakeLimits::new(connections, handshakes, NEVER),
+        );
         let mut stalled: Vec<_> = (0..40).map(|_| server.tcp()).collect();
         stalled.drain(..34).for_each(assert_closed);
         server.await_report("6 unfinished handshakes");
         let mut good: Vec<_> = (0..8).map(|_| server.websocket()).collect();
         server.handshaker.stop();
         stalled.into_iter().for_each(assert_closed);
-        good.iter_mut().for_each(|socket| assert_eq!(ask(socket, "echo a\n"), Message::binary("a\n")));
+        good.iter_mut()
+            .for_each(|socket| assert_eq!(ask(socket, "echo a\n"), Message::binary("a\n")));
     }
 }
 
 #[test]
 fn a_slow_large_or_foreign_handshake_is_closed_and_logged() {
-    let endless_hello = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xff, 0][..], &[0; 4092]].concat().repeat(7);
+    let endless_hello = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xff, 0][..], &[0; 4092]]
+        .concat()
+        .repeat(7);
     for (bytes, timeout, expected) in [
-        (&[0x16, 3, 1][..], Duration::from_millis(20), "limits.handshake_timeout_ms = 20"),
+        (
+            &[0x16, 3, 1][..],
+            Duration::from_millis(20),
+            "limits.handshake_timeout_ms = 20",
+        ),
         (&endless_hello, NEVER, "at most 24576 bytes"),
         (b"AMQP\0\x01\0\0", NEVER, "does not speak TLS"),
     ] {
@@ -262,12 +360,21 @@ fn a_dial_connects_or_says_why_not() {
         [&server.ca.cert, &client.cert, &client.key, &stranger.cert].map(|path| path.display());
     let (mut control, port) = (server.world.connect(), server.address.port());
     for (arguments, expected) in [
-        (format!("localhost {}", server.world.address.port()), "round trip"),
+        (
+            format!("localhost {}", server.world.address.port()),
+            "round trip",
+        ),
         (format!("localhost {port} {ca}"), "round trip"),
-        (format!("localhost {port} {ca} {cert} {key}"), "identity east"),
+        (
+            format!("localhost {port} {ca} {cert} {key}"),
+            "identity east",
+        ),
         (format!("localhost {port} {other}"), "not trusted"),
         (format!("127.0.0.1 {port} {ca}"), "another host name"),
-        (format!("localhost {port} {ca}.missing"), ".missing: cannot read"),
+        (
+            format!("localhost {port} {ca}.missing"),
+            ".missing: cannot read",
+        ),
         (format!("127.0.0.1 {}", closed.address().port()), "refused"),
         ("no\0host 1".into(), "dial 7: cannot resolve"),
     ] {

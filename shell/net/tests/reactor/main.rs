@@ -37,10 +37,17 @@ fn pattern(n: usize) -> Vec<u8> {
 
 fn dial(arguments: &str) -> Effect {
     let mut words = arguments.split(' ').map(String::from);
-    let address = HostPort::new(words.next().unwrap(), words.next().unwrap().parse().unwrap());
+    let address = HostPort::new(
+        words.next().unwrap(),
+        words.next().unwrap().parse().unwrap(),
+    );
     let mut tls = DialTls::default();
     (tls.ca_file, tls.cert_file, tls.key_file) = (words.next(), words.next(), words.next());
-    Effect::Connect { token: 7, address, tls: tls.ca_file.is_some().then(|| tls.into()) }
+    Effect::Connect {
+        token: 7,
+        address,
+        tls: tls.ca_file.is_some().then(|| tls.into()),
+    }
 }
 
 impl Puppet {
@@ -54,7 +61,10 @@ impl Puppet {
             "count" => format!("{}\n", strings.received).into_bytes(),
             "pause" => {
                 strings.resume_at = Some(now.mono_us + 20_000);
-                out.push(Effect::Reading { connection, paused: true });
+                out.push(Effect::Reading {
+                    connection,
+                    paused: true,
+                });
                 b"paused\n".to_vec()
             }
             "tell" => {
@@ -92,7 +102,15 @@ impl Machine for Puppet {
             self.told.send(format!("identity {identity}")).unwrap();
         }
         match input {
-            Input::Accepted { connection, endpoint } | Input::Established { connection, endpoint, .. } => {
+            Input::Accepted {
+                connection,
+                endpoint,
+            }
+            | Input::Established {
+                connection,
+                endpoint,
+                ..
+            } => {
                 assert!(endpoint.loopback);
                 self.connections.insert(connection.0, Strings::default());
             }
@@ -100,28 +118,59 @@ impl Machine for Puppet {
                 let strings = self.connections.get_mut(&connection.0).unwrap();
                 strings.received += bytes.len();
                 strings.line.extend_from_slice(bytes);
-                while let Some(end) = self.connections[&connection.0].line.iter().position(|b| *b == b'\n') {
-                    let line: Vec<u8> = self.connections.get_mut(&connection.0).unwrap().line.drain(..=end).collect();
-                    self.obey(connection.0, std::str::from_utf8(&line[..end]).unwrap(), now, out);
+                while let Some(end) = self.connections[&connection.0]
+                    .line
+                    .iter()
+                    .position(|b| *b == b'\n')
+                {
+                    let line: Vec<u8> = self
+                        .connections
+                        .get_mut(&connection.0)
+                        .unwrap()
+                        .line
+                        .drain(..=end)
+                        .collect();
+                    self.obey(
+                        connection.0,
+                        std::str::from_utf8(&line[..end]).unwrap(),
+                        now,
+                        out,
+                    );
                 }
             }
             Input::Lost { connection, how } => {
                 let how = if how == Lost::Eof { "eof" } else { "error" };
-                let received = self.connections.get(&connection.0).map_or(0, |s| s.received);
-                self.told.send(format!("lost {how} after {received}")).unwrap();
+                let received = self
+                    .connections
+                    .get(&connection.0)
+                    .map_or(0, |s| s.received);
+                self.told
+                    .send(format!("lost {how} after {received}"))
+                    .unwrap();
             }
             Input::Admin { id, command } => {
                 assert_eq!(command, Command::Status);
-                out.push(Effect::AdminReply { id, reply: Box::new(Reply::Deleted { messages: id }) });
+                out.push(Effect::AdminReply {
+                    id,
+                    reply: Box::new(Reply::Deleted { messages: id }),
+                });
             }
             Input::Mail(_) => unreachable!("puppets write no letters"),
-            Input::Connected { token, connection, .. } => {
+            Input::Connected {
+                token, connection, ..
+            } => {
                 assert_eq!(token, 7);
-                assert!(self.connections.insert(connection.0, Strings::default()).is_none());
+                assert!(
+                    self.connections
+                        .insert(connection.0, Strings::default())
+                        .is_none()
+                );
                 // The other puppet echoes `tell`, which proves both directions.
                 self.obey(connection.0, "echo echo tell", now, out);
             }
-            Input::ConnectFailed { token, error } => self.told.send(format!("dial {token}: {error}")).unwrap(),
+            Input::ConnectFailed { token, error } => {
+                self.told.send(format!("dial {token}: {error}")).unwrap()
+            }
             Input::Stop => self.stopping = true,
         }
     }
@@ -131,12 +180,17 @@ impl Machine for Puppet {
         for (id, strings) in &mut self.connections {
             if strings.resume_at.is_some_and(|at| at <= now.mono_us) {
                 strings.resume_at = None;
-                out.push(Effect::Reading { connection: ConnectionId(*id), paused: false });
+                out.push(Effect::Reading {
+                    connection: ConnectionId(*id),
+                    paused: false,
+                });
             }
         }
         if std::mem::take(&mut self.stopping) {
             for id in self.connections.keys() {
-                out.push(Effect::Close { connection: ConnectionId(*id) });
+                out.push(Effect::Close {
+                    connection: ConnectionId(*id),
+                });
             }
             out.push(Effect::Stopped);
         }
@@ -151,8 +205,15 @@ impl Machine for Puppet {
     }
 
     fn output<'a>(&'a self, connection: ConnectionId, slices: &mut [IoSlice<'a>]) -> usize {
-        let pieces = self.connections.get(&connection.0).into_iter().flat_map(|s| &s.output);
-        pieces.zip(slices).map(|(piece, slice)| *slice = IoSlice::new(piece)).count()
+        let pieces = self
+            .connections
+            .get(&connection.0)
+            .into_iter()
+            .flat_map(|s| &s.output);
+        pieces
+            .zip(slices)
+            .map(|(piece, slice)| *slice = IoSlice::new(piece))
+            .count()
     }
 
     fn written(&mut self, connection: ConnectionId, mut bytes: usize) {
@@ -175,19 +236,34 @@ struct Process {
 
 impl Host for Process {
     fn now(&self) -> Now {
-        Now { mono_us: self.start.elapsed().as_micros() as u64, wall_ms: 0 }
+        Now {
+            mono_us: self.start.elapsed().as_micros() as u64,
+            wall_ms: 0,
+        }
     }
 
     fn reply(&self, id: u64, reply: Reply) {
-        self.told.lock().unwrap().send(format!("reply {id} {reply:?}")).unwrap();
+        self.told
+            .lock()
+            .unwrap()
+            .send(format!("reply {id} {reply:?}"))
+            .unwrap();
     }
 
     fn log(&self, _: ShardId, _: Level, _: Option<ConnectionId>, text: &str) {
-        self.told.lock().unwrap().send(format!("log {text}")).unwrap();
+        self.told
+            .lock()
+            .unwrap()
+            .send(format!("log {text}"))
+            .unwrap();
     }
 
     fn stopped(&self, shard: ShardId) {
-        self.told.lock().unwrap().send(format!("stopped {}", shard.0)).unwrap();
+        self.told
+            .lock()
+            .unwrap()
+            .send(format!("stopped {}", shard.0))
+            .unwrap();
     }
 
     fn store_failed(&self, what: &str) {
@@ -205,20 +281,30 @@ struct World {
     threads: Vec<std::thread::JoinHandle<()>>,
 }
 
-const LIMITS: Limits = Limits { connections: 1000, linger: Duration::from_millis(200) };
+const LIMITS: Limits = Limits {
+    connections: 1000,
+    linger: Duration::from_millis(200),
+};
 
 fn world(shards: u16, limits: Limits) -> World {
     let (tell, told) = mpsc::channel();
     let turns = Arc::new(AtomicU64::new(0));
-    let host = Arc::new(Process { start: Instant::now(), told: Mutex::new(tell.clone()) });
+    let host = Arc::new(Process {
+        start: Instant::now(),
+        told: Mutex::new(tell.clone()),
+    });
     let doors = doors(shards).unwrap();
     let mailboxes = doors[0].mailboxes();
     let admission = doors[0].admission();
     let threads = doors
         .into_iter()
         .map(|door| {
-            let puppet =
-                Puppet { connections: BTreeMap::new(), turns: Arc::clone(&turns), told: tell.clone(), stopping: false };
+            let puppet = Puppet {
+                connections: BTreeMap::new(),
+                turns: Arc::clone(&turns),
+                told: tell.clone(),
+                stopping: false,
+            };
             let reactor = Reactor::new(door, puppet, Arc::clone(&host), limits);
             std::thread::spawn(move || reactor.run().unwrap())
         })
@@ -226,14 +312,24 @@ fn world(shards: u16, limits: Limits) -> World {
     let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = bound.address();
     mailboxes[0].post(Post::Listen(vec![bound.listen().unwrap()]));
-    World { host, admission, address, told, turns, mailboxes, threads }
+    World {
+        host,
+        admission,
+        address,
+        told,
+        turns,
+        mailboxes,
+        threads,
+    }
 }
 
 impl World {
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).unwrap();
         // A failing test ends, it does not hang.
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
         stream
     }
 
@@ -278,7 +374,9 @@ fn many_connections_are_dealt_to_all_shards_and_answered() {
         let streams: Vec<_> = (0..300).map(|_| world.connect()).collect();
         for round in 0..3 {
             for (n, mut stream) in streams.iter().enumerate() {
-                stream.write_all(format!("echo {round} {n}\n").as_bytes()).unwrap();
+                stream
+                    .write_all(format!("echo {round} {n}\n").as_bytes())
+                    .unwrap();
             }
             for (n, stream) in streams.iter().enumerate() {
                 assert_eq!(line(stream), format!("{round} {n}"));
@@ -297,7 +395,8 @@ fn partial_writes_go_on_when_the_peer_reads_again() {
     let world = world(1, LIMITS);
     let mut slow = world.connect();
     let bytes = 12 << 20;
-    slow.write_all(format!("big {bytes}\necho end\n").as_bytes()).unwrap();
+    slow.write_all(format!("big {bytes}\necho end\n").as_bytes())
+        .unwrap();
     // While it does not read, others are served.
     let mut other = world.connect();
     other.write_all(b"echo hello\n").unwrap();
@@ -332,7 +431,13 @@ fn everything_before_the_end_of_the_stream_counts_and_is_answered() {
 
 #[test]
 fn a_reset_is_told_and_frees_the_place() {
-    let world = world(1, Limits { connections: 1, ..LIMITS });
+    let world = world(
+        1,
+        Limits {
+            connections: 1,
+            ..LIMITS
+        },
+    );
     let mut stream = world.connect();
     stream.write_all(b"echo here\n").unwrap();
     assert_eq!(line(&stream), "here");
@@ -384,11 +489,19 @@ fn reading_goes_on_after_a_pause() {
 
 #[test]
 fn closing_sends_what_is_left_first() {
-    let world = world(1, Limits { linger: Duration::from_secs(20), ..LIMITS });
+    let world = world(
+        1,
+        Limits {
+            linger: Duration::from_secs(20),
+            ..LIMITS
+        },
+    );
     let mut stream = world.connect();
     let bytes = 3 << 20;
     // Bytes that come after the close are dropped and do not cost the peer what we sent last.
-    stream.write_all(format!("big {bytes}\nclose\necho {}\n", "y".repeat(20_000)).as_bytes()).unwrap();
+    stream
+        .write_all(format!("big {bytes}\nclose\necho {}\n", "y".repeat(20_000)).as_bytes())
+        .unwrap();
     let mut all = Vec::new();
     stream.read_to_end(&mut all).unwrap();
     assert!(all[..bytes] == pattern(bytes));
@@ -399,14 +512,22 @@ fn closing_sends_what_is_left_first() {
 
 #[test]
 fn a_peer_that_does_not_take_the_end_is_cut_after_the_linger() {
-    let world = world(1, Limits { connections: 1, ..LIMITS });
+    let world = world(
+        1,
+        Limits {
+            connections: 1,
+            ..LIMITS
+        },
+    );
     let mut stream = world.connect();
     stream.write_all(b"big 8000000\nclose\n").unwrap();
     // There is room again although this peer never reads and never closes.
     let served = (0..100_000).any(|_| {
         let mut next = world.connect();
         let mut reply = String::new();
-        next.write_all(b"echo in\n").is_ok() && BufReader::new(next).read_line(&mut reply).is_ok() && reply == "in\n"
+        next.write_all(b"echo in\n").is_ok()
+            && BufReader::new(next).read_line(&mut reply).is_ok()
+            && reply == "in\n"
     });
     assert!(served);
     drop(stream);
@@ -440,12 +561,18 @@ fn a_flood_does_not_starve_others() {
 fn commands_and_wake_ups_reach_the_machine_and_idleness_costs_no_turns() {
     let world = world(2, LIMITS);
     let idle = world.connect();
-    world.mailboxes[1].post(Post::Admin { id: 7, command: Command::Status });
+    world.mailboxes[1].post(Post::Admin {
+        id: 7,
+        command: Command::Status,
+    });
     assert_eq!(world.told(), "reply 7 Deleted { messages: 7 }");
     // Settles: the turns of the start are over when none comes for a while. A sleep, for there is nothing to wait for.
     let mut before = world.turns.load(Ordering::Relaxed);
     loop {
-        #[expect(clippy::disallowed_methods, reason = "that nothing happens can only be seen over a time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "that nothing happens can only be seen over a time"
+        )]
         std::thread::sleep(Duration::from_millis(100));
         let after = world.turns.load(Ordering::Relaxed);
         if after == before {

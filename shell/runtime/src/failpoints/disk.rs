@@ -19,17 +19,32 @@ static STAGE: Mutex<Stage> = Mutex::new(Stage::Idle);
 
 /// Called before each operation (`after` false), and after each that went well.
 pub(crate) fn probe(op: &DiskOp, after: bool) -> Result<(), IoError> {
-    let points = passes(op, after, &mut STAGE.lock().expect("a panic under this lock ends the process"));
+    let points = passes(
+        op,
+        after,
+        &mut STAGE
+            .lock()
+            .expect("a panic under this lock ends the process"),
+    );
     for point in points.into_iter().flatten() {
-        registry()
-            .hit(point)
-            .map_err(|Failed| IoError { kind: IoErrorKind::Other, text: format!("the failpoint {point} says so") })?;
+        registry().hit(point).map_err(|Failed| IoError {
+            kind: IoErrorKind::Other,
+            text: format!("the failpoint {point} says so"),
+        })?;
     }
     Ok(())
 }
 
 fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>; 3] {
-    let header = matches!(op, DiskOp::Write { name: FileName::Checkpoint(_), offset: 0, sync: true, .. });
+    let header = matches!(
+        op,
+        DiskOp::Write {
+            name: FileName::Checkpoint(_),
+            offset: 0,
+            sync: true,
+            ..
+        }
+    );
     if after {
         if header {
             *stage = Stage::Switched;
@@ -43,17 +58,36 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
     let step = match op {
         _ if header => Some("checkpoint.before_switch"),
         _ if op.is_cold_write() => Some("compaction.before_write"),
-        DiskOp::Create { name: FileName::Checkpoint(_), .. }
-        | DiskOp::Rename { to: FileName::Checkpoint(_), .. }
-        | DiskOp::Write { name: FileName::Checkpoint(_), .. }
-        | DiskOp::Sync { name: FileName::Checkpoint(_) } => {
+        DiskOp::Create {
+            name: FileName::Checkpoint(_),
+            ..
+        }
+        | DiskOp::Rename {
+            to: FileName::Checkpoint(_),
+            ..
+        }
+        | DiskOp::Write {
+            name: FileName::Checkpoint(_),
+            ..
+        }
+        | DiskOp::Sync {
+            name: FileName::Checkpoint(_),
+        } => {
             let first = *stage != Stage::Sections;
             *stage = Stage::Sections;
-            Some(if first { "checkpoint.begin" } else { "checkpoint.mid" })
+            Some(if first {
+                "checkpoint.begin"
+            } else {
+                "checkpoint.mid"
+            })
         }
-        DiskOp::Rename { from: FileName::Segment(_), .. } | DiskOp::Unlink { name: FileName::Segment(_) }
-            if *stage == Stage::Switched =>
-        {
+        DiskOp::Rename {
+            from: FileName::Segment(_),
+            ..
+        }
+        | DiskOp::Unlink {
+            name: FileName::Segment(_),
+        } if *stage == Stage::Switched => {
             *stage = Stage::Idle;
             Some("checkpoint.before_delete_old")
         }
@@ -62,7 +96,10 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
     let (what, also) = match op {
         DiskOp::CreateDir { .. } | DiskOp::Create { .. } => (Some("disk.create"), None),
         // Pre-writing follows the clock, and would make the count of a point unpredictable.
-        DiskOp::Write { name: FileName::PoolTemp(_), .. } => (None, None),
+        DiskOp::Write {
+            name: FileName::PoolTemp(_),
+            ..
+        } => (None, None),
         DiskOp::Write { sync, .. } => (Some("disk.write"), sync.then_some("disk.sync")),
         DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => (Some("disk.sync"), None),
         DiskOp::Rename { .. } => (Some("disk.rename"), None),
@@ -81,18 +118,44 @@ mod tests {
     #[test]
     fn a_checkpoint_passes_its_points_in_order() {
         let name = FileName::Checkpoint(Slot::A);
-        let write = |offset, sync| DiskOp::Write { name, offset, pieces: Vec::new(), sync };
-        let segment = || DiskOp::Rename { from: FileName::Segment(1), to: FileName::Pool(1) };
+        let write = |offset, sync| DiskOp::Write {
+            name,
+            offset,
+            pieces: Vec::new(),
+            sync,
+        };
+        let segment = || DiskOp::Rename {
+            from: FileName::Segment(1),
+            to: FileName::Pool(1),
+        };
         let mut stage = Stage::Idle;
         let mut heard = Vec::new();
-        for op in [write(4096, false), write(8192, false), DiskOp::Sync { name }, write(0, true), segment(), segment()]
-        {
+        for op in [
+            write(4096, false),
+            write(8192, false),
+            DiskOp::Sync { name },
+            write(0, true),
+            segment(),
+            segment(),
+        ] {
             for after in [false, true] {
                 let points = passes(&op, after, &mut stage);
-                heard.extend(points.into_iter().flatten().filter(|point| point.starts_with("checkpoint.")));
+                heard.extend(
+                    points
+                        .into_iter()
+                        .flatten()
+                        .filter(|point| point.starts_with("checkpoint.")),
+                );
             }
         }
-        let order = ["begin", "mid", "mid", "before_switch", "after_switch", "before_delete_old"];
+        let order = [
+            "begin",
+            "mid",
+            "mid",
+            "before_switch",
+            "after_switch",
+            "before_delete_old",
+        ];
         assert_eq!(heard, order.map(|point| format!("checkpoint.{point}")));
         assert_eq!(stage, Stage::Idle);
     }

@@ -15,8 +15,10 @@ const BEFORE_OUTPUT: &[(Kind, &str)] = &[
     (Kind::Commit, "tx.commit.after_sync_before_reply"),
     (Kind::Decide, "xa.decide.after_apply_before_reply"),
 ];
-const AFTER_OUTPUT: &[(Kind, &str)] =
-    &[(Kind::Leave, "lane.src.after_send"), (Kind::Arrive, "lane.dst.after_confirm_sent")];
+const AFTER_OUTPUT: &[(Kind, &str)] = &[
+    (Kind::Leave, "lane.src.after_send"),
+    (Kind::Arrive, "lane.dst.after_confirm_sent"),
+];
 
 /// A shard wrapper that evaluates failpoints between turns.
 pub(crate) struct WatchedMachine<S: Store> {
@@ -29,7 +31,11 @@ pub(crate) struct WatchedMachine<S: Store> {
 impl<S: Store> WatchedMachine<S> {
     /// Around `shard`, whose store has the other half of `seen`.
     pub(crate) fn new(shard: Shard<WatchedStore<S>>, seen: Seen) -> WatchedMachine<S> {
-        WatchedMachine { shard, seen, after_output: Vec::new() }
+        WatchedMachine {
+            shard,
+            seen,
+            after_output: Vec::new(),
+        }
     }
 }
 

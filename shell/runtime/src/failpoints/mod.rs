@@ -25,45 +25,153 @@ const VARIABLE: &str = "PACKHORSE_FAILPOINTS";
 
 /// All points that this version has: name, and where it is.
 const POINTS: &[(&str, &str)] = &[
-    ("entry.enqueue.before_sync", "a batch with a persistent message is about to be handed to the store"),
-    ("entry.enqueue.after_sync_before_visible", "such a batch is durable, and the shard does not know yet"),
-    ("entry.enqueue.after_visible_before_confirm", "the shard has taken that in, and no frame has gone out"),
-    ("entry.dispatch.after_pick", "a turn gave messages to consumers, and no frame has gone out"),
-    ("entry.dispatch.before_return", "the frames of such a turn are out, and the next one has not begun"),
-    ("entry.ack.before_sync", "a batch with an acknowledgement is about to be handed to the store"),
-    ("entry.ack.after_sync_before_reply", "such a batch is durable, and no reply has gone out"),
-    ("entry.return.after_memory", "messages have come back in memory, and their record is not durable"),
-    ("entry.relocate.before_sync", "a batch that moves a message between queues is about to be handed to the store"),
-    ("entry.relocate.after_sync", "such a batch is durable, and the shard does not know yet"),
-    ("tx.commit.before_sync", "a batch that commits a transaction in one phase is about to be handed to the store"),
-    ("tx.commit.after_sync_before_apply", "such a batch is durable, and the shard does not know yet"),
-    ("tx.commit.after_sync_before_reply", "the shard has taken that in, and no frame has gone out"),
-    ("xa.prepare.before_sync", "a batch that prepares a branch is about to be handed to the store"),
-    ("xa.prepare.after_sync_before_reply", "such a batch is durable, and the shard does not know yet"),
-    ("xa.decide.before_sync", "a batch with a manager's decision of a branch is about to be handed to the store"),
-    ("xa.decide.after_sync_before_apply", "such a batch is durable, and the shard does not know yet"),
-    ("xa.decide.after_apply_before_reply", "the shard has taken that in, and no frame has gone out"),
-    ("xa.heuristic.after_sync", "an operator's decision of a branch is durable, and the shard does not know yet"),
-    ("lane.attach.after_fence_sync", "a target's new epoch is durable, and it has not answered"),
-    ("lane.src.before_leave_sync", "a batch that hands messages to a lane is about to be handed to the store"),
-    ("lane.src.after_leave_sync", "such a batch is durable, and its messages have not been sent"),
-    ("lane.src.after_send", "the output of the turn that learned of it is written"),
-    ("lane.src.after_confirm_recv", "a batch that ends handovers is about to be handed to the store"),
-    ("lane.src.after_left_sync", "such a batch is durable, and the shard does not know yet"),
-    ("lane.dst.before_store_sync", "a batch with messages from a lane is about to be handed to the store"),
-    ("lane.dst.after_store_sync", "such a batch is durable, and no confirm has been sent"),
-    ("lane.dst.after_confirm_sent", "the output of the turn that learned of it is written"),
-    ("store.submit", "any batch, or the end of a large message, is about to be handed to the store"),
-    ("checkpoint.begin", "the first operation on a checkpoint's file"),
-    ("checkpoint.mid", "a later operation on it, before its header"),
-    ("checkpoint.before_switch", "the header that makes a checkpoint valid is about to be written"),
+    (
+        "entry.enqueue.before_sync",
+        "a batch with a persistent message is about to be handed to the store",
+    ),
+    (
+        "entry.enqueue.after_sync_before_visible",
+        "such a batch is durable, and the shard does not know yet",
+    ),
+    (
+        "entry.enqueue.after_visible_before_confirm",
+        "the shard has taken that in, and no frame has gone out",
+    ),
+    (
+        "entry.dispatch.after_pick",
+        "a turn gave messages to consumers, and no frame has gone out",
+    ),
+    (
+        "entry.dispatch.before_return",
+        "the frames of such a turn are out, and the next one has not begun",
+    ),
+    (
+        "entry.ack.before_sync",
+        "a batch with an acknowledgement is about to be handed to the store",
+    ),
+    (
+        "entry.ack.after_sync_before_reply",
+        "such a batch is durable, and no reply has gone out",
+    ),
+    (
+        "entry.return.after_memory",
+        "messages have come back in memory, and their record is not durable",
+    ),
+    (
+        "entry.relocate.before_sync",
+        "a batch that moves a message between queues is about to be handed to the store",
+    ),
+    (
+        "entry.relocate.after_sync",
+        "such a batch is durable, and the shard does not know yet",
+    ),
+    (
+        "tx.commit.before_sync",
+        "a batch that commits a transaction in one phase is about to be handed to the store",
+    ),
+    (
+        "tx.commit.after_sync_before_apply",
+        "such a batch is durable, and the shard does not know yet",
+    ),
+    (
+        "tx.commit.after_sync_before_reply",
+        "the shard has taken that in, and no frame has gone out",
+    ),
+    (
+        "xa.prepare.before_sync",
+        "a batch that prepares a branch is about to be handed to the store",
+    ),
+    (
+        "xa.prepare.after_sync_before_reply",
+        "such a batch is durable, and the shard does not know yet",
+    ),
+    (
+        "xa.decide.before_sync",
+        "a batch with a manager's decision of a branch is about to be handed to the store",
+    ),
+    (
+        "xa.decide.after_sync_before_apply",
+        "such a batch is durable, and the shard does not know yet",
+    ),
+    (
+        "xa.decide.after_apply_before_reply",
+        "the shard has taken that in, and no frame has gone out",
+    ),
+    (
+        "xa.heuristic.after_sync",
+        "an operator's decision of a branch is durable, and the shard does not know yet",
+    ),
+    (
+        "lane.attach.after_fence_sync",
+        "a target's new epoch is durable, and it has not answered",
+    ),
+    (
+        "lane.src.before_leave_sync",
+        "a batch that hands messages to a lane is about to be handed to the store",
+    ),
+    (
+        "lane.src.after_leave_sync",
+        "such a batch is durable, and its messages have not been sent",
+    ),
+    (
+        "lane.src.after_send",
+        "the output of the turn that learned of it is written",
+    ),
+    (
+        "lane.src.after_confirm_recv",
+        "a batch that ends handovers is about to be handed to the store",
+    ),
+    (
+        "lane.src.after_left_sync",
+        "such a batch is durable, and the shard does not know yet",
+    ),
+    (
+        "lane.dst.before_store_sync",
+        "a batch with messages from a lane is about to be handed to the store",
+    ),
+    (
+        "lane.dst.after_store_sync",
+        "such a batch is durable, and no confirm has been sent",
+    ),
+    (
+        "lane.dst.after_confirm_sent",
+        "the output of the turn that learned of it is written",
+    ),
+    (
+        "store.submit",
+        "any batch, or the end of a large message, is about to be handed to the store",
+    ),
+    (
+        "checkpoint.begin",
+        "the first operation on a checkpoint's file",
+    ),
+    (
+        "checkpoint.mid",
+        "a later operation on it, before its header",
+    ),
+    (
+        "checkpoint.before_switch",
+        "the header that makes a checkpoint valid is about to be written",
+    ),
     ("checkpoint.after_switch", "that header is safe"),
-    ("checkpoint.before_delete_old", "the first segment after that is about to be given up"),
-    ("compaction.before_write", "copies are about to be written to a cold segment"),
-    ("compaction.after_write", "these copies are durable, and the index does not refer to them yet"),
+    (
+        "checkpoint.before_delete_old",
+        "the first segment after that is about to be given up",
+    ),
+    (
+        "compaction.before_write",
+        "copies are about to be written to a cold segment",
+    ),
+    (
+        "compaction.after_write",
+        "these copies are durable, and the index does not refer to them yet",
+    ),
     ("disk.create", "a file is about to be made"),
     ("disk.write", "bytes are about to be written"),
-    ("disk.sync", "a file or folder is about to be made safe, alone or with a write"),
+    (
+        "disk.sync",
+        "a file or folder is about to be made safe, alone or with a write",
+    ),
     ("disk.rename", "a file is about to get another name"),
     ("disk.unlink", "a file is about to be removed"),
     ("disk.read", "bytes are about to be read"),
@@ -111,7 +219,10 @@ pub(crate) struct Registry {
 }
 
 static REGISTRY: LazyLock<Arc<Registry>> = LazyLock::new(|| {
-    Arc::new(Registry { points: Mutex::new(vec![Point::default(); POINTS.len()]), let_go: Condvar::new() })
+    Arc::new(Registry {
+        points: Mutex::new(vec![Point::default(); POINTS.len()]),
+        let_go: Condvar::new(),
+    })
 });
 
 /// An operation that was made to fail.
@@ -134,10 +245,20 @@ pub(crate) fn pass(name: &str) {
 /// # Errors
 /// A sentence: which part is not understood.
 pub(crate) fn from_environment() -> Result<(), String> {
-    let Ok(text) = std::env::var(VARIABLE) else { return Ok(()) };
-    for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
-        let (name, action) = part.split_once('=').ok_or_else(|| format!("{VARIABLE}: {part:?} is not NAME=ACTION"))?;
-        REGISTRY.arm(name.trim(), action.trim()).map_err(|why| format!("{VARIABLE}: {why}"))?;
+    let Ok(text) = std::env::var(VARIABLE) else {
+        return Ok(());
+    };
+    for part in text
+        .split(';')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+    {
+        let (name, action) = part
+            .split_once('=')
+            .ok_or_else(|| format!("{VARIABLE}: {part:?} is not NAME=ACTION"))?;
+        REGISTRY
+            .arm(name.trim(), action.trim())
+            .map_err(|why| format!("{VARIABLE}: {why}"))?;
         tracing::warn!("failpoint {}: {}", name.trim(), action.trim());
     }
     Ok(())
@@ -145,7 +266,9 @@ pub(crate) fn from_environment() -> Result<(), String> {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Vec<Point>> {
-        self.points.lock().expect("a panic under this lock ends the process")
+        self.points
+            .lock()
+            .expect("a panic under this lock ends the process")
     }
 
     /// Passes the point `name`, which the table has; does there what it is armed with.
@@ -154,7 +277,9 @@ impl Registry {
         let mut points = self.lock();
         let point = &mut points[index];
         point.passed += 1;
-        let Some(armed) = point.armed else { return Ok(()) };
+        let Some(armed) = point.armed else {
+            return Ok(());
+        };
         point.counted += 1;
         if point.counted != armed.at && !(armed.onward && point.counted > armed.at) {
             return Ok(());
@@ -172,7 +297,10 @@ impl Registry {
             }
             Action::Delay(time) => {
                 drop(points);
-                #[expect(clippy::disallowed_methods, reason = "a test asked for this thread to be slow")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "a test asked for this thread to be slow"
+                )]
                 std::thread::sleep(time);
                 Ok(())
             }
@@ -219,7 +347,12 @@ impl Failpoints for Registry {
 
 fn index(name: &str) -> Result<usize, String> {
     let names = || POINTS.iter().map(|(name, _)| *name);
-    let unknown = || format!("no failpoint is named {name:?}; there are {}", Vec::from_iter(names()).join(", "));
+    let unknown = || {
+        format!(
+            "no failpoint is named {name:?}; there are {}",
+            Vec::from_iter(names()).join(", ")
+        )
+    };
     names().position(|point| point == name).ok_or_else(unknown)
 }
 
@@ -228,17 +361,33 @@ impl Armed {
     /// later ones.
     fn read(name: &str, text: &str) -> Result<Armed, String> {
         let (what, when) = text.split_once('@').unwrap_or((text, "1"));
-        let (count, onward) = when.strip_suffix('+').map_or((when, false), |count| (count, true));
+        let (count, onward) = when
+            .strip_suffix('+')
+            .map_or((when, false), |count| (count, true));
         let at = count.parse().ok().filter(|at| *at > 0);
-        let at = at.ok_or_else(|| format!("{name}={text}: {count:?} is not the number of a pass, from 1"))?;
+        let at = at.ok_or_else(|| {
+            format!("{name}={text}: {count:?} is not the number of a pass, from 1")
+        })?;
         let action = match what.split_once(':') {
             None if what == "crash" => Action::Crash,
             None if what == "panic" => Action::Panic,
             None if what == "pause" => Action::Pause,
-            None if what == "error" && (name.starts_with("disk.") || name.starts_with("checkpoint.")) => Action::Error,
-            None if what == "error" => return Err(format!("{name} cannot fail; disk.* and checkpoint.* can")),
-            Some(("delay", ms)) if let Ok(ms) = ms.parse() => Action::Delay(Duration::from_millis(ms)),
-            _ => return Err(format!("{name}={text}: {what:?} is none of crash, error, panic, delay:MS, pause")),
+            None if what == "error"
+                && (name.starts_with("disk.") || name.starts_with("checkpoint.")) =>
+            {
+                Action::Error
+            }
+            None if what == "error" => {
+                return Err(format!("{name} cannot fail; disk.* and checkpoint.* can"));
+            }
+            Some(("delay", ms)) if let Ok(ms) = ms.parse() => {
+                Action::Delay(Duration::from_millis(ms))
+            }
+            _ => {
+                return Err(format!(
+                    "{name}={text}: {what:?} is none of crash, error, panic, delay:MS, pause"
+                ));
+            }
         };
         Ok(Armed { action, at, onward })
     }
@@ -262,7 +411,10 @@ mod tests {
     use super::*;
 
     fn empty() -> Registry {
-        Registry { points: Mutex::new(vec![Point::default(); POINTS.len()]), let_go: Condvar::new() }
+        Registry {
+            points: Mutex::new(vec![Point::default(); POINTS.len()]),
+            let_go: Condvar::new(),
+        }
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use super::pass;
 use packhorse_model::{BrokerClock, BrokerId, LaneRole};
 use packhorse_store::{
-    Batch, Capacity, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket,
+    Batch, Capacity, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store,
+    StoreStatus, Ticket,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -29,7 +30,9 @@ pub(crate) enum Kind {
 impl Kind {
     fn of(op: &Op) -> Option<Kind> {
         Some(match op {
-            Op::Enqueue { volatile: false, .. } => Kind::Enqueue,
+            Op::Enqueue {
+                volatile: false, ..
+            } => Kind::Enqueue,
             Op::Acknowledge { .. } => Kind::Acknowledge,
             Op::Redeliver { .. } => Kind::Redeliver,
             Op::Relocate { .. } => Kind::Relocate,
@@ -78,8 +81,14 @@ const AFTER_SYNC: &[(Kind, &str)] = &[
 ];
 
 /// Returns the points of `table` that apply to `kinds`, in the table's order.
-pub(super) fn points(table: &[(Kind, &'static str)], kinds: &BTreeSet<Kind>) -> impl Iterator<Item = &'static str> {
-    table.iter().filter(|(kind, _)| kinds.contains(kind)).map(|(_, point)| *point)
+pub(super) fn points(
+    table: &[(Kind, &'static str)],
+    kinds: &BTreeSet<Kind>,
+) -> impl Iterator<Item = &'static str> {
+    table
+        .iter()
+        .filter(|(kind, _)| kinds.contains(kind))
+        .map(|(_, point)| *point)
 }
 
 /// The operations that became durable in this turn. A redelivery counts when it is submitted instead.
@@ -96,7 +105,11 @@ pub(crate) struct WatchedStore<S> {
 impl<S: Store> WatchedStore<S> {
     /// Around `inner`; both on one thread with the machine that has the other half of `seen`.
     pub(crate) fn new(inner: S, seen: Seen) -> WatchedStore<S> {
-        WatchedStore { inner, seen, flying: VecDeque::new() }
+        WatchedStore {
+            inner,
+            seen,
+            flying: VecDeque::new(),
+        }
     }
 }
 
@@ -142,9 +155,15 @@ impl<S: Store> Store for WatchedStore<S> {
         let start = out.len();
         self.inner.poll(out);
         for event in &out[start..] {
-            let Event::Durable { up_to } = event else { continue };
+            let Event::Durable { up_to } = event else {
+                continue;
+            };
             let batches = self.flying.partition_point(|(ticket, _)| ticket <= up_to);
-            let durable = self.flying.drain(..batches).flat_map(|(_, kinds)| kinds).collect();
+            let durable = self
+                .flying
+                .drain(..batches)
+                .flat_map(|(_, kinds)| kinds)
+                .collect();
             points(AFTER_SYNC, &durable).for_each(pass);
             self.seen.borrow_mut().extend(durable);
         }

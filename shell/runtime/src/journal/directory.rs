@@ -3,7 +3,9 @@
 use crate::config::ServeConfig;
 use packhorse_broker::Alarm;
 use packhorse_disk::{BackupRefusal, Maintenance, Scrub};
-use packhorse_http::{BackupError, BackupStream, CompactionStatus, DataDirectory, DiskStatus, ScrubStatus};
+use packhorse_http::{
+    BackupError, BackupStream, CompactionStatus, DataDirectory, DiskStatus, ScrubStatus,
+};
 use packhorse_journal::ScrubDamage;
 use std::time::Duration;
 
@@ -19,7 +21,11 @@ impl Directory {
         let interval = Duration::from_millis(config.effective.number("data.scrub_interval_ms"));
         let scrub = (rate > 0)
             .then(|| store.scrub(rate, interval, log_damage))
-            .and_then(|started| started.inspect_err(|error| tracing::warn!("cannot start the scrub: {error}")).ok());
+            .and_then(|started| {
+                started
+                    .inspect_err(|error| tracing::warn!("cannot start the scrub: {error}"))
+                    .ok()
+            });
         Directory { store, scrub }
     }
 }
@@ -27,16 +33,28 @@ impl Directory {
 fn log_damage(found: &[ScrubDamage]) {
     for group in found.chunk_by(|a, b| a.file == b.file) {
         let (first, last) = (&group[0], &group[group.len() - 1]);
-        let what = describe(first, last.sequences.1, group.iter().map(|damage| damage.messages).sum());
-        tracing::error!("the scrub found damage in {}: {what}; {}", first.file, advice(first));
+        let what = describe(
+            first,
+            last.sequences.1,
+            group.iter().map(|damage| damage.messages).sum(),
+        );
+        tracing::error!(
+            "the scrub found damage in {}: {what}; {}",
+            first.file,
+            advice(first)
+        );
     }
 }
 
 fn describe(damage: &ScrubDamage, last: u64, count: u64) -> String {
     let (queue, first) = (damage.queue.as_str(), damage.sequences.0);
     match damage.branch {
-        Some(_) => format!("{count} of the messages that an in-doubt branch adds to queue {queue:?}"),
-        None if damage.is_page() => format!("the index page of queue {queue:?}, sequences {first} to {last}"),
+        Some(_) => {
+            format!("{count} of the messages that an in-doubt branch adds to queue {queue:?}")
+        }
+        None if damage.is_page() => {
+            format!("the index page of queue {queue:?}, sequences {first} to {last}")
+        }
         None if count == 1 => format!("queue {queue:?}, sequence {first}"),
         None => format!("{count} messages of queue {queue:?}, sequences {first} to {last}"),
     }
@@ -80,8 +98,15 @@ impl DataDirectory for Directory {
         let all = self.scrub.as_ref()?.report().damage;
         let worst = all.iter().find(|damage| damage.is_page()).or(all.first())?;
         let what = describe(worst, worst.sequences.1, worst.messages);
-        let more = if all.len() > 1 { ", and more that the log lists" } else { "" };
-        Some(Alarm { code: "disk-damage", text: format!("{} is damaged: {what}{more}; {}", worst.file, advice(worst)) })
+        let more = if all.len() > 1 {
+            ", and more that the log lists"
+        } else {
+            ""
+        };
+        Some(Alarm {
+            code: "disk-damage",
+            text: format!("{} is damaged: {what}{more}; {}", worst.file, advice(worst)),
+        })
     }
 
     fn backup(&self) -> Result<BackupStream, BackupError> {

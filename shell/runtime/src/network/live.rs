@@ -46,7 +46,10 @@ impl Network {
             backup: None,
             database: None,
         };
-        Ok(Network { listeners, state: Mutex::new(state) })
+        Ok(Network {
+            listeners,
+            state: Mutex::new(state),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -120,12 +123,20 @@ impl Network {
 
 impl Reloadable for Arc<Network> {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let (network, options) = (Arc::clone(self), options(settings, &self.listeners).map_err(|mistake| mistake.0)?);
-        Ok(Box::new(move || network.change(|state| state.configured = options)))
+        let (network, options) = (
+            Arc::clone(self),
+            options(settings, &self.listeners).map_err(|mistake| mistake.0)?,
+        );
+        Ok(Box::new(move || {
+            network.change(|state| state.configured = options)
+        }))
     }
 
     fn applies(&self, setting: &str) -> bool {
-        let is_identity = matches!(setting, "cluster.advertise" | "cluster.secret" | "cluster.secret_file");
+        let is_identity = matches!(
+            setting,
+            "cluster.advertise" | "cluster.secret" | "cluster.secret_file"
+        );
         let is_fixed = is_identity && self.state().options().shares_database;
         (setting.starts_with("cluster.") || setting.starts_with("lanes.")) && !is_fixed
     }

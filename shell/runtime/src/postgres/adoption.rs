@@ -23,13 +23,14 @@ impl Adopters {
     }
 
     pub(super) fn reap(&self) {
-        self.children().retain(|node, child| match child.try_wait() {
-            Ok(Some(status)) => {
-                tracing::info!("the adopter of node {node:?} has ended with {status}");
-                false
-            }
-            _ => true,
-        });
+        self.children()
+            .retain(|node, child| match child.try_wait() {
+                Ok(Some(status)) => {
+                    tracing::info!("the adopter of node {node:?} has ended with {status}");
+                    false
+                }
+                _ => true,
+            });
     }
 
     /// Returns an alarm for each child, because its peers see an adopted node as healthy.
@@ -59,7 +60,10 @@ pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
         ("broker.name", node),
         ("broker.shards", "1"),
         ("amqp.listen", ANY_LOOPBACK_PORT),
-        ("amqp.listen_tls", if has_tls { ANY_LOOPBACK_PORT } else { "" }),
+        (
+            "amqp.listen_tls",
+            if has_tls { ANY_LOOPBACK_PORT } else { "" },
+        ),
         ("amqp.listen_ws", ""),
         ("amqp.listen_wss", ""),
         ("openwire.listen", ""),
@@ -75,10 +79,20 @@ pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
         ("ready.file", ""),
     ];
     let mut children = launcher.adopters.children();
-    let Entry::Vacant(slot) = children.entry(node.into()) else { return };
+    let Entry::Vacant(slot) = children.entry(node.into()) else {
+        return;
+    };
     let mut command = launcher.command(Start::Adopter, &settings);
-    match command.stdin(Stdio::piped()).stdout(Stdio::null()).env_remove("NOTIFY_SOCKET").spawn() {
-        Ok(child) => tracing::warn!("node {node:?} has no holder: adopting it in process {}", slot.insert(child).id()),
+    match command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .env_remove("NOTIFY_SOCKET")
+        .spawn()
+    {
+        Ok(child) => tracing::warn!(
+            "node {node:?} has no holder: adopting it in process {}",
+            slot.insert(child).id()
+        ),
         Err(error) => tracing::error!("cannot start a process to adopt node {node:?}: {error}"),
     }
 }

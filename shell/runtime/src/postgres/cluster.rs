@@ -64,17 +64,27 @@ impl Cluster {
     pub(super) fn refresh(&mut self) -> Result<(), Error> {
         let view = self.membership.poll()?;
         for (node, records) in self.membership.take_definitions() {
-            self.services.network.post(Mail::definitions(node, &records));
+            self.services
+                .network
+                .post(Mail::definitions(node, &records));
         }
-        if self.view.as_ref().is_none_or(|old| old.users_revision != view.users_revision) {
-            let unreadable = |error| ErrorKind::Unavailable.error(format!("the previous users stay in force: {error}"));
+        if self
+            .view
+            .as_ref()
+            .is_none_or(|old| old.users_revision != view.users_revision)
+        {
+            let unreadable = |error| {
+                ErrorKind::Unavailable.error(format!("the previous users stay in force: {error}"))
+            };
             if self.services.accounts.reload(None).map_err(unreadable)? {
                 tracing::info!("audit: applied a change that another process made to the users");
             }
         }
         if self.view.replace(view.clone()).as_ref() != Some(&view) {
             let profile = self.profile;
-            self.services.network.amend(move |options| profile.apply(&view, options));
+            self.services
+                .network
+                .amend(move |options| profile.apply(&view, options));
         }
         Ok(())
     }
@@ -103,11 +113,17 @@ impl Cluster {
             return Ok(());
         }
         let orphans = self.membership.orphans(self.adopt_after)?;
-        if !self.adopt_after.is_zero() && lease.is_valid() && self.services.node.phase() == Phase::Ready {
+        if !self.adopt_after.is_zero()
+            && lease.is_valid()
+            && self.services.node.phase() == Phase::Ready
+        {
             let has_tls = !self.services.network.listeners.tls.is_empty();
-            orphans.iter().for_each(|node| adoption::adopt(&self.launcher, node, has_tls));
+            orphans
+                .iter()
+                .for_each(|node| adoption::adopt(&self.launcher, node, has_tls));
         }
-        self.membership.set_draining(self.services.network.is_draining())
+        self.membership
+            .set_draining(self.services.network.is_draining())
     }
 }
 
@@ -116,11 +132,19 @@ impl Profile {
         options.shares_database = true;
         options.other_nodes.clone_from(&view.other_nodes);
         if self.is_advertised {
-            let servers = |member| [false, true].map(|tls| Some(FailoverServer::new(endpoint(member, tls)?, tls)));
+            let servers = |member| {
+                [false, true].map(|tls| Some(FailoverServer::new(endpoint(member, tls)?, tls)))
+            };
             options.failover_servers = view.alternates.iter().flat_map(servers).flatten().collect();
         }
-        let Some(cluster) = &mut options.cluster else { return };
-        cluster.discovered.extend(view.peers.iter().filter_map(|peer| endpoint(peer, cluster.tls.is_some())));
+        let Some(cluster) = &mut options.cluster else {
+            return;
+        };
+        cluster.discovered.extend(
+            view.peers
+                .iter()
+                .filter_map(|peer| endpoint(peer, cluster.tls.is_some())),
+        );
         if !self.has_own_secret {
             cluster.secret = Secret::new(view.secret.clone());
         }
@@ -132,7 +156,10 @@ impl Profile {
 }
 
 fn endpoint(member: &MemberAddress, tls: bool) -> Option<HostPort> {
-    Some(HostPort::new(&member.host, if tls { member.tls_port } else { member.port }?))
+    Some(HostPort::new(
+        &member.host,
+        if tls { member.tls_port } else { member.port }?,
+    ))
 }
 
 /// The advertised port stands for the kind of listener that nodes dial. The other kind keeps its own port.
@@ -143,7 +170,11 @@ fn own_address(settings: &Effective, listeners: &Reachable) -> MemberAddress {
     if let Ok(Some(cluster)) = network::cluster(settings, listeners)
         && let Some(HostPort { host, port, .. }) = cluster.advertise
     {
-        *(if cluster.tls.is_some() { &mut address.tls_port } else { &mut address.port }) = Some(port);
+        *(if cluster.tls.is_some() {
+            &mut address.tls_port
+        } else {
+            &mut address.port
+        }) = Some(port);
         address.advertised = !host.is_empty() && !settings.text("cluster.advertise").is_empty();
         address.host = host;
     }

@@ -6,7 +6,9 @@ use crate::backend::Services;
 use crate::exit::ExitReason;
 use crate::shards::Event;
 use crate::{panics, signals};
-use packhorse_broker::{Alarm, Command, Forward, Mail, NetworkCommand, NetworkReply, Reply, TxnOwner};
+use packhorse_broker::{
+    Alarm, Command, Forward, Mail, NetworkCommand, NetworkReply, Reply, TxnOwner,
+};
 use packhorse_http::{LeaseHolder, NodeAnswers, Phase};
 use packhorse_model::{ShardId, Xid};
 use packhorse_net::{Mailbox, Post};
@@ -33,7 +35,12 @@ impl Holder {
         let (crashed, answering) = (lease.clone(), services.clone());
         panics::on_delivery_crash(move || crashed.record_crash());
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
-        let holder = Arc::new(Holder { lease: lease.clone(), relay, store_alarms: OnceLock::new(), launcher });
+        let holder = Arc::new(Holder {
+            lease: lease.clone(),
+            relay,
+            store_alarms: OnceLock::new(),
+            launcher,
+        });
         services.node.set_holder(holder.clone());
         let (lease, services) = (lease.clone(), services.clone());
         spawn("holder", move || watch(&lease, &services))?;
@@ -58,7 +65,8 @@ impl Holder {
     /// Asks the other nodes, and posts the result to `mailbox`.
     pub(crate) fn forward_for_shard(&self, forward: Forward, mailbox: &Arc<Mailbox>) {
         let (relay, mailbox) = (self.relay.clone(), Arc::clone(mailbox));
-        self.relay.spawn(async move { mailbox.post(Post::Mail(ask(&relay, forward).await)) });
+        self.relay
+            .spawn(async move { mailbox.post(Post::Mail(ask(&relay, forward).await)) });
     }
 }
 
@@ -68,31 +76,65 @@ impl LeaseHolder for Holder {
     }
 
     fn alarms(&self) -> Vec<Alarm> {
-        let lease = self.lease.alarms().into_iter().map(|text| Alarm { code: "database-unavailable", text });
+        let lease = self.lease.alarms().into_iter().map(|text| Alarm {
+            code: "database-unavailable",
+            text,
+        });
         let store = self.store_alarms.get().into_iter().flat_map(Alarms::list);
-        let store = store.map(|(code, text)| Alarm { code, text }).chain(warning_alarm(self.lease.database()));
-        lease.chain(store).chain(self.launcher.adopters.alarms()).collect()
+        let store = store
+            .map(|(code, text)| Alarm { code, text })
+            .chain(warning_alarm(self.lease.database()));
+        lease
+            .chain(store)
+            .chain(self.launcher.adopters.alarms())
+            .collect()
     }
 
-    fn await_drain_record(&self, draining: bool) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
-        Box::pin(async move { self.relay.await_draining(draining).await.map_err(|error| error.text) })
+    fn await_drain_record(
+        &self,
+        draining: bool,
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(async move {
+            self.relay
+                .await_draining(draining)
+                .await
+                .map_err(|error| error.text)
+        })
     }
 
-    fn forward(&self, xid: Option<Xid>, request: String) -> Pin<Box<dyn Future<Output = NodeAnswers> + Send + '_>> {
+    fn forward(
+        &self,
+        xid: Option<Xid>,
+        request: String,
+    ) -> Pin<Box<dyn Future<Output = NodeAnswers> + Send + '_>> {
         let recipient = xid.map_or(Recipient::AllWithBranches, Recipient::OwnerOf);
-        Box::pin(async move { self.relay.ask(recipient, format!("http {request}")).await.map_err(|error| error.text) })
+        Box::pin(async move {
+            self.relay
+                .ask(recipient, format!("http {request}"))
+                .await
+                .map_err(|error| error.text)
+        })
     }
 }
 
 /// Returns the alarm for the server's latest warning, if that is recent.
 pub(super) fn warning_alarm(database: &Database) -> Option<Alarm> {
-    database.warning().map(|text| Alarm { code: "database-warning", text })
+    database.warning().map(|text| Alarm {
+        code: "database-warning",
+        text,
+    })
 }
 
 async fn ask(relay: &Relay, forward: Forward) -> Box<Mail> {
     match forward {
         Forward::Scan(scan) => {
-            let xids = relay.branches(scan.after.as_ref(), &scan.client_prefix, i64::from(scan.max) + 1).await;
+            let xids = relay
+                .branches(
+                    scan.after.as_ref(),
+                    &scan.client_prefix,
+                    i64::from(scan.max) + 1,
+                )
+                .await;
             scan.answer(xids.ok())
         }
         Forward::Request(request) => {
@@ -100,7 +142,11 @@ async fn ask(relay: &Relay, forward: Forward) -> Box<Mail> {
                 TxnOwner::OfBranch(xid) => Recipient::OwnerOf(xid),
                 TxnOwner::Broker(broker) => Recipient::Broker(broker),
             };
-            match relay.ask(recipient, format!("shard {}", request.text)).await.as_deref() {
+            match relay
+                .ask(recipient, format!("shard {}", request.text))
+                .await
+                .as_deref()
+            {
                 Ok([]) => request.unowned(),
                 Ok([(_, answer), ..]) => request.answer(answer.as_deref()),
                 Err(_) => request.answer(None),
@@ -111,10 +157,21 @@ async fn ask(relay: &Relay, forward: Forward) -> Box<Mail> {
 
 /// Runs another node's request. That node treats an empty answer like none.
 async fn answer(Services { gateway, node, .. }: Services, request: String) -> String {
-    match request.split_once(' ').filter(|_| node.phase() == Phase::Ready) {
-        Some(("http", request)) => packhorse_http::answer_forwarded(gateway, node, request).await.unwrap_or_default(),
+    match request
+        .split_once(' ')
+        .filter(|_| node.phase() == Phase::Ready)
+    {
+        Some(("http", request)) => packhorse_http::answer_forwarded(gateway, node, request)
+            .await
+            .unwrap_or_default(),
         Some(("shard", request)) => {
-            match gateway.ask(ShardId(0), Command::Network(NetworkCommand::Forwarded(request.into()))).await {
+            match gateway
+                .ask(
+                    ShardId(0),
+                    Command::Network(NetworkCommand::Forwarded(request.into())),
+                )
+                .await
+            {
                 Ok(Reply::Network(NetworkReply::Forwarded(answer))) => answer,
                 _ => String::new(),
             }
@@ -124,7 +181,15 @@ async fn answer(Services { gateway, node, .. }: Services, request: String) -> St
 }
 
 /// Acts on the state of the lease. This thread never waits for the database.
-fn watch(lease: &Lease, Services { node, mailboxes, events, .. }: &Services) {
+fn watch(
+    lease: &Lease,
+    Services {
+        node,
+        mailboxes,
+        events,
+        ..
+    }: &Services,
+) {
     let (mut was_valid, mut is_leaving, mut turns) = (true, false, vec![0; mailboxes.len()]);
     let cause = loop {
         if let Some(cause) = lease.end() {
@@ -135,14 +200,23 @@ fn watch(lease: &Lease, Services { node, mailboxes, events, .. }: &Services) {
             (true, false) if is_ready => {
                 tracing::warn!("the lease was not renewed in time: closing all AMQP connections")
             }
-            (false, true) if is_ready => tracing::info!("the lease is renewed: accepting AMQP connections again"),
+            (false, true) if is_ready => {
+                tracing::info!("the lease is renewed: accepting AMQP connections again")
+            }
             _ => {}
         }
         if lease.is_wanted() && is_ready && !std::mem::replace(&mut is_leaving, true) {
-            tracing::warn!("a process of node {:?} has returned: handing the node back", node.name);
+            tracing::warn!(
+                "a process of node {:?} has returned: handing the node back",
+                node.name
+            );
             signals::request_shutdown();
         }
-        if mailboxes.iter().zip(&turns).all(|(mailbox, seen)| mailbox.turns() > *seen) {
+        if mailboxes
+            .iter()
+            .zip(&turns)
+            .all(|(mailbox, seen)| mailbox.turns() > *seen)
+        {
             lease.report_shards_alive();
             turns = mailboxes.iter().map(|mailbox| mailbox.turns()).collect();
         }

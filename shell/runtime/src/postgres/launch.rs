@@ -42,11 +42,24 @@ pub(super) struct Launcher {
 
 /// Serves from `database`, and starts over as a standby when another process takes the node.
 pub(crate) fn serve(config: ServeConfig, database: Database) -> ExitReason {
-    let handover = std::env::var(HANDOVER).ok().and_then(|json| serde_json::from_str(&json).ok());
+    let handover = std::env::var(HANDOVER)
+        .ok()
+        .and_then(|json| serde_json::from_str(&json).ok());
     let (start, settings) = handover.unwrap_or_default();
-    let program = std::env::current_exe().unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
-    let launcher = Arc::new(Launcher { start, adopters: Adopters::default(), program, settings: Mutex::default() });
-    let backend = PostgresBackend { database, launcher: Arc::clone(&launcher), standby: None, open: None };
+    let program = std::env::current_exe()
+        .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
+    let launcher = Arc::new(Launcher {
+        start,
+        adopters: Adopters::default(),
+        program,
+        settings: Mutex::default(),
+    });
+    let backend = PostgresBackend {
+        database,
+        launcher: Arc::clone(&launcher),
+        standby: None,
+        open: None,
+    };
     let reason = match take_over_settings(&config, start, settings) {
         Ok(config) => run_process(config, backend),
         Err(reason) => {
@@ -67,7 +80,9 @@ fn take_over_settings(
     settings: BTreeMap<String, String>,
 ) -> Result<ServeConfig, ExitReason> {
     let mut effective = config.effective.clone();
-    settings.iter().try_for_each(|(name, value)| effective.inherit(name, value))?;
+    settings
+        .iter()
+        .try_for_each(|(name, value)| effective.inherit(name, value))?;
     if start == Start::Adopter {
         effective.detach_from_file();
         adoption::stop_with_parent()?;
@@ -77,23 +92,45 @@ fn take_over_settings(
 
 impl Launcher {
     pub(super) fn pass_on(&self, setting: &'static str, value: impl ToString) {
-        self.settings.lock().expect("a panic ends the process").insert(setting, value.to_string());
+        self.settings
+            .lock()
+            .expect("a panic ends the process")
+            .insert(setting, value.to_string());
     }
 
     /// Passes on the ports that the system has picked, because clients and supervisors know them.
     pub(super) fn keep_ports(&self, services: &Services) {
-        let join = |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
+        let join = |addresses: &[SocketAddr]| {
+            addresses
+                .iter()
+                .map(SocketAddr::to_string)
+                .collect::<Vec<_>>()
+                .join(",")
+        };
         self.pass_on("amqp.listen", join(&services.network.listeners.plain));
         self.pass_on("amqp.listen_tls", join(&services.network.listeners.tls));
-        services.layered.iter().for_each(|(setting, addresses)| self.pass_on(setting, join(addresses)));
+        services
+            .layered
+            .iter()
+            .for_each(|(setting, addresses)| self.pass_on(setting, join(addresses)));
         self.pass_on("http.listen", services.http);
     }
 
     pub(super) fn command(&self, start: Start, overrides: &[(&'static str, &str)]) -> Command {
-        let mut settings = self.settings.lock().expect("a panic ends the process").clone();
-        settings.extend(overrides.iter().map(|(name, value)| (*name, value.to_string())));
+        let mut settings = self
+            .settings
+            .lock()
+            .expect("a panic ends the process")
+            .clone();
+        settings.extend(
+            overrides
+                .iter()
+                .map(|(name, value)| (*name, value.to_string())),
+        );
         let mut command = Command::new(&self.program);
-        command.args(std::env::args_os().skip(1)).env(HANDOVER, serde_json::json!((start, settings)).to_string());
+        command
+            .args(std::env::args_os().skip(1))
+            .env(HANDOVER, serde_json::json!((start, settings)).to_string());
         command
     }
 

@@ -18,12 +18,20 @@ pub(super) fn follow(database: &Database, node: Arc<Node>) -> Result<(), ExitRea
         let mut previous = Duration::ZERO;
         loop {
             let started = Instant::now();
-            let json =
-                survey.read(&node.name).inspect_err(|error| tracing::debug!("cannot survey the database: {error}"));
-            let took = if json.is_ok() { started.elapsed() } else { Duration::ZERO };
+            let json = survey
+                .read(&node.name)
+                .inspect_err(|error| tracing::debug!("cannot survey the database: {error}"));
+            let took = if json.is_ok() {
+                started.elapsed()
+            } else {
+                Duration::ZERO
+            };
             node.set_redundancy(json.ok().and_then(|json| serde_json::from_str(&json).ok()));
             // One slow survey may only have been logging in.
-            pause((took.min(std::mem::replace(&mut previous, took)) * PAUSE_FACTOR).clamp(MIN_INTERVAL, MAX_INTERVAL));
+            pause(
+                (took.min(std::mem::replace(&mut previous, took)) * PAUSE_FACTOR)
+                    .clamp(MIN_INTERVAL, MAX_INTERVAL),
+            );
         }
     })
 }

@@ -23,8 +23,12 @@ impl LastPoll {
         let silence = self.0.elapsed();
         let slow = (silence >= SLOW_POLL).then(|| format!("no answer for {} s", silence.as_secs()));
         let problem = self.1.as_ref().map(Error::to_string).or(slow)?;
-        let text = format!("this standby cannot take over, because it cannot read the lease: {problem}");
-        Some(Alarm { code: "database-unavailable", text })
+        let text =
+            format!("this standby cannot take over, because it cannot read the lease: {problem}");
+        Some(Alarm {
+            code: "database-unavailable",
+            text,
+        })
     }
 }
 
@@ -34,7 +38,10 @@ pub(super) fn wait_for_lease(
     cluster: &mut Cluster,
     context: &OpenContext<'_>,
 ) -> Result<Lease, ExitReason> {
-    let (node, last_poll) = (&context.services.node, Arc::new(Mutex::new(LastPoll(Instant::now(), None))));
+    let (node, last_poll) = (
+        &context.services.node,
+        Arc::new(Mutex::new(LastPoll(Instant::now(), None))),
+    );
     let (observed, database) = (Arc::clone(&last_poll), database.clone());
     node.set_standby_alarms(move || {
         let outage = observed.lock().expect("a panic ends the process").alarm();
@@ -48,13 +55,19 @@ pub(super) fn wait_for_lease(
             result => result.err(),
         };
         let current = LastPoll(Instant::now(), error.clone());
-        let previous = std::mem::replace(&mut *last_poll.lock().expect("a panic ends the process"), current);
+        let previous = std::mem::replace(
+            &mut *last_poll.lock().expect("a panic ends the process"),
+            current,
+        );
         if let Some(error) = error.filter(|error| previous.1.as_ref() != Some(error)) {
             tracing::warn!("cannot read the lease: {error}; retrying");
         }
         if node.phase() != Phase::Standby {
             node.enter(Phase::Standby);
-            let line = format!("standby http={} waiting for the lease of node {:?}", context.services.http, node.name);
+            let line = format!(
+                "standby http={} waiting for the lease of node {:?}",
+                context.services.http, node.name
+            );
             tracing::info!("{line}");
             ready::notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
         }

@@ -35,7 +35,13 @@ impl UserStore for UsersDatabase {
     }
 
     fn load(&self) -> Result<Option<Users>, Error> {
-        let users = self.0.load().map_err(failed)?.as_deref().map(format::decode).transpose();
+        let users = self
+            .0
+            .load()
+            .map_err(failed)?
+            .as_deref()
+            .map(format::decode)
+            .transpose();
         users.map_err(|why| ErrorKind::Invalid.error(format!("the table packhorse.users: {why}")))
     }
 

@@ -45,7 +45,9 @@ impl Sharing {
         }
         let _exclusive = self.file.lock()?;
         let old = self.file.load_revision()?.map(Box::new);
-        let Some(new) = self.ask(UserCommand::Exchange(old.clone()))? else { return Ok(old.map(|old| old.users)) };
+        let Some(new) = self.ask(UserCommand::Exchange(old.clone()))? else {
+            return Ok(old.map(|old| old.users));
+        };
         if old.as_ref() != Some(&new) {
             self.file.save_revision(&new.users, new.revision)?;
         }
@@ -60,7 +62,8 @@ impl Replica for Sharing {
 
     fn merge(&self, install: &mut dyn FnMut(Option<Users>)) -> Result<(), Error> {
         if !self.is_running.load(Ordering::Acquire) {
-            return Err(ErrorKind::Storage.error("this node is still reading its cluster's users; try again soon"));
+            return Err(ErrorKind::Storage
+                .error("this node is still reading its cluster's users; try again soon"));
         }
         let result = self.exchange().map(&mut *install);
         if result.is_err() {

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const VERSION: u32 = 1;
-const HEADER: &str =
-    "# Written by `packhorse user`, `permission` and `token`, which do not keep comments. Keep it secret.\n";
+const HEADER: &str = "# Written by `packhorse user`, `permission` and `token`, which do not keep comments. Keep it secret.\n";
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -44,8 +43,15 @@ struct TokenEntry {
 }
 
 pub(crate) fn encode(users: &Users) -> String {
-    let entries = users.iter().map(|(name, user)| (name.into(), UserEntry::from(user))).collect();
-    let document = Document { version: VERSION, secret: STANDARD.encode(users.secret()), users: entries };
+    let entries = users
+        .iter()
+        .map(|(name, user)| (name.into(), UserEntry::from(user)))
+        .collect();
+    let document = Document {
+        version: VERSION,
+        secret: STANDARD.encode(users.secret()),
+        users: entries,
+    };
     HEADER.to_string() + &toml::to_string(&document).expect("every value has a TOML form")
 }
 
@@ -53,30 +59,45 @@ pub(crate) fn decode(text: &str) -> Result<Users, String> {
     let document: Document = toml::from_str(text).map_err(|error| {
         let line = crate::load::line_of(text, error.span().map_or(0, |span| span.start));
         // A type error quotes the value, which may be a password in the wrong place.
-        match error.message().strip_prefix("invalid type").and_then(|rest| rest.rsplit_once(", expected ")) {
+        match error
+            .message()
+            .strip_prefix("invalid type")
+            .and_then(|rest| rest.rsplit_once(", expected "))
+        {
             Some((_, expected)) => format!("line {line}: expected {expected}"),
             None => format!("line {line}: {}", error.message()),
         }
     })?;
     if document.version != VERSION {
-        return Err(format!("version must be {VERSION}, got {}", document.version));
+        return Err(format!(
+            "version must be {VERSION}, got {}",
+            document.version
+        ));
     }
     let mut users = Users::new(key("secret", &document.secret)?);
     for (name, entry) in document.users {
         let user = users.add(&name, entry.id).map_err(|error| error.text)?;
-        entry.fill(user).map_err(|why| format!("user {name:?}: {why}"))?;
+        entry
+            .fill(user)
+            .map_err(|why| format!("user {name:?}: {why}"))?;
     }
     Ok(users)
 }
 
 fn key(name: &str, text: &str) -> Result<Key, String> {
-    let key = STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+    let key = STANDARD
+        .decode(text)
+        .ok()
+        .and_then(|bytes| bytes.try_into().ok());
     key.ok_or_else(|| format!("{name} must be 32 bytes in base64"))
 }
 
 impl From<&User> for UserEntry {
     fn from(user: &User) -> UserEntry {
-        let entry = |token: &Token| TokenEntry { digest: STANDARD.encode(token.digest), expires_ms: token.expires_ms };
+        let entry = |token: &Token| TokenEntry {
+            digest: STANDARD.encode(token.digest),
+            expires_ms: token.expires_ms,
+        };
         UserEntry {
             id: user.id,
             role: Some(user.role.to_string()),
@@ -85,11 +106,16 @@ impl From<&User> for UserEntry {
             max_connections: user.limits.connections,
             max_links: user.limits.links,
             max_queues: user.limits.queues,
-            permissions: user
-                .permissions
-                .as_ref()
-                .map(|all| all.iter().map(|(pattern, rights)| (pattern.spelling(), rights.names())).collect()),
-            tokens: user.tokens.iter().map(|(name, token)| (name.clone(), entry(token))).collect(),
+            permissions: user.permissions.as_ref().map(|all| {
+                all.iter()
+                    .map(|(pattern, rights)| (pattern.spelling(), rights.names()))
+                    .collect()
+            }),
+            tokens: user
+                .tokens
+                .iter()
+                .map(|(name, token)| (name.clone(), entry(token)))
+                .collect(),
         }
     }
 }
@@ -99,7 +125,8 @@ impl UserEntry {
         user.password = match (self.argon2id, self.scram.as_deref().map(Verifier::decode)) {
             (None, None) => None,
             (Some(argon2id), Some(Some(scram)))
-                if packhorse_auth::is_argon2id(&argon2id) || packhorse_auth::import_hash(&argon2id).is_some() =>
+                if packhorse_auth::is_argon2id(&argon2id)
+                    || packhorse_auth::import_hash(&argon2id).is_some() =>
             {
                 Some(PasswordHash { argon2id, scram })
             }
@@ -111,18 +138,34 @@ impl UserEntry {
             }
         };
         user.permissions = self.permissions.is_some().then(BTreeMap::new);
-        for (pattern, rights) in self.permissions.into_iter().flatten().filter(|(_, rights)| !rights.is_empty()) {
+        for (pattern, rights) in self
+            .permissions
+            .into_iter()
+            .flatten()
+            .filter(|(_, rights)| !rights.is_empty())
+        {
             // A stored pattern that is not a valid list, such as "a,", is a literal name.
-            for pattern in Pattern::parse_list(&pattern).or_else(|_| pattern.parse().map(|only| vec![only]))? {
+            for pattern in
+                Pattern::parse_list(&pattern).or_else(|_| pattern.parse().map(|only| vec![only]))?
+            {
                 user.grant(pattern, rights.join(",").parse()?)?;
             }
         }
         // The role comes after the grants, which a promoted user keeps for the case of a demotion.
         user.role = self.role.map_or(Ok(user.role), |role| role.parse())?;
-        (user.limits.connections, user.limits.links, user.limits.queues) =
-            (self.max_connections, self.max_links, self.max_queues);
+        (
+            user.limits.connections,
+            user.limits.links,
+            user.limits.queues,
+        ) = (self.max_connections, self.max_links, self.max_queues);
         for (name, TokenEntry { digest, expires_ms }) in self.tokens {
-            user.add_token(&name, Token { digest: key("digest", &digest)?, expires_ms })?;
+            user.add_token(
+                &name,
+                Token {
+                    digest: key("digest", &digest)?,
+                    expires_ms,
+                },
+            )?;
         }
         Ok(())
     }
@@ -139,23 +182,45 @@ mod tests {
     fn the_first_format_is_read_whole_as_any_editor_saves_it() {
         let users = decode(FIXTURE).unwrap();
         assert_eq!(encode(&users), FIXTURE);
-        assert!(users.get("ann").unwrap().password.as_ref().unwrap().scram.matches("example"));
-        let rights = ["ann", "default", "nothing"].map(|name| users.get(name).unwrap().rights("orders.eu").to_string());
+        assert!(
+            users
+                .get("ann")
+                .unwrap()
+                .password
+                .as_ref()
+                .unwrap()
+                .scram
+                .matches("example")
+        );
+        let rights = ["ann", "default", "nothing"]
+            .map(|name| users.get(name).unwrap().rights("orders.eu").to_string());
         assert_eq!(rights, ["send,create", "send,receive,browse,create", ""]);
-        assert_eq!(decode(&format!("\u{feff}{}", FIXTURE.replace('\n', " \r\n"))), Ok(users));
+        assert_eq!(
+            decode(&format!("\u{feff}{}", FIXTURE.replace('\n', " \r\n"))),
+            Ok(users)
+        );
     }
 
     #[test]
     fn errors_name_the_place_and_hide_secrets() {
         for (entry, expected) in [
-            ("[users.new]\npassword = 'hunter2'", "unknown field `password`"),
+            (
+                "[users.new]\npassword = 'hunter2'",
+                "unknown field `password`",
+            ),
             ("[users.new]\nargon2id = hunter2", "line "),
-            ("[users.new]\nargon2id = 'hunter2'", "user \"new\": argon2id and scram"),
+            (
+                "[users.new]\nargon2id = 'hunter2'",
+                "user \"new\": argon2id and scram",
+            ),
             ("[users]\nnew = 'hunter2'", "line "),
             ("[users.new.permissions]\nq = ['write']", "got \"write\""),
         ] {
             let error = decode(&format!("{FIXTURE}{entry}")).unwrap_err();
-            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 }

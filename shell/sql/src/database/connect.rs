@@ -20,44 +20,72 @@ impl Database {
         let (settings, primary) = (self.current_settings(), self.history().primary);
         let (first_host, first_address) = primary.unwrap_or_default();
         let (hosts, mut failures) = (&settings.hosts, Vec::new());
-        for (index, host) in hosts.iter().enumerate().cycle().skip(first_host).take(hosts.len()) {
+        for (index, host) in hosts
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(first_host)
+            .take(hosts.len())
+        {
             let mut addresses = settings.resolve(host).await.unwrap_or_else(|error| {
                 failures.push((host.to_string(), error));
                 Vec::new()
             });
             sort_by_key(&mut addresses, |address| *address != first_address);
             for &address in &addresses {
-                match timeout(settings.connect_timeout, self.connect_to(&settings, host, address, label)).await {
+                match timeout(
+                    settings.connect_timeout,
+                    self.connect_to(&settings, host, address, label),
+                )
+                .await
+                {
                     Ok(Ok(session)) => {
                         self.history().primary = Some((index, address));
                         return Ok(session);
                     }
                     result => failures.push((
-                        address.filter(|_| addresses.len() > 1).map_or(host.to_string(), |ip| format!("{host} ({ip})")),
-                        result.ok().and_then(Result::err).unwrap_or_else(|| settings.no_answer()),
+                        address
+                            .filter(|_| addresses.len() > 1)
+                            .map_or(host.to_string(), |ip| format!("{host} ({ip})")),
+                        result
+                            .ok()
+                            .and_then(Result::err)
+                            .unwrap_or_else(|| settings.no_answer()),
                     )),
                 }
             }
         }
         // Settings that have worked before are not at fault, and a running broker must outlast the problem.
-        let is_mistake = primary.is_none() && failures.iter().any(|(_, error)| !error.is_transient());
+        let is_mistake =
+            primary.is_none() && failures.iter().any(|(_, error)| !error.is_transient());
         let reasons = match &failures[..] {
             [(_, error)] => error.text.clone(),
-            all => Vec::from_iter(all.iter().map(|(place, error)| format!("{place}: {error}"))).join("; "),
+            all => Vec::from_iter(all.iter().map(|(place, error)| format!("{place}: {error}")))
+                .join("; "),
         };
-        let kind = if is_mistake { ErrorKind::Config } else { ErrorKind::Unavailable };
+        let kind = if is_mistake {
+            ErrorKind::Config
+        } else {
+            ErrorKind::Unavailable
+        };
         Err(kind.error(format!("cannot connect to {settings}: {reasons}")))
     }
 
     /// Reads the settings again. The previous ones stay if that fails, as it may while a file is being replaced.
     fn current_settings(&self) -> Arc<Settings> {
         match (self.0.source)() {
-            Ok(settings) if settings.name == self.name() => self.history().settings = Arc::new(settings),
-            // The node would be missing there, which counts as a rewind and stops that database's brokers.
-            Ok(settings) => {
-                self.warn_once("source", format!("restart the broker to change its database to {settings}"))
+            Ok(settings) if settings.name == self.name() => {
+                self.history().settings = Arc::new(settings)
             }
-            Err(error) => self.warn_once("source", format!("the previous PostgreSQL URL stays in use: {error}")),
+            // The node would be missing there, which counts as a rewind and stops that database's brokers.
+            Ok(settings) => self.warn_once(
+                "source",
+                format!("restart the broker to change its database to {settings}"),
+            ),
+            Err(error) => self.warn_once(
+                "source",
+                format!("the previous PostgreSQL URL stays in use: {error}"),
+            ),
         }
         Arc::clone(&self.history().settings)
     }
@@ -77,10 +105,15 @@ impl Database {
     ) -> Result<Session, Error> {
         let mut session = match settings.log_in(host, address, host.tls, label).await {
             Err(error) if host.tls == TlsMode::Prefer && !error.is_transient() => {
-                let Ok(session) = settings.log_in(host, address, TlsMode::Disable, label).await else {
+                let Ok(session) = settings
+                    .log_in(host, address, TlsMode::Disable, label)
+                    .await
+                else {
                     return Err(error);
                 };
-                let text = format!("the connection to {host} is not encrypted, as sslmode=prefer allows; TLS failed");
+                let text = format!(
+                    "the connection to {host} is not encrypted, as sslmode=prefer allows; TLS failed"
+                );
                 self.warn_once("plaintext", format!("{text}: {error}"));
                 session
             }
@@ -100,7 +133,12 @@ impl Settings {
         if host.address.is_some() || host.name.starts_with('/') || host.name.contains('%') {
             return Ok(vec![host.address]);
         }
-        match timeout(self.connect_timeout, tokio::net::lookup_host((&*host.name, host.port))).await {
+        match timeout(
+            self.connect_timeout,
+            tokio::net::lookup_host((&*host.name, host.port)),
+        )
+        .await
+        {
             Ok(Ok(addresses)) => Ok(addresses.map(|address| Some(address.ip())).collect()),
             Ok(Err(error)) => Err(ErrorKind::Unavailable.error(error.to_string())),
             Err(_) => Err(self.no_answer()),
@@ -111,25 +149,44 @@ impl Settings {
         ErrorKind::Unavailable.error(format!("no answer within {:?}", self.connect_timeout))
     }
 
-    async fn log_in(&self, host: &Host, address: Option<IpAddr>, tls: TlsMode, label: &str) -> Result<Session, Error> {
+    async fn log_in(
+        &self,
+        host: &Host,
+        address: Option<IpAddr>,
+        tls: TlsMode,
+        label: &str,
+    ) -> Result<Session, Error> {
         let mut config = self.common.clone();
-        let suffix = self.options.get("application_name").or(self.options.get("fallback_application_name"));
+        let suffix = self
+            .options
+            .get("application_name")
+            .or(self.options.get("fallback_application_name"));
         let application = format!("{label} {}", suffix.unwrap_or_default());
-        config.host(&host.name).port(host.port).application_name(application.trim_end()).ssl_mode(match tls {
-            TlsMode::Disable => SslMode::Disable,
-            TlsMode::Prefer => SslMode::Prefer,
-            _ => SslMode::Require,
-        });
+        config
+            .host(&host.name)
+            .port(host.port)
+            .application_name(application.trim_end())
+            .ssl_mode(match tls {
+                TlsMode::Disable => SslMode::Disable,
+                TlsMode::Prefer => SslMode::Prefer,
+                _ => SslMode::Require,
+            });
         if let Some(address) = address {
             config.hostaddr(address);
         }
         if let Some(password) = self.password(host) {
             config.password(password);
         }
-        let tls = self.tls_options(tls)?.load().map_err(|error| ErrorKind::Config.error(error.to_string()))?;
+        let tls = self
+            .tls_options(tls)?
+            .load()
+            .map_err(|error| ErrorKind::Config.error(error.to_string()))?;
         let mut tls = Arc::unwrap_or_clone(tls);
         tls.enable_sni = self.sends_server_name;
-        let (client, socket) = config.connect(MakeRustlsConnect::new(tls)).await.map_err(login_error)?;
+        let (client, socket) = config
+            .connect(MakeRustlsConnect::new(tls))
+            .await
+            .map_err(login_error)?;
         Ok(Session::new(client, socket, label))
     }
 
@@ -137,7 +194,8 @@ impl Settings {
         self.options.get("password").map(String::from).or_else(|| {
             let (file, port) = (self.file("passfile", ".pgpass")?, host.port.to_string());
             let lookup = |name| passfile::lookup(&file, [name, &port, &self.name, &self.user]);
-            lookup(&host.name).or_else(|| host.name.starts_with('/').then(|| lookup("localhost"))?)
+            lookup(&host.name)
+                .or_else(|| host.name.starts_with('/').then(|| lookup("localhost"))?)
         })
     }
 
@@ -146,10 +204,15 @@ impl Settings {
         if mode != TlsMode::Disable {
             tls.ca_file = self.file("sslrootcert", ".postgresql/root.crt");
             tls.cert_file = self.file("sslcert", ".postgresql/postgresql.crt");
-            tls.key_file = self.file("sslkey", ".postgresql/postgresql.key").filter(|_| tls.cert_file.is_some());
+            tls.key_file = self
+                .file("sslkey", ".postgresql/postgresql.key")
+                .filter(|_| tls.cert_file.is_some());
         }
         // Anybody can get a certificate from a public issuer, so with the system's roots the name always counts.
-        let uses_system_roots = tls.ca_file.take_if(|file| file.as_os_str() == "system").is_some();
+        let uses_system_roots = tls
+            .ca_file
+            .take_if(|file| file.as_os_str() == "system")
+            .is_some();
         tls.verification = match (mode, &tls.ca_file) {
             _ if uses_system_roots => Verification::Full,
             (TlsMode::VerifyFull, _) | (TlsMode::VerifyCa, None) => Verification::Full,
@@ -163,9 +226,12 @@ impl Settings {
     }
 
     fn revocation_lists(&self, verifies: bool) -> Result<Vec<PathBuf>, Error> {
-        let refuse = |option, why| ErrorKind::Config.error(format!("{} {why}", self.options.name(option)));
+        let refuse =
+            |option, why| ErrorKind::Config.error(format!("{} {why}", self.options.name(option)));
         if !verifies {
-            let given = ["sslcrl", "sslcrldir"].into_iter().find(|option| self.options.get(option).is_some());
+            let given = ["sslcrl", "sslcrldir"]
+                .into_iter()
+                .find(|option| self.options.get(option).is_some());
             let why = "needs a verified certificate; set sslrootcert or sslmode=verify-full";
             return given.map_or(Ok(Vec::new()), |option| Err(refuse(option, why.into())));
         }
@@ -174,25 +240,40 @@ impl Settings {
         };
         // `openssl rehash` names the lists HASH.r0, HASH.r1 and so on.
         let is_list = |path: &PathBuf| {
-            path.extension().and_then(|end| end.to_str()?.strip_prefix('r')?.parse::<u32>().ok()).is_some()
+            path.extension()
+                .and_then(|end| end.to_str()?.strip_prefix('r')?.parse::<u32>().ok())
+                .is_some()
         };
-        let entries = directory.read_dir().map_err(|error| refuse("sslcrldir", format!("cannot be read: {error}")))?;
-        let files =
-            Vec::from_iter(entries.flatten().map(|entry| entry.path()).filter(is_list).chain(self.path("sslcrl")));
+        let entries = directory
+            .read_dir()
+            .map_err(|error| refuse("sslcrldir", format!("cannot be read: {error}")))?;
+        let files = Vec::from_iter(
+            entries
+                .flatten()
+                .map(|entry| entry.path())
+                .filter(is_list)
+                .chain(self.path("sslcrl")),
+        );
         if files.is_empty() {
-            return Err(refuse("sslcrldir", "has no revocation list; run `openssl rehash` on it".into()));
+            return Err(refuse(
+                "sslcrldir",
+                "has no revocation list; run `openssl rehash` on it".into(),
+            ));
         }
         Ok(files)
     }
 
     fn path(&self, option: &str) -> Option<PathBuf> {
         let path = self.options.get(option)?;
-        path.strip_prefix("~/").and_then(in_home).or(Some(path.into()))
+        path.strip_prefix("~/")
+            .and_then(in_home)
+            .or(Some(path.into()))
     }
 
     /// Returns the file that an option names, or else the default in the home directory if that exists.
     fn file(&self, option: &str, default: &str) -> Option<PathBuf> {
-        self.path(option).or_else(|| in_home(default).filter(|path| path.exists()))
+        self.path(option)
+            .or_else(|| in_home(default).filter(|path| path.exists()))
     }
 }
 
@@ -202,7 +283,9 @@ fn in_home(path: &str) -> Option<PathBuf> {
 
 /// Separates wrong settings from an absent server, and adds the remedy.
 fn login_error(error: tokio_postgres::Error) -> Error {
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
+    let cause = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
     let is_tls = cause.is_some_and(|cause| cause.is::<packhorse_tls::rustls::Error>());
     let error = Error::from(error);
     // The driver's errors have no public kind, and PgBouncer reports every refusal with the same SQLSTATE.

@@ -41,18 +41,54 @@ pub(super) const OPTIONS: &[(&str, Option<&str>, Support)] = &[
     // This one is Packhorse's own.
     ("allow_fsync_off", None, Honored),
     // Whichever of these is given, only a writable server will do.
-    ("target_session_attrs", Some("PGTARGETSESSIONATTRS"), Only(&["read-write", "primary", "any"])),
-    ("load_balance_hosts", Some("PGLOADBALANCEHOSTS"), Only(&["disable"])),
-    ("client_encoding", Some("PGCLIENTENCODING"), Only(&["UTF8", "UTF-8", "unicode", "auto"])),
+    (
+        "target_session_attrs",
+        Some("PGTARGETSESSIONATTRS"),
+        Only(&["read-write", "primary", "any"]),
+    ),
+    (
+        "load_balance_hosts",
+        Some("PGLOADBALANCEHOSTS"),
+        Only(&["disable"]),
+    ),
+    (
+        "client_encoding",
+        Some("PGCLIENTENCODING"),
+        Only(&["UTF8", "UTF-8", "unicode", "auto"]),
+    ),
     ("replication", None, Only(&["false", "off", "no", "0"])),
-    ("min_protocol_version", Some("PGMINPROTOCOLVERSION"), Only(&["3.0"])),
-    ("max_protocol_version", Some("PGMAXPROTOCOLVERSION"), Only(&["3.0", "3.2", "latest"])),
-    ("sslnegotiation", Some("PGSSLNEGOTIATION"), Only(&["postgres"])),
+    (
+        "min_protocol_version",
+        Some("PGMINPROTOCOLVERSION"),
+        Only(&["3.0"]),
+    ),
+    (
+        "max_protocol_version",
+        Some("PGMAXPROTOCOLVERSION"),
+        Only(&["3.0", "3.2", "latest"]),
+    ),
+    (
+        "sslnegotiation",
+        Some("PGSSLNEGOTIATION"),
+        Only(&["postgres"]),
+    ),
     ("sslcompression", Some("PGSSLCOMPRESSION"), Only(&["0"])),
     ("sslcertmode", Some("PGSSLCERTMODE"), Only(&["allow"])),
-    ("ssl_min_protocol_version", Some("PGSSLMINPROTOCOLVERSION"), Only(&["TLSv1", "TLSv1.1", "TLSv1.2"])),
-    ("ssl_max_protocol_version", Some("PGSSLMAXPROTOCOLVERSION"), Only(&["TLSv1.3"])),
-    ("gssencmode", Some("PGGSSENCMODE"), Only(&["disable", "prefer"])),
+    (
+        "ssl_min_protocol_version",
+        Some("PGSSLMINPROTOCOLVERSION"),
+        Only(&["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    ),
+    (
+        "ssl_max_protocol_version",
+        Some("PGSSLMAXPROTOCOLVERSION"),
+        Only(&["TLSv1.3"]),
+    ),
+    (
+        "gssencmode",
+        Some("PGGSSENCMODE"),
+        Only(&["disable", "prefer"]),
+    ),
     ("gssdelegation", Some("PGGSSDELEGATION"), Only(&["0"])),
     ("gsslib", Some("PGGSSLIB"), Only(&[])),
     ("krbsrvname", Some("PGKRBSRVNAME"), Only(&[])),
@@ -69,13 +105,26 @@ pub(super) const OPTIONS: &[(&str, Option<&str>, Support)] = &[
 ];
 
 /// The variables that set a parameter of each session.
-pub(super) const SESSION_VARIABLES: [(&str, &str); 3] =
-    [("PGDATESTYLE", "DateStyle"), ("PGTZ", "TimeZone"), ("PGGEQO", "geqo")];
+pub(super) const SESSION_VARIABLES: [(&str, &str); 3] = [
+    ("PGDATESTYLE", "DateStyle"),
+    ("PGTZ", "TimeZone"),
+    ("PGGEQO", "geqo"),
+];
 
 /// Returns the name of an option as the table has it.
 pub(super) fn known(key: &str) -> Result<&'static str, String> {
-    OPTIONS.iter().map(|(name, ..)| *name).find(|name| *name == key).ok_or_else(|| {
-        let honored = OPTIONS.iter().filter(|(.., support)| matches!(support, Honored)).map(|(name, ..)| *name);
-        format!("the option {key:?} is unknown; the options include {}", Vec::from_iter(honored).join(", "))
-    })
+    OPTIONS
+        .iter()
+        .map(|(name, ..)| *name)
+        .find(|name| *name == key)
+        .ok_or_else(|| {
+            let honored = OPTIONS
+                .iter()
+                .filter(|(.., support)| matches!(support, Honored))
+                .map(|(name, ..)| *name);
+            format!(
+                "the option {key:?} is unknown; the options include {}",
+                Vec::from_iter(honored).join(", ")
+            )
+        })
 }

@@ -6,20 +6,46 @@ use std::sync::Once;
 
 /// Returns the password of the first line that matches the host, port, database and user.
 pub(super) fn lookup(path: &Path, wanted: [&str; 4]) -> Option<String> {
-    if path.metadata().ok().filter(|file| file.is_file())?.permissions().mode() & 0o077 != 0 {
+    if path
+        .metadata()
+        .ok()
+        .filter(|file| file.is_file())?
+        .permissions()
+        .mode()
+        & 0o077
+        != 0
+    {
         static WARNED: Once = Once::new();
-        WARNED
-            .call_once(|| tracing::warn!("{} is ignored because others can access it; run chmod 600", path.display()));
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "{} is ignored because others can access it; run chmod 600",
+                path.display()
+            )
+        });
         return None;
     }
     let text = super::service::read_limited(path);
-    find(&text.inspect_err(|error| tracing::warn!("{} is ignored: {error}", path.display())).ok()?, wanted)
+    find(
+        &text
+            .inspect_err(|error| tracing::warn!("{} is ignored: {error}", path.display()))
+            .ok()?,
+        wanted,
+    )
 }
 
 pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
-    let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')).map(fields);
+    let lines = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(fields);
     lines
-        .filter(|fields| fields.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted))
+        .filter(|fields| {
+            fields
+                .iter()
+                .zip(wanted)
+                .all(|(field, wanted)| field == "*" || field == wanted)
+        })
         .find_map(|fields| fields.into_iter().nth(4))
 }
 

@@ -10,16 +10,24 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 pub(super) fn read_limited(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    std::fs::File::open(path)?
+        .take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!("it must have at most {MAX_FILE_BYTES} bytes")));
+        return Err(io::Error::other(format!(
+            "it must have at most {MAX_FILE_BYTES} bytes"
+        )));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the options of a service, from the user's file or else from the system's.
-pub(super) fn lookup(service: &str, environment: Environment<'_>) -> Result<Vec<(&'static str, String)>, String> {
-    let own = environment("PGSERVICEFILE").or_else(|| Some(environment("HOME")? + "/.pg_service.conf"));
+pub(super) fn lookup(
+    service: &str,
+    environment: Environment<'_>,
+) -> Result<Vec<(&'static str, String)>, String> {
+    let own =
+        environment("PGSERVICEFILE").or_else(|| Some(environment("HOME")? + "/.pg_service.conf"));
     let system = environment("PGSYSCONFDIR").map(|directory| directory + "/pg_service.conf");
     let files = Vec::from_iter(own.into_iter().chain(system));
     for path in &files {
@@ -32,17 +40,34 @@ pub(super) fn lookup(service: &str, environment: Environment<'_>) -> Result<Vec<
             Err(error) => return Err(format!("cannot read {path}: {error}")),
         }
     }
-    Err(format!("it is not defined in {files:?}; set PGSERVICEFILE or PGSYSCONFDIR"))
+    Err(format!(
+        "it is not defined in {files:?}; set PGSERVICEFILE or PGSYSCONFDIR"
+    ))
 }
 
-pub(super) fn section(text: &str, service: &str) -> Option<Result<Vec<(&'static str, String)>, String>> {
-    let mut lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+pub(super) fn section(
+    text: &str,
+    service: &str,
+) -> Option<Result<Vec<(&'static str, String)>, String>> {
+    let mut lines = text
+        .lines()
+        .map(str::trim)
+        .zip(1..)
+        .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     let header = format!("[{service}]");
     lines.find(|(line, _)| line.starts_with(&header))?;
-    let options = lines.take_while(|(line, _)| !line.starts_with('[')).map(|(line, number)| {
-        let option = line.split_once('=').and_then(|(key, value)| Some((known(key).ok()?, value.to_owned())));
-        let option = option.filter(|(key, _)| *key != "service");
-        option.ok_or_else(|| format!("line {number} must be OPTION=VALUE, with a libpq option other than service"))
-    });
+    let options = lines
+        .take_while(|(line, _)| !line.starts_with('['))
+        .map(|(line, number)| {
+            let option = line
+                .split_once('=')
+                .and_then(|(key, value)| Some((known(key).ok()?, value.to_owned())));
+            let option = option.filter(|(key, _)| *key != "service");
+            option.ok_or_else(|| {
+                format!(
+                    "line {number} must be OPTION=VALUE, with a libpq option other than service"
+                )
+            })
+        });
     Some(options.collect())
 }

@@ -32,7 +32,11 @@ pub(super) struct Options(SortedMap<&'static str, (String, Option<&'static str>)
 /// Returns what follows the scheme of a PostgreSQL URL.
 pub(super) fn strip_scheme(url: &str) -> Option<&str> {
     let (scheme, rest) = url.trim().split_once("://")?;
-    matches!(&*scheme.to_ascii_lowercase(), "postgres" | "postgresql" | "jdbc:postgresql").then_some(rest)
+    matches!(
+        &*scheme.to_ascii_lowercase(),
+        "postgres" | "postgresql" | "jdbc:postgresql"
+    )
+    .then_some(rest)
 }
 
 pub(super) fn assigns_password(text: &str) -> bool {
@@ -42,7 +46,8 @@ pub(super) fn assigns_password(text: &str) -> bool {
 /// Decodes the value of an option. Refuses one that has swallowed the next option, which may be the password.
 fn decode_option(key: &str, raw: &str) -> Result<String, String> {
     let (value, is_identifying) = (decode(raw)?, IDENTIFYING.contains(&key));
-    if (is_identifying && raw.contains('=')) || ((is_identifying || QUOTED.contains(&key)) && assigns_password(&value))
+    if (is_identifying && raw.contains('='))
+        || ((is_identifying || QUOTED.contains(&key)) && assigns_password(&value))
     {
         return Err(MISPLACED.into());
     }
@@ -51,7 +56,8 @@ fn decode_option(key: &str, raw: &str) -> Result<String, String> {
 
 impl Options {
     pub(super) fn parse(url: &str, environment: Environment<'_>) -> Result<Options, String> {
-        let rest = strip_scheme(url).ok_or("it must look like postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
+        let rest = strip_scheme(url)
+            .ok_or("it must look like postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
         let (login, rest) = split_login(rest);
         // If a misplaced password contains @, its end would become the host.
         if login.split(['&', ';']).skip(1).any(assigns_password) {
@@ -60,14 +66,23 @@ impl Options {
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, name) = rest.split_once('/').unwrap_or((rest, ""));
-        let (hosts, ports): (Vec<_>, Vec<_>) = hosts.split(',').map(split_port).collect::<Result<_, _>>()?;
+        let (hosts, ports): (Vec<_>, Vec<_>) =
+            hosts.split(',').map(split_port).collect::<Result<_, _>>()?;
 
         let mut options = Options::default();
-        let ports = if ports.iter().all(|port| port.is_empty()) { String::new() } else { ports.join(",") };
+        let ports = if ports.iter().all(|port| port.is_empty()) {
+            String::new()
+        } else {
+            ports.join(",")
+        };
         let hosts = hosts.join(",");
-        for (key, value) in
-            [("user", user), ("password", password), ("host", &hosts), ("port", &ports), ("dbname", name)]
-        {
+        for (key, value) in [
+            ("user", user),
+            ("password", password),
+            ("host", &hosts),
+            ("port", &ports),
+            ("dbname", name),
+        ] {
             options.set(key, decode_option(key, value)?);
         }
         let is_jdbc = url.trim().to_ascii_lowercase().starts_with("jdbc:");
@@ -79,8 +94,9 @@ impl Options {
                 "ssl=false" if is_jdbc => implied_mode = None,
                 "ssl=true" => implied_mode = Some("require"),
                 _ => {
-                    let (key, value) =
-                        pair.split_once('=').ok_or("each option must be NAME=VALUE; write & in a value as %26")?;
+                    let (key, value) = pair
+                        .split_once('=')
+                        .ok_or("each option must be NAME=VALUE; write & in a value as %26")?;
                     options.set(known(key)?, decode_option(key, value)?);
                 }
             }
@@ -120,7 +136,12 @@ impl Options {
         }
     }
 
-    fn set_default(&mut self, key: &'static str, value: Option<String>, variable: Option<&'static str>) {
+    fn set_default(
+        &mut self,
+        key: &'static str,
+        value: Option<String>,
+        variable: Option<&'static str>,
+    ) {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             self.0.entry(key).or_insert((value, variable));
         }
@@ -139,36 +160,70 @@ impl Options {
     }
 
     pub(super) fn flag(&self, key: &str) -> Result<Option<bool>, String> {
-        self.choice(key, &[("1", true), ("0", false), ("true", true), ("false", false)])
+        self.choice(
+            key,
+            &[("1", true), ("0", false), ("true", true), ("false", false)],
+        )
     }
 
     pub(super) fn list(&self, key: &str) -> Vec<&str> {
-        self.get(key).map_or(Vec::new(), |list| list.split(',').map(str::trim).collect())
+        self.get(key)
+            .map_or(Vec::new(), |list| list.split(',').map(str::trim).collect())
     }
 
     pub(super) fn number(&self, key: &str) -> Result<Option<u32>, String> {
-        self.get(key).map(str::parse).transpose().map_err(|_| format!("{} must be a whole number", self.name(key)))
+        self.get(key)
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| format!("{} must be a whole number", self.name(key)))
     }
 
-    pub(super) fn choice<T: Copy>(&self, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
-        let Some(value) = self.get(key) else { return Ok(None) };
-        let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
+    pub(super) fn choice<T: Copy>(
+        &self,
+        key: &str,
+        choices: &[(&str, T)],
+    ) -> Result<Option<T>, String> {
+        let Some(value) = self.get(key) else {
+            return Ok(None);
+        };
+        let found = choices
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(value));
         let names = || Vec::from_iter(choices.iter().map(|(name, _)| *name)).join(", ");
-        found.map(|(_, choice)| Some(*choice)).ok_or_else(|| format!("{} must be one of {}", self.name(key), names()))
+        found
+            .map(|(_, choice)| Some(*choice))
+            .ok_or_else(|| format!("{} must be one of {}", self.name(key), names()))
     }
 }
 
 /// Splits at the last `@` before the options, so that a password may contain `@`, `/`, `?` and `#` without escapes.
 fn split_login(text: &str) -> (&str, &str) {
-    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
-    let starts_options = |at: &usize| text[at + 1..].split_once('=').is_some_and(|(name, _)| is_name(name));
-    let end = text.match_indices('?').map(|(at, _)| at).find(starts_options).unwrap_or(text.len());
-    text[..end].rfind('@').map_or(("", text), |at| (&text[..at], &text[at + 1..]))
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphabetic() || "_-".contains(c))
+    };
+    let starts_options = |at: &usize| {
+        text[at + 1..]
+            .split_once('=')
+            .is_some_and(|(name, _)| is_name(name))
+    };
+    let end = text
+        .match_indices('?')
+        .map(|(at, _)| at)
+        .find(starts_options)
+        .unwrap_or(text.len());
+    text[..end]
+        .rfind('@')
+        .map_or(("", text), |at| (&text[..at], &text[at + 1..]))
 }
 
 fn split_port(address: &str) -> Result<(&str, &str), String> {
     let (host, port) = match address.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').ok_or("an IPv6 address must end with ]")?,
+        Some(rest) => rest
+            .split_once(']')
+            .ok_or("an IPv6 address must end with ]")?,
         None => address.split_at(address.find(':').unwrap_or(address.len())),
     };
     let port = port.strip_prefix(':').unwrap_or(port);
@@ -176,11 +231,20 @@ fn split_port(address: &str) -> Result<(&str, &str), String> {
 }
 
 pub(super) fn parse_port(port: &str) -> Result<u16, String> {
-    let number = if port.is_empty() { Some(5432) } else { port.parse().ok().filter(|port| *port > 0) };
+    let number = if port.is_empty() {
+        Some(5432)
+    } else {
+        port.parse().ok().filter(|port| *port > 0)
+    };
     number.ok_or_else(|| "the port must be a number from 1 to 65535".into())
 }
 
 fn decode(text: &str) -> Result<String, String> {
-    let decoded = percent_decode_str(text).decode_utf8().ok().filter(|text| !text.contains('\0'));
-    decoded.map(String::from).ok_or_else(|| "percent escapes must be UTF-8 without %00; write % itself as %25".into())
+    let decoded = percent_decode_str(text)
+        .decode_utf8()
+        .ok()
+        .filter(|text| !text.contains('\0'));
+    decoded
+        .map(String::from)
+        .ok_or_else(|| "percent escapes must be UTF-8 without %00; write % itself as %25".into())
 }

@@ -17,17 +17,30 @@ struct Warning {
 
 impl LatestWarning {
     pub(super) fn record(&self, message: &str) {
-        let (mut latest, seen) = (self.0.lock().expect("a panic ends the process"), Instant::now());
+        let (mut latest, seen) = (
+            self.0.lock().expect("a panic ends the process"),
+            Instant::now(),
+        );
         let text = format!("the database warns: {message:.500}; see its log");
-        let logged = latest.as_ref().map(|warning| warning.logged).filter(|logged| logged.elapsed() < LIFETIME);
+        let logged = latest
+            .as_ref()
+            .map(|warning| warning.logged)
+            .filter(|logged| logged.elapsed() < LIFETIME);
         if logged.is_none() {
             tracing::warn!("{text}");
         }
-        *latest = Some(Warning { text, seen, logged: logged.unwrap_or(seen) });
+        *latest = Some(Warning {
+            text,
+            seen,
+            logged: logged.unwrap_or(seen),
+        });
     }
 
     pub(super) fn current(&self) -> Option<String> {
         let latest = self.0.lock().expect("a panic ends the process");
-        latest.as_ref().filter(|warning| warning.seen.elapsed() < LIFETIME).map(|warning| warning.text.clone())
+        latest
+            .as_ref()
+            .filter(|warning| warning.seen.elapsed() < LIFETIME)
+            .map(|warning| warning.text.clone())
     }
 }

@@ -30,7 +30,10 @@ const WATCH: &str = "
 
 /// Returns whether a commit is seen to wait for a replica within a short time.
 pub(super) async fn sees_waiting_commit(database: &Database) -> bool {
-    Connection::new(database, "watcher").query_one(WATCH, &[]).await.is_ok_and(|row| row.get::<_, bool>(0))
+    Connection::new(database, "watcher")
+        .query_one(WATCH, &[])
+        .await
+        .is_ok_and(|row| row.get::<_, bool>(0))
 }
 
 /// What follows a clean commit. Unless it counts, an empty block is committed next.
@@ -51,9 +54,16 @@ pub(super) struct ReplicaCheck {
 
 impl ReplicaCheck {
     /// Judges a commit that was sent at `sent` by the [`STATE`] after it. `wait_seen` is when a commit was last seen to wait.
-    pub(super) fn judge(&mut self, state: &Row, sent: Instant, wait_seen: Option<Instant>) -> Result<Verdict, Error> {
+    pub(super) fn judge(
+        &mut self,
+        state: &Row,
+        sent: Instant,
+        wait_seen: Option<Instant>,
+    ) -> Result<Verdict, Error> {
         let positions: Vec<Option<i64>> = state.get("positions");
-        let unconfirmed = |why| Err(ErrorKind::Unavailable.error(format!("store.replication is sync, but {why}")));
+        let unconfirmed = |why| {
+            Err(ErrorKind::Unavailable.error(format!("store.replication is sync, but {why}")))
+        };
         if !state.get::<_, bool>("is_configured") {
             return unconfirmed("synchronous_standby_names is empty");
         } else if positions.is_empty() {
@@ -63,19 +73,31 @@ impl ReplicaCheck {
             return unconfirmed("the server has changed during a commit");
         }
         // A reload in the future means that the clock was set back since.
-        let Ok(reload_age) = Duration::try_from_secs_f64(state.get("reload_age")) else { return Ok(Verdict::Counts) };
+        let Ok(reload_age) = Duration::try_from_secs_f64(state.get("reload_age")) else {
+            return Ok(Verdict::Counts);
+        };
         let needed = *self.commit_position.get_or_insert(state.get("flushed"));
         self.repeats += 1;
         let (is_hidden, may_repeat) = (positions.contains(&None), self.repeats < 10);
         match reload_age.checked_sub(sent.elapsed()) {
-            Some(quiet) if quiet >= CHECK_PERIOD || positions.iter().any(|at| *at >= Some(needed)) => {
+            Some(quiet)
+                if quiet >= CHECK_PERIOD || positions.iter().any(|at| *at >= Some(needed)) =>
+            {
                 Ok(Verdict::Counts)
             }
-            Some(quiet) if is_hidden && quiet < SETTLE_TIME => Ok(Verdict::Pause(SETTLE_TIME - quiet)),
-            Some(_) if is_hidden && wait_seen.is_some_and(|at| at.elapsed() < reload_age) => Ok(Verdict::Counts),
+            Some(quiet) if is_hidden && quiet < SETTLE_TIME => {
+                Ok(Verdict::Pause(SETTLE_TIME - quiet))
+            }
+            Some(_) if is_hidden && wait_seen.is_some_and(|at| at.elapsed() < reload_age) => {
+                Ok(Verdict::Counts)
+            }
             Some(_) if is_hidden && may_repeat => Ok(Verdict::Watch),
-            _ if may_repeat => Ok(Verdict::Pause(Duration::from_millis((self.repeats - 1).into()))),
-            Some(_) if is_hidden => unconfirmed("no commit has waited for a replica since the server's last reload"),
+            _ if may_repeat => Ok(Verdict::Pause(Duration::from_millis(
+                (self.repeats - 1).into(),
+            ))),
+            Some(_) if is_hidden => {
+                unconfirmed("no commit has waited for a replica since the server's last reload")
+            }
             Some(_) => unconfirmed("no replica has received the last commit"),
             None => unconfirmed("the server reloads its settings during every commit"),
         }

@@ -23,7 +23,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) fn holder_id(connection: &Connection) -> Uuid {
     let random = Uuid::new_v4();
     let (first, second, third, rest) = random.as_fields();
-    Uuid::from_fields(connection.process_tag().unwrap_or(first), second, third, rest)
+    Uuid::from_fields(
+        connection.process_tag().unwrap_or(first),
+        second,
+        third,
+        rest,
+    )
 }
 
 /// What must stay the same while the holder's sessions are missing.
@@ -44,9 +49,18 @@ pub(super) struct Presence {
 
 impl Presence {
     /// Returns true, once, when the holder's sessions have been missing for `grace`.
-    pub(super) fn observe(&mut self, from: Viewpoint, has_session: bool, grace: Duration, now: Instant) -> bool {
+    pub(super) fn observe(
+        &mut self,
+        from: Viewpoint,
+        has_session: bool,
+        grace: Duration,
+        now: Instant,
+    ) -> bool {
         if has_session || self.seen_from != Some(from) {
-            *self = Presence { seen_from: has_session.then_some(from), missing: None };
+            *self = Presence {
+                seen_from: has_session.then_some(from),
+                missing: None,
+            };
             return false;
         }
         let (since, misses) = self.missing.get_or_insert((now, 0));
@@ -70,22 +84,37 @@ pub(super) async fn revoke_if_dead(
     expires: SystemTime,
 ) -> Result<bool, Error> {
     let sql = "SELECT host, coalesce(port, tls_port), port IS NULL FROM packhorse.member WHERE holder = $1";
-    let Some(member) = connection.query(sql, &[(&holder, Type::UUID)]).await?.pop() else { return Ok(false) };
-    let Some(port) = member.get::<_, Option<i32>>(1) else { return Ok(false) };
+    let Some(member) = connection.query(sql, &[(&holder, Type::UUID)]).await?.pop() else {
+        return Ok(false);
+    };
+    let Some(port) = member.get::<_, Option<i32>>(1) else {
+        return Ok(false);
+    };
     if answers(member.get(0), port as u16, member.get(2)).await {
         tracing::warn!("the holder has no database session but is running: waiting for its lease");
         return Ok(false);
     }
     tracing::warn!("the holder's database sessions have ended and it does not answer: taking over");
-    let sql = "UPDATE packhorse.node SET holder = NULL WHERE holder = $1 AND expires = $2 RETURNING id";
-    Ok(!connection.query(sql, &[(&holder, Type::UUID), (&expires, Type::TIMESTAMPTZ)]).await?.is_empty())
+    let sql =
+        "UPDATE packhorse.node SET holder = NULL WHERE holder = $1 AND expires = $2 RETURNING id";
+    Ok(!connection
+        .query(sql, &[(&holder, Type::UUID), (&expires, Type::TIMESTAMPTZ)])
+        .await?
+        .is_empty())
 }
 
 /// A port forwarder accepts and then closes for a dead process. A paused process accepts and stays silent.
 async fn answers(host: &str, port: u16, uses_tls: bool) -> bool {
-    let Ok(Ok(mut socket)) = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await else { return false };
-    let header = if uses_tls { b"AMQP\x02\x01\0\0" } else { b"AMQP\x03\x01\0\0" };
-    socket.write_all(header).await.is_ok() && !matches!(timeout(PROBE_TIMEOUT, socket.read_u8()).await, Ok(Err(_)))
+    let Ok(Ok(mut socket)) = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await else {
+        return false;
+    };
+    let header = if uses_tls {
+        b"AMQP\x02\x01\0\0"
+    } else {
+        b"AMQP\x03\x01\0\0"
+    };
+    socket.write_all(header).await.is_ok()
+        && !matches!(timeout(PROBE_TIMEOUT, socket.read_u8()).await, Ok(Err(_)))
 }
 
 #[cfg(test)]
@@ -95,7 +124,11 @@ mod tests {
     /// Polls every 100 ms. `+` finds a session, `-` finds none, and `r` finds none from a new session of the standby.
     fn ends_at(polls: &str) -> Vec<usize> {
         let (mut presence, start) = (Presence::default(), Instant::now());
-        let mut from = Viewpoint { holder: None, server_started: SystemTime::UNIX_EPOCH, backend: 0 };
+        let mut from = Viewpoint {
+            holder: None,
+            server_started: SystemTime::UNIX_EPOCH,
+            backend: 0,
+        };
         let ends = polls.char_indices().filter(|&(at, poll)| {
             from.backend += i32::from(poll == 'r');
             presence.observe(

@@ -33,13 +33,18 @@ impl Lease {
         }));
         lease.extend(sent_ms);
         let (runtime, shared) = (runtime()?, Arc::downgrade(&lease.0));
-        std::thread::Builder::new().name("lease".into()).spawn(move || runtime.block_on(keep(shared, connection)))?;
+        std::thread::Builder::new()
+            .name("lease".into())
+            .spawn(move || runtime.block_on(keep(shared, connection)))?;
         Ok(lease)
     }
 
     /// The last fifth of the lease is the margin in which clients are closed before a standby can claim.
     fn extend(&self, sent_ms: u64) {
-        self.0.valid_until.store(sent_ms + self.0.claim.duration.as_millis() as u64 * 4 / 5, SeqCst);
+        self.0.valid_until.store(
+            sent_ms + self.0.claim.duration.as_millis() as u64 * 4 / 5,
+            SeqCst,
+        );
     }
 
     async fn renew(&self, connection: &mut Connection) -> Result<(), Error> {
@@ -47,15 +52,21 @@ impl Lease {
             return Err(failure.clone());
         }
         let sent_ms = now_ms();
-        for (part, since) in [("the writer", &self.0.writing_since), ("a shard", &self.0.shards_alive_at)] {
+        for (part, since) in [
+            ("the writer", &self.0.writing_since),
+            ("a shard", &self.0.shards_alive_at),
+        ] {
             if sent_ms.saturating_sub(since.load(SeqCst)) > STUCK_MS {
                 self.try_locate(connection).await?;
-                return Err(ErrorKind::Unavailable.error(format!("{part} has been stuck for {} s", STUCK_MS / 1000)));
+                return Err(ErrorKind::Unavailable
+                    .error(format!("{part} has been stuck for {} s", STUCK_MS / 1000)));
             }
         }
         let ([node, holder], confirmed) = (self.key(), self.confirmed());
         let params = [node, holder, (&confirmed, Type::INT8)];
-        let row = connection.query_one("SELECT packhorse.renew($1, $2, $3)", &params).await?;
+        let row = connection
+            .query_one("SELECT packhorse.renew($1, $2, $3)", &params)
+            .await?;
         self.0.wanted.store(row.get(0), SeqCst);
         self.extend(sent_ms);
         Ok(())
@@ -73,7 +84,11 @@ impl Lease {
 }
 
 async fn keep(shared: Weak<Shared>, mut connection: Connection) {
-    while let Some(lease) = shared.upgrade().map(Lease).filter(|lease| lease.end().is_none()) {
+    while let Some(lease) = shared
+        .upgrade()
+        .map(Lease)
+        .filter(|lease| lease.end().is_none())
+    {
         let interval = (lease.0.claim.duration / 5).min(MAX_RENEWAL_INTERVAL);
         let result = lease.renew(&mut connection).await;
         let pause = match &result {

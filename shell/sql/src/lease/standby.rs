@@ -41,7 +41,9 @@ impl Replication {
 
     /// The inverse of [`Replication::name`].
     pub fn by_name(name: &str) -> Option<Replication> {
-        [Replication::Sync, Replication::External, Replication::Async].into_iter().find(|mode| mode.name() == name)
+        [Replication::Sync, Replication::External, Replication::Async]
+            .into_iter()
+            .find(|mode| mode.name() == name)
     }
 }
 
@@ -61,7 +63,12 @@ pub struct LeaseOptions {
 
 impl Default for LeaseOptions {
     fn default() -> LeaseOptions {
-        LeaseOptions { duration: Duration::from_secs(10), session_grace: None, replication: None, adopts: false }
+        LeaseOptions {
+            duration: Duration::from_secs(10),
+            session_grace: None,
+            replication: None,
+            adopts: false,
+        }
     }
 }
 
@@ -128,11 +135,19 @@ struct Candidate {
 
 impl Standby {
     /// Checks the server, and creates the schema and the node if necessary.
-    pub fn connect(database: &Database, name: &str, options: LeaseOptions) -> Result<Standby, Error> {
-        let (runtime, mut connection) = (runtime()?, Connection::for_heartbeats(database, "standby"));
+    pub fn connect(
+        database: &Database,
+        name: &str,
+        options: LeaseOptions,
+    ) -> Result<Standby, Error> {
+        let (runtime, mut connection) =
+            (runtime()?, Connection::for_heartbeats(database, "standby"));
         runtime.block_on(schema::prepare(&mut connection))?;
-        let sql = "SELECT current_setting('synchronous_standby_names') <> '', packhorse.ensure_node($1)";
-        let has_replica = runtime.block_on(connection.query_one(sql, &[(&name, Type::TEXT)]))?.get(0);
+        let sql =
+            "SELECT current_setting('synchronous_standby_names') <> '', packhorse.ensure_node($1)";
+        let has_replica = runtime
+            .block_on(connection.query_one(sql, &[(&name, Type::TEXT)]))?
+            .get(0);
         let replication = match options.replication {
             Some(replication) => replication,
             None if database.allows_fsync_off() => Replication::External,
@@ -162,7 +177,11 @@ impl Standby {
 
     /// Returns the pause between polls.
     pub fn poll_interval(&self) -> Duration {
-        let longest = if self.candidate.presence.is_missing() { ALERT_POLL_INTERVAL } else { MAX_POLL_INTERVAL };
+        let longest = if self.candidate.presence.is_missing() {
+            ALERT_POLL_INTERVAL
+        } else {
+            MAX_POLL_INTERVAL
+        };
         (self.candidate.options.duration / 20).min(longest)
     }
 
@@ -172,7 +191,8 @@ impl Standby {
     /// An adopter gets [`ErrorKind::InUse`] when the node turns out to have a live holder.
     pub fn poll(&mut self) -> Result<Option<Lease>, Error> {
         let result = self.runtime.block_on(self.candidate.poll());
-        result.inspect_err(|_| (self.candidate.silence, self.candidate.presence) = Default::default())
+        result
+            .inspect_err(|_| (self.candidate.silence, self.candidate.presence) = Default::default())
     }
 
     fn acquire(mut self) -> Result<Lease, Error> {
@@ -182,7 +202,8 @@ impl Standby {
                 return Ok(lease);
             }
             let pause = self.poll_interval();
-            self.runtime.block_on(async { tokio::time::sleep(pause).await });
+            self.runtime
+                .block_on(async { tokio::time::sleep(pause).await });
         }
     }
 }
@@ -200,7 +221,12 @@ impl Lease {
     pub fn seize(database: &Database, name: &str) -> Result<Lease, Error> {
         let mut standby = Standby::connect(database, name, LeaseOptions::default())?;
         let revoke = "UPDATE packhorse.node SET holder = NULL WHERE name = $1";
-        standby.runtime.block_on(standby.candidate.connection.query(revoke, &[(&name, Type::TEXT)]))?;
+        standby.runtime.block_on(
+            standby
+                .candidate
+                .connection
+                .query(revoke, &[(&name, Type::TEXT)]),
+        )?;
         standby.acquire()
     }
 }
@@ -215,26 +241,47 @@ impl Candidate {
                 coalesce(date_part('epoch', now()) * 1000 - nullif(wall_ms, 0), 0)::int8 AS age_ms
             FROM packhorse.meta LEFT JOIN packhorse.node ON name = $1
             LEFT JOIN LATERAL (SELECT * FROM packhorse.tip WHERE tip.node = id ORDER BY block DESC LIMIT 1) tip ON true";
-        let node = self.connection.query_one(sql, &[(&self.name, Type::TEXT)]).await?;
+        let node = self
+            .connection
+            .query_one(sql, &[(&self.name, Type::TEXT)])
+            .await?;
         self.check(&node).await?;
-        self.last_write.observe(node.try_get("wall_ms")?, node.get("age_ms"), now_ms() as i64);
+        self.last_write.observe(
+            node.try_get("wall_ms")?,
+            node.get("age_ms"),
+            now_ms() as i64,
+        );
         let (holder, expires): (Option<Uuid>, _) = (node.get("holder"), node.get("expires"));
-        let is_silent = self.silence.observe(expires).as_millis() >= node.get::<_, i32>("lease_ms") as u128;
+        let is_silent =
+            self.silence.observe(expires).as_millis() >= node.get::<_, i32>("lease_ms") as u128;
         if holder.is_none() || holder == self.attempt || is_silent {
             return self.claim(&node).await;
         }
-        let from = Viewpoint { holder, server_started: node.get("server_started"), backend: node.get("backend") };
+        let from = Viewpoint {
+            holder,
+            server_started: node.get("server_started"),
+            backend: node.get("backend"),
+        };
         if let Some(grace) = self.options.session_grace
-            && self.presence.observe(from, node.get("has_session"), grace, Instant::now())
+            && self
+                .presence
+                .observe(from, node.get("has_session"), grace, Instant::now())
             && presence::revoke_if_dead(&mut self.connection, holder, expires).await?
         {
             return self.claim(&node).await;
         }
         if node.get("adopted") && !self.options.adopts {
             let sql = "UPDATE packhorse.node SET wanted = true WHERE name = $1 AND adopted AND NOT wanted";
-            self.connection.query(sql, &[(&self.name, Type::TEXT)]).await?;
-        } else if (self.is_offline || self.options.adopts) && *self.first_expiry.get_or_insert(expires) != expires {
-            return Err(ErrorKind::InUse.error(format!("node {:?} is in use; stop its brokers first", self.name)));
+            self.connection
+                .query(sql, &[(&self.name, Type::TEXT)])
+                .await?;
+        } else if (self.is_offline || self.options.adopts)
+            && *self.first_expiry.get_or_insert(expires) != expires
+        {
+            return Err(ErrorKind::InUse.error(format!(
+                "node {:?} is in use; stop its brokers first",
+                self.name
+            )));
         }
         Ok(None)
     }
@@ -246,14 +293,24 @@ impl Candidate {
             return Err(rewind::refusal(loss));
         }
         let number = |column| node.get::<_, Option<i64>>(column).unwrap_or(0);
-        self.seen = self.seen.max((node.get("rewind_accepted"), number("confirmed")));
+        self.seen = self
+            .seen
+            .max((node.get("rewind_accepted"), number("confirmed")));
         if number("block") < self.seen.1 {
-            return Err(rewind::report(&mut self.connection, &self.name, number("block"), self.seen.1).await);
+            return Err(rewind::report(
+                &mut self.connection,
+                &self.name,
+                number("block"),
+                self.seen.1,
+            )
+            .await);
         }
         let problem = match node.get("state") {
             Some("active") => return Ok(()),
             Some(_) if self.is_offline => return Ok(()),
-            Some("sealed") => "is sealed, because it was migrated to another store; serve from that store",
+            Some("sealed") => {
+                "is sealed, because it was migrated to another store; serve from that store"
+            }
             Some(_) => "is incomplete; run `packhorse store migrate` again to finish the migration",
             None => "is no longer in the database; start again to create it",
         };
@@ -263,8 +320,12 @@ impl Candidate {
     async fn claim(&mut self, node: &Row) -> Result<Option<Lease>, Error> {
         let (id, expires): (i32, SystemTime) = (node.get("id"), node.get("expires"));
         // A delayed claim cannot win later, because any claim changes the expiry that it names.
-        let holder = self.attempt.filter(|attempt| node.get::<_, Option<Uuid>>("holder") == Some(*attempt));
-        let holder = *self.attempt.insert(holder.unwrap_or_else(|| presence::holder_id(&self.connection)));
+        let holder = self
+            .attempt
+            .filter(|attempt| node.get::<_, Option<Uuid>>("holder") == Some(*attempt));
+        let holder = *self
+            .attempt
+            .insert(holder.unwrap_or_else(|| presence::holder_id(&self.connection)));
         let sql = "
             SELECT won.run, won.first_block, previous.orderly IS NOT FALSE AS orderly, previous.crashed IS TRUE AS crashed,
                 (SELECT concat_ws('-', oid, meta.tableoid, extract(epoch FROM rewind_accepted))
@@ -272,7 +333,9 @@ impl Candidate {
             FROM packhorse.claim($1, $2, $3, $4, $5, $6) won
             LEFT JOIN packhorse.run previous ON previous.node = $1 AND previous.run = won.run - 1";
         let replication = match self.replication {
-            Replication::External if self.connection.database().allows_fsync_off() => "external-without-fsync",
+            Replication::External if self.connection.database().allows_fsync_off() => {
+                "external-without-fsync"
+            }
             replication => replication.name(),
         };
         let params: [Param<'_>; 6] = [
@@ -284,7 +347,9 @@ impl Candidate {
             (&self.options.adopts, Type::BOOL),
         ];
         let sent_ms = now_ms();
-        let Some(won) = self.connection.query(sql, &params).await?.pop() else { return Ok(None) };
+        let Some(won) = self.connection.query(sql, &params).await?.pop() else {
+            return Ok(None);
+        };
         let first_block: i64 = won.get("first_block");
         let wrote_since_poll = first_block > node.get::<_, i64>("block") + 1;
         let claim = Claim {
@@ -296,7 +361,11 @@ impl Candidate {
             run: won.get::<_, i64>("run") as u64,
             previous_run_orderly: won.get("orderly"),
             previous_run_crashed: won.get("crashed"),
-            last_write_ms: if wrote_since_poll { sent_ms as i64 } else { self.last_write.at_ms },
+            last_write_ms: if wrote_since_poll {
+                sent_ms as i64
+            } else {
+                self.last_write.at_ms
+            },
             duration: self.options.duration,
             replication: self.replication,
             rewind_accepted: node.get("rewind_accepted"),
@@ -311,9 +380,12 @@ mod tests {
     #[test]
     fn a_step_of_the_database_clock_does_not_age_the_last_write() {
         let (mut last, hour) = (super::LastWrite::default(), 3_600_000);
-        for (stamp, age_ms, now_ms, expected) in
-            [(1, 300, 1000, 700), (1, hour, 1500, 700), (2, hour, 2000, 1500), (3, -hour, 2500, 2500)]
-        {
+        for (stamp, age_ms, now_ms, expected) in [
+            (1, 300, 1000, 700),
+            (1, hour, 1500, 700),
+            (2, hour, 2000, 1500),
+            (3, -hour, 2500, 2500),
+        ] {
             last.observe(stamp, age_ms, now_ms);
             assert_eq!(last.at_ms, expected);
         }

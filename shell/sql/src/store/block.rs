@@ -47,12 +47,20 @@ pub(super) struct Span {
 impl Span {
     pub(super) fn new(queue: QueueId, first: Sequence, last: Sequence) -> Span {
         let max = i64::MAX as u64;
-        Span { queue: queue.0, first: first.min(max), last: last.min(max) }
+        Span {
+            queue: queue.0,
+            first: first.min(max),
+            last: last.min(max),
+        }
     }
 
     /// Returns the span of `count` messages, unless that is 0.
     pub(super) fn counted(queue: QueueId, first: Sequence, count: u64) -> Option<Span> {
-        Some(Span::new(queue, first, first.saturating_add(count.checked_sub(1)?)))
+        Some(Span::new(
+            queue,
+            first,
+            first.saturating_add(count.checked_sub(1)?),
+        ))
     }
 
     /// Appends `next` if it follows directly.
@@ -195,20 +203,34 @@ impl Block {
 
     /// Returns the queue and range of all touched messages, and whether they end up deleted.
     pub(super) fn touched(&self) -> impl Iterator<Item = (u64, Range<Sequence>, bool)> {
-        let runs = self.touched.iter().flat_map(|(queue, runs)| runs.iter_from(0).map(|run| (*queue, run)));
+        let runs = self
+            .touched
+            .iter()
+            .flat_map(|(queue, runs)| runs.iter_from(0).map(|run| (*queue, run)));
         runs.map(|(queue, run)| (queue, run.keys(), run.tag % STEPS == Step::Delete as i32))
     }
 
     /// Returns the first round whose `step` follows everything that has touched `spans`.
     fn schedule(&mut self, step: Step, spans: &[Span]) -> i32 {
         let earlier = spans.iter().flat_map(|span| {
-            let runs = self.touched.get(&span.queue).into_iter().flat_map(|runs| runs.iter_from(span.first));
-            runs.take_while(|run| run.first <= span.last).map(|run| run.tag)
+            let runs = self
+                .touched
+                .get(&span.queue)
+                .into_iter()
+                .flat_map(|runs| runs.iter_from(span.first));
+            runs.take_while(|run| run.first <= span.last)
+                .map(|run| run.tag)
         });
-        let round = earlier.max().map_or(0, |last| (last + STEPS - step as i32) / STEPS);
+        let round = earlier
+            .max()
+            .map_or(0, |last| (last + STEPS - step as i32) / STEPS);
         for &Span { queue, first, last } in spans {
-            let run =
-                Run { first, count: (last + 1).saturating_sub(first), value: first, tag: round * STEPS + step as i32 };
+            let run = Run {
+                first,
+                count: (last + 1).saturating_sub(first),
+                value: first,
+                tag: round * STEPS + step as i32,
+            };
             self.rows = self.rows.saturating_add(run.count);
             self.touched.entry(queue).or_default().insert(run);
         }
@@ -222,22 +244,43 @@ impl Block {
             Location::Inline(bytes) => (bytes.len() as i64, None, Some(bytes)),
             Location::Body { id, length } => (length as i64, Some(id), None),
         };
-        let (queue, sequence, level) = (key.queue.0 as i64, key.sequence as i64, head.level().into());
+        let (queue, sequence, level) =
+            (key.queue.0 as i64, key.sequence as i64, head.level().into());
         let head = head_bytes(head);
-        self.inserts.push(Insert { round, queue, sequence, head, level, volatile, length, body, bytes });
+        self.inserts.push(Insert {
+            round,
+            queue,
+            sequence,
+            head,
+            level,
+            volatile,
+            length,
+            body,
+            bytes,
+        });
     }
 
     pub(super) fn change(&mut self, span: impl Into<Span>, change: Change) {
         let span = span.into();
         let round = match change {
-            Change::Relocate { to_queue, to_sequence, .. } => {
-                self.schedule(Step::Change, &[span, Span::new(QueueId(to_queue), to_sequence, to_sequence)])
-            }
+            Change::Relocate {
+                to_queue,
+                to_sequence,
+                ..
+            } => self.schedule(
+                Step::Change,
+                &[span, Span::new(QueueId(to_queue), to_sequence, to_sequence)],
+            ),
             _ => self.schedule(Step::Change, &[span]),
         };
-        self.more.changes.resize_with(self.rounds as usize, Vec::new);
+        self.more
+            .changes
+            .resize_with(self.rounds as usize, Vec::new);
         let changes = &mut self.more.changes[round as usize];
-        if !changes.last_mut().is_some_and(|last| last.change == change && last.span.try_extend(span)) {
+        if !changes
+            .last_mut()
+            .is_some_and(|last| last.change == change && last.span.try_extend(span))
+        {
             changes.push(SpanChange { span, change });
         }
     }
@@ -245,18 +288,30 @@ impl Block {
     pub(super) fn delete(&mut self, span: impl Into<Span>) {
         let span = span.into();
         let round = self.schedule(Step::Delete, &[span]);
-        if !self.deletes.last_mut().is_some_and(|last| last.0 == round && last.1.try_extend(span)) {
+        if !self
+            .deletes
+            .last_mut()
+            .is_some_and(|last| last.0 == round && last.1.try_extend(span))
+        {
             self.deletes.push((round, span));
         }
     }
 
     /// Adds a row to `body`. A large body has no bytes there.
     pub(super) fn add_body(&mut self, id: i64, bytes: Option<Bytes>) {
-        self.pieces.push(Piece { body: id, start: None, bytes });
+        self.pieces.push(Piece {
+            body: id,
+            start: None,
+            bytes,
+        });
     }
 
     pub(super) fn add_chunk(&mut self, body: i64, start: u64, bytes: Bytes) {
-        self.pieces.push(Piece { body, start: Some(start as i64), bytes: Some(bytes) });
+        self.pieces.push(Piece {
+            body,
+            start: Some(start as i64),
+            bytes: Some(bytes),
+        });
     }
 
     /// Returns when the block is durable. The first `inserted` rows are in a transaction that the fence has adopted.
@@ -268,7 +323,9 @@ impl Block {
         on_full: impl FnMut(bool),
     ) -> Result<(), Error> {
         if self.needs_steps() {
-            let steps = async |transaction: &mut Transaction<'_>| self.apply_in_steps(transaction, broker_ms).await;
+            let steps = async |transaction: &mut Transaction<'_>| {
+                self.apply_in_steps(transaction, broker_ms).await
+            };
             return fence.commit_in_steps(steps, on_full).await;
         }
         let send = async |fence: &mut Fence, tip| {
@@ -278,10 +335,24 @@ impl Block {
         fence.commit_once(send, on_full).await
     }
 
-    async fn send(&self, fence: &mut Fence, tip: i64, broker_ms: u64, inserts: &[Insert]) -> Result<(), Error> {
-        let Block { rounds, deletes, pieces, more, .. } = self;
-        let with_pages =
-            more.pages.as_ref().map(|_| format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')"));
+    async fn send(
+        &self,
+        fence: &mut Fence,
+        tip: i64,
+        broker_ms: u64,
+        inserts: &[Insert],
+    ) -> Result<(), Error> {
+        let Block {
+            rounds,
+            deletes,
+            pieces,
+            more,
+            ..
+        } = self;
+        let with_pages = more
+            .pages
+            .as_ref()
+            .map(|_| format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')"));
         let more = json(more);
         let params: [Param<'_>; _] = [
             (&(broker_ms as i64), Type::INT8),
@@ -290,23 +361,49 @@ impl Block {
             (&column(inserts, |row| row.round), Type::INT4_ARRAY),
             (&column(inserts, |row| row.queue), Type::INT8_ARRAY),
             (&column(inserts, |row| row.sequence), Type::INT8_ARRAY),
-            (&column(inserts, |row| row.head.as_slice()), Type::BYTEA_ARRAY),
+            (
+                &column(inserts, |row| row.head.as_slice()),
+                Type::BYTEA_ARRAY,
+            ),
             (&column(inserts, |row| row.level), Type::INT2_ARRAY),
             (&column(inserts, |row| row.volatile), Type::BOOL_ARRAY),
             (&column(inserts, |row| row.length), Type::INT8_ARRAY),
             (&column(inserts, |row| row.body), Type::INT8_ARRAY),
-            (&column(inserts, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
-            (&column(inserts, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
+            (
+                &column(inserts, |row| row.bytes.as_deref().map(checksum)),
+                Type::INT4_ARRAY,
+            ),
+            (
+                &column(inserts, |row| row.bytes.as_deref()),
+                Type::BYTEA_ARRAY,
+            ),
             (&column(deletes, |(round, _)| *round), Type::INT4_ARRAY),
-            (&column(deletes, |(_, span)| span.queue as i64), Type::INT8_ARRAY),
-            (&column(deletes, |(_, span)| span.first as i64), Type::INT8_ARRAY),
-            (&column(deletes, |(_, span)| span.last as i64), Type::INT8_ARRAY),
+            (
+                &column(deletes, |(_, span)| span.queue as i64),
+                Type::INT8_ARRAY,
+            ),
+            (
+                &column(deletes, |(_, span)| span.first as i64),
+                Type::INT8_ARRAY,
+            ),
+            (
+                &column(deletes, |(_, span)| span.last as i64),
+                Type::INT8_ARRAY,
+            ),
             (&column(pieces, |row| row.body), Type::INT8_ARRAY),
             (&column(pieces, |row| row.start), Type::INT8_ARRAY),
-            (&column(pieces, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
-            (&column(pieces, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
+            (
+                &column(pieces, |row| row.bytes.as_deref().map(checksum)),
+                Type::INT4_ARRAY,
+            ),
+            (
+                &column(pieces, |row| row.bytes.as_deref()),
+                Type::BYTEA_ARRAY,
+            ),
         ];
-        fence.send(tip, with_pages.as_deref().unwrap_or(APPLY), &params).await
+        fence
+            .send(tip, with_pages.as_deref().unwrap_or(APPLY), &params)
+            .await
     }
 }
 
@@ -322,12 +419,29 @@ mod tests {
     #[test]
     fn only_changes_to_the_same_message_need_another_round() {
         let mut block = Block::default();
-        let mut round = |step, first, last| block.schedule(step, &[Span::new(QueueId(1), first, last)]);
+        let mut round =
+            |step, first, last| block.schedule(step, &[Span::new(QueueId(1), first, last)]);
         for n in 0..100 {
-            assert_eq!((round(Step::Insert, n, n), round(Step::Change, n, n), round(Step::Delete, n, n)), (0, 0, 0));
+            assert_eq!(
+                (
+                    round(Step::Insert, n, n),
+                    round(Step::Change, n, n),
+                    round(Step::Delete, n, n)
+                ),
+                (0, 0, 0)
+            );
         }
         assert_eq!(round(Step::Insert, 7, 7), 1);
-        assert_eq!((round(Step::Change, 0, 50), round(Step::Change, 50, 60)), (1, 2));
-        assert_eq!((round(Step::Insert, 100, 100), round(Step::Delete, 0, u64::MAX)), (0, 2));
+        assert_eq!(
+            (round(Step::Change, 0, 50), round(Step::Change, 50, 60)),
+            (1, 2)
+        );
+        assert_eq!(
+            (
+                round(Step::Insert, 100, 100),
+                round(Step::Delete, 0, u64::MAX)
+            ),
+            (0, 2)
+        );
     }
 }

@@ -82,32 +82,89 @@ impl Ledger {
 
     fn add_op(&mut self, op: Op) {
         match op {
-            Op::Enqueue { queue, sequence, head, content, volatile } => {
+            Op::Enqueue {
+                queue,
+                sequence,
+                head,
+                content,
+                volatile,
+            } => {
                 self.enqueue(EntryKey { queue, sequence }, &head, content, volatile);
             }
-            Op::Reinsert { entry, head, content } => self.enqueue(entry, &head, content, false),
-            Op::Acknowledge { queue, first, last } => self.block.delete(Span::new(queue, first, last)),
-            Op::Redeliver { entry, deliveries, attempts, overlay } => {
-                let redelivery = StoredRedelivery::new(Redelivery { deliveries, attempts, overlay });
+            Op::Reinsert {
+                entry,
+                head,
+                content,
+            } => self.enqueue(entry, &head, content, false),
+            Op::Acknowledge { queue, first, last } => {
+                self.block.delete(Span::new(queue, first, last))
+            }
+            Op::Redeliver {
+                entry,
+                deliveries,
+                attempts,
+                overlay,
+            } => {
+                let redelivery = StoredRedelivery::new(Redelivery {
+                    deliveries,
+                    attempts,
+                    overlay,
+                });
                 self.block.change(entry, Change::Redeliver(redelivery));
             }
-            Op::Relocate { from, to, .. } if !self.queues.contains(from.queue) || !self.queues.contains(to.queue) => {
+            Op::Relocate { from, to, .. }
+                if !self.queues.contains(from.queue) || !self.queues.contains(to.queue) =>
+            {
                 self.block.delete(from);
             }
-            Op::Relocate { from, to, head, deliveries, attempts, overlay } => {
+            Op::Relocate {
+                from,
+                to,
+                head,
+                deliveries,
+                attempts,
+                overlay,
+            } => {
                 let (to_queue, to_sequence, level) = (to.queue.0, to.sequence, head.level());
                 let (head, overlay) = (Hex(head), StoredOverlay::new(*overlay));
                 self.block.change(
                     from,
-                    Change::Relocate { to_queue, to_sequence, head, level, deliveries, attempts, overlay },
+                    Change::Relocate {
+                        to_queue,
+                        to_sequence,
+                        head,
+                        level,
+                        deliveries,
+                        attempts,
+                        overlay,
+                    },
                 );
             }
-            Op::DispatchMark { queue, first, count } => self.queues.mark(queue, first, count),
+            Op::DispatchMark {
+                queue,
+                first,
+                count,
+            } => self.queues.mark(queue, first, count),
             Op::ClearMarks { queue } => self.queues.clear_marks(queue),
-            Op::ExactMark { queue, first, last, at_ms } => {
-                self.block.change(Span::new(queue, first, last), Change::ExactMark { marked_ms: at_ms.cast_signed() });
+            Op::ExactMark {
+                queue,
+                first,
+                last,
+                at_ms,
+            } => {
+                self.block.change(
+                    Span::new(queue, first, last),
+                    Change::ExactMark {
+                        marked_ms: at_ms.cast_signed(),
+                    },
+                );
             }
-            Op::QueueCreate { id, name, settings, reserved } => {
+            Op::QueueCreate {
+                id,
+                name,
+                settings,
+                reserved,
+            } => {
                 self.queues.create(id, name, settings, reserved);
                 let next = (!id.is_transient()).then(|| id.serial() + 1);
                 self.block.more.next_queue = self.block.more.next_queue.max(next);
@@ -115,9 +172,17 @@ impl Ledger {
             Op::QueueChange { id, settings } => self.queues.change(id, settings),
             Op::QueueDelete { id } => self.delete_queue(id),
             Op::Reserve { queue, up_to } => self.queues.reserve(queue, up_to),
-            Op::Producer { queue, .. } | Op::DuplicateId { queue, .. } if !self.queues.contains(queue) => {}
-            Op::Producer { queue, producer, floor, stored, at_ms } => {
-                self.history.record_number(queue, producer.0, floor, stored, at_ms);
+            Op::Producer { queue, .. } | Op::DuplicateId { queue, .. }
+                if !self.queues.contains(queue) => {}
+            Op::Producer {
+                queue,
+                producer,
+                floor,
+                stored,
+                at_ms,
+            } => {
+                self.history
+                    .record_number(queue, producer.0, floor, stored, at_ms);
             }
             Op::DuplicateId { queue, id, at_ms } => self.history.record_id(queue, id.0, at_ms),
             Op::TxOps(ops) => self.write_work(ops.txn, ops.queue, ops.ops),
@@ -155,7 +220,11 @@ impl Ledger {
 
     fn define(&mut self, Meta { kind, key, value }: Meta) {
         match value {
-            Some(value) => self.definitions.insert(Definition { kind, key: Hex(key), value: Hex(value) }),
+            Some(value) => self.definitions.insert(Definition {
+                kind,
+                key: Hex(key),
+                value: Hex(value),
+            }),
             None => drop(self.definitions.remove(&(kind, key))),
         }
     }

@@ -26,23 +26,45 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     while let Some((shard, read)) = reads.recv().await {
         let event = match read {
-            Read::Bodies(load) => loaded(load, &read_bodies(&mut reader, load, Some(load.level.into()), None).await?),
-            Read::Entries(load @ LoadEntries { queue, level, first, last, count }) => {
-                let messages = Message::read(&mut reader, queue, Some(level), first..=last, count).await?;
+            Read::Bodies(load) => loaded(
+                load,
+                &read_bodies(&mut reader, load, Some(load.level.into()), None).await?,
+            ),
+            Read::Entries(
+                load @ LoadEntries {
+                    queue,
+                    level,
+                    first,
+                    last,
+                    count,
+                },
+            ) => {
+                let messages =
+                    Message::read(&mut reader, queue, Some(level), first..=last, count).await?;
                 let entries = messages.into_iter().map(|message| message.entry).collect();
                 Event::EntriesLoaded(Box::new(LoadedEntries { load, entries }))
             }
-            Read::Export(load, txn) => loaded(load, &read_bodies(&mut reader, load, None, txn).await?),
-            Read::Large(load) => Event::LargeLoaded { token: load.token, bytes: read_large(&mut reader, load).await? },
+            Read::Export(load, txn) => {
+                loaded(load, &read_bodies(&mut reader, load, None, txn).await?)
+            }
+            Read::Large(load) => Event::LargeLoaded {
+                token: load.token,
+                bytes: read_large(&mut reader, load).await?,
+            },
         };
-        shared.complete(Completion { requests: 1, bytes: 0, events: vec![(shard, event)] });
+        shared.complete(Completion {
+            requests: 1,
+            bytes: 0,
+            events: vec![(shard, event)],
+        });
     }
     Ok(())
 }
 
 /// Takes a row of key, checksum and content.
 fn verified(row: &Row) -> Option<&[u8]> {
-    row.get::<_, Option<&[u8]>>(2).filter(|bytes| row.get::<_, Option<i32>>(1) == Some(checksum(bytes)))
+    row.get::<_, Option<&[u8]>>(2)
+        .filter(|bytes| row.get::<_, Option<i32>>(1) == Some(checksum(bytes)))
 }
 
 async fn read_bodies(
@@ -59,7 +81,12 @@ async fn read_bodies(
         (&i64::from(load.bytes), Type::INT8),
         (&txn.map(|txn| txn.to_bytes().to_vec()), Type::BYTEA),
     ];
-    reader.query("SELECT * FROM packhorse.load($1, $4, $5, $6, $7, $8, $9)", &params).await
+    reader
+        .query(
+            "SELECT * FROM packhorse.load($1, $4, $5, $6, $7, $8, $9)",
+            &params,
+        )
+        .await
 }
 
 fn loaded(load: Load, rows: &[Row]) -> Event {
@@ -68,16 +95,31 @@ fn loaded(load: Load, rows: &[Row]) -> Event {
     let bodies = rows.iter().zip(contents).map(|(row, content)| {
         let range = content.map(|bytes| (buffer.len() as u32, bytes.len() as u32));
         buffer.extend_from_slice(content.unwrap_or_default());
-        LoadedBody { sequence: row.get::<_, i64>(0) as u64, range }
+        LoadedBody {
+            sequence: row.get::<_, i64>(0) as u64,
+            range,
+        }
     });
-    Event::Loaded(Box::new(Loaded { load, bodies: bodies.collect(), buffer: buffer.into() }))
+    Event::Loaded(Box::new(Loaded {
+        load,
+        bodies: bodies.collect(),
+        buffer: buffer.into(),
+    }))
 }
 
 async fn read_large(reader: &mut Reader, load: LoadLarge) -> Result<Option<Bytes>, Error> {
     let (id, from) = (load.id.0 as i64, load.offset as i64);
-    let params: [Param<'_>; _] =
-        [(&id, Type::INT8), (&from, Type::INT8), (&(from + i64::from(load.length)), Type::INT8)];
-    let chunks = reader.query("SELECT * FROM packhorse.load_chunks($1, $4, $5, $6)", &params).await?;
+    let params: [Param<'_>; _] = [
+        (&id, Type::INT8),
+        (&from, Type::INT8),
+        (&(from + i64::from(load.length)), Type::INT8),
+    ];
+    let chunks = reader
+        .query(
+            "SELECT * FROM packhorse.load_chunks($1, $4, $5, $6)",
+            &params,
+        )
+        .await?;
     Ok(join(&chunks, from, load.length as usize))
 }
 

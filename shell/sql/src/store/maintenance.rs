@@ -40,7 +40,9 @@ impl Alarms {
 
     /// Raises, updates or clears an alarm.
     pub(super) fn set(&self, code: &'static str, text: Option<String>) {
-        let Some(text) = text else { return drop(self.lock().remove(code)) };
+        let Some(text) = text else {
+            return drop(self.lock().remove(code));
+        };
         if self.lock().insert(code, text.clone()).is_none() {
             tracing::warn!("{text}");
         }
@@ -51,7 +53,10 @@ impl Alarms {
     }
 }
 
-pub(super) async fn run(tasks: &Tasks, requests: UnboundedReceiver<(Arc<str>, OutboxRequest)>) -> Result<(), Error> {
+pub(super) async fn run(
+    tasks: &Tasks,
+    requests: UnboundedReceiver<(Arc<str>, OutboxRequest)>,
+) -> Result<(), Error> {
     let reader = AsyncMutex::new(Reader::new(&tasks.lease));
     tokio::try_join!(
         sweep(tasks, &reader),
@@ -67,7 +72,12 @@ pub(super) async fn run(tasks: &Tasks, requests: UnboundedReceiver<(Arc<str>, Ou
 async fn sweep(tasks: &Tasks, reader: &AsyncMutex<Reader>) -> Result<(), Error> {
     let (mut has_garbage, mut checked_at_block) = (false, None);
     loop {
-        sleep(if has_garbage { SWEEP_INTERVAL } else { GARBAGE_INTERVAL }).await;
+        sleep(if has_garbage {
+            SWEEP_INTERVAL
+        } else {
+            GARBAGE_INTERVAL
+        })
+        .await;
         let block = Some(tasks.lease.confirmed());
         if block == checked_at_block {
             continue;

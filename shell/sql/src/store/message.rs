@@ -33,13 +33,28 @@ impl Details {
     /// Returns the delivery count and blame after a restart. `marked` says whether a dispatch mark covers the message.
     fn after_restart(&self, marked: bool, crashed_ms: Option<u64>) -> (u32, Option<u32>) {
         // A suspect is only dispatched under an exact mark.
-        let delivered = if self.blame.is_some() { self.marked_ms.is_some() } else { marked };
+        let delivered = if self.blame.is_some() {
+            self.marked_ms.is_some()
+        } else {
+            marked
+        };
         let blame = crashed_ms.and_then(|crashed_ms| match self.blame {
-            Some(blame) => Some(Blame(blame).after_crash(self.marked_ms.map(i64::cast_unsigned), crashed_ms).0),
+            Some(blame) => Some(
+                Blame(blame)
+                    .after_crash(self.marked_ms.map(i64::cast_unsigned), crashed_ms)
+                    .0,
+            ),
             None => marked.then_some(0),
         });
         let interrupted = packhorse_store::after_interruption(self.deliveries, self.attempts);
-        (if delivered { interrupted } else { self.deliveries }, blame)
+        (
+            if delivered {
+                interrupted
+            } else {
+                self.deliveries
+            },
+            blame,
+        )
     }
 }
 
@@ -50,15 +65,20 @@ pub(super) struct Message {
 
 impl Message {
     pub(super) fn key_of(row: &Row) -> EntryKey {
-        EntryKey { queue: QueueId(row.get::<_, i64>(0) as u64), sequence: row.get::<_, i64>(1) as u64 }
+        EntryKey {
+            queue: QueueId(row.get::<_, i64>(0) as u64),
+            sequence: row.get::<_, i64>(1) as u64,
+        }
     }
 
     /// Takes a row of `packhorse.scan` or `packhorse.scan_range`.
     pub(super) fn parse(row: &Row) -> Result<Message, Error> {
         let key = Message::key_of(row);
-        let head = Head::decode(row.get(2)).ok_or_else(|| damaged("ref", format_args!("invalid head of {key}")))?;
-        let mut details =
-            row.get::<_, Option<&str>>(4).map_or_else(|| Ok(Details::default()), |json| parse_row("ref", json))?;
+        let head = Head::decode(row.get(2))
+            .ok_or_else(|| damaged("ref", format_args!("invalid head of {key}")))?;
+        let mut details = row
+            .get::<_, Option<&str>>(4)
+            .map_or_else(|| Ok(Details::default()), |json| parse_row("ref", json))?;
         let entry = RecoveredEntry {
             key,
             head,
@@ -79,7 +99,8 @@ impl Message {
         range: RangeInclusive<Sequence>,
         count: u32,
     ) -> Result<Vec<Message>, Error> {
-        let [first, last] = [range.start(), range.end()].map(|bound| i64::try_from(*bound).unwrap_or(i64::MAX));
+        let [first, last] =
+            [range.start(), range.end()].map(|bound| i64::try_from(*bound).unwrap_or(i64::MAX));
         let params: [Param<'_>; _] = [
             (&(queue.0 as i64), Type::INT8),
             (&level.map(i16::from), Type::INT2),
@@ -87,7 +108,12 @@ impl Message {
             (&last, Type::INT8),
             (&i64::from(count), Type::INT8),
         ];
-        let rows = reader.query("SELECT * FROM packhorse.scan_range($1, $4, $5, $6, $7, $8)", &params).await?;
+        let rows = reader
+            .query(
+                "SELECT * FROM packhorse.scan_range($1, $4, $5, $6, $7, $8)",
+                &params,
+            )
+            .await?;
         rows.iter().map(Message::parse).collect()
     }
 
@@ -100,7 +126,13 @@ impl Message {
     }
 
     fn is_withheld(&self) -> bool {
-        self.details.held || self.details.moving || self.entry.overlay.as_ref().is_some_and(|overlay| overlay.leaves())
+        self.details.held
+            || self.details.moving
+            || self
+                .entry
+                .overlay
+                .as_ref()
+                .is_some_and(|overlay| overlay.leaves())
     }
 
     /// Returns whether a start may leave the message in a page.
@@ -110,16 +142,27 @@ impl Message {
 
     pub(super) fn origin(&self) -> Option<OriginRun> {
         let (sequence, Hex(route)) = (self.entry.key.sequence, self.details.route.as_ref()?);
-        Some(Run::single(sequence, sequence.wrapping_add_signed(self.details.origin_offset?), route.clone()))
+        Some(Run::single(
+            sequence,
+            sequence.wrapping_add_signed(self.details.origin_offset?),
+            route.clone(),
+        ))
     }
 
     /// Applies a restart. Returns the change to the row, if any.
     pub(super) fn restart(&mut self, marked: bool, crashed_ms: Option<u64>) -> Option<Change> {
         let row = &self.details;
-        let (deliveries, blame) =
-            if self.is_withheld() { (row.deliveries, None) } else { row.after_restart(marked, crashed_ms) };
+        let (deliveries, blame) = if self.is_withheld() {
+            (row.deliveries, None)
+        } else {
+            row.after_restart(marked, crashed_ms)
+        };
         let has_changed = (deliveries, blame, None) != (row.deliveries, row.blame, row.marked_ms);
-        (self.entry.deliveries, self.entry.suspect, self.details.blame) = (deliveries, blame.map(Blame), blame);
+        (
+            self.entry.deliveries,
+            self.entry.suspect,
+            self.details.blame,
+        ) = (deliveries, blame.map(Blame), blame);
         has_changed.then_some(Change::Restart { deliveries, blame })
     }
 }

@@ -60,23 +60,43 @@ impl Settlement {
 
     /// Returns whether this may change more rows than one statement should. A refused address can have any number.
     pub(super) fn needs_steps(&self) -> bool {
-        self.taken.len() + self.refused.len() > STEP_ROWS || self.refused.iter().any(|refusal| refusal.id.is_none())
+        self.taken.len() + self.refused.len() > STEP_ROWS
+            || self.refused.iter().any(|refusal| refusal.id.is_none())
     }
 
     /// Has the effect of `packhorse.settle_outbox`, in statements of bounded size.
-    pub(super) async fn apply_in_steps(&self, transaction: &mut Transaction<'_>) -> Result<(), Error> {
-        let (rows, addresses): (Vec<&Refusal>, Vec<&Refusal>) =
-            self.refused.iter().partition(|refusal| refusal.id.is_some());
-        let taken = self.taken.chunks(STEP_ROWS).map(|taken| serde_json::json!({ "taken": taken, "refused": [] }));
-        let refused = rows.chunks(STEP_ROWS).map(|refused| serde_json::json!({ "taken": [], "refused": refused }));
+    pub(super) async fn apply_in_steps(
+        &self,
+        transaction: &mut Transaction<'_>,
+    ) -> Result<(), Error> {
+        let (rows, addresses): (Vec<&Refusal>, Vec<&Refusal>) = self
+            .refused
+            .iter()
+            .partition(|refusal| refusal.id.is_some());
+        let taken = self
+            .taken
+            .chunks(STEP_ROWS)
+            .map(|taken| serde_json::json!({ "taken": taken, "refused": [] }));
+        let refused = rows
+            .chunks(STEP_ROWS)
+            .map(|refused| serde_json::json!({ "taken": [], "refused": refused }));
         for part in taken.chain(refused) {
-            transaction.query("SELECT packhorse.settle_outbox($2::jsonb)", &[(&json(&part).get(), Type::TEXT)]).await?;
+            transaction
+                .query(
+                    "SELECT packhorse.settle_outbox($2::jsonb)",
+                    &[(&json(&part).get(), Type::TEXT)],
+                )
+                .await?;
         }
         for Refusal { address, error, .. } in addresses {
             let (mut after, limit) = (i64::MIN, STEP_ROWS as i64);
             loop {
-                let params: [Param<'_>; 4] =
-                    [(address, Type::TEXT), (error, Type::TEXT), (&after, Type::INT8), (&limit, Type::INT8)];
+                let params: [Param<'_>; 4] = [
+                    (address, Type::TEXT),
+                    (error, Type::TEXT),
+                    (&after, Type::INT8),
+                    (&limit, Type::INT8),
+                ];
                 let row = transaction.query(REFUSE_ROWS, &params).await?.remove(0);
                 if row.get::<_, i64>(0) < limit {
                     break;
@@ -109,13 +129,22 @@ pub(super) struct InFlight {
 
 impl InFlight {
     pub(super) fn take(&mut self, row: u64, block: &mut Settlement) {
-        block.taken.extend(self.rows.remove(&row).map(|uuid| (row, uuid.to_string())));
+        block
+            .taken
+            .extend(self.rows.remove(&row).map(|uuid| (row, uuid.to_string())));
     }
 
     pub(super) fn update(&mut self, update: Update, block: &mut Settlement) {
         match update {
             Update::Fetched(rows) => self.rows.extend(rows),
-            Update::Finished(Finished { confirmed, unused, refused }, waiter) => {
+            Update::Finished(
+                Finished {
+                    confirmed,
+                    unused,
+                    refused,
+                },
+                waiter,
+            ) => {
                 unused.iter().for_each(|row| _ = self.rows.remove(row));
                 // These are still here if nothing was stored for them, as for a topic without subscribers.
                 confirmed.into_iter().for_each(|row| self.take(row, block));
@@ -144,7 +173,12 @@ pub(super) async fn run(
     reader: &Mutex<Reader>,
     mut requests: UnboundedReceiver<(Arc<str>, OutboxRequest)>,
 ) -> Result<(), Error> {
-    let mut poller = Poller { tasks, reader, offered: SortedMap::new(), last_address: String::new() };
+    let mut poller = Poller {
+        tasks,
+        reader,
+        offered: SortedMap::new(),
+        last_address: String::new(),
+    };
     let mut next_poll = Instant::now() + POLL_INTERVAL;
     loop {
         tokio::select! {
@@ -158,19 +192,30 @@ pub(super) async fn run(
 impl Poller<'_> {
     fn tell(&self, address: Arc<str>, event: OutboxEvent) {
         let events = vec![(ShardId(0), Event::Outbox(Box::new((address, event))))];
-        self.tasks.shared.complete(Completion { events, ..Completion::default() });
+        self.tasks.shared.complete(Completion {
+            events,
+            ..Completion::default()
+        });
     }
 
     /// Returns the time of the next poll. Polls slow down while dead rows cannot be vacuumed, and then get rarer.
     async fn poll(&mut self) -> Result<Instant, Error> {
         let (started, after) = (Instant::now(), std::mem::take(&mut self.last_address));
         let sql = "SELECT packhorse.outbox_addresses($1, $4, $5)";
-        let rows =
-            self.reader.lock().await.query(sql, &[(&after, Type::TEXT), (&ADDRESSES_PER_POLL, Type::INT4)]).await?;
+        let rows = self
+            .reader
+            .lock()
+            .await
+            .query(
+                sql,
+                &[(&after, Type::TEXT), (&ADDRESSES_PER_POLL, Type::INT4)],
+            )
+            .await?;
         let Some(addresses) = rows[0].get::<_, Option<Vec<&str>>>(0) else {
             return Ok(Instant::now() + MAX_POLL_INTERVAL);
         };
-        self.last_address.extend(addresses.get(ADDRESSES_PER_POLL as usize - 1).copied());
+        self.last_address
+            .extend(addresses.get(ADDRESSES_PER_POLL as usize - 1).copied());
         for address in addresses {
             if !self.offered.contains_key(address) {
                 self.offered.insert(address.into(), Vec::new());
@@ -181,43 +226,89 @@ impl Poller<'_> {
     }
 
     async fn handle(&mut self, address: Arc<str>, request: OutboxRequest) -> Result<(), Error> {
-        let refusal = |id, error: String| Refusal { address: address.to_string(), id, error: error.replace('\0', "") };
+        let refusal = |id, error: String| Refusal {
+            address: address.to_string(),
+            id,
+            error: error.replace('\0', ""),
+        };
         let finished = match request {
             OutboxRequest::Fetch(count) => return self.fetch(address, count, None).await,
-            OutboxRequest::FetchForTopic(count, topic) => return self.fetch(address, count, Some(&topic)).await,
+            OutboxRequest::FetchForTopic(count, topic) => {
+                return self.fetch(address, count, Some(&topic)).await;
+            }
             OutboxRequest::LookUp(name) => {
-                let rows = self.reader.lock().await.query(other_nodes::LOOK_UP, &[(&name, Type::TEXT)]).await?;
-                self.tell(address, OutboxEvent::Found { queue: rows[0].get("queue"), topic: rows[0].get("topic") });
+                let rows = self
+                    .reader
+                    .lock()
+                    .await
+                    .query(other_nodes::LOOK_UP, &[(&name, Type::TEXT)])
+                    .await?;
+                self.tell(
+                    address,
+                    OutboxEvent::Found {
+                        queue: rows[0].get("queue"),
+                        topic: rows[0].get("topic"),
+                    },
+                );
                 return Ok(());
             }
             OutboxRequest::Finish(failed) => Finished {
-                confirmed: self.offered.insert(address.clone(), Vec::new()).unwrap_or_default(),
+                confirmed: self
+                    .offered
+                    .insert(address.clone(), Vec::new())
+                    .unwrap_or_default(),
                 unused: failed.iter().map(|(row, _)| *row).collect(),
-                refused: failed.into_iter().filter_map(|(row, error)| Some(refusal(Some(row), error?))).collect(),
+                refused: failed
+                    .into_iter()
+                    .filter_map(|(row, error)| Some(refusal(Some(row), error?)))
+                    .collect(),
             },
             OutboxRequest::Close(error) => Finished {
                 confirmed: Vec::new(),
                 unused: self.offered.remove(&address).unwrap_or_default(),
-                refused: error.map(|error| refusal(None, error)).into_iter().collect(),
+                refused: error
+                    .map(|error| refusal(None, error))
+                    .into_iter()
+                    .collect(),
             },
         };
         let (waiter, settled) = oneshot::channel();
-        let _ = self.tasks.writes.send(Write::Outbox(Update::Finished(finished, waiter)));
+        let _ = self
+            .tasks
+            .writes
+            .send(Write::Outbox(Update::Finished(finished, waiter)));
         let _ = settled.await;
         Ok(())
     }
 
-    async fn fetch(&mut self, address: Arc<str>, count: u32, topic: Option<&str>) -> Result<(), Error> {
+    async fn fetch(
+        &mut self,
+        address: Arc<str>,
+        count: u32,
+        topic: Option<&str>,
+    ) -> Result<(), Error> {
         while self.tasks.shared.unflushed_bytes() > MAX_UNFLUSHED_BYTES {
             sleep(POLL_INTERVAL).await;
         }
-        let (sql, count) = ("SELECT * FROM packhorse.read_outbox($1, $4, $5)", i64::from(count.min(ROWS_PER_FETCH)));
-        let rows = self.reader.lock().await.query(sql, &[(&&*address, Type::TEXT), (&count, Type::INT8)]).await?;
+        let (sql, count) = (
+            "SELECT * FROM packhorse.read_outbox($1, $4, $5)",
+            i64::from(count.min(ROWS_PER_FETCH)),
+        );
+        let rows = self
+            .reader
+            .lock()
+            .await
+            .query(sql, &[(&&*address, Type::TEXT), (&count, Type::INT8)])
+            .await?;
         let rows = rows.iter().map(|row| (row.get::<_, i64>(0) as u64, row));
-        let (ids, uuids, messages): (_, _, Vec<_>) =
-            rows.map(|(id, row)| (id, (id, row.get::<_, Uuid>(1)), (id, message::encode(row)))).collect();
+        let (ids, uuids, messages): (_, _, Vec<_>) = rows
+            .map(|(id, row)| (id, (id, row.get::<_, Uuid>(1)), (id, message::encode(row))))
+            .collect();
         self.offered.insert(address.clone(), ids);
-        let _ = self.tasks.writes.send(Write::Outbox(Update::Fetched(uuids)));
+        let _ = self
+            .tasks
+            .writes
+            .send(Write::Outbox(Update::Fetched(uuids)));
         let Some(topic) = topic.filter(|_| !messages.is_empty()) else {
             self.tell(address, OutboxEvent::Rows(messages));
             return Ok(());
@@ -225,8 +316,16 @@ impl Poller<'_> {
         // Reading them after the rows finds every subscription that was acknowledged before one of those was sent.
         let may_match = "position($4 IN value) + position('*'::bytea IN value) + position('#'::bytea IN value) > 0";
         let sql = other_nodes::query("id <> $1", may_match);
-        let nodes = self.reader.lock().await.query(&sql, &[(&topic.as_bytes(), Type::BYTEA)]).await?;
-        self.tell(address, OutboxEvent::TopicRows(messages, other_nodes::parse(&nodes)));
+        let nodes = self
+            .reader
+            .lock()
+            .await
+            .query(&sql, &[(&topic.as_bytes(), Type::BYTEA)])
+            .await?;
+        self.tell(
+            address,
+            OutboxEvent::TopicRows(messages, other_nodes::parse(&nodes)),
+        );
         Ok(())
     }
 }

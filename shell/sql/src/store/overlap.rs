@@ -32,17 +32,33 @@ pub(super) struct Overlap {
 
 impl Overlap {
     /// Sends the rows that `block` has gained, if they are enough.
-    pub(super) async fn insert(&mut self, lease: &Lease, block: &Block, broker_ms: u64) -> Result<(), Error> {
+    pub(super) async fn insert(
+        &mut self,
+        lease: &Lease,
+        block: &Block,
+        broker_ms: u64,
+    ) -> Result<(), Error> {
         let rows = block.independent_inserts(self.begun.as_ref().map_or(0, |begun| begun.rows));
-        if rows.len() < MIN_ROWS || self.paused_until.is_some_and(|until| Instant::now() < until) {
+        if rows.len() < MIN_ROWS
+            || self
+                .paused_until
+                .is_some_and(|until| Instant::now() < until)
+        {
             return Ok(());
         }
         let mut begun = match self.begun.take() {
             Some(begun) => begun,
             None => {
-                let mut connection = self.spare.take().unwrap_or_else(|| Connection::new(lease.database(), "writer"));
+                let mut connection = self
+                    .spare
+                    .take()
+                    .unwrap_or_else(|| Connection::new(lease.database(), "writer"));
                 connection.begin().await?;
-                Begun { connection, rows: 0, broker_ms }
+                Begun {
+                    connection,
+                    rows: 0,
+                    broker_ms,
+                }
             }
         };
         let send = async |params: &[Param<'_>]| {
@@ -63,7 +79,10 @@ impl Overlap {
 
     /// Closes the second connection, which may lead to a server that has been replaced.
     pub(super) fn abandon(&mut self) {
-        *self = Overlap { paused_until: Some(Instant::now() + PAUSE_AFTER_FAILURE), ..Overlap::default() };
+        *self = Overlap {
+            paused_until: Some(Instant::now() + PAUSE_AFTER_FAILURE),
+            ..Overlap::default()
+        };
     }
 
     pub(super) fn set_spare(&mut self, connection: Connection) {

@@ -53,7 +53,10 @@ pub(super) struct Pages {
 
 impl Pages {
     pub(super) fn new(span: u64) -> Pages {
-        Pages { span: span.max(1), ..Pages::default() }
+        Pages {
+            span: span.max(1),
+            ..Pages::default()
+        }
     }
 
     /// Returns the sequence numbers per page.
@@ -69,19 +72,34 @@ impl Pages {
     ) -> Result<Vec<PageSummary>, Error> {
         let sql = "SELECT 1 FROM packhorse.paged_run WHERE node = $1 AND span = $4 \
                    AND run = (SELECT max(run) FROM packhorse.run WHERE node = $1 AND holder <> $2)";
-        let are_current = !reader.query(sql, &[(&(self.span as i64), Type::INT8)]).await?.is_empty();
-        let changes = self.changes.insert(PageChanges { span: Some(self.span), ..PageChanges::default() });
+        let are_current = !reader
+            .query(sql, &[(&(self.span as i64), Type::INT8)])
+            .await?
+            .is_empty();
+        let changes = self.changes.insert(PageChanges {
+            span: Some(self.span),
+            ..PageChanges::default()
+        });
         let (mut summaries, mut next) = (Vec::new(), Some((-1i64, 0i64)));
         while let Some((queue, first)) = next {
             let sql = "SELECT queue, first, summary::text FROM packhorse.page \
                        WHERE node = $1 AND (queue, first) > ($4, $5) ORDER BY 1, 2 LIMIT $6";
-            let params: [Param<'_>; _] = [(&queue, Type::INT8), (&first, Type::INT8), (&PAGE_ROWS, Type::INT8)];
+            let params: [Param<'_>; _] = [
+                (&queue, Type::INT8),
+                (&first, Type::INT8),
+                (&PAGE_ROWS, Type::INT8),
+            ];
             let rows = reader.query(sql, &params).await?;
-            next = rows.get(PAGE_ROWS as usize - 1).map(|row| (row.get(0), row.get(1)));
+            next = rows
+                .get(PAGE_ROWS as usize - 1)
+                .map(|row| (row.get(0), row.get(1)));
             for row in rows {
                 let key = (row.get::<_, i64>(0) as u64, row.get::<_, i64>(1) as u64);
                 match parse_row("page", row.get(2)) {
-                    Ok(summary) if are_current && is_usable(QueueId(key.0), key.1..=key.1 + self.span - 1) => {
+                    Ok(summary)
+                        if are_current
+                            && is_usable(QueueId(key.0), key.1..=key.1 + self.span - 1) =>
+                    {
                         self.stored.insert(key);
                         summaries.push(summary);
                     }
@@ -94,16 +112,20 @@ impl Pages {
 
     /// Notes that a start has found so many messages in the page of `key`.
     pub(super) fn note_scanned(&mut self, key: EntryKey, messages: u64) {
-        self.touch((key.queue.0, key.sequence / self.span * self.span)).growth += messages;
+        self.touch((key.queue.0, key.sequence / self.span * self.span))
+            .growth += messages;
     }
 
     fn touch(&mut self, key: PageKey) -> &mut Pending {
         let touched = Instant::now();
-        self.pending.entry(key).and_modify(|page| page.touched = touched).or_insert(Pending {
-            touched,
-            growth: 0,
-            was_read: false,
-        })
+        self.pending
+            .entry(key)
+            .and_modify(|page| page.touched = touched)
+            .or_insert(Pending {
+                touched,
+                growth: 0,
+                was_read: false,
+            })
     }
 
     /// Completes a block with the changes to summaries.
@@ -112,9 +134,19 @@ impl Pages {
         for (queue, range, is_deleted) in block.touched() {
             let start = range.start / span * span;
             self.invalidate((queue, start)..=(queue, range.end - 1));
-            for first in (start..range.end).step_by(span as usize).take(MAX_PAGES_PER_RANGE) {
-                let (rows, page) = (range.end.min(first + span) - range.start.max(first), self.touch((queue, first)));
-                page.growth = if is_deleted { page.growth.saturating_sub(rows) } else { page.growth + rows };
+            for first in (start..range.end)
+                .step_by(span as usize)
+                .take(MAX_PAGES_PER_RANGE)
+            {
+                let (rows, page) = (
+                    range.end.min(first + span) - range.start.max(first),
+                    self.touch((queue, first)),
+                );
+                page.growth = if is_deleted {
+                    page.growth.saturating_sub(rows)
+                } else {
+                    page.growth + rows
+                };
                 if page.growth == 0 && !page.was_read {
                     self.pending.remove(&(queue, first));
                 }
@@ -122,23 +154,37 @@ impl Pages {
         }
         for &queue in &block.more.deleted_queues {
             self.invalidate((queue, 0)..=(queue, u64::MAX));
-            self.pending.extract_if((queue, 0)..=(queue, u64::MAX), |_, _| true).for_each(drop);
+            self.pending
+                .extract_if((queue, 0)..=(queue, u64::MAX), |_, _| true)
+                .for_each(drop);
         }
         block.more.pages = self.changes.take();
     }
 
     fn invalidate(&mut self, keys: RangeInclusive<PageKey>) {
-        let stored =
-            self.stored.extract(keys.clone()).inspect(|key| self.changes.get_or_insert_default().dropped.push(*key));
+        let stored = self
+            .stored
+            .extract(keys.clone())
+            .inspect(|key| self.changes.get_or_insert_default().dropped.push(*key));
         for key in stored.chain(self.reading.extract(keys)) {
-            self.pending.insert(key, Pending { touched: Instant::now(), growth: 0, was_read: true });
+            self.pending.insert(
+                key,
+                Pending {
+                    touched: Instant::now(),
+                    growth: 0,
+                    was_read: true,
+                },
+            );
         }
     }
 
     /// Takes the results of a round. Returns whether the next block has one to store.
     pub(super) fn finish_round(&mut self, summaries: Vec<PageSummary>) -> bool {
         let untouched = std::mem::take(&mut self.reading);
-        for summary in summaries.into_iter().filter(|summary| untouched.contains(&summary.key)) {
+        for summary in summaries
+            .into_iter()
+            .filter(|summary| untouched.contains(&summary.key))
+        {
             self.stored.insert(summary.key);
             self.changes.get_or_insert_default().added.push(summary);
         }
@@ -147,24 +193,41 @@ impl Pages {
 
     /// Returns the pages to read next.
     pub(super) fn begin_round(&mut self, now: Instant) -> Vec<PageKey> {
-        let rest = |page: &Pending| if page.growth * 2 >= self.span { SHORT_REST } else { LONG_REST };
-        let rested = self.pending.extract_if(.., |_, page| page.touched + rest(page) <= now);
+        let rest = |page: &Pending| {
+            if page.growth * 2 >= self.span {
+                SHORT_REST
+            } else {
+                LONG_REST
+            }
+        };
+        let rested = self
+            .pending
+            .extract_if(.., |_, page| page.touched + rest(page) <= now);
         self.reading = rested.take(PAGES_PER_ROUND).map(|(key, _)| key).collect();
         self.reading.iter().copied().collect()
     }
 }
 
 pub(super) async fn summarize(tasks: &Tasks, reader: &Mutex<Reader>) -> Result<(), Error> {
-    let Some(span) = tasks.options.page_entries.map(|span| span.max(1)) else { return Ok(()) };
+    let Some(span) = tasks.options.page_entries.map(|span| span.max(1)) else {
+        return Ok(());
+    };
     let mut summaries = Vec::new();
     loop {
         let (reply, next) = oneshot::channel();
-        let _ = tasks.writes.send(Write::Summaries(std::mem::take(&mut summaries), reply));
+        let _ = tasks
+            .writes
+            .send(Write::Summaries(std::mem::take(&mut summaries), reply));
         let keys = next.await.unwrap_or_default();
         for &(queue, first) in &keys {
-            let messages =
-                Message::read(&mut *reader.lock().await, QueueId(queue), None, first..=first + span - 1, u32::MAX)
-                    .await?;
+            let messages = Message::read(
+                &mut *reader.lock().await,
+                QueueId(queue),
+                None,
+                first..=first + span - 1,
+                u32::MAX,
+            )
+            .await?;
             summaries.extend(PageSummary::new((queue, first), &messages));
         }
         if keys.len() < PAGES_PER_ROUND {
@@ -179,22 +242,38 @@ mod tests {
 
     #[test]
     fn a_page_that_changes_while_it_is_read_keeps_no_summary() {
-        let (mut pages, key) = (Pages::new(10), |sequence| EntryKey { queue: QueueId(1), sequence });
+        let (mut pages, key) = (Pages::new(10), |sequence| EntryKey {
+            queue: QueueId(1),
+            sequence,
+        });
         let delete = |pages: &mut Pages, sequence| {
             let mut block = Block::default();
             block.delete(key(sequence));
             pages.write(&mut block);
-            block.more.pages.map(|changes| (changes.added.len(), changes.dropped))
+            block
+                .more
+                .pages
+                .map(|changes| (changes.added.len(), changes.dropped))
         };
-        [0, 10, 20].into_iter().for_each(|first| pages.note_scanned(key(first), 10));
-        let summaries = pages.begin_round(Instant::now() + SHORT_REST).into_iter().map(|key| {
-            serde_json::from_value(serde_json::json!({"key": key, "sequences": [], "levels": [], "origins": []}))
+        [0, 10, 20]
+            .into_iter()
+            .for_each(|first| pages.note_scanned(key(first), 10));
+        let summaries = pages
+            .begin_round(Instant::now() + SHORT_REST)
+            .into_iter()
+            .map(|key| {
+                serde_json::from_value(
+                    serde_json::json!({"key": key, "sequences": [], "levels": [], "origins": []}),
+                )
                 .unwrap()
-        });
+            });
         assert_eq!(delete(&mut pages, 9), None);
         assert!(pages.finish_round(summaries.collect()));
         assert_eq!(delete(&mut pages, 10), Some((2, vec![(1, 10)])));
         assert_eq!(pages.stored, SortedSet::from_iter([(1, 20)]));
-        assert_eq!(pages.begin_round(Instant::now() + LONG_REST), [(1, 0), (1, 10)]);
+        assert_eq!(
+            pages.begin_round(Instant::now() + LONG_REST),
+            [(1, 0), (1, 10)]
+        );
     }
 }

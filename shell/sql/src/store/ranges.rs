@@ -16,19 +16,27 @@ impl Ranges {
     }
 
     pub(super) fn overlaps(&self, first: u64, last: u64) -> bool {
-        self.0.get(self.0.partition_point(|range| range.1 < first)).is_some_and(|range| range.0 <= last)
+        self.0
+            .get(self.0.partition_point(|range| range.1 < first))
+            .is_some_and(|range| range.0 <= last)
     }
 
     pub(super) fn insert(&mut self, first: u64, last: u64) {
-        let start = self.0.partition_point(|range| range.1.saturating_add(1) < first);
-        let end = self.0.partition_point(|range| range.0 <= last.saturating_add(1));
-        let merged =
-            self.0[start..end].iter().fold((first, last), |all, range| (all.0.min(range.0), all.1.max(range.1)));
+        let start = self
+            .0
+            .partition_point(|range| range.1.saturating_add(1) < first);
+        let end = self
+            .0
+            .partition_point(|range| range.0 <= last.saturating_add(1));
+        let merged = self.0[start..end].iter().fold((first, last), |all, range| {
+            (all.0.min(range.0), all.1.max(range.1))
+        });
         self.0.splice(start..end, [merged]);
     }
 
     pub(super) fn remove_below(&mut self, floor: u64) {
-        self.0.drain(..self.0.partition_point(|range| range.1 < floor));
+        self.0
+            .drain(..self.0.partition_point(|range| range.1 < floor));
         if let Some((first, _)) = self.0.first_mut() {
             *first = floor.max(*first);
         }
@@ -37,7 +45,10 @@ impl Ranges {
     /// Drops the lowest ranges until at most `gaps` gaps remain. Returns the number after the last one dropped, or 0.
     pub(super) fn limit_gaps(&mut self, gaps: u32) -> u64 {
         let excess = self.0.len().saturating_sub(gaps as usize + 1);
-        self.0.drain(..excess).next_back().map_or(0, |(_, last)| last + 1)
+        self.0
+            .drain(..excess)
+            .next_back()
+            .map_or(0, |(_, last)| last + 1)
     }
 }
 
@@ -48,7 +59,14 @@ mod tests {
     #[test]
     fn ranges_merge_and_shrink_from_below() {
         let mut ranges = Ranges::default();
-        for (first, last) in [(7, 8), (1, 2), (u64::MAX, u64::MAX), (12, 20), (3, 6), (14, 15)] {
+        for (first, last) in [
+            (7, 8),
+            (1, 2),
+            (u64::MAX, u64::MAX),
+            (12, 20),
+            (3, 6),
+            (14, 15),
+        ] {
             ranges.insert(first, last);
         }
         assert_eq!(ranges.as_slice(), [(1, 8), (12, 20), (u64::MAX, u64::MAX)]);

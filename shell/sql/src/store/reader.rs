@@ -16,7 +16,10 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(lease: &Lease) -> Reader {
-        Reader { lease: lease.clone(), connection: Connection::new(lease.database(), "reader") }
+        Reader {
+            lease: lease.clone(),
+            connection: Connection::new(lease.database(), "reader"),
+        }
     }
 
     pub(super) fn node(&self) -> i32 {
@@ -25,13 +28,27 @@ impl Reader {
 
     /// Runs a query in a snapshot that has all confirmed blocks and no other holder's. `$1` is the node, `$3` the last
     /// confirmed block, and `params` start at `$4`.
-    pub(super) async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
+    pub(super) async fn query(
+        &mut self,
+        sql: &str,
+        params: &[Param<'_>],
+    ) -> Result<Vec<Row>, Error> {
         let sql = format!("SELECT * FROM ({sql}) query WHERE packhorse.holds($1, $2, $3)");
         let (node, holder, confirmed) = (self.node(), self.lease.holder(), self.lease.confirmed());
-        let check: [Param<'_>; 3] = [(&node, Type::INT4), (&holder, Type::UUID), (&confirmed, Type::INT8)];
+        let check: [Param<'_>; 3] = [
+            (&node, Type::INT4),
+            (&holder, Type::UUID),
+            (&confirmed, Type::INT8),
+        ];
         loop {
-            match self.connection.query(&sql, &[&check, params].concat()).await {
-                Err(error) if error.is_transient() => tracing::debug!("cannot read from the database: {error}"),
+            match self
+                .connection
+                .query(&sql, &[&check, params].concat())
+                .await
+            {
+                Err(error) if error.is_transient() => {
+                    tracing::debug!("cannot read from the database: {error}")
+                }
                 result => return result,
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -47,8 +64,16 @@ impl Reader {
         let mut version = 0i64;
         loop {
             let sql = "SELECT * FROM packhorse.read_rows($1, $4, $5, $6)";
-            let rows =
-                self.query(sql, &[(&table, Type::TEXT), (&version, Type::INT8), (&PAGE_ROWS, Type::INT8)]).await?;
+            let rows = self
+                .query(
+                    sql,
+                    &[
+                        (&table, Type::TEXT),
+                        (&version, Type::INT8),
+                        (&PAGE_ROWS, Type::INT8),
+                    ],
+                )
+                .await?;
             for row in &rows {
                 version = row.get(0);
                 visit(version as u64, parse_row(table, row.get(1))?);
@@ -65,6 +90,7 @@ pub(super) fn parse_row<R: DeserializeOwned>(table: &str, json: &str) -> Result<
 }
 
 pub(super) fn damaged(table: &str, problem: impl Display) -> Error {
-    ErrorKind::Data
-        .error(format!("a row of packhorse.{table} is damaged: {problem}; restore the database from a backup"))
+    ErrorKind::Data.error(format!(
+        "a row of packhorse.{table} is damaged: {problem}; restore the database from a backup"
+    ))
 }

@@ -10,14 +10,25 @@ const PAGE_ENTRIES: usize = 4096;
 /// Describes stored content, given the column `body`.
 pub(super) fn content(body: Option<i64>, length: u64) -> Content {
     match body.and_then(|id| u64::try_from(id).ok()) {
-        Some(id) => Content::Large { id: LargeId(id), length },
-        None => Content::Body(Resident { buffer: 0, offset: 0, length: length as u32 }),
+        Some(id) => Content::Large {
+            id: LargeId(id),
+            length,
+        },
+        None => Content::Body(Resident {
+            buffer: 0,
+            offset: 0,
+            length: length as u32,
+        }),
     }
 }
 
 /// Most entries of a backlog were never delivered, and need less than half the memory of a [`RecoveredEntry`].
 enum Entry {
-    Plain { sequence: Sequence, head: Head, length: u64 },
+    Plain {
+        sequence: Sequence,
+        head: Head,
+        length: u64,
+    },
     Other(Box<RecoveredEntry>),
 }
 
@@ -46,9 +57,18 @@ impl ShardRecovery {
         self.pages.pop_front_if(|(_, page)| page.is_empty());
         let (queue, page) = self.pages.front_mut()?;
         Some(Recovered::Entry(match page.pop_front()? {
-            Entry::Plain { sequence, head, length } => {
-                Box::new(plain(EntryKey { queue: *queue, sequence }, head, length))
-            }
+            Entry::Plain {
+                sequence,
+                head,
+                length,
+            } => Box::new(plain(
+                EntryKey {
+                    queue: *queue,
+                    sequence,
+                },
+                head,
+                length,
+            )),
             Entry::Other(entry) => entry,
         }))
     }
@@ -58,7 +78,10 @@ impl Iterator for ShardRecovery {
     type Item = Recovered;
 
     fn next(&mut self) -> Option<Recovered> {
-        self.queues.pop_front().or_else(|| self.next_entry()).or_else(|| self.rest.pop_front())
+        self.queues
+            .pop_front()
+            .or_else(|| self.next_entry())
+            .or_else(|| self.rest.pop_front())
     }
 }
 
@@ -69,7 +92,10 @@ pub(super) struct Recovery {
 
 impl Recovery {
     pub(super) fn new(shards: u16) -> Recovery {
-        Recovery { shards: (0..shards).map(|_| ShardRecovery::default()).collect(), messages: 0 }
+        Recovery {
+            shards: (0..shards).map(|_| ShardRecovery::default()).collect(),
+            messages: 0,
+        }
     }
 
     fn owner(&mut self, queue: QueueId) -> &mut ShardRecovery {
@@ -81,13 +107,19 @@ impl Recovery {
         self.messages += 1;
         let (key, head, length) = (entry.key, entry.head, entry.content.length());
         let entry = if entry == plain(key, head, length) {
-            Entry::Plain { sequence: key.sequence, head, length }
+            Entry::Plain {
+                sequence: key.sequence,
+                head,
+                length,
+            }
         } else {
             Entry::Other(Box::new(entry))
         };
         let pages = &mut self.owner(key.queue).pages;
         match pages.back_mut() {
-            Some((queue, page)) if *queue == key.queue && page.len() < PAGE_ENTRIES => page.push_back(entry),
+            Some((queue, page)) if *queue == key.queue && page.len() < PAGE_ENTRIES => {
+                page.push_back(entry)
+            }
             _ => pages.push_back((key.queue, [entry].into())),
         }
     }
@@ -98,9 +130,14 @@ impl Recovery {
             match item {
                 Recovered::Entry(entry) => self.push_entry(*entry),
                 Recovered::Queue { .. } | Recovered::NextQueueId(_) => {
-                    self.shards.iter_mut().for_each(|shard| shard.queues.push_back(item.clone()));
+                    self.shards
+                        .iter_mut()
+                        .for_each(|shard| shard.queues.push_back(item.clone()));
                 }
-                Recovered::Meta(_) => self.shards.iter_mut().for_each(|shard| shard.rest.push_back(item.clone())),
+                Recovered::Meta(_) => self
+                    .shards
+                    .iter_mut()
+                    .for_each(|shard| shard.rest.push_back(item.clone())),
                 Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
                     self.shards[0].rest.push_back(item);
                 }
@@ -109,7 +146,9 @@ impl Recovery {
                     self.owner(page.queue).rest.push_back(item);
                 }
                 Recovered::BranchOp(ref op) => self.owner(op.queue).rest.push_back(item),
-                Recovered::Producer(ref producer) => self.owner(producer.queue).rest.push_back(item),
+                Recovered::Producer(ref producer) => {
+                    self.owner(producer.queue).rest.push_back(item)
+                }
                 Recovered::Lane(ref lane) => self.owner(lane.id.queue).rest.push_back(item),
                 Recovered::DuplicateId { queue, .. } | Recovered::Origins { queue, .. } => {
                     self.owner(queue).rest.push_back(item);

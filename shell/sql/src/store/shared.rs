@@ -37,8 +37,16 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(shards: u16, wake: Wake) -> Shared {
-        let state = Mutex::new(State { events: vec![Vec::new(); shards.into()], ..State::default() });
-        Shared { shards, state, idle: Condvar::new(), wake }
+        let state = Mutex::new(State {
+            events: vec![Vec::new(); shards.into()],
+            ..State::default()
+        });
+        Shared {
+            shards,
+            state,
+            idle: Condvar::new(),
+            wake,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -51,7 +59,14 @@ impl Shared {
         state.unflushed_bytes += bytes;
     }
 
-    pub(super) fn complete(&self, Completion { requests, bytes, events }: Completion) {
+    pub(super) fn complete(
+        &self,
+        Completion {
+            requests,
+            bytes,
+            events,
+        }: Completion,
+    ) {
         let mut state = self.lock();
         // A shard that has submitted nothing may still be withholding credit because of the backlog.
         let wakes_all = bytes > 0 && state.unflushed_bytes > 1 << 20;
@@ -59,28 +74,42 @@ impl Shared {
         state.unflushed_bytes -= bytes;
         for (shard, event) in events {
             let events = &mut state.events[usize::from(shard.0)];
-            events.pop_if(|last| matches!((last, &event), (Event::Durable { .. }, Event::Durable { .. })));
+            events.pop_if(|last| {
+                matches!(
+                    (last, &event),
+                    (Event::Durable { .. }, Event::Durable { .. })
+                )
+            });
             events.push(event);
         }
-        let due: Vec<u16> =
-            (0..self.shards).filter(|&shard| wakes_all || !state.events[usize::from(shard)].is_empty()).collect();
+        let due: Vec<u16> = (0..self.shards)
+            .filter(|&shard| wakes_all || !state.events[usize::from(shard)].is_empty())
+            .collect();
         let is_idle = state.requests == 0;
         drop(state);
-        due.into_iter().for_each(|shard| (self.wake)(ShardId(shard)));
+        due.into_iter()
+            .for_each(|shard| (self.wake)(ShardId(shard)));
         if is_idle {
             self.idle.notify_all();
         }
     }
 
     pub(super) fn broadcast(&self, event: &Event) {
-        let events = (0..self.shards).map(|shard| (ShardId(shard), event.clone())).collect();
-        self.complete(Completion { events, ..Completion::default() });
+        let events = (0..self.shards)
+            .map(|shard| (ShardId(shard), event.clone()))
+            .collect();
+        self.complete(Completion {
+            events,
+            ..Completion::default()
+        });
     }
 
     /// Errors other than a failed statement reach the process through the lease.
     pub(super) fn fail(&self, error: Error) {
         if error.kind == ErrorKind::Failed {
-            self.broadcast(&Event::Failed(Failure { what: error.text.clone() }));
+            self.broadcast(&Event::Failed(Failure {
+                what: error.text.clone(),
+            }));
         }
         self.lock().failure = Some(error);
         self.idle.notify_all();
@@ -92,7 +121,9 @@ impl Shared {
     }
 
     pub(super) fn settle(&self) -> Result<(), Error> {
-        let state = self.idle.wait_while(self.lock(), |state| state.requests > 0 && state.failure.is_none());
+        let state = self.idle.wait_while(self.lock(), |state| {
+            state.requests > 0 && state.failure.is_none()
+        });
         state.expect(POISONED).failure.clone().map_or(Ok(()), Err)
     }
 

@@ -24,8 +24,29 @@ pub(super) struct PageSummary {
 
 /// Returns the fields of a summary in their stored order.
 fn figures(summary: &mut Summary) -> [&mut u64; 9] {
-    let Summary { first, last, count, bytes, arrived_ms, expires_ms, delayed, first_due_ms, last_due_ms, .. } = summary;
-    [first, last, count, bytes, arrived_ms, expires_ms, delayed, first_due_ms, last_due_ms]
+    let Summary {
+        first,
+        last,
+        count,
+        bytes,
+        arrived_ms,
+        expires_ms,
+        delayed,
+        first_due_ms,
+        last_due_ms,
+        ..
+    } = summary;
+    [
+        first,
+        last,
+        count,
+        bytes,
+        arrived_ms,
+        expires_ms,
+        delayed,
+        first_due_ms,
+        last_due_ms,
+    ]
 }
 
 /// Returns a page of those messages that are pageable.
@@ -41,29 +62,54 @@ impl PageSummary {
     /// Returns `None` if there are no messages, or if a start must read one of them.
     pub(super) fn new(key: PageKey, messages: &[Message]) -> Option<PageSummary> {
         let (page, mut origins) = (page_of(QueueId(key.0), messages), Vec::new());
-        messages.iter().filter_map(Message::origin).for_each(|run| run.append_to(&mut origins));
+        messages
+            .iter()
+            .filter_map(Message::origin)
+            .for_each(|run| run.append_to(&mut origins));
         (!messages.is_empty() && page.count() == messages.len() as u64).then(|| PageSummary {
             key,
-            sequences: page.sequences.iter().map(|range| (range.start, range.end)).collect(),
+            sequences: page
+                .sequences
+                .iter()
+                .map(|range| (range.start, range.end))
+                .collect(),
             levels: page
                 .levels
                 .into_iter()
                 .map(|mut level| (level.level, figures(&mut level).map(|figure| *figure)))
                 .collect(),
-            origins: origins.into_iter().map(|run| (run.first, run.count, run.value, Hex(run.tag))).collect(),
+            origins: origins
+                .into_iter()
+                .map(|run| (run.first, run.count, run.value, Hex(run.tag)))
+                .collect(),
         })
     }
 
     pub(super) fn origins(&self) -> impl Iterator<Item = OriginRun> {
-        self.origins.iter().cloned().map(|(first, count, value, Hex(tag))| Run { first, count, value, tag })
+        self.origins
+            .iter()
+            .cloned()
+            .map(|(first, count, value, Hex(tag))| Run {
+                first,
+                count,
+                value,
+                tag,
+            })
     }
 
     pub(super) fn into_page(self) -> RecoveredPage {
         let mut page = RecoveredPage::new(QueueId(self.key.0));
-        page.sequences = self.sequences.into_iter().map(|(start, end)| start..end).collect();
+        page.sequences = self
+            .sequences
+            .into_iter()
+            .map(|(start, end)| start..end)
+            .collect();
         let levels = self.levels.into_iter().map(|(level, stored)| {
             let mut summary = Summary::new(level);
-            figures(&mut summary).into_iter().zip(stored).for_each(|(figure, stored)| *figure = stored);
+            figures(&mut summary)
+                .into_iter()
+                .zip(stored)
+                .for_each(|(figure, stored)| *figure = stored);
             summary
         });
         page.levels = levels.collect();
@@ -83,8 +129,28 @@ mod tests {
         assert!(summary.origins().eq([Run::single(2, 77, Bytes::from("a"))]));
         let page = summary.into_page();
         let level = page.levels[0];
-        assert_eq!((page.queue, page.sequences, level.level), (QueueId(1), vec![2..4, 8..9], 4));
-        assert_eq!([level.first, level.last, level.count, level.bytes, level.delayed], [2, 8, 3, 90, 1]);
-        assert_eq!([level.arrived_ms, level.first_due_ms, level.last_due_ms, level.expires_ms], [10, 20, 30, 40]);
+        assert_eq!(
+            (page.queue, page.sequences, level.level),
+            (QueueId(1), vec![2..4, 8..9], 4)
+        );
+        assert_eq!(
+            [
+                level.first,
+                level.last,
+                level.count,
+                level.bytes,
+                level.delayed
+            ],
+            [2, 8, 3, 90, 1]
+        );
+        assert_eq!(
+            [
+                level.arrived_ms,
+                level.first_due_ms,
+                level.last_due_ms,
+                level.expires_ms
+            ],
+            [10, 20, 30, 40]
+        );
     }
 }

@@ -48,7 +48,14 @@ impl<R: Row> Table<R> {
             rows.insert(row.key(), (version, row));
         };
         let last_version = reader.read_table(R::TABLE, keep).await?;
-        Ok(Table { node: reader.node(), rows, by_age, unwritten: SortedSet::new(), dropped: Vec::new(), last_version })
+        Ok(Table {
+            node: reader.node(),
+            rows,
+            by_age,
+            unwritten: SortedSet::new(),
+            dropped: Vec::new(),
+            last_version,
+        })
     }
 
     pub(super) fn get(&self, key: &R::Key) -> Option<&R> {
@@ -130,13 +137,24 @@ impl<R: Row> Table<R> {
             self.rows.get_mut(key).expect("an unwritten row exists").0 = self.last_version;
         }
         let rows = keys.iter().map(|key| &self.rows[key]);
-        let added = Vec::from_iter(rows.map(|(version, row)| Versioned { node: self.node, version: *version, row }));
+        let added = Vec::from_iter(rows.map(|(version, row)| Versioned {
+            node: self.node,
+            version: *version,
+            row,
+        }));
         let dropped = std::mem::take(&mut self.dropped);
         block.more.table_rows += added.len() + dropped.len();
         let (mut added, mut dropped) = (added.chunks(STEP_ROWS), dropped.chunks(STEP_ROWS));
         for _ in 0..added.len().max(dropped.len()) {
-            let (added, dropped) = (added.next().unwrap_or_default(), dropped.next().unwrap_or_default());
-            block.more.tables.push(json(&Changes { name: R::TABLE, dropped, added }));
+            let (added, dropped) = (
+                added.next().unwrap_or_default(),
+                dropped.next().unwrap_or_default(),
+            );
+            block.more.tables.push(json(&Changes {
+                name: R::TABLE,
+                dropped,
+                added,
+            }));
         }
     }
 }

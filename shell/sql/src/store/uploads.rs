@@ -49,8 +49,14 @@ impl Uploads {
                     block.add_body(id.0 as i64, None);
                     None
                 }
-                LargeOp::Chunk { id, .. } => self.lengths.get(&id).map(|&written| Event::LargeWritten { id, written }),
-                LargeOp::End { id } => self.lengths.remove(&id).map(|length| Event::LargeSynced { id, length }),
+                LargeOp::Chunk { id, .. } => self
+                    .lengths
+                    .get(&id)
+                    .map(|&written| Event::LargeWritten { id, written }),
+                LargeOp::End { id } => self
+                    .lengths
+                    .remove(&id)
+                    .map(|length| Event::LargeSynced { id, length }),
                 LargeOp::Abort { id } => {
                     self.lengths.remove(&id);
                     block.more.released.push(id.0 as i64);

@@ -75,7 +75,11 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Recovers the node into `out`, and commits the first block of the run.
-    pub(super) async fn start(tasks: &'a Tasks, reader: &mut Reader, out: &mut Recovery) -> Result<Writer<'a>, Error> {
+    pub(super) async fn start(
+        tasks: &'a Tasks,
+        reader: &mut Reader,
+        out: &mut Recovery,
+    ) -> Result<Writer<'a>, Error> {
         let Tasks { lease, options, .. } = tasks;
         let sql = "SELECT broker_ms, next_queue FROM packhorse.tip WHERE node = $1 AND block >= $3";
         let tip = reader.query(sql, &[]).await?.remove(0);
@@ -136,7 +140,8 @@ impl<'a> Writer<'a> {
     }
 
     fn broker_ms(&self) -> u64 {
-        self.clock.broker_ms(self.origin.elapsed().as_micros() as u64)
+        self.clock
+            .broker_ms(self.origin.elapsed().as_micros() as u64)
     }
 
     fn send_within(&mut self, delay: Duration) {
@@ -151,7 +156,9 @@ impl<'a> Writer<'a> {
             Write::Large(shard, op) => self.uploads.push(shard, op),
             Write::Sweep => self.ledger.block.more.sweep = true,
             Write::Summaries(summaries, reply) => {
-                let Some(pages) = &mut self.ledger.pages else { return };
+                let Some(pages) = &mut self.ledger.pages else {
+                    return;
+                };
                 let has_changes = pages.finish_round(summaries);
                 let _ = reply.send(pages.begin_round(Instant::now()));
                 if !has_changes {
@@ -172,7 +179,12 @@ impl<'a> Writer<'a> {
     fn add_batch(&mut self, submitted: Submitted) {
         self.completion.requests += 1;
         self.completion.bytes += submitted.bytes();
-        self.completion.events.push((submitted.shard, Event::Durable { up_to: submitted.ticket }));
+        self.completion.events.push((
+            submitted.shard,
+            Event::Durable {
+                up_to: submitted.ticket,
+            },
+        ));
         self.status.content_bytes += submitted.batch.content_bytes() as u64;
         let (ops, pieces) = submitted.batch.into_parts();
         if ops.iter().any(|op| matches!(op, Op::ExactMark { .. })) {
@@ -205,7 +217,9 @@ impl<'a> Writer<'a> {
             }
             if writes.is_empty() || self.is_block_full() {
                 let broker_ms = self.broker_ms();
-                self.overlap.insert(&self.tasks.lease, &self.ledger.block, broker_ms).await?;
+                self.overlap
+                    .insert(&self.tasks.lease, &self.ledger.block, broker_ms)
+                    .await?;
             }
         }
     }
@@ -213,8 +227,13 @@ impl<'a> Writer<'a> {
     async fn commit(&mut self, writes: Option<&mut UnboundedReceiver<Write>>) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
         let mut fence = self.fence.take().expect("one block is in flight");
-        let chunk_bytes = self.uploads.write(&mut self.ledger.block, &mut self.completion);
-        let (block, completion) = (self.ledger.take_block(), std::mem::take(&mut self.completion));
+        let chunk_bytes = self
+            .uploads
+            .write(&mut self.ledger.block, &mut self.completion);
+        let (block, completion) = (
+            self.ledger.take_block(),
+            std::mem::take(&mut self.completion),
+        );
         let (sent, mut time, mut inserted) = (Instant::now(), self.broker_ms(), 0);
         if let Some(begun) = self.overlap.take().filter(|_| !block.needs_steps()) {
             self.overlap.set_spare(fence.adopt(begun.connection));
@@ -224,7 +243,11 @@ impl<'a> Writer<'a> {
         let (writes, failures) = (writes.filter(|_| fence.allows_overlap()), fence.failures());
         let (mut status, (in_flight, committed)) = (self.status, oneshot::channel());
         let commit = async {
-            block.commit(&mut fence, time, inserted, |full| shared.broadcast(&Event::Space { full })).await?;
+            block
+                .commit(&mut fence, time, inserted, |full| {
+                    shared.broadcast(&Event::Space { full })
+                })
+                .await?;
             let elapsed_us = sent.elapsed().as_micros() as u64;
             status.durable_block = lease.confirmed() as u64;
             status.flushes += 1;
@@ -238,7 +261,10 @@ impl<'a> Writer<'a> {
         };
         let ahead = async {
             if let Some(writes) = writes
-                && !matches!(timeout_at(sent + TIME_LIMIT, self.work_ahead(writes, committed)).await, Ok(Ok(())))
+                && !matches!(
+                    timeout_at(sent + TIME_LIMIT, self.work_ahead(writes, committed)).await,
+                    Ok(Ok(()))
+                )
             {
                 self.overlap.abandon();
             }
@@ -248,7 +274,13 @@ impl<'a> Writer<'a> {
         if fence.failures() > failures {
             self.overlap.abandon();
         }
-        (self.fence, self.status) = (Some(fence), StoreStatus { content_bytes: self.status.content_bytes, ..status });
+        (self.fence, self.status) = (
+            Some(fence),
+            StoreStatus {
+                content_bytes: self.status.content_bytes,
+                ..status
+            },
+        );
         self.outbox.on_durable();
         // A successor continues from the last block's time. One more block corrects it, but never a chain of them.
         let is_slow = sent.elapsed() >= SLOW_BLOCK;

@@ -34,7 +34,9 @@ impl Intercepted {
         self.server.write_all(&self.request).unwrap();
         let port = self.server.local_addr().unwrap().port();
         self.server.write_all(b"X\0\0\0\x04").unwrap();
-        postgres.until(&format!("SELECT count(*) = 0 FROM pg_stat_activity WHERE client_port = {port}"));
+        postgres.until(&format!(
+            "SELECT count(*) = 0 FROM pg_stat_activity WHERE client_port = {port}"
+        ));
     }
 }
 
@@ -47,7 +49,11 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
     let mut buffer = [0; 16 << 10];
     thread::spawn(move || {
         while let Ok(count @ 1..) = replies.read(&mut buffer) {
-            target.lock().unwrap().as_mut().map(|client| client.write_all(&buffer[..count]));
+            target
+                .lock()
+                .unwrap()
+                .as_mut()
+                .map(|client| client.write_all(&buffer[..count]));
         }
     });
     while let count @ 1.. = client.read(&mut buffer)? {
@@ -59,7 +65,12 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
                 request.push(buffer[0]);
             }
             *replies_to.lock().unwrap() = None;
-            test.send(Intercepted { request, client, server }).unwrap();
+            test.send(Intercepted {
+                request,
+                client,
+                server,
+            })
+            .unwrap();
             return Ok(());
         }
         server.write_all(&request)?;
@@ -69,7 +80,9 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
 
 #[test]
 fn pg_04_a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late() {
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     let (listener, trap) = (TcpListener::bind("127.0.0.1:0").unwrap(), Trap::default());
     let database = Database::parse(&url_at(&[listener.local_addr().unwrap().port()])).unwrap();
     let (port, traps) = (server.port(), std::iter::repeat(Arc::clone(&trap)));
@@ -81,7 +94,12 @@ fn pg_04_a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late() {
     let mut node = Node::open(&database, "a", 1);
     node.commit(batch([create(A)]));
 
-    for (sequence, fault) in (0..).zip(["request lost", "reply lost", "request late", "request lost silently"]) {
+    for (sequence, fault) in (0..).zip([
+        "request lost",
+        "reply lost",
+        "request late",
+        "request lost silently",
+    ]) {
         let (sender, intercepted) = channel();
         *trap.lock().unwrap() = Some(sender);
         let up_to = node.shards[0].submit(fill(&[A], sequence..sequence + 1));
@@ -93,11 +111,23 @@ fn pg_04_a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late() {
             block.cut_client();
         }
         assert_eq!(node.events(), [Event::Durable { up_to }], "{fault}");
-        assert_eq!(server.query("SELECT sequence FROM packhorse.ref"), [sequence.to_string()], "{fault}");
-        node.commit(batch([Op::Acknowledge { queue: A, first: sequence, last: sequence }]));
+        assert_eq!(
+            server.query("SELECT sequence FROM packhorse.ref"),
+            [sequence.to_string()],
+            "{fault}"
+        );
+        node.commit(batch([Op::Acknowledge {
+            queue: A,
+            first: sequence,
+            last: sequence,
+        }]));
         if fault == "request late" {
             block.deliver(&server);
         }
-        assert_eq!(server.query("SELECT count(*) FROM packhorse.ref"), ["0"], "{fault}");
+        assert_eq!(
+            server.query("SELECT count(*) FROM packhorse.ref"),
+            ["0"],
+            "{fault}"
+        );
     }
 }

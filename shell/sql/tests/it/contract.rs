@@ -16,14 +16,19 @@ fn the_paged_store_passes_the_contract() {
 }
 
 fn check_contract(page_entries: Option<u64>) {
-    let Some(server) = Postgres::start_with(&["max_connections=300", "bytea_output=escape"]) else { return };
-    let (rules, failed) =
-        (Mutex::new(packhorse_store::contract_tests!(list of Node).into_iter()), Mutex::new(Vec::new()));
+    let Some(server) = Postgres::start_with(&["max_connections=300", "bytea_output=escape"]) else {
+        return;
+    };
+    let (rules, failed) = (
+        Mutex::new(packhorse_store::contract_tests!(list of Node).into_iter()),
+        Mutex::new(Vec::new()),
+    );
     let (database, next_rule) = (database(&server), || rules.lock().unwrap().next());
     let work = || {
         while let Some((name, rule)) = next_rule() {
             let mut names = (0..).map(|number| format!("{name} {number}"));
-            let mut make = |shards| Node::open_paged(&database, &names.next().unwrap(), shards, page_entries);
+            let mut make =
+                |shards| Node::open_paged(&database, &names.next().unwrap(), shards, page_entries);
             if catch_unwind(AssertUnwindSafe(|| rule(&mut make))).is_err() {
                 failed.lock().unwrap().push(name);
             }

@@ -6,15 +6,26 @@ use packhorse_sql::{Connection, Fence, Lease, block_on};
 
 #[test]
 fn a_block_is_applied_although_the_previous_writer_stopped_during_its_own() {
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     let database = database(&server);
     let lease = Lease::acquire(&database, "a").unwrap();
     let node = block_on(async {
         let mut observer = Connection::new(&database, "test");
-        observer.query("SELECT pg_advisory_lock(1)::text", &[]).await.unwrap();
+        observer
+            .query("SELECT pg_advisory_lock(1)::text", &[])
+            .await
+            .unwrap();
         let is_waiting = async {
-            let sql = "SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted)";
-            while !observer.query_one(sql, &[]).await.unwrap().get::<_, bool>(0) {}
+            let sql =
+                "SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted)";
+            while !observer
+                .query_one(sql, &[])
+                .await
+                .unwrap()
+                .get::<_, bool>(0)
+            {}
         };
         let mut stopped = Fence::new(&lease);
         tokio::select! {
@@ -23,11 +34,16 @@ fn a_block_is_applied_although_the_previous_writer_stopped_during_its_own() {
             }
             () = is_waiting => {}
         }
-        observer.query("SELECT pg_advisory_unlock(1)", &[]).await.unwrap();
+        observer
+            .query("SELECT pg_advisory_unlock(1)", &[])
+            .await
+            .unwrap();
 
         let seal = "SELECT packhorse.record_migration($1, $2, $3, 'sealed', gen_random_uuid(), gen_random_uuid())";
         Fence::new(&lease).commit(seal, &[], |_| {}).await.unwrap();
-        observer.query_one("SELECT state FROM packhorse.node", &[]).await
+        observer
+            .query_one("SELECT state FROM packhorse.node", &[])
+            .await
     });
     assert_eq!(node.unwrap().get::<_, &str>(0), "sealed");
 }

@@ -18,7 +18,10 @@ fn numbered(folder: &str) -> Vec<(usize, String)> {
     let files = fs::read_dir(path(folder)).unwrap().map(Result::unwrap);
     let mut files: Vec<_> = files
         .map(|file| {
-            (file.file_name().to_str().unwrap()[..4].parse().unwrap(), fs::read_to_string(file.path()).unwrap())
+            (
+                file.file_name().to_str().unwrap()[..4].parse().unwrap(),
+                fs::read_to_string(file.path()).unwrap(),
+            )
         })
         .collect();
     files.sort();
@@ -28,24 +31,61 @@ fn numbered(folder: &str) -> Vec<(usize, String)> {
 fn write_fixture(server: &Postgres) {
     let mut node = Node::open(&database(server), "a", 1);
     sample::write(&mut node.shards[0], || node.store.settle().unwrap());
-    let dump = ["--data-only", "--column-inserts", "-T", "packhorse.meta", "-T", "packhorse.users", "packhorse"];
-    let dump = String::from_utf8(server.command("pg_dump").args(dump).output().unwrap().stdout).unwrap();
-    let rows: String = dump.split_inclusive('\n').filter(|line| line.starts_with("INSERT")).collect();
-    fs::write(path(&format!("tests/fixtures/{:04}.sql", schema::VERSION)), rows).unwrap();
+    let dump = [
+        "--data-only",
+        "--column-inserts",
+        "-T",
+        "packhorse.meta",
+        "-T",
+        "packhorse.users",
+        "packhorse",
+    ];
+    let dump = String::from_utf8(
+        server
+            .command("pg_dump")
+            .args(dump)
+            .output()
+            .unwrap()
+            .stdout,
+    )
+    .unwrap();
+    let rows: String = dump
+        .split_inclusive('\n')
+        .filter(|line| line.starts_with("INSERT"))
+        .collect();
+    fs::write(
+        path(&format!("tests/fixtures/{:04}.sql", schema::VERSION)),
+        rows,
+    )
+    .unwrap();
 }
 
 #[test]
 fn the_rows_of_every_released_schema_open_whole() {
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     if std::env::var_os("PACKHORSE_WRITE_FIXTURE").is_some() {
         write_fixture(&server);
     }
     let (migrations, fixtures) = (numbered("migrations"), numbered("tests/fixtures"));
-    assert!(migrations.iter().map(|(number, _)| *number).eq(1..=schema::VERSION as usize) && !fixtures.is_empty());
+    assert!(
+        migrations
+            .iter()
+            .map(|(number, _)| *number)
+            .eq(1..=schema::VERSION as usize)
+            && !fixtures.is_empty()
+    );
     for (version, rows) in fixtures {
         server.query("DROP SCHEMA IF EXISTS packhorse CASCADE");
-        for sql in migrations[..version].iter().map(|(_, sql)| sql).chain([&rows]) {
-            server.query(&format!("SET ROLE packhorse; {sql}; UPDATE packhorse.meta SET version = {version}"));
+        for sql in migrations[..version]
+            .iter()
+            .map(|(_, sql)| sql)
+            .chain([&rows])
+        {
+            server.query(&format!(
+                "SET ROLE packhorse; {sql}; UPDATE packhorse.meta SET version = {version}"
+            ));
         }
         packhorse_sql::upgrade(&database(&server)).unwrap();
         let mut node = Node::open_with(&database(&server), "a", OpenOptions::new(1));

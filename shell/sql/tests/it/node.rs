@@ -30,7 +30,12 @@ impl Node {
         Node::open_paged(database, name, shards, None)
     }
 
-    pub(crate) fn open_paged(database: &Database, name: &str, shards: u16, page_entries: Option<u64>) -> Node {
+    pub(crate) fn open_paged(
+        database: &Database,
+        name: &str,
+        shards: u16,
+        page_entries: Option<u64>,
+    ) -> Node {
         let mut options = OpenOptions::new(shards);
         options.page_entries = page_entries;
         (options.remember, options.exit) = (FEW, UncleanExit::Crash);
@@ -41,7 +46,13 @@ impl Node {
         let page_entries = options.page_entries;
         let lease = Lease::seize(database, name).unwrap();
         let (store, shards, _) = SqlStore::open(&lease, options, Arc::new(|_| {})).unwrap();
-        Node { name: name.into(), page_entries, lease, store, shards }
+        Node {
+            name: name.into(),
+            page_entries,
+            lease,
+            store,
+            shards,
+        }
     }
 
     /// Makes a batch durable. Returns the events since the last call.

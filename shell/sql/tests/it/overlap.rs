@@ -8,7 +8,9 @@ use packhorse_store::Store;
 
 /// Submits batches while slow blocks commit, until one of them has called `action` on a waiting transaction.
 fn stores_each_message_once(action: &str) {
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     let mut node = Node::open(&database(&server), "a", 1);
     node.commit(batch([create(A)]));
     server.query(&format!(
@@ -32,7 +34,10 @@ fn stores_each_message_once(action: &str) {
         }
     }
     node.events();
-    assert_eq!(server.query("SELECT count(*) FROM packhorse.ref"), [count.to_string()]);
+    assert_eq!(
+        server.query("SELECT count(*) FROM packhorse.ref"),
+        [count.to_string()]
+    );
 }
 
 #[test]

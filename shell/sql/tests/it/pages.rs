@@ -10,14 +10,20 @@ const MESSAGES: u64 = 5_000;
 
 /// Opens the node, and returns the sequence numbers that it recovers.
 fn start(server: &Postgres) -> (Node, Vec<u64>) {
-    let (mut node, mut items, mut sequences) =
-        (Node::open_paged(&database(server), "a", 1, Some(100)), Vec::new(), Vec::new());
+    let (mut node, mut items, mut sequences) = (
+        Node::open_paged(&database(server), "a", 1, Some(100)),
+        Vec::new(),
+        Vec::new(),
+    );
     while node.shards[0].recover(100, &mut items) {}
     for item in items {
         match item {
             Recovered::Entry(entry) => sequences.push(entry.key.sequence),
             Recovered::Page(page) => {
-                assert_eq!(page.levels[0].bytes, page.sequences.iter().cloned().flatten().count() as u64 * 300);
+                assert_eq!(
+                    page.levels[0].bytes,
+                    page.sequences.iter().cloned().flatten().count() as u64 * 300
+                );
                 sequences.extend(page.sequences.into_iter().flatten());
             }
             _ => {}
@@ -29,9 +35,16 @@ fn start(server: &Postgres) -> (Node, Vec<u64>) {
 
 #[test]
 fn a_start_reads_only_the_messages_without_a_valid_summary() {
-    let Some(server) = Postgres::start() else { return };
-    let all_but = |gone: &[u64]| Vec::from_iter((0..MESSAGES).filter(|sequence| !gone.contains(sequence)));
-    let acknowledge = |sequence| Op::Acknowledge { queue: A, first: sequence, last: sequence };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
+    let all_but =
+        |gone: &[u64]| Vec::from_iter((0..MESSAGES).filter(|sequence| !gone.contains(sequence)));
+    let acknowledge = |sequence| Op::Acknowledge {
+        queue: A,
+        first: sequence,
+        last: sequence,
+    };
     let (mut node, _) = start(&server);
     node.commit(batch([create(A), create(B)]));
     node.commit(fill(&[A], 0..MESSAGES));
@@ -39,7 +52,11 @@ fn a_start_reads_only_the_messages_without_a_valid_summary() {
     server.until("SELECT count(*) = 51 FROM packhorse.page");
     node.commit(batch([
         acknowledge(250),
-        Op::DispatchMark { queue: A, first: 950, count: 1 },
+        Op::DispatchMark {
+            queue: A,
+            first: 950,
+            count: 1,
+        },
         Op::QueueDelete { id: B },
     ]));
     drop(node);
@@ -47,9 +64,20 @@ fn a_start_reads_only_the_messages_without_a_valid_summary() {
     let before = rows_read(&server);
     let (mut node, sequences) = start(&server);
     assert_eq!(sequences, all_but(&[250]));
-    node.shards[0].load_entries(LoadEntries { queue: A, level: 4, first: 949, last: 951, count: 9 });
-    let [Event::EntriesLoaded(loaded)] = &node.events()[..] else { panic!("wrong events") };
-    assert_eq!(Vec::from_iter(loaded.entries.iter().map(|entry| entry.deliveries)), [0, 1, 0]);
+    node.shards[0].load_entries(LoadEntries {
+        queue: A,
+        level: 4,
+        first: 949,
+        last: 951,
+        count: 9,
+    });
+    let [Event::EntriesLoaded(loaded)] = &node.events()[..] else {
+        panic!("wrong events")
+    };
+    assert_eq!(
+        Vec::from_iter(loaded.entries.iter().map(|entry| entry.deliveries)),
+        [0, 1, 0]
+    );
     drop(node);
     assert!(rows_read(&server) - before < MESSAGES / 2);
 

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use packhorse_model::{
-    BrokerId, ClientSession, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LaneId, LaneRole,
-    LargeId, OnFull, Overlay, ProducerId, QueueId, QueueLimits, QueueName, QueueSettings, Reason, ShardId, Token,
-    TxnId, Xid,
+    BrokerId, ClientSession, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags,
+    LaneId, LaneRole, LargeId, OnFull, Overlay, ProducerId, QueueId, QueueLimits, QueueName,
+    QueueSettings, Reason, ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Batch, Commit, Decide, Event, Figures, Handover, Heuristic, HeuristicOutcome, LaneOp, LargeOp, Load, LoadLarge,
-    Memory, Meta, Numbers, Op, Prepare, RESERVE, Recovered, Redelivery, Run, Store, Stored, TxnOp, TxnPart,
+    Batch, Commit, Decide, Event, Figures, Handover, Heuristic, HeuristicOutcome, LaneOp, LargeOp,
+    Load, LoadLarge, Memory, Meta, Numbers, Op, Prepare, RESERVE, Recovered, Redelivery, Run,
+    Store, Stored, TxnOp, TxnPart,
 };
 
 pub(crate) const A: QueueId = QueueId(1);
@@ -31,9 +32,22 @@ pub(crate) fn head(priority: u8) -> Head {
 
 pub(crate) fn create(id: QueueId) -> Op {
     let name = QueueName::new(&format!("{id} {}", TEXT.replace('\0', ""))).unwrap();
-    let limits = QueueLimits { max_messages: Some(9), max_bytes: Some(1 << 60), on_full: OnFull::DropOldest };
-    let settings = QueueSettings { dead_letter: Some(name.clone()), limits, ..QueueSettings::default() };
-    Op::QueueCreate { id, name, settings, reserved: RESERVE }
+    let limits = QueueLimits {
+        max_messages: Some(9),
+        max_bytes: Some(1 << 60),
+        on_full: OnFull::DropOldest,
+    };
+    let settings = QueueSettings {
+        dead_letter: Some(name.clone()),
+        limits,
+        ..QueueSettings::default()
+    };
+    Op::QueueCreate {
+        id,
+        name,
+        settings,
+        reserved: RESERVE,
+    }
 }
 
 pub(crate) fn batch(ops: impl IntoIterator<Item = Op>) -> Batch {
@@ -47,7 +61,11 @@ fn xid(number: u64) -> Xid {
 }
 
 fn txn(number: u64) -> TxnId {
-    TxnId { run: 1, number, home: ShardId(0) }
+    TxnId {
+        run: 1,
+        number,
+        home: ShardId(0),
+    }
 }
 
 fn overlay() -> Option<Box<Overlay>> {
@@ -60,11 +78,19 @@ fn overlay() -> Option<Box<Overlay>> {
         deliveries: 2,
         leaving: false,
     };
-    Some(Box::new(Overlay { annotations: TEXT.into(), dead_letter: Some(Box::new(letter)) }))
+    Some(Box::new(Overlay {
+        annotations: TEXT.into(),
+        dead_letter: Some(Box::new(letter)),
+    }))
 }
 
 fn messages() -> Batch {
-    let mut batch = batch([create(A), create(B), create(QueueId(9)), Op::QueueDelete { id: QueueId(9) }]);
+    let mut batch = batch([
+        create(A),
+        create(B),
+        create(QueueId(9)),
+        Op::QueueDelete { id: QueueId(9) },
+    ]);
     for sequence in 0..8 {
         let content = Stored::Body(batch.copy_body(&vec![sequence as u8; sequence as usize]));
         batch.push(Op::Enqueue {
@@ -75,29 +101,82 @@ fn messages() -> Batch {
             volatile: sequence == 7,
         });
     }
-    for (sequence, content) in
-        [(8, Stored::Body(batch.copy_body(&[8; 300]))), (9, Stored::Large { id: LARGE, length: 5 })]
-    {
+    for (sequence, content) in [
+        (8, Stored::Body(batch.copy_body(&[8; 300]))),
+        (
+            9,
+            Stored::Large {
+                id: LARGE,
+                length: 5,
+            },
+        ),
+    ] {
         for queue in [A, B] {
-            batch.push(Op::Enqueue { queue, sequence, head: head(4), content, volatile: false });
+            batch.push(Op::Enqueue {
+                queue,
+                sequence,
+                head: head(4),
+                content,
+                volatile: false,
+            });
         }
     }
     batch.push(Op::Redeliver {
-        entry: EntryKey { queue: A, sequence: 1 },
+        entry: EntryKey {
+            queue: A,
+            sequence: 1,
+        },
         deliveries: 3,
         attempts: 2,
         overlay: overlay(),
     });
-    batch.push(Op::DispatchMark { queue: A, first: 0, count: 6 });
-    let lane = LaneId { queue: A, role: LaneRole::Source, peer: BrokerId([7; 16]), peer_queue: QueueId(u64::MAX) };
-    let handovers = vec![Run::single(0, 4, Handover::Moving), Run::single(1, 5, Handover::InDoubt)];
-    let open = |epoch| LaneOp::Open { epoch, label: TEXT.into() };
-    for op in [open(1), LaneOp::Leave { epoch: 1, floor: 2, handovers }, open(2)] {
+    batch.push(Op::DispatchMark {
+        queue: A,
+        first: 0,
+        count: 6,
+    });
+    let lane = LaneId {
+        queue: A,
+        role: LaneRole::Source,
+        peer: BrokerId([7; 16]),
+        peer_queue: QueueId(u64::MAX),
+    };
+    let handovers = vec![
+        Run::single(0, 4, Handover::Moving),
+        Run::single(1, 5, Handover::InDoubt),
+    ];
+    let open = |epoch| LaneOp::Open {
+        epoch,
+        label: TEXT.into(),
+    };
+    for op in [
+        open(1),
+        LaneOp::Leave {
+            epoch: 1,
+            floor: 2,
+            handovers,
+        },
+        open(2),
+    ] {
         batch.push(Op::lane(lane, op));
     }
     let origins = vec![Run::single(6, u64::MAX, Bytes::from("route"))];
-    for op in [open(4), LaneOp::Arrive { epoch: 4, floor: 9, origins }, LaneOp::Close { up_to: 4 }] {
-        batch.push(Op::lane(LaneId { role: LaneRole::Target, ..lane }, op));
+    for op in [
+        open(4),
+        LaneOp::Arrive {
+            epoch: 4,
+            floor: 9,
+            origins,
+        },
+        LaneOp::Close { up_to: 4 },
+    ] {
+        batch.push(Op::lane(
+            LaneId {
+                role: LaneRole::Target,
+                ..lane
+            },
+            op,
+        ));
     }
     batch
 }
@@ -111,22 +190,76 @@ fn transactions() -> Batch {
         stored,
         at_ms,
     }));
-    batch.push(Op::DuplicateId { queue: B, id: DuplicateId([2; 16]), at_ms });
-    batch.push(Op::Meta(Box::new(Meta { kind: 1, key: TEXT.into(), value: Some(TEXT.into()) })));
-    let redelivery = Some(Redelivery { deliveries: 2, attempts: 1, overlay: overlay() }.into());
+    batch.push(Op::DuplicateId {
+        queue: B,
+        id: DuplicateId([2; 16]),
+        at_ms,
+    });
+    batch.push(Op::Meta(Box::new(Meta {
+        kind: 1,
+        key: TEXT.into(),
+        value: Some(TEXT.into()),
+    })));
+    let redelivery = Some(
+        Redelivery {
+            deliveries: 2,
+            attempts: 1,
+            overlay: overlay(),
+        }
+        .into(),
+    );
     let ops = vec![
-        TxnOp::Enqueue { index: 1, head: head(4), content: Stored::Body(batch.copy_body(b"prepared")) },
-        TxnOp::Acknowledge { sequence: 2, deliveries: 1, attempts: 1, redelivery: None },
-        TxnOp::Acknowledge { sequence: 3, deliveries: 1, attempts: 0, redelivery },
-        TxnOp::Number { producer, number: 7, floor: 4 },
+        TxnOp::Enqueue {
+            index: 1,
+            head: head(4),
+            content: Stored::Body(batch.copy_body(b"prepared")),
+        },
+        TxnOp::Acknowledge {
+            sequence: 2,
+            deliveries: 1,
+            attempts: 1,
+            redelivery: None,
+        },
+        TxnOp::Acknowledge {
+            sequence: 3,
+            deliveries: 1,
+            attempts: 0,
+            redelivery,
+        },
+        TxnOp::Number {
+            producer,
+            number: 7,
+            floor: 4,
+        },
         TxnOp::DuplicateId(DuplicateId([3; 16])),
     ];
-    let part = (A, TxnPart { ops, ..TxnPart::default() }, Figures { adds: 2, removes: 2, bytes: 8 });
+    let part = (
+        A,
+        TxnPart {
+            ops,
+            ..TxnPart::default()
+        },
+        Figures {
+            adds: 2,
+            removes: 2,
+            bytes: 8,
+        },
+    );
     for (number, parts) in [(1, vec![part]), (2, Vec::new()), (3, Vec::new())] {
-        let prepare = Prepare { txn: txn(number), xid: xid(number), client: TEXT.into(), parts, wall_ms: 99, at_ms };
+        let prepare = Prepare {
+            txn: txn(number),
+            xid: xid(number),
+            client: TEXT.into(),
+            parts,
+            wall_ms: 99,
+            at_ms,
+        };
         batch.push(Op::Prepare(Box::new(prepare)));
     }
-    for outcome in [HeuristicOutcome::PartRolledBack(B), HeuristicOutcome::RolledBack] {
+    for outcome in [
+        HeuristicOutcome::PartRolledBack(B),
+        HeuristicOutcome::RolledBack,
+    ] {
         let (xid, numbers, who, reason) = (xid(2), Vec::new(), "operator".into(), TEXT.into());
         batch.push(Op::Heuristic(Box::new(Heuristic {
             xid,
@@ -139,9 +272,18 @@ fn transactions() -> Batch {
             at_ms,
         })));
     }
-    batch.push(Op::Decide(Box::new(Decide { xid: xid(3), commit: false, numbers: Vec::new(), at_ms })));
+    batch.push(Op::Decide(Box::new(Decide {
+        xid: xid(3),
+        commit: false,
+        numbers: Vec::new(),
+        at_ms,
+    })));
     for counter in [4, 5, 8] {
-        let token = Some(Token { broker: BrokerId([0; 16]), session: ClientSession([4; 16]), counter });
+        let token = Some(Token {
+            broker: BrokerId([0; 16]),
+            session: ClientSession([4; 16]),
+            counter,
+        });
         batch.push(Op::Commit(Box::new(Commit {
             txn: txn(counter),
             parts: Vec::new(),
@@ -155,9 +297,14 @@ fn transactions() -> Batch {
 
 /// Fills an empty store with one shard. `settle` waits until the store is idle.
 pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
-    for op in
-        [LargeOp::Begin { id: LARGE }, LargeOp::Chunk { id: LARGE, bytes: "large".into() }, LargeOp::End { id: LARGE }]
-    {
+    for op in [
+        LargeOp::Begin { id: LARGE },
+        LargeOp::Chunk {
+            id: LARGE,
+            bytes: "large".into(),
+        },
+        LargeOp::End { id: LARGE },
+    ] {
         store.large(op);
     }
     settle();
@@ -170,7 +317,10 @@ pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
 pub(crate) fn check(store: &mut dyn Store, settle: impl Fn()) {
     let model = Memory::new(1, true);
     write(&mut model.handle(ShardId(0)), || {});
-    assert_eq!(contents(store, settle), contents(&mut model.restart(1).handle(ShardId(0)), || {}));
+    assert_eq!(
+        contents(store, settle),
+        contents(&mut model.restart(1).handle(ShardId(0)), || {})
+    );
 }
 
 fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u64, Bytes)>) {
@@ -183,13 +333,35 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
             (*next, *reserved) = (0, 0);
         }
     }
-    let numbers = vec![(A, Numbers { first: RESERVE, count: 2 })];
-    store.submit(batch([Op::Decide(Box::new(Decide { xid: xid(1), commit: true, numbers, at_ms: AT_MS }))]));
+    let numbers = vec![(
+        A,
+        Numbers {
+            first: RESERVE,
+            count: 2,
+        },
+    )];
+    store.submit(batch([Op::Decide(Box::new(Decide {
+        xid: xid(1),
+        commit: true,
+        numbers,
+        at_ms: AT_MS,
+    }))]));
     settle();
-    store.load_large(LoadLarge { token: 0, id: LARGE, offset: 0, length: 100 });
+    store.load_large(LoadLarge {
+        token: 0,
+        id: LARGE,
+        offset: 0,
+        length: 100,
+    });
     settle();
     for (queue, level) in [(A, 0), (A, 4), (A, 8), (B, 4)] {
-        store.load(Load { queue, level, from: 0, count: 100, bytes: 1 << 20 });
+        store.load(Load {
+            queue,
+            level,
+            from: 0,
+            count: 100,
+            bytes: 1 << 20,
+        });
         settle();
     }
     store.poll(&mut events);
@@ -199,7 +371,12 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
             Event::LargeLoaded { bytes, .. } => bodies.push((0, bytes.unwrap())),
             Event::Loaded(loaded) => bodies.extend(loaded.bodies.iter().map(|body| {
                 let (offset, length) = body.range.unwrap();
-                (body.sequence, loaded.buffer.slice(offset as usize..(offset + length) as usize))
+                (
+                    body.sequence,
+                    loaded
+                        .buffer
+                        .slice(offset as usize..(offset + length) as usize),
+                )
             })),
             _ => {}
         }

@@ -15,13 +15,24 @@ fn openssl(script: &str) -> Option<TempDir> {
         return None;
     }
     let dir = tempfile::tempdir().unwrap();
-    let output = Command::new("sh").args(["-ec", script]).current_dir(&dir).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Some(dir)
 }
 
 fn files(dir: &TempDir, cert: &str, key: &str) -> ServerOptions {
-    serving(&Issued { cert: dir.path().join(cert), key: dir.path().join(key) })
+    serving(&Issued {
+        cert: dir.path().join(cert),
+        key: dir.path().join(key),
+    })
 }
 
 #[test]
@@ -37,7 +48,10 @@ fn a_self_signed_certificate_with_any_key_format_is_its_own_ca_file() {
     for key in ["pkcs1", "pkcs8", "sec1", "p384", "ed25519"] {
         let server = files(&dir, &format!("{key}.pem"), key);
         connect(&trusting(&server.cert_file), "localhost", &server).expect(key);
-        assert_fails(connect(&trusting(&server.cert_file), "other", &server), "only valid for localhost");
+        assert_fails(
+            connect(&trusting(&server.cert_file), "other", &server),
+            "only valid for localhost",
+        );
         assert_fails(connect(&stranger, "localhost", &server), "not trusted");
     }
 }
@@ -56,7 +70,10 @@ fn a_chain_is_served_in_either_order() {
         let [client, _] = connect(&client, "broker", &files(&dir, chain, "key")).expect(chain);
         assert_eq!(peer_identity(client.state()).unwrap(), "leaf");
     }
-    assert_fails(connect(&client, "broker", &files(&dir, "leaf", "key")), "not trusted");
+    assert_fails(
+        connect(&client, "broker", &files(&dir, "leaf", "key")),
+        "not trusted",
+    );
 }
 
 #[test]
@@ -72,7 +89,10 @@ fn a_combined_file_survives_editors() {
         format!("\u{feff}{both}").replace('\n', "\r\n").into_bytes(),
         format!("{}{}", cert.trim(), key.trim()).into_bytes(),
         both.replace('\n', " \n\t").into_bytes(),
-        format!("\u{feff}{both}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        format!("\u{feff}{both}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect(),
     ] {
         fs::write(&issued.cert, bytes).unwrap();
         connect(&trusting(&ca.cert), "broker", &server).unwrap();
@@ -113,8 +133,15 @@ fn an_unusable_file_gets_advice_and_is_not_quoted() {
         ("empty", "key", "no certificate"),
         ("/dev/zero", "key", "at most 4194304 bytes"),
     ] {
-        let error = files(&dir, cert, key).load().err().expect(advice).to_string();
-        assert!(error.contains(advice) && !secret.lines().any(|line| error.contains(line)), "{advice}: {error}");
+        let error = files(&dir, cert, key)
+            .load()
+            .err()
+            .expect(advice)
+            .to_string();
+        assert!(
+            error.contains(advice) && !secret.lines().any(|line| error.contains(line)),
+            "{advice}: {error}"
+        );
     }
 }
 
@@ -127,10 +154,18 @@ fn the_advised_conversions_work() {
         openssl ec -in key -param_enc explicit -out libressl
         for key in java libressl; do openssl ec -in $key -param_enc named_curve -out $key.pem; done";
     let Some(dir) = openssl(script) else { return };
-    assert_fails(files(&dir, "trusted", "key").load(), "openssl x509 -in FILE");
+    assert_fails(
+        files(&dir, "trusted", "key").load(),
+        "openssl x509 -in FILE",
+    );
     for key in ["java", "libressl"] {
-        assert_fails(files(&dir, "cert", key).load(), "openssl ec -in FILE -param_enc named_curve");
-        files(&dir, "cert", &format!("{key}.pem")).load().expect(key);
+        assert_fails(
+            files(&dir, "cert", key).load(),
+            "openssl ec -in FILE -param_enc named_curve",
+        );
+        files(&dir, "cert", &format!("{key}.pem"))
+            .load()
+            .expect(key);
     }
 }
 
@@ -146,8 +181,12 @@ fn a_renewal_in_the_same_file_is_served() {
 
 #[test]
 fn the_manual_issues_usable_client_certificates() {
-    let blocks = include_str!("../../../../docs/operate/tls.md").split("```sh\n").skip(1);
-    let recipes: String = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
+    let blocks = include_str!("../../../../docs/operate/tls.md")
+        .split("```sh\n")
+        .skip(1);
+    let recipes: String = blocks
+        .map(|rest| rest.split_once("```").unwrap().0)
+        .collect();
     let script = format!(
         "{recipes}
         openssl x509 -req -in billing.csr -CA clients.pem -CAkey clients.key -text -out bare.pem"
@@ -157,12 +196,19 @@ fn the_manual_issues_usable_client_certificates() {
     let (mut client, mut server) = (trusting(&ca.cert), serving(&ca.server(&["b"])));
     server.client_ca_file = Some(path("clients.pem"));
     for user in ["shop", "billing"] {
-        [client.cert_file, client.key_file] = ["pem", "key"].map(|kind| Some(path(user).with_extension(kind)));
-        assert_eq!(peer_identity(connect(&client, "b", &server).unwrap()[1].state()).unwrap(), user);
+        [client.cert_file, client.key_file] =
+            ["pem", "key"].map(|kind| Some(path(user).with_extension(kind)));
+        assert_eq!(
+            peer_identity(connect(&client, "b", &server).unwrap()[1].state()).unwrap(),
+            user
+        );
     }
     client.cert_file = Some(path("bare.pem"));
     // OpenSSL 3.2 and later always write version 3.
-    if fs::read_to_string(path("bare.pem")).unwrap().contains("Version: 1") {
+    if fs::read_to_string(path("bare.pem"))
+        .unwrap()
+        .contains("Version: 1")
+    {
         assert_fails(connect(&client, "b", &server), "-extfile FILE");
     }
 }

@@ -23,9 +23,15 @@ fn trusting(ca: &Path) -> ClientOptions {
 }
 
 /// Returns the client's and the server's session, or the first error of either.
-fn connect(client: &ClientOptions, host: &str, server: &ServerOptions) -> Result<[Session; 2], String> {
+fn connect(
+    client: &ClientOptions,
+    host: &str,
+    server: &ServerOptions,
+) -> Result<[Session; 2], String> {
     let mut sessions = [
-        Session::new(ClientConnection::new(client.load().unwrap(), server_name(host).unwrap()).unwrap()),
+        Session::new(
+            ClientConnection::new(client.load().unwrap(), server_name(host).unwrap()).unwrap(),
+        ),
         Session::new(ServerConnection::new(server.load().unwrap().config).unwrap()),
     ];
     let mut sockets: [UnixStream; 2] = UnixStream::pair().unwrap().into();
@@ -36,12 +42,19 @@ fn connect(client: &ClientOptions, host: &str, server: &ServerOptions) -> Result
             _ => {}
         }
     }
-    assert!(sessions.iter().all(|session| !session.state().is_handshaking()));
+    assert!(
+        sessions
+            .iter()
+            .all(|session| !session.state().is_handshaking())
+    );
     Ok(sessions)
 }
 
 #[track_caller]
 fn assert_fails<T>(result: Result<T, impl ToString>, expected: &str) {
-    let error = result.err().unwrap_or_else(|| panic!("expected: {expected}")).to_string();
+    let error = result
+        .err()
+        .unwrap_or_else(|| panic!("expected: {expected}"))
+        .to_string();
     assert!(error.contains(expected), "{error}");
 }

@@ -9,14 +9,30 @@ use std::io::{ErrorKind, IoSlice};
 fn a_server_needs_a_trusted_current_certificate_for_its_name() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&dir);
-    let (good, expired) = (ca.server(&["broker", "::1"]), ca.server_until(&["broker"], 2001));
+    let (good, expired) = (
+        ca.server(&["broker", "::1"]),
+        ca.server_until(&["broker"], 2001),
+    );
     for (for_good, for_expired) in [(&ca.cert, &ca.cert), (&good.cert, &expired.cert)] {
         connect(&trusting(for_good), "BROKER", &serving(&good)).unwrap();
         connect(&trusting(for_good), "[::1]", &serving(&good)).unwrap();
-        assert_fails(connect(&trusting(for_good), "other", &serving(&good)), "another host name");
-        assert_fails(connect(&trusting(for_expired), "broker", &serving(&expired)), "has expired");
+        assert_fails(
+            connect(&trusting(for_good), "other", &serving(&good)),
+            "another host name",
+        );
+        assert_fails(
+            connect(&trusting(for_expired), "broker", &serving(&expired)),
+            "has expired",
+        );
     }
-    assert_fails(connect(&trusting(&Authority::new(&dir).cert), "broker", &serving(&good)), "not trusted");
+    assert_fails(
+        connect(
+            &trusting(&Authority::new(&dir).cert),
+            "broker",
+            &serving(&good),
+        ),
+        "not trusted",
+    );
 }
 
 #[test]
@@ -27,7 +43,10 @@ fn only_a_verified_client_certificate_gives_an_identity() {
     server.client_ca_file = Some(ca.cert.clone());
     let mut identity = |issuer: Option<&Authority>, required| {
         let mut client = trusting(&ca.cert);
-        (client.cert_file, client.key_file) = issuer.map(|ca| ca.client("zoë")).map(|f| (f.cert, f.key)).unzip();
+        (client.cert_file, client.key_file) = issuer
+            .map(|ca| ca.client("zoë"))
+            .map(|f| (f.cert, f.key))
+            .unzip();
         server.require_client_cert = required;
         connect(&client, "broker", &server).map(|[_, server]| peer_identity(server.state()))
     };
@@ -35,7 +54,10 @@ fn only_a_verified_client_certificate_gives_an_identity() {
     assert_fails(identity(None, true), "requires a client certificate");
     for required in [false, true] {
         assert_eq!(identity(Some(&ca), required), Ok(Some("zoë".into())));
-        assert_fails(identity(Some(&Authority::new(&dir)), required), "not trusted");
+        assert_fails(
+            identity(Some(&Authority::new(&dir)), required),
+            "not trusted",
+        );
     }
 }
 
@@ -44,17 +66,25 @@ fn buffered_input_is_announced_for_every_buffer_size() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&dir);
     let sent: Vec<u8> = (0..200_000u32).map(|n| (n % 251) as u8).collect();
-    for size in [7, 4096, 16_383, 16_384, 16_405, 16_406, 20_000, 65_536, 300_000] {
-        let [mut client, mut server] = connect(&trusting(&ca.cert), "b", &serving(&ca.server(&["b"]))).unwrap();
+    for size in [
+        7, 4096, 16_383, 16_384, 16_405, 16_406, 20_000, 65_536, 300_000,
+    ] {
+        let [mut client, mut server] =
+            connect(&trusting(&ca.cert), "b", &serving(&ca.server(&["b"]))).unwrap();
         let (mut wire, mut written) = (Vec::new(), 0);
         while written < sent.len() {
-            written += client.write(&mut wire, &[IoSlice::new(&sent[written..])]).unwrap();
+            written += client
+                .write(&mut wire, &[IoSlice::new(&sent[written..])])
+                .unwrap();
         }
         client.close();
         client.flush(&mut wire).unwrap();
         let (mut wire, mut buffer, mut received) = (&wire[..], vec![0; size], Vec::new());
         loop {
-            assert!(server.has_input() || !wire.is_empty(), "a reader of {size} bytes would wait forever");
+            assert!(
+                server.has_input() || !wire.is_empty(),
+                "a reader of {size} bytes would wait forever"
+            );
             match server.read(&mut wire, &mut buffer) {
                 Ok(0) => break,
                 Ok(length) => received.extend_from_slice(&buffer[..length]),

@@ -27,9 +27,14 @@ impl Channel {
     async fn open(address: &str, name: &str, nodelay: bool) -> Result<Channel> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(nodelay)?;
-        let builder = Connection::builder().container_id(name).sasl_profile(SaslProfile::Anonymous);
+        let builder = Connection::builder()
+            .container_id(name)
+            .sasl_profile(SaslProfile::Anonymous);
         let mut connection = builder.open_with_stream(stream).await?;
-        Ok(Channel { session: Session::begin(&mut connection).await?, connection })
+        Ok(Channel {
+            session: Session::begin(&mut connection).await?,
+            connection,
+        })
     }
 
     async fn close(mut self) -> Result {
@@ -52,13 +57,23 @@ struct Incoming {
 impl Library for Fe2o3 {
     async fn sender(&self, address: &str) -> Result<impl Sender> {
         let mut channel = Channel::open(address, "sender", self.nodelay).await?;
-        Ok(Outgoing { link: link::Sender::attach(&mut channel.session, "out", QUEUE).await?, channel })
+        Ok(Outgoing {
+            link: link::Sender::attach(&mut channel.session, "out", QUEUE).await?,
+            channel,
+        })
     }
 
     async fn receiver(&self, address: &str) -> Result<impl Receiver> {
         let mut channel = Channel::open(address, "receiver", self.nodelay).await?;
-        let builder = link::Receiver::builder().name("in").source(QUEUE).credit_mode(CreditMode::Auto(WINDOW));
-        Ok(Incoming { link: builder.attach(&mut channel.session).await?, channel, unsettled: Vec::new() })
+        let builder = link::Receiver::builder()
+            .name("in")
+            .source(QUEUE)
+            .credit_mode(CreditMode::Auto(WINDOW));
+        Ok(Incoming {
+            link: builder.attach(&mut channel.session).await?,
+            channel,
+            unsettled: Vec::new(),
+        })
     }
 }
 
@@ -66,8 +81,19 @@ impl Sender for Outgoing {
     type Confirm = DeliveryFut<std::result::Result<Outcome, SendError>>;
 
     async fn send(&mut self, body: Vec<u8>) -> Result<Self::Confirm> {
-        let header = Header { durable: true, ..Header::default() };
-        Ok(self.link.send_batchable(Message::builder().header(header).data(Binary::from(body)).build()).await?)
+        let header = Header {
+            durable: true,
+            ..Header::default()
+        };
+        Ok(self
+            .link
+            .send_batchable(
+                Message::builder()
+                    .header(header)
+                    .data(Binary::from(body))
+                    .build(),
+            )
+            .await?)
     }
 
     async fn wait(confirm: Self::Confirm) -> Result {

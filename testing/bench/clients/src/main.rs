@@ -49,8 +49,13 @@ struct Workload<'a> {
 }
 
 fn main() -> Result {
-    let [_, library, address, mode, bytes, seconds, workers] = &std::env::args().collect::<Vec<_>>()[..] else {
-        return Err("usage: bench-clients LIBRARY HOST:PORT send|receive|both BYTES SECONDS WORKER_THREADS".into());
+    let [_, library, address, mode, bytes, seconds, workers] =
+        &std::env::args().collect::<Vec<_>>()[..]
+    else {
+        return Err(
+            "usage: bench-clients LIBRARY HOST:PORT send|receive|both BYTES SECONDS WORKER_THREADS"
+                .into(),
+        );
     };
     let workload = Workload {
         address,
@@ -60,7 +65,10 @@ fn main() -> Result {
     };
     let runtime = match workers.parse()? {
         0 => Builder::new_current_thread().enable_all().build()?,
-        workers => Builder::new_multi_thread().worker_threads(workers).enable_all().build()?,
+        workers => Builder::new_multi_thread()
+            .worker_threads(workers)
+            .enable_all()
+            .build()?,
     };
     let start = Instant::now();
     let messages = match library.as_str() {
@@ -70,7 +78,11 @@ fn main() -> Result {
         _ => return Err(format!("unknown library {library}").into()),
     };
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))?;
-    println!("{messages} {} {}", start.elapsed().as_secs_f64(), cpu.as_secs_f64());
+    println!(
+        "{messages} {} {}",
+        start.elapsed().as_secs_f64(),
+        cpu.as_secs_f64()
+    );
     Ok(())
 }
 
@@ -89,9 +101,11 @@ impl Workload<'_> {
     async fn send<S: Sender>(&self, mut sender: S) -> Result<u64> {
         let (start, mut unconfirmed) = (Instant::now(), VecDeque::new());
         let (mut count, mut is_last) = (0, false);
-        let limit = (self.mode == "send").then(|| BACKLOG_MESSAGES.min(BACKLOG_BYTES / self.body_bytes) as u64);
+        let limit = (self.mode == "send")
+            .then(|| BACKLOG_MESSAGES.min(BACKLOG_BYTES / self.body_bytes) as u64);
         while !is_last {
-            is_last = Some(count + 1) == limit || count % 256 == 0 && start.elapsed() >= self.duration;
+            is_last =
+                Some(count + 1) == limit || count % 256 == 0 && start.elapsed() >= self.duration;
             let mut body = vec![b'x'; self.body_bytes];
             body[..8].copy_from_slice(&if is_last { count | LAST } else { count }.to_be_bytes());
             unconfirmed.push_back(sender.send(body).await?);
@@ -112,11 +126,15 @@ async fn receive(mut receiver: impl Receiver) -> Result<u64> {
         match receiver.receive().await? {
             number if number == count => count += 1,
             number if number == count | LAST => return receiver.close().await.map(|()| count + 1),
-            number => return Err(format!("expected message {count}, got {}", number & !LAST).into()),
+            number => {
+                return Err(format!("expected message {count}, got {}", number & !LAST).into());
+            }
         }
     }
 }
 
 fn sequence(body: &[u8]) -> Result<u64> {
-    Ok(u64::from_be_bytes(*body.first_chunk().ok_or("a body is too short")?))
+    Ok(u64::from_be_bytes(
+        *body.first_chunk().ok_or("a body is too short")?,
+    ))
 }

@@ -1,7 +1,9 @@
 //! `packhorse-client` with its defaults, which include producer numbers and a copy of each unconfirmed message.
 
 use crate::{Library, QUEUE, Receiver, Result, Sender, WINDOW, sequence};
-use packhorse_client::{AckMode, Confirm, Connection, Consumer, ConsumerOptions, Producer, connect};
+use packhorse_client::{
+    AckMode, Confirm, Connection, Consumer, ConsumerOptions, Producer, connect,
+};
 
 pub struct Packhorse;
 
@@ -13,13 +15,21 @@ struct Link<L> {
 impl Library for Packhorse {
     async fn sender(&self, address: &str) -> Result<impl Sender> {
         let connection = connect(address).await?;
-        Ok(Link { link: connection.session().await?.producer(QUEUE).await?, connection })
+        Ok(Link {
+            link: connection.session().await?.producer(QUEUE).await?,
+            connection,
+        })
     }
 
     async fn receiver(&self, address: &str) -> Result<impl Receiver> {
         let connection = connect(address).await?;
         let session = connection.session_with(AckMode::Individual).await?;
-        Ok(Link { link: session.consumer_with(QUEUE, ConsumerOptions::new().prefetch(WINDOW)).await?, connection })
+        Ok(Link {
+            link: session
+                .consumer_with(QUEUE, ConsumerOptions::new().prefetch(WINDOW))
+                .await?,
+            connection,
+        })
     }
 }
 

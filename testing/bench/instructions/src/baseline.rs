@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-const HEAD: &str =
-    "# Instructions a message, release build. `cargo xtask bench instructions --update` writes this file.\n";
+const HEAD: &str = "# Instructions a message, release build. `cargo xtask bench instructions --update` writes this file.\n";
 
 /// The reference instruction counts by name, stored in the repository as `NAME COUNT` lines.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,7 +39,10 @@ impl Baseline {
     /// Reads a file of counts.
     pub(crate) fn parse(text: &str) -> Result<Baseline, String> {
         let mut counts = BTreeMap::new();
-        for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in text
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
             let wrong = || format!("baseline: `{line}` is not NAME COUNT");
             let (name, count) = line.split_once(' ').ok_or_else(wrong)?;
             counts.insert(name.to_owned(), count.trim().parse().map_err(|_| wrong())?);
@@ -50,7 +52,10 @@ impl Baseline {
 
     /// The file.
     pub(crate) fn render(&self) -> String {
-        let lines = self.counts.iter().map(|(name, count)| format!("{name} {count}\n"));
+        let lines = self
+            .counts
+            .iter()
+            .map(|(name, count)| format!("{name} {count}\n"));
         std::iter::once(HEAD.to_owned()).chain(lines).collect()
     }
 
@@ -61,7 +66,9 @@ impl Baseline {
 
     /// Compares a count with what is kept.
     pub(crate) fn judge(&self, name: &str, count: u64, tolerance_percent: f64) -> Verdict {
-        let Some(before) = self.counts.get(name).filter(|before| **before > 0) else { return Verdict::New };
+        let Some(before) = self.counts.get(name).filter(|before| **before > 0) else {
+            return Verdict::New;
+        };
         // The difference first: it is exact, and 3 % of 1,000 is not a hair more than 30.
         let percent = (count as f64 - *before as f64) * 100.0 / *before as f64;
         match percent {

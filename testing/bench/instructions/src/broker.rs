@@ -6,12 +6,14 @@ use packhorse_broker::{Config, Effect, Endpoint, Input, Shard};
 use packhorse_client_core::codec::Discharge;
 use packhorse_client_core::transaction::{Request, Response};
 use packhorse_client_core::{
-    Body, Client, ControllerOptions, Draft, Event, Input as Incoming, LinkId, Options, Piece, ReceiverOptions,
-    SenderOptions, SenderSettleMode, Verdict, response,
+    Body, Client, ControllerOptions, Draft, Event, Input as Incoming, LinkId, Options, Piece,
+    ReceiverOptions, SenderOptions, SenderSettleMode, Verdict, response,
 };
 use packhorse_journal::{Encoded, Log};
 use packhorse_model::{BrokerId, ConnectionId, Now, Seed, ShardId};
-use packhorse_store::{Batch, Event as Told, LargeOp, Load, LoadLarge, Recovered, Store, StoreStatus, Ticket};
+use packhorse_store::{
+    Batch, Event as Told, LargeOp, Load, LoadLarge, Recovered, Store, StoreStatus, Ticket,
+};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -19,7 +21,10 @@ use std::sync::Arc;
 const ROUND: u64 = 100;
 const CONNECTION: ConnectionId = ConnectionId(1);
 const SHARD: ShardId = ShardId(0);
-const START: Now = Now { mono_us: 1, wall_ms: 1_800_000_000_000 };
+const START: Now = Now {
+    mono_us: 1,
+    wall_ms: 1_800_000_000_000,
+};
 const QUEUE: &str = "bench";
 
 /// Messages through a queue without transactions.
@@ -38,7 +43,10 @@ pub(crate) fn transactions(messages: u64) {
         world.ask(&Request::Declare);
         let txn = world.client.txn.take().expect("the coordinator declares");
         world.round(Some(&txn));
-        world.ask(&Request::Discharge(Discharge { txn_id: &txn, fail: false }));
+        world.ask(&Request::Discharge(Discharge {
+            txn_id: &txn,
+            fail: false,
+        }));
     }
 }
 
@@ -128,7 +136,13 @@ const REQUEST: u64 = u64::MAX;
 impl Peer {
     fn new() -> Peer {
         Peer {
-            engine: Client::new(Options { idle_timeout_ms: 0, ..Options::default() }, 0),
+            engine: Client::new(
+                Options {
+                    idle_timeout_ms: 0,
+                    ..Options::default()
+                },
+                0,
+            ),
             held: Vec::new(),
             links: None,
             came: VecDeque::new(),
@@ -139,8 +153,15 @@ impl Peer {
     }
 
     fn read(&mut self, bytes: &[u8]) {
-        let mut input = Incoming { partial: &mut self.held, fresh: bytes };
-        while let Some(event) = self.engine.next(&mut input, 0).expect("the broker keeps the rules") {
+        let mut input = Incoming {
+            partial: &mut self.held,
+            fresh: bytes,
+        };
+        while let Some(event) = self
+            .engine
+            .next(&mut input, 0)
+            .expect("the broker keeps the rules")
+        {
             match event {
                 Event::Opened(_) => self.links = Some(attach(&mut self.engine)),
                 Event::Message(transfer) => self.came.push_back(transfer.delivery_id),
@@ -164,13 +185,34 @@ impl Peer {
 fn attach(engine: &mut Client) -> Links {
     let session = engine.begin(0).expect("the connection is open");
     let settle = SenderSettleMode::Unsettled;
-    let sender = SenderOptions { name: "sender", address: Some(QUEUE), settle, token: 0 };
-    let receiver = ReceiverOptions { name: "receiver", address: QUEUE, presettled: false, credit: 1000, token: 0 };
-    let controller = ControllerOptions { name: "controller", xa: false, token: 0 };
+    let sender = SenderOptions {
+        name: "sender",
+        address: Some(QUEUE),
+        settle,
+        token: 0,
+    };
+    let receiver = ReceiverOptions {
+        name: "receiver",
+        address: QUEUE,
+        presettled: false,
+        credit: 1000,
+        token: 0,
+    };
+    let controller = ControllerOptions {
+        name: "controller",
+        xa: false,
+        token: 0,
+    };
     Links {
-        sender: engine.sender(session, &sender).expect("the session has begun"),
-        receiver: engine.receiver(session, &receiver).expect("the session has begun"),
-        controller: engine.controller(session, &controller).expect("the session has begun"),
+        sender: engine
+            .sender(session, &sender)
+            .expect("the session has begun"),
+        receiver: engine
+            .receiver(session, &receiver)
+            .expect("the session has begun"),
+        controller: engine
+            .controller(session, &controller)
+            .expect("the session has begun"),
     }
 }
 
@@ -188,18 +230,49 @@ struct World {
 impl World {
     fn new() -> World {
         let (log, disk) = journal::open(START);
-        let journal = Journal { log, disk, now: START };
+        let journal = Journal {
+            log,
+            disk,
+            now: START,
+        };
         let mut shard = Shard::new(Arc::new(Config::default()), SHARD, Seed::fixed(7), journal);
         while !shard.recover_step(START).done {}
         let mut message = Vec::new();
-        Draft { durable: Some(true), ..Draft::new(Body::Data(&[0x5a; 1024])) }.encode(&mut message);
+        Draft {
+            durable: Some(true),
+            ..Draft::new(Body::Data(&[0x5a; 1024]))
+        }
+        .encode(&mut message);
         let mut out = Vec::new();
-        let endpoint = Endpoint { peer: "peer".into(), local: "here".into(), loopback: true };
-        shard.handle(Input::Accepted { connection: CONNECTION, endpoint }, START, &mut out);
+        let endpoint = Endpoint {
+            peer: "peer".into(),
+            local: "here".into(),
+            loopback: true,
+        };
+        shard.handle(
+            Input::Accepted {
+                connection: CONNECTION,
+                endpoint,
+            },
+            START,
+            &mut out,
+        );
         let (client, wire) = (Peer::new(), Vec::with_capacity(256 << 10));
-        let mut world = World { shard, client, now: START, out, message, wire, sent: 0 };
-        let attached =
-            |world: &World| world.client.links.is_some_and(|links| world.client.engine.sendable(links.sender));
+        let mut world = World {
+            shard,
+            client,
+            now: START,
+            out,
+            message,
+            wire,
+            sent: 0,
+        };
+        let attached = |world: &World| {
+            world
+                .client
+                .links
+                .is_some_and(|links| world.client.engine.sendable(links.sender))
+        };
         world.turns_until(attached);
         for _ in 0..2 * ROUND {
             world.send(None);
@@ -227,7 +300,11 @@ impl World {
     fn round(&mut self, txn: Option<&[u8]>) {
         let receiver = self.links().receiver;
         for _ in 0..ROUND {
-            let delivery = self.client.came.pop_front().expect("a round of messages is there");
+            let delivery = self
+                .client
+                .came
+                .pop_front()
+                .expect("a round of messages is there");
             let engine = &mut self.client.engine;
             match txn {
                 Some(txn) => engine.settle_in(txn, receiver, delivery, Verdict::Accept),
@@ -236,18 +313,26 @@ impl World {
             .expect("it came, and is settled once");
             self.send(txn);
         }
-        self.client.engine.grant(receiver, 1000).expect("the link stands");
+        self.client
+            .engine
+            .grant(receiver, 1000)
+            .expect("the link stands");
     }
 
     /// Until what was sent is confirmed and has come.
     fn settle_down(&mut self) {
-        self.turns_until(|world| world.client.confirmed == world.sent && world.client.came.len() as u64 == 2 * ROUND);
+        self.turns_until(|world| {
+            world.client.confirmed == world.sent && world.client.came.len() as u64 == 2 * ROUND
+        });
     }
 
     /// Asks the coordinator and waits for the answer.
     fn ask(&mut self, request: &Request<'_>) {
         let wanted = self.client.answers + 1;
-        self.client.engine.request(self.links().controller, REQUEST, request).expect("it is sendable");
+        self.client
+            .engine
+            .request(self.links().controller, REQUEST, request)
+            .expect("it is sendable");
         self.turns_until(|world| world.client.answers == wanted);
     }
 
@@ -264,17 +349,34 @@ impl World {
     /// What the client has said goes in, a turn ends, and it hears what comes of it.
     fn turn(&mut self) {
         self.now.mono_us += 100;
-        let World { shard, client, now, out, wire, .. } = self;
+        let World {
+            shard,
+            client,
+            now,
+            out,
+            wire,
+            ..
+        } = self;
         client.engine.flush(0);
         carry(wire, client.engine.output());
         client.engine.written(wire.len());
-        shard.handle(Input::Received { connection: CONNECTION, bytes: wire }, *now, out);
+        shard.handle(
+            Input::Received {
+                connection: CONNECTION,
+                bytes: wire,
+            },
+            *now,
+            out,
+        );
         shard.end_turn(*now, out);
         carry(wire, shard.output(CONNECTION));
         shard.written(CONNECTION, wire.len());
         client.read(wire);
         for effect in out.drain(..) {
-            assert!(!matches!(effect, Effect::Close { .. } | Effect::StoreFailed { .. }), "{effect:?}");
+            assert!(
+                !matches!(effect, Effect::Close { .. } | Effect::StoreFailed { .. }),
+                "{effect:?}"
+            );
         }
     }
 }

@@ -5,7 +5,8 @@ use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{DeliveryState, Open, SaslCode};
 use packhorse_amqp10::engine::{Connection, Event as Peer, LinkReply, ServerConfig};
 use packhorse_client_core::{
-    Body, Client, Draft, Event, Input, LinkId, MessageView, Options, Piece, SenderOptions, SenderSettleMode,
+    Body, Client, Draft, Event, Input, LinkId, MessageView, Options, Piece, SenderOptions,
+    SenderSettleMode,
 };
 use std::hint::black_box;
 
@@ -16,7 +17,11 @@ const CREDIT: u32 = 1000;
 
 fn encode(out: &mut Vec<u8>) {
     out.clear();
-    Draft { durable: Some(true), ..Draft::new(Body::Data(black_box(&BODY))) }.encode(out);
+    Draft {
+        durable: Some(true),
+        ..Draft::new(Body::Data(black_box(&BODY)))
+    }
+    .encode(out);
 }
 
 /// Encodes messages and reads them as the broker does.
@@ -42,20 +47,43 @@ impl Broker {
     fn new() -> Broker {
         let mut connection = Connection::server(ServerConfig::default(), 0);
         connection.sasl_mechanisms(&["ANONYMOUS"]);
-        Broker { connection, held: Vec::new(), taken: 0 }
+        Broker {
+            connection,
+            held: Vec::new(),
+            taken: 0,
+        }
     }
 
     fn turn(&mut self, bytes: &[u8]) {
-        let mut input = Input { partial: &mut self.held, fresh: bytes };
-        while let Some(event) = self.connection.next(&mut input, 0).expect("the client keeps the rules") {
+        let mut input = Input {
+            partial: &mut self.held,
+            fresh: bytes,
+        };
+        while let Some(event) = self
+            .connection
+            .next(&mut input, 0)
+            .expect("the client keeps the rules")
+        {
             let engine = &mut self.connection;
             let done = match event {
                 Peer::SaslInit { .. } => engine.sasl_outcome(SaslCode::Ok, None),
-                Peer::Opened(_) => engine.open(&Open { container_id: "broker", ..Open::default() }, 0),
+                Peer::Opened(_) => engine.open(
+                    &Open {
+                        container_id: "broker",
+                        ..Open::default()
+                    },
+                    0,
+                ),
                 Peer::Attach(attach) => {
                     let frame = attach.frame.decode();
-                    let reply = LinkReply { source: frame.source, target: frame.target, ..LinkReply::default() };
-                    engine.accept_link(attach.link, &reply).and_then(|()| engine.grant(attach.link, CREDIT))
+                    let reply = LinkReply {
+                        source: frame.source,
+                        target: frame.target,
+                        ..LinkReply::default()
+                    };
+                    engine
+                        .accept_link(attach.link, &reply)
+                        .and_then(|()| engine.grant(attach.link, CREDIT))
                 }
                 Peer::Transfer(transfer) => {
                     black_box(transfer.payload);
@@ -65,7 +93,12 @@ impl Broker {
                         false => Ok(()),
                     };
                     let accepted = DeliveryState::Accepted;
-                    let settled = engine.settle_incoming(transfer.link, transfer.delivery_id, Some(&accepted), true);
+                    let settled = engine.settle_incoming(
+                        transfer.link,
+                        transfer.delivery_id,
+                        Some(&accepted),
+                        true,
+                    );
                     granted.and(settled.map(drop))
                 }
                 _ => Ok(()),
@@ -86,8 +119,15 @@ struct Producer {
 
 impl Producer {
     fn turn(&mut self, bytes: &[u8]) {
-        let mut input = Input { partial: &mut self.held, fresh: bytes };
-        while let Some(event) = self.client.next(&mut input, 0).expect("the broker keeps the rules") {
+        let mut input = Input {
+            partial: &mut self.held,
+            fresh: bytes,
+        };
+        while let Some(event) = self
+            .client
+            .next(&mut input, 0)
+            .expect("the broker keeps the rules")
+        {
             match event {
                 Event::Opened(_) => {
                     let options = SenderOptions {
@@ -97,7 +137,11 @@ impl Producer {
                         token: 0,
                     };
                     let session = self.client.begin(0).expect("the connection is open");
-                    self.link = Some(self.client.sender(session, &options).expect("the session has begun"));
+                    self.link = Some(
+                        self.client
+                            .sender(session, &options)
+                            .expect("the session has begun"),
+                    );
                 }
                 Event::Outcomes { .. } => self.confirmed += self.client.outcomes().len() as u64,
                 _ => {}
@@ -109,15 +153,30 @@ impl Producer {
 /// Sends messages over a link; each is settled by the broker's end, and the outcome read.
 pub(crate) fn link(messages: u64) {
     let mut broker = Broker::new();
-    let client = Client::new(Options { idle_timeout_ms: 0, ..Options::default() }, 0);
-    let mut producer = Producer { client, held: Vec::new(), link: None, confirmed: 0 };
-    let (mut wire, mut bytes, mut sent) = (Vec::with_capacity(64 << 10), Vec::with_capacity(2048), 0);
+    let client = Client::new(
+        Options {
+            idle_timeout_ms: 0,
+            ..Options::default()
+        },
+        0,
+    );
+    let mut producer = Producer {
+        client,
+        held: Vec::new(),
+        link: None,
+        confirmed: 0,
+    };
+    let (mut wire, mut bytes, mut sent) =
+        (Vec::with_capacity(64 << 10), Vec::with_capacity(2048), 0);
     while producer.confirmed < messages {
         let mut turn = 0;
         if let Some(link) = producer.link {
             while sent < messages && turn < TURN && producer.client.sendable(link) {
                 encode(&mut bytes);
-                producer.client.send(link, sent, false, &[Piece::Copy(&bytes)]).expect("it is sendable");
+                producer
+                    .client
+                    .send(link, sent, false, &[Piece::Copy(&bytes)])
+                    .expect("it is sendable");
                 sent += 1;
                 turn += 1;
             }

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use packhorse_journal::{
-    BlockingDisk, Dir, DiskOp, Encoded, FileName, IoDone, IoError, IoErrorKind, IoResult, Lane, Log, Options, recover,
+    BlockingDisk, Dir, DiskOp, Encoded, FileName, IoDone, IoError, IoErrorKind, IoResult, Lane,
+    Log, Options, recover,
 };
-use packhorse_model::{ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId};
+use packhorse_model::{
+    ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId,
+};
 use packhorse_store::{Batch, Event, Op, Stored};
 use std::collections::BTreeMap;
 
@@ -26,7 +29,10 @@ impl BlockingDisk for Nowhere {
 
     fn run(&mut self, op: DiskOp) -> IoResult {
         match op {
-            DiskOp::Write { name: FileName::Segment(_) | FileName::Pool(_) | FileName::PoolTemp(_), .. } => {}
+            DiskOp::Write {
+                name: FileName::Segment(_) | FileName::Pool(_) | FileName::PoolTemp(_),
+                ..
+            } => {}
             DiskOp::Write { name, pieces, .. } => {
                 self.files.insert(name.to_string(), pieces.concat());
             }
@@ -35,11 +41,15 @@ impl BlockingDisk for Nowhere {
                     self.files.insert(to.to_string(), content);
                 }
             }
-            DiskOp::Read { name, offset, length } => {
-                let content = self
-                    .files
-                    .get(&name.to_string())
-                    .ok_or_else(|| IoError { kind: IoErrorKind::NotFound, text: format!("{name} is not kept here") })?;
+            DiskOp::Read {
+                name,
+                offset,
+                length,
+            } => {
+                let content = self.files.get(&name.to_string()).ok_or_else(|| IoError {
+                    kind: IoErrorKind::NotFound,
+                    text: format!("{name} is not kept here"),
+                })?;
                 let from = (offset as usize).min(content.len());
                 let to = (from + length as usize).min(content.len());
                 return Ok(IoDone::Read(Bytes::copy_from_slice(&content[from..to])));
@@ -54,7 +64,11 @@ impl BlockingDisk for Nowhere {
 pub(crate) fn open(now: Now) -> (Log, Nowhere) {
     let mut disk = Nowhere::default();
     // One segment and no spare: writing ahead is not what is counted.
-    let options = Options { segment_bytes: 1 << 30, spare_segments: 0, ..Options::new(1, 2026) };
+    let options = Options {
+        segment_bytes: 1 << 30,
+        spare_segments: 0,
+        ..Options::new(1, 2026)
+    };
     match recover(&mut disk, &options, now) {
         Ok(recovery) => (recovery.log, disk),
         Err(error) => panic!("an empty disk opens: {error}"),
@@ -64,11 +78,19 @@ pub(crate) fn open(now: Now) -> (Log, Nowhere) {
 /// Appends messages and acknowledges each in the next batch.
 pub(crate) fn append(messages: u64) {
     let shard = ShardId(0);
-    let mut now = Now { mono_us: 0, wall_ms: 1_800_000_000_000 };
+    let mut now = Now {
+        mono_us: 0,
+        wall_ms: 1_800_000_000_000,
+    };
     let (mut log, mut disk) = open(now);
     let mut batch = Batch::default();
     let name = QueueName::new("bench").expect("a valid name");
-    batch.push(Op::QueueCreate { id: QUEUE, name, settings: QueueSettings::default(), reserved: u64::MAX / 2 });
+    batch.push(Op::QueueCreate {
+        id: QUEUE,
+        name,
+        settings: QueueSettings::default(),
+        reserved: u64::MAX / 2,
+    });
     log.submit(shard, Encoded::new(batch), now);
     let head = Head {
         arrived_ms: 0,
@@ -84,7 +106,13 @@ pub(crate) fn append(messages: u64) {
         let mut batch = Batch::with_buffer(Vec::with_capacity(64 << 10));
         for sequence in round * BATCH..(round + 1) * BATCH {
             let body = batch.copy_body(&BODY);
-            batch.push(Op::Enqueue { queue: QUEUE, sequence, head, content: Stored::Body(body), volatile: false });
+            batch.push(Op::Enqueue {
+                queue: QUEUE,
+                sequence,
+                head,
+                content: Stored::Body(body),
+                volatile: false,
+            });
             if let Some(before) = sequence.checked_sub(BATCH) {
                 batch.acknowledge(QUEUE, before);
             }

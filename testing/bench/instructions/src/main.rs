@@ -34,10 +34,26 @@ struct Work {
 }
 
 const WORKS: &[Work] = &[
-    Work { name: "message", what: "a 1 KiB message encoded, and its sections read", run: codec::message },
-    Work { name: "link", what: "a 1 KiB message over a link: transfer, disposition, both engines", run: codec::link },
-    Work { name: "queue", what: "enqueue, durable, dispatch, acknowledge", run: queue::flow },
-    Work { name: "journal", what: "append of a 1 KiB message and of its acknowledgement", run: journal::append },
+    Work {
+        name: "message",
+        what: "a 1 KiB message encoded, and its sections read",
+        run: codec::message,
+    },
+    Work {
+        name: "link",
+        what: "a 1 KiB message over a link: transfer, disposition, both engines",
+        run: codec::link,
+    },
+    Work {
+        name: "queue",
+        what: "enqueue, durable, dispatch, acknowledge",
+        run: queue::flow,
+    },
+    Work {
+        name: "journal",
+        what: "append of a 1 KiB message and of its acknowledgement",
+        run: journal::append,
+    },
     Work {
         name: "broker",
         what: "a shard over the journal: one message in, one out and acknowledged",
@@ -75,15 +91,21 @@ fn main() -> ExitCode {
 
 /// Does a piece of work: what callgrind watches.
 fn work(name: &str, messages: &str) -> Result<(), String> {
-    let work = WORKS.iter().find(|work| work.name == name).ok_or_else(|| format!("there is no work `{name}`"))?;
-    let messages = messages.parse().map_err(|_| format!("`{messages}` is not a number of messages"))?;
+    let work = WORKS
+        .iter()
+        .find(|work| work.name == name)
+        .ok_or_else(|| format!("there is no work `{name}`"))?;
+    let messages = messages
+        .parse()
+        .map_err(|_| format!("`{messages}` is not a number of messages"))?;
     (work.run)(messages);
     Ok(())
 }
 
 fn compare(update: bool) -> Result<(), String> {
     if !has_valgrind() {
-        let why = "valgrind is not installed, and it counts the instructions: apt-get install valgrind";
+        let why =
+            "valgrind is not installed, and it counts the instructions: apt-get install valgrind";
         if std::env::var_os("CI").is_some_and(|ci| ci == "true") {
             return Err(why.into());
         }
@@ -102,8 +124,15 @@ fn compare(update: bool) -> Result<(), String> {
         let count = count(work.name)?;
         after.set(work.name, count);
         let verdict = before.judge(work.name, count, TOLERANCE_PERCENT);
-        println!("{:<8} {count:>7} instructions a message  {verdict}  ({})", work.name, work.what);
-        if verdict == Verdict::Same { passed += 1 } else { failed += 1 }
+        println!(
+            "{:<8} {count:>7} instructions a message  {verdict}  ({})",
+            work.name, work.what
+        );
+        if verdict == Verdict::Same {
+            passed += 1
+        } else {
+            failed += 1
+        }
     }
     if update {
         std::fs::write(&path, after.render()).map_err(|e| format!("{}: {e}", path.display()))?;
@@ -121,7 +150,11 @@ fn compare(update: bool) -> Result<(), String> {
 }
 
 fn has_valgrind() -> bool {
-    let version = Command::new("valgrind").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    let version = Command::new("valgrind")
+        .arg("--version")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
     version.is_ok_and(|status| status.success())
 }
 
@@ -134,15 +167,23 @@ fn count(name: &str) -> Result<u64, String> {
 /// Instructions of the whole program with so many messages.
 fn total(name: &str, messages: u64) -> Result<u64, String> {
     let me = std::env::current_exe().map_err(|e| e.to_string())?;
-    let out = std::env::temp_dir().join(format!("packhorse-instructions-{}-{name}", std::process::id()));
+    let out = std::env::temp_dir().join(format!(
+        "packhorse-instructions-{}-{name}",
+        std::process::id()
+    ));
     let mut valgrind = Command::new("valgrind");
-    valgrind.arg("--tool=callgrind").arg(format!("--callgrind-out-file={}", out.display()));
+    valgrind
+        .arg("--tool=callgrind")
+        .arg(format!("--callgrind-out-file={}", out.display()));
     valgrind.arg(me).args(["work", name, &messages.to_string()]);
     let output = valgrind.output().map_err(|e| format!("valgrind: {e}"))?;
     let _ = std::fs::remove_file::<PathBuf>(out);
     let text = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        return Err(format!("{name} under valgrind ended with {}:\n{text}", output.status));
+        return Err(format!(
+            "{name} under valgrind ended with {}:\n{text}",
+            output.status
+        ));
     }
     collected(&text).ok_or_else(|| format!("callgrind said no count:\n{text}"))
 }
@@ -159,7 +200,10 @@ mod tests {
 
     #[test]
     fn callgrinds_count_is_found() {
-        assert_eq!(collected("==1== \n==1== Events    : Ir\n==1== Collected : 1234567\n"), Some(1_234_567));
+        assert_eq!(
+            collected("==1== \n==1== Events    : Ir\n==1== Collected : 1234567\n"),
+            Some(1_234_567)
+        );
         assert_eq!(collected("==1== Events    : Ir\n"), None);
     }
 
@@ -168,7 +212,12 @@ mod tests {
         let baseline = Baseline::parse(include_str!("../baseline.txt")).unwrap();
         for one in WORKS {
             work(one.name, "320").unwrap();
-            assert_ne!(baseline.judge(one.name, 0, TOLERANCE_PERCENT), Verdict::New, "{}", one.name);
+            assert_ne!(
+                baseline.judge(one.name, 0, TOLERANCE_PERCENT),
+                Verdict::New,
+                "{}",
+                one.name
+            );
         }
         assert!(work("nothing", "1").is_err());
     }

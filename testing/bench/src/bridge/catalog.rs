@@ -25,11 +25,17 @@ struct Node {
 impl Node {
     fn start(options: &Options, name: &str, seed: Option<&Node>) -> Result<Node, String> {
         let (dir, link) = (options.temporary()?, Link::unconnected()?);
-        let line =
-            format!("--node {name} --cluster bench --set cluster.secret=for-a-benchmark --advertise {}", link.address);
+        let line = format!(
+            "--node {name} --cluster bench --set cluster.secret=for-a-benchmark --advertise {}",
+            link.address
+        );
         let mut arguments = words(&line);
         arguments.extend(seed.map(|seed| format!("--join={}", seed.link.address)));
-        let (broker, _) = System::Ours { binary: options.broker.clone(), arguments }.start(dir.path(), &[])?;
+        let (broker, _) = System::Ours {
+            binary: options.broker.clone(),
+            arguments,
+        }
+        .start(dir.path(), &[])?;
         link.redirect(&broker.amqp);
         Ok(Node { broker, link, dir })
     }
@@ -37,22 +43,37 @@ impl Node {
     /// Creates queues that have a setting.
     fn define(&self, options: &Options, count: u64) -> Result<(), String> {
         let file = self.dir.path().join("definitions.toml");
-        let tables: Vec<_> = (0..count).map(|n| format!("[[queue]]\nname = \"q{n}\"\nmax_deliveries = 3\n")).collect();
+        let tables: Vec<_> = (0..count)
+            .map(|n| format!("[[queue]]\nname = \"q{n}\"\nmax_deliveries = 3\n"))
+            .collect();
         std::fs::write(&file, tables.concat()).map_err(|e| format!("{}: {e}", file.display()))?;
-        options.cli(&self.broker, &format!("definitions import {}", file.display())).map(drop)
+        options
+            .cli(
+                &self.broker,
+                &format!("definitions import {}", file.display()),
+            )
+            .map(drop)
     }
 
     fn count(&self, resource: &str, field: &str) -> Result<u64, String> {
-        self.broker.get(resource)?[field].as_u64().ok_or_else(|| format!("{resource} has no number {field}"))
+        self.broker.get(resource)?[field]
+            .as_u64()
+            .ok_or_else(|| format!("{resource} has no number {field}"))
     }
 
     /// Waits until this node has the catalog of `source`, and has created its queues.
     fn catch_up(&self, source: &Node, queues: u64) -> Result<(), String> {
-        let (started, digest) =
-            (Instant::now(), |node: &Node| node.broker.get("cluster/catalog").map(|mut it| it["digest"].take()));
+        let (started, digest) = (Instant::now(), |node: &Node| {
+            node.broker
+                .get("cluster/catalog")
+                .map(|mut it| it["digest"].take())
+        });
         while digest(self)? != digest(source)? || self.count("status", "queues")? < queues {
             if started.elapsed() > Duration::from_secs(300) {
-                return Err(format!("a node does not catch up: {}", self.broker.get("cluster/catalog")?));
+                return Err(format!(
+                    "a node does not catch up: {}",
+                    self.broker.get("cluster/catalog")?
+                ));
             }
             pause((started.elapsed() / 20).max(Duration::from_millis(2)));
         }
@@ -65,15 +86,26 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let (few_ms, _) = join(options, count / GROWTH)?;
     let (many_ms, nodes) = join(options, count)?;
     let ratio = many_ms / few_ms / GROWTH as f64;
-    print_target(&format!("time per definition grows at most 1.5 times, measured {ratio:.2}"), ratio <= 1.5);
+    print_target(
+        &format!("time per definition grows at most 1.5 times, measured {ratio:.2}"),
+        ratio <= 1.5,
+    );
     reconnect(options, &nodes)?;
 
     let before = Snapshot::take()?;
     pause(Duration::from_secs(IDLE_SECONDS));
     let after = Snapshot::take()?;
-    let percent = nodes.each_ref().map(|node| after.cpu_us(&before, node.broker.pid) / 1e4 / IDLE_SECONDS as f64);
-    report(&format!("{count} definitions: idle CPU of a node, % of a core"), percent);
-    print_target("idle CPU below 1 % of a core on every node", percent.iter().all(|percent| *percent < 1.0));
+    let percent = nodes
+        .each_ref()
+        .map(|node| after.cpu_us(&before, node.broker.pid) / 1e4 / IDLE_SECONDS as f64);
+    report(
+        &format!("{count} definitions: idle CPU of a node, % of a core"),
+        percent,
+    );
+    print_target(
+        "idle CPU below 1 % of a core on every node",
+        percent.iter().all(|percent| *percent < 1.0),
+    );
     Ok(())
 }
 
@@ -89,7 +121,10 @@ fn join(options: &Options, count: u64) -> Result<(f64, [Node; 3]), String> {
         Ok::<_, String>(node)
     });
     let nodes = [first, second?, third?];
-    Ok((report(&format!("{count} definitions: a node joins, ms"), times), nodes))
+    Ok((
+        report(&format!("{count} definitions: a node joins, ms"), times),
+        nodes,
+    ))
 }
 
 fn reconnect(options: &Options, nodes: &[Node; 3]) -> Result<(), String> {
@@ -97,27 +132,54 @@ fn reconnect(options: &Options, nodes: &[Node; 3]) -> Result<(), String> {
     nodes.iter().for_each(|node| node.link.cut());
     // A node without users refuses an import while it is cut off.
     for number in count..count + CHANGES {
-        options.cli(&nodes[0].broker, &format!("queue create q{number} --max-deliveries 3"))?;
+        options.cli(
+            &nodes[0].broker,
+            &format!("queue create q{number} --max-deliveries 3"),
+        )?;
     }
     nodes.iter().for_each(|node| node.link.heal());
-    nodes.iter().try_for_each(|node| node.catch_up(&nodes[0], count + CHANGES))?;
+    nodes
+        .iter()
+        .try_for_each(|node| node.catch_up(&nodes[0], count + CHANGES))?;
     let after = settled_traffic(nodes)?;
     let (records, bytes) = (after.0 - before.0, after.1 - before.1);
-    report(&format!("{count} definitions: reconnect after {CHANGES} changes, records"), [records as f64]);
-    report(&format!("{count} definitions: reconnect after {CHANGES} changes, KiB"), [bytes as f64 / 1024.0]);
-    print_target("each change crosses each link at most once in each direction", records <= 6 * CHANGES);
-    print_target("a reconnect of all nodes takes at most 64 KiB", bytes <= 64 << 10);
+    report(
+        &format!("{count} definitions: reconnect after {CHANGES} changes, records"),
+        [records as f64],
+    );
+    report(
+        &format!("{count} definitions: reconnect after {CHANGES} changes, KiB"),
+        [bytes as f64 / 1024.0],
+    );
+    print_target(
+        "each change crosses each link at most once in each direction",
+        records <= 6 * CHANGES,
+    );
+    print_target(
+        "a reconnect of all nodes takes at most 64 KiB",
+        bytes <= 64 << 10,
+    );
     Ok(())
 }
 
 /// Returns the records and bytes that all nodes have sent, once they are connected and have sent no record for 2 s.
 fn settled_traffic(nodes: &[Node; 3]) -> Result<(u64, u64), String> {
-    let records = || nodes.iter().map(|node| node.count("cluster/catalog", "sent_total")).sum::<Result<u64, _>>();
+    let records = || {
+        nodes
+            .iter()
+            .map(|node| node.count("cluster/catalog", "sent_total"))
+            .sum::<Result<u64, _>>()
+    };
     for _ in 0..60 {
         let (before, mut links) = (records()?, 0);
         for node in nodes {
             let status = node.broker.get("cluster")?;
-            links += status["peers"].as_array().into_iter().flatten().filter(|peer| peer["state"] == "up").count();
+            links += status["peers"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|peer| peer["state"] == "up")
+                .count();
         }
         pause(Duration::from_secs(2));
         if links == 6 && records()? == before {

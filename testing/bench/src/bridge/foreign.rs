@@ -15,48 +15,139 @@ struct Case {
 }
 
 const CASES: [Case; 6] = [
-    Case { queue: "push.small", push: true, count: 2000, size: 1024, faults: false },
-    Case { queue: "pull.small", push: false, count: 2000, size: 1024, faults: false },
-    Case { queue: "push.large", push: true, count: 4, size: 3 << 20, faults: false },
-    Case { queue: "pull.large", push: false, count: 4, size: 3 << 20, faults: false },
-    Case { queue: "push.faults", push: true, count: 4000, size: 1024, faults: true },
-    Case { queue: "pull.faults", push: false, count: 4000, size: 1024, faults: true },
+    Case {
+        queue: "push.small",
+        push: true,
+        count: 2000,
+        size: 1024,
+        faults: false,
+    },
+    Case {
+        queue: "pull.small",
+        push: false,
+        count: 2000,
+        size: 1024,
+        faults: false,
+    },
+    Case {
+        queue: "push.large",
+        push: true,
+        count: 4,
+        size: 3 << 20,
+        faults: false,
+    },
+    Case {
+        queue: "pull.large",
+        push: false,
+        count: 4,
+        size: 3 << 20,
+        faults: false,
+    },
+    Case {
+        queue: "push.faults",
+        push: true,
+        count: 4000,
+        size: 1024,
+        faults: true,
+    },
+    Case {
+        queue: "pull.faults",
+        push: false,
+        count: 4000,
+        size: 1024,
+        faults: true,
+    },
 ];
 
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut failed = 0;
     for name in &options.with {
-        let (dir, queues) = (options.temporary()?, CASES.map(|case| case.queue.to_string()));
+        let (dir, queues) = (
+            options.temporary()?,
+            CASES.map(|case| case.queue.to_string()),
+        );
         let (peer, addresses) = System::peer(&options.peers, name)?.start(dir.path(), &queues)?;
         for (case, address) in CASES.iter().zip(addresses.chunks(1)) {
             // Artemis drops what it has already seen under the same duplicate id.
             let exact = !case.faults || (case.push && name == "artemis");
-            let allowed: &[&str] = if exact { &[] } else { &["duplicated", "reordered"] };
+            let allowed: &[&str] = if exact {
+                &[]
+            } else {
+                &["duplicated", "reordered"]
+            };
             let result = transfer(options, &peer, address, case);
-            let passed = result.as_ref().is_ok_and(|violations| is_clean(violations, allowed));
-            let (verdict, detail) =
-                (if passed { "ok" } else { "FAILED" }, result.map_or_else(|e| e, |v| v.to_string()));
-            println!("{name:<9}{:<12}{:>5} messages: {verdict} {detail}", case.queue, case.count);
+            let passed = result
+                .as_ref()
+                .is_ok_and(|violations| is_clean(violations, allowed));
+            let (verdict, detail) = (
+                if passed { "ok" } else { "FAILED" },
+                result.map_or_else(|e| e, |v| v.to_string()),
+            );
+            println!(
+                "{name:<9}{:<12}{:>5} messages: {verdict} {detail}",
+                case.queue, case.count
+            );
             failed += u32::from(!passed);
         }
     }
-    if failed == 0 { Ok(()) } else { Err(format!("{failed} cases failed")) }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(format!("{failed} cases failed"))
+    }
 }
 
 /// Moves the messages of a case, and returns the violations that their consumer found.
-fn transfer(options: &Options, peer: &Running, remote: &[String], case: &Case) -> Result<Value, String> {
-    let &Case { queue, push, count, size, faults } = case;
-    let (dir, link, local) = (options.temporary()?, Link::to(&peer.amqp)?, &[queue.to_string()][..]);
+fn transfer(
+    options: &Options,
+    peer: &Running,
+    remote: &[String],
+    case: &Case,
+) -> Result<Value, String> {
+    let &Case {
+        queue,
+        push,
+        count,
+        size,
+        faults,
+    } = case;
+    let (dir, link, local) = (
+        options.temporary()?,
+        Link::to(&peer.amqp)?,
+        &[queue.to_string()][..],
+    );
     let mut ours = options.start_ours(dir.path())?;
-    let (source, address, direction) = if push { (&ours, local, "push") } else { (peer, remote, "pull") };
+    let (source, address, direction) = if push {
+        (&ours, local, "push")
+    } else {
+        (peer, remote, "pull")
+    };
     options.send(source, address, count, size)?;
 
     // The latency and the small window make the transfer last until the faults.
     link.set_round_trip(20);
-    let login = peer.login.as_ref().map(|(user, password)| format!("{user}:{password}@")).unwrap_or_default();
-    let flags = format!("--include {queue} --direction {direction} {}", if faults { "--window 50" } else { "" });
-    options.cli(&ours, &format!("bridge add test --peer amqp://{login}{} {flags}", link.address))?;
-    let await_moved = |ours: &Running, n| await_depth(ours, |depth| if push { depth <= count - n } else { depth >= n });
+    let login = peer
+        .login
+        .as_ref()
+        .map(|(user, password)| format!("{user}:{password}@"))
+        .unwrap_or_default();
+    let flags = format!(
+        "--include {queue} --direction {direction} {}",
+        if faults { "--window 50" } else { "" }
+    );
+    options.cli(
+        &ours,
+        &format!(
+            "bridge add test --peer amqp://{login}{} {flags}",
+            link.address
+        ),
+    )?;
+    let await_moved = |ours: &Running, n| {
+        await_depth(
+            ours,
+            |depth| if push { depth <= count - n } else { depth >= n },
+        )
+    };
     if faults {
         await_moved(&ours, count / 4)?;
         link.cut();

@@ -36,11 +36,21 @@ impl Link {
     /// Returns a link that refuses connections until [`Link::redirect`].
     pub(super) fn unconnected() -> Result<Link, String> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(|e| e.to_string())?;
-        let address = listener.local_addr().map_err(|e| e.to_string())?.to_string();
-        let link = Link { address, state: Arc::default() };
+        let address = listener
+            .local_addr()
+            .map_err(|e| e.to_string())?
+            .to_string();
+        let link = Link {
+            address,
+            state: Arc::default(),
+        };
         let state = Arc::clone(&link.state);
         spawn(move || {
-            for client in listener.incoming().flatten().take_while(|_| !lock(&state).dropped) {
+            for client in listener
+                .incoming()
+                .flatten()
+                .take_while(|_| !lock(&state).dropped)
+            {
                 // A failure closes the client's socket, and its broker dials again.
                 let _ = connect(client, &state);
             }
@@ -65,7 +75,10 @@ impl Link {
     pub(super) fn cut(&self) {
         let mut state = lock(&self.state);
         state.down = true;
-        state.sockets.drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+        state
+            .sockets
+            .drain(..)
+            .for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
     }
 
     pub(super) fn heal(&self) {
@@ -88,7 +101,9 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 fn connect(client: TcpStream, state: &Arc<Mutex<State>>) -> io::Result<()> {
     let mut locked = lock(state);
-    let Some(target) = locked.target.as_ref().filter(|_| !locked.down) else { return Ok(()) };
+    let Some(target) = locked.target.as_ref().filter(|_| !locked.down) else {
+        return Ok(());
+    };
     let (client, server) = (Arc::new(client), Arc::new(TcpStream::connect(target)?));
     for (from, to) in [(&client, &server), (&server, &client)] {
         to.set_nodelay(true)?;

@@ -44,7 +44,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR", default_value = "testing/bench/peers")]
     peers: PathBuf,
     /// The other brokers, or none; throughput is compared with artemis only
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "artemis,classic,rabbitmq")]
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        default_value = "artemis,classic,rabbitmq"
+    )]
     with: Vec<String>,
     /// Rounds: each case once with each system
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -77,12 +82,17 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 
 impl Options {
     fn temporary(&self) -> Result<TempDir, String> {
-        let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&self.dir);
+        let dir = tempfile::Builder::new()
+            .prefix("packhorse-bench")
+            .tempdir_in(&self.dir);
         dir.map_err(|e| format!("{}: {e}", self.dir.display()))
     }
 
     fn ours(&self) -> System {
-        System::Ours { binary: self.broker.clone(), arguments: Vec::new() }
+        System::Ours {
+            binary: self.broker.clone(),
+            arguments: Vec::new(),
+        }
     }
 
     fn start_ours(&self, dir: &Path) -> Result<Running, String> {
@@ -92,19 +102,42 @@ impl Options {
     /// Runs an administrative command of Packhorse.
     fn cli(&self, broker: &Running, line: &str) -> Result<Value, String> {
         let url = broker.http().ok_or("only Packhorse takes commands")?;
-        let output = text(Command::new(&self.broker).args(words(line)).args(["--json", "--url", url]))?;
+        let output = text(
+            Command::new(&self.broker)
+                .args(words(line))
+                .args(["--json", "--url", url]),
+        )?;
         serde_json::from_str(&output).map_err(|e| format!("{line}: {e}"))
     }
 
     /// Sends `count` messages, spread over the addresses.
-    fn send(&self, broker: &Running, addresses: &[String], count: u64, size: u64) -> Result<(), String> {
-        let line = format!("--role producer --count {count} --size {size} --connections {}", addresses.len());
+    fn send(
+        &self,
+        broker: &Running,
+        addresses: &[String],
+        count: u64,
+        size: u64,
+    ) -> Result<(), String> {
+        let line = format!(
+            "--role producer --count {count} --size {size} --connections {}",
+            addresses.len()
+        );
         let ended = Load::at_once(&self.broker, broker, addresses, &words(&line))?;
-        if ended.violated { Err(format!("sending failed: {}", ended.figures)) } else { Ok(()) }
+        if ended.violated {
+            Err(format!("sending failed: {}", ended.figures))
+        } else {
+            Ok(())
+        }
     }
 
     /// Receives what [`Options::send`] sent to one address, and returns the violations by kind.
-    fn receive(&self, broker: &Running, address: &[String], count: u64, size: u64) -> Result<Value, String> {
+    fn receive(
+        &self,
+        broker: &Running,
+        address: &[String],
+        count: u64,
+        size: u64,
+    ) -> Result<Value, String> {
         let arguments = words(&format!("--count {count} --size {size}"));
         let mut consumer = Load::start(&self.broker, "consumer", broker, address, &arguments)?;
         consumer.begin(monotonic_ns())?;
@@ -118,7 +151,11 @@ fn words(line: &str) -> Vec<String> {
 
 /// Returns whether there is no violation other than the allowed kinds.
 fn is_clean(violations: &Value, allowed: &[&str]) -> bool {
-    violations.as_object().is_some_and(|kinds| kinds.iter().all(|(kind, n)| n == 0 || allowed.contains(&&**kind)))
+    violations.as_object().is_some_and(|kinds| {
+        kinds
+            .iter()
+            .all(|(kind, n)| n == 0 || allowed.contains(&&**kind))
+    })
 }
 
 /// Waits until the total depth of a Packhorse broker satisfies a condition.
@@ -130,7 +167,10 @@ fn await_depth(broker: &Running, holds: impl Fn(u64) -> bool) -> Result<(), Stri
             return Ok(());
         }
         if started.elapsed() > Duration::from_secs(120) {
-            return Err(format!("messages are stuck: {} {}", status["totals"], status["alarms"]));
+            return Err(format!(
+                "messages are stuck: {} {}",
+                status["totals"], status["alarms"]
+            ));
         }
         // Each request costs the broker time for every queue.
         pause((started.elapsed() / 20).clamp(Duration::from_millis(2), Duration::from_millis(50)));

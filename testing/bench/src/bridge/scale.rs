@@ -16,11 +16,18 @@ struct Cost {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let (few, many) = (measure(options, options.queues)?, measure(options, 10 * options.queues)?);
-    for (name, growth) in
-        [("memory", many.memory_mib / few.memory_mib), ("reconnect time", many.reconnect_ms / few.reconnect_ms)]
-    {
-        print_target(&format!("{name} grows at most 10 times, measured {growth:.1}"), growth <= 10.0);
+    let (few, many) = (
+        measure(options, options.queues)?,
+        measure(options, 10 * options.queues)?,
+    );
+    for (name, growth) in [
+        ("memory", many.memory_mib / few.memory_mib),
+        ("reconnect time", many.reconnect_ms / few.reconnect_ms),
+    ] {
+        print_target(
+            &format!("{name} grows at most 10 times, measured {growth:.1}"),
+            growth <= 10.0,
+        );
     }
     // The kernel counts CPU time in ticks of 10 ms.
     print_target("idle CPU below 0.5 % of a core", many.idle_percent < 0.5);
@@ -29,15 +36,28 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
 fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     let dirs = [options.temporary()?, options.temporary()?];
-    let (source, target) = (options.start_ours(dirs[0].path())?, options.start_ours(dirs[1].path())?);
+    let (source, target) = (
+        options.start_ours(dirs[0].path())?,
+        options.start_ours(dirs[1].path())?,
+    );
     let (link, pids) = (Link::to(&target.amqp)?, [source.pid, target.pid]);
     let queues: Vec<String> = (0..count).map(|n| format!("q{n}")).collect();
-    let send = || queues.chunks(QUEUES_AT_ONCE).try_for_each(|some| options.send(&source, some, some.len() as u64, 16));
+    let send = || {
+        queues
+            .chunks(QUEUES_AT_ONCE)
+            .try_for_each(|some| options.send(&source, some, some.len() as u64, 16))
+    };
     let empty_mib = rss_mib(&pids);
     send()?;
-    options.cli(&source, &format!("bridge add bench --include # --peer {}", link.address))?;
+    options.cli(
+        &source,
+        &format!("bridge add bench --include # --peer {}", link.address),
+    )?;
     await_depth(&source, |depth| depth == 0)?;
-    let memory_mib = report(&format!("{count} queues: memory above empty brokers, MiB"), [rss_mib(&pids) - empty_mib]);
+    let memory_mib = report(
+        &format!("{count} queues: memory above empty brokers, MiB"),
+        [rss_mib(&pids) - empty_mib],
+    );
 
     // A reconnect ends when every lane has reconciled and moved one message. Stopping the bridge leaves out the back-off.
     let mut times = Vec::new();
@@ -58,7 +78,16 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     let before = Snapshot::take()?;
     pause(Duration::from_secs(options.seconds));
     let after = Snapshot::take()?;
-    let percent = pids.iter().map(|&pid| after.cpu_us(&before, pid)).sum::<f64>() / 1e4 / options.seconds as f64;
+    let percent = pids
+        .iter()
+        .map(|&pid| after.cpu_us(&before, pid))
+        .sum::<f64>()
+        / 1e4
+        / options.seconds as f64;
     let idle_percent = report(&format!("{count} queues: idle CPU, % of a core"), [percent]);
-    Ok(Cost { memory_mib, reconnect_ms, idle_percent })
+    Ok(Cost {
+        memory_mib,
+        reconnect_ms,
+        idle_percent,
+    })
 }

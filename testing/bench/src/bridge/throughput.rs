@@ -30,17 +30,33 @@ struct Pair<'o> {
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut pairs = vec![Pair::start(options, options.ours())?];
     if let Some(binary) = options.baseline.clone() {
-        pairs.push(Pair::start(options, System::Baseline { binary, arguments: Vec::new() })?);
+        pairs.push(Pair::start(
+            options,
+            System::Baseline {
+                binary,
+                arguments: Vec::new(),
+            },
+        )?);
     }
     if options.with.iter().any(|name| name == "artemis") {
-        pairs.push(Pair::start(options, System::peer(&options.peers, "artemis")?)?);
+        pairs.push(Pair::start(
+            options,
+            System::peer(&options.peers, "artemis")?,
+        )?);
     }
     for ms in ROUND_TRIPS_MS {
         compare(options, &pairs, ms)?;
     }
     for pair in &pairs {
         let rate = pair.measure(QUEUES, 2 * options.seconds, 2)?;
-        report(&format!("{}, 20 ms, cut every {} s, messages/s", pair.system.name(), options.seconds), [rate]);
+        report(
+            &format!(
+                "{}, 20 ms, cut every {} s, messages/s",
+                pair.system.name(),
+                options.seconds
+            ),
+            [rate],
+        );
     }
     pairs.truncate(1);
     isolation(&pairs[0])?;
@@ -57,10 +73,16 @@ fn compare(options: &Options, pairs: &[Pair<'_>], ms: u64) -> Result<(), String>
         }
     }
     for (pair, rates) in pairs.iter().zip(&rates) {
-        report(&format!("{}, {ms} ms, messages/s", pair.system.name()), rates.iter().copied());
+        report(
+            &format!("{}, {ms} ms, messages/s", pair.system.name()),
+            rates.iter().copied(),
+        );
     }
     for (Pair { system, .. }, theirs) in pairs.iter().zip(&rates).skip(1) {
-        let ratios = rates[0].iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
+        let ratios = rates[0]
+            .iter()
+            .zip(theirs)
+            .map(|(ours, theirs)| ours / theirs);
         let ratio = report(&format!("packhorse / {}, {ms} ms", system.name()), ratios);
         let target = if system.is_peer() { 2.0 } else { 0.95 };
         print_target(&format!("at least {target}"), ratio >= target);
@@ -82,13 +104,21 @@ fn isolation(pair: &Pair<'_>) -> Result<(), String> {
         let lane = options.cli(&pair.source, &format!("lane show {}", last[0]))?;
         let violations = options.receive(&pair.target, last, capacity * 7 / 4, 1024)?;
         if lane["backlog"] == 0 || !is_clean(&violations, &[]) {
-            return Err(format!("the full queue must keep a backlog and then deliver it: {lane} {violations}"));
+            return Err(format!(
+                "the full queue must keep a backlog and then deliver it: {lane} {violations}"
+            ));
         }
         rounds.push((full / busy, full / idle));
     }
-    let kept = report("rate of 7 queues, 20 ms: eighth full / eighth busy", rounds.iter().map(|round| round.0));
+    let kept = report(
+        "rate of 7 queues, 20 ms: eighth full / eighth busy",
+        rounds.iter().map(|round| round.0),
+    );
     print_target("at least 0.95", kept >= 0.95);
-    report("rate of 7 queues, 20 ms: eighth full / eighth idle", rounds.iter().map(|round| round.1));
+    report(
+        "rate of 7 queues, 20 ms: eighth full / eighth idle",
+        rounds.iter().map(|round| round.1),
+    );
     Ok(())
 }
 
@@ -96,28 +126,67 @@ impl Pair<'_> {
     fn start(options: &Options, system: System) -> Result<Pair<'_>, String> {
         let queues: Vec<String> = (0..QUEUES).map(|n| format!("bench-{n}")).collect();
         let dirs = [options.temporary()?, options.temporary()?];
-        let mut settings = vec![("ARTEMIS_QUEUES", queues.join(" ")), ("ARTEMIS_QUEUE_BYTES", QUEUE_BYTES.to_string())];
+        let mut settings = vec![
+            ("ARTEMIS_QUEUES", queues.join(" ")),
+            ("ARTEMIS_QUEUE_BYTES", QUEUE_BYTES.to_string()),
+        ];
         let target = system.start_with(dirs[0].path(), &queues, &settings)?.0;
         let link = Link::to(&target.amqp)?;
         settings.push(("ARTEMIS_BRIDGE_TO", link.address.clone()));
         let source = system.start_with(dirs[1].path(), &queues, &settings)?.0;
         if !system.is_peer() {
-            for (broker, queue) in queues.iter().flat_map(|queue| [(&source, queue), (&target, queue)]) {
-                options.cli(broker, &format!("queue create {queue} --max-bytes {QUEUE_BYTES}"))?;
+            for (broker, queue) in queues
+                .iter()
+                .flat_map(|queue| [(&source, queue), (&target, queue)])
+            {
+                options.cli(
+                    broker,
+                    &format!("queue create {queue} --max-bytes {QUEUE_BYTES}"),
+                )?;
             }
-            options.cli(&source, &format!("bridge add bench --include # --peer {}", link.address))?;
+            options.cli(
+                &source,
+                &format!("bridge add bench --include # --peer {}", link.address),
+            )?;
         }
-        let pair = Pair { options, system, queues, source, target, link, _dirs: dirs };
-        pair.measure(QUEUES, options.warmup.unwrap_or(pair.system.warm_up_seconds() as u64), 0)?;
+        let pair = Pair {
+            options,
+            system,
+            queues,
+            source,
+            target,
+            link,
+            _dirs: dirs,
+        };
+        pair.measure(
+            QUEUES,
+            options
+                .warmup
+                .unwrap_or(pair.system.warm_up_seconds() as u64),
+            0,
+        )?;
         Ok(pair)
     }
 
     /// Loads the first `queues` queues, checks every message, and returns the rate at the consumers.
     fn measure(&self, queues: usize, seconds: u64, cuts: u32) -> Result<f64, String> {
-        let line = format!("--connections {queues} --warmup {RAMP_SECONDS} --time {seconds} --run {}", monotonic_ns());
-        let start =
-            |role, broker| Load::start(&self.options.broker, role, broker, &self.queues[..queues], &words(&line));
-        let (mut consumer, mut producer) = (start("consumer", &self.target)?, start("producer", &self.source)?);
+        let line = format!(
+            "--connections {queues} --warmup {RAMP_SECONDS} --time {seconds} --run {}",
+            monotonic_ns()
+        );
+        let start = |role, broker| {
+            Load::start(
+                &self.options.broker,
+                role,
+                broker,
+                &self.queues[..queues],
+                &words(&line),
+            )
+        };
+        let (mut consumer, mut producer) = (
+            start("consumer", &self.target)?,
+            start("producer", &self.source)?,
+        );
         let start_ns = monotonic_ns() + LEAD.as_nanos() as u64;
         consumer.begin(start_ns)?;
         producer.begin(start_ns)?;
@@ -133,12 +202,17 @@ impl Pair<'_> {
         let received = &consumed.figures["consumer"];
         if produced.violated || consumed.violated {
             let (name, sent) = (self.system.name(), &produced.figures["producer"]);
-            let text = format!("{name}: sent {}, received {}", sent["violations"], received["violations"]);
+            let text = format!(
+                "{name}: sent {}, received {}",
+                sent["violations"], received["violations"]
+            );
             if !self.system.is_peer() {
                 return Err(text);
             }
             println!("{text}");
         }
-        received["per_second"].as_f64().ok_or_else(|| format!("no rate in {received}"))
+        received["per_second"]
+            .as_f64()
+            .ok_or_else(|| format!("no rate in {received}"))
     }
 }

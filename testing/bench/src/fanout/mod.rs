@@ -55,7 +55,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     serve: Vec<String>,
     /// Replaces --serve for the baseline; may be repeated
-    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true, requires = "baseline")]
+    #[arg(
+        long,
+        value_name = "ARGUMENT",
+        allow_hyphen_values = true,
+        requires = "baseline"
+    )]
     baseline_serve: Option<Vec<String>>,
     /// Rounds: each case once with each broker
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -84,36 +89,64 @@ struct Sample {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        for part in &options.parts {
-            match part {
-                Part::Topic => compare(options, "B11, deliveries", 3.0, Workload::topic).await?,
-                Part::Selectors => compare(options, "1,000 selectors, messages", 5.0, Workload::selectors).await?,
-                Part::Requests => compare(options, "request/reply, replies", 2.0, Workload::requests).await?,
-                Part::Depth => depth::run(options).await?,
-                Part::Wildcards => wildcards::run(options).await?,
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(async {
+            for part in &options.parts {
+                match part {
+                    Part::Topic => {
+                        compare(options, "B11, deliveries", 3.0, Workload::topic).await?
+                    }
+                    Part::Selectors => {
+                        compare(
+                            options,
+                            "1,000 selectors, messages",
+                            5.0,
+                            Workload::selectors,
+                        )
+                        .await?
+                    }
+                    Part::Requests => {
+                        compare(options, "request/reply, replies", 2.0, Workload::requests).await?
+                    }
+                    Part::Depth => depth::run(options).await?,
+                    Part::Wildcards => wildcards::run(options).await?,
+                }
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        })
 }
 
 impl Options {
     fn ours(&self) -> System {
-        System::Ours { binary: self.broker.clone(), arguments: self.serve.clone() }
+        System::Ours {
+            binary: self.broker.clone(),
+            arguments: self.serve.clone(),
+        }
     }
 
     fn start(&self, system: &System) -> Result<Broker> {
         system.install()?;
-        let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&self.dir)?;
-        Ok(Broker { running: system.start(dir.path(), &[])?.0, _dir: dir })
+        let dir = tempfile::Builder::new()
+            .prefix("packhorse-bench")
+            .tempdir_in(&self.dir)?;
+        Ok(Broker {
+            running: system.start(dir.path(), &[])?.0,
+            _dir: dir,
+        })
     }
 }
 
 impl Broker {
     async fn connect(&self, client_id: &str) -> Result<Connection> {
         let options = ConnectOptions::new(format!("amqp://{}", self.running.amqp))?;
-        Ok(options.client_id(client_id).reconnect(false).request_timeout(TIMEOUT).connect().await?)
+        Ok(options
+            .client_id(client_id)
+            .reconnect(false)
+            .request_timeout(TIMEOUT)
+            .connect()
+            .await?)
     }
 
     /// Measures work that returns its number of messages.
@@ -121,7 +154,10 @@ impl Broker {
         let (before, started) = (Snapshot::take()?, Instant::now());
         let count = work.await? as f64;
         let per_second = count / started.elapsed().as_secs_f64();
-        Ok(Sample { per_second, cpu_us: Snapshot::take()?.cpu_us(&before, self.running.pid) / count })
+        Ok(Sample {
+            per_second,
+            cpu_us: Snapshot::take()?.cpu_us(&before, self.running.pid) / count,
+        })
     }
 }
 
@@ -131,10 +167,22 @@ async fn compare(
     target: f64,
     open: impl AsyncFn(&Broker) -> Result<Workload>,
 ) -> Result<()> {
-    let arguments = options.baseline_serve.as_ref().unwrap_or(&options.serve).clone();
+    let arguments = options
+        .baseline_serve
+        .as_ref()
+        .unwrap_or(&options.serve)
+        .clone();
     let (peer, target) = match options.baseline.clone() {
-        Some(binary) => (Some(System::Baseline { binary, arguments }), MIN_OF_BASELINE),
-        None => ((options.with != "none").then(|| System::peer(&options.peers, &options.with)).transpose()?, target),
+        Some(binary) => (
+            Some(System::Baseline { binary, arguments }),
+            MIN_OF_BASELINE,
+        ),
+        None => (
+            (options.with != "none")
+                .then(|| System::peer(&options.peers, &options.with))
+                .transpose()?,
+            target,
+        ),
     };
     let mut runs = Vec::new();
     for system in [options.ours()].into_iter().chain(peer) {
@@ -145,16 +193,32 @@ async fn compare(
     }
     for _ in 0..options.rounds {
         for (_, broker, workload, samples) in &mut runs {
-            samples.push(broker.measure(workload.run_for(options.seconds.into())).await?);
+            samples.push(
+                broker
+                    .measure(workload.run_for(options.seconds.into()))
+                    .await?,
+            );
         }
     }
     for (system, .., samples) in &runs {
-        report(&format!("{case}: {}, per second", system.name()), samples.iter().map(|sample| sample.per_second));
-        report(&format!("{case}: {}, broker CPU µs", system.name()), samples.iter().map(|sample| sample.cpu_us));
+        report(
+            &format!("{case}: {}, per second", system.name()),
+            samples.iter().map(|sample| sample.per_second),
+        );
+        report(
+            &format!("{case}: {}, broker CPU µs", system.name()),
+            samples.iter().map(|sample| sample.cpu_us),
+        );
     }
     if let [(.., ours), (.., theirs)] = &runs[..] {
-        let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours.per_second / theirs.per_second);
-        print_target(&format!("at least {target}"), report(&format!("{case}: ratio of rates"), ratios) >= target);
+        let ratios = ours
+            .iter()
+            .zip(theirs)
+            .map(|(ours, theirs)| ours.per_second / theirs.per_second);
+        print_target(
+            &format!("at least {target}"),
+            report(&format!("{case}: ratio of rates"), ratios) >= target,
+        );
     }
     let (_, broker, workload, _) = &runs[0];
     let written = || {
@@ -167,6 +231,9 @@ async fn compare(
         )
     };
     let (before, count) = (written()?, workload.run_for(1.0).await?);
-    report(&format!("{case}: packhorse, bytes written each"), [(written()? - before) / count as f64]);
+    report(
+        &format!("{case}: packhorse, bytes written each"),
+        [(written()? - before) / count as f64],
+    );
     Ok(())
 }

@@ -20,11 +20,17 @@ pub(super) async fn run(options: &Options) -> Result<()> {
         for _ in 0..options.rounds {
             samples.push(measure(&options.start(&options.ours())?, count).await?);
         }
-        costs.push(report(&format!("{count} wildcard subscriptions and topics: broker CPU µs per pair"), samples));
+        costs.push(report(
+            &format!("{count} wildcard subscriptions and topics: broker CPU µs per pair"),
+            samples,
+        ));
     }
     let growth = costs[1] / costs[0];
     print_target(&format!("at most {MAX_CPU_US} µs"), costs[1] <= MAX_CPU_US);
-    print_target(&format!("grows at most {MAX_GROWTH} times, measured {growth:.2}"), growth <= MAX_GROWTH);
+    print_target(
+        &format!("grows at most {MAX_GROWTH} times, measured {growth:.2}"),
+        growth <= MAX_GROWTH,
+    );
     Ok(())
 }
 
@@ -33,15 +39,31 @@ async fn measure(broker: &Broker, count: u32) -> Result<f64> {
     let mut pairs = Vec::new();
     let set_up = async {
         for first in (0..count).step_by(BATCH as usize) {
-            let session = broker.connect(&format!("pairs-{first}")).await?.session().await?;
-            let opening: JoinSet<_> = (first..first + BATCH).map(|number| open(session.clone(), number)).collect();
-            pairs.extend(opening.join_all().await.into_iter().collect::<Result<Vec<_>>>()?);
+            let session = broker
+                .connect(&format!("pairs-{first}"))
+                .await?
+                .session()
+                .await?;
+            let opening: JoinSet<_> = (first..first + BATCH)
+                .map(|number| open(session.clone(), number))
+                .collect();
+            pairs.extend(
+                opening
+                    .join_all()
+                    .await
+                    .into_iter()
+                    .collect::<Result<Vec<_>>>()?,
+            );
         }
         Ok(count.into())
     };
     let sample = broker.measure(set_up).await?;
     let checks: JoinSet<_> = pairs.into_iter().map(check).collect();
-    checks.join_all().await.into_iter().collect::<Result<()>>()?;
+    checks
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<()>>()?;
     Ok(sample.cpu_us)
 }
 
@@ -62,7 +84,9 @@ async fn open(session: Session, number: u32) -> Result<(u32, Producer, Consumer)
 }
 
 async fn check((number, producer, consumer): (u32, Producer, Consumer)) -> Result<()> {
-    producer.send(Message::new(number.to_be_bytes().to_vec())).await?;
+    producer
+        .send(Message::new(number.to_be_bytes().to_vec()))
+        .await?;
     match consumer.receive_timeout(TIMEOUT).await? {
         Some(message) if **message.body() == number.to_be_bytes() => Ok(()),
         other => Err(format!("subscription {number} received {other:?}").into()),

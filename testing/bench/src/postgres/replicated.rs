@@ -18,17 +18,29 @@ pub(super) fn run(options: &Options) -> Result<()> {
         println!("\n{name}: {}", case.what);
         for _ in 0..options.rounds {
             ours.push(packhorse(options, &generator, &case)?);
-            theirs.extend((!options.no_rabbitmq).then(|| rabbitmq(options, &generator, &case)).transpose()?);
+            theirs.extend(
+                (!options.no_rabbitmq)
+                    .then(|| rabbitmq(options, &generator, &case))
+                    .transpose()?,
+            );
         }
         let rate = |row: &Row| row.get("per_second").unwrap_or(0.0);
         report("Packhorse, messages/s", ours.iter().map(rate));
         if !case.drain_after {
-            let shares = ours.iter().filter_map(|row| Some(rate(row) / row.get("confirmed_per_second")?));
-            print_target("at least 0.95", report("received / confirmed", shares) >= 0.95);
+            let shares = ours
+                .iter()
+                .filter_map(|row| Some(rate(row) / row.get("confirmed_per_second")?));
+            print_target(
+                "at least 0.95",
+                report("received / confirmed", shares) >= 0.95,
+            );
         }
         if !theirs.is_empty() {
             report("RabbitMQ, messages/s", theirs.iter().map(rate));
-            let ratio = report("ratio to RabbitMQ", ours.iter().zip(&theirs).map(|(a, b)| rate(a) / rate(b)));
+            let ratio = report(
+                "ratio to RabbitMQ",
+                ours.iter().zip(&theirs).map(|(a, b)| rate(a) / rate(b)),
+            );
             print_target(&format!("at least {target}"), ratio >= target);
         }
     }
@@ -46,18 +58,39 @@ fn packhorse(options: &Options, generator: &Path, case: &Case) -> Result<Row> {
         generator,
         &options.packhorse(&primary),
         case,
-        &Times { warm_up: options.seconds, ..options.times() },
+        &Times {
+            warm_up: options.seconds,
+            ..options.times()
+        },
     )
 }
 
 /// The clients use the third node, where they also declare the queues, so that it leads them.
 fn rabbitmq(options: &Options, generator: &Path, case: &Case) -> Result<Row> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/rabbitmq");
-    let node = |settings| System::Peer { script: script.clone(), name: "rabbitmq".into(), settings };
-    let dirs = [tempfile::tempdir_in(&options.dir)?, tempfile::tempdir_in(&options.dir)?];
+    let node = |settings| System::Peer {
+        script: script.clone(),
+        name: "rabbitmq".into(),
+        settings,
+    };
+    let dirs = [
+        tempfile::tempdir_in(&options.dir)?,
+        tempfile::tempdir_in(&options.dir)?,
+    ];
     let (first, _) = node(Vec::new()).start(dirs[0].path(), &[])?;
-    let (_, port) = first.amqp.rsplit_once(':').ok_or("the address of RabbitMQ has no port")?;
+    let (_, port) = first
+        .amqp
+        .rsplit_once(':')
+        .ok_or("the address of RabbitMQ has no port")?;
     let joining = node(vec![("RABBITMQ_JOIN", port.into())]);
     let _second = joining.start(dirs[1].path(), &[])?;
-    options.measure(generator, &joining, case, &Times { warm_up: options.seconds, ..options.times() })
+    options.measure(
+        generator,
+        &joining,
+        case,
+        &Times {
+            warm_up: options.seconds,
+            ..options.times()
+        },
+    )
 }

@@ -14,29 +14,58 @@ const ALARM_DUE_SECONDS: f64 = 330.0;
 const CASES: [&str; 2] = ["B1", PIPE_1K];
 
 pub(super) fn run(options: &Options) -> Result<()> {
-    println!("\nAfter {} s of traffic under a held snapshot", options.snapshot_seconds);
+    println!(
+        "\nAfter {} s of traffic under a held snapshot",
+        options.snapshot_seconds
+    );
     let (server, dir) = (options.server()?, tempfile::tempdir_in(&options.dir)?);
     let (broker, _) = options.packhorse(&server).start(dir.path(), &[])?;
     let measure = |when: &str| -> Result<Vec<f64>> {
         let median = |name| {
-            let rates: Result<Vec<_>> =
-                (0..options.rounds).map(|_| pipe(options, &broker, name, None, options.times())).collect();
-            Ok(report(&format!("{name} with a consumer, {when}, messages/s"), rates?))
+            let rates: Result<Vec<_>> = (0..options.rounds)
+                .map(|_| pipe(options, &broker, name, None, options.times()))
+                .collect();
+            Ok(report(
+                &format!("{name} with a consumer, {when}, messages/s"),
+                rates?,
+            ))
         };
         CASES.into_iter().map(median).collect()
     };
     let normal = measure("before")?;
 
-    let mut session = server.command("psql").arg("packhorse").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    writeln!(session.stdin.as_ref().ok_or("psql has no input")?, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1;")?;
-    server.until("SELECT count(backend_xmin) > 0 FROM pg_stat_activity WHERE state = 'idle in transaction'");
-    pipe(options, &broker, PIPE_1K, Some(AGING_RATE), Times { measured: options.snapshot_seconds, ..options.times() })?;
+    let mut session = server
+        .command("psql")
+        .arg("packhorse")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()?;
+    writeln!(
+        session.stdin.as_ref().ok_or("psql has no input")?,
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1;"
+    )?;
+    server.until(
+        "SELECT count(backend_xmin) > 0 FROM pg_stat_activity WHERE state = 'idle in transaction'",
+    );
+    pipe(
+        options,
+        &broker,
+        PIPE_1K,
+        Some(AGING_RATE),
+        Times {
+            measured: options.snapshot_seconds,
+            ..options.times()
+        },
+    )?;
     let held = measure("under the snapshot")?;
     let alarms = broker.status()?.unwrap_or_default()["alarms"].to_string();
     session.wait()?;
 
     for (name, (held, normal)) in CASES.iter().zip(held.iter().zip(normal)) {
-        print_target("at least 0.7", report(&format!("{name}, ratio"), [held / normal]) >= 0.7);
+        print_target(
+            "at least 0.7",
+            report(&format!("{name}, ratio"), [held / normal]) >= 0.7,
+        );
     }
     println!("alarms: {alarms}");
     if options.snapshot_seconds >= ALARM_DUE_SECONDS && !alarms.contains("vacuum-blocked") {
@@ -45,9 +74,17 @@ pub(super) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn pipe(options: &Options, broker: &Running, name: &str, rate: Option<f64>, times: Times) -> Result<f64> {
+fn pipe(
+    options: &Options,
+    broker: &Running,
+    name: &str,
+    rate: Option<f64>,
+    times: Times,
+) -> Result<f64> {
     let arguments = case(name).arguments(rate, crate::monotonic_ns(), &times);
     let ended = Load::at_once(&options.broker, broker, &["bench".into()], &arguments)?;
-    let rate = ended.figures["consumer"]["per_second"].as_f64().filter(|_| !ended.violated);
+    let rate = ended.figures["consumer"]["per_second"]
+        .as_f64()
+        .filter(|_| !ended.violated);
     Ok(rate.ok_or_else(|| format!("the load found violations: {}", ended.figures))?)
 }

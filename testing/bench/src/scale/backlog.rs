@@ -11,22 +11,37 @@ use tokio::task::JoinSet;
 const DECLARATION_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
-    let (count, size) = (options.messages.unwrap_or(5_000_000), options.size.unwrap_or(1024));
+    let (count, size) = (
+        options.messages.unwrap_or(5_000_000),
+        options.size.unwrap_or(1024),
+    );
     let mut broker = Broker::start(options, system)?;
     let address = &broker.declare("deep", 1)?[0];
     tokio::time::sleep(DECLARATION_TIME).await;
     let (fifth, mut figures) = (count / 5, Vec::new());
-    for (name, numbers) in [("first fifth", 0..fifth), ("middle", fifth..4 * fifth), ("last fifth", 4 * fifth..count)] {
-        figures.push((format!("Sent per second, {name}"), broker.fill(address, numbers, size).await?));
+    for (name, numbers) in [
+        ("first fifth", 0..fifth),
+        ("middle", fifth..4 * fifth),
+        ("last fifth", 4 * fifth..count),
+    ] {
+        figures.push((
+            format!("Sent per second, {name}"),
+            broker.fill(address, numbers, size).await?,
+        ));
     }
     figures.push(("Peak RSS while filling, MiB".into(), broker.peak_rss_mib()?));
     if options.parts.contains(&Part::B8) {
         broker = restart_twice(broker, address, results).await?;
     }
-    figures.push(("Drained per second".into(), drain(&broker, address, count, size, !system.is_peer()).await?));
+    figures.push((
+        "Drained per second".into(),
+        drain(&broker, address, count, size, !system.is_peer()).await?,
+    ));
     figures.push(("Peak RSS when drained, MiB".into(), broker.peak_rss_mib()?));
     if options.parts.contains(&Part::B7) {
-        figures.iter().for_each(|(measure, value)| results.add(Part::B7, measure, *value));
+        figures
+            .iter()
+            .for_each(|(measure, value)| results.add(Part::B7, measure, *value));
     }
     Ok(())
 }
@@ -34,7 +49,11 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
 async fn restart_twice(broker: Broker, address: &str, results: &mut Results) -> Result<Broker> {
     let (mut broker, seconds) = broker.restart(address).await?;
     results.add(Part::B8, "First delivery after SIGKILL, s", seconds);
-    results.add(Part::B8, "Peak RSS of that start, MiB", broker.peak_rss_mib()?);
+    results.add(
+        Part::B8,
+        "Peak RSS of that start, MiB",
+        broker.peak_rss_mib()?,
+    );
     broker.running.stop()?;
     let (broker, seconds) = broker.restart(address).await?;
     results.add(Part::B8, "First delivery after a shutdown, s", seconds);
@@ -42,11 +61,20 @@ async fn restart_twice(broker: Broker, address: &str, results: &mut Results) -> 
 }
 
 /// Returns the messages per second. Each must arrive once.
-async fn drain(broker: &Broker, address: &str, count: u32, size: u32, in_order: bool) -> Result<f64> {
+async fn drain(
+    broker: &Broker,
+    address: &str,
+    count: u32,
+    size: u32,
+    in_order: bool,
+) -> Result<f64> {
     let producer = broker.session().await?.producer(address).await?;
     let (started, mut consumers) = (Instant::now(), JoinSet::new());
     for _ in 0..4 {
-        consumers.spawn(receive_below(broker.session().await?.consumer(address).await?, count));
+        consumers.spawn(receive_below(
+            broker.session().await?.consumer(address).await?,
+            count,
+        ));
     }
     let received = tokio::select! {
         received = consumers.join_all() => received.into_iter().collect::<Result<Vec<_>>>()?,
@@ -59,7 +87,11 @@ async fn drain(broker: &Broker, address: &str, count: u32, size: u32, in_order: 
     let mut numbers = received.concat();
     numbers.sort();
     if !numbers.iter().copied().eq(0..count) {
-        return Err(format!("messages were lost or duplicated: {} of {count} arrived", numbers.len()).into());
+        return Err(format!(
+            "messages were lost or duplicated: {} of {count} arrived",
+            numbers.len()
+        )
+        .into());
     }
     Ok(rate)
 }
@@ -76,7 +108,10 @@ async fn receive_below(consumer: Consumer, end: u32) -> Result<Vec<u32>> {
 
 /// Sends 5,000 messages per second.
 async fn keep_publishing(producer: &Producer, number: u32, size: u32) -> packhorse_client::Error {
-    let (batch, mut interval) = (vec![numbered(number, size); 250], tokio::time::interval(Duration::from_millis(50)));
+    let (batch, mut interval) = (
+        vec![numbered(number, size); 250],
+        tokio::time::interval(Duration::from_millis(50)),
+    );
     loop {
         interval.tick().await;
         if let Err(error) = producer.send_all(&batch).await {

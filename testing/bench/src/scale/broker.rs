@@ -22,18 +22,38 @@ pub(super) struct Broker {
 
 impl Broker {
     pub(super) fn start(options: &Options, system: &System) -> Result<Broker> {
-        let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir)?;
-        Ok(Broker { running: system.start(dir.path(), &[])?.0, system: system.clone(), dir })
+        let dir = tempfile::Builder::new()
+            .prefix("packhorse-bench")
+            .tempdir_in(&options.dir)?;
+        Ok(Broker {
+            running: system.start(dir.path(), &[])?.0,
+            system: system.clone(),
+            dir,
+        })
     }
 
     /// Kills the broker if it still runs, and starts it. Also returns the seconds until it delivers from `address`.
     pub(super) async fn restart(self, address: &str) -> Result<(Broker, f64)> {
         self.running.kill();
         let started = Instant::now();
-        let running = self.system.start_with(self.dir.path(), &[], &[("PEERS_READY_SECONDS", "900".into())])?.0;
+        let running = self
+            .system
+            .start_with(
+                self.dir.path(),
+                &[],
+                &[("PEERS_READY_SECONDS", "900".into())],
+            )?
+            .0;
         let broker = Broker { running, ..self };
         let connection = broker.client()?.connect().await?;
-        receive(&connection.session_with(AckMode::Client).await?.consumer(address).await?).await?;
+        receive(
+            &connection
+                .session_with(AckMode::Client)
+                .await?
+                .consumer(address)
+                .await?,
+        )
+        .await?;
         let seconds = started.elapsed().as_secs_f64();
         connection.close().await?;
         Ok((broker, seconds))
@@ -41,8 +61,12 @@ impl Broker {
 
     /// Returns the addresses of `count` new queues.
     pub(super) fn declare(&self, prefix: &str, count: u32) -> Result<Vec<String>> {
-        let names: Vec<_> = (0..count).map(|number| format!("{prefix}-{number}")).collect();
-        Ok(self.running.declare(&names, &[("RABBITMQ_SETTLE_SECONDS", "0")])?)
+        let names: Vec<_> = (0..count)
+            .map(|number| format!("{prefix}-{number}"))
+            .collect();
+        Ok(self
+            .running
+            .declare(&names, &[("RABBITMQ_SETTLE_SECONDS", "0")])?)
     }
 
     /// Returns the address of one of Packhorse's listeners.
@@ -52,7 +76,10 @@ impl Broker {
 
     pub(super) fn client(&self) -> Result<ConnectOptions> {
         let options = ConnectOptions::new(format!("amqp://{}", self.running.amqp))?;
-        Ok(options.reconnect(false).connect_timeout(TIMEOUT).request_timeout(TIMEOUT))
+        Ok(options
+            .reconnect(false)
+            .connect_timeout(TIMEOUT)
+            .request_timeout(TIMEOUT))
     }
 
     pub(super) async fn session(&self) -> Result<Session> {
@@ -63,7 +90,9 @@ impl Broker {
     pub(super) async fn fill(&self, address: &str, numbers: Range<u32>, size: u32) -> Result<f64> {
         let producer = self.session().await?.producer(address).await?;
         let (count, started) = (numbers.len(), Instant::now());
-        producer.send_all(numbers.map(|number| numbered(number, size))).await?;
+        producer
+            .send_all(numbers.map(|number| numbered(number, size)))
+            .await?;
         Ok(count as f64 / started.elapsed().as_secs_f64())
     }
 
@@ -83,7 +112,10 @@ impl Broker {
 
     /// Returns the peak since the last start.
     pub(super) fn peak_rss_mib(&self) -> Result<f64> {
-        Ok(usage::memory_mib(&Snapshot::take()?.family(self.running.pid), "VmHWM:"))
+        Ok(usage::memory_mib(
+            &Snapshot::take()?.family(self.running.pid),
+            "VmHWM:",
+        ))
     }
 }
 
@@ -92,8 +124,14 @@ fn allocated_bytes(dir: &Path) -> Result<u64> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         // The broker may have renamed or deleted the file since it was listed.
-        let Ok(metadata) = path.metadata() else { continue };
-        bytes += if metadata.is_dir() { allocated_bytes(&path)? } else { metadata.blocks() * 512 };
+        let Ok(metadata) = path.metadata() else {
+            continue;
+        };
+        bytes += if metadata.is_dir() {
+            allocated_bytes(&path)?
+        } else {
+            metadata.blocks() * 512
+        };
     }
     Ok(bytes)
 }
@@ -105,8 +143,14 @@ pub(super) fn numbered(number: u32, size: u32) -> Message {
 
 /// Returns the number of the next message.
 pub(super) async fn receive(consumer: &Consumer) -> Result<u32> {
-    let message = consumer.receive_timeout(TIMEOUT).await?.ok_or("a message is missing")?;
-    let intact = message.body().split_first_chunk().filter(|(_, rest)| message.body().starts_with(rest));
+    let message = consumer
+        .receive_timeout(TIMEOUT)
+        .await?
+        .ok_or("a message is missing")?;
+    let intact = message
+        .body()
+        .split_first_chunk()
+        .filter(|(_, rest)| message.body().starts_with(rest));
     Ok(u32::from_be_bytes(*intact.ok_or("a message is damaged")?.0))
 }
 

@@ -21,7 +21,10 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) async fn attach(session: Session, address: String) -> Result<Pair> {
-        Ok(Pair { producer: session.producer(&*address).await?, consumer: session.consumer(&*address).await? })
+        Ok(Pair {
+            producer: session.producer(&*address).await?,
+            consumer: session.consumer(&*address).await?,
+        })
     }
 
     pub(super) async fn pass(&self, number: u32) -> Result<()> {
@@ -42,7 +45,11 @@ impl Pair {
     }
 }
 
-pub(super) async fn many_queues(options: &Options, system: &System, results: &mut Results) -> Result<()> {
+pub(super) async fn many_queues(
+    options: &Options,
+    system: &System,
+    results: &mut Results,
+) -> Result<()> {
     let broker = Broker::start(options, system)?;
     // Declaring can block this thread for minutes, in which open connections would send no heartbeats.
     let started = Instant::now();
@@ -54,47 +61,83 @@ pub(super) async fn many_queues(options: &Options, system: &System, results: &mu
     }
     let started = Instant::now() - declaring;
     let queues = sessions.into_iter().cycle().zip(addresses);
-    let pairs = concurrently(queues.map(|(session, address)| Pair::attach(session, address))).await?;
-    results.add(Part::B9, "Queues created per second", per_second(pairs.len(), started));
+    let pairs =
+        concurrently(queues.map(|(session, address)| Pair::attach(session, address))).await?;
+    results.add(
+        Part::B9,
+        "Queues created per second",
+        per_second(pairs.len(), started),
+    );
     measure_load(options, Part::B9, &pairs, 1, results).await?;
     results.add(Part::B9, "Peak RSS, MiB", broker.peak_rss_mib()?);
     Ok(())
 }
 
-pub(super) async fn many_connections(options: &Options, system: &System, results: &mut Results) -> Result<()> {
+pub(super) async fn many_connections(
+    options: &Options,
+    system: &System,
+    results: &mut Results,
+) -> Result<()> {
     let broker = Broker::start(options, system)?;
     let active = (options.connections / 2).min(100);
     let addresses = broker.declare("idle", 10)?;
     let (_, pairs) = connect(&broker, &broker.declare("active", active)?, active).await?;
     let (before, started) = (broker.idle_rss_kib().await?, Instant::now());
     let (idle, _links) = connect(&broker, &addresses, options.connections - active).await?;
-    results.add(Part::B10, "Connections opened per second", per_second(idle.len(), started));
-    results.add(Part::B10, "RSS per idle connection, KiB", (broker.idle_rss_kib().await? - before) / idle.len() as f64);
+    results.add(
+        Part::B10,
+        "Connections opened per second",
+        per_second(idle.len(), started),
+    );
+    results.add(
+        Part::B10,
+        "RSS per idle connection, KiB",
+        (broker.idle_rss_kib().await? - before) / idle.len() as f64,
+    );
     measure_load(options, Part::B10, &pairs, 50, results).await?;
     let started = Instant::now();
-    let closed = concurrently(idle.into_iter().map(|connection| async move { Ok(connection.close().await?) })).await?;
-    results.add(Part::B10, "Connections closed per second", per_second(closed.len(), started));
+    let closed = concurrently(
+        idle.into_iter()
+            .map(|connection| async move { Ok(connection.close().await?) }),
+    )
+    .await?;
+    results.add(
+        Part::B10,
+        "Connections closed per second",
+        per_second(closed.len(), started),
+    );
     results.add(Part::B10, "Peak RSS, MiB", broker.peak_rss_mib()?);
     Ok(())
 }
 
 /// Opens connections with one session and two links each, spread over the addresses.
-pub(super) async fn connect(broker: &Broker, addresses: &[String], count: u32) -> Result<(Vec<Connection>, Vec<Pair>)> {
-    let tasks = addresses.iter().cycle().take(count as usize).map(|address| {
-        let (client, address) = (broker.client(), address.clone());
-        async move {
-            let connection = client?.connect().await?;
-            let pair = Pair::attach(connection.session().await?, address).await?;
-            Ok((connection, pair))
-        }
-    });
+pub(super) async fn connect(
+    broker: &Broker,
+    addresses: &[String],
+    count: u32,
+) -> Result<(Vec<Connection>, Vec<Pair>)> {
+    let tasks = addresses
+        .iter()
+        .cycle()
+        .take(count as usize)
+        .map(|address| {
+            let (client, address) = (broker.client(), address.clone());
+            async move {
+                let connection = client?.connect().await?;
+                let pair = Pair::attach(connection.session().await?, address).await?;
+                Ok((connection, pair))
+            }
+        });
     Ok(concurrently(tasks).await?.into_iter().unzip())
 }
 
 pub(super) async fn concurrently<T: Send + 'static>(
     mut tasks: impl Iterator<Item: Future<Output = Result<T>> + Send + 'static>,
 ) -> Result<Vec<T>> {
-    let (mut running, mut done) = (tasks.by_ref().take(CONCURRENCY).collect::<JoinSet<_>>(), Vec::new());
+    let (mut running, mut done) = (
+        tasks.by_ref().take(CONCURRENCY).collect::<JoinSet<_>>(),
+        Vec::new(),
+    );
     while let Some(result) = running.join_next().await {
         done.push(result??);
         if let Some(task) = tasks.next() {
@@ -104,14 +147,28 @@ pub(super) async fn concurrently<T: Send + 'static>(
     Ok(done)
 }
 
-async fn measure_load(options: &Options, part: Part, pairs: &[Pair], rate: u32, results: &mut Results) -> Result<()> {
+async fn measure_load(
+    options: &Options,
+    part: Part,
+    pairs: &[Pair],
+    rate: u32,
+    results: &mut Results,
+) -> Result<()> {
     let seconds = options.seconds.unwrap_or(15);
     load(pairs, rate, WARM_UP_SECONDS.min(seconds)).await?;
     let started = Instant::now();
     let mut latencies = load(pairs, rate, seconds).await?;
-    results.add(part, "Messages per second", per_second(latencies.len(), started));
+    results.add(
+        part,
+        "Messages per second",
+        per_second(latencies.len(), started),
+    );
     latencies.sort_unstable();
-    results.add(part, "End-to-end p99, ms", latencies[latencies.len() * 99 / 100].as_secs_f64() * 1e3);
+    results.add(
+        part,
+        "End-to-end p99, ms",
+        latencies[latencies.len() * 99 / 100].as_secs_f64() * 1e3,
+    );
     Ok(())
 }
 
@@ -119,9 +176,17 @@ async fn measure_load(options: &Options, part: Part, pairs: &[Pair], rate: u32, 
 async fn load(pairs: &[Pair], rate: u32, seconds: u32) -> Result<Vec<Duration>> {
     let (started, period) = (Instant::now(), Duration::from_secs(1) / rate);
     let starts = (1..).map(|index| started + period * index / pairs.len() as u32);
-    let tasks: JoinSet<_> =
-        pairs.iter().zip(starts).map(|(pair, first)| pair.clone().run(first, period, rate * seconds)).collect();
-    Ok(tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat())
+    let tasks: JoinSet<_> = pairs
+        .iter()
+        .zip(starts)
+        .map(|(pair, first)| pair.clone().run(first, period, rate * seconds))
+        .collect();
+    Ok(tasks
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>>>()?
+        .concat())
 }
 
 fn per_second(count: usize, started: Instant) -> f64 {

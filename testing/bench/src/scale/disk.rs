@@ -16,10 +16,15 @@ pub(super) const DRAINED_LIMIT_MIB: f64 = 256.0;
 
 /// Sends `traffic_mib` that are consumed at once, in 40 rounds. Each round also leaves `count` messages of `size` bytes waiting.
 async fn scatter(broker: &Broker, traffic_mib: u32, count: u32, size: u32) -> Result<()> {
-    let (messages, session) = (traffic_mib * ((1 << 20) / TRAFFIC_BYTES) / 40, broker.session().await?);
+    let (messages, session) = (
+        traffic_mib * ((1 << 20) / TRAFFIC_BYTES) / 40,
+        broker.session().await?,
+    );
     let consumer = session.consumer(TRAFFIC).await?;
     for round in 0..40 {
-        broker.fill(WAITING, round * count..(round + 1) * count, size).await?;
+        broker
+            .fill(WAITING, round * count..(round + 1) * count, size)
+            .await?;
         broker.fill(TRAFFIC, 0..messages, TRAFFIC_BYTES).await?;
         for number in 0..messages {
             expect(&consumer, number).await?;
@@ -39,7 +44,11 @@ async fn settled_mib(broker: &Broker, limit_mib: f64) -> Result<f64> {
 
 /// Returns the MiB in use with 40 rounds of `count` small messages waiting among the traffic, less twice their size, and the
 /// MiB in use after these are consumed too.
-pub(super) async fn scattered_and_drained(broker: Broker, traffic_mib: u32, count: u32) -> Result<(f64, f64)> {
+pub(super) async fn scattered_and_drained(
+    broker: Broker,
+    traffic_mib: u32,
+    count: u32,
+) -> Result<(f64, f64)> {
     scatter(&broker, traffic_mib, count, 256).await?;
     let allowed_mib = 2.0 * f64::from(40 * count * 256) / f64::from(1 << 20);
     let scattered = settled_mib(&broker, SCATTERED_LIMIT_MIB + allowed_mib).await? - allowed_mib;
@@ -72,15 +81,24 @@ pub(super) async fn confirms_beside_compaction(
 ) -> Result<(f64, f64, f64)> {
     let written = || -> Result<u64> {
         let status = broker.running.status()?.ok_or("the broker has no status")?;
-        Ok(status["compaction"]["written_bytes"].as_u64().ok_or("the status has no compaction counters")?)
+        Ok(status["compaction"]["written_bytes"]
+            .as_u64()
+            .ok_or("the status has no compaction counters")?)
     };
     // Every segment is full until the traffic is consumed, and a quarter live afterwards.
     let rounds = traffic_mib / 4;
     let session = broker.session().await?;
-    let (waiting, traffic) = (session.producer(WAITING).await?, session.producer(TRAFFIC).await?);
+    let (waiting, traffic) = (
+        session.producer(WAITING).await?,
+        session.producer(TRAFFIC).await?,
+    );
     for round in 0..rounds {
-        waiting.send_all((0..16).map(|number| numbered(number, TRAFFIC_BYTES))).await?;
-        traffic.send_all((round * 48..(round + 1) * 48).map(|number| numbered(number, TRAFFIC_BYTES))).await?;
+        waiting
+            .send_all((0..16).map(|number| numbered(number, TRAFFIC_BYTES)))
+            .await?;
+        traffic
+            .send_all((round * 48..(round + 1) * 48).map(|number| numbered(number, TRAFFIC_BYTES)))
+            .await?;
     }
     let (before, without) = (written()?, confirm_p99_us(&broker, duration).await?);
     if written()? > before {

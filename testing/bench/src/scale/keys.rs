@@ -14,30 +14,77 @@ const QUEUE: &str = "backlog";
 
 pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
     let mut check = |count: u32, measure: &str, value: f64, limit: f64| {
-        results.add(Part::Keys, &format!("{} {measure}", rounded(count.into())), value);
+        results.add(
+            Part::Keys,
+            &format!("{} {measure}", rounded(count.into())),
+            value,
+        );
         print_target(&format!("at most {limit}"), value <= limit);
     };
     let keys = options.messages.unwrap_or(3_000_000);
-    let (filling_mib, draining_mib) = last_values(options, Broker::start(options, system)?, keys).await?;
-    check(keys, "last values: peak RSS while filling and updating, MiB", filling_mib, 384.0);
-    check(keys, "last values: peak RSS while starting and draining, MiB", draining_mib, 384.0);
+    let (filling_mib, draining_mib) =
+        last_values(options, Broker::start(options, system)?, keys).await?;
+    check(
+        keys,
+        "last values: peak RSS while filling and updating, MiB",
+        filling_mib,
+        384.0,
+    );
+    check(
+        keys,
+        "last values: peak RSS while starting and draining, MiB",
+        draining_mib,
+        384.0,
+    );
     let each_kib = recovered_queue(Broker::start(options, system)?, options.queues).await?;
-    check(options.queues, "empty queues after a restart: RSS of each, KiB", each_kib, 1.0);
+    check(
+        options.queues,
+        "empty queues after a restart: RSS of each, KiB",
+        each_kib,
+        1.0,
+    );
     let queues = 10 * options.queues;
     let (filling_mib, starting_mib) = short_backlogs(options, queues).await?;
-    check(queues, "queues of 30 messages: peak RSS while filling, MiB", filling_mib, 384.0);
-    check(queues, "queues of 30 messages: peak RSS while starting, MiB", starting_mib, 384.0);
+    check(
+        queues,
+        "queues of 30 messages: peak RSS while filling, MiB",
+        filling_mib,
+        384.0,
+    );
+    check(
+        queues,
+        "queues of 30 messages: peak RSS while starting, MiB",
+        starting_mib,
+        384.0,
+    );
     Ok(())
 }
 
 /// Sends each key once and the first tenth again. Exactly the newer values must arrive after a restart.
 async fn last_values(options: &Options, broker: Broker, keys: u32) -> Result<(f64, f64)> {
-    let url = broker.running.http().ok_or("only Packhorse takes commands")?;
-    text(Command::new(&options.broker).args(["queue", "create", QUEUE, "--last-value-key", "key", "--url", url]))?;
+    let url = broker
+        .running
+        .http()
+        .ok_or("only Packhorse takes commands")?;
+    text(Command::new(&options.broker).args([
+        "queue",
+        "create",
+        QUEUE,
+        "--last-value-key",
+        "key",
+        "--url",
+        url,
+    ]))?;
     let (size, updates) = (options.size.unwrap_or(256), keys / 10);
-    let messages =
-        (0..keys + updates).map(|number| numbered(number, size).with_property("key", i64::from(number % keys)));
-    broker.session().await?.producer(QUEUE).await?.send_all(messages).await?;
+    let messages = (0..keys + updates)
+        .map(|number| numbered(number, size).with_property("key", i64::from(number % keys)));
+    broker
+        .session()
+        .await?
+        .producer(QUEUE)
+        .await?
+        .send_all(messages)
+        .await?;
     broker.idle_rss_kib().await?;
     let filling_mib = broker.peak_rss_mib()?;
     let (broker, _) = broker.restart(QUEUE).await?;
@@ -65,20 +112,42 @@ async fn recovered_queue(broker: Broker, count: u32) -> Result<f64> {
 async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
     const DEPTH: u32 = 30;
     let arguments = vec!["--stomp".into(), "127.0.0.1:0".into()];
-    let broker = Broker::start(options, &System::Ours { binary: options.broker.clone(), arguments })?;
+    let broker = Broker::start(
+        options,
+        &System::Ours {
+            binary: options.broker.clone(),
+            arguments,
+        },
+    )?;
     let socket = TcpStream::connect(broker.listener("stomp")?)?;
-    let (mut frames, mut replies) = (BufWriter::new(&socket), BufReader::new(&socket).split(0).skip(1));
+    let (mut frames, mut replies) = (
+        BufWriter::new(&socket),
+        BufReader::new(&socket).split(0).skip(1),
+    );
     frames.write_all(b"CONNECT\naccept-version:1.2\n\n\0")?;
     for number in 0..DEPTH {
-        let body = numbered(number, options.size.unwrap_or(256)).body().to_vec();
+        let body = numbered(number, options.size.unwrap_or(256))
+            .body()
+            .to_vec();
         for queue in (0..queues).rev() {
             let receipt = if queue % 2000 == 0 { "receipt:1\n" } else { "" };
-            write!(frames, "SEND\ndestination:q{queue}\ncontent-length:{}\n{receipt}\n", body.len())?;
-            frames.write_all(&body).and_then(|()| frames.write_all(b"\0"))?;
+            write!(
+                frames,
+                "SEND\ndestination:q{queue}\ncontent-length:{}\n{receipt}\n",
+                body.len()
+            )?;
+            frames
+                .write_all(&body)
+                .and_then(|()| frames.write_all(b"\0"))?;
             if !receipt.is_empty() {
                 frames.flush()?;
-                let reply = String::from_utf8(replies.next().ok_or("the broker closed the connection")??)?;
-                reply.trim_start().starts_with("RECEIPT").then_some(()).ok_or(reply)?;
+                let reply =
+                    String::from_utf8(replies.next().ok_or("the broker closed the connection")??)?;
+                reply
+                    .trim_start()
+                    .starts_with("RECEIPT")
+                    .then_some(())
+                    .ok_or(reply)?;
             }
         }
     }

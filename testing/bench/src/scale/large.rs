@@ -69,8 +69,18 @@ impl Case {
                 artemis::send_compressed(&mut connect(&amqp)?, "compressed", &zeros)?;
                 artemis::receive_bytes(&mut connect(&amqp)?, "compressed", &zeros)
             }
-            Case::OpenWire => pass(&broker.listener("openwire")?, letters, openwire::send, openwire::receive),
-            Case::StompText => pass(&broker.listener("stomp")?, letters, stomp::send, stomp::receive),
+            Case::OpenWire => pass(
+                &broker.listener("openwire")?,
+                letters,
+                openwire::send,
+                openwire::receive,
+            ),
+            Case::StompText => pass(
+                &broker.listener("stomp")?,
+                letters,
+                stomp::send,
+                stomp::receive,
+            ),
         }
     }
 }
@@ -79,20 +89,39 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     let letters = random_letters(BODY_BYTES + MESSAGES);
     let mut worst_mib = 0.0_f64;
     for shards in ["1", "4"] {
-        let arguments = ["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0", "--shards", shards];
-        let system = System::Ours { binary: options.broker.clone(), arguments: arguments.map(String::from).into() };
+        let arguments = [
+            "--openwire",
+            "127.0.0.1:0",
+            "--stomp",
+            "127.0.0.1:0",
+            "--shards",
+            shards,
+        ];
+        let system = System::Ours {
+            binary: options.broker.clone(),
+            arguments: arguments.map(String::from).into(),
+        };
 
         for case in Case::ALL {
             let broker = Broker::start(options, &system)?;
-            case.run(&broker, &letters).await.map_err(|error| format!("{}: {error}", case.name()))?;
+            case.run(&broker, &letters)
+                .await
+                .map_err(|error| format!("{}: {error}", case.name()))?;
 
             let peak_mib = broker.peak_rss_mib()?;
-            results.add(Part::Large, &format!("{}, --shards {shards}: peak RSS, MiB", case.name()), peak_mib);
+            results.add(
+                Part::Large,
+                &format!("{}, --shards {shards}: peak RSS, MiB", case.name()),
+                peak_mib,
+            );
             worst_mib = worst_mib.max(peak_mib);
         }
     }
 
-    print_target(&format!("peak RSS at most {MAX_MIB} MiB"), worst_mib <= MAX_MIB);
+    print_target(
+        &format!("peak RSS at most {MAX_MIB} MiB"),
+        worst_mib <= MAX_MIB,
+    );
     if worst_mib > MAX_MIB {
         return Err(format!("peak RSS must be at most {MAX_MIB} MiB, got {worst_mib:.0}").into());
     }
@@ -102,7 +131,9 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
 fn random_letters(length: usize) -> Arc<[u8]> {
     let mut state = 1_u64;
     let mut next_letter = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         b'a' + (state >> 60) as u8
     };
     (0..length).map(|_| next_letter()).collect()
@@ -131,9 +162,19 @@ fn connect(address: &str) -> Result<Socket> {
 fn pass(address: &str, letters: &[u8], send: Client, receive: Client) -> Result<()> {
     for client in [send, receive] {
         std::thread::scope(|scope| {
-            let run = move |number| client(&mut connect(address)?, &queue_of(number), body_of(letters, number));
-            let threads: Vec<_> = (0..MESSAGES).map(|number| scope.spawn(move || run(number))).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a client has panicked")?)
+            let run = move |number| {
+                client(
+                    &mut connect(address)?,
+                    &queue_of(number),
+                    body_of(letters, number),
+                )
+            };
+            let threads: Vec<_> = (0..MESSAGES)
+                .map(|number| scope.spawn(move || run(number)))
+                .collect();
+            threads
+                .into_iter()
+                .try_for_each(|thread| thread.join().map_err(|_| "a client has panicked")?)
         })?;
     }
     Ok(())
@@ -145,17 +186,30 @@ async fn pass_amqp10(broker: &Broker, letters: &Arc<[u8]>) -> Result<()> {
         sessions.push(broker.session().await?);
     }
 
-    let sends = sessions.iter().cloned().enumerate().map(|(number, session)| {
-        let message = Message::new(body_of(letters, number).to_vec());
-        async move { Ok(session.producer(queue_of(number).as_str()).await?.send(message).await?) }
-    });
+    let sends = sessions
+        .iter()
+        .cloned()
+        .enumerate()
+        .map(|(number, session)| {
+            let message = Message::new(body_of(letters, number).to_vec());
+            async move {
+                Ok(session
+                    .producer(queue_of(number).as_str())
+                    .await?
+                    .send(message)
+                    .await?)
+            }
+        });
     concurrently(sends).await?;
 
     let receives = sessions.into_iter().enumerate().map(|(number, session)| {
         let letters = letters.clone();
         async move {
             let consumer = session.consumer(queue_of(number).as_str()).await?;
-            let message = consumer.receive_timeout(TIMEOUT).await?.ok_or("a message is missing")?;
+            let message = consumer
+                .receive_timeout(TIMEOUT)
+                .await?
+                .ok_or("a message is missing")?;
             compare(message.body(), body_of(&letters, number))
         }
     });
@@ -168,13 +222,20 @@ fn read_sized_frame(socket: &mut Socket) -> Result<Vec<u8>> {
     socket.read_exact(&mut length)?;
 
     let mut frame = length.to_vec();
-    socket.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
+    socket
+        .take(u32::from_be_bytes(length).into())
+        .read_to_end(&mut frame)?;
     Ok(frame)
 }
 
 fn compare(received: &[u8], sent: &[u8]) -> Result<()> {
     if received != sent {
-        return Err(format!("sent {} bytes, and received {} others", sent.len(), received.len()).into());
+        return Err(format!(
+            "sent {} bytes, and received {} others",
+            sent.len(),
+            received.len()
+        )
+        .into());
     }
     Ok(())
 }

@@ -2,7 +2,9 @@
 
 use super::broker::{Broker, expect};
 use super::crowd::{Pair, concurrently, connect};
-use super::disk::{DRAINED_LIMIT_MIB, SCATTERED_LIMIT_MIB, confirms_beside_compaction, scattered_and_drained};
+use super::disk::{
+    DRAINED_LIMIT_MIB, SCATTERED_LIMIT_MIB, confirms_beside_compaction, scattered_and_drained,
+};
 use super::{Options, Part, Result, Results};
 use crate::load::Load;
 use crate::report::rounded;
@@ -34,16 +36,28 @@ impl Cycle {
         for number in 0..=count {
             expect(&consumer, number).await?;
         }
-        Ok(Cycle { count, filling_mib, restart_seconds, draining_mib: broker.peak_rss_mib()? })
+        Ok(Cycle {
+            count,
+            filling_mib,
+            restart_seconds,
+            draining_mib: broker.peak_rss_mib()?,
+        })
     }
 
     fn record(&self, part: Part, results: &mut Results) {
         for (measure, value) in [
             ("peak RSS while filling, MiB", self.filling_mib),
             ("first delivery after SIGKILL, s", self.restart_seconds),
-            ("peak RSS while starting and draining, MiB", self.draining_mib),
+            (
+                "peak RSS while starting and draining, MiB",
+                self.draining_mib,
+            ),
         ] {
-            results.add(part, &format!("{} messages: {measure}", rounded(self.count.into())), value);
+            results.add(
+                part,
+                &format!("{} messages: {measure}", rounded(self.count.into())),
+                value,
+            );
         }
     }
 
@@ -52,12 +66,23 @@ impl Cycle {
     }
 }
 
-pub(super) async fn check_backlog(options: &Options, system: &System, results: &mut Results) -> Result<()> {
-    let (count, size) = (options.messages.unwrap_or(30_000_000), options.size.unwrap_or(64));
+pub(super) async fn check_backlog(
+    options: &Options,
+    system: &System,
+    results: &mut Results,
+) -> Result<()> {
+    let (count, size) = (
+        options.messages.unwrap_or(30_000_000),
+        options.size.unwrap_or(64),
+    );
     let cycle = Cycle::run(Broker::start(options, system)?, count, size).await?;
     cycle.record(Part::Backlog, results);
     if cycle.peak_mib() >= MAX_BACKLOG_MIB {
-        return Err(format!("peak RSS must be under {MAX_BACKLOG_MIB} MiB, got {:.0}", cycle.peak_mib()).into());
+        return Err(format!(
+            "peak RSS must be under {MAX_BACKLOG_MIB} MiB, got {:.0}",
+            cycle.peak_mib()
+        )
+        .into());
     }
     Ok(())
 }
@@ -75,13 +100,37 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         results.add(Part::Memory, measure, value);
         print_target(&format!("at most {limit}"), value <= limit);
     };
-    check("Ratio of the two restart times", restarts[1] / restarts[0], 2.0);
-    check("RSS after steady load, MiB", steady_load(start()?, options).await?, 64.0);
-    check("Idle connection with two links, KiB", idle_connection(start()?, options.connections).await?, 16.0);
-    check("Empty queue, KiB", empty_queue(start()?, (4 * options.queues).min(MAX_EMPTY_QUEUES)).await?, 1.0);
-    check("Disk of a new broker, MiB", new_broker_disk(start()?).await?, DRAINED_LIMIT_MIB);
+    check(
+        "Ratio of the two restart times",
+        restarts[1] / restarts[0],
+        2.0,
+    );
+    check(
+        "RSS after steady load, MiB",
+        steady_load(start()?, options).await?,
+        64.0,
+    );
+    check(
+        "Idle connection with two links, KiB",
+        idle_connection(start()?, options.connections).await?,
+        16.0,
+    );
+    check(
+        "Empty queue, KiB",
+        empty_queue(start()?, (4 * options.queues).min(MAX_EMPTY_QUEUES)).await?,
+        1.0,
+    );
+    check(
+        "Disk of a new broker, MiB",
+        new_broker_disk(start()?).await?,
+        DRAINED_LIMIT_MIB,
+    );
     for (count, scattered_measure, drained_measure) in [
-        (1, "Disk with 40 messages waiting, MiB", "Disk after consuming the 40, MiB"),
+        (
+            1,
+            "Disk with 40 messages waiting, MiB",
+            "Disk after consuming the 40, MiB",
+        ),
         (
             5_000,
             "Disk with 200,000 paged messages waiting, less twice their size, MiB",
@@ -93,11 +142,20 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         check(drained_measure, drained, DRAINED_LIMIT_MIB);
     }
     let duration = Duration::from_secs(options.seconds.unwrap_or(15).into());
-    let (without, with, written) = confirms_beside_compaction(start()?, options.traffic, duration).await?;
-    check("Ratio of confirm p99 with and without compaction", with / without, 1.3);
+    let (without, with, written) =
+        confirms_beside_compaction(start()?, options.traffic, duration).await?;
+    check(
+        "Ratio of confirm p99 with and without compaction",
+        with / without,
+        1.3,
+    );
     results.add(Part::Memory, "Confirm p99 without compaction, µs", without);
     results.add(Part::Memory, "Confirm p99 with compaction, µs", with);
-    results.add(Part::Memory, "Written by compaction meanwhile, MiB", written);
+    results.add(
+        Part::Memory,
+        "Written by compaction meanwhile, MiB",
+        written,
+    );
     Ok(())
 }
 
@@ -109,9 +167,22 @@ async fn new_broker_disk(broker: Broker) -> Result<f64> {
 
 async fn steady_load(broker: Broker, options: &Options) -> Result<f64> {
     broker.fill(QUEUE, 0..40, 256).await?;
-    let arguments = ["--rate=8000".into(), "--warmup=0".into(), format!("--time={}", options.seconds.unwrap_or(60))];
-    let ended = Load::at_once(&options.broker, &broker.running, &["steady".into()], &arguments)?;
-    if ended.violated { Err(format!("the history is wrong: {}", ended.figures).into()) } else { broker.rss_mib() }
+    let arguments = [
+        "--rate=8000".into(),
+        "--warmup=0".into(),
+        format!("--time={}", options.seconds.unwrap_or(60)),
+    ];
+    let ended = Load::at_once(
+        &options.broker,
+        &broker.running,
+        &["steady".into()],
+        &arguments,
+    )?;
+    if ended.violated {
+        Err(format!("the history is wrong: {}", ended.figures).into())
+    } else {
+        broker.rss_mib()
+    }
 }
 
 async fn idle_connection(broker: Broker, count: u32) -> Result<f64> {
@@ -124,7 +195,10 @@ async fn idle_connection(broker: Broker, count: u32) -> Result<f64> {
 async fn empty_queue(broker: Broker, count: u32) -> Result<f64> {
     let (session, mut rss) = (broker.session().await?, Vec::new());
     for prefix in ["first", "second"] {
-        let pairs = broker.declare(prefix, count)?.into_iter().map(|address| Pair::attach(session.clone(), address));
+        let pairs = broker
+            .declare(prefix, count)?
+            .into_iter()
+            .map(|address| Pair::attach(session.clone(), address));
         let tasks = pairs.map(|pair| async {
             let pair = pair.await?;
             pair.pass(0).await?;

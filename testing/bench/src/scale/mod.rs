@@ -89,8 +89,17 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let mut systems = vec![System::Ours { binary: options.broker.clone(), arguments: Vec::new() }];
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )?;
+    let mut systems = vec![System::Ours {
+        binary: options.broker.clone(),
+        arguments: Vec::new(),
+    }];
     for name in &options.with {
         systems.push(System::peer(&options.peers, name)?);
     }
@@ -101,7 +110,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             for system in &systems {
                 results.select(system.name());
                 // Dropping the runtime closes the connections of this measurement.
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()?;
                 match runtime.block_on(measure(options, part, system, &mut results)) {
                     Err(error) if system.is_peer() => results.fail(part, &error.to_string()),
                     other => other?,
@@ -111,12 +122,23 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         systems.rotate_left(1);
     }
     results.print();
-    if options.report { results.report(&options.dir) } else { Ok(()) }
+    if options.report {
+        results.report(&options.dir)
+    } else {
+        Ok(())
+    }
 }
 
-async fn measure(options: &Options, part: Part, system: &System, results: &mut Results) -> Result<()> {
+async fn measure(
+    options: &Options,
+    part: Part,
+    system: &System,
+    results: &mut Results,
+) -> Result<()> {
     match part {
-        Part::Memory | Part::Backlog | Part::Returns | Part::Slow | Part::Large | Part::Keys if system.is_peer() => {
+        Part::Memory | Part::Backlog | Part::Returns | Part::Slow | Part::Large | Part::Keys
+            if system.is_peer() =>
+        {
             Ok(())
         }
         Part::Memory => {

@@ -29,20 +29,33 @@ impl Results {
     }
 
     pub(super) fn add(&mut self, part: Part, measure: &str, value: f64) {
-        println!("{part:?}, {}: {measure}: {}", self.system, report::rounded(value));
+        println!(
+            "{part:?}, {}: {measure}: {}",
+            self.system,
+            report::rounded(value)
+        );
         let table = self.tables.entry(part).or_default();
-        let cell = (index_of(&mut table.measures, measure), index_of(&mut table.systems, &self.system));
+        let cell = (
+            index_of(&mut table.measures, measure),
+            index_of(&mut table.systems, &self.system),
+        );
         table.values.entry(cell).or_default().push(value);
     }
 
     pub(super) fn fail(&mut self, part: Part, error: &str) {
-        let line = format!("- {} did not finish: {}\n", self.system, error.replace('\n', " "));
+        let line = format!(
+            "- {} did not finish: {}\n",
+            self.system,
+            error.replace('\n', " ")
+        );
         print!("{line}");
         self.tables.entry(part).or_default().failures += &line;
     }
 
     pub(super) fn print(&self) {
-        self.tables.iter().for_each(|(part, table)| print!("\n{part:?}\n{}", table.render()));
+        self.tables
+            .iter()
+            .for_each(|(part, table)| print!("\n{part:?}\n{}", table.render()));
     }
 
     pub(super) fn report(&self, dir: &Path) -> Result<()> {
@@ -62,14 +75,22 @@ impl Results {
 impl Table {
     fn row(&self, row: usize) -> impl Iterator<Item = (&str, Option<Range>)> {
         let range = move |column| Range::of(self.values.get(&(row, column))?.clone());
-        self.systems.iter().enumerate().map(move |(column, system)| (system.as_str(), range(column)))
+        self.systems
+            .iter()
+            .enumerate()
+            .map(move |(column, system)| (system.as_str(), range(column)))
     }
 
     fn render(&self) -> String {
-        let mut text = format!("| | {} |\n|---|{}\n", self.systems.join(" | "), "---:|".repeat(self.systems.len()));
+        let mut text = format!(
+            "| | {} |\n|---|{}\n",
+            self.systems.join(" | "),
+            "---:|".repeat(self.systems.len())
+        );
         for (row, measure) in self.measures.iter().enumerate() {
-            let cell =
-                |range: Option<Range>| report::cell(range, range.map_or(0, |range| report::digits(range.median)));
+            let cell = |range: Option<Range>| {
+                report::cell(range, range.map_or(0, |range| report::digits(range.median)))
+            };
             let cells: Vec<_> = self.row(row).map(|(_, range)| cell(range)).collect();
             text += &format!("| {measure} | {} |\n", cells.join(" | "));
         }
@@ -77,17 +98,31 @@ impl Table {
     }
 
     fn panels(&self) -> Vec<Panel<'_>> {
-        let bars = |row| self.row(row).filter_map(|(system, range)| Some((system, range?.median))).collect();
-        self.measures.iter().enumerate().map(|(row, title)| Panel { title, bars: bars(row) }).collect()
+        let bars = |row| {
+            self.row(row)
+                .filter_map(|(system, range)| Some((system, range?.median)))
+                .collect()
+        };
+        self.measures
+            .iter()
+            .enumerate()
+            .map(|(row, title)| Panel {
+                title,
+                bars: bars(row),
+            })
+            .collect()
     }
 }
 
 /// Finds a name, and appends it if it is new.
 fn index_of(names: &mut Vec<String>, name: &str) -> usize {
-    names.iter().position(|known| known == name).unwrap_or_else(|| {
-        names.push(name.into());
-        names.len() - 1
-    })
+    names
+        .iter()
+        .position(|known| known == name)
+        .unwrap_or_else(|| {
+            names.push(name.into());
+            names.len() - 1
+        })
 }
 
 #[cfg(test)]
@@ -105,8 +140,7 @@ mod tests {
         results.add(Part::B7, "rate", 500.0);
         results.fail(Part::B7, "timeout");
         let text = results.tables[&Part::B7].render();
-        let wanted =
-            "| rate | 2,000 [1,000 … 3,000] | 500 |\n| time | 0.50 | – |\n\n- artemis did not finish: timeout\n";
+        let wanted = "| rate | 2,000 [1,000 … 3,000] | 500 |\n| time | 0.50 | – |\n\n- artemis did not finish: timeout\n";
         assert!(text.ends_with(wanted), "{text}");
     }
 }

@@ -20,14 +20,30 @@ const PROBE_TIME: Duration = Duration::from_millis(250);
 
 /// A consumer holds the head of the queue and returns a random fifth of it at once.
 pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> {
-    let (count, size) = (options.messages.unwrap_or(1_000_000), options.size.unwrap_or(64));
+    let (count, size) = (
+        options.messages.unwrap_or(1_000_000),
+        options.size.unwrap_or(64),
+    );
     // With one shard, the probe waits for the thread that owns the queue.
     let arguments = vec!["--set".into(), "broker.shards=1".into()];
-    let broker = Broker::start(options, &System::Ours { binary: options.broker.clone(), arguments })?;
+    let broker = Broker::start(
+        options,
+        &System::Ours {
+            binary: options.broker.clone(),
+            arguments,
+        },
+    )?;
     broker.fill(QUEUE, 0..count, size).await?;
 
-    let session = broker.client()?.connect().await?.session_with(AckMode::Individual).await?;
-    let consumer = session.consumer_with(QUEUE, ConsumerOptions::new().prefetch(0)).await?;
+    let session = broker
+        .client()?
+        .connect()
+        .await?
+        .session_with(AckMode::Individual)
+        .await?;
+    let consumer = session
+        .consumer_with(QUEUE, ConsumerOptions::new().prefetch(0))
+        .await?;
     let held_count = MAX_HELD.min(count);
     consumer.set_credit(held_count)?;
     let mut held = Vec::new();
@@ -36,18 +52,35 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
         delivery.discard_content();
         held.push((number, delivery));
     }
-    held.sort_by_cached_key(|(number, _)| BuildHasherDefault::<DefaultHasher>::new().hash_one(number));
+    held.sort_by_cached_key(|(number, _)| {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(number)
+    });
     let returned = &held[..held.len() / 5];
 
     tokio::time::sleep(SETTLE_TIME).await;
     let at_rest_ms = longest_round_trip_ms(&broker, || Ok(())).await?;
     results.add(Part::Returns, "Longest round trip at rest, ms", at_rest_ms);
-    let return_all = || Ok(returned.iter().try_for_each(|(_, delivery)| delivery.retry())?);
+    let return_all = || {
+        Ok(returned
+            .iter()
+            .try_for_each(|(_, delivery)| delivery.retry())?)
+    };
     let stall_ms = longest_round_trip_ms(&broker, return_all).await?;
-    results.add(Part::Returns, "Longest round trip during the returns, ms", stall_ms);
-    print_target(&format!("at most {MAX_STALL_MS} ms"), stall_ms <= MAX_STALL_MS);
+    results.add(
+        Part::Returns,
+        "Longest round trip during the returns, ms",
+        stall_ms,
+    );
+    print_target(
+        &format!("at most {MAX_STALL_MS} ms"),
+        stall_ms <= MAX_STALL_MS,
+    );
 
-    let mut expected: Vec<u32> = returned.iter().map(|(number, _)| *number).chain(held_count..count).collect();
+    let mut expected: Vec<u32> = returned
+        .iter()
+        .map(|(number, _)| *number)
+        .chain(held_count..count)
+        .collect();
     expected.sort_unstable();
     // A browser would also show the messages that are still held.
     let second = broker.session().await?.consumer(QUEUE).await?;
@@ -64,7 +97,10 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
 async fn longest_round_trip_ms(broker: &Broker, act: impl FnOnce() -> Result<()>) -> Result<f64> {
     let (client, (ready, is_ready)) = (broker.client()?, oneshot::channel());
     let probe = tokio::task::spawn_blocking(move || {
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(poll(client, ready))
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(poll(client, ready))
     });
     // A probe that fails to start reports its error below.
     if is_ready.await.is_ok() {
@@ -74,7 +110,13 @@ async fn longest_round_trip_ms(broker: &Broker, act: impl FnOnce() -> Result<()>
 }
 
 async fn poll(client: ConnectOptions, ready: oneshot::Sender<()>) -> Result<Duration> {
-    let consumer = client.connect().await?.session().await?.consumer("empty").await?;
+    let consumer = client
+        .connect()
+        .await?
+        .session()
+        .await?
+        .consumer("empty")
+        .await?;
     let _ = ready.send(());
     let (started, mut longest) = (Instant::now(), Duration::ZERO);
     while started.elapsed() < PROBE_TIME {

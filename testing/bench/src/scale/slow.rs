@@ -9,8 +9,9 @@ use crate::stats::print_target;
 use crate::system::System;
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_openwire::{
-    Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationKind, Frame, Message,
-    MessageId, MessageKind, ProducerId, SessionId, SessionInfo, Text, WireFormatInfo,
+    Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationKind,
+    Frame, Message, MessageId, MessageKind, ProducerId, SessionId, SessionInfo, Text,
+    WireFormatInfo,
 };
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -34,19 +35,43 @@ enum Protocol {
 }
 
 pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> {
-    let arguments = ["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0"].map(String::from).into();
-    let (system, mut worst_mib) = (System::Ours { binary: options.broker.clone(), arguments }, 0.0_f64);
+    let arguments = ["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0"]
+        .map(String::from)
+        .into();
+    let (system, mut worst_mib) = (
+        System::Ours {
+            binary: options.broker.clone(),
+            arguments,
+        },
+        0.0_f64,
+    );
     let all = [Protocol::Amqp, Protocol::OpenWire, Protocol::Stomp];
-    for (from, compresses) in all.map(|from| (from, false)).into_iter().chain([(Protocol::OpenWire, true)]) {
+    for (from, compresses) in all
+        .map(|from| (from, false))
+        .into_iter()
+        .chain([(Protocol::OpenWire, true)])
+    {
         for to in all {
-            let case = Case { broker: Broker::start(options, &system)?, from, compresses, to };
+            let case = Case {
+                broker: Broker::start(options, &system)?,
+                from,
+                compresses,
+                to,
+            };
             let peak_mib = case.run().await?;
             let how = if compresses { ", compressed," } else { "" };
-            results.add(Part::Slow, &format!("{from:?}{how} to {to:?}: peak RSS, MiB"), peak_mib);
+            results.add(
+                Part::Slow,
+                &format!("{from:?}{how} to {to:?}: peak RSS, MiB"),
+                peak_mib,
+            );
             worst_mib = worst_mib.max(peak_mib);
         }
     }
-    print_target(&format!("peak RSS at most {MAX_MIB} MiB"), worst_mib <= MAX_MIB);
+    print_target(
+        &format!("peak RSS at most {MAX_MIB} MiB"),
+        worst_mib <= MAX_MIB,
+    );
     if worst_mib > MAX_MIB {
         return Err(format!("peak RSS must be at most {MAX_MIB} MiB, got {worst_mib:.0}").into());
     }
@@ -79,7 +104,11 @@ impl Case {
         let fast = sockets.pop().ok_or("there are no consumers")?;
         // An OpenWire consumer gets a compressed body as it is.
         let is_small = self.compresses && self.to == Protocol::OpenWire;
-        let (step, whole) = if is_small { (1 << 10, 20 << 10) } else { (READ_BYTES, BODY_BYTES as u64) };
+        let (step, whole) = if is_small {
+            (1 << 10, 20 << 10)
+        } else {
+            (READ_BYTES, BODY_BYTES as u64)
+        };
         for _ in 0..ROUNDS {
             sockets.iter().try_for_each(|socket| skip(socket, step))?;
             crate::pause(Duration::from_millis(100));
@@ -88,7 +117,10 @@ impl Case {
     }
 
     fn connect(&self, protocol: Protocol, opening: &[u8]) -> Result<TcpStream> {
-        let mut socket = TcpStream::connect(self.broker.listener(&format!("{protocol:?}").to_lowercase())?)?;
+        let mut socket = TcpStream::connect(
+            self.broker
+                .listener(&format!("{protocol:?}").to_lowercase())?,
+        )?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.write_all(opening)?;
         Ok(socket)
@@ -124,13 +156,21 @@ impl Case {
             Protocol::Amqp => {
                 let producer = self.broker.session().await?.producer(address).await?;
                 for _ in 0..count {
-                    if is_text { producer.send(text.as_str()).await? } else { producer.send(text.as_bytes()).await? }
+                    if is_text {
+                        producer.send(text.as_str()).await?
+                    } else {
+                        producer.send(text.as_bytes()).await?
+                    }
                 }
             }
             Protocol::OpenWire => self.send_openwire(address, &text, is_text, count)?,
             Protocol::Stomp => {
                 let mut socket = self.connect(self.from, STOMP_LOGIN.as_bytes())?;
-                let length = if is_text { String::new() } else { format!("content-length:{BODY_BYTES}\n") };
+                let length = if is_text {
+                    String::new()
+                } else {
+                    format!("content-length:{BODY_BYTES}\n")
+                };
                 let frame = format!("SEND\ndestination:{address}\n{length}\n{text}\0");
                 (0..count).try_for_each(|_| socket.write_all(frame.as_bytes()))?;
                 socket.write_all(b"DISCONNECT\nreceipt:done\n\n\0")?;
@@ -145,24 +185,47 @@ impl Case {
     }
 
     fn send_openwire(&self, address: &str, text: &str, is_text: bool, count: usize) -> Result<()> {
-        let (kind, mut content) = (if is_text { MessageKind::Text } else { MessageKind::Bytes }, Vec::new());
+        let (kind, mut content) = (
+            if is_text {
+                MessageKind::Text
+            } else {
+                MessageKind::Bytes
+            },
+            Vec::new(),
+        );
         if is_text {
             Text::from(text).encode_long(&mut content)
         } else {
             content.extend_from_slice(text.as_bytes())
         }
         if self.compresses {
-            let length = if is_text { &[][..] } else { &(BODY_BYTES as u32).to_be_bytes() };
-            content = [length, &miniz_oxide::deflate::compress_to_vec_zlib(&content, 1)].concat();
+            let length = if is_text {
+                &[][..]
+            } else {
+                &(BODY_BYTES as u32).to_be_bytes()
+            };
+            content = [
+                length,
+                &miniz_oxide::deflate::compress_to_vec_zlib(&content, 1),
+            ]
+            .concat();
         }
         let mut socket = self.connect(self.from, &openwire_login(address))?;
-        let producer_id = ProducerId { connection_id: address.into(), session_id: 1, value: 1 };
+        let producer_id = ProducerId {
+            connection_id: address.into(),
+            session_id: 1,
+            value: 1,
+        };
         for producer_sequence_id in 1..=count as i64 {
             let message = Message {
                 kind,
                 producer_id,
                 destination: destination(address),
-                message_id: MessageId { producer_id, producer_sequence_id, ..MessageId::default() },
+                message_id: MessageId {
+                    producer_id,
+                    producer_sequence_id,
+                    ..MessageId::default()
+                },
                 persistent: true,
                 content: Some(&content),
                 compressed: self.compresses,
@@ -188,15 +251,37 @@ fn skip(socket: &TcpStream, bytes: u64) -> Result<()> {
 }
 
 fn destination(address: &str) -> Destination<'_> {
-    let kind = if address == TOPIC { DestinationKind::Topic } else { DestinationKind::Queue };
-    Destination { kind, name: address.rsplit('/').next().unwrap_or(address).into() }
+    let kind = if address == TOPIC {
+        DestinationKind::Topic
+    } else {
+        DestinationKind::Queue
+    };
+    Destination {
+        kind,
+        name: address.rsplit('/').next().unwrap_or(address).into(),
+    }
 }
 
 pub(super) fn openwire_login(name: &str) -> Vec<u8> {
     let (connection_id, mut out) = (ConnectionId { value: name.into() }, Vec::new());
-    Frame::new(WireFormatInfo { version: packhorse_openwire::VERSION, ..WireFormatInfo::default() }).encode(&mut out);
-    Frame::new(ConnectionInfo { connection_id, client_id: Some(name.into()), ..Default::default() }).encode(&mut out);
-    Frame::new(SessionInfo { session_id: SessionId { connection_id: name.into(), value: 1 } }).encode(&mut out);
+    Frame::new(WireFormatInfo {
+        version: packhorse_openwire::VERSION,
+        ..WireFormatInfo::default()
+    })
+    .encode(&mut out);
+    Frame::new(ConnectionInfo {
+        connection_id,
+        client_id: Some(name.into()),
+        ..Default::default()
+    })
+    .encode(&mut out);
+    Frame::new(SessionInfo {
+        session_id: SessionId {
+            connection_id: name.into(),
+            value: 1,
+        },
+    })
+    .encode(&mut out);
     out
 }
 
@@ -205,10 +290,14 @@ pub(super) fn await_response(mut socket: &TcpStream) -> Result<()> {
         let mut size = [0; 4];
         socket.read_exact(&mut size)?;
         let mut frame = size.to_vec();
-        socket.take(u32::from_be_bytes(size).into()).read_to_end(&mut frame)?;
+        socket
+            .take(u32::from_be_bytes(size).into())
+            .read_to_end(&mut frame)?;
         match Frame::decode(&frame)?.command {
             Command::Response(_) => return Ok(()),
-            Command::ExceptionResponse(response) => return Err(format!("{:?}", response.exception).into()),
+            Command::ExceptionResponse(response) => {
+                return Err(format!("{:?}", response.exception).into());
+            }
             _ => {}
         }
     }
@@ -222,9 +311,18 @@ fn amqp_subscription(name: &str, address: &str, browses: bool) -> Vec<u8> {
         let mut body = Vec::new();
         codec::put_descriptor(&mut body, code);
         ValueWriter::list(&mut body, fields);
-        out.extend([&(8 + body.len() as u32).to_be_bytes()[..], &[2, 0, 0, 0], &body].concat());
+        out.extend(
+            [
+                &(8 + body.len() as u32).to_be_bytes()[..],
+                &[2, 0, 0, 0],
+                &body,
+            ]
+            .concat(),
+        );
     };
-    let numbers = |list: &mut ValueWriter<'_>, all: &[u32]| all.iter().for_each(|n| codec::put_uint(list.next(), *n));
+    let numbers = |list: &mut ValueWriter<'_>, all: &[u32]| {
+        all.iter().for_each(|n| codec::put_uint(list.next(), *n))
+    };
     frame(0x10, &|open| codec::put_string(open.next(), name));
     frame(0x11, &|begin| {
         codec::put_null(begin.next());

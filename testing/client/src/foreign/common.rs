@@ -2,7 +2,8 @@
 
 use super::Target;
 use packhorse_client::{
-    AckMode, ConsumerOptions, ErrorKind, Message, Outcome, ProducerOptions, Requester, Result, Subscription,
+    AckMode, ConsumerOptions, ErrorKind, Message, Outcome, ProducerOptions, Requester, Result,
+    Subscription,
 };
 use packhorse_client_tests::{counted, kind, number, prefetch, take, with_count};
 use std::cell::RefCell;
@@ -15,19 +16,43 @@ pub(super) async fn pipelining(target: Target) -> Result<()> {
     let consumer = connection.session().await?.consumer(&target.queue).await?;
     assert_eq!(take(&consumer, 3000).await?, with_count(0..3000, 1));
     connection.close().await?;
-    assert!(target.session(AckMode::Auto).await?.consumer(&target.queue).await?.receive_available().await?.is_none());
+    assert!(
+        target
+            .session(AckMode::Auto)
+            .await?
+            .consumer(&target.queue)
+            .await?
+            .receive_available()
+            .await?
+            .is_none()
+    );
     Ok(())
 }
 
 pub(super) async fn content(target: Target) -> Result<()> {
     let session = target.session(AckMode::Auto).await?;
-    let producer = session.producer_with(&target.queue, ProducerOptions::new().at_most_once(true)).await?;
-    let consumer = session.consumer_with(&target.queue, ConsumerOptions::new().at_most_once(true)).await?;
-    for body in [Message::new("tëxt"), Message::default(), vec![7; 500_000].into()] {
-        let sent = body.with_id("id").with_subject("s").with_property("n", -5_i64).with_property("ok", true);
+    let producer = session
+        .producer_with(&target.queue, ProducerOptions::new().at_most_once(true))
+        .await?;
+    let consumer = session
+        .consumer_with(&target.queue, ConsumerOptions::new().at_most_once(true))
+        .await?;
+    for body in [
+        Message::new("tëxt"),
+        Message::default(),
+        vec![7; 500_000].into(),
+    ] {
+        let sent = body
+            .with_id("id")
+            .with_subject("s")
+            .with_property("n", -5_i64)
+            .with_property("ok", true);
         producer.send(&sent).await?;
         let got = consumer.receive().await?;
-        assert!(got.value()? == sent.value()? && got.properties().eq(sent.properties()), "{got:?}");
+        assert!(
+            got.value()? == sent.value()? && got.properties().eq(sent.properties()),
+            "{got:?}"
+        );
         assert_eq!((got.id(), got.subject()), (sent.id(), sent.subject()));
     }
     Ok(())
@@ -35,14 +60,24 @@ pub(super) async fn content(target: Target) -> Result<()> {
 
 pub(super) async fn outcomes(target: Target) -> Result<()> {
     target.fill(0..2).await?;
-    let consumer = target.session(AckMode::Individual).await?.consumer_with(&target.queue, prefetch(0)).await?;
+    let consumer = target
+        .session(AckMode::Individual)
+        .await?
+        .consumer_with(&target.queue, prefetch(0))
+        .await?;
     let reject = Outcome::Reject("no stock".into());
-    for (expected, outcome) in
-        [((0, 1), Outcome::Release), ((0, 1), Outcome::RETRY), ((0, 2), reject), ((1, 1), Outcome::Accept)]
-    {
+    for (expected, outcome) in [
+        ((0, 1), Outcome::Release),
+        ((0, 1), Outcome::RETRY),
+        ((0, 2), reject),
+        ((1, 1), Outcome::Accept),
+    ] {
         let delivery = consumer.receive().await?;
         assert_eq!(counted(&delivery), expected);
-        assert_eq!(kind(delivery.settle_confirmed(outcome.clone())), ErrorKind::Unsupported);
+        assert_eq!(
+            kind(delivery.settle_confirmed(outcome.clone())),
+            ErrorKind::Unsupported
+        );
         delivery.settle(outcome)?;
     }
     assert!(consumer.receive_available().await?.is_none());
@@ -60,14 +95,23 @@ pub(super) async fn recover(target: Target) -> Result<()> {
     take(&consumer, 5).await?;
     consumer.receive().await?.ack()?;
     consumer.close().await?;
-    assert_eq!(take(&session.consumer(&target.queue).await?, 14).await?, with_count(6..20, 1));
+    assert_eq!(
+        take(&session.consumer(&target.queue).await?, 14).await?,
+        with_count(6..20, 1)
+    );
     session.close().await
 }
 
 pub(super) async fn listener(target: Target) -> Result<()> {
     target.fill(0..4).await?;
-    let (consumer, seen) =
-        (&target.session(AckMode::Auto).await?.consumer(&target.queue).await?, &RefCell::new(Vec::new()));
+    let (consumer, seen) = (
+        &target
+            .session(AckMode::Auto)
+            .await?
+            .consumer(&target.queue)
+            .await?,
+        &RefCell::new(Vec::new()),
+    );
     let listener = consumer.listen(|message| async move {
         seen.borrow_mut().push(number(&message));
         let calls = seen.borrow().len();
@@ -84,8 +128,17 @@ pub(super) async fn listener(target: Target) -> Result<()> {
 
 pub(super) async fn byte_limit(target: Target) -> Result<()> {
     let session = target.session(AckMode::Client).await?;
-    session.producer(&target.queue).await?.send_all((0..200).map(|n| vec![n; 80_000])).await?;
-    let consumer = session.consumer_with(&target.queue, ConsumerOptions::new().prefetch_bytes(200_000)).await?;
+    session
+        .producer(&target.queue)
+        .await?
+        .send_all((0..200).map(|n| vec![n; 80_000]))
+        .await?;
+    let consumer = session
+        .consumer_with(
+            &target.queue,
+            ConsumerOptions::new().prefetch_bytes(200_000),
+        )
+        .await?;
     consumer.drain().await?;
     for n in 0..200 {
         assert_eq!(consumer.receive().await?.body()[0], n);
@@ -96,26 +149,58 @@ pub(super) async fn byte_limit(target: Target) -> Result<()> {
 pub(super) async fn streaming(target: Target) -> Result<()> {
     const LENGTH: u64 = 10 << 20;
     let session = target.session(AckMode::Auto).await?;
-    let options = ConsumerOptions::new().stream_above(100_000).prefetch_bytes(200_000);
-    let (producer, consumer) =
-        (session.producer(&target.queue).await?, session.consumer_with(&target.queue, options).await?);
+    let options = ConsumerOptions::new()
+        .stream_above(100_000)
+        .prefetch_bytes(200_000);
+    let (producer, consumer) = (
+        session.producer(&target.queue).await?,
+        session.consumer_with(&target.queue, options).await?,
+    );
     for length in [Some(LENGTH), None] {
-        producer.send_stream(Message::default(), tokio::io::repeat(7).take(LENGTH), length).await?;
+        producer
+            .send_stream(
+                Message::default(),
+                tokio::io::repeat(7).take(LENGTH),
+                length,
+            )
+            .await?;
         let mut delivery = consumer.receive().await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(consumer.status().buffered_bytes < 5 << 20);
-        assert_eq!(tokio::io::copy(&mut delivery.body_reader(), &mut tokio::io::sink()).await.ok(), Some(LENGTH));
+        assert_eq!(
+            tokio::io::copy(&mut delivery.body_reader(), &mut tokio::io::sink())
+                .await
+                .ok(),
+            Some(LENGTH)
+        );
     }
     Ok(())
 }
 
 pub(super) async fn named_replies(target: Target) -> Result<()> {
-    echo(&target, target.options.connect().await?.requester_with(&target.queue, &target.peer.address("replies")).await?)
-        .await
+    echo(
+        &target,
+        target
+            .options
+            .connect()
+            .await?
+            .requester_with(&target.queue, &target.peer.address("replies"))
+            .await?,
+    )
+    .await
 }
 
 pub(super) async fn temporary_replies(target: Target) -> Result<()> {
-    echo(&target, target.options.connect().await?.requester(&target.queue).await?).await
+    echo(
+        &target,
+        target
+            .options
+            .connect()
+            .await?
+            .requester(&target.queue)
+            .await?,
+    )
+    .await
 }
 
 async fn echo(target: &Target, requester: Requester) -> Result<()> {
@@ -124,24 +209,44 @@ async fn echo(target: &Target, requester: Requester) -> Result<()> {
         let request = session.consumer(&target.queue).await?.receive().await?;
         session.responder().reply(&request, request.text()?).await
     };
-    assert_eq!(tokio::try_join!(requester.request("echo", Duration::MAX), serve)?.0.text()?, "echo");
+    assert_eq!(
+        tokio::try_join!(requester.request("echo", Duration::MAX), serve)?
+            .0
+            .text()?,
+        "echo"
+    );
     Ok(())
 }
 
 pub(super) async fn restart(target: Target) -> Result<()> {
-    let connection = target.options.reconnect_timeout(Duration::MAX).connect().await?;
+    let connection = target
+        .options
+        .reconnect_timeout(Duration::MAX)
+        .connect()
+        .await?;
     let session = connection.session_with(AckMode::Client).await?;
-    let (producer, consumer) = (session.producer(&target.queue).await?, session.consumer(&target.queue).await?);
+    let (producer, consumer) = (
+        session.producer(&target.queue).await?,
+        session.consumer(&target.queue).await?,
+    );
     producer.send("0").await?;
     let before = consumer.receive().await?;
     let restart = move || {
         target.peer.run("stop", &[]);
         target.peer.run("start", &[&target.peer.port]);
     };
-    tokio::task::spawn_blocking(restart).await.expect("the broker restarts");
+    tokio::task::spawn_blocking(restart)
+        .await
+        .expect("the broker restarts");
     producer.send("1").await?;
     assert_eq!(kind(before.ack()), ErrorKind::Stale);
-    assert_eq!([number(&*consumer.receive().await?), number(&*consumer.receive().await?)], [0, 1]);
+    assert_eq!(
+        [
+            number(&*consumer.receive().await?),
+            number(&*consumer.receive().await?)
+        ],
+        [0, 1]
+    );
     connection.close().await
 }
 
@@ -154,18 +259,53 @@ pub(super) async fn refusals(target: Target) -> Result<()> {
     let refusals = [
         connection.session_with(AckMode::Transacted).await.err(),
         connection.xa_session().await.err(),
-        session().await?.consumer_with(&target.queue, options().selector("size > 2")).await.err(),
-        session().await?.consumer_with(&target.queue, options().subscription(Subscription::shared("s"))).await.err(),
+        session()
+            .await?
+            .consumer_with(&target.queue, options().selector("size > 2"))
+            .await
+            .err(),
+        session()
+            .await?
+            .consumer_with(
+                &target.queue,
+                options().subscription(Subscription::shared("s")),
+            )
+            .await
+            .err(),
         session().await?.producer("topic://news").await.err(),
         session().await?.browser(&target.queue).await.err(),
-        session().await?.producer(&target.queue).await?.send(delayed).await.err(),
+        session()
+            .await?
+            .producer(&target.queue)
+            .await?
+            .send(delayed)
+            .await
+            .err(),
     ];
     assert!(
-        refusals.iter().all(|error| error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Unsupported)),
+        refusals.iter().all(|error| error
+            .as_ref()
+            .is_some_and(|e| e.kind() == ErrorKind::Unsupported)),
         "{refusals:#?}"
     );
-    assert_eq!(kind(session().await?.consumer("/queues/absent").await), ErrorKind::NotFound);
-    assert_eq!(kind(target.options.clone().credentials("guest", "wrong").connect().await), ErrorKind::Unauthorized);
-    assert_eq!(take(&session().await?.consumer(&target.queue).await?, 1).await?, [(0, 1)]);
+    assert_eq!(
+        kind(session().await?.consumer("/queues/absent").await),
+        ErrorKind::NotFound
+    );
+    assert_eq!(
+        kind(
+            target
+                .options
+                .clone()
+                .credentials("guest", "wrong")
+                .connect()
+                .await
+        ),
+        ErrorKind::Unauthorized
+    );
+    assert_eq!(
+        take(&session().await?.consumer(&target.queue).await?, 1).await?,
+        [(0, 1)]
+    );
     Ok(())
 }

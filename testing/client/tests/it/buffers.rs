@@ -13,25 +13,41 @@ fn pattern(length: usize) -> Vec<u8> {
 }
 
 fn streaming() -> ConsumerOptions {
-    ConsumerOptions::new().stream_above(100_000).prefetch_bytes(200_000)
+    ConsumerOptions::new()
+        .stream_above(100_000)
+        .prefetch_bytes(200_000)
 }
 
 async fn read(delivery: &mut Delivery) -> std::io::Result<Vec<u8>> {
     let mut body = Vec::new();
-    delivery.body_reader().read_to_end(&mut body).await.map(|_| body)
+    delivery
+        .body_reader()
+        .read_to_end(&mut body)
+        .await
+        .map(|_| body)
 }
 
 #[test]
 fn prefetch_stops_at_its_byte_limit_without_blocking_the_session() {
     Setup::default().simulated(async |world| {
         let session = world.session(AckMode::Client).await?;
-        session.producer("large").await?.send_all((0..40).map(|n| vec![n; 100_000])).await?;
-        let large = session.consumer_with("large", ConsumerOptions::new().prefetch_bytes(300_000)).await?;
+        session
+            .producer("large")
+            .await?
+            .send_all((0..40).map(|n| vec![n; 100_000]))
+            .await?;
+        let large = session
+            .consumer_with("large", ConsumerOptions::new().prefetch_bytes(300_000))
+            .await?;
         world.fill(0..1).await?;
         assert_eq!(take(&session.consumer(QUEUE).await?, 1).await?, [(0, 1)]);
         for n in 0..40 {
             sleep(Duration::from_millis(200)).await;
-            assert!(large.status().buffered_bytes < 1_500_000, "{:?}", large.status());
+            assert!(
+                large.status().buffered_bytes < 1_500_000,
+                "{:?}",
+                large.status()
+            );
             assert_eq!(large.receive().await?.body()[0], n);
         }
         Ok(())
@@ -42,15 +58,28 @@ fn prefetch_stops_at_its_byte_limit_without_blocking_the_session() {
 fn a_full_send_buffer_makes_the_sender_wait() {
     Setup::default().simulated(async |world| {
         let options = ProducerOptions::new().buffer_bytes(100_000);
-        let producer = world.session(AckMode::Auto).await?.producer_with(QUEUE, options).await?;
+        let producer = world
+            .session(AckMode::Auto)
+            .await?
+            .producer_with(QUEUE, options)
+            .await?;
         world.network.swallow(Direction::ToClient);
         let mut queued = 0;
-        while timeout(Duration::from_secs(1), producer.send_pipelined(vec![0; 10_000])).await.is_ok() {
+        while timeout(
+            Duration::from_secs(1),
+            producer.send_pipelined(vec![0; 10_000]),
+        )
+        .await
+        .is_ok()
+        {
             queued += 1;
         }
         world.network.cut();
         producer.close().await?;
-        assert_eq!((queued, world.browse("first", QUEUE).await?.len()), (10, 10));
+        assert_eq!(
+            (queued, world.browse("first", QUEUE).await?.len()),
+            (10, 10)
+        );
         Ok(())
     });
 }
@@ -59,14 +88,30 @@ fn a_full_send_buffer_makes_the_sender_wait() {
 fn bodies_are_streamed_in_both_directions() {
     everywhere(async |world| {
         let session = world.session(AckMode::Auto).await?;
-        let (producer, consumer) = (session.producer(QUEUE).await?, session.consumer_with(QUEUE, streaming()).await?);
-        for (size, is_known) in [(0, true), (0, false), (1 << 18, true), (1 << 18, false), (1_500_000, false)] {
+        let (producer, consumer) = (
+            session.producer(QUEUE).await?,
+            session.consumer_with(QUEUE, streaming()).await?,
+        );
+        for (size, is_known) in [
+            (0, true),
+            (0, false),
+            (1 << 18, true),
+            (1 << 18, false),
+            (1_500_000, false),
+        ] {
             let body = pattern(size);
             producer
-                .send_stream(Message::default().with_subject("file"), &body[..], is_known.then_some(size as u64))
+                .send_stream(
+                    Message::default().with_subject("file"),
+                    &body[..],
+                    is_known.then_some(size as u64),
+                )
                 .await?;
             let mut delivery = consumer.receive().await?;
-            assert_eq!((delivery.subject(), delivery.is_streamed()), (Some("file"), size > 0));
+            assert_eq!(
+                (delivery.subject(), delivery.is_streamed()),
+                (Some("file"), size > 0)
+            );
             assert!(read(&mut delivery).await.unwrap() == body);
         }
         session.close().await?;
@@ -79,7 +124,11 @@ fn bodies_are_streamed_in_both_directions() {
 fn an_unread_body_pauses_the_broker_and_survives_a_rollback_and_a_cut() {
     everywhere(async |world| {
         let (body, session) = (pattern(7 << 20), world.session(AckMode::Transacted).await?);
-        session.producer(QUEUE).await?.send_all([Message::new(body.clone()), "1".into()]).await?;
+        session
+            .producer(QUEUE)
+            .await?
+            .send_all([Message::new(body.clone()), "1".into()])
+            .await?;
         session.commit().await?;
         let consumer = session.consumer_with(QUEUE, streaming()).await?;
         for is_cut in [false, true] {
@@ -105,8 +154,15 @@ fn an_unread_body_pauses_the_broker_and_survives_a_rollback_and_a_cut() {
 #[test]
 fn rollbacks_amid_large_deliveries_keep_the_order() {
     everywhere(async |world| {
-        let (body, session) = (pattern(1_200_000), world.session(AckMode::Transacted).await?);
-        session.producer(QUEUE).await?.send_all(["0".into(), Message::new(body.clone()), "2".into()]).await?;
+        let (body, session) = (
+            pattern(1_200_000),
+            world.session(AckMode::Transacted).await?,
+        );
+        session
+            .producer(QUEUE)
+            .await?
+            .send_all(["0".into(), Message::new(body.clone()), "2".into()])
+            .await?;
         session.commit().await?;
         let consumer = session.consumer(QUEUE).await?;
         for round in 1..10 {
@@ -124,9 +180,19 @@ fn rollbacks_amid_large_deliveries_keep_the_order() {
 #[test]
 fn a_failed_or_cancelled_stream_sends_nothing() {
     everywhere(async |world| {
-        let (body, producer) = (pattern(700_000), world.session(AckMode::Auto).await?.producer(QUEUE).await?);
+        let (body, producer) = (
+            pattern(700_000),
+            world.session(AckMode::Auto).await?.producer(QUEUE).await?,
+        );
         for wrong in [699_999, 700_001] {
-            assert_eq!(kind(producer.send_stream(Message::default(), &body[..], Some(wrong)).await), ErrorKind::Io);
+            assert_eq!(
+                kind(
+                    producer
+                        .send_stream(Message::default(), &body[..], Some(wrong))
+                        .await
+                ),
+                ErrorKind::Io
+            );
         }
         let (_open, stalled) = tokio::io::duplex(1);
         let send = producer.send_stream(Message::default(), body.as_slice().chain(stalled), None);
@@ -143,12 +209,21 @@ fn a_failed_or_cancelled_stream_sends_nothing() {
 fn a_message_above_the_consumers_limit_stays_at_the_broker() {
     everywhere(async |world| {
         let session = world.session(AckMode::Auto).await?;
-        session.producer(QUEUE).await?.send_all(["0".into(), Message::new(vec![0; 200_000])]).await?;
-        let consumer = session.consumer_with(QUEUE, ConsumerOptions::new().max_message_bytes(1000)).await?;
+        session
+            .producer(QUEUE)
+            .await?
+            .send_all(["0".into(), Message::new(vec![0; 200_000])])
+            .await?;
+        let consumer = session
+            .consumer_with(QUEUE, ConsumerOptions::new().max_message_bytes(1000))
+            .await?;
         consumer.drain().await?;
         assert_eq!(take(&consumer, 1).await?, [(0, 1)]);
         assert_eq!(kind(consumer.receive().await), ErrorKind::TooLarge);
-        assert_eq!(session.consumer(QUEUE).await?.receive().await?.body().len(), 200_000);
+        assert_eq!(
+            session.consumer(QUEUE).await?.receive().await?.body().len(),
+            200_000
+        );
         Ok(())
     });
 }

@@ -8,21 +8,31 @@ use packhorse_client_tests::*;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const PAIR: Setup = Setup { delivery_limit: 0, has_second: true };
+const PAIR: Setup = Setup {
+    delivery_limit: 0,
+    has_second: true,
+};
 
 /// Fills the queue with 0 to 2, and moves message 0 to `out` without committing.
 async fn dirty(world: &World, url: &str) -> Result<(Connection, Session, Consumer)> {
     world.fill(0..3).await?;
     let connection = world.options(url).connect().await?;
     let session = connection.session_with(AckMode::Transacted).await?;
-    let (consumer, producer) = (session.consumer(QUEUE).await?, session.producer("out").await?);
+    let (consumer, producer) = (
+        session.consumer(QUEUE).await?,
+        session.producer("out").await?,
+    );
     producer.send(&consumer.receive().await?).await?;
     producer.close().await?;
     Ok((connection, session, consumer))
 }
 
 /// Commits, loses the reply, and then runs `outage`.
-async fn commit_without_reply(world: &World, session: &Session, outage: impl Future<Output = ()>) -> Result<()> {
+async fn commit_without_reply(
+    world: &World,
+    session: &Session,
+    outage: impl Future<Output = ()>,
+) -> Result<()> {
     world.network.swallow(ToClient);
     let interrupt = async {
         world.await_ready("out", 1).await.unwrap();
@@ -36,9 +46,16 @@ fn fs_94_a_commit_with_work_done_is_rolled_back() {
     everywhere(async |world| {
         let (connection, session, consumer) = dirty(world, "first").await?;
         world.restart(&connection).await?;
-        session.producer("out").await?.send(&consumer.receive().await?).await?;
+        session
+            .producer("out")
+            .await?
+            .send(&consumer.receive().await?)
+            .await?;
         let error = session.commit().await.unwrap_err();
-        assert!(error.kind() == ErrorKind::TransactionRolledBack && error.is_retry_safe(), "{error}");
+        assert!(
+            error.kind() == ErrorKind::TransactionRolledBack && error.is_retry_safe(),
+            "{error}"
+        );
         assert!(world.ready("out").await?.is_empty());
         let again = consumer.receive().await?;
         assert_eq!((number(&again), again.is_redelivered()), (0, true));
@@ -76,7 +93,13 @@ fn a_commit_whose_reply_was_lost_is_resolved_as_committed() {
     everywhere(async |world| {
         let (_, session, consumer) = dirty(world, "first").await?;
         commit_without_reply(world, &session, async { world.network.cut_half_open() }).await?;
-        assert_eq!((number(&*consumer.receive().await?), world.ready("out").await?), (1, vec![0]));
+        assert_eq!(
+            (
+                number(&*consumer.receive().await?),
+                world.ready("out").await?
+            ),
+            (1, vec![0])
+        );
         Ok(())
     });
 }
@@ -88,11 +111,29 @@ fn a_commit_whose_request_was_lost_is_resolved_as_rolled_back() {
         // The acknowledgement arrives, so the half-open connection holds message 0 in its transaction.
         let (lost, mut was_lost) = tokio::sync::mpsc::unbounded_channel();
         world.network.intercept(ToBroker, move |frame| {
-            if frame.name() == "transfer" && lost.send(()).is_ok() { Vec::new() } else { vec![frame] }
+            if frame.name() == "transfer" && lost.send(()).is_ok() {
+                Vec::new()
+            } else {
+                vec![frame]
+            }
         });
-        let cut = async { was_lost.recv().await.map(|()| world.network.cut_half_open()) };
-        assert_eq!(kind(tokio::join!(session.commit(), cut).0), ErrorKind::TransactionRolledBack);
-        assert_eq!((number(&*consumer.receive().await?), world.ready("out").await?), (0, vec![]));
+        let cut = async {
+            was_lost
+                .recv()
+                .await
+                .map(|()| world.network.cut_half_open())
+        };
+        assert_eq!(
+            kind(tokio::join!(session.commit(), cut).0),
+            ErrorKind::TransactionRolledBack
+        );
+        assert_eq!(
+            (
+                number(&*consumer.receive().await?),
+                world.ready("out").await?
+            ),
+            (0, vec![])
+        );
         Ok(())
     });
 }
@@ -100,9 +141,15 @@ fn a_commit_whose_request_was_lost_is_resolved_as_rolled_back() {
 #[test]
 fn a_commit_whose_reply_was_lost_is_in_doubt_at_another_broker() {
     PAIR.everywhere(async |world| {
-        let (connection, session, _) = dirty(world, "failover:(amqp://first,amqp://second)").await?;
-        let error = commit_without_reply(world, &session, async { world.kill() }).await.unwrap_err();
-        assert!(error.kind() == ErrorKind::InDoubt && !error.is_retry_safe(), "{error}");
+        let (connection, session, _) =
+            dirty(world, "failover:(amqp://first,amqp://second)").await?;
+        let error = commit_without_reply(world, &session, async { world.kill() })
+            .await
+            .unwrap_err();
+        assert!(
+            error.kind() == ErrorKind::InDoubt && !error.is_retry_safe(),
+            "{error}"
+        );
         session.producer("out").await?.send("7").await?;
         session.commit().await?;
         assert_eq!(connection.status().address, "second:5672");
@@ -113,15 +160,22 @@ fn a_commit_whose_reply_was_lost_is_in_doubt_at_another_broker() {
 #[test]
 fn a_commit_whose_reply_was_lost_is_in_doubt_after_the_session_is_forgotten() {
     Setup::default().simulated(async |world| {
-        let (_, session, _) = dirty(world, "first?request_timeout=never&reconnect_timeout=never").await?;
+        let (_, session, _) =
+            dirty(world, "first?request_timeout=never&reconnect_timeout=never").await?;
         let outage = async {
             world.network.cut();
             world.network.swallow(ToBroker);
             sleep(Duration::from_secs(660)).await;
             world.network.cut();
         };
-        let error = commit_without_reply(world, &session, outage).await.unwrap_err();
-        assert!(error.kind() == ErrorKind::InDoubt && error.to_string().contains("no longer has the state"), "{error}");
+        let error = commit_without_reply(world, &session, outage)
+            .await
+            .unwrap_err();
+        assert!(
+            error.kind() == ErrorKind::InDoubt
+                && error.to_string().contains("no longer has the state"),
+            "{error}"
+        );
         Ok(())
     });
     // Instead of waiting ten minutes, the proxy makes the query name a session that the broker does not know.
@@ -137,8 +191,14 @@ fn a_commit_whose_reply_was_lost_is_in_doubt_after_the_session_is_forgotten() {
                 vec![frame]
             });
         };
-        let error = commit_without_reply(world, &session, outage).await.unwrap_err();
-        assert!(error.kind() == ErrorKind::InDoubt && error.to_string().contains("no longer has the state"), "{error}");
+        let error = commit_without_reply(world, &session, outage)
+            .await
+            .unwrap_err();
+        assert!(
+            error.kind() == ErrorKind::InDoubt
+                && error.to_string().contains("no longer has the state"),
+            "{error}"
+        );
         Ok(())
     });
 }
@@ -148,7 +208,11 @@ fn client_acknowledge_of_a_message_from_before_is_stale() {
     everywhere(async |world| {
         world.fill(0..2).await?;
         let connection = world.connect().await?;
-        let consumer = connection.session_with(AckMode::Client).await?.consumer(QUEUE).await?;
+        let consumer = connection
+            .session_with(AckMode::Client)
+            .await?
+            .consumer(QUEUE)
+            .await?;
         let old = consumer.receive().await?;
         world.restart(&connection).await?;
         let new = consumer.receive().await?;
@@ -164,7 +228,14 @@ fn client_acknowledge_of_a_message_from_before_is_stale() {
 fn an_unconfirmed_send_is_stored_once_on_the_same_broker_and_flagged_on_another() {
     for (url, host) in [("first", "first"), ("first,second", "second")] {
         PAIR.everywhere(async |world| {
-            let producer = world.options(url).connect().await?.session().await?.producer(QUEUE).await?;
+            let producer = world
+                .options(url)
+                .connect()
+                .await?
+                .session()
+                .await?
+                .producer(QUEUE)
+                .await?;
             until(|| producer.status().credit >= 10).await;
             world.network.swallow(ToClient);
             let outage = async {
@@ -177,9 +248,17 @@ fn an_unconfirmed_send_is_stored_once_on_the_same_broker_and_flagged_on_another(
             };
             tokio::try_join!(producer.send_all(numbered(0..10)), outage)?;
             producer.send("10").await?;
-            let stored =
-                Vec::from_iter(world.browse(host, QUEUE).await?.iter().map(|m| (number(m), m.is_possible_duplicate())));
-            assert_eq!(stored, Vec::from_iter((0..=10).map(|n| (n, host == "second" && n < 10))));
+            let stored = Vec::from_iter(
+                world
+                    .browse(host, QUEUE)
+                    .await?
+                    .iter()
+                    .map(|m| (number(m), m.is_possible_duplicate())),
+            );
+            assert_eq!(
+                stored,
+                Vec::from_iter((0..=10).map(|n| (n, host == "second" && n < 10)))
+            );
             Ok(())
         });
     }
@@ -211,7 +290,11 @@ fn the_failover_server_list_adds_brokers() {
             put_symbol(map.next(), "failover-server-list");
             ValueWriter::list(map.next(), |list| {
                 ValueWriter::map(list.next(), |entry| {
-                    for (key, value) in [("network-host", "second"), ("port", "7"), ("scheme", "amqp")] {
+                    for (key, value) in [
+                        ("network-host", "second"),
+                        ("port", "7"),
+                        ("scheme", "amqp"),
+                    ] {
                         put_symbol(entry.next(), key);
                         put_string(entry.next(), value);
                     }
@@ -219,13 +302,21 @@ fn the_failover_server_list_adds_brokers() {
             });
         });
         world.network.intercept(ToClient, move |frame| {
-            let Some(Performative::Open(open)) = frame.performative() else { return vec![frame] };
+            let Some(Performative::Open(open)) = frame.performative() else {
+                return vec![frame];
+            };
             let properties = Map::from_encoded(&properties, &Limits::default()).ok();
             vec![frame.with_body(|out| Open { properties, ..open }.encode(out))]
         });
         let connection = world.options("absent,first").connect().await?;
         world.kill();
-        assert_eq!(connection.wait_for(|status| status.reconnects == 1).await?.address, "second:7");
+        assert_eq!(
+            connection
+                .wait_for(|status| status.reconnects == 1)
+                .await?
+                .address,
+            "second:7"
+        );
         Ok(())
     });
 }
@@ -234,11 +325,23 @@ fn the_failover_server_list_adds_brokers() {
 fn reconnecting_backs_off_and_gives_up() {
     Setup::default().simulated(async |world| {
         let options = world.options("first").max_backoff(Duration::from_secs(2));
-        let consumer = options.connect().await?.session().await?.consumer(QUEUE).await?;
+        let consumer = options
+            .connect()
+            .await?
+            .session()
+            .await?
+            .consumer(QUEUE)
+            .await?;
         world.kill();
         let start = Instant::now();
-        assert_eq!((kind(consumer.receive().await), start.elapsed().as_secs()), (ErrorKind::ConnectionLost, 60));
-        assert_eq!((kind(options.connect().await), start.elapsed().as_secs()), (ErrorKind::Unreachable, 60));
+        assert_eq!(
+            (kind(consumer.receive().await), start.elapsed().as_secs()),
+            (ErrorKind::ConnectionLost, 60)
+        );
+        assert_eq!(
+            (kind(options.connect().await), start.elapsed().as_secs()),
+            (ErrorKind::Unreachable, 60)
+        );
 
         let (log, attempts) = std::sync::mpsc::channel();
         let refused = options.retry_initial_connect(true).dialer(move |_, _| {
@@ -250,7 +353,10 @@ fn reconnecting_backs_off_and_gives_up() {
         assert!(attempts.len() > 30);
         for (round, pair) in attempts.windows(2).enumerate() {
             let full = (50 << round.min(10)).min(2000);
-            assert!((full / 2..=full + 1).contains(&(pair[1] - pair[0]).as_millis()), "round {round}");
+            assert!(
+                (full / 2..=full + 1).contains(&(pair[1] - pair[0]).as_millis()),
+                "round {round}"
+            );
         }
         Ok(())
     });
@@ -259,7 +365,14 @@ fn reconnecting_backs_off_and_gives_up() {
 #[test]
 fn without_reconnect_a_loss_is_final_and_tells_what_may_have_arrived() {
     everywhere(async |world| {
-        let producer = world.options("first?reconnect=false").connect().await?.session().await?.producer(QUEUE).await?;
+        let producer = world
+            .options("first?reconnect=false")
+            .connect()
+            .await?
+            .session()
+            .await?
+            .producer(QUEUE)
+            .await?;
         producer.send("0").await?;
         world.network.swallow(ToClient);
         let confirm = producer.send_pipelined("1").await?;
@@ -278,9 +391,16 @@ fn a_repeated_commit_reports_the_failure_of_a_cancelled_one() {
     Setup::default().simulated(async |world| {
         let (connection, session, _consumer) = dirty(world, "first").await?;
         world.network.swallow(ToBroker);
-        assert!(tokio::time::timeout(Duration::from_secs(1), session.commit()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(1), session.commit())
+                .await
+                .is_err()
+        );
         world.restart(&connection).await?;
-        assert_eq!(kind(session.commit().await), ErrorKind::TransactionRolledBack);
+        assert_eq!(
+            kind(session.commit().await),
+            ErrorKind::TransactionRolledBack
+        );
         session.commit().await
     });
 }

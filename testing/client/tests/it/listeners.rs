@@ -26,7 +26,10 @@ fn fs_86_a_listener_that_rolls_back_always_gets_the_first_message() {
             Ok(())
         });
         listener.await?;
-        assert_eq!(seen.take(), Vec::from_iter((1..=21).map(|round| (0, round)).chain(with_count(1..50, 1))));
+        assert_eq!(
+            seen.take(),
+            Vec::from_iter((1..=21).map(|round| (0, round)).chain(with_count(1..50, 1)))
+        );
         assert!(world.ready(QUEUE).await?.is_empty());
         Ok(())
     });
@@ -44,7 +47,10 @@ fn fs_88_close_and_stop_from_a_listener_return_or_fail_clearly() {
                 assert_eq!(counted(&message), (round, 1));
                 assert_eq!(kind(session.close().await), ErrorKind::IllegalState);
                 assert_eq!(kind(connection.close().await), ErrorKind::IllegalState);
-                assert_eq!((connection.stop().await, consumer.close().await), (Ok(()), Ok(())));
+                assert_eq!(
+                    (connection.stop().await, consumer.close().await),
+                    (Ok(()), Ok(()))
+                );
                 match mode {
                     AckMode::Client => message.ack()?,
                     AckMode::Transacted => session.commit().await?,
@@ -74,10 +80,15 @@ fn fs_89_a_consumer_is_closed_while_its_listener_rolls_back() {
         let closer = async {
             entered.notified().await;
             let consumer = consumer.clone();
-            tokio::spawn(async move { consumer.close().await }).await.unwrap()
+            tokio::spawn(async move { consumer.close().await })
+                .await
+                .unwrap()
         };
         tokio::try_join!(listener, closer)?;
-        assert_eq!(take(&session.consumer(QUEUE).await?, 2).await?, [(0, 2), (1, 1)]);
+        assert_eq!(
+            take(&session.consumer(QUEUE).await?, 2).await?,
+            [(0, 2), (1, 1)]
+        );
         Ok(())
     });
 }
@@ -88,7 +99,11 @@ fn fs_91_close_from_another_task_waits_for_the_listeners_commit() {
         world.fill(0..2).await?;
         let connection = world.connect().await?;
         let session = &connection.session_with(AckMode::Transacted).await?;
-        let (consumer, entered, committed) = (session.consumer(QUEUE).await?, &Notify::new(), &Cell::new(false));
+        let (consumer, entered, committed) = (
+            session.consumer(QUEUE).await?,
+            &Notify::new(),
+            &Cell::new(false),
+        );
         let listener = consumer.listen(|_| async move {
             entered.notify_one();
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -97,7 +112,10 @@ fn fs_91_close_from_another_task_waits_for_the_listeners_commit() {
         });
         let closer = async {
             entered.notified().await;
-            tokio::spawn(async move { connection.close().await }).await.unwrap().map(|()| committed.get())
+            tokio::spawn(async move { connection.close().await })
+                .await
+                .unwrap()
+                .map(|()| committed.get())
         };
         assert_eq!(tokio::try_join!(listener, closer)?, ((), true));
         assert_eq!(world.ready(QUEUE).await?, [1]);
@@ -107,9 +125,16 @@ fn fs_91_close_from_another_task_waits_for_the_listeners_commit() {
 
 #[test]
 fn fs_95_a_failing_auto_ack_listener_gets_the_message_again_until_it_is_dead_lettered() {
-    Setup { delivery_limit: 3, ..Setup::default() }.everywhere(async |world| {
+    Setup {
+        delivery_limit: 3,
+        ..Setup::default()
+    }
+    .everywhere(async |world| {
         world.fill(0..6).await?;
-        let (consumer, seen) = (&world.session(AckMode::Auto).await?.consumer(QUEUE).await?, &RefCell::new(Vec::new()));
+        let (consumer, seen) = (
+            &world.session(AckMode::Auto).await?.consumer(QUEUE).await?,
+            &RefCell::new(Vec::new()),
+        );
         let listener = consumer.listen(|message| async move {
             seen.borrow_mut().push(counted(&message));
             match number(&message) {
@@ -119,7 +144,19 @@ fn fs_95_a_failing_auto_ack_listener_gets_the_message_again_until_it_is_dead_let
             }
         });
         listener.await?;
-        assert_eq!(seen.take(), [(0, 1), (1, 1), (2, 1), (3, 1), (3, 2), (3, 3), (4, 1), (5, 1)]);
+        assert_eq!(
+            seen.take(),
+            [
+                (0, 1),
+                (1, 1),
+                (2, 1),
+                (3, 1),
+                (3, 2),
+                (3, 3),
+                (4, 1),
+                (5, 1)
+            ]
+        );
         assert_eq!(world.await_ready(DEAD_LETTERS, 1).await?, [3]);
         Ok(())
     });
@@ -131,7 +168,8 @@ fn a_listener_that_panics_or_is_cancelled_loses_nothing() {
         world.fill(0..2).await?;
         let consumer = world.session(AckMode::Auto).await?.consumer(QUEUE).await?;
         let (clone, entered) = (consumer.clone(), Notify::new());
-        let panicking = tokio::spawn(async move { clone.listen(|_| async { panic!("on purpose") }).await });
+        let panicking =
+            tokio::spawn(async move { clone.listen(|_| async { panic!("on purpose") }).await });
         assert!(panicking.await.unwrap_err().is_panic());
         let stuck = consumer.listen(|_| {
             entered.notify_one();
@@ -159,7 +197,12 @@ fn stop_pauses_delivery_until_start() {
             connection.start();
         };
         let clone = consumer.clone();
-        assert_eq!(tokio::join!(tokio::spawn(async move { take(&clone, 1).await }), start).0.unwrap()?, [(0, 1)]);
+        assert_eq!(
+            tokio::join!(tokio::spawn(async move { take(&clone, 1).await }), start)
+                .0
+                .unwrap()?,
+            [(0, 1)]
+        );
         Ok(())
     });
 }

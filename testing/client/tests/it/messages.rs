@@ -19,15 +19,31 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
             Value::Timestamp(-1),
             Value::Null,
         ];
-        let mut message = Message::default().with_id(9).with_correlation_id("c").with_reply_to("back").with_priority(9);
-        message =
-            message.with_ttl(Duration::from_secs(900)).with_annotation("x-opt-a", 1).with_property("p0", "replaced");
-        message =
-            values.iter().enumerate().fold(message, |m, (n, value)| m.with_property(&format!("p{n}"), value.clone()));
+        let mut message = Message::default()
+            .with_id(9)
+            .with_correlation_id("c")
+            .with_reply_to("back")
+            .with_priority(9);
+        message = message
+            .with_ttl(Duration::from_secs(900))
+            .with_annotation("x-opt-a", 1)
+            .with_property("p0", "replaced");
+        message = values.iter().enumerate().fold(message, |m, (n, value)| {
+            m.with_property(&format!("p{n}"), value.clone())
+        });
         let session = world.session(AckMode::Auto).await?;
-        let (producer, consumer) = (session.producer(QUEUE).await?, session.consumer(QUEUE).await?);
+        let (producer, consumer) = (
+            session.producer(QUEUE).await?,
+            session.consumer(QUEUE).await?,
+        );
         let map = Value::Map(vec![("all".into(), values.to_vec().into())]);
-        for body in [Message::new(""), "tëxt".into(), b"\xff".into(), vec![1; 300_000].into(), map.into()] {
+        for body in [
+            Message::new(""),
+            "tëxt".into(),
+            b"\xff".into(),
+            vec![1; 300_000].into(),
+            map.into(),
+        ] {
             producer.send(message.clone().with_body(&body)).await?;
             producer.send(&consumer.receive().await?).await?;
             let got = consumer.receive().await?;
@@ -36,9 +52,18 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
                 (got.id(), got.correlation_id(), got.reply_to()),
                 (Some(9.into()), Some("c".into()), Some("back"))
             );
-            assert_eq!((got.priority(), got.is_durable(), got.ttl().is_some()), (9, true, true));
-            assert_eq!(Vec::from_iter(got.properties().map(|(_, value)| value)), values);
-            assert_eq!((got.annotation("x-opt-a"), got.property_as::<i32>("p1")?), (Some(1.into()), Some(7)));
+            assert_eq!(
+                (got.priority(), got.is_durable(), got.ttl().is_some()),
+                (9, true, true)
+            );
+            assert_eq!(
+                Vec::from_iter(got.properties().map(|(_, value)| value)),
+                values
+            );
+            assert_eq!(
+                (got.annotation("x-opt-a"), got.property_as::<i32>("p1")?),
+                (Some(1.into()), Some(7))
+            );
             assert_eq!(kind(got.property_as::<u32>("p2")), ErrorKind::Decode);
         }
         producer.send(Message::from_json(&[1, 2])?).await?;
@@ -50,8 +75,15 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
 #[test]
 fn duplicate_ids_work_on_a_producer_that_numbers_its_messages() {
     everywhere(async |world| {
-        let (session, once) = (world.session(AckMode::Auto).await?, Message::new("1").with_duplicate_id("a"));
-        session.producer(QUEUE).await?.send_all(["0".into(), once.clone(), once.clone(), "2".into()]).await?;
+        let (session, once) = (
+            world.session(AckMode::Auto).await?,
+            Message::new("1").with_duplicate_id("a"),
+        );
+        session
+            .producer(QUEUE)
+            .await?
+            .send_all(["0".into(), once.clone(), once.clone(), "2".into()])
+            .await?;
         session.producer(QUEUE).await?.send(once).await?;
         assert_eq!(world.ready(QUEUE).await?, [0, 1, 2]);
         Ok(())
@@ -61,8 +93,14 @@ fn duplicate_ids_work_on_a_producer_that_numbers_its_messages() {
 #[test]
 fn a_transacted_reply_comes_through_a_temporary_queue_that_ends_with_its_connection() {
     everywhere(async |world| {
-        let (connection, session) = (world.connect().await?, world.session(AckMode::Transacted).await?);
-        let (requester, requests) = (connection.requester(QUEUE).await?, session.consumer(QUEUE).await?);
+        let (connection, session) = (
+            world.connect().await?,
+            world.session(AckMode::Transacted).await?,
+        );
+        let (requester, requests) = (
+            connection.requester(QUEUE).await?,
+            session.consumer(QUEUE).await?,
+        );
         let mut responder = session.responder();
         let serve = async {
             let request = requests.receive().await?;
@@ -83,19 +121,33 @@ fn a_transacted_reply_comes_through_a_temporary_queue_that_ends_with_its_connect
 fn replies_find_their_requests_in_any_order() {
     everywhere(async |world| {
         let connection = world.connect().await?;
-        let (requester, session) = (connection.requester_with(QUEUE, "replies").await?, connection.session().await?);
+        let (requester, session) = (
+            connection.requester_with(QUEUE, "replies").await?,
+            connection.session().await?,
+        );
         let (requests, mut responder) = (session.consumer(QUEUE).await?, session.responder());
-        assert_eq!(kind(requester.request("0", Duration::from_millis(5)).await), ErrorKind::InDoubt);
+        assert_eq!(
+            kind(requester.request("0", Duration::from_millis(5)).await),
+            ErrorKind::InDoubt
+        );
         let serve = async {
-            for request in
-                [requests.receive().await?, requests.receive().await?, requests.receive().await?].iter().rev()
+            for request in [
+                requests.receive().await?,
+                requests.receive().await?,
+                requests.receive().await?,
+            ]
+            .iter()
+            .rev()
             {
                 responder.reply(request, request.text()?).await?;
             }
             Ok(())
         };
-        let (one, two, ()) =
-            tokio::try_join!(requester.request("1", Duration::MAX), requester.request("2", Duration::MAX), serve)?;
+        let (one, two, ()) = tokio::try_join!(
+            requester.request("1", Duration::MAX),
+            requester.request("2", Duration::MAX),
+            serve
+        )?;
         assert_eq!((number(&one), number(&two)), (1, 2));
         Ok(())
     });
@@ -111,7 +163,10 @@ fn features_that_the_broker_lacks_are_refused_and_not_ignored() {
             kind(session.consumer_with("$management", options()).await),
         ];
         assert_eq!(refusals, [ErrorKind::Unsupported; 2]);
-        assert_eq!(kind(session.unsubscribe("absent").await), ErrorKind::NotFound);
+        assert_eq!(
+            kind(session.unsubscribe("absent").await),
+            ErrorKind::NotFound
+        );
         producer.send("1").await
     });
 }

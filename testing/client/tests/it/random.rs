@@ -9,8 +9,14 @@ use tokio::time::sleep;
 const COUNT: u32 = 300;
 
 async fn source(world: &World) -> Result<()> {
-    let producer =
-        world.options("first?retry_initial_connect=true").connect().await?.session().await?.producer(QUEUE).await?;
+    let producer = world
+        .options("first?retry_initial_connect=true")
+        .connect()
+        .await?
+        .session()
+        .await?
+        .producer(QUEUE)
+        .await?;
     for first in (0..COUNT).step_by(10) {
         producer.send_all(numbered(first..first + 10)).await?;
     }
@@ -18,10 +24,16 @@ async fn source(world: &World) -> Result<()> {
 }
 
 async fn pipeline(world: &World, mut random: Random) -> Result<()> {
-    let session =
-        world.options("first?retry_initial_connect=true").connect().await?.session_with(AckMode::Transacted).await?;
+    let session = world
+        .options("first?retry_initial_connect=true")
+        .connect()
+        .await?
+        .session_with(AckMode::Transacted)
+        .await?;
     let (output, mut moved) = (session.producer("out").await?, 0);
-    let input = session.consumer_with(QUEUE, prefetch([0, 1, 5, 1000][random.below(4)])).await?;
+    let input = session
+        .consumer_with(QUEUE, prefetch([0, 1, 5, 1000][random.below(4)]))
+        .await?;
     while moved < COUNT {
         let batch = (1 + random.below(8) as u32).min(COUNT - moved);
         for _ in 0..batch {
@@ -62,7 +74,10 @@ fn a_transacted_pipeline_moves_each_message_once_and_in_order() {
             pipeline(world, Random::new(world.seed)),
             faults(world, Random::new(!world.seed))
         )?;
-        assert_eq!((world.ready("out").await?, world.ready(QUEUE).await?), (Vec::from_iter(0..COUNT), vec![]));
+        assert_eq!(
+            (world.ready("out").await?, world.ready(QUEUE).await?),
+            (Vec::from_iter(0..COUNT), vec![])
+        );
         Ok(())
     });
 }

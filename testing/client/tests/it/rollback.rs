@@ -13,8 +13,15 @@ use std::rc::Rc;
 
 async fn twenty_rollbacks(world: &World, options: ConnectOptions) -> Result<()> {
     world.fill(0..50).await?;
-    let session = options.connect().await?.session_with(AckMode::Transacted).await?;
-    let (consumer, producer) = (session.consumer(QUEUE).await?, session.producer("out").await?);
+    let session = options
+        .connect()
+        .await?
+        .session_with(AckMode::Transacted)
+        .await?;
+    let (consumer, producer) = (
+        session.consumer(QUEUE).await?,
+        session.producer("out").await?,
+    );
     for round in 1..=20 {
         assert_eq!(take(&consumer, 6).await?, with_count(0..6, round));
         if round % 2 == 0 {
@@ -22,7 +29,10 @@ async fn twenty_rollbacks(world: &World, options: ConnectOptions) -> Result<()> 
         }
         session.rollback().await?;
     }
-    assert_eq!(take(&consumer, 50).await?, [with_count(0..6, 21), with_count(6..50, 1)].concat());
+    assert_eq!(
+        take(&consumer, 50).await?,
+        [with_count(0..6, 21), with_count(6..50, 1)].concat()
+    );
     session.commit().await?;
     session.close().await?;
     assert!(world.ready(QUEUE).await?.is_empty() && world.ready("out").await?.is_empty());
@@ -37,10 +47,18 @@ fn fs_85_twenty_rollbacks_keep_the_order_and_count_the_rounds() {
 #[test]
 fn the_standard_rollback_is_used_without_the_capability() {
     everywhere(async |world| {
-        world.network.intercept(ToClient, |frame| vec![frame.replace(b"packhorse:rollback", b"something:else:new")]);
+        world.network.intercept(ToClient, |frame| {
+            vec![frame.replace(b"packhorse:rollback", b"something:else:new")]
+        });
         let sent = world.network.record(ToBroker);
         twenty_rollbacks(world, world.options("first")).await?;
-        assert!(sent.borrow().iter().filter(|name| **name == "disposition").count() >= 40);
+        assert!(
+            sent.borrow()
+                .iter()
+                .filter(|name| **name == "disposition")
+                .count()
+                >= 40
+        );
         Ok(())
     });
 }
@@ -48,8 +66,20 @@ fn the_standard_rollback_is_used_without_the_capability() {
 #[test]
 fn fs_93_epochs_and_delivery_ids_wrap_around() {
     everywhere(async |world| {
-        twenty_rollbacks(world, world.options("first").first_delivery_tag(u32::MAX - 9, u64::MAX - 9)).await?;
-        twenty_rollbacks(world, world.options("first").first_delivery_tag(u32::MAX, u64::MAX - 2)).await
+        twenty_rollbacks(
+            world,
+            world
+                .options("first")
+                .first_delivery_tag(u32::MAX - 9, u64::MAX - 9),
+        )
+        .await?;
+        twenty_rollbacks(
+            world,
+            world
+                .options("first")
+                .first_delivery_tag(u32::MAX, u64::MAX - 2),
+        )
+        .await
     });
 }
 
@@ -57,7 +87,10 @@ fn fs_93_epochs_and_delivery_ids_wrap_around() {
 fn fs_87_rollback_and_recover_restore_the_credit_at_prefetch_5_1_and_0() {
     everywhere(async |world| {
         world.fill(0..10).await?;
-        for (window, mode) in [5, 1, 0].into_iter().flat_map(|n| [(n, AckMode::Transacted), (n, AckMode::Client)]) {
+        for (window, mode) in [5, 1, 0]
+            .into_iter()
+            .flat_map(|n| [(n, AckMode::Transacted), (n, AckMode::Client)])
+        {
             let session = world.session(mode).await?;
             let consumer = session.consumer_with(QUEUE, prefetch(window)).await?;
             let first = take(&consumer, 5).await?;
@@ -66,7 +99,11 @@ fn fs_87_rollback_and_recover_restore_the_credit_at_prefetch_5_1_and_0() {
             } else {
                 session.rollback().await?
             }
-            assert_eq!(take(&consumer, 5).await?, with_count(0..5, first[0].1 + 1), "{window}, {mode:?}");
+            assert_eq!(
+                take(&consumer, 5).await?,
+                with_count(0..5, first[0].1 + 1),
+                "{window}, {mode:?}"
+            );
             session.close().await?;
         }
         Ok(())
@@ -83,10 +120,15 @@ fn a_rollback_is_one_request_after_which_messages_flow() {
         until(|| consumer.status().buffered == 4).await;
         let mut is_first = true;
         world.network.intercept(ToBroker, move |frame| {
-            Vec::from_iter((frame.name().is_empty() || std::mem::take(&mut is_first)).then_some(frame))
+            Vec::from_iter(
+                (frame.name().is_empty() || std::mem::take(&mut is_first)).then_some(frame),
+            )
         });
         session.rollback().await?;
-        assert_eq!(take(&consumer, 5).await?, [(0, 2), (1, 1), (2, 1), (3, 1), (4, 1)]);
+        assert_eq!(
+            take(&consumer, 5).await?,
+            [(0, 2), (1, 1), (2, 1), (3, 1), (4, 1)]
+        );
         world.network.cut();
         Ok(())
     });
@@ -98,10 +140,14 @@ fn fs_90_a_closed_consumers_seen_message_stays_with_the_transaction() {
         for (commits, successor) in [(true, "b"), (false, "b"), (true, "a"), (false, "a")] {
             world.fill(0..2).await?;
             let session = world.session(AckMode::Transacted).await?;
-            let first = session.consumer_with(QUEUE, prefetch(10).link_name("a")).await?;
+            let first = session
+                .consumer_with(QUEUE, prefetch(10).link_name("a"))
+                .await?;
             assert_eq!(take(&first, 1).await?, [(0, 1)]);
             first.close().await?;
-            let second = session.consumer_with(QUEUE, prefetch(10).link_name(successor)).await?;
+            let second = session
+                .consumer_with(QUEUE, prefetch(10).link_name(successor))
+                .await?;
             assert_eq!(take(&second, 1).await?, [(1, 1)]);
             if !commits {
                 session.rollback().await?;
@@ -122,15 +168,17 @@ fn fs_92_deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
         let session = world.session(AckMode::Transacted).await?;
         let (mut held, count) = (Some(Vec::new()), Rc::new(Cell::new(0)));
         let delayed = count.clone();
-        world.network.intercept(ToClient, move |frame| match (frame.name(), &mut held) {
-            ("transfer", Some(held)) => {
-                held.push(frame);
-                count.set(held.len());
-                Vec::new()
-            }
-            ("disposition", _) => [vec![frame], held.take().unwrap_or_default()].concat(),
-            _ => vec![frame],
-        });
+        world
+            .network
+            .intercept(ToClient, move |frame| match (frame.name(), &mut held) {
+                ("transfer", Some(held)) => {
+                    held.push(frame);
+                    count.set(held.len());
+                    Vec::new()
+                }
+                ("disposition", _) => [vec![frame], held.take().unwrap_or_default()].concat(),
+                _ => vec![frame],
+            });
         let consumer = session.consumer_with(QUEUE, prefetch(100)).await?;
         until(|| delayed.get() == 100).await;
         let sent = world.network.record(ToBroker);
@@ -148,11 +196,17 @@ fn fs_92_deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
 #[test]
 fn fs_96_a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
     for is_cut in [false, true] {
-        Setup { delivery_limit: 2, ..Setup::default() }.everywhere(async |world| {
+        Setup {
+            delivery_limit: 2,
+            ..Setup::default()
+        }
+        .everywhere(async |world| {
             world.fill(0..20).await?;
             let connection = world.connect().await?;
-            let (one, two) =
-                (connection.session_with(AckMode::Transacted).await?, world.session(AckMode::Transacted).await?);
+            let (one, two) = (
+                connection.session_with(AckMode::Transacted).await?,
+                world.session(AckMode::Transacted).await?,
+            );
             let first = one.consumer_with(QUEUE, prefetch(10)).await?;
             until(|| first.status().buffered == 10).await;
             let second = two.consumer_with(QUEUE, prefetch(0)).await?;
@@ -166,8 +220,15 @@ fn fs_96_a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
             }
             assert_eq!(take(&second, 10).await?, with_count(10..20, 1));
             two.commit().await?;
-            let (session, consumer, count) = if is_cut { (two, second, 2) } else { (one, first, 1) };
-            assert_eq!(take(&consumer, 10).await?, [vec![(0, 2)], with_count(1..10, count)].concat());
+            let (session, consumer, count) = if is_cut {
+                (two, second, 2)
+            } else {
+                (one, first, 1)
+            };
+            assert_eq!(
+                take(&consumer, 10).await?,
+                [vec![(0, 2)], with_count(1..10, count)].concat()
+            );
             // Only message 0 has used an attempt, so only it reaches the limit now.
             session.close().await?;
             assert_eq!(world.await_ready(DEAD_LETTERS, 1).await?, [0]);
@@ -182,17 +243,27 @@ async fn twelve_crashes(world: &World, crash: impl AsyncFn() -> Result<u32>) -> 
     world.fill(0..100).await?;
     for round in 1..=12 {
         assert_eq!(crash().await?, u32::from(round > 10));
-        world.await_ready(QUEUE, if round < 10 { 100 } else { 99 }).await?;
+        world
+            .await_ready(QUEUE, if round < 10 { 100 } else { 99 })
+            .await?;
         // Fewer than all may have been dispatched, so the count alone does not show that the broker has noticed.
-        world.await_ready(DEAD_LETTERS, usize::from(round >= 10)).await?;
+        world
+            .await_ready(DEAD_LETTERS, usize::from(round >= 10))
+            .await?;
     }
-    assert_eq!((world.ready(DEAD_LETTERS).await?, world.ready(QUEUE).await?), (vec![0], Vec::from_iter(1..100)));
+    assert_eq!(
+        (world.ready(DEAD_LETTERS).await?, world.ready(QUEUE).await?),
+        (vec![0], Vec::from_iter(1..100))
+    );
     Ok(())
 }
 
 #[test]
 fn fs_97_a_crashing_client_dead_letters_only_the_message_in_hand() {
-    let setup = Setup { delivery_limit: 10, ..Setup::default() };
+    let setup = Setup {
+        delivery_limit: 10,
+        ..Setup::default()
+    };
     setup.simulated(async |world| {
         twelve_crashes(world, async || {
             let connection = world.connect().await?;
@@ -208,7 +279,11 @@ fn fs_97_a_crashing_client_dead_letters_only_the_message_in_hand() {
         twelve_crashes(world, async || {
             let mut command = Command::new(env!("CARGO_BIN_EXE_packhorse-client-tests"));
             command.args(["hold", &world.process(|broker| broker.amqp().to_string())]);
-            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            let mut child = command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap();
             let line = BufReader::new(child.stdout.take().unwrap()).lines().next();
             child.kill().unwrap();
             child.wait().unwrap();
@@ -223,14 +298,20 @@ fn a_failed_send_fails_the_commit_and_keeps_the_order() {
     everywhere(async |world| {
         world.fill(0..10).await?;
         let session = world.session(AckMode::Transacted).await?;
-        let (consumer, producer) = (session.consumer(QUEUE).await?, session.producer("out").await?);
+        let (consumer, producer) = (
+            session.consumer(QUEUE).await?,
+            session.producer("out").await?,
+        );
         let refused_by_broker = Message::new("0").with_property("_AMQ_DUPL_ID", 1);
         let invalid = Message::new("0").with_content_type("tëxt");
         for (round, bad) in (1..).zip([refused_by_broker, vec![0; 9 << 20].into(), invalid]) {
             assert_eq!(take(&consumer, 3).await?, with_count(0..3, round));
             producer.send_pipelined("0").await?;
             let _ = producer.send_pipelined(bad).await;
-            assert_eq!(kind(session.commit().await), ErrorKind::TransactionRolledBack);
+            assert_eq!(
+                kind(session.commit().await),
+                ErrorKind::TransactionRolledBack
+            );
         }
         assert_eq!(take(&consumer, 4).await?, [(0, 4), (1, 4), (2, 4), (3, 1)]);
         session.commit().await?;
@@ -247,30 +328,47 @@ fn a_transaction_of_more_messages_than_stay_unsettled_rolls_back_in_order() {
         let consumer = session.consumer(QUEUE).await?;
         take(&consumer, 5900).await?;
         session.rollback().await?;
-        assert_eq!(take(&consumer, 6000).await?, [with_count(0..5900, 2), with_count(5900..6000, 1)].concat());
+        assert_eq!(
+            take(&consumer, 6000).await?,
+            [with_count(0..5900, 2), with_count(5900..6000, 1)].concat()
+        );
         session.commit().await
     });
 }
 
 #[test]
 fn the_broker_refuses_an_invalid_rollback_and_loses_nothing() {
-    let position = Position { consumer: 1, credit: 1, last_seen: None };
+    let position = Position {
+        consumer: 1,
+        credit: 1,
+        last_seen: None,
+    };
     let encode = |epoch, count, txn_id| {
         let mut request = Vec::new();
-        Rollback { epoch, consumers: vec![position; count], txn_id }.encode(&mut request);
+        Rollback {
+            epoch,
+            consumers: vec![position; count],
+            txn_id,
+        }
+        .encode(&mut request);
         request
     };
     let cases = [
         ("amqp:precondition-failed", encode(7, 1, None)),
         ("amqp:resource-limit-exceeded", encode(0, 501, None)),
         ("amqp:transaction:unknown-id", encode(0, 1, Some(b"none"))),
-        ("amqp:decode-error", b"\0\x53\x77\0\x80PHRS\0\0\0\x20\x45".to_vec()),
+        (
+            "amqp:decode-error",
+            b"\0\x53\x77\0\x80PHRS\0\0\0\x20\x45".to_vec(),
+        ),
     ];
     everywhere(async |world| {
         world.fill(0..3).await?;
         for (condition, request) in cases.clone() {
             world.network.intercept(ToBroker, move |frame| {
-                let Some(Performative::Transfer(transfer)) = frame.performative() else { return vec![frame] };
+                let Some(Performative::Transfer(transfer)) = frame.performative() else {
+                    return vec![frame];
+                };
                 vec![frame.with_body(|out| {
                     transfer.encode(out);
                     out.extend(&request);
@@ -278,7 +376,10 @@ fn the_broker_refuses_an_invalid_rollback_and_loses_nothing() {
             });
             let session = world.session(AckMode::Client).await?;
             take(&session.consumer(QUEUE).await?, 1).await?;
-            assert_eq!(session.recover().await.unwrap_err().condition(), Some(condition));
+            assert_eq!(
+                session.recover().await.unwrap_err().condition(),
+                Some(condition)
+            );
             assert_eq!(world.await_ready(QUEUE, 3).await?, [0, 1, 2]);
         }
         Ok(())
@@ -291,13 +392,20 @@ fn one_rollback_rewinds_all_consumers_of_the_session() {
         let session = world.session(AckMode::Transacted).await?;
         let mut consumers = Vec::new();
         for queue in ["a", "b", "c", "d"] {
-            session.producer(queue).await?.send_all(numbered(0..10)).await?;
+            session
+                .producer(queue)
+                .await?
+                .send_all(numbered(0..10))
+                .await?;
             consumers.push(session.consumer_with(queue, prefetch(4)).await?);
         }
         session.commit().await?;
         for round in 1..=5 {
             for (count, consumer) in (0..).step_by(2).zip(&consumers) {
-                assert_eq!(take(consumer, count as usize).await?, with_count(0..count, round));
+                assert_eq!(
+                    take(consumer, count as usize).await?,
+                    with_count(0..count, round)
+                );
             }
             session.rollback().await?;
         }

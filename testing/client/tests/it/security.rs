@@ -8,8 +8,15 @@ use packhorse_crash::{Broker, serve};
 async fn round_trip(options: ConnectOptions) -> Result<()> {
     let connection = options.connect().await?;
     let session = connection.session().await?;
-    session.producer(QUEUE).await?.send(vec![7; 600_000]).await?;
-    assert_eq!(session.consumer(QUEUE).await?.receive().await?.body().len(), 600_000);
+    session
+        .producer(QUEUE)
+        .await?
+        .send(vec![7; 600_000])
+        .await?;
+    assert_eq!(
+        session.consumer(QUEUE).await?.receive().await?.body().len(),
+        600_000
+    );
     connection.close().await
 }
 
@@ -18,7 +25,15 @@ async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()>
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let authority = Authority::new(dir.path());
     let (server, client) = (authority.server(&["127.0.0.1"]), authority.client("admin"));
-    let mut command = serve(dir.path(), &["--listen-tls", "127.0.0.1:0", "--set", "tls.client_auth=optional"]);
+    let mut command = serve(
+        dir.path(),
+        &[
+            "--listen-tls",
+            "127.0.0.1:0",
+            "--set",
+            "tls.client_auth=optional",
+        ],
+    );
     command
         .arg("--tls-cert")
         .arg(&server.cert)
@@ -26,20 +41,52 @@ async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()>
         .arg(&server.key)
         .arg("--tls-client-ca")
         .arg(&authority.cert);
-    command.args(["--set", "auth.anonymous=off"]).env("PACKHORSE_AUTH__ADMIN_PASSWORD", "s3cret,=@pw");
+    command
+        .args(["--set", "auth.anonymous=off"])
+        .env("PACKHORSE_AUTH__ADMIN_PASSWORD", "s3cret,=@pw");
     let broker = Broker::from_command(dir.path(), command).unwrap();
-    let tls = ConnectOptions::new(format!("amqps://{}", broker.facts()["amqps"][0].as_str().unwrap()))?;
+    let tls = ConnectOptions::new(format!(
+        "amqps://{}",
+        broker.facts()["amqps"][0].as_str().unwrap()
+    ))?;
     let trusting = || tls.clone().ca_file(&authority.cert);
 
-    let scram = ConnectOptions::new(format!("amqp://admin:s3cret,=@pw@{}?mechanism=scram-sha-256", broker.amqp()))?;
+    let scram = ConnectOptions::new(format!(
+        "amqp://admin:s3cret,=@pw@{}?mechanism=scram-sha-256",
+        broker.amqp()
+    ))?;
     assert!(!format!("{scram:?}{:?}", scram.connect().await?).contains("s3cret"));
     round_trip(scram).await?;
-    round_trip(trusting().credentials("admin", "s3cret,=@pw").mechanism(Mechanism::Plain)).await?;
+    round_trip(
+        trusting()
+            .credentials("admin", "s3cret,=@pw")
+            .mechanism(Mechanism::Plain),
+    )
+    .await?;
     round_trip(trusting().cert_file(&client.cert).key_file(&client.key)).await?;
 
     assert_eq!(kind(trusting().connect().await), ErrorKind::Unauthorized);
-    assert_eq!(kind(trusting().credentials("admin", "wrong").connect().await), ErrorKind::Unauthorized);
-    assert_eq!(kind(trusting().ca_file(Authority::new(other.path()).cert).connect().await), ErrorKind::Tls);
-    assert_eq!(kind(trusting().ca_file(other.path().join("absent")).connect().await), ErrorKind::Tls);
+    assert_eq!(
+        kind(trusting().credentials("admin", "wrong").connect().await),
+        ErrorKind::Unauthorized
+    );
+    assert_eq!(
+        kind(
+            trusting()
+                .ca_file(Authority::new(other.path()).cert)
+                .connect()
+                .await
+        ),
+        ErrorKind::Tls
+    );
+    assert_eq!(
+        kind(
+            trusting()
+                .ca_file(other.path().join("absent"))
+                .connect()
+                .await
+        ),
+        ErrorKind::Tls
+    );
     Ok(())
 }

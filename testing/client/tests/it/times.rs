@@ -10,8 +10,16 @@ fn a_delayed_message_waits_and_an_expired_one_moves_to_the_expiry_queue() {
         let session = world.session(AckMode::Auto).await?;
         let (producer, day) = (session.producer(QUEUE).await?, Duration::from_secs(86_400));
         producer.send(Message::new("0").with_delay(day)).await?;
-        producer.send(Message::new("1").with_ttl(Duration::from_millis(1))).await?;
-        producer.send(Message::new("2").with_delay(Duration::from_millis(50)).with_ttl(day)).await?;
+        producer
+            .send(Message::new("1").with_ttl(Duration::from_millis(1)))
+            .await?;
+        producer
+            .send(
+                Message::new("2")
+                    .with_delay(Duration::from_millis(50))
+                    .with_ttl(day),
+            )
+            .await?;
         assert_eq!(take(&session.consumer("Expiry").await?, 1).await?, [(1, 1)]);
         assert_eq!(world.await_ready(QUEUE, 1).await?, [2]);
         Ok(())
@@ -22,8 +30,16 @@ fn a_delayed_message_waits_and_an_expired_one_moves_to_the_expiry_queue() {
 fn fs_59_a_rollback_delays_only_what_was_received_and_the_delay_survives_a_kill() {
     Setup::default().real(async |world| {
         let set_delay = |ms: u32| {
-            let (path, body) = (format!("/api/v1/queues/{QUEUE}"), format!(r#"{{"redelivery_delay_ms": {ms}}}"#));
-            assert_eq!(world.process(|broker| broker.request("PATCH", &path, &body)).0, 200);
+            let (path, body) = (
+                format!("/api/v1/queues/{QUEUE}"),
+                format!(r#"{{"redelivery_delay_ms": {ms}}}"#),
+            );
+            assert_eq!(
+                world
+                    .process(|broker| broker.request("PATCH", &path, &body))
+                    .0,
+                200
+            );
         };
         world.fill(0..3).await?;
         // The first delay outlasts the test, however slow the machine is.

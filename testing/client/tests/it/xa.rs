@@ -13,7 +13,10 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
         world.fill(0..2).await?;
         let connection = world.connect().await?;
         let session = connection.xa_session().await?;
-        let (input, output) = (session.consumer(QUEUE).await?, session.producer("out").await?);
+        let (input, output) = (
+            session.consumer(QUEUE).await?,
+            session.producer("out").await?,
+        );
         assert_eq!(kind(input.receive().await), ErrorKind::IllegalState);
         session.start(&xid(0)).await?;
         let message = input.receive().await?;
@@ -27,12 +30,21 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
         output.send(&input.receive().await?).await?;
         world.restart(&connection).await?;
         let error = session.end(&xid(1)).await.unwrap_err();
-        assert_eq!((error.kind(), error.xa_code()), (ErrorKind::TransactionRolledBack, Some(101)));
+        assert_eq!(
+            (error.kind(), error.xa_code()),
+            (ErrorKind::TransactionRolledBack, Some(101))
+        );
         assert_eq!(session.recover().await?, [xid(0)]);
         session.commit(&xid(0)).await?;
-        assert_eq!(session.commit(&xid(9)).await.unwrap_err().xa_code(), Some(-4));
+        assert_eq!(
+            session.commit(&xid(9)).await.unwrap_err().xa_code(),
+            Some(-4)
+        );
         session.close().await?;
-        assert_eq!((world.ready(QUEUE).await?, world.ready("out").await?), (vec![1], vec![0]));
+        assert_eq!(
+            (world.ready(QUEUE).await?, world.ready("out").await?),
+            (vec![1], vec![0])
+        );
         Ok(())
     });
 }
@@ -67,7 +79,10 @@ fn a_rolled_back_branch_is_redelivered_in_order() {
 fn recover_lists_more_branches_than_fit_a_page() {
     Setup::default().simulated(async |world| {
         let session = world.connect().await?.xa_session().await?;
-        let (producer, xids) = (session.producer(QUEUE).await?, Vec::from_iter((0..260).map(xid)));
+        let (producer, xids) = (
+            session.producer(QUEUE).await?,
+            Vec::from_iter((0..260).map(xid)),
+        );
         for xid in &xids {
             session.start(xid).await?;
             producer.send_pipelined("0").await?;

@@ -51,7 +51,14 @@ struct Campaign<'a> {
 /// If a broker ends by itself, messages are stuck, or the catalogs stay different.
 pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
     let (cluster, draw) = (Cluster::new(plan.seed), Draw::new(plan.seed, 2));
-    let mut campaign = Campaign { cluster, numbers: (0..NODES).collect(), removed: Vec::new(), dir, plan, draw };
+    let mut campaign = Campaign {
+        cluster,
+        numbers: (0..NODES).collect(),
+        removed: Vec::new(),
+        dir,
+        plan,
+        draw,
+    };
     (0..if plan.alone { 1 } else { NODES }).for_each(|index| campaign.join(index));
     campaign.start_clients();
     for kill in 1..=plan.kills {
@@ -78,9 +85,13 @@ impl Campaign<'_> {
         let node = node(self.dir, self.numbers[index]);
         let address = node.address();
         let node = match self.plan.database {
-            Some(server) => {
-                node.with(&["--store", &server.url(), "--advertise", &address, "--set=store.lease_ms=10min"])
-            }
+            Some(server) => node.with(&[
+                "--store",
+                &server.url(),
+                "--advertise",
+                &address,
+                "--set=store.lease_ms=10min",
+            ]),
             None if self.plan.alone => node,
             None => node.member(self.cluster.nodes.last()),
         };
@@ -92,8 +103,13 @@ impl Campaign<'_> {
     fn start_clients(&mut self) {
         let Campaign { cluster, draw, .. } = self;
         cluster.await_mesh();
-        for (queue, setting, value) in Rule::ALL.map(|rule| rule.declaration(draw)).into_iter().flatten() {
-            cluster.nodes[draw.below(cluster.nodes.len())].cli(&format!("queue create {queue} --{setting}={value}"));
+        for (queue, setting, value) in Rule::ALL
+            .map(|rule| rule.declaration(draw))
+            .into_iter()
+            .flatten()
+        {
+            cluster.nodes[draw.below(cluster.nodes.len())]
+                .cli(&format!("queue create {queue} --{setting}={value}"));
         }
         let amqp091 = self.plan.amqp091;
         if amqp091 {
@@ -102,7 +118,11 @@ impl Campaign<'_> {
         cluster.clients.with(move |clients| {
             clients.prefers_amqp091 = amqp091;
             let mut roles = cluster::subscribers(&mut clients.books.topics, true);
-            roles.extend(Rule::ALL.into_iter().flat_map(|rule| rule.visitors(&mut clients.draw)));
+            roles.extend(
+                Rule::ALL
+                    .into_iter()
+                    .flat_map(|rule| rule.visitors(&mut clients.draw)),
+            );
             for _ in 0..2 {
                 roles.extend(cluster::workers(&mut clients.draw, 1 << 40, 40_000));
             }
@@ -121,16 +141,30 @@ impl Campaign<'_> {
             Change::Declare(name, value) => ("PUT", format!("queues/{name}"), limit(value)),
             Change::Update(name, value) => ("PATCH", format!("queues/{name}"), limit(value)),
             Change::Delete(name) => ("DELETE", format!("queues/{name}"), String::new()),
-            Change::Subscribe(name) => {
-                ("POST", "subscriptions".into(), json!({ "topic": name, "name": name, "shared": true }).to_string())
+            Change::Subscribe(name) => (
+                "POST",
+                "subscriptions".into(),
+                json!({ "topic": name, "name": name, "shared": true }).to_string(),
+            ),
+            Change::Unsubscribe(queue) => {
+                ("DELETE", format!("subscriptions/{queue}"), String::new())
             }
-            Change::Unsubscribe(queue) => ("DELETE", format!("subscriptions/{queue}"), String::new()),
         };
-        let (status, answer) = self.cluster.nodes[index].broker().request(method, &format!("/api/v1/{path}"), &body);
-        assert!(matches!(status, 200..300 | 404 | 409 | 503), "{change:?} is answered with {status}: {answer}");
-        self.cluster.figures.count("catalog changes", (status < 300).into());
+        let (status, answer) =
+            self.cluster.nodes[index]
+                .broker()
+                .request(method, &format!("/api/v1/{path}"), &body);
+        assert!(
+            matches!(status, 200..300 | 404 | 409 | 503),
+            "{change:?} is answered with {status}: {answer}"
+        );
+        self.cluster
+            .figures
+            .count("catalog changes", (status < 300).into());
         if let (Change::Keep(name), 200..300) = (change, status) {
-            self.cluster.clients.with(move |clients| clients.books.cluster.oracle.define(plain_queue(&name)));
+            self.cluster
+                .clients
+                .with(move |clients| clients.books.cluster.oracle.define(plain_queue(&name)));
         }
     }
 
@@ -138,13 +172,19 @@ impl Campaign<'_> {
     fn partition(&mut self) {
         let (first, count) = (self.draw.below(NODES), 2 + self.draw.below(2));
         (first..first + count).for_each(|index| self.cluster.nodes[index % NODES].isolate());
-        self.cluster.clients.with(|clients| clients.disconnect(|person| matches!(person.role, Role::Subscribe(_))));
+        self.cluster
+            .clients
+            .with(|clients| clients.disconnect(|person| matches!(person.role, Role::Subscribe(_))));
         for index in 0..2 * NODES {
             pause(Duration::from_millis(self.draw.range(20, 250)));
             self.operate(index % NODES);
         }
         self.cluster.nodes.iter().for_each(Node::heal);
-        self.cluster.figures.fault(if count == NODES { "partitions" } else { "broken links" });
+        self.cluster.figures.fault(if count == NODES {
+            "partitions"
+        } else {
+            "broken links"
+        });
         pause(Duration::from_millis(self.draw.range(0, 500)));
     }
 
@@ -160,7 +200,9 @@ impl Campaign<'_> {
         if let Some(server) = self.plan.database {
             // Spares the run the wait for the lease, which is long so that a busy machine suspends no node.
             let name = host_name(self.numbers[index]);
-            server.query(&format!("UPDATE packhorse.node SET holder = NULL WHERE name = '{name}'"));
+            server.query(&format!(
+                "UPDATE packhorse.node SET holder = NULL WHERE name = '{name}'"
+            ));
         }
         self.cluster.start(index);
         self.cluster.admit(index);
@@ -186,15 +228,25 @@ impl Campaign<'_> {
     /// Lets the clients work without faults for long enough to notice a message that waits, and compares the catalogs.
     fn calm(&mut self) {
         let (cluster, limit_us) = (&mut self.cluster, self.plan.wait_limit.as_micros() as u64);
-        let checks = || cluster.clients.with(|clients| clients.books.cluster.oracle.checks());
+        let checks = || {
+            cluster
+                .clients
+                .with(|clients| clients.books.cluster.oracle.checks())
+        };
         cluster.await_mesh();
         let before = checks();
-        cluster.clients.with(move |clients| clients.books.cluster.oracle.begin_calm(now_us(), limit_us));
+        cluster
+            .clients
+            .with(move |clients| clients.books.cluster.oracle.begin_calm(now_us(), limit_us));
         pause(Duration::from_micros(WAIT_LIMIT_US * 3 / 2));
         cluster.until("every kind of visitor to make progress", || {
-            Rule::ALL.iter().all(|rule| rule.count(checks()) > rule.count(before))
+            Rule::ALL
+                .iter()
+                .all(|rule| rule.count(checks()) > rule.count(before))
         });
-        cluster.clients.with(|clients| clients.books.cluster.oracle.end_calm(now_us()));
+        cluster
+            .clients
+            .with(|clients| clients.books.cluster.oracle.end_calm(now_us()));
         cluster.await_equal_catalogs();
     }
 }

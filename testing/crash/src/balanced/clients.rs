@@ -83,9 +83,14 @@ impl ClientThread {
     }
 
     /// Runs `call` on the thread, and returns its result.
-    pub(super) fn with<T: Send + 'static>(&self, call: impl FnOnce(&mut Clients) -> T + Send + 'static) -> T {
+    pub(super) fn with<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut Clients) -> T + Send + 'static,
+    ) -> T {
         let (sender, result) = channel();
-        let _ = self.0.send(Box::new(move |clients| drop(sender.send(call(clients)))));
+        let _ = self
+            .0
+            .send(Box::new(move |clients| drop(sender.send(call(clients)))));
         result.recv().expect("the clients' thread runs")
     }
 }
@@ -96,7 +101,8 @@ impl Clients {
         let number = self.all.len();
         let mut protocol = role.protocols()[self.draw.below(role.protocols().len())];
         if let Role::Subscribe(subscriber) = &role {
-            protocol = [Protocol::Amqp, Protocol::OpenWire { failover: false }][subscriber.index % 2];
+            protocol =
+                [Protocol::Amqp, Protocol::OpenWire { failover: false }][subscriber.index % 2];
         }
         if self.prefers_amqp091 && role.speaks_amqp091() {
             protocol = Protocol::Amqp091;
@@ -104,7 +110,11 @@ impl Clients {
         let book = self.books.open(format!("client-{number}"));
         let mut person = Person::new(self.draw.number(), number, book, node.unwrap_or(0), role, 0);
         (person.protocol, person.idle_ms) = (protocol, IDLE_MS);
-        self.all.push(Client { person, socket: Socket::default(), roams: node.is_none() });
+        self.all.push(Client {
+            person,
+            socket: Socket::default(),
+            roams: node.is_none(),
+        });
     }
 
     pub(super) fn people(&mut self) -> impl Iterator<Item = &mut Person> {
@@ -128,16 +138,45 @@ impl Clients {
 
     fn turn(&mut self) {
         let now = now_us();
-        let next = self.all.iter().filter_map(|client| client.person.next_at(now)).min();
+        let next = self
+            .all
+            .iter()
+            .filter_map(|client| client.person.next_at(now))
+            .min();
         let wait_us = next.map_or(POLL_US, |at| at.saturating_sub(now).min(POLL_US));
-        let mut sockets: Vec<_> = self.all.iter().filter_map(|one| one.socket.interest(&one.person, now)).collect();
+        let mut sockets: Vec<_> = self
+            .all
+            .iter()
+            .filter_map(|one| one.socket.interest(&one.person, now))
+            .collect();
         // An interrupted wait only makes the next step earlier.
-        let _ = poll(&mut sockets, Some(&Timespec { tv_sec: 0, tv_nsec: wait_us as i64 * 1000 }));
+        let _ = poll(
+            &mut sockets,
+            Some(&Timespec {
+                tv_sec: 0,
+                tv_nsec: wait_us as i64 * 1000,
+            }),
+        );
         for index in 0..self.all.len() {
             self.connect(index);
-            let Clients { all, books, press, wrong, .. } = self;
+            let Clients {
+                all,
+                books,
+                press,
+                wrong,
+                ..
+            } = self;
             let Client { person, socket, .. } = &mut all[index];
-            let result = socket.read_and_act(person, &mut Around { now_us: 0, books, book: person.book, press, wrong });
+            let result = socket.read_and_act(
+                person,
+                &mut Around {
+                    now_us: 0,
+                    books,
+                    book: person.book,
+                    press,
+                    wrong,
+                },
+            );
             if !socket.write(person) || result.is_err() {
                 self.close(index);
             }
@@ -145,15 +184,26 @@ impl Clients {
     }
 
     fn connect(&mut self, index: usize) {
-        let Client { person, socket, roams } = &mut self.all[index];
+        let Client {
+            person,
+            socket,
+            roams,
+        } = &mut self.all[index];
         if person.stage == Stage::Gone || person.connects_at.is_none_or(|at| at > now_us()) {
             return;
         }
         person.connects_at = Some(now_us() + POLL_US);
-        if *roams && let Some(node) = self.nodes.keys().nth(self.draw.below(self.nodes.len().max(1))) {
+        if *roams
+            && let Some(node) = self
+                .nodes
+                .keys()
+                .nth(self.draw.below(self.nodes.len().max(1)))
+        {
             person.host = *node;
         }
-        let Some(node) = self.nodes.get(&person.host) else { return };
+        let Some(node) = self.nodes.get(&person.host) else {
+            return;
+        };
         let address = match person.protocol {
             Protocol::Amqp | Protocol::Amqp091 => node.amqp,
             Protocol::OpenWire { .. } | Protocol::Core => node.openwire,
@@ -166,8 +216,23 @@ impl Clients {
     }
 
     fn close(&mut self, index: usize) {
-        let Clients { all, books, press, wrong, .. } = self;
+        let Clients {
+            all,
+            books,
+            press,
+            wrong,
+            ..
+        } = self;
         let Client { person, socket, .. } = &mut all[index];
-        socket.close(person, &mut Around { now_us: 0, books, book: person.book, press, wrong });
+        socket.close(
+            person,
+            &mut Around {
+                now_us: 0,
+                books,
+                book: person.book,
+                press,
+                wrong,
+            },
+        );
     }
 }

@@ -19,8 +19,16 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Prepares the node with this number, without starting it.
 pub(super) fn node(dir: &Path, number: usize) -> Node {
-    let node = Node::new(dir, &host_name(number)).with(&["--shards", &(1 + number % 2).to_string()]);
-    node.with(&["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0", "--set", "queues.delivery_limit=0"])
+    let node =
+        Node::new(dir, &host_name(number)).with(&["--shards", &(1 + number % 2).to_string()]);
+    node.with(&[
+        "--openwire",
+        "127.0.0.1:0",
+        "--stomp",
+        "127.0.0.1:0",
+        "--set",
+        "queues.delivery_limit=0",
+    ])
 }
 
 /// A running cluster with its clients. The methods panic if it gets stuck.
@@ -32,7 +40,11 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(seed: u64) -> Cluster {
-        Cluster { clients: ClientThread::start(seed), nodes: Vec::new(), figures: Figures::new(seed) }
+        Cluster {
+            clients: ClientThread::start(seed),
+            nodes: Vec::new(),
+            figures: Figures::new(seed),
+        }
     }
 
     pub(super) fn start(&mut self, index: usize) {
@@ -44,20 +56,33 @@ impl Cluster {
     pub(super) fn admit(&self, index: usize) {
         let broker = self.nodes[index].broker();
         self.until("a node to be ready", || broker.get("/readyz").0 == 200);
-        let stomp = broker.facts()["stomp"][0].as_str().and_then(|text| text.parse().ok()).expect("a STOMP listener");
-        let listeners = Listeners { amqp: broker.amqp(), openwire: broker.openwire(), stomp };
-        self.clients.with(move |clients| clients.nodes.insert(index, listeners));
+        let stomp = broker.facts()["stomp"][0]
+            .as_str()
+            .and_then(|text| text.parse().ok())
+            .expect("a STOMP listener");
+        let listeners = Listeners {
+            amqp: broker.amqp(),
+            openwire: broker.openwire(),
+            stomp,
+        };
+        self.clients
+            .with(move |clients| clients.nodes.insert(index, listeners));
     }
 
     /// Ends a node with SIGTERM or SIGKILL.
     pub(super) fn end(&mut self, index: usize, is_graceful: bool) {
         // Another process may get the node's ports.
-        self.clients.with(move |clients| clients.nodes.remove(&index));
+        self.clients
+            .with(move |clients| clients.nodes.remove(&index));
         // The process ends at some time between the two records.
         self.record(index, BrokerChange::Kill);
         if is_graceful {
             self.nodes[index].broker().signal(Signal::TERM);
-            assert_eq!(self.nodes[index].await_exit(), Some(0), "the exit code of a graceful shutdown");
+            assert_eq!(
+                self.nodes[index].await_exit(),
+                Some(0),
+                "the exit code of a graceful shutdown"
+            );
         } else {
             self.nodes[index].kill();
         }
@@ -65,7 +90,12 @@ impl Cluster {
     }
 
     pub(super) fn record(&self, index: usize, change: BrokerChange) {
-        self.clients.with(move |clients| clients.record(&Event::Node { broker: &host_name(index), change }));
+        self.clients.with(move |clients| {
+            clients.record(&Event::Node {
+                broker: &host_name(index),
+                change,
+            })
+        });
     }
 
     pub(super) fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
@@ -76,13 +106,22 @@ impl Cluster {
     pub(super) fn until_none(&self, mut obstacle: impl FnMut() -> Option<String>) {
         let started = Instant::now();
         while let Some(obstacle) = obstacle() {
-            assert!(started.elapsed() < TIMEOUT, "stuck: {obstacle}\n{}", self.describe());
-            pause((started.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(500)));
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "stuck: {obstacle}\n{}",
+                self.describe()
+            );
+            pause(
+                (started.elapsed() / 10)
+                    .clamp(Duration::from_millis(10), Duration::from_millis(500)),
+            );
         }
     }
 
     fn describe(&self) -> String {
-        let clients: String = self.clients.with(|clients| clients.people().map(|one| one.state() + "\n").collect());
+        let clients: String = self
+            .clients
+            .with(|clients| clients.people().map(|one| one.state() + "\n").collect());
         clients + &self.nodes.iter().map(Node::describe).collect::<String>()
     }
 
@@ -99,19 +138,31 @@ impl Cluster {
 
     /// Waits until `count` more messages have been confirmed, and as many acknowledged.
     pub(super) fn await_traffic(&self, count: u64) {
-        let read = || self.clients.with(|clients| [clients.books.confirmed, clients.books.acknowledged]);
+        let read = || {
+            self.clients
+                .with(|clients| [clients.books.confirmed, clients.books.acknowledged])
+        };
         let before = read();
-        self.until("traffic", || read().into_iter().zip(before).all(|(now, before)| now >= before + count));
+        self.until("traffic", || {
+            read()
+                .into_iter()
+                .zip(before)
+                .all(|(now, before)| now >= before + count)
+        });
     }
 
     pub(super) fn await_subscriptions(&self) {
-        self.until("the subscriptions", || self.clients.with(|clients| clients.books.topics.are_subscribed()));
+        self.until("the subscriptions", || {
+            self.clients
+                .with(|clients| clients.books.topics.are_subscribed())
+        });
     }
 
     pub(super) fn await_equal_catalogs(&mut self) {
         self.until_none(|| {
             let all: Vec<_> = self.nodes.iter().map(definitions).collect();
-            self.clients.with(move |clients| clients.books.cluster.oracle.catalog_difference(&all))
+            self.clients
+                .with(move |clients| clients.books.cluster.oracle.catalog_difference(&all))
         });
         self.figures.count("catalog comparisons", 1);
     }
@@ -122,12 +173,28 @@ impl Cluster {
             clients.books.cluster.is_sending = false;
             clients.people().for_each(|person| person.role.wind_down());
         });
-        self.until("the clients to finish", || self.clients.with(|clients| clients.people().all(|one| one.is_done())));
+        self.until("the clients to finish", || {
+            self.clients
+                .with(|clients| clients.people().all(|one| one.is_done()))
+        });
         self.dismiss(|role| !matches!(role, Role::Subscribe(_)));
         self.clients.with(|clients| {
-            let manner = Manner { careful: true, presettled: false, credit: 200, hold: 1, hold_us: 1, accepts: 100 };
-            let dead_letters = clients.nodes.keys().map(|node| (*node, "DLQ", Use::DeadLetters));
-            for (node, queue, purpose) in dead_letters.chain([(0, QUEUE, Use::Consume)]).collect::<Vec<_>>() {
+            let manner = Manner {
+                careful: true,
+                presettled: false,
+                credit: 200,
+                hold: 1,
+                hold_us: 1,
+                accepts: 100,
+            };
+            let dead_letters = clients
+                .nodes
+                .keys()
+                .map(|node| (*node, "DLQ", Use::DeadLetters));
+            for (node, queue, purpose) in dead_letters
+                .chain([(0, QUEUE, Use::Consume)])
+                .collect::<Vec<_>>()
+            {
                 let ins = vec![In::new(Queue::new(0, queue), purpose, manner)];
                 let mut consumer = Consumer::new(ins, purpose, Draw::new(0, 0), u64::MAX);
                 consumer.calm = true;
@@ -139,34 +206,63 @@ impl Cluster {
                 .for_each(|role| clients.add(role, None));
         });
         // The nodes are read one after another, so only two equal readings show that no message passed between them.
-        let read = || self.nodes.iter().map(|node| node.get("status")["totals"].take()).collect::<Vec<_>>();
+        let read = || {
+            self.nodes
+                .iter()
+                .map(|node| node.get("status")["totals"].take())
+                .collect::<Vec<_>>()
+        };
         self.until("empty queues", || {
             let totals = read();
-            totals.iter().all(|node| node["depth"] == 0 && node["staged"] == 0) && totals == read()
+            totals
+                .iter()
+                .all(|node| node["depth"] == 0 && node["staged"] == 0)
+                && totals == read()
         });
         self.dismiss(|_| true);
     }
 
     fn dismiss(&self, selects: fn(&Role) -> bool) {
-        self.clients.with(move |all| all.people().filter(|one| selects(&one.role)).for_each(|one| one.dismiss()));
+        self.clients.with(move |all| {
+            all.people()
+                .filter(|one| selects(&one.role))
+                .for_each(|one| one.dismiss())
+        });
         self.until("the clients to leave", || {
-            self.clients.with(|clients| clients.people().all(|one| one.stage != Stage::Leaving))
+            self.clients
+                .with(|clients| clients.people().all(|one| one.stage != Stage::Leaving))
         });
     }
 
     /// Ends the run, writes the histories to `dir`, and checks everything that the clients have observed.
     pub(super) fn finish(self, dir: &Path) -> Figures {
         self.drain();
-        let Cluster { clients, mut figures, .. } = self;
+        let Cluster {
+            clients,
+            mut figures,
+            ..
+        } = self;
         let (books, wrong, connections) = clients.with(|clients| {
             let subscriptions = (0..clients.books.topics.listeners.len()).map(subscription_name);
             for queue in subscriptions.chain([QUEUE.into(), queue_name(0, "DLQ")]) {
                 clients.record(&Event::Drained { queue: &queue });
             }
-            (std::mem::take(&mut clients.books), clients.wrong.clone(), clients.connections)
+            (
+                std::mem::take(&mut clients.books),
+                clients.wrong.clone(),
+                clients.connections,
+            )
         });
         let (oracle, topic) = (&books.cluster.oracle, &books.topics.oracle);
-        figures.found.extend([oracle.violations(), topic.violations(), wrong, books.contents.wrong.clone()].concat());
+        figures.found.extend(
+            [
+                oracle.violations(),
+                topic.violations(),
+                wrong,
+                books.contents.wrong.clone(),
+            ]
+            .concat(),
+        );
         let counts = [
             ("connections", connections as u64),
             ("confirmed", books.confirmed),
@@ -176,7 +272,10 @@ impl Cluster {
             ("timed deliveries", oracle.checks().timed),
             ("ms of longest wait", oracle.checks().longest_wait_us / 1000),
         ];
-        counts.into_iter().filter(|(_, count)| *count > 0).for_each(|(name, count)| figures.count(name, count));
+        counts
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .for_each(|(name, count)| figures.count(name, count));
         check_histories(dir, &books.into_files(), &mut figures);
         figures
     }
@@ -187,22 +286,45 @@ fn check_histories(dir: &Path, files: &[(String, Vec<u8>)], figures: &mut Figure
         std::fs::write(dir.join(format!("{name}.bin")), bytes).expect("the directory is writable");
     }
     let (limit_ns, dead_letter_queues) = (TIMEOUT.as_nanos() as u64, vec![queue_name(0, "DLQ")]);
-    let options =
-        Options { stuck_ns: limit_ns, unaware_ns: limit_ns, dead_letter_queues, shown_most: 5, ..Options::default() };
-    let sources = files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice()));
-    let report = check_network(sources, &options, &[(QUEUE.into(), Spread::AnyRoute)]).expect("a valid history");
-    assert_eq!(report.totals.not_judged_for_loss, 0, "every confirmed message is checked");
-    figures.count("committed transactions", report.totals.transactions_committed);
-    figures.found.extend(report.violations().iter().map(ToString::to_string));
+    let options = Options {
+        stuck_ns: limit_ns,
+        unaware_ns: limit_ns,
+        dead_letter_queues,
+        shown_most: 5,
+        ..Options::default()
+    };
+    let sources = files
+        .iter()
+        .map(|(name, bytes)| (name.clone(), bytes.as_slice()));
+    let report = check_network(sources, &options, &[(QUEUE.into(), Spread::AnyRoute)])
+        .expect("a valid history");
+    assert_eq!(
+        report.totals.not_judged_for_loss, 0,
+        "every confirmed message is checked"
+    );
+    figures.count(
+        "committed transactions",
+        report.totals.transactions_committed,
+    );
+    figures
+        .found
+        .extend(report.violations().iter().map(ToString::to_string));
 }
 
 /// Returns the digest of a node's catalog, and the queues, settings, topics and subscriptions in force there.
 fn definitions(node: &Node) -> Definitions {
     let catalog = node.get("cluster/catalog");
-    assert!(!catalog["digest"].is_null(), "the catalog has no digest: {catalog}");
+    assert!(
+        !catalog["digest"].is_null(),
+        "the catalog has no digest: {catalog}"
+    );
     let export = node.cli("definitions export");
-    let tables = export.split("\n\n").map(|table| (table.split_whitespace().collect(), String::new()));
-    tables.chain([("the digest".into(), catalog["digest"].to_string())]).collect()
+    let tables = export
+        .split("\n\n")
+        .map(|table| (table.split_whitespace().collect(), String::new()));
+    tables
+        .chain([("the digest".into(), catalog["digest"].to_string())])
+        .collect()
 }
 
 /// Returns how [`definitions`] names a queue without settings.

@@ -19,10 +19,12 @@ const TRAFFIC: u64 = 100;
 /// # Panics
 /// If Patroni is missing, a broker ends by itself, or messages are stuck.
 pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
-    let mut site = Patroni::start(&binary()).expect("Patroni, etcd and PostgreSQL must be installed");
+    let mut site =
+        Patroni::start(&binary()).expect("Patroni, etcd and PostgreSQL must be installed");
     let url = site.until(0, "store");
-    let process =
-        |run: u64| node(&dir.join(run.to_string()), 0).with(&["--store", &url, "--set=store.replication=sync"]);
+    let process = |run: u64| {
+        node(&dir.join(run.to_string()), 0).with(&["--store", &url, "--set=store.replication=sync"])
+    };
     let mut cluster = Cluster::new(seed);
     cluster.nodes.push(process(0));
     cluster.start(0);
@@ -30,13 +32,21 @@ pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
     cluster.clients.with(|clients| {
         let subscribers = cluster::subscribers(&mut clients.books.topics, false);
         let workers = cluster::workers(&mut clients.draw, 1 << 40, 10_000);
-        subscribers.into_iter().chain(workers).for_each(|role| clients.add(role, None));
+        subscribers
+            .into_iter()
+            .chain(workers)
+            .for_each(|role| clients.add(role, None));
     });
     cluster.await_subscriptions();
     for run in 1..=count {
         let standby = process(run);
-        let (log, standby) = (standby.dir.join("broker.log"), std::thread::spawn(|| standby.started()));
-        cluster.until("the standby", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("standby http=")));
+        let (log, standby) = (
+            standby.dir.join("broker.log"),
+            std::thread::spawn(|| standby.started()),
+        );
+        cluster.until("the standby", || {
+            std::fs::read_to_string(&log).is_ok_and(|log| log.contains("standby http="))
+        });
         if run % TAKE_OVERS_PER_FAILOVER == 0 {
             fail_over(
                 &mut site,
@@ -45,7 +55,11 @@ pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
             );
         }
         cluster.await_traffic(TRAFFIC);
-        assert!(!standby.is_finished(), "the standby has replaced a live holder; see {}", log.display());
+        assert!(
+            !standby.is_finished(),
+            "the standby has replaced a live holder; see {}",
+            log.display()
+        );
         cluster.end(0, false);
         cluster.nodes[0] = standby.join().expect("the standby takes over");
         cluster.record(0, BrokerChange::Start);
@@ -72,5 +86,9 @@ fn fail_over(site: &mut Patroni, cluster: &mut Cluster, loses_machine: bool) {
         site.boot(leader);
         cluster.figures.count("machines lost", 1);
     }
-    cluster.figures.fault(if primary == "t" { "Patroni failovers" } else { "database restarts" });
+    cluster.figures.fault(if primary == "t" {
+        "Patroni failovers"
+    } else {
+        "database restarts"
+    });
 }

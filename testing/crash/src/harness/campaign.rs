@@ -138,7 +138,9 @@ impl Verdict {
         self.confirmed_persistent += tally.confirmed_persistent;
         self.committed += tally.committed;
         self.decided += tally.decided;
-        let kills = |counts: fn(&InFlight) -> u64| tally.kills.iter().filter(|kill| counts(kill) > 0).count() as u64;
+        let kills = |counts: fn(&InFlight) -> u64| {
+            tally.kills.iter().filter(|kill| counts(kill) > 0).count() as u64
+        };
         self.amid_decisions += kills(|kill| kill.deciding);
         self.amid_doubt += kills(|kill| kill.in_doubt);
         self.broken.extend(outcome.broken.iter().cloned());
@@ -148,11 +150,17 @@ impl Verdict {
         if let Some(report) = &outcome.report {
             self.confirmed += report.totals.confirmed;
             self.acknowledged += report.totals.acknowledged_confirmed;
-            self.judged.iter_mut().for_each(|(invariant, sum)| *sum += report.judged(*invariant));
+            self.judged
+                .iter_mut()
+                .for_each(|(invariant, sum)| *sum += report.judged(*invariant));
             let judged = report.judged(Invariant::Lost);
-            if outcome.broken.is_empty() && judged * 100 < tally.confirmed_persistent * MIN_CHECKED_PERCENT {
+            if outcome.broken.is_empty()
+                && judged * 100 < tally.confirmed_persistent * MIN_CHECKED_PERCENT
+            {
                 let all = tally.confirmed_persistent;
-                self.broken.push(format!("blind: I1 judged {judged} of {all} confirmed persistent messages"));
+                self.broken.push(format!(
+                    "blind: I1 judged {judged} of {all} confirmed persistent messages"
+                ));
             }
         }
         self.violated = outcome.violated();
@@ -162,8 +170,17 @@ impl Verdict {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let judged: Vec<String> = self.judged.iter().map(|(one, count)| format!("{} {count}", one.code())).collect();
-        writeln!(f, "judged: {}; {} persistent messages confirmed", judged.join(", "), self.confirmed_persistent)?;
+        let judged: Vec<String> = self
+            .judged
+            .iter()
+            .map(|(one, count)| format!("{} {count}", one.code()))
+            .collect();
+        writeln!(
+            f,
+            "judged: {}; {} persistent messages confirmed",
+            judged.join(", "),
+            self.confirmed_persistent
+        )?;
         writeln!(
             f,
             "{} runs, {} of them with foreign clients; {} stalls of the machine; {} starts killed, {} stops in order; at {}s: {} checkpoints being written, {} files of large messages",
@@ -201,7 +218,10 @@ impl fmt::Display for Verdict {
         )?;
         match self.broken.len() {
             0 => write!(f, "{violations} violations"),
-            more => write!(f, "{violations} violations, and {more} times something else"),
+            more => write!(
+                f,
+                "{violations} violations, and {more} times something else"
+            ),
         }
     }
 }
@@ -210,12 +230,20 @@ impl Campaign {
     /// Performs the runs and prints a line for each. Returns an error if the harness itself fails.
     pub fn run(&self, death: &mut dyn Death) -> Result<Verdict, String> {
         let hits = self.faults.then(Hits::default);
-        let mut verdict = Verdict { word: death.word(), seed: self.seed, hits, ..Verdict::default() };
+        let mut verdict = Verdict {
+            word: death.word(),
+            seed: self.seed,
+            hits,
+            ..Verdict::default()
+        };
         let begin = Instant::now();
         let mut seed = self.seed;
         while verdict.counted < self.kills {
             if verdict.made >= self.kills * MAX_ATTEMPTS_PER_KILL + u64::from(self.kills_per_run) {
-                verdict.broken.push(format!("blind: of {} kills only {} counted", verdict.made, verdict.counted));
+                verdict.broken.push(format!(
+                    "blind: of {} kills only {} counted",
+                    verdict.made, verdict.counted
+                ));
                 break;
             }
             let kills = (self.kills - verdict.counted).min(self.kills_per_run.into()) as u32;
@@ -225,7 +253,8 @@ impl Campaign {
             let folder = self.folder(seed);
             if verdict.is_clean() {
                 if !self.keep {
-                    fs::remove_dir_all(&folder).map_err(|e| format!("cannot remove {}: {e}", folder.display()))?;
+                    fs::remove_dir_all(&folder)
+                        .map_err(|e| format!("cannot remove {}: {e}", folder.display()))?;
                 }
             } else {
                 verdict.replay = Some(self.replay(seed));
@@ -237,7 +266,10 @@ impl Campaign {
         if verdict.is_clean() {
             verdict.broken = coverage_gaps(&verdict, self.kills);
             verdict.evidence = verdict.broken.first().cloned();
-            verdict.broken.iter().for_each(|broken| println!("  {broken}"));
+            verdict
+                .broken
+                .iter()
+                .for_each(|broken| println!("  {broken}"));
         }
         Ok(verdict)
     }
@@ -249,7 +281,8 @@ impl Campaign {
     fn run_seed(&self, seed: u64, kills: u32, death: &mut dyn Death) -> Result<Outcome, String> {
         let dir = self.folder(seed);
         if dir.exists() {
-            fs::remove_dir_all(&dir).map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
+            fs::remove_dir_all(&dir)
+                .map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
         }
         fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
         let clients = match &self.foreign {
@@ -280,18 +313,28 @@ impl Campaign {
     fn replay(&self, seed: u64) -> String {
         let commit = commit().unwrap_or_else(|| "unknown".to_owned());
         let faults = if self.faults { " --faults" } else { "" };
-        format!("{} {}{faults} --seed {seed}   (commit {commit})", self.command, self.kills_per_run)
+        format!(
+            "{} {}{faults} --seed {seed}   (commit {commit})",
+            self.command, self.kills_per_run
+        )
     }
 
     fn explain(&self, outcome: &Outcome, verdict: &Verdict, folder: &Path) {
         if let Some(report) = outcome.report.as_ref().filter(|report| !report.is_clean()) {
             const SHOWN: usize = 20;
-            report.violations().iter().take(SHOWN).for_each(|violation| println!("  {violation}"));
+            report
+                .violations()
+                .iter()
+                .take(SHOWN)
+                .for_each(|violation| println!("  {violation}"));
             if report.violation_count() > SHOWN as u64 {
                 println!("  … and {} more", report.violation_count() - SHOWN as u64);
             }
         }
-        verdict.broken.iter().for_each(|broken| println!("  {broken}"));
+        verdict
+            .broken
+            .iter()
+            .for_each(|broken| println!("  {broken}"));
         println!("  histories, logs and data: {}", folder.display());
         println!("  again: {}", verdict.replay.as_deref().unwrap_or_default());
     }
@@ -304,15 +347,26 @@ fn coverage_gaps(verdict: &Verdict, kills: u64) -> Vec<String> {
         0..10 => 0,
         kills => (kills / KILLS_PER_HIT).max(1),
     };
-    let met = [("amid the end of a transaction", verdict.amid_decisions), ("amid doubt", verdict.amid_doubt)];
-    let faults = verdict.hits.iter().flat_map(|hits| hits.each().chain([("pause", verdict.pauses)]));
+    let met = [
+        ("amid the end of a transaction", verdict.amid_decisions),
+        ("amid doubt", verdict.amid_doubt),
+    ];
+    let faults = verdict
+        .hits
+        .iter()
+        .flat_map(|hits| hits.each().chain([("pause", verdict.pauses)]));
     let too_rare = faults.chain(met).filter(|(_, hits)| *hits < least);
-    too_rare.map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}")).collect()
+    too_rare
+        .map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}"))
+        .collect()
 }
 
 /// Returns the current git commit, if there is one.
 fn commit() -> Option<String> {
-    let output = Command::new("git").args(["rev-parse", "--short=12", "HEAD"]).output().ok()?;
+    let output = Command::new("git")
+        .args(["rev-parse", "--short=12", "HEAD"])
+        .output()
+        .ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim().to_owned())
 }
@@ -323,21 +377,40 @@ fn describe(outcome: &Outcome, verdict: &Verdict, elapsed: Duration) -> String {
         .kills
         .iter()
         .map(|kill| {
-            let mark = if kill.counts() { "" } else { " (does not count)" };
+            let mark = if kill.counts() {
+                ""
+            } else {
+                " (does not count)"
+            };
             format!("{}+{}{mark}", kill.unconfirmed, kill.unacknowledged)
         })
         .collect();
-    let confirmed = outcome.report.as_ref().map_or(0, |report| report.totals.confirmed);
-    let faults = if verdict.hits.is_some() { format!("{} faults hit, ", outcome.hits.sum()) } else { String::new() };
+    let confirmed = outcome
+        .report
+        .as_ref()
+        .map_or(0, |report| report.totals.confirmed);
+    let faults = if verdict.hits.is_some() {
+        format!("{} faults hit, ", outcome.hits.sum())
+    } else {
+        String::new()
+    };
     format!(
         "run {}{}: in flight {}; {faults}{confirmed} confirmed, {} dead letters, {} checkpoints, {:.1} s: {}; {} counted after {:.0} s",
         outcome.seed,
-        if outcome.foreign { " (foreign clients)" } else { "" },
+        if outcome.foreign {
+            " (foreign clients)"
+        } else {
+            ""
+        },
         flights.join(" "),
         outcome.dead_letters,
         outcome.checkpoints,
         outcome.took.as_secs_f64(),
-        if verdict.is_clean() { "clean" } else { "BROKEN" },
+        if verdict.is_clean() {
+            "clean"
+        } else {
+            "BROKEN"
+        },
         verdict.counted,
         elapsed.as_secs_f64(),
     )
@@ -368,19 +441,43 @@ mod tests {
     #[test]
     fn the_replay_command_has_the_seed_and_the_commit() {
         let line = campaign().replay(9);
-        assert!(line.starts_with("cargo xtask crash --kills 5 --seed 9   (commit "), "{line}");
-        let line = Campaign { faults: true, ..campaign() }.replay(9);
-        assert!(line.starts_with("cargo xtask crash --kills 5 --faults --seed 9   (commit "), "{line}");
+        assert!(
+            line.starts_with("cargo xtask crash --kills 5 --seed 9   (commit "),
+            "{line}"
+        );
+        let line = Campaign {
+            faults: true,
+            ..campaign()
+        }
+        .replay(9);
+        assert!(
+            line.starts_with("cargo xtask crash --kills 5 --faults --seed 9   (commit "),
+            "{line}"
+        );
     }
 
     #[test]
     fn a_campaign_whose_network_did_little_is_blind() {
-        let mut verdict = Verdict { pauses: 20, amid_decisions: 20, amid_doubt: 20, ..Verdict::default() };
-        assert!(coverage_gaps(&verdict, 400).is_empty(), "nothing was asked of the network");
+        let mut verdict = Verdict {
+            pauses: 20,
+            amid_decisions: 20,
+            amid_doubt: 20,
+            ..Verdict::default()
+        };
+        assert!(
+            coverage_gaps(&verdict, 400).is_empty(),
+            "nothing was asked of the network"
+        );
         verdict.hits = Some(Hits::default());
-        assert!(coverage_gaps(&verdict, 5).is_empty(), "one run is done again");
+        assert!(
+            coverage_gaps(&verdict, 5).is_empty(),
+            "one run is done again"
+        );
         let too_rare = coverage_gaps(&verdict, 400);
-        assert_eq!((too_rare.len(), too_rare[0].as_str()), (10, "blind: `blackhole to broker` hit 0 times, not 20"));
+        assert_eq!(
+            (too_rare.len(), too_rare[0].as_str()),
+            (10, "blind: `blackhole to broker` hit 0 times, not 20")
+        );
         verdict.pauses = 19;
         assert_eq!(coverage_gaps(&verdict, 400).len(), 11);
         assert_eq!(coverage_gaps(&verdict, 20).len(), 10);
@@ -395,19 +492,37 @@ mod tests {
             verdict.add(&met);
         }
         assert_eq!((verdict.amid_decisions, verdict.amid_doubt), (2, 2));
-        assert!(coverage_gaps(&verdict, 40).is_empty() && coverage_gaps(&Verdict::default(), 9).is_empty());
+        assert!(
+            coverage_gaps(&verdict, 40).is_empty()
+                && coverage_gaps(&Verdict::default(), 9).is_empty()
+        );
         let too_rare = coverage_gaps(&verdict, 60);
-        assert_eq!((too_rare.len(), too_rare[1].as_str()), (2, "blind: `amid doubt` hit 2 times, not 3"));
+        assert_eq!(
+            (too_rare.len(), too_rare[1].as_str()),
+            (2, "blind: `amid doubt` hit 2 times, not 3")
+        );
     }
 
     fn outcome(kills: &[u64], confirmed_persistent: u64) -> Outcome {
         // Without any history, the checker reports nothing.
         let none: [(String, Cursor<&[u8]>); 0] = [];
-        let report = packhorse_history::check_files(none, &packhorse_history::Options::default()).unwrap();
-        let kills =
-            kills.iter().map(|&n| InFlight { unconfirmed: n, unacknowledged: n, ..InFlight::default() }).collect();
+        let report =
+            packhorse_history::check_files(none, &packhorse_history::Options::default()).unwrap();
+        let kills = kills
+            .iter()
+            .map(|&n| InFlight {
+                unconfirmed: n,
+                unacknowledged: n,
+                ..InFlight::default()
+            })
+            .collect();
         Outcome {
-            tally: Tally { kills, confirmed_persistent, redelivered: 3, ..Tally::default() },
+            tally: Tally {
+                kills,
+                confirmed_persistent,
+                redelivered: 3,
+                ..Tally::default()
+            },
             report: Some(report),
             ..Outcome::default()
         }
@@ -415,13 +530,22 @@ mod tests {
 
     #[test]
     fn kills_with_too_little_in_flight_are_made_and_not_counted() {
-        let mut verdict = Verdict { word: "kill", ..Verdict::default() };
+        let mut verdict = Verdict {
+            word: "kill",
+            ..Verdict::default()
+        };
         verdict.add(&outcome(&[500, 199, 200], 0));
         verdict.add(&outcome(&[500], 0));
-        assert_eq!((verdict.counted, verdict.made, verdict.redelivered), (3, 4, 6));
+        assert_eq!(
+            (verdict.counted, verdict.made, verdict.redelivered),
+            (3, 4, 6)
+        );
         assert!(verdict.is_clean());
         let text = verdict.to_string();
-        assert!(text.ends_with(": 0 violations") && text.contains("3 kills counted (4 made)"), "{text}");
+        assert!(
+            text.ends_with(": 0 violations") && text.contains("3 kills counted (4 made)"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -429,6 +553,12 @@ mod tests {
         let mut verdict = Verdict::default();
         verdict.add(&outcome(&[500], 1_000));
         assert!(!verdict.is_clean());
-        assert!(verdict.evidence.as_deref().is_some_and(|text| text.starts_with("blind")), "{verdict:?}");
+        assert!(
+            verdict
+                .evidence
+                .as_deref()
+                .is_some_and(|text| text.starts_with("blind")),
+            "{verdict:?}"
+        );
     }
 }

@@ -35,7 +35,8 @@ pub(super) struct Canary {
 impl Canary {
     /// Starts watching. Writes the history `machine.jsonl`, and flushes a scratch file in `dir`.
     pub(super) fn start(dir: &Path, run: u64) -> Result<Canary, String> {
-        let mut writer = HistoryWriter::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
+        let mut writer =
+            HistoryWriter::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
         let path = dir.join("canary");
         let file = File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -53,10 +54,15 @@ impl Canary {
                     continue;
                 }
                 let window = std::mem::replace(&mut since, end);
-                let is_starved = waits.longest_ns(pid.load(Ordering::Relaxed)) > (end - window) * STARVED_PERCENT / 100;
+                let is_starved = waits.longest_ns(pid.load(Ordering::Relaxed))
+                    > (end - window) * STARVED_PERCENT / 100;
                 if is_starved || end - begin > STALL_NS {
                     stalls += 1;
-                    let fault = |start| Event::Fault { kind: "stall", target: "machine", start };
+                    let fault = |start| Event::Fault {
+                        kind: "stall",
+                        target: "machine",
+                        start,
+                    };
                     writer.put(if is_starved { window } else { begin }, &fault(true))?;
                     writer.put(end, &fault(false))?;
                 }
@@ -64,7 +70,11 @@ impl Canary {
             writer.record(&Event::End)?;
             Ok(stalls)
         };
-        Ok(Canary { stop, broker, thread: std::thread::spawn(watch) })
+        Ok(Canary {
+            stop,
+            broker,
+            thread: std::thread::spawn(watch),
+        })
     }
 
     /// Sets the broker's process id.
@@ -75,7 +85,9 @@ impl Canary {
     /// Stops watching, and returns the number of stalls.
     pub(super) fn end(self) -> Result<u64, String> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap_or_else(|_| Err("the watch over the machine panicked".into()))
+        self.thread
+            .join()
+            .unwrap_or_else(|_| Err("the watch over the machine panicked".into()))
     }
 }
 
@@ -86,10 +98,17 @@ struct CpuWaits(BTreeMap<PathBuf, u64>);
 impl CpuWaits {
     /// Returns the longest wait of any thread since the last call, or 0 if the kernel does not report it.
     fn longest_ns(&mut self, pid: u32) -> u64 {
-        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten()
+            .flatten();
         let waits = threads.filter_map(|thread| {
-            let total: u64 =
-                fs::read_to_string(thread.path().join("schedstat")).ok()?.split(' ').nth(1)?.parse().ok()?;
+            let total: u64 = fs::read_to_string(thread.path().join("schedstat"))
+                .ok()?
+                .split(' ')
+                .nth(1)?
+                .parse()
+                .ok()?;
             total.checked_sub(self.0.insert(thread.path(), total)?)
         });
         waits.max().unwrap_or(0)
@@ -115,7 +134,11 @@ mod tests {
         std::fs::create_dir(dir.path().join("history")).unwrap();
         Canary::start(dir.path(), 5).unwrap().end().unwrap();
         let text = std::fs::read_to_string(dir.path().join("history/machine.jsonl")).unwrap();
-        let report = packhorse_history::check_files([("m".to_owned(), text.as_bytes())], &Default::default()).unwrap();
+        let report = packhorse_history::check_files(
+            [("m".to_owned(), text.as_bytes())],
+            &Default::default(),
+        )
+        .unwrap();
         assert!(report.is_clean() && text.contains("\"end\""), "{text}");
     }
 }

@@ -25,13 +25,21 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     /// Reads the checkpoint files in the data directory `data`.
     pub(super) fn read(data: &Path) -> Checkpoints {
-        let mut both: Vec<(u64, SystemTime)> =
-            ["ckpt.A", "ckpt.B"].iter().filter_map(|name| number(&data.join(name))).collect();
+        let mut both: Vec<(u64, SystemTime)> = ["ckpt.A", "ckpt.B"]
+            .iter()
+            .filter_map(|name| number(&data.join(name)))
+            .collect();
         both.sort_unstable();
         match both[..] {
             [] => Checkpoints::default(),
-            [(newest, _)] => Checkpoints { newest, under_way: false },
-            [(_, older_at), (newest, newest_at), ..] => Checkpoints { newest, under_way: older_at > newest_at },
+            [(newest, _)] => Checkpoints {
+                newest,
+                under_way: false,
+            },
+            [(_, older_at), (newest, newest_at), ..] => Checkpoints {
+                newest,
+                under_way: older_at > newest_at,
+            },
         }
     }
 }
@@ -61,13 +69,36 @@ mod tests {
             head.extend_from_slice(&number.to_le_bytes());
             fs::write(dir.path().join(name), head).unwrap();
             let at = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second);
-            File::options().append(true).open(dir.path().join(name)).unwrap().set_modified(at).unwrap();
+            File::options()
+                .append(true)
+                .open(dir.path().join(name))
+                .unwrap()
+                .set_modified(at)
+                .unwrap();
         };
         write("ckpt.A", 7, 100);
-        assert_eq!(Checkpoints::read(dir.path()), Checkpoints { newest: 7, under_way: false });
+        assert_eq!(
+            Checkpoints::read(dir.path()),
+            Checkpoints {
+                newest: 7,
+                under_way: false
+            }
+        );
         write("ckpt.B", 8, 200);
-        assert_eq!(Checkpoints::read(dir.path()), Checkpoints { newest: 8, under_way: false });
+        assert_eq!(
+            Checkpoints::read(dir.path()),
+            Checkpoints {
+                newest: 8,
+                under_way: false
+            }
+        );
         write("ckpt.A", 7, 300);
-        assert_eq!(Checkpoints::read(dir.path()), Checkpoints { newest: 8, under_way: true });
+        assert_eq!(
+            Checkpoints::read(dir.path()),
+            Checkpoints {
+                newest: 8,
+                under_way: true
+            }
+        );
     }
 }

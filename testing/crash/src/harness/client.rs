@@ -48,7 +48,11 @@ pub fn run_client(kind: Kind, options: &ClientOptions) -> Result<(), String> {
     host.books.put(host.person.book, &Event::End);
     host.save().map_err(failed)?;
     let findings = [host.wrong, host.books.contents.wrong].concat();
-    if findings.is_empty() { Ok(()) } else { Err(findings.join("; ")) }
+    if findings.is_empty() {
+        Ok(())
+    } else {
+        Err(findings.join("; "))
+    }
 }
 
 fn now_us() -> u64 {
@@ -97,7 +101,11 @@ impl<'a> Host<'a> {
     fn begin(&mut self, order: Order) {
         self.cut_at_us = None;
         if order == Order::Finish {
-            self.person = person(self.options, self.person.book, roles::final_consumer(self.options, &mut self.draw));
+            self.person = person(
+                self.options,
+                self.person.book,
+                roles::final_consumer(self.options, &mut self.draw),
+            );
             self.stage = Stage::Finishing;
         } else {
             self.person.role.wind_down();
@@ -106,9 +114,26 @@ impl<'a> Host<'a> {
 
     /// Calls `work` on the client's socket.
     fn with<T>(&mut self, work: impl FnOnce(&mut Socket, &mut Person, &mut Around<'_>) -> T) -> T {
-        let Host { socket, person, books, press, wrong, .. } = self;
+        let Host {
+            socket,
+            person,
+            books,
+            press,
+            wrong,
+            ..
+        } = self;
         let book = person.book;
-        work(socket, person, &mut Around { now_us: now_us(), books, book, press, wrong })
+        work(
+            socket,
+            person,
+            &mut Around {
+                now_us: now_us(),
+                books,
+                book,
+                press,
+                wrong,
+            },
+        )
     }
 
     /// Waits for input or a timer, and lets the client read, act and write.
@@ -126,21 +151,36 @@ impl<'a> Host<'a> {
             Role::Consume(_) => (self.books.acknowledged, self.person.in_flight()),
             _ => (self.books.confirmed, self.person.in_flight()),
         };
-        self.slot.publish(Progress { done, open, stage: self.stage })
+        self.slot.publish(Progress {
+            done,
+            open,
+            stage: self.stage,
+        })
     }
 
     fn wait(&self) {
         let now_us = now_us();
-        let wait_us = self.person.next_at(now_us).map_or(POLL_US, |at| at.saturating_sub(now_us).min(POLL_US));
+        let wait_us = self
+            .person
+            .next_at(now_us)
+            .map_or(POLL_US, |at| at.saturating_sub(now_us).min(POLL_US));
         let Some(socket) = self.socket.interest(&self.person, now_us) else {
             return orders::wait(Duration::from_micros(wait_us));
         };
         // An interrupted wait only makes the next step earlier.
-        let _ = poll(&mut [socket], Some(&Timespec { tv_sec: 0, tv_nsec: wait_us as i64 * 1000 }));
+        let _ = poll(
+            &mut [socket],
+            Some(&Timespec {
+                tv_sec: 0,
+                tv_nsec: wait_us as i64 * 1000,
+            }),
+        );
     }
 
     fn connect(&mut self) {
-        if self.person.stage == client::Stage::Gone || self.person.connects_at.is_none_or(|at| at > now_us()) {
+        if self.person.stage == client::Stage::Gone
+            || self.person.connects_at.is_none_or(|at| at > now_us())
+        {
             return;
         }
         self.person.connects_at = Some(now_us() + RETRY.as_micros() as u64);
@@ -161,13 +201,15 @@ impl<'a> Host<'a> {
     }
 
     fn save(&mut self) -> io::Result<()> {
-        self.history.write_all(&self.books.take_bytes(self.person.book))
+        self.history
+            .write_all(&self.books.take_bytes(self.person.book))
     }
 }
 
 fn person(options: &ClientOptions, book: usize, role: Role) -> Person {
     // The final consumer of a process must not reuse the name of its first client.
-    let number = 2 * options.number as usize + usize::from(matches!(&role, Role::Consume(consumer) if consumer.calm));
+    let number = 2 * options.number as usize
+        + usize::from(matches!(&role, Role::Consume(consumer) if consumer.calm));
     let mut person = Person::new(options.seed, number, book, 0, role, 0);
     (person.protocol, person.idle_ms) = (options.protocol, IDLE_MS);
     person

@@ -36,16 +36,23 @@ pub(super) fn read(
     loop {
         // Take the time before the request, so that the `Drained` event is never later than the reading.
         let at = now_ns();
-        let depth = broker.queue(name)?.map_or(Some(0), |queue| queue["depth"].as_u64());
+        let depth = broker
+            .queue(name)?
+            .map_or(Some(0), |queue| queue["depth"].as_u64());
         if depth == Some(0) {
             writer.put(at, &Event::Drained { queue: name })?;
             writer.flush()?;
             return Ok(found);
         }
         if Instant::now() > until {
-            return Err(format!("{name} still holds {depth:?} messages after {} s", timeout.as_secs()));
+            return Err(format!(
+                "{name} still holds {depth:?} messages after {} s",
+                timeout.as_secs()
+            ));
         }
-        let taken = client::run(to, "dead-letters", async |connection| take_ready(connection, name, run, writer).await);
+        let taken = client::run(to, "dead-letters", async |connection| {
+            take_ready(connection, name, run, writer).await
+        });
         found.extend(taken.map_err(|broken| format!("{name}: {broken:?}"))?);
     }
 }
@@ -56,15 +63,32 @@ async fn take_ready(
     run: u64,
     writer: &mut HistoryWriter,
 ) -> Result<Vec<DeadLetter>, Broken> {
-    let (consumer, mut found) = (client::consumer(connection, name, client::exact_credit()).await?, Vec::new());
+    let (consumer, mut found) = (
+        client::consumer(connection, name, client::exact_credit()).await?,
+        Vec::new(),
+    );
     while let batch @ [_, ..] = &client::fetch(&consumer, CREDIT).await?[..] {
         for delivery in batch {
-            let Seen { message, whole, reason, origin, .. } = Seen::of(run, delivery.encoded());
+            let Seen {
+                message,
+                whole,
+                reason,
+                origin,
+                ..
+            } = Seen::of(run, delivery.encoded());
             if !whole {
-                return Err(Broken::Refused(format!("message {message} is not as it was sent")));
+                return Err(Broken::Refused(format!(
+                    "message {message} is not as it was sent"
+                )));
             }
-            let event =
-                if reason == "expired" { Event::Expired { message } } else { Event::Dlq { message, reason: &reason } };
+            let event = if reason == "expired" {
+                Event::Expired { message }
+            } else {
+                Event::Dlq {
+                    message,
+                    reason: &reason,
+                }
+            };
             writer.record(&event).map_err(Broken::Refused)?;
             found.push(DeadLetter { origin, reason });
             delivery.ack()?;

@@ -28,7 +28,8 @@ impl ExpiryWatch {
         let watch = async move {
             while !is_stopped.load(Ordering::Relaxed) {
                 if let Ok(connection) = client::options(to, "expiry").connect().await
-                    && let Err(Broken::Refused(why)) = consume(&connection, run, &mut writer, &is_stopped).await
+                    && let Err(Broken::Refused(why)) =
+                        consume(&connection, run, &mut writer, &is_stopped).await
                 {
                     return Err(format!("{}: {why}", dead_letters::EXPIRY));
                 }
@@ -36,12 +37,17 @@ impl ExpiryWatch {
             }
             writer.record(&Event::End)
         };
-        ExpiryWatch { stop, thread: std::thread::spawn(|| client::block_on(watch)) }
+        ExpiryWatch {
+            stop,
+            thread: std::thread::spawn(|| client::block_on(watch)),
+        }
     }
 
     pub(super) fn finish(self) -> Result<(), String> {
         drop(self.stop);
-        self.thread.join().map_err(|_| "the consumer of the expiry queue panicked")?
+        self.thread
+            .join()
+            .map_err(|_| "the consumer of the expiry queue panicked")?
     }
 }
 
@@ -53,15 +59,21 @@ async fn consume(
 ) -> Result<(), Broken> {
     // Any error of the library means that the broker has gone.
     let lost = |error: packhorse_client::Error| Broken::Lost(error.to_string());
-    let consumer = client::consumer(connection, dead_letters::EXPIRY, ConsumerOptions::new()).await.map_err(lost)?;
+    let consumer = client::consumer(connection, dead_letters::EXPIRY, ConsumerOptions::new())
+        .await
+        .map_err(lost)?;
     while !is_stopped.load(Ordering::Relaxed) {
-        let Ok(delivery) = timeout(POLL, consumer.receive()).await else { continue };
+        let Ok(delivery) = timeout(POLL, consumer.receive()).await else {
+            continue;
+        };
         let delivery = delivery.map_err(lost)?;
         let Seen { message, whole, .. } = Seen::of(run, delivery.encoded());
         if !whole {
             return Err(Broken::Refused(format!("message {message} is damaged")));
         }
-        writer.record(&Event::Expired { message }).map_err(Broken::Refused)?;
+        writer
+            .record(&Event::Expired { message })
+            .map_err(Broken::Refused)?;
         delivery.ack().map_err(lost)?;
     }
     connection.close().await.map_err(lost)

@@ -52,39 +52,75 @@ pub(super) struct Sums {
 
 impl Fleet {
     /// Starts all clients. `to` gives each one's broker address. Their histories go to `<dir>/history`.
-    pub(super) fn start(plan: &Plan, setup: &Setup, to: impl Fn(usize) -> SocketAddr) -> Result<Fleet, String> {
+    pub(super) fn start(
+        plan: &Plan,
+        setup: &Setup,
+        to: impl Fn(usize) -> SocketAddr,
+    ) -> Result<Fleet, String> {
         let flow = setup.flow();
         let history = setup.dir.join("history");
         let board = Board::make(&flow, CLIENTS).map_err(|e| format!("{}: {e}", flow.display()))?;
-        let mut fleet = Fleet { clients: Vec::new(), board };
+        let mut fleet = Fleet {
+            clients: Vec::new(),
+            board,
+        };
         for number in 0..CLIENTS {
             let (kind, nth) = Plan::kind(number);
             let name = format!("{}-{number}", kind.name());
             let log = setup.dir.join(format!("{name}.log"));
             let stderr = File::create(&log).map_err(|e| format!("{}: {e}", log.display()))?;
             let mut command = plan.client(number);
-            command.args(["--number", &number.to_string(), "--to", &to(number).to_string()]);
-            command.args(["--run", &plan.run.to_string(), "--seed", &plan.client_seed(number).to_string()]);
-            command.arg("--history").arg(history.join(format!("{name}.history"))).arg("--flow").arg(&flow);
+            command.args([
+                "--number",
+                &number.to_string(),
+                "--to",
+                &to(number).to_string(),
+            ]);
+            command.args([
+                "--run",
+                &plan.run.to_string(),
+                "--seed",
+                &plan.client_seed(number).to_string(),
+            ]);
+            command
+                .arg("--history")
+                .arg(history.join(format!("{name}.history")))
+                .arg("--flow")
+                .arg(&flow);
             let transacts = TRANSACTING.contains(&number);
-            let queues = if transacts { plan.queues_of_transactions(nth) } else { plan.queues_of(nth) };
+            let queues = if transacts {
+                plan.queues_of_transactions(nth)
+            } else {
+                plan.queues_of(nth)
+            };
             command.args(["--queue", &queues.join(",")]);
             if let Some(once) = plan.once.as_ref().filter(|_| nth == 0 && !transacts) {
                 command.args(["--once", once]);
             }
-            fleet.add(name, log, command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(stderr))?;
+            fleet.add(
+                name,
+                log,
+                command
+                    .stdin(Stdio::piped())
+                    .stdout(Stdio::null())
+                    .stderr(stderr),
+            )?;
         }
         Ok(fleet)
     }
 
     fn add(&mut self, name: String, log: PathBuf, command: &mut Command) -> Result<(), String> {
-        let child = command.spawn().map_err(|e| format!("cannot run a client: {e}"))?;
+        let child = command
+            .spawn()
+            .map_err(|e| format!("cannot run a client: {e}"))?;
         self.clients.push(ClientProcess { name, child, log });
         Ok(())
     }
 
     fn progress(&self) -> Result<Vec<Progress>, String> {
-        self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))
+        self.board
+            .read()
+            .map_err(|e| format!("cannot read the clients' figures: {e}"))
     }
 
     /// Returns the sums of the clients' counters, or an error if a client has exited.
@@ -127,9 +163,16 @@ impl Fleet {
 
     fn send_order(&mut self, which: Range<usize>, order: Order) -> Result<(), String> {
         for one in &mut self.clients[which] {
-            let stdin = one.child.stdin.as_mut().ok_or("a client's input is not piped")?;
-            let written = stdin.write_all(format!("{}\n", order.word()).as_bytes()).and_then(|()| stdin.flush());
-            written.map_err(|e| format!("{} takes no orders: {e}: {}", one.name, tail(&one.log)))?;
+            let stdin = one
+                .child
+                .stdin
+                .as_mut()
+                .ok_or("a client's input is not piped")?;
+            let written = stdin
+                .write_all(format!("{}\n", order.word()).as_bytes())
+                .and_then(|()| stdin.flush());
+            written
+                .map_err(|e| format!("{} takes no orders: {e}: {}", one.name, tail(&one.log)))?;
         }
         Ok(())
     }
@@ -153,11 +196,16 @@ impl Fleet {
         loop {
             self.all_alive(CONSUMING)?;
             let progress = self.progress()?;
-            let late = progress[CONSUMING].iter().position(|one| one.stage != Stage::Held);
+            let late = progress[CONSUMING]
+                .iter()
+                .position(|one| one.stage != Stage::Held);
             let Some(late) = late else { return Ok(()) };
             if Instant::now() > until {
                 let name = &self.clients[PRODUCERS + late].name;
-                return Err(format!("{name} has not given up its links after {} s", timeout.as_secs()));
+                return Err(format!(
+                    "{name} has not given up its links after {} s",
+                    timeout.as_secs()
+                ));
             }
             pause(Duration::from_millis(2));
         }
@@ -177,9 +225,15 @@ impl Fleet {
     /// Waits for all these clients, even after one has failed, so that every finding is reported.
     fn wait_ended(&mut self, which: Range<usize>, timeout: Duration) -> Result<(), String> {
         let until = Instant::now() + timeout;
-        let ended = self.clients[which].iter_mut().map(|one| one.wait_ended(until));
+        let ended = self.clients[which]
+            .iter_mut()
+            .map(|one| one.wait_ended(until));
         let found: Vec<String> = ended.filter_map(Result::err).collect();
-        if found.is_empty() { Ok(()) } else { Err(found.join("; ")) }
+        if found.is_empty() {
+            Ok(())
+        } else {
+            Err(found.join("; "))
+        }
     }
 }
 
@@ -188,7 +242,13 @@ impl ClientProcess {
         loop {
             match self.child.try_wait() {
                 Ok(Some(status)) if status.success() => return Ok(()),
-                Ok(Some(status)) => return Err(format!("{} ended ({status}): {}", self.name, tail(&self.log))),
+                Ok(Some(status)) => {
+                    return Err(format!(
+                        "{} ended ({status}): {}",
+                        self.name,
+                        tail(&self.log)
+                    ));
+                }
                 Ok(None) if Instant::now() < until => pause(Duration::from_millis(2)),
                 Ok(None) => return Err(format!("{} does not end", self.name)),
                 Err(e) => return Err(format!("{}: {e}", self.name)),
@@ -209,7 +269,10 @@ impl Drop for Fleet {
 /// Returns the history files in a directory, sorted by name.
 pub(super) fn histories(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let entries = std::fs::read_dir(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
-    let mut files: Vec<PathBuf> = entries.filter_map(Result::ok).map(|entry| entry.path()).collect();
+    let mut files: Vec<PathBuf> = entries
+        .filter_map(Result::ok)
+        .map(|entry| entry.path())
+        .collect();
     files.sort();
     Ok(files)
 }

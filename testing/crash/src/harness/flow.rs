@@ -56,7 +56,11 @@ impl Slot {
     /// Opens the slot with this index in an existing file.
     pub(super) fn open(path: &Path, number: u32) -> io::Result<Slot> {
         let file = File::options().write(true).open(path)?;
-        Ok(Slot { file, offset: u64::from(number) * SLOT_BYTES as u64, shown: None })
+        Ok(Slot {
+            file,
+            offset: u64::from(number) * SLOT_BYTES as u64,
+            shown: None,
+        })
     }
 
     /// Writes the counters to the slot, if they have changed.
@@ -84,14 +88,22 @@ pub(super) struct Board {
 impl Board {
     /// Creates the file with zeroed slots.
     pub(super) fn make(path: &Path, slots: usize) -> io::Result<Board> {
-        let file = File::options().create(true).truncate(true).read(true).write(true).open(path)?;
+        let file = File::options()
+            .create(true)
+            .truncate(true)
+            .read(true)
+            .write(true)
+            .open(path)?;
         file.set_len((slots * SLOT_BYTES) as u64)?;
         Ok(Board { file, slots })
     }
 
     /// Opens an existing file for another reader.
     pub(super) fn open(path: &Path, slots: usize) -> io::Result<Board> {
-        Ok(Board { file: File::open(path)?, slots })
+        Ok(Board {
+            file: File::open(path)?,
+            slots,
+        })
     }
 
     /// Returns the current counters of all clients, by index.
@@ -101,7 +113,11 @@ impl Board {
         let number = |at: &[u8]| u64::from_le_bytes(at[..8].try_into().expect("eight bytes"));
         let slots = bytes.chunks_exact(SLOT_BYTES);
         Ok(slots
-            .map(|at| Progress { done: number(at), open: number(&at[8..]), stage: Stage::of(number(&at[16..])) })
+            .map(|at| Progress {
+                done: number(at),
+                open: number(&at[8..]),
+                stage: Stage::of(number(&at[16..])),
+            })
             .collect())
     }
 }
@@ -115,8 +131,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flow");
         let board = Board::make(&path, 3).unwrap();
-        let progress = Progress { done: 5, open: 7, stage: Stage::Held };
+        let progress = Progress {
+            done: 5,
+            open: 7,
+            stage: Stage::Held,
+        };
         Slot::open(&path, 1).unwrap().publish(progress).unwrap();
-        assert_eq!(board.read().unwrap(), [Progress::default(), progress, Progress::default()]);
+        assert_eq!(
+            board.read().unwrap(),
+            [Progress::default(), progress, Progress::default()]
+        );
     }
 }

@@ -17,8 +17,11 @@ impl HistoryWriter {
     /// Creates the file. `process` is the name used in reports, and `run` is the id in all histories and bodies of the
     /// run.
     pub(super) fn begin(path: &Path, process: &str, run: u64) -> Result<HistoryWriter, String> {
-        let file = File::create(path).map_err(|e| format!("cannot write the history {}: {e}", path.display()))?;
-        JsonlWriter::new(file, &header(process, run)).map(|writer| HistoryWriter { writer }).map_err(|e| lost(&e))
+        let file = File::create(path)
+            .map_err(|e| format!("cannot write the history {}: {e}", path.display()))?;
+        JsonlWriter::new(file, &header(process, run))
+            .map(|writer| HistoryWriter { writer })
+            .map_err(|e| lost(&e))
     }
 
     /// Buffers an event with the given time.
@@ -42,7 +45,9 @@ impl HistoryWriter {
 pub(super) fn header(process: &str, run: u64) -> Header {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let mono_ns = now_ns();
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let wall = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     Header {
         run,
         process: process.into(),

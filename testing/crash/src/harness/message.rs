@@ -32,7 +32,8 @@ impl Encoder {
         origin: Option<u64>,
     ) -> (&[u8], u32) {
         self.body.resize(kind.size, 0);
-        let crc = body::fill(run, message, &mut self.body).expect("long enough, and sequences are small");
+        let crc =
+            body::fill(run, message, &mut self.body).expect("long enough, and sequences are small");
         self.bytes.clear();
         let mut draft = Draft::new(Body::Data(&self.body));
         draft.durable = Some(kind.persistent);
@@ -61,15 +62,37 @@ pub(super) struct Seen {
 impl Seen {
     /// Returns the event that records this delivery.
     pub(super) fn event<'q>(&self, consumer: u32, queue: &'q str) -> Event<'q> {
-        let Seen { message, whole, count, .. } = *self;
-        Event::Recv { message, consumer, queue, delivery_count: count, redelivered: count > 0, crc_ok: whole, tx: None }
+        let Seen {
+            message,
+            whole,
+            count,
+            ..
+        } = *self;
+        Event::Recv {
+            message,
+            consumer,
+            queue,
+            delivery_count: count,
+            redelivered: count > 0,
+            crc_ok: whole,
+            tx: None,
+        }
     }
 
     /// Decodes a message and verifies its body.
     pub(super) fn of(run: u64, bytes: &[u8]) -> Seen {
-        let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
+        let limits = Limits {
+            message_head_bytes: u32::MAX,
+            ..Limits::default()
+        };
         let Ok(view) = MessageView::parse(bytes, &limits) else {
-            return Seen { message: MessageId::NONE, whole: false, count: 0, reason: String::new(), origin: None };
+            return Seen {
+                message: MessageId::NONE,
+                whole: false,
+                count: 0,
+                reason: String::new(),
+                origin: None,
+            };
         };
         let checked = match view.body().next() {
             Some(BodySection::Data(data)) => body::check(run, data),
@@ -80,12 +103,16 @@ impl Seen {
             Some(packhorse_client_core::MessageId::Ulong(origin)) => Some(origin),
             _ => None,
         };
-        let reason = view.message_annotations().and_then(|map| map.get("x-opt-packhorse-reason"));
+        let reason = view
+            .message_annotations()
+            .and_then(|map| map.get("x-opt-packhorse-reason"));
         Seen {
             message,
             whole,
             count: view.header().delivery_count.unwrap_or(0),
-            reason: reason.and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default(),
+            reason: reason
+                .and_then(|value| value.as_str().map(str::to_owned))
+                .unwrap_or_default(),
             origin,
         }
     }
@@ -101,12 +128,25 @@ mod tests {
         for sequence in 0..200 {
             let (message, kind) = (
                 MessageId::new(3, sequence),
-                Kind { size: 16 + 20 * sequence as usize, persistent: true, priority: 4 },
+                Kind {
+                    size: 16 + 20 * sequence as usize,
+                    persistent: true,
+                    priority: 4,
+                },
             );
             let (bytes, _) = encoder.encode_about(9, message, kind, None);
             assert!(bytes.len() <= kind.size + 64, "{kind:?}");
             let seen = Seen::of(9, bytes);
-            assert_eq!(seen, Seen { message, whole: true, count: 0, reason: String::new(), origin: None });
+            assert_eq!(
+                seen,
+                Seen {
+                    message,
+                    whole: true,
+                    count: 0,
+                    reason: String::new(),
+                    origin: None
+                }
+            );
             let (bytes, _) = encoder.encode_about(9, message, kind, Some(sequence));
             assert_eq!(Seen::of(9, bytes).origin, Some(sequence));
             assert_eq!(Seen::of(8, bytes).message, MessageId::NONE);

@@ -44,15 +44,24 @@ impl Hits {
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Hits) {
-        self.made.iter_mut().zip(other.made).for_each(|(sum, made)| *sum += made);
-        self.hit.iter_mut().zip(other.hit).for_each(|(sum, hit)| *sum += hit);
+        self.made
+            .iter_mut()
+            .zip(other.made)
+            .for_each(|(sum, made)| *sum += made);
+        self.hit
+            .iter_mut()
+            .zip(other.hit)
+            .for_each(|(sum, hit)| *sum += hit);
     }
 }
 
 impl fmt::Display for Hits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kinds: Vec<String> =
-            self.each().zip(self.made).map(|((name, hit), made)| format!("{name} {hit} of {made}")).collect();
+        let kinds: Vec<String> = self
+            .each()
+            .zip(self.made)
+            .map(|((name, hit), made)| format!("{name} {hit} of {made}"))
+            .collect();
         write!(f, "{}", kinds.join(", "))
     }
 }
@@ -70,7 +79,12 @@ impl Network {
     /// Starts the proxy with one port per client, each forwarding to that client's listener. Injects no faults yet.
     pub(super) fn open(listeners: &[SocketAddr]) -> Result<Network, String> {
         let proxy = Proxy::start_each(listeners).map_err(|e| format!("no proxy: {e}"))?;
-        Ok(Network { proxy: Arc::new(proxy), stop: Arc::default(), thread: None, hits: Hits::default() })
+        Ok(Network {
+            proxy: Arc::new(proxy),
+            stop: Arc::default(),
+            thread: None,
+            hits: Hits::default(),
+        })
     }
 
     /// Returns the proxy address to which a client must connect.
@@ -88,9 +102,18 @@ impl Network {
         flow: &Path,
     ) -> Result<(), String> {
         let writer = HistoryWriter::begin(&dir.join("network.jsonl"), "network", run)?;
-        let board = Board::open(flow, names.len()).map_err(|e| format!("{}: {e}", flow.display()))?;
+        let board =
+            Board::open(flow, names.len()).map_err(|e| format!("{}: {e}", flow.display()))?;
         let (proxy, stop) = (Arc::clone(&self.proxy), Arc::clone(&self.stop));
-        let injector = Injector { proxy, stop, writer, board, names, random: Random::new(seed), hits: Hits::default() };
+        let injector = Injector {
+            proxy,
+            stop,
+            writer,
+            board,
+            names,
+            random: Random::new(seed),
+            hits: Hits::default(),
+        };
         self.thread = Some(std::thread::spawn(move || injector.work()));
         Ok(())
     }
@@ -101,7 +124,9 @@ impl Network {
         // End the fault in progress, which the thread is waiting for.
         self.proxy.calm();
         if let Some(thread) = self.thread.take() {
-            self.hits = thread.join().unwrap_or_else(|_| Err("what disturbs the network panicked".into()))?;
+            self.hits = thread
+                .join()
+                .unwrap_or_else(|_| Err("what disturbs the network panicked".into()))?;
             // Also end a fault that the thread started in the meantime.
             self.proxy.calm();
         }
@@ -167,11 +192,20 @@ impl Injector {
     /// Injects one fault and waits for its end. Returns whether it hit.
     fn inject(&mut self, which: usize) -> Result<bool, String> {
         let fault = Fault::draw(Kind::ALL[which], &mut self.random);
-        let Some(client) = self.busy_client()? else { return Ok(false) };
+        let Some(client) = self.busy_client()? else {
+            return Ok(false);
+        };
         let target = self.names[client].clone();
-        let event = |start| Event::Fault { kind: fault.kind.name(), target: &target, start };
+        let event = |start| Event::Fault {
+            kind: fault.kind.name(),
+            target: &target,
+            start,
+        };
         self.writer.record(&event(true))?;
-        let felt = self.proxy.begin(client, fault).recv_timeout(fault.time + fault.late + TIMEOUT);
+        let felt = self
+            .proxy
+            .begin(client, fault)
+            .recv_timeout(fault.time + fault.late + TIMEOUT);
         self.writer.record(&event(false))?;
         let felt = felt.map_err(|_| format!("{} of {target} has no end", fault.kind.name()))?;
         self.hits.made[which] += 1;
@@ -182,8 +216,13 @@ impl Injector {
     /// Returns a random client that has work in flight, if one appears soon.
     fn busy_client(&mut self) -> Result<Option<usize>, String> {
         for _ in 0..MAX_POLLS {
-            let progress = self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))?;
-            let working: Vec<usize> = (0..progress.len()).filter(|client| progress[*client].open > 0).collect();
+            let progress = self
+                .board
+                .read()
+                .map_err(|e| format!("cannot read the clients' figures: {e}"))?;
+            let working: Vec<usize> = (0..progress.len())
+                .filter(|client| progress[*client].open > 0)
+                .collect();
             if !working.is_empty() {
                 return Ok(Some(*self.random.pick(&working)));
             }
@@ -207,6 +246,9 @@ mod tests {
         assert_eq!(sum.sum(), 8);
         assert_eq!(sum.each().nth(2), Some(("reset", 8)));
         let text = sum.to_string();
-        assert!(text.contains("reset 8 of 10") && text.contains("cut in a frame to client 0 of 2"), "{text}");
+        assert!(
+            text.contains("reset 8 of 10") && text.contains("cut in a frame to client 0 of 2"),
+            "{text}"
+        );
     }
 }

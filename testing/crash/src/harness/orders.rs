@@ -28,7 +28,9 @@ impl Order {
 
     fn read(word: &str) -> Result<Order, String> {
         let all = [Order::Hold, Order::Finish, Order::End];
-        all.into_iter().find(|order| order.word() == word).ok_or_else(|| format!("`{word}` is no order"))
+        all.into_iter()
+            .find(|order| order.word() == word)
+            .ok_or_else(|| format!("`{word}` is no order"))
     }
 }
 
@@ -61,7 +63,9 @@ impl Orders {
     }
 
     fn held_order(&mut self) -> Result<Option<Order>, String> {
-        let Some(end) = self.held.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
+        let Some(end) = self.held.iter().position(|byte| *byte == b'\n') else {
+            return Ok(None);
+        };
         let line: Vec<u8> = self.held.drain(..=end).collect();
         Order::read(String::from_utf8_lossy(&line).trim()).map(Some)
     }
@@ -75,7 +79,10 @@ fn input() -> BorrowedFd<'static> {
 /// Waits until a command arrives, or for at most `most`.
 pub(super) fn wait(most: Duration) {
     let mut stdin = [PollFd::from_borrowed_fd(input(), PollFlags::IN)];
-    let timeout = Timespec { tv_sec: most.as_secs() as i64, tv_nsec: most.subsec_nanos().into() };
+    let timeout = Timespec {
+        tv_sec: most.as_secs() as i64,
+        tv_nsec: most.subsec_nanos().into(),
+    };
     // An interrupted wait is harmless, because the caller polls again.
     let _ = poll(&mut stdin, Some(&timeout));
 }
@@ -86,7 +93,9 @@ mod tests {
 
     #[test]
     fn commands_may_arrive_in_pieces() {
-        let mut orders = Orders { held: b"hold\nfin".to_vec() };
+        let mut orders = Orders {
+            held: b"hold\nfin".to_vec(),
+        };
         assert_eq!(orders.held_order(), Ok(Some(Order::Hold)));
         assert_eq!(orders.held_order(), Ok(None));
         orders.held.extend_from_slice(b"ish\nnonsense\n");

@@ -79,8 +79,14 @@ impl Plan {
         if random.below(4) > 0 {
             let mib = 1 + random.below(4);
             settings.push(format!("data.segment_bytes={}", mib << 20));
-            settings.push(format!("data.checkpoint_bytes={}", (256 << 10) << random.below(4)));
-            settings.push(format!("data.checkpoint_interval_ms={}", 50 + random.below(500)));
+            settings.push(format!(
+                "data.checkpoint_bytes={}",
+                (256 << 10) << random.below(4)
+            ));
+            settings.push(format!(
+                "data.checkpoint_interval_ms={}",
+                50 + random.below(500)
+            ));
         }
         let delivery_limit = [2, 4, 10][random.below(3)];
         settings.push(format!("queues.delivery_limit={delivery_limit}"));
@@ -110,12 +116,16 @@ impl Plan {
     /// Returns the queues of the `nth` producer, which are also those of the `nth` consumer. With 8 queues, each has
     /// two producers and two consumers; with 16, one of each.
     pub fn queues_of(&self, nth: usize) -> Vec<String> {
-        (0..LINKS).map(|link| self.queues[(nth + link * PRODUCERS) % self.queues.len()].clone()).collect()
+        (0..LINKS)
+            .map(|link| self.queues[(nth + link * PRODUCERS) % self.queues.len()].clone())
+            .collect()
     }
 
     /// Returns the queues of the `nth` transactional client, which receives from the first and sends to all.
     pub fn queues_of_transactions(&self, nth: usize) -> Vec<String> {
-        (0..SPREAD).map(|link| self.queues[(nth * SPREAD + link) % self.queues.len()].clone()).collect()
+        (0..SPREAD)
+            .map(|link| self.queues[(nth * SPREAD + link) % self.queues.len()].clone())
+            .collect()
     }
 
     /// Returns the seed of a client.
@@ -128,14 +138,23 @@ impl Plan {
         match number.checked_sub(PRODUCERS + CONSUMERS) {
             None if number < PRODUCERS => (Kind::Producer, number),
             None => (Kind::Consumer, number - PRODUCERS),
-            Some(nth) => (if nth < TRANSACTORS { Kind::Transactor } else { Kind::Manager }, nth),
+            Some(nth) => (
+                if nth < TRANSACTORS {
+                    Kind::Transactor
+                } else {
+                    Kind::Manager
+                },
+                nth,
+            ),
         }
     }
 
     /// Returns the program and leading arguments for clients of this kind, if they are third-party clients.
     fn foreign_program(&self, kind: Kind) -> Option<&[String]> {
         match &self.clients {
-            Clients::Foreign(words) if matches!(kind, Kind::Producer | Kind::Consumer) => Some(words),
+            Clients::Foreign(words) if matches!(kind, Kind::Producer | Kind::Consumer) => {
+                Some(words)
+            }
             _ => None,
         }
     }
@@ -144,7 +163,13 @@ impl Plan {
     /// different protocol than they were sent with.
     pub(super) fn protocol(&self, number: usize) -> Protocol {
         let (kind, nth) = Plan::kind(number);
-        let turn = nth + (self.run % 4) as usize + if kind == Kind::Consumer { (self.run / 4 % 4) as usize } else { 0 };
+        let turn = nth
+            + (self.run % 4) as usize
+            + if kind == Kind::Consumer {
+                (self.run / 4 % 4) as usize
+            } else {
+                0
+            };
         if self.foreign_program(kind).is_some() {
             Protocol::Amqp
         } else {
@@ -156,7 +181,8 @@ impl Plan {
     pub(super) fn client(&self, number: usize) -> Command {
         let kind = Plan::kind(number).0;
         let foreign = self.foreign_program(kind);
-        let mut command = Command::new(foreign.map_or(self.program.as_os_str(), |words| words[0].as_ref()));
+        let mut command =
+            Command::new(foreign.map_or(self.program.as_os_str(), |words| words[0].as_ref()));
         match foreign {
             Some(words) => command.args(&words[1..]).arg(kind.name()),
             None => command.args([kind.name(), "--protocol", self.protocol(number).name()]),
@@ -179,12 +205,17 @@ mod tests {
     fn a_seed_determines_the_plan_and_every_queue_has_clients() {
         for seed in 0..50 {
             let [one, two] = [(); 2].map(|()| Plan::new(seed, 5, "x".into(), Clients::Ours));
-            assert_eq!((one.run, &one.settings, &one.queues), (two.run, &two.settings, &two.queues));
-            let used: BTreeSet<String> = (0..PRODUCERS).flat_map(|nth| one.queues_of(nth)).collect();
+            assert_eq!(
+                (one.run, &one.settings, &one.queues),
+                (two.run, &two.settings, &two.queues)
+            );
+            let used: BTreeSet<String> =
+                (0..PRODUCERS).flat_map(|nth| one.queues_of(nth)).collect();
             assert_eq!(used.len(), one.queues.len(), "seed {seed}");
             assert!((8..=16).contains(&one.queues.len()));
             for nth in 0..TRANSACTORS + MANAGERS {
-                let queues: BTreeSet<String> = one.queues_of_transactions(nth).into_iter().collect();
+                let queues: BTreeSet<String> =
+                    one.queues_of_transactions(nth).into_iter().collect();
                 assert_eq!(queues.len(), SPREAD, "seed {seed}");
             }
         }
@@ -192,11 +223,23 @@ mod tests {
 
     #[test]
     fn foreign_clients_produce_and_consume_and_no_more() {
-        let plan = Plan::new(1, 5, "ours".into(), Clients::Foreign(vec!["python".into(), "client.py".into()]));
-        for (number, program) in
-            [(0, "python"), (PRODUCERS, "python"), (PRODUCERS + CONSUMERS, "ours"), (CLIENTS - 1, "ours")]
-        {
-            assert_eq!(plan.client(number).get_program(), program, "client {number}");
+        let plan = Plan::new(
+            1,
+            5,
+            "ours".into(),
+            Clients::Foreign(vec!["python".into(), "client.py".into()]),
+        );
+        for (number, program) in [
+            (0, "python"),
+            (PRODUCERS, "python"),
+            (PRODUCERS + CONSUMERS, "ours"),
+            (CLIENTS - 1, "ours"),
+        ] {
+            assert_eq!(
+                plan.client(number).get_program(),
+                program,
+                "client {number}"
+            );
         }
     }
 
@@ -206,8 +249,13 @@ mod tests {
             let plan = Plan::new(seed, 5, "ours".into(), Clients::Ours);
             for kind in [Kind::Producer, Kind::Consumer, Kind::Manager] {
                 let clients = (0..CLIENTS).filter(|number| Plan::kind(*number).0 == kind);
-                let spoken: BTreeSet<_> = clients.map(|number| plan.protocol(number).name()).collect();
-                assert_eq!(spoken.len(), kind.protocols().len(), "seed {seed}, {kind:?}");
+                let spoken: BTreeSet<_> =
+                    clients.map(|number| plan.protocol(number).name()).collect();
+                assert_eq!(
+                    spoken.len(),
+                    kind.protocols().len(),
+                    "seed {seed}, {kind:?}"
+                );
             }
         }
     }
@@ -215,7 +263,10 @@ mod tests {
     #[test]
     fn one_run_in_four_is_foreign_wherever_a_campaign_begins() {
         for first in 0..10 {
-            assert_eq!((first..first + 4).filter(|seed| is_foreign(*seed)).count(), 1);
+            assert_eq!(
+                (first..first + 4).filter(|seed| is_foreign(*seed)).count(),
+                1
+            );
         }
     }
 }

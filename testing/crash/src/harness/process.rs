@@ -55,7 +55,11 @@ impl Death for KillNine {
     }
 
     fn kill(&mut self, broker: &mut Child) -> Result<(), String> {
-        broker.kill().and_then(|()| broker.wait()).map(|_| ()).map_err(|e| format!("cannot kill the broker: {e}"))
+        broker
+            .kill()
+            .and_then(|()| broker.wait())
+            .map(|_| ())
+            .map_err(|e| format!("cannot kill the broker: {e}"))
     }
 }
 
@@ -92,7 +96,8 @@ impl Setup {
         const MANY: u64 = 18_000;
         let mut found = Vec::new();
         for step in 0..MANY {
-            let port = FIRST + (seed.wrapping_mul(7_919) + u64::from(std::process::id()) * 31 + step) % MANY;
+            let port = FIRST
+                + (seed.wrapping_mul(7_919) + u64::from(std::process::id()) * 31 + step) % MANY;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port as u16));
             if TcpListener::bind(address).is_ok() {
                 found.push(address);
@@ -121,10 +126,22 @@ impl Setup {
                 command.env_remove(name);
             }
         }
-        command.env_remove("NOTIFY_SOCKET").envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command
+            .env_remove("NOTIFY_SOCKET")
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.arg("serve").arg("--data").arg(&self.data);
-        command.args(["--listen", &self.amqp.to_string(), "--http", &self.http.to_string()]);
-        command.args(["--openwire", &self.openwire.to_string(), "--stomp", &self.stomp.to_string()]);
+        command.args([
+            "--listen",
+            &self.amqp.to_string(),
+            "--http",
+            &self.http.to_string(),
+        ]);
+        command.args([
+            "--openwire",
+            &self.openwire.to_string(),
+            "--stomp",
+            &self.stomp.to_string(),
+        ]);
         command.args(["--shards", &self.shards.to_string()]);
         for setting in &self.settings {
             command.args(["--set", setting]);
@@ -134,8 +151,13 @@ impl Setup {
 
     /// Counts the files of large messages, excluding those in the attic.
     pub fn large_files(&self) -> u64 {
-        let Ok(entries) = std::fs::read_dir(self.data.join("large")) else { return 0 };
-        entries.filter_map(Result::ok).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file())).count() as u64
+        let Ok(entries) = std::fs::read_dir(self.data.join("large")) else {
+            return 0;
+        };
+        entries
+            .filter_map(Result::ok)
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
+            .count() as u64
     }
 
     /// Returns the path of the file with the clients' progress counters.
@@ -168,7 +190,11 @@ impl Broker {
     pub(super) fn await_ready(self, setup: &Setup) -> Result<Broker, String> {
         let mut broker = self;
         let mut line = String::new();
-        let stdout = broker.child.stdout.take().ok_or("the broker's output is not piped")?;
+        let stdout = broker
+            .child
+            .stdout
+            .take()
+            .ok_or("the broker's output is not piped")?;
         let _ = BufReader::new(stdout).read_line(&mut line);
         if line.starts_with("ready ") {
             broker.ready_ns = now_ns();
@@ -176,7 +202,10 @@ impl Broker {
         }
         let ended = broker.end();
         let log = tail(&setup.log());
-        Err(format!("the broker did not become ready ({}): {log}", ended.map_or_else(|e| e, |how| how.to_string())))
+        Err(format!(
+            "the broker did not become ready ({}): {log}",
+            ended.map_or_else(|e| e, |how| how.to_string())
+        ))
     }
 
     /// Starts the broker without waiting for it.
@@ -184,10 +213,19 @@ impl Broker {
         let log = File::options().create(true).append(true).open(setup.log());
         let log = log.map_err(|e| format!("cannot write {}: {e}", setup.log().display()))?;
         let mut command = setup.command();
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log);
         death.before_start(&mut command)?;
-        let child = command.spawn().map_err(|e| format!("cannot run {}: {e}", setup.bin.display()))?;
-        Ok(Broker { child, http: setup.http, ready_ns: 0 })
+        let child = command
+            .spawn()
+            .map_err(|e| format!("cannot run {}: {e}", setup.bin.display()))?;
+        Ok(Broker {
+            child,
+            http: setup.http,
+            ready_ns: 0,
+        })
     }
 
     pub(super) fn pid(&self) -> u32 {

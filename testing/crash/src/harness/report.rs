@@ -20,11 +20,17 @@ impl Verdict {
             ("starts killed".to_owned(), self.killed_starting),
             ("segments compacted, at least".to_owned(), self.compacted),
             ("checkpoints".to_owned(), self.checkpoints),
-            (format!("of these being written at a {word}"), self.checkpoints_under_way),
+            (
+                format!("of these being written at a {word}"),
+                self.checkpoints_under_way,
+            ),
             (format!("large files at {word}s"), self.large_files),
             ("transactions committed".to_owned(), self.committed),
             ("branches decided".to_owned(), self.decided),
-            (format!("{word}s amid the end of a transaction"), self.amid_decisions),
+            (
+                format!("{word}s amid the end of a transaction"),
+                self.amid_decisions,
+            ),
             (format!("{word}s with branches in doubt"), self.amid_doubt),
         ];
         let violations: u64 = self.violated.iter().map(|(_, count)| count).sum();
@@ -49,7 +55,8 @@ impl Verdict {
     /// # Errors
     /// The file cannot be written.
     pub fn write_report(&self, path: &Path) -> Result<(), String> {
-        std::fs::write(path, format!("{:#}\n", self.report())).map_err(|e| format!("{}: {e}", path.display()))
+        std::fs::write(path, format!("{:#}\n", self.report()))
+            .map_err(|e| format!("{}: {e}", path.display()))
     }
 }
 
@@ -60,17 +67,41 @@ mod tests {
 
     #[test]
     fn the_report_has_seeds_counts_faults_and_failures() {
-        let clean = Verdict { word: "kill", seed: 7, runs: 3, counted: 5, pauses: 4, ..Verdict::default() }.report();
-        assert_eq!((clean["seeds"].as_str(), clean["violations"].as_u64()), (Some("7–9"), Some(0)));
+        let clean = Verdict {
+            word: "kill",
+            seed: 7,
+            runs: 3,
+            counted: 5,
+            pauses: 4,
+            ..Verdict::default()
+        }
+        .report();
+        assert_eq!(
+            (clean["seeds"].as_str(), clean["violations"].as_u64()),
+            (Some("7–9"), Some(0))
+        );
         assert_eq!(clean["counts"][0], json!(["kills counted", 5]));
         assert_eq!(clean["faults"], json!([["pause", 4]]));
         assert_eq!(clean["found"], json!([]));
-        let disturbed = Verdict { hits: Some(Hits::default()), ..Verdict::default() }.report();
+        let disturbed = Verdict {
+            hits: Some(Hits::default()),
+            ..Verdict::default()
+        }
+        .report();
         assert_eq!(disturbed["faults"].as_array().map(Vec::len), Some(11));
         assert_eq!(disturbed["faults"][3], json!(["reset", 0]));
         let broken = vec!["it ended".to_owned()];
-        let broken = Verdict { runs: 1, broken, evidence: Some("it ended".into()), ..Verdict::default() }.report();
-        assert_eq!((broken["seeds"].as_str(), broken["violations"].as_u64()), (Some("0"), Some(1)));
+        let broken = Verdict {
+            runs: 1,
+            broken,
+            evidence: Some("it ended".into()),
+            ..Verdict::default()
+        }
+        .report();
+        assert_eq!(
+            (broken["seeds"].as_str(), broken["violations"].as_u64()),
+            (Some("0"), Some(1))
+        );
         assert_eq!(broken["found"], json!(["it ended"]));
     }
 }

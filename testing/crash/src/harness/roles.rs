@@ -2,7 +2,9 @@
 
 use super::options::ClientOptions;
 use packhorse_workload::Protocol;
-use packhorse_workload::client::{Consumer, In, Manager, Manner, Out, Producer, Queue, Role, Transactor, Use, Work};
+use packhorse_workload::client::{
+    Consumer, In, Manager, Manner, Out, Producer, Queue, Role, Transactor, Use, Work,
+};
 use packhorse_workload::draw::Draw;
 use packhorse_workload::matching::Matching;
 use packhorse_workload::message::{Habits, Press};
@@ -34,31 +36,73 @@ impl Kind {
     }
 
     pub(super) fn protocols(self) -> &'static [Protocol] {
-        if self == Kind::Manager { Protocol::XA } else { &Protocol::ALL }
+        if self == Kind::Manager {
+            Protocol::XA
+        } else {
+            &Protocol::ALL
+        }
     }
 }
 
 pub(super) fn press(run: u64, wall_offset_ms: i64) -> Press {
     let mut press = Press::default();
     (press.run, press.timing, press.wall_offset_ms) = (run, Timing::Drawn, Some(wall_offset_ms));
-    press.matching_by_queue = vec![("queue-2", Matching::Selective), ("queue-3", Matching::Neutral)];
+    press.matching_by_queue = vec![
+        ("queue-2", Matching::Selective),
+        ("queue-3", Matching::Neutral),
+    ];
     press
 }
 
 /// Returns the client's queues, each with whether its link is pre-settled.
 fn queues(options: &ClientOptions) -> impl Iterator<Item = (Queue, bool)> {
-    let all = options.queue.iter().map(|name| (name, false)).chain(options.once.iter().map(|name| (name, true)));
-    all.map(|(name, presettled)| (Queue { name: name.clone(), full: name.clone() }, presettled))
+    let all = options
+        .queue
+        .iter()
+        .map(|name| (name, false))
+        .chain(options.once.iter().map(|name| (name, true)));
+    all.map(|(name, presettled)| {
+        (
+            Queue {
+                name: name.clone(),
+                full: name.clone(),
+            },
+            presettled,
+        )
+    })
 }
 
-const HABITS: Habits = Habits { volatile: 10, priorities: 20, settled: 0, huge: u32::MAX, huge_percent: 4 };
+const HABITS: Habits = Habits {
+    volatile: 10,
+    priorities: 20,
+    settled: 0,
+    huge: u32::MAX,
+    huge_percent: 4,
+};
 
 pub(super) fn draw(kind: Kind, options: &ClientOptions, draw: &mut Draw) -> Role {
     let own = Draw::new(options.seed, 1);
     match kind {
-        Kind::Producer => Role::Produce(Producer::new(outs(options, draw), own, 100, 2_000, 3_000_000)),
-        Kind::Consumer => Role::Consume(Consumer::new(ins(options, draw), Use::Consume, own, 1_200_000)),
-        Kind::Transactor => Role::Transact(Box::new(Transactor::new(work(options), 0, own, UNLIMITED, 3_000))),
+        Kind::Producer => Role::Produce(Producer::new(
+            outs(options, draw),
+            own,
+            100,
+            2_000,
+            3_000_000,
+        )),
+        Kind::Consumer => Role::Consume(Consumer::new(
+            ins(options, draw),
+            Use::Consume,
+            own,
+            1_200_000,
+        )),
+        Kind::Transactor => Role::Transact(Box::new(Transactor::new(
+            work(options),
+            0,
+            own,
+            UNLIMITED,
+            3_000,
+        ))),
         Kind::Manager => {
             let mut manager = Manager::new(work(options), 0, own, UNLIMITED, 2_000, None);
             manager.postponed = 4;
@@ -69,7 +113,12 @@ pub(super) fn draw(kind: Kind, options: &ClientOptions, draw: &mut Draw) -> Role
 
 /// Returns a consumer that accepts everything in the client's queues.
 pub(super) fn final_consumer(options: &ClientOptions, draw: &mut Draw) -> Role {
-    let mut consumer = Consumer::new(ins(options, draw), Use::Consume, Draw::new(options.seed, 2), UNLIMITED);
+    let mut consumer = Consumer::new(
+        ins(options, draw),
+        Use::Consume,
+        Draw::new(options.seed, 2),
+        UNLIMITED,
+    );
     consumer.calm = true;
     Role::Consume(consumer)
 }
@@ -80,7 +129,17 @@ fn outs(options: &ClientOptions, draw: &mut Draw) -> Vec<Out> {
     let out = |(queue, presettled)| {
         if presettled {
             // Half of the messages are pre-settled. The window of one applies to the other half, and limits the rate.
-            return Out::new(queue, Habits { volatile: 0, settled: 50, huge: 0, ..HABITS }, 1, UNLIMITED);
+            return Out::new(
+                queue,
+                Habits {
+                    volatile: 0,
+                    settled: 50,
+                    huge: 0,
+                    ..HABITS
+                },
+                1,
+                UNLIMITED,
+            );
         }
         let out = Out::new(queue, HABITS, draw.range(48, 208) as usize, UNLIMITED);
         match options.protocol {
@@ -111,7 +170,20 @@ fn ins(options: &ClientOptions, draw: &mut Draw) -> Vec<In> {
 
 /// Returns the links of a transactional client, which receives from its first queue and sends to all.
 fn work(options: &ClientOptions) -> Work {
-    let manner = Manner { careful: false, presettled: false, credit: 12, hold: 4, hold_us: 5_000, accepts: 92 };
+    let manner = Manner {
+        careful: false,
+        presettled: false,
+        credit: 12,
+        hold: 4,
+        hold_us: 5_000,
+        accepts: 92,
+    };
     let outs = queues(options).map(|(queue, _)| Out::new(queue, HABITS, 100, 0));
-    Work::new(outs.collect(), queues(options).take(1).map(|(queue, _)| In::new(queue, Use::Consume, manner)).collect())
+    Work::new(
+        outs.collect(),
+        queues(options)
+            .take(1)
+            .map(|(queue, _)| In::new(queue, Use::Consume, manner))
+            .collect(),
+    )
 }

@@ -87,7 +87,12 @@ impl Outcome {
 
     /// Returns the violated invariants, each with its number of violations.
     pub fn violated(&self) -> Vec<(Invariant, u64)> {
-        let all = Invariant::ALL.iter().map(|&one| (one, self.report.as_ref().map_or(0, |report| report.count(one))));
+        let all = Invariant::ALL.iter().map(|&one| {
+            (
+                one,
+                self.report.as_ref().map_or(0, |report| report.count(one)),
+            )
+        });
         all.filter(|(_, count)| *count > 0).collect()
     }
 
@@ -98,8 +103,13 @@ impl Outcome {
 
     /// Describes the first failure.
     pub fn evidence(&self) -> Option<String> {
-        let violation = self.report.as_ref().and_then(|report| report.violations().first());
-        violation.map(ToString::to_string).or_else(|| self.broken.first().cloned())
+        let violation = self
+            .report
+            .as_ref()
+            .and_then(|report| report.violations().first());
+        violation
+            .map(ToString::to_string)
+            .or_else(|| self.broken.first().cloned())
     }
 }
 
@@ -132,16 +142,36 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     setup.settings.extend(plan.settings.iter().cloned());
     let config = setup.dir.join("packhorse.toml");
     fs::write(&config, ADDRESSES).map_err(|e| format!("{}: {e}", config.display()))?;
-    setup.environment.push(("PACKHORSE_CONFIG".into(), config.display().to_string()));
+    setup
+        .environment
+        .push(("PACKHORSE_CONFIG".into(), config.display().to_string()));
     let writer = HistoryWriter::begin(&dir.join("coordinator.jsonl"), "coordinator", plan.run)?;
     let canary = Canary::start(&setup.dir, plan.run)?;
-    let listeners: Vec<_> = (0..CLIENTS).map(|client| setup.address(plan.protocol(client))).collect();
-    let mut network = if plan.faults { Some(Network::open(&listeners)?) } else { None };
-    let to = |client: usize| network.as_ref().map_or(listeners[client], |network| network.door(client));
+    let listeners: Vec<_> = (0..CLIENTS)
+        .map(|client| setup.address(plan.protocol(client)))
+        .collect();
+    let mut network = if plan.faults {
+        Some(Network::open(&listeners)?)
+    } else {
+        None
+    };
+    let to = |client: usize| {
+        network
+            .as_ref()
+            .map_or(listeners[client], |network| network.door(client))
+    };
     let fleet = Fleet::start(plan, &setup, to)?;
     if let Some(network) = &mut network {
-        let names = (0..CLIENTS).map(|client| fleet.name(client).to_owned()).collect();
-        network.disturb(&dir, plan.run, plan.seed ^ 0x6e65_7477, names, &setup.flow())?;
+        let names = (0..CLIENTS)
+            .map(|client| fleet.name(client).to_owned())
+            .collect();
+        network.disturb(
+            &dir,
+            plan.run,
+            plan.seed ^ 0x6e65_7477,
+            names,
+            &setup.flow(),
+        )?;
     }
     let mut run = Run {
         plan,
@@ -154,24 +184,45 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
         random: Random::new(plan.seed ^ 0x6b69_6c6c),
         killed_at: Vec::new(),
         start_time: Duration::ZERO,
-        outcome: Outcome { seed: plan.seed, foreign: plan.foreign(), ..Outcome::default() },
+        outcome: Outcome {
+            seed: plan.seed,
+            foreign: plan.foreign(),
+            ..Outcome::default()
+        },
     };
     if let Err(broken) = run.work() {
         run.outcome.broken.push(broken);
     }
     run.calm()?;
     run.outcome.checkpoints = Checkpoints::read(&run.setup.data).newest;
-    let Run { fleet, canary, mut outcome, killed_at, setup, death, .. } = run;
+    let Run {
+        fleet,
+        canary,
+        mut outcome,
+        killed_at,
+        setup,
+        death,
+        ..
+    } = run;
     // Kill any clients that are still running, so that their histories no longer change.
     drop(fleet);
     outcome.stalls = canary.end()?;
     let log = fs::read(setup.log()).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
-    let emptied = |line: &str| line.split_once("compaction emptied ")?.1.split(' ').next()?.parse::<u64>().ok();
+    let emptied = |line: &str| {
+        line.split_once("compaction emptied ")?
+            .1
+            .split(' ')
+            .next()?
+            .parse::<u64>()
+            .ok()
+    };
     outcome.compacted = log.lines().filter_map(emptied).sum();
     let bad = |line: &&str| line.contains(" ERROR ") || line.contains("assertion failed");
     if let Some(line) = log.lines().filter(bad).find(|line| !death.explains(line)) {
-        outcome.broken.push(format!("the broker's log says: {line}"));
+        outcome
+            .broken
+            .push(format!("the broker's log says: {line}"));
     }
     judge(&mut outcome, &histories(&dir)?, &killed_at)?;
     outcome.took = begin.elapsed();
@@ -182,13 +233,21 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
 fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<(), String> {
     outcome.tally = Tally::of(files.iter().map(PathBuf::as_path), killed_at)?;
     let sources = files.iter().map(|path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         File::open(path).map(|file| (name, BufReader::with_capacity(1 << 16, file)))
     });
-    let sources = sources.collect::<Result<Vec<_>, _>>().map_err(|e| format!("cannot read a history: {e}"))?;
+    let sources = sources
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|e| format!("cannot read a history: {e}"))?;
     match check_files(sources, &Options::default()) {
         Ok(report) => outcome.report = Some(report),
-        Err(error) => outcome.broken.push(format!("the histories cannot be judged: {error}")),
+        Err(error) => outcome
+            .broken
+            .push(format!("the histories cannot be judged: {error}")),
     }
     Ok(())
 }
@@ -196,10 +255,15 @@ fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<
 impl Run<'_> {
     fn work(&mut self) -> Result<(), Broken> {
         let delivery_limit = self.plan.delivery_limit;
-        self.writer.record(&Event::Policy { delivery_limit, client_limit: CLIENT_LIMIT, reasons: "" })?;
+        self.writer.record(&Event::Policy {
+            delivery_limit,
+            client_limit: CLIENT_LIMIT,
+            reasons: "",
+        })?;
         let mut broker = self.start()?;
         let topics = TopicLoad::start(self.setup.amqp, self.open_history("topics")?);
-        let expiry = ExpiryWatch::start(self.setup.amqp, self.plan.run, self.open_history("expiry")?);
+        let expiry =
+            ExpiryWatch::start(self.setup.amqp, self.plan.run, self.open_history("expiry")?);
         let kills = self.plan.kills;
         while (self.killed_at.len() as u32) < kills {
             self.run_under_load(&mut broker)?;
@@ -231,7 +295,11 @@ impl Run<'_> {
     }
 
     fn open_history(&self, name: &str) -> Result<HistoryWriter, Broken> {
-        HistoryWriter::begin(&self.setup.dir.join("history").join(format!("{name}.jsonl")), name, self.plan.run)
+        HistoryWriter::begin(
+            &self.setup.dir.join("history").join(format!("{name}.jsonl")),
+            name,
+            self.plan.run,
+        )
     }
 
     fn record_change(&mut self, change: BrokerChange) -> Result<(), Broken> {
@@ -254,7 +322,12 @@ impl Run<'_> {
             self.start_time = begin.elapsed();
         }
         self.canary.follow(broker.pid());
-        self.writer.put(broker.ready_ns, &Event::Broker { change: BrokerChange::Start })?;
+        self.writer.put(
+            broker.ready_ns,
+            &Event::Broker {
+                change: BrokerChange::Start,
+            },
+        )?;
         self.writer.flush()?;
         Ok(broker)
     }
@@ -274,7 +347,10 @@ impl Run<'_> {
             }
             self.check_running(broker)?;
             if Instant::now() > until {
-                return Err(format!("not enough in flight after {} s: {sums:?}", TIMEOUT.as_secs()));
+                return Err(format!(
+                    "not enough in flight after {} s: {sums:?}",
+                    TIMEOUT.as_secs()
+                ));
             }
             pause(Duration::from_millis(2));
         }
@@ -299,9 +375,14 @@ impl Run<'_> {
     }
 
     fn check_running(&mut self, broker: &mut Broker) -> Result<(), Broken> {
-        let Some(status) = broker.ended() else { return Ok(()) };
+        let Some(status) = broker.ended() else {
+            return Ok(());
+        };
         self.record_change(BrokerChange::Exit(status.code()))?;
-        Err(format!("the broker ended by itself ({status}): {}", tail(&self.setup.log())))
+        Err(format!(
+            "the broker ended by itself ({status}): {}",
+            tail(&self.setup.log())
+        ))
     }
 
     fn pause_random_process(&mut self, broker: &Broker) -> Result<(), Broken> {
@@ -309,8 +390,16 @@ impl Run<'_> {
         let which = self.random.below(self.fleet.count() * 2);
         let time = Duration::from_millis(10 + self.random.number() % 250);
         // The broker is chosen as often as all clients together.
-        let target = if which < self.fleet.count() { self.fleet.name(which).to_owned() } else { "broker".to_owned() };
-        let fault = |start| Event::Fault { kind: "pause", target: &target, start };
+        let target = if which < self.fleet.count() {
+            self.fleet.name(which).to_owned()
+        } else {
+            "broker".to_owned()
+        };
+        let fault = |start| Event::Fault {
+            kind: "pause",
+            target: &target,
+            start,
+        };
         let signal = |signal| match which < self.fleet.count() {
             true => self.fleet.signal(which, signal),
             false => broker.signal(signal),
@@ -327,7 +416,8 @@ impl Run<'_> {
         self.killed_at.push(now_ns());
         broker.kill(self.death)?;
         self.record_exit()?;
-        self.outcome.checkpoints_under_way += u64::from(Checkpoints::read(&self.setup.data).under_way);
+        self.outcome.checkpoints_under_way +=
+            u64::from(Checkpoints::read(&self.setup.data).under_way);
         self.outcome.large_files += self.setup.large_files();
         Ok(())
     }
@@ -360,9 +450,15 @@ impl Run<'_> {
     /// Lets a backlog build up, and then restarts the broker eight or more times with little work in between.
     fn restart_repeatedly(&mut self, mut broker: Broker) -> Result<Broker, Broken> {
         let consumers = PRODUCERS..PRODUCERS + CONSUMERS;
-        let fault = |start| Event::Fault { kind: "pause", target: "consumers", start };
+        let fault = |start| Event::Fault {
+            kind: "pause",
+            target: "consumers",
+            start,
+        };
         self.writer.record(&fault(true))?;
-        consumers.clone().for_each(|consumer| self.fleet.signal(consumer, Signal::STOP));
+        consumers
+            .clone()
+            .for_each(|consumer| self.fleet.signal(consumer, Signal::STOP));
         pause(Duration::from_millis(300));
         consumers.for_each(|consumer| self.fleet.signal(consumer, Signal::CONT));
         self.writer.record(&fault(false))?;
@@ -384,7 +480,10 @@ impl Run<'_> {
         if status.success() {
             return Ok(());
         }
-        Err(format!("a stop in order ended with {status}: {}", tail(&self.setup.log())))
+        Err(format!(
+            "a stop in order ended with {status}: {}",
+            tail(&self.setup.log())
+        ))
     }
 
     /// Stops the network faults, so that no data is left in transit on old connections.
@@ -410,13 +509,18 @@ impl Run<'_> {
         for name in self.plan.all_queues() {
             loop {
                 let at = now_ns();
-                let depth = broker.queue(name)?.map_or(Some(0), |queue| queue["depth"].as_u64());
+                let depth = broker
+                    .queue(name)?
+                    .map_or(Some(0), |queue| queue["depth"].as_u64());
                 if depth == Some(0) {
                     self.writer.put(at, &Event::Drained { queue: name })?;
                     break;
                 }
                 if Instant::now() > until {
-                    return Err(format!("{name} still holds {depth:?} messages after {} s", TIMEOUT.as_secs()));
+                    return Err(format!(
+                        "{name} still holds {depth:?} messages after {} s",
+                        TIMEOUT.as_secs()
+                    ));
                 }
                 pause(Duration::from_millis(2));
             }
@@ -424,18 +528,40 @@ impl Run<'_> {
         self.writer.flush()?;
         self.fleet.end_consumers(TIMEOUT)?;
         let (to, run) = (self.setup.amqp, self.plan.run);
-        let dead = dead_letters::read(dead_letters::NAME, to, broker, run, &mut self.writer, TIMEOUT)?;
-        dead_letters::read(dead_letters::EXPIRY, to, broker, run, &mut self.writer, TIMEOUT)?;
+        let dead = dead_letters::read(
+            dead_letters::NAME,
+            to,
+            broker,
+            run,
+            &mut self.writer,
+            TIMEOUT,
+        )?;
+        dead_letters::read(
+            dead_letters::EXPIRY,
+            to,
+            broker,
+            run,
+            &mut self.writer,
+            TIMEOUT,
+        )?;
         self.outcome.dead_letters = dead.len() as u64;
         // Consumers reject messages and fail deliveries. Nothing else in a run justifies a dead letter.
-        if let Some(letter) = dead.iter().find(|letter| !["rejected", "delivery-limit"].contains(&&*letter.reason)) {
-            self.outcome.broken.push(format!("a healthy message was dead-lettered: {letter:?}"));
+        if let Some(letter) = dead
+            .iter()
+            .find(|letter| !["rejected", "delivery-limit"].contains(&&*letter.reason))
+        {
+            self.outcome
+                .broken
+                .push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
         self.record_idle_counters(broker)?;
         let until = Instant::now() + TIMEOUT;
         while self.setup.large_files() > 0 {
             if Instant::now() > until {
-                return Err(format!("{} files of large messages are left behind", self.setup.large_files()));
+                return Err(format!(
+                    "{} files of large messages are left behind",
+                    self.setup.large_files()
+                ));
             }
             pause(Duration::from_millis(5));
         }
@@ -449,7 +575,9 @@ impl Run<'_> {
             let mut before = None;
             loop {
                 let at = now_ns();
-                let Some(queue) = broker.queue(name)? else { break };
+                let Some(queue) = broker.queue(name)? else {
+                    break;
+                };
                 let count = |key: &str| queue[key].as_i64();
                 let counters = Counters {
                     quiet: true,
@@ -461,15 +589,28 @@ impl Run<'_> {
                     dead_lettered: count("dead_lettered_total"),
                 };
                 // The broker may still be moving dead letters although the clients are idle.
-                let still = [count("scheduled"), count("moving"), count("staged"), count("removing")]
-                    .iter()
-                    .all(|n| n.unwrap_or(0) == 0);
+                let still = [
+                    count("scheduled"),
+                    count("moving"),
+                    count("staged"),
+                    count("removing"),
+                ]
+                .iter()
+                .all(|n| n.unwrap_or(0) == 0);
                 if still && before == Some(counters) {
-                    self.writer.put(at, &Event::Counters { queue: name, counters })?;
+                    self.writer.put(
+                        at,
+                        &Event::Counters {
+                            queue: name,
+                            counters,
+                        },
+                    )?;
                     break;
                 }
                 if Instant::now() > until {
-                    return Err(format!("the counters of {name} do not come to rest: {queue}"));
+                    return Err(format!(
+                        "the counters of {name} do not come to rest: {queue}"
+                    ));
                 }
                 before = Some(counters);
                 pause(Duration::from_millis(1));

@@ -24,7 +24,12 @@ fn read_clock(around: &mut Around<'_>) {
 impl Socket {
     /// Returns whether the connection was made.
     pub(crate) fn connect(&mut self, to: SocketAddr) -> bool {
-        let configure = |stream: TcpStream| stream.set_nodelay(true).and(stream.set_nonblocking(true)).map(|()| stream);
+        let configure = |stream: TcpStream| {
+            stream
+                .set_nodelay(true)
+                .and(stream.set_nonblocking(true))
+                .map(|()| stream)
+        };
         self.stream = TcpStream::connect(to).and_then(configure).ok();
         self.input.resize(BUFFER_BYTES, 0);
         self.stream.is_some()
@@ -34,16 +39,29 @@ impl Socket {
     pub(crate) fn interest(&self, person: &Person, now_us: u64) -> Option<PollFd<'_>> {
         let mut events = PollFlags::empty();
         events.set(PollFlags::IN, person.asleep_until <= now_us);
-        events.set(PollFlags::OUT, !self.output.is_empty() || person.has_output());
+        events.set(
+            PollFlags::OUT,
+            !self.output.is_empty() || person.has_output(),
+        );
         Some(PollFd::new(self.stream.as_ref()?, events))
     }
 
     /// Passes all available input to the client. Then lets it act at a time at which no input was left, which is what a
     /// tick in the history means.
-    pub(crate) fn read_and_act(&mut self, person: &mut Person, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(crate) fn read_and_act(
+        &mut self,
+        person: &mut Person,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         loop {
             read_clock(around);
-            let Some(stream) = self.stream.as_mut().filter(|_| person.asleep_until <= around.now_us) else { break };
+            let Some(stream) = self
+                .stream
+                .as_mut()
+                .filter(|_| person.asleep_until <= around.now_us)
+            else {
+                break;
+            };
             match stream.read(&mut self.input) {
                 Ok(0) => return Err("the broker has closed the socket".into()),
                 Ok(length) => {
@@ -60,14 +78,18 @@ impl Socket {
 
     /// Writes the client's output. Returns false if the socket must be closed.
     pub(crate) fn write(&mut self, person: &mut Person) -> bool {
-        let Some(stream) = &mut self.stream else { return true };
+        let Some(stream) = &mut self.stream else {
+            return true;
+        };
         if self.output.is_empty() {
             person.take_output(&mut self.output, BUFFER_BYTES);
         }
         if !self.output.is_empty() {
             match stream.write(&self.output) {
                 Ok(length) => drop(self.output.drain(..length)),
-                Err(error) => return matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
+                Err(error) => {
+                    return matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted);
+                }
             }
         }
         !(self.output.is_empty() && person.wants_close())

@@ -94,10 +94,16 @@ impl Transactions {
     /// Applies an event if it concerns transactions. Returns the number of persistent messages that it confirms.
     fn take(&mut self, event: &Event<'_>, tally: &mut Tally) -> u64 {
         match *event {
-            Event::TxBegin { tx, xid: Some(xid), .. } => {
+            Event::TxBegin {
+                tx, xid: Some(xid), ..
+            } => {
                 self.branches.insert(xid.to_owned(), tx);
             }
-            Event::Send { persistent: true, tx: Some(tx), .. } => *self.sent.entry(tx).or_default() += 1,
+            Event::Send {
+                persistent: true,
+                tx: Some(tx),
+                ..
+            } => *self.sent.entry(tx).or_default() += 1,
             Event::CommitSent { tx } => {
                 self.committing.insert(tx);
             }
@@ -113,16 +119,28 @@ impl Transactions {
                 tally.committed += 1;
                 return self.sent.remove(&tx).unwrap_or(0);
             }
-            Event::Xa { verb: XaVerb::Prepare | XaVerb::Commit | XaVerb::Rollback, xid, code: None } => {
+            Event::Xa {
+                verb: XaVerb::Prepare | XaVerb::Commit | XaVerb::Rollback,
+                xid,
+                code: None,
+            } => {
                 self.asked.insert(xid.to_owned());
             }
-            Event::Xa { verb: XaVerb::Prepare, xid, code: Some(code) } => {
+            Event::Xa {
+                verb: XaVerb::Prepare,
+                xid,
+                code: Some(code),
+            } => {
                 self.asked.remove(xid);
                 if code == 0 {
                     self.in_doubt.insert(xid.to_owned());
                 }
             }
-            Event::Xa { verb: verb @ (XaVerb::Commit | XaVerb::Rollback), xid, code: Some(code) } => {
+            Event::Xa {
+                verb: verb @ (XaVerb::Commit | XaVerb::Rollback),
+                xid,
+                code: Some(code),
+            } => {
                 self.asked.remove(xid);
                 if code == 0 {
                     self.in_doubt.remove(xid);
@@ -148,26 +166,46 @@ impl Transactions {
 
 impl Tally {
     /// Computes the statistics from history files. `kills` are the times of the kills, in ascending order.
-    pub fn of<'a>(files: impl IntoIterator<Item = &'a Path>, kills: &[u64]) -> Result<Tally, String> {
-        let mut tally = Tally { kills: vec![InFlight::default(); kills.len()], ..Tally::default() };
+    pub fn of<'a>(
+        files: impl IntoIterator<Item = &'a Path>,
+        kills: &[u64],
+    ) -> Result<Tally, String> {
+        let mut tally = Tally {
+            kills: vec![InFlight::default(); kills.len()],
+            ..Tally::default()
+        };
         for path in files {
             let name = path.display().to_string();
             let file = File::open(path).map_err(|e| format!("{name}: {e}"))?;
-            tally.add(name, BufReader::with_capacity(1 << 16, file), kills).map_err(|e| e.to_string())?;
+            tally
+                .add(name, BufReader::with_capacity(1 << 16, file), kills)
+                .map_err(|e| e.to_string())?;
         }
         Ok(tally)
     }
 
-    fn add(&mut self, name: String, reader: impl std::io::BufRead, kills: &[u64]) -> Result<(), HistoryError> {
-        let Some(mut source) = Source::open(name, reader)? else { return Ok(()) };
+    fn add(
+        &mut self,
+        name: String,
+        reader: impl std::io::BufRead,
+        kills: &[u64],
+    ) -> Result<(), HistoryError> {
+        let Some(mut source) = Source::open(name, reader)? else {
+            return Ok(());
+        };
         let mut senders: BTreeMap<u32, Sender> = BTreeMap::new();
         let mut receivers: BTreeMap<u32, Receiver> = BTreeMap::new();
         let mut transactions = Transactions::default();
         let mut next = 0;
         while source.advance()? {
             while next < kills.len() && source.at_ns() > kills[next] {
-                senders.values_mut().filter(|one| one.open > 0).for_each(|one| one.at_kills.push((next, one.open)));
-                let receivers = receivers.values_mut().filter(|one| one.open + one.asked > 0);
+                senders
+                    .values_mut()
+                    .filter(|one| one.open > 0)
+                    .for_each(|one| one.at_kills.push((next, one.open)));
+                let receivers = receivers
+                    .values_mut()
+                    .filter(|one| one.open + one.asked > 0);
                 receivers.for_each(|one| one.at_kills.push((next, one.open, one.asked)));
                 transactions.at_kill(next);
                 next += 1;
@@ -175,7 +213,13 @@ impl Tally {
             let event = source.event()?;
             self.confirmed_persistent += transactions.take(&event, self);
             match event {
-                Event::Send { message, persistent, queue, tx, .. } => {
+                Event::Send {
+                    message,
+                    persistent,
+                    queue,
+                    tx,
+                    ..
+                } => {
                     let sender = senders.entry(message.producer).or_default();
                     // Pre-settled messages never get an answer, and those of a transaction count with its commit.
                     sender.open += u64::from(queue != ONCE && tx.is_none());
@@ -187,21 +231,33 @@ impl Tally {
                     let sender = senders.entry(message.producer).or_default();
                     sender.answer(message.sequence);
                     sender.answered = true;
-                    self.confirmed_persistent += u64::from(!sender.volatile.remove(&message.sequence));
+                    self.confirmed_persistent +=
+                        u64::from(!sender.volatile.remove(&message.sequence));
                 }
                 Event::SentRejected { message, .. } => {
-                    senders.entry(message.producer).or_default().answer(message.sequence);
+                    senders
+                        .entry(message.producer)
+                        .or_default()
+                        .answer(message.sequence);
                 }
                 Event::SentUnknown { message } => {
                     let sender = senders.entry(message.producer).or_default();
                     sender.answer(message.sequence);
                     sender.lost.insert(message.sequence);
                 }
-                Event::Recv { consumer, redelivered, .. } => {
+                Event::Recv {
+                    consumer,
+                    redelivered,
+                    ..
+                } => {
                     receivers.entry(consumer).or_default().open += 1;
                     self.redelivered += u64::from(redelivered);
                 }
-                Event::Ack { consumer, confirmed, .. } => {
+                Event::Ack {
+                    consumer,
+                    confirmed,
+                    ..
+                } => {
                     let receiver = receivers.entry(consumer).or_default();
                     if confirmed {
                         receiver.asked = receiver.asked.saturating_sub(1);
@@ -211,7 +267,9 @@ impl Tally {
                         receiver.asked += 1;
                     }
                 }
-                Event::Release { consumer, .. } | Event::Reject { consumer, .. } | Event::Modified { consumer, .. } => {
+                Event::Release { consumer, .. }
+                | Event::Reject { consumer, .. }
+                | Event::Modified { consumer, .. } => {
                     let receiver = receivers.entry(consumer).or_default();
                     receiver.open = receiver.open.saturating_sub(1);
                 }
@@ -223,7 +281,10 @@ impl Tally {
             }
         }
         for sender in senders.into_values().filter(|sender| sender.answered) {
-            sender.at_kills.iter().for_each(|(kill, open)| self.kills[*kill].unconfirmed += open);
+            sender
+                .at_kills
+                .iter()
+                .for_each(|(kill, open)| self.kills[*kill].unconfirmed += open);
         }
         for (kill, deciding, in_doubt) in transactions.at_kills {
             self.kills[kill].deciding += deciding;
@@ -244,15 +305,27 @@ mod tests {
     use packhorse_history::{Header, JsonlWriter, MessageId};
 
     fn history(events: &[(u64, Event<'_>)]) -> Vec<u8> {
-        let header =
-            Header { run: 1, process: "p".into(), pid: 1, incarnation: 0, clock: "c".into(), mono_ns: 0, wall_ns: 0 };
+        let header = Header {
+            run: 1,
+            process: "p".into(),
+            pid: 1,
+            incarnation: 0,
+            clock: "c".into(),
+            mono_ns: 0,
+            wall_ns: 0,
+        };
         let mut writer = JsonlWriter::new(Vec::new(), &header).unwrap();
-        events.iter().for_each(|(at, event)| writer.put(*at, event).unwrap());
+        events
+            .iter()
+            .for_each(|(at, event)| writer.put(*at, event).unwrap());
         writer.into_inner().unwrap()
     }
 
     fn tally(events: &[(u64, Event<'_>)], kills: &[u64]) -> Tally {
-        let mut tally = Tally { kills: vec![InFlight::default(); kills.len()], ..Tally::default() };
+        let mut tally = Tally {
+            kills: vec![InFlight::default(); kills.len()],
+            ..Tally::default()
+        };
         tally.add("p".into(), &history(events)[..], kills).unwrap();
         tally
     }
@@ -260,7 +333,17 @@ mod tests {
     fn send(producer: u32, sequence: u64, persistent: bool) -> Event<'static> {
         let message = MessageId::new(producer, sequence);
         let (queue, size_bytes, crc) = ("q", 16, 0);
-        Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms: 0, delay_ms: 0, priority: 4, tx: None }
+        Event::Send {
+            message,
+            queue,
+            size_bytes,
+            crc,
+            persistent,
+            ttl_ms: 0,
+            delay_ms: 0,
+            priority: 4,
+            tx: None,
+        }
     }
 
     #[test]
@@ -311,8 +394,22 @@ mod tests {
             (20, ack(1, 0, false)),
             (20, ack(2, 2, false)),
             (30, ack(1, 0, true)),
-            (40, Event::Release { message: MessageId::new(1, 1), consumer: 1, tx: None }),
-            (50, Event::Detach { consumer: 2, orderly: false, confirmed: false }),
+            (
+                40,
+                Event::Release {
+                    message: MessageId::new(1, 1),
+                    consumer: 1,
+                    tx: None,
+                },
+            ),
+            (
+                50,
+                Event::Detach {
+                    consumer: 2,
+                    orderly: false,
+                    confirmed: false,
+                },
+            ),
             (60, Event::Tick),
         ];
         let tally = tally(&events, &[15, 25, 35, 45, 55]);
@@ -323,11 +420,31 @@ mod tests {
 
     #[test]
     fn transactions_are_in_flight_from_request_to_reply_and_in_doubt_until_decided() {
-        let xa = |verb, code| Event::Xa { verb, xid: "1:aa:bb", code };
-        let begin = |tx, xid| Event::TxBegin { tx, xid, broker: None };
-        let Event::Send { message, queue, size_bytes, crc, .. } = send(1, 0, true) else { unreachable!() };
+        let xa = |verb, code| Event::Xa {
+            verb,
+            xid: "1:aa:bb",
+            code,
+        };
+        let begin = |tx, xid| Event::TxBegin {
+            tx,
+            xid,
+            broker: None,
+        };
+        let Event::Send {
+            message,
+            queue,
+            size_bytes,
+            crc,
+            ..
+        } = send(1, 0, true)
+        else {
+            unreachable!()
+        };
         let sent = |sequence, persistent, tx| Event::Send {
-            message: MessageId { sequence, ..message },
+            message: MessageId {
+                sequence,
+                ..message
+            },
             queue,
             size_bytes,
             crc,
@@ -337,7 +454,11 @@ mod tests {
             priority: 4,
             tx: Some(tx),
         };
-        let gone = Event::Detach { consumer: 1, orderly: false, confirmed: false };
+        let gone = Event::Detach {
+            consumer: 1,
+            orderly: false,
+            confirmed: false,
+        };
         let events = [
             (10, begin(1, None)),
             (11, sent(0, true, 1)),
@@ -359,14 +480,40 @@ mod tests {
             (130, Event::Tick),
         ];
         let tally = tally(&events, &[15, 25, 35, 65, 75, 85, 95, 105]);
-        let seen: Vec<(u64, u64)> = tally.kills.iter().map(|kill| (kill.deciding, kill.in_doubt)).collect();
-        assert_eq!(seen, [(0, 0), (1, 0), (0, 0), (1, 0), (0, 1), (1, 0), (0, 1), (0, 0)]);
-        assert_eq!((tally.confirmed_persistent, tally.committed, tally.decided), (2, 1, 1));
+        let seen: Vec<(u64, u64)> = tally
+            .kills
+            .iter()
+            .map(|kill| (kill.deciding, kill.in_doubt))
+            .collect();
+        assert_eq!(
+            seen,
+            [
+                (0, 0),
+                (1, 0),
+                (0, 0),
+                (1, 0),
+                (0, 1),
+                (1, 0),
+                (0, 1),
+                (0, 0)
+            ]
+        );
+        assert_eq!(
+            (tally.confirmed_persistent, tally.committed, tally.decided),
+            (2, 1, 1)
+        );
     }
 
     #[test]
     fn a_kill_counts_from_two_hundred_on_both_sides() {
-        let at = |unconfirmed, unacknowledged| InFlight { unconfirmed, unacknowledged, ..InFlight::default() }.counts();
+        let at = |unconfirmed, unacknowledged| {
+            InFlight {
+                unconfirmed,
+                unacknowledged,
+                ..InFlight::default()
+            }
+            .counts()
+        };
         assert!(at(200, 200) && !at(199, 5_000) && !at(5_000, 199));
     }
 }

@@ -4,7 +4,9 @@ use super::client::RETRY;
 use super::clock::now_ns;
 use super::history::HistoryWriter;
 use crate::client;
-use packhorse_client::{AckMode, Connection, Consumer, Error, Message, Producer, Session, Subscription};
+use packhorse_client::{
+    AckMode, Connection, Consumer, Error, Message, Producer, Session, Subscription,
+};
 use packhorse_history::{Event, FanOut, MessageId};
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -15,7 +17,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The address of each durable subscription, and whether it has a selector. The last one lags behind.
-const SUBSCRIPTIONS: [(&str, bool); 3] = [("prices.eu", false), ("prices.eu", true), ("prices.*", false)];
+const SUBSCRIPTIONS: [(&str, bool); 3] = [
+    ("prices.eu", false),
+    ("prices.eu", true),
+    ("prices.*", false),
+];
 
 const TOPIC: &str = "prices.eu";
 
@@ -42,15 +48,27 @@ pub(super) struct TopicLoad {
 impl TopicLoad {
     pub(super) fn start(to: SocketAddr, writer: HistoryWriter) -> TopicLoad {
         let stop = Stop::default();
-        let worker =
-            Worker { to, stop: stop.0.clone(), oracle: FanOut::default(), links: 0, writer, history_error: None };
-        TopicLoad { stop, thread: std::thread::spawn(|| client::block_on(worker.run())) }
+        let worker = Worker {
+            to,
+            stop: stop.0.clone(),
+            oracle: FanOut::default(),
+            links: 0,
+            writer,
+            history_error: None,
+        };
+        TopicLoad {
+            stop,
+            thread: std::thread::spawn(|| client::block_on(worker.run())),
+        }
     }
 
     /// Drains the subscriptions of a running broker. Returns any violations as an error.
     pub(super) fn finish(self) -> Result<(), String> {
         drop(self.stop);
-        let oracle = self.thread.join().map_err(|_| "the topic workload panicked")??;
+        let oracle = self
+            .thread
+            .join()
+            .map_err(|_| "the topic workload panicked")??;
         match &oracle.violations()[..] {
             [] => Ok(()),
             violations => Err(format!("topic: {}", violations.join("; "))),
@@ -76,11 +94,17 @@ impl Worker {
             let is_last = self.stop.load(Ordering::Relaxed);
             match timeout(CONNECTION_TIME, self.connect()).await {
                 Ok(Ok(())) => {
-                    (0..SUBSCRIPTIONS.len()).for_each(|index| self.record(&Event::Drained { queue: &name(index) }));
+                    (0..SUBSCRIPTIONS.len()).for_each(|index| {
+                        self.record(&Event::Drained {
+                            queue: &name(index),
+                        })
+                    });
                     self.writer.record(&Event::End)?;
                     return self.history_error.map_or(Ok(self.oracle), Err);
                 }
-                failure if is_last => return Err(format!("the subscriptions cannot be drained: {failure:?}")),
+                failure if is_last => {
+                    return Err(format!("the subscriptions cannot be drained: {failure:?}"));
+                }
                 _ => sleep(RETRY).await,
             }
         }
@@ -88,7 +112,9 @@ impl Worker {
 
     async fn connect(&mut self) -> Result<(), Error> {
         let connection = client::options(self.to, "topics").connect().await?;
-        self.work(&connection).await.inspect_err(|_| connection.abort())?;
+        self.work(&connection)
+            .await
+            .inspect_err(|_| connection.abort())?;
         connection.close().await
     }
 
@@ -96,14 +122,31 @@ impl Worker {
         let mut consumers = Vec::new();
         for (index, (address, is_selective)) in SUBSCRIPTIONS.into_iter().enumerate() {
             let options = client::exact_credit().subscription(Subscription::durable(name(index)));
-            let options = if is_selective { options.selector(FanOut::SELECTOR) } else { options };
+            let options = if is_selective {
+                options.selector(FanOut::SELECTOR)
+            } else {
+                options
+            };
             consumers.push(client::consumer(connection, address, options).await?);
-            let priority = if is_selective { FanOut::SELECTED_PRIORITY } else { 0 };
-            self.record(&Event::Subscribed { queue: &name(index), topic: TOPIC, priority });
+            let priority = if is_selective {
+                FanOut::SELECTED_PRIORITY
+            } else {
+                0
+            };
+            self.record(&Event::Subscribed {
+                queue: &name(index),
+                topic: TOPIC,
+                priority,
+            });
         }
-        let (plain, transacted) = (connection.session().await?, connection.session_with(AckMode::Transacted).await?);
-        let (direct, staged) =
-            (plain.producer("topic://prices.eu").await?, transacted.producer("topic://prices.eu").await?);
+        let (plain, transacted) = (
+            connection.session().await?,
+            connection.session_with(AckMode::Transacted).await?,
+        );
+        let (direct, staged) = (
+            plain.producer("topic://prices.eu").await?,
+            transacted.producer("topic://prices.eu").await?,
+        );
         self.links += 1;
         for round in 0u64.. {
             let is_last = self.stop.load(Ordering::Relaxed);
@@ -123,12 +166,21 @@ impl Worker {
 
     async fn publish(&mut self, producer: &Producer) -> Result<(), Error> {
         let numbers: Vec<_> = (0..BURST).map(|_| self.send(1).start).collect();
-        producer.send_all(numbers.iter().copied().map(message)).await?;
-        numbers.into_iter().for_each(|number| self.answer(number..number + 1, true));
+        producer
+            .send_all(numbers.iter().copied().map(message))
+            .await?;
+        numbers
+            .into_iter()
+            .for_each(|number| self.answer(number..number + 1, true));
         Ok(())
     }
 
-    async fn transact(&mut self, session: &Session, producer: &Producer, commits: bool) -> Result<(), Error> {
+    async fn transact(
+        &mut self,
+        session: &Session,
+        producer: &Producer,
+        commits: bool,
+    ) -> Result<(), Error> {
         let numbers = self.send(BURST);
         producer.send_all(numbers.clone().map(message)).await?;
         if commits {
@@ -143,8 +195,12 @@ impl Worker {
     async fn consume(&mut self, index: usize, consumer: &Consumer) -> Result<usize, Error> {
         let deliveries = client::fetch(consumer, 1_000).await?;
         for delivery in &deliveries {
-            self.oracle.receive(index, delivery.body(), delivery.is_redelivered());
-            self.record(&Event::Copy { message: id(FanOut::number(delivery.body())), queue: &name(index) });
+            self.oracle
+                .receive(index, delivery.body(), delivery.is_redelivered());
+            self.record(&Event::Copy {
+                message: id(FanOut::number(delivery.body())),
+                queue: &name(index),
+            });
             delivery.ack()?;
         }
         Ok(deliveries.len())
@@ -154,14 +210,22 @@ impl Worker {
     fn send(&mut self, count: u64) -> Range<u64> {
         let numbers = self.oracle.send(self.links, count);
         for number in numbers.clone() {
-            self.record(&Event::Publish { message: id(number), topic: TOPIC, priority: FanOut::priority(number) });
+            self.record(&Event::Publish {
+                message: id(number),
+                topic: TOPIC,
+                priority: FanOut::priority(number),
+            });
         }
         numbers
     }
 
     fn answer(&mut self, numbers: Range<u64>, is_stored: bool) {
         self.oracle.answer(numbers.start, is_stored);
-        numbers.filter(|_| is_stored).for_each(|number| self.record(&Event::Published { message: id(number) }));
+        numbers.filter(|_| is_stored).for_each(|number| {
+            self.record(&Event::Published {
+                message: id(number),
+            })
+        });
     }
 
     /// This thread is never killed, so its events need no flush.

@@ -66,7 +66,9 @@ struct Campaign {
 /// If a broker ends by itself, or messages are stuck.
 pub fn run(dir: &Path, plan: Plan) -> Figures {
     let mut campaign = Campaign::start(dir, plan);
-    let share = plan.messages.div_ceil(plan.kills * (campaign.producers.len() as u64 - 1));
+    let share = plan
+        .messages
+        .div_ceil(plan.kills * (campaign.producers.len() as u64 - 1));
     for _ in 0..plan.kills {
         campaign.round(share as usize);
         if plan.topology == Topology::Cluster && campaign.random.below(3) == 0 {
@@ -80,13 +82,33 @@ pub fn run(dir: &Path, plan: Plan) -> Figures {
 fn start_nodes(dir: &Path, plan: Plan) -> Vec<Node> {
     let mut nodes = Vec::new();
     for index in 0..plan.nodes {
-        let node = Node::new(dir, &format!("node-{index}")).with(&["--shards", &(1 + index % 2).to_string()]);
-        let node = node.with(&["--set", "data.checkpoint_bytes=2MiB", "--set", "queues.delivery_limit=0"]);
-        nodes.push(if plan.topology == Topology::Cluster { node.member(nodes.first()) } else { node }.started());
+        let node = Node::new(dir, &format!("node-{index}"))
+            .with(&["--shards", &(1 + index % 2).to_string()]);
+        let node = node.with(&[
+            "--set",
+            "data.checkpoint_bytes=2MiB",
+            "--set",
+            "queues.delivery_limit=0",
+        ]);
+        nodes.push(
+            if plan.topology == Topology::Cluster {
+                node.member(nodes.first())
+            } else {
+                node
+            }
+            .started(),
+        );
     }
-    for (index, node) in nodes.iter().enumerate().filter(|_| plan.topology == Topology::Bridges) {
+    for (index, node) in nodes
+        .iter()
+        .enumerate()
+        .filter(|_| plan.topology == Topology::Bridges)
+    {
         let large = if index == 0 { LARGE } else { "" };
-        node.bridge_to(&nodes[(index + 1) % nodes.len()], &format!("--include {},{large}", DIRECT[index]));
+        node.bridge_to(
+            &nodes[(index + 1) % nodes.len()],
+            &format!("--include {},{large}", DIRECT[index]),
+        );
     }
     nodes
 }
@@ -98,17 +120,39 @@ impl Campaign {
         sources.extend((0..plan.nodes).zip(DIRECT));
         sinks.extend((1..plan.nodes).chain([0]).zip(DIRECT));
         if plan.topology == Topology::Cluster {
-            sources.extend((0..plan.nodes).map(|node| (node, ROAMING)).chain([(0, SHARED)]));
-            sinks.extend((1..plan.nodes).map(|node| (node, SHARED)).chain([(0, ROAMING)]));
+            sources.extend(
+                (0..plan.nodes)
+                    .map(|node| (node, ROAMING))
+                    .chain([(0, SHARED)]),
+            );
+            sinks.extend(
+                (1..plan.nodes)
+                    .map(|node| (node, SHARED))
+                    .chain([(0, ROAMING)]),
+            );
         }
         let producers = sources.into_iter().zip(1u8..).map(|((node, queue), id)| {
-            let size = if queue == LARGE { 1_200_000 } else { 100 * usize::from(id) };
+            let size = if queue == LARGE {
+                1_200_000
+            } else {
+                100 * usize::from(id)
+            };
             let again = Again::ByNumbers(Numbering::new([id; 16]));
-            (node, Producer { most: 0, again, ..Producer::new(id.into(), queue, 200, size) })
+            (
+                node,
+                Producer {
+                    most: 0,
+                    again,
+                    ..Producer::new(id.into(), queue, 200, size)
+                },
+            )
         });
         Campaign {
             producers: producers.collect(),
-            consumers: sinks.iter().map(|&(node, queue)| nodes[node].consume(Consumer::new(queue, CREDIT))).collect(),
+            consumers: sinks
+                .iter()
+                .map(|&(node, queue)| nodes[node].consume(Consumer::new(queue, CREDIT)))
+                .collect(),
             nodes,
             stopped: Vec::new(),
             faults: Vec::new(),
@@ -130,33 +174,52 @@ impl Campaign {
             self.until("deliveries", 1, || self.received() >= threshold);
             fault(self);
         }
-        self.until("confirms", 1, || running.iter().all(|(_, producer)| producer.is_finished()));
-        self.producers.extend(running.into_iter().map(|(node, producer)| (node, producer.stop())));
+        self.until("confirms", 1, || {
+            running.iter().all(|(_, producer)| producer.is_finished())
+        });
+        self.producers.extend(
+            running
+                .into_iter()
+                .map(|(node, producer)| (node, producer.stop())),
+        );
     }
 
     /// Applies one kind of fault to the newest connection into each node.
     fn disturb(&mut self) {
         let kind = *self.random.pick(&Kind::ALL);
         for node in &self.nodes {
-            self.faults.push((kind, node.proxy.begin(0, Fault::draw(kind, &mut self.random))));
+            self.faults.push((
+                kind,
+                node.proxy.begin(0, Fault::draw(kind, &mut self.random)),
+            ));
         }
     }
 
     fn kill(&mut self) {
-        let (first, count) = (self.random.below(self.nodes.len()), 1 + usize::from(self.random.below(5) == 0));
-        let victims: Vec<usize> = (first..first + count).map(|node| node % self.nodes.len()).collect();
+        let (first, count) = (
+            self.random.below(self.nodes.len()),
+            1 + usize::from(self.random.below(5) == 0),
+        );
+        let victims: Vec<usize> = (first..first + count)
+            .map(|node| node % self.nodes.len())
+            .collect();
         let in_transit = self.nodes.iter().any(|node| total(node, "moving") > 0);
         for &node in &victims {
             self.nodes[node].kill();
             self.figures.fault("kills");
-            self.figures.count("kills with messages in transit", in_transit.into());
+            self.figures
+                .count("kills with messages in transit", in_transit.into());
         }
         victims.iter().for_each(|&node| self.nodes[node].start());
     }
 
     fn move_consumer(&mut self) {
         self.stopped.extend(self.consumers.pop().map(Running::stop));
-        self.consumers.push(self.random.pick(&self.nodes).consume(Consumer::new(ROAMING, CREDIT)));
+        self.consumers.push(
+            self.random
+                .pick(&self.nodes)
+                .consume(Consumer::new(ROAMING, CREDIT)),
+        );
         self.figures.fault("consumer moves");
     }
 
@@ -167,10 +230,18 @@ impl Campaign {
     /// Waits until all queues are empty. The nodes are read one after another, so only two equal readings show that no
     /// message passed between them.
     fn await_empty_queues(&self) {
-        let read = || self.nodes.iter().map(|node| node.get("status")["totals"].take()).collect::<Vec<_>>();
+        let read = || {
+            self.nodes
+                .iter()
+                .map(|node| node.get("status")["totals"].take())
+                .collect::<Vec<_>>()
+        };
         self.until("empty queues", 20, || {
             let totals = read();
-            totals.iter().all(|node| node["depth"] == 0 && node["staged"] == 0) && totals == read()
+            totals
+                .iter()
+                .all(|node| node["depth"] == 0 && node["staged"] == 0)
+                && totals == read()
         });
     }
 
@@ -178,34 +249,69 @@ impl Campaign {
         let started = Instant::now();
         while !holds() {
             let nodes = self.nodes.iter().map(Node::describe);
-            assert!(started.elapsed() < TIMEOUT, "stuck waiting for {what}\n{}", nodes.collect::<String>());
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "stuck waiting for {what}\n{}",
+                nodes.collect::<String>()
+            );
             pause(Duration::from_millis(interval_ms));
         }
     }
 
     fn finish(self) -> Figures {
-        self.until("the removal of large files", 20, || self.nodes.iter().all(|node| node.broker().large_files() == 0));
-        let Campaign { nodes, producers, consumers, mut stopped, faults, mut figures, .. } = self;
+        self.until("the removal of large files", 20, || {
+            self.nodes
+                .iter()
+                .all(|node| node.broker().large_files() == 0)
+        });
+        let Campaign {
+            nodes,
+            producers,
+            consumers,
+            mut stopped,
+            faults,
+            mut figures,
+            ..
+        } = self;
         stopped.extend(consumers.into_iter().map(Running::stop));
         nodes.iter().for_each(|node| node.proxy.calm());
-        for (kind, _) in faults.iter().filter(|(_, felt)| felt.try_recv().is_ok_and(|felt| felt.done)) {
+        for (kind, _) in faults
+            .iter()
+            .filter(|(_, felt)| felt.try_recv().is_ok_and(|felt| felt.done))
+        {
             figures.fault(kind.name());
         }
         for queue in DIRECT.into_iter().chain([LARGE, SHARED, ROAMING]) {
-            let senders = producers.iter().map(|(_, producer)| producer).filter(|producer| producer.queue == queue);
+            let senders = producers
+                .iter()
+                .map(|(_, producer)| producer)
+                .filter(|producer| producer.queue == queue);
             let receivers = stopped.iter().filter(|consumer| consumer.queue == queue);
-            let received: Vec<Receipt> = receivers.flat_map(|consumer| consumer.received.iter().copied()).collect();
-            let confirmed = senders.clone().flat_map(|producer| &producer.sent).filter(|confirmed| **confirmed);
+            let received: Vec<Receipt> = receivers
+                .flat_map(|consumer| consumer.received.iter().copied())
+                .collect();
+            let confirmed = senders
+                .clone()
+                .flat_map(|producer| &producer.sent)
+                .filter(|confirmed| **confirmed);
             figures.count("confirmed", confirmed.count() as u64);
             figures.count("deliveries", received.len() as u64);
             let several_routes = [SHARED, ROAMING].contains(&queue);
-            let found = if several_routes { judge_unordered(senders, received) } else { judge(senders, received) };
-            figures.found.extend(found.iter().take(10).map(|line| format!("{queue}: {line}")));
+            let found = if several_routes {
+                judge_unordered(senders, received)
+            } else {
+                judge(senders, received)
+            };
+            figures
+                .found
+                .extend(found.iter().take(10).map(|line| format!("{queue}: {line}")));
         }
         figures
     }
 }
 
 fn total(node: &Node, counter: &str) -> u64 {
-    node.get("status")["totals"][counter].as_u64().expect("a counter of the status")
+    node.get("status")["totals"][counter]
+        .as_u64()
+        .expect("a counter of the status")
 }

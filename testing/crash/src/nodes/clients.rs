@@ -30,7 +30,9 @@ impl<C> Running<C> {
     /// Closes the connection cleanly and returns the client.
     pub fn stop(self) -> C {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        self.thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 
@@ -49,7 +51,10 @@ impl Node {
 
     /// Sends `count` numbered messages and waits for their confirms.
     pub fn fill(&self, queue: &'static str, count: usize) -> Producer {
-        let producer = self.produce(Producer { most: count, ..Producer::new(1, queue, 500, 200) });
+        let producer = self.produce(Producer {
+            most: count,
+            ..Producer::new(1, queue, 500, 200)
+        });
         self.until("the confirms", || producer.is_finished());
         producer.stop()
     }
@@ -58,15 +63,24 @@ impl Node {
     #[track_caller]
     pub fn take(&self, queue: &'static str, count: u64) -> Vec<Receipt> {
         let consumer = self.consume(Consumer::new(queue, 100));
-        self.until(&format!("{count} messages"), || consumer.count() >= count && self.count(queue, "ready") == 0);
+        self.until(&format!("{count} messages"), || {
+            consumer.count() >= count && self.count(queue, "ready") == 0
+        });
         consumer.stop().received
     }
 
     fn spawn<C: Send + 'static>(&self, mut client: C, run: Run<C>) -> Running<C> {
         let (stop, count) = (Arc::<AtomicBool>::default(), Arc::default());
-        let (address, stopped, counter) = (Arc::downgrade(&self.clients), Arc::clone(&stop), Arc::clone(&count));
+        let (address, stopped, counter) = (
+            Arc::downgrade(&self.clients),
+            Arc::clone(&stop),
+            Arc::clone(&count),
+        );
         let thread = std::thread::spawn(move || {
-            while let Some(address) = address.upgrade().filter(|_| !stopped.load(Ordering::Relaxed)) {
+            while let Some(address) = address
+                .upgrade()
+                .filter(|_| !stopped.load(Ordering::Relaxed))
+            {
                 let address = *address.lock().expect("no panic under this lock");
                 match address.map(|address| run(&mut client, address, &stopped, &counter)) {
                     Some(Ok(())) => break,
@@ -76,14 +90,29 @@ impl Node {
             }
             client
         });
-        Running { thread, stop, count }
+        Running {
+            thread,
+            stop,
+            count,
+        }
     }
 }
 
 /// Returns every loss, duplicate and change of order, for messages that had only one route.
-pub fn judge<'p>(producers: impl IntoIterator<Item = &'p Producer>, received: Vec<Receipt>) -> Vec<String> {
-    let sent = producers.into_iter().map(|producer| (producer.id, producer.sent.clone())).collect();
-    Books { sent, received, orderly: Vec::new() }.judge()
+pub fn judge<'p>(
+    producers: impl IntoIterator<Item = &'p Producer>,
+    received: Vec<Receipt>,
+) -> Vec<String> {
+    let sent = producers
+        .into_iter()
+        .map(|producer| (producer.id, producer.sent.clone()))
+        .collect();
+    Books {
+        sent,
+        received,
+        orderly: Vec::new(),
+    }
+    .judge()
 }
 
 /// Like [`judge`], for consumers on several nodes. Delivery counts give the order of a message's deliveries.
@@ -91,6 +120,7 @@ pub fn judge_unordered<'p>(
     producers: impl IntoIterator<Item = &'p Producer>,
     mut received: Vec<Receipt>,
 ) -> Vec<String> {
-    received.sort_unstable_by_key(|one| (one.producer, one.number, one.deliveries, one.acknowledged));
+    received
+        .sort_unstable_by_key(|one| (one.producer, one.number, one.deliveries, one.acknowledged));
     judge(producers, received)
 }

@@ -41,7 +41,16 @@ impl Node {
         std::fs::create_dir_all(&dir).expect("the directory is writable");
         let proxy = Proxy::unconnected(1).expect("a port is free");
         let (flags, environment, binary, login, broker, clients) = Default::default();
-        let node = Node { dir, flags, environment, proxy, binary, login, broker, clients };
+        let node = Node {
+            dir,
+            flags,
+            environment,
+            proxy,
+            binary,
+            login,
+            broker,
+            clients,
+        };
         node.with(&["--node", name, "--set", "data.segment_bytes=4MiB"])
     }
 
@@ -55,8 +64,10 @@ impl Node {
     /// Configures the node to start a new cluster, or to join the cluster of `seed`.
     #[must_use]
     pub fn member(mut self, seed: Option<&Node>) -> Node {
-        self.environment.push(("PACKHORSE_CLUSTER__SECRET", SECRET.into()));
-        self.flags.extend(seed.map(|seed| format!("--join={}", seed.address())));
+        self.environment
+            .push(("PACKHORSE_CLUSTER__SECRET", SECRET.into()));
+        self.flags
+            .extend(seed.map(|seed| format!("--join={}", seed.address())));
         let address = self.address();
         self.with(&["--cluster", "test", "--advertise", &address])
     }
@@ -76,10 +87,14 @@ impl Node {
 
     /// Starts the broker, which other brokers cannot dial until [`Node::heal`].
     pub fn start_isolated(&mut self) {
-        let mut command =
-            serve_with(&self.program(), &self.dir, &self.flags.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut command = serve_with(
+            &self.program(),
+            &self.dir,
+            &self.flags.iter().map(String::as_str).collect::<Vec<_>>(),
+        );
         command.envs(self.environment.clone());
-        let broker = Broker::from_command(&self.dir, command).unwrap_or_else(|ended| panic!("no start: {}", ended.log));
+        let broker = Broker::from_command(&self.dir, command)
+            .unwrap_or_else(|ended| panic!("no start: {}", ended.log));
         *self.clients.lock().expect("no panic under this lock") = Some(broker.amqp());
         self.broker = Some(broker);
     }
@@ -91,14 +106,21 @@ impl Node {
 
     /// Lets other brokers dial this one, at its TLS listener if it has one.
     pub fn heal(&self) {
-        let tls = self.broker().facts()["amqps"][0].as_str().and_then(|address| address.parse().ok());
+        let tls = self.broker().facts()["amqps"][0]
+            .as_str()
+            .and_then(|address| address.parse().ok());
         self.proxy.redirect(tls.or(Some(self.broker().amqp())));
     }
 
     /// Sends SIGKILL to the broker, which must still be running.
     pub fn kill(&mut self) {
         let mut broker = self.broker.take().expect("the node was started");
-        assert!(broker.alive(), "{} ended by itself:\n{}", self.dir.display(), broker.log_tail());
+        assert!(
+            broker.alive(),
+            "{} ended by itself:\n{}",
+            self.dir.display(),
+            broker.log_tail()
+        );
         broker.kill();
         self.forget_ports();
     }
@@ -134,25 +156,42 @@ impl Node {
     /// Runs a command against this node, in its directory. Spaces separate the arguments.
     pub fn try_cli(&self, line: &str) -> Output {
         let mut command = Command::new(self.program());
-        command.args(line.split_whitespace()).current_dir(&self.dir).env_clear().envs(self.environment.clone());
-        if let Some(broker) = &self.broker {
-            command.env("PACKHORSE_URL", broker.http().to_string()).env("PACKHORSE_AMQP", broker.amqp().to_string());
-        }
         command
-            .envs(self.login.iter().flat_map(|login| [("PACKHORSE_USER", login.0), ("PACKHORSE_PASSWORD", login.1)]));
+            .args(line.split_whitespace())
+            .current_dir(&self.dir)
+            .env_clear()
+            .envs(self.environment.clone());
+        if let Some(broker) = &self.broker {
+            command
+                .env("PACKHORSE_URL", broker.http().to_string())
+                .env("PACKHORSE_AMQP", broker.amqp().to_string());
+        }
+        command.envs(
+            self.login
+                .iter()
+                .flat_map(|login| [("PACKHORSE_USER", login.0), ("PACKHORSE_PASSWORD", login.1)]),
+        );
         command.output().expect("the binary can be run")
     }
 
     /// Runs a command that must succeed, and returns its output.
     pub fn cli(&self, line: &str) -> String {
         let output = self.try_cli(line);
-        assert!(output.status.success(), "{line}: {}{}", String::from_utf8_lossy(&output.stderr), self.describe());
+        assert!(
+            output.status.success(),
+            "{line}: {}{}",
+            String::from_utf8_lossy(&output.stderr),
+            self.describe()
+        );
         String::from_utf8_lossy(&output.stdout).into()
     }
 
     /// Adds or replaces the bridge `link`, with more flags of `bridge add`.
     pub fn bridge_to(&self, peer: &Node, flags: &str) {
-        self.cli(&format!("bridge add link --json --peer {} {flags}", peer.address()));
+        self.cli(&format!(
+            "bridge add link --json --peer {} {flags}",
+            peer.address()
+        ));
     }
 
     /// Returns a resource below `/api/v1/`.
@@ -162,9 +201,15 @@ impl Node {
 
     /// Returns the status and the body that a user gets for a resource.
     pub(crate) fn get_as(&self, login: Option<(&str, &str)>, resource: &str) -> (u16, Value) {
-        let login = login.map(|(name, password)| format!("{name}:{password}@")).unwrap_or_default();
-        let (to, path) = (format!("{login}{}", self.broker().http()), format!("/api/v1/{resource}"));
-        crate::http::request(to, "GET", &path, "").unwrap_or_else(|e| panic!("{e}\n{}", self.broker().log_tail()))
+        let login = login
+            .map(|(name, password)| format!("{name}:{password}@"))
+            .unwrap_or_default();
+        let (to, path) = (
+            format!("{login}{}", self.broker().http()),
+            format!("/api/v1/{resource}"),
+        );
+        crate::http::request(to, "GET", &path, "")
+            .unwrap_or_else(|e| panic!("{e}\n{}", self.broker().log_tail()))
     }
 
     /// Returns a counter of a queue, or 0 if the queue does not exist.
@@ -177,27 +222,45 @@ impl Node {
     pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let started = Instant::now();
         while !holds() {
-            assert!(started.elapsed() < TIMEOUT, "timed out waiting for {what}\n{}", self.describe());
-            pause((started.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(200)));
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "timed out waiting for {what}\n{}",
+                self.describe()
+            );
+            pause(
+                (started.elapsed() / 10)
+                    .clamp(Duration::from_millis(2), Duration::from_millis(200)),
+            );
         }
     }
 
     /// Waits until a queue has this depth.
     #[track_caller]
     pub fn await_depth(&self, queue: &str, depth: u64) {
-        self.until(&format!("depth {depth} of {queue}"), || self.count(queue, "depth") == depth);
+        self.until(&format!("depth {depth} of {queue}"), || {
+            self.count(queue, "depth") == depth
+        });
     }
 
     /// Waits until the output of a command contains `text`.
     #[track_caller]
     pub fn await_output(&self, line: &str, text: &str) {
-        self.until(&format!("{text:?} from `{line}`"), || self.cli(line).contains(text));
+        self.until(&format!("{text:?} from `{line}`"), || {
+            self.cli(line).contains(text)
+        });
     }
 
     /// Returns the node's state and the end of its log, for failure messages.
     pub fn describe(&self) -> String {
-        let Some(broker) = &self.broker else { return format!("{} is down", self.dir.display()) };
-        let tables = ["cluster status", "bridge list", "lane list", "queue list"].map(|line| self.try_cli(line).stdout);
-        format!("{}{}\n", String::from_utf8_lossy(&tables.concat()), broker.log_tail())
+        let Some(broker) = &self.broker else {
+            return format!("{} is down", self.dir.display());
+        };
+        let tables = ["cluster status", "bridge list", "lane list", "queue list"]
+            .map(|line| self.try_cli(line).stdout);
+        format!(
+            "{}{}\n",
+            String::from_utf8_lossy(&tables.concat()),
+            broker.log_tail()
+        )
     }
 }

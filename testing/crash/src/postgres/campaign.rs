@@ -65,7 +65,11 @@ impl Campaign {
         processes[0].await_failover_list(2);
         let mut jms = Jms::start(processes[0].amqp(), plan.lease_ms);
         jms.await_progress();
-        let workload = Workload::start(&[processes[0].amqp()], Duration::from_millis(plan.lease_ms), plan.seed);
+        let workload = Workload::start(
+            &[processes[0].amqp()],
+            Duration::from_millis(plan.lease_ms),
+            plan.seed,
+        );
         Campaign {
             plan,
             workload,
@@ -103,7 +107,8 @@ impl Campaign {
     }
 
     fn disturb_database(&mut self, round: u64) {
-        let outage = Duration::from_millis(self.random.below(2 * self.plan.lease_ms as usize) as u64);
+        let outage =
+            Duration::from_millis(self.random.below(2 * self.plan.lease_ms as usize) as u64);
         match round % 3 {
             0 => {
                 self.primary.while_paused(|| pause(outage));
@@ -140,18 +145,25 @@ impl Campaign {
     }
 
     fn finish(self) -> Figures {
-        let mut figures = self.workload.finish(&self.processes[await_holder(&self.processes)]);
+        let mut figures = self
+            .workload
+            .finish(&self.processes[await_holder(&self.processes)]);
         self.jms.finish(&mut figures);
         println!(
             "Seconds from a broker's fault or the database's return, with store.lease_ms = {}:",
             self.plan.lease_ms
         );
-        println!("{:<20}{:>6}{:>26}{:>26}", "fault", "count", "ready (min/median/max)", "all clients working");
+        println!(
+            "{:<20}{:>6}{:>26}{:>26}",
+            "fault", "count", "ready (min/median/max)", "all clients working"
+        );
         for (fault, times) in self.times {
             let count = times[0].len();
             let [ready, working] = times.map(|mut times| {
                 times.sort();
-                [0, count / 2, count - 1].map(|at| format!("{:.2}", times[at].as_secs_f64())).join(" / ")
+                [0, count / 2, count - 1]
+                    .map(|at| format!("{:.2}", times[at].as_secs_f64()))
+                    .join(" / ")
             });
             println!("{fault:<20}{count:>6}{ready:>26}{working:>26}");
             (0..count).for_each(|_| figures.fault(fault));

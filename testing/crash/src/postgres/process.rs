@@ -23,14 +23,36 @@ impl Process {
     /// Prepares a process that logs below `parent`.
     pub fn new(parent: &Path, url: &str, node: &str, lease_ms: u64) -> Process {
         let (amqp, http) = (ReservedPort::any(), ReservedPort::any());
-        let (dir, address) = (parent.join(format!("{node}-{}", amqp.address().port())), amqp.address().to_string());
+        let (dir, address) = (
+            parent.join(format!("{node}-{}", amqp.address().port())),
+            amqp.address().to_string(),
+        );
         std::fs::create_dir_all(&dir).expect("the directory is writable");
-        let mut command =
-            serve(&dir, &["--listen", &address, "--advertise", &address, "--http", &http.address().to_string()]);
+        let mut command = serve(
+            &dir,
+            &[
+                "--listen",
+                &address,
+                "--advertise",
+                &address,
+                "--http",
+                &http.address().to_string(),
+            ],
+        );
         command.args(["--store", url, "--node", node, "--shards", "2"]);
-        let process = Process { broker: None, dir, command, amqp, http };
-        let patient = process.set("store.start_timeout_ms=2min").set("broker.shutdown_timeout_ms=2min");
-        patient.set(&format!("store.lease_ms={lease_ms}")).set("queues.delivery_limit=0")
+        let process = Process {
+            broker: None,
+            dir,
+            command,
+            amqp,
+            http,
+        };
+        let patient = process
+            .set("store.start_timeout_ms=2min")
+            .set("broker.shutdown_timeout_ms=2min");
+        patient
+            .set(&format!("store.lease_ms={lease_ms}"))
+            .set("queues.delivery_limit=0")
     }
 
     /// Adds a setting.
@@ -57,7 +79,12 @@ impl Process {
 
     /// Starts the process without waiting for it.
     pub fn start(&mut self) {
-        self.broker = Some(Broker::spawn(&self.dir, &mut self.command, self.amqp.address(), self.http.address()));
+        self.broker = Some(Broker::spawn(
+            &self.dir,
+            &mut self.command,
+            self.amqp.address(),
+            self.http.address(),
+        ));
     }
 
     /// Sends SIGKILL.
@@ -73,7 +100,9 @@ impl Process {
     /// Returns whether `/readyz` reports `ready`, `standby`, `suspended` or the like. The process must not be paused.
     pub fn is(&self, state: &str) -> bool {
         let answer = crate::http::request(self.http.address(), "GET", "/readyz", "");
-        answer.is_ok_and(|(status, body)| body[if status == 200 { "status" } else { "code" }] == state)
+        answer.is_ok_and(|(status, body)| {
+            body[if status == 200 { "status" } else { "code" }] == state
+        })
     }
 
     /// Waits until [`Process::is`] holds.
@@ -83,7 +112,8 @@ impl Process {
 
     /// Opens a client with a link to the coordinator.
     pub fn client(&self) -> Manager {
-        Manager::open(self.amqp(), "client").unwrap_or_else(|error| panic!("{error:?}\n{}", self.log_tail()))
+        Manager::open(self.amqp(), "client")
+            .unwrap_or_else(|error| panic!("{error:?}\n{}", self.log_tail()))
     }
 
     /// Runs a command against this process. Returns its output, or its error. Spaces separate the arguments.
@@ -94,17 +124,30 @@ impl Process {
             .env_clear()
             .env("PGCONNECT_TIMEOUT", "60")
             .env("PACKHORSE_URL", self.http.address().to_string());
-        let output = command.env("PACKHORSE_AMQP", self.amqp.address().to_string()).output().expect("the binary runs");
+        let output = command
+            .env("PACKHORSE_AMQP", self.amqp.address().to_string())
+            .output()
+            .expect("the binary runs");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        if output.status.success() {
+            Ok(text(&output.stdout))
+        } else {
+            Err(text(&output.stderr))
+        }
     }
 
     /// Waits until this holder names `count` other processes in its `failover-server-list`, and returns their ports.
     pub fn await_failover_list(&self, count: usize) -> Vec<u16> {
         let mut ports = Vec::new();
         self.until("the failover list", |broker| {
-            let read = crate::client::run(broker.amqp(), "list", async |connection| Ok(connection.broker()));
-            ports = read.iter().flat_map(|broker| &broker.failover_servers).map(|server| server.port).collect();
+            let read = crate::client::run(broker.amqp(), "list", async |connection| {
+                Ok(connection.broker())
+            });
+            ports = read
+                .iter()
+                .flat_map(|broker| &broker.failover_servers)
+                .map(|server| server.port)
+                .collect();
             ports.len() == count
         });
         ports
@@ -130,8 +173,14 @@ fn await_any(processes: &[&Process], state: &str) -> usize {
         if let Some(index) = processes.iter().position(|process| process.is(state)) {
             return index;
         }
-        let logs = processes.iter().filter_map(|process| Some(process.broker.as_ref()?.log_tail() + "\n\n"));
-        assert!(started.elapsed() < TIMEOUT, "no process became {state}\n{}", logs.collect::<String>());
+        let logs = processes
+            .iter()
+            .filter_map(|process| Some(process.broker.as_ref()?.log_tail() + "\n\n"));
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "no process became {state}\n{}",
+            logs.collect::<String>()
+        );
         pause(Duration::from_millis(25));
     }
 }

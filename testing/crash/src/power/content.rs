@@ -20,8 +20,14 @@ struct Change {
 
 #[derive(Debug)]
 enum Kind {
-    Write { offset: usize, length: usize, by: u32 },
-    Resize { to: usize },
+    Write {
+        offset: usize,
+        length: usize,
+        by: u32,
+    },
+    Resize {
+        to: usize,
+    },
 }
 
 impl Change {
@@ -82,7 +88,15 @@ impl Content {
             self.live.resize(end, 0);
         }
         self.live[offset..end].copy_from_slice(bytes);
-        self.changed(Kind::Write { offset, length: bytes.len(), by }, size, old);
+        self.changed(
+            Kind::Write {
+                offset,
+                length: bytes.len(),
+                by,
+            },
+            size,
+            old,
+        );
     }
 
     /// Truncates the file, or extends it with zeros.
@@ -102,7 +116,12 @@ impl Content {
 
     fn changed(&mut self, kind: Kind, size: usize, old: Vec<u8>) {
         self.number += 1;
-        self.pending.push(Change { number: self.number, kind, size, old });
+        self.pending.push(Change {
+            number: self.number,
+            kind,
+            size,
+            old,
+        });
     }
 
     /// Returns the number of the latest change. A sync that starts now covers all changes up to it.
@@ -167,7 +186,11 @@ impl Content {
             self.live.resize(change.size, 0);
             let at = change.at().min(change.size);
             self.live[at..at + change.old.len()].copy_from_slice(&change.old);
-            redo.push(Redo { number: change.number, kind: change.kind, new });
+            redo.push(Redo {
+                number: change.number,
+                kind: change.kind,
+                new,
+            });
         }
         redo.reverse();
         redo
@@ -195,7 +218,8 @@ impl Content {
                         // Data beyond the end of the file reached the medium, but cannot be read.
                         let seen = next.min(self.live.len());
                         if at < seen {
-                            self.live[at..seen].copy_from_slice(&redo.new[at - offset..seen - offset]);
+                            self.live[at..seen]
+                                .copy_from_slice(&redo.new[at - offset..seen - offset]);
                         }
                     }
                     at = next;
@@ -232,9 +256,15 @@ mod tests {
     }
 
     fn cut(content: &mut Content, pieces: &[bool], sizes: &[bool]) {
-        let mut fate = Listed { pieces: pieces.to_vec(), sizes: sizes.to_vec() };
+        let mut fate = Listed {
+            pieces: pieces.to_vec(),
+            sizes: sizes.to_vec(),
+        };
         content.cut(&mut fate);
-        assert!(fate.pieces.is_empty() && fate.sizes.is_empty(), "all were asked for");
+        assert!(
+            fate.pieces.is_empty() && fate.sizes.is_empty(),
+            "all were asked for"
+        );
     }
 
     fn synced(bytes: &[u8]) -> Content {
@@ -300,7 +330,13 @@ mod tests {
         content.write(0, &[2; 12], 1);
         let begun = content.number();
         content.write(6, &[3; 2], 1);
-        content.drop_pages(begun, &mut Listed { pieces: vec![false], sizes: Vec::new() });
+        content.drop_pages(
+            begun,
+            &mut Listed {
+                pieces: vec![false],
+                sizes: Vec::new(),
+            },
+        );
         assert_eq!(content.read(0, 99), [1, 1, 1, 1, 1, 1, 3, 3, 0, 0, 0, 0]);
         assert_eq!(content.unsynced(), (1, 2));
         cut(&mut content, &[false], &[]);
@@ -337,10 +373,17 @@ mod tests {
             let left = content.read(0, usize::MAX);
             let sizes = || since.iter().map(|(_, was)| was.len());
             let (least, most) = (sizes().min().unwrap(), sizes().max().unwrap());
-            assert!((least..=most).contains(&left.len()), "seed {seed}: {} bytes", left.len());
+            assert!(
+                (least..=most).contains(&left.len()),
+                "seed {seed}: {} bytes",
+                left.len()
+            );
             for (at, byte) in left.iter().enumerate() {
                 let was = since.iter().any(|(_, was)| was.get(at) == Some(byte));
-                assert!(was || (*byte == 0 && at >= least), "seed {seed}: byte {at} is {byte}");
+                assert!(
+                    was || (*byte == 0 && at >= least),
+                    "seed {seed}: byte {at} is {byte}"
+                );
             }
         }
     }

@@ -40,7 +40,11 @@ impl Run {
         let name = setup.dir.file_name().unwrap_or_default().as_encoded_bytes();
         let random = Random::new(u64::from(crc32c::crc32c(name)));
         setup.data = layer.path().join("data");
-        Ok(Run { layer, random, dir: setup.dir.clone() })
+        Ok(Run {
+            layer,
+            random,
+            dir: setup.dir.clone(),
+        })
     }
 
     /// Unmounts the layer. Its contents exist only in memory, so unless the run is `clean` they are first copied to the
@@ -48,7 +52,8 @@ impl Run {
     fn end(self, clean: bool) -> Result<Traffic, String> {
         let Run { layer, dir, .. } = self;
         if !clean {
-            copy(layer.path(), &dir.join("medium")).map_err(|e| format!("cannot copy what the medium has: {e}"))?;
+            copy(layer.path(), &dir.join("medium"))
+                .map_err(|e| format!("cannot copy what the medium has: {e}"))?;
         }
         let (traffic, at) = (layer.traffic(), layer.path().to_owned());
         drop(layer);
@@ -82,7 +87,11 @@ impl PowerCut {
 
 impl fmt::Display for PowerCut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Traffic { writes, bytes, syncs } = self.traffic;
+        let Traffic {
+            writes,
+            bytes,
+            syncs,
+        } = self.traffic;
         write!(
             f,
             "{}; {} at a request that was chosen; {writes} writes of {bytes} bytes and {syncs} syncs in all",
@@ -103,24 +112,40 @@ impl Death for PowerCut {
 
     fn kill(&mut self, broker: &mut Child) -> Result<(), String> {
         let Run { layer, random, .. } = self.run.as_mut().ok_or_else(no_run)?;
-        let moment = *random.pick(&[Moment::Write, Moment::Sync, Moment::Name, Moment::Name, Moment::Overlap]);
+        let moment = *random.pick(&[
+            Moment::Write,
+            Moment::Sync,
+            Moment::Name,
+            Moment::Name,
+            Moment::Overlap,
+        ]);
         let (side, more) = match moment {
             Moment::Overlap => (Side::After, 0),
-            _ => (*random.pick(&[Side::Before, Side::After]), random.below(4) as u32),
+            _ => (
+                *random.pick(&[Side::Before, Side::After]),
+                random.below(4) as u32,
+            ),
         };
         // Fall back to the moment before a sync, when there is always unsynced data to lose.
         let came = layer.freeze_at(moment, side, more, REQUEST_TIMEOUT)
             || layer.freeze_at(Moment::Sync, Side::Before, 0, REQUEST_TIMEOUT);
         layer.freeze();
-        broker.kill().map_err(|e| format!("cannot kill the broker: {e}"))?;
+        broker
+            .kill()
+            .map_err(|e| format!("cannot kill the broker: {e}"))?;
         // Threads that are blocked in a request can exit only once the cut has aborted it.
         self.cuts += layer.cut(random);
         self.chosen += u64::from(came);
-        broker.wait().map(|_| ()).map_err(|e| format!("cannot wait for the broker: {e}"))
+        broker
+            .wait()
+            .map(|_| ())
+            .map_err(|e| format!("cannot wait for the broker: {e}"))
     }
 
     fn end_run(&mut self, clean: bool) -> Result<(), String> {
-        let Some(run) = self.run.take() else { return Ok(()) };
+        let Some(run) = self.run.take() else {
+            return Ok(());
+        };
         self.traffic += run.end(clean)?;
         Ok(())
     }
@@ -141,8 +166,17 @@ pub struct FailedFlush {
 
 impl fmt::Display for FailedFlush {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FailedFlush { faults, cuts, slowest, .. } = self;
-        write!(f, "{faults} requests failed, the broker was gone after {} ms at most; then {cuts}", slowest.as_millis())
+        let FailedFlush {
+            faults,
+            cuts,
+            slowest,
+            ..
+        } = self;
+        write!(
+            f,
+            "{faults} requests failed, the broker was gone after {} ms at most; then {cuts}",
+            slowest.as_millis()
+        )
     }
 }
 
@@ -166,7 +200,13 @@ fn draw(random: &mut Random) -> Fault {
         _ => *random.pick(&[1, u64::MAX]),
     };
     let pages = *random.pick(&[Pages::Dirty, Pages::Dropped, Pages::Dropped]);
-    Fault { op, path: path.into(), after: random.below(4) as u64, times, pages }
+    Fault {
+        op,
+        path: path.into(),
+        after: random.below(4) as u64,
+        times,
+        pages,
+    }
 }
 
 impl Death for FailedFlush {
@@ -186,7 +226,12 @@ impl Death for FailedFlush {
         let mut since = layer.until_failed(REQUEST_TIMEOUT * 4);
         if since.is_none() {
             // The chosen request may be rare: with the default segment size, new files are seldom created.
-            fault = Fault { op: Faulty::Sync, path: String::new(), after: 0, ..fault };
+            fault = Fault {
+                op: Faulty::Sync,
+                path: String::new(),
+                after: 0,
+                ..fault
+            };
             layer.fail(fault.clone());
             since = layer.until_failed(FAULT_TIMEOUT);
         }
@@ -202,7 +247,9 @@ impl Death for FailedFlush {
         match status.code() {
             Some(STORAGE_FAILED) if took <= EXIT_DEADLINE => Ok(()),
             Some(STORAGE_FAILED) => Err(format!("{fault:?}: the broker went on for {took:?}")),
-            _ => Err(format!("{fault:?}: the broker ended with {status}, not {STORAGE_FAILED}")),
+            _ => Err(format!(
+                "{fault:?}: the broker ended with {status}, not {STORAGE_FAILED}"
+            )),
         }
     }
 
@@ -211,7 +258,9 @@ impl Death for FailedFlush {
     }
 
     fn end_run(&mut self, clean: bool) -> Result<(), String> {
-        self.run.take().map_or(Ok(()), |run| run.end(clean).map(drop))
+        self.run
+            .take()
+            .map_or(Ok(()), |run| run.end(clean).map(drop))
     }
 }
 
@@ -219,7 +268,10 @@ impl Death for FailedFlush {
 fn wait(broker: &mut Child) -> Result<ExitStatus, String> {
     let until = Instant::now() + EXIT_TIMEOUT;
     loop {
-        match broker.try_wait().map_err(|e| format!("cannot wait for the broker: {e}"))? {
+        match broker
+            .try_wait()
+            .map_err(|e| format!("cannot wait for the broker: {e}"))?
+        {
             Some(status) => return Ok(status),
             None if Instant::now() > until => {
                 return Err(format!("the broker goes on for {EXIT_TIMEOUT:?}"));

@@ -126,9 +126,24 @@ impl Drawn<'_> {
     }
 
     fn with(random: &mut Random, policy: Policy) -> Drawn<'_> {
-        let piece = if random.below(2) == 0 { SECTOR } else { 8 * SECTOR };
-        let effects = Cuts { cuts: 1, ..Cuts::default() };
-        Drawn { random, policy, piece, turn: 0, at: 0, whole: false, effects }
+        let piece = if random.below(2) == 0 {
+            SECTOR
+        } else {
+            8 * SECTOR
+        };
+        let effects = Cuts {
+            cuts: 1,
+            ..Cuts::default()
+        };
+        Drawn {
+            random,
+            policy,
+            piece,
+            turn: 0,
+            at: 0,
+            whole: false,
+            effects,
+        }
     }
 
     fn coin(&mut self) -> bool {
@@ -148,7 +163,12 @@ impl Drawn<'_> {
     pub(crate) fn end(mut self, (kept, undone): (usize, usize)) -> Cuts {
         self.effects.names_kept += kept as u64;
         self.effects.names_undone += undone as u64;
-        let Cuts { sectors_lost, names_undone, sizes_undone, .. } = self.effects;
+        let Cuts {
+            sectors_lost,
+            names_undone,
+            sizes_undone,
+            ..
+        } = self.effects;
         self.effects.lossy = u64::from(sectors_lost + names_undone + sizes_undone > 0);
         self.effects
     }
@@ -175,7 +195,11 @@ impl Fate for Drawn<'_> {
             Policy::Whole => self.whole,
         };
         let sectors = bytes.div_ceil(SECTOR) as u64;
-        *(if keeps { &mut self.effects.sectors_kept } else { &mut self.effects.sectors_lost }) += sectors;
+        *(if keeps {
+            &mut self.effects.sectors_kept
+        } else {
+            &mut self.effects.sectors_lost
+        }) += sectors;
         keeps
     }
 

@@ -4,10 +4,10 @@ use super::content::Content;
 use super::serve::{Shared, State};
 use super::tree::{Body, Folder, Node};
 use fuser::{
-    BsdFileFlags, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SessionACL, TimeOrNow,
-    WriteFlags,
+    BsdFileFlags, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem,
+    FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, ReplyWrite, Request, SessionACL, TimeOrNow, WriteFlags,
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use std::ffi::{CString, OsStr};
@@ -41,18 +41,41 @@ impl Mount {
     /// Mounts with the system call, which requires root. `fuser` would fall back to `fusermount` for other users, but
     /// they cannot force the unmount that a power cut needs.
     pub(super) fn new(at: &Path, shared: &Arc<Shared>) -> Result<Mount, String> {
-        let device = File::options().read(true).write(true).open("/dev/fuse").map_err(|e| format!("/dev/fuse: {e}"))?;
-        let data = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
+        let device = File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/fuse")
+            .map_err(|e| format!("/dev/fuse: {e}"))?;
+        let data = format!(
+            "fd={},rootmode=40000,user_id=0,group_id=0",
+            device.as_raw_fd()
+        );
         let data = CString::new(data).expect("without a zero byte");
-        let failed = |e: io::Error| format!("no file system can be mounted on {}: {e}", at.display());
-        mount("packhorse-power", at, "fuse", MountFlags::NOSUID | MountFlags::NODEV, Some(data.as_c_str()))
-            .map_err(|e| failed(e.into()))?;
+        let failed =
+            |e: io::Error| format!("no file system can be mounted on {}: {e}", at.display());
+        mount(
+            "packhorse-power",
+            at,
+            "fuse",
+            MountFlags::NOSUID | MountFlags::NODEV,
+            Some(data.as_c_str()),
+        )
+        .map_err(|e| failed(e.into()))?;
         shared.lock().mounted = true;
-        let mut mounted = Mount { at: at.into(), shared: Arc::clone(shared), session: None };
+        let mut mounted = Mount {
+            at: at.into(),
+            shared: Arc::clone(shared),
+            session: None,
+        };
         let mut config = Config::default();
         config.n_threads = Some(WORKERS);
         // The mount has no `allow_other`, so the kernel already keeps other users out.
-        let session = fuser::Session::from_fd(Handler(Arc::clone(shared)), device.into(), SessionACL::All, config);
+        let session = fuser::Session::from_fd(
+            Handler(Arc::clone(shared)),
+            device.into(),
+            SessionACL::All,
+            config,
+        );
         let session = session.map_err(failed)?;
         mounted.session = Some(std::thread::spawn(move || session.run()));
         Ok(mounted)
@@ -67,7 +90,10 @@ impl Drop for Mount {
         self.shared.changed.notify_all();
         if let Some(session) = self.session.take() {
             let ended = session.join().expect("the session does not panic");
-            assert!(ended.is_ok() || std::thread::panicking(), "the FUSE session failed: {ended:?}");
+            assert!(
+                ended.is_ok() || std::thread::panicking(),
+                "the FUSE session failed: {ended:?}"
+            );
         }
     }
 }
@@ -81,7 +107,9 @@ impl Handler {
     }
 
     fn remove(&self, parent: INodeNo, name: &OsStr, is_folder: bool) -> Result<(), Errno> {
-        self.0.change_name(parent.0, |state| Ok(state.tree.remove(parent.0, name.as_bytes(), is_folder)?))
+        self.0.change_name(parent.0, |state| {
+            Ok(state.tree.remove(parent.0, name.as_bytes(), is_folder)?)
+        })
     }
 }
 
@@ -182,9 +210,21 @@ impl Filesystem for Handler {
         reply_attributes(reply, changed);
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _mode: u32, _umask: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _mode: u32,
+        _umask: u32,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
         let made = self.serve(|state| {
-            let node = state.tree.add(parent.0, name.as_bytes(), Body::Folder(Folder::default()))?;
+            let node =
+                state
+                    .tree
+                    .add(parent.0, name.as_bytes(), Body::Folder(Folder::default()))?;
             attributes(state, node)
         });
         reply_entry(reply, made);
@@ -203,12 +243,16 @@ impl Filesystem for Handler {
         reply: ReplyCreate,
     ) {
         let created = self.0.change_name(parent.0, |state| {
-            let node = state.tree.add(parent.0, name.as_bytes(), Body::File(Content::default()))?;
+            let node = state
+                .tree
+                .add(parent.0, name.as_bytes(), Body::File(Content::default()))?;
             state.open(node)?;
             attributes(state, node)
         });
         match created {
-            Ok(attributes) => reply.created(&TTL, &attributes, Generation(0), FileHandle(0), KEEP_CACHE),
+            Ok(attributes) => {
+                reply.created(&TTL, &attributes, Generation(0), FileHandle(0), KEEP_CACHE)
+            }
             Err(errno) => reply.error(errno),
         }
     }
@@ -235,11 +279,25 @@ impl Filesystem for Handler {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        let (from, to) = ((parent.0, name.as_bytes()), (new_parent.0, new_name.as_bytes()));
-        reply_empty(reply, self.0.change_name(parent.0, |state| Ok(state.tree.rename(from, to)?)));
+        let (from, to) = (
+            (parent.0, name.as_bytes()),
+            (new_parent.0, new_name.as_bytes()),
+        );
+        reply_empty(
+            reply,
+            self.0
+                .change_name(parent.0, |state| Ok(state.tree.rename(from, to)?)),
+        );
     }
 
-    fn open(&self, _: &Request, node: INodeNo, _: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+    fn open(
+        &self,
+        _: &Request,
+        node: INodeNo,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         match self.serve(|state| state.open(node.0)) {
             Ok(()) => reply.opened(FileHandle(0), KEEP_CACHE),
             Err(errno) => reply.error(errno),
@@ -270,7 +328,13 @@ impl Filesystem for Handler {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.serve(|state| Ok(state.tree.file(node.0)?.read(offset as usize, size as usize).to_vec())) {
+        match self.serve(|state| {
+            Ok(state
+                .tree
+                .file(node.0)?
+                .read(offset as usize, size as usize)
+                .to_vec())
+        }) {
             Ok(bytes) => reply.data(&bytes),
             Err(errno) => reply.error(errno),
         }
@@ -325,7 +389,14 @@ impl Filesystem for Handler {
         reply_empty(reply, self.0.sync(node.0));
     }
 
-    fn fsyncdir(&self, _: &Request, node: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsyncdir(
+        &self,
+        _: &Request,
+        node: INodeNo,
+        _: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
         reply_empty(reply, self.0.sync(node.0));
     }
 
@@ -336,7 +407,14 @@ impl Filesystem for Handler {
         }
     }
 
-    fn readdir(&self, _: &Request, _: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         let listed = self.serve(|state| {
             let listing = state.listings.get(&handle.0).ok_or(Errno::EINVAL)?;
             for ((name, node, kind), next) in listing.iter().zip(1..).skip(offset as usize) {
@@ -353,14 +431,37 @@ impl Filesystem for Handler {
         }
     }
 
-    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        reply_empty(reply, self.0.enter().map(|mut state| drop(state.listings.remove(&handle.0))));
+    fn releasedir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        reply_empty(
+            reply,
+            self.0
+                .enter()
+                .map(|mut state| drop(state.listings.remove(&handle.0))),
+        );
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let blocks = self.0.options.bytes as u64 / u64::from(BLOCK_BYTES);
-        match self.serve(|state| Ok(blocks.saturating_sub((state.used() as u64).div_ceil(BLOCK_BYTES.into())))) {
-            Ok(free) => reply.statfs(blocks, free, free, 1 << 20, 1 << 20, BLOCK_BYTES, 255, BLOCK_BYTES),
+        match self.serve(|state| {
+            Ok(blocks.saturating_sub((state.used() as u64).div_ceil(BLOCK_BYTES.into())))
+        }) {
+            Ok(free) => reply.statfs(
+                blocks,
+                free,
+                free,
+                1 << 20,
+                1 << 20,
+                BLOCK_BYTES,
+                255,
+                BLOCK_BYTES,
+            ),
             Err(errno) => reply.error(errno),
         }
     }

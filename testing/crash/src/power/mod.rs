@@ -50,7 +50,11 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options { sync: Duration::from_micros(300), stall: Duration::from_millis(10), bytes: 4 << 30 }
+        Options {
+            sync: Duration::from_micros(300),
+            stall: Duration::from_millis(10),
+            bytes: 4 << 30,
+        }
     }
 }
 
@@ -161,10 +165,18 @@ impl Layer {
             next_listing: 0,
             random: Random::new(1),
         };
-        let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new(), options });
+        let shared = Arc::new(Shared {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            options,
+        });
         std::fs::create_dir_all(at).map_err(|e| format!("{}: {e}", at.display()))?;
         let mount = Some(Mount::new(at, &shared)?);
-        Ok(Layer { at: at.into(), shared, mount })
+        Ok(Layer {
+            at: at.into(),
+            shared,
+            mount,
+        })
     }
 
     /// Like [`Layer::mount`], for tests. If mounting is not possible, prints `SKIPPED` and returns `None`, or panics in
@@ -174,7 +186,10 @@ impl Layer {
             Ok(layer) => Some(layer),
             Err(why) => {
                 let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-                assert!(!ci, "power cannot be cut: {why}; CI runs as root and with /dev/fuse");
+                assert!(
+                    !ci,
+                    "power cannot be cut: {why}; CI runs as root and with /dev/fuse"
+                );
                 println!("SKIPPED: power cannot be cut: {why}; run as root, with /dev/fuse");
                 None
             }
@@ -215,7 +230,12 @@ impl Layer {
                 state.at = None;
                 return false;
             }
-            state = self.shared.changed.wait_timeout(state, left).expect("no thread panics under this lock").0;
+            state = self
+                .shared
+                .changed
+                .wait_timeout(state, left)
+                .expect("no thread panics under this lock")
+                .0;
         }
         true
     }
@@ -250,7 +270,10 @@ impl Layer {
         state.at = None;
         state.listings.clear();
         drop(state);
-        self.mount = Some(Mount::new(&self.at, &self.shared).unwrap_or_else(|why| panic!("after a power cut: {why}")));
+        self.mount = Some(
+            Mount::new(&self.at, &self.shared)
+                .unwrap_or_else(|why| panic!("after a power cut: {why}")),
+        );
         effects
     }
 
@@ -269,8 +292,15 @@ impl Layer {
     /// Waits until a fault has triggered. Returns the time of the first failure, or `None` after `timeout`.
     pub fn until_failed(&self, timeout: Duration) -> Option<Instant> {
         let state = self.shared.lock();
-        let waited = self.shared.changed.wait_timeout_while(state, timeout, |state| state.failed.is_none());
-        waited.expect("no thread panics under this lock").0.failed.map(|(since, _)| since)
+        let waited = self
+            .shared
+            .changed
+            .wait_timeout_while(state, timeout, |state| state.failed.is_none());
+        waited
+            .expect("no thread panics under this lock")
+            .0
+            .failed
+            .map(|(since, _)| since)
     }
 
     /// Returns the number of requests that have failed since the layer was created or last healed.

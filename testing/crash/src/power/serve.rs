@@ -58,8 +58,15 @@ impl From<Refused> for Errno {
 impl State {
     /// Returns the effect of the fault that makes this request fail, if there is one.
     fn fault(&mut self, op: Faulty, node: Node) -> Option<Pages> {
-        let path = self.tree.item(node).map(|item| item.path.clone()).unwrap_or_default();
-        let fault = self.faults.iter_mut().find(|fault| fault.op == op && path.contains(&fault.path))?;
+        let path = self
+            .tree
+            .item(node)
+            .map(|item| item.path.clone())
+            .unwrap_or_default();
+        let fault = self
+            .faults
+            .iter_mut()
+            .find(|fault| fault.op == op && path.contains(&fault.path))?;
         if fault.after > 0 {
             fault.after -= 1;
             return None;
@@ -82,7 +89,10 @@ impl State {
             Ok(Body::Folder(_)) => FileType::Directory,
             _ => FileType::RegularFile,
         };
-        let listing = live.into_iter().map(|(name, node)| (name, node, kind(node))).collect();
+        let listing = live
+            .into_iter()
+            .map(|(name, node)| (name, node, kind(node)))
+            .collect();
         self.next_listing += 1;
         self.listings.insert(self.next_listing, listing);
         Ok(self.next_listing)
@@ -127,7 +137,12 @@ impl Shared {
 
     /// Passes a point at which the power may be cut. If it is the chosen one, freezes the layer and blocks as `enter`
     /// does.
-    fn pass<'a>(&self, mut state: Guard<'a>, moment: Moment, side: Side) -> Result<Guard<'a>, Errno> {
+    fn pass<'a>(
+        &self,
+        mut state: Guard<'a>,
+        moment: Moment,
+        side: Side,
+    ) -> Result<Guard<'a>, Errno> {
         if let Some((of, at, more)) = &mut state.at
             && (*of, *at) == (moment, side)
         {
@@ -149,9 +164,18 @@ impl Shared {
     }
 
     /// Fails with `ENOSPC` if a file cannot grow to `size`.
-    pub(crate) fn check_space(&self, state: &mut State, node: Node, size: usize) -> Result<(), Errno> {
+    pub(crate) fn check_space(
+        &self,
+        state: &mut State,
+        node: Node,
+        size: usize,
+    ) -> Result<(), Errno> {
         let more = size.saturating_sub(state.tree.file(node)?.size());
-        if more > 0 && state.used().saturating_add(more) > self.options.bytes { Err(Errno::ENOSPC) } else { Ok(()) }
+        if more > 0 && state.used().saturating_add(more) > self.options.bytes {
+            Err(Errno::ENOSPC)
+        } else {
+            Ok(())
+        }
     }
 
     /// Serves a request that creates, renames or removes an entry of the directory `folder`.
@@ -161,21 +185,31 @@ impl Shared {
         change: impl FnOnce(&mut State) -> Result<T, Errno>,
     ) -> Result<T, Errno> {
         let mut state = self.pass(self.enter()?, Moment::Name, Side::Before)?;
-        let result = self.check_fault(&mut state, Faulty::Name, folder).and_then(|()| change(&mut state));
+        let result = self
+            .check_fault(&mut state, Faulty::Name, folder)
+            .and_then(|()| change(&mut state));
         self.pass(state, Moment::Name, Side::After).and(result)
     }
 
     /// Serves a write by the thread with the id `thread`.
-    pub(crate) fn write(&self, node: Node, offset: usize, bytes: &[u8], thread: u32) -> Result<(), Errno> {
+    pub(crate) fn write(
+        &self,
+        node: Node,
+        offset: usize,
+        bytes: &[u8],
+        thread: u32,
+    ) -> Result<(), Errno> {
         let mut state = self.pass(self.enter()?, Moment::Write, Side::Before)?;
-        let result = self.check_fault(&mut state, Faulty::Write, node).and_then(|()| {
-            self.check_space(&mut state, node, offset + bytes.len())?;
-            state.tree.file(node)?.write(offset, bytes, thread);
-            state.tree.item_mut(node)?.written = SystemTime::now();
-            state.traffic.writes += 1;
-            state.traffic.bytes += bytes.len() as u64;
-            Ok(())
-        });
+        let result = self
+            .check_fault(&mut state, Faulty::Write, node)
+            .and_then(|()| {
+                self.check_space(&mut state, node, offset + bytes.len())?;
+                state.tree.file(node)?.write(offset, bytes, thread);
+                state.tree.item_mut(node)?.written = SystemTime::now();
+                state.traffic.writes += 1;
+                state.traffic.bytes += bytes.len() as u64;
+                Ok(())
+            });
         state = self.pass(state, Moment::Write, Side::After)?;
         // Both flushers also write the few bytes of `HEAD` without a sync, which is not an overlap of flushes.
         if bytes.len() >= 512 && state.tree.file(node).is_ok_and(|file| file.overlaps()) {
@@ -194,7 +228,14 @@ impl Shared {
         let mut state = self.pass(self.enter()?, Moment::Sync, Side::Before)?;
         state.traffic.syncs += 1;
         let begun = state.tree.file(node).map(|content| content.number());
-        let fault = state.fault(if begun.is_ok() { Faulty::Sync } else { Faulty::SyncFolder }, node);
+        let fault = state.fault(
+            if begun.is_ok() {
+                Faulty::Sync
+            } else {
+                Faulty::SyncFolder
+            },
+            node,
+        );
         drop(state);
         sleep(self.options.sync);
         let mut state = self.enter()?;
@@ -202,18 +243,24 @@ impl Shared {
         match (fault, begun, tree.file(node)) {
             (None, Ok(begun), Ok(content)) => content.sync(begun),
             (None, Err(_), _) => tree.sync(node),
-            (Some(Pages::Dropped), Ok(begun), Ok(content)) => content.drop_pages(begun, &mut Drawn::some(random)),
+            (Some(Pages::Dropped), Ok(begun), Ok(content)) => {
+                content.drop_pages(begun, &mut Drawn::some(random))
+            }
             // The sync fails and leaves its changes unsynced, or the file was unlinked and closed in the meantime.
             _ => {}
         }
         if fault.is_some() {
             self.changed.notify_all();
         }
-        self.pass(state, Moment::Sync, Side::After).and(fault.map_or(Ok(()), |_| Err(Errno::EIO)))
+        self.pass(state, Moment::Sync, Side::After)
+            .and(fault.map_or(Ok(()), |_| Err(Errno::EIO)))
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a real disk takes time, during which the power can fail")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a real disk takes time, during which the power can fail"
+)]
 fn sleep(time: Duration) {
     if !time.is_zero() {
         std::thread::sleep(time);

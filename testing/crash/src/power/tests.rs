@@ -8,14 +8,23 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 /// Options without delays, because these tests do not depend on timing.
-const QUICK: Options = Options { sync: Duration::ZERO, stall: Duration::ZERO, bytes: 64 << 20 };
+const QUICK: Options = Options {
+    sync: Duration::ZERO,
+    stall: Duration::ZERO,
+    bytes: 64 << 20,
+};
 
 fn layer(dir: &tempfile::TempDir) -> Option<Layer> {
     Layer::or_skip(&dir.path().join("disk"), QUICK)
 }
 
 fn create(path: &Path) -> File {
-    File::options().read(true).write(true).create_new(true).open(path).unwrap()
+    File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .open(path)
+        .unwrap()
 }
 
 fn sync_folder(path: &Path) {
@@ -23,8 +32,10 @@ fn sync_folder(path: &Path) {
 }
 
 fn names(path: &Path) -> Vec<String> {
-    let mut names: Vec<String> =
-        fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<String> = fs::read_dir(path)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
     names.sort_unstable();
     names
 }
@@ -54,12 +65,20 @@ fn the_layer_supports_the_file_operations_of_the_broker() {
 
     flock(&file, FlockOperation::NonBlockingLockExclusive).unwrap();
     let other = File::open(&path).unwrap();
-    assert!(flock(&other, FlockOperation::NonBlockingLockExclusive).is_err(), "it is locked");
+    assert!(
+        flock(&other, FlockOperation::NonBlockingLockExclusive).is_err(),
+        "it is locked"
+    );
     let to = layer.path().join("data/2.free");
     fs::rename(&path, &to).unwrap();
     assert!(!path.exists() && to.exists());
     assert_eq!(
-        File::options().write(true).create_new(true).open(&to).unwrap_err().kind(),
+        File::options()
+            .write(true)
+            .create_new(true)
+            .open(&to)
+            .unwrap_err()
+            .kind(),
         std::io::ErrorKind::AlreadyExists
     );
     fs::remove_file(&to).unwrap();
@@ -95,21 +114,39 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
         drop(file);
         let effects = layer.cut(&mut Random::new(seed));
         assert_eq!(
-            (effects.cuts, effects.sectors_kept + effects.sectors_lost, effects.names_kept + effects.names_undone),
+            (
+                effects.cuts,
+                effects.sectors_kept + effects.sectors_lost,
+                effects.names_kept + effects.names_undone
+            ),
             (1, 16, 1)
         );
         let content = fs::read(&path).unwrap();
         // Every sector is entirely old or entirely new, in the numbers that the cut reported.
-        let new = content.chunks(512).filter(|sector| **sector == [2; 512]).count();
-        let old = content.chunks(512).filter(|sector| **sector == [1; 512]).count();
-        assert_eq!((old + new, new as u64), (16, effects.sectors_kept), "seed {seed}");
+        let new = content
+            .chunks(512)
+            .filter(|sector| **sector == [2; 512])
+            .count();
+        let old = content
+            .chunks(512)
+            .filter(|sector| **sector == [1; 512])
+            .count();
+        assert_eq!(
+            (old + new, new as u64),
+            (16, effects.sectors_kept),
+            "seed {seed}"
+        );
         assert_eq!(layer.path().join("new").exists(), effects.names_kept == 1);
         seen.insert(match new {
             0 => "nothing",
             16 => "all",
             _ => "torn",
         });
-        seen.insert(if effects.names_kept == 1 { "created" } else { "not created" });
+        seen.insert(if effects.names_kept == 1 {
+            "created"
+        } else {
+            "not created"
+        });
         // Restore the initial state.
         let _ = fs::remove_file(layer.path().join("new"));
         let file = File::options().write(true).open(&path).unwrap();
@@ -144,11 +181,15 @@ fn only_an_unsynced_rename_may_be_undone() {
         layer.cut(&mut Random::new(seed));
         let found = (names(&a), names(&b));
         let renamed = found == (vec![], vec!["new".into()]);
-        assert!(renamed || found == (vec!["old".into()], vec![]), "one name, not both, not none: {found:?}");
+        assert!(
+            renamed || found == (vec!["old".into()], vec![]),
+            "one name, not both, not none: {found:?}"
+        );
         assert!(renamed || seed % 2 == 1, "it was synced");
         let path = if renamed { &new } else { &old };
         let content = fs::read(path).unwrap();
-        let zeros = content.iter().all(|byte| *byte == 0) && (content.is_empty() || content.len() == 7);
+        let zeros =
+            content.iter().all(|byte| *byte == 0) && (content.is_empty() || content.len() == 7);
         assert!(content == b"content" || zeros, "{content:?}");
         seen.insert((seed % 2 == 0, renamed, content == b"content"));
         fs::remove_file(path).unwrap();
@@ -164,7 +205,10 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
     let Some(mut layer) = layer(&dir) else { return };
     let path = layer.path().join("file");
     // The file holds the last confirmed write, or the next one if its sync took effect without a reply.
-    for (moment, side, more) in [(Moment::Write, Side::Before, 0), (Moment::Sync, Side::After, 1)] {
+    for (moment, side, more) in [
+        (Moment::Write, Side::Before, 0),
+        (Moment::Sync, Side::After, 1),
+    ] {
         let file = create(&path);
         file.write_all_at(&[0; 512], 0).unwrap();
         file.sync_all().unwrap();
@@ -172,20 +216,34 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
         // Write and sync in a loop, counting the successful rounds.
         let writer = std::thread::spawn(move || {
             let mut confirmed = 0_u8;
-            while file.write_all_at(&[confirmed.wrapping_add(1); 512], 0).and_then(|()| file.sync_data()).is_ok() {
+            while file
+                .write_all_at(&[confirmed.wrapping_add(1); 512], 0)
+                .and_then(|()| file.sync_data())
+                .is_ok()
+            {
                 confirmed = confirmed.wrapping_add(1);
             }
             confirmed
         });
-        assert!(layer.freeze_at(moment, side, 0, Duration::from_secs(60)), "the request comes");
+        assert!(
+            layer.freeze_at(moment, side, 0, Duration::from_secs(60)),
+            "the request comes"
+        );
         assert!(!writer.is_finished(), "it waits");
         layer.cut(&mut Random::new(3));
         let confirmed = writer.join().unwrap();
-        assert_eq!(fs::read(&path).unwrap(), [confirmed.wrapping_add(more); 512], "{moment:?} {side:?}");
+        assert_eq!(
+            fs::read(&path).unwrap(),
+            [confirmed.wrapping_add(more); 512],
+            "{moment:?} {side:?}"
+        );
         fs::remove_file(&path).unwrap();
         sync_folder(layer.path());
     }
-    assert!(!layer.freeze_at(Moment::Write, Side::Before, 0, Duration::ZERO), "none came");
+    assert!(
+        !layer.freeze_at(Moment::Write, Side::Before, 0, Duration::ZERO),
+        "none came"
+    );
     layer.cut(&mut Random::new(4));
     fs::write(&path, b"it goes on").unwrap();
 }
@@ -199,7 +257,13 @@ fn a_failing_sync_returns_eio_and_leaves_its_pages_dirty_or_drops_them() {
         let file = create(&path);
         file.write_all_at(&[1; 65536], 0).unwrap();
         file.sync_data().unwrap();
-        layer.fail(Fault { op: Faulty::Sync, path: "journal".into(), after: 1, times: 1, pages });
+        layer.fail(Fault {
+            op: Faulty::Sync,
+            path: "journal".into(),
+            after: 1,
+            times: 1,
+            pages,
+        });
         file.sync_data().unwrap();
         file.write_all_at(&[2; 65536], 0).unwrap();
         assert_eq!(layer.failures(), 0);
@@ -227,9 +291,18 @@ fn a_failing_write_writes_nothing_until_it_is_healed() {
     let Some(layer) = layer(&dir) else { return };
     let [broken, other] = ["ckpt.A", "other"].map(|name| layer.path().join(name));
     let file = create(&broken);
-    layer.fail(Fault { op: Faulty::Write, path: "ckpt".into(), after: 0, times: u64::MAX, pages: Pages::Dirty });
+    layer.fail(Fault {
+        op: Faulty::Write,
+        path: "ckpt".into(),
+        after: 0,
+        times: u64::MAX,
+        pages: Pages::Dirty,
+    });
     for _ in 0..3 {
-        assert_eq!(file.write_at(b"x", 0).unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
+        assert_eq!(
+            file.write_at(b"x", 0).unwrap_err().raw_os_error(),
+            Some(Errno::IO.raw_os_error())
+        );
     }
     fs::write(&other, b"fine").unwrap();
     layer.heal();
@@ -246,12 +319,30 @@ fn directory_syncs_and_directory_changes_may_fail() {
     fs::create_dir(&folder).unwrap();
     sync_folder(layer.path());
     create(&folder.join("1"));
-    layer.fail(Fault { op: Faulty::SyncFolder, path: "journal".into(), after: 0, times: 1, pages: Pages::Dirty });
+    layer.fail(Fault {
+        op: Faulty::SyncFolder,
+        path: "journal".into(),
+        after: 0,
+        times: 1,
+        pages: Pages::Dirty,
+    });
     let error = File::open(&folder).unwrap().sync_all().unwrap_err();
     assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
-    layer.fail(Fault { op: Faulty::Name, path: "journal".into(), after: 0, times: 2, pages: Pages::Dirty });
-    for failed in [fs::rename(folder.join("1"), folder.join("2")), fs::remove_file(folder.join("1"))] {
-        assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
+    layer.fail(Fault {
+        op: Faulty::Name,
+        path: "journal".into(),
+        after: 0,
+        times: 2,
+        pages: Pages::Dirty,
+    });
+    for failed in [
+        fs::rename(folder.join("1"), folder.join("2")),
+        fs::remove_file(folder.join("1")),
+    ] {
+        assert_eq!(
+            failed.unwrap_err().raw_os_error(),
+            Some(Errno::IO.raw_os_error())
+        );
     }
     assert_eq!((layer.failures(), names(&folder)), (3, vec!["1".into()]));
     assert_eq!(layer.lose().names_undone, 1, "it was not synced");

@@ -76,7 +76,9 @@ impl Change {
     fn needs(&self, earlier: &Change) -> bool {
         self.folder == earlier.folder
             || self.node == earlier.node
-            || self.names().any(|name| earlier.names().any(|other| name == other))
+            || self
+                .names()
+                .any(|name| earlier.names().any(|other| name == other))
     }
 }
 
@@ -100,9 +102,17 @@ pub(crate) struct Tree {
 
 impl Tree {
     pub(crate) fn new() -> Tree {
-        let root =
-            Item { body: Body::Folder(Folder::default()), path: String::new(), opens: 0, written: SystemTime::now() };
-        Tree { items: BTreeMap::from([(ROOT, root)]), pending: Vec::new(), next: ROOT + 1 }
+        let root = Item {
+            body: Body::Folder(Folder::default()),
+            path: String::new(),
+            opens: 0,
+            written: SystemTime::now(),
+        };
+        Tree {
+            items: BTreeMap::from([(ROOT, root)]),
+            pending: Vec::new(),
+            next: ROOT + 1,
+        }
     }
 
     pub(crate) fn item(&self, node: Node) -> Result<&Item, Refused> {
@@ -128,7 +138,11 @@ impl Tree {
     }
 
     pub(crate) fn lookup(&mut self, folder: Node, name: &[u8]) -> Result<Node, Refused> {
-        self.folder(folder)?.live.get(name).copied().ok_or(Refused::NotFound)
+        self.folder(folder)?
+            .live
+            .get(name)
+            .copied()
+            .ok_or(Refused::NotFound)
     }
 
     fn path(&self, folder: Node, name: &[u8]) -> String {
@@ -144,14 +158,32 @@ impl Tree {
         }
         let (node, path) = (self.next, self.path(folder, name));
         self.next += 1;
-        self.items.insert(node, Item { body, path, opens: 0, written: SystemTime::now() });
+        self.items.insert(
+            node,
+            Item {
+                body,
+                path,
+                opens: 0,
+                written: SystemTime::now(),
+            },
+        );
         self.folder(folder)?.live.insert(name.to_vec(), node);
-        self.pending.push(Change { folder, name: name.to_vec(), node, kind: Kind::Add });
+        self.pending.push(Change {
+            folder,
+            name: name.to_vec(),
+            node,
+            kind: Kind::Add,
+        });
         Ok(node)
     }
 
     /// Removes a file or an empty directory.
-    pub(crate) fn remove(&mut self, folder: Node, name: &[u8], is_folder: bool) -> Result<(), Refused> {
+    pub(crate) fn remove(
+        &mut self,
+        folder: Node,
+        name: &[u8],
+        is_folder: bool,
+    ) -> Result<(), Refused> {
         let node = self.lookup(folder, name)?;
         match &self.item(node)?.body {
             Body::Folder(_) if !is_folder => return Err(Refused::IsFolder),
@@ -160,7 +192,12 @@ impl Tree {
             _ => {}
         }
         self.folder(folder)?.live.remove(name);
-        self.pending.push(Change { folder, name: name.to_vec(), node, kind: Kind::Remove });
+        self.pending.push(Change {
+            folder,
+            name: name.to_vec(),
+            node,
+            kind: Kind::Remove,
+        });
         self.sweep();
         Ok(())
     }
@@ -175,15 +212,27 @@ impl Tree {
         self.folder(from.0)?.live.remove(from.1);
         self.folder(to.0)?.live.insert(to.1.to_vec(), node);
         self.item_mut(node)?.path = self.path(to.0, to.1);
-        let kind = Kind::Rename { folder: from.0, name: from.1.to_vec() };
-        self.pending.push(Change { folder: to.0, name: to.1.to_vec(), node, kind });
+        let kind = Kind::Rename {
+            folder: from.0,
+            name: from.1.to_vec(),
+        };
+        self.pending.push(Change {
+            folder: to.0,
+            name: to.1.to_vec(),
+            node,
+            kind,
+        });
         self.sweep();
         Ok(())
     }
 
     /// Makes the changes of a directory durable.
     pub(crate) fn sync(&mut self, folder: Node) {
-        let chosen = self.pending.iter().map(|change| change.names().any(|(f, _)| f == folder)).collect();
+        let chosen = self
+            .pending
+            .iter()
+            .map(|change| change.names().any(|(f, _)| f == folder))
+            .collect();
         self.make_durable(chosen);
         self.sweep();
     }
@@ -200,7 +249,9 @@ impl Tree {
         let folders: BTreeSet<Node> = self.pending.iter().map(|change| change.folder).collect();
         let mut chosen = vec![false; all];
         for folder in folders {
-            let of: Vec<usize> = (0..all).filter(|i| self.pending[*i].folder == folder).collect();
+            let of: Vec<usize> = (0..all)
+                .filter(|i| self.pending[*i].folder == folder)
+                .collect();
             let kept = below(of.len());
             of.iter().take(kept).for_each(|i| chosen[*i] = true);
         }
@@ -220,7 +271,9 @@ impl Tree {
 
     /// Recomputes the paths after a cut, which may have undone renames.
     fn update_paths(&mut self, folder: Node) {
-        let Ok(Folder { live, .. }) = self.folder(folder) else { return };
+        let Ok(Folder { live, .. }) = self.folder(folder) else {
+            return;
+        };
         for (name, node) in live.clone() {
             let path = self.path(folder, &name);
             if let Ok(item) = self.item_mut(node) {
@@ -232,20 +285,33 @@ impl Tree {
 
     /// Makes the chosen changes durable, together with the changes that they require.
     fn make_durable(&mut self, mut chosen: Vec<bool>) {
-        for later in (0..chosen.len()).rev().filter(|i| chosen[*i]).collect::<Vec<_>>() {
+        for later in (0..chosen.len())
+            .rev()
+            .filter(|i| chosen[*i])
+            .collect::<Vec<_>>()
+        {
             self.choose_needed(later, &mut chosen);
         }
         let mut chosen = chosen.into_iter();
-        let (durable, rest): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.pending).into_iter().partition(|_| chosen.next() == Some(true));
+        let (durable, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending)
+            .into_iter()
+            .partition(|_| chosen.next() == Some(true));
         self.pending = rest;
-        for Change { folder, name, node, kind } in durable {
+        for Change {
+            folder,
+            name,
+            node,
+            kind,
+        } in durable
+        {
             if let Kind::Rename { folder, name } = &kind
                 && let Ok(from) = self.folder(*folder)
             {
                 from.durable.remove(name);
             }
-            let Ok(at) = self.folder(folder) else { continue };
+            let Ok(at) = self.folder(folder) else {
+                continue;
+            };
             match kind {
                 Kind::Remove => drop(at.durable.remove(&name)),
                 Kind::Add | Kind::Rename { .. } => drop(at.durable.insert(name, node)),
@@ -271,15 +337,18 @@ impl Tree {
                 named.extend(live.values().chain(durable.values()));
             }
         }
-        self.items.retain(|node, item| item.opens > 0 || named.contains(node));
+        self.items
+            .retain(|node, item| item.opens > 0 || named.contains(node));
     }
 
     /// Returns all files, in order of creation.
     pub(crate) fn files_mut(&mut self) -> impl Iterator<Item = &mut Content> {
-        self.items.values_mut().filter_map(|item| match &mut item.body {
-            Body::File(content) => Some(content),
-            Body::Folder(_) => None,
-        })
+        self.items
+            .values_mut()
+            .filter_map(|item| match &mut item.body {
+                Body::File(content) => Some(content),
+                Body::Folder(_) => None,
+            })
     }
 
     /// Returns all files.
@@ -304,8 +373,13 @@ mod tests {
     }
 
     fn names(tree: &mut Tree, folder: Node) -> Vec<String> {
-        let live = tree.folder(folder).map(|folder| folder.live.clone()).unwrap_or_default();
-        live.keys().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+        let live = tree
+            .folder(folder)
+            .map(|folder| folder.live.clone())
+            .unwrap_or_default();
+        live.keys()
+            .map(|name| String::from_utf8_lossy(name).into_owned())
+            .collect()
     }
 
     /// Returns a tree with two durable directories.
@@ -329,7 +403,10 @@ mod tests {
         tree.sync(a);
         tree.add(a, b"3", file()).unwrap();
         assert_eq!(lose_all(&mut tree), (0, 2));
-        assert_eq!((names(&mut tree, a), names(&mut tree, b)), (vec!["1".into()], vec![]));
+        assert_eq!(
+            (names(&mut tree, a), names(&mut tree, b)),
+            (vec!["1".into()], vec![])
+        );
     }
 
     #[test]
@@ -401,6 +478,9 @@ mod tests {
         assert_eq!(tree.file(node).unwrap().read(0, 9), b"here");
         tree.remove(a, b"1", false).unwrap();
         tree.sync(a);
-        assert!(tree.item(node).is_err(), "nothing is kept of what has no name");
+        assert!(
+            tree.item(node).is_err(),
+            "nothing is kept of what has no name"
+        );
     }
 }

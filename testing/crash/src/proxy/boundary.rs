@@ -24,7 +24,8 @@ pub(super) struct Boundary {
 impl Boundary {
     /// Scans the next bytes of the stream. Calls `on` with the offset and size of each frame whose size is now known.
     pub(super) fn pass(&mut self, mut bytes: &[u8], mut on: impl FnMut(u64, u64)) {
-        self.is_other_protocol |= self.position == 0 && bytes.first().is_some_and(|first| *first != b'A');
+        self.is_other_protocol |=
+            self.position == 0 && bytes.first().is_some_and(|first| *first != b'A');
         if self.is_other_protocol {
             on(self.position, bytes.len() as u64);
             self.position += bytes.len() as u64;
@@ -40,7 +41,11 @@ impl Boundary {
             self.head[self.known] = bytes[0];
             (self.known, self.position, bytes) = (self.known + 1, self.position + 1, &bytes[1..]);
             if self.known == HEAD_BYTES {
-                let size = if &self.head == b"AMQP" { PROTOCOL_BYTES } else { u32::from_be_bytes(self.head).into() };
+                let size = if &self.head == b"AMQP" {
+                    PROTOCOL_BYTES
+                } else {
+                    u32::from_be_bytes(self.head).into()
+                };
                 self.lost = size < PROTOCOL_BYTES;
                 if !self.lost {
                     on(self.position - HEAD_BYTES as u64, size);
@@ -63,8 +68,14 @@ mod tests {
         stream.extend_from_slice(&[0, 0, 0, 9]);
         for step in [1, 3, 7, 300] {
             let (mut boundary, mut found) = (Boundary::default(), Vec::new());
-            stream.chunks(step).for_each(|bytes| boundary.pass(bytes, |start, size| found.push((start, size))));
-            assert_eq!(found, [(0, 8), (8, 8), (16, 260), (276, 9)], "{step} bytes at once");
+            stream
+                .chunks(step)
+                .for_each(|bytes| boundary.pass(bytes, |start, size| found.push((start, size))));
+            assert_eq!(
+                found,
+                [(0, 8), (8, 8), (16, 260), (276, 9)],
+                "{step} bytes at once"
+            );
         }
     }
 
@@ -72,7 +83,9 @@ mod tests {
     fn no_frame_is_reported_after_an_invalid_size() {
         let mut boundary = Boundary::default();
         boundary.pass(b"AMQP\x00\x01\x00\x00", |_, _| {});
-        boundary.pass(&[0; 1_000], |start, size| panic!("a frame of {size} at {start}"));
+        boundary.pass(&[0; 1_000], |start, size| {
+            panic!("a frame of {size} at {start}")
+        });
     }
 
     #[test]

@@ -120,7 +120,13 @@ impl Fault {
             _ => between(1, 40),
         };
         let (at, rude) = (random.number() as u32, random.below(2) == 0);
-        Fault { kind, time: Duration::from_millis(time), late: Duration::from_millis(late), at, rude }
+        Fault {
+            kind,
+            time: Duration::from_millis(time),
+            late: Duration::from_millis(late),
+            at,
+            rude,
+        }
     }
 }
 
@@ -155,24 +161,38 @@ impl Proxy {
     /// Starts a proxy with a door to each of these addresses.
     pub(crate) fn start_each(targets: &[SocketAddr]) -> io::Result<Proxy> {
         let to = targets.iter().copied().map(Some).collect();
-        Proxy::unconnected(targets.len()).inspect(|proxy| proxy.wait_for(|begun| Order::Redirect { to, begun }))
+        Proxy::unconnected(targets.len())
+            .inspect(|proxy| proxy.wait_for(|begun| Order::Redirect { to, begun }))
     }
 
     /// Starts a proxy that resets all connections until [`Proxy::redirect`] gives it an address.
     pub(crate) fn unconnected(doors: usize) -> io::Result<Proxy> {
         let listeners = (0..doors).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
-        let doors = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
+        let doors = listeners
+            .iter()
+            .map(TcpListener::local_addr)
+            .collect::<io::Result<Vec<_>>>()?;
         let (wake, woken) = UnixStream::pair()?;
         let (orders, given) = channel();
         let relay = Relay::new(listeners, woken, given)?;
-        let thread = std::thread::Builder::new().name("proxy".into()).spawn(move || relay.work())?;
-        Ok(Proxy { doors, orders, wake, thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name("proxy".into())
+            .spawn(move || relay.work())?;
+        Ok(Proxy {
+            doors,
+            orders,
+            wake,
+            thread: Some(thread),
+        })
     }
 
     /// Sends new connections to another address. `None` resets them, and the existing ones too.
     pub fn redirect(&self, to: Option<SocketAddr>) {
-        self.wait_for(|begun| Order::Redirect { to: vec![to; self.doors.len()], begun });
+        self.wait_for(|begun| Order::Redirect {
+            to: vec![to; self.doors.len()],
+            begun,
+        });
     }
 
     /// Returns the address of a door, counted from 0.
@@ -184,7 +204,12 @@ impl Proxy {
     /// connection that has carried data in both directions, it arrives immediately and reports no effect.
     pub fn begin(&self, door: usize, fault: Fault) -> Receiver<Felt> {
         let (reply, felt) = channel();
-        self.wait_for(|begun| Order::Fault { door, fault, reply, begun });
+        self.wait_for(|begun| Order::Fault {
+            door,
+            fault,
+            reply,
+            begun,
+        });
         felt
     }
 
@@ -193,7 +218,16 @@ impl Proxy {
     /// connection ends earlier.
     pub fn cut_next(&self, door: usize, way: Way, bytes: u64, rude: bool) -> Receiver<Felt> {
         let (reply, felt) = channel();
-        self.wait_for(|begun| Order::CutNext { door, planned_cut: PlannedCut { way, bytes, rude, reply }, begun });
+        self.wait_for(|begun| Order::CutNext {
+            door,
+            planned_cut: PlannedCut {
+                way,
+                bytes,
+                rude,
+                reply,
+            },
+            begun,
+        });
         felt
     }
 

@@ -79,11 +79,26 @@ impl Pair {
     ) -> Pair {
         let (mut up, mut down) = (Pipe::new(), Pipe::new());
         if let Some(PlannedCut { way, bytes, .. }) = planned_cut {
-            let pipe = if way == Way::ToBroker { &mut up } else { &mut down };
+            let pipe = if way == Way::ToBroker {
+                &mut up
+            } else {
+                &mut down
+            };
             pipe.limit = Some(bytes);
         }
         let (client, broker) = (Some(client), Some(broker));
-        Pair { number, door, client, broker, up, down, active: None, planned_cut, close_deadline: None, over: false }
+        Pair {
+            number,
+            door,
+            client,
+            broker,
+            up,
+            down,
+            active: None,
+            planned_cut,
+            close_deadline: None,
+            over: false,
+        }
     }
 
     /// Returns whether the connection is finished.
@@ -93,27 +108,50 @@ impl Pair {
 
     /// Returns whether the client is using the connection: it has sent work, and the broker has replied.
     pub(super) fn is_in_use(&self) -> bool {
-        self.client.is_some() && self.up.written >= IN_USE_BYTES && self.down.written >= ESTABLISHED_BYTES
+        self.client.is_some()
+            && self.up.written >= IN_USE_BYTES
+            && self.down.written >= ESTABLISHED_BYTES
     }
 
     /// Returns whether a fault can start on this connection.
     pub(super) fn accepts_fault(&self) -> bool {
-        let carried = self.up.written >= ESTABLISHED_BYTES && self.down.written >= ESTABLISHED_BYTES;
-        carried && self.active.is_none() && self.planned_cut.is_none() && self.client.is_some() && self.broker.is_some()
+        let carried =
+            self.up.written >= ESTABLISHED_BYTES && self.down.written >= ESTABLISHED_BYTES;
+        carried
+            && self.active.is_none()
+            && self.planned_cut.is_none()
+            && self.client.is_some()
+            && self.broker.is_some()
     }
 
     /// Returns each socket, with whether to poll it for reading and for writing.
     pub(super) fn wants(&self, now: u64) -> [(Option<&TcpStream>, bool, bool); 2] {
         [
-            (self.client.as_ref(), self.up.reads(), self.down.writable(now) > 0),
-            (self.broker.as_ref(), self.down.reads(), self.up.writable(now) > 0),
+            (
+                self.client.as_ref(),
+                self.up.reads(),
+                self.down.writable(now) > 0,
+            ),
+            (
+                self.broker.as_ref(),
+                self.down.reads(),
+                self.up.writable(now) > 0,
+            ),
         ]
     }
 
     /// Returns when `step` must next be called even without socket events.
     pub(super) fn next_deadline(&self, now: u64) -> Option<u64> {
         let until = self.active.as_ref().map(|active| active.until);
-        [until, self.close_deadline, self.up.next_due(now), self.down.next_due(now)].into_iter().flatten().min()
+        [
+            until,
+            self.close_deadline,
+            self.up.next_due(now),
+            self.down.next_due(now),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Starts a fault.
@@ -126,7 +164,11 @@ impl Pair {
             Kind::Reset => until = now,
             Kind::HalfOpenClient | Kind::HalfOpenBroker => {
                 (self.up.flow, self.down.flow) = (Flow::Held, Flow::Held);
-                reset(if fault.kind == Kind::HalfOpenClient { &mut self.broker } else { &mut self.client });
+                reset(if fault.kind == Kind::HalfOpenClient {
+                    &mut self.broker
+                } else {
+                    &mut self.client
+                });
             }
             Kind::OldAlive => {
                 self.up.flow = Flow::Gathered;
@@ -137,7 +179,12 @@ impl Pair {
             Kind::Cut(way) => self.pipe(way).cut_frame = Some(fault.at),
         }
         (self.up.slowed, self.down.slowed) = (0, 0);
-        self.active = Some(ActiveFault { fault, stage, until, reply });
+        self.active = Some(ActiveFault {
+            fault,
+            stage,
+            until,
+            reply,
+        });
     }
 
     fn pipe(&mut self, way: Way) -> &mut Pipe {
@@ -154,16 +201,27 @@ impl Pair {
         if let Some(active) = self.active.take() {
             self.active = self.advance_fault(active, now, newer);
         }
-        if self.planned_cut.as_ref().is_some_and(|planned_cut| self.limited(planned_cut.way).at_limit()) {
+        if self
+            .planned_cut
+            .as_ref()
+            .is_some_and(|planned_cut| self.limited(planned_cut.way).at_limit())
+        {
             let planned_cut = self.planned_cut.take().expect("looked at just now");
             self.cut(planned_cut.way, planned_cut.rude, now);
-            let _ = planned_cut.reply.send(Felt { done: true, bytes: planned_cut.bytes });
+            let _ = planned_cut.reply.send(Felt {
+                done: true,
+                bytes: planned_cut.bytes,
+            });
         }
         self.end_if_done(now);
     }
 
     fn limited(&self, way: Way) -> &Pipe {
-        if way == Way::ToBroker { &self.up } else { &self.down }
+        if way == Way::ToBroker {
+            &self.up
+        } else {
+            &self.down
+        }
     }
 
     fn carry(&mut self, now: u64) {
@@ -180,7 +238,12 @@ impl Pair {
     }
 
     /// Advances a fault. Returns `None` once it is over and its result has been sent.
-    fn advance_fault(&mut self, mut active: ActiveFault, now: u64, newer: bool) -> Option<ActiveFault> {
+    fn advance_fault(
+        &mut self,
+        mut active: ActiveFault,
+        now: u64,
+        newer: bool,
+    ) -> Option<ActiveFault> {
         let Fault { kind, rude, .. } = active.fault;
         let late = now >= active.until;
         let felt = |done, bytes| Felt { done, bytes };
@@ -250,7 +313,11 @@ impl Pair {
                 felt(true, bytes)
             }
             (Kind::HalfOpenClient | Kind::HalfOpenBroker, _) => {
-                let way = if kind == Kind::HalfOpenClient { Way::ToBroker } else { Way::ToClient };
+                let way = if kind == Kind::HalfOpenClient {
+                    Way::ToBroker
+                } else {
+                    Way::ToClient
+                };
                 let bytes = self.withheld(way);
                 self.abort();
                 felt(true, bytes)
@@ -259,7 +326,15 @@ impl Pair {
                 let bytes = self.up.slowed + self.down.slowed;
                 self.up.set_free();
                 self.down.set_free();
-                felt(bytes >= if kind == Kind::OneByte { MIN_SINGLE_BYTES } else { 1 }, bytes)
+                felt(
+                    bytes
+                        >= if kind == Kind::OneByte {
+                            MIN_SINGLE_BYTES
+                        } else {
+                            1
+                        },
+                    bytes,
+                )
             }
             (Kind::Cut(_), _) => {
                 self.up.set_free();
@@ -274,8 +349,15 @@ impl Pair {
 
     /// Returns the bytes of one direction that have reached the proxy and have not been forwarded.
     fn withheld(&self, way: Way) -> u64 {
-        let (pipe, source) = if way == Way::ToBroker { (&self.up, &self.client) } else { (&self.down, &self.broker) };
-        let waiting = source.as_ref().and_then(|socket| ioctl_fionread(socket).ok()).unwrap_or(0);
+        let (pipe, source) = if way == Way::ToBroker {
+            (&self.up, &self.client)
+        } else {
+            (&self.down, &self.broker)
+        };
+        let waiting = source
+            .as_ref()
+            .and_then(|socket| ioctl_fionread(socket).ok())
+            .unwrap_or(0);
         waiting + pipe.held() as u64
     }
 
@@ -309,7 +391,10 @@ impl Pair {
     /// Forwards closes and resets, and marks the connection as finished when both ends are gone.
     fn end_if_done(&mut self, now: u64) {
         let was_reset = |pipe: &Pipe| pipe.source == Source::Reset;
-        let silent = self.active.as_ref().is_some_and(|active| active.fault.kind != Kind::OldAlive);
+        let silent = self
+            .active
+            .as_ref()
+            .is_some_and(|active| active.fault.kind != Kind::OldAlive);
         if silent && (self.up.flow == Flow::Held || self.down.flow == Flow::Held) {
             // The fault also holds back the end of the stream.
             return;
@@ -348,9 +433,16 @@ impl Pair {
     fn answer(&mut self) {
         if let Some(active) = self.active.take() {
             let slowed = self.up.slowed + self.down.slowed;
-            let least = if active.fault.kind == Kind::OneByte { MIN_SINGLE_BYTES } else { 1 };
+            let least = if active.fault.kind == Kind::OneByte {
+                MIN_SINGLE_BYTES
+            } else {
+                1
+            };
             let done = matches!(active.fault.kind, Kind::OneByte | Kind::Delay) && slowed >= least;
-            let _ = active.reply.send(Felt { done, bytes: slowed });
+            let _ = active.reply.send(Felt {
+                done,
+                bytes: slowed,
+            });
         }
         if let Some(planned_cut) = self.planned_cut.take() {
             let _ = planned_cut.reply.send(Felt::default());

@@ -164,11 +164,18 @@ impl Pipe {
             Flow::Bytewise => self.held().min(1),
             Flow::Late(_) => {
                 // Bytes that arrived before the delay began are written immediately.
-                let late: usize = self.due.iter().filter(|(_, due)| *due > now).map(|(count, _)| count).sum();
+                let late: usize = self
+                    .due
+                    .iter()
+                    .filter(|(_, due)| *due > now)
+                    .map(|(count, _)| count)
+                    .sum();
                 self.held() - late
             }
         };
-        let most = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.written));
+        let most = self
+            .limit
+            .map_or(u64::MAX, |limit| limit.saturating_sub(self.written));
         count.min(usize::try_from(most).unwrap_or(usize::MAX))
     }
 

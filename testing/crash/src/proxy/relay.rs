@@ -19,13 +19,25 @@ const PAIRS: usize = 8;
 #[derive(Debug)]
 pub(super) enum Order {
     /// Starts a fault, for `Proxy::begin`.
-    Fault { door: usize, fault: Fault, reply: Sender<Felt>, begun: Sender<()> },
+    Fault {
+        door: usize,
+        fault: Fault,
+        reply: Sender<Felt>,
+        begun: Sender<()>,
+    },
     /// Plans a cut of the next connection, for `Proxy::cut_next`.
-    CutNext { door: usize, planned_cut: PlannedCut, begun: Sender<()> },
+    CutNext {
+        door: usize,
+        planned_cut: PlannedCut,
+        begun: Sender<()>,
+    },
     /// Ends all faults, for `Proxy::calm`.
     Calm { begun: Sender<()> },
     /// Sets the target of each door, for `Proxy::redirect`.
-    Redirect { to: Vec<Option<SocketAddr>>, begun: Sender<()> },
+    Redirect {
+        to: Vec<Option<SocketAddr>>,
+        begun: Sender<()>,
+    },
     /// Stops the thread.
     Stop,
 }
@@ -59,11 +71,30 @@ enum Owner {
 }
 
 impl Relay {
-    pub(super) fn new(listeners: Vec<TcpListener>, woken: UnixStream, orders: Receiver<Order>) -> io::Result<Relay> {
+    pub(super) fn new(
+        listeners: Vec<TcpListener>,
+        woken: UnixStream,
+        orders: Receiver<Order>,
+    ) -> io::Result<Relay> {
         woken.set_nonblocking(true)?;
-        listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
-        let doors: Vec<_> = listeners.into_iter().map(|listener| Door { listener, planned_cut: None }).collect();
-        Ok(Relay { to: vec![None; doors.len()], doors, woken, orders, pairs: Vec::new(), next: 0 })
+        listeners
+            .iter()
+            .try_for_each(|listener| listener.set_nonblocking(true))?;
+        let doors: Vec<_> = listeners
+            .into_iter()
+            .map(|listener| Door {
+                listener,
+                planned_cut: None,
+            })
+            .collect();
+        Ok(Relay {
+            to: vec![None; doors.len()],
+            doors,
+            woken,
+            orders,
+            pairs: Vec::new(),
+            next: 0,
+        })
     }
 
     /// Runs the event loop until it is told to stop.
@@ -94,7 +125,10 @@ impl Relay {
 
     fn step(&mut self, at: usize, now: u64) {
         let Pair { door, number, .. } = self.pairs[at];
-        let newer = self.pairs.iter().any(|pair| pair.door == door && pair.number > number && pair.is_in_use());
+        let newer = self
+            .pairs
+            .iter()
+            .any(|pair| pair.door == door && pair.number > number && pair.is_in_use());
         self.pairs[at].step(now, newer);
     }
 
@@ -112,26 +146,44 @@ impl Relay {
             for (socket, reads, writes) in pair.wants(now) {
                 // Do not poll a socket that needs no event, because its hang-up would be reported in a busy loop.
                 let flags = PollFlags::empty()
-                    | if reads { PollFlags::IN } else { PollFlags::empty() }
-                    | if writes { PollFlags::OUT } else { PollFlags::empty() };
+                    | if reads {
+                        PollFlags::IN
+                    } else {
+                        PollFlags::empty()
+                    }
+                    | if writes {
+                        PollFlags::OUT
+                    } else {
+                        PollFlags::empty()
+                    };
                 if let Some(socket) = socket.filter(|_| reads || writes) {
                     owners.push(Owner::Pair(at));
                     fds.push(PollFd::new(socket, flags));
                 }
             }
-            deadline = [deadline, pair.next_deadline(now)].into_iter().flatten().min();
+            deadline = [deadline, pair.next_deadline(now)]
+                .into_iter()
+                .flatten()
+                .min();
         }
         let timeout = deadline.map(|at: u64| {
             let left = at.saturating_sub(now);
-            Timespec { tv_sec: (left / 1_000_000_000) as i64, tv_nsec: (left % 1_000_000_000) as i64 }
+            Timespec {
+                tv_sec: (left / 1_000_000_000) as i64,
+                tv_nsec: (left % 1_000_000_000) as i64,
+            }
         });
         // If the poll is interrupted, the next iteration repeats it.
         if poll(&mut fds, timeout.as_ref()).is_err() {
             return;
         }
-        let signaled = fds.iter().zip(owners).filter(|(fd, _)| !fd.revents().is_empty());
+        let signaled = fds
+            .iter()
+            .zip(owners)
+            .filter(|(fd, _)| !fd.revents().is_empty());
         for (_, owner) in signaled {
-            if !matches!((ready.last(), owner), (Some(Owner::Pair(last)), Owner::Pair(this)) if *last == this) {
+            if !matches!((ready.last(), owner), (Some(Owner::Pair(last)), Owner::Pair(this)) if *last == this)
+            {
                 ready.push(owner);
             }
         }
@@ -139,9 +191,14 @@ impl Relay {
 
     /// Accepts a connection and connects to the broker. Resets the client if the broker is unreachable.
     fn accept(&mut self, door: usize) {
-        let Ok((client, _)) = self.doors[door].listener.accept() else { return };
+        let Ok((client, _)) = self.doors[door].listener.accept() else {
+            return;
+        };
         let connect = || -> io::Result<TcpStream> {
-            let broker = TcpStream::connect_timeout(&self.to[door].ok_or(io::ErrorKind::NotConnected)?, CONNECT)?;
+            let broker = TcpStream::connect_timeout(
+                &self.to[door].ok_or(io::ErrorKind::NotConnected)?,
+                CONNECT,
+            )?;
             for socket in [&client, &broker] {
                 socket.set_nodelay(true)?;
                 socket.set_nonblocking(true)?;
@@ -153,11 +210,15 @@ impl Relay {
             return;
         };
         let planned_cut = self.doors[door].planned_cut.take();
-        let mut of_door = self.pairs.iter_mut().filter(|pair| pair.door == door && !pair.is_over());
+        let mut of_door = self
+            .pairs
+            .iter_mut()
+            .filter(|pair| pair.door == door && !pair.is_over());
         if let Some(oldest) = of_door.next().filter(|_| of_door.count() + 1 >= PAIRS) {
             oldest.abort();
         }
-        self.pairs.push(Pair::new(self.next, door, client, broker, planned_cut));
+        self.pairs
+            .push(Pair::new(self.next, door, client, broker, planned_cut));
         self.next += 1;
         self.step(self.pairs.len() - 1, now_ns());
     }
@@ -174,7 +235,12 @@ impl Relay {
             };
             let now = now_ns();
             match order {
-                Order::Fault { door, fault, reply, begun } => {
+                Order::Fault {
+                    door,
+                    fault,
+                    reply,
+                    begun,
+                } => {
                     let newest = self.pairs.iter().rposition(|pair| pair.door == door);
                     match newest.filter(|at| self.pairs[*at].accepts_fault()) {
                         Some(at) => {
@@ -187,7 +253,11 @@ impl Relay {
                     }
                     let _ = begun.send(());
                 }
-                Order::CutNext { door, planned_cut, begun } => {
+                Order::CutNext {
+                    door,
+                    planned_cut,
+                    begun,
+                } => {
                     self.doors[door].planned_cut = Some(planned_cut);
                     let _ = begun.send(());
                 }

@@ -30,7 +30,9 @@ impl Net {
     fn join(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.proxy.door(0)).unwrap();
         let (server, _) = self.server.accept().unwrap();
-        [&client, &server].into_iter().for_each(|end| end.set_read_timeout(Some(TIMEOUT)).unwrap());
+        [&client, &server]
+            .into_iter()
+            .for_each(|end| end.set_read_timeout(Some(TIMEOUT)).unwrap());
         (client, server)
     }
 
@@ -45,7 +47,16 @@ impl Net {
     }
 
     fn begin(&self, kind: Kind, time: Duration, late: Duration, rude: bool) -> Receiver<Felt> {
-        self.proxy.begin(0, Fault { kind, time, late, at: 2, rude })
+        self.proxy.begin(
+            0,
+            Fault {
+                kind,
+                time,
+                late,
+                at: 2,
+                rude,
+            },
+        )
     }
 }
 
@@ -58,7 +69,10 @@ fn take(from: &mut TcpStream, count: usize) -> Vec<u8> {
 fn hears_nothing(end: &mut TcpStream) {
     end.set_read_timeout(Some(SILENCE)).unwrap();
     let heard = end.read(&mut [0; 10]).map_err(|e| e.kind());
-    assert!(matches!(heard, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut)), "{heard:?}");
+    assert!(
+        matches!(heard, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut)),
+        "{heard:?}"
+    );
     end.set_read_timeout(Some(TIMEOUT)).unwrap();
 }
 
@@ -101,14 +115,24 @@ fn a_blackhole_holds_one_way_back_and_heals() {
     for way in [Way::ToBroker, Way::ToClient] {
         let (mut client, mut server) = net.work();
         let felt = net.begin(Kind::Blackhole(way), LONG, LONG, false);
-        let (from, to) = if way == Way::ToBroker { (&mut client, &mut server) } else { (&mut server, &mut client) };
+        let (from, to) = if way == Way::ToBroker {
+            (&mut client, &mut server)
+        } else {
+            (&mut server, &mut client)
+        };
         from.write_all(b"held back").unwrap();
         to.write_all(b"goes").unwrap();
         assert_eq!(take(from, 4), b"goes");
         hears_nothing(to);
         net.proxy.calm();
         assert_eq!(take(to, 9), b"held back");
-        assert_eq!(felt.recv(), Ok(Felt { done: true, bytes: 9 }));
+        assert_eq!(
+            felt.recv(),
+            Ok(Felt {
+                done: true,
+                bytes: 9
+            })
+        );
     }
 }
 
@@ -116,11 +140,22 @@ fn a_blackhole_holds_one_way_back_and_heals() {
 fn a_blackhole_may_end_in_a_reset() {
     let net = Net::new();
     let (mut client, mut server) = net.work();
-    let felt = net.begin(Kind::Blackhole(Way::ToClient), Duration::from_millis(40), LONG, true);
+    let felt = net.begin(
+        Kind::Blackhole(Way::ToClient),
+        Duration::from_millis(40),
+        LONG,
+        true,
+    );
     server.write_all(b"lost").unwrap();
     is_reset(&mut client);
     is_reset(&mut server);
-    assert_eq!(felt.recv(), Ok(Felt { done: true, bytes: 4 }));
+    assert_eq!(
+        felt.recv(),
+        Ok(Felt {
+            done: true,
+            bytes: 4
+        })
+    );
 }
 
 #[test]
@@ -139,8 +174,11 @@ fn one_end_of_a_half_open_connection_receives_nothing() {
     for kind in [Kind::HalfOpenClient, Kind::HalfOpenBroker] {
         let (mut client, mut server) = net.work();
         let felt = net.begin(kind, LONG, LONG, false);
-        let (left, gone) =
-            if kind == Kind::HalfOpenClient { (&mut client, &mut server) } else { (&mut server, &mut client) };
+        let (left, gone) = if kind == Kind::HalfOpenClient {
+            (&mut client, &mut server)
+        } else {
+            (&mut server, &mut client)
+        };
         is_reset(gone);
         left.write_all(b"is anybody there?").unwrap();
         hears_nothing(left);
@@ -158,13 +196,22 @@ fn the_bytes_of_an_old_connection_arrive_once_the_next_is_in_use() {
         let felt = net.begin(Kind::OldAlive, LONG, Duration::from_millis(300), rude);
         client.write_all(&[7; 5_000]).unwrap();
         let mut heard = [0; 10];
-        assert!(matches!(client.read(&mut heard), Ok(0) | Err(_)), "it is cut");
+        assert!(
+            matches!(client.read(&mut heard), Ok(0) | Err(_)),
+            "it is cut"
+        );
         hears_nothing(&mut old);
         old.write_all(b"to nobody").unwrap();
         let _next = net.work();
         assert!(rest(&mut old) == [7; 5_000]);
         drop(old);
-        assert_eq!(felt.recv(), Ok(Felt { done: true, bytes: 5_000 }));
+        assert_eq!(
+            felt.recv(),
+            Ok(Felt {
+                done: true,
+                bytes: 5_000
+            })
+        );
     }
 }
 
@@ -194,7 +241,13 @@ fn delayed_bytes_stay_in_order() {
     });
     assert!(begin.elapsed() >= late);
     net.proxy.calm();
-    assert_eq!(felt.recv(), Ok(Felt { done: true, bytes: 200_000 }));
+    assert_eq!(
+        felt.recv(),
+        Ok(Felt {
+            done: true,
+            bytes: 200_000
+        })
+    );
 }
 
 #[test]
@@ -205,7 +258,11 @@ fn the_next_connection_is_cut_at_the_byte_that_was_named() {
         for way in [Way::ToBroker, Way::ToClient] {
             let felt = net.proxy.cut_next(0, way, bytes, false);
             let (mut client, mut server) = net.join();
-            let (from, to) = if way == Way::ToBroker { (&mut client, &mut server) } else { (&mut server, &mut client) };
+            let (from, to) = if way == Way::ToBroker {
+                (&mut client, &mut server)
+            } else {
+                (&mut server, &mut client)
+            };
             // The connection may already be reset.
             let _ = from.write_all(&text);
             assert_eq!(rest(to), text[..bytes as usize]);
@@ -226,9 +283,18 @@ fn a_frame_is_cut_inside() {
     let net = Net::new();
     for way in [Way::ToBroker, Way::ToClient] {
         let (mut client, mut server) = net.join();
-        let (from, to) = if way == Way::ToBroker { (&mut client, &mut server) } else { (&mut server, &mut client) };
+        let (from, to) = if way == Way::ToBroker {
+            (&mut client, &mut server)
+        } else {
+            (&mut server, &mut client)
+        };
         let frame = |size: u32| [&size.to_be_bytes()[..], &vec![9; size as usize - 4]].concat();
-        let begun = [b"AMQP\x00\x01\x00\x00".to_vec(), frame(300), frame(100)[..50].to_vec()].concat();
+        let begun = [
+            b"AMQP\x00\x01\x00\x00".to_vec(),
+            frame(300),
+            frame(100)[..50].to_vec(),
+        ]
+        .concat();
         from.write_all(&begun).unwrap();
         take(to, begun.len());
         to.write_all(&begun).unwrap();
@@ -238,6 +304,12 @@ fn a_frame_is_cut_inside() {
         from.write_all(&frame(100)[50..]).unwrap();
         from.write_all(&frame(40)).unwrap();
         assert_eq!(rest(to), [&frame(100)[50..], &frame(40)[..3]].concat());
-        assert_eq!(felt.recv(), Ok(Felt { done: true, bytes: 411 }));
+        assert_eq!(
+            felt.recv(),
+            Ok(Felt {
+                done: true,
+                bytes: 411
+            })
+        );
     }
 }

@@ -41,7 +41,10 @@ impl Bench {
     pub fn planted(dir: &Path, flags: &[&str], fault: Option<&str>) -> Bench {
         let dir = dir.to_owned();
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let environment = fault.map(|fault| ("PACKHORSE_PLANTED".to_owned(), fault.to_owned())).into_iter().collect();
+        let environment = fault
+            .map(|fault| ("PACKHORSE_PLANTED".to_owned(), fault.to_owned()))
+            .into_iter()
+            .collect();
         let mut bench = Bench {
             dir,
             flags,
@@ -79,12 +82,18 @@ impl Bench {
 
     /// Returns the command that starts the stopped broker.
     pub fn command(&self) -> Command {
-        let mut command = serve(&self.dir, &self.flags.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut command = serve(
+            &self.dir,
+            &self.flags.iter().map(String::as_str).collect::<Vec<_>>(),
+        );
         if let Some(server) = &self.database {
             postgres::expire_leases(server);
             // The Unix socket needs no password, whose hashing would dominate each start.
-            let url =
-                format!("postgres://packhorse@:{}?host={}&connect_timeout=60", server.port(), server.dir().display());
+            let url = format!(
+                "postgres://packhorse@:{}?host={}&connect_timeout=60",
+                server.port(),
+                server.dir().display()
+            );
             command.args(["--store", &url, "--set", "store.lease_ms=1h"]);
         }
         command
@@ -92,9 +101,14 @@ impl Bench {
 
     fn start_as(&mut self, more: &[(&str, &str)]) {
         let mut command = self.command();
-        command.envs(more.iter().copied()).envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command
+            .envs(more.iter().copied())
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
         let broker = Broker::from_command(&self.dir, command);
-        self.broker = Some(broker.unwrap_or_else(|ended| panic!("not ready: exit {:?}\n{}", ended.code, ended.log)));
+        self.broker = Some(
+            broker
+                .unwrap_or_else(|ended| panic!("not ready: exit {:?}\n{}", ended.code, ended.log)),
+        );
     }
 
     /// Returns the running broker.
@@ -136,7 +150,8 @@ impl Bench {
 
     /// Connects a client with a link to the coordinator.
     pub fn client(&self, name: &str) -> Manager {
-        Manager::open(self.broker().amqp(), name).unwrap_or_else(|e| panic!("{e:?}\n{}", self.broker().log_tail()))
+        Manager::open(self.broker().amqp(), name)
+            .unwrap_or_else(|e| panic!("{e:?}\n{}", self.broker().log_tail()))
     }
 
     /// Asserts that no branch is in doubt.
@@ -147,7 +162,8 @@ impl Bench {
     /// Returns the queue's `ready`, `prepared_in`, `prepared_out` and `depth` counters.
     pub fn counts(&self) -> [u64; 4] {
         let queue = self.broker().queue(QUEUE);
-        ["ready", "prepared_in", "prepared_out", "depth"].map(|what| queue[what].as_u64().unwrap_or(0))
+        ["ready", "prepared_in", "prepared_out", "depth"]
+            .map(|what| queue[what].as_u64().unwrap_or(0))
     }
 
     /// Prepares a branch, records the reply in the ledger, and returns its XA code.
@@ -163,7 +179,11 @@ impl Bench {
     /// Sends an operator's request for the action `act` on branch X.
     pub fn operator(&self, act: &str) -> (u16, Value) {
         let body = json!({ "who": "ann", "reason": "the manager is gone" }).to_string();
-        self.broker().request("POST", &format!("/api/v1/transactions/1:58:62/{act}"), &body)
+        self.broker().request(
+            "POST",
+            &format!("/api/v1/transactions/1:58:62/{act}"),
+            &body,
+        )
     }
 }
 
@@ -182,7 +202,10 @@ pub fn worked(manager: &mut Manager) {
     let r = manager.receiver(QUEUE, 2).unwrap();
     for (got, add) in manager.receive(r, 2).unwrap().iter().zip([10, 11]) {
         manager.accept(Some(&txn), got).unwrap();
-        assert_eq!(manager.send(Some(&txn), QUEUE, add).unwrap(), Answer::Staged);
+        assert_eq!(
+            manager.send(Some(&txn), QUEUE, add).unwrap(),
+            Answer::Staged
+        );
     }
     assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
 }
@@ -191,8 +214,14 @@ pub fn worked(manager: &mut Manager) {
 /// and accepts the fourth.
 pub fn settled(manager: &mut Manager, txn: &[u8]) {
     let verdicts = [
-        Verdict::Reject { condition: "amqp:decode-error", description: "no such customer" },
-        Verdict::Modify { failed: true, undeliverable_here: false },
+        Verdict::Reject {
+            condition: "amqp:decode-error",
+            description: "no such customer",
+        },
+        Verdict::Modify {
+            failed: true,
+            undeliverable_here: false,
+        },
         Verdict::Release,
         Verdict::Accept,
     ];

@@ -19,7 +19,12 @@ use std::time::{Duration, Instant};
 const IN: &str = "t12-in";
 const OUT: &str = "t12-out";
 /// Uses small segments, because each start creates a new one.
-const SETTINGS: [&str; 4] = ["--set", "data.segment_bytes=1048576", "--openwire", "127.0.0.1:0"];
+const SETTINGS: [&str; 4] = [
+    "--set",
+    "data.segment_bytes=1048576",
+    "--openwire",
+    "127.0.0.1:0",
+];
 /// Timeout for a branch whose connection stays open but silent. No other connection can end the work in such a branch.
 const TIMEOUT_MS: u64 = 400;
 /// Maximum wait for such a branch to time out.
@@ -126,18 +131,28 @@ pub fn run(dir: &Path, times: u64, seed: u64) -> Figures {
 /// Like [`run`], with a planted fault. The broker must be built with the feature `planted`.
 pub fn run_planted(dir: &Path, times: u64, seed: u64, fault: Option<&str>) -> Figures {
     let bench = Bench::planted(dir, &SETTINGS, fault);
-    let mut deaths =
-        Deaths { bench, random: Random::new(seed), figures: Figures::new(seed), next: 0, uses_openwire: false };
+    let mut deaths = Deaths {
+        bench,
+        random: Random::new(seed),
+        figures: Figures::new(seed),
+        next: 0,
+        uses_openwire: false,
+    };
     for time in 0..times {
         for (index, cell) in Cell::all().into_iter().enumerate() {
             // Any two rounds in a row run each cell over both protocols.
             deaths.uses_openwire = Random::new(seed ^ index as u64).below(2) == (time % 2) as usize;
             if let Err(why) = deaths.cell(cell) {
-                deaths.figures.found.push(format!("round {time}, {cell}, OpenWire {}: {why}", deaths.uses_openwire));
+                deaths.figures.found.push(format!(
+                    "round {time}, {cell}, OpenWire {}: {why}",
+                    deaths.uses_openwire
+                ));
                 return deaths.figures;
             }
             deaths.figures.count("cells", 1);
-            deaths.figures.count("cells over OpenWire", deaths.uses_openwire.into());
+            deaths
+                .figures
+                .count("cells over OpenWire", deaths.uses_openwire.into());
         }
     }
     deaths.figures
@@ -157,7 +172,11 @@ fn describe(broken: Broken) -> String {
 }
 
 fn expect(what: &str, is: impl fmt::Debug, fine: bool) -> Result<(), String> {
-    if fine { Ok(()) } else { Err(format!("{what}: {is:?}")) }
+    if fine {
+        Ok(())
+    } else {
+        Err(format!("{what}: {is:?}"))
+    }
 }
 
 impl Deaths {
@@ -165,8 +184,18 @@ impl Deaths {
         let number = self.next;
         self.next += 1;
         let name = format!("t12-{number}");
-        let mut branch = Branch { name, number, txn: Vec::new(), decision: None, heuristic: None };
-        let answer = self.bench.client("feeder").send(None, IN, number).map_err(describe)?;
+        let mut branch = Branch {
+            name,
+            number,
+            txn: Vec::new(),
+            decision: None,
+            heuristic: None,
+        };
+        let answer = self
+            .bench
+            .client("feeder")
+            .send(None, IN, number)
+            .map_err(describe)?;
         expect("a message", &answer, answer == Answer::Accepted)?;
         let mut manager = self.connect("manager")?;
         self.live(&mut manager, &mut branch, cell)?;
@@ -181,7 +210,12 @@ impl Deaths {
         }
     }
 
-    fn live(&mut self, manager: &mut Manager, branch: &mut Branch, cell: Cell) -> Result<(), String> {
+    fn live(
+        &mut self,
+        manager: &mut Manager,
+        branch: &mut Branch,
+        cell: Cell,
+    ) -> Result<(), String> {
         for step in [Step::Start, Step::Work, Step::End, Step::Prepare] {
             if step == cell.step {
                 return self.last(manager, branch, cell);
@@ -200,11 +234,17 @@ impl Deaths {
     }
 
     /// Runs the cell's step up to the moment of the failure.
-    fn last(&mut self, manager: &mut Manager, branch: &mut Branch, cell: Cell) -> Result<(), String> {
+    fn last(
+        &mut self,
+        manager: &mut Manager,
+        branch: &mut Branch,
+        cell: Cell,
+    ) -> Result<(), String> {
         match cell.when {
             When::Before => return Ok(()),
             When::During => {
-                self.begin(cell.step, manager, branch, cell).map_err(describe)?;
+                self.begin(cell.step, manager, branch, cell)
+                    .map_err(describe)?;
                 pause(Duration::from_micros(self.random.number() % 3_000));
                 return Ok(());
             }
@@ -218,22 +258,40 @@ impl Deaths {
     }
 
     fn timeout(cell: Cell) -> u64 {
-        if cell.who == Who::Link && cell.is_open() { TIMEOUT_MS } else { 0 }
+        if cell.who == Who::Link && cell.is_open() {
+            TIMEOUT_MS
+        } else {
+            0
+        }
     }
 
-    fn carry_out(&mut self, step: Step, manager: &mut Manager, branch: &mut Branch, cell: Cell) -> Result<(), String> {
+    fn carry_out(
+        &mut self,
+        step: Step,
+        manager: &mut Manager,
+        branch: &mut Branch,
+        cell: Cell,
+    ) -> Result<(), String> {
         let ledger = &mut self.bench.ledger;
         let code = match step {
             Step::Start => {
-                let started = manager.start(&branch.name, flags::NONE, Deaths::timeout(cell)).map_err(describe)?;
+                let started = manager
+                    .start(&branch.name, flags::NONE, Deaths::timeout(cell))
+                    .map_err(describe)?;
                 branch.txn = started.map_err(|code| format!("start: {code}"))?;
                 Ok(0)
             }
             Step::Work => {
                 let got = take_one(manager).map_err(describe)?;
-                expect("the message that is there", got.number, got.number == branch.number)?;
+                expect(
+                    "the message that is there",
+                    got.number,
+                    got.number == branch.number,
+                )?;
                 manager.accept(Some(&branch.txn), &got).map_err(describe)?;
-                let answer = manager.send(Some(&branch.txn), OUT, branch.number).map_err(describe)?;
+                let answer = manager
+                    .send(Some(&branch.txn), OUT, branch.number)
+                    .map_err(describe)?;
                 expect("work", &answer, answer == Answer::Staged)?;
                 Ok(0)
             }
@@ -248,10 +306,19 @@ impl Deaths {
     }
 
     /// Sends the request of a step without waiting for the reply.
-    fn begin(&mut self, step: Step, manager: &mut Manager, branch: &Branch, cell: Cell) -> Result<(), Broken> {
+    fn begin(
+        &mut self,
+        step: Step,
+        manager: &mut Manager,
+        branch: &Branch,
+        cell: Cell,
+    ) -> Result<(), Broken> {
         let name = &branch.name;
         let verb = match step {
-            Step::Start => Verb::Start { flags: flags::NONE, timeout_ms: Deaths::timeout(cell) },
+            Step::Start => Verb::Start {
+                flags: flags::NONE,
+                timeout_ms: Deaths::timeout(cell),
+            },
             Step::Work => {
                 let got = take_one(manager)?;
                 manager.accept(Some(&branch.txn), &got)?;
@@ -277,9 +344,17 @@ impl Deaths {
     }
 
     /// Decides the branch as an operator, and checks that the manager gets the heuristic outcome.
-    fn decide_as_operator(&mut self, manager: &mut Manager, branch: &mut Branch) -> Result<(), String> {
+    fn decide_as_operator(
+        &mut self,
+        manager: &mut Manager,
+        branch: &mut Branch,
+    ) -> Result<(), String> {
         let commits = self.random.below(2) == 0;
-        let hex: String = branch.name.bytes().map(|byte| format!("{byte:02x}")).collect();
+        let hex: String = branch
+            .name
+            .bytes()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         let act = if commits { "commit" } else { "rollback" };
         let body = json!({ "reason": "the manager is gone" }).to_string();
         let path = format!("/api/v1/transactions/1:{hex}:62/{act}");
@@ -291,7 +366,11 @@ impl Deaths {
             *manager = self.connect("manager")?;
         }
         let decision = branch.decision.unwrap_or(false);
-        let code = self.bench.ledger.decide(manager, &branch.name, decision).map_err(describe)?;
+        let code = self
+            .bench
+            .ledger
+            .decide(manager, &branch.name, decision)
+            .map_err(describe)?;
         expect("what the manager hears", code, code == heuristic(commits))
     }
 
@@ -318,7 +397,12 @@ impl Deaths {
         None
     }
 
-    fn recover(&mut self, branch: &Branch, cell: Cell, silent: Option<Manager>) -> Result<(), String> {
+    fn recover(
+        &mut self,
+        branch: &Branch,
+        cell: Cell,
+        silent: Option<Manager>,
+    ) -> Result<(), String> {
         let mut manager = self.connect("recovery")?;
         let listed = manager.recover().map_err(describe)?;
         self.figures.count("found in doubt", listed.len() as u64);
@@ -328,21 +412,45 @@ impl Deaths {
         let happened = match (branch.heuristic, self.bench.ledger.heard(&branch.name)) {
             (Some(commits), _) => {
                 // A heuristically completed branch is listed until it is forgotten.
-                expect("listed before the forget", is_listed, is_listed || cell.when != When::Before)?;
-                expect("listed after it", is_listed, !is_listed || cell.when != When::After)?;
+                expect(
+                    "listed before the forget",
+                    is_listed,
+                    is_listed || cell.when != When::Before,
+                )?;
+                expect(
+                    "listed after it",
+                    is_listed,
+                    !is_listed || cell.when != When::After,
+                )?;
                 let decision = branch.decision.unwrap_or(false);
                 if is_listed {
-                    let code = self.bench.ledger.decide(&mut manager, &branch.name, decision).map_err(describe)?;
+                    let code = self
+                        .bench
+                        .ledger
+                        .decide(&mut manager, &branch.name, decision)
+                        .map_err(describe)?;
                     // The forget that was sent before the failure may have arrived only now.
                     let late = cell.when == When::During && code == -4;
-                    expect("what the manager hears again", code, late || code == heuristic(commits))?;
+                    expect(
+                        "what the manager hears again",
+                        code,
+                        late || code == heuristic(commits),
+                    )?;
                 }
                 let code = manager.forget(&branch.name).map_err(describe)?;
-                expect("forget", code, code == 0 || (code == -4 && cell.when != When::Before))?;
+                expect(
+                    "forget",
+                    code,
+                    code == 0 || (code == -4 && cell.when != When::Before),
+                )?;
                 commits
             }
             (None, Some(Heard::Decided(commits))) => {
-                let code = self.bench.ledger.decide(&mut manager, &branch.name, commits).map_err(describe)?;
+                let code = self
+                    .bench
+                    .ledger
+                    .decide(&mut manager, &branch.name, commits)
+                    .map_err(describe)?;
                 expect("the same decision again", code, code == 0)?;
                 commits
             }
@@ -354,33 +462,49 @@ impl Deaths {
                 decision
             }
         };
-        self.figures.count(if happened { "committed" } else { "rolled back" }, 1);
+        self.figures
+            .count(if happened { "committed" } else { "rolled back" }, 1);
         drop((silent, manager));
-        self.bench.broker().until("the queues are at rest", |broker| {
-            [IN, OUT].iter().all(|name| {
-                let queue = broker.queue(name);
-                let count = |what: &str| queue[what].as_u64().unwrap_or(0);
-                count("depth") == count("ready") && count("staged") == 0
-            })
-        });
+        self.bench
+            .broker()
+            .until("the queues are at rest", |broker| {
+                [IN, OUT].iter().all(|name| {
+                    let queue = broker.queue(name);
+                    let count = |what: &str| queue[what].as_u64().unwrap_or(0);
+                    count("depth") == count("ready") && count("staged") == 0
+                })
+            });
         self.bench.nothing_in_doubt();
         let mut taker = self.bench.client("taker");
         for (queue, there) in [(IN, !happened), (OUT, happened)] {
             let taken = taker.take(queue).map_err(describe)?;
             let numbers: Vec<u64> = taken.iter().map(|(number, _)| *number).collect();
             let expected = if there { vec![branch.number] } else { vec![] };
-            expect(&format!("{queue} (it happened: {happened})"), &numbers, numbers == expected)?;
+            expect(
+                &format!("{queue} (it happened: {happened})"),
+                &numbers,
+                numbers == expected,
+            )?;
         }
         Ok(())
     }
 
     /// Retries the decision while the broker replies `XAER_PROTO`. A silent connection stays associated with the branch
     /// until the branch times out.
-    fn decide(&mut self, manager: &mut Manager, branch: &Branch, commit: bool) -> Result<i32, String> {
+    fn decide(
+        &mut self,
+        manager: &mut Manager,
+        branch: &Branch,
+        commit: bool,
+    ) -> Result<i32, String> {
         const PROTO: i32 = -6;
         let until = Instant::now() + TIMEOUT;
         loop {
-            let code = self.bench.ledger.decide(manager, &branch.name, commit).map_err(describe)?;
+            let code = self
+                .bench
+                .ledger
+                .decide(manager, &branch.name, commit)
+                .map_err(describe)?;
             if code != PROTO || Instant::now() > until {
                 return Ok(code);
             }

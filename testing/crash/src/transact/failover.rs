@@ -8,7 +8,8 @@ use super::{Bench, Figures};
 use crate::broker::pause;
 use crate::{Broker, Random, books, client};
 use packhorse_client::{
-    AckMode, ConnectOptions, Connection, Consumer, Delivery, ErrorKind, ProducerOptions, Session, Xid,
+    AckMode, ConnectOptions, Connection, Consumer, Delivery, ErrorKind, ProducerOptions, Session,
+    Xid,
 };
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -50,8 +51,16 @@ struct Control {
 /// Runs the pipeline through `kills` kills of a broker in the empty directory `dir`.
 pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
     let shards = (1 + seed % 2).to_string();
-    let mut bench = Bench::new(dir, &["--shards", &shards, "--set", "data.segment_bytes=1MiB"]);
-    let (control, first, mut random, mut killed) = (Control::default(), bench.broker().amqp(), Random::new(!seed), 0);
+    let mut bench = Bench::new(
+        dir,
+        &["--shards", &shards, "--set", "data.segment_bytes=1MiB"],
+    );
+    let (control, first, mut random, mut killed) = (
+        Control::default(),
+        bench.broker().amqp(),
+        Random::new(!seed),
+        0,
+    );
     control.address.send_replace(Some(first));
     let mut figures = std::thread::scope(|scope| {
         let clients = scope.spawn(|| Pipeline::run(&control, first, seed));
@@ -66,7 +75,9 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
             }
             control.is_stopping.store(killed == kills, SeqCst);
         }
-        clients.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        clients
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     (0..killed).for_each(|_| figures.fault("broker kills"));
     // The restart makes the depths final.
@@ -83,7 +94,9 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
 fn check_empty(broker: &Broker, figures: &mut Figures) {
     for queue in QUEUES.into_iter().chain(["DLQ"]) {
         if let Some(depth @ 1..) = broker.queue(queue)["depth"].as_u64() {
-            figures.found.push(format!("{depth} messages are left in {queue}"));
+            figures
+                .found
+                .push(format!("{depth} messages are left in {queue}"));
         }
     }
 }
@@ -97,14 +110,29 @@ pub struct Workload {
 impl Workload {
     /// Starts clients that give up on a silent broker after `timeout`, and waits for their first messages.
     pub fn start(brokers: &[SocketAddr], timeout: Duration, seed: u64) -> Workload {
-        let urls: Vec<_> = brokers.iter().map(|address| format!("amqp://{address}")).collect();
-        let options = ConnectOptions::new(urls.join(",")).expect("valid URLs").retry_initial_connect(true);
-        let options = options.connect_timeout(timeout).idle_timeout(timeout).max_backoff(Duration::from_millis(100));
+        let urls: Vec<_> = brokers
+            .iter()
+            .map(|address| format!("amqp://{address}"))
+            .collect();
+        let options = ConnectOptions::new(urls.join(","))
+            .expect("valid URLs")
+            .retry_initial_connect(true);
+        let options = options
+            .connect_timeout(timeout)
+            .idle_timeout(timeout)
+            .max_backoff(Duration::from_millis(100));
         let failover = Some(options.request_timeout(TIMEOUT).reconnect_timeout(TIMEOUT));
-        let control = Arc::new(Control { failover, ..Control::default() });
+        let control = Arc::new(Control {
+            failover,
+            ..Control::default()
+        });
         let (shared, first) = (Arc::clone(&control), brokers[0]);
-        let mut workload =
-            Workload { control, clients: Some(std::thread::spawn(move || Pipeline::run(&shared, first, seed))) };
+        let mut workload = Workload {
+            control,
+            clients: Some(std::thread::spawn(move || {
+                Pipeline::run(&shared, first, seed)
+            })),
+        };
         workload.await_received(1);
         workload
     }
@@ -117,7 +145,10 @@ impl Workload {
     fn await_received(&mut self, count: u64) {
         while self.control.received.load(SeqCst) < count {
             if let Some(clients) = self.clients.take_if(|clients| clients.is_finished()) {
-                panic!("the clients have failed: {}", clients.join().expect("the clients do not panic"));
+                panic!(
+                    "the clients have failed: {}",
+                    clients.join().expect("the clients do not panic")
+                );
             }
             pause(Duration::from_millis(5));
         }
@@ -126,10 +157,16 @@ impl Workload {
     /// Lets the last message arrive, and checks that `holder` has none left.
     pub fn finish(self, holder: &Broker) -> Figures {
         self.control.is_stopping.store(true, SeqCst);
-        let mut figures = self.clients.expect("the clients run").join().expect("the clients do not panic");
+        let mut figures = self
+            .clients
+            .expect("the clients run")
+            .join()
+            .expect("the clients do not panic");
         if figures.is_clean() {
             let is_empty = |queue| holder.queue(queue)["depth"].as_u64().unwrap_or(0) == 0;
-            holder.until("the last commit has reached the queues", |_| QUEUES.into_iter().all(is_empty));
+            holder.until("the last commit has reached the queues", |_| {
+                QUEUES.into_iter().all(is_empty)
+            });
         }
         check_empty(holder, &mut figures);
         figures
@@ -147,7 +184,13 @@ struct Pipeline<'a> {
 impl Pipeline<'_> {
     fn run(control: &Control, first_address: SocketAddr, seed: u64) -> Figures {
         let (random, figures) = (Random::new(seed).into(), Figures::new(seed).into());
-        let pipeline = Pipeline { control, first_address, random, figures, sent: Cell::new(0) };
+        let pipeline = Pipeline {
+            control,
+            first_address,
+            random,
+            figures,
+            sent: Cell::new(0),
+        };
         let result = client::block_on(async {
             tokio::select! {
                 result = pipeline.source() => result,
@@ -160,7 +203,9 @@ impl Pipeline<'_> {
         let mut figures = pipeline.figures.into_inner();
         figures.count("sent", pipeline.sent.get());
         figures.count("received once and in order", control.received.load(SeqCst));
-        figures.found.extend(result.err().map(|error| error.to_string()));
+        figures
+            .found
+            .extend(result.err().map(|error| error.to_string()));
         figures
     }
 
@@ -172,12 +217,19 @@ impl Pipeline<'_> {
         let dial = move |_, _| {
             let address = *address.borrow();
             async move {
-                let stream = TcpStream::connect(address.ok_or(std::io::ErrorKind::ConnectionRefused)?).await?;
+                let stream =
+                    TcpStream::connect(address.ok_or(std::io::ErrorKind::ConnectionRefused)?)
+                        .await?;
                 stream.set_nodelay(true).map(|()| stream)
             }
         };
-        let options = client::options(self.first_address, name).dialer(dial).reconnect(true);
-        Ok(options.max_backoff(Duration::from_millis(20)).connect().await?)
+        let options = client::options(self.first_address, name)
+            .dialer(dial)
+            .reconnect(true);
+        Ok(options
+            .max_backoff(Duration::from_millis(20))
+            .connect()
+            .await?)
     }
 
     fn below(&self, end: usize) -> usize {
@@ -186,12 +238,23 @@ impl Pipeline<'_> {
 
     /// Sends without transactions, so the library resends. Returns when the sink has the last message.
     async fn source(&self) -> Result<()> {
-        let producer = self.connect("source").await?.session().await?.producer_with(QUEUES[0], patient()).await?;
+        let producer = self
+            .connect("source")
+            .await?
+            .session()
+            .await?
+            .producer_with(QUEUES[0], patient())
+            .await?;
         loop {
-            let (received, is_stopping) = (self.control.received.load(SeqCst), self.control.is_stopping.load(SeqCst));
+            let (received, is_stopping) = (
+                self.control.received.load(SeqCst),
+                self.control.is_stopping.load(SeqCst),
+            );
             if !is_stopping {
                 let numbers = self.sent.replace(received + WINDOW)..self.sent.get();
-                producer.send_all(numbers.map(|number| books::body(0, number, self.below(2_000)))).await?;
+                producer
+                    .send_all(numbers.map(|number| books::body(0, number, self.below(2_000))))
+                    .await?;
             } else if received >= self.sent.get() {
                 return Ok(());
             }
@@ -202,7 +265,10 @@ impl Pipeline<'_> {
     async fn forward(&self, from: &str, to: &str) -> Result<()> {
         let connection = self.connect(from).await?;
         let session = connection.session_with(AckMode::Transacted).await?;
-        let (input, output) = (session.consumer(from).await?, session.producer_with(to, patient()).await?);
+        let (input, output) = (
+            session.consumer(from).await?,
+            session.producer_with(to, patient()).await?,
+        );
         loop {
             for message in self.receive_batch(&input).await? {
                 output.send_pipelined(&message).await?;
@@ -216,7 +282,10 @@ impl Pipeline<'_> {
     async fn forward_with_xa(&self, from: &str, to: &str) -> Result<()> {
         let connection = self.connect(from).await?;
         let session = connection.xa_session().await?;
-        let (input, output) = (session.consumer(from).await?, session.producer_with(to, patient()).await?);
+        let (input, output) = (
+            session.consumer(from).await?,
+            session.producer_with(to, patient()).await?,
+        );
         for number in 0_u64.. {
             let xid = Xid::new(1, format!("forward-{number}"), "b")?;
             let prepared: Result<_> = async {
@@ -230,7 +299,9 @@ impl Pipeline<'_> {
             .await;
             let outcome = match prepared {
                 Ok(_) => session.commit(&xid).await.map(|()| "XA commits")?,
-                Err(error) if error.downcast_ref().is_some_and(is_aborted) => "XA branches lost before the prepare",
+                Err(error) if error.downcast_ref().is_some_and(is_aborted) => {
+                    "XA branches lost before the prepare"
+                }
                 Err(error) => return Err(format!("branch {number}: {error}").into()),
             };
             self.figures.borrow_mut().count(outcome, 1);
@@ -251,7 +322,10 @@ impl Pipeline<'_> {
     }
 
     fn check(&self, message: &Delivery) -> Result<()> {
-        let ((_, number), expected) = (books::read_body(message.body())?, self.control.received.load(SeqCst));
+        let ((_, number), expected) = (
+            books::read_body(message.body())?,
+            self.control.received.load(SeqCst),
+        );
         if number != expected {
             return Err(format!("the sink committed message {number}, expected {expected}").into());
         }
@@ -260,9 +334,15 @@ impl Pipeline<'_> {
     }
 
     async fn receive_batch(&self, input: &Consumer) -> Result<Vec<Delivery>> {
-        let first = timeout(TIMEOUT, input.receive()).await.map_err(|_| format!("no message for {TIMEOUT:?}"))?;
-        let buffered = std::iter::from_fn(|| input.try_receive().transpose()).take(self.below(MAX_BATCH));
-        Ok([first].into_iter().chain(buffered).collect::<packhorse_client::Result<_>>()?)
+        let first = timeout(TIMEOUT, input.receive())
+            .await
+            .map_err(|_| format!("no message for {TIMEOUT:?}"))?;
+        let buffered =
+            std::iter::from_fn(|| input.try_receive().transpose()).take(self.below(MAX_BATCH));
+        Ok([first]
+            .into_iter()
+            .chain(buffered)
+            .collect::<packhorse_client::Result<_>>()?)
     }
 
     /// Returns whether the transaction was committed. An unknown outcome fails the run.

@@ -18,7 +18,10 @@ pub struct Figures {
 impl Figures {
     /// Creates empty statistics for the run with this seed.
     pub fn new(seed: u64) -> Figures {
-        Figures { seed, ..Figures::default() }
+        Figures {
+            seed,
+            ..Figures::default()
+        }
     }
 
     /// Returns whether no violation was found.
@@ -38,7 +41,11 @@ impl Figures {
 
     /// Returns the value of a counter, or the number of faults of this name.
     pub fn of(&self, name: &str) -> u64 {
-        self.counts.iter().chain(&self.faults).find(|(there, _)| there == name).map_or(0, |(_, count)| *count)
+        self.counts
+            .iter()
+            .chain(&self.faults)
+            .find(|(there, _)| there == name)
+            .map_or(0, |(_, count)| *count)
     }
 
     /// Writes the JSON report, in the format that the tools that record runs expect.
@@ -53,7 +60,8 @@ impl Figures {
             "violations": self.found.len(),
             "found": self.found.iter().take(3).collect::<Vec<_>>(),
         });
-        std::fs::write(path, format!("{report:#}\n")).map_err(|e| format!("{}: {e}", path.display()))
+        std::fs::write(path, format!("{report:#}\n"))
+            .map_err(|e| format!("{}: {e}", path.display()))
     }
 }
 
@@ -71,6 +79,12 @@ impl fmt::Display for Figures {
         }
         let all = self.counts.iter().chain(&self.faults);
         let all: Vec<String> = all.map(|(name, count)| format!("{count} {name}")).collect();
-        write!(f, "seed {}: {}: {} violations", self.seed, all.join(", "), self.found.len())
+        write!(
+            f,
+            "seed {}: {}: {} violations",
+            self.seed,
+            all.join(", "),
+            self.found.len()
+        )
     }
 }

@@ -52,7 +52,12 @@ pub fn run(dir: &Path, bytes: u64, seed: u64) -> Figures {
     let (message, staged) = (format!("limits.max_message_bytes={}", bytes * 2), bytes * 4);
     let staged = format!("transactions.max_staged_bytes={staged}");
     let bench = Bench::new(dir, &["--set", &message, "--set", &staged]);
-    let mut giant = Giant { bench, bytes, counter: 1, figures: Figures::new(seed) };
+    let mut giant = Giant {
+        bench,
+        bytes,
+        counter: 1,
+        figures: Figures::new(seed),
+    };
     let mut random = Random::new(seed);
     for kind in [Kind::Many, Kind::One] {
         if let Err(why) = giant.all(kind, &mut random) {
@@ -79,15 +84,26 @@ impl Giant {
     }
 
     fn messages(&self, kind: Kind) -> u64 {
-        if kind == Kind::Many { self.bytes.div_ceil(PIECE) } else { 1 }
+        if kind == Kind::Many {
+            self.bytes.div_ceil(PIECE)
+        } else {
+            1
+        }
     }
 
     fn size(&self, kind: Kind) -> usize {
-        (if kind == Kind::Many { PIECE } else { self.bytes }) as usize
+        (if kind == Kind::Many {
+            PIECE
+        } else {
+            self.bytes
+        }) as usize
     }
 
     fn manager(&self) -> Result<Manager, String> {
-        let commits = Commits { session: SESSION, next: self.counter };
+        let commits = Commits {
+            session: SESSION,
+            next: self.counter,
+        };
         Manager::open_as(self.bench.broker().amqp(), "giant", Some(commits)).map_err(describe)
     }
 
@@ -96,7 +112,11 @@ impl Giant {
         let txn = manager.declare().map_err(describe)?;
         let answer = manager.commit_as(&txn, self.counter).map_err(describe)?;
         self.counter += 1;
-        if answer == Answer::Accepted { Ok(()) } else { Err(format!("a commit of nothing: {answer:?}")) }
+        if answer == Answer::Accepted {
+            Ok(())
+        } else {
+            Err(format!("a commit of nothing: {answer:?}"))
+        }
     }
 
     /// Runs one transaction with one kill. Returns the duration of the commit, which is meaningful for `At::End`.
@@ -105,13 +125,21 @@ impl Giant {
         self.first_commit(&mut manager)?;
         let txn = manager.declare().map_err(describe)?;
         let messages = self.messages(kind);
-        let part = if at == At::Work { messages.div_ceil(2) } else { messages };
+        let part = if at == At::Work {
+            messages.div_ceil(2)
+        } else {
+            messages
+        };
         let mut open = Vec::new();
         for number in 0..part {
             if open.len() >= WINDOW {
                 staged(&mut manager, &mut open)?;
             }
-            open.push(manager.send_on(Some(&txn), QUEUE, number, true, self.size(kind)).map_err(describe)?);
+            open.push(
+                manager
+                    .send_on(Some(&txn), QUEUE, number, true, self.size(kind))
+                    .map_err(describe)?,
+            );
         }
         if at != At::Work {
             staged(&mut manager, &mut open)?;
@@ -146,26 +174,56 @@ impl Giant {
         Ok(took)
     }
 
-    fn judge(&mut self, kind: Kind, at: At, answer: &Result<Answer, Broken>, counter: u64) -> Result<(), String> {
+    fn judge(
+        &mut self,
+        kind: Kind,
+        at: At,
+        answer: &Result<Answer, Broken>,
+        counter: u64,
+    ) -> Result<(), String> {
         let mut manager = self.manager()?;
-        let depth = self.bench.broker().queue(QUEUE)["depth"].as_u64().unwrap_or(0);
+        let depth = self.bench.broker().queue(QUEUE)["depth"]
+            .as_u64()
+            .unwrap_or(0);
         let outcome = manager.status(counter).map_err(describe)?;
         let committed = outcome == TxOutcome::Committed;
         let known = matches!(outcome, TxOutcome::Committed | TxOutcome::RolledBack);
         let heard = *answer == Ok(Answer::Accepted);
         let whole = if committed { self.messages(kind) } else { 0 };
         if !known || depth != whole || (heard && !committed) || (at == At::Work && committed) {
-            return Err(format!("{at:?}: {answer:?}, then {outcome:?}, and {depth} messages are there"));
+            return Err(format!(
+                "{at:?}: {answer:?}, then {outcome:?}, and {depth} messages are there"
+            ));
         }
-        self.figures.count(if committed { "committed" } else { "rolled back" }, 1);
-        self.figures.count("bytes committed", whole * self.size(kind) as u64);
+        self.figures.count(
+            if committed {
+                "committed"
+            } else {
+                "rolled back"
+            },
+            1,
+        );
+        self.figures
+            .count("bytes committed", whole * self.size(kind) as u64);
         // `take` also verifies the checksum of each body.
-        let numbers: Vec<u64> = manager.take(QUEUE).map_err(describe)?.into_iter().map(|(number, _)| number).collect();
+        let numbers: Vec<u64> = manager
+            .take(QUEUE)
+            .map_err(describe)?
+            .into_iter()
+            .map(|(number, _)| number)
+            .collect();
         if !numbers.iter().copied().eq(0..whole) {
-            return Err(format!("{at:?}: {} messages came, and not in order", numbers.len()));
+            return Err(format!(
+                "{at:?}: {} messages came, and not in order",
+                numbers.len()
+            ));
         }
         drop(manager);
-        self.bench.broker().until("files of large messages are gone", |broker| broker.large_files() == 0);
+        self.bench
+            .broker()
+            .until("files of large messages are gone", |broker| {
+                broker.large_files() == 0
+            });
         Ok(())
     }
 

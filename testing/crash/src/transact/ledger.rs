@@ -34,7 +34,9 @@ impl Ledger {
 
     /// Returns all branches and their states.
     pub fn branches(&self) -> impl Iterator<Item = (&str, Heard)> {
-        self.branches.iter().map(|(name, heard)| (name.as_str(), *heard))
+        self.branches
+            .iter()
+            .map(|(name, heard)| (name.as_str(), *heard))
     }
 
     /// Records that a prepare is about to be requested.
@@ -44,7 +46,8 @@ impl Ledger {
 
     /// Records that a commit or rollback is about to be requested.
     pub fn asks_to_decide(&mut self, branch: &str, commit: bool) {
-        self.branches.insert(branch.to_owned(), Heard::Deciding(commit));
+        self.branches
+            .insert(branch.to_owned(), Heard::Deciding(commit));
     }
 
     /// Prepares a branch, records the reply, and returns its XA code.
@@ -68,9 +71,18 @@ impl Ledger {
     }
 
     /// Commits or rolls back a branch, records the reply, and returns its XA code.
-    pub fn decide(&mut self, manager: &mut Manager, branch: &str, commit: bool) -> Result<i32, Broken> {
+    pub fn decide(
+        &mut self,
+        manager: &mut Manager,
+        branch: &str,
+        commit: bool,
+    ) -> Result<i32, Broken> {
         self.asks_to_decide(branch, commit);
-        let code = if commit { manager.commit(branch, false)? } else { manager.rollback(branch)? };
+        let code = if commit {
+            manager.commit(branch, false)?
+        } else {
+            manager.rollback(branch)?
+        };
         self.heard_of_decision(branch, commit, code);
         Ok(code)
     }
@@ -78,7 +90,9 @@ impl Ledger {
     /// Records the reply to a commit or rollback.
     pub fn heard_of_decision(&mut self, branch: &str, commit: bool, code: i32) {
         match code {
-            0 => self.branches.insert(branch.to_owned(), Heard::Decided(commit)),
+            0 => self
+                .branches
+                .insert(branch.to_owned(), Heard::Decided(commit)),
             -4 | 100..=107 => self.branches.insert(branch.to_owned(), Heard::Gone),
             _ => None,
         };
@@ -87,9 +101,12 @@ impl Ledger {
     /// Compares the log with the broker's in-doubt branches, and returns one line per difference. A branch with an
     /// unanswered request may be listed or not.
     pub fn judge(&self, recovered: &BTreeSet<String>) -> Vec<String> {
-        let missing = self.branches().filter(|(name, heard)| *heard == Heard::Prepared && !recovered.contains(*name));
-        let mut wrong: Vec<String> =
-            missing.map(|(name, _)| format!("{name} was prepared, and is not listed")).collect();
+        let missing = self
+            .branches()
+            .filter(|(name, heard)| *heard == Heard::Prepared && !recovered.contains(*name));
+        let mut wrong: Vec<String> = missing
+            .map(|(name, _)| format!("{name} was prepared, and is not listed"))
+            .collect();
         for name in recovered {
             match self.heard(name) {
                 Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_)) => {}
@@ -106,13 +123,22 @@ mod tests {
     use super::*;
 
     fn ledger(branches: &[(&str, Heard)]) -> Ledger {
-        Ledger { branches: branches.iter().map(|(name, heard)| ((*name).to_owned(), *heard)).collect() }
+        Ledger {
+            branches: branches
+                .iter()
+                .map(|(name, heard)| ((*name).to_owned(), *heard))
+                .collect(),
+        }
     }
 
     #[test]
     fn xaer_rmfail_leaves_a_prepare_unanswered() {
-        for (code, heard) in [(-7, Some(Heard::Asked)), (0, Some(Heard::Prepared)), (100, Some(Heard::Gone)), (3, None)]
-        {
+        for (code, heard) in [
+            (-7, Some(Heard::Asked)),
+            (0, Some(Heard::Prepared)),
+            (100, Some(Heard::Gone)),
+            (3, None),
+        ] {
             let mut one = Ledger::default();
             one.asks_to_prepare("b");
             one.heard_of_prepare("b", code);
@@ -129,7 +155,12 @@ mod tests {
             ("decided", Heard::Decided(false)),
             ("gone", Heard::Gone),
         ]);
-        let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
+        let list = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| (*name).to_owned())
+                .collect::<BTreeSet<_>>()
+        };
         for fine in [&["prepared"][..], &["asked", "deciding", "prepared"]] {
             assert_eq!(all.judge(&list(fine)), Vec::<String>::new());
         }

@@ -7,7 +7,9 @@
 use crate::books;
 use crate::wire::Broken;
 use packhorse_client_core::codec::{Discharge, Outcome};
-use packhorse_client_core::transaction::{Request, TxCommit, TxOutcome, TxStatus, XaRecover, XaXid};
+use packhorse_client_core::transaction::{
+    Request, TxCommit, TxOutcome, TxStatus, XaRecover, XaXid,
+};
 use packhorse_client_core::{Commits, Decision, Options, Verdict};
 use packhorse_history::MessageId;
 use packhorse_workload::client::{Said, Verb};
@@ -82,7 +84,12 @@ impl Inbox {
     fn take(&mut self, event: Event) -> Result<(), Broken> {
         match event {
             Event::Opened { broker } => self.broker = Some(broker.unwrap_or_default()),
-            Event::Outcome { sequence, decision, reason, .. } => {
+            Event::Outcome {
+                sequence,
+                decision,
+                reason,
+                ..
+            } => {
                 let answer = match decision {
                     Decision::Accepted => Answer::Accepted,
                     Decision::Transactional => Answer::Staged,
@@ -91,7 +98,10 @@ impl Inbox {
                 self.answers.insert(sequence, answer);
             }
             Event::Answer { link, said } => {
-                let (token, answer) = (self.asked.entry(link).or_default().pop_front(), self.read(said));
+                let (token, answer) = (
+                    self.asked.entry(link).or_default().pop_front(),
+                    self.read(said),
+                );
                 self.answers.extend(token.zip(Some(answer)));
             }
             Event::Delivered(delivery) => {
@@ -105,10 +115,22 @@ impl Inbox {
             }
             Event::Drained { link } => drop(self.drained.insert(link)),
             Event::Confirmed { delivery, .. } => drop(self.settled.insert(delivery)),
-            Event::LinkEnded { link, error } => return Err(Broken::Refused(format!("link {link}: {error:?}"))),
-            Event::SessionEnded { error } => return Err(Broken::Refused(format!("session: {error:?}"))),
-            Event::Closed { error } => return Err(Broken::Closed { condition: None, why: error.unwrap_or_default() }),
-            Event::Attached { .. } | Event::Arriving { .. } | Event::Retained(_) | Event::Poisoned(_) => {}
+            Event::LinkEnded { link, error } => {
+                return Err(Broken::Refused(format!("link {link}: {error:?}")));
+            }
+            Event::SessionEnded { error } => {
+                return Err(Broken::Refused(format!("session: {error:?}")));
+            }
+            Event::Closed { error } => {
+                return Err(Broken::Closed {
+                    condition: None,
+                    why: error.unwrap_or_default(),
+                });
+            }
+            Event::Attached { .. }
+            | Event::Arriving { .. }
+            | Event::Retained(_)
+            | Event::Poisoned(_) => {}
         }
         Ok(())
     }
@@ -120,7 +142,11 @@ impl Inbox {
             Said::Refused(condition) => Answer::Rejected(condition),
             Said::Code(code, branches, more) => {
                 self.more = more;
-                self.page.extend(branches.iter().map(|branch| String::from_utf8_lossy(&branch.global).into_owned()));
+                self.page.extend(
+                    branches
+                        .iter()
+                        .map(|branch| String::from_utf8_lossy(&branch.global).into_owned()),
+                );
                 Answer::Code(code)
             }
             Said::Became(outcome) => Answer::Status(outcome),
@@ -151,25 +177,56 @@ impl Manager {
     }
 
     /// Like [`Manager::open`], with a session id under which commits are numbered.
-    pub fn open_as(to: SocketAddr, name: &str, commits: Option<Commits>) -> Result<Manager, Broken> {
-        let options = Options { container_id: name.into(), commits, ..Options::default() };
+    pub fn open_as(
+        to: SocketAddr,
+        name: &str,
+        commits: Option<Commits>,
+    ) -> Result<Manager, Broken> {
+        let options = Options {
+            container_id: name.into(),
+            commits,
+            ..Options::default()
+        };
         Manager::connect(to, Box::new(Amqp::new(options, 0)), commits)
     }
 
     /// Connects over OpenWire, which has no XA flags, branch timeouts, named commits or drain.
     pub fn open_openwire(to: SocketAddr) -> Result<Manager, Broken> {
         let id = format!("ID:manager-{}", crate::harness::now_ns());
-        Manager::connect(to, Box::new(OpenWire::new(id, None, None, TIMEOUT.as_millis() as u32, 0)), None)
+        Manager::connect(
+            to,
+            Box::new(OpenWire::new(id, None, None, TIMEOUT.as_millis() as u32, 0)),
+            None,
+        )
     }
 
-    fn connect(to: SocketAddr, wire: Box<dyn Connection>, commits: Option<Commits>) -> Result<Manager, Broken> {
+    fn connect(
+        to: SocketAddr,
+        wire: Box<dyn Connection>,
+        commits: Option<Commits>,
+    ) -> Result<Manager, Broken> {
         let socket = TcpStream::connect(to).map_err(lost)?;
         // A full broker stops reading, so writes need a timeout too.
-        socket.set_nodelay(true).and(socket.set_write_timeout(Some(TIMEOUT))).map_err(lost)?;
+        socket
+            .set_nodelay(true)
+            .and(socket.set_write_timeout(Some(TIMEOUT)))
+            .map_err(lost)?;
         let (start, inbox, senders) = (Instant::now(), Inbox::default(), BTreeMap::new());
-        let mut manager = Manager { wire, socket, start, control: 0, commits, inbox, next: 1, senders };
+        let mut manager = Manager {
+            wire,
+            socket,
+            start,
+            control: 0,
+            commits,
+            inbox,
+            next: 1,
+            senders,
+        };
         manager.until("the login", |manager| manager.inbox.broker.is_some())?;
-        manager.wire.open_coordinator(0, true).map_err(Broken::Refused)?;
+        manager
+            .wire
+            .open_coordinator(0, true)
+            .map_err(Broken::Refused)?;
         Ok(manager)
     }
 
@@ -177,7 +234,9 @@ impl Manager {
     /// it. Returns the previous link.
     pub fn another_control(&mut self) -> Result<u64, Broken> {
         let link = self.token();
-        self.wire.open_coordinator(link, true).map_err(Broken::Refused)?;
+        self.wire
+            .open_coordinator(link, true)
+            .map_err(Broken::Refused)?;
         Ok(std::mem::replace(&mut self.control, link))
     }
 
@@ -220,7 +279,9 @@ impl Manager {
     /// Writes, and reads for at most `timeout`. The end of a link, the session or the connection is an error.
     pub fn turn(&mut self, timeout: Duration) -> Result<(), Broken> {
         self.write()?;
-        self.socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1)))).map_err(lost)?;
+        self.socket
+            .set_read_timeout(Some(timeout.max(Duration::from_millis(1))))
+            .map_err(lost)?;
         let mut buffer = vec![0; BUFFER_BYTES];
         match self.socket.read(&mut buffer) {
             Ok(0) => Err(Broken::Lost("the broker closed the socket".into())),
@@ -228,7 +289,9 @@ impl Manager {
             Err(error)
                 if matches!(
                     error.kind(),
-                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted
+                    io::ErrorKind::WouldBlock
+                        | io::ErrorKind::TimedOut
+                        | io::ErrorKind::Interrupted
                 ) =>
             {
                 Ok(())
@@ -239,7 +302,11 @@ impl Manager {
 
     fn take_events(&mut self, mut input: &[u8]) -> Result<(), Broken> {
         let (now_ms, mut result) = (self.now_ms(), Ok(()));
-        while let Some(event) = self.wire.next(&mut input, now_ms).map_err(Broken::Refused)? {
+        while let Some(event) = self
+            .wire
+            .next(&mut input, now_ms)
+            .map_err(Broken::Refused)?
+        {
             // Prefer the error of a closed connection to those of the links that ended with it.
             result = match self.inbox.take(event) {
                 closed @ Err(Broken::Closed { .. }) => closed,
@@ -249,11 +316,18 @@ impl Manager {
         result
     }
 
-    fn until(&mut self, what: &str, mut done: impl FnMut(&mut Manager) -> bool) -> Result<(), Broken> {
+    fn until(
+        &mut self,
+        what: &str,
+        mut done: impl FnMut(&mut Manager) -> bool,
+    ) -> Result<(), Broken> {
         let until = Instant::now() + TIMEOUT;
         while !done(self) {
             if Instant::now() > until {
-                return Err(Broken::Lost(format!("{what}: not after {} s", TIMEOUT.as_secs())));
+                return Err(Broken::Lost(format!(
+                    "{what}: not after {} s",
+                    TIMEOUT.as_secs()
+                )));
             }
             self.turn(TURN)?;
         }
@@ -263,9 +337,17 @@ impl Manager {
     /// Sends a request without waiting for the reply, and returns its token.
     pub fn ask(&mut self, request: &Request<'_>) -> Result<u64, Broken> {
         let (control, token) = (self.control, self.token());
-        self.until("credit of the coordinator", |manager| manager.wire.can_send(control))?;
-        self.wire.request(control, request).map_err(Broken::Refused)?;
-        self.inbox.asked.entry(control).or_default().push_back(token);
+        self.until("credit of the coordinator", |manager| {
+            manager.wire.can_send(control)
+        })?;
+        self.wire
+            .request(control, request)
+            .map_err(Broken::Refused)?;
+        self.inbox
+            .asked
+            .entry(control)
+            .or_default()
+            .push_back(token);
         self.write()?;
         // The OpenWire client answers a start locally, so the reply may already be there.
         self.take_events(&[])?;
@@ -274,7 +356,9 @@ impl Manager {
 
     /// Waits for the reply with this token.
     pub fn answer(&mut self, token: u64) -> Result<Answer, Broken> {
-        self.until("an answer", |manager| manager.inbox.answers.contains_key(&token))?;
+        self.until("an answer", |manager| {
+            manager.inbox.answers.contains_key(&token)
+        })?;
         Ok(self.inbox.answers.remove(&token).expect("it is there"))
     }
 
@@ -291,8 +375,19 @@ impl Manager {
     }
 
     /// Starts, joins or resumes a branch. Returns the transaction id, or the XA error code.
-    pub fn start(&mut self, branch: &str, flags: u32, timeout: u64) -> Result<Result<Vec<u8>, i32>, Broken> {
-        match self.request(&request(branch, Verb::Start { flags, timeout_ms: timeout }))? {
+    pub fn start(
+        &mut self,
+        branch: &str,
+        flags: u32,
+        timeout: u64,
+    ) -> Result<Result<Vec<u8>, i32>, Broken> {
+        match self.request(&request(
+            branch,
+            Verb::Start {
+                flags,
+                timeout_ms: timeout,
+            },
+        ))? {
             Answer::Declared(id) => Ok(Ok(id)),
             Answer::Code(code) => Ok(Err(code)),
             other => Err(Broken::Refused(format!("{other:?} to a start"))),
@@ -301,7 +396,8 @@ impl Manager {
 
     /// Starts a new branch, and returns its transaction id.
     pub fn begin(&mut self, branch: &str) -> Result<Vec<u8>, Broken> {
-        self.start(branch, 0, 0)?.map_err(|code| Broken::Refused(format!("{branch} does not start: {code}")))
+        self.start(branch, 0, 0)?
+            .map_err(|code| Broken::Refused(format!("{branch} does not start: {code}")))
     }
 
     /// Calls `xa_end`.
@@ -367,16 +463,37 @@ impl Manager {
 
     /// Like [`Manager::commit_as`], but returns the request's token without waiting.
     pub fn ask_to_commit(&mut self, txn: &[u8], counter: u64) -> Result<u64, Broken> {
-        let (broker, session) = (self.broker(), self.commits.expect("opened with a name for its commits").session);
-        self.ask(&Request::TxCommit(TxCommit { txn_id: txn, broker, session, counter }))
+        let (broker, session) = (
+            self.broker(),
+            self.commits
+                .expect("opened with a name for its commits")
+                .session,
+        );
+        self.ask(&Request::TxCommit(TxCommit {
+            txn_id: txn,
+            broker,
+            session,
+            counter,
+        }))
     }
 
     /// Queries the outcome of the commit that was numbered `counter`.
     pub fn status(&mut self, counter: u64) -> Result<TxOutcome, Broken> {
-        let (broker, session) = (self.broker(), self.commits.expect("opened with a name for its commits").session);
-        match self.request(&Request::TxStatus(TxStatus { broker, session, counter }))? {
+        let (broker, session) = (
+            self.broker(),
+            self.commits
+                .expect("opened with a name for its commits")
+                .session,
+        );
+        match self.request(&Request::TxStatus(TxStatus {
+            broker,
+            session,
+            counter,
+        }))? {
             Answer::Status(outcome) => Ok(outcome),
-            other => Err(Broken::Refused(format!("{other:?} to a question for a commit"))),
+            other => Err(Broken::Refused(format!(
+                "{other:?} to a question for a commit"
+            ))),
         }
     }
 
@@ -416,8 +533,16 @@ impl Manager {
         durable: bool,
         size: usize,
     ) -> Result<u64, Broken> {
-        let (link, token, body) = (self.sender(queue)?, self.token(), books::body(PRODUCER, number, size));
-        let shape = Shape { size, persistent: durable, ..Shape::default() };
+        let (link, token, body) = (
+            self.sender(queue)?,
+            self.token(),
+            books::body(PRODUCER, number, size),
+        );
+        let shape = Shape {
+            size,
+            persistent: durable,
+            ..Shape::default()
+        };
         self.until("credit of a queue", |manager| manager.wire.can_send(link))?;
         let message = Outgoing::new(MessageId::new(PRODUCER, token), shape, &body).within(txn);
         self.wire.send(link, &message).map_err(Broken::Refused)?;
@@ -433,19 +558,29 @@ impl Manager {
             return Ok(*link);
         }
         let link = self.token();
-        self.wire.open_sender(link, queue, None).map_err(Broken::Refused)?;
+        self.wire
+            .open_sender(link, queue, None)
+            .map_err(Broken::Refused)?;
         self.senders.insert(queue.to_owned(), link);
         Ok(link)
     }
 
     /// Attaches a receiving link with initial credit. It asks the broker to confirm each settlement.
     pub fn receiver(&mut self, queue: &str, credit: u32) -> Result<u64, Broken> {
-        self.open_receiver(&Receiver { address: queue, credit, confirms: true, ..Receiver::default() })
+        self.open_receiver(&Receiver {
+            address: queue,
+            credit,
+            confirms: true,
+            ..Receiver::default()
+        })
     }
 
     fn open_receiver(&mut self, receiver: &Receiver<'_>) -> Result<u64, Broken> {
         let link = self.token();
-        self.wire.open_receiver(link, receiver).map(|()| link).map_err(Broken::Refused)
+        self.wire
+            .open_receiver(link, receiver)
+            .map(|()| link)
+            .map_err(Broken::Refused)
     }
 
     /// Grants credit to a link.
@@ -455,8 +590,15 @@ impl Manager {
 
     /// Waits until `count` untaken messages have arrived on a link, and takes them.
     pub fn receive(&mut self, link: u64, count: usize) -> Result<Vec<Got>, Broken> {
-        let there =
-            |manager: &mut Manager| manager.inbox.messages.iter().filter(|got| got.link == link).count() >= count;
+        let there = |manager: &mut Manager| {
+            manager
+                .inbox
+                .messages
+                .iter()
+                .filter(|got| got.link == link)
+                .count()
+                >= count
+        };
         self.until("messages", there)?;
         let mut left = count;
         let mut taken = |got: &mut Got| {
@@ -464,15 +606,25 @@ impl Manager {
             left -= usize::from(wanted);
             wanted
         };
-        Ok(self.inbox.messages.extract_if(.., |got| taken(got)).collect())
+        Ok(self
+            .inbox
+            .messages
+            .extract_if(.., |got| taken(got))
+            .collect())
     }
 
     /// Drains a link, and takes all its messages that were not taken yet.
     pub fn drain(&mut self, link: u64) -> Result<Vec<Got>, Broken> {
         self.inbox.drained.remove(&link);
         self.wire.drain(link).map_err(Broken::Refused)?;
-        self.until("the answer to a drain", |manager| manager.inbox.drained.contains(&link))?;
-        Ok(self.inbox.messages.extract_if(.., |got| got.link == link).collect())
+        self.until("the answer to a drain", |manager| {
+            manager.inbox.drained.contains(&link)
+        })?;
+        Ok(self
+            .inbox
+            .messages
+            .extract_if(.., |got| got.link == link)
+            .collect())
     }
 
     /// Accepts a message, optionally in a transaction, without waiting.
@@ -481,13 +633,25 @@ impl Manager {
     }
 
     /// Like [`Manager::accept`], with any outcome.
-    pub fn settle(&mut self, txn: Option<&[u8]>, got: &Got, verdict: Verdict<'_>) -> Result<(), Broken> {
-        self.wire.settle(got.link, got.delivery, verdict, txn).map_err(Broken::Refused)
+    pub fn settle(
+        &mut self,
+        txn: Option<&[u8]>,
+        got: &Got,
+        verdict: Verdict<'_>,
+    ) -> Result<(), Broken> {
+        self.wire
+            .settle(got.link, got.delivery, verdict, txn)
+            .map_err(Broken::Refused)
     }
 
     /// Accepts a delivery that is already settled, in another transaction.
     pub fn accept_again(&mut self, txn_id: &[u8], first: u32) -> Result<(), Broken> {
-        self.wire.amqp().expect("only AMQP can do that").claim(first, Outcome::Accepted, Some(txn_id), true);
+        self.wire.amqp().expect("only AMQP can do that").claim(
+            first,
+            Outcome::Accepted,
+            Some(txn_id),
+            true,
+        );
         self.write()
     }
 
@@ -497,14 +661,21 @@ impl Manager {
             self.inbox.settled.remove(&one.delivery);
             self.accept(None, one)?;
         }
-        let all = |manager: &mut Manager| got.iter().all(|one| manager.inbox.settled.contains(&one.delivery));
+        let all = |manager: &mut Manager| {
+            got.iter()
+                .all(|one| manager.inbox.settled.contains(&one.delivery))
+        };
         self.until("the answer to acknowledgements", all)
     }
 
     /// Browses a queue, and returns the message numbers.
     pub fn browse(&mut self, queue: &str) -> Result<Vec<u64>, Broken> {
-        let link =
-            self.open_receiver(&Receiver { address: queue, credit: 1000, browses: true, ..Receiver::default() })?;
+        let link = self.open_receiver(&Receiver {
+            address: queue,
+            credit: 1000,
+            browses: true,
+            ..Receiver::default()
+        })?;
         let got = self.drain(link)?;
         Ok(got.iter().map(|got| got.number).collect())
     }
@@ -546,12 +717,21 @@ fn parts(branch: &str) -> (i32, &[u8], &[u8]) {
 /// Returns a branch's XID in the form that `recover` uses.
 fn xid(branch: &str) -> XaXid<'_> {
     let (format_id, global_id, branch_qualifier) = parts(branch);
-    XaXid { format_id, global_id, branch_qualifier }
+    XaXid {
+        format_id,
+        global_id,
+        branch_qualifier,
+    }
 }
 
 /// Formats a branch's XID as histories do: format id, global id and qualifier, in hexadecimal.
 pub fn xid_in_history(branch: &str) -> String {
     let (format, global, qualifier) = parts(branch);
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>()
+    };
     format!("{format:x}:{}:{}", hex(global), hex(qualifier))
 }

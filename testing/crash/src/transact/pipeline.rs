@@ -16,7 +16,12 @@ const IN: &str = "pipeline-in";
 const OUT: &str = "pipeline-out";
 /// Raises the delivery limit, because a message may be rolled back many times. Uses small segments, because each start
 /// creates a new one.
-const SETTINGS: [&str; 4] = ["--set", "queues.delivery_limit=100000", "--set", "data.segment_bytes=1048576"];
+const SETTINGS: [&str; 4] = [
+    "--set",
+    "queues.delivery_limit=100000",
+    "--set",
+    "data.segment_bytes=1048576",
+];
 /// The broker is killed together with the manager once in this many times.
 const BROKER_KILL_ONE_IN: usize = 6;
 /// The manager dies without a decision once in this many times.
@@ -28,7 +33,11 @@ struct Log(PathBuf);
 impl Log {
     fn put(&self, branch: &str, number: u64, commit: bool) -> Result<(), String> {
         let wrong = |e: std::io::Error| format!("{}: {e}", self.0.display());
-        let mut file = File::options().create(true).append(true).open(&self.0).map_err(wrong)?;
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(&self.0)
+            .map_err(wrong)?;
         writeln!(file, "{branch} {number} {commit}").map_err(wrong)?;
         file.sync_data().map_err(wrong)
     }
@@ -42,9 +51,14 @@ impl Log {
         let line = |line: &str| {
             let mut words = line.split(' ');
             let branch = words.next()?.to_owned();
-            Some((branch, (words.next()?.parse().ok()?, words.next()?.parse().ok()?)))
+            Some((
+                branch,
+                (words.next()?.parse().ok()?, words.next()?.parse().ok()?),
+            ))
         };
-        text.lines().map(|text| line(text).ok_or_else(|| format!("the log has the line {text:?}"))).collect()
+        text.lines()
+            .map(|text| line(text).ok_or_else(|| format!("the log has the line {text:?}")))
+            .collect()
     }
 }
 
@@ -91,8 +105,12 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
     decide_as_logged(&mut bench, &mut manager, &log, figures)?;
     drop(manager);
     bench.nothing_in_doubt();
-    let committed: Vec<u64> =
-        log.read()?.into_values().filter(|(_, commit)| *commit).map(|(number, _)| number).collect();
+    let committed: Vec<u64> = log
+        .read()?
+        .into_values()
+        .filter(|(_, commit)| *commit)
+        .map(|(number, _)| number)
+        .collect();
     judge(&bench, deaths, committed, figures)
 }
 
@@ -102,17 +120,26 @@ fn prepare_transfer(bench: &mut Bench, manager: &mut Manager, branch: &str) -> R
     let link = manager.receiver(IN, 1).map_err(describe)?;
     let got = manager.receive(link, 1).map_err(describe)?[0];
     manager.accept(Some(&txn), &got).map_err(describe)?;
-    let sent = manager.send(Some(&txn), OUT, got.number).map_err(describe)?;
+    let sent = manager
+        .send(Some(&txn), OUT, got.number)
+        .map_err(describe)?;
     let ended = manager.end(branch, flags::SUCCESS).map_err(describe)?;
     let prepared = bench.ledger.prepare(manager, branch).map_err(describe)?;
     if (&sent, ended, prepared) != (&Answer::Staged, 0, 0) {
-        return Err(format!("{branch}: sent {sent:?}, end {ended}, prepare {prepared}"));
+        return Err(format!(
+            "{branch}: sent {sent:?}, end {ended}, prepare {prepared}"
+        ));
     }
     Ok(got.number)
 }
 
 /// Recovers the in-doubt branches, and decides each as the log says. A branch that is not in the log is rolled back.
-fn decide_as_logged(bench: &mut Bench, manager: &mut Manager, log: &Log, figures: &mut Figures) -> Result<(), String> {
+fn decide_as_logged(
+    bench: &mut Bench,
+    manager: &mut Manager,
+    log: &Log,
+    figures: &mut Figures,
+) -> Result<(), String> {
     let listed = manager.recover().map_err(describe)?;
     let wrong = bench.ledger.judge(&listed);
     if !wrong.is_empty() {
@@ -121,7 +148,10 @@ fn decide_as_logged(bench: &mut Bench, manager: &mut Manager, log: &Log, figures
     let log = log.read()?;
     for branch in listed {
         let commit = log.get(&branch).is_some_and(|(_, commit)| *commit);
-        let code = bench.ledger.decide(manager, &branch, commit).map_err(describe)?;
+        let code = bench
+            .ledger
+            .decide(manager, &branch, commit)
+            .map_err(describe)?;
         if code != 0 {
             return Err(format!("{branch}, commit {commit}: {code}"));
         }
@@ -130,24 +160,47 @@ fn decide_as_logged(bench: &mut Bench, manager: &mut Manager, log: &Log, figures
     Ok(())
 }
 
-fn judge(bench: &Bench, deaths: u64, mut committed: Vec<u64>, figures: &mut Figures) -> Result<(), String> {
+fn judge(
+    bench: &Bench,
+    deaths: u64,
+    mut committed: Vec<u64>,
+    figures: &mut Figures,
+) -> Result<(), String> {
     committed.sort_unstable();
     let mut taker = bench.client("taker");
     let mut take = |queue: &str| -> Result<Vec<u64>, String> {
-        Ok(taker.take(queue).map_err(describe)?.into_iter().map(|(number, _)| number).collect())
+        Ok(taker
+            .take(queue)
+            .map_err(describe)?
+            .into_iter()
+            .map(|(number, _)| number)
+            .collect())
     };
     let (left, mut out) = (take(IN)?, take(OUT)?);
     out.sort_unstable();
     if out != committed {
-        figures.found.push(format!("{OUT} has {} messages, and {} were committed", out.len(), committed.len()));
+        figures.found.push(format!(
+            "{OUT} has {} messages, and {} were committed",
+            out.len(),
+            committed.len()
+        ));
     }
-    let rest: Vec<u64> = (0..deaths).filter(|number| committed.binary_search(number).is_err()).collect();
+    let rest: Vec<u64> = (0..deaths)
+        .filter(|number| committed.binary_search(number).is_err())
+        .collect();
     if left != rest {
-        figures.found.push(format!("{IN} has {} messages in this order, not the {} others", left.len(), rest.len()));
+        figures.found.push(format!(
+            "{IN} has {} messages in this order, not the {} others",
+            left.len(),
+            rest.len()
+        ));
     }
     let rolled_back = figures.of("rolled back");
     if rolled_back != left.len() as u64 {
-        figures.found.push(format!("{rolled_back} were rolled back, and {} are left", left.len()));
+        figures.found.push(format!(
+            "{rolled_back} were rolled back, and {} are left",
+            left.len()
+        ));
     }
     Ok(())
 }

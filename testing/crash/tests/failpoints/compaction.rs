@@ -8,7 +8,10 @@ const WAITING: &str = "waiting";
 fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let (mut sender, mut consumer) = (producer(usize::MAX), Consumer::new(QUEUE, 200));
-    let mut trickle = Producer { pace: Some(Duration::from_millis(2)), ..Producer::new(2, WAITING, 1, 100) };
+    let mut trickle = Producer {
+        pace: Some(Duration::from_millis(2)),
+        ..Producer::new(2, WAITING, 1, 100)
+    };
     for point in [
         "compaction.before_write",
         "compaction.after_write",
@@ -21,7 +24,9 @@ fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         let broker = start(dir.path(), "", &SMALL);
         let (sending, trickling) = (produce(&broker, sender), produce(&broker, trickle));
         let consuming = consume(&broker, consumer);
-        broker.until("compaction empties a segment", |b| b.status()["compaction"]["segments"].as_u64() > Some(0));
+        broker.until("compaction empties a segment", |b| {
+            b.status()["compaction"]["segments"].as_u64() > Some(0)
+        });
         // Crash only on the third pass, so that the response to this request is sent first.
         ask(&broker, "PUT", &format!("/{point}"), "crash@3");
         killed(broker);
@@ -31,8 +36,14 @@ fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
     assert!(finish(dir.path(), sender, consumer).confirmed() > 1000);
     let broker = start(dir.path(), "", &SMALL);
     let worker = consume(&broker, Consumer::new(WAITING, 200));
-    broker.until("the waiting messages are consumed", |broker| broker.queue(WAITING)["depth"] == 0);
-    let books = Books { sent: [(2, trickle.sent)].into(), received: worker.stop().0.received, orderly: Vec::new() };
+    broker.until("the waiting messages are consumed", |broker| {
+        broker.queue(WAITING)["depth"] == 0
+    });
+    let books = Books {
+        sent: [(2, trickle.sent)].into(),
+        received: worker.stop().0.received,
+        orderly: Vec::new(),
+    };
     assert_eq!(books.judge(), Vec::<String>::new());
     assert!(books.confirmed() > 0);
 }

@@ -24,11 +24,20 @@ fn arm(node: &Node, point: &str, action: &str) {
 impl Scene {
     fn new() -> Scene {
         let dir = tempfile::tempdir().unwrap();
-        let [a, b] = ["a", "b"].map(|name| Node::new(dir.path(), name).with(&["--shards", "1"]).started());
+        let [a, b] = ["a", "b"].map(|name| {
+            Node::new(dir.path(), name)
+                .with(&["--shards", "1"])
+                .started()
+        });
         b.isolate();
         let sent = a.fill(QUEUE, MESSAGES as usize);
         a.bridge_to(&b, "--include q --window 50");
-        Scene { a, b, sent, _dir: dir }
+        Scene {
+            a,
+            b,
+            sent,
+            _dir: dir,
+        }
     }
 
     /// Connects the brokers until the source dies at `point`, and restarts it without a connection.
@@ -65,7 +74,10 @@ impl Scene {
 
     fn assert_exactly_once(&self) {
         let received = self.deliver();
-        assert!(received.iter().all(|receipt| receipt.deliveries == 0), "flagged: {received:?}");
+        assert!(
+            received.iter().all(|receipt| receipt.deliveries == 0),
+            "flagged: {received:?}"
+        );
         assert_eq!(judge([&self.sent], received), NONE);
     }
 }
@@ -86,13 +98,20 @@ fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
     let mut scene = Scene::new();
     arm(&scene.a, "src.after_send", "pause");
     scene.b.heal();
-    scene.b.until("an arrival", || scene.b.count(QUEUE, "depth") > 0);
-    scene.a.broker().until("the pause", |a| counter(a, "lane.src.after_send", "waiting") == 1);
+    scene
+        .b
+        .until("an arrival", || scene.b.count(QUEUE, "depth") > 0);
+    scene.a.broker().until("the pause", |a| {
+        counter(a, "lane.src.after_send", "waiting") == 1
+    });
     scene.a.kill();
     scene.b.isolate();
     scene.a.start();
     let local = scene.a.take(QUEUE, MESSAGES - scene.moving());
-    assert_eq!(judge([&scene.sent], [scene.deliver(), local].concat()), NONE);
+    assert_eq!(
+        judge([&scene.sent], [scene.deliver(), local].concat()),
+        NONE
+    );
 }
 
 #[test]
@@ -109,7 +128,9 @@ fn fs_06_messages_that_the_target_has_stored_are_not_sent_again() {
     let mut scene = Scene::new();
     scene.crash_target("dst.after_store_sync");
     let sent_total = || scene.a.get("bridges/link")["sent_total"].as_u64().unwrap();
-    scene.a.until("the disconnect", || scene.a.get("bridges/link")["state"] != "up");
+    scene.a.until("the disconnect", || {
+        scene.a.get("bridges/link")["state"] != "up"
+    });
     let (stored, before) = (scene.b.count(QUEUE, "depth"), sent_total());
     assert!((1..=scene.moving()).contains(&stored));
     scene.assert_exactly_once();
@@ -124,7 +145,10 @@ fn fs_07_the_floor_outlives_consumed_messages() {
     assert!((1..=scene.moving()).contains(&(early.len() as u64)));
     scene.b.kill();
     scene.b.start();
-    assert_eq!(judge([&scene.sent], [early, scene.deliver()].concat()), NONE);
+    assert_eq!(
+        judge([&scene.sent], [early, scene.deliver()].concat()),
+        NONE
+    );
 }
 
 #[test]
@@ -152,7 +176,10 @@ fn removing_a_bridge_warns_of_messages_in_doubt() {
     let mut scene = Scene::new();
     scene.crash_source("src.after_confirm_recv");
     let warning = String::from_utf8(scene.a.try_cli("bridge remove link").stderr).unwrap();
-    assert!(warning.contains(&format!(" {} messages are held", scene.moving())), "{warning}");
+    assert!(
+        warning.contains(&format!(" {} messages are held", scene.moving())),
+        "{warning}"
+    );
     scene.a.bridge_to(&scene.b, "--include q");
     scene.assert_exactly_once();
 }
@@ -168,8 +195,15 @@ fn cluster_with_lost_node() -> (Scene, u64) {
     let consumer = b.consume(Consumer::new(QUEUE, 50));
     assert_eq!(b.await_exit(), None);
     assert_eq!(consumer.stop().received, []);
-    a.until("the disconnect", || a.get("cluster")["peers"][0]["state"] != "up");
-    let scene = Scene { a, b, sent, _dir: dir };
+    a.until("the disconnect", || {
+        a.get("cluster")["peers"][0]["state"] != "up"
+    });
+    let scene = Scene {
+        a,
+        b,
+        sent,
+        _dir: dir,
+    };
     let moving = scene.moving();
     (scene, moving)
 }
@@ -177,21 +211,39 @@ fn cluster_with_lost_node() -> (Scene, u64) {
 #[test]
 fn fs_11_messages_in_doubt_go_to_no_other_node() {
     let (mut scene, moving) = cluster_with_lost_node();
-    let c = Node::new(scene.a.dir.parent().unwrap(), "c").member(Some(&scene.a)).started();
+    let c = Node::new(scene.a.dir.parent().unwrap(), "c")
+        .member(Some(&scene.a))
+        .started();
     let others = c.take(QUEUE, MESSAGES - moving);
     assert!(others.iter().all(|receipt| receipt.number >= moving));
     scene.a.await_depth(QUEUE, moving);
     scene.b.start();
-    assert_eq!(judge_unordered([&scene.sent], [others, scene.b.take(QUEUE, moving)].concat()), NONE);
+    assert_eq!(
+        judge_unordered(
+            [&scene.sent],
+            [others, scene.b.take(QUEUE, moving)].concat()
+        ),
+        NONE
+    );
 }
 
 #[test]
 fn fs_12_abandoning_a_peer_returns_its_messages_flagged_and_in_order() {
     let (mut scene, moving) = cluster_with_lost_node();
-    assert!(scene.a.cli("cluster abandon-peer b").contains(&format!("; {moving} messages")));
+    assert!(
+        scene
+            .a
+            .cli("cluster abandon-peer b")
+            .contains(&format!("; {moving} messages"))
+    );
     scene.a.kill();
     scene.a.start();
     let received = scene.a.take(QUEUE, MESSAGES);
-    assert!(received.iter().all(|receipt| (receipt.deliveries > 0) == (receipt.number < moving)), "{received:?}");
+    assert!(
+        received
+            .iter()
+            .all(|receipt| (receipt.deliveries > 0) == (receipt.number < moving)),
+        "{received:?}"
+    );
     assert_eq!(judge([&scene.sent], received), NONE);
 }

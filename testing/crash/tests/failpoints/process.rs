@@ -6,8 +6,18 @@ use packhorse_crash::{Broker, Reader};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 fn forbid_core_dump(broker: &Broker) {
-    let pid = broker.facts()["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
-    prlimit(pid, Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
+    let pid = broker.facts()["pid"]
+        .as_i64()
+        .and_then(|pid| Pid::from_raw(pid as i32));
+    prlimit(
+        pid,
+        Resource::Core,
+        Rlimit {
+            current: Some(0),
+            maximum: Some(0),
+        },
+    )
+    .unwrap();
 }
 
 #[test]
@@ -24,20 +34,32 @@ fn a_message_whose_delivery_panics_is_dead_lettered() {
     }
     let broker = start(dir.path(), "", &SMALL);
     let dead = Reader::open(&broker, "DLQ", 1).unwrap().take(1).unwrap();
-    assert_eq!((dead[0].number, dead[0].reason.as_deref()), (0, Some("broker-crash")));
+    assert_eq!(
+        (dead[0].number, dead[0].reason.as_deref()),
+        (0, Some("broker-crash"))
+    );
 }
 
 #[test]
 fn shutdown_is_bounded_when_the_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), "", &[&SMALL[..], &["--set", "broker.shutdown_timeout_ms=500ms"]].concat());
+    let broker = start(
+        dir.path(),
+        "",
+        &[&SMALL[..], &["--set", "broker.shutdown_timeout_ms=500ms"]].concat(),
+    );
     produce(&broker, producer(3)).end().1.unwrap();
     ask(&broker, "PUT", "/disk.sync", "pause@1+");
     let unconfirmed = produce(&broker, producer(1));
-    broker.until("a flush hangs", |broker| counter(broker, "disk.sync", "waiting") > 0);
+    broker.until("a flush hangs", |broker| {
+        counter(broker, "disk.sync", "waiting") > 0
+    });
     broker.signal(Signal::TERM);
     let ended = broker.end();
-    assert!(ended.code == Some(0) && ended.log.contains("shutdown took longer"), "{ended:?}");
+    assert!(
+        ended.code == Some(0) && ended.log.contains("shutdown took longer"),
+        "{ended:?}"
+    );
     assert!(unconfirmed.end().1.is_err());
     assert_eq!(start(dir.path(), "", &SMALL).queue(QUEUE)["depth"], 3);
 }
@@ -55,11 +77,18 @@ fn a_message_whose_delivery_panics_is_dead_lettered_on_postgres() {
             }
             forbid_core_dump(bench.broker());
             ask(bench.broker(), "PUT", "/entry.dispatch.after_pick", "panic");
-            assert!(Reader::open(bench.broker(), QUEUE, 1).and_then(|mut reader| reader.take(1)).is_err());
+            assert!(
+                Reader::open(bench.broker(), QUEUE, 1)
+                    .and_then(|mut reader| reader.take(1))
+                    .is_err()
+            );
             bench.killed();
             bench.start();
         }
-        let dead = Reader::open(bench.broker(), "DLQ", 1).unwrap().take(1).unwrap();
+        let dead = Reader::open(bench.broker(), "DLQ", 1)
+            .unwrap()
+            .take(1)
+            .unwrap();
         assert_eq!(dead[0].reason.as_deref(), Some("broker-crash"));
     }]);
 }

@@ -2,7 +2,8 @@
 
 use super::{SMALL, ask};
 use packhorse_crash::transact::{
-    Answer, Bench, Commits, Got, Heard, Ledger, Manager, QUEUE, TxOutcome, X, fill, flags, prepared, settled, worked,
+    Answer, Bench, Commits, Got, Heard, Ledger, Manager, QUEUE, TxOutcome, X, fill, flags,
+    prepared, settled, worked,
 };
 use packhorse_crash::{Broken, Broker};
 use serde_json::json;
@@ -44,7 +45,10 @@ fn fs_26_killed_before_the_prepare_is_durable() {
     assert_eq!(bench.prepare(&mut manager, X), -4, "XAER_NOTA");
     let taken = take(&bench);
     assert_eq!(numbers(&taken), [0, 1, 2, 3]);
-    assert!(taken[..2].iter().all(|(_, deliveries)| *deliveries > 0), "they were seen: {taken:?}");
+    assert!(
+        taken[..2].iter().all(|(_, deliveries)| *deliveries > 0),
+        "they were seen: {taken:?}"
+    );
 }
 
 #[test]
@@ -61,7 +65,10 @@ fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
     assert_eq!(bench.decide(&mut manager, X, false), 0);
     let taken = take(&bench);
     assert_eq!(numbers(&taken), [0, 1, 2, 3]);
-    assert!(taken[..2].iter().all(|(_, deliveries)| *deliveries == 1), "they were seen: {taken:?}");
+    assert!(
+        taken[..2].iter().all(|(_, deliveries)| *deliveries == 1),
+        "they were seen: {taken:?}"
+    );
 }
 
 #[test]
@@ -73,7 +80,14 @@ fn fs_28_killed_before_the_decision_is_durable() {
         // crash to check that.
         let mut k = bench.client("k");
         let r = k.receiver(QUEUE, 10).unwrap();
-        assert_eq!(k.drain(r).unwrap().iter().map(|got| got.number).collect::<Vec<_>>(), [2, 3]);
+        assert_eq!(
+            k.drain(r)
+                .unwrap()
+                .iter()
+                .map(|got| got.number)
+                .collect::<Vec<_>>(),
+            [2, 3]
+        );
         k.grant(r, 10).unwrap();
         unanswered(bench.ledger.decide(&mut manager, X, commit));
         bench.killed();
@@ -87,16 +101,26 @@ fn fs_28_killed_before_the_decision_is_durable() {
         assert!(k.receive(r, 1).is_err(), "nothing more came");
         bench.start();
         let mut manager = bench.manager();
-        assert_eq!(manager.recover().unwrap().len(), 1, "it is in doubt as before");
+        assert_eq!(
+            manager.recover().unwrap().len(),
+            1,
+            "it is in doubt as before"
+        );
         assert_eq!(bench.counts(), [2, 2, 2, 4]);
         assert_eq!(bench.decide(&mut manager, X, commit), 0);
-        assert_eq!(numbers(&take(&bench)), if commit { [2, 3, 10, 11] } else { [0, 1, 2, 3] });
+        assert_eq!(
+            numbers(&take(&bench)),
+            if commit { [2, 3, 10, 11] } else { [0, 1, 2, 3] }
+        );
     }
 }
 
 #[test]
 fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
-    for point in ["xa.decide.after_sync_before_apply", "xa.decide.after_apply_before_reply"] {
+    for point in [
+        "xa.decide.after_sync_before_apply",
+        "xa.decide.after_apply_before_reply",
+    ] {
         for commit in [true, false] {
             let (_dir, mut bench) = armed(&format!("{point}=crash"));
             let mut manager = prepared(&mut bench);
@@ -107,9 +131,21 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
             assert!(manager.recover().unwrap().is_empty(), "{point}");
             assert_eq!(bench.counts(), [4, 0, 0, 4], "{point}");
             assert_eq!(bench.ledger.heard(X), Some(Heard::Deciding(commit)));
-            assert_eq!(bench.decide(&mut manager, X, commit), 0, "{point}: asked again, it is remembered");
-            assert_eq!(bench.decide(&mut manager, X, !commit), -4, "{point}: and not the opposite");
-            assert_eq!(numbers(&take(&bench)), if commit { [2, 3, 10, 11] } else { [0, 1, 2, 3] }, "{point}");
+            assert_eq!(
+                bench.decide(&mut manager, X, commit),
+                0,
+                "{point}: asked again, it is remembered"
+            );
+            assert_eq!(
+                bench.decide(&mut manager, X, !commit),
+                -4,
+                "{point}: and not the opposite"
+            );
+            assert_eq!(
+                numbers(&take(&bench)),
+                if commit { [2, 3, 10, 11] } else { [0, 1, 2, 3] },
+                "{point}"
+            );
         }
     }
 }
@@ -119,7 +155,11 @@ fn request_without_response(broker: &Broker, path: &str, body: &str) {
     let mut stream = TcpStream::connect(broker.http()).unwrap();
     let length = body.len();
     let head = "host: localhost\r\nconnection: close\r\ncontent-type: application/json";
-    write!(stream, "POST {path} HTTP/1.1\r\n{head}\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
+    write!(
+        stream,
+        "POST {path} HTTP/1.1\r\n{head}\r\ncontent-length: {length}\r\n\r\n{body}"
+    )
+    .unwrap();
     let mut answer = Vec::new();
     // The connection may be reset.
     let _ = stream.read_to_end(&mut answer);
@@ -132,7 +172,11 @@ fn fs_41_killed_when_an_operators_decision_is_durable() {
         let (_dir, mut bench) = armed("xa.heuristic.after_sync=crash");
         drop(prepared(&mut bench));
         let body = json!({ "who": "ann", "reason": "the manager is gone" }).to_string();
-        request_without_response(bench.broker(), &format!("/api/v1/transactions/1:58:62/{act}"), &body);
+        request_without_response(
+            bench.broker(),
+            &format!("/api/v1/transactions/1:58:62/{act}"),
+            &body,
+        );
         bench.killed();
         bench.start();
         let mut manager = bench.manager();
@@ -140,7 +184,10 @@ fn fs_41_killed_when_an_operators_decision_is_durable() {
         assert_eq!(bench.decide(&mut manager, X, act == "rollback"), code);
         let (status, shown) = bench.broker().get("/api/v1/transactions/1:58:62");
         assert_eq!(status, 200, "{shown}");
-        assert!(shown.to_string().contains("the manager is gone"), "the reason is kept: {shown}");
+        assert!(
+            shown.to_string().contains("the manager is gone"),
+            "the reason is kept: {shown}"
+        );
         assert_eq!(manager.forget(X).unwrap(), 0);
         bench.nothing_in_doubt();
         assert_eq!(numbers(&take(&bench)), after);
@@ -160,20 +207,30 @@ fn local(manager: &mut Manager) -> Vec<u8> {
 
 #[test]
 fn fs_44_killed_around_a_one_phase_commit_before_its_answer() {
-    let session = |next| Some(Commits { session: [7; 16], next });
+    let session = |next| {
+        Some(Commits {
+            session: [7; 16],
+            next,
+        })
+    };
     for (point, done) in [
         ("tx.commit.before_sync", false),
         ("tx.commit.after_sync_before_apply", true),
         ("tx.commit.after_sync_before_reply", true),
     ] {
         let (_dir, mut bench) = armed(&format!("{point}=crash"));
-        let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
+        let mut manager =
+            Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
         let txn = local(&mut manager);
         let answer = manager.commit_as(&txn, 1);
-        assert!(matches!(answer, Err(Broken::Lost(_))), "{point}: {answer:?}");
+        assert!(
+            matches!(answer, Err(Broken::Lost(_))),
+            "{point}: {answer:?}"
+        );
         bench.killed();
         bench.start();
-        let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
+        let mut manager =
+            Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
         let outcome = manager.status(1).unwrap();
         if done {
             assert_eq!(outcome, TxOutcome::Committed, "{point}");
@@ -199,15 +256,30 @@ fn fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit() {
         let txn = manager.declare().unwrap();
         settled(&mut manager, &txn);
         let answer = manager.discharge(&txn, false);
-        assert!(matches!(answer, Err(Broken::Lost(_))), "{point}: {answer:?}");
+        assert!(
+            matches!(answer, Err(Broken::Lost(_))),
+            "{point}: {answer:?}"
+        );
         bench.killed();
         bench.start();
         if done {
-            bench.broker().until("its dead letter has arrived", |broker| broker.queue("DLQ")["ready"] == 1);
-            assert_eq!(numbers(&bench.client("k").take("DLQ").unwrap()), [0], "{point}");
+            bench
+                .broker()
+                .until("its dead letter has arrived", |broker| {
+                    broker.queue("DLQ")["ready"] == 1
+                });
+            assert_eq!(
+                numbers(&bench.client("k").take("DLQ").unwrap()),
+                [0],
+                "{point}"
+            );
         }
         let left = take(&bench);
-        assert_eq!(numbers(&left), if done { vec![1, 2] } else { vec![0, 1, 2, 3] }, "{point}");
+        assert_eq!(
+            numbers(&left),
+            if done { vec![1, 2] } else { vec![0, 1, 2, 3] },
+            "{point}"
+        );
         assert!(left[0].1 > 0, "it was seen: {left:?}");
     }
 }
@@ -215,7 +287,12 @@ fn fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit() {
 #[test]
 fn fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
     let (_dir, mut bench) = armed("tx.commit.before_sync=crash@2");
-    let session = |next| Some(Commits { session: [8; 16], next });
+    let session = |next| {
+        Some(Commits {
+            session: [8; 16],
+            next,
+        })
+    };
     let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
     let txn = local(&mut manager);
     assert_eq!(manager.commit_as(&txn, 1).unwrap(), Answer::Accepted);
@@ -226,10 +303,17 @@ fn fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplica
     bench.start();
     let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(2)).unwrap();
     assert_eq!(manager.status(1).unwrap(), TxOutcome::Committed);
-    assert_eq!(manager.status(2).unwrap(), TxOutcome::RolledBack, "and never will be");
+    assert_eq!(
+        manager.status(2).unwrap(),
+        TxOutcome::RolledBack,
+        "and never will be"
+    );
     let txn = manager.declare().unwrap();
     assert_eq!(manager.send(Some(&txn), QUEUE, 11).unwrap(), Answer::Staged);
-    assert!(matches!(manager.commit_as(&txn, 2).unwrap(), Answer::Rejected(_)), "this number is spent");
+    assert!(
+        matches!(manager.commit_as(&txn, 2).unwrap(), Answer::Rejected(_)),
+        "this number is spent"
+    );
     let txn = manager.declare().unwrap();
     assert_eq!(manager.send(Some(&txn), QUEUE, 11).unwrap(), Answer::Staged);
     assert_eq!(manager.commit_as(&txn, 3).unwrap(), Answer::Accepted);
@@ -273,7 +357,10 @@ fn sums(broker: &Broker, half: &str) -> [u64; 4] {
     for nth in 0..HALF {
         let queue = broker.queue(&queue_of(half, nth));
         let count = |what: &str| queue[what].as_u64().unwrap_or(0);
-        for (sum, what) in sums.iter_mut().zip(["ready", "prepared_in", "prepared_out", "depth"]) {
+        for (sum, what) in sums
+            .iter_mut()
+            .zip(["ready", "prepared_in", "prepared_out", "depth"])
+        {
             *sum += count(what);
         }
     }
@@ -306,8 +393,11 @@ fn commit_over_fifty_queues(
         let answer = manager.send_as(Some(&txn), &queue_of("in", nth), nth as u64, true, size)?;
         assert_eq!(answer, Answer::Staged);
     }
-    let codes =
-        [manager.end(branch, flags::SUCCESS)?, ledger.prepare(manager, branch)?, ledger.decide(manager, branch, true)?];
+    let codes = [
+        manager.end(branch, flags::SUCCESS)?,
+        ledger.prepare(manager, branch)?,
+        ledger.decide(manager, branch, true)?,
+    ];
     assert_eq!(codes, [0; 3], "{branch}");
     Ok(())
 }
@@ -324,9 +414,14 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
         let branch = format!("fifty-{n}");
         let mut manager = bench.client("application");
         let taken = taken(&mut manager);
-        let point = if bench.has_database() { "/store.submit" } else { "/disk.write" };
+        let point = if bench.has_database() {
+            "/store.submit"
+        } else {
+            "/disk.write"
+        };
         ask(bench.broker(), "PUT", point, &format!("crash@{n}"));
-        let over = match commit_over_fifty_queues(&mut manager, &mut bench.ledger, &branch, &taken) {
+        let over = match commit_over_fifty_queues(&mut manager, &mut bench.ledger, &branch, &taken)
+        {
             Ok(()) => true,
             Err(Broken::Lost(_)) => false,
             Err(broken) => panic!("{branch}: {broken:?}"),
@@ -342,15 +437,34 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
         let (adds, removes) = (sums(bench.broker(), "in"), sums(bench.broker(), "out"));
         if manager.recover().unwrap().contains(&branch) {
             in_doubt += 1;
-            assert_eq!((adds, removes), ([0, ALL, 0, 0], [0, 0, ALL, ALL]), "{branch} is in doubt");
+            assert_eq!(
+                (adds, removes),
+                ([0, ALL, 0, 0], [0, 0, ALL, ALL]),
+                "{branch} is in doubt"
+            );
             assert_eq!(bench.decide(&mut manager, &branch, true), 0, "{branch}");
-        } else if matches!(bench.ledger.heard(&branch), Some(Heard::Deciding(_) | Heard::Decided(_))) {
+        } else if matches!(
+            bench.ledger.heard(&branch),
+            Some(Heard::Deciding(_) | Heard::Decided(_))
+        ) {
             committed += 1;
-            assert_eq!((adds, removes), ([ALL, 0, 0, ALL], [0; 4]), "{branch} is committed");
-            assert_eq!(bench.decide(&mut manager, &branch, true), 0, "{branch}: remembered");
+            assert_eq!(
+                (adds, removes),
+                ([ALL, 0, 0, ALL], [0; 4]),
+                "{branch} is committed"
+            );
+            assert_eq!(
+                bench.decide(&mut manager, &branch, true),
+                0,
+                "{branch}: remembered"
+            );
         } else {
             nothing += 1;
-            assert_eq!((adds, removes), ([0; 4], [ALL, 0, 0, ALL]), "{branch} never was");
+            assert_eq!(
+                (adds, removes),
+                ([0; 4], [ALL, 0, 0, ALL]),
+                "{branch} never was"
+            );
         }
         for nth in 0..HALF {
             for half in ["in", "out"] {
@@ -362,7 +476,10 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
         }
     }
     // Crashes must have occurred before each early body and the prepare, before the decision, and after it.
-    assert!(nothing >= 4 && in_doubt >= 1 && committed >= 1, "{nothing} {in_doubt} {committed}");
+    assert!(
+        nothing >= 4 && in_doubt >= 1 && committed >= 1,
+        "{nothing} {in_doubt} {committed}"
+    );
 }
 
 #[test]

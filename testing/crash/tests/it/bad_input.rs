@@ -17,8 +17,8 @@
 //! | features that are not implemented | here |
 
 use packhorse_client_core::codec::{
-    Attach, AttachTarget, FrameHeader, FrameKind, PROTOCOL_HEADER, Role, SASL_PROTOCOL_HEADER, SaslInit, Source,
-    Target, Transfer,
+    Attach, AttachTarget, FrameHeader, FrameKind, PROTOCOL_HEADER, Role, SASL_PROTOCOL_HEADER,
+    SaslInit, Source, Target, Transfer,
 };
 use packhorse_crash::{Broker, Heard, OPEN, Peer, serve};
 use rustix::process::Signal;
@@ -66,7 +66,10 @@ fn names_that_are_too_long_or_hold_control_characters() {
     peer.sender(3, &longest).until_credit();
     // The HTTP API enforces the same rules.
     let (status, answer) = put(&broker, &format!("/api/v1/queues/{long}"), "{}");
-    assert!(status == 400 && answer.contains("255") && answer.contains("256"), "{answer}");
+    assert!(
+        status == 400 && answer.contains("255") && answer.contains("256"),
+        "{answer}"
+    );
     let (status, answer) = put(&broker, "/api/v1/queues/a%07b", "{}");
     assert!(status == 400 && answer.contains("control"), "{answer}");
 }
@@ -80,7 +83,11 @@ fn messages_over_the_limit() {
     peer.sender(0, "q").until_credit();
     let message = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x30, 0][..], &[1; 0x3000]].concat();
     let reply = peer.transfer(0, 0, &message).until("detach");
-    assert_error(&reply, "amqp:link:message-size-exceeded", &["10000", "12296"]);
+    assert_error(
+        &reply,
+        "amqp:link:message-size-exceeded",
+        &["10000", "12296"],
+    );
     logged(&broker, &["amqp:link:message-size-exceeded", "10000"]);
     peer.sender(1, "q").until_credit();
     for part in 0..4 {
@@ -97,12 +104,23 @@ fn messages_over_the_limit() {
             out.extend_from_slice(&message[if first { 0..3000 } else { 3000..6000 }]);
         });
     }
-    assert_error(&peer.until("detach"), "amqp:link:message-size-exceeded", &["10000"]);
+    assert_error(
+        &peer.until("detach"),
+        "amqp:link:message-size-exceeded",
+        &["10000"],
+    );
     // A message exactly at the limit is accepted, on the same session.
-    let fits = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x27, 0x08][..], &[1; 0x2708]].concat();
+    let fits = [
+        &[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x27, 0x08][..],
+        &[1; 0x2708],
+    ]
+    .concat();
     assert_eq!(fits.len(), 10_000);
     peer.sender(2, "q").until_credit();
-    assert_eq!(peer.transfer(2, 2, &fits).until("disposition").state, "accepted");
+    assert_eq!(
+        peer.transfer(2, 2, &fits).until("disposition").state,
+        "accepted"
+    );
 }
 
 #[test]
@@ -120,7 +138,10 @@ fn frames_over_the_limit() {
     assert_error(&reply, "amqp:connection:framing-error", &["8192", "8193"]);
     // SASL frames have a third limit. SASL cannot carry the error, so it appears only in the log.
     let mut peer = Peer::connect(broker.amqp());
-    let all = peer.say(&SASL_PROTOCOL_HEADER).say(&16_385u32.to_be_bytes()).rest();
+    let all = peer
+        .say(&SASL_PROTOCOL_HEADER)
+        .say(&16_385u32.to_be_bytes())
+        .rest();
     assert_eq!(all.last().unwrap().what, "sasl-mechanisms", "{all:?}");
     logged(&broker, &["16384", "16385"]);
 }
@@ -131,24 +152,46 @@ fn wrong_protocol_headers_and_tls() {
     let broker = Broker::start(dir.path(), &[]);
     let mut peer = Peer::connect(broker.amqp());
     let all = peer.say(b"AMQP\x01\x01\x08\x00").rest();
-    assert_eq!(all.iter().map(|heard| (heard.what, heard.channel)).collect::<Vec<_>>(), [("header", 3)]);
+    assert_eq!(
+        all.iter()
+            .map(|heard| (heard.what, heard.channel))
+            .collect::<Vec<_>>(),
+        [("header", 3)]
+    );
     logged(&broker, &["AMQP 0-9-1", "AMQP 1.0"]);
     let mut peer = Peer::connect(broker.amqp());
-    let all = peer.say(b"\x16\x03\x01\x00\xc4\x01\x00\x00\xc0\x03\x03").rest();
+    let all = peer
+        .say(b"\x16\x03\x01\x00\xc4\x01\x00\x00\xc0\x03\x03")
+        .rest();
     assert_eq!(all.len(), 1);
-    logged(&broker, &["speaks TLS to a port without TLS", &broker.amqp().to_string()]);
+    logged(
+        &broker,
+        &[
+            "speaks TLS to a port without TLS",
+            &broker.amqp().to_string(),
+        ],
+    );
     // The SASL header is sent again where the AMQP header belongs.
     let mut peer = Peer::connect(broker.amqp());
     let login = |out: &mut Vec<u8>| {
         FrameHeader::encode(out, FrameKind::Sasl, 0, |out| {
-            SaslInit { mechanism: "ANONYMOUS", initial_response: None, hostname: None }.encode(out);
+            SaslInit {
+                mechanism: "ANONYMOUS",
+                initial_response: None,
+                hostname: None,
+            }
+            .encode(out);
         });
     };
     let mut bytes = SASL_PROTOCOL_HEADER.to_vec();
     login(&mut bytes);
     bytes.extend_from_slice(&SASL_PROTOCOL_HEADER);
     let all = peer.say(&bytes).rest();
-    let headers: Vec<u16> = all.iter().filter(|heard| heard.what == "header").map(|heard| heard.channel).collect();
+    let headers: Vec<u16> = all
+        .iter()
+        .filter(|heard| heard.what == "header")
+        .map(|heard| heard.channel)
+        .collect();
     assert_eq!(headers, [3, 0], "{all:?}: ours, for what we want");
     assert_eq!(PROTOCOL_HEADER[4], 0);
 }
@@ -165,10 +208,19 @@ fn bad_logins() {
     ] {
         let mut peer = Peer::connect(broker.amqp());
         peer.say(&SASL_PROTOCOL_HEADER).sasl(|out| {
-            SaslInit { mechanism, initial_response: Some(response), hostname: None }.encode(out);
+            SaslInit {
+                mechanism,
+                initial_response: Some(response),
+                hostname: None,
+            }
+            .encode(out);
         });
         let all = peer.rest();
-        assert_eq!(all.last().map(|heard| &*heard.state), Some("Auth"), "{why}: {all:?}");
+        assert_eq!(
+            all.last().map(|heard| &*heard.state),
+            Some("Auth"),
+            "{why}: {all:?}"
+        );
         logged(&broker, &["refused", why]);
     }
 }
@@ -187,19 +239,31 @@ fn unimplemented_features_are_reported_as_such() {
         ..Attach::default()
     };
     let plain = || AttachTarget::Target(Target::default());
-    let exchange = Source { address: Some("/exchanges/prices"), ..Source::default() };
-    let reply = peer.frame(0, |out| link(0, exchange, plain()).encode(out)).until("detach");
+    let exchange = Source {
+        address: Some("/exchanges/prices"),
+        ..Source::default()
+    };
+    let reply = peer
+        .frame(0, |out| link(0, exchange, plain()).encode(out))
+        .until("detach");
     assert_error(&reply, "amqp:not-implemented", &["exchange"]);
-    let management = Source { address: Some("$management"), ..Source::default() };
-    let reply = peer.frame(0, |out| link(1, management, plain()).encode(out)).until("detach");
+    let management = Source {
+        address: Some("$management"),
+        ..Source::default()
+    };
+    let reply = peer
+        .frame(0, |out| link(1, management, plain()).encode(out))
+        .until("detach");
     assert_error(&reply, "amqp:not-implemented", &["management"]);
 }
 
 // ---- the data directory ----
 
 fn segments(data: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<PathBuf> =
-        fs::read_dir(data.join("journal")).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut all: Vec<PathBuf> = fs::read_dir(data.join("journal"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     all.sort();
     all
 }
@@ -210,7 +274,8 @@ fn with_messages(dir: &Path) -> PathBuf {
     let mut peer = Peer::begun(broker.amqp());
     peer.sender(0, "orders").until_credit();
     for n in 0..20 {
-        peer.transfer(0, n, &[0x00, 0x53, 0x75, 0xa0, 4, b'b', b'o', b'd', b'y']).until("disposition");
+        peer.transfer(0, n, &[0x00, 0x53, 0x75, 0xa0, 4, b'b', b'o', b'd', b'y'])
+            .until("disposition");
     }
     drop(peer);
     broker.signal(Signal::TERM);
@@ -219,7 +284,9 @@ fn with_messages(dir: &Path) -> PathBuf {
 }
 
 fn refused(command: Command, dir: &Path) -> (Option<i32>, String) {
-    let ended = Broker::from_command(dir, command).err().expect("it must not start");
+    let ended = Broker::from_command(dir, command)
+        .err()
+        .expect("it must not start");
     (ended.code, ended.last().to_string())
 }
 
@@ -256,7 +323,10 @@ fn a_journal_without_its_store_file_exits_with_65() {
     let before = segments(&data);
     let (code, message) = refused(serve(dir.path(), &[]), dir.path());
     assert_eq!(code, Some(65), "{message}");
-    assert!(message.contains("STORE") && message.contains(&data.display().to_string()), "{message}");
+    assert!(
+        message.contains("STORE") && message.contains(&data.display().to_string()),
+        "{message}"
+    );
     assert_eq!(segments(&data), before);
     // A truncated STORE file is refused too.
     fs::write(data.join("STORE"), &store[..20]).unwrap();
@@ -272,7 +342,10 @@ fn an_idle_timeout_below_the_minimum_closes_the_connection() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut peer = Peer::connect(broker.amqp());
-    let open = packhorse_client_core::codec::Open { idle_time_out: Some(5), ..OPEN };
+    let open = packhorse_client_core::codec::Open {
+        idle_time_out: Some(5),
+        ..OPEN
+    };
     let reply = peer.log_in().open(&open).until("close");
     assert_error(&reply, "amqp:not-allowed", &["5", "1000"]);
 }

@@ -6,8 +6,14 @@ use packhorse_crash::transact::{
     Answer, Bench, Manager, QUEUE, Verb, X, fill, flags, prepared, request, xid_in_history,
 };
 
-const START: Verb = Verb::Start { flags: flags::NONE, timeout_ms: 0 };
-const RESUME: Verb = Verb::Start { flags: flags::RESUME, timeout_ms: 0 };
+const START: Verb = Verb::Start {
+    flags: flags::NONE,
+    timeout_ms: 0,
+};
+const RESUME: Verb = Verb::Start {
+    flags: flags::RESUME,
+    timeout_ms: 0,
+};
 const END: Verb = Verb::End(flags::SUCCESS);
 const SUSPEND: Verb = Verb::End(flags::SUSPEND);
 const FAIL: Verb = Verb::End(flags::FAIL);
@@ -42,14 +48,19 @@ fn fs_34_acknowledging_what_another_branch_holds_poisons_the_branch() {
     manager.accept_again(&txn, 0).unwrap();
     assert_eq!(codes(&mut manager, "Y", [END, Verb::Prepare]), [0, 103]);
     bench.kill();
-    assert_eq!((bench.counts(), bench.manager().commit(X, false).unwrap()), ([2, 2, 2, 4], 0));
+    assert_eq!(
+        (bench.counts(), bench.manager().commit(X, false).unwrap()),
+        ([2, 2, 2, 4], 0)
+    );
 }
 
 #[test]
 fn fs_35_a_failed_send_rolls_back_the_whole_branch() {
     let (_dir, mut bench) = bench(&["--set", "transactions.max_staged_bytes=64KiB"]);
     let (mut manager, txn) = working(&bench, X);
-    manager.send_as(Some(&txn), QUEUE, 11, true, 100_000).unwrap();
+    manager
+        .send_as(Some(&txn), QUEUE, 11, true, 100_000)
+        .unwrap();
     manager.send(Some(&txn), QUEUE, 12).unwrap();
     let [_, vote] = codes(&mut manager, X, [END, Verb::Prepare]);
     assert!((100..=107).contains(&vote), "{vote}");
@@ -66,51 +77,117 @@ fn fs_36_failed_work_cannot_be_prepared() {
     let link = manager.receiver(QUEUE, 1).unwrap();
     let got = manager.receive(link, 1).unwrap();
     manager.accept(Some(&txn), &got[0]).unwrap();
-    assert_eq!(codes(&mut manager, X, [FAIL, Verb::Prepare, COMMIT]), [0, 100, -4]);
+    assert_eq!(
+        codes(&mut manager, X, [FAIL, Verb::Prepare, COMMIT]),
+        [0, 100, -4]
+    );
     bench.kill();
     assert_eq!(bench.manager().browse(QUEUE).unwrap(), [0]);
 }
 
 #[test]
 fn fs_39_each_verb_in_each_state_has_its_code() {
-    let (join, one_phase) = (Verb::Start { flags: flags::JOIN, timeout_ms: 0 }, Verb::Commit { one_phase: true });
-    let verbs =
-        [START, join, RESUME, END, SUSPEND, FAIL, Verb::Prepare, COMMIT, one_phase, Verb::Rollback, Verb::Forget];
+    let (join, one_phase) = (
+        Verb::Start {
+            flags: flags::JOIN,
+            timeout_ms: 0,
+        },
+        Verb::Commit { one_phase: true },
+    );
+    let verbs = [
+        START,
+        join,
+        RESUME,
+        END,
+        SUSPEND,
+        FAIL,
+        Verb::Prepare,
+        COMMIT,
+        one_phase,
+        Verb::Rollback,
+        Verb::Forget,
+    ];
     // Each row has the verbs sent after the work, the operator's actions, and the expected code for each of `verbs`.
     // Prepared branches are queried after a restart.
     let states: [(&[Verb], &[&str], [i32; 11]); 9] = [
         (&[], &[], [-8, 0, -6, -6, -6, -6, -6, -6, -6, -6, -6]),
         (&[SUSPEND], &[], [-8, -6, 0, 0, -6, 0, -6, -6, -6, -6, -6]),
         (&[END], &[], [-8, 0, -6, -6, -6, -6, 0, -6, 0, 0, -6]),
-        (&[FAIL], &[], [-8, 100, 100, 100, 100, 100, 100, -6, 100, 0, -6]),
-        (&[END, Verb::Prepare], &[], [-8, -6, -6, -6, -6, -6, 0, 0, -6, 0, -6]),
-        (&[END, Verb::Prepare, COMMIT], &[], [0, -4, -4, -4, -4, -4, -4, 0, 0, -4, -4]),
-        (&[END, Verb::Prepare], &["commit"], [-8, -6, -6, -6, -6, -6, -6, 7, -6, 7, 0]),
-        (&[END, Verb::Prepare], &["rollback"], [-8, -6, -6, -6, -6, -6, -6, 6, -6, 6, 0]),
-        (&[END, Verb::Prepare], &["commit", "forget"], [0, -4, -4, -4, -4, -4, -4, -4, -4, -4, -4]),
+        (
+            &[FAIL],
+            &[],
+            [-8, 100, 100, 100, 100, 100, 100, -6, 100, 0, -6],
+        ),
+        (
+            &[END, Verb::Prepare],
+            &[],
+            [-8, -6, -6, -6, -6, -6, 0, 0, -6, 0, -6],
+        ),
+        (
+            &[END, Verb::Prepare, COMMIT],
+            &[],
+            [0, -4, -4, -4, -4, -4, -4, 0, 0, -4, -4],
+        ),
+        (
+            &[END, Verb::Prepare],
+            &["commit"],
+            [-8, -6, -6, -6, -6, -6, -6, 7, -6, 7, 0],
+        ),
+        (
+            &[END, Verb::Prepare],
+            &["rollback"],
+            [-8, -6, -6, -6, -6, -6, -6, 6, -6, 6, 0],
+        ),
+        (
+            &[END, Verb::Prepare],
+            &["commit", "forget"],
+            [0, -4, -4, -4, -4, -4, -4, -4, -4, -4, -4],
+        ),
     ];
     let (_dir, mut bench) = bench(&[]);
     let check = |bench: &Bench, (branch, verb, expected): (String, Verb, i32)| {
-        assert_eq!(codes(&mut bench.client("stranger"), &branch, [verb]), [expected], "cell {branch}");
+        assert_eq!(
+            codes(&mut bench.client("stranger"), &branch, [verb]),
+            [expected],
+            "cell {branch}"
+        );
     };
     let mut durable = Vec::new();
     for (row, (steps, acts, expected)) in states.into_iter().enumerate() {
         for (column, verb) in verbs.into_iter().enumerate() {
             let branch = format!("{row}-{column}");
             let (mut owner, _) = working(&bench, &branch);
-            steps.iter().for_each(|step| assert_eq!(codes(&mut owner, &branch, [*step]), [0]));
+            steps
+                .iter()
+                .for_each(|step| assert_eq!(codes(&mut owner, &branch, [*step]), [0]));
             for act in acts {
                 let path = format!("/api/v1/transactions/{}/{act}", xid_in_history(&branch));
-                assert_eq!(bench.broker().request("POST", &path, r#"{"reason": "test"}"#).0, 200);
+                assert_eq!(
+                    bench
+                        .broker()
+                        .request("POST", &path, r#"{"reason": "test"}"#)
+                        .0,
+                    200
+                );
             }
             let cell = (branch, verb, expected[column]);
-            if steps.len() > 1 { durable.push(cell) } else { check(&bench, cell) }
+            if steps.len() > 1 {
+                durable.push(cell)
+            } else {
+                check(&bench, cell)
+            }
         }
     }
     bench.kill();
     durable.into_iter().for_each(|cell| check(&bench, cell));
-    for (format_id, global_id, expected) in [(1, &b"4-0"[..], 0), (2, b"4-0", -4), (1, &[0; 65], -5)] {
-        let prepare = Request::Prepare(XaPrepare { format_id, global_id, branch_qualifier: b"b" });
+    for (format_id, global_id, expected) in
+        [(1, &b"4-0"[..], 0), (2, b"4-0", -4), (1, &[0; 65], -5)]
+    {
+        let prepare = Request::Prepare(XaPrepare {
+            format_id,
+            global_id,
+            branch_qualifier: b"b",
+        });
         assert_eq!(code(&mut bench.client("stranger"), &prepare), expected);
     }
 }
@@ -119,10 +196,15 @@ fn fs_39_each_verb_in_each_state_has_its_code() {
 fn fs_40_a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
     let (_dir, bench) = bench(&[]);
     let ((mut first, _), mut second) = (working(&bench, X), bench.client("second"));
-    assert_eq!(codes(&mut first, X, [SUSPEND, RESUME, SUSPEND, Verb::Rollback]), [0, 0, 0, -6]);
+    assert_eq!(
+        codes(&mut first, X, [SUSPEND, RESUME, SUSPEND, Verb::Rollback]),
+        [0, 0, 0, -6]
+    );
     assert_eq!(codes(&mut second, X, [RESUME, END, Verb::Rollback]), [0; 3]);
     assert_eq!(codes(&mut working(&bench, "Y").0, "Y", [SUSPEND]), [0]);
-    bench.broker().until("the xid is free", |_| codes(&mut second, "Y", [START]) == [0]);
+    bench.broker().until("the xid is free", |_| {
+        codes(&mut second, "Y", [START]) == [0]
+    });
     assert_eq!(bench.counts(), [0; 4]);
 }
 

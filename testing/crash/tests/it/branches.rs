@@ -11,7 +11,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 /// Small sizes, so that checkpoints are frequent and segments are recycled.
-const SMALL: [&str; 4] = ["--set", "data.segment_bytes=1048576", "--set", "data.checkpoint_bytes=1048576"];
+const SMALL: [&str; 4] = [
+    "--set",
+    "data.segment_bytes=1048576",
+    "--set",
+    "data.checkpoint_bytes=1048576",
+];
 
 /// Starts a bench in a temporary directory.
 pub(crate) fn bench(flags: &[&str]) -> (tempfile::TempDir, Bench) {
@@ -26,7 +31,13 @@ fn numbers(got: &[Got]) -> Vec<u64> {
 
 /// Consumes the rest of the queue, and returns the message numbers.
 fn left(bench: &Bench) -> Vec<u64> {
-    bench.client("k").take(QUEUE).unwrap().into_iter().map(|(number, _)| number).collect()
+    bench
+        .client("k")
+        .take(QUEUE)
+        .unwrap()
+        .into_iter()
+        .map(|(number, _)| number)
+        .collect()
 }
 
 #[test]
@@ -62,14 +73,21 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
     assert_eq!(numbers(&second), [2]);
     assert_eq!(bench.decide(&mut manager, X, false), 0);
     assert_eq!(bench.counts()[3], 4);
-    assert_eq!(k.browse(QUEUE).unwrap(), [0, 1, 2, 3], "in the old order, with what K has");
+    assert_eq!(
+        k.browse(QUEUE).unwrap(),
+        [0, 1, 2, 3],
+        "in the old order, with what K has"
+    );
     k.accept_all(&second).unwrap();
     assert_eq!(bench.counts()[3], 3);
     k.grant(r, 10).unwrap();
     let rest = k.drain(r).unwrap();
     assert_eq!(numbers(&rest), [0, 1, 3]);
     // Message 3 may be flagged too, because it is covered by the same dispatch mark as 0 and 1.
-    assert!(rest[..2].iter().all(|got| got.deliveries == 1), "they were seen: {rest:?}");
+    assert!(
+        rest[..2].iter().all(|got| got.deliveries == 1),
+        "they were seen: {rest:?}"
+    );
     k.accept_all(&rest).unwrap();
     assert_eq!(bench.counts(), [0, 0, 0, 0]);
     assert_eq!(manager.rollback(X).unwrap(), 0, "remembered");
@@ -95,12 +113,19 @@ fn fs_25_prepared_for_longer_than_any_timeout() {
 /// Waits for `letters` dead letters and for pending redeliveries. Returns the queue's messages with their delivery
 /// counts, and the dead letters.
 fn settled_as(bench: &Bench, letters: u64) -> (Vec<(u64, u32)>, Vec<u64>) {
-    bench.broker().until("its dead letters have arrived", |broker| {
-        broker.queue("DLQ")["ready"].as_u64().unwrap_or(0) == letters && broker.queue(QUEUE)["scheduled"] == 0
-    });
+    bench
+        .broker()
+        .until("its dead letters have arrived", |broker| {
+            broker.queue("DLQ")["ready"].as_u64().unwrap_or(0) == letters
+                && broker.queue(QUEUE)["scheduled"] == 0
+        });
     let mut k = bench.client("k");
     let left = k.take(QUEUE).unwrap();
-    let dead = if letters > 0 { k.take("DLQ").unwrap() } else { Vec::new() };
+    let dead = if letters > 0 {
+        k.take("DLQ").unwrap()
+    } else {
+        Vec::new()
+    };
     (left, dead.into_iter().map(|(number, _)| number).collect())
 }
 
@@ -114,12 +139,20 @@ fn outcomes_other_than_accepted_survive_a_kill_right_after_the_commit() {
     assert_eq!(manager.discharge(&txn, false).unwrap(), Answer::Accepted);
     bench.kill();
     let (left, dead) = settled_as(&bench, 1);
-    assert_eq!(left.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 2, 4], "{left:?}");
+    assert_eq!(
+        left.iter().map(|(number, _)| *number).collect::<Vec<_>>(),
+        [1, 2, 4],
+        "{left:?}"
+    );
     // A returned message may have been delivered once more between the commit and the kill.
     assert!((1..=2).contains(&left[0].1) && left[1].1 <= 1, "{left:?}");
     assert_eq!(dead, [0]);
     bench.kill();
-    assert_eq!(settled_as(&bench, 0), (vec![], vec![]), "nothing comes twice");
+    assert_eq!(
+        settled_as(&bench, 0),
+        (vec![], vec![]),
+        "nothing comes twice"
+    );
 }
 
 #[test]
@@ -130,11 +163,20 @@ fn outcomes_other_than_accepted_are_undone_by_a_kill_before_the_commit() {
     let txn = manager.declare().unwrap();
     settled(&mut manager, &txn);
     manager.write().unwrap();
-    bench.broker().until("the queue has heard it", |broker| broker.queue(QUEUE)["removing"] == 4);
+    bench.broker().until("the queue has heard it", |broker| {
+        broker.queue(QUEUE)["removing"] == 4
+    });
     bench.kill();
     let (left, dead) = settled_as(&bench, 0);
-    assert_eq!(left.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2, 3, 4], "{left:?}");
-    assert!(left[..4].iter().all(|(_, deliveries)| *deliveries == 1), "they were seen: {left:?}");
+    assert_eq!(
+        left.iter().map(|(number, _)| *number).collect::<Vec<_>>(),
+        [0, 1, 2, 3, 4],
+        "{left:?}"
+    );
+    assert!(
+        left[..4].iter().all(|(_, deliveries)| *deliveries == 1),
+        "they were seen: {left:?}"
+    );
     assert!(dead.is_empty());
 }
 
@@ -157,7 +199,10 @@ fn other_outcomes_of_a_prepared_branch_survive_starts_and_happen_with_its_commit
         bench.kill();
         let (left, dead) = settled_as(&bench, u64::from(commit));
         // Ignore message 4, which may be flagged because the others' dispatch mark covers it.
-        let left: Vec<_> = left.into_iter().filter(|(number, _)| *number != 4).collect();
+        let left: Vec<_> = left
+            .into_iter()
+            .filter(|(number, _)| *number != 4)
+            .collect();
         if commit {
             assert_eq!((left, dead), (vec![(1, 1), (2, 0)], vec![0]));
         } else {
@@ -177,9 +222,14 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
     let mut application = bench.client("application");
     worked(&mut application);
     drop(application);
-    bench.broker().until("it is rolled back", |broker| broker.queue(QUEUE)["ready"] == 4);
+    bench.broker().until("it is rolled back", |broker| {
+        broker.queue(QUEUE)["ready"] == 4
+    });
     assert_eq!(bench.prepare(&mut manager, X), 101, "XA_RBCOMMFAIL");
-    assert_eq!(bench.client("k").take(QUEUE).unwrap(), [(0, 1), (1, 1), (2, 0), (3, 0)]);
+    assert_eq!(
+        bench.client("k").take(QUEUE).unwrap(),
+        [(0, 1), (1, 1), (2, 0), (3, 0)]
+    );
     bench.nothing_in_doubt();
 }
 
@@ -199,17 +249,26 @@ fn force_compaction(bench: &Bench) {
     let mut load = bench.client("load");
     let mut round = || {
         for number in 0..8 {
-            assert_eq!(load.send_as(None, "waiting", number, true, 100).unwrap(), Answer::Accepted);
-            assert_eq!(load.send_as(None, "other", number, true, 400_000).unwrap(), Answer::Accepted);
+            assert_eq!(
+                load.send_as(None, "waiting", number, true, 100).unwrap(),
+                Answer::Accepted
+            );
+            assert_eq!(
+                load.send_as(None, "other", number, true, 400_000).unwrap(),
+                Answer::Accepted
+            );
         }
         assert_eq!(load.take("other").unwrap().len(), 8);
     };
     round();
-    bench.broker().until("the first segment is compacted and freed", |broker| {
-        round();
-        let is_freed = !bench.dir().join("data/journal/00000001.seg").exists();
-        bench.has_database() || (is_freed && broker.status()["compaction"]["segments"].as_u64() >= Some(3))
-    });
+    bench
+        .broker()
+        .until("the first segment is compacted and freed", |broker| {
+            round();
+            let is_freed = !bench.dir().join("data/journal/00000001.seg").exists();
+            bench.has_database()
+                || (is_freed && broker.status()["compaction"]["segments"].as_u64() >= Some(3))
+        });
 }
 
 #[test]
@@ -224,7 +283,10 @@ fn fs_31_killed_again_and_again_while_recovering() {
             force_compaction(&bench);
             bench.stop();
         }
-        kill_starting(&bench, Duration::from_millis(after_ms) * if bench.has_database() { 8 } else { 1 });
+        kill_starting(
+            &bench,
+            Duration::from_millis(after_ms) * if bench.has_database() { 8 } else { 1 },
+        );
     }
     bench.start();
     assert_eq!(bench.counts(), [2, 2, 2, 4]);
@@ -237,7 +299,11 @@ fn fs_31_killed_again_and_again_while_recovering() {
     // Receiving also verifies the checksum of each body.
     assert_eq!(left(&bench), [2, 3, 10, 11]);
     let mut manager = bench.manager();
-    assert_eq!(manager.commit(X, false).unwrap(), 0, "remembered over kills");
+    assert_eq!(
+        manager.commit(X, false).unwrap(),
+        0,
+        "remembered over kills"
+    );
 }
 
 #[test]
@@ -262,7 +328,9 @@ fn fs_33_two_branches_interleaved_on_a_queue() {
     let two = manager.begin("Y").unwrap();
     let r = manager.receiver(QUEUE, 4).unwrap();
     for got in manager.receive(r, 4).unwrap() {
-        manager.accept(Some(if got.number % 2 == 0 { &one } else { &two }), &got).unwrap();
+        manager
+            .accept(Some(if got.number % 2 == 0 { &one } else { &two }), &got)
+            .unwrap();
     }
     assert_eq!(manager.end("Y", flags::SUCCESS).unwrap(), 0);
     manager.control(first);
@@ -311,7 +379,12 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
     assert!(manager.recover().unwrap().is_empty());
     let txn = manager.begin("Y").unwrap();
     for number in 0..2 {
-        assert_eq!(manager.send_as(Some(&txn), QUEUE, number, false, 100).unwrap(), Answer::Staged);
+        assert_eq!(
+            manager
+                .send_as(Some(&txn), QUEUE, number, false, 100)
+                .unwrap(),
+            Answer::Staged
+        );
     }
     assert_eq!(manager.end("Y", flags::SUCCESS).unwrap(), 0);
     assert_eq!(bench.prepare(&mut manager, "Y"), 0);
@@ -326,15 +399,26 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
 
 #[test]
 fn fs_41_an_operator_decides_a_prepared_branch() {
-    for (act, code, after) in [("commit", 7, vec![2, 3, 10, 11]), ("rollback", 6, vec![0, 1, 2, 3])] {
+    for (act, code, after) in [
+        ("commit", 7, vec![2, 3, 10, 11]),
+        ("rollback", 6, vec![0, 1, 2, 3]),
+    ] {
         let (_dir, mut bench) = bench(&[]);
         drop(prepared(&mut bench));
         let (status, answer) = bench.operator(act);
         assert_eq!(status, 200, "{answer}");
         bench.kill();
         let mut manager = bench.manager();
-        assert_eq!(manager.recover().unwrap().len(), 1, "listed until it is forgotten");
-        assert_eq!(bench.decide(&mut manager, X, act == "rollback"), code, "XA_HEUR*, whatever it asks for");
+        assert_eq!(
+            manager.recover().unwrap().len(),
+            1,
+            "listed until it is forgotten"
+        );
+        assert_eq!(
+            bench.decide(&mut manager, X, act == "rollback"),
+            code,
+            "XA_HEUR*, whatever it asks for"
+        );
         drop(manager);
         bench.kill();
         let mut manager = bench.manager();
@@ -359,7 +443,11 @@ fn fs_42_two_connections_join_one_branch() {
     one.accept(Some(&txn), &got[0]).unwrap();
     assert_eq!(two.send(Some(&joined), "out", 10).unwrap(), Answer::Staged);
     assert_eq!(one.end(X, flags::SUCCESS).unwrap(), 0);
-    assert_eq!(one.prepare(X).unwrap(), -6, "the other one still works in it");
+    assert_eq!(
+        one.prepare(X).unwrap(),
+        -6,
+        "the other one still works in it"
+    );
     assert_eq!(two.end(X, flags::SUCCESS).unwrap(), 0);
     assert_eq!(bench.prepare(&mut two, X), 0);
     drop((one, two));
@@ -387,10 +475,16 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
         assert_eq!(bench.prepare(&mut manager, X), 0);
         drop(manager);
         let delete = |bench: &Bench, query: &str| {
-            bench.broker().request("DELETE", &format!("/api/v1/queues/{QUEUE}?{query}"), "")
+            bench
+                .broker()
+                .request("DELETE", &format!("/api/v1/queues/{QUEUE}?{query}"), "")
         };
         let (status, answer) = delete(&bench, "");
-        assert_eq!((status, &answer["code"]), (409, &json!("queue-in-doubt")), "{answer}");
+        assert_eq!(
+            (status, &answer["code"]),
+            (409, &json!("queue-in-doubt")),
+            "{answer}"
+        );
         assert_eq!(delete(&bench, "force=true").0, 409, "a reason is needed");
         assert_eq!(bench.counts()[2], 1);
         let (status, answer) = delete(&bench, "force=true&reason=closed&who=ann");
@@ -420,7 +514,10 @@ fn fs_46_a_pipeline_with_an_external_decision_log() {
     let (_, seed) = Random::from_environment(46);
     let figures = pipeline::run(dir.path(), 40, seed);
     assert!(figures.is_clean(), "{figures}");
-    assert!(figures.of("committed") > 5 && figures.of("rolled back") > 5, "{figures}");
+    assert!(
+        figures.of("committed") > 5 && figures.of("rolled back") > 5,
+        "{figures}"
+    );
     assert!(figures.of("of these with the broker") > 1, "{figures}");
 }
 

@@ -19,7 +19,9 @@ fn cut_everywhere(proxy: &Proxy, door: usize, way: Way, client: &mut Short) -> u
         let (bytes, rude) = (cut / 2, cut % 2 == 1);
         let felt = proxy.cut_next(door, way, bytes, rude);
         let end = client.session(proxy.door(door));
-        let felt = felt.recv_timeout(Duration::from_secs(60)).expect("the proxy answers when the connection is over");
+        let felt = felt
+            .recv_timeout(Duration::from_secs(60))
+            .expect("the proxy answers when the connection is over");
         if !felt.done {
             end.expect("nothing was done to it");
             return cut;
@@ -36,8 +38,10 @@ fn a_session_is_cut_after_each_of_its_bytes() {
     pair.goes_on().unwrap();
     let proxy = Proxy::start(broker.amqp(), 2).unwrap();
     let before = broker.descriptors();
-    let mut clients =
-        [(Way::ToBroker, Short::new(1, "cut-to-broker")), (Way::ToClient, Short::new(2, "cut-to-client"))];
+    let mut clients = [
+        (Way::ToBroker, Short::new(1, "cut-to-broker")),
+        (Way::ToClient, Short::new(2, "cut-to-client")),
+    ];
     std::thread::scope(|scope| {
         let threads = clients.iter_mut().enumerate().map(|(door, (way, client))| {
             let (way, proxy) = (*way, &proxy);
@@ -49,9 +53,15 @@ fn a_session_is_cut_after_each_of_its_bytes() {
             pair.goes_on().unwrap();
         }
     });
-    broker.until("connections go back to the pair's two", |broker| broker.status()["connections"] == 2);
+    broker.until("connections go back to the pair's two", |broker| {
+        broker.status()["connections"] == 2
+    });
     // Allow for the files that the journal opens as it grows.
-    assert!(broker.descriptors() <= before + 8, "{} descriptors, {before} before", broker.descriptors());
+    assert!(
+        broker.descriptors() <= before + 8,
+        "{} descriptors, {before} before",
+        broker.descriptors()
+    );
     assert!(broker.alive());
     assert_eq!(pair.finish().unwrap().judge(), Vec::<String>::new());
     for (way, client) in &mut clients {
@@ -60,7 +70,9 @@ fn a_session_is_cut_after_each_of_its_bytes() {
         let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
         std::thread::scope(|scope| {
             let drain = scope.spawn(|| rest.run(broker.amqp(), &stop, &count));
-            broker.until("all that is left is taken", |broker| broker.queue(client.queue)["depth"] == 0);
+            broker.until("all that is left is taken", |broker| {
+                broker.queue(client.queue)["depth"] == 0
+            });
             stop.store(true, Ordering::Relaxed);
             drain.join().unwrap().unwrap();
         });

@@ -13,8 +13,14 @@ const MESSAGES: usize = 30;
 /// Stores messages, each in a block of its own, and kills the broker.
 fn filled(dir: &Path) -> Segments {
     let broker = Broker::start(dir, &[]);
-    let mut producer = Producer { most: MESSAGES, window: 1, ..Producer::new(1, QUEUE, 1, 200) };
-    producer.run(broker.amqp(), &AtomicBool::new(false), &AtomicU64::new(0)).expect("the broker takes them");
+    let mut producer = Producer {
+        most: MESSAGES,
+        window: 1,
+        ..Producer::new(1, QUEUE, 1, 200)
+    };
+    producer
+        .run(broker.amqp(), &AtomicBool::new(false), &AtomicU64::new(0))
+        .expect("the broker takes them");
     broker.kill();
     Segments::of(&dir.join("data"))
 }
@@ -33,15 +39,28 @@ fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
         let broker = Broker::start(dir.path(), &[]);
         let mut reader = Reader::open(&broker, QUEUE, 100).expect("the broker lives");
         let came = reader.take(MESSAGES - 1).expect("the others come");
-        assert_eq!(numbers(&came), (0..MESSAGES as u64).filter(|n| *n != number).collect::<Vec<_>>());
-        came.iter().for_each(|one| reader.decide(one, Verdict::Accept).expect("ours"));
+        assert_eq!(
+            numbers(&came),
+            (0..MESSAGES as u64)
+                .filter(|n| *n != number)
+                .collect::<Vec<_>>()
+        );
+        came.iter()
+            .for_each(|one| reader.decide(one, Verdict::Accept).expect("ours"));
         reader.answered().expect("the broker answers");
         let queue = broker.queue(QUEUE);
-        assert_eq!((&queue["damaged"], &queue["depth"]), (&1.into(), &1.into()), "{queue}");
+        assert_eq!(
+            (&queue["damaged"], &queue["depth"]),
+            (&1.into(), &1.into()),
+            "{queue}"
+        );
         broker.signal(Signal::TERM);
         let ended = broker.end();
-        let log_count =
-            ended.log.lines().filter(|line| line.contains("is damaged: its body failed its checksum")).count();
+        let log_count = ended
+            .log
+            .lines()
+            .filter(|line| line.contains("is damaged: its body failed its checksum"))
+            .count();
         assert_eq!(log_count, 1, "{}", ended.log);
     }
 }
@@ -61,12 +80,20 @@ fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         let ended = ended.unwrap_or_else(|| panic!("a start on a log with a hole, byte {place}"));
         assert_eq!(ended.code, Some(65), "byte {place}: {}", ended.log);
         let last = ended.last();
-        let name = file.file_name().and_then(|name| name.to_str()).expect("a name");
-        assert!(last.contains("is damaged at byte") && last.contains(name), "byte {place}: {last}");
+        let name = file
+            .file_name()
+            .and_then(|name| name.to_str())
+            .expect("a name");
+        assert!(
+            last.contains("is damaged at byte") && last.contains(name),
+            "byte {place}: {last}"
+        );
         // Restore the file, as an operator would.
         std::fs::write(&file, whole).expect("it can be written");
         let broker = Broker::start(dir.path(), &[]);
-        let came = Reader::open(&broker, QUEUE, 100).and_then(|mut reader| reader.take(MESSAGES)).expect("all come");
+        let came = Reader::open(&broker, QUEUE, 100)
+            .and_then(|mut reader| reader.take(MESSAGES))
+            .expect("all come");
         assert_eq!(numbers(&came), (0..MESSAGES as u64).collect::<Vec<_>>());
     }
 }

@@ -25,7 +25,10 @@ fn send(broker: &Broker, producer: &mut Producer, count: usize, size: usize) {
 
 /// Returns a path and everything below it.
 fn tree(path: &Path) -> Vec<PathBuf> {
-    let below = fs::read_dir(path).into_iter().flatten().flat_map(|entry| tree(&entry.unwrap().path()));
+    let below = fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flat_map(|entry| tree(&entry.unwrap().path()));
     below.chain([path.to_owned()]).collect()
 }
 
@@ -33,7 +36,14 @@ type Snapshot = BTreeMap<String, Vec<u8>>;
 
 fn snapshot(data: &Path) -> Snapshot {
     let files = tree(data).into_iter().filter(|path| path.is_file());
-    files.map(|path| (path.strip_prefix(data).unwrap().display().to_string(), fs::read(path).unwrap())).collect()
+    files
+        .map(|path| {
+            (
+                path.strip_prefix(data).unwrap().display().to_string(),
+                fs::read(path).unwrap(),
+            )
+        })
+        .collect()
 }
 
 /// Starts a broker on these files, and returns whether it refused to start. It must either deliver all messages, or
@@ -48,12 +58,22 @@ fn is_refused(mut files: Snapshot, damaged: &str, messages: usize) -> bool {
     match Broker::from_command(dir.path(), serve(dir.path(), &SMALL)) {
         Ok(broker) => {
             assert_eq!(broker.queue("orders")["depth"], messages, "{damaged}");
-            let read = Reader::open(&broker, "orders", 100).and_then(|mut reader| reader.take(messages)).unwrap();
-            assert!(read.iter().map(|message| message.number).eq(0..messages as u64), "{damaged}");
+            let read = Reader::open(&broker, "orders", 100)
+                .and_then(|mut reader| reader.take(messages))
+                .unwrap();
+            assert!(
+                read.iter()
+                    .map(|message| message.number)
+                    .eq(0..messages as u64),
+                "{damaged}"
+            );
             false
         }
         Err(ended) => {
-            assert!(ended.code == Some(65) && ended.last().contains(damaged), "{damaged}: {ended:?}");
+            assert!(
+                ended.code == Some(65) && ended.last().contains(damaged),
+                "{damaged}: {ended:?}"
+            );
             let after = snapshot(&data);
             files.insert("LOCK".into(), after["LOCK"].clone());
             assert!(after == files, "{damaged}: the refused start changed files");
@@ -90,18 +110,26 @@ fn damage_to_any_file_of_a_killed_broker_is_recovered_or_refused_by_name() {
             Some(vec![0; bytes.len()]),
             Some(vec![0xa5; bytes.len()]),
         ];
-        let is_needed = name == "STORE" || name.starts_with("journal/") || name.starts_with("large/");
+        let is_needed =
+            name == "STORE" || name.starts_with("journal/") || name.starts_with("large/");
         for (n, version) in versions.into_iter().enumerate() {
             let mut files = whole.clone();
             files.remove(name);
             files.extend(version.map(|bytes| (name.clone(), bytes)));
-            assert_eq!(is_refused(files, name, producer.sent.len()), is_needed, "{name}, damage {n}");
+            assert_eq!(
+                is_refused(files, name, producer.sent.len()),
+                is_needed,
+                "{name}, damage {n}"
+            );
         }
     }
     for folder in ["journal/", "large/", "pool/"] {
         let mut files = whole.clone();
         files.retain(|name, _| !name.starts_with(folder));
-        assert_eq!(is_refused(files, folder, producer.sent.len()), folder != "pool/");
+        assert_eq!(
+            is_refused(files, folder, producer.sent.len()),
+            folder != "pool/"
+        );
     }
 }
 
@@ -114,8 +142,17 @@ fn a_setting_starts_the_broker_without_the_file_of_a_large_message() {
     broker.kill();
     fs::remove_dir_all(dir.path().join("data/large")).unwrap();
     let broker = Broker::start(dir.path(), &["--set", "data.allow_damaged_messages=true"]);
-    assert_eq!(Reader::open(&broker, "orders", 10).unwrap().take(1).unwrap()[0].number, 1);
-    broker.until("the loss is counted", |broker| broker.queue("orders")["damaged"] == 1);
+    assert_eq!(
+        Reader::open(&broker, "orders", 10)
+            .unwrap()
+            .take(1)
+            .unwrap()[0]
+            .number,
+        1
+    );
+    broker.until("the loss is counted", |broker| {
+        broker.queue("orders")["damaged"] == 1
+    });
 }
 
 #[test]
@@ -123,8 +160,16 @@ fn a_second_broker_is_refused_with_the_holders_pid_whatever_happened_to_the_lock
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &SMALL);
     let assert_refused = || {
-        let ended = Broker::from_command(dir.path(), serve(dir.path(), &[])).err().expect("the directory is in use");
-        assert!(ended.code == Some(66) && ended.log.contains(&format!("(pid {})", broker.facts()["pid"])), "{ended:?}");
+        let ended = Broker::from_command(dir.path(), serve(dir.path(), &[]))
+            .err()
+            .expect("the directory is in use");
+        assert!(
+            ended.code == Some(66)
+                && ended
+                    .log
+                    .contains(&format!("(pid {})", broker.facts()["pid"])),
+            "{ended:?}"
+        );
         fs::remove_file(dir.path().join("broker.log")).unwrap();
     };
     assert_refused();
@@ -145,14 +190,19 @@ fn a_broker_follows_its_moved_directory_and_ends_when_it_is_deleted() {
     broker.kill();
     let broker = Broker::start(moved.path(), &SMALL);
     take_all_and_judge(&broker, producer);
-    broker.until("the journal is deleted", |_| fs::remove_dir_all(moved.path().join("data/journal")).is_ok());
+    broker.until("the journal is deleted", |_| {
+        fs::remove_dir_all(moved.path().join("data/journal")).is_ok()
+    });
     assert_eq!(broker.end().code, Some(70));
 }
 
 /// Starts a broker from a shell that runs `setup` first.
 fn start_after(dir: &Path, setup: &str) -> Broker {
     let (serve, mut shell) = (serve(dir, &SMALL), Command::new("sh"));
-    shell.args(["-c", &format!("{setup}; exec \"$@\""), "sh"]).arg(serve.get_program()).args(serve.get_args());
+    shell
+        .args(["-c", &format!("{setup}; exec \"$@\""), "sh"])
+        .arg(serve.get_program())
+        .args(serve.get_args());
     Broker::from_command(dir, shell).unwrap_or_else(|ended| panic!("{ended:?}"))
 }
 
@@ -165,7 +215,12 @@ fn only_the_owner_can_access_new_files() {
     broker.end();
     for path in tree(&dir.path().join("data")) {
         let expected = if path.is_dir() { 0o700 } else { 0o600 };
-        assert_eq!(path.metadata().unwrap().mode() & 0o777, expected, "{}", path.display());
+        assert_eq!(
+            path.metadata().unwrap().mode() & 0o777,
+            expected,
+            "{}",
+            path.display()
+        );
     }
 }
 
@@ -188,8 +243,15 @@ fn kills_leave_the_directory_within_one_segment_of_a_new_one() {
         // Every other run leaves a message in its segment.
         send(&broker, &mut producer, life % 2, 100);
         broker.kill();
-        let bytes: u64 = tree(&dir.path().join("data")).iter().map(|path| path.metadata().unwrap().len()).sum();
-        assert!(bytes >> 20 <= 144 + 64, "{} MiB after life {life}", bytes >> 20);
+        let bytes: u64 = tree(&dir.path().join("data"))
+            .iter()
+            .map(|path| path.metadata().unwrap().len())
+            .sum();
+        assert!(
+            bytes >> 20 <= 144 + 64,
+            "{} MiB after life {life}",
+            bytes >> 20
+        );
     }
     take_all_and_judge(&Broker::start(dir.path(), &[]), producer);
 }

@@ -12,7 +12,11 @@ fn a_transacted_pipeline_delivers_each_message_once_and_in_order_through_broker_
         let figures = failover::run(dir.path(), 5, seed);
         assert!(figures.is_clean(), "{figures}");
         assert_eq!(figures.of("broker kills"), 5, "{figures}");
-        assert_eq!(figures.of("received once and in order"), figures.of("sent"), "{figures}");
+        assert_eq!(
+            figures.of("received once and in order"),
+            figures.of("sent"),
+            "{figures}"
+        );
         assert!(figures.of("sent") >= 1_500, "{figures}");
     }
 }

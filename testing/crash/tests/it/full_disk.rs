@@ -11,12 +11,20 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 fn has_alarm(broker: &Broker) -> bool {
-    broker.status()["alarms"].as_array().unwrap().iter().any(|alarm| alarm["code"] == "disk-full")
+    broker.status()["alarms"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|alarm| alarm["code"] == "disk-full")
 }
 
 /// Appends to a file until not one more byte fits.
 fn fill_to_the_last_byte(path: &Path) {
-    let mut file = std::fs::File::options().create(true).append(true).open(path).unwrap();
+    let mut file = std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .unwrap();
     for step in [1 << 20, 1024, 1] {
         let bytes = vec![1; step];
         while file.write_all(&bytes).is_ok() {}
@@ -27,7 +35,10 @@ fn fill_to_the_last_byte(path: &Path) {
 /// unused segments, which can clear the alarm.
 fn has_alarm_or_refill(broker: &Broker, filler: Option<&Path>) -> bool {
     let raised = has_alarm(broker);
-    filler.into_iter().filter(|_| !raised).for_each(fill_to_the_last_byte);
+    filler
+        .into_iter()
+        .filter(|_| !raised)
+        .for_each(fill_to_the_last_byte);
     raised
 }
 
@@ -46,11 +57,17 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
             }
         });
         let waited = scope.spawn(|| {
-            broker.until("producers have resumed", |_| confirmed.load(Ordering::Relaxed) >= 3);
+            broker.until("producers have resumed", |_| {
+                confirmed.load(Ordering::Relaxed) >= 3
+            });
             filler.into_iter().for_each(fill_to_the_last_byte);
             let mut polls = 0;
             broker.until("the alarm lasts", |broker| {
-                polls = if has_alarm_or_refill(broker, filler) { polls + 1 } else { 0 };
+                polls = if has_alarm_or_refill(broker, filler) {
+                    polls + 1
+                } else {
+                    0
+                };
                 polls > 25
             });
         });
@@ -75,8 +92,13 @@ fn a_full_disk_allows_drain_purge_delete_decisions_and_restarts_for_ten_cycles()
 fn fill_and_empty(flush_path: &str) {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let given = std::env::var_os("PACKHORSE_SMALL_DISK").map(|disk| std::os::unix::fs::symlink(disk, &data).unwrap());
-    let tmpfs = if given.is_some() { None } else { SmallDisk::new(&data, 32) };
+    let given = std::env::var_os("PACKHORSE_SMALL_DISK")
+        .map(|disk| std::os::unix::fs::symlink(disk, &data).unwrap());
+    let tmpfs = if given.is_some() {
+        None
+    } else {
+        SmallDisk::new(&data, 32)
+    };
     if given.is_none() && tmpfs.is_none() {
         return;
     }
@@ -90,7 +112,10 @@ fn fill_and_empty(flush_path: &str) {
             assert_eq!(manager.send(None, queue, 0).unwrap(), Answer::Accepted);
         }
         let txn = manager.begin(&branch).unwrap();
-        assert_eq!(manager.send(Some(&txn), "decided", 7).unwrap(), Answer::Staged);
+        assert_eq!(
+            manager.send(Some(&txn), "decided", 7).unwrap(),
+            Answer::Staged
+        );
         assert_eq!(manager.end(&branch, flags::SUCCESS).unwrap(), 0);
         assert_eq!(bench.prepare(&mut manager, &branch), 0);
         drop(manager);
@@ -107,7 +132,9 @@ fn fill_and_empty(flush_path: &str) {
             bench.start();
             bench
                 .broker()
-                .until("the alarm is raised after a start", |broker| has_alarm_or_refill(broker, Some(&filler)));
+                .until("the alarm is raised after a start", |broker| {
+                    has_alarm_or_refill(broker, Some(&filler))
+                });
         }
         fill_to_the_last_byte(&filler);
         let mut manager = bench.manager();

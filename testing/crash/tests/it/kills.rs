@@ -26,21 +26,47 @@ fn a_run_with_two_kills_is_judged_and_clean() {
     let dir = tempfile::tempdir().unwrap();
     let verdict = campaign(dir.path(), 1, 2).run(&mut KillNine).unwrap();
     assert!(verdict.is_clean(), "{verdict}");
-    assert!(verdict.counted >= 2 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000, "{verdict}");
-    for code in ["I1", "I2", "I3", "I4", "I5", "I6", "I7", "I9", "I10", "I12", "I13", "I14", "I15"] {
-        let judged = verdict.judged.iter().find(|(invariant, _)| invariant.code() == code);
-        assert!(judged.is_some_and(|(_, count)| *count > 0), "{code}: {verdict}");
+    assert!(
+        verdict.counted >= 2 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000,
+        "{verdict}"
+    );
+    for code in [
+        "I1", "I2", "I3", "I4", "I5", "I6", "I7", "I9", "I10", "I12", "I13", "I14", "I15",
+    ] {
+        let judged = verdict
+            .judged
+            .iter()
+            .find(|(invariant, _)| invariant.code() == code);
+        assert!(
+            judged.is_some_and(|(_, count)| *count > 0),
+            "{code}: {verdict}"
+        );
     }
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "a clean run leaves nothing behind");
+    assert_eq!(
+        std::fs::read_dir(dir.path()).unwrap().count(),
+        0,
+        "a clean run leaves nothing behind"
+    );
 }
 
 #[test]
 fn a_run_with_faults_of_the_network_is_judged_and_clean() {
     let dir = tempfile::tempdir().unwrap();
-    let verdict = Campaign { faults: true, ..campaign(dir.path(), 2_001, 1) }.run(&mut KillNine).unwrap();
+    let verdict = Campaign {
+        faults: true,
+        ..campaign(dir.path(), 2_001, 1)
+    }
+    .run(&mut KillNine)
+    .unwrap();
     assert!(verdict.is_clean(), "{verdict}");
-    assert!(verdict.hits.is_some_and(|hits| hits.sum() >= 3), "clients were disturbed at their work: {verdict}");
-    assert!(verdict.counted >= 1 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000, "{verdict}");
+    assert!(
+        verdict.hits.is_some_and(|hits| hits.sum() >= 3),
+        "clients were disturbed at their work: {verdict}"
+    );
+    assert!(
+        verdict.counted >= 1 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000,
+        "{verdict}"
+    );
 }
 
 /// Kills the broker and deletes its data directory.
@@ -65,9 +91,23 @@ impl Death for Amnesia {
 #[test]
 fn a_broker_that_forgets_everything_is_found_out() {
     let dir = tempfile::tempdir().unwrap();
-    let verdict = campaign(dir.path(), 1_001, 1).run(&mut Amnesia(PathBuf::new())).unwrap();
-    let lost = verdict.violated.iter().find(|(invariant, _)| invariant.code() == "I1");
+    let verdict = campaign(dir.path(), 1_001, 1)
+        .run(&mut Amnesia(PathBuf::new()))
+        .unwrap();
+    let lost = verdict
+        .violated
+        .iter()
+        .find(|(invariant, _)| invariant.code() == "I1");
     assert!(lost.is_some_and(|(_, count)| *count >= 100), "{verdict}");
-    assert!(verdict.evidence.is_some() && verdict.replay.is_some(), "{verdict}");
-    assert!(verdict.violated.iter().any(|(invariant, _)| invariant.code() == "I7"), "{verdict}");
+    assert!(
+        verdict.evidence.is_some() && verdict.replay.is_some(),
+        "{verdict}"
+    );
+    assert!(
+        verdict
+            .violated
+            .iter()
+            .any(|(invariant, _)| invariant.code() == "I7"),
+        "{verdict}"
+    );
 }

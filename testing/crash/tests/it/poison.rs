@@ -38,8 +38,13 @@ fn take(
 
 fn filled(dir: &Path, messages: u64) {
     let broker = Broker::start(dir, &["--set", SMALL_SEGMENTS]);
-    let mut producer = Producer { most: messages as usize, ..Producer::new(1, QUEUE, 100, 60) };
-    producer.run(broker.amqp(), &AtomicBool::new(false), &AtomicU64::new(0)).expect("the broker takes them");
+    let mut producer = Producer {
+        most: messages as usize,
+        ..Producer::new(1, QUEUE, 100, 60)
+    };
+    producer
+        .run(broker.amqp(), &AtomicBool::new(false), &AtomicU64::new(0))
+        .expect("the broker takes them");
     broker.kill();
 }
 
@@ -56,13 +61,35 @@ enum Crash {
 
 impl Crash {
     fn start(self, dir: &Path) -> Broker {
-        Broker::start(dir, &["--set", "queues.count_kills_as_crashes=true", "--set", SMALL_SEGMENTS])
+        Broker::start(
+            dir,
+            &[
+                "--set",
+                "queues.count_kills_as_crashes=true",
+                "--set",
+                SMALL_SEGMENTS,
+            ],
+        )
     }
 
     fn end(self, broker: Broker) {
-        let pid = broker.facts()["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
-        prlimit(pid, Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).expect("no core dumps");
-        broker.signal(if matches!(self, Crash::CountedAbort) { Signal::ABORT } else { Signal::KILL });
+        let pid = broker.facts()["pid"]
+            .as_i64()
+            .and_then(|pid| Pid::from_raw(pid as i32));
+        prlimit(
+            pid,
+            Resource::Core,
+            Rlimit {
+                current: Some(0),
+                maximum: Some(0),
+            },
+        )
+        .expect("no core dumps");
+        broker.signal(if matches!(self, Crash::CountedAbort) {
+            Signal::ABORT
+        } else {
+            Signal::KILL
+        });
         assert_eq!(broker.end().code, None);
     }
 }
@@ -70,7 +97,8 @@ impl Crash {
 /// Starts the broker, consumes up to the poison message, and crashes the broker.
 fn life(dir: &Path, credit: u32, crash: Crash) -> Vec<Read> {
     let broker = crash.start(dir);
-    let (seen, reader) = take(&broker, QUEUE, credit, usize::MAX, Some(POISON)).expect("the broker lives so far");
+    let (seen, reader) =
+        take(&broker, QUEUE, credit, usize::MAX, Some(POISON)).expect("the broker lives so far");
     crash.end(broker);
     drop(reader);
     seen
@@ -79,9 +107,12 @@ fn life(dir: &Path, credit: u32, crash: Crash) -> Vec<Read> {
 #[test]
 fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
     // With a credit of 1, messages are delivered one by one, and with 100 all at once.
-    for (credit, crash) in
-        [(1, Crash::CountedAbort), (100, Crash::CountedAbort), (1, Crash::CountedKill), (100, Crash::CountedKill)]
-    {
+    for (credit, crash) in [
+        (1, Crash::CountedAbort),
+        (100, Crash::CountedAbort),
+        (1, Crash::CountedKill),
+        (100, Crash::CountedKill),
+    ] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         filled(dir.path(), MESSAGES);
         let mut taken = Vec::new();
@@ -96,19 +127,40 @@ fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_
             taken.extend(numbers(&seen));
         }
         let broker = crash.start(dir.path());
-        broker.until("it is a dead letter", |broker| broker.queue("DLQ")["depth"] == 1);
+        broker.until("it is a dead letter", |broker| {
+            broker.queue("DLQ")["depth"] == 1
+        });
         let left = (MESSAGES - POISON - 1) as usize;
-        assert_eq!(broker.queue(QUEUE)["depth"], left, "credit {credit}\n{}", broker.log_tail());
-        let (seen, _reader) = take(&broker, QUEUE, credit, left, None).expect("the broker lives on");
-        assert_eq!(numbers(&seen), (POISON + 1..MESSAGES).collect::<Vec<_>>(), "the others flow, in order");
+        assert_eq!(
+            broker.queue(QUEUE)["depth"],
+            left,
+            "credit {credit}\n{}",
+            broker.log_tail()
+        );
+        let (seen, _reader) =
+            take(&broker, QUEUE, credit, left, None).expect("the broker lives on");
+        assert_eq!(
+            numbers(&seen),
+            (POISON + 1..MESSAGES).collect::<Vec<_>>(),
+            "the others flow, in order"
+        );
         let (dead, _reader) = take(&broker, "DLQ", 1, 1, None).expect("the broker lives on");
-        let expected = Read { number: POISON, deliveries: 0, reason: Some("broker-crash".into()), ..dead[0] };
+        let expected = Read {
+            number: POISON,
+            deliveries: 0,
+            reason: Some("broker-crash".into()),
+            ..dead[0]
+        };
         assert_eq!(dead, [expected]);
         broker.logged(&["did not shut down gracefully"]);
         broker.logged(&["is quarantined"]);
         taken.sort_unstable();
         taken.dedup();
-        assert_eq!(taken, (0..=POISON).collect::<Vec<_>>(), "what came before it was taken, credit {credit}");
+        assert_eq!(
+            taken,
+            (0..=POISON).collect::<Vec<_>>(),
+            "what came before it was taken, credit {credit}"
+        );
     }
 }
 
@@ -124,11 +176,19 @@ fn a_message_accepted_at_the_fourth_start_is_not_quarantined() {
     let left = broker.queue(QUEUE)["depth"].as_u64().expect("a number");
     let first = MESSAGES - left;
     assert!(first <= POISON, "{left} messages are left");
-    let (seen, _reader) = take(&broker, QUEUE, 100, left as usize, None).expect("the broker lives on");
+    let (seen, _reader) =
+        take(&broker, QUEUE, 100, left as usize, None).expect("the broker lives on");
     assert_eq!(numbers(&seen), (first..MESSAGES).collect::<Vec<_>>());
     assert_eq!(seen[(POISON - first) as usize].deliveries, 1);
-    assert!(seen.iter().all(|message| message.deliveries > 0), "all may have been delivered before: {seen:?}");
-    assert_eq!(broker.queue("DLQ")["depth"], serde_json::Value::Null, "there is no dead letter");
+    assert!(
+        seen.iter().all(|message| message.deliveries > 0),
+        "all may have been delivered before: {seen:?}"
+    );
+    assert_eq!(
+        broker.queue("DLQ")["depth"],
+        serde_json::Value::Null,
+        "there is no dead letter"
+    );
 }
 
 #[test]
@@ -150,7 +210,11 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
             // Probation would cost a flush for every 32 messages, or for each one.
             let flushes = broker.status()["store"]["flushes"].as_u64().unwrap();
             assert!(flushes <= 10, "{flushes} flushes at start {start}");
-            if start == 0 { Crash::CountedAbort.end(broker) } else { broker.kill() }
+            if start == 0 {
+                Crash::CountedAbort.end(broker)
+            } else {
+                broker.kill()
+            }
         }
         // The kills must not have used up the messages' delivery attempts.
         let broker = Broker::start(dir.path(), &["--set", SMALL_SEGMENTS]);
@@ -158,7 +222,15 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
         for _ in 0..9 {
             let message = reader.take(1).unwrap().remove(0);
             assert_eq!(message.number, 0);
-            reader.decide(&message, Verdict::Modify { failed: true, undeliverable_here: false }).unwrap();
+            reader
+                .decide(
+                    &message,
+                    Verdict::Modify {
+                        failed: true,
+                        undeliverable_here: false,
+                    },
+                )
+                .unwrap();
             reader.answered().unwrap();
             reader.grant(1).unwrap();
         }

@@ -67,16 +67,36 @@ impl Stage {
     fn command(&self) -> Command {
         let data = self.layer.path().join("data");
         let data = data.to_str().expect("a path of letters");
-        let flags = ["--data", data, "--shards", "2", "--set", "data.segment_bytes=2097152"];
+        let flags = [
+            "--data",
+            data,
+            "--shards",
+            "2",
+            "--set",
+            "data.segment_bytes=2097152",
+        ];
         serve(
             self.dir.path(),
-            &[&flags[..], &["--set", "data.checkpoint_bytes=4194304", "--set", self.flush_path]].concat(),
+            &[
+                &flags[..],
+                &[
+                    "--set",
+                    "data.checkpoint_bytes=4194304",
+                    "--set",
+                    self.flush_path,
+                ],
+            ]
+            .concat(),
         )
     }
 
     fn start(&self) -> Broker {
-        Broker::from_command(self.dir.path(), self.command())
-            .unwrap_or_else(|ended| panic!("the broker did not become ready: exit {:?}\n{}", ended.code, ended.log))
+        Broker::from_command(self.dir.path(), self.command()).unwrap_or_else(|ended| {
+            panic!(
+                "the broker did not become ready: exit {:?}\n{}",
+                ended.code, ended.log
+            )
+        })
     }
 
     fn confirmed(&self) -> u64 {
@@ -102,7 +122,12 @@ impl Stage {
                 (consumer, end)
             })
         };
-        Running { producers, consumer, stop, done }
+        Running {
+            producers,
+            consumer,
+            stop,
+            done,
+        }
     }
 
     /// Waits for `more` confirms, so that there is data to lose.
@@ -118,7 +143,10 @@ impl Stage {
             end.expect_err("the broker is gone");
             self.producers.push(producer);
         }
-        let (mut consumer, end) = running.consumer.join().expect("the consumer does not panic");
+        let (mut consumer, end) = running
+            .consumer
+            .join()
+            .expect("the consumer does not panic");
         end.expect_err("the broker is gone");
         consumer.life += 1;
         self.consumer = consumer;
@@ -159,15 +187,38 @@ impl Stage {
             broker.queue("orders")["depth"] == 0 || running.consumer.is_finished()
         });
         running.done.store(true, Ordering::Relaxed);
-        let (consumer, end) = running.consumer.join().expect("the consumer does not panic");
+        let (consumer, end) = running
+            .consumer
+            .join()
+            .expect("the consumer does not panic");
         end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
-        let sent: BTreeMap<u32, Vec<bool>> =
-            self.producers.into_iter().map(|producer| (producer.id, producer.sent)).collect();
-        assert!(broker.queue("DLQ").is_null(), "a healthy message was dead-lettered\n{}", broker.log_tail());
-        let books = Books { sent, received: consumer.received, orderly: self.orderly };
-        println!("{} confirmed, {} received", books.confirmed(), books.received.len());
+        let sent: BTreeMap<u32, Vec<bool>> = self
+            .producers
+            .into_iter()
+            .map(|producer| (producer.id, producer.sent))
+            .collect();
+        assert!(
+            broker.queue("DLQ").is_null(),
+            "a healthy message was dead-lettered\n{}",
+            broker.log_tail()
+        );
+        let books = Books {
+            sent,
+            received: consumer.received,
+            orderly: self.orderly,
+        };
+        println!(
+            "{} confirmed, {} received",
+            books.confirmed(),
+            books.received.len()
+        );
         let wrong = books.judge();
-        assert!(wrong.is_empty(), "{} violations, the first: {:#?}", wrong.len(), &wrong[..wrong.len().min(10)]);
+        assert!(
+            wrong.is_empty(),
+            "{} violations, the first: {:#?}",
+            wrong.len(),
+            &wrong[..wrong.len().min(10)]
+        );
     }
 }
 
@@ -175,7 +226,9 @@ impl Stage {
 fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
     const LIVES: usize = 12;
     let (mut random, seed) = Random::from_environment(0x706f_7765);
-    let Some(mut stage) = Stage::new() else { return };
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
     println!("PACKHORSE_CRASH_SEED={seed}");
     let mut cuts = Cuts::default();
     let mut came = 0;
@@ -185,11 +238,19 @@ fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
         stage.until_confirmed(&broker, 500);
         let moment = *random.pick(&[Moment::Write, Moment::Sync, Moment::Sync, Moment::Name]);
         let side = *random.pick(&[Side::Before, Side::After]);
-        came += usize::from(stage.layer.freeze_at(moment, side, random.below(8) as u32, Duration::from_millis(300)));
+        came += usize::from(stage.layer.freeze_at(
+            moment,
+            side,
+            random.below(8) as u32,
+            Duration::from_millis(300),
+        ));
         cuts += stage.cut(broker, Some(&mut random));
         stage.broken(running);
     }
-    println!("{cuts}; {came} at a request that was chosen; {:?}", stage.layer.traffic());
+    println!(
+        "{cuts}; {came} at a request that was chosen; {:?}",
+        stage.layer.traffic()
+    );
     assert!(cuts.lossy > 0 && came > 0, "no cut lost anything: {cuts}");
     stage.finish();
 }
@@ -199,9 +260,16 @@ fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
 fn cut_start(stage: &mut Stage, random: &mut Random, n: u32) -> bool {
     let moment = *random.pick(&[Moment::Write, Moment::Sync, Moment::Name]);
     let side = *random.pick(&[Side::Before, Side::After]);
-    let mut child = stage.command().stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child = stage
+        .command()
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     // The trigger is set before the new process reaches the disk. A start is quick, so a short timeout suffices.
-    let came = stage.layer.freeze_at(moment, side, n, Duration::from_millis(500));
+    let came = stage
+        .layer
+        .freeze_at(moment, side, n, Duration::from_millis(500));
     child.kill().unwrap();
     stage.layer.cut(random);
     child.wait().unwrap();
@@ -215,12 +283,16 @@ fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
     let mut came = 0;
     // Cut the power while a new store is being created. Nothing was confirmed, and the next start must create it.
     for n in 0..16 {
-        let Some(mut stage) = Stage::new() else { return };
+        let Some(mut stage) = Stage::new() else {
+            return;
+        };
         came += u32::from(cut_start(&mut stage, &mut random, n / 2));
         stage.start();
     }
     // Then cut the power during starts on a store that holds messages.
-    let Some(mut stage) = Stage::new() else { return };
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
     stage.live_and_lose();
     for n in 0..24 {
         came += u32::from(cut_start(&mut stage, &mut random, n / 4));
@@ -232,7 +304,9 @@ fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
 
 #[test]
 fn a_power_cut_right_after_a_graceful_shutdown_loses_nothing() {
-    let Some(mut stage) = Stage::new() else { return };
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
     for life in 0..3 {
         let broker = stage.start();
         let running = stage.run(&broker);
@@ -256,7 +330,10 @@ fn fail_under_load(stage: &mut Stage, fault: Fault) {
     let running = stage.run(&broker);
     stage.until_confirmed(&broker, 1000);
     stage.layer.fail(fault);
-    let since = stage.layer.until_failed(TIMEOUT).expect("the fault strikes under load");
+    let since = stage
+        .layer
+        .until_failed(TIMEOUT)
+        .expect("the fault strikes under load");
     let then = stage.confirmed();
     let ended = broker.end();
     println!(
@@ -268,7 +345,10 @@ fn fail_under_load(stage: &mut Stage, fault: Fault) {
     stage.broken(running);
     assert_eq!(ended.code, Some(70), "{}", ended.log);
     let last = ended.last();
-    assert!(last.contains("the storage failed") && last.contains("start again"), "{last}");
+    assert!(
+        last.contains("the storage failed") && last.contains("start again"),
+        "{last}"
+    );
     assert_eq!(errors(&ended.log), before + 1, "one line: {}", ended.log);
     stage.layer.heal();
 }
@@ -284,12 +364,20 @@ fn fail_while_writing_spares(stage: &mut Stage, fault: Fault) {
 }
 
 fn fault(op: Faulty, path: &str, times: u64, pages: Pages) -> Fault {
-    Fault { op, path: path.into(), after: 2, times, pages }
+    Fault {
+        op,
+        path: path.into(),
+        after: 2,
+        times,
+        pages,
+    }
 }
 
 #[test]
 fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
-    let Some(mut stage) = Stage::new() else { return };
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
     // A sync that fails only once would succeed if retried, as on real systems.
     for times in [1, u64::MAX, 1, u64::MAX] {
         for pages in [Pages::Dirty, Pages::Dropped] {
@@ -305,21 +393,37 @@ fn small_direct_writes_survive_power_cuts_and_failures() {
     let (Some(mut stage), &[io_uring, _]) = (Stage::new(), flush_paths()) else {
         return println!("SKIPPED: this needs FUSE and io_uring");
     };
-    stage.producers = vec![Producer::new(1, "orders", 10, 200), Producer::new(2, "orders", 10, 2_000)];
+    stage.producers = vec![
+        Producer::new(1, "orders", 10, 200),
+        Producer::new(2, "orders", 10, 2_000),
+    ];
     stage.flush_path = io_uring;
-    for (op, pages) in [(Faulty::Sync, Pages::Dropped), (Faulty::Sync, Pages::Dirty), (Faulty::Write, Pages::Dirty)] {
+    for (op, pages) in [
+        (Faulty::Sync, Pages::Dropped),
+        (Faulty::Sync, Pages::Dirty),
+        (Faulty::Write, Pages::Dirty),
+    ] {
         stage.live_and_lose();
         fail_under_load(&mut stage, fault(op, "journal/", 1, pages));
     }
     let log = stage.start().log();
-    assert!(log.contains("flushed through io_uring") && !log.contains("flushed by threads"), "{log}");
+    assert!(
+        log.contains("flushed through io_uring") && !log.contains("flushed by threads"),
+        "{log}"
+    );
     stage.finish();
 }
 
 #[test]
 fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
-    let Some(mut stage) = Stage::new() else { return };
-    for (times, pages) in [(u64::MAX, Pages::Dropped), (1, Pages::Dropped), (1, Pages::Dirty)] {
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
+    for (times, pages) in [
+        (u64::MAX, Pages::Dropped),
+        (1, Pages::Dropped),
+        (1, Pages::Dirty),
+    ] {
         fail_under_load(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
         // Restart without a cut, so that the page cache still shows data that the medium does not have.
         stage.live_and_lose();
@@ -329,7 +433,9 @@ fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
 
 #[test]
 fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
-    let Some(mut stage) = Stage::new() else { return };
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
     for (op, path) in [
         (Faulty::Write, "journal/"),
         (Faulty::Sync, "ckpt."),
@@ -343,7 +449,11 @@ fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
         (Faulty::SyncFolder, "large"),
     ] {
         println!("{op:?} {path}");
-        let fail_under_load = if path == "pool/" { fail_while_writing_spares } else { fail_under_load };
+        let fail_under_load = if path == "pool/" {
+            fail_while_writing_spares
+        } else {
+            fail_under_load
+        };
         fail_under_load(&mut stage, fault(op, path, u64::MAX, Pages::Dropped));
         stage.live_and_lose();
     }
@@ -352,11 +462,29 @@ fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
 
 #[test]
 fn a_start_on_a_failing_disk_exits_with_70_and_changes_nothing() {
-    let Some(mut stage) = Stage::new() else { return };
-    fail_under_load(&mut stage, fault(Faulty::Sync, "journal/", u64::MAX, Pages::Dropped));
-    for (op, path) in [(Faulty::Sync, ""), (Faulty::SyncFolder, ""), (Faulty::Write, ""), (Faulty::Name, "")] {
-        stage.layer.fail(Fault { op, path: path.into(), after: 0, times: u64::MAX, pages: Pages::Dropped });
-        let ended = Broker::from_command(stage.dir.path(), stage.command()).err().expect("no disk, no broker");
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
+    fail_under_load(
+        &mut stage,
+        fault(Faulty::Sync, "journal/", u64::MAX, Pages::Dropped),
+    );
+    for (op, path) in [
+        (Faulty::Sync, ""),
+        (Faulty::SyncFolder, ""),
+        (Faulty::Write, ""),
+        (Faulty::Name, ""),
+    ] {
+        stage.layer.fail(Fault {
+            op,
+            path: path.into(),
+            after: 0,
+            times: u64::MAX,
+            pages: Pages::Dropped,
+        });
+        let ended = Broker::from_command(stage.dir.path(), stage.command())
+            .err()
+            .expect("no disk, no broker");
         assert_eq!(ended.code, Some(70), "{op:?}: {}", ended.log);
         stage.layer.heal();
     }

@@ -20,8 +20,13 @@ const TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 fn start_from_shell(dir: &Path, script: &str) -> Broker {
     let serve = serve(dir, &SMALL);
     let mut shell = Command::new("/bin/sh");
-    shell.env_clear().current_dir(dir).args(["-c", script, "sh"]);
-    shell.arg(fs::canonicalize(serve.get_program()).unwrap()).args(serve.get_args());
+    shell
+        .env_clear()
+        .current_dir(dir)
+        .args(["-c", script, "sh"]);
+    shell
+        .arg(fs::canonicalize(serve.get_program()).unwrap())
+        .args(serve.get_args());
     Broker::from_command(dir, shell).unwrap()
 }
 
@@ -29,9 +34,20 @@ fn start_from_shell(dir: &Path, script: &str) -> Broker {
 fn reload_signals_are_logged_and_the_broker_keeps_running() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &SMALL);
-    for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
+    for (signal, name) in [
+        (Signal::HUP, "SIGHUP"),
+        (Signal::USR1, "SIGUSR1"),
+        (Signal::USR2, "SIGUSR2"),
+    ] {
         broker.signal(signal);
-        broker.logged(&[name, if signal == Signal::HUP { "reloaded" } else { "ignored" }]);
+        broker.logged(&[
+            name,
+            if signal == Signal::HUP {
+                "reloaded"
+            } else {
+                "ignored"
+            },
+        ]);
         assert_eq!(broker.get("/readyz").0, 200);
     }
     broker.signal(Signal::QUIT);
@@ -43,7 +59,10 @@ fn reload_signals_are_logged_and_the_broker_keeps_running() {
 fn the_service_manager_is_notified_by_path_and_by_abstract_name() {
     let dir = tempfile::tempdir().unwrap();
     let name = dir.path().join("notify").display().to_string();
-    let (by_path, by_name) = (unix::SocketAddr::from_pathname(&name), unix::SocketAddr::from_abstract_name(&name));
+    let (by_path, by_name) = (
+        unix::SocketAddr::from_pathname(&name),
+        unix::SocketAddr::from_abstract_name(&name),
+    );
     for (prefix, address) in [("", by_path), ("@", by_name)] {
         let manager = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
         manager.set_read_timeout(TIMEOUT).unwrap();
@@ -52,11 +71,17 @@ fn the_service_manager_is_notified_by_path_and_by_abstract_name() {
             let length = manager.recv(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).into_owned()
         };
-        let mut messages = std::iter::repeat_with(receive).filter(|text| !text.starts_with("EXTEND_TIMEOUT"));
+        let mut messages =
+            std::iter::repeat_with(receive).filter(|text| !text.starts_with("EXTEND_TIMEOUT"));
         let mut command = serve(dir.path(), &SMALL);
         command.env("NOTIFY_SOCKET", format!("{prefix}{name}"));
         let broker = Broker::from_command(dir.path(), command).unwrap();
-        assert!(messages.next().unwrap().starts_with("READY=1\nSTATUS=ready amqp="));
+        assert!(
+            messages
+                .next()
+                .unwrap()
+                .starts_with("READY=1\nSTATUS=ready amqp=")
+        );
         broker.signal(Signal::TERM);
         assert_eq!(messages.next().unwrap(), "STOPPING=1\n");
         assert_eq!(broker.end().code, Some(0));
@@ -69,20 +94,34 @@ fn a_peer_cannot_forge_a_log_line() {
     for format in ["human", "json"] {
         let dir = tempfile::tempdir().unwrap();
         let mut command = serve(dir.path(), &SMALL);
-        command.args(["--log-format", format, "--log-level", "debug"]).env("PACKHORSE_DATA_DIR", "elsewhere");
+        command
+            .args(["--log-format", format, "--log-level", "debug"])
+            .env("PACKHORSE_DATA_DIR", "elsewhere");
         let broker = Broker::from_command(dir.path(), command).unwrap();
         broker.logged(&["WARN", "did you mean PACKHORSE_DATA__DIR?"]);
         let mut peer = Peer::connect(broker.amqp());
-        peer.log_in().open(&Open { container_id: TEXT, ..OPEN }).begin(0).sender(0, TEXT).until("detach");
+        peer.log_in()
+            .open(&Open {
+                container_id: TEXT,
+                ..OPEN
+            })
+            .begin(0)
+            .sender(0, TEXT)
+            .until("detach");
         drop(peer);
         broker.logged(&["forged"]);
         broker.signal(Signal::TERM);
         for line in broker.end().log.lines() {
             assert!(
-                !line.starts_with("forged") && !line.contains(['\u{1b}', '\u{9b}', '\u{2028}', '\u{202e}']),
+                !line.starts_with("forged")
+                    && !line.contains(['\u{1b}', '\u{9b}', '\u{2028}', '\u{202e}']),
                 "{line:?}"
             );
-            assert_eq!(serde_json::from_str::<serde_json::Value>(line).is_ok(), format == "json", "{line}");
+            assert_eq!(
+                serde_json::from_str::<serde_json::Value>(line).is_ok(),
+                format == "json",
+                "{line}"
+            );
         }
     }
 }
@@ -91,7 +130,9 @@ fn a_peer_cannot_forge_a_log_line() {
 fn a_full_disk_under_the_log_and_the_ready_file_prevents_neither_start_nor_stop() {
     let dir = tempfile::tempdir().unwrap();
     let run = dir.path().join("run");
-    let Some(_disk) = SmallDisk::new(&run, 1) else { return };
+    let Some(_disk) = SmallDisk::new(&run, 1) else {
+        return;
+    };
     fs::write(run.join("filler"), vec![0; 2 << 20]).unwrap_err();
     // `--set` overrides the harness's ready file, so the harness gets an empty one.
     fs::write(dir.path().join("ready.json"), "{}").unwrap();
@@ -103,13 +144,22 @@ fn a_full_disk_under_the_log_and_the_ready_file_prevents_neither_start_nor_stop(
     let broker = start_from_shell(dir.path(), script);
     assert!(!run.join("ready.json").exists());
     fs::remove_file(run.join("filler")).unwrap();
-    broker.until("the ready file appears", |_| run.join("ready.json").exists());
+    broker.until("the ready file appears", |_| {
+        run.join("ready.json").exists()
+    });
     broker.signal(Signal::TERM);
     assert_eq!(broker.end().code, Some(0));
     let log = fs::read_to_string(run.join("log")).unwrap();
-    let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines: Vec<serde_json::Value> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     assert_eq!(lines.last().unwrap()["message"], "stopped");
-    assert_eq!(fs::read_dir(&run).unwrap().count(), 1, "only the log remains");
+    assert_eq!(
+        fs::read_dir(&run).unwrap().count(),
+        1,
+        "only the log remains"
+    );
 }
 
 /// Opens connections until one does not answer `request` with `answer`.
@@ -118,7 +168,10 @@ fn connect_until_refused(address: SocketAddr, request: &[u8], answer: &[u8]) -> 
         let mut stream = TcpStream::connect(address).ok()?;
         stream.set_read_timeout(TIMEOUT).unwrap();
         let mut received = vec![0; answer.len()];
-        stream.write_all(request).and_then(|()| stream.read_exact(&mut received)).ok()?;
+        stream
+            .write_all(request)
+            .and_then(|()| stream.read_exact(&mut received))
+            .ok()?;
         (received == answer).then_some(stream)
     };
     std::iter::from_fn(connect).take(200).collect()
@@ -131,14 +184,36 @@ fn connections_are_refused_before_the_store_runs_out_of_descriptors() {
     let mut producer = Peer::begun(broker.amqp());
     producer.sender(0, "q").until_credit();
     let amqp = connect_until_refused(broker.amqp(), &SASL_PROTOCOL_HEADER, &SASL_PROTOCOL_HEADER);
-    let http =
-        connect_until_refused(broker.http(), b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n", b"HTTP/1.1 200");
-    assert!(amqp.len() >= 20 && http.len() >= 5, "{} AMQP, {} HTTP", amqp.len(), http.len());
-    assert!(broker.descriptors() <= 96 - 4, "{} descriptors", broker.descriptors());
+    let http = connect_until_refused(
+        broker.http(),
+        b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        b"HTTP/1.1 200",
+    );
+    assert!(
+        amqp.len() >= 20 && http.len() >= 5,
+        "{} AMQP, {} HTTP",
+        amqp.len(),
+        http.len()
+    );
+    assert!(
+        broker.descriptors() <= 96 - 4,
+        "{} descriptors",
+        broker.descriptors()
+    );
     broker.logged(&["new connections", "ulimit -n"]);
     // Send enough that the store has to open several new segments.
-    let message = [&[0x00, 0x53, 0x75, 0xb0, 0, 8, 0, 0][..], &vec![1; 512 << 10]].concat();
+    let message = [
+        &[0x00, 0x53, 0x75, 0xb0, 0, 8, 0, 0][..],
+        &vec![1; 512 << 10],
+    ]
+    .concat();
     for delivery in 0..8 {
-        assert_eq!(producer.transfer(0, delivery, &message).until("disposition").state, "accepted");
+        assert_eq!(
+            producer
+                .transfer(0, delivery, &message)
+                .until("disposition")
+                .state,
+            "accepted"
+        );
     }
 }

@@ -42,11 +42,23 @@ impl Load {
             Producer::new(3, "orders", 3, 1_200_000),
         ];
         let [confirmed, received] = [(); 2].map(|()| leak(AtomicU64::new(0)));
-        Load { producers, consumer: Consumer::new("orders", 300), confirmed, received, orderly: Vec::new() }
+        Load {
+            producers,
+            consumer: Consumer::new("orders", 300),
+            confirmed,
+            received,
+            orderly: Vec::new(),
+        }
     }
 
     fn run(self, to: SocketAddr) -> Running {
-        let Load { producers, mut consumer, confirmed, received, orderly } = self;
+        let Load {
+            producers,
+            mut consumer,
+            confirmed,
+            received,
+            orderly,
+        } = self;
         let [stop, done] = [(); 2].map(|()| leak(AtomicBool::new(false)));
         let producers = producers.into_iter().map(|mut producer| {
             std::thread::spawn(move || {
@@ -59,12 +71,26 @@ impl Load {
             let end = consumer.run(to, done, received);
             (consumer, end)
         });
-        Running { producers, consumer, load: (confirmed, received, orderly), stop, done }
+        Running {
+            producers,
+            consumer,
+            load: (confirmed, received, orderly),
+            stop,
+            done,
+        }
     }
 
     fn books(self) -> Books {
-        let sent = self.producers.into_iter().map(|producer| (producer.id, producer.sent)).collect();
-        Books { sent, received: self.consumer.received, orderly: self.orderly }
+        let sent = self
+            .producers
+            .into_iter()
+            .map(|producer| (producer.id, producer.sent))
+            .collect();
+        Books {
+            sent,
+            received: self.consumer.received,
+            orderly: self.orderly,
+        }
     }
 }
 
@@ -88,7 +114,16 @@ impl Running {
         seen.push(end.expect_err("the broker is gone"));
         consumer.life += 1;
         let (confirmed, received, orderly) = self.load;
-        (Load { producers, consumer, confirmed, received, orderly }, seen)
+        (
+            Load {
+                producers,
+                consumer,
+                confirmed,
+                received,
+                orderly,
+            },
+            seen,
+        )
     }
 
     /// Stops the producers, and lets the consumer drain the queue.
@@ -100,13 +135,23 @@ impl Running {
             end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
             producers.push(producer);
         }
-        broker.until("the queue is empty", |broker| broker.queue("orders")["depth"] == 0);
+        broker.until("the queue is empty", |broker| {
+            broker.queue("orders")["depth"] == 0
+        });
         self.done.store(true, Ordering::Relaxed);
         let (consumer, end) = self.consumer.join().expect("the consumer does not panic");
         end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
-        broker.until("no file of a large message is left", |broker| broker.large_files() == 0);
+        broker.until("no file of a large message is left", |broker| {
+            broker.large_files() == 0
+        });
         let (confirmed, received, orderly) = self.load;
-        Load { producers, consumer, confirmed, received, orderly }
+        Load {
+            producers,
+            consumer,
+            confirmed,
+            received,
+            orderly,
+        }
     }
 }
 
@@ -115,14 +160,22 @@ fn judge(load: Load, seed: u64) {
     let books = load.books();
     let wrong = books.judge();
     let (sent, again) = (books.sent.values().map(Vec::len).sum::<usize>(), {
-        books.received.iter().filter(|receipt| receipt.deliveries > 0).count()
+        books
+            .received
+            .iter()
+            .filter(|receipt| receipt.deliveries > 0)
+            .count()
     });
     println!(
         "{sent} sent, {} confirmed, {} received, {again} of them flagged",
         books.confirmed(),
         books.received.len()
     );
-    assert!(books.confirmed() > 1000, "there was no load: {} messages confirmed", books.confirmed());
+    assert!(
+        books.confirmed() > 1000,
+        "there was no load: {} messages confirmed",
+        books.confirmed()
+    );
     assert!(
         wrong.is_empty(),
         "{} violations, the first: {:#?}; again with PACKHORSE_CRASH_SEED={seed}",
@@ -131,9 +184,14 @@ fn judge(load: Load, seed: u64) {
     );
 }
 
-#[expect(clippy::disallowed_methods, reason = "a fault comes at a time that nothing in the broker has to do with")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a fault comes at a time that nothing in the broker has to do with"
+)]
 fn sleep_randomly(random: &mut Random, from_ms: usize, to_ms: usize) {
-    std::thread::sleep(Duration::from_millis((from_ms + random.below(to_ms - from_ms)) as u64));
+    std::thread::sleep(Duration::from_millis(
+        (from_ms + random.below(to_ms - from_ms)) as u64,
+    ));
 }
 
 #[test]
@@ -156,7 +214,10 @@ fn a_graceful_shutdown_under_load_notifies_all_clients_and_loses_nothing() {
         let (next, seen) = running.broken();
         for broken in seen {
             match broken {
-                Broken::Closed { condition: Some(condition), .. } => assert_eq!(condition, "amqp:connection:forced"),
+                Broken::Closed {
+                    condition: Some(condition),
+                    ..
+                } => assert_eq!(condition, "amqp:connection:forced"),
                 other => panic!("a client was not told, it saw {other:?}"),
             }
         }

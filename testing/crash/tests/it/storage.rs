@@ -19,12 +19,25 @@ impl SmallDisk {
     pub(crate) fn new(at: &Path, mib: u32) -> Option<SmallDisk> {
         std::fs::create_dir_all(at).unwrap();
         let size = std::ffi::CString::new(format!("size={mib}m")).unwrap();
-        match mount("tmpfs", at, "tmpfs", MountFlags::empty(), Some(size.as_c_str())) {
+        match mount(
+            "tmpfs",
+            at,
+            "tmpfs",
+            MountFlags::empty(),
+            Some(size.as_c_str()),
+        ) {
             Ok(()) => Some(SmallDisk(at.into())),
             Err(e) => {
                 let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-                assert!(!ci, "no file system can be mounted on {} ({e}); CI runs as root", at.display());
-                println!("SKIPPED: no file system can be mounted on {} ({e}); run as root", at.display());
+                assert!(
+                    !ci,
+                    "no file system can be mounted on {} ({e}); CI runs as root",
+                    at.display()
+                );
+                println!(
+                    "SKIPPED: no file system can be mounted on {} ({e}); run as root",
+                    at.display()
+                );
                 None
             }
         }
@@ -44,7 +57,10 @@ fn produce(broker: &Broker, most: usize) -> (Worker, Arc<AtomicU64>) {
     let confirmed = Arc::new(AtomicU64::new(0));
     let (to, counter) = (broker.amqp(), Arc::clone(&confirmed));
     let worker = std::thread::spawn(move || {
-        let mut producer = Producer { most, ..Producer::new(1, "orders", 500, 2_000) };
+        let mut producer = Producer {
+            most,
+            ..Producer::new(1, "orders", 500, 2_000)
+        };
         let end = producer.run(to, &AtomicBool::new(false), &counter);
         (producer, end)
     });
@@ -60,13 +76,23 @@ pub(crate) fn take_all_and_judge(broker: &Broker, producer: Producer) {
         let end = consumer.run(to, &stop, &AtomicU64::new(0));
         (consumer, end)
     });
-    broker.until("the queue is empty", |broker| broker.queue("orders")["depth"] == 0 || consumer.is_finished());
+    broker.until("the queue is empty", |broker| {
+        broker.queue("orders")["depth"] == 0 || consumer.is_finished()
+    });
     done.store(true, Ordering::Relaxed);
     let (consumer, end) = consumer.join().unwrap();
     end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
-    let books = Books { sent: [(1, producer.sent)].into(), received: consumer.received, orderly: Vec::new() };
+    let books = Books {
+        sent: [(1, producer.sent)].into(),
+        received: consumer.received,
+        orderly: Vec::new(),
+    };
     assert_eq!(books.judge(), Vec::<String>::new());
-    println!("{} confirmed, {} received", books.confirmed(), books.received.len());
+    println!(
+        "{} confirmed, {} received",
+        books.confirmed(),
+        books.received.len()
+    );
 }
 
 #[test]
@@ -74,19 +100,37 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "data.segment_bytes=1048576"]);
     let (worker, confirmed) = produce(&broker, usize::MAX);
-    broker.until("confirms come", |_| confirmed.load(Ordering::Relaxed) > 1000);
-    let pid = broker.facts()["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
+    broker.until("confirms come", |_| {
+        confirmed.load(Ordering::Relaxed) > 1000
+    });
+    let pid = broker.facts()["pid"]
+        .as_i64()
+        .and_then(|pid| Pid::from_raw(pid as i32));
     // Writes beyond this limit fail, as on a broken disk. They also raise `SIGXFSZ`, which does not terminate the
     // broker.
-    let none = Rlimit { current: Some(4096), maximum: Some(4096) };
+    let none = Rlimit {
+        current: Some(4096),
+        maximum: Some(4096),
+    };
     prlimit(pid, Resource::Fsize, none).unwrap();
     let ended = broker.end();
     assert_eq!(ended.code, Some(70), "{}", ended.log);
-    assert!(ended.last().contains("the storage failed") && ended.last().contains("start again"), "{}", ended.last());
-    let errors = ended.log.lines().filter(|line| line.contains("ERROR")).count();
+    assert!(
+        ended.last().contains("the storage failed") && ended.last().contains("start again"),
+        "{}",
+        ended.last()
+    );
+    let errors = ended
+        .log
+        .lines()
+        .filter(|line| line.contains("ERROR"))
+        .count();
     assert_eq!(errors, 1, "one line: {}", ended.log);
     let (producer, end) = worker.join().unwrap();
-    assert!(matches!(end, Err(Broken::Lost(_) | Broken::Closed { .. })), "{end:?}");
+    assert!(
+        matches!(end, Err(Broken::Lost(_) | Broken::Closed { .. })),
+        "{end:?}"
+    );
 
     let broker = Broker::start(dir.path(), &[]);
     take_all_and_judge(&broker, producer);
@@ -96,7 +140,9 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
 fn a_full_disk_pauses_confirms_until_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let Some(_disk) = SmallDisk::new(&data, 32) else { return };
+    let Some(_disk) = SmallDisk::new(&data, 32) else {
+        return;
+    };
     let filler = data.join("filler");
     std::fs::write(&filler, vec![1; 16 << 20]).unwrap();
     let flags = ["--set", "data.segment_bytes=1048576"];
@@ -116,16 +162,29 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
     println!("full at {seen} of 9,000");
     let alarms = broker.status()["alarms"].clone();
     assert_eq!(alarms[0]["code"], "disk-full", "{alarms}");
-    let log_count = |broker: &Broker, text: &str| broker.log().lines().filter(|line| line.contains(text)).count();
-    broker
-        .until("the operator is told", |broker| log_count(broker, "WARN the disk of the data directory is full") == 1);
+    let log_count = |broker: &Broker, text: &str| {
+        broker
+            .log()
+            .lines()
+            .filter(|line| line.contains(text))
+            .count()
+    };
+    broker.until("the operator is told", |broker| {
+        log_count(broker, "WARN the disk of the data directory is full") == 1
+    });
     std::fs::remove_file(&filler).unwrap();
     broker.until("it goes on", |_| confirmed.load(Ordering::Relaxed) == 9_000);
     let (producer, end) = worker.join().unwrap();
     end.unwrap();
-    broker.until("the operator is told", |broker| log_count(broker, "there is room again") == 1);
+    broker.until("the operator is told", |broker| {
+        log_count(broker, "there is room again") == 1
+    });
     assert_eq!(broker.status()["alarms"].as_array().map(Vec::len), Some(0));
-    assert_eq!(log_count(&broker, "directory is full"), 1, "once, not at each attempt");
+    assert_eq!(
+        log_count(&broker, "directory is full"),
+        1,
+        "once, not at each attempt"
+    );
     broker.kill();
     let broker = Broker::start(dir.path(), &flags);
     take_all_and_judge(&broker, producer);
@@ -135,13 +194,18 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
 fn a_start_on_a_full_disk_exits_with_70_and_states_the_space_needed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let Some(_disk) = SmallDisk::new(&data, 2) else { return };
-    let ended =
-        Broker::from_command(dir.path(), serve(dir.path(), &[])).err().expect("2 MiB are no room for a segment");
+    let Some(_disk) = SmallDisk::new(&data, 2) else {
+        return;
+    };
+    let ended = Broker::from_command(dir.path(), serve(dir.path(), &[]))
+        .err()
+        .expect("2 MiB are no room for a segment");
     assert_eq!(ended.code, Some(70), "{}", ended.log);
     let last = ended.last();
     assert!(
-        last.contains("no space") && last.contains(&data.display().to_string()) && last.contains("bytes"),
+        last.contains("no space")
+            && last.contains(&data.display().to_string())
+            && last.contains("bytes"),
         "{last}"
     );
 }

@@ -20,27 +20,54 @@ impl Drop for KillOnDrop {
 }
 
 fn connected<T>(to: SocketAddr, work: impl AsyncFnOnce(Connection) -> T) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let options = ConnectOptions::new(to.to_string()).unwrap().connect_timeout(Duration::from_secs(60));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let options = ConnectOptions::new(to.to_string())
+        .unwrap()
+        .connect_timeout(Duration::from_secs(60));
     runtime.block_on(async { work(options.connect().await.unwrap()).await })
 }
 
 /// Sends a delayed message, and returns a time at which it is not yet due.
 pub(crate) fn send_delayed(to: SocketAddr) -> Instant {
     connected(to, async |connection| {
-        let producer = connection.session().await.unwrap().producer("later").await.unwrap();
+        let producer = connection
+            .session()
+            .await
+            .unwrap()
+            .producer("later")
+            .await
+            .unwrap();
         // Each conversion between clocks may round by a millisecond.
         let not_before = Instant::now() + DELAY - Duration::from_millis(5);
-        producer.send(Message::new("due").with_delay(DELAY)).await.unwrap();
+        producer
+            .send(Message::new("due").with_delay(DELAY))
+            .await
+            .unwrap();
         not_before
     })
 }
 
 pub(crate) fn assert_not_early(from: SocketAddr, not_before: Instant) {
     connected(from, async |connection| {
-        let consumer = connection.session_with(AckMode::Individual).await.unwrap().consumer("later").await.unwrap();
-        tokio::time::timeout(Duration::from_secs(60), consumer.receive()).await.unwrap().unwrap();
-        assert_eq!(not_before.saturating_duration_since(Instant::now()), Duration::ZERO, "delivered early");
+        let consumer = connection
+            .session_with(AckMode::Individual)
+            .await
+            .unwrap()
+            .consumer("later")
+            .await
+            .unwrap();
+        tokio::time::timeout(Duration::from_secs(60), consumer.receive())
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            not_before.saturating_duration_since(Instant::now()),
+            Duration::ZERO,
+            "delivered early"
+        );
     });
 }
 
@@ -48,7 +75,11 @@ pub(crate) fn assert_not_early(from: SocketAddr, not_before: Instant) {
 fn a_delay_does_not_end_early_after_a_slow_start_and_a_fast_one() {
     let dir = tempfile::tempdir().unwrap();
     let ready = dir.path().join("ready.json");
-    let mut slow = KillOnDrop(serve(dir.path(), &["--ready-file", ready.to_str().unwrap()]).spawn().unwrap());
+    let mut slow = KillOnDrop(
+        serve(dir.path(), &["--ready-file", ready.to_str().unwrap()])
+            .spawn()
+            .unwrap(),
+    );
     let mut await_file = |path: &std::path::Path| {
         while !path.exists() {
             assert_eq!(slow.0.try_wait().unwrap(), None);

@@ -35,10 +35,22 @@ pub(super) struct Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(formatter, "step {}, {}", self.position + 1, self.step)?;
-        writeln!(formatter, "  peer:      {}", differing_fields(&self.peer, &self.ours))?;
-        write!(formatter, "  Packhorse: {}", differing_fields(&self.ours, &self.peer))?;
+        writeln!(
+            formatter,
+            "  peer:      {}",
+            differing_fields(&self.peer, &self.ours)
+        )?;
+        write!(
+            formatter,
+            "  Packhorse: {}",
+            differing_fields(&self.ours, &self.peer)
+        )?;
         if !self.lost.is_empty() {
-            write!(formatter, "\n  only the peer delivered: {}", self.lost.join(", "))?;
+            write!(
+                formatter,
+                "\n  only the peer delivered: {}",
+                self.lost.join(", ")
+            )?;
         }
         Ok(())
     }
@@ -50,8 +62,12 @@ fn differing_fields(value: &Json, other: &Json) -> Json {
         return value.clone();
     };
 
-    let differing = fields.iter().filter(|(name, field)| other.get(name) != Some(field));
-    differing.map(|(name, field)| (name.clone(), differing_fields(field, &other[name]))).collect()
+    let differing = fields
+        .iter()
+        .filter(|(name, field)| other.get(name) != Some(field));
+    differing
+        .map(|(name, field)| (name.clone(), differing_fields(field, &other[name])))
+        .collect()
 }
 
 pub(super) fn judge(script: &Script, observed: &Observed, intended: &[Intended]) -> Verdict {
@@ -62,15 +78,24 @@ pub(super) fn judge(script: &Script, observed: &Observed, intended: &[Intended])
 
     let difference = Difference {
         position,
-        step: script.steps.get(position).cloned().unwrap_or_else(|| "the end".into()),
+        step: script
+            .steps
+            .get(position)
+            .cloned()
+            .unwrap_or_else(|| "the end".into()),
         peer: observed.peer[position].clone(),
         ours: observed.ours[position].clone(),
-        lost: bodies(&observed.peer).difference(&bodies(&observed.ours)).cloned().collect(),
+        lost: bodies(&observed.peer)
+            .difference(&bodies(&observed.ours))
+            .cloned()
+            .collect(),
     };
 
     // No rule excuses a lost message.
     if difference.lost.is_empty()
-        && let Some(rule) = intended.iter().find(|rule| rule.explains(script, &difference))
+        && let Some(rule) = intended
+            .iter()
+            .find(|rule| rule.explains(script, &difference))
     {
         return Verdict::Intended(rule.name);
     }
@@ -103,18 +128,34 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const ANYTHING: [Intended; 1] = [Intended { name: "anything", handling: Handling::Explained(|_, _| true) }];
+    const ANYTHING: [Intended; 1] = [Intended {
+        name: "anything",
+        handling: Handling::Explained(|_, _| true),
+    }];
 
     fn verdict(peer: Json, ours: Json, intended: &[Intended]) -> Verdict {
-        let observed = Observed { peer: vec![json!("ok"), peer], ours: vec![json!("ok"), ours] };
-        judge(&Script::new(vec![json!({"do": "send"})]), &observed, intended)
+        let observed = Observed {
+            peer: vec![json!("ok"), peer],
+            ours: vec![json!("ok"), ours],
+        };
+        judge(
+            &Script::new(vec![json!({"do": "send"})]),
+            &observed,
+            intended,
+        )
     }
 
     #[test]
     fn a_difference_needs_a_rule() {
         assert!(matches!(verdict(json!(1), json!(1), &[]), Verdict::Agree));
-        assert!(matches!(verdict(json!(1), json!(2), &[]), Verdict::Differ(Difference { position: 1, .. })));
-        assert!(matches!(verdict(json!(1), json!(2), &ANYTHING), Verdict::Intended("anything")));
+        assert!(matches!(
+            verdict(json!(1), json!(2), &[]),
+            Verdict::Differ(Difference { position: 1, .. })
+        ));
+        assert!(matches!(
+            verdict(json!(1), json!(2), &ANYTHING),
+            Verdict::Intended("anything")
+        ));
     }
 
     #[test]
@@ -122,7 +163,13 @@ mod tests {
         let both = json!({"q": [{"body": "a"}, {"body": "b"}]});
         let one = json!({"q": [{"body": "a"}]});
 
-        assert!(matches!(verdict(both.clone(), one.clone(), &ANYTHING), Verdict::Differ(_)));
-        assert!(matches!(verdict(one, both, &ANYTHING), Verdict::Intended(_)));
+        assert!(matches!(
+            verdict(both.clone(), one.clone(), &ANYTHING),
+            Verdict::Differ(_)
+        ));
+        assert!(matches!(
+            verdict(one, both, &ANYTHING),
+            Verdict::Intended(_)
+        ));
     }
 }

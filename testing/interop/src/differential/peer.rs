@@ -24,8 +24,16 @@ pub(super) struct Peer {
 
 /// Checks for the program that installs the suite's reference broker.
 pub(super) fn check_tools(suite: &Suite) -> Result<(), Missing> {
-    let installer = if suite.peer_script == "rabbitmq" { "micromamba" } else { "mvn" };
-    if install::on_path(installer) { Ok(()) } else { Err(Missing::Tool(installer)) }
+    let installer = if suite.peer_script == "rabbitmq" {
+        "micromamba"
+    } else {
+        "mvn"
+    };
+    if install::on_path(installer) {
+        Ok(())
+    } else {
+        Err(Missing::Tool(installer))
+    }
 }
 
 impl Peer {
@@ -55,11 +63,18 @@ impl Peer {
     fn call(&self, verb: &str, arguments: &[String]) -> Result<(), String> {
         let mut command = Command::new(&self.script);
         command.arg(verb).arg(self.data.path()).args(arguments);
-        command.envs(self.environment.iter().copied()).stdin(Stdio::null());
+        command
+            .envs(self.environment.iter().copied())
+            .stdin(Stdio::null());
 
-        let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+        let output = command
+            .output()
+            .map_err(|error| format!("{command:?}: {error}"))?;
         if !output.status.success() {
-            return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr)));
+            return Err(format!(
+                "{command:?}: {}",
+                String::from_utf8_lossy(&output.stderr)
+            ));
         }
         Ok(())
     }
@@ -83,5 +98,7 @@ fn free_ports() -> Result<u16, String> {
             return Ok(first);
         }
     }
-    Err(format!("found no {PORT_COUNT} consecutive free ports in {PORTS:?}"))
+    Err(format!(
+        "found no {PORT_COUNT} consecutive free ports in {PORTS:?}"
+    ))
 }

@@ -24,7 +24,10 @@ pub(super) const SUITE: Suite = Suite {
 };
 
 const INTENDED: &[Intended] = &[
-    Intended { name: "Several messages return to a quorum queue", handling: Handling::Explained(reorders_returns) },
+    Intended {
+        name: "Several messages return to a quorum queue",
+        handling: Handling::Explained(reorders_returns),
+    },
     avoided("High and normal priorities in a quorum queue"),
     avoided("`x-max-priority` above 9"),
     avoided("One commit has several priorities, and a consumer waits"),
@@ -53,7 +56,10 @@ const INTENDED: &[Intended] = &[
 ];
 
 const fn avoided(name: &'static str) -> Intended {
-    Intended { name, handling: Handling::Avoided }
+    Intended {
+        name,
+        handling: Handling::Avoided,
+    }
 }
 
 /// Recognizes observations that differ only in which redeliveries of a quorum queue come first.
@@ -93,19 +99,38 @@ mod tests {
     use serde_json::json;
 
     fn is_explained(peer: Json, ours: Json) -> bool {
-        let difference = Difference { position: 0, step: Json::Null, peer, ours, lost: Vec::new() };
+        let difference = Difference {
+            position: 0,
+            step: Json::Null,
+            peer,
+            ours,
+            lost: Vec::new(),
+        };
         reorders_returns(&Script::new(Vec::new()), &difference)
     }
 
     #[test]
     fn only_the_order_of_quorum_redeliveries_is_explained() {
         let new = |body: &str| json!({"body": body});
-        let returned = |body: &str, count: u32| json!({"body": body, "headers": {"x-delivery-count": count}});
+        let returned =
+            |body: &str, count: u32| json!({"body": body, "headers": {"x-delivery-count": count}});
 
-        assert!(is_explained(json!([returned("b", 1), returned("a", 1)]), json!([returned("a", 1), returned("b", 1)])));
-        assert!(!is_explained(json!([new("b"), new("a")]), json!([new("a"), new("b")])));
-        assert!(!is_explained(json!([returned("a", 1), new("b")]), json!([new("b"), returned("a", 1)])));
-        assert!(!is_explained(json!([returned("a", 2)]), json!([returned("a", 1)])));
+        assert!(is_explained(
+            json!([returned("b", 1), returned("a", 1)]),
+            json!([returned("a", 1), returned("b", 1)])
+        ));
+        assert!(!is_explained(
+            json!([new("b"), new("a")]),
+            json!([new("a"), new("b")])
+        ));
+        assert!(!is_explained(
+            json!([returned("a", 1), new("b")]),
+            json!([new("b"), returned("a", 1)])
+        ));
+        assert!(!is_explained(
+            json!([returned("a", 2)]),
+            json!([returned("a", 1)])
+        ));
     }
 
     #[test]

@@ -17,15 +17,23 @@ pub(super) struct Script {
 
 impl Script {
     pub(super) fn new(steps: Vec<Json>) -> Script {
-        Script { steps, is_shrunk: false }
+        Script {
+            steps,
+            is_shrunk: false,
+        }
     }
 
     /// Reads a file with one step per line.
     pub(super) fn read(file: &Path) -> Result<Script, String> {
-        let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-        let steps = serde_json::Deserializer::from_str(&text).into_iter().collect::<Result<_, _>>();
+        let text = fs::read_to_string(file)
+            .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+        let steps = serde_json::Deserializer::from_str(&text)
+            .into_iter()
+            .collect::<Result<_, _>>();
 
-        steps.map(Script::new).map_err(|error| format!("{} is not a script: {error}", file.display()))
+        steps
+            .map(Script::new)
+            .map_err(|error| format!("{} is not a script: {error}", file.display()))
     }
 
     /// Splits the script before each restart, so that every phase but the first begins with its `restart` step.
@@ -46,7 +54,9 @@ impl Script {
 
 impl fmt::Display for Script {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.steps.iter().try_for_each(|step| writeln!(formatter, "    {step}"))
+        self.steps
+            .iter()
+            .try_for_each(|step| writeln!(formatter, "    {step}"))
     }
 }
 
@@ -61,6 +71,9 @@ mod tests {
         let restart = json!({"do": "restart"});
         let script = Script::new(vec![restart.clone(), send.clone(), restart.clone()]);
 
-        assert_eq!(script.phases(), [vec![], vec![restart.clone(), send], vec![restart]]);
+        assert_eq!(
+            script.phases(),
+            [vec![], vec![restart.clone(), send], vec![restart]]
+        );
     }
 }

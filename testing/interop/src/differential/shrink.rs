@@ -18,8 +18,18 @@ struct Search<'a> {
 }
 
 /// Shrinks up to `count` failures, and prefers those that lose a message.
-pub(super) fn shrink(suite: &Suite, sides: &mut Sides, failures: &mut [Failure], count: usize) -> Result<(), String> {
-    failures.sort_by_key(|failure| (failure.difference.lost.is_empty(), failure.difference.position));
+pub(super) fn shrink(
+    suite: &Suite,
+    sides: &mut Sides,
+    failures: &mut [Failure],
+    count: usize,
+) -> Result<(), String> {
+    failures.sort_by_key(|failure| {
+        (
+            failure.difference.lost.is_empty(),
+            failure.difference.position,
+        )
+    });
     let mut searches: Vec<Search<'_>> = failures.iter_mut().take(count).map(Search::new).collect();
 
     for _ in 0..MAX_ROUNDS {
@@ -53,7 +63,9 @@ impl Search<'_> {
 
         let without_span = |start: usize| {
             let mut candidate = script.clone();
-            candidate.steps.drain(start..script.steps.len().min(start + self.span));
+            candidate
+                .steps
+                .drain(start..script.steps.len().min(start + self.span));
             candidate
         };
         starts.map(without_span).collect()

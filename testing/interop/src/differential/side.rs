@@ -55,14 +55,28 @@ struct Run {
 }
 
 impl Sides {
-    pub(super) fn start(suite: &Suite, source: &Source, client: &Recipe, home: &Path) -> Result<Sides, String> {
-        let environment = suite.broker_environment.iter().map(|(name, value)| (*name, (*value).to_owned()));
+    pub(super) fn start(
+        suite: &Suite,
+        source: &Source,
+        client: &Recipe,
+        home: &Path,
+    ) -> Result<Sides, String> {
+        let environment = suite
+            .broker_environment
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()));
         let ours = Server::Packhorse(Box::new(Broker::start_with(source, environment.collect())?));
         let peer = Server::Peer(Peer::start(suite, home)?);
 
         Ok(Sides {
-            peer: Side { client: Client::start(client)?, server: peer },
-            ours: Side { client: Client::start(client)?, server: ours },
+            peer: Side {
+                client: Client::start(client)?,
+                server: peer,
+            },
+            ours: Side {
+                client: Client::start(client)?,
+                server: ours,
+            },
             scripts_run: 0,
         })
     }
@@ -71,7 +85,10 @@ impl Sides {
         let mut runs = Vec::new();
         for script in scripts {
             self.scripts_run += 1;
-            runs.push(Run { name: format!("s{}", self.scripts_run), phases: script.phases() });
+            runs.push(Run {
+                name: format!("s{}", self.scripts_run),
+                phases: script.phases(),
+            });
         }
 
         let (peer, ours) = thread::scope(|scope| {
@@ -82,7 +99,11 @@ impl Sides {
         let peer = peer.map_err(|error| format!("on the reference broker: {error}"))?;
         let ours = ours.map_err(|error| format!("on Packhorse: {error}"))?;
 
-        Ok(peer.into_iter().zip(ours).map(|(peer, ours)| Observed { peer, ours }).collect())
+        Ok(peer
+            .into_iter()
+            .zip(ours)
+            .map(|(peer, ours)| Observed { peer, ours })
+            .collect())
     }
 }
 
@@ -97,7 +118,9 @@ impl Side {
                 self.server.restart()?;
             }
 
-            let active: Vec<usize> = (0..runs.len()).filter(|index| phase < runs[*index].phases.len()).collect();
+            let active: Vec<usize> = (0..runs.len())
+                .filter(|index| phase < runs[*index].phases.len())
+                .collect();
             for group in active.chunks(CONCURRENCY) {
                 self.run_phase(runs, group, phase, pace, &mut observations)?;
             }
@@ -114,20 +137,34 @@ impl Side {
         pace: Pace,
         observations: &mut [Vec<Json>],
     ) -> Result<(), String> {
-        let scripts = group.iter().map(|index| json!({"name": runs[*index].name, "steps": runs[*index].phases[phase]}));
+        let scripts = group
+            .iter()
+            .map(|index| json!({"name": runs[*index].name, "steps": runs[*index].phases[phase]}));
         for (index, answer) in group.iter().zip(self.call("run", scripts.collect(), pace)?) {
             match answer {
                 Json::Array(values) if values.len() == runs[*index].phases[phase].len() => {
                     observations[*index].extend(values);
                 }
-                other => return Err(format!("the client must return one observation per step, got {other}")),
+                other => {
+                    return Err(format!(
+                        "the client must return one observation per step, got {other}"
+                    ));
+                }
             }
         }
 
-        let finished: Vec<usize> =
-            group.iter().copied().filter(|index| runs[*index].phases.len() == phase + 1).collect();
-        let scripts = finished.iter().map(|index| json!({"name": runs[*index].name}));
-        for (index, answer) in finished.iter().zip(self.call("finish", scripts.collect(), pace)?) {
+        let finished: Vec<usize> = group
+            .iter()
+            .copied()
+            .filter(|index| runs[*index].phases.len() == phase + 1)
+            .collect();
+        let scripts = finished
+            .iter()
+            .map(|index| json!({"name": runs[*index].name}));
+        for (index, answer) in finished
+            .iter()
+            .zip(self.call("finish", scripts.collect(), pace)?)
+        {
             observations[*index].push(answer);
         }
         Ok(())
@@ -139,10 +176,15 @@ impl Side {
         let port = self.server.address().port();
         let command = json!({"do": verb, "port": port, "pace": pace as u32, "scripts": scripts});
 
-        let mut answer = self.client.call(&command).map_err(|error| format!("{error}\n{}", self.server.log_tail()))?;
+        let mut answer = self
+            .client
+            .call(&command)
+            .map_err(|error| format!("{error}\n{}", self.server.log_tail()))?;
         match answer["observations"].take() {
             Json::Array(values) if values.len() == count => Ok(values),
-            other => Err(format!("the client must answer for {count} scripts, got {other}")),
+            other => Err(format!(
+                "the client must answer for {count} scripts, got {other}"
+            )),
         }
     }
 }

@@ -5,10 +5,15 @@ use packhorse_openwire::Frame;
 
 pub(super) fn compare(rig: &Rig<'_>) -> Outcome {
     let output = Jvm::start(&rig.java, &["frames"])?.finish()?;
-    let values = output.lines().map(|line| compare_frame(line).map_err(|error| format!("{error}\n{line}")));
+    let values = output
+        .lines()
+        .map(|line| compare_frame(line).map_err(|error| format!("{error}\n{line}")));
     match values.sum::<Result<usize, _>>()? {
         0 => Err("no values were compared".into()),
-        values => Ok(Some(format!("{} frames and {values} field values agree", output.lines().count()))),
+        values => Ok(Some(format!(
+            "{} frames and {values} field values agree",
+            output.lines().count()
+        ))),
     }
 }
 
@@ -16,14 +21,19 @@ pub(super) fn compare(rig: &Rig<'_>) -> Outcome {
 /// are compared too. Returns their number.
 fn compare_frame(line: &str) -> Result<usize> {
     let (hex, values) = line.split_once(' ').ok_or("no values")?;
-    let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
+    let bytes = (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
     let bytes = bytes.collect::<Result<Vec<_>, _>>()?;
     let (frame, mut encoded) = (Frame::decode(&bytes)?, Vec::new());
     frame.encode(&mut encoded);
     if encoded != bytes {
         return Err(format!("{frame:?} is encoded differently").into());
     }
-    let ours = format!("{frame:?}").replace("Some(", "").replace(['_', '"'], "").to_lowercase();
+    let ours = format!("{frame:?}")
+        .replace("Some(", "")
+        .replace(['_', '"'], "")
+        .to_lowercase();
     let has = |name: &str, value: &str| ours.contains(&format!(" {name}: {value}"));
     let values = values.to_lowercase();
     let fields = values.split(' ').filter_map(|field| field.split_once('='));

@@ -33,26 +33,54 @@ pub(crate) type Check = (&'static str, Size, fn(&Rig<'_>) -> Outcome);
 
 pub(crate) const CHECKS: &[Check] = &[
     ("codec", Size::Sample, codec::compare),
-    ("conversions", Size::Sample, |rig| rig.on_fresh_broker(&["conversions"]).map(Some)),
+    ("conversions", Size::Sample, |rig| {
+        rig.on_fresh_broker(&["conversions"]).map(Some)
+    }),
     ("transit-journal", Size::Sample, transit::from_journal),
-    ("spring-starter", Size::Sample, |rig| rig.on_fresh_broker(&["spring"]).map(Some)),
+    ("spring-starter", Size::Sample, |rig| {
+        rig.on_fresh_broker(&["spring"]).map(Some)
+    }),
     ("balanced", Size::Sample, balanced),
     ("core-jms", Size::Sample, core_jms),
-    ("core-starter", Size::Sample, |rig| rig.on_fresh_broker(&["core-spring"]).map(Some)),
-    ("rabbitmq-spring", Size::Sample, |rig| rig.on_fresh_broker(&["spring-amqp"]).map(Some)),
-    ("rabbitmq-pika", Size::OnRequest, |rig| rabbitmq::run(rig, "pika")),
-    ("rabbitmq-amqplib", Size::Sample, |rig| rabbitmq::run(rig, "amqplib")),
-    ("rabbitmq-dramatiq", Size::OnRequest, |rig| rabbitmq::run(rig, "dramatiq")),
-    ("rabbitmq-go", Size::OnRequest, |rig| rabbitmq::run(rig, "go")),
-    ("rabbitmq-kombu", Size::OnRequest, |rig| rabbitmq::run(rig, "kombu")),
-    ("rabbitmq-celery", Size::OnRequest, |rig| rabbitmq::run(rig, "celery")),
+    ("core-starter", Size::Sample, |rig| {
+        rig.on_fresh_broker(&["core-spring"]).map(Some)
+    }),
+    ("rabbitmq-spring", Size::Sample, |rig| {
+        rig.on_fresh_broker(&["spring-amqp"]).map(Some)
+    }),
+    ("rabbitmq-pika", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "pika")
+    }),
+    ("rabbitmq-amqplib", Size::Sample, |rig| {
+        rabbitmq::run(rig, "amqplib")
+    }),
+    ("rabbitmq-dramatiq", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "dramatiq")
+    }),
+    ("rabbitmq-go", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "go")
+    }),
+    ("rabbitmq-kombu", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "kombu")
+    }),
+    ("rabbitmq-celery", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "celery")
+    }),
     ("transit-postgres", Size::Full, transit::from_postgres),
-    ("failover-cuts", Size::Full, |rig| rig.on_fresh_broker(&["cuts"]).map(Some)),
+    ("failover-cuts", Size::Full, |rig| {
+        rig.on_fresh_broker(&["cuts"]).map(Some)
+    }),
     ("classic-tests", Size::Full, classic_tests),
     ("classic-drain", Size::OnRequest, classic_drain),
-    ("spring-xa", Size::OnRequest, |rig| spring_xa::run(rig, spring_xa::Mode::OpenWire)),
-    ("core-xa-kills", Size::OnRequest, |rig| spring_xa::run(rig, spring_xa::Mode::Core)),
-    ("core-xa-takeovers", Size::OnRequest, |rig| spring_xa::run(rig, spring_xa::Mode::CoreWithStandby)),
+    ("spring-xa", Size::OnRequest, |rig| {
+        spring_xa::run(rig, spring_xa::Mode::OpenWire)
+    }),
+    ("core-xa-kills", Size::OnRequest, |rig| {
+        spring_xa::run(rig, spring_xa::Mode::Core)
+    }),
+    ("core-xa-takeovers", Size::OnRequest, |rig| {
+        spring_xa::run(rig, spring_xa::Mode::CoreWithStandby)
+    }),
 ];
 
 /// Starts the brokers and the Java programs of the checks.
@@ -75,7 +103,11 @@ impl Rig<'_> {
                 Err(error) => (&mut failed, format!("FAILED: {error}")),
             };
             *count += 1;
-            println!("{name:<18}{:>6.1} s  {}", started.elapsed().as_secs_f64(), text.trim());
+            println!(
+                "{name:<18}{:>6.1} s  {}",
+                started.elapsed().as_secs_f64(),
+                text.trim()
+            );
         }
         println!("{passed} passed, {failed} failed, {skipped} skipped");
         failed == 0
@@ -94,18 +126,26 @@ impl Rig<'_> {
             Source::Cluster(binary, _) => Source::Binary(binary.clone()),
             source => source.clone(),
         };
-        let listeners =
-            ["PACKHORSE_OPENWIRE__LISTEN", "PACKHORSE_STOMP__LISTEN"].map(|name| (name, "127.0.0.1:0".into()));
-        Ok(Broker::start_with(&source, [&listeners, settings].concat())?)
+        let listeners = ["PACKHORSE_OPENWIRE__LISTEN", "PACKHORSE_STOMP__LISTEN"]
+            .map(|name| (name, "127.0.0.1:0".into()));
+        Ok(Broker::start_with(
+            &source,
+            [&listeners, settings].concat(),
+        )?)
     }
 
     /// Runs `Checks.java` against a broker, and returns its output.
     fn java(&self, broker: &Broker, arguments: &[&str]) -> Result<String> {
         let mut java = self.java.clone();
         for protocol in ["openwire", "amqp", "stomp"] {
-            java.environment.push((protocol.to_uppercase(), broker.listener(protocol)?.to_string()));
+            java.environment.push((
+                protocol.to_uppercase(),
+                broker.listener(protocol)?.to_string(),
+            ));
         }
-        Ok(Jvm::start(&java, arguments)?.finish().map_err(|error| format!("{error}\n{}", broker.log_tail()))?)
+        Ok(Jvm::start(&java, arguments)?
+            .finish()
+            .map_err(|error| format!("{error}\n{}", broker.log_tail()))?)
     }
 
     fn on_fresh_broker(&self, arguments: &[&str]) -> Result<String> {
@@ -137,7 +177,12 @@ fn classic_tests(rig: &Rig<'_>) -> Outcome {
         "broker.scheduler.JobSchedulerWithAdvisoryMessageTest",
         "usecases.MessageGroupNewConsumerTest",
     ] {
-        passed += rig.on_fresh_broker(&["classic", class])?.lines().last().unwrap_or_default().parse::<u32>()?;
+        passed += rig
+            .on_fresh_broker(&["classic", class])?
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .parse::<u32>()?;
     }
     Ok(Some(format!("all {passed} of Classic's tests pass")))
 }
@@ -164,21 +209,40 @@ impl Jvm {
     fn start(recipe: &Recipe, arguments: &[&str]) -> Result<Jvm> {
         let (dir, mut command) = (tempfile::tempdir()?, Command::new(&recipe.program));
         // These processes end before the optimizing compiler would pay off.
-        command.arg("-XX:TieredStopAtLevel=1").args(&recipe.arguments).args(arguments);
-        command.envs(recipe.environment.clone()).current_dir(&dir).stdin(Stdio::null());
-        command.stdout(File::create(dir.path().join("out"))?).stderr(File::create(dir.path().join("err"))?);
-        Ok(Jvm { process: command.spawn()?, dir })
+        command
+            .arg("-XX:TieredStopAtLevel=1")
+            .args(&recipe.arguments)
+            .args(arguments);
+        command
+            .envs(recipe.environment.clone())
+            .current_dir(&dir)
+            .stdin(Stdio::null());
+        command
+            .stdout(File::create(dir.path().join("out"))?)
+            .stderr(File::create(dir.path().join("err"))?);
+        Ok(Jvm {
+            process: command.spawn()?,
+            dir,
+        })
     }
 
     fn finish(mut self) -> Result<String> {
-        until("the Java program to exit", || Ok(self.process.try_wait()?.is_some()))?;
-        if self.process.wait()?.success() { Ok(self.read("out")) } else { Err(self.read("err").into()) }
+        until("the Java program to exit", || {
+            Ok(self.process.try_wait()?.is_some())
+        })?;
+        if self.process.wait()?.success() {
+            Ok(self.read("out"))
+        } else {
+            Err(self.read("err").into())
+        }
     }
 
     fn check_alive(&mut self) -> Result<()> {
         match self.process.try_wait()? {
             None => Ok(()),
-            Some(status) => Err(format!("{status}\n{}{}", self.read("out"), self.read("err")).into()),
+            Some(status) => {
+                Err(format!("{status}\n{}{}", self.read("out"), self.read("err")).into())
+            }
         }
     }
 
@@ -209,11 +273,21 @@ fn export(broker: &Broker, queue: &str) -> Result<Vec<serde_json::Value>> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("messages.jsonl");
     broker.operate(&["queue", "export", queue, &file.to_string_lossy()])?;
-    Ok(fs::read_to_string(file)?.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
+    Ok(fs::read_to_string(file)?
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<Result<_, _>>()?)
 }
 
 fn import(broker: &Broker, queue: &str, messages: &[serde_json::Value]) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
-    fs::write(&file, messages.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
+    fs::write(
+        &file,
+        messages
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n"),
+    )?;
     Ok(broker.operate(&["queue", "import", queue, &file.path().to_string_lossy()])?)
 }

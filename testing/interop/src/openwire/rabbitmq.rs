@@ -9,14 +9,30 @@ pub(super) fn run(rig: &Rig<'_>, client: &str) -> Outcome {
         return Ok(None);
     }
     let (broker, mut command) = (rig.broker(&[])?, Command::new("timeout"));
-    command
-        .arg(TIMEOUT.as_secs().to_string())
-        .args([concat!(env!("CARGO_MANIFEST_DIR"), "/clients/rabbitmq/run"), client]);
+    command.arg(TIMEOUT.as_secs().to_string()).args([
+        concat!(env!("CARGO_MANIFEST_DIR"), "/clients/rabbitmq/run"),
+        client,
+    ]);
     command.env("AMQP", broker.amqp().to_string());
-    command.env("HTTP", broker.nodes().first().unwrap_or(&broker).listener("http")?.to_string());
-    command.env("SPARE_PORT", TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string());
+    command.env(
+        "HTTP",
+        broker
+            .nodes()
+            .first()
+            .unwrap_or(&broker)
+            .listener("http")?
+            .to_string(),
+    );
+    command.env(
+        "SPARE_PORT",
+        TcpListener::bind("127.0.0.1:0")?
+            .local_addr()?
+            .port()
+            .to_string(),
+    );
     let output = command.arg(rig.cache.join("rabbitmq")).output()?;
-    let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let [out, errors] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     if !output.status.success() {
         return Err(format!("{}\n{out}{errors}{}", output.status, broker.log_tail()).into());
     }

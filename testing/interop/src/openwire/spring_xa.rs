@@ -10,7 +10,8 @@ use serde_json::json;
 
 /// Orders that wait at the start of a round, so that the kill finds the application at work.
 const BACKLOG: usize = 400;
-const CLASSIC_STARTER: &str = "org.springframework.boot.autoconfigure.jms.activemq.ActiveMQAutoConfiguration";
+const CLASSIC_STARTER: &str =
+    "org.springframework.boot.autoconfigure.jms.activemq.ActiveMQAutoConfiguration";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Mode {
@@ -21,8 +22,13 @@ pub(super) enum Mode {
 }
 
 pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
-    let Some(database) = Postgres::start_with(&["max_prepared_transactions=100"]) else { return Ok(None) };
-    let (ports, log) = ([ReservedPort::any(), ReservedPort::any()], tempfile::tempdir()?);
+    let Some(database) = Postgres::start_with(&["max_prepared_transactions=100"]) else {
+        return Ok(None);
+    };
+    let (ports, log) = (
+        [ReservedPort::any(), ReservedPort::any()],
+        tempfile::tempdir()?,
+    );
     let store = (mode == Mode::CoreWithStandby).then(|| database.create_database("broker"));
     let start = |port: &ReservedPort| {
         let mut settings = vec![("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string())];
@@ -35,20 +41,37 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
     let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
     let mut example = install::xa_example(rig.cache)?;
     example.arguments.extend([
-        format!("--spring.activemq.broker-url=tcp://{}?{options}", broker.listener("openwire")?),
-        format!("--spring.datasource.url=jdbc:postgresql://127.0.0.1:{}/packhorse", database.port()),
+        format!(
+            "--spring.activemq.broker-url=tcp://{}?{options}",
+            broker.listener("openwire")?
+        ),
+        format!(
+            "--spring.datasource.url=jdbc:postgresql://127.0.0.1:{}/packhorse",
+            database.port()
+        ),
         "--spring.datasource.username=packhorse".into(),
         format!("--spring.datasource.password={PASSWORD}"),
         format!("--narayana.log-dir={}", log.path().display()),
     ]);
     if mode != Mode::OpenWire {
         // The checks' own class path has the Artemis starter.
-        let at = example.arguments.iter().position(|it| it == "-cp").ok_or("the example has no class path")? + 1;
+        let at = example
+            .arguments
+            .iter()
+            .position(|it| it == "-cp")
+            .ok_or("the example has no class path")?
+            + 1;
         example.arguments[at].extend([":", &rig.java.arguments[at]]);
-        let standby = store.as_ref().map(|_| format!(",tcp://{}", ports[1].address())).unwrap_or_default();
+        let standby = store
+            .as_ref()
+            .map(|_| format!(",tcp://{}", ports[1].address()))
+            .unwrap_or_default();
         example.arguments.extend([
             format!("--spring.autoconfigure.exclude={CLASSIC_STARTER}"),
-            format!("--spring.artemis.broker-url=(tcp://{}{standby})", broker.listener("openwire")?),
+            format!(
+                "--spring.artemis.broker-url=(tcp://{}{standby})",
+                broker.listener("openwire")?
+            ),
         ]);
     }
     let strike = |broker: &mut Broker| {
@@ -61,14 +84,28 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
             let standby = scope.spawn(|| start(port));
             crate::broker::pause(std::time::Duration::from_secs(2));
             broker.kill()?;
-            standby.join().expect("a start does not panic").map(|standby| *broker = standby)
+            standby
+                .join()
+                .expect("a start does not panic")
+                .map(|standby| *broker = standby)
         })
     };
     let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills, strike)?;
-    let exports = broker.nodes().iter().map(|node| export(node, "shipments")).collect::<Result<Vec<_>>>()?;
-    let shipments = exports.iter().flatten().map(|message| message["body"].as_str().map(String::from));
+    let exports = broker
+        .nodes()
+        .iter()
+        .map(|node| export(node, "shipments"))
+        .collect::<Result<Vec<_>>>()?;
+    let shipments = exports
+        .iter()
+        .flatten()
+        .map(|message| message["body"].as_str().map(String::from));
     check_each_once("rows", database.query("SELECT item FROM orders"), orders)?;
-    check_each_once("shipments", shipments.map(Option::unwrap_or_default).collect(), orders)?;
+    check_each_once(
+        "shipments",
+        shipments.map(Option::unwrap_or_default).collect(),
+        orders,
+    )?;
     Ok(Some(format!(
         "{} kills, {takeovers} take-overs, {in_doubt} with branches in doubt: {orders} orders, rows and messages agree",
         rig.kills
@@ -84,16 +121,31 @@ fn work(
     kills: u32,
     mut strike: impl FnMut(&mut Broker) -> Result<(), String>,
 ) -> Result<(usize, u32)> {
-    let count = |rows: &str| database.query(&format!("SELECT count(*) FROM {rows}")).concat().parse::<usize>();
+    let count = |rows: &str| {
+        database
+            .query(&format!("SELECT count(*) FROM {rows}"))
+            .concat()
+            .parse::<usize>()
+    };
     let (mut application, mut orders, mut in_doubt) = (Jvm::start(example, &[])?, 0, 0);
-    until("the table", || application.check_alive().and(Ok(count("pg_tables WHERE tablename = 'orders'")? > 0)))?;
+    until("the table", || {
+        application
+            .check_alive()
+            .and(Ok(count("pg_tables WHERE tablename = 'orders'")? > 0))
+    })?;
     for kill in 0..kills {
         let done = count("orders")?;
-        let new: Vec<_> = (orders..done + BACKLOG).map(|order| json!({ "body": order.to_string() })).collect();
+        let new: Vec<_> = (orders..done + BACKLOG)
+            .map(|order| json!({ "body": order.to_string() }))
+            .collect();
         import(broker, "orders", &new)?;
         orders += new.len();
         let target = done + fastrand::usize(20..BACKLOG / 4);
-        until("progress", || application.check_alive().and(Ok(count("orders")? >= target)))?;
+        until("progress", || {
+            application
+                .check_alive()
+                .and(Ok(count("orders")? >= target))
+        })?;
         let (kills_application, kills_broker) = (kill % 3 != 1, kill % 3 != 0);
         if kills_application {
             application.process.kill()?;
@@ -118,7 +170,9 @@ fn work(
 fn has_prepared(broker: &Broker) -> Result<bool> {
     broker.nodes().iter().try_fold(false, |found, node| {
         let (_, page) = node.get("/api/v1/transactions")?.unwrap_or_default();
-        let branches = page["transactions"].as_array().ok_or_else(|| format!("unexpected transactions {page}"))?;
+        let branches = page["transactions"]
+            .as_array()
+            .ok_or_else(|| format!("unexpected transactions {page}"))?;
         Ok(found || branches.iter().any(|branch| branch["state"] == "prepared"))
     })
 }
@@ -126,10 +180,14 @@ fn has_prepared(broker: &Broker) -> Result<bool> {
 fn check_each_once(what: &str, items: Vec<String>, orders: usize) -> Result<()> {
     let mut counts = vec![0; orders];
     for item in items {
-        *counts.get_mut(item.parse::<usize>()?).ok_or_else(|| format!("order {item} was never sent"))? += 1;
+        *counts
+            .get_mut(item.parse::<usize>()?)
+            .ok_or_else(|| format!("order {item} was never sent"))? += 1;
     }
     match counts.iter().position(|count| *count != 1) {
-        Some(order) => Err(format!("order {order} of {orders} has {} {what}", counts[order]).into()),
+        Some(order) => {
+            Err(format!("order {order} of {orders} has {} {what}", counts[order]).into())
+        }
         None => Ok(()),
     }
 }

@@ -37,7 +37,13 @@ struct Xid(i64, String, String);
 impl Xid {
     /// A branch of the cell's own global transaction.
     fn of(cell: &Cell<'_>, qualifier: u8) -> Xid {
-        let global: String = cell.queue.bytes().rev().take(40).map(|byte| format!("{byte:02x}")).collect();
+        let global: String = cell
+            .queue
+            .bytes()
+            .rev()
+            .take(40)
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         Xid(7, global, format!("{qualifier:02x}"))
     }
 
@@ -66,16 +72,28 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
             log.push(xid.clone());
         }
     }
-    cell.counters(&[("prepared_out", 2 * SOME), ("removing", ALL), ("depth", ALL), ("ready", 0)])?;
+    cell.counters(&[
+        ("prepared_out", 2 * SOME),
+        ("removing", ALL),
+        ("depth", ALL),
+        ("ready", 0),
+    ])?;
     cell.counters_of(&to, &[("prepared_in", 2 * SOME), ("depth", 0)])?;
     cell.broker.kill_and_restart()?;
     cell.client.reset()?;
 
     open(cell, "after", 1)?;
     if recovered(cell, "after")? != log {
-        return Err(format!("recover does not say what was prepared: {:?}, not {log:?}", recovered(cell, "after")?));
+        return Err(format!(
+            "recover does not say what was prepared: {:?}, not {log:?}",
+            recovered(cell, "after")?
+        ));
     }
-    cell.counters(&[("prepared_out", 2 * SOME), ("depth", ALL), ("ready", ALL - 2 * SOME)])?;
+    cell.counters(&[
+        ("prepared_out", 2 * SOME),
+        ("depth", ALL),
+        ("ready", ALL - 2 * SOME),
+    ])?;
     cell.counters_of(&to, &[("prepared_in", 2 * SOME), ("depth", 0)])?;
     says(cell, "after", "prepare", &names[2], NOT_THERE)?;
     says(cell, "after", "commit", &names[0], OK)?;
@@ -88,9 +106,21 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
     }
     consumes(cell, &to, &[(0, SOME, 0)])?;
     let queue = cell.queue.clone();
-    consumes(cell, &queue, &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 1)])?;
+    consumes(
+        cell,
+        &queue,
+        &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 1)],
+    )?;
     for queue in [&queue, &to] {
-        cell.counters_of(queue, &[("depth", 0), ("prepared_in", 0), ("prepared_out", 0), ("staged", 0)])?;
+        cell.counters_of(
+            queue,
+            &[
+                ("depth", 0),
+                ("prepared_in", 0),
+                ("prepared_out", 0),
+                ("staged", 0),
+            ],
+        )?;
     }
     Ok(())
 }
@@ -99,10 +129,16 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
 /// can be committed, or nothing is there. A commit that is asked for again is answered as done, however far the first one came.
 pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
     let name = cell.queue.clone();
-    for (round, (verb, delay_ms)) in
-        [("prepare", 0), ("prepare", 1), ("prepare", 3), ("commit", 0), ("commit", 1), ("commit", 3)]
-            .into_iter()
-            .enumerate()
+    for (round, (verb, delay_ms)) in [
+        ("prepare", 0),
+        ("prepare", 1),
+        ("prepare", 3),
+        ("commit", 0),
+        ("commit", 1),
+        ("commit", 3),
+    ]
+    .into_iter()
+    .enumerate()
     {
         cell.queue = format!("{name}.{round}");
         let to = filled(cell)?;
@@ -125,7 +161,9 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
             || verb == "prepare" && answered && !listed
             || verb == "commit" && answered && listed
         {
-            return Err(format!("a {verb} was answered: {answered}; recovered are {found:?}"));
+            return Err(format!(
+                "a {verb} was answered: {answered}; recovered are {found:?}"
+            ));
         }
         let done = verb == "commit" || listed;
         if done {
@@ -138,7 +176,9 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
         }
         let (left, there) = (cell.depth_of(&cell.queue)?, cell.depth_of(&to)?);
         if (left, there) != if done { (ALL - SOME, SOME) } else { (ALL, 0) } {
-            return Err(format!("{left} of {ALL} are left, {there} of {SOME} are there; committed: {done}"));
+            return Err(format!(
+                "{left} of {ALL} are left, {there} of {SOME} are there; committed: {done}"
+            ));
         }
     }
     Ok(())
@@ -154,7 +194,11 @@ pub(crate) fn one_phase(cell: &mut Cell<'_>) -> Check {
     says(cell, "r", "commit", &xid, PROTOCOL)?;
     says_with(cell, "r", "commit", &xid, json!({"one_phase": true}), OK)?;
     consumes(cell, &to, &[(0, SOME, 0)])?;
-    cell.counters(&[("depth", ALL - SOME), ("ready", ALL - SOME), ("acknowledged_total", SOME)])?;
+    cell.counters(&[
+        ("depth", ALL - SOME),
+        ("ready", ALL - SOME),
+        ("acknowledged_total", SOME),
+    ])?;
 
     starts(cell, "r", &empty, 0, OK)?;
     ends(cell, "r", &empty, SUCCESS, OK)?;
@@ -183,7 +227,15 @@ pub(crate) fn rollback(cell: &mut Cell<'_>) -> Check {
     close(cell, "r")?;
     let queue = cell.queue.clone();
     consumes(cell, &queue, &[(0, SOME, 3), (SOME, ALL - SOME, 0)])?;
-    cell.counters_of(&to, &[("depth", 0), ("staged", 0), ("prepared_in", 0), ("enqueued_total", 0)])
+    cell.counters_of(
+        &to,
+        &[
+            ("depth", 0),
+            ("staged", 0),
+            ("prepared_in", 0),
+            ("enqueued_total", 0),
+        ],
+    )
 }
 
 /// One branch on two connections to one broker, and suspended in between; a third connection, to another broker, is another
@@ -216,15 +268,27 @@ pub(crate) fn join(cell: &mut Cell<'_>) -> Check {
     cell.counters_of(&to, &[("prepared_in", 2 * SOME), ("depth", 0)])?;
     says(cell, "two", "commit", &xid, OK)?;
     consumes(cell, &to, &[(0, 2 * SOME, 0)])?;
-    cell.counters(&[("depth", ALL - SOME), ("acknowledged_total", SOME), ("prepared_out", 0)])?;
-    ["one", "two", "else"].into_iter().try_for_each(|name| close(cell, name))
+    cell.counters(&[
+        ("depth", ALL - SOME),
+        ("acknowledged_total", SOME),
+        ("prepared_out", 0),
+    ])?;
+    ["one", "two", "else"]
+        .into_iter()
+        .try_for_each(|name| close(cell, name))
 }
 
 /// Parts of 64 bytes go through all verbs as they are, longer ones and format −1 are no xids; a scan comes page by page.
 pub(crate) fn names(cell: &mut Cell<'_>) -> Check {
     open(cell, "r", 1)?;
     let queue = cell.queue.clone();
-    let longest = |last: &str| Xid(i32::MAX.into(), "00ff".repeat(32), format!("{}{last}", "80".repeat(63)));
+    let longest = |last: &str| {
+        Xid(
+            i32::MAX.into(),
+            "00ff".repeat(32),
+            format!("{}{last}", "80".repeat(63)),
+        )
+    };
     let all = [longest("00"), longest("01"), longest("ff")];
     for (number, xid) in all.iter().enumerate() {
         starts(cell, "r", xid, 0, OK)?;
@@ -273,7 +337,11 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     starts(cell, "late", &late, 0, OK)?;
     in_order(&takes(cell, "late", SOME)?, SOME, 1024)?;
     adds(cell, "late", SOME, &to)?;
-    cell.counters(&[("ready", ALL - 2 * SOME), ("prepared_out", SOME), ("removing", 2 * SOME)])?;
+    cell.counters(&[
+        ("ready", ALL - 2 * SOME),
+        ("prepared_out", SOME),
+        ("removing", 2 * SOME),
+    ])?;
     // The second is over when these are there again.
     cell.counters(&[("ready", ALL - SOME), ("removing", SOME)])?;
     ends(cell, "late", &late, SUCCESS, ROLLED_BACK_TIMEOUT)?;
@@ -282,25 +350,44 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     says(cell, "late", "commit", &prepared, OK)?;
     consumes(cell, &to, &[(0, SOME, 0)])?;
     let queue = cell.queue.clone();
-    consumes(cell, &queue, &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 0)])?;
-    ["prepared", "late"].into_iter().try_for_each(|name| close(cell, name))
+    consumes(
+        cell,
+        &queue,
+        &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 0)],
+    )?;
+    ["prepared", "late"]
+        .into_iter()
+        .try_for_each(|name| close(cell, name))
 }
 
 /// An operator decides by the command line: the manager is told what, until it forgets.
 pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "r", 100)?;
-    for (qualifier, verb, answer) in [(1, "commit", HEURISTIC_COMMITTED), (2, "rollback", HEURISTIC_ROLLED_BACK)] {
+    for (qualifier, verb, answer) in [
+        (1, "commit", HEURISTIC_COMMITTED),
+        (2, "rollback", HEURISTIC_ROLLED_BACK),
+    ] {
         let xid = Xid::of(cell, qualifier);
         works(cell, "r", &xid, u64::from(qualifier - 1) * SOME, &to)?;
         says(cell, "r", "prepare", &xid, OK)?;
         says(cell, "r", "forget", &xid, PROTOCOL)?;
-        cell.broker.operate(&["tx", verb, &xid.text(), "--reason", "the manager is gone", "--who", "ann"])?;
+        cell.broker.operate(&[
+            "tx",
+            verb,
+            &xid.text(),
+            "--reason",
+            "the manager is gone",
+            "--who",
+            "ann",
+        ])?;
         // Decided is decided, before the manager has said a word.
         cell.counters(&[("prepared_out", 0), ("acknowledged_total", SOME)])?;
         cell.counters_of(&to, &[("prepared_in", 0), ("depth", SOME)])?;
         if recovered(cell, "r")? != [xid.clone()] {
-            return Err(format!("{xid:?} is decided heuristically, and not recovered alone"));
+            return Err(format!(
+                "{xid:?} is decided heuristically, and not recovered alone"
+            ));
         }
         says(cell, "r", "commit", &xid, answer)?;
         says(cell, "r", "rollback", &xid, answer)?;
@@ -312,7 +399,11 @@ pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
     }
     consumes(cell, &to, &[(0, SOME, 0)])?;
     let queue = cell.queue.clone();
-    consumes(cell, &queue, &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 0)])?;
+    consumes(
+        cell,
+        &queue,
+        &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 0)],
+    )?;
     close(cell, "r")
 }
 
@@ -331,15 +422,23 @@ fn open(cell: &mut Cell<'_>, name: &str, page: u64) -> Check {
 /// A resource on a connection of its own, that asks for `page` names of branches at a time.
 fn open_at(cell: &mut Cell<'_>, name: &str, broker: &Broker, page: u64) -> Check {
     let (host, port) = (broker.amqp().ip().to_string(), broker.amqp().port());
-    cell.call(json!({"do": "xa-open", "resource": name, "host": host, "port": port, "page": page})).map(|_| ())
+    cell.call(json!({"do": "xa-open", "resource": name, "host": host, "port": port, "page": page}))
+        .map(|_| ())
 }
 
 fn close(cell: &mut Cell<'_>, name: &str) -> Check {
-    cell.call(json!({"do": "xa-close", "resource": name})).map(|_| ())
+    cell.call(json!({"do": "xa-close", "resource": name}))
+        .map(|_| ())
 }
 
 /// A verb of XA; the answer has a `code`.
-fn xa(cell: &mut Cell<'_>, resource: &str, verb: &str, xid: Option<&Xid>, more: Json) -> Check<Json> {
+fn xa(
+    cell: &mut Cell<'_>,
+    resource: &str,
+    verb: &str,
+    xid: Option<&Xid>,
+    more: Json,
+) -> Check<Json> {
     let mut command = more;
     command["do"] = json!("xa");
     command["resource"] = json!(resource);
@@ -351,7 +450,9 @@ fn xa(cell: &mut Cell<'_>, resource: &str, verb: &str, xid: Option<&Xid>, more: 
 }
 
 fn code(answer: &Json) -> Check<i64> {
-    answer["code"].as_i64().ok_or_else(|| format!("no code in {answer}"))
+    answer["code"]
+        .as_i64()
+        .ok_or_else(|| format!("no code in {answer}"))
 }
 
 fn says(cell: &mut Cell<'_>, resource: &str, verb: &str, xid: &Xid, wanted: i64) -> Check {
@@ -359,17 +460,33 @@ fn says(cell: &mut Cell<'_>, resource: &str, verb: &str, xid: &Xid, wanted: i64)
 }
 
 /// Expects this code of XA.
-fn says_with(cell: &mut Cell<'_>, resource: &str, verb: &str, xid: &Xid, more: Json, wanted: i64) -> Check {
+fn says_with(
+    cell: &mut Cell<'_>,
+    resource: &str,
+    verb: &str,
+    xid: &Xid,
+    more: Json,
+    wanted: i64,
+) -> Check {
     let answer = xa(cell, resource, verb, Some(xid), more)?;
     if code(&answer)? == wanted {
         Ok(())
     } else {
-        Err(format!("{verb} of {xid:?} was answered {answer}, wanted {wanted}"))
+        Err(format!(
+            "{verb} of {xid:?} was answered {answer}, wanted {wanted}"
+        ))
     }
 }
 
 fn starts(cell: &mut Cell<'_>, resource: &str, xid: &Xid, flags: u64, wanted: i64) -> Check {
-    says_with(cell, resource, "start", xid, json!({"flags": flags}), wanted)
+    says_with(
+        cell,
+        resource,
+        "start",
+        xid,
+        json!({"flags": flags}),
+        wanted,
+    )
 }
 
 fn ends(cell: &mut Cell<'_>, resource: &str, xid: &Xid, flags: u64, wanted: i64) -> Check {
@@ -389,27 +506,49 @@ fn adds(cell: &mut Cell<'_>, resource: &str, from: u64, to: &str) -> Check {
     let answer = cell.call(
         json!({"do": "xa-send", "resource": resource, "address": to, "from": from, "count": SOME, "size": 1024}),
     )?;
-    if answer["accepted"] == SOME { Ok(()) } else { Err(format!("of {SOME} sent in a branch: {answer}")) }
+    if answer["accepted"] == SOME {
+        Ok(())
+    } else {
+        Err(format!("of {SOME} sent in a branch: {answer}"))
+    }
 }
 
 /// Receives from the cell's queue, and accepts in the branch that is started.
 fn takes(cell: &mut Cell<'_>, resource: &str, count: u64) -> Check<Vec<Arrived>> {
-    let answer = cell.call(json!({"do": "xa-receive", "resource": resource, "address": cell.queue, "count": count}))?;
-    answer["messages"].as_array().into_iter().flatten().map(arrived).collect()
+    let answer = cell.call(
+        json!({"do": "xa-receive", "resource": resource, "address": cell.queue, "count": count}),
+    )?;
+    answer["messages"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(arrived)
+        .collect()
 }
 
 fn xids(answer: &Json) -> Check<Vec<Xid>> {
     let read = |parts: &Json| {
-        let (format, global, qualifier) = (parts[0].as_i64()?, parts[1].as_str()?, parts[2].as_str()?);
+        let (format, global, qualifier) =
+            (parts[0].as_i64()?, parts[1].as_str()?, parts[2].as_str()?);
         Some(Xid(format, global.to_owned(), qualifier.to_owned()))
     };
-    let list = answer["xids"].as_array().ok_or_else(|| format!("no xids in {answer}"))?;
-    list.iter().map(|parts| read(parts).ok_or_else(|| format!("not an xid: {parts}"))).collect()
+    let list = answer["xids"]
+        .as_array()
+        .ok_or_else(|| format!("no xids in {answer}"))?;
+    list.iter()
+        .map(|parts| read(parts).ok_or_else(|| format!("not an xid: {parts}")))
+        .collect()
 }
 
 /// All that `recover` has.
 fn recovered(cell: &mut Cell<'_>, resource: &str) -> Check<Vec<Xid>> {
-    xids(&xa(cell, resource, "recover", None, json!({"flags": START_SCAN | END_SCAN}))?)
+    xids(&xa(
+        cell,
+        resource,
+        "recover",
+        None,
+        json!({"flags": START_SCAN | END_SCAN}),
+    )?)
 }
 
 /// A consumer on another connection gets just these: number, count and delivery-count of each run of them.
@@ -418,12 +557,15 @@ fn consumes(cell: &mut Cell<'_>, queue: &str, runs: &[(u64, u64, u64)]) -> Check
     let name = format!("of.{queue}");
     cell.call(json!({"do": "connect", "connection": name, "host": at.ip().to_string(), "port": at.port()}))?;
     cell.call(json!({"do": "session", "connection": name, "session": name}))?;
-    cell.call(json!({"do": "receiver", "session": name, "link": name, "address": queue, "prefetch": ALL}))?;
+    cell.call(
+        json!({"do": "receiver", "session": name, "link": name, "address": queue, "prefetch": ALL}),
+    )?;
     for (from, count, deliveries) in runs {
         let messages = cell.receive(&name, *count, "accept")?;
         in_order(&messages, *from, 1024)?;
         all_counted(&messages, *deliveries)?;
     }
     cell.receive_nothing(&name)?;
-    cell.call(json!({"do": "close", "connection": name})).map(|_| ())
+    cell.call(json!({"do": "close", "connection": name}))
+        .map(|_| ())
 }

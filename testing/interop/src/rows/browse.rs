@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cell::{Arrived, Batch, Cell, Check, MANY, PATIENCE_MS, QUIET_MS, all_counted, in_order};
+use crate::cell::{
+    Arrived, Batch, Cell, Check, MANY, PATIENCE_MS, QUIET_MS, all_counted, in_order,
+};
 
 /// Everything comes once and in order, whatever is said of it has no effect, what somebody holds is shown too; then a
 /// consumer gets all of it as if nobody had looked.
@@ -61,7 +63,11 @@ fn drained(cell: &mut Cell<'_>, link: &str, available: u64) -> Check<Vec<Arrived
     let mut messages = Vec::new();
     if cell.kind.grants_credit() {
         cell.call(json!({"do": "credit", "link": link, "count": MANY + 100}))?;
-        let first = if cell.kind.takes_credit_back_to_drain() { available } else { 1 };
+        let first = if cell.kind.takes_credit_back_to_drain() {
+            available
+        } else {
+            1
+        };
         messages = cell.receive(link, first, "accept")?;
         cell.call(json!({"do": "drain", "link": link}))?;
     }
@@ -78,7 +84,10 @@ fn at_once<T>(end: impl FnOnce() -> Check<T>) -> Check<T> {
     if took < Duration::from_millis(PATIENCE_MS) {
         Ok(told)
     } else {
-        Err(format!("the end of what can be browsed came after {} s, by a limit of the client", took.as_secs()))
+        Err(format!(
+            "the end of what can be browsed came after {} s, by a limit of the client",
+            took.as_secs()
+        ))
     }
 }
 

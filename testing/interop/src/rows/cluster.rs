@@ -29,5 +29,8 @@ pub(crate) fn polling(cell: &mut Cell<'_>) -> Check {
         }
         crate::broker::pause(std::time::Duration::from_millis(100));
     }
-    Err(format!("{MAX_POLLS} polls did not fetch {MESSAGES} messages\n{}", other.log_tail()))
+    Err(format!(
+        "{MAX_POLLS} polls did not fetch {MESSAGES} messages\n{}",
+        other.log_tail()
+    ))
 }

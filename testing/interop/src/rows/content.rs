@@ -22,9 +22,17 @@ pub(crate) fn types(cell: &mut Cell<'_>) -> Check {
 
 fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
     let kind = cell.kind;
-    let distinct: Vec<Json> =
-        specs.into_iter().filter(|spec| specs::expressible(kind, spec)).map(|spec| spec.message).collect();
-    let sent: Vec<Json> = distinct.iter().cycle().take((MANY as usize).max(distinct.len())).cloned().collect();
+    let distinct: Vec<Json> = specs
+        .into_iter()
+        .filter(|spec| specs::expressible(kind, spec))
+        .map(|spec| spec.message)
+        .collect();
+    let sent: Vec<Json> = distinct
+        .iter()
+        .cycle()
+        .take((MANY as usize).max(distinct.len()))
+        .cloned()
+        .collect();
     let recorder = Recorder::start(cell.broker.amqp())?;
     cell.connect(([127, 0, 0, 1], recorder.port()).into(), None)?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
@@ -32,7 +40,10 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
     let answer = cell.call(json!({"do": "send_specs", "link": "out", "messages": sent}))?;
     let count = sent.len() as u64;
     if answer["accepted"].as_u64() != Some(count) {
-        return Err(format!("{} of {count} accepted, others: {}", answer["accepted"], answer["others"]));
+        return Err(format!(
+            "{} of {count} accepted, others: {}",
+            answer["accepted"], answer["others"]
+        ));
     }
     cell.receiver("in", "", 100)?;
     let answer =
@@ -43,7 +54,8 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
     }
     // All were there before the receiver was: higher priorities come first, otherwise as sent.
     let mut order: Vec<usize> = (0..sent.len()).collect();
-    order.sort_by_key(|at| std::cmp::Reverse(sent[*at]["header"]["priority"].as_u64().unwrap_or(4)));
+    order
+        .sort_by_key(|at| std::cmp::Reverse(sent[*at]["header"]["priority"].as_u64().unwrap_or(4)));
     for (at, seen) in order.iter().zip(&seen) {
         specs::same_view(&sent[*at], seen)
             .map_err(|difference| format!("message {at}, as the client sees it: {difference}"))?;
@@ -51,7 +63,10 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
 
     let recordings = recorder.recordings();
     let recording = recordings.first().ok_or("nothing was recorded")?;
-    let (into, out) = (wire::payloads(&recording.from_client)?, wire::payloads(&recording.from_broker)?);
+    let (into, out) = (
+        wire::payloads(&recording.from_client)?,
+        wire::payloads(&recording.from_broker)?,
+    );
     if into.len() as u64 != count || out.len() as u64 != count {
         return Err(format!(
             "{} messages went in and {} came out on the wire, {count} were sent",
@@ -70,21 +85,36 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
 fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
     let (sent, came) = (wire::sections(sent)?, wire::sections(came)?);
     if sent.bare != came.bare {
-        return Err(format!("the bare message {} became {}", hex(&sent.bare), hex(&came.bare)));
+        return Err(format!(
+            "the bare message {} became {}",
+            hex(&sent.bare),
+            hex(&came.bare)
+        ));
     }
     if sent.message_annotations != came.message_annotations {
-        let (sent, came) = (hex(&sent.message_annotations), hex(&came.message_annotations));
+        let (sent, came) = (
+            hex(&sent.message_annotations),
+            hex(&came.message_annotations),
+        );
         return Err(format!("the message annotations {sent} became {came}"));
     }
     if ours && let Some(annotations) = &came.delivery_annotations {
-        return Err(format!("delivery annotations outlived their hop: {annotations:?}"));
+        return Err(format!(
+            "delivery annotations outlived their hop: {annotations:?}"
+        ));
     }
     let field = |sections: &Sections, index: usize, default: Value| match &sections.header {
         Some(header) if header.field(index) != &Value::Null => header.field(index).clone(),
         _ => default,
     };
-    for (index, name, default) in [(0, "durable", Value::Bool(false)), (1, "priority", Value::Number(4))] {
-        let (sent, came) = (field(&sent, index, default.clone()), field(&came, index, default));
+    for (index, name, default) in [
+        (0, "durable", Value::Bool(false)),
+        (1, "priority", Value::Number(4)),
+    ] {
+        let (sent, came) = (
+            field(&sent, index, default.clone()),
+            field(&came, index, default),
+        );
         if sent != came {
             return Err(format!("{name} {sent:?} became {came:?}"));
         }
@@ -102,8 +132,16 @@ fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let text: String = bytes.iter().take(80).map(|byte| format!("{byte:02x}")).collect();
-    if bytes.len() > 80 { format!("{text}… ({} bytes)", bytes.len()) } else { text }
+    let text: String = bytes
+        .iter()
+        .take(80)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    if bytes.len() > 80 {
+        format!("{text}… ({} bytes)", bytes.len())
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -129,7 +167,9 @@ mod tests {
         let for_one_hop = with(&[0x00, 0x53, 0x71, 0xc1, 1, 0]);
         assert_eq!(same_bytes(&for_one_hop, &BARE, true), Ok(()));
         assert!(same_bytes(&BARE, &for_one_hop, true).is_err());
-        let seen_before = with(&[0x00, 0x53, 0x70, 0xc0, 7, 5, 0x40, 0x40, 0x40, 0x40, 0x52, 1]);
+        let seen_before = with(&[
+            0x00, 0x53, 0x70, 0xc0, 7, 5, 0x40, 0x40, 0x40, 0x40, 0x52, 1,
+        ]);
         assert!(same_bytes(&BARE, &seen_before, true).is_err());
     }
 }

@@ -17,7 +17,9 @@ pub(crate) fn auto_created(cell: &mut Cell<'_>) -> Check {
     if let Some((status, facts)) = cell.broker.get(&path)?
         && (status != 200 || facts["name"] != json!(cell.queue))
     {
-        return Err(format!("after the attach the queue answers {status}: {facts}"));
+        return Err(format!(
+            "after the attach the queue answers {status}: {facts}"
+        ));
     }
     cell.send("out", Batch::of(MANY))?;
     take_all(cell, MANY, 1024).map(|_| ())
@@ -35,10 +37,16 @@ pub(crate) fn non_durable(cell: &mut Cell<'_>) -> Check {
 
 fn durability(cell: &mut Cell<'_>, durable: bool) -> Check {
     cell.open()?;
-    cell.fill(Batch { durable: Some(durable), ..Batch::of(MANY) })?;
+    cell.fill(Batch {
+        durable: Some(durable),
+        ..Batch::of(MANY)
+    })?;
     for message in take_all(cell, MANY, 1024)? {
         if message.durable != durable {
-            return Err(format!("message {} arrived with durable {}", message.number, message.durable));
+            return Err(format!(
+                "message {} arrived with durable {}",
+                message.number, message.durable
+            ));
         }
     }
     Ok(())
@@ -72,7 +80,12 @@ pub(crate) fn unsettled(cell: &mut Cell<'_>) -> Check {
     cell.receiver("in", "unsettled", MANY)?;
     let messages = cell.receive("in", MANY, "hold")?;
     in_order(&messages, 0, 1024)?;
-    cell.counters(&[("acquired", MANY), ("ready", 0), ("depth", MANY), ("acknowledged_total", 0)])?;
+    cell.counters(&[
+        ("acquired", MANY),
+        ("ready", 0),
+        ("depth", MANY),
+        ("acknowledged_total", 0),
+    ])?;
     cell.call(json!({"do": "settle", "link": "in", "outcome": "accept"}))?;
     cell.counters_at_rest(MANY)
 }
@@ -82,7 +95,13 @@ pub(crate) fn in_flight(cell: &mut Cell<'_>) -> Check {
     const COUNT: u64 = 5_000;
     cell.open()?;
     cell.sender("out", "")?;
-    cell.send("out", Batch { size: 64, ..Batch::of(COUNT) })?;
+    cell.send(
+        "out",
+        Batch {
+            size: 64,
+            ..Batch::of(COUNT)
+        },
+    )?;
     cell.receiver("in", "", COUNT)?;
     let messages = cell.receive("in", COUNT, "hold")?;
     in_order(&messages, 0, 64)?;
@@ -107,7 +126,8 @@ fn login(cell: &mut Cell<'_>, user: Option<&str>) -> Check {
     cell.fill(Batch::of(MANY))?;
     take_all(cell, MANY, 1024)?;
     cell.call(json!({"do": "end", "session": "s"}))?;
-    cell.call(json!({"do": "close", "connection": "c"})).map(|_| ())
+    cell.call(json!({"do": "close", "connection": "c"}))
+        .map(|_| ())
 }
 
 pub(crate) fn body_empty(cell: &mut Cell<'_>) -> Check {
@@ -138,7 +158,11 @@ pub(crate) fn body_100_mib(cell: &mut Cell<'_>) -> Check {
 fn bodies(cell: &mut Cell<'_>, count: u64, size: u64) -> Check {
     let large = size >= 1 << 20;
     cell.open()?;
-    cell.fill(Batch { size, window: if large { 1 } else { 0 }, ..Batch::of(count) })?;
+    cell.fill(Batch {
+        size,
+        window: if large { 1 } else { 0 },
+        ..Batch::of(count)
+    })?;
     cell.receiver("in", "", if large { 1 } else { 100 })?;
     let messages = cell.receive("in", count, "accept")?;
     in_order(&messages, 0, size)?;
@@ -146,7 +170,11 @@ fn bodies(cell: &mut Cell<'_>, count: u64, size: u64) -> Check {
 }
 
 /// Receives and accepts everything, once and in order, and leaves an empty queue.
-pub(super) fn take_all(cell: &mut Cell<'_>, count: u64, size: u64) -> Check<Vec<crate::cell::Arrived>> {
+pub(super) fn take_all(
+    cell: &mut Cell<'_>,
+    count: u64,
+    size: u64,
+) -> Check<Vec<crate::cell::Arrived>> {
     cell.receiver("in", "", 100)?;
     let messages = cell.receive("in", count, "accept")?;
     in_order(&messages, 0, size)?;

@@ -50,11 +50,19 @@ pub(crate) fn disconnect(cell: &mut Cell<'_>) -> Check {
 pub(crate) fn kill_confirmed(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
-    cell.fill(Batch { from: MANY, durable: Some(false), ..Batch::of(100) })?;
+    cell.fill(Batch {
+        from: MANY,
+        durable: Some(false),
+        ..Batch::of(100)
+    })?;
     cell.broker.kill_and_restart()?;
     cell.client.reset()?;
     cell.open()?;
-    let kept = if cell.kind.says_not_durable() || !cell.broker.is_ours() { MANY } else { MANY + 100 };
+    let kept = if cell.kind.says_not_durable() || !cell.broker.is_ours() {
+        MANY
+    } else {
+        MANY + 100
+    };
     cell.counters(&[("ready", kept), ("depth", kept)])?;
     cell.receiver("in", "", 100)?;
     let messages = cell.receive("in", kept, "accept")?;
@@ -65,7 +73,10 @@ pub(crate) fn kill_confirmed(cell: &mut Cell<'_>) -> Check {
 
 /// Everything confirmed, broker killed, and all of it sent again under the same duplicate ids, with more behind: each is there once.
 pub(crate) fn kill_duplicate_id(cell: &mut Cell<'_>) -> Check {
-    let all = Batch { ids: true, ..Batch::of(MANY + 10) };
+    let all = Batch {
+        ids: true,
+        ..Batch::of(MANY + 10)
+    };
     cell.open()?;
     cell.fill(Batch { count: MANY, ..all })?;
     cell.broker.kill_and_restart()?;
@@ -85,28 +96,49 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
     const COUNT: u64 = 100_000;
     cell.open()?;
     cell.sender("out", "")?;
-    let mut command = send_command("out", Batch { window: 1000, ..Batch::of(COUNT) });
+    let mut command = send_command(
+        "out",
+        Batch {
+            window: 1000,
+            ..Batch::of(COUNT)
+        },
+    );
     command["progress"] = json!(MANY);
     let broker = &mut *cell.broker;
     let answer = cell.client.call_with(&command, &mut |event| {
-        if event["confirmed"].as_u64() == Some(4 * MANY) { broker.kill() } else { Ok(()) }
+        if event["confirmed"].as_u64() == Some(4 * MANY) {
+            broker.kill()
+        } else {
+            Ok(())
+        }
     })?;
-    let confirmed: BTreeSet<i64> =
-        answer["confirmed"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_i64).collect();
+    let confirmed: BTreeSet<i64> = answer["confirmed"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(serde_json::Value::as_i64)
+        .collect();
     if answer["lost"].as_str().is_none_or(str::is_empty) {
-        return Err(format!("the client never noticed that the broker was killed; {} confirmed", confirmed.len()));
+        return Err(format!(
+            "the client never noticed that the broker was killed; {} confirmed",
+            confirmed.len()
+        ));
     }
     cell.broker.restart()?;
     cell.client.reset()?;
     cell.open()?;
     cell.receiver("in", "", 1000)?;
     let path = format!("/api/v1/queues/{}", cell.queue);
-    let mut left = cell.broker.get(&path)?.and_then(|(_, facts)| facts["depth"].as_u64());
+    let mut left = cell
+        .broker
+        .get(&path)?
+        .and_then(|(_, facts)| facts["depth"].as_u64());
     let mut last = -1;
     let mut missing = confirmed.clone();
     while left != Some(0) {
         // Somebody else's broker does not tell how many there are: then silence is the end.
-        let messages = cell.receive_within("in", left.unwrap_or(MANY).min(MANY), "accept", PATIENCE_MS)?;
+        let messages =
+            cell.receive_within("in", left.unwrap_or(MANY).min(MANY), "accept", PATIENCE_MS)?;
         if messages.is_empty() {
             break;
         }
@@ -122,9 +154,11 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
     }
     match missing.first() {
         None => Ok(()),
-        Some(first) => {
-            Err(format!("{} of {} confirmed messages are lost, first {first}", missing.len(), confirmed.len()))
-        }
+        Some(first) => Err(format!(
+            "{} of {} confirmed messages are lost, first {first}",
+            missing.len(),
+            confirmed.len()
+        )),
     }
 }
 

@@ -33,20 +33,42 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
     let mut messages = Vec::new();
     if cell.kind.grants_credit() {
         cell.call(json!({"do": "credit", "link": "in", "count": MANY + 100}))?;
-        let first = if cell.kind.takes_credit_back_to_drain() { MANY } else { 1 };
+        let first = if cell.kind.takes_credit_back_to_drain() {
+            MANY
+        } else {
+            1
+        };
         messages = cell.receive("in", first, "accept")?;
     }
     cell.call(json!({"do": "drain", "link": "in"}))?;
     // JMS drains at each receive, so there the exact number is asked for.
-    let asked = if cell.kind.grants_credit() { MANY + 100 } else { MANY } - messages.len() as u64;
+    let asked = if cell.kind.grants_credit() {
+        MANY + 100
+    } else {
+        MANY
+    } - messages.len() as u64;
     messages.extend(cell.receive_within("in", asked, "accept", QUIET_MS)?);
     if messages.len() as u64 != MANY {
-        return Err(format!("{} of {MANY} came before the drain was answered", messages.len()));
+        return Err(format!(
+            "{} of {MANY} came before the drain was answered",
+            messages.len()
+        ));
     }
     in_order(&messages, 0, 1024)?;
-    cell.counters(&[("ready", 0), ("acquired", 0), ("credit", 0), ("acknowledged_total", MANY)])?;
+    cell.counters(&[
+        ("ready", 0),
+        ("acquired", 0),
+        ("credit", 0),
+        ("acknowledged_total", MANY),
+    ])?;
 
-    cell.send("out", Batch { from: MANY, ..Batch::of(1) })?;
+    cell.send(
+        "out",
+        Batch {
+            from: MANY,
+            ..Batch::of(1)
+        },
+    )?;
     cell.counters(&[("ready", 1), ("acquired", 0)])?;
     if cell.kind.grants_credit() {
         cell.receive_nothing("in")?;
@@ -63,7 +85,11 @@ pub(crate) fn prefetch(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
     cell.receiver("in", "", AHEAD)?;
-    let ahead = if cell.kind.prefetch_waits_for_the_application() { AHEAD } else { MANY };
+    let ahead = if cell.kind.prefetch_waits_for_the_application() {
+        AHEAD
+    } else {
+        MANY
+    };
     cell.counters(&[("acquired", ahead), ("ready", MANY - ahead)])?;
     let messages = cell.receive("in", MANY, "accept")?;
     in_order(&messages, 0, 1024)?;
@@ -110,14 +136,24 @@ fn many(cell: &mut Cell<'_>, sessions: &[String]) -> Check {
         cell.call(json!({"do": "receiver", "session": session, "link": format!("in{number}"), "address": address, "prefetch": 5}))?;
     }
     for number in 0..sessions.len() {
-        cell.send(&format!("out{number}"), Batch { from: number as u64 * each, ..Batch::of(each) })?;
+        cell.send(
+            &format!("out{number}"),
+            Batch {
+                from: number as u64 * each,
+                ..Batch::of(each)
+            },
+        )?;
     }
     for number in 0..sessions.len() {
         let messages = cell.receive(&format!("in{number}"), each, "accept")?;
         in_order(&messages, number as u64 * each, 1024)?;
     }
     for number in 0..sessions.len() {
-        let counters = [("depth", 0), ("enqueued_total", each), ("acknowledged_total", each)];
+        let counters = [
+            ("depth", 0),
+            ("enqueued_total", each),
+            ("acknowledged_total", each),
+        ];
         cell.counters_of(&queue(cell, number), &counters)?;
     }
     Ok(())

@@ -19,13 +19,20 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// Runs the client's example twice. Its durable subscription must keep a message through the crash in between.
 pub(crate) fn example(cell: &mut Cell<'_>) -> Check {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let guide = fs::read_to_string(home.join("../../docs/clients.md")).map_err(|error| error.to_string())?;
+    let guide = fs::read_to_string(home.join("../../docs/clients.md"))
+        .map_err(|error| error.to_string())?;
     let recipe = install::example(cell.kind, cell.recipe, &home.join(".cache"))?;
     let first = run(&recipe, cell)?;
     if !guide.contains(&format!("```text\n{first}```")) {
         return Err(format!("the guide does not show this output:\n{first}"));
     }
-    cell.broker.operate(&["send", "topic://prices", "while away", "--amqp", &cell.broker.amqp().to_string()])?;
+    cell.broker.operate(&[
+        "send",
+        "topic://prices",
+        "while away",
+        "--amqp",
+        &cell.broker.amqp().to_string(),
+    ])?;
     cell.broker.kill_and_restart()?;
     let second = run(&recipe, cell)?;
     if second.contains("subscription: while away") {
@@ -53,7 +60,11 @@ fn run(recipe: &Recipe, cell: &Cell<'_>) -> Check<String> {
         Ok((process.wait()?, fs::read_to_string(output)?))
     };
     let (status, output) = run().map_err(|error| format!("{}: {error}", recipe.program))?;
-    if status.success() { Ok(output) } else { Err(format!("the example ended with {status}:\n{output}")) }
+    if status.success() {
+        Ok(output)
+    } else {
+        Err(format!("the example ended with {status}:\n{output}"))
+    }
 }
 
 #[cfg(test)]
@@ -61,7 +72,11 @@ mod tests {
     #[test]
     fn the_code_in_the_guide_is_taken_from_the_examples() {
         let read = |path: &str| {
-            let text = std::fs::read_to_string(format!("{}/../../docs/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            let text = std::fs::read_to_string(format!(
+                "{}/../../docs/{path}",
+                env!("CARGO_MANIFEST_DIR")
+            ))
+            .unwrap();
             text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
         };
         let examples = [
@@ -74,7 +89,10 @@ mod tests {
         .map(|path| read(&format!("examples/{path}")));
         for block in read("clients.md").split("```").skip(1).step_by(2) {
             let (language, code) = block.split_once('\n').unwrap();
-            assert!(language == "text" || examples.iter().any(|example| example.contains(code)), "{code}");
+            assert!(
+                language == "text" || examples.iter().any(|example| example.contains(code)),
+                "{code}"
+            );
         }
     }
 }

@@ -23,7 +23,9 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
 pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
     const DEAD_LETTERS: &str = "DLQ";
     let lock = cell.dead_letters;
-    let _alone = lock.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _alone = lock
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     let recorder = Recorder::start(cell.broker.amqp())?;
     cell.connect(([127, 0, 0, 1], recorder.port()).into(), None)?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
@@ -44,7 +46,10 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
     cell.receiver_of(DEAD_LETTERS, "dead", "", 100)?;
     let messages = cell.receive_within("dead", MANY, "accept", PATIENCE_MS)?;
     if messages.len() as u64 != MANY {
-        return Err(format!("{} of {MANY} are in {DEAD_LETTERS}", messages.len()));
+        return Err(format!(
+            "{} of {MANY} are in {DEAD_LETTERS}",
+            messages.len()
+        ));
     }
     in_order(&messages, 0, 1024)?;
     for message in &messages {
@@ -55,12 +60,18 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
             let annotations = wire::sections(payload)?.message_annotations;
             let annotations = wire::value(&annotations, &mut 0).unwrap_or(Value::Null);
             let told = |key: &str| annotations.entry(key).cloned().unwrap_or(Value::Null);
-            let (reason, origin) = (told("x-opt-packhorse-reason"), told("x-opt-packhorse-original-address"));
+            let (reason, origin) = (
+                told("x-opt-packhorse-reason"),
+                told("x-opt-packhorse-original-address"),
+            );
             if !matches!(&reason, Value::Text(text) if !text.is_empty()) {
                 return Err(format!("a dead letter without its reason: {annotations:?}"));
             }
             if origin != Value::Text(cell.queue.clone()) {
-                return Err(format!("a dead letter says it came from {origin:?}, not {}", cell.queue));
+                return Err(format!(
+                    "a dead letter says it came from {origin:?}, not {}",
+                    cell.queue
+                ));
             }
         }
     }
@@ -69,10 +80,13 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
 
 /// The payloads the broker has delivered through the recorder.
 fn delivered(recorder: &Recorder) -> Check<Vec<Vec<u8>>> {
-    recorder.recordings().iter().try_fold(Vec::new(), |mut all, recording| {
-        all.extend(wire::payloads(&recording.from_broker)?);
-        Ok(all)
-    })
+    recorder
+        .recordings()
+        .iter()
+        .try_fold(Vec::new(), |mut all, recording| {
+            all.extend(wire::payloads(&recording.from_broker)?);
+            Ok(all)
+        })
 }
 
 /// Back in its place, as if it had not been delivered.
@@ -94,7 +108,12 @@ fn given_back(cell: &mut Cell<'_>, outcome: &str, count: u64) -> Check {
     all_counted(&messages, 0)?;
     cell.call(json!({"do": "settle", "link": "first", "outcome": outcome}))?;
     cell.detach("first")?;
-    cell.counters(&[("ready", MANY), ("acquired", 0), ("depth", MANY), ("acknowledged_total", 0)])?;
+    cell.counters(&[
+        ("ready", MANY),
+        ("acquired", 0),
+        ("depth", MANY),
+        ("acknowledged_total", 0),
+    ])?;
 
     cell.receiver("second", "", 100)?;
     let messages = cell.receive("second", MANY, "accept")?;

@@ -20,8 +20,14 @@ pub(crate) fn check(cell: &mut Cell<'_>, listener: &str, websocket: bool) -> Che
         Kind::Proton => "stomp_checks.py",
         _ => "stomp_checks.js",
     };
-    let script = Path::new(&cell.recipe.arguments[0]).with_file_name(name).display().to_string();
-    let mut client = Client::start(&Recipe { arguments: vec![script], ..cell.recipe.clone() })?;
+    let script = Path::new(&cell.recipe.arguments[0])
+        .with_file_name(name)
+        .display()
+        .to_string();
+    let mut client = Client::start(&Recipe {
+        arguments: vec![script],
+        ..cell.recipe.clone()
+    })?;
     let mut run = |cell: &Cell<'_>, step: &str| {
         client.call(&json!({
             "do": step, "port": cell.broker.listener(listener)?.port(), "websocket": websocket,

@@ -72,7 +72,11 @@ fn with_password(cell: &mut Cell<'_>, scheme: &str, mechanism: &str) -> Check {
     };
     match cell.call(command.clone()) {
         Err(error) if error.contains(expected) => {}
-        other => return Err(format!("a wrong password must give {expected}, got {other:?}")),
+        other => {
+            return Err(format!(
+                "a wrong password must give {expected}, got {other:?}"
+            ));
+        }
     }
     command["password"] = json!(PASSWORD);
     exchange(cell, command)
@@ -84,9 +88,13 @@ fn exchange(cell: &mut Cell<'_>, connect: Json) -> Check {
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     for (count, size) in [(MANY, 1024), (2, 1_100_000)] {
         cell.queue.push_str(&format!(".{size}"));
-        cell.fill(Batch { size, ..Batch::of(count) })?;
+        cell.fill(Batch {
+            size,
+            ..Batch::of(count)
+        })?;
         take_all(cell, count, size)?;
         cell.detach("in")?;
     }
-    cell.call(json!({"do": "close", "connection": "c"})).map(drop)
+    cell.call(json!({"do": "close", "connection": "c"}))
+        .map(drop)
 }

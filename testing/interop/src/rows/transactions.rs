@@ -21,8 +21,21 @@ pub(crate) fn send(cell: &mut Cell<'_>) -> Check {
     let mut sent = 0;
     for count in [SOME, SOME / 2] {
         declare(cell, "t")?;
-        send_in(cell, "out", "t", Batch { from: sent, ..Batch::of(count) })?;
-        cell.counters(&[("staged", count), ("ready", 0), ("depth", 0), ("enqueued_total", sent)])?;
+        send_in(
+            cell,
+            "out",
+            "t",
+            Batch {
+                from: sent,
+                ..Batch::of(count)
+            },
+        )?;
+        cell.counters(&[
+            ("staged", count),
+            ("ready", 0),
+            ("depth", 0),
+            ("enqueued_total", sent),
+        ])?;
         cell.receive_nothing("seen")?;
         commit(cell, "t")?;
         let messages = cell.receive("seen", count, "accept")?;
@@ -44,11 +57,24 @@ pub(crate) fn send_abort(cell: &mut Cell<'_>) -> Check {
     send_in(cell, "out", "t", Batch::of(SOME))?;
     cell.counters(&[("staged", SOME), ("depth", 0)])?;
     abort(cell, "t")?;
-    cell.counters(&[("staged", 0), ("ready", 0), ("depth", 0), ("enqueued_total", 0)])?;
+    cell.counters(&[
+        ("staged", 0),
+        ("ready", 0),
+        ("depth", 0),
+        ("enqueued_total", 0),
+    ])?;
     cell.receive_nothing("seen")?;
 
     declare(cell, "t")?;
-    send_in(cell, "out", "t", Batch { from: SOME, ..Batch::of(SOME / 2) })?;
+    send_in(
+        cell,
+        "out",
+        "t",
+        Batch {
+            from: SOME,
+            ..Batch::of(SOME / 2)
+        },
+    )?;
     commit(cell, "t")?;
     let messages = cell.receive("seen", SOME / 2, "accept")?;
     in_order(&messages, SOME, 1024)?;
@@ -62,18 +88,29 @@ pub(crate) fn send_large(cell: &mut Cell<'_>) -> Check {
     let queue = cell.queue.clone();
     witness(cell, &queue)?;
     cell.sender("out", "")?;
-    let batches =
-        [(0, 3, 1 << 20), (3, 2, 10 << 20)].map(|(from, count, size)| Batch { from, size, ..Batch::of(count) });
+    let batches = [(0, 3, 1 << 20), (3, 2, 10 << 20)].map(|(from, count, size)| Batch {
+        from,
+        size,
+        ..Batch::of(count)
+    });
     for ending in [abort, commit] {
         declare(cell, "t")?;
         for batch in batches {
             send_in(cell, "out", "t", batch)?;
         }
-        cell.counters(&[("staged", 5), ("ready", 0), ("depth", 0), ("enqueued_total", 0)])?;
+        cell.counters(&[
+            ("staged", 5),
+            ("ready", 0),
+            ("depth", 0),
+            ("enqueued_total", 0),
+        ])?;
         ending(cell, "t")?;
         cell.counters(&[("staged", 0)])?;
     }
-    for Batch { from, count, size, .. } in batches {
+    for Batch {
+        from, count, size, ..
+    } in batches
+    {
         in_order(&cell.receive("seen", count, "accept")?, from, size)?;
     }
     cell.receive_nothing("seen")?;
@@ -86,9 +123,20 @@ pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
     let queue = cell.queue.clone();
     witness(cell, &queue)?;
     cell.sender("out", "settled")?;
-    for (from, ending) in [(0, abort as fn(&mut Cell<'_>, &str) -> Check), (SOME, commit)] {
+    for (from, ending) in [
+        (0, abort as fn(&mut Cell<'_>, &str) -> Check),
+        (SOME, commit),
+    ] {
         declare(cell, "t")?;
-        send_answered(cell, "out", "t", Batch { from, ..Batch::of(SOME) })?;
+        send_answered(
+            cell,
+            "out",
+            "t",
+            Batch {
+                from,
+                ..Batch::of(SOME)
+            },
+        )?;
         cell.counters(&[("staged", SOME), ("ready", 0), ("depth", 0)])?;
         ending(cell, "t")?;
         cell.counters(&[("staged", 0)])?;
@@ -102,20 +150,31 @@ pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
 pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
     const EACH: u64 = 10;
     let lock = cell.dead_letters;
-    let _alone = lock.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _alone = lock
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     transacted(cell)?;
     cell.fill(Batch::of(3 * EACH))?;
     cell.receiver_with_credit("in", 3 * EACH)?;
     for ending in [abort, commit] {
         declare(cell, "t")?;
         said(cell, EACH)?;
-        cell.counters(&[("ready", 0), ("depth", 3 * EACH), ("dead_lettered_total", 0), ("acknowledged_total", 0)])?;
+        cell.counters(&[
+            ("ready", 0),
+            ("depth", 3 * EACH),
+            ("dead_lettered_total", 0),
+            ("acknowledged_total", 0),
+        ])?;
         ending(cell, "t")?;
         if cell.broker.is_ours() && cell.kind.grants_credit() {
             cell.call(json!({"do": "credit", "link": "in", "count": 3 * EACH}))?;
         }
     }
-    cell.counters(&[("depth", 2 * EACH), ("dead_lettered_total", EACH), ("acknowledged_total", 0)])?;
+    cell.counters(&[
+        ("depth", 2 * EACH),
+        ("dead_lettered_total", EACH),
+        ("acknowledged_total", 0),
+    ])?;
     let messages = cell.receive("in", 2 * EACH, "accept")?;
     in_order(&messages, EACH, 1024)?;
     // What an abort gives back was seen.
@@ -124,7 +183,11 @@ pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
     all_counted(&messages[EACH as usize..], seen + 1)?;
     cell.receiver_of("DLQ", "dead", "", EACH)?;
     in_order(&cell.receive("dead", EACH, "accept")?, 0, 1024)?;
-    cell.counters(&[("depth", 0), ("dead_lettered_total", EACH), ("acknowledged_total", 2 * EACH)])
+    cell.counters(&[
+        ("depth", 0),
+        ("dead_lettered_total", EACH),
+        ("acknowledged_total", 2 * EACH),
+    ])
 }
 
 /// Credit for a transaction: what it brings is held under that, and goes back when it is rolled back, said of or not.
@@ -136,7 +199,8 @@ pub(crate) fn acquire(cell: &mut Cell<'_>) -> Check {
         let link = format!("in.{count}");
         cell.receiver(&link, "", 0)?;
         declare(cell, "t")?;
-        let command = json!({"do": "acquire", "link": link, "txn": "t", "count": TAKEN, "accept": TAKEN / 2});
+        let command =
+            json!({"do": "acquire", "link": link, "txn": "t", "count": TAKEN, "accept": TAKEN / 2});
         let messages = cell.receive_so(command)?;
         in_order(&messages, 0, 1024)?;
         all_counted(&messages, count)?;
@@ -162,7 +226,11 @@ pub(crate) fn acquire(cell: &mut Cell<'_>) -> Check {
     cell.counters(&[("ready", SOME - TAKEN / 2), ("acquired", 0)])?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     cell.receiver("again", "", SOME)?;
-    in_order(&cell.receive("again", SOME - TAKEN / 2, "accept")?, TAKEN / 2, 1024)?;
+    in_order(
+        &cell.receive("again", SOME - TAKEN / 2, "accept")?,
+        TAKEN / 2,
+        1024,
+    )?;
     cell.counters_at_rest(SOME)
 }
 
@@ -176,7 +244,13 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
     cell.receiver_with_credit("in", SOME)?;
     let mut done = 0;
     for settled in [true, false] {
-        cell.send("fill", Batch { from: done, ..Batch::of(SOME) })?;
+        cell.send(
+            "fill",
+            Batch {
+                from: done,
+                ..Batch::of(SOME)
+            },
+        )?;
         for (count, ending) in [(0, "abort"), (1, "abort"), (2, "commit")] {
             declare_so(cell, "t", settled)?;
             let messages = cell.receive("in", SOME, "hold")?;
@@ -187,7 +261,11 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
             if ending == "abort" {
                 // A consumer with credit would get them at once, which is right too: the counters are asked first.
                 abort(cell, "t")?;
-                cell.counters(&[("depth", SOME), ("removing", 0), ("acknowledged_total", done)])?;
+                cell.counters(&[
+                    ("depth", SOME),
+                    ("removing", 0),
+                    ("acknowledged_total", done),
+                ])?;
             } else {
                 commit(cell, "t")?;
             }
@@ -234,7 +312,11 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     cell.call(json!({"do": "sender", "session": "plain", "link": "fill", "address": from}))?;
     cell.send("fill", Batch::of(SOME))?;
     witness(cell, &to)?;
-    let session = if cell.kind.transactions_are_of_one_session() { "s" } else { "plain" };
+    let session = if cell.kind.transactions_are_of_one_session() {
+        "s"
+    } else {
+        "plain"
+    };
     cell.call(json!({"do": "sender", "session": session, "link": "out", "address": to}))?;
     cell.receiver_with_credit("in", SOME)?;
     for count in [0, 1] {
@@ -259,7 +341,14 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     }
     in_order(&cell.receive("seen", SOME, "accept")?, 0, 1024)?;
     cell.counters_at_rest(SOME)?;
-    cell.counters_of(&to, &[("depth", 0), ("enqueued_total", SOME), ("acknowledged_total", SOME)])
+    cell.counters_of(
+        &to,
+        &[
+            ("depth", 0),
+            ("enqueued_total", SOME),
+            ("acknowledged_total", SOME),
+        ],
+    )
 }
 
 /// Two transactions at once on one session, of one coordinator: what is in one is not in the other.
@@ -276,13 +365,25 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
         let from = number as u64 * EACH;
         in_order(&receive_in(cell, "in", txn, EACH)?, from, 1024)?;
         if cell.kind.sends_in_transactions() {
-            send_in(cell, "out", txn, Batch { from, ..Batch::of(EACH) })?;
+            send_in(
+                cell,
+                "out",
+                txn,
+                Batch {
+                    from,
+                    ..Batch::of(EACH)
+                },
+            )?;
         }
     }
     cell.counters(&[("removing", 4 * EACH), ("depth", 4 * EACH)])?;
     abort(cell, "lost")?;
     commit(cell, "kept")?;
-    cell.counters(&[("ready", 2 * EACH), ("removing", 0), ("acknowledged_total", 2 * EACH)])?;
+    cell.counters(&[
+        ("ready", 2 * EACH),
+        ("removing", 0),
+        ("acknowledged_total", 2 * EACH),
+    ])?;
     cell.receiver("again", "", 2 * EACH)?;
     for from in [0, 2 * EACH] {
         let messages = cell.receive("again", EACH, "accept")?;
@@ -296,7 +397,10 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
             in_order(&cell.receive("seen", EACH, "accept")?, from, 1024)?;
         }
         cell.receive_nothing("seen")?;
-        cell.counters_of(&to, &[("staged", 0), ("depth", 0), ("enqueued_total", 2 * EACH)])?;
+        cell.counters_of(
+            &to,
+            &[("staged", 0), ("depth", 0), ("enqueued_total", 2 * EACH)],
+        )?;
     }
     Ok(())
 }
@@ -318,7 +422,9 @@ pub(crate) fn link_closed(cell: &mut Cell<'_>) -> Check {
 /// A session that ends rolls back what it did in a transaction that nobody committed.
 pub(crate) fn session_closed(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
-    rolled_back_by(cell, |cell| cell.call(json!({"do": "end", "session": "s"})).map(|_| ()))?;
+    rolled_back_by(cell, |cell| {
+        cell.call(json!({"do": "end", "session": "s"})).map(|_| ())
+    })?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     cell.receiver("again", "", SOME)?;
     let messages = cell.receive("again", SOME, "accept")?;
@@ -346,7 +452,12 @@ fn rolled_back_by(cell: &mut Cell<'_>, end: impl FnOnce(&mut Cell<'_>) -> Check)
     }
     cell.counters(&[("removing", SOME), ("depth", SOME), ("ready", 0)])?;
     end(cell)?;
-    cell.counters(&[("removing", 0), ("ready", SOME), ("depth", SOME), ("acknowledged_total", 0)])?;
+    cell.counters(&[
+        ("removing", 0),
+        ("ready", SOME),
+        ("depth", SOME),
+        ("acknowledged_total", 0),
+    ])?;
     cell.receive_nothing("seen")?;
     cell.counters_of(&to, &[("staged", 0), ("depth", 0), ("enqueued_total", 0)])
 }
@@ -364,18 +475,31 @@ pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
         if cell.kind.sends_in_transactions() {
             let answer = send_answered(cell, "out", txn, Batch::of(1));
             let refused = match &answer {
-                Ok(answer) => answer["accepted"] == 0 && answer["others"].to_string().contains(UNKNOWN),
-                Err(error) => {
-                    cell.kind.reads_no_outcome_outside_a_transaction().is_some_and(|says| error.contains(says))
+                Ok(answer) => {
+                    answer["accepted"] == 0 && answer["others"].to_string().contains(UNKNOWN)
                 }
+                Err(error) => cell
+                    .kind
+                    .reads_no_outcome_outside_a_transaction()
+                    .is_some_and(|says| error.contains(says)),
             };
             if !refused {
-                return Err(format!("a message sent in a transaction that is {txn} was answered {answer:?}"));
+                return Err(format!(
+                    "a message sent in a transaction that is {txn} was answered {answer:?}"
+                ));
             }
         }
         if cell.kind.discharges_any_id() {
-            refused(cell, json!({"do": "discharge", "txn": txn, "fail": false}), UNKNOWN)?;
-            refused(cell, json!({"do": "discharge", "txn": txn, "fail": true}), UNKNOWN)?;
+            refused(
+                cell,
+                json!({"do": "discharge", "txn": txn, "fail": false}),
+                UNKNOWN,
+            )?;
+            refused(
+                cell,
+                json!({"do": "discharge", "txn": txn, "fail": true}),
+                UNKNOWN,
+            )?;
         }
         let link = format!("in.{txn}");
         cell.receiver_with_credit(&link, 1)?;
@@ -384,7 +508,12 @@ pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
         refused(cell, next, UNKNOWN)?;
     }
     commit(cell, "open")?;
-    cell.counters(&[("staged", 0), ("removing", 0), ("enqueued_total", SOME), ("acknowledged_total", 0)])?;
+    cell.counters(&[
+        ("staged", 0),
+        ("removing", 0),
+        ("enqueued_total", SOME),
+        ("acknowledged_total", 0),
+    ])?;
     cell.receiver("again", "", SOME)?;
     in_order(&cell.receive("again", SOME, "accept")?, 0, 1024)?;
     cell.counters_at_rest(SOME)
@@ -397,13 +526,20 @@ pub(crate) fn kill(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let to = half_way(cell)?;
     cell.broker.kill()?;
-    if cell.call(json!({"do": "discharge", "txn": "t", "fail": false})).is_ok() {
+    if cell
+        .call(json!({"do": "discharge", "txn": "t", "fail": false}))
+        .is_ok()
+    {
         return Err("a commit at a broker that is dead was answered".into());
     }
     cell.broker.restart()?;
     cell.client.reset()?;
     cell.open()?;
-    let moved = if cell.kind.sends_in_transactions() { SOME / 2 } else { 0 };
+    let moved = if cell.kind.sends_in_transactions() {
+        SOME / 2
+    } else {
+        0
+    };
     cell.counters(&[("ready", SOME / 2), ("depth", SOME / 2), ("removing", 0)])?;
     cell.receiver("again", "", SOME)?;
     let messages = cell.receive("again", SOME / 2, "accept")?;
@@ -436,15 +572,30 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
             cell.call(json!({"do": "sender", "session": "s", "link": "out", "address": to}))?;
             send_in(cell, "out", "t", Batch::of(SOME))?;
         }
-        let answered = cell.killed_amid(&json!({"do": "discharge", "txn": "t", "fail": false}), delay_ms)?.is_ok();
+        let answered = cell
+            .killed_amid(
+                &json!({"do": "discharge", "txn": "t", "fail": false}),
+                delay_ms,
+            )?
+            .is_ok();
         cell.broker.restart()?;
         cell.client.reset()?;
         let (left, there) = (cell.depth_of(&from)?, cell.depth_of(&to)?);
-        let moved = if cell.kind.sends_in_transactions() { SOME } else { 0 };
+        let moved = if cell.kind.sends_in_transactions() {
+            SOME
+        } else {
+            0
+        };
         let (all, nothing) = ((left, there) == (0, moved), (left, there) == (SOME, 0));
         if !(all || nothing && !answered) {
-            let what = if answered { "was answered" } else { "was not answered" };
-            return Err(format!("{left} of {SOME} are left, {there} are there, and the commit {what}"));
+            let what = if answered {
+                "was answered"
+            } else {
+                "was not answered"
+            };
+            return Err(format!(
+                "{left} of {SOME} are left, {there} are there, and the commit {what}"
+            ));
         }
     }
     Ok(())
@@ -467,7 +618,10 @@ pub(crate) fn kill_outcomes(cell: &mut Cell<'_>) -> Check {
     let messages = cell.receive("again", 2 * EACH, "accept")?;
     in_order(&messages, EACH, 1024)?;
     // What was released comes first; both may have been given out once more, behind the commit.
-    if let Some(wrong) = messages[EACH as usize..].iter().find(|message| message.count == 0) {
+    if let Some(wrong) = messages[EACH as usize..]
+        .iter()
+        .find(|message| message.count == 0)
+    {
         return Err(format!(
             "message {} was given back as failed in the transaction, and does not say so",
             wrong.number
@@ -492,26 +646,41 @@ fn said(cell: &mut Cell<'_>, each: u64) -> Check {
 pub(crate) fn kill_failover(cell: &mut Cell<'_>) -> Check {
     // The broker's port is another after its restart; the proxy's is not.
     let proxy = Recorder::start(cell.broker.amqp())?;
-    let command =
-        json!({"do": "connect", "connection": "c", "host": "127.0.0.1", "port": proxy.port(), "failover": true});
+    let command = json!({"do": "connect", "connection": "c", "host": "127.0.0.1", "port": proxy.port(), "failover": true});
     cell.call(command)?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     cell.call(json!({"do": "coordinator", "session": "s", "link": "coordinator"}))?;
     let to = half_way(cell)?;
     cell.broker.kill_and_restart()?;
     proxy.aim(cell.broker.amqp());
-    refused(cell, json!({"do": "discharge", "txn": "t", "fail": false}), "TransactionRolledBackException")?;
+    refused(
+        cell,
+        json!({"do": "discharge", "txn": "t", "fail": false}),
+        "TransactionRolledBackException",
+    )?;
     // The witness sees the broker without what the client believes; its own connection does not come back by itself.
     witness_as(cell, "after", &to)?;
     in_order(&cell.receive("after", SOME / 2, "accept")?, 0, 1024)?;
     cell.receive_nothing("after")?;
-    cell.counters(&[("depth", SOME / 2), ("removing", 0), ("acknowledged_total", 0)])?;
+    cell.counters(&[
+        ("depth", SOME / 2),
+        ("removing", 0),
+        ("acknowledged_total", 0),
+    ])?;
 
     declare(cell, "t")?;
     let messages = receive_in(cell, "in", "t", SOME / 2)?;
     in_order(&messages, SOME / 2, 1024)?;
     all_counted(&messages, 1)?;
-    send_in(cell, "out", "t", Batch { from: SOME / 2, ..Batch::of(SOME / 2) })?;
+    send_in(
+        cell,
+        "out",
+        "t",
+        Batch {
+            from: SOME / 2,
+            ..Batch::of(SOME / 2)
+        },
+    )?;
     commit(cell, "t")?;
     in_order(&cell.receive("after", SOME / 2, "accept")?, SOME / 2, 1024)?;
     cell.receive_nothing("after")?;
@@ -531,7 +700,15 @@ fn half_way(cell: &mut Cell<'_>) -> Check<String> {
         declare(cell, "t")?;
         in_order(&receive_in(cell, "in", "t", SOME / 2)?, from, 1024)?;
         if cell.kind.sends_in_transactions() {
-            send_in(cell, "out", "t", Batch { from, ..Batch::of(SOME / 2) })?;
+            send_in(
+                cell,
+                "out",
+                "t",
+                Batch {
+                    from,
+                    ..Batch::of(SOME / 2)
+                },
+            )?;
         }
         if from == 0 {
             commit(cell, "t")?;
@@ -547,7 +724,8 @@ fn half_way(cell: &mut Cell<'_>) -> Check<String> {
 /// Connects, with a session that is the coordinator's too.
 fn transacted(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
-    cell.call(json!({"do": "coordinator", "session": "s", "link": "coordinator"})).map(|_| ())
+    cell.call(json!({"do": "coordinator", "session": "s", "link": "coordinator"}))
+        .map(|_| ())
 }
 
 /// A consumer `seen` of a queue on a connection of its own.
@@ -568,18 +746,26 @@ fn declare(cell: &mut Cell<'_>, txn: &str) -> Check {
 
 /// `settled`: what is accepted in it is settled at once; otherwise that is left to its end, where the client can.
 fn declare_so(cell: &mut Cell<'_>, txn: &str, settled: bool) -> Check {
-    cell.call(json!({"do": "declare", "link": "coordinator", "txn": txn, "settle": settled})).map(|_| ())
+    cell.call(json!({"do": "declare", "link": "coordinator", "txn": txn, "settle": settled}))
+        .map(|_| ())
 }
 
 fn commit(cell: &mut Cell<'_>, txn: &str) -> Check {
-    cell.call(json!({"do": "discharge", "txn": txn, "fail": false})).map(|_| ())
+    cell.call(json!({"do": "discharge", "txn": txn, "fail": false}))
+        .map(|_| ())
 }
 
 fn abort(cell: &mut Cell<'_>, txn: &str) -> Check {
-    cell.call(json!({"do": "discharge", "txn": txn, "fail": true})).map(|_| ())
+    cell.call(json!({"do": "discharge", "txn": txn, "fail": true}))
+        .map(|_| ())
 }
 
-fn send_answered(cell: &mut Cell<'_>, link: &str, txn: &str, batch: Batch) -> Check<serde_json::Value> {
+fn send_answered(
+    cell: &mut Cell<'_>,
+    link: &str,
+    txn: &str,
+    batch: Batch,
+) -> Check<serde_json::Value> {
     let mut command = send_command(link, batch);
     command["txn"] = json!(txn);
     cell.call(command)
@@ -606,7 +792,10 @@ fn receive_in(cell: &mut Cell<'_>, link: &str, txn: &str, count: u64) -> Check<V
     if messages.len() as u64 == count {
         Ok(messages)
     } else {
-        Err(format!("{} of {count} messages came to be accepted in a transaction", messages.len()))
+        Err(format!(
+            "{} of {count} messages came to be accepted in a transaction",
+            messages.len()
+        ))
     }
 }
 

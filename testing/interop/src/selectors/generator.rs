@@ -4,9 +4,26 @@ use fastrand::Rng;
 use packhorse_selector::{Field, Fields, Value};
 use std::fmt;
 
-const INTEGERS: &[&str] = &["i", "i", "l", "l", "-i", "+l", "0", "1", "2", "-3", "7L", "0x10", "010", "5000000000"];
+const INTEGERS: &[&str] = &[
+    "i",
+    "i",
+    "l",
+    "l",
+    "-i",
+    "+l",
+    "0",
+    "1",
+    "2",
+    "-3",
+    "7L",
+    "0x10",
+    "010",
+    "5000000000",
+];
 const FRACTIONS: &[&str] = &["f", "d", "-d", "0.5", "2.", ".25", "-1.5", "1E1", "25e-1"];
-const STRINGS: &[&str] = &["", "a", "A", "ab", "aab", "a_b", "a%", "it's", "é", "a.b", "1", "true"];
+const STRINGS: &[&str] = &[
+    "", "a", "A", "ab", "aab", "a_b", "a%", "it's", "é", "a.b", "1", "true",
+];
 const COMPARISONS: &[&str] = &["=", "<>", "<", "<=", ">", ">="];
 
 /// A rule of the specification that Artemis does not follow.
@@ -22,20 +39,31 @@ pub(super) enum Rule {
     NegativeZero,
 }
 
-pub(super) const RULES: [Rule; 4] = [Rule::UnlikeTypes, Rule::IntegerDivision, Rule::NullOperand, Rule::NegativeZero];
+pub(super) const RULES: [Rule; 4] = [
+    Rule::UnlikeTypes,
+    Rule::IntegerDivision,
+    Rule::NullOperand,
+    Rule::NegativeZero,
+];
 
 /// The name, Java type and value of each property.
 pub(super) struct Message(Vec<(&'static str, &'static str, String)>);
 
 /// Returns the seed's message and selector. The selector is rewritten so that it does not depend on the `explicit` rules.
 pub(super) fn generate(seed: u64, explicit: &[Rule]) -> (Message, String) {
-    let mut generator = Generator { random: Rng::with_seed(seed), explicit };
+    let mut generator = Generator {
+        random: Rng::with_seed(seed),
+        explicit,
+    };
     (generator.message(), generator.condition(3))
 }
 
 impl Fields for Message {
     fn get(&self, field: Field<'_>) -> Value<'_> {
-        let found = self.0.iter().find(|(name, ..)| field == Field::Property(name));
+        let found = self
+            .0
+            .iter()
+            .find(|(name, ..)| field == Field::Property(name));
         found.map_or(Value::Null, |(_, java_type, text)| match *java_type {
             "boolean" => Value::Bool(text == "true"),
             "int" | "long" => text.parse().map_or(Value::Other, Value::Integer),
@@ -48,7 +76,9 @@ impl Fields for Message {
 
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(name, java_type, text)| write!(f, "\t{name}:{java_type}:{text}"))
+        self.0
+            .iter()
+            .try_for_each(|(name, java_type, text)| write!(f, "\t{name}:{java_type}:{text}"))
     }
 }
 
@@ -66,9 +96,22 @@ impl Generator<'_> {
         let mut properties = vec![
             ("b", "boolean", self.random.bool().to_string()),
             ("i", "int", self.random.i32(-3..9).to_string()),
-            ("l", "long", self.pick(&["0", "1", "2", "7", "-3", "16", "5000000000"]).into()),
-            ("f", "float", self.pick(&["0", "0.5", "2", "-1.5", "7"]).into()),
-            ("d", "double", self.pick(&["0", "0.5", "2", "0.1", "1e10"]).into()),
+            (
+                "l",
+                "long",
+                self.pick(&["0", "1", "2", "7", "-3", "16", "5000000000"])
+                    .into(),
+            ),
+            (
+                "f",
+                "float",
+                self.pick(&["0", "0.5", "2", "-1.5", "7"]).into(),
+            ),
+            (
+                "d",
+                "double",
+                self.pick(&["0", "0.5", "2", "0.1", "1e10"]).into(),
+            ),
             ("s", "string", self.pick(STRINGS).into()),
             ("t", "string", self.pick(STRINGS).into()),
         ];
@@ -79,16 +122,25 @@ impl Generator<'_> {
     fn condition(&mut self, depth: u8) -> String {
         match self.random.u8(..if depth == 0 { 8 } else { 18 }) {
             0..=2 => {
-                let (left, operator, right) = (self.operand(2), self.pick(COMPARISONS), self.operand(1));
+                let (left, operator, right) =
+                    (self.operand(2), self.pick(COMPARISONS), self.operand(1));
                 self.comparison(&left, operator, &right)
             }
             3 => {
                 let (value, not) = (self.operand(1), self.pick(&["", "not "]));
-                format!("{value} {not}BETWEEN {} AND {}", self.operand(0), self.operand(1))
+                format!(
+                    "{value} {not}BETWEEN {} AND {}",
+                    self.operand(0),
+                    self.operand(1)
+                )
             }
             4..=6 => self.predicate(),
             7 => self.unlike_types(),
-            8..=10 => format!("{}({})", self.pick(&["", "NOT "]), self.condition(depth - 1)),
+            8..=10 => format!(
+                "{}({})",
+                self.pick(&["", "NOT "]),
+                self.condition(depth - 1)
+            ),
             _ => [self.condition(depth - 1), self.condition(depth - 1)]
                 .join(self.pick(&[" AND ", " OR ", " and ", " or "])),
         }
@@ -112,11 +164,16 @@ impl Generator<'_> {
             4 => format!("s {equals} {}", self.string()),
             5 => format!(
                 "s {not}IN ({})",
-                (0..self.random.u8(1..7)).map(|_| self.string()).collect::<Vec<_>>().join(", ")
+                (0..self.random.u8(1..7))
+                    .map(|_| self.string())
+                    .collect::<Vec<_>>()
+                    .join(", ")
             ),
             _ => {
                 let pieces = ["%", "%", "_", "a", "a", "b", ".", "!_", "!%"];
-                let pattern: String = (0..self.random.u8(..4)).map(|_| self.pick(&pieces)).collect();
+                let pattern: String = (0..self.random.u8(..4))
+                    .map(|_| self.pick(&pieces))
+                    .collect();
                 format!("s {not}LIKE '{pattern}'{}", self.pick(&["", " ESCAPE '!'"]))
             }
         }
@@ -140,11 +197,20 @@ impl Generator<'_> {
         ]);
         // False, or unknown without the property.
         let is_rewritten = self.explicit.contains(&Rule::UnlikeTypes) && !text.contains(" IN ");
-        if is_rewritten { format!("({text:.1} IS NULL AND absent)") } else { text.into() }
+        if is_rewritten {
+            format!("({text:.1} IS NULL AND absent)")
+        } else {
+            text.into()
+        }
     }
 
     fn operand(&mut self, depth: u8) -> String {
-        self.number(depth) + if self.explicit.contains(&Rule::NegativeZero) { " + 0" } else { "" }
+        self.number(depth)
+            + if self.explicit.contains(&Rule::NegativeZero) {
+                " + 0"
+            } else {
+                ""
+            }
     }
 
     fn number(&mut self, depth: u8) -> String {
@@ -152,12 +218,15 @@ impl Generator<'_> {
             0..=4 => self.pick(INTEGERS).into(),
             5..=7 => self.pick(FRACTIONS).into(),
             8 => match (self.pick(INTEGERS), self.pick(&["2", "3", "-2"])) {
-                (a, b) if self.explicit.contains(&Rule::IntegerDivision) => format!("(({a} - {a} % {b}) / {b})"),
+                (a, b) if self.explicit.contains(&Rule::IntegerDivision) => {
+                    format!("(({a} - {a} % {b}) / {b})")
+                }
                 (a, b) => format!("({a} / {b})"),
             },
             9 => self.number(depth - 1) + self.pick(&[" / 2.0", " / 0.5", " / -3E0"]),
             10 => format!("{}({})", self.pick(&["", "-"]), self.number(depth - 1)),
-            _ => [self.number(depth - 1), self.number(depth - 1)].join(self.pick(&[" + ", " - ", " * "])),
+            _ => [self.number(depth - 1), self.number(depth - 1)]
+                .join(self.pick(&[" + ", " - ", " * "])),
         }
     }
 }

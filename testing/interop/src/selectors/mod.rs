@@ -15,17 +15,26 @@ const CASES: u64 = 10_000;
 
 /// Prints the results and returns whether every difference is explained. `java` is the recipe of the Java client.
 pub(crate) fn compare(java: &Recipe) -> Result<bool, Box<dyn Error>> {
-    let mut differing =
-        (0..CASES).map(|seed| Ok((seed, our_result(seed)?))).collect::<Result<Vec<_>, SyntaxError>>()?;
+    let mut differing = (0..CASES)
+        .map(|seed| Ok((seed, our_result(seed)?)))
+        .collect::<Result<Vec<_>, SyntaxError>>()?;
     for explicit in (0..=RULES.len()).map(|count| &RULES[..count]) {
         let cases = differing.iter().map(|(seed, _)| generate(*seed, explicit));
-        let output =
-            ask_artemis(java, &cases.map(|(message, selector)| format!("{selector}{message}\n")).collect::<String>())?;
+        let output = ask_artemis(
+            java,
+            &cases
+                .map(|(message, selector)| format!("{selector}{message}\n"))
+                .collect::<String>(),
+        )?;
         let mut results = output.lines();
-        let agreeing = differing.extract_if(.., |(_, ours)| results.next() == Some(ours)).count();
+        let agreeing = differing
+            .extract_if(.., |(_, ours)| results.next() == Some(ours))
+            .count();
         println!(
             "{agreeing:>6} {}",
-            explicit.last().map_or("agree".into(), |rule| format!("differ by the rule {rule:?}"))
+            explicit.last().map_or("agree".into(), |rule| format!(
+                "differ by the rule {rule:?}"
+            ))
         );
     }
     for (seed, ours) in &differing {
@@ -34,7 +43,11 @@ pub(crate) fn compare(java: &Recipe) -> Result<bool, Box<dyn Error>> {
     }
     let failed = differing.len();
     println!("{CASES} selectors, {failed} unexplained differences");
-    println!("{} passed, {} failed, 0 skipped", u8::from(failed == 0), u8::from(failed > 0));
+    println!(
+        "{} passed, {} failed, 0 skipped",
+        u8::from(failed == 0),
+        u8::from(failed > 0)
+    );
     Ok(failed == 0)
 }
 
@@ -52,7 +65,10 @@ fn our_result(seed: u64) -> Result<&'static str, SyntaxError> {
 fn ask_artemis(java: &Recipe, lines: &str) -> Result<String, Box<dyn Error>> {
     let input = tempfile::NamedTempFile::new()?;
     std::fs::write(&input, lines)?;
-    let (_main_class, options) = java.arguments.split_last().ok_or("the Java recipe has no main class")?;
+    let (_main_class, options) = java
+        .arguments
+        .split_last()
+        .ok_or("the Java recipe has no main class")?;
     let output = Command::new(&java.program)
         .args(options)
         .arg("SelectorReference")

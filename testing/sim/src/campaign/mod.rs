@@ -78,7 +78,12 @@ impl Campaign {
         let program = program()?;
         let state = match State::load(&path)? {
             Some(state) if state.program == program => {
-                println!("{} seeds are done, {} failed, on {}", state.seeds(), state.failed(), state.commit);
+                println!(
+                    "{} seeds are done, {} failed, on {}",
+                    state.seeds(),
+                    state.failed(),
+                    state.commit
+                );
                 state
             }
             Some(other) => {
@@ -92,14 +97,28 @@ impl Campaign {
             None => State::new(program, &self.commit),
         };
         let now = Instant::now();
-        let run = Run { state, next: self.from, begun: now, saved: now, done: 0, broken: None };
-        let shared = Shared { campaign: self, path, run: Mutex::new(run) };
+        let run = Run {
+            state,
+            next: self.from,
+            begun: now,
+            saved: now,
+            done: 0,
+            broken: None,
+        };
+        let shared = Shared {
+            campaign: self,
+            path,
+            run: Mutex::new(run),
+        };
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
                 scope.spawn(|| shared.job());
             }
         });
-        let run = shared.run.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let run = shared
+            .run
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
         run.state.save(&shared.path)?;
         if let Some(error) = run.broken {
             return Err(error);
@@ -116,7 +135,9 @@ impl Campaign {
 
 /// Prints the failures, the coverage table and the totals.
 fn print_summary(run: &Run, gaps: &[String]) {
-    let Run { state, done, begun, .. } = run;
+    let Run {
+        state, done, begun, ..
+    } = run;
     for failure in &state.failures {
         println!("\n{}", describe(failure, &state.commit));
     }
@@ -125,7 +146,11 @@ fn print_summary(run: &Run, gaps: &[String]) {
         println!("{gap}");
     }
     let State { totals, commit, .. } = state;
-    let (seeds, cpu, took) = (state.seeds(), state.cpu_us.max(1) as f64 / 1e6, begun.elapsed().as_secs_f64());
+    let (seeds, cpu, took) = (
+        state.seeds(),
+        state.cpu_us.max(1) as f64 / 1e6,
+        begun.elapsed().as_secs_f64(),
+    );
     println!("{seeds} seeds on {commit}, {done} of them now, in {took:.1} s: {totals:?}");
     println!(
         "{} faults hit work in flight; {:.3} CPU s a seed, {:.0} events a CPU s",
@@ -133,7 +158,11 @@ fn print_summary(run: &Run, gaps: &[String]) {
         cpu / seeds.max(1) as f64,
         totals.events as f64 / cpu
     );
-    println!("{} passed, {} failed", seeds - state.failed(), state.failed() + gaps.len() as u64);
+    println!(
+        "{} passed, {} failed",
+        seeds - state.failed(),
+        state.failed() + gaps.len() as u64
+    );
 }
 
 /// Formats the campaign's results as JSON.
@@ -149,8 +178,14 @@ fn report(state: &State, gaps: &[String]) -> String {
         ("faults in flight", state.hits.iter().sum()),
         ("CPU ms a seed", state.cpu_us / 1000 / state.seeds().max(1)),
     ];
-    let faults: Vec<(&str, u64)> = Kind::ALL.iter().map(|kind| (kind.name(), state.hits[*kind as usize])).collect();
-    let failed = state.failures.iter().map(|failure| format!("{}: `{}`", failure.breach, failure.replay()));
+    let faults: Vec<(&str, u64)> = Kind::ALL
+        .iter()
+        .map(|kind| (kind.name(), state.hits[*kind as usize]))
+        .collect();
+    let failed = state
+        .failures
+        .iter()
+        .map(|failure| format!("{}: `{}`", failure.breach, failure.replay()));
     let report = serde_json::json!({
         "seeds": state.ranges(),
         "counts": counts,
@@ -163,7 +198,12 @@ fn report(state: &State, gaps: &[String]) -> String {
 
 /// Describes a failure, with the command that reproduces it.
 fn describe(failure: &Failure, commit: &str) -> String {
-    let mut text = format!("seed {} on {commit}: {}\n  {}", failure.seed, failure.breach, failure.replay());
+    let mut text = format!(
+        "seed {} on {commit}: {}\n  {}",
+        failure.seed,
+        failure.breach,
+        failure.replay()
+    );
     for fault in failure.faults.iter().flatten() {
         text.push_str(&format!(
             "\n    {:>6} {:>10} µs {} {}",
@@ -217,13 +257,24 @@ impl Shared<'_> {
         let failure = match outcome.breaches.first().cloned() {
             None => None,
             Some(breach) => {
-                let like = |failure: &&Failure| failure.faults.is_some() && failure.breach.code == breach.code;
-                let enough = self.lock().state.failures.iter().filter(like).count() >= MAX_SHRUNK_PER_CODE;
+                let like = |failure: &&Failure| {
+                    failure.faults.is_some() && failure.breach.code == breach.code
+                };
+                let enough =
+                    self.lock().state.failures.iter().filter(like).count() >= MAX_SHRUNK_PER_CODE;
                 // A `dull` run had too few hits or messages, so removing faults from it would show nothing.
                 // Each repetition of a hung run would take the whole timeout.
                 let is_futile = breach.code == "dull" || breach.what.starts_with(worker::HUNG);
-                let faults = if enough || is_futile { None } else { shrink_faults(worker, &outcome, &breach.code)? };
-                Some(Failure { seed, breach, faults })
+                let faults = if enough || is_futile {
+                    None
+                } else {
+                    shrink_faults(worker, &outcome, &breach.code)?
+                };
+                Some(Failure {
+                    seed,
+                    breach,
+                    faults,
+                })
             }
         };
         let mut run = self.lock();
@@ -252,13 +303,20 @@ impl Shared<'_> {
 
 /// Appends a failure to the `failures` file. Unlike the state, that file is kept when the executable changes.
 fn log_failure(dir: &Path, text: &str) -> io::Result<()> {
-    let mut file = fs::OpenOptions::new().create(true).append(true).open(dir.join("failures"))?;
+    let mut file = fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(dir.join("failures"))?;
     writeln!(file, "{text}")
 }
 
 /// Shrinks the faults of a failing seed to a small set that still causes a breach with `code`. Returns `None` if the
 /// breach does not recur when only the faults that were injected are enabled.
-fn shrink_faults(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<Vec<Occurred>>> {
+fn shrink_faults(
+    worker: &mut Worker,
+    outcome: &Outcome,
+    code: &str,
+) -> io::Result<Option<Vec<Occurred>>> {
     let seed = outcome.seed;
     let numbers: Vec<u32> = match &outcome.faults[..] {
         // The run reported no injected faults (it may have panicked), so start from all planned ones.
@@ -273,7 +331,11 @@ fn shrink_faults(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Resu
             false
         }
     };
-    let found = if fails(&numbers) { Some(shrink::shrink(numbers, MAX_SHRINK_RUNS, fails)) } else { None };
+    let found = if fails(&numbers) {
+        Some(shrink::shrink(numbers, MAX_SHRINK_RUNS, fails))
+    } else {
+        None
+    };
     if let Some(error) = error {
         return Err(error);
     }
@@ -281,10 +343,27 @@ fn shrink_faults(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Resu
     // Run once more to learn when the remaining faults are injected.
     let times = worker.run(seed, Some(&found))?.faults;
     // A run that panics reports no times, so fall back to the planned ones.
-    let planned = faults_of(seed).into_iter().filter(|fault| found.contains(&fault.number)).map(|fault| {
-        let reported = times.iter().find(|reported| reported.number == fault.number).cloned();
-        let Fault { number, at_us, kind, host, .. } = fault;
-        reported.unwrap_or_else(|| Occurred { number, at_us, kind, host: host_name(host) })
-    });
+    let planned = faults_of(seed)
+        .into_iter()
+        .filter(|fault| found.contains(&fault.number))
+        .map(|fault| {
+            let reported = times
+                .iter()
+                .find(|reported| reported.number == fault.number)
+                .cloned();
+            let Fault {
+                number,
+                at_us,
+                kind,
+                host,
+                ..
+            } = fault;
+            reported.unwrap_or_else(|| Occurred {
+                number,
+                at_us,
+                kind,
+                host: host_name(host),
+            })
+        });
     Ok(Some(planned.collect()))
 }

@@ -29,8 +29,25 @@ pub(crate) struct Outcome {
 
 impl Outcome {
     pub(crate) fn of(seed: u64, verdict: Verdict, cpu_us: u64) -> Outcome {
-        let Verdict { digest, totals, breaches, hits, coverage, faults, .. } = verdict;
-        Outcome { seed, digest, totals, hits, cells: coverage.cells, faults, breaches, cpu_us }
+        let Verdict {
+            digest,
+            totals,
+            breaches,
+            hits,
+            coverage,
+            faults,
+            ..
+        } = verdict;
+        Outcome {
+            seed,
+            digest,
+            totals,
+            hits,
+            cells: coverage.cells,
+            faults,
+            breaches,
+            cpu_us,
+        }
     }
 
     /// Returns the outcome for a seed whose worker exited without reporting a valid result.
@@ -58,20 +75,37 @@ impl Outcome {
             _ => (HITS, MESSAGES),
         };
         if self.breaches.is_empty() && (hits < least_hits || self.totals.sent < messages) {
-            let what = format!("{hits} faults hit work in flight, {} messages were sent", self.totals.sent);
+            let what = format!(
+                "{hits} faults hit work in flight, {} messages were sent",
+                self.totals.sent
+            );
             self.breaches.push(Breach::new("dull", what));
         }
     }
 
     pub(crate) fn write(&self) -> String {
-        let mut text = format!("seed {}\ndigest {}\ncpu {}\n", self.seed, self.digest, self.cpu_us);
+        let mut text = format!(
+            "seed {}\ndigest {}\ncpu {}\n",
+            self.seed, self.digest, self.cpu_us
+        );
         write_totals(&mut text, &self.totals);
         write_counts(&mut text, &self.hits, &self.cells);
-        for Occurred { number, at_us, kind, host } in &self.faults {
+        for Occurred {
+            number,
+            at_us,
+            kind,
+            host,
+        } in &self.faults
+        {
             let _written = writeln!(text, "fault {number} {at_us} {} {host}", kind.name());
         }
         for breach in &self.breaches {
-            let _written = writeln!(text, "breach {} {}", breach.code, breach.what.replace('\n', "⏎"));
+            let _written = writeln!(
+                text,
+                "breach {} {}",
+                breach.code,
+                breach.what.replace('\n', "⏎")
+            );
         }
         text.push_str("end\n");
         text
@@ -93,7 +127,9 @@ impl Outcome {
                 "fault" => outcome.faults.push(read_fault(rest)?),
                 "breach" => {
                     let (code, what) = rest.split_once(' ')?;
-                    outcome.breaches.push(Breach::new(code, what.replace('⏎', "\n")));
+                    outcome
+                        .breaches
+                        .push(Breach::new(code, what.replace('⏎', "\n")));
                 }
                 _ => return None,
             }
@@ -159,7 +195,12 @@ mod tests {
         outcome.totals.sent = 9;
         outcome.hits[3] = 4;
         outcome.cells[Kind::COUNT][CELLS - 1] = 12;
-        outcome.faults.push(Occurred { number: 1_003, at_us: 1, kind: Kind::FlipBody, host: "n1".into() });
+        outcome.faults.push(Occurred {
+            number: 1_003,
+            at_us: 1,
+            kind: Kind::FlipBody,
+            host: "n1".into(),
+        });
         let text = outcome.write();
         let text = text.strip_suffix("end\n").expect("the last line");
         assert_eq!(Outcome::read(text), Some(outcome));

@@ -2,7 +2,11 @@
 //! debugging, complements only).
 
 /// Returns the smallest subset of `faults` found for which `fails` returns true. Calls `fails` at most `tries` times.
-pub(crate) fn shrink(faults: Vec<u32>, mut tries: u32, mut fails: impl FnMut(&[u32]) -> bool) -> Vec<u32> {
+pub(crate) fn shrink(
+    faults: Vec<u32>,
+    mut tries: u32,
+    mut fails: impl FnMut(&[u32]) -> bool,
+) -> Vec<u32> {
     let mut kept = faults;
     let mut parts = 2;
     while !kept.is_empty() && tries > 0 {

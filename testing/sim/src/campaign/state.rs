@@ -31,7 +31,11 @@ impl Failure {
             numbers.sort_unstable();
             format!(" --faults {}", super::worker::list(&numbers))
         });
-        format!("cargo xtask sim --seed {}{}", self.seed, numbers.unwrap_or_default())
+        format!(
+            "cargo xtask sim --seed {}{}",
+            self.seed,
+            numbers.unwrap_or_default()
+        )
     }
 }
 
@@ -66,7 +70,10 @@ impl State {
     }
 
     pub(crate) fn is_done(&self, seed: u64) -> bool {
-        self.done.range(..=seed).next_back().is_some_and(|(_, last)| *last >= seed)
+        self.done
+            .range(..=seed)
+            .next_back()
+            .is_some_and(|(_, last)| *last >= seed)
     }
 
     /// Returns the number of finished seeds.
@@ -92,11 +99,23 @@ impl State {
         let seed = outcome.seed;
         self.totals.add(&outcome.totals);
         self.cpu_us += outcome.cpu_us;
-        self.hits.iter_mut().zip(outcome.hits).for_each(|(sum, hits)| *sum += hits);
-        for (sum, cells) in self.cells.iter_mut().flatten().zip(outcome.cells.iter().flatten()) {
+        self.hits
+            .iter_mut()
+            .zip(outcome.hits)
+            .for_each(|(sum, hits)| *sum += hits);
+        for (sum, cells) in self
+            .cells
+            .iter_mut()
+            .flatten()
+            .zip(outcome.cells.iter().flatten())
+        {
             *sum += cells;
         }
-        let before = self.done.range(..seed).next_back().map(|(first, last)| (*first, *last));
+        let before = self
+            .done
+            .range(..seed)
+            .next_back()
+            .map(|(first, last)| (*first, *last));
         let first = match before {
             Some((first, last)) if last + 1 == seed => first,
             _ => seed,
@@ -106,17 +125,31 @@ impl State {
     }
 
     fn write(&self) -> String {
-        let mut text = format!("{HEAD}\nprogram {:016x}\ncommit {}\ncpu {}\n", self.program, self.commit, self.cpu_us);
+        let mut text = format!(
+            "{HEAD}\nprogram {:016x}\ncommit {}\ncpu {}\n",
+            self.program, self.commit, self.cpu_us
+        );
         outcome::write_totals(&mut text, &self.totals);
         outcome::write_counts(&mut text, &self.hits, &self.cells);
         for (first, last) in &self.done {
             let _written = writeln!(text, "done {first} {last}");
         }
-        for Failure { seed, breach, faults } in &self.failures {
+        for Failure {
+            seed,
+            breach,
+            faults,
+        } in &self.failures
+        {
             let shrunk = if faults.is_some() { "shrunk" } else { "whole" };
             let what = breach.what.replace('\n', "⏎");
             let _written = writeln!(text, "failed {seed} {shrunk} {} {what}", breach.code);
-            for Occurred { number, at_us, kind, host } in faults.iter().flatten() {
+            for Occurred {
+                number,
+                at_us,
+                kind,
+                host,
+            } in faults.iter().flatten()
+            {
                 let _written = writeln!(text, "fault {number} {at_us} {} {host}", kind.name());
             }
         }
@@ -147,7 +180,11 @@ impl State {
                     let [seed, shrunk, code, what] = words.try_into().ok()?;
                     let breach = Breach::new(code, what.replace('⏎', "\n"));
                     let faults = (shrunk == "shrunk").then(Vec::new);
-                    state.failures.push(Failure { seed: seed.parse().ok()?, breach, faults });
+                    state.failures.push(Failure {
+                        seed: seed.parse().ok()?,
+                        breach,
+                        faults,
+                    });
                 }
                 "fault" => {
                     let faults = state.failures.last_mut()?.faults.as_mut()?;
@@ -205,7 +242,10 @@ mod tests {
         assert_eq!(state.done, BTreeMap::from([(1, 2), (5, 7), (9, 9)]));
         assert_eq!((state.seeds(), state.ranges().as_str()), (6, "1–2, 5–7, 9"));
         assert!(!state.is_done(3) && !state.is_done(8) && !state.is_done(10));
-        assert_eq!((state.totals.events, state.hits[1], state.cells[0][5]), (60, 12, 18));
+        assert_eq!(
+            (state.totals.events, state.hits[1], state.cells[0][5]),
+            (60, 12, 18)
+        );
     }
 
     #[test]
@@ -214,13 +254,33 @@ mod tests {
         let mut state = State::new(77, "abc, changed");
         state.add(&outcome(4));
         let host = "n0".to_owned();
-        let fault = Occurred { number: 3, at_us: 9, kind: Kind::Kill, host };
+        let fault = Occurred {
+            number: 3,
+            at_us: 9,
+            kind: Kind::Kill,
+            host,
+        };
         let breach = Breach::new("I1", "I1 lost: x\n  sent a:1".into());
-        state.failures.push(Failure { seed: 4, breach: breach.clone(), faults: Some(vec![fault]) });
-        state.failures.push(Failure { seed: 5, breach: breach.clone(), faults: Some(vec![]) });
-        state.failures.push(Failure { seed: 6, breach, faults: None });
+        state.failures.push(Failure {
+            seed: 4,
+            breach: breach.clone(),
+            faults: Some(vec![fault]),
+        });
+        state.failures.push(Failure {
+            seed: 5,
+            breach: breach.clone(),
+            faults: Some(vec![]),
+        });
+        state.failures.push(Failure {
+            seed: 6,
+            breach,
+            faults: None,
+        });
         state.save(&path).expect("a temporary file");
-        assert_eq!(State::load(&path).expect("it is there"), Some(state.clone()));
+        assert_eq!(
+            State::load(&path).expect("it is there"),
+            Some(state.clone())
+        );
         let replays: Vec<String> = state.failures.iter().map(Failure::replay).collect();
         assert_eq!(replays[0], "cargo xtask sim --seed 4 --faults 3");
         assert_eq!(replays[1], "cargo xtask sim --seed 5 --faults -");

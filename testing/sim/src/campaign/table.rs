@@ -18,13 +18,24 @@ fn cell(state: State, event: Event) -> usize {
 
 /// Returns the (state, event) pairs that are valid entry transitions.
 fn pairs() -> Vec<(State, Event)> {
-    let all = State::ALL.into_iter().flat_map(|state| Event::VARIANTS.iter().copied().map(move |event| (state, event)));
-    all.filter(|(state, event)| transition(*state, *event).is_ok()).collect()
+    let all = State::ALL.into_iter().flat_map(|state| {
+        Event::VARIANTS
+            .iter()
+            .copied()
+            .map(move |event| (state, event))
+    });
+    all.filter(|(state, event)| transition(*state, *event).is_ok())
+        .collect()
 }
 
 /// Returns one sentence per coverage gap: a kind of fault with too few hits or with no transition, or a transition that
 /// never occurred. A campaign of fewer than [`SEEDS`] seeds has no gaps.
-pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, first_seed: u64) -> Vec<String> {
+pub(crate) fn gaps(
+    seeds: u64,
+    hits: &[u64; Kind::COUNT],
+    cells: &Cells,
+    first_seed: u64,
+) -> Vec<String> {
     let is_required = |(_, event): &(State, Event)| match first_seed {
         // Topic and cluster worlds have too few messages in queues to reach every transition.
         crate::TOPIC_SEEDS.. => false,
@@ -36,23 +47,36 @@ pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, first_s
     if seeds < SEEDS {
         return gaps;
     }
-    let is_drawn = |kind: &Kind| first_seed <= crate::CLUSTER_SEEDS || crate::plan::cluster::weight(*kind) > 0;
+    let is_drawn =
+        |kind: &Kind| first_seed <= crate::CLUSTER_SEEDS || crate::plan::cluster::weight(*kind) > 0;
     for kind in Kind::ALL.into_iter().filter(is_drawn) {
         let hits = hits[kind as usize];
         if hits < HITS {
-            gaps.push(format!("blind: {} hit work in flight {hits} times, {HITS} are wanted", kind.name()));
+            gaps.push(format!(
+                "blind: {} hit work in flight {hits} times, {HITS} are wanted",
+                kind.name()
+            ));
         }
         if cells[kind as usize].iter().all(|count| *count == 0) {
-            gaps.push(format!("blind: no entry changed its state during {}", kind.name()));
+            gaps.push(format!(
+                "blind: no entry changed its state during {}",
+                kind.name()
+            ));
         }
     }
     for (state, event) in pairs().into_iter().filter(is_required) {
         let count: u64 = cells.iter().map(|cells| cells[cell(state, event)]).sum();
         // Abandoning a peer may duplicate messages and discarding loses them, so only scripted tests do that.
         // Only OpenWire consumers retain deliveries, and simulated clients speak AMQP.
-        if count == 0 && !matches!(event, Event::ReclaimInDoubt | Event::Discard | Event::Retain | Event::DecideRetain)
+        if count == 0
+            && !matches!(
+                event,
+                Event::ReclaimInDoubt | Event::Discard | Event::Retain | Event::DecideRetain
+            )
         {
-            gaps.push(format!("blind: no entry in state {state:?} ever took {event:?}"));
+            gaps.push(format!(
+                "blind: no entry in state {state:?} ever took {event:?}"
+            ));
         }
     }
     gaps
@@ -96,7 +120,11 @@ pub(crate) fn table(hits: &[u64; Kind::COUNT], cells: &Cells) -> String {
 /// The name of a column: a to z, then aa to az.
 fn letter(at: usize) -> String {
     let letter = char::from(b'a' + (at % 26) as u8);
-    if at < 26 { letter.to_string() } else { format!("a{letter}") }
+    if at < 26 {
+        letter.to_string()
+    } else {
+        format!("a{letter}")
+    }
 }
 
 #[cfg(test)]
@@ -110,12 +138,28 @@ mod tests {
         assert_eq!(gaps(SEEDS, &hits, &cells, 1), [""; 0]);
         hits[Kind::Kill as usize] = HITS - 1;
         cells[Kind::Stop as usize] = [0; CELLS];
-        for (state, event) in [(State::Acquired, Event::Postpone), (State::Staged, Event::Abandon)] {
-            cells.iter_mut().for_each(|cells| cells[cell(state, event)] = 0);
+        for (state, event) in [
+            (State::Acquired, Event::Postpone),
+            (State::Staged, Event::Abandon),
+        ] {
+            cells
+                .iter_mut()
+                .for_each(|cells| cells[cell(state, event)] = 0);
         }
-        assert_eq!(gaps(SEEDS - 1, &hits, &cells, 1), [""; 0], "it was too short to say");
-        assert_eq!(gaps(SEEDS, &hits, &cells, crate::NETWORK_SEEDS + 1).len(), 3);
-        assert_eq!(gaps(SEEDS, &hits, &cells, crate::TOPIC_SEEDS + 1).len(), 2, "every kind of fault must still hit");
+        assert_eq!(
+            gaps(SEEDS - 1, &hits, &cells, 1),
+            [""; 0],
+            "it was too short to say"
+        );
+        assert_eq!(
+            gaps(SEEDS, &hits, &cells, crate::NETWORK_SEEDS + 1).len(),
+            3
+        );
+        assert_eq!(
+            gaps(SEEDS, &hits, &cells, crate::TOPIC_SEEDS + 1).len(),
+            2,
+            "every kind of fault must still hit"
+        );
         let gaps = gaps(SEEDS, &hits, &cells, 1);
         assert_eq!(gaps.len(), 4, "{gaps:?}");
         for (gap, word) in gaps.iter().zip(["kill", "stop", "Abandon", "Postpone"]) {
@@ -127,7 +171,10 @@ mod tests {
     fn the_table_has_a_row_for_each_kind() {
         let text = table(&[7; Kind::COUNT], &vec![[12_345; CELLS]; Kind::COUNT + 1]);
         for name in Kind::ALL.into_iter().map(Kind::name).chain(["none"]) {
-            let row = text.lines().find(|line| line.split(' ').next() == Some(name)).expect(name);
+            let row = text
+                .lines()
+                .find(|line| line.split(' ').next() == Some(name))
+                .expect(name);
             assert_eq!(row.matches("12k").count(), pairs().len(), "{row}");
         }
     }

@@ -38,7 +38,9 @@ pub fn work() -> std::io::Result<()> {
     for line in std::io::stdin().lock().lines() {
         let line = line?;
         let Some(settings) = parse_request(&line) else {
-            return Err(std::io::Error::other(format!("a worker does not understand `{line}`")));
+            return Err(std::io::Error::other(format!(
+                "a worker does not understand `{line}`"
+            )));
         };
         let _watched = begin.send(true);
         let before = cpu_us();
@@ -58,12 +60,17 @@ fn hangs(begun: &Receiver<bool>, second: Duration) -> bool {
 }
 
 fn parse_request(line: &str) -> Option<Settings> {
-    let (seed, faults) = line.split_once(' ').map_or((line, None), |(seed, faults)| (seed, Some(faults)));
+    let (seed, faults) = line
+        .split_once(' ')
+        .map_or((line, None), |(seed, faults)| (seed, Some(faults)));
     let faults = match faults {
         None => None,
         Some(text) => Some(numbers(text)?),
     };
-    Some(Settings { faults, ..Settings::new(seed.parse().ok()?) })
+    Some(Settings {
+        faults,
+        ..Settings::new(seed.parse().ok()?)
+    })
 }
 
 /// Parses a list of fault numbers in command-line syntax: `3,17`, or `-` for none.
@@ -78,7 +85,11 @@ pub fn numbers(text: &str) -> Option<Vec<u32>> {
 pub(crate) fn list(numbers: &[u32]) -> String {
     match numbers {
         [] => "-".to_owned(),
-        some => some.iter().map(u32::to_string).collect::<Vec<_>>().join(","),
+        some => some
+            .iter()
+            .map(u32::to_string)
+            .collect::<Vec<_>>()
+            .join(","),
     }
 }
 
@@ -87,7 +98,11 @@ fn cpu_us() -> u64 {
     let reported = std::fs::read_to_string("/proc/self/schedstat").ok();
     let nanos = reported.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
     nanos.map_or_else(
-        || std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64),
+        || {
+            std::time::UNIX_EPOCH
+                .elapsed()
+                .map_or(0, |since| since.as_micros() as u64)
+        },
         |nanos| nanos / 1000,
     )
 }
@@ -129,7 +144,11 @@ impl Worker {
             Some(faults) => format!("{seed} {}\n", list(faults)),
         };
         // If the worker has exited, the write fails and the read below sees the end of its output.
-        let _written = child.stdin.as_mut().expect("it is piped").write_all(line.as_bytes());
+        let _written = child
+            .stdin
+            .as_mut()
+            .expect("it is piped")
+            .write_all(line.as_bytes());
         let mut text = String::new();
         loop {
             let before = text.len();
@@ -145,7 +164,9 @@ impl Worker {
             if &text[before..] == "end\n" {
                 text.truncate(before);
                 let reported = Outcome::read(&text).filter(|outcome| outcome.seed == seed);
-                return Ok(reported.unwrap_or_else(|| Outcome::aborted(seed, format!("the worker said: {text}"))));
+                return Ok(reported.unwrap_or_else(|| {
+                    Outcome::aborted(seed, format!("the worker said: {text}"))
+                }));
             }
         }
     }
@@ -177,9 +198,15 @@ mod tests {
     #[test]
     fn requests_parse_into_settings() {
         assert_eq!(parse_request("12"), Some(Settings::new(12)));
-        let few = Settings { faults: Some(vec![3, 17]), ..Settings::new(12) };
+        let few = Settings {
+            faults: Some(vec![3, 17]),
+            ..Settings::new(12)
+        };
         assert_eq!(parse_request(&format!("12 {}", list(&[3, 17]))), Some(few));
-        let none = Settings { faults: Some(vec![]), ..Settings::new(12) };
+        let none = Settings {
+            faults: Some(vec![]),
+            ..Settings::new(12)
+        };
         assert_eq!(parse_request(&format!("12 {}", list(&[]))), Some(none));
         assert_eq!(parse_request("12 x"), None);
         assert_eq!(parse_request(""), None);

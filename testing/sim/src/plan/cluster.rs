@@ -16,7 +16,12 @@ pub(crate) const FAULTS_US: u64 = 2_000_000;
 pub(crate) fn weight(kind: Kind) -> u64 {
     match kind {
         Kind::Kill | Kind::Stop | Kind::Cut => 4,
-        Kind::PowerLost | Kind::PowerTorn512 | Kind::SlowStart | Kind::Pause | Kind::Delay | Kind::OldAlive => 2,
+        Kind::PowerLost
+        | Kind::PowerTorn512
+        | Kind::SlowStart
+        | Kind::Pause
+        | Kind::Delay
+        | Kind::OldAlive => 2,
         Kind::HoleToBroker | Kind::HoleToClient | Kind::ClockHour | Kind::DiskSlow => 1,
         _ => 0,
     }
@@ -26,22 +31,47 @@ pub(crate) fn weight(kind: Kind) -> u64 {
 pub(super) fn draw(settings: &Settings) -> Plan {
     let mut draw = Draw::new(settings.seed, 2);
     let count = [2, 3, 3, 3, 3, 4][draw.below(6)];
-    let mut hosts: Vec<_> = (0..count).map(|host| setup(settings, host, &mut draw)).collect();
+    let mut hosts: Vec<_> = (0..count)
+        .map(|host| setup(settings, host, &mut draw))
+        .collect();
     if count > 2 && draw.chance(50) {
         hosts[count - 1].joins_at_us = draw.range(300_000, FAULTS_US);
-        hosts[count - 1].node.network.cluster.iter_mut().for_each(|cluster| cluster.seeds = vec![address_of(1)]);
+        hosts[count - 1]
+            .node
+            .network
+            .cluster
+            .iter_mut()
+            .for_each(|cluster| cluster.seeds = vec![address_of(1)]);
     }
-    let mut reserve: Vec<Fault> =
-        (0..draw.range(2, 6) as u32).map(|number| fault(&mut draw, number, count, FAULTS_US, weight)).collect();
-    reserve.retain(|fault| settings.faults.as_ref().is_none_or(|kept| kept.contains(&fault.number)));
+    let mut reserve: Vec<Fault> = (0..draw.range(2, 6) as u32)
+        .map(|number| fault(&mut draw, number, count, FAULTS_US, weight))
+        .collect();
+    reserve.retain(|fault| {
+        settings
+            .faults
+            .as_ref()
+            .is_none_or(|kept| kept.contains(&fault.number))
+    });
     reserve.sort_by_key(|fault| std::cmp::Reverse((fault.at_us, fault.number)));
     let (clients, topics, faults, actions) = Default::default();
-    Plan { hosts, topology: Some(Topology::Cluster), clients, topics, faults, reserve, actions }
+    Plan {
+        hosts,
+        topology: Some(Topology::Cluster),
+        clients,
+        topics,
+        faults,
+        reserve,
+        actions,
+    }
 }
 
 fn setup(settings: &Settings, host: usize, draw: &mut Draw) -> Setup {
     let shards = settings.shards.unwrap_or(1 + u16::from(draw.chance(40)));
-    let mut setup = Setup { queues: vec![QUEUE.into()], delivery_limit: 0, ..Setup::draw(draw, shards) };
+    let mut setup = Setup {
+        queues: vec![QUEUE.into()],
+        delivery_limit: 0,
+        ..Setup::draw(draw, shards)
+    };
     setup.slow_mail = draw.chance(50);
     setup.checkpoint_us *= 10;
     setup.node.network.cluster = Some(cluster_member(host));

@@ -48,17 +48,23 @@ pub fn cluster_member(host: usize) -> Cluster {
 impl Topology {
     pub(crate) fn of(seed: u64) -> Option<Topology> {
         use Topology::{Cluster, Dynamic, Pipeline, Static};
-        let is_linked =
-            (NETWORK_SEEDS + 1..=TOPIC_SEEDS).contains(&seed) || (seed > UNLINKED_SEEDS && seed.is_multiple_of(5));
+        let is_linked = (NETWORK_SEEDS + 1..=TOPIC_SEEDS).contains(&seed)
+            || (seed > UNLINKED_SEEDS && seed.is_multiple_of(5));
         is_linked.then(|| {
-            [Pipeline, Pipeline, Static, Dynamic, Dynamic, Cluster, Cluster, Cluster][Draw::new(seed, 60).below(8)]
+            [
+                Pipeline, Pipeline, Static, Dynamic, Dynamic, Cluster, Cluster, Cluster,
+            ][Draw::new(seed, 60).below(8)]
         })
     }
 
     /// Gives all brokers the same queues, and links them.
     pub(super) fn link(self, seed: u64, hosts: &mut [Setup]) {
         let mut draw = Draw::new(seed, 61);
-        let queues: Vec<String> = hosts[0].queues.iter().map(|name| format!("{SHARED_PREFIX}{name}")).collect();
+        let queues: Vec<String> = hosts[0]
+            .queues
+            .iter()
+            .map(|name| format!("{SHARED_PREFIX}{name}"))
+            .collect();
         let return_delay_ms = [0, 20, 200, 1_000][draw.below(4)];
         for (host, setup) in hosts.iter_mut().enumerate() {
             setup.queues.clone_from(&queues);
@@ -67,18 +73,28 @@ impl Topology {
         }
         let last = hosts.len() - 1;
         if self == Topology::Cluster {
-            hosts[last].joins_at_us = if draw.chance(60) { draw.range(200_000, 3_500_000) } else { 0 };
+            hosts[last].joins_at_us = if draw.chance(60) {
+                draw.range(200_000, 3_500_000)
+            } else {
+                0
+            };
             return;
         }
-        let mut edges: Vec<_> = (0..last).map(|from| (from, from + 1 + draw.below(last - from))).collect();
+        let mut edges: Vec<_> = (0..last)
+            .map(|from| (from, from + 1 + draw.below(last - from)))
+            .collect();
         if self != Topology::Pipeline && !edges.contains(&(0, last)) && draw.chance(50) {
             edges.push((0, last));
         }
         for (from, to) in edges {
-            let (dialer, peer, direction) =
-                if draw.chance(60) { (from, to, BridgeDirection::Push) } else { (to, from, BridgeDirection::Pull) };
+            let (dialer, peer, direction) = if draw.chance(60) {
+                (from, to, BridgeDirection::Push)
+            } else {
+                (to, from, BridgeDirection::Pull)
+            };
             let mut bridge = bridge_to(peer);
-            (bridge.direction, bridge.window) = (direction, [2, 10, 100, bridge.window][draw.below(4)]);
+            (bridge.direction, bridge.window) =
+                (direction, [2, 10, 100, bridge.window][draw.below(4)]);
             if self == Topology::Dynamic {
                 (bridge.mode, bridge.direction) = (BridgeMode::Dynamic, BridgeDirection::Both);
                 bridge.prefer_local = draw.chance(60);
@@ -92,7 +108,11 @@ impl Topology {
         let mut draw = Draw::new(seed, 62);
         // A browser sees only its own broker's part of a queue.
         clients.retain(|client| !matches!(client.role, Role::Browse(_)));
-        let stay_percent = if self == Topology::Pipeline { 0 } else { [0, 20, 60][draw.below(3)] };
+        let stay_percent = if self == Topology::Pipeline {
+            0
+        } else {
+            [0, 20, 60][draw.below(3)]
+        };
         for client in clients {
             match &mut client.role {
                 Role::Consume(consumer) if consumer.takes_ordinary_messages() => {

@@ -30,12 +30,25 @@ fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64)
     if world.topology != Some(Topology::Cluster) || world.press.matching == Matching::None {
         return false;
     }
-    let (mut filter, elapsed_ms) = (LaneFilter::default(), (world.now_us - since_us).div_ceil(1_000));
+    let (mut filter, elapsed_ms) = (
+        LaneFilter::default(),
+        (world.now_us - since_us).div_ceil(1_000),
+    );
     filter.queue = Some(queue.to_owned());
     // There is no reply within the turn if mail between shards is slow.
-    let Some(reply) = world.ask(host, 0, Command::Network(NetworkCommand::LaneList(filter))) else { return true };
-    let Reply::Network(NetworkReply::Lanes { lanes, .. }) = reply else { panic!("not a list of lanes: {reply:?}") };
-    lanes.iter().any(|lane| !lane.outgoing && lane.traffic.last_progress_ms.is_some_and(|ms| ms <= elapsed_ms))
+    let Some(reply) = world.ask(host, 0, Command::Network(NetworkCommand::LaneList(filter))) else {
+        return true;
+    };
+    let Reply::Network(NetworkReply::Lanes { lanes, .. }) = reply else {
+        panic!("not a list of lanes: {reply:?}")
+    };
+    lanes.iter().any(|lane| {
+        !lane.outgoing
+            && lane
+                .traffic
+                .last_progress_ms
+                .is_some_and(|ms| ms <= elapsed_ms)
+    })
 }
 
 impl World {
@@ -45,43 +58,74 @@ impl World {
         let previous = std::mem::take(&mut self.operators.readings);
         // Producers of protocols without credit can overfill a blocking queue, up to an allowance that no world
         // reaches.
-        let overflows = self.people.iter().any(|person| person.protocol != Protocol::Amqp);
+        let overflows = self
+            .people
+            .iter()
+            .any(|person| person.protocol != Protocol::Amqp);
         for (host, name) in self.operators.limited.clone() {
             // A graceful shutdown stores waiting pre-settled messages regardless of the limit.
-            if self.hosts[host].process.as_ref().is_none_or(|process| process.stopping.is_some()) {
+            if self.hosts[host]
+                .process
+                .as_ref()
+                .is_none_or(|process| process.stopping.is_some())
+            {
                 continue;
             }
             let key = (host, self.hosts[host].starts, name.clone());
-            let Some(queue) = self.queue(host, &name) else { continue };
-            let (limits, count) = (queue.settings.limits, queue.counters.depth + queue.counters.staged);
-            let before = previous.get(&key).filter(|reading| reading.limits == limits);
+            let Some(queue) = self.queue(host, &name) else {
+                continue;
+            };
+            let (limits, count) = (
+                queue.settings.limits,
+                queue.counters.depth + queue.counters.staged,
+            );
+            let before = previous
+                .get(&key)
+                .filter(|reading| reading.limits == limits);
             let first_count = before.map_or(count, |reading| reading.first_count);
-            let is_bounded = limits.on_full == OnFull::Reject || limits.on_full == OnFull::Block && !overflows;
+            let is_bounded =
+                limits.on_full == OnFull::Reject || limits.on_full == OnFull::Block && !overflows;
             if let (Some(before), Some(max)) = (before, limits.max_messages)
                 && is_bounded
                 && count > before.count.max(2 * max)
             {
                 let capacity = queue.counters.acquired
                     + queue.counters.removing
-                    + self.people.iter().map(|person| person.role.capacity(&name)).sum::<u64>();
-                if count > first_count.max(2 * max) + capacity || !may_have_borrowed(self, host, &name, before.at_us) {
-                    let text =
-                        format!("queue {name} grew to {count} messages under {limits:?}; consumers take {capacity}");
+                    + self
+                        .people
+                        .iter()
+                        .map(|person| person.role.capacity(&name))
+                        .sum::<u64>();
+                if count > first_count.max(2 * max) + capacity
+                    || !may_have_borrowed(self, host, &name, before.at_us)
+                {
+                    let text = format!(
+                        "queue {name} grew to {count} messages under {limits:?}; consumers take {capacity}"
+                    );
                     self.breaches.push(Breach::new("audit", text));
                 }
             }
-            self.operators.readings.insert(key, Reading { limits, count, first_count, at_us: self.now_us });
+            self.operators.readings.insert(
+                key,
+                Reading {
+                    limits,
+                    count,
+                    first_count,
+                    at_us: self.now_us,
+                },
+            );
         }
     }
 
     /// Returns whether the check of idle tables must wait for a timer of a lane.
     pub(super) fn awaits_lane_timers(&self) -> bool {
         let has_timer = |host: &Host| {
-            let shards = host
-                .process
-                .iter()
-                .flat_map(|process| (0..host.setup.shards).map(|shard| process.node.shard(ShardId(shard))));
-            shards.flat_map(|shard| shard.table_sizes()).any(|(name, size)| name == "lane agenda" && size > 0)
+            let shards = host.process.iter().flat_map(|process| {
+                (0..host.setup.shards).map(|shard| process.node.shard(ShardId(shard)))
+            });
+            shards
+                .flat_map(|shard| shard.table_sizes())
+                .any(|(name, size)| name == "lane agenda" && size > 0)
         };
         self.now_us < self.phase_since + LANE_TIMERS_US && self.hosts.iter().any(has_timer)
     }
@@ -94,8 +138,10 @@ impl World {
             let mut tables = process.node.shard(ShardId(shard)).table_sizes();
             tables.retain(|(_, size)| *size > 0);
             if !tables.is_empty() {
-                self.breaches
-                    .push(Breach::new("audit", format!("idle shard {shard} of {} keeps {tables:?}", host.name)));
+                self.breaches.push(Breach::new(
+                    "audit",
+                    format!("idle shard {shard} of {} keeps {tables:?}", host.name),
+                ));
             }
         }
     }

@@ -70,23 +70,42 @@ impl Director {
         let (draw, has_operators) = (Draw::new(settings.seed, 90), settings.operators);
         let (since_us, operator, partition, replacement) = Default::default();
         let rule = Rule::ALL[(settings.seed % Rule::ALL.len() as u64) as usize];
-        Director { stage: Stage::Forming, rule, since_us, draw, has_operators, operator, partition, replacement }
+        Director {
+            stage: Stage::Forming,
+            rule,
+            since_us,
+            draw,
+            has_operators,
+            operator,
+            partition,
+            replacement,
+        }
     }
 
     /// Takes the next step of the world's director. Returns false if it has none, or that is done.
     pub(super) fn step(world: &mut World) -> bool {
-        let Some(mut director) = world.director.take_if(|director| director.stage != Stage::Done) else { return false };
+        let Some(mut director) = world
+            .director
+            .take_if(|director| director.stage != Stage::Done)
+        else {
+            return false;
+        };
         director.operator.read_replies(world);
-        director.replacement.take_if(|replacement| replacement.advance(world));
-        if let Some(Partition { links, .. }) = director.partition.take_if(|one| one.until_us <= world.now_us) {
+        director
+            .replacement
+            .take_if(|replacement| replacement.advance(world));
+        if let Some(Partition { links, .. }) = director
+            .partition
+            .take_if(|one| one.until_us <= world.now_us)
+        {
             set_links(world, &links, false);
         }
         if let Some(stage) = director.advance(world) {
             world.note(|_| format!("the cluster enters the stage {stage:?}"));
             (director.stage, director.since_us) = (stage, world.now_us);
         }
-        world.books.cluster.is_sending =
-            matches!(director.stage, Stage::Faults | Stage::Calm(_)) || director.partition.is_some();
+        world.books.cluster.is_sending = matches!(director.stage, Stage::Faults | Stage::Calm(_))
+            || director.partition.is_some();
         world.director = Some(director);
         true
     }
@@ -108,16 +127,22 @@ impl Director {
                 // A world has either the topic or the ordinary queue.
                 let has_topic = !world.books.topics.listeners.is_empty();
                 roles.retain(|role| {
-                    matches!(role, Role::Publish(_)) == has_topic && (has_topic || self.draw.chance(60))
+                    matches!(role, Role::Publish(_)) == has_topic
+                        && (has_topic || self.draw.chance(60))
                 });
                 roles.extend(self.rule.visitors(&mut self.draw));
                 self.add_clients(world, roles);
                 world.faults = std::mem::take(&mut world.reserve);
-                world.faults.iter_mut().for_each(|fault| fault.at_us += world.now_us);
+                world
+                    .faults
+                    .iter_mut()
+                    .for_each(|fault| fault.at_us += world.now_us);
                 world.arm_fault();
                 Some(Stage::Faults)
             }
-            Stage::Faults if elapsed_us >= FAULTS_US && world.faults.is_empty() => Some(Stage::Healing),
+            Stage::Faults if elapsed_us >= FAULTS_US && world.faults.is_empty() => {
+                Some(Stage::Healing)
+            }
             Stage::Faults if self.has_operators => {
                 self.disturb(world);
                 None
@@ -129,7 +154,10 @@ impl Director {
                     if elapsed_us < PROGRESS_US {
                         return None;
                     }
-                    let what = format!("the visitors of {:?} make no progress without faults", self.rule);
+                    let what = format!(
+                        "the visitors of {:?} make no progress without faults",
+                        self.rule
+                    );
                     world.breaches.push(Breach::new("liveness", what));
                 }
                 oracle.end_calm(world.now_us);
@@ -156,7 +184,9 @@ impl Director {
             if let Role::Subscribe(subscriber) = &role {
                 world.books.topics.listeners[subscriber.index].protocol = protocol;
             }
-            world.join(0, role, world.now_us + self.draw.range(1, 20_000)).protocol = protocol;
+            world
+                .join(0, role, world.now_us + self.draw.range(1, 20_000))
+                .protocol = protocol;
         }
     }
 
@@ -166,7 +196,9 @@ impl Director {
             self.operator.change(world, draw);
         }
         if draw.chance(10) {
-            disconnect(world, |person| matches!(person.role, Role::Subscribe(_) | Role::Publish(_)) && draw.chance(50));
+            disconnect(world, |person| {
+                matches!(person.role, Role::Subscribe(_) | Role::Publish(_)) && draw.chance(50)
+            });
         }
         if self.replacement.is_none() && draw.chance(2) {
             self.replacement = Some(Replacement::new(draw.below(count)));
@@ -186,19 +218,29 @@ impl Director {
     /// Breaks so many links of one node.
     fn separate(&mut self, world: &mut World, links: usize, us: u64) {
         let (host, count) = (self.draw.below(world.hosts.len()), world.hosts.len());
-        let links: Vec<_> = (1..=links).map(|distance| (host, (host + distance) % count)).collect();
+        let links: Vec<_> = (1..=links)
+            .map(|distance| (host, (host + distance) % count))
+            .collect();
         set_links(world, &links, true);
-        self.partition = Some(Partition { links, until_us: world.now_us + us });
+        self.partition = Some(Partition {
+            links,
+            until_us: world.now_us + us,
+        });
     }
 
     fn is_healed(&self, world: &mut World) -> bool {
-        let has_faults = world.active_faults.iter().any(|fault| !fault.over) || !world.stream_faults.is_empty();
+        let has_faults =
+            world.active_faults.iter().any(|fault| !fault.over) || !world.stream_faults.is_empty();
         !has_faults && self.partition.is_none() && self.replacement.is_none() && is_meshed(world)
     }
 
     /// Returns the least duration of the calm period.
     fn calm_us(&self) -> u64 {
-        if matches!(self.rule, Rule::Busy | Rule::Brief) { CALM_US } else { STEP_US }
+        if matches!(self.rule, Rule::Busy | Rule::Brief) {
+            CALM_US
+        } else {
+            STEP_US
+        }
     }
 
     fn begin_calm(&mut self, world: &mut World) -> Stage {
@@ -214,7 +256,11 @@ impl Director {
 
     /// Adds the client that empties the rule's queue.
     pub(super) fn add_final_visitor(world: &mut World) {
-        if let Some(role) = world.director.as_mut().map(|one| one.rule.final_visitor(&mut one.draw)) {
+        if let Some(role) = world
+            .director
+            .as_mut()
+            .map(|one| one.rule.final_visitor(&mut one.draw))
+        {
             world.join(0, role, world.now_us + 1_000);
         }
     }
@@ -222,7 +268,10 @@ impl Director {
     /// Returns whether the load balancer gives a node a client. Publishers also try nodes that are not ready, which
     /// must not confirm what they cannot route.
     pub(super) fn admits(world: &mut World, host: usize, client: usize) -> bool {
-        let replacement = world.director.as_ref().and_then(|director| director.replacement.as_ref());
+        let replacement = world
+            .director
+            .as_ref()
+            .and_then(|director| director.replacement.as_ref());
         !replacement.is_some_and(|replacement| replacement.excludes(host))
             && (matches!(world.people[client].role, Role::Publish(_)) || is_ready(world, host))
     }
@@ -230,26 +279,50 @@ impl Director {
 
 /// Turns a finding of the cluster oracle, which begins with its kind, into a breach.
 pub(super) fn breach(what: String) -> Breach {
-    Breach { code: what.split(':').next().unwrap_or_default().into(), what }
+    Breach {
+        code: what.split(':').next().unwrap_or_default().into(),
+        what,
+    }
 }
 
 /// Notes what a visitor has just observed.
 pub(super) fn note_trace(world: &mut World, client: usize) {
-    for (connection, verb, number) in world.books.cluster.trace.as_mut().map(std::mem::take).unwrap_or_default() {
+    for (connection, verb, number) in world
+        .books
+        .cluster
+        .trace
+        .as_mut()
+        .map(std::mem::take)
+        .unwrap_or_default()
+    {
         let host = host_name(world.people[client].host);
-        world.note(|_| format!("client {client}, connection {connection} to {host}, has {verb} message {number}"));
+        world.note(|_| {
+            format!(
+                "client {client}, connection {connection} to {host}, has {verb} message {number}"
+            )
+        });
     }
 }
 
 fn set_links(world: &mut World, links: &[(usize, usize)], are_broken: bool) {
-    world.note(|_| format!("the links {links:?} are {}", if are_broken { "broken" } else { "repaired" }));
+    world.note(|_| {
+        format!(
+            "the links {links:?} are {}",
+            if are_broken { "broken" } else { "repaired" }
+        )
+    });
     world.record_fault("partition", links[0].0, are_broken);
-    links.iter().for_each(|&(a, b)| world.set_partition(a, b, are_broken));
+    links
+        .iter()
+        .for_each(|&(a, b)| world.set_partition(a, b, are_broken));
 }
 
 fn disconnect(world: &mut World, mut selects: impl FnMut(&Person) -> bool) {
     for client in 0..world.people.len() {
-        if let Some(stream) = world.people[client].stream.filter(|_| selects(&world.people[client])) {
+        if let Some(stream) = world.people[client]
+            .stream
+            .filter(|_| selects(&world.people[client]))
+        {
             world.hang_up(client, stream);
             world.schedule_client(client);
         }
@@ -289,25 +362,43 @@ impl Request {
         let (id, shards) = (world.asked, world.hosts[host].setup.shards);
         world.note(|world| format!("operator asks {} {id}: {command:?}", world.hosts[host].name));
         if let Some(process) = &mut world.hosts[host].process {
-            process.commands.push((ShardId(id as u16 % shards), id, command));
+            process
+                .commands
+                .push((ShardId(id as u16 % shards), id, command));
         }
         world.want_turn(host, 1);
-        Request { id, host, starts: world.hosts[host].starts }
+        Request {
+            id,
+            host,
+            starts: world.hosts[host].starts,
+        }
     }
 
     /// The result is `None` if the process has ended without a reply.
     fn poll(&self, world: &mut World) -> Poll<Option<Reply>> {
         let reply = take_reply(world, self.id);
-        if reply.is_none() && world.hosts[self.host].is_up() && world.hosts[self.host].starts == self.starts {
+        if reply.is_none()
+            && world.hosts[self.host].is_up()
+            && world.hosts[self.host].starts == self.starts
+        {
             return Poll::Pending;
         }
-        world.note(|_| format!("operator hears of {}: {:.300}", self.id, format!("{reply:?}")));
+        world.note(|_| {
+            format!(
+                "operator hears of {}: {:.300}",
+                self.id,
+                format!("{reply:?}")
+            )
+        });
         Poll::Ready(reply)
     }
 }
 
 fn is_ready(world: &mut World, host: usize) -> bool {
-    matches!(query(world, host, Command::Network(NetworkCommand::CheckReady)), Some(Reply::Network(_)))
+    matches!(
+        query(world, host, Command::Network(NetworkCommand::CheckReady)),
+        Some(Reply::Network(_))
+    )
 }
 
 fn status(world: &mut World, host: usize) -> Option<Box<ClusterReport>> {
@@ -319,10 +410,21 @@ fn status(world: &mut World, host: usize) -> Option<Box<ClusterReport>> {
 
 /// Returns whether all nodes whose time to join has come are ready and connected to each other.
 fn is_meshed(world: &mut World) -> bool {
-    let count = world.hosts.iter().filter(|host| host.setup.joins_at_us <= world.now_us).count();
+    let count = world
+        .hosts
+        .iter()
+        .filter(|host| host.setup.joins_at_us <= world.now_us)
+        .count();
     (0..count).all(|host| {
-        let peers = status(world, host).map(|report| report.peers).unwrap_or_default();
-        let direct = peers.iter().filter(|peer| peer.stall.as_ref().is_none_or(|stall| stall.code != "relayed"));
-        direct.filter(|peer| peer.state == LinkState::Up).count() + 1 == count && is_ready(world, host)
+        let peers = status(world, host)
+            .map(|report| report.peers)
+            .unwrap_or_default();
+        let direct = peers.iter().filter(|peer| {
+            peer.stall
+                .as_ref()
+                .is_none_or(|stall| stall.code != "relayed")
+        });
+        direct.filter(|peer| peer.state == LinkState::Up).count() + 1 == count
+            && is_ready(world, host)
     })
 }

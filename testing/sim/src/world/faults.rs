@@ -82,24 +82,46 @@ impl World {
 
     pub(super) fn record_fault(&mut self, name: &str, host: usize, start: bool) {
         let target = &self.hosts[host].name;
-        self.books.put(self.book, &Event::Fault { kind: name, target, start });
-        let kind = Kind::ALL.into_iter().find(|kind| name.split('#').next() == Some(kind.name()));
+        self.books.put(
+            self.book,
+            &Event::Fault {
+                kind: name,
+                target,
+                start,
+            },
+        );
+        let kind = Kind::ALL
+            .into_iter()
+            .find(|kind| name.split('#').next() == Some(kind.name()));
         if let Some(kind) = kind {
             self.coverage.change(kind, start);
         }
     }
 
     pub(super) fn next_fault(&mut self) {
-        let Some(fault) = self.faults.last().copied() else { return };
+        let Some(fault) = self.faults.last().copied() else {
+            return;
+        };
         // Waiting for a transfer is costly in a cluster world, which has few.
         let aims = self.topology.is_some() && (self.director.is_none() || fault.number == 0);
-        let aimed = if aims { self.aim.poll(fault, &self.hosts) } else { Some(fault) };
-        let Some(fault) = aimed else { return self.at(self.now_us + AIM_EVERY_US, Due::Fault) };
+        let aimed = if aims {
+            self.aim.poll(fault, &self.hosts)
+        } else {
+            Some(fault)
+        };
+        let Some(fault) = aimed else {
+            return self.at(self.now_us + AIM_EVERY_US, Due::Fault);
+        };
         let ready = self.hosts[fault.host].is_running() && self.in_flight(fault.host) > 0;
         let done = ready && self.inject(fault);
         if done {
             let host = self.hosts[fault.host].name.clone();
-            self.injected.push(Occurred { number: fault.number, at_us: self.now_us, kind: fault.kind, host });
+            self.injected.push(Occurred {
+                number: fault.number,
+                at_us: self.now_us,
+                kind: fault.kind,
+                host,
+            });
         }
         if done
             || self.postponements >= MAX_POSTPONEMENTS
@@ -130,7 +152,8 @@ impl World {
         let keep = self.reserve.len().saturating_sub(EXTRA_FAULTS);
         let mut more = self.reserve.split_off(keep);
         let first = more.last().map_or(0, |fault| fault.at_us);
-        more.iter_mut().for_each(|fault| fault.at_us = self.now_us + 1_000 + fault.at_us - first);
+        more.iter_mut()
+            .for_each(|fault| fault.at_us = self.now_us + 1_000 + fault.at_us - first);
         self.faults = more;
         self.arm_fault();
         for client in 0..self.people.len() {
@@ -157,7 +180,10 @@ impl World {
             over: false,
             counted: false,
         });
-        self.at(self.now_us + us, Due::EndFault(self.active_faults.len() - 1));
+        self.at(
+            self.now_us + us,
+            Due::EndFault(self.active_faults.len() - 1),
+        );
     }
 
     /// Counts an instantaneous fault as a hit. It stays active for 60 ms, so that its consequences are attributed to
@@ -180,8 +206,12 @@ impl World {
                 && !one.left
                 && !one.closing
         };
-        let busy =
-            |stream: &usize| self.net.get(*stream).client().is_some_and(|client| self.people[client].in_flight() > 0);
+        let busy = |stream: &usize| {
+            self.net
+                .get(*stream)
+                .client()
+                .is_some_and(|client| self.people[client].in_flight() > 0)
+        };
         let all: Vec<usize> = (0..self.net.count()).filter(open).collect();
         let some: Vec<usize> = all.iter().copied().filter(busy).collect();
         if some.is_empty() { all } else { some }
@@ -189,7 +219,9 @@ impl World {
 
     /// Injects a fault. Returns false if it has nothing to hit at the moment.
     fn inject(&mut self, fault: Fault) -> bool {
-        let Fault { kind, host, seed, .. } = fault;
+        let Fault {
+            kind, host, seed, ..
+        } = fault;
         let mut draw = Draw::new(seed, 1);
         match kind {
             Kind::Delay
@@ -200,15 +232,36 @@ impl World {
             | Kind::HoleToBroker
             | Kind::HoleToClient
             | Kind::OldAlive => self.inject_network_fault(fault, &mut draw),
-            Kind::ClockSecond => self.step_clock(fault, if draw.chance(50) { 1_000 } else { -1_000 }),
-            Kind::ClockHour => self.step_clock(fault, if draw.chance(50) { 3_600_000 } else { -3_600_000 }),
-            Kind::ClockDecade => {
-                self.step_clock(fault, if draw.chance(50) { 315_576_000_000 } else { -315_576_000_000 })
+            Kind::ClockSecond => {
+                self.step_clock(fault, if draw.chance(50) { 1_000 } else { -1_000 })
             }
+            Kind::ClockHour => self.step_clock(
+                fault,
+                if draw.chance(50) {
+                    3_600_000
+                } else {
+                    -3_600_000
+                },
+            ),
+            Kind::ClockDecade => self.step_clock(
+                fault,
+                if draw.chance(50) {
+                    315_576_000_000
+                } else {
+                    -315_576_000_000
+                },
+            ),
             Kind::ClockSkew => {
                 self.hit(kind);
                 let by_ms = draw.range(1, 40) as i64 * if draw.chance(50) { 1 } else { -1 };
-                self.activate(fault, 20_000, Recovery::Skew { by_ms, left: draw.range(5, 25) as u32 });
+                self.activate(
+                    fault,
+                    20_000,
+                    Recovery::Skew {
+                        by_ms,
+                        left: draw.range(5, 25) as u32,
+                    },
+                );
                 true
             }
             Kind::ClockBackAtRestart => {
@@ -228,7 +281,11 @@ impl World {
                 ended
             }
             Kind::Stop => {
-                if self.hosts[host].process.as_ref().is_some_and(|process| process.stopping.is_some()) {
+                if self.hosts[host]
+                    .process
+                    .as_ref()
+                    .is_some_and(|process| process.stopping.is_some())
+                {
                     return false;
                 }
                 self.instant(fault);
@@ -242,7 +299,13 @@ impl World {
                 self.hit(kind);
                 self.hosts[host].sole_consumer = Some(self.people.len());
                 self.add_slow_consumer(host, Draw::new(seed, 3));
-                self.activate(fault, 1, Recovery::Restart { left: draw.range(8, 12) });
+                self.activate(
+                    fault,
+                    1,
+                    Recovery::Restart {
+                        left: draw.range(8, 12),
+                    },
+                );
                 true
             }
             Kind::SlowStart => {
@@ -252,7 +315,11 @@ impl World {
             }
             Kind::Pause => {
                 self.hit(kind);
-                let us = if draw.chance(15) { draw.range(3_000_000, 5_000_000) } else { draw.range(20_000, 900_000) };
+                let us = if draw.chance(15) {
+                    draw.range(3_000_000, 5_000_000)
+                } else {
+                    draw.range(20_000, 900_000)
+                };
                 if let Some(process) = &mut self.hosts[host].process {
                     process.paused = true;
                 }
@@ -272,11 +339,17 @@ impl World {
             }
             Kind::DiskFull => {
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(Some(0)));
-                self.activate(fault, draw.range(150_000, crate::host::MAX_DISK_FULL_US), Recovery::Space);
+                self.activate(
+                    fault,
+                    draw.range(150_000, crate::host::MAX_DISK_FULL_US),
+                    Recovery::Space,
+                );
                 true
             }
             Kind::DiskFullAtStart => {
-                self.end(host, End::Process(CrashMode::Kill), |disk| disk.set_free_bytes(Some(0)));
+                self.end(host, End::Process(CrashMode::Kill), |disk| {
+                    disk.set_free_bytes(Some(0))
+                });
                 self.hit(kind);
                 self.activate(fault, draw.range(100_000, 500_000), Recovery::Space);
                 true
@@ -296,14 +369,28 @@ impl World {
     fn links_to_all_queues(&self, host: usize, credit: u32, hold_us: u64) -> Vec<In> {
         // A pipeline keeps its order only if the last broker has all consumers.
         let consumes = self.topology != Some(Topology::Pipeline) || host + 1 == self.hosts.len();
-        let manner = Manner { careful: false, presettled: false, credit, hold: 2, hold_us, accepts: 100 };
+        let manner = Manner {
+            careful: false,
+            presettled: false,
+            credit,
+            hold: 2,
+            hold_us,
+            accepts: 100,
+        };
         let queues = self.hosts[host].setup.queues.iter().filter(|_| consumes);
-        queues.map(|name| In::new(Queue::new(host, name), Use::Consume, manner)).collect()
+        queues
+            .map(|name| In::new(Queue::new(host, name), Use::Consume, manner))
+            .collect()
     }
 
     /// Adds a consumer that takes only a few messages between two restarts.
     fn add_slow_consumer(&mut self, host: usize, draw: Draw) {
-        let mut consumer = Consumer::new(self.links_to_all_queues(host, 2, 50_000), Use::Consume, draw, u64::MAX >> 2);
+        let mut consumer = Consumer::new(
+            self.links_to_all_queues(host, 2, 50_000),
+            Use::Consume,
+            draw,
+            u64::MAX >> 2,
+        );
         consumer.calm = true;
         self.join(host, Role::Consume(consumer), self.now_us);
     }
@@ -312,8 +399,8 @@ impl World {
     fn add_strict_consumer(&mut self, host: usize) {
         let work = Work::new(Vec::new(), self.links_to_all_queues(host, 20, 5_000));
         let transactor = Transactor::new(work, host, Draw::new(self.draw.number(), 4), 6, 3_000);
-        self.join(host, Role::Transact(Box::new(transactor)), self.now_us).protocol =
-            Protocol::OpenWire { failover: false };
+        self.join(host, Role::Transact(Box::new(transactor)), self.now_us)
+            .protocol = Protocol::OpenWire { failover: false };
     }
 
     fn end_by(&mut self, fault: Fault, end: End) -> bool {
@@ -333,7 +420,11 @@ impl World {
     /// Injects a network fault on a random stream of the broker. Returns false if there is no suitable stream.
     fn inject_network_fault(&mut self, fault: Fault, draw: &mut Draw) -> bool {
         let streams = if self.is_linked() && draw.chance(80) {
-            self.net.peer_streams(fault.host).into_iter().map(|(stream, _)| stream).collect()
+            self.net
+                .peer_streams(fault.host)
+                .into_iter()
+                .map(|(stream, _)| stream)
+                .collect()
         } else {
             self.streams(fault.host)
         };
@@ -365,18 +456,30 @@ impl World {
                 self.activate(fault, 50_000, Recovery::None);
             }
             (Kind::HoleToBroker | Kind::HoleToClient, _) => {
-                let us = if draw.chance(25) { draw.range(3_000_000, 7_000_000) } else { draw.range(20_000, 800_000) };
-                let way = if fault.kind == Kind::HoleToBroker { Way::ToBroker } else { Way::ToClient };
+                let us = if draw.chance(25) {
+                    draw.range(3_000_000, 7_000_000)
+                } else {
+                    draw.range(20_000, 800_000)
+                };
+                let way = if fault.kind == Kind::HoleToBroker {
+                    Way::ToBroker
+                } else {
+                    Way::ToClient
+                };
                 self.net.hole(stream, way, now + us);
                 self.activate(fault, us + 50_000, Recovery::None);
             }
             (_, None) => {
                 // This broker goes on sending for a moment, then loses the connection. Its peer learns of all that much
                 // later.
-                let late_us =
-                    if fault.kind == Kind::HalfOpenBroker { 12_000_000 } else { draw.range(100_000, 600_000) };
+                let late_us = if fault.kind == Kind::HalfOpenBroker {
+                    12_000_000
+                } else {
+                    draw.range(100_000, 600_000)
+                };
                 self.net.hole(stream, Way::ToClient, now + late_us);
-                self.net.hole(stream, Way::ToBroker, now + draw.range(0, 10_000));
+                self.net
+                    .hole(stream, Way::ToBroker, now + draw.range(0, 10_000));
                 let at = self.net.end(now, stream, Way::ToBroker);
                 self.arm_net(at, stream, Way::ToBroker);
                 self.activate(fault, late_us.min(600_000), Recovery::None);
@@ -388,7 +491,8 @@ impl World {
                 self.schedule_client(client);
             }
             (Kind::OldAlive, Some(client)) => {
-                self.net.hole(stream, Way::ToBroker, now + draw.range(20_000, 1_500_000));
+                self.net
+                    .hole(stream, Way::ToBroker, now + draw.range(20_000, 1_500_000));
                 let at = self.net.end(now, stream, Way::ToBroker);
                 self.arm_net(at, stream, Way::ToBroker);
                 self.net.vanish(stream, Way::ToClient, false);
@@ -423,7 +527,14 @@ impl World {
     fn plant(&mut self, fault: Fault, verb: Verb, effect: Effect, times: u64) -> bool {
         let id = u64::from(fault.number);
         self.planted.insert(id, (fault.host, fault.kind));
-        self.hosts[fault.host].with_disk(|disk| disk.plant_trouble(Trouble { id, verb, effect, times }));
+        self.hosts[fault.host].with_disk(|disk| {
+            disk.plant_trouble(Trouble {
+                id,
+                verb,
+                effect,
+                times,
+            })
+        });
         let mut draw = Draw::new(fault.seed, 2);
         let (us, recovery) = match fault.kind {
             Kind::DiskBroken => (draw.range(50_000, 400_000), Recovery::Replace),
@@ -443,7 +554,10 @@ impl World {
             if one.id == Struck::NO_SPACE {
                 // A full disk counts as one hit, however many operations fail.
                 let full = |active: &&mut ActiveFault| {
-                    active.host == host && active.kind == Kind::DiskFull && !active.over && !active.counted
+                    active.host == host
+                        && active.kind == Kind::DiskFull
+                        && !active.over
+                        && !active.counted
                 };
                 if in_flight && let Some(active) = self.active_faults.iter_mut().find(full) {
                     active.counted = true;
@@ -451,7 +565,9 @@ impl World {
                 }
                 continue;
             }
-            let Some((_, kind)) = self.planted.get(&one.id).copied() else { continue };
+            let Some((_, kind)) = self.planted.get(&one.id).copied() else {
+                continue;
+            };
             // A broken disk counts as one hit, however many operations fail.
             if in_flight && !self.hosts[host].triggered_disk_faults.contains(&one.id) {
                 self.hit(kind);
@@ -463,7 +579,8 @@ impl World {
                 && !self.hosts[host].unread.insert((name, offset, length))
             {
                 let mut bodies = Vec::new();
-                self.hosts[host].with_disk(|disk| damage::bodies_in(disk, name, offset, length, &mut bodies));
+                self.hosts[host]
+                    .with_disk(|disk| damage::bodies_in(disk, name, offset, length, &mut bodies));
                 self.history().damaged(&bodies);
             }
         }
@@ -473,7 +590,9 @@ impl World {
     /// Returns whether a disk fault justifies exit code 70 or a refused start.
     pub(super) fn has_disk_fault(&self, host: usize) -> bool {
         let full = self.active_faults.iter().any(|active| {
-            active.host == host && !active.over && matches!(active.kind, Kind::DiskFull | Kind::DiskFullAtStart)
+            active.host == host
+                && !active.over
+                && matches!(active.kind, Kind::DiskFull | Kind::DiskFullAtStart)
         });
         full || !self.hosts[host].triggered_disk_faults.is_empty()
     }
@@ -483,7 +602,10 @@ impl World {
     pub(super) fn clear_disk_faults(&mut self, host: usize) {
         let mut triggered_disk_faults = std::mem::take(&mut self.hosts[host].triggered_disk_faults);
         triggered_disk_faults.retain(|id| {
-            let broken = self.planted.get(id).is_some_and(|(_, kind)| *kind == Kind::DiskBroken);
+            let broken = self
+                .planted
+                .get(id)
+                .is_some_and(|(_, kind)| *kind == Kind::DiskBroken);
             broken && !self.replaced.contains(id)
         });
         self.hosts[host].triggered_disk_faults = triggered_disk_faults;
@@ -491,10 +613,17 @@ impl World {
 
     fn flip(&mut self, fault: Fault, draw: &mut Draw) -> bool {
         let host = fault.host;
-        let Some(process) = &self.hosts[host].process else { return false };
+        let Some(process) = &self.hosts[host].process else {
+            return false;
+        };
         let durable = {
             use packhorse_store::Store;
-            process.node.shard(packhorse_model::ShardId(0)).store().status().durable_block
+            process
+                .node
+                .shard(packhorse_model::ShardId(0))
+                .store()
+                .status()
+                .durable_block
         };
         // `FlipTail` needs a block that has not been reported as durable.
         let blocks = damage::blocks(&process.sim.disk());
@@ -503,10 +632,14 @@ impl World {
         }
         let mut flipped: Option<Vec<MessageId>> = None;
         let mut in_header = None;
-        let ended = self.end(host, End::Process(CrashMode::Kill), |disk| match fault.kind {
-            Kind::FlipTail => flipped = damage::flip_tail(disk, durable, draw.chance(30), draw),
-            Kind::FlipBody => flipped = damage::flip_body(disk, draw).map(|message| vec![message]),
-            _ => in_header = damage::flip_header(disk, durable, draw),
+        let ended = self.end(host, End::Process(CrashMode::Kill), |disk| {
+            match fault.kind {
+                Kind::FlipTail => flipped = damage::flip_tail(disk, durable, draw.chance(30), draw),
+                Kind::FlipBody => {
+                    flipped = damage::flip_body(disk, draw).map(|message| vec![message])
+                }
+                _ => in_header = damage::flip_header(disk, durable, draw),
+            }
         });
         if let Some(flipped) = &in_header {
             self.note(|_| format!("a bit flips in a header: {flipped:?}"));
@@ -528,7 +661,10 @@ impl World {
     /// Resumes a suspended process.
     pub(super) fn wake(&mut self, host: usize) {
         self.hosts[host].wake_up(self.now_us);
-        let unwritten = self.hosts[host].process.as_mut().map(|process| std::mem::take(&mut process.unwritten));
+        let unwritten = self.hosts[host]
+            .process
+            .as_mut()
+            .map(|process| std::mem::take(&mut process.unwritten));
         for stream in unwritten.into_iter().flatten() {
             let shard = packhorse_model::ShardId(self.net.get(stream).shard);
             self.write(host, shard, stream);
@@ -542,7 +678,12 @@ impl World {
         if active >= STOPPED {
             return self.all_stopped(active - STOPPED);
         }
-        let ActiveFault { host, ref name, ref recovery, .. } = self.active_faults[active];
+        let ActiveFault {
+            host,
+            ref name,
+            ref recovery,
+            ..
+        } = self.active_faults[active];
         let (name, recovery) = (name.clone(), recovery.clone());
         match recovery {
             Recovery::None => {}
@@ -555,14 +696,21 @@ impl World {
             Recovery::Skew { by_ms, left } => {
                 self.hosts[host].step_wall(self.now_us, by_ms);
                 if left > 0 {
-                    self.active_faults[active].recovery = Recovery::Skew { by_ms, left: left - 1 };
+                    self.active_faults[active].recovery = Recovery::Skew {
+                        by_ms,
+                        left: left - 1,
+                    };
                     self.at(self.now_us + 20_000, Due::EndFault(active));
                     return;
                 }
             }
             Recovery::Readmit => self.hosts[host].sole_consumer = None,
             Recovery::Restart { left: 0 } => {
-                if self.people.iter().any(|person| person.protocol != Protocol::Amqp) {
+                if self
+                    .people
+                    .iter()
+                    .any(|person| person.protocol != Protocol::Amqp)
+                {
                     self.add_strict_consumer(host);
                 }
                 self.active_faults[active].recovery = Recovery::Readmit;
@@ -577,14 +725,19 @@ impl World {
                     self.active_faults[active].recovery = Recovery::Restart { left: left - 1 };
                     self.ask_to_stop(host);
                 }
-                let us = self.draw.range(RESTART_EVERY_US / 2, RESTART_EVERY_US * 3 / 2);
+                let us = self
+                    .draw
+                    .range(RESTART_EVERY_US / 2, RESTART_EVERY_US * 3 / 2);
                 return self.at(self.now_us + us, Due::EndFault(active));
             }
             Recovery::Replace => {
                 self.hosts[host].with_disk(|disk| disk.repair());
                 // The fault justifies an exit until the next successful start, because the process may not have seen
                 // the error yet.
-                let ours = self.planted.iter().filter(|(_, (whose, kind))| (*whose, *kind) == (host, Kind::DiskBroken));
+                let ours = self
+                    .planted
+                    .iter()
+                    .filter(|(_, (whose, kind))| (*whose, *kind) == (host, Kind::DiskBroken));
                 self.replaced.extend(ours.map(|(id, _)| *id));
             }
             // The fault may have triggered late, behind another stall. It ends when the operation that it delays

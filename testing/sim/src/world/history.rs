@@ -15,7 +15,11 @@ pub(super) struct History<'a> {
 
 impl World {
     pub(super) fn history(&mut self) -> History<'_> {
-        History { books: &mut self.books, book: self.book, hosts: &self.hosts }
+        History {
+            books: &mut self.books,
+            book: self.book,
+            hosts: &self.hosts,
+        }
     }
 }
 
@@ -29,34 +33,61 @@ impl History<'_> {
     /// on.
     pub(super) fn queue_owners(&mut self) {
         for (number, host) in self.hosts.iter().enumerate() {
-            for queue in host.queue_names().iter().filter(|name| !name.starts_with(SHARED_PREFIX)) {
+            for queue in host
+                .queue_names()
+                .iter()
+                .filter(|name| !name.starts_with(SHARED_PREFIX))
+            {
                 let queue = queue_name(number, queue);
-                self.put(&Event::Host { queue: &queue, broker: &host.name });
+                self.put(&Event::Host {
+                    queue: &queue,
+                    broker: &host.name,
+                });
             }
         }
     }
 
     /// Records that a broker has started, exited or been killed.
     pub(super) fn change(&mut self, host: usize, change: BrokerChange) {
-        self.put(&Event::Node { broker: &self.hosts[host].name, change });
+        self.put(&Event::Node {
+            broker: &self.hosts[host].name,
+            change,
+        });
     }
 
     /// Records a crash or failure. During a shutdown, which has already released unsent messages, it counts as an exit.
     pub(super) fn end(&mut self, host: usize, change: BrokerChange) {
-        let is_stopping = self.hosts[host].process.as_ref().is_some_and(|process| process.stopping.is_some());
-        self.change(host, if is_stopping { BrokerChange::Exit(None) } else { change });
+        let is_stopping = self.hosts[host]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.stopping.is_some());
+        self.change(
+            host,
+            if is_stopping {
+                BrokerChange::Exit(None)
+            } else {
+                change
+            },
+        );
     }
 
     /// Records a measurement of a broker, which the checker compares with the bound `most`.
     pub(super) fn gauge(&mut self, kind: &str, host: usize, value: u64, most: u64) {
         let target = &self.hosts[host].name;
-        self.put(&Event::Gauge { kind, target, value, most });
+        self.put(&Event::Gauge {
+            kind,
+            target,
+            value,
+            most,
+        });
     }
 
     /// Records that all subscriptions and queues are empty, dead-letter queues last.
     pub(super) fn drained(&mut self) {
         for index in 0..self.books.topics.listeners.len() {
-            self.put(&Event::Drained { queue: &subscription_name(index) });
+            self.put(&Event::Drained {
+                queue: &subscription_name(index),
+            });
         }
         for host in 0..self.hosts.len() {
             for name in self.hosts[host].setup.queues.clone() {

@@ -6,7 +6,9 @@ use super::{Due, World};
 use crate::books::queue_name;
 use crate::draw::Draw;
 use crate::operator::{Action, ActionKind};
-use packhorse_broker::{By, Command, NetworkCommand, QueuePatch, RefusalKind, Reply, TxAct, TxState};
+use packhorse_broker::{
+    By, Command, NetworkCommand, QueuePatch, RefusalKind, Reply, TxAct, TxState,
+};
 use packhorse_history::Event;
 use packhorse_model::{OnFull, QueueLimits, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,11 +55,26 @@ impl Recorded {
     fn record(&self, mut history: History<'_>, host: usize, messages: Option<u64>) {
         let (operation, queue) = (self.operation, self.queue.as_str());
         match &self.what {
-            Operation::Purge => history.put(&Event::Purge { operation, queue, deletes: false, messages }),
-            Operation::Delete => history.put(&Event::Purge { operation, queue, deletes: true, messages }),
+            Operation::Purge => history.put(&Event::Purge {
+                operation,
+                queue,
+                deletes: false,
+                messages,
+            }),
+            Operation::Delete => history.put(&Event::Purge {
+                operation,
+                queue,
+                deletes: true,
+                messages,
+            }),
             Operation::Move(target) => {
                 let target = &queue_name(host, target);
-                history.put(&Event::Move { operation, queue, target, messages });
+                history.put(&Event::Move {
+                    operation,
+                    queue,
+                    target,
+                    messages,
+                });
             }
         }
     }
@@ -89,7 +106,10 @@ pub(super) struct Operators {
 
 impl Operators {
     pub(super) fn new(actions: Vec<Action>) -> Operators {
-        Operators { actions, ..Operators::default() }
+        Operators {
+            actions,
+            ..Operators::default()
+        }
     }
 
     /// Returns whether no action is left, no command is pending and no queue has limits.
@@ -101,30 +121,51 @@ impl Operators {
     pub(super) fn ended(&mut self, host: usize) {
         self.asked.retain(|_, asked| asked.host != host);
         let here = |queue: &Limited| queue.0 == host;
-        self.limited.extend(self.gone.iter().filter(|queue| here(queue)).cloned());
+        self.limited
+            .extend(self.gone.iter().filter(|queue| here(queue)).cloned());
         self.gone.retain(|queue| !here(queue));
     }
 
     /// Records new limits for a queue. A pending removal of earlier limits does not remove these.
     fn limits(&mut self, queue: Limited) -> LimitChange {
-        for change in self.asked.values_mut().filter_map(|asked| asked.limits.as_mut()) {
+        for change in self
+            .asked
+            .values_mut()
+            .filter_map(|asked| asked.limits.as_mut())
+        {
             if change.queue == queue {
                 change.lifts = false;
             }
         }
         self.gone.remove(&queue);
         self.limited.insert(queue.clone());
-        LimitChange { queue, lifts: false }
+        LimitChange {
+            queue,
+            lifts: false,
+        }
     }
 
     /// Returns a removal for each limited queue of a host that has no pending change. Two changes must not overlap,
     /// because commands sent through different shards can overtake each other.
     fn to_lift(&self, host: usize) -> Vec<LimitChange> {
         let under_way = |queue: &Limited| {
-            self.asked.values().any(|asked| asked.limits.as_ref().is_some_and(|change| change.queue == *queue))
+            self.asked.values().any(|asked| {
+                asked
+                    .limits
+                    .as_ref()
+                    .is_some_and(|change| change.queue == *queue)
+            })
         };
-        let liftable = self.limited.iter().filter(|queue| queue.0 == host && !under_way(queue));
-        liftable.map(|queue| LimitChange { queue: queue.clone(), lifts: true }).collect()
+        let liftable = self
+            .limited
+            .iter()
+            .filter(|queue| queue.0 == host && !under_way(queue));
+        liftable
+            .map(|queue| LimitChange {
+                queue: queue.clone(),
+                lifts: true,
+            })
+            .collect()
     }
 
     /// Records that a change of limits has succeeded.
@@ -144,7 +185,10 @@ impl Operators {
 
 /// Returns the operator name and reason that a command on in-doubt branches requires.
 fn by_operator() -> By {
-    By { who: "operator".into(), reason: "by the dice".into() }
+    By {
+        who: "operator".into(),
+        reason: "by the dice".into(),
+    }
 }
 
 impl World {
@@ -155,7 +199,9 @@ impl World {
     }
 
     pub(super) fn next_action(&mut self) {
-        let Some(action) = self.operators.actions.last().copied() else { return };
+        let Some(action) = self.operators.actions.last().copied() else {
+            return;
+        };
         let process = self.hosts[action.host].process.as_ref();
         if process.is_none_or(|process| process.paused || process.stopping.is_some()) {
             self.at(self.now_us + POSTPONE_US, Due::Operator);
@@ -167,25 +213,44 @@ impl World {
     }
 
     fn perform(&mut self, action: Action) {
-        let Action { host, kind, seed, .. } = action;
+        let Action {
+            host, kind, seed, ..
+        } = action;
         let mut draw = Draw::new(seed, 1);
         let queues = self.hosts[host].setup.queues.clone();
         let queue = queues[draw.below(queues.len())].clone();
         match kind {
             ActionKind::Purge => self.operate(host, &mut draw, &queue, Operation::Purge),
             ActionKind::Delete => self.operate(host, &mut draw, &queue, Operation::Delete),
-            ActionKind::DeleteDeadLetters => self.operate(host, &mut draw, "DLQ", Operation::Delete),
+            ActionKind::DeleteDeadLetters => {
+                self.operate(host, &mut draw, "DLQ", Operation::Delete)
+            }
             ActionKind::Move if queues.len() > 1 => {
                 let to = draw.range(1, queues.len() as u64 - 1) as usize;
                 let from = draw.below(to);
-                self.operate(host, &mut draw, &queues[from].clone(), Operation::Move(queues[to].clone()));
+                self.operate(
+                    host,
+                    &mut draw,
+                    &queues[from].clone(),
+                    Operation::Move(queues[to].clone()),
+                );
                 if draw.chance(25) {
                     // Delete the source while some of its messages are being offered to the target queue.
-                    let (at_us, kind) = (self.now_us + draw.range(1, 120), ActionKind::DeleteSource(from));
-                    self.operators.actions.push(Action { at_us, kind, seed: draw.number(), ..action });
+                    let (at_us, kind) = (
+                        self.now_us + draw.range(1, 120),
+                        ActionKind::DeleteSource(from),
+                    );
+                    self.operators.actions.push(Action {
+                        at_us,
+                        kind,
+                        seed: draw.number(),
+                        ..action
+                    });
                 }
             }
-            ActionKind::DeleteSource(queue) => self.operate(host, &mut draw, &queues[queue].clone(), Operation::Delete),
+            ActionKind::DeleteSource(queue) => {
+                self.operate(host, &mut draw, &queues[queue].clone(), Operation::Delete)
+            }
             ActionKind::Move => self.operate(host, &mut draw, &queue, Operation::Purge),
             ActionKind::Limit => {
                 let on_full = match draw.range(0, 3) {
@@ -196,14 +261,36 @@ impl World {
                     _ => OnFull::Reject,
                 };
                 let messages = draw.chance(70).then(|| draw.range(1, 60));
-                let bytes = (messages.is_none() || draw.chance(30)).then(|| draw.range(1_000, 40_000));
-                self.limit(host, &mut draw, &queue, QueueLimits { max_messages: messages, max_bytes: bytes, on_full });
+                let bytes =
+                    (messages.is_none() || draw.chance(30)).then(|| draw.range(1_000, 40_000));
+                self.limit(
+                    host,
+                    &mut draw,
+                    &queue,
+                    QueueLimits {
+                        max_messages: messages,
+                        max_bytes: bytes,
+                        on_full,
+                    },
+                );
             }
             ActionKind::LimitDeadLetters => {
-                let on_full = if draw.chance(50) { OnFull::Block } else { OnFull::Reject };
+                let on_full = if draw.chance(50) {
+                    OnFull::Block
+                } else {
+                    OnFull::Reject
+                };
                 // The dead-letter queue enforces only byte limits. Choose one that admits no message, or a few.
-                let bytes = if draw.chance(50) { 1 } else { draw.range(100, 1_500) };
-                let limits = QueueLimits { max_messages: None, max_bytes: Some(bytes), on_full };
+                let bytes = if draw.chance(50) {
+                    1
+                } else {
+                    draw.range(100, 1_500)
+                };
+                let limits = QueueLimits {
+                    max_messages: None,
+                    max_bytes: Some(bytes),
+                    on_full,
+                };
                 self.limit(host, &mut draw, "DLQ", limits);
             }
             ActionKind::Create => self.create_queue(host, queue.clone(), &mut draw),
@@ -228,52 +315,124 @@ impl World {
 
     fn operate(&mut self, host: usize, draw: &mut Draw, name: &str, what: Operation) {
         self.operators.operations += 1;
-        let recorded =
-            Recorded { operation: self.operators.operations, queue: queue_name(host, name), what: what.clone() };
+        let recorded = Recorded {
+            operation: self.operators.operations,
+            queue: queue_name(host, name),
+            what: what.clone(),
+        };
         recorded.record(self.history(), host, None);
         let name = name.to_owned();
         // Half of the commands override the protection of in-doubt branches.
         let by = draw.chance(50).then(by_operator);
         let command = match what {
             Operation::Purge => Command::QueuePurge { name, by },
-            Operation::Delete => Command::QueueDelete { name, force: draw.chance(85), by },
+            Operation::Delete => Command::QueueDelete {
+                name,
+                force: draw.chance(85),
+                by,
+            },
             Operation::Move(to) => {
                 let limit = [1, 5, 30, 300, u64::MAX][draw.below(5)];
-                Command::QueueMove { from: name, to, limit }
+                Command::QueueMove {
+                    from: name,
+                    to,
+                    limit,
+                }
             }
         };
-        self.command(draw, PendingCommand { host, recorded: Some(recorded), decides: None, limits: None }, command);
+        self.command(
+            draw,
+            PendingCommand {
+                host,
+                recorded: Some(recorded),
+                decides: None,
+                limits: None,
+            },
+            command,
+        );
     }
 
     /// Commits or rolls back a random in-doubt branch. If there is none, schedules a retry.
     fn decide(&mut self, action: Action, tries: u32, draw: &mut Draw) {
         let host = action.host;
-        let all = Command::TxList { after: None, states: vec![TxState::Prepared], limit: 100 };
+        let all = Command::TxList {
+            after: None,
+            states: vec![TxState::Prepared],
+            limit: 100,
+        };
         let there = match self.ask(host, 0, all) {
             Some(Reply::Transactions(page)) => page.transactions,
             _ => Vec::new(),
         };
-        let xids: Vec<_> = there.into_iter().filter_map(|branch| branch.view.xid).collect();
+        let xids: Vec<_> = there
+            .into_iter()
+            .filter_map(|branch| branch.view.xid)
+            .collect();
         if xids.is_empty() {
             if tries > 0 {
-                let (at_us, kind) = (self.now_us + RETRY_INTERVAL_US, ActionKind::Decide(tries - 1));
-                self.operators.actions.push(Action { at_us, kind, ..action });
-                self.operators.actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));
+                let (at_us, kind) = (
+                    self.now_us + RETRY_INTERVAL_US,
+                    ActionKind::Decide(tries - 1),
+                );
+                self.operators.actions.push(Action {
+                    at_us,
+                    kind,
+                    ..action
+                });
+                self.operators
+                    .actions
+                    .sort_by_key(|action| std::cmp::Reverse(action.at_us));
             }
             return;
         }
         let (xid, commit) = (xids[draw.below(xids.len())].clone(), draw.chance(50));
         let name = xid.to_string();
-        self.books.put(self.book, &Event::Decide { xid: &name, commit, code: None });
-        let verb = if commit { TxAct::Commit } else { TxAct::Rollback };
-        let asked = PendingCommand { host, recorded: None, decides: Some((name, commit)), limits: None };
-        self.command(draw, asked, Command::TxDecide { xid, act: verb, by: by_operator() });
+        self.books.put(
+            self.book,
+            &Event::Decide {
+                xid: &name,
+                commit,
+                code: None,
+            },
+        );
+        let verb = if commit {
+            TxAct::Commit
+        } else {
+            TxAct::Rollback
+        };
+        let asked = PendingCommand {
+            host,
+            recorded: None,
+            decides: Some((name, commit)),
+            limits: None,
+        };
+        self.command(
+            draw,
+            asked,
+            Command::TxDecide {
+                xid,
+                act: verb,
+                by: by_operator(),
+            },
+        );
     }
 
     fn limit(&mut self, host: usize, draw: &mut Draw, name: &str, limits: QueueLimits) {
         let change = self.operators.limits((host, name.to_owned()));
-        let command = Command::QueueChange { name: name.to_owned(), limits };
-        self.command(draw, PendingCommand { host, recorded: None, decides: None, limits: Some(change) }, command);
+        let command = Command::QueueChange {
+            name: name.to_owned(),
+            limits,
+        };
+        self.command(
+            draw,
+            PendingCommand {
+                host,
+                recorded: None,
+                decides: None,
+                limits: Some(change),
+            },
+            command,
+        );
         let lift_at = self.now_us + draw.range(50_000, 700_000);
         self.at(lift_at, Due::Lift(host));
     }
@@ -286,10 +445,18 @@ impl World {
         }
         let mut draw = Draw::new(self.seed, 9_000 + self.asked);
         for change in self.operators.to_lift(host) {
-            let command = Command::QueueChange { name: change.queue.1.clone(), limits: QueueLimits::default() };
+            let command = Command::QueueChange {
+                name: change.queue.1.clone(),
+                limits: QueueLimits::default(),
+            };
             self.command(
                 &mut draw,
-                PendingCommand { host, recorded: None, decides: None, limits: Some(change) },
+                PendingCommand {
+                    host,
+                    recorded: None,
+                    decides: None,
+                    limits: Some(change),
+                },
                 command,
             );
         }
@@ -313,17 +480,33 @@ impl World {
     }
 
     pub(super) fn create_queue(&mut self, host: usize, name: String, draw: &mut Draw) {
-        let asked = PendingCommand { host, recorded: None, decides: None, limits: None };
-        self.command(draw, asked, Command::QueuePut { name, patch: QueuePatch::default() });
+        let asked = PendingCommand {
+            host,
+            recorded: None,
+            decides: None,
+            limits: None,
+        };
+        self.command(
+            draw,
+            asked,
+            Command::QueuePut {
+                name,
+                patch: QueuePatch::default(),
+            },
+        );
     }
 
     /// Handles an admin reply. Returns false if it does not belong to an operator's command.
     pub(super) fn operator_answered(&mut self, id: u64, reply: &Reply) -> bool {
-        let Some(asked) = self.operators.asked.remove(&id) else { return false };
+        let Some(asked) = self.operators.asked.remove(&id) else {
+            return false;
+        };
         self.note(|_| format!("operator hears of {id}: {reply:?}"));
         if let Some(recorded) = &asked.recorded {
             match reply {
-                Reply::Purged { messages } | Reply::Moved { messages } | Reply::Deleted { messages } => {
+                Reply::Purged { messages }
+                | Reply::Moved { messages }
+                | Reply::Deleted { messages } => {
                     recorded.record(self.history(), asked.host, Some(*messages));
                 }
                 // Only an immediate refusal means that nothing was done. After a later one (the broker stopped, or the
@@ -342,13 +525,22 @@ impl World {
                 _ => None,
             };
             if code.is_some() {
-                self.books.put(self.book, &Event::Decide { xid, commit: *commit, code });
+                self.books.put(
+                    self.book,
+                    &Event::Decide {
+                        xid,
+                        commit: *commit,
+                        code,
+                    },
+                );
             }
         }
         if let Some(change) = &asked.limits {
             match reply {
                 Reply::Changed { .. } => self.operators.changed(change),
-                Reply::Refused(refusal) if refusal.code == "queue-not-found" => self.operators.queue_not_found(change),
+                Reply::Refused(refusal) if refusal.code == "queue-not-found" => {
+                    self.operators.queue_not_found(change)
+                }
                 _ => {}
             }
         }
@@ -363,7 +555,15 @@ mod tests {
     const DEAD_LETTERS: &str = "DLQ";
 
     fn ask(operators: &mut Operators, id: u64, change: LimitChange) {
-        operators.asked.insert(id, PendingCommand { host: 0, recorded: None, decides: None, limits: Some(change) });
+        operators.asked.insert(
+            id,
+            PendingCommand {
+                host: 0,
+                recorded: None,
+                decides: None,
+                limits: Some(change),
+            },
+        );
     }
 
     fn answer(operators: &mut Operators, id: u64) {
@@ -385,7 +585,10 @@ mod tests {
         let again = operators.limits((0, DEAD_LETTERS.into()));
         ask(&mut operators, 3, again);
         answer(&mut operators, 2);
-        assert!(!operators.are_done(), "the limits given last are still there");
+        assert!(
+            !operators.are_done(),
+            "the limits given last are still there"
+        );
         answer(&mut operators, 3);
         let lift = operators.to_lift(0);
         assert_eq!(lift.len(), 1);
@@ -409,7 +612,10 @@ mod tests {
         assert!(operators.are_done());
         operators.ended(0);
         assert!(!operators.are_done(), "it may be there again");
-        assert_eq!((operators.to_lift(0).len(), operators.to_lift(1).len()), (1, 0));
+        assert_eq!(
+            (operators.to_lift(0).len(), operators.to_lift(1).len()),
+            (1, 0)
+        );
         let lift = operators.to_lift(0);
         operators.changed(&lift[0]);
         assert!(operators.are_done());
@@ -422,7 +628,11 @@ mod tests {
         let mut operators = Operators::default();
         let limits = operators.limits((0, DEAD_LETTERS.into()));
         ask(&mut operators, 1, limits);
-        assert_eq!(operators.to_lift(0), [], "a lift that goes by another shard may come first");
+        assert_eq!(
+            operators.to_lift(0),
+            [],
+            "a lift that goes by another shard may come first"
+        );
         answer(&mut operators, 1);
         assert_eq!(operators.to_lift(1), [], "another broker's");
         assert_eq!(operators.to_lift(0).len(), 1);

@@ -41,12 +41,26 @@ impl Aim {
         self.attempts += 1;
         let moving = hosts.iter().map(|host| {
             let node = &host.process.as_ref()?.node;
-            Some((0..host.setup.shards).map(|shard| node.shard(ShardId(shard)).totals().moving).sum())
+            Some(
+                (0..host.setup.shards)
+                    .map(|shard| node.shard(ShardId(shard)).totals().moving)
+                    .sum(),
+            )
         });
         let before = std::mem::replace(&mut self.moving, moving.collect());
-        let source = before.iter().zip(&self.moving).position(|(before, now)| before.is_some() && now > before)?;
+        let source = before
+            .iter()
+            .zip(&self.moving)
+            .position(|(before, now)| before.is_some() && now > before)?;
         self.attempts = AIM_ATTEMPTS;
-        Some(if fault.seed.is_multiple_of(3) { fault } else { Fault { host: source, ..fault } })
+        Some(if fault.seed.is_multiple_of(3) {
+            fault
+        } else {
+            Fault {
+                host: source,
+                ..fault
+            }
+        })
     }
 }
 
@@ -54,22 +68,44 @@ impl World {
     /// Connects a broker to another, or reports the failure in its next turn.
     pub(super) fn dial(&mut self, host: usize, shard: ShardId, token: u64, address: &HostPort) {
         let is_reachable = |peer: &usize| {
-            let listens = self.hosts[*peer].process.as_ref().is_some_and(|process| process.stopping.is_none());
-            let have_joined = [host, *peer].iter().all(|end| self.hosts[*end].setup.joins_at_us <= self.now_us);
-            listens && have_joined && !self.partitions.isolated && !self.partitions.pairs.contains(&(host, *peer))
+            let listens = self.hosts[*peer]
+                .process
+                .as_ref()
+                .is_some_and(|process| process.stopping.is_none());
+            let have_joined = [host, *peer]
+                .iter()
+                .all(|end| self.hosts[*end].setup.joins_at_us <= self.now_us);
+            listens
+                && have_joined
+                && !self.partitions.isolated
+                && !self.partitions.pairs.contains(&(host, *peer))
         };
-        let Some(peer) = (0..self.hosts.len()).find(|peer| address_of(*peer) == *address).filter(is_reachable) else {
+        let Some(peer) = (0..self.hosts.len())
+            .find(|peer| address_of(*peer) == *address)
+            .filter(is_reachable)
+        else {
             if let Some(process) = &mut self.hosts[host].process {
-                process.shell_inputs.push((shard, Input::ConnectFailed { token, error: "connection refused".into() }));
+                process.shell_inputs.push((
+                    shard,
+                    Input::ConnectFailed {
+                        token,
+                        error: "connection refused".into(),
+                    },
+                ));
             }
             return self.want_turn(host, 200);
         };
         let peer_shard = self.draw.below(usize::from(self.hosts[peer].setup.shards)) as u16;
-        let (dialer, listener) =
-            ((host, shard.0, self.hosts[host].starts), (peer, peer_shard, self.hosts[peer].starts));
+        let (dialer, listener) = (
+            (host, shard.0, self.hosts[host].starts),
+            (peer, peer_shard, self.hosts[peer].starts),
+        );
         for stream in self.net.open_between(token, dialer, listener) {
             let host = self.net.get(stream).host;
-            self.hosts[host].process.iter_mut().for_each(|process| process.ready.push(stream));
+            self.hosts[host]
+                .process
+                .iter_mut()
+                .for_each(|process| process.ready.push(stream));
             self.want_turn(host, 100);
         }
     }
@@ -86,7 +122,11 @@ impl World {
         for (host, peer) in [(a, b), (b, a)] {
             if apart {
                 self.partitions.pairs.insert((host, peer));
-                let streams = self.net.peer_streams(host).into_iter().filter(|(_, other)| *other == peer);
+                let streams = self
+                    .net
+                    .peer_streams(host)
+                    .into_iter()
+                    .filter(|(_, other)| *other == peer);
                 streams.for_each(|(stream, _)| self.cut(stream));
             } else {
                 self.partitions.pairs.remove(&(host, peer));
@@ -100,7 +140,11 @@ impl World {
     pub(super) fn isolate(&mut self) -> bool {
         let hosts = 0..self.hosts.len();
         let is_at_rest = self.people.iter().all(|person| person.stage == Stage::Gone)
-            && hosts.clone().all(|host| self.reports(host).iter().all(|report| report.totals.moving == 0));
+            && hosts.clone().all(|host| {
+                self.reports(host)
+                    .iter()
+                    .all(|report| report.totals.moving == 0)
+            });
         let streams: Vec<_> = hosts.flat_map(|host| self.net.peer_streams(host)).collect();
         if is_at_rest && !self.partitions.isolated {
             streams.iter().for_each(|(stream, _)| self.cut(*stream));

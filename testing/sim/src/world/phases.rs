@@ -7,7 +7,9 @@ use crate::client::{Consumer, In, Manner, Queue, Role, Stage, Subscriber, Use};
 use crate::draw::Draw;
 use crate::times::{LONGEST_MS, Timing};
 use crate::verdict::Breach;
-use packhorse_broker::{Command, Input, LaneFilter, NetworkCommand, QueueReport, Reply, ShardReport};
+use packhorse_broker::{
+    Command, Input, LaneFilter, NetworkCommand, QueueReport, Reply, ShardReport,
+};
 use packhorse_history::{Counters, Event};
 use packhorse_model::ShardId;
 
@@ -40,7 +42,11 @@ fn set_standalone(world: &mut World, is_standalone: bool) {
         let mut network = Box::new(world.hosts[host].setup.node.network.clone());
         if network.cluster.is_some() {
             network.cluster.take_if(|_| is_standalone);
-            world.ask(host, 0, Command::Network(NetworkCommand::Configure(network)));
+            world.ask(
+                host,
+                0,
+                Command::Network(NetworkCommand::Configure(network)),
+            );
         }
     }
 }
@@ -64,8 +70,11 @@ impl World {
         let timeout_us = TIMEOUT_US + crate::judgment::bounce_hold_us(&self.books);
         if self.now_us > self.phase_since + timeout_us {
             let left = self.describe_state();
-            let what =
-                format!("phase {:?} did not come to its end within {} s: {left}", self.phase, timeout_us / 1_000_000);
+            let what = format!(
+                "phase {:?} did not come to its end within {} s: {left}",
+                self.phase,
+                timeout_us / 1_000_000
+            );
             self.breaches.push(Breach::new("liveness", what));
             // With all clients gone for this long, nothing can be in flight, even if the broker's counters disagree.
             if self.people.iter().all(|person| person.stage == Stage::Gone) {
@@ -78,12 +87,17 @@ impl World {
         match phase {
             Phase::Work if Director::step(self) => {}
             Phase::Work => {
-                let healed = self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
-                let up = self.hosts.iter().all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
+                let healed =
+                    self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
+                let up = self
+                    .hosts
+                    .iter()
+                    .all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
                 if healed && up && self.operators.actions.is_empty() && !self.operators.are_done() {
                     (0..self.hosts.len()).for_each(|host| self.lift(host));
                 }
-                let done = self.operators.are_done() && self.people.iter().all(|person| person.is_done());
+                let done =
+                    self.operators.are_done() && self.people.iter().all(|person| person.is_done());
                 if healed && up && done {
                     if self.start_extra_round() {
                         self.enter(Phase::Work);
@@ -144,11 +158,21 @@ impl World {
                 queues.clear();
             }
             queues.push("DLQ".into());
-            let manner =
-                Manner { careful: true, presettled: false, credit: 200, hold: 10, hold_us: 2_000, accepts: 100 };
+            let manner = Manner {
+                careful: true,
+                presettled: false,
+                credit: 200,
+                hold: 10,
+                hold_us: 2_000,
+                accepts: 100,
+            };
             for name in queues {
                 let of_dead_letters = name == "DLQ" && purpose == Use::Consume;
-                let purpose = if of_dead_letters { Use::DeadLetters } else { purpose };
+                let purpose = if of_dead_letters {
+                    Use::DeadLetters
+                } else {
+                    purpose
+                };
                 let ins = vec![In::new(Queue::new(host, &name), purpose, manner)];
                 let random = Draw::new(self.seed, 5_000 + self.people.len() as u64);
                 let mut consumer = Consumer::new(ins, purpose, random, u64::MAX >> 2);
@@ -160,9 +184,22 @@ impl World {
     }
 
     fn resume_subscriptions(&mut self) {
-        let durable = self.books.topics.listeners.iter().enumerate().filter(|(_, listener)| listener.is_durable);
-        for (index, host) in durable.map(|(index, listener)| (index, listener.host)).collect::<Vec<_>>() {
-            self.join(host, Role::Subscribe(Subscriber::new(index, 200)), self.now_us + 1_000);
+        let durable = self
+            .books
+            .topics
+            .listeners
+            .iter()
+            .enumerate()
+            .filter(|(_, listener)| listener.is_durable);
+        for (index, host) in durable
+            .map(|(index, listener)| (index, listener.host))
+            .collect::<Vec<_>>()
+        {
+            self.join(
+                host,
+                Role::Subscribe(Subscriber::new(index, 200)),
+                self.now_us + 1_000,
+            );
         }
     }
 
@@ -173,8 +210,15 @@ impl World {
         self.hosts[host].catch_up(self.now_us);
         let now = self.hosts[host].now(self.now_us);
         let mut effects = Vec::new();
-        let process = self.hosts[host].process.as_mut().filter(|process| !process.paused)?;
-        process.node.turn([(ShardId(shard), Input::Admin { id, command })], now, &mut effects);
+        let process = self.hosts[host]
+            .process
+            .as_mut()
+            .filter(|process| !process.paused)?;
+        process.node.turn(
+            [(ShardId(shard), Input::Admin { id, command })],
+            now,
+            &mut effects,
+        );
         self.apply_effects(host, &mut effects);
         self.advance(host);
         let at = self.replies.iter().position(|(of, _)| *of == id)?;
@@ -193,7 +237,13 @@ impl World {
     }
 
     pub(super) fn queue(&mut self, host: usize, name: &str) -> Option<QueueReport> {
-        match self.ask(host, 0, Command::QueueGet { name: name.to_owned() }) {
+        match self.ask(
+            host,
+            0,
+            Command::QueueGet {
+                name: name.to_owned(),
+            },
+        ) {
             Some(Reply::Queue(report)) => Some(*report),
             _ => None,
         }
@@ -202,7 +252,13 @@ impl World {
     /// Asks each shard, because only the owner answers at once when mail is slow.
     fn queue_from_owner(&mut self, host: usize, name: &str) -> Option<Box<QueueReport>> {
         (0..self.hosts[host].setup.shards).find_map(|shard| {
-            match self.ask(host, shard, Command::QueueGet { name: name.to_owned() }) {
+            match self.ask(
+                host,
+                shard,
+                Command::QueueGet {
+                    name: name.to_owned(),
+                },
+            ) {
                 Some(Reply::Queue(report)) => Some(report),
                 _ => None,
             }
@@ -225,11 +281,18 @@ impl World {
         }
         (0..self.hosts.len()).all(|host| {
             let reports = self.reports(host);
-            let quiet = self.hosts[host].process.as_ref().is_some_and(|process| process.sim.quiet());
+            let quiet = self.hosts[host]
+                .process
+                .as_ref()
+                .is_some_and(|process| process.sim.quiet());
             let is_idle = |report: &ShardReport| {
                 let totals = &report.totals;
                 // A message that waits for space in the dead-letter queue would be invisible to the survey.
-                let in_progress = totals.staged + totals.scheduled + totals.acquired + totals.moving + totals.removing;
+                let in_progress = totals.staged
+                    + totals.scheduled
+                    + totals.acquired
+                    + totals.moving
+                    + totals.removing;
                 report.connections == 0 && in_progress == 0
             };
             quiet && reports.iter().all(is_idle)
@@ -248,17 +311,35 @@ impl World {
     /// Records the counters of all queues in the history.
     fn count(&mut self, quiet: bool) {
         for (queue, _) in self.books.shared.clone() {
-            let reports = (0..self.hosts.len()).filter_map(|host| self.queue_from_owner(host, &queue));
+            let reports =
+                (0..self.hosts.len()).filter_map(|host| self.queue_from_owner(host, &queue));
             // A moving message may be at both ends.
-            let depth =
-                reports.map(|report| (report.counters.moving == 0).then_some(report.counters.depth as i64)).sum();
-            let counters = Counters { quiet, depth, ..Counters::default() };
-            self.books.put(self.book, &Event::Counters { queue: &queue, counters });
+            let depth = reports
+                .map(|report| (report.counters.moving == 0).then_some(report.counters.depth as i64))
+                .sum();
+            let counters = Counters {
+                quiet,
+                depth,
+                ..Counters::default()
+            };
+            self.books.put(
+                self.book,
+                &Event::Counters {
+                    queue: &queue,
+                    counters,
+                },
+            );
         }
         for host in 0..self.hosts.len() {
-            for name in self.hosts[host].queue_names().into_iter().filter(|name| !name.starts_with(SHARED_PREFIX)) {
+            for name in self.hosts[host]
+                .queue_names()
+                .into_iter()
+                .filter(|name| !name.starts_with(SHARED_PREFIX))
+            {
                 let at = self.books.stamp();
-                let Some(report) = self.queue(host, &name) else { continue };
+                let Some(report) = self.queue(host, &name) else {
+                    continue;
+                };
                 let signed = |number: u64| i64::try_from(number).ok();
                 let counters = Counters {
                     quiet,
@@ -274,7 +355,14 @@ impl World {
                 // No client sends to the dead-letter queue, so the checker cannot predict its counters.
                 if name != "DLQ" {
                     let queue = queue_name(host, &name);
-                    self.books.put_at(at, self.book, &Event::Counters { queue: &queue, counters });
+                    self.books.put_at(
+                        at,
+                        self.book,
+                        &Event::Counters {
+                            queue: &queue,
+                            counters,
+                        },
+                    );
                 }
             }
         }
@@ -286,23 +374,41 @@ impl World {
             if !self.hosts[host].is_running() {
                 continue;
             }
-            let memory: u64 = self.reports(host).iter().map(|report| report.memory_bytes).sum();
+            let memory: u64 = self
+                .reports(host)
+                .iter()
+                .map(|report| report.memory_bytes)
+                .sum();
             let most = self.hosts[host].max_memory_bytes();
             self.history().gauge("memory", host, memory, most);
-            let connections = self.people.iter().filter(|person| person.host == host || person.roams()).count() as u64
-                + if self.is_linked() { self.hosts.len() as u64 } else { 0 };
+            let connections = self
+                .people
+                .iter()
+                .filter(|person| person.host == host || person.roams())
+                .count() as u64
+                + if self.is_linked() {
+                    self.hosts.len() as u64
+                } else {
+                    0
+                };
             let generation = self.hosts[host].starts;
             let (mut open, mut longest) = (0, 0);
             for stream in 0..self.net.count() {
                 let one = self.net.get(stream);
-                if one.host == host && one.generation == generation && one.accepted && !one.forgotten {
+                if one.host == host
+                    && one.generation == generation
+                    && one.accepted
+                    && !one.forgotten
+                {
                     open += 1;
-                    longest = longest.max(self.hosts[host].output_bytes(ShardId(one.shard), stream as u64));
+                    longest = longest
+                        .max(self.hosts[host].output_bytes(ShardId(one.shard), stream as u64));
                 }
             }
             // A client may have three connections: its new one, an old one, and one whose loss the broker has not
             // noticed.
-            self.history().gauge("handles", host, open, connections * 3 + 8);
+            self.history()
+                .gauge("handles", host, open, connections * 3 + 8);
             let most = self.hosts[host].max_output_bytes();
             self.history().gauge("output", host, longest, most);
         }
@@ -322,16 +428,20 @@ impl World {
             let most = self.hosts[host].setup.memory_bytes;
             self.history().gauge("memory at rest", host, memory, most);
             let large = self.hosts[host].with_disk(|disk| {
-                disk.names().filter(|name| matches!(name, packhorse_journal::FileName::Large(_))).count() as u64
+                disk.names()
+                    .filter(|name| matches!(name, packhorse_journal::FileName::Large(_)))
+                    .count() as u64
             });
             // A message that was set aside as damaged keeps the remains of its file.
-            self.history().gauge("large files at rest", host, large, damaged);
+            self.history()
+                .gauge("large files at rest", host, large, damaged);
         }
     }
 
     /// Describes the brokers, clients and faults of a stuck run in one line.
     pub(super) fn describe_state(&mut self) -> String {
-        let mut parts = Vec::from_iter(self.director.iter().map(|director| format!("{director:?}")));
+        let mut parts =
+            Vec::from_iter(self.director.iter().map(|director| format!("{director:?}")));
         for host in 0..self.hosts.len() {
             let up = self.hosts[host].is_running();
             let totals: Vec<String> = self
@@ -352,16 +462,37 @@ impl World {
                 totals.join("; ")
             ));
             if self.is_linked() {
-                let lanes = self.ask(host, 0, Command::Network(NetworkCommand::LaneList(LaneFilter::default())));
+                let lanes = self.ask(
+                    host,
+                    0,
+                    Command::Network(NetworkCommand::LaneList(LaneFilter::default())),
+                );
                 parts.extend(lanes.map(|lanes| format!("{lanes:?}")));
             }
         }
-        let there = self.people.iter().filter(|person| person.stage != Stage::Gone).count();
-        for (number, person) in self.people.iter().enumerate().filter(|(_, person)| person.stage != Stage::Gone) {
+        let there = self
+            .people
+            .iter()
+            .filter(|person| person.stage != Stage::Gone)
+            .count();
+        for (number, person) in self
+            .people
+            .iter()
+            .enumerate()
+            .filter(|(_, person)| person.stage != Stage::Gone)
+        {
             parts.push(format!("client {number} {}", person.state()));
         }
-        let busy = self.people.iter().filter(|person| !person.is_done()).count();
-        let active_faults = self.active_faults.iter().filter(|active| !active.over).count();
+        let busy = self
+            .people
+            .iter()
+            .filter(|person| !person.is_done())
+            .count();
+        let active_faults = self
+            .active_faults
+            .iter()
+            .filter(|active| !active.over)
+            .count();
         parts.push(format!(
             "{there} clients are there, {busy} of them are not done, {} faults are to come, {active_faults} last",
             self.faults.len()

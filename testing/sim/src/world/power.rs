@@ -52,7 +52,10 @@ impl World {
         self.collect_disk_faults(host);
         if !self.has_disk_fault(host) {
             let name = &self.hosts[host].name;
-            self.breaches.push(Breach::new("exit", format!("{name} ended with 70 and no disk failed: {what}")));
+            self.breaches.push(Breach::new(
+                "exit",
+                format!("{name} ended with 70 and no disk failed: {what}"),
+            ));
         }
         self.terminate(host, End::Process(CrashMode::Kill));
         let wait = self.draw.range(2_000, 80_000);
@@ -95,7 +98,10 @@ impl World {
     fn start_after(&mut self, host: usize, ended_us: u64, us: u64) {
         if self.phase != super::Phase::Script {
             let recovery_ms = self.draw.range(0, us / 1000);
-            self.hosts[host].startup = Startup { recovery_ms, launch_ms: self.draw.range(0, us / 1000 - recovery_ms) };
+            self.hosts[host].startup = Startup {
+                recovery_ms,
+                launch_ms: self.draw.range(0, us / 1000 - recovery_ms),
+            };
         }
         let at = ended_us + us;
         self.hosts[host].starts_at = Some(at);
@@ -136,8 +142,12 @@ impl World {
         let seed = self.draw.number();
         if self.hosts[host].with_disk(|disk| disk.crashed()) {
             // The disk reached a crash point during recovery.
-            let drawn = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096), CrashMode::Torn(usize::MAX)]
-                [(seed % 4) as usize];
+            let drawn = [
+                CrashMode::Lose,
+                CrashMode::Torn(512),
+                CrashMode::Torn(4096),
+                CrashMode::Torn(usize::MAX),
+            ][(seed % 4) as usize];
             let mode = match self.hosts[host].seam.take_disk_termination() {
                 Some(Death::Kill) => CrashMode::Kill,
                 Some(Death::Power(mode)) => mode,
@@ -150,7 +160,10 @@ impl World {
             self.hit(Kind::FlipHeader);
         } else if !(self.has_disk_fault(host) && error.exit_code() == 70) {
             let name = &self.hosts[host].name;
-            let what = format!("{name} does not start ({}), and its disk is no reason: {error}", error.exit_code());
+            let what = format!(
+                "{name} does not start ({}), and its disk is no reason: {error}",
+                error.exit_code()
+            );
             self.breaches.push(Breach::new("start", what));
         }
         if self.breaches.len() > 5 {
@@ -175,7 +188,9 @@ impl World {
         self.hosts[host].catch_up(self.now_us);
         let now = self.hosts[host].now(self.now_us);
         let mut effects = Vec::new();
-        let Some(process) = self.hosts[host].process.as_mut() else { return };
+        let Some(process) = self.hosts[host].process.as_mut() else {
+            return;
+        };
         let inputs = shards.into_iter().map(|shard| {
             process.stopping.get_or_insert(0);
             (ShardId(shard), Input::Stop)
@@ -188,7 +203,9 @@ impl World {
     /// Records that one shard has stopped.
     pub(super) fn stopped(&mut self, host: usize) {
         let shards = self.hosts[host].setup.shards;
-        let Some(process) = &mut self.hosts[host].process else { return };
+        let Some(process) = &mut self.hosts[host].process else {
+            return;
+        };
         let stopped = process.stopping.unwrap_or(0) + 1;
         process.stopping = Some(stopped);
         if stopped == shards {
@@ -199,7 +216,11 @@ impl World {
     /// Completes a graceful shutdown if all shards have stopped, and schedules the restart.
     pub(super) fn all_stopped(&mut self, host: usize) {
         let shards = self.hosts[host].setup.shards;
-        if self.hosts[host].process.as_ref().is_none_or(|process| process.stopping != Some(shards)) {
+        if self.hosts[host]
+            .process
+            .as_ref()
+            .is_none_or(|process| process.stopping != Some(shards))
+        {
             return;
         }
         let closed_us = self.hosts[host].stop();

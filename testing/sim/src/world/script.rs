@@ -83,15 +83,26 @@ impl Script {
     }
 
     /// Like [`Script::new`], with the checkpoint interval set to `every_us` if it is given.
-    pub fn with_checkpoints(seed: u64, shards: u16, queues: &[&str], every_us: Option<u64>) -> Script {
+    pub fn with_checkpoints(
+        seed: u64,
+        shards: u16,
+        queues: &[&str],
+        every_us: Option<u64>,
+    ) -> Script {
         let mut setup = Setup::draw(&mut Draw::new(seed, 2), shards);
         setup.checkpoint_us = every_us.unwrap_or(setup.checkpoint_us);
         Script::start_brokers(seed, shards, queues, vec![setup])
     }
 
     fn start_brokers(seed: u64, shards: u16, queues: &[&str], mut hosts: Vec<Setup>) -> Script {
-        hosts.iter_mut().for_each(|setup| setup.queues = queues.iter().map(|name| (*name).to_owned()).collect());
-        let settings = Settings { shards: Some(shards), notes: true, ..Settings::new(seed) };
+        hosts.iter_mut().for_each(|setup| {
+            setup.queues = queues.iter().map(|name| (*name).to_owned()).collect()
+        });
+        let settings = Settings {
+            shards: Some(shards),
+            notes: true,
+            ..Settings::new(seed)
+        };
         let plan = Plan {
             hosts,
             topology: None,
@@ -105,8 +116,18 @@ impl Script {
         world.phase = Phase::Script;
         let random = Draw::new(seed, 6);
         let (dead_letters, log) = (Queue::new(0, "DLQ"), coordinator::Log::default());
-        let mut script = Script { world, host: 0, shards, random, dead_letters, log, operations: 0 };
-        script.until("all brokers run", |script| script.world.hosts.iter().all(Host::is_running));
+        let mut script = Script {
+            world,
+            host: 0,
+            shards,
+            random,
+            dead_letters,
+            log,
+            operations: 0,
+        };
+        script.until("all brokers run", |script| {
+            script.world.hosts.iter().all(Host::is_running)
+        });
         script
     }
 
@@ -126,7 +147,10 @@ impl Script {
         for index in 0..self.world.hosts.len() {
             let host = &mut self.world.hosts[index];
             if host.is_up() && host.with_disk(|disk| disk.crashed()) {
-                let death = host.seam.take_disk_termination().expect("the power goes because somebody said how");
+                let death = host
+                    .seam
+                    .take_disk_termination()
+                    .expect("the power goes because somebody said how");
                 self.world.die(index, death);
             }
         }
@@ -175,25 +199,37 @@ impl Script {
 
     /// Returns the number of staged messages if the world appears idle, and `None` otherwise.
     fn staged_if_idle(&mut self) -> Option<u64> {
-        let World { hosts, people, net, .. } = &self.world;
-        let processes = hosts.iter().map(|host| host.process.as_ref()).collect::<Option<Vec<_>>>()?;
+        let World {
+            hosts, people, net, ..
+        } = &self.world;
+        let processes = hosts
+            .iter()
+            .map(|host| host.process.as_ref())
+            .collect::<Option<Vec<_>>>()?;
         let idle = |stream: usize| {
             let one = net.get(stream);
             let ways = [(Way::ToBroker, one.forgotten), (Way::ToClient, one.left)];
-            ways.into_iter().all(|(way, gone)| gone || net.is_idle(stream, way))
+            ways.into_iter()
+                .all(|(way, gone)| gone || net.is_idle(stream, way))
         };
-        let answered = people.iter().all(|person| match (&person.role, person.stage) {
-            (_, Stage::Gone) => true,
-            (Role::Script(scripted), _) => {
-                let flushed = person.is_connected() && !person.has_output();
-                flushed && scripted.is_answered()
-            }
-            _ => false,
-        });
-        let quiet = processes.iter().all(|process| !process.paused && process.ready.is_empty() && process.sim.quiet());
-        let shards =
-            processes.iter().flat_map(|process| (0..self.shards).map(|shard| process.node.shard(ShardId(shard))));
-        (quiet && answered && (0..net.count()).all(idle)).then(|| shards.map(|shard| shard.totals().staged).sum())
+        let answered = people
+            .iter()
+            .all(|person| match (&person.role, person.stage) {
+                (_, Stage::Gone) => true,
+                (Role::Script(scripted), _) => {
+                    let flushed = person.is_connected() && !person.has_output();
+                    flushed && scripted.is_answered()
+                }
+                _ => false,
+            });
+        let quiet = processes
+            .iter()
+            .all(|process| !process.paused && process.ready.is_empty() && process.sim.quiet());
+        let shards = processes
+            .iter()
+            .flat_map(|process| (0..self.shards).map(|shard| process.node.shard(ShardId(shard))));
+        (quiet && answered && (0..net.count()).all(idle))
+            .then(|| shards.map(|shard| shard.totals().staged).sum())
     }
 
     fn fail(&mut self, what: &str) -> ! {
@@ -201,7 +237,10 @@ impl Script {
         let notes = self.world.notes.iter().flatten().rev().take(12);
         let notes: Vec<String> = notes.map(|(at, note)| format!("{at} {note}")).collect();
         let (seed, shards) = (self.world.seed, self.shards);
-        panic!("seed {seed}, {shards} shards, {} µs: {what}: {left}\nlast notes: {notes:#?}", self.world.now_us)
+        panic!(
+            "seed {seed}, {shards} shards, {} µs: {what}: {left}\nlast notes: {notes:#?}",
+            self.world.now_us
+        )
     }
 
     // ---- clients ----
@@ -218,7 +257,8 @@ impl Script {
 
     /// Attaches a producing link.
     pub fn producer(&mut self, who: Who, queue: &str) -> Sender {
-        let out = self.orders(who, |order| matches!(order, Order::Produce(_))) + self.scripted(who).outcomes.len();
+        let out = self.orders(who, |order| matches!(order, Order::Produce(_)))
+            + self.scripted(who).outcomes.len();
         self.order(who, Order::Produce(Queue::new(self.host, queue)));
         Sender { who, out }
     }
@@ -234,14 +274,34 @@ impl Script {
     }
 
     /// Attaches a consumer whose selector matches one of the [colors](Script::color_messages).
-    pub fn selecting_consumer(&mut self, who: Who, queue: &str, credit: u32, color: &str) -> Receiver {
+    pub fn selecting_consumer(
+        &mut self,
+        who: Who,
+        queue: &str,
+        credit: u32,
+        color: &str,
+    ) -> Receiver {
         self.attach(who, queue, credit, Some(Terms::only(color)))
     }
 
     fn attach(&mut self, who: Who, queue: &str, credit: u32, terms: Option<Terms>) -> Receiver {
-        let input = self.orders(who, |order| matches!(order, Order::Consume { .. })) + self.scripted(who).got.len();
-        let purpose = if queue == self.dead_letters.name { Use::DeadLetters } else { Use::Consume };
-        self.order(who, Order::Consume { queue: Queue::new(self.host, queue), purpose, credit, careful: true, terms });
+        let input = self.orders(who, |order| matches!(order, Order::Consume { .. }))
+            + self.scripted(who).got.len();
+        let purpose = if queue == self.dead_letters.name {
+            Use::DeadLetters
+        } else {
+            Use::Consume
+        };
+        self.order(
+            who,
+            Order::Consume {
+                queue: Queue::new(self.host, queue),
+                purpose,
+                credit,
+                careful: true,
+                terms,
+            },
+        );
         Receiver { who, input }
     }
 
@@ -259,27 +319,60 @@ impl Script {
 
     /// Sends a message of this shape.
     pub fn send_shaped(&mut self, sender: Sender, shape: Shape) {
-        self.order(sender.who, Order::Send { out: sender.out, shape, tx: None });
+        self.order(
+            sender.who,
+            Order::Send {
+                out: sender.out,
+                shape,
+                tx: None,
+            },
+        );
     }
 
     /// Sets the credit of a link, so that `credit` more messages may arrive.
     pub fn grant(&mut self, receiver: Receiver, credit: u32) {
-        self.order(receiver.who, Order::Grant { input: receiver.input, credit });
+        self.order(
+            receiver.who,
+            Order::Grant {
+                input: receiver.input,
+                credit,
+            },
+        );
     }
 
     /// Settles a delivery with the given outcome.
     pub fn decide(&mut self, receiver: Receiver, delivery: u32, verdict: Outcome<'static>) {
-        self.order(receiver.who, Order::Decide { input: receiver.input, delivery, verdict, tx: None });
+        self.order(
+            receiver.who,
+            Order::Decide {
+                input: receiver.input,
+                delivery,
+                verdict,
+                tx: None,
+            },
+        );
     }
 
     /// Accepts or releases a delivery id, even one that the client does not hold.
     pub fn claim(&mut self, who: Who, delivery: u32, accept: bool) {
-        self.order(who, Order::Claim { delivery, accept, tx: None });
+        self.order(
+            who,
+            Order::Claim {
+                delivery,
+                accept,
+                tx: None,
+            },
+        );
     }
 
     /// Detaches a link gracefully.
     pub fn detach(&mut self, receiver: Receiver) {
-        self.order(receiver.who, Order::Detach { input: receiver.input });
+        self.order(
+            receiver.who,
+            Order::Detach {
+                input: receiver.input,
+            },
+        );
     }
 
     /// Ends a client's session gracefully.
@@ -330,7 +423,11 @@ impl Script {
     }
 
     fn orders(&self, who: Who, of: impl Fn(&Order) -> bool) -> usize {
-        self.scripted(who).orders.iter().filter(|order| of(order)).count()
+        self.scripted(who)
+            .orders
+            .iter()
+            .filter(|order| of(order))
+            .count()
     }
 
     fn order(&mut self, who: Who, order: Order) {
@@ -344,12 +441,17 @@ impl Script {
 
     /// Returns all deliveries that a link has received, in order.
     pub fn got(&self, receiver: Receiver) -> &[Got] {
-        self.scripted(receiver.who).got.get(receiver.input).map_or(&[], Vec::as_slice)
+        self.scripted(receiver.who)
+            .got
+            .get(receiver.input)
+            .map_or(&[], Vec::as_slice)
     }
 
     /// Waits until a link has `count` deliveries from index `from` on, and returns all from that index.
     pub fn receive(&mut self, receiver: Receiver, from: usize, count: usize) -> Vec<Got> {
-        self.until("deliveries come", |script| script.got(receiver).len() >= from + count);
+        self.until("deliveries come", |script| {
+            script.got(receiver).len() >= from + count
+        });
         self.got(receiver)[from..].to_vec()
     }
 
@@ -364,8 +466,16 @@ impl Script {
     }
 
     fn answered_with(&self, sender: Sender, decision: Decision) -> Vec<u64> {
-        let outcomes = self.scripted(sender.who).outcomes.get(sender.out).into_iter().flatten();
-        outcomes.filter(|(_, outcome)| **outcome == decision).map(|(number, _)| *number).collect()
+        let outcomes = self
+            .scripted(sender.who)
+            .outcomes
+            .get(sender.out)
+            .into_iter()
+            .flatten();
+        outcomes
+            .filter(|(_, outcome)| **outcome == decision)
+            .map(|(number, _)| *number)
+            .collect()
     }
 
     /// Returns whether the broker has answered the attach of a link. [`Script::detach`] has no effect before that.
@@ -382,7 +492,11 @@ impl Script {
 
     /// Returns the machine of the selected broker.
     pub fn machine(&mut self) -> Machine<'_> {
-        Machine::new(&mut self.world.hosts[self.host], &mut self.random, self.world.now_us)
+        Machine::new(
+            &mut self.world.hosts[self.host],
+            &mut self.random,
+            self.world.now_us,
+        )
     }
 
     /// Returns the exit codes of the broker processes that exited without being killed.
@@ -402,15 +516,25 @@ impl Script {
 
     /// Creates a queue with a delivery limit.
     pub fn create(&mut self, name: &str, max_deliveries: u32) {
-        let patch = QueuePatch { max_deliveries: Some(max_deliveries), ..QueuePatch::default() };
-        let command = Command::QueuePut { name: name.to_owned(), patch };
+        let patch = QueuePatch {
+            max_deliveries: Some(max_deliveries),
+            ..QueuePatch::default()
+        };
+        let command = Command::QueuePut {
+            name: name.to_owned(),
+            patch,
+        };
         let reply = self.operate(command);
         assert!(matches!(reply, Some(Reply::Created { .. })), "{reply:?}");
     }
 
     /// Returns the brokers' log lines, and the reasons for refused starts and closed connections.
     pub fn notes(&self) -> impl Iterator<Item = &str> {
-        self.world.notes.iter().flatten().map(|(_, note)| note.as_str())
+        self.world
+            .notes
+            .iter()
+            .flatten()
+            .map(|(_, note)| note.as_str())
     }
 
     // ---- faults ----
@@ -418,8 +542,17 @@ impl Script {
     /// Applies `effect` to the next disk operation of kind `verb`. The process may exit because of it without a breach.
     pub fn trouble(&mut self, verb: Verb, effect: Effect) {
         let id = self.world.planted.len() as u64;
-        self.world.planted.insert(id, (self.host, fault::Kind::SyncError));
-        self.world.hosts[self.host].with_disk(|disk| disk.plant_trouble(Trouble { id, verb, effect, times: 1 }));
+        self.world
+            .planted
+            .insert(id, (self.host, fault::Kind::SyncError));
+        self.world.hosts[self.host].with_disk(|disk| {
+            disk.plant_trouble(Trouble {
+                id,
+                verb,
+                effect,
+                times: 1,
+            })
+        });
     }
 
     /// Terminates the process now, and schedules its restart.
@@ -429,17 +562,25 @@ impl Script {
 
     /// Makes the next start begin now and take this long to open the store, and to recover. The process must be down.
     pub fn start_slowly(&mut self, launch_ms: u64, recovery_ms: u64) {
-        self.world.start_in(self.host, 1000 * (launch_ms + recovery_ms));
-        self.world.hosts[self.host].startup = crate::host::Startup { launch_ms, recovery_ms };
+        self.world
+            .start_in(self.host, 1000 * (launch_ms + recovery_ms));
+        self.world.hosts[self.host].startup = crate::host::Startup {
+            launch_ms,
+            recovery_ms,
+        };
     }
 
     /// Kills the process and flips a bit in a stored message body. Returns the message's producer and sequence number.
     pub fn flip_body(&mut self) -> Option<(u32, u64)> {
         let random = &mut self.random;
         let mut flipped = None;
-        self.world.end(self.host, KILLED, |disk| flipped = damage::flip_body(disk, random));
+        self.world.end(self.host, KILLED, |disk| {
+            flipped = damage::flip_body(disk, random)
+        });
         let message = flipped?;
-        self.world.books.put(self.world.book, &Event::Damaged { message });
+        self.world
+            .books
+            .put(self.world.book, &Event::Damaged { message });
         Some((message.producer, message.sequence))
     }
 
@@ -469,9 +610,16 @@ impl Script {
         let soon = self.world.now_us + 10;
         self.world.at(soon, Due::Nothing);
         self.until("what was said arrives", |script| {
-            let World { people, net, now_us, .. } = &script.world;
+            let World {
+                people,
+                net,
+                now_us,
+                ..
+            } = &script.world;
             let flushed = people.iter().all(|person| !person.has_output());
-            *now_us >= soon && flushed && (0..net.count()).all(|stream| net.is_idle(stream, Way::ToBroker))
+            *now_us >= soon
+                && flushed
+                && (0..net.count()).all(|stream| net.is_idle(stream, Way::ToBroker))
         });
         if let Some(process) = &mut self.world.hosts[self.host].process {
             for at in (1..process.ready.len()).rev() {
@@ -498,7 +646,9 @@ impl Script {
     /// Consumes and accepts all messages of a queue with a new client. Returns the deliveries in order.
     pub fn drain(&mut self, queue: &str) -> Vec<Got> {
         self.rest();
-        let Some(report) = self.queue(queue) else { return Vec::new() };
+        let Some(report) = self.queue(queue) else {
+            return Vec::new();
+        };
         let count = (report.counters.depth - report.counters.damaged) as usize;
         let who = self.client();
         let receiver = self.consumer(who, queue, 100);
@@ -526,13 +676,18 @@ impl Script {
     /// # Panics
     /// If a guarantee was violated.
     pub fn finish(mut self) -> Verdict {
-        self.until("all brokers run", |script| script.world.hosts.iter().all(Host::is_running));
+        self.until("all brokers run", |script| {
+            script.world.hosts.iter().all(Host::is_running)
+        });
         self.world.dismiss();
         self.world.enter(Phase::Leaving);
         let (seed, shards) = (self.world.seed, self.shards);
         let verdict = self.world.run();
         let breaches: Vec<String> = verdict.breaches.iter().map(ToString::to_string).collect();
-        assert!(breaches.is_empty(), "seed {seed}, {shards} shards: {breaches:#?}");
+        assert!(
+            breaches.is_empty(),
+            "seed {seed}, {shards} shards: {breaches:#?}"
+        );
         verdict
     }
 }

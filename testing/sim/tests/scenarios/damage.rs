@@ -13,9 +13,17 @@ fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
         script.rest();
         let durable = script.machine().durable_block();
         let point = [Point::AfterSync, Point::DuringSync][script.draw(0, 1) as usize];
-        script.machine().arm(BatchKind::Enqueue, point, 1, Death::Kill);
+        script
+            .machine()
+            .arm(BatchKind::Enqueue, point, 1, Death::Kill);
         let size = [100, 5_000, 60_000][script.draw(0, 2) as usize];
-        script.send_shaped(sender, Shape { size, ..Shape::default() });
+        script.send_shaped(
+            sender,
+            Shape {
+                size,
+                ..Shape::default()
+            },
+        );
         script.until("the broker ends", |s| !s.machine().is_armed());
         // Simulate a bad sector or a torn write.
         let hit = if script.draw(0, 1) == 0 {
@@ -43,9 +51,19 @@ fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         let starts = script.machine().starts();
         assert!(script.flip_header());
         script.until("a start is refused", |s| s.machine().starts() > starts);
-        assert!(!script.machine().is_running(), "it does not run on a log that has a hole");
-        let report = script.notes().find(|note| note.contains("is refused")).expect("a report").to_owned();
-        assert!(report.contains("is damaged at byte") && report.contains(".seg"), "{report}");
+        assert!(
+            !script.machine().is_running(),
+            "it does not run on a log that has a hole"
+        );
+        let report = script
+            .notes()
+            .find(|note| note.contains("is refused"))
+            .expect("a report")
+            .to_owned();
+        assert!(
+            report.contains("is damaged at byte") && report.contains(".seg"),
+            "{report}"
+        );
         // The simulated operator restores the file.
         script.until("the broker runs", |s| s.machine().is_running());
         let all = script.drain(Q);
@@ -72,11 +90,26 @@ fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
         assert_eq!(script.got(receiver).len(), 39);
         let expected: Vec<u64> = (0..40).filter(|number| *number != lost).collect();
         assert_eq!(numbers(&came), expected, "all others, in order");
-        assert!(came.iter().all(|got| got.whole), "a damaged body is not given out");
+        assert!(
+            came.iter().all(|got| got.whole),
+            "a damaged body is not given out"
+        );
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!((counters.damaged, counters.depth, counters.acquired), (1, 40, 39));
-        assert!(script.notes().any(|note| note.contains("is damaged: its body failed its checksum")));
-        crate::decide(script, receiver, &came, packhorse_client_core::Verdict::Accept);
+        assert_eq!(
+            (counters.damaged, counters.depth, counters.acquired),
+            (1, 40, 39)
+        );
+        assert!(
+            script
+                .notes()
+                .any(|note| note.contains("is damaged: its body failed its checksum"))
+        );
+        crate::decide(
+            script,
+            receiver,
+            &came,
+            packhorse_client_core::Verdict::Accept,
+        );
         script.rest();
     });
 }

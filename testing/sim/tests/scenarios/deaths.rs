@@ -13,7 +13,11 @@ fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
     let mut torn = [0; 2];
     for (number, (point, death)) in crash_points().enumerate() {
         let kept = std::cell::Cell::new(0);
-        let runs = if is_kept(point, death).is_none() { 6 } else { 2 };
+        let runs = if is_kept(point, death).is_none() {
+            6
+        } else {
+            2
+        };
         worlds(4_700 + 10 * number as u64, runs, |script| {
             let who = script.client();
             let sender = script.producer(who, Q);
@@ -21,14 +25,35 @@ fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
             script.rest();
             script.machine().arm(BatchKind::Enqueue, point, 1, death);
             let size = sizes[script.draw(0, sizes.len() as u64 - 1) as usize];
-            script.send_shaped(sender, Shape { size, ..Shape::default() });
+            script.send_shaped(
+                sender,
+                Shape {
+                    size,
+                    ..Shape::default()
+                },
+            );
             restarted(script);
-            assert_eq!(script.confirmed(sender), [0, 1], "{point:?} {death:?}: the third message was not confirmed");
+            assert_eq!(
+                script.confirmed(sender),
+                [0, 1],
+                "{point:?} {death:?}: the third message was not confirmed"
+            );
             let got = script.drain(Q);
-            assert!(got.iter().all(|got| got.whole && got.deliveries == 0), "{point:?} {death:?}: {got:?}");
+            assert!(
+                got.iter().all(|got| got.whole && got.deliveries == 0),
+                "{point:?} {death:?}: {got:?}"
+            );
             let there = got.len() == 3;
-            assert_eq!(numbers(&got), [0, 1, 2][..if there { 3 } else { 2 }], "once, in order");
-            assert_eq!(there, is_kept(point, death).unwrap_or(there), "{point:?} {death:?}");
+            assert_eq!(
+                numbers(&got),
+                [0, 1, 2][..if there { 3 } else { 2 }],
+                "once, in order"
+            );
+            assert_eq!(
+                there,
+                is_kept(point, death).unwrap_or(there),
+                "{point:?} {death:?}"
+            );
             kept.set(kept.get() + usize::from(there));
         });
         if is_kept(point, death).is_none() {
@@ -36,7 +61,10 @@ fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
             torn[1] += 2 * runs as usize - kept.get();
         }
     }
-    assert!(torn.iter().all(|count| *count > 0), "what is torn is there or not: {torn:?}");
+    assert!(
+        torn.iter().all(|count| *count > 0),
+        "what is torn is there or not: {torn:?}"
+    );
 }
 
 #[test]
@@ -51,10 +79,20 @@ fn fs_48_a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_range
             script.kill(death);
             restarted(script);
             let all = script.drain(Q);
-            assert_eq!(numbers(&all), (0..600).collect::<Vec<_>>(), "all of them, in order");
-            assert!(all[..100].iter().all(|got| got.deliveries == 1), "what was in flight is flagged, once");
+            assert_eq!(
+                numbers(&all),
+                (0..600).collect::<Vec<_>>(),
+                "all of them, in order"
+            );
+            assert!(
+                all[..100].iter().all(|got| got.deliveries == 1),
+                "what was in flight is flagged, once"
+            );
             // A dispatch mark covers 256 sequence numbers, and one mark was enough for the 100 deliveries.
-            assert!(all[256..].iter().all(|got| got.deliveries == 0), "what is in no marked range is not");
+            assert!(
+                all[256..].iter().all(|got| got.deliveries == 0),
+                "what is in no marked range is not"
+            );
         });
     }
 }
@@ -68,14 +106,27 @@ fn fs_49_an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered
             let receiver = script.consumer(who, Q, 1);
             let held = script.receive(receiver, 0, 1);
             script.rest();
-            script.machine().arm(BatchKind::Acknowledge, point, 1, death);
+            script
+                .machine()
+                .arm(BatchKind::Acknowledge, point, 1, death);
             decide(script, receiver, &held, Verdict::Accept);
             restarted(script);
-            assert!(!script.got(receiver)[0].answered, "{point:?} {death:?}: there was no answer");
+            assert!(
+                !script.got(receiver)[0].answered,
+                "{point:?} {death:?}: there was no answer"
+            );
             let left = script.drain(Q);
             let gone = left.len() == 1;
-            assert_eq!(numbers(&left), [0, 1][usize::from(gone)..], "{point:?} {death:?}");
-            assert_eq!(gone, is_kept(point, death).unwrap_or(gone), "{point:?} {death:?}");
+            assert_eq!(
+                numbers(&left),
+                [0, 1][usize::from(gone)..],
+                "{point:?} {death:?}"
+            );
+            assert_eq!(
+                gone,
+                is_kept(point, death).unwrap_or(gone),
+                "{point:?} {death:?}"
+            );
             assert!(gone || left[0].deliveries == 1, "it is flagged: {left:?}");
         });
     }
@@ -111,7 +162,11 @@ fn fs_56_the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
             let dead = script.drain("DLQ");
             let moved = left.len() == 1;
             assert_eq!(numbers(&left), [0, 1][usize::from(moved)..], "{end:?}");
-            assert_eq!(numbers(&dead), [0][..usize::from(moved)], "{end:?}: in one place, once");
+            assert_eq!(
+                numbers(&dead),
+                [0][..usize::from(moved)],
+                "{end:?}: in one place, once"
+            );
             let expected = end.map_or(Some(true), |(point, death)| is_kept(point, death));
             assert_eq!(moved, expected.unwrap_or(moved), "{end:?}");
             for letter in &dead {
@@ -129,39 +184,58 @@ fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_
     const POISON: u64 = 9;
     for (number, death) in Death::ALL.into_iter().enumerate() {
         for credit in [1, 100] {
-            worlds(5_800 + 20 * number as u64 + u64::from(credit % 2), 1, |script| {
-                script.count_kills_as_crashes();
-                filled(script, Q, 24);
-                let mut taken = 0;
-                for start in 0..4 {
-                    let who = script.client();
-                    let receiver = script.consumer(who, Q, credit);
-                    let mut seen = 0;
-                    loop {
-                        let got = script.receive(receiver, seen, 1).remove(0);
-                        seen += 1;
-                        if got.number == POISON {
-                            assert_eq!(got.deliveries, u32::from(start > 0), "{death:?}, credit {credit}");
-                            break;
+            worlds(
+                5_800 + 20 * number as u64 + u64::from(credit % 2),
+                1,
+                |script| {
+                    script.count_kills_as_crashes();
+                    filled(script, Q, 24);
+                    let mut taken = 0;
+                    for start in 0..4 {
+                        let who = script.client();
+                        let receiver = script.consumer(who, Q, credit);
+                        let mut seen = 0;
+                        loop {
+                            let got = script.receive(receiver, seen, 1).remove(0);
+                            seen += 1;
+                            if got.number == POISON {
+                                assert_eq!(
+                                    got.deliveries,
+                                    u32::from(start > 0),
+                                    "{death:?}, credit {credit}"
+                                );
+                                break;
+                            }
+                            script.decide(receiver, got.delivery, Verdict::Accept);
+                            script.until("it is accepted for sure", |s| {
+                                s.got(receiver)[seen - 1].answered
+                            });
+                            taken += 1;
+                            if credit == 1 {
+                                script.grant(receiver, 1);
+                            }
                         }
-                        script.decide(receiver, got.delivery, Verdict::Accept);
-                        script.until("it is accepted for sure", |s| s.got(receiver)[seen - 1].answered);
-                        taken += 1;
-                        if credit == 1 {
-                            script.grant(receiver, 1);
-                        }
+                        script.kill(death);
+                        restarted(script);
                     }
-                    script.kill(death);
-                    restarted(script);
-                }
-                assert_eq!(taken, POISON, "each that came before it was taken once");
-                script.until("it is a dead letter", |s| s.queue("DLQ").is_some_and(|q| q.counters.ready == 1));
-                let rest = script.drain(Q);
-                assert_eq!(numbers(&rest), (POISON + 1..24).collect::<Vec<_>>(), "the others flow, in order");
-                let dead = script.drain("DLQ");
-                assert_eq!((numbers(&dead), dead[0].reason.as_deref()), (vec![POISON], Some("broker-crash")));
-                assert_eq!((dead[0].deliveries, dead[0].whole), (0, true));
-            });
+                    assert_eq!(taken, POISON, "each that came before it was taken once");
+                    script.until("it is a dead letter", |s| {
+                        s.queue("DLQ").is_some_and(|q| q.counters.ready == 1)
+                    });
+                    let rest = script.drain(Q);
+                    assert_eq!(
+                        numbers(&rest),
+                        (POISON + 1..24).collect::<Vec<_>>(),
+                        "the others flow, in order"
+                    );
+                    let dead = script.drain("DLQ");
+                    assert_eq!(
+                        (numbers(&dead), dead[0].reason.as_deref()),
+                        (vec![POISON], Some("broker-crash"))
+                    );
+                    assert_eq!((dead[0].deliveries, dead[0].whole), (0, true));
+                },
+            );
         }
     }
 }
@@ -175,7 +249,10 @@ fn kills_and_power_cuts_dead_letter_no_healthy_message() {
             let who = script.client();
             let receiver = script.consumer(who, Q, 3);
             assert!(
-                script.receive(receiver, 0, 3).iter().all(|got| got.deliveries == u32::from(start > 0)),
+                script
+                    .receive(receiver, 0, 3)
+                    .iter()
+                    .all(|got| got.deliveries == u32::from(start > 0)),
                 "{death:?}"
             );
             script.kill(death);
@@ -213,7 +290,8 @@ struct Load {
 /// Produces and consumes ten messages per millisecond, terminates the broker at the `n`-th counted disk operation, and
 /// checks the recovery. Returns false if the load ended before that operation.
 fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
-    let mut script = Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "waiting"], Some(15_000));
+    let mut script =
+        Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "waiting"], Some(15_000));
     let who = script.client();
     let (sender, waiting) = (script.producer(who, Q), script.producer(who, "waiting"));
     let other = script.client();
@@ -222,7 +300,8 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     script.rest();
     let (mut seen, mut was_armed) = (0, false);
     for round in 0..load.rounds {
-        if !was_armed && round >= 3 && (!load.after_compaction || script.machine().compacted() > 0) {
+        if !was_armed && round >= 3 && (!load.after_compaction || script.machine().compacted() > 0)
+        {
             script.machine().arm_disk(load.fits, n, when, death);
             was_armed = true;
         } else if was_armed && !script.machine().is_armed() {
@@ -230,31 +309,57 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
         }
         for _ in 0..20 {
             let size = script.draw(40, load.most_bytes) as usize;
-            script.send_shaped(sender, Shape { size, ..Shape::default() });
+            script.send_shaped(
+                sender,
+                Shape {
+                    size,
+                    ..Shape::default()
+                },
+            );
         }
         script.send(waiting, 1);
         script.wait(2_000);
         let came = script.got(receiver)[seen..].to_vec();
         // Some messages stay unacknowledged.
         seen += came.len();
-        let done: Vec<_> = came.into_iter().filter(|got| got.number % load.kept_each != 0).collect();
+        let done: Vec<_> = came
+            .into_iter()
+            .filter(|got| got.number % load.kept_each != 0)
+            .collect();
         decide(&mut script, receiver, &done, Verdict::Accept);
     }
     let died = was_armed && !script.machine().is_armed();
     if died {
         script.until("the broker runs again", |s| s.machine().is_running());
         script.until("clients notice", |s| !s.is_there(who) && !s.is_there(other));
-        let answered: Vec<u64> = script.got(receiver).iter().filter(|got| got.answered).map(|got| got.number).collect();
+        let answered: Vec<u64> = script
+            .got(receiver)
+            .iter()
+            .filter(|got| got.answered)
+            .map(|got| got.number)
+            .collect();
         let confirmed = script.confirmed(sender);
         assert!(confirmed.len() >= 20, "there was no load");
         let there = numbers(&script.drain(Q));
         assert!(there.is_sorted() && there.iter().all(|number| !answered.contains(number)));
-        let asked: Vec<u64> =
-            script.got(receiver).iter().map(|got| got.number).filter(|n| n % load.kept_each != 0).collect();
-        let missing = confirmed.iter().find(|number| !there.contains(number) && !asked.contains(number));
+        let asked: Vec<u64> = script
+            .got(receiver)
+            .iter()
+            .map(|got| got.number)
+            .filter(|n| n % load.kept_each != 0)
+            .collect();
+        let missing = confirmed
+            .iter()
+            .find(|number| !there.contains(number) && !asked.contains(number));
         assert_eq!(missing, None, "seed {seed}, operation {n}, {when:?}");
         let waited = numbers(&script.drain("waiting"));
-        assert!(waited.is_sorted() && script.confirmed(waiting).iter().all(|number| waited.contains(number)));
+        assert!(
+            waited.is_sorted()
+                && script
+                    .confirmed(waiting)
+                    .iter()
+                    .all(|number| waited.contains(number))
+        );
     } else {
         script.machine().disarm();
     }
@@ -265,13 +370,27 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
 #[test]
 fn fs_62_a_crash_at_each_operation_of_a_checkpoint_under_load() {
     let mut most = 0;
-    for (number, when) in [When::Before, When::During, When::After].into_iter().enumerate() {
+    for (number, when) in [When::Before, When::During, When::After]
+        .into_iter()
+        .enumerate()
+    {
         // Crash at each operation in turn, until the load ends before the crash point is reached.
         for n in 1.. {
             let seed = 6_200 + 100 * number as u64 + n;
-            let load =
-                Load { rounds: 40, most_bytes: 1_500, kept_each: 5, fits: is_checkpoint_op, after_compaction: false };
-            if !crash_under_load(seed, load, n, when, Death::ALL[(n as usize + number) % Death::ALL.len()]) {
+            let load = Load {
+                rounds: 40,
+                most_bytes: 1_500,
+                kept_each: 5,
+                fits: is_checkpoint_op,
+                after_compaction: false,
+            };
+            if !crash_under_load(
+                seed,
+                load,
+                n,
+                when,
+                Death::ALL[(n as usize + number) % Death::ALL.len()],
+            ) {
                 break;
             }
             most = most.max(n);
@@ -282,7 +401,10 @@ fn fs_62_a_crash_at_each_operation_of_a_checkpoint_under_load() {
 
 #[test]
 fn fs_62_a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
-    for (number, when) in [When::Before, When::During, When::After].into_iter().enumerate() {
+    for (number, when) in [When::Before, When::During, When::After]
+        .into_iter()
+        .enumerate()
+    {
         let copying = Load {
             rounds: 100,
             most_bytes: 8_000,
@@ -290,10 +412,23 @@ fn fs_62_a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
             fits: DiskOp::is_cold_write,
             after_compaction: false,
         };
-        let checkpointing = Load { fits: is_checkpoint_op, after_compaction: true, ..copying };
-        for (load, n) in (1..=3).map(|n| (copying, n)).chain((1..=6).map(|n| (checkpointing, n))) {
-            let (seed, death) = (6_600 + 100 * number as u64 + n, Death::ALL[(n as usize + number) % Death::ALL.len()]);
-            assert!(crash_under_load(seed, load, n, when, death), "seed {seed}: operation {n} was not reached");
+        let checkpointing = Load {
+            fits: is_checkpoint_op,
+            after_compaction: true,
+            ..copying
+        };
+        for (load, n) in (1..=3)
+            .map(|n| (copying, n))
+            .chain((1..=6).map(|n| (checkpointing, n)))
+        {
+            let (seed, death) = (
+                6_600 + 100 * number as u64 + n,
+                Death::ALL[(n as usize + number) % Death::ALL.len()],
+            );
+            assert!(
+                crash_under_load(seed, load, n, when, death),
+                "seed {seed}: operation {n} was not reached"
+            );
         }
     }
 }
@@ -301,7 +436,11 @@ fn fs_62_a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
 #[test]
 fn fs_64_one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
     // After a failed sync, some systems mark the pages clean and lose them, while others keep them dirty.
-    let faults = [(Verb::Sync, Effect::Error), (Verb::Sync, Effect::Unsynced), (Verb::Write, Effect::Error)];
+    let faults = [
+        (Verb::Sync, Effect::Error),
+        (Verb::Sync, Effect::Unsynced),
+        (Verb::Write, Effect::Error),
+    ];
     for (number, (verb, effect)) in faults.into_iter().enumerate() {
         worlds(6_400 + 10 * number as u64, 6, |script| {
             let who = script.client();

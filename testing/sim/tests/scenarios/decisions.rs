@@ -2,7 +2,9 @@
 //! decision log.
 
 use crate::in_doubt::{assert_recovers, prepared, worked};
-use crate::{Q, await_running, crash_points, deaths, decide, filled, is_kept, numbers, restarted, worlds};
+use crate::{
+    Q, await_running, crash_points, deaths, decide, filled, is_kept, numbers, restarted, worlds,
+};
 use packhorse_client_core::Verdict;
 use packhorse_client_core::transaction::{TxOutcome, flags};
 use packhorse_journal::sim::{CrashMode, When};
@@ -20,12 +22,20 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
                 let death = end.map_or(Death::Kill, |(_, death)| death);
                 if let Some((point, death)) = end {
                     script.machine().arm(BatchKind::Heuristic, point, 1, death);
-                    assert_eq!(script.decide_by_operator(&fixture.x, commit), None, "{end:?}: no answer came");
+                    assert_eq!(
+                        script.decide_by_operator(&fixture.x, commit),
+                        None,
+                        "{end:?}: no answer came"
+                    );
                     await_running(script);
                     let there = script.counts(Q) == [4, 0, 0, 4];
                     assert_eq!(there, is_kept(point, death).unwrap_or(there), "{end:?}");
                     // The operator retries. A decision that was already durable is not applied again.
-                    assert_eq!(script.decide_by_operator(&fixture.x, commit), Some(!there), "{end:?}");
+                    assert_eq!(
+                        script.decide_by_operator(&fixture.x, commit),
+                        Some(!there),
+                        "{end:?}"
+                    );
                 } else {
                     assert_eq!(script.decide_by_operator(&fixture.x, commit), Some(true));
                 }
@@ -38,7 +48,10 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
                     outcome,
                     "XA_HEUR*, whatever it asks for"
                 );
-                assert_eq!(script.coordinator(manager).decide(&fixture.x, commit), outcome);
+                assert_eq!(
+                    script.coordinator(manager).decide(&fixture.x, commit),
+                    outcome
+                );
                 script.kill(death);
                 restarted(script);
                 let manager = assert_recovers(script, &[&fixture.x]);
@@ -47,7 +60,11 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
                 script.kill(death);
                 restarted(script);
                 assert_recovers(script, &[]);
-                let after = if commit { ["m2", "m3", "n0", "n1"] } else { ["m0", "m1", "m2", "m3"] };
+                let after = if commit {
+                    ["m2", "m3", "n0", "n1"]
+                } else {
+                    ["m0", "m1", "m2", "m3"]
+                };
                 assert_eq!(fixture.drain(script), after);
             });
         }
@@ -61,12 +78,23 @@ fn fs_41_killed_around_a_forget() {
             let fixture = prepared(script);
             assert_eq!(script.decide_by_operator(&fixture.x, true), Some(true));
             script.machine().arm(BatchKind::Forget, point, 1, death);
-            assert_eq!(script.coordinator(fixture.app).forget(&fixture.x), None, "{point:?} {death:?}");
+            assert_eq!(
+                script.coordinator(fixture.app).forget(&fixture.x),
+                None,
+                "{point:?} {death:?}"
+            );
             await_running(script);
             let manager = script.manager();
             let forgotten = script.coordinator(manager).recover().is_empty();
-            assert_eq!(forgotten, is_kept(point, death).unwrap_or(forgotten), "{point:?} {death:?}");
-            assert_eq!(script.coordinator(manager).forget(&fixture.x), Some(if forgotten { -4 } else { 0 }));
+            assert_eq!(
+                forgotten,
+                is_kept(point, death).unwrap_or(forgotten),
+                "{point:?} {death:?}"
+            );
+            assert_eq!(
+                script.coordinator(manager).forget(&fixture.x),
+                Some(if forgotten { -4 } else { 0 })
+            );
             assert_eq!(fixture.drain(script), ["m2", "m3", "n0", "n1"]);
         });
     }
@@ -83,18 +111,34 @@ fn fs_42_two_connections_join_one_branch() {
         let got = script.receive(receiver, 0, 1);
         let x = script.branch();
         let tx = script.coordinator(controls[0]).begin(&x);
-        assert_eq!(script.coordinator(controls[1]).start(&x, flags::JOIN), Some(0));
+        assert_eq!(
+            script.coordinator(controls[1]).start(&x, flags::JOIN),
+            Some(0)
+        );
         let joined = script.coordinator(controls[1]).tx();
         script.accept_in(&tx, receiver, got[0].delivery);
         script.send_in(&joined, sender, 1);
-        assert_eq!(script.coordinator(controls[0]).end(&x, flags::SUCCESS), Some(0));
-        assert_eq!(script.coordinator(controls[0]).prepare(&x), Some(-6), "the other one still works in it");
-        assert_eq!(script.coordinator(controls[1]).end(&x, flags::SUCCESS), Some(0));
+        assert_eq!(
+            script.coordinator(controls[0]).end(&x, flags::SUCCESS),
+            Some(0)
+        );
+        assert_eq!(
+            script.coordinator(controls[0]).prepare(&x),
+            Some(-6),
+            "the other one still works in it"
+        );
+        assert_eq!(
+            script.coordinator(controls[1]).end(&x, flags::SUCCESS),
+            Some(0)
+        );
         assert_eq!(script.coordinator(controls[1]).prepare(&x), Some(0));
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&x]);
-        assert_eq!((script.counts(Q), script.counts("other")), ([0, 0, 1, 1], [0, 1, 0, 0]));
+        assert_eq!(
+            (script.counts(Q), script.counts("other")),
+            ([0, 0, 1, 1], [0, 1, 0, 0])
+        );
         assert_eq!(script.coordinator(manager).commit(&x), Some(0));
         assert_eq!(script.counts(Q), [0; 4]);
         assert_eq!(numbers(&script.drain("other")), [0]);
@@ -113,7 +157,10 @@ fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
             let got = script.receive(receiver, 0, 1);
             let x = script.branch();
             let tx = script.coordinator(controls[0]).begin(&x);
-            assert_eq!(script.coordinator(controls[1]).start(&x, flags::JOIN), Some(0));
+            assert_eq!(
+                script.coordinator(controls[1]).start(&x, flags::JOIN),
+                Some(0)
+            );
             let joined = script.coordinator(controls[1]).tx();
             script.accept_in(&tx, receiver, got[0].delivery);
             script.send_in(&joined, sender, 1);
@@ -122,11 +169,18 @@ fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
             script.until("it leaves", |s| !s.is_there(clients[at]));
             script.rest();
             let left = controls[1 - at];
-            assert_eq!(script.coordinator(left).end(&x, flags::SUCCESS), Some(101), "XA_RBCOMMFAIL");
+            assert_eq!(
+                script.coordinator(left).end(&x, flags::SUCCESS),
+                Some(101),
+                "XA_RBCOMMFAIL"
+            );
             assert_eq!(script.coordinator(left).prepare(&x), Some(101));
             script.close(clients[1 - at]);
             script.rest();
-            assert_eq!((script.counts(Q), script.counts("other")), ([1, 0, 0, 1], [0; 4]));
+            assert_eq!(
+                (script.counts(Q), script.counts("other")),
+                ([1, 0, 0, 1], [0; 4])
+            );
         });
     }
 }
@@ -158,7 +212,10 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
             restarted(script);
             let manager = assert_recovers(script, &[&x]);
             // XA_HEURMIX if the other queue committed its part, and XA_HEURRB otherwise.
-            assert_eq!(script.coordinator(manager).commit(&x), Some(if others { 5 } else { 6 }));
+            assert_eq!(
+                script.coordinator(manager).commit(&x),
+                Some(if others { 5 } else { 6 })
+            );
             assert_eq!(script.coordinator(manager).forget(&x), Some(0));
             script.kill(death);
             restarted(script);
@@ -190,7 +247,11 @@ fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicate
                     script.machine().arm(BatchKind::Commit, point, 1, death);
                 }
                 let answer = script.coordinator(control).commit_as(&tx, counter);
-                assert_eq!(answer, (counter == 1).then_some(true), "{point:?} {death:?}");
+                assert_eq!(
+                    answer,
+                    (counter == 1).then_some(true),
+                    "{point:?} {death:?}"
+                );
                 txs.push(tx);
             }
             await_running(script);
@@ -199,7 +260,11 @@ fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicate
             let outcome = script.coordinator(control).status(&txs[1], 2);
             let kept = outcome == TxOutcome::Committed;
             assert!(kept || outcome == TxOutcome::RolledBack, "{outcome:?}");
-            assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
+            assert_eq!(
+                kept,
+                is_kept(point, death).unwrap_or(kept),
+                "{point:?} {death:?}"
+            );
             assert_eq!(script.counts(Q), [u64::from(!kept), 0, 0, u64::from(!kept)]);
             if !kept {
                 // The client retries the work. Commit number 2 is used up, so only number 3 succeeds.
@@ -213,7 +278,11 @@ fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicate
                         script.accept_in(&tx, receiver, again[0].delivery);
                     }
                     script.send_in(&tx, sender, 1);
-                    assert_eq!(script.coordinator(control).commit_as(&tx, counter), Some(fine), "number {counter}");
+                    assert_eq!(
+                        script.coordinator(control).commit_as(&tx, counter),
+                        Some(fine),
+                        "number {counter}"
+                    );
                 }
             }
             script.rest();
@@ -229,13 +298,28 @@ fn fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome() {
         worlds(4_430 + number as u64, 1, |script| {
             let fixture = worked(script);
             script.machine().arm(BatchKind::Commit, point, 1, death);
-            assert_eq!(script.coordinator(fixture.app).commit_one_phase(&fixture.x), None, "{point:?} {death:?}");
+            assert_eq!(
+                script.coordinator(fixture.app).commit_one_phase(&fixture.x),
+                None,
+                "{point:?} {death:?}"
+            );
             await_running(script);
             let manager = assert_recovers(script, &[]);
             let kept = script.counts(Q) == [4, 0, 0, 4] && fixture.browse(script)[0] == "m2";
-            assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
-            assert_eq!(script.coordinator(manager).commit_one_phase(&fixture.x), Some(if kept { 0 } else { -4 }));
-            let after = if kept { ["m2", "m3", "n0", "n1"] } else { ["m0", "m1", "m2", "m3"] };
+            assert_eq!(
+                kept,
+                is_kept(point, death).unwrap_or(kept),
+                "{point:?} {death:?}"
+            );
+            assert_eq!(
+                script.coordinator(manager).commit_one_phase(&fixture.x),
+                Some(if kept { 0 } else { -4 })
+            );
+            let after = if kept {
+                ["m2", "m3", "n0", "n1"]
+            } else {
+                ["m0", "m1", "m2", "m3"]
+            };
             assert_eq!(fixture.drain(script), after);
         });
     }
@@ -257,7 +341,13 @@ fn sums(script: &mut Script, queues: &[String]) -> [u64; 4] {
 
 /// Matches the writes of journal blocks.
 fn is_block_write(op: &DiskOp) -> bool {
-    matches!(op, DiskOp::Write { name: FileName::Segment(_), .. })
+    matches!(
+        op,
+        DiskOp::Write {
+            name: FileName::Segment(_),
+            ..
+        }
+    )
 }
 
 /// Runs a branch over all fifty queues through its commit, with a crash armed at the `n`-th block write. Some bodies
@@ -272,9 +362,18 @@ fn commit_over_fifty_queues(
 ) -> bool {
     let who = script.client();
     let control = script.control(who);
-    let senders: Vec<Sender> = ins.iter().map(|queue| script.producer(who, queue)).collect();
-    let receivers: Vec<_> = outs.iter().map(|queue| script.consumer(who, queue, 1)).collect();
-    let deliveries: Vec<u32> = receivers.iter().map(|r| script.receive(*r, 0, 1)[0].delivery).collect();
+    let senders: Vec<Sender> = ins
+        .iter()
+        .map(|queue| script.producer(who, queue))
+        .collect();
+    let receivers: Vec<_> = outs
+        .iter()
+        .map(|queue| script.consumer(who, queue, 1))
+        .collect();
+    let deliveries: Vec<u32> = receivers
+        .iter()
+        .map(|r| script.receive(*r, 0, 1)[0].delivery)
+        .collect();
     script.rest();
     script.machine().arm_disk(is_block_write, n, end.0, end.1);
     if script.coordinator(control).start(x, flags::NONE) != Some(0) {
@@ -284,7 +383,14 @@ fn commit_over_fifty_queues(
     for (nth, receiver) in receivers.iter().enumerate() {
         script.accept_in(&tx, *receiver, deliveries[nth]);
         for size in if nth == 0 { &[400_000; 3][..] } else { &[200] } {
-            script.send_shaped_in(&tx, senders[nth], Shape { size: *size, ..Shape::default() });
+            script.send_shaped_in(
+                &tx,
+                senders[nth],
+                Shape {
+                    size: *size,
+                    ..Shape::default()
+                },
+            );
         }
     }
     script.coordinator(control).end(x, flags::SUCCESS) == Some(0)
@@ -302,7 +408,11 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
         (When::During, Death::Power(CrashMode::Lose)),
     ];
     const ALL: u64 = HALF as u64;
-    let names = |half: &str| (0..HALF).map(|nth| format!("{half}-{nth:02}")).collect::<Vec<_>>();
+    let names = |half: &str| {
+        (0..HALF)
+            .map(|nth| format!("{half}-{nth:02}"))
+            .collect::<Vec<_>>()
+    };
     let (ins, outs) = (names("in"), names("out"));
     let all: Vec<&str> = ins.iter().chain(&outs).map(String::as_str).collect();
     let (mut in_doubt, mut committed, mut nothing) = (0, 0, 0);
@@ -319,7 +429,8 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
             script.rest();
             script.close(writer);
             let x = script.branch();
-            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end) && script.machine().is_armed();
+            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end)
+                && script.machine().is_armed();
             if over {
                 script.machine().disarm();
                 script.kill(end.1);
@@ -331,15 +442,31 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
             let heard = script.heard(&x);
             if listed.contains(&x) {
                 in_doubt += 1;
-                assert_eq!((adds, removes), ([0, ALL + 2, 0, 0], [0, 0, ALL, ALL]), "{end:?} {n}: it is in doubt");
+                assert_eq!(
+                    (adds, removes),
+                    ([0, ALL + 2, 0, 0], [0, 0, ALL, ALL]),
+                    "{end:?} {n}: it is in doubt"
+                );
                 assert_eq!(script.coordinator(manager).commit(&x), Some(0));
             } else if matches!(heard, Some(Heard::Deciding(_) | Heard::Decided(_))) {
                 committed += 1;
-                assert_eq!((adds, removes), ([ALL + 2, 0, 0, ALL + 2], [0; 4]), "{end:?} {n}: it is committed");
-                assert_eq!(script.coordinator(manager).commit(&x), Some(0), "remembered");
+                assert_eq!(
+                    (adds, removes),
+                    ([ALL + 2, 0, 0, ALL + 2], [0; 4]),
+                    "{end:?} {n}: it is committed"
+                );
+                assert_eq!(
+                    script.coordinator(manager).commit(&x),
+                    Some(0),
+                    "remembered"
+                );
             } else {
                 nothing += 1;
-                assert_eq!((adds, removes), ([0; 4], [ALL, 0, 0, ALL]), "{end:?} {n}: it never was");
+                assert_eq!(
+                    (adds, removes),
+                    ([0; 4], [ALL, 0, 0, ALL]),
+                    "{end:?} {n}: it never was"
+                );
             }
             script.close(manager.client());
             for queue in &all {
@@ -352,7 +479,10 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
         script.finish();
     }
     // Crashes must have occurred before the prepare, between the prepare and the commit, and after the commit.
-    assert!(nothing >= 5 && in_doubt >= 3 && committed >= 5, "{nothing} {in_doubt} {committed}");
+    assert!(
+        nothing >= 5 && in_doubt >= 3 && committed >= 5,
+        "{nothing} {in_doubt} {committed}"
+    );
 }
 
 /// Consumes one message and sends another in branch `x`, and prepares the branch. Returns the consumed message's
@@ -407,17 +537,32 @@ fn fs_46_a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() 
                 restarted(script);
             }
         }
-        let mut expected: Vec<u64> = log.values().filter(|(_, commit)| *commit).map(|(number, _)| *number).collect();
+        let mut expected: Vec<u64> = log
+            .values()
+            .filter(|(_, commit)| *commit)
+            .map(|(number, _)| *number)
+            .collect();
         expected.sort_unstable();
         committed.set(committed.get() + expected.len());
-        let rest: Vec<u64> = (0..DEATHS).filter(|number| expected.binary_search(number).is_err()).collect();
+        let rest: Vec<u64> = (0..DEATHS)
+            .filter(|number| expected.binary_search(number).is_err())
+            .collect();
         assert_eq!(rolled_back, rest.len() as u64);
         let who = script.client();
         let receiver = script.consumer(who, Q, 200);
         let left = script.receive(receiver, 0, rest.len());
         assert_eq!(numbers(&left), rest, "what was rolled back, in order");
         decide(script, receiver, &left, Verdict::Accept);
-        assert_eq!(script.drain("other").len(), expected.len(), "what was committed");
+        assert_eq!(
+            script.drain("other").len(),
+            expected.len(),
+            "what was committed"
+        );
     });
-    assert!(committed.get() >= 100 && with_broker.get() >= 50, "{} {}", committed.get(), with_broker.get());
+    assert!(
+        committed.get() >= 100 && with_broker.get() >= 50,
+        "{} {}",
+        committed.get(),
+        with_broker.get()
+    );
 }

@@ -29,11 +29,17 @@ impl Fixture {
     }
 
     pub(crate) fn names(&self, got: &[Got]) -> Vec<String> {
-        got.iter().map(|got| self.name(got.producer, got.number)).collect()
+        got.iter()
+            .map(|got| self.name(got.producer, got.number))
+            .collect()
     }
 
     pub(crate) fn browse(&self, script: &mut Script) -> Vec<String> {
-        script.browse(Q).into_iter().map(|(producer, number)| self.name(producer, number)).collect()
+        script
+            .browse(Q)
+            .into_iter()
+            .map(|(producer, number)| self.name(producer, number))
+            .collect()
     }
 
     /// Consumes the whole queue, and returns the names of its messages.
@@ -106,7 +112,11 @@ fn fs_23_killed_when_prepared_then_committed() {
         let r = script.consumer(k, Q, 10);
         script.receive(r, 0, 2);
         script.rest();
-        assert_eq!(fixture.names(script.got(r)), ["m2", "m3"], "and nothing else");
+        assert_eq!(
+            fixture.names(script.got(r)),
+            ["m2", "m3"],
+            "and nothing else"
+        );
         assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
         script.receive(r, 2, 2);
         script.rest();
@@ -116,7 +126,11 @@ fn fs_23_killed_when_prepared_then_committed() {
         script.kill(death);
         restarted(script);
         assert_recovers(script, &[]);
-        assert_eq!(fixture.drain(script), COMMITTED, "m0 and m1 are gone for good");
+        assert_eq!(
+            fixture.drain(script),
+            COMMITTED,
+            "m0 and m1 are gone for good"
+        );
     });
 }
 
@@ -157,7 +171,11 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
             }
             script.rest();
             assert_eq!(script.counts(Q), [0; 4]);
-            assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(0), "remembered");
+            assert_eq!(
+                script.coordinator(manager).rollback(&fixture.x),
+                Some(0),
+                "remembered"
+            );
             script.close(k);
         });
     }
@@ -180,19 +198,33 @@ fn fs_25_prepared_for_longer_than_any_timeout() {
 
 #[test]
 fn fs_26_killed_before_the_prepare_is_durable() {
-    for (number, (point, death)) in crash_points().filter(|(p, d)| is_kept(*p, *d) == Some(false)).enumerate() {
+    for (number, (point, death)) in crash_points()
+        .filter(|(p, d)| is_kept(*p, *d) == Some(false))
+        .enumerate()
+    {
         worlds(2_600 + number as u64, 1, |script| {
             let fixture = worked(script);
             script.machine().arm(BatchKind::Prepare, point, 1, death);
-            assert_eq!(script.coordinator(fixture.app).prepare(&fixture.x), None, "{point:?} {death:?}");
+            assert_eq!(
+                script.coordinator(fixture.app).prepare(&fixture.x),
+                None,
+                "{point:?} {death:?}"
+            );
             await_running(script);
             let manager = assert_recovers(script, &[]);
-            assert_eq!(script.coordinator(manager).prepare(&fixture.x), Some(-4), "XAER_NOTA");
+            assert_eq!(
+                script.coordinator(manager).prepare(&fixture.x),
+                Some(-4),
+                "XAER_NOTA"
+            );
             let k = script.client();
             let r = script.consumer(k, Q, 10);
             let came = script.receive(r, 0, 4);
             assert_eq!(fixture.names(&came), ROLLED_BACK);
-            assert!(came[..2].iter().all(|got| got.deliveries == 1), "they were seen: {came:?}");
+            assert!(
+                came[..2].iter().all(|got| got.deliveries == 1),
+                "they were seen: {came:?}"
+            );
             decide(script, r, &came, Verdict::Accept);
             script.rest();
         });
@@ -202,20 +234,40 @@ fn fs_26_killed_before_the_prepare_is_durable() {
 #[test]
 fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
     let mut either = [0; 2];
-    for (number, (point, death)) in crash_points().filter(|(p, d)| is_kept(*p, *d) != Some(false)).enumerate() {
+    for (number, (point, death)) in crash_points()
+        .filter(|(p, d)| is_kept(*p, *d) != Some(false))
+        .enumerate()
+    {
         let listed = std::cell::Cell::new(0);
-        let runs = if is_kept(point, death).is_none() { 3 } else { 1 };
+        let runs = if is_kept(point, death).is_none() {
+            3
+        } else {
+            1
+        };
         worlds(2_700 + 10 * number as u64, runs, |script| {
             let fixture = worked(script);
             script.machine().arm(BatchKind::Prepare, point, 1, death);
-            assert_eq!(script.coordinator(fixture.app).prepare(&fixture.x), None, "{point:?} {death:?}");
+            assert_eq!(
+                script.coordinator(fixture.app).prepare(&fixture.x),
+                None,
+                "{point:?} {death:?}"
+            );
             await_running(script);
             let manager = script.manager();
             let there = !script.coordinator(manager).recover().is_empty();
-            assert!(there || is_kept(point, death).is_none(), "{point:?} {death:?}");
+            assert!(
+                there || is_kept(point, death).is_none(),
+                "{point:?} {death:?}"
+            );
             listed.set(listed.get() + usize::from(there));
-            assert_eq!(script.counts(Q), if there { [2, 2, 2, 4] } else { [4, 0, 0, 4] });
-            assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(if there { 0 } else { -4 }));
+            assert_eq!(
+                script.counts(Q),
+                if there { [2, 2, 2, 4] } else { [4, 0, 0, 4] }
+            );
+            assert_eq!(
+                script.coordinator(manager).rollback(&fixture.x),
+                Some(if there { 0 } else { -4 })
+            );
             assert_eq!(fixture.drain(script), ROLLED_BACK);
         });
         if runs > 1 {
@@ -223,25 +275,49 @@ fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
             either[1] += 2 * runs as usize - listed.get();
         }
     }
-    assert!(either.iter().all(|count| *count > 0), "what is torn is there or not: {either:?}");
+    assert!(
+        either.iter().all(|count| *count > 0),
+        "what is torn is there or not: {either:?}"
+    );
 }
 
 /// Prepares X, attaches a consumer, and terminates the broker when the decision's batch reaches `point`. Returns the
 /// fixture, a new transaction manager, and whether the decision survived.
-fn decided(script: &mut Script, commit: bool, point: packhorse_sim::Point, death: Death) -> (Fixture, Control, bool) {
+fn decided(
+    script: &mut Script,
+    commit: bool,
+    point: packhorse_sim::Point,
+    death: Death,
+) -> (Fixture, Control, bool) {
     let fixture = prepared(script);
     let k = script.client();
     let r = script.consumer(k, Q, 10);
     script.receive(r, 0, 2);
     script.rest();
     script.machine().arm(BatchKind::Decide, point, 1, death);
-    assert_eq!(script.coordinator(fixture.app).decide(&fixture.x, commit), None, "{point:?} {death:?}");
+    assert_eq!(
+        script.coordinator(fixture.app).decide(&fixture.x, commit),
+        None,
+        "{point:?} {death:?}"
+    );
     await_running(script);
-    assert_eq!(fixture.names(script.got(r)), ["m2", "m3"], "{point:?} {death:?}: nothing was seen of it");
+    assert_eq!(
+        fixture.names(script.got(r)),
+        ["m2", "m3"],
+        "{point:?} {death:?}: nothing was seen of it"
+    );
     let manager = script.manager();
     let kept = script.coordinator(manager).recover().is_empty();
-    assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
-    assert_eq!(script.counts(Q), if kept { [4, 0, 0, 4] } else { [2, 2, 2, 4] }, "{point:?} {death:?}");
+    assert_eq!(
+        kept,
+        is_kept(point, death).unwrap_or(kept),
+        "{point:?} {death:?}"
+    );
+    assert_eq!(
+        script.counts(Q),
+        if kept { [4, 0, 0, 4] } else { [2, 2, 2, 4] },
+        "{point:?} {death:?}"
+    );
     (fixture, manager, kept)
 }
 
@@ -253,7 +329,10 @@ fn fs_28_killed_before_the_decision_is_durable() {
             worlds(2_800 + 2 * number as u64 + u64::from(commit), 1, |script| {
                 let (fixture, manager, kept) = decided(script, commit, point, death);
                 assert!(!kept, "it is in doubt as before");
-                assert_eq!(script.coordinator(manager).decide(&fixture.x, commit), Some(0));
+                assert_eq!(
+                    script.coordinator(manager).decide(&fixture.x, commit),
+                    Some(0)
+                );
                 assert_eq!(fixture.drain(script), after(commit));
             });
         }
@@ -267,21 +346,40 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
     for (number, (point, death)) in crash_points.enumerate() {
         for commit in [true, false] {
             let there = std::cell::Cell::new(0);
-            let runs = if is_kept(point, death).is_none() { 2 } else { 1 };
-            worlds(2_900 + 10 * number as u64 + 5 * u64::from(commit), runs, |script| {
-                let (fixture, manager, kept) = decided(script, commit, point, death);
-                there.set(there.get() + usize::from(kept));
-                assert_eq!(script.coordinator(manager).decide(&fixture.x, commit), Some(0), "asked again");
-                assert_eq!(script.coordinator(manager).decide(&fixture.x, !commit), Some(-4), "and not the opposite");
-                assert_eq!(fixture.drain(script), after(commit));
-            });
+            let runs = if is_kept(point, death).is_none() {
+                2
+            } else {
+                1
+            };
+            worlds(
+                2_900 + 10 * number as u64 + 5 * u64::from(commit),
+                runs,
+                |script| {
+                    let (fixture, manager, kept) = decided(script, commit, point, death);
+                    there.set(there.get() + usize::from(kept));
+                    assert_eq!(
+                        script.coordinator(manager).decide(&fixture.x, commit),
+                        Some(0),
+                        "asked again"
+                    );
+                    assert_eq!(
+                        script.coordinator(manager).decide(&fixture.x, !commit),
+                        Some(-4),
+                        "and not the opposite"
+                    );
+                    assert_eq!(fixture.drain(script), after(commit));
+                },
+            );
             if runs > 1 {
                 either[0] += there.get();
                 either[1] += 2 * runs as usize - there.get();
             }
         }
     }
-    assert!(either.iter().all(|count| *count > 0), "what is torn is there or not: {either:?}");
+    assert!(
+        either.iter().all(|count| *count > 0),
+        "what is torn is there or not: {either:?}"
+    );
 }
 
 #[test]
@@ -289,11 +387,16 @@ fn fs_29_a_completed_branch_is_forgotten_after_the_retention_time() {
     // Twice the retention time, because the branch's home remembers an outcome for longer than the store does.
     const REMEMBERED_US: u64 = 2 * 600_000_000;
     worlds(2_999, 1, |script| {
-        let (fixture, manager, _) = decided(script, true, packhorse_sim::Point::AfterSync, Death::Kill);
+        let (fixture, manager, _) =
+            decided(script, true, packhorse_sim::Point::AfterSync, Death::Kill);
         script.wait(REMEMBERED_US / 3);
         assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
         script.wait(REMEMBERED_US);
-        assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(-4), "XAER_NOTA");
+        assert_eq!(
+            script.coordinator(manager).commit(&fixture.x),
+            Some(-4),
+            "XAER_NOTA"
+        );
     });
 }
 
@@ -315,11 +418,18 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
             end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
             let manager = assert_recovers(script, &[]);
-            assert_eq!(script.coordinator(manager).prepare(&fixture.x), Some(101), "XA_RBCOMMFAIL");
+            assert_eq!(
+                script.coordinator(manager).prepare(&fixture.x),
+                Some(101),
+                "XA_RBCOMMFAIL"
+            );
             let left = script.drain(Q);
             assert_eq!(fixture.names(&left), ROLLED_BACK);
             // The two messages that the branch had acknowledged count as delivered, even after a graceful close.
-            assert_eq!(left.iter().map(|got| got.deliveries).collect::<Vec<_>>(), [1, 1, 0, 0]);
+            assert_eq!(
+                left.iter().map(|got| got.deliveries).collect::<Vec<_>>(),
+                [1, 1, 0, 0]
+            );
         });
     }
 }
@@ -328,16 +438,29 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
 /// them. Compaction takes the emptiest segments first, which include the one with the branch's bodies.
 fn force_compaction(script: &mut Script) {
     let (load, before) = (script.client(), script.machine().compacted());
-    let (sender, waiting) = (script.producer(load, "other"), script.producer(load, "waiting"));
+    let (sender, waiting) = (
+        script.producer(load, "other"),
+        script.producer(load, "waiting"),
+    );
     for _ in 0..5 {
         script.send(waiting, 1);
         for _ in 0..10 {
-            script.send_shaped(sender, packhorse_sim::Shape { size: 60_000, ..Default::default() });
+            script.send_shaped(
+                sender,
+                packhorse_sim::Shape {
+                    size: 60_000,
+                    ..Default::default()
+                },
+            );
         }
         assert_eq!(script.drain("other").len(), 10);
         script.wait(40_000);
     }
-    assert!(script.machine().compacted() >= before + 3, "{} segments after {before}", script.machine().compacted());
+    assert!(
+        script.machine().compacted() >= before + 3,
+        "{} segments after {before}",
+        script.machine().compacted()
+    );
 }
 
 #[test]
@@ -345,8 +468,12 @@ fn fs_31_killed_again_and_again_while_recovering() {
     for (number, death) in Death::ALL.into_iter().enumerate() {
         let mut hits = 0;
         for seed in 3_100 + 10 * number as u64..3_103 + 10 * number as u64 {
-            let mut world =
-                Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "other", "waiting"], Some(15_000));
+            let mut world = Script::with_checkpoints(
+                seed,
+                1 + (seed % 2) as u16,
+                &[Q, "other", "waiting"],
+                Some(15_000),
+            );
             let script = &mut world;
             let fixture = prepared(script);
             force_compaction(script);
@@ -358,7 +485,11 @@ fn fs_31_killed_again_and_again_while_recovering() {
                     script.kill(death);
                 }
                 let (starts, n) = (script.machine().starts(), script.draw(1, 12));
-                script.machine().kill_start(n, [When::Before, When::During, When::After][(n % 3) as usize], death);
+                script.machine().kill_start(
+                    n,
+                    [When::Before, When::During, When::After][(n % 3) as usize],
+                    death,
+                );
                 script.until("a start is tried", |s| s.machine().starts() > starts);
                 if script.machine().is_running() {
                     script.machine().disarm();
@@ -377,7 +508,11 @@ fn fs_31_killed_again_and_again_while_recovering() {
             // Each body carries its own checksum, which `drain` verifies.
             assert_eq!(fixture.drain(script), COMMITTED);
             let manager = assert_recovers(script, &[]);
-            assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0), "remembered over all of them");
+            assert_eq!(
+                script.coordinator(manager).commit(&fixture.x),
+                Some(0),
+                "remembered over all of them"
+            );
             world.finish();
         }
         assert!(hits >= 8, "{hits} of 15 starts were killed");
@@ -420,15 +555,26 @@ fn fs_33_two_branches_interleaved_on_a_queue() {
             script.accept_in(&txs[at % 2], receiver, one.delivery);
         }
         for at in 0..2 {
-            assert_eq!(script.coordinator(controls[at]).end(&branches[at], flags::SUCCESS), Some(0));
-            assert_eq!(script.coordinator(controls[at]).prepare(&branches[at]), Some(0));
+            assert_eq!(
+                script
+                    .coordinator(controls[at])
+                    .end(&branches[at], flags::SUCCESS),
+                Some(0)
+            );
+            assert_eq!(
+                script.coordinator(controls[at]).prepare(&branches[at]),
+                Some(0)
+            );
         }
         script.kill(death);
         restarted(script);
         let [x, y] = &branches;
         let manager = assert_recovers(script, &[x, y]);
         assert_eq!(script.coordinator(manager).commit(y), Some(0));
-        assert_eq!(script.coordinator(manager).recover(), std::slice::from_ref(x));
+        assert_eq!(
+            script.coordinator(manager).recover(),
+            std::slice::from_ref(x)
+        );
         assert_eq!(script.coordinator(manager).rollback(x), Some(0));
         let left = script.drain(Q);
         assert_eq!(crate::numbers(&left), [0, 2]);

@@ -12,12 +12,14 @@ mod topics;
 
 use crate::numbers;
 use packhorse_broker::{
-    Bridge, BridgeDirection, BridgeMode, BridgeReport, Command, LaneFilter, LaneReport, NetworkCommand, NetworkReply,
-    QueuePatch, Reply, Traffic,
+    Bridge, BridgeDirection, BridgeMode, BridgeReport, Command, LaneFilter, LaneReport,
+    NetworkCommand, NetworkReply, QueuePatch, Reply, Traffic,
 };
 use packhorse_client_core::Verdict;
 use packhorse_model::QueueLimits;
-use packhorse_sim::{Got, NodeSetup, Receiver, Script, Sender, Shape, Who, bridge_to, cluster_member};
+use packhorse_sim::{
+    Got, NodeSetup, Receiver, Script, Sender, Shape, Who, bridge_to, cluster_member,
+};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -42,13 +44,17 @@ fn bridged(window: u32) -> Vec<NodeSetup> {
 
 fn on_demand(peer: usize, max_hops: u8) -> Bridge {
     let mut bridge = bridge_to(peer);
-    (bridge.mode, bridge.direction, bridge.max_hops) = (BridgeMode::Dynamic, BridgeDirection::Both, max_hops);
+    (bridge.mode, bridge.direction, bridge.max_hops) =
+        (BridgeMode::Dynamic, BridgeDirection::Both, max_hops);
     bridge
 }
 
 fn cluster(size: usize) -> Vec<NodeSetup> {
     let mut nodes = vec![NodeSetup::default(); size];
-    nodes.iter_mut().enumerate().for_each(|(host, node)| node.network.cluster = Some(cluster_member(host)));
+    nodes
+        .iter_mut()
+        .enumerate()
+        .for_each(|(host, node)| node.network.cluster = Some(cluster_member(host)));
     nodes
 }
 
@@ -98,7 +104,9 @@ fn send_all(script: &mut Script, sender: Sender, shapes: impl IntoIterator<Item 
         script.send_shaped(sender, shape);
         expected += 1;
     }
-    eventually(script, "the messages are confirmed", |script| script.confirmed(sender).len() == expected);
+    eventually(script, "the messages are confirmed", |script| {
+        script.confirmed(sender).len() == expected
+    });
 }
 
 fn send(script: &mut Script, sender: Sender, count: usize) {
@@ -122,7 +130,9 @@ fn accept(script: &mut Script, receiver: Receiver, count: usize) -> Vec<Got> {
     let got = script.receive(receiver, 0, count);
     crate::decide(script, receiver, &got, Verdict::Accept);
     eventually(script, "the acknowledgements are answered", |script| {
-        script.got(receiver)[..got.len()].iter().all(|got| got.answered)
+        script.got(receiver)[..got.len()]
+            .iter()
+            .all(|got| got.answered)
     });
     got
 }
@@ -154,47 +164,70 @@ fn leave(script: &mut Script, who: Who) {
 #[track_caller]
 fn assert_fresh(got: &[Got], expected: impl IntoIterator<Item = u64>) {
     assert_eq!(numbers(got), Vec::from_iter(expected));
-    assert_eq!(got.iter().find(|got| got.deliveries > 0 || !got.whole), None);
+    assert_eq!(
+        got.iter().find(|got| got.deliveries > 0 || !got.whole),
+        None
+    );
 }
 
 /// Returns the numbers of ready and of moving messages in a queue.
 fn counts(script: &mut Script, queue: &str) -> (u64, u64) {
     script.until("the broker runs", |script| script.machine().is_running());
-    script.queue(queue).map_or((0, 0), |report| (report.counters.ready, report.counters.moving))
+    script.queue(queue).map_or((0, 0), |report| {
+        (report.counters.ready, report.counters.moving)
+    })
 }
 
 fn await_counts(script: &mut Script, queue: &str, expected: (u64, u64)) {
-    eventually(script, &format!("{queue} has {expected:?} ready and moving"), |script| {
-        counts(script, queue) == expected
-    });
+    eventually(
+        script,
+        &format!("{queue} has {expected:?} ready and moving"),
+        |script| counts(script, queue) == expected,
+    );
 }
 
 fn limit(script: &mut Script, queue: &str, limits: QueueLimits) {
-    script.operate(Command::QueuePut { name: queue.into(), patch: QueuePatch::default() });
-    let reply = script.operate(Command::QueueChange { name: queue.into(), limits });
+    script.operate(Command::QueuePut {
+        name: queue.into(),
+        patch: QueuePatch::default(),
+    });
+    let reply = script.operate(Command::QueueChange {
+        name: queue.into(),
+        limits,
+    });
     assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
 }
 
 fn max_messages(count: u64) -> QueueLimits {
-    QueueLimits { max_messages: Some(count), ..QueueLimits::default() }
+    QueueLimits {
+        max_messages: Some(count),
+        ..QueueLimits::default()
+    }
 }
 
 fn traffic(script: &mut Script) -> Traffic {
-    let NetworkReply::Cluster(report) = script.network_command(NetworkCommand::ClusterStatus) else {
+    let NetworkReply::Cluster(report) = script.network_command(NetworkCommand::ClusterStatus)
+    else {
         panic!("no status")
     };
     report.traffic
 }
 
 fn bridge(script: &mut Script) -> BridgeReport {
-    let NetworkReply::Bridges(mut all) = script.network_command(NetworkCommand::BridgeList) else { panic!("no list") };
+    let NetworkReply::Bridges(mut all) = script.network_command(NetworkCommand::BridgeList) else {
+        panic!("no list")
+    };
     all.remove(0)
 }
 
 fn outgoing_lane(script: &mut Script, queue: &str) -> Option<LaneReport> {
     let command = NetworkCommand::LaneList(LaneFilter::default());
-    let NetworkReply::Lanes { lanes, .. } = script.network_command(command) else { panic!("no list") };
-    lanes.into_iter().find(|lane| lane.outgoing && lane.queue == queue)
+    let NetworkReply::Lanes { lanes, .. } = script.network_command(command) else {
+        panic!("no list")
+    };
+    lanes
+        .into_iter()
+        .find(|lane| lane.outgoing && lane.queue == queue)
 }
 
 fn stall(script: &mut Script, queue: &str) -> Option<&'static str> {

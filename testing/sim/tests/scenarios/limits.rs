@@ -8,14 +8,28 @@ use packhorse_client_core::transaction::flags;
 /// Creates a queue that blocks producers at a random message count, and returns that count.
 fn limited(script: &mut Script, name: &str) -> u64 {
     let max = script.draw(1, 12);
-    let limits = Some(QueueLimits { max_messages: Some(max), max_bytes: None, on_full: OnFull::Block });
-    script.operate(Command::QueuePut { name: name.into(), patch: QueuePatch { limits, ..QueuePatch::default() } });
+    let limits = Some(QueueLimits {
+        max_messages: Some(max),
+        max_bytes: None,
+        on_full: OnFull::Block,
+    });
+    script.operate(Command::QueuePut {
+        name: name.into(),
+        patch: QueuePatch {
+            limits,
+            ..QueuePatch::default()
+        },
+    });
     max
 }
 
 fn assert_at_most(script: &mut Script, name: &str, most: u64) {
     if let Some(queue) = script.queue(name) {
-        assert!(queue.counters.depth + queue.counters.staged <= most, "at most {most}: {:?}", queue.counters);
+        assert!(
+            queue.counters.depth + queue.counters.staged <= most,
+            "at most {most}: {:?}",
+            queue.counters
+        );
     }
 }
 
@@ -35,14 +49,20 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
         }
         let mut fits = true;
         for (name, capacity) in [(Q, 2 * max - before), ("other", 2 * other_max)] {
-            let (sender, count) = (script.producer(who, name), script.draw(capacity - 1, capacity + 1));
+            let (sender, count) = (
+                script.producer(who, name),
+                script.draw(capacity - 1, capacity + 1),
+            );
             script.send_in(&tx, sender, count);
             fits &= count <= capacity;
         }
         script.coordinator(control).end(&branch, flags::SUCCESS);
         assert_at_most(script, Q, 2 * max);
         assert_at_most(script, "other", 2 * other_max);
-        assert_eq!(script.coordinator(control).commit_one_phase(&branch), Some(if fits { 0 } else { 107 }));
+        assert_eq!(
+            script.coordinator(control).commit_one_phase(&branch),
+            Some(if fits { 0 } else { 107 })
+        );
     });
 }
 
@@ -54,14 +74,24 @@ fn branches_that_together_fill_a_queue_all_reach_their_end() {
         for _ in 0..script.draw(2, 5) {
             let (who, branch) = (script.client(), script.branch());
             let (control, sender) = (script.control(who), script.producer(who, Q));
-            branches.push((control, sender, script.coordinator(control).begin(&branch), branch));
+            branches.push((
+                control,
+                sender,
+                script.coordinator(control).begin(&branch),
+                branch,
+            ));
         }
         for (_, sender, tx, _) in &branches {
             let count = script.draw(max, 3 * max);
             script.send_in(tx, *sender, count);
         }
         for (control, _, _, branch) in &branches {
-            assert!(script.coordinator(*control).end(branch, flags::SUCCESS).is_some());
+            assert!(
+                script
+                    .coordinator(*control)
+                    .end(branch, flags::SUCCESS)
+                    .is_some()
+            );
             assert_at_most(script, Q, 2 * max);
         }
         for (control, _, _, branch) in &branches {

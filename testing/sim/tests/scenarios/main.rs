@@ -27,7 +27,10 @@ use packhorse_sim::{Death, Got, Point, Receiver, Script};
 const Q: &str = "orders";
 
 /// The outcome that returns a message to its queue and counts as a failed attempt.
-const FAILED: Verdict<'static> = Verdict::Modify { failed: true, undeliverable_here: false };
+const FAILED: Verdict<'static> = Verdict::Modify {
+    failed: true,
+    undeliverable_here: false,
+};
 
 /// Runs a scenario for `seeds` seeds starting at `first`, each with one shard and with two.
 fn worlds(first: u64, seeds: u64, scenario: impl Fn(&mut Script)) {
@@ -49,7 +52,9 @@ fn deaths(first: u64, scenario: impl Fn(&mut Script, Death)) {
 
 /// Returns every combination of a failpoint and a way of terminating the process.
 fn crash_points() -> impl Iterator<Item = (Point, Death)> {
-    Point::ALL.into_iter().flat_map(|point| Death::ALL.map(|death| (point, death)))
+    Point::ALL
+        .into_iter()
+        .flat_map(|point| Death::ALL.map(|death| (point, death)))
 }
 
 /// Returns whether a batch survives if the process is terminated at `point`, or `None` if either result is valid.
@@ -57,7 +62,9 @@ fn is_kept(point: Point, death: Death) -> Option<bool> {
     match (point, death) {
         (Point::BeforeSync, _) | (Point::DuringSync, Death::Power(CrashMode::Lose)) => Some(false),
         // After a kill, the page cache still has the written data.
-        (Point::DuringSync, Death::Kill) | (Point::AfterSync | Point::BeforeFrames, _) => Some(true),
+        (Point::DuringSync, Death::Kill) | (Point::AfterSync | Point::BeforeFrames, _) => {
+            Some(true)
+        }
         (Point::DuringSync, Death::Power(_)) => None,
     }
 }
@@ -95,5 +102,7 @@ fn restarted(script: &mut Script) {
 /// Waits until no termination is pending and the broker runs. Unlike `restarted`, it accepts a restart that is
 /// complete.
 fn await_running(script: &mut Script) {
-    script.until("the broker starts again", |s| !s.machine().is_armed() && s.machine().is_running());
+    script.until("the broker starts again", |s| {
+        !s.machine().is_armed() && s.machine().is_running()
+    });
 }

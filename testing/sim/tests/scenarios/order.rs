@@ -22,7 +22,11 @@ fn fs_53_messages_returned_in_random_order_regain_their_positions() {
             if at % 50 == 0 {
                 script.wait(100);
             }
-            script.decide(receiver, gone[at * gone.len() / back.len()].delivery, Verdict::Accept);
+            script.decide(
+                receiver,
+                gone[at * gone.len() / back.len()].delivery,
+                Verdict::Accept,
+            );
         }
         decide(script, receiver, gone, Verdict::Accept);
         script.rest();
@@ -31,9 +35,17 @@ fn fs_53_messages_returned_in_random_order_regain_their_positions() {
         let mut expected = numbers(back);
         expected.sort_unstable();
         let all = script.drain(Q);
-        assert_eq!(numbers(&all[..500]), expected, "what came back stands at its place");
+        assert_eq!(
+            numbers(&all[..500]),
+            expected,
+            "what came back stands at its place"
+        );
         assert!(all[..500].iter().all(|got| got.deliveries == 1));
-        assert_eq!(numbers(&all[500..]), (900..2_000).collect::<Vec<_>>(), "and the others behind it");
+        assert_eq!(
+            numbers(&all[500..]),
+            (900..2_000).collect::<Vec<_>>(),
+            "and the others behind it"
+        );
     });
 }
 
@@ -51,7 +63,9 @@ fn fs_54_three_consumers_return_messages_concurrently_and_a_fourth_reads_in_orde
             }
             let before: usize = seen.iter().sum();
             let out = 100.min(3 * (33 + round) as usize);
-            script.until("all are out", |s| receivers.iter().map(|r| s.got(*r).len()).sum::<usize>() >= before + out);
+            script.until("all are out", |s| {
+                receivers.iter().map(|r| s.got(*r).len()).sum::<usize>() >= before + out
+            });
             script.rest();
             for receiver in receivers {
                 script.grant(receiver, 0);
@@ -66,7 +80,11 @@ fn fs_54_three_consumers_return_messages_concurrently_and_a_fourth_reads_in_orde
             assert!(held.len() >= 99);
             script.shuffle(&mut held);
             for (at, got) in &held {
-                let verdict = if script.draw(0, 1) == 0 { FAILED } else { Verdict::Release };
+                let verdict = if script.draw(0, 1) == 0 {
+                    FAILED
+                } else {
+                    Verdict::Release
+                };
                 script.decide(receivers[*at], got.delivery, verdict);
                 if script.draw(0, 9) == 0 {
                     let us = script.draw(1, 400);
@@ -94,7 +112,10 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
             let mut came = script.receive(receiver, 10 * attempt, 10);
             assert_eq!(numbers(&came), (0..10).collect::<Vec<_>>());
             assert_eq!(came[0].deliveries as usize, attempt);
-            assert!(came[1..].iter().all(|got| got.deliveries == 0), "never seen, never redelivered");
+            assert!(
+                came[1..].iter().all(|got| got.deliveries == 0),
+                "never seen, never redelivered"
+            );
             script.rest();
             // The application has seen only the first message. The client releases those that it had prefetched.
             let ahead = came.split_off(1);
@@ -105,10 +126,16 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
         }
         let came = script.receive(receiver, 30, 9);
         assert_eq!(numbers(&came), (1..10).collect::<Vec<_>>());
-        assert!(came.iter().all(|got| got.deliveries == 0), "the first time, not again: {came:?}");
+        assert!(
+            came.iter().all(|got| got.deliveries == 0),
+            "the first time, not again: {came:?}"
+        );
         decide(script, receiver, &came, Verdict::Accept);
         let dead = script.drain("DLQ");
-        assert_eq!((numbers(&dead), dead[0].reason.as_deref()), (vec![0], Some("delivery-limit")));
+        assert_eq!(
+            (numbers(&dead), dead[0].reason.as_deref()),
+            (vec![0], Some("delivery-limit"))
+        );
         assert_eq!(script.queue(Q).expect("it is there").counters.depth, 0);
     });
 }
@@ -121,16 +148,29 @@ fn fs_60_returned_messages_are_ordered_by_priority_and_then_by_sequence() {
         for number in 0..40u64 {
             let priority = if number % 2 == 0 { 2 } else { 7 };
             let persistent = script.draw(0, 3) > 0;
-            script.send_shaped(sender, Shape { priority, persistent, ..Shape::default() });
+            script.send_shaped(
+                sender,
+                Shape {
+                    priority,
+                    persistent,
+                    ..Shape::default()
+                },
+            );
         }
         script.rest();
         let expected: Vec<u64> = (1..40).step_by(2).chain((0..40).step_by(2)).collect();
         let clients = [script.client(), script.client()];
         // Each consumer gets both priorities. They leave in the same turn, one by a detach and one by a close.
         let receivers = clients.map(|who| script.consumer(who, Q, 17));
-        script.until("both have theirs", |s| receivers.iter().all(|r| s.got(*r).len() == 17));
+        script.until("both have theirs", |s| {
+            receivers.iter().all(|r| s.got(*r).len() == 17)
+        });
         script.rest();
-        let high = script.got(receivers[0]).iter().chain(script.got(receivers[1])).filter(|got| got.number % 2 == 1);
+        let high = script
+            .got(receivers[0])
+            .iter()
+            .chain(script.got(receivers[1]))
+            .filter(|got| got.number % 2 == 1);
         assert_eq!(high.count(), 20, "the higher ones first");
         script.freeze();
         script.detach(receivers[0]);
@@ -139,7 +179,10 @@ fn fs_60_returned_messages_are_ordered_by_priority_and_then_by_sequence() {
         script.rest();
         let all = script.drain(Q);
         assert_eq!(numbers(&all), expected);
-        assert!(all.iter().all(|got| got.deliveries == 0), "nobody has seen them");
+        assert!(
+            all.iter().all(|got| got.deliveries == 0),
+            "nobody has seen them"
+        );
     });
 }
 
@@ -158,12 +201,21 @@ fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
         decide(script, second, &held, Verdict::Accept);
         script.grant(second, 20);
         let again = script.receive(second, 10, 10);
-        assert_eq!(numbers(&again), (0..10).collect::<Vec<_>>(), "in order, none of the accepted ones");
-        assert!(again.iter().all(|got| got.deliveries == 1), "after a cut none can be known unseen");
+        assert_eq!(
+            numbers(&again),
+            (0..10).collect::<Vec<_>>(),
+            "in order, none of the accepted ones"
+        );
+        assert!(
+            again.iter().all(|got| got.deliveries == 1),
+            "after a cut none can be known unseen"
+        );
         // Cut again. Of the messages that were held twice, only the oldest reaches the delivery limit.
         script.cut(clients[1]);
         script.until("it leaves", |s| !s.is_there(clients[1]));
-        script.until("the oldest goes", |s| s.queue("DLQ").is_some_and(|dlq| dlq.counters.ready == 1));
+        script.until("the oldest goes", |s| {
+            s.queue("DLQ").is_some_and(|dlq| dlq.counters.ready == 1)
+        });
         let left = script.drain(Q);
         assert_eq!(numbers(&left), (1..10).collect::<Vec<_>>());
         assert!(left.iter().all(|got| got.deliveries == 1));
@@ -180,13 +232,24 @@ fn fs_97_a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
             let who = script.client();
             let receiver = script.consumer(who, Q, 100);
             let came = script.receive(receiver, 0, 100);
-            assert_eq!(came[0].number, u64::from(life > 10), "the tenth time is the last");
+            assert_eq!(
+                came[0].number,
+                u64::from(life > 10),
+                "the tenth time is the last"
+            );
             script.kill_client(who);
             script.rest();
         }
-        assert_eq!(numbers(&script.drain(Q)), (1..150).collect::<Vec<_>>(), "nothing is deleted");
+        assert_eq!(
+            numbers(&script.drain(Q)),
+            (1..150).collect::<Vec<_>>(),
+            "nothing is deleted"
+        );
         let dead = script.drain("DLQ");
-        assert_eq!((numbers(&dead), dead[0].reason.as_deref()), (vec![0], Some("delivery-limit")));
+        assert_eq!(
+            (numbers(&dead), dead[0].reason.as_deref()),
+            (vec![0], Some("delivery-limit"))
+        );
     });
 }
 
@@ -196,7 +259,11 @@ fn flows_meanwhile(script: &mut Script, sender: Sender, receiver: Receiver) {
         script.send(sender, 1);
         script.wait(25_000);
         let got = script.got(receiver).to_vec();
-        assert_eq!(numbers(&got), (0..=n).collect::<Vec<_>>(), "the other queue delivers meanwhile");
+        assert_eq!(
+            numbers(&got),
+            (0..=n).collect::<Vec<_>>(),
+            "the other queue delivers meanwhile"
+        );
         script.decide(receiver, got[n as usize].delivery, Verdict::Accept);
     }
 }
@@ -233,8 +300,14 @@ fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
             filled(script, Q, HALF);
             let (control, other) = (script.manager(), script.client());
             let holder = control.client();
-            let (sender, receiver) = (script.producer(other, "other"), script.consumer(other, "other", 100));
-            let (adds, holds) = (script.producer(holder, Q), script.consumer(holder, Q, HALF as u32));
+            let (sender, receiver) = (
+                script.producer(other, "other"),
+                script.consumer(other, "other", 100),
+            );
+            let (adds, holds) = (
+                script.producer(holder, Q),
+                script.consumer(holder, Q, HALF as u32),
+            );
             let held = script.receive(holds, 0, HALF as usize);
             let x = script.branch();
             let tx = script.coordinator(control).begin(&x);
@@ -249,7 +322,11 @@ fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
             assert_eq!(script.counts(Q), [HALF, 0, 0, HALF]);
             script.close(holder);
             let all = script.drain(Q);
-            assert_eq!(numbers(&all), (0..HALF).collect::<Vec<_>>(), "in the old order, and nothing that was sent");
+            assert_eq!(
+                numbers(&all),
+                (0..HALF).collect::<Vec<_>>(),
+                "in the old order, and nothing that was sent"
+            );
             assert!(all.iter().all(|got| got.deliveries == 1));
         });
     }
@@ -280,10 +357,21 @@ mod long {
         let mut expected = numbers(back);
         expected.sort_unstable();
         expected.extend(held.len() as u64..MESSAGES);
-        assert!(script.browse(Q).iter().map(|(_, number)| number).eq(&expected));
+        assert!(
+            script
+                .browse(Q)
+                .iter()
+                .map(|(_, number)| number)
+                .eq(&expected)
+        );
         let drained = script.drain(Q);
         assert!(numbers(&drained) == expected);
-        assert!(drained.iter().enumerate().all(|(at, got)| got.deliveries == u32::from(at < RETURNS)));
+        assert!(
+            drained
+                .iter()
+                .enumerate()
+                .all(|(at, got)| got.deliveries == u32::from(at < RETURNS))
+        );
         script.finish();
     }
 }

@@ -22,7 +22,13 @@ fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_f
             sent += count;
             for _ in 0..count {
                 let persistent = script.draw(0, 1) == 0;
-                script.send_shaped(sender, Shape { persistent, ..Shape::default() });
+                script.send_shaped(
+                    sender,
+                    Shape {
+                        persistent,
+                        ..Shape::default()
+                    },
+                );
             }
             for (at, receiver) in receivers.into_iter().enumerate() {
                 let open = script.got(receiver)[settled[at]..].to_vec();
@@ -32,7 +38,12 @@ fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_f
                 let last = script.got(receiver).last().map(|got| got.delivery);
                 let next = last.map_or(0, |last| last + 1) + script.draw(0, 2) as u32;
                 script.claim(clients[at], next, next.is_multiple_of(2));
-                let over = script.got(receiver).iter().rev().find(|got| got.answered).map(|got| got.delivery);
+                let over = script
+                    .got(receiver)
+                    .iter()
+                    .rev()
+                    .find(|got| got.answered)
+                    .map(|got| got.delivery);
                 if let Some(over) = over {
                     script.claim(clients[at], over, true);
                     script.claim(clients[at], over, false);
@@ -47,10 +58,20 @@ fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_f
             decide(script, receiver, &open, Verdict::Accept);
         }
         script.rest();
-        let seen: Vec<u64> = receivers.iter().flat_map(|r| numbers(script.got(*r))).collect();
+        let seen: Vec<u64> = receivers
+            .iter()
+            .flat_map(|r| numbers(script.got(*r)))
+            .collect();
         assert_eq!(seen.len() as u64, sent, "each came once");
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!((counters.depth, counters.acquired, counters.acknowledged_total), (0, 0, sent));
+        assert_eq!(
+            (
+                counters.depth,
+                counters.acquired,
+                counters.acknowledged_total
+            ),
+            (0, 0, sent)
+        );
     });
 }
 
@@ -94,10 +115,18 @@ fn fs_51_a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
             script.until("the client leaves", |s| !s.is_there(who));
             script.rest();
             let counters = script.queue(Q).expect("it is there").counters;
-            assert_eq!((counters.ready, counters.acquired, counters.depth), (count, 0, count), "round {round}");
+            assert_eq!(
+                (counters.ready, counters.acquired, counters.depth),
+                (count, 0, count),
+                "round {round}"
+            );
         }
         let all = script.drain(Q);
-        assert_eq!(numbers(&all), (0..count).collect::<Vec<_>>(), "each once, in order");
+        assert_eq!(
+            numbers(&all),
+            (0..count).collect::<Vec<_>>(),
+            "each once, in order"
+        );
     });
 }
 
@@ -116,7 +145,13 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
             let receiver = script.consumer(who, Q, 10);
             let persistent = script.draw(0, 1) == 0;
             for _ in 0..count {
-                script.send_shaped(sender, Shape { persistent, ..Shape::default() });
+                script.send_shaped(
+                    sender,
+                    Shape {
+                        persistent,
+                        ..Shape::default()
+                    },
+                );
             }
             let mut held = script.receive(receiver, 0, count);
             script.rest();
@@ -146,22 +181,40 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
             rescued += back.len();
             decide(script, rescuer, &back, Verdict::Accept);
             let back_numbers: BTreeSet<u64> = numbers(&back).into_iter().collect();
-            assert_eq!(back_numbers.len(), back.len(), "round {round}: each comes back once");
-            let answered: Vec<u64> =
-                script.got(receiver).iter().filter(|got| got.answered).map(|got| got.number).collect();
-            assert!(answered.iter().all(|n| !back_numbers.contains(n)), "round {round}: what was answered is gone");
+            assert_eq!(
+                back_numbers.len(),
+                back.len(),
+                "round {round}: each comes back once"
+            );
+            let answered: Vec<u64> = script
+                .got(receiver)
+                .iter()
+                .filter(|got| got.answered)
+                .map(|got| got.number)
+                .collect();
+            assert!(
+                answered.iter().all(|n| !back_numbers.contains(n)),
+                "round {round}: what was answered is gone"
+            );
             let unsettled = &held[accepted_count..];
             assert!(
-                unsettled.iter().all(|got| back_numbers.contains(&got.number)),
+                unsettled
+                    .iter()
+                    .all(|got| back_numbers.contains(&got.number)),
                 "round {round}: the others are there"
             );
             // A graceful close returns deliveries unflagged. A lost client flags all of them, but only the oldest
             // counts as an attempt.
-            assert!(back.iter().all(|got| got.deliveries == u32::from(how != 1)), "round {round}, {how}: {back:?}");
+            assert!(
+                back.iter().all(|got| got.deliveries == u32::from(how != 1)),
+                "round {round}, {how}: {back:?}"
+            );
             if how < 2 {
                 let accepted = &held[..accepted_count];
                 assert!(
-                    accepted.iter().all(|got| !back_numbers.contains(&got.number)),
+                    accepted
+                        .iter()
+                        .all(|got| !back_numbers.contains(&got.number)),
                     "round {round}: it was in time"
                 );
             }
@@ -185,14 +238,28 @@ fn fs_61_late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_sur
         script.grant(receiver, 1);
         script.decide(receiver, first.delivery, FAILED);
         let second = script.receive(receiver, 1, 1).remove(0);
-        assert_eq!((second.number, second.deliveries), (0, 1), "the same message, in another delivery");
+        assert_eq!(
+            (second.number, second.deliveries),
+            (0, 1),
+            "the same message, in another delivery"
+        );
         // Settle the previous delivery, and delivery ids that have not been used.
-        for delivery in [first.delivery, second.delivery + 1, second.delivery + 7, 1 << 30, u32::MAX] {
+        for delivery in [
+            first.delivery,
+            second.delivery + 1,
+            second.delivery + 7,
+            1 << 30,
+            u32::MAX,
+        ] {
             for accept in [true, false] {
                 script.claim(who, delivery, accept);
                 script.rest();
                 let counters = script.queue(Q).expect("it is there").counters;
-                assert_eq!((counters.depth, counters.acquired), (6, 1), "delivery {delivery}");
+                assert_eq!(
+                    (counters.depth, counters.acquired),
+                    (6, 1),
+                    "delivery {delivery}"
+                );
             }
         }
         script.decide(receiver, second.delivery, Verdict::Accept);
@@ -213,7 +280,14 @@ fn fs_61_late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_sur
         }
         script.rest();
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!((counters.ready, counters.acquired, counters.acknowledged_total), (5, 0, 1));
+        assert_eq!(
+            (
+                counters.ready,
+                counters.acquired,
+                counters.acknowledged_total
+            ),
+            (5, 0, 1)
+        );
         // A restarted broker knows none of these delivery ids, and a new session has its own numbering.
         script.kill(packhorse_sim::Death::Kill);
         crate::restarted(script);

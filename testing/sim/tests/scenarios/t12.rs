@@ -22,8 +22,15 @@ enum Step {
     Forget,
 }
 
-const STEPS: [Step; 7] =
-    [Step::Start, Step::Work, Step::End, Step::Prepare, Step::Commit, Step::Rollback, Step::Forget];
+const STEPS: [Step; 7] = [
+    Step::Start,
+    Step::Work,
+    Step::End,
+    Step::Prepare,
+    Step::Commit,
+    Step::Rollback,
+    Step::Forget,
+];
 
 /// The moment of the failure, relative to a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +97,14 @@ impl Work {
         let (receiver, sender) = (script.consumer(who, Q, 1), script.producer(who, OUT));
         script.receive(receiver, 0, 1);
         script.rest();
-        Work { x: script.branch(), control, receiver, sender, decision: None, heuristic: None }
+        Work {
+            x: script.branch(),
+            control,
+            receiver,
+            sender,
+            decision: None,
+            heuristic: None,
+        }
     }
 
     /// Sends the request of a step without waiting for the reply.
@@ -108,7 +122,10 @@ impl Work {
     }
 
     fn work(&self, script: &mut Script) {
-        let (tx, delivery) = (script.coordinator(self.control).tx(), script.got(self.receiver)[0].delivery);
+        let (tx, delivery) = (
+            script.coordinator(self.control).tx(),
+            script.got(self.receiver)[0].delivery,
+        );
         script.accept_in(&tx, self.receiver, delivery);
         script.send_in(&tx, self.sender, 1);
     }
@@ -133,7 +150,10 @@ impl Work {
 
     /// Runs the branch up to the moment of the cell's failure.
     fn live(&mut self, script: &mut Script, cell: Cell) {
-        for step in STEPS.into_iter().take_while(|step| *step < Step::Commit && *step < cell.step) {
+        for step in STEPS
+            .into_iter()
+            .take_while(|step| *step < Step::Commit && *step < cell.step)
+        {
             self.carry_out(script, step);
         }
         if cell.step > Step::Prepare {
@@ -147,14 +167,19 @@ impl Work {
             let commits = script.draw(0, 1) == 0;
             assert_eq!(script.decide_by_operator(&self.x, commits), Some(true));
             self.heuristic = Some(commits);
-            let code = script.coordinator(self.control).decide(&self.x, self.decision == Some(true));
+            let code = script
+                .coordinator(self.control)
+                .decide(&self.x, self.decision == Some(true));
             assert_eq!(code, Some(heuristic(commits)), "what the manager hears");
         }
         match cell.when {
             When::Before => {}
             When::During => {
                 self.post(script, cell.step);
-                let us = script.draw(1, [40, 400, 4_000][(cell.step as usize + cell.who as usize) % 3]);
+                let us = script.draw(
+                    1,
+                    [40, 400, 4_000][(cell.step as usize + cell.who as usize) % 3],
+                );
                 script.wait(us);
             }
             When::After => self.carry_out(script, cell.step),
@@ -197,12 +222,18 @@ impl Work {
         let (manager, x) = (script.manager(), &self.x);
         let listed = script.coordinator(manager).recover().contains(x);
         found.listed += u32::from(listed);
-        found.unanswered += u32::from(matches!(script.heard(x), Some(Heard::Asked | Heard::Deciding(_))));
+        found.unanswered += u32::from(matches!(
+            script.heard(x),
+            Some(Heard::Asked | Heard::Deciding(_))
+        ));
         let decision = self.decision.unwrap_or(false);
         let happened = match (self.heuristic, script.heard(x)) {
             (Some(commits), _) => {
                 // A heuristically completed branch is listed until it is forgotten.
-                assert!(listed || cell.when != When::Before, "listed before the forget");
+                assert!(
+                    listed || cell.when != When::Before,
+                    "listed before the forget"
+                );
                 assert!(!listed || cell.when != When::After, "not listed after it");
                 if listed {
                     let code = script.coordinator(manager).decide(x, decision);
@@ -211,11 +242,18 @@ impl Work {
                     assert!(late || code == Some(heuristic(commits)), "{code:?}");
                 }
                 let code = script.coordinator(manager).forget(x);
-                assert!(code == Some(0) || (code == Some(-4) && cell.when != When::Before), "{code:?}");
+                assert!(
+                    code == Some(0) || (code == Some(-4) && cell.when != When::Before),
+                    "{code:?}"
+                );
                 commits
             }
             (None, Some(Heard::Decided(commits))) => {
-                assert_eq!(script.coordinator(manager).decide(x, commits), Some(0), "the same decision again");
+                assert_eq!(
+                    script.coordinator(manager).decide(x, commits),
+                    Some(0),
+                    "the same decision again"
+                );
                 commits
             }
             (None, _) => {
@@ -226,7 +264,10 @@ impl Work {
                         code => break code.expect("the connection stands"),
                     }
                 };
-                assert!(code == 0 || (!decision && matches!(code, -4 | 100..=107)), "commit {decision}: {code}");
+                assert!(
+                    code == 0 || (!decision && matches!(code, -4 | 100..=107)),
+                    "commit {decision}: {code}"
+                );
                 decision
             }
         };
@@ -250,16 +291,30 @@ fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
             let seed = 12_000 + 10 * time + step as u64;
             let mut script = Script::new(seed, 1 + (time % 2) as u16, &[Q, OUT]);
             for when in [When::Before, When::During, When::After] {
-                for who in [Who::Manager, Who::Broker, Who::Both, Who::Link, Who::Silently] {
+                for who in [
+                    Who::Manager,
+                    Who::Broker,
+                    Who::Both,
+                    Who::Link,
+                    Who::Silently,
+                ] {
                     let cell = Cell { step, when, who };
                     println!("seed {seed}, {cell:?}");
                     let mut work = Work::new(&mut script);
                     work.live(&mut script, cell);
                     work.die(&mut script, who);
                     let happened = work.recover(&mut script, cell, &mut found);
-                    *(if happened { &mut found.committed } else { &mut found.rolled_back }) += 1;
+                    *(if happened {
+                        &mut found.committed
+                    } else {
+                        &mut found.rolled_back
+                    }) += 1;
                     let (there, sent) = (script.drain(Q), script.drain(OUT));
-                    assert_eq!((there.len(), sent.len()), (usize::from(!happened), usize::from(happened)), "{cell:?}");
+                    assert_eq!(
+                        (there.len(), sent.len()),
+                        (usize::from(!happened), usize::from(happened)),
+                        "{cell:?}"
+                    );
                     assert_eq!(numbers(&[there, sent].concat()), [0], "{cell:?}");
                     cells += 1;
                 }
@@ -268,5 +323,8 @@ fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
         }
     }
     assert_eq!(cells, 105 * TIMES);
-    assert!(found.listed >= 200 && found.committed >= 200 && found.unanswered >= 50, "{found:?}");
+    assert!(
+        found.listed >= 200 && found.committed >= 200 && found.unanswered >= 50,
+        "{found:?}"
+    );
 }

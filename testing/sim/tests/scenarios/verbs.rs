@@ -21,8 +21,15 @@ fn fs_34_a_branch_acknowledges_a_delivery_that_another_branch_holds() {
         script.claim(who, m0, false);
         script.rest();
         assert!(script.is_there(who), "outside of a branch it is ignored");
-        assert_eq!(script.coordinator(fixture.app).end(&y, flags::SUCCESS), Some(0));
-        assert_eq!(script.coordinator(fixture.app).prepare(&y), Some(103), "XA_RBINTEGRITY");
+        assert_eq!(
+            script.coordinator(fixture.app).end(&y, flags::SUCCESS),
+            Some(0)
+        );
+        assert_eq!(
+            script.coordinator(fixture.app).prepare(&y),
+            Some(103),
+            "XA_RBINTEGRITY"
+        );
         assert_eq!(script.counts(Q), [2, 2, 2, 4], "X is as it was");
         script.kill(death);
         restarted(script);
@@ -36,7 +43,11 @@ fn fs_34_a_branch_acknowledges_a_delivery_that_another_branch_holds() {
 /// Ends a failed branch, and checks that nothing of it exists before or after a crash.
 fn assert_prepare_rolls_back(script: &mut Script, control: Control, x: &Branch, death: Death) {
     assert_eq!(script.coordinator(control).end(x, flags::SUCCESS), Some(0));
-    assert_eq!(script.coordinator(control).prepare(x), Some(104), "XA_RBOTHER");
+    assert_eq!(
+        script.coordinator(control).prepare(x),
+        Some(104),
+        "XA_RBOTHER"
+    );
     assert_eq!(script.counts(Q), [0; 4]);
     script.kill(death);
     restarted(script);
@@ -65,7 +76,11 @@ fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
     const VOLUME_BYTES: u64 = 32 << 20;
     let is_disk_full = |script: &mut Script| {
         script.wait(10_000);
-        script.reports().iter().flat_map(|report| &report.alarms).any(|alarm| alarm.code == "disk-full")
+        script
+            .reports()
+            .iter()
+            .flat_map(|report| &report.alarms)
+            .any(|alarm| alarm.code == "disk-full")
     };
     deaths(3_550, |script, death| {
         script.machine().set_volume(VOLUME_BYTES, 0);
@@ -87,7 +102,10 @@ fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
         script.wait(50_000);
         script.release(held);
         script.rest();
-        assert_eq!((script.confirmed(sender), script.rejected(sender)), (vec![0], vec![1]));
+        assert_eq!(
+            (script.confirmed(sender), script.rejected(sender)),
+            (vec![0], vec![1])
+        );
 
         script.machine().set_volume(VOLUME_BYTES, 0);
         script.until("the disk has space", |script| !is_disk_full(script));
@@ -112,12 +130,19 @@ fn fs_36_a_branch_that_ended_in_failure_cannot_be_prepared() {
         assert_eq!(script.coordinator(control).end(&x, flags::FAIL), Some(0));
         script.rest();
         assert_eq!(script.counts(Q), [2, 0, 0, 2], "it is undone at once");
-        assert_eq!(script.coordinator(control).prepare(&x), Some(100), "XA_RBROLLBACK");
+        assert_eq!(
+            script.coordinator(control).prepare(&x),
+            Some(100),
+            "XA_RBROLLBACK"
+        );
         assert_eq!(script.coordinator(control).commit(&x), Some(-4));
         script.close(who);
         let left = script.drain(Q);
         assert_eq!(numbers(&left), [0, 1]);
-        assert_eq!(left.iter().map(|got| got.deliveries).collect::<Vec<_>>(), [1, 0]);
+        assert_eq!(
+            left.iter().map(|got| got.deliveries).collect::<Vec<_>>(),
+            [1, 0]
+        );
     });
 }
 
@@ -140,9 +165,17 @@ fn fs_37_a_branch_that_runs_into_its_timeout() {
         script.wait(60_000);
         let again = script.got(theirs).to_vec();
         assert_eq!((numbers(&again), again[0].deliveries), (vec![0], 1));
-        assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(106), "XA_RBTIMEOUT");
+        assert_eq!(
+            script.coordinator(control).end(&x, flags::SUCCESS),
+            Some(106),
+            "XA_RBTIMEOUT"
+        );
         assert_eq!(script.coordinator(control).prepare(&x), Some(106));
-        assert_eq!(script.coordinator(control).prepare(&x), Some(106), "remembered for a while");
+        assert_eq!(
+            script.coordinator(control).prepare(&x),
+            Some(106),
+            "remembered for a while"
+        );
         decide(script, theirs, &again, Verdict::Accept);
         script.rest();
         assert_eq!(script.counts(Q), [0; 4]);
@@ -159,11 +192,22 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
         let (x, y) = (script.branch(), script.branch());
         script.coordinator(control).begin(&x);
         assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
-        assert_eq!(script.coordinator(control).prepare(&x), Some(3), "XA_RDONLY");
+        assert_eq!(
+            script.coordinator(control).prepare(&x),
+            Some(3),
+            "XA_RDONLY"
+        );
         assert_eq!(script.coordinator(control).recover(), []);
         let tx = script.coordinator(control).begin(&y);
         for _ in 0..2 {
-            script.send_shaped_in(&tx, sender, Shape { persistent: false, ..Shape::default() });
+            script.send_shaped_in(
+                &tx,
+                sender,
+                Shape {
+                    persistent: false,
+                    ..Shape::default()
+                },
+            );
         }
         assert_eq!(script.coordinator(control).end(&y, flags::SUCCESS), Some(0));
         assert_eq!(script.coordinator(control).prepare(&y), Some(0));
@@ -172,7 +216,12 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
         let manager = assert_recovers(script, &[&y]);
         assert_eq!(script.coordinator(manager).commit(&y), Some(0));
         assert_eq!(script.counts(Q), [0; 4], "what was not persistent is gone");
-        assert!(script.notes().any(|note| note.contains("without 2 of its operations")), "and counted in the log");
+        assert!(
+            script
+                .notes()
+                .any(|note| note.contains("without 2 of its operations")),
+            "and counted in the log"
+        );
     });
 }
 
@@ -201,7 +250,13 @@ h-mixed          DUPID  PROTO      PROTO      PROTO      PROTO      PROTO      P
 ";
 
 /// The states that survive a restart of the broker.
-const SURVIVES: [&str; 5] = ["prepared", "committed", "h-committed", "h-rolled-back", "h-mixed"];
+const SURVIVES: [&str; 5] = [
+    "prepared",
+    "committed",
+    "h-committed",
+    "h-rolled-back",
+    "h-mixed",
+];
 
 fn code(name: &str) -> i32 {
     match name {
@@ -267,7 +322,12 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
         "prepared" | "h-committed" | "h-rolled-back" | "h-mixed" => &["End", "Prepare"],
         other => panic!("the table has a case `{other}`, and nothing here brings a branch there"),
     };
-    assert_eq!(script.coordinator(control).start_for(&x, if case == "timed-out" { 1 } else { 0 }), Some(0));
+    assert_eq!(
+        script
+            .coordinator(control)
+            .start_for(&x, if case == "timed-out" { 1 } else { 0 }),
+        Some(0)
+    );
     let tx = script.coordinator(control).tx();
     match case {
         "timed-out" => script.wait(10_000),
@@ -289,14 +349,21 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
             script.rest();
         }
         "h-committed" | "h-rolled-back" => {
-            assert_eq!(script.decide_by_operator(&x, case == "h-committed"), Some(true));
+            assert_eq!(
+                script.decide_by_operator(&x, case == "h-committed"),
+                Some(true)
+            );
         }
         "h-mixed" => {
             script.close(who);
             script.until("it leaves", |s| !s.is_there(who));
             assert_eq!(script.delete("gone", true), Ok(0));
             let manager = script.manager();
-            assert_eq!(script.coordinator(manager).commit(&x), Some(5), "XA_HEURMIX");
+            assert_eq!(
+                script.coordinator(manager).commit(&x),
+                Some(5),
+                "XA_HEURMIX"
+            );
         }
         _ => {}
     }
@@ -323,13 +390,19 @@ fn clear(script: &mut Script, controls: [Control; 2], branch: &Branch) {
 #[test]
 fn fs_39_each_verb_in_each_state() {
     worlds(3_900, 1, |script| {
-        let mut lines = CELLS.trim_start_matches('\n').lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let mut lines = CELLS
+            .trim_start_matches('\n')
+            .lines()
+            .map(|line| line.split_whitespace().collect::<Vec<_>>());
         let verbs = lines.next().expect("the verbs");
         let mut cells = 0;
         for row in lines {
             assert_eq!(row.len(), 12, "{row:?}");
             for (verb, expected) in verbs.iter().zip(&row[1..]) {
-                for death in [None, Some(Death::Kill)].into_iter().take(1 + usize::from(SURVIVES.contains(&row[0]))) {
+                for death in [None, Some(Death::Kill)]
+                    .into_iter()
+                    .take(1 + usize::from(SURVIVES.contains(&row[0])))
+                {
                     let (mut control, x) = branch_in_state(script, row[0]);
                     if let Some(death) = death {
                         script.kill(death);
@@ -337,15 +410,28 @@ fn fs_39_each_verb_in_each_state() {
                         control = script.manager();
                     }
                     let stranger = script.manager();
-                    let asks = if row[0].ends_with(",mine") { control } else { stranger };
+                    let asks = if row[0].ends_with(",mine") {
+                        control
+                    } else {
+                        stranger
+                    };
                     // Only prepared and heuristically completed branches may be listed. `recover` checks that against
                     // the log.
                     script.coordinator(stranger).recover();
                     let answer = ask(script, asks, &x, verb);
-                    assert_eq!(answer, Some(code(expected)), "{} {verb} after a death: {death:?}", row[0]);
+                    assert_eq!(
+                        answer,
+                        Some(code(expected)),
+                        "{} {verb} after a death: {death:?}",
+                        row[0]
+                    );
                     script.coordinator(stranger).recover();
                     // Reusing an XID starts a different branch, which the history does not record.
-                    let left = if (*verb, *expected) == ("Start", "OK") { x.again() } else { x };
+                    let left = if (*verb, *expected) == ("Start", "OK") {
+                        x.again()
+                    } else {
+                        x
+                    };
                     clear(script, [control, stranger], &left);
                     cells += 1;
                 }
@@ -359,20 +445,48 @@ fn fs_39_each_verb_in_each_state() {
 fn fs_39_xids_differ_by_format_and_have_length_limits() {
     worlds(3_910, 2, |script| {
         let (one, two) = (script.manager(), script.manager());
-        let names = [Branch::unrecorded(1, b"X", b"b"), Branch::unrecorded(2, b"X", b"b")];
-        assert_eq!(script.coordinator(one).start(&names[0], flags::NONE), Some(0));
-        assert_eq!(script.coordinator(two).start(&names[1], flags::NONE), Some(0), "another branch");
+        let names = [
+            Branch::unrecorded(1, b"X", b"b"),
+            Branch::unrecorded(2, b"X", b"b"),
+        ];
+        assert_eq!(
+            script.coordinator(one).start(&names[0], flags::NONE),
+            Some(0)
+        );
+        assert_eq!(
+            script.coordinator(two).start(&names[1], flags::NONE),
+            Some(0),
+            "another branch"
+        );
         for (control, name) in [(one, &names[0]), (two, &names[1])] {
-            assert_eq!(script.coordinator(control).end(name, flags::SUCCESS), Some(0));
+            assert_eq!(
+                script.coordinator(control).end(name, flags::SUCCESS),
+                Some(0)
+            );
         }
         assert_eq!(script.coordinator(one).rollback(&names[0]), Some(0));
-        assert_eq!(script.coordinator(one).rollback(&names[1]), Some(0), "it is still there");
+        assert_eq!(
+            script.coordinator(one).rollback(&names[1]),
+            Some(0),
+            "it is still there"
+        );
         let longest = Branch::unrecorded(1, &[7; 64], &[7; 64]);
-        assert_eq!(script.coordinator(one).rollback(&longest), Some(-4), "XAER_NOTA");
-        for (format, global, qualifier) in [(1, &[7; 65][..], &[7; 64][..]), (1, &[7; 64], &[7; 65]), (-1, b"X", b"b")]
-        {
+        assert_eq!(
+            script.coordinator(one).rollback(&longest),
+            Some(-4),
+            "XAER_NOTA"
+        );
+        for (format, global, qualifier) in [
+            (1, &[7; 65][..], &[7; 64][..]),
+            (1, &[7; 64], &[7; 65]),
+            (-1, b"X", b"b"),
+        ] {
             let name = Branch::unrecorded(format, global, qualifier);
-            assert_eq!(script.coordinator(one).start(&name, flags::NONE), Some(-5), "XAER_INVAL");
+            assert_eq!(
+                script.coordinator(one).start(&name, flags::NONE),
+                Some(-5),
+                "XAER_INVAL"
+            );
             assert_eq!(script.coordinator(one).rollback(&name), Some(-5));
         }
         for control in [one, two] {
@@ -403,11 +517,18 @@ fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
             assert!(script.confirmed(sender).is_empty());
             let other = script.manager();
             for asks in [control, other] {
-                assert_eq!(script.coordinator(asks).rollback(&x), PROTO, "it is suspended, and still there");
+                assert_eq!(
+                    script.coordinator(asks).rollback(&x),
+                    PROTO,
+                    "it is suspended, and still there"
+                );
                 assert_eq!(script.coordinator(asks).prepare(&x), PROTO);
             }
             let resumes = if elsewhere { other } else { control };
-            assert_eq!(script.coordinator(resumes).start(&x, flags::RESUME), Some(0));
+            assert_eq!(
+                script.coordinator(resumes).start(&x, flags::RESUME),
+                Some(0)
+            );
             let tx = script.coordinator(resumes).tx();
             let theirs = script.producer(resumes.client(), Q);
             script.send_in(&tx, theirs, 1);
@@ -435,15 +556,36 @@ fn fs_40_a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends()
     for (number, end) in ends.into_iter().enumerate() {
         worlds(4_020 + number as u64, 1, |script| {
             let fixture = worked(script);
-            assert_eq!(script.coordinator(fixture.app).start(&fixture.x, flags::JOIN), Some(0));
-            assert_eq!(script.coordinator(fixture.app).end(&fixture.x, flags::SUSPEND), Some(0));
+            assert_eq!(
+                script
+                    .coordinator(fixture.app)
+                    .start(&fixture.x, flags::JOIN),
+                Some(0)
+            );
+            assert_eq!(
+                script
+                    .coordinator(fixture.app)
+                    .end(&fixture.x, flags::SUSPEND),
+                Some(0)
+            );
             end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
             let other = script.manager();
-            assert_eq!(script.coordinator(other).prepare(&fixture.x), Some(101), "XA_RBCOMMFAIL");
+            assert_eq!(
+                script.coordinator(other).prepare(&fixture.x),
+                Some(101),
+                "XA_RBCOMMFAIL"
+            );
             let again = fixture.x.again();
-            assert_eq!(script.coordinator(other).start(&again, flags::NONE), Some(0), "the name is not stuck");
-            assert_eq!(script.coordinator(other).end(&again, flags::SUCCESS), Some(0));
+            assert_eq!(
+                script.coordinator(other).start(&again, flags::NONE),
+                Some(0),
+                "the name is not stuck"
+            );
+            assert_eq!(
+                script.coordinator(other).end(&again, flags::SUCCESS),
+                Some(0)
+            );
             assert_eq!(script.coordinator(other).rollback(&again), Some(0));
             assert_eq!(fixture.drain(script), ["m0", "m1", "m2", "m3"]);
         });

@@ -16,18 +16,27 @@ fn run_in_subprocess(seed: u64, shards: u16) -> String {
 }
 
 fn settings(seed: u64, shards: u16) -> Settings {
-    Settings { shards: Some(shards), ..Settings::new(seed) }
+    Settings {
+        shards: Some(shards),
+        ..Settings::new(seed)
+    }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_digest_in_two_processes() {
     for seed in [11, 12, 13, NETWORK_SEEDS + 1, CLUSTER_SEEDS + 1] {
         for shards in [1, 2] {
-            let (one, two) = (run_in_subprocess(seed, shards), run_in_subprocess(seed, shards));
+            let (one, two) = (
+                run_in_subprocess(seed, shards),
+                run_in_subprocess(seed, shards),
+            );
             assert!(one.contains("digest"), "{one}");
             assert_eq!(one, two, "seed {seed}, {shards} shards");
             let here = format!("digest {:016x}", run(&settings(seed, shards)).digest);
-            assert!(one.contains(&here), "this process says {here}, another one {one}");
+            assert!(
+                one.contains(&here),
+                "this process says {here}, another one {one}"
+            );
         }
     }
 }
@@ -36,8 +45,15 @@ fn the_same_seed_gives_the_same_digest_in_two_processes() {
 fn a_topic_feeds_subscriptions_on_four_shards_through_faults() {
     for seed in 1..=10 {
         let verdict = run(&Settings::new(TOPIC_SEEDS + seed));
-        assert!(verdict.breaches.is_empty(), "topic seed {seed}: {:?}", verdict.breaches);
-        assert!(verdict.hits.iter().sum::<u64>() > 0, "topic seed {seed}: no fault hit anything");
+        assert!(
+            verdict.breaches.is_empty(),
+            "topic seed {seed}: {:?}",
+            verdict.breaches
+        );
+        assert!(
+            verdict.hits.iter().sum::<u64>() > 0,
+            "topic seed {seed}: no fault hit anything"
+        );
     }
 }
 
@@ -46,7 +62,11 @@ fn a_cluster_is_one_broker_while_nodes_join_leave_crash_and_are_separated() {
     // Seed 62 sends groups while a link is broken, and seed 81 has a steady backlog of one message.
     for seed in (1..=20).chain([62, 81]) {
         let verdict = run(&Settings::new(CLUSTER_SEEDS + seed));
-        assert!(verdict.breaches.is_empty(), "cluster seed {seed}: {:?}", verdict.breaches);
+        assert!(
+            verdict.breaches.is_empty(),
+            "cluster seed {seed}: {:?}",
+            verdict.breaches
+        );
     }
 }
 
@@ -56,9 +76,17 @@ fn confirms_transactions_and_exchanges_hold_over_amqp_091() {
     // In 160, a mandatory message arrives while its queue is being deleted.
     // In 813, the disk fails during a shutdown that has already released an unsent message.
     // In cluster seed 1396, a home moves to a node whose consumer holds all of its messages.
-    for seed in (1..=4).flat_map(|seed| [seed, CLUSTER_SEEDS + seed]).chain([108, 160, 813, CLUSTER_SEEDS + 1396]) {
+    for seed in (1..=4)
+        .flat_map(|seed| [seed, CLUSTER_SEEDS + seed])
+        .chain([108, 160, 813, CLUSTER_SEEDS + 1396])
+    {
         let verdict = run(&Settings::new(AMQP091_SEEDS + seed));
-        assert!(verdict.breaches.is_empty(), "seed {}: {:?}", AMQP091_SEEDS + seed, verdict.breaches);
+        assert!(
+            verdict.breaches.is_empty(),
+            "seed {}: {:?}",
+            AMQP091_SEEDS + seed,
+            verdict.breaches
+        );
     }
 }
 
@@ -76,7 +104,10 @@ fn a_shutdown_on_a_full_disk_ends_when_space_returns() {
 
 #[test]
 fn notes_change_nothing() {
-    let noted = run(&Settings { notes: true, ..Settings::new(5) });
+    let noted = run(&Settings {
+        notes: true,
+        ..Settings::new(5)
+    });
     assert_eq!(noted.digest, run(&Settings::new(5)).digest);
     assert!(!noted.notes.is_empty());
 }
@@ -91,7 +122,11 @@ fn another_seed_gives_another_digest() {
 fn a_world_has_thousands_of_messages_and_twenty_faults_in_flight() {
     for seed in 1..=20 {
         let verdict = run(&Settings::new(seed));
-        assert!(verdict.totals.sent >= 2_000, "seed {seed}: {:?}", verdict.totals);
+        assert!(
+            verdict.totals.sent >= 2_000,
+            "seed {seed}: {:?}",
+            verdict.totals
+        );
         let hits: u64 = verdict.hits.iter().sum();
         assert!(hits >= 20, "seed {seed}: {hits} faults hit something");
     }
@@ -103,7 +138,10 @@ fn worlds_cover_every_transaction_outcome() {
     let (mut resumed, mut shared) = (0, 0);
     for seed in [0, 1, 2, 9, 10, 11, 12, 13, 14] {
         let verdict = run(&Settings::new(seed));
-        let sources = verdict.files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice()));
+        let sources = verdict
+            .files
+            .iter()
+            .map(|(name, bytes)| (name.clone(), bytes.as_slice()));
         let report = check_files(sources, &Options::default()).expect("it was judged before");
         let totals = report.totals;
         committed += totals.transactions_committed;
@@ -116,9 +154,15 @@ fn worlds_cover_every_transaction_outcome() {
             shared += usize::from(files.len() > 1);
         }
     }
-    assert!(resumed >= 5 && shared >= 5, "{resumed} resumed where they began, {shared} worked in on two connections");
+    assert!(
+        resumed >= 5 && shared >= 5,
+        "{resumed} resumed where they began, {shared} worked in on two connections"
+    );
     let all = [committed, unknown, other, prepared];
-    assert!(all.iter().all(|count| *count >= 10) && decided > 0, "{all:?}, {decided} decided by operators");
+    assert!(
+        all.iter().all(|count| *count >= 10) && decided > 0,
+        "{all:?}, {decided} decided by operators"
+    );
 }
 
 /// Counts how often each branch was started, joined or resumed, by XID and then by history.
@@ -128,8 +172,17 @@ fn starts(files: &[(String, Vec<u8>)]) -> BTreeMap<String, BTreeMap<&str, u64>> 
         let source = Source::open(name.clone(), bytes.as_slice()).expect("it is a history");
         let mut source = source.expect("it has a header");
         while source.advance().expect("it is whole") {
-            if let Ok(Event::Xa { verb: XaVerb::Start, xid, code: Some(0) }) = source.event() {
-                *starts.entry(xid.to_owned()).or_default().entry(name).or_default() += 1;
+            if let Ok(Event::Xa {
+                verb: XaVerb::Start,
+                xid,
+                code: Some(0),
+            }) = source.event()
+            {
+                *starts
+                    .entry(xid.to_owned())
+                    .or_default()
+                    .entry(name)
+                    .or_default() += 1;
             }
         }
     }
@@ -143,7 +196,10 @@ fn operator_decisions(files: &[(String, Vec<u8>)]) -> u64 {
         let source = Source::open(name.clone(), bytes.as_slice()).expect("it is a history");
         let mut source = source.expect("it has a header");
         while source.advance().expect("it is whole") {
-            decided += u64::from(matches!(source.event(), Ok(Event::Decide { code: Some(0), .. })));
+            decided += u64::from(matches!(
+                source.event(),
+                Ok(Event::Decide { code: Some(0), .. })
+            ));
         }
     }
     decided

@@ -29,7 +29,16 @@ impl Browser {
     /// Returns a browser of `queue`.
     pub fn new(queue: Queue, mut draw: Draw) -> Browser {
         let interval_us = draw.range(20_000, 500_000);
-        Browser { queue, draw, link: None, ending: false, number: 0, next_at: 0, interval_us, attach_count: 0 }
+        Browser {
+            queue,
+            draw,
+            link: None,
+            ending: false,
+            number: 0,
+            next_at: 0,
+            interval_us,
+            attach_count: 0,
+        }
     }
 
     fn schedule_next_step(&mut self, around: &Around<'_>) {
@@ -45,22 +54,33 @@ impl Browser {
         match event {
             connection::Event::Delivered(delivery) if !self.ending && !conn.closing => {
                 let (message, crc_ok) = around.press.identify(delivery.body());
-                around.put(&Event::Browsed { message, consumer: self.number, crc_ok });
+                around.put(&Event::Browsed {
+                    message,
+                    consumer: self.number,
+                    crc_ok,
+                });
                 // No outcome of a browsed delivery may affect the queue.
                 if !delivery.settled {
                     let verdict = match self.draw.range(0, 4) {
-                        0 if conn.protocol != Protocol::Core => {
-                            Verdict::Reject { condition: "packhorse:sim", description: "by the dice" }
-                        }
+                        0 if conn.protocol != Protocol::Core => Verdict::Reject {
+                            condition: "packhorse:sim",
+                            description: "by the dice",
+                        },
                         1 if conn.protocol == Protocol::Amqp => Verdict::Release,
-                        2 if conn.protocol == Protocol::Amqp => {
-                            Verdict::Modify { failed: true, undeliverable_here: true }
-                        }
+                        2 if conn.protocol == Protocol::Amqp => Verdict::Modify {
+                            failed: true,
+                            undeliverable_here: true,
+                        },
                         _ => Verdict::Accept,
                     };
-                    conn.wire.settle(delivery.link, delivery.number, verdict, None)?;
+                    conn.wire
+                        .settle(delivery.link, delivery.number, verdict, None)?;
                 }
-                if conn.wire.credit(delivery.link).is_some_and(|credit| credit <= CREDIT / 2) {
+                if conn
+                    .wire
+                    .credit(delivery.link)
+                    .is_some_and(|credit| credit <= CREDIT / 2)
+                {
                     conn.wire.grant(delivery.link, CREDIT)?;
                 }
             }
@@ -68,7 +88,9 @@ impl Browser {
             connection::Event::LinkEnded { error, .. } => {
                 return Err(format!("the broker ended a browser's link: {error:?}"));
             }
-            connection::Event::SessionEnded { .. } => return Err("the broker ended a session".into()),
+            connection::Event::SessionEnded { .. } => {
+                return Err("the broker ended a session".into());
+            }
             _ => {}
         }
         Ok(())
@@ -93,10 +115,20 @@ impl Browser {
         self.schedule_next_step(around);
         self.number = around.books.link();
         self.attach_count += 1;
-        around.put(&Event::Browser { consumer: self.number, queue: &self.queue.full });
+        around.put(&Event::Browser {
+            consumer: self.number,
+            queue: &self.queue.full,
+        });
         let (address, presettled) = (self.queue.name.as_str(), self.draw.chance(50));
-        let receiver = Receiver { address, credit: CREDIT, presettled, browses: true, ..Receiver::default() };
-        conn.wire.open_receiver(*self.link.insert(self.attach_count), &receiver)
+        let receiver = Receiver {
+            address,
+            credit: CREDIT,
+            presettled,
+            browses: true,
+            ..Receiver::default()
+        };
+        conn.wire
+            .open_receiver(*self.link.insert(self.attach_count), &receiver)
     }
 
     pub(super) fn lost(&mut self, around: &Around<'_>) {

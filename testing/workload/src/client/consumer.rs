@@ -48,7 +48,12 @@ pub struct Consumer {
 
 impl Consumer {
     /// Returns a consumer that misbehaves about every `disruption_interval_us` µs.
-    pub fn new(receivers: Vec<In>, purpose: Use, draw: Draw, disruption_interval_us: u64) -> Consumer {
+    pub fn new(
+        receivers: Vec<In>,
+        purpose: Use,
+        draw: Draw,
+        disruption_interval_us: u64,
+    ) -> Consumer {
         Consumer {
             receivers,
             purpose,
@@ -81,18 +86,31 @@ impl Consumer {
         match event {
             Event::Opened { .. } => {
                 self.first_session = true;
-                self.polls &= !matches!(conn.protocol, Protocol::Stomp | Protocol::Core | Protocol::Amqp091);
+                self.polls &= !matches!(
+                    conn.protocol,
+                    Protocol::Stomp | Protocol::Core | Protocol::Amqp091
+                );
             }
             Event::Closed { error } => {
-                for input in self.receivers.iter_mut().filter(|input| input.state == LinkState::Closing) {
+                for input in self
+                    .receivers
+                    .iter_mut()
+                    .filter(|input| input.state == LinkState::Closing)
+                {
                     input.on_ended(error.is_none(), around);
                 }
             }
             Event::SessionEnded { error } => {
-                if self.receivers.iter().any(|input| !matches!(input.state, LinkState::Detached | LinkState::Closing)) {
+                if self
+                    .receivers
+                    .iter()
+                    .any(|input| !matches!(input.state, LinkState::Detached | LinkState::Closing))
+                {
                     return Err("the broker ended a session".into());
                 }
-                self.receivers.iter_mut().for_each(|input| input.on_ended(error.is_none(), around));
+                self.receivers
+                    .iter_mut()
+                    .for_each(|input| input.on_ended(error.is_none(), around));
                 self.first_session = false;
                 conn.amqp().begin_session()?;
             }
@@ -109,8 +127,11 @@ impl Consumer {
         around: &mut Around<'_>,
     ) -> Result<u64, Lost> {
         if !leaving && !self.calm && around.now_us >= self.disruption_at {
-            self.disruption_at =
-                around.now_us + self.draw.range(self.disruption_interval_us / 2, self.disruption_interval_us * 2);
+            self.disruption_at = around.now_us
+                + self.draw.range(
+                    self.disruption_interval_us / 2,
+                    self.disruption_interval_us * 2,
+                );
             if let Some(until) = self.disrupt(conn, around)? {
                 return Ok(until);
             }
@@ -126,15 +147,26 @@ impl Consumer {
             match input.state {
                 LinkState::Detached if !leaving && !self.surveyed => {
                     let differs = self.purpose == Use::Consume && !self.calm;
-                    input.terms =
-                        differs.then(|| around.press.matching(&input.queue.name).draw_terms(&mut self.draw)).flatten();
-                    input.terms.iter_mut().for_each(|terms| terms.exclusive &= conn.protocol != Protocol::Core);
+                    input.terms = differs
+                        .then(|| {
+                            around
+                                .press
+                                .matching(&input.queue.name)
+                                .draw_terms(&mut self.draw)
+                        })
+                        .flatten();
+                    input
+                        .terms
+                        .iter_mut()
+                        .for_each(|terms| terms.exclusive &= conn.protocol != Protocol::Core);
                     input.polls = polls;
                     input.attach(conn, token as u64, around)?;
                 }
                 // The last consumers of a run must take every message, so they reattach without a selector.
                 LinkState::Attached if self.calm && input.terms.is_some() => input.drain(conn)?,
-                LinkState::Drained if self.calm && input.terms.is_some() => input.detach(conn, around)?,
+                LinkState::Drained if self.calm && input.terms.is_some() => {
+                    input.detach(conn, around)?
+                }
                 LinkState::Attached if self.purpose == Use::Survey || polls => input.drain(conn)?,
                 LinkState::Drained if polls => {
                     input.settle(conn, self.calm, &mut self.draw, around)?;
@@ -154,20 +186,37 @@ impl Consumer {
                 _ => {}
             }
         }
-        if self.purpose == Use::Survey && self.receivers.iter().all(|input| input.state == LinkState::Drained) {
+        if self.purpose == Use::Survey
+            && self
+                .receivers
+                .iter()
+                .all(|input| input.state == LinkState::Drained)
+        {
             self.surveyed = true;
             for input in &mut self.receivers {
                 input.detach(conn, around)?;
             }
         }
-        if (leaving || self.surveyed) && self.receivers.iter().all(|input| input.state == LinkState::Detached) {
+        if (leaving || self.surveyed)
+            && self
+                .receivers
+                .iter()
+                .all(|input| input.state == LinkState::Detached)
+        {
             conn.close(around)?;
         }
         Ok(0)
     }
 
-    fn disrupt(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<Option<u64>, Lost> {
-        let (which, is_amqp) = (self.draw.below(self.receivers.len()), conn.protocol == Protocol::Amqp);
+    fn disrupt(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<Option<u64>, Lost> {
+        let (which, is_amqp) = (
+            self.draw.below(self.receivers.len()),
+            conn.protocol == Protocol::Amqp,
+        );
         let disruption = match self.draw.range(0, 11) {
             0 => Disruption::Close,
             1..=3 if self.roams => Disruption::Close,
@@ -185,7 +234,9 @@ impl Consumer {
                 conn.close(around)?;
             }
             Disruption::EndSession => {
-                self.receivers.iter_mut().for_each(|input| input.end_with_session(true, around));
+                self.receivers
+                    .iter_mut()
+                    .for_each(|input| input.end_with_session(true, around));
                 conn.amqp().end_session()?;
             }
             Disruption::Drain(which) => self.receivers[which].drain(conn)?,
@@ -198,8 +249,13 @@ impl Consumer {
                     0 => 1 << 30,
                     many => stale[self.draw.below(many)],
                 };
-                let outcome = if self.draw.chance(50) { Outcome::Accepted } else { Outcome::Released };
-                conn.amqp().claim(first, outcome, None, self.draw.chance(80));
+                let outcome = if self.draw.chance(50) {
+                    Outcome::Accepted
+                } else {
+                    Outcome::Released
+                };
+                conn.amqp()
+                    .claim(first, outcome, None, self.draw.chance(80));
             }
             Disruption::Settle(_) => {}
         }
@@ -215,9 +271,16 @@ impl Consumer {
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
-        let settles = self.receivers.iter().filter_map(|input| input.settle_at).min();
+        let settles = self
+            .receivers
+            .iter()
+            .filter_map(|input| input.settle_at)
+            .min();
         let disruption = (!self.calm && self.purpose == Use::Consume).then_some(self.disruption_at);
-        [settles, disruption, self.polls.then_some(self.poll_at)].into_iter().flatten().min()
+        [settles, disruption, self.polls.then_some(self.poll_at)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn in_flight(&self) -> u64 {

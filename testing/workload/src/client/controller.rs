@@ -53,11 +53,19 @@ pub struct Branch {
 impl Branch {
     /// Returns the branch of a transaction at a broker.
     pub fn new(tx: u64, host: usize) -> Branch {
-        Branch { format: FORMAT, global: tx.to_be_bytes().to_vec(), qualifier: vec![host as u8] }
+        Branch {
+            format: FORMAT,
+            global: tx.to_be_bytes().to_vec(),
+            qualifier: vec![host as u8],
+        }
     }
 
     pub(crate) fn of(format: i32, global: &[u8], qualifier: &[u8]) -> Branch {
-        Branch { format, global: global.to_vec(), qualifier: qualifier.to_vec() }
+        Branch {
+            format,
+            global: global.to_vec(),
+            qualifier: qualifier.to_vec(),
+        }
     }
 
     /// Returns the format id, global id and qualifier.
@@ -66,13 +74,27 @@ impl Branch {
     }
 
     pub(super) fn xid(&self) -> XaXid<'_> {
-        XaXid { format_id: self.format, global_id: &self.global, branch_qualifier: &self.qualifier }
+        XaXid {
+            format_id: self.format,
+            global_id: &self.global,
+            branch_qualifier: &self.qualifier,
+        }
     }
 
     /// Returns the xid in the format of the history.
     pub fn name(&self) -> String {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        format!("{}:{}:{}", self.format, hex(&self.global), hex(&self.qualifier))
+        let hex = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect::<String>()
+        };
+        format!(
+            "{}:{}:{}",
+            self.format,
+            hex(&self.global),
+            hex(&self.qualifier)
+        )
     }
 }
 
@@ -100,7 +122,11 @@ impl Controller {
         self.is_attached && !self.awaits_response && conn.wire.can_send(self.link())
     }
 
-    pub(super) fn send_request(&mut self, conn: &mut ClientConnection, request: &Request<'_>) -> Result<(), Lost> {
+    pub(super) fn send_request(
+        &mut self,
+        conn: &mut ClientConnection,
+        request: &Request<'_>,
+    ) -> Result<(), Lost> {
         self.awaits_response = true;
         conn.wire.request(self.link(), request)
     }
@@ -132,5 +158,9 @@ impl Controller {
 /// Records the start of a transaction in the history.
 pub(super) fn record_begin(tx: u64, branch: Option<&Branch>, host: usize, around: &mut Around<'_>) {
     let (xid, broker) = (branch.map(Branch::name), host_name(host));
-    around.put(&Event::TxBegin { tx, xid: xid.as_deref(), broker: Some(&broker) });
+    around.put(&Event::TxBegin {
+        tx,
+        xid: xid.as_deref(),
+        broker: Some(&broker),
+    });
 }

@@ -4,7 +4,8 @@ use super::controller::{self, Branch, Controller, Said, Tx};
 use super::{Around, ClientConnection, Lost};
 use crate::books::host_name;
 use packhorse_client_core::transaction::{
-    Request, TxCommit, TxOutcome, TxStatus, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaRollback, XaStart,
+    Request, TxCommit, TxOutcome, TxStatus, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover,
+    XaRollback, XaStart,
 };
 use packhorse_history::{Event, XaVerb};
 
@@ -44,18 +45,48 @@ pub enum Verb {
 
 impl Verb {
     /// Returns the request for the branch with this format id, global id and qualifier.
-    pub fn request<'a>(self, (format_id, global_id, branch_qualifier): (i32, &'a [u8], &'a [u8])) -> Request<'a> {
+    pub fn request<'a>(
+        self,
+        (format_id, global_id, branch_qualifier): (i32, &'a [u8], &'a [u8]),
+    ) -> Request<'a> {
         match self {
-            Verb::Start { flags, timeout_ms: timeout } => {
-                Request::Start(XaStart { format_id, global_id, branch_qualifier, flags, timeout })
-            }
-            Verb::End(flags) => Request::End(XaEnd { format_id, global_id, branch_qualifier, flags }),
-            Verb::Prepare => Request::Prepare(XaPrepare { format_id, global_id, branch_qualifier }),
-            Verb::Commit { one_phase } => {
-                Request::Commit(XaCommit { format_id, global_id, branch_qualifier, one_phase })
-            }
-            Verb::Rollback => Request::Rollback(XaRollback { format_id, global_id, branch_qualifier }),
-            Verb::Forget => Request::Forget(XaForget { format_id, global_id, branch_qualifier }),
+            Verb::Start {
+                flags,
+                timeout_ms: timeout,
+            } => Request::Start(XaStart {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags,
+                timeout,
+            }),
+            Verb::End(flags) => Request::End(XaEnd {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags,
+            }),
+            Verb::Prepare => Request::Prepare(XaPrepare {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
+            Verb::Commit { one_phase } => Request::Commit(XaCommit {
+                format_id,
+                global_id,
+                branch_qualifier,
+                one_phase,
+            }),
+            Verb::Rollback => Request::Rollback(XaRollback {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
+            Verb::Forget => Request::Forget(XaForget {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
         }
     }
 
@@ -135,7 +166,10 @@ impl Desk {
         match &question {
             Question::Branch(subject, verb) => record_xa(subject, *verb, None, around),
             Question::Recover { .. } => {
-                around.put(&Event::RecoverList { xids: None, broker: Some(&host_name(0)) });
+                around.put(&Event::RecoverList {
+                    xids: None,
+                    broker: Some(&host_name(0)),
+                });
             }
             Question::Declare(tx) => controller::record_begin(*tx, None, 0, around),
             Question::CommitAs(tx, _) => around.put(&Event::CommitSent { tx: tx.number }),
@@ -147,18 +181,31 @@ impl Desk {
         Ok(true)
     }
 
-    fn put(&mut self, question: &Question, identity: Identity, conn: &mut ClientConnection) -> Result<(), Lost> {
+    fn put(
+        &mut self,
+        question: &Question,
+        identity: Identity,
+        conn: &mut ClientConnection,
+    ) -> Result<(), Lost> {
         let Identity { broker, session } = identity;
         let request = match question {
             Question::Branch(subject, verb) => verb.request(subject.name.parts()),
-            Question::Recover { page } => {
-                Request::Recover(XaRecover { after: self.found.last().map(Branch::xid), max: *page })
-            }
+            Question::Recover { page } => Request::Recover(XaRecover {
+                after: self.found.last().map(Branch::xid),
+                max: *page,
+            }),
             Question::Declare(_) => Request::Declare,
-            Question::CommitAs(tx, counter) => {
-                Request::TxCommit(TxCommit { txn_id: &tx.id, broker, session, counter: *counter })
-            }
-            Question::Status { counter, .. } => Request::TxStatus(TxStatus { broker, session, counter: *counter }),
+            Question::CommitAs(tx, counter) => Request::TxCommit(TxCommit {
+                txn_id: &tx.id,
+                broker,
+                session,
+                counter: *counter,
+            }),
+            Question::Status { counter, .. } => Request::TxStatus(TxStatus {
+                broker,
+                session,
+                counter: *counter,
+            }),
         };
         self.controller.send_request(conn, &request)
     }
@@ -172,7 +219,9 @@ impl Desk {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         self.controller.on_answer();
-        let Some(question) = self.pending.take() else { return Ok(()) };
+        let Some(question) = self.pending.take() else {
+            return Ok(());
+        };
         match (&question, &said) {
             (Question::Recover { .. }, Said::Code(0, page, more)) => {
                 self.found.extend_from_slice(page);
@@ -182,19 +231,35 @@ impl Desk {
                     return Ok(());
                 }
                 let names: Vec<String> = self.found.iter().map(Branch::name).collect();
-                let event = Event::RecoverList { xids: Some(&names.join(" ")), broker: Some(&host_name(0)) };
+                let event = Event::RecoverList {
+                    xids: Some(&names.join(" ")),
+                    broker: Some(&host_name(0)),
+                };
                 around.put(&event);
-                self.answers.push(Said::Code(0, std::mem::take(&mut self.found), false));
+                self.answers
+                    .push(Said::Code(0, std::mem::take(&mut self.found), false));
                 return Ok(());
             }
             (Question::Branch(subject, verb), Said::Declared(id)) => {
                 record_xa(subject, *verb, Some(0), around);
-                self.txs.push(Tx { number: subject.tx.unwrap_or(0), id: id.clone() });
+                self.txs.push(Tx {
+                    number: subject.tx.unwrap_or(0),
+                    id: id.clone(),
+                });
             }
-            (Question::Branch(subject, verb), Said::Code(code, ..)) => record_xa(subject, *verb, Some(*code), around),
-            (Question::Declare(tx), Said::Declared(id)) => self.txs.push(Tx { number: *tx, id: id.clone() }),
-            (Question::CommitAs(tx, _), Said::Done) => around.put(&Event::CommitOk { tx: tx.number }),
-            (Question::CommitAs(tx, _), Said::Refused(_)) => around.put(&Event::RollbackOk { tx: tx.number }),
+            (Question::Branch(subject, verb), Said::Code(code, ..)) => {
+                record_xa(subject, *verb, Some(*code), around)
+            }
+            (Question::Declare(tx), Said::Declared(id)) => self.txs.push(Tx {
+                number: *tx,
+                id: id.clone(),
+            }),
+            (Question::CommitAs(tx, _), Said::Done) => {
+                around.put(&Event::CommitOk { tx: tx.number })
+            }
+            (Question::CommitAs(tx, _), Said::Refused(_)) => {
+                around.put(&Event::RollbackOk { tx: tx.number })
+            }
             (Question::Status { tx, .. }, Said::Became(TxOutcome::Committed)) => {
                 around.put(&Event::CommitOk { tx: *tx });
             }
@@ -224,6 +289,10 @@ impl Desk {
 /// Records an XA request in the history, or its response if there is a `code`.
 fn record_xa(subject: &Subject, verb: Verb, code: Option<i32>, around: &mut Around<'_>) {
     if subject.tx.is_some() {
-        around.put(&Event::Xa { verb: verb.history_verb(), xid: &subject.name.name(), code });
+        around.put(&Event::Xa {
+            verb: verb.history_verb(),
+            xid: &subject.name.name(),
+            code,
+        });
     }
 }

@@ -48,7 +48,8 @@ impl Board {
     }
 
     fn set(&self, stage: Stage) {
-        self.0.set(self.0.get().map(|offer| Offer { stage, ..offer }));
+        self.0
+            .set(self.0.get().map(|offer| Offer { stage, ..offer }));
     }
 }
 
@@ -80,7 +81,17 @@ impl Helper {
     /// Returns the helper of the manager that has the same `board`.
     pub fn new(work: Work, host: usize, draw: Draw, board: Board, interval_us: u64) -> Helper {
         let controller = Controller::default();
-        Helper { work, controller, draw, host, board, state: State::Idle, tx: 0, next_at: 0, interval_us }
+        Helper {
+            work,
+            controller,
+            draw,
+            host,
+            board,
+            state: State::Idle,
+            tx: 0,
+            next_at: 0,
+            interval_us,
+        }
     }
 
     pub(super) fn on_event(
@@ -95,7 +106,10 @@ impl Helper {
                 self.work.attach(conn, around)
             }
             event => {
-                if let Some(said) = self.controller.route_event(event, (&mut self.work, &mut self.draw), around)? {
+                if let Some(said) =
+                    self.controller
+                        .route_event(event, (&mut self.work, &mut self.draw), around)?
+                {
                     self.on_response(said, around);
                 }
                 Ok(())
@@ -104,14 +118,21 @@ impl Helper {
     }
 
     fn record_xa(&self, verb: XaVerb, code: Option<i32>, around: &mut Around<'_>) {
-        around.put(&Event::Xa { verb, xid: &Branch::new(self.tx, self.host).name(), code });
+        around.put(&Event::Xa {
+            verb,
+            xid: &Branch::new(self.tx, self.host).name(),
+            code,
+        });
     }
 
     fn on_response(&mut self, said: Said, around: &mut Around<'_>) {
         match (std::mem::replace(&mut self.state, State::Idle), said) {
             (State::Entering, Said::Declared(id)) => {
                 self.record_xa(XaVerb::Start, Some(0), around);
-                self.work.set_transaction(Some(&Tx { number: self.tx, id }));
+                self.work.set_transaction(Some(&Tx {
+                    number: self.tx,
+                    id,
+                }));
                 self.state = State::Working(self.draw.range(0, 4));
             }
             // The manager won the race, or a participant crashed.
@@ -123,7 +144,9 @@ impl Helper {
                 self.record_xa(XaVerb::End, Some(code), around);
                 self.board.set(Stage::Done);
             }
-            (state, said) => around.wrong.push(format!("a coordinator says {said:?} to a helper in {state:?}")),
+            (state, said) => around.wrong.push(format!(
+                "a coordinator says {said:?} to a helper in {state:?}"
+            )),
         }
         self.schedule_next_step(around);
     }
@@ -139,7 +162,11 @@ impl Helper {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle;
-        if !self.work.prepare_step(&self.controller, conn, done, around)? || around.now_us < self.next_at {
+        if !self
+            .work
+            .prepare_step(&self.controller, conn, done, around)?
+            || around.now_us < self.next_at
+        {
             return Ok(());
         }
         self.schedule_next_step(around);
@@ -149,20 +176,40 @@ impl Helper {
         }
         self.step(conn, around)?;
         // The request may still reach the broker after this crash.
-        if self.state != State::Idle && crashes(&mut self.draw) { Err("the helper dies".into()) } else { Ok(()) }
+        if self.state != State::Idle && crashes(&mut self.draw) {
+            Err("the helper dies".into())
+        } else {
+            Ok(())
+        }
     }
 
     fn step(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
         match self.state {
             State::Idle => {
-                let Some(offer) = self.board.offer().filter(|offer| offer.stage == Stage::Open) else { return Ok(()) };
+                let Some(offer) = self
+                    .board
+                    .offer()
+                    .filter(|offer| offer.stage == Stage::Open)
+                else {
+                    return Ok(());
+                };
                 self.board.set(Stage::Taken);
                 (self.tx, self.state) = (offer.tx, State::Entering);
                 self.record_xa(XaVerb::Start, None, around);
                 let branch = Branch::new(self.tx, self.host);
                 let (format_id, global_id, branch_qualifier) = branch.parts();
-                let flags = if offer.suspended { flags::RESUME } else { flags::JOIN };
-                let start = XaStart { format_id, global_id, branch_qualifier, flags, timeout: 0 };
+                let flags = if offer.suspended {
+                    flags::RESUME
+                } else {
+                    flags::JOIN
+                };
+                let start = XaStart {
+                    format_id,
+                    global_id,
+                    branch_qualifier,
+                    flags,
+                    timeout: 0,
+                };
                 self.controller.send_request(conn, &Request::Start(start))
             }
             State::Working(0) if self.work.is_at_message_boundary() => {
@@ -171,9 +218,20 @@ impl Helper {
                 self.record_xa(XaVerb::End, None, around);
                 let branch = Branch::new(self.tx, self.host);
                 let (format_id, global_id, branch_qualifier) = branch.parts();
-                let flags = if self.draw.chance(8) { flags::FAIL } else { flags::SUCCESS };
-                self.controller
-                    .send_request(conn, &Request::End(XaEnd { format_id, global_id, branch_qualifier, flags }))
+                let flags = if self.draw.chance(8) {
+                    flags::FAIL
+                } else {
+                    flags::SUCCESS
+                };
+                self.controller.send_request(
+                    conn,
+                    &Request::End(XaEnd {
+                        format_id,
+                        global_id,
+                        branch_qualifier,
+                        flags,
+                    }),
+                )
             }
             State::Working(steps) => {
                 self.state = State::Working(steps.saturating_sub(1));

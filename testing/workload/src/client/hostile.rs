@@ -5,8 +5,8 @@ use super::{Around, ClientConnection, Lost, Queue};
 use crate::connection::Receiver;
 use crate::draw::Draw;
 use packhorse_client_core::codec::{
-    Attach, AttachTarget, DeliveryState, Detach, Disposition, Flow, FrameHeader, FrameKind, Role, Source, Target,
-    Transfer,
+    Attach, AttachTarget, DeliveryState, Detach, Disposition, Flow, FrameHeader, FrameKind, Role,
+    Source, Target, Transfer,
 };
 
 /// A client that attaches one link and then sends random protocol violations.
@@ -20,7 +20,12 @@ pub struct Hostile {
 impl Hostile {
     /// Returns a client that attaches to `queue`.
     pub fn new(queue: Queue, draw: Draw) -> Hostile {
-        Hostile { queue, draw, next_at: 0, attached: false }
+        Hostile {
+            queue,
+            draw,
+            next_at: 0,
+            attached: false,
+        }
     }
 
     pub(super) fn act(
@@ -41,7 +46,13 @@ impl Hostile {
             let address = &self.queue.name;
             return match self.draw.chance(50) {
                 true => conn.wire.open_sender(0, address, None),
-                false => conn.wire.open_receiver(0, &Receiver { address, ..Receiver::default() }),
+                false => conn.wire.open_receiver(
+                    0,
+                    &Receiver {
+                        address,
+                        ..Receiver::default()
+                    },
+                ),
             };
         }
         self.write_violation(&mut conn.amqp().raw);
@@ -57,28 +68,67 @@ impl Hostile {
         match draw.range(0, 9) {
             0 | 1 => {
                 // A disposition for the deliveries of other clients.
-                let (first, last) = (draw.range(0, 50) as u32, draw.range(50, u64::from(u32::MAX / 2)) as u32);
+                let (first, last) = (
+                    draw.range(0, 50) as u32,
+                    draw.range(50, u64::from(u32::MAX / 2)) as u32,
+                );
                 let state = Some(DeliveryState::Accepted);
-                let (role, settled) = (if draw.chance(70) { Role::Receiver } else { Role::Sender }, draw.chance(70));
-                let claim = Disposition { role, first, last: Some(last), settled, state, batchable: false };
+                let (role, settled) = (
+                    if draw.chance(70) {
+                        Role::Receiver
+                    } else {
+                        Role::Sender
+                    },
+                    draw.chance(70),
+                );
+                let claim = Disposition {
+                    role,
+                    first,
+                    last: Some(last),
+                    settled,
+                    state,
+                    batchable: false,
+                };
                 amqp(0, &|out| claim.encode(out));
             }
             2 => {
-                let transfer =
-                    Transfer { handle, delivery_id: Some(7), delivery_tag: Some(b"x"), ..Transfer::default() };
+                let transfer = Transfer {
+                    handle,
+                    delivery_id: Some(7),
+                    delivery_tag: Some(b"x"),
+                    ..Transfer::default()
+                };
                 amqp(0, &|out| {
                     transfer.encode(out);
                     out.extend_from_slice(b"no message at all");
                 });
             }
-            3 => amqp(0, &|out| Detach { handle, closed: true, error: None }.encode(out)),
+            3 => amqp(0, &|out| {
+                Detach {
+                    handle,
+                    closed: true,
+                    error: None,
+                }
+                .encode(out)
+            }),
             4 => {
-                let flow = Flow { handle: Some(handle), link_credit: Some(5), ..Flow::default() };
+                let flow = Flow {
+                    handle: Some(handle),
+                    link_credit: Some(5),
+                    ..Flow::default()
+                };
                 amqp(0, &|out| flow.encode(out));
             }
             5 => {
                 let channel = draw.range(1, 2_000) as u16;
-                amqp(channel, &|out| Detach { handle, closed: true, error: None }.encode(out));
+                amqp(channel, &|out| {
+                    Detach {
+                        handle,
+                        closed: true,
+                        error: None,
+                    }
+                    .encode(out)
+                });
             }
             6 => {
                 // An attach without an address, which may also reuse the name of an attached link.

@@ -88,9 +88,15 @@ impl Returned {
     /// Notes that the broker has confirmed the commit.
     pub(super) fn on_committed(&self, around: &mut Around<'_>) {
         let at_ns = around.books.stamp();
-        around.books.contents.confirm_return(at_ns, self.message, self.modification, &self.queue);
+        around
+            .books
+            .contents
+            .confirm_return(at_ns, self.message, self.modification, &self.queue);
         if self.rejected {
-            around.books.contents.confirm_rejection(at_ns, self.message, &self.queue);
+            around
+                .books
+                .contents
+                .confirm_rejection(at_ns, self.message, &self.queue);
         }
     }
 }
@@ -145,7 +151,12 @@ impl In {
     /// Returns a link that is not attached yet.
     pub fn new(queue: Queue, purpose: Use, settings: Manner) -> In {
         let settings = match purpose {
-            Use::Survey => Manner { careful: false, presettled: false, credit: SURVEY_CREDIT, ..settings },
+            Use::Survey => Manner {
+                careful: false,
+                presettled: false,
+                credit: SURVEY_CREDIT,
+                ..settings
+            },
             _ => settings,
         };
         In {
@@ -197,7 +208,8 @@ impl In {
             presettled: self.settings.presettled && !conn.protocol.is_openwire(),
             confirms: self.settings.careful,
             // A consumer would miss the messages of a group that belongs to another broker.
-            browses: self.purpose == Use::Survey && around.press.matching(&self.queue.name).is_selective(),
+            browses: self.purpose == Use::Survey
+                && around.press.matching(&self.queue.name).is_selective(),
             transacted: self.transacted,
             selector: self.terms.map(|terms| terms.selector),
             priority: self.terms.map_or(0, |terms| terms.priority),
@@ -206,8 +218,16 @@ impl In {
         };
         conn.wire.open_receiver(link, &receiver)?;
         if self.purpose == Use::Consume {
-            let (presettled, filtered) = (receiver.presettled, around.press.matching(&self.queue.name).is_selective());
-            around.put(&Event::Attach { consumer: self.number, queue: &self.queue.full, presettled, filtered });
+            let (presettled, filtered) = (
+                receiver.presettled,
+                around.press.matching(&self.queue.name).is_selective(),
+            );
+            around.put(&Event::Attach {
+                consumer: self.number,
+                queue: &self.queue.full,
+                presettled,
+                filtered,
+            });
         }
         (self.link, self.state) = (Some(link), LinkState::Attaching);
         if let Some(credit) = conn.wire.credit(link) {
@@ -217,19 +237,26 @@ impl In {
     }
 
     fn link(&self) -> Result<u64, Lost> {
-        self.link.ok_or_else(|| "the link is not attached".to_owned())
+        self.link
+            .ok_or_else(|| "the link is not attached".to_owned())
     }
 
     fn record_credit(&mut self, credit: u32, around: &mut Around<'_>) {
         self.credit = credit;
         if self.purpose == Use::Consume {
-            around.put(&Event::Credit { consumer: self.number, credit });
+            around.put(&Event::Credit {
+                consumer: self.number,
+                credit,
+            });
         }
     }
 
     /// Records the credit that settlements have returned to a link with a prefetch size.
     fn record_prefetch(&mut self, conn: &ClientConnection, around: &mut Around<'_>) {
-        let credit = self.link.filter(|_| self.prefetches).and_then(|link| conn.wire.credit(link));
+        let credit = self
+            .link
+            .filter(|_| self.prefetches)
+            .and_then(|link| conn.wire.credit(link));
         if let Some(credit) = credit.filter(|credit| *credit != self.credit) {
             self.record_credit(credit, around);
         }
@@ -237,7 +264,10 @@ impl In {
 
     /// Returns whether the link records deliveries, which stops when it begins to close.
     pub(super) fn is_receiving(&self) -> bool {
-        !matches!(self.state, LinkState::Detached | LinkState::Ending | LinkState::Closing)
+        !matches!(
+            self.state,
+            LinkState::Detached | LinkState::Ending | LinkState::Closing
+        )
     }
 
     /// Handles an event of this link. Fails if the broker has ended the link unasked.
@@ -251,7 +281,9 @@ impl In {
         let is_ending = matches!(self.state, LinkState::Ending | LinkState::Closing);
         let is_receiving = self.is_receiving();
         match event {
-            Attached { .. } if self.state == LinkState::Attaching => self.state = LinkState::Attached,
+            Attached { .. } if self.state == LinkState::Attaching => {
+                self.state = LinkState::Attached
+            }
             Arriving { .. } if is_receiving => self.has_partial_delivery = true,
             Delivered(delivery) if is_receiving => self.receive(&delivery, draw, around),
             Retained(delivery) if is_receiving => {
@@ -259,27 +291,50 @@ impl In {
                 self.hold(&delivery, consumer, draw, around);
             }
             // The application sees nothing, so the history does not either. The checker decides whether that was right.
-            Poisoned(delivery) => around.books.contents.note_rejection(around.press.identify(delivery.body()).0),
+            Poisoned(delivery) => around
+                .books
+                .contents
+                .note_rejection(around.press.identify(delivery.body()).0),
             Drained { .. } => self.drained(around),
             Confirmed { delivery, .. } => self.confirmed(around.books.stamp(), delivery, around),
             LinkEnded { error, .. } if is_ending => self.on_ended(error.is_none(), around),
-            LinkEnded { error, .. } => return Err(format!("the broker ended a consumer's link: {error:?}")),
+            LinkEnded { error, .. } => {
+                return Err(format!("the broker ended a consumer's link: {error:?}"));
+            }
             _ => {}
         }
         Ok(())
     }
 
-    fn receive(&mut self, delivery: &connection::Delivery, draw: &mut Draw, around: &mut Around<'_>) {
+    fn receive(
+        &mut self,
+        delivery: &connection::Delivery,
+        draw: &mut Draw,
+        around: &mut Around<'_>,
+    ) {
         (self.has_partial_delivery, self.credit) = (false, self.credit.saturating_sub(1));
         let message = self.hold(delivery, self.number, draw, around);
-        if let Some(terms) = self.terms.filter(|terms| !terms.selects(around.press.matching(&self.queue.name), message))
+        if let Some(terms) = self
+            .terms
+            .filter(|terms| !terms.selects(around.press.matching(&self.queue.name), message))
         {
-            around.books.contents.wrong.push(format!("message {message} does not match its consumer's {terms:?}"));
+            around.books.contents.wrong.push(format!(
+                "message {message} does not match its consumer's {terms:?}"
+            ));
         }
         if let Some(bytes) = delivery.amqp() {
-            let (queue, attached_ns, dead) =
-                (self.queue.full.as_str(), self.attached_ns, self.queue.name == DEAD_LETTERS);
-            around.books.contents.check(&Delivery { message, bytes, queue, dead, attached_ns });
+            let (queue, attached_ns, dead) = (
+                self.queue.full.as_str(),
+                self.attached_ns,
+                self.queue.name == DEAD_LETTERS,
+            );
+            around.books.contents.check(&Delivery {
+                message,
+                bytes,
+                queue,
+                dead,
+                attached_ns,
+            });
         }
     }
 
@@ -291,20 +346,39 @@ impl In {
         draw: &mut Draw,
         around: &mut Around<'_>,
     ) -> MessageId {
-        let ((message, crc_ok), queue) = (around.press.identify(delivery.body()), self.queue.full.as_str());
-        let (delivery_count, redelivered) = (delivery.count, delivery.count > 0 || consumer != self.number);
+        let ((message, crc_ok), queue) = (
+            around.press.identify(delivery.body()),
+            self.queue.full.as_str(),
+        );
+        let (delivery_count, redelivered) = (
+            delivery.count,
+            delivery.count > 0 || consumer != self.number,
+        );
         match self.purpose {
-            Use::Consume => {
-                around.put(&Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok, tx: None })
-            }
-            Use::DeadLetters => around.put(&match dead_letter_reason(delivery).as_deref().unwrap_or_default() {
+            Use::Consume => around.put(&Event::Recv {
+                message,
+                consumer,
+                queue,
+                delivery_count,
+                redelivered,
+                crc_ok,
+                tx: None,
+            }),
+            Use::DeadLetters => around.put(&match dead_letter_reason(delivery)
+                .as_deref()
+                .unwrap_or_default()
+            {
                 "expired" => Event::Expired { message },
                 reason => Event::Dlq { message, reason },
             }),
             Use::Survey => around.put(&Event::Present { message, queue }),
         }
         if !delivery.settled {
-            self.held.push_back(UnsettledDelivery { delivery: delivery.number, message, consumer });
+            self.held.push_back(UnsettledDelivery {
+                delivery: delivery.number,
+                message,
+                consumer,
+            });
             if self.settle_at.is_none() && self.purpose != Use::Survey {
                 let us = self.settings.hold_us;
                 self.settle_at = Some(around.now_us + draw.range(us / 2, us * 2));
@@ -321,7 +395,9 @@ impl In {
         verdict: Verdict<'_>,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let Some(at) = self.held.iter().position(|held| held.delivery == delivery) else { return Ok(()) };
+        let Some(at) = self.held.iter().position(|held| held.delivery == delivery) else {
+            return Ok(());
+        };
         let one = self.held.remove(at).expect("it was just found");
         self.settle_delivery(one, verdict, conn, around)?;
         self.record_prefetch(conn, around);
@@ -355,28 +431,49 @@ impl In {
             } else {
                 first
             };
-            let verdict = if accept_all || self.purpose == Use::DeadLetters || draw.chance(self.settings.accepts) {
+            let verdict = if accept_all
+                || self.purpose == Use::DeadLetters
+                || draw.chance(self.settings.accepts)
+            {
                 Verdict::Accept
             } else {
                 match draw.range(0, 9) {
-                    _ if conn.protocol == Protocol::Core || conn.protocol == Protocol::Amqp091 && self.transacted => {
+                    _ if conn.protocol == Protocol::Core
+                        || conn.protocol == Protocol::Amqp091 && self.transacted =>
+                    {
                         Verdict::Accept
                     }
-                    0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },
+                    0 => Verdict::Reject {
+                        condition: "packhorse:sim",
+                        description: "by the dice",
+                    },
                     // The other protocols cannot give a single delivery back.
                     _ if conn.protocol != Protocol::Amqp => Verdict::Accept,
                     1..=4 => Verdict::Release,
-                    5 | 6 => Verdict::Modify { failed: true, undeliverable_here: false },
-                    7 => Verdict::Modify { failed: false, undeliverable_here: false },
-                    8 => Verdict::Modify { failed: true, undeliverable_here: true },
-                    _ => Verdict::Modify { failed: false, undeliverable_here: true },
+                    5 | 6 => Verdict::Modify {
+                        failed: true,
+                        undeliverable_here: false,
+                    },
+                    7 => Verdict::Modify {
+                        failed: false,
+                        undeliverable_here: false,
+                    },
+                    8 => Verdict::Modify {
+                        failed: true,
+                        undeliverable_here: true,
+                    },
+                    _ => Verdict::Modify {
+                        failed: false,
+                        undeliverable_here: true,
+                    },
                 }
             };
             self.settle_delivery(one, verdict, conn, around)?;
         }
         self.record_prefetch(conn, around);
         let us = self.settings.hold_us;
-        self.settle_at = (!self.held.is_empty()).then(|| around.now_us + draw.range(us / 2, us * 2));
+        self.settle_at =
+            (!self.held.is_empty()).then(|| around.now_us + draw.range(us / 2, us * 2));
         Ok(())
     }
 
@@ -387,18 +484,46 @@ impl In {
         conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let UnsettledDelivery { message, consumer, .. } = one;
+        let UnsettledDelivery {
+            message, consumer, ..
+        } = one;
         // Some outcomes other than accepted are sent outside the transaction.
-        let inside = verdict == Verdict::Accept || conn.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
+        let inside = verdict == Verdict::Accept
+            || conn.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
         let tx = self.tx.as_ref().filter(|_| inside);
         let number = tx.map(|tx| tx.number);
         let event = match verdict {
-            Verdict::Accept => Event::Ack { message, consumer, confirmed: false, tx: number },
-            Verdict::Release => Event::Release { message, consumer, tx: number },
-            Verdict::Reject { .. } => Event::Reject { message, consumer, tx: number },
-            Verdict::Modify { failed, undeliverable_here } | Verdict::Annotate { failed, undeliverable_here, .. } => {
-                Event::Modified { message, consumer, delivery_failed: failed, undeliverable_here, tx: number }
+            Verdict::Accept => Event::Ack {
+                message,
+                consumer,
+                confirmed: false,
+                tx: number,
+            },
+            Verdict::Release => Event::Release {
+                message,
+                consumer,
+                tx: number,
+            },
+            Verdict::Reject { .. } => Event::Reject {
+                message,
+                consumer,
+                tx: number,
+            },
+            Verdict::Modify {
+                failed,
+                undeliverable_here,
             }
+            | Verdict::Annotate {
+                failed,
+                undeliverable_here,
+                ..
+            } => Event::Modified {
+                message,
+                consumer,
+                delivery_failed: failed,
+                undeliverable_here,
+                tx: number,
+            },
         };
         if self.purpose == Use::Consume {
             around.put(&event);
@@ -411,15 +536,26 @@ impl In {
         let mut added = Vec::new();
         let verdict = match verdict {
             // Add an annotation to every second delivery.
-            Verdict::Modify { failed, undeliverable_here } if one.delivery.is_multiple_of(2) => {
+            Verdict::Modify {
+                failed,
+                undeliverable_here,
+            } if one.delivery.is_multiple_of(2) => {
                 let number = around.books.contents.number();
-                modification = Modification { failed, added: Some(number) };
+                modification = Modification {
+                    failed,
+                    added: Some(number),
+                };
                 ValueWriter::map(&mut added, |map| {
                     put_symbol(map.next(), &Contents::name(number));
                     put_uint(map.next(), number);
                 });
-                let annotations = Map::from_encoded(&added, &Limits::default()).expect("a map was written");
-                Verdict::Annotate { failed, undeliverable_here, annotations }
+                let annotations =
+                    Map::from_encoded(&added, &Limits::default()).expect("a map was written");
+                Verdict::Annotate {
+                    failed,
+                    undeliverable_here,
+                    annotations,
+                }
             }
             Verdict::Modify { failed, .. } => {
                 modification.failed = failed;
@@ -427,12 +563,23 @@ impl In {
             }
             verdict => verdict,
         };
-        conn.wire.settle(self.link()?, one.delivery, verdict, tx.map(|tx| &tx.id[..]))?;
+        conn.wire
+            .settle(self.link()?, one.delivery, verdict, tx.map(|tx| &tx.id[..]))?;
         if tx.is_some() && verdict != Verdict::Accept {
-            self.returned.push(Returned { message, queue: self.queue.full.clone(), modification, rejected });
+            self.returned.push(Returned {
+                message,
+                queue: self.queue.full.clone(),
+                modification,
+                rejected,
+            });
         }
         if tx.is_none() && self.settings.careful {
-            self.unconfirmed.push_back((one.delivery, message, verdict == Verdict::Accept, modification));
+            self.unconfirmed.push_back((
+                one.delivery,
+                message,
+                verdict == Verdict::Accept,
+                modification,
+            ));
         } else {
             self.remember(one.delivery);
         }
@@ -448,20 +595,44 @@ impl In {
 
     /// Handles the broker's confirmation of a settlement.
     fn confirmed(&mut self, at_ns: u64, delivery: u32, around: &mut Around<'_>) {
-        let Some(at) = self.unconfirmed.iter().position(|(unconfirmed, ..)| *unconfirmed == delivery) else { return };
-        let (_, message, acknowledged, modification) = self.unconfirmed.remove(at).expect("it was just found");
-        around.books.contents.confirm_return(at_ns, message, modification, &self.queue.full);
+        let Some(at) = self
+            .unconfirmed
+            .iter()
+            .position(|(unconfirmed, ..)| *unconfirmed == delivery)
+        else {
+            return;
+        };
+        let (_, message, acknowledged, modification) =
+            self.unconfirmed.remove(at).expect("it was just found");
+        around
+            .books
+            .contents
+            .confirm_return(at_ns, message, modification, &self.queue.full);
         if acknowledged && self.purpose == Use::Consume {
-            let event = Event::Ack { message, consumer: self.number, confirmed: true, tx: None };
+            let event = Event::Ack {
+                message,
+                consumer: self.number,
+                confirmed: true,
+                tx: None,
+            };
             around.put_at(at_ns, &event);
         }
         self.remember(delivery);
     }
 
     /// Gives new credit when half of it is used.
-    pub(super) fn grant(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn grant(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         self.record_prefetch(conn, around);
-        if !self.prefetches && conn.wire.credit(self.link()?).is_some_and(|credit| credit <= self.settings.credit / 2) {
+        if !self.prefetches
+            && conn
+                .wire
+                .credit(self.link()?)
+                .is_some_and(|credit| credit <= self.settings.credit / 2)
+        {
             self.give_credit(conn, self.settings.credit, around)?;
         }
         Ok(())
@@ -485,13 +656,19 @@ impl In {
 
     /// Starts a drain if the link is attached, as before a detach or in a poll.
     pub(super) fn drain(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
-        let Some(link) = self.link.filter(|_| self.state == LinkState::Attached) else { return Ok(()) };
+        let Some(link) = self.link.filter(|_| self.state == LinkState::Attached) else {
+            return Ok(());
+        };
         self.state = LinkState::Draining;
         conn.wire.drain(link)
     }
 
     /// Asks a drained link for one message, without waiting for one.
-    pub(super) fn poll(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn poll(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         self.state = LinkState::Attached;
         self.give_credit(conn, 1, around)?;
         self.drain(conn)
@@ -508,16 +685,32 @@ impl In {
     }
 
     /// Detaches the link gracefully if it is attached or drained.
-    pub(super) fn detach(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
-        let Some(link) = self.link.filter(|_| matches!(self.state, LinkState::Attached | LinkState::Drained)) else {
+    pub(super) fn detach(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let Some(link) = self
+            .link
+            .filter(|_| matches!(self.state, LinkState::Attached | LinkState::Drained))
+        else {
             return Ok(());
         };
         // After a drain every delivery has been recorded, so the broker's detach can be recorded as confirmed.
         let exact = self.state == LinkState::Drained && !self.prefetches;
         // An OpenWire application may have seen a delivery without settling it, which then counts as a failure.
-        let oldest = self.held.iter().filter(|held| held.consumer == self.number).min_by_key(|held| held.delivery);
-        let seen = oldest.filter(|held| conn.protocol.is_openwire() && held.delivery.is_multiple_of(2)).copied();
-        if let Some(UnsettledDelivery { message, consumer, .. }) = seen {
+        let oldest = self
+            .held
+            .iter()
+            .filter(|held| held.consumer == self.number)
+            .min_by_key(|held| held.delivery);
+        let seen = oldest
+            .filter(|held| conn.protocol.is_openwire() && held.delivery.is_multiple_of(2))
+            .copied();
+        if let Some(UnsettledDelivery {
+            message, consumer, ..
+        }) = seen
+        {
             around.put(&Event::Modified {
                 message,
                 consumer,
@@ -527,11 +720,20 @@ impl In {
             });
         }
         if self.purpose == Use::Consume {
-            around.put(&Event::Detach { consumer: self.number, orderly: true, confirmed: false });
+            around.put(&Event::Detach {
+                consumer: self.number,
+                orderly: true,
+                confirmed: false,
+            });
         }
-        conn.wire.close_receiver(link, seen.map(|held| held.delivery))?;
+        conn.wire
+            .close_receiver(link, seen.map(|held| held.delivery))?;
         self.forget(around);
-        self.state = if exact { LinkState::Ending } else { LinkState::Closing };
+        self.state = if exact {
+            LinkState::Ending
+        } else {
+            LinkState::Closing
+        };
         Ok(())
     }
 
@@ -542,7 +744,11 @@ impl In {
         match self.state {
             _ if !answered => {}
             LinkState::Ending if self.purpose == Use::Consume => {
-                around.put(&Event::Detach { consumer, orderly: true, confirmed: true });
+                around.put(&Event::Detach {
+                    consumer,
+                    orderly: true,
+                    confirmed: true,
+                });
             }
             LinkState::Closing if self.purpose == Use::Consume => {
                 around.put(&Event::Detached { consumer });
@@ -554,9 +760,16 @@ impl In {
 
     /// Ends the link with its session or connection, which the client is closing (`orderly`) or has lost.
     pub(super) fn end_with_session(&mut self, orderly: bool, around: &mut Around<'_>) {
-        let over = matches!(self.state, LinkState::Detached | LinkState::Ending | LinkState::Closing);
+        let over = matches!(
+            self.state,
+            LinkState::Detached | LinkState::Ending | LinkState::Closing
+        );
         if !over && self.purpose == Use::Consume {
-            around.put(&Event::Detach { consumer: self.number, orderly, confirmed: false });
+            around.put(&Event::Detach {
+                consumer: self.number,
+                orderly,
+                confirmed: false,
+            });
         }
         self.forget(around);
         self.link = None;
@@ -569,10 +782,16 @@ impl In {
 
     fn forget(&mut self, around: &mut Around<'_>) {
         if let Some(consumer) = self.retained.take() {
-            around.put(&Event::Detach { consumer, orderly: false, confirmed: false });
+            around.put(&Event::Detach {
+                consumer,
+                orderly: false,
+                confirmed: false,
+            });
         }
         let open: Vec<u32> = self.held.drain(..).map(|held| held.delivery).collect();
-        open.into_iter().take(4).for_each(|delivery| self.remember(delivery));
+        open.into_iter()
+            .take(4)
+            .for_each(|delivery| self.remember(delivery));
         self.unconfirmed.clear();
         self.returned.clear();
         self.has_partial_delivery = false;
@@ -583,7 +802,12 @@ impl In {
 /// Returns the dead-letter reason from the broker's annotation.
 pub(super) fn dead_letter_reason(delivery: &connection::Delivery) -> Option<String> {
     let view = MessageView::parse(delivery.amqp()?, &Limits::default()).ok()?;
-    Some(view.message_annotations()?.get("x-opt-packhorse-reason")?.as_str()?.to_owned())
+    Some(
+        view.message_annotations()?
+            .get("x-opt-packhorse-reason")?
+            .as_str()?
+            .to_owned(),
+    )
 }
 
 #[cfg(test)]
@@ -597,16 +821,30 @@ mod tests {
     fn recorded_events(standing: LinkState, answered: bool) -> Vec<String> {
         let (mut books, mut press, mut wrong) = (Books::default(), Press::default(), Vec::new());
         let book = books.open("client-0".into());
-        let mut around = Around { now_us: 1, books: &mut books, book, press: &mut press, wrong: &mut wrong };
-        let settings = Manner { careful: true, presettled: false, credit: 1, hold: 1, hold_us: 1, accepts: 100 };
+        let mut around = Around {
+            now_us: 1,
+            books: &mut books,
+            book,
+            press: &mut press,
+            wrong: &mut wrong,
+        };
+        let settings = Manner {
+            careful: true,
+            presettled: false,
+            credit: 1,
+            hold: 1,
+            hold_us: 1,
+            accepts: 100,
+        };
         let mut input = In::new(Queue::new(0, "q0"), Use::Consume, settings);
         input.state = standing;
         input.on_ended(answered, &mut around);
         assert_eq!((input.state, input.link), (LinkState::Detached, None));
         let files = books.into_files();
         let (name, bytes) = &files[book];
-        let mut source =
-            Source::open(name.clone(), bytes.as_slice()).expect("it was written").expect("it has a header");
+        let mut source = Source::open(name.clone(), bytes.as_slice())
+            .expect("it was written")
+            .expect("it has a header");
         let mut recorded_events = Vec::new();
         while source.advance().expect("it is whole") {
             recorded_events.push(format!("{:?}", source.event().expect("it is an event")));
@@ -619,8 +857,16 @@ mod tests {
     #[test]
     fn close_with_error_does_not_confirm_earlier_frames() {
         for standing in [LinkState::Closing, LinkState::Ending] {
-            assert_eq!(recorded_events(standing, true).len(), 1, "{standing:?}: an answer");
-            assert_eq!(recorded_events(standing, false), [""; 0], "{standing:?}: its own word");
+            assert_eq!(
+                recorded_events(standing, true).len(),
+                1,
+                "{standing:?}: an answer"
+            );
+            assert_eq!(
+                recorded_events(standing, false),
+                [""; 0],
+                "{standing:?}: its own word"
+            );
         }
     }
 }

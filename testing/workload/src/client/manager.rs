@@ -81,7 +81,14 @@ pub struct Manager {
 
 impl Manager {
     /// Returns a manager that runs `branches` branches, with a step about every `interval_us`.
-    pub fn new(work: Work, host: usize, draw: Draw, branches: u64, interval_us: u64, board: Option<Board>) -> Manager {
+    pub fn new(
+        work: Work,
+        host: usize,
+        draw: Draw,
+        branches: u64,
+        interval_us: u64,
+        board: Option<Board>,
+    ) -> Manager {
         Manager {
             work,
             controller: Controller::default(),
@@ -111,7 +118,11 @@ impl Manager {
                 self.controller.attach(conn, true)?;
                 self.work.attach(conn, around)
             }
-            event => match self.controller.route_event(event, (&mut self.work, &mut self.draw), around)? {
+            event => match self.controller.route_event(
+                event,
+                (&mut self.work, &mut self.draw),
+                around,
+            )? {
                 Some(said) => self.on_response(said, around),
                 None => Ok(()),
             },
@@ -124,7 +135,11 @@ impl Manager {
 
     /// Records an XA request in the history, or its response if there is a `code`.
     fn record_xa(&self, verb: XaVerb, tx: u64, code: Option<i32>, around: &mut Around<'_>) {
-        around.put(&Event::Xa { verb, xid: &self.branch(tx).name(), code });
+        around.put(&Event::Xa {
+            verb,
+            xid: &self.branch(tx).name(),
+            code,
+        });
     }
 
     /// Records a verb and sends it.
@@ -137,7 +152,8 @@ impl Manager {
     ) -> Result<(), Lost> {
         self.record_xa(verb.history_verb(), tx, None, around);
         let branch = self.branch(tx);
-        self.controller.send_request(conn, &verb.request(branch.parts()))
+        self.controller
+            .send_request(conn, &verb.request(branch.parts()))
     }
 
     fn on_response(&mut self, said: Said, around: &mut Around<'_>) -> Result<(), Lost> {
@@ -164,11 +180,20 @@ impl Manager {
                 self.work.set_transaction(Some(&Tx { number: tx, id }));
                 self.state = State::Working(self.draw.range(0, 6));
             }
-            (State::Starting, Said::Code(code, ..)) => self.record_xa(XaVerb::Start, tx, Some(code), around),
+            (State::Starting, Said::Code(code, ..)) => {
+                self.record_xa(XaVerb::Start, tx, Some(code), around)
+            }
             (State::Suspending(left), Said::Code(code, ..)) => {
                 self.record_xa(XaVerb::End, tx, Some(code), around);
                 self.state = match code {
-                    0 => State::Suspended(left, if self.offer(true) { OFFER_TIMEOUT_STEPS } else { 0 }),
+                    0 => State::Suspended(
+                        left,
+                        if self.offer(true) {
+                            OFFER_TIMEOUT_STEPS
+                        } else {
+                            0
+                        },
+                    ),
                     _ => State::Deciding(tx, XaVerb::Rollback),
                 };
             }
@@ -200,7 +225,13 @@ impl Manager {
                 self.record_xa(XaVerb::Prepare, tx, Some(code), around);
                 if code == 0 {
                     let commit = self.draw.chance(65);
-                    self.log.insert(tx, Entry { commit: Some(commit), heuristic: false });
+                    self.log.insert(
+                        tx,
+                        Entry {
+                            commit: Some(commit),
+                            heuristic: false,
+                        },
+                    );
                 } else if matches!(code, 3 | -4 | 100..=107) {
                     self.log.remove(&tx);
                 } else if code == -6 && self.shared.contains(&tx) {
@@ -213,7 +244,9 @@ impl Manager {
                 self.record_xa(verb, tx, Some(code), around);
                 self.decided(tx, verb, code, around);
             }
-            (state, said) => around.wrong.push(format!("a coordinator says {said:?} to {state:?}")),
+            (state, said) => around
+                .wrong
+                .push(format!("a coordinator says {said:?} to {state:?}")),
         }
         self.schedule_next_step(around);
         Ok(())
@@ -223,7 +256,10 @@ impl Manager {
     fn recovered(&self, found: &[Branch], around: &mut Around<'_>) {
         let names: Vec<String> = found.iter().map(Branch::name).collect();
         let broker = host_name(self.host);
-        around.put(&Event::RecoverList { xids: Some(&names.join(" ")), broker: Some(&broker) });
+        around.put(&Event::RecoverList {
+            xids: Some(&names.join(" ")),
+            broker: Some(&broker),
+        });
         // Every branch in the log gets resolved, even one that is not listed: its prepare may still be in flight on a
         // connection that the broker considers alive.
     }
@@ -241,22 +277,36 @@ impl Manager {
             }
             // An operator's heuristic outcome must be forgotten, whether or not it matches the decision.
             5..=8 if verb != XaVerb::Forget => {
-                self.log.insert(tx, Entry { commit: None, heuristic: true });
+                self.log.insert(
+                    tx,
+                    Entry {
+                        commit: None,
+                        heuristic: true,
+                    },
+                );
             }
             0 | -4 | 100..=107 => {
                 self.log.remove(&tx);
             }
-            code => around.wrong.push(format!("{verb:?} of a branch was answered with {code}")),
+            code => around
+                .wrong
+                .push(format!("{verb:?} of a branch was answered with {code}")),
         }
     }
 
     /// Randomly offers the current branch for the helper to resume or join. Returns whether it was offered.
     fn offer(&mut self, suspended: bool) -> bool {
         let (tx, percent) = (self.tx, if suspended { 60 } else { 40 });
-        let Some(board) = self.board.as_ref().filter(|board| board.offer().is_none()) else { return false };
+        let Some(board) = self.board.as_ref().filter(|board| board.offer().is_none()) else {
+            return false;
+        };
         let offers = self.draw.chance(percent);
         if offers {
-            board.put(Some(Offer { tx, suspended, stage: Stage::Open }));
+            board.put(Some(Offer {
+                tx,
+                suspended,
+                stage: Stage::Open,
+            }));
             self.shared.insert(tx);
         }
         offers
@@ -274,7 +324,11 @@ impl Manager {
 
     fn schedule_next_step(&mut self, around: &Around<'_>) {
         // An occasional long pause keeps a branch in doubt for a long time.
-        let limit = if self.draw.chance(10) { self.interval_us * 40 } else { self.interval_us * 2 };
+        let limit = if self.draw.chance(10) {
+            self.interval_us * 40
+        } else {
+            self.interval_us * 2
+        };
         self.next_at = around.now_us + self.draw.range(self.interval_us / 4, limit);
     }
 
@@ -285,7 +339,11 @@ impl Manager {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle && self.log.is_empty();
-        if !self.work.prepare_step(&self.controller, conn, done, around)? || around.now_us < self.next_at {
+        if !self
+            .work
+            .prepare_step(&self.controller, conn, done, around)?
+            || around.now_us < self.next_at
+        {
             return Ok(());
         }
         self.schedule_next_step(around);
@@ -294,7 +352,11 @@ impl Manager {
         }
         self.step(conn, around)?;
         // The request may still reach the broker after this crash.
-        if !leaving && self.draw.chance(CRASH_PERCENT) { Err("the manager dies".into()) } else { Ok(()) }
+        if !leaving && self.draw.chance(CRASH_PERCENT) {
+            Err("the manager dies".into())
+        } else {
+            Ok(())
+        }
     }
 
     fn step(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
@@ -303,17 +365,32 @@ impl Manager {
             State::Recovering(found) => {
                 if found.is_empty() {
                     let broker = host_name(self.host);
-                    around.put(&Event::RecoverList { xids: None, broker: Some(&broker) });
+                    around.put(&Event::RecoverList {
+                        xids: None,
+                        broker: Some(&broker),
+                    });
                 }
-                let recover = XaRecover { after: found.last().map(Branch::xid), max: [1, 3, 100][self.draw.below(3)] };
-                self.controller.send_request(conn, &Request::Recover(recover))
+                let recover = XaRecover {
+                    after: found.last().map(Branch::xid),
+                    max: [1, 3, 100][self.draw.below(3)],
+                };
+                self.controller
+                    .send_request(conn, &Request::Recover(recover))
             }
             State::Idle => {
                 let postpones = self.left > 0 && self.in_doubt() <= self.postponed;
-                if let Some((tx, entry)) = self.log.iter().find(|(_, entry)| !postpones || entry.commit.is_none()) {
+                if let Some((tx, entry)) = self
+                    .log
+                    .iter()
+                    .find(|(_, entry)| !postpones || entry.commit.is_none())
+                {
                     let verb = match entry {
-                        Entry { heuristic: true, .. } => XaVerb::Forget,
-                        Entry { commit: Some(true), .. } => XaVerb::Commit,
+                        Entry {
+                            heuristic: true, ..
+                        } => XaVerb::Forget,
+                        Entry {
+                            commit: Some(true), ..
+                        } => XaVerb::Commit,
                         Entry { .. } => XaVerb::Rollback,
                     };
                     return self.decide(*tx, verb, conn, around);
@@ -326,8 +403,20 @@ impl Manager {
                 let branch = self.branch(self.tx);
                 controller::record_begin(self.tx, Some(&branch), self.host, around);
                 self.state = State::Starting;
-                let timeout_ms = if self.draw.chance(15) { self.draw.range(1, 200) } else { 0 };
-                self.send_request(conn, self.tx, Verb::Start { flags: flags::NONE, timeout_ms }, around)
+                let timeout_ms = if self.draw.chance(15) {
+                    self.draw.range(1, 200)
+                } else {
+                    0
+                };
+                self.send_request(
+                    conn,
+                    self.tx,
+                    Verb::Start {
+                        flags: flags::NONE,
+                        timeout_ms,
+                    },
+                    around,
+                )
             }
             State::Working(left) if self.work.is_at_message_boundary() && self.draw.chance(6) => {
                 self.work.leave_branch(around);
@@ -337,7 +426,10 @@ impl Manager {
             }
             State::Suspended(left, offer_steps) => {
                 let offer = self.board.as_ref().and_then(Board::offer);
-                match offer.filter(|offer| offer.tx == tx && offer.suspended).map(|offer| offer.stage) {
+                match offer
+                    .filter(|offer| offer.tx == tx && offer.suspended)
+                    .map(|offer| offer.stage)
+                {
                     Some(Stage::Taken) => Ok(()),
                     Some(Stage::Open) if offer_steps > 0 => {
                         self.state = State::Suspended(left, offer_steps - 1);
@@ -353,13 +445,25 @@ impl Manager {
                             return self.end(conn, flags::SUCCESS, around);
                         }
                         self.state = State::Resuming(left);
-                        self.send_request(conn, tx, Verb::Start { flags: flags::RESUME, timeout_ms: 0 }, around)
+                        self.send_request(
+                            conn,
+                            tx,
+                            Verb::Start {
+                                flags: flags::RESUME,
+                                timeout_ms: 0,
+                            },
+                            around,
+                        )
                     }
                 }
             }
             State::Working(0) if self.work.is_at_message_boundary() => {
                 self.work.leave_branch(around);
-                let flags = if self.draw.chance(8) { flags::FAIL } else { flags::SUCCESS };
+                let flags = if self.draw.chance(8) {
+                    flags::FAIL
+                } else {
+                    flags::SUCCESS
+                };
                 self.end(conn, flags, around)
             }
             State::Working(steps) => {
@@ -379,13 +483,22 @@ impl Manager {
                 self.send_request(conn, tx, Verb::Prepare, around)
             }
             State::Deciding(tx, verb) => self.decide(tx, verb, conn, around),
-            State::Starting | State::Suspending(_) | State::Resuming(_) | State::Ending { .. } => Ok(()),
+            State::Starting | State::Suspending(_) | State::Resuming(_) | State::Ending { .. } => {
+                Ok(())
+            }
         }
     }
 
     /// Sends `xa_end` for the current branch.
-    fn end(&mut self, conn: &mut ClientConnection, flags: u32, around: &mut Around<'_>) -> Result<(), Lost> {
-        self.state = State::Ending { one_phase: self.draw.chance(15) };
+    fn end(
+        &mut self,
+        conn: &mut ClientConnection,
+        flags: u32,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        self.state = State::Ending {
+            one_phase: self.draw.chance(15),
+        };
         self.send_request(conn, self.tx, Verb::End(flags), around)
     }
 
@@ -398,7 +511,9 @@ impl Manager {
     ) -> Result<(), Lost> {
         self.state = State::Deciding(tx, verb);
         let verb = match verb {
-            XaVerb::Commit => Verb::Commit { one_phase: !self.log.contains_key(&tx) },
+            XaVerb::Commit => Verb::Commit {
+                one_phase: !self.log.contains_key(&tx),
+            },
             XaVerb::Forget => Verb::Forget,
             _ => Verb::Rollback,
         };
@@ -430,7 +545,10 @@ impl Manager {
 
     /// Returns the number of branches that are known to be prepared.
     pub fn in_doubt(&self) -> usize {
-        self.log.values().filter(|entry| entry.commit.is_some()).count()
+        self.log
+            .values()
+            .filter(|entry| entry.commit.is_some())
+            .count()
     }
 
     /// Returns the number of outstanding sends and deliveries, plus one while a branch is in progress.

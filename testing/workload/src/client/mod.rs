@@ -71,7 +71,10 @@ pub struct Queue {
 impl Queue {
     /// Returns the queue of one of several brokers.
     pub fn new(host: usize, name: &str) -> Queue {
-        Queue { name: name.to_owned(), full: queue_name(host, name) }
+        Queue {
+            name: name.to_owned(),
+            full: queue_name(host, name),
+        }
     }
 }
 
@@ -110,19 +113,28 @@ impl Role {
     pub fn protocols(&self) -> &'static [Protocol] {
         match self {
             Role::Consume(consumer) if consumer.takes_ordinary_messages() => &Protocol::ALL,
-            Role::Produce(_) | Role::Browse(_) | Role::Transact(_) | Role::Publish(_) | Role::Subscribe(_) => {
-                &Protocol::ALL
-            }
+            Role::Produce(_)
+            | Role::Browse(_)
+            | Role::Transact(_)
+            | Role::Publish(_)
+            | Role::Subscribe(_) => &Protocol::ALL,
             Role::Manage(_) => Protocol::XA,
             // The AMQP client shares its container id, and a `failover:` client would hide redeliveries.
             Role::Visit(visitor) if visitor.routine.client_id.is_some() => {
                 &[Protocol::OpenWire { failover: false }, Protocol::Stomp]
             }
-            Role::Visit(_) => &[Protocol::Amqp, Protocol::OpenWire { failover: false }, Protocol::Stomp],
+            Role::Visit(_) => &[
+                Protocol::Amqp,
+                Protocol::OpenWire { failover: false },
+                Protocol::Stomp,
+            ],
             // An OpenWire join is indistinguishable from a start, so a late helper would begin a second branch.
-            Role::Help(_) | Role::Consume(_) | Role::Annoy(_) | Role::Reply(_) | Role::Rpc(_) | Role::Script(_) => {
-                &[Protocol::Amqp]
-            }
+            Role::Help(_)
+            | Role::Consume(_)
+            | Role::Annoy(_)
+            | Role::Reply(_)
+            | Role::Rpc(_)
+            | Role::Script(_) => &[Protocol::Amqp],
         }
     }
 
@@ -152,7 +164,9 @@ impl Role {
             _ => return 0,
         };
         let links = receivers.iter().filter(|link| link.queue.name == queue);
-        links.map(|link| u64::from(link.settings.credit) + link.settings.hold as u64).sum()
+        links
+            .map(|link| u64::from(link.settings.credit) + link.settings.hold as u64)
+            .sum()
     }
 
     /// Stops the role from starting new messages or transactions.
@@ -263,7 +277,14 @@ pub struct Person {
 
 impl Person {
     /// Returns a client that speaks AMQP. `number` must be unique in the run.
-    pub fn new(seed: u64, number: usize, book: usize, host: usize, role: Role, connects_at: u64) -> Person {
+    pub fn new(
+        seed: u64,
+        number: usize,
+        book: usize,
+        host: usize,
+        role: Role,
+        connects_at: u64,
+    ) -> Person {
         Person {
             book,
             host,
@@ -306,10 +327,20 @@ impl Person {
                     now_ms,
                 ))
             }
-            Protocol::Core => Box::new(Core::new(format!("{}-{stream}", self.name), client_id, idle_ms, now_ms)),
+            Protocol::Core => Box::new(Core::new(
+                format!("{}-{stream}", self.name),
+                client_id,
+                idle_ms,
+                now_ms,
+            )),
             Protocol::Stomp => Box::new(Stomp::new(client_id.as_deref(), idle_ms, now_ms)),
         };
-        self.conn = Some(ClientConnection { wire, protocol: self.protocol, closing: false, has_output: true });
+        self.conn = Some(ClientConnection {
+            wire,
+            protocol: self.protocol,
+            closing: false,
+            has_output: true,
+        });
     }
 
     fn amqp_options(&mut self) -> Options {
@@ -318,7 +349,10 @@ impl Person {
             login: match self.draw.range(0, 4) {
                 0 => Login::Bare,
                 1 | 2 => Login::Anonymous,
-                _ => Login::Plain { user: "guest".into(), password: "guest".into() },
+                _ => Login::Plain {
+                    user: "guest".into(),
+                    password: "guest".into(),
+                },
             },
             idle_timeout_ms: self.idle_ms,
             incoming_window: match self.draw.range(0, 9) {
@@ -355,20 +389,29 @@ impl Person {
 
     /// Returns whether the host is to close the socket now.
     pub fn wants_close(&self) -> bool {
-        self.conn.as_ref().is_some_and(|conn| !conn.has_output && conn.wire.is_finished())
+        self.conn
+            .as_ref()
+            .is_some_and(|conn| !conn.has_output && conn.wire.is_finished())
     }
 
     /// Makes the client close its connection gracefully and not reconnect.
     pub fn dismiss(&mut self) {
         if self.stage == Stage::Working {
-            self.stage = if self.is_connected() { Stage::Leaving } else { Stage::Gone };
+            self.stage = if self.is_connected() {
+                Stage::Leaving
+            } else {
+                Stage::Gone
+            };
         }
     }
 
     /// Handles the loss of the connection, and schedules a reconnect unless the client has finished.
     pub fn lost(&mut self, around: &mut Around<'_>) {
-        let Some(mut conn) = self.conn.take() else { return };
-        (self.failover, self.missing_queues) = (conn.wire.take_failover_state(), conn.wire.missing_queues());
+        let Some(mut conn) = self.conn.take() else {
+            return;
+        };
+        (self.failover, self.missing_queues) =
+            (conn.wire.take_failover_state(), conn.wire.missing_queues());
         self.stream = None;
         self.asleep_until = 0;
         match &mut self.role {
@@ -405,7 +448,11 @@ impl Person {
             // No work remains, whether or not the connection closed gracefully.
             self.stage = Stage::Gone;
         } else {
-            let wait = if conn.closing { self.draw.range(500, 60_000) } else { self.draw.range(1_000, 120_000) };
+            let wait = if conn.closing {
+                self.draw.range(500, 60_000)
+            } else {
+                self.draw.range(1_000, 120_000)
+            };
             self.connects_at = Some(around.now_us + wait);
         }
     }
@@ -417,15 +464,23 @@ impl Person {
 
     /// Returns whether there was an event.
     fn handle_events(&mut self, mut bytes: &[u8], around: &mut Around<'_>) -> Result<bool, Lost> {
-        let Some(conn) = &mut self.conn else { return Ok(false) };
+        let Some(conn) = &mut self.conn else {
+            return Ok(false);
+        };
         let mut has_event = false;
         loop {
             let next = conn.wire.next(&mut bytes, around.now_ms());
             // A protocol error is expected only by the client that violates the protocol.
-            if let Some(failure) = next.as_ref().err().filter(|_| !matches!(self.role, Role::Annoy(_))) {
+            if let Some(failure) = next
+                .as_ref()
+                .err()
+                .filter(|_| !matches!(self.role, Role::Annoy(_)))
+            {
                 around.wrong.push(format!("{}: {failure}", self.name));
             }
-            let Some(event) = next? else { return Ok(has_event) };
+            let Some(event) = next? else {
+                return Ok(has_event);
+            };
             has_event = true;
             conn.closing |= matches!(event, Event::Closed { .. });
             match &mut self.role {
@@ -455,20 +510,26 @@ impl Person {
         self.tick(around);
         // A library answers some requests without the broker.
         while self.act_once(around)? && self.handle_events(&[], around)? {}
-        self.conn.as_mut().map_or(Ok(()), |conn| conn.wire.flush(around.now_ms()))
+        self.conn
+            .as_mut()
+            .map_or(Ok(()), |conn| conn.wire.flush(around.now_ms()))
     }
 
     /// Returns whether the role could act.
     fn act_once(&mut self, around: &mut Around<'_>) -> Result<bool, Lost> {
-        let Some(conn) = self.conn.as_mut().filter(|conn| !conn.closing && conn.wire.is_open()) else {
+        let Some(conn) = self
+            .conn
+            .as_mut()
+            .filter(|conn| !conn.closing && conn.wire.is_open())
+        else {
             return Ok(false);
         };
         let leaving = self.stage == Stage::Leaving;
         match &mut self.role {
             Role::Produce(producer) => producer.act(conn, leaving, around),
-            Role::Consume(consumer) => {
-                consumer.act(conn, leaving, around).map(|until| self.asleep_until = self.asleep_until.max(until))
-            }
+            Role::Consume(consumer) => consumer
+                .act(conn, leaving, around)
+                .map(|until| self.asleep_until = self.asleep_until.max(until)),
             Role::Annoy(hostile) => hostile.act(conn, leaving, around),
             Role::Browse(browser) => browser.act(conn, leaving, around),
             Role::Reply(replier) => replier.act(conn, leaving, around),
@@ -544,7 +605,11 @@ impl Person {
             Role::Script(_) => None,
         };
         // Work that is already due has been done or is waiting for input.
-        [timer, own, tick].into_iter().flatten().filter(|at| *at > now_us).min()
+        [timer, own, tick]
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > now_us)
+            .min()
     }
 
     /// Returns a short description of the client's state.
@@ -599,7 +664,9 @@ impl Person {
     pub fn is_done(&self) -> bool {
         match &self.role {
             Role::Produce(producer) => producer.is_done(),
-            Role::Consume(_) | Role::Annoy(_) | Role::Browse(_) | Role::Reply(_) | Role::Rpc(_) => true,
+            Role::Consume(_) | Role::Annoy(_) | Role::Browse(_) | Role::Reply(_) | Role::Rpc(_) => {
+                true
+            }
             Role::Transact(transactor) => transactor.is_done(),
             Role::Manage(manager) => manager.is_done(),
             Role::Help(helper) => helper.is_done(),

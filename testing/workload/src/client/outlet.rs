@@ -77,8 +77,14 @@ impl Out {
 
     fn with_resends(mut self, producer: [u8; 16], uses_duplicate_ids: bool) -> Out {
         (self.habits.volatile, self.habits.settled) = (0, 0);
-        let (numbering, shapes, resend) = (Numbering::new(producer), BTreeMap::new(), VecDeque::new());
-        self.resend_state = Some(Box::new(ResendState { numbering, uses_duplicate_ids, shapes, resend }));
+        let (numbering, shapes, resend) =
+            (Numbering::new(producer), BTreeMap::new(), VecDeque::new());
+        self.resend_state = Some(Box::new(ResendState {
+            numbering,
+            uses_duplicate_ids,
+            shapes,
+            resend,
+        }));
         self
     }
 
@@ -96,12 +102,15 @@ impl Out {
         link: u64,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        self.resend_state.take_if(|resend_state| !resend_state.uses_duplicate_ids && conn.protocol != Protocol::Amqp);
+        self.resend_state.take_if(|resend_state| {
+            !resend_state.uses_duplicate_ids && conn.protocol != Protocol::Amqp
+        });
         if self.resend_state.is_none() || self.next == 0 {
             self.producer = around.books.link();
         }
         (self.link, self.protocol) = (Some(link), conn.protocol);
-        conn.wire.open_sender(link, &self.queue.name, self.numbering())
+        conn.wire
+            .open_sender(link, &self.queue.name, self.numbering())
     }
 
     /// Sends up to `limit` messages, as the window and credit allow. Returns the number sent.
@@ -158,12 +167,20 @@ impl Out {
         Ok(())
     }
 
-    fn send_new(&mut self, conn: &mut ClientConnection, shape: Shape, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn send_new(
+        &mut self,
+        conn: &mut ClientConnection,
+        shape: Shape,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let sequence = self.next;
         self.next += 1;
         if let Some(resend_state) = &mut self.resend_state {
             let drawn = resend_state.numbering.draw();
-            debug_assert_eq!(drawn, sequence, "a message's number is its place among all of its link");
+            debug_assert_eq!(
+                drawn, sequence,
+                "a message's number is its place among all of its link"
+            );
             resend_state.shapes.insert(sequence, (shape, false));
         }
         self.transmit(conn, sequence, shape, around)
@@ -178,8 +195,14 @@ impl Out {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let (id, now_ms) = (MessageId::new(self.producer, sequence), around.now_ms());
-        let (message, crc) = around.press.make(id, shape, &self.queue.name, conn.protocol, now_ms);
-        if self.resend_state.as_ref().is_none_or(|resend_state| !resend_state.shapes[&sequence].1) {
+        let (message, crc) = around
+            .press
+            .make(id, shape, &self.queue.name, conn.protocol, now_ms);
+        if self
+            .resend_state
+            .as_ref()
+            .is_none_or(|resend_state| !resend_state.shapes[&sequence].1)
+        {
             if message.times.ttl_ms > 0 {
                 around.books.contents.may_expire(id);
             }
@@ -201,35 +224,62 @@ impl Out {
             self.waiting += 1;
         }
         let message = Outgoing {
-            has_duplicate_id: self.resend_state.as_ref().is_some_and(|resend_state| resend_state.uses_duplicate_ids),
+            has_duplicate_id: self
+                .resend_state
+                .as_ref()
+                .is_some_and(|resend_state| resend_state.uses_duplicate_ids),
             numbering: self.numbering(),
             tx: self.tx.as_ref().map(|tx| &tx.id[..]),
             ..message
         };
-        self.is_partial = !conn.wire.send(self.link.expect("the link can send"), &message)?;
+        self.is_partial = !conn
+            .wire
+            .send(self.link.expect("the link can send"), &message)?;
         Ok(())
     }
 
-    pub(super) fn on_outcome(&mut self, sequence: u64, decision: Decision, reason: &str, around: &mut Around<'_>) {
-        let at = self.unconfirmed.binary_search_by_key(&sequence, |(sequence, _)| *sequence);
-        let Some(slot) = at.ok().and_then(|at| self.unconfirmed.get_mut(at)).filter(|slot| !slot.1) else {
-            around.wrong.push(format!("an outcome for message {sequence}, which waits for none"));
+    pub(super) fn on_outcome(
+        &mut self,
+        sequence: u64,
+        decision: Decision,
+        reason: &str,
+        around: &mut Around<'_>,
+    ) {
+        let at = self
+            .unconfirmed
+            .binary_search_by_key(&sequence, |(sequence, _)| *sequence);
+        let Some(slot) = at
+            .ok()
+            .and_then(|at| self.unconfirmed.get_mut(at))
+            .filter(|slot| !slot.1)
+        else {
+            around.wrong.push(format!(
+                "an outcome for message {sequence}, which waits for none"
+            ));
             return;
         };
         slot.1 = true;
         self.waiting -= 1;
-        while self.unconfirmed.front().is_some_and(|(_, answered)| *answered) {
+        while self
+            .unconfirmed
+            .front()
+            .is_some_and(|(_, answered)| *answered)
+        {
             self.unconfirmed.pop_front();
         }
         let message = MessageId::new(self.producer, sequence);
         let mut resend = false;
         if let Some(resend_state) = &mut self.resend_state {
             resend_state.numbering.done(sequence);
-            resend = resend_state.shapes.remove(&sequence).is_some_and(|(_, resend)| resend);
+            resend = resend_state
+                .shapes
+                .remove(&sequence)
+                .is_some_and(|(_, resend)| resend);
         }
         // These rejections leave open whether the first copy was stored. OpenWire and STOMP have no error conditions to
         // distinguish them.
-        let leaves_doubt = self.protocol != Protocol::Amqp || [DEDUP_LOST, "amqp:resource-deleted"].contains(&reason);
+        let leaves_doubt = self.protocol != Protocol::Amqp
+            || [DEDUP_LOST, "amqp:resource-deleted"].contains(&reason);
         let event = match decision {
             Decision::Accepted | Decision::Transactional => Event::SentOk { message },
             _ if resend && leaves_doubt => Event::SentUnknown { message },
@@ -242,11 +292,16 @@ impl Out {
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         if let Some(resend_state) = &mut self.resend_state {
             resend_state.resend = resend_state.numbering.unconfirmed().collect();
-            resend_state.shapes.values_mut().for_each(|(_, resend)| *resend = true);
+            resend_state
+                .shapes
+                .values_mut()
+                .for_each(|(_, resend)| *resend = true);
         }
         for (sequence, answered) in self.unconfirmed.drain(..) {
             if !answered {
-                around.put(&Event::SentUnknown { message: MessageId::new(self.producer, sequence) });
+                around.put(&Event::SentUnknown {
+                    message: MessageId::new(self.producer, sequence),
+                });
             }
         }
         self.waiting = 0;
@@ -279,7 +334,10 @@ impl Out {
     }
 
     pub(super) fn is_sent(&self) -> bool {
-        let resend = self.resend_state.as_ref().is_some_and(|resend_state| !resend_state.resend.is_empty());
+        let resend = self
+            .resend_state
+            .as_ref()
+            .is_some_and(|resend_state| !resend_state.resend.is_empty());
         self.next >= self.until && !self.is_partial && !resend
     }
 }

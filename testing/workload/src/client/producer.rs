@@ -22,7 +22,13 @@ pub struct Producer {
 
 impl Producer {
     /// Returns a producer that sends about `burst` messages on each link every `interval_us`.
-    pub fn new(senders: Vec<Out>, draw: Draw, burst: u64, interval_us: u64, disruption_interval_us: u64) -> Producer {
+    pub fn new(
+        senders: Vec<Out>,
+        draw: Draw,
+        burst: u64,
+        interval_us: u64,
+        disruption_interval_us: u64,
+    ) -> Producer {
         Producer {
             senders,
             draw,
@@ -47,11 +53,20 @@ impl Producer {
                     out.attach(conn, link as u64, around)?;
                 }
             }
-            Event::Outcome { link, sequence, decision, reason } if self.senders[link as usize].link.is_some() => {
+            Event::Outcome {
+                link,
+                sequence,
+                decision,
+                reason,
+            } if self.senders[link as usize].link.is_some() => {
                 self.senders[link as usize].on_outcome(sequence, decision, &reason, around);
             }
-            Event::LinkEnded { error, .. } => return Err(format!("the broker ended a producer's link: {error:?}")),
-            Event::SessionEnded { error } => return Err(format!("the broker ended a session: {error:?}")),
+            Event::LinkEnded { error, .. } => {
+                return Err(format!("the broker ended a producer's link: {error:?}"));
+            }
+            Event::SessionEnded { error } => {
+                return Err(format!("the broker ended a session: {error:?}"));
+            }
             _ => {}
         }
         Ok(())
@@ -64,7 +79,10 @@ impl Producer {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         if around.now_us >= self.next_burst_at {
-            self.next_burst_at = around.now_us + self.draw.range(self.interval_us / 2, self.interval_us * 3 / 2);
+            self.next_burst_at = around.now_us
+                + self
+                    .draw
+                    .range(self.interval_us / 2, self.interval_us * 3 / 2);
             self.left = self.draw.range(1, self.burst * 2);
         }
         let mut limit = self.left;
@@ -76,8 +94,11 @@ impl Producer {
         if leaving && (answered || !self.senders.iter().all(Out::is_sent)) {
             self.close(conn, around)?;
         } else if around.now_us >= self.disruption_at {
-            self.disruption_at =
-                around.now_us + self.draw.range(self.disruption_interval_us / 2, self.disruption_interval_us * 2);
+            self.disruption_at = around.now_us
+                + self.draw.range(
+                    self.disruption_interval_us / 2,
+                    self.disruption_interval_us * 2,
+                );
             self.close(conn, around)?;
         }
         Ok(())
@@ -114,6 +135,8 @@ impl Producer {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.senders.iter().all(|out| out.is_sent() && out.unconfirmed() == 0)
+        self.senders
+            .iter()
+            .all(|out| out.is_sent() && out.unconfirmed() == 0)
     }
 }

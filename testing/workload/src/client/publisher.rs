@@ -77,7 +77,14 @@ impl Publisher {
     pub(super) fn on_event(&mut self, event: Event, around: &mut Around<'_>) -> Result<(), Lost> {
         let (said, link) = match (event, self.link) {
             (Event::Answer { said, .. }, Some(link)) if self.controller.on_answer() => (said, link),
-            (Event::Outcome { sequence: number @ ..FIRST_UNCHECKED, decision, .. }, _) => {
+            (
+                Event::Outcome {
+                    sequence: number @ ..FIRST_UNCHECKED,
+                    decision,
+                    ..
+                },
+                _,
+            ) => {
                 // A nack says only that some queue has refused its copy.
                 if decision == Decision::Accepted || !self.uses_exchange {
                     record_answer(around, number..number + 1, decision == Decision::Accepted);
@@ -94,9 +101,15 @@ impl Publisher {
             (Said::Declared(txn), _) => {
                 let unsent = record_send(around, link, self.burst());
                 self.left -= unsent.end - unsent.start;
-                self.step = Step::Sending { txn, first: unsent.start, unsent };
+                self.step = Step::Sending {
+                    txn,
+                    first: unsent.start,
+                    unsent,
+                };
             }
-            (Said::Done, Step::Discharging { numbers, commits }) => record_answer(around, numbers, commits),
+            (Said::Done, Step::Discharging { numbers, commits }) => {
+                record_answer(around, numbers, commits)
+            }
             _ => {}
         }
         Ok(())
@@ -135,9 +148,17 @@ impl Publisher {
     }
 
     /// Until all subscriptions are known to get this broker's messages, only probes are sent.
-    fn begin_burst(&mut self, conn: &mut ClientConnection, link: u32, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn begin_burst(
+        &mut self,
+        conn: &mut ClientConnection,
+        link: u32,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let topics = &around.books.topics;
-        if !topics.listeners.iter().all(|listener| listener.is_subscribed && listener.reached_from.contains(&self.host))
+        if !topics
+            .listeners
+            .iter()
+            .all(|listener| listener.is_subscribed && listener.reached_from.contains(&self.host))
         {
             self.next_at = around.now_us + PROBE_EVERY_US;
             if topics.are_subscribed() && conn.wire.can_send(LINK) {
@@ -159,7 +180,13 @@ impl Publisher {
         let end = self.left - self.burst();
         while self.left > end && conn.wire.can_send(LINK) {
             let number = record_send(around, link, 1).start;
-            send(conn, MessageId::new(link, number), FanOut::priority(number), &FanOut::body(number), None)?;
+            send(
+                conn,
+                MessageId::new(link, number),
+                FanOut::priority(number),
+                &FanOut::body(number),
+                None,
+            )?;
             (self.left, self.unconfirmed) = (self.left - 1, self.unconfirmed + 1);
         }
         Ok(())
@@ -168,15 +195,34 @@ impl Publisher {
     fn continue_transaction(&mut self, conn: &mut ClientConnection, link: u32) -> Result<(), Lost> {
         while conn.wire.can_send(LINK) {
             let id = self.next_unchecked_id(link);
-            let Step::Sending { txn, unsent, .. } = &mut self.step else { return Ok(()) };
+            let Step::Sending { txn, unsent, .. } = &mut self.step else {
+                return Ok(());
+            };
             let Some(number) = unsent.next() else { break };
-            send(conn, id, FanOut::priority(number), &FanOut::body(number), Some(txn))?;
+            send(
+                conn,
+                id,
+                FanOut::priority(number),
+                &FanOut::body(number),
+                Some(txn),
+            )?;
         }
-        let Step::Sending { txn, first, unsent } = &self.step else { return Ok(()) };
+        let Step::Sending { txn, first, unsent } = &self.step else {
+            return Ok(());
+        };
         if unsent.is_empty() && self.controller.is_free(conn) {
             let commits = self.draw.chance(80);
-            self.controller.send_request(conn, &Request::Discharge(Discharge { txn_id: txn, fail: !commits }))?;
-            self.step = Step::Discharging { numbers: *first..unsent.end, commits };
+            self.controller.send_request(
+                conn,
+                &Request::Discharge(Discharge {
+                    txn_id: txn,
+                    fail: !commits,
+                }),
+            )?;
+            self.step = Step::Discharging {
+                numbers: *first..unsent.end,
+                commits,
+            };
         }
         Ok(())
     }
@@ -220,11 +266,25 @@ fn record_send(around: &mut Around<'_>, link: u32, count: u64) -> Range<u64> {
 fn record_answer(around: &mut Around<'_>, numbers: Range<u64>, is_stored: bool) {
     around.books.topics.oracle.answer(numbers.start, is_stored);
     for number in numbers.filter(|_| is_stored) {
-        around.put(&history::Event::Published { message: published(number) });
+        around.put(&history::Event::Published {
+            message: published(number),
+        });
     }
 }
 
-fn send(conn: &mut ClientConnection, id: MessageId, priority: u8, body: &[u8], tx: Option<&[u8]>) -> Result<(), Lost> {
-    let shape = Shape { size: body.len(), priority, ..Shape::default() };
-    conn.wire.send(LINK, &Outgoing::new(id, shape, body).within(tx)).map(drop)
+fn send(
+    conn: &mut ClientConnection,
+    id: MessageId,
+    priority: u8,
+    body: &[u8],
+    tx: Option<&[u8]>,
+) -> Result<(), Lost> {
+    let shape = Shape {
+        size: body.len(),
+        priority,
+        ..Shape::default()
+    };
+    conn.wire
+        .send(LINK, &Outgoing::new(id, shape, body).within(tx))
+        .map(drop)
 }

@@ -39,7 +39,13 @@ pub struct Replier {
 impl Replier {
     /// Returns a client that exchanges messages with the others that have `log`.
     pub fn new(log: Rc<RefCell<ReplyLog>>, draw: Draw) -> Replier {
-        Replier { log, draw, address: String::new(), steps_left: 80, next_at: 0 }
+        Replier {
+            log,
+            draw,
+            address: String::new(),
+            steps_left: 80,
+            next_at: 0,
+        }
     }
 
     pub(super) fn on_event(
@@ -50,12 +56,16 @@ impl Replier {
     ) -> Result<(), Lost> {
         match event {
             Event::Opened { .. } => self.attach(conn)?,
-            Event::Attached { temporary: Some(address), .. } => {
+            Event::Attached {
+                temporary: Some(address),
+                ..
+            } => {
                 self.address.clone_from(&address);
                 self.log.borrow_mut().addresses.push(address);
             }
             Event::Delivered(delivery) => {
-                let view = MessageView::parse(delivery.amqp().unwrap_or_default(), &Limits::default());
+                let view =
+                    MessageView::parse(delivery.amqp().unwrap_or_default(), &Limits::default());
                 let subject = view.ok().and_then(|view| view.properties().subject);
                 if !self
                     .log
@@ -63,12 +73,15 @@ impl Replier {
                     .outstanding
                     .remove(&(self.address.clone(), subject.unwrap_or_default().into()))
                 {
-                    around
-                        .wrong
-                        .push(format!("{} got the reply {subject:?} twice, or in another's place", self.address));
+                    around.wrong.push(format!(
+                        "{} got the reply {subject:?} twice, or in another's place",
+                        self.address
+                    ));
                 }
             }
-            Event::LinkEnded { error, .. } => return Err(format!("the broker ended a replier's link: {error:?}")),
+            Event::LinkEnded { error, .. } => {
+                return Err(format!("the broker ended a replier's link: {error:?}"));
+            }
             Event::SessionEnded { .. } => return Err("the broker ended a session".into()),
             _ => {}
         }
@@ -76,8 +89,16 @@ impl Replier {
     }
 
     fn attach(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
-        let capabilities = Symbols::one(if self.draw.chance(70) { "temporary-queue" } else { "temporary-topic" });
-        let source = Some(Source { dynamic: true, capabilities, ..Source::default() });
+        let capabilities = Symbols::one(if self.draw.chance(70) {
+            "temporary-queue"
+        } else {
+            "temporary-topic"
+        });
+        let source = Some(Source {
+            dynamic: true,
+            capabilities,
+            ..Source::default()
+        });
         let attach = Attach {
             name: "replies",
             role: Role::Receiver,
@@ -104,8 +125,15 @@ impl Replier {
         if self.next_at().is_none_or(|at| around.now_us < at) {
             return Ok(());
         }
-        (self.steps_left, self.next_at) = (self.steps_left - 1, around.now_us + self.draw.range(1_000, 60_000));
-        if self.draw.chance(5) { conn.close(around) } else { self.send(conn) }
+        (self.steps_left, self.next_at) = (
+            self.steps_left - 1,
+            around.now_us + self.draw.range(1_000, 60_000),
+        );
+        if self.draw.chance(5) {
+            conn.close(around)
+        } else {
+            self.send(conn)
+        }
     }
 
     fn send(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
@@ -113,7 +141,12 @@ impl Replier {
         let to = log.addresses.iter().nth_back(self.draw.below(4)).cloned();
         let Some(to) = to else { return Ok(()) };
         let (subject, mut message) = (self.draw.number().to_string(), Vec::new());
-        Properties { to: Some(&to), subject: Some(&subject), ..Properties::default() }.encode(&mut message);
+        Properties {
+            to: Some(&to),
+            subject: Some(&subject),
+            ..Properties::default()
+        }
+        .encode(&mut message);
         write_data(&mut message, &vec![0; self.draw.below(3_000)]);
         if conn.amqp().send_bytes(RELAY, 0, &message, None)? {
             log.outstanding.insert((to, subject));

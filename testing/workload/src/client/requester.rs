@@ -27,20 +27,35 @@ pub struct Rpc {
 impl Rpc {
     /// Returns one end for the requests in `queue`.
     pub fn new(queue: &str, is_responder: bool) -> Rpc {
-        Rpc { queue: queue.into(), is_responder, ..Rpc::default() }
+        Rpc {
+            queue: queue.into(),
+            is_responder,
+            ..Rpc::default()
+        }
     }
 
-    pub(super) fn on_event(&mut self, conn: &mut ClientConnection, event: Event) -> Result<(), Lost> {
+    pub(super) fn on_event(
+        &mut self,
+        conn: &mut ClientConnection,
+        event: Event,
+    ) -> Result<(), Lost> {
         match event {
             Event::Opened { .. } => self.attach(conn)?,
-            Event::Attached { temporary: Some(address), .. } => {
+            Event::Attached {
+                temporary: Some(address),
+                ..
+            } => {
                 self.address.clone_from(&address);
                 self.unsent.push_back((self.queue.clone(), address));
             }
             Event::Delivered(delivery) => {
                 let bytes = delivery.amqp().unwrap_or_default();
-                let view = MessageView::parse(bytes, &Limits::default()).expect("the message is intact");
-                let address = view.properties().reply_to.expect("each message names its requester");
+                let view =
+                    MessageView::parse(bytes, &Limits::default()).expect("the message is intact");
+                let address = view
+                    .properties()
+                    .reply_to
+                    .expect("each message names its requester");
                 self.received += 1;
                 if self.is_responder {
                     self.unsent.push_back((address.into(), address.into()));
@@ -49,7 +64,9 @@ impl Rpc {
                 }
             }
             Event::Outcome { .. } => self.sent += 1,
-            Event::LinkEnded { error, .. } => return Err(format!("the broker ended a link for requests: {error:?}")),
+            Event::LinkEnded { error, .. } => {
+                return Err(format!("the broker ended a link for requests: {error:?}"));
+            }
             _ => {}
         }
         Ok(())
@@ -61,7 +78,11 @@ impl Rpc {
             name: "in",
             role: Role::Receiver,
             snd_settle_mode: SenderSettleMode::Settled,
-            source: Some(Source { address, dynamic: address.is_none(), ..Source::default() }),
+            source: Some(Source {
+                address,
+                dynamic: address.is_none(),
+                ..Source::default()
+            }),
             ..Attach::default()
         };
         let amqp = conn.amqp();
@@ -81,7 +102,12 @@ impl Rpc {
         }
         while let Some((to, reply_to)) = self.unsent.front() {
             let mut message = Vec::new();
-            Properties { to: Some(to), reply_to: Some(reply_to), ..Properties::default() }.encode(&mut message);
+            Properties {
+                to: Some(to),
+                reply_to: Some(reply_to),
+                ..Properties::default()
+            }
+            .encode(&mut message);
             write_data(&mut message, &[0; 100]);
             if !conn.amqp().send_bytes(RELAY, 0, &message, None)? {
                 break;

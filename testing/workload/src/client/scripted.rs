@@ -14,24 +14,46 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A command from a script.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "links are named by their position, and the variants explain the other fields")]
+#[expect(
+    missing_docs,
+    reason = "links are named by their position, and the variants explain the other fields"
+)]
 pub enum Order {
     /// Attaches a producing link.
     Produce(Queue),
     /// Attaches a consuming link with this initial credit. With `careful`, the broker confirms settlements.
-    Consume { queue: Queue, purpose: Use, credit: u32, careful: bool, terms: Option<Terms> },
+    Consume {
+        queue: Queue,
+        purpose: Use,
+        credit: u32,
+        careful: bool,
+        terms: Option<Terms>,
+    },
     /// Attaches a browsing link.
     Browse(Queue),
     /// Sends a message as soon as there is credit, optionally in a transaction.
-    Send { out: usize, shape: Shape, tx: Option<Tx> },
+    Send {
+        out: usize,
+        shape: Shape,
+        tx: Option<Tx>,
+    },
     /// Sends a malformed message in a transaction, and ignores its outcome.
     Spoil { out: usize, tx: Tx },
     /// Sets a link's credit.
     Grant { input: usize, credit: u32 },
     /// Settles a delivery. If `tx` is set, an accept is always part of that transaction.
-    Decide { input: usize, delivery: u32, verdict: Verdict<'static>, tx: Option<Tx> },
+    Decide {
+        input: usize,
+        delivery: u32,
+        verdict: Verdict<'static>,
+        tx: Option<Tx>,
+    },
     /// Bypasses the engine to settle a delivery that is already settled or never existed.
-    Claim { delivery: u32, accept: bool, tx: Option<Tx> },
+    Claim {
+        delivery: u32,
+        accept: bool,
+        tx: Option<Tx>,
+    },
     /// Attaches a coordinator link.
     Control,
     /// Sends a request to the coordinator once the previous one has been answered.
@@ -94,7 +116,11 @@ pub struct Shown {
 impl Scripted {
     /// Returns a client with no commands queued.
     pub fn new(draw: crate::draw::Draw, commits: Option<Commits>) -> Scripted {
-        Scripted { draw: Some(draw), commits, ..Scripted::default() }
+        Scripted {
+            draw: Some(draw),
+            commits,
+            ..Scripted::default()
+        }
     }
 
     /// Returns the number of a producing link in the history.
@@ -109,7 +135,10 @@ impl Scripted {
 
     fn identity(&self) -> Identity {
         let session = self.commits.map_or([0; 16], |commits| commits.session);
-        Identity { broker: self.broker.unwrap_or_default(), session }
+        Identity {
+            broker: self.broker.unwrap_or_default(),
+            session,
+        }
     }
 
     pub(super) fn on_event(
@@ -119,28 +148,56 @@ impl Scripted {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         use connection::Event::*;
-        match (event.link().and_then(|link| link.checked_sub(FIRST_RECEIVER_LINK)), event) {
-            (Some(at @ ..BROWSER_LINK_OFFSET), event) => self.on_input(at as usize, event, around)?,
+        match (
+            event
+                .link()
+                .and_then(|link| link.checked_sub(FIRST_RECEIVER_LINK)),
+            event,
+        ) {
+            (Some(at @ ..BROWSER_LINK_OFFSET), event) => {
+                self.on_input(at as usize, event, around)?
+            }
             (Some(at), Delivered(delivery)) => {
                 let shown = &mut self.shown[(at - BROWSER_LINK_OFFSET) as usize];
                 let (message, crc_ok) = around.press.identify(delivery.body());
-                around.put(&Event::Browsed { message, consumer: shown.consumer, crc_ok });
+                around.put(&Event::Browsed {
+                    message,
+                    consumer: shown.consumer,
+                    crc_ok,
+                });
                 shown.seen.push((message.producer, message.sequence));
                 conn.wire.grant(delivery.link, BROWSER_CREDIT)?;
             }
             (None, Opened { broker }) => self.broker = broker,
             (None, Answer { link, said }) => {
                 let identity = self.identity();
-                self.desks[(link - FIRST_CONTROLLER_LINK) as usize].on_response(said, identity, conn, around)?;
+                self.desks[(link - FIRST_CONTROLLER_LINK) as usize]
+                    .on_response(said, identity, conn, around)?;
             }
-            (None, Outcome { link, sequence, decision, reason }) if sequence != MALFORMED_SEQUENCE => {
+            (
+                None,
+                Outcome {
+                    link,
+                    sequence,
+                    decision,
+                    reason,
+                },
+            ) if sequence != MALFORMED_SEQUENCE => {
                 self.senders[link as usize].on_outcome(sequence, decision, &reason, around);
-                let decision = if decision == Decision::Transactional { Decision::Accepted } else { decision };
+                let decision = if decision == Decision::Transactional {
+                    Decision::Accepted
+                } else {
+                    decision
+                };
                 self.outcomes[link as usize].insert(sequence, decision);
             }
-            (None, LinkEnded { link, error }) => return Err(format!("the broker ended link {link}: {error:?}")),
+            (None, LinkEnded { link, error }) => {
+                return Err(format!("the broker ended link {link}: {error:?}"));
+            }
             (None, SessionEnded { error } | Closed { error }) => {
-                self.receivers.iter_mut().for_each(|input| input.on_ended(error.is_none(), around));
+                self.receivers
+                    .iter_mut()
+                    .for_each(|input| input.on_ended(error.is_none(), around));
                 self.desks.iter_mut().for_each(|desk| desk.lost(around));
             }
             _ => {}
@@ -148,12 +205,20 @@ impl Scripted {
         Ok(())
     }
 
-    fn on_input(&mut self, at: usize, event: connection::Event, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn on_input(
+        &mut self,
+        at: usize,
+        event: connection::Event,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         use connection::Event::*;
         let (input, got) = (&mut self.receivers[at], &mut self.got[at]);
         match &event {
             Delivered(delivery) if input.is_receiving() => {
-                let ((id, whole), reason) = (around.press.identify(delivery.body()), dead_letter_reason(delivery));
+                let ((id, whole), reason) = (
+                    around.press.identify(delivery.body()),
+                    dead_letter_reason(delivery),
+                );
                 let (deliveries, delivery) = (delivery.count, delivery.number);
                 got.push(Got {
                     producer: id.producer,
@@ -166,7 +231,10 @@ impl Scripted {
                 });
             }
             Confirmed { delivery, .. } => {
-                got.iter_mut().rfind(|got| got.delivery == *delivery).into_iter().for_each(|got| got.answered = true);
+                got.iter_mut()
+                    .rfind(|got| got.delivery == *delivery)
+                    .into_iter()
+                    .for_each(|got| got.answered = true);
             }
             // A script goes on when the broker ends a link.
             LinkEnded { error, .. } => {
@@ -202,29 +270,60 @@ impl Scripted {
     }
 
     /// Executes a command. Returns false if it must be retried later.
-    fn execute(&mut self, order: Order, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<bool, Lost> {
+    fn execute(
+        &mut self,
+        order: Order,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<bool, Lost> {
         if !conn.wire.is_open() {
             return Ok(false);
         }
         match order {
             Order::Produce(queue) => {
-                let habits = Habits { volatile: 0, priorities: 0, settled: 0, huge: 0, huge_percent: 0 };
+                let habits = Habits {
+                    volatile: 0,
+                    priorities: 0,
+                    settled: 0,
+                    huge: 0,
+                    huge_percent: 0,
+                };
                 let mut out = Out::new(queue, habits, usize::MAX >> 1, u64::MAX);
                 out.attach(conn, self.senders.len() as u64, around)?;
                 self.senders.push(out);
                 self.outcomes.push(BTreeMap::new());
             }
-            Order::Consume { queue, purpose, credit, careful, terms } => {
-                let manner = Manner { careful, presettled: false, credit, hold: 0, hold_us: 1, accepts: 100 };
+            Order::Consume {
+                queue,
+                purpose,
+                credit,
+                careful,
+                terms,
+            } => {
+                let manner = Manner {
+                    careful,
+                    presettled: false,
+                    credit,
+                    hold: 0,
+                    hold_us: 1,
+                    accepts: 100,
+                };
                 let mut input = In::new(queue, purpose, manner);
                 input.terms = terms;
-                input.attach(conn, FIRST_RECEIVER_LINK + self.receivers.len() as u64, around)?;
+                input.attach(
+                    conn,
+                    FIRST_RECEIVER_LINK + self.receivers.len() as u64,
+                    around,
+                )?;
                 self.receivers.push(input);
                 self.got.push(Vec::new());
             }
             Order::Browse(queue) => {
                 let (consumer, index) = (around.books.link(), self.shown.len() as u64);
-                around.put(&Event::Browser { consumer, queue: &queue.full });
+                around.put(&Event::Browser {
+                    consumer,
+                    queue: &queue.full,
+                });
                 let receiver = Receiver {
                     address: &queue.name,
                     credit: BROWSER_CREDIT,
@@ -232,15 +331,24 @@ impl Scripted {
                     browses: true,
                     ..Receiver::default()
                 };
-                conn.wire.open_receiver(FIRST_RECEIVER_LINK + BROWSER_LINK_OFFSET + index, &receiver)?;
-                self.shown.push(Shown { seen: Vec::new(), consumer });
+                conn.wire
+                    .open_receiver(FIRST_RECEIVER_LINK + BROWSER_LINK_OFFSET + index, &receiver)?;
+                self.shown.push(Shown {
+                    seen: Vec::new(),
+                    consumer,
+                });
             }
             Order::Send { out, shape, tx } => {
                 self.senders[out].tx = tx;
                 return self.senders[out].send_one(conn, shape, around);
             }
             Order::Spoil { out, tx } => {
-                return conn.amqp().send_bytes(out as u64, MALFORMED_SEQUENCE, &[0xff; 5], Some(&tx.id));
+                return conn.amqp().send_bytes(
+                    out as u64,
+                    MALFORMED_SEQUENCE,
+                    &[0xff; 5],
+                    Some(&tx.id),
+                );
             }
             Order::Control => {
                 self.desks.push(Desk::attach(self.desks.len(), conn)?);
@@ -248,28 +356,50 @@ impl Scripted {
             Order::Ask { control, question } => {
                 let identity = self.identity();
                 let desk = &mut self.desks[control];
-                return Ok(desk.is_answered() && desk.send_request(question, identity, conn, around)?);
+                return Ok(
+                    desk.is_answered() && desk.send_request(question, identity, conn, around)?
+                );
             }
-            Order::Grant { input, credit } => self.receivers[input].give_credit(conn, credit, around)?,
-            Order::Decide { input, delivery, verdict, tx } => {
+            Order::Grant { input, credit } => {
+                self.receivers[input].give_credit(conn, credit, around)?
+            }
+            Order::Decide {
+                input,
+                delivery,
+                verdict,
+                tx,
+            } => {
                 self.receivers[input].tx = tx;
                 self.receivers[input].decide(conn, delivery, verdict, around)?;
                 self.receivers[input].tx = None;
             }
-            Order::Claim { delivery, accept, tx } => {
-                let outcome = if accept { Outcome::Accepted } else { Outcome::Released };
-                conn.amqp().claim(delivery, outcome, tx.as_ref().map(|tx| &tx.id[..]), true);
+            Order::Claim {
+                delivery,
+                accept,
+                tx,
+            } => {
+                let outcome = if accept {
+                    Outcome::Accepted
+                } else {
+                    Outcome::Released
+                };
+                conn.amqp()
+                    .claim(delivery, outcome, tx.as_ref().map(|tx| &tx.id[..]), true);
             }
             Order::Detach { input } => self.receivers[input].detach(conn, around)?,
             Order::EndSession => {
-                self.receivers.iter_mut().for_each(|input| input.end_with_session(true, around));
+                self.receivers
+                    .iter_mut()
+                    .for_each(|input| input.end_with_session(true, around));
                 self.senders.iter_mut().for_each(|out| out.lost(around));
                 conn.amqp().end_session()?;
                 // Later commands need a session.
                 conn.amqp().begin_session()?;
             }
             Order::Close => {
-                self.receivers.iter_mut().for_each(|input| input.end_with_session(true, around));
+                self.receivers
+                    .iter_mut()
+                    .for_each(|input| input.end_with_session(true, around));
                 self.senders.iter_mut().for_each(|out| out.lost(around));
                 conn.close(around)?;
             }
@@ -279,7 +409,9 @@ impl Scripted {
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         self.senders.iter_mut().for_each(|out| out.lost(around));
-        self.receivers.iter_mut().for_each(|input| input.end_with_session(false, around));
+        self.receivers
+            .iter_mut()
+            .for_each(|input| input.end_with_session(false, around));
         self.desks.iter_mut().for_each(|desk| desk.lost(around));
         self.orders.clear();
     }
@@ -290,7 +422,8 @@ impl Scripted {
     }
 
     pub(super) fn in_flight(&self) -> u64 {
-        self.senders.iter().map(Out::unconfirmed).sum::<u64>() + self.receivers.iter().map(In::in_flight).sum::<u64>()
+        self.senders.iter().map(Out::unconfirmed).sum::<u64>()
+            + self.receivers.iter().map(In::in_flight).sum::<u64>()
     }
 
     /// Returns whether all commands have run and no send, settlement or request awaits a response.

@@ -19,7 +19,11 @@ pub struct Subscriber {
 impl Subscriber {
     /// Returns a client with this credit or prefetch size.
     pub fn new(index: usize, credit: u32) -> Subscriber {
-        Subscriber { index, credit, is_attached: false }
+        Subscriber {
+            index,
+            credit,
+            is_attached: false,
+        }
     }
 
     /// Returns the name of the subscription, which is also the client id where the protocol needs one.
@@ -39,7 +43,11 @@ impl Subscriber {
                 let listener = &mut topics.listeners[self.index];
                 listener.is_subscribed = true;
                 if listener.is_durable {
-                    let priority = if listener.is_selective { FanOut::SELECTED_PRIORITY } else { 0 };
+                    let priority = if listener.is_selective {
+                        FanOut::SELECTED_PRIORITY
+                    } else {
+                        0
+                    };
                     around.put(&history::Event::Subscribed {
                         queue: &subscription_name(self.index),
                         topic: TOPIC,
@@ -49,21 +57,34 @@ impl Subscriber {
             }
             Event::Delivered(delivery) if !conn.closing => {
                 match delivery.body().strip_prefix(PROBE) {
-                    Some(&[host]) => drop(topics.listeners[self.index].reached_from.insert(host.into())),
+                    Some(&[host]) => drop(
+                        topics.listeners[self.index]
+                            .reached_from
+                            .insert(host.into()),
+                    ),
                     _ => {
-                        topics.oracle.receive(self.index, delivery.body(), delivery.count > 0);
+                        topics
+                            .oracle
+                            .receive(self.index, delivery.body(), delivery.count > 0);
                         around.put(&history::Event::Copy {
                             message: published(FanOut::number(delivery.body())),
                             queue: &self.name(),
                         });
                     }
                 }
-                conn.wire.settle(LINK, delivery.number, Verdict::Accept, None)?;
-                if conn.wire.credit(LINK).is_some_and(|credit| credit <= self.credit / 2) {
+                conn.wire
+                    .settle(LINK, delivery.number, Verdict::Accept, None)?;
+                if conn
+                    .wire
+                    .credit(LINK)
+                    .is_some_and(|credit| credit <= self.credit / 2)
+                {
                     conn.wire.grant(LINK, self.credit)?;
                 }
             }
-            Event::LinkEnded { .. } | Event::SessionEnded { .. } => return Err("the broker ended a subscriber".into()),
+            Event::LinkEnded { .. } | Event::SessionEnded { .. } => {
+                return Err("the broker ended a subscriber".into());
+            }
             _ => {}
         }
         Ok(())
@@ -81,12 +102,28 @@ impl Subscriber {
         if std::mem::replace(&mut self.is_attached, true) {
             return Ok(());
         }
-        let (name, Listener { address, is_durable, is_selective, .. }) =
-            (self.name(), &around.books.topics.listeners[self.index]);
-        let (selector, subscription) = (is_selective.then_some(FanOut::SELECTOR), is_durable.then_some(name.as_str()));
+        let (
+            name,
+            Listener {
+                address,
+                is_durable,
+                is_selective,
+                ..
+            },
+        ) = (self.name(), &around.books.topics.listeners[self.index]);
+        let (selector, subscription) = (
+            is_selective.then_some(FanOut::SELECTOR),
+            is_durable.then_some(name.as_str()),
+        );
         conn.wire.open_receiver(
             LINK,
-            &Receiver { address, credit: self.credit, selector, subscription, ..Receiver::default() },
+            &Receiver {
+                address,
+                credit: self.credit,
+                selector,
+                subscription,
+                ..Receiver::default()
+            },
         )
     }
 

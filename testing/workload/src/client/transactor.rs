@@ -55,7 +55,13 @@ pub struct Transactor {
 
 impl Transactor {
     /// Returns a client that runs `transactions` transactions, with a step about every `interval_us`.
-    pub fn new(work: Work, host: usize, mut draw: Draw, transactions: u64, interval_us: u64) -> Transactor {
+    pub fn new(
+        work: Work,
+        host: usize,
+        mut draw: Draw,
+        transactions: u64,
+        interval_us: u64,
+    ) -> Transactor {
         let mut session = [0; 16];
         session[..8].copy_from_slice(&draw.number().to_be_bytes());
         session[8..].copy_from_slice(&draw.number().to_be_bytes());
@@ -79,7 +85,10 @@ impl Transactor {
 
     /// Returns the named-commit state to announce in the `open` frame.
     pub(super) fn commits(&self) -> Commits {
-        Commits { session: self.session, next: self.counter }
+        Commits {
+            session: self.session,
+            next: self.counter,
+        }
     }
 
     pub(super) fn on_event(
@@ -94,7 +103,11 @@ impl Transactor {
                 self.controller.attach(conn, false)?;
                 self.work.attach(conn, around)
             }
-            event => match self.controller.route_event(event, (&mut self.work, &mut self.draw), around)? {
+            event => match self.controller.route_event(
+                event,
+                (&mut self.work, &mut self.draw),
+                around,
+            )? {
                 Some(said) => self.on_response(said, around),
                 None => Ok(()),
             },
@@ -113,7 +126,9 @@ impl Transactor {
             (State::Declaring, Said::Refused(_)) => {}
             (State::Committing(_), Said::Done) => {
                 around.put(&Event::CommitOk { tx });
-                self.returned.iter().for_each(|one| one.on_committed(around));
+                self.returned
+                    .iter()
+                    .for_each(|one| one.on_committed(around));
             }
             (State::RollingBack, Said::Done) => around.put(&Event::RollbackOk { tx }),
             (State::Committing(_) | State::RollingBack, Said::Refused(condition)) => {
@@ -133,7 +148,9 @@ impl Transactor {
             }
             // The node that ran the commit is unreachable, so the query is repeated.
             (State::Asking, Said::Refused(_)) if around.books.cluster.exists => {}
-            (state, said) => around.wrong.push(format!("a coordinator says {said:?} to {state:?}")),
+            (state, said) => around
+                .wrong
+                .push(format!("a coordinator says {said:?} to {state:?}")),
         }
         self.schedule_next_step(around);
         Ok(())
@@ -150,7 +167,11 @@ impl Transactor {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle && self.unknown.is_empty();
-        if !self.work.prepare_step(&self.controller, conn, done, around)? || around.now_us < self.next_at {
+        if !self
+            .work
+            .prepare_step(&self.controller, conn, done, around)?
+            || around.now_us < self.next_at
+        {
             return Ok(());
         }
         self.schedule_next_step(around);
@@ -161,8 +182,13 @@ impl Transactor {
             State::Idle => match self.unknown.last() {
                 Some(&(_, counter, broker)) => {
                     self.state = State::Asking;
-                    let status = TxStatus { broker, session: self.session, counter };
-                    self.controller.send_request(conn, &Request::TxStatus(status))
+                    let status = TxStatus {
+                        broker,
+                        session: self.session,
+                        counter,
+                    };
+                    self.controller
+                        .send_request(conn, &Request::TxStatus(status))
                 }
                 _ if self.left > 0 => {
                     self.left -= 1;
@@ -173,7 +199,9 @@ impl Transactor {
                 }
                 _ => Ok(()),
             },
-            State::Working(0) if self.work.is_at_message_boundary() => self.end(conn, leaving, around),
+            State::Working(0) if self.work.is_at_message_boundary() => {
+                self.end(conn, leaving, around)
+            }
             State::Working(steps) => {
                 self.state = State::Working(steps.saturating_sub(1));
                 self.work.step(conn, &mut self.draw, around)
@@ -182,41 +210,70 @@ impl Transactor {
         }
     }
 
-    fn end(&mut self, conn: &mut ClientConnection, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn end(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let id = self.work.tx_id();
         let choice = if leaving { 0 } else { self.draw.range(0, 99) };
         match choice {
             0..=69 => {
                 around.put(&Event::CommitSent { tx: self.tx });
                 self.returned = self.work.take_returned();
-                self.returned.iter().for_each(|one| one.on_commit_possible(around));
+                self.returned
+                    .iter()
+                    .for_each(|one| one.on_commit_possible(around));
                 let named = self.broker.filter(|_| self.draw.chance(70));
                 match named {
                     Some(broker) => {
                         let counter = self.counter;
                         self.counter += 1;
                         self.state = State::Committing(Some(counter));
-                        let commit = TxCommit { txn_id: &id, broker, session: self.session, counter };
-                        self.controller.send_request(conn, &Request::TxCommit(commit))?;
+                        let commit = TxCommit {
+                            txn_id: &id,
+                            broker,
+                            session: self.session,
+                            counter,
+                        };
+                        self.controller
+                            .send_request(conn, &Request::TxCommit(commit))?;
                     }
                     None => {
                         self.state = State::Committing(None);
-                        let discharge = Discharge { txn_id: &id, fail: false };
-                        self.controller.send_request(conn, &Request::Discharge(discharge))?;
+                        let discharge = Discharge {
+                            txn_id: &id,
+                            fail: false,
+                        };
+                        self.controller
+                            .send_request(conn, &Request::Discharge(discharge))?;
                     }
                 }
                 self.work.set_transaction(None);
                 // The request may still reach the broker after this crash.
-                if !leaving && self.draw.chance(8) { Err("its client dies".into()) } else { Ok(()) }
+                if !leaving && self.draw.chance(8) {
+                    Err("its client dies".into())
+                } else {
+                    Ok(())
+                }
             }
             70..=91 => {
                 self.state = State::RollingBack;
                 drop(self.work.take_returned());
-                let discharge = Discharge { txn_id: &id, fail: true };
-                self.controller.send_request(conn, &Request::Discharge(discharge))?;
+                let discharge = Discharge {
+                    txn_id: &id,
+                    fail: true,
+                };
+                self.controller
+                    .send_request(conn, &Request::Discharge(discharge))?;
                 self.work.set_transaction(None);
                 // A Core rollback releases all prefetched messages, which the history can express only as a close.
-                if conn.protocol == crate::Protocol::Core { self.work.close(conn, around) } else { Ok(()) }
+                if conn.protocol == crate::Protocol::Core {
+                    self.work.close(conn, around)
+                } else {
+                    Ok(())
+                }
             }
             92..=95 => {
                 // Closing the connection rolls the transaction back.
@@ -232,7 +289,11 @@ impl Transactor {
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         if let State::Committing(counter) = self.state {
             around.put(&Event::CommitUnknown { tx: self.tx });
-            self.unknown.extend(counter.zip(self.broker).map(|(counter, broker)| (self.tx, counter, broker)));
+            self.unknown.extend(
+                counter
+                    .zip(self.broker)
+                    .map(|(counter, broker)| (self.tx, counter, broker)),
+            );
         }
         self.state = State::Idle;
         self.controller.lost();

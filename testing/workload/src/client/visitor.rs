@@ -75,7 +75,12 @@ pub struct Visitor {
 
 impl Visitor {
     pub(crate) fn new(routine: Routine, draw: Draw) -> Visitor {
-        Visitor { routine, draw, waiting: Vec::new(), visit: Visit::default() }
+        Visitor {
+            routine,
+            draw,
+            waiting: Vec::new(),
+            visit: Visit::default(),
+        }
     }
 
     pub(super) fn on_event(
@@ -84,12 +89,22 @@ impl Visitor {
         event: Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let (visit, Cluster { oracle, trace, .. }, now) = (&mut self.visit, &mut around.books.cluster, around.now_us);
-        let mut note = |verb, number| trace.iter_mut().for_each(|trace| trace.push((visit.id, verb, number)));
+        let (visit, Cluster { oracle, trace, .. }, now) =
+            (&mut self.visit, &mut around.books.cluster, around.now_us);
+        let mut note = |verb, number| {
+            trace
+                .iter_mut()
+                .for_each(|trace| trace.push((visit.id, verb, number)))
+        };
         match event {
             Event::Opened { .. } => return self.open(conn, around),
-            Event::Outcome { sequence, decision, .. } => {
-                let sent = visit.unconfirmed.extract_if(.., |(number, _)| *number == sequence).next();
+            Event::Outcome {
+                sequence, decision, ..
+            } => {
+                let sent = visit
+                    .unconfirmed
+                    .extract_if(.., |(number, _)| *number == sequence)
+                    .next();
                 if let Some((number, sent_at)) = sent.filter(|_| decision == Decision::Accepted) {
                     note("sent", number);
                     oracle.confirm(number, now);
@@ -100,17 +115,27 @@ impl Visitor {
                 }
             }
             Event::Delivered(delivery) if !conn.closing => {
-                let number = delivery.body().try_into().map_or(u64::MAX, u64::from_be_bytes);
+                let number = delivery
+                    .body()
+                    .try_into()
+                    .map_or(u64::MAX, u64::from_be_bytes);
                 note("received", number);
                 if oracle.deliver(number, visit.id, now) {
-                    visit.held.push_back(Held { delivery: delivery.number, number, since: now });
+                    visit.held.push_back(Held {
+                        delivery: delivery.number,
+                        number,
+                        since: now,
+                    });
                 }
                 if self.routine.takes_one {
                     (visit.steps_at, visit.leaves_at) = (now, now);
                 }
             }
             Event::Confirmed { delivery, .. } => {
-                for (held, until) in visit.acknowledged.extract_if(.., |(held, _)| held.delivery == delivery) {
+                for (held, until) in visit
+                    .acknowledged
+                    .extract_if(.., |(held, _)| held.delivery == delivery)
+                {
                     note("consumed", held.number);
                     oracle.consume(held.number, visit.id, held.since..until);
                 }
@@ -124,15 +149,33 @@ impl Visitor {
     }
 
     fn open(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
-        let Routine { queue, grouping, backlog, credit, stay_us, .. } = self.routine;
+        let Routine {
+            queue,
+            grouping,
+            backlog,
+            credit,
+            stay_us,
+            ..
+        } = self.routine;
         let leaves_at = around.now_us + self.draw.range(stay_us, 2 * stay_us);
-        self.visit = Visit { id: around.books.link(), opened_at: around.now_us, leaves_at, ..Visit::default() };
+        self.visit = Visit {
+            id: around.books.link(),
+            opened_at: around.now_us,
+            leaves_at,
+            ..Visit::default()
+        };
         if backlog > 0 {
             conn.wire.open_sender(SENDER, queue, None)?;
         }
         if credit > 0 {
             let exclusive = grouping == Grouping::Exclusive;
-            let receiver = Receiver { address: queue, credit, confirms: true, exclusive, ..Receiver::default() };
+            let receiver = Receiver {
+                address: queue,
+                credit,
+                confirms: true,
+                exclusive,
+                ..Receiver::default()
+            };
             conn.wire.open_receiver(RECEIVER, &receiver)?;
         }
         Ok(())
@@ -153,25 +196,50 @@ impl Visitor {
         if !leaving && around.now_us < self.visit.leaves_at {
             return Ok(());
         }
-        if self.draw.chance(25) { Err("the visitor crashes".into()) } else { conn.close(around) }
+        if self.draw.chance(25) {
+            Err("the visitor crashes".into())
+        } else {
+            conn.close(around)
+        }
     }
 
-    fn acknowledge(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
-        let Some(held) = self.visit.held.pop_front() else { return Ok(()) };
+    fn acknowledge(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let Some(held) = self.visit.held.pop_front() else {
+            return Ok(());
+        };
         around.books.cluster.oracle.acknowledge(held.number);
-        conn.wire.settle(RECEIVER, held.delivery, Verdict::Accept, None)?;
+        conn.wire
+            .settle(RECEIVER, held.delivery, Verdict::Accept, None)?;
         self.visit.acknowledged.push((held, around.now_us));
         if self.routine.takes_one {
             return Ok(());
         }
-        conn.wire.grant(RECEIVER, self.routine.credit.saturating_sub(self.visit.held.len() as u32))
+        conn.wire.grant(
+            RECEIVER,
+            self.routine
+                .credit
+                .saturating_sub(self.visit.held.len() as u32),
+        )
     }
 
     fn send(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
         let (cluster, visit) = (&mut around.books.cluster, &mut self.visit);
-        let Routine { queue, grouping, backlog, .. } = self.routine;
-        self.waiting.retain(|number| cluster.oracle.is_waiting(*number));
-        for _ in 0..backlog.saturating_sub(self.waiting.len() + visit.unconfirmed.len()).min(2) {
+        let Routine {
+            queue,
+            grouping,
+            backlog,
+            ..
+        } = self.routine;
+        self.waiting
+            .retain(|number| cluster.oracle.is_waiting(*number));
+        for _ in 0..backlog
+            .saturating_sub(self.waiting.len() + visit.unconfirmed.len())
+            .min(2)
+        {
             if !cluster.is_sending || !conn.wire.can_send(SENDER) {
                 break;
             }
@@ -181,12 +249,24 @@ impl Visitor {
                 Grouping::PerConnection => Some(visit.id.to_string()),
             };
             let group = group.as_deref();
-            let number =
-                cluster.oracle.send(queue, group.or((grouping == Grouping::Exclusive).then_some("*")), visit.id);
+            let number = cluster.oracle.send(
+                queue,
+                group.or((grouping == Grouping::Exclusive).then_some("*")),
+                visit.id,
+            );
             let (id, body) = (MessageId::new(visit.id, number), number.to_be_bytes());
-            let labels = Labels { group, ..Labels::default() };
+            let labels = Labels {
+                group,
+                ..Labels::default()
+            };
             visit.unconfirmed.push((number, around.now_us));
-            conn.wire.send(SENDER, &Outgoing { labels, ..Outgoing::new(id, Shape::default(), &body) })?;
+            conn.wire.send(
+                SENDER,
+                &Outgoing {
+                    labels,
+                    ..Outgoing::new(id, Shape::default(), &body)
+                },
+            )?;
         }
         Ok(())
     }
@@ -200,6 +280,7 @@ impl Visitor {
     }
 
     pub(super) fn in_flight(&self) -> u64 {
-        (self.visit.unconfirmed.len() + self.visit.held.len() + self.visit.acknowledged.len()) as u64
+        (self.visit.unconfirmed.len() + self.visit.held.len() + self.visit.acknowledged.len())
+            as u64
     }
 }

@@ -21,16 +21,35 @@ pub struct Work {
 impl Work {
     /// Returns the work on these links.
     pub fn new(senders: Vec<Out>, mut receivers: Vec<In>) -> Work {
-        receivers.iter_mut().for_each(|input| input.transacted = true);
-        Work { senders, receivers, tx: None }
+        receivers
+            .iter_mut()
+            .for_each(|input| input.transacted = true);
+        Work {
+            senders,
+            receivers,
+            tx: None,
+        }
     }
 
     /// Attaches the links that are not attached.
-    pub(super) fn attach(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
-        for (link, out) in self.senders.iter_mut().enumerate().filter(|(_, out)| out.link.is_none()) {
+    pub(super) fn attach(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        for (link, out) in self
+            .senders
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, out)| out.link.is_none())
+        {
             out.attach(conn, link as u64, around)?;
         }
-        for (at, input) in self.receivers.iter_mut().enumerate().filter(|(_, input)| input.state == LinkState::Detached)
+        for (at, input) in self
+            .receivers
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, input)| input.state == LinkState::Detached)
         {
             input.attach(conn, FIRST_RECEIVER_LINK + at as u64, around)?;
         }
@@ -38,25 +57,44 @@ impl Work {
     }
 
     /// Handles an event that affects these links.
-    pub(super) fn on_event(&mut self, event: Event, draw: &mut Draw, around: &mut Around<'_>) -> Result<(), Lost> {
-        if let Some(input) =
-            event.link().and_then(|link| self.receivers.get_mut(link.checked_sub(FIRST_RECEIVER_LINK)? as usize))
-        {
+    pub(super) fn on_event(
+        &mut self,
+        event: Event,
+        draw: &mut Draw,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        if let Some(input) = event.link().and_then(|link| {
+            self.receivers
+                .get_mut(link.checked_sub(FIRST_RECEIVER_LINK)? as usize)
+        }) {
             return input.on_event(event, draw, around);
         }
         match event {
-            Event::Outcome { link, sequence, decision, reason } if self.senders[link as usize].link.is_some() => {
+            Event::Outcome {
+                link,
+                sequence,
+                decision,
+                reason,
+            } if self.senders[link as usize].link.is_some() => {
                 self.senders[link as usize].on_outcome(sequence, decision, &reason, around);
             }
             Event::Closed { error } => {
-                for input in self.receivers.iter_mut().filter(|input| input.state == LinkState::Closing) {
+                for input in self
+                    .receivers
+                    .iter_mut()
+                    .filter(|input| input.state == LinkState::Closing)
+                {
                     input.on_ended(error.is_none(), around);
                 }
             }
             Event::LinkEnded { error, .. } => {
-                return Err(format!("the broker ended a link of a transaction: {error:?}"));
+                return Err(format!(
+                    "the broker ended a link of a transaction: {error:?}"
+                ));
             }
-            Event::SessionEnded { error } => return Err(format!("the broker ended a session: {error:?}")),
+            Event::SessionEnded { error } => {
+                return Err(format!("the broker ended a session: {error:?}"));
+            }
             _ => {}
         }
         Ok(())
@@ -65,19 +103,26 @@ impl Work {
     /// Sets or clears the transaction for subsequent sends and settlements.
     pub(super) fn set_transaction(&mut self, tx: Option<&Tx>) {
         self.senders.iter_mut().for_each(|out| out.tx = tx.cloned());
-        self.receivers.iter_mut().for_each(|input| input.tx = tx.cloned());
+        self.receivers
+            .iter_mut()
+            .for_each(|input| input.tx = tx.cloned());
         self.tx = tx.cloned();
     }
 
     /// Leaves the current branch, which any connection may then complete at any time.
     pub(super) fn leave_branch(&mut self, around: &mut Around<'_>) {
-        self.take_returned().iter().for_each(|one| one.on_commit_possible(around));
+        self.take_returned()
+            .iter()
+            .for_each(|one| one.on_commit_possible(around));
         self.set_transaction(None);
     }
 
     /// Takes the deliveries that were released, modified or rejected in the transaction that is about to end.
     pub(super) fn take_returned(&mut self) -> Vec<Returned> {
-        self.receivers.iter_mut().flat_map(|input| std::mem::take(&mut input.returned)).collect()
+        self.receivers
+            .iter_mut()
+            .flat_map(|input| std::mem::take(&mut input.returned))
+            .collect()
     }
 
     /// Returns the broker's id for the current transaction.
@@ -97,7 +142,11 @@ impl Work {
             self.senders[at].more(limit);
             self.senders[at].send(conn, limit, draw, around)?;
         }
-        for input in self.receivers.iter_mut().filter(|input| input.state == LinkState::Attached) {
+        for input in self
+            .receivers
+            .iter_mut()
+            .filter(|input| input.state == LinkState::Attached)
+        {
             if draw.chance(60) {
                 let all = draw.chance(50);
                 input.settle(conn, all, draw, around)?;
@@ -107,8 +156,16 @@ impl Work {
     }
 
     /// Renews credit and continues partly sent messages.
-    pub(super) fn service_links(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
-        for input in self.receivers.iter_mut().filter(|input| input.state == LinkState::Attached) {
+    pub(super) fn service_links(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        for input in self
+            .receivers
+            .iter_mut()
+            .filter(|input| input.state == LinkState::Attached)
+        {
             input.grant(conn, around)?;
         }
         self.senders.iter_mut().try_for_each(|out| out.push(conn))
@@ -155,7 +212,10 @@ impl Work {
                 _ => {}
             }
         }
-        let gone = self.receivers.iter().all(|input| input.state == LinkState::Detached);
+        let gone = self
+            .receivers
+            .iter()
+            .all(|input| input.state == LinkState::Detached);
         if gone {
             self.senders.iter_mut().for_each(|out| out.lost(around));
         }
@@ -163,9 +223,15 @@ impl Work {
     }
 
     /// Closes the connection gracefully without first settling or detaching.
-    pub(super) fn close(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn close(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         self.senders.iter_mut().for_each(|out| out.lost(around));
-        self.receivers.iter_mut().for_each(|input| input.end_with_session(true, around));
+        self.receivers
+            .iter_mut()
+            .for_each(|input| input.end_with_session(true, around));
         conn.close(around)
     }
 
@@ -181,6 +247,7 @@ impl Work {
 
     /// Returns the number of unconfirmed sends and outstanding deliveries.
     pub(super) fn in_flight(&self) -> u64 {
-        self.senders.iter().map(Out::unconfirmed).sum::<u64>() + self.receivers.iter().map(In::in_flight).sum::<u64>()
+        self.senders.iter().map(Out::unconfirmed).sum::<u64>()
+            + self.receivers.iter().map(In::in_flight).sum::<u64>()
     }
 }

@@ -4,15 +4,16 @@ use super::{Connection, Delivery, Event, Receiver, unknown_link};
 use crate::client::{Branch, Lost, Said};
 use crate::message::{DUPLICATE_ID, Outgoing};
 use packhorse_client_core::codec::{
-    self, Attach, DeliveryState, Disposition, FrameHeader, FrameKind, Map, Outcome, Properties, ReceiverSettleMode,
-    Role, Source, Symbols, Target, TerminusDurability, TransactionalState, ValueWriter,
+    self, Attach, DeliveryState, Disposition, FrameHeader, FrameKind, Map, Outcome, Properties,
+    ReceiverSettleMode, Role, Source, Symbols, Target, TerminusDurability, TransactionalState,
+    ValueWriter,
 };
 use packhorse_client_core::message::Section;
 use packhorse_client_core::transaction::{Request, Response};
 use packhorse_client_core::{
-    Body, BodySection, Client, ControllerOptions, Decision, Draft, Event as Frame, Input, Joiner, Limits, LinkId,
-    MessageView, Misuse, Numbering, Options, Piece, Reason, SenderOptions, SenderSettleMode, SessionId, TransferEvent,
-    Verdict, broker_id, response,
+    Body, BodySection, Client, ControllerOptions, Decision, Draft, Event as Frame, Input, Joiner,
+    Limits, LinkId, MessageView, Misuse, Numbering, Options, Piece, Reason, SenderOptions,
+    SenderSettleMode, SessionId, TransferEvent, Verdict, broker_id, response,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -50,7 +51,15 @@ impl Amqp {
     /// Starts the login.
     pub fn new(options: Options, now_ms: u64) -> Amqp {
         let (input, links, events, encoded, raw) = Default::default();
-        Amqp { client: Client::new(options, now_ms), session: None, input, links, events, encoded, raw }
+        Amqp {
+            client: Client::new(options, now_ms),
+            session: None,
+            input,
+            links,
+            events,
+            encoded,
+            raw,
+        }
     }
 
     pub(crate) fn begin_session(&mut self) -> Result<(), Lost> {
@@ -59,30 +68,49 @@ impl Amqp {
     }
 
     pub(crate) fn end_session(&mut self) -> Result<(), Lost> {
-        self.session.take().map_or(Ok(()), |session| self.client.end(session).map_err(misuse))
+        self.session
+            .take()
+            .map_or(Ok(()), |session| self.client.end(session).map_err(misuse))
     }
 
     /// Bypasses the engine to settle a delivery of the first session, even one that is settled or never existed.
     pub fn claim(&mut self, delivery: u32, outcome: Outcome<'_>, tx: Option<&[u8]>, settled: bool) {
         let state = match (tx, outcome) {
-            (Some(txn_id), _) => DeliveryState::Transactional(TransactionalState { txn_id, outcome: Some(outcome) }),
+            (Some(txn_id), _) => DeliveryState::Transactional(TransactionalState {
+                txn_id,
+                outcome: Some(outcome),
+            }),
             (None, Outcome::Accepted) => DeliveryState::Accepted,
             (None, _) => DeliveryState::Released,
         };
         let (role, last, state) = (Role::Receiver, Some(delivery), Some(state));
-        let claim = Disposition { role, first: delivery, last, settled, state, batchable: false };
+        let claim = Disposition {
+            role,
+            first: delivery,
+            last,
+            settled,
+            state,
+            batchable: false,
+        };
         FrameHeader::encode(&mut self.raw, FrameKind::Amqp, 0, |out| claim.encode(out));
     }
 
     /// Opens a link with exactly this frame.
     pub(crate) fn attach(&mut self, link: u64, attach: &Attach<'_>) -> Result<(), Lost> {
-        self.open(link, |client, session| client.attach(session, attach, link)).map(drop)
+        self.open(link, |client, session| client.attach(session, attach, link))
+            .map(drop)
     }
 
     /// Opens a sender without an address.
     pub(crate) fn open_relay(&mut self, link: u64) -> Result<(), Lost> {
-        let options = SenderOptions { name: "relay", address: None, settle: SenderSettleMode::Unsettled, token: link };
-        self.open(link, |client, session| client.sender(session, &options)).map(drop)
+        let options = SenderOptions {
+            name: "relay",
+            address: None,
+            settle: SenderSettleMode::Unsettled,
+            token: link,
+        };
+        self.open(link, |client, session| client.sender(session, &options))
+            .map(drop)
     }
 
     /// Sends bytes as one message, whatever they are. Returns false if they do not fit now.
@@ -110,24 +138,39 @@ impl Amqp {
         link: u64,
         attach: impl FnOnce(&mut Client, SessionId) -> Result<LinkId, Misuse>,
     ) -> Result<&mut Link, Lost> {
-        let id = attach(&mut self.client, self.session.ok_or("there is no session")?).map_err(misuse)?;
-        let state = Link { id, is_coordinator: false, confirms: false, joiner: Joiner::default(), partial: None };
+        let id =
+            attach(&mut self.client, self.session.ok_or("there is no session")?).map_err(misuse)?;
+        let state = Link {
+            id,
+            is_coordinator: false,
+            confirms: false,
+            joiner: Joiner::default(),
+            partial: None,
+        };
         Ok(self.links.entry(link).insert_entry(state).into_mut())
     }
 
     fn id(&self, link: u64) -> Result<LinkId, Lost> {
-        self.links.get(&link).map(|state| state.id).ok_or_else(|| unknown_link(link))
+        self.links
+            .get(&link)
+            .map(|state| state.id)
+            .ok_or_else(|| unknown_link(link))
     }
 
     fn on_frame(&mut self, frame: Frame<'_>) -> Result<(), String> {
         let event = match frame {
             Frame::Opened(open) => {
                 self.begin_session()?;
-                Event::Opened { broker: broker_id(&open) }
+                Event::Opened {
+                    broker: broker_id(&open),
+                }
             }
             Frame::Attached { token, frame, .. } => {
                 let source = frame.decode().source.filter(|source| source.dynamic);
-                Event::Attached { link: token, temporary: source.and_then(|source| source.address).map(String::from) }
+                Event::Attached {
+                    link: token,
+                    temporary: source.and_then(|source| source.address).map(String::from),
+                }
             }
             Frame::Message(transfer) => self.on_transfer(&transfer)?,
             Frame::Drained { token, .. } => Event::Drained { link: token },
@@ -137,13 +180,22 @@ impl Amqp {
             }
             Frame::Confirmed => {
                 let outcomes = self.client.outcomes().iter();
-                self.events
-                    .extend(outcomes.map(|one| Event::Confirmed { link: one.link_token, delivery: one.delivery_id }));
+                self.events.extend(outcomes.map(|one| Event::Confirmed {
+                    link: one.link_token,
+                    delivery: one.delivery_id,
+                }));
                 return Ok(());
             }
-            Frame::LinkLost(lost) => Event::LinkEnded { link: lost.token, error: error(&lost.reason) },
-            Frame::SessionLost { reason, .. } => Event::SessionEnded { error: error(&reason) },
-            Frame::Closed { reason } => Event::Closed { error: error(&reason) },
+            Frame::LinkLost(lost) => Event::LinkEnded {
+                link: lost.token,
+                error: error(&lost.reason),
+            },
+            Frame::SessionLost { reason, .. } => Event::SessionEnded {
+                error: error(&reason),
+            },
+            Frame::Closed { reason } => Event::Closed {
+                error: error(&reason),
+            },
             _ => return Ok(()),
         };
         self.events.push_back(event);
@@ -152,8 +204,13 @@ impl Amqp {
 
     fn on_transfer(&mut self, transfer: &TransferEvent<'_>) -> Result<Event, String> {
         let link = transfer.token;
-        let state = self.links.get_mut(&link).ok_or_else(|| unknown_link(link))?;
-        let Some(bytes) = state.joiner.push(transfer) else { return Ok(Event::Arriving { link }) };
+        let state = self
+            .links
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
+        let Some(bytes) = state.joiner.push(transfer) else {
+            return Ok(Event::Arriving { link });
+        };
         let view = MessageView::parse(bytes, &Limits::default()).ok();
         let body = match view.as_ref().and_then(|view| view.body().next()) {
             Some(BodySection::Data(body)) => {
@@ -166,33 +223,62 @@ impl Amqp {
             link,
             number: transfer.delivery_id,
             settled: transfer.settled,
-            count: view.and_then(|view| view.header().delivery_count).unwrap_or(0),
+            count: view
+                .and_then(|view| view.header().delivery_count)
+                .unwrap_or(0),
             bytes: bytes.into(),
             amqp_body: Some(body),
         }))
     }
 
     fn on_outcomes(&mut self, state: Option<&DeliveryState<'_>>) {
-        for outcome in self.client.outcomes().iter().filter(|outcome| !outcome.repeated) {
+        for outcome in self
+            .client
+            .outcomes()
+            .iter()
+            .filter(|outcome| !outcome.repeated)
+        {
             let link = outcome.link_token;
-            if self.links.get(&link).is_some_and(|state| state.is_coordinator) {
-                self.events.push_back(Event::Answer { link, said: read_answer(state) });
+            if self
+                .links
+                .get(&link)
+                .is_some_and(|state| state.is_coordinator)
+            {
+                self.events.push_back(Event::Answer {
+                    link,
+                    said: read_answer(state),
+                });
                 continue;
             }
             let (decision, reason) = match state {
-                Some(DeliveryState::Transactional(state)) if state.outcome == Some(Outcome::Accepted) => {
+                Some(DeliveryState::Transactional(state))
+                    if state.outcome == Some(Outcome::Accepted) =>
+                {
                     (Decision::Transactional, "")
                 }
-                Some(DeliveryState::Transactional(state)) if let Some(Outcome::Rejected(rejected)) = state.outcome => {
-                    (Decision::Rejected, rejected.error.map_or("", |error| error.condition))
+                Some(DeliveryState::Transactional(state))
+                    if let Some(Outcome::Rejected(rejected)) = state.outcome =>
+                {
+                    (
+                        Decision::Rejected,
+                        rejected.error.map_or("", |error| error.condition),
+                    )
                 }
-                Some(DeliveryState::Transactional(_)) => (Decision::Rejected, "not taken into the transaction"),
-                Some(DeliveryState::Rejected(rejected)) => {
-                    (outcome.state, rejected.error.map_or("", |error| error.condition))
+                Some(DeliveryState::Transactional(_)) => {
+                    (Decision::Rejected, "not taken into the transaction")
                 }
+                Some(DeliveryState::Rejected(rejected)) => (
+                    outcome.state,
+                    rejected.error.map_or("", |error| error.condition),
+                ),
                 _ => (outcome.state, ""),
             };
-            self.events.push_back(Event::Outcome { link, sequence: outcome.token, decision, reason: reason.into() });
+            self.events.push_back(Event::Outcome {
+                link,
+                sequence: outcome.token,
+                decision,
+                reason: reason.into(),
+            });
         }
     }
 }
@@ -201,10 +287,14 @@ fn read_answer(state: Option<&DeliveryState<'_>>) -> Said {
     match response(state) {
         Response::Declared(id) => Said::Declared(id.to_vec()),
         Response::Accepted => Said::Done,
-        Response::Rejected(error) => Said::Refused(error.map_or("", |error| error.condition).to_owned()),
+        Response::Rejected(error) => {
+            Said::Refused(error.map_or("", |error| error.condition).to_owned())
+        }
         Response::Result(result) => {
             let xids = result.xids(&Limits::default()).unwrap_or_default();
-            let branches = xids.iter().map(|xid| Branch::of(xid.format_id, xid.global_id, xid.branch_qualifier));
+            let branches = xids
+                .iter()
+                .map(|xid| Branch::of(xid.format_id, xid.global_id, xid.branch_qualifier));
             Said::Code(result.code, branches.collect(), result.more)
         }
         Response::Status(outcome) => Said::Became(outcome),
@@ -213,8 +303,17 @@ fn read_answer(state: Option<&DeliveryState<'_>>) -> Said {
 }
 
 fn encode(message: &Outgoing<'_>, out: &mut Vec<u8>) {
-    let Outgoing { shape, labels, times, .. } = *message;
-    let name = if message.has_duplicate_id { message.id.to_string() } else { String::new() };
+    let Outgoing {
+        shape,
+        labels,
+        times,
+        ..
+    } = *message;
+    let name = if message.has_duplicate_id {
+        message.id.to_string()
+    } else {
+        String::new()
+    };
     let duplicate_id = [(DUPLICATE_ID, name.as_str())];
     out.clear();
     Draft {
@@ -227,7 +326,11 @@ fn encode(message: &Outgoing<'_>, out: &mut Vec<u8>) {
             group_sequence: labels.closes_group.then_some(u32::MAX),
             ..Properties::default()
         },
-        application: if message.has_duplicate_id { &duplicate_id } else { &[] },
+        application: if message.has_duplicate_id {
+            &duplicate_id
+        } else {
+            &[]
+        },
         body: Body::Data(message.body),
     }
     .encode(out);
@@ -238,7 +341,10 @@ fn encode(message: &Outgoing<'_>, out: &mut Vec<u8>) {
             codec::put_symbol(map.next(), "x-opt-delivery-delay");
             codec::put_long(map.next(), times.delay_ms.into());
         });
-        let at = MessageView::parse(out, &Limits::default()).expect("it was just encoded").layout().bare_start();
+        let at = MessageView::parse(out, &Limits::default())
+            .expect("it was just encoded")
+            .layout()
+            .bare_start();
         out.splice(at..at, section);
     }
 }
@@ -247,9 +353,15 @@ impl Connection for Amqp {
     fn next(&mut self, fresh: &mut &[u8], now_ms: u64) -> Result<Option<Event>, String> {
         if self.events.is_empty() {
             let mut partial = std::mem::take(&mut self.input);
-            let mut input = Input { partial: &mut partial, fresh };
+            let mut input = Input {
+                partial: &mut partial,
+                fresh,
+            };
             while self.events.is_empty()
-                && let Some(frame) = self.client.next(&mut input, now_ms).map_err(|failure| failure.to_string())?
+                && let Some(frame) = self
+                    .client
+                    .next(&mut input, now_ms)
+                    .map_err(|failure| failure.to_string())?
             {
                 self.on_frame(frame)?;
             }
@@ -263,10 +375,19 @@ impl Connection for Amqp {
         self.session.is_some()
     }
 
-    fn open_sender(&mut self, link: u64, address: &str, numbering: Option<&Numbering>) -> Result<(), Lost> {
+    fn open_sender(
+        &mut self,
+        link: u64,
+        address: &str,
+        numbering: Option<&Numbering>,
+    ) -> Result<(), Lost> {
         let name = format!("out-{link}");
-        let options =
-            SenderOptions { name: &name, address: Some(address), settle: SenderSettleMode::Mixed, token: link };
+        let options = SenderOptions {
+            name: &name,
+            address: Some(address),
+            settle: SenderSettleMode::Mixed,
+            token: link,
+        };
         let attach = |client: &mut Client, session| match numbering {
             Some(numbering) => client.numbered_sender(session, &options, numbering),
             None => client.sender(session, &options),
@@ -284,9 +405,9 @@ impl Connection for Amqp {
         let (client, pieces) = (&mut self.client, [Piece::Copy(&self.encoded)]);
         let fits = client.fits(id, self.encoded.len());
         match (message.tx, message.numbering) {
-            (None, Some(numbering)) if fits => {
-                client.send_numbered(id, sequence, numbering, sequence, &pieces).map(drop)
-            }
+            (None, Some(numbering)) if fits => client
+                .send_numbered(id, sequence, numbering, sequence, &pieces)
+                .map(drop),
             (None, Some(numbering)) => client.begin_numbered(id, sequence, numbering, sequence),
             (None, None) if fits => client.send(id, sequence, settled, &pieces).map(drop),
             (None, None) => client.begin_message(id, sequence, settled),
@@ -301,16 +422,29 @@ impl Connection for Amqp {
     }
 
     fn resume(&mut self, link: u64) -> Result<bool, Lost> {
-        let Some(Link { id, partial, .. }) = self.links.get_mut(&link) else { return Err(unknown_link(link)) };
-        let Some((bytes, sent)) = partial else { return Ok(true) };
-        let part = self.client.send_part(*id, Piece::Copy(&bytes[*sent..]), true).map_err(misuse)?;
+        let Some(Link { id, partial, .. }) = self.links.get_mut(&link) else {
+            return Err(unknown_link(link));
+        };
+        let Some((bytes, sent)) = partial else {
+            return Ok(true);
+        };
+        let part = self
+            .client
+            .send_part(*id, Piece::Copy(&bytes[*sent..]), true)
+            .map_err(misuse)?;
         *sent += part.consumed;
         partial.take_if(|_| part.done);
         Ok(part.done)
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        let Receiver { address, priority, exclusive, subscription, .. } = *receiver;
+        let Receiver {
+            address,
+            priority,
+            exclusive,
+            subscription,
+            ..
+        } = *receiver;
         let address = match priority > 0 || exclusive {
             true => format!("{address}?consumer-priority={priority}&exclusive={exclusive}"),
             false => address.to_owned(),
@@ -328,21 +462,45 @@ impl Connection for Amqp {
             address: Some(&address),
             filter: Map::from_encoded(&filter, &Limits::default()).ok(),
             distribution_mode: receiver.browses.then_some("copy"),
-            durable: if subscription.is_some() { TerminusDurability::UnsettledState } else { TerminusDurability::None },
-            capabilities: Symbols::from_slice(if subscription.is_some() { &["shared", "global"] } else { &[] }),
+            durable: if subscription.is_some() {
+                TerminusDurability::UnsettledState
+            } else {
+                TerminusDurability::None
+            },
+            capabilities: Symbols::from_slice(if subscription.is_some() {
+                &["shared", "global"]
+            } else {
+                &[]
+            }),
             ..Source::default()
         };
         let attach = Attach {
-            name: &subscription.map_or_else(|| format!("in-{link}"), |name| format!("{name}|global")),
+            name: &subscription
+                .map_or_else(|| format!("in-{link}"), |name| format!("{name}|global")),
             role: Role::Receiver,
-            snd_settle_mode: if receiver.presettled { SenderSettleMode::Settled } else { SenderSettleMode::Unsettled },
-            rcv_settle_mode: if receiver.confirms { ReceiverSettleMode::Second } else { ReceiverSettleMode::First },
+            snd_settle_mode: if receiver.presettled {
+                SenderSettleMode::Settled
+            } else {
+                SenderSettleMode::Unsettled
+            },
+            rcv_settle_mode: if receiver.confirms {
+                ReceiverSettleMode::Second
+            } else {
+                ReceiverSettleMode::First
+            },
             source: Some(source),
             target: Some(Target::default().into()),
             ..Attach::default()
         };
-        self.open(link, |client, session| client.attach(session, &attach, link))?.confirms = receiver.confirms;
-        if receiver.credit > 0 { self.grant(link, receiver.credit) } else { Ok(()) }
+        self.open(link, |client, session| {
+            client.attach(session, &attach, link)
+        })?
+        .confirms = receiver.confirms;
+        if receiver.credit > 0 {
+            self.grant(link, receiver.credit)
+        } else {
+            Ok(())
+        }
     }
 
     fn credit(&self, link: u64) -> Option<u32> {
@@ -357,7 +515,13 @@ impl Connection for Amqp {
         self.client.drain(self.id(link)?).map_err(misuse)
     }
 
-    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
+    fn settle(
+        &mut self,
+        link: u64,
+        delivery: u32,
+        verdict: Verdict<'_>,
+        tx: Option<&[u8]>,
+    ) -> Result<(), Lost> {
         let Link { id, confirms, .. } = *self.links.get(&link).ok_or_else(|| unknown_link(link))?;
         match tx {
             Some(tx) => self.client.settle_in(tx, id, delivery, verdict),
@@ -373,13 +537,21 @@ impl Connection for Amqp {
     }
 
     fn open_coordinator(&mut self, link: u64, xa: bool) -> Result<(), Lost> {
-        let options = ControllerOptions { name: &format!("controller-{link}"), xa, token: link };
-        self.open(link, |client, session| client.controller(session, &options))?.is_coordinator = true;
+        let options = ControllerOptions {
+            name: &format!("controller-{link}"),
+            xa,
+            token: link,
+        };
+        self.open(link, |client, session| client.controller(session, &options))?
+            .is_coordinator = true;
         Ok(())
     }
 
     fn request(&mut self, link: u64, request: &Request<'_>) -> Result<(), Lost> {
-        self.client.request(self.id(link)?, 0, request).map(drop).map_err(misuse)
+        self.client
+            .request(self.id(link)?, 0, request)
+            .map(drop)
+            .map_err(misuse)
     }
 
     fn close(&mut self, now_ms: u64) -> Result<(), Lost> {
@@ -392,7 +564,9 @@ impl Connection for Amqp {
 
     fn flush(&mut self, now_ms: u64) -> Result<(), Lost> {
         if self.deadline_ms().is_some_and(|at_ms| at_ms <= now_ms) {
-            self.client.on_tick(now_ms).map_err(|failure| failure.to_string())?;
+            self.client
+                .on_tick(now_ms)
+                .map_err(|failure| failure.to_string())?;
         }
         self.client.flush(now_ms);
         Ok(())

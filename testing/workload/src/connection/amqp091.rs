@@ -67,10 +67,22 @@ pub struct Amqp091 {
 impl Amqp091 {
     /// Starts the login.
     pub fn new(idle_ms: u32, now_ms: u64) -> Amqp091 {
-        let (input, is_open, lacks_queue, events, channels, senders, consumers, unconfirmed, published, in_transaction) =
-            Default::default();
-        let (transport, arriving) =
-            (Transport::new(idle_ms, now_ms), (0, Delivery::with_body(0, 0, 0, &[]), Vec::new(), 0));
+        let (
+            input,
+            is_open,
+            lacks_queue,
+            events,
+            channels,
+            senders,
+            consumers,
+            unconfirmed,
+            published,
+            in_transaction,
+        ) = Default::default();
+        let (transport, arriving) = (
+            Transport::new(idle_ms, now_ms),
+            (0, Delivery::with_body(0, 0, 0, &[]), Vec::new(), 0),
+        );
         let mut new = Amqp091 {
             transport,
             input,
@@ -85,8 +97,14 @@ impl Amqp091 {
             in_transaction,
             arriving,
         };
-        let capabilities = Table::encode([("consumer_cancel_notify", packhorse_amqp091::Value::Bool(true))]);
-        let properties = Table::encode([("capabilities", packhorse_amqp091::Value::Table(Table(&capabilities)))]);
+        let capabilities = Table::encode([(
+            "consumer_cancel_notify",
+            packhorse_amqp091::Value::Bool(true),
+        )]);
+        let properties = Table::encode([(
+            "capabilities",
+            packhorse_amqp091::Value::Table(Table(&capabilities)),
+        )]);
         new.transport.output.extend(PROTOCOL_HEADER);
         new.write(
             0,
@@ -99,9 +117,20 @@ impl Amqp091 {
         );
         new.write(
             0,
-            Method::TuneOk { channel_max: 0, frame_max: FRAME_BYTES as u32, heartbeat: (idle_ms / 3000).max(1) as u16 },
+            Method::TuneOk {
+                channel_max: 0,
+                frame_max: FRAME_BYTES as u32,
+                heartbeat: (idle_ms / 3000).max(1) as u16,
+            },
         );
-        new.write(0, Method::Open { virtual_host: "/", capabilities: "", insist: false });
+        new.write(
+            0,
+            Method::Open {
+                virtual_host: "/",
+                capabilities: "",
+                insist: false,
+            },
+        );
         new
     }
 
@@ -129,7 +158,9 @@ impl Amqp091 {
     }
 
     fn consumer(&mut self, link: u64, channel: u16) -> Option<&mut Consumer> {
-        self.consumers.get_mut(&link).filter(|it| it.channel == channel && !it.is_closing)
+        self.consumers
+            .get_mut(&link)
+            .filter(|it| it.channel == channel && !it.is_closing)
     }
 
     fn on_frame(&mut self, channel: u16, frame: &Frame<'_>) -> Result<(), String> {
@@ -138,16 +169,26 @@ impl Amqp091 {
             Frame::Method(method) => return self.on_method(channel, *method),
             Frame::Heartbeat => return Ok(()),
             Frame::Header(size, properties) => {
-                let count = properties.headers.and_then(|all| all.get("x-delivery-count")?.as_integer());
-                (*length, delivery.count) = (*size as usize, count.map_or(delivery.count, |count| count as u32));
+                let count = properties
+                    .headers
+                    .and_then(|all| all.get("x-delivery-count")?.as_integer());
+                (*length, delivery.count) = (
+                    *size as usize,
+                    count.map_or(delivery.count, |count| count as u32),
+                );
             }
             Frame::Body(part) => body.extend_from_slice(part),
         }
         if body.len() == *length {
-            let mut delivery = Delivery::with_body(delivery.link, delivery.number, delivery.count, body);
-            let Some(consumer) = self.consumer(delivery.link, self.arriving.0) else { return Ok(()) };
+            let mut delivery =
+                Delivery::with_body(delivery.link, delivery.number, delivery.count, body);
+            let Some(consumer) = self.consumer(delivery.link, self.arriving.0) else {
+                return Ok(());
+            };
             delivery.settled = consumer.presettled;
-            consumer.unacknowledged.extend((!delivery.settled).then(|| (delivery.number, delivery.clone())));
+            consumer
+                .unacknowledged
+                .extend((!delivery.settled).then(|| (delivery.number, delivery.clone())));
             self.events.push_back(Event::Delivered(delivery));
         }
         Ok(())
@@ -155,17 +196,26 @@ impl Amqp091 {
 
     fn on_method(&mut self, channel: u16, method: Method<'_>) -> Result<(), String> {
         match method {
-            Method::Start { .. } | Method::Tune { .. } | Method::ChannelOpenOk | Method::TxSelectOk | Method::QosOk => {
-            }
+            Method::Start { .. }
+            | Method::Tune { .. }
+            | Method::ChannelOpenOk
+            | Method::TxSelectOk
+            | Method::QosOk => {}
             Method::OpenOk => {
                 self.is_open = true;
                 self.events.push_back(Event::Opened { broker: None });
             }
             Method::CloseOk => self.finish(None),
-            Method::Return { exchange: EXCHANGE, key, .. } => {
+            Method::Return {
+                exchange: EXCHANGE,
+                key,
+                ..
+            } => {
                 return Err(format!("the confirmed bindings for {key} are missing"));
             }
-            Method::Close { code: 501.., text, .. } if !text.starts_with("NOT_ALLOWED") => return Err(text.into()),
+            Method::Close {
+                code: 501.., text, ..
+            } if !text.starts_with("NOT_ALLOWED") => return Err(text.into()),
             Method::Close { code, text, .. }
             | Method::ChannelClose { code, text, .. }
             | Method::Return { code, text, .. } => {
@@ -173,27 +223,55 @@ impl Amqp091 {
                 self.finish(Some(text.into()));
             }
             Method::Cancel { .. } => self.finish(Some("the queue was deleted".into())),
-            Method::Deliver { consumer, tag, redelivered, .. } => {
-                let link = consumer.parse().map_err(|_| format!("there is no consumer {consumer}"))?;
-                self.arriving =
-                    (channel, Delivery::with_body(link, tag as u32, redelivered.into(), &[]), Vec::new(), 0);
+            Method::Deliver {
+                consumer,
+                tag,
+                redelivered,
+                ..
+            } => {
+                let link = consumer
+                    .parse()
+                    .map_err(|_| format!("there is no consumer {consumer}"))?;
+                self.arriving = (
+                    channel,
+                    Delivery::with_body(link, tag as u32, redelivered.into(), &[]),
+                    Vec::new(),
+                    0,
+                );
             }
             Method::Ack { tag, multiple } | Method::Nack { tag, multiple, .. } => {
-                let decision = if let Method::Ack { .. } = method { Decision::Accepted } else { Decision::Rejected };
-                for (_, (link, sequence)) in
-                    self.unconfirmed.extract_if(if multiple { 0 } else { tag }..=tag, |_, _| true)
+                let decision = if let Method::Ack { .. } = method {
+                    Decision::Accepted
+                } else {
+                    Decision::Rejected
+                };
+                for (_, (link, sequence)) in self
+                    .unconfirmed
+                    .extract_if(if multiple { 0 } else { tag }..=tag, |_, _| true)
                 {
-                    self.events.push_back(Event::Outcome { link, sequence, decision, reason: String::new() });
+                    self.events.push_back(Event::Outcome {
+                        link,
+                        sequence,
+                        decision,
+                        reason: String::new(),
+                    });
                 }
             }
             Method::ChannelCloseOk => {
                 self.channels.remove(&channel);
                 let ended = self.consumers.extract_if(.., |_, it| it.channel == channel);
-                self.events.extend(ended.map(|(link, _)| Event::LinkEnded { link, error: None }));
+                self.events
+                    .extend(ended.map(|(link, _)| Event::LinkEnded { link, error: None }));
             }
             _ => {
-                let then = self.channels.get_mut(&channel).and_then(VecDeque::pop_front);
-                self.on_reply(channel, then.ok_or_else(|| format!("nothing awaits {method:?}"))?);
+                let then = self
+                    .channels
+                    .get_mut(&channel)
+                    .and_then(VecDeque::pop_front);
+                self.on_reply(
+                    channel,
+                    then.ok_or_else(|| format!("nothing awaits {method:?}"))?,
+                );
             }
         }
         Ok(())
@@ -205,13 +283,30 @@ impl Amqp091 {
             Then::Confirm { link, delivery } if self.consumer(link, channel).is_some() => {
                 self.events.push_back(Event::Confirmed { link, delivery })
             }
-            Then::Commit(link) => self.call(channel, Method::TxCommit, Then::End { link, commits: true }),
+            Then::Commit(link) => self.call(
+                channel,
+                Method::TxCommit,
+                Then::End {
+                    link,
+                    commits: true,
+                },
+            ),
             Then::End { link, commits } => {
-                self.events.push_back(Event::Answer { link, said: Said::Done });
+                self.events.push_back(Event::Answer {
+                    link,
+                    said: Said::Done,
+                });
                 // After a rollback the messages are unacknowledged again, and the broker does not resend them.
-                for delivery in std::mem::take(&mut self.in_transaction).into_iter().filter(|_| !commits) {
-                    let Some(consumer) = self.consumer(delivery.link, channel) else { continue };
-                    consumer.unacknowledged.insert(delivery.number, delivery.clone());
+                for delivery in std::mem::take(&mut self.in_transaction)
+                    .into_iter()
+                    .filter(|_| !commits)
+                {
+                    let Some(consumer) = self.consumer(delivery.link, channel) else {
+                        continue;
+                    };
+                    consumer
+                        .unacknowledged
+                        .insert(delivery.number, delivery.clone());
                     self.events.push_back(Event::Retained(delivery));
                 }
             }
@@ -230,7 +325,8 @@ impl Connection for Amqp091 {
         let mut rest = &bytes[..];
         while self.events.is_empty()
             && !self.transport.is_finished
-            && let Some((channel, frame)) = Frame::decode(&mut rest, FRAME_BYTES).map_err(|error| error.to_string())?
+            && let Some((channel, frame)) =
+                Frame::decode(&mut rest, FRAME_BYTES).map_err(|error| error.to_string())?
         {
             self.on_frame(channel, &frame)?;
         }
@@ -253,13 +349,38 @@ impl Connection for Amqp091 {
     }
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
-        let Outgoing { id, shape, times, body, .. } = *message;
-        let address = self.senders.get(&link).ok_or_else(|| unknown_link(link))?.clone();
-        let key = if shape.priority >= FanOut::SELECTED_PRIORITY { "prices.high" } else { "prices.low" };
-        let (exchange, key) = if address == TOPIC { (EXCHANGE, key) } else { ("", &*address) };
-        let (channel, name, ttl) =
-            (message.tx.map_or(CONFIRMED, |_| TRANSACTED), id.to_string(), times.ttl_ms.to_string());
-        let headers = Table::encode(message.has_duplicate_id.then_some((DUPLICATE_ID, name.as_str().into())));
+        let Outgoing {
+            id,
+            shape,
+            times,
+            body,
+            ..
+        } = *message;
+        let address = self
+            .senders
+            .get(&link)
+            .ok_or_else(|| unknown_link(link))?
+            .clone();
+        let key = if shape.priority >= FanOut::SELECTED_PRIORITY {
+            "prices.high"
+        } else {
+            "prices.low"
+        };
+        let (exchange, key) = if address == TOPIC {
+            (EXCHANGE, key)
+        } else {
+            ("", &*address)
+        };
+        let (channel, name, ttl) = (
+            message.tx.map_or(CONFIRMED, |_| TRANSACTED),
+            id.to_string(),
+            times.ttl_ms.to_string(),
+        );
+        let headers = Table::encode(
+            message
+                .has_duplicate_id
+                .then_some((DUPLICATE_ID, name.as_str().into())),
+        );
         let properties = Properties {
             headers: Some(Table(&headers)),
             delivery_mode: Some(1 + u8::from(shape.persistent)),
@@ -267,12 +388,21 @@ impl Connection for Amqp091 {
             expiration: (times.ttl_ms > 0).then_some(ttl.as_bytes()),
             ..Properties::default()
         };
-        self.write(channel, Method::Publish { exchange, key, mandatory: true, immediate: false });
+        self.write(
+            channel,
+            Method::Publish {
+                exchange,
+                key,
+                mandatory: true,
+                immediate: false,
+            },
+        );
         Frame::Header(body.len() as u64, properties).encode(channel, &mut self.transport.output);
         Frame::encode_body(body, FRAME_BYTES, channel, &mut self.transport.output);
         if channel == CONFIRMED {
             self.published += 1;
-            self.unconfirmed.extend((!shape.settled).then_some((self.published, (link, id.sequence))));
+            self.unconfirmed
+                .extend((!shape.settled).then_some((self.published, (link, id.sequence))));
         } else if !shape.settled {
             self.events.push_back(Event::Outcome {
                 link,
@@ -285,10 +415,25 @@ impl Connection for Amqp091 {
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        let Receiver { credit: prefetch, presettled, confirms, transacted, .. } = *receiver;
-        let (channel, no_wait, arguments) =
-            (if transacted { TRANSACTED } else { TRANSACTED + 1 + link as u16 }, true, NO_ARGUMENTS);
-        let queue = &receiver.subscription.map_or(receiver.address.into(), |name| format!("net.topics.{name}"));
+        let Receiver {
+            credit: prefetch,
+            presettled,
+            confirms,
+            transacted,
+            ..
+        } = *receiver;
+        let (channel, no_wait, arguments) = (
+            if transacted {
+                TRANSACTED
+            } else {
+                TRANSACTED + 1 + link as u16
+            },
+            true,
+            NO_ARGUMENTS,
+        );
+        let queue = &receiver
+            .subscription
+            .map_or(receiver.address.into(), |name| format!("net.topics.{name}"));
         if receiver.subscription.is_some() {
             let key = receiver.selector.map_or("prices.#", |_| "*.high");
             self.write(
@@ -303,9 +448,25 @@ impl Connection for Amqp091 {
                     arguments,
                 },
             );
-            self.write(channel, Method::QueueBind { queue, exchange: EXCHANGE, key, no_wait, arguments });
+            self.write(
+                channel,
+                Method::QueueBind {
+                    queue,
+                    exchange: EXCHANGE,
+                    key,
+                    no_wait,
+                    arguments,
+                },
+            );
         }
-        self.write(channel, Method::Qos { prefetch_size: 0, prefetch_count: prefetch as u16, global: false });
+        self.write(
+            channel,
+            Method::Qos {
+                prefetch_size: 0,
+                prefetch_count: prefetch as u16,
+                global: false,
+            },
+        );
         let consumer = &link.to_string();
         let consume = Method::Consume {
             queue,
@@ -316,7 +477,14 @@ impl Connection for Amqp091 {
             no_wait: false,
             arguments,
         };
-        self.call(channel, consume, Then::Report(Event::Attached { link, temporary: None }));
+        self.call(
+            channel,
+            consume,
+            Then::Report(Event::Attached {
+                link,
+                temporary: None,
+            }),
+        );
         self.consumers.insert(
             link,
             Consumer {
@@ -333,8 +501,15 @@ impl Connection for Amqp091 {
     }
 
     fn credit(&self, link: u64) -> Option<u32> {
-        let consumer = self.consumers.get(&link).filter(|consumer| !consumer.presettled)?;
-        Some(consumer.prefetch.saturating_sub(consumer.unacknowledged.len() as u32))
+        let consumer = self
+            .consumers
+            .get(&link)
+            .filter(|consumer| !consumer.presettled)?;
+        Some(
+            consumer
+                .prefetch
+                .saturating_sub(consumer.unacknowledged.len() as u32),
+        )
     }
 
     fn grant(&mut self, _link: u64, _credit: u32) -> Result<(), Lost> {
@@ -346,17 +521,47 @@ impl Connection for Amqp091 {
         Ok(())
     }
 
-    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
-        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
-        let copy = consumer.unacknowledged.remove(&delivery).ok_or("the delivery is already settled")?;
-        let (Consumer { channel, confirms, .. }, tag) = (&*consumer, delivery.into());
-        let (channel, then) = (*channel, if *confirms { Then::Confirm { link, delivery } } else { Then::Nothing });
+    fn settle(
+        &mut self,
+        link: u64,
+        delivery: u32,
+        verdict: Verdict<'_>,
+        tx: Option<&[u8]>,
+    ) -> Result<(), Lost> {
+        let consumer = self
+            .consumers
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
+        let copy = consumer
+            .unacknowledged
+            .remove(&delivery)
+            .ok_or("the delivery is already settled")?;
+        let (
+            Consumer {
+                channel, confirms, ..
+            },
+            tag,
+        ) = (&*consumer, delivery.into());
+        let (channel, then) = (
+            *channel,
+            if *confirms {
+                Then::Confirm { link, delivery }
+            } else {
+                Then::Nothing
+            },
+        );
         self.write(
             channel,
             if verdict == Verdict::Accept {
-                Method::Ack { tag, multiple: false }
+                Method::Ack {
+                    tag,
+                    multiple: false,
+                }
             } else {
-                Method::Reject { tag, requeue: false }
+                Method::Reject {
+                    tag,
+                    requeue: false,
+                }
             },
         );
         match then {
@@ -364,18 +569,40 @@ impl Connection for Amqp091 {
             _ if channel == TRANSACTED => self.call(channel, Method::TxCommit, then),
             Then::Nothing => {}
             // The broker answers a cancel once all before it is durable.
-            _ => self.call(channel, Method::Cancel { consumer: "none", no_wait: false }, then),
+            _ => self.call(
+                channel,
+                Method::Cancel {
+                    consumer: "none",
+                    no_wait: false,
+                },
+                then,
+            ),
         }
         Ok(())
     }
 
     /// Only the end of its channel returns a consumer's messages, so those that share one end together.
     fn close_receiver(&mut self, link: u64, _last_seen: Option<u32>) -> Result<(), Lost> {
-        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
+        let consumer = self
+            .consumers
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
         consumer.is_closing = true;
         let channel = consumer.channel;
-        if self.consumers.values().all(|it| it.is_closing || it.channel != channel) {
-            self.write(channel, Method::ChannelClose { code: 200, text: "", class: 0, method: 0 });
+        if self
+            .consumers
+            .values()
+            .all(|it| it.is_closing || it.channel != channel)
+        {
+            self.write(
+                channel,
+                Method::ChannelClose {
+                    code: 200,
+                    text: "",
+                    class: 0,
+                    method: 0,
+                },
+            );
         }
         Ok(())
     }
@@ -386,11 +613,19 @@ impl Connection for Amqp091 {
             Request::Declare => self.call(
                 TRANSACTED,
                 round_trip,
-                Then::Report(Event::Answer { link, said: Said::Declared(b"tx".into()) }),
+                Then::Report(Event::Answer {
+                    link,
+                    said: Said::Declared(b"tx".into()),
+                }),
             ),
-            Request::Discharge(it) if it.fail => {
-                self.call(TRANSACTED, Method::TxRollback, Then::End { link, commits: false })
-            }
+            Request::Discharge(it) if it.fail => self.call(
+                TRANSACTED,
+                Method::TxRollback,
+                Then::End {
+                    link,
+                    commits: false,
+                },
+            ),
             Request::Discharge(_) => self.call(TRANSACTED, round_trip, Then::Commit(link)),
             _ => unreachable!("AMQP 0-9-1 has no {request:?}"),
         }
@@ -398,8 +633,18 @@ impl Connection for Amqp091 {
     }
 
     fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {
-        self.consumers.values_mut().for_each(|consumer| consumer.is_closing = true);
-        self.write(0, Method::Close { code: 200, text: "", class: 0, method: 0 });
+        self.consumers
+            .values_mut()
+            .for_each(|consumer| consumer.is_closing = true);
+        self.write(
+            0,
+            Method::Close {
+                code: 200,
+                text: "",
+                class: 0,
+                method: 0,
+            },
+        );
         Ok(())
     }
 
@@ -423,7 +668,12 @@ impl Connection for Amqp091 {
     }
 
     fn missing_queues(&self) -> Vec<String> {
-        let all = self.senders.values().chain(self.consumers.values().map(|consumer| &consumer.address));
-        all.filter(|address| self.lacks_queue && !address.starts_with("topic://")).cloned().collect()
+        let all = self
+            .senders
+            .values()
+            .chain(self.consumers.values().map(|consumer| &consumer.address));
+        all.filter(|address| self.lacks_queue && !address.starts_with("topic://"))
+            .cloned()
+            .collect()
     }
 }

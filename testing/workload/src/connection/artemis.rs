@@ -4,8 +4,9 @@ use super::{Connection, Delivery, Event, Receiver, SCHEDULED_DELAY, Transport, u
 use crate::client::{Lost, Said};
 use crate::message::{DUPLICATE_ID, Outgoing};
 use packhorse_artemis::{
-    ANYCAST, BodyEnd, CONTROL_CHANNEL, Frame, HANDSHAKE, Header, MULTICAST, Message, NewConsumer, NewQueue, NewSession,
-    PING_CHANNEL, Packet, PropertyWriter, QueueAttributes, Text, Trailing, VERSION, Value, kind, property,
+    ANYCAST, BodyEnd, CONTROL_CHANNEL, Frame, HANDSHAKE, Header, MULTICAST, Message, NewConsumer,
+    NewQueue, NewSession, PING_CHANNEL, Packet, PropertyWriter, QueueAttributes, Text, Trailing,
+    VERSION, Value, kind, property,
 };
 use packhorse_client_core::transaction::Request;
 use packhorse_client_core::{Decision, Numbering, Verdict};
@@ -60,7 +61,9 @@ pub struct Core {
 }
 
 fn routed(address: &str) -> (&str, i8) {
-    address.strip_prefix("topic://").map_or((address, ANYCAST), |topic| (topic, MULTICAST))
+    address
+        .strip_prefix("topic://")
+        .map_or((address, ANYCAST), |topic| (topic, MULTICAST))
 }
 
 impl Core {
@@ -82,7 +85,13 @@ impl Core {
             open_sessions: 3,
         };
         core.transport.output.extend(HANDSHAKE);
-        core.write(PING_CHANNEL, &Packet::Ping { ttl_ms: idle_ms.into() }, None);
+        core.write(
+            PING_CHANNEL,
+            &Packet::Ping {
+                ttl_ms: idle_ms.into(),
+            },
+            None,
+        );
         for channel in [PLAIN, TRANSACTED, PRE_ACKNOWLEDGED] {
             let mut session = NewSession {
                 name: core.name.clone(),
@@ -91,14 +100,27 @@ impl Core {
                 confirmation_window: -1,
                 ..NewSession::default()
             };
-            (session.auto_commit_sends, session.auto_commit_acks) = (channel != TRANSACTED, channel != TRANSACTED);
+            (session.auto_commit_sends, session.auto_commit_acks) =
+                (channel != TRANSACTED, channel != TRANSACTED);
             session.pre_acknowledge = channel == PRE_ACKNOWLEDGED;
-            core.write(CONTROL_CHANNEL, &Packet::CreateSession { session }, Some(Pending::Nothing));
+            core.write(
+                CONTROL_CHANNEL,
+                &Packet::CreateSession { session },
+                Some(Pending::Nothing),
+            );
             core.write(channel, &Packet::Start, None);
         }
         let value = core.client_id.as_ref().unwrap_or(&core.name).clone();
-        let claim = Packet::UniqueMetadata { key: "jms-client-id".into(), value, responds: true };
-        core.write(PLAIN, &claim, Some(Pending::Event(Event::Opened { broker: None })));
+        let claim = Packet::UniqueMetadata {
+            key: "jms-client-id".into(),
+            value,
+            responds: true,
+        };
+        core.write(
+            PLAIN,
+            &claim,
+            Some(Pending::Event(Event::Opened { broker: None })),
+        );
         core
     }
 
@@ -122,16 +144,35 @@ impl Core {
 
     /// Returns `used` bytes of credit, and asks for the next message if the prefetch allows one.
     fn ask(&mut self, id: i64, used: usize) {
-        let Some(it) = self.consumers.get_mut(&id) else { return };
-        let asks = it.unacknowledged.len() < it.prefetch as usize && !std::mem::replace(&mut it.is_asking, true);
+        let Some(it) = self.consumers.get_mut(&id) else {
+            return;
+        };
+        let asks = it.unacknowledged.len() < it.prefetch as usize
+            && !std::mem::replace(&mut it.is_asking, true);
         let (channel, bytes) = (it.channel, used as i32 + i32::from(asks));
         if bytes > 0 {
-            self.write(channel, &Packet::ConsumerCredit { consumer: id, bytes }, None);
+            self.write(
+                channel,
+                &Packet::ConsumerCredit {
+                    consumer: id,
+                    bytes,
+                },
+                None,
+            );
         }
     }
 
-    fn on_part(&mut self, id: i64, start: Option<(i64, i32)>, bytes: &[u8], is_last: bool, size: usize) {
-        let Some(it) = self.consumers.get_mut(&id) else { return };
+    fn on_part(
+        &mut self,
+        id: i64,
+        start: Option<(i64, i32)>,
+        bytes: &[u8],
+        is_last: bool,
+        size: usize,
+    ) {
+        let Some(it) = self.consumers.get_mut(&id) else {
+            return;
+        };
         if let Some((number, count)) = start {
             it.arriving = (number, count, Vec::new());
         }
@@ -140,27 +181,51 @@ impl Core {
             (it.last_number, it.is_asking) = (it.last_number + 1, false);
             // The count includes this delivery, except for a browser.
             let earlier_deliveries = it.arriving.1 as u32 - u32::from(!it.browses);
-            let mut delivery = Delivery::with_body(it.link, it.last_number, earlier_deliveries, &it.arriving.2);
+            let mut delivery =
+                Delivery::with_body(it.link, it.last_number, earlier_deliveries, &it.arriving.2);
             delivery.settled = it.channel == PRE_ACKNOWLEDGED;
-            it.unacknowledged.extend((!delivery.settled).then_some((delivery.number, it.arriving.0)));
+            it.unacknowledged
+                .extend((!delivery.settled).then_some((delivery.number, it.arriving.0)));
             self.events.push_back(Event::Delivered(delivery));
         }
         self.ask(id, size - usize::from(is_last));
     }
 
-    fn on_frame(&mut self, Frame { channel, packet, size }: Frame<'_>) -> Result<(), String> {
+    fn on_frame(
+        &mut self,
+        Frame {
+            channel,
+            packet,
+            size,
+        }: Frame<'_>,
+    ) -> Result<(), String> {
         match packet {
             Packet::Ping { .. } => {}
-            Packet::Deliver { message, consumer, count } => {
-                self.on_part(consumer, Some((message.header.id, count)), message.body, true, size)
+            Packet::Deliver {
+                message,
+                consumer,
+                count,
+            } => self.on_part(
+                consumer,
+                Some((message.header.id, count)),
+                message.body,
+                true,
+                size,
+            ),
+            Packet::DeliverLarge {
+                consumer,
+                count,
+                header,
+                ..
+            } => self.on_part(consumer, Some((header.id, count)), &[], false, size),
+            Packet::DeliverChunk {
+                bytes,
+                continues,
+                consumer,
+            } => self.on_part(consumer, None, bytes, !continues, size),
+            Packet::ConsumerEnded { .. } => {
+                self.finish(Some("the broker has ended a consumer".into()))
             }
-            Packet::DeliverLarge { consumer, count, header, .. } => {
-                self.on_part(consumer, Some((header.id, count)), &[], false, size)
-            }
-            Packet::DeliverChunk { bytes, continues, consumer } => {
-                self.on_part(consumer, None, bytes, !continues, size)
-            }
-            Packet::ConsumerEnded { .. } => self.finish(Some("the broker has ended a consumer".into())),
             _ => {
                 let pending = self
                     .pending
@@ -182,7 +247,11 @@ impl Core {
     fn on_response(&mut self, pending: Pending, error: Option<String>) {
         match (pending, error) {
             (Pending::Send { link, sequence }, error) => {
-                let decision = if error.is_some() { Decision::Rejected } else { Decision::Accepted };
+                let decision = if error.is_some() {
+                    Decision::Rejected
+                } else {
+                    Decision::Accepted
+                };
                 self.events.push_back(Event::Outcome {
                     link,
                     sequence,
@@ -204,7 +273,10 @@ impl Core {
             }
             (Pending::Ack { consumer, delivery }, _) => {
                 self.events
-                    .extend(self.consumers.get(&consumer).map(|it| Event::Confirmed { link: it.link, delivery }));
+                    .extend(self.consumers.get(&consumer).map(|it| Event::Confirmed {
+                        link: it.link,
+                        delivery,
+                    }));
             }
             (Pending::Close, _) if self.open_sessions > 1 => self.open_sessions -= 1,
             (Pending::Close, _) => self.finish(None),
@@ -225,7 +297,8 @@ impl Connection for Core {
         }
         while self.events.is_empty()
             && !self.transport.is_finished
-            && let Some(frame) = Frame::decode(&bytes[used..], usize::MAX).map_err(|error| error.to_string())?
+            && let Some(frame) =
+                Frame::decode(&bytes[used..], usize::MAX).map_err(|error| error.to_string())?
         {
             used += frame.size;
             self.on_frame(frame)?;
@@ -249,18 +322,42 @@ impl Connection for Core {
     }
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
-        let (Outgoing { id, shape, labels, times, body, .. }, mut a, mut b) = (*message, Vec::new(), Vec::new());
+        let (
+            Outgoing {
+                id,
+                shape,
+                labels,
+                times,
+                body,
+                ..
+            },
+            mut a,
+            mut b,
+        ) = (*message, Vec::new(), Vec::new());
         let (address, routing) = routed(self.senders.get(&link).ok_or_else(|| unknown_link(link))?);
         let mut properties = PropertyWriter::new(&mut a);
         properties.put(property::ROUTING_TYPE, Value::Byte(routing));
         for (name, text) in [
-            (SCHEDULED_DELAY, (times.delay_ms > 0).then(|| times.delay_ms.to_string())),
-            (DUPLICATE_ID, message.has_duplicate_id.then(|| id.to_string())),
+            (
+                SCHEDULED_DELAY,
+                (times.delay_ms > 0).then(|| times.delay_ms.to_string()),
+            ),
+            (
+                DUPLICATE_ID,
+                message.has_duplicate_id.then(|| id.to_string()),
+            ),
             (property::TYPE, labels.color.map(|color| color.to_string())),
-            (property::GROUP_ID, labels.group.map(|group| group.to_string())),
-            (property::GROUP_SEQUENCE, labels.closes_group.then(|| "-1".into())),
+            (
+                property::GROUP_ID,
+                labels.group.map(|group| group.to_string()),
+            ),
+            (
+                property::GROUP_SEQUENCE,
+                labels.closes_group.then(|| "-1".into()),
+            ),
         ] {
-            text.into_iter().for_each(|text| properties.put_text(name, &[&text]));
+            text.into_iter()
+                .for_each(|text| properties.put_text(name, &[&text]));
         }
         let header = Header {
             address: Some(Text::new(address, &mut b)),
@@ -271,30 +368,64 @@ impl Connection for Core {
             properties: properties.finish(),
             ..Header::default()
         };
-        let (channel, responds, correlation) =
-            (if message.tx.is_some() { TRANSACTED } else { PLAIN }, !shape.settled, 0);
+        let (channel, responds, correlation) = (
+            if message.tx.is_some() {
+                TRANSACTED
+            } else {
+                PLAIN
+            },
+            !shape.settled,
+            0,
+        );
         let last = if body.len() <= CHUNK_BYTES {
-            Packet::Send { message: Message { body, header }, responds, correlation }
+            Packet::Send {
+                message: Message { body, header },
+                responds,
+                correlation,
+            }
         } else {
             self.write(channel, &Packet::SendLarge { header }, None);
             for bytes in body.chunks(CHUNK_BYTES) {
                 self.write(
                     channel,
-                    &Packet::SendChunk { bytes, end: BodyEnd(None), responds: false, correlation },
+                    &Packet::SendChunk {
+                        bytes,
+                        end: BodyEnd(None),
+                        responds: false,
+                        correlation,
+                    },
                     None,
                 );
             }
-            Packet::SendChunk { bytes: &[], end: BodyEnd(Some(body.len() as i64)), responds, correlation }
+            Packet::SendChunk {
+                bytes: &[],
+                end: BodyEnd(Some(body.len() as i64)),
+                responds,
+                correlation,
+            }
         };
-        self.write(channel, &last, responds.then_some(Pending::Send { link, sequence: id.sequence }));
+        self.write(
+            channel,
+            &last,
+            responds.then_some(Pending::Send {
+                link,
+                sequence: id.sequence,
+            }),
+        );
         Ok(true)
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        assert!(!receiver.exclusive, "a Core consumer cannot ask to be exclusive");
+        assert!(
+            !receiver.exclusive,
+            "a Core consumer cannot ask to be exclusive"
+        );
         self.last_id += 1;
-        let ((address, routing), id, [a, b, c]) =
-            (routed(receiver.address), self.last_id, &mut <[Vec<u8>; 3]>::default());
+        let ((address, routing), id, [a, b, c]) = (
+            routed(receiver.address),
+            self.last_id,
+            &mut <[Vec<u8>; 3]>::default(),
+        );
         let channel = if receiver.transacted {
             TRANSACTED
         } else if receiver.presettled {
@@ -304,12 +435,24 @@ impl Connection for Core {
         };
         let (name, durable) = match (receiver.subscription, &self.client_id) {
             _ if routing == ANYCAST => (address.into(), true),
-            (Some(name), Some(client)) => ([client, name].map(|part| part.replace('.', r"\.")).join("."), true),
+            (Some(name), Some(client)) => (
+                [client, name]
+                    .map(|part| part.replace('.', r"\."))
+                    .join("."),
+                true,
+            ),
             _ => (format!("{}-{id}", self.name), false),
         };
-        let (name, filter) = (Text::new(&name, a), receiver.selector.map(|text| Text::new(text, b)));
-        let queue =
-            NewQueue { address: Text::new(address, c), name, filter: filter.filter(|_| routing == MULTICAST), durable };
+        let (name, filter) = (
+            Text::new(&name, a),
+            receiver.selector.map(|text| Text::new(text, b)),
+        );
+        let queue = NewQueue {
+            address: Text::new(address, c),
+            name,
+            filter: filter.filter(|_| routing == MULTICAST),
+            durable,
+        };
         let attributes = QueueAttributes::default();
         let create = Packet::CreateQueue {
             queue,
@@ -333,7 +476,10 @@ impl Connection for Core {
         self.write(
             channel,
             &Packet::CreateConsumer { consumer },
-            Some(Pending::Event(Event::Attached { link, temporary: None })),
+            Some(Pending::Event(Event::Attached {
+                link,
+                temporary: None,
+            })),
         );
         self.consumers.insert(
             id,
@@ -350,8 +496,15 @@ impl Connection for Core {
     }
 
     fn credit(&self, link: u64) -> Option<u32> {
-        let consumer = self.consumers.values().find(|it| it.link == link && it.channel != PRE_ACKNOWLEDGED)?;
-        Some(consumer.prefetch.saturating_sub(consumer.unacknowledged.len() as u32))
+        let consumer = self
+            .consumers
+            .values()
+            .find(|it| it.link == link && it.channel != PRE_ACKNOWLEDGED)?;
+        Some(
+            consumer
+                .prefetch
+                .saturating_sub(consumer.unacknowledged.len() as u32),
+        )
     }
 
     fn grant(&mut self, _link: u64, _credit: u32) -> Result<(), Lost> {
@@ -363,17 +516,30 @@ impl Connection for Core {
         Ok(())
     }
 
-    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
+    fn settle(
+        &mut self,
+        link: u64,
+        delivery: u32,
+        verdict: Verdict<'_>,
+        tx: Option<&[u8]>,
+    ) -> Result<(), Lost> {
         let (consumer, it) = self.consumer(link)?;
         assert!(
             verdict == Verdict::Accept && tx.is_some() == (it.channel == TRANSACTED),
             "Core has no {verdict:?} in {tx:?}"
         );
-        let id = it.unacknowledged.remove(&delivery).ok_or("the delivery is already settled")?;
+        let id = it
+            .unacknowledged
+            .remove(&delivery)
+            .ok_or("the delivery is already settled")?;
         let (channel, responds) = (it.channel, it.confirms && tx.is_none());
         self.write(
             channel,
-            &Packet::AcknowledgeOne { consumer, id, responds },
+            &Packet::AcknowledgeOne {
+                consumer,
+                id,
+                responds,
+            },
             responds.then_some(Pending::Ack { consumer, delivery }),
         );
         self.ask(consumer, 0);
@@ -397,20 +563,34 @@ impl Connection for Core {
             Request::Declare => {
                 self.last_id += 1;
                 let said = Said::Declared(format!("tx-{}", self.last_id).into());
-                self.write(TRANSACTED, &Packet::XaGetTimeout, Some(Pending::Event(Event::Answer { link, said })));
+                self.write(
+                    TRANSACTED,
+                    &Packet::XaGetTimeout,
+                    Some(Pending::Event(Event::Answer { link, said })),
+                );
             }
             Request::Discharge(discharge) if discharge.fail => {
                 self.write(TRANSACTED, &Packet::Stop, Some(Pending::Nothing));
                 self.write(
                     TRANSACTED,
-                    &Packet::Rollback { has_seen_next: false },
-                    Some(Pending::Event(Event::Answer { link, said: Said::Done })),
+                    &Packet::Rollback {
+                        has_seen_next: false,
+                    },
+                    Some(Pending::Event(Event::Answer {
+                        link,
+                        said: Said::Done,
+                    })),
                 );
             }
             Request::Discharge(_) => self.write(
                 TRANSACTED,
-                &Packet::Commit { correlation: Trailing(Some(0)) },
-                Some(Pending::Event(Event::Answer { link, said: Said::Done })),
+                &Packet::Commit {
+                    correlation: Trailing(Some(0)),
+                },
+                Some(Pending::Event(Event::Answer {
+                    link,
+                    said: Said::Done,
+                })),
             ),
             _ => unreachable!("this client has no {request:?}"),
         }
@@ -431,7 +611,13 @@ impl Connection for Core {
 
     fn flush(&mut self, now_ms: u64) -> Result<(), Lost> {
         if self.transport.tick(now_ms)? {
-            self.write(PING_CHANNEL, &Packet::Ping { ttl_ms: self.transport.idle_ms.cast_signed() }, None);
+            self.write(
+                PING_CHANNEL,
+                &Packet::Ping {
+                    ttl_ms: self.transport.idle_ms.cast_signed(),
+                },
+                None,
+            );
         }
         Ok(())
     }

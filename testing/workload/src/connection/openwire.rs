@@ -9,9 +9,10 @@ use consumer::{Audit, Consumer, Poison, throwable};
 use packhorse_client_core::transaction::Request;
 use packhorse_client_core::{Decision, Numbering, Verdict};
 use packhorse_openwire::{
-    self as wire, AckKind, Command, ConnectionId, ConnectionInfo, ConsumerInfo, Destination, DestinationKind, Frame,
-    LocalTransactionId, MapWriter, Message, MessageAck, MessageDispatch, MessageId, MessageKind, MessagePull, ObjectId,
-    Primitive, ProducerId, ProducerInfo, RemoveInfo, SessionId, SessionInfo, Throwable, TransactionId, TransactionInfo,
+    self as wire, AckKind, Command, ConnectionId, ConnectionInfo, ConsumerInfo, Destination,
+    DestinationKind, Frame, LocalTransactionId, MapWriter, Message, MessageAck, MessageDispatch,
+    MessageId, MessageKind, MessagePull, ObjectId, Primitive, ProducerId, ProducerInfo, RemoveInfo,
+    SessionId, SessionInfo, Throwable, TransactionId, TransactionInfo,
     TransactionOperation as Operation, WireFormatInfo, XaTransactionId, frame_length,
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -31,11 +32,25 @@ pub struct FailoverState {
 #[derive(Debug)]
 enum Pending {
     Login,
-    Open { link: u64 },
-    Send { link: u64, sequence: u64 },
-    Ack { link: u64, delivery: u32 },
-    CloseConsumer { link: u64 },
-    Transaction { link: u64, tx: Vec<u8>, operation: Operation },
+    Open {
+        link: u64,
+    },
+    Send {
+        link: u64,
+        sequence: u64,
+    },
+    Ack {
+        link: u64,
+        delivery: u32,
+    },
+    CloseConsumer {
+        link: u64,
+    },
+    Transaction {
+        link: u64,
+        tx: Vec<u8>,
+        operation: Operation,
+    },
     Close,
 }
 
@@ -53,11 +68,20 @@ struct Transaction {
 
 impl Transaction {
     fn id<'a>(&'a self, connection: &'a str) -> TransactionId<'a> {
-        let connection_id = ConnectionId { value: connection.into() };
-        let local = TransactionId::Local(LocalTransactionId { value: self.local_number, connection_id });
+        let connection_id = ConnectionId {
+            value: connection.into(),
+        };
+        let local = TransactionId::Local(LocalTransactionId {
+            value: self.local_number,
+            connection_id,
+        });
         self.branch.as_ref().map_or(local, |branch| {
             let (format_id, global_transaction_id, branch_qualifier) = branch.parts();
-            TransactionId::Xa(XaTransactionId { format_id, global_transaction_id, branch_qualifier })
+            TransactionId::Xa(XaTransactionId {
+                format_id,
+                global_transaction_id,
+                branch_qualifier,
+            })
         })
     }
 }
@@ -73,9 +97,14 @@ impl Commands {
     /// Asks for a response if there is something `pending`.
     fn send<'a>(&mut self, command: impl Into<Command<'a>>, pending: Option<Pending>) {
         self.last_id += 1;
-        let frame = Frame { command_id: self.last_id, response_required: pending.is_some(), command: command.into() };
+        let frame = Frame {
+            command_id: self.last_id,
+            response_required: pending.is_some(),
+            command: command.into(),
+        };
         frame.encode(&mut self.transport.output);
-        self.pending.extend(pending.map(|pending| (self.last_id, pending)));
+        self.pending
+            .extend(pending.map(|pending| (self.last_id, pending)));
     }
 }
 
@@ -98,24 +127,41 @@ pub struct OpenWire {
 
 fn destination(address: &str) -> Destination<'_> {
     match address.strip_prefix("topic://") {
-        Some(name) => Destination { kind: DestinationKind::Topic, name: name.into() },
-        None => Destination { kind: DestinationKind::Queue, name: address.into() },
+        Some(name) => Destination {
+            kind: DestinationKind::Topic,
+            name: name.into(),
+        },
+        None => Destination {
+            kind: DestinationKind::Queue,
+            name: address.into(),
+        },
     }
 }
 
 fn producer_id(connection: &str, value: u64) -> ProducerId<'_> {
-    ProducerId { connection_id: connection.into(), session_id: SESSION, value: value as i64 }
+    ProducerId {
+        connection_id: connection.into(),
+        session_id: SESSION,
+        value: value as i64,
+    }
 }
 
 /// The library applies no limit on arrival to a message with the property `redeliveryDelay`. The model ignores a delay
 /// of zero, which would hide a delivery count that restarts have raised.
 fn is_retried_by_broker(message: &Message<'_>) -> bool {
-    let delay = message.properties().ok().and_then(|properties| properties.get("redeliveryDelay")?.as_integer());
+    let delay = message
+        .properties()
+        .ok()
+        .and_then(|properties| properties.get("redeliveryDelay")?.as_integer());
     delay.is_some_and(|ms| ms > 0)
 }
 
 fn describe(exception: Throwable<'_>) -> String {
-    format!("{}: {}", exception.class, exception.message.unwrap_or_default())
+    format!(
+        "{}: {}",
+        exception.class,
+        exception.message.unwrap_or_default()
+    )
 }
 
 impl OpenWire {
@@ -127,12 +173,24 @@ impl OpenWire {
         idle_ms: u32,
         now_ms: u64,
     ) -> OpenWire {
-        let mut commands =
-            Commands { transport: Transport::new(idle_ms, now_ms), last_id: 0, pending: BTreeMap::new() };
+        let mut commands = Commands {
+            transport: Transport::new(idle_ms, now_ms),
+            last_id: 0,
+            pending: BTreeMap::new(),
+        };
         let max_inactivity_duration = idle_ms.into();
-        commands.send(WireFormatInfo { version: wire::VERSION, max_inactivity_duration, ..Default::default() }, None);
+        commands.send(
+            WireFormatInfo {
+                version: wire::VERSION,
+                max_inactivity_duration,
+                ..Default::default()
+            },
+            None,
+        );
         let login = ConnectionInfo {
-            connection_id: ConnectionId { value: id.as_str().into() },
+            connection_id: ConnectionId {
+                value: id.as_str().into(),
+            },
             client_id: client_id.map(Into::into),
             fault_tolerant: failover.is_some(),
             failover_reconnect: failover.as_ref().is_some_and(|state| state.has_connected),
@@ -161,20 +219,35 @@ impl OpenWire {
 
     fn on_frame(&mut self, frame: Frame<'_>) -> Result<(), String> {
         match frame.command {
-            Command::KeepAliveInfo if frame.response_required => self.commands.send(Command::KeepAliveInfo, None),
-            Command::Response(response) => self.on_response(response.correlation_id, Ok((0, Vec::new())))?,
-            Command::IntegerResponse(vote) => self.on_response(vote.correlation_id, Ok((vote.result, Vec::new())))?,
+            Command::KeepAliveInfo if frame.response_required => {
+                self.commands.send(Command::KeepAliveInfo, None)
+            }
+            Command::Response(response) => {
+                self.on_response(response.correlation_id, Ok((0, Vec::new())))?
+            }
+            Command::IntegerResponse(vote) => {
+                self.on_response(vote.correlation_id, Ok((vote.result, Vec::new())))?
+            }
             Command::DataArrayResponse(scan) => {
                 let read = |xid: XaTransactionId<'_>| {
-                    Branch::of(xid.format_id, xid.global_transaction_id, xid.branch_qualifier)
+                    Branch::of(
+                        xid.format_id,
+                        xid.global_transaction_id,
+                        xid.branch_qualifier,
+                    )
                 };
-                self.on_response(scan.correlation_id, Ok((0, scan.data.iter().map(read).collect())))?;
+                self.on_response(
+                    scan.correlation_id,
+                    Ok((0, scan.data.iter().map(read).collect())),
+                )?;
             }
             Command::ExceptionResponse(failure) => {
                 self.on_response(failure.correlation_id, Err(describe(failure.exception)))?
             }
             Command::MessageDispatch(dispatch) => self.on_dispatch(&dispatch),
-            Command::ConnectionError(error) => self.finish(Some(describe(error.exception.unwrap_or_default()))),
+            Command::ConnectionError(error) => {
+                self.finish(Some(describe(error.exception.unwrap_or_default())))
+            }
             Command::ConsumerControl(control) if control.close => {
                 self.finish(Some("the broker closed a consumer".into()))
             }
@@ -184,16 +257,40 @@ impl OpenWire {
         Ok(())
     }
 
-    fn on_response(&mut self, id: i32, result: Result<(i32, Vec<Branch>), String>) -> Result<(), String> {
-        let pending = self.commands.pending.remove(&id).ok_or_else(|| format!("command {id} awaits no response"))?;
+    fn on_response(
+        &mut self,
+        id: i32,
+        result: Result<(i32, Vec<Branch>), String>,
+    ) -> Result<(), String> {
+        let pending = self
+            .commands
+            .pending
+            .remove(&id)
+            .ok_or_else(|| format!("command {id} awaits no response"))?;
         let event = match (pending, result) {
-            (Pending::Transaction { link, tx, operation }, result) => {
+            (
+                Pending::Transaction {
+                    link,
+                    tx,
+                    operation,
+                },
+                result,
+            ) => {
                 self.on_transaction_result(link, &tx, operation, result);
                 return Ok(());
             }
             (Pending::Send { link, sequence }, result) => {
-                let decision = if result.is_ok() { Decision::Accepted } else { Decision::Rejected };
-                Event::Outcome { link, sequence, decision, reason: result.err().unwrap_or_default() }
+                let decision = if result.is_ok() {
+                    Decision::Accepted
+                } else {
+                    Decision::Rejected
+                };
+                Event::Outcome {
+                    link,
+                    sequence,
+                    decision,
+                    reason: result.err().unwrap_or_default(),
+                }
             }
             (_, Err(error)) => {
                 self.finish(Some(error));
@@ -201,12 +298,20 @@ impl OpenWire {
             }
             (Pending::Login, _) => {
                 self.is_open = true;
-                self.failover.iter_mut().for_each(|state| state.has_connected = true);
-                let session_id = SessionId { connection_id: self.id.as_str().into(), value: SESSION };
+                self.failover
+                    .iter_mut()
+                    .for_each(|state| state.has_connected = true);
+                let session_id = SessionId {
+                    connection_id: self.id.as_str().into(),
+                    value: SESSION,
+                };
                 self.commands.send(SessionInfo { session_id }, None);
                 Event::Opened { broker: None }
             }
-            (Pending::Open { link }, _) => Event::Attached { link, temporary: None },
+            (Pending::Open { link }, _) => Event::Attached {
+                link,
+                temporary: None,
+            },
             (Pending::Ack { link, delivery }, _) if self.consumers.contains_key(&link) => {
                 Event::Confirmed { link, delivery }
             }
@@ -223,11 +328,19 @@ impl OpenWire {
     }
 
     fn on_dispatch(&mut self, dispatch: &MessageDispatch<'_>) {
-        let addressed = self.consumers.iter_mut().find(|(_, consumer)| consumer.value == dispatch.consumer_id.value);
-        let Some((&link, consumer)) = addressed else { return };
+        let addressed = self
+            .consumers
+            .iter_mut()
+            .find(|(_, consumer)| consumer.value == dispatch.consumer_id.value);
+        let Some((&link, consumer)) = addressed else {
+            return;
+        };
         let pulls = consumer.prefetch == 0;
         if let Some(message) = &dispatch.message {
-            let (redeliveries, body) = (message.redelivery_counter as u32, message.content.unwrap_or_default());
+            let (redeliveries, body) = (
+                message.redelivery_counter as u32,
+                message.content.unwrap_or_default(),
+            );
             let delivery = consumer.receive(link, &message.message_id, redeliveries, body);
             let is_retry = redeliveries > 0 && is_retried_by_broker(message);
             match self.present(delivery, is_retry, Event::Delivered) {
@@ -240,15 +353,27 @@ impl OpenWire {
     }
 
     /// Gives a buffered delivery to the application, unless the library poisons it.
-    fn present(&mut self, delivery: Delivery, is_retry: bool, event: fn(Delivery) -> Event) -> Option<Poison> {
+    fn present(
+        &mut self,
+        delivery: Delivery,
+        is_retry: bool,
+        event: fn(Delivery) -> Event,
+    ) -> Option<Poison> {
         let (consumer, number) = (self.consumers.get_mut(&delivery.link)?, delivery.number);
         let poison = consumer.check(number, self.failover.as_ref().map(|state| &state.audit));
-        let Some(poison) = poison.filter(|poison| !is_retry || *poison != Poison::RedeliveryLimit) else {
+        let Some(poison) = poison.filter(|poison| !is_retry || *poison != Poison::RedeliveryLimit)
+        else {
             self.events.push_back(event(delivery));
             return None;
         };
         let ack = consumer.ack(&self.id, AckKind::Poison, number, number)?;
-        self.commands.send(MessageAck { poison_cause: Some(throwable(poison.cause())), ..ack }, None);
+        self.commands.send(
+            MessageAck {
+                poison_cause: Some(throwable(poison.cause())),
+                ..ack
+            },
+            None,
+        );
         consumer.remove(number, None);
         self.events.push_back(Event::Poisoned(delivery));
         Some(poison)
@@ -256,30 +381,74 @@ impl OpenWire {
 
     fn begin(&mut self, link: u64, branch: Option<Branch>) {
         self.last_number += 1;
-        let tx = branch.as_ref().map_or_else(|| self.last_number.to_string(), Branch::name).into_bytes();
-        let new = Transaction { branch, local_number: self.last_number, received: Vec::new(), acknowledged: 0 };
-        let id = self.transactions.entry(tx.clone()).or_insert(new).id(&self.id);
+        let tx = branch
+            .as_ref()
+            .map_or_else(|| self.last_number.to_string(), Branch::name)
+            .into_bytes();
+        let new = Transaction {
+            branch,
+            local_number: self.last_number,
+            received: Vec::new(),
+            acknowledged: 0,
+        };
+        let id = self
+            .transactions
+            .entry(tx.clone())
+            .or_insert(new)
+            .id(&self.id);
         // The library does not wait for a begin. The broker reports its failure at the end.
-        self.commands
-            .send(TransactionInfo { connection_id: None, transaction_id: Some(id), operation: Operation::Begin }, None);
-        self.events.push_back(Event::Answer { link, said: Said::Declared(tx) });
+        self.commands.send(
+            TransactionInfo {
+                connection_id: None,
+                transaction_id: Some(id),
+                operation: Operation::Begin,
+            },
+            None,
+        );
+        self.events.push_back(Event::Answer {
+            link,
+            said: Said::Declared(tx),
+        });
     }
 
     /// Sends the acks that the transaction has held back, and then the command that ends or decides it.
     fn conclude(&mut self, link: u64, tx: Vec<u8>, operation: Operation) -> Result<(), Lost> {
-        let transaction = self.transactions.get_mut(&tx).ok_or("the transaction has not begun")?;
+        let transaction = self
+            .transactions
+            .get_mut(&tx)
+            .ok_or("the transaction has not begun")?;
         let start = std::mem::replace(&mut transaction.acknowledged, transaction.received.len());
         transaction.received[start..].sort_unstable();
         let transaction_id = Some(transaction.id(&self.id));
         for run in transaction.received[start..].chunk_by(|a, b| (a.0, a.1, a.2 + 1) == *b) {
             let ((link, value, first), (.., last)) = (run[0], run[run.len() - 1]);
-            let consumer = self.consumers.get_mut(&link).filter(|consumer| consumer.value == value);
-            let ack = consumer.and_then(|consumer| consumer.ack(&self.id, AckKind::Standard, first, last));
-            self.commands
-                .send(MessageAck { transaction_id, ..ack.ok_or("a transaction has lost its consumer")? }, None);
+            let consumer = self
+                .consumers
+                .get_mut(&link)
+                .filter(|consumer| consumer.value == value);
+            let ack = consumer
+                .and_then(|consumer| consumer.ack(&self.id, AckKind::Standard, first, last));
+            self.commands.send(
+                MessageAck {
+                    transaction_id,
+                    ..ack.ok_or("a transaction has lost its consumer")?
+                },
+                None,
+            );
         }
-        let pending = Pending::Transaction { link, tx, operation };
-        self.commands.send(TransactionInfo { connection_id: None, transaction_id, operation }, Some(pending));
+        let pending = Pending::Transaction {
+            link,
+            tx,
+            operation,
+        };
+        self.commands.send(
+            TransactionInfo {
+                connection_id: None,
+                transaction_id,
+                operation,
+            },
+            Some(pending),
+        );
         Ok(())
     }
 
@@ -290,7 +459,10 @@ impl OpenWire {
         operation: Operation,
         result: Result<(i32, Vec<Branch>), String>,
     ) {
-        let is_local = self.transactions.get(tx).is_some_and(|transaction| transaction.branch.is_none());
+        let is_local = self
+            .transactions
+            .get(tx)
+            .is_some_and(|transaction| transaction.branch.is_none());
         let said = match result {
             Ok(_) if is_local => Said::Done,
             Ok((code, branches)) => Said::Code(code, branches, false),
@@ -299,29 +471,47 @@ impl OpenWire {
             }
             Err(error) if is_local => return self.finish(Some(error)),
             Err(error) => {
-                let code = error.rsplit_once("xaErrorCode:").and_then(|(_, code)| code.parse().ok());
+                let code = error
+                    .rsplit_once("xaErrorCode:")
+                    .and_then(|(_, code)| code.parse().ok());
                 Said::Code(code.unwrap_or(XAER_RMFAIL), Vec::new(), false)
             }
         };
         let committed = match (&said, operation) {
-            (Said::Done | Said::Code(0, ..), Operation::CommitOnePhase | Operation::CommitTwoPhase) => Some(true),
-            (Said::Done | Said::Code(0, ..), Operation::Rollback) | (Said::Refused(_), _) => Some(false),
+            (
+                Said::Done | Said::Code(0, ..),
+                Operation::CommitOnePhase | Operation::CommitTwoPhase,
+            ) => Some(true),
+            (Said::Done | Said::Code(0, ..), Operation::Rollback) | (Said::Refused(_), _) => {
+                Some(false)
+            }
             _ => None,
         };
         self.events.push_back(Event::Answer { link, said });
         if let Some(committed) = committed
             && let Some(transaction) = self.transactions.remove(tx)
         {
-            transaction.received.into_iter().for_each(|received| self.on_outcome(received, committed));
+            transaction
+                .received
+                .into_iter()
+                .for_each(|received| self.on_outcome(received, committed));
         }
     }
 
     fn on_outcome(&mut self, (link, value, number): (u64, i64, u32), committed: bool) {
-        let Some(consumer) = self.consumers.get_mut(&link).filter(|consumer| consumer.value == value) else { return };
+        let Some(consumer) = self
+            .consumers
+            .get_mut(&link)
+            .filter(|consumer| consumer.value == value)
+        else {
+            return;
+        };
         if committed {
             consumer.remove(number, self.failover.as_mut().map(|state| &mut state.audit));
         } else if let Some((delivery, is_reported)) = consumer.roll_back(number) {
-            if is_reported && let Some(ack) = consumer.ack(&self.id, AckKind::Redelivered, number, number) {
+            if is_reported
+                && let Some(ack) = consumer.ack(&self.id, AckKind::Redelivered, number, number)
+            {
                 self.commands.send(ack, None);
             }
             self.present(delivery, false, Event::Retained);
@@ -344,8 +534,11 @@ impl Connection for OpenWire {
             } else if fresh.is_empty() {
                 break;
             } else {
-                let (taken, rest) =
-                    fresh.split_at(fresh.len().min(length.unwrap_or(size_of::<i32>()) - self.input.len()));
+                let (taken, rest) = fresh.split_at(
+                    fresh
+                        .len()
+                        .min(length.unwrap_or(size_of::<i32>()) - self.input.len()),
+                );
                 self.input.extend_from_slice(taken);
                 *fresh = rest;
             }
@@ -359,8 +552,14 @@ impl Connection for OpenWire {
 
     fn open_sender(&mut self, link: u64, address: &str, _: Option<&Numbering>) -> Result<(), Lost> {
         let (producer_id, destination) = (producer_id(&self.id, link), Some(destination(address)));
-        self.commands
-            .send(ProducerInfo { producer_id, destination, ..Default::default() }, Some(Pending::Open { link }));
+        self.commands.send(
+            ProducerInfo {
+                producer_id,
+                destination,
+                ..Default::default()
+            },
+            Some(Pending::Open { link }),
+        );
         self.producers.insert(link, address.into());
         Ok(())
     }
@@ -370,7 +569,13 @@ impl Connection for OpenWire {
     }
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
-        let Outgoing { id, shape, labels, times, .. } = *message;
+        let Outgoing {
+            id,
+            shape,
+            labels,
+            times,
+            ..
+        } = *message;
         let mut properties = Vec::new();
         let mut map = MapWriter::new(&mut properties);
         // The broker recognizes what a `failover:` client resends by its message id.
@@ -383,8 +588,15 @@ impl Connection for OpenWire {
         let command = Message {
             kind: MessageKind::Bytes,
             producer_id: producer_id(&self.id, link),
-            destination: destination(self.producers.get(&link).ok_or_else(|| unknown_link(link))?),
-            transaction_id: message.tx.and_then(|tx| self.transactions.get(tx)).map(|tx| tx.id(&self.id)),
+            destination: destination(
+                self.producers
+                    .get(&link)
+                    .ok_or_else(|| unknown_link(link))?,
+            ),
+            transaction_id: message
+                .tx
+                .and_then(|tx| self.transactions.get(tx))
+                .map(|tx| tx.id(&self.id)),
             message_id: MessageId {
                 producer_id: producer_id(&self.id, id.producer.into()),
                 producer_sequence_id: id.sequence as i64,
@@ -400,7 +612,13 @@ impl Connection for OpenWire {
             marshalled_properties: Some(&properties),
             ..Message::default()
         };
-        self.commands.send(command, (!shape.settled).then_some(Pending::Send { link, sequence: id.sequence }));
+        self.commands.send(
+            command,
+            (!shape.settled).then_some(Pending::Send {
+                link,
+                sequence: id.sequence,
+            }),
+        );
         Ok(true)
     }
 
@@ -428,35 +646,70 @@ impl Connection for OpenWire {
     }
 
     fn grant(&mut self, link: u64, credit: u32) -> Result<(), Lost> {
-        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
+        let consumer = self
+            .consumers
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
         consumer.wants_message = consumer.prefetch == 0 && credit > 0;
         Ok(())
     }
 
     fn drain(&mut self, link: u64) -> Result<(), Lost> {
-        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
+        let consumer = self
+            .consumers
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
         if std::mem::take(&mut consumer.wants_message) {
-            let (consumer_id, destination) = (consumer.id(&self.id), Some(destination(&consumer.address)));
-            self.commands.send(MessagePull { consumer_id, destination, timeout: -1, ..MessagePull::default() }, None);
+            let (consumer_id, destination) =
+                (consumer.id(&self.id), Some(destination(&consumer.address)));
+            self.commands.send(
+                MessagePull {
+                    consumer_id,
+                    destination,
+                    timeout: -1,
+                    ..MessagePull::default()
+                },
+                None,
+            );
         } else {
             self.events.push_back(Event::Drained { link });
         }
         Ok(())
     }
 
-    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
-        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
+    fn settle(
+        &mut self,
+        link: u64,
+        delivery: u32,
+        verdict: Verdict<'_>,
+        tx: Option<&[u8]>,
+    ) -> Result<(), Lost> {
+        let consumer = self
+            .consumers
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
         let transaction = tx.and_then(|tx| self.transactions.get_mut(tx));
         let (kind, poison_cause) = match (verdict, &transaction) {
             (Verdict::Accept, Some(_)) => (AckKind::Delivered, None),
             (Verdict::Accept, None) if consumer.is_oldest(delivery) => (AckKind::Standard, None),
             (Verdict::Accept, None) => (AckKind::Individual, None),
-            (Verdict::Reject { description, .. }, None) => (AckKind::Poison, Some(throwable(description))),
+            (Verdict::Reject { description, .. }, None) => {
+                (AckKind::Poison, Some(throwable(description)))
+            }
             _ => unreachable!("OpenWire has no {verdict:?}"),
         };
-        let pending = (consumer.confirms && transaction.is_none()).then_some(Pending::Ack { link, delivery });
-        let ack = consumer.ack(&self.id, kind, delivery, delivery).ok_or("the delivery is already settled")?;
-        self.commands.send(MessageAck { poison_cause, ..ack }, pending);
+        let pending =
+            (consumer.confirms && transaction.is_none()).then_some(Pending::Ack { link, delivery });
+        let ack = consumer
+            .ack(&self.id, kind, delivery, delivery)
+            .ok_or("the delivery is already settled")?;
+        self.commands.send(
+            MessageAck {
+                poison_cause,
+                ..ack
+            },
+            pending,
+        );
         if let Some(transaction) = transaction {
             transaction.received.push((link, consumer.value, delivery));
         } else {
@@ -467,17 +720,32 @@ impl Connection for OpenWire {
     }
 
     fn close_receiver(&mut self, link: u64, last_seen: Option<u32>) -> Result<(), Lost> {
-        let consumer = self.consumers.remove(&link).ok_or_else(|| unknown_link(link))?;
+        let consumer = self
+            .consumers
+            .remove(&link)
+            .ok_or_else(|| unknown_link(link))?;
         let info = RemoveInfo {
             object_id: ObjectId::Consumer(consumer.id(&self.id)),
-            last_delivered_sequence_id: last_seen.and_then(|number| consumer.broker_sequence(number)).unwrap_or(-1),
+            last_delivered_sequence_id: last_seen
+                .and_then(|number| consumer.broker_sequence(number))
+                .unwrap_or(-1),
         };
         // A late response to an ack could be taken for one of the next consumer on this link.
-        let is_own_ack = |pending: &Pending| matches!(pending, Pending::Ack { link: own, .. } if *own == link);
-        for pending in self.commands.pending.values_mut().filter(|pending| is_own_ack(pending)) {
-            *pending = Pending::Ack { link: u64::MAX, delivery: 0 };
+        let is_own_ack =
+            |pending: &Pending| matches!(pending, Pending::Ack { link: own, .. } if *own == link);
+        for pending in self
+            .commands
+            .pending
+            .values_mut()
+            .filter(|pending| is_own_ack(pending))
+        {
+            *pending = Pending::Ack {
+                link: u64::MAX,
+                delivery: 0,
+            };
         }
-        self.commands.send(info, Some(Pending::CloseConsumer { link }));
+        self.commands
+            .send(info, Some(Pending::CloseConsumer { link }));
         Ok(())
     }
 
@@ -485,32 +753,72 @@ impl Connection for OpenWire {
         let (branch, operation) = match request {
             Request::Declare => (None, Operation::Begin),
             Request::Discharge(discharge) => {
-                let operation = if discharge.fail { Operation::Rollback } else { Operation::CommitOnePhase };
+                let operation = if discharge.fail {
+                    Operation::Rollback
+                } else {
+                    Operation::CommitOnePhase
+                };
                 return self.conclude(link, discharge.txn_id.to_vec(), operation);
             }
             Request::Recover(_) => {
                 let (operation, tx) = (Operation::Recover, Vec::new());
-                let info = TransactionInfo { operation, ..TransactionInfo::default() };
-                self.commands.send(info, Some(Pending::Transaction { link, tx, operation }));
+                let info = TransactionInfo {
+                    operation,
+                    ..TransactionInfo::default()
+                };
+                self.commands.send(
+                    info,
+                    Some(Pending::Transaction {
+                        link,
+                        tx,
+                        operation,
+                    }),
+                );
                 return Ok(());
             }
-            Request::Start(xa) => (Some((xa.format_id, xa.global_id, xa.branch_qualifier)), Operation::Begin),
-            Request::End(xa) => (Some((xa.format_id, xa.global_id, xa.branch_qualifier)), Operation::End),
-            Request::Prepare(xa) => (Some((xa.format_id, xa.global_id, xa.branch_qualifier)), Operation::Prepare),
+            Request::Start(xa) => (
+                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                Operation::Begin,
+            ),
+            Request::End(xa) => (
+                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                Operation::End,
+            ),
+            Request::Prepare(xa) => (
+                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                Operation::Prepare,
+            ),
             Request::Commit(xa) => {
-                let operation = if xa.one_phase { Operation::CommitOnePhase } else { Operation::CommitTwoPhase };
-                (Some((xa.format_id, xa.global_id, xa.branch_qualifier)), operation)
+                let operation = if xa.one_phase {
+                    Operation::CommitOnePhase
+                } else {
+                    Operation::CommitTwoPhase
+                };
+                (
+                    Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                    operation,
+                )
             }
-            Request::Rollback(xa) => (Some((xa.format_id, xa.global_id, xa.branch_qualifier)), Operation::Rollback),
-            Request::Forget(xa) => (Some((xa.format_id, xa.global_id, xa.branch_qualifier)), Operation::Forget),
+            Request::Rollback(xa) => (
+                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                Operation::Rollback,
+            ),
+            Request::Forget(xa) => (
+                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                Operation::Forget,
+            ),
             _ => unreachable!("OpenWire has no {request:?}"),
         };
         match branch.map(|(format, global, qualifier)| Branch::of(format, global, qualifier)) {
             Some(branch) if operation != Operation::Begin => {
                 // The branch may be one of an earlier connection.
                 let tx = branch.name().into_bytes();
-                let recovered =
-                    Transaction { branch: Some(branch), local_number: 0, received: Vec::new(), acknowledged: 0 };
+                let recovered = Transaction {
+                    branch: Some(branch),
+                    local_number: 0,
+                    received: Vec::new(),
+                    acknowledged: 0,
+                };
                 self.transactions.entry(tx.clone()).or_insert(recovered);
                 self.conclude(link, tx, operation)
             }
@@ -523,8 +831,16 @@ impl Connection for OpenWire {
 
     fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {
         self.consumers.clear();
-        let object_id = ObjectId::Connection(ConnectionId { value: self.id.as_str().into() });
-        self.commands.send(RemoveInfo { object_id, last_delivered_sequence_id: -1 }, Some(Pending::Close));
+        let object_id = ObjectId::Connection(ConnectionId {
+            value: self.id.as_str().into(),
+        });
+        self.commands.send(
+            RemoveInfo {
+                object_id,
+                last_delivered_sequence_id: -1,
+            },
+            Some(Pending::Close),
+        );
         Ok(())
     }
 

@@ -5,18 +5,38 @@ use crate::client::{Lost, Said};
 use crate::message::{DUPLICATE_ID, Outgoing};
 use packhorse_client_core::transaction::Request;
 use packhorse_client_core::{Decision, Numbering, Verdict};
-use packhorse_stomp::{Command, Decoder, Event as Decoded, Frame, FrameWriter, HEART_BEAT, Version};
+use packhorse_stomp::{
+    Command, Decoder, Event as Decoded, Frame, FrameWriter, HEART_BEAT, Version,
+};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A frame that waits for its receipt.
 #[derive(Debug)]
 enum Pending {
-    Send { link: u64, sequence: u64 },
-    Subscribe { link: u64 },
-    Ack { link: u64, subscription: u64, delivery: u32 },
-    Unsubscribe { link: u64 },
-    Begin { link: u64, tx: String },
-    End { link: u64, tx: String, commits: bool },
+    Send {
+        link: u64,
+        sequence: u64,
+    },
+    Subscribe {
+        link: u64,
+    },
+    Ack {
+        link: u64,
+        subscription: u64,
+        delivery: u32,
+    },
+    Unsubscribe {
+        link: u64,
+    },
+    Begin {
+        link: u64,
+        tx: String,
+    },
+    End {
+        link: u64,
+        tx: String,
+        commits: bool,
+    },
     Disconnect,
 }
 
@@ -51,13 +71,17 @@ pub struct Stomp {
 }
 
 fn destination(address: &str) -> String {
-    address.strip_prefix("topic://").map_or_else(|| format!("/queue/{address}"), |name| format!("/topic/{name}"))
+    address.strip_prefix("topic://").map_or_else(
+        || format!("/queue/{address}"),
+        |name| format!("/topic/{name}"),
+    )
 }
 
 impl Stomp {
     /// Starts the login.
     pub fn new(client_id: Option<&str>, idle_ms: u32, now_ms: u64) -> Stomp {
-        let (frame, body, events, receipts, senders, subscriptions, transactions) = Default::default();
+        let (frame, body, events, receipts, senders, subscriptions, transactions) =
+            Default::default();
         let (transport, mut decoder) = (Transport::new(idle_ms, now_ms), Decoder::default());
         (decoder.version, decoder.limits.body_bytes) = (Version::V1_2, u64::MAX);
         let mut stomp = Stomp {
@@ -107,19 +131,28 @@ impl Stomp {
     }
 
     fn on_frame(&mut self) -> Result<(), String> {
-        let pending = self.number("receipt-id").and_then(|id| self.receipts.remove(&id));
+        let pending = self
+            .number("receipt-id")
+            .and_then(|id| self.receipts.remove(&id));
         match self.frame.command() {
             Command::Connected => {
                 self.is_open = true;
                 self.events.push_back(Event::Opened { broker: None });
             }
             Command::Message => self.on_message(),
-            Command::Receipt => self.on_receipt(pending.ok_or_else(|| format!("nothing awaits {:?}", self.frame))?),
+            Command::Receipt => {
+                self.on_receipt(pending.ok_or_else(|| format!("nothing awaits {:?}", self.frame))?)
+            }
             Command::Error => {
                 let reason = self.frame.get("message").unwrap_or_default().to_owned();
                 if let Some(Pending::Send { link, sequence }) = pending {
                     let (decision, reason) = (Decision::Rejected, reason.clone());
-                    self.events.push_back(Event::Outcome { link, sequence, decision, reason });
+                    self.events.push_back(Event::Outcome {
+                        link,
+                        sequence,
+                        decision,
+                        reason,
+                    });
                 }
                 self.finish(Some(reason));
             }
@@ -130,42 +163,81 @@ impl Stomp {
     }
 
     fn on_message(&mut self) {
-        let (id, count) = (self.number("subscription"), self.number("JMSXDeliveryCount").map_or(0, |count| count - 1));
-        let addressed = self.subscriptions.iter_mut().find(|(_, subscription)| Some(subscription.id) == id);
-        let Some((&link, subscription)) = addressed.filter(|_| self.frame.get("browser") != Some("end")) else {
+        let (id, count) = (
+            self.number("subscription"),
+            self.number("JMSXDeliveryCount")
+                .map_or(0, |count| count - 1),
+        );
+        let addressed = self
+            .subscriptions
+            .iter_mut()
+            .find(|(_, subscription)| Some(subscription.id) == id);
+        let Some((&link, subscription)) =
+            addressed.filter(|_| self.frame.get("browser") != Some("end"))
+        else {
             return;
         };
         subscription.last_number += 1;
-        let mut delivery = Delivery::with_body(link, subscription.last_number, count as u32, &self.body);
+        let mut delivery =
+            Delivery::with_body(link, subscription.last_number, count as u32, &self.body);
         delivery.settled = subscription.presettled;
         if let Some(ack) = self.frame.get("ack").filter(|_| !delivery.settled) {
-            subscription.unacknowledged.insert(delivery.number, (ack.into(), delivery.clone()));
+            subscription
+                .unacknowledged
+                .insert(delivery.number, (ack.into(), delivery.clone()));
         }
         self.events.push_back(Event::Delivered(delivery));
     }
 
     fn subscription(&mut self, link: u64, id: u64) -> Option<&mut Subscription> {
-        self.subscriptions.get_mut(&link).filter(|subscription| subscription.id == id)
+        self.subscriptions
+            .get_mut(&link)
+            .filter(|subscription| subscription.id == id)
     }
 
     fn on_receipt(&mut self, pending: Pending) {
         let event = match pending {
-            Pending::Send { link, sequence } => {
-                Event::Outcome { link, sequence, decision: Decision::Accepted, reason: String::new() }
-            }
-            Pending::Subscribe { link } => Event::Attached { link, temporary: None },
-            Pending::Ack { link, subscription, delivery } => match self.subscription(link, subscription) {
+            Pending::Send { link, sequence } => Event::Outcome {
+                link,
+                sequence,
+                decision: Decision::Accepted,
+                reason: String::new(),
+            },
+            Pending::Subscribe { link } => Event::Attached {
+                link,
+                temporary: None,
+            },
+            Pending::Ack {
+                link,
+                subscription,
+                delivery,
+            } => match self.subscription(link, subscription) {
                 Some(_) => Event::Confirmed { link, delivery },
                 None => return,
             },
             Pending::Unsubscribe { link } => Event::LinkEnded { link, error: None },
-            Pending::Begin { link, tx } => Event::Answer { link, said: Said::Declared(tx.into_bytes()) },
+            Pending::Begin { link, tx } => Event::Answer {
+                link,
+                said: Said::Declared(tx.into_bytes()),
+            },
             Pending::End { link, tx, commits } => {
-                self.events.push_back(Event::Answer { link, said: Said::Done });
+                self.events.push_back(Event::Answer {
+                    link,
+                    said: Said::Done,
+                });
                 // After an abort the messages are unacknowledged again, and the broker does not resend them.
-                for (id, ack, delivery) in self.transactions.remove(&tx).filter(|_| !commits).unwrap_or_default() {
-                    let Some(subscription) = self.subscription(delivery.link, id) else { continue };
-                    subscription.unacknowledged.insert(delivery.number, (ack, delivery.clone()));
+                for (id, ack, delivery) in self
+                    .transactions
+                    .remove(&tx)
+                    .filter(|_| !commits)
+                    .unwrap_or_default()
+                {
+                    let Some(subscription) = self.subscription(delivery.link, id) else {
+                        continue;
+                    };
+                    subscription
+                        .unacknowledged
+                        .insert(delivery.number, (ack, delivery.clone()));
                     self.events.push_back(Event::Retained(delivery));
                 }
                 return;
@@ -182,7 +254,11 @@ impl Connection for Stomp {
             self.transport.received_ms = now_ms;
         }
         while self.events.is_empty() && !self.transport.is_finished {
-            match self.decoder.next(input, &mut self.frame).map_err(|error| error.to_string())? {
+            match self
+                .decoder
+                .next(input, &mut self.frame)
+                .map_err(|error| error.to_string())?
+            {
                 None => break,
                 Some(Decoded::Head) => {}
                 Some(Decoded::Body(part)) => self.body.extend_from_slice(part),
@@ -206,34 +282,74 @@ impl Connection for Stomp {
     }
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
-        let Outgoing { id, shape, labels, times, .. } = *message;
-        let destination = self.senders.get(&link).ok_or_else(|| unknown_link(link))?.clone();
-        self.write(Command::Send, (!shape.settled).then_some(Pending::Send { link, sequence: id.sequence }))
-            .header("destination", destination)
-            .header("content-length", message.body.len())
-            .header("persistent", shape.persistent)
-            .header("priority", shape.priority)
-            .header("timestamp", 0)
-            .optional("transaction", message.tx.map(String::from_utf8_lossy))
-            .optional("expires", message.expires_wall_ms)
-            .optional(SCHEDULED_DELAY, (times.delay_ms > 0).then_some(times.delay_ms))
-            .optional(DUPLICATE_ID, message.has_duplicate_id.then_some(id))
-            .optional("type", labels.color)
-            .optional("JMSXGroupID", labels.group)
-            .optional("JMSXGroupSeq", labels.closes_group.then_some(-1))
-            .finish(message.body);
+        let Outgoing {
+            id,
+            shape,
+            labels,
+            times,
+            ..
+        } = *message;
+        let destination = self
+            .senders
+            .get(&link)
+            .ok_or_else(|| unknown_link(link))?
+            .clone();
+        self.write(
+            Command::Send,
+            (!shape.settled).then_some(Pending::Send {
+                link,
+                sequence: id.sequence,
+            }),
+        )
+        .header("destination", destination)
+        .header("content-length", message.body.len())
+        .header("persistent", shape.persistent)
+        .header("priority", shape.priority)
+        .header("timestamp", 0)
+        .optional("transaction", message.tx.map(String::from_utf8_lossy))
+        .optional("expires", message.expires_wall_ms)
+        .optional(
+            SCHEDULED_DELAY,
+            (times.delay_ms > 0).then_some(times.delay_ms),
+        )
+        .optional(DUPLICATE_ID, message.has_duplicate_id.then_some(id))
+        .optional("type", labels.color)
+        .optional("JMSXGroupID", labels.group)
+        .optional("JMSXGroupSeq", labels.closes_group.then_some(-1))
+        .finish(message.body);
         Ok(true)
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        let (id, Receiver { credit: prefetch, presettled, confirms, .. }) = (self.next_id(), *receiver);
-        let subscription =
-            Subscription { id, prefetch, presettled, confirms, last_number: 0, unacknowledged: BTreeMap::new() };
+        let (
+            id,
+            Receiver {
+                credit: prefetch,
+                presettled,
+                confirms,
+                ..
+            },
+        ) = (self.next_id(), *receiver);
+        let subscription = Subscription {
+            id,
+            prefetch,
+            presettled,
+            confirms,
+            last_number: 0,
+            unacknowledged: BTreeMap::new(),
+        };
         self.subscriptions.insert(link, subscription);
         self.write(Command::Subscribe, Some(Pending::Subscribe { link }))
             .header("id", id)
             .header("destination", destination(receiver.address))
-            .header("ack", if presettled { "auto" } else { "client-individual" })
+            .header(
+                "ack",
+                if presettled {
+                    "auto"
+                } else {
+                    "client-individual"
+                },
+            )
             .header("activemq.prefetchSize", prefetch)
             .header("activemq.priority", receiver.priority)
             .header("activemq.exclusive", receiver.exclusive)
@@ -245,8 +361,15 @@ impl Connection for Stomp {
     }
 
     fn credit(&self, link: u64) -> Option<u32> {
-        let subscription = self.subscriptions.get(&link).filter(|subscription| !subscription.presettled)?;
-        Some(subscription.prefetch.saturating_sub(subscription.unacknowledged.len() as u32))
+        let subscription = self
+            .subscriptions
+            .get(&link)
+            .filter(|subscription| !subscription.presettled)?;
+        Some(
+            subscription
+                .prefetch
+                .saturating_sub(subscription.unacknowledged.len() as u32),
+        )
     }
 
     fn grant(&mut self, _link: u64, _credit: u32) -> Result<(), Lost> {
@@ -258,23 +381,53 @@ impl Connection for Stomp {
         Ok(())
     }
 
-    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
-        let subscription = self.subscriptions.get_mut(&link).ok_or_else(|| unknown_link(link))?;
-        let (ack, copy) = subscription.unacknowledged.remove(&delivery).ok_or("the delivery is already settled")?;
+    fn settle(
+        &mut self,
+        link: u64,
+        delivery: u32,
+        verdict: Verdict<'_>,
+        tx: Option<&[u8]>,
+    ) -> Result<(), Lost> {
+        let subscription = self
+            .subscriptions
+            .get_mut(&link)
+            .ok_or_else(|| unknown_link(link))?;
+        let (ack, copy) = subscription
+            .unacknowledged
+            .remove(&delivery)
+            .ok_or("the delivery is already settled")?;
         let (id, tx) = (subscription.id, tx.map(String::from_utf8_lossy));
-        let pending =
-            (subscription.confirms && tx.is_none()).then_some(Pending::Ack { link, subscription: id, delivery });
-        let command = if verdict == Verdict::Accept { Command::Ack } else { Command::Nack };
-        self.write(command, pending).header("id", &ack).optional("transaction", tx.as_ref()).finish(&[]);
+        let pending = (subscription.confirms && tx.is_none()).then_some(Pending::Ack {
+            link,
+            subscription: id,
+            delivery,
+        });
+        let command = if verdict == Verdict::Accept {
+            Command::Ack
+        } else {
+            Command::Nack
+        };
+        self.write(command, pending)
+            .header("id", &ack)
+            .optional("transaction", tx.as_ref())
+            .finish(&[]);
         if let Some(tx) = tx {
-            self.transactions.entry(tx.into_owned()).or_default().push((id, ack, copy));
+            self.transactions
+                .entry(tx.into_owned())
+                .or_default()
+                .push((id, ack, copy));
         }
         Ok(())
     }
 
     fn close_receiver(&mut self, link: u64, _last_seen: Option<u32>) -> Result<(), Lost> {
-        let subscription = self.subscriptions.remove(&link).ok_or_else(|| unknown_link(link))?;
-        self.write(Command::Unsubscribe, Some(Pending::Unsubscribe { link })).header("id", subscription.id).finish(&[]);
+        let subscription = self
+            .subscriptions
+            .remove(&link)
+            .ok_or_else(|| unknown_link(link))?;
+        self.write(Command::Unsubscribe, Some(Pending::Unsubscribe { link }))
+            .header("id", subscription.id)
+            .finish(&[]);
         Ok(())
     }
 
@@ -285,18 +438,32 @@ impl Connection for Stomp {
                 (Command::Begin, tx.clone(), Pending::Begin { link, tx })
             }
             Request::Discharge(discharge) => {
-                let (tx, commits) = (String::from_utf8_lossy(discharge.txn_id).into_owned(), !discharge.fail);
-                (if commits { Command::Commit } else { Command::Abort }, tx.clone(), Pending::End { link, tx, commits })
+                let (tx, commits) = (
+                    String::from_utf8_lossy(discharge.txn_id).into_owned(),
+                    !discharge.fail,
+                );
+                (
+                    if commits {
+                        Command::Commit
+                    } else {
+                        Command::Abort
+                    },
+                    tx.clone(),
+                    Pending::End { link, tx, commits },
+                )
             }
             _ => unreachable!("STOMP has no {request:?}"),
         };
-        self.write(command, Some(pending)).header("transaction", tx).finish(&[]);
+        self.write(command, Some(pending))
+            .header("transaction", tx)
+            .finish(&[]);
         Ok(())
     }
 
     fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {
         self.subscriptions.clear();
-        self.write(Command::Disconnect, Some(Pending::Disconnect)).finish(&[]);
+        self.write(Command::Disconnect, Some(Pending::Disconnect))
+            .finish(&[]);
         Ok(())
     }
 

@@ -23,15 +23,20 @@ const COMMITS: usize = 100;
 
 /// Writes the branches whose prepare was answered, one a line.
 pub(super) fn write_log(bench: &Bench, prepared: &[Xid]) -> Result<(), End> {
-    let Some(path) = &bench.log else { return Ok(()) };
+    let Some(path) = &bench.log else {
+        return Ok(());
+    };
     let text: String = prepared.iter().map(|xid| xid.to_string() + "\n").collect();
-    std::fs::write(path, text).map_err(|e| End::Refused(format!("cannot write {}: {e}", path.display())))
+    std::fs::write(path, text)
+        .map_err(|e| End::Refused(format!("cannot write {}: {e}", path.display())))
 }
 
 fn read_log(path: &Path) -> Result<BTreeSet<Xid>, End> {
     let wrong = |why: &dyn std::fmt::Display| End::Refused(format!("{}: {why}", path.display()));
     let text = crate::input::read_text(path, crate::input::Limit::BRANCH_LOG)?;
-    text.lines().map(|line| Xid::parse(line).map_err(|e| wrong(&e))).collect()
+    text.lines()
+        .map(|line| Xid::parse(line).map_err(|e| wrong(&e)))
+        .collect()
 }
 
 /// Asks for all branches that are in doubt and compares them with the log; then commits them and counts what is in the queues.
@@ -41,8 +46,14 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     let mut asker = Asker::open(bench)?;
     let answered = asker.recover()?;
     let complete_ns = clock::now_ns();
-    let missing = expected.iter().filter(|xid| !answered.contains(xid)).count();
-    let unexpected = answered.iter().filter(|xid| !expected.contains(xid)).count();
+    let missing = expected
+        .iter()
+        .filter(|xid| !answered.contains(xid))
+        .count();
+    let unexpected = answered
+        .iter()
+        .filter(|xid| !expected.contains(xid))
+        .count();
     let ordered = answered.windows(2).all(|pair| pair[0] < pair[1]);
     asker.commit(&answered)?;
     asker.wire.close(&mut asker.buffer)?;
@@ -50,11 +61,13 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     let mut ring = Ring::new(bench.queue.len(), bench.ring.unwrap_or(0));
     count(&plan, &mut vec![0; READ_BYTES], &mut ring)?;
     if missing > 0 || unexpected > 0 || !ordered {
-        let what =
-            format_args!("recover: {missing} branches are missing, {unexpected} are unexpected, in order: {ordered}");
+        let what = format_args!(
+            "recover: {missing} branches are missing, {unexpected} are unexpected, in order: {ordered}"
+        );
         ring.findings.record(what);
     }
-    let violations = ring.findings.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
+    let violations =
+        ring.findings.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
     let recovery = Recovery {
         expected: expected.len(),
         answered: answered.len(),
@@ -65,7 +78,11 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
         milliseconds: (complete_ns - begun_ns) as f64 / 1e6,
         findings: ring.findings,
     };
-    Ok(Report { recover: Some(recovery), violations, ..Report::default() })
+    Ok(Report {
+        recover: Some(recovery),
+        violations,
+        ..Report::default()
+    })
 }
 
 /// A transaction manager after a crash.
@@ -78,22 +95,39 @@ struct Asker {
 impl Asker {
     fn open(bench: &Bench) -> Result<Asker, End> {
         let (mut wire, session) = Wire::open(&bench.amqp, "bench-recover")?;
-        let options = ControllerOptions { name: "bench-recover", xa: true, token: 0 };
+        let options = ControllerOptions {
+            name: "bench-recover",
+            xa: true,
+            token: 0,
+        };
         let controller = wire.client.controller(session, &options)?;
         wire.set_patience(PATIENCE)?;
-        let mut asker = Asker { wire, controller, buffer: vec![0; READ_BYTES] };
+        let mut asker = Asker {
+            wire,
+            controller,
+            buffer: vec![0; READ_BYTES],
+        };
         while !asker.wire.client.sendable(controller) {
             asker.turn(|_, _| Ok(()))?;
         }
         Ok(asker)
     }
 
-    fn turn(&mut self, mut on: impl FnMut(&mut Client, Event<'_>) -> Result<(), End>) -> Result<(), End> {
+    fn turn(
+        &mut self,
+        mut on: impl FnMut(&mut Client, Event<'_>) -> Result<(), End>,
+    ) -> Result<(), End> {
         self.wire.write()?;
-        if self.wire.read(&mut self.buffer, true, |client, event, _| on(client, event))? {
+        if self
+            .wire
+            .read(&mut self.buffer, true, |client, event, _| on(client, event))?
+        {
             return Ok(());
         }
-        Err(End::Refused(format!("no response from the coordinator for {} s", PATIENCE.as_secs())))
+        Err(End::Refused(format!(
+            "no response from the coordinator for {} s",
+            PATIENCE.as_secs()
+        )))
     }
 
     /// All branches in doubt, page by page.
@@ -110,11 +144,18 @@ impl Asker {
             let mut more = None;
             while more.is_none() {
                 self.turn(|_, event| {
-                    let Event::Outcomes { state } = event else { return Ok(()) };
-                    let Response::Result(result) = response(state.as_ref()) else {
-                        return Err(End::Refused(format!("unexpected response to recover: {state:?}")));
+                    let Event::Outcomes { state } = event else {
+                        return Ok(());
                     };
-                    for x in result.xids(&Limits::default()).map_err(|e| End::Refused(e.to_string()))? {
+                    let Response::Result(result) = response(state.as_ref()) else {
+                        return Err(End::Refused(format!(
+                            "unexpected response to recover: {state:?}"
+                        )));
+                    };
+                    for x in result
+                        .xids(&Limits::default())
+                        .map_err(|e| End::Refused(e.to_string()))?
+                    {
                         let xid = Xid::new(x.format_id, x.global_id, x.branch_qualifier);
                         all.push(xid.map_err(|e| End::Refused(e.to_string()))?);
                     }
@@ -132,21 +173,42 @@ impl Asker {
     fn commit(&mut self, xids: &[Xid]) -> Result<(), End> {
         let (mut asked, mut done) = (0, 0);
         while done < xids.len() {
-            while asked < xids.len() && asked - done < COMMITS && self.wire.client.sendable(self.controller) {
+            while asked < xids.len()
+                && asked - done < COMMITS
+                && self.wire.client.sendable(self.controller)
+            {
                 let xid = &xids[asked];
-                let (format_id, global_id, branch_qualifier) = (xid.format_id(), xid.global(), xid.qualifier());
-                let commit = XaCommit { format_id, global_id, branch_qualifier, one_phase: false };
+                let (format_id, global_id, branch_qualifier) =
+                    (xid.format_id(), xid.global(), xid.qualifier());
+                let commit = XaCommit {
+                    format_id,
+                    global_id,
+                    branch_qualifier,
+                    one_phase: false,
+                };
                 let request = Request::Commit(commit);
-                self.wire.client.request(self.controller, asked as u64, &request)?;
+                self.wire
+                    .client
+                    .request(self.controller, asked as u64, &request)?;
                 asked += 1;
             }
             self.turn(|client, event| {
-                let Event::Outcomes { state } = event else { return Ok(()) };
+                let Event::Outcomes { state } = event else {
+                    return Ok(());
+                };
                 match response(state.as_ref()) {
                     Response::Result(result) if result.code == 0 => {}
-                    other => return Err(End::Refused(format!("unexpected response to commit: {other:?}"))),
+                    other => {
+                        return Err(End::Refused(format!(
+                            "unexpected response to commit: {other:?}"
+                        )));
+                    }
                 }
-                done += client.outcomes().iter().filter(|outcome| !outcome.repeated).count();
+                done += client
+                    .outcomes()
+                    .iter()
+                    .filter(|outcome| !outcome.repeated)
+                    .count();
                 Ok(())
             })?;
         }

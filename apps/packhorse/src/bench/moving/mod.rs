@@ -18,7 +18,8 @@ use super::report::{Figures, Mover, Report, ScenarioSettings};
 use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{
-    Client, ControllerOptions, Event, LinkId, ReceiverOptions, SenderOptions, SenderSettleMode, SessionId, Verdict,
+    Client, ControllerOptions, Event, LinkId, ReceiverOptions, SenderOptions, SenderSettleMode,
+    SessionId, Verdict,
 };
 use packhorse_history::body::Checked;
 use ring::Ring;
@@ -60,12 +61,22 @@ impl Movers {
             let mut workers = Vec::new();
             for number in (connection..bench.workers).step_by(bench.connections as usize) {
                 let session = session.take().map_or_else(|| wire.client.begin(0), Ok)?;
-                let links = attach(&mut wire.client, session, &plan, number, workers.len() as u64)?;
+                let links = attach(
+                    &mut wire.client,
+                    session,
+                    &plan,
+                    number,
+                    workers.len() as u64,
+                )?;
                 workers.push(Worker::new(&plan, number, links)?);
             }
             places.push(Place { wire, workers });
         }
-        let mut movers = Movers { places, buffer: vec![0; READ_BYTES], run };
+        let mut movers = Movers {
+            places,
+            buffer: vec![0; READ_BYTES],
+            run,
+        };
         movers.fill(&plan)?;
         Ok(movers)
     }
@@ -77,7 +88,10 @@ impl Movers {
             let mut filled = true;
             for place in &mut self.places {
                 for worker in &mut place.workers {
-                    let ready = worker.links.controller.is_none_or(|link| place.wire.client.sendable(link));
+                    let ready = worker
+                        .links
+                        .controller
+                        .is_none_or(|link| place.wire.client.sendable(link));
                     filled &= worker.fill(&mut place.wire.client, plan)? && ready;
                 }
             }
@@ -87,7 +101,8 @@ impl Movers {
             self.turn(plan, &mut moved)?;
             if clock::now_ns() - begun > PATIENCE_NS {
                 return Err(End::Refused(
-                    "cannot fill the queues: the broker granted no credit or sent no confirms".into(),
+                    "cannot fill the queues: the broker granted no credit or sent no confirms"
+                        .into(),
                 ));
             }
         }
@@ -121,7 +136,10 @@ impl Movers {
                 shared.confirmed.store(moved.messages, Ordering::Relaxed);
             }
             if now.saturating_sub(last.1.max(span.start_ns)) > PATIENCE_NS {
-                return Err(End::Refused(format!("no message was moved for {} s", PATIENCE_NS / 1_000_000_000)));
+                return Err(End::Refused(format!(
+                    "no message was moved for {} s",
+                    PATIENCE_NS / 1_000_000_000
+                )));
             }
             if now - ticked > MAX_SLEEP_NS {
                 ticked = now;
@@ -147,8 +165,17 @@ impl Movers {
             place.wire.write()?;
         }
         let mut readable = Vec::new();
-        wire::wait(self.places.iter().map(|place| &place.wire), MAX_SLEEP_NS, &mut readable)?;
-        for (place, _) in self.places.iter_mut().zip(&readable).filter(|(_, readable)| **readable) {
+        wire::wait(
+            self.places.iter().map(|place| &place.wire),
+            MAX_SLEEP_NS,
+            &mut readable,
+        )?;
+        for (place, _) in self
+            .places
+            .iter_mut()
+            .zip(&readable)
+            .filter(|(_, readable)| **readable)
+        {
             place.read(plan, &mut self.buffer, moved)?;
         }
         Ok(())
@@ -170,7 +197,10 @@ impl Place {
                     told.clear();
                     told.extend_from_slice(client.outcomes());
                     for outcome in &told {
-                        let Some(worker) = workers.get_mut((outcome.link_token / KINDS) as usize) else { continue };
+                        let Some(worker) = workers.get_mut((outcome.link_token / KINDS) as usize)
+                        else {
+                            continue;
+                        };
                         if outcome.link_token % KINDS == CONTROLLER {
                             worker.on_answer(client, plan, moved, outcome, state.as_ref(), now)?;
                         } else {
@@ -203,7 +233,10 @@ impl Moved {
         let seconds = (to_ns != u64::MAX).then(|| (to_ns - from_ns) as f64 / 1e9);
         self.side.findings = self.ring.findings;
         let violations = self.side.findings.violations.total();
-        let figures = Figures { confirm_us: self.side.latencies(), ..self.side.figures(seconds) };
+        let figures = Figures {
+            confirm_us: self.side.latencies(),
+            ..self.side.figures(seconds)
+        };
         let mover = Mover {
             whole_us: self.whole.latencies(),
             messages: self.counted,
@@ -211,8 +244,11 @@ impl Moved {
             messages_per_second: per_second(self.counted, figures.seconds),
             figures,
         };
-        let scenario =
-            ScenarioSettings::Moving { workers: plan.bench.workers, batch: plan.batch, ring: plan.bench.ring };
+        let scenario = ScenarioSettings::Moving {
+            workers: plan.bench.workers,
+            batch: plan.batch,
+            ring: plan.bench.ring,
+        };
         Report {
             settings: Some(super::settings(plan.bench, scenario)),
             mover: Some(mover),
@@ -230,16 +266,35 @@ fn plan(bench: &Bench, run: u64, span: Span) -> Plan<'_> {
         Scenario::Xa => Mode::Branch { commit: true },
         Scenario::Prepare | Scenario::Recover => Mode::Branch { commit: false },
     };
-    Plan { bench, run, mode, batch: bench.batch.unwrap_or(1), span, head, intact: Intact::new(bench, run) }
+    Plan {
+        bench,
+        run,
+        mode,
+        batch: bench.batch.unwrap_or(1),
+        span,
+        head,
+        intact: Intact::new(bench, run),
+    }
 }
 
 /// Attaches a worker's links. It gets messages only when it grants credit.
-fn attach(client: &mut Client, session: SessionId, plan: &Plan<'_>, number: u32, place: u64) -> Result<Links, End> {
+fn attach(
+    client: &mut Client,
+    session: SessionId,
+    plan: &Plan<'_>,
+    number: u32,
+    place: u64,
+) -> Result<Links, End> {
     let queue = |number: u32| plan.bench.queue[number as usize].as_str();
     let name = format!("bench-{number}");
     let token = |kind| place * KINDS + kind;
-    let receiver =
-        ReceiverOptions { name: &name, address: queue(number), presettled: false, credit: 0, token: token(RECEIVER) };
+    let receiver = ReceiverOptions {
+        name: &name,
+        address: queue(number),
+        presettled: false,
+        credit: 0,
+        token: token(RECEIVER),
+    };
     let sender = SenderOptions {
         name: &name,
         address: Some(queue(number ^ 1)),
@@ -248,11 +303,17 @@ fn attach(client: &mut Client, session: SessionId, plan: &Plan<'_>, number: u32,
     };
     let name = format!("bench-control-{number}");
     let xa = matches!(plan.mode, Mode::Branch { .. });
-    let controller = ControllerOptions { name: &name, xa, token: token(CONTROLLER) };
+    let controller = ControllerOptions {
+        name: &name,
+        xa,
+        token: token(CONTROLLER),
+    };
     Ok(Links {
         receiver: client.receiver(session, &receiver)?,
         sender: client.sender(session, &sender)?,
-        controller: (plan.mode != Mode::Alone).then(|| client.controller(session, &controller)).transpose()?,
+        controller: (plan.mode != Mode::Alone)
+            .then(|| client.controller(session, &controller))
+            .transpose()?,
     })
 }
 
@@ -264,13 +325,24 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
     let mut links: Vec<LinkId> = Vec::new();
     for (queue, address) in plan.bench.queue.iter().enumerate() {
         let credit = plan.bench.credit;
-        let options = ReceiverOptions { name: address, address, presettled: false, credit, token: queue as u64 };
+        let options = ReceiverOptions {
+            name: address,
+            address,
+            presettled: false,
+            credit,
+            token: queue as u64,
+        };
         links.push(wire.client.receiver(session, &options)?);
     }
-    let mut joiners: Vec<_> = links.iter().map(|_| packhorse_client_core::Joiner::default()).collect();
+    let mut joiners: Vec<_> = links
+        .iter()
+        .map(|_| packhorse_client_core::Joiner::default())
+        .collect();
     let (mut left, mut last) = (0, clock::now_ns());
     let mut drained: Option<usize> = None;
-    while drained.is_none_or(|drained| drained < links.len()) && clock::now_ns() - last < COUNT_PATIENCE_NS {
+    while drained.is_none_or(|drained| drained < links.len())
+        && clock::now_ns() - last < COUNT_PATIENCE_NS
+    {
         if left >= expected && drained.is_none() {
             // What comes beyond is too much.
             for link in &links {
@@ -286,7 +358,9 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
                 Event::Drained { .. } => drained = drained.map(|drained| drained + 1),
                 Event::Message(transfer) => {
                     let queue = transfer.token as usize;
-                    let Some(bytes) = joiners[queue].push(&transfer) else { return Ok(()) };
+                    let Some(bytes) = joiners[queue].push(&transfer) else {
+                        return Ok(());
+                    };
                     match plan.intact.check(bytes) {
                         Checked::Intact(message) => ring.left(queue, message),
                         Checked::Corrupt(message) => ring.findings.record_corrupt(message),

@@ -12,7 +12,9 @@ use crate::bench::intact::Intact;
 use crate::bench::options::Bench;
 use crate::bench::wire::OUTPUT_BYTES;
 use packhorse_client_core::codec::{DeliveryState, Discharge, Outcome};
-use packhorse_client_core::transaction::{Request, Response, XaCommit, XaEnd, XaPrepare, XaStart, flags};
+use packhorse_client_core::transaction::{
+    Request, Response, XaCommit, XaEnd, XaPrepare, XaStart, flags,
+};
 use packhorse_client_core::{
     Client, Decision, DeliveryOutcome, Joiner, LinkId, Piece, TransferEvent, Verdict, response,
 };
@@ -136,7 +138,8 @@ impl Worker {
             links,
             filling: Ring::filled(number as usize ^ 1, plan.bench.ring.unwrap_or(0)),
             joiner: Joiner::default(),
-            template: Template::new(plan.run, plan.bench.size).map_err(|e| End::Usage(e.to_string()))?,
+            template: Template::new(plan.run, plan.bench.size)
+                .map_err(|e| End::Usage(e.to_string()))?,
             held: VecDeque::new(),
             phase: Phase::Idle,
             txn: Vec::new(),
@@ -177,10 +180,19 @@ impl Worker {
     }
 
     /// Sends a message, in the present transaction if there is one.
-    fn send(&mut self, client: &mut Client, plan: &Plan<'_>, sequence: u64, token: u64) -> Result<(), End> {
+    fn send(
+        &mut self,
+        client: &mut Client,
+        plan: &Plan<'_>,
+        sequence: u64,
+        token: u64,
+    ) -> Result<(), End> {
         // The two workers of a pair count as one producer.
         let message = MessageId::new(self.number / 2, sequence);
-        let (body, _) = self.template.stamp(message).map_err(|e| End::Usage(e.to_string()))?;
+        let (body, _) = self
+            .template
+            .stamp(message)
+            .map_err(|e| End::Usage(e.to_string()))?;
         let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
         if self.phase == Phase::Working && plan.mode != Mode::Alone {
             client.send_in(&self.txn, self.links.sender, token, false, &pieces)?;
@@ -209,7 +221,9 @@ impl Worker {
             return self.pump_alone(client, plan, stopping);
         }
         while self.taken < plan.batch && self.may_send(client, plan) {
-            let Some((delivery, sequence)) = self.held.pop_front() else { break };
+            let Some((delivery, sequence)) = self.held.pop_front() else {
+                break;
+            };
             if self.taken == 0 && plan.mode == Mode::Local {
                 self.begun_ns = clock::now_ns();
             }
@@ -226,7 +240,12 @@ impl Worker {
         Ok(())
     }
 
-    fn pump_alone(&mut self, client: &mut Client, plan: &Plan<'_>, stopping: bool) -> Result<(), End> {
+    fn pump_alone(
+        &mut self,
+        client: &mut Client,
+        plan: &Plan<'_>,
+        stopping: bool,
+    ) -> Result<(), End> {
         while !stopping
             && self.begun < self.quota
             && self.may_send(client, plan)
@@ -234,7 +253,10 @@ impl Worker {
             && let Some((delivery, sequence)) = self.held.pop_front()
         {
             self.free.pop();
-            self.slots[slot as usize] = Slot { delivery, at_ns: clock::now_ns() };
+            self.slots[slot as usize] = Slot {
+                delivery,
+                at_ns: clock::now_ns(),
+            };
             self.send(client, plan, sequence, u64::from(slot))?;
             self.begun += 1;
         }
@@ -245,7 +267,9 @@ impl Worker {
     }
 
     fn ask(&self, client: &mut Client, token: u64, request: &Request<'_>) -> Result<(), End> {
-        let Some(controller) = self.links.controller else { return Ok(()) };
+        let Some(controller) = self.links.controller else {
+            return Ok(());
+        };
         client.request(controller, token, request)?;
         Ok(())
     }
@@ -261,7 +285,13 @@ impl Worker {
                 self.begun_ns = clock::now_ns();
                 let xid = self.xid(plan);
                 let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
-                let start = XaStart { format_id, global_id, branch_qualifier, flags: flags::NONE, timeout: 0 };
+                let start = XaStart {
+                    format_id,
+                    global_id,
+                    branch_qualifier,
+                    flags: flags::NONE,
+                    timeout: 0,
+                };
                 self.ask(client, BEGIN, &Request::Start(start))?;
             }
         }
@@ -278,7 +308,14 @@ impl Worker {
         self.phase = Phase::Ending;
         self.ended_ns = clock::now_ns();
         if plan.mode == Mode::Local {
-            self.ask(client, END, &Request::Discharge(Discharge { txn_id: &self.txn, fail: false }))?;
+            self.ask(
+                client,
+                END,
+                &Request::Discharge(Discharge {
+                    txn_id: &self.txn,
+                    fail: false,
+                }),
+            )?;
             if !stopping && self.begun < self.quota {
                 self.declare(client)?;
             }
@@ -286,7 +323,16 @@ impl Worker {
         }
         let xid = self.xid(plan);
         let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
-        self.ask(client, END, &Request::End(XaEnd { format_id, global_id, branch_qualifier, flags: flags::SUCCESS }))
+        self.ask(
+            client,
+            END,
+            &Request::End(XaEnd {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags: flags::SUCCESS,
+            }),
+        )
     }
 
     /// The global id of the present branch: run, worker, number. Ordered as they are begun.
@@ -308,9 +354,13 @@ impl Worker {
         transfer: &TransferEvent<'_>,
     ) -> Result<(), End> {
         let delivery = transfer.delivery_id;
-        let Some(bytes) = self.joiner.push(transfer) else { return Ok(()) };
+        let Some(bytes) = self.joiner.push(transfer) else {
+            return Ok(());
+        };
         let queue = self.number as usize;
-        let message = plan.intact.identify(bytes, &plan.bench.queue[queue], &mut moved.ring.findings)?;
+        let message =
+            plan.intact
+                .identify(bytes, &plan.bench.queue[queue], &mut moved.ring.findings)?;
         moved.ring.came(queue, message);
         self.held.push_back((delivery, message.sequence));
         Ok(())
@@ -318,7 +368,8 @@ impl Worker {
 
     /// Credit for as many messages as it may hold.
     pub(super) fn grant(&self, client: &mut Client, plan: &Plan<'_>) -> Result<(), End> {
-        if client.credit(self.links.receiver) <= plan.bench.credit / 2 && self.held.len() <= plan.bench.credit as usize
+        if client.credit(self.links.receiver) <= plan.bench.credit / 2
+            && self.held.len() <= plan.bench.credit as usize
         {
             client.grant(self.links.receiver, plan.bench.credit)?;
         }
@@ -340,18 +391,27 @@ impl Worker {
         }
         self.open -= 1;
         let accepted = match state {
-            Some(DeliveryState::Transactional(state)) => matches!(state.outcome, Some(Outcome::Accepted)),
+            Some(DeliveryState::Transactional(state)) => {
+                matches!(state.outcome, Some(Outcome::Accepted))
+            }
             _ => outcome.state == Decision::Accepted,
         };
         if !accepted {
-            let what = format_args!("a message of worker {} was not accepted: {state:?}", self.number);
+            let what = format_args!(
+                "a message of worker {} was not accepted: {state:?}",
+                self.number
+            );
             moved.ring.findings.record(what).refused += 1;
         }
         // Before the run messages are only filled in.
         if plan.mode == Mode::Alone && self.phase != Phase::Idle {
             let slot = self.slots[outcome.token as usize];
             self.free.push(outcome.token as u32);
-            let verdict = if accepted { Verdict::Accept } else { Verdict::Release };
+            let verdict = if accepted {
+                Verdict::Accept
+            } else {
+                Verdict::Release
+            };
             client.settle(self.links.receiver, slot.delivery, verdict)?;
             self.taken = 1;
             self.done(plan, moved, slot.at_ns, slot.at_ns, now);
@@ -385,7 +445,11 @@ impl Worker {
             }
             (END, Response::Accepted) if plan.mode == Mode::Local => {
                 self.done(plan, moved, self.ended_ns, self.begun_ns, now);
-                self.phase = if self.declaring { Phase::Beginning } else { Phase::Idle };
+                self.phase = if self.declaring {
+                    Phase::Beginning
+                } else {
+                    Phase::Idle
+                };
                 if let Some(id) = self.next_txn.take() {
                     self.work_in(&id);
                 }
@@ -400,25 +464,38 @@ impl Worker {
             }
         }
         let Mode::Branch { commit } = plan.mode else {
-            return Err(End::Refused("the coordinator sent an XA response to a local transaction request".into()));
+            return Err(End::Refused(
+                "the coordinator sent an XA response to a local transaction request".into(),
+            ));
         };
         let xid = self.xid(plan);
         let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
         match outcome.token {
             END => {
                 self.phase = Phase::Preparing;
-                let prepare = XaPrepare { format_id, global_id, branch_qualifier };
+                let prepare = XaPrepare {
+                    format_id,
+                    global_id,
+                    branch_qualifier,
+                };
                 self.ask(client, PREPARE, &Request::Prepare(prepare))
             }
             PREPARE if commit => {
                 self.phase = Phase::Committing;
-                let commit = XaCommit { format_id, global_id, branch_qualifier, one_phase: false };
+                let commit = XaCommit {
+                    format_id,
+                    global_id,
+                    branch_qualifier,
+                    one_phase: false,
+                };
                 self.ask(client, COMMIT, &Request::Commit(commit))
             }
             _ => {
                 if !commit {
                     let xid = Xid::new(format_id, global_id, branch_qualifier);
-                    moved.prepared.push(xid.map_err(|e| End::Refused(e.to_string()))?);
+                    moved
+                        .prepared
+                        .push(xid.map_err(|e| End::Refused(e.to_string()))?);
                 }
                 self.done(plan, moved, self.ended_ns, self.begun_ns, now);
                 self.phase = Phase::Idle;
@@ -438,8 +515,12 @@ impl Worker {
     fn done(&mut self, plan: &Plan<'_>, moved: &mut Moved, ended_ns: u64, begun_ns: u64, now: u64) {
         let counts = plan.span.counts(now);
         moved.side.begun(begun_ns);
-        moved.side.happened(now, counts.then(|| now.saturating_sub(ended_ns)));
-        moved.whole.happened(now, counts.then(|| now.saturating_sub(begun_ns)));
+        moved
+            .side
+            .happened(now, counts.then(|| now.saturating_sub(ended_ns)));
+        moved
+            .whole
+            .happened(now, counts.then(|| now.saturating_sub(begun_ns)));
         moved.messages += u64::from(self.taken);
         moved.counted += if counts { u64::from(self.taken) } else { 0 };
     }

@@ -43,13 +43,28 @@ impl Broker {
     }
 
     /// As [`Broker::spawn`], with another place for the log.
-    pub(crate) fn spawn_logging(command: &mut Command, ready_file: &Path, log: impl Into<Stdio>) -> Broker {
+    pub(crate) fn spawn_logging(
+        command: &mut Command,
+        ready_file: &Path,
+        log: impl Into<Stdio>,
+    ) -> Broker {
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert!(line.starts_with("ready "), "not ready: {line:?}, {:?}", child.try_wait());
+        BufReader::new(child.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        assert!(
+            line.starts_with("ready "),
+            "not ready: {line:?}, {:?}",
+            child.try_wait()
+        );
         let facts = serde_json::from_slice(&std::fs::read(ready_file).unwrap()).unwrap();
-        Broker { child, facts, line, ready_file: ready_file.into() }
+        Broker {
+            child,
+            facts,
+            line,
+            ready_file: ready_file.into(),
+        }
     }
 
     pub(crate) fn amqp(&self) -> String {
@@ -84,7 +99,10 @@ impl Broker {
     /// Returns a client command that is directed at this broker.
     pub(crate) fn command(&self, words: &[&str]) -> Command {
         let mut command = packhorse();
-        command.args(words).env("PACKHORSE_URL", format!("http://{}", self.http())).env("PACKHORSE_AMQP", self.amqp());
+        command
+            .args(words)
+            .env("PACKHORSE_URL", format!("http://{}", self.http()))
+            .env("PACKHORSE_AMQP", self.amqp());
         command
     }
 
@@ -97,8 +115,12 @@ impl Broker {
 
     /// Counters of a queue, over HTTP.
     pub(crate) fn queue(&self, name: &str) -> Value {
-        let escaped = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
-        get(&format!("http://{}", self.http()), &format!("/api/v1/queues/{escaped}"))
+        let escaped =
+            percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
+        get(
+            &format!("http://{}", self.http()),
+            &format!("/api/v1/queues/{escaped}"),
+        )
     }
 }
 
@@ -125,9 +147,18 @@ pub(crate) fn serve(dir: &Path, flags: &[&str]) -> Command {
 
 /// Runs a command to its end: exit code and standard error.
 pub(crate) fn refused(mut command: Command) -> (Option<i32>, String) {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut said = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    child
+        .stderr
+        .take()
+        .unwrap()
+        .read_to_string(&mut said)
+        .unwrap();
     (child.wait().unwrap().code(), said)
 }
 
@@ -137,6 +168,16 @@ pub(crate) fn get(url: &str, path: &str) -> Value {
 }
 
 pub(crate) fn get_text(url: &str, path: &str) -> String {
-    let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().new_agent();
-    agent.get(format!("{url}{path}")).call().unwrap().body_mut().read_to_string().unwrap()
+    let agent = ureq::Agent::config_builder()
+        .proxy(None)
+        .http_status_as_error(false)
+        .build()
+        .new_agent();
+    agent
+        .get(format!("{url}{path}"))
+        .call()
+        .unwrap()
+        .body_mut()
+        .read_to_string()
+        .unwrap()
 }

@@ -8,12 +8,21 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 fn size(usual: u64, full: u64) -> u64 {
-    if std::env::var_os("PACKHORSE_FULL_SIZE").is_some() { full } else { usual }
+    if std::env::var_os("PACKHORSE_FULL_SIZE").is_some() {
+        full
+    } else {
+        usual
+    }
 }
 
 fn assert_nothing_is_left(site: &Site) {
-    super::until("the sweeper", || site.count("ref") + site.count("garbage") == 0);
-    assert_eq!(["body", "chunk", "work"].map(|table| site.count(table)), [0; 3]);
+    super::until("the sweeper", || {
+        site.count("ref") + site.count("garbage") == 0
+    });
+    assert_eq!(
+        ["body", "chunk", "work"].map(|table| site.count(table)),
+        [0; 3]
+    );
 }
 
 #[test]
@@ -21,11 +30,22 @@ fn pg_13_a_kill_during_a_large_message_leaves_all_of_it_or_nothing() {
     let Some(site) = Site::new() else { return };
     let (mut broker, bytes) = (site.start(), size(4 << 20, (1 << 30) - 1024));
     let halfway = format!("NEW.start > {}", bytes / 2);
-    for (table, condition, commits) in [("chunk", &*halfway, true), ("ref", "true", false), ("ref", "true", true)] {
-        let pause_at = if commits { Site::pause_at_commit } else { Site::pause_at };
+    for (table, condition, commits) in [
+        ("chunk", &*halfway, true),
+        ("ref", "true", false),
+        ("ref", "true", true),
+    ] {
+        let pause_at = if commits {
+            Site::pause_at_commit
+        } else {
+            Site::pause_at
+        };
         let pause = pause_at(&site, &format!("INSERT ON packhorse.{table}"), condition);
-        let sender =
-            broker.command(&["send", "q", "--size", &bytes.to_string()]).stderr(Stdio::null()).spawn().unwrap();
+        let sender = broker
+            .command(&["send", "q", "--size", &bytes.to_string()])
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
         pause.interrupt(commits, || broker.kill());
         kill(sender);
         assert!(site.count("chunk") > 0);
@@ -33,7 +53,15 @@ fn pg_13_a_kill_during_a_large_message_leaves_all_of_it_or_nothing() {
         let is_stored = table == "ref" && commits;
         assert_eq!(broker.queue("q")["depth"], u64::from(is_stored));
         if is_stored {
-            let received = broker.run(&["receive", "q", "--count", "1", "--raw", "--timeout", "10min"]);
+            let received = broker.run(&[
+                "receive",
+                "q",
+                "--count",
+                "1",
+                "--raw",
+                "--timeout",
+                "10min",
+            ]);
             assert_eq!(received.stdout.len() as u64, bytes);
         }
         assert_nothing_is_left(&site);
@@ -43,9 +71,14 @@ fn pg_13_a_kill_during_a_large_message_leaves_all_of_it_or_nothing() {
 async fn send_in_transaction(address: String, count: u64) -> packhorse_client::Result<()> {
     let connection = packhorse_client::connect(format!("amqp://{address}")).await?;
     let session = connection.session_with(AckMode::Transacted).await?;
-    let producers = [session.producer("even").await?, session.producer("odd").await?];
+    let producers = [
+        session.producer("even").await?,
+        session.producer("odd").await?,
+    ];
     for number in 0..count {
-        producers[number as usize % 2].send_pipelined(format!("{number:4000}")).await?;
+        producers[number as usize % 2]
+            .send_pipelined(format!("{number:4000}"))
+            .await?;
     }
     session.commit().await
 }
@@ -55,7 +88,11 @@ fn pg_13_a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
     let Some(site) = Site::new() else { return };
     let (mut broker, count) = (site.start(), size(1200, 100_000));
     for (table, commits) in [("work", true), ("ref", false), ("ref", true)] {
-        let pause_at = if commits { Site::pause_at_commit } else { Site::pause_at };
+        let pause_at = if commits {
+            Site::pause_at_commit
+        } else {
+            Site::pause_at
+        };
         let pause = pause_at(&site, &format!("INSERT ON packhorse.{table}"), "true");
         let (address, (running, stopped)) = (broker.amqp(), tokio::sync::oneshot::channel::<()>());
         let client = std::thread::spawn(move || {
@@ -72,12 +109,20 @@ fn pg_13_a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
         });
         client.join().unwrap();
         broker = site.start();
-        let expected = if table == "ref" && commits { count / 2 } else { 0 };
+        let expected = if table == "ref" && commits {
+            count / 2
+        } else {
+            0
+        };
         for (queue, first) in [("even", 0), ("odd", 1)] {
             assert_eq!(broker.queue(queue)["depth"], expected, "{table}");
             if expected > 0 {
                 let numbers = super::receive(&broker, queue, expected);
-                assert!(numbers.split_whitespace().eq((first..count).step_by(2).map(|number| number.to_string())));
+                assert!(
+                    numbers
+                        .split_whitespace()
+                        .eq((first..count).step_by(2).map(|number| number.to_string()))
+                );
             }
         }
         assert_nothing_is_left(&site);
@@ -97,25 +142,62 @@ fn pg_14_confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume() {
     let Some(site) = Site::new() else { return };
     let disk = Mount(site.server.dir().join("small"));
     std::fs::create_dir(&disk.0).unwrap();
-    if let Err(error) = mount("tmpfs", &disk.0, "tmpfs", MountFlags::empty(), Some(c"size=2m")) {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "CI must be able to mount: {error}");
+    if let Err(error) = mount(
+        "tmpfs",
+        &disk.0,
+        "tmpfs",
+        MountFlags::empty(),
+        Some(c"size=2m"),
+    ) {
+        assert!(
+            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
+            "CI must be able to mount: {error}"
+        );
         return println!("SKIPPED: cannot mount a small file system ({error}); run as root");
     }
-    std::os::unix::fs::chown(&disk.0, Some(site.server.dir().metadata().unwrap().uid()), None).unwrap();
+    std::os::unix::fs::chown(
+        &disk.0,
+        Some(site.server.dir().metadata().unwrap().uid()),
+        None,
+    )
+    .unwrap();
     let broker = site.start();
-    site.server.query(&format!("CREATE TABLESPACE small LOCATION '{}'", disk.0.display()));
-    site.server.query("ALTER TABLE packhorse.ref SET TABLESPACE small");
+    site.server.query(&format!(
+        "CREATE TABLESPACE small LOCATION '{}'",
+        disk.0.display()
+    ));
+    site.server
+        .query("ALTER TABLE packhorse.ref SET TABLESPACE small");
 
     let snapshot = site.begin("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
-    let mut load =
-        broker.command(&["bench", "--count", "4000", "--size", "1024", "--window", "100", "--quiet", "--history"]);
-    let mut load = load.arg(site.dir.path()).stdout(Stdio::null()).spawn().unwrap();
+    let mut load = broker.command(&[
+        "bench",
+        "--count",
+        "4000",
+        "--size",
+        "1024",
+        "--window",
+        "100",
+        "--quiet",
+        "--history",
+    ]);
+    let mut load = load
+        .arg(site.dir.path())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     until_alarm(&broker, "disk-full", true);
     assert!(!broker.done(&["status"]).contains("data directory"));
-    assert!(load.try_wait().unwrap().is_none(), "the producer must still be waiting");
+    assert!(
+        load.try_wait().unwrap().is_none(),
+        "the producer must still be waiting"
+    );
 
     drop(snapshot);
     mount_remount(&disk.0, MountFlags::empty(), "size=256m").unwrap();
-    assert!(load.wait().unwrap().success(), "the checker must accept the history");
+    assert!(
+        load.wait().unwrap().success(),
+        "the checker must accept the history"
+    );
     until_alarm(&broker, "disk-full", false);
 }

@@ -10,19 +10,33 @@ fn a_dump_of_schema_version_7_opens_whole() {
     let Some(site) = Site::new() else { return };
     let dump = site.server.write("dump.sql", VERSION_7);
     let mut restore = site.server.command("psql");
-    let restored = restore.args(["-X", "-v", "ON_ERROR_STOP=1", "-U", "packhorse", "-f"]).arg(dump).output().unwrap();
+    let restored = restore
+        .args(["-X", "-v", "ON_ERROR_STOP=1", "-U", "packhorse", "-f"])
+        .arg(dump)
+        .output()
+        .unwrap();
     assert!(restored.status.success(), "{restored:?}");
     let broker = site.start();
     let run = |user: &str, line: &str| {
         let mut command = broker.command(&Vec::from_iter(line.split(' ')));
-        let output = command.env("PACKHORSE_USER", user).env("PACKHORSE_PASSWORD", format!("{user}-password")).output();
+        let output = command
+            .env("PACKHORSE_USER", user)
+            .env("PACKHORSE_PASSWORD", format!("{user}-password"))
+            .output();
         let output = output.unwrap();
-        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8(output.stdout).unwrap())
     };
     let admin = |line: &str| run("admin", line).unwrap_or_else(|| panic!("{line} failed"));
-    let take = |source: &str, count: u32| admin(&format!("receive {source} --count {count} --timeout 2min"));
+    let take = |source: &str, count: u32| {
+        admin(&format!("receive {source} --count {count} --timeout 2min"))
+    };
 
-    assert!(run("clerk", "send orders third").is_some() && run("clerk", "send stock refused").is_none());
+    assert!(
+        run("clerk", "send orders third").is_some() && run("clerk", "send stock refused").is_none()
+    );
     for (line, phrases) in [
         ("token list admin", &["ci"][..]),
         ("bridge list", &["partner", "disabled"]),
@@ -32,17 +46,28 @@ fn a_dump_of_schema_version_7_opens_whole() {
         ("tx list", &["7:01:01"]),
     ] {
         let output = admin(line);
-        assert!(phrases.iter().all(|phrase| output.contains(phrase)), "{line}: {output}");
+        assert!(
+            phrases.iter().all(|phrase| output.contains(phrase)),
+            "{line}: {output}"
+        );
     }
     assert_eq!(take("orders", 4), "urgent\nfirst\nsecond\nthird\n");
     assert_eq!(take("mailed", 1), "from sql\n");
     admin("send topic://prices 43");
-    assert_eq!(take("topic://prices --subscription audit --client-id shop", 2), "42\n43\n");
-    assert_eq!(["later", "paused"].map(|queue| admin(&format!("receive {queue} --timeout 200ms"))), ["", ""]);
+    assert_eq!(
+        take("topic://prices --subscription audit --client-id shop", 2),
+        "42\n43\n"
+    );
+    assert_eq!(
+        ["later", "paused"].map(|queue| admin(&format!("receive {queue} --timeout 200ms"))),
+        ["", ""]
+    );
     admin("queue resume paused");
     assert_eq!(take("paused", 1), "waiting\n");
     assert_eq!(take("stock", 1), "free\n");
     admin("tx commit 7:01:01 --reason test");
     assert_eq!(take("invoices", 1), "prepared\n");
-    super::until("all but the delayed message to be gone", || site.count("ref") == 1);
+    super::until("all but the delayed message to be gone", || {
+        site.count("ref") == 1
+    });
 }

@@ -9,9 +9,17 @@ const GUIDE: &str = include_str!("../../../../../docs/operate/change-store.md");
 const SCHEMA: &str = include_str!("../../../../../docs/formats/postgres.md");
 
 fn command(site: &Site, line: &str) -> Command {
-    let (mut command, line) =
-        (packhorse(), line.replace("postgres://packhorse@localhost/packhorse", &site.server.url()));
-    command.env("PGCONNECT_TIMEOUT", "60").current_dir(&site.dir).args(line.split_whitespace().skip(1));
+    let (mut command, line) = (
+        packhorse(),
+        line.replace(
+            "postgres://packhorse@localhost/packhorse",
+            &site.server.url(),
+        ),
+    );
+    command
+        .env("PGCONNECT_TIMEOUT", "60")
+        .current_dir(&site.dir)
+        .args(line.split_whitespace().skip(1));
     command
 }
 
@@ -19,7 +27,11 @@ fn command(site: &Site, line: &str) -> Command {
 fn run(site: &Site, line: &str, code: i32) -> String {
     let output = command(site, line).output().unwrap();
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
-    assert!(output.status.code() == Some(code) && !text.contains(PASSWORD), "{line}: {}: {text}", output.status);
+    assert!(
+        output.status.code() == Some(code) && !text.contains(PASSWORD),
+        "{line}: {}: {text}",
+        output.status
+    );
     text
 }
 
@@ -31,10 +43,15 @@ fn assert_refused(serve: Command, state: &str) {
 #[test]
 fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_completes_it() {
     let Some(site) = Site::new() else { return };
-    let [there, back] = code_blocks(GUIDE, "sh")[..] else { panic!("the guide has two commands") };
+    let [there, back] = code_blocks(GUIDE, "sh")[..] else {
+        panic!("the guide has two commands")
+    };
     let dir = site.dir.path();
     let interrupt = |line, event, condition, commits| {
-        let (pause, child) = (site.pause_at(event, condition), command(&site, line).spawn().unwrap());
+        let (pause, child) = (
+            site.pause_at(event, condition),
+            command(&site, line).spawn().unwrap(),
+        );
         pause.interrupt(commits, || kill(child));
     };
     let broker = Broker::start(dir, &[]);
@@ -42,16 +59,36 @@ fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_
         broker.done(&["send", "q", text]);
     }
     broker.done(&["send", "large", "--size", "3000000"]);
-    broker.done(&["tx", "prepare", "1:aa:", "--receive", "q", "--send", "q=prepared"]);
+    broker.done(&[
+        "tx",
+        "prepare",
+        "1:aa:",
+        "--receive",
+        "q",
+        "--send",
+        "q=prepared",
+    ]);
     assert!(run(&site, there, 66).contains("in use"));
     broker.kill();
-    assert!(run(&site, &there.replace("--to postgres:", "--to postgress:"), 64).contains("postgres://"));
+    assert!(
+        run(
+            &site,
+            &there.replace("--to postgres:", "--to postgress:"),
+            64
+        )
+        .contains("postgres://")
+    );
     run(&site, code_blocks(SCHEMA, "sh")[0], 0);
 
     interrupt(there, "INSERT ON packhorse.ref", "true", true);
     assert_refused(site.serve(), "incomplete");
     Broker::start(dir, &[]).done(&["send", "q", "three"]);
-    interrupt(there, "UPDATE OF state ON packhorse.node", "NEW.state = 'active'", false);
+    interrupt(
+        there,
+        "UPDATE OF state ON packhorse.node",
+        "NEW.state = 'active'",
+        false,
+    );
     assert_refused(site.serve(), "incomplete");
     assert_refused(common::serve(dir, &[]), "sealed");
     assert!(run(&site, there, 0).contains("is complete"));
@@ -59,37 +96,71 @@ fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_
     let broker = site.start();
     broker.done(&["send", "q", "four"]);
     assert!(run(&site, back, 66).contains("in use"));
-    let rows: Vec<usize> = code_blocks(SCHEMA, "sql").iter().map(|sql| site.server.query(sql).len()).collect();
+    let rows: Vec<usize> = code_blocks(SCHEMA, "sql")
+        .iter()
+        .map(|sql| site.server.query(sql).len())
+        .collect();
     assert_eq!(rows, [2, 2], "two queues, and one branch with two marks");
     broker.kill();
     site.end_lease();
 
-    interrupt(back, "UPDATE OF state ON packhorse.node", "NEW.state = 'sealed'", false);
+    interrupt(
+        back,
+        "UPDATE OF state ON packhorse.node",
+        "NEW.state = 'sealed'",
+        false,
+    );
     assert_refused(common::serve(dir, &[]), "incomplete");
     let output = run(&site, back, 0);
-    assert!(output.contains("verifying: 1 of 6 messages") && output.contains("migrated 6 messages"), "{output}");
+    assert!(
+        output.contains("verifying: 1 of 6 messages") && output.contains("migrated 6 messages"),
+        "{output}"
+    );
     assert_refused(site.serve(), "sealed");
     let broker = Broker::start(dir, &[]);
     broker.done(&["tx", "commit", "1:aa:", "--reason", "checked"]);
     assert_eq!(receive(&broker, "q", 4), "two\nthree\nfour\nprepared\n");
-    assert_eq!(broker.run(&["receive", "large", "--count=1", "--timeout=2min", "--raw"]).stdout.len(), 3_000_000);
+    assert_eq!(
+        broker
+            .run(&["receive", "large", "--count=1", "--timeout=2min", "--raw"])
+            .stdout
+            .len(),
+        3_000_000
+    );
 }
 
 #[test]
 fn pg_16_an_upgrade_that_is_killed_at_each_step_can_be_completed() {
     let Some(site) = Site::new() else { return };
     let upgrade = code_blocks(SCHEMA, "sh")[0];
-    site.server
-        .query(concat!("SET ROLE packhorse;", include_str!("../../../../../shell/sql/migrations/0001_nodes.sql")));
+    site.server.query(concat!(
+        "SET ROLE packhorse;",
+        include_str!("../../../../../shell/sql/migrations/0001_nodes.sql")
+    ));
     for version in 2..=packhorse_sql::schema::VERSION {
-        let pause = site.pause_at("UPDATE ON packhorse.meta", &format!("NEW.version = {version}"));
+        let pause = site.pause_at(
+            "UPDATE ON packhorse.meta",
+            &format!("NEW.version = {version}"),
+        );
         let child = command(&site, upgrade).spawn().unwrap();
         pause.interrupt(false, || kill(child));
-        assert_eq!(site.server.query("SELECT version + 1 FROM packhorse.meta"), [version.to_string()]);
+        assert_eq!(
+            site.server.query("SELECT version + 1 FROM packhorse.meta"),
+            [version.to_string()]
+        );
     }
-    assert!(run(&site, upgrade, 0).starts_with("upgraded") && run(&site, upgrade, 0).contains("up to date"));
+    assert!(
+        run(&site, upgrade, 0).starts_with("upgraded")
+            && run(&site, upgrade, 0).contains("up to date")
+    );
     site.start().done(&["send", "q", "x"]);
-    for table in site.server.query("SELECT tablename FROM pg_tables WHERE schemaname = 'packhorse'") {
-        assert!(SCHEMA.contains(&format!("`{table}`")), "the page must describe {table}");
+    for table in site
+        .server
+        .query("SELECT tablename FROM pg_tables WHERE schemaname = 'packhorse'")
+    {
+        assert!(
+            SCHEMA.contains(&format!("`{table}`")),
+            "the page must describe {table}"
+        );
     }
 }

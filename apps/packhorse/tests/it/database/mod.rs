@@ -28,16 +28,24 @@ struct Site {
 
 impl Site {
     fn new() -> Option<Site> {
-        Some(Site { server: Postgres::start()?, dir: tempfile::tempdir().unwrap() })
+        Some(Site {
+            server: Postgres::start()?,
+            dir: tempfile::tempdir().unwrap(),
+        })
     }
 
     /// Returns `serve` without a store and an HTTP address. The lease is long enough for any slow machine; see
     /// [`Site::end_lease`].
     fn command(&self, flags: &[&str]) -> Command {
         let mut command = packhorse();
-        command.env("PGCONNECT_TIMEOUT", "60").current_dir(&self.dir).args(["serve", "--node", "a", "--shards", "2"]);
+        command
+            .env("PGCONNECT_TIMEOUT", "60")
+            .current_dir(&self.dir)
+            .args(["serve", "--node", "a", "--shards", "2"]);
         command.args(["--listen", "127.0.0.1:0", "--set", "store.lease_ms=10min"]);
-        command.args(["--set", "store.start_timeout_ms=2min"]).args(flags);
+        command
+            .args(["--set", "store.start_timeout_ms=2min"])
+            .args(flags);
         command
     }
 
@@ -60,21 +68,37 @@ impl Site {
 
     /// Spares a test the wait for a killed process's lease.
     fn end_lease(&self) {
-        self.server.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name LIKE 'packhorse %'");
+        self.server.until(
+            "SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name LIKE 'packhorse %'",
+        );
         self.server.query("UPDATE packhorse.node SET holder = NULL");
     }
 
     fn count(&self, rows: &str) -> u64 {
-        self.server.query(&format!("SELECT count(*) FROM packhorse.{rows}"))[0].parse().unwrap()
+        self.server
+            .query(&format!("SELECT count(*) FROM packhorse.{rows}"))[0]
+            .parse()
+            .unwrap()
     }
 
     /// Begins a transaction and runs `sql` in it.
     fn begin(&self, sql: &str) -> Transaction {
         let mut psql = self.server.command("psql");
-        psql.args(["-XAtq", "-v", "ON_ERROR_STOP=1", "packhorse"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        psql.args(["-XAtq", "-v", "ON_ERROR_STOP=1", "packhorse"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = psql.spawn().unwrap();
-        writeln!(child.stdin.as_ref().unwrap(), "BEGIN; {sql}; SELECT 'done';").unwrap();
-        assert!(BufReader::new(child.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "done"), "{sql}");
+        writeln!(
+            child.stdin.as_ref().unwrap(),
+            "BEGIN; {sql}; SELECT 'done';"
+        )
+        .unwrap();
+        assert!(
+            BufReader::new(child.stdout.as_mut().unwrap())
+                .lines()
+                .any(|line| line.unwrap() == "done"),
+            "{sql}"
+        );
         Transaction(child)
     }
 
@@ -96,7 +120,10 @@ impl Site {
              CREATE CONSTRAINT TRIGGER pause AFTER {event} INITIALLY {timing}
                 FOR EACH ROW WHEN ({condition}) EXECUTE FUNCTION public.pause()"
         ));
-        Pause { site: self, lock: self.begin("SELECT pg_advisory_xact_lock(1)") }
+        Pause {
+            site: self,
+            lock: self.begin("SELECT pg_advisory_xact_lock(1)"),
+        }
     }
 }
 
@@ -124,8 +151,13 @@ struct Pause<'a> {
 impl Pause<'_> {
     /// Calls `kill` while the statement is paused. The database then commits the statement or aborts it.
     fn interrupt(self, commits: bool, kill: impl FnOnce()) {
-        let (server, paused) = (&self.site.server, "FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
-        until("the statement", || !server.query(&format!("SELECT 1 {paused}")).is_empty());
+        let (server, paused) = (
+            &self.site.server,
+            "FROM pg_locks WHERE locktype = 'advisory' AND NOT granted",
+        );
+        until("the statement", || {
+            !server.query(&format!("SELECT 1 {paused}")).is_empty()
+        });
         kill();
         if !commits {
             server.query(&format!("SELECT pg_terminate_backend(pid, 60000) {paused}"));
@@ -139,18 +171,33 @@ impl Pause<'_> {
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(240), "timed out waiting for {what}");
-        #[expect(clippy::disallowed_methods, reason = "polls other processes, with a deadline")]
+        assert!(
+            started.elapsed() < Duration::from_secs(240),
+            "timed out waiting for {what}"
+        );
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "polls other processes, with a deadline"
+        )]
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 fn until_alarm(broker: &Broker, code: &str, raised: bool) {
-    until(code, || broker.done(&["status"]).contains(&format!("ALARM {code}")) == raised);
+    until(code, || {
+        broker.done(&["status"]).contains(&format!("ALARM {code}")) == raised
+    });
 }
 
 fn receive(broker: &Broker, queue: &str, count: u64) -> String {
-    broker.done(&["receive", queue, "--count", &count.to_string(), "--timeout", "2min"])
+    broker.done(&[
+        "receive",
+        queue,
+        "--count",
+        &count.to_string(),
+        "--timeout",
+        "2min",
+    ])
 }
 
 fn kill(mut child: Child) {
@@ -159,13 +206,21 @@ fn kill(mut child: Child) {
 }
 
 fn code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
-    page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix(language)).collect()
+    page.split("```")
+        .skip(1)
+        .step_by(2)
+        .filter_map(|block| block.strip_prefix(language))
+        .collect()
 }
 
 #[test]
 fn backup_points_to_pg_dump() {
     let Some(site) = Site::new() else { return };
     let (broker, target) = (site.start(), site.dir.path().join("backup"));
-    let (code, said) = crate::common::refused(broker.command(&["backup", target.to_str().unwrap()]));
-    assert!(code == Some(1) && said.contains("pg_dump") && !target.exists(), "{said}");
+    let (code, said) =
+        crate::common::refused(broker.command(&["backup", target.to_str().unwrap()]));
+    assert!(
+        code == Some(1) && said.contains("pg_dump") && !target.exists(),
+        "{said}"
+    );
 }

@@ -7,9 +7,26 @@ use rustix::process::Signal;
 /// No node is adopted, so that one that is stopped stays down.
 fn start(site: &Site, node: &str) -> Broker {
     let (mut command, ready_file) = (packhorse(), site.dir.path().join(format!("{node}.json")));
-    command.env("PGCONNECT_TIMEOUT", "60").current_dir(&site.dir);
-    command.args(["serve", "--store", &site.server.url(), "--node", node, "--listen", "127.0.0.1:0"]);
-    command.args(["--http", "127.0.0.1:0", "--set", "store.lease_ms=10min", "--set", "store.adopt_after_ms=0"]);
+    command
+        .env("PGCONNECT_TIMEOUT", "60")
+        .current_dir(&site.dir);
+    command.args([
+        "serve",
+        "--store",
+        &site.server.url(),
+        "--node",
+        node,
+        "--listen",
+        "127.0.0.1:0",
+    ]);
+    command.args([
+        "--http",
+        "127.0.0.1:0",
+        "--set",
+        "store.lease_ms=10min",
+        "--set",
+        "store.adopt_after_ms=0",
+    ]);
     Broker::spawn(command.arg("--ready-file").arg(&ready_file), &ready_file)
 }
 
@@ -19,7 +36,8 @@ fn stop(broker: Broker) {
 }
 
 fn send(site: &Site, address: &str, body: &str) {
-    site.server.query(&format!("SELECT packhorse.send('{address}', '{body}')"));
+    site.server
+        .query(&format!("SELECT packhorse.send('{address}', '{body}')"));
 }
 
 fn receive(broker: &Broker, topic: &str, name: &str, count: &str) -> String {
@@ -43,7 +61,11 @@ fn the_outbox_and_publishers_reach_the_stored_subscriptions_of_a_node_that_has_n
     b.done(&["subscription", "create", "s", "--topic", "prices"]);
     b.done(&["subscription", "create", "all", "--topic", "news.>"]);
     b.done(&["queue", "create", "Consumer.A.VirtualTopic.T"]);
-    for address in ["topic://prices", "topic://news.eu", "topic://VirtualTopic.T"] {
+    for address in [
+        "topic://prices",
+        "topic://news.eu",
+        "topic://VirtualTopic.T",
+    ] {
         send(&site, address, "row");
     }
     b.signal(Signal::STOP);
@@ -63,7 +85,9 @@ fn a_plain_name_in_the_outbox_means_the_topic_of_another_node() {
     b.done(&["subscription", "create", "s", "--topic", "prices"]);
     b.done(&["topic", "create", "both"]);
     b.done(&["queue", "create", "both"]);
-    ["prices", "both"].into_iter().for_each(|name| send(&site, name, name));
+    ["prices", "both"]
+        .into_iter()
+        .for_each(|name| send(&site, name, name));
     assert_eq!(receive(&b, "prices", "s", "1"), "prices\n");
     assert_eq!(super::receive(&b, "both", 1), "both\n");
     assert!(!a.done(&["queue", "list"]).contains("prices "));
@@ -75,7 +99,14 @@ fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
     let journal_node = |node: &str, more: &[&str]| {
         let dir = site.dir.path().join(node);
         std::fs::create_dir(&dir).unwrap();
-        let flags = ["--node", node, "--cluster", "shop", "--set", "cluster.secret=a secret of the cluster"];
+        let flags = [
+            "--node",
+            node,
+            "--cluster",
+            "shop",
+            "--set",
+            "cluster.secret=a secret of the cluster",
+        ];
         Broker::start(&dir, &[&flags, more].concat())
     };
     let a = journal_node("a", &[]);
@@ -84,18 +115,29 @@ fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
     a.done(&["topic", "create", "t"]);
     a.done(&["send", "topic://t", "probe"]);
     stop(b);
-    ["1", "2"].into_iter().for_each(|body| drop(a.done(&["send", "topic://t", body])));
+    ["1", "2"]
+        .into_iter()
+        .for_each(|body| drop(a.done(&["send", "topic://t", body])));
     stop(a);
     for node in ["a", "b"] {
         let (from, to) = (format!("{node}/data"), site.server.url());
-        let migrate = ["store", "migrate", "--from", &from, "--to", &to, "--node", node];
+        let migrate = [
+            "store", "migrate", "--from", &from, "--to", &to, "--node", node,
+        ];
         assert!(
-            packhorse().env("PGCONNECT_TIMEOUT", "60").current_dir(&site.dir).args(migrate).status().unwrap().success()
+            packhorse()
+                .env("PGCONNECT_TIMEOUT", "60")
+                .current_dir(&site.dir)
+                .args(migrate)
+                .status()
+                .unwrap()
+                .success()
         );
     }
     let (a, b) = (start(&site, "a"), start(&site, "b"));
     a.done(&["send", "topic://t", "3"]);
-    let bodies = std::iter::repeat_with(|| receive(&b, "t", "s", "1")).filter(|body| body != "probe\n");
+    let bodies =
+        std::iter::repeat_with(|| receive(&b, "t", "s", "1")).filter(|body| body != "probe\n");
     assert_eq!(bodies.take(3).collect::<String>(), "1\n2\n3\n");
 }
 
@@ -117,7 +159,10 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
     let a = start(&site, "a");
     a.done(&["send", "topic://prices", "unrouted"]);
     assert_eq!(
-        (a.done(&["cluster", "catalog"]), &a.queue("orders")["settings"]["max_deliveries"]),
+        (
+            a.done(&["cluster", "catalog"]),
+            &a.queue("orders")["settings"]["max_deliveries"]
+        ),
         (catalog, &3.into())
     );
     assert!(!a.done(&["subscription", "list"]).contains("prices"));
@@ -127,41 +172,92 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
 fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
     let Some(site) = Site::new() else { return };
     let (a, b) = (start(&site, "a"), start(&site, "b"));
-    until("the connection", || b.done(&["cluster", "status"]).contains(" up "));
+    until("the connection", || {
+        b.done(&["cluster", "status"]).contains(" up ")
+    });
     a.done(&["subscription", "create", "s", "--topic", "t"]);
     a.done(&["send", "topic://t", "1"]);
     b.done(&["cluster", "remove", "a", "--timeout", "2min"]);
     a.kill();
     send(&site, "topic://t", "2");
     assert_eq!(receive(&b, "t", "s", "2"), "1\n2\n");
-    until("the end of all alarms", || !b.done(&["status"]).contains("ALARM"));
+    until("the end of all alarms", || {
+        !b.done(&["status"]).contains("ALARM")
+    });
 }
 
 #[test]
 fn a_migrated_broker_stays_out_while_its_definitions_conflict() {
     let Some(site) = Site::new() else { return };
-    let readiness = |node: &Broker| crate::common::get(&format!("http://{}", node.http()), "/readyz")["code"].clone();
+    let readiness = |node: &Broker| {
+        crate::common::get(&format!("http://{}", node.http()), "/readyz")["code"].clone()
+    };
     let a = start(&site, "a");
-    a.done(&["queue", "create", "limited", "--max-messages", "4", "--full", "drop-oldest"]);
+    a.done(&[
+        "queue",
+        "create",
+        "limited",
+        "--max-messages",
+        "4",
+        "--full",
+        "drop-oldest",
+    ]);
     a.done(&["send", "full", "x", "--count", "50"]);
 
     let single = Broker::start(site.dir.path(), &[]);
-    single.done(&["queue", "create", "full", "--max-messages", "4", "--full", "drop-oldest"]);
+    single.done(&[
+        "queue",
+        "create",
+        "full",
+        "--max-messages",
+        "4",
+        "--full",
+        "drop-oldest",
+    ]);
     single.done(&["send", "limited", "x", "--count", "50"]);
     stop(single);
     let mut migrate = packhorse();
-    migrate.args(["store", "migrate", "--from", "data", "--to", &site.server.url(), "--node", "b"]);
-    assert!(migrate.current_dir(&site.dir).output().unwrap().status.success());
+    migrate.args([
+        "store",
+        "migrate",
+        "--from",
+        "data",
+        "--to",
+        &site.server.url(),
+        "--node",
+        "b",
+    ]);
+    assert!(
+        migrate
+            .current_dir(&site.dir)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
 
     let b = start(&site, "b");
-    until("the outcome", || readiness(&b) == "definition-conflict" || b.queue("limited")["depth"] != 50);
-    assert_eq!([&a.queue("full")["depth"], &b.queue("limited")["depth"]], [50, 50]);
-    assert!(b.done(&["cluster", "status"]).contains("queue \"limited\" has other settings"));
+    until("the outcome", || {
+        readiness(&b) == "definition-conflict" || b.queue("limited")["depth"] != 50
+    });
+    assert_eq!(
+        [&a.queue("full")["depth"], &b.queue("limited")["depth"]],
+        [50, 50]
+    );
+    assert!(
+        b.done(&["cluster", "status"])
+            .contains("queue \"limited\" has other settings")
+    );
 
     b.done(&["queue", "delete", "full"]);
     b.done(&["queue", "move", "limited", "own"]);
     b.done(&["queue", "delete", "limited"]);
-    until("the join", || a.run(&["queue", "show", "own"]).status.success() && readiness(&b).is_null());
-    assert_eq!([&a.queue("full")["depth"], &b.queue("own")["depth"]], [50, 50]);
+    until("the join", || {
+        a.run(&["queue", "show", "own"]).status.success() && readiness(&b).is_null()
+    });
+    assert_eq!(
+        [&a.queue("full")["depth"], &b.queue("own")["depth"]],
+        [50, 50]
+    );
     assert!(a.run(&["queue", "show", "limited"]).status.success());
 }

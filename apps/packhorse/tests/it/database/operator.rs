@@ -25,16 +25,31 @@ fn the_console_shows_the_alarm_and_local_branches_while_the_database_is_down() {
     let url = format!("http://{}", broker.http());
     for (path, phrases) in [
         ("/", ["<strong>database-unavailable", "Queued data"]),
-        ("/console/queue?name=q", ["<strong>database-unavailable", "This needs the database"]),
-        ("/console/transactions", ["7:01:01", "other nodes cannot be asked"]),
+        (
+            "/console/queue?name=q",
+            ["<strong>database-unavailable", "This needs the database"],
+        ),
+        (
+            "/console/transactions",
+            ["7:01:01", "other nodes cannot be asked"],
+        ),
     ] {
         let page = get_text(&url, path);
-        assert!(phrases.iter().all(|phrase| page.contains(phrase)), "{path}: {page}");
+        assert!(
+            phrases.iter().all(|phrase| page.contains(phrase)),
+            "{path}: {page}"
+        );
     }
     let list = get(&url, "/api/v1/transactions");
-    assert!(list["transactions"][0]["xid"] == "7:01:01" && list["other_nodes_error"].is_string(), "{list}");
+    assert!(
+        list["transactions"][0]["xid"] == "7:01:01" && list["other_nodes_error"].is_string(),
+        "{list}"
+    );
     let (code, warning) = refused(broker.command(&["tx", "list"]));
-    assert!(code == Some(0) && warning.contains("only this node's branches"), "{warning}");
+    assert!(
+        code == Some(0) && warning.contains("only this node's branches"),
+        "{warning}"
+    );
 }
 
 #[test]
@@ -44,19 +59,36 @@ fn an_adopted_node_raises_an_alarm_until_it_returns() {
     lost.done(&["send", "orders", "x", "--count", "3"]);
     lost.kill();
     site.end_lease();
-    let (mut serve, ready_file) = (offline(&site, &["serve", "--node", "b"]), site.dir.path().join("b.json"));
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--set", "store.adopt_after_ms=1000"]);
+    let (mut serve, ready_file) = (
+        offline(&site, &["serve", "--node", "b"]),
+        site.dir.path().join("b.json"),
+    );
+    serve.args([
+        "--listen",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--set",
+        "store.adopt_after_ms=1000",
+    ]);
     let survivor = Broker::spawn(serve.arg("--ready-file").arg(&ready_file), &ready_file);
     until_alarm(&survivor, "node-adopted", true);
-    site.server.until("SELECT adopted FROM packhorse.node WHERE name = 'a'");
+    site.server
+        .until("SELECT adopted FROM packhorse.node WHERE name = 'a'");
     assert!(survivor.done(&["status"]).contains("node \"a\" is down"));
     let url = format!("http://{}", survivor.http());
     assert!(get_text(&url, "/metrics").contains("packhorse_alarm{code=\"node-adopted\"} 1"));
     assert!(get_text(&url, "/").contains("its queues can be managed from any node"));
-    super::until("the adopted node's messages", || survivor.queue("orders")["cluster"]["depth"] == 3);
+    super::until("the adopted node's messages", || {
+        survivor.queue("orders")["cluster"]["depth"] == 3
+    });
     assert!(survivor.done(&["queue", "list"]).contains("b=0 a=3"));
     assert!(get_text(&url, "/metrics").contains("packhorse_cluster_node_depth{node=\"a\"} 3"));
-    assert!(survivor.done(&["queue", "purge", "orders", "--cluster"]).contains("node a: done, 3 messages"));
+    assert!(
+        survivor
+            .done(&["queue", "purge", "orders", "--cluster"])
+            .contains("node a: done, 3 messages")
+    );
     let _returned = site.start();
     until_alarm(&survivor, "node-adopted", false);
 }
@@ -66,17 +98,27 @@ fn a_rewind_is_accepted_over_a_stale_lease_but_not_over_a_live_one() {
     let Some(site) = Site::new() else { return };
     let broker = site.start();
     let (code, error) = refused(offline(&site, &["store", "accept-rewind"]));
-    assert!(code == Some(66) && error.contains("node \"a\" is in use"), "{error}");
+    assert!(
+        code == Some(66) && error.contains("node \"a\" is in use"),
+        "{error}"
+    );
     assert_eq!(site.count("node WHERE holder IS NOT NULL"), 1);
 
     // This is what a fresh backup contains: a lease that has not expired, and that nobody renews.
     broker.kill();
-    site.server.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name LIKE 'packhorse %'");
-    site.server.query("UPDATE packhorse.node SET expires = clock_timestamp() + '1 second'");
-    assert_eq!(refused(offline(&site, &["store", "accept-rewind"])).0, Some(0));
+    site.server.until(
+        "SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name LIKE 'packhorse %'",
+    );
+    site.server
+        .query("UPDATE packhorse.node SET expires = clock_timestamp() + '1 second'");
+    assert_eq!(
+        refused(offline(&site, &["store", "accept-rewind"])).0,
+        Some(0)
+    );
     assert_eq!(site.count("node WHERE holder IS NOT NULL"), 0);
 
-    site.server.query("UPDATE packhorse.meta SET version = 99, min_version = 99");
+    site.server
+        .query("UPDATE packhorse.meta SET version = 99, min_version = 99");
     assert_eq!(refused(offline(&site, &["user", "list"])).0, Some(65));
 }
 
@@ -86,19 +128,43 @@ fn a_database_that_was_loaded_from_a_dump_runs_no_bridge() {
     let peer_dir = tempfile::tempdir().unwrap();
     let peer = crate::common::Broker::start(peer_dir.path(), &[]);
     let original = site.start();
-    original.done(&["bridge", "add", "out", "--peer", &peer.amqp(), "--include", "q", "--protocol", "amqp"]);
+    original.done(&[
+        "bridge",
+        "add",
+        "out",
+        "--peer",
+        &peer.amqp(),
+        "--include",
+        "q",
+        "--protocol",
+        "amqp",
+    ]);
     original.signal(rustix::process::Signal::TERM);
     original.wait();
 
-    let dump = site.server.command("pg_dump").arg("packhorse").output().unwrap();
+    let dump = site
+        .server
+        .command("pg_dump")
+        .arg("packhorse")
+        .output()
+        .unwrap();
     let file = site.dir.path().join("dump.sql");
     std::fs::write(&file, dump.stdout).unwrap();
     let url = site.server.create_database("drill");
-    let load = site.server.command("psql").args(["-Xq", "drill"]).stdin(std::fs::File::open(file).unwrap()).output();
+    let load = site
+        .server
+        .command("psql")
+        .args(["-Xq", "drill"])
+        .stdin(std::fs::File::open(file).unwrap())
+        .output();
     assert!(load.unwrap().status.success());
 
     let drill = site.spawn(&mut site.serve_at(&["--store", &url]));
-    assert!(drill.done(&["status"]).contains("packhorse bridge start out"));
+    assert!(
+        drill
+            .done(&["status"])
+            .contains("packhorse bridge start out")
+    );
     drill.kill();
     assert!(!site.start().done(&["status"]).contains("restored"));
 }

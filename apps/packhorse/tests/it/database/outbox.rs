@@ -8,16 +8,17 @@ fn numbers(range: std::ops::RangeInclusive<u64>) -> String {
 }
 
 fn send(site: &Site, address: &str, count: u64) {
-    site.server
-        .query(&format!("SELECT count(packhorse.send('{address}', n::text)) FROM generate_series(1, {count}) n"));
+    site.server.query(&format!(
+        "SELECT count(packhorse.send('{address}', n::text)) FROM generate_series(1, {count}) n"
+    ));
 }
 
 #[test]
 fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_kills() {
     let Some(site) = Site::new() else { return };
     let mut broker = site.start();
-    let [slow, rolled_back, fast] =
-        ["slow", "never", "fast"].map(|text| site.begin(&format!("SELECT packhorse.send('q', '{text}')")));
+    let [slow, rolled_back, fast] = ["slow", "never", "fast"]
+        .map(|text| site.begin(&format!("SELECT packhorse.send('q', '{text}')")));
     fast.commit();
     assert_eq!(receive(&broker, "q", 1), "fast\n");
     drop(rolled_back);
@@ -25,18 +26,24 @@ fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_
     assert_eq!(receive(&broker, "q", 1), "slow\n");
 
     broker.done(&["subscription", "create", "s", "--topic", "t"]);
-    let subscriptions: Value = serde_json::from_str(&broker.done(&["subscription", "list", "--json"])).unwrap();
+    let subscriptions: Value =
+        serde_json::from_str(&broker.done(&["subscription", "list", "--json"])).unwrap();
     let subscription = subscriptions["subscriptions"][0]["queue"].as_str().unwrap();
     // The AMQP string "1100".
     let middle = "position('\\xa10431313030' IN NEW.bytes) > 0";
-    for (address, queue, commits) in
-        [("q", "q", true), ("r", "r", true), ("s", "s", false), ("topic://t", subscription, true)]
-    {
+    for (address, queue, commits) in [
+        ("q", "q", true),
+        ("r", "r", true),
+        ("s", "s", false),
+        ("topic://t", subscription, true),
+    ] {
         let pause = site.pause_at("INSERT ON packhorse.ref", middle);
         send(&site, address, 1200);
         pause.interrupt(commits, || broker.kill());
         broker = site.start();
-        until("the outbox", || site.count("outbox") == 0 && broker.queue(queue)["depth"].as_u64() >= Some(1200));
+        until("the outbox", || {
+            site.count("outbox") == 0 && broker.queue(queue)["depth"].as_u64() >= Some(1200)
+        });
         assert_eq!(broker.queue(queue)["depth"], 1200, "{address}");
         if address == queue {
             assert_eq!(receive(&broker, queue, 1200), numbers(1..=1200));
@@ -44,7 +51,9 @@ fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_
     }
     // The plain name of a topic must not become a queue.
     send(&site, "t", 1);
-    until("the subscription", || broker.queue(subscription)["depth"] == 1201);
+    until("the subscription", || {
+        broker.queue(subscription)["depth"] == 1201
+    });
 }
 
 #[test]
@@ -54,12 +63,17 @@ fn a_rule_copies_each_row_once_despite_a_kill() {
     for (queue, copy, commits) in [("q", "q-copy", true), ("r", "r-copy", false)] {
         broker.done(&["forward", "create", queue, "--from", queue, "--to", copy]);
         // The AMQP string "110".
-        let pause = site.pause_at("INSERT ON packhorse.ref", "position('\\xa103313130' IN NEW.bytes) > 0");
+        let pause = site.pause_at(
+            "INSERT ON packhorse.ref",
+            "position('\\xa103313130' IN NEW.bytes) > 0",
+        );
         send(&site, queue, 120);
         pause.interrupt(commits, || broker.kill());
         broker = site.start();
         for queue in [queue, copy] {
-            until("the outbox", || site.count("outbox") == 0 && broker.queue(queue)["depth"].as_u64() >= Some(120));
+            until("the outbox", || {
+                site.count("outbox") == 0 && broker.queue(queue)["depth"].as_u64() >= Some(120)
+            });
             assert_eq!(broker.queue(queue)["depth"], 120, "{queue}");
             assert_eq!(receive(&broker, queue, 120), numbers(1..=120));
         }
@@ -70,55 +84,119 @@ fn a_rule_copies_each_row_once_despite_a_kill() {
 fn the_outbox_guide_works_and_bad_sends_are_refused() {
     let Some(site) = Site::new() else { return };
     let (broker, server) = (site.start(), &site.server);
-    let [grant, order, retry] = code_blocks(include_str!("../../../../../docs/outbox.md"), "sql")[..] else {
+    let [grant, order, retry] =
+        code_blocks(include_str!("../../../../../docs/outbox.md"), "sql")[..]
+    else {
         panic!("3 examples")
     };
     let assert_fails = |sql: &str, expected: &str| {
-        let output =
-            server.command("psql").args(["-c", &format!("SET ROLE shop; {sql}"), "packhorse"]).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{sql}: {output:?}");
+        let output = server
+            .command("psql")
+            .args(["-c", &format!("SET ROLE shop; {sql}"), "packhorse"])
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(expected),
+            "{sql}: {output:?}"
+        );
     };
-    server.query("CREATE ROLE shop; CREATE TABLE orders (id int, item text); GRANT ALL ON orders TO shop");
+    server.query(
+        "CREATE ROLE shop; CREATE TABLE orders (id int, item text); GRANT ALL ON orders TO shop",
+    );
     server.query("GRANT USAGE ON SCHEMA packhorse TO shop");
-    assert_fails("SELECT packhorse.send('q', 'x')", "permission denied for function send");
+    assert_fails(
+        "SELECT packhorse.send('q', 'x')",
+        "permission denied for function send",
+    );
     server.query(&format!("SET ROLE packhorse; {grant}"));
     assert_fails("TABLE packhorse.outbox", "permission denied");
     for (arguments, expected) in [
         ("'', 'x'", "1 to 255 bytes, got 0"),
         ("E'a\\nb', 'x'", "control characters"),
         ("'q', NULL", "the body must not be NULL"),
-        ("'q', repeat('x', 1048577)", "1048577 bytes; the limit is 1048576"),
+        (
+            "'q', repeat('x', 1048577)",
+            "1048577 bytes; the limit is 1048576",
+        ),
         ("'q', 'x', '[]'", "must be a JSON object, got array"),
-        (r#"'q', 'x', '{"k": {}}'"#, r#"property "k" must be a string"#),
+        (
+            r#"'q', 'x', '{"k": {}}'"#,
+            r#"property "k" must be a string"#,
+        ),
     ] {
         assert_fails(&format!("SELECT packhorse.send({arguments})"), expected);
     }
 
     let id = server.query(&format!("SET ROLE shop; {order}")).remove(0);
-    let message: Value =
-        serde_json::from_str(&broker.done(&["receive", "shipping", "--count=1", "--timeout=2min", "--json"])).unwrap();
+    let message: Value = serde_json::from_str(&broker.done(&[
+        "receive",
+        "shipping",
+        "--count=1",
+        "--timeout=2min",
+        "--json",
+    ]))
+    .unwrap();
     let fields = ["message_id", "body", "properties"].map(|field| message[field].clone());
-    assert_eq!(fields, [json!(id), json!("ship order 42"), json!({ "order": 42, "express": true })]);
+    assert_eq!(
+        fields,
+        [
+            json!(id),
+            json!("ship order 42"),
+            json!({ "order": 42, "express": true })
+        ]
+    );
     server.query("SELECT packhorse.send('it''s; --', decode(repeat('00ff', 524288), 'hex'), NULL)");
     assert!(
-        broker.run(&["receive", "it's; --", "--count=1", "--timeout=2min", "--raw"]).stdout == [0, 255].repeat(524_288)
+        broker
+            .run(&[
+                "receive",
+                "it's; --",
+                "--count=1",
+                "--timeout=2min",
+                "--raw"
+            ])
+            .stdout
+            == [0, 255].repeat(524_288)
     );
 
     broker.done(&["queue", "create", "blocks", "--max-messages", "2"]);
-    broker.done(&["queue", "create", "rejects", "--max-messages", "2", "--full", "reject"]);
-    for (address, count) in [("blocks", 20), ("rejects", 3), ("$management", 1), ("topic://unheard", 5)] {
+    broker.done(&[
+        "queue",
+        "create",
+        "rejects",
+        "--max-messages",
+        "2",
+        "--full",
+        "reject",
+    ]);
+    for (address, count) in [
+        ("blocks", 20),
+        ("rejects", 3),
+        ("$management", 1),
+        ("topic://unheard", 5),
+    ] {
         send(&site, address, count);
     }
     until_alarm(&broker, "outbox-refused", true);
-    until("the refusals", || site.count("outbox WHERE error IS NULL AND address <> 'blocks'") == 0);
+    until("the refusals", || {
+        site.count("outbox WHERE error IS NULL AND address <> 'blocks'") == 0
+    });
     assert_eq!(
         server.query("SELECT address FROM packhorse.outbox WHERE error <> '' ORDER BY id"),
         ["rejects", "$management"]
     );
     assert!(site.count("outbox WHERE address = 'blocks'") > 10);
-    assert_eq!((receive(&broker, "blocks", 20), receive(&broker, "rejects", 2)), (numbers(1..=20), numbers(1..=2)));
+    assert_eq!(
+        (
+            receive(&broker, "blocks", 20),
+            receive(&broker, "rejects", 2)
+        ),
+        (numbers(1..=20), numbers(1..=2))
+    );
     until("room", || broker.queue("rejects")["depth"] == 0);
-    server.query(&format!("DELETE FROM packhorse.outbox WHERE address = '$management'; {retry}"));
+    server.query(&format!(
+        "DELETE FROM packhorse.outbox WHERE address = '$management'; {retry}"
+    ));
     assert_eq!(receive(&broker, "rejects", 1), "3\n");
     until_alarm(&broker, "outbox-refused", false);
 }

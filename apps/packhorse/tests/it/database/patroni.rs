@@ -7,15 +7,19 @@ const RECOVERY: usize = Patroni::RECOVERY;
 
 /// Runs a command at the holder of the site that `machine` is in.
 fn at_holder(site: &Patroni, machine: usize, command: &str) -> String {
-    let ready =
-        "for host in $MACHINES; do if curl -fso /dev/null $host:8672/readyz; then echo $host; fi; done | grep .";
+    let ready = "for host in $MACHINES; do if curl -fso /dev/null $host:8672/readyz; then echo $host; fi; done | grep .";
     let login = "PACKHORSE_USER=admin PACKHORSE_PASSWORD=$ADMIN_PASSWORD PACKHORSE_AMQP=$holder:5672 PACKHORSE_URL=$holder:8672";
-    site.until(machine, &format!("holder=$({ready})\n{login} packhorse {command}"))
+    site.until(
+        machine,
+        &format!("holder=$({ready})\n{login} packhorse {command}"),
+    )
 }
 
 #[test]
 fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
-    let Some(mut site) = Patroni::start(BIN.as_ref()) else { return };
+    let Some(mut site) = Patroni::start(BIN.as_ref()) else {
+        return;
+    };
     let leader = site.await_leader();
     site.spawn(leader, "Start Packhorse");
     at_holder(&site, 0, "send first saddle");
@@ -25,7 +29,10 @@ fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
     site.lose(leader);
     assert_eq!(at_holder(&site, 0, "receive first --count 1"), "saddle");
     site.boot(RECOVERY);
-    site.until(RECOVERY, "patronictl --config-file patroni.yml list | grep 'Standby Leader'");
+    site.until(
+        RECOVERY,
+        "patronictl --config-file patroni.yml list | grep 'Standby Leader'",
+    );
     at_holder(&site, 0, "send second bridle");
     site.until(
         RECOVERY,
@@ -37,5 +44,8 @@ fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
     site.run(RECOVERY, "Promote the recovery site");
     site.run(RECOVERY, "Accept the loss");
     site.spawn(RECOVERY, "Start Packhorse");
-    assert_eq!(at_holder(&site, RECOVERY, "receive second --count 1"), "bridle");
+    assert_eq!(
+        at_holder(&site, RECOVERY, "receive second --count 1"),
+        "bridle"
+    );
 }

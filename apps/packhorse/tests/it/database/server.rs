@@ -26,16 +26,25 @@ fn commit_at_once(broker: &Broker, count: u64) {
         }
         session.commit().await
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(send).unwrap();
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(send)
+        .unwrap();
 }
 
 #[test]
 fn a_large_commit_and_its_purge_use_small_statements_behind_a_pooler() {
     const COUNT: u64 = 20_000;
     let Some(site) = Site::new() else { return };
-    let Some(pooler) = site.server.pgbouncer() else { return };
-    site.server.query("ALTER ROLE packhorse SET statement_timeout = '300ms'");
-    site.server.query("ALTER ROLE packhorse SET idle_in_transaction_session_timeout = '300ms'");
+    let Some(pooler) = site.server.pgbouncer() else {
+        return;
+    };
+    site.server
+        .query("ALTER ROLE packhorse SET statement_timeout = '300ms'");
+    site.server
+        .query("ALTER ROLE packhorse SET idle_in_transaction_session_timeout = '300ms'");
     let broker = site.spawn(&mut site.serve_at(&["--store", &pooler.url()]));
     site.server.query(COUNT_ROWS);
     commit_at_once(&broker, COUNT);
@@ -55,8 +64,12 @@ fn the_outbox_rows_of_a_refused_address_are_marked_in_small_statements() {
         "CREATE TRIGGER marked AFTER UPDATE ON packhorse.outbox REFERENCING NEW TABLE rows
             EXECUTE FUNCTION public.count_rows()",
     );
-    site.server.query("SELECT count(packhorse.send('topic://a.*', 'text')) FROM generate_series(1, 10000)");
-    until("the refusals", || site.count("outbox WHERE error LIKE '%wildcard%'") == 10_000);
+    site.server.query(
+        "SELECT count(packhorse.send('topic://a.*', 'text')) FROM generate_series(1, 10000)",
+    );
+    until("the refusals", || {
+        site.count("outbox WHERE error LIKE '%wildcard%'") == 10_000
+    });
     let largest = "SELECT max(sum) <= 2048 FROM (SELECT sum(count) FROM public.changed GROUP BY started) statements";
     assert_eq!(site.server.query(largest), ["t"]);
 }
@@ -64,8 +77,14 @@ fn the_outbox_rows_of_a_refused_address_are_marked_in_small_statements() {
 #[test]
 fn the_time_limits_of_the_role_do_not_stop_a_commit_and_a_waiting_broker_is_not_ready() {
     let Some(site) = Site::new() else { return };
-    for limit in ["statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout", "idle_session_timeout"] {
-        site.server.query(&format!("ALTER ROLE packhorse SET {limit} = '300ms'"));
+    for limit in [
+        "statement_timeout",
+        "lock_timeout",
+        "idle_in_transaction_session_timeout",
+        "idle_session_timeout",
+    ] {
+        site.server
+            .query(&format!("ALTER ROLE packhorse SET {limit} = '300ms'"));
     }
     let broker = site.start();
     let readiness = || get(&format!("http://{}", broker.http()), "/readyz");
@@ -75,7 +94,11 @@ fn the_time_limits_of_the_role_do_not_stop_a_commit_and_a_waiting_broker_is_not_
          CREATE TRIGGER slow AFTER INSERT ON packhorse.ref EXECUTE FUNCTION public.slow()",
     );
     let lock = site.begin("LOCK packhorse.ref");
-    let mut sender = broker.command(&["send", "q", "second"]).stdout(Stdio::null()).spawn().unwrap();
+    let mut sender = broker
+        .command(&["send", "q", "second"])
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     until_alarm(&broker, "database-unavailable", true);
     assert_eq!(readiness()["code"], "database-unavailable");
     drop(lock);
@@ -94,9 +117,14 @@ fn a_warning_of_the_server_raises_an_alarm_and_writes_go_on() {
          CREATE TRIGGER warn AFTER UPDATE ON packhorse.tip EXECUTE FUNCTION public.warn();
          CREATE TRIGGER warn AFTER UPDATE ON packhorse.node EXECUTE FUNCTION public.warn()",
     );
-    until("the warning", || broker.done(&["status"]).contains("must be vacuumed"));
+    until("the warning", || {
+        broker.done(&["status"]).contains("must be vacuumed")
+    });
     let status = broker.done(&["status"]);
-    assert!(status.contains("ALARM database-warning") && !status.contains("database-unavailable"), "{status}");
+    assert!(
+        status.contains("ALARM database-warning") && !status.contains("database-unavailable"),
+        "{status}"
+    );
     broker.done(&["send", "q", "text"]);
     assert_eq!(receive(&broker, "q", 1), "text\n");
 }
@@ -106,15 +134,21 @@ fn the_url_file_is_read_for_each_connection() {
     let Some(site) = Site::new() else { return };
     let link = site.dir.path().join("url");
     let publish = |password: &str| {
-        let (file, staged) = (site.dir.path().join(password), site.dir.path().join("staged"));
+        let (file, staged) = (
+            site.dir.path().join(password),
+            site.dir.path().join("staged"),
+        );
         std::fs::write(&file, site.server.url().replace(PASSWORD, password)).unwrap();
         std::os::unix::fs::symlink(file, &staged).unwrap();
         std::fs::rename(staged, &link).unwrap();
     };
     publish(PASSWORD);
-    let broker = site.spawn(&mut site.serve_at(&["--set", &format!("store.url_file={}", link.display())]));
+    let broker =
+        site.spawn(&mut site.serve_at(&["--set", &format!("store.url_file={}", link.display())]));
     site.server.query("ALTER ROLE packhorse PASSWORD 'rotated'");
-    site.server.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'packhorse'");
+    site.server.query(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'packhorse'",
+    );
     until_alarm(&broker, "database-unavailable", true);
     publish("rotated");
     until_alarm(&broker, "database-unavailable", false);
@@ -129,11 +163,25 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
     std::fs::write(&hosts, "127.0.0.1 db.test\n127.0.0.2 db.test\n").unwrap();
     let with_hosts = |words: &[&str]| {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts).args(words);
+        command
+            .args([
+                "--mount",
+                "sh",
+                "-c",
+                "mount --bind \"$0\" /etc/hosts && exec \"$@\"",
+            ])
+            .arg(&hosts)
+            .args(words);
         command
     };
-    if !with_hosts(&["true"]).status().is_ok_and(|status| status.success()) {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "CI must be able to mount");
+    if !with_hosts(&["true"])
+        .status()
+        .is_ok_and(|status| status.success())
+    {
+        assert!(
+            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
+            "CI must be able to mount"
+        );
         return println!("SKIPPED: cannot give a process its own /etc/hosts; run as root");
     }
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -142,16 +190,23 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
     std::thread::spawn(move || {
         for client in working.incoming().flatten() {
             let server = TcpStream::connect(("127.0.0.1", target)).unwrap();
-            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+            for (mut from, mut to) in [
+                (client.try_clone().unwrap(), server.try_clone().unwrap()),
+                (server, client),
+            ] {
                 std::thread::spawn(move || std::io::copy(&mut from, &mut to));
             }
         }
     });
-    let url = url_at(&[port]).replace("127.0.0.1", "db.test") + "?sslmode=disable&connect_timeout=8";
+    let url =
+        url_at(&[port]).replace("127.0.0.1", "db.test") + "?sslmode=disable&connect_timeout=8";
     let (code, error) = refused(with_hosts(&[crate::common::BIN, "store", "upgrade", &url]));
     assert_eq!(code, Some(0), "{error}");
     silent.set_nonblocking(true).unwrap();
-    assert!(silent.accept().is_ok(), "the silent address must have been tried");
+    assert!(
+        silent.accept().is_ok(),
+        "the silent address must have been tried"
+    );
 }
 
 #[test]
@@ -160,9 +215,14 @@ fn fsync_off_needs_an_explicit_setting_and_external_replication() {
     site.server.set("fsync", "off");
     let (plain, external) = (site.server.url(), "store.replication=external");
     let allowing = format!("{plain}?allow_fsync_off=true");
-    for (url, setting, missing) in
-        [(&plain, external, "allow_fsync_off"), (&allowing, "store.replication=async", "store.replication = external")]
-    {
+    for (url, setting, missing) in [
+        (&plain, external, "allow_fsync_off"),
+        (
+            &allowing,
+            "store.replication=async",
+            "store.replication = external",
+        ),
+    ] {
         let (code, error) = refused(site.serve_at(&["--store", url, "--set", setting]));
         assert!(code == Some(64) && error.contains(missing), "{error}");
     }

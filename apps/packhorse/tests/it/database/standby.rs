@@ -17,19 +17,33 @@ struct Standby {
 impl Standby {
     fn start(mut serve: Command) -> Standby {
         let http = ReservedPort::any();
-        serve.arg("--http").arg(http.address().to_string()).stdout(Stdio::null());
-        let standby = Standby { process: serve.spawn().unwrap(), url: format!("http://{}", http.address()) };
-        until("the listener", || TcpStream::connect(http.address()).is_ok());
+        serve
+            .arg("--http")
+            .arg(http.address().to_string())
+            .stdout(Stdio::null());
+        let standby = Standby {
+            process: serve.spawn().unwrap(),
+            url: format!("http://{}", http.address()),
+        };
+        until("the listener", || {
+            TcpStream::connect(http.address()).is_ok()
+        });
         standby.await_readiness("status", "standby");
         standby
     }
 
     fn await_readiness(&self, field: &str, value: &str) {
-        until(value, || get(&self.url, "/readyz?standby=ok")[field] == value);
+        until(value, || {
+            get(&self.url, "/readyz?standby=ok")[field] == value
+        });
     }
 
     fn run(&self, words: &[&str]) -> String {
-        let output = packhorse().args(words).args(["--url", &self.url]).output().unwrap();
+        let output = packhorse()
+            .args(words)
+            .args(["--url", &self.url])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{words:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
@@ -49,19 +63,36 @@ fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded(
         let authority = Authority::new(site.dir.path());
         let issued = authority.server(&["127.0.0.1"]);
         let tls = format!("[tls]\ncert = {:?}\nkey = {:?}", issued.cert, issued.key);
-        std::fs::write(&config, format!("{tls}\n[[address]]\nmatch = 'q'\nmax_messages = {max_messages}\n")).unwrap();
+        std::fs::write(
+            &config,
+            format!("{tls}\n[[address]]\nmatch = 'q'\nmax_messages = {max_messages}\n"),
+        )
+        .unwrap();
         authority.cert.display().to_string()
     };
     let holder = site.start();
     configure(111);
-    let mut serve = site.command(&["--store", &site.server.url(), "--listen-tls", &amqps.address().to_string()]);
+    let mut serve = site.command(&[
+        "--store",
+        &site.server.url(),
+        "--listen-tls",
+        &amqps.address().to_string(),
+    ]);
     serve.arg("--config").arg(&config);
     let standby = Standby::start(serve);
     let ca_file = configure(222);
     standby.run(&["config", "reload"]);
     holder.signal(Signal::TERM);
     standby.await_readiness("status", "ready");
-    standby.run(&["send", "q", "text", "--amqp", &format!("amqps://{}", amqps.address()), "--ca-file", &ca_file]);
+    standby.run(&[
+        "send",
+        "q",
+        "text",
+        "--amqp",
+        &format!("amqps://{}", amqps.address()),
+        "--ca-file",
+        &ca_file,
+    ]);
     let queue = get_text(&standby.url, "/api/v1/queues/q");
     assert!(queue.contains("\"max_messages\":222"), "{queue}");
 }
@@ -75,8 +106,15 @@ fn a_standby_without_its_database_is_not_ready_and_raises_an_alarm() {
     let standby = Standby::start(serve);
     proxy.set_cut(true);
     standby.await_readiness("code", "database-unavailable");
-    assert!(standby.run(&["status"]).contains("ALARM database-unavailable"));
-    assert!(get_text(&standby.url, "/metrics").contains("packhorse_alarm{code=\"database-unavailable\"} 1"));
+    assert!(
+        standby
+            .run(&["status"])
+            .contains("ALARM database-unavailable")
+    );
+    assert!(
+        get_text(&standby.url, "/metrics")
+            .contains("packhorse_alarm{code=\"database-unavailable\"} 1")
+    );
     proxy.set_cut(false);
     standby.await_readiness("status", "standby");
 }
@@ -85,10 +123,21 @@ fn a_standby_without_its_database_is_not_ready_and_raises_an_alarm() {
 fn a_standby_removes_a_ready_file_whose_process_id_is_now_its_own() {
     let Some(site) = Site::new() else { return };
     let (_holder, file) = (site.start(), site.dir.path().join("stale.json"));
-    let serve = site.command(&["--store", &site.server.url(), "--ready-file", file.to_str().unwrap()]);
+    let serve = site.command(&[
+        "--store",
+        &site.server.url(),
+        "--ready-file",
+        file.to_str().unwrap(),
+    ]);
     let mut shell = Command::new("sh");
-    shell.args(["-c", r#"echo "{\"pid\": $$}" > "$0"; exec "$@""#]).arg(&file).env("PGCONNECT_TIMEOUT", "60");
-    shell.arg(serve.get_program()).args(serve.get_args()).current_dir(&site.dir);
+    shell
+        .args(["-c", r#"echo "{\"pid\": $$}" > "$0"; exec "$@""#])
+        .arg(&file)
+        .env("PGCONNECT_TIMEOUT", "60");
+    shell
+        .arg(serve.get_program())
+        .args(serve.get_args())
+        .current_dir(&site.dir);
     let _standby = Standby::start(shell);
     assert!(!file.exists());
 }
@@ -102,7 +151,13 @@ fn a_drain_is_in_the_database_when_the_command_returns() {
         "CREATE FUNCTION public.slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1); RETURN NULL; END';
          CREATE TRIGGER slow AFTER UPDATE OF draining ON packhorse.node FOR EACH ROW EXECUTE FUNCTION public.slow()",
     );
-    let (agent, url) = (ureq::Agent::config_builder().proxy(None).build().new_agent(), broker.http());
+    let (agent, url) = (
+        ureq::Agent::config_builder()
+            .proxy(None)
+            .build()
+            .new_agent(),
+        broker.http(),
+    );
     let url = format!("http://{url}/api/v1/cluster/drain");
     agent.post(&url).send_empty().unwrap();
     assert_eq!(site.count("node WHERE draining"), 1);
@@ -115,27 +170,58 @@ fn status_metrics_and_console_show_standbys_replicas_and_the_outbox() {
     let Some(site) = Site::new() else { return };
     let (holder, replica) = (site.start(), site.server.replica());
     let url = format!("http://{}", holder.http());
-    let shows = |line: &str| until(line, || get_text(&url, "/metrics").contains(&format!("\npackhorse_{line}\n")));
-    ["standbys 0", "database_replicas 1", "database_synchronous_replicas 0"].into_iter().for_each(shows);
+    let shows = |line: &str| {
+        until(line, || {
+            get_text(&url, "/metrics").contains(&format!("\npackhorse_{line}\n"))
+        })
+    };
+    [
+        "standbys 0",
+        "database_replicas 1",
+        "database_synchronous_replicas 0",
+    ]
+    .into_iter()
+    .for_each(shows);
 
     let standby = Standby::start(site.command(&["--store", &site.server.url()]));
-    site.server.set("synchronous_standby_names", "ANY 1 (other, \"walreceiver\")");
+    site.server.set(
+        "synchronous_standby_names",
+        "ANY 1 (other, \"walreceiver\")",
+    );
     site.server.query(
         "INSERT INTO packhorse.node (name) VALUES ('absent');
          UPDATE packhorse.meta SET outbox_node = (SELECT max(id) FROM packhorse.node);
          SELECT packhorse.add_to_outbox('q', 'text', true, NULL);
          UPDATE packhorse.outbox SET created = now() - interval '1 hour'",
     );
-    ["standbys 1", "database_synchronous_replicas 1", "database_replication_lag_bytes 0", "outbox_messages 1"]
-        .into_iter()
-        .for_each(shows);
+    [
+        "standbys 1",
+        "database_synchronous_replicas 1",
+        "database_replication_lag_bytes 0",
+        "outbox_messages 1",
+    ]
+    .into_iter()
+    .for_each(shows);
     let figures = &get(&url, "/api/v1/status")["redundancy"];
-    assert_eq!((&figures["holder"], &figures["lease_ms"]), (&holder.amqp().into(), &600_000.into()));
-    assert!(figures["outbox_oldest_age_ms"].as_u64() >= Some(3_600_000), "{figures}");
-    assert!(figures["database_bytes"].as_u64() > Some(1 << 20), "{figures}");
+    assert_eq!(
+        (&figures["holder"], &figures["lease_ms"]),
+        (&holder.amqp().into(), &600_000.into())
+    );
+    assert!(
+        figures["outbox_oldest_age_ms"].as_u64() >= Some(3_600_000),
+        "{figures}"
+    );
+    assert!(
+        figures["database_bytes"].as_u64() > Some(1 << 20),
+        "{figures}"
+    );
     assert!(get_text(&url, "/").contains(figures["standbys"][0].as_str().unwrap()));
-    until("the standby's status", || standby.run(&["status"]).contains(&holder.amqp()));
+    until("the standby's status", || {
+        standby.run(&["status"]).contains(&holder.amqp())
+    });
 
     drop((standby, replica));
-    ["database_synchronous_replicas 0", "standbys 0"].into_iter().for_each(shows);
+    ["database_synchronous_replicas 0", "standbys 0"]
+        .into_iter()
+        .for_each(shows);
 }

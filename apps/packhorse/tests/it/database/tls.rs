@@ -8,10 +8,18 @@ use std::process::Command;
 fn site_with_certificate(script: &str) -> Option<Site> {
     let site = packhorse_postgres::find("openssl").and_then(|_| Site::new())?;
     let key = "key='-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'";
-    let output = Command::new("sh").arg("-ec").arg(format!("{key}\n{script}")).current_dir(&site.dir).output().unwrap();
+    let output = Command::new("sh")
+        .arg("-ec")
+        .arg(format!("{key}\n{script}"))
+        .current_dir(&site.dir)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     for name in ["server.crt", "server.key"] {
-        site.server.write(&format!("data/{name}"), &std::fs::read_to_string(site.dir.path().join(name)).unwrap());
+        site.server.write(
+            &format!("data/{name}"),
+            &std::fs::read_to_string(site.dir.path().join(name)).unwrap(),
+        );
     }
     site.server.set("ssl", "on");
     Some(site)
@@ -34,7 +42,9 @@ const REVOKED: &str = r"
 
 #[test]
 fn prefer_uses_tls_with_a_version_1_certificate_or_says_why_not() {
-    let Some(site) = site_with_certificate(VERSION_1) else { return };
+    let Some(site) = site_with_certificate(VERSION_1) else {
+        return;
+    };
     let encrypted = "SELECT DISTINCT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'packhorse' \
                      AND state IS NOT NULL";
     for version in ["TLSv1.2", "TLSv1.3"] {
@@ -46,18 +56,31 @@ fn prefer_uses_tls_with_a_version_1_certificate_or_says_why_not() {
     }
     // The CA file is unusable, and the ready file ends the process once it has connected.
     let mut serve = site.serve();
-    serve.env("PGSSLROOTCERT", "server.key").args(["--set", "ready.file=missing/ready.json"]);
+    serve
+        .env("PGSSLROOTCERT", "server.key")
+        .args(["--set", "ready.file=missing/ready.json"]);
     let log = refused(serve).1;
-    assert!(log.contains("is not encrypted") && log.contains("found a private key but no certificate"), "{log}");
+    assert!(
+        log.contains("is not encrypted") && log.contains("found a private key but no certificate"),
+        "{log}"
+    );
 }
 
 #[test]
 fn the_certificate_is_checked_as_the_url_and_the_variables_say() {
-    let Some(site) = site_with_certificate(REVOKED) else { return };
+    let Some(site) = site_with_certificate(REVOKED) else {
+        return;
+    };
     let (url, root) = (site.server.url(), ("PGSSLROOTCERT", "root.crt"));
-    let (verified, jdbc) = (format!("{url}?sslmode=verify-full"), format!("jdbc:{url}?ssl=true"));
+    let (verified, jdbc) = (
+        format!("{url}?sslmode=verify-full"),
+        format!("jdbc:{url}?ssl=true"),
+    );
     let jdbc = jdbc.replace("postgres:", "postgresql:");
-    let service = format!("[shop]\nhost=127.0.0.1\nport={}\nsslmode=verify-full\n", site.server.port());
+    let service = format!(
+        "[shop]\nhost=127.0.0.1\nport={}\nsslmode=verify-full\n",
+        site.server.port()
+    );
     std::fs::write(site.dir.path().join("services"), service).unwrap();
     let of_service = url.replace(&format!("127.0.0.1:{}", site.server.port()), "");
     // Without the service, the broker would find no server here.
@@ -66,18 +89,45 @@ fn the_certificate_is_checked_as_the_url_and_the_variables_say() {
         (&jdbc, &[root][..], ""),
         (&jdbc, &[], "not trusted"),
         (&verified, &[root, ("PGSSLCRL", "empty.crl")], ""),
-        (&verified, &[root, ("PGSSLCRL", "lists/revoked.crl")], "is revoked"),
+        (
+            &verified,
+            &[root, ("PGSSLCRL", "lists/revoked.crl")],
+            "is revoked",
+        ),
         (&verified, &[root, ("PGSSLCRLDIR", "lists")], "is revoked"),
-        (&verified, &[root, ("PGSSLCRL", "missing.crl")], "missing.crl"),
-        (&format!("{url}?sslmode=require"), &[("PGSSLCRL", "empty.crl")], "PGSSLCRL"),
-        (&of_service, &[root, nowhere, ("PGSERVICE", "shop"), ("PGSERVICEFILE", "services")], ""),
+        (
+            &verified,
+            &[root, ("PGSSLCRL", "missing.crl")],
+            "missing.crl",
+        ),
+        (
+            &format!("{url}?sslmode=require"),
+            &[("PGSSLCRL", "empty.crl")],
+            "PGSSLCRL",
+        ),
+        (
+            &of_service,
+            &[
+                root,
+                nowhere,
+                ("PGSERVICE", "shop"),
+                ("PGSERVICEFILE", "services"),
+            ],
+            "",
+        ),
         (&url, &[("PGTZ", "Nowhere/Land")], "TimeZone"),
     ] {
         let mut command = packhorse();
-        command.current_dir(&site.dir).env("PGCONNECT_TIMEOUT", "60").envs(variables.iter().copied());
+        command
+            .current_dir(&site.dir)
+            .env("PGCONNECT_TIMEOUT", "60")
+            .envs(variables.iter().copied());
         command.args(["store", "upgrade", url]);
         let (code, error) = refused(command);
         let expected_code = if expected.is_empty() { 0 } else { 64 };
-        assert!(code == Some(expected_code) && error.contains(expected), "{variables:?}: {code:?} {error}");
+        assert!(
+            code == Some(expected_code) && error.contains(expected),
+            "{variables:?}: {code:?} {error}"
+        );
     }
 }

@@ -9,9 +9,24 @@ fn properties<'d>(document: &'d Value, schema: &'d Value) -> Vec<(&'d str, bool)
     if let Some(reference) = schema["$ref"].as_str() {
         return properties(document, document.pointer(&reference[1..]).unwrap());
     }
-    let is_required = |name| schema["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
-    let own = schema["properties"].as_object().into_iter().flatten().map(|(name, _)| (&**name, is_required(name)));
-    own.chain(schema["allOf"].as_array().into_iter().flatten().flat_map(|part| properties(document, part))).collect()
+    let is_required = |name| {
+        schema["required"]
+            .as_array()
+            .is_some_and(|names| names.contains(&json!(name)))
+    };
+    let own = schema["properties"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| (&**name, is_required(name)));
+    own.chain(
+        schema["allOf"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .flat_map(|part| properties(document, part)),
+    )
+    .collect()
 }
 
 #[tokio::test]
@@ -19,14 +34,30 @@ async fn responses_have_the_described_fields() {
     let rig = Rig::start();
     let (client, document) = (rig.worker().await, rig.call("GET", "/openapi.json", "").1);
     let check = |method: &str, route: &str, id: &str, body: &str| {
-        let path = route.replace("{name}", "q").replace("{sequence}", id).replace("{id}", id);
+        let path = route
+            .replace("{name}", "q")
+            .replace("{sequence}", id)
+            .replace("{id}", id);
         let (status, answer) = rig.call(&method.to_uppercase(), &path, body);
-        let response = &document["paths"][format!("/api/v1{route}")][method]["responses"][status.to_string()];
-        let (described, given) =
-            (properties(&document, &response["content"]["application/json"]["schema"]), answer.as_object().unwrap());
-        assert!(given.keys().all(|key| described.iter().any(|(name, _)| name == key)), "{method} {path}: {answer}");
+        let response =
+            &document["paths"][format!("/api/v1{route}")][method]["responses"][status.to_string()];
+        let (described, given) = (
+            properties(
+                &document,
+                &response["content"]["application/json"]["schema"],
+            ),
+            answer.as_object().unwrap(),
+        );
         assert!(
-            described.iter().all(|(name, required)| !required || given.contains_key(*name)),
+            given
+                .keys()
+                .all(|key| described.iter().any(|(name, _)| name == key)),
+            "{method} {path}: {answer}"
+        );
+        assert!(
+            described
+                .iter()
+                .all(|(name, required)| !required || given.contains_key(*name)),
             "{method} {path}: {answer}"
         );
         answer
@@ -53,7 +84,12 @@ async fn responses_have_the_described_fields() {
     check("get", "/dead-letters", "", "");
     check("post", "/definitions", "", "");
     check("put", "/topics/{name}", "", "");
-    check("post", "/subscriptions", "", r#"{"name": "q", "topic": "q"}"#);
+    check(
+        "post",
+        "/subscriptions",
+        "",
+        r#"{"name": "q", "topic": "q"}"#,
+    );
     for resource in ["subscriptions", "topics"] {
         for (method, rest) in [("get", ""), ("get", "/{name}"), ("delete", "/{name}")] {
             check(method, &format!("/{resource}{rest}"), "", "");
@@ -63,7 +99,12 @@ async fn responses_have_the_described_fields() {
     for resource in ["operations", "links", "sessions", "connections"] {
         let list = check("get", &format!("/{resource}"), "", "");
         for method in ["get", "delete"] {
-            check(method, &format!("/{resource}/{{id}}"), list[resource][0]["id"].as_str().unwrap(), "");
+            check(
+                method,
+                &format!("/{resource}/{{id}}"),
+                list[resource][0]["id"].as_str().unwrap(),
+                "",
+            );
         }
     }
 }
@@ -73,13 +114,34 @@ fn a_repair_needs_rights_on_both_queues() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
     let ask = |user, method, path: &str, body: Value| {
-        call(&broker, &[basic(user)], method, &format!("/api/v1{path}"), &body.to_string())
+        call(
+            &broker,
+            &[basic(user)],
+            method,
+            &format!("/api/v1{path}"),
+            &body.to_string(),
+        )
     };
     let permissions = json!([{ "pattern": "DLQ", "rights": ["manage", "send"] }]);
-    ask("admin", "PUT", "/users/ann", json!({ "password": "hunter2", "permissions": permissions }));
+    ask(
+        "admin",
+        "PUT",
+        "/users/ann",
+        json!({ "password": "hunter2", "permissions": permissions }),
+    );
     ask("admin", "PUT", "/queues/private", json!({}));
-    let letter = json!({ "body": "text", "dead_letter": { "reason": "rejected", "origin": "private" } });
-    assert_eq!(ask("admin", "POST", "/queues/DLQ/messages/import", letter.clone()).1["id"], "1");
+    let letter =
+        json!({ "body": "text", "dead_letter": { "reason": "rejected", "origin": "private" } });
+    assert_eq!(
+        ask(
+            "admin",
+            "POST",
+            "/queues/DLQ/messages/import",
+            letter.clone()
+        )
+        .1["id"],
+        "1"
+    );
     for (method, path, body) in [
         ("GET", "", json!({})),
         ("GET", "/1/explain", json!({})),
@@ -89,26 +151,53 @@ fn a_repair_needs_rights_on_both_queues() {
         ("POST", "/move", json!({ "to": "private" })),
         ("POST", "/delete", json!({ "search": "text" })),
     ] {
-        assert_eq!(ask("ann", method, &format!("/queues/DLQ/messages{path}"), body).0, 403, "{method} {path}");
+        assert_eq!(
+            ask("ann", method, &format!("/queues/DLQ/messages{path}"), body).0,
+            403,
+            "{method} {path}"
+        );
     }
     assert_eq!(ask("ann", "DELETE", "/operations/1", json!({})).0, 404);
-    assert_eq!(ask("ann", "DELETE", "/queues/DLQ/messages/1", json!({})).0, 200);
+    assert_eq!(
+        ask("ann", "DELETE", "/queues/DLQ/messages/1", json!({})).0,
+        200
+    );
 }
 
 #[tokio::test]
 async fn users_browse_subscriptions_by_their_topic_and_no_temporary_queue() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
-    for line in ["user add ann --password-stdin", "subscription create s --topic news --client-id c"] {
+    for line in [
+        "user add ann --password-stdin",
+        "subscription create s --topic news --client-id c",
+    ] {
         online(&broker, "admin", line).unwrap();
     }
     let options = ConnectOptions::new(format!("amqp://admin:hunter2@{}", broker.amqp())).unwrap();
-    let connection = options.connect_timeout(Duration::from_secs(120)).connect().await.unwrap();
+    let connection = options
+        .connect_timeout(Duration::from_secs(120))
+        .connect()
+        .await
+        .unwrap();
     let session = connection.session().await.unwrap();
     let replies = session.temporary_consumer().await.unwrap();
     let browse = format!("queue browse {}", replies.address().await.unwrap());
     assert_eq!(online(&broker, "admin", &browse).unwrap(), "no messages\n");
-    assert!(online(&broker, "ann", &browse).unwrap_err().contains("manage"));
-    call(&broker, &[basic("admin")], "PUT", "/api/v1/permissions/ann/news", r#"{"rights": ["browse"]}"#);
-    assert_eq!(online(&broker, "ann", "queue browse news::c/s").unwrap(), "no messages\n");
+    assert!(
+        online(&broker, "ann", &browse)
+            .unwrap_err()
+            .contains("manage")
+    );
+    call(
+        &broker,
+        &[basic("admin")],
+        "PUT",
+        "/api/v1/permissions/ann/news",
+        r#"{"rights": ["browse"]}"#,
+    );
+    assert_eq!(
+        online(&broker, "ann", "queue browse news::c/s").unwrap(),
+        "no messages\n"
+    );
 }

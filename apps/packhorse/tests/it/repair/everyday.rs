@@ -10,24 +10,51 @@ use std::process::Stdio;
 #[test]
 fn queues_are_filtered_sorted_and_watched() {
     let rig = Rig::start();
-    for (queue, count) in [("orders.eu", 2), ("orders.eu.late", 1), ("orders.us", 3), ("Refunds", 4)] {
+    for (queue, count) in [
+        ("orders.eu", 2),
+        ("orders.eu.late", 1),
+        ("orders.us", 3),
+        ("Refunds", 4),
+    ] {
         rig.run(&format!("send {queue} x --count {count}"));
     }
     for (flags, expected) in [
         ("--filter orders.* --sort depth", "orders.us orders.eu"),
-        ("--filter orders.# --sort Messages --reverse", "orders.eu.late orders.eu orders.us"),
+        (
+            "--filter orders.# --sort Messages --reverse",
+            "orders.eu.late orders.eu orders.us",
+        ),
         ("--filter o*s*e", "orders.eu.late"),
         ("--filter REF", "Refunds"),
         ("--filter * --sort ready --limit 2", "Refunds orders.us"),
         ("--filter none", ""),
     ] {
         let table = rig.run(&format!("queue list {flags}"));
-        assert_eq!(Vec::from_iter(table.lines().skip(1).filter_map(|row| row.split(' ').next())).join(" "), expected);
+        assert_eq!(
+            Vec::from_iter(
+                table
+                    .lines()
+                    .skip(1)
+                    .filter_map(|row| row.split(' ').next())
+            )
+            .join(" "),
+            expected
+        );
     }
-    assert_eq!(rig.json("queue list --sort depth")["queues"][1]["name"], "orders.us");
+    assert_eq!(
+        rig.json("queue list --sort depth")["queues"][1]["name"],
+        "orders.us"
+    );
 
-    let mut watch = rig.broker.command(&["queue", "list", "--watch", "100ms"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut watch = rig
+        .broker
+        .command(&["queue", "list", "--watch", "100ms"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
     assert!(lines.next().unwrap().starts_with("QUEUE"));
     rig.run("queue create later");
     assert!(lines.take(10_000).any(|line| line.starts_with("later")));
@@ -38,7 +65,10 @@ fn queues_are_filtered_sorted_and_watched() {
 fn a_file_is_sent_byte_for_byte_and_a_new_queue_is_pointed_out() {
     let rig = Rig::start();
     let notice = || String::from_utf8(rig.output("receive files").stderr).unwrap();
-    assert_eq!([notice(), notice()], ["packhorse: files did not exist and has been created\n", ""]);
+    assert_eq!(
+        [notice(), notice()],
+        ["packhorse: files did not exist and has been created\n", ""]
+    );
     for content in [&b"a\r\n"[..], b"\xff\xfe\0", b""] {
         rig.write("body", content);
         rig.run("send files --file body");
@@ -50,15 +80,38 @@ fn a_file_is_sent_byte_for_byte_and_a_new_queue_is_pointed_out() {
 #[tokio::test]
 async fn a_request_prints_its_reply_or_times_out() {
     let rig = Rig::start();
-    let request = rig.broker.command(&["request", "shout", "hello", "--timeout", "2m"]).stdout(Stdio::piped()).spawn();
+    let request = rig
+        .broker
+        .command(&["request", "shout", "hello", "--timeout", "2m"])
+        .stdout(Stdio::piped())
+        .spawn();
     let client = rig.worker().await;
     let (_consumer, asked) = client.take("shout").await;
-    client.session.responder().reply(&asked, asked.text().unwrap().to_uppercase()).await.unwrap();
-    assert_eq!(request.unwrap().wait_with_output().unwrap().stdout, b"HELLO\n");
+    client
+        .session
+        .responder()
+        .reply(&asked, asked.text().unwrap().to_uppercase())
+        .await
+        .unwrap();
+    assert_eq!(
+        request.unwrap().wait_with_output().unwrap().stdout,
+        b"HELLO\n"
+    );
     let page = rig.json("connection list");
-    let worker = page["connections"].as_array().unwrap().iter().find(|it| it["container"] == "worker").unwrap();
-    assert_eq!([&worker["published_total"], &worker["delivered_total"]], [1, 1]);
-    rig.assert_refused("request nobody hello --timeout 200ms", "no reply from nobody within 200 ms");
+    let worker = page["connections"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["container"] == "worker")
+        .unwrap();
+    assert_eq!(
+        [&worker["published_total"], &worker["delivered_total"]],
+        [1, 1]
+    );
+    rig.assert_refused(
+        "request nobody hello --timeout 200ms",
+        "no reply from nobody within 200 ms",
+    );
 }
 
 #[test]
@@ -66,26 +119,63 @@ fn a_published_message_is_routed_like_any_other_and_survives_a_crash() {
     let rig = Rig::start();
     rig.run("subscription create audit --topic prices");
     rig.run("queue create full --max-messages 0 --full reject");
-    assert_eq!(rig.call("PUT", "/forwards/copy", r#"{"from": "a", "to": ["b"]}"#).0, 201);
+    assert_eq!(
+        rig.call("PUT", "/forwards/copy", r#"{"from": "a", "to": ["b"]}"#)
+            .0,
+        201
+    );
     let publish = |to: &str, message: Value| {
-        rig.call("POST", &format!("/addresses/{}/messages", to.replace('/', "%2F")), &message.to_string()).0
+        rig.call(
+            "POST",
+            &format!("/addresses/{}/messages", to.replace('/', "%2F")),
+            &message.to_string(),
+        )
+        .0
     };
     for _ in 0..2 {
-        assert_eq!(publish("a", json!({ "body": "once", "properties": { "_AMQ_DUPL_ID": "1" } })), 201);
+        assert_eq!(
+            publish(
+                "a",
+                json!({ "body": "once", "properties": { "_AMQ_DUPL_ID": "1" } })
+            ),
+            201
+        );
     }
     assert_eq!(publish("topic://prices", json!({ "body": "price" })), 201);
-    assert_eq!(publish("/exchanges/amq.direct/k", json!({ "body": "lost" })), 404);
+    assert_eq!(
+        publish("/exchanges/amq.direct/k", json!({ "body": "lost" })),
+        404
+    );
     for queue in ["b", "c"] {
         rig.run(&format!("queue create {queue}"));
-        rig.call("POST", "/exchanges/amq.direct/bind", &json!({ "destination": queue, "key": "k" }).to_string());
+        rig.call(
+            "POST",
+            "/exchanges/amq.direct/bind",
+            &json!({ "destination": queue, "key": "k" }).to_string(),
+        );
     }
-    assert_eq!(publish("/exchanges/amq.direct/k", json!({ "body": "later", "delay_ms": "1h" })), 201);
+    assert_eq!(
+        publish(
+            "/exchanges/amq.direct/k",
+            json!({ "body": "later", "delay_ms": "1h" })
+        ),
+        201
+    );
     assert_eq!(publish("full", json!({ "body": "" })), 409);
     assert_eq!(publish("a", json!({ "body": "x".repeat(1 << 20) })), 400);
     let rig = rig.crash();
-    assert_eq!(["a", "b", "c --state scheduled"].map(|it| rig.bodies(it)), ["once", "once later", "later"]);
-    assert_eq!(rig.run("receive topic://prices --subscription audit"), "price\n");
-    assert_eq!(rig.call("GET", "/queues/b/count?search=LATE", "").1, json!({ "messages": 1, "partial": false }));
+    assert_eq!(
+        ["a", "b", "c --state scheduled"].map(|it| rig.bodies(it)),
+        ["once", "once later", "later"]
+    );
+    assert_eq!(
+        rig.run("receive topic://prices --subscription audit"),
+        "price\n"
+    );
+    assert_eq!(
+        rig.call("GET", "/queues/b/count?search=LATE", "").1,
+        json!({ "messages": 1, "partial": false })
+    );
 }
 
 #[test]
@@ -93,7 +183,17 @@ fn publishing_needs_the_rights_of_a_producer() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
     let user = json!({ "password": "hunter2", "permissions": [{ "pattern": "own.#", "rights": ["send"] }] });
-    assert_eq!(call(&broker, &[basic("admin")], "PUT", "/api/v1/users/ann", &user.to_string()).0, 201);
+    assert_eq!(
+        call(
+            &broker,
+            &[basic("admin")],
+            "PUT",
+            "/api/v1/users/ann",
+            &user.to_string()
+        )
+        .0,
+        201
+    );
     for queue in ["own.q", "other"] {
         online(&broker, "admin", &format!("queue create {queue}")).unwrap();
     }
@@ -107,8 +207,13 @@ fn publishing_needs_the_rights_of_a_producer() {
         ("ActiveMQ.Statistics.Broker", "ann", 403),
     ] {
         let path = format!("/api/v1/addresses/{}/messages", to.replace('/', "%2F"));
-        let answer =
-            call(&broker, &[basic("ann")], "POST", &path, &json!({ "body": "", "user_id": user_id }).to_string());
+        let answer = call(
+            &broker,
+            &[basic("ann")],
+            "POST",
+            &path,
+            &json!({ "body": "", "user_id": user_id }).to_string(),
+        );
         assert_eq!(answer.0, status, "{to}: {}", answer.1);
     }
 }
@@ -118,6 +223,9 @@ fn a_large_body_is_downloaded_whole() {
     let rig = Rig::start();
     rig.run("send q --size 3MiB");
     assert!(
-        get_text(&format!("http://{}", rig.broker.http()), "/api/v1/queues/q/messages/1/body") == "x".repeat(3 << 20)
+        get_text(
+            &format!("http://{}", rig.broker.http()),
+            "/api/v1/queues/q/messages/1/body"
+        ) == "x".repeat(3 << 20)
     );
 }

@@ -19,7 +19,10 @@ impl Rig {
             answer["cause"] == cause && phrases.iter().all(|phrase| sentence.contains(phrase))
         });
         let sentence = answer["explanation"].as_str().unwrap();
-        assert!(sentence.ends_with('.') && !sentence.contains(". "), "{sentence}");
+        assert!(
+            sentence.ends_with('.') && !sentence.contains(". "),
+            "{sentence}"
+        );
     }
 
     #[track_caller]
@@ -51,17 +54,28 @@ async fn no_credit() {
     let rig = with_messages(2);
     let client = rig.worker().await;
     let _held = client.take("q").await;
-    rig.assert_both(2, "no-credit", &["no credit", "\"worker\"", "held message 1"]);
+    rig.assert_both(
+        2,
+        "no-credit",
+        &["no credit", "\"worker\"", "held message 1"],
+    );
 }
 
 #[tokio::test]
 async fn no_matching_selector() {
     let rig = with_messages(1).crash();
     let client = rig.worker().await;
-    let selecting = |selector| client.session.consumer_with("q", ConsumerOptions::new().selector(selector).prefetch(0));
+    let selecting = |selector| {
+        client
+            .session
+            .consumer_with("q", ConsumerOptions::new().selector(selector).prefetch(0))
+    };
     let _red = selecting("color = 'red'").await.unwrap();
     rig.assert_both(1, "no-matching-selector", &["color = 'red'"]);
-    assert_eq!(rig.json("link list --queue q")["links"][0]["selector"], "color = 'red'");
+    assert_eq!(
+        rig.json("link list --queue q")["links"][0]["selector"],
+        "color = 'red'"
+    );
     let _plain = selecting("color IS NULL").await.unwrap();
     rig.assert_both(1, "no-credit", &["grant credit"]);
 }
@@ -73,7 +87,15 @@ async fn held() {
     let _held = client.take("q").await;
     let holder = &rig.json("queue unacked q")["messages"][0]["holder"];
     let remedy = format!("link close {}", holder["link"].as_str().unwrap());
-    rig.assert_both(1, "held", &["held by \"worker\"", holder["peer"].as_str().unwrap(), &remedy]);
+    rig.assert_both(
+        1,
+        "held",
+        &[
+            "held by \"worker\"",
+            holder["peer"].as_str().unwrap(),
+            &remedy,
+        ],
+    );
     rig.assert_refused("message delete q 1", "is acquired");
     rig.run(&remedy);
     rig.assert_both(1, "no-consumer", &[]);
@@ -84,7 +106,12 @@ async fn refused() {
     let rig = with_messages(1);
     let client = rig.worker().await;
     let (_consumer, delivery) = client.take("q").await;
-    delivery.settle(Outcome::Modify { failed: true, undeliverable_here: true }).unwrap();
+    delivery
+        .settle(Outcome::Modify {
+            failed: true,
+            undeliverable_here: true,
+        })
+        .unwrap();
     client.flush().await;
     rig.assert_both(1, "refused", &["undeliverable", "\"worker\""]);
 }
@@ -92,9 +119,18 @@ async fn refused() {
 #[tokio::test]
 async fn group_owner() {
     let rig = Rig::start();
-    rig.import("q", ["a", "b"].map(|body| serde_json::json!({ "body": body, "group_id": "cart-7" })));
-    let (owner, other) = (rig.worker().await, rig.client("other", AckMode::Individual).await);
-    let (_held, _idle) = (owner.take("q").await, other.session.consumer("q").await.unwrap());
+    rig.import(
+        "q",
+        ["a", "b"].map(|body| serde_json::json!({ "body": body, "group_id": "cart-7" })),
+    );
+    let (owner, other) = (
+        rig.worker().await,
+        rig.client("other", AckMode::Individual).await,
+    );
+    let (_held, _idle) = (
+        owner.take("q").await,
+        other.session.consumer("q").await.unwrap(),
+    );
     other.flush().await;
     rig.assert_both(2, "group-owner", &["\"cart-7\"", "\"worker\""]);
 }
@@ -102,9 +138,18 @@ async fn group_owner() {
 #[tokio::test]
 async fn exclusive_consumer() {
     let rig = with_messages(2);
-    assert_eq!(rig.call("PATCH", "/queues/q", r#"{"exclusive": true}"#).0, 200);
-    let (owner, other) = (rig.worker().await, rig.client("other", AckMode::Individual).await);
-    let (_held, _idle) = (owner.take("q").await, other.session.consumer("q").await.unwrap());
+    assert_eq!(
+        rig.call("PATCH", "/queues/q", r#"{"exclusive": true}"#).0,
+        200
+    );
+    let (owner, other) = (
+        rig.worker().await,
+        rig.client("other", AckMode::Individual).await,
+    );
+    let (_held, _idle) = (
+        owner.take("q").await,
+        other.session.consumer("q").await.unwrap(),
+    );
     rig.assert_both(2, "exclusive-consumer", &["\"worker\""]);
 }
 
@@ -113,7 +158,10 @@ fn scheduled() {
     let rig = Rig::start();
     rig.run("send q later --delay 330m");
     rig.assert_both(1, "scheduled", &["ready in 5 h"]);
-    assert_eq!(rig.run("message delete q --state scheduled"), "1 message deleted from q\n");
+    assert_eq!(
+        rig.run("message delete q --state scheduled"),
+        "1 message deleted from q\n"
+    );
 }
 
 #[tokio::test]
@@ -122,7 +170,11 @@ async fn in_transaction() {
     let client = rig.client("worker", AckMode::Transacted).await;
     client.send("q", Message::new("text")).await;
     client.flush().await;
-    rig.assert_cause("queue explain q", "in-transaction", &["worker", "commit or roll back"]);
+    rig.assert_cause(
+        "queue explain q",
+        "in-transaction",
+        &["worker", "commit or roll back"],
+    );
 }
 
 #[test]
@@ -135,9 +187,15 @@ fn branch_in_doubt() {
 
 /// Returns a broker that has forwarded one message, and its peer.
 fn bridged(limit: u32) -> (Rig, Rig) {
-    let (rig, peer) = (with_messages(1), Rig::start_in(tempfile::tempdir().unwrap(), &["--node", "west"]));
+    let (rig, peer) = (
+        with_messages(1),
+        Rig::start_in(tempfile::tempdir().unwrap(), &["--node", "west"]),
+    );
     peer.run(&format!("queue create q --max-messages {limit}"));
-    rig.run(&format!("bridge add out --peer {} --include q", peer.broker.amqp()));
+    rig.run(&format!(
+        "bridge add out --peer {} --include q",
+        peer.broker.amqp()
+    ));
     rig.wait_for("q", "depth", 0);
     (rig, peer)
 }
@@ -153,7 +211,8 @@ fn moving_to_a_peer() {
     rig.wait_for("q", "moving", 1);
     rig.assert_both(2, "moving", &["peer \"west\""]);
     rig.run("send q barrier --delay 1d");
-    rig.crash().assert_both(2, "moving", &["peer \"west\"", "abandon-peer west"]);
+    rig.crash()
+        .assert_both(2, "moving", &["peer \"west\"", "abandon-peer west"]);
 }
 
 #[test]
@@ -169,14 +228,21 @@ fn full_target_of_a_bridge_and_stopped_bridge() {
 async fn full_dead_letter_queue_and_dead_lettered() {
     let rig = Rig::start();
     rig.run("queue create DLQ --max-bytes 1");
-    rig.import("q", [serde_json::json!({ "body": "text", "message_id": "order/7" })]);
+    rig.import(
+        "q",
+        [serde_json::json!({ "body": "text", "message_id": "order/7" })],
+    );
     rig.worker().await.reject("q").await;
     rig.assert_both(1, "target-full", &["\"DLQ\" is full"]);
     rig.run("queue update DLQ --max-bytes 1MB");
     rig.wait_for("DLQ", "ready", 1);
     rig.assert_cause("queue explain DLQ", "no-consumer", &["queue retry DLQ"]);
     for name in ["q 1", "q order/7", "q ID:AMQP_NO_PREFIX:order/7", "DLQ 1"] {
-        rig.assert_cause(&format!("message explain {name}"), "dead-lettered", &["rejected", "message retry DLQ 1"]);
+        rig.assert_cause(
+            &format!("message explain {name}"),
+            "dead-lettered",
+            &["rejected", "message retry DLQ 1"],
+        );
     }
 }
 
@@ -184,7 +250,10 @@ async fn full_dead_letter_queue_and_dead_lettered() {
 fn full_queue() {
     let rig = with_messages(1);
     rig.run("queue update q --max-messages 1");
-    assert!(rig.run("queue explain q").contains("\nAlso: Queue \"q\" is full at 1 message and blocks its producers"));
+    assert!(
+        rig.run("queue explain q")
+            .contains("\nAlso: Queue \"q\" is full at 1 message and blocks its producers")
+    );
 }
 
 #[test]
@@ -194,7 +263,10 @@ fn paused() {
     let rig = rig.crash();
     rig.assert_both(1, "paused", &["queue resume q"]);
     assert_eq!(
-        (rig.run("receive q"), &rig.json("queue list")["queues"][0]["paused"]),
+        (
+            rig.run("receive q"),
+            &rig.json("queue list")["queues"][0]["paused"]
+        ),
         (String::new(), &Value::Bool(true))
     );
     rig.run("queue resume q");
@@ -205,8 +277,18 @@ fn paused() {
 fn damaged() {
     let rig = Rig::start();
     rig.run("send q --size 2MiB");
-    let path = std::fs::read_dir(rig.dir.path().join("data/large")).unwrap().next().unwrap().unwrap().path();
-    std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"damage", 5000).unwrap();
+    let path = std::fs::read_dir(rig.dir.path().join("data/large"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    std::fs::File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(b"damage", 5000)
+        .unwrap();
     rig.assert_cause("message explain q 1", "damaged", &["message delete q 1"]);
     rig.output("receive q");
     rig.wait_for("q", "damaged", 1);
@@ -221,31 +303,51 @@ fn a_pause_is_reported_without_ready_messages_and_its_hint_can_be_pasted() {
     let rig = Rig::start();
     rig.run("send --delay 1d -- -x later");
     rig.run("queue pause -- -x");
-    assert!(rig.run("queue explain -- -x").starts_with("Queue \"-x\" is paused and has no ready messages"));
+    assert!(
+        rig.run("queue explain -- -x")
+            .starts_with("Queue \"-x\" is paused and has no ready messages")
+    );
     let explanation = rig.run("message explain -- -x 1");
-    assert!(explanation.contains("`packhorse queue resume -- -x`") && explanation.contains("is scheduled"));
+    assert!(
+        explanation.contains("`packhorse queue resume -- -x`")
+            && explanation.contains("is scheduled")
+    );
     rig.run("queue resume -- -x");
 }
 
 #[tokio::test]
 async fn consumer_without_credit_on_another_node() {
     let node = |flags: &[&str]| {
-        let cluster = ["--cluster", "shop", "--set", "cluster.secret=0123456789abcdef0123456789abcdef"];
+        let cluster = [
+            "--cluster",
+            "shop",
+            "--set",
+            "cluster.secret=0123456789abcdef0123456789abcdef",
+        ];
         Rig::start_in(tempfile::tempdir().unwrap(), &[&cluster, flags].concat())
     };
     let east = node(&["--node", "east"]);
     let west = node(&["--node", "west", "--join", &east.broker.amqp()]);
     east.run("send q text --count 50");
     west.run("queue create q");
-    east.assert_cause("queue explain q", "no-consumer", &["no consumer here", "another node"]);
+    east.assert_cause(
+        "queue explain q",
+        "no-consumer",
+        &["no consumer here", "another node"],
+    );
     west.assert_cause("queue explain q", "empty", &["empty on this node"]);
 
     let client = west.worker().await;
     let (_consumer, delivery) = client.take("q").await;
     delivery.ack().unwrap();
     client.flush().await;
-    east.assert_cause("queue explain q", "no-credit", &["no consumer at peer \"west\" has credit"]);
+    east.assert_cause(
+        "queue explain q",
+        "no-credit",
+        &["no consumer at peer \"west\" has credit"],
+    );
     wait_until(|| {
-        west.run("queue explain q").contains("waiting at peer \"east\", because no consumer here has credit")
+        west.run("queue explain q")
+            .contains("waiting at peer \"east\", because no consumer here has credit")
     });
 }

@@ -27,22 +27,35 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
     let (rig, other) = (Rig::start(), Rig::start());
     rig.write("old.json", format!("\u{feff}{:#}", definitions()));
     let report = rig.run("import old.json");
-    for part in
-        ["ha-mode is left out", "must be classic or quorum", "x-consistent-hash", "log\" is not imported", "changed: 5"]
-    {
+    for part in [
+        "ha-mode is left out",
+        "must be classic or quorum",
+        "x-consistent-hash",
+        "log\" is not imported",
+        "changed: 5",
+    ] {
         assert!(report.contains(part), "{part} in {report}");
     }
     rig.run("definitions import definitions.toml");
     assert_eq!(rig.run("definitions import old.json"), "7 unchanged\n");
-    assert!(rig.run("queue explain vhost:shop.orders").contains("with the key \"a.*\""));
-    assert_eq!(rig.json("exchange explain vhost:shop.e --routing-key a.b")["queues"], json!(["vhost:shop.orders"]));
+    assert!(
+        rig.run("queue explain vhost:shop.orders")
+            .contains("with the key \"a.*\"")
+    );
+    assert_eq!(
+        rig.json("exchange explain vhost:shop.e --routing-key a.b")["queues"],
+        json!(["vhost:shop.orders"])
+    );
     rig.run("queue update vhost:shop.orders --max-messages 7");
     let document = rig.run("definitions export");
     other.write("saved", &document);
     other.run("definitions import saved");
     let other = other.crash();
     assert_eq!(other.run("definitions export"), document);
-    assert_eq!(other.broker.queue("vhost:shop.orders")["settings"]["max_ttl_ms"], 600_000);
+    assert_eq!(
+        other.broker.queue("vhost:shop.orders")["settings"]["max_ttl_ms"],
+        600_000
+    );
     other.assert_refused("vhost delete shop", "has 1 queues");
     other.run("vhost delete shop --force");
     assert!(!other.run("definitions export").contains("shop"));
@@ -55,21 +68,43 @@ fn imported_users_see_and_change_only_what_they_may() {
     rig.run("definitions import old.json");
     rig.run("send /exchanges/vhost:shop.e/a.b text");
     let user = |(name, tags)| json!({ "name": name, "tags": tags, "password_hash": "c2FsdG77MIjIiqb/TskYgL0aSVP7BxPbwCKZYP3jqPBTt2hD" });
-    all["users"] = [("admin", "administrator"), ("ann", ""), ("guest", "administrator")].map(user).into();
-    all["permissions"] = json!([{ "user": "ann", "vhost": "shop", "configure": "", "write": ".*", "read": "^log" }]);
+    all["users"] = [
+        ("admin", "administrator"),
+        ("ann", ""),
+        ("guest", "administrator"),
+    ]
+    .map(user)
+    .into();
+    all["permissions"] =
+        json!([{ "user": "ann", "vhost": "shop", "configure": "", "write": ".*", "read": "^log" }]);
     rig.write("old.json", all.to_string());
     rig.run("definitions import old.json");
     let rig = rig.crash();
     let fields = json!({ "type": "direct", "routing_key": "k", "count": 1, "ackmode": "ack_requeue_true", "payload": "", "payload_encoding": "string" }).to_string();
     let ask = |user, line: &str| {
         let (method, path) = line.split_once(' ').unwrap();
-        let body = if matches!(method, "PUT" | "POST") { &fields } else { "" };
-        call(&rig.broker, &[basic(user)], method, &format!("/api/{path}"), body)
+        let body = if matches!(method, "PUT" | "POST") {
+            &fields
+        } else {
+            ""
+        };
+        call(
+            &rig.broker,
+            &[basic(user)],
+            method,
+            &format!("/api/{path}"),
+            body,
+        )
     };
     let page = ask("ann", "GET queues?page=1&name=%5Eo&use_regex=true").1;
     let queue = &page["items"][0];
     assert_eq!(
-        json!([page["total_count"], queue["vhost"], queue["name"], queue["messages_ready"]]),
+        json!([
+            page["total_count"],
+            queue["vhost"],
+            queue["name"],
+            queue["messages_ready"]
+        ]),
         json!([1, "shop", "orders", 1])
     );
     assert_eq!(queue["message_stats"]["publish_details"]["rate"], 0.0);
@@ -94,7 +129,11 @@ fn imported_users_see_and_change_only_what_they_may() {
         ("PUT vhosts/shop", 201),
         ("GET queues/shop", 200),
     ] {
-        assert_eq!(["ann", "admin"].map(|user| ask(user, line).0), [403, status], "{line}");
+        assert_eq!(
+            ["ann", "admin"].map(|user| ask(user, line).0),
+            [403, status],
+            "{line}"
+        );
     }
 }
 
@@ -103,14 +142,35 @@ fn messages_can_be_published_and_fetched_over_http() {
     let rig = Rig::start();
     rig.write("old.json", definitions().to_string());
     rig.run("definitions import old.json");
-    let post = |path: &str, body: Value| call(&rig.broker, &[], "POST", &format!("/api/{path}"), &body.to_string());
+    let post = |path: &str, body: Value| {
+        call(
+            &rig.broker,
+            &[],
+            "POST",
+            &format!("/api/{path}"),
+            &body.to_string(),
+        )
+    };
     let properties = json!({ "delivery_mode": 2, "priority": 3, "type": "t", "timestamp": 7, "headers": { "n": 1 } });
-    for (exchange, key, routed) in [("e", "a.b", true), ("e", "b", false), ("amq.default", "secret", false)] {
-        let body =
-            json!({ "routing_key": key, "payload": "/w==", "payload_encoding": "base64", "properties": properties });
-        assert_eq!(post(&format!("exchanges/shop/{exchange}/publish"), body).1, json!({ "routed": routed }), "{key}");
+    for (exchange, key, routed) in [
+        ("e", "a.b", true),
+        ("e", "b", false),
+        ("amq.default", "secret", false),
+    ] {
+        let body = json!({ "routing_key": key, "payload": "/w==", "payload_encoding": "base64", "properties": properties });
+        assert_eq!(
+            post(&format!("exchanges/shop/{exchange}/publish"), body).1,
+            json!({ "routed": routed }),
+            "{key}"
+        );
     }
-    let get = |mode| post("queues/shop/orders/get", json!({ "count": "5", "ackmode": mode })).1;
+    let get = |mode| {
+        post(
+            "queues/shop/orders/get",
+            json!({ "count": "5", "ackmode": mode }),
+        )
+        .1
+    };
     for mode in ["ack_requeue_true", "ack_requeue_false"] {
         let answer = get(mode);
         let fields = ["payload", "exchange", "routing_key"].map(|name| &answer[0][name]);
@@ -130,9 +190,22 @@ fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
     let response = format!("\0{user}\0hunter2");
     let mut out = PROTOCOL_HEADER.to_vec();
     for method in [
-        Method::StartOk { properties: Table(&[]), mechanism: "PLAIN", response: response.as_bytes(), locale: "" },
-        Method::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 },
-        Method::Open { virtual_host: "/", capabilities: "", insist: false },
+        Method::StartOk {
+            properties: Table(&[]),
+            mechanism: "PLAIN",
+            response: response.as_bytes(),
+            locale: "",
+        },
+        Method::TuneOk {
+            channel_max: 0,
+            frame_max: 0,
+            heartbeat: 0,
+        },
+        Method::Open {
+            virtual_host: "/",
+            capabilities: "",
+            insist: false,
+        },
     ] {
         Frame::Method(method).encode(0, &mut out);
     }
@@ -165,28 +238,57 @@ fn no_route_reaches_the_exclusive_queue_of_another_user() {
     let broker = crate::users::start_with_admin(dir.path());
     let ask = |user, line: &str, body: &Value| {
         let (method, path) = line.split_once(' ').unwrap();
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        call(&broker, &[basic(user)], method, &format!("/api/{path}"), &body)
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        call(
+            &broker,
+            &[basic(user)],
+            method,
+            &format!("/api/{path}"),
+            &body,
+        )
     };
-    let user = json!({ "password": "hunter2", "permissions": [{ "pattern": "#", "rights": ["all"] }] });
+    let user =
+        json!({ "password": "hunter2", "permissions": [{ "pattern": "#", "rights": ["all"] }] });
     for name in ["ann", "bob"] {
         ask("admin", &format!("PUT v1/users/{name}"), &user);
     }
     let _connection = declare_exclusive(&broker, "ann");
 
     let message = json!({ "routing_key": "private", "payload": "x", "payload_encoding": "string" });
-    assert_eq!(ask("bob", "POST exchanges/%2F/amq.default/publish", &message).1, json!({ "routed": true }));
+    assert_eq!(
+        ask("bob", "POST exchanges/%2F/amq.default/publish", &message).1,
+        json!({ "routed": true })
+    );
 
     // As in RabbitMQ, these are refused to administrators too.
     for (line, body) in [
-        ("POST queues/%2F/private/get", json!({ "count": 1, "ackmode": "ack_requeue_false" })),
+        (
+            "POST queues/%2F/private/get",
+            json!({ "count": 1, "ackmode": "ack_requeue_false" }),
+        ),
         ("DELETE queues/%2F/private/contents", Value::Null),
         ("DELETE queues/%2F/private", Value::Null),
         ("PUT queues/%2F/private", json!({})),
     ] {
-        assert_eq!(["bob", "admin"].map(|user| ask(user, line, &body).0), [400, 400], "{line}");
+        assert_eq!(
+            ["bob", "admin"].map(|user| ask(user, line, &body).0),
+            [400, 400],
+            "{line}"
+        );
     }
-    assert_eq!(ask("admin", "POST bindings/%2F/e/amq.direct/q/private", &json!({ "routing_key": "k" })).0, 400);
+    assert_eq!(
+        ask(
+            "admin",
+            "POST bindings/%2F/e/amq.direct/q/private",
+            &json!({ "routing_key": "k" })
+        )
+        .0,
+        400
+    );
 
     for (line, body) in [
         ("GET v1/queues/private/messages", Value::Null),
@@ -197,9 +299,15 @@ fn no_route_reaches_the_exclusive_queue_of_another_user() {
         ("GET v1/queues/private/count?selector=a%3D1", Value::Null),
         ("GET v1/queues/private/dead-letters", Value::Null),
         ("POST v1/queues/private/pause", Value::Null),
-        ("POST v1/queues/private/messages/move", json!({ "to": "other" })),
+        (
+            "POST v1/queues/private/messages/move",
+            json!({ "to": "other" }),
+        ),
         ("POST v1/queues/private/messages/retry", json!({})),
-        ("POST v1/queues/private/messages/delete", json!({ "all": true })),
+        (
+            "POST v1/queues/private/messages/delete",
+            json!({ "all": true }),
+        ),
         ("POST v1/queues/private/messages/1/retry", json!({})),
         ("PATCH v1/queues/private", json!({ "dead_letter": "other" })),
         ("DELETE v1/queues/private/messages/1", Value::Null),
@@ -210,6 +318,12 @@ fn no_route_reaches_the_exclusive_queue_of_another_user() {
         assert_eq!(status, 403, "{line}: {answer}");
     }
 
-    assert_eq!(ask("bob", "GET queues/%2F/private", &Value::Null).1["messages"], 1);
-    assert_eq!(ask("admin", "GET v1/queues/private/messages/1", &Value::Null).0, 200);
+    assert_eq!(
+        ask("bob", "GET queues/%2F/private", &Value::Null).1["messages"],
+        1
+    );
+    assert_eq!(
+        ask("admin", "GET v1/queues/private/messages/1", &Value::Null).0,
+        200
+    );
 }

@@ -8,7 +8,11 @@ use serde_json::json;
 fn imported(xml: &str) -> Rig {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("old.xml"), xml).unwrap();
-    let output = crate::common::packhorse().current_dir(&dir).args(["import", "old.xml"]).output().unwrap();
+    let output = crate::common::packhorse()
+        .current_dir(&dir)
+        .args(["import", "old.xml"])
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
 
     let configuration = dir.path().join("packhorse.toml").display().to_string();
@@ -61,7 +65,11 @@ fn a_classic_policy_without_a_first_delay_still_redelivers() {
     );
     assert_settings(
         &rig,
-        json!([["q", "discard_expired", true], ["q", "max_deliveries", 2], ["q", "redelivery_delay_ms", 5000]]),
+        json!([
+            ["q", "discard_expired", true],
+            ["q", "max_deliveries", 2],
+            ["q", "redelivery_delay_ms", 5000]
+        ]),
     );
 }
 
@@ -133,7 +141,8 @@ fn a_policy_applies_only_where_rabbitmq_applies_it() {
 
 #[test]
 fn write_allows_sending_to_a_queue_only_through_the_default_exchange() {
-    let user = |name: &str, tags: &str| json!({ "name": name, "tags": tags, "password": "hunter2" });
+    let user =
+        |name: &str, tags: &str| json!({ "name": name, "tags": tags, "password": "hunter2" });
     let may_write = |user: &str, write: &str| json!({ "user": user, "configure": "", "write": write, "read": ".*" });
     let definitions = json!({
         "queues": [{ "name": "mail" }],
@@ -151,15 +160,33 @@ fn write_allows_sending_to_a_queue_only_through_the_default_exchange() {
     let rig = rig.crash();
     let may_send = |user, address| online(&rig.broker, user, &format!("send {address} x")).is_ok();
     let addresses = ["mail", "/exchanges/mail/k", "topic://news"];
-    assert_eq!(addresses.map(|address| may_send("binder", address)), [false, true, false]);
-    assert_eq!(addresses.map(|address| may_send("sender", address)), [true, false, false]);
+    assert_eq!(
+        addresses.map(|address| may_send("binder", address)),
+        [false, true, false]
+    );
+    assert_eq!(
+        addresses.map(|address| may_send("sender", address)),
+        [true, false, false]
+    );
 
-    let message = json!({ "routing_key": "mail", "payload": "", "payload_encoding": "string" }).to_string();
+    let message =
+        json!({ "routing_key": "mail", "payload": "", "payload_encoding": "string" }).to_string();
     let publish = |user, exchange| {
-        call(&rig.broker, &[basic(user)], "POST", &format!("/api/exchanges/%2F/{exchange}/publish"), &message).0
+        call(
+            &rig.broker,
+            &[basic(user)],
+            "POST",
+            &format!("/api/exchanges/%2F/{exchange}/publish"),
+            &message,
+        )
+        .0
     };
     assert_eq!(
-        [publish("binder", "amq.default"), publish("sender", "amq.default"), publish("sender", "mail")],
+        [
+            publish("binder", "amq.default"),
+            publish("sender", "amq.default"),
+            publish("sender", "mail")
+        ],
         [403, 200, 403]
     );
     assert!(report.contains("every right in every vhost"), "{report}");

@@ -47,7 +47,16 @@ fn case_20_000_nested_list8_with_inconsistent_sizes() {
     on_small_stack(|| {
         let nested = [0xc0, 0xff, 1].repeat(20_000);
         let error = message_error(&amqp_value(&nested));
-        assert!(matches!(error, DecodeError::Value { what: "amqp-value", .. }), "{error}");
+        assert!(
+            matches!(
+                error,
+                DecodeError::Value {
+                    what: "amqp-value",
+                    ..
+                }
+            ),
+            "{error}"
+        );
         assert_eq!(error.condition(), "amqp:decode-error");
     });
 }
@@ -57,7 +66,13 @@ fn case_20_000_nested_list8_with_inconsistent_sizes() {
 fn case_7_000_well_formed_nested_list32() {
     on_small_stack(|| {
         let error = message_error(&amqp_value(&nested_list32(7_000)));
-        assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
+        assert_eq!(
+            error,
+            DecodeError::Value {
+                what: "amqp-value",
+                fault: Fault::TooDeep { limit: 32 }
+            }
+        );
         // Nesting up to the limit is valid: 32 levels for forwarded values, and 16 for interpreted ones.
         MessageView::parse(&amqp_value(&nested_list32(32)), &limits()).expect("32 levels");
         Value::from_encoded(&nested_list32(16), &limits()).expect("16 levels");
@@ -72,10 +87,22 @@ fn case_20_000_nested_described_values() {
         let mut nested = [0x00, 0x53, 0x01].repeat(20_000);
         nested.push(0x40);
         let error = message_error(&amqp_value(&nested));
-        assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
+        assert_eq!(
+            error,
+            DecodeError::Value {
+                what: "amqp-value",
+                fault: Fault::TooDeep { limit: 32 }
+            }
+        );
         // The same, with descriptors that are themselves described.
         let error = message_error(&amqp_value(&vec![0x00; 20_000]));
-        assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::BadDescriptor { constructor: 0 } });
+        assert_eq!(
+            error,
+            DecodeError::Value {
+                what: "amqp-value",
+                fault: Fault::BadDescriptor { constructor: 0 }
+            }
+        );
     });
 }
 
@@ -94,7 +121,13 @@ fn case_20_000_nested_arrays() {
         }
         nested.push(0);
         let error = message_error(&amqp_value(&nested));
-        assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
+        assert_eq!(
+            error,
+            DecodeError::Value {
+                what: "amqp-value",
+                fault: Fault::TooDeep { limit: 32 }
+            }
+        );
         // Arrays whose constructor is described 20,000 times.
         let constructor = [0x00, 0x53, 0x01].repeat(20_000);
         let mut array = vec![0xf0];
@@ -103,29 +136,51 @@ fn case_20_000_nested_arrays() {
         array.extend_from_slice(&constructor);
         array.push(0x40);
         let error = message_error(&amqp_value(&array));
-        assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
+        assert_eq!(
+            error,
+            DecodeError::Value {
+                what: "amqp-value",
+                fault: Fault::TooDeep { limit: 32 }
+            }
+        );
     });
 }
 
 // Aborts on an allocation of 274 GB: ntex-codec 3.0
 #[test]
 fn case_list32_of_count_4_g_in_16_bytes() {
-    let list = [0xd0, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xff, 0x40, 0x40, 0x40, 0x40];
-    assert_eq!(fault(&list), Fault::CountTooLarge { count: u32::MAX, bytes: 4 });
+    let list = [
+        0xd0, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xff, 0x40, 0x40, 0x40, 0x40,
+    ];
+    assert_eq!(
+        fault(&list),
+        Fault::CountTooLarge {
+            count: u32::MAX,
+            bytes: 4
+        }
+    );
     let error = message_error(&amqp_value(&list));
-    assert_eq!(error.to_string(), "amqp-value: compound value declares 4294967295 elements but has only 4 bytes");
+    assert_eq!(
+        error.to_string(),
+        "amqp-value: compound value declares 4294967295 elements but has only 4 bytes"
+    );
 }
 
 // Aborts on an allocation: ntex-codec 3.0
 #[test]
 fn case_map32_of_count_4_g_in_application_properties() {
-    let bytes = [0x00, 0x53, 0x74, 0xd1, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0x40, 0x40, 0x40, 0x40];
+    let bytes = [
+        0x00, 0x53, 0x74, 0xd1, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0x40, 0x40, 0x40, 0x40,
+    ];
     let error = message_error(&bytes);
     assert_eq!(
         error,
         DecodeError::Value {
             what: "application-properties",
-            fault: Fault::CountTooLarge { count: u32::MAX - 1, bytes: 4 }
+            fault: Fault::CountTooLarge {
+                count: u32::MAX - 1,
+                bytes: 4
+            }
         }
     );
 }
@@ -142,7 +197,10 @@ fn case_open_with_a_capabilities_array_of_count_4_g() {
         DecodeError::Field {
             composite: "open",
             field: "offered-capabilities",
-            fault: Fault::CountTooLarge { count: u32::MAX, bytes: 1 }
+            fault: Fault::CountTooLarge {
+                count: u32::MAX,
+                bytes: 1
+            }
         }
     );
 }
@@ -161,7 +219,11 @@ fn case_open_with_nested_properties() {
         let error = frame_error(&open(9, &items));
         assert_eq!(
             error,
-            DecodeError::Field { composite: "open", field: "properties", fault: Fault::TooDeep { limit: 16 } }
+            DecodeError::Field {
+                composite: "open",
+                field: "properties",
+                fault: Fault::TooDeep { limit: 16 }
+            }
         );
     });
 }
@@ -174,7 +236,17 @@ fn case_begin_of_60_059_bytes_with_nested_properties() {
         let mut items = vec![0x40, 0x43, 0x52, 1, 0x52, 1, 0x40, 0x40, 0x40];
         items.extend_from_slice(&nested);
         let error = frame_error(&composite(0x11, 8, &items));
-        assert!(matches!(error, DecodeError::Field { composite: "begin", field: "properties", .. }), "{error}");
+        assert!(
+            matches!(
+                error,
+                DecodeError::Field {
+                    composite: "begin",
+                    field: "properties",
+                    ..
+                }
+            ),
+            "{error}"
+        );
     });
 }
 
@@ -183,9 +255,24 @@ fn case_begin_of_60_059_bytes_with_nested_properties() {
 fn case_array32_of_4_g_zero_width_elements() {
     for element in [0x40, 0x41, 0x43, 0x44, 0x45] {
         let array = [0xf0, 0, 0, 0, 5, 0xff, 0xff, 0xff, 0xff, element];
-        assert_eq!(fault(&array), Fault::ZeroWidthArray { count: u32::MAX, limit: 1024 });
+        assert_eq!(
+            fault(&array),
+            Fault::ZeroWidthArray {
+                count: u32::MAX,
+                limit: 1024
+            }
+        );
         let error = message_error(&amqp_value(&array));
-        assert!(matches!(error, DecodeError::Value { fault: Fault::ZeroWidthArray { .. }, .. }), "{error}");
+        assert!(
+            matches!(
+                error,
+                DecodeError::Value {
+                    fault: Fault::ZeroWidthArray { .. },
+                    ..
+                }
+            ),
+            "{error}"
+        );
     }
 }
 
@@ -197,13 +284,28 @@ fn case_compound_of_size_0() {
     }
     for code in [0xd0, 0xd1, 0xf0] {
         for size in 0..4 {
-            assert_eq!(fault(&[code, 0, 0, 0, size, 0, 0, 0, 0]), Fault::SizeTooSmall { size: size.into() });
+            assert_eq!(
+                fault(&[code, 0, 0, 0, size, 0, 0, 0, 0]),
+                Fault::SizeTooSmall { size: size.into() }
+            );
         }
     }
     let error = frame_error(&[0x00, 0x53, 0x10, 0xd0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(error, DecodeError::Value { what: "open", fault: Fault::SizeTooSmall { size: 0 } });
+    assert_eq!(
+        error,
+        DecodeError::Value {
+            what: "open",
+            fault: Fault::SizeTooSmall { size: 0 }
+        }
+    );
     let error = message_error(&[0x00, 0x53, 0x70, 0xc0, 0, 0]);
-    assert_eq!(error, DecodeError::Value { what: "header", fault: Fault::SizeTooSmall { size: 0 } });
+    assert_eq!(
+        error,
+        DecodeError::Value {
+            what: "header",
+            fault: Fault::SizeTooSmall { size: 0 }
+        }
+    );
 }
 
 // Panics: ntex-codec 3.0
@@ -211,14 +313,23 @@ fn case_compound_of_size_0() {
 fn case_map_as_a_map_key() {
     // A map of one pair whose key is a map: legal as a value, kept in order, equal only to itself.
     let bytes = [0xc1, 7, 2, 0xc1, 3, 2, 0x40, 0x40, 0x41];
-    let map = Value::from_encoded(&bytes, &limits()).expect("a map").as_map().expect("a map");
+    let map = Value::from_encoded(&bytes, &limits())
+        .expect("a map")
+        .as_map()
+        .expect("a map");
     let (key, value) = map.iter().next().expect("a pair");
-    assert_eq!((key.as_map().map(|m| m.len()), value.as_bool()), (Some(1), Some(true)));
+    assert_eq!(
+        (key.as_map().map(|m| m.len()), value.as_bool()),
+        (Some(1), Some(true))
+    );
     // As a key of application-properties it is refused.
     let error = message_error(&[&[0x00, 0x53, 0x74], &bytes[..]].concat());
     assert_eq!(
         error,
-        DecodeError::Value { what: "application-properties", fault: Fault::BadKey { constructor: 0xc1 } }
+        DecodeError::Value {
+            what: "application-properties",
+            fault: Fault::BadKey { constructor: 0xc1 }
+        }
     );
 }
 
@@ -226,11 +337,15 @@ fn case_map_as_a_map_key() {
 #[test]
 fn case_frame_size_below_8() {
     for size in 0..8u32 {
-        let error = FrameHeader::parse(&size.to_be_bytes(), 65_536, FrameKind::Sasl).expect_err("too small");
+        let error = FrameHeader::parse(&size.to_be_bytes(), 65_536, FrameKind::Sasl)
+            .expect_err("too small");
         assert_eq!(error, DecodeError::FrameTooSmall { size });
         assert_eq!(error.condition(), "amqp:connection:framing-error");
     }
-    assert_eq!(DecodeError::FrameTooSmall { size: 4 }.to_string(), "frame size must be at least 8 bytes, got 4");
+    assert_eq!(
+        DecodeError::FrameTooSmall { size: 4 }.to_string(),
+        "frame size must be at least 8 bytes, got 4"
+    );
 }
 
 // Refused although it is legal: serde_amqp 0.18
@@ -239,9 +354,16 @@ fn case_doff_3_is_an_extended_header_and_skipped() {
     let mut frame = vec![0, 0, 0, 0, 3, 0, 0, 7, 0xde, 0xad, 0xbe, 0xef];
     End::default().encode(&mut frame);
     FrameHeader::end(&mut frame, 0);
-    let header = FrameHeader::parse(&frame, 512, FrameKind::Amqp).expect("legal").expect("complete");
-    assert_eq!((header.doff, header.channel, header.size as usize), (3, 7, frame.len()));
-    let (performative, payload) = Performative::decode(header.body(&frame), &limits()).expect("legal").expect("a body");
+    let header = FrameHeader::parse(&frame, 512, FrameKind::Amqp)
+        .expect("legal")
+        .expect("complete");
+    assert_eq!(
+        (header.doff, header.channel, header.size as usize),
+        (3, 7, frame.len())
+    );
+    let (performative, payload) = Performative::decode(header.body(&frame), &limits())
+        .expect("legal")
+        .expect("a body");
     assert_eq!((performative, payload), (End::default().into(), &[][..]));
 }
 
@@ -249,10 +371,23 @@ fn case_doff_3_is_an_extended_header_and_skipped() {
 #[test]
 fn case_bad_utf8_surrogate_char_and_binary32_of_4_g() {
     let error = frame_error(&composite(0x10, 1, &[0xa1, 2, 0xc3, 0x28]));
-    assert_eq!(error, DecodeError::Field { composite: "open", field: "container-id", fault: Fault::BadUtf8 });
+    assert_eq!(
+        error,
+        DecodeError::Field {
+            composite: "open",
+            field: "container-id",
+            fault: Fault::BadUtf8
+        }
+    );
     assert_eq!(fault(&[0x73, 0, 0, 0xdf, 0xff]), Fault::BadChar(0xdfff));
     let huge = [0xb0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3];
-    assert_eq!(fault(&huge), Fault::Truncated { needed: u64::from(u32::MAX), left: 3 });
+    assert_eq!(
+        fault(&huge),
+        Fault::Truncated {
+            needed: u64::from(u32::MAX),
+            left: 3
+        }
+    );
     let error = message_error(&[&[0x00, 0x53, 0x75], &huge[..]].concat());
     assert_eq!(
         error.to_string(),
@@ -277,12 +412,16 @@ fn case_transactional_states_inside_each_other() {
         state.push(0x40);
         let mut items = vec![0x41, 0x43, 0x40, 0x41];
         items.extend_from_slice(&state);
-        let error = Performative::decode(&composite(0x15, 5, &items), &limits()).expect_err("nested");
+        let error =
+            Performative::decode(&composite(0x15, 5, &items), &limits()).expect_err("nested");
         assert_eq!(
             error,
             DecodeError::Value {
                 what: "outcome",
-                fault: Fault::UnknownDescriptor { expected: "an outcome", code: Some(0x34) }
+                fault: Fault::UnknownDescriptor {
+                    expected: "an outcome",
+                    code: Some(0x34)
+                }
             }
         );
     });
@@ -310,5 +449,11 @@ fn case_a_map_with_many_keys_is_not_checked_in_quadratic_time() {
     bytes[4..8].copy_from_slice(&(size + 10).to_be_bytes());
     bytes[8..12].copy_from_slice(&(keys * 2 + 2).to_be_bytes());
     let error = message_error(&bytes);
-    assert_eq!(error, DecodeError::Value { what: "message-annotations", fault: Fault::DuplicateKey });
+    assert_eq!(
+        error,
+        DecodeError::Value {
+            what: "message-annotations",
+            fault: Fault::DuplicateKey
+        }
+    );
 }

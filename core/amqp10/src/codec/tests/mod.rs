@@ -16,7 +16,12 @@ pub(crate) fn limits() -> Limits {
 
 /// Runs `test` on a stack of 2 MiB, which code that recurses per nesting level would overflow.
 pub(crate) fn on_small_stack(test: impl FnOnce() + Send + 'static) {
-    std::thread::Builder::new().stack_size(2 << 20).spawn(test).expect("a thread").join().expect("no panic");
+    std::thread::Builder::new()
+        .stack_size(2 << 20)
+        .spawn(test)
+        .expect("a thread")
+        .join()
+        .expect("no panic");
 }
 
 /// The fault of the only value in `bytes`.

@@ -88,13 +88,20 @@ pub(super) fn bodies() -> Vec<Vec<u8>> {
         put_string(map.next(), "test");
     });
     let map = Map::from_encoded(&map, &limits).expect("a map");
-    let error = Error { condition: "amqp:internal-error", description: Some("none"), info: Some(map) };
+    let error = Error {
+        condition: "amqp:internal-error",
+        description: Some("none"),
+        info: Some(map),
+    };
     let transfer = Transfer {
         delivery_id: Some(300),
         delivery_tag: Some(&[1, 2, 3, 4]),
         message_format: Some(0),
         settled: Some(false),
-        state: Some(DeliveryState::Transactional(TransactionalState { txn_id: &[8; 8], outcome: None })),
+        state: Some(DeliveryState::Transactional(TransactionalState {
+            txn_id: &[8; 8],
+            outcome: None,
+        })),
         ..Transfer::default()
     };
     let frames: Vec<Performative<'_>> = alloc::vec![
@@ -106,7 +113,13 @@ pub(super) fn bodies() -> Vec<Vec<u8>> {
             ..Open::default()
         }
         .into(),
-        Begin { remote_channel: Some(3), incoming_window: 2048, outgoing_window: 100, ..Begin::default() }.into(),
+        Begin {
+            remote_channel: Some(3),
+            incoming_window: 2048,
+            outgoing_window: 100,
+            ..Begin::default()
+        }
+        .into(),
         Attach {
             name: "link",
             role: Role::Receiver,
@@ -114,10 +127,20 @@ pub(super) fn bodies() -> Vec<Vec<u8>> {
                 address: Some("q"),
                 filter: Some(map),
                 outcomes: Symbols::from_slice(&[Accepted::SYMBOL, Rejected::SYMBOL]),
-                default_outcome: Some(Outcome::Modified(Modified { delivery_failed: true, ..Modified::default() })),
+                default_outcome: Some(Outcome::Modified(Modified {
+                    delivery_failed: true,
+                    ..Modified::default()
+                })),
                 ..Source::default()
             }),
-            target: Some(Target { address: Some("t"), dynamic_node_properties: Some(map), ..Target::default() }.into()),
+            target: Some(
+                Target {
+                    address: Some("t"),
+                    dynamic_node_properties: Some(map),
+                    ..Target::default()
+                }
+                .into()
+            ),
             unsettled: Some(map),
             ..Attach::default()
         }
@@ -142,7 +165,12 @@ pub(super) fn bodies() -> Vec<Vec<u8>> {
             ..Disposition::default()
         }
         .into(),
-        Detach { handle: 1, closed: true, error: Some(error) }.into(),
+        Detach {
+            handle: 1,
+            closed: true,
+            error: Some(error)
+        }
+        .into(),
         End { error: Some(error) }.into(),
         Close { error: None }.into(),
     ];
@@ -165,9 +193,21 @@ pub(super) fn bodies() -> Vec<Vec<u8>> {
 
 pub(super) fn sasl_bodies() -> Vec<Vec<u8>> {
     let frames: [SaslPerformative<'_>; 3] = [
-        SaslMechanisms { sasl_server_mechanisms: Symbols::from_slice(&["SCRAM-SHA-256", "PLAIN"]) }.into(),
-        SaslInit { mechanism: "PLAIN", initial_response: Some(b"\0u\0p"), hostname: Some("h") }.into(),
-        SaslOutcome { code: SaslCode::SysTemp, additional_data: Some(b"v=1") }.into(),
+        SaslMechanisms {
+            sasl_server_mechanisms: Symbols::from_slice(&["SCRAM-SHA-256", "PLAIN"]),
+        }
+        .into(),
+        SaslInit {
+            mechanism: "PLAIN",
+            initial_response: Some(b"\0u\0p"),
+            hostname: Some("h"),
+        }
+        .into(),
+        SaslOutcome {
+            code: SaslCode::SysTemp,
+            additional_data: Some(b"v=1"),
+        }
+        .into(),
     ];
     frames
         .iter()
@@ -191,7 +231,10 @@ fn mutate(seeds: &[Vec<u8>], rounds: usize, target: impl Fn(&[u8])) {
             let at = random.below(bytes.len());
             match random.below(8) {
                 // Bytes that control parsing: constructors, sizes and counts.
-                0 => bytes[at] = [0x00, 0x40, 0x45, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0, 0xff][random.below(10)],
+                0 => {
+                    bytes[at] = [0x00, 0x40, 0x45, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0, 0xff]
+                        [random.below(10)]
+                }
                 1 => bytes[at] = bytes[at].wrapping_add(1),
                 2 => bytes[at] = bytes[at].wrapping_sub(1),
                 3 => bytes.truncate(at.max(1)),
@@ -220,7 +263,9 @@ fn a_million_mutated_frames_and_messages_cause_no_panic() {
             .iter()
             .map(|body| {
                 let mut out = Vec::new();
-                FrameHeader::encode(&mut out, FrameKind::Amqp, 1, |out| out.extend_from_slice(body));
+                FrameHeader::encode(&mut out, FrameKind::Amqp, 1, |out| {
+                    out.extend_from_slice(body)
+                });
                 out
             })
             .collect();

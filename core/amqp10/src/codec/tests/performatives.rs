@@ -10,7 +10,10 @@ fn vector<'a>(value: impl Into<Performative<'a>>, bytes: &'a [u8]) {
     let mut out = Vec::new();
     value.encode(&mut out);
     assert_eq!(out, bytes, "{value:?}");
-    assert_eq!(Performative::decode(bytes, &limits()), Ok(Some((value, &[][..]))));
+    assert_eq!(
+        Performative::decode(bytes, &limits()),
+        Ok(Some((value, &[][..])))
+    );
 }
 
 fn error_of(body: &[u8]) -> DecodeError {
@@ -19,7 +22,13 @@ fn error_of(body: &[u8]) -> DecodeError {
 
 #[test]
 fn part_2_7_1_open_drops_defaults_and_trailing_nulls() {
-    vector(Open { container_id: "c", ..Open::default() }, &[0x00, 0x53, 0x10, 0xc0, 4, 1, 0xa1, 1, b'c']);
+    vector(
+        Open {
+            container_id: "c",
+            ..Open::default()
+        },
+        &[0x00, 0x53, 0x10, 0xc0, 4, 1, 0xa1, 1, b'c'],
+    );
     vector(
         Open {
             container_id: "c",
@@ -30,17 +39,28 @@ fn part_2_7_1_open_drops_defaults_and_trailing_nulls() {
             ..Open::default()
         },
         &[
-            0x00, 0x53, 0x10, 0xc0, 26, 9, 0xa1, 1, b'c', 0x40, 0x70, 0, 0, 2, 0, 0x60, 0, 9, 0x52, 250, 0x40, 0x40,
-            0x40, 0xe0, 6, 2, 0xa3, 1, b'a', 1, b'b',
+            0x00, 0x53, 0x10, 0xc0, 26, 9, 0xa1, 1, b'c', 0x40, 0x70, 0, 0, 2, 0, 0x60, 0, 9, 0x52,
+            250, 0x40, 0x40, 0x40, 0xe0, 6, 2, 0xa3, 1, b'a', 1, b'b',
         ],
     );
-    let (open, _) = Open::decode(&[0x00, 0x53, 0x10, 0xc0, 4, 1, 0xa1, 1, b'c'], &limits()).expect("an open");
-    assert_eq!((open.max_frame_size, open.channel_max, open.idle_time_out), (u32::MAX, u16::MAX, None));
-    // Both a null and an explicit default value decode as the default.
     let (open, _) =
-        Open::decode(&[0x00, 0x53, 0x10, 0xc0, 11, 4, 0xa1, 1, b'c', 0x40, 0x70, 255, 255, 255, 255, 0x40], &limits())
-            .expect("an open");
-    assert_eq!((open.max_frame_size, open.channel_max), (u32::MAX, u16::MAX));
+        Open::decode(&[0x00, 0x53, 0x10, 0xc0, 4, 1, 0xa1, 1, b'c'], &limits()).expect("an open");
+    assert_eq!(
+        (open.max_frame_size, open.channel_max, open.idle_time_out),
+        (u32::MAX, u16::MAX, None)
+    );
+    // Both a null and an explicit default value decode as the default.
+    let (open, _) = Open::decode(
+        &[
+            0x00, 0x53, 0x10, 0xc0, 11, 4, 0xa1, 1, b'c', 0x40, 0x70, 255, 255, 255, 255, 0x40,
+        ],
+        &limits(),
+    )
+    .expect("an open");
+    assert_eq!(
+        (open.max_frame_size, open.channel_max),
+        (u32::MAX, u16::MAX)
+    );
 }
 
 #[test]
@@ -53,7 +73,9 @@ fn part_2_7_2_begin() {
             outgoing_window: 7,
             ..Begin::default()
         },
-        &[0x00, 0x53, 0x11, 0xc0, 12, 4, 0x60, 0, 1, 0x43, 0x70, 0, 0, 8, 0, 0x52, 7],
+        &[
+            0x00, 0x53, 0x11, 0xc0, 12, 4, 0x60, 0, 1, 0x43, 0x70, 0, 0, 8, 0, 0x52, 7,
+        ],
     );
 }
 
@@ -83,11 +105,20 @@ fn part_2_7_3_attach_with_both_termini() {
     let (back, rest) = Attach::decode(&out, &limits()).expect("an attach");
     assert_eq!((back, rest), (attach, &[][..]));
     assert_eq!(
-        back.source.and_then(|s| s.filter).and_then(|f| f.get("f")).and_then(|v| v.as_described()).map(|d| d.0),
+        back.source
+            .and_then(|s| s.filter)
+            .and_then(|f| f.get("f"))
+            .and_then(|v| v.as_described())
+            .map(|d| d.0),
         Some(Descriptor::Code(4))
     );
     // A terminus that is null is not a terminus without an address.
-    let refusal = Attach { name: "n", target: None, source: Some(Source::default()), ..attach };
+    let refusal = Attach {
+        name: "n",
+        target: None,
+        source: Some(Source::default()),
+        ..attach
+    };
     out.clear();
     refusal.encode(&mut out);
     let (back, _) = Attach::decode(&out, &limits()).expect("an attach");
@@ -97,16 +128,30 @@ fn part_2_7_3_attach_with_both_termini() {
 #[test]
 fn part_4_5_1_attach_to_a_coordinator_and_to_an_unknown_target() {
     let mut out = Vec::new();
-    let coordinator = Coordinator { capabilities: Symbols::one("amqp:local-transactions") };
-    Attach { name: "t", target: Some(coordinator.into()), ..Attach::default() }.encode(&mut out);
+    let coordinator = Coordinator {
+        capabilities: Symbols::one("amqp:local-transactions"),
+    };
+    Attach {
+        name: "t",
+        target: Some(coordinator.into()),
+        ..Attach::default()
+    }
+    .encode(&mut out);
     let (attach, _) = Attach::decode(&out, &limits()).expect("an attach");
     assert_eq!(attach.target, Some(AttachTarget::Coordinator(coordinator)));
     // Nulls up to the target, then a described list of an unknown type.
-    let items = [0xa1, 1, b't', 0x43, 0x42, 0x40, 0x40, 0x40, 0x00, 0x53, 0x99, 0x45];
+    let items = [
+        0xa1, 1, b't', 0x43, 0x42, 0x40, 0x40, 0x40, 0x00, 0x53, 0x99, 0x45,
+    ];
     let bytes = composite(0x12, 7, &items);
     let (attach, _) = Attach::decode(&bytes, &limits()).expect("an attach");
-    let Some(AttachTarget::Other(value)) = attach.target else { panic!("{attach:?}") };
-    assert_eq!(value.as_described().map(|d| d.0), Some(Descriptor::Code(0x99)));
+    let Some(AttachTarget::Other(value)) = attach.target else {
+        panic!("{attach:?}")
+    };
+    assert_eq!(
+        value.as_described().map(|d| d.0),
+        Some(Descriptor::Code(0x99))
+    );
 }
 
 #[test]
@@ -119,7 +164,9 @@ fn part_2_7_4_flow_of_a_session_has_no_link_fields() {
             outgoing_window: 3,
             ..Flow::default()
         },
-        &[0x00, 0x53, 0x13, 0xc0, 8, 4, 0x43, 0x52, 1, 0x52, 2, 0x52, 3],
+        &[
+            0x00, 0x53, 0x13, 0xc0, 8, 4, 0x43, 0x52, 1, 0x52, 2, 0x52, 3,
+        ],
     );
     vector(
         Flow {
@@ -134,15 +181,17 @@ fn part_2_7_4_flow_of_a_session_has_no_link_fields() {
             ..Flow::default()
         },
         &[
-            0x00, 0x53, 0x13, 0xc0, 19, 9, 0x40, 0x43, 0x70, 255, 255, 255, 255, 0x43, 0x43, 0x70, 255, 255, 255, 255,
-            0x52, 10, 0x40, 0x41,
+            0x00, 0x53, 0x13, 0xc0, 19, 9, 0x40, 0x43, 0x70, 255, 255, 255, 255, 0x43, 0x43, 0x70,
+            255, 255, 255, 255, 0x52, 10, 0x40, 0x41,
         ],
     );
 }
 
 #[test]
 fn part_2_7_5_transfer_and_its_payload() {
-    let mut bytes = vec![0x00, 0x53, 0x14, 0xc0, 9, 5, 0x43, 0x52, 7, 0xa0, 1, 0x2a, 0x43, 0x41];
+    let mut bytes = vec![
+        0x00, 0x53, 0x14, 0xc0, 9, 5, 0x43, 0x52, 7, 0xa0, 1, 0x2a, 0x43, 0x41,
+    ];
     let transfer = Transfer {
         handle: 0,
         delivery_id: Some(7),
@@ -153,25 +202,45 @@ fn part_2_7_5_transfer_and_its_payload() {
     };
     vector(transfer, &bytes);
     bytes.extend_from_slice(b"payload");
-    assert_eq!(Performative::decode(&bytes, &limits()), Ok(Some((transfer.into(), &b"payload"[..]))));
+    assert_eq!(
+        Performative::decode(&bytes, &limits()),
+        Ok(Some((transfer.into(), &b"payload"[..])))
+    );
     // `settled` left out is not `settled` false.
-    let (transfer, _) = Transfer::decode(&[0x00, 0x53, 0x14, 0xc0, 2, 1, 0x43], &limits()).expect("a transfer");
+    let (transfer, _) =
+        Transfer::decode(&[0x00, 0x53, 0x14, 0xc0, 2, 1, 0x43], &limits()).expect("a transfer");
     assert_eq!(transfer.settled, None);
 }
 
 #[test]
 fn part_2_7_6_disposition_of_each_state() {
-    let error = Error { condition: "amqp:not-found", description: Some("no such queue"), info: None };
+    let error = Error {
+        condition: "amqp:not-found",
+        description: Some("no such queue"),
+        info: None,
+    };
     let states = [
-        DeliveryState::Received(Received { section_number: 1, section_offset: 1 << 33 }),
+        DeliveryState::Received(Received {
+            section_number: 1,
+            section_offset: 1 << 33,
+        }),
         DeliveryState::Accepted,
         DeliveryState::Rejected(Rejected { error: Some(error) }),
         DeliveryState::Rejected(Rejected::default()),
         DeliveryState::Released,
-        DeliveryState::Modified(Modified { delivery_failed: true, ..Modified::default() }),
+        DeliveryState::Modified(Modified {
+            delivery_failed: true,
+            ..Modified::default()
+        }),
         DeliveryState::Declared(Declared { txn_id: &[1, 2] }),
-        DeliveryState::Transactional(TransactionalState { txn_id: &[1], outcome: None }),
-        DeliveryState::Transactional(TransactionalState { txn_id: &[1], outcome: Some(Outcome::Accepted) }),
+        DeliveryState::Transactional(TransactionalState {
+            txn_id: &[1],
+            outcome: None,
+        }),
+        DeliveryState::Transactional(TransactionalState {
+            txn_id: &[1],
+            outcome: Some(Outcome::Accepted),
+        }),
         DeliveryState::Transactional(TransactionalState {
             txn_id: &[1],
             outcome: Some(Outcome::Rejected(Rejected { error: Some(error) })),
@@ -188,7 +257,10 @@ fn part_2_7_6_disposition_of_each_state() {
         };
         let mut out = Vec::new();
         disposition.encode(&mut out);
-        assert_eq!(Performative::decode(&out, &limits()), Ok(Some((disposition.into(), &[][..]))));
+        assert_eq!(
+            Performative::decode(&out, &limits()),
+            Ok(Some((disposition.into(), &[][..])))
+        );
         let mut alone = Vec::new();
         state.encode(&mut alone);
         let value = Value::from_encoded(&alone, &limits()).expect("a state");
@@ -202,13 +274,18 @@ fn part_2_7_6_disposition_of_each_state() {
             state: Some(DeliveryState::Accepted),
             ..Disposition::default()
         },
-        &[0x00, 0x53, 0x15, 0xc0, 9, 5, 0x41, 0x43, 0x40, 0x41, 0x00, 0x53, 0x24, 0x45],
+        &[
+            0x00, 0x53, 0x15, 0xc0, 9, 5, 0x41, 0x43, 0x40, 0x41, 0x00, 0x53, 0x24, 0x45,
+        ],
     );
 }
 
 #[test]
 fn part_3_4_states_by_their_symbols_and_of_unknown_types() {
-    for (symbol, state) in [(Accepted::SYMBOL, DeliveryState::Accepted), (Released::SYMBOL, DeliveryState::Released)] {
+    for (symbol, state) in [
+        (Accepted::SYMBOL, DeliveryState::Accepted),
+        (Released::SYMBOL, DeliveryState::Released),
+    ] {
         let mut items = vec![0x41, 0x43, 0x40, 0x41];
         put_symbolic_descriptor(&mut items, symbol);
         items.push(0x45);
@@ -219,7 +296,9 @@ fn part_3_4_states_by_their_symbols_and_of_unknown_types() {
     let items = [0x41, 0x43, 0x40, 0x41, 0x00, 0x53, 0x99, 0xc0, 2, 1, 0x41];
     let bytes = composite(0x15, 5, &items);
     let (disposition, _) = Disposition::decode(&bytes, &limits()).expect("a disposition");
-    let Some(DeliveryState::Other(value)) = disposition.state else { panic!("{disposition:?}") };
+    let Some(DeliveryState::Other(value)) = disposition.state else {
+        panic!("{disposition:?}")
+    };
     assert_eq!(value.as_bytes(), &items[4..]);
     // `received` is a state but no outcome.
     let mut source = vec![0x40; 8];
@@ -230,37 +309,72 @@ fn part_3_4_states_by_their_symbols_and_of_unknown_types() {
 
 #[test]
 fn part_2_7_7_to_9_detach_end_close() {
-    vector(Detach { handle: 3, closed: true, error: None }, &[0x00, 0x53, 0x16, 0xc0, 4, 2, 0x52, 3, 0x41]);
+    vector(
+        Detach {
+            handle: 3,
+            closed: true,
+            error: None,
+        },
+        &[0x00, 0x53, 0x16, 0xc0, 4, 2, 0x52, 3, 0x41],
+    );
     vector(End::default(), &[0x00, 0x53, 0x17, 0x45]);
     vector(
-        Close { error: Some(Error { condition: "a:b", description: Some("x"), info: None }) },
-        &[0x00, 0x53, 0x18, 0xc0, 15, 1, 0x00, 0x53, 0x1d, 0xc0, 9, 2, 0xa3, 3, b'a', b':', b'b', 0xa1, 1, b'x'],
+        Close {
+            error: Some(Error {
+                condition: "a:b",
+                description: Some("x"),
+                info: None,
+            }),
+        },
+        &[
+            0x00, 0x53, 0x18, 0xc0, 15, 1, 0x00, 0x53, 0x1d, 0xc0, 9, 2, 0xa3, 3, b'a', b':', b'b',
+            0xa1, 1, b'x',
+        ],
     );
 }
 
 #[test]
 fn part_5_3_3_sasl() {
     let frames: [SaslPerformative<'_>; 5] = [
-        SaslMechanisms { sasl_server_mechanisms: Symbols::from_slice(&["PLAIN", "ANONYMOUS"]) }.into(),
-        SaslInit { mechanism: "PLAIN", initial_response: Some(b"\0guest\0guest"), hostname: None }.into(),
+        SaslMechanisms {
+            sasl_server_mechanisms: Symbols::from_slice(&["PLAIN", "ANONYMOUS"]),
+        }
+        .into(),
+        SaslInit {
+            mechanism: "PLAIN",
+            initial_response: Some(b"\0guest\0guest"),
+            hostname: None,
+        }
+        .into(),
         SaslChallenge { challenge: b"c" }.into(),
         SaslResponse { response: b"" }.into(),
-        SaslOutcome { code: SaslCode::Auth, additional_data: None }.into(),
+        SaslOutcome {
+            code: SaslCode::Auth,
+            additional_data: None,
+        }
+        .into(),
     ];
     for frame in frames {
         let mut out = Vec::new();
         frame.encode(&mut out);
         assert_eq!(SaslPerformative::decode(&out, &limits()), Ok(frame));
         out.push(0);
-        assert!(matches!(SaslPerformative::decode(&out, &limits()), Err(DecodeError::TrailingBytes { bytes: 1, .. })));
+        assert!(matches!(
+            SaslPerformative::decode(&out, &limits()),
+            Err(DecodeError::TrailingBytes { bytes: 1, .. })
+        ));
     }
-    assert_eq!(SaslPerformative::decode(&[], &limits()), Err(DecodeError::EmptyBody));
+    assert_eq!(
+        SaslPerformative::decode(&[], &limits()),
+        Err(DecodeError::EmptyBody)
+    );
     // A performative of the other layer.
     assert_eq!(
         SaslPerformative::decode(&[0x00, 0x53, 0x17, 0x45], &limits()),
         Err(DecodeError::UnknownPerformative { code: Some(0x17) })
     );
-    let unknown = SaslOutcome::decode(&composite(0x44, 1, &[0x50, 5]), &limits()).expect_err("code 5");
+    let unknown =
+        SaslOutcome::decode(&composite(0x44, 1, &[0x50, 5]), &limits()).expect_err("code 5");
     assert_eq!(unknown.condition(), "amqp:invalid-field");
 }
 
@@ -268,17 +382,43 @@ fn part_5_3_3_sasl() {
 fn part_1_3_4_mandatory_fields_are_named_when_null_or_left_out() {
     for (bytes, composite, field) in [
         (&[0x00, 0x53, 0x10, 0x45][..], "open", "container-id"),
-        (&[0x00, 0x53, 0x10, 0xc0, 2, 1, 0x40], "open", "container-id"),
-        (&[0x00, 0x53, 0x11, 0xc0, 4, 3, 0x40, 0x43, 0x43], "begin", "outgoing-window"),
+        (
+            &[0x00, 0x53, 0x10, 0xc0, 2, 1, 0x40],
+            "open",
+            "container-id",
+        ),
+        (
+            &[0x00, 0x53, 0x11, 0xc0, 4, 3, 0x40, 0x43, 0x43],
+            "begin",
+            "outgoing-window",
+        ),
         (&[0x00, 0x53, 0x13, 0x45], "flow", "incoming-window"),
         (&[0x00, 0x53, 0x14, 0x45], "transfer", "handle"),
-        (&[0x00, 0x53, 0x15, 0xc0, 2, 1, 0x41], "disposition", "first"),
+        (
+            &[0x00, 0x53, 0x15, 0xc0, 2, 1, 0x41],
+            "disposition",
+            "first",
+        ),
         (&[0x00, 0x53, 0x16, 0x45], "detach", "handle"),
-        (&[0x00, 0x53, 0x17, 0xc0, 5, 1, 0x00, 0x53, 0x1d, 0x45], "error", "condition"),
+        (
+            &[0x00, 0x53, 0x17, 0xc0, 5, 1, 0x00, 0x53, 0x1d, 0x45],
+            "error",
+            "condition",
+        ),
     ] {
         let error = error_of(bytes);
-        assert_eq!(error, DecodeError::Field { composite, field, fault: Fault::Missing });
-        assert_eq!(error.to_string(), alloc::format!("{composite}, field {field}: mandatory value is null or missing"));
+        assert_eq!(
+            error,
+            DecodeError::Field {
+                composite,
+                field,
+                fault: Fault::Missing
+            }
+        );
+        assert_eq!(
+            error.to_string(),
+            alloc::format!("{composite}, field {field}: mandatory value is null or missing")
+        );
         assert_eq!(error.condition(), "amqp:decode-error");
     }
 }
@@ -286,29 +426,71 @@ fn part_1_3_4_mandatory_fields_are_named_when_null_or_left_out() {
 #[test]
 fn part_1_3_4_fields_behind_those_we_know_are_ignored() {
     let end = composite(0x17, 3, &[0x40, 0xa1, 1, b'x', 0xc0, 2, 1, 0x41]);
-    assert_eq!(Performative::decode(&end, &limits()), Ok(Some((End::default().into(), &[][..]))));
+    assert_eq!(
+        Performative::decode(&end, &limits()),
+        Ok(Some((End::default().into(), &[][..])))
+    );
     // Extra fields must still be valid values and fill the list.
     let end = composite(0x17, 2, &[0x40, 0x01]);
-    assert_eq!(error_of(&end), DecodeError::Value { what: "end", fault: Fault::UnknownConstructor(1) });
+    assert_eq!(
+        error_of(&end),
+        DecodeError::Value {
+            what: "end",
+            fault: Fault::UnknownConstructor(1)
+        }
+    );
     let end = composite(0x17, 1, &[0x40, 0x40]);
-    assert_eq!(error_of(&end), DecodeError::Value { what: "end", fault: Fault::SizeMismatch });
+    assert_eq!(
+        error_of(&end),
+        DecodeError::Value {
+            what: "end",
+            fault: Fault::SizeMismatch
+        }
+    );
 }
 
 #[test]
 fn part_1_3_4_any_width_of_a_type_but_no_other_type() {
     for handle in [&[0x52, 0][..], &[0x43], &[0x70, 0, 0, 0, 0]] {
         let bytes = composite(0x14, 1, handle);
-        assert_eq!(Transfer::decode(&bytes, &limits()).expect("a transfer").0.handle, 0);
+        assert_eq!(
+            Transfer::decode(&bytes, &limits())
+                .expect("a transfer")
+                .0
+                .handle,
+            0
+        );
     }
-    for (handle, constructor) in [(&[0x50, 0][..], 0x50), (&[0x60, 0, 0], 0x60), (&[0x44], 0x44), (&[0x54, 0], 0x54)] {
+    for (handle, constructor) in [
+        (&[0x50, 0][..], 0x50),
+        (&[0x60, 0, 0], 0x60),
+        (&[0x44], 0x44),
+        (&[0x54, 0], 0x54),
+    ] {
         let error = error_of(&composite(0x14, 1, handle));
-        let fault = Fault::WrongType { expected: "uint", constructor };
-        assert_eq!(error, DecodeError::Field { composite: "transfer", field: "handle", fault });
+        let fault = Fault::WrongType {
+            expected: "uint",
+            constructor,
+        };
+        assert_eq!(
+            error,
+            DecodeError::Field {
+                composite: "transfer",
+                field: "handle",
+                fault
+            }
+        );
     }
     // A composite must be a list, in any width.
     assert_eq!(
         error_of(&[0x00, 0x53, 0x17, 0xc1, 1, 0]),
-        DecodeError::Value { what: "end", fault: Fault::WrongType { expected: "list", constructor: 0xc1 } }
+        DecodeError::Value {
+            what: "end",
+            fault: Fault::WrongType {
+                expected: "list",
+                constructor: 0xc1
+            }
+        }
     );
 }
 
@@ -317,9 +499,15 @@ fn part_1_3_4_descriptors_are_numbers_or_symbols() {
     let mut bytes = Vec::new();
     put_symbolic_descriptor(&mut bytes, End::SYMBOL);
     bytes.push(0x45);
-    assert_eq!(Performative::decode(&bytes, &limits()), Ok(Some((End::default().into(), &[][..]))));
+    assert_eq!(
+        Performative::decode(&bytes, &limits()),
+        Ok(Some((End::default().into(), &[][..])))
+    );
     let wide = [0x00, 0x80, 0, 0, 0, 0, 0, 0, 0, 0x17, 0x45];
-    assert_eq!(Performative::decode(&wide, &limits()), Ok(Some((End::default().into(), &[][..]))));
+    assert_eq!(
+        Performative::decode(&wide, &limits()),
+        Ok(Some((End::default().into(), &[][..])))
+    );
     let error = error_of(&[0x00, 0x53, 0x19, 0x45]);
     assert_eq!(error, DecodeError::UnknownPerformative { code: Some(0x19) });
     assert_eq!(error.condition(), "amqp:not-implemented");
@@ -332,7 +520,10 @@ fn part_1_3_4_descriptors_are_numbers_or_symbols() {
         error_of(&[0x45]),
         DecodeError::Value {
             what: "frame body",
-            fault: Fault::WrongType { expected: "performative", constructor: 0x45 }
+            fault: Fault::WrongType {
+                expected: "performative",
+                constructor: 0x45
+            }
         }
     );
 }
@@ -342,13 +533,22 @@ fn part_1_3_4_choices_outside_the_standard_are_invalid_fields() {
     let attach = |items: &[u8]| composite(0x12, 4, &[&[0xa1, 1, b'n', 0x43, 0x41], items].concat());
     let error = error_of(&attach(&[0x50, 3]));
     assert_eq!(error.condition(), "amqp:invalid-field");
-    assert_eq!(error.to_string(), "attach, field snd-settle-mode: invalid value for sender-settle-mode");
+    assert_eq!(
+        error.to_string(),
+        "attach, field snd-settle-mode: invalid value for sender-settle-mode"
+    );
 }
 
 #[test]
 fn part_2_3_2_payload_only_behind_a_transfer() {
     let error = error_of(&[0x00, 0x53, 0x17, 0x45, 1, 2]);
-    assert_eq!(error, DecodeError::TrailingBytes { composite: "end", bytes: 2 });
+    assert_eq!(
+        error,
+        DecodeError::TrailingBytes {
+            composite: "end",
+            bytes: 2
+        }
+    );
     assert_eq!(error.condition(), "amqp:decode-error");
 }
 
@@ -358,14 +558,40 @@ fn part_2_3_1_frame_header_limits_are_checked_on_its_first_bytes() {
     assert_eq!(parse(&[]), Ok(None));
     assert_eq!(parse(&[0, 0, 3]), Ok(None));
     assert_eq!(parse(&[0, 0, 3, 0xe8]), Ok(None));
-    assert_eq!(parse(&[0, 0, 3, 0xe9]), Err(DecodeError::FrameTooLarge { size: 1001, limit: 1000 }));
+    assert_eq!(
+        parse(&[0, 0, 3, 0xe9]),
+        Err(DecodeError::FrameTooLarge {
+            size: 1001,
+            limit: 1000
+        })
+    );
     assert_eq!(parse(&[0, 0, 0, 8, 2, 0, 0]), Ok(None));
-    assert_eq!(parse(&[0, 0, 0, 8, 2, 0, 1, 2]), Ok(Some(FrameHeader { size: 8, doff: 2, kind: 0, channel: 0x102 })));
+    assert_eq!(
+        parse(&[0, 0, 0, 8, 2, 0, 1, 2]),
+        Ok(Some(FrameHeader {
+            size: 8,
+            doff: 2,
+            kind: 0,
+            channel: 0x102
+        }))
+    );
     for doff in [0, 1] {
-        assert_eq!(parse(&[0, 0, 0, 8, doff, 0, 0, 0]), Err(DecodeError::BadDataOffset { doff, size: 8 }));
+        assert_eq!(
+            parse(&[0, 0, 0, 8, doff, 0, 0, 0]),
+            Err(DecodeError::BadDataOffset { doff, size: 8 })
+        );
     }
-    assert_eq!(parse(&[0, 0, 0, 11, 3, 0, 0, 0]), Err(DecodeError::BadDataOffset { doff: 3, size: 11 }));
-    assert_eq!(parse(&[0, 0, 0, 8, 2, 1, 0, 0]), Err(DecodeError::WrongFrameType { kind: 1, expected: 0 }));
+    assert_eq!(
+        parse(&[0, 0, 0, 11, 3, 0, 0, 0]),
+        Err(DecodeError::BadDataOffset { doff: 3, size: 11 })
+    );
+    assert_eq!(
+        parse(&[0, 0, 0, 8, 2, 1, 0, 0]),
+        Err(DecodeError::WrongFrameType {
+            kind: 1,
+            expected: 0
+        })
+    );
     for error in [
         parse(&[0, 0, 3, 0xe9]).expect_err("too large"),
         parse(&[0, 0, 0, 8, 1, 0, 0, 0]).expect_err("doff"),
@@ -380,7 +606,9 @@ fn part_2_4_5_an_empty_frame_is_a_heartbeat() {
     let mut out = Vec::new();
     FrameHeader::encode(&mut out, FrameKind::Amqp, 0, |_| {});
     assert_eq!(out, [0, 0, 0, 8, 2, 0, 0, 0]);
-    let header = FrameHeader::parse(&out, 512, FrameKind::Amqp).expect("legal").expect("complete");
+    let header = FrameHeader::parse(&out, 512, FrameKind::Amqp)
+        .expect("legal")
+        .expect("complete");
     assert_eq!(Performative::decode(header.body(&out), &limits()), Ok(None));
 }
 
@@ -400,7 +628,10 @@ fn part_2_8_14_error_with_info() {
     Close { error: Some(error) }.encode(&mut out);
     let (close, _) = Close::decode(&out, &limits()).expect("a close");
     let info = close.error.and_then(|e| e.info).expect("info");
-    assert_eq!(info.get("invalid-field").and_then(|v| v.as_symbol()), Some("container-id"));
+    assert_eq!(
+        info.get("invalid-field").and_then(|v| v.as_symbol()),
+        Some("container-id")
+    );
 }
 
 #[test]
@@ -408,9 +639,15 @@ fn part_4_5_declare_and_discharge() {
     let mut out = Vec::new();
     Declare::default().encode(&mut out);
     assert_eq!(out, [0x00, 0x53, 0x31, 0x45]);
-    assert_eq!(Declare::decode(&out, &limits()), Ok((Declare { global_id: None }, &[][..])));
+    assert_eq!(
+        Declare::decode(&out, &limits()),
+        Ok((Declare { global_id: None }, &[][..]))
+    );
     out.clear();
-    let discharge = Discharge { txn_id: &[9], fail: true };
+    let discharge = Discharge {
+        txn_id: &[9],
+        fail: true,
+    };
     discharge.encode(&mut out);
     assert_eq!(out, [0x00, 0x53, 0x32, 0xc0, 5, 2, 0xa0, 1, 9, 0x41]);
     assert_eq!(Discharge::decode(&out, &limits()), Ok((discharge, &[][..])));

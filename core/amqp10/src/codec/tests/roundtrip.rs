@@ -100,7 +100,9 @@ fn put(out: &mut Vec<u8>, tree: &Tree) {
         Tree::Binary(v) => put_binary(out, v),
         Tree::String(v) => put_string(out, v),
         Tree::Symbol(v) => put_symbol(out, v),
-        Tree::List(v) => ValueWriter::list(out, |list| v.iter().for_each(|tree| put(list.next(), tree))),
+        Tree::List(v) => {
+            ValueWriter::list(out, |list| v.iter().for_each(|tree| put(list.next(), tree)))
+        }
         Tree::Map(v) => ValueWriter::map(out, |map| {
             for (key, value) in v {
                 put(map.next(), key);
@@ -143,12 +145,16 @@ fn same(data: Data<'_>, tree: &Tree) -> bool {
         }
         (Data::Map(a), Tree::Map(b)) => {
             a.len() as usize == b.len()
-                && a.iter().zip(b).all(|((ak, av), (bk, bv))| same(ak.data(), bk) && same(av.data(), bv))
+                && a.iter()
+                    .zip(b)
+                    .all(|((ak, av), (bk, bv))| same(ak.data(), bk) && same(av.data(), bv))
         }
         (Data::Array(a), Tree::Symbols(b)) => {
             a.len() as usize == b.len() && a.iter().zip(b).all(|(a, b)| a == Data::Symbol(b))
         }
-        (Data::Described(Descriptor::Code(a), value), Tree::Described(b, tree)) => a == *b && same(value.data(), tree),
+        (Data::Described(Descriptor::Code(a), value), Tree::Described(b, tree)) => {
+            a == *b && same(value.data(), tree)
+        }
         _ => false,
     }
 }
@@ -167,7 +173,15 @@ struct Pool {
 fn pool() -> impl Strategy<Value = Pool> {
     let map = prop::collection::vec((symbol(), tree()), 0..4).prop_map(|pairs| {
         let mut out = Vec::new();
-        put(&mut out, &Tree::Map(pairs.into_iter().map(|(k, v)| (Tree::Symbol(k), v)).collect()));
+        put(
+            &mut out,
+            &Tree::Map(
+                pairs
+                    .into_iter()
+                    .map(|(k, v)| (Tree::Symbol(k), v))
+                    .collect(),
+            ),
+        );
         out
     });
     let value = tree().prop_filter_map("null is no field", |tree| {
@@ -205,7 +219,11 @@ impl<'p> Draw<'p> {
         self.next += 1;
         let number = self.pool.draws[self.next % self.pool.draws.len()];
         // Small numbers have their own encodings.
-        if self.next.is_multiple_of(3) { number % 300 } else { number }
+        if self.next.is_multiple_of(3) {
+            number % 300
+        } else {
+            number
+        }
     }
 
     fn coin(&mut self) -> bool {
@@ -245,11 +263,19 @@ impl<'p> Draw<'p> {
     }
 
     fn role(&mut self) -> Role {
-        if self.coin() { Role::Sender } else { Role::Receiver }
+        if self.coin() {
+            Role::Sender
+        } else {
+            Role::Receiver
+        }
     }
 
     fn error(&mut self) -> Error<'p> {
-        Error { condition: self.symbol(), description: self.maybe(Self::text), info: self.maybe(Self::map) }
+        Error {
+            condition: self.symbol(),
+            description: self.maybe(Self::text),
+            info: self.maybe(Self::map),
+        }
     }
 
     fn message_id(&mut self) -> MessageId<'p> {
@@ -264,14 +290,18 @@ impl<'p> Draw<'p> {
     fn outcome(&mut self) -> Outcome<'p> {
         match self.number() % 5 {
             0 => Outcome::Accepted,
-            1 => Outcome::Rejected(Rejected { error: self.maybe(Self::error) }),
+            1 => Outcome::Rejected(Rejected {
+                error: self.maybe(Self::error),
+            }),
             2 => Outcome::Released,
             3 => Outcome::Modified(Modified {
                 delivery_failed: self.coin(),
                 undeliverable_here: self.coin(),
                 message_annotations: self.maybe(Self::map),
             }),
-            _ => Outcome::Declared(Declared { txn_id: self.binary() }),
+            _ => Outcome::Declared(Declared {
+                txn_id: self.binary(),
+            }),
         }
     }
 
@@ -290,8 +320,11 @@ impl<'p> Draw<'p> {
     }
 
     fn durability(&mut self) -> TerminusDurability {
-        [TerminusDurability::None, TerminusDurability::Configuration, TerminusDurability::UnsettledState]
-            [self.number() as usize % 3]
+        [
+            TerminusDurability::None,
+            TerminusDurability::Configuration,
+            TerminusDurability::UnsettledState,
+        ][self.number() as usize % 3]
     }
 
     fn expiry(&mut self) -> TerminusExpiryPolicy {
@@ -321,7 +354,10 @@ impl<'p> Draw<'p> {
 
     fn target(&mut self) -> AttachTarget<'p> {
         if self.coin() {
-            return Coordinator { capabilities: self.symbols() }.into();
+            return Coordinator {
+                capabilities: self.symbols(),
+            }
+            .into();
         }
         Target {
             address: self.maybe(Self::text),
@@ -366,9 +402,16 @@ impl<'p> Draw<'p> {
                 name: self.text(),
                 handle: self.number(),
                 role: self.role(),
-                snd_settle_mode: [SenderSettleMode::Unsettled, SenderSettleMode::Settled, SenderSettleMode::Mixed]
-                    [self.number() as usize % 3],
-                rcv_settle_mode: if self.coin() { ReceiverSettleMode::First } else { ReceiverSettleMode::Second },
+                snd_settle_mode: [
+                    SenderSettleMode::Unsettled,
+                    SenderSettleMode::Settled,
+                    SenderSettleMode::Mixed,
+                ][self.number() as usize % 3],
+                rcv_settle_mode: if self.coin() {
+                    ReceiverSettleMode::First
+                } else {
+                    ReceiverSettleMode::Second
+                },
                 source: self.maybe(Self::source),
                 target: self.maybe(Self::target),
                 unsettled: self.maybe(Self::map),
@@ -417,26 +460,56 @@ impl<'p> Draw<'p> {
                 batchable: self.coin(),
             }
             .into(),
-            Detach { handle: self.number(), closed: self.coin(), error: self.maybe(Self::error) }.into(),
-            End { error: self.maybe(Self::error) }.into(),
-            Close { error: self.maybe(Self::error) }.into(),
+            Detach {
+                handle: self.number(),
+                closed: self.coin(),
+                error: self.maybe(Self::error),
+            }
+            .into(),
+            End {
+                error: self.maybe(Self::error),
+            }
+            .into(),
+            Close {
+                error: self.maybe(Self::error),
+            }
+            .into(),
         ]
     }
 
     /// One of each performative of a SASL frame.
     fn sasl(&mut self) -> [SaslPerformative<'p>; 5] {
-        let codes = [SaslCode::Ok, SaslCode::Auth, SaslCode::Sys, SaslCode::SysPerm, SaslCode::SysTemp];
+        let codes = [
+            SaslCode::Ok,
+            SaslCode::Auth,
+            SaslCode::Sys,
+            SaslCode::SysPerm,
+            SaslCode::SysTemp,
+        ];
         [
-            SaslMechanisms { sasl_server_mechanisms: Symbols::from_slice(self.symbols) }.into(),
+            SaslMechanisms {
+                sasl_server_mechanisms: Symbols::from_slice(self.symbols),
+            }
+            .into(),
             SaslInit {
                 mechanism: self.symbol(),
                 initial_response: self.maybe(Self::binary),
                 hostname: self.maybe(Self::text),
             }
             .into(),
-            SaslChallenge { challenge: self.binary() }.into(),
-            SaslResponse { response: self.binary() }.into(),
-            SaslOutcome { code: codes[self.number() as usize % 5], additional_data: self.maybe(Self::binary) }.into(),
+            SaslChallenge {
+                challenge: self.binary(),
+            }
+            .into(),
+            SaslResponse {
+                response: self.binary(),
+            }
+            .into(),
+            SaslOutcome {
+                code: codes[self.number() as usize % 5],
+                additional_data: self.maybe(Self::binary),
+            }
+            .into(),
         ]
     }
 }

@@ -1,7 +1,9 @@
 //! The composite types of part 3 of the standard, messaging.
 
 use crate::codec::derive::composite;
-use crate::codec::{Error, Map, MessageId, Outcome, Symbols, TerminusDurability, TerminusExpiryPolicy};
+use crate::codec::{
+    Error, Map, MessageId, Outcome, Symbols, TerminusDurability, TerminusExpiryPolicy,
+};
 
 composite! {
     /// Delivery instructions for a message. Defaults are not filled in, so an omitted field can be told from its default.

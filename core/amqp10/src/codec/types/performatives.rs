@@ -2,8 +2,8 @@
 
 use crate::codec::derive::performatives;
 use crate::codec::{
-    Attach, Begin, Close, Detach, Disposition, End, Flow, Open, SaslChallenge, SaslInit, SaslMechanisms, SaslOutcome,
-    SaslResponse, Transfer,
+    Attach, Begin, Close, Detach, Disposition, End, Flow, Open, SaslChallenge, SaslInit,
+    SaslMechanisms, SaslOutcome, SaslResponse, Transfer,
 };
 
 performatives! {

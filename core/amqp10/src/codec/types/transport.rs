@@ -1,7 +1,9 @@
 //! The composite types of part 2 of the standard, transport.
 
 use crate::codec::derive::composite;
-use crate::codec::{AttachTarget, DeliveryState, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols};
+use crate::codec::{
+    AttachTarget, DeliveryState, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols,
+};
 
 composite! {
     /// Opens a connection and announces its limits.

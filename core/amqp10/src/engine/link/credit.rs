@@ -21,7 +21,8 @@ impl Link {
                 if let Some(credit) = flow.link_credit {
                     //= amqp10 2.6.7 (null: our initial-delivery-count, which is 0)
                     let counted = Serial(flow.delivery_count.unwrap_or(0));
-                    self.credit = i64::from(credit) - i64::from(self.delivery_count.distance(counted));
+                    self.credit =
+                        i64::from(credit) - i64::from(self.delivery_count.distance(counted));
                 }
                 self.drain = flow.drain;
                 Emit::Credit {
@@ -44,7 +45,13 @@ impl Link {
                 }
                 let drained = self.drain_answered();
                 let available = flow.available.unwrap_or(0);
-                Emit::SenderFlow { link: self.id, token: self.token, available, drained, window_opened }
+                Emit::SenderFlow {
+                    link: self.id,
+                    token: self.token,
+                    available,
+                    drained,
+                    window_opened,
+                }
             }
         }
     }
@@ -85,7 +92,12 @@ impl Connection {
     /// # Errors
     ///
     /// [`Misuse::NoLink`].
-    pub fn reset_credit(&mut self, link: LinkId, delivery_count: u32, credit: u32) -> Result<(), Misuse> {
+    pub fn reset_credit(
+        &mut self,
+        link: LinkId,
+        delivery_count: u32,
+        credit: u32,
+    ) -> Result<(), Misuse> {
         let ours = self.usable_link(link)?;
         ours.delivery_count = Serial(delivery_count);
         if ours.role == Role::Sender {
@@ -105,7 +117,11 @@ impl Connection {
         let ours = self.receiving(link)?;
         ours.delivery_count = ours.delivery_count.minus(1);
         let session = ours.session;
-        self.sessions.get_mut(session).ok_or(Misuse::NoLink)?.unsettled.remove_incoming(Serial(delivery_id));
+        self.sessions
+            .get_mut(session)
+            .ok_or(Misuse::NoLink)?
+            .unsettled
+            .remove_incoming(Serial(delivery_id));
         Ok(())
     }
 
@@ -154,7 +170,11 @@ impl Connection {
         let rest = ours.credit_left();
         ours.delivery_count = ours.delivery_count.plus(rest);
         ours.credit -= i64::from(rest);
-        if let Some(session) = self.sessions.get_mut(ours.session).filter(|session| session.is_live()) {
+        if let Some(session) = self
+            .sessions
+            .get_mut(ours.session)
+            .filter(|session| session.is_live())
+        {
             session.send_flow(Some(ours), false, &mut self.out);
         }
         ours.drain = false;

@@ -48,7 +48,10 @@ impl Outgoing {
 impl Link {
     /// Checks that these parameters are valid for the link.
     fn check_params(&self, params: &SendParams<'_>, max_frame: u32) -> Result<(), Misuse> {
-        if params.tag.is_some_and(|tag| tag.is_empty() || tag.len() > TAG_MAX) {
+        if params
+            .tag
+            .is_some_and(|tag| tag.is_empty() || tag.len() > TAG_MAX)
+        {
             return Err(Misuse::BadTag);
         }
         if let Some(state) = params.state
@@ -62,18 +65,24 @@ impl Link {
         }
         match (self.snd_mode, params.settled) {
             //= amqp10 2.7.5
-            (SenderSettleMode::Unsettled, true) | (SenderSettleMode::Settled, false) => Err(Misuse::SettleMode),
+            (SenderSettleMode::Unsettled, true) | (SenderSettleMode::Settled, false) => {
+                Err(Misuse::SettleMode)
+            }
             _ => Ok(()),
         }
     }
 
     /// Returns whether the link has credit and no delivery in progress, and its session may hold another delivery.
     fn may_begin(&self, session: &Session, limits: &Limits) -> bool {
-        self.credit > 0 && self.outgoing.is_none() && session.unsettled.len(Role::Sender) < limits.unsettled as usize
+        self.credit > 0
+            && self.outgoing.is_none()
+            && session.unsettled.len(Role::Sender) < limits.unsettled as usize
     }
 
     fn is_sendable(&self, session: &Session, out: &FrameWriter, limits: &Limits) -> bool {
-        self.may_begin(session, limits) && session.peer_window() > 0 && out.len() < limits.output_bytes
+        self.may_begin(session, limits)
+            && session.peer_window() > 0
+            && out.len() < limits.output_bytes
     }
 
     fn use_credit(&mut self) {
@@ -92,13 +101,19 @@ impl Link {
     ) -> Option<bool> {
         let (handle, outgoing) = (self.handle, self.outgoing.as_mut()?);
         if let Some(id) = outgoing.id {
-            let transfer = Transfer { handle, delivery_id: Some(id.0), ..Transfer::default() };
+            let transfer = Transfer {
+                handle,
+                delivery_id: Some(id.0),
+                ..Transfer::default()
+            };
             return session.send_transfer(&transfer, pieces, last, STREAM_FRAME, out);
         }
         let id = *outgoing.id.insert(session.take_delivery_id());
         if !outgoing.settled {
             self.had_unsettled = true;
-            session.unsettled.add_outgoing(id, self.id, self.token, outgoing.token);
+            session
+                .unsettled
+                .add_outgoing(id, self.id, self.token, outgoing.token);
         }
         let (auto, encoded) = (id.0.to_be_bytes(), mem::take(&mut outgoing.state));
         let state = Value::from_encoded(&encoded, limits).ok();
@@ -118,14 +133,27 @@ impl Link {
 
     /// Returns whether the delivery in progress is aborted, but the frame that says so is not written yet.
     pub(super) fn is_aborting(&self) -> bool {
-        self.outgoing.as_ref().is_some_and(|outgoing| outgoing.aborted)
+        self.outgoing
+            .as_ref()
+            .is_some_and(|outgoing| outgoing.aborted)
     }
 
     /// Writes the frame that aborts the delivery in progress. Returns false if the window is closed.
     pub(super) fn try_send_abort(&mut self, session: &mut Session, out: &mut FrameWriter) -> bool {
-        let delivery_id = self.outgoing.as_ref().and_then(|outgoing| outgoing.id).map(|id| id.0);
-        let transfer = Transfer { handle: self.handle, delivery_id, aborted: true, ..Transfer::default() };
-        let sent = session.send_transfer(&transfer, &mut Pieces::new(&[]), true, 0, out).is_some();
+        let delivery_id = self
+            .outgoing
+            .as_ref()
+            .and_then(|outgoing| outgoing.id)
+            .map(|id| id.0);
+        let transfer = Transfer {
+            handle: self.handle,
+            delivery_id,
+            aborted: true,
+            ..Transfer::default()
+        };
+        let sent = session
+            .send_transfer(&transfer, &mut Pieces::new(&[]), true, 0, out)
+            .is_some();
         self.outgoing.take_if(|_| sent);
         sent
     }
@@ -134,23 +162,39 @@ impl Link {
 impl Connection {
     fn sending(&self, id: LinkId) -> Result<(&Link, &Session), Misuse> {
         self.check_open()?;
-        let link = self.links.get(id).filter(|link| link.detach_sent.is_none()).ok_or(Misuse::NoLink)?;
+        let link = self
+            .links
+            .get(id)
+            .filter(|link| link.detach_sent.is_none())
+            .ok_or(Misuse::NoLink)?;
         if link.role != Role::Sender {
             return Err(Misuse::WrongRole);
         }
         if link.state != LinkState::Attached || link.detach_seen.is_some() {
             return Err(Misuse::WrongState);
         }
-        let session = self.sessions.get(link.session).filter(|session| session.is_live()).ok_or(Misuse::NoSession)?;
+        let session = self
+            .sessions
+            .get(link.session)
+            .filter(|session| session.is_live())
+            .ok_or(Misuse::NoSession)?;
         Ok((link, session))
     }
 
     /// As [`Self::sending`], with the other parts of the connection that sending uses.
     #[inline]
-    fn sending_mut(&mut self, id: LinkId) -> Result<(&mut Link, &mut Session, &mut FrameWriter, &Limits), Misuse> {
+    fn sending_mut(
+        &mut self,
+        id: LinkId,
+    ) -> Result<(&mut Link, &mut Session, &mut FrameWriter, &Limits), Misuse> {
         let session = self.sending(id)?.0.session;
         let link = self.links.get_mut(id).ok_or(Misuse::NoLink)?;
-        Ok((link, self.sessions.get_mut(session).ok_or(Misuse::NoSession)?, &mut self.out, &self.settings.limits))
+        Ok((
+            link,
+            self.sessions.get_mut(session).ok_or(Misuse::NoSession)?,
+            &mut self.out,
+            &self.settings.limits,
+        ))
     }
 
     /// Returns whether a delivery can begin on a sending link now. The link must be attached, have credit and have no
@@ -158,7 +202,9 @@ impl Connection {
     /// below their limits.
     #[must_use]
     pub fn sendable(&self, link: LinkId) -> bool {
-        self.sending(link).is_ok_and(|(link, session)| link.is_sendable(session, &self.out, &self.settings.limits))
+        self.sending(link).is_ok_and(|(link, session)| {
+            link.is_sendable(session, &self.out, &self.settings.limits)
+        })
     }
 
     /// Returns whether the output is below its limit. If not, no link is sendable.
@@ -171,8 +217,9 @@ impl Connection {
     /// chunks.
     #[must_use]
     pub fn fits(&self, link: LinkId, len: usize) -> bool {
-        self.sending(link)
-            .is_ok_and(|(_, session)| self.out.frames_for(len, FIRST_OVERHEAD) <= session.peer_window() as usize)
+        self.sending(link).is_ok_and(|(_, session)| {
+            self.out.frames_for(len, FIRST_OVERHEAD) <= session.peer_window() as usize
+        })
     }
 
     /// Sends a whole message, which is the concatenation of `pieces`, and returns its delivery-id. Unless it is
@@ -183,7 +230,12 @@ impl Connection {
     /// Nothing was sent: [`Misuse::NotSendable`] (see [`Self::sendable`] and [`Self::fits`]), [`Misuse::TooLarge`],
     /// [`Misuse::SettleMode`], [`Misuse::BadTag`], [`Misuse::NoLink`], [`Misuse::NoSession`], [`Misuse::NotOpen`],
     /// [`Misuse::WrongRole`], [`Misuse::WrongState`] (not attached).
-    pub fn send(&mut self, link: LinkId, params: &SendParams<'_>, pieces: &[Piece<'_>]) -> Result<u32, Misuse> {
+    pub fn send(
+        &mut self,
+        link: LinkId,
+        params: &SendParams<'_>,
+        pieces: &[Piece<'_>],
+    ) -> Result<u32, Misuse> {
         let (ours, session, out, limits) = self.sending_mut(link)?;
         ours.check_params(params, out.max_frame())?;
         let mut pieces = Pieces::new(pieces);
@@ -223,12 +275,18 @@ impl Connection {
                 break;
             }
             // Continuation frames may omit the delivery-id, but some receivers read it.
-            transfer = Transfer { handle, delivery_id: Some(id.0), ..Transfer::default() };
+            transfer = Transfer {
+                handle,
+                delivery_id: Some(id.0),
+                ..Transfer::default()
+            };
         }
         ours.use_credit();
         if !params.settled {
             ours.had_unsettled = true;
-            session.unsettled.add_outgoing(id, link, ours.token, params.token);
+            session
+                .unsettled
+                .add_outgoing(id, link, ours.token, params.token);
         }
         Ok(id.0)
     }
@@ -273,7 +331,12 @@ impl Connection {
     ///
     /// [`Misuse::WrongState`] (no delivery in progress), [`Misuse::TooLarge`] (the delivery exceeds the peer's
     /// `max-message-size` and must be aborted), and the link errors of [`Self::send`].
-    pub fn send_chunk(&mut self, link: LinkId, chunk: Piece<'_>, last: bool) -> Result<Sent, Misuse> {
+    pub fn send_chunk(
+        &mut self,
+        link: LinkId,
+        chunk: Piece<'_>,
+        last: bool,
+    ) -> Result<Sent, Misuse> {
         let (ours, session, out, limits) = self.sending_mut(link)?;
         let Some(outgoing) = ours.outgoing.as_ref().filter(|outgoing| !outgoing.aborted) else {
             return Err(Misuse::WrongState);
@@ -285,7 +348,11 @@ impl Connection {
         let mut pieces = Pieces::new(&one);
         let len = pieces.len();
         let mut done = false;
-        while !done && (pieces.len() > 0 || last) && out.len() < limits.output_bytes && session.peer_window() > 0 {
+        while !done
+            && (pieces.len() > 0 || last)
+            && out.len() < limits.output_bytes
+            && session.peer_window() > 0
+        {
             done = ours.send_frame(session, &mut pieces, last, limits, out) == Some(true);
         }
         let consumed = len - pieces.len();

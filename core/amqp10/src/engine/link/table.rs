@@ -55,7 +55,13 @@ impl Links {
         }
         let (handle, name) = (session.free_handle()?, Arc::<str>::from(name));
         let (index, generation) = self.slab.insert_with(|index, generation| {
-            Link::new(LinkId { index, generation }, session.id(), role, Arc::clone(&name), handle)
+            Link::new(
+                LinkId { index, generation },
+                session.id(),
+                role,
+                Arc::clone(&name),
+                handle,
+            )
         });
         let id = LinkId { index, generation };
         self.names[role_index(role)].insert(name, id);
@@ -65,7 +71,9 @@ impl Links {
 
     /// Frees a link's name, unless a newer link has taken it.
     pub(super) fn release_name(&mut self, id: LinkId) {
-        let Some(link) = self.slab.get(id.index, id.generation) else { return };
+        let Some(link) = self.slab.get(id.index, id.generation) else {
+            return;
+        };
         let names = &mut self.names[role_index(link.role)];
         if names.get(&link.name) == Some(&id) {
             names.remove(&link.name);
@@ -75,7 +83,9 @@ impl Links {
     /// Frees the handles and the id of a link that both sides have detached.
     pub(super) fn remove(&mut self, id: LinkId, session: &mut Session) {
         self.release_name(id);
-        let Some(link) = self.slab.remove(id.index, id.generation) else { return };
+        let Some(link) = self.slab.remove(id.index, id.generation) else {
+            return;
+        };
         session.our_handles.remove(link.handle);
         if let Some(handle) = link.peer_handle.filter(|_| link.detach_seen.is_none()) {
             session.peer_handles.remove(handle);
@@ -93,8 +103,16 @@ impl Links {
     }
 
     /// Applies the link fields of a `flow`. Returns `None` if we have detached the link.
-    pub(crate) fn on_flow(&mut self, id: LinkId, flow: &Flow<'_>, window_opened: bool) -> Option<Emit> {
-        let kind = self.get_mut(id).filter(|link| link.detach_sent.is_none())?.on_flow(flow, window_opened);
+    pub(crate) fn on_flow(
+        &mut self,
+        id: LinkId,
+        flow: &Flow<'_>,
+        window_opened: bool,
+    ) -> Option<Emit> {
+        let kind = self
+            .get_mut(id)
+            .filter(|link| link.detach_sent.is_none())?
+            .on_flow(flow, window_opened);
         if flow.echo {
             self.schedule_flow(id);
         }
@@ -120,11 +138,18 @@ impl Links {
     /// others at its last. The end of the delivery schedules the `flow` again.
     pub(crate) fn flush_flows(&mut self, sessions: &mut Sessions, out: &mut FrameWriter) {
         for id in self.dirty.drain(..) {
-            let Some(link) = self.slab.get_mut(id.index, id.generation) else { continue };
+            let Some(link) = self.slab.get_mut(id.index, id.generation) else {
+                continue;
+            };
             link.dirty = false;
-            let is_due =
-                link.flow_due && !link.is_mid_delivery() && link.detach_sent.is_none() && link.detach_seen.is_none();
-            if let Some(session) = sessions.get_mut(link.session).filter(|session| is_due && !session.is_ending()) {
+            let is_due = link.flow_due
+                && !link.is_mid_delivery()
+                && link.detach_sent.is_none()
+                && link.detach_seen.is_none();
+            if let Some(session) = sessions
+                .get_mut(link.session)
+                .filter(|session| is_due && !session.is_ending())
+            {
                 session.send_flow(Some(link), false, out);
             }
         }
@@ -143,8 +168,15 @@ impl Links {
     /// Gives aborts the first use of a session window that has opened.
     pub(crate) fn send_waiting_aborts(&mut self, session: &mut Session, out: &mut FrameWriter) {
         if core::mem::take(&mut self.has_unsent_aborts) {
-            let waiting: Vec<_> = self.slab.iter().filter(|link| link.is_aborting()).map(|link| link.id).collect();
-            waiting.into_iter().for_each(|id| self.send_abort(id, session, out));
+            let waiting: Vec<_> = self
+                .slab
+                .iter()
+                .filter(|link| link.is_aborting())
+                .map(|link| link.id)
+                .collect();
+            waiting
+                .into_iter()
+                .for_each(|id| self.send_abort(id, session, out));
         }
     }
 }

@@ -39,19 +39,37 @@ impl Connection {
         payload: &[u8],
         frame: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "transfer", &self.settings.limits)? else {
+        let Some(session) = self
+            .sessions
+            .recipient(channel, "transfer", &self.settings.limits)?
+        else {
             return Ok(None);
         };
         let session_id = session.id();
-        let found = session.count_incoming().and_then(|due| Ok((due, session.link_on(transfer.handle, "transfer")?)));
+        let found = session
+            .count_incoming()
+            .and_then(|due| Ok((due, session.link_on(transfer.handle, "transfer")?)));
         let (flow_due, id) = match found {
             Ok(found) => found,
             Err(fault) => return Ok(self.fail_session(session_id, fault)),
         };
         //= ^ after our detach, what is in flight on the link is dropped
-        let link = self.links.get_mut(id).filter(|link| link.detach_sent.is_none());
-        let received =
-            link.map(|link| (link.receive(&mut session.unsettled, self.settings.seed, transfer, payload, frame), link));
+        let link = self
+            .links
+            .get_mut(id)
+            .filter(|link| link.detach_sent.is_none());
+        let received = link.map(|link| {
+            (
+                link.receive(
+                    &mut session.unsettled,
+                    self.settings.seed,
+                    transfer,
+                    payload,
+                    frame,
+                ),
+                link,
+            )
+        });
         if flow_due {
             self.sessions.mark_dirty(session_id);
         }
@@ -62,7 +80,10 @@ impl Connection {
         };
         if link.incoming.is_none() {
             if link.drain_answered() {
-                self.pending.push_back(Emit::Drained { link: id, token: link.token });
+                self.pending.push_back(Emit::Drained {
+                    link: id,
+                    token: link.token,
+                });
             }
             if link.flow_due {
                 self.links.schedule_flow(id);
@@ -84,7 +105,9 @@ impl Link {
         frame: &[u8],
     ) -> Checked<Option<EmitTransfer>> {
         if self.role == Role::Sender {
-            return Err(Fault::not_allowed("received a transfer from the link's receiver"));
+            return Err(Fault::not_allowed(
+                "received a transfer from the link's receiver",
+            ));
         }
         let last = transfer.aborted || !transfer.more;
         let first = self.incoming.is_none();
@@ -95,10 +118,15 @@ impl Link {
             }
             None => {
                 //= amqp10 2.6.7 (a fault only where the credit was never granted)
-                if self.state == LinkState::AttachReceived || !self.delivery_count.before(self.limit) {
+                if self.state == LinkState::AttachReceived
+                    || !self.delivery_count.before(self.limit)
+                {
                     return Err(Fault::new(
                         "amqp:link:transfer-limit-exceeded",
-                        format!("delivery on link \"{}\" exceeds the link credit", clip_name(&self.name)),
+                        format!(
+                            "delivery on link \"{}\" exceeds the link credit",
+                            clip_name(&self.name)
+                        ),
                     ));
                 }
                 if self.peer_incomplete && !transfer.resume {
@@ -126,7 +154,9 @@ impl Link {
             token: self.token,
             delivery_id: delivery.id.0,
             tag: if first {
-                transfer.delivery_tag.map_or_else(Part::default, |tag| Part::of(frame, tag))
+                transfer
+                    .delivery_tag
+                    .map_or_else(Part::default, |tag| Part::of(frame, tag))
             } else {
                 Part::default()
             },
@@ -140,7 +170,11 @@ impl Link {
             settle_first: delivery.settle_first,
             state: TransferState::of(transfer, frame),
             //= amqp10 2.7.5 (`aborted` takes precedence over `more` and the payload)
-            payload: if transfer.aborted { Part::default() } else { Part::of(frame, payload) },
+            payload: if transfer.aborted {
+                Part::default()
+            } else {
+                Part::of(frame, payload)
+            },
         };
         if !last {
             self.incoming = Some(delivery);
@@ -154,14 +188,17 @@ impl Link {
 
 impl Incoming {
     fn begin(transfer: &Transfer<'_>, mode: ReceiverSettleMode) -> Checked<Self> {
-        let id = transfer
-            .delivery_id
-            .ok_or_else(|| Fault::invalid("the first transfer of a delivery must have a delivery-id"))?;
-        let given = transfer
-            .delivery_tag
-            .ok_or_else(|| Fault::invalid("the first transfer of a delivery must have a delivery-tag"))?;
+        let id = transfer.delivery_id.ok_or_else(|| {
+            Fault::invalid("the first transfer of a delivery must have a delivery-id")
+        })?;
+        let given = transfer.delivery_tag.ok_or_else(|| {
+            Fault::invalid("the first transfer of a delivery must have a delivery-tag")
+        })?;
         if given.len() > TAG_MAX {
-            let text = format!("delivery-tag must be at most {TAG_MAX} bytes, got {}", given.len());
+            let text = format!(
+                "delivery-tag must be at most {TAG_MAX} bytes, got {}",
+                given.len()
+            );
             return Err(Fault::not_allowed(text));
         }
         let mut delivery = Self {
@@ -183,10 +220,19 @@ impl Incoming {
         if let Some(id) = transfer.delivery_id
             && Serial(id) != self.id
         {
-            return Err(Fault::invalid(format!("delivery-id changed to {id} during delivery {}", self.id.0)));
+            return Err(Fault::invalid(format!(
+                "delivery-id changed to {id} during delivery {}",
+                self.id.0
+            )));
         }
-        if transfer.delivery_tag.is_some_and(|tag| tag != self.tag.bytes()) {
-            return Err(Fault::invalid(format!("delivery-tag changed during delivery {}", self.id.0)));
+        if transfer
+            .delivery_tag
+            .is_some_and(|tag| tag != self.tag.bytes())
+        {
+            return Err(Fault::invalid(format!(
+                "delivery-tag changed during delivery {}",
+                self.id.0
+            )));
         }
         if let Some(format) = transfer.message_format
             && format != self.format
@@ -203,7 +249,10 @@ impl Incoming {
         match transfer.settled {
             Some(true) => self.settled = true,
             Some(false) if self.settled && !transfer.aborted => {
-                return Err(Fault::invalid(format!("delivery {} changed from settled to unsettled", self.id.0)));
+                return Err(Fault::invalid(format!(
+                    "delivery {} changed from settled to unsettled",
+                    self.id.0
+                )));
             }
             _ => {}
         }
@@ -247,7 +296,10 @@ impl Incoming {
         if max > 0 && self.size > max {
             return Err(Fault::new(
                 "amqp:link:message-size-exceeded",
-                format!("message of at least {} bytes exceeds the max-message-size of {max}", self.size),
+                format!(
+                    "message of at least {} bytes exceeds the max-message-size of {max}",
+                    self.size
+                ),
             ));
         }
         Ok(())

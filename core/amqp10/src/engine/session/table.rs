@@ -52,13 +52,23 @@ impl Sessions {
 
     /// Returns the session on a channel of the peer. `performative` names the frame in the fault.
     #[inline]
-    fn on_channel(&mut self, channel: u16, performative: &str, limits: &Limits) -> Result<&mut Session, Fault> {
-        self.by_peer_channel.get(channel.into()).and_then(|id| self.get_mut(id)).ok_or_else(|| {
-            if channel > limits.channel_max {
-                return channel_too_high(channel, limits.channel_max);
-            }
-            Fault::not_allowed(format!("{performative} on channel {channel}, which has no session"))
-        })
+    fn on_channel(
+        &mut self,
+        channel: u16,
+        performative: &str,
+        limits: &Limits,
+    ) -> Result<&mut Session, Fault> {
+        self.by_peer_channel
+            .get(channel.into())
+            .and_then(|id| self.get_mut(id))
+            .ok_or_else(|| {
+                if channel > limits.channel_max {
+                    return channel_too_high(channel, limits.channel_max);
+                }
+                Fault::not_allowed(format!(
+                    "{performative} on channel {channel}, which has no session"
+                ))
+            })
     }
 
     /// Returns the session that takes a frame of the peer, or `None` if we have ended it and so discard its frames.
@@ -84,15 +94,23 @@ impl Sessions {
         let max = self.peer_channel_max.min(settings.limits.channel_max);
         let channel = self.by_our_channel.lowest_free(max.into())? as u16;
         let (index, generation) = self.slab.insert_with(|index, generation| {
-            Session::new(SessionId { index, generation }, channel, token, settings.incoming_window)
+            Session::new(
+                SessionId { index, generation },
+                channel,
+                token,
+                settings.incoming_window,
+            )
         });
-        self.by_our_channel.insert(channel.into(), SessionId { index, generation });
+        self.by_our_channel
+            .insert(channel.into(), SessionId { index, generation });
         self.slab.get_mut(index, generation)
     }
 
     /// Frees the channels and the id of a session that both sides have ended.
     pub(super) fn remove(&mut self, id: SessionId) {
-        let Some(session) = self.slab.remove(id.index, id.generation) else { return };
+        let Some(session) = self.slab.remove(id.index, id.generation) else {
+            return;
+        };
         self.by_our_channel.remove(session.channel.into());
         if let Some(channel) = session.peer_channel {
             self.by_peer_channel.remove(channel.into());
@@ -110,7 +128,11 @@ impl Sessions {
         if channel > settings.limits.channel_max {
             return Err(channel_too_high(channel, settings.limits.channel_max));
         }
-        if let Some(old) = self.by_peer_channel.get(channel.into()).and_then(|id| self.get_mut(id)) {
+        if let Some(old) = self
+            .by_peer_channel
+            .get(channel.into())
+            .and_then(|id| self.get_mut(id))
+        {
             if !old.end_seen {
                 let text = format!("begin on channel {channel}, which already has a session");
                 return Err(Fault::new("amqp:illegal-state", text));
@@ -121,11 +143,16 @@ impl Sessions {
         }
         let (by_peer, count) = (begin.remote_channel.is_none(), self.slab.len());
         let session = if let Some(remote) = begin.remote_channel {
-            let ours = self.by_our_channel.get(remote.into()).and_then(|id| self.get_mut(id));
-            ours.filter(|session| session.next_in.is_none()).ok_or_else(|| {
-                let text = format!("begin names remote-channel {remote}, which has no pending begin");
-                Fault::invalid(text)
-            })?
+            let ours = self
+                .by_our_channel
+                .get(remote.into())
+                .and_then(|id| self.get_mut(id));
+            ours.filter(|session| session.next_in.is_none())
+                .ok_or_else(|| {
+                    let text =
+                        format!("begin names remote-channel {remote}, which has no pending begin");
+                    Fault::invalid(text)
+                })?
         } else {
             self.insert(0, settings).ok_or_else(|| {
                 let text =
@@ -139,7 +166,10 @@ impl Sessions {
         }
         let (id, ended) = (session.id, session.end_sent);
         self.by_peer_channel.insert(channel.into(), id);
-        Ok((!ended).then_some(Emit::SessionBegun { session: id, by_peer }))
+        Ok((!ended).then_some(Emit::SessionBegun {
+            session: id,
+            by_peer,
+        }))
     }
 
     //= amqp10 2.5.2
@@ -153,12 +183,19 @@ impl Sessions {
             // This `end` answers or has crossed ours, so it gets no reply.
             self.remove(id);
         }
-        Ok(Emit::SessionEnded { session: id, token, answered })
+        Ok(Emit::SessionEnded {
+            session: id,
+            token,
+            answered,
+        })
     }
 
     /// Lists a session for the next `flush`.
     pub(crate) fn mark_dirty(&mut self, id: SessionId) {
-        if self.get_mut(id).is_some_and(|session| !core::mem::replace(&mut session.dirty, true)) {
+        if self
+            .get_mut(id)
+            .is_some_and(|session| !core::mem::replace(&mut session.dirty, true))
+        {
             self.dirty.push(id);
         }
     }
@@ -169,8 +206,16 @@ impl Sessions {
 
     /// Adds a delivery to the session's pending disposition, or writes that and starts a new one.
     #[inline]
-    pub(crate) fn dispose(&mut self, id: SessionId, of: &Settlement<'_>, limits: &Limits, out: &mut FrameWriter) {
-        let Some(session) = self.slab.get_mut(id.index, id.generation) else { return };
+    pub(crate) fn dispose(
+        &mut self,
+        id: SessionId,
+        of: &Settlement<'_>,
+        limits: &Limits,
+        out: &mut FrameWriter,
+    ) {
+        let Some(session) = self.slab.get_mut(id.index, id.generation) else {
+            return;
+        };
         if !session.ranges.try_extend(of, &mut self.scratch) {
             session.ranges.restart(of, session.channel, limits, out);
             self.mark_dirty(id);
@@ -189,7 +234,9 @@ impl Sessions {
     /// Writes the session flows that are still due, and empties the dirty list. Flush the dispositions first.
     pub(crate) fn flush_flows(&mut self, out: &mut FrameWriter) {
         for id in self.dirty.drain(..) {
-            let Some(session) = self.slab.get_mut(id.index, id.generation) else { continue };
+            let Some(session) = self.slab.get_mut(id.index, id.generation) else {
+                continue;
+            };
             session.dirty = false;
             if session.flow_due && session.is_live() {
                 session.send_flow(None, false, out);
@@ -198,17 +245,23 @@ impl Sessions {
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.slab.iter_mut().for_each(|session| session.unsettled.shrink_to_fit());
+        self.slab
+            .iter_mut()
+            .for_each(|session| session.unsettled.shrink_to_fit());
     }
 }
 
 #[cold]
 fn channel_too_high(channel: u16, max: u16) -> Fault {
-    Fault::framing(format!("channel {channel} exceeds the channel-max of {max}"))
+    Fault::framing(format!(
+        "channel {channel} exceeds the channel-max of {max}"
+    ))
 }
 
 /// The fault for a frame that follows the peer's own `end`.
 #[cold]
 fn after_end(channel: u16, performative: &str) -> Fault {
-    Fault::not_allowed(format!("{performative} on channel {channel}, whose session has already ended"))
+    Fault::not_allowed(format!(
+        "{performative} on channel {channel}, whose session has already ended"
+    ))
 }

@@ -1,6 +1,8 @@
 //! Converts exchanges, bindings and declarations between their public and their stored forms.
 
-use crate::command::{Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost};
+use crate::command::{
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost,
+};
 use crate::mail::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, HostLimits};
 use crate::topology::arguments;
 use packhorse_amqp091::{Array, Table, Value};
@@ -10,7 +12,14 @@ use packhorse_model::{PolicyPatch, QueueName, host_of, host_prefix, split_host};
 const MAX_PREFIX_BYTES: usize = 128;
 
 fn check_short(what: &str, text: &str) -> Result<(), String> {
-    if text.len() > 255 { Err(format!("{what} must have at most 255 bytes, got {}", text.len())) } else { Ok(()) }
+    if text.len() > 255 {
+        Err(format!(
+            "{what} must have at most 255 bytes, got {}",
+            text.len()
+        ))
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn encode(all: &Arguments) -> Result<Vec<u8>, String> {
@@ -23,7 +32,9 @@ pub(super) fn encode(all: &Arguments) -> Result<Vec<u8>, String> {
             Argument::Flag(flag) => Some(Value::Bool(*flag)),
             Argument::Encoded(bytes) => Value::Array(Array(bytes)).items().next(),
         };
-        value.ok_or_else(|| format!("the argument {name:?} is not a field value"))?.put_entry(name, &mut table);
+        value
+            .ok_or_else(|| format!("the argument {name:?} is not a field value"))?
+            .put_entry(name, &mut table);
     }
     Ok(table)
 }
@@ -43,7 +54,11 @@ fn decode(value: Value<'_>) -> Argument {
 
 impl VirtualHost {
     pub(super) fn of(prefix: &str, limits: HostLimits) -> VirtualHost {
-        VirtualHost { name: host_of(prefix).into(), max_connections: limits.connections, max_queues: limits.queues }
+        VirtualHost {
+            name: host_of(prefix).into(),
+            max_connections: limits.connections,
+            max_queues: limits.queues,
+        }
     }
 
     /// Checks the name.
@@ -54,16 +69,24 @@ impl VirtualHost {
         QueueName::new(&self.name).map_err(|why| why.to_string())?;
         match host_prefix(&self.name).len() {
             ..=MAX_PREFIX_BYTES => Ok(()),
-            bytes => {
-                Err(format!("name: the prefix \"vhost:NAME.\" must have at most {MAX_PREFIX_BYTES} bytes, got {bytes}"))
-            }
+            bytes => Err(format!(
+                "name: the prefix \"vhost:NAME.\" must have at most {MAX_PREFIX_BYTES} bytes, got {bytes}"
+            )),
         }
     }
 }
 
 impl ExchangeDefinition {
     pub(super) fn of(name: &str, exchange: &Exchange) -> ExchangeDefinition {
-        let Exchange { kind, delays: delayed, durable, auto_delete, internal, alternate, .. } = exchange.clone();
+        let Exchange {
+            kind,
+            delays: delayed,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            ..
+        } = exchange.clone();
         ExchangeDefinition {
             name: name.into(),
             kind: kind.name().into(),
@@ -79,17 +102,48 @@ impl ExchangeDefinition {
     ///
     /// # Errors
     /// The type or argument that is invalid, and why.
-    pub fn declared(name: &str, kind: &str, given: &Arguments) -> Result<ExchangeDefinition, String> {
-        let exchange = arguments::exchange(kind, Table(&encode(given)?)).map_err(|error| error.text)?;
-        let alternate = exchange.alternate.as_deref().map(|other| [split_host(name).0, other].concat());
-        Ok(ExchangeDefinition::of(name, &Exchange { durable: true, alternate, ..exchange }))
+    pub fn declared(
+        name: &str,
+        kind: &str,
+        given: &Arguments,
+    ) -> Result<ExchangeDefinition, String> {
+        let exchange =
+            arguments::exchange(kind, Table(&encode(given)?)).map_err(|error| error.text)?;
+        let alternate = exchange
+            .alternate
+            .as_deref()
+            .map(|other| [split_host(name).0, other].concat());
+        Ok(ExchangeDefinition::of(
+            name,
+            &Exchange {
+                durable: true,
+                alternate,
+                ..exchange
+            },
+        ))
     }
 
     pub(super) fn stored(&self) -> Result<Exchange, String> {
-        let ExchangeDefinition { kind, delayed: delays, durable, auto_delete, internal, alternate, .. } = self.clone();
+        let ExchangeDefinition {
+            kind,
+            delayed: delays,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            ..
+        } = self.clone();
         let unknown = || format!("type must be direct, fanout, topic or headers, got {kind:?}");
         let kind = ExchangeKind::by_name(&kind.to_lowercase()).ok_or_else(unknown)?;
-        Ok(Exchange { kind, delays, durable, auto_delete, internal, alternate, creator: None })
+        Ok(Exchange {
+            kind,
+            delays,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            creator: None,
+        })
     }
 
     /// Returns the exchange in the form in which the broker reports it.
@@ -104,13 +158,34 @@ impl ExchangeDefinition {
 
 impl BindingDefinition {
     pub(super) fn of(binding: &ExchangeBinding) -> BindingDefinition {
-        let ExchangeBinding { source, to_exchange, destination, key, arguments } = binding.clone();
-        let arguments = Table(&arguments).iter().map(|(name, value)| (name.into(), decode(value))).collect();
-        BindingDefinition { source, destination, to_exchange, key, arguments }
+        let ExchangeBinding {
+            source,
+            to_exchange,
+            destination,
+            key,
+            arguments,
+        } = binding.clone();
+        let arguments = Table(&arguments)
+            .iter()
+            .map(|(name, value)| (name.into(), decode(value)))
+            .collect();
+        BindingDefinition {
+            source,
+            destination,
+            to_exchange,
+            key,
+            arguments,
+        }
     }
 
     pub(super) fn stored(&self) -> Result<ExchangeBinding, String> {
-        let BindingDefinition { source, destination, to_exchange, key, .. } = self.clone();
+        let BindingDefinition {
+            source,
+            destination,
+            to_exchange,
+            key,
+            ..
+        } = self.clone();
         check_short("a routing key", &key)?;
         Ok(ExchangeBinding {
             source,
@@ -129,7 +204,13 @@ impl QueueDeclaration {
             Ok(number) if !name.contains("dead-letter") => (name, Argument::Integer(number)),
             _ => (name, Argument::Text(text)),
         };
-        let DeclaredQueue { durable, auto_delete, owner, arguments, .. } = queue.clone();
+        let DeclaredQueue {
+            durable,
+            auto_delete,
+            owner,
+            arguments,
+            ..
+        } = queue.clone();
         QueueDeclaration {
             durable,
             auto_delete,
@@ -139,16 +220,36 @@ impl QueueDeclaration {
     }
 
     pub(super) fn stored(&self, name: &QueueName) -> Result<(DeclaredQueue, PolicyPatch), String> {
-        let (own, policy): (Arguments, Arguments) =
-            self.arguments.clone().into_iter().partition(|it| it.0.starts_with("x-"));
-        let all = policy.into_iter().map(|(name, value)| (format!("x-{name}"), value)).chain(own).collect();
-        let (mut arguments, settings) = arguments::queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
+        let (own, policy): (Arguments, Arguments) = self
+            .arguments
+            .clone()
+            .into_iter()
+            .partition(|it| it.0.starts_with("x-"));
+        let all = policy
+            .into_iter()
+            .map(|(name, value)| (format!("x-{name}"), value))
+            .chain(own)
+            .collect();
+        let (mut arguments, settings) =
+            arguments::queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
         arguments
             .iter_mut()
             .filter(|(name, _)| !self.arguments.contains_key(name))
             .for_each(|(name, _)| name.replace_range(..2, ""));
-        let QueueDeclaration { durable, auto_delete, .. } = *self;
-        Ok((DeclaredQueue { durable, auto_delete, arguments, ..DeclaredQueue::default() }, settings))
+        let QueueDeclaration {
+            durable,
+            auto_delete,
+            ..
+        } = *self;
+        Ok((
+            DeclaredQueue {
+                durable,
+                auto_delete,
+                arguments,
+                ..DeclaredQueue::default()
+            },
+            settings,
+        ))
     }
 
     /// Returns the declaration in the form in which the broker reports it, and the settings that it gives the queue.
@@ -156,7 +257,8 @@ impl QueueDeclaration {
     /// # Errors
     /// The argument that is invalid, and why.
     pub fn normalized(&self, queue: &str) -> Result<(QueueDeclaration, PolicyPatch), String> {
-        let (stored, settings) = self.stored(&QueueName::new(queue).map_err(|why| why.to_string())?)?;
+        let (stored, settings) =
+            self.stored(&QueueName::new(queue).map_err(|why| why.to_string())?)?;
         Ok((QueueDeclaration::of(&stored), settings))
     }
 }

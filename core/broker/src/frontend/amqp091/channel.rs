@@ -37,7 +37,13 @@ pub(super) struct Channel {
 }
 
 fn failure(requeue: bool) -> Outcome {
-    if requeue { RETURN_SEEN } else { Outcome::Reject { detail: String::new() } }
+    if requeue {
+        RETURN_SEEN
+    } else {
+        Outcome::Reject {
+            detail: String::new(),
+        }
+    }
 }
 
 impl Channel {
@@ -77,52 +83,106 @@ impl Channel {
                 shared.write(self.id, Method::ChannelCloseOk);
                 self.state = State::Closed;
             }
-            Frame::Method(Method::ChannelCloseOk) if self.state == State::Closing => self.state = State::Closed,
+            Frame::Method(Method::ChannelCloseOk) if self.state == State::Closing => {
+                self.state = State::Closed
+            }
             _ if self.state != State::Open => {}
             _ if let Some(error) = failed => return Err(error),
             Frame::Method(method) if self.publisher.is_idle() => match method {
-                Method::Publish { immediate: true, .. } => return refuse(NOT_IMPLEMENTED, "immediate=true"),
-                Method::Publish { exchange, key, mandatory, .. } => {
+                Method::Publish {
+                    immediate: true, ..
+                } => return refuse(NOT_IMPLEMENTED, "immediate=true"),
+                Method::Publish {
+                    exchange,
+                    key,
+                    mandatory,
+                    ..
+                } => {
                     self.enlist(broker, shared)?;
-                    self.publisher.begin(broker, shared, (exchange, key), mandatory)?;
+                    self.publisher
+                        .begin(broker, shared, (exchange, key), mandatory)?;
                 }
-                Method::Ack { tag, multiple } => {
-                    consumers.acknowledge(broker, shared, (tag, multiple), &Outcome::Acknowledge, defers)?
-                }
-                Method::Nack { tag, multiple, requeue } => {
-                    consumers.acknowledge(broker, shared, (tag, multiple), &failure(requeue), defers)?
-                }
-                Method::Reject { tag, requeue } => {
-                    consumers.acknowledge(broker, shared, (tag, false), &failure(requeue), defers)?
-                }
+                Method::Ack { tag, multiple } => consumers.acknowledge(
+                    broker,
+                    shared,
+                    (tag, multiple),
+                    &Outcome::Acknowledge,
+                    defers,
+                )?,
+                Method::Nack {
+                    tag,
+                    multiple,
+                    requeue,
+                } => consumers.acknowledge(
+                    broker,
+                    shared,
+                    (tag, multiple),
+                    &failure(requeue),
+                    defers,
+                )?,
+                Method::Reject { tag, requeue } => consumers.acknowledge(
+                    broker,
+                    shared,
+                    (tag, false),
+                    &failure(requeue),
+                    defers,
+                )?,
                 _ if shared.streaming.is_some() => return shared.retry_after(Wait::Streaming),
                 _ => self.request(broker, shared, method)?,
             },
-            _ => self.publisher.on_content(broker, shared, frame, consumers.reply_queue(), self.txn)?,
+            _ => self.publisher.on_content(
+                broker,
+                shared,
+                frame,
+                consumers.reply_queue(),
+                self.txn,
+            )?,
         }
         Ok(())
     }
 
     /// Runs a method that has a reply.
-    fn request(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, method: Method<'_>) -> Result<(), Stop> {
+    fn request(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        method: Method<'_>,
+    ) -> Result<(), Stop> {
         let consumers = &mut self.consumers;
         let reply = match method {
             Method::ChannelOpen => return refuse(CHANNEL_ERROR, "second 'channel.open' seen"),
             Method::ChannelFlow { active: true } => Some(Method::ChannelFlowOk { active: true }),
             Method::ChannelFlow { .. } => return refuse(NOT_IMPLEMENTED, "active=false"),
-            Method::Qos { prefetch_size: 0, prefetch_count, global } => {
+            Method::Qos {
+                prefetch_size: 0,
+                prefetch_count,
+                global,
+            } => {
                 shared.write(self.id, Method::QosOk);
                 consumers.set_prefetch(broker, shared, prefetch_count, global);
                 None
             }
             Method::Qos { prefetch_size, .. } => {
-                return refuse(NOT_IMPLEMENTED, format!("prefetch_size!=0 ({prefetch_size})"));
+                return refuse(
+                    NOT_IMPLEMENTED,
+                    format!("prefetch_size!=0 ({prefetch_size})"),
+                );
             }
             Method::Consume { queue, .. } => {
-                return consumers.subscribe(broker, shared, self.declarer.queue(shared, queue)?, method);
+                return consumers.subscribe(
+                    broker,
+                    shared,
+                    self.declarer.queue(shared, queue)?,
+                    method,
+                );
             }
             Method::Get { queue, no_ack } => {
-                return consumers.fetch(broker, shared, self.declarer.queue(shared, queue)?, no_ack);
+                return consumers.fetch(
+                    broker,
+                    shared,
+                    self.declarer.queue(shared, queue)?,
+                    no_ack,
+                );
             }
             Method::Cancel { consumer, no_wait } => {
                 consumers.cancel(broker, shared, consumer);
@@ -134,7 +194,9 @@ impl Channel {
                 consumers.acknowledge(broker, shared, (0, true), &RETURN_SEEN, false)?;
                 matches!(method, Method::Recover { .. }).then_some(Method::RecoverOk)
             }
-            Method::Recover { .. } | Method::RecoverAsync { .. } => return refuse(NOT_IMPLEMENTED, "requeue=false"),
+            Method::Recover { .. } | Method::RecoverAsync { .. } => {
+                return refuse(NOT_IMPLEMENTED, "requeue=false");
+            }
             Method::ConfirmSelect { .. } if self.is_transacted => {
                 return refuse(PRECONDITION_FAILED, "cannot switch from tx to confirm mode");
             }
@@ -153,30 +215,53 @@ impl Channel {
                 let Some(handle) = self.enlist(broker, shared)? else {
                     return refuse(PRECONDITION_FAILED, "channel is not transactional");
                 };
-                let (fail, asker) = (method == Method::TxRollback, |tag| Asker { link: self.link, tag });
-                self.consumers.end_transaction(broker, shared, (!fail).then_some(handle));
+                let (fail, asker) = (method == Method::TxRollback, |tag| Asker {
+                    link: self.link,
+                    tag,
+                });
+                self.consumers
+                    .end_transaction(broker, shared, (!fail).then_some(handle));
                 shared.session.txns.transact(
                     broker,
                     asker(if fail { ROLLBACK } else { COMMIT }),
-                    TxnRequest::Discharge { handle, fail, token: None },
+                    TxnRequest::Discharge {
+                        handle,
+                        fail,
+                        token: None,
+                    },
                 );
                 (self.txn, shared.is_dirty) = (None, true);
                 None
             }
             _ => self.declarer.run(broker, shared, method)?,
         };
-        reply.into_iter().for_each(|reply| shared.write(self.id, reply));
+        reply
+            .into_iter()
+            .for_each(|reply| shared.write(self.id, reply));
         Ok(())
     }
 
     /// Returns the transaction of a transacted channel, which begins when it is first needed.
     #[inline]
-    fn enlist(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) -> Result<Option<TxnHandle>, Stop> {
+    fn enlist(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+    ) -> Result<Option<TxnHandle>, Stop> {
         if !self.is_transacted || self.txn.is_some() {
             return Ok(self.txn);
         }
-        let request = TxnRequest::Declare { client: shared.session.peer.client_id.clone() };
-        shared.session.txns.transact(broker, Asker { link: self.link, tag: BEGIN }, request);
+        let request = TxnRequest::Declare {
+            client: shared.session.peer.client_id.clone(),
+        };
+        shared.session.txns.transact(
+            broker,
+            Asker {
+                link: self.link,
+                tag: BEGIN,
+            },
+            request,
+        );
         shared.retry_after(Wait::Transaction(self.id))
     }
 
@@ -219,7 +304,12 @@ impl Channel {
     }
 
     /// Lets a link write that has waited for the output.
-    pub(super) fn take_turn(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, link: LinkRef) {
+    pub(super) fn take_turn(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        link: LinkRef,
+    ) {
         if self.publisher.has_link(link) {
             self.publisher.continue_return(broker, shared);
         } else {
@@ -227,9 +317,18 @@ impl Channel {
         }
     }
 
-    pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, reason: CloseReason) {
+    pub(super) fn shut(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        reason: CloseReason,
+    ) {
         if std::mem::replace(&mut self.state, State::Closing) == State::Open {
-            let own_waits = [Wait::Backlog(self.id), Wait::Transaction(self.id), Wait::Return(self.id)];
+            let own_waits = [
+                Wait::Backlog(self.id),
+                Wait::Transaction(self.id),
+                Wait::Return(self.id),
+            ];
             shared.wait.take_if(|wait| own_waits.contains(wait));
             self.publisher.shut(broker, shared);
             self.consumers.shut(broker, shared, reason);
@@ -240,15 +339,25 @@ impl Channel {
     }
 
     pub(super) fn links(&self) -> impl Iterator<Item = Part<'_>> {
-        let relay = self
-            .publisher
-            .relay
-            .iter()
-            .map(|relay| (relay.producer_state().link.generation, LinkEnd::Producer(relay, 0), "", 0));
-        relay.chain(self.consumers.describe()).map(|(number, end, name, credit)| Part {
-            number,
-            links: 0,
-            link: Some(LinkPart { end, session: self.link.generation, name: name.into(), credit }),
-        })
+        let relay = self.publisher.relay.iter().map(|relay| {
+            (
+                relay.producer_state().link.generation,
+                LinkEnd::Producer(relay, 0),
+                "",
+                0,
+            )
+        });
+        relay
+            .chain(self.consumers.describe())
+            .map(|(number, end, name, credit)| Part {
+                number,
+                links: 0,
+                link: Some(LinkPart {
+                    end,
+                    session: self.link.generation,
+                    name: name.into(),
+                    credit,
+                }),
+            })
     }
 }

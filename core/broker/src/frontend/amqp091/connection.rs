@@ -4,8 +4,8 @@ use super::channel::{Channel, State};
 use super::login::{Login, greet};
 use super::shared::{Shared, Wait};
 use super::{
-    CHANNEL_ERROR, COMMAND_INVALID, CONNECTION_FORCED, Code, FRAME_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED, RESOURCE_ERROR,
-    SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, refuse,
+    CHANNEL_ERROR, COMMAND_INVALID, CONNECTION_FORCED, Code, FRAME_ERROR, NOT_ALLOWED,
+    NOT_IMPLEMENTED, RESOURCE_ERROR, SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, refuse,
 };
 use crate::command::ClientKind;
 use crate::error::{Error, ErrorKind};
@@ -78,7 +78,10 @@ impl Connection {
             self.unread = unread;
         }
         if self.shared.session.peer.is_lost
-            && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login))
+            && matches!(
+                self.shared.wait,
+                None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
+            )
         {
             self.shut(broker, CloseReason::Lost);
         }
@@ -87,7 +90,9 @@ impl Connection {
     /// Returns the input that must be kept.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
         if self.phase == Phase::Header {
-            let Some(header) = input.split_off(..PROTOCOL_HEADER.len()) else { return input };
+            let Some(header) = input.split_off(..PROTOCOL_HEADER.len()) else {
+                return input;
+            };
             if header == PROTOCOL_HEADER {
                 self.phase = Phase::Handshake;
                 greet(broker, &mut self.shared);
@@ -99,7 +104,11 @@ impl Connection {
         while self.phase != Phase::Closed && self.shared.wait.is_none() {
             let (mut rest, limit) = (
                 input,
-                if self.shared.session.peer.is_authenticated { self.shared.frame_bytes } else { MAX_LOGIN_BYTES },
+                if self.shared.session.peer.is_authenticated {
+                    self.shared.frame_bytes
+                } else {
+                    MAX_LOGIN_BYTES
+                },
             );
             match Frame::decode(&mut rest, limit) {
                 Ok(None) => break,
@@ -107,8 +116,11 @@ impl Connection {
                     Ok(()) => {}
                     Err(Stop::Again) => break,
                     Err(Stop::Failed(code, text)) => {
-                        let method =
-                            if let Frame::Method(method) = frame { method.id() } else { super::publisher::PUBLISH };
+                        let method = if let Frame::Method(method) = frame {
+                            method.id()
+                        } else {
+                            super::publisher::PUBLISH
+                        };
                         self.raise(broker, id, code, &text, method);
                     }
                 },
@@ -116,17 +128,31 @@ impl Connection {
                     let code = [SYNTAX_ERROR, UNEXPECTED_FRAME, NOT_IMPLEMENTED]
                         .into_iter()
                         .find(|code| code.0 == error.reply_code());
-                    self.fail(broker, code.unwrap_or(FRAME_ERROR), &error.to_string(), NO_METHOD);
+                    self.fail(
+                        broker,
+                        code.unwrap_or(FRAME_ERROR),
+                        &error.to_string(),
+                        NO_METHOD,
+                    );
                     return &[];
                 }
             }
             input = rest;
             self.shared.finish_frame(broker);
         }
-        if self.phase == Phase::Closed { &[] } else { input }
+        if self.phase == Phase::Closed {
+            &[]
+        } else {
+            input
+        }
     }
 
-    fn run_frame(&mut self, broker: &mut Broker<'_>, id: u16, frame: &Frame<'_>) -> Result<(), Stop> {
+    fn run_frame(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: u16,
+        frame: &Frame<'_>,
+    ) -> Result<(), Stop> {
         let (failure, shared) = (self.shared.failure.take(), &mut self.shared);
         match (self.phase, id, frame) {
             (Phase::Open, 1.., _) if let Some(channel) = self.channels.get_mut(&id) => {
@@ -135,7 +161,8 @@ impl Connection {
                     self.channels.remove(&id);
                 }
             }
-            (_, 0, Frame::Heartbeat) | (Phase::Open, 1.., Frame::Method(Method::ChannelCloseOk)) => {}
+            (_, 0, Frame::Heartbeat)
+            | (Phase::Open, 1.., Frame::Method(Method::ChannelCloseOk)) => {}
             (Phase::Closing(_), 0, Frame::Method(Method::CloseOk)) => self.phase = Phase::Closed,
             (_, 0, Frame::Method(Method::Close { .. })) => {
                 if self.phase == Phase::Open {
@@ -147,7 +174,11 @@ impl Connection {
             (Phase::Closing(_), ..) => {}
             _ if let Some(failure) = failure => return Err(failure),
             (Phase::Handshake, 0, Frame::Method(method)) => {
-                self.phase = if self.login.run(broker, shared, *method)? { Phase::Open } else { Phase::Handshake }
+                self.phase = if self.login.run(broker, shared, *method)? {
+                    Phase::Open
+                } else {
+                    Phase::Handshake
+                }
             }
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
                 let limit = self.login.max_channel;
@@ -159,11 +190,17 @@ impl Connection {
                         ),
                     );
                 }
-                self.channels.insert(id, Box::new(Channel::new(id, shared.draw_link(id)?)));
+                self.channels
+                    .insert(id, Box::new(Channel::new(id, shared.draw_link(id)?)));
                 shared.write(id, Method::ChannelOpenOk);
             }
             (Phase::Open, 1.., _) => return refuse(CHANNEL_ERROR, "expected 'channel.open'"),
-            _ => return refuse(COMMAND_INVALID, format!("the frame is out of place on channel {id}")),
+            _ => {
+                return refuse(
+                    COMMAND_INVALID,
+                    format!("the frame is out of place on channel {id}"),
+                );
+            }
         }
         Ok(())
     }
@@ -174,7 +211,9 @@ impl Connection {
         if shared.streaming.is_some() {
             return shared.retry_after(Wait::Streaming);
         }
-        self.channels.values_mut().for_each(|channel| channel.shut(broker, shared, CloseReason::Clean));
+        self.channels
+            .values_mut()
+            .for_each(|channel| channel.shut(broker, shared, CloseReason::Clean));
         shared.synchronize(broker)?;
         match shared.release_queues(broker) {
             0 => Ok(()),
@@ -191,9 +230,16 @@ impl Connection {
                 shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
                 if let Event::Declared(result) = event {
                     let is_open = self.phase == Phase::Open;
-                    let stop =
-                        |error: Error| if is_open { error.into() } else { Stop::Failed(NOT_ALLOWED, error.text) };
-                    shared.census = result.map_err(|error| shared.failure = Some(stop(error))).ok();
+                    let stop = |error: Error| {
+                        if is_open {
+                            error.into()
+                        } else {
+                            Stop::Failed(NOT_ALLOWED, error.text)
+                        }
+                    };
+                    shared.census = result
+                        .map_err(|error| shared.failure = Some(stop(error)))
+                        .ok();
                 }
             }
             Event::Link(link, Answer::Ended(error)) if link == shared.session.peer.origin => {
@@ -202,18 +248,31 @@ impl Connection {
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
                 (shared.failure, shared.wait) = (Some(error.into()), None)
             }
-            Event::Link(link, answer) if let Some(channel) = self.channels.get_mut(&(link.link as u16)) => {
-                if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer) {
+            Event::Link(link, answer)
+                if let Some(channel) = self.channels.get_mut(&(link.link as u16)) =>
+            {
+                if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer)
+                {
                     self.raise(broker, link.link as u16, code, &text, NO_METHOD);
                 }
             }
             Event::Transaction(answer) => {
-                if let (_, Some((asker, response))) = shared.session.txns.on_txn_answer(broker, answer)
-                    && let Some(channel) =
-                        self.channels.get_mut(&(asker.link.link as u16)).filter(|it| it.link == asker.link)
-                    && let Err(Stop::Failed(code, text)) = channel.on_txn_response(broker, shared, asker.tag, response)
+                if let (_, Some((asker, response))) =
+                    shared.session.txns.on_txn_answer(broker, answer)
+                    && let Some(channel) = self
+                        .channels
+                        .get_mut(&(asker.link.link as u16))
+                        .filter(|it| it.link == asker.link)
+                    && let Err(Stop::Failed(code, text)) =
+                        channel.on_txn_response(broker, shared, asker.tag, response)
                 {
-                    self.raise(broker, asker.link.link as u16, code, &text, Method::TxCommit.id());
+                    self.raise(
+                        broker,
+                        asker.link.link as u16,
+                        code,
+                        &text,
+                        Method::TxCommit.id(),
+                    );
                 }
             }
             Event::ProducerOpened { producer, .. } => {
@@ -245,9 +304,15 @@ impl Connection {
             }
             Notice::Revoked(error) => error.text,
             Notice::LoginTimeout => {
-                format!("no connection.open within limits.sasl_timeout_ms = {}", broker.env().config.sasl_timeout_ms)
+                format!(
+                    "no connection.open within limits.sasl_timeout_ms = {}",
+                    broker.env().config.sasl_timeout_ms
+                )
             }
-            Notice::IdleTimeout => format!("the client missed three heartbeats of {} ms", self.login.heartbeat_ms),
+            Notice::IdleTimeout => format!(
+                "the client missed three heartbeats of {} ms",
+                self.login.heartbeat_ms
+            ),
             _ => return,
         };
         self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
@@ -255,17 +320,39 @@ impl Connection {
 
     /// Closes the channel or the connection, as the code requires.
     #[cold]
-    fn raise(&mut self, broker: &mut Broker<'_>, id: u16, (code, name): Code, why: &str, (class, method): (u16, u16)) {
+    fn raise(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: u16,
+        (code, name): Code,
+        why: &str,
+        (class, method): (u16, u16),
+    ) {
         let Some(channel) = self.channels.get_mut(&id).filter(|_| code / 100 == 4) else {
             return self.fail(broker, (code, name), why, (class, method));
         };
         channel.shut(broker, &mut self.shared, CloseReason::Stolen);
-        self.shared.warn(broker, &Error::new(ErrorKind::Invalid, why));
-        self.shared.write(id, Method::ChannelClose { code, text: &format!("{name} - {why}"), class, method });
+        self.shared
+            .warn(broker, &Error::new(ErrorKind::Invalid, why));
+        self.shared.write(
+            id,
+            Method::ChannelClose {
+                code,
+                text: &format!("{name} - {why}"),
+                class,
+                method,
+            },
+        );
     }
 
     #[cold]
-    fn fail(&mut self, broker: &mut Broker<'_>, (code, name): Code, why: &str, (class, method): (u16, u16)) {
+    fn fail(
+        &mut self,
+        broker: &mut Broker<'_>,
+        (code, name): Code,
+        why: &str,
+        (class, method): (u16, u16),
+    ) {
         if !self.is_closing() {
             let peer = &self.shared.session.peer;
             broker.log(
@@ -274,7 +361,15 @@ impl Connection {
                 format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
             );
             self.shut(broker, CloseReason::Stolen);
-            self.shared.write(0, Method::Close { code, text: &format!("{name} - {why}"), class, method });
+            self.shared.write(
+                0,
+                Method::Close {
+                    code,
+                    text: &format!("{name} - {why}"),
+                    class,
+                    method,
+                },
+            );
             if !self.shared.session.peer.is_lost {
                 self.phase = Phase::Closing(broker.env().mono_ms + CLOSE_TIMEOUT_MS);
             }
@@ -298,7 +393,11 @@ impl Connection {
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         if let Closing::Lost(how) = why {
             let peer = &self.shared.session.peer;
-            broker.log(Level::Debug, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));
+            broker.log(
+                Level::Debug,
+                peer.origin.connection,
+                format!("connection from {} ended: {how}", peer.address),
+            );
             return self.receive(broker, &[]);
         }
         if !self.is_closing() {
@@ -318,15 +417,29 @@ impl Connection {
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
         if matches!(self.phase, Phase::Closing(at_ms) if at_ms <= broker.env().mono_ms) {
             self.phase = Phase::Closed;
-        } else if self.shared.wait.take_if(|wait| *wait == Wait::NextTurn).is_some() {
+        } else if self
+            .shared
+            .wait
+            .take_if(|wait| *wait == Wait::NextTurn)
+            .is_some()
+        {
             self.receive(broker, &[]);
         }
         let now_ms = broker.env().mono_ms;
-        if self.shared.timeouts_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+        if self
+            .shared
+            .timeouts_ms
+            .take_if(|at_ms| *at_ms <= now_ms)
+            .is_some()
+        {
             let channels = self.channels.iter_mut();
-            let late = channels.filter_map(|(id, it)| Some((*id, it.consumers.find_late(&mut self.shared, now_ms)?)));
+            let late = channels.filter_map(|(id, it)| {
+                Some((*id, it.consumers.find_late(&mut self.shared, now_ms)?))
+            });
             for (id, ms) in Vec::from_iter(late) {
-                let text = format!("delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms");
+                let text = format!(
+                    "delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms"
+                );
                 self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
             }
             self.receive(broker, &[]);
@@ -338,7 +451,12 @@ impl Connection {
         let (mut first, shared) = (self.shared.streaming, &mut self.shared);
         for _ in 0..=shared.turns.len() {
             let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
-            let Some(link) = first.take().or_else(|| shared.turns.pop_front_if(|_| may_write)) else { break };
+            let Some(link) = first
+                .take()
+                .or_else(|| shared.turns.pop_front_if(|_| may_write))
+            else {
+                break;
+            };
             if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
                 channel.take_turn(broker, shared, link);
             }
@@ -350,17 +468,28 @@ impl Connection {
             self.shared.excess_bytes = 0;
         }
         self.take_turns(broker);
-        let buffered_bytes: usize = self.channels.values().map(|channel| channel.publisher.buffered_bytes()).sum();
+        let buffered_bytes: usize = self
+            .channels
+            .values()
+            .map(|channel| channel.publisher.buffered_bytes())
+            .sum();
         let limit = crate::content::MAX_WHOLE_BYTES as usize;
         if buffered_bytes > limit {
             self.fail(
                 broker,
                 RESOURCE_ERROR,
-                &format!("unfinished messages must have at most {limit} bytes, got {buffered_bytes}"),
+                &format!(
+                    "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
+                ),
                 NO_METHOD,
             );
         } else if self.shared.output.fill().is_mid_frame && self.shared.streaming.is_none() {
-            self.fail(broker, CONNECTION_FORCED, "the large message that was being sent is damaged or gone", NO_METHOD);
+            self.fail(
+                broker,
+                CONNECTION_FORCED,
+                "the large message that was being sent is damaged or gone",
+                NO_METHOD,
+            );
         }
         let shared = &mut self.shared;
         shared.copied_bytes = 0;
@@ -372,13 +501,16 @@ impl Connection {
             shared.write(
                 0,
                 if self.is_blocked {
-                    Method::Blocked { reason: "a queue or the disk is full" }
+                    Method::Blocked {
+                        reason: "a queue or the disk is full",
+                    }
                 } else {
                     Method::Unblocked
                 },
             );
         }
-        let by_peer = (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let by_peer =
+            (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
         let next_turn = (shared.wait == Some(Wait::NextTurn)).then(|| broker.env().mono_ms + 1);
         let turn = Turn {
             has_output: !shared.output.fill().is_empty,
@@ -395,15 +527,24 @@ impl Connection {
 
     pub(crate) fn shrink(&mut self) {
         (self.shared.buffers, self.unread) = (Default::default(), self.unread[..].into());
-        self.channels.values_mut().for_each(|channel| channel.publisher.shrink());
+        self.channels
+            .values_mut()
+            .for_each(|channel| channel.publisher.shrink());
     }
 
     pub(crate) fn report(&self) -> Report {
-        Report { sessions: self.channels.len(), links: self.shared.open_links, transactions: 0 }
+        Report {
+            sessions: self.channels.len(),
+            links: self.shared.open_links,
+            transactions: 0,
+        }
     }
 
     pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
-        let channels = self.channels.values().filter(|channel| channel.state == State::Open);
+        let channels = self
+            .channels
+            .values()
+            .filter(|channel| channel.state == State::Open);
         match kind {
             ClientKind::Connection => Vec::from_iter((!self.is_closing()).then_some(Part {
                 number: 0,
@@ -412,18 +553,20 @@ impl Connection {
             })),
             ClientKind::Link => channels.flat_map(|channel| channel.links()).collect(),
             _ => channels
-                .map(|channel| Part { number: channel.link.generation, links: channel.links().count(), link: None })
+                .map(|channel| Part {
+                    number: channel.link.generation,
+                    links: channel.links().count(),
+                    link: None,
+                })
                 .collect(),
         }
     }
 
     /// Closes the channel that has this number or link, or else the connection.
     pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
-        match self
-            .channels
-            .iter()
-            .find(|(_, it)| it.link.generation == number || it.links().any(|part| part.number == number))
-        {
+        match self.channels.iter().find(|(_, it)| {
+            it.link.generation == number || it.links().any(|part| part.number == number)
+        }) {
             Some((&id, _)) => self.raise(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
             None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),
         }

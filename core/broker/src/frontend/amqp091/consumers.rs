@@ -5,13 +5,17 @@
 use super::declare::generated_name;
 use super::shared::Shared;
 use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
-use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, shown};
+use super::{
+    ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, shown,
+};
 use crate::content::amqp091::DIRECT_REPLY_TO;
 use crate::error::ErrorKind;
 use crate::links::arguments::consumer_options;
 use crate::links::located;
 use crate::links::{Broker, ConsumerSpec, Control, LinkSpec, Producer, RETURN_SEEN, Settlement};
-use crate::mail::{Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle};
+use crate::mail::{
+    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle,
+};
 use crate::session::{Link, LinkEnd};
 use packhorse_amqp091::Method;
 use packhorse_model::{Outcome, QueueName, QueueType, SortedMap, split_host};
@@ -50,7 +54,11 @@ pub(super) struct Consumers {
 
 impl Consumers {
     pub(super) fn new(channel: u16) -> Consumers {
-        Consumers { channel, prefetch: MAX_PREFETCH, ..Consumers::default() }
+        Consumers {
+            channel,
+            prefetch: MAX_PREFETCH,
+            ..Consumers::default()
+        }
     }
 
     pub(super) fn reply_queue(&self) -> Option<&QueueName> {
@@ -59,17 +67,29 @@ impl Consumers {
 
     /// Returns each link with its number, its tag and its credit.
     pub(super) fn describe(&self) -> impl Iterator<Item = (u32, LinkEnd<'_>, &str, u32)> {
-        self.all.iter().map(|(number, Subscriber { pump, terms, .. })| {
-            (
-                *number,
-                LinkEnd::Consumer(pump),
-                if let Mode::Consuming(tag) = &terms.mode { &**tag } else { "" },
-                terms.allowed(&self.ledger),
-            )
-        })
+        self.all
+            .iter()
+            .map(|(number, Subscriber { pump, terms, .. })| {
+                (
+                    *number,
+                    LinkEnd::Consumer(pump),
+                    if let Mode::Consuming(tag) = &terms.mode {
+                        &**tag
+                    } else {
+                        ""
+                    },
+                    terms.allowed(&self.ledger),
+                )
+            })
     }
 
-    pub(super) fn set_prefetch(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, count: u16, is_global: bool) {
+    pub(super) fn set_prefetch(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        count: u16,
+        is_global: bool,
+    ) {
         let count = (count > 0).then_some(count.into());
         if is_global {
             self.ledger.global_prefetch = count.unwrap_or(u32::MAX);
@@ -93,24 +113,54 @@ impl Consumers {
         role: ConsumerRole,
     ) -> Result<u32, Stop> {
         let Some(Link::Consumer(mut pump)) = shared.opened.take() else {
-            let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
-            let spec =
-                ConsumerSpec { subscription, options, topic: Box::default(), default_outcome: Outcome::Acknowledge };
-            return shared
-                .draw_link(self.channel)
-                .and_then(|link| shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec)));
+            let subscription = Subscription {
+                pre_settled: false,
+                browses: false,
+                bridges: false,
+            };
+            let spec = ConsumerSpec {
+                subscription,
+                options,
+                topic: Box::default(),
+                default_outcome: Outcome::Acknowledge,
+            };
+            return shared.draw_link(self.channel).and_then(|link| {
+                shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec))
+            });
         };
         pump.control_consumer(broker, Control::SetRole(role));
         let link = pump.consumer.state().link;
         let shows_count = shared.census.is_some_and(|it| !it.is_classic);
-        let terms =
-            Terms { link, queue, shows_count, mode: Mode::Idle, no_ack: false, prefetch: self.prefetch, unacked: 0 };
-        self.all.insert(link.generation, Subscriber { pump, terms, awaits_turn: false });
+        let terms = Terms {
+            link,
+            queue,
+            shows_count,
+            mode: Mode::Idle,
+            no_ack: false,
+            prefetch: self.prefetch,
+            unacked: 0,
+        };
+        self.all.insert(
+            link.generation,
+            Subscriber {
+                pump,
+                terms,
+                awaits_turn: false,
+            },
+        );
         Ok(link.generation)
     }
 
-    fn activate(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, number: u32, mode: Mode, no_ack: bool) {
-        let Subscriber { pump, terms, .. } = self.all.get_mut(&number).expect("the subscriber is open");
+    fn activate(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        number: u32,
+        mode: Mode,
+        no_ack: bool,
+    ) {
+        let Subscriber { pump, terms, .. } =
+            self.all.get_mut(&number).expect("the subscriber is open");
         if let Mode::Fetching(_) = mode {
             pump.control_consumer(broker, Control::SetRole(POLLING));
         }
@@ -126,28 +176,63 @@ impl Consumers {
         mut queue: QueueName,
         method: Method<'_>,
     ) -> Result<(), Stop> {
-        let Method::Consume { consumer, no_ack, exclusive, no_wait, arguments, .. } = method else {
+        let Method::Consume {
+            consumer,
+            no_ack,
+            exclusive,
+            no_wait,
+            arguments,
+            ..
+        } = method
+        else {
             unreachable!("the channel has matched it")
         };
         if self.by_tag.contains_key(consumer) {
-            return refuse(NOT_ALLOWED, format!("attempt to reuse consumer tag '{}'", consumer.escape_debug()));
+            return refuse(
+                NOT_ALLOWED,
+                format!(
+                    "attempt to reuse consumer tag '{}'",
+                    consumer.escape_debug()
+                ),
+            );
         }
         if split_host(queue.as_str()).1 == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
-            let census = shared.declare(broker, Declaration::Queue(queue.clone(), QueueAction::Consume))?;
+            let census = shared.declare(
+                broker,
+                Declaration::Queue(queue.clone(), QueueAction::Consume),
+            )?;
             if census.has_sole_consumer || exclusive && census.consumers > 0 {
-                return refuse(ACCESS_REFUSED, format!("queue {} in exclusive use", located(queue.as_str())));
+                return refuse(
+                    ACCESS_REFUSED,
+                    format!("queue {} in exclusive use", located(queue.as_str())),
+                );
             }
         }
-        let role = if exclusive { ConsumerRole::Sole } else { ConsumerRole::Shared };
+        let role = if exclusive {
+            ConsumerRole::Sole
+        } else {
+            ConsumerRole::Shared
+        };
         let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
         let number = self.open(broker, shared, queue, options, role)?;
         if let Some(ms) = timeout_ms.or(shared.census.and_then(|it| it.timeout_ms)) {
-            self.timeouts.insert(number, Timeout { period_ms: ms.max(1_000), due_ms: 0, tag: 0 });
+            self.timeouts.insert(
+                number,
+                Timeout {
+                    period_ms: ms.max(1_000),
+                    due_ms: 0,
+                    tag: 0,
+                },
+            );
             shared.timeouts_ms = Some(broker.env().mono_ms);
         }
-        let tag: Box<str> = if consumer.is_empty() { generated_name(broker, "ctag").into() } else { consumer.into() };
+        let tag: Box<str> = if consumer.is_empty() {
+            generated_name(broker, "ctag").into()
+        } else {
+            consumer.into()
+        };
         if !no_wait {
             shared.write(self.channel, Method::ConsumeOk { consumer: &tag });
         }
@@ -164,7 +249,11 @@ impl Consumers {
     pub(super) fn find_late(&mut self, shared: &mut Shared, now_ms: u64) -> Option<u64> {
         for (number, timeout) in self.timeouts.iter_mut() {
             if timeout.due_ms <= now_ms {
-                let mut old = self.ledger.unacked.iter().take_while(|sent| sent.tag <= timeout.tag);
+                let mut old = self
+                    .ledger
+                    .unacked
+                    .iter()
+                    .take_while(|sent| sent.tag <= timeout.tag);
                 if old.any(|sent| sent.subscriber == *number) {
                     return Some(timeout.period_ms);
                 }
@@ -175,10 +264,17 @@ impl Consumers {
         None
     }
 
-    fn open_replies(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, no_ack: bool) -> Result<QueueName, Stop> {
+    fn open_replies(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        no_ack: bool,
+    ) -> Result<QueueName, Stop> {
         match &mut self.replies {
             _ if !no_ack => refuse(PRECONDITION_FAILED, "reply consumer cannot acknowledge"),
-            Some(_) if shared.opened.is_none() => refuse(PRECONDITION_FAILED, "reply consumer already set"),
+            Some(_) if shared.opened.is_none() => {
+                refuse(PRECONDITION_FAILED, "reply consumer already set")
+            }
             Some((name, owner)) => {
                 if let Some(Link::Producer(link)) = shared.opened.take_if(|_| owner.is_none()) {
                     *owner = Some(link);
@@ -187,7 +283,9 @@ impl Consumers {
             }
             None => {
                 let link = shared.draw_link(self.channel)?;
-                let (name, _) = self.replies.insert((broker.name_temporary(link, false), None));
+                let (name, _) = self
+                    .replies
+                    .insert((broker.name_temporary(link, false), None));
                 shared.begin_open(broker, link, Some(name), LinkSpec::PRODUCER)
             }
         }
@@ -200,18 +298,38 @@ impl Consumers {
         queue: QueueName,
         no_ack: bool,
     ) -> Result<(), Stop> {
-        let ready = shared.declare(broker, Declaration::Queue(queue.clone(), QueueAction::Consume))?;
+        let ready = shared.declare(
+            broker,
+            Declaration::Queue(queue.clone(), QueueAction::Consume),
+        )?;
         if ready.depth == 0 {
             shared.write(self.channel, Method::GetEmpty);
             return Ok(());
         }
         let number = match self.fetchers.get(&queue) {
             Some(number) if let Mode::Idle = self.all[number].terms.mode => *number,
-            Some(_) => return refuse(COMMAND_INVALID, "the previous basic.get has not been answered"),
-            None => self.open(broker, shared, queue.clone(), ConsumerOptions::default(), IDLE)?,
+            Some(_) => {
+                return refuse(
+                    COMMAND_INVALID,
+                    "the previous basic.get has not been answered",
+                );
+            }
+            None => self.open(
+                broker,
+                shared,
+                queue.clone(),
+                ConsumerOptions::default(),
+                IDLE,
+            )?,
         };
         self.fetchers.insert(queue, number);
-        self.activate(broker, shared, number, Mode::Fetching(shown(ready.messages.saturating_sub(1))), no_ack);
+        self.activate(
+            broker,
+            shared,
+            number,
+            Mode::Fetching(shown(ready.messages.saturating_sub(1))),
+            no_ack,
+        );
         Ok(())
     }
 
@@ -219,7 +337,9 @@ impl Consumers {
         if let Some(number) = self.by_tag.remove(tag)
             && let Some(subscriber) = self.all.get_mut(&number)
         {
-            subscriber.pump.control_consumer(broker, Control::SetRole(IDLE));
+            subscriber
+                .pump
+                .control_consumer(broker, Control::SetRole(IDLE));
             (subscriber.terms.mode, shared.is_dirty) = (Mode::Idle, true);
             self.ledger.release_claim(number);
             self.run(broker, shared, number, None);
@@ -227,19 +347,31 @@ impl Consumers {
     }
 
     #[inline]
-    fn run(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, number: u32, answer: Option<Answer>) {
+    fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        number: u32,
+        answer: Option<Answer>,
+    ) {
         // The queue takes back the deliveries of a closed link.
-        let Some(subscriber) = self.all.get_mut(&number) else { return };
+        let Some(subscriber) = self.all.get_mut(&number) else {
+            return;
+        };
         let was_fetching = matches!(subscriber.terms.mode, Mode::Fetching(_));
         subscriber.run(broker, shared, &mut self.ledger, answer);
         if was_fetching && let Mode::Idle = subscriber.terms.mode {
-            subscriber.pump.control_consumer(broker, Control::SetRole(IDLE));
+            subscriber
+                .pump
+                .control_consumer(broker, Control::SetRole(IDLE));
         }
 
         if let Mode::Idle = subscriber.terms.mode
             && shared.streaming != Some(subscriber.terms.link)
         {
-            subscriber.pump.control_consumer(broker, Control::ReturnPending);
+            subscriber
+                .pump
+                .control_consumer(broker, Control::ReturnPending);
             if subscriber.terms.unacked == 0 {
                 self.remove(broker, shared, number, CloseReason::Clean);
             }
@@ -256,11 +388,11 @@ impl Consumers {
         // Starting behind the latest one to get a message shares a global limit fairly.
         let latest = self.ledger.unacked.back().map_or(0, |sent| sent.subscriber);
         for is_later in [true, false] {
-            let consuming = self
-                .all
-                .iter_mut()
-                .filter(|(number, it)| (**number > latest) == is_later && matches!(it.terms.mode, Mode::Consuming(_)));
-            consuming.for_each(|(_, subscriber)| subscriber.run(broker, shared, &mut self.ledger, None));
+            let consuming = self.all.iter_mut().filter(|(number, it)| {
+                (**number > latest) == is_later && matches!(it.terms.mode, Mode::Consuming(_))
+            });
+            consuming
+                .for_each(|(_, subscriber)| subscriber.run(broker, shared, &mut self.ledger, None));
         }
 
         // This ends, because no claim is added here.
@@ -269,8 +401,17 @@ impl Consumers {
         }
     }
 
-    pub(super) fn take_turn(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, link: LinkRef) {
-        if let Some(subscriber) = self.all.get_mut(&link.generation).filter(|_| shared.streaming != Some(link)) {
+    pub(super) fn take_turn(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        link: LinkRef,
+    ) {
+        if let Some(subscriber) = self
+            .all
+            .get_mut(&link.generation)
+            .filter(|_| shared.streaming != Some(link))
+        {
             subscriber.awaits_turn = false;
         }
         self.run(broker, shared, link.generation, None);
@@ -286,11 +427,17 @@ impl Consumers {
     ) -> Result<(), Stop> {
         match answer {
             Answer::LargeLoaded(_) if shared.session.peer.is_lost => {}
-            Answer::Deliver(_) | Answer::LargeLoaded(_) => self.run(broker, shared, link.generation, Some(answer)),
+            Answer::Deliver(_) | Answer::LargeLoaded(_) => {
+                self.run(broker, shared, link.generation, Some(answer))
+            }
             Answer::Drained { .. } => {
                 self.run(broker, shared, link.generation, Some(answer));
                 // The queue has voided the credit, which a consumer still needs.
-                if self.all.get(&link.generation).is_some_and(|it| matches!(it.terms.mode, Mode::Consuming(_))) {
+                if self
+                    .all
+                    .get(&link.generation)
+                    .is_some_and(|it| matches!(it.terms.mode, Mode::Consuming(_)))
+                {
                     self.run(broker, shared, link.generation, None);
                 }
             }
@@ -304,7 +451,9 @@ impl Consumers {
                     Some(_) if !matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) => {
                         return Err(error.into());
                     }
-                    Some(Mode::Consuming(tag)) if shared.wants_cancel => shared.notify_cancel(self.channel, tag),
+                    Some(Mode::Consuming(tag)) if shared.wants_cancel => {
+                        shared.notify_cancel(self.channel, tag)
+                    }
                     _ => {}
                 }
                 if self.ledger.has_released_claim {
@@ -329,14 +478,20 @@ impl Consumers {
         let range = match unacked
             .front()
             .filter(|first| first.tag == tag)
-            .map_or_else(|| unacked.binary_search_by_key(&tag, |sent| sent.tag), |_| Ok(0))
-        {
+            .map_or_else(
+                || unacked.binary_search_by_key(&tag, |sent| sent.tag),
+                |_| Ok(0),
+            ) {
             _ if is_multiple && tag == 0 => 0..unacked.len(),
             Ok(index) => (if is_multiple { 0 } else { index })..index + 1,
             Err(_) => return refuse(PRECONDITION_FAILED, format!("unknown delivery tag {tag}")),
         };
         for _ in range.clone() {
-            let sent = self.ledger.unacked.remove(range.start).expect("the range was found");
+            let sent = self
+                .ledger
+                .unacked
+                .remove(range.start)
+                .expect("the range was found");
             if defers {
                 self.deferred.push((sent, outcome.clone()));
             } else {
@@ -362,11 +517,18 @@ impl Consumers {
         txn: Option<TxnHandle>,
     ) {
         // The queue may have been deleted.
-        let Some(Subscriber { pump, .. }) = self.all.get_mut(&sent.subscriber) else { return };
+        let Some(Subscriber { pump, .. }) = self.all.get_mut(&sent.subscriber) else {
+            return;
+        };
         pump.consumer.settle(
             broker,
             &mut shared.session.txns,
-            Settlement { delivery: sent.delivery, outcome: Some(outcome), confirm: None, txn },
+            Settlement {
+                delivery: sent.delivery,
+                outcome: Some(outcome),
+                confirm: None,
+                txn,
+            },
         );
         shared.is_dirty = true;
     }
@@ -375,7 +537,12 @@ impl Consumers {
     fn release_credit(&mut self, shared: &mut Shared, sent: Sent) {
         self.ledger.consumed -= u32::from(sent.is_consumed);
 
-        let Some(Subscriber { terms, awaits_turn, .. }) = self.all.get_mut(&sent.subscriber) else { return };
+        let Some(Subscriber {
+            terms, awaits_turn, ..
+        }) = self.all.get_mut(&sent.subscriber)
+        else {
+            return;
+        };
         terms.unacked -= 1;
         // The credit for all acknowledgements of a turn is passed on at its end.
         if !std::mem::replace(awaits_turn, true) {
@@ -395,7 +562,12 @@ impl Consumers {
     }
 
     /// Passes the deferred settlements to the transaction that commits, or else makes their messages unacknowledged again.
-    pub(super) fn end_transaction(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, commits: Option<TxnHandle>) {
+    pub(super) fn end_transaction(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        commits: Option<TxnHandle>,
+    ) {
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         if commits.is_some() {
             for (sent, outcome) in deferred {
@@ -413,7 +585,10 @@ impl Consumers {
             return;
         }
         self.ledger.unacked.extend(deferred.map(|(sent, _)| sent));
-        self.ledger.unacked.make_contiguous().sort_unstable_by_key(|sent| sent.tag);
+        self.ledger
+            .unacked
+            .make_contiguous()
+            .sort_unstable_by_key(|sent| sent.tag);
     }
 
     fn remove(
@@ -423,7 +598,9 @@ impl Consumers {
         number: u32,
         reason: CloseReason,
     ) -> Option<Mode> {
-        let Subscriber { mut pump, terms, .. } = self.all.remove(&number)?;
+        let Subscriber {
+            mut pump, terms, ..
+        } = self.all.remove(&number)?;
         self.timeouts.remove(&number);
         self.ledger.release_claim(number);
         if let Mode::Consuming(tag) = &terms.mode {
@@ -435,7 +612,14 @@ impl Consumers {
         pump.control_consumer(broker, Control::RevokeCredit);
         // Later messages may have reached the client's next connection, so these must not pass for first deliveries.
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
-        pump.control_consumer(broker, if is_lost { Control::AbandonPending } else { Control::ReturnPending });
+        pump.control_consumer(
+            broker,
+            if is_lost {
+                Control::AbandonPending
+            } else {
+                Control::ReturnPending
+            },
+        );
         let reason = match (reason, terms.unacked) {
             // The messages return flagged, but without using an attempt.
             (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
@@ -456,25 +640,50 @@ impl Consumers {
 
     /// Returns the unacknowledged messages of quorum queues as failed, because those count every delivery.
     fn fail_quorum_deliveries(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        let is_quorum =
-            |it: &Subscriber, broker: &Broker<'_>| it.pump.consumer.queue_type(broker) == Some(QueueType::Quorum);
+        let is_quorum = |it: &Subscriber, broker: &Broker<'_>| {
+            it.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)
+        };
 
         // Otherwise the queues would dispatch the messages to this channel again.
         for subscriber in self.all.values_mut() {
-            subscriber.pump.control_consumer(broker, Control::RevokeCredit);
+            subscriber
+                .pump
+                .control_consumer(broker, Control::RevokeCredit);
         }
 
         self.end_transaction(broker, shared, None);
-        for Sent { subscriber, delivery, .. } in std::mem::take(&mut self.ledger.unacked) {
-            if let Some(subscriber) = self.all.get_mut(&subscriber).filter(|it| is_quorum(it, broker)) {
-                let settlement = Settlement { delivery, outcome: Some(RETURN_SEEN), confirm: None, txn: None };
-                subscriber.pump.consumer.settle(broker, &mut shared.session.txns, settlement);
+        for Sent {
+            subscriber,
+            delivery,
+            ..
+        } in std::mem::take(&mut self.ledger.unacked)
+        {
+            if let Some(subscriber) = self
+                .all
+                .get_mut(&subscriber)
+                .filter(|it| is_quorum(it, broker))
+            {
+                let settlement = Settlement {
+                    delivery,
+                    outcome: Some(RETURN_SEEN),
+                    confirm: None,
+                    txn: None,
+                };
+                subscriber
+                    .pump
+                    .consumer
+                    .settle(broker, &mut shared.session.txns, settlement);
                 shared.is_dirty = true;
             }
         }
     }
 
-    pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, reason: CloseReason) {
+    pub(super) fn shut(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        reason: CloseReason,
+    ) {
         if reason != CloseReason::Shutdown {
             self.fail_quorum_deliveries(broker, shared);
         }
@@ -483,6 +692,8 @@ impl Consumers {
             self.remove(broker, shared, number, reason);
         }
         self.close_replies(broker, shared);
-        shared.cancelled.retain(|(channel, _)| *channel != self.channel);
+        shared
+            .cancelled
+            .retain(|(channel, _)| *channel != self.channel);
     }
 }

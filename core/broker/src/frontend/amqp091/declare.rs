@@ -6,7 +6,9 @@ use crate::content::amqp091::DIRECT_REPLY_TO;
 use crate::error::Error;
 use crate::links::Broker;
 use crate::links::arguments;
-use crate::mail::{Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, QueueAction};
+use crate::mail::{
+    Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, QueueAction,
+};
 use packhorse_amqp091::{Method, Table};
 use packhorse_model::{QueueName, split_host};
 
@@ -23,7 +25,9 @@ pub(super) fn generated_name(broker: &mut Broker<'_>, kind: &str) -> String {
 impl Declarer {
     pub(super) fn queue(&self, shared: &Shared, name: &str) -> Result<QueueName, Stop> {
         match &self.latest {
-            _ if !name.is_empty() => Ok(QueueName::new(&shared.qualify(name)?).map_err(Error::from)?),
+            _ if !name.is_empty() => {
+                Ok(QueueName::new(&shared.qualify(name)?).map_err(Error::from)?)
+            }
             Some(latest) => Ok(latest.clone()),
             None => refuse(NOT_FOUND, "no previously declared queue"),
         }
@@ -36,8 +40,17 @@ impl Declarer {
         to_exchange: bool,
         table: Table<'_>,
     ) -> Result<ExchangeBinding, Stop> {
-        let destination = if to_exchange { shared.qualify(to)? } else { self.queue(shared, to)?.to_string() };
-        let key = if to.is_empty() && key.is_empty() { split_host(&destination).1 } else { key }.into();
+        let destination = if to_exchange {
+            shared.qualify(to)?
+        } else {
+            self.queue(shared, to)?.to_string()
+        };
+        let key = if to.is_empty() && key.is_empty() {
+            split_host(&destination).1
+        } else {
+            key
+        }
+        .into();
         Ok(ExchangeBinding {
             source: shared.qualify(source)?,
             to_exchange,
@@ -56,37 +69,105 @@ impl Declarer {
     ) -> Result<Option<Method<'a>>, Stop> {
         use ExchangeChange::{Bind, Declare, Delete, Inspect, Unbind};
         let (change, no_wait, reply) = match method {
-            Method::ExchangeDeclare { exchange, passive: true, no_wait, .. } => {
-                (Inspect(shared.qualify(exchange)?), no_wait, Method::ExchangeDeclareOk)
-            }
-            Method::ExchangeDeclare { exchange, kind, durable, auto_delete, internal, no_wait, arguments, .. } => {
+            Method::ExchangeDeclare {
+                exchange,
+                passive: true,
+                no_wait,
+                ..
+            } => (
+                Inspect(shared.qualify(exchange)?),
+                no_wait,
+                Method::ExchangeDeclareOk,
+            ),
+            Method::ExchangeDeclare {
+                exchange,
+                kind,
+                durable,
+                auto_delete,
+                internal,
+                no_wait,
+                arguments,
+                ..
+            } => {
                 let new = arguments::exchange(kind, arguments)?;
-                let alternate = new.alternate.as_deref().map(|name| shared.qualify(name)).transpose()?;
-                let new = Exchange { durable, auto_delete, internal, alternate, ..new };
-                (Declare(shared.qualify(exchange)?, new), no_wait, Method::ExchangeDeclareOk)
+                let alternate = new
+                    .alternate
+                    .as_deref()
+                    .map(|name| shared.qualify(name))
+                    .transpose()?;
+                let new = Exchange {
+                    durable,
+                    auto_delete,
+                    internal,
+                    alternate,
+                    ..new
+                };
+                (
+                    Declare(shared.qualify(exchange)?, new),
+                    no_wait,
+                    Method::ExchangeDeclareOk,
+                )
             }
-            Method::ExchangeDelete { exchange, if_unused, no_wait } => {
-                (Delete { name: shared.qualify(exchange)?, if_unused }, no_wait, Method::ExchangeDeleteOk)
-            }
-            Method::ExchangeBind { destination, source, key, no_wait, arguments } => (
+            Method::ExchangeDelete {
+                exchange,
+                if_unused,
+                no_wait,
+            } => (
+                Delete {
+                    name: shared.qualify(exchange)?,
+                    if_unused,
+                },
+                no_wait,
+                Method::ExchangeDeleteOk,
+            ),
+            Method::ExchangeBind {
+                destination,
+                source,
+                key,
+                no_wait,
+                arguments,
+            } => (
                 Bind(self.binding(shared, [source, destination, key], true, arguments)?),
                 no_wait,
                 Method::ExchangeBindOk,
             ),
-            Method::ExchangeUnbind { destination, source, key, no_wait, arguments } => (
+            Method::ExchangeUnbind {
+                destination,
+                source,
+                key,
+                no_wait,
+                arguments,
+            } => (
                 Unbind(self.binding(shared, [source, destination, key], true, arguments)?),
                 no_wait,
                 Method::ExchangeUnbindOk,
             ),
-            Method::QueueBind { queue, exchange, key, no_wait, arguments } => {
-                (Bind(self.binding(shared, [exchange, queue, key], false, arguments)?), no_wait, Method::QueueBindOk)
-            }
-            Method::QueueUnbind { queue, exchange, key, arguments } => {
-                (Unbind(self.binding(shared, [exchange, queue, key], false, arguments)?), false, Method::QueueUnbindOk)
-            }
+            Method::QueueBind {
+                queue,
+                exchange,
+                key,
+                no_wait,
+                arguments,
+            } => (
+                Bind(self.binding(shared, [exchange, queue, key], false, arguments)?),
+                no_wait,
+                Method::QueueBindOk,
+            ),
+            Method::QueueUnbind {
+                queue,
+                exchange,
+                key,
+                arguments,
+            } => (
+                Unbind(self.binding(shared, [exchange, queue, key], false, arguments)?),
+                false,
+                Method::QueueUnbindOk,
+            ),
             _ => return self.run_on_queue(broker, shared, method),
         };
-        shared.declare(broker, Declaration::Exchange(change)).map(|_| (!no_wait).then_some(reply))
+        shared
+            .declare(broker, Declaration::Exchange(change))
+            .map(|_| (!no_wait).then_some(reply))
     }
 
     fn run_on_queue<'a>(
@@ -97,10 +178,27 @@ impl Declarer {
     ) -> Result<Option<Method<'a>>, Stop> {
         let (no_wait, reply) = match method {
             // This is how clients find out that direct replies work.
-            Method::QueueDeclare { queue: queue @ DIRECT_REPLY_TO, no_wait, .. } => {
-                (no_wait, Method::QueueDeclareOk { queue, messages: 0, consumers: 1 })
-            }
-            Method::QueueDeclare { queue, passive, durable, exclusive, auto_delete, no_wait, arguments } => {
+            Method::QueueDeclare {
+                queue: queue @ DIRECT_REPLY_TO,
+                no_wait,
+                ..
+            } => (
+                no_wait,
+                Method::QueueDeclareOk {
+                    queue,
+                    messages: 0,
+                    consumers: 1,
+                },
+            ),
+            Method::QueueDeclare {
+                queue,
+                passive,
+                durable,
+                exclusive,
+                auto_delete,
+                no_wait,
+                arguments,
+            } => {
                 shared.synchronize(broker)?;
                 let is_new = queue.is_empty() && !passive && shared.census.is_none();
                 let name = if is_new {
@@ -114,14 +212,25 @@ impl Declarer {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
                     // That includes generated names, or another user could get the replies to one who is away.
-                    return refuse(ACCESS_REFUSED, format!("queue name '{local}' contains reserved prefix 'amq.*'"));
+                    return refuse(
+                        ACCESS_REFUSED,
+                        format!("queue name '{local}' contains reserved prefix 'amq.*'"),
+                    );
                 } else {
                     let (arguments, settings) = arguments::queue(name, arguments)?;
-                    let owner =
-                        exclusive.then_some((env.id, (env.incarnation, shared.session.peer.origin.connection.0)));
+                    let owner = exclusive.then_some((
+                        env.id,
+                        (env.incarnation, shared.session.peer.origin.connection.0),
+                    ));
                     shared.has_exclusive_queues |= exclusive;
                     QueueAction::Declare(
-                        DeclaredQueue { durable, auto_delete, owner, arguments, creator: None },
+                        DeclaredQueue {
+                            durable,
+                            auto_delete,
+                            owner,
+                            arguments,
+                            creator: None,
+                        },
                         settings,
                     )
                 };
@@ -136,18 +245,46 @@ impl Declarer {
                 )
             }
             Method::QueuePurge { queue, no_wait } => {
-                let census =
-                    shared.declare(broker, Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge))?;
-                (no_wait, Method::QueuePurgeOk { messages: shown(census.messages) })
-            }
-            Method::QueueDelete { queue, if_unused, if_empty, no_wait } => {
                 let census = shared.declare(
                     broker,
-                    Declaration::Queue(self.queue(shared, queue)?, QueueAction::Delete { if_unused, if_empty }),
+                    Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge),
                 )?;
-                (no_wait, Method::QueueDeleteOk { messages: shown(census.messages) })
+                (
+                    no_wait,
+                    Method::QueuePurgeOk {
+                        messages: shown(census.messages),
+                    },
+                )
             }
-            _ => return refuse(COMMAND_INVALID, "a client cannot send this method on a channel"),
+            Method::QueueDelete {
+                queue,
+                if_unused,
+                if_empty,
+                no_wait,
+            } => {
+                let census = shared.declare(
+                    broker,
+                    Declaration::Queue(
+                        self.queue(shared, queue)?,
+                        QueueAction::Delete {
+                            if_unused,
+                            if_empty,
+                        },
+                    ),
+                )?;
+                (
+                    no_wait,
+                    Method::QueueDeleteOk {
+                        messages: shown(census.messages),
+                    },
+                )
+            }
+            _ => {
+                return refuse(
+                    COMMAND_INVALID,
+                    "a client cannot send this method on a channel",
+                );
+            }
         };
         Ok((!no_wait).then_some(reply))
     }

@@ -46,15 +46,23 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
         ("capabilities", Value::Table(Table(&capabilities))),
         ("product", "Packhorse".into()),
         ("version", crate::config::RABBITMQ_VERSION.into()),
-        ("platform", concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into()),
-        ("cluster_name", broker.env().config.broker_name.as_str().into()),
+        (
+            "platform",
+            concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into(),
+        ),
+        (
+            "cluster_name",
+            broker.env().config.broker_name.as_str().into(),
+        ),
     ]);
     let others = shared
         .session
         .sasl_mechanisms(broker)
         .into_iter()
         .filter(|it| matches!(it, Mechanism::External | Mechanism::Anonymous));
-    let mechanisms = others.fold("PLAIN AMQPLAIN".to_owned(), |all, next| all + " " + next.name());
+    let mechanisms = others.fold("PLAIN AMQPLAIN".to_owned(), |all, next| {
+        all + " " + next.name()
+    });
     shared.write(
         0,
         Method::Start {
@@ -78,16 +86,31 @@ impl Login {
         // By default this is RabbitMQ's 2,047.
         let limit = broker.env().config.max_sessions.saturating_mul(2) - 1;
         match (self.stage, method) {
-            (Stage::Started | Stage::Accepted, Method::StartOk { properties, mechanism, response, .. }) => {
+            (
+                Stage::Started | Stage::Accepted,
+                Method::StartOk {
+                    properties,
+                    mechanism,
+                    response,
+                    ..
+                },
+            ) => {
                 if self.stage == Stage::Started {
-                    let step = shared.session.log_in(broker, credentials(mechanism, response)?);
+                    let step = shared
+                        .session
+                        .log_in(broker, credentials(mechanism, response)?);
                     self.advance(broker, shared, step)?;
                 }
                 let can = |name| matches!(properties.get("capabilities"), Some(Value::Table(all)) if all.get(name) == Some(Value::Bool(true)));
-                (shared.wants_cancel, self.wants_blocked) = (can("consumer_cancel_notify"), can("connection.blocked"));
-                let name = ["connection_name", "product"].iter().find_map(|key| properties.get(key)?.as_text());
+                (shared.wants_cancel, self.wants_blocked) =
+                    (can("consumer_cancel_notify"), can("connection.blocked"));
+                let name = ["connection_name", "product"]
+                    .iter()
+                    .find_map(|key| properties.get(key)?.as_text());
                 shared.session.peer.client_id = clip(name.unwrap_or("unnamed")).into();
-                let texts = properties.iter().filter_map(|(name, value)| Some((name, value.as_text()?)));
+                let texts = properties
+                    .iter()
+                    .filter_map(|(name, value)| Some((name, value.as_text()?)));
                 shared.session.peer.properties = texts.collect();
                 shared.write(
                     0,
@@ -99,23 +122,39 @@ impl Login {
                 );
                 self.stage = Stage::Proposed;
             }
-            (Stage::Proposed, Method::TuneOk { channel_max, frame_max, heartbeat }) => {
+            (
+                Stage::Proposed,
+                Method::TuneOk {
+                    channel_max,
+                    frame_max,
+                    heartbeat,
+                },
+            ) => {
                 shared.frame_bytes = match frame_max as usize {
                     0 => MAX_FRAME_BYTES,
                     bytes @ MIN_FRAME_BYTES..=MAX_FRAME_BYTES => bytes,
                     bytes => {
                         return refuse(
                             NOT_ALLOWED,
-                            format!("frame_max must be {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}, got {bytes}"),
+                            format!(
+                                "frame_max must be {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}, got {bytes}"
+                            ),
                         );
                     }
                 };
-                self.max_channel = if channel_max == 0 { limit } else { channel_max.min(limit) };
+                self.max_channel = if channel_max == 0 {
+                    limit
+                } else {
+                    channel_max.min(limit)
+                };
                 (self.stage, self.heartbeat_ms) = (Stage::Tuned, u64::from(heartbeat) * 1000);
             }
             (Stage::Tuned, Method::Open { virtual_host, .. }) => {
                 shared.enter_host(broker, virtual_host)?;
-                shared.session.admit(broker, XaMode::Explicit).or_else(|error| refuse(NOT_ALLOWED, error.text))?;
+                shared
+                    .session
+                    .admit(broker, XaMode::Explicit)
+                    .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
                 // RabbitMQ notices silence after two to three intervals, and clients that block rely on that.
                 shared.session.start_heartbeats(
                     broker,
@@ -128,7 +167,12 @@ impl Login {
                 shared.write(0, Method::OpenOk);
                 return Ok(true);
             }
-            _ => return refuse(COMMAND_INVALID, "the method is out of place in the handshake"),
+            _ => {
+                return refuse(
+                    COMMAND_INVALID,
+                    "the method is out of place in the handshake",
+                );
+            }
         }
         Ok(false)
     }
@@ -151,7 +195,10 @@ impl Login {
                     peer.origin.connection,
                     format!("login from {} refused: {}", peer.address, error.text),
                 );
-                return refuse(ACCESS_REFUSED, "Login was refused; the broker's log has the reason");
+                return refuse(
+                    ACCESS_REFUSED,
+                    "Login was refused; the broker's log has the reason",
+                );
             }
         }
         Ok(())
@@ -160,14 +207,29 @@ impl Login {
 
 fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Result<Credentials<'a>, Stop> {
     let field = |name| Table(response).get(name)?.as_text();
-    let mut parts = str::from_utf8(response).unwrap_or_default().splitn(3, '\0').skip(1);
+    let mut parts = str::from_utf8(response)
+        .unwrap_or_default()
+        .splitn(3, '\0')
+        .skip(1);
     Ok(match mechanism {
-        "PLAIN" => Credentials::Password { user: parts.next(), password: parts.next() },
-        "AMQPLAIN" => Credentials::Password { user: field("LOGIN"), password: field("PASSWORD") },
+        "PLAIN" => Credentials::Password {
+            user: parts.next(),
+            password: parts.next(),
+        },
+        "AMQPLAIN" => Credentials::Password {
+            user: field("LOGIN"),
+            password: field("PASSWORD"),
+        },
         "EXTERNAL" => Credentials::Sasl(Mechanism::External, None),
         "ANONYMOUS" => Credentials::Sasl(Mechanism::Anonymous, None),
         _ => {
-            return refuse(COMMAND_INVALID, format!("unknown authentication mechanism '{}'", mechanism.escape_debug()));
+            return refuse(
+                COMMAND_INVALID,
+                format!(
+                    "unknown authentication mechanism '{}'",
+                    mechanism.escape_debug()
+                ),
+            );
         }
     })
 }

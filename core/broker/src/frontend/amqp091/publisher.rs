@@ -77,7 +77,10 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn new(channel: u16) -> Publisher {
-        Publisher { channel, ..Publisher::default() }
+        Publisher {
+            channel,
+            ..Publisher::default()
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -85,7 +88,9 @@ impl Publisher {
     }
 
     pub(super) fn has_link(&self, link: LinkRef) -> bool {
-        self.relay.as_ref().is_some_and(|relay| relay.producer_state().link == link)
+        self.relay
+            .as_ref()
+            .is_some_and(|relay| relay.producer_state().link == link)
     }
 
     pub(super) fn owes_confirms(&self) -> bool {
@@ -94,7 +99,10 @@ impl Publisher {
 
     pub(super) fn buffered_bytes(&self) -> usize {
         match &self.expects {
-            Expects::Body { fate: Fate::Spooled(body), .. } => self.content.len() + body.buffered_bytes(),
+            Expects::Body {
+                fate: Fate::Spooled(body),
+                ..
+            } => self.content.len() + body.buffered_bytes(),
             _ => self.content.len(),
         }
     }
@@ -150,12 +158,16 @@ impl Publisher {
                     };
                     properties.reply_to = Some(name.as_str().as_bytes());
                 }
-                self.expects = self.route(broker, shared, properties, length as u32, is_mandatory)?;
+                self.expects =
+                    self.route(broker, shared, properties, length as u32, is_mandatory)?;
             }
             (Expects::Body { missing, .. }, Frame::Body(part)) if part.len() > *missing => {
                 return refuse(
                     FRAME_ERROR,
-                    format!("the body must end after {missing} more bytes, got {}", part.len()),
+                    format!(
+                        "the body must end after {missing} more bytes, got {}",
+                        part.len()
+                    ),
                 );
             }
             (Expects::Body { missing, fate, .. }, Frame::Body(part)) => {
@@ -174,7 +186,12 @@ impl Publisher {
                         }
                     }
                     Fate::Spooled(body) => body.append(broker, shared.session.peer.origin, part),
-                    Fate::Returned => Frame::encode_body(part, shared.frame_bytes, self.channel, &mut self.content),
+                    Fate::Returned => Frame::encode_body(
+                        part,
+                        shared.frame_bytes,
+                        self.channel,
+                        &mut self.content,
+                    ),
                     Fate::Dropped | Fate::Refused(_) => {}
                 }
             }
@@ -203,7 +220,10 @@ impl Publisher {
     ) -> Result<Expects, Stop> {
         let (relay, envelope) = (
             self.relay.as_mut().expect("the message has begun"),
-            Envelope { exchange: &self.exchange, key: &self.key },
+            Envelope {
+                exchange: &self.exchange,
+                key: &self.key,
+            },
         );
         broker
             .check_message(relay, None, || properties.user_id)
@@ -223,14 +243,33 @@ impl Publisher {
         if is_mandatory && matches!(fate, Fate::Stored(1)) {
             self.last_required = self.published + u64::from(self.confirms);
         }
-        let user = shared.session.peer.user.user().filter(|_| broker.env().populates_user_id);
-        let stored = Properties { user_id: user.map(|name| name.as_bytes()).or(properties.user_id), ..properties };
-        let incoming = Incoming { envelope, properties: stored, length, broker_ms: broker.env().broker_ms };
-        let arrival = incoming.encode(&mut shared.buffers, &mut self.content).map_err(Error::from)?;
+        let user = shared
+            .session
+            .peer
+            .user
+            .user()
+            .filter(|_| broker.env().populates_user_id);
+        let stored = Properties {
+            user_id: user.map(|name| name.as_bytes()).or(properties.user_id),
+            ..properties
+        };
+        let incoming = Incoming {
+            envelope,
+            properties: stored,
+            length,
+            broker_ms: broker.env().broker_ms,
+        };
+        let arrival = incoming
+            .encode(&mut shared.buffers, &mut self.content)
+            .map_err(Error::from)?;
         if let Fate::Returned = fate {
             self.content.clear();
-            let method =
-                Method::Return { code: NO_ROUTE.0, text: NO_ROUTE.1, exchange: &self.exchange, key: &self.key };
+            let method = Method::Return {
+                code: NO_ROUTE.0,
+                text: NO_ROUTE.1,
+                exchange: &self.exchange,
+                key: &self.key,
+            };
             Frame::Method(method).encode(self.channel, &mut self.content);
             Frame::Header(length.into(), properties).encode(self.channel, &mut self.content);
         }
@@ -241,7 +280,11 @@ impl Publisher {
             Fate::Returned if is_large => Fate::Spooled(Box::default()),
             fate => fate,
         };
-        Ok(Expects::Body { arrival, missing: length as usize, fate })
+        Ok(Expects::Body {
+            arrival,
+            missing: length as usize,
+            fate,
+        })
     }
 
     fn finish(
@@ -257,8 +300,10 @@ impl Publisher {
         }
 
         self.published += u64::from(self.confirms);
-        let (confirm, relay) =
-            (self.confirms.then_some(self.published), self.relay.as_mut().expect("the message has begun"));
+        let (confirm, relay) = (
+            self.confirms.then_some(self.published),
+            self.relay.as_mut().expect("the message has begun"),
+        );
         let body = match fate {
             Fate::Stored(copies) => {
                 shared.copied_bytes += copies * self.content.len();
@@ -273,10 +318,28 @@ impl Publisher {
             Fate::Spooled(_) | Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
             Fate::Refused(error) => Err(*error),
         };
-        let identity = arrival.duplicate_id.filter(|_| broker.env().config.duplicate_ids.max > 0).map(Identity::Id);
-        let pacing = if self.confirms || txn.is_some() { Pacing::Refusable } else { Pacing::Unrefusable };
+        let identity = arrival
+            .duplicate_id
+            .filter(|_| broker.env().config.duplicate_ids.max > 0)
+            .map(Identity::Id);
+        let pacing = if self.confirms || txn.is_some() {
+            Pacing::Refusable
+        } else {
+            Pacing::Unrefusable
+        };
         let result = body.and_then(|body| {
-            shared.session.publish(broker, relay, Message { head: arrival.head, body, confirm, identity, txn, pacing })
+            shared.session.publish(
+                broker,
+                relay,
+                Message {
+                    head: arrival.head,
+                    body,
+                    confirm,
+                    identity,
+                    txn,
+                    pacing,
+                },
+            )
         });
         shared.is_dirty = true;
         shared.wait = if relay.producer_state().has_backlog {
@@ -289,7 +352,9 @@ impl Publisher {
         match result {
             // A transaction must not commit without the message.
             Err(error) if txn.is_some() => return Err(error.into()),
-            Err(error) | Ok(Published::Refused(error)) => self.on_refused(broker, shared, confirm, &error),
+            Err(error) | Ok(Published::Refused(error)) => {
+                self.on_refused(broker, shared, confirm, &error)
+            }
             Ok(_) => {}
         }
         Ok(())
@@ -310,12 +375,23 @@ impl Publisher {
         body.clear(broker);
         let reader = match reader {
             Ok(reader) => reader,
-            Err(error) => return self.finish(broker, shared, arrival, Fate::Refused(error.into()), txn),
+            Err(error) => {
+                return self.finish(broker, shared, arrival, Fate::Refused(error.into()), txn);
+            }
         };
 
-        let link = self.relay.as_ref().expect("the message has begun").producer_state().link;
+        let link = self
+            .relay
+            .as_ref()
+            .expect("the message has begun")
+            .producer_state()
+            .link;
         let frames = LargeReturn::new(link, std::mem::take(&mut self.content), reader, length);
-        self.returning = Some(Box::new(Returning { frames, arrival, txn }));
+        self.returning = Some(Box::new(Returning {
+            frames,
+            arrival,
+            txn,
+        }));
         shared.turns.push_back(link);
         shared.wait = Some(Wait::Return(self.channel));
         Ok(())
@@ -333,22 +409,40 @@ impl Publisher {
         shared: &mut Shared,
         chunk: Option<Bytes>,
     ) -> Result<(), Stop> {
-        let has_ended = self.returning.as_mut().is_some_and(|returning| returning.frames.on_read(shared, chunk));
+        let has_ended = self
+            .returning
+            .as_mut()
+            .is_some_and(|returning| returning.frames.on_read(shared, chunk));
         if has_ended && let Some(returning) = self.returning.take() {
             returning.frames.close(broker, shared);
-            return self.finish(broker, shared, returning.arrival, Fate::Dropped, returning.txn);
+            return self.finish(
+                broker,
+                shared,
+                returning.arrival,
+                Fate::Dropped,
+                returning.txn,
+            );
         }
         Ok(())
     }
 
-    pub(super) fn handle(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, answer: Answer) -> Result<(), Stop> {
+    pub(super) fn handle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        answer: Answer,
+    ) -> Result<(), Stop> {
         match answer {
             Answer::Confirmed { first, last } => self.confirm(shared, first, last),
             Answer::Rejected { tag, error } => self.on_refused(broker, shared, Some(tag), &error),
-            Answer::Producer(ProducerSignal::SpoolRead(chunk)) => return self.on_return_read(broker, shared, chunk),
+            Answer::Producer(ProducerSignal::SpoolRead(chunk)) => {
+                return self.on_return_read(broker, shared, chunk);
+            }
             Answer::Producer(signal) if let Some(relay) = &mut self.relay => {
                 for resumed in shared.session.on_signal(broker, relay, signal, 0).0 {
-                    shared.wait.take_if(|wait| *wait == Wait::Backlog(self.channel));
+                    shared
+                        .wait
+                        .take_if(|wait| *wait == Wait::Backlog(self.channel));
                     if let Published::Refused(error) = resumed.result {
                         self.on_refused(broker, shared, resumed.confirm, &error);
                     }
@@ -364,30 +458,68 @@ impl Publisher {
     fn confirm(&mut self, shared: &mut Shared, first: u64, last: u64) {
         (self.answered, self.highest) = (self.answered + last - first + 1, self.highest.max(last));
         if (self.answered, self.highest) == (last, last) {
-            return shared.write(self.channel, Method::Ack { tag: last, multiple: first < last });
+            return shared.write(
+                self.channel,
+                Method::Ack {
+                    tag: last,
+                    multiple: first < last,
+                },
+            );
         }
-        (first..=last).for_each(|tag| shared.write(self.channel, Method::Ack { tag, multiple: false }));
+        (first..=last).for_each(|tag| {
+            shared.write(
+                self.channel,
+                Method::Ack {
+                    tag,
+                    multiple: false,
+                },
+            )
+        });
     }
 
     #[cold]
-    fn on_refused(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, confirm: Option<u64>, error: &Error) {
+    fn on_refused(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        confirm: Option<u64>,
+        error: &Error,
+    ) {
         // It is as if the queue had been deleted just after the message arrived. Its other queues have stored it.
         // But a mandatory message may then be in no queue, and it is too late to return it.
         if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed)
             && confirm.is_none_or(|tag| tag > self.last_required)
         {
-            return confirm.into_iter().for_each(|tag| self.confirm(shared, tag, tag));
+            return confirm
+                .into_iter()
+                .for_each(|tag| self.confirm(shared, tag, tag));
         }
         shared.warn(broker, error);
         if let Some(tag) = confirm {
             (self.answered, self.highest) = (self.answered + 1, self.highest.max(tag));
-            shared.write(self.channel, Method::Nack { tag, multiple: false, requeue: false });
+            shared.write(
+                self.channel,
+                Method::Nack {
+                    tag,
+                    multiple: false,
+                    requeue: false,
+                },
+            );
         }
     }
 
     pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        let Publisher { relay, expects, returning, .. } = std::mem::take(self);
-        if let Expects::Body { fate: Fate::Spooled(mut body), .. } = expects {
+        let Publisher {
+            relay,
+            expects,
+            returning,
+            ..
+        } = std::mem::take(self);
+        if let Expects::Body {
+            fate: Fate::Spooled(mut body),
+            ..
+        } = expects
+        {
             body.clear(broker);
         }
         if let Some(returning) = returning {

@@ -20,8 +20,19 @@ pub(super) struct LargeReturn {
 }
 
 impl LargeReturn {
-    pub(super) fn new(link: LinkRef, first_frames: Vec<u8>, body: SpoolReader, length: u64) -> LargeReturn {
-        LargeReturn { link, first_frames: Some(first_frames), body, unsent: 0..length, is_reading: false }
+    pub(super) fn new(
+        link: LinkRef,
+        first_frames: Vec<u8>,
+        body: SpoolReader,
+        length: u64,
+    ) -> LargeReturn {
+        LargeReturn {
+            link,
+            first_frames: Some(first_frames),
+            body,
+            unsent: 0..length,
+            is_reading: false,
+        }
     }
 
     fn next_read(&self) -> Range<u64> {
@@ -32,7 +43,9 @@ impl LargeReturn {
     pub(super) fn take_turn(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if let Some(frames) = self.first_frames.take() {
             shared.output.next_frame().extend(frames);
-            shared.output.stream(Piece::Open { trailer: Vec::new() });
+            shared.output.stream(Piece::Open {
+                trailer: Vec::new(),
+            });
             shared.streaming = Some(self.link);
         }
 
@@ -46,13 +59,24 @@ impl LargeReturn {
     /// which closes the connection.
     pub(super) fn on_read(&mut self, shared: &mut Shared, chunk: Option<Bytes>) -> bool {
         let range = self.next_read();
-        let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start) else { return true };
+        let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start)
+        else {
+            return true;
+        };
         self.is_reading = false;
         self.unsent.start = range.end;
 
         let mut frames = Vec::new();
-        Frame::encode_body(&chunk, shared.frame_bytes, self.link.link as u16, &mut frames);
-        shared.output.stream(Piece::Chunk { bytes: &frames, is_last: self.unsent.is_empty() });
+        Frame::encode_body(
+            &chunk,
+            shared.frame_bytes,
+            self.link.link as u16,
+            &mut frames,
+        );
+        shared.output.stream(Piece::Chunk {
+            bytes: &frames,
+            is_last: self.unsent.is_empty(),
+        });
         self.unsent.is_empty()
     }
 

@@ -99,7 +99,14 @@ impl Shared {
     }
 
     fn ask(&mut self, broker: &mut Broker<'_>, operation: Operation<'_>) -> Result<u32, Error> {
-        broker.operate(Receipt { link: self.session.peer.origin, tag: 0 }, &self.session.peer.user, operation)
+        broker.operate(
+            Receipt {
+                link: self.session.peer.origin,
+                tag: 0,
+            },
+            &self.session.peer.user,
+            operation,
+        )
     }
 
     /// Waits until what the client has sent so far is durable, and so visible to what it asks next.
@@ -112,7 +119,11 @@ impl Shared {
     }
 
     /// Returns the result of the running frame's declaration.
-    pub(super) fn declare(&mut self, broker: &mut Broker<'_>, request: Declaration) -> Result<Census, Stop> {
+    pub(super) fn declare(
+        &mut self,
+        broker: &mut Broker<'_>,
+        request: Declaration,
+    ) -> Result<Census, Stop> {
         if let Some(census) = self.census {
             return Ok(census);
         }
@@ -123,7 +134,8 @@ impl Shared {
 
     pub(super) fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str) -> Result<(), Stop> {
         (self.session.peer.host_prefix, self.has_entered) = (host_prefix(host).into(), true);
-        self.declare(broker, Declaration::Enter(host_prefix(host))).map(drop)
+        self.declare(broker, Declaration::Enter(host_prefix(host)))
+            .map(drop)
     }
 
     pub(super) fn leave_host(&mut self, broker: &mut Broker<'_>) {
@@ -140,7 +152,10 @@ impl Shared {
         if split_host(&full).0 != prefix {
             return refuse(
                 ACCESS_REFUSED,
-                format!("the name '{}' belongs to another virtual host", full.escape_debug()),
+                format!(
+                    "the name '{}' belongs to another virtual host",
+                    full.escape_debug()
+                ),
             );
         }
         Ok(full)
@@ -149,7 +164,8 @@ impl Shared {
     /// Deletes the connection's exclusive queues. Returns how many answers follow.
     pub(super) fn release_queues(&mut self, broker: &mut Broker<'_>) -> u32 {
         if std::mem::take(&mut self.has_exclusive_queues) {
-            self.ask(broker, Operation::Declare(Declaration::Release.into())).unwrap_or(0)
+            self.ask(broker, Operation::Declare(Declaration::Release.into()))
+                .unwrap_or(0)
         } else {
             0
         }
@@ -158,17 +174,27 @@ impl Shared {
     /// Returns a new address for the broker's answers to a channel.
     pub(super) fn draw_link(&mut self, channel: u16) -> Result<LinkRef, Stop> {
         let Some(generation) = self.last_link.checked_add(1) else {
-            return refuse(RESOURCE_ERROR, "the connection has used up its link numbers; connect again");
+            return refuse(
+                RESOURCE_ERROR,
+                "the connection has used up its link numbers; connect again",
+            );
         };
         self.last_link = generation;
-        Ok(LinkRef { link: channel.into(), generation, ..self.session.peer.origin })
+        Ok(LinkRef {
+            link: channel.into(),
+            generation,
+            ..self.session.peer.origin
+        })
     }
 
     fn check_link_limit(&self, broker: &Broker<'_>) -> Result<(), Stop> {
         let limit = broker.env().config.max_links;
         if self.open_links > limit as usize {
             let what = "consumers and publishing channels";
-            return refuse(RESOURCE_ERROR, format!("a connection may have {limit} {what} (limits.max_links)"));
+            return refuse(
+                RESOURCE_ERROR,
+                format!("a connection may have {limit} {what} (limits.max_links)"),
+            );
         }
         Ok(())
     }
@@ -196,7 +222,11 @@ impl Shared {
     pub(super) fn end_link(&mut self, broker: &mut Broker<'_>, link: Link, reason: CloseReason) {
         (self.is_dirty, self.open_links) = (true, self.open_links - 1);
         // The link layer takes over the backlog of a lost producer.
-        let reason = if let Link::Producer(_) = link { CloseReason::Lost } else { reason };
+        let reason = if let Link::Producer(_) = link {
+            CloseReason::Lost
+        } else {
+            reason
+        };
         self.session.close_link(broker, link, reason);
     }
 
@@ -205,7 +235,13 @@ impl Shared {
         if let Some(Wait::Answers(_)) = self.wait {
             self.cancelled.push((channel, tag))
         } else {
-            self.write(channel, Method::Cancel { consumer: &tag, no_wait: true })
+            self.write(
+                channel,
+                Method::Cancel {
+                    consumer: &tag,
+                    no_wait: true,
+                },
+            )
         }
     }
 
@@ -214,7 +250,13 @@ impl Shared {
     pub(super) fn finish_frame(&mut self, broker: &mut Broker<'_>) {
         self.census = None;
         while let Some((channel, tag)) = self.cancelled.pop() {
-            self.write(channel, Method::Cancel { consumer: &tag, no_wait: true });
+            self.write(
+                channel,
+                Method::Cancel {
+                    consumer: &tag,
+                    no_wait: true,
+                },
+            );
         }
         if let Some(link) = self.opened.take() {
             self.end_link(broker, link, CloseReason::Clean);
@@ -228,7 +270,10 @@ impl Shared {
             broker.log(
                 Level::Warn,
                 peer.origin.connection,
-                format!("an AMQP 0-9-1 method from {} failed: {}", peer.address, error.text),
+                format!(
+                    "an AMQP 0-9-1 method from {} failed: {}",
+                    peer.address, error.text
+                ),
             );
         }
     }

@@ -82,8 +82,14 @@ impl Ledger {
     /// Returns how many messages the global prefetch allows a subscriber.
     #[inline]
     fn free_for(&self, subscriber: u32) -> u32 {
-        let claims_ahead = self.passed_over.iter().take_while(|other| **other != subscriber).count();
-        self.global_prefetch.saturating_sub(self.consumed).saturating_sub(claims_ahead as u32)
+        let claims_ahead = self
+            .passed_over
+            .iter()
+            .take_while(|other| **other != subscriber)
+            .count();
+        self.global_prefetch
+            .saturating_sub(self.consumed)
+            .saturating_sub(claims_ahead as u32)
     }
 
     pub(super) fn release_claim(&mut self, subscriber: u32) {
@@ -106,7 +112,10 @@ impl Ledger {
 impl Terms {
     /// Returns how many messages the subscriber's own prefetch count allows.
     fn own_credit(&self, ledger: &Ledger) -> u32 {
-        ledger.late_prefetch.unwrap_or(self.prefetch).saturating_sub(self.unacked)
+        ledger
+            .late_prefetch
+            .unwrap_or(self.prefetch)
+            .saturating_sub(self.unacked)
     }
 
     pub(super) fn allowed(&self, ledger: &Ledger) -> u32 {
@@ -114,7 +123,9 @@ impl Terms {
             Mode::Idle => 0,
             Mode::Fetching(_) => 1,
             Mode::Consuming(_) if self.no_ack => MAX_PREFETCH,
-            Mode::Consuming(_) => self.own_credit(ledger).min(ledger.free_for(self.link.generation)),
+            Mode::Consuming(_) => self
+                .own_credit(ledger)
+                .min(ledger.free_for(self.link.generation)),
         }
     }
 }
@@ -135,7 +146,15 @@ impl Subscriber {
         ledger: &mut Ledger,
         answer: Option<Answer>,
     ) {
-        let Shared { session, output, buffers, streaming, frame_bytes, turns, .. } = shared;
+        let Shared {
+            session,
+            output,
+            buffers,
+            streaming,
+            frame_bytes,
+            turns,
+            ..
+        } = shared;
         let mut writer = Writer {
             output,
             buffers,
@@ -145,14 +164,16 @@ impl Subscriber {
             terms: &mut self.terms,
             may_write: !session.peer.is_lost,
         };
-        self.pump.pump(broker, &mut session.txns, answer, &mut writer);
+        self.pump
+            .pump(broker, &mut session.txns, answer, &mut writer);
         if writer.is_suspended() && !std::mem::replace(&mut self.awaits_turn, true) {
             turns.push_back(self.terms.link);
         }
 
         // More messages may be on their way, and would overtake those that are returned now. So the queue stops first.
         if self.has_surplus(ledger) && !self.pump.consumer.state().is_halted {
-            self.pump.control_consumer(broker, Control::Halt(self.terms.link));
+            self.pump
+                .control_consumer(broker, Control::Halt(self.terms.link));
         }
     }
 
@@ -166,7 +187,12 @@ impl Subscriber {
     }
 
     /// Leaves the surplus to other consumers, once the queue has stopped dispatching to this one.
-    pub(super) fn on_halted(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, ledger: &mut Ledger) {
+    pub(super) fn on_halted(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        ledger: &mut Ledger,
+    ) {
         self.run(broker, shared, ledger, None);
 
         if self.has_surplus(ledger) {
@@ -176,7 +202,8 @@ impl Subscriber {
             if self.terms.own_credit(ledger) > 0 && !ledger.passed_over.contains(&number) {
                 ledger.passed_over.push_back(number);
                 // This forgets the answer to an earlier drain.
-                self.pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+                self.pump
+                    .control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
             }
         }
         self.pump.control_consumer(broker, Control::EndHalt);
@@ -197,24 +224,50 @@ impl Writer<'_> {
     /// Returns the delivery if it needs an acknowledgement.
     fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
         let (terms, about) = (&mut *self.terms, &delivery.message);
-        let deliveries = if terms.shows_count { about.deliveries } else { 0 };
-        let history = stomp::Delivery { head: &about.head, deliveries, overlay: about.overlay.as_deref() };
+        let deliveries = if terms.shows_count {
+            about.deliveries
+        } else {
+            0
+        };
+        let history = stomp::Delivery {
+            head: &about.head,
+            deliveries,
+            overlay: about.overlay.as_deref(),
+        };
         let message = match stored {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
         };
-        let (from, properties) = describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
-        let (tag, redelivered, exchange, key) =
-            (self.ledger.last_tag + 1, about.deliveries > 0, from.exchange, from.key);
+        let (from, properties) =
+            describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
+        let (tag, redelivered, exchange, key) = (
+            self.ledger.last_tag + 1,
+            about.deliveries > 0,
+            from.exchange,
+            from.key,
+        );
         let method = match terms.mode {
-            Mode::Consuming(ref consumer) => Method::Deliver { consumer, tag, redelivered, exchange, key },
-            Mode::Fetching(messages) => Method::GetOk { tag, redelivered, exchange, key, messages },
+            Mode::Consuming(ref consumer) => Method::Deliver {
+                consumer,
+                tag,
+                redelivered,
+                exchange,
+                key,
+            },
+            Mode::Fetching(messages) => Method::GetOk {
+                tag,
+                redelivered,
+                exchange,
+                key,
+                messages,
+            },
             Mode::Idle => unreachable!("an idle subscriber has no credit"),
         };
         let (out, channel) = (self.output.next_frame(), terms.link.link as u16);
         let start = out.len();
         Frame::Method(method).encode(channel, out);
-        let size = Frame::Header(message.body.len() as u64 + message.unread, properties).encode(channel, out);
+        let size = Frame::Header(message.body.len() as u64 + message.unread, properties)
+            .encode(channel, out);
         if size > self.frame_bytes {
             out.truncate(start);
             let (sequence, limit) = (about.key.sequence, self.frame_bytes);
@@ -251,8 +304,15 @@ impl Sink for Writer<'_> {
     fn window(&self) -> Window {
         let credit = self.terms.allowed(self.ledger);
         // A claim ends if the queue turns out to be empty.
-        let uses_claim = credit > 0 && self.ledger.passed_over.contains(&self.terms.link.generation);
-        Window { credit, drain: uses_claim || matches!(self.terms.mode, Mode::Fetching(_)) }
+        let uses_claim = credit > 0
+            && self
+                .ledger
+                .passed_over
+                .contains(&self.terms.link.generation);
+        Window {
+            credit,
+            drain: uses_claim || matches!(self.terms.mode, Mode::Fetching(_)),
+        }
     }
 
     fn can_begin(&self) -> bool {
@@ -271,8 +331,14 @@ impl Sink for Writer<'_> {
         self.terms.no_ack
     }
 
-    fn send(&mut self, _: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
-        self.write(delivery, Stored::Whole(content)).map(|sent| self.ledger.record(sent))
+    fn send(
+        &mut self,
+        _: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
+        self.write(delivery, Stored::Whole(content))
+            .map(|sent| self.ledger.record(sent))
     }
 
     fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
@@ -280,17 +346,33 @@ impl Sink for Writer<'_> {
         Ok(())
     }
 
-    fn begin(&mut self, _: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
-        self.ledger.unfinished =
-            self.write(delivery, Stored::Outline(outline)).inspect_err(|_| self.end_streaming())?;
-        self.output.stream(Piece::Open { trailer: Vec::new() });
+    fn begin(
+        &mut self,
+        _: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
+        self.ledger.unfinished = self
+            .write(delivery, Stored::Outline(outline))
+            .inspect_err(|_| self.end_streaming())?;
+        self.output.stream(Piece::Open {
+            trailer: Vec::new(),
+        });
         Ok(false)
     }
 
     fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
         let mut frames = Vec::new();
-        Frame::encode_body(&chunk, self.frame_bytes, self.terms.link.link as u16, &mut frames);
-        self.output.stream(Piece::Chunk { bytes: &frames, is_last });
+        Frame::encode_body(
+            &chunk,
+            self.frame_bytes,
+            self.terms.link.link as u16,
+            &mut frames,
+        );
+        self.output.stream(Piece::Chunk {
+            bytes: &frames,
+            is_last,
+        });
         if is_last {
             let sent = self.ledger.unfinished.take();
             self.ledger.record(sent);
@@ -309,6 +391,7 @@ impl Sink for Writer<'_> {
         }
 
         self.terms.mode = Mode::Idle;
-        Frame::Method(Method::GetEmpty).encode(self.terms.link.link as u16, self.output.next_frame());
+        Frame::Method(Method::GetEmpty)
+            .encode(self.terms.link.link as u16, self.output.next_frame());
     }
 }

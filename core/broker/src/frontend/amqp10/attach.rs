@@ -10,10 +10,14 @@ use super::subscription::{self, Lookup};
 use super::terminus::{self, Node, Termini};
 use super::{Connection, disposition};
 use crate::io::Level;
-use crate::links::{Broker, ConsumerSpec, Destination, FoundNode, LinkSpec, NodeQuery, Producer, ProducerSpec};
+use crate::links::{
+    Broker, ConsumerSpec, Destination, FoundNode, LinkSpec, NodeQuery, Producer, ProducerSpec,
+};
 use crate::mail::{CloseReason, LinkRef, Numbering, Subscription};
 use crate::session::{self, Peer, Pump, clip};
-use packhorse_amqp10::codec::{Attach, AttachTarget, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols};
+use packhorse_amqp10::codec::{
+    Attach, AttachTarget, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols,
+};
 use packhorse_amqp10::engine::{AttachEvent, LinkReply};
 use packhorse_amqp10::producer;
 use packhorse_amqp10::rollback::{self, Enrollment};
@@ -51,36 +55,71 @@ impl Request<'_> {
     fn open_as_producer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
         let node = terminus::target(self.attach)?;
         let found = self.find(broker, &node)?;
-        let node = Node { address: found.address.as_deref().or(node.address), ..node };
+        let node = Node {
+            address: found.address.as_deref().or(node.address),
+            ..node
+        };
         let invalid = |why: String| Refused::new("amqp:invalid-field", why);
         let numbering = producer::Opening::read(self.attach.properties).map_err(invalid)?;
-        let numbering = numbering.map(|producer::Opening { producer, lowest, next }| Numbering {
-            producer: ProducerId(producer),
-            lowest,
-            next,
-        });
+        let numbering = numbering.map(
+            |producer::Opening {
+                 producer,
+                 lowest,
+                 next,
+             }| Numbering {
+                producer: ProducerId(producer),
+                lowest,
+                next,
+            },
+        );
         if numbering.is_some() && node.address.is_none() {
-            return Err(invalid("a producer that numbers its messages must have an address".into()));
+            return Err(invalid(
+                "a producer that numbers its messages must have an address".into(),
+            ));
         }
-        self.open(broker, &node, &found, LinkSpec::Producer(ProducerSpec { numbering, bridges: false }))?;
+        self.open(
+            broker,
+            &node,
+            &found,
+            LinkSpec::Producer(ProducerSpec {
+                numbering,
+                bridges: false,
+            }),
+        )?;
         let termini = Termini::for_producer(self.attach, Some(&node), self.max_frame);
-        Ok(Opening { termini, numbering, ..Opening::default() })
+        Ok(Opening {
+            termini,
+            numbering,
+            ..Opening::default()
+        })
     }
 
     fn open_as_consumer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
         let (attach, container) = (self.attach, &self.peer.client_id);
-        let lookup =
-            attach.source.is_none().then(|| Lookup::find(broker, attach, container, &self.peer.user)).transpose()?;
-        let source = attach.source.or(lookup.as_ref().map(Lookup::source)).unwrap_or_default();
+        let lookup = attach
+            .source
+            .is_none()
+            .then(|| Lookup::find(broker, attach, container, &self.peer.user))
+            .transpose()?;
+        let source = attach
+            .source
+            .or(lookup.as_ref().map(Lookup::source))
+            .unwrap_or_default();
         let node = terminus::source(&source)?;
         let found = self.find(broker, &node)?;
-        let node = Node { address: found.address.as_deref().or(node.address), ..node };
+        let node = Node {
+            address: found.address.as_deref().or(node.address),
+            ..node
+        };
         let pre_settled = attach.snd_settle_mode == SenderSettleMode::Settled;
-        let default_outcome =
-            terminus::default_outcome(&source).and_then(|outcome| disposition::outcome_of(&outcome.into()));
+        let default_outcome = terminus::default_outcome(&source)
+            .and_then(|outcome| disposition::outcome_of(&outcome.into()));
         let filters = Filters::read(&source)?;
-        let requested = || subscription::requested(attach.name, &source, container, filters.no_local);
-        let topic = found.is_topic.then(|| lookup.as_ref().map_or_else(requested, Lookup::spec));
+        let requested =
+            || subscription::requested(attach.name, &source, container, filters.no_local);
+        let topic = found
+            .is_topic
+            .then(|| lookup.as_ref().map_or_else(requested, Lookup::spec));
         let termini = Termini::for_consumer(attach, &node, &source, topic.as_ref(), self.max_frame);
         let mut options = consumer_options(attach.properties.unwrap_or_default())?;
         options.selector = filters.selector;
@@ -88,32 +127,56 @@ impl Request<'_> {
         let spec = ConsumerSpec {
             options,
             topic: Box::new(topic.unwrap_or_default()),
-            subscription: Subscription { pre_settled, browses, bridges: false },
+            subscription: Subscription {
+                pre_settled,
+                browses,
+                bridges: false,
+            },
             default_outcome: default_outcome.unwrap_or(Outcome::ReturnUnseen),
         };
         self.open(broker, &node, &found, LinkSpec::Consumer(spec))?;
         // Pre-settled deliveries cannot be taken back.
-        let tags = Enrollment::read(attach.properties).filter(|_| !pre_settled).map(Tags::new).map(Box::new);
-        Ok(Opening { termini, tags, ..Opening::default() })
+        let tags = Enrollment::read(attach.properties)
+            .filter(|_| !pre_settled)
+            .map(Tags::new)
+            .map(Box::new);
+        Ok(Opening {
+            termini,
+            tags,
+            ..Opening::default()
+        })
     }
 
     /// Names a dynamic node, or looks an address up. Fails if the peer expects a temporary node where none can be.
     fn find(&self, broker: &mut Broker<'_>, node: &Node<'_>) -> Result<FoundNode, Refused> {
-        let is_temporary =
-            node.capabilities.contains("temporary-queue") || node.capabilities.contains("temporary-topic");
+        let is_temporary = node.capabilities.contains("temporary-queue")
+            || node.capabilities.contains("temporary-topic");
         match node.address {
-            _ if node.dynamic => {
-                Ok(broker.find_node(NodeQuery::Temporary { link: self.link, is_topic: node.wants_topic() }))
-            }
+            _ if node.dynamic => Ok(broker.find_node(NodeQuery::Temporary {
+                link: self.link,
+                is_topic: node.wants_topic(),
+            })),
             Some(address) if is_temporary && Temporary::parse(address).is_none() => {
-                Err(Refused::new("amqp:not-found", format!("there is no temporary destination \"{}\"", clip(address))))
+                Err(Refused::new(
+                    "amqp:not-found",
+                    format!("there is no temporary destination \"{}\"", clip(address)),
+                ))
             }
-            Some(address) => Ok(broker.find_node(NodeQuery::Address { address, bare_is_topic: node.bare_is_topic() })),
+            Some(address) => Ok(broker.find_node(NodeQuery::Address {
+                address,
+                bare_is_topic: node.bare_is_topic(),
+            })),
             None => Ok(FoundNode::default()),
         }
     }
 
-    fn open(&self, broker: &mut Broker<'_>, node: &Node<'_>, found: &FoundNode, spec: LinkSpec) -> Result<(), Refused> {
+    fn open(
+        &self,
+        broker: &mut Broker<'_>,
+        node: &Node<'_>,
+        found: &FoundNode,
+        spec: LinkSpec,
+    ) -> Result<(), Refused> {
         let destination = Destination {
             address: node.address,
             bare_is_topic: found.bare_is_topic,
@@ -138,43 +201,90 @@ impl Connection {
             name: name.clone(),
             settles_second: attach.rcv_settle_mode == ReceiverSettleMode::Second,
             is_pre_settled: attach.snd_settle_mode == SenderSettleMode::Settled,
-            may_reject: attach.source.is_none_or(|source| terminus::allows(&source, "amqp:rejected:list")),
-            is_jms: attach.source.is_some_and(|source| follows_jms_mapping(&source)),
+            may_reject: attach
+                .source
+                .is_none_or(|source| terminus::allows(&source, "amqp:rejected:list")),
+            is_jms: attach
+                .source
+                .is_some_and(|source| follows_jms_mapping(&source)),
             owed: 0,
         });
         let _ = self.engine.set_link_token(event.link, token);
-        let (link, max_frame) = (self.links.link_ref(token), self.engine.peer_max_frame_size());
-        let request = Request { attach: &attach, link, name, peer: &self.session.peer, max_frame };
+        let (link, max_frame) = (
+            self.links.link_ref(token),
+            self.engine.peer_max_frame_size(),
+        );
+        let request = Request {
+            attach: &attach,
+            link,
+            name,
+            peer: &self.session.peer,
+            max_frame,
+        };
         // The event's role is the broker's.
         let opening = match (event.role, attach.target) {
-            (Role::Receiver, Some(AttachTarget::Coordinator(_))) => return self.accept_coordinator(token, &attach),
+            (Role::Receiver, Some(AttachTarget::Coordinator(_))) => {
+                return self.accept_coordinator(token, &attach);
+            }
             (Role::Receiver, _) => request.open_as_producer(broker),
             (Role::Sender, _) => request.open_as_consumer(broker),
         };
         match opening {
             Ok(opening) => {
-                self.links.get(token).expect("the link was just inserted").kind = Kind::Opening(opening.into())
+                self.links
+                    .get(token)
+                    .expect("the link was just inserted")
+                    .kind = Kind::Opening(opening.into())
             }
             Err(why) => {
-                self.session.close_link(broker, session::Link::Opening(link), CloseReason::Clean);
+                self.session
+                    .close_link(broker, session::Link::Opening(link), CloseReason::Clean);
                 self.refuse_attach(broker, token, &why);
             }
         }
     }
 
-    pub(super) fn accept_producer(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>, floor: Option<u64>) {
+    pub(super) fn accept_producer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        producer: Box<Producer>,
+        floor: Option<u64>,
+    ) {
         let token = token_of(producer.producer_state().link);
-        let Opening { termini, numbering, .. } = self.take_opening(token);
-        let properties = numbering.zip(floor).map(|(numbering, floor)| producer::answer(numbering.producer.0, floor));
-        let properties = properties.as_deref().and_then(|bytes| Map::from_encoded(bytes, &self.limits).ok());
-        self.accept(broker, token, Kind::Producer(Inbound::new(producer, numbering)), &termini, properties);
+        let Opening {
+            termini, numbering, ..
+        } = self.take_opening(token);
+        let properties = numbering
+            .zip(floor)
+            .map(|(numbering, floor)| producer::answer(numbering.producer.0, floor));
+        let properties = properties
+            .as_deref()
+            .and_then(|bytes| Map::from_encoded(bytes, &self.limits).ok());
+        self.accept(
+            broker,
+            token,
+            Kind::Producer(Inbound::new(producer, numbering)),
+            &termini,
+            properties,
+        );
         self.renew_producer_credit(broker, token);
     }
 
     pub(super) fn accept_consumer(&mut self, broker: &mut Broker<'_>, pump: Pump) {
         let token = token_of(pump.consumer.state().link);
-        let Opening { termini, tags, credit_txn, .. } = self.take_opening(token);
-        self.accept(broker, token, Kind::Consumer(Outbound::new(pump, tags)), &termini, None);
+        let Opening {
+            termini,
+            tags,
+            credit_txn,
+            ..
+        } = self.take_opening(token);
+        self.accept(
+            broker,
+            token,
+            Kind::Consumer(Outbound::new(pump, tags)),
+            &termini,
+            None,
+        );
         // The peer may have issued credit before the reply.
         self.use_credit(broker, token, credit_txn.as_deref(), false);
     }
@@ -195,29 +305,57 @@ impl Connection {
         termini: &Termini,
         properties: Option<Map<'_>>,
     ) {
-        let rollback = matches!(opened, Kind::Consumer(Outbound { tags: Some(_), .. })).then_some(rollback::CAPABILITY);
+        let rollback = matches!(opened, Kind::Consumer(Outbound { tags: Some(_), .. }))
+            .then_some(rollback::CAPABILITY);
         // Only clients that know one extension are told of another.
-        let has_created = matches!(&opened, Kind::Consumer(outbound) if outbound.pump.consumer.has_created);
+        let has_created =
+            matches!(&opened, Kind::Consumer(outbound) if outbound.pump.consumer.has_created);
         let created = rollback.and(has_created.then_some(packhorse_amqp10::CREATED_CAPABILITY));
-        let max_message_size = if let Kind::Producer(_) = opened { broker.env().config.max_message_bytes } else { 0 };
-        let link = self.links.get(token).expect("closing a link cancels its open");
+        let max_message_size = if let Kind::Producer(_) = opened {
+            broker.env().config.max_message_bytes
+        } else {
+            0
+        };
+        let link = self
+            .links
+            .get(token)
+            .expect("closing a link cancels its open");
         link.kind = opened;
         let id = link.wire.id;
         if let Some(plain) = self.plain() {
             plain.wake(token);
             return;
         }
-        let offered: Vec<_> = rollback.into_iter().chain(created).chain(termini.capability).collect();
-        let offered_capabilities = if offered.is_empty() { Symbols::default() } else { Symbols::from_slice(&offered) };
-        let reply = LinkReply { max_message_size, properties, offered_capabilities, ..termini.reply(&self.limits) };
+        let offered: Vec<_> = rollback
+            .into_iter()
+            .chain(created)
+            .chain(termini.capability)
+            .collect();
+        let offered_capabilities = if offered.is_empty() {
+            Symbols::default()
+        } else {
+            Symbols::from_slice(&offered)
+        };
+        let reply = LinkReply {
+            max_message_size,
+            properties,
+            offered_capabilities,
+            ..termini.reply(&self.limits)
+        };
         if self.engine.accept_link(id, &reply).is_err() {
             self.close_link(broker, token, CloseReason::Clean);
         }
     }
 
     pub(super) fn refuse_attach(&mut self, broker: &mut Broker<'_>, token: u64, why: &Refused) {
-        let Some(Link { wire, .. }) = self.links.get(token) else { return };
-        broker.log(Level::Warn, self.id, format!("link \"{}\" refused: {why}", clip(&wire.name)));
+        let Some(Link { wire, .. }) = self.links.get(token) else {
+            return;
+        };
+        broker.log(
+            Level::Warn,
+            self.id,
+            format!("link \"{}\" refused: {why}", clip(&wire.name)),
+        );
         let _ = self.engine.refuse_link(wire.id, &why.error());
         self.close_link(broker, token, CloseReason::Clean);
     }
@@ -230,8 +368,9 @@ fn consumer_options(properties: Map<'_>) -> Result<ConsumerOptions, Refused> {
     let mut options = ConsumerOptions::default();
     if let Some(value) = get("priority").or_else(|| get("rabbitmq:priority")) {
         let number = value.as_integer().or_else(|| value.as_text()?.parse().ok());
-        options.priority =
-            number.and_then(|n| n.try_into().ok()).ok_or_else(|| invalid("priority must be a 32-bit integer"))?;
+        options.priority = number
+            .and_then(|n| n.try_into().ok())
+            .ok_or_else(|| invalid("priority must be a 32-bit integer"))?;
     }
     if let Some(value) = get("exclusive") {
         let flag = value.as_bool().or_else(|| value.as_text()?.parse().ok());

@@ -15,7 +15,9 @@ use crate::links::{self, Broker, Settling};
 use crate::mail::{Answer, CloseReason, DialPlan, Principal};
 use crate::session::{Pause, Session, Status, Turn, TxnEvent, earliest};
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::engine::{self, Chunks, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig};
+use packhorse_amqp10::engine::{
+    self, Chunks, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig,
+};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::Mechanism;
 
@@ -79,7 +81,10 @@ impl Connection {
             ..ServerConfig::default()
         };
         let mut engine = engine::Connection::server(server, env.mono_ms);
-        engine.sasl_mechanisms(&super::login::offer(&mechanisms, env.network.cluster.is_some()));
+        engine.sasl_mechanisms(&super::login::offer(
+            &mechanisms,
+            env.network.cluster.is_some(),
+        ));
         Connection::with_engine(session, endpoint, security, engine, limits)
     }
 
@@ -102,7 +107,8 @@ impl Connection {
         };
         session.peer.user = Principal::System;
         let engine = engine::Connection::client(client, broker.env().mono_ms);
-        let mut connection = Connection::with_engine(session, endpoint, &Security::default(), engine, limits);
+        let mut connection =
+            Connection::with_engine(session, endpoint, &Security::default(), engine, limits);
         connection.remote.get_or_insert_default().dialing = Some(Dialing { token, plan });
         connection
     }
@@ -117,7 +123,11 @@ impl Connection {
         let failover_tls = (!security.websocket).then_some(security.encrypted);
         Connection {
             id: session.peer.origin.connection,
-            listener: Listener { address: endpoint.local, failover_tls, foreign: None },
+            listener: Listener {
+                address: endpoint.local,
+                failover_tls,
+                foreign: None,
+            },
             remote: None,
             engine,
             limits,
@@ -144,7 +154,10 @@ impl Connection {
             return;
         }
         let (mut partial, now_ms) = (std::mem::take(&mut self.unread), broker.env().mono_ms);
-        let mut input = Input { partial: &mut partial, fresh };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh,
+        };
         loop {
             if let Some(pipelined) = &mut self.pipelined {
                 pipelined.extend_from_slice(input.fresh);
@@ -166,30 +179,60 @@ impl Connection {
     fn on_frame(&mut self, broker: &mut Broker<'_>, event: Event<'_>) {
         match event {
             Event::Transfer(transfer) => self.on_transfer(broker, &transfer),
-            Event::Disposition { count: 0, state, .. } => self.on_stale_disposition(broker, state.as_ref()),
-            Event::Disposition { ours: true, session, state, .. } => {
-                self.on_disposition(broker, session, state.as_ref())
-            }
-            Event::Credit { link, token, window_opened, frame, .. } => {
+            Event::Disposition {
+                count: 0, state, ..
+            } => self.on_stale_disposition(broker, state.as_ref()),
+            Event::Disposition {
+                ours: true,
+                session,
+                state,
+                ..
+            } => self.on_disposition(broker, session, state.as_ref()),
+            Event::Credit {
+                link,
+                token,
+                window_opened,
+                frame,
+                ..
+            } => {
                 let opened = self.engine.link_session(link).filter(|_| window_opened);
                 self.on_flow(broker, token, frame.decode().properties, opened);
             }
-            Event::SenderFlow { link, window_opened: true, .. } => self.unblock(broker, self.engine.link_session(link)),
-            Event::SessionFlow { session, window_opened: true, .. } => self.unblock(broker, Some(session)),
+            Event::SenderFlow {
+                link,
+                window_opened: true,
+                ..
+            } => self.unblock(broker, self.engine.link_session(link)),
+            Event::SessionFlow {
+                session,
+                window_opened: true,
+                ..
+            } => self.unblock(broker, Some(session)),
             Event::Attach(attach) => self.on_attach(broker, &attach),
-            Event::Detached { token, closed, error, answered, .. } => {
-                self.on_detach(broker, token, closed, error.as_ref(), answered)
-            }
+            Event::Detached {
+                token,
+                closed,
+                error,
+                answered,
+                ..
+            } => self.on_detach(broker, token, closed, error.as_ref(), answered),
             Event::LinkFailed { token, fault, .. } => self.on_link_failed(broker, token, &fault),
             Event::SessionBegun { session, .. } => self.visible.add_session(session),
-            Event::SessionEnded { session, error, answered, .. } => {
-                self.on_end(broker, session, error.as_ref(), answered)
+            Event::SessionEnded {
+                session,
+                error,
+                answered,
+                ..
+            } => self.on_end(broker, session, error.as_ref(), answered),
+            Event::SessionFailed { session, fault, .. } => {
+                self.on_session_failed(broker, session, &fault)
             }
-            Event::SessionFailed { session, fault, .. } => self.on_session_failed(broker, session, &fault),
             Event::Closed { error, answered } => self.on_close(broker, error.as_ref(), answered),
-            Event::SaslInit { mechanism, initial_response, .. } => {
-                self.on_sasl_init(broker, mechanism, initial_response)
-            }
+            Event::SaslInit {
+                mechanism,
+                initial_response,
+                ..
+            } => self.on_sasl_init(broker, mechanism, initial_response),
             Event::SaslResponse(response) => self.on_sasl_response(broker, response),
             Event::Opened(frame) => self.on_open(broker, &frame.decode()),
             _ => {}
@@ -201,9 +244,13 @@ impl Connection {
         match event {
             _ if self.closed => {}
             links::Event::Link(link, answer) => self.on_answer(broker, token_of(link), answer),
-            links::Event::ProducerOpened { producer, floor } => self.accept_producer(broker, producer, floor),
+            links::Event::ProducerOpened { producer, floor } => {
+                self.accept_producer(broker, producer, floor)
+            }
             links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer.into()),
-            links::Event::Transaction(answer) => self.on_txn_event(broker, TxnEvent::Answer(answer)),
+            links::Event::Transaction(answer) => {
+                self.on_txn_event(broker, TxnEvent::Answer(answer))
+            }
             links::Event::Peer(event) => self.on_peer_event(broker, event),
             links::Event::Login(_)
             | links::Event::AccessChanged
@@ -212,7 +259,8 @@ impl Connection {
             | links::Event::Declared(..)
             | links::Event::Directory(_) => {}
             links::Event::Superseded => {
-                let why = "another connection of the same client session asks for a commit's outcome";
+                let why =
+                    "another connection of the same client session asks for a commit's outcome";
                 self.force_close(broker, CloseReason::Stolen, why);
             }
         }
@@ -222,18 +270,26 @@ impl Connection {
     fn on_answer(&mut self, broker: &mut Broker<'_>, token: u64, answer: Answer) {
         match answer {
             Answer::Confirmed { first, last } => self.on_confirmed(token, first, last),
-            Answer::Rejected { tag: LINK_BARRIER, error } => self.on_unsubscribe_refused(broker, token, error),
+            Answer::Rejected {
+                tag: LINK_BARRIER,
+                error,
+            } => self.on_unsubscribe_refused(broker, token, error),
             Answer::Rejected { tag, error } => self.on_rejected(broker, token, tag, error),
             Answer::Producer(signal) => self.on_signal(broker, token, signal),
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
                 self.run_pump(broker, token, Some(answer))
             }
             Answer::Halted => self.on_halted(broker, token),
-            Answer::Settled { tag: CONNECTION_BARRIER } => self.teardown.on_barrier(),
-            Answer::Settled { tag: LINK_BARRIER } | Answer::Unsubscribed => self.links.answered(token, 1),
+            Answer::Settled {
+                tag: CONNECTION_BARRIER,
+            } => self.teardown.on_barrier(),
+            Answer::Settled { tag: LINK_BARRIER } | Answer::Unsubscribed => {
+                self.links.answered(token, 1)
+            }
             Answer::Settled { tag } => {
                 if let Some(link) = self.links.get(token) {
-                    link.wire.after_settlement(&mut self.engine, Settling::Confirm(tag));
+                    link.wire
+                        .after_settlement(&mut self.engine, Settling::Confirm(tag));
                     link.wire.answered(1);
                 }
             }
@@ -261,11 +317,28 @@ impl Connection {
         if self.closed {
             self.end_remote_turn(broker);
         }
-        let status = self.session.end_turn(broker, Turn { is_finished: self.closed, ..turn });
-        let Status::Open { deadline_ms: admission_ms } = status else { return status };
-        self.engine.set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
+        let status = self.session.end_turn(
+            broker,
+            Turn {
+                is_finished: self.closed,
+                ..turn
+            },
+        );
+        let Status::Open {
+            deadline_ms: admission_ms,
+        } = status
+        else {
+            return status;
+        };
+        self.engine
+            .set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
         // The engine's timeout for the `open` must not cut an admission or a claim short.
-        Status::Open { deadline_ms: earliest(admission_ms.or(self.engine.next_deadline()), remote_deadline_ms) }
+        Status::Open {
+            deadline_ms: earliest(
+                admission_ms.or(self.engine.next_deadline()),
+                remote_deadline_ms,
+            ),
+        }
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
@@ -282,12 +355,16 @@ impl Connection {
 
     pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
         self.engine.advance_output(count);
-        let has_space = self.outflow.has_blocked() && self.engine.output_len() <= self.limits.output_bytes / 2;
+        let has_space =
+            self.outflow.has_blocked() && self.engine.output_len() <= self.limits.output_bytes / 2;
         if has_space {
             self.unblock(broker, None);
         }
         has_space
-            || self.remote.as_ref().is_some_and(|remote| remote.has_unsent_frames())
+            || self
+                .remote
+                .as_ref()
+                .is_some_and(|remote| remote.has_unsent_frames())
             || self.session.peer.pause.is_some() && self.engine.wants_read()
     }
 

@@ -30,7 +30,12 @@ pub(super) struct Outbound {
 
 impl Outbound {
     pub(super) fn new(pump: Pump, tags: Option<Box<Tags>>) -> Outbound {
-        Outbound { pump, tags, sending: None, is_blocked: false }
+        Outbound {
+            pump,
+            tags,
+            sending: None,
+            is_blocked: false,
+        }
     }
 
     /// Aborts the delivery in progress, if any.
@@ -42,7 +47,11 @@ impl Outbound {
 
     pub(super) fn shrink_to_fit(&mut self) {
         self.pump.consumer.free_spare();
-        if let Some(tags) = self.tags.as_mut().filter(|_| self.pump.consumer.state().in_flight == 0) {
+        if let Some(tags) = self
+            .tags
+            .as_mut()
+            .filter(|_| self.pump.consumer.state().in_flight == 0)
+        {
             tags.forget_deliveries();
         }
     }
@@ -67,7 +76,14 @@ impl Sending {
     /// Takes the next chunk. `length` overrides that of the stored content, if the header is still to be rendered.
     fn push(&mut self, chunk: Bytes, length: Option<u64>, broker_ms: u64, limits: &Limits) {
         let skip = self.unrendered.take().and_then(|(front, stored)| {
-            put_front(&mut self.header, &front, &chunk, length.unwrap_or(stored), broker_ms, limits)
+            put_front(
+                &mut self.header,
+                &front,
+                &chunk,
+                length.unwrap_or(stored),
+                broker_ms,
+                limits,
+            )
         });
         self.chunk = chunk.slice(skip.unwrap_or(0)..);
     }
@@ -75,7 +91,11 @@ impl Sending {
     /// Sends as much as the engine takes. Returns whether the delivery is complete.
     fn send(&mut self, engine: &mut engine::Connection, link: LinkId) -> Result<bool, Misuse> {
         if !self.header.is_empty() {
-            let sent = engine.send_chunk(link, Piece::Copy(&self.header), self.chunk.is_empty() && self.is_last)?;
+            let sent = engine.send_chunk(
+                link,
+                Piece::Copy(&self.header),
+                self.chunk.is_empty() && self.is_last,
+            )?;
             self.header.drain(..sent.consumed);
             if sent.done || !self.header.is_empty() {
                 return Ok(sent.done);
@@ -110,7 +130,10 @@ impl Outflow {
 }
 
 pub(super) fn window(engine: &engine::Connection, link: LinkId) -> Window {
-    Window { credit: engine.credit(link), drain: engine.draining(link) }
+    Window {
+        credit: engine.credit(link),
+        drain: engine.draining(link),
+    }
 }
 
 /// Encodes the deliveries of one link while its pump runs.
@@ -137,9 +160,15 @@ impl Sender<'_> {
         send: impl FnOnce(&mut Self, &SendParams<'_>, Front, &mut Delivery) -> Result<(), Misuse>,
     ) -> Result<(), Unsent> {
         let message = &mut delivery.message;
-        let txn_id = delivery.txn.map(|(txn, handle)| txn_id::encode(txn, handle));
-        let state =
-            txn_id.as_ref().map(|id| DeliveryState::Transactional(TransactionalState { txn_id: id, outcome: None }));
+        let txn_id = delivery
+            .txn
+            .map(|(txn, handle)| txn_id::encode(txn, handle));
+        let state = txn_id.as_ref().map(|id| {
+            DeliveryState::Transactional(TransactionalState {
+                txn_id: id,
+                outcome: None,
+            })
+        });
         let tag = self.tags.as_mut().map(|tags| tags.assign(delivery.id));
         let params = SendParams {
             tag: tag.as_ref().map(|tag| &tag[..]),
@@ -151,7 +180,10 @@ impl Sender<'_> {
         };
         let stamp = self.bridge.as_mut().map(|(plain, token)| {
             plain.wake(*token);
-            let entry = EntryKey { queue: delivery.queue, sequence: message.key.sequence };
+            let entry = EntryKey {
+                queue: delivery.queue,
+                sequence: message.key.sequence,
+            };
             Stamp::new(broker.env().id, entry, &message.head)
         });
         let front = Front {
@@ -173,7 +205,10 @@ impl Sender<'_> {
             return self.fail(misuse);
         }
         self.abort();
-        let (name, max) = (clip(&self.wire.name), self.engine.peer_max_message_size(self.wire.id).unwrap_or(0));
+        let (name, max) = (
+            clip(&self.wire.name),
+            self.engine.peer_max_message_size(self.wire.id).unwrap_or(0),
+        );
         Unsent::TooLarge(format!(
             "link \"{name}\" accepts messages of at most {max} bytes, so a message of {length} bytes was skipped"
         ))
@@ -185,18 +220,26 @@ impl Sender<'_> {
     }
 
     fn exceeds_peer_limit(&self, length: u64) -> bool {
-        self.engine.peer_max_message_size(self.wire.id).is_some_and(|max| max > 0 && length > max)
+        self.engine
+            .peer_max_message_size(self.wire.id)
+            .is_some_and(|max| max > 0 && length > max)
     }
 
     fn begin_chunks(&mut self, params: &SendParams<'_>, sending: Sending) -> Result<(), Misuse> {
-        self.engine.begin_delivery(self.wire.id, params).map(|()| *self.sending = Some(Box::new(sending)))
+        self.engine
+            .begin_delivery(self.wire.id, params)
+            .map(|()| *self.sending = Some(Box::new(sending)))
     }
 
     /// Continues the delivery in progress, if there is one.
     #[inline]
     fn flush(&mut self) -> Result<(), Unsent> {
-        let Some(sending) = self.sending.as_mut() else { return Ok(()) };
-        let is_complete = sending.send(self.engine, self.wire.id).map_err(|misuse| self.fail(misuse))?;
+        let Some(sending) = self.sending.as_mut() else {
+            return Ok(());
+        };
+        let is_complete = sending
+            .send(self.engine, self.wire.id)
+            .map_err(|misuse| self.fail(misuse))?;
         self.sending.take_if(|_| is_complete);
         Ok(())
     }
@@ -219,7 +262,9 @@ impl Sink for Sender<'_> {
     }
 
     fn can_continue(&self) -> bool {
-        self.sending.as_ref().is_none_or(|sending| sending.chunk.is_empty() && !sending.is_last)
+        self.sending
+            .as_ref()
+            .is_none_or(|sending| sending.chunk.is_empty() && !sending.is_last)
     }
 
     fn is_suspended(&self) -> bool {
@@ -227,37 +272,85 @@ impl Sink for Sender<'_> {
     }
 
     #[inline]
-    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+    fn send(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
         self.with_params(broker, delivery, |this, params, front, delivery| {
             let (id, length) = (this.wire.id, delivery.message.content.length());
             this.header.clear();
-            let skip =
-                put_front(this.header, &front, content, length, broker.env().broker_ms, this.limits).unwrap_or(0);
+            let skip = put_front(
+                this.header,
+                &front,
+                content,
+                length,
+                broker.env().broker_ms,
+                this.limits,
+            )
+            .unwrap_or(0);
             let (rest, mut shared) = (&content[skip..], delivery.message.body.take());
             shared.iter_mut().for_each(|bytes| bytes.advance(skip));
-            if content.len() <= WHOLE_UP_TO_BYTES && this.engine.fits(id, this.header.len() + rest.len()) {
+            if content.len() <= WHOLE_UP_TO_BYTES
+                && this.engine.fits(id, this.header.len() + rest.len())
+            {
                 let piece = shared.as_ref().map_or(Piece::Copy(rest), Piece::Share);
-                return this.engine.send(id, params, &[Piece::Copy(this.header), piece]).map(drop);
+                return this
+                    .engine
+                    .send(id, params, &[Piece::Copy(this.header), piece])
+                    .map(drop);
             }
             let chunk = shared.unwrap_or_else(|| Bytes::copy_from_slice(rest));
-            this.begin_chunks(params, Sending { header: this.header.clone(), chunk, is_last: true, unrendered: None })
+            this.begin_chunks(
+                params,
+                Sending {
+                    header: this.header.clone(),
+                    chunk,
+                    is_last: true,
+                    unrendered: None,
+                },
+            )
         })?;
         self.flush()
     }
 
-    fn announce(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, is_converted: bool) -> Result<(), Unsent> {
+    fn announce(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        is_converted: bool,
+    ) -> Result<(), Unsent> {
         self.with_params(broker, delivery, |this, params, front, delivery| {
             let length = delivery.message.content.length();
             if !is_converted && this.exceeds_peer_limit(length) {
                 return Err(Misuse::TooLarge);
             }
-            this.begin_chunks(params, Sending { unrendered: Some((front, length)), ..Sending::default() })
+            this.begin_chunks(
+                params,
+                Sending {
+                    unrendered: Some((front, length)),
+                    ..Sending::default()
+                },
+            )
         })
     }
 
-    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
-        let Some(sending) = self.sending.as_mut() else { return Ok(false) };
-        sending.push(outline.fields.clone(), Some(outline.fields.len() as u64), broker.env().broker_ms, self.limits);
+    fn begin(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
+        let Some(sending) = self.sending.as_mut() else {
+            return Ok(false);
+        };
+        sending.push(
+            outline.fields.clone(),
+            Some(outline.fields.len() as u64),
+            broker.env().broker_ms,
+            self.limits,
+        );
         let length = (sending.header.len() + sending.chunk.len()) as u64 + outline.length;
         if self.exceeds_peer_limit(length) {
             return Err(self.refuse(delivery, Misuse::TooLarge, length));
@@ -294,10 +387,14 @@ impl Connection {
         opened: Option<SessionId>,
     ) {
         //= amqp10 4.4.3
-        let id =
-            properties.and_then(|properties| properties.get("txn-id")).map(|id| id.as_binary().unwrap_or_default());
+        let id = properties
+            .and_then(|properties| properties.get("txn-id"))
+            .map(|id| id.as_binary().unwrap_or_default());
         match self.links.get(token) {
-            Some(Link { kind: Kind::Opening(opening), .. }) => opening.credit_txn = id.map(Vec::from),
+            Some(Link {
+                kind: Kind::Opening(opening),
+                ..
+            }) => opening.credit_txn = id.map(Vec::from),
             // A blocked link waits for its turn, even if its own frame opens the window.
             _ => self.use_credit(broker, token, id, opened.is_some()),
         }
@@ -307,8 +404,16 @@ impl Connection {
     }
 
     /// Records the transaction that the link's credit is for, and uses the credit unless the link awaits its turn.
-    pub(super) fn use_credit(&mut self, broker: &mut Broker<'_>, token: u64, txn_id: Option<&[u8]>, takes_turns: bool) {
-        let Some((wire, outbound)) = self.links.outbound(token) else { return };
+    pub(super) fn use_credit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        txn_id: Option<&[u8]>,
+        takes_turns: bool,
+    ) {
+        let Some((wire, outbound)) = self.links.outbound(token) else {
+            return;
+        };
         let txns = &mut self.session.txns;
         let txn = match txn_id.map(|id| txn_id::resolve(txns, id)).transpose() {
             Ok(Some(_)) if wire.is_pre_settled => {
@@ -318,7 +423,9 @@ impl Connection {
             Ok(txn) => txn,
             Err(why) => return self.fail_link(broker, token, &why),
         };
-        outbound.pump.control_consumer(broker, Control::Credit(txns, txn));
+        outbound
+            .pump
+            .control_consumer(broker, Control::Credit(txns, txn));
         if !(takes_turns && outbound.is_blocked) {
             self.run_pump(broker, token, None);
         }
@@ -328,18 +435,41 @@ impl Connection {
     #[inline]
     pub(super) fn run_pump(&mut self, broker: &mut Broker<'_>, token: u64, answer: Option<Answer>) {
         // The queue takes back the deliveries of a closed link.
-        let Some((wire, Outbound { pump, tags, sending, is_blocked })) = self.links.outbound(token) else { return };
+        let Some((
+            wire,
+            Outbound {
+                pump,
+                tags,
+                sending,
+                is_blocked,
+            },
+        )) = self.links.outbound(token)
+        else {
+            return;
+        };
         let Outflow { blocked, header } = &mut self.outflow;
-        let bridge = self.remote.as_mut().and_then(|remote| Some((remote.plain.as_mut()?, token)));
+        let bridge = self
+            .remote
+            .as_mut()
+            .and_then(|remote| Some((remote.plain.as_mut()?, token)));
         let (engine, limits) = (&mut self.engine, &self.limits);
-        let mut sender = Sender { engine, limits, header, wire, tags, sending, bridge, failure: None };
+        let mut sender = Sender {
+            engine,
+            limits,
+            header,
+            wire,
+            tags,
+            sending,
+            bridge,
+            failure: None,
+        };
         // A link that has had its turn goes to the end of the list if it blocks again.
         let has_turn = !matches!(answer, Some(Answer::Deliver(_) | Answer::Drained { .. }));
         if has_turn && std::mem::take(is_blocked) {
             blocked.retain(|other| *other != token);
         }
-        let blocks =
-            (!has_turn || sender.flush().is_ok()) && pump.pump(broker, &mut self.session.txns, answer, &mut sender);
+        let blocks = (!has_turn || sender.flush().is_ok())
+            && pump.pump(broker, &mut self.session.txns, answer, &mut sender);
         if let Some(misuse) = sender.failure {
             let id = wire.id;
             self.fail_sending(broker, token, id, misuse);
@@ -352,7 +482,9 @@ impl Connection {
     pub(super) fn unblock(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>) {
         let mut first = None;
         for token in std::mem::take(&mut self.outflow.blocked) {
-            let Some((wire, outbound)) = self.links.outbound(token) else { continue };
+            let Some((wire, outbound)) = self.links.outbound(token) else {
+                continue;
+            };
             if session.is_some_and(|session| session != wire.session) {
                 self.outflow.blocked.push(token);
             } else {
@@ -362,7 +494,12 @@ impl Connection {
                 first = first.or((self.engine.output_len() > written).then_some(token));
             }
         }
-        if let Some(index) = self.outflow.blocked.iter().position(|token| Some(*token) == first) {
+        if let Some(index) = self
+            .outflow
+            .blocked
+            .iter()
+            .position(|token| Some(*token) == first)
+        {
             self.outflow.blocked[index..].rotate_left(1);
         }
     }
@@ -377,7 +514,10 @@ impl Connection {
                 format!("the next message exceeds the link's max-message-size of {max} bytes"),
             )
         } else {
-            Refused::new("amqp:internal-error", format!("a delivery could not be sent: {misuse}"))
+            Refused::new(
+                "amqp:internal-error",
+                format!("a delivery could not be sent: {misuse}"),
+            )
         };
         self.fail_link(broker, token, &why);
     }

@@ -21,8 +21,12 @@ use packhorse_txn::Code;
 use std::collections::VecDeque;
 
 //= amqp10 4.5.7
-const CAPABILITIES: [&str; 4] =
-    ["amqp:local-transactions", "amqp:distributed-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn"];
+const CAPABILITIES: [&str; 4] = [
+    "amqp:local-transactions",
+    "amqp:distributed-transactions",
+    "amqp:multi-txns-per-ssn",
+    "amqp:multi-ssns-per-txn",
+];
 /// Maximum unanswered requests per link.
 const CREDIT: u32 = 256;
 /// Maximum size of a request. The largest meaningful one has about 300 bytes.
@@ -51,8 +55,16 @@ impl Coordinators {
     }
 
     /// Lends the links to the session layer for the end of a transaction.
-    fn lend<'a>(&self, links: &'a mut LinkTable, engine: &'a mut engine::Connection) -> impl TxnLinks + use<'a> {
-        LentLinks { links, engine, newest_fragmented_txn: self.newest_fragmented_txn }
+    fn lend<'a>(
+        &self,
+        links: &'a mut LinkTable,
+        engine: &'a mut engine::Connection,
+    ) -> impl TxnLinks + use<'a> {
+        LentLinks {
+            links,
+            engine,
+            newest_fragmented_txn: self.newest_fragmented_txn,
+        }
     }
 }
 
@@ -73,8 +85,7 @@ impl TxnLinks for LentLinks<'_> {
     }
 
     fn has_partial_delivery(&self, txn: TxnHandle) -> bool {
-        let is_partial =
-            |link: &Link| matches!(&link.kind, Kind::Producer(inbound) if inbound.partial_txn() == Some(txn));
+        let is_partial = |link: &Link| matches!(&link.kind, Kind::Producer(inbound) if inbound.partial_txn() == Some(txn));
         Some(txn) <= self.newest_fragmented_txn && self.links.iter().any(is_partial)
     }
 
@@ -99,7 +110,12 @@ impl Link {
         self.renew_request_credit(engine);
     }
 
-    pub(super) fn respond_encoded(&mut self, engine: &mut engine::Connection, tag: u64, bytes: &[u8]) {
+    pub(super) fn respond_encoded(
+        &mut self,
+        engine: &mut engine::Connection,
+        tag: u64,
+        bytes: &[u8],
+    ) {
         match transaction::as_state(bytes, &Limits::default()) {
             Ok(state) => self.respond(engine, tag, &state),
             Err(error) => debug_assert!(false, "an encoded response is a valid value: {error}"),
@@ -110,13 +126,23 @@ impl Link {
 impl Connection {
     /// Transactions belong to their connection, so a coordinator link has no address and steals no name.
     pub(super) fn accept_coordinator(&mut self, token: u64, attach: &Attach<'_>) {
-        let Some(link) = self.links.get(token) else { return };
+        let Some(link) = self.links.get(token) else {
+            return;
+        };
         link.kind = Kind::Coordinator(Box::default());
         let termini = Termini::for_producer(attach, None, self.engine.peer_max_frame_size());
         let reply = LinkReply {
-            target: Some(codec::Coordinator { capabilities: Symbols::from_slice(&CAPABILITIES) }.into()),
+            target: Some(
+                codec::Coordinator {
+                    capabilities: Symbols::from_slice(&CAPABILITIES),
+                }
+                .into(),
+            ),
             max_message_size: REQUEST_BYTES,
-            offered_capabilities: Symbols::from_slice(&[transaction::XA_CAPABILITY, transaction::STATUS_CAPABILITY]),
+            offered_capabilities: Symbols::from_slice(&[
+                transaction::XA_CAPABILITY,
+                transaction::STATUS_CAPABILITY,
+            ]),
             ..termini.reply(&self.limits)
         };
         let _ = self.engine.accept_link(link.wire.id, &reply);
@@ -124,7 +150,9 @@ impl Connection {
     }
 
     pub(super) fn on_request_frame(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
-        let Some((wire, coordinator)) = self.links.coordinator(frame.token) else { return };
+        let Some((wire, coordinator)) = self.links.coordinator(frame.token) else {
+            return;
+        };
         if frame.aborted {
             coordinator.partial.clear();
         } else if frame.settled {
@@ -137,7 +165,10 @@ impl Connection {
                 return;
             }
             wire.owed += 1;
-            coordinator.requests.push_back((frame.delivery_id.into(), std::mem::take(&mut coordinator.partial)));
+            coordinator.requests.push_back((
+                frame.delivery_id.into(),
+                std::mem::take(&mut coordinator.partial),
+            ));
             self.submit_requests(broker, frame.token);
         }
         if let Some(link) = self.links.get(frame.token) {
@@ -153,7 +184,11 @@ impl Connection {
     }
 
     fn submit_requests(&mut self, broker: &mut Broker<'_>, token: u64) {
-        while let Some((tag, message)) = self.links.coordinator(token).and_then(|(_, link)| link.requests.pop_front()) {
+        while let Some((tag, message)) = self
+            .links
+            .coordinator(token)
+            .and_then(|(_, link)| link.requests.pop_front())
+        {
             match self.try_submit(broker, token, tag, &message) {
                 Ok(true) => {}
                 Ok(false) => {
@@ -166,7 +201,11 @@ impl Connection {
                 Err(BadRequest::Refused(why)) => self.refuse_request(broker, token, tag, &why),
                 Err(BadRequest::InvalidXa(why)) => {
                     if let Some(link) = self.links.get(token) {
-                        link.respond_encoded(&mut self.engine, tag, &requests::encode_code(Code::Invalid, Some(&why)));
+                        link.respond_encoded(
+                            &mut self.engine,
+                            tag,
+                            &requests::encode_code(Code::Invalid, Some(&why)),
+                        );
                     }
                 }
             }
@@ -182,47 +221,101 @@ impl Connection {
         message: &[u8],
     ) -> Result<bool, BadRequest> {
         let message = MessageView::parse(message, &self.limits).map_err(Refused::from)?;
-        if let Some(rollback) = Rollback::read(&message).map_err(|why| Refused::new("amqp:decode-error", why))? {
+        if let Some(rollback) =
+            Rollback::read(&message).map_err(|why| Refused::new("amqp:decode-error", why))?
+        {
             return Ok(self.begin_rollback(broker, token, tag, &rollback)?);
         }
         let max_frame = self.engine.peer_max_frame_size();
-        let request = requests::decode(&message, &self.limits, &self.session, broker.env().id, max_frame)?;
-        match self.command(broker, TxnCommand::Request(Asker { link: self.links.link_ref(token), tag }, request)) {
+        let request = requests::decode(
+            &message,
+            &self.limits,
+            &self.session,
+            broker.env().id,
+            max_frame,
+        )?;
+        match self.command(
+            broker,
+            TxnCommand::Request(
+                Asker {
+                    link: self.links.link_ref(token),
+                    tag,
+                },
+                request,
+            ),
+        ) {
             Ok(()) => {}
             Err(Unfinished::Backlog) => return Ok(false),
             Err(Unfinished::PartialDelivery) => {
                 //= amqp10 4.4.1
                 let why = "a delivery in the transaction is not complete; send its last frame before ending the work";
-                self.fail_link(broker, token, &Refused::new("amqp:transaction:rollback", why));
+                self.fail_link(
+                    broker,
+                    token,
+                    &Refused::new("amqp:transaction:rollback", why),
+                );
                 self.links.answered(token, 1);
             }
         }
         Ok(true)
     }
 
-    pub(super) fn command(&mut self, broker: &mut Broker<'_>, command: TxnCommand) -> Result<(), Unfinished> {
-        self.session.command_txn(broker, command, &mut self.coordinators.lend(&mut self.links, &mut self.engine))
+    pub(super) fn command(
+        &mut self,
+        broker: &mut Broker<'_>,
+        command: TxnCommand,
+    ) -> Result<(), Unfinished> {
+        self.session.command_txn(
+            broker,
+            command,
+            &mut self.coordinators.lend(&mut self.links, &mut self.engine),
+        )
     }
 
     pub(super) fn on_txn_event(&mut self, broker: &mut Broker<'_>, event: TxnEvent) {
-        let closed = if let TxnEvent::ControlClosed(link) = event { Some(token_of(link)) } else { None };
-        let Concluded { failed, response, abandoned } =
-            self.session.conclude_txn(broker, event, &mut self.coordinators.lend(&mut self.links, &mut self.engine));
-        closed.into_iter().for_each(|token| self.links.answered(token, abandoned as u32));
+        let closed = if let TxnEvent::ControlClosed(link) = event {
+            Some(token_of(link))
+        } else {
+            None
+        };
+        let Concluded {
+            failed,
+            response,
+            abandoned,
+        } = self.session.conclude_txn(
+            broker,
+            event,
+            &mut self.coordinators.lend(&mut self.links, &mut self.engine),
+        );
+        closed
+            .into_iter()
+            .for_each(|token| self.links.answered(token, abandoned as u32));
         for (link, error) in failed {
             self.fail_link(broker, token_of(link), &error.into());
         }
-        let Some((Asker { link, tag }, response)) = response else { return };
+        let Some((Asker { link, tag }, response)) = response else {
+            return;
+        };
         let (token, engine) = (token_of(link), &mut self.engine);
         match (response, self.links.get(token)) {
             _ if self.rollbacks.awaits_discharge(token, tag) => self.finish_rollback(broker, token),
-            (TxnResponse::Failed(error), _) => self.refuse_request(broker, token, tag, &error.into()),
-            (_, None) => {}
-            (TxnResponse::Begun(txn, handle), Some(link)) => {
-                link.respond(engine, tag, &DeliveryState::Declared(Declared { txn_id: &txn_id::encode(txn, handle) }))
+            (TxnResponse::Failed(error), _) => {
+                self.refuse_request(broker, token, tag, &error.into())
             }
-            (TxnResponse::Discharged, Some(link)) => link.respond(engine, tag, &DeliveryState::Accepted),
-            (TxnResponse::Xa(reply), Some(link)) => link.respond_encoded(engine, tag, &requests::encode_reply(&reply)),
+            (_, None) => {}
+            (TxnResponse::Begun(txn, handle), Some(link)) => link.respond(
+                engine,
+                tag,
+                &DeliveryState::Declared(Declared {
+                    txn_id: &txn_id::encode(txn, handle),
+                }),
+            ),
+            (TxnResponse::Discharged, Some(link)) => {
+                link.respond(engine, tag, &DeliveryState::Accepted)
+            }
+            (TxnResponse::Xa(reply), Some(link)) => {
+                link.respond_encoded(engine, tag, &requests::encode_reply(&reply))
+            }
             (TxnResponse::Status(status), Some(link)) => {
                 link.respond_encoded(engine, tag, &requests::encode_status(status))
             }
@@ -230,7 +323,11 @@ impl Connection {
     }
 
     fn refuse_request(&mut self, broker: &mut Broker<'_>, token: u64, tag: u64, why: &Refused) {
-        broker.log(Level::Info, self.id, format!("a request for a transaction was refused: {why}"));
+        broker.log(
+            Level::Info,
+            self.id,
+            format!("a request for a transaction was refused: {why}"),
+        );
         self.reject(broker, token, Some(tag), None, why);
         if let Some(link) = self.links.get(token) {
             link.wire.answered(1);

@@ -49,7 +49,10 @@ impl Teardown {
 
     /// Returns whether the peer may still try to settle deliveries of this session that were taken back.
     pub(super) fn has_revoked(&self, session: SessionId) -> bool {
-        self.revoked.range((session, 0)..=(session, u64::MAX)).next().is_some()
+        self.revoked
+            .range((session, 0)..=(session, u64::MAX))
+            .next()
+            .is_some()
     }
 }
 
@@ -62,9 +65,18 @@ impl Connection {
         error: Option<&codec::Error<'_>>,
         answered: bool,
     ) {
-        let Some(name) = self.links.get(token).map(|link| link.wire.name.clone()) else { return };
-        let reason = self.peer_reason(broker, format_args!("detached link \"{}\"", clip(&name)), error);
-        let consumed = self.links.outbound(token).map(|(_, outbound)| outbound.pump.consumer.state().queue);
+        let Some(name) = self.links.get(token).map(|link| link.wire.name.clone()) else {
+            return;
+        };
+        let reason = self.peer_reason(
+            broker,
+            format_args!("detached link \"{}\"", clip(&name)),
+            error,
+        );
+        let consumed = self
+            .links
+            .outbound(token)
+            .map(|(_, outbound)| outbound.pump.consumer.state().queue);
         if !answered {
             self.await_settlements(broker, token);
         }
@@ -76,7 +88,9 @@ impl Connection {
         if answered {
             self.remove_link(broker, token);
         } else {
-            self.teardown.deferred.push(DeferredClose::Detach { token, closed });
+            self.teardown
+                .deferred
+                .push(DeferredClose::Detach { token, closed });
         }
     }
 
@@ -89,7 +103,10 @@ impl Connection {
     ) {
         let reason = self.peer_reason(broker, format_args!("ended a session"), error);
         if !answered {
-            self.links.tokens(Some(session)).into_iter().for_each(|token| self.await_settlements(broker, token));
+            self.links
+                .tokens(Some(session))
+                .into_iter()
+                .for_each(|token| self.await_settlements(broker, token));
         }
         self.close_links(broker, Some(session), reason);
         if answered {
@@ -100,15 +117,24 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_close(&mut self, broker: &mut Broker<'_>, error: Option<&codec::Error<'_>>, answered: bool) {
+    pub(super) fn on_close(
+        &mut self,
+        broker: &mut Broker<'_>,
+        error: Option<&codec::Error<'_>>,
+        answered: bool,
+    ) {
         let reason = self.peer_reason(broker, format_args!("closed"), error);
         self.close_links(broker, None, reason);
         if !answered {
             // This also covers links that the broker has detached.
             if self.teardown.has_consumed {
-                let receipt = Receipt { link: self.links.link_ref(0), tag: CONNECTION_BARRIER };
-                self.teardown.barriers +=
-                    broker.operate(receipt, &self.session.peer.user, Operation::Barrier).unwrap_or(0);
+                let receipt = Receipt {
+                    link: self.links.link_ref(0),
+                    tag: CONNECTION_BARRIER,
+                };
+                self.teardown.barriers += broker
+                    .operate(receipt, &self.session.peer.user, Operation::Barrier)
+                    .unwrap_or(0);
             }
             self.teardown.deferred.push(DeferredClose::Close);
         }
@@ -116,20 +142,34 @@ impl Connection {
 
     /// Makes the reply to a consumer's end wait until its settlements are durable.
     fn await_settlements(&mut self, broker: &mut Broker<'_>, token: u64) {
-        if self.links.outbound(token).is_some_and(|(_, outbound)| outbound.pump.consumer.state().has_consumed) {
+        if self
+            .links
+            .outbound(token)
+            .is_some_and(|(_, outbound)| outbound.pump.consumer.state().has_consumed)
+        {
             self.await_operation(broker, token, Operation::Barrier);
         }
     }
 
     /// Begins an operation that cannot fail, and makes the reply to a link's end wait for its answers.
     fn await_operation(&mut self, broker: &mut Broker<'_>, token: u64, operation: Operation<'_>) {
-        let receipt = Receipt { link: self.links.link_ref(token), tag: LINK_BARRIER };
+        let receipt = Receipt {
+            link: self.links.link_ref(token),
+            tag: LINK_BARRIER,
+        };
         if let Some(link) = self.links.get(token) {
-            link.wire.owed += broker.operate(receipt, &self.session.peer.user, operation).unwrap_or(0);
+            link.wire.owed += broker
+                .operate(receipt, &self.session.peer.user, operation)
+                .unwrap_or(0);
         }
     }
 
-    pub(super) fn on_unsubscribe_refused(&mut self, broker: &mut Broker<'_>, token: u64, error: Error) {
+    pub(super) fn on_unsubscribe_refused(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        error: Error,
+    ) {
         broker.log(Level::Warn, self.id, error.text.clone());
         let is_reply = |close: &DeferredClose| matches!(close, DeferredClose::Detach { token: of, .. } if *of == token);
         if self.teardown.deferred.iter().any(is_reply) {
@@ -145,39 +185,74 @@ impl Connection {
         action: std::fmt::Arguments<'_>,
         error: Option<&codec::Error<'_>>,
     ) -> CloseReason {
-        let Some(error) = error else { return CloseReason::Clean };
-        broker.log(Level::Info, self.id, format!("the peer {action}: {}", describe(error)));
+        let Some(error) = error else {
+            return CloseReason::Clean;
+        };
+        broker.log(
+            Level::Info,
+            self.id,
+            format!("the peer {action}: {}", describe(error)),
+        );
         CloseReason::PeerError
     }
 
     pub(super) fn on_link_failed(&mut self, broker: &mut Broker<'_>, token: u64, fault: &Fault) {
-        let name = self.links.get(token).map_or("", |link| clip(&link.wire.name));
-        broker.log(Level::Warn, self.id, format!("link \"{name}\" ended: {fault}"));
+        let name = self
+            .links
+            .get(token)
+            .map_or("", |link| clip(&link.wire.name));
+        broker.log(
+            Level::Warn,
+            self.id,
+            format!("link \"{name}\" ended: {fault}"),
+        );
         // The frame that the engine refused may have been a settlement in any transaction.
         if self.links.outbound(token).is_some() {
-            self.session.txns.mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
         }
         self.close_link(broker, token, CloseReason::Failed);
     }
 
-    pub(super) fn on_session_failed(&mut self, broker: &mut Broker<'_>, session: SessionId, fault: &Fault) {
+    pub(super) fn on_session_failed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        session: SessionId,
+        fault: &Fault,
+    ) {
         broker.log(Level::Warn, self.id, format!("session ended: {fault}"));
         // The engine drops the frames that follow on this session, which may be work for any coordinator.
-        self.session.txns.mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
+        self.session
+            .txns
+            .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
         self.remove_links(broker, session);
     }
 
     pub(super) fn on_fault(&mut self, broker: &mut Broker<'_>, fault: &Fault) {
         let (peer, local) = (&self.session.peer.address, &self.listener.address);
         let text = match (fault.told, self.listener.foreign) {
-            (Told::TlsHello, _) => format!("{peer} speaks TLS to a port without TLS ({local}); use amqp:// here"),
-            (_, Some(greeting)) => format!("connection from {peer} closed: {}", greeting.explain("AMQP 1.0")),
+            (Told::TlsHello, _) => {
+                format!("{peer} speaks TLS to a port without TLS ({local}); use amqp:// here")
+            }
+            (_, Some(greeting)) => format!(
+                "connection from {peer} closed: {}",
+                greeting.explain("AMQP 1.0")
+            ),
             _ => format!("connection from {peer} ended: {fault}"),
         };
-        if self.remote.as_ref().is_none_or(|remote| remote.dialing.is_none()) {
+        if self
+            .remote
+            .as_ref()
+            .is_none_or(|remote| remote.dialing.is_none())
+        {
             broker.log(Level::Warn, self.id, text);
         }
-        self.note_failure(|| lost(format!("{fault}; check the peer's address, and whether it expects TLS")));
+        self.note_failure(|| {
+            lost(format!(
+                "{fault}; check the peer's address, and whether it expects TLS"
+            ))
+        });
         self.close_links(broker, None, CloseReason::Lost);
     }
 
@@ -189,8 +264,14 @@ impl Connection {
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         match why {
             _ if self.closed => {}
-            Closing::Shutdown if self.remote.as_ref().is_some_and(|remote| remote.is_registered()) => {}
-            Closing::Shutdown => self.force_close(broker, CloseReason::Shutdown, "the broker is stopping"),
+            Closing::Shutdown
+                if self
+                    .remote
+                    .as_ref()
+                    .is_some_and(|remote| remote.is_registered()) => {}
+            Closing::Shutdown => {
+                self.force_close(broker, CloseReason::Shutdown, "the broker is stopping")
+            }
             Closing::Lost(how) => {
                 self.note_failure(|| lost(how));
                 if self.links.iter().len() > 0 {
@@ -210,11 +291,21 @@ impl Connection {
         self.close_with(broker, reason, &Refused::new("amqp:connection:forced", why));
     }
 
-    pub(super) fn close_with(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &Refused) {
+    pub(super) fn close_with(
+        &mut self,
+        broker: &mut Broker<'_>,
+        reason: CloseReason,
+        why: &Refused,
+    ) {
         self.note_failure(|| lost(why.to_string()));
         self.close_links(broker, None, reason);
         // Before the protocol headers are exchanged there is no `close` to send.
-        if self.engine.close(Some(&why.error()), broker.env().mono_ms).is_err() && !self.engine.wants_close() {
+        if self
+            .engine
+            .close(Some(&why.error()), broker.env().mono_ms)
+            .is_err()
+            && !self.engine.wants_close()
+        {
             self.close_links(broker, None, CloseReason::Lost);
             self.closed = true;
         }
@@ -222,7 +313,9 @@ impl Connection {
 
     /// Handles the broker's request to end a link.
     pub(super) fn on_ended(&mut self, broker: &mut Broker<'_>, token: u64, error: Error) {
-        let Some(Link { wire, kind, .. }) = self.links.get(token) else { return };
+        let Some(Link { wire, kind, .. }) = self.links.get(token) else {
+            return;
+        };
         match kind {
             Kind::Closed => {}
             Kind::Opening(_) => self.refuse_attach(broker, token, &error.into()),
@@ -231,47 +324,76 @@ impl Connection {
                 broker.log(
                     Level::Info,
                     self.id,
-                    format!("link \"{}\" was taken over: {}", clip(&wire.name), error.text),
+                    format!(
+                        "link \"{}\" was taken over: {}",
+                        clip(&wire.name),
+                        error.text
+                    ),
                 );
                 self.close_link(broker, token, CloseReason::Stolen);
                 let _ = self.engine.steal(id);
             }
             // No transaction fails: whatever is still on its way would have been deleted with the queue.
-            _ if error.kind == ErrorKind::Lapsed => self.detach(broker, token, CloseReason::Clean, &error.into()),
+            _ if error.kind == ErrorKind::Lapsed => {
+                self.detach(broker, token, CloseReason::Clean, &error.into())
+            }
             _ => self.fail_link(broker, token, &error.into()),
         }
     }
 
     /// Detaches a link with an error.
     pub(super) fn fail_link(&mut self, broker: &mut Broker<'_>, token: u64, why: &Refused) {
-        let Some(Link { wire, .. }) = self.links.get(token) else { return };
-        broker.log(Level::Warn, self.id, format!("link \"{}\" ended: {why}", clip(&wire.name)));
+        let Some(Link { wire, .. }) = self.links.get(token) else {
+            return;
+        };
+        broker.log(
+            Level::Warn,
+            self.id,
+            format!("link \"{}\" ended: {why}", clip(&wire.name)),
+        );
         self.note_link_failure(broker, token, &why.to_string());
         self.detach(broker, token, CloseReason::Failed, why);
     }
 
     /// Closes a link in the broker, and tells the peer why.
-    pub(super) fn detach(&mut self, broker: &mut Broker<'_>, token: u64, reason: CloseReason, why: &Refused) {
-        let Some(id) = self.links.get(token).map(|link| link.wire.id) else { return };
+    pub(super) fn detach(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        reason: CloseReason,
+        why: &Refused,
+    ) {
+        let Some(id) = self.links.get(token).map(|link| link.wire.id) else {
+            return;
+        };
         self.close_link(broker, token, reason);
         let _ = self.engine.detach(id, true, Some(&why.error()));
     }
 
     /// Closes a link in the broker. It stays in the table until both sides have detached.
     pub(super) fn close_link(&mut self, broker: &mut Broker<'_>, token: u64, reason: CloseReason) {
-        let Some(link) = self.links.get(token) else { return };
+        let Some(link) = self.links.get(token) else {
+            return;
+        };
         match std::mem::replace(&mut link.kind, Kind::Closed) {
             Kind::Opening(_) | Kind::Attaching => {
-                self.session.close_link(broker, session::Link::Opening(self.links.link_ref(token)), reason);
+                self.session.close_link(
+                    broker,
+                    session::Link::Opening(self.links.link_ref(token)),
+                    reason,
+                );
             }
             Kind::Producer(inbound) => self.close_inbound(broker, token, inbound, reason),
             Kind::Consumer(outbound) => {
                 let state = outbound.pump.consumer.state();
                 self.teardown.has_consumed |= state.has_consumed;
-                if matches!(reason, CloseReason::Failed | CloseReason::Stolen) && state.has_unsettled {
+                if matches!(reason, CloseReason::Failed | CloseReason::Stolen)
+                    && state.has_unsettled
+                {
                     self.teardown.revoked.insert((link.wire.session, token));
                 }
-                self.session.close_link(broker, session::Link::Consumer(outbound.pump), reason);
+                self.session
+                    .close_link(broker, session::Link::Consumer(outbound.pump), reason);
             }
             Kind::Coordinator(coordinator) => {
                 link.wire.answered(coordinator.requests.len() as u32);
@@ -282,11 +404,20 @@ impl Connection {
     }
 
     /// Closes the links of one session, or all links when the connection ends.
-    pub(super) fn close_links(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>, reason: CloseReason) {
-        self.links.tokens(session).into_iter().for_each(|token| self.close_link(broker, token, reason));
+    pub(super) fn close_links(
+        &mut self,
+        broker: &mut Broker<'_>,
+        session: Option<SessionId>,
+        reason: CloseReason,
+    ) {
+        self.links
+            .tokens(session)
+            .into_iter()
+            .for_each(|token| self.close_link(broker, token, reason));
         if session.is_none() {
             self.session.release_client_ids(broker);
-            self.unread.extend(self.pipelined.take().unwrap_or_default());
+            self.unread
+                .extend(self.pipelined.take().unwrap_or_default());
         }
     }
 
@@ -300,7 +431,10 @@ impl Connection {
     }
 
     pub(super) fn remove_links(&mut self, broker: &mut Broker<'_>, session: SessionId) {
-        self.links.tokens(Some(session)).into_iter().for_each(|token| self.remove_link(broker, token));
+        self.links
+            .tokens(Some(session))
+            .into_iter()
+            .for_each(|token| self.remove_link(broker, token));
     }
 
     pub(super) fn send_deferred_closes(&mut self, broker: &mut Broker<'_>) {
@@ -312,28 +446,41 @@ impl Connection {
     fn try_send_close(&mut self, broker: &mut Broker<'_>, close: DeferredClose) -> bool {
         match close {
             DeferredClose::Detach { token, closed } => {
-                let Some(link) = self.links.get(token) else { return true };
+                let Some(link) = self.links.get(token) else {
+                    return true;
+                };
                 if link.has_pending_work() {
                     return false;
                 }
                 let refusal = self.teardown.refusals.remove(&token);
-                let _ = self.engine.detach(link.wire.id, closed, refusal.as_ref().map(Refused::error).as_ref());
+                let _ = self.engine.detach(
+                    link.wire.id,
+                    closed,
+                    refusal.as_ref().map(Refused::error).as_ref(),
+                );
                 if !closed {
                     // The deliveries have returned to their queue, so a late disposition has nothing to settle.
-                    self.engine.forget_deliveries(link.wire.session, link.wire.id);
+                    self.engine
+                        .forget_deliveries(link.wire.session, link.wire.id);
                 }
                 self.remove_link(broker, token);
             }
             DeferredClose::End(session) => {
                 let mut tokens = self.links.tokens(Some(session)).into_iter();
-                if tokens.any(|token| self.links.get(token).is_some_and(|link| link.has_pending_work())) {
+                if tokens.any(|token| {
+                    self.links
+                        .get(token)
+                        .is_some_and(|link| link.has_pending_work())
+                }) {
                     return false;
                 }
                 let _ = self.engine.end(session, None);
                 self.remove_links(broker, session);
                 self.visible.remove_session(session);
             }
-            DeferredClose::Close if self.teardown.barriers > 0 || self.links.iter().any(Link::has_pending_work) => {
+            DeferredClose::Close
+                if self.teardown.barriers > 0 || self.links.iter().any(Link::has_pending_work) =>
+            {
                 return false;
             }
             DeferredClose::Close => {

@@ -18,7 +18,11 @@ pub(super) struct Dialing {
 
 impl Dialing {
     fn protocol(&self) -> BridgeProtocol {
-        if let DialPlan::Bridge(bridge) = &self.plan { bridge.protocol } else { BridgeProtocol::Lanes }
+        if let DialPlan::Bridge(bridge) = &self.plan {
+            bridge.protocol
+        } else {
+            BridgeProtocol::Lanes
+        }
     }
 
     fn open<'a>(&'a self, container_id: &'a str) -> Open<'a> {
@@ -27,8 +31,17 @@ impl Dialing {
             DialPlan::Node(address, _) => &address.host,
         };
         let wants_lanes = self.protocol() != BridgeProtocol::Amqp;
-        let desired_capabilities = if wants_lanes { Symbols::one(tunnel::CAPABILITY) } else { Symbols::default() };
-        Open { container_id, hostname: Some(hostname), desired_capabilities, ..Open::default() }
+        let desired_capabilities = if wants_lanes {
+            Symbols::one(tunnel::CAPABILITY)
+        } else {
+            Symbols::default()
+        };
+        Open {
+            container_id,
+            hostname: Some(hostname),
+            desired_capabilities,
+            ..Open::default()
+        }
     }
 }
 
@@ -40,22 +53,37 @@ impl Remote {
         peer: &mut Peer,
         event: &Event<'_>,
     ) -> Result<(), Stall> {
-        let Some(dialing) = &self.dialing else { return Ok(()) };
+        let Some(dialing) = &self.dialing else {
+            return Ok(());
+        };
         let step = match event {
-            Event::SaslMechanisms(frame) => {
-                DialStep::Mechanisms(&dialing.plan, frame.decode().sasl_server_mechanisms.iter().collect())
-            }
+            Event::SaslMechanisms(frame) => DialStep::Mechanisms(
+                &dialing.plan,
+                frame.decode().sasl_server_mechanisms.iter().collect(),
+            ),
             Event::SaslChallenge(challenge) => DialStep::Challenge(challenge),
-            Event::SaslOutcome { code: SaslCode::Ok, additional_data } => DialStep::Accepted(*additional_data),
-            Event::SaslOutcome { code: SaslCode::Auth, .. } => DialStep::Refused,
+            Event::SaslOutcome {
+                code: SaslCode::Ok,
+                additional_data,
+            } => DialStep::Accepted(*additional_data),
+            Event::SaslOutcome {
+                code: SaslCode::Auth,
+                ..
+            } => DialStep::Refused,
             Event::SaslOutcome { .. } => DialStep::Unavailable,
-            Event::Opened(frame) => return self.on_open_reply(broker, engine, peer, &frame.decode()),
+            Event::Opened(frame) => {
+                return self.on_open_reply(broker, engine, peer, &frame.decode());
+            }
             _ => return Ok(()),
         };
         match self.login.log_in_at_peer(broker, step)? {
-            DialReply::Begin(mechanism, response) => _ = engine.sasl_init(mechanism, Some(&response), None),
+            DialReply::Begin(mechanism, response) => {
+                _ = engine.sasl_init(mechanism, Some(&response), None)
+            }
             DialReply::Response(response) => _ = engine.sasl_response(&response),
-            DialReply::Open(id) => engine.open(&dialing.open(&id), broker.env().mono_ms).map_err(tunnel::misused)?,
+            DialReply::Open(id) => engine
+                .open(&dialing.open(&id), broker.env().mono_ms)
+                .map_err(tunnel::misused)?,
         }
         Ok(())
     }
@@ -67,22 +95,35 @@ impl Remote {
         peer: &mut Peer,
         open: &Open<'_>,
     ) -> Result<(), Stall> {
-        let Some(dialing) = &self.dialing else { return Ok(()) };
+        let Some(dialing) = &self.dialing else {
+            return Ok(());
+        };
         let property = |key| open.properties.and_then(|properties| properties.get(key));
-        let broker_id = property(packhorse_amqp10::transaction::BROKER_PROPERTY).map(|id| id.as_bytes());
+        let broker_id =
+            property(packhorse_amqp10::transaction::BROKER_PROPERTY).map(|id| id.as_bytes());
         if property("amqp:connection-establishment-failed").is_some() {
             // The `close` with the reason follows.
             return Ok(());
         }
-        match (dialing.protocol(), open.offered_capabilities.contains(tunnel::CAPABILITY), &dialing.plan) {
+        match (
+            dialing.protocol(),
+            open.offered_capabilities.contains(tunnel::CAPABILITY),
+            &dialing.plan,
+        ) {
             (BridgeProtocol::Auto | BridgeProtocol::Lanes, true, _) => {
                 self.tunnel = Some(Tunnel::dial(engine, broker.env().mono_ms)?)
             }
-            _ if broker_id.is_some_and(|id| id.ends_with(&broker.env().id.0)) => return Err(Stall::same_broker(true)),
+            _ if broker_id.is_some_and(|id| id.ends_with(&broker.env().id.0)) => {
+                return Err(Stall::same_broker(true));
+            }
             (BridgeProtocol::Auto | BridgeProtocol::Amqp, _, DialPlan::Bridge(bridge)) => {
                 let [product, version] =
                     ["product", "version"].map(|key| property(key).and_then(|text| text.as_text()));
-                self.plain = Some(Plain::new(bridge, product.unwrap_or_default(), version.unwrap_or_default()));
+                self.plain = Some(Plain::new(
+                    bridge,
+                    product.unwrap_or_default(),
+                    version.unwrap_or_default(),
+                ));
             }
             _ => {
                 return Err(Stall::new(

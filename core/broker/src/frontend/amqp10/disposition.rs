@@ -47,14 +47,24 @@ impl Connection {
     }
 
     /// Acknowledges the leading settled deliveries of one link together. Returns how many those are.
-    fn accept_in_txn(&mut self, broker: &mut Broker<'_>, outcomes: &[DeliveryOutcome], id: &[u8]) -> usize {
+    fn accept_in_txn(
+        &mut self,
+        broker: &mut Broker<'_>,
+        outcomes: &[DeliveryOutcome],
+        id: &[u8],
+    ) -> usize {
         let token = outcomes[0].link_token;
-        let (Ok(handle), Some((_, outbound))) = (txn_id::resolve(&self.session.txns, id), self.links.outbound(token))
-        else {
+        let (Ok(handle), Some((_, outbound))) = (
+            txn_id::resolve(&self.session.txns, id),
+            self.links.outbound(token),
+        ) else {
             return 0;
         };
         let run = outcomes.iter().take_while(|next| {
-            next.link_token == token && next.settled && !next.repeated && matches!(next.state, Decision::Transactional)
+            next.link_token == token
+                && next.settled
+                && !next.repeated
+                && matches!(next.state, Decision::Transactional)
         });
         outbound.pump.consumer.accept_in(
             broker,
@@ -76,19 +86,30 @@ impl Connection {
         let Some((wire, outbound)) = self.links.outbound(token) else {
             // The link is closed, and its queue has taken the delivery back.
             if let Some((link, tag)) = self.links.get(token).zip(confirm) {
-                link.wire.after_settlement(&mut self.engine, Settling::Confirm(tag));
+                link.wire
+                    .after_settlement(&mut self.engine, Settling::Confirm(tag));
             }
             self.on_stale_disposition(broker, state);
             return Ok(());
         };
-        let in_txn = |broker: &mut Broker<'_>, handle: TxnHandle, state: Option<DeliveryState<'_>>| match state {
+        let in_txn = |broker: &mut Broker<'_>,
+                      handle: TxnHandle,
+                      state: Option<DeliveryState<'_>>| match state {
             None | Some(DeliveryState::Received(_)) => Ok((Some(handle), None)),
-            Some(state) => outcome_of(&state).map(|outcome| (Some(handle), Some(outcome))).ok_or_else(|| {
-                self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
-                unknown_outcome()
-            }),
+            Some(state) => outcome_of(&state)
+                .map(|outcome| (Some(handle), Some(outcome)))
+                .ok_or_else(|| {
+                    self.session
+                        .txns
+                        .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+                    unknown_outcome()
+                }),
         };
-        let (txn, outcome) = match (given.state, state, outbound.pump.consumer.enlisted_in(delivery)) {
+        let (txn, outcome) = match (
+            given.state,
+            state,
+            outbound.pump.consumer.enlisted_in(delivery),
+        ) {
             _ if given.repeated => return Ok(()),
             (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => in_txn(
                 broker,
@@ -104,7 +125,12 @@ impl Connection {
             let settling = outbound.pump.consumer.settle(
                 broker,
                 &mut self.session.txns,
-                Settlement { delivery, outcome, confirm, txn },
+                Settlement {
+                    delivery,
+                    outcome,
+                    confirm,
+                    txn,
+                },
             );
             wire.after_settlement(&mut self.engine, settling);
         }
@@ -112,17 +138,26 @@ impl Connection {
     }
 
     /// Fails a transaction that tries to settle a delivery that is gone: its other work relies on that settlement.
-    pub(super) fn on_stale_disposition(&mut self, broker: &mut Broker<'_>, state: Option<&DeliveryState<'_>>) {
+    pub(super) fn on_stale_disposition(
+        &mut self,
+        broker: &mut Broker<'_>,
+        state: Option<&DeliveryState<'_>>,
+    ) {
         if let Some(DeliveryState::Transactional(state)) = state
             && let Ok(handle) = txn_id::resolve(&self.session.txns, state.txn_id)
         {
-            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
         }
     }
 }
 
 fn unknown_outcome() -> Refused {
-    Refused::new("amqp:not-allowed", "the outcome must be accepted, rejected, released or modified")
+    Refused::new(
+        "amqp:not-allowed",
+        "the outcome must be accepted, rejected, released or modified",
+    )
 }
 
 /// Translates the engine's decision, with details from `state`. Returns `None` if it is not terminal.
@@ -132,11 +167,19 @@ fn outcome(decision: Decision, state: Option<&DeliveryState<'_>>) -> Option<Outc
         (Decision::Accepted, _) => Some(Outcome::Acknowledge),
         (Decision::Released, _) => Some(Outcome::ReturnUnseen),
         (Decision::Rejected, Some(state @ DeliveryState::Rejected(_)))
-        | (Decision::Modified { .. }, Some(state @ DeliveryState::Modified(_))) => outcome_of(state),
-        (Decision::Rejected, _) => Some(Outcome::Reject { detail: String::new() }),
-        (Decision::Modified { delivery_failed, undeliverable_here }, _) => {
-            Some(modified(delivery_failed, undeliverable_here, Bytes::new()))
+        | (Decision::Modified { .. }, Some(state @ DeliveryState::Modified(_))) => {
+            outcome_of(state)
         }
+        (Decision::Rejected, _) => Some(Outcome::Reject {
+            detail: String::new(),
+        }),
+        (
+            Decision::Modified {
+                delivery_failed,
+                undeliverable_here,
+            },
+            _,
+        ) => Some(modified(delivery_failed, undeliverable_here, Bytes::new())),
         _ => None,
     }
 }
@@ -147,10 +190,13 @@ pub(super) fn outcome_of(state: &DeliveryState<'_>) -> Option<Outcome> {
         DeliveryState::Accepted => Outcome::Acknowledge,
         DeliveryState::Released => Outcome::ReturnUnseen,
         DeliveryState::Rejected(rejected) => {
-            let mut detail = rejected.error.map_or(String::new(), |error| match error.description {
-                Some(description) => format!("{}: {description}", error.condition),
-                None => error.condition.into(),
-            });
+            let mut detail =
+                rejected
+                    .error
+                    .map_or(String::new(), |error| match error.description {
+                        Some(description) => format!("{}: {description}", error.condition),
+                        None => error.condition.into(),
+                    });
             detail.truncate(detail.floor_char_boundary(DETAIL_BYTES));
             Outcome::Reject { detail }
         }
@@ -159,7 +205,11 @@ pub(super) fn outcome_of(state: &DeliveryState<'_>) -> Option<Outcome> {
             if let Some(map) = state.message_annotations.filter(|map| !map.is_empty()) {
                 codec::put_map(&mut annotations, &map);
             }
-            modified(state.delivery_failed, state.undeliverable_here, annotations.into())
+            modified(
+                state.delivery_failed,
+                state.undeliverable_here,
+                annotations.into(),
+            )
         }
         _ => return None,
     })
@@ -167,8 +217,14 @@ pub(super) fn outcome_of(state: &DeliveryState<'_>) -> Option<Outcome> {
 
 fn modified(delivery_failed: bool, undeliverable_here: bool, annotations: Bytes) -> Outcome {
     if delivery_failed {
-        Outcome::ReturnSeen { undeliverable_here, annotations }
+        Outcome::ReturnSeen {
+            undeliverable_here,
+            annotations,
+        }
     } else {
-        Outcome::ReturnModified { undeliverable_here, annotations }
+        Outcome::ReturnModified {
+            undeliverable_here,
+            annotations,
+        }
     }
 }

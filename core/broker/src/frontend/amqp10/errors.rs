@@ -18,7 +18,11 @@ pub(super) struct Refused {
 
 impl Refused {
     pub(super) fn new(condition: &'static str, description: impl Into<String>) -> Refused {
-        Refused { condition, description: description.into(), info: Box::default() }
+        Refused {
+            condition,
+            description: description.into(),
+            info: Box::default(),
+        }
     }
 
     pub(super) fn with_info(self, key: &str, put_value: impl FnOnce(&mut Vec<u8>)) -> Refused {
@@ -27,12 +31,19 @@ impl Refused {
             codec::put_symbol(map.next(), key);
             put_value(map.next());
         });
-        Refused { info: info.into(), ..self }
+        Refused {
+            info: info.into(),
+            ..self
+        }
     }
 
     pub(super) fn error(&self) -> codec::Error<'_> {
         let info = Map::from_encoded(&self.info, &Limits::default()).ok();
-        codec::Error { condition: self.condition, description: Some(&self.description), info }
+        codec::Error {
+            condition: self.condition,
+            description: Some(&self.description),
+            info,
+        }
     }
 }
 
@@ -47,7 +58,9 @@ impl From<Error> for Refused {
         let condition = match error.kind {
             ErrorKind::NotFound => "amqp:not-found",
             ErrorKind::Deleted | ErrorKind::Lapsed => "amqp:resource-deleted",
-            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::Limit => "amqp:resource-limit-exceeded",
+            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::Limit => {
+                "amqp:resource-limit-exceeded"
+            }
             ErrorKind::Unauthorized => "amqp:unauthorized-access",
             ErrorKind::Invalid => "amqp:invalid-field",
             ErrorKind::NotImplemented => "amqp:not-implemented",

@@ -11,23 +11,38 @@ const MAX_OPEN_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 112;
 
 /// Adds as many servers as fit. An empty list is omitted, because a client would replace its own list with it.
-pub(super) fn put_servers(map: &mut ValueWriter<'_>, servers: &[FailoverServer], tls: bool, max_frame_size: u32) {
+pub(super) fn put_servers(
+    map: &mut ValueWriter<'_>,
+    servers: &[FailoverServer],
+    tls: bool,
+    max_frame_size: u32,
+) {
     let mut size = OTHER_FIELDS_BYTES;
     let fits = |server: &&FailoverServer| {
         size += ENTRY_BYTES + 2 * server.address.host.len();
         size <= MAX_OPEN_BYTES.min(max_frame_size as usize)
     };
-    let mut servers = servers.iter().filter(|server| server.tls == tls).take_while(fits).peekable();
+    let mut servers = servers
+        .iter()
+        .filter(|server| server.tls == tls)
+        .take_while(fits)
+        .peekable();
     if servers.peek().is_some() {
         codec::put_symbol(map.next(), "failover-server-list");
-        ValueWriter::list(map.next(), |list| servers.for_each(|server| put_server(list.next(), server)));
+        ValueWriter::list(map.next(), |list| {
+            servers.for_each(|server| put_server(list.next(), server))
+        });
     }
 }
 
 fn put_server(out: &mut Vec<u8>, FailoverServer { address, tls }: &FailoverServer) {
     ValueWriter::map(out, |map| {
         let scheme = if *tls { "amqps" } else { "amqp" };
-        for (key, value) in [("network-host", &*address.host), ("hostname", &address.host), ("scheme", scheme)] {
+        for (key, value) in [
+            ("network-host", &*address.host),
+            ("hostname", &address.host),
+            ("scheme", scheme),
+        ] {
             codec::put_symbol(map.next(), key);
             codec::put_string(map.next(), value);
         }

@@ -12,8 +12,12 @@ const NO_LOCAL: u64 = 0x0000_468C_0000_0003;
 fn recognize(filter: Value<'_>) -> Option<(u64, Value<'_>)> {
     let (descriptor, value) = filter.as_described()?;
     match descriptor {
-        Descriptor::Symbol("apache.org:selector-filter:string") | Descriptor::Code(SELECTOR) => Some((SELECTOR, value)),
-        Descriptor::Symbol("apache.org:no-local-filter:list") | Descriptor::Code(NO_LOCAL) => Some((NO_LOCAL, value)),
+        Descriptor::Symbol("apache.org:selector-filter:string") | Descriptor::Code(SELECTOR) => {
+            Some((SELECTOR, value))
+        }
+        Descriptor::Symbol("apache.org:no-local-filter:list") | Descriptor::Code(NO_LOCAL) => {
+            Some((NO_LOCAL, value))
+        }
         _ => None,
     }
 }
@@ -29,19 +33,35 @@ impl Filters {
     //= amqp10 3.5.8
     pub(super) fn read(source: &Source<'_>) -> Result<Filters, Refused> {
         let (mut selectors, mut no_local) = (Vec::new(), false);
-        for (code, value) in source.filter.unwrap_or_default().iter().filter_map(|(_, filter)| recognize(filter)) {
+        for (code, value) in source
+            .filter
+            .unwrap_or_default()
+            .iter()
+            .filter_map(|(_, filter)| recognize(filter))
+        {
             match value.as_text().or(value.is_null().then_some("")) {
                 _ if code == NO_LOCAL => no_local = true,
                 Some(text) if text.trim().is_empty() => {}
                 Some(text) => selectors.push(parse(text)?),
-                None => return Err(Refused::new("amqp:invalid-field", "the selector filter must be a string")),
+                None => {
+                    return Err(Refused::new(
+                        "amqp:invalid-field",
+                        "the selector filter must be a string",
+                    ));
+                }
             }
         }
         if selectors.len() > 1 {
-            let texts: Vec<_> = selectors.iter().map(|selector| format!("({})", selector.text())).collect();
+            let texts: Vec<_> = selectors
+                .iter()
+                .map(|selector| format!("({})", selector.text()))
+                .collect();
             selectors = vec![parse(&texts.join(" AND "))?];
         }
-        Ok(Filters { selector: selectors.pop().map(Arc::new), no_local })
+        Ok(Filters {
+            selector: selectors.pop().map(Arc::new),
+            no_local,
+        })
     }
 }
 
@@ -52,7 +72,10 @@ fn parse(text: &str) -> Result<Selector, Refused> {
 /// Returns the filters that the broker knows as an encoded map, or nothing if there are none.
 pub(super) fn echo(source: &Source<'_>) -> Vec<u8> {
     let (filters, mut encoded) = (source.filter.unwrap_or_default(), Vec::new());
-    let mut known = filters.iter().filter(|(_, filter)| recognize(*filter).is_some()).peekable();
+    let mut known = filters
+        .iter()
+        .filter(|(_, filter)| recognize(*filter).is_some())
+        .peekable();
     if known.peek().is_some() {
         ValueWriter::map(&mut encoded, |map| {
             for (key, filter) in known {
@@ -69,9 +92,11 @@ pub(super) fn encode(selector: Option<&str>, no_local: bool) -> Vec<u8> {
     let mut encoded = Vec::new();
     ValueWriter::map(&mut encoded, |map| {
         let selector = selector.map(|text| ("jms-selector", SELECTOR, text));
-        for (key, code, text) in
-            selector.into_iter().chain(no_local.then_some(("no-local", NO_LOCAL, "NoLocalFilter{}")))
-        {
+        for (key, code, text) in selector.into_iter().chain(no_local.then_some((
+            "no-local",
+            NO_LOCAL,
+            "NoLocalFilter{}",
+        ))) {
             codec::put_symbol(map.next(), key);
             let value = map.next();
             codec::put_descriptor(value, code);

@@ -38,7 +38,11 @@ impl Connection {
     /// Returns the statistics, without the transactions that the session layer knows.
     pub(crate) fn report(&self) -> Report {
         let sessions = self.visible.sessions.len();
-        Report { sessions, links: self.links.iter().len(), transactions: self.rollbacks.count() }
+        Report {
+            sessions,
+            links: self.links.iter().len(),
+            transactions: self.rollbacks.count(),
+        }
     }
 
     pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
@@ -50,26 +54,56 @@ impl Connection {
         };
         match kind {
             _ if self.closed || self.visible.is_dismissed => Vec::new(),
-            ClientKind::Connection => vec![Part { number: 0, links: self.links.iter().len(), link: None }],
+            ClientKind::Connection => vec![Part {
+                number: 0,
+                links: self.links.iter().len(),
+                link: None,
+            }],
             ClientKind::Session => sessions.iter().map(session_part).collect(),
             ClientKind::Link => (self.links.iter())
-                .filter_map(|Link { wire, kind, generation }| {
-                    let end = match kind {
-                        Kind::Producer(inbound) => LinkEnd::Producer(&inbound.producer, wire.owed),
-                        Kind::Consumer(outbound) => LinkEnd::Consumer(&outbound.pump),
-                        Kind::Coordinator(_) => LinkEnd::Coordinator,
-                        Kind::Opening(_) | Kind::Attaching | Kind::Closed => return None,
-                    };
-                    let (session, credit) = (sessions.get(&wire.session).copied(), self.engine.credit(wire.id));
-                    let link = LinkPart { end, session: session.unwrap_or(0), name: clip(&wire.name).into(), credit };
-                    Some(Part { number: *generation, links: 0, link: Some(link) })
-                })
+                .filter_map(
+                    |Link {
+                         wire,
+                         kind,
+                         generation,
+                     }| {
+                        let end = match kind {
+                            Kind::Producer(inbound) => {
+                                LinkEnd::Producer(&inbound.producer, wire.owed)
+                            }
+                            Kind::Consumer(outbound) => LinkEnd::Consumer(&outbound.pump),
+                            Kind::Coordinator(_) => LinkEnd::Coordinator,
+                            Kind::Opening(_) | Kind::Attaching | Kind::Closed => return None,
+                        };
+                        let (session, credit) = (
+                            sessions.get(&wire.session).copied(),
+                            self.engine.credit(wire.id),
+                        );
+                        let link = LinkPart {
+                            end,
+                            session: session.unwrap_or(0),
+                            name: clip(&wire.name).into(),
+                            credit,
+                        };
+                        Some(Part {
+                            number: *generation,
+                            links: 0,
+                            link: Some(link),
+                        })
+                    },
+                )
                 .collect(),
         }
     }
 
     /// Closes the connection, a session or a link. As with a takeover, no unsettled message uses a delivery attempt.
-    pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
+    pub(crate) fn dismiss(
+        &mut self,
+        broker: &mut Broker<'_>,
+        kind: ClientKind,
+        number: u32,
+        reason: &str,
+    ) {
         let subject = match kind {
             ClientKind::Connection => {
                 self.visible.is_dismissed = true;
@@ -84,17 +118,34 @@ impl Connection {
                 let has_number = |token: &u64| self.links.link_ref(*token).generation == number;
                 if let Some(token) = self.links.tokens(None).into_iter().find(has_number) {
                     self.note_link_failure(broker, token, reason);
-                    self.detach(broker, token, CloseReason::Stolen, &Refused::new("amqp:link:detach-forced", reason));
+                    self.detach(
+                        broker,
+                        token,
+                        CloseReason::Stolen,
+                        &Refused::new("amqp:link:detach-forced", reason),
+                    );
                 }
                 "link"
             }
         };
-        let id = ClientId { connection: self.id.0, number };
-        broker.log(Level::Info, self.id, format!("{subject} {id} from {} {reason}", self.session.peer.address));
+        let id = ClientId {
+            connection: self.id.0,
+            number,
+        };
+        broker.log(
+            Level::Info,
+            self.id,
+            format!("{subject} {id} from {} {reason}", self.session.peer.address),
+        );
     }
 
     fn dismiss_session(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
-        let Some((session, _)) = self.visible.sessions.extract_if(.., |_, other| *other == number).next() else {
+        let Some((session, _)) = self
+            .visible
+            .sessions
+            .extract_if(.., |_, other| *other == number)
+            .next()
+        else {
             return;
         };
         // A bridge would not attach the links of this session again.
@@ -102,9 +153,14 @@ impl Connection {
             return self.force_close(broker, CloseReason::Stolen, reason);
         }
         // The engine drops the frames that follow on this session, which may be work for any coordinator.
-        self.session.txns.mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
+        self.session
+            .txns
+            .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
         self.close_links(broker, Some(session), CloseReason::Stolen);
-        let _ = self.engine.end(session, Some(&Refused::new("amqp:resource-deleted", reason).error()));
+        let _ = self.engine.end(
+            session,
+            Some(&Refused::new("amqp:resource-deleted", reason).error()),
+        );
         self.remove_links(broker, session);
     }
 }

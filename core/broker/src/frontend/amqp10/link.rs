@@ -88,15 +88,28 @@ pub(super) fn token_of(link: LinkRef) -> u64 {
 
 impl LinkTable {
     pub(super) fn new(origin: LinkRef) -> LinkTable {
-        LinkTable { origin, last_generation: 0, slots: slab::Slab::new(), by_session: SortedSet::new() }
+        LinkTable {
+            origin,
+            last_generation: 0,
+            slots: slab::Slab::new(),
+            by_session: SortedSet::new(),
+        }
     }
 
     /// Adds a link of kind `Closed`, and returns its token.
     pub(super) fn insert(&mut self, wire: Wire) -> u64 {
         self.last_generation = self.last_generation.wrapping_add(1);
         let (generation, session) = (self.last_generation, wire.session);
-        let link = self.slots.insert(Link { wire, kind: Kind::Closed, generation }) as u32;
-        let token = token_of(LinkRef { link, generation, ..self.origin });
+        let link = self.slots.insert(Link {
+            wire,
+            kind: Kind::Closed,
+            generation,
+        }) as u32;
+        let token = token_of(LinkRef {
+            link,
+            generation,
+            ..self.origin
+        });
         self.by_session.insert((session, token));
         token
     }
@@ -109,28 +122,55 @@ impl LinkTable {
     }
 
     pub(super) fn link_ref(&self, token: u64) -> LinkRef {
-        LinkRef { link: token as u32, generation: (token >> 32) as u32, ..self.origin }
+        LinkRef {
+            link: token as u32,
+            generation: (token >> 32) as u32,
+            ..self.origin
+        }
     }
 
     #[inline]
     pub(super) fn get(&mut self, token: u64) -> Option<&mut Link> {
-        self.slots.get_mut(token as u32 as usize).filter(|link| link.generation == (token >> 32) as u32)
+        self.slots
+            .get_mut(token as u32 as usize)
+            .filter(|link| link.generation == (token >> 32) as u32)
     }
 
     #[inline]
     pub(super) fn inbound(&mut self, token: u64) -> Option<(&mut Wire, &mut Inbound)> {
-        let Link { wire, kind: Kind::Producer(inbound), .. } = self.get(token)? else { return None };
+        let Link {
+            wire,
+            kind: Kind::Producer(inbound),
+            ..
+        } = self.get(token)?
+        else {
+            return None;
+        };
         Some((wire, inbound))
     }
 
     #[inline]
     pub(super) fn outbound(&mut self, token: u64) -> Option<(&mut Wire, &mut Outbound)> {
-        let Link { wire, kind: Kind::Consumer(outbound), .. } = self.get(token)? else { return None };
+        let Link {
+            wire,
+            kind: Kind::Consumer(outbound),
+            ..
+        } = self.get(token)?
+        else {
+            return None;
+        };
         Some((wire, outbound))
     }
 
     pub(super) fn coordinator(&mut self, token: u64) -> Option<(&mut Wire, &mut Coordinator)> {
-        let Link { wire, kind: Kind::Coordinator(coordinator), .. } = self.get(token)? else { return None };
+        let Link {
+            wire,
+            kind: Kind::Coordinator(coordinator),
+            ..
+        } = self.get(token)?
+        else {
+            return None;
+        };
         Some((wire, coordinator))
     }
 

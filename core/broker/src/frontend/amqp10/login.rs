@@ -13,19 +13,40 @@ use packhorse_sasl::Mechanism;
 /// Returns the names of the mechanisms to offer.
 pub(super) fn offer(mechanisms: &[Mechanism], is_clustered: bool) -> Vec<&'static str> {
     // The offer must not be empty, and this one makes no client send its password.
-    let offer = if mechanisms.is_empty() { &[Mechanism::External] } else { mechanisms };
-    offer.iter().map(|mechanism| mechanism.name()).chain(is_clustered.then_some(NodeLogin::MECHANISM)).collect()
+    let offer = if mechanisms.is_empty() {
+        &[Mechanism::External]
+    } else {
+        mechanisms
+    };
+    offer
+        .iter()
+        .map(|mechanism| mechanism.name())
+        .chain(is_clustered.then_some(NodeLogin::MECHANISM))
+        .collect()
 }
 
 impl Connection {
-    pub(super) fn on_sasl_init(&mut self, broker: &mut Broker<'_>, name: &str, response: Option<&[u8]>) {
+    pub(super) fn on_sasl_init(
+        &mut self,
+        broker: &mut Broker<'_>,
+        name: &str,
+        response: Option<&[u8]>,
+    ) {
         let step = match Mechanism::by_name(name) {
-            Some(mechanism) => self.session.log_in(broker, Credentials::Sasl(mechanism, response)),
+            Some(mechanism) => self
+                .session
+                .log_in(broker, Credentials::Sasl(mechanism, response)),
             None if name == NodeLogin::MECHANISM && broker.env().network.cluster.is_some() => {
                 let login = &mut self.remote.get_or_insert_default().login;
-                self.session.log_in(broker, Credentials::NodeIntroduction(login, response.unwrap_or_default()))
+                self.session.log_in(
+                    broker,
+                    Credentials::NodeIntroduction(login, response.unwrap_or_default()),
+                )
             }
-            None => Err(Error::new(ErrorKind::Unauthorized, format!("mechanism \"{}\" is not offered", clip(name)))),
+            None => Err(Error::new(
+                ErrorKind::Unauthorized,
+                format!("mechanism \"{}\" is not offered", clip(name)),
+            )),
         };
         self.on_login_step(broker, step);
     }
@@ -49,12 +70,21 @@ impl Connection {
                 // A SASL outcome cannot carry a reason, so a refusal waits for the peer's `open` or for the timeout.
                 let _ = self.session.admit_client(broker, Introduction::default());
                 self.session.peer.is_authenticated = true;
-                let _ = self.engine.sasl_outcome(SaslCode::Ok, final_data.as_deref());
+                let _ = self
+                    .engine
+                    .sasl_outcome(SaslCode::Ok, final_data.as_deref());
             }
             Err(error) => {
-                let text = format!("login from {} refused: {}", self.session.peer.address, error.text);
+                let text = format!(
+                    "login from {} refused: {}",
+                    self.session.peer.address, error.text
+                );
                 broker.log(Level::Warn, self.id, text);
-                let code = if error.kind == ErrorKind::Limit { SaslCode::SysTemp } else { SaslCode::Auth };
+                let code = if error.kind == ErrorKind::Limit {
+                    SaslCode::SysTemp
+                } else {
+                    SaslCode::Auth
+                };
                 let _ = self.engine.sasl_outcome(code, None);
             }
         }
@@ -73,7 +103,10 @@ impl Connection {
                     self.expel(broker, &error.into());
                 }
             }
-            Notice::Revoked(Error { kind: ErrorKind::NotJoined, text }) => {
+            Notice::Revoked(Error {
+                kind: ErrorKind::NotJoined,
+                text,
+            }) => {
                 self.expel(broker, &Refused::new("amqp:connection:forced", text));
             }
             Notice::Revoked(error) => self.expel(broker, &error.into()),
@@ -88,18 +121,26 @@ impl Connection {
                     clip(&self.session.peer.client_id)
                 );
                 let why = Refused::new("amqp:invalid-field", text)
-                    .with_info("invalid-field", |out| codec::put_symbol(out, "container-id"));
+                    .with_info("invalid-field", |out| {
+                        codec::put_symbol(out, "container-id")
+                    });
                 self.refuse_open(broker, &why);
             }
             Notice::ClientIdUnavailable(error) => {
                 let why = Refused::new("amqp:connection:forced", error.text);
-                if self.pipelined.is_some() { self.refuse_open(broker, &why) } else { self.expel(broker, &why) }
+                if self.pipelined.is_some() {
+                    self.refuse_open(broker, &why)
+                } else {
+                    self.expel(broker, &why)
+                }
             }
             Notice::Evicted => {
                 let container = clip(&self.session.peer.client_id);
                 let text = format!("a newer connection took over the container id \"{container}\"");
                 let why = Refused::new("amqp:resource-locked", text)
-                    .with_info("sole-connection-enforcement", |out| codec::put_boolean(out, true));
+                    .with_info("sole-connection-enforcement", |out| {
+                        codec::put_boolean(out, true)
+                    });
                 self.expel(broker, &why);
             }
             Notice::HeartbeatDue => self.engine.heartbeat(),
@@ -114,7 +155,10 @@ impl Connection {
     }
 
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, why: &Refused) {
-        let text = format!("connection from {} closed: {}", self.session.peer.address, why.description);
+        let text = format!(
+            "connection from {} closed: {}",
+            self.session.peer.address, why.description
+        );
         broker.log(Level::Warn, self.id, text);
         self.close_with(broker, CloseReason::Stolen, why);
     }

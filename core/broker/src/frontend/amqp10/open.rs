@@ -13,29 +13,51 @@ use packhorse_model::ClientSession;
 
 const SOLE_CONNECTION: &str = "sole-connection-for-container";
 const SOLE_CONNECTION_POLICY: &str = "sole-connection-enforcement-policy";
-pub(super) const CAPABILITIES: [&str; 4] = ["ANONYMOUS-RELAY", "DELAYED_DELIVERY", "SHARED-SUBS", SOLE_CONNECTION];
+pub(super) const CAPABILITIES: [&str; 4] = [
+    "ANONYMOUS-RELAY",
+    "DELAYED_DELIVERY",
+    "SHARED-SUBS",
+    SOLE_CONNECTION,
+];
 
 impl Connection {
     pub(super) fn on_open(&mut self, broker: &mut Broker<'_>, open: &Open<'_>) {
-        (self.session.peer.client_id, self.session.peer.is_authenticated) = (open.container_id.into(), true);
+        (
+            self.session.peer.client_id,
+            self.session.peer.is_authenticated,
+        ) = (open.container_id.into(), true);
         let properties = open.properties.unwrap_or_default();
-        let texts = properties.iter().filter_map(|(name, value)| name.as_text().zip(value.as_text()));
-        self.session.peer.properties = texts.filter(|(name, _)| !name.starts_with("packhorse:")).collect();
-        let (exclusivity, is_tunnel) = (exclusivity(open), open.desired_capabilities.contains(tunnel::CAPABILITY));
+        let texts = properties
+            .iter()
+            .filter_map(|(name, value)| name.as_text().zip(value.as_text()));
+        self.session.peer.properties = texts
+            .filter(|(name, _)| !name.starts_with("packhorse:"))
+            .collect();
+        let (exclusivity, is_tunnel) = (
+            exclusivity(open),
+            open.desired_capabilities.contains(tunnel::CAPABILITY),
+        );
         let introduction = exclusivity.as_ref().map(|&exclusivity| Introduction {
             client_session: open.properties.as_ref().and_then(client_session),
             claims_id: !is_tunnel,
             exclusivity,
         });
         // A refusal of the user takes precedence over that of an invalid policy.
-        let admitted =
-            crate::links::check_no_virtual_host(broker, open.hostname.and_then(|it| it.strip_prefix("vhost:")))
-                .and_then(|()| self.session.admit_client(broker, introduction.unwrap_or_default()));
+        let admitted = crate::links::check_no_virtual_host(
+            broker,
+            open.hostname.and_then(|it| it.strip_prefix("vhost:")),
+        )
+        .and_then(|()| {
+            self.session
+                .admit_client(broker, introduction.unwrap_or_default())
+        });
         if let Err(why) = admitted.map_err(Refused::from).and(exclusivity) {
             self.refuse_open(broker, &why);
-        } else if is_tunnel && matches!(self.session.peer.user, crate::mail::Principal::External(_)) {
+        } else if is_tunnel && matches!(self.session.peer.user, crate::mail::Principal::External(_))
+        {
             // Its rights are needed while it is away, to keep topic messages for it.
-            let text = "a bridge must log in with an account of this broker, not through OIDC or LDAP";
+            let text =
+                "a bridge must log in with an account of this broker, not through OIDC or LDAP";
             self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));
         } else if is_tunnel {
             self.accept_open(broker, &[tunnel::CAPABILITY]);
@@ -51,7 +73,11 @@ impl Connection {
         self.answer_open(broker, capabilities, false);
         let peer = &self.session.peer;
         let (container, user, address) = (clip(&peer.client_id), peer.user.name(), &peer.address);
-        broker.log(Level::Debug, self.id, format!("opened by container \"{container}\" as {user} from {address}"));
+        broker.log(
+            Level::Debug,
+            self.id,
+            format!("opened by container \"{container}\" as {user} from {address}"),
+        );
     }
 
     pub(super) fn refuse_open(&mut self, broker: &mut Broker<'_>, why: &Refused) {
@@ -99,14 +125,22 @@ fn exclusivity(open: &Open<'_>) -> Result<Option<Exclusivity>, Refused> {
     if !open.desired_capabilities.contains(SOLE_CONNECTION) {
         return Ok(None);
     }
-    let policy = open.properties.and_then(|properties| properties.get(SOLE_CONNECTION_POLICY));
-    match policy.filter(|policy| !matches!(policy.data(), Data::Null)).map_or(Some(0), |policy| policy.as_integer()) {
+    let policy = open
+        .properties
+        .and_then(|properties| properties.get(SOLE_CONNECTION_POLICY));
+    match policy
+        .filter(|policy| !matches!(policy.data(), Data::Null))
+        .map_or(Some(0), |policy| policy.as_integer())
+    {
         Some(0) => Ok(Some(Exclusivity::RefuseNew)),
         Some(1) => Ok(Some(Exclusivity::CloseOld)),
         other => {
             let got = other.map_or("another type".into(), |number| number.to_string());
             let rule = "must be 0 (refuse the new connection) or 1 (close the old one)";
-            Err(Refused::new("amqp:invalid-field", format!("{SOLE_CONNECTION_POLICY} {rule}, got {got}")))
+            Err(Refused::new(
+                "amqp:invalid-field",
+                format!("{SOLE_CONNECTION_POLICY} {rule}, got {got}"),
+            ))
         }
     }
 }
@@ -118,5 +152,10 @@ fn client_session(properties: &Map<'_>) -> Option<(ClientSession, u64)> {
         Data::Binary(session) => session.try_into().ok()?,
         _ => return None,
     };
-    Some((ClientSession(session), properties.get(transaction::NEXT_COMMIT_PROPERTY)?.as_u64()?))
+    Some((
+        ClientSession(session),
+        properties
+            .get(transaction::NEXT_COMMIT_PROPERTY)?
+            .as_u64()?,
+    ))
 }

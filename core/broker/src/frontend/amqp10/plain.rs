@@ -16,7 +16,8 @@ use crate::command::{LinkState, Stall, Traffic};
 use crate::error::Error;
 use crate::io::Level;
 use crate::links::{
-    Broker, ConsumerSpec, Control, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec, Settlement,
+    Broker, ConsumerSpec, Control, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec,
+    Settlement,
 };
 use crate::mail::{CloseReason, LinkRole, PlainStatus, Principal, ProducerSignal, Subscription};
 use crate::options::Bridge;
@@ -68,11 +69,18 @@ impl Plain {
             true => "/queues/",
             false => "",
         };
-        Plain { prefix: bridge.address_prefix.as_deref().unwrap_or(prefix).into(), is_rabbitmq, ..Plain::default() }
+        Plain {
+            prefix: bridge.address_prefix.as_deref().unwrap_or(prefix).into(),
+            is_rabbitmq,
+            ..Plain::default()
+        }
     }
 
     pub(super) fn set_window(&mut self, key: Key, name: QueueName, window: u32) {
-        let new = || BridgeLink { name: name.to_string(), ..BridgeLink::default() };
+        let new = || BridgeLink {
+            name: name.to_string(),
+            ..BridgeLink::default()
+        };
         self.links.entry(key).or_insert_with(new).window = window;
         self.due.insert((0, key));
     }
@@ -103,8 +111,17 @@ impl Plain {
     }
 
     /// Returns the outcome of a pushed message, or why the peer does not take it now.
-    fn judge(&self, decision: Decision, state: Option<&DeliveryState<'_>>) -> Result<Outcome, Stall> {
-        let busy = |why| Err(Stall::new("target-full", format!("the peer does not take messages now: {why}")));
+    fn judge(
+        &self,
+        decision: Decision,
+        state: Option<&DeliveryState<'_>>,
+    ) -> Result<Outcome, Stall> {
+        let busy = |why| {
+            Err(Stall::new(
+                "target-full",
+                format!("the peer does not take messages now: {why}"),
+            ))
+        };
         match (decision, state) {
             (Decision::Accepted, Some(_)) => Ok(Outcome::Acknowledge),
             (_, Some(state @ DeliveryState::Rejected(rejected))) => match &rejected.error {
@@ -121,8 +138,15 @@ impl Plain {
     }
 
     /// Opens a link in the broker, after the peer has accepted it.
-    fn open_link(&mut self, broker: &mut Broker<'_>, peer: &Peer, links: &LinkTable, token: u64) -> Result<(), Error> {
-        let (Some((_, role)), Some(link)) = (self.by_token.get(&token).copied(), self.wake(token)) else {
+    fn open_link(
+        &mut self,
+        broker: &mut Broker<'_>,
+        peer: &Peer,
+        links: &LinkTable,
+        token: u64,
+    ) -> Result<(), Error> {
+        let (Some((_, role)), Some(link)) = (self.by_token.get(&token).copied(), self.wake(token))
+        else {
             return Ok(());
         };
         link.stall = None;
@@ -134,9 +158,16 @@ impl Plain {
             peer: peer.address.clone(),
         };
         let spec = match role {
-            LinkRole::Producer => LinkSpec::Producer(ProducerSpec { numbering: None, bridges: true }),
+            LinkRole::Producer => LinkSpec::Producer(ProducerSpec {
+                numbering: None,
+                bridges: true,
+            }),
             LinkRole::Consumer => LinkSpec::Consumer(ConsumerSpec {
-                subscription: Subscription { pre_settled: false, browses: false, bridges: true },
+                subscription: Subscription {
+                    pre_settled: false,
+                    browses: false,
+                    bridges: true,
+                },
                 options: Default::default(),
                 topic: Box::default(),
                 default_outcome: Outcome::ReturnUnseen,
@@ -154,13 +185,35 @@ impl Plain {
     ) -> Result<(), Misuse> {
         let session = self.choose_session(engine, key)?;
         self.attaches += 1;
-        let (name, address) = (format!("bridge-{}", self.attaches), self.address(&self.links[&key].name));
+        let (name, address) = (
+            format!("bridge-{}", self.attaches),
+            self.address(&self.links[&key].name),
+        );
         // Without the capability, Artemis would create a topic and drop the messages.
         let (address, capabilities) = (Some(address.as_str()), Symbols::one("queue"));
-        let source = Source { outcomes: Symbols::from_slice(&OUTCOMES), ..Source::default() };
+        let source = Source {
+            outcomes: Symbols::from_slice(&OUTCOMES),
+            ..Source::default()
+        };
         let (role, source, target) = match key.1 {
-            LinkRole::Consumer => (Role::Sender, source, Target { address, capabilities, ..Target::default() }),
-            LinkRole::Producer => (Role::Receiver, Source { address, capabilities, ..source }, Target::default()),
+            LinkRole::Consumer => (
+                Role::Sender,
+                source,
+                Target {
+                    address,
+                    capabilities,
+                    ..Target::default()
+                },
+            ),
+            LinkRole::Producer => (
+                Role::Receiver,
+                Source {
+                    address,
+                    capabilities,
+                    ..source
+                },
+                Target::default(),
+            ),
         };
         let attach = Attach {
             name: &name,
@@ -168,10 +221,13 @@ impl Plain {
             snd_settle_mode: SenderSettleMode::Unsettled,
             source: Some(source),
             target: Some(AttachTarget::Target(target)),
-            max_message_size: (role == Role::Receiver).then_some(broker.env().config.max_message_bytes),
+            max_message_size: (role == Role::Receiver)
+                .then_some(broker.env().config.max_message_bytes),
             ..Attach::default()
         };
-        let id = engine.attach(session, &attach, 0).inspect_err(|_| self.forget_session(session))?;
+        let id = engine
+            .attach(session, &attach, 0)
+            .inspect_err(|_| self.forget_session(session))?;
         // A rejection could make the peer drop the message, so a refusal detaches the link instead.
         let token = links.insert(Wire {
             id,
@@ -185,13 +241,21 @@ impl Plain {
         });
         links.get(token).expect("the link was just inserted").kind = Kind::Attaching;
         self.by_token.insert(token, key);
-        self.links.entry(key).and_modify(|link| link.token = Some(token));
+        self.links
+            .entry(key)
+            .and_modify(|link| link.token = Some(token));
         engine.set_link_token(id, token)
     }
 
-    fn choose_session(&mut self, engine: &mut engine::Connection, key: Key) -> Result<SessionId, Misuse> {
+    fn choose_session(
+        &mut self,
+        engine: &mut engine::Connection,
+        key: Key,
+    ) -> Result<SessionId, Misuse> {
         let link = self.links.get_mut(&key).ok_or(Misuse::NoLink)?;
-        link.own_session = link.own_session.filter(|session| engine.session_token(*session).is_some());
+        link.own_session = link
+            .own_session
+            .filter(|session| engine.session_token(*session).is_some());
         // Once the peer's sessions are used up, the link has to share one again.
         if link.own_session.is_none() && link.was_refused && !self.sessions.is_empty() {
             link.own_session = engine.begin(0).ok();
@@ -199,11 +263,17 @@ impl Plain {
         if let Some(session) = link.own_session {
             return Ok(session);
         }
-        if let Some((session, count)) = self.sessions.iter_mut().find(|(_, count)| *count < LINKS_PER_SESSION) {
+        if let Some((session, count)) = self
+            .sessions
+            .iter_mut()
+            .find(|(_, count)| *count < LINKS_PER_SESSION)
+        {
             *count += 1;
             return Ok(*session);
         }
-        engine.begin(0).inspect(|session| self.sessions.push((*session, 1)))
+        engine
+            .begin(0)
+            .inspect(|session| self.sessions.push((*session, 1)))
     }
 }
 
@@ -215,66 +285,130 @@ impl Connection {
 
     /// Returns whether the event needs no further handling.
     pub(super) fn on_plain_event(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
-        let reason = |error: &Option<codec::Error<'_>>| error.as_ref().map_or("the peer ended it".into(), describe);
-        let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()) else { return false };
+        let reason = |error: &Option<codec::Error<'_>>| {
+            error.as_ref().map_or("the peer ended it".into(), describe)
+        };
+        let Some(plain) = self
+            .remote
+            .as_mut()
+            .and_then(|remote| remote.plain.as_mut())
+        else {
+            return false;
+        };
         match event {
             // The peer must not get at any queue by itself, because this connection has every permission.
             Event::Attach(attach) if !attach.answer => {
-                let error = codec::Error { condition: "amqp:not-allowed", description: None, info: None };
+                let error = codec::Error {
+                    condition: "amqp:not-allowed",
+                    description: None,
+                    info: None,
+                };
                 let _ = self.engine.refuse_link(attach.link, &error);
             }
             Event::Attach(attach) if attach.refused => {}
             Event::Attach(attach) => {
-                if let Err(error) = plain.open_link(broker, &self.session.peer, &self.links, attach.token) {
+                if let Err(error) =
+                    plain.open_link(broker, &self.session.peer, &self.links, attach.token)
+                {
                     self.fail_link(broker, attach.token, &error.into());
                 }
             }
-            Event::Disposition { ours: true, session, state, .. } => {
-                self.settle_pushed(broker, *session, state.as_ref())
-            }
-            Event::Detached { token, closed, error, answered, .. } => {
+            Event::Disposition {
+                ours: true,
+                session,
+                state,
+                ..
+            } => self.settle_pushed(broker, *session, state.as_ref()),
+            Event::Detached {
+                token,
+                closed,
+                error,
+                answered,
+                ..
+            } => {
                 self.note_link_failure(broker, *token, &reason(error));
                 self.on_detach(broker, *token, *closed, None, *answered);
             }
-            Event::SessionEnded { session, error, answered, .. } => {
+            Event::SessionEnded {
+                session,
+                error,
+                answered,
+                ..
+            } => {
                 self.note_session_failure(broker, *session, &reason(error));
                 self.on_end(broker, *session, None, *answered);
             }
             Event::Credit { token, .. } => _ = plain.wake(*token),
-            Event::LinkFailed { token, fault, .. } => self.note_link_failure(broker, *token, &fault.to_string()),
+            Event::LinkFailed { token, fault, .. } => {
+                self.note_link_failure(broker, *token, &fault.to_string())
+            }
             Event::SessionFailed { session, fault, .. } => {
                 self.note_session_failure(broker, *session, &fault.to_string())
             }
             _ => return false,
         }
-        !matches!(event, Event::Credit { .. } | Event::LinkFailed { .. } | Event::SessionFailed { .. })
+        !matches!(
+            event,
+            Event::Credit { .. } | Event::LinkFailed { .. } | Event::SessionFailed { .. }
+        )
     }
 
     /// Settles pushed messages as the peer has decided.
-    fn settle_pushed(&mut self, broker: &mut Broker<'_>, session: SessionId, state: Option<&DeliveryState<'_>>) {
-        let Some(Remote { plain: Some(plain), .. }) = self.remote.as_deref_mut() else { return };
+    fn settle_pushed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        session: SessionId,
+        state: Option<&DeliveryState<'_>>,
+    ) {
+        let Some(Remote {
+            plain: Some(plain), ..
+        }) = self.remote.as_deref_mut()
+        else {
+            return;
+        };
         self.engine.take_outcomes(&mut self.outcomes);
-        let is_new = |given: &DeliveryOutcome| !given.repeated && (given.settled || given.state != Decision::Received);
+        let is_new = |given: &DeliveryOutcome| {
+            !given.repeated && (given.settled || given.state != Decision::Received)
+        };
         for given in self.outcomes.drain(..).filter(is_new) {
             if !given.settled {
                 let _ = self.engine.settle_outgoing(session, given.delivery_id);
             }
-            let (outcome, token, now_ms) = (plain.judge(given.state, state), given.link_token, broker.env().mono_ms);
-            let (Some(link), Some((wire, outbound))) = (plain.wake(token), self.links.outbound(token)) else {
+            let (outcome, token, now_ms) = (
+                plain.judge(given.state, state),
+                given.link_token,
+                broker.env().mono_ms,
+            );
+            let (Some(link), Some((wire, outbound))) =
+                (plain.wake(token), self.links.outbound(token))
+            else {
                 continue;
             };
             let outcome = link.on_answer(outcome, now_ms);
             if link.current_window(now_ms) == 0 {
-                outbound.pump.control_consumer(broker, Control::BridgeWindow(0, window(&self.engine, wire.id)));
+                outbound.pump.control_consumer(
+                    broker,
+                    Control::BridgeWindow(0, window(&self.engine, wire.id)),
+                );
             }
-            let settlement =
-                Settlement { delivery: DeliveryId(given.token as usize), outcome, confirm: None, txn: None };
-            outbound.pump.consumer.settle(broker, &mut self.session.txns, settlement);
+            let settlement = Settlement {
+                delivery: DeliveryId(given.token as usize),
+                outcome,
+                confirm: None,
+                txn: None,
+            };
+            outbound
+                .pump
+                .consumer
+                .settle(broker, &mut self.session.txns, settlement);
         }
     }
 
     fn note_session_failure(&mut self, broker: &mut Broker<'_>, session: SessionId, why: &str) {
-        self.links.tokens(Some(session)).into_iter().for_each(|token| self.note_link_failure(broker, token, why));
+        self.links
+            .tokens(Some(session))
+            .into_iter()
+            .for_each(|token| self.note_link_failure(broker, token, why));
         if let Some(plain) = self.plain() {
             plain.forget_session(session);
         }
@@ -282,16 +416,46 @@ impl Connection {
 
     /// Schedules a new attach for a bridge's link that is about to be closed.
     pub(super) fn note_link_failure(&mut self, broker: &mut Broker<'_>, token: u64, why: &str) {
-        let Some(Remote { plain: Some(plain), .. }) = self.remote.as_deref_mut() else { return };
-        let Some(link) = plain.wake(token) else { return };
-        let (failed, now_ms) = (self.links.get(token).map(|link| &*link), broker.env().mono_ms);
-        (link.token, link.was_refused) = (None, failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)));
-        if link.back_off(Stall::new("link-refused", format!("the link to the peer failed: {why}")), now_ms) {
-            broker.log(Level::Warn, self.id, format!("the bridge's link for queue \"{}\" failed: {why}", link.name));
+        let Some(Remote {
+            plain: Some(plain), ..
+        }) = self.remote.as_deref_mut()
+        else {
+            return;
+        };
+        let Some(link) = plain.wake(token) else {
+            return;
+        };
+        let (failed, now_ms) = (
+            self.links.get(token).map(|link| &*link),
+            broker.env().mono_ms,
+        );
+        (link.token, link.was_refused) = (
+            None,
+            failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)),
+        );
+        if link.back_off(
+            Stall::new(
+                "link-refused",
+                format!("the link to the peer failed: {why}"),
+            ),
+            now_ms,
+        ) {
+            broker.log(
+                Level::Warn,
+                self.id,
+                format!(
+                    "the bridge's link for queue \"{}\" failed: {why}",
+                    link.name
+                ),
+            );
         }
         plain.by_token.remove(&token);
         let session = failed.map(|link| link.wire.session);
-        if let Some((_, count)) = plain.sessions.iter_mut().find(|(shared, _)| Some(*shared) == session) {
+        if let Some((_, count)) = plain
+            .sessions
+            .iter_mut()
+            .find(|(shared, _)| Some(*shared) == session)
+        {
             *count = count.saturating_sub(1);
         }
     }
@@ -306,7 +470,9 @@ impl Connection {
             plain.due.pop_first();
             self.visit_bridge_link(broker, key);
         }
-        let Some(plain) = self.plain() else { return Ok(None) };
+        let Some(plain) = self.plain() else {
+            return Ok(None);
+        };
         let Some((why, until_ms)) = plain.closing.clone() else {
             return Ok(plain.due.first().map(|(at_ms, _)| *at_ms));
         };
@@ -325,12 +491,22 @@ impl Connection {
     fn visit_bridge_link(&mut self, broker: &mut Broker<'_>, key: Key) -> Option<()> {
         let plain = self.remote.as_mut()?.plain.as_mut()?;
         let (link, now_ms) = (plain.links.get(&key)?, broker.env().mono_ms);
-        let (token, window) = (link.token, if plain.closing.is_some() { 0 } else { link.current_window(now_ms) });
+        let (token, window) = (
+            link.token,
+            if plain.closing.is_some() {
+                0
+            } else {
+                link.current_window(now_ms)
+            },
+        );
         if token.is_none()
             && window > 0
             && let Err(misuse) = plain.attach(broker, &mut self.engine, &mut self.links, key)
         {
-            let why = Stall::new("link-refused", format!("the link cannot be attached: {misuse}"));
+            let why = Stall::new(
+                "link-refused",
+                format!("the link cannot be attached: {misuse}"),
+            );
             plain.links.get_mut(&key)?.back_off(why, now_ms);
         }
         let flow = token.and_then(|token| self.apply_window(broker, token, window));
@@ -342,9 +518,20 @@ impl Connection {
             (None, None) => LinkState::Handshaking,
         };
         let (credit, moving) = flow.unwrap_or_default();
-        let traffic = Traffic { moving, ..std::mem::take(&mut link.traffic) };
-        let status = Box::new(PlainStatus { state, stall: link.stall.clone(), credit, traffic });
-        broker.report_peer(session_of(&self.session.peer), PeerReport::Plain(key.0, key.1, status));
+        let traffic = Traffic {
+            moving,
+            ..std::mem::take(&mut link.traffic)
+        };
+        let status = Box::new(PlainStatus {
+            state,
+            stall: link.stall.clone(),
+            credit,
+            traffic,
+        });
+        broker.report_peer(
+            session_of(&self.session.peer),
+            PeerReport::Plain(key.0, key.1, status),
+        );
         if now_ms < link.retry_at_ms {
             plain.due.insert((link.retry_at_ms, key));
         } else if link.window == 0
@@ -357,12 +544,19 @@ impl Connection {
     }
 
     /// Returns the credit and the unsettled messages of a link that is open.
-    fn apply_window(&mut self, broker: &mut Broker<'_>, token: u64, limit: u32) -> Option<(u64, u64)> {
+    fn apply_window(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        limit: u32,
+    ) -> Option<(u64, u64)> {
         let Link { wire, kind, .. } = self.links.get(token)?;
         let window = window(&self.engine, wire.id);
         let moving = match kind {
             Kind::Consumer(outbound) => {
-                outbound.pump.control_consumer(broker, Control::BridgeWindow(limit, window));
+                outbound
+                    .pump
+                    .control_consumer(broker, Control::BridgeWindow(limit, window));
                 outbound.pump.consumer.state().in_flight
             }
             Kind::Producer(_) => {

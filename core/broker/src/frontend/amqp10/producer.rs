@@ -28,7 +28,12 @@ pub(super) struct Inbound {
 
 impl Inbound {
     pub(super) fn new(producer: Box<Producer>, numbering: Option<Numbering>) -> Inbound {
-        Inbound { producer, partial: None, settle_first: SortedSet::new(), numbering: numbering.map(Box::new) }
+        Inbound {
+            producer,
+            partial: None,
+            settle_first: SortedSet::new(),
+            numbering: numbering.map(Box::new),
+        }
     }
 
     /// Returns the transaction of the delivery in progress.
@@ -48,20 +53,27 @@ impl Link {
         state_key: u64,
     ) {
         let settled = match &mut self.kind {
-            Kind::Producer(inbound) if self.wire.settles_second => inbound.settle_first.remove(&(tag as u32)),
+            Kind::Producer(inbound) if self.wire.settles_second => {
+                inbound.settle_first.remove(&(tag as u32))
+            }
             _ => !self.wire.settles_second,
         };
-        let _ = engine.settle_incoming_as(self.wire.id, tag as u32, Some(state), settled, state_key);
+        let _ =
+            engine.settle_incoming_as(self.wire.id, tag as u32, Some(state), settled, state_key);
     }
 }
 
 impl Connection {
     pub(super) fn on_transfer(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
         let token = frame.token;
-        let Some((wire, inbound)) = self.links.inbound(token) else { return self.on_request_frame(broker, frame) };
+        let Some((wire, inbound)) = self.links.inbound(token) else {
+            return self.on_request_frame(broker, frame);
+        };
         if frame.aborted {
             inbound.partial = None;
-            let _ = self.session.upload(broker, &mut inbound.producer, Upload::Abort);
+            let _ = self
+                .session
+                .upload(broker, &mut inbound.producer, Upload::Abort);
             return self.renew_producer_credit(broker, token);
         }
         if wire.settles_second
@@ -81,20 +93,30 @@ impl Connection {
                            unconfirmed number, 8 bytes each";
                 return self.fail_link(broker, token, &Refused::new("amqp:invalid-field", why));
             };
-            identity = Some(Identity::Number(Numbered { producer: *producer, number, lowest, fresh: number >= *next }));
+            identity = Some(Identity::Number(Numbered {
+                producer: *producer,
+                number,
+                lowest,
+                fresh: number >= *next,
+            }));
             *next = (*next).max(number.saturating_add(1));
         }
         let mut envelope = Envelope::new(frame, identity);
         if frame.first && frame.last {
             let read = envelope
                 .update(broker, &self.session.txns, frame)
-                .and_then(|()| envelope.read(broker, &mut inbound.producer, frame.payload, &self.limits));
+                .and_then(|()| {
+                    envelope.read(broker, &mut inbound.producer, frame.payload, &self.limits)
+                });
             match read {
                 Ok((head, start)) => {
                     wire.owed += u32::from(envelope.confirm.is_some());
-                    let message = envelope.message(head, Body::Small(Payload::Slice(&frame.payload[start..])));
-                    let result =
-                        self.session.publish(broker, &mut inbound.producer, message).unwrap_or_else(Published::Refused);
+                    let message = envelope
+                        .message(head, Body::Small(Payload::Slice(&frame.payload[start..])));
+                    let result = self
+                        .session
+                        .publish(broker, &mut inbound.producer, message)
+                        .unwrap_or_else(Published::Refused);
                     self.after_publish(broker, token, envelope.confirm, envelope.txn, result);
                 }
                 Err(why) => self.refuse_delivery(broker, token, &envelope, frame.tag, why),
@@ -109,23 +131,45 @@ impl Connection {
     }
 
     fn on_fragment(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
-        let Some((wire, inbound)) = self.links.inbound(frame.token) else { return };
-        let Some(mut partial) = inbound.partial.take() else { return };
+        let Some((wire, inbound)) = self.links.inbound(frame.token) else {
+            return;
+        };
+        let Some(mut partial) = inbound.partial.take() else {
+            return;
+        };
         let updated = partial.envelope.update(broker, &self.session.txns, frame);
-        match updated.and_then(|()| partial.push(broker, &mut self.session, &mut inbound.producer, frame, &self.limits))
-        {
+        match updated.and_then(|()| {
+            partial.push(
+                broker,
+                &mut self.session,
+                &mut inbound.producer,
+                frame,
+                &self.limits,
+            )
+        }) {
             Ok(None) => {
-                self.coordinators.note_partial_delivery(partial.envelope.txn);
+                self.coordinators
+                    .note_partial_delivery(partial.envelope.txn);
                 inbound.partial = Some(partial);
             }
             Ok(Some(message)) => {
                 wire.owed += u32::from(message.confirm.is_some());
-                let result =
-                    self.session.publish(broker, &mut inbound.producer, message).unwrap_or_else(Published::Refused);
-                self.after_publish(broker, frame.token, partial.envelope.confirm, partial.envelope.txn, result);
+                let result = self
+                    .session
+                    .publish(broker, &mut inbound.producer, message)
+                    .unwrap_or_else(Published::Refused);
+                self.after_publish(
+                    broker,
+                    frame.token,
+                    partial.envelope.confirm,
+                    partial.envelope.txn,
+                    result,
+                );
             }
             Err(why) => {
-                let _ = self.session.upload(broker, &mut inbound.producer, Upload::Abort);
+                let _ = self
+                    .session
+                    .upload(broker, &mut inbound.producer, Upload::Abort);
                 self.refuse_delivery(broker, frame.token, &partial.envelope, &partial.tag, why);
             }
         }
@@ -144,13 +188,22 @@ impl Connection {
         match (result, confirm) {
             (Published::Pending, _) | (Published::Staged(..), None) => return,
             (Published::Staged(txn, handle), Some(tag)) => {
-                let state =
-                    TransactionalState { txn_id: &txn_id::encode(txn, handle), outcome: Some(Outcome::Accepted) };
+                let state = TransactionalState {
+                    txn_id: &txn_id::encode(txn, handle),
+                    outcome: Some(Outcome::Accepted),
+                };
                 if let Some(link) = self.links.get(token) {
-                    link.settle_incoming(&mut self.engine, tag, &DeliveryState::Transactional(state), handle.0);
+                    link.settle_incoming(
+                        &mut self.engine,
+                        tag,
+                        &DeliveryState::Transactional(state),
+                        handle.0,
+                    );
                 }
             }
-            (Published::Refused(error), _) => self.reject(broker, token, confirm, txn, &error.into()),
+            (Published::Refused(error), _) => {
+                self.reject(broker, token, confirm, txn, &error.into())
+            }
         }
         self.links.answered(token, u32::from(confirm.is_some()));
     }
@@ -166,21 +219,44 @@ impl Connection {
         mut why: Refused,
     ) {
         // If the refusal detaches a relay, only the tag tells which destination was at fault.
-        if self.links.inbound(token).is_some_and(|(_, inbound)| inbound.producer.producer_state().is_relay) {
+        if self
+            .links
+            .inbound(token)
+            .is_some_and(|(_, inbound)| inbound.producer.producer_state().is_relay)
+        {
             why = why.with_info("delivery-tag", |out| codec::put_binary(out, tag));
         }
         if let Some(handle) = envelope.txn {
-            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
-        broker.log(Level::Warn, self.id, format!("a message was rejected: {why}"));
+        broker.log(
+            Level::Warn,
+            self.id,
+            format!("a message was rejected: {why}"),
+        );
         self.reject(broker, token, envelope.confirm, envelope.txn, &why);
     }
 
-    pub(super) fn on_rejected(&mut self, broker: &mut Broker<'_>, token: u64, tag: u64, error: Error) {
-        let logged_by_queue = matches!(error.kind, ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined);
+    pub(super) fn on_rejected(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        tag: u64,
+        error: Error,
+    ) {
+        let logged_by_queue = matches!(
+            error.kind,
+            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined
+        );
         let why = Refused::from(error);
         if !logged_by_queue {
-            broker.log(Level::Warn, self.id, format!("a message was rejected: {why}"));
+            broker.log(
+                Level::Warn,
+                self.id,
+                format!("a message was rejected: {why}"),
+            );
         }
         if logged_by_queue
             && self.plain().is_some()
@@ -206,20 +282,34 @@ impl Connection {
         txn: Option<TxnHandle>,
         why: &Refused,
     ) {
-        let Some((tag, link)) = confirm.zip(self.links.get(token).filter(|link| link.wire.may_reject)) else {
+        let Some((tag, link)) =
+            confirm.zip(self.links.get(token).filter(|link| link.wire.may_reject))
+        else {
             return self.fail_link(broker, token, why);
         };
-        let txn_id = txn.and_then(|handle| Some(txn_id::encode(self.session.txns.txn_state(handle)?.txn, handle)));
-        let outcome = Outcome::Rejected(Rejected { error: Some(why.error()) });
+        let txn_id = txn.and_then(|handle| {
+            Some(txn_id::encode(
+                self.session.txns.txn_state(handle)?.txn,
+                handle,
+            ))
+        });
+        let outcome = Outcome::Rejected(Rejected {
+            error: Some(why.error()),
+        });
         let state = txn_id.as_ref().map_or(outcome.into(), |txn_id| {
-            DeliveryState::Transactional(TransactionalState { txn_id, outcome: Some(outcome) })
+            DeliveryState::Transactional(TransactionalState {
+                txn_id,
+                outcome: Some(outcome),
+            })
         });
         link.settle_incoming(&mut self.engine, tag, &state, 0);
     }
 
     pub(super) fn on_confirmed(&mut self, token: u64, first: u64, last: u64) {
         if let Some(link) = self.links.get(token) {
-            (first..last + 1).for_each(|tag| link.settle_incoming(&mut self.engine, tag, &DeliveryState::Accepted, 0));
+            (first..last + 1).for_each(|tag| {
+                link.settle_incoming(&mut self.engine, tag, &DeliveryState::Accepted, 0)
+            });
             link.wire.answered((last + 1 - first) as u32);
         }
         if let Some(plain) = self.plain() {
@@ -227,10 +317,21 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_signal(&mut self, broker: &mut Broker<'_>, token: u64, signal: ProducerSignal) {
-        let Some((wire, inbound)) = self.links.inbound(token) else { return };
-        let (resumed, credit) =
-            self.session.on_signal(broker, &mut inbound.producer, signal, self.engine.credit(wire.id));
+    pub(super) fn on_signal(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        signal: ProducerSignal,
+    ) {
+        let Some((wire, inbound)) = self.links.inbound(token) else {
+            return;
+        };
+        let (resumed, credit) = self.session.on_signal(
+            broker,
+            &mut inbound.producer,
+            signal,
+            self.engine.credit(wire.id),
+        );
         if let Some(credit) = credit {
             let _ = self.engine.grant(wire.id, credit);
         }
@@ -238,7 +339,11 @@ impl Connection {
             self.after_publish(broker, token, message.confirm, message.txn, message.result);
         }
         self.renew_producer_credit(broker, token);
-        if self.links.inbound(token).is_some_and(|(_, inbound)| inbound.producer.producer_state().is_finished) {
+        if self
+            .links
+            .inbound(token)
+            .is_some_and(|(_, inbound)| inbound.producer.producer_state().is_finished)
+        {
             self.close_link(broker, token, CloseReason::Clean);
         }
         self.resume_requests(broker);
@@ -247,22 +352,39 @@ impl Connection {
     /// Renews a link's credit, unless a delivery is in progress.
     #[inline]
     pub(super) fn renew_producer_credit(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some((wire, inbound)) = self.links.inbound(token) else { return };
+        let Some((wire, inbound)) = self.links.inbound(token) else {
+            return;
+        };
         if inbound.partial.is_none()
-            && let Some(credit) = broker.renew_credit(&mut inbound.producer, self.engine.credit(wire.id))
+            && let Some(credit) =
+                broker.renew_credit(&mut inbound.producer, self.engine.credit(wire.id))
         {
             let _ = self.engine.grant(wire.id, credit);
         }
     }
 
-    pub(super) fn close_inbound(&mut self, broker: &mut Broker<'_>, token: u64, inbound: Inbound, reason: CloseReason) {
+    pub(super) fn close_inbound(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        inbound: Inbound,
+        reason: CloseReason,
+    ) {
         if let (Some(handle), CloseReason::Lost) = (inbound.partial_txn(), reason) {
-            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
-        if let Some(producer) = self.session.close_link(broker, session::Link::Producer(inbound.producer), reason)
+        if let Some(producer) =
+            self.session
+                .close_link(broker, session::Link::Producer(inbound.producer), reason)
             && let Some(link) = self.links.get(token)
         {
-            link.kind = Kind::Producer(Inbound { producer, partial: None, ..inbound });
+            link.kind = Kind::Producer(Inbound {
+                producer,
+                partial: None,
+                ..inbound
+            });
         }
         if reason == CloseReason::Lost {
             self.resume_requests(broker);

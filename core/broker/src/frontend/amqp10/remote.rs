@@ -28,7 +28,10 @@ pub(super) struct Remote {
 
 /// Returns the name under which the broker knows the connection to a peer.
 pub(super) fn session_of(peer: &Peer) -> SessionRef {
-    SessionRef { connection: peer.origin.connection, shard: peer.origin.shard }
+    SessionRef {
+        connection: peer.origin.connection,
+        shard: peer.origin.shard,
+    }
 }
 
 impl Remote {
@@ -67,7 +70,9 @@ impl Connection {
     /// Sees each event before the handling for clients does. Returns whether it has dealt with the event.
     #[inline(never)]
     pub(super) fn intercept(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
-        let Some(remote) = self.remote.as_deref_mut() else { return false };
+        let Some(remote) = self.remote.as_deref_mut() else {
+            return false;
+        };
         let result = match (event, &mut remote.tunnel) {
             (Event::Closed { error, .. }, _) => {
                 self.note_failure(|| closed_by_peer(error.as_ref()));
@@ -89,16 +94,35 @@ impl Connection {
 
     #[inline(never)]
     pub(super) fn on_peer_event(&mut self, broker: &mut Broker<'_>, event: PeerEvent) {
-        let Some(Remote { tunnel, plain, failure: None, .. }) = self.remote.as_deref_mut() else { return };
+        let Some(Remote {
+            tunnel,
+            plain,
+            failure: None,
+            ..
+        }) = self.remote.as_deref_mut()
+        else {
+            return;
+        };
         match (event, tunnel, plain) {
             (PeerEvent::Send(frames), Some(tunnel), _) => tunnel.push(frames),
             (PeerEvent::Ready, Some(tunnel), _) => tunnel.push_ready(broker.env().mono_ms),
-            (PeerEvent::Window { queue, name, role, window }, _, Some(plain)) => {
-                plain.set_window((queue, role), name, window)
+            (
+                PeerEvent::Window {
+                    queue,
+                    name,
+                    role,
+                    window,
+                },
+                _,
+                Some(plain),
+            ) => plain.set_window((queue, role), name, window),
+            (PeerEvent::Close(why), _, Some(plain)) => {
+                plain.close_when_settled(*why, broker.env().mono_ms)
             }
-            (PeerEvent::Close(why), _, Some(plain)) => plain.close_when_settled(*why, broker.env().mono_ms),
             (PeerEvent::Close(why), tunnel, None) => {
-                tunnel.iter_mut().for_each(|tunnel| tunnel.write(&mut self.engine, broker));
+                tunnel
+                    .iter_mut()
+                    .for_each(|tunnel| tunnel.write(&mut self.engine, broker));
                 self.hang_up(broker, *why);
             }
             _ => {}
@@ -126,7 +150,9 @@ impl Connection {
     pub(super) fn end_remote_turn(&mut self, broker: &mut Broker<'_>) -> Option<u64> {
         let remote = self.remote.as_deref_mut()?;
         if self.closed || self.engine.wants_close() {
-            remote.failure.get_or_insert_with(|| lost("the connection was closed"));
+            remote
+                .failure
+                .get_or_insert_with(|| lost("the connection was closed"));
         }
         if remote.failure.is_none() {
             let result = match &mut remote.tunnel {
@@ -140,8 +166,14 @@ impl Connection {
         }
         let remote = self.remote.as_mut()?;
         if !std::mem::replace(&mut remote.reported, true) {
-            let (dial, why) = (remote.dialing.as_ref().map(|dialing| dialing.token), Box::new(remote.failure.clone()?));
-            broker.report_peer(session_of(&self.session.peer), PeerReport::Closed { dial, why });
+            let (dial, why) = (
+                remote.dialing.as_ref().map(|dialing| dialing.token),
+                Box::new(remote.failure.clone()?),
+            );
+            broker.report_peer(
+                session_of(&self.session.peer),
+                PeerReport::Closed { dial, why },
+            );
         }
         None
     }
@@ -152,11 +184,18 @@ pub(super) fn lost(text: impl Into<String>) -> Stall {
 }
 
 fn closed_by_peer(error: Option<&codec::Error<'_>>) -> Stall {
-    let Some(error) = error else { return lost("the peer closed the connection") };
-    let own = error.description.filter(|_| error.condition == PEER_CLOSED).and_then(|text| text.split_once(": "));
+    let Some(error) = error else {
+        return lost("the peer closed the connection");
+    };
+    let own = error
+        .description
+        .filter(|_| error.condition == PEER_CLOSED)
+        .and_then(|text| text.split_once(": "));
     match own {
         Some((code, text)) => Stall::by_peer(code, text),
-        None if error.condition == "amqp:unauthorized-access" => Stall::by_peer("login-refused", &describe(error)),
+        None if error.condition == "amqp:unauthorized-access" => {
+            Stall::by_peer("login-refused", &describe(error))
+        }
         None => Stall::by_peer("", &describe(error)),
     }
 }

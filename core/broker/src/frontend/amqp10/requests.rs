@@ -7,7 +7,9 @@ use crate::session::Session;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::Value;
 use packhorse_amqp10::message::MessageView;
-use packhorse_amqp10::transaction::{Request, TxOutcome, TxStatusResult, XaResult, XaXid, flags, write_xids};
+use packhorse_amqp10::transaction::{
+    Request, TxOutcome, TxStatusResult, XaResult, XaXid, flags, write_xids,
+};
 use packhorse_model::{BrokerId, ClientSession, Token, Xid};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Code, Reply, TxStatus};
@@ -37,15 +39,24 @@ pub(super) fn decode(
     broker: BrokerId,
     max_frame: u32,
 ) -> Result<TxnRequest, BadRequest> {
-    let request = Request::read(message, limits).map_err(|error| Refused::new(error.condition(), error.to_string()))?;
+    let request = Request::read(message, limits)
+        .map_err(|error| Refused::new(error.condition(), error.to_string()))?;
     let xid = |format, global, qualifier| {
-        Xid::new(format, global, qualifier).map_err(|error| BadRequest::InvalidXa(error.to_string()))
+        Xid::new(format, global, qualifier)
+            .map_err(|error| BadRequest::InvalidXa(error.to_string()))
     };
-    let branch =
-        |verb, format, global, qualifier| xid(format, global, qualifier).map(|xid| TxnRequest::Branch { xid, verb });
-    let bad_flags = |flags: u32| BadRequest::InvalidXa(format!("flags 0x{flags:08x} are not valid for this request"));
+    let branch = |verb, format, global, qualifier| {
+        xid(format, global, qualifier).map(|xid| TxnRequest::Branch { xid, verb })
+    };
+    let bad_flags = |flags: u32| {
+        BadRequest::InvalidXa(format!(
+            "flags 0x{flags:08x} are not valid for this request"
+        ))
+    };
     Ok(match request {
-        Request::Declare => TxnRequest::Declare { client: session.peer.client_id.clone() },
+        Request::Declare => TxnRequest::Declare {
+            client: session.peer.client_id.clone(),
+        },
         Request::Discharge(discharge) => TxnRequest::Discharge {
             handle: txn_id::resolve(&session.txns, discharge.txn_id)?,
             fail: discharge.fail,
@@ -57,12 +68,24 @@ pub(super) fn decode(
                 return Err(Refused::new("amqp:precondition-failed", why).into());
             }
             let handle = txn_id::resolve(&session.txns, commit.txn_id)?;
-            if session.txns.txn_state(handle).is_some_and(|state| state.is_branch) {
+            if session
+                .txns
+                .txn_state(handle)
+                .is_some_and(|state| state.is_branch)
+            {
                 let why = "tx-commit is for local transactions; commit a branch by its xid";
                 return Err(Refused::new("amqp:not-allowed", why).into());
             }
-            let token = Token { broker, session: ClientSession(commit.session), counter: commit.counter };
-            TxnRequest::Discharge { handle, fail: false, token: Some(token) }
+            let token = Token {
+                broker,
+                session: ClientSession(commit.session),
+                counter: commit.counter,
+            };
+            TxnRequest::Discharge {
+                handle,
+                fail: false,
+                token: Some(token),
+            }
         }
         Request::TxStatus(status) => TxnRequest::Status(Token {
             broker: BrokerId(status.broker),
@@ -70,9 +93,15 @@ pub(super) fn decode(
             counter: status.counter,
         }),
         Request::Recover(recover) => {
-            let after = recover.after.map(|x| xid(x.format_id, x.global_id, x.branch_qualifier)).transpose()?;
+            let after = recover
+                .after
+                .map(|x| xid(x.format_id, x.global_id, x.branch_qualifier))
+                .transpose()?;
             let per_frame = max_frame.saturating_sub(PAGE_OVERHEAD_BYTES) / BRANCH_BYTES;
-            TxnRequest::Recover { after, max: recover.max.min(per_frame).max(1) }
+            TxnRequest::Recover {
+                after,
+                max: recover.max.min(per_frame).max(1),
+            }
         }
         Request::Start(x) => {
             let verb = match x.flags {
@@ -82,7 +111,12 @@ pub(super) fn decode(
                 other => return Err(bad_flags(other)),
             };
             let xid = xid(x.format_id, x.global_id, x.branch_qualifier)?;
-            TxnRequest::Start { xid, verb, timeout_ms: x.timeout, client: session.peer.client_id.clone() }
+            TxnRequest::Start {
+                xid,
+                verb,
+                timeout_ms: x.timeout,
+                client: session.peer.client_id.clone(),
+            }
         }
         Request::End(x) => {
             let verb = match x.flags {
@@ -94,18 +128,29 @@ pub(super) fn decode(
             branch(verb, x.format_id, x.global_id, x.branch_qualifier)?
         }
         Request::Prepare(x) => branch(Verb::Prepare, x.format_id, x.global_id, x.branch_qualifier)?,
-        Request::Commit(x) if x.one_phase => {
-            branch(Verb::CommitOnePhase, x.format_id, x.global_id, x.branch_qualifier)?
-        }
+        Request::Commit(x) if x.one_phase => branch(
+            Verb::CommitOnePhase,
+            x.format_id,
+            x.global_id,
+            x.branch_qualifier,
+        )?,
         Request::Commit(x) => branch(Verb::Commit, x.format_id, x.global_id, x.branch_qualifier)?,
-        Request::Rollback(x) => branch(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Rollback(x) => {
+            branch(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?
+        }
         Request::Forget(x) => branch(Verb::Forget, x.format_id, x.global_id, x.branch_qualifier)?,
     })
 }
 
 pub(super) fn encode_code(code: Code, description: Option<&str>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    XaResult { code: code.wire(), xids: None, more: false, description }.encode(&mut bytes);
+    XaResult {
+        code: code.wire(),
+        xids: None,
+        more: false,
+        description,
+    }
+    .encode(&mut bytes);
     bytes
 }
 
@@ -125,9 +170,17 @@ pub(super) fn encode_reply(reply: &Reply) -> Vec<u8> {
             branch_qualifier: xid.qualifier(),
         }),
     );
-    let xids = Value::from_encoded(&list, &Limits::default()).ok().and_then(|list| list.as_list());
+    let xids = Value::from_encoded(&list, &Limits::default())
+        .ok()
+        .and_then(|list| list.as_list());
     debug_assert!(xids.is_some(), "the encoded xids are a list");
-    XaResult { code: code.wire(), xids, more: page.more, description: None }.encode(&mut bytes);
+    XaResult {
+        code: code.wire(),
+        xids,
+        more: page.more,
+        description: None,
+    }
+    .encode(&mut bytes);
     bytes
 }
 

@@ -10,7 +10,9 @@ use super::{Connection, txn_id};
 use crate::links::{Asker, Broker, Control, DeliveryId};
 use crate::mail::TxnHandle;
 use crate::session::TxnCommand;
-use packhorse_amqp10::rollback::{Enrollment, MAX_CONSUMERS, Position, Rollback, RollbackResult, Tag};
+use packhorse_amqp10::rollback::{
+    Enrollment, MAX_CONSUMERS, Position, Rollback, RollbackResult, Tag,
+};
 use packhorse_model::SortedMap;
 
 /// Size of an answer without its delivery counts, and maximum size of one count.
@@ -28,7 +30,11 @@ pub(super) struct Tags {
 
 impl Tags {
     pub(super) fn new(Enrollment { consumer, first }: Enrollment) -> Tags {
-        Tags { consumer, next: first, ids: Vec::new() }
+        Tags {
+            consumer,
+            next: first,
+            ids: Vec::new(),
+        }
     }
 
     pub(super) fn forget_deliveries(&mut self) {
@@ -67,7 +73,9 @@ impl Rollbacks {
 
     /// Returns whether the response to this request is that of a rollback's transaction.
     pub(super) fn awaits_discharge(&self, token: u64, tag: u64) -> bool {
-        self.0.get(&token).is_some_and(|rollback| rollback.tag == tag && rollback.unconfirmed_halts == 0)
+        self.0
+            .get(&token)
+            .is_some_and(|rollback| rollback.tag == tag && rollback.unconfirmed_halts == 0)
     }
 }
 
@@ -80,7 +88,10 @@ fn find_consumers(
 ) -> Result<Vec<(Option<u64>, Position)>, Refused> {
     let max = MAX_CONSUMERS.min((max_frame as usize - RESULT_OVERHEAD_BYTES) / COUNT_BYTES);
     if request.consumers.len() > max {
-        let why = format!("a rollback must name at most {max} consumers, got {}", request.consumers.len());
+        let why = format!(
+            "a rollback must name at most {max} consumers, got {}",
+            request.consumers.len()
+        );
         return Err(Refused::new("amqp:resource-limit-exceeded", why));
     }
     let session = links.get(token).map(|link| link.wire.session);
@@ -91,13 +102,19 @@ fn find_consumers(
         {
             enrolled.insert(
                 tags.consumer,
-                (link, tags.next.epoch == request.epoch && !outbound.pump.consumer.state().is_halted),
+                (
+                    link,
+                    tags.next.epoch == request.epoch && !outbound.pump.consumer.state().is_halted,
+                ),
             );
         }
     }
     let find = |position: &Position| match enrolled.remove(&position.consumer) {
         Some((_, false)) => {
-            let why = format!("consumer {} is not in epoch {}", position.consumer, request.epoch);
+            let why = format!(
+                "consumer {} is not in epoch {}",
+                position.consumer, request.epoch
+            );
             Err(Refused::new("amqp:precondition-failed", why))
         }
         found => Ok((found.map(|(link, _)| link), *position)),
@@ -115,10 +132,21 @@ impl Connection {
         request: &Rollback<'_>,
     ) -> Result<bool, Refused> {
         if self.rollbacks.0.contains_key(&token) {
-            return Err(Refused::new("amqp:illegal-state", "the previous rollback of this link is not answered yet"));
+            return Err(Refused::new(
+                "amqp:illegal-state",
+                "the previous rollback of this link is not answered yet",
+            ));
         }
-        let txn = request.txn_id.map(|id| txn_id::resolve(&self.session.txns, id)).transpose()?;
-        let consumers = find_consumers(&mut self.links, token, request, self.engine.peer_max_frame_size())?;
+        let txn = request
+            .txn_id
+            .map(|id| txn_id::resolve(&self.session.txns, id))
+            .transpose()?;
+        let consumers = find_consumers(
+            &mut self.links,
+            token,
+            request,
+            self.engine.peer_max_frame_size(),
+        )?;
         if txn.is_some_and(|handle| self.command(broker, TxnCommand::Stop(handle)).is_err()) {
             return Ok(false);
         }
@@ -126,11 +154,21 @@ impl Connection {
         let mut unconfirmed_halts = 0;
         for (link, _) in &consumers {
             if let Some((_, outbound)) = link.and_then(|link| self.links.outbound(link)) {
-                outbound.pump.control_consumer(broker, Control::Halt(coordinator));
+                outbound
+                    .pump
+                    .control_consumer(broker, Control::Halt(coordinator));
                 unconfirmed_halts += 1;
             }
         }
-        self.rollbacks.0.insert(token, PendingRollback { tag, txn, consumers, unconfirmed_halts });
+        self.rollbacks.0.insert(
+            token,
+            PendingRollback {
+                tag,
+                txn,
+                consumers,
+                unconfirmed_halts,
+            },
+        );
         self.undo_if_halted(broker, token);
         Ok(true)
     }
@@ -144,21 +182,36 @@ impl Connection {
     }
 
     fn undo_if_halted(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some(&PendingRollback { tag, txn, unconfirmed_halts: 0, .. }) = self.rollbacks.0.get(&token) else {
+        let Some(&PendingRollback {
+            tag,
+            txn,
+            unconfirmed_halts: 0,
+            ..
+        }) = self.rollbacks.0.get(&token)
+        else {
             return;
         };
         // The transaction holds the older messages, so it goes first.
         if let Some(handle) = txn {
-            let asker = Asker { link: self.links.link_ref(token), tag };
+            let asker = Asker {
+                link: self.links.link_ref(token),
+                tag,
+            };
             let _ = self.command(broker, TxnCommand::RollBackStopped(asker, handle));
         }
         for (link, position) in &self.rollbacks.0[&token].consumers {
-            let Some((wire, outbound)) = link.and_then(|link| self.links.outbound(link)) else { continue };
+            let Some((wire, outbound)) = link.and_then(|link| self.links.outbound(link)) else {
+                continue;
+            };
             outbound.abort(&mut self.engine, wire.id);
             self.engine.forget_deliveries(wire.session, wire.id);
-            let Some(tags) = &mut outbound.tags else { continue };
+            let Some(tags) = &mut outbound.tags else {
+                continue;
+            };
             let was_seen = |delivery: DeliveryId| position.has_seen(tags.ids[delivery.0]);
-            outbound.pump.control_consumer(broker, Control::TakeBack(&was_seen));
+            outbound
+                .pump
+                .control_consumer(broker, Control::TakeBack(&was_seen));
             tags.next.epoch = tags.next.epoch.wrapping_add(1);
         }
         if txn.is_none() {
@@ -167,15 +220,23 @@ impl Connection {
     }
 
     pub(super) fn finish_rollback(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.0.remove(&token) else { return };
+        let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.0.remove(&token) else {
+            return;
+        };
         let restore = |(link, position): &(Option<u64>, Position)| {
             let (wire, outbound) = self.links.outbound((*link)?)?;
             outbound.pump.control_consumer(broker, Control::EndHalt);
             let count = self.engine.delivery_count(wire.id)?;
-            self.engine.reset_credit(wire.id, count, position.credit).ok().map(|()| count)
+            self.engine
+                .reset_credit(wire.id, count, position.credit)
+                .ok()
+                .map(|()| count)
         };
         let mut result = Vec::new();
-        RollbackResult { delivery_counts: consumers.iter().map(restore).collect() }.encode(&mut result);
+        RollbackResult {
+            delivery_counts: consumers.iter().map(restore).collect(),
+        }
+        .encode(&mut result);
         if let Some(link) = self.links.get(token) {
             link.respond_encoded(&mut self.engine, tag, &result);
         }

@@ -6,17 +6,37 @@ use super::filter;
 use crate::links::{Broker, NodeQuery, TopicSpec};
 use crate::mail::{Binding, ClientKey, Principal, SubscriptionKey};
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::codec::{Attach, Map, Source, Symbols, TerminusDurability, TerminusExpiryPolicy};
+use packhorse_amqp10::codec::{
+    Attach, Map, Source, Symbols, TerminusDurability, TerminusExpiryPolicy,
+};
 use std::sync::Arc;
 
 /// Returns the subscription that a link to a topic asks for.
-pub(super) fn requested(link_name: &str, source: &Source<'_>, container: &str, no_local: bool) -> TopicSpec {
-    let [shared, global] = ["shared", "global"].map(|capability| source.capabilities.contains(capability));
+pub(super) fn requested(
+    link_name: &str,
+    source: &Source<'_>,
+    container: &str,
+    no_local: bool,
+) -> TopicSpec {
+    let [shared, global] =
+        ["shared", "global"].map(|capability| source.capabilities.contains(capability));
     let durable = source.durable != TerminusDurability::None;
-    let name = link_name.split_once('|').filter(|_| shared || global).map_or(link_name, |(name, _)| name);
-    let key = || SubscriptionKey { client_id: (!global).then(|| container.into()), name: name.into(), durable };
+    let name = link_name
+        .split_once('|')
+        .filter(|_| shared || global)
+        .map_or(link_name, |(name, _)| name);
+    let key = || SubscriptionKey {
+        client_id: (!global).then(|| container.into()),
+        name: name.into(),
+        durable,
+    };
     let no_local = no_local.then(|| ClientKey::of(container));
-    TopicSpec { key: (shared || durable).then(key), shared, no_local, ..TopicSpec::default() }
+    TopicSpec {
+        key: (shared || durable).then(key),
+        shared,
+        no_local,
+        ..TopicSpec::default()
+    }
 }
 
 /// Completes the source of a reply with the properties of the subscription.
@@ -24,16 +44,25 @@ pub(super) fn describe<'a>(spec: &TopicSpec, source: Source<'a>) -> Source<'a> {
     let capabilities = match &spec.key {
         None => source.capabilities,
         Some(_) if !spec.shared => Symbols::one("topic"),
-        Some(SubscriptionKey { client_id: None, .. }) => Symbols::from_slice(&["topic", "shared", "global"]),
+        Some(SubscriptionKey {
+            client_id: None, ..
+        }) => Symbols::from_slice(&["topic", "shared", "global"]),
         Some(_) => Symbols::from_slice(&["topic", "shared"]),
     };
     let (durable, expiry_policy) = match spec.key {
-        Some(SubscriptionKey { durable: true, .. }) => {
-            (TerminusDurability::UnsettledState, TerminusExpiryPolicy::Never)
-        }
+        Some(SubscriptionKey { durable: true, .. }) => (
+            TerminusDurability::UnsettledState,
+            TerminusExpiryPolicy::Never,
+        ),
         _ => (TerminusDurability::None, TerminusExpiryPolicy::LinkDetach),
     };
-    Source { capabilities, durable, expiry_policy, distribution_mode: Some("copy"), ..source }
+    Source {
+        capabilities,
+        durable,
+        expiry_policy,
+        distribution_mode: Some("copy"),
+        ..source
+    }
 }
 
 /// The durable subscription that an `attach` without a source refers to.
@@ -54,22 +83,51 @@ impl Lookup {
         let global = attach.desired_capabilities.contains("global") || suffix.starts_with("global");
         let mut find = |name: &str| {
             let client_id = (!global).then(|| container.into());
-            let key = SubscriptionKey { client_id, name: name.into(), durable: true };
+            let key = SubscriptionKey {
+                client_id,
+                name: name.into(),
+                durable: true,
+            };
             let found = broker.find_node(NodeQuery::Subscription { key, user });
-            found.binding.zip(found.address).ok_or_else(|| found.missing.expect("a failed lookup has a reason"))
+            found
+                .binding
+                .zip(found.address)
+                .ok_or_else(|| found.missing.expect("a failed lookup has a reason"))
         };
         let (binding, address) = find(attach.name).or_else(|_| find(name))?;
-        Ok(Lookup { address, filters: filter::encode(binding.selector_text(), binding.no_local.is_some()), binding })
+        Ok(Lookup {
+            address,
+            filters: filter::encode(binding.selector_text(), binding.no_local.is_some()),
+            binding,
+        })
     }
 
     pub(super) fn spec(&self) -> TopicSpec {
-        let Binding { ref key, shared, no_local, .. } = *self.binding;
-        TopicSpec { key: key.clone(), shared, no_local, is_lookup: true, ..TopicSpec::default() }
+        let Binding {
+            ref key,
+            shared,
+            no_local,
+            ..
+        } = *self.binding;
+        TopicSpec {
+            key: key.clone(),
+            shared,
+            no_local,
+            is_lookup: true,
+            ..TopicSpec::default()
+        }
     }
 
     /// Returns the source that the subscription was created with.
     pub(super) fn source(&self) -> Source<'_> {
         let filter = Map::from_encoded(&self.filters, &Limits::default()).ok();
-        describe(&self.spec(), Source { address: Some(&self.address), filter, ..Source::default() })
+        describe(
+            &self.spec(),
+            Source {
+                address: Some(&self.address),
+                filter,
+                ..Source::default()
+            },
+        )
     }
 }

@@ -7,12 +7,17 @@ use super::{filter, subscription};
 use crate::links::TopicSpec;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    Attach, AttachTarget, Map, Outcome, Source, Symbols, Target, TerminusDurability, TerminusExpiryPolicy,
+    Attach, AttachTarget, Map, Outcome, Source, Symbols, Target, TerminusDurability,
+    TerminusExpiryPolicy,
 };
 use packhorse_amqp10::engine::LinkReply;
 
-pub(super) const OUTCOMES: [&str; 4] =
-    ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
+pub(super) const OUTCOMES: [&str; 4] = [
+    "amqp:accepted:list",
+    "amqp:rejected:list",
+    "amqp:released:list",
+    "amqp:modified:list",
+];
 
 /// The encoded properties of every dynamic node: `{lifetime-policy: delete-on-close}`.
 //= amqp10 3.5.10
@@ -37,16 +42,26 @@ impl Node<'_> {
     /// Returns whether an address without a prefix means a topic, if the capabilities say.
     pub(super) fn bare_is_topic(&self) -> Option<bool> {
         let has = |capability| self.capabilities.contains(capability);
-        if self.wants_topic() || has("queue") { Some(self.wants_topic()) } else { has("shared").then_some(true) }
+        if self.wants_topic() || has("queue") {
+            Some(self.wants_topic())
+        } else {
+            has("shared").then_some(true)
+        }
     }
 
     fn granted_capabilities(&self) -> Symbols<'static> {
         let kinds = ["temporary-topic", "temporary-queue", "topic", "queue"];
-        kinds.into_iter().find(|kind| self.capabilities.contains(kind)).map(Symbols::one).unwrap_or_default()
+        kinds
+            .into_iter()
+            .find(|kind| self.capabilities.contains(kind))
+            .map(Symbols::one)
+            .unwrap_or_default()
     }
 
     fn properties(&self) -> Option<Map<'static>> {
-        self.dynamic.then(|| Map::from_encoded(DELETE_ON_CLOSE, &Limits::default()).expect("the constant is a map"))
+        self.dynamic.then(|| {
+            Map::from_encoded(DELETE_ON_CLOSE, &Limits::default()).expect("the constant is a map")
+        })
     }
 }
 
@@ -57,30 +72,51 @@ pub(super) fn target<'a>(attach: &Attach<'a>) -> Result<Node<'a>, Refused> {
             "amqp:not-found",
             "the attach has no target, and there is no link with this name to resume",
         )),
-        Some(AttachTarget::Target(Target { address, dynamic, capabilities, .. })) => {
-            Ok(Node { address, dynamic, capabilities })
-        }
-        Some(_) => Err(Refused::new("amqp:not-implemented", "this kind of target is not implemented yet")),
+        Some(AttachTarget::Target(Target {
+            address,
+            dynamic,
+            capabilities,
+            ..
+        })) => Ok(Node {
+            address,
+            dynamic,
+            capabilities,
+        }),
+        Some(_) => Err(Refused::new(
+            "amqp:not-implemented",
+            "this kind of target is not implemented yet",
+        )),
     }
 }
 
 /// Returns the node that a consumer attaches to.
 pub(super) fn source<'a>(source: &Source<'a>) -> Result<Node<'a>, Refused> {
     if source.address.is_none() && !source.dynamic {
-        return Err(Refused::new("amqp:invalid-field", "the source has no address: name a queue"));
+        return Err(Refused::new(
+            "amqp:invalid-field",
+            "the source has no address: name a queue",
+        ));
     }
-    Ok(Node { address: source.address, dynamic: source.dynamic, capabilities: source.capabilities })
+    Ok(Node {
+        address: source.address,
+        dynamic: source.dynamic,
+        capabilities: source.capabilities,
+    })
 }
 
 pub(super) fn browses(source: &Source<'_>) -> bool {
     // JMS clients also ask for `copy` on durable subscriptions, which consume.
-    let is_subscription =
-        source.durable == TerminusDurability::UnsettledState && source.expiry_policy == TerminusExpiryPolicy::Never;
+    let is_subscription = source.durable == TerminusDurability::UnsettledState
+        && source.expiry_policy == TerminusExpiryPolicy::Never;
     source.distribution_mode == Some("copy") && !is_subscription
 }
 
 pub(super) fn default_outcome<'a>(source: &Source<'a>) -> Option<Outcome<'a>> {
-    source.default_outcome.filter(|outcome| outcome.symbol().is_some_and(|symbol| OUTCOMES.contains(&symbol)))
+    source.default_outcome.filter(|outcome| {
+        outcome
+            .symbol()
+            .is_some_and(|symbol| OUTCOMES.contains(&symbol))
+    })
 }
 
 /// Returns whether the source allows an outcome. A source that lists none allows all.
@@ -99,7 +135,11 @@ pub(super) struct Termini {
 
 impl Termini {
     /// `node` is `None` for the transaction coordinator. `max_frame` is the peer's frame size limit.
-    pub(super) fn for_producer(attach: &Attach<'_>, node: Option<&Node<'_>>, max_frame: u32) -> Termini {
+    pub(super) fn for_producer(
+        attach: &Attach<'_>,
+        node: Option<&Node<'_>>,
+        max_frame: u32,
+    ) -> Termini {
         let mut termini = Termini::offering(attach, "DELAYED_DELIVERY");
         if let Some(node) = node {
             Target {
@@ -128,7 +168,10 @@ impl Termini {
         max_frame: u32,
     ) -> Termini {
         let mut termini = Termini::offering(attach, "SHARED-SUBS");
-        let outcomes: Vec<&str> = OUTCOMES.into_iter().filter(|outcome| allows(source, outcome)).collect();
+        let outcomes: Vec<&str> = OUTCOMES
+            .into_iter()
+            .filter(|outcome| allows(source, outcome))
+            .collect();
         let filters = filter::echo(source);
         let actual = Source {
             filter: Map::from_encoded(&filters, &Limits::default()).ok(),
@@ -141,7 +184,9 @@ impl Termini {
             capabilities: node.granted_capabilities(),
             ..Source::default()
         };
-        topic.map_or(actual, |topic| subscription::describe(topic, actual)).encode(&mut termini.source);
+        topic
+            .map_or(actual, |topic| subscription::describe(topic, actual))
+            .encode(&mut termini.source);
         if let Some(AttachTarget::Target(target)) = attach.target {
             target.encode(&mut termini.target);
         }
@@ -152,19 +197,30 @@ impl Termini {
     }
 
     fn offering(attach: &Attach<'_>, capability: &'static str) -> Termini {
-        let capability = attach.desired_capabilities.contains(capability).then_some(capability);
-        Termini { capability, ..Termini::default() }
+        let capability = attach
+            .desired_capabilities
+            .contains(capability)
+            .then_some(capability);
+        Termini {
+            capability,
+            ..Termini::default()
+        }
     }
 
     /// The echo is left out if it could make the reply too large for the peer.
     fn fits(&self, attach: &Attach<'_>, max_frame: u32) -> bool {
-        REPLY_OVERHEAD_BYTES + attach.name.len() + self.source.len() + self.target.len() <= max_frame as usize
+        REPLY_OVERHEAD_BYTES + attach.name.len() + self.source.len() + self.target.len()
+            <= max_frame as usize
     }
 
     pub(super) fn reply(&self, limits: &Limits) -> LinkReply<'_> {
         LinkReply {
-            source: Source::decode(&self.source, limits).ok().map(|(source, _)| source),
-            target: Target::decode(&self.target, limits).ok().map(|(target, _)| target.into()),
+            source: Source::decode(&self.source, limits)
+                .ok()
+                .map(|(source, _)| source),
+            target: Target::decode(&self.target, limits)
+                .ok()
+                .map(|(target, _)| target.into()),
             empty_unsettled: true,
             ..LinkReply::default()
         }

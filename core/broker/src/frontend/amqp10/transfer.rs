@@ -27,7 +27,12 @@ pub(super) struct Envelope {
 impl Envelope {
     #[inline]
     pub(super) fn new(first: &TransferEvent<'_>, identity: Option<Identity>) -> Envelope {
-        Envelope { confirm: Some(first.delivery_id.into()), txn: None, identity, format: first.format }
+        Envelope {
+            confirm: Some(first.delivery_id.into()),
+            txn: None,
+            identity,
+            format: first.format,
+        }
     }
 
     /// Takes in a frame's settlement and transaction. Any frame may be the first to give them.
@@ -41,12 +46,17 @@ impl Envelope {
         if frame.settled {
             self.confirm = None;
         }
-        let Some(DeliveryState::Transactional(state)) = &frame.state else { return Ok(()) };
+        let Some(DeliveryState::Transactional(state)) = &frame.state else {
+            return Ok(());
+        };
         let handle = txn_id::resolve(txns, state.txn_id)?;
         if *self.txn.get_or_insert(handle) != handle {
             //= amqp10 4.4.1 (one delivery in two transactions: neither can be committed)
             txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
-            return Err(Refused::new("amqp:transaction:rollback", "the frames of one delivery name two transactions"));
+            return Err(Refused::new(
+                "amqp:transaction:rollback",
+                "the frames of one delivery name two transactions",
+            ));
         }
         Ok(())
     }
@@ -65,8 +75,12 @@ impl Envelope {
             _ if producer.producer_state().is_relay => Err(no_destination()),
             format => {
                 // Many clients ignore the format and decode the sections anyway.
-                let durable = broker.check_message(producer, None, || content::opaque_user_id(bytes, limits))?;
-                Ok((content::opaque_head(format, durable, broker.env().broker_ms), 0))
+                let durable = broker
+                    .check_message(producer, None, || content::opaque_user_id(bytes, limits))?;
+                Ok((
+                    content::opaque_head(format, durable, broker.env().broker_ms),
+                    0,
+                ))
             }
         }
     }
@@ -78,7 +92,12 @@ impl Envelope {
         producer: &mut Producer,
         view: &MessageView<'_>,
     ) -> Result<(Head, usize), Refused> {
-        let to = || Ok::<_, Refused>((view.properties().to.ok_or_else(no_destination)?, content::is_for_topic(view)));
+        let to = || {
+            Ok::<_, Refused>((
+                view.properties().to.ok_or_else(no_destination)?,
+                content::is_for_topic(view),
+            ))
+        };
         let to = producer.producer_state().is_relay.then(to).transpose()?;
         let durable = broker.check_message(producer, to, || view.properties().user_id)?;
         let env = broker.env();
@@ -92,14 +111,20 @@ impl Envelope {
 
     #[inline]
     pub(super) fn message<'a>(&self, head: Head, body: session::Body<'a>) -> Message<'a> {
-        Message { head, body, confirm: self.confirm, identity: self.identity, txn: self.txn, pacing: Pacing::Credit }
+        Message {
+            head,
+            body,
+            confirm: self.confirm,
+            identity: self.identity,
+            txn: self.txn,
+            pacing: Pacing::Credit,
+        }
     }
 }
 
 #[cold]
 fn no_destination() -> Refused {
-    let text =
-        "a message on a link without an address must have format 0 and name its destination in the `to` property";
+    let text = "a message on a link without an address must have format 0 and name its destination in the `to` property";
     Refused::new("amqp:precondition-failed", text)
 }
 
@@ -123,7 +148,11 @@ enum Body {
 
 impl Partial {
     pub(super) fn new(envelope: Envelope, tag: &[u8]) -> Partial {
-        Partial { envelope, tag: tag.into(), body: Body::Memory(Vec::new()) }
+        Partial {
+            envelope,
+            tag: tag.into(),
+            body: Body::Memory(Vec::new()),
+        }
     }
 
     /// Adds a frame's payload. Returns the message after the last frame.
@@ -141,15 +170,26 @@ impl Partial {
                 self.stream_if_large(broker, session, producer, limits)?;
             }
             Body::Large { scan, .. } => {
-                scan.as_mut().map(|scan| scan.push(frame.payload)).transpose()?;
-                session.upload(broker, producer, Upload::Append(Bytes::copy_from_slice(frame.payload)))?;
+                scan.as_mut()
+                    .map(|scan| scan.push(frame.payload))
+                    .transpose()?;
+                session.upload(
+                    broker,
+                    producer,
+                    Upload::Append(Bytes::copy_from_slice(frame.payload)),
+                )?;
             }
         }
         let (head, body) = match &mut self.body {
             _ if !frame.last => return Ok(None),
             Body::Memory(bytes) => {
                 let (head, start) = self.envelope.read(broker, producer, bytes, limits)?;
-                (head, session::Body::Small(Payload::Shared(Bytes::from(std::mem::take(bytes)).slice(start..))))
+                (
+                    head,
+                    session::Body::Small(Payload::Shared(
+                        Bytes::from(std::mem::take(bytes)).slice(start..),
+                    )),
+                )
             }
             Body::Large { head, scan } => {
                 scan.as_ref().map(BodyScan::finish).transpose()?;
@@ -172,14 +212,23 @@ impl Partial {
         };
         let ((head, start), scan) = if self.envelope.format == 0 {
             // The sections before the body may still be incomplete. Their size has its own limit.
-            let Some(view) = MessageView::parse_prefix(bytes, None, limits)? else { return Ok(()) };
+            let Some(view) = MessageView::parse_prefix(bytes, None, limits)? else {
+                return Ok(());
+            };
             let mut scan = view.body_scan(limits);
             scan.push(&bytes[view.layout().body_start()..])?;
-            (self.envelope.read_sections(broker, producer, &view)?, Some(scan))
+            (
+                self.envelope.read_sections(broker, producer, &view)?,
+                Some(scan),
+            )
         } else {
             (self.envelope.read(broker, producer, bytes, limits)?, None)
         };
-        session.upload(broker, producer, Upload::Append(Bytes::from(std::mem::take(bytes)).slice(start..)))?;
+        session.upload(
+            broker,
+            producer,
+            Upload::Append(Bytes::from(std::mem::take(bytes)).slice(start..)),
+        )?;
         self.body = Body::Large { head, scan };
         Ok(())
     }

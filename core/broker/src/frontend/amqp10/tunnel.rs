@@ -8,7 +8,9 @@ use crate::links::Broker;
 use crate::mail::HEARTBEAT_MS;
 use bytes::Bytes;
 use packhorse_amqp10::codec::{Attach, AttachTarget, Role, SenderSettleMode, Source, Target};
-use packhorse_amqp10::engine::{AttachEvent, Connection, Event, LinkId, LinkReply, Misuse, Piece, SendParams};
+use packhorse_amqp10::engine::{
+    AttachEvent, Connection, Event, LinkId, LinkReply, Misuse, Piece, SendParams,
+};
 use packhorse_lane::wire::Frame;
 use std::collections::VecDeque;
 
@@ -25,12 +27,24 @@ const MAX_UNSENT_BYTES_PER_SHARD: usize = 128 << 20;
 const SILENCE_MS: u64 = 10_000;
 
 pub(super) fn misused(misuse: Misuse) -> Stall {
-    Stall::new("protocol-error", format!("the connection cannot be set up: {misuse}"))
+    Stall::new(
+        "protocol-error",
+        format!("the connection cannot be set up: {misuse}"),
+    )
 }
 
 fn termini() -> (Option<Source<'static>>, Option<AttachTarget<'static>>) {
-    let target = Target { address: ADDRESS, ..Target::default() };
-    (Some(Source { address: ADDRESS, ..Source::default() }), Some(AttachTarget::Target(target)))
+    let target = Target {
+        address: ADDRESS,
+        ..Target::default()
+    };
+    (
+        Some(Source {
+            address: ADDRESS,
+            ..Source::default()
+        }),
+        Some(AttachTarget::Target(target)),
+    )
 }
 
 #[derive(Default)]
@@ -48,7 +62,11 @@ pub(super) struct Tunnel {
 impl Tunnel {
     /// Returns a tunnel whose links the peer attaches.
     pub(super) fn accept(now_ms: u64) -> Tunnel {
-        Tunnel { heard_ms: now_ms, heartbeat_ms: now_ms + HEARTBEAT_MS, ..Tunnel::default() }
+        Tunnel {
+            heard_ms: now_ms,
+            heartbeat_ms: now_ms + HEARTBEAT_MS,
+            ..Tunnel::default()
+        }
     }
 
     pub(super) fn dial(engine: &mut Connection, now_ms: u64) -> Result<Tunnel, Stall> {
@@ -67,7 +85,11 @@ impl Tunnel {
         Ok(Tunnel::accept(now_ms))
     }
 
-    pub(super) fn on_engine_event(&mut self, engine: &mut Connection, event: &Event<'_>) -> Result<(), Stall> {
+    pub(super) fn on_engine_event(
+        &mut self,
+        engine: &mut Connection,
+        event: &Event<'_>,
+    ) -> Result<(), Stall> {
         match event {
             Event::Transfer(transfer) if transfer.settled && !transfer.aborted => {
                 self.received.extend_from_slice(transfer.payload);
@@ -78,19 +100,38 @@ impl Tunnel {
             | Event::Credit { .. }
             | Event::SenderFlow { .. }
             | Event::SessionFlow { .. } => Ok(()),
-            _ => Err(Stall::new("protocol-error", "the peer ended or misused a link that carries lanes")),
+            _ => Err(Stall::new(
+                "protocol-error",
+                "the peer ended or misused a link that carries lanes",
+            )),
         }
     }
 
-    fn on_attach(&mut self, engine: &mut Connection, attach: &AttachEvent<'_>) -> Result<(), Misuse> {
-        let link = if attach.role == Role::Sender { &mut self.sender } else { &mut self.receiver };
+    fn on_attach(
+        &mut self,
+        engine: &mut Connection,
+        attach: &AttachEvent<'_>,
+    ) -> Result<(), Misuse> {
+        let link = if attach.role == Role::Sender {
+            &mut self.sender
+        } else {
+            &mut self.receiver
+        };
         if link.replace(attach.link).is_some() {
             return Err(Misuse::NameInUse);
         }
         let (source, target) = termini();
-        let reply =
-            LinkReply { source, target, snd_settle_mode: Some(SenderSettleMode::Settled), ..LinkReply::default() };
-        if attach.answer { Ok(()) } else { engine.accept_link(attach.link, &reply) }
+        let reply = LinkReply {
+            source,
+            target,
+            snd_settle_mode: Some(SenderSettleMode::Settled),
+            ..LinkReply::default()
+        };
+        if attach.answer {
+            Ok(())
+        } else {
+            engine.accept_link(attach.link, &reply)
+        }
     }
 
     /// Notes that the peer is alive, and returns the bytes that it has sent.
@@ -119,8 +160,14 @@ impl Tunnel {
     /// Sends as much as the output takes. That stays below twice its limit, at which the socket would not be read.
     pub(super) fn write(&mut self, engine: &mut Connection, broker: &Broker<'_>) {
         let frame_bytes = engine.peer_max_frame_size() as usize - OVERHEAD_BYTES;
-        let max_bytes = DELIVERY_BYTES.min(frame_bytes).min(broker.env().config.max_output_bytes / 2);
-        let params = SendParams { settled: true, format: MESSAGE_FORMAT, ..SendParams::default() };
+        let max_bytes = DELIVERY_BYTES
+            .min(frame_bytes)
+            .min(broker.env().config.max_output_bytes / 2);
+        let params = SendParams {
+            settled: true,
+            format: MESSAGE_FORMAT,
+            ..SendParams::default()
+        };
         while let (Some(link), Some(frames)) = (self.sender, self.unsent.front_mut()) {
             let piece = frames.slice(..frames.len().min(max_bytes));
             if engine.send(link, &params, &[Piece::Share(&piece)]).is_err() {
@@ -133,10 +180,17 @@ impl Tunnel {
     }
 
     /// Returns when it needs another turn, in monotonic milliseconds.
-    pub(super) fn end_turn(&mut self, engine: &mut Connection, broker: &Broker<'_>) -> Result<u64, Stall> {
+    pub(super) fn end_turn(
+        &mut self,
+        engine: &mut Connection,
+        broker: &Broker<'_>,
+    ) -> Result<u64, Stall> {
         let now_ms = broker.env().mono_ms;
         if now_ms >= self.heard_ms + SILENCE_MS {
-            return Err(lost(format!("the peer has been silent for {} s", SILENCE_MS / 1000)));
+            return Err(lost(format!(
+                "the peer has been silent for {} s",
+                SILENCE_MS / 1000
+            )));
         }
         let held_bytes = self.unsent_bytes + self.unsent.len() * OVERHEAD_BYTES;
         if held_bytes / usize::from(broker.env().config.shards) > MAX_UNSENT_BYTES_PER_SHARD {
@@ -150,7 +204,10 @@ impl Tunnel {
                 self.unsent.push_back(Bytes::new());
             }
         }
-        if let Some(link) = self.receiver.filter(|link| engine.credit(*link) < CREDIT / 2) {
+        if let Some(link) = self
+            .receiver
+            .filter(|link| engine.credit(*link) < CREDIT / 2)
+        {
             engine.grant(link, CREDIT).map_err(misused)?;
         }
         self.write(engine, broker);

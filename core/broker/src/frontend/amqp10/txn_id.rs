@@ -20,15 +20,24 @@ pub(super) fn encode(txn: TxnId, handle: TxnHandle) -> [u8; TxnId::BYTES + 8] {
 pub(super) fn resolve(txns: &TxnWork, id: &[u8]) -> Result<TxnHandle, Refused> {
     let known = id.split_last_chunk().and_then(|(txn, handle)| {
         let handle = TxnHandle(u64::from_be_bytes(*handle));
-        txns.txn_state(handle).filter(|state| state.is_active && state.txn.to_bytes() == txn).map(|_| handle)
+        txns.txn_state(handle)
+            .filter(|state| state.is_active && state.txn.to_bytes() == txn)
+            .map(|_| handle)
     });
     known.ok_or_else(|| unknown(id))
 }
 
 #[cold]
 fn unknown(id: &[u8]) -> Refused {
-    let hex: String = id.iter().take(32).map(|byte| format!("{byte:02x}")).collect();
-    Refused::new("amqp:transaction:unknown-id", format!("txn-id {hex} names no active transaction of this connection"))
+    let hex: String = id
+        .iter()
+        .take(32)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    Refused::new(
+        "amqp:transaction:unknown-id",
+        format!("txn-id {hex} names no active transaction of this connection"),
+    )
 }
 
 #[cfg(test)]
@@ -37,10 +46,18 @@ mod tests {
     use packhorse_model::{ConnectionId, ShardId};
     use packhorse_txn::Control;
 
-    const TXN: TxnId = TxnId { run: 3, number: 5, home: ShardId(1) };
+    const TXN: TxnId = TxnId {
+        run: 3,
+        number: 5,
+        home: ShardId(1),
+    };
 
     fn control(number: u32) -> Control {
-        Control { connection: ConnectionId(1), number, shard: ShardId(0) }
+        Control {
+            connection: ConnectionId(1),
+            number,
+            shard: ShardId(0),
+        }
     }
 
     #[test]
@@ -60,6 +77,9 @@ mod tests {
         assert_eq!(resolve(&txns, &first).ok(), None);
         assert!(txns.txn_state(handle).is_some_and(|state| !state.is_active));
         let second = encode(TXN, txns.associate(TXN, control(1), None));
-        assert_eq!((resolve(&txns, &first).ok(), resolve(&txns, &second).ok()), (None, Some(TxnHandle(handle.0 + 1))));
+        assert_eq!(
+            (resolve(&txns, &first).ok(), resolve(&txns, &second).ok()),
+            (None, Some(TxnHandle(handle.0 + 1)))
+        );
     }
 }

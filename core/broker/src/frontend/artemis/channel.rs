@@ -13,7 +13,8 @@ use crate::links::{Broker, Operation, Published, Resumed};
 use crate::mail::{Answer, CloseReason, LinkRef};
 use crate::session::{Link, clip};
 use packhorse_artemis::{
-    ANYCAST, Filter, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED, VERSION,
+    ANYCAST, Filter, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED,
+    VERSION,
 };
 use packhorse_model::DuplicateId;
 use packhorse_txn::state::Verb;
@@ -43,18 +44,32 @@ fn declaration(
     purges: bool,
     attributes: &QueueAttributes<'_>,
 ) -> Result<Declaration, Stop> {
-    let attribute = attributes.first_set().or(purges.then_some("purge-on-no-consumers"));
+    let attribute = attributes
+        .first_set()
+        .or(purges.then_some("purge-on-no-consumers"));
     if let Some(name) = attribute.or((max_consumers >= 0).then_some("max-consumers")) {
         return refuse(
             ErrorKind::NotImplemented,
-            format!("a client cannot set the queue attribute {name}; define the queue at the broker"),
+            format!(
+                "a client cannot set the queue attribute {name}; define the queue at the broker"
+            ),
         );
     }
 
     let text = queue.filter.map(|text| text.to_string());
-    if let Some(length) = text.as_ref().map(String::len).filter(|length| *length > Filter::MAX_BYTES) {
-        let text = format!("a filter must have at most {} bytes, got {length}", Filter::MAX_BYTES);
-        return Err(Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text)));
+    if let Some(length) = text
+        .as_ref()
+        .map(String::len)
+        .filter(|length| *length > Filter::MAX_BYTES)
+    {
+        let text = format!(
+            "a filter must have at most {} bytes, got {length}",
+            Filter::MAX_BYTES
+        );
+        return Err(Stop::Failed(
+            INVALID_FILTER,
+            Error::new(ErrorKind::Invalid, text),
+        ));
     }
 
     Ok(Declaration {
@@ -106,13 +121,19 @@ impl Channel {
 
     /// Returns whether a full queue may keep the channel waiting. A transaction that consumes may be what frees the space.
     pub(super) fn may_wait_for_credit(&self) -> bool {
-        !self.work.holds_acks() || !self.consumers.all.values().any(|it| it.has_held() || it.has_unacknowledged())
+        !self.work.holds_acks()
+            || !self
+                .consumers
+                .all
+                .values()
+                .any(|it| it.has_held() || it.has_unacknowledged())
     }
 
     fn correlation(&self, shared: &Shared, packet: &Packet<'_>) -> Option<i64> {
         if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
             // `Message.acknowledge` does not wait, and an old client would take the response for that of its next call.
-            return (!shared.is_jms || self.work.transacts_sends || self.has_blocking_acks).then_some(UNCORRELATED);
+            return (!shared.is_jms || self.work.transacts_sends || self.has_blocking_acks)
+                .then_some(UNCORRELATED);
         }
         packet.correlation()
     }
@@ -124,24 +145,48 @@ impl Channel {
         names: &mut Destinations,
         packet: &Packet<'_>,
     ) -> Result<Reply, Stop> {
-        let (id, confirm) = (self.link.link, self.correlation(shared, packet).map(|_| self.replies.receipt().tag));
+        let (id, confirm) = (
+            self.link.link,
+            self.correlation(shared, packet)
+                .map(|_| self.replies.receipt().tag),
+        );
         match *packet {
             Packet::Send { ref message, .. } => {
-                self.sender.open_relay(broker, shared, id, &message.header)?;
+                self.sender
+                    .open_relay(broker, shared, id, &message.header)?;
                 let txn = self.transactor(broker, shared, names).for_send()?;
-                return self.sender.send_whole(broker, shared, names, message, Sending { confirm, txn });
+                return self.sender.send_whole(
+                    broker,
+                    shared,
+                    names,
+                    message,
+                    Sending { confirm, txn },
+                );
             }
             Packet::SendLarge { ref header } => {
                 self.sender.open_relay(broker, shared, id, header)?;
                 self.sender.begin_large(broker, header);
             }
-            Packet::SendChunk { bytes, end, .. } if end.0.is_none() => self.sender.add_chunk(broker, self.link, bytes),
+            Packet::SendChunk { bytes, end, .. } if end.0.is_none() => {
+                self.sender.add_chunk(broker, self.link, bytes)
+            }
             Packet::SendChunk { bytes, .. } => {
                 let txn = self.transactor(broker, shared, names).for_send()?;
                 self.sender.add_chunk(broker, self.link, bytes);
-                return self.sender.send_large(broker, shared, names, Sending { confirm, txn });
+                return self
+                    .sender
+                    .send_large(broker, shared, names, Sending { confirm, txn });
             }
-            Packet::Acknowledge { consumer, id, responds } | Packet::AcknowledgeOne { consumer, id, responds } => {
+            Packet::Acknowledge {
+                consumer,
+                id,
+                responds,
+            }
+            | Packet::AcknowledgeOne {
+                consumer,
+                id,
+                responds,
+            } => {
                 let is_cumulative = matches!(packet, Packet::Acknowledge { .. });
                 (self.has_blocking_acks, self.has_cumulative_acks) =
                     (responds, self.has_cumulative_acks || is_cumulative);
@@ -166,11 +211,17 @@ impl Channel {
             Packet::ConsumerCredit { consumer, .. }
             | Packet::ForceDelivery { consumer, .. }
             | Packet::Expired { consumer, .. } => {
-                let Some(subscriber) = self.consumers.all.get_mut(&consumer) else { return Ok(Reply::DONE) };
+                let Some(subscriber) = self.consumers.all.get_mut(&consumer) else {
+                    return Ok(Reply::DONE);
+                };
                 let mut result = Ok(Reply::DONE);
                 match *packet {
-                    Packet::ConsumerCredit { bytes, .. } => subscriber.add_credit(broker, shared, bytes),
-                    Packet::ForceDelivery { sequence, .. } => subscriber.force(broker, shared, sequence),
+                    Packet::ConsumerCredit { bytes, .. } => {
+                        subscriber.add_credit(broker, shared, bytes)
+                    }
+                    Packet::ForceDelivery { sequence, .. } => {
+                        subscriber.force(broker, shared, sequence)
+                    }
                     Packet::Expired { id, .. } if !subscriber.expire(broker, id) => {
                         result = shared.retry_after(Wait::Streaming)
                     }
@@ -183,17 +234,25 @@ impl Channel {
                 shared.has_reconnected |= !consumer.responds;
                 self.consumers.create(broker, shared, names, id, consumer)?;
                 if consumer.responds {
-                    return names.describe_queue(broker, shared, &mut self.replies, &consumer.queue.to_string());
+                    return names.describe_queue(
+                        broker,
+                        shared,
+                        &mut self.replies,
+                        &consumer.queue.to_string(),
+                    );
                 }
             }
             Packet::CloseConsumer { consumer } => {
-                let Some(subscriber) = self.consumers.all.get(&consumer) else { return Ok(Reply::DONE) };
-                let needs_barrier =
-                    subscriber.pump.consumer.state().has_consumed || subscriber.source.subscription.is_some();
+                let Some(subscriber) = self.consumers.all.get(&consumer) else {
+                    return Ok(Reply::DONE);
+                };
+                let needs_barrier = subscriber.pump.consumer.state().has_consumed
+                    || subscriber.source.subscription.is_some();
                 if subscriber.has_held() {
                     self.transactor(broker, shared, names).keep_acks(consumer)?;
                 }
-                self.consumers.discard(broker, shared, names, consumer, CloseReason::Clean);
+                self.consumers
+                    .discard(broker, shared, names, consumer, CloseReason::Clean);
                 if needs_barrier {
                     return operate(broker, shared, &self.replies, Operation::Barrier);
                 }
@@ -204,11 +263,18 @@ impl Channel {
                 self.shut(broker, shared, names, CloseReason::Clean);
                 return operate(broker, shared, &self.replies, Operation::Barrier);
             }
-            Packet::Commit { .. } => return self.transactor(broker, shared, names).commit(confirm.is_some()),
+            Packet::Commit { .. } => {
+                return self
+                    .transactor(broker, shared, names)
+                    .commit(confirm.is_some());
+            }
             Packet::Rollback { has_seen_next } => {
                 // With CLIENT_ACKNOWLEDGE, the client has reported all that was seen.
-                let is_reported = self.work.transacts_acks && (self.has_cumulative_acks || self.consumers.has_held());
-                return self.transactor(broker, shared, names).roll_back(has_seen_next && !is_reported);
+                let is_reported = self.work.transacts_acks
+                    && (self.has_cumulative_acks || self.consumers.has_held());
+                return self
+                    .transactor(broker, shared, names)
+                    .roll_back(has_seen_next && !is_reported);
             }
             Packet::Confirmed { .. } => {}
             _ => return self.run_xa(broker, shared, names, packet),
@@ -228,11 +294,18 @@ impl Channel {
             Packet::XaJoin { xid } => (Some(xid), Verb::Join),
             Packet::XaResume { xid } => (Some(xid), Verb::Resume),
             Packet::XaSuspend => (None, Verb::Suspend),
-            Packet::XaEnd { xid, fails } => (Some(xid), if *fails { Verb::Fail } else { Verb::End }),
-            Packet::XaPrepare { xid } => (Some(xid), Verb::Prepare),
-            Packet::XaCommit { xid, is_one_phase } => {
-                (Some(xid), if *is_one_phase { Verb::CommitOnePhase } else { Verb::Commit })
+            Packet::XaEnd { xid, fails } => {
+                (Some(xid), if *fails { Verb::Fail } else { Verb::End })
             }
+            Packet::XaPrepare { xid } => (Some(xid), Verb::Prepare),
+            Packet::XaCommit { xid, is_one_phase } => (
+                Some(xid),
+                if *is_one_phase {
+                    Verb::CommitOnePhase
+                } else {
+                    Verb::Commit
+                },
+            ),
             Packet::XaRollback { xid } => (Some(xid), Verb::Rollback),
             Packet::XaForget { xid } => (Some(xid), Verb::Forget),
             Packet::XaRecover => return Ok(self.transactor(broker, shared, names).list_prepared()),
@@ -241,16 +314,25 @@ impl Channel {
                 return Ok(Reply::DONE);
             }
             Packet::XaSetTimeout { seconds } => {
-                self.work.timeout_ms = u64::try_from(*seconds).map_or(self.work.timeout_ms, |seconds| seconds * 1000);
-                return Ok(self.replies.give(shared, &Packet::XaTimeoutSet { is_ok: *seconds >= 0 }));
+                self.work.timeout_ms =
+                    u64::try_from(*seconds).map_or(self.work.timeout_ms, |seconds| seconds * 1000);
+                return Ok(self.replies.give(
+                    shared,
+                    &Packet::XaTimeoutSet {
+                        is_ok: *seconds >= 0,
+                    },
+                ));
             }
             Packet::XaGetTimeout => {
                 let ms = Some(self.work.timeout_ms)
                     .filter(|ms| *ms > 0)
                     .unwrap_or(broker.env().config.transactions.branch_timeout_ms);
-                return Ok(self
-                    .replies
-                    .give(shared, &Packet::XaTimeout { seconds: (ms / 1000).try_into().unwrap_or(i32::MAX) }));
+                return Ok(self.replies.give(
+                    shared,
+                    &Packet::XaTimeout {
+                        seconds: (ms / 1000).try_into().unwrap_or(i32::MAX),
+                    },
+                ));
             }
             _ => return self.run_definition(broker, shared, names, packet),
         };
@@ -271,17 +353,27 @@ impl Channel {
                 self.queried = Some(DuplicateId::of(name.as_bytes()));
                 names.describe_queue(broker, shared, replies, &name)
             }
-            Packet::QueryAddress { address } => names.describe_address(broker, shared, replies, &address.to_string()),
-            Packet::DeleteQueue { name } => names.delete(broker, shared, replies, &name.to_string()),
+            Packet::QueryAddress { address } => {
+                names.describe_address(broker, shared, replies, &address.to_string())
+            }
+            Packet::DeleteQueue { name } => {
+                names.delete(broker, shared, replies, &name.to_string())
+            }
             // An anycast address exists with its queue.
-            Packet::CreateAddress { ref routing, .. } if !routing.contains(&MULTICAST) => Ok(Reply::DONE),
+            Packet::CreateAddress { ref routing, .. } if !routing.contains(&MULTICAST) => {
+                Ok(Reply::DONE)
+            }
             Packet::CreateAddress { address, .. } => {
                 let address = format!("topic://{address}");
                 operate(
                     broker,
                     shared,
                     replies,
-                    Operation::Create(address.split_once("::").map_or(&*address, |(topic, _)| topic)),
+                    Operation::Create(
+                        address
+                            .split_once("::")
+                            .map_or(&*address, |(topic, _)| topic),
+                    ),
                 )
             }
             Packet::CreateQueue {
@@ -295,11 +387,18 @@ impl Channel {
                 ref attributes,
             } => {
                 let mut new = declaration(queue, routing, max_consumers, purges, attributes)?;
-                (new.is_temporary, new.is_auto_created, new.is_shared, new.is_restored) =
-                    (temporary, auto_created, false, !responds);
+                (
+                    new.is_temporary,
+                    new.is_auto_created,
+                    new.is_shared,
+                    new.is_restored,
+                ) = (temporary, auto_created, false, !responds);
                 new.is_durable &= !temporary;
                 // A JMS producer would recreate a missing temporary queue, and send where nobody reads.
-                if temporary && shared.is_jms && self.queried == Some(DuplicateId::of(new.name.as_bytes())) {
+                if temporary
+                    && shared.is_jms
+                    && self.queried == Some(DuplicateId::of(new.name.as_bytes()))
+                {
                     return refuse(
                         ErrorKind::NotFound,
                         format!("the temporary queue \"{}\" has ended", clip(&new.name)),
@@ -307,21 +406,47 @@ impl Channel {
                 }
                 names.declare(broker, shared, replies, new)
             }
-            Packet::CreateSharedQueue { ref queue, routing, max_consumers, purges, ref attributes, .. } => {
-                let new = declaration(queue, routing, max_consumers.unwrap_or(-1), purges == Some(true), attributes)?;
+            Packet::CreateSharedQueue {
+                ref queue,
+                routing,
+                max_consumers,
+                purges,
+                ref attributes,
+                ..
+            } => {
+                let new = declaration(
+                    queue,
+                    routing,
+                    max_consumers.unwrap_or(-1),
+                    purges == Some(true),
+                    attributes,
+                )?;
                 names.declare(broker, shared, replies, new)
             }
-            _ => refuse(ErrorKind::NotImplemented, format!("the Core packet type {} is not supported", packet.code())),
+            _ => refuse(
+                ErrorKind::NotImplemented,
+                format!("the Core packet type {} is not supported", packet.code()),
+            ),
         }
     }
 
     /// Responds to a packet that has run, whose frame had `size` bytes.
-    pub(super) fn respond(&mut self, shared: &mut Shared, packet: &Packet<'_>, size: usize, reply: Reply) {
+    pub(super) fn respond(
+        &mut self,
+        shared: &mut Shared,
+        packet: &Packet<'_>,
+        size: usize,
+        reply: Reply,
+    ) {
         if let Reply::After(answers) = reply {
             let correlation = self.correlation(shared, packet);
             self.replies.owe(shared, correlation, answers);
         }
-        if let Some(confirmation) = self.confirmations.as_mut().and_then(|it| it.count(packet, size)) {
+        if let Some(confirmation) = self
+            .confirmations
+            .as_mut()
+            .and_then(|it| it.count(packet, size))
+        {
             self.replies.give(shared, &confirmation);
         }
     }
@@ -348,9 +473,13 @@ impl Channel {
                 self.sender.drop_large(broker);
                 self.work.fail(broker, shared, error);
             }
-            Packet::CloseConsumer { consumer } => self.end_consumer(broker, shared, names, *consumer, error),
+            Packet::CloseConsumer { consumer } => {
+                self.end_consumer(broker, shared, names, *consumer, error)
+            }
             // Only the topic's shard knows for certain that other consumers keep a different subscription of this name.
-            Packet::CreateSharedQueue { queue, .. } if !queue.durable && error.kind == ErrorKind::Locked => {
+            Packet::CreateSharedQueue { queue, .. }
+                if !queue.durable && error.kind == ErrorKind::Locked =>
+            {
                 code = SUBSCRIPTION_DIFFERS;
             }
             Packet::CreateConsumer { consumer } if !consumer.responds => {
@@ -359,7 +488,10 @@ impl Channel {
             _ => {}
         }
         self.correlation(shared, packet)
-            .map_or(Reply::Given, |correlation| self.replies.give(shared, &exception(code, error, correlation)))
+            .map_or(Reply::Given, |correlation| {
+                self.replies
+                    .give(shared, &exception(code, error, correlation))
+            })
     }
 
     /// Closes a consumer that the client has not closed.
@@ -371,10 +503,16 @@ impl Channel {
         consumer: i64,
         why: &Error,
     ) {
-        if self.consumers.all.get(&consumer).is_some_and(Subscriber::has_held) {
+        if self
+            .consumers
+            .all
+            .get(&consumer)
+            .is_some_and(Subscriber::has_held)
+        {
             self.work.fail(broker, shared, why);
         }
-        self.consumers.discard(broker, shared, names, consumer, CloseReason::Stolen);
+        self.consumers
+            .discard(broker, shared, names, consumer, CloseReason::Stolen);
         shared.write(self.link.link, &Packet::ConsumerEnded { consumer });
     }
 
@@ -390,8 +528,10 @@ impl Channel {
         match answer {
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
                 // The queue takes back the deliveries of a closed link.
-                if let Some(subscriber) =
-                    self.consumers.id_of(link.generation).and_then(|id| self.consumers.all.get_mut(&id))
+                if let Some(subscriber) = self
+                    .consumers
+                    .id_of(link.generation)
+                    .and_then(|id| self.consumers.all.get_mut(&id))
                 {
                     subscriber.run(broker, shared, names, Some(answer));
                     if subscriber.is_broken() {
@@ -399,9 +539,13 @@ impl Channel {
                     }
                 }
             }
-            Answer::Confirmed { first, last } => (first..=last).for_each(|tag| self.replies.answer(shared, tag)),
+            Answer::Confirmed { first, last } => {
+                (first..=last).for_each(|tag| self.replies.answer(shared, tag))
+            }
             Answer::Settled { tag } => self.replies.answer(shared, tag),
-            Answer::Rejected { tag, error } => self.replies.answer_with(shared, tag, refusal(&error)),
+            Answer::Rejected { tag, error } => {
+                self.replies.answer_with(shared, tag, refusal(&error))
+            }
             Answer::Halted if let Some(Wait::Halts(count)) = shared.wait => {
                 shared.wait = (count > 1).then(|| Wait::Halts(count - 1))
             }
@@ -409,17 +553,28 @@ impl Channel {
                 self.end_consumer(broker, shared, names, id, &error)
             }
             Answer::Producer(signal)
-                if let Some(relay) = self.sender.relay.as_mut().filter(|it| it.producer_state().link == link) =>
+                if let Some(relay) = self
+                    .sender
+                    .relay
+                    .as_mut()
+                    .filter(|it| it.producer_state().link == link) =>
             {
-                for Resumed { confirm, result, .. } in shared.session.on_signal(broker, relay, signal, 0).0 {
+                for Resumed {
+                    confirm, result, ..
+                } in shared.session.on_signal(broker, relay, signal, 0).0
+                {
                     shared.wait = None;
                     match result {
                         Published::Pending => {}
-                        Published::Staged(..) => confirm.into_iter().for_each(|tag| self.replies.answer(shared, tag)),
+                        Published::Staged(..) => confirm
+                            .into_iter()
+                            .for_each(|tag| self.replies.answer(shared, tag)),
                         Published::Refused(error) => {
                             shared.warn(broker, &error);
                             self.work.fail(broker, shared, &error);
-                            confirm.into_iter().for_each(|tag| self.replies.answer_with(shared, tag, refusal(&error)));
+                            confirm.into_iter().for_each(|tag| {
+                                self.replies.answer_with(shared, tag, refusal(&error))
+                            });
                         }
                     }
                 }

@@ -12,9 +12,13 @@ use crate::frontend::Closing;
 use crate::io::Level;
 use crate::links::{Broker, Event, LARGE_FROM_BYTES};
 use crate::mail::{Answer, CloseReason};
-use crate::session::{KEPT_BYTES, Link, MAX_FIELDS_BYTES, Notice, Output, Pause, Session, SplitFrame, Status, Turn};
+use crate::session::{
+    KEPT_BYTES, Link, MAX_FIELDS_BYTES, Notice, Output, Pause, Session, SplitFrame, Status, Turn,
+};
 use bytes::{Buf, BytesMut};
-use packhorse_artemis::{CONTROL_CHANNEL, Frame, HANDSHAKE, PING_CHANNEL, Packet, SendStart, UNCORRELATED, VERSION};
+use packhorse_artemis::{
+    CONTROL_CHANNEL, Frame, HANDSHAKE, PING_CHANNEL, Packet, SendStart, UNCORRELATED, VERSION,
+};
 use packhorse_model::SortedMap;
 
 /// The limit for a packet before the login. The longest token fits as UTF-16.
@@ -55,7 +59,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(session: Session, output: Output, is_encrypted: bool, seed: u64) -> Connection {
+    pub(crate) fn new(
+        session: Session,
+        output: Output,
+        is_encrypted: bool,
+        seed: u64,
+    ) -> Connection {
         Connection {
             shared: Shared::new(session, output, seed),
             channels: SortedMap::new(),
@@ -84,10 +93,17 @@ impl Connection {
             unread.extend_from_slice(fresh);
             let used = self.run_frames(broker, &unread);
             unread.advance(used);
-            self.unread = if used > KEPT_BYTES { unread[..].into() } else { unread };
+            self.unread = if used > KEPT_BYTES {
+                unread[..].into()
+            } else {
+                unread
+            };
         }
         if self.shared.session.peer.is_lost
-            && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Login | Wait::Until(_)))
+            && matches!(
+                self.shared.wait,
+                None | Some(Wait::Streaming | Wait::Login | Wait::Until(_))
+            )
         {
             self.shut(broker, CloseReason::Lost);
         }
@@ -111,14 +127,26 @@ impl Connection {
             match self.run_next(broker, &mut rest) {
                 Ok(true) => self.shared.drop_opened(broker),
                 Ok(false) => break,
-                Err(error) => self.fail(broker, CloseReason::Failed, &format!("invalid Core data: {error}")),
+                Err(error) => self.fail(
+                    broker,
+                    CloseReason::Failed,
+                    &format!("invalid Core data: {error}"),
+                ),
             }
         }
-        if self.is_closing() { input.len() } else { input.len() - rest.len() }
+        if self.is_closing() {
+            input.len()
+        } else {
+            input.len() - rest.len()
+        }
     }
 
     /// Advances the next packet. Returns false if it needs more input, or must run again.
-    fn run_next(&mut self, broker: &mut Broker<'_>, input: &mut &[u8]) -> Result<bool, packhorse_artemis::Error> {
+    fn run_next(
+        &mut self,
+        broker: &mut Broker<'_>,
+        input: &mut &[u8],
+    ) -> Result<bool, packhorse_artemis::Error> {
         if let Some(split) = self.split.take() {
             return self.continue_split(broker, split, input);
         }
@@ -140,7 +168,9 @@ impl Connection {
             }
         }
 
-        let Some(frame) = Frame::decode(input, limit)? else { return Ok(false) };
+        let Some(frame) = Frame::decode(input, limit)? else {
+            return Ok(false);
+        };
         let has_run = self.run_frame(broker, &frame);
         if has_run {
             *input = &input[frame.size..];
@@ -159,7 +189,9 @@ impl Connection {
         let origin = self.shared.session.peer.origin;
         if !split.start.is_chunk {
             append_body(broker, origin, &mut self.shared.split_body, body);
-        } else if let Some(channel) = u32::try_from(split.start.channel).ok().and_then(|id| self.channels.get_mut(&id))
+        } else if let Some(channel) = u32::try_from(split.start.channel)
+            .ok()
+            .and_then(|id| self.channels.get_mut(&id))
         {
             channel.sender.add_chunk(broker, origin, body);
         }
@@ -180,7 +212,15 @@ impl Connection {
     }
 
     /// Returns false if the packet must run again.
-    fn run_frame(&mut self, broker: &mut Broker<'_>, Frame { channel: id, packet, size }: &Frame<'_>) -> bool {
+    fn run_frame(
+        &mut self,
+        broker: &mut Broker<'_>,
+        Frame {
+            channel: id,
+            packet,
+            size,
+        }: &Frame<'_>,
+    ) -> bool {
         let failure = self.shared.failure.take();
         if matches!(*id, PING_CHANNEL | CONTROL_CHANNEL) {
             match failure.map_or_else(|| self.run_control(broker, packet), Err) {
@@ -188,16 +228,32 @@ impl Connection {
                 Err(Stop::Again) => return false,
                 Err(Stop::Failed(code, error)) => {
                     self.shared.warn(broker, &error);
-                    self.shared.write(*id, &exception(code, &error, UNCORRELATED));
+                    self.shared
+                        .write(*id, &exception(code, &error, UNCORRELATED));
                 }
             }
             return true;
         }
-        let Connection { shared, names, login, channels, .. } = self;
-        let Some(channel) = u32::try_from(*id).ok().and_then(|id| channels.get_mut(&id)).filter(|it| !it.is_closed)
+        let Connection {
+            shared,
+            names,
+            login,
+            channels,
+            ..
+        } = self;
+        let Some(channel) = u32::try_from(*id)
+            .ok()
+            .and_then(|id| channels.get_mut(&id))
+            .filter(|it| !it.is_closed)
         else {
-            let error = Error::new(ErrorKind::Locked, format!("there is no session on channel {id}"));
-            packet.correlation().into_iter().for_each(|correlation| shared.write(*id, &refusal(&error)(correlation)));
+            let error = Error::new(
+                ErrorKind::Locked,
+                format!("there is no session on channel {id}"),
+            );
+            packet
+                .correlation()
+                .into_iter()
+                .for_each(|correlation| shared.write(*id, &refusal(&error)(correlation)));
             return true;
         };
         let result = match packet {
@@ -206,13 +262,23 @@ impl Connection {
                 shared.is_jms |= key == "jms-session";
                 shared.is_resource_adapter |= key == "resource-adapter" && value == "inbound";
                 login
-                    .on_metadata(broker, shared, (key, value), matches!(packet, Packet::UniqueMetadata { .. }))
+                    .on_metadata(
+                        broker,
+                        shared,
+                        (key, value),
+                        matches!(packet, Packet::UniqueMetadata { .. }),
+                    )
                     .map(|()| Reply::DONE)
             }
             &Packet::RequestCredit { bytes, address } => {
-                let link = channel.sender.relay.as_ref().map_or(channel.link, |relay| relay.producer_state().link);
+                let link = channel
+                    .sender
+                    .relay
+                    .as_ref()
+                    .map_or(channel.link, |relay| relay.producer_state().link);
                 if channel.may_wait_for_credit() {
-                    self.grants.request(broker, shared, names, link, address, bytes);
+                    self.grants
+                        .request(broker, shared, names, link, address, bytes);
                 } else {
                     shared.write(*id, &Packet::ProducerCredit { bytes, address });
                 }
@@ -224,13 +290,26 @@ impl Connection {
             Ok(reply) => reply,
             Err(Stop::Again) => return false,
             // An earlier connection of the same client has restored the destination first, and is about to end.
-            Err(Stop::Failed(_, Error { kind: ErrorKind::Locked, .. }))
-                if matches!(packet, Packet::CreateQueue { temporary: true, responds: false, .. })
-                    && names.postpone(broker, shared) =>
+            Err(Stop::Failed(
+                _,
+                Error {
+                    kind: ErrorKind::Locked,
+                    ..
+                },
+            )) if matches!(
+                packet,
+                Packet::CreateQueue {
+                    temporary: true,
+                    responds: false,
+                    ..
+                }
+            ) && names.postpone(broker, shared) =>
             {
                 return false;
             }
-            Err(Stop::Failed(code, error)) => channel.on_failure(broker, shared, names, packet, code, &error),
+            Err(Stop::Failed(code, error)) => {
+                channel.on_failure(broker, shared, names, packet, code, &error)
+            }
         };
         channel.respond(shared, packet, *size, reply);
         if channel.is_closed && channels.values().all(|channel| channel.is_closed) {
@@ -243,12 +322,23 @@ impl Connection {
         let shared = &mut self.shared;
         match *packet {
             Packet::Ping { ttl_ms } => self.login.on_ping(broker, shared, ttl_ms),
-            Packet::SubscribeTopology { is_server: false, version } => self.login.on_subscribe(broker, shared, version),
-            Packet::CheckFailover { .. } => shared.write(CONTROL_CHANNEL, &Packet::FailoverChecked { is_ok: true }),
+            Packet::SubscribeTopology {
+                is_server: false,
+                version,
+            } => self.login.on_subscribe(broker, shared, version),
+            Packet::CheckFailover { .. } => {
+                shared.write(CONTROL_CHANNEL, &Packet::FailoverChecked { is_ok: true })
+            }
             // The client then creates the session and its consumers again.
             Packet::Reattach { .. } => {
                 shared.has_reconnected = true;
-                shared.write(CONTROL_CHANNEL, &Packet::Reattached { last_confirmed: -1, is_ok: false });
+                shared.write(
+                    CONTROL_CHANNEL,
+                    &Packet::Reattached {
+                        last_confirmed: -1,
+                        is_ok: false,
+                    },
+                );
             }
             Packet::CreateSession { ref session } => {
                 self.login.check(broker, shared, session)?;
@@ -259,17 +349,29 @@ impl Connection {
                         format!("a connection may have {limit} sessions (limits.max_sessions)"),
                     );
                 }
-                let Some(id) =
-                    u32::try_from(session.channel).ok().filter(|id| *id > 1 && !self.channels.contains_key(id))
+                let Some(id) = u32::try_from(session.channel)
+                    .ok()
+                    .filter(|id| *id > 1 && !self.channels.contains_key(id))
                 else {
                     return refuse(
                         ErrorKind::Invalid,
                         format!("channel {} cannot take a new session", session.channel),
                     );
                 };
-                self.channels
-                    .insert(id, Box::new(Channel::new(shared.draw_link(id)?, session, shared.has_reconnected)));
-                shared.write(CONTROL_CHANNEL, &Packet::SessionCreated { version: session.version.min(VERSION) });
+                self.channels.insert(
+                    id,
+                    Box::new(Channel::new(
+                        shared.draw_link(id)?,
+                        session,
+                        shared.has_reconnected,
+                    )),
+                );
+                shared.write(
+                    CONTROL_CHANNEL,
+                    &Packet::SessionCreated {
+                        version: session.version.min(VERSION),
+                    },
+                );
             }
             Packet::Disconnect { .. } => {}
             _ => {
@@ -287,12 +389,22 @@ impl Connection {
         let (shared, names) = (&mut self.shared, &mut self.names);
         let was_waiting = shared.wait.is_some();
         match event {
-            Event::Link(_, Answer::Confirmed { first: first @ Grants::FIRST_TAG.., last }) => {
+            Event::Link(
+                _,
+                Answer::Confirmed {
+                    first: first @ Grants::FIRST_TAG..,
+                    last,
+                },
+            ) => {
                 (first..=last).for_each(|tag| self.grants.on_capacity(shared, tag));
             }
-            Event::Link(_, Answer::Rejected { tag: tag @ Grants::FIRST_TAG.., .. }) => {
-                self.grants.on_rejected(shared, tag)
-            }
+            Event::Link(
+                _,
+                Answer::Rejected {
+                    tag: tag @ Grants::FIRST_TAG..,
+                    ..
+                },
+            ) => self.grants.on_rejected(shared, tag),
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
                 (shared.failure, shared.wait) = (Some(error.into()), None);
             }
@@ -302,10 +414,16 @@ impl Connection {
                 }
             }
             Event::Transaction(answer) => {
-                if let (_, Some((asker, response))) = shared.session.txns.on_txn_answer(broker, answer)
-                    && let Some(channel) = self.channels.get_mut(&asker.link.link).filter(|it| it.link == asker.link)
+                if let (_, Some((asker, response))) =
+                    shared.session.txns.on_txn_answer(broker, answer)
+                    && let Some(channel) = self
+                        .channels
+                        .get_mut(&asker.link.link)
+                        .filter(|it| it.link == asker.link)
                 {
-                    channel.transactor(broker, shared, names).on_response(asker.tag, response);
+                    channel
+                        .transactor(broker, shared, names)
+                        .on_response(asker.tag, response);
                 }
             }
             Event::ProducerOpened { producer, .. } => {
@@ -335,13 +453,22 @@ impl Connection {
             }
             Notice::HeartbeatDue => {
                 login.announce_backup(broker, shared);
-                return shared.write(PING_CHANNEL, &Packet::Ping { ttl_ms: login.ttl_ms().cast_signed() });
+                return shared.write(
+                    PING_CHANNEL,
+                    &Packet::Ping {
+                        ttl_ms: login.ttl_ms().cast_signed(),
+                    },
+                );
             }
             Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
                 return self.fail(broker, CloseReason::Stolen, &error.text);
             }
             Notice::Evicted => {
-                return self.fail(broker, CloseReason::Stolen, "a newer connection took over the client id");
+                return self.fail(
+                    broker,
+                    CloseReason::Stolen,
+                    "a newer connection took over the client id",
+                );
             }
             Notice::LoginTimeout => {
                 let text = format!(
@@ -364,7 +491,11 @@ impl Connection {
     /// The protocol has no packet that tells the client why its connection closes.
     pub(super) fn fail(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &str) {
         let peer = &self.shared.session.peer;
-        broker.log(Level::Warn, peer.origin.connection, format!("Core connection from {} closed: {why}", peer.address));
+        broker.log(
+            Level::Warn,
+            peer.origin.connection,
+            format!("Core connection from {} closed: {why}", peer.address),
+        );
         self.shut(broker, reason);
     }
 
@@ -380,16 +511,30 @@ impl Connection {
         };
         self.shared.wait = None;
         self.shared.drop_opened(broker);
-        self.channels.values_mut().for_each(|channel| channel.shut(broker, &mut self.shared, &mut self.names, reason));
+        self.channels
+            .values_mut()
+            .for_each(|channel| channel.shut(broker, &mut self.shared, &mut self.names, reason));
         self.names.close_all(broker, &mut self.shared);
         self.shared.session.log_out(broker);
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
-        let Closing::Lost(how) = why else { return self.shut(broker, CloseReason::Shutdown) };
-        let (peer, level) =
-            (&self.shared.session.peer, if self.channels.is_empty() { Level::Debug } else { Level::Info });
-        broker.log(level, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));
+        let Closing::Lost(how) = why else {
+            return self.shut(broker, CloseReason::Shutdown);
+        };
+        let (peer, level) = (
+            &self.shared.session.peer,
+            if self.channels.is_empty() {
+                Level::Debug
+            } else {
+                Level::Info
+            },
+        );
+        broker.log(
+            level,
+            peer.origin.connection,
+            format!("connection from {} ended: {how}", peer.address),
+        );
         self.receive(broker, &[]);
     }
 
@@ -409,9 +554,14 @@ impl Connection {
         if shared.output.fill().has_space {
             shared.excess_bytes = 0;
         }
-        while let Some((channel, id)) = shared.turns.pop_front_if(|_| shared.output.fill().has_space) {
-            if let Some(subscriber) =
-                self.channels.get_mut(&channel).and_then(|channel| channel.consumers.all.get_mut(&id))
+        while let Some((channel, id)) = shared
+            .turns
+            .pop_front_if(|_| shared.output.fill().has_space)
+        {
+            if let Some(subscriber) = self
+                .channels
+                .get_mut(&channel)
+                .and_then(|channel| channel.consumers.all.get_mut(&id))
             {
                 subscriber.awaits_turn = false;
                 subscriber.run(broker, shared, &self.names, None);
@@ -423,22 +573,30 @@ impl Connection {
             reply_bytes += channel.replies.waiting_bytes();
             !channel.is_closed || channel.replies.waiting_bytes() > 0
         });
-        let is_stalled =
-            shared.wait.is_some() && self.unread.len() > MAX_STALLED_BYTES || reply_bytes > MAX_REPLY_BYTES;
-        let by_peer = (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let is_stalled = shared.wait.is_some() && self.unread.len() > MAX_STALLED_BYTES
+            || reply_bytes > MAX_REPLY_BYTES;
+        let by_peer =
+            (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
         let limit = 2 * crate::content::MAX_WHOLE_BYTES as usize;
         if buffered_bytes > limit && !self.is_closing() {
             self.fail(
                 broker,
                 CloseReason::Stolen,
-                &format!("unfinished messages must have at most {limit} bytes, got {buffered_bytes}"),
+                &format!(
+                    "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
+                ),
             );
         }
         let turn = Turn {
             has_output: !self.shared.output.fill().is_empty,
             pause: by_peer.or(is_stalled.then_some(Pause::Broker)),
-            deadline_ms: if let Some(Wait::Until(at_ms)) = self.shared.wait { Some(at_ms) } else { None },
-            is_finished: self.phase == Phase::Closed || self.phase == Phase::Draining && reply_bytes == 0,
+            deadline_ms: if let Some(Wait::Until(at_ms)) = self.shared.wait {
+                Some(at_ms)
+            } else {
+                None
+            },
+            is_finished: self.phase == Phase::Closed
+                || self.phase == Phase::Draining && reply_bytes == 0,
         };
         self.shared.session.end_turn(broker, turn)
     }

@@ -23,7 +23,10 @@ pub(super) struct Consumers {
 
 impl Consumers {
     pub(super) fn new(pre_acknowledges: bool) -> Consumers {
-        Consumers { pre_acknowledges, ..Consumers::default() }
+        Consumers {
+            pre_acknowledges,
+            ..Consumers::default()
+        }
     }
 
     pub(super) fn id_of(&self, generation: u32) -> Option<i64> {
@@ -43,16 +46,23 @@ impl Consumers {
         new: &NewConsumer<'_>,
     ) -> Result<(), Stop> {
         if self.all.contains_key(&new.id) {
-            return refuse(ErrorKind::Locked, format!("the session already has a consumer {}", new.id));
+            return refuse(
+                ErrorKind::Locked,
+                format!("the session already has a consumer {}", new.id),
+            );
         }
         let source = names.require(broker, shared, &new.queue.to_string())?;
         let Some(Link::Consumer(pump)) = shared.opened.take() else {
-            let (link, address) = (shared.draw_link(channel)?, names.address_of(broker, shared, &source));
+            let (link, address) = (
+                shared.draw_link(channel)?,
+                names.address_of(broker, shared, &source),
+            );
             let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
             return shared.begin_open(broker, link, Some(&address), None, spec);
         };
         names.on_consumer_opened(broker, shared, &source);
-        self.ids.insert(pump.consumer.state().link.generation, new.id);
+        self.ids
+            .insert(pump.consumer.state().link.generation, new.id);
         let mut subscriber = Subscriber::new(pump, source, new.id, self.pre_acknowledges);
         subscriber.set_stopped(!self.is_started);
         self.all.insert(new.id, subscriber);
@@ -67,7 +77,9 @@ impl Consumers {
         id: i64,
         reason: CloseReason,
     ) {
-        let Some(mut subscriber) = self.all.remove(&id) else { return };
+        let Some(mut subscriber) = self.all.remove(&id) else {
+            return;
+        };
         let link = subscriber.pump.consumer.state().link;
         if subscriber.awaits_turn {
             shared.turns.retain(|turn| *turn != (link.link, id));
@@ -77,7 +89,11 @@ impl Consumers {
         if reason == CloseReason::Clean {
             subscriber.settle_deferred(broker, shared);
         }
-        let reason = if reason == CloseReason::Clean && subscriber.has_held() { CloseReason::Stolen } else { reason };
+        let reason = if reason == CloseReason::Clean && subscriber.has_held() {
+            CloseReason::Stolen
+        } else {
+            reason
+        };
         shared.end_link(broker, Link::Consumer(subscriber.pump), reason);
     }
 
@@ -106,11 +122,21 @@ impl Consumers {
         answer_to: LinkRef,
     ) -> Result<(), Stop> {
         let mut count = 0;
-        for subscriber in self.all.values_mut().filter(|it| !it.browses() && !it.pump.consumer.state().is_halted) {
-            subscriber.pump.control_consumer(broker, Control::Halt(answer_to));
+        for subscriber in self
+            .all
+            .values_mut()
+            .filter(|it| !it.browses() && !it.pump.consumer.state().is_halted)
+        {
+            subscriber
+                .pump
+                .control_consumer(broker, Control::Halt(answer_to));
             count += 1;
         }
-        if count == 0 { Ok(()) } else { shared.retry_after(Wait::Halts(count)) }
+        if count == 0 {
+            Ok(())
+        } else {
+            shared.retry_after(Wait::Halts(count))
+        }
     }
 
     /// Completes when all acknowledged messages are written to their end.
@@ -135,7 +161,14 @@ impl Consumers {
     /// so the oldest delivery uses an attempt. Listeners that were set late can run in another order, and so the next
     /// message of each other consumer is flagged as redelivered.
     pub(super) fn mark_next_seen(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        let Some(oldest) = self.all.values().filter_map(Subscriber::oldest_unacknowledged).min() else { return };
+        let Some(oldest) = self
+            .all
+            .values()
+            .filter_map(Subscriber::oldest_unacknowledged)
+            .min()
+        else {
+            return;
+        };
         for subscriber in self.all.values_mut() {
             if subscriber.oldest_unacknowledged() == Some(oldest) {
                 subscriber.acknowledge(oldest, false);
@@ -146,7 +179,12 @@ impl Consumers {
     }
 
     /// Follows [`Consumers::halt`].
-    pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, names: &Destinations) {
+    pub(super) fn take_back_all(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) {
         self.all
             .values_mut()
             .filter(|it| !it.browses())

@@ -10,7 +10,9 @@ use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, ConsumerSpec, Existing, LinkSpec, Operation, TopicSpec};
 use crate::mail::{ClientKey, CloseReason, Principal, Subscription, SubscriptionKey};
 use crate::session::{Link, clip};
-use packhorse_artemis::{ANYCAST, AddressInfo, Filter, MULTICAST, Packet, QueueInfo, SubscriptionName, Text};
+use packhorse_artemis::{
+    ANYCAST, AddressInfo, Filter, MULTICAST, Packet, QueueInfo, SubscriptionName, Text,
+};
 use packhorse_model::{Outcome, QueueName, SortedMap, Temporary};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
@@ -80,7 +82,8 @@ pub(super) struct Destinations {
 }
 
 pub(super) fn filter_of(text: Option<Text<'_>>) -> Filter {
-    text.map(|text| Filter::parse(&text.to_string())).unwrap_or_default()
+    text.map(|text| Filter::parse(&text.to_string()))
+        .unwrap_or_default()
 }
 
 pub(super) fn prefix(is_topic: bool) -> &'static str {
@@ -88,12 +91,18 @@ pub(super) fn prefix(is_topic: bool) -> &'static str {
 }
 
 fn ends_with_uuid(name: &str) -> bool {
-    name.get(name.len().saturating_sub(UUID_BYTES)..).and_then(parse_uuid).is_some()
+    name.get(name.len().saturating_sub(UUID_BYTES)..)
+        .and_then(parse_uuid)
+        .is_some()
 }
 
 fn key_of(queue: &str, durable: bool) -> SubscriptionKey {
     let SubscriptionName { client_id, name } = SubscriptionName::parse(queue, durable);
-    SubscriptionKey { client_id, name, durable }
+    SubscriptionKey {
+        client_id,
+        name,
+        durable,
+    }
 }
 
 fn look_up<'a>(broker: &'a Broker<'_>, shared: &Shared, name: &str) -> Existing<'a> {
@@ -107,7 +116,13 @@ fn check_address(address: &str) -> Result<(), Stop> {
         _ if address == ">" || address.ends_with(".>") => "write # for any number of segments",
         _ => return Ok(()),
     };
-    refuse(ErrorKind::NotImplemented, format!("the address \"{}\" is not supported over Core; {why}", clip(address)))
+    refuse(
+        ErrorKind::NotImplemented,
+        format!(
+            "the address \"{}\" is not supported over Core; {why}",
+            clip(address)
+        ),
+    )
 }
 
 impl Source {
@@ -143,12 +158,23 @@ impl Source {
         } else {
             return Ok(());
         };
-        let text = format!("the subscription \"{}\" exists with {difference}; unsubscribe first", clip(&self.name));
-        Err(Stop::Failed(SUBSCRIPTION_DIFFERS, Error::new(ErrorKind::Locked, text)))
+        let text = format!(
+            "the subscription \"{}\" exists with {difference}; unsubscribe first",
+            clip(&self.name)
+        );
+        Err(Stop::Failed(
+            SUBSCRIPTION_DIFFERS,
+            Error::new(ErrorKind::Locked, text),
+        ))
     }
 
     /// Returns what to ask for a consumer that has its own `filter`.
-    pub(super) fn consumer_spec(&self, filter: &Filter, browses: bool, priority: i32) -> Result<LinkSpec, Stop> {
+    pub(super) fn consumer_spec(
+        &self,
+        filter: &Filter,
+        browses: bool,
+        priority: i32,
+    ) -> Result<LinkSpec, Stop> {
         let filter = match &self.subscription {
             Some(key) if *filter != Filter::default() && *filter != self.filter => {
                 return refuse(
@@ -167,12 +193,19 @@ impl Source {
         options.priority = priority;
         options.skips_acquired = browses;
         if !filter.selector.trim().is_empty() {
-            options.selector =
-                Some(Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?.into());
+            options.selector = Some(
+                Selector::parse(&filter.selector)
+                    .map_err(|error| invalid(error.to_string()))?
+                    .into(),
+            );
         }
         let no_local = filter.no_local.as_deref().map(ClientKey::of);
         Ok(LinkSpec::Consumer(ConsumerSpec {
-            subscription: Subscription { pre_settled: false, browses, bridges: false },
+            subscription: Subscription {
+                pre_settled: false,
+                browses,
+                bridges: false,
+            },
             options,
             topic: Box::new(TopicSpec {
                 key: self.subscription.clone(),
@@ -190,23 +223,40 @@ impl Source {
 
 impl Destinations {
     /// The reverse of [`Destinations::temporary`].
-    pub(super) fn client_name<'a>(&'a self, broker: &'a Broker<'_>, user: &Principal, name: &str) -> Option<&'a str> {
+    pub(super) fn client_name<'a>(
+        &'a self,
+        broker: &'a Broker<'_>,
+        user: &Principal,
+        name: &str,
+    ) -> Option<&'a str> {
         // A producer would create an ordinary topic under the client's name for one that has ended.
         let is_queue = !Temporary::parse(name)?.is_topic;
-        let of_other =
-            || broker.find_existing(user, name, None).own_alias.filter(|alias| is_queue && ends_with_uuid(alias));
+        let of_other = || {
+            broker
+                .find_existing(user, name, None)
+                .own_alias
+                .filter(|alias| is_queue && ends_with_uuid(alias))
+        };
         self.aliases.get(name).map(String::as_str).or_else(of_other)
     }
 
     /// Returns the temporary destination that a name stands for. Another connection's must end with a UUID and have the same user.
-    fn temporary(&self, broker: &Broker<'_>, shared: &Shared, alias: &str) -> Option<(QueueName, bool)> {
+    fn temporary(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        alias: &str,
+    ) -> Option<(QueueName, bool)> {
         if let Some(own) = self.temporaries.get(alias) {
             return Some((own.name.clone(), own.is_topic));
         } else if !ends_with_uuid(alias) {
             return None;
         }
-        let names = [false, true].map(|is_topic| (temporary_name(alias, is_topic, broker.env().id), is_topic));
-        names.into_iter().find(|(name, _)| look_up(broker, shared, name.as_str()).own_alias.is_some())
+        let names = [false, true]
+            .map(|is_topic| (temporary_name(alias, is_topic, broker.env().id), is_topic));
+        names
+            .into_iter()
+            .find(|(name, _)| look_up(broker, shared, name.as_str()).own_alias.is_some())
     }
 
     /// Replaces `out` with the broker's address for messages to `address`. Returns whether that is a topic.
@@ -221,7 +271,9 @@ impl Destinations {
         check_address(address)?;
         let mut temporary = self.temporary(broker, shared, address);
         let (name, is_topic) = match (address.split_once("::"), is_topic) {
-            (Some((_, queue)), _) if is_topic != Some(true) && look_up(broker, shared, queue).is_queue => {
+            (Some((_, queue)), _)
+                if is_topic != Some(true) && look_up(broker, shared, queue).is_queue =>
+            {
                 (queue, false)
             }
             (Some(_), _) => {
@@ -237,29 +289,54 @@ impl Destinations {
                 let is_topic = is_topic.unwrap_or(existing.is_topic && !existing.is_queue);
                 // A message for a temporary destination that has ended must not create a queue.
                 if !existing.is_queue && !existing.is_topic && parse_uuid(address).is_some() {
-                    temporary.get_or_insert_with(|| (temporary_name(address, is_topic, broker.env().id), is_topic));
+                    temporary.get_or_insert_with(|| {
+                        (temporary_name(address, is_topic, broker.env().id), is_topic)
+                    });
                 }
                 (address, is_topic)
             }
         };
-        let (name, is_topic) =
-            temporary.as_ref().map_or((name, is_topic), |(name, is_topic)| (name.as_str(), *is_topic));
+        let (name, is_topic) = temporary
+            .as_ref()
+            .map_or((name, is_topic), |(name, is_topic)| {
+                (name.as_str(), *is_topic)
+            });
         out.clear();
         out.extend([prefix(is_topic), name]);
         Ok(is_topic)
     }
 
     /// Returns the address for a consumer's link.
-    pub(super) fn address_of(&self, broker: &Broker<'_>, shared: &Shared, source: &Source) -> String {
+    pub(super) fn address_of(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        source: &Source,
+    ) -> String {
         let temporary = self.temporary(broker, shared, &source.address);
-        [prefix(source.subscription.is_some()), temporary.as_ref().map_or(&*source.address, |(name, _)| name.as_str())]
-            .concat()
+        [
+            prefix(source.subscription.is_some()),
+            temporary
+                .as_ref()
+                .map_or(&*source.address, |(name, _)| name.as_str()),
+        ]
+        .concat()
     }
 
     /// Looks up `QUEUE` or `ADDRESS::QUEUE`.
-    pub(super) fn find(&self, broker: &Broker<'_>, shared: &Shared, text: &str) -> Result<Option<Source>, Stop> {
-        let (address, name) = text.split_once("::").map_or((None, text), |(address, name)| (Some(address), name));
-        let (key, is_temporary) = (key_of(name, true), self.temporary(broker, shared, name).is_some());
+    pub(super) fn find(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        text: &str,
+    ) -> Result<Option<Source>, Stop> {
+        let (address, name) = text
+            .split_once("::")
+            .map_or((None, text), |(address, name)| (Some(address), name));
+        let (key, is_temporary) = (
+            key_of(name, true),
+            self.temporary(broker, shared, name).is_some(),
+        );
         let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
         let queue = Source {
             name: name.into(),
@@ -277,7 +354,10 @@ impl Destinations {
                 let binding = found.binding;
                 let selector = binding.selector.as_deref().map(Selector::written_text);
                 let filter = Filter {
-                    selector: selector.filter(|text| !text.trim().is_empty()).unwrap_or_default().into(),
+                    selector: selector
+                        .filter(|text| !text.trim().is_empty())
+                        .unwrap_or_default()
+                        .into(),
                     no_local: binding.no_local.and(key.client_id.clone()),
                 };
                 Source {
@@ -291,9 +371,10 @@ impl Destinations {
             }),
         };
         match (found, address) {
-            (Some(source), Some(address)) if source.address != address => {
-                refuse(ErrorKind::Locked, format!("\"{}\" is a subscription to another topic", clip(name)))
-            }
+            (Some(source), Some(address)) if source.address != address => refuse(
+                ErrorKind::Locked,
+                format!("\"{}\" is a subscription to another topic", clip(name)),
+            ),
             (found, _) => Ok(found),
         }
     }
@@ -305,18 +386,38 @@ impl Destinations {
         replies: &mut Replies,
         name: &str,
     ) -> Result<Reply, Stop> {
-        let ([a, b, c], source) = (&mut <[Vec<u8>; 3]>::default(), self.find(broker, shared, name)?);
+        let ([a, b, c], source) = (
+            &mut <[Vec<u8>; 3]>::default(),
+            self.find(broker, shared, name)?,
+        );
         let auto_create = look_up(broker, shared, name).auto_creates;
-        let mut info =
-            QueueInfo { auto_create, max_consumers: -1, messages: -1, configured: Some(false), ..QueueInfo::default() };
+        let mut info = QueueInfo {
+            auto_create,
+            max_consumers: -1,
+            messages: -1,
+            configured: Some(false),
+            ..QueueInfo::default()
+        };
         if let Some(source) = source {
             info.filter = source.filter_text(shared).map(|text| Text::new(&text, a));
             info.configured = Some(source.is_configured);
 
-            let Source { name, address, subscription, is_temporary, .. } = source;
+            let Source {
+                name,
+                address,
+                subscription,
+                is_temporary,
+                ..
+            } = source;
             (info.exists, info.temporary) = (true, is_temporary);
-            info.durable = subscription.as_ref().map_or(!is_temporary, |key| key.durable);
-            info.routing = if subscription.is_some() { MULTICAST } else { ANYCAST };
+            info.durable = subscription
+                .as_ref()
+                .map_or(!is_temporary, |key| key.durable);
+            info.routing = if subscription.is_some() {
+                MULTICAST
+            } else {
+                ANYCAST
+            };
             info.auto_created = info.durable && subscription.is_none() && auto_create;
             info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
             (info.address, info.name) = (Some(Text::new(&address, b)), Some(Text::new(&name, c)));
@@ -334,14 +435,40 @@ impl Destinations {
     ) -> Result<Reply, Stop> {
         let address = text.split_once("::").map_or(text, |(address, _)| address);
         check_address(address)?;
-        let Existing { is_topic, is_queue, auto_creates: auto_create, .. } = look_up(broker, shared, address);
-        let has_queue = is_queue || address != text || self.temporary(broker, shared, address).is_some();
-        let named = if has_queue { self.find(broker, shared, text)? } else { None };
-        let transients =
-            self.transients.values().map(|transient| &transient.source).filter(|source| source.address == text);
-        let mut names = Vec::from_iter(named.iter().chain(transients).map(|source| (&source.name, Vec::new())));
-        let queues = Vec::from_iter(names.iter_mut().map(|(name, buffer)| Text::new(name, buffer)));
-        let exists = is_topic || !queues.is_empty() || address.split('.').any(|segment| matches!(segment, "*" | "#"));
+        let Existing {
+            is_topic,
+            is_queue,
+            auto_creates: auto_create,
+            ..
+        } = look_up(broker, shared, address);
+        let has_queue =
+            is_queue || address != text || self.temporary(broker, shared, address).is_some();
+        let named = if has_queue {
+            self.find(broker, shared, text)?
+        } else {
+            None
+        };
+        let transients = self
+            .transients
+            .values()
+            .map(|transient| &transient.source)
+            .filter(|source| source.address == text);
+        let mut names = Vec::from_iter(
+            named
+                .iter()
+                .chain(transients)
+                .map(|source| (&source.name, Vec::new())),
+        );
+        let queues = Vec::from_iter(
+            names
+                .iter_mut()
+                .map(|(name, buffer)| Text::new(name, buffer)),
+        );
+        let exists = is_topic
+            || !queues.is_empty()
+            || address
+                .split('.')
+                .any(|segment| matches!(segment, "*" | "#"));
         let info = AddressInfo {
             exists,
             queues,
@@ -385,7 +512,9 @@ impl Destinations {
             } else if is_subscription == is_queue && !existing.is_temporary {
                 return refuse(
                     ErrorKind::Locked,
-                    format!("over Core, a queue and a subscription cannot both be named \"{name}\""),
+                    format!(
+                        "over Core, a queue and a subscription cannot both be named \"{name}\""
+                    ),
                 );
             } else if !new.is_shared && !existing.is_kept_from_adapter(shared) {
                 return Err(Stop::Failed(
@@ -396,18 +525,30 @@ impl Destinations {
                 existing.check_join(&new)?;
             }
         }
-        let is_temporary_topic = new.is_temporary && is_own_address && new.filter.selector == NO_MESSAGES;
-        if is_temporary_topic || new.is_temporary && is_own_address && new.filter == Filter::default() {
-            return self.open_temporary(broker, shared, replies, &new.name, is_temporary_topic).map(|()| Reply::DONE);
+        let is_temporary_topic =
+            new.is_temporary && is_own_address && new.filter.selector == NO_MESSAGES;
+        if is_temporary_topic
+            || new.is_temporary && is_own_address && new.filter == Filter::default()
+        {
+            return self
+                .open_temporary(broker, shared, replies, &new.name, is_temporary_topic)
+                .map(|()| Reply::DONE);
         } else if is_queue
-            && (new.filter != Filter::default() || new.is_temporary || !is_own_address && !new.is_auto_created)
+            && (new.filter != Filter::default()
+                || new.is_temporary
+                || !is_own_address && !new.is_auto_created)
         {
             return refuse(
                 ErrorKind::NotImplemented,
                 "an anycast queue must have the name of its address, and no filter",
             );
         } else if is_queue {
-            return operate(broker, shared, replies, Operation::Create(&format!("queue://{}", new.name)));
+            return operate(
+                broker,
+                shared,
+                replies,
+                Operation::Create(&format!("queue://{}", new.name)),
+            );
         }
         // The client restores a subscription, but not its temporary topic.
         if new.is_restored
@@ -420,7 +561,8 @@ impl Destinations {
 
         // Artemis keeps a queue that is neither durable nor temporary until it restarts, also without a connection.
         let outlives_connection = !new.is_temporary && !new.is_shared && !new.is_restored;
-        new.is_durable |= outlives_connection && self.temporary(broker, shared, &new.address).is_none();
+        new.is_durable |=
+            outlives_connection && self.temporary(broker, shared, &new.address).is_none();
         self.subscribe(broker, shared, replies, new)
     }
 
@@ -429,7 +571,10 @@ impl Destinations {
         let may_wait = self.retries < MAX_RETRIES;
         if may_wait {
             shared.drop_opened(broker);
-            (self.retries, shared.wait) = (self.retries + 1, Some(Wait::Until(broker.env().mono_ms + RETRY_MS)));
+            (self.retries, shared.wait) = (
+                self.retries + 1,
+                Some(Wait::Until(broker.env().mono_ms + RETRY_MS)),
+            );
         }
         may_wait
     }
@@ -446,7 +591,10 @@ impl Destinations {
         if alias.contains(':') || QueueName::new(alias).is_err() {
             return refuse(
                 ErrorKind::Invalid,
-                format!("a temporary destination needs a valid queue name without a colon, got {:?}", clip(alias)),
+                format!(
+                    "a temporary destination needs a valid queue name without a colon, got {:?}",
+                    clip(alias)
+                ),
             );
         }
         let name = temporary_name(alias, is_topic, broker.env().id);
@@ -460,12 +608,28 @@ impl Destinations {
             }
             let mut receipt = replies.receipt();
             receipt.link = shared.draw_link(receipt.link.link)?;
-            let adoption = Operation::AdoptTemporary { name: name.clone(), alias: alias.into() };
+            let adoption = Operation::AdoptTemporary {
+                name: name.clone(),
+                alias: alias.into(),
+            };
             broker.operate(receipt, &shared.session.peer.user, adoption)?;
-            return shared.begin_open(broker, receipt.link, Some(name.as_str()), None, LinkSpec::PRODUCER);
+            return shared.begin_open(
+                broker,
+                receipt.link,
+                Some(name.as_str()),
+                None,
+                LinkSpec::PRODUCER,
+            );
         };
         self.aliases.insert(name.clone(), alias.into());
-        self.temporaries.insert(alias.into(), OwnTemporary { name, is_topic, owner });
+        self.temporaries.insert(
+            alias.into(),
+            OwnTemporary {
+                name,
+                is_topic,
+                owner,
+            },
+        );
         Ok(())
     }
 
@@ -476,7 +640,15 @@ impl Destinations {
         replies: &Replies,
         new: Declaration,
     ) -> Result<Reply, Stop> {
-        let Declaration { name, address, filter, spelling, is_durable, is_temporary, .. } = new;
+        let Declaration {
+            name,
+            address,
+            filter,
+            spelling,
+            is_durable,
+            is_temporary,
+            ..
+        } = new;
         let key = key_of(&name, is_durable);
         if is_durable && filter.no_local.is_some() && filter.no_local != key.client_id {
             return refuse(
@@ -484,8 +656,15 @@ impl Destinations {
                 "a durable subscription can leave out only the messages of its own client id",
             );
         }
-        let source =
-            Source { subscription: Some(key), name, address, filter, spelling, is_temporary, is_configured: false };
+        let source = Source {
+            subscription: Some(key),
+            name,
+            address,
+            filter,
+            spelling,
+            is_temporary,
+            is_configured: false,
+        };
         if shared.opened.is_none() {
             let limit = broker.env().config.max_links;
             if self.transients.len() >= limit as usize {
@@ -494,8 +673,10 @@ impl Destinations {
                     format!("a connection may have {limit} non-durable queues (limits.max_links)"),
                 );
             }
-            let (link, address) =
-                (shared.draw_link(replies.receipt().link.link)?, self.address_of(broker, shared, &source));
+            let (link, address) = (
+                shared.draw_link(replies.receipt().link.link)?,
+                self.address_of(broker, shared, &source),
+            );
             return shared.begin_open(
                 broker,
                 link,
@@ -509,17 +690,32 @@ impl Destinations {
             shared.drop_opened(broker);
             return operate(broker, shared, replies, Operation::Barrier);
         }
-        self.transients.insert(source.name.clone(), Transient { source, anchor: shared.opened.take() });
+        self.transients.insert(
+            source.name.clone(),
+            Transient {
+                source,
+                anchor: shared.opened.take(),
+            },
+        );
         Ok(Reply::DONE)
     }
 
     fn drop_anchor(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, name: &str) {
-        if let Some(anchor) = self.transients.get_mut(name).and_then(|transient| transient.anchor.take()) {
+        if let Some(anchor) = self
+            .transients
+            .get_mut(name)
+            .and_then(|transient| transient.anchor.take())
+        {
             shared.end_link(broker, anchor, CloseReason::Clean);
         }
     }
 
-    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, source: &Source) {
+    pub(super) fn on_consumer_opened(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        source: &Source,
+    ) {
         *self.consumers.entry(source.name.clone()).or_default() += 1;
         if shared.is_jms || !source.is_temporary {
             self.drop_anchor(broker, shared, &source.name);
@@ -528,11 +724,18 @@ impl Destinations {
 
     /// A non-durable subscription ends with its last consumer.
     pub(super) fn on_consumer_closed(&mut self, source: &Source) {
-        let count = self.consumers.get_mut(&source.name).expect("the consumer was counted");
+        let count = self
+            .consumers
+            .get_mut(&source.name)
+            .expect("the consumer was counted");
         *count -= 1;
         if *count == 0 {
             self.consumers.remove(&source.name);
-            if self.transients.get(&source.name).is_some_and(|it| it.anchor.is_none() && !it.source.is_temporary) {
+            if self
+                .transients
+                .get(&source.name)
+                .is_some_and(|it| it.anchor.is_none() && !it.source.is_temporary)
+            {
                 self.transients.remove(&source.name);
             }
         }
@@ -551,12 +754,20 @@ impl Destinations {
             return Ok(Reply::DONE);
         }
 
-        let Source { name, subscription, is_temporary, .. } = source;
+        let Source {
+            name,
+            subscription,
+            is_temporary,
+            ..
+        } = source;
         match subscription {
-            _ if self.consumers.contains_key(&name) => {
-                refuse(ErrorKind::Locked, format!("the queue \"{name}\" has consumers"))
+            _ if self.consumers.contains_key(&name) => refuse(
+                ErrorKind::Locked,
+                format!("the queue \"{name}\" has consumers"),
+            ),
+            Some(key) if key.durable => {
+                operate(broker, shared, replies, Operation::RemoveSubscription(key))
             }
-            Some(key) if key.durable => operate(broker, shared, replies, Operation::RemoveSubscription(key)),
             Some(_) => {
                 self.drop_anchor(broker, shared, &name);
                 self.transients.remove(&name);
@@ -569,20 +780,45 @@ impl Destinations {
             }
             None if shared.is_jms || is_temporary => refuse(
                 ErrorKind::NotFound,
-                format!("\"{name}\" is neither a subscription nor this connection's temporary queue"),
+                format!(
+                    "\"{name}\" is neither a subscription nor this connection's temporary queue"
+                ),
             ),
-            None => operate(broker, shared, replies, Operation::Delete(&format!("queue://{name}"))),
+            None => operate(
+                broker,
+                shared,
+                replies,
+                Operation::Delete(&format!("queue://{name}")),
+            ),
         }
     }
 
-    pub(super) fn require(&self, broker: &Broker<'_>, shared: &Shared, name: &str) -> Result<Source, Stop> {
-        self.find(broker, shared, name)?
-            .map_or_else(|| refuse(ErrorKind::NotFound, format!("there is no queue \"{}\"", clip(name))), Ok)
+    pub(super) fn require(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        name: &str,
+    ) -> Result<Source, Stop> {
+        self.find(broker, shared, name)?.map_or_else(
+            || {
+                refuse(
+                    ErrorKind::NotFound,
+                    format!("there is no queue \"{}\"", clip(name)),
+                )
+            },
+            Ok,
+        )
     }
 
     pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        let Destinations { temporaries, transients, .. } = std::mem::take(self);
-        let anchors = transients.into_values().filter_map(|transient| transient.anchor);
+        let Destinations {
+            temporaries,
+            transients,
+            ..
+        } = std::mem::take(self);
+        let anchors = transients
+            .into_values()
+            .filter_map(|transient| transient.anchor);
         anchors
             .chain(temporaries.into_values().map(|own| own.owner))
             .for_each(|link| shared.end_link(broker, link, CloseReason::Clean));
@@ -595,5 +831,9 @@ pub(super) fn operate(
     replies: &Replies,
     operation: Operation<'_>,
 ) -> Result<Reply, Stop> {
-    Ok(Reply::After(broker.operate(replies.receipt(), &shared.session.peer.user, operation)?))
+    Ok(Reply::After(broker.operate(
+        replies.receipt(),
+        &shared.session.peer.user,
+        operation,
+    )?))
 }

@@ -10,7 +10,11 @@ use crate::session::{LinkEnd, LinkPart, Part, clip};
 
 impl Connection {
     pub(crate) fn report(&self) -> Report {
-        Report { sessions: self.channels.len(), links: self.shared.open_links, transactions: 0 }
+        Report {
+            sessions: self.channels.len(),
+            links: self.shared.open_links,
+            transactions: 0,
+        }
     }
 
     pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
@@ -27,17 +31,38 @@ impl Connection {
             let relay = channel.sender.relay.iter().map(|relay| {
                 (
                     relay.producer_state().link,
-                    LinkPart { end: LinkEnd::Producer(relay, 0), session, name: String::new(), credit: 0 },
+                    LinkPart {
+                        end: LinkEnd::Producer(relay, 0),
+                        session,
+                        name: String::new(),
+                        credit: 0,
+                    },
                 )
             });
             let links = relay.chain(channel.consumers.all.values().map(|it| {
                 let (end, name) = (LinkEnd::Consumer(&it.pump), clip(&it.source.name).into());
-                (it.pump.consumer.state().link, LinkPart { end, session, name, credit: it.allowed() })
+                (
+                    it.pump.consumer.state().link,
+                    LinkPart {
+                        end,
+                        session,
+                        name,
+                        credit: it.allowed(),
+                    },
+                )
             }));
             if kind == ClientKind::Link {
-                parts.extend(links.map(|(link, part)| Part { number: link.generation, links: 0, link: Some(part) }));
+                parts.extend(links.map(|(link, part)| Part {
+                    number: link.generation,
+                    links: 0,
+                    link: Some(part),
+                }));
             } else {
-                parts.push(Part { number: session, links: links.count(), link: None });
+                parts.push(Part {
+                    number: session,
+                    links: links.count(),
+                    link: None,
+                });
             }
         }
         parts
@@ -45,9 +70,20 @@ impl Connection {
 
     /// The protocol can end a single consumer, but no session or producer.
     pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
-        let found = self.channels.values_mut().find_map(|channel| Some((channel.consumers.id_of(number)?, channel)));
-        let Some((id, channel)) = found else { return self.fail(broker, CloseReason::Stolen, reason) };
-        channel.end_consumer(broker, &mut self.shared, &mut self.names, id, &Error::new(ErrorKind::Stolen, reason));
+        let found = self
+            .channels
+            .values_mut()
+            .find_map(|channel| Some((channel.consumers.id_of(number)?, channel)));
+        let Some((id, channel)) = found else {
+            return self.fail(broker, CloseReason::Stolen, reason);
+        };
+        channel.end_consumer(
+            broker,
+            &mut self.shared,
+            &mut self.names,
+            id,
+            &Error::new(ErrorKind::Stolen, reason),
+        );
         self.receive(broker, &[]);
     }
 }

@@ -7,7 +7,9 @@ use crate::io::Level;
 use crate::links::{Broker, XaMode};
 use crate::mail::Exclusivity;
 use crate::session::{Credentials, Intervals, LoginStep, clip};
-use packhorse_artemis::{Connector, MIN_VERSION, NewSession, PING_CHANNEL, Packet, Topology, VERSION};
+use packhorse_artemis::{
+    Connector, MIN_VERSION, NewSession, PING_CHANNEL, Packet, Topology, VERSION,
+};
 use packhorse_model::DuplicateId;
 
 const CLIENT_ID: &str = "jms-client-id";
@@ -43,16 +45,27 @@ pub(super) struct Login {
 
 impl Login {
     pub(super) fn new(is_encrypted: bool) -> Login {
-        Login { is_encrypted, ..Login::default() }
+        Login {
+            is_encrypted,
+            ..Login::default()
+        }
     }
 
-    pub(super) fn check(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, new: &NewSession) -> Result<(), Stop> {
+    pub(super) fn check(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        new: &NewSession,
+    ) -> Result<(), Stop> {
         if new.version < MIN_VERSION {
             let text = format!(
                 "the Core version must be at least {MIN_VERSION}, got {}; use a client from 2.19 on",
                 new.version
             );
-            return Err(Stop::Failed(INCOMPATIBLE_VERSION, Error::new(ErrorKind::NotImplemented, text)));
+            return Err(Stop::Failed(
+                INCOMPATIBLE_VERSION,
+                Error::new(ErrorKind::NotImplemented, text),
+            ));
         }
         // Newer clients do not try to reattach. They restore a session with the version that it had negotiated.
         shared.has_reconnected |= new.version < self.client_version;
@@ -61,13 +74,20 @@ impl Login {
         if !shared.session.peer.is_authenticated {
             self.credentials = credentials;
             shared.session.peer.client_id = clip(&new.name).into();
-            shared.session.peer.properties = [("protocol-version", new.version.to_string())].into_iter().collect();
-            let step = shared.session.log_in(broker, Credentials::Password { user, password });
+            shared.session.peer.properties = [("protocol-version", new.version.to_string())]
+                .into_iter()
+                .collect();
+            let step = shared
+                .session
+                .log_in(broker, Credentials::Password { user, password });
             self.advance(broker, shared, step)
         } else if credentials == self.credentials {
             Ok(())
         } else {
-            refuse(ErrorKind::Unauthorized, "all sessions of a connection must have the same user and password")
+            refuse(
+                ErrorKind::Unauthorized,
+                "all sessions of a connection must have the same user and password",
+            )
         }
     }
 
@@ -89,7 +109,10 @@ impl Login {
                     peer.origin.connection,
                     format!("login from {} refused: {}", peer.address, error.text),
                 );
-                return refuse(error.kind, "authentication failed; the broker's log has the reason");
+                return refuse(
+                    error.kind,
+                    "authentication failed; the broker's log has the reason",
+                );
             }
         }
         self.restart_timers(broker, shared);
@@ -102,8 +125,19 @@ impl Login {
 
     fn restart_timers(&self, broker: &Broker<'_>, shared: &mut Shared) {
         let (timeout_ms, (least, most)) = (self.ttl_ms(), PING_INTERVAL_MS);
-        let send_ms = if timeout_ms == 0 { most } else { (timeout_ms / 4).clamp(least, most) };
-        shared.session.start_heartbeats(broker, Intervals { send_ms, timeout_ms, initial_delay_ms: 0 });
+        let send_ms = if timeout_ms == 0 {
+            most
+        } else {
+            (timeout_ms / 4).clamp(least, most)
+        };
+        shared.session.start_heartbeats(
+            broker,
+            Intervals {
+                send_ms,
+                timeout_ms,
+                initial_delay_ms: 0,
+            },
+        );
     }
 
     pub(super) fn on_ping(&mut self, broker: &Broker<'_>, shared: &mut Shared, ttl_ms: i64) {
@@ -120,7 +154,13 @@ impl Login {
         self.client_version = version;
         let node = format!("{:032x}", u128::from_be_bytes(broker.env().id.0));
         let (event, version) = (broker.env().wall_ms, version.min(VERSION));
-        let member = Topology { node, event, is_last: true, version, ..Topology::default() };
+        let member = Topology {
+            node,
+            event,
+            is_last: true,
+            version,
+            ..Topology::default()
+        };
         self.topology = Some(member.clone());
         shared.write(PING_CHANNEL, &Packet::Topology { member });
     }
@@ -128,11 +168,25 @@ impl Login {
     /// Tells a client that has logged in of the best address to fail over to, if that has changed.
     pub(super) fn announce_backup(&mut self, broker: &Broker<'_>, shared: &mut Shared) {
         let (env, is_trusted) = (broker.env(), shared.session.peer.is_authenticated);
-        let server = env.network.failover_servers.iter().find(|server| server.tls == self.is_encrypted && is_trusted);
-        let backup = server.map(|server| Connector::new(&server.address.host, server.address.port, server.tls));
-        if let Some(member) = self.topology.as_mut().filter(|member| backup.is_some() && member.backup != backup) {
+        let server = env
+            .network
+            .failover_servers
+            .iter()
+            .find(|server| server.tls == self.is_encrypted && is_trusted);
+        let backup = server
+            .map(|server| Connector::new(&server.address.host, server.address.port, server.tls));
+        if let Some(member) = self
+            .topology
+            .as_mut()
+            .filter(|member| backup.is_some() && member.backup != backup)
+        {
             (member.backup, member.event) = (backup, env.wall_ms.max(member.event + 1));
-            shared.write(PING_CHANNEL, &Packet::Topology { member: member.clone() });
+            shared.write(
+                PING_CHANNEL,
+                &Packet::Topology {
+                    member: member.clone(),
+                },
+            );
         }
     }
 
@@ -155,14 +209,25 @@ impl Login {
             Claim::None if value.len() > 1024 => {
                 return refuse(
                     ErrorKind::Invalid,
-                    format!("a client id must have at most 1024 bytes, got {}", value.len()),
+                    format!(
+                        "a client id must have at most 1024 bytes, got {}",
+                        value.len()
+                    ),
                 );
             }
             Claim::None => {
                 shared.session.peer.client_id = value.into();
                 if is_unique || shared.has_reconnected {
-                    self.claim = if is_unique { Claim::Asked } else { Claim::Restoring };
-                    shared.session.claim_client_id(broker, value.into(), is_unique.then_some(Exclusivity::RefuseNew));
+                    self.claim = if is_unique {
+                        Claim::Asked
+                    } else {
+                        Claim::Restoring
+                    };
+                    shared.session.claim_client_id(
+                        broker,
+                        value.into(),
+                        is_unique.then_some(Exclusivity::RefuseNew),
+                    );
                     return shared.retry_after(Wait::ClientId);
                 }
             }
@@ -173,7 +238,10 @@ impl Login {
     }
 
     pub(super) fn in_use(shared: &Shared) -> Stop {
-        let text = format!("the client id \"{}\" is in use", clip(&shared.session.peer.client_id));
+        let text = format!(
+            "the client id \"{}\" is in use",
+            clip(&shared.session.peer.client_id)
+        );
         Stop::Failed(DUPLICATE_METADATA, Error::new(ErrorKind::Locked, text))
     }
 

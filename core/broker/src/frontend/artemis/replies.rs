@@ -39,12 +39,20 @@ pub(super) struct Replies {
 impl Replies {
     /// The tags differ from those of an earlier channel with the same id.
     pub(super) fn new(link: LinkRef) -> Replies {
-        Replies { link, waiting: VecDeque::new(), first: u64::from(link.generation) << 30, encoded_bytes: 0 }
+        Replies {
+            link,
+            waiting: VecDeque::new(),
+            first: u64::from(link.generation) << 30,
+            encoded_bytes: 0,
+        }
     }
 
     /// Returns where the answers for the running packet go.
     pub(super) fn receipt(&self) -> Receipt {
-        Receipt { link: self.link, tag: self.first + self.waiting.len() as u64 }
+        Receipt {
+            link: self.link,
+            tag: self.first + self.waiting.len() as u64,
+        }
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -57,29 +65,46 @@ impl Replies {
         } else {
             let mut encoded = Vec::new();
             self.encoded_bytes += packet.encode(self.link.link.into(), &mut encoded);
-            self.waiting.push_back(Entry { correlation: None, unanswered: 0, encoded });
+            self.waiting.push_back(Entry {
+                correlation: None,
+                unanswered: 0,
+                encoded,
+            });
         }
         Reply::Given
     }
 
     pub(super) fn owe(&mut self, shared: &mut Shared, correlation: Option<i64>, unanswered: u32) {
         if correlation.is_some() || unanswered > 0 {
-            self.waiting.push_back(Entry { correlation, unanswered, encoded: Vec::new() });
+            self.waiting.push_back(Entry {
+                correlation,
+                unanswered,
+                encoded: Vec::new(),
+            });
             self.write_due(shared);
         }
     }
 
     fn entry(&mut self, tag: u64) -> Option<&mut Entry> {
-        self.waiting.get_mut(tag.checked_sub(self.first)?.try_into().ok()?).filter(|entry| entry.unanswered > 0)
+        self.waiting
+            .get_mut(tag.checked_sub(self.first)?.try_into().ok()?)
+            .filter(|entry| entry.unanswered > 0)
     }
 
     pub(super) fn answer(&mut self, shared: &mut Shared, tag: u64) {
-        self.entry(tag).into_iter().for_each(|entry| entry.unanswered -= 1);
+        self.entry(tag)
+            .into_iter()
+            .for_each(|entry| entry.unanswered -= 1);
         self.write_due(shared);
     }
 
     /// Answers with another response than the empty one. `packet` gets the correlation id.
-    pub(super) fn answer_with<'p>(&mut self, shared: &mut Shared, tag: u64, packet: impl FnOnce(i64) -> Packet<'p>) {
+    pub(super) fn answer_with<'p>(
+        &mut self,
+        shared: &mut Shared,
+        tag: u64,
+        packet: impl FnOnce(i64) -> Packet<'p>,
+    ) {
         let channel = self.link.link.into();
         if let Some(entry) = self.entry(tag)
             && let Some(correlation) = entry.correlation.take()
@@ -91,7 +116,12 @@ impl Replies {
     }
 
     fn write_due(&mut self, shared: &mut Shared) {
-        while let Some(Entry { correlation, encoded, .. }) = self.waiting.pop_front_if(|entry| entry.unanswered == 0) {
+        while let Some(Entry {
+            correlation,
+            encoded,
+            ..
+        }) = self.waiting.pop_front_if(|entry| entry.unanswered == 0)
+        {
             self.first += 1;
             self.encoded_bytes -= encoded.len();
             shared.excess_bytes += encoded.len();
@@ -128,13 +158,19 @@ impl Confirmations {
     pub(super) fn count(&mut self, packet: &Packet<'_>, size: usize) -> Option<Packet<'static>> {
         use Packet::*;
         match packet {
-            CreateQueue { .. } | CreateConsumer { .. } | ConsumerCredit { .. } | ForceDelivery { .. } | Start
+            CreateQueue { .. }
+            | CreateConsumer { .. }
+            | ConsumerCredit { .. }
+            | ForceDelivery { .. }
+            | Start
                 if self.may_be_restoring =>
             {
                 return None;
             }
             Confirmed { .. } | XaInterrupted { .. } | Unknown(_) => return None,
-            Metadata { responds: false, .. } => {
+            Metadata {
+                responds: false, ..
+            } => {
                 self.may_be_restoring = false;
                 return None;
             }

@@ -18,7 +18,12 @@ use packhorse_model::{Identity, SortedMap};
 
 /// Returns the limit for a message as the client encodes it, which takes two bytes for each letter.
 fn max_encoded_bytes(broker: &Broker<'_>) -> u64 {
-    broker.env().config.max_message_bytes.saturating_mul(2).min(MAX_WHOLE_BYTES)
+    broker
+        .env()
+        .config
+        .max_message_bytes
+        .saturating_mul(2)
+        .min(MAX_WHOLE_BYTES)
 }
 
 /// Adds to a body, which is only counted once it exceeds the limit. `link` is any address of the connection.
@@ -86,7 +91,9 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.large.as_ref().map_or(0, |large| large.header.len() + large.body.buffered_bytes())
+        self.large
+            .as_ref()
+            .map_or(0, |large| large.header.len() + large.body.buffered_bytes())
     }
 
     /// The relay takes the id by which the client's `noLocal` subscriptions know their connection.
@@ -120,7 +127,10 @@ impl Sender {
 
         let mut encoded = Vec::new();
         header.put(&mut encoded);
-        self.large = Some(Box::new(LargeMessage { header: encoded, body: Spool::default() }));
+        self.large = Some(Box::new(LargeMessage {
+            header: encoded,
+            body: Spool::default(),
+        }));
     }
 
     pub(super) fn drop_large(&mut self, broker: &mut Broker<'_>) {
@@ -143,7 +153,10 @@ impl Sender {
         how: Sending,
     ) -> Result<Reply, Stop> {
         let Some(large) = self.large.take() else {
-            return refuse(ErrorKind::Invalid, "the first part of the large message is missing or was refused");
+            return refuse(
+                ErrorKind::Invalid,
+                "the first part of the large message is missing or was refused",
+            );
         };
         let LargeMessage { header, mut body } = *large;
         let header = Header::get(&mut &header[..]).expect("the header was encoded here");
@@ -170,7 +183,14 @@ impl Sender {
         }
 
         let mut body = std::mem::take(&mut shared.split_body);
-        let result = self.send(broker, shared, names, header, SentBody::Spooled(&mut body), how);
+        let result = self.send(
+            broker,
+            shared,
+            names,
+            header,
+            SentBody::Spooled(&mut body),
+            how,
+        );
         shared.split_body = body;
         result
     }
@@ -184,24 +204,56 @@ impl Sender {
         sent: SentBody<'_>,
         Sending { confirm, txn }: Sending,
     ) -> Result<Reply, Stop> {
-        let routing = header.properties.find(property::ROUTING_TYPE).and_then(Value::as_integer);
+        let routing = header
+            .properties
+            .find(property::ROUTING_TYPE)
+            .and_then(Value::as_integer);
         let address = header.address.unwrap_or_default().read(&mut self.address);
-        let is_topic =
-            names.route(broker, shared, address, routing.map(|it| it == i64::from(MULTICAST)), &mut self.target)?;
+        let is_topic = names.route(
+            broker,
+            shared,
+            address,
+            routing.map(|it| it == i64::from(MULTICAST)),
+            &mut self.target,
+        )?;
 
         let env = broker.env();
-        let limits = CoreLimits { body_bytes: max_encoded_bytes(broker), stored_bytes: env.config.max_message_bytes };
-        let to = Target { name: &self.target[prefix(is_topic).len()..], is_topic };
-        let user = shared.session.peer.user.user().filter(|_| env.populates_user_id).map(|name| &**name);
-        let incoming =
-            Incoming { header, to, user, home: env.id, limits, broker_ms: env.broker_ms, wall_ms: env.wall_ms };
+        let limits = CoreLimits {
+            body_bytes: max_encoded_bytes(broker),
+            stored_bytes: env.config.max_message_bytes,
+        };
+        let to = Target {
+            name: &self.target[prefix(is_topic).len()..],
+            is_topic,
+        };
+        let user = shared
+            .session
+            .peer
+            .user
+            .user()
+            .filter(|_| env.populates_user_id)
+            .map(|name| &**name);
+        let incoming = Incoming {
+            header,
+            to,
+            user,
+            home: env.id,
+            limits,
+            broker_ms: env.broker_ms,
+            wall_ms: env.wall_ms,
+        };
         let mut buffer = std::mem::take(&mut shared.content);
         let (Arrival { head, duplicate_id }, start, importer) =
             sent.encode(&incoming, &mut shared.buffers, &mut buffer)?;
         let content = &buffer[start..];
 
-        let identity = duplicate_id.filter(|_| env.config.duplicate_ids.max > 0).map(Identity::Id);
-        let relay = self.relay.as_mut().expect("the relay opens before the first message");
+        let identity = duplicate_id
+            .filter(|_| env.config.duplicate_ids.max > 0)
+            .map(Identity::Id);
+        let relay = self
+            .relay
+            .as_mut()
+            .expect("the relay opens before the first message");
         broker.check_message(relay, Some((&self.target, Some(false))), || {
             stored_user_id(&head, content, content.len() as u64)
         })?;
@@ -210,11 +262,28 @@ impl Sender {
             None => Body::whole(content),
         };
 
-        let pacing = if confirm.is_some() || txn.is_some() { Pacing::Windowed } else { Pacing::Unrefusable };
-        let result =
-            shared.session.publish(broker, relay, session::Message { head, body, confirm, identity, txn, pacing });
+        let pacing = if confirm.is_some() || txn.is_some() {
+            Pacing::Windowed
+        } else {
+            Pacing::Unrefusable
+        };
+        let result = shared.session.publish(
+            broker,
+            relay,
+            session::Message {
+                head,
+                body,
+                confirm,
+                identity,
+                txn,
+                pacing,
+            },
+        );
         buffer.shrink_to(KEPT_BYTES);
-        (shared.content, shared.wait) = (buffer, relay.producer_state().has_backlog.then_some(Wait::Backlog));
+        (shared.content, shared.wait) = (
+            buffer,
+            relay.producer_state().has_backlog.then_some(Wait::Backlog),
+        );
         match result? {
             Published::Pending => Ok(Reply::After(confirm.is_some().into())),
             Published::Staged(..) => Ok(Reply::DONE),
@@ -262,28 +331,44 @@ impl Grants {
         let tag = Grants::FIRST_TAG + self.count;
         let mut target = String::new();
         let must_wait = self.waiting.len() < broker.env().config.max_links as usize
-            && names.route(broker, shared, &address.to_string(), None, &mut target).is_ok()
-            && shared.session.txns.await_credit(broker, &target, Receipt { link, tag });
+            && names
+                .route(broker, shared, &address.to_string(), None, &mut target)
+                .is_ok()
+            && shared
+                .session
+                .txns
+                .await_credit(broker, &target, Receipt { link, tag });
         if !must_wait {
             return shared.write(link.link, &Packet::ProducerCredit { bytes, address });
         }
 
-        let mut request = CreditRequest { channel: link.link, bytes, address: Vec::new() };
+        let mut request = CreditRequest {
+            channel: link.link,
+            bytes,
+            address: Vec::new(),
+        };
         address.put(&mut request.address);
         self.waiting.insert(tag, request);
     }
 
     pub(super) fn on_capacity(&mut self, shared: &mut Shared, tag: u64) {
-        self.answer(shared, tag, |bytes, address| Packet::ProducerCredit { bytes, address });
+        self.answer(shared, tag, |bytes, address| Packet::ProducerCredit {
+            bytes,
+            address,
+        });
     }
 
     /// The client's next send to the address throws, and the one after that asks for credit again.
     pub(super) fn on_rejected(&mut self, shared: &mut Shared, tag: u64) {
-        self.answer(shared, tag, |bytes, address| Packet::ProducerCreditRefused { bytes, address });
+        self.answer(shared, tag, |bytes, address| {
+            Packet::ProducerCreditRefused { bytes, address }
+        });
     }
 
     fn answer(&mut self, shared: &mut Shared, tag: u64, packet: fn(i32, Text<'_>) -> Packet<'_>) {
-        let Some(request) = self.waiting.remove(&tag) else { return };
+        let Some(request) = self.waiting.remove(&tag) else {
+            return;
+        };
         let address = Text::get(&mut &request.address[..]).expect("the address was encoded here");
         shared.write(request.channel, &packet(request.bytes, address));
     }

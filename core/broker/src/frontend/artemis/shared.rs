@@ -57,7 +57,11 @@ pub(crate) struct Shared {
 }
 
 pub(super) fn exception(code: i32, error: &Error, correlation: i64) -> Packet<'static> {
-    Packet::Exception { code, text: Some(error.text.clone()), correlation }
+    Packet::Exception {
+        code,
+        text: Some(error.text.clone()),
+        correlation,
+    }
 }
 
 pub(super) fn refusal(error: &Error) -> impl FnOnce(i64) -> Packet<'static> {
@@ -100,10 +104,17 @@ impl Shared {
     /// Returns a new address for the broker's answers to a channel.
     pub(super) fn draw_link(&mut self, channel: u32) -> Result<LinkRef, Stop> {
         let Some(generation) = self.last_link.checked_add(1) else {
-            return refuse(ErrorKind::Limit, "the connection has used up its link numbers; connect again");
+            return refuse(
+                ErrorKind::Limit,
+                "the connection has used up its link numbers; connect again",
+            );
         };
         self.last_link = generation;
-        Ok(LinkRef { link: channel, generation, ..self.session.peer.origin })
+        Ok(LinkRef {
+            link: channel,
+            generation,
+            ..self.session.peer.origin
+        })
     }
 
     /// Begins to open a link. The packet finds it in [`Shared::opened`] when it runs again.
@@ -120,7 +131,10 @@ impl Shared {
         let (limit, peer) = (broker.env().config.max_links, &self.session.peer);
         if self.open_links > limit as usize {
             let what = "consumers, sending sessions and temporary destinations";
-            return refuse(ErrorKind::Limit, format!("a connection may have {limit} {what} (limits.max_links)"));
+            return refuse(
+                ErrorKind::Limit,
+                format!("a connection may have {limit} {what} (limits.max_links)"),
+            );
         }
         peer.open_link(broker, link, address, client_id, spec)?;
         self.retry_after(Wait::Open(link))
@@ -129,7 +143,11 @@ impl Shared {
     pub(super) fn end_link(&mut self, broker: &mut Broker<'_>, link: Link, reason: CloseReason) {
         self.open_links -= 1;
         // The link layer takes over the backlog of a lost producer.
-        let reason = if let Link::Producer(_) = link { CloseReason::Lost } else { reason };
+        let reason = if let Link::Producer(_) = link {
+            CloseReason::Lost
+        } else {
+            reason
+        };
         self.session.close_link(broker, link, reason);
     }
 

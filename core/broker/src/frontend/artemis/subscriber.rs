@@ -50,17 +50,36 @@ struct Flow {
 
 impl Flow {
     fn allowed(&self) -> u32 {
-        let messages = self.mean_bytes.map_or(1, |mean| (self.credit - 1) / mean + 1);
-        if self.is_stopped || self.credit <= 0 { 0 } else { messages.min(i32::MAX.into()) as u32 }
+        let messages = self
+            .mean_bytes
+            .map_or(1, |mean| (self.credit - 1) / mean + 1);
+        if self.is_stopped || self.credit <= 0 {
+            0
+        } else {
+            messages.min(i32::MAX.into()) as u32
+        }
     }
 
     fn end_forced(&mut self, output: &mut Output) -> usize {
-        let Some(sequence) = self.forced.take() else { return 0 };
+        let Some(sequence) = self.forced.take() else {
+            return 0;
+        };
         let mut buffer = Vec::new();
         let mut properties = PropertyWriter::new(&mut buffer);
         properties.put(property::FORCED_DELIVERY, Value::Long(sequence));
-        let message = Message { body: &[], header: Header { properties: properties.finish(), ..Header::default() } };
-        Packet::Deliver { message, consumer: self.consumer, count: 0 }.encode(self.channel.into(), output.next_frame())
+        let message = Message {
+            body: &[],
+            header: Header {
+                properties: properties.finish(),
+                ..Header::default()
+            },
+        };
+        Packet::Deliver {
+            message,
+            consumer: self.consumer,
+            count: 0,
+        }
+        .encode(self.channel.into(), output.next_frame())
     }
 }
 
@@ -76,12 +95,30 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    pub(super) fn new(pump: Pump, source: Source, consumer: i64, pre_acknowledges: bool) -> Subscriber {
+    pub(super) fn new(
+        pump: Pump,
+        source: Source,
+        consumer: i64,
+        pre_acknowledges: bool,
+    ) -> Subscriber {
         let state = pump.consumer.state();
         let browses = state.subscription.browses;
         let needs_no_acks = pre_acknowledges || browses;
-        let flow = Flow { channel: state.link.link, consumer, browses, needs_no_acks, ..Flow::default() };
-        Subscriber { pump, source, awaits_turn: false, flow, held: Vec::new(), deferred: None }
+        let flow = Flow {
+            channel: state.link.link,
+            consumer,
+            browses,
+            needs_no_acks,
+            ..Flow::default()
+        };
+        Subscriber {
+            pump,
+            source,
+            awaits_turn: false,
+            flow,
+            held: Vec::new(),
+            deferred: None,
+        }
     }
 
     pub(super) fn browses(&self) -> bool {
@@ -111,7 +148,8 @@ impl Subscriber {
 
     pub(super) fn add_credit(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, bytes: i32) {
         // A drain that has used up the earlier credit does not show that the queue is empty.
-        self.pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        self.pump
+            .control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
         // A client without a window asks for each message with one byte.
         if bytes == 1 && self.flow.mean_bytes.is_none() && !self.browses() {
             self.pump.control_consumer(broker, Control::MarkExactly);
@@ -127,7 +165,8 @@ impl Subscriber {
 
     pub(super) fn force(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, sequence: i64) {
         self.flow.forced = Some(sequence);
-        self.pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        self.pump
+            .control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
     }
 
     /// Handles an answer, or sends what waits.
@@ -138,15 +177,32 @@ impl Subscriber {
         names: &Destinations,
         answer: Option<Answer>,
     ) {
-        let Shared { session, output, buffers, content: body, last_delivery, .. } = shared;
+        let Shared {
+            session,
+            output,
+            buffers,
+            content: body,
+            last_delivery,
+            ..
+        } = shared;
         let (flow, source) = (&mut self.flow, &self.source);
         if flow.is_stopped {
             shared.excess_bytes += flow.end_forced(output);
         }
         let is_open = !session.peer.is_lost && !self.pump.consumer.state().is_halted;
-        let mut writer =
-            Writer { flow, user: &session.peer.user, source, names, output, buffers, body, last_delivery, is_open };
-        self.pump.pump(broker, &mut session.txns, answer, &mut writer);
+        let mut writer = Writer {
+            flow,
+            user: &session.peer.user,
+            source,
+            names,
+            output,
+            buffers,
+            body,
+            last_delivery,
+            is_open,
+        };
+        self.pump
+            .pump(broker, &mut session.txns, answer, &mut writer);
         if writer.flow.is_withdrawn
             && self.pump.consumer.state().has_pending
             && !self.pump.consumer.state().subscription.browses
@@ -154,7 +210,9 @@ impl Subscriber {
             self.pump.control_consumer(broker, Control::ReturnPending);
         }
         if !output.fill().has_space && !std::mem::replace(&mut self.awaits_turn, true) {
-            shared.turns.push_back((self.flow.channel, self.flow.consumer));
+            shared
+                .turns
+                .push_back((self.flow.channel, self.flow.consumer));
         }
         if self.deferred != self.flow.streaming {
             self.settle_deferred(broker, shared);
@@ -166,38 +224,59 @@ impl Subscriber {
             self.pump.consumer.settle(
                 broker,
                 &mut shared.session.txns,
-                Settlement { delivery, outcome: None, confirm: None, txn: None },
+                Settlement {
+                    delivery,
+                    outcome: None,
+                    confirm: None,
+                    txn: None,
+                },
             );
         }
     }
 
     fn position(&self, number: i64) -> Option<usize> {
-        self.flow.sent.binary_search_by_key(&number, |sent| sent.number).ok()
+        self.flow
+            .sent
+            .binary_search_by_key(&number, |sent| sent.number)
+            .ok()
     }
 
     /// Returns false if there is no such delivery.
     pub(super) fn acknowledge(&mut self, number: i64, is_cumulative: bool) -> bool {
-        let Some(last) = self.position(number) else { return self.flow.needs_no_acks };
-        self.held.extend(self.flow.sent.drain(if is_cumulative { 0 } else { last }..=last).map(|sent| sent.delivery));
+        let Some(last) = self.position(number) else {
+            return self.flow.needs_no_acks;
+        };
+        self.held.extend(
+            self.flow
+                .sent
+                .drain(if is_cumulative { 0 } else { last }..=last)
+                .map(|sent| sent.delivery),
+        );
         true
     }
 
     /// The client has discarded a message. Returns false if that must be written to its end first.
     pub(super) fn expire(&mut self, broker: &mut Broker<'_>, number: i64) -> bool {
-        let Some(index) = self.position(number) else { return true };
+        let Some(index) = self.position(number) else {
+            return true;
+        };
         let delivery = self.flow.sent[index].delivery;
         if self.flow.streaming == Some(delivery) {
             self.flow.must_finish = true;
             return false;
         }
         self.flow.sent.remove(index);
-        self.pump.control_consumer(broker, Control::Expired(delivery));
+        self.pump
+            .control_consumer(broker, Control::Expired(delivery));
         true
     }
 
     /// Returns whether an acknowledged message is partly written, and lets it go on without credit.
     pub(super) fn hurry(&mut self) -> bool {
-        self.flow.must_finish = self.flow.streaming.is_some_and(|delivery| self.held.contains(&delivery));
+        self.flow.must_finish = self
+            .flow
+            .streaming
+            .is_some_and(|delivery| self.held.contains(&delivery));
         self.flow.must_finish
     }
 
@@ -211,12 +290,23 @@ impl Subscriber {
     ) {
         let (consumer, txns) = (&mut self.pump.consumer, &mut shared.session.txns);
         let txn = txn.filter(|_| !self.held.is_empty());
-        let staged = txn.map_or(0, |handle| consumer.accept_in(broker, txns, handle, self.held.iter().copied()));
+        let staged = txn.map_or(0, |handle| {
+            consumer.accept_in(broker, txns, handle, self.held.iter().copied())
+        });
         for delivery in self.held.drain(..).skip(staged) {
             if self.flow.streaming == Some(delivery) && txn.is_none() && outcome.is_none() {
                 self.deferred = Some(delivery);
             } else {
-                consumer.settle(broker, txns, Settlement { delivery, outcome: outcome.cloned(), confirm: None, txn });
+                consumer.settle(
+                    broker,
+                    txns,
+                    Settlement {
+                        delivery,
+                        outcome: outcome.cloned(),
+                        confirm: None,
+                        txn,
+                    },
+                );
             }
         }
     }
@@ -230,8 +320,15 @@ impl Subscriber {
     pub(super) fn flag_next(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if let Some(Sent { delivery, .. }) = self.flow.sent.pop_front_if(|sent| sent.is_first) {
             let outcome = Some(Outcome::ReturnLost { attempted: false });
-            let settlement = Settlement { delivery, outcome, confirm: None, txn: None };
-            self.pump.consumer.settle(broker, &mut shared.session.txns, settlement);
+            let settlement = Settlement {
+                delivery,
+                outcome,
+                confirm: None,
+                txn: None,
+            };
+            self.pump
+                .consumer
+                .settle(broker, &mut shared.session.txns, settlement);
         }
     }
 
@@ -239,7 +336,10 @@ impl Subscriber {
     pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         self.settle_deferred(broker, shared);
         self.held.sort_unstable();
-        self.pump.control_consumer(broker, Control::TakeBack(&|delivery| self.held.binary_search(&delivery).is_ok()));
+        self.pump.control_consumer(
+            broker,
+            Control::TakeBack(&|delivery| self.held.binary_search(&delivery).is_ok()),
+        );
         self.held.clear();
         self.flow.sent.clear();
         (self.flow.streaming, self.flow.must_finish) = (None, false);
@@ -260,12 +360,28 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
-        let (Deliver { head, deliveries, overlay, .. }, env, flow) = (&delivery.message, broker.env(), &mut *self.flow);
+        let (
+            Deliver {
+                head,
+                deliveries,
+                overlay,
+                ..
+            },
+            env,
+            flow,
+        ) = (&delivery.message, broker.env(), &mut *self.flow);
         *self.last_delivery += 1;
         let outgoing = Outgoing {
-            delivery: stomp::Delivery { head, deliveries: *deliveries, overlay: overlay.as_deref() },
+            delivery: stomp::Delivery {
+                head,
+                deliveries: *deliveries,
+                overlay: overlay.as_deref(),
+            },
             id: *self.last_delivery,
-            source: stomp::Target { name: &self.source.address, is_topic: self.source.subscription.is_some() },
+            source: stomp::Target {
+                name: &self.source.address,
+                is_topic: self.source.subscription.is_some(),
+            },
             alias_of: &|name| self.names.client_name(broker, self.user, name),
             wall_offset_ms: env
                 .wall_ms
@@ -275,22 +391,46 @@ impl Writer<'_> {
         let count = i32::from(!flow.browses).saturating_add_unsigned(*deliveries);
         let consumer = flow.consumer;
         let (packet, unsent) = match stored {
-            Stored::Whole(content) => {
-                (Packet::Deliver { message: outgoing.whole(content, self.buffers, self.body), consumer, count }, 0)
-            }
+            Stored::Whole(content) => (
+                Packet::Deliver {
+                    message: outgoing.whole(content, self.buffers, self.body),
+                    consumer,
+                    count,
+                },
+                0,
+            ),
             Stored::Outline(outline) => {
-                let (header, length) = (outgoing.streamed(outline, self.buffers), outline.length.cast_signed());
+                let (header, length) = (
+                    outgoing.streamed(outline, self.buffers),
+                    outline.length.cast_signed(),
+                );
                 flow.streaming = delivery.id;
-                (Packet::DeliverLarge { consumer, count, length, header }, length)
+                (
+                    Packet::DeliverLarge {
+                        consumer,
+                        count,
+                        length,
+                        header,
+                    },
+                    length,
+                )
             }
         };
         let size = packet.encode(flow.channel.into(), self.output.next_frame()) as i64;
         flow.credit -= size;
-        flow.mean_bytes = Some(flow.mean_bytes.map_or(0, |mean| mean - mean / 8).max(size + unsent));
+        flow.mean_bytes = Some(
+            flow.mean_bytes
+                .map_or(0, |mean| mean - mean / 8)
+                .max(size + unsent),
+        );
         // The message ends the client's wait, unless it expires first.
         flow.forced.take_if(|_| head.expires_ms().is_none());
         if let Some(id) = delivery.id.filter(|_| !flow.needs_no_acks) {
-            flow.sent.push_back(Sent { number: outgoing.id, delivery: id, is_first: *deliveries == 0 });
+            flow.sent.push_back(Sent {
+                number: outgoing.id,
+                delivery: id,
+                is_first: *deliveries == 0,
+            });
         }
     }
 }
@@ -303,7 +443,10 @@ impl Sink for Writer<'_> {
     /// A request to drain can overtake the credit that the client has granted before it, so it waits for credit.
     fn window(&self) -> Window {
         let credit = self.flow.allowed();
-        Window { credit, drain: self.flow.forced.is_some() && credit > 0 }
+        Window {
+            credit,
+            drain: self.flow.forced.is_some() && credit > 0,
+        }
     }
 
     fn can_begin(&self) -> bool {
@@ -326,7 +469,12 @@ impl Sink for Writer<'_> {
         self.flow.needs_no_acks
     }
 
-    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+    fn send(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
         self.write(broker, delivery, Stored::Whole(content));
         Ok(())
     }
@@ -335,15 +483,25 @@ impl Sink for Writer<'_> {
         Ok(())
     }
 
-    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+    fn begin(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
         self.write(broker, delivery, Stored::Outline(outline));
         Ok(false)
     }
 
     fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
-        let packet = Packet::DeliverChunk { bytes: &chunk, continues: !is_last, consumer: self.flow.consumer };
+        let packet = Packet::DeliverChunk {
+            bytes: &chunk,
+            continues: !is_last,
+            consumer: self.flow.consumer,
+        };
         if is_last || !chunk.is_empty() {
-            self.flow.credit -= packet.encode(self.flow.channel.into(), self.output.next_frame()) as i64;
+            self.flow.credit -=
+                packet.encode(self.flow.channel.into(), self.output.next_frame()) as i64;
         }
         if is_last {
             (self.flow.streaming, self.flow.must_finish) = (None, false);

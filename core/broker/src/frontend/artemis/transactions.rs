@@ -66,14 +66,18 @@ impl Work {
     /// Keeps the transaction from committing without a part of its work.
     pub(super) fn fail(&mut self, broker: &mut Broker<'_>, shared: &Shared, error: &Error) {
         match self.state {
-            State::Branch(_, handle) => {
-                shared.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed))
-            }
+            State::Branch(_, handle) => shared
+                .session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed)),
             _ if self.transacts_sends && self.failure.is_none() => {
                 self.failure = Some(match error.kind {
                     // Applications catch this exception to learn that an earlier commit has succeeded.
                     ErrorKind::Duplicate => error.clone(),
-                    _ => Error::new(ErrorKind::RolledBack, format!("the transaction was rolled back: {}", error.text)),
+                    _ => Error::new(
+                        ErrorKind::RolledBack,
+                        format!("the transaction was rolled back: {}", error.text),
+                    ),
                 });
             }
             _ => {}
@@ -93,12 +97,24 @@ pub(super) struct Transactor<'a, 'b> {
 
 fn xa_result(code: Code) -> Packet<'static> {
     let is_error = !matches!(code, Code::Ok | Code::ReadOnly);
-    Packet::XaResult { is_error, code: code.wire(), text: None, correlation: UNCORRELATED }
+    Packet::XaResult {
+        is_error,
+        code: code.wire(),
+        text: None,
+        correlation: UNCORRELATED,
+    }
 }
 
 impl Transactor<'_, '_> {
     fn ask_as(&mut self, tag: u64, request: TxnRequest) {
-        self.shared.session.txns.transact(self.broker, Asker { link: self.replies.receipt().link, tag }, request);
+        self.shared.session.txns.transact(
+            self.broker,
+            Asker {
+                link: self.replies.receipt().link,
+                tag,
+            },
+            request,
+        );
     }
 
     fn ask(&mut self, request: TxnRequest) -> Reply {
@@ -110,16 +126,22 @@ impl Transactor<'_, '_> {
         if let State::Local(handle) = self.work.state {
             return Ok(handle);
         }
-        self.ask_as(DECLARE, TxnRequest::Declare { client: self.shared.session.peer.client_id.clone() });
+        self.ask_as(
+            DECLARE,
+            TxnRequest::Declare {
+                client: self.shared.session.peer.client_id.clone(),
+            },
+        );
         self.shared.retry_after(Wait::Transaction)
     }
 
     pub(super) fn for_send(&mut self) -> Result<Option<TxnHandle>, Stop> {
         match self.work.state {
             State::Branch(_, handle) => Ok(Some(handle)),
-            State::Interrupted => {
-                refuse(ErrorKind::RolledBack, "the branch was rolled back when its connection was lost")
-            }
+            State::Interrupted => refuse(
+                ErrorKind::RolledBack,
+                "the branch was rolled back when its connection was lost",
+            ),
             State::Starting(_) => refuse(ErrorKind::Locked, "the branch has not started yet"),
             _ => self.work.transacts_sends.then(|| self.local()).transpose(),
         }
@@ -132,7 +154,12 @@ impl Transactor<'_, '_> {
             State::Interrupted => (None, Some(RETURN_SEEN)),
             State::Idle | State::Starting(_) => (None, None),
         };
-        for (_, subscriber) in self.consumers.all.iter_mut().filter(|(id, _)| of.is_none_or(|of| of == **id)) {
+        for (_, subscriber) in self
+            .consumers
+            .all
+            .iter_mut()
+            .filter(|(id, _)| of.is_none_or(|of| of == **id))
+        {
             subscriber.release(self.broker, self.shared, txn, outcome.as_ref());
         }
     }
@@ -150,7 +177,8 @@ impl Transactor<'_, '_> {
         if !matches!(self.work.state, State::Idle | State::Local(_)) {
             return refuse(ErrorKind::Locked, "the session works in an XA branch");
         }
-        self.consumers.finish_streams(self.broker, self.shared, self.names)?;
+        self.consumers
+            .finish_streams(self.broker, self.shared, self.names)?;
         if self.work.transacts_sends && (self.consumers.has_held() || self.work.failure.is_some()) {
             self.local()?;
         }
@@ -162,7 +190,11 @@ impl Transactor<'_, '_> {
                     self.work.failed_commit = Some((self.replies.receipt().tag, error));
                     self.shared.wait = Some(Wait::Transaction);
                 }
-                Ok(self.ask(TxnRequest::Discharge { handle, fail, token: None }))
+                Ok(self.ask(TxnRequest::Discharge {
+                    handle,
+                    fail,
+                    token: None,
+                }))
             }
             _ if responds && !self.work.transacts_sends => {
                 operate(self.broker, self.shared, self.replies, Operation::Barrier)
@@ -173,23 +205,39 @@ impl Transactor<'_, '_> {
 
     /// The client also gives up a branch this way, instead of ending it.
     pub(super) fn roll_back(&mut self, has_seen_next: bool) -> Result<Reply, Stop> {
-        self.consumers.halt(self.broker, self.shared, self.replies.receipt().link)?;
+        self.consumers
+            .halt(self.broker, self.shared, self.replies.receipt().link)?;
         if has_seen_next {
             self.consumers.mark_next_seen(self.broker, self.shared);
         }
         self.work.failure = None;
         let reply = match std::mem::take(&mut self.work.state) {
-            State::Local(handle) => self.ask(TxnRequest::Discharge { handle, fail: true, token: None }),
+            State::Local(handle) => self.ask(TxnRequest::Discharge {
+                handle,
+                fail: true,
+                token: None,
+            }),
             State::Branch(xid, _) => {
-                self.ask_as(UNANSWERED, TxnRequest::Branch { xid, verb: Verb::Fail });
+                self.ask_as(
+                    UNANSWERED,
+                    TxnRequest::Branch {
+                        xid,
+                        verb: Verb::Fail,
+                    },
+                );
                 Reply::DONE
             }
             state => {
-                self.work.state = if let State::Starting(_) = state { state } else { State::Idle };
+                self.work.state = if let State::Starting(_) = state {
+                    state
+                } else {
+                    State::Idle
+                };
                 Reply::DONE
             }
         };
-        self.consumers.take_back_all(self.broker, self.shared, self.names);
+        self.consumers
+            .take_back_all(self.broker, self.shared, self.names);
         Ok(reply)
     }
 
@@ -201,17 +249,32 @@ impl Transactor<'_, '_> {
 
     pub(super) fn list_prepared(&mut self) -> Reply {
         self.work.recovery = Some(self.replies.receipt().tag);
-        self.ask(TxnRequest::Recover { after: None, max: RECOVER_MAX })
+        self.ask(TxnRequest::Recover {
+            after: None,
+            max: RECOVER_MAX,
+        })
     }
 
     /// Only a suspension has no xid.
-    pub(super) fn run_xa(&mut self, xid: Option<&wire::Xid<'_>>, verb: Verb) -> Result<Reply, Stop> {
-        let current = if let State::Branch(xid, _) = &self.work.state { Some(xid.clone()) } else { None };
-        let named = xid.map(|xid| Xid::new(xid.format, xid.global, xid.qualifier).map_err(|_| Code::Invalid));
-        let (ends, is_interrupted) =
-            (matches!(verb, Verb::End | Verb::Fail | Verb::Suspend), matches!(self.work.state, State::Interrupted));
+    pub(super) fn run_xa(
+        &mut self,
+        xid: Option<&wire::Xid<'_>>,
+        verb: Verb,
+    ) -> Result<Reply, Stop> {
+        let current = if let State::Branch(xid, _) = &self.work.state {
+            Some(xid.clone())
+        } else {
+            None
+        };
+        let named = xid
+            .map(|xid| Xid::new(xid.format, xid.global, xid.qualifier).map_err(|_| Code::Invalid));
+        let (ends, is_interrupted) = (
+            matches!(verb, Verb::End | Verb::Fail | Verb::Suspend),
+            matches!(self.work.state, State::Interrupted),
+        );
         if verb == Verb::Rollback {
-            self.consumers.halt(self.broker, self.shared, self.replies.receipt().link)?;
+            self.consumers
+                .halt(self.broker, self.shared, self.replies.receipt().link)?;
         }
         let code = match named.unwrap_or(current.clone().ok_or(Code::Protocol)) {
             _ if ends && is_interrupted => {
@@ -231,16 +294,31 @@ impl Transactor<'_, '_> {
             Ok(_) if matches!(self.work.state, State::Starting(_)) => Code::Protocol,
             // A client repeats a start that a reconnect has interrupted, but reports it as failed, and never ends it.
             Ok(xid) if current.is_some() && !self.shared.has_reconnected => {
-                if current == Some(xid) && verb == Verb::Start { Code::Duplicate } else { Code::Protocol }
+                if current == Some(xid) && verb == Verb::Start {
+                    Code::Duplicate
+                } else {
+                    Code::Protocol
+                }
             }
             Ok(xid) => {
                 self.leave_branch()?;
-                current
-                    .into_iter()
-                    .for_each(|xid| self.ask_as(UNANSWERED, TxnRequest::Branch { xid, verb: Verb::Fail }));
+                current.into_iter().for_each(|xid| {
+                    self.ask_as(
+                        UNANSWERED,
+                        TxnRequest::Branch {
+                            xid,
+                            verb: Verb::Fail,
+                        },
+                    )
+                });
                 self.work.state = State::Starting(xid.clone());
                 let client = self.shared.session.peer.client_id.clone();
-                return Ok(self.ask(TxnRequest::Start { xid, verb, timeout_ms: self.work.timeout_ms, client }));
+                return Ok(self.ask(TxnRequest::Start {
+                    xid,
+                    verb,
+                    timeout_ms: self.work.timeout_ms,
+                    client,
+                }));
             }
         };
         if verb == Verb::Rollback {
@@ -250,7 +328,8 @@ impl Transactor<'_, '_> {
     }
 
     fn leave_branch(&mut self) -> Result<(), Stop> {
-        self.consumers.finish_streams(self.broker, self.shared, self.names)?;
+        self.consumers
+            .finish_streams(self.broker, self.shared, self.names)?;
         self.pass_acks(None);
         self.work.state = State::Idle;
         Ok(())
@@ -261,14 +340,24 @@ impl Transactor<'_, '_> {
         if let State::Branch(..) = self.work.state {
             self.pass_acks(None);
         }
-        self.consumers.take_back_all(self.broker, self.shared, self.names);
+        self.consumers
+            .take_back_all(self.broker, self.shared, self.names);
     }
 
     pub(super) fn on_response(&mut self, tag: u64, mut response: TxnResponse) {
-        if self.work.rollback.take_if(|rollback| *rollback == tag).is_some() {
+        if self
+            .work
+            .rollback
+            .take_if(|rollback| *rollback == tag)
+            .is_some()
+        {
             self.end_rollback();
         }
-        if let Some((_, error)) = self.work.failed_commit.take_if(|(commit, _)| *commit == tag) {
+        if let Some((_, error)) = self
+            .work
+            .failed_commit
+            .take_if(|(commit, _)| *commit == tag)
+        {
             (response, self.shared.wait) = (TxnResponse::Failed(error), None);
         }
         if tag != UNANSWERED
@@ -285,7 +374,9 @@ impl Transactor<'_, '_> {
             TxnResponse::Begun(_, handle) if tag == DECLARE => {
                 (self.work.state, shared.wait) = (State::Local(handle), None)
             }
-            TxnResponse::Failed(error) if tag == DECLARE => (shared.failure, shared.wait) = (Some(error.into()), None),
+            TxnResponse::Failed(error) if tag == DECLARE => {
+                (shared.failure, shared.wait) = (Some(error.into()), None)
+            }
             TxnResponse::Begun(..) => replies.answer_with(shared, tag, |_| xa_result(Code::Ok)),
             TxnResponse::Failed(error) => {
                 shared.warn(self.broker, &error);
@@ -297,15 +388,23 @@ impl Transactor<'_, '_> {
                     qualifier: xid.qualifier(),
                     global: xid.global(),
                 });
-                replies.answer_with(shared, tag, |_| Packet::XaRecovered { xids: xids.collect() });
+                replies.answer_with(shared, tag, |_| Packet::XaRecovered {
+                    xids: xids.collect(),
+                });
             }
             // Only an exception can answer a recovery, and the client turns one into a code that asks for a retry.
             TxnResponse::Xa(reply) if self.work.recovery == Some(tag) => {
-                let error = Error::new(ErrorKind::NotJoined, format!("the recovery failed: {}", reply.code()));
+                let error = Error::new(
+                    ErrorKind::NotJoined,
+                    format!("the recovery failed: {}", reply.code()),
+                );
                 replies.answer_with(shared, tag, refusal(&error));
             }
             TxnResponse::Xa(packhorse_txn::Reply::Refused(limit)) => {
-                shared.warn(self.broker, &Error::new(ErrorKind::Limit, limit.to_string()));
+                shared.warn(
+                    self.broker,
+                    &Error::new(ErrorKind::Limit, limit.to_string()),
+                );
                 replies.answer_with(shared, tag, |_| xa_result(Code::ResourceError));
             }
             TxnResponse::Xa(reply) => replies.answer_with(shared, tag, |_| xa_result(reply.code())),

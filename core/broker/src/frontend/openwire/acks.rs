@@ -15,7 +15,11 @@ use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
 
 /// Returns the sequence numbers that an ack covers, or `None` if it is stale.
-fn covered(deliveries: &Deliveries, ack: &MessageAck<'_>, needs_first: bool) -> Option<RangeInclusive<i64>> {
+fn covered(
+    deliveries: &Deliveries,
+    ack: &MessageAck<'_>,
+    needs_first: bool,
+) -> Option<RangeInclusive<i64>> {
     let last = deliveries.find(ack.last_message_id.as_ref()?)?;
     if ack.kind == AckKind::Individual || ack.first_message_id == ack.last_message_id {
         return Some(last..=last);
@@ -64,37 +68,71 @@ impl Subscriber {
     }
 
     #[cold]
-    fn settle_suppressed(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, outcome: &Outcome, kept: &[i64]) {
-        let Subscriber { deliveries, sources, has_suppressed, .. } = self;
+    fn settle_suppressed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        outcome: &Outcome,
+        kept: &[i64],
+    ) {
+        let Subscriber {
+            deliveries,
+            sources,
+            has_suppressed,
+            ..
+        } = self;
         *has_suppressed = false;
         deliveries.update(deliveries::ALL, |delivery| {
             if delivery.state != State::Suppressed || kept.contains(&delivery.sequence) {
                 *has_suppressed |= delivery.state == State::Suppressed;
                 return Some(delivery.state);
             }
-            let settlement =
-                Settlement { delivery: delivery.id, outcome: Some(outcome.clone()), confirm: None, txn: None };
-            sources.get_mut(&delivery.link)?.pump.consumer.settle(broker, txns, settlement);
+            let settlement = Settlement {
+                delivery: delivery.id,
+                outcome: Some(outcome.clone()),
+                confirm: None,
+                txn: None,
+            };
+            sources
+                .get_mut(&delivery.link)?
+                .pump
+                .consumer
+                .settle(broker, txns, settlement);
             None
         });
     }
 }
 
 impl Connection {
-    pub(super) fn on_ack(&mut self, broker: &mut Broker<'_>, ack: &MessageAck<'_>) -> Result<(), Error> {
+    pub(super) fn on_ack(
+        &mut self,
+        broker: &mut Broker<'_>,
+        ack: &MessageAck<'_>,
+    ) -> Result<(), Error> {
         let key = ack.consumer_id.into();
-        let consumes = matches!(ack.kind, AckKind::Standard | AckKind::Individual | AckKind::Unmatched);
+        let consumes = matches!(
+            ack.kind,
+            AckKind::Standard | AckKind::Individual | AckKind::Unmatched
+        );
         let acks_individually = self.consumers.acks_individually;
         let mut subscriber = self.consumers.touch(key);
-        if let (Some(subscriber), Some(TransactionId::Local(_))) = (&mut subscriber, ack.transaction_id) {
+        if let (Some(subscriber), Some(TransactionId::Local(_))) =
+            (&mut subscriber, ack.transaction_id)
+        {
             subscriber.is_transacted = true;
         }
-        let browses = subscriber.as_ref().is_some_and(|subscriber| subscriber.browses);
+        let browses = subscriber
+            .as_ref()
+            .is_some_and(|subscriber| subscriber.browses);
         let is_first_standard = ack.kind == AckKind::Standard
-            && subscriber.as_mut().is_some_and(|subscriber| !std::mem::replace(&mut subscriber.acks_in_order, true));
+            && subscriber
+                .as_mut()
+                .is_some_and(|subscriber| !std::mem::replace(&mut subscriber.acks_in_order, true));
         let txn = ack.transaction_id.filter(|_| consumes && !browses);
         let needs_first = txn.is_some() && self.client.has_reconnected;
-        let range = subscriber.as_ref().and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
+        let range = subscriber
+            .as_ref()
+            .and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
         if let Some(subscriber) = subscriber {
             if ack.kind != AckKind::Delivered {
                 subscriber.note_backlog(&mut self.output, range.as_ref().filter(|_| txn.is_some()));
@@ -102,11 +140,22 @@ impl Connection {
             if subscriber.has_suppressed && txn.is_some() {
                 // A commit is durable, so a message that a transacted session hides was never committed. It is delivered
                 // again, unless the ack names it as an end of its range, which shows that the application has it.
-                let ends: Vec<_> = range.iter().flat_map(|range| [*range.start(), *range.end()]).collect();
+                let ends: Vec<_> = range
+                    .iter()
+                    .flat_map(|range| [*range.start(), *range.end()])
+                    .collect();
                 subscriber.settle_suppressed(broker, &mut self.session.txns, &RENUMBER, &ends);
-            } else if subscriber.has_suppressed && ack.kind == AckKind::Standard && !acks_individually {
+            } else if subscriber.has_suppressed
+                && ack.kind == AckKind::Standard
+                && !acks_individually
+            {
                 // A session that sends standard acks hides only messages that its application has finished with.
-                subscriber.settle_suppressed(broker, &mut self.session.txns, &Outcome::Acknowledge, &[]);
+                subscriber.settle_suppressed(
+                    broker,
+                    &mut self.session.txns,
+                    &Outcome::Acknowledge,
+                    &[],
+                );
             }
         }
         self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
@@ -115,15 +164,28 @@ impl Connection {
             self.replies.operate(broker, &self.session.peer, note)?;
         }
         match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
-            (None, Some(range)) if browses => self.apply_ack(broker, key, range, &MessageAck::default()),
+            (None, Some(range)) if browses => {
+                self.apply_ack(broker, key, range, &MessageAck::default())
+            }
             (None, Some(range)) => self.apply_ack(broker, key, range, ack),
             (None, None) => {}
             (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
             (Some(Ok(Some(_))), None) if self.listeners.contains(key) => {}
-            (Some(Ok(Some(handle))), None) => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
+            (Some(Ok(Some(handle))), None) => self
+                .session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
             (Some(discarded), range) => {
                 if let Some(range) = range {
-                    self.apply_ack(broker, key, range, &MessageAck { kind: AckKind::Delivered, ..*ack });
+                    self.apply_ack(
+                        broker,
+                        key,
+                        range,
+                        &MessageAck {
+                            kind: AckKind::Delivered,
+                            ..*ack
+                        },
+                    );
                 }
                 discarded?;
             }
@@ -134,23 +196,41 @@ impl Connection {
             subscriber.resume_pull();
         }
         if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
-            self.replies.respond_when_durable(broker, &self.session.peer)?;
+            self.replies
+                .respond_when_durable(broker, &self.session.peer)?;
         }
         Ok(())
     }
 
-    fn apply_ack(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, ack: &MessageAck<'_>) {
+    fn apply_ack(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        range: RangeInclusive<i64>,
+        ack: &MessageAck<'_>,
+    ) {
         // A duplicate that an ordered session reports after a restart is known to be acknowledged.
         let trusts_report = ack.kind == AckKind::Poison
             && !self.consumers.acks_individually
             && broker.is_ordered_session(self.output.session_digest(key));
-        let Some(subscriber) = self.consumers.touch(key) else { return };
-        let Subscriber { deliveries, sources, browses, has_suppressed, .. } = subscriber;
+        let Some(subscriber) = self.consumers.touch(key) else {
+            return;
+        };
+        let Subscriber {
+            deliveries,
+            sources,
+            browses,
+            has_suppressed,
+            ..
+        } = subscriber;
         deliveries.update(range, |delivery| {
             let pump = &mut sources.get_mut(&delivery.link)?.pump;
             let outcome = match (ack.kind, delivery.state) {
                 (_, State::Enlisted(_)) => return Some(delivery.state),
-                (AckKind::Delivered | AckKind::Redelivered | AckKind::Poison, State::Suppressed) => {
+                (
+                    AckKind::Delivered | AckKind::Redelivered | AckKind::Poison,
+                    State::Suppressed,
+                ) => {
                     return Some(State::Suppressed);
                 }
                 (AckKind::Delivered, _) => return Some(State::Seen),
@@ -161,7 +241,9 @@ impl Connection {
                         *has_suppressed = true;
                         return Some(State::Suppressed);
                     }
-                    Duplicate::Unexplained => Outcome::Reject { detail: poison_cause(ack) },
+                    Duplicate::Unexplained => Outcome::Reject {
+                        detail: poison_cause(ack),
+                    },
                 },
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
@@ -173,27 +255,53 @@ impl Connection {
                     pump.control_consumer(broker, Control::Expired(delivery.id));
                     return None;
                 }
-                (AckKind::Poison, state) => {
-                    Outcome::Fail { detail: poison_cause(ack), is_charged: state == State::RolledBack }
+                (AckKind::Poison, state) => Outcome::Fail {
+                    detail: poison_cause(ack),
+                    is_charged: state == State::RolledBack,
+                },
+                (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => {
+                    Outcome::Acknowledge
                 }
-                (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => Outcome::Acknowledge,
             };
-            let confirm = if *browses { None } else { self.replies.confirm() };
-            let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm, txn: None };
-            pump.consumer.settle(broker, &mut self.session.txns, settlement);
+            let confirm = if *browses {
+                None
+            } else {
+                self.replies.confirm()
+            };
+            let settlement = Settlement {
+                delivery: delivery.id,
+                outcome: Some(outcome),
+                confirm,
+                txn: None,
+            };
+            pump.consumer
+                .settle(broker, &mut self.session.txns, settlement);
             None
         });
     }
 
     /// Deliveries that are enlisted already stay as they are: the client names them again until they have an outcome.
-    fn enlist(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, handle: TxnHandle) {
+    fn enlist(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        range: RangeInclusive<i64>,
+        handle: TxnHandle,
+    ) {
         let ranges = self.consumers.enlisted.entry(handle).or_default();
         if ranges.is_empty() {
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
         }
         let all = ranges.entry(key).or_insert(range.clone());
         *all = *all.start().min(range.start())..=*all.end().max(range.end());
-        let Some(Subscriber { deliveries, sources, .. }) = self.consumers.touch(key) else { return };
+        let Some(Subscriber {
+            deliveries,
+            sources,
+            ..
+        }) = self.consumers.touch(key)
+        else {
+            return;
+        };
         let mut accepted = Vec::new();
         deliveries.update(range, |delivery| {
             if let State::Enlisted(_) = delivery.state {
@@ -205,21 +313,45 @@ impl Connection {
         for run in accepted.chunk_by(|a, b| a.0 == b.0) {
             let ids = run.iter().map(|(_, id)| *id);
             match sources.get_mut(&run[0].0) {
-                Some(source) => source.pump.consumer.accept_retained(broker, &mut self.session.txns, handle, ids),
-                None => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::QueueGone)),
+                Some(source) => source.pump.consumer.accept_retained(
+                    broker,
+                    &mut self.session.txns,
+                    handle,
+                    ids,
+                ),
+                None => self
+                    .session
+                    .txns
+                    .mark_txn(broker, TxnMark::Failed(handle, Cause::QueueGone)),
             }
         }
     }
 
-    pub(super) fn on_decided(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, committed: bool, by: DecidedBy) {
+    pub(super) fn on_decided(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        committed: bool,
+        by: DecidedBy,
+    ) {
         let mut holds_copies = false;
         for (key, range) in self.consumers.enlisted.remove(&handle).unwrap_or_default() {
-            let Some(Subscriber { deliveries, sources, .. }) = self.consumers.touch(key) else { continue };
+            let Some(Subscriber {
+                deliveries,
+                sources,
+                ..
+            }) = self.consumers.touch(key)
+            else {
+                continue;
+            };
             holds_copies = true;
             deliveries.update(range, |delivery| match by {
                 _ if delivery.state != State::Enlisted(handle) => Some(delivery.state),
                 _ if committed => {
-                    sources.get_mut(&delivery.link)?.pump.control_consumer(broker, Control::Committed(delivery.id));
+                    sources
+                        .get_mut(&delivery.link)?
+                        .pump
+                        .control_consumer(broker, Control::Committed(delivery.id));
                     None
                 }
                 DecidedBy::Earlier => Some(State::Seen),
@@ -243,6 +375,8 @@ impl Connection {
 fn poison_cause(ack: &MessageAck<'_>) -> String {
     format!(
         "{:.1000}",
-        ack.poison_cause.and_then(|cause| cause.message).unwrap_or("the consumer sent a poison ack".into())
+        ack.poison_cause
+            .and_then(|cause| cause.message)
+            .unwrap_or("the consumer sent a poison ack".into())
     )
 }

@@ -13,8 +13,9 @@ use crate::mail::{Advice, AdvisoryKind, Receipt, hex};
 use crate::session::Peer;
 use packhorse_model::{EntryKey, Pattern, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_openwire::{
-    Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationInfo, DestinationKind,
-    DestinationOperation, MapWriter, Message, ObjectId, Primitive, ProducerId, ProducerInfo, RemoveInfo,
+    Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationInfo,
+    DestinationKind, DestinationOperation, MapWriter, Message, ObjectId, Primitive, ProducerId,
+    ProducerInfo, RemoveInfo,
 };
 use packhorse_selector::Selector;
 use std::sync::Arc;
@@ -23,7 +24,10 @@ use std::sync::Arc;
 const UNREAD_BYTES: usize = 64 << 20;
 /// By whether it is temporary and whether it is a topic: the kind of a destination, and its advisory topic.
 const KINDS: [[(DestinationKind, &str); 2]; 2] = [
-    [(DestinationKind::Queue, "ActiveMQ.Advisory.Queue"), (DestinationKind::Topic, "ActiveMQ.Advisory.Topic")],
+    [
+        (DestinationKind::Queue, "ActiveMQ.Advisory.Queue"),
+        (DestinationKind::Topic, "ActiveMQ.Advisory.Topic"),
+    ],
     [
         (DestinationKind::TempQueue, "ActiveMQ.Advisory.TempQueue"),
         (DestinationKind::TempTopic, "ActiveMQ.Advisory.TempTopic"),
@@ -49,8 +53,16 @@ struct Notice<'a> {
 
 impl<'a> Notice<'a> {
     fn about(topic: &'a str, subject: Command<'a>) -> Notice<'a> {
-        let base = Message { jms_type: Some(ADVISORY_TYPE.into()), ..Message::default() };
-        Notice { topic, subject: Some(subject), property: None, base }
+        let base = Message {
+            jms_type: Some(ADVISORY_TYPE.into()),
+            ..Message::default()
+        };
+        Notice {
+            topic,
+            subject: Some(subject),
+            property: None,
+            base,
+        }
     }
 }
 
@@ -73,29 +85,58 @@ impl Listeners {
         if changed.is_empty() {
             return Ok(());
         }
-        let topics = SortedSet::from_iter(self.0.values().flat_map(|it| &it.topics).filter(|it| is_watched(it)));
+        let topics = SortedSet::from_iter(
+            self.0
+                .values()
+                .flat_map(|it| &it.topics)
+                .filter(|it| is_watched(it)),
+        );
         let watch = Operation::WatchAdvisories {
             topics: topics.into_iter().cloned().collect(),
             new: new.map(|key| (key.into(), changed)),
         };
-        broker.operate(Receipt { link: peer.origin, tag: 0 }, &peer.user, watch).map(drop)
+        broker
+            .operate(
+                Receipt {
+                    link: peer.origin,
+                    tag: 0,
+                },
+                &peer.user,
+                watch,
+            )
+            .map(drop)
     }
 
     pub(super) fn contains(&self, consumer: Key) -> bool {
         self.0.contains_key(&consumer)
     }
 
-    fn send(&self, broker: &Broker<'_>, output: &mut Output, only: Option<Key>, notice: &Notice<'_>) {
+    fn send(
+        &self,
+        broker: &Broker<'_>,
+        output: &mut Output,
+        only: Option<Key>,
+        notice: &Notice<'_>,
+    ) {
         let (env, sender, mut properties) = (broker.env(), broker_id(broker), Vec::new());
-        let origin =
-            [("originBrokerId", &*sender), ("originBrokerName", &env.config.broker_name), ("originBrokerURL", "")];
+        let origin = [
+            ("originBrokerId", &*sender),
+            ("originBrokerName", &env.config.broker_name),
+            ("originBrokerURL", ""),
+        ];
         let mut writer = MapWriter::new(&mut properties);
         writer.copy_from(notice.base.properties().unwrap_or_default(), |_| true);
-        let added =
-            origin.into_iter().map(|(name, text)| (name, Primitive::String(text.into()))).chain(notice.property);
+        let added = origin
+            .into_iter()
+            .map(|(name, text)| (name, Primitive::String(text.into())))
+            .chain(notice.property);
         added.for_each(|(name, value)| writer.put(name, value));
-        let listeners = self.0.range(only.map_or(Key::MIN..=Key::MAX, |key| key..=key));
-        for (key, listener) in listeners.filter(|(_, it)| it.topics.iter().any(|topic| topic.matches(notice.topic))) {
+        let listeners = self
+            .0
+            .range(only.map_or(Key::MIN..=Key::MAX, |key| key..=key));
+        for (key, listener) in
+            listeners.filter(|(_, it)| it.topics.iter().any(|topic| topic.matches(notice.topic)))
+        {
             let stamp = Stamp {
                 sender: &sender,
                 number: output.sequence.cast_unsigned(),
@@ -105,30 +146,53 @@ impl Listeners {
             let message = Message {
                 producer_id: stamp.message_id().producer_id,
                 message_id: stamp.message_id(),
-                destination: Destination { kind: DestinationKind::Topic, name: notice.topic.into() },
+                destination: Destination {
+                    kind: DestinationKind::Topic,
+                    name: notice.topic.into(),
+                },
                 marshalled_properties: Some(&properties),
                 ..notice.base
             };
             match notice.subject {
-                _ if listener.selector.as_ref().is_some_and(|selector| !matches(selector, &message)) => {}
+                _ if listener
+                    .selector
+                    .as_ref()
+                    .is_some_and(|selector| !matches(selector, &message)) => {}
                 Some(subject) => output.advise(*key, message, subject),
                 None => output.dispatch(*key, Some(message)),
             }
         }
     }
 
-    fn send_change(&self, broker: &Broker<'_>, output: &mut Output, only: Option<Key>, event: &DirectoryEvent) {
+    fn send_change(
+        &self,
+        broker: &Broker<'_>,
+        output: &mut Output,
+        only: Option<Key>,
+        event: &DirectoryEvent,
+    ) {
         let ((kind, topic), name, exists) = match event {
-            DirectoryEvent::Ordinary { name, is_topic, exists } => {
-                (KINDS[0][usize::from(*is_topic)], name.as_str(), *exists)
-            }
-            DirectoryEvent::Temporary { about, exists } => {
-                (KINDS[1][usize::from(about.is_topic)], &*about.alias, *exists)
-            }
+            DirectoryEvent::Ordinary {
+                name,
+                is_topic,
+                exists,
+            } => (KINDS[0][usize::from(*is_topic)], name.as_str(), *exists),
+            DirectoryEvent::Temporary { about, exists } => (
+                KINDS[1][usize::from(about.is_topic)],
+                &*about.alias,
+                *exists,
+            ),
         };
-        let operation = if exists { DestinationOperation::Add } else { DestinationOperation::Remove };
+        let operation = if exists {
+            DestinationOperation::Add
+        } else {
+            DestinationOperation::Remove
+        };
         let change = DestinationInfo {
-            destination: Destination { kind, name: name.into() },
+            destination: Destination {
+                kind,
+                name: name.into(),
+            },
             operation,
             ..DestinationInfo::default()
         };
@@ -141,27 +205,57 @@ impl Listeners {
 fn matches(selector: &Selector, message: &Message<'_>) -> bool {
     let mut stored = Vec::new();
     message.store_fields(&mut stored);
-    content::read(message, 0, 0)
-        .is_ok_and(|head| selector.matches(&MessageFields::new(&head, &stored, stored.len() as u64)))
+    content::read(message, 0, 0).is_ok_and(|head| {
+        selector.matches(&MessageFields::new(&head, &stored, stored.len() as u64))
+    })
 }
 
 /// Describes the start or the end of a connection or a link.
 fn presence<'a>(
-    Advice { about, topic, count, .. }: &'a Advice,
+    Advice {
+        about,
+        topic,
+        count,
+        ..
+    }: &'a Advice,
     connection: &'a str,
     destination: Destination<'a>,
 ) -> Notice<'a> {
-    let (connection_id, Key { session: session_id, value }) = (connection.into(), about.link_id.into());
-    let (text, client_id) =
-        (|text: &'a Option<String>| text.as_deref().map(Into::into), Some(about.client_id.as_str().into()));
+    let (
+        connection_id,
+        Key {
+            session: session_id,
+            value,
+        },
+    ) = (connection.into(), about.link_id.into());
+    let (text, client_id) = (
+        |text: &'a Option<String>| text.as_deref().map(Into::into),
+        Some(about.client_id.as_str().into()),
+    );
     let (start, object_id, counter): (Command<'_>, _, _) = match about.kind {
         AdvisoryKind::Producer => {
-            let producer_id = ProducerId { connection_id, session_id, value };
-            let info = ProducerInfo { producer_id, destination: Some(destination), ..ProducerInfo::default() };
-            (info.into(), ObjectId::Producer(producer_id), Some("producerCount"))
+            let producer_id = ProducerId {
+                connection_id,
+                session_id,
+                value,
+            };
+            let info = ProducerInfo {
+                producer_id,
+                destination: Some(destination),
+                ..ProducerInfo::default()
+            };
+            (
+                info.into(),
+                ObjectId::Producer(producer_id),
+                Some("producerCount"),
+            )
         }
         AdvisoryKind::Consumer => {
-            let consumer_id = ConsumerId { connection_id, session_id, value };
+            let consumer_id = ConsumerId {
+                connection_id,
+                session_id,
+                value,
+            };
             let (selector, subscription_name) = (text(&about.selector), text(&about.subscription));
             let info = ConsumerInfo {
                 consumer_id,
@@ -171,10 +265,19 @@ fn presence<'a>(
                 subscription_name,
                 ..ConsumerInfo::default()
             };
-            (info.into(), ObjectId::Consumer(consumer_id), Some("consumerCount"))
+            (
+                info.into(),
+                ObjectId::Consumer(consumer_id),
+                Some("consumerCount"),
+            )
         }
         _ => {
-            let (connection_id, client_ip) = (ConnectionId { value: connection_id }, Some(about.peer.as_str().into()));
+            let (connection_id, client_ip) = (
+                ConnectionId {
+                    value: connection_id,
+                },
+                Some(about.peer.as_str().into()),
+            );
             let info = ConnectionInfo {
                 connection_id,
                 client_id,
@@ -185,7 +288,15 @@ fn presence<'a>(
             (info.into(), ObjectId::Connection(connection_id), None)
         }
     };
-    let subject = if about.has_ended { RemoveInfo { object_id, last_delivered_sequence_id: -2 }.into() } else { start };
+    let subject = if about.has_ended {
+        RemoveInfo {
+            object_id,
+            last_delivered_sequence_id: -2,
+        }
+        .into()
+    } else {
+        start
+    };
     Notice {
         property: counter.map(|name| (name, Primitive::Int(count.cast_signed()))),
         ..Notice::about(topic, subject)
@@ -201,19 +312,32 @@ impl Connection {
         topics: &[Member<'_>],
         selector: Option<Arc<Selector>>,
     ) -> Result<(), Error> {
-        let topics = topics.iter().map(|topic| Ok(Pattern::of_topic(&QueueName::new(&topic.name)?)));
+        let topics = topics
+            .iter()
+            .map(|topic| Ok(Pattern::of_topic(&QueueName::new(&topic.name)?)));
         let topics = topics.collect::<Result<Vec<_>, Error>>()?;
-        self.listeners
-            .0
-            .extend((!topics.is_empty()).then(|| (consumer, Listener { topics: topics.clone(), selector })));
+        self.listeners.0.extend((!topics.is_empty()).then(|| {
+            (
+                consumer,
+                Listener {
+                    topics: topics.clone(),
+                    selector,
+                },
+            )
+        }));
         for (watch, kinds) in [Watch::Ordinary, Watch::Temporaries].into_iter().zip(KINDS) {
-            if kinds.iter().any(|(_, name)| topics.iter().any(|topic| topic.matches(name))) {
+            if kinds
+                .iter()
+                .any(|(_, name)| topics.iter().any(|topic| topic.matches(name)))
+            {
                 for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
-                    self.listeners.send_change(broker, &mut self.output, Some(consumer), &event);
+                    self.listeners
+                        .send_change(broker, &mut self.output, Some(consumer), &event);
                 }
             }
         }
-        self.listeners.update_watch(broker, &self.session.peer, topics, Some(consumer))?;
+        self.listeners
+            .update_watch(broker, &self.session.peer, topics, Some(consumer))?;
         self.check_unread_advisories(broker);
         Ok(())
     }
@@ -227,21 +351,45 @@ impl Connection {
     }
 
     pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, event: &DirectoryEvent) {
-        self.listeners.send_change(broker, &mut self.output, None, event);
+        self.listeners
+            .send_change(broker, &mut self.output, None, event);
         self.check_unread_advisories(broker);
     }
 
     pub(super) fn on_advice(&mut self, broker: &mut Broker<'_>, advice: &Advice) {
-        let (Advice { about, topic, node, only, .. }, env, mut scratch) = (advice, broker.env(), Scratch::default());
-        let (name, (kind, _)) =
-            (about.shown_destination(), KINDS[usize::from(about.alias.is_some())][usize::from(about.is_topic)]);
+        let (
+            Advice {
+                about,
+                topic,
+                node,
+                only,
+                ..
+            },
+            env,
+            mut scratch,
+        ) = (advice, broker.env(), Scratch::default());
+        let (name, (kind, _)) = (
+            about.shown_destination(),
+            KINDS[usize::from(about.alias.is_some())][usize::from(about.is_topic)],
+        );
         if about.kind != AdvisoryKind::Connection && !is_safe(&name) {
             return;
         }
-        let (destination, generic_id) =
-            (Destination { kind, name: name.as_str().into() }, format!("ID:{}-{}", hex(*node), about.key.0));
-        let (entry, broker_ms, wall_ms) =
-            (EntryKey { queue: QueueId(about.key.0), sequence: about.key.1 }, env.broker_ms, env.wall_ms);
+        let (destination, generic_id) = (
+            Destination {
+                kind,
+                name: name.as_str().into(),
+            },
+            format!("ID:{}-{}", hex(*node), about.key.0),
+        );
+        let (entry, broker_ms, wall_ms) = (
+            EntryKey {
+                queue: QueueId(about.key.0),
+                sequence: about.key.1,
+            },
+            env.broker_ms,
+            env.wall_ms,
+        );
         let message = about.message.as_ref().and_then(|(head, content)| {
             let source = Source {
                 head,
@@ -255,7 +403,13 @@ impl Connection {
             };
             content::outgoing(&source, content, &mut scratch).ok()
         });
-        let message_id = Stamp { sender: &generic_id, number: entry.sequence, broker_ms, wall_ms }.message_id();
+        let message_id = Stamp {
+            sender: &generic_id,
+            number: entry.sequence,
+            broker_ms,
+            wall_ms,
+        }
+        .message_id();
         let message = message.unwrap_or(Message {
             message_id,
             producer_id: message_id.producer_id,
@@ -267,21 +421,43 @@ impl Connection {
         let property = Some(("orignalMessageId", Primitive::String(id.as_str().into())));
         let notice = match about.kind {
             AdvisoryKind::NoConsumer => {
-                let base = Message { original_destination: Some(destination), transaction_id: None, ..message };
-                Notice { topic, subject: None, property, base }
+                let base = Message {
+                    original_destination: Some(destination),
+                    transaction_id: None,
+                    ..message
+                };
+                Notice {
+                    topic,
+                    subject: None,
+                    property,
+                    base,
+                }
             }
-            AdvisoryKind::Expired | AdvisoryKind::DeadLetter => {
-                Notice { property, ..Notice::about(topic, Command::Message(Message { content: None, ..message })) }
-            }
-            _ => presence(advice, about.connection_id.as_ref().unwrap_or(&generic_id), destination),
+            AdvisoryKind::Expired | AdvisoryKind::DeadLetter => Notice {
+                property,
+                ..Notice::about(
+                    topic,
+                    Command::Message(Message {
+                        content: None,
+                        ..message
+                    }),
+                )
+            },
+            _ => presence(
+                advice,
+                about.connection_id.as_ref().unwrap_or(&generic_id),
+                destination,
+            ),
         };
-        self.listeners.send(broker, &mut self.output, only.map(Key::from), &notice);
+        self.listeners
+            .send(broker, &mut self.output, only.map(Key::from), &notice);
         self.check_unread_advisories(broker);
     }
 
     fn check_unread_advisories(&mut self, broker: &mut Broker<'_>) {
         if self.output.excess() > UNREAD_BYTES {
-            let text = format!("the client has left more than {UNREAD_BYTES} bytes of advisories unread");
+            let text =
+                format!("the client has left more than {UNREAD_BYTES} bytes of advisories unread");
             self.fail(broker, &Error::new(ErrorKind::Limit, text));
         }
     }

@@ -74,13 +74,20 @@ impl Connection {
         encrypted: bool,
     ) -> Connection {
         let (origin, output) = (session.peer.origin, Output::new(buffer));
-        let broker_url = format!("{}://{}", if encrypted { "ssl" } else { "tcp" }, endpoint.local);
+        let broker_url = format!(
+            "{}://{}",
+            if encrypted { "ssl" } else { "tcp" },
+            endpoint.local
+        );
         Connection {
             id: origin.connection,
             phase: Phase::Negotiating,
             phase_deadline_ms: None,
             offer_at_ms: Some(broker.env().mono_ms + negotiation::OFFER_DELAY_MS),
-            client: Client { broker_url, ..Client::default() },
+            client: Client {
+                broker_url,
+                ..Client::default()
+            },
             input: Input::default(),
             output,
             replies: Replies::new(&session.peer),
@@ -113,7 +120,11 @@ impl Connection {
                     || self.transactions.stalls_input()
                     || self.input.awaits_frame && self.streams_to().is_some()
             }
-            Phase::Authenticating | Phase::Fencing | Phase::Claiming | Phase::Closing | Phase::Closed => true,
+            Phase::Authenticating
+            | Phase::Fencing
+            | Phase::Claiming
+            | Phase::Closing
+            | Phase::Closed => true,
         }
     }
 
@@ -133,12 +144,21 @@ impl Connection {
             Event::Declared(..) => {}
             Event::Advice(advice) => self.on_advice(broker, &advice),
             Event::Directory(event) => {
-                if let DirectoryEvent::Ordinary { name, is_topic: false, exists: true } = &event {
+                if let DirectoryEvent::Ordinary {
+                    name,
+                    is_topic: false,
+                    exists: true,
+                } = &event
+                {
                     self.extend_wildcards(broker, name);
                 }
                 self.advise_all(broker, &event);
             }
-            Event::ClientId(_) | Event::Login(_) | Event::AccessChanged | Event::Superseded | Event::Peer(_) => {}
+            Event::ClientId(_)
+            | Event::Login(_)
+            | Event::AccessChanged
+            | Event::Superseded
+            | Event::Peer(_) => {}
         }
         self.resume(broker, was_stalled);
     }
@@ -153,11 +173,13 @@ impl Connection {
 
     fn on_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
         match answer {
-            Answer::Confirmed { first, last } => {
-                (first..=last).for_each(|tag| self.replies.complete(broker, &mut self.output, tag, Ok(())))
-            }
+            Answer::Confirmed { first, last } => (first..=last)
+                .for_each(|tag| self.replies.complete(broker, &mut self.output, tag, Ok(()))),
             Answer::Settled { tag } => self.replies.complete(broker, &mut self.output, tag, Ok(())),
-            Answer::Rejected { tag, error } => self.replies.complete(broker, &mut self.output, tag, Err(error)),
+            Answer::Rejected { tag, error } => {
+                self.replies
+                    .complete(broker, &mut self.output, tag, Err(error))
+            }
             Answer::Discarded(error) => self.replies.refuse(broker, &mut self.output, None, &error),
             Answer::Producer(signal) => self.on_producer_signal(broker, link, signal),
             Answer::Ended(error) => self.on_link_ended(broker, link, error),
@@ -172,13 +194,25 @@ impl Connection {
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
-        if self.offer_at_ms.is_some_and(|at_ms| at_ms <= broker.env().mono_ms) {
+        if self
+            .offer_at_ms
+            .is_some_and(|at_ms| at_ms <= broker.env().mono_ms)
+        {
             self.send_offer();
         }
-        if self.phase_deadline_ms.take_if(|at_ms| *at_ms <= broker.env().mono_ms).is_some() {
+        if self
+            .phase_deadline_ms
+            .take_if(|at_ms| *at_ms <= broker.env().mono_ms)
+            .is_some()
+        {
             self.enter(Phase::Closed, None);
         }
-        if self.output.deferred.deadline_ms().is_some_and(|at_ms| at_ms <= broker.env().mono_ms) {
+        if self
+            .output
+            .deferred
+            .deadline_ms()
+            .is_some_and(|at_ms| at_ms <= broker.env().mono_ms)
+        {
             self.output.send_deferred();
         }
         self.consumers.wake_due(broker.env().mono_ms);
@@ -190,18 +224,27 @@ impl Connection {
         if self.lost.is_some() && self.phase != Phase::Closed {
             return Status::Open { deadline_ms: None };
         }
-        if self.streams_to().is_some_and(|key| !self.consumers.get(key).is_some_and(Subscriber::is_mid_frame)) {
+        if self.streams_to().is_some_and(|key| {
+            !self
+                .consumers
+                .get(key)
+                .is_some_and(Subscriber::is_mid_frame)
+        }) {
             let text = "a large message was partly sent when it became unreadable or its consumer was closed";
             self.fail(broker, &Error::new(ErrorKind::Deleted, text));
         }
         if self.phase == Phase::Open && self.client.has_reconnected {
             self.output.send_probe();
         }
-        let (is_settled, buffered_bytes) =
-            (self.replies.is_empty() && !self.transactions.has_questions(), self.input.buffered());
-        let by_broker = (self.is_stalled() && buffered_bytes > STALLED_BYTES).then_some(Pause::Broker);
+        let (is_settled, buffered_bytes) = (
+            self.replies.is_empty() && !self.transactions.has_questions(),
+            self.input.buffered(),
+        );
+        let by_broker =
+            (self.is_stalled() && buffered_bytes > STALLED_BYTES).then_some(Pause::Broker);
         // Unread messages alone must not pause: the client's reading thread also writes acks, and would deadlock.
-        let by_peer = (self.output.excess() > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let by_peer =
+            (self.output.excess() > broker.env().config.max_output_bytes).then_some(Pause::Peer);
         let deadlines = [
             self.phase_deadline_ms.or(self.offer_at_ms),
             self.consumers.deadline_ms(),
@@ -255,7 +298,9 @@ impl Connection {
 
     /// Ends a connection whose socket is gone, unless commands that had arrived are about to run.
     fn finish_loss(&mut self, broker: &mut Broker<'_>) {
-        let Some(why) = self.lost.clone().filter(|_| self.phase != Phase::Closed) else { return };
+        let Some(why) = self.lost.clone().filter(|_| self.phase != Phase::Closed) else {
+            return;
+        };
         let awaits_disk = self.producers.is_backlogged() && broker.pauses_connection(self.id);
         if self.phase != Phase::Open || !self.is_stalled() || awaits_disk {
             self.on_lost(broker, &why);
@@ -263,8 +308,16 @@ impl Connection {
     }
 
     pub(super) fn on_lost(&mut self, broker: &mut Broker<'_>, why: &str) {
-        let level = if self.phase == Phase::Open { Level::Info } else { Level::Debug };
-        broker.log(level, self.id, format!("connection from {} lost: {why}", self.session.peer.address));
+        let level = if self.phase == Phase::Open {
+            Level::Info
+        } else {
+            Level::Debug
+        };
+        broker.log(
+            level,
+            self.id,
+            format!("connection from {} lost: {why}", self.session.peer.address),
+        );
         self.log_out(broker, Departure::Abrupt(CloseReason::Lost));
         self.enter(Phase::Closed, None);
     }
@@ -273,8 +326,19 @@ impl Connection {
     #[cold]
     pub(crate) fn fail(&mut self, broker: &mut Broker<'_>, error: &Error) {
         if !self.is_closing() {
-            let level = if error.kind == ErrorKind::Stolen { Level::Info } else { Level::Warn };
-            broker.log(level, self.id, format!("connection from {} closed: {}", self.session.peer.address, error.text));
+            let level = if error.kind == ErrorKind::Stolen {
+                Level::Info
+            } else {
+                Level::Warn
+            };
+            broker.log(
+                level,
+                self.id,
+                format!(
+                    "connection from {} closed: {}",
+                    self.session.peer.address, error.text
+                ),
+            );
             self.send_offer();
             self.output.error(self.replies.take_over().command(), error);
             self.begin_close(broker, CloseReason::Stolen);

@@ -8,7 +8,8 @@ use super::subscriber::{Outlet, Subscriber};
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
 use crate::links::{
-    Broker, ConsumerSpec, Control, DirectoryEvent, LinkSpec, Operation, RETURN_SEEN, Settlement, TopicSpec, Watch,
+    Broker, ConsumerSpec, Control, DirectoryEvent, LinkSpec, Operation, RETURN_SEEN, Settlement,
+    TopicSpec, Watch,
 };
 use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
 use crate::session::Link;
@@ -115,7 +116,9 @@ impl Consumers {
     pub(super) fn unblock(&mut self) {
         self.blocked.rotate_left(self.blocked.len().min(1));
         while let Some(key) = self.blocked.pop_front() {
-            self.slots.entry(key).and_modify(|slot| slot.is_blocked = false);
+            self.slots
+                .entry(key)
+                .and_modify(|slot| slot.is_blocked = false);
             self.touch(key);
         }
     }
@@ -135,7 +138,11 @@ impl Consumers {
 
 fn spec(browses: bool, options: &ConsumerOptions, topic: TopicSpec) -> LinkSpec {
     LinkSpec::Consumer(ConsumerSpec {
-        subscription: Subscription { pre_settled: false, browses, bridges: false },
+        subscription: Subscription {
+            pre_settled: false,
+            browses,
+            bridges: false,
+        },
         options: options.clone(),
         topic: Box::new(topic),
         default_outcome: Outcome::ReturnUnseen,
@@ -143,7 +150,10 @@ fn spec(browses: bool, options: &ConsumerOptions, topic: TopicSpec) -> LinkSpec 
 }
 
 fn queue(name: &QueueName) -> Member<'static> {
-    Member { kind: DestinationKind::Queue, name: name.to_string().into() }
+    Member {
+        kind: DestinationKind::Queue,
+        name: name.to_string().into(),
+    }
 }
 
 /// Drops the members that another one covers. The client would dead-letter their messages as duplicates.
@@ -159,26 +169,47 @@ fn without_overlaps(members: Vec<Member<'static>>) -> Vec<Member<'static>> {
 }
 
 impl Connection {
-    pub(super) fn open_consumer(&mut self, broker: &mut Broker<'_>, info: &ConsumerInfo<'_>) -> Result<(), Error> {
+    pub(super) fn open_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ConsumerInfo<'_>,
+    ) -> Result<(), Error> {
         let key = info.consumer_id.into();
         if self.consumers.get(key).is_some() {
             return Ok(());
         }
-        check_count(self.consumers.slots.len(), broker.env().config.max_links, "consumers (limits.max_links)")?;
+        check_count(
+            self.consumers.slots.len(),
+            broker.env().config.max_links,
+            "consumers (limits.max_links)",
+        )?;
         let mut options = ConsumerOptions::default();
         (options.priority, options.exclusive) = (info.priority.into(), info.exclusive);
-        let selector = info.selector.map(Text::to_str).filter(|text| !text.trim().is_empty());
+        let selector = info
+            .selector
+            .map(Text::to_str)
+            .filter(|text| !text.trim().is_empty());
         match selector.map(|text| Selector::parse(&text)).transpose() {
             Ok(selector) => options.selector = selector.map(Into::into),
             Err(error) => {
                 let command = self.replies.take_over().command();
-                self.output.jms_error(command, "InvalidSelectorException", &error.to_string());
+                self.output
+                    .jms_error(command, "InvalidSelectorException", &error.to_string());
                 return Ok(());
             }
         }
         let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
-        self.consumers.slots.insert(key, Slot { subscriber, is_due: false, is_blocked: false, timer_ms: None });
-        self.open_sources(broker, info, options).inspect_err(|_| self.close_consumer(broker, key, Departure::UNUSED))
+        self.consumers.slots.insert(
+            key,
+            Slot {
+                subscriber,
+                is_due: false,
+                is_blocked: false,
+                timer_ms: None,
+            },
+        );
+        self.open_sources(broker, info, options)
+            .inspect_err(|_| self.close_consumer(broker, key, Departure::UNUSED))
     }
 
     fn open_sources(
@@ -187,49 +218,88 @@ impl Connection {
         info: &ConsumerInfo<'_>,
         options: ConsumerOptions,
     ) -> Result<(), Error> {
-        let (key, mut members) = (info.consumer_id.into(), without_overlaps(members::split(info.destination)?));
-        let advisories: Vec<_> = members.extract_if(.., |member| member.is_advisory()).collect();
+        let (key, mut members) = (
+            info.consumer_id.into(),
+            without_overlaps(members::split(info.destination)?),
+        );
+        let advisories: Vec<_> = members
+            .extract_if(.., |member| member.is_advisory())
+            .collect();
         let is_pattern = |member: &mut Member<'_>| !member.is_topic() && member.pattern().is_some();
-        let patterns: Vec<_> = members.extract_if(.., is_pattern).filter_map(|member| member.pattern()).collect();
+        let patterns: Vec<_> = members
+            .extract_if(.., is_pattern)
+            .filter_map(|member| member.pattern())
+            .collect();
         if !patterns.is_empty() {
-            let watch = Watch::Queues { patterns: &patterns, browses: info.browser };
+            let watch = Watch::Queues {
+                patterns: &patterns,
+                browses: info.browser,
+            };
             for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
                 if let DirectoryEvent::Ordinary { name, .. } = event {
                     members.push(queue(&name));
                 }
             }
         }
-        self.consumers.touch(key).expect("the consumer was just added").unopened = members.len();
+        self.consumers
+            .touch(key)
+            .expect("the consumer was just added")
+            .unopened = members.len();
         // The order decides the names of a durable composite's subscriptions.
         sort_by(&mut members, |a, b| a.name.cmp(&b.name));
         let (mut topics, mut preceding) = (0, Vec::new());
         for member in members {
             let topic = TopicSpec {
-                key: info.subscription_name.map(|name| self.subscription_key(name, topics)),
-                no_local: info.no_local.then(|| ClientKey::of(&self.session.peer.client_id)),
+                key: info
+                    .subscription_name
+                    .map(|name| self.subscription_key(name, topics)),
+                no_local: info
+                    .no_local
+                    .then(|| ClientKey::of(&self.session.peer.client_id)),
                 preceding: preceding.clone(),
                 is_retroactive: info.retroactive,
                 ..TopicSpec::default()
             };
-            let name = QueueName::new(&member.name).ok().filter(|_| member.kind == DestinationKind::Topic);
+            let name = QueueName::new(&member.name)
+                .ok()
+                .filter(|_| member.kind == DestinationKind::Topic);
             preceding.extend(name.map(|name| Pattern::of_topic(&name)));
             topics += usize::from(member.is_topic());
-            self.open_link(broker, Owner::Consumer(key), Some(member), spec(info.browser, &options, topic), true)?;
+            self.open_link(
+                broker,
+                Owner::Consumer(key),
+                Some(member),
+                spec(info.browser, &options, topic),
+                true,
+            )?;
         }
         if let Some(name) = info.subscription_name.filter(|_| topics > 0) {
             self.remove_subscriptions(broker, name, topics)?;
         }
         if !patterns.is_empty() && !info.browser {
-            self.consumers.wildcards.insert(key, Wildcards { patterns, options: options.clone() });
+            self.consumers.wildcards.insert(
+                key,
+                Wildcards {
+                    patterns,
+                    options: options.clone(),
+                },
+            );
         }
         self.subscribe_to_advisories(broker, key, &advisories, options.selector)
     }
 
     pub(super) fn extend_wildcards(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
-        let matching = self.consumers.wildcards.iter().filter(|(_, wildcards)| wildcards.matches(name.as_str()));
-        let specs = matching.map(|(key, wildcards)| (*key, spec(false, &wildcards.options, TopicSpec::default())));
+        let matching = self
+            .consumers
+            .wildcards
+            .iter()
+            .filter(|(_, wildcards)| wildcards.matches(name.as_str()));
+        let specs = matching
+            .map(|(key, wildcards)| (*key, spec(false, &wildcards.options, TopicSpec::default())));
         for (key, spec) in specs.collect::<Vec<_>>() {
-            if let Err(error) = self.open_link(broker, Owner::Consumer(key), Some(queue(name)), spec, false) {
+            if let Err(error) =
+                self.open_link(broker, Owner::Consumer(key), Some(queue(name)), spec, false)
+            {
                 self.replies.refuse(broker, &mut self.output, None, &error);
             }
         }
@@ -247,18 +317,34 @@ impl Connection {
         from_index: usize,
     ) -> Result<(), Error> {
         for index in from_index.. {
-            let remove = if index == 0 { Operation::RemoveSubscription } else { Operation::RemoveKnownSubscription };
+            let remove = if index == 0 {
+                Operation::RemoveSubscription
+            } else {
+                Operation::RemoveKnownSubscription
+            };
             let operation = remove(self.subscription_key(name, index));
-            if !self.replies.operate(broker, &self.session.peer, operation)? {
+            if !self
+                .replies
+                .operate(broker, &self.session.peer, operation)?
+            {
                 break;
             }
         }
         Ok(())
     }
 
-    pub(super) fn on_consumer_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
+    pub(super) fn on_consumer_answer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: u32,
+        answer: Answer,
+    ) {
         let was_mid_frame = self.output.mid_frame().is_some();
-        let outlet = &mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns };
+        let outlet = &mut Outlet {
+            broker,
+            output: &mut self.output,
+            txns: &mut self.session.txns,
+        };
         if let Some(&Owner::Consumer(key)) = self.links.open.get(&link)
             && let Some(Slot { subscriber, .. }) = self.consumers.slots.get_mut(&key)
             && subscriber.on_answer(outlet, link, answer)
@@ -271,18 +357,32 @@ impl Connection {
     }
 
     pub(super) fn serve_consumers(&mut self, broker: &mut Broker<'_>) {
-        let Consumers { slots, due, blocked, timers, .. } = &mut self.consumers;
+        let Consumers {
+            slots,
+            due,
+            blocked,
+            timers,
+            ..
+        } = &mut self.consumers;
         while let Some(key) = due.pop_front() {
-            let Some(slot) = slots.get_mut(&key) else { continue };
+            let Some(slot) = slots.get_mut(&key) else {
+                continue;
+            };
             slot.is_due = false;
-            slot.subscriber.serve(&mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns });
+            slot.subscriber.serve(&mut Outlet {
+                broker,
+                output: &mut self.output,
+                txns: &mut self.session.txns,
+            });
             if slot.subscriber.awaits_output()
                 && self.output.is_full()
                 && !std::mem::replace(&mut slot.is_blocked, true)
             {
                 blocked.push_back(key);
             }
-            if let Some(at_ms) = std::mem::replace(&mut slot.timer_ms, slot.subscriber.deadline_ms()) {
+            if let Some(at_ms) =
+                std::mem::replace(&mut slot.timer_ms, slot.subscriber.deadline_ms())
+            {
                 timers.remove(&(at_ms, key));
             }
             timers.extend(slot.timer_ms.map(|at_ms| (at_ms, key)));
@@ -290,16 +390,30 @@ impl Connection {
     }
 
     /// A wildcard consumer outlives the deletion of a queue. Otherwise the consumer ends with any of its links.
-    pub(super) fn on_source_ended(&mut self, broker: &mut Broker<'_>, key: Key, link: u32, error: &Error) {
-        let source = self.consumers.get(key).and_then(|subscriber| subscriber.sources.get(&link));
+    pub(super) fn on_source_ended(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        link: u32,
+        error: &Error,
+    ) {
+        let source = self
+            .consumers
+            .get(key)
+            .and_then(|subscriber| subscriber.sources.get(&link));
         let by_wildcard = source
             .zip(self.consumers.wildcards.get(&key))
             .is_some_and(|(source, wildcards)| wildcards.matches(&source.member.name));
         if !by_wildcard || error.kind != ErrorKind::Deleted {
             self.revoke_consumer(broker, key, error);
-        } else if let Some(source) = self.consumers.touch(key).and_then(|subscriber| subscriber.detach(link)) {
+        } else if let Some(source) = self
+            .consumers
+            .touch(key)
+            .and_then(|subscriber| subscriber.detach(link))
+        {
             self.links.open.remove(&link);
-            self.session.close_link(broker, Link::Consumer(source.pump), CloseReason::Clean);
+            self.session
+                .close_link(broker, Link::Consumer(source.pump), CloseReason::Clean);
         }
     }
 
@@ -308,14 +422,32 @@ impl Connection {
         self.close_consumer(broker, key, Departure::Abrupt(CloseReason::Stolen));
         let connection_id = self.output.connection_id.clone();
         let consumer_id = key.consumer_id(&connection_id);
-        self.output.send(ConsumerControl { consumer_id, close: true, ..ConsumerControl::default() });
+        self.output.send(ConsumerControl {
+            consumer_id,
+            close: true,
+            ..ConsumerControl::default()
+        });
         if error.kind != ErrorKind::Lapsed {
-            self.output.error(None, &Error::new(error.kind, format!("a consumer was closed: {}", error.text)));
+            self.output.error(
+                None,
+                &Error::new(error.kind, format!("a consumer was closed: {}", error.text)),
+            );
         }
     }
 
-    pub(super) fn close_consumer(&mut self, broker: &mut Broker<'_>, key: Key, departure: Departure) {
-        let Some(Subscriber { mut sources, mut deliveries, is_transacted, .. }) = self.consumers.remove(key) else {
+    pub(super) fn close_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        departure: Departure,
+    ) {
+        let Some(Subscriber {
+            mut sources,
+            mut deliveries,
+            is_transacted,
+            ..
+        }) = self.consumers.remove(key)
+        else {
             return;
         };
         self.output.send_deferred();
@@ -327,12 +459,19 @@ impl Connection {
         };
         // A transacted session begins its transaction before the application gets a message.
         let was_idle = is_transacted && !self.transactions.any_open();
-        if reason == CloseReason::Lost && (was_idle || self.client.has_reconnected && self.output.probe.is_settled()) {
+        if reason == CloseReason::Lost
+            && (was_idle || self.client.has_reconnected && self.output.probe.is_settled())
+        {
             reason = CloseReason::Stolen;
         }
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
-        sources.values_mut().for_each(|source| source.pump.control_consumer(broker, Control::RevokeCredit));
-        let (is_lost, mut served) = (matches!(reason, CloseReason::Lost | CloseReason::Stolen), SortedSet::new());
+        sources
+            .values_mut()
+            .for_each(|source| source.pump.control_consumer(broker, Control::RevokeCredit));
+        let (is_lost, mut served) = (
+            matches!(reason, CloseReason::Lost | CloseReason::Stolen),
+            SortedSet::new(),
+        );
         deliveries.update(deliveries::ALL, |delivery| {
             served.insert(delivery.link);
             // The oldest delivery of a lost consumer uses an attempt only if the client has reported none as seen.
@@ -345,8 +484,17 @@ impl Connection {
                 State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
                 State::Prefetched | State::Seen | State::Enlisted(_) => return None,
             };
-            let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm: None, txn: None };
-            sources.get_mut(&delivery.link)?.pump.consumer.settle(broker, &mut self.session.txns, settlement);
+            let settlement = Settlement {
+                delivery: delivery.id,
+                outcome: Some(outcome),
+                confirm: None,
+                txn: None,
+            };
+            sources.get_mut(&delivery.link)?.pump.consumer.settle(
+                broker,
+                &mut self.session.txns,
+                settlement,
+            );
             None
         });
         for (number, mut source) in sources {
@@ -355,8 +503,13 @@ impl Connection {
             if !is_lost {
                 source.pump.control_consumer(broker, Control::ReturnPending);
             }
-            let reason = if is_lost && !served.contains(&number) { CloseReason::Stolen } else { reason };
-            self.session.close_link(broker, Link::Consumer(source.pump), reason);
+            let reason = if is_lost && !served.contains(&number) {
+                CloseReason::Stolen
+            } else {
+                reason
+            };
+            self.session
+                .close_link(broker, Link::Consumer(source.pump), reason);
         }
     }
 }

@@ -60,7 +60,10 @@ impl Deliveries {
     ///
     /// The number in the id tells apart the copies from several queues, but may stem from an earlier connection.
     pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
-        let (message, hint) = (digest(id), self.list.get(self.index_of(id.broker_sequence_id)));
+        let (message, hint) = (
+            digest(id),
+            self.list.get(self.index_of(id.broker_sequence_id)),
+        );
         let hint = hint.filter(|delivery| delivery.sequence == id.broker_sequence_id);
         hint.into_iter()
             .chain(&self.list)
@@ -79,19 +82,30 @@ impl Deliveries {
     }
 
     fn index_of(&self, sequence: i64) -> usize {
-        let (Some(first), Some(last)) = (self.list.front(), self.list.back()) else { return 0 };
+        let (Some(first), Some(last)) = (self.list.front(), self.list.back()) else {
+            return 0;
+        };
         // The numbers of a connection's only consumer usually have no gaps.
         if (last.sequence - first.sequence) as usize == self.list.len() - 1 {
             return (sequence.clamp(first.sequence, last.sequence + 1) - first.sequence) as usize;
         }
-        self.list.partition_point(|delivery| delivery.sequence < sequence)
+        self.list
+            .partition_point(|delivery| delivery.sequence < sequence)
     }
 
     /// Gives each delivery in a range of sequence numbers its next state, or removes it.
-    pub(super) fn update(&mut self, range: RangeInclusive<i64>, mut next: impl FnMut(Delivery) -> Option<State>) {
+    pub(super) fn update(
+        &mut self,
+        range: RangeInclusive<i64>,
+        mut next: impl FnMut(Delivery) -> Option<State>,
+    ) {
         let mut kept = self.index_of(*range.start());
         let mut end = kept;
-        while let Some(&delivery) = self.list.get(end).filter(|delivery| delivery.sequence <= *range.end()) {
+        while let Some(&delivery) = self
+            .list
+            .get(end)
+            .filter(|delivery| delivery.sequence <= *range.end())
+        {
             self.prefetched -= u32::from(delivery.state == State::Prefetched);
             if let Some(state) = next(delivery) {
                 self.prefetched += u32::from(state == State::Prefetched);

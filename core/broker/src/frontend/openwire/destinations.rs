@@ -25,9 +25,14 @@ impl Temporaries {
 }
 
 /// Returns the broker's name for a reply-to, if that is a temporary destination in any of its forms.
-pub(super) fn temporary_reply_to(broker: &Broker<'_>, reply_to: Destination<'_>) -> Option<QueueName> {
+pub(super) fn temporary_reply_to(
+    broker: &Broker<'_>,
+    reply_to: Destination<'_>,
+) -> Option<QueueName> {
     if reply_to.name.as_bytes().starts_with(b"$temp.") {
-        return QueueName::new(&reply_to.name.to_str()).ok().filter(QueueName::is_temporary);
+        return QueueName::new(&reply_to.name.to_str())
+            .ok()
+            .filter(QueueName::is_temporary);
     }
     temporary_name(reply_to, broker.env().id)
 }
@@ -50,7 +55,10 @@ pub(super) fn present_reply_to<'a>(
         (None, true) => (DestinationKind::Topic, name.as_str()),
         (None, false) => (DestinationKind::Queue, name.as_str()),
     };
-    Destination { kind, name: name.into() }
+    Destination {
+        kind,
+        name: name.into(),
+    }
 }
 
 impl Connection {
@@ -72,7 +80,8 @@ impl Connection {
             };
             if let Err(error) = self.replies.operate(broker, &self.session.peer, operation) {
                 let tag = self.replies.tag();
-                self.replies.complete(broker, &mut self.output, tag, Err(error));
+                self.replies
+                    .complete(broker, &mut self.output, tag, Err(error));
             }
         }
         Ok(())
@@ -85,8 +94,12 @@ impl Connection {
         member: Member<'static>,
         info: &DestinationInfo<'_>,
     ) -> Result<(), Error> {
-        let is_own = |(owner, suffix): (&str, &str)| *owner == *self.output.connection_id && suffix.len() <= 64;
-        if members::is_composite(info.destination) || !member.name.rsplit_once(':').is_some_and(is_own) {
+        let is_own = |(owner, suffix): (&str, &str)| {
+            *owner == *self.output.connection_id && suffix.len() <= 64
+        };
+        if members::is_composite(info.destination)
+            || !member.name.rsplit_once(':').is_some_and(is_own)
+        {
             let text = format!(
                 "the temporary destination {:?} does not belong to this connection; its name must be the connection id, \
                  a colon and a number",
@@ -102,7 +115,8 @@ impl Connection {
             }
             DestinationOperation::Remove => {
                 self.delete_temporary(broker, &member.name);
-                self.replies.respond_when_durable(broker, &self.session.peer)?;
+                self.replies
+                    .respond_when_durable(broker, &self.session.peer)?;
             }
         }
         Ok(())

@@ -15,7 +15,9 @@ pub(super) struct Groups(SortedSet<(u32, DuplicateId)>);
 impl Groups {
     /// Records a dispatch, and returns whether it is the consumer's first of the message's group.
     pub(super) fn record(&mut self, link: u32, message: &Message<'_>) -> bool {
-        let Some(id) = message.group_id else { return false };
+        let Some(id) = message.group_id else {
+            return false;
+        };
         let group = (link, DuplicateId::of(id.as_bytes()));
         if message.group_sequence == LAST_IN_GROUP {
             return !self.0.remove(&group);

@@ -9,7 +9,9 @@ use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, LARGE_FROM_BYTES, Spool};
 use crate::mail::CloseReason;
 use crate::session::{KEPT_BYTES, MAX_FIELDS_BYTES, SplitFrame};
-use packhorse_openwire::{self as wire, Command, Frame, MessageStart, ObjectId, RemoveInfo, frame_length};
+use packhorse_openwire::{
+    self as wire, Command, Frame, MessageStart, ObjectId, RemoveInfo, frame_length,
+};
 
 /// The largest frame before a login.
 const LOGIN_FRAME_BYTES: usize = 64 << 10;
@@ -43,11 +45,18 @@ impl Input {
 }
 
 fn violation(text: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::Invalid, format!("OpenWire protocol error: {text}"))
+    Error::new(
+        ErrorKind::Invalid,
+        format!("OpenWire protocol error: {text}"),
+    )
 }
 
 fn expects(response_required: bool, command_id: i32) -> Expects {
-    if response_required { Expects::Response(command_id) } else { Expects::Nothing }
+    if response_required {
+        Expects::Response(command_id)
+    } else {
+        Expects::Nothing
+    }
 }
 
 impl Connection {
@@ -98,7 +107,9 @@ impl Connection {
                 continue;
             }
             match self.run_frame(broker, &bytes[offset..]) {
-                Ok(Some(length)) if !std::mem::take(&mut self.input.repeats) => self.input.to_skip = length,
+                Ok(Some(length)) if !std::mem::take(&mut self.input.repeats) => {
+                    self.input.to_skip = length
+                }
                 Ok(_) => return offset,
                 Err(error) => self.fail(broker, &error),
             }
@@ -106,8 +117,15 @@ impl Connection {
     }
 
     /// Spools more of a large message, and runs its command when the frame is complete. Keeps an unfinished `split`.
-    fn continue_split(&mut self, broker: &mut Broker<'_>, mut split: SplitFrame, input: &mut &[u8]) {
-        self.input.spool.append(broker, self.session.peer.origin, split.push(input));
+    fn continue_split(
+        &mut self,
+        broker: &mut Broker<'_>,
+        mut split: SplitFrame,
+        input: &mut &[u8],
+    ) {
+        self.input
+            .spool
+            .append(broker, self.session.peer.origin, split.push(input));
         let Some(frame) = split.complete() else {
             self.input.split = Some(split);
             return;
@@ -126,10 +144,14 @@ impl Connection {
 
     /// Returns how many bytes of the first frame it has taken, or `None` if more of them are needed.
     fn run_frame(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> Result<Option<usize>, Error> {
-        let Some(length) = frame_length(bytes).map_err(violation)? else { return Ok(None) };
+        let Some(length) = frame_length(bytes).map_err(violation)? else {
+            return Ok(None);
+        };
         let too_large = |limit| format!("this frame must have at most {limit} bytes, got {length}");
         if self.phase != Phase::Open && length > LOGIN_FRAME_BYTES {
-            return Err(violation(too_large(LOGIN_FRAME_BYTES) + "; is the client using another protocol, or TLS?"));
+            return Err(violation(
+                too_large(LOGIN_FRAME_BYTES) + "; is the client using another protocol, or TLS?",
+            ));
         }
         let limit = broker.env().config.max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
         if self.phase == Phase::Open && length > limit.min(COMMAND_FRAME_BYTES) {
@@ -141,21 +163,29 @@ impl Connection {
                     } else {
                         "the limit for OpenWire"
                     };
-                    let text = format!("a message must have at most {limit} bytes ({source}), got {length}");
+                    let text = format!(
+                        "a message must have at most {limit} bytes ({source}), got {length}"
+                    );
                     self.refuse_oversized(broker, &start, length, text);
                     return Ok(Some(length));
                 }
                 Ok(start) => {
-                    if let Some(taken) = self.begin_large_message(broker, &start, arrived, length)? {
+                    if let Some(taken) =
+                        self.begin_large_message(broker, &start, arrived, length)?
+                    {
                         return Ok(Some(taken));
                     }
                 }
                 Err(wire::Error::Truncated) if bytes.len() < COMMAND_FRAME_BYTES => {}
-                Err(_) if length > COMMAND_FRAME_BYTES => return Err(violation(too_large(COMMAND_FRAME_BYTES))),
+                Err(_) if length > COMMAND_FRAME_BYTES => {
+                    return Err(violation(too_large(COMMAND_FRAME_BYTES)));
+                }
                 Err(_) => {}
             }
         }
-        let Some(bytes) = bytes.get(..length) else { return Ok(None) };
+        let Some(bytes) = bytes.get(..length) else {
+            return Ok(None);
+        };
         let frame = Frame::decode(bytes).map_err(violation)?;
         self.input.awaits_frame = self.would_interrupt_frame(&frame.command);
         if self.input.awaits_frame {
@@ -185,7 +215,9 @@ impl Connection {
 
         let fields_bytes = length - content.len();
         if fields_bytes > MAX_FIELDS_BYTES {
-            let text = format!("headers and properties must have at most {FIELDS_BYTES} bytes, got {fields_bytes}");
+            let text = format!(
+                "headers and properties must have at most {FIELDS_BYTES} bytes, got {fields_bytes}"
+            );
             self.refuse_oversized(broker, start, length, text);
             return Ok(Some(length));
         }
@@ -199,10 +231,20 @@ impl Connection {
 
     /// Answers a message frame of `length` bytes that is skipped.
     #[cold]
-    fn refuse_oversized(&mut self, broker: &mut Broker<'_>, start: &MessageStart<'_>, length: usize, text: String) {
+    fn refuse_oversized(
+        &mut self,
+        broker: &mut Broker<'_>,
+        start: &MessageStart<'_>,
+        length: usize,
+        text: String,
+    ) {
         self.replies.current = expects(start.response_required, start.command_id);
         self.on_message_skipped(broker, start, length);
-        self.replies.end_command(broker, &mut self.output, Err(Error::new(ErrorKind::Invalid, text)));
+        self.replies.end_command(
+            broker,
+            &mut self.output,
+            Err(Error::new(ErrorKind::Invalid, text)),
+        );
     }
 
     #[inline]
@@ -213,7 +255,9 @@ impl Connection {
     }
 
     fn would_interrupt_frame(&self, command: &Command<'_>) -> bool {
-        let (Command::RemoveInfo(info), Some(key)) = (command, self.streams_to()) else { return false };
+        let (Command::RemoveInfo(info), Some(key)) = (command, self.streams_to()) else {
+            return false;
+        };
         match info.object_id {
             ObjectId::Connection(_) => true,
             ObjectId::Session(id) => id.value == key.session,
@@ -225,9 +269,10 @@ impl Connection {
     fn execute(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
         match (command, self.phase) {
             (Command::WireFormatInfo(info), Phase::Negotiating) => self.negotiate(broker, info),
-            (Command::WireFormatInfo(_), _) | (_, Phase::Negotiating) => {
-                self.fail(broker, &violation("WireFormatInfo must be sent first, and only once"))
-            }
+            (Command::WireFormatInfo(_), _) | (_, Phase::Negotiating) => self.fail(
+                broker,
+                &violation("WireFormatInfo must be sent first, and only once"),
+            ),
             (Command::KeepAliveInfo, _) => {
                 if self.replies.take_over() != Expects::Nothing {
                     self.output.send(Command::KeepAliveInfo);
@@ -238,21 +283,40 @@ impl Connection {
             (Command::ShutdownInfo, _) => self.begin_close(broker, CloseReason::Lost),
             (Command::BrokerInfo(info), _) => self.on_broker_info(broker, info),
             (Command::ConnectionInfo(info), Phase::LoggedOut) => self.log_in(broker, info)?,
-            (Command::ConnectionControl(_) | Command::Response(_) | Command::ExceptionResponse(_), _) => {}
+            (
+                Command::ConnectionControl(_)
+                | Command::Response(_)
+                | Command::ExceptionResponse(_),
+                _,
+            ) => {}
             (_, Phase::Open) => self.execute_for_client(broker, command)?,
             (Command::RemoveInfo(_), _) => {}
-            _ => return Err(Error::new(ErrorKind::Unauthorized, "the connection has not logged in")),
+            _ => {
+                return Err(Error::new(
+                    ErrorKind::Unauthorized,
+                    "the connection has not logged in",
+                ));
+            }
         }
         Ok(())
     }
 
-    fn execute_for_client(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
+    fn execute_for_client(
+        &mut self,
+        broker: &mut Broker<'_>,
+        command: &Command<'_>,
+    ) -> Result<(), Error> {
         match command {
             Command::Message(message) => self.on_message(broker, message)?,
             Command::MessageAck(ack) => self.on_ack(broker, ack)?,
-            Command::MessagePull(pull) => self.consumers.pull(&mut self.output, pull, broker.env().mono_ms),
+            Command::MessagePull(pull) => {
+                self.consumers
+                    .pull(&mut self.output, pull, broker.env().mono_ms)
+            }
             Command::TransactionInfo(info) => self.on_transaction_info(broker, info)?,
-            Command::SessionInfo(info) => self.links.open_session(broker.env().config, info.session_id.value)?,
+            Command::SessionInfo(info) => self
+                .links
+                .open_session(broker.env().config, info.session_id.value)?,
             Command::ProducerInfo(info) => self.open_producer(broker, info)?,
             Command::ConsumerInfo(info) => self.open_consumer(broker, info)?,
             Command::ConsumerControl(control) => self.consumers.set_prefetch(control),
@@ -261,13 +325,21 @@ impl Connection {
                 self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0)?
             }
             Command::RemoveInfo(info) => self.remove(broker, info)?,
-            Command::ConnectionInfo(info) if info.connection_id.value == &*self.output.connection_id => {}
-            Command::ConnectionInfo(_) => return Err(violation("a socket carries one connection at a time")),
+            Command::ConnectionInfo(info)
+                if info.connection_id.value == &*self.output.connection_id => {}
+            Command::ConnectionInfo(_) => {
+                return Err(violation("a socket carries one connection at a time"));
+            }
             Command::FlushCommand
             | Command::ControlCommand(_)
             | Command::ConnectionError(_)
             | Command::BrokerSubscriptionInfo(_) => {}
-            other => return Err(violation(format!("a client must not send commands of type {}", other.code()))),
+            other => {
+                return Err(violation(format!(
+                    "a client must not send commands of type {}",
+                    other.code()
+                )));
+            }
         }
         Ok(())
     }
@@ -283,6 +355,7 @@ impl Connection {
             ObjectId::Consumer(id) => self.close_consumer(broker, id.into(), departure),
             ObjectId::Producer(id) => self.close_producer(broker, id.into()),
         }
-        self.replies.respond_when_durable(broker, &self.session.peer)
+        self.replies
+            .respond_when_durable(broker, &self.session.peer)
     }
 }

@@ -12,7 +12,11 @@ use crate::session::{LinkEnd, LinkPart, Part, clip};
 impl Connection {
     pub(crate) fn report(&self) -> Report {
         let transactions = self.consumers.enlisted.len();
-        Report { sessions: self.links.sessions.len(), links: self.link_keys().count(), transactions }
+        Report {
+            sessions: self.links.sessions.len(),
+            links: self.link_keys().count(),
+            transactions,
+        }
     }
 
     /// Returns the producer or consumer of each link.
@@ -25,14 +29,32 @@ impl Connection {
 
     pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         let part = |number, session: Option<i64>| {
-            let links = self.link_keys().filter(|key| session.is_none_or(|id| id == key.session)).count();
-            Part { number, links, link: None }
+            let links = self
+                .link_keys()
+                .filter(|key| session.is_none_or(|id| id == key.session))
+                .count();
+            Part {
+                number,
+                links,
+                link: None,
+            }
         };
-        let link = |(&number, owner)| Some(Part { number, links: 0, link: Some(self.link_part(number, owner)?) });
+        let link = |(&number, owner)| {
+            Some(Part {
+                number,
+                links: 0,
+                link: Some(self.link_part(number, owner)?),
+            })
+        };
         match kind {
             _ if self.is_closing() => Vec::new(),
             ClientKind::Connection => vec![part(0, None)],
-            ClientKind::Session => self.links.sessions.iter().map(|(id, number)| part(*number, Some(*id))).collect(),
+            ClientKind::Session => self
+                .links
+                .sessions
+                .iter()
+                .map(|(id, number)| part(*number, Some(*id)))
+                .collect(),
             ClientKind::Link => self.links.open.iter().filter_map(link).collect(),
         }
     }
@@ -42,22 +64,50 @@ impl Connection {
             Owner::Producer(key) => (key, LinkEnd::Producer(self.producers.attached(key)?, 0), 0),
             Owner::Consumer(key) => {
                 let subscriber = self.consumers.get(key)?;
-                (key, LinkEnd::Consumer(&subscriber.sources.get(&number)?.pump), subscriber.credit())
+                (
+                    key,
+                    LinkEnd::Consumer(&subscriber.sources.get(&number)?.pump),
+                    subscriber.credit(),
+                )
             }
             Owner::Temporary(_) => return None,
         };
-        let name = format!("{}:{}:{}", clip(&self.output.connection_id), key.session, key.value);
-        Some(LinkPart { end, session: self.links.sessions.get(&key.session).copied().unwrap_or(0), name, credit })
+        let name = format!(
+            "{}:{}:{}",
+            clip(&self.output.connection_id),
+            key.session,
+            key.value
+        );
+        Some(LinkPart {
+            end,
+            session: self.links.sessions.get(&key.session).copied().unwrap_or(0),
+            name,
+            credit,
+        })
     }
 
     /// The protocol cannot end a session or a producer from the broker's side, so those close their connection.
-    pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
+    pub(crate) fn dismiss(
+        &mut self,
+        broker: &mut Broker<'_>,
+        kind: ClientKind,
+        number: u32,
+        reason: &str,
+    ) {
         let error = Error::new(ErrorKind::Stolen, reason);
-        let (ClientKind::Link, Some(&Owner::Consumer(key))) = (kind, self.links.open.get(&number)) else {
+        let (ClientKind::Link, Some(&Owner::Consumer(key))) = (kind, self.links.open.get(&number))
+        else {
             return self.fail(broker, &error);
         };
-        let id = ClientId { connection: self.id.0, number };
-        broker.log(Level::Info, self.id, format!("link {id} from {} {reason}", self.session.peer.address));
+        let id = ClientId {
+            connection: self.id.0,
+            number,
+        };
+        broker.log(
+            Level::Info,
+            self.id,
+            format!("link {id} from {} {reason}", self.session.peer.address),
+        );
         self.revoke_consumer(broker, key, &error);
         self.resume(broker, true);
     }

@@ -54,7 +54,10 @@ impl LinkTable {
         loop {
             self.last_number = self.last_number.checked_add(1).unwrap_or(1);
             if !self.open.contains_key(&self.last_number) {
-                return LinkRef { generation: self.last_number, ..self.origin };
+                return LinkRef {
+                    generation: self.last_number,
+                    ..self.origin
+                };
             }
         }
     }
@@ -65,7 +68,11 @@ impl LinkTable {
 
     pub(super) fn open_session(&mut self, config: &Config, session: i64) -> Result<(), Error> {
         if !self.sessions.contains_key(&session) {
-            check_count(self.sessions.len(), config.max_sessions.into(), "sessions (limits.max_sessions)")?;
+            check_count(
+                self.sessions.len(),
+                config.max_sessions.into(),
+                "sessions (limits.max_sessions)",
+            )?;
             let number = self.draw().generation;
             self.sessions.insert(session, number);
         }
@@ -77,7 +84,10 @@ pub(super) fn check_count(count: usize, limit: u32, what: &str) -> Result<(), Er
     if count < limit as usize {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::Limit, format!("a connection can have at most {limit} {what}; close some first")))
+    Err(Error::new(
+        ErrorKind::Limit,
+        format!("a connection can have at most {limit} {what}; close some first"),
+    ))
 }
 
 impl Connection {
@@ -91,29 +101,61 @@ impl Connection {
         for_command: bool,
     ) -> Result<(), Error> {
         let count = self.links.open.len() + self.links.opening.len();
-        check_count(count, broker.env().config.max_links, "links (limits.max_links)")?;
-        let (link, address) = (self.links.draw(), member.as_ref().map(|member| member.address(broker)));
+        check_count(
+            count,
+            broker.env().config.max_links,
+            "links (limits.max_links)",
+        )?;
+        let (link, address) = (
+            self.links.draw(),
+            member.as_ref().map(|member| member.address(broker)),
+        );
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
-            let adopt = Operation::AdoptTemporary { name: member.temporary_name(broker), alias: alias.clone() };
+            let adopt = Operation::AdoptTemporary {
+                name: member.temporary_name(broker),
+                alias: alias.clone(),
+            };
             broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, adopt)?;
         }
         if let Owner::Producer(key) | Owner::Consumer(key) = owner {
-            broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, Operation::NameLink(key.into()))?;
+            broker.operate(
+                Receipt { link, tag: 0 },
+                &self.session.peer.user,
+                Operation::NameLink(key.into()),
+            )?;
         }
-        let begun = self.session.peer.open_link(broker, link, address.as_deref(), None, spec);
+        let begun = self
+            .session
+            .peer
+            .open_link(broker, link, address.as_deref(), None, spec);
         begun.inspect_err(|_| self.cancel_opening(broker, link.generation))?;
         let tag = for_command.then(|| self.replies.tag());
-        self.links.opening.insert(link.generation, Opening { owner, member, tag });
+        self.links
+            .opening
+            .insert(link.generation, Opening { owner, member, tag });
         Ok(())
     }
 
     fn cancel_opening(&mut self, broker: &mut Broker<'_>, generation: u32) {
-        self.session.close_link(broker, Link::Opening(LinkRef { generation, ..self.links.origin }), CloseReason::Clean);
+        self.session.close_link(
+            broker,
+            Link::Opening(LinkRef {
+                generation,
+                ..self.links.origin
+            }),
+            CloseReason::Clean,
+        );
     }
 
     fn finish_opening(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> Opening {
-        let opening = self.links.opening.remove(&link.generation).expect("a cancelled link does not open");
-        self.links.open.insert(link.generation, opening.owner.clone());
+        let opening = self
+            .links
+            .opening
+            .remove(&link.generation)
+            .expect("a cancelled link does not open");
+        self.links
+            .open
+            .insert(link.generation, opening.owner.clone());
         if let Some(tag) = opening.tag {
             self.replies.complete(broker, &mut self.output, tag, Ok(()));
         }
@@ -121,7 +163,10 @@ impl Connection {
     }
 
     pub(super) fn on_producer_opened(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>) {
-        match self.finish_opening(broker, producer.producer_state().link).owner {
+        match self
+            .finish_opening(broker, producer.producer_state().link)
+            .owner
+        {
             Owner::Producer(key) => self.producers.attach(key, producer),
             Owner::Temporary(alias) => self.temporaries.attach(alias, producer),
             Owner::Consumer(_) => unreachable!("a consumer opens no producer"),
@@ -130,12 +175,19 @@ impl Connection {
 
     pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, mut pump: Pump) {
         let link = pump.consumer.state().link;
-        let Opening { owner: Owner::Consumer(key), member: Some(member), tag } = self.finish_opening(broker, link)
+        let Opening {
+            owner: Owner::Consumer(key),
+            member: Some(member),
+            tag,
+        } = self.finish_opening(broker, link)
         else {
             unreachable!("a consumer's link has a destination")
         };
         pump.control_consumer(broker, Control::RetainOnRollback);
-        let subscriber = self.consumers.touch(key).expect("closing a consumer cancels its links");
+        let subscriber = self
+            .consumers
+            .touch(key)
+            .expect("closing a consumer cancels its links");
         subscriber.attach(link.generation, pump, member, tag.is_some());
     }
 
@@ -144,10 +196,13 @@ impl Connection {
             self.cancel_opening(broker, link);
             match (owner, tag) {
                 (owner, Some(tag)) => {
-                    self.replies.complete(broker, &mut self.output, tag, Err(error));
+                    self.replies
+                        .complete(broker, &mut self.output, tag, Err(error));
                     self.close_owner(broker, owner, Departure::UNUSED);
                 }
-                (Owner::Consumer(_), None) => self.replies.refuse(broker, &mut self.output, None, &error),
+                (Owner::Consumer(_), None) => {
+                    self.replies.refuse(broker, &mut self.output, None, &error)
+                }
                 // The message that waits for this link cannot be sent.
                 (_, None) => self.fail(broker, &error),
             }
@@ -172,7 +227,12 @@ impl Connection {
     /// Cancels the links that a closed consumer was still opening.
     pub(super) fn cancel_openings(&mut self, broker: &mut Broker<'_>, consumer: Key) {
         let is_own = |_: &u32, link: &mut Opening| matches!(link.owner, Owner::Consumer(key) if key == consumer);
-        for (generation, opening) in self.links.opening.extract_if(.., is_own).collect::<Vec<_>>() {
+        for (generation, opening) in self
+            .links
+            .opening
+            .extract_if(.., is_own)
+            .collect::<Vec<_>>()
+        {
             self.cancel_opening(broker, generation);
             if let Some(tag) = opening.tag {
                 self.replies.complete(broker, &mut self.output, tag, Ok(()));
@@ -182,18 +242,34 @@ impl Connection {
 
     /// Closes a producer's link. The link layer still publishes its backlog.
     pub(super) fn close_producer_link(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>) {
-        self.links.open.remove(&producer.producer_state().link.generation);
-        self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost);
+        self.links
+            .open
+            .remove(&producer.producer_state().link.generation);
+        self.session
+            .close_link(broker, Link::Producer(producer), CloseReason::Lost);
     }
 
-    pub(super) fn close_session(&mut self, broker: &mut Broker<'_>, session: i64, departure: Departure) {
+    pub(super) fn close_session(
+        &mut self,
+        broker: &mut Broker<'_>,
+        session: i64,
+        departure: Departure,
+    ) {
         self.links.sessions.remove(&session);
         self.close_range(broker, Key::all_in(session), departure);
     }
 
-    fn close_range(&mut self, broker: &mut Broker<'_>, keys: RangeInclusive<Key>, departure: Departure) {
+    fn close_range(
+        &mut self,
+        broker: &mut Broker<'_>,
+        keys: RangeInclusive<Key>,
+        departure: Departure,
+    ) {
         let consumers = self.consumers.keys(keys.clone()).map(Owner::Consumer);
-        for owner in consumers.chain(self.producers.keys(keys).map(Owner::Producer)).collect::<Vec<_>>() {
+        for owner in consumers
+            .chain(self.producers.keys(keys).map(Owner::Producer))
+            .collect::<Vec<_>>()
+        {
             self.close_owner(broker, owner, departure);
         }
     }

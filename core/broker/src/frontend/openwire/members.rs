@@ -29,18 +29,33 @@ pub(super) fn is_composite(destination: Destination<'_>) -> bool {
 pub(super) fn split(destination: Destination<'_>) -> Result<Vec<Member<'static>>, Error> {
     let text = destination.name.to_str();
     if !is_composite(destination) {
-        return Ok(vec![Member { kind: destination.kind, name: text.into_owned().into() }]);
+        return Ok(vec![Member {
+            kind: destination.kind,
+            name: text.into_owned().into(),
+        }]);
     }
-    let parts = || text.split(',').map(str::trim).filter(|part| !part.is_empty());
+    let parts = || {
+        text.split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+    };
     if !(1..=MAX_MEMBERS).contains(&parts().count()) {
-        let text = format!("a composite destination must have 1 to {MAX_MEMBERS} members, got {}", parts().count());
+        let text = format!(
+            "a composite destination must have 1 to {MAX_MEMBERS} members, got {}",
+            parts().count()
+        );
         return Err(Error::new(ErrorKind::Invalid, text));
     }
     let mut members = Vec::new();
     for part in parts() {
-        let qualified = SCHEMES.iter().find_map(|(scheme, kind)| Some((part.strip_prefix(scheme)?, *kind)));
+        let qualified = SCHEMES
+            .iter()
+            .find_map(|(scheme, kind)| Some((part.strip_prefix(scheme)?, *kind)));
         let (name, kind) = qualified.unwrap_or((part, destination.kind));
-        let member = Member { kind, name: name.to_owned().into() };
+        let member = Member {
+            kind,
+            name: name.to_owned().into(),
+        };
         if !members.contains(&member) {
             members.push(member);
         }
@@ -50,19 +65,31 @@ pub(super) fn split(destination: Destination<'_>) -> Result<Vec<Member<'static>>
 
 impl<'a> Member<'a> {
     pub(super) fn only(destination: Destination<'a>) -> Member<'a> {
-        Member { kind: destination.kind, name: destination.name.to_str() }
+        Member {
+            kind: destination.kind,
+            name: destination.name.to_str(),
+        }
     }
 
     pub(super) fn destination(&self) -> Destination<'_> {
-        Destination { kind: self.kind, name: Into::into(&*self.name) }
+        Destination {
+            kind: self.kind,
+            name: Into::into(&*self.name),
+        }
     }
 
     pub(super) fn is_topic(&self) -> bool {
-        matches!(self.kind, DestinationKind::Topic | DestinationKind::TempTopic)
+        matches!(
+            self.kind,
+            DestinationKind::Topic | DestinationKind::TempTopic
+        )
     }
 
     pub(super) fn is_temporary(&self) -> bool {
-        matches!(self.kind, DestinationKind::TempQueue | DestinationKind::TempTopic)
+        matches!(
+            self.kind,
+            DestinationKind::TempQueue | DestinationKind::TempTopic
+        )
     }
 
     pub(super) fn is_advisory(&self) -> bool {
@@ -71,7 +98,8 @@ impl<'a> Member<'a> {
 
     fn has_wildcards(&self) -> bool {
         !self.is_temporary()
-            && (self.name.rsplit('.').next() == Some(">") || self.name.split('.').any(|part| part == "*"))
+            && (self.name.rsplit('.').next() == Some(">")
+                || self.name.split('.').any(|part| part == "*"))
             && !self.is_virtual_topic_queue()
     }
 
@@ -83,12 +111,20 @@ impl<'a> Member<'a> {
     }
 
     pub(super) fn pattern(&self) -> Option<Pattern> {
-        self.has_wildcards().then(|| Some(Pattern::of_topic(&QueueName::new(&self.name).ok()?)))?
+        self.has_wildcards()
+            .then(|| Some(Pattern::of_topic(&QueueName::new(&self.name).ok()?)))?
     }
 
     /// Returns whether this member gets every message that `other` gets.
     pub(super) fn covers(&self, other: &Member<'_>) -> bool {
-        let covers = |pattern: Pattern| pattern.covers(other.pattern().as_ref().map_or(&other.name, Pattern::as_str));
+        let covers = |pattern: Pattern| {
+            pattern.covers(
+                other
+                    .pattern()
+                    .as_ref()
+                    .map_or(&other.name, Pattern::as_str),
+            )
+        };
         self == other || self.kind == other.kind && self.pattern().is_some_and(covers)
     }
 
@@ -97,7 +133,9 @@ impl<'a> Member<'a> {
         match self.kind {
             DestinationKind::Queue => ["queue://", &self.name].concat(),
             DestinationKind::Topic => ["topic://", &self.name].concat(),
-            DestinationKind::TempQueue | DestinationKind::TempTopic => self.temporary_name(broker).to_string(),
+            DestinationKind::TempQueue | DestinationKind::TempTopic => {
+                self.temporary_name(broker).to_string()
+            }
         }
     }
 
@@ -109,7 +147,10 @@ impl<'a> Member<'a> {
     pub(super) fn target(&self, broker: &Broker<'_>) -> Result<String, Error> {
         if self.has_wildcards() && ServiceName::parse(&self.name).is_none() {
             check_not_service(&self.name)?;
-            let text = format!("{:?} has a wildcard, which only a consumer may use", crate::frontend::clip(&self.name));
+            let text = format!(
+                "{:?} has a wildcard, which only a consumer may use",
+                crate::frontend::clip(&self.name)
+            );
             return Err(Error::new(ErrorKind::NotFound, text));
         }
         Ok(self.address(broker))

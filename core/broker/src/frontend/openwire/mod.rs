@@ -37,31 +37,57 @@ struct Key {
 }
 
 impl Key {
-    const MIN: Key = Key { session: i64::MIN, value: i64::MIN };
-    const MAX: Key = Key { session: i64::MAX, value: i64::MAX };
+    const MIN: Key = Key {
+        session: i64::MIN,
+        value: i64::MIN,
+    };
+    const MAX: Key = Key {
+        session: i64::MAX,
+        value: i64::MAX,
+    };
 
     fn all_in(session: i64) -> std::ops::RangeInclusive<Key> {
-        Key { session, value: i64::MIN }..=Key { session, value: i64::MAX }
+        Key {
+            session,
+            value: i64::MIN,
+        }..=Key {
+            session,
+            value: i64::MAX,
+        }
     }
 
     fn consumer_id(self, connection_id: &str) -> ConsumerId<'_> {
-        ConsumerId { connection_id: connection_id.into(), session_id: self.session, value: self.value }
+        ConsumerId {
+            connection_id: connection_id.into(),
+            session_id: self.session,
+            value: self.value,
+        }
     }
 
     fn producer_id(self, connection_id: &str) -> ProducerId<'_> {
-        ProducerId { connection_id: connection_id.into(), session_id: self.session, value: self.value }
+        ProducerId {
+            connection_id: connection_id.into(),
+            session_id: self.session,
+            value: self.value,
+        }
     }
 }
 
 impl From<ConsumerId<'_>> for Key {
     fn from(id: ConsumerId<'_>) -> Key {
-        Key { session: id.session_id, value: id.value }
+        Key {
+            session: id.session_id,
+            value: id.value,
+        }
     }
 }
 
 impl From<ProducerId<'_>> for Key {
     fn from(id: ProducerId<'_>) -> Key {
-        Key { session: id.session_id, value: id.value }
+        Key {
+            session: id.session_id,
+            value: id.value,
+        }
     }
 }
 
@@ -73,6 +99,9 @@ impl From<Key> for crate::mail::ConsumerKey {
 
 impl From<crate::mail::ConsumerKey> for Key {
     fn from((session, value): crate::mail::ConsumerKey) -> Key {
-        Key { session: session.cast_signed(), value: value.cast_signed() }
+        Key {
+            session: session.cast_signed(),
+            value: value.cast_signed(),
+        }
     }
 }

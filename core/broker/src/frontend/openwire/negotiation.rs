@@ -37,17 +37,41 @@ impl Connection {
         }
         self.enter(Phase::LoggedOut, None);
         let timeout_ms = info.max_inactivity_duration.clamp(0, MAX_INACTIVITY_MS) as u64;
-        let send_ms = if timeout_ms == 0 { 0 } else { (timeout_ms / 3).max(MIN_HEARTBEAT_INTERVAL_MS) };
-        self.session.start_heartbeats(broker, Intervals { send_ms, timeout_ms, initial_delay_ms: INITIAL_DELAY_MS });
+        let send_ms = if timeout_ms == 0 {
+            0
+        } else {
+            (timeout_ms / 3).max(MIN_HEARTBEAT_INTERVAL_MS)
+        };
+        self.session.start_heartbeats(
+            broker,
+            Intervals {
+                send_ms,
+                timeout_ms,
+                initial_delay_ms: INITIAL_DELAY_MS,
+            },
+        );
         self.client.inactivity_ms = timeout_ms;
-        self.output.uses_jakarta =
-            info.provider_version.is_some_and(|version| needs_jakarta(broker, &version.to_str()));
-        let texts = [("product", info.provider_name), ("version", info.provider_version)].into_iter();
-        self.session.peer.properties = texts.filter_map(|(name, text)| Some((name, text?.to_str()))).collect();
+        self.output.uses_jakarta = info
+            .provider_version
+            .is_some_and(|version| needs_jakarta(broker, &version.to_str()));
+        let texts = [
+            ("product", info.provider_name),
+            ("version", info.provider_version),
+        ]
+        .into_iter();
+        self.session.peer.properties = texts
+            .filter_map(|(name, text)| Some((name, text?.to_str())))
+            .collect();
         let is_java = info.provider_name.is_some_and(|name| name == "ActiveMQ");
-        self.output.strings = if is_java { Strings::Standard } else { Strings::Modified };
+        self.output.strings = if is_java {
+            Strings::Standard
+        } else {
+            Strings::Modified
+        };
         self.output.send(BrokerInfo {
-            broker_id: Some(BrokerId { value: broker_id(broker).as_str().into() }),
+            broker_id: Some(BrokerId {
+                value: broker_id(broker).as_str().into(),
+            }),
             broker_url: Some(self.client.broker_url.as_str().into()),
             broker_name: Some(broker.env().config.broker_name.as_str().into()),
             connection_id: self.id.0 as i64,
@@ -67,7 +91,9 @@ impl Connection {
 
 /// Returns whether a client knows JMS exceptions only under `jakarta.jms`. From 5.18.4 and 6.1 on, clients translate.
 fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
-    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
+    let mut numbers = version
+        .split(['.', '-'])
+        .map(|number| number.parse::<u32>().ok());
     match [numbers.next(), numbers.next(), numbers.next()].map(Option::flatten) {
         [Some(6), Some(0), _] => true,
         // These were released for both packages, and the two builds introduce themselves with the same bytes.
@@ -78,5 +104,8 @@ fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
 
 /// Clients compare this in `isSameRM`.
 pub(super) fn broker_id(broker: &Broker<'_>) -> String {
-    format!("ID:packhorse-{:032x}", u128::from_be_bytes(broker.env().id.0))
+    format!(
+        "ID:packhorse-{:032x}",
+        u128::from_be_bytes(broker.env().id.0)
+    )
 }

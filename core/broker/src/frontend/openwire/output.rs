@@ -9,7 +9,8 @@ use crate::error::{Error, ErrorKind};
 use crate::session::{self, Piece};
 use packhorse_model::DuplicateId;
 use packhorse_openwire::{
-    Command, ConnectionError, ConsumerId, ExceptionResponse, Frame, Message, MessageDispatch, Throwable,
+    Command, ConnectionError, ConsumerId, ExceptionResponse, Frame, Message, MessageDispatch,
+    Throwable,
 };
 use packhorse_txn::Code;
 use std::sync::Arc;
@@ -35,7 +36,10 @@ pub(crate) struct Output {
 
 impl Output {
     pub(super) fn new(buffer: session::Output) -> Output {
-        Output { buffer, ..Output::default() }
+        Output {
+            buffer,
+            ..Output::default()
+        }
     }
 
     /// Returns whether no message may be dispatched.
@@ -138,7 +142,11 @@ impl Output {
         DuplicateId::of(&[self.connection_id.as_bytes(), &key.session.to_be_bytes()].concat())
     }
 
-    fn number<'a>(&mut self, consumer_id: ConsumerId<'a>, mut message: Option<Message<'a>>) -> MessageDispatch<'a> {
+    fn number<'a>(
+        &mut self,
+        consumer_id: ConsumerId<'a>,
+        mut message: Option<Message<'a>>,
+    ) -> MessageDispatch<'a> {
         if let Some(message) = &mut message {
             self.sequence += 1;
             self.probe.on_dispatch(message.redelivery_counter > 0);
@@ -156,9 +164,15 @@ impl Output {
     #[cold]
     pub(super) fn error(&mut self, command: Option<i32>, error: &Error) {
         let class = match error.kind {
-            ErrorKind::Unauthorized => return self.throw(command, "java.lang.SecurityException", &error.text),
-            ErrorKind::NotFound | ErrorKind::Deleted | ErrorKind::Lapsed => "InvalidDestinationException",
-            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::Limit => "ResourceAllocationException",
+            ErrorKind::Unauthorized => {
+                return self.throw(command, "java.lang.SecurityException", &error.text);
+            }
+            ErrorKind::NotFound | ErrorKind::Deleted | ErrorKind::Lapsed => {
+                "InvalidDestinationException"
+            }
+            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::Limit => {
+                "ResourceAllocationException"
+            }
             ErrorKind::RolledBack | ErrorKind::TimedOut | ErrorKind::UnknownTransaction => {
                 "TransactionRolledBackException"
             }
@@ -172,7 +186,11 @@ impl Output {
     }
 
     pub(super) fn jms_error(&mut self, command: Option<i32>, class: &'static str, text: &str) {
-        let package = if self.uses_jakarta { "jakarta" } else { "javax" };
+        let package = if self.uses_jakarta {
+            "jakarta"
+        } else {
+            "javax"
+        };
         self.throw(command, &format!("{package}.jms.{class}"), text);
     }
 
@@ -183,10 +201,19 @@ impl Output {
     }
 
     fn throw(&mut self, command: Option<i32>, class: &str, text: &str) {
-        let exception = Throwable { class: class.into(), message: Some(text.into()) };
+        let exception = Throwable {
+            class: class.into(),
+            message: Some(text.into()),
+        };
         match command {
-            Some(correlation_id) => self.send(ExceptionResponse { correlation_id, exception }),
-            None => self.send(ConnectionError { exception: Some(exception), connection_id: None }),
+            Some(correlation_id) => self.send(ExceptionResponse {
+                correlation_id,
+                exception,
+            }),
+            None => self.send(ConnectionError {
+                exception: Some(exception),
+                connection_id: None,
+            }),
         }
     }
 }

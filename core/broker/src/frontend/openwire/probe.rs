@@ -20,7 +20,10 @@ impl Probe {
     pub(super) fn take_due(&mut self) -> bool {
         let sends = self.is_due && !self.is_unanswered;
         if sends {
-            *self = Probe { is_due: false, is_unanswered: true };
+            *self = Probe {
+                is_due: false,
+                is_unanswered: true,
+            };
         }
         sends
     }

@@ -68,46 +68,93 @@ pub(super) fn digest(id: &MessageId<'_>) -> DuplicateId {
     let (producer, mut bytes) = (id.producer_id, [0; 40]);
     bytes[..16].copy_from_slice(&DuplicateId::of(producer.connection_id.as_bytes()).0);
     bytes[16..].copy_from_slice(
-        [producer.session_id, producer.value, id.producer_sequence_id].map(i64::to_be_bytes).as_flattened(),
+        [producer.session_id, producer.value, id.producer_sequence_id]
+            .map(i64::to_be_bytes)
+            .as_flattened(),
     );
     DuplicateId::of(&bytes)
 }
 
 impl Connection {
-    pub(super) fn open_producer(&mut self, broker: &mut Broker<'_>, info: &ProducerInfo<'_>) -> Result<(), Error> {
+    pub(super) fn open_producer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ProducerInfo<'_>,
+    ) -> Result<(), Error> {
         let key = info.producer_id.into();
         if key == FALLBACK || self.producers.senders.contains_key(&key) {
             return Ok(());
         }
-        check_count(self.producers.senders.len(), broker.env().config.max_links, "producers (limits.max_links)")?;
-        let mut members = info.destination.map(members::split).transpose()?.unwrap_or_default();
+        check_count(
+            self.producers.senders.len(),
+            broker.env().config.max_links,
+            "producers (limits.max_links)",
+        )?;
+        let mut members = info
+            .destination
+            .map(members::split)
+            .transpose()?
+            .unwrap_or_default();
         self.check_targets(broker, &members)?;
-        let member = members.pop().filter(|_| !info.destination.is_some_and(members::is_composite));
-        self.open_link(broker, Owner::Producer(key), member, LinkSpec::PRODUCER, true)?;
-        self.producers.senders.insert(key, Sender { link: None, has_window: info.window_size > 0 });
+        let member = members
+            .pop()
+            .filter(|_| !info.destination.is_some_and(members::is_composite));
+        self.open_link(
+            broker,
+            Owner::Producer(key),
+            member,
+            LinkSpec::PRODUCER,
+            true,
+        )?;
+        self.producers.senders.insert(
+            key,
+            Sender {
+                link: None,
+                has_window: info.window_size > 0,
+            },
+        );
         Ok(())
     }
 
-    fn check_targets(&mut self, broker: &mut Broker<'_>, members: &[Member<'_>]) -> Result<(), Error> {
+    fn check_targets(
+        &mut self,
+        broker: &mut Broker<'_>,
+        members: &[Member<'_>],
+    ) -> Result<(), Error> {
         members.iter().try_for_each(|member| {
             let address = member.target(broker)?;
-            self.replies.operate(broker, &self.session.peer, Operation::CheckTarget(&address)).map(drop)
+            self.replies
+                .operate(broker, &self.session.peer, Operation::CheckTarget(&address))
+                .map(drop)
         })
     }
 
     pub(super) fn close_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
-        self.producers.backlogged.take_if(|backlogged| *backlogged == key);
-        if let Some(link) = self.producers.senders.remove(&key).and_then(|sender| sender.link) {
+        self.producers
+            .backlogged
+            .take_if(|backlogged| *backlogged == key);
+        if let Some(link) = self
+            .producers
+            .senders
+            .remove(&key)
+            .and_then(|sender| sender.link)
+        {
             self.close_producer_link(broker, link);
         }
     }
 
     /// Ends a producer's link once its backlog is answered. Its further messages are routed and checked one by one.
     pub(super) fn detach_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
-        let Some(sender) = self.producers.senders.get_mut(&key) else { return };
-        let Some(link) = sender.link.take() else { return };
+        let Some(sender) = self.producers.senders.get_mut(&key) else {
+            return;
+        };
+        let Some(link) = sender.link.take() else {
+            return;
+        };
         let number = link.producer_state().link.generation;
-        sender.link = self.session.close_link(broker, Link::Producer(link), CloseReason::Clean);
+        sender.link = self
+            .session
+            .close_link(broker, Link::Producer(link), CloseReason::Clean);
         if sender.link.is_none() {
             self.links.open.remove(&number);
         }
@@ -117,31 +164,65 @@ impl Connection {
     fn charge_window(&mut self, key: Key, size: i32) {
         // A failover client keeps using a producer whose replay has failed, and ignores an ack that it does not need.
         let is_replayed = self.client.has_reconnected;
-        let has_window = || self.producers.senders.get(&key).map_or(is_replayed, |sender| sender.has_window);
+        let has_window = || {
+            self.producers
+                .senders
+                .get(&key)
+                .map_or(is_replayed, |sender| sender.has_window)
+        };
         if self.replies.current == Expects::Nothing && has_window() {
             self.replies.current = Expects::Window(key, size);
         }
     }
 
-    pub(super) fn on_message(&mut self, broker: &mut Broker<'_>, message: &Message<'_>) -> Result<(), Error> {
+    pub(super) fn on_message(
+        &mut self,
+        broker: &mut Broker<'_>,
+        message: &Message<'_>,
+    ) -> Result<(), Error> {
         // The content of a large message is in the spool instead.
-        let window_bytes = message.window_size().saturating_add_unsigned(self.input.spool.length() as u32);
+        let window_bytes = message
+            .window_size()
+            .saturating_add_unsigned(self.input.spool.length() as u32);
         self.charge_window(message.producer_id.into(), window_bytes);
 
-        let Some(id) = &message.transaction_id else { return self.route(broker, message, None) };
-        let Some(handle) = self.transactions.work_in(id, false)? else { return Ok(()) };
-        self.route(broker, message, Some(handle))
-            .inspect_err(|_| self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed)))
+        let Some(id) = &message.transaction_id else {
+            return self.route(broker, message, None);
+        };
+        let Some(handle) = self.transactions.work_in(id, false)? else {
+            return Ok(());
+        };
+        self.route(broker, message, Some(handle)).inspect_err(|_| {
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed))
+        })
     }
 
-    fn route(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, txn: Option<TxnHandle>) -> Result<(), Error> {
+    fn route(
+        &mut self,
+        broker: &mut Broker<'_>,
+        message: &Message<'_>,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Error> {
         let is_composite = members::is_composite(message.destination);
         let can_carry = |key: &Key| {
-            self.producers.attached(*key).is_some_and(|link| link.producer_state().is_relay || !is_composite)
+            self.producers
+                .attached(*key)
+                .is_some_and(|link| link.producer_state().is_relay || !is_composite)
         };
-        let Some(via) = [message.producer_id.into(), FALLBACK].into_iter().find(can_carry) else {
+        let Some(via) = [message.producer_id.into(), FALLBACK]
+            .into_iter()
+            .find(can_carry)
+        else {
             return self
-                .open_link(broker, Owner::Producer(FALLBACK), None, LinkSpec::PRODUCER, false)
+                .open_link(
+                    broker,
+                    Owner::Producer(FALLBACK),
+                    None,
+                    LinkSpec::PRODUCER,
+                    false,
+                )
                 .map(|()| self.repeat_command());
         };
         let pacing = match self.replies.current.command() {
@@ -155,14 +236,20 @@ impl Connection {
         }
         // Outside a transaction, one of its own makes the send atomic.
         if txn.is_none() {
-            let Some(handle) = self.begin_atomic_send(broker)? else { return Ok(()) };
+            let Some(handle) = self.begin_atomic_send(broker)? else {
+                return Ok(());
+            };
             sending.txn = Some(handle);
         }
         let original_destination = message.original_destination.or(Some(message.destination));
         let result = members::split(message.destination).and_then(|members| {
             self.check_targets(broker, &members)?;
             members.iter().try_for_each(|member| {
-                let copy = Message { destination: member.destination(), original_destination, ..*message };
+                let copy = Message {
+                    destination: member.destination(),
+                    original_destination,
+                    ..*message
+                };
                 self.publish(broker, &copy, &sending)
             })
         });
@@ -172,20 +259,43 @@ impl Connection {
         result
     }
 
-    fn publish(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, sending: &Sending) -> Result<(), Error> {
+    fn publish(
+        &mut self,
+        broker: &mut Broker<'_>,
+        message: &Message<'_>,
+        sending: &Sending,
+    ) -> Result<(), Error> {
         let head = content::read(message, broker.env().broker_ms, broker.env().wall_ms)?;
         let identity = self.identify(broker, message)?;
-        let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
-        let link = senders.get_mut(&sending.via).and_then(|sender| sender.link.as_mut()).expect("the link is open");
+        let Producers {
+            senders,
+            buffer,
+            backlogged,
+            ..
+        } = &mut self.producers;
+        let link = senders
+            .get_mut(&sending.via)
+            .and_then(|sender| sender.link.as_mut())
+            .expect("the link is open");
         let mut properties = Vec::new();
-        let user = self.session.peer.user.user().filter(|_| broker.env().populates_user_id && !self.client.is_broker);
+        let user = self
+            .session
+            .peer
+            .user
+            .user()
+            .filter(|_| broker.env().populates_user_id && !self.client.is_broker);
         let message = match user {
-            Some(user) => &Message { user_id: Some(Into::into(&**user)), ..*message },
+            Some(user) => &Message {
+                user_id: Some(Into::into(&**user)),
+                ..*message
+            },
             None => message,
         };
         let message = match broker.check_message(link, None, || content::user_id(message)) {
             // A network connector would retry a refused message forever.
-            Err(_) if self.client.is_broker => &content::with_unverified_user_id(message, &mut properties)?,
+            Err(_) if self.client.is_broker => {
+                &content::with_unverified_user_id(message, &mut properties)?
+            }
             result => result.map(|_| message)?,
         };
         if link.producer_state().is_relay {
@@ -206,8 +316,18 @@ impl Connection {
             }
         };
         let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);
-        let result =
-            self.session.publish(broker, link, session::Message { head, body, confirm, identity, txn, pacing });
+        let result = self.session.publish(
+            broker,
+            link,
+            session::Message {
+                head,
+                body,
+                confirm,
+                identity,
+                txn,
+                pacing,
+            },
+        );
         *backlogged = link.producer_state().has_backlog.then_some(sending.via);
         if let (Err(_), Some(tag)) = (&result, confirm) {
             self.replies.complete(broker, &mut self.output, tag, Ok(()));
@@ -215,44 +335,91 @@ impl Connection {
         result.map(|result| self.after_publish(broker, confirm, result))
     }
 
-    fn identify(&self, broker: &Broker<'_>, message: &Message<'_>) -> Result<Option<Identity>, Error> {
+    fn identify(
+        &self,
+        broker: &Broker<'_>,
+        message: &Message<'_>,
+    ) -> Result<Option<Identity>, Error> {
         if broker.env().config.duplicate_ids.max == 0 {
             return Ok(None);
         }
         let by_message_id = || self.client.resends.then(|| digest(&message.message_id));
-        Ok(content::duplicate_id(message)?.or_else(by_message_id).map(Identity::Id))
+        Ok(content::duplicate_id(message)?
+            .or_else(by_message_id)
+            .map(Identity::Id))
     }
 
     fn after_publish(&mut self, broker: &mut Broker<'_>, confirm: Option<u64>, result: Published) {
         match (result, confirm) {
             (Published::Pending, _) | (Published::Staged(..), None) => {}
-            (Published::Staged(..), Some(tag)) => self.replies.complete(broker, &mut self.output, tag, Ok(())),
-            (Published::Refused(error), Some(tag)) => self.replies.complete(broker, &mut self.output, tag, Err(error)),
-            (Published::Refused(error), None) => self.replies.refuse(broker, &mut self.output, None, &error),
+            (Published::Staged(..), Some(tag)) => {
+                self.replies.complete(broker, &mut self.output, tag, Ok(()))
+            }
+            (Published::Refused(error), Some(tag)) => {
+                self.replies
+                    .complete(broker, &mut self.output, tag, Err(error))
+            }
+            (Published::Refused(error), None) => {
+                self.replies.refuse(broker, &mut self.output, None, &error)
+            }
         }
     }
 
     #[cold]
-    pub(super) fn on_message_skipped(&mut self, broker: &mut Broker<'_>, start: &MessageStart<'_>, length: usize) {
+    pub(super) fn on_message_skipped(
+        &mut self,
+        broker: &mut Broker<'_>,
+        start: &MessageStart<'_>,
+        length: usize,
+    ) {
         // The exact size is unknown, and returning too little would shrink the window for good.
-        let size = Message::default().window_size().saturating_add(length.try_into().unwrap_or(i32::MAX));
+        let size = Message::default()
+            .window_size()
+            .saturating_add(length.try_into().unwrap_or(i32::MAX));
         self.charge_window(start.producer_id.into(), size);
-        if let Some(Ok(Some(handle))) = start.transaction_id.map(|id| self.transactions.work_in(&id, false)) {
-            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+        if let Some(Ok(Some(handle))) = start
+            .transaction_id
+            .map(|id| self.transactions.work_in(&id, false))
+        {
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
     }
 
-    pub(super) fn on_producer_signal(&mut self, broker: &mut Broker<'_>, link: u32, signal: ProducerSignal) {
-        let Some(&Owner::Producer(key)) = self.links.open.get(&link) else { return };
-        let Some(Sender { link: Some(link), .. }) = self.producers.senders.get_mut(&key) else { return };
-        for Resumed { confirm, result, .. } in self.session.on_signal(broker, link, signal, 0).0 {
+    pub(super) fn on_producer_signal(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: u32,
+        signal: ProducerSignal,
+    ) {
+        let Some(&Owner::Producer(key)) = self.links.open.get(&link) else {
+            return;
+        };
+        let Some(Sender {
+            link: Some(link), ..
+        }) = self.producers.senders.get_mut(&key)
+        else {
+            return;
+        };
+        for Resumed {
+            confirm, result, ..
+        } in self.session.on_signal(broker, link, signal, 0).0
+        {
             self.after_publish(broker, confirm, result);
         }
-        if self.producers.attached(key).is_some_and(|link| link.producer_state().is_finished) {
+        if self
+            .producers
+            .attached(key)
+            .is_some_and(|link| link.producer_state().is_finished)
+        {
             self.detach_producer(broker, key);
         }
         if self.producers.backlogged == Some(key)
-            && !self.producers.attached(key).is_some_and(|link| link.producer_state().has_backlog)
+            && !self
+                .producers
+                .attached(key)
+                .is_some_and(|link| link.producer_state().has_backlog)
         {
             self.producers.backlogged = None;
             self.continue_atomic_send(broker);

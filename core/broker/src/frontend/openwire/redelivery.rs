@@ -22,8 +22,10 @@ const MAP_HEADER_BYTES: usize = 3;
 const NUMBER_BITS: u32 = 30;
 
 /// Returns a delivery so that it gets a new number. This is durable, so that later deliveries keep that number.
-pub(super) const RENUMBER: Outcome =
-    Outcome::ReturnModified { undeliverable_here: false, annotations: Bytes::from_static(RENUMBERED) };
+pub(super) const RENUMBER: Outcome = Outcome::ReturnModified {
+    undeliverable_here: false,
+    annotations: Bytes::from_static(RENUMBERED),
+};
 
 /// What it means if the client reports a delivery as a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,10 +43,19 @@ pub(super) enum Duplicate {
 impl Duplicate {
     #[inline]
     pub(super) fn of(deliver: &Deliver) -> Duplicate {
-        let Deliver { head, deliveries, past, overlay, .. } = deliver;
+        let Deliver {
+            head,
+            deliveries,
+            past,
+            overlay,
+            ..
+        } = deliver;
         let has_moved = || {
             let has_lost_ttl = head.flags.has(HeadFlags::ABSOLUTE_EXPIRY) && head.ttl_ms == 0;
-            has_lost_ttl || overlay.as_ref().is_some_and(|overlay| overlay.dead_letter.is_some())
+            has_lost_ttl
+                || overlay
+                    .as_ref()
+                    .is_some_and(|overlay| overlay.dead_letter.is_some())
         };
         match (*deliveries > 0, is_renumbered(deliver)) {
             (false, false) => Duplicate::OfOtherEntry,
@@ -59,7 +70,12 @@ impl Duplicate {
 #[inline]
 fn is_renumbered(deliver: &Deliver) -> bool {
     let entry = &RENUMBERED[MAP_HEADER_BYTES..];
-    deliver.overlay.as_ref().is_some_and(|overlay| overlay.annotations.windows(entry.len()).any(|bytes| bytes == entry))
+    deliver.overlay.as_ref().is_some_and(|overlay| {
+        overlay
+            .annotations
+            .windows(entry.len())
+            .any(|bytes| bytes == entry)
+    })
 }
 
 /// What an adapted message borrows from.
@@ -78,22 +94,44 @@ pub(super) fn adapt<'a>(
     source: &Source<'_>,
     buffers: &'a mut Buffers,
 ) -> Result<Message<'a>, Error> {
-    let Buffers { properties, id, producer } = buffers;
+    let Buffers {
+        properties,
+        id,
+        producer,
+    } = buffers;
     // Either the message has never failed, or the queue's settings govern its retries.
     if deliver.deliveries > 0 && (!deliver.past.has_failed || deliver.past.delay_ms > 0) {
         let mut map = MapWriter::new(properties);
-        map.copy_from(message.properties()?, |name| name.as_bytes() != REDELIVERY_DELAY.as_bytes());
-        map.put(REDELIVERY_DELAY, Primitive::Long(deliver.past.delay_ms.into()));
+        map.copy_from(message.properties()?, |name| {
+            name.as_bytes() != REDELIVERY_DELAY.as_bytes()
+        });
+        map.put(
+            REDELIVERY_DELAY,
+            Primitive::Long(deliver.past.delay_ms.into()),
+        );
         message.marshalled_properties = Some(properties);
     }
     if is_renumbered(deliver) {
-        let Source { broker, entry, head, .. } = source;
+        let Source {
+            broker,
+            entry,
+            head,
+            ..
+        } = source;
         *id = message.message_id.to_string();
-        *producer = format!("ID:packhorse-{:032x}-{:x}-renumbered", u128::from_be_bytes(broker.0), entry.queue.0);
+        *producer = format!(
+            "ID:packhorse-{:032x}-{:x}-renumbered",
+            u128::from_be_bytes(broker.0),
+            entry.queue.0
+        );
         let producer_id = ProducerId {
             connection_id: producer.as_str().into(),
             // The sequence numbers of non-persistent messages can recur after a restart.
-            session_id: if head.persistent() { 0 } else { head.arrived_ms.cast_signed() },
+            session_id: if head.persistent() {
+                0
+            } else {
+                head.arrived_ms.cast_signed()
+            },
             value: (entry.sequence >> NUMBER_BITS).cast_signed(),
         };
         message.message_id = MessageId {

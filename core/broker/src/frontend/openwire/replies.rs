@@ -22,7 +22,11 @@ pub(super) enum Expects {
 
 impl Expects {
     pub(super) fn command(self) -> Option<i32> {
-        if let Expects::Response(id) = self { Some(id) } else { None }
+        if let Expects::Response(id) = self {
+            Some(id)
+        } else {
+            None
+        }
     }
 }
 
@@ -51,7 +55,15 @@ pub(super) struct Replies {
 impl Replies {
     pub(super) fn new(peer: &Peer) -> Replies {
         let (current, current_tag, pending, logged, reported) = Default::default();
-        Replies { origin: peer.origin, address: peer.address.clone(), current, current_tag, pending, logged, reported }
+        Replies {
+            origin: peer.origin,
+            address: peer.address.clone(),
+            current,
+            current_tag,
+            pending,
+            logged,
+            reported,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -60,7 +72,13 @@ impl Replies {
 
     /// Makes the running command wait for one more [`Replies::complete`] with the returned tag.
     pub(super) fn tag(&mut self) -> u64 {
-        let new = || self.pending.insert(Pending { expects: self.current, missing: 1, error: None });
+        let new = || {
+            self.pending.insert(Pending {
+                expects: self.current,
+                missing: 1,
+                error: None,
+            })
+        };
         let tag = *self.current_tag.get_or_insert_with(new);
         self.pending[tag].missing += 1;
         tag as u64
@@ -84,20 +102,36 @@ impl Replies {
         operation: Operation<'_>,
     ) -> Result<bool, Error> {
         let tag = self.current_tag.unwrap_or(self.pending.vacant_key()) as u64;
-        let answers = broker.operate(Receipt { link: self.origin, tag }, &peer.user, operation)?;
+        let answers = broker.operate(
+            Receipt {
+                link: self.origin,
+                tag,
+            },
+            &peer.user,
+            operation,
+        )?;
         (0..answers).for_each(|_| _ = self.tag());
         Ok(answers > 0)
     }
 
     /// Delays the running command's response, if it has one, until the connection's work so far is durable.
-    pub(super) fn respond_when_durable(&mut self, broker: &mut Broker<'_>, peer: &Peer) -> Result<(), Error> {
+    pub(super) fn respond_when_durable(
+        &mut self,
+        broker: &mut Broker<'_>,
+        peer: &Peer,
+    ) -> Result<(), Error> {
         if self.current.command().is_some() {
             self.operate(broker, peer, Operation::Barrier)?;
         }
         Ok(())
     }
 
-    pub(super) fn end_command(&mut self, broker: &mut Broker<'_>, output: &mut Output, result: Result<(), Error>) {
+    pub(super) fn end_command(
+        &mut self,
+        broker: &mut Broker<'_>,
+        output: &mut Output,
+        result: Result<(), Error>,
+    ) {
         let expects = self.take_over();
         match self.current_tag.take() {
             Some(tag) => self.complete(broker, output, tag as u64, result),
@@ -119,7 +153,12 @@ impl Replies {
         }
         if pending.missing == 0 {
             let Pending { expects, error, .. } = self.pending.remove(tag as usize);
-            self.reply(broker, output, expects, error.map_or(Ok(()), |error| Err(*error)));
+            self.reply(
+                broker,
+                output,
+                expects,
+                error.map_or(Ok(()), |error| Err(*error)),
+            );
         }
     }
 
@@ -132,7 +171,10 @@ impl Replies {
     ) {
         if let Expects::Window(key, size) = expects {
             let connection_id = output.connection_id.clone();
-            output.send(ProducerAck { producer_id: key.producer_id(&connection_id), size });
+            output.send(ProducerAck {
+                producer_id: key.producer_id(&connection_id),
+                size,
+            });
         }
         match (result, expects.command()) {
             (Ok(()), Some(correlation_id)) => output.send(Response { correlation_id }),
@@ -143,7 +185,13 @@ impl Replies {
 
     /// Log lines and errors without a command id are rate-limited, because every message can cause one.
     #[cold]
-    pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, output: &mut Output, command: Option<i32>, error: &Error) {
+    pub(super) fn refuse(
+        &mut self,
+        broker: &mut Broker<'_>,
+        output: &mut Output,
+        command: Option<i32>,
+        error: &Error,
+    ) {
         let now_ms = broker.env().mono_ms;
         if self.logged.admit(error.kind, now_ms) {
             broker.log(

@@ -111,12 +111,33 @@ pub(super) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn new(key: Key, browses: bool, prefetch: i32) -> Subscriber {
-        let demand = Demand { prefetch: prefetch.max(0) as u32, ..Demand::default() };
-        Subscriber { key, browses, demand, ..Subscriber::default() }
+        let demand = Demand {
+            prefetch: prefetch.max(0) as u32,
+            ..Demand::default()
+        };
+        Subscriber {
+            key,
+            browses,
+            demand,
+            ..Subscriber::default()
+        }
     }
 
-    pub(super) fn attach(&mut self, link: u32, pump: Pump, member: Member<'static>, is_initial: bool) {
-        self.sources.insert(link, Source { pump, member, is_exhausted: false });
+    pub(super) fn attach(
+        &mut self,
+        link: u32,
+        pump: Pump,
+        member: Member<'static>,
+        is_initial: bool,
+    ) {
+        self.sources.insert(
+            link,
+            Source {
+                pump,
+                member,
+                is_exhausted: false,
+            },
+        );
         self.unopened -= usize::from(is_initial);
         self.demand.grants_are_stale = true;
     }
@@ -150,7 +171,9 @@ impl Subscriber {
 
     fn set_pull(&mut self, pull: Option<Pull>) {
         (self.demand.pull, self.demand.grants_are_stale) = (pull, true);
-        self.sources.values_mut().for_each(|source| source.is_exhausted &= self.browses);
+        self.sources
+            .values_mut()
+            .for_each(|source| source.is_exhausted &= self.browses);
     }
 
     pub(super) fn credit(&self) -> u32 {
@@ -163,7 +186,11 @@ impl Subscriber {
 
     /// Returns whether a message waits for space in the output.
     pub(super) fn awaits_output(&self) -> bool {
-        !self.ready.is_empty() || self.demand.loading.is_some_and(|loading| !loading.has_begun)
+        !self.ready.is_empty()
+            || self
+                .demand
+                .loading
+                .is_some_and(|loading| !loading.has_begun)
     }
 
     pub(super) fn is_mid_frame(&self) -> bool {
@@ -171,14 +198,25 @@ impl Subscriber {
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        let pull_ms = if let Some(Pull::Waiting { until_ms }) = self.demand.pull { until_ms } else { None };
+        let pull_ms = if let Some(Pull::Waiting { until_ms }) = self.demand.pull {
+            until_ms
+        } else {
+            None
+        };
         [pull_ms, self.surplus_until_ms].into_iter().flatten().min()
     }
 
     /// Returns whether [`Subscriber::serve`] is due.
-    pub(super) fn on_answer(&mut self, outlet: &mut Outlet<'_, '_>, link: u32, answer: Answer) -> bool {
+    pub(super) fn on_answer(
+        &mut self,
+        outlet: &mut Outlet<'_, '_>,
+        link: u32,
+        answer: Answer,
+    ) -> bool {
         let is_draining = self.is_draining();
-        let Some(source) = self.sources.get_mut(&link) else { return false };
+        let Some(source) = self.sources.get_mut(&link) else {
+            return false;
+        };
         let before = source.pump.consumer.state();
         match answer {
             Answer::Deliver(_) => {
@@ -193,8 +231,12 @@ impl Subscriber {
                 source.is_exhausted = true
             }
             Answer::Halted => {
-                source.pump.control_consumer(outlet.broker, Control::ReturnPending);
-                source.pump.control_consumer(outlet.broker, Control::EndHalt);
+                source
+                    .pump
+                    .control_consumer(outlet.broker, Control::ReturnPending);
+                source
+                    .pump
+                    .control_consumer(outlet.broker, Control::EndHalt);
                 self.ready.retain(|ready| *ready != link);
                 self.run(outlet, link, None, false);
             }
@@ -205,9 +247,19 @@ impl Subscriber {
     }
 
     /// Runs a link's pump, which passes the link's window on and `may_send` one message. Returns whether more are pending.
-    fn run(&mut self, outlet: &mut Outlet<'_, '_>, link: u32, answer: Option<Answer>, may_send: bool) -> bool {
+    fn run(
+        &mut self,
+        outlet: &mut Outlet<'_, '_>,
+        link: u32,
+        answer: Option<Answer>,
+        may_send: bool,
+    ) -> bool {
         let (links, had_pull) = (self.sources.len() as u32, self.demand.pull.is_some());
-        let Source { pump, member, is_exhausted } = self.sources.get_mut(&link).expect("the link is attached");
+        let Source {
+            pump,
+            member,
+            is_exhausted,
+        } = self.sources.get_mut(&link).expect("the link is attached");
         let mut dispatcher = Dispatcher {
             key: self.key,
             link: pump.consumer.state().link,
@@ -241,7 +293,8 @@ impl Subscriber {
         }
         if self.credit() > 0 {
             self.surplus_until_ms = None;
-            self.demand.grants_are_stale |= std::mem::take(&mut self.demand.is_idle) || self.sources.len() == 1;
+            self.demand.grants_are_stale |=
+                std::mem::take(&mut self.demand.is_idle) || self.sources.len() == 1;
         }
         if let Some(Loading { link, .. }) = self.demand.loading {
             self.run(outlet, link, None, false);
@@ -263,12 +316,17 @@ impl Subscriber {
     }
 
     fn end_drain(&mut self, output: &mut Output) {
-        let is_awaited = self.demand.pull.is_some() || self.demand.prefetch > 0 && !self.has_ended_browse;
+        let is_awaited =
+            self.demand.pull.is_some() || self.demand.prefetch > 0 && !self.has_ended_browse;
         if self.is_draining()
             && is_awaited
             && self.ready.is_empty()
             && self.demand.loading.is_none()
-            && self.sources.values().rev().all(|source| source.is_exhausted)
+            && self
+                .sources
+                .values()
+                .rev()
+                .all(|source| source.is_exhausted)
         {
             output.dispatch(self.key, None);
             self.has_ended_browse = true;
@@ -280,8 +338,16 @@ impl Subscriber {
     fn return_surplus(&mut self, broker: &mut Broker<'_>) {
         if self.ready.is_empty() || self.credit() > 0 || self.browses {
             self.surplus_until_ms = None;
-        } else if *self.surplus_until_ms.get_or_insert(broker.env().mono_ms + SURPLUS_MS) <= broker.env().mono_ms {
-            (self.surplus_until_ms, self.demand.is_idle, self.demand.grants_are_stale) = (None, true, true);
+        } else if *self
+            .surplus_until_ms
+            .get_or_insert(broker.env().mono_ms + SURPLUS_MS)
+            <= broker.env().mono_ms
+        {
+            (
+                self.surplus_until_ms,
+                self.demand.is_idle,
+                self.demand.grants_are_stale,
+            ) = (None, true, true);
             for Source { pump, .. } in self.sources.values_mut() {
                 let state = pump.consumer.state();
                 if state.has_pending && !state.is_halted {
@@ -318,10 +384,15 @@ impl Sink for Dispatcher<'_> {
     fn window(&self) -> Window {
         let credit = match self.links {
             _ if self.demand.loading.is_some() || self.is_exhausted => 0,
-            count @ 2.. if !self.demand.is_idle && self.demand.prefetch > 0 => self.demand.prefetch.div_ceil(count),
+            count @ 2.. if !self.demand.is_idle && self.demand.prefetch > 0 => {
+                self.demand.prefetch.div_ceil(count)
+            }
             _ => self.demand.credit(self.deliveries),
         };
-        Window { credit, drain: credit > 0 && (self.browses || self.demand.pull == Some(Pull::Draining)) }
+        Window {
+            credit,
+            drain: credit > 0 && (self.browses || self.demand.pull == Some(Pull::Draining)),
+        }
     }
 
     fn can_begin(&self) -> bool {
@@ -330,23 +401,41 @@ impl Sink for Dispatcher<'_> {
 
     fn can_continue(&self) -> bool {
         let fill = self.output.buffer.fill();
-        fill.is_ready || fill.has_space && self.demand.loading.is_some_and(|loading| loading.has_begun)
+        fill.is_ready
+            || fill.has_space && self.demand.loading.is_some_and(|loading| loading.has_begun)
     }
 
-    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+    fn send(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
         self.may_send = false;
-        self.dispatch(broker, delivery, Stored::Whole(content)).map_err(Unsent::Unconvertible)
+        self.dispatch(broker, delivery, Stored::Whole(content))
+            .map_err(Unsent::Unconvertible)
     }
 
     fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
-        self.demand.set_loading(Some(Loading { link: self.link.generation, has_begun: false }));
+        self.demand.set_loading(Some(Loading {
+            link: self.link.generation,
+            has_begun: false,
+        }));
         Ok(())
     }
 
-    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+    fn begin(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
         let result = self.dispatch(broker, delivery, Stored::Outline(outline));
         let has_begun = result.is_ok() && outline.length > 0;
-        self.demand.set_loading(has_begun.then_some(Loading { link: self.link.generation, has_begun }));
+        self.demand.set_loading(has_begun.then_some(Loading {
+            link: self.link.generation,
+            has_begun,
+        }));
         result.map(|()| !has_begun).map_err(Unsent::Unconvertible)
     }
 
@@ -365,17 +454,35 @@ impl Sink for Dispatcher<'_> {
 }
 
 impl Dispatcher<'_> {
-    fn dispatch(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) -> Result<(), Error> {
-        let (deliver, member, output, env) = (&delivery.message, self.member, &mut *self.output, broker.env());
-        let (link, id) = (self.link.generation, delivery.id.expect("no delivery is pre-settled"));
+    fn dispatch(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        stored: Stored<'_>,
+    ) -> Result<(), Error> {
+        let (deliver, member, output, env) = (
+            &delivery.message,
+            self.member,
+            &mut *self.output,
+            broker.env(),
+        );
+        let (link, id) = (
+            self.link.generation,
+            delivery.id.expect("no delivery is pre-settled"),
+        );
         let source = content::openwire::Source {
             head: &deliver.head,
             overlay: deliver.overlay.as_deref(),
             broker: delivery.holder.map_or(env.id, |holder| holder.node),
-            entry: EntryKey { queue: delivery.queue, sequence: deliver.key.sequence },
+            entry: EntryKey {
+                queue: delivery.queue,
+                sequence: deliver.key.sequence,
+            },
             destination: member.destination(),
             strings: output.strings,
-            broker_ms: delivery.holder.map_or(env.broker_ms, |holder| holder.broker_ms),
+            broker_ms: delivery
+                .holder
+                .map_or(env.broker_ms, |holder| holder.broker_ms),
             wall_ms: env.wall_ms,
         };
         let content = match stored {
@@ -390,10 +497,15 @@ impl Dispatcher<'_> {
             message = redelivery::adapt(message, deliver, &source, &mut buffers)?;
         }
         message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
-        message.group_first_for_consumer = !self.browses && !member.is_topic() && self.groups.record(link, &message);
-        let temporary = message.reply_to.and_then(|reply_to| destinations::temporary_reply_to(broker, reply_to));
+        message.group_first_for_consumer =
+            !self.browses && !member.is_topic() && self.groups.record(link, &message);
+        let temporary = message
+            .reply_to
+            .and_then(|reply_to| destinations::temporary_reply_to(broker, reply_to));
         if let Some((reply_to, name)) = message.reply_to.zip(temporary.as_ref()) {
-            message.reply_to = Some(destinations::present_reply_to(broker, self.link, reply_to, name));
+            message.reply_to = Some(destinations::present_reply_to(
+                broker, self.link, reply_to, name,
+            ));
         }
         if let Stored::Outline(&Outline { kind, length, .. }) = stored {
             (message.kind, message.content) = (kind, None);
@@ -402,13 +514,27 @@ impl Dispatcher<'_> {
             } else {
                 output.dispatch(self.key, Some(message))
             }
-        } else if self.has_backlog && self.demand.prefetch > 0 && output.deferred.has_room(content.len()) {
+        } else if self.has_backlog
+            && self.demand.prefetch > 0
+            && output.deferred.has_room(content.len())
+        {
             output.defer(self.key, message, env.mono_ms);
         } else {
             output.dispatch(self.key, Some(message));
         }
-        let (sequence, duplicate, message) = (output.sequence, Duplicate::of(deliver), digest(&message.message_id));
-        self.deliveries.push(deliveries::Delivery { sequence, link, id, state: State::Prefetched, duplicate, message });
+        let (sequence, duplicate, message) = (
+            output.sequence,
+            Duplicate::of(deliver),
+            digest(&message.message_id),
+        );
+        self.deliveries.push(deliveries::Delivery {
+            sequence,
+            link,
+            id,
+            state: State::Prefetched,
+            duplicate,
+            message,
+        });
         output.scratch = scratch;
         if self.demand.pull.is_some() {
             self.demand.answered_pull = self.demand.pull.take();

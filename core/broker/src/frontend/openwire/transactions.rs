@@ -8,8 +8,8 @@ use crate::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
 use crate::mail::{LinkRef, TxnAnswer, TxnHandle};
 use packhorse_model::{SortedMap, Xid};
 use packhorse_openwire::{
-    Array, DataArrayResponse, IntegerResponse, TransactionId, TransactionInfo, TransactionOperation as Operation,
-    XaTransactionId,
+    Array, DataArrayResponse, IntegerResponse, TransactionId, TransactionInfo,
+    TransactionOperation as Operation, XaTransactionId,
 };
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code, NoWork, Reply};
@@ -28,9 +28,11 @@ impl Name {
     fn of(id: &TransactionId<'_>) -> Result<Name, Error> {
         match id {
             TransactionId::Local(id) => Ok(Name::Local(id.value)),
-            TransactionId::Xa(id) => Xid::new(id.format_id, id.global_transaction_id, id.branch_qualifier)
-                .map(Name::Branch)
-                .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string())),
+            TransactionId::Xa(id) => {
+                Xid::new(id.format_id, id.global_transaction_id, id.branch_qualifier)
+                    .map(Name::Branch)
+                    .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))
+            }
         }
     }
 }
@@ -111,7 +113,11 @@ pub(super) struct Transactions {
 
 impl Transactions {
     pub(super) fn stalls_input(&self) -> bool {
-        self.is_beginning || matches!(self.atomic_send, Some(AtomicSend::Sent { .. } | AtomicSend::Ending(_)))
+        self.is_beginning
+            || matches!(
+                self.atomic_send,
+                Some(AtomicSend::Sent { .. } | AtomicSend::Ending(_))
+            )
     }
 
     pub(super) fn any_open(&self) -> bool {
@@ -124,27 +130,50 @@ impl Transactions {
 
     /// Forgets the open transactions, which the link layer rolls back. Questions are still answered.
     pub(super) fn abandon(&mut self) {
-        *self = Transactions { questions: std::mem::take(&mut self.questions), ..Transactions::default() };
+        *self = Transactions {
+            questions: std::mem::take(&mut self.questions),
+            ..Transactions::default()
+        };
     }
 
     /// Returns the handle for a send or an ack, or `None` if the work is to be discarded.
-    pub(super) fn work_in(&mut self, id: &TransactionId<'_>, is_ack: bool) -> Result<Option<TxnHandle>, Error> {
-        if !matches!((&self.latest, id), (Some(Name::Branch(xid)), TransactionId::Xa(id)) if wire_xid(xid) == *id) {
+    pub(super) fn work_in(
+        &mut self,
+        id: &TransactionId<'_>,
+        is_ack: bool,
+    ) -> Result<Option<TxnHandle>, Error> {
+        if !matches!((&self.latest, id), (Some(Name::Branch(xid)), TransactionId::Xa(id)) if wire_xid(xid) == *id)
+        {
             self.latest = Some(Name::of(id)?);
         }
-        let association = self.latest.as_ref().and_then(|name| self.open.get_mut(name)).ok_or(NoWork::Unknown)?;
+        let association = self
+            .latest
+            .as_ref()
+            .and_then(|name| self.open.get_mut(name))
+            .ok_or(NoWork::Unknown)?;
         association.has_acks |= is_ack;
-        Ok(if let State::Active(handle) = association.state { Some(handle) } else { None })
+        Ok(if let State::Active(handle) = association.state {
+            Some(handle)
+        } else {
+            None
+        })
     }
 }
 
 fn into_result(response: TxnResponse) -> Result<(), Error> {
-    if let TxnResponse::Failed(error) = response { Err(error) } else { Ok(()) }
+    if let TxnResponse::Failed(error) = response {
+        Err(error)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns whether a branch may still be able to commit after a begin has got this failure.
 fn leaves_branch_open(failure: &TxnResponse) -> bool {
-    matches!(failure, TxnResponse::Xa(Reply::Refused(_) | Reply::Code(Code::Protocol | Code::ResourceFailure)))
+    matches!(
+        failure,
+        TxnResponse::Xa(Reply::Refused(_) | Reply::Code(Code::Protocol | Code::ResourceFailure))
+    )
 }
 
 impl Connection {
@@ -155,29 +184,63 @@ impl Connection {
     ) -> Result<(), Error> {
         if info.operation == Operation::Recover {
             let question = Question::Recover(self.replies.take_over());
-            self.ask(broker, self.session.peer.origin, question, TxnRequest::Recover { after: None, max: RECOVER_MAX });
+            self.ask(
+                broker,
+                self.session.peer.origin,
+                question,
+                TxnRequest::Recover {
+                    after: None,
+                    max: RECOVER_MAX,
+                },
+            );
             return Ok(());
         }
-        match (Name::of(&info.transaction_id.ok_or(NoWork::Unknown)?), info.operation) {
+        match (
+            Name::of(&info.transaction_id.ok_or(NoWork::Unknown)?),
+            info.operation,
+        ) {
             (Err(_), Operation::Begin) if self.replies.current == Expects::Nothing => {}
-            (Err(error), _) => self.output.xa_error(self.replies.take_over().command(), Code::Invalid, &error.text),
+            (Err(error), _) => self.output.xa_error(
+                self.replies.take_over().command(),
+                Code::Invalid,
+                &error.text,
+            ),
             (Ok(name), Operation::Begin) => self.begin(broker, name)?,
             (Ok(Name::Branch(xid)), Operation::Prepare) => self.decide(broker, xid, Verb::Prepare),
-            (Ok(Name::Branch(xid)), Operation::CommitOnePhase) => self.decide(broker, xid, Verb::CommitOnePhase),
-            (Ok(Name::Branch(xid)), Operation::CommitTwoPhase) => self.decide(broker, xid, Verb::Commit),
-            (Ok(Name::Branch(xid)), Operation::Rollback) => self.decide(broker, xid, Verb::Rollback),
+            (Ok(Name::Branch(xid)), Operation::CommitOnePhase) => {
+                self.decide(broker, xid, Verb::CommitOnePhase)
+            }
+            (Ok(Name::Branch(xid)), Operation::CommitTwoPhase) => {
+                self.decide(broker, xid, Verb::Commit)
+            }
+            (Ok(Name::Branch(xid)), Operation::Rollback) => {
+                self.decide(broker, xid, Verb::Rollback)
+            }
             (Ok(Name::Branch(xid)), Operation::Forget) => self.decide(broker, xid, Verb::Forget),
             (Ok(Name::Branch(xid)), Operation::End) => self.end_branch(broker, xid),
             (Ok(local), Operation::CommitOnePhase) => self.discharge(broker, &local, false)?,
             (Ok(local), Operation::Rollback) => self.discharge(broker, &local, true)?,
-            (Ok(_), other) => return Err(Error::new(ErrorKind::Invalid, format!("{other:?} needs an XA transaction"))),
+            (Ok(_), other) => {
+                return Err(Error::new(
+                    ErrorKind::Invalid,
+                    format!("{other:?} needs an XA transaction"),
+                ));
+            }
         }
         Ok(())
     }
 
-    fn ask(&mut self, broker: &mut Broker<'_>, link: LinkRef, question: Question, request: TxnRequest) {
+    fn ask(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        question: Question,
+        request: TxnRequest,
+    ) {
         let tag = self.transactions.questions.insert(question) as u64;
-        self.session.txns.transact(broker, Asker { link, tag }, request);
+        self.session
+            .txns
+            .transact(broker, Asker { link, tag }, request);
     }
 
     fn begin(&mut self, broker: &mut Broker<'_>, name: Name) -> Result<(), Error> {
@@ -186,8 +249,17 @@ impl Connection {
             return Ok(());
         }
         // The home limits the transactions that have begun, and this also those that have failed to.
-        let limit = broker.env().config.transactions.max_open_per_connection.saturating_mul(2);
-        if let Err(error) = check_count(self.transactions.open.len(), limit, "open or refused transactions") {
+        let limit = broker
+            .env()
+            .config
+            .transactions
+            .max_open_per_connection
+            .saturating_mul(2);
+        if let Err(error) = check_count(
+            self.transactions.open.len(),
+            limit,
+            "open or refused transactions",
+        ) {
             if self.replies.current == Expects::Nothing {
                 self.report_dropped_work(broker, &name);
             }
@@ -197,9 +269,15 @@ impl Connection {
         let client = self.session.peer.client_id.clone();
         let (control, request) = match &name {
             Name::Local(_) => (self.session.peer.origin, TxnRequest::Declare { client }),
-            Name::Branch(xid) => {
-                (self.links.draw(), TxnRequest::Start { xid: xid.clone(), verb: Verb::Start, timeout_ms: 0, client })
-            }
+            Name::Branch(xid) => (
+                self.links.draw(),
+                TxnRequest::Start {
+                    xid: xid.clone(),
+                    verb: Verb::Start,
+                    timeout_ms: 0,
+                    client,
+                },
+            ),
         };
         self.transactions.is_beginning = true;
         let question = Question::Begin(name, self.replies.take_over());
@@ -210,21 +288,35 @@ impl Connection {
     /// The client does not wait for the answer to a begin, and sends its work even if that has failed.
     fn report_dropped_work(&mut self, broker: &mut Broker<'_>, name: &Name) {
         if let Name::Branch(xid) = name {
-            self.session.txns.report_dropped_work(broker, self.session.peer.origin, xid.clone());
+            self.session
+                .txns
+                .report_dropped_work(broker, self.session.peer.origin, xid.clone());
         }
     }
 
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
-        match self.transactions.open.remove(name).map(|association| association.state) {
+        match self
+            .transactions
+            .open
+            .remove(name)
+            .map(|association| association.state)
+        {
             Some(State::Active(handle)) => {
                 let question = Question::Discharge(self.replies.tag());
-                let request = TxnRequest::Discharge { handle, fail, token: None };
+                let request = TxnRequest::Discharge {
+                    handle,
+                    fail,
+                    token: None,
+                };
                 self.ask(broker, self.session.peer.origin, question, request);
                 Ok(())
             }
             _ if fail => Ok(()),
             Some(State::Failed(ref failure)) if let TxnResponse::Failed(error) = &**failure => {
-                Err(Error::new(ErrorKind::RolledBack, format!("the transaction could not begin: {}", error.text)))
+                Err(Error::new(
+                    ErrorKind::RolledBack,
+                    format!("the transaction could not begin: {}", error.text),
+                ))
             }
             _ => Err(NoWork::Unknown.into()),
         }
@@ -232,41 +324,90 @@ impl Connection {
 
     fn decide(&mut self, broker: &mut Broker<'_>, xid: Xid, verb: Verb) {
         let question = Question::Decide(xid.clone(), verb, self.replies.take_over());
-        self.ask(broker, self.session.peer.origin, question, TxnRequest::Branch { xid, verb });
+        self.ask(
+            broker,
+            self.session.peer.origin,
+            question,
+            TxnRequest::Branch { xid, verb },
+        );
     }
 
     fn end_branch(&mut self, broker: &mut Broker<'_>, xid: Xid) {
         let name = Name::Branch(xid.clone());
-        if let Some(association) = self.transactions.open.get_mut(&name).filter(|association| association.sessions > 1)
+        if let Some(association) = self
+            .transactions
+            .open
+            .get_mut(&name)
+            .filter(|association| association.sessions > 1)
         {
             association.sessions -= 1;
             return;
         }
         let (control, has_acks) = match self.transactions.open.remove(&name) {
-            Some(Association { state: State::Replayed, .. }) => return,
-            Some(Association { state: State::Failed(failure), has_acks, .. }) => {
+            Some(Association {
+                state: State::Replayed,
+                ..
+            }) => return,
+            Some(Association {
+                state: State::Failed(failure),
+                has_acks,
+                ..
+            }) => {
                 return self.end_dropped_work(broker, xid, has_acks, failure);
             }
-            Some(Association { control, has_acks, .. }) => (control, has_acks),
+            Some(Association {
+                control, has_acks, ..
+            }) => (control, has_acks),
             None => (self.session.peer.origin, false),
         };
-        let question = Question::End { xid: xid.clone(), expects: self.replies.take_over(), has_acks };
-        self.ask(broker, control, question, TxnRequest::Branch { xid, verb: Verb::End });
+        let question = Question::End {
+            xid: xid.clone(),
+            expects: self.replies.take_over(),
+            has_acks,
+        };
+        self.ask(
+            broker,
+            control,
+            question,
+            TxnRequest::Branch {
+                xid,
+                verb: Verb::End,
+            },
+        );
     }
 
     /// A transaction manager may ignore the failure and commit on another connection, so the branch must fail first.
-    fn end_dropped_work(&mut self, broker: &mut Broker<'_>, xid: Xid, has_acks: bool, failure: Box<TxnResponse>) {
+    fn end_dropped_work(
+        &mut self,
+        broker: &mut Broker<'_>,
+        xid: Xid,
+        has_acks: bool,
+        failure: Box<TxnResponse>,
+    ) {
         let expects = self.replies.take_over();
 
         // A client that has failed over must not wait for the node that it has lost.
-        let is_owner_lost =
-            self.client.has_reconnected && matches!(*failure, TxnResponse::Xa(Reply::Code(Code::ResourceFailure)));
+        let is_owner_lost = self.client.has_reconnected
+            && matches!(
+                *failure,
+                TxnResponse::Xa(Reply::Code(Code::ResourceFailure))
+            );
         if is_owner_lost || !leaves_branch_open(&failure) {
             return self.on_ended(broker, &xid, expects, has_acks, *failure);
         }
 
-        let question = Question::EndDropped { xid: xid.clone(), expects, has_acks, failure };
-        self.ask(broker, self.session.peer.origin, question, TxnRequest::WorkDropped(xid));
+        let question = Question::EndDropped {
+            xid: xid.clone(),
+            expects,
+            has_acks,
+            failure,
+        };
+        self.ask(
+            broker,
+            self.session.peer.origin,
+            question,
+            TxnRequest::WorkDropped(xid),
+        );
     }
 
     fn on_ended(
@@ -278,31 +419,58 @@ impl Connection {
         response: TxnResponse,
     ) {
         let has_failed = !matches!(response, TxnResponse::Xa(Reply::Code(Code::Ok)));
-        self.answer(broker, expects, format_args!("End of branch {xid}"), response);
+        self.answer(
+            broker,
+            expects,
+            format_args!("End of branch {xid}"),
+            response,
+        );
         if has_failed && has_acks {
             self.revoke_copies(broker);
         }
     }
 
     /// Sends the response to an XA command. `what` names the command in an error.
-    fn answer(&mut self, broker: &mut Broker<'_>, expects: Expects, what: Arguments<'_>, response: TxnResponse) {
+    fn answer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        expects: Expects,
+        what: Arguments<'_>,
+        response: TxnResponse,
+    ) {
         match response {
-            TxnResponse::Xa(Reply::Refused(limit)) => {
-                self.output.xa_error(expects.command(), Code::ResourceError, &format!("{what} failed: {limit}"))
-            }
+            TxnResponse::Xa(Reply::Refused(limit)) => self.output.xa_error(
+                expects.command(),
+                Code::ResourceError,
+                &format!("{what} failed: {limit}"),
+            ),
             TxnResponse::Xa(reply) if reply.code() != Code::Ok => {
-                self.output.xa_error(expects.command(), reply.code(), &format!("{what} failed"))
+                self.output
+                    .xa_error(expects.command(), reply.code(), &format!("{what} failed"))
             }
-            response => self.replies.reply(broker, &mut self.output, expects, into_result(response)),
+            response => {
+                self.replies
+                    .reply(broker, &mut self.output, expects, into_result(response))
+            }
         }
     }
 
     pub(super) fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
-        if let TxnAnswer::Decided { handle, committed, by, .. } = answer {
-            self.transactions.atomic_send.take_if(|send| matches!(send, AtomicSend::Ending(own) if *own == handle));
+        if let TxnAnswer::Decided {
+            handle,
+            committed,
+            by,
+            ..
+        } = answer
+        {
+            self.transactions
+                .atomic_send
+                .take_if(|send| matches!(send, AtomicSend::Ending(own) if *own == handle));
             return self.on_decided(broker, handle, committed, by);
         }
-        let (_, Some((Asker { link, tag }, response))) = self.session.txns.on_txn_answer(broker, answer) else {
+        let (_, Some((Asker { link, tag }, response))) =
+            self.session.txns.on_txn_answer(broker, answer)
+        else {
             return;
         };
         match (self.transactions.questions.remove(tag as usize), response) {
@@ -310,48 +478,91 @@ impl Connection {
                 self.transactions.is_beginning = false;
                 let state = match response {
                     TxnResponse::Begun(_, handle) => State::Active(handle),
-                    TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => State::Replayed,
-                    // A client ignores the response to a replayed begin, so the end must report that the work was dropped.
-                    failure @ TxnResponse::Xa(Reply::Code(Code::ResourceFailure | Code::Protocol))
+                    TxnResponse::Xa(Reply::Code(Code::Duplicate))
                         if self.client.has_reconnected =>
                     {
-                        State::Failed(Box::new(failure))
+                        State::Replayed
                     }
+                    // A client ignores the response to a replayed begin, so the end must report that the work was dropped.
+                    failure @ TxnResponse::Xa(Reply::Code(
+                        Code::ResourceFailure | Code::Protocol,
+                    )) if self.client.has_reconnected => State::Failed(Box::new(failure)),
                     failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
                     failure => return self.answer(broker, expects, format_args!("begin"), failure),
                 };
                 if matches!(&state, State::Failed(failure) if leaves_branch_open(failure)) {
                     self.report_dropped_work(broker, &name);
                 }
-                self.transactions.open.insert(name, Association { state, control: link, sessions: 1, has_acks: false });
-                self.replies.reply(broker, &mut self.output, expects, Ok(()));
+                self.transactions.open.insert(
+                    name,
+                    Association {
+                        state,
+                        control: link,
+                        sessions: 1,
+                        has_acks: false,
+                    },
+                );
+                self.replies
+                    .reply(broker, &mut self.output, expects, Ok(()));
             }
-            (Question::End { xid, expects, has_acks }, response) => {
-                self.on_ended(broker, &xid, expects, has_acks, response)
-            }
-            (Question::EndDropped { xid, expects, has_acks, failure }, _) => {
-                self.on_ended(broker, &xid, expects, has_acks, *failure)
-            }
+            (
+                Question::End {
+                    xid,
+                    expects,
+                    has_acks,
+                },
+                response,
+            ) => self.on_ended(broker, &xid, expects, has_acks, response),
+            (
+                Question::EndDropped {
+                    xid,
+                    expects,
+                    has_acks,
+                    failure,
+                },
+                _,
+            ) => self.on_ended(broker, &xid, expects, has_acks, *failure),
             (
                 Question::Decide(_, Verb::Prepare, Expects::Response(correlation_id)),
                 TxnResponse::Xa(Reply::Code(vote @ (Code::Ok | Code::ReadOnly))),
-            ) => self.output.send(IntegerResponse { correlation_id, result: vote.wire() }),
-            (Question::Decide(xid, verb, expects), response) => {
-                self.answer(broker, expects, format_args!("{verb:?} of branch {xid}"), response)
-            }
-            (Question::Recover(Expects::Response(correlation_id)), TxnResponse::Xa(Reply::Xids(page))) => {
+            ) => self.output.send(IntegerResponse {
+                correlation_id,
+                result: vote.wire(),
+            }),
+            (Question::Decide(xid, verb, expects), response) => self.answer(
+                broker,
+                expects,
+                format_args!("{verb:?} of branch {xid}"),
+                response,
+            ),
+            (
+                Question::Recover(Expects::Response(correlation_id)),
+                TxnResponse::Xa(Reply::Xids(page)),
+            ) => {
                 let mut buffer = Vec::new();
                 let data = Array::new(&mut buffer, page.xids.iter().map(wire_xid));
-                self.output.send(DataArrayResponse { correlation_id, data });
+                self.output.send(DataArrayResponse {
+                    correlation_id,
+                    data,
+                });
             }
-            (Question::Recover(expects), response) => self.answer(broker, expects, format_args!("Recover"), response),
-            (Question::EndAtomicSend(tag), TxnResponse::Failed(error)) if error == Cause::Full.into() => {
+            (Question::Recover(expects), response) => {
+                self.answer(broker, expects, format_args!("Recover"), response)
+            }
+            (Question::EndAtomicSend(tag), TxnResponse::Failed(error))
+                if error == Cause::Full.into() =>
+            {
                 let text = "the message was not sent, because a member of its composite destination is full";
-                self.replies.complete(broker, &mut self.output, tag, Err(Error::new(ErrorKind::Full, text)));
+                self.replies.complete(
+                    broker,
+                    &mut self.output,
+                    tag,
+                    Err(Error::new(ErrorKind::Full, text)),
+                );
             }
-            (Question::Discharge(tag) | Question::EndAtomicSend(tag), response) => {
-                self.replies.complete(broker, &mut self.output, tag, into_result(response))
-            }
+            (Question::Discharge(tag) | Question::EndAtomicSend(tag), response) => self
+                .replies
+                .complete(broker, &mut self.output, tag, into_result(response)),
             (Question::BeginAtomicSend, response) => {
                 self.transactions.is_beginning = false;
                 self.transactions.atomic_send = Some(AtomicSend::Begun(match response {
@@ -363,19 +574,38 @@ impl Connection {
     }
 
     /// Returns the transaction for the running send. With `None`, the command runs again when that has begun.
-    pub(super) fn begin_atomic_send(&mut self, broker: &mut Broker<'_>) -> Result<Option<TxnHandle>, Error> {
+    pub(super) fn begin_atomic_send(
+        &mut self,
+        broker: &mut Broker<'_>,
+    ) -> Result<Option<TxnHandle>, Error> {
         if let Some(AtomicSend::Begun(result)) = self.transactions.atomic_send.take() {
             return result.map(Some);
         }
         self.transactions.is_beginning = true;
-        let request = TxnRequest::Declare { client: self.session.peer.client_id.clone() };
-        self.ask(broker, self.session.peer.origin, Question::BeginAtomicSend, request);
+        let request = TxnRequest::Declare {
+            client: self.session.peer.client_id.clone(),
+        };
+        self.ask(
+            broker,
+            self.session.peer.origin,
+            Question::BeginAtomicSend,
+            request,
+        );
         self.repeat_command();
         Ok(None)
     }
 
-    pub(super) fn end_atomic_send(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, fail: bool) {
-        self.transactions.atomic_send = Some(AtomicSend::Sent { handle, fail, tag: self.replies.tag() });
+    pub(super) fn end_atomic_send(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        fail: bool,
+    ) {
+        self.transactions.atomic_send = Some(AtomicSend::Sent {
+            handle,
+            fail,
+            tag: self.replies.tag(),
+        });
         self.continue_atomic_send(broker);
     }
 
@@ -386,8 +616,17 @@ impl Connection {
             // A full queue can withhold the answer to the commit, but not the outcome.
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
             self.transactions.atomic_send = Some(AtomicSend::Ending(handle));
-            let request = TxnRequest::Discharge { handle, fail, token: None };
-            self.ask(broker, self.session.peer.origin, Question::EndAtomicSend(tag), request);
+            let request = TxnRequest::Discharge {
+                handle,
+                fail,
+                token: None,
+            };
+            self.ask(
+                broker,
+                self.session.peer.origin,
+                Question::EndAtomicSend(tag),
+                request,
+            );
         }
     }
 }

@@ -33,7 +33,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(broker: &Broker<'_>, session: Session, output: Output, is_websocket: bool) -> Connection {
+    pub(crate) fn new(
+        broker: &Broker<'_>,
+        session: Session,
+        output: Output,
+        is_websocket: bool,
+    ) -> Connection {
         Connection {
             channel: Channel::new(session, output, ServerEncoder::new(is_websocket)),
             phase: Phase::Connecting,
@@ -58,13 +63,20 @@ impl Connection {
     }
 
     /// Runs a step of the current frame that precedes the frame's end, and so owes no receipt yet.
-    pub(super) fn prepare_with(&mut self, broker: &mut Broker<'_>, step: session::Command<'_>) -> Result<(), Error> {
+    pub(super) fn prepare_with(
+        &mut self,
+        broker: &mut Broker<'_>,
+        step: session::Command<'_>,
+    ) -> Result<(), Error> {
         self.channel.run_command(broker, step, None).map(drop)
     }
 
     /// Returns the transaction that the frame names, if any.
     pub(super) fn transaction(&self) -> Result<Option<TxnHandle>, Error> {
-        self.frame.identifier("transaction")?.map(|name| self.channel.find_transaction(name)).transpose()
+        self.frame
+            .identifier("transaction")?
+            .map(|name| self.channel.find_transaction(name))
+            .transpose()
     }
 
     /// Abandons the running frame and answers it with an `ERROR`.
@@ -79,8 +91,13 @@ impl Connection {
             Command::Send => error.kind != ErrorKind::NotFound || !is_remote(&self.frame),
             command => matches!(command, Command::Ack | Command::Nack),
         };
-        let txn = self.transaction().ok().flatten().filter(|_| fails_transaction);
-        self.channel.refuse_command(broker, error, self.frame.get("receipt"), txn);
+        let txn = self
+            .transaction()
+            .ok()
+            .flatten()
+            .filter(|_| fails_transaction);
+        self.channel
+            .refuse_command(broker, error, self.frame.get("receipt"), txn);
         self.sender.discard(broker);
         self.input.skip_frame();
     }
@@ -88,17 +105,29 @@ impl Connection {
     /// Closes the connection with an error of the running frame, and returns that error.
     #[cold]
     pub(super) fn fatal(&mut self, broker: &mut Broker<'_>, error: Error) -> Error {
-        let failure = Failure { text: &error.text, of_command: Some(self.frame.get("receipt")) };
-        self.channel.close_channel(broker, CloseReason::Failed, Some(failure));
+        let failure = Failure {
+            text: &error.text,
+            of_command: Some(self.frame.get("receipt")),
+        };
+        self.channel
+            .close_channel(broker, CloseReason::Failed, Some(failure));
         error
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         let Closing::Lost(how) = why else {
-            return self.channel.fail_channel(broker, CloseReason::Shutdown, "the broker is shutting down");
+            return self.channel.fail_channel(
+                broker,
+                CloseReason::Shutdown,
+                "the broker is shutting down",
+            );
         };
         let peer = &self.channel.session.peer;
-        broker.log(Level::Debug, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));
+        broker.log(
+            Level::Debug,
+            peer.origin.connection,
+            format!("connection from {} ended: {how}", peer.address),
+        );
         self.channel.on_socket_lost();
         if self.phase != Phase::Open && !self.input.has_unread() {
             self.channel.close_channel(broker, CloseReason::Lost, None);

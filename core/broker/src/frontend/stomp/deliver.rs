@@ -20,9 +20,28 @@ impl Encoder for ServerEncoder {
         heading: Heading<'_>,
         stored: Stored<'_>,
     ) -> (u64, u64) {
-        let (Heading { id, terms, delivery, temporaries, is_outstanding }, env) = (heading, broker.env());
-        let Deliver { head, deliveries, overlay, key, .. } = &delivery.message;
-        let history = Delivery { head, deliveries: *deliveries, overlay: overlay.as_deref() };
+        let (
+            Heading {
+                id,
+                terms,
+                delivery,
+                temporaries,
+                is_outstanding,
+            },
+            env,
+        ) = (heading, broker.env());
+        let Deliver {
+            head,
+            deliveries,
+            overlay,
+            key,
+            ..
+        } = &delivery.message;
+        let history = Delivery {
+            head,
+            deliveries: *deliveries,
+            overlay: overlay.as_deref(),
+        };
         let mut message = match stored {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
@@ -30,11 +49,19 @@ impl Encoder for ServerEncoder {
         message.transform(terms.transformation.as_deref());
         // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would name the wrong message.
         let is_ambiguous = |id: &str| self.version < Version::V1_2 && is_outstanding(id);
-        let message_id = message.message_id().filter(|id| !is_ambiguous(id)).unwrap_or_else(|| {
-            let entry = EntryKey { queue: delivery.queue, sequence: key.sequence };
-            let node = delivery.holder.map_or(env.id, |holder| holder.node);
-            content::generated_id(node, entry, head, &mut String::new()).to_string().into()
-        });
+        let message_id = message
+            .message_id()
+            .filter(|id| !is_ambiguous(id))
+            .unwrap_or_else(|| {
+                let entry = EntryKey {
+                    queue: delivery.queue,
+                    sequence: key.sequence,
+                };
+                let node = delivery.holder.map_or(env.id, |holder| holder.node);
+                content::generated_id(node, entry, head, &mut String::new())
+                    .to_string()
+                    .into()
+            });
         let has_ack = terms.ack != AckMode::Auto && self.version >= Version::V1_2;
         let mut frame = self.frame(output.next_frame(), Command::Message);
         frame
@@ -46,21 +73,34 @@ impl Encoder for ServerEncoder {
             None => frame.header("destination", &terms.destination),
         };
         if delivery.queue.has_virtual_topic() && !message.is_dead_letter() {
-            frame.optional("original-destination", message.destination().filter(|target| target.is_topic));
+            frame.optional(
+                "original-destination",
+                message.destination().filter(|target| target.is_topic),
+            );
         }
         match message.reply_to() {
-            Some(target) if let Some(alias) = temporaries.alias_of(target.name) => frame.header("reply-to", alias),
+            Some(target) if let Some(alias) = temporaries.alias_of(target.name) => {
+                frame.header("reply-to", alias)
+            }
             target => frame.optional("reply-to", target),
         };
-        let broker_ms = delivery.holder.map_or(env.broker_ms, |holder| holder.broker_ms);
+        let broker_ms = delivery
+            .holder
+            .map_or(env.broker_ms, |holder| holder.broker_ms);
         message.put_headers(&mut frame, env.wall_ms.saturating_sub_unsigned(broker_ms));
         if let Stored::Whole(_) = stored {
             frame.finish(&message.body);
         } else {
             frame.begin_body(&message.body);
-            output.stream(Piece::Open { trailer: self.frame_end().to_vec() });
+            output.stream(Piece::Open {
+                trailer: self.frame_end().to_vec(),
+            });
         }
-        let hash = if terms.ack == AckMode::Auto { 0 } else { stable_hash(message_id.as_bytes()) };
+        let hash = if terms.ack == AckMode::Auto {
+            0
+        } else {
+            stable_hash(message_id.as_bytes())
+        };
         (hash, message.body.len() as u64 + message.unread)
     }
 
@@ -70,14 +110,22 @@ impl Encoder for ServerEncoder {
 
     fn end_of_browse(&self, output: &mut Output, terms: &Terms) {
         let mut frame = self.frame(output.next_frame(), Command::Message);
-        frame.header("subscription", &terms.name).header("destination", &terms.destination);
-        frame.header("message-id", 0).header("browser", "end").finish(&[]);
+        frame
+            .header("subscription", &terms.name)
+            .header("destination", &terms.destination);
+        frame
+            .header("message-id", 0)
+            .header("browser", "end")
+            .finish(&[]);
     }
 
     fn reply(&self, output: &mut Output, reply: &Reply, is_authenticated: bool) {
         let (out, receipt) = (output.next_frame(), reply.receipt.as_deref());
         match &reply.error {
-            None => self.frame(out, Command::Receipt).optional("receipt-id", receipt).finish(&[]),
+            None => self
+                .frame(out, Command::Receipt)
+                .optional("receipt-id", receipt)
+                .finish(&[]),
             Some(text) => self.error(out, text, receipt, !is_authenticated),
         }
     }

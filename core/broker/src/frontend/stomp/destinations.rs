@@ -17,9 +17,16 @@ fn alias_in(text: &str) -> &str {
     split_options(text.trim()).0
 }
 
-pub(super) fn resolve<'a>(temporaries: &'a Temporaries, text: &'a str, bare_is_topic: bool) -> Target<'a> {
+pub(super) fn resolve<'a>(
+    temporaries: &'a Temporaries,
+    text: &'a str,
+    bare_is_topic: bool,
+) -> Target<'a> {
     match temporaries.name_of(alias_in(text)) {
-        Some(name) => Target { name: name.as_str(), is_topic: text.trim().starts_with(TEMP_TOPIC) },
+        Some(name) => Target {
+            name: name.as_str(),
+            is_topic: text.trim().starts_with(TEMP_TOPIC),
+        },
         None => Target::parse(text.trim(), bare_is_topic),
     }
 }
@@ -31,13 +38,24 @@ pub(super) fn is_remote(frame: &Frame) -> bool {
 }
 
 /// Returns the command that creates a temporary destination which the frame is the first to name.
-pub(super) fn new_temporary(temporaries: &Temporaries, frame: &Frame) -> Result<Option<Command<'static>>, Error> {
+pub(super) fn new_temporary(
+    temporaries: &Temporaries,
+    frame: &Frame,
+) -> Result<Option<Command<'static>>, Error> {
     let is_new = |text: &&str| {
-        (text.starts_with(TEMP_QUEUE) || text.starts_with(TEMP_TOPIC)) && temporaries.name_of(text).is_none()
+        (text.starts_with(TEMP_QUEUE) || text.starts_with(TEMP_TOPIC))
+            && temporaries.name_of(text).is_none()
     };
-    let named = frame.identifier("destination")?.into_iter().flat_map(split).chain(frame.identifier("reply-to")?);
+    let named = frame
+        .identifier("destination")?
+        .into_iter()
+        .flat_map(split)
+        .chain(frame.identifier("reply-to")?);
     let alias = named.map(alias_in).find(is_new);
-    Ok(alias.map(|alias| Command::OpenTemporary { alias: alias.into(), is_topic: alias.starts_with(TEMP_TOPIC) }))
+    Ok(alias.map(|alias| Command::OpenTemporary {
+        alias: alias.into(),
+        is_topic: alias.starts_with(TEMP_TOPIC),
+    }))
 }
 
 /// Splits a composite destination. Any other is its only member.
@@ -51,9 +69,9 @@ pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clon
     let members = split(frame.required("destination")?);
     match members.clone().count() {
         ..=MAX_MEMBERS => Ok(members),
-        count => {
-            Err(super::invalid(format!("a composite destination must have 1 to {MAX_MEMBERS} members, got {count}")))
-        }
+        count => Err(super::invalid(format!(
+            "a composite destination must have 1 to {MAX_MEMBERS} members, got {count}"
+        ))),
     }
 }
 
@@ -81,5 +99,9 @@ pub(super) fn destination<'a>(
     address.clear();
     address.extend([prefix, target.name, options]);
     let is_literal = !options.is_empty() && broker.options_in(address).is_empty();
-    Ok(if is_literal { Target::parse(text, target.is_topic) } else { target })
+    Ok(if is_literal {
+        Target::parse(text, target.is_topic)
+    } else {
+        target
+    })
 }

@@ -35,7 +35,11 @@ impl Input {
         let mut decoder = Decoder::default();
         decoder.limits.head_bytes = config.max_frame_before_open_bytes as usize;
         decoder.limits.body_bytes = config.max_frame_before_open_bytes.into();
-        Input { decoder, step: Step::Decode, unread: BytesMut::new() }
+        Input {
+            decoder,
+            step: Step::Decode,
+            unread: BytesMut::new(),
+        }
     }
 
     /// Switches to the rules that apply after the login.
@@ -46,7 +50,11 @@ impl Input {
 
     /// Skips what is left of the current frame.
     pub(super) fn skip_frame(&mut self) {
-        self.step = if matches!(self.step, Step::Decode | Step::Prepare) { Step::Skip } else { Step::Finish };
+        self.step = if matches!(self.step, Step::Decode | Step::Prepare) {
+            Step::Skip
+        } else {
+            Step::Finish
+        };
     }
 
     pub(super) fn has_unread(&self) -> bool {
@@ -82,7 +90,9 @@ impl Connection {
     /// Returns the input that must be kept.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
         while !self.channel.channel_state().is_closing {
-            if self.is_waiting() || input.is_empty() && matches!(self.input.step, Step::Decode | Step::Skip) {
+            if self.is_waiting()
+                || input.is_empty() && matches!(self.input.step, Step::Decode | Step::Skip)
+            {
                 return input;
             }
             match self.step(broker, &mut input) {
@@ -95,24 +105,37 @@ impl Connection {
 
     fn step(&mut self, broker: &mut Broker<'_>, input: &mut &[u8]) -> Result<Step, Error> {
         match self.input.step {
-            step @ (Step::Decode | Step::Skip) => match self.input.decoder.next(input, &mut self.frame) {
-                Ok(Some(Event::End)) if step == Step::Skip => Ok(Step::Finish),
-                Ok(_) if step == Step::Skip => Ok(Step::Skip),
-                Ok(Some(Event::Head)) => Ok(Step::Prepare),
-                Ok(Some(Event::Body(piece))) if self.frame.command() == Command::Send => {
-                    self.on_body(broker, piece).map(|()| Step::Decode)
+            step @ (Step::Decode | Step::Skip) => {
+                match self.input.decoder.next(input, &mut self.frame) {
+                    Ok(Some(Event::End)) if step == Step::Skip => Ok(Step::Finish),
+                    Ok(_) if step == Step::Skip => Ok(Step::Skip),
+                    Ok(Some(Event::Head)) => Ok(Step::Prepare),
+                    Ok(Some(Event::Body(piece))) if self.frame.command() == Command::Send => {
+                        self.on_body(broker, piece).map(|()| Step::Decode)
+                    }
+                    Ok(Some(Event::End)) => Ok(Step::Run),
+                    Ok(_) => Ok(Step::Decode),
+                    Err(error @ packhorse_stomp::Error::BodyTooLarge { .. })
+                        if self.phase == Phase::Open =>
+                    {
+                        Err(self.fatal(
+                            broker,
+                            invalid(format!("{error} (limits.max_message_bytes)")),
+                        ))
+                    }
+                    Err(error) => Err(self.fatal(broker, invalid(error.to_string()))),
                 }
-                Ok(Some(Event::End)) => Ok(Step::Run),
-                Ok(_) => Ok(Step::Decode),
-                Err(error @ packhorse_stomp::Error::BodyTooLarge { .. }) if self.phase == Phase::Open => {
-                    Err(self.fatal(broker, invalid(format!("{error} (limits.max_message_bytes)"))))
-                }
-                Err(error) => Err(self.fatal(broker, invalid(error.to_string()))),
-            },
-            Step::Prepare => {
-                self.prepare(broker).map(|()| if self.is_waiting() { Step::Prepare } else { Step::Decode })
             }
-            Step::Run => self.run(broker).map(|is_done| if is_done { Step::Finish } else { Step::Run }),
+            Step::Prepare => self.prepare(broker).map(|()| {
+                if self.is_waiting() {
+                    Step::Prepare
+                } else {
+                    Step::Decode
+                }
+            }),
+            Step::Run => self
+                .run(broker)
+                .map(|is_done| if is_done { Step::Finish } else { Step::Run }),
             Step::Finish => {
                 self.channel.finish_command();
                 Ok(Step::Decode)
@@ -123,10 +146,13 @@ impl Connection {
     fn prepare(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         match (self.frame.command(), self.phase) {
             (Command::Connect, Phase::Connecting) => Ok(()),
-            (Command::Connect, _) => Err(self.fatal(broker, invalid("the client is already connected"))),
-            (command, Phase::Connecting) => {
-                Err(invalid(format!("the first frame must be CONNECT or STOMP, got {}", command.name())))
+            (Command::Connect, _) => {
+                Err(self.fatal(broker, invalid("the client is already connected")))
             }
+            (command, Phase::Connecting) => Err(invalid(format!(
+                "the first frame must be CONNECT or STOMP, got {}",
+                command.name()
+            ))),
             (Command::Send | Command::Subscribe, _)
                 if let Some(create) = new_temporary(&self.channel.temporaries, &self.frame)? =>
             {
@@ -147,11 +173,23 @@ impl Connection {
             Command::Unsubscribe => self.unsubscribe()?,
             Command::Ack | Command::Nack => self.acknowledge()?,
             Command::Begin => session::Command::Begin(transaction()?),
-            Command::Commit => session::Command::End { name: transaction()?, commits: true },
-            Command::Abort => session::Command::End { name: transaction()?, commits: false },
+            Command::Commit => session::Command::End {
+                name: transaction()?,
+                commits: true,
+            },
+            Command::Abort => session::Command::End {
+                name: transaction()?,
+                commits: false,
+            },
             Command::Disconnect => session::Command::Close,
-            command => return Err(self.fatal(broker, invalid(format!("only a server may send {}", command.name())))),
+            command => {
+                return Err(self.fatal(
+                    broker,
+                    invalid(format!("only a server may send {}", command.name())),
+                ));
+            }
         };
-        self.channel.run_command(broker, command, self.frame.get("receipt"))
+        self.channel
+            .run_command(broker, command, self.frame.get("receipt"))
     }
 }

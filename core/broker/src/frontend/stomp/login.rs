@@ -28,7 +28,10 @@ pub(super) struct Handshake {
 impl Connection {
     pub(super) fn connect(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         self.channel.encoder.version = self.frame.version()?;
-        self.handshake.heart_beat = self.frame.heart_beat(self.channel.encoder.version)?.answer(MIN_HEART_BEAT_MS);
+        self.handshake.heart_beat = self
+            .frame
+            .heart_beat(self.channel.encoder.version)?
+            .answer(MIN_HEART_BEAT_MS);
         self.phase = Phase::Admitting;
         self.authenticate(broker, true)
     }
@@ -36,16 +39,30 @@ impl Connection {
     /// `CONNECT` has no escapes, but some clients use them and ActiveMQ Classic decodes them.
     fn authenticate(&mut self, broker: &mut Broker<'_>, may_unescape: bool) -> Result<(), Error> {
         let is_padded = self.channel.encoder.version == Version::V1_0;
-        let get = |name| self.frame.get(name).map(|text| if is_padded { text.trim() } else { text });
+        let get = |name| {
+            self.frame
+                .get(name)
+                .map(|text| if is_padded { text.trim() } else { text })
+        };
         let unescaped = |name| get(name).filter(|_| may_unescape).and_then(guess_unescaped);
         let (user, password) = (unescaped("login"), unescaped("passcode"));
         self.handshake.tries_unescaped = user.is_some() || password.is_some();
-        let (user, password) = (user.as_deref().or(get("login")), password.as_deref().or(get("passcode")));
-        let step = self.channel.session.log_in(broker, Credentials::Password { user, password });
+        let (user, password) = (
+            user.as_deref().or(get("login")),
+            password.as_deref().or(get("passcode")),
+        );
+        let step = self
+            .channel
+            .session
+            .log_in(broker, Credentials::Password { user, password });
         self.advance_login(broker, step)
     }
 
-    fn advance_login(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) -> Result<(), Error> {
+    fn advance_login(
+        &mut self,
+        broker: &mut Broker<'_>,
+        step: Result<LoginStep, Error>,
+    ) -> Result<(), Error> {
         let session = &mut self.channel.session;
         match step {
             Ok(LoginStep::Accepted(..)) => {}
@@ -54,40 +71,82 @@ impl Connection {
             Err(_) if self.handshake.tries_unescaped => return self.authenticate(broker, false),
             Err(error) => {
                 // The reason would tell the client whether the user exists.
-                let text = format!("login from {} refused: {}", session.peer.address, error.text);
+                let text = format!(
+                    "login from {} refused: {}",
+                    session.peer.address, error.text
+                );
                 broker.log(Level::Warn, session.peer.origin.connection, text);
-                return Err(Error::new(error.kind, "authentication failed; the broker's log has the reason"));
+                return Err(Error::new(
+                    error.kind,
+                    "authentication failed; the broker's log has the reason",
+                ));
             }
         }
         check_no_virtual_host(broker, self.frame.get("host"))?;
         self.handshake.session = format!("ID:{:032x}", u128::from_be_bytes(broker.nonce())).into();
-        let written = self.frame.identifier("client-id")?.map(str::trim).filter(|text| !text.is_empty());
-        let unescaped = written.filter(|id| !broker.has_durable_subscriptions(id)).and_then(guess_unescaped);
+        let written = self
+            .frame
+            .identifier("client-id")?
+            .map(str::trim)
+            .filter(|text| !text.is_empty());
+        let unescaped = written
+            .filter(|id| !broker.has_durable_subscriptions(id))
+            .and_then(guess_unescaped);
         let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
         self.handshake.has_client_id = chosen.is_some();
         session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
         // Any other header may be a credential.
         let shown = ["accept-version", "heart-beat", "host", "user-agent"];
-        session.peer.properties = self.frame.headers().filter(|(name, _)| shown.contains(name)).collect();
+        session.peer.properties = self
+            .frame
+            .headers()
+            .filter(|(name, _)| shown.contains(name))
+            .collect();
         session.admit(broker, XaMode::Explicit)?;
         match chosen {
-            Some(client_id) => session.claim_client_id(broker, client_id, Some(Exclusivity::RefuseNew)),
+            Some(client_id) => {
+                session.claim_client_id(broker, client_id, Some(Exclusivity::RefuseNew))
+            }
             None => self.accept(broker),
         }
         Ok(())
     }
 
     fn accept(&mut self, broker: &mut Broker<'_>) {
-        let (channel, Handshake { session, heart_beat, .. }) = (&mut self.channel, &self.handshake);
-        let (version, server) = (channel.encoder.version, concat!("Packhorse/", env!("CARGO_PKG_VERSION")));
+        let (
+            channel,
+            Handshake {
+                session,
+                heart_beat,
+                ..
+            },
+        ) = (&mut self.channel, &self.handshake);
+        let (version, server) = (
+            channel.encoder.version,
+            concat!("Packhorse/", env!("CARGO_PKG_VERSION")),
+        );
         self.phase = Phase::Open;
         self.input.open(broker.env().config, version);
-        channel.encoder.connected(channel.output.next_frame(), server, session, *heart_beat);
+        channel
+            .encoder
+            .connected(channel.output.next_frame(), server, session, *heart_beat);
         // The client may miss two heart-beats. A quarter of an interval allows for the network.
         let (send_ms, timeout_ms) = (heart_beat.send_ms * 3 / 4, heart_beat.receive_ms * 9 / 4);
-        channel.session.start_heartbeats(broker, Intervals { send_ms, timeout_ms, initial_delay_ms: 0 });
+        channel.session.start_heartbeats(
+            broker,
+            Intervals {
+                send_ms,
+                timeout_ms,
+                initial_delay_ms: 0,
+            },
+        );
         let peer = &channel.session.peer;
-        let text = format!("opened with STOMP {} as {} from {}", version.name(), clip(peer.user.name()), peer.address);
+        let text = format!(
+            "opened with STOMP {} as {} from {}",
+            version.name(),
+            clip(peer.user.name()),
+            peer.address
+        );
         broker.log(Level::Debug, peer.origin.connection, text);
     }
 
@@ -106,21 +165,28 @@ impl Connection {
             Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
                 channel.fail_channel(broker, CloseReason::Stolen, &error.text)
             }
-            Notice::Evicted => {
-                channel.fail_channel(broker, CloseReason::Stolen, "a newer connection took over the client-id")
-            }
+            Notice::Evicted => channel.fail_channel(
+                broker,
+                CloseReason::Stolen,
+                "a newer connection took over the client-id",
+            ),
             Notice::ClientIdInUse => {
                 let id = clip(&channel.session.peer.client_id);
                 let text = format!("the client-id \"{id}\" is in use by another connection");
                 channel.fail_channel(broker, CloseReason::Lost, &text);
             }
             Notice::LoginTimeout => {
-                let text =
-                    format!("no CONNECT within limits.sasl_timeout_ms = {}", broker.env().config.sasl_timeout_ms);
+                let text = format!(
+                    "no CONNECT within limits.sasl_timeout_ms = {}",
+                    broker.env().config.sasl_timeout_ms
+                );
                 channel.fail_channel(broker, CloseReason::Lost, &text);
             }
             Notice::IdleTimeout => {
-                let text = format!("the client missed two heart-beats of {} ms", self.handshake.heart_beat.receive_ms);
+                let text = format!(
+                    "the client missed two heart-beats of {} ms",
+                    self.handshake.heart_beat.receive_ms
+                );
                 channel.fail_channel(broker, CloseReason::Lost, &text);
             }
         }

@@ -3,7 +3,9 @@
 use super::destinations::{destination, members, resolve};
 use super::{Connection, invalid};
 use crate::content::MAX_WHOLE_BYTES;
-use crate::content::stomp::{Arrival, Body, Incoming, TRANSFORMATION, check_transformation, transform};
+use crate::content::stomp::{
+    Arrival, Body, Incoming, TRANSFORMATION, check_transformation, transform,
+};
 use crate::content::stream::Importer;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, LARGE_FROM_BYTES, Spool};
@@ -44,11 +46,24 @@ impl Connection {
         if !self.channel.channel_state().has_relay {
             return self.prepare_with(broker, Command::OpenRelay);
         }
-        if let Some(length) = self.frame.content_length().filter(|length| *length > LARGE_FROM_BYTES as u64)
+        if let Some(length) = self
+            .frame
+            .content_length()
+            .filter(|length| *length > LARGE_FROM_BYTES as u64)
             && !Body::is_declared_text(&self.frame)?
         {
-            self.sender.streaming = Some(self.encode(broker, Body { is_text: false, length: length as u32 }, None)?);
-            self.prepare_with(broker, Command::Upload(Bytes::copy_from_slice(&self.sender.content)))?;
+            self.sender.streaming = Some(self.encode(
+                broker,
+                Body {
+                    is_text: false,
+                    length: length as u32,
+                },
+                None,
+            )?);
+            self.prepare_with(
+                broker,
+                Command::Upload(Bytes::copy_from_slice(&self.sender.content)),
+            )?;
         }
         Ok(())
     }
@@ -59,10 +74,14 @@ impl Connection {
         }
         if self.sender.body.length() + piece.len() as u64 > MAX_WHOLE_BYTES {
             let advice = "send a larger one as bytes, with content-length";
-            let error = invalid(format!("a text body must be at most {MAX_WHOLE_BYTES} bytes; {advice}"));
+            let error = invalid(format!(
+                "a text body must be at most {MAX_WHOLE_BYTES} bytes; {advice}"
+            ));
             return Err(self.fatal(broker, error));
         }
-        self.sender.body.append(broker, self.channel.session.peer.origin, piece);
+        self.sender
+            .body
+            .append(broker, self.channel.session.peer.origin, piece);
         Ok(())
     }
 
@@ -73,12 +92,32 @@ impl Connection {
         body: Body,
         transformed: Option<Result<(), String>>,
     ) -> Result<Arrival, Error> {
-        let (Sender { content, address, message_id, .. }, channel) = (&mut self.sender, &mut self.channel);
+        let (
+            Sender {
+                content,
+                address,
+                message_id,
+                ..
+            },
+            channel,
+        ) = (&mut self.sender, &mut self.channel);
         let (number, env) = (channel.channel_state().command, broker.env());
         let (mut members, mut others) = (members(&self.frame)?, Vec::new());
-        let to = destination(broker, &channel.temporaries, &self.frame, members.next().unwrap_or_default(), address)?;
+        let to = destination(
+            broker,
+            &channel.temporaries,
+            &self.frame,
+            members.next().unwrap_or_default(),
+            address,
+        )?;
         for member in members {
-            destination(broker, &channel.temporaries, &self.frame, member, others.push_mut(String::new()))?;
+            destination(
+                broker,
+                &channel.temporaries,
+                &self.frame,
+                member,
+                others.push_mut(String::new()),
+            )?;
         }
         let default_durable = channel.producers.address_next(broker, address, others)?;
         message_id.clear();
@@ -87,21 +126,38 @@ impl Connection {
             frame: &self.frame,
             message_id,
             to,
-            reply_to: self.frame.identifier("reply-to")?.map(|text| resolve(&channel.temporaries, text, false)),
+            reply_to: self
+                .frame
+                .identifier("reply-to")?
+                .map(|text| resolve(&channel.temporaries, text, false)),
             default_durable,
             transformed,
-            user: channel.session.peer.user.user().filter(|_| env.populates_user_id).map(|name| &**name),
+            user: channel
+                .session
+                .peer
+                .user
+                .user()
+                .filter(|_| env.populates_user_id)
+                .map(|name| &**name),
             broker_ms: env.broker_ms,
             wall_ms: env.wall_ms,
         };
         let result = message.encode(body, content).map_err(Error::from);
         // A malformed header also closes the connection in ActiveMQ Classic.
-        result.map_err(|error| if error.kind == ErrorKind::Invalid { self.fatal(broker, error) } else { error })
+        result.map_err(|error| {
+            if error.kind == ErrorKind::Invalid {
+                self.fatal(broker, error)
+            } else {
+                error
+            }
+        })
     }
 
     /// Returns the name of the transformation that the frame asks for.
     fn transformation(&self) -> Option<&str> {
-        self.frame.get(TRANSFORMATION).filter(|name| *name != "jms-byte")
+        self.frame
+            .get(TRANSFORMATION)
+            .filter(|name| *name != "jms-byte")
     }
 
     /// Addresses a message whose body is in memory, and puts all of its stored form into `content`.
@@ -109,7 +165,10 @@ impl Connection {
         let sent = self.sender.body.in_memory().unwrap_or_default();
         // What is not UTF-8 cannot be stored as text, and arrives intact as bytes.
         let is_text = Body::is_declared_text(&self.frame)? && str::from_utf8(sent).is_ok();
-        let body = Body { is_text, length: sent.len() as u32 };
+        let body = Body {
+            is_text,
+            length: sent.len() as u32,
+        };
 
         let (map, transformed) = match self.transformation() {
             Some(name) if is_text => match transform(name, sent) {
@@ -126,32 +185,69 @@ impl Connection {
     }
 
     /// Addresses a message whose body is in a spool's file. Only its import finds out whether that is UTF-8.
-    fn encode_spooled(&mut self, broker: &mut Broker<'_>) -> Result<(Arrival, session::Body<'static>), Error> {
+    fn encode_spooled(
+        &mut self,
+        broker: &mut Broker<'_>,
+    ) -> Result<(Arrival, session::Body<'static>), Error> {
         let length = self.sender.body.length();
-        self.encode(broker, Body { is_text: false, length: length as u32 }, None)?;
+        self.encode(
+            broker,
+            Body {
+                is_text: false,
+                length: length as u32,
+            },
+            None,
+        )?;
         let bytes_front = Bytes::copy_from_slice(&self.sender.content);
 
-        let failure = self.transformation().and_then(|name| check_transformation(name, length).err());
-        let arrival = self.encode(broker, Body { is_text: true, length: length as u32 }, failure.map(Err))?;
-        let importer = Importer::text_or_bytes(Bytes::copy_from_slice(&self.sender.content), bytes_front, length);
+        let failure = self
+            .transformation()
+            .and_then(|name| check_transformation(name, length).err());
+        let arrival = self.encode(
+            broker,
+            Body {
+                is_text: true,
+                length: length as u32,
+            },
+            failure.map(Err),
+        )?;
+        let importer = Importer::text_or_bytes(
+            Bytes::copy_from_slice(&self.sender.content),
+            bytes_front,
+            length,
+        );
 
-        Ok((arrival, session::Body::Spooled(self.sender.body.open_reader(broker)?, Box::new(importer))))
+        Ok((
+            arrival,
+            session::Body::Spooled(self.sender.body.open_reader(broker)?, Box::new(importer)),
+        ))
     }
 
     pub(super) fn finish_send(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
         let txn = self.transaction()?;
-        let (Arrival { head, duplicate_id }, body) = if let Some(arrival) = self.sender.streaming.take() {
-            (arrival, session::Body::Uploaded)
-        } else if self.sender.body.in_memory().is_some() {
-            let arrival = self.encode_whole(broker)?;
-            (arrival, session::Body::whole(&self.sender.content))
-        } else {
-            self.encode_spooled(broker)?
-        };
+        let (Arrival { head, duplicate_id }, body) =
+            if let Some(arrival) = self.sender.streaming.take() {
+                (arrival, session::Body::Uploaded)
+            } else if self.sender.body.in_memory().is_some() {
+                let arrival = self.encode_whole(broker)?;
+                (arrival, session::Body::whole(&self.sender.content))
+            } else {
+                self.encode_spooled(broker)?
+            };
         self.sender.body.clear(broker);
 
-        let identity = duplicate_id.filter(|_| broker.env().config.duplicate_ids.max > 0).map(Identity::Id);
-        let message = Message { head, body, confirm: None, identity, txn, pacing: Pacing::Refusable };
-        self.channel.run_command(broker, Command::Publish(message), self.frame.get("receipt"))
+        let identity = duplicate_id
+            .filter(|_| broker.env().config.duplicate_ids.max > 0)
+            .map(Identity::Id);
+        let message = Message {
+            head,
+            body,
+            confirm: None,
+            identity,
+            txn,
+            pacing: Pacing::Refusable,
+        };
+        self.channel
+            .run_command(broker, Command::Publish(message), self.frame.get("receipt"))
     }
 }

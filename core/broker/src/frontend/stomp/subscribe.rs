@@ -7,7 +7,9 @@ use crate::error::{Error, ErrorKind};
 use crate::links::exchange_address;
 use crate::links::{AddressOptions, Broker, ConsumerSpec, TopicSpec};
 use crate::mail::{ClientKey, Subscription, SubscriptionKey};
-use crate::session::{AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms, clip};
+use crate::session::{
+    AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms, clip,
+};
 use packhorse_model::{Outcome, Pattern, QueueName, split_options};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
@@ -22,55 +24,101 @@ fn is_set(frame: &Frame, header: &str) -> bool {
 
 /// The wildcards in the queue of a virtual topic are part of its name.
 fn has_wildcards(target: Target<'_>) -> bool {
-    target.name.split('.').any(|segment| matches!(segment, "*" | ">" | "#"))
-        && (target.is_topic || !target.name.contains(".VirtualTopic.") && exchange_address(target.name).is_none())
+    target
+        .name
+        .split('.')
+        .any(|segment| matches!(segment, "*" | ">" | "#"))
+        && (target.is_topic
+            || !target.name.contains(".VirtualTopic.") && exchange_address(target.name).is_none())
 }
 
 fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
     let mut options = ConsumerOptions::default();
     if let Some(text) = frame.get("selector").filter(|text| !text.trim().is_empty()) {
-        options.selector = Some(Selector::parse_converting(text).map_err(|error| invalid(error.to_string()))?.into());
+        options.selector = Some(
+            Selector::parse_converting(text)
+                .map_err(|error| invalid(error.to_string()))?
+                .into(),
+        );
     }
-    options.priority = frame.value("activemq.priority", "a 32-bit integer")?.unwrap_or(0);
+    options.priority = frame
+        .value("activemq.priority", "a 32-bit integer")?
+        .unwrap_or(0);
     options.exclusive = is_set(frame, "activemq.exclusive");
     Ok(options)
 }
 
 impl Connection {
     fn durable_key(&self) -> Result<Option<SubscriptionKey>, Error> {
-        let Some(name) = self.frame.durable_name().transpose() else { return Ok(None) };
+        let Some(name) = self.frame.durable_name().transpose() else {
+            return Ok(None);
+        };
         if !self.handshake.has_client_id {
-            return Err(invalid("a durable subscription needs the header client-id in CONNECT"));
+            return Err(invalid(
+                "a durable subscription needs the header client-id in CONNECT",
+            ));
         }
         let client_id = Some((*self.channel.session.peer.client_id).into());
-        Ok(Some(SubscriptionKey { client_id, name: name?.into(), durable: true }))
+        Ok(Some(SubscriptionKey {
+            client_id,
+            name: name?.into(),
+            durable: true,
+        }))
     }
 
     fn read_terms(&self, target: Target<'_>, options: &str) -> Result<Terms, Error> {
-        let (frame, id) = (&self.frame, self.frame.subscription_id(self.channel.encoder.version)?);
-        if self.channel.find_subscriber(SubscriberTarget::Name(id)).is_some() {
-            return Err(invalid(format!("there already is a subscription \"{}\"", clip(id))));
+        let (frame, id) = (
+            &self.frame,
+            self.frame.subscription_id(self.channel.encoder.version)?,
+        );
+        if self
+            .channel
+            .find_subscriber(SubscriberTarget::Name(id))
+            .is_some()
+        {
+            return Err(invalid(format!(
+                "there already is a subscription \"{}\"",
+                clip(id)
+            )));
         }
         let ack = match frame.get("ack").map_or("auto", str::trim) {
             "auto" => AckMode::Auto,
             "client" => AckMode::Cumulative,
             "client-individual" => AckMode::Individual,
-            other => return Err(HeaderError::invalid("ack", "auto, client or client-individual", other).into()),
+            other => {
+                return Err(HeaderError::invalid(
+                    "ack",
+                    "auto, client or client-individual",
+                    other,
+                )
+                .into());
+            }
         };
         let browses = is_set(frame, "browser");
         if browses && target.is_topic {
-            return Err(invalid(format!("only a queue can be browsed, got \"{target}\"")));
+            return Err(invalid(format!(
+                "only a queue can be browsed, got \"{target}\""
+            )));
         }
         let prefetch = frame.value("activemq.prefetchSize", "a number of messages")?;
         let prefetch = prefetch.or(AddressOptions::from_query(options)?.prefetch);
         let destination = frame.required("destination")?;
-        let window_bytes: Option<i64> = frame.value("consumer-window-size", "a number of bytes, or -1")?;
+        let window_bytes: Option<i64> =
+            frame.value("consumer-window-size", "a number of bytes, or -1")?;
         let is_limited = ack != AckMode::Auto && !browses;
-        let prefetch = prefetch.or(window_bytes.map(|_| MAX_PREFETCH)).filter(|_| is_limited);
-        let window_bytes = window_bytes.filter(|_| is_limited).and_then(|bytes| bytes.try_into().ok());
+        let prefetch = prefetch
+            .or(window_bytes.map(|_| MAX_PREFETCH))
+            .filter(|_| is_limited);
+        let window_bytes = window_bytes
+            .filter(|_| is_limited)
+            .and_then(|bytes| bytes.try_into().ok());
         Ok(Terms {
             name: id.into(),
-            destination: destination.trim_end().strip_suffix(options).unwrap_or(destination).into(),
+            destination: destination
+                .trim_end()
+                .strip_suffix(options)
+                .unwrap_or(destination)
+                .into(),
             has_wildcards: has_wildcards(target) && target.is_topic,
             transformation: frame.identifier(TRANSFORMATION)?.map(Box::from),
             ack,
@@ -82,37 +130,73 @@ impl Connection {
 
     /// Also returns the last destination.
     fn read_sources(&self, broker: &Broker<'_>) -> Result<(Sources, Target<'_>), Error> {
-        let mut sources = Sources { members: Vec::new(), patterns: Vec::new(), options: String::new() };
+        let mut sources = Sources {
+            members: Vec::new(),
+            patterns: Vec::new(),
+            options: String::new(),
+        };
         let mut target = Target::parse("", false);
         for text in members(&self.frame)? {
             let mut address = String::new();
-            target = destination(broker, &self.channel.temporaries, &self.frame, text, &mut address)?;
+            target = destination(
+                broker,
+                &self.channel.temporaries,
+                &self.frame,
+                text,
+                &mut address,
+            )?;
             sources.options = broker.options_in(&address).into();
-            let destination = if text.starts_with("/temp-") { text.into() } else { target.to_string().into() };
+            let destination = if text.starts_with("/temp-") {
+                text.into()
+            } else {
+                target.to_string().into()
+            };
             if has_wildcards(target) && !target.is_topic {
-                sources.patterns.push(Pattern::of_topic(&QueueName::new(target.name)?));
-            } else if sources.members.iter().all(|member| member.destination != destination) {
-                sources.members.push(Member { address, destination, has_wildcards: has_wildcards(target) });
+                sources
+                    .patterns
+                    .push(Pattern::of_topic(&QueueName::new(target.name)?));
+            } else if sources
+                .members
+                .iter()
+                .all(|member| member.destination != destination)
+            {
+                sources.members.push(Member {
+                    address,
+                    destination,
+                    has_wildcards: has_wildcards(target),
+                });
             }
         }
         // Options at the end of a list apply to all of it.
-        let plain = sources.members.iter_mut().filter(|member| broker.options_in(&member.address).is_empty());
+        let plain = sources
+            .members
+            .iter_mut()
+            .filter(|member| broker.options_in(&member.address).is_empty());
         plain.for_each(|member| member.address.push_str(&sources.options));
         Ok((sources, target))
     }
 
     pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
         let (sources, target) = self.read_sources(broker)?;
-        let (terms, key) = (self.read_terms(target, &sources.options)?, self.durable_key()?);
-        if (key.is_some() || terms.browses) && (sources.members.len() > 1 || !sources.patterns.is_empty()) {
+        let (terms, key) = (
+            self.read_terms(target, &sources.options)?,
+            self.durable_key()?,
+        );
+        if (key.is_some() || terms.browses)
+            && (sources.members.len() > 1 || !sources.patterns.is_empty())
+        {
             let text = format!(
                 "a STOMP browser or durable subscription must have one destination, got \"{:.200}\"",
                 terms.destination
             );
             return Err(Error::new(ErrorKind::NotImplemented, text));
         }
-        let mut lasting = ["durable", "persistent"].into_iter().filter(|header| is_set(&self.frame, header));
-        if let Some(header) = lasting.next().or(self.frame.get("x-queue-name").and(Some("x-queue-name")))
+        let mut lasting = ["durable", "persistent"]
+            .into_iter()
+            .filter(|header| is_set(&self.frame, header));
+        if let Some(header) = lasting
+            .next()
+            .or(self.frame.get("x-queue-name").and(Some("x-queue-name")))
             && exchange_address(target.name).is_some()
         {
             return Err(invalid(format!(
@@ -120,12 +204,18 @@ impl Connection {
             )));
         }
         if key.is_some() && !target.is_topic {
-            return Err(invalid(format!("only a topic can have a durable subscription, got \"{target}\"")));
+            return Err(invalid(format!(
+                "only a topic can have a durable subscription, got \"{target}\""
+            )));
         }
         let no_local = is_set(&self.frame, "activemq.noLocal") || is_set(&self.frame, "no-local");
         let no_local = no_local.then(|| ClientKey::of(&self.channel.session.peer.client_id));
         let spec = ConsumerSpec {
-            subscription: Subscription { pre_settled: false, browses: terms.browses, bridges: false },
+            subscription: Subscription {
+                pre_settled: false,
+                browses: terms.browses,
+                bridges: false,
+            },
             options: consumer_options(&self.frame)?,
             topic: Box::new(TopicSpec {
                 key,
@@ -137,38 +227,63 @@ impl Connection {
             }),
             default_outcome: Outcome::Acknowledge,
         };
-        Ok(Command::Subscribe { sources, spec, terms: Box::new(terms) })
+        Ok(Command::Subscribe {
+            sources,
+            spec,
+            terms: Box::new(terms),
+        })
     }
 
     /// With the name of a durable subscription, this also removes that.
     pub(super) fn unsubscribe(&self) -> Result<Command<'static>, Error> {
         let (durable, id) = (self.durable_key()?, self.frame.identifier("id")?);
         let destination = self.frame.get("destination").unwrap_or_default().trim_end();
-        let by_destination = SubscriberTarget::Destination(&[destination, split_options(destination).0]);
-        let subscriber = self.channel.find_subscriber(id.map_or(by_destination, SubscriberTarget::Name));
+        let by_destination =
+            SubscriberTarget::Destination(&[destination, split_options(destination).0]);
+        let subscriber = self
+            .channel
+            .find_subscriber(id.map_or(by_destination, SubscriberTarget::Name));
         if subscriber.is_none() && durable.is_none() {
             let id = self.frame.subscription_id(self.channel.encoder.version)?;
-            return Err(invalid(format!("there is no subscription \"{}\"", clip(id))));
+            return Err(invalid(format!(
+                "there is no subscription \"{}\"",
+                clip(id)
+            )));
         }
-        Ok(Command::Unsubscribe { subscriber, durable })
+        Ok(Command::Unsubscribe {
+            subscriber,
+            durable,
+        })
     }
 
     /// Outside a transaction, a delivery that may be over is not an error.
     pub(super) fn acknowledge(&self) -> Result<Command<'static>, Error> {
-        let (command, version, txn) = (self.frame.command(), self.channel.encoder.version, self.transaction()?);
+        let (command, version, txn) = (
+            self.frame.command(),
+            self.channel.encoder.version,
+            self.transaction()?,
+        );
         let rejects = command == packhorse_stomp::Command::Nack;
         if rejects && version == Version::V1_0 {
-            return Err(invalid("NACK needs STOMP 1.1 or later; set accept-version in CONNECT"));
+            return Err(invalid(
+                "NACK needs STOMP 1.1 or later; set accept-version in CONNECT",
+            ));
         }
-        let (text, subscription) = (self.frame.acknowledged(version)?, self.frame.get("subscription"));
-        let by_message = |id: &str| match self.channel.find_delivery(AckTarget::Message { id, subscription }) {
+        let (text, subscription) = (
+            self.frame.acknowledged(version)?,
+            self.frame.get("subscription"),
+        );
+        let by_message = |id: &str| match self
+            .channel
+            .find_delivery(AckTarget::Message { id, subscription })
+        {
             Found::PossiblyLate if version >= Version::V1_2 => Found::Unknown,
             found => found,
         };
         let found = match AckToken::parse(text).filter(|_| version >= Version::V1_2) {
-            Some(AckToken(subscriber, number)) => {
-                self.channel.find_delivery(AckTarget::Id(AckId { subscriber, number }))
-            }
+            Some(AckToken(subscriber, number)) => self
+                .channel
+                .find_delivery(AckTarget::Id(AckId { subscriber, number })),
             None => match by_message(text) {
                 found @ Found::Unacknowledged(_) => found,
                 missing => guess_unescaped(text).map_or(missing, |text| by_message(&text)),
@@ -176,13 +291,22 @@ impl Connection {
         };
         match found {
             Found::Unacknowledged(last) => {
-                let failure = || Outcome::Fail { detail: "NACK from a STOMP client".into(), is_charged: false };
-                Ok(Command::Settle { last, failure: rejects.then(failure), txn })
+                let failure = || Outcome::Fail {
+                    detail: "NACK from a STOMP client".into(),
+                    is_charged: false,
+                };
+                Ok(Command::Settle {
+                    last,
+                    failure: rejects.then(failure),
+                    txn,
+                })
             }
             Found::PossiblyLate if txn.is_none() => Ok(Command::Nothing),
             _ => {
                 let (command, text) = (command.name(), clip(text));
-                Err(invalid(format!("{command} names \"{text}\", which is not an unacknowledged message")))
+                Err(invalid(format!(
+                    "{command} names \"{text}\", which is not an unacknowledged message"
+                )))
             }
         }
     }

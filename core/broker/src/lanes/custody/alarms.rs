@@ -14,8 +14,16 @@ impl Lanes {
     /// Returns one alarm for each reason and node.
     pub(in crate::lanes) fn custody_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         let mut waiting = SortedMap::new();
-        for (id, station) in self.stations.iter().filter(|_| cx.network.cluster.is_some()) {
-            let Some((custody, queue)) = station.custody.as_ref().and_then(|it| Some((it, queues.get(*id)?))) else {
+        for (id, station) in self
+            .stations
+            .iter()
+            .filter(|_| cx.network.cluster.is_some())
+        {
+            let Some((custody, queue)) = station
+                .custody
+                .as_ref()
+                .and_then(|it| Some((it, queues.get(*id)?)))
+            else {
                 continue;
             };
             let mut add = |code, node: Option<_>| {
@@ -27,21 +35,38 @@ impl Lanes {
                 Role::Satellite { home, .. } => add(HOME, Some(home)),
                 Role::Homeless if needs_home(cx, queue) => add(HOME, None),
                 _ if queue.ready() == 0 => {}
-                Role::Homeless => {
-                    custody.loans.open().chain(custody.debts.lenders()).for_each(|node| add(LOAN, Some(node)))
+                Role::Homeless => custody
+                    .loans
+                    .open()
+                    .chain(custody.debts.lenders())
+                    .for_each(|node| add(LOAN, Some(node))),
+                Role::Home(_) | Role::Yielded => {
+                    custody.loans.open().for_each(|node| add(LOAN, Some(node)))
                 }
-                Role::Home(_) | Role::Yielded => custody.loans.open().for_each(|node| add(LOAN, Some(node))),
             }
         }
         let alarms = waiting.into_iter().map(|((code, node), (name, count))| {
-            let others = if count > 1 { format!(" and of {} more", count - 1) } else { String::new() };
+            let others = if count > 1 {
+                format!(" and of {} more", count - 1)
+            } else {
+                String::new()
+            };
             let why = match node.map(|node| node_name(cx, node)) {
-                Some(node) if code == HOME => format!("their home, node \"{node}\", is not connected"),
-                Some(node) => format!("their order depends on node \"{node}\", which is not connected"),
+                Some(node) if code == HOME => {
+                    format!("their home, node \"{node}\", is not connected")
+                }
+                Some(node) => {
+                    format!("their order depends on node \"{node}\", which is not connected")
+                }
                 None => "a node that is needed to choose their home has not answered".into(),
             };
             let advice = "reconnect it, or run `packhorse cluster abandon-peer` if it is lost";
-            Alarm { code, text: format!("messages of queue \"{name}\"{others} are held because {why}; {advice}") }
+            Alarm {
+                code,
+                text: format!(
+                    "messages of queue \"{name}\"{others} are held because {why}; {advice}"
+                ),
+            }
         });
         alarms.collect()
     }

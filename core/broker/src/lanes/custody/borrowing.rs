@@ -28,17 +28,31 @@ struct Debt {
 
 impl Debt {
     /// Returns whether the same message has been the first for `period_ms`. Looks at most once in that time.
-    fn is_stale(&mut self, env: &mut Env<'_>, period_ms: u64, first: impl Fn(&Env<'_>) -> Option<Sequence>) -> bool {
-        if self.first.is_some_and(|(_, at_ms)| !env.has_reached(at_ms + period_ms)) {
+    fn is_stale(
+        &mut self,
+        env: &mut Env<'_>,
+        period_ms: u64,
+        first: impl Fn(&Env<'_>) -> Option<Sequence>,
+    ) -> bool {
+        if self
+            .first
+            .is_some_and(|(_, at_ms)| !env.has_reached(at_ms + period_ms))
+        {
             return false;
         }
         let first = first(env);
         let before = self.first.replace((first, env.now_ms()));
-        first.is_some() && !env.has_reached(env.now_ms() + period_ms) && before.is_some_and(|(it, _)| it == first)
+        first.is_some()
+            && !env.has_reached(env.now_ms() + period_ms)
+            && before.is_some_and(|(it, _)| it == first)
     }
 }
 
-fn first_waiting(env: &Env<'_>, lender: BrokerId, includes_delayed: bool) -> Option<(Sequence, bool)> {
+fn first_waiting(
+    env: &Env<'_>,
+    lender: BrokerId,
+    includes_delayed: bool,
+) -> Option<(Sequence, bool)> {
     Borrowed(env.queue()?).first_waiting(lender, includes_delayed)
 }
 
@@ -55,7 +69,10 @@ impl Debts {
             }
         }
         self.0.retain(|lender, _| {
-            visit.env.queue().is_some_and(|queue| Borrowed(queue).lenders().any(|it| it == *lender))
+            visit
+                .env
+                .queue()
+                .is_some_and(|queue| Borrowed(queue).lenders().any(|it| it == *lender))
         });
         for pairing in visit.nodes_mut() {
             pairing.passage.report.holds = self.0.contains_key(&pairing.session.peer());
@@ -65,44 +82,76 @@ impl Debts {
 
     /// Returns the lenders that messages are bound to.
     pub(super) fn lenders(&self) -> impl Iterator<Item = BrokerId> {
-        self.0.iter().filter(|(_, debt)| !debt.is_forgiven).map(|(lender, _)| *lender)
+        self.0
+            .iter()
+            .filter(|(_, debt)| !debt.is_forgiven)
+            .map(|(lender, _)| *lender)
     }
 
     /// Sends back what has no consumer here. With a home, the messages of other lenders count as new ones.
     pub(super) fn repay(&mut self, visit: &mut Visit<'_, '_>, home: Option<BrokerId>) {
         for (&lender, debt) in self.0.iter_mut() {
-            let lacks_queue = visit.node(lender).is_some_and(|to| !to.remote_exists && to.remote.refusal.is_some());
+            let lacks_queue = visit
+                .node(lender)
+                .is_some_and(|to| !to.remote_exists && to.remote.refusal.is_some());
             if home.map_or(visit.has_left(lender) || lacks_queue, |home| home != lender) {
                 (debt.is_returning, debt.is_forgiven) = (false, true);
                 continue;
             }
-            if let Some((pairing, heard)) = visit.node(lender).and_then(|to| Some((to, to.heard()?)))
+            if let Some((pairing, heard)) =
+                visit.node(lender).and_then(|to| Some((to, to.heard()?)))
                 && (heard.is_home || home.is_none())
             {
                 let demand = &visit.station.activity.demand;
-                let is_unattended =
-                    demand.consumers == 0 && !demand.stopped && visit.station.downstreams(pairing).next().is_none();
+                let is_unattended = demand.consumers == 0
+                    && !demand.stopped
+                    && visit.station.downstreams(pairing).next().is_none();
                 // A group waits for its owner.
-                let ungrouped =
-                    |env: &Env<'_>| first_waiting(env, lender, false).filter(|first| !first.1).map(|first| first.0);
+                let ungrouped = |env: &Env<'_>| {
+                    first_waiting(env, lender, false)
+                        .filter(|first| !first.1)
+                        .map(|first| first.0)
+                };
                 debt.is_forgiven = heard.hands_over;
                 debt.is_returning |= !heard.hands_over
                     && (is_unattended
                         || heard.recalls
                         || visit.env.shared.draining
-                        || heard.has_takers && visit.env.ready() > 0 && debt.is_stale(visit.env, STALE_MS, ungrouped));
+                        || heard.has_takers
+                            && visit.env.ready() > 0
+                            && debt.is_stale(visit.env, STALE_MS, ungrouped));
             }
-            debt.is_returning = debt.is_returning && first_waiting(visit.env, lender, true).is_some();
+            debt.is_returning =
+                debt.is_returning && first_waiting(visit.env, lender, true).is_some();
         }
-        if home.is_none() && self.0.values().any(|debt| debt.is_returning || !debt.is_forgiven) {
-            let former = self.0.iter().find(|(_, debt)| debt.is_forgiven && !debt.is_returning).map(|(node, _)| *node);
-            visit.nodes_mut().for_each(|pairing| pairing.passage.cargo.scope = Scope::NotBorrowed(former));
+        if home.is_none()
+            && self
+                .0
+                .values()
+                .any(|debt| debt.is_returning || !debt.is_forgiven)
+        {
+            let former = self
+                .0
+                .iter()
+                .find(|(_, debt)| debt.is_forgiven && !debt.is_returning)
+                .map(|(node, _)| *node);
+            visit
+                .nodes_mut()
+                .for_each(|pairing| pairing.passage.cargo.scope = Scope::NotBorrowed(former));
         }
         for (&lender, _) in self.0.iter().filter(|(_, debt)| debt.is_returning) {
             visit.gate.returning_to.push(lender);
             for passage in visit.passages(lender) {
-                (passage.flow, passage.report.returns, passage.report.takes_over) = (Flow::Pushed, true, false);
-                passage.cargo = Cargo { scope: Scope::LentBy(lender), includes_delayed: true, ..Cargo::default() };
+                (
+                    passage.flow,
+                    passage.report.returns,
+                    passage.report.takes_over,
+                ) = (Flow::Pushed, true, false);
+                passage.cargo = Cargo {
+                    scope: Scope::LentBy(lender),
+                    includes_delayed: true,
+                    ..Cargo::default()
+                };
             }
         }
     }

@@ -31,16 +31,31 @@ struct Waiter {
 
 impl HeldConfirms {
     pub(in crate::lanes) fn hold(&mut self, env: &Env<'_>, reply: Due) {
-        let (below, stored_by) = (env.queue().map_or(0, |queue| queue.next_sequence()), env.cx.storage.last_written());
-        self.waiters.push_back(Waiter { below, stored_by, deadline_ms: env.now_ms() + TIMEOUT_MS, reply });
+        let (below, stored_by) = (
+            env.queue().map_or(0, |queue| queue.next_sequence()),
+            env.cx.storage.last_written(),
+        );
+        self.waiters.push_back(Waiter {
+            below,
+            stored_by,
+            deadline_ms: env.now_ms() + TIMEOUT_MS,
+            reply,
+        });
     }
 
     /// Releases the replies whose messages have left, or all if one has waited too long.
     pub(super) fn update(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
-        let (Some(queue), Some(&Waiter { below: end, .. })) = (env.queue(), self.waiters.back()) else { return };
+        let (Some(queue), Some(&Waiter { below: end, .. })) = (env.queue(), self.waiters.back())
+        else {
+            return;
+        };
         self.floor = first_unsent(queue, self.floor, home).unwrap_or(end);
         self.release(env, self.floor);
-        if self.waiters.front().is_some_and(|waiter| env.has_reached(waiter.deadline_ms)) {
+        if self
+            .waiters
+            .front()
+            .is_some_and(|waiter| env.has_reached(waiter.deadline_ms))
+        {
             self.overdue_below = end;
         }
         if self.floor < self.overdue_below {
@@ -53,7 +68,10 @@ impl HeldConfirms {
     }
 
     fn release(&mut self, env: &mut Env<'_>, floor: Sequence) {
-        while let Some(Waiter { stored_by, reply, .. }) = self.waiters.pop_front_if(|waiter| waiter.below <= floor) {
+        while let Some(Waiter {
+            stored_by, reply, ..
+        }) = self.waiters.pop_front_if(|waiter| waiter.below <= floor)
+        {
             if stored_by <= env.cx.storage.durable() {
                 reply.send(&mut env.cx.outbox)
             } else {
@@ -66,8 +84,11 @@ impl HeldConfirms {
 /// Returns the first entry from `from` on that may have yet to reach the home.
 fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option<Sequence> {
     let is_lent = |origin: Origin| home.is_some() && Origin::lender(&origin.route) == home;
-    let waiting = queue.entries(from).filter(|it| matches!(it.state, State::Staged | State::Available | State::Moving));
-    let resident =
-        waiting.map(|entry| entry.sequence).find(|sequence| !queue.origin_of(*sequence).is_some_and(is_lent));
+    let waiting = queue
+        .entries(from)
+        .filter(|it| matches!(it.state, State::Staged | State::Available | State::Moving));
+    let resident = waiting
+        .map(|entry| entry.sequence)
+        .find(|sequence| !queue.origin_of(*sequence).is_some_and(is_lent));
     resident.into_iter().chain(queue.first_paged(from)).min()
 }

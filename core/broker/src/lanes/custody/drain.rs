@@ -16,26 +16,46 @@ pub(super) struct GroupDrain {
 
 impl GroupDrain {
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
-        let Some(queue) = visit.env.queue().filter(|_| visit.env.shared.draining && !visit.is_bridged()) else {
+        let Some(queue) = visit
+            .env
+            .queue()
+            .filter(|_| visit.env.shared.draining && !visit.is_bridged())
+        else {
             self.successor = None;
             return;
         };
         let (is_held_here, borrower) = (has_unsettled(queue), loans.open().next());
-        let accepts = |node| visit.node(node).is_none_or(|to| to.remote.refusal.is_none()) && !visit.has_left(node);
-        let best = || {
-            let nodes = visit.nodes().filter(|to| queue.has_groups() && to.remote_exists && accepts(to.session.peer()));
-            nodes.max_by_key(|to| (to.has_demand(), Reverse(to.session.peer()))).map(|to| to.session.peer())
+        let accepts = |node| {
+            visit
+                .node(node)
+                .is_none_or(|to| to.remote.refusal.is_none())
+                && !visit.has_left(node)
         };
-        self.successor = borrower.or(self.successor.filter(|node| accepts(*node))).or_else(best);
+        let best = || {
+            let nodes = visit
+                .nodes()
+                .filter(|to| queue.has_groups() && to.remote_exists && accepts(to.session.peer()));
+            nodes
+                .max_by_key(|to| (to.has_demand(), Reverse(to.session.peer())))
+                .map(|to| to.session.peer())
+        };
+        self.successor = borrower
+            .or(self.successor.filter(|node| accepts(*node)))
+            .or_else(best);
         let Some(node) = self.successor else { return };
         // Lent messages are followed once a single node has all of them.
         let hands_over = loans.open().count() == 1 && accepts(node);
-        let is_ready = !is_held_here && (borrower.is_none() || hands_over && visit.heard(node).takes_over);
+        let is_ready =
+            !is_held_here && (borrower.is_none() || hands_over && visit.heard(node).takes_over);
         visit.gate.serving = Serving::Paused;
         visit.withhold_all();
         for passage in visit.passages(node) {
             passage.report.hands_over = hands_over;
-            passage.flow = if is_ready { Flow::Pushed } else { Flow::Withheld };
+            passage.flow = if is_ready {
+                Flow::Pushed
+            } else {
+                Flow::Withheld
+            };
         }
     }
 }

@@ -51,9 +51,20 @@ impl Outgoing {
         cursor: &mut LaneCursor,
         mut filter: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> u64 {
-        let is_free = count > 0 && self.download.is_none() && self.in_flight_bytes < IN_FLIGHT_BYTES;
-        let Some(session) = self.session.filter(|_| is_free && env.has_reached(self.retry_at_ms)) else { return 0 };
-        if !env.shared.outlets.get_mut(session).is_some_and(|outlet| outlet.admits(env.id)) {
+        let is_free =
+            count > 0 && self.download.is_none() && self.in_flight_bytes < IN_FLIGHT_BYTES;
+        let Some(session) = self
+            .session
+            .filter(|_| is_free && env.has_reached(self.retry_at_ms))
+        else {
+            return 0;
+        };
+        if !env
+            .shared
+            .outlets
+            .get_mut(session)
+            .is_some_and(|outlet| outlet.admits(env.id))
+        {
             return 0;
         }
         let departure = Departure {
@@ -63,51 +74,80 @@ impl Outgoing {
             max_count: count.min(BATCH_MESSAGES),
             max_bytes: BATCH_BYTES,
         };
-        let batch = env.queues.lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-            if rules.cargo.is_leftovers() {
-                return queue.leave_newest(departure, filter, turn, out);
-            }
-            let batch = queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
-            if batch.is_empty() && rules.takes_delayed {
-                queue.leave_delayed(departure, filter, turn, out)
-            } else {
-                batch
-            }
-        });
+        let batch = env
+            .queues
+            .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
+                if rules.cargo.is_leftovers() {
+                    return queue.leave_newest(departure, filter, turn, out);
+                }
+                let batch =
+                    queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
+                if batch.is_empty() && rules.takes_delayed {
+                    queue.leave_delayed(departure, filter, turn, out)
+                } else {
+                    batch
+                }
+            });
         let batch = batch.unwrap_or_default();
-        let (count, Some(outlet)) = (batch.len() as u64, env.shared.outlets.get_mut(session)) else { return 0 };
+        let (count, Some(outlet)) = (batch.len() as u64, env.shared.outlets.get_mut(session))
+        else {
+            return 0;
+        };
         if count > 0 {
-            let bytes: u64 = batch.iter().map(|m| FRAME_BYTES + m.content.length().min(STREAM_WINDOW_BYTES)).sum();
+            let bytes: u64 = batch
+                .iter()
+                .map(|m| FRAME_BYTES + m.content.length().min(STREAM_WINDOW_BYTES))
+                .sum();
             outlet.frames.reserve(bytes.min(INLINE_BYTES) as usize);
             (outlet.in_flight_bytes, outlet.has_transfers) = (outlet.in_flight_bytes + bytes, true);
             if self.moving() == 0 {
                 self.waiting_since_ms = env.now_ms();
             }
-            self.flights.push_back((self.source.leave(count).end, bytes));
+            self.flights
+                .push_back((self.source.leave(count).end, bytes));
             self.in_flight_bytes += bytes;
             if rules.cargo.is_leftovers() {
                 self.leftovers_end = self.source.next_number();
             }
-            let lane_version = env.shared.outlets.get_mut(session).map_or(0, |to| to.session.lane_version);
+            let lane_version = env
+                .shared
+                .outlets
+                .get_mut(session)
+                .map_or(0, |to| to.session.lane_version);
             self.send_batch(env, rules, batch, lane_version);
         }
         count
     }
 
-    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>, lane_version: u16) {
+    fn send_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        rules: &Rules,
+        batch: Vec<Departed>,
+        lane_version: u16,
+    ) {
         let (mut route_before, mut route, mut was_lent) = (None, Vec::new(), false);
         for mut message in batch {
             let lends = rules.cargo.lends(&message.head);
             let before = message.origin.as_ref().map(|origin| &origin.route);
             if route.is_empty() || route_before.as_ref() != before || lends != was_lent {
-                (route_before, route, was_lent) =
-                    (before.cloned(), self.extend_route(env, rules, before, lends), lends);
+                (route_before, route, was_lent) = (
+                    before.cloned(),
+                    self.extend_route(env, rules, before, lends),
+                    lends,
+                );
             }
             if lends {
                 (message.origin, self.has_lent) = (None, true);
             }
-            if let Some((bytes, max)) = oversize(message.content.length(), message.overlay.as_deref(), &self.credit) {
-                let why = format!("too large: the message has {bytes} bytes, and the bridge's destination takes {max}");
+            if let Some((bytes, max)) = oversize(
+                message.content.length(),
+                message.overlay.as_deref(),
+                &self.credit,
+            ) {
+                let why = format!(
+                    "too large: the message has {bytes} bytes, and the bridge's destination takes {max}"
+                );
                 self.skip(env, message.number, &why);
             } else if let Some(why) = peer_refusal(&message.head, lane_version) {
                 self.skip(env, message.number, why);
@@ -120,14 +160,25 @@ impl Outgoing {
         }
     }
 
-    fn extend_route(&mut self, env: &Env<'_>, rules: &Rules, before: Option<&Bytes>, lends: bool) -> Vec<u8> {
-        let mut route = before.and_then(|route| Route::decode(route).ok()).unwrap_or(Route::new(rules.own, env.id));
+    fn extend_route(
+        &mut self,
+        env: &Env<'_>,
+        rules: &Rules,
+        before: Option<&Bytes>,
+        lends: bool,
+    ) -> Vec<u8> {
+        let mut route = before
+            .and_then(|route| Route::decode(route).ok())
+            .unwrap_or(Route::new(rules.own, env.id));
         if lends {
             route.rebase(rules.own, env.id);
         }
         let is_loan = lends || rules.cargo.scope == Scope::LentBy(rules.peer);
         // Otherwise it would wait before it goes to a former borrower, while the rest of its group would not.
-        if !is_loan && rules.max_hops.is_none() && before.is_some_and(|route| Origin::lender(route).is_some()) {
+        if !is_loan
+            && rules.max_hops.is_none()
+            && before.is_some_and(|route| Origin::lender(route).is_some())
+        {
             route.forget_other_nodes(rules.own);
         }
         // Otherwise later messages would overtake it while it waits to come here again.
@@ -150,16 +201,31 @@ impl Outgoing {
     fn skip(&mut self, env: &mut Env<'_>, number: u64, why: &str) {
         self.reject(env, number, why);
         self.meter.totals.refused_total += 1;
-        self.run(env, None, |source, out| source.withdraw(number..number + 1, out));
+        self.run(env, None, |source, out| {
+            source.withdraw(number..number + 1, out)
+        });
     }
 
     fn send_message(&mut self, env: &mut Env<'_>, message: Departed, route: &[u8]) {
         const CACHED: &str = "the body of a leaving message stays cached for the turn";
-        let (Departed { number, head, content, .. }, cache) = (&message, env.cx.storage.cache());
+        let (
+            Departed {
+                number,
+                head,
+                content,
+                ..
+            },
+            cache,
+        ) = (&message, env.cx.storage.cache());
         let (number, length) = (*number, content.length());
         let (content, from) = match *content {
-            Content::Body(place) if length <= INLINE_BYTES => (cache.look(place).expect(CACHED), None),
-            Content::Body(place) => (&[][..], Some(Place::Memory(cache.get(place).expect(CACHED)))),
+            Content::Body(place) if length <= INLINE_BYTES => {
+                (cache.look(place).expect(CACHED), None)
+            }
+            Content::Body(place) => (
+                &[][..],
+                Some(Place::Memory(cache.get(place).expect(CACHED))),
+            ),
             Content::Large { id, .. } => (&[][..], Some(Place::File(id))),
         };
         let transfer = Transfer {
@@ -168,7 +234,9 @@ impl Outgoing {
             head: relative(head, env.cx.broker_ms()),
             deliveries: message.deliveries,
             attempts: message.attempts,
-            home_sequence: message.origin.map_or(message.sequence, |origin| origin.sequence),
+            home_sequence: message
+                .origin
+                .map_or(message.sequence, |origin| origin.sequence),
             route,
             overlay: message.overlay,
             group: None,
@@ -176,21 +244,41 @@ impl Outgoing {
             content,
         };
         let stamp_ms = (transfer.head.ttl_ms != 0).then(|| env.now_ms());
-        env.shared.outlets.send_stamped(self.session, &self.frame(ToTarget::Transfer(transfer)), stamp_ms);
+        env.shared.outlets.send_stamped(
+            self.session,
+            &self.frame(ToTarget::Transfer(transfer)),
+            stamp_ms,
+        );
         self.meter.totals.sent_total += 1;
-        self.download =
-            from.map(|from| Box::new(Download { number, from, length, sent: 0, written: 0, reading: None }));
+        self.download = from.map(|from| {
+            Box::new(Download {
+                number,
+                from,
+                length,
+                sent: 0,
+                written: 0,
+                reading: None,
+            })
+        });
     }
 
     fn send_chunks(&mut self, env: &mut Env<'_>) {
         while let Some(download) = &mut self.download
             && download.reading.is_none()
-            && download.sent < download.length.min(download.written.saturating_add(STREAM_WINDOW_BYTES))
+            && download.sent
+                < download
+                    .length
+                    .min(download.written.saturating_add(STREAM_WINDOW_BYTES))
         {
             let length = CHUNK_BYTES.min(download.length - download.sent);
             match &mut download.from {
                 Place::File(file) => {
-                    download.reading = Some(env.cx.storage.large().read(env.id, *file, download.sent, length as u32))
+                    download.reading = Some(env.cx.storage.large().read(
+                        env.id,
+                        *file,
+                        download.sent,
+                        length as u32,
+                    ))
                 }
                 Place::Memory(bytes) => {
                     let chunk = bytes.split_to(length as usize);
@@ -201,25 +289,53 @@ impl Outgoing {
     }
 
     fn send_chunk(&mut self, env: &mut Env<'_>, bytes: &[u8]) {
-        let Some(download) = &mut self.download else { return };
+        let Some(download) = &mut self.download else {
+            return;
+        };
         (download.sent, download.reading) = (download.sent + bytes.len() as u64, None);
         let number = download.number;
-        self.send(env, ToTarget::Chunk { epoch: self.source.epoch(), number, bytes });
+        self.send(
+            env,
+            ToTarget::Chunk {
+                epoch: self.source.epoch(),
+                number,
+                bytes,
+            },
+        );
     }
 
-    pub(in crate::lanes) fn on_read(&mut self, env: &mut Env<'_>, token: u64, chunk: Option<&[u8]>) {
-        let Some(download) = self.download.as_ref().filter(|download| download.reading == Some(token)) else { return };
+    pub(in crate::lanes) fn on_read(
+        &mut self,
+        env: &mut Env<'_>,
+        token: u64,
+        chunk: Option<&[u8]>,
+    ) {
+        let Some(download) = self
+            .download
+            .as_ref()
+            .filter(|download| download.reading == Some(token))
+        else {
+            return;
+        };
         if let Some(chunk) = chunk.filter(|chunk| !chunk.is_empty()) {
             self.send_chunk(env, chunk);
             return self.send_chunks(env);
         }
         // The target cannot have stored it, and drops its part when the next epoch begins.
-        self.reclaim(env, download.number..download.number + 1, Reclaim::Unreadable);
+        self.reclaim(
+            env,
+            download.number..download.number + 1,
+            Reclaim::Unreadable,
+        );
         self.detach(env);
     }
 
     pub(super) fn on_written(&mut self, env: &mut Env<'_>, epoch: u64, number: u64, bytes: u64) {
-        if let Some(download) = self.download.as_mut().filter(|d| (epoch, number) == (self.source.epoch(), d.number)) {
+        if let Some(download) = self
+            .download
+            .as_mut()
+            .filter(|d| (epoch, number) == (self.source.epoch(), d.number))
+        {
             download.written = bytes;
             self.send_chunks(env);
         }
@@ -231,14 +347,25 @@ impl Outgoing {
         if moving.is_empty() {
             self.leftovers_end = 0;
         }
-        while let Some((_, bytes)) = self.flights.pop_front_if(|(end, _)| !is_active || *end <= moving.start) {
+        while let Some((_, bytes)) = self
+            .flights
+            .pop_front_if(|(end, _)| !is_active || *end <= moving.start)
+        {
             self.in_flight_bytes -= bytes;
-            if let Some(outlet) = self.session.and_then(|session| env.shared.outlets.get_mut(session)) {
+            if let Some(outlet) = self
+                .session
+                .and_then(|session| env.shared.outlets.get_mut(session))
+            {
                 outlet.in_flight_bytes -= bytes;
             }
         }
         // A streamed message nearly always fills its batch. Otherwise the rest was never sent, and leaves again.
-        if self.download.take_if(|d| !is_active || d.number < moving.start).is_some() && is_active && !moving.is_empty()
+        if self
+            .download
+            .take_if(|d| !is_active || d.number < moving.start)
+            .is_some()
+            && is_active
+            && !moving.is_empty()
         {
             self.run(env, None, |source, out| source.withdraw(moving, out));
         }

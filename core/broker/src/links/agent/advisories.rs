@@ -6,8 +6,8 @@ use crate::command::{Command, MessageCommand, MessageReply, Reply, Scan};
 use crate::content::{FIELDS_BYTES, fields_length};
 use crate::links::Broker;
 use crate::mail::{
-    AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, Body, CommandStep, ConsumerKey, Interest, LinkRef,
-    LinksMail, Service, ServiceEvent, Watcher,
+    AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, Body, CommandStep, ConsumerKey,
+    Interest, LinkRef, LinksMail, Service, ServiceEvent, Watcher,
 };
 use bytes::Bytes;
 use packhorse_access::Right;
@@ -28,29 +28,45 @@ struct Roster {
 
 impl Roster {
     fn count(&self, kind: AdvisoryKind, about: &Advisory) -> u32 {
-        self.counts.get(&(kind, about.is_topic, about.destination.clone())).copied().unwrap_or(0)
+        self.counts
+            .get(&(kind, about.is_topic, about.destination.clone()))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns the complete advisory, unless it is no news.
     fn update(&mut self, node: BrokerId, event: Advisory) -> Option<Arc<Advisory>> {
         let (key, mut event) = ((node, event.key), Arc::new(event));
         match event.kind {
-            AdvisoryKind::NoConsumer if self.count(AdvisoryKind::Consumer, &event) > 0 => return None,
-            AdvisoryKind::NoConsumer | AdvisoryKind::Expired | AdvisoryKind::DeadLetter => return Some(event),
+            AdvisoryKind::NoConsumer if self.count(AdvisoryKind::Consumer, &event) > 0 => {
+                return None;
+            }
+            AdvisoryKind::NoConsumer | AdvisoryKind::Expired | AdvisoryKind::DeadLetter => {
+                return Some(event);
+            }
             _ if event.has_ended => {
-                event = Arc::new(Advisory { has_ended: true, ..Arc::unwrap_or_clone(self.all.remove(&key)?) })
+                event = Arc::new(Advisory {
+                    has_ended: true,
+                    ..Arc::unwrap_or_clone(self.all.remove(&key)?)
+                })
             }
             _ if self.all.contains_key(&key) => return None,
             _ => drop(self.all.insert(key, event.clone())),
         }
         let key = (event.kind, event.is_topic, event.destination.clone());
-        let count = self.counts.remove(&key).unwrap_or(0).saturating_add_signed(if event.has_ended { -1 } else { 1 });
+        let count = self
+            .counts
+            .remove(&key)
+            .unwrap_or(0)
+            .saturating_add_signed(if event.has_ended { -1 } else { 1 });
         self.counts.extend((count > 0).then_some((key, count)));
         Some(event)
     }
 
     fn of(&self, node: BrokerId) -> impl Iterator<Item = &Arc<Advisory>> {
-        self.all.range((node, (0, 0))..=(node, (u64::MAX, u64::MAX))).map(|(_, it)| it)
+        self.all
+            .range((node, (0, 0))..=(node, (u64::MAX, u64::MAX)))
+            .map(|(_, it)| it)
     }
 }
 
@@ -81,34 +97,61 @@ impl Advisories {
         new: Option<(ConsumerKey, Vec<Pattern>)>,
     ) {
         if let Some((consumer, topics)) = new {
-            let newcomer = Watcher { user: watcher.user.clone(), topics };
+            let newcomer = Watcher {
+                user: watcher.user.clone(),
+                topics,
+            };
             for ((node, _), about) in self.roster.all.iter() {
-                self.tell(broker, [(&origin, &newcomer)].into_iter(), *node, about, Some(consumer));
+                self.tell(
+                    broker,
+                    [(&origin, &newcomer)].into_iter(),
+                    *node,
+                    about,
+                    Some(consumer),
+                );
             }
         }
         self.watchers.remove(&origin);
-        self.watchers.extend((!watcher.topics.is_empty()).then_some((origin, watcher)));
+        self.watchers
+            .extend((!watcher.topics.is_empty()).then_some((origin, watcher)));
         self.update(broker);
     }
 
     /// Tells the shards and asks the other nodes what is wanted now.
     fn update(&mut self, broker: &mut Broker<'_>) {
-        let own = self.watchers.values().fold(0, |kinds, watcher| kinds | AdvisoryKind::bits_of(&watcher.topics));
+        let own = self.watchers.values().fold(0, |kinds, watcher| {
+            kinds | AdvisoryKind::bits_of(&watcher.topics)
+        });
         let kinds = own | self.feeds.kinds(broker.mono_ms());
         if kinds != self.interest.kinds {
             if self.interest.kinds == 0 {
-                (self.interest.period, self.awaited_shards) = (self.interest.period + 1, broker.cx.config.shards);
+                (self.interest.period, self.awaited_shards) =
+                    (self.interest.period + 1, broker.cx.config.shards);
             } else if kinds == 0 {
                 (self.roster, self.gathered) = Default::default();
             }
             self.interest.kinds = kinds;
-            broker.cx.outbox.send_to_all(|| AgentMail::Interest(self.interest).into());
+            broker
+                .cx
+                .outbox
+                .send_to_all(|| AgentMail::Interest(self.interest).into());
         }
         for node in self.polls.update(broker.cx, own) {
-            self.apply(broker, node, Batch { restarts: true, events: Vec::new() });
+            self.apply(
+                broker,
+                node,
+                Batch {
+                    restarts: true,
+                    events: Vec::new(),
+                },
+            );
         }
         if broker.cx.network.cluster.is_some() {
-            broker.cx.set_timer(Service::Advisories, 0, (kinds != 0).then(|| broker.mono_ms() + POLL_MS));
+            broker.cx.set_timer(
+                Service::Advisories,
+                0,
+                (kinds != 0).then(|| broker.mono_ms() + POLL_MS),
+            );
         }
     }
 
@@ -117,42 +160,76 @@ impl Advisories {
             ServiceEvent::Timer(_) => self.update(broker),
             ServiceEvent::Request(caller, payload) => {
                 let own = broker.env().id;
-                if self.feeds.answer(broker.cx, caller, &payload, self.roster.of(own)) {
+                if self
+                    .feeds
+                    .answer(broker.cx, caller, &payload, self.roster.of(own))
+                {
                     self.update(broker);
                 }
             }
-            ServiceEvent::Response { token, from, result }
-                if let Some(batch) = self.polls.on_response(from, token, result.as_deref().ok()) =>
-            {
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } if let Some(batch) = self.polls.on_response(from, token, result.as_deref().ok()) => {
                 self.apply(broker, from, batch)
             }
             _ => {}
         }
     }
 
-    pub(super) fn on_events(&mut self, broker: &mut Broker<'_>, period: u64, events: Vec<Advisory>, is_all: bool) {
+    pub(super) fn on_events(
+        &mut self,
+        broker: &mut Broker<'_>,
+        period: u64,
+        events: Vec<Advisory>,
+        is_all: bool,
+    ) {
         if period != self.interest.period || self.interest.kinds == 0 {
             return;
         }
         self.gathered.extend(events.into_iter().map(|event| {
-            let name = QueueName::new(&event.destination).ok().filter(QueueName::is_temporary);
-            let alias = name.and_then(|name| Some(broker.links.temporaries.index.get(&name)?.alias.to_string()));
+            let name = QueueName::new(&event.destination)
+                .ok()
+                .filter(QueueName::is_temporary);
+            let alias = name.and_then(|name| {
+                Some(broker.links.temporaries.index.get(&name)?.alias.to_string())
+            });
             Advisory { alias, ..event }
         }));
         self.awaited_shards -= u16::from(is_all);
         if self.awaited_shards == 0 {
             let events = std::mem::take(&mut self.gathered);
-            self.apply(broker, broker.env().id, Batch { restarts: is_all, events });
+            self.apply(
+                broker,
+                broker.env().id,
+                Batch {
+                    restarts: is_all,
+                    events,
+                },
+            );
         }
     }
 
     /// After a restart, all advisories have the counts that the whole batch leads to.
-    fn apply(&mut self, broker: &mut Broker<'_>, node: BrokerId, Batch { restarts, events }: Batch) {
+    fn apply(
+        &mut self,
+        broker: &mut Broker<'_>,
+        node: BrokerId,
+        Batch { restarts, events }: Batch,
+    ) {
         let former = restarts.then(|| self.roster.of(node)).into_iter().flatten();
-        let mut all = Vec::from_iter(former.map(|it| Advisory { key: it.key, has_ended: true, ..Advisory::default() }));
+        let mut all = Vec::from_iter(former.map(|it| Advisory {
+            key: it.key,
+            has_ended: true,
+            ..Advisory::default()
+        }));
         all.extend(events);
         for step in all.chunks_mut(if restarts { usize::MAX } else { 1 }) {
-            for about in Vec::from_iter(step.iter_mut().filter_map(|it| self.roster.update(node, std::mem::take(it)))) {
+            for about in Vec::from_iter(
+                step.iter_mut()
+                    .filter_map(|it| self.roster.update(node, std::mem::take(it))),
+            ) {
                 self.tell(broker, self.watchers.iter(), node, &about, None);
                 if node == broker.env().id {
                     self.feeds.push(&about);
@@ -170,7 +247,9 @@ impl Advisories {
         only: Option<ConsumerKey>,
     ) {
         let (topic, count) = (about.topic(), self.roster.count(about.kind, about));
-        for (origin, Watcher { user, .. }) in watchers.filter(|(_, it)| it.topics.iter().any(|it| it.matches(&topic))) {
+        for (origin, Watcher { user, .. }) in
+            watchers.filter(|(_, it)| it.topics.iter().any(|it| it.matches(&topic)))
+        {
             let has = |right, name: &str| broker.cx.access.rights(user, name).contains(right);
             let is_open = may_inspect(broker, user, about.user.as_deref());
             let about = match about.kind {
@@ -180,8 +259,16 @@ impl Advisories {
                 _ if !is_visible(broker, user, &about.destination) => continue,
                 AdvisoryKind::Producer | AdvisoryKind::Consumer if is_open => about.clone(),
                 AdvisoryKind::Producer | AdvisoryKind::Consumer => {
-                    let Advisory { kind, key, has_ended, destination, is_topic, alias, link_id, .. } =
-                        (**about).clone();
+                    let Advisory {
+                        kind,
+                        key,
+                        has_ended,
+                        destination,
+                        is_topic,
+                        alias,
+                        link_id,
+                        ..
+                    } = (**about).clone();
                     Arc::new(Advisory {
                         kind,
                         key,
@@ -193,35 +280,81 @@ impl Advisories {
                         ..Advisory::default()
                     })
                 }
-                _ if broker.topology.check_exclusive_user(broker.cx, user, &about.destination).is_err() => continue,
-                _ if has(Right::Browse, &about.destination) || has(Right::Receive, &about.destination) => about.clone(),
+                _ if broker
+                    .topology
+                    .check_exclusive_user(broker.cx, user, &about.destination)
+                    .is_err() =>
+                {
+                    continue;
+                }
+                _ if has(Right::Browse, &about.destination)
+                    || has(Right::Receive, &about.destination) =>
+                {
+                    about.clone()
+                }
                 _ => continue,
             };
-            let advice = Box::new(Advice { about, topic: topic.clone(), node, count, only });
-            broker.cx.outbox.send(origin.shard, Body::Links(LinksMail::Advice(origin.connection, advice)));
+            let advice = Box::new(Advice {
+                about,
+                topic: topic.clone(),
+                node,
+                count,
+                only,
+            });
+            broker.cx.outbox.send(
+                origin.shard,
+                Body::Links(LinksMail::Advice(origin.connection, advice)),
+            );
         }
     }
 
     /// Reads the fields of an advisory's message from the queue that it has moved to.
-    pub(super) fn read(&mut self, broker: &mut Broker<'_>, advisory: Advisory, queue: QueueId, from: Sequence) {
-        let Some(address) = broker.topology.address_of(queue).filter(|_| self.reads.len() < MAX_READS) else {
+    pub(super) fn read(
+        &mut self,
+        broker: &mut Broker<'_>,
+        advisory: Advisory,
+        queue: QueueId,
+        from: Sequence,
+    ) {
+        let Some(address) = broker
+            .topology
+            .address_of(queue)
+            .filter(|_| self.reads.len() < MAX_READS)
+        else {
             return self.on_events(broker, self.interest.period, vec![advisory], false);
         };
         self.last_read += 1;
-        let command =
-            MessageCommand::Scan(Scan { from, below: from + 1, content_bytes: FIELDS_BYTES.into(), ..Scan::default() });
+        let command = MessageCommand::Scan(Scan {
+            from,
+            below: from + 1,
+            content_bytes: FIELDS_BYTES.into(),
+            ..Scan::default()
+        });
         let id = AGENT_COMMANDS.start + self.last_read;
-        broker.cx.outbox.post(CommandStep::Run(Command::Messages { queue: address.qualified(), command }).of(id));
+        broker.cx.outbox.post(
+            CommandStep::Run(Command::Messages {
+                queue: address.qualified(),
+                command,
+            })
+            .of(id),
+        );
         self.reads.insert(id, advisory);
     }
 
     pub(super) fn on_read(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
-        let Some(mut advisory) = self.reads.remove(&id) else { return };
+        let Some(mut advisory) = self.reads.remove(&id) else {
+            return;
+        };
         if let Reply::Messages(MessageReply::Slice(slice)) = reply
-            && let Some((head, content)) = slice.messages.first().and_then(|it| Some((it.head, it.content.as_ref()?)))
+            && let Some((head, content)) = slice
+                .messages
+                .first()
+                .and_then(|it| Some((it.head, it.content.as_ref()?)))
         {
-            advisory.message =
-                Some((head, Bytes::copy_from_slice(&content[..fields_length(content).unwrap_or(content.len())])));
+            advisory.message = Some((
+                head,
+                Bytes::copy_from_slice(&content[..fields_length(content).unwrap_or(content.len())]),
+            ));
         }
         self.on_events(broker, self.interest.period, vec![advisory], false);
     }

@@ -31,29 +31,44 @@ fn read_mark(overlay: &Overlay) -> Option<DeadLetterMark> {
 
 /// Returns whether the virtual host in which a letter died was deleted since.
 pub(super) fn has_lost_host(broker: &Broker<'_>, overlay: &Overlay) -> bool {
-    let Some(letter) = &overlay.dead_letter else { return false };
+    let Some(letter) = &overlay.dead_letter else {
+        return false;
+    };
     let generation = read_mark(overlay).map_or(0, |mark| mark.host_generation);
-    broker.topology.hosts().has_ended(broker.cx, letter.address.as_str(), generation)
+    broker
+        .topology
+        .hosts()
+        .has_ended(broker.cx, letter.address.as_str(), generation)
 }
 
 fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<'a> {
     let Some(letter) = overlay.and_then(|overlay| overlay.dead_letter.as_ref()) else {
-        return Origin { prefix: "", queue: "", reason: Reason::Refused, route: DeadLetterRoute::Unknown };
+        return Origin {
+            prefix: "",
+            queue: "",
+            reason: Reason::Refused,
+            route: DeadLetterRoute::Unknown,
+        };
     };
 
-    let is_for_operators =
-        matches!(letter.reason, Reason::BrokerCrash | Reason::Refused) || letter.detail.starts_with(UNCONVERTIBLE);
+    let is_for_operators = matches!(letter.reason, Reason::BrokerCrash | Reason::Refused)
+        || letter.detail.starts_with(UNCONVERTIBLE);
     let route = match overlay.and_then(read_mark).map(|mark| mark.route) {
         _ if is_for_operators => DeadLetterRoute::Unknown,
         // Earlier releases stored no route with the letter.
-        None | Some(DeadLetterRoute::Unknown) => {
-            broker.topology.dead_letter_route(&broker.cx.access, letter.address.as_str())
-        }
+        None | Some(DeadLetterRoute::Unknown) => broker
+            .topology
+            .dead_letter_route(&broker.cx.access, letter.address.as_str()),
         Some(route) => route,
     };
 
     let (prefix, queue) = split_host(letter.address.as_str());
-    Origin { prefix, queue, reason: letter.reason, route }
+    Origin {
+        prefix,
+        queue,
+        reason: letter.reason,
+        route,
+    }
 }
 
 /// Sets the destinations of the producer's next message, and returns the start of the letter's new content.
@@ -66,18 +81,29 @@ pub(super) fn address(
 ) -> Result<Bytes, Error> {
     let origin = find_origin(broker, overlay);
     head.ttl_ms = 0;
-    head.flags = head.flags.without(HeadFlags::ABSOLUTE_EXPIRY.with(HeadFlags::TTL_IMPLIED));
+    head.flags = head
+        .flags
+        .without(HeadFlags::ABSOLUTE_EXPIRY.with(HeadFlags::TTL_IMPLIED));
     head.flags = head.flags.without(HeadFlags::TTL_IN_SECONDS);
 
     let stored_head = *head;
     let mut buffers = Buffers::default();
-    let message @ (from, properties) = describe(&Outgoing::fields(&stored_head, &start), origin.queue, &mut buffers);
+    let message @ (from, properties) = describe(
+        &Outgoing::fields(&stored_head, &start),
+        origin.queue,
+        &mut buffers,
+    );
     let (exchange, key) = match &origin.route {
         DeadLetterRoute::Exchange { exchange, key } => (exchange.as_str(), key.as_deref()),
         DeadLetterRoute::ByRoutingKey(_) => ("", None),
-        DeadLetterRoute::Unknown | DeadLetterRoute::Discard | DeadLetterRoute::Denied => (from.exchange, None),
+        DeadLetterRoute::Unknown | DeadLetterRoute::Discard | DeadLetterRoute::Denied => {
+            (from.exchange, None)
+        }
     };
-    let to = Envelope { exchange, key: key.unwrap_or(from.key) };
+    let to = Envelope {
+        exchange,
+        key: key.unwrap_or(from.key),
+    };
 
     if !is_standard(head) {
         choose_queues(broker, producer, &origin, to, Table::default())?;
@@ -95,8 +121,18 @@ pub(super) fn address(
     let content = death.record(&start, to);
 
     let mut new_buffers = Buffers::default();
-    let (_, recorded) = describe(&Outgoing::fields(&stored_head, &content), origin.queue, &mut new_buffers);
-    choose_queues(broker, producer, &origin, to, recorded.headers.unwrap_or_default())?;
+    let (_, recorded) = describe(
+        &Outgoing::fields(&stored_head, &content),
+        origin.queue,
+        &mut new_buffers,
+    );
+    choose_queues(
+        broker,
+        producer,
+        &origin,
+        to,
+        recorded.headers.unwrap_or_default(),
+    )?;
 
     // The queue may have scaled or ignored the priority.
     head.priority = properties.priority.unwrap_or(4);
@@ -105,7 +141,9 @@ pub(super) fn address(
         None => head.flags.without(HeadFlags::PRIORITY_SAID),
     };
 
-    Ok(Mark::Recipients.replace(&content, Some(&list_recipients(broker, producer))).into())
+    Ok(Mark::Recipients
+        .replace(&content, Some(&list_recipients(broker, producer)))
+        .into())
 }
 
 fn choose_queues(
@@ -117,20 +155,32 @@ fn choose_queues(
 ) -> Result<(), Error> {
     let is_allowed = match &origin.route {
         DeadLetterRoute::Discard => {
-            broker.cx.record_unrouted(origin.queue, "there is no dead-letter exchange for the queue");
+            broker.cx.record_unrouted(
+                origin.queue,
+                "there is no dead-letter exchange for the queue",
+            );
             producer.address_next(Addressee::Routed(Vec::new()));
             return Ok(());
         }
         DeadLetterRoute::Unknown | DeadLetterRoute::Denied => false,
         DeadLetterRoute::Exchange { .. } => true,
-        DeadLetterRoute::ByRoutingKey(declarers) => routing_keys(headers).chain([to.key]).all(|key| {
-            let queue = [origin.prefix, key].concat();
-            declarers.iter().any(|declarer| declarer.may_send_to(&broker.cx.access, &queue))
-        }),
+        DeadLetterRoute::ByRoutingKey(declarers) => {
+            routing_keys(headers).chain([to.key]).all(|key| {
+                let queue = [origin.prefix, key].concat();
+                declarers
+                    .iter()
+                    .any(|declarer| declarer.may_send_to(&broker.cx.access, &queue))
+            })
+        }
     };
 
     if is_allowed {
-        match producer.address_exchange(broker, (origin.prefix, to), headers, &queues_in_cycle(origin, headers)) {
+        match producer.address_exchange(
+            broker,
+            (origin.prefix, to),
+            headers,
+            &queues_in_cycle(origin, headers),
+        ) {
             Ok(routing) if routing.copies > 0 => return Ok(()),
             Err(error) if error.kind == ErrorKind::NotJoined => return Err(error),
             _ => {}
@@ -159,8 +209,14 @@ fn digest(queue: &str) -> [u8; 8] {
 
 /// Returns the digests of the queues that the producer's next message can reach, or none if they are not known.
 fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
-    let sources = match producer.relay.as_ref().and_then(|relay| relay.next.as_ref()) {
-        Some(to @ (Addressee::One(_) | Addressee::Several(_) | Addressee::Routed(_))) => broker.addresses_of(to),
+    let sources = match producer
+        .relay
+        .as_ref()
+        .and_then(|relay| relay.next.as_ref())
+    {
+        Some(to @ (Addressee::One(_) | Addressee::Several(_) | Addressee::Routed(_))) => {
+            broker.addresses_of(to)
+        }
         _ => Vec::new(),
     };
     if sources.is_empty() {
@@ -171,12 +227,18 @@ fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
     if recipients.len() > MAX_RECIPIENTS {
         return Vec::new();
     }
-    Vec::from_iter(recipients.iter().flat_map(|address| digest(split_host(address.name().as_str()).1)))
+    Vec::from_iter(
+        recipients
+            .iter()
+            .flat_map(|address| digest(split_host(address.name().as_str()).1)),
+    )
 }
 
 /// Returns whether the broker has sent a message to `queue` as a dead letter. If a client has published it there, any
 /// `x-death` in it is only a header that the client has copied.
 fn was_sent_here(content: &[u8], queue: &str) -> bool {
-    let Some(recipients) = Mark::Recipients.read(content) else { return false };
+    let Some(recipients) = Mark::Recipients.read(content) else {
+        return false;
+    };
     recipients.is_empty() || recipients.as_chunks().0.contains(&digest(queue))
 }

@@ -10,8 +10,9 @@ use crate::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
 use crate::mail::{
-    AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue, ExchangeChange, LinkRef,
-    LinksMail, Principal, QueueAction, REGISTRY, Receipt, Requester, Service, ServiceEvent,
+    AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue,
+    ExchangeChange, LinkRef, LinksMail, Principal, QueueAction, REGISTRY, Receipt, Requester,
+    Service, ServiceEvent,
 };
 use crate::storage::Due;
 use crate::topology::arguments::CONSUMER_TIMEOUT;
@@ -19,7 +20,8 @@ use crate::topology::{ExchangeEditor, Waiter, check_equivalent, located, missing
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, PolicyPatch, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet, is_system_queue, split_host,
+    Address, PolicyPatch, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet,
+    is_system_queue, split_host,
 };
 
 /// A node first connects to the others, because they may have messages of its exclusive queues.
@@ -77,23 +79,43 @@ pub(super) struct Declarations {
 }
 
 fn editor<'a>(broker: &'a mut Broker<'_>) -> ExchangeEditor<'a> {
-    ExchangeEditor { cx: broker.cx, topology: broker.topology }
+    ExchangeEditor {
+        cx: broker.cx,
+        topology: broker.topology,
+    }
 }
 
 fn find(broker: &Broker<'_>, name: &QueueName) -> Option<QueueId> {
     let id = broker.topology.directory().by_name(name.as_str())?.id;
-    (id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str())).then_some(id)
+    (id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str()))
+        .then_some(id)
 }
 
-fn answer(broker: &mut Broker<'_>, to: Requester, result: Result<Census, Error>, may_have_changed: bool) {
+fn answer(
+    broker: &mut Broker<'_>,
+    to: Requester,
+    result: Result<Census, Error>,
+    may_have_changed: bool,
+) {
     let (shard, mail) = match to {
-        Requester::Link(link) => (link.shard, Body::Links(LinksMail::Declared(link, result.into()))),
+        Requester::Link(link) => (
+            link.shard,
+            Body::Links(LinksMail::Declared(link, result.into())),
+        ),
         Requester::Command(id) => {
             let done = |_| Reply::Topics(TopicReply::Routing(RoutingReply::Done));
-            (REGISTRY, CommandStep::Reply(result.map_or_else(|error| Reply::Refused(error.into()), done)).of(id))
+            (
+                REGISTRY,
+                CommandStep::Reply(result.map_or_else(|error| Reply::Refused(error.into()), done))
+                    .of(id),
+            )
         }
     };
-    if may_have_changed { broker.cx.when_defined(Due::mail(shard, mail)) } else { broker.cx.outbox.send(shard, mail) }
+    if may_have_changed {
+        broker.cx.when_defined(Due::mail(shard, mail))
+    } else {
+        broker.cx.outbox.send(shard, mail)
+    }
 }
 
 impl Task {
@@ -118,10 +140,12 @@ impl Task {
         if let QueueAction::Release(closed) = self.action {
             let is_over = |(node, (run, connection))| {
                 let is_current = run == broker.cx.incarnation;
-                node == broker.env().id && closed.map_or(!is_current, |closed| is_current && closed == connection)
+                node == broker.env().id
+                    && closed.map_or(!is_current, |closed| is_current && closed == connection)
             };
             return Ok(if declared.and_then(|it| it.owner).is_some_and(is_over) {
-                self.closed_on.map_or(Step::Call(Call::Delete { force: true }), Step::AwaitMail)
+                self.closed_on
+                    .map_or(Step::Call(Call::Delete { force: true }), Step::AwaitMail)
             } else {
                 Step::Done
             });
@@ -137,26 +161,47 @@ impl Task {
             (_, None) => return Err(missing("queue", name)),
             (QueueAction::Declare(new, _), _) => {
                 compare(name, new, declared.clone())?;
-                if declared.is_some_and(|declared| authorize_route(broker, &self.user, name, &declared).is_ok()) {
+                if declared.is_some_and(|declared| {
+                    authorize_route(broker, &self.user, name, &declared).is_ok()
+                }) {
                     broker.topology.add_declarer(broker.cx, &self.user, name);
                 }
             }
             (QueueAction::Consume, _) => authorize(Right::Receive)?,
             // A consumer could take all of the messages anyway.
-            (QueueAction::Purge, _) => authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?,
+            (QueueAction::Purge, _) => {
+                authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?
+            }
             (QueueAction::Delete { .. }, Some(queue)) => {
-                let is_own = declared.is_some() && broker.topology.creator(queue) == self.user.user();
-                if !is_own || authorize(Right::Create).and(authorize(Right::Receive)).is_err() {
+                let is_own =
+                    declared.is_some() && broker.topology.creator(queue) == self.user.user();
+                if !is_own
+                    || authorize(Right::Create)
+                        .and(authorize(Right::Receive))
+                        .is_err()
+                {
                     authorize(Right::Delete)?;
                 }
             }
-            (QueueAction::Collect, _) if declared.is_none_or(|it| !it.auto_delete) => return Ok(Step::Done),
+            (QueueAction::Collect, _) if declared.is_none_or(|it| !it.auto_delete) => {
+                return Ok(Step::Done);
+            }
             _ => {}
         }
-        Ok(Step::Call(if let QueueAction::Purge = self.action { Call::Purge } else { Call::Count }))
+        Ok(Step::Call(if let QueueAction::Purge = self.action {
+            Call::Purge
+        } else {
+            Call::Count
+        }))
     }
 
-    fn create(&self, broker: &mut Broker<'_>, id: u64, new: &DeclaredQueue, own: &PolicyPatch) -> Result<Step, Error> {
+    fn create(
+        &self,
+        broker: &mut Broker<'_>,
+        id: u64,
+        new: &DeclaredQueue,
+        own: &PolicyPatch,
+    ) -> Result<Step, Error> {
         let (Task { user, .. }, name) = (self, self.name.as_str());
         broker.cx.access.authorize(user, Right::Create, name)?;
         if broker.topology.directory().by_name(name).is_some() {
@@ -166,20 +211,39 @@ impl Task {
             ));
         }
         authorize_route(broker, user, name, new)?;
-        let waiter = Waiter::Receipt(Receipt { link: DECLARATION_LINK, tag: id });
-        if broker.topology.declare(broker.cx, user, self.name.clone(), own.clone(), waiter)? {
+        let waiter = Waiter::Receipt(Receipt {
+            link: DECLARATION_LINK,
+            tag: id,
+        });
+        if broker
+            .topology
+            .declare(broker.cx, user, self.name.clone(), own.clone(), waiter)?
+        {
             // A crash during a deletion can leave bindings behind. In a cluster, they may be ahead of their queue instead.
             if broker.cx.network.cluster.is_none() {
                 editor(broker).forget_queue(name);
             }
-            broker.topology.define_declared_queue(broker.cx, user, name, new);
+            broker
+                .topology
+                .define_declared_queue(broker.cx, user, name, new);
         }
         Ok(Step::AwaitCreation)
     }
 
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
-        let Census { depth, unacknowledged, consumers, is_recent, .. } = self.census;
-        let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue {} {why}", located(self.name.as_str()))));
+        let Census {
+            depth,
+            unacknowledged,
+            consumers,
+            is_recent,
+            ..
+        } = self.census;
+        let refuse = |why| {
+            Err(Error::new(
+                ErrorKind::Invalid,
+                format!("queue {} {why}", located(self.name.as_str())),
+            ))
+        };
         let step = match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
             // An unreachable node follows the catalog later, or restores the queue if it has messages.
@@ -188,15 +252,24 @@ impl Task {
                 leases.renew(broker, &self.name, false);
                 Step::Done
             }
-            QueueAction::Delete { if_unused: false, if_empty: false } => Step::Call(Call::Delete { force: true }),
+            QueueAction::Delete {
+                if_unused: false,
+                if_empty: false,
+            } => Step::Call(Call::Delete { force: true }),
             _ if self.is_partial => return refuse("may be in use on a node that is unreachable"),
-            QueueAction::Delete { if_unused: true, .. } if consumers > 0 => return refuse("in use"),
-            QueueAction::Delete { if_empty: true, .. } if depth > unacknowledged => return refuse("not empty"),
-            QueueAction::Delete { if_empty, .. } => {
-                Step::Call(Call::Delete { force: !if_empty || consumers > 0 || unacknowledged > 0 })
+            QueueAction::Delete {
+                if_unused: true, ..
+            } if consumers > 0 => return refuse("in use"),
+            QueueAction::Delete { if_empty: true, .. } if depth > unacknowledged => {
+                return refuse("not empty");
             }
+            QueueAction::Delete { if_empty, .. } => Step::Call(Call::Delete {
+                force: !if_empty || consumers > 0 || unacknowledged > 0,
+            }),
             QueueAction::Collect if consumers == 0 => Step::Call(Call::Delete { force: true }),
-            QueueAction::Expire if leases.review(broker, &self.name, consumers > 0) && !is_recent => {
+            QueueAction::Expire
+                if leases.review(broker, &self.name, consumers > 0) && !is_recent =>
+            {
                 Step::Call(Call::Delete { force: true })
             }
             _ => Step::Done,
@@ -211,32 +284,68 @@ impl Task {
 }
 
 /// Checks the rights for a queue's dead-letter exchange, if it has one.
-fn authorize_route(broker: &Broker<'_>, user: &Principal, name: &str, declared: &DeclaredQueue) -> Result<(), Error> {
-    let Some((exchange, key)) = declared.dead_letter_route() else { return Ok(()) };
+fn authorize_route(
+    broker: &Broker<'_>,
+    user: &Principal,
+    name: &str,
+    declared: &DeclaredQueue,
+) -> Result<(), Error> {
+    let Some((exchange, key)) = declared.dead_letter_route() else {
+        return Ok(());
+    };
     let (prefix, local) = split_host(name);
 
     broker.cx.access.authorize(user, Right::Receive, name)?;
     if exchange.is_empty() {
-        broker.cx.access.authorize(user, Right::Send, &[prefix, key.unwrap_or(local)].concat())?;
+        broker
+            .cx
+            .access
+            .authorize(user, Right::Send, &[prefix, key.unwrap_or(local)].concat())?;
     } else {
-        broker.cx.access.authorize_route(user, &[prefix, exchange].concat())?;
+        broker
+            .cx
+            .access
+            .authorize_route(user, &[prefix, exchange].concat())?;
     }
     Ok(())
 }
 
 /// A queue that another protocol has created counts as one without arguments.
 fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Result<(), Error> {
-    let old = old.unwrap_or(DeclaredQueue { durable: new.durable, ..DeclaredQueue::default() });
+    let old = old.unwrap_or(DeclaredQueue {
+        durable: new.durable,
+        ..DeclaredQueue::default()
+    });
     let both = [new, &old];
-    check_equivalent("queue", name, "exclusive", both.map(|it| Some(it.owner.is_some())))
-        .map_err(|error| Error { kind: ErrorKind::Locked, ..error })?;
-    check_equivalent("queue", name, "durable", both.map(|it| Some(it.durable && it.owner.is_none())))?;
-    check_equivalent("queue", name, "auto_delete", both.map(|it| Some(it.auto_delete)))?;
+    check_equivalent(
+        "queue",
+        name,
+        "exclusive",
+        both.map(|it| Some(it.owner.is_some())),
+    )
+    .map_err(|error| Error {
+        kind: ErrorKind::Locked,
+        ..error
+    })?;
+    check_equivalent(
+        "queue",
+        name,
+        "durable",
+        both.map(|it| Some(it.durable && it.owner.is_none())),
+    )?;
+    check_equivalent(
+        "queue",
+        name,
+        "auto_delete",
+        both.map(|it| Some(it.auto_delete)),
+    )?;
     both.iter()
         .flat_map(|it| &it.arguments)
         .filter(|(key, _)| key.starts_with("x-") && key != CONSUMER_TIMEOUT)
         .filter(|(key, _)| new.argument(key) != old.effective(key))
-        .try_for_each(|(key, _)| check_equivalent("queue", name, key, both.map(|it| it.argument(key))))
+        .try_for_each(|(key, _)| {
+            check_equivalent("queue", name, key, both.map(|it| it.argument(key)))
+        })
 }
 
 impl Declarations {
@@ -248,16 +357,25 @@ impl Declarations {
         if !broker.cx.has_catalog() {
             self.start(broker);
         } else if !broker.topology.exchanges().queues().is_empty() {
-            broker.cx.set_timer(Service::Declarations, START_TIMER, Some(broker.mono_ms() + START_DELAY_MS));
+            broker.cx.set_timer(
+                Service::Declarations,
+                START_TIMER,
+                Some(broker.mono_ms() + START_DELAY_MS),
+            );
         }
     }
 
     /// Resumes the leases after a restart, and deletes the exclusive queues of the previous run.
     fn start(&mut self, broker: &mut Broker<'_>) {
         if broker.cx.shard() == REGISTRY {
-            for name in
-                Vec::from_iter(broker.topology.exchanges().queues().keys().flat_map(|name| QueueName::new(name)))
-            {
+            for name in Vec::from_iter(
+                broker
+                    .topology
+                    .exchanges()
+                    .queues()
+                    .keys()
+                    .flat_map(|name| QueueName::new(name)),
+            ) {
                 self.leases.renew(broker, &name, false);
                 self.add(broker, Task::new(name, QueueAction::Release(None)));
             }
@@ -278,11 +396,29 @@ impl Declarations {
         let declared = broker.topology.exchanges().queues().get(name.as_str());
         let timeout_ms = declared.and_then(|it| it.effective(CONSUMER_TIMEOUT)?.parse().ok());
         let is_classic = declared.is_some_and(|it| it.effective("x-queue-type").is_none());
-        let census = Census { timeout_ms, is_classic, ..Census::default() };
-        self.add(broker, Task { client: Some(from), user, census, ..Task::new(name, action) })
+        let census = Census {
+            timeout_ms,
+            is_classic,
+            ..Census::default()
+        };
+        self.add(
+            broker,
+            Task {
+                client: Some(from),
+                user,
+                census,
+                ..Task::new(name, action)
+            },
+        )
     }
 
-    pub(super) fn on_request(&mut self, broker: &mut Broker<'_>, link: LinkRef, user: Principal, request: Declaration) {
+    pub(super) fn on_request(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        user: Principal,
+        request: Declaration,
+    ) {
         let from = Requester::Link(link);
         match request {
             Declaration::Queue(name, action) => self.on_action(broker, from, user, name, action),
@@ -292,19 +428,34 @@ impl Declarations {
             }
             Declaration::Leave(prefix) => self.connections.leave(link, &prefix),
             Declaration::Release => {
-                let declaring =
-                    self.tasks.values().filter(|task| task.client == Some(from)).map(|task| task.name.clone());
-                let owned = broker.topology.exchanges().owned_by(link.connection.0).flat_map(QueueName::new);
+                let declaring = self
+                    .tasks
+                    .values()
+                    .filter(|task| task.client == Some(from))
+                    .map(|task| task.name.clone());
+                let owned = broker
+                    .topology
+                    .exchanges()
+                    .owned_by(link.connection.0)
+                    .flat_map(QueueName::new);
                 for name in Vec::from_iter(owned.chain(declaring)) {
                     let task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
-                    self.add(broker, Task { closed_on: Some(link.shard).filter(|shard| *shard != REGISTRY), ..task });
+                    self.add(
+                        broker,
+                        Task {
+                            closed_on: Some(link.shard).filter(|shard| *shard != REGISTRY),
+                            ..task
+                        },
+                    );
                 }
                 answer(broker, from, Ok(Census::default()), true);
             }
             Declaration::Exchange(change) => {
                 let is_free = match &change {
                     ExchangeChange::Bind(it) | ExchangeChange::Unbind(it) if !it.to_exchange => {
-                        broker.addresses().check_not_exclusive(link, &it.destination)
+                        broker
+                            .addresses()
+                            .check_not_exclusive(link, &it.destination)
                     }
                     _ => Ok(()),
                 };
@@ -327,15 +478,22 @@ impl Declarations {
     }
 
     fn first_of(&self, name: &QueueName) -> Option<u64> {
-        self.order.range((name.clone(), 0)..=(name.clone(), u64::MAX)).next().map(|(_, id)| *id)
+        self.order
+            .range((name.clone(), 0)..=(name.clone(), u64::MAX))
+            .next()
+            .map(|(_, id)| *id)
     }
 
     fn add(&mut self, broker: &mut Broker<'_>, task: Task) {
         let id = self.draw_id();
-        let step = self.first_of(&task.name).is_none().then(|| task.begin(broker, id));
+        let step = self
+            .first_of(&task.name)
+            .is_none()
+            .then(|| task.begin(broker, id));
         self.order.insert((task.name.clone(), id));
         self.tasks.insert(id, task);
-        step.into_iter().for_each(|step| self.advance(broker, id, step));
+        step.into_iter()
+            .for_each(|step| self.advance(broker, id, step));
     }
 
     /// Takes a step. When the task ends, the next one for its name begins.
@@ -346,20 +504,43 @@ impl Declarations {
                 Ok(Step::AwaitCreation) => return,
                 Ok(Step::AwaitMail(shard)) => {
                     task.closed_on = None;
-                    let owner = find(broker, &name).map_or(REGISTRY, |queue| broker.cx.outbox.owner(queue));
-                    return broker.cx.outbox.send(shard, AgentMail::Trail { task: id, next: Some(owner) }.into());
+                    let owner =
+                        find(broker, &name).map_or(REGISTRY, |queue| broker.cx.outbox.owner(queue));
+                    return broker.cx.outbox.send(
+                        shard,
+                        AgentMail::Trail {
+                            task: id,
+                            next: Some(owner),
+                        }
+                        .into(),
+                    );
                 }
                 Ok(Step::Call(call)) => {
-                    let nodes = Vec::from_iter(broker.cx.members.others.keys().copied().chain([broker.env().id]));
+                    let nodes = Vec::from_iter(
+                        broker
+                            .cx
+                            .members
+                            .others
+                            .keys()
+                            .copied()
+                            .chain([broker.env().id]),
+                    );
                     let (timeout_ms, payload) = (
-                        if call == Call::Count { CENSUS_TIMEOUT_MS } else { CHANGE_TIMEOUT_MS },
+                        if call == Call::Count {
+                            CENSUS_TIMEOUT_MS
+                        } else {
+                            CHANGE_TIMEOUT_MS
+                        },
                         (name, call).encode(),
                     );
                     (task.call, task.unanswered) = (call, nodes.len());
-                    task.is_partial = broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
-                    return nodes
-                        .into_iter()
-                        .for_each(|node| broker.cx.call(node, Service::Declarations, id, timeout_ms, payload.clone()));
+                    task.is_partial =
+                        broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
+                    return nodes.into_iter().for_each(|node| {
+                        broker
+                            .cx
+                            .call(node, Service::Declarations, id, timeout_ms, payload.clone())
+                    });
                 }
                 Ok(Step::Done) | Err(_) => {}
             }
@@ -368,12 +549,17 @@ impl Declarations {
                     broker,
                     client,
                     step.map(|_| task.census),
-                    matches!(task.action, QueueAction::Declare(..) | QueueAction::Delete { .. }),
+                    matches!(
+                        task.action,
+                        QueueAction::Declare(..) | QueueAction::Delete { .. }
+                    ),
                 );
             }
             self.tasks.remove(&id);
             self.order.remove(&(name.clone(), id));
-            let Some(next) = self.first_of(&name) else { return };
+            let Some(next) = self.first_of(&name) else {
+                return;
+            };
             (id, step) = (next, self.tasks[&next].begin(broker, next));
         }
     }
@@ -381,7 +567,10 @@ impl Declarations {
     /// Mail keeps its order between two shards, so what follows a connection's mail to a queue finds that mail handled.
     pub(super) fn on_trail(&mut self, broker: &mut Broker<'_>, task: u64, next: Option<ShardId>) {
         if next.is_some() || broker.cx.shard() != REGISTRY {
-            return broker.cx.outbox.send(next.unwrap_or(REGISTRY), AgentMail::Trail { task, next: None }.into());
+            return broker.cx.outbox.send(
+                next.unwrap_or(REGISTRY),
+                AgentMail::Trail { task, next: None }.into(),
+            );
         }
         if let Some(waiting) = self.tasks.get(&task) {
             let step = waiting.begin(broker, task);
@@ -403,7 +592,11 @@ impl Declarations {
 
     pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
         let response = match reply {
-            Reply::Purged { messages } => Census { messages, ..Census::default() }.encode(),
+            Reply::Purged { messages } => Census {
+                messages,
+                ..Census::default()
+            }
+            .encode(),
             Reply::Refused(refusal) if refusal.kind != RefusalKind::NotFound => Vec::new(),
             _ => Census::default().encode(),
         };
@@ -413,18 +606,27 @@ impl Declarations {
     }
 
     fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, name: QueueName, call: Call) {
-        let Some(queue) = find(broker, &name) else { return broker.cx.respond(caller, Census::default().encode()) };
-        let census = Census { is_recent: self.leases.is_recent(broker, &name), ..Census::default() };
+        let Some(queue) = find(broker, &name) else {
+            return broker.cx.respond(caller, Census::default().encode());
+        };
+        let census = Census {
+            is_recent: self.leases.is_recent(broker, &name),
+            ..Census::default()
+        };
         let (id, name) = (self.draw_id(), Address::Queue(name).qualified());
         let command = match call {
             Call::Count => {
-                return broker
-                    .cx
-                    .outbox
-                    .send(broker.cx.outbox.owner(queue), AgentMail::Count(caller, queue, census).into());
+                return broker.cx.outbox.send(
+                    broker.cx.outbox.owner(queue),
+                    AgentMail::Count(caller, queue, census).into(),
+                );
             }
             Call::Purge => Command::QueuePurge { name, by: None },
-            Call::Delete { force } => Command::QueueDelete { name, force, by: None },
+            Call::Delete { force } => Command::QueueDelete {
+                name,
+                force,
+                by: None,
+            },
         };
         self.changes.insert(id, caller);
         broker.cx.outbox.post(CommandStep::Run(command).of(id));
@@ -444,9 +646,13 @@ impl Declarations {
                 Ok((name, call)) => self.on_call(broker, caller, name, call),
                 Err(_) => broker.cx.respond(caller, Vec::new()),
             },
-            ServiceEvent::Response { token, result, .. } if let Some(task) = self.tasks.get_mut(&token) => {
+            ServiceEvent::Response { token, result, .. }
+                if let Some(task) = self.tasks.get_mut(&token) =>
+            {
                 task.is_refused |= result.as_ref().is_ok_and(|payload| payload.is_empty());
-                let part = result.ok().and_then(|payload| Census::from_response(&payload));
+                let part = result
+                    .ok()
+                    .and_then(|payload| Census::from_response(&payload));
                 task.is_partial |= part.is_none();
                 task.census.add(part.unwrap_or_default());
                 task.unanswered -= 1;

@@ -13,7 +13,10 @@ use packhorse_model::Head;
 pub(super) fn has_lost_host(broker: &Broker<'_>, start: &[u8]) -> bool {
     DelayedRoute::read(start).is_some_and(|route| {
         let hosts = broker.topology.hosts();
-        route.exchanges.iter().any(|exchange| hosts.has_ended(broker.cx, exchange, route.host_generation))
+        route
+            .exchanges
+            .iter()
+            .any(|exchange| hosts.has_ended(broker.cx, exchange, route.host_generation))
     })
 }
 
@@ -25,7 +28,10 @@ pub(super) fn address(
     start: Bytes,
 ) -> Result<Bytes, Error> {
     let Some(route) = DelayedRoute::read(&start) else {
-        broker.cx.record_unrouted(packhorse_model::DELAY_QUEUE, "a message names no exchange in the queue");
+        broker.cx.record_unrouted(
+            packhorse_model::DELAY_QUEUE,
+            "a message names no exchange in the queue",
+        );
         producer.address_next(Addressee::Routed(Vec::new()));
         return Ok(start);
     };
@@ -37,9 +43,15 @@ pub(super) fn address(
     producer.address_due(broker, &route, properties.headers.unwrap_or_default())?;
 
     // A message that has waited beyond its time to live, as during an outage, has lost that in the system queue.
-    let expiration = properties.expiration.and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
+    let expiration = properties
+        .expiration
+        .and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
     if let (Some(ttl_ms), None) = (expiration, head.expires_ms()) {
-        let ttl_ms = if ttl_ms == 0 { Incoming::IMMEDIATE_MS } else { ttl_ms };
+        let ttl_ms = if ttl_ms == 0 {
+            Incoming::IMMEDIATE_MS
+        } else {
+            ttl_ms
+        };
         head.expire_at(head.arrived_ms.saturating_add(ttl_ms));
     }
     Ok(content.into())

@@ -22,10 +22,17 @@ impl HostConnections {
         prefix: String,
     ) -> Result<(), Error> {
         broker.cx.access.authorize_host(user, &prefix)?;
-        if let Some(limit) = broker.topology.hosts().limits_for(broker.cx, &prefix)?.connections
+        if let Some(limit) = broker
+            .topology
+            .hosts()
+            .limits_for(broker.cx, &prefix)?
+            .connections
             && self.0.get(&prefix).map_or(0, SortedSet::len) >= limit as usize
         {
-            let text = format!("access to vhost '{}' refused: connection limit ({limit}) is reached", host_of(&prefix));
+            let text = format!(
+                "access to vhost '{}' refused: connection limit ({limit}) is reached",
+                host_of(&prefix)
+            );
             return Err(Error::new(ErrorKind::Limit, text));
         }
         self.0.entry(prefix).or_default().insert(link);
@@ -33,13 +40,20 @@ impl HostConnections {
     }
 
     pub(super) fn leave(&mut self, link: LinkRef, prefix: &str) {
-        if self.0.get_mut(prefix).is_some_and(|all| all.remove(&link) && all.is_empty()) {
+        if self
+            .0
+            .get_mut(prefix)
+            .is_some_and(|all| all.remove(&link) && all.is_empty())
+        {
             self.0.remove(prefix);
         }
     }
 
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, prefix: &str) {
-        let error = Error::new(ErrorKind::Deleted, format!("vhost '{}' is deleted", host_of(prefix)));
+        let error = Error::new(
+            ErrorKind::Deleted,
+            format!("vhost '{}' is deleted", host_of(prefix)),
+        );
         self.0
             .remove(prefix)
             .into_iter()

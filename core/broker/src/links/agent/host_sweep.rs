@@ -3,7 +3,9 @@
 //! This only frees their space early. A message that it misses, as after a crash, is discarded when it is due.
 
 use super::{Job, SWEEP_COMMAND, dead_letters, delayed};
-use crate::command::{Command, MessageCommand, MessageReply, MessageReport, Removal, Reply, Scan, Slice};
+use crate::command::{
+    Command, MessageCommand, MessageReply, MessageReport, Removal, Reply, Scan, Slice,
+};
 use crate::content::FIELDS_BYTES;
 use crate::links::Broker;
 use crate::mail::CommandStep;
@@ -45,12 +47,22 @@ impl HostSweep {
         let end = self.rest.end.min(slice.end);
         self.rest = slice.next.unwrap_or(end)..end;
 
-        let ended = slice.messages.iter().filter(|message| has_lost_host(broker, &slice.queue.name, message));
+        let ended = slice
+            .messages
+            .iter()
+            .filter(|message| has_lost_host(broker, &slice.queue.name, message));
         let sequences = Vec::from_iter(ended.map(|message| message.sequence));
         if sequences.is_empty() {
             return self.scan(broker);
         }
-        self.run(broker, MessageCommand::Remove { queue: slice.queue.id, sequences, removal: Removal::Delete });
+        self.run(
+            broker,
+            MessageCommand::Remove {
+                queue: slice.queue.id,
+                sequences,
+                removal: Removal::Delete,
+            },
+        );
     }
 
     fn scan(&mut self, broker: &mut Broker<'_>) {
@@ -58,8 +70,17 @@ impl HostSweep {
             return self.leave_queue(broker);
         }
         // A dead letter has its host in its overlay.
-        let content_bytes = if self.queues.last() == Some(&REROUTING_QUEUE) { 0 } else { FIELDS_BYTES.into() };
-        let scan = Scan { from: self.rest.start, below: self.rest.end, content_bytes, ..Scan::default() };
+        let content_bytes = if self.queues.last() == Some(&REROUTING_QUEUE) {
+            0
+        } else {
+            FIELDS_BYTES.into()
+        };
+        let scan = Scan {
+            from: self.rest.start,
+            below: self.rest.end,
+            content_bytes,
+            ..Scan::default()
+        };
         self.run(broker, MessageCommand::Scan(scan));
     }
 
@@ -74,8 +95,15 @@ impl HostSweep {
     }
 
     fn run(&self, broker: &mut Broker<'_>, command: MessageCommand) {
-        let queue = self.queues.last().expect("a queue is being searched").to_string();
-        broker.cx.outbox.post(CommandStep::Run(Command::Messages { queue, command }).of(SWEEP_COMMAND));
+        let queue = self
+            .queues
+            .last()
+            .expect("a queue is being searched")
+            .to_string();
+        broker
+            .cx
+            .outbox
+            .post(CommandStep::Run(Command::Messages { queue, command }).of(SWEEP_COMMAND));
     }
 }
 

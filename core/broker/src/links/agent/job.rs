@@ -57,12 +57,18 @@ impl Wire<'_> for Origin {
         if input.is_empty() {
             return Ok(Origin::default());
         }
-        Ok(Origin { user: Wire::get(input)?, host_generations: Wire::get(input)? })
+        Ok(Origin {
+            user: Wire::get(input)?,
+            host_generations: Wire::get(input)?,
+        })
     }
 }
 
 fn host_generations(broker: &Broker<'_>, destinations: &[Address]) -> Vec<u64> {
-    destinations.iter().map(|address| broker.topology.hosts().generation(address.name().as_str())).collect()
+    destinations
+        .iter()
+        .map(|address| broker.topology.hosts().generation(address.name().as_str()))
+        .collect()
 }
 
 impl Job {
@@ -77,7 +83,11 @@ impl Job {
         schedule: Schedule,
         message: &Publish<'_>,
     ) -> Result<Job, Error> {
-        let Some(content) = message.payload.bytes().filter(|bytes| bytes.len() <= MAX_CONTENT_BYTES) else {
+        let Some(content) = message
+            .payload
+            .bytes()
+            .filter(|bytes| bytes.len() <= MAX_CONTENT_BYTES)
+        else {
             let length = message.payload.length();
             let text = format!(
                 "a message with a repeating schedule must have at most {MAX_CONTENT_BYTES} bytes, got {length}"
@@ -85,15 +95,24 @@ impl Job {
             return Err(Error::new(ErrorKind::Invalid, text));
         };
 
-        let origin = Origin { user: StoredUser::of(user), host_generations: host_generations(broker, to) };
+        let origin = Origin {
+            user: StoredUser::of(user),
+            host_generations: host_generations(broker, to),
+        };
         let cx = &mut *broker.cx;
         Ok(Job {
             id: format!("{ID_PREFIX}{:016x}{:016x}", cx.random(), cx.random()),
             owner: user.user().map(Arc::to_string),
             destinations: to.iter().map(Address::qualified).collect(),
-            ttl_ms: message.head.expires_ms().map_or(0, |at_ms| at_ms.saturating_sub(cx.broker_ms()).max(1)),
+            ttl_ms: message
+                .head
+                .expires_ms()
+                .map_or(0, |at_ms| at_ms.saturating_sub(cx.broker_ms()).max(1)),
             delivered: 0,
-            due_ms: schedule.next_series_ms(cx.wall_ms()).unwrap_or(cx.wall_ms()) + schedule.delay_ms,
+            due_ms: schedule
+                .next_series_ms(cx.wall_ms())
+                .unwrap_or(cx.wall_ms())
+                + schedule.delay_ms,
             schedule,
             head: message.head,
             content: Bytes::copy_from_slice(content),
@@ -102,7 +121,9 @@ impl Job {
     }
 
     pub(super) fn read(content: &[u8]) -> Option<Job> {
-        Job::get(&mut open_envelope(content)?).ok().filter(|job| !job.destinations.is_empty())
+        Job::get(&mut open_envelope(content)?)
+            .ok()
+            .filter(|job| !job.destinations.is_empty())
     }
 
     /// Returns the user who sent the message, unless that was removed. A job without one is the broker's own.
@@ -115,7 +136,8 @@ impl Job {
     }
 
     pub(super) fn belongs_to(&self, access: &Access, user: &Principal) -> bool {
-        let has_name = self.owner.is_some() && self.owner.as_deref() == user.user().map(|name| &**name);
+        let has_name =
+            self.owner.is_some() && self.owner.as_deref() == user.user().map(|name| &**name);
         // Only the broker's own users can be removed and added again.
         has_name && (matches!(user, Principal::External(_)) || self.owner(access).is_some())
     }
@@ -124,9 +146,18 @@ impl Job {
     pub(super) fn live_destinations(&self, broker: &Broker<'_>) -> Vec<Address> {
         let mut live = Vec::new();
         for (index, text) in self.destinations.iter().enumerate() {
-            let generation = self.origin.host_generations.get(index).copied().unwrap_or(0);
+            let generation = self
+                .origin
+                .host_generations
+                .get(index)
+                .copied()
+                .unwrap_or(0);
             if let Ok(address) = Address::parse(text)
-                && !broker.topology.hosts().has_ended(broker.cx, address.name().as_str(), generation)
+                && !broker.topology.hosts().has_ended(
+                    broker.cx,
+                    address.name().as_str(),
+                    generation,
+                )
             {
                 live.push(address);
             }
@@ -144,28 +175,61 @@ impl Job {
     pub(in crate::links) fn entry(&self, cx: &Context) -> (Head, Vec<u8>) {
         let mut head = opaque_head(0, true, cx.broker_ms());
         head.delay_by(self.due_ms.saturating_sub(cx.wall_ms()));
-        (head, envelope(&[(JOB_ID, &self.id), ("destination", &self.destinations[0])], &self.encode()))
+        (
+            head,
+            envelope(
+                &[(JOB_ID, &self.id), ("destination", &self.destinations[0])],
+                &self.encode(),
+            ),
+        )
     }
 
     /// Returns the message that is due.
     pub(super) fn delivery(&self, cx: &Context) -> Option<(Head, Vec<u8>)> {
-        let stamp =
-            Stamp { sender: &self.id, number: self.delivered, broker_ms: cx.broker_ms(), wall_ms: cx.now.wall_ms };
-        copy_scheduled(&self.head, &self.content, &self.id, stamp, Purpose::Delivery { ttl_ms: self.ttl_ms })
+        let stamp = Stamp {
+            sender: &self.id,
+            number: self.delivered,
+            broker_ms: cx.broker_ms(),
+            wall_ms: cx.now.wall_ms,
+        };
+        copy_scheduled(
+            &self.head,
+            &self.content,
+            &self.id,
+            stamp,
+            Purpose::Delivery {
+                ttl_ms: self.ttl_ms,
+            },
+        )
     }
 
     /// Returns the job after that delivery, unless it was the last. A late series keeps its period instead of catching
     /// up, and the times of a cron entry that have passed are skipped.
     pub(super) fn successor(self, now_ms: u64) -> Option<Job> {
-        let (Schedule { delay_ms, period_ms, repeat, .. }, delivered) =
-            (self.schedule.clone(), self.delivered.wrapping_add(1));
+        let (
+            Schedule {
+                delay_ms,
+                period_ms,
+                repeat,
+                ..
+            },
+            delivered,
+        ) = (self.schedule.clone(), self.delivered.wrapping_add(1));
         let due_ms = if repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1) {
-            let is_on_time = now_ms.checked_sub(self.due_ms).is_some_and(|late_ms| late_ms < period_ms);
+            let is_on_time = now_ms
+                .checked_sub(self.due_ms)
+                .is_some_and(|late_ms| late_ms < period_ms);
             period_ms.saturating_add(if is_on_time { self.due_ms } else { now_ms })
         } else {
-            self.schedule.next_series_ms(now_ms.max(self.due_ms).saturating_sub(delay_ms))?.saturating_add(delay_ms)
+            self.schedule
+                .next_series_ms(now_ms.max(self.due_ms).saturating_sub(delay_ms))?
+                .saturating_add(delay_ms)
         };
-        Some(Job { delivered, due_ms, ..self })
+        Some(Job {
+            delivered,
+            due_ms,
+            ..self
+        })
     }
 }
 
@@ -176,8 +240,19 @@ mod tests {
     #[test]
     fn the_first_stored_format_still_opens() {
         let job = Job::read(include_bytes!("../../../tests/fixtures/schedule-1.bin")).unwrap();
-        assert_eq!((&job.destinations[..], job.delivered, job.ttl_ms), (&["queue://q".into()][..], 0, 0));
-        assert_eq!(job.schedule, Schedule { delay_ms: 1, period_ms: 2, repeat: 3, cron: Some("0 6 1 1 *".into()) });
+        assert_eq!(
+            (&job.destinations[..], job.delivered, job.ttl_ms),
+            (&["queue://q".into()][..], 0, 0)
+        );
+        assert_eq!(
+            job.schedule,
+            Schedule {
+                delay_ms: 1,
+                period_ms: 2,
+                repeat: 3,
+                cron: Some("0 6 1 1 *".into())
+            }
+        );
         assert!(job.head.persistent() && job.content.ends_with(b"body"));
     }
 }

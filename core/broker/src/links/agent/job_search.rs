@@ -3,7 +3,9 @@
 
 use super::job::{ID_PREFIX, MAX_CONTENT_BYTES};
 use super::{Job, REQUEST_COMMAND, Sender};
-use crate::command::{Command, MessageCommand, MessageReply, MessageReport, RefusalKind, Removal, Reply, Scan, Slice};
+use crate::command::{
+    Command, MessageCommand, MessageReply, MessageReport, RefusalKind, Removal, Reply, Scan, Slice,
+};
 use crate::content::classic::{Purpose, copy_scheduled, states_delay};
 use crate::content::stomp::Target;
 use crate::content::{FIELDS_BYTES, fields_length};
@@ -18,29 +20,49 @@ const DELAY_PREFIX: &str = "ID:packhorse-delay-";
 
 /// Lists the queues and topics of this shard that the request may concern.
 pub(super) fn add_queues(broker: &Broker<'_>, inventory: &mut Inventory) {
-    let (ids, id) = (broker.queues.iter().map(|queue| queue.id()), wanted_id(&inventory.query));
+    let (ids, id) = (
+        broker.queues.iter().map(|queue| queue.id()),
+        wanted_id(&inventory.query),
+    );
     let ids = match id.and_then(position) {
         Some((queue, _)) => vec![queue],
-        None if id.is_some_and(|id| id.starts_with(ID_PREFIX)) => Vec::from_iter(broker.topology.id_of(&Job::queue())),
-        None => {
-            ids.filter(|id| matches!(id.kind(), QueueKind::Queue | QueueKind::Topic) && !id.is_transient()).collect()
+        None if id.is_some_and(|id| id.starts_with(ID_PREFIX)) => {
+            Vec::from_iter(broker.topology.id_of(&Job::queue()))
         }
+        None => ids
+            .filter(|id| {
+                matches!(id.kind(), QueueKind::Queue | QueueKind::Topic) && !id.is_transient()
+            })
+            .collect(),
     };
     for queue in ids.into_iter().filter_map(|id| broker.queues.get(id)) {
         if queue.name().as_str() == SCHEDULER_QUEUE
             || queue.occupancy().0 > queue.ready() && queue.stats().scheduled > 0
         {
-            inventory.scheduled.extend(broker.topology.address_of(queue.id()).map(|address| (queue.id(), address)));
+            inventory.scheduled.extend(
+                broker
+                    .topology
+                    .address_of(queue.id())
+                    .map(|address| (queue.id(), address)),
+            );
         }
     }
 }
 
 fn wanted_id(query: &Query) -> Option<&str> {
-    if let Query::RemoveJobs { id, .. } = query { id.as_deref() } else { None }
+    if let Query::RemoveJobs { id, .. } = query {
+        id.as_deref()
+    } else {
+        None
+    }
 }
 
 fn position(id: &str) -> Option<(QueueId, Sequence)> {
-    let mut numbers = id.strip_prefix(DELAY_PREFIX)?.split('-').skip(1).map(|text| text.parse().ok());
+    let mut numbers = id
+        .strip_prefix(DELAY_PREFIX)?
+        .split('-')
+        .skip(1)
+        .map(|text| text.parse().ok());
     Some((QueueId(numbers.next()??), numbers.next()??))
 }
 
@@ -56,7 +78,13 @@ pub(super) struct JobSearch {
 
 impl JobSearch {
     pub(super) fn new(inventory: Inventory, reply_to: String) -> JobSearch {
-        JobSearch { inventory, reply_to, rest: None, is_waiting: false, failure: None }
+        JobSearch {
+            inventory,
+            reply_to,
+            rest: None,
+            is_waiting: false,
+            failure: None,
+        }
     }
 
     /// Returns whether the queue of jobs is next, or `None` if the search is over.
@@ -68,39 +96,79 @@ impl JobSearch {
     }
 
     pub(super) fn scan(&mut self, broker: &mut Broker<'_>, of_jobs: bool) {
-        let only = wanted_id(&self.inventory.query).and_then(position).map(|(_, at)| (at, at.saturating_add(1)));
+        let only = wanted_id(&self.inventory.query)
+            .and_then(position)
+            .map(|(_, at)| (at, at.saturating_add(1)));
         let (from, below) = *self.rest.get_or_insert(only.unwrap_or((0, Sequence::MAX)));
-        let states = if of_jobs { Vec::new() } else { vec![State::Scheduled] };
+        let states = if of_jobs {
+            Vec::new()
+        } else {
+            vec![State::Scheduled]
+        };
         self.run(
             broker,
-            MessageCommand::Scan(Scan { from, below, states, content_bytes: FIELDS_BYTES.into(), ..Scan::default() }),
+            MessageCommand::Scan(Scan {
+                from,
+                below,
+                states,
+                content_bytes: FIELDS_BYTES.into(),
+                ..Scan::default()
+            }),
         );
     }
 
     fn run(&mut self, broker: &mut Broker<'_>, command: MessageCommand) {
-        let (_, address) = self.inventory.scheduled.last().expect("a queue is being searched");
+        let (_, address) = self
+            .inventory
+            .scheduled
+            .last()
+            .expect("a queue is being searched");
         self.is_waiting = true;
-        broker
-            .cx
-            .outbox
-            .post(CommandStep::Run(Command::Messages { queue: address.qualified(), command }).of(REQUEST_COMMAND));
+        broker.cx.outbox.post(
+            CommandStep::Run(Command::Messages {
+                queue: address.qualified(),
+                command,
+            })
+            .of(REQUEST_COMMAND),
+        );
     }
 
     pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, replies: &mut Sender, reply: Reply) {
         self.is_waiting = false;
         match reply {
             Reply::Messages(MessageReply::Slice(slice)) => {
-                let Slice { queue, messages, next, end, .. } = *slice;
-                self.rest = self.rest.map(|(_, below)| (next.unwrap_or(below), below.min(end)));
-                let sequences = Vec::from_iter(messages.into_iter().filter_map(|it| self.examine(broker, replies, it)));
+                let Slice {
+                    queue,
+                    messages,
+                    next,
+                    end,
+                    ..
+                } = *slice;
+                self.rest = self
+                    .rest
+                    .map(|(_, below)| (next.unwrap_or(below), below.min(end)));
+                let sequences = Vec::from_iter(
+                    messages
+                        .into_iter()
+                        .filter_map(|it| self.examine(broker, replies, it)),
+                );
                 if !sequences.is_empty() {
-                    self.run(broker, MessageCommand::Remove { queue: queue.id, sequences, removal: Removal::Delete });
+                    self.run(
+                        broker,
+                        MessageCommand::Remove {
+                            queue: queue.id,
+                            sequences,
+                            removal: Removal::Delete,
+                        },
+                    );
                 }
             }
             Reply::Refused(refusal) => {
                 self.rest = Some((0, 0));
-                self.failure =
-                    self.failure.take().or((refusal.kind != RefusalKind::NotFound).then_some(refusal.detail));
+                self.failure = self
+                    .failure
+                    .take()
+                    .or((refusal.kind != RefusalKind::NotFound).then_some(refusal.detail));
             }
             _ => {}
         }
@@ -113,10 +181,19 @@ impl JobSearch {
         replies: &mut Sender,
         mut message: MessageReport,
     ) -> Option<Sequence> {
-        let Inventory { query, user, scheduled, .. } = &self.inventory;
-        let (Query::BrowseJobs { due } | Query::RemoveJobs { due, .. }) = query else { return None };
+        let Inventory {
+            query,
+            user,
+            scheduled,
+            ..
+        } = &self.inventory;
+        let (Query::BrowseJobs { due } | Query::RemoveJobs { due, .. }) = query else {
+            return None;
+        };
         let ((queue, address), content) = (scheduled.last()?, message.content.as_ref()?);
-        (due.0..=due.1).contains(&(broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0))).then_some(())?;
+        (due.0..=due.1)
+            .contains(&(broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0)))
+            .then_some(())?;
         let (id, is_own, destinations) = if *address == Job::queue() {
             let job = Job::read(content)?;
             let is_own = job.belongs_to(&broker.cx.access, user);
@@ -124,12 +201,19 @@ impl JobSearch {
             if destinations.is_empty() {
                 return None;
             }
-            (message.head, message.bytes, message.content) = (job.head, job.content.len() as u64, Some(job.content));
+            (message.head, message.bytes, message.content) =
+                (job.head, job.content.len() as u64, Some(job.content));
             (job.id, is_own, destinations)
-        } else if message.deliveries == 0 && message.due_in_ms.is_some() && states_delay(&message.head, content) {
+        } else if message.deliveries == 0
+            && message.due_in_ms.is_some()
+            && states_delay(&message.head, content)
+        {
             let node = hex(broker.cx.storage.broker_id());
             (
-                format!("{DELAY_PREFIX}{node}-{queue}-{}-{}", message.sequence, message.head.arrived_ms),
+                format!(
+                    "{DELAY_PREFIX}{node}-{queue}-{}-{}",
+                    message.sequence, message.head.arrived_ms
+                ),
                 false,
                 vec![address.clone()],
             )
@@ -137,23 +221,35 @@ impl JobSearch {
             return None;
         };
         let (wanted, removes) = (wanted_id(query), matches!(query, Query::RemoveJobs { .. }));
-        if wanted.is_some_and(|wanted| wanted != id && message.jms_id().as_deref() != Some(wanted)) {
+        if wanted.is_some_and(|wanted| wanted != id && message.jms_id().as_deref() != Some(wanted))
+        {
             return None;
         }
-        if !is_own && !destinations.iter().all(|address| is_allowed(broker, user, address, removes)) {
+        if !is_own
+            && !destinations
+                .iter()
+                .all(|address| is_allowed(broker, user, address, removes))
+        {
             if wanted.is_some() {
-                self.failure =
-                    Some(format!("user {:?} lacks the manage permission on the job's destination", user.name()));
+                self.failure = Some(format!(
+                    "user {:?} lacks the manage permission on the job's destination",
+                    user.name()
+                ));
             }
             return None;
         }
         if !removes {
             let content = message.content?;
-            let content =
-                if content.len() <= MAX_CONTENT_BYTES { &content } else { &content[..fields_length(&content)?] };
+            let content = if content.len() <= MAX_CONTENT_BYTES {
+                &content
+            } else {
+                &content[..fields_length(&content)?]
+            };
             let destination = destinations[0].qualified();
             let purpose = Purpose::Browse(Target::parse(&destination, false));
-            replies.reply(broker, &self.reply_to, |stamp| copy_scheduled(&message.head, content, &id, stamp, purpose));
+            replies.reply(broker, &self.reply_to, |stamp| {
+                copy_scheduled(&message.head, content, &id, stamp, purpose)
+            });
         }
         removes.then_some(message.sequence)
     }
@@ -161,11 +257,21 @@ impl JobSearch {
 
 /// A consumer of a queue could take the message anyway, but a subscriber of a topic only its own copy.
 fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes: bool) -> bool {
-    if broker.topology.check_exclusive_user(broker.cx, user, address.name().as_str()).is_err() {
+    if broker
+        .topology
+        .check_exclusive_user(broker.cx, user, address.name().as_str())
+        .is_err()
+    {
         return false;
     }
 
-    let has = |right| broker.cx.access.rights(user, address.name().as_str()).contains(right);
+    let has = |right| {
+        broker
+            .cx
+            .access
+            .rights(user, address.name().as_str())
+            .contains(right)
+    };
     super::statistics::is_visible(broker, user, address.name().as_str())
         && if removes {
             has(Right::Manage) || address.kind() == QueueKind::Queue && has(Right::Receive)

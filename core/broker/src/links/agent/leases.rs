@@ -25,18 +25,37 @@ pub(super) struct Leases {
 impl Leases {
     /// Notes a use of the queue, or forgets one that does not expire.
     pub(super) fn renew(&mut self, broker: &mut Broker<'_>, name: &QueueName, had_consumers: bool) {
-        let duration = broker.topology.exchanges().queues().get(name.as_str()).and_then(DeclaredQueue::expires_ms);
-        let (now, least) = (broker.mono_ms(), if had_consumers { MIN_INTERVAL_MS } else { 0 });
+        let duration = broker
+            .topology
+            .exchanges()
+            .queues()
+            .get(name.as_str())
+            .and_then(DeclaredQueue::expires_ms);
+        let (now, least) = (
+            broker.mono_ms(),
+            if had_consumers { MIN_INTERVAL_MS } else { 0 },
+        );
         self.set(
             broker,
             name,
-            duration.map(|ms| Lease { used_until: now + ms, examined_at: now + ms.max(least), had_consumers }),
+            duration.map(|ms| Lease {
+                used_until: now + ms,
+                examined_at: now + ms.max(least),
+                had_consumers,
+            }),
         );
     }
 
     /// Takes in the result of a census. Returns whether the lease is over.
-    pub(super) fn review(&mut self, broker: &mut Broker<'_>, name: &QueueName, has_consumers: bool) -> bool {
-        let Some(lease) = self.by_name.get(name) else { return false };
+    pub(super) fn review(
+        &mut self,
+        broker: &mut Broker<'_>,
+        name: &QueueName,
+        has_consumers: bool,
+    ) -> bool {
+        let Some(lease) = self.by_name.get(name) else {
+            return false;
+        };
         if has_consumers || lease.had_consumers {
             self.renew(broker, name, has_consumers);
         }
@@ -44,21 +63,43 @@ impl Leases {
     }
 
     pub(super) fn is_recent(&self, broker: &Broker<'_>, name: &QueueName) -> bool {
-        self.by_name.get(name).is_some_and(|lease| lease.used_until > broker.mono_ms())
+        self.by_name
+            .get(name)
+            .is_some_and(|lease| lease.used_until > broker.mono_ms())
     }
 
     pub(super) fn pop_due(&mut self, broker: &mut Broker<'_>) -> Option<QueueName> {
-        let name = self.by_time.first().filter(|(at, _)| *at <= broker.mono_ms())?.1.clone();
-        self.set(broker, &name, Some(Lease { examined_at: broker.mono_ms() + MIN_INTERVAL_MS, ..self.by_name[&name] }));
+        let name = self
+            .by_time
+            .first()
+            .filter(|(at, _)| *at <= broker.mono_ms())?
+            .1
+            .clone();
+        self.set(
+            broker,
+            &name,
+            Some(Lease {
+                examined_at: broker.mono_ms() + MIN_INTERVAL_MS,
+                ..self.by_name[&name]
+            }),
+        );
         Some(name)
     }
 
     fn set(&mut self, broker: &mut Broker<'_>, name: &QueueName, new: Option<Lease>) {
-        let old = self.by_name.remove(name).inspect(|old| _ = self.by_time.remove(&(old.examined_at, name.clone())));
+        let old = self
+            .by_name
+            .remove(name)
+            .inspect(|old| _ = self.by_time.remove(&(old.examined_at, name.clone())));
         self.by_name.extend(new.map(|new| (name.clone(), new)));
-        self.by_time.extend(new.map(|new| (new.examined_at, name.clone())));
+        self.by_time
+            .extend(new.map(|new| (new.examined_at, name.clone())));
         if old.or(new).is_some() {
-            broker.cx.set_timer(Service::Declarations, 0, self.by_time.first().map(|(at, _)| *at));
+            broker.cx.set_timer(
+                Service::Declarations,
+                0,
+                self.by_time.first().map(|(at, _)| *at),
+            );
         }
     }
 }

@@ -34,16 +34,15 @@ pub(super) struct Feeds(SortedMap<BrokerId, Feed>);
 impl Feeds {
     /// Returns what the nodes want that still poll.
     pub(super) fn kinds(&mut self, now_ms: u64) -> u8 {
-        self.0.retain(|_, feed| now_ms < feed.polled_ms + TIMEOUT_MS);
+        self.0
+            .retain(|_, feed| now_ms < feed.polled_ms + TIMEOUT_MS);
         self.0.values().fold(0, |kinds, feed| kinds | feed.kinds)
     }
 
     pub(super) fn push(&mut self, event: &Arc<Advisory>) {
-        for feed in self
-            .0
-            .values_mut()
-            .filter(|feed| event.kind <= AdvisoryKind::Consumer || feed.kinds & event.kind.bit() != 0)
-        {
+        for feed in self.0.values_mut().filter(|feed| {
+            event.kind <= AdvisoryKind::Consumer || feed.kinds & event.kind.bit() != 0
+        }) {
             feed.bytes += event.encode().len();
             feed.events.push_back(event.clone());
         }
@@ -60,20 +59,36 @@ impl Feeds {
     ) -> bool {
         let (kinds, continues): (u8, bool) = Wire::get(&mut poll).unwrap_or_default();
         let known = self.0.remove(&caller.node).filter(|_| continues);
-        let (mut batch, mut bytes) = (Batch { restarts: known.is_none(), events: Vec::new() }, 0);
-        let mut feed = known.unwrap_or_else(|| Feed { events: present.cloned().collect(), ..Feed::default() });
+        let (mut batch, mut bytes) = (
+            Batch {
+                restarts: known.is_none(),
+                events: Vec::new(),
+            },
+            0,
+        );
+        let mut feed = known.unwrap_or_else(|| Feed {
+            events: present.cloned().collect(),
+            ..Feed::default()
+        });
         while bytes < MAX_CALL_BYTES / 2
             && let Some(event) = feed.events.pop_front()
         {
             let length = event.encode().len();
             bytes += length;
-            batch.events.extend((length < MAX_CALL_BYTES / 3).then(|| Arc::unwrap_or_clone(event)));
+            batch
+                .events
+                .extend((length < MAX_CALL_BYTES / 3).then(|| Arc::unwrap_or_clone(event)));
         }
         cx.respond(caller, batch.encode());
         let has_changed = feed.kinds != kinds;
         self.0.insert(
             caller.node,
-            Feed { kinds, polled_ms: cx.now.mono_ms(), bytes: feed.bytes.saturating_sub(bytes), ..feed },
+            Feed {
+                kinds,
+                polled_ms: cx.now.mono_ms(),
+                bytes: feed.bytes.saturating_sub(bytes),
+                ..feed
+            },
         );
         has_changed
     }
@@ -102,20 +117,42 @@ impl Polls {
             if poll.token.is_none() {
                 self.last_token += 1;
                 poll.token = Some(self.last_token);
-                cx.call(*node, Service::Advisories, self.last_token, TIMEOUT_MS, (kinds, poll.continues).encode());
+                cx.call(
+                    *node,
+                    Service::Advisories,
+                    self.last_token,
+                    TIMEOUT_MS,
+                    (kinds, poll.continues).encode(),
+                );
             }
         }
         self.nodes
-            .extract_if(.., |node, _| kinds == 0 || !members.others.contains_key(node))
+            .extract_if(.., |node, _| {
+                kinds == 0 || !members.others.contains_key(node)
+            })
             .map(|(node, _)| node)
             .collect()
     }
 
     /// A node that does not answer has no clients.
-    pub(super) fn on_response(&mut self, node: BrokerId, token: u64, payload: Option<&[u8]>) -> Option<Batch> {
-        let poll = self.nodes.get_mut(&node).filter(|poll| poll.token == Some(token))?;
+    pub(super) fn on_response(
+        &mut self,
+        node: BrokerId,
+        token: u64,
+        payload: Option<&[u8]>,
+    ) -> Option<Batch> {
+        let poll = self
+            .nodes
+            .get_mut(&node)
+            .filter(|poll| poll.token == Some(token))?;
         let batch = payload.and_then(|mut payload| Batch::get(&mut payload).ok());
-        *poll = Poll { token: None, continues: batch.is_some() };
-        batch.or(Some(Batch { restarts: true, events: Vec::new() }))
+        *poll = Poll {
+            token: None,
+            continues: batch.is_some(),
+        };
+        batch.or(Some(Batch {
+            restarts: true,
+            events: Vec::new(),
+        }))
     }
 }

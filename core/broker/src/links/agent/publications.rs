@@ -26,13 +26,32 @@ impl Publications {
         self.pending.len()
     }
 
-    pub(super) fn begin(&mut self, broker: &mut Broker<'_>, id: u64, user: Principal, to: &str, message: &NewMessage) {
-        if self.pending.values().filter(|(_, sender)| sender.producer.user == user).count() >= MAX_PENDING {
-            let text = format!("{MAX_PENDING} published messages of this user wait for a confirm, which is the limit");
+    pub(super) fn begin(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: u64,
+        user: Principal,
+        to: &str,
+        message: &NewMessage,
+    ) {
+        if self
+            .pending
+            .values()
+            .filter(|(_, sender)| sender.producer.user == user)
+            .count()
+            >= MAX_PENDING
+        {
+            let text = format!(
+                "{MAX_PENDING} published messages of this user wait for a confirm, which is the limit"
+            );
             return reply(broker, id, Err(Error::new(ErrorKind::Full, text)));
         }
         self.generation = self.generation.wrapping_add(1);
-        let mut sender = Sender::new(LinkRef { link: LINK, generation: self.generation, ..SCHEDULER_LINK });
+        let mut sender = Sender::new(LinkRef {
+            link: LINK,
+            generation: self.generation,
+            ..SCHEDULER_LINK
+        });
         (sender.producer.user, sender.txns.user) = (user.clone(), user);
         match publish(broker, &mut sender, to, message) {
             Ok(()) => drop(self.pending.insert(self.generation, (id, sender))),
@@ -41,7 +60,9 @@ impl Publications {
     }
 
     pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
-        let Some((id, sender)) = self.pending.get_mut(&link.generation) else { return };
+        let Some((id, sender)) = self.pending.get_mut(&link.generation) else {
+            return;
+        };
         let result = match answer {
             Answer::Confirmed { .. } => Ok(()),
             Answer::Rejected { error, .. } | Answer::Ended(error) => Err(error),
@@ -56,17 +77,41 @@ impl Publications {
     }
 }
 
-fn publish(broker: &mut Broker<'_>, sender: &mut Sender, to: &str, message: &NewMessage) -> Result<(), Error> {
-    let (length, limit) = (message.length(), broker.cx.config.max_message_bytes.min(LARGE_FROM_BYTES as u64));
+fn publish(
+    broker: &mut Broker<'_>,
+    sender: &mut Sender,
+    to: &str,
+    message: &NewMessage,
+) -> Result<(), Error> {
+    let (length, limit) = (
+        message.length(),
+        broker
+            .cx
+            .config
+            .max_message_bytes
+            .min(LARGE_FROM_BYTES as u64),
+    );
     if length > limit {
-        return Err(Error::new(ErrorKind::Invalid, format!("the message has {length} bytes; the limit is {limit}")));
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            format!("the message has {length} bytes; the limit is {limit}"),
+        ));
     }
-    broker.check_message(&mut sender.producer, Some((to, None)), || Some(message.user_id()))?;
+    broker.check_message(&mut sender.producer, Some((to, None)), || {
+        Some(message.user_id())
+    })?;
     let (head, content) = message.split(broker.cx.broker_ms(), broker.cx.now.wall_ms);
-    let id =
-        stored_duplicate_id(&head, &content, content.len() as u64).filter(|_| broker.cx.config.duplicate_ids.max > 0);
+    let id = stored_duplicate_id(&head, &content, content.len() as u64)
+        .filter(|_| broker.cx.config.duplicate_ids.max > 0);
     let (payload, identity) = (Payload::Shared(content), id.map(Identity::Id));
-    let message = Publish { head, payload, confirm: Some(0), identity, txn: None, pacing: Pacing::Refusable };
+    let message = Publish {
+        head,
+        payload,
+        confirm: Some(0),
+        identity,
+        txn: None,
+        pacing: Pacing::Refusable,
+    };
     check(broker.publish(&mut sender.producer, &mut sender.txns, message))
 }
 
@@ -79,8 +124,17 @@ fn reply(broker: &mut Broker<'_>, id: u64, result: Result<(), Error>) {
             ErrorKind::RolledBack => (RefusalKind::Conflict, "not-stored"),
             _ => return Reply::Refused(error.into()),
         };
-        Reply::Refused(Refusal { kind, code, detail: error.text })
+        Reply::Refused(Refusal {
+            kind,
+            code,
+            detail: error.text,
+        })
     };
-    let reply = result.map_or_else(refuse, |()| Reply::Messages(MessageReply::Done { messages: 1, stopped: None }));
+    let reply = result.map_or_else(refuse, |()| {
+        Reply::Messages(MessageReply::Done {
+            messages: 1,
+            stopped: None,
+        })
+    });
     broker.cx.outbox.post(CommandStep::Reply(reply).of(id));
 }

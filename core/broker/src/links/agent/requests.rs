@@ -11,8 +11,8 @@ use crate::error::{Error, ErrorKind};
 use crate::links::relay::Recipient;
 use crate::links::{Broker, Publish};
 use crate::mail::{
-    AgentMail, Body, Caller, Inventory, LinkRef, LinksMail, MAX_CALL_BYTES, Principal, Query, Row, Service,
-    ServiceEvent, ServiceRequest,
+    AgentMail, Body, Caller, Inventory, LinkRef, LinksMail, MAX_CALL_BYTES, Principal, Query, Row,
+    Service, ServiceEvent, ServiceRequest,
 };
 use crate::topology::{ServiceName, Waiter};
 use packhorse_lane::wire::Wire;
@@ -42,9 +42,15 @@ pub(in crate::links) fn parse_request(
     message: &Publish<'_>,
 ) -> Result<ServiceRequest, Error> {
     let length = message.payload.length();
-    let content = message.payload.bytes().filter(|bytes| bytes.len() <= MAX_REQUEST_BYTES);
-    let content = content
-        .ok_or_else(|| invalid(format!("a request must have at most {MAX_REQUEST_BYTES} bytes, got {length}")))?;
+    let content = message
+        .payload
+        .bytes()
+        .filter(|bytes| bytes.len() <= MAX_REQUEST_BYTES);
+    let content = content.ok_or_else(|| {
+        invalid(format!(
+            "a request must have at most {MAX_REQUEST_BYTES} bytes, got {length}"
+        ))
+    })?;
     let fields = MessageFields::new(&message.head, content, length);
     let text = |field| match fields.get(field) {
         Value::Null => None,
@@ -52,54 +58,92 @@ pub(in crate::links) fn parse_request(
         Value::Integer(number) => Some(number.to_string()),
         other => Some(format!("{other:?}")),
     };
-    let (query, mut reply_to) = (parse_query(to, |name| text(Field::Property(name)))?, String::new());
+    let (query, mut reply_to) = (
+        parse_query(to, |name| text(Field::Property(name)))?,
+        String::new(),
+    );
     if !matches!(query, Query::RemoveJobs { .. }) {
         let missing = || invalid(format!("a request to {} must have a reply-to", to.name()));
         reply_to = reply_address(&message.head, content).ok_or_else(missing)?;
-        if let Recipient::Missing(address) = broker.addresses().find_recipient(user, &reply_to, false)?
+        if let Recipient::Missing(address) =
+            broker.addresses().find_recipient(user, &reply_to, false)?
             && !address.name().is_temporary()
         {
             // The replies would create it outside the user's limit.
-            broker.topology.check_creation(broker.cx, user.user(), address.kind(), address.name())?;
-            broker.topology.require_address(broker.cx, user, address, Waiter::Nobody);
+            broker.topology.check_creation(
+                broker.cx,
+                user.user(),
+                address.kind(),
+                address.name(),
+            )?;
+            broker
+                .topology
+                .require_address(broker.cx, user, address, Waiter::Nobody);
         }
     }
-    Ok(ServiceRequest { query, user: user.for_other_node(), reply_to, correlation_id: text(Field::CorrelationId) })
+    Ok(ServiceRequest {
+        query,
+        user: user.for_other_node(),
+        reply_to,
+        correlation_id: text(Field::CorrelationId),
+    })
 }
 
-fn parse_query(to: &Address, property: impl Fn(&'static str) -> Option<String>) -> Result<Query, Error> {
+fn parse_query(
+    to: &Address,
+    property: impl Fn(&'static str) -> Option<String>,
+) -> Result<Query, Error> {
     let time = |name, default| {
-        let Some(text) = property(name) else { return Ok(default) };
-        text.trim().parse().map_err(|_| invalid(format!("{name} must be milliseconds since 1970, got \"{text:.60}\"")))
+        let Some(text) = property(name) else {
+            return Ok(default);
+        };
+        text.trim().parse().map_err(|_| {
+            invalid(format!(
+                "{name} must be milliseconds since 1970, got \"{text:.60}\""
+            ))
+        })
     };
-    Ok(match ServiceName::parse(to.name().as_str()).expect("the address names a service") {
-        ServiceName::Scheduler => {
-            let due = (time("ACTION_START_TIME", 0)?, time("ACTION_END_TIME", u64::MAX)?);
-            match (&*property(ACTION).unwrap_or_default(), property(JOB_ID)) {
-                ("BROWSE", _) => Query::BrowseJobs { due },
-                ("REMOVEALL", _) => Query::RemoveJobs { due, id: None },
-                ("REMOVE", None) => return Err(invalid(format!("the action REMOVE needs the property {JOB_ID}"))),
-                ("REMOVE", id) => Query::RemoveJobs { due: (0, u64::MAX), id },
-                (other, _) => {
-                    return Err(invalid(format!(
-                        "a request to {} must have {ACTION} BROWSE, REMOVE or REMOVEALL, got \"{other:.60}\"",
-                        to.name()
-                    )));
+    Ok(
+        match ServiceName::parse(to.name().as_str()).expect("the address names a service") {
+            ServiceName::Scheduler => {
+                let due = (
+                    time("ACTION_START_TIME", 0)?,
+                    time("ACTION_END_TIME", u64::MAX)?,
+                );
+                match (&*property(ACTION).unwrap_or_default(), property(JOB_ID)) {
+                    ("BROWSE", _) => Query::BrowseJobs { due },
+                    ("REMOVEALL", _) => Query::RemoveJobs { due, id: None },
+                    ("REMOVE", None) => {
+                        return Err(invalid(format!(
+                            "the action REMOVE needs the property {JOB_ID}"
+                        )));
+                    }
+                    ("REMOVE", id) => Query::RemoveJobs {
+                        due: (0, u64::MAX),
+                        id,
+                    },
+                    (other, _) => {
+                        return Err(invalid(format!(
+                            "a request to {} must have {ACTION} BROWSE, REMOVE or REMOVEALL, got \"{other:.60}\"",
+                            to.name()
+                        )));
+                    }
                 }
             }
-        }
-        ServiceName::BrokerStatistics if property(RESET).is_some() => {
-            let text = format!("{RESET} is not supported; totals count from the start of the broker");
-            return Err(Error::new(ErrorKind::NotImplemented, text));
-        }
-        ServiceName::BrokerStatistics => Query::Broker,
-        ServiceName::SubscriptionStatistics => Query::Subscriptions,
-        ServiceName::DestinationStatistics(name) => Query::Destinations {
-            pattern: QueueName::new(&name.replace(END_MARK, ""))?,
-            is_topic: to.kind() == QueueKind::Topic,
-            marks_end: name.contains(END_MARK) || property(END_MARK).is_some(),
+            ServiceName::BrokerStatistics if property(RESET).is_some() => {
+                let text =
+                    format!("{RESET} is not supported; totals count from the start of the broker");
+                return Err(Error::new(ErrorKind::NotImplemented, text));
+            }
+            ServiceName::BrokerStatistics => Query::Broker,
+            ServiceName::SubscriptionStatistics => Query::Subscriptions,
+            ServiceName::DestinationStatistics(name) => Query::Destinations {
+                pattern: QueueName::new(&name.replace(END_MARK, ""))?,
+                is_topic: to.kind() == QueueKind::Topic,
+                marks_end: name.contains(END_MARK) || property(END_MARK).is_some(),
+            },
         },
-    })
+    )
 }
 
 /// A request that waits for the nodes.
@@ -143,19 +187,49 @@ impl Requests {
         self.calls.len() + self.parts.len()
     }
 
-    pub(super) fn call_nodes(&mut self, broker: &mut Broker<'_>, link: LinkRef, request: ServiceRequest) {
+    pub(super) fn call_nodes(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        request: ServiceRequest,
+    ) {
         self.last_call += 1;
-        let nodes = Vec::from_iter(broker.cx.members.others.keys().copied().chain([broker.cx.storage.broker_id()]));
-        nodes
-            .iter()
-            .for_each(|node| broker.cx.call(*node, Service::Requests, self.last_call, TIMEOUT_MS, request.encode()));
-        self.calls
-            .insert(self.last_call, Call { link, request, unanswered: nodes.len(), rows: Vec::new(), error: None });
+        let nodes = Vec::from_iter(
+            broker
+                .cx
+                .members
+                .others
+                .keys()
+                .copied()
+                .chain([broker.cx.storage.broker_id()]),
+        );
+        nodes.iter().for_each(|node| {
+            broker.cx.call(
+                *node,
+                Service::Requests,
+                self.last_call,
+                TIMEOUT_MS,
+                request.encode(),
+            )
+        });
+        self.calls.insert(
+            self.last_call,
+            Call {
+                link,
+                request,
+                unanswered: nodes.len(),
+                rows: Vec::new(),
+                error: None,
+            },
+        );
     }
 
     pub(super) fn stop(&mut self, broker: &mut Broker<'_>) {
         for call in std::mem::take(&mut self.calls).into_values() {
-            let error = Some(Error::new(ErrorKind::NotJoined, "the broker is stopping; repeat the request"));
+            let error = Some(Error::new(
+                ErrorKind::NotJoined,
+                "the broker is stopping; repeat the request",
+            ));
             self.conclude(broker, Call { error, ..call });
         }
     }
@@ -163,21 +237,43 @@ impl Requests {
     pub(super) fn serve(&mut self, broker: &mut Broker<'_>, event: ServiceEvent) {
         match event {
             ServiceEvent::Request(caller, payload) => match ServiceRequest::get(&mut &*payload) {
-                Ok(request) if self.parts.len() < MAX_WAITING => self.parts.push_back((caller, request)),
-                Ok(_) => {
-                    respond(broker, caller, (Vec::new(), Some(format!("{MAX_WAITING} other requests are waiting"))))
+                Ok(request) if self.parts.len() < MAX_WAITING => {
+                    self.parts.push_back((caller, request))
                 }
-                Err(_) => respond(broker, caller, (Vec::new(), Some("a node does not know this request".into()))),
+                Ok(_) => respond(
+                    broker,
+                    caller,
+                    (
+                        Vec::new(),
+                        Some(format!("{MAX_WAITING} other requests are waiting")),
+                    ),
+                ),
+                Err(_) => respond(
+                    broker,
+                    caller,
+                    (Vec::new(), Some("a node does not know this request".into())),
+                ),
             },
-            ServiceEvent::Response { token, from, result } if let Some(call) = self.calls.get_mut(&token) => {
-                match result.ok().and_then(|payload| Response::get(&mut &*payload).ok()) {
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } if let Some(call) = self.calls.get_mut(&token) => {
+                match result
+                    .ok()
+                    .and_then(|payload| Response::get(&mut &*payload).ok())
+                {
                     Some((rows, None)) => call.rows.extend(rows),
                     Some((_, Some(text))) => call.error = Some(invalid(text)),
                     // Statistics cover the nodes that are running.
                     None if !is_about_jobs(&call.request.query) => {}
                     None => {
-                        let name =
-                            broker.cx.members.others.get(&from).map_or(&broker.cx.config.broker_name, |it| &it.name);
+                        let name = broker
+                            .cx
+                            .members
+                            .others
+                            .get(&from)
+                            .map_or(&broker.cx.config.broker_name, |it| &it.name);
                         let text = format!(
                             "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
                         );
@@ -186,18 +282,34 @@ impl Requests {
                 }
                 call.unanswered -= 1;
                 if call.unanswered == 0 {
-                    self.calls.remove(&token).into_iter().for_each(|call| self.conclude(broker, call));
+                    self.calls
+                        .remove(&token)
+                        .into_iter()
+                        .for_each(|call| self.conclude(broker, call));
                 }
             }
             _ => {}
         }
     }
 
-    fn conclude(&mut self, broker: &mut Broker<'_>, Call { link, request, rows, error, .. }: Call) {
+    fn conclude(
+        &mut self,
+        broker: &mut Broker<'_>,
+        Call {
+            link,
+            request,
+            rows,
+            error,
+            ..
+        }: Call,
+    ) {
         if error.is_none() {
             statistics::reply(broker, &mut self.replies, &request, rows);
         }
-        broker.cx.outbox.send(link.shard, Body::Links(LinksMail::Served(link, error.map(Box::new))));
+        broker.cx.outbox.send(
+            link.shard,
+            Body::Links(LinksMail::Served(link, error.map(Box::new))),
+        );
     }
 
     /// Each shard gets it twice, so that it first completes what was sent before the request.
@@ -207,13 +319,23 @@ impl Requests {
             inventory.visited += 1;
             let next = ShardId(inventory.visited / 2 % shards);
             match (inventory.visited % 2, is_search) {
-                (1, _) => return broker.cx.send_when_durable(next, AgentMail::Inventory(inventory).into()),
+                (1, _) => {
+                    return broker
+                        .cx
+                        .send_when_durable(next, AgentMail::Inventory(inventory).into());
+                }
                 (_, true) => job_search::add_queues(broker, &mut inventory),
                 (_, false) => statistics::add_rows(broker, &mut inventory),
             }
-            broker.cx.outbox.send(next, AgentMail::Inventory(inventory).into());
+            broker
+                .cx
+                .outbox
+                .send(next, AgentMail::Inventory(inventory).into());
         } else if is_search {
-            self.step = Step::Searching(Box::new(JobSearch::new(inventory, self.parts[0].1.reply_to.clone())));
+            self.step = Step::Searching(Box::new(JobSearch::new(
+                inventory,
+                self.parts[0].1.reply_to.clone(),
+            )));
         } else {
             self.finish_part(broker, (inventory.rows.into_iter().collect(), None));
         }
@@ -229,10 +351,9 @@ impl Requests {
     pub(super) fn advance(&mut self, broker: &mut Broker<'_>, scheduler: &mut Scheduler) {
         while let Some((_, ServiceRequest { query, user, .. })) = self.parts.front() {
             match &mut self.step {
-                Step::Idle => match user
-                    .as_ref()
-                    .map_or(Some(Principal::Guest(None)), |it| broker.cx.access.principal_from_node(it))
-                {
+                Step::Idle => match user.as_ref().map_or(Some(Principal::Guest(None)), |it| {
+                    broker.cx.access.principal_from_node(it)
+                }) {
                     Some(user) => {
                         let inventory = Inventory {
                             query: query.clone(),
@@ -244,7 +365,10 @@ impl Requests {
                         self.step = Step::Surveying;
                         self.on_inventory(broker, inventory);
                     }
-                    None => self.finish_part(broker, (Vec::new(), Some("a node does not know the user".into()))),
+                    None => self.finish_part(
+                        broker,
+                        (Vec::new(), Some("a node does not know the user".into())),
+                    ),
                 },
                 Step::Searching(search) if !search.is_waiting && !self.replies.has_backlog() => {
                     match search.next_queue() {
@@ -268,7 +392,11 @@ impl Requests {
 
     fn finish_part(&mut self, broker: &mut Broker<'_>, response: Response) {
         self.step = Step::Idle;
-        respond(broker, self.parts.pop_front().expect("a part is running").0, response);
+        respond(
+            broker,
+            self.parts.pop_front().expect("a part is running").0,
+            response,
+        );
     }
 }
 

@@ -7,11 +7,14 @@ use crate::content::{needs_conversion, to_amqp10};
 use crate::error::{Error, Throttle};
 use crate::links::relay::Addressee;
 use crate::links::{Broker, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN};
-use crate::mail::{Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription};
+use crate::mail::{
+    Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription,
+};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Content, ContentFormat, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, Outcome, QueueId, REROUTING_QUEUE, SortedMap,
+    Content, ContentFormat, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, Outcome, QueueId,
+    REROUTING_QUEUE, SortedMap,
 };
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
@@ -88,14 +91,29 @@ impl Rerouter {
     }
 
     pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
-        if let Some(queue) = broker.topology.directory().by_name(self.kind.queue()).map(|queue| queue.id)
+        if let Some(queue) = broker
+            .topology
+            .directory()
+            .by_name(self.kind.queue())
+            .map(|queue| queue.id)
             && self.source.is_none_or(|(current, _)| current != queue)
             && broker.cx.shard() == REGISTRY
         {
             self.forget_letters(broker);
             self.source = Some((queue, None));
-            let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
-            broker.request(queue, Request::Subscribe { from: self.kind.link(), subscription, options: Box::default() });
+            let subscription = Subscription {
+                pre_settled: false,
+                browses: false,
+                bridges: false,
+            };
+            broker.request(
+                queue,
+                Request::Subscribe {
+                    from: self.kind.link(),
+                    subscription,
+                    options: Box::default(),
+                },
+            );
         }
     }
 
@@ -104,7 +122,12 @@ impl Rerouter {
         (self.waiting, self.published, self.copying.offset) = Default::default();
     }
 
-    pub(super) fn on_subscribed(&mut self, broker: &mut Broker<'_>, queue: QueueId, consumer: ConsumerId) {
+    pub(super) fn on_subscribed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        queue: QueueId,
+        consumer: ConsumerId,
+    ) {
         (self.source, self.taken_before) = (Some((queue, Some(consumer))), self.taken);
         self.advance(broker);
     }
@@ -126,7 +149,9 @@ impl Rerouter {
                 self.copying.is_reading = false;
                 self.pass_on(broker, chunk);
             }
-            Answer::Confirmed { first, last } => (first..=last).for_each(|tag| self.settle(broker, tag, Ok(()))),
+            Answer::Confirmed { first, last } => {
+                (first..=last).for_each(|tag| self.settle(broker, tag, Ok(())))
+            }
             Answer::Rejected { tag, error } => self.settle(broker, tag, Err(error)),
             Answer::Producer(signal) => {
                 // Only the latest letter can be in the backlog.
@@ -140,17 +165,35 @@ impl Rerouter {
     }
 
     fn advance(&mut self, broker: &mut Broker<'_>) {
-        let Some((queue, Some(consumer))) = self.source else { return };
+        let Some((queue, Some(consumer))) = self.source else {
+            return;
+        };
         if self.is_stopped {
             self.forget_letters(broker);
             self.source = Some((queue, None));
-            return broker.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Shutdown });
+            return broker.request(
+                queue,
+                Request::Unsubscribe {
+                    consumer,
+                    reason: CloseReason::Shutdown,
+                },
+            );
         }
-        while !self.copying.is_reading && !self.sender.has_backlog() && !self.sender.producer.pauses_reading(false) {
+        while !self.copying.is_reading
+            && !self.sender.has_backlog()
+            && !self.sender.producer.pauses_reading(false)
+        {
             match self.waiting.front() {
-                Some(&Deliver { content: Content::Large { id, length }, .. }) => {
+                Some(&Deliver {
+                    content: Content::Large { id, length },
+                    ..
+                }) => {
                     let start = self.copying.offset;
-                    broker.load_chunk(self.kind.link(), id, start..length.min(start + LARGE_FROM_BYTES as u64));
+                    broker.load_chunk(
+                        self.kind.link(),
+                        id,
+                        start..length.min(start + LARGE_FROM_BYTES as u64),
+                    );
                     self.copying.is_reading = true;
                 }
                 Some(letter) => self.pass_on(broker, letter.body.clone()),
@@ -171,7 +214,9 @@ impl Rerouter {
 
     /// Takes the next part of the first letter's content, which is `None` if that is unreadable.
     fn pass_on(&mut self, broker: &mut Broker<'_>, part: Option<Bytes>) {
-        let (Some((queue, _)), Some(mut letter)) = (self.source, self.waiting.pop_front()) else { return };
+        let (Some((queue, _)), Some(mut letter)) = (self.source, self.waiting.pop_front()) else {
+            return;
+        };
         let result = part
             .filter(|part| !part.is_empty() || letter.body.is_some())
             .map(|part| self.write(broker, queue, &mut letter, part));
@@ -211,9 +256,11 @@ impl Rerouter {
             letter.head.flags = letter.head.flags.without(HeadFlags::DELAYED);
             part = self.address(broker, letter, part)?;
         }
-        let (Sender { producer, txns, .. }, mut payload) = (&mut self.sender, Payload::Slice(&part));
+        let (Sender { producer, txns, .. }, mut payload) =
+            (&mut self.sender, Payload::Slice(&part));
         if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
-            part.chunks(LARGE_FROM_BYTES).try_for_each(|chunk| broker.write_large(producer, part.slice_ref(chunk)))?;
+            part.chunks(LARGE_FROM_BYTES)
+                .try_for_each(|chunk| broker.write_large(producer, part.slice_ref(chunk)))?;
             if !is_last {
                 return Ok(None);
             }
@@ -233,28 +280,42 @@ impl Rerouter {
     }
 
     /// Chooses a letter's queues, and returns the start of its new content.
-    fn address(&mut self, broker: &mut Broker<'_>, letter: &mut Deliver, start: Bytes) -> Result<Bytes, Error> {
+    fn address(
+        &mut self,
+        broker: &mut Broker<'_>,
+        letter: &mut Deliver,
+        start: Bytes,
+    ) -> Result<Bytes, Error> {
         let overlay = letter.overlay.as_deref();
         let producer = &mut self.sender.producer;
 
         let has_lost_host = match self.kind {
-            Source::DeadLetters => overlay.is_some_and(|overlay| dead_letters::has_lost_host(broker, overlay)),
+            Source::DeadLetters => {
+                overlay.is_some_and(|overlay| dead_letters::has_lost_host(broker, overlay))
+            }
             Source::Delayed => delayed::has_lost_host(broker, &start),
         };
         if has_lost_host {
-            broker.cx.record_unrouted(self.kind.queue(), "a message of a deleted virtual host was in the queue");
+            broker.cx.record_unrouted(
+                self.kind.queue(),
+                "a message of a deleted virtual host was in the queue",
+            );
             producer.address_next(Addressee::Routed(Vec::new()));
             return Ok(start);
         }
 
         match self.kind {
-            Source::DeadLetters => dead_letters::address(broker, producer, overlay, &mut letter.head, start),
+            Source::DeadLetters => {
+                dead_letters::address(broker, producer, overlay, &mut letter.head, start)
+            }
             Source::Delayed => delayed::address(broker, producer, &mut letter.head, start),
         }
     }
 
     fn settle(&mut self, broker: &mut Broker<'_>, tag: u64, result: Result<(), Error>) {
-        let (Some((queue, _)), Some(key)) = (self.source, self.published.remove(&tag)) else { return };
+        let (Some((queue, _)), Some(key)) = (self.source, self.published.remove(&tag)) else {
+            return;
+        };
         if let Err(error) = &result
             && self.logged.admit(error.kind, broker.mono_ms())
         {
@@ -268,7 +329,11 @@ impl Rerouter {
             queue,
             Request::Settle {
                 key,
-                outcome: if result.is_ok() { Outcome::Acknowledge } else { RETURN_SEEN },
+                outcome: if result.is_ok() {
+                    Outcome::Acknowledge
+                } else {
+                    RETURN_SEEN
+                },
                 receipt: None,
             },
         );

@@ -6,7 +6,8 @@ use crate::error::{Error, ErrorKind, Throttle};
 use crate::links::relay::Addressee;
 use crate::links::{Broker, RETURN_SEEN};
 use crate::mail::{
-    Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription, TxnHandle,
+    Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription,
+    TxnHandle,
 };
 use packhorse_access::Right;
 use packhorse_model::{Address, Content, Outcome, QueueId};
@@ -42,23 +43,51 @@ pub(super) struct Scheduler {
 impl Default for Scheduler {
     fn default() -> Scheduler {
         let (sender, logged) = (Sender::new(SCHEDULER_LINK), Throttle::default());
-        Scheduler { source: None, received: 0, gate: Gate::Open, is_stopped: false, firing: None, sender, logged }
+        Scheduler {
+            source: None,
+            received: 0,
+            gate: Gate::Open,
+            is_stopped: false,
+            firing: None,
+            sender,
+            logged,
+        }
     }
 }
 
 impl Scheduler {
     pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
-        if let Some(queue) = broker.topology.directory().by_address(&Job::queue()).map(|queue| queue.id)
+        if let Some(queue) = broker
+            .topology
+            .directory()
+            .by_address(&Job::queue())
+            .map(|queue| queue.id)
             && self.source.is_none_or(|(current, _)| current != queue)
             && broker.cx.shard() == REGISTRY
         {
             self.source = Some((queue, None));
-            let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
-            broker.request(queue, Request::Subscribe { from: SCHEDULER_LINK, subscription, options: Box::default() });
+            let subscription = Subscription {
+                pre_settled: false,
+                browses: false,
+                bridges: false,
+            };
+            broker.request(
+                queue,
+                Request::Subscribe {
+                    from: SCHEDULER_LINK,
+                    subscription,
+                    options: Box::default(),
+                },
+            );
         }
     }
 
-    pub(super) fn on_subscribed(&mut self, broker: &mut Broker<'_>, queue: QueueId, consumer: ConsumerId) {
+    pub(super) fn on_subscribed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        queue: QueueId,
+        consumer: ConsumerId,
+    ) {
         (self.source, self.received) = (Some((queue, Some(consumer))), 0);
         self.ask_for_next(broker);
     }
@@ -69,12 +98,28 @@ impl Scheduler {
     }
 
     fn ask_for_next(&mut self, broker: &mut Broker<'_>) {
-        let (Some((queue, Some(consumer))), None) = (self.source, &self.firing) else { return };
+        let (Some((queue, Some(consumer))), None) = (self.source, &self.firing) else {
+            return;
+        };
         if self.is_stopped {
             self.source = Some((queue, None));
-            broker.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Shutdown });
+            broker.request(
+                queue,
+                Request::Unsubscribe {
+                    consumer,
+                    reason: CloseReason::Shutdown,
+                },
+            );
         } else if self.gate == Gate::Open {
-            broker.request(queue, Request::Credit { consumer, limit: self.received + 1, further: 0, drain: false });
+            broker.request(
+                queue,
+                Request::Credit {
+                    consumer,
+                    limit: self.received + 1,
+                    further: 0,
+                    drain: false,
+                },
+            );
         }
     }
 
@@ -83,7 +128,13 @@ impl Scheduler {
         match (self.gate, self.source) {
             (Gate::Open, Some((queue, Some(consumer)))) => {
                 self.gate = Gate::Halting;
-                broker.request(queue, Request::Halt { consumer, answer_to: SCHEDULER_LINK });
+                broker.request(
+                    queue,
+                    Request::Halt {
+                        consumer,
+                        answer_to: SCHEDULER_LINK,
+                    },
+                );
             }
             (Gate::Open, _) => self.gate = Gate::Halted,
             _ => {}
@@ -100,7 +151,9 @@ impl Scheduler {
 
     pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
         let result = match answer {
-            Answer::Deliver(deliver) if let (Some((queue, _)), false) = (self.source, self.is_stopped) => {
+            Answer::Deliver(deliver)
+                if let (Some((queue, _)), false) = (self.source, self.is_stopped) =>
+            {
                 self.received += 1;
                 self.fire(broker, queue, &deliver)
             }
@@ -113,31 +166,70 @@ impl Scheduler {
             _ => return,
         };
         if let Err(error) = result {
-            self.firing.iter_mut().for_each(|firing| firing.has_failed = true);
+            self.firing
+                .iter_mut()
+                .for_each(|firing| firing.has_failed = true);
             if self.logged.admit(error.kind, broker.mono_ms()) {
-                broker.cx.outbox.warn(format!("a scheduled message is due and will be tried again: {}", error.text));
+                broker.cx.outbox.warn(format!(
+                    "a scheduled message is due and will be tried again: {}",
+                    error.text
+                ));
             }
         }
         self.commit_when_sent(broker);
         self.ask_for_next(broker);
     }
 
-    fn fire(&mut self, broker: &mut Broker<'_>, queue: QueueId, deliver: &Deliver) -> Result<(), Error> {
+    fn fire(
+        &mut self,
+        broker: &mut Broker<'_>,
+        queue: QueueId,
+        deliver: &Deliver,
+    ) -> Result<(), Error> {
         let key = deliver.key;
-        let settle =
-            |broker: &mut Broker<'_>, outcome| broker.request(queue, Request::Settle { key, outcome, receipt: None });
+        let settle = |broker: &mut Broker<'_>, outcome| {
+            broker.request(
+                queue,
+                Request::Settle {
+                    key,
+                    outcome,
+                    receipt: None,
+                },
+            )
+        };
         let job = match deliver.content {
             // A dead letter can arrive without anybody's right to this queue.
-            _ if deliver.overlay.as_ref().is_some_and(|overlay| overlay.dead_letter.is_some()) => None,
-            Content::Body(place) => Job::read(deliver.body.as_deref().unwrap_or_else(|| broker.body(place))),
+            _ if deliver
+                .overlay
+                .as_ref()
+                .is_some_and(|overlay| overlay.dead_letter.is_some()) =>
+            {
+                None
+            }
+            Content::Body(place) => Job::read(
+                deliver
+                    .body
+                    .as_deref()
+                    .unwrap_or_else(|| broker.body(place)),
+            ),
             Content::Large { .. } => None,
         };
-        let Some((message, mut job)) = job.and_then(|job| Some((job.delivery(broker.cx)?, job))) else {
-            settle(broker, Outcome::Reject { detail: "the message is not a schedule".into() });
+        let Some((message, mut job)) = job.and_then(|job| Some((job.delivery(broker.cx)?, job)))
+        else {
+            settle(
+                broker,
+                Outcome::Reject {
+                    detail: "the message is not a schedule".into(),
+                },
+            );
             return Ok(());
         };
 
-        let owner = if broker.cx.access.is_open() { Some(Principal::System) } else { job.owner(&broker.cx.access) };
+        let owner = if broker.cx.access.is_open() {
+            Some(Principal::System)
+        } else {
+            job.owner(&broker.cx.access)
+        };
         let mut kept = Vec::new();
         let mut reachable = Vec::new();
         for address in job.live_destinations(broker) {
@@ -150,13 +242,19 @@ impl Scheduler {
         }
 
         let Some(first) = kept.first() else {
-            broker.cx.record_unrouted(&job.id, "no destination is left for the schedule");
+            broker
+                .cx
+                .record_unrouted(&job.id, "no destination is left for the schedule");
             settle(broker, Outcome::Acknowledge);
             return Ok(());
         };
         if reachable.is_empty() {
             settle(broker, RETURN_SEEN);
-            let text = format!("there is no {} \"{}\", and its sender may not create it", first.kind(), first.name());
+            let text = format!(
+                "there is no {} \"{}\", and its sender may not create it",
+                first.kind(),
+                first.name()
+            );
             return Err(Error::new(ErrorKind::NotFound, text));
         }
         job.keep_destinations(broker, &kept);
@@ -166,14 +264,21 @@ impl Scheduler {
                 .begin_own(&mut self.sender.txns, "packhorse.scheduler")
                 .inspect_err(|_| settle(broker, RETURN_SEEN))?,
         );
-        self.firing = Some(Firing { queue, key, txn, has_failed: false });
+        self.firing = Some(Firing {
+            queue,
+            key,
+            txn,
+            has_failed: false,
+        });
         let producer = &mut self.sender.producer;
         producer.user = Principal::System;
         broker.address_composite(producer, &reachable)?;
         // A missing destination counts against the owner's limit.
         producer.user = owner.unwrap_or(Principal::System);
         self.sender.send(broker, message, txn)?;
-        let Some(next) = job.successor(broker.cx.wall_ms()) else { return Ok(()) };
+        let Some(next) = job.successor(broker.cx.wall_ms()) else {
+            return Ok(());
+        };
         self.sender
             .producer
             .relay
@@ -183,17 +288,46 @@ impl Scheduler {
     }
 
     fn commit_when_sent(&mut self, broker: &mut Broker<'_>) {
-        let Some(Firing { queue, key, txn, has_failed }) = self.firing.as_mut().filter(|_| !self.sender.has_backlog())
+        let Some(Firing {
+            queue,
+            key,
+            txn,
+            has_failed,
+        }) = self.firing.as_mut().filter(|_| !self.sender.has_backlog())
         else {
             return;
         };
-        let Some((handle, (txn, control))) = txn.take().and_then(|it| Some((it, self.sender.txns.get(it)?))) else {
+        let Some((handle, (txn, control))) = txn
+            .take()
+            .and_then(|it| Some((it, self.sender.txns.get(it)?)))
+        else {
             return;
         };
-        let (queue, key, part) = (*queue, *key, Part { removes: 1, ..Part::default() });
-        if *has_failed || broker.transactions.add_work(broker.cx, broker.queues, txn, control, queue, part).is_err() {
-            self.sender.txns.fail_txn(broker, handle, Cause::OperationFailed);
-            broker.request(queue, Request::Settle { key, outcome: RETURN_SEEN, receipt: None });
+        let (queue, key, part) = (
+            *queue,
+            *key,
+            Part {
+                removes: 1,
+                ..Part::default()
+            },
+        );
+        if *has_failed
+            || broker
+                .transactions
+                .add_work(broker.cx, broker.queues, txn, control, queue, part)
+                .is_err()
+        {
+            self.sender
+                .txns
+                .fail_txn(broker, handle, Cause::OperationFailed);
+            broker.request(
+                queue,
+                Request::Settle {
+                    key,
+                    outcome: RETURN_SEEN,
+                    receipt: None,
+                },
+            );
         } else {
             broker.queues.stage_accept(broker.cx, queue, txn, &[key]);
         }
@@ -213,15 +347,24 @@ enum Destination {
 
 fn examine(broker: &Broker<'_>, owner: Option<&Principal>, address: &Address) -> Destination {
     if address.name().is_temporary() {
-        let found = broker.addresses().find_recipient(&Principal::System, &address.qualified(), false);
+        let found =
+            broker
+                .addresses()
+                .find_recipient(&Principal::System, &address.qualified(), false);
         let is_gone = found.is_err_and(|error| error.kind == ErrorKind::NotFound);
-        return if is_gone { Destination::Ended } else { Destination::Reachable };
+        return if is_gone {
+            Destination::Ended
+        } else {
+            Destination::Reachable
+        };
     }
     if broker.topology.id_of(address).is_some() {
         return Destination::Reachable;
     }
 
-    let rights = owner.map(|user| broker.cx.access.rights(user, address.name().as_str())).unwrap_or_default();
+    let rights = owner
+        .map(|user| broker.cx.access.rights(user, address.name().as_str()))
+        .unwrap_or_default();
     match (rights.contains(Right::Send), rights.contains(Right::Create)) {
         (true, true) => Destination::Reachable,
         (true, false) => Destination::Missing,

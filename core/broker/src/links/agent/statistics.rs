@@ -24,10 +24,18 @@ const DESTINATION: &str = "destinationName";
 /// Returns whether a user may know of a destination. A temporary one is private to its creator.
 pub(super) fn is_visible(broker: &Broker<'_>, user: &Principal, name: &str) -> bool {
     let access = &broker.cx.access;
-    if let Some(name) =
-        name.starts_with('$').then(|| QueueName::new(name).ok()).flatten().filter(QueueName::is_temporary)
+    if let Some(name) = name
+        .starts_with('$')
+        .then(|| QueueName::new(name).ok())
+        .flatten()
+        .filter(QueueName::is_temporary)
     {
-        let is_own = broker.links.temporaries.index.get(&name).is_some_and(|it| it.creator.as_ref() == user.user());
+        let is_own = broker
+            .links
+            .temporaries
+            .index
+            .get(&name)
+            .is_some_and(|it| it.creator.as_ref() == user.user());
         return is_own || access.role(user) == Some(Role::Admin);
     }
     !access.rights(user, name).is_empty()
@@ -35,21 +43,36 @@ pub(super) fn is_visible(broker: &Broker<'_>, user: &Principal, name: &str) -> b
 
 /// Returns whether a user may know the details of another one's connection.
 pub(super) fn may_inspect(broker: &Broker<'_>, user: &Principal, other: Option<&str>) -> bool {
-    other == user.user().map(|name| &**name) || matches!(broker.cx.access.role(user), Some(Role::Admin | Role::Viewer))
+    other == user.user().map(|name| &**name)
+        || matches!(
+            broker.cx.access.role(user),
+            Some(Role::Admin | Role::Viewer)
+        )
 }
 
 fn add(rows: &mut SortedMap<Vec<(String, String)>, Vec<u64>>, (texts, numbers): Row) {
     let sums = rows.entry(texts).or_default();
     sums.resize(numbers.len(), 0);
     for (index, (sum, number)) in sums.iter_mut().zip(numbers).enumerate() {
-        *sum = if index == 0 { number.max(*sum) } else { number.saturating_add(*sum) };
+        *sum = if index == 0 {
+            number.max(*sum)
+        } else {
+            number.saturating_add(*sum)
+        };
     }
 }
 
 /// Adds this shard's part.
-pub(super) fn add_rows(broker: &Broker<'_>, Inventory { query, user, rows, .. }: &mut Inventory) {
+pub(super) fn add_rows(
+    broker: &Broker<'_>,
+    Inventory {
+        query, user, rows, ..
+    }: &mut Inventory,
+) {
     let wanted = match query {
-        Query::Destinations { pattern, is_topic, .. } => Some((Pattern::of_topic(pattern), *is_topic)),
+        Query::Destinations {
+            pattern, is_topic, ..
+        } => Some((Pattern::of_topic(pattern), *is_topic)),
         Query::Subscriptions => return subscriptions(broker, user).for_each(|row| add(rows, row)),
         _ => {
             add(rows, (Vec::new(), vec![0; SUMS.len() + 1]));
@@ -57,29 +80,59 @@ pub(super) fn add_rows(broker: &Broker<'_>, Inventory { query, user, rows, .. }:
         }
     };
     let row_of = |id: QueueId| {
-        let (name, is_topic) = (broker.topology.directory().by_id(id)?.address(), id.kind() != QueueKind::Queue);
+        let (name, is_topic) = (
+            broker.topology.directory().by_id(id)?.address(),
+            id.kind() != QueueKind::Queue,
+        );
         let is_wanted = wanted.as_ref().is_none_or(|(pattern, of_topics)| {
             *of_topics == is_topic
                 && pattern.matches(name)
                 && if is_topic {
-                    broker.topology.directory().topic(name).is_some_and(|it| !it.id.is_transient())
+                    broker
+                        .topology
+                        .directory()
+                        .topic(name)
+                        .is_some_and(|it| !it.id.is_transient())
                 } else {
                     !id.is_transient()
                 }
         });
-        let shown = |_| (DESTINATION.into(), format!("{}://{name}", if is_topic { "topic" } else { "queue" }));
-        (is_wanted && !is_system_queue(name) && id.kind() != QueueKind::Forwarder && is_visible(broker, user, name))
-            .then(|| Vec::from_iter(wanted.iter().map(shown)))
+        let shown = |_| {
+            (
+                DESTINATION.into(),
+                format!("{}://{name}", if is_topic { "topic" } else { "queue" }),
+            )
+        };
+        (is_wanted
+            && !is_system_queue(name)
+            && id.kind() != QueueKind::Forwarder
+            && is_visible(broker, user, name))
+        .then(|| Vec::from_iter(wanted.iter().map(shown)))
     };
-    for (texts, queue) in broker.queues.iter().filter_map(|queue| Some((row_of(queue.id())?, queue))) {
+    for (texts, queue) in broker
+        .queues
+        .iter()
+        .filter_map(|queue| Some((row_of(queue.id())?, queue)))
+    {
         let stats = queue.stats();
         let enqueued = match queue.id().kind() {
             QueueKind::Queue => stats.enqueued_total,
-            _ => broker.queues.topics().topic_report(queue.id()).map_or(0, |topic| topic.published_total),
+            _ => broker
+                .queues
+                .topics()
+                .topic_report(queue.id())
+                .map_or(0, |topic| topic.published_total),
         };
-        let first_deliveries: u64 = queue.latency().delivery.buckets().map(|(_, count)| count).sum();
+        let first_deliveries: u64 = queue
+            .latency()
+            .delivery
+            .buckets()
+            .map(|(_, count)| count)
+            .sum();
         let numbers = vec![
-            stats.oldest_arrived_ms.map_or(0, |at_ms| broker.cx.broker_ms().saturating_sub(at_ms)),
+            stats
+                .oldest_arrived_ms
+                .map_or(0, |at_ms| broker.cx.broker_ms().saturating_sub(at_ms)),
             stats.depth,
             stats.bytes,
             enqueued,
@@ -92,19 +145,40 @@ pub(super) fn add_rows(broker: &Broker<'_>, Inventory { query, user, rows, .. }:
         ];
         add(rows, (texts, numbers));
     }
-    let producers = broker.links.producers.iter().filter(|(_, link)| !broker.links.temporaries.is_owner(*link));
+    let producers = broker
+        .links
+        .producers
+        .iter()
+        .filter(|(_, link)| !broker.links.temporaries.is_owner(*link));
     for texts in producers.filter_map(|(queue, _)| row_of(*queue)) {
-        add(rows, (texts, (0..=SUMS.len()).map(|index| (index == SUMS.len()).into()).collect()));
+        add(
+            rows,
+            (
+                texts,
+                (0..=SUMS.len())
+                    .map(|index| (index == SUMS.len()).into())
+                    .collect(),
+            ),
+        );
     }
 }
 
 fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = Row> {
-    let consumers = broker.links.presence.all().filter(|link| link.kind == AdvisoryKind::Consumer);
+    let consumers = broker
+        .links
+        .presence
+        .all()
+        .filter(|link| link.kind == AdvisoryKind::Consumer);
     consumers
-        .filter(|it| may_inspect(broker, user, it.user.as_deref()) && is_visible(broker, user, &it.destination))
+        .filter(|it| {
+            may_inspect(broker, user, it.user.as_deref())
+                && is_visible(broker, user, &it.destination)
+        })
         .map(|link| {
-            let connection =
-                link.connection_id.clone().unwrap_or_else(|| format!("ID:{}-{}", hex(broker.env().id), link.key.0));
+            let connection = link
+                .connection_id
+                .clone()
+                .unwrap_or_else(|| format!("ID:{}-{}", hex(broker.env().id), link.key.0));
             let texts = [
                 (DESTINATION, Some(link.shown_destination())),
                 ("clientId", Some(link.client_id)),
@@ -113,30 +187,56 @@ fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = 
                 ("subscriptionId", Some(link.link_id.1.to_string())),
                 ("selector", link.selector),
             ];
-            (texts.into_iter().filter_map(|(name, text)| Some((name.into(), text?))).collect(), Vec::new())
+            (
+                texts
+                    .into_iter()
+                    .filter_map(|(name, text)| Some((name.into(), text?)))
+                    .collect(),
+                Vec::new(),
+            )
         })
 }
 
 /// Sends a message for each row, summed over the nodes.
-pub(super) fn reply(broker: &mut Broker<'_>, replies: &mut Sender, request: &ServiceRequest, rows: Vec<Row>) {
+pub(super) fn reply(
+    broker: &mut Broker<'_>,
+    replies: &mut Sender,
+    request: &ServiceRequest,
+    rows: Vec<Row>,
+) {
     let mut sums = SortedMap::new();
     rows.into_iter().for_each(|row| add(&mut sums, row));
-    let (config, id, wall_ms) =
-        (broker.cx.config.clone(), format!("ID:packhorse-{}", hex(broker.env().id)), broker.cx.wall_ms());
+    let (config, id, wall_ms) = (
+        broker.cx.config.clone(),
+        format!("ID:packhorse-{}", hex(broker.env().id)),
+        broker.cx.wall_ms(),
+    );
     let mut send = |entries: Vec<(&str, Primitive<'_>)>| {
         let (to, correlation_id) = (&request.reply_to, request.correlation_id.as_deref());
-        replies.reply(broker, to, |stamp| Some(map_message(stamp, to, correlation_id, entries.into_iter())));
+        replies.reply(broker, to, |stamp| {
+            Some(map_message(stamp, to, correlation_id, entries.into_iter()))
+        });
     };
     for (texts, numbers) in sums.iter() {
         let texts = texts
             .iter()
             .map(|(name, text)| (name.as_str(), text))
             .chain([("brokerName", &config.broker_name), ("brokerId", &id)]);
-        let mut entries = Vec::from_iter(texts.map(|(name, text)| (name, Primitive::String(text.as_str().into()))));
+        let mut entries = Vec::from_iter(
+            texts.map(|(name, text)| (name, Primitive::String(text.as_str().into()))),
+        );
         if let [age_ms, size, bytes, ..] = numbers[..] {
-            let derived = [("averageMessageSize", bytes / size.max(1)), ("memoryLimit", config.memory_bytes)];
-            let first = (size > 0).then(|| ("firstMessageTimestamp", wall_ms.saturating_sub(age_ms)));
-            let all = SUMS.into_iter().zip(numbers[1..].iter().copied()).chain(derived).chain(first);
+            let derived = [
+                ("averageMessageSize", bytes / size.max(1)),
+                ("memoryLimit", config.memory_bytes),
+            ];
+            let first =
+                (size > 0).then(|| ("firstMessageTimestamp", wall_ms.saturating_sub(age_ms)));
+            let all = SUMS
+                .into_iter()
+                .zip(numbers[1..].iter().copied())
+                .chain(derived)
+                .chain(first);
             entries.extend(all.map(|(name, number)| (name, Primitive::Long(number.cast_signed()))));
             entries.push((
                 "memoryPercentUsage",
@@ -145,7 +245,10 @@ pub(super) fn reply(broker: &mut Broker<'_>, replies: &mut Sender, request: &Ser
         }
         send(entries);
     }
-    if let Query::Destinations { marks_end: true, .. } = request.query {
+    if let Query::Destinations {
+        marks_end: true, ..
+    } = request.query
+    {
         send(Vec::new());
     }
 }

@@ -75,10 +75,13 @@ impl Cursors {
         let key = |id: &CursorId| (caller.node, caller.incarnation, id.shard, id.number);
         let response = match (request, queue) {
             (Request::Open { .. } | Request::Read { .. }, None) => Response::NoQueue,
-            (Request::Open { cursor, .. }, _) if self.renew(cx, key(&cursor)).is_some() => Response::Done,
+            (Request::Open { cursor, .. }, _) if self.renew(cx, key(&cursor)).is_some() => {
+                Response::Done
+            }
             (Request::Open { cursor, selector }, Some(queue)) => {
                 let cursor = Cursor::new(key(&cursor), cursor, queue, cx.now.mono_ms());
-                self.insert(cx, queues, cursor, selector).map_or_else(Response::Refused, |()| Response::Done)
+                self.insert(cx, queues, cursor, selector)
+                    .map_or_else(Response::Refused, |()| Response::Done)
             }
             (Request::Read { cursor, offset }, _) => match self.renew(cx, key(&cursor)) {
                 Some(cursor) => return cursor.read(cx, queues, caller, offset),
@@ -88,11 +91,22 @@ impl Cursors {
                 self.remove(cx, queues, key(&cursor));
                 Response::Done
             }
-            (Request::Chunk { .. }, _) if self.file_reads.len() >= MAX_CURSORS => Response::Refused(describe_limit()),
-            (Request::Chunk { file, offset, length }, _) => {
+            (Request::Chunk { .. }, _) if self.file_reads.len() >= MAX_CURSORS => {
+                Response::Refused(describe_limit())
+            }
+            (
+                Request::Chunk {
+                    file,
+                    offset,
+                    length,
+                },
+                _,
+            ) => {
                 let (link, length) = (self.draw_link(cx), length.min(CHUNK_BYTES as u32));
                 self.file_reads.insert(link, caller);
-                cx.storage.large().read(link, LargeId(file), offset.min(u64::MAX / 4), length);
+                cx.storage
+                    .large()
+                    .read(link, LargeId(file), offset.min(u64::MAX / 4), length);
                 return;
             }
             (Request::Wake(_), _) => Response::Done,
@@ -103,7 +117,13 @@ impl Cursors {
     fn draw_link(&mut self, cx: &Context) -> LinkRef {
         self.last_link += 1;
         let (link, generation) = ((self.last_link >> 32) as u32, self.last_link as u32);
-        LinkRef { shard: cx.shard(), slot: u32::MAX, connection: CURSORS, link, generation }
+        LinkRef {
+            shard: cx.shard(),
+            slot: u32::MAX,
+            connection: CURSORS,
+            link,
+            generation,
+        }
     }
 
     fn renew(&mut self, cx: &Context, key: Key) -> Option<&mut Cursor> {
@@ -122,13 +142,32 @@ impl Cursors {
         if self.open.len() >= MAX_CURSORS {
             return Err(describe_limit());
         }
-        let selector = selector.map(|text| Selector::parse(&text)).transpose().map_err(|why| why.to_string())?;
+        let selector = selector
+            .map(|text| Selector::parse(&text))
+            .transpose()
+            .map_err(|why| why.to_string())?;
         let (from, mut options) = (self.draw_link(cx), Box::<ConsumerOptions>::default());
         (options.selector, options.sees_moving) = (selector.map(Into::into), true);
-        let subscription = Subscription { pre_settled: false, browses: true, bridges: false };
-        queues.request(cx, cursor.queue, mail::Request::Subscribe { from, subscription, options });
+        let subscription = Subscription {
+            pre_settled: false,
+            browses: true,
+            bridges: false,
+        };
+        queues.request(
+            cx,
+            cursor.queue,
+            mail::Request::Subscribe {
+                from,
+                subscription,
+                options,
+            },
+        );
         if self.open.is_empty() {
-            cx.set_timer(Service::Browsing, NO_BROWSER, Some(cursor.used_ms + LEASE_MS));
+            cx.set_timer(
+                Service::Browsing,
+                NO_BROWSER,
+                Some(cursor.used_ms + LEASE_MS),
+            );
         }
         self.links.insert(cursor.key, from);
         self.open.insert(from, cursor);
@@ -136,9 +175,22 @@ impl Cursors {
     }
 
     fn remove(&mut self, cx: &mut Context, queues: &mut QueueSet, key: Key) {
-        let Some(cursor) = self.links.remove(&key).and_then(|link| self.open.remove(&link)) else { return };
+        let Some(cursor) = self
+            .links
+            .remove(&key)
+            .and_then(|link| self.open.remove(&link))
+        else {
+            return;
+        };
         if let Some(consumer) = cursor.consumer {
-            queues.request(cx, cursor.queue, mail::Request::Unsubscribe { consumer, reason: CloseReason::Clean });
+            queues.request(
+                cx,
+                cursor.queue,
+                mail::Request::Unsubscribe {
+                    consumer,
+                    reason: CloseReason::Clean,
+                },
+            );
         }
         if let Some(reader) = cursor.reader {
             cx.respond(reader, Response::NoCursor.encode());
@@ -146,11 +198,21 @@ impl Cursors {
     }
 
     pub(super) fn expire(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        let expired = self.open.values().filter(|cursor| cursor.used_ms + LEASE_MS <= cx.now.mono_ms());
+        let expired = self
+            .open
+            .values()
+            .filter(|cursor| cursor.used_ms + LEASE_MS <= cx.now.mono_ms());
         for key in Vec::from_iter(expired.map(|cursor| cursor.key)) {
             self.remove(cx, queues, key);
         }
-        cx.set_timer(Service::Browsing, NO_BROWSER, self.open.values().map(|cursor| cursor.used_ms + LEASE_MS).min());
+        cx.set_timer(
+            Service::Browsing,
+            NO_BROWSER,
+            self.open
+                .values()
+                .map(|cursor| cursor.used_ms + LEASE_MS)
+                .min(),
+        );
     }
 
     /// Returns whether the link is that of a cursor.
@@ -161,13 +223,21 @@ impl Cursors {
         link: LinkRef,
         consumer: ConsumerId,
     ) -> bool {
-        let Some(cursor) = self.open.get_mut(&link) else { return false };
+        let Some(cursor) = self.open.get_mut(&link) else {
+            return false;
+        };
         cursor.consumer = Some(consumer);
         cursor.serve(cx, queues, false);
         true
     }
 
-    pub(super) fn on_queue_answer(&mut self, cx: &mut Context, queues: &mut QueueSet, link: LinkRef, answer: Answer) {
+    pub(super) fn on_queue_answer(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        link: LinkRef,
+        answer: Answer,
+    ) {
         match (answer, self.open.get_mut(&link)) {
             (Answer::Deliver(deliver), Some(cursor)) => cursor.append(cx, queues, deliver),
             (Answer::Drained { limit }, Some(cursor)) => {
@@ -191,11 +261,26 @@ impl Cursor {
     fn new(key: Key, id: CursorId, queue: QueueId, used_ms: u64) -> Cursor {
         let (consumer, unread, offset, received, reader) = Default::default();
         let (peak_bytes, phase) = (PAGE_BYTES, Phase::Idle);
-        Cursor { key, id, queue, consumer, used_ms, unread, offset, received, peak_bytes, reader, phase }
+        Cursor {
+            key,
+            id,
+            queue,
+            consumer,
+            used_ms,
+            unread,
+            offset,
+            received,
+            peak_bytes,
+            reader,
+            phase,
+        }
     }
 
     fn read(&mut self, cx: &mut Context, queues: &mut QueueSet, reader: Caller, offset: u64) {
-        let Some(released) = offset.checked_sub(self.offset).filter(|bytes| *bytes <= self.unread.len() as u64) else {
+        let Some(released) = offset
+            .checked_sub(self.offset)
+            .filter(|bytes| *bytes <= self.unread.len() as u64)
+        else {
             return cx.respond(reader, Response::NoCursor.encode());
         };
         self.unread.advance(released as usize);
@@ -208,44 +293,98 @@ impl Cursor {
 
     /// Answers the reader, or asks the queue for more.
     fn serve(&mut self, cx: &mut Context, queues: &mut QueueSet, is_exhausted: bool) {
-        let Some((consumer, reader)) = self.consumer.zip(self.reader).filter(|_| self.phase != Phase::Filling) else {
+        let Some((consumer, reader)) = self
+            .consumer
+            .zip(self.reader)
+            .filter(|_| self.phase != Phase::Filling)
+        else {
             return;
         };
         let (phase, count) = if is_exhausted || self.unread.len() >= PAGE_BYTES {
             let stream = Bytes::copy_from_slice(&self.unread[..self.unread.len().min(PAGE_BYTES)]);
             let is_last = is_exhausted && stream.len() == self.unread.len();
-            let page = Page { queue: self.queue, broker_ms: cx.broker_ms(), wall_ms: cx.wall_ms(), is_last, stream };
+            let page = Page {
+                queue: self.queue,
+                broker_ms: cx.broker_ms(),
+                wall_ms: cx.wall_ms(),
+                is_last,
+                stream,
+            };
             cx.respond(reader, Response::Page(page).encode());
             self.reader = None;
-            if is_last { (Phase::Watching, 1) } else { (Phase::Idle, 0) }
+            if is_last {
+                (Phase::Watching, 1)
+            } else {
+                (Phase::Idle, 0)
+            }
         } else {
-            (Phase::Filling, (PAGE_BYTES / self.peak_bytes).clamp(1, BATCH) as u64)
+            (
+                Phase::Filling,
+                (PAGE_BYTES / self.peak_bytes).clamp(1, BATCH) as u64,
+            )
         };
         self.phase = phase;
         let (limit, drain) = (self.received + count, phase == Phase::Filling);
-        queues.request(cx, self.queue, mail::Request::Credit { consumer, limit, further: 0, drain });
+        queues.request(
+            cx,
+            self.queue,
+            mail::Request::Credit {
+                consumer,
+                limit,
+                further: 0,
+                drain,
+            },
+        );
     }
 
     fn append(&mut self, cx: &mut Context, queues: &QueueSet, deliver: Deliver) {
         const CACHED: &str = "a dispatched body stays cached for the turn";
-        let Deliver { key, head, content, deliveries, overlay, .. } = deliver;
+        let Deliver {
+            key,
+            head,
+            content,
+            deliveries,
+            overlay,
+            ..
+        } = deliver;
         let (file, content) = match content {
             Content::Body(place) => (None, cx.storage.cache().get(place).expect(CACHED)),
             Content::Large { id, length } => (Some((id.0, length)), Bytes::new()),
         };
         // A route begins with the broker and the queue that the message was published to.
-        let origin = queues.get(self.queue).and_then(|queue| queue.origin_of(key.sequence));
-        let origin = origin.and_then(|origin| Some((Wire::decode(&origin.route).ok()?, origin.sequence)));
+        let origin = queues
+            .get(self.queue)
+            .and_then(|queue| queue.origin_of(key.sequence));
+        let origin =
+            origin.and_then(|origin| Some((Wire::decode(&origin.route).ok()?, origin.sequence)));
         let origin = origin.unwrap_or(((cx.storage.broker_id(), self.queue), key.sequence));
         let (sequence, level) = (key.sequence, key.level);
-        let shown = Shown { origin, sequence, level, head, deliveries, overlay, file, content }.encode();
-        self.unread.extend_from_slice(&(shown.len() as u32).to_be_bytes());
+        let shown = Shown {
+            origin,
+            sequence,
+            level,
+            head,
+            deliveries,
+            overlay,
+            file,
+            content,
+        }
+        .encode();
+        self.unread
+            .extend_from_slice(&(shown.len() as u32).to_be_bytes());
         self.unread.extend_from_slice(&shown);
-        (self.received, self.peak_bytes) = (self.received + 1, shown.len().max(self.peak_bytes / 2));
+        (self.received, self.peak_bytes) =
+            (self.received + 1, shown.len().max(self.peak_bytes / 2));
         if self.phase == Phase::Watching {
             self.phase = Phase::Idle;
             let wake = Request::Wake(self.id.clone());
-            cx.call(self.key.0, Service::Browsing, NO_BROWSER, CALL_TIMEOUT_MS, wake.encode());
+            cx.call(
+                self.key.0,
+                Service::Browsing,
+                NO_BROWSER,
+                CALL_TIMEOUT_MS,
+                wake.encode(),
+            );
         }
     }
 }

@@ -60,12 +60,28 @@ impl Browse {
     ) -> Browse {
         for member in cx.members.others.values().filter(|member| member.is_legacy) {
             let (queue, node) = (&cursor.queue, &member.name);
-            let text = format!("a browser of queue \"{queue}\" cannot see node \"{node}\" until that is upgraded");
+            let text = format!(
+                "a browser of queue \"{queue}\" cannot see node \"{node}\" until that is upgraded"
+            );
             cx.outbox.log(Level::Warn, Some(link.connection), text);
         }
         let (sources, phase) = (vec![Source::new(cx.storage.broker_id())], Phase::Opening);
-        let (renew_at_ms, (limit, given, drains, seen, timer_ms)) = (cx.now.mono_ms() + RENEW_MS, Default::default());
-        Browse { link, queue, cursor, selector, sources, phase, limit, given, drains, seen, renew_at_ms, timer_ms }
+        let (renew_at_ms, (limit, given, drains, seen, timer_ms)) =
+            (cx.now.mono_ms() + RENEW_MS, Default::default());
+        Browse {
+            link,
+            queue,
+            cursor,
+            selector,
+            sources,
+            phase,
+            limit,
+            given,
+            drains,
+            seen,
+            renew_at_ms,
+            timer_ms,
+        }
     }
 
     pub(super) fn set_credit(&mut self, limit: u64, drain: bool) {
@@ -73,7 +89,9 @@ impl Browse {
     }
 
     pub(super) fn holder(&self, cx: &Context, key: DeliveryKey) -> Option<Holder> {
-        self.sources.get(key.epoch as usize).map(|source| source.holder(cx))
+        self.sources
+            .get(key.epoch as usize)
+            .map(|source| source.holder(cx))
     }
 
     pub(super) fn load(&mut self, node: BrokerId, chunk: Request) {
@@ -83,7 +101,9 @@ impl Browse {
     }
 
     pub(super) fn on_wake(&mut self, node: BrokerId) {
-        self.sources.iter_mut().for_each(|source| source.has_news |= source.node == node);
+        self.sources
+            .iter_mut()
+            .for_each(|source| source.has_news |= source.node == node);
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context) {
@@ -91,14 +111,29 @@ impl Browse {
         let renews = self.renew_at_ms <= cx.now.mono_ms();
         if renews {
             self.renew_at_ms = cx.now.mono_ms() + RENEW_MS;
-            self.tell_all(cx, &Request::Open { cursor: self.cursor.clone(), selector: self.selector.clone() });
+            self.tell_all(
+                cx,
+                &Request::Open {
+                    cursor: self.cursor.clone(),
+                    selector: self.selector.clone(),
+                },
+            );
         }
         // A wake-up may have been lost, and a node without the queue sends none.
-        self.sources.iter_mut().for_each(|source| source.has_news |= renews || !source.has_cursor);
+        self.sources
+            .iter_mut()
+            .for_each(|source| source.has_news |= renews || !source.has_cursor);
     }
 
-    pub(super) fn on_response(&mut self, cx: &mut Context, index: usize, result: Result<Bytes, CallError>) {
-        let Some(source) = self.sources.get_mut(index) else { return };
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        index: usize,
+        result: Result<Bytes, CallError>,
+    ) {
+        let Some(source) = self.sources.get_mut(index) else {
+            return;
+        };
         source.is_asked = false;
         match result.map(|payload| source.on_response(cx, &payload)) {
             Ok(Ok(Some(chunk))) => cx.outbox.answer(self.link, Answer::LargeLoaded(chunk)),
@@ -115,7 +150,13 @@ impl Browse {
 
     fn tell_all(&self, cx: &mut Context, request: &Request) {
         for source in &self.sources {
-            cx.call(source.node, Service::Browsing, NO_BROWSER, CALL_TIMEOUT_MS, request.encode());
+            cx.call(
+                source.node,
+                Service::Browsing,
+                NO_BROWSER,
+                CALL_TIMEOUT_MS,
+                request.encode(),
+            );
         }
     }
 
@@ -131,7 +172,10 @@ impl Browse {
             None if index == 0 => cx.config.broker_name.clone(),
             None => hex(self.sources[index].node),
         };
-        let text = format!("cannot browse queue \"{}\" on node \"{node}\": {why}; retry later", self.cursor.queue);
+        let text = format!(
+            "cannot browse queue \"{}\" on node \"{node}\": {why}; retry later",
+            self.cursor.queue
+        );
         self.fail(cx, Error::new(ErrorKind::NotJoined, text));
     }
 
@@ -143,11 +187,21 @@ impl Browse {
         self.update_sources(cx);
         if self.phase == Phase::Opening && self.sources.iter().all(|source| source.has_answered) {
             self.phase = Phase::Reading;
-            cx.outbox.post(OpenStep::Subscribed { queue: self.queue, consumer: ALL_NODES }.of(self.link));
+            cx.outbox.post(
+                OpenStep::Subscribed {
+                    queue: self.queue,
+                    consumer: ALL_NODES,
+                }
+                .of(self.link),
+            );
         }
         while self.given < self.limit && !self.sources.iter().any(Source::is_awaited) {
-            let next =
-                self.sources.iter().enumerate().filter_map(|(index, source)| Some((source.rank()?, index))).min();
+            let next = self
+                .sources
+                .iter()
+                .enumerate()
+                .filter_map(|(index, source)| Some((source.rank()?, index)))
+                .min();
             match next {
                 Some((_, index)) => self.show(cx, index),
                 None if self.drains => self.on_end(cx),
@@ -158,7 +212,9 @@ impl Browse {
             self.answer_drain(cx);
         }
         let renew_at_ms = self.renew_at_ms;
-        let due_ms = (0..self.sources.len()).filter_map(|index| self.ask(cx, index)).fold(renew_at_ms, u64::min);
+        let due_ms = (0..self.sources.len())
+            .filter_map(|index| self.ask(cx, index))
+            .fold(renew_at_ms, u64::min);
         if self.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
             self.timer_ms = Some(due_ms);
             cx.set_timer(Service::Browsing, self.cursor.number, self.timer_ms);
@@ -166,7 +222,12 @@ impl Browse {
     }
 
     fn update_sources(&mut self, cx: &Context) {
-        for (node, _) in cx.members.others.iter().filter(|(_, member)| !member.is_legacy) {
+        for (node, _) in cx
+            .members
+            .others
+            .iter()
+            .filter(|(_, member)| !member.is_legacy)
+        {
             if !self.sources.iter().any(|source| source.node == *node) {
                 self.sources.push(Source::new(*node));
             }
@@ -176,14 +237,22 @@ impl Browse {
             if source.is_at_end && !self.drains && std::mem::take(&mut source.has_news) {
                 source.is_at_end = false;
             }
-            if index > 0 && cx.members.others.get(&source.node).is_none_or(|member| member.is_legacy) {
+            if index > 0
+                && cx
+                    .members
+                    .others
+                    .get(&source.node)
+                    .is_none_or(|member| member.is_legacy)
+            {
                 (source.has_answered, source.is_at_end) = (true, true);
             }
         }
     }
 
     fn on_end(&mut self, cx: &mut Context) {
-        self.sources.iter_mut().for_each(|source| source.is_at_end = false);
+        self.sources
+            .iter_mut()
+            .for_each(|source| source.is_at_end = false);
         self.update_sources(cx);
         if std::mem::replace(&mut self.phase, Phase::Confirming) == Phase::Confirming {
             self.phase = Phase::Reading;
@@ -192,7 +261,8 @@ impl Browse {
     }
 
     fn answer_drain(&mut self, cx: &mut Context) {
-        cx.outbox.answer(self.link, Answer::Drained { limit: self.limit });
+        cx.outbox
+            .answer(self.link, Answer::Drained { limit: self.limit });
         self.set_credit(0, false);
     }
 
@@ -201,42 +271,104 @@ impl Browse {
         if self.seen.len() > MAX_SEEN_RUNS {
             self.seen.pop_first();
         }
-        let (run, bit) = (self.seen.entry((sequence / 64, queue)).or_default(), 1 << (sequence % 64));
+        let (run, bit) = (
+            self.seen.entry((sequence / 64, queue)).or_default(),
+            1 << (sequence % 64),
+        );
         std::mem::replace(run, *run | bit) & bit == 0
     }
 
     fn show(&mut self, cx: &mut Context, index: usize) {
-        let Some(shown) = self.sources[index].messages.pop_front() else { return };
-        let Shown { origin, sequence, level, head, deliveries, overlay, file, content } = shown;
+        let Some(shown) = self.sources[index].messages.pop_front() else {
+            return;
+        };
+        let Shown {
+            origin,
+            sequence,
+            level,
+            head,
+            deliveries,
+            overlay,
+            file,
+            content,
+        } = shown;
         // A message that this node lends to another one has its position here as its origin there.
         let holder = self.sources[index].holder(cx);
         let position = ((holder.node, holder.queue), sequence);
-        let are_new = [self.mark_seen(origin), position == origin || self.mark_seen(position)];
+        let are_new = [
+            self.mark_seen(origin),
+            position == origin || self.mark_seen(position),
+        ];
         if are_new.contains(&false) {
             return;
         }
         let (content, body) = match file {
-            Some((id, length)) => (Content::Large { id: LargeId(id), length }, None),
-            None => (Content::Body(Resident { buffer: 0, offset: 0, length: content.len() as u32 }), Some(content)),
+            Some((id, length)) => (
+                Content::Large {
+                    id: LargeId(id),
+                    length,
+                },
+                None,
+            ),
+            None => (
+                Content::Body(Resident {
+                    buffer: 0,
+                    offset: 0,
+                    length: content.len() as u32,
+                }),
+                Some(content),
+            ),
         };
-        let (key, past) = (DeliveryKey { sequence, epoch: index as u32, level }, Past::default());
+        let (key, past) = (
+            DeliveryKey {
+                sequence,
+                epoch: index as u32,
+                level,
+            },
+            Past::default(),
+        );
         self.given += 1;
-        cx.outbox.answer(self.link, Answer::Deliver(Deliver { key, head, content, body, deliveries, past, overlay }));
+        cx.outbox.answer(
+            self.link,
+            Answer::Deliver(Deliver {
+                key,
+                head,
+                content,
+                body,
+                deliveries,
+                past,
+                overlay,
+            }),
+        );
     }
 
     /// Sends the request that a source needs, if any. Returns when to look at the source again.
     fn ask(&mut self, cx: &mut Context, index: usize) -> Option<u64> {
-        let (source, now_ms, has_credit) = (&mut self.sources[index], cx.now.mono_ms(), self.given < self.limit);
-        let wants_more =
-            if self.phase == Phase::Opening { !source.has_answered } else { has_credit && source.is_awaited() };
+        let (source, now_ms, has_credit) = (
+            &mut self.sources[index],
+            cx.now.mono_ms(),
+            self.given < self.limit,
+        );
+        let wants_more = if self.phase == Phase::Opening {
+            !source.has_answered
+        } else {
+            has_credit && source.is_awaited()
+        };
         if source.is_asked || !wants_more && source.chunk.is_none() {
             source.missed_ms = None;
-            return (has_credit && source.is_at_end && !source.has_cursor).then_some(now_ms + NO_QUEUE_MS);
+            return (has_credit && source.is_at_end && !source.has_cursor)
+                .then_some(now_ms + NO_QUEUE_MS);
         }
         // As with a lane, a node's messages are read only when its users and rights are in force here.
         let (is_ready, why) = match cx.members.others.get(&source.node) {
-            None if index == 0 => (cx.members.is_complete || source.has_answered, "it has not joined the cluster yet"),
-            member => (member.is_some_and(|it| it.path.is_some() && !it.is_synchronizing), "it is unreachable"),
+            None if index == 0 => (
+                cx.members.is_complete || source.has_answered,
+                "it has not joined the cluster yet",
+            ),
+            member => (
+                member.is_some_and(|it| it.path.is_some() && !it.is_synchronizing),
+                "it is unreachable",
+            ),
         };
         if !is_ready {
             let deadline_ms = *source.missed_ms.get_or_insert(now_ms) + UNREACHABLE_MS;
@@ -250,7 +382,13 @@ impl Browse {
         source.is_asked = true;
         let request = source.next_request(self.cursor.clone(), self.selector.as_deref());
         let token = self.cursor.number << SOURCE_BITS | index as u64;
-        cx.call(source.node, Service::Browsing, token, CALL_TIMEOUT_MS, request.encode());
+        cx.call(
+            source.node,
+            Service::Browsing,
+            token,
+            CALL_TIMEOUT_MS,
+            request.encode(),
+        );
         None
     }
 }

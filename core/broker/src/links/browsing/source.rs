@@ -24,7 +24,10 @@ impl Holder {
     /// Converts the times of a head to a clock that shows `now_ms`.
     pub(crate) fn localize(self, head: Head, now_ms: u64) -> Head {
         let convert = |ms: u64| ms.saturating_add(now_ms).saturating_sub(self.broker_ms);
-        let mut local = Head { arrived_ms: convert(head.arrived_ms), ..head };
+        let mut local = Head {
+            arrived_ms: convert(head.arrived_ms),
+            ..head
+        };
         if let Some(at_ms) = head.expires_ms() {
             local.expire_at(convert(at_ms));
         }
@@ -81,8 +84,15 @@ impl Source {
     }
 
     pub(super) fn holder(&self, cx: &Context) -> Holder {
-        let broker_ms = self.clock_ms.0.saturating_add(cx.now.mono_ms() - self.clock_ms.1);
-        Holder { node: self.node, queue: self.queue, broker_ms }
+        let broker_ms = self
+            .clock_ms
+            .0
+            .saturating_add(cx.now.mono_ms() - self.clock_ms.1);
+        Holder {
+            node: self.node,
+            queue: self.queue,
+            broker_ms,
+        }
     }
 
     /// Returns whether the node's next message is unknown, so that no other can be shown.
@@ -92,43 +102,65 @@ impl Source {
 
     /// Returns the position of the next message among those of all nodes.
     pub(super) fn rank(&self) -> Option<(Reverse<u8>, i128)> {
-        self.messages.front().map(|next| (Reverse(next.level), i128::from(next.head.arrived_ms) + self.wall_offset_ms))
+        self.messages.front().map(|next| {
+            (
+                Reverse(next.level),
+                i128::from(next.head.arrived_ms) + self.wall_offset_ms,
+            )
+        })
     }
 
     pub(super) fn next_request(&self, cursor: CursorId, selector: Option<&str>) -> Request {
         match &self.chunk {
             Some(chunk) => chunk.clone(),
-            None if self.has_cursor => Request::Read { cursor, offset: self.offset },
-            None => Request::Open { cursor, selector: selector.map(Into::into) },
+            None if self.has_cursor => Request::Read {
+                cursor,
+                offset: self.offset,
+            },
+            None => Request::Open {
+                cursor,
+                selector: selector.map(Into::into),
+            },
         }
     }
 
     /// Returns the chunk, if the response has one. Fails with the reason if the browser cannot continue.
-    pub(super) fn on_response(&mut self, cx: &Context, payload: &[u8]) -> Result<Option<Option<Bytes>>, String> {
+    pub(super) fn on_response(
+        &mut self,
+        cx: &Context,
+        payload: &[u8],
+    ) -> Result<Option<Option<Bytes>>, String> {
         (self.has_answered, self.missed_ms) = (true, None);
         match Response::decode(payload).map_err(|why| why.to_string())? {
             Response::Done => self.has_cursor = true,
             Response::Page(page) => self.on_page(cx, &page)?,
             Response::Chunk(bytes) => return Ok(self.chunk.take().map(|_| bytes)),
             Response::NoQueue => {
-                (self.has_cursor, self.is_at_end, self.offset, self.partial) = (false, true, 0, vec![])
+                (self.has_cursor, self.is_at_end, self.offset, self.partial) =
+                    (false, true, 0, vec![])
             }
             Response::NoCursor if self.offset == 0 => self.has_cursor = false,
-            Response::NoCursor => return Err("it has restarted or lost the browser's position".into()),
+            Response::NoCursor => {
+                return Err("it has restarted or lost the browser's position".into());
+            }
             Response::Refused(reason) => return Err(reason),
         }
         Ok(None)
     }
 
     fn on_page(&mut self, cx: &Context, page: &Page) -> Result<(), String> {
-        (self.queue, self.is_at_end, self.clock_ms) = (page.queue, page.is_last, (page.broker_ms, cx.now.mono_ms()));
+        (self.queue, self.is_at_end, self.clock_ms) =
+            (page.queue, page.is_last, (page.broker_ms, cx.now.mono_ms()));
         self.wall_offset_ms = i128::from(page.wall_ms) - i128::from(page.broker_ms);
         self.offset += page.stream.len() as u64;
         self.partial.extend_from_slice(&page.stream);
         let mut used = 0;
         while let Ok(encoded) = <&[u8]>::decode(&self.partial[used..]) {
-            let shown = Shown::decode(encoded).ok().filter(|shown| shown.head.arrived_ms <= u64::MAX / 4);
-            self.messages.push_back(shown.ok_or("it has sent a malformed message")?);
+            let shown = Shown::decode(encoded)
+                .ok()
+                .filter(|shown| shown.head.arrived_ms <= u64::MAX / 4);
+            self.messages
+                .push_back(shown.ok_or("it has sent a malformed message")?);
             used += size_of::<u32>() + encoded.len();
         }
         if used > 0 {
@@ -136,7 +168,9 @@ impl Source {
         }
         let (bytes, limit) = (self.partial.len() as u64, cx.config.max_message_bytes);
         if bytes > limit.saturating_add(MAX_EXTRA_BYTES) {
-            return Err(format!("it has a message of over {bytes} bytes, and limits.max_message_bytes is {limit}"));
+            return Err(format!(
+                "it has a message of over {bytes} bytes, and limits.max_message_bytes is {limit}"
+            ));
         }
         Ok(())
     }

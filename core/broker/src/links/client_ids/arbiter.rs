@@ -57,18 +57,31 @@ pub(super) struct Arbiter {
 
 /// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's clients generate.
 fn is_generated(id: &str) -> bool {
-    let parts = id.strip_prefix("ID:").and_then(|rest| rest.rsplit_once(':'));
+    let parts = id
+        .strip_prefix("ID:")
+        .and_then(|rest| rest.rsplit_once(':'));
     id.starts_with('\0')
-        || parts.is_some_and(|(unique, count)| unique.matches('-').count() >= 3 && count.parse::<u64>().is_ok())
+        || parts.is_some_and(|(unique, count)| {
+            unique.matches('-').count() >= 3 && count.parse::<u64>().is_ok()
+        })
 }
 
 /// Returns the holders that must close before a majority without this node grants their ids.
 fn leased(table: &Table) -> impl Iterator<Item = &Rivals> {
-    table.iter().filter(|(id, it)| it.is_granted() && it.is_exclusive() && !is_generated(id)).map(|(_, rivals)| rivals)
+    table
+        .iter()
+        .filter(|(id, it)| it.is_granted() && it.is_exclusive() && !is_generated(id))
+        .map(|(_, rivals)| rivals)
 }
 
 fn call(cx: &mut Context, node: BrokerId, token: u64, request: &Request) {
-    cx.call(node, Service::ClientIds, token, CALL_TIMEOUT_MS, request.encode());
+    cx.call(
+        node,
+        Service::ClientIds,
+        token,
+        CALL_TIMEOUT_MS,
+        request.encode(),
+    );
 }
 
 impl Arbiter {
@@ -92,7 +105,11 @@ impl Arbiter {
         if self.nodes.is_empty() {
             return rivals.grant(&mut cx.outbox);
         }
-        let candidate = Candidate { id: id.clone(), since_ms: cx.now.mono_ms(), ..Candidate::default() };
+        let candidate = Candidate {
+            id: id.clone(),
+            since_ms: cx.now.mono_ms(),
+            ..Candidate::default()
+        };
         self.candidates.insert(rivals.stamp, candidate);
         self.poll(cx, id, rivals);
     }
@@ -101,7 +118,9 @@ impl Arbiter {
     pub(super) fn end(&mut self, cx: &mut Context, id: &str, rivals: &Rivals) {
         self.withdraw(cx, rivals.stamp);
         if rivals.is_exclusive() {
-            self.nodes.reachable().for_each(|node| call(cx, node, UPDATE, &Request::Release(id.into())));
+            self.nodes
+                .reachable()
+                .for_each(|node| call(cx, node, UPDATE, &Request::Release(id.into())));
         }
     }
 
@@ -113,14 +132,22 @@ impl Arbiter {
 
     /// Ends a candidate's wait if its time is up, or else begins a round if none is in progress.
     fn poll(&mut self, cx: &mut Context, id: &str, rivals: &mut Rivals) {
-        let Some(candidate) = self.candidates.get_mut(&rivals.stamp) else { return };
+        let Some(candidate) = self.candidates.get_mut(&rivals.stamp) else {
+            return;
+        };
         let (now_ms, is_chosen) = (cx.now.mono_ms(), !is_generated(id));
         let waited_ms = now_ms.saturating_sub(candidate.since_ms);
         cx.set_timer(Service::ClientIds, rivals.stamp, Some(now_ms + RETRY_MS));
         if !is_chosen && !candidate.is_in_use && waited_ms >= GENERATED_WAIT_MS {
             return self.grant(cx, id, rivals);
         }
-        if waited_ms >= if self.nodes.fence_at_ms().is_some() { MINORITY_WAIT_MS } else { WAIT_MS } {
+        if waited_ms
+            >= if self.nodes.fence_at_ms().is_some() {
+                MINORITY_WAIT_MS
+            } else {
+                WAIT_MS
+            }
+        {
             return self.turn_away(cx, rivals);
         }
         if candidate.awaited > 0 {
@@ -128,11 +155,17 @@ impl Arbiter {
         }
         // Every node knows the exclusive ids of the others, so any other claim needs to ask only a known holder.
         let asks_all = is_chosen && rivals.is_exclusive();
-        if asks_all && !self.nodes.has_quorum(now_ms) || is_chosen && self.nodes.is_reserved(id, now_ms) {
+        if asks_all && !self.nodes.has_quorum(now_ms)
+            || is_chosen && self.nodes.is_reserved(id, now_ms)
+        {
             return;
         }
         (candidate.must_repeat, candidate.asked_ms) = (false, now_ms);
-        for node in self.nodes.reachable().filter(|node| asks_all || self.nodes.has(*node, id)) {
+        for node in self
+            .nodes
+            .reachable()
+            .filter(|node| asks_all || self.nodes.has(*node, id))
+        {
             call(cx, node, rivals.stamp, &Request::Claim(rivals.tenure(id)));
             candidate.awaited += 1;
         }
@@ -146,7 +179,9 @@ impl Arbiter {
         rivals.grant(&mut cx.outbox);
         if rivals.is_exclusive() && is_generated(id) {
             let hold = Request::Hold(vec![rivals.tenure(id)]);
-            self.nodes.reachable().for_each(|node| call(cx, node, UPDATE, &hold));
+            self.nodes
+                .reachable()
+                .for_each(|node| call(cx, node, UPDATE, &hold));
         } else if rivals.is_exclusive() && !std::mem::replace(&mut self.is_renewing, true) {
             cx.set_timer(Service::ClientIds, RENEW, Some(cx.now.mono_ms() + RENEW_MS));
         }
@@ -160,8 +195,14 @@ impl Arbiter {
         if has_ended {
             leased(table).for_each(|rivals| self.turn_away(cx, rivals));
         } else if self.is_renewing {
-            self.nodes.reachable().for_each(|node| call(cx, node, RENEW + now_ms, &Request::Renew));
-            cx.set_timer(Service::ClientIds, RENEW, Some(end_ms.unwrap_or(u64::MAX).min(now_ms + RENEW_MS)));
+            self.nodes
+                .reachable()
+                .for_each(|node| call(cx, node, RENEW + now_ms, &Request::Renew));
+            cx.set_timer(
+                Service::ClientIds,
+                RENEW,
+                Some(end_ms.unwrap_or(u64::MAX).min(now_ms + RENEW_MS)),
+            );
         }
     }
 
@@ -174,7 +215,11 @@ impl Arbiter {
 
     fn update_alarm(&mut self, cx: &mut Context) {
         self.has_alarm = !self.nodes.are_all_reachable();
-        let lost = cx.members.others.values().filter(|member| member.path.is_none());
+        let lost = cx
+            .members
+            .others
+            .values()
+            .filter(|member| member.path.is_none());
         let text = format!(
             "connections were refused or closed because their client ids may be in use on unreachable nodes: {}; \
              reconnect those nodes, or run `packhorse cluster abandon-peer` if they are gone for good",
@@ -200,19 +245,40 @@ impl Arbiter {
             }
             ServiceEvent::Timer(RENEW) => self.renew(cx, table),
             ServiceEvent::Timer(stamp) => {
-                let Some(id) = self.candidates.get(&stamp).map(|candidate| candidate.id.clone()) else { return };
-                table.get_mut(&id).into_iter().for_each(|rivals| self.poll(cx, &id, rivals));
+                let Some(id) = self
+                    .candidates
+                    .get(&stamp)
+                    .map(|candidate| candidate.id.clone())
+                else {
+                    return;
+                };
+                table
+                    .get_mut(&id)
+                    .into_iter()
+                    .for_each(|rivals| self.poll(cx, &id, rivals));
             }
             ServiceEvent::Request(caller, payload) => {
-                let request = Request::decode(&payload).ok().filter(|_| !self.nodes.is_stale(caller));
-                let response = request.map_or(Response::Busy, |request| self.serve(cx, table, caller, request));
+                let request = Request::decode(&payload)
+                    .ok()
+                    .filter(|_| !self.nodes.is_stale(caller));
+                let response = request.map_or(Response::Busy, |request| {
+                    self.serve(cx, table, caller, request)
+                });
                 cx.respond(caller, response.encode());
             }
-            ServiceEvent::Response { token, from, result } => {
-                let response = result.ok().and_then(|payload| Response::decode(&payload).ok());
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } => {
+                let response = result
+                    .ok()
+                    .and_then(|payload| Response::decode(&payload).ok());
                 match token {
                     UPDATE => self.on_updated(cx, table, from, response),
-                    RENEW.. => response.iter().for_each(|_| self.nodes.renew(from, token - RENEW)),
+                    RENEW.. => response
+                        .iter()
+                        .for_each(|_| self.nodes.renew(from, token - RENEW)),
                     stamp => self.on_verdict(cx, table, stamp, from, response.as_ref()),
                 }
             }
@@ -222,23 +288,45 @@ impl Arbiter {
 
     /// Gives the outdated nodes all exclusive ids. Rounds in progress may have missed those nodes.
     fn resend(&mut self, cx: &mut Context, table: &Table) {
-        self.candidates.values_mut().for_each(|candidate| candidate.must_repeat = true);
+        self.candidates
+            .values_mut()
+            .for_each(|candidate| candidate.must_repeat = true);
         let outdated = std::mem::take(&mut self.outdated);
-        for node in self.nodes.reachable().filter(|node| outdated.contains(node)) {
+        for node in self
+            .nodes
+            .reachable()
+            .filter(|node| outdated.contains(node))
+        {
             call(cx, node, UPDATE, &Request::Reset);
-            let held = table.iter().filter(|(_, rivals)| rivals.is_granted() && rivals.is_exclusive());
-            for chunk in Vec::from_iter(held.map(|(id, rivals)| rivals.tenure(id))).chunks(TENURES_PER_CALL) {
+            let held = table
+                .iter()
+                .filter(|(_, rivals)| rivals.is_granted() && rivals.is_exclusive());
+            for chunk in
+                Vec::from_iter(held.map(|(id, rivals)| rivals.tenure(id))).chunks(TENURES_PER_CALL)
+            {
                 call(cx, node, UPDATE, &Request::Hold(chunk.to_vec()));
             }
         }
     }
 
-    fn on_updated(&mut self, cx: &mut Context, table: &Table, from: BrokerId, response: Option<Response>) {
+    fn on_updated(
+        &mut self,
+        cx: &mut Context,
+        table: &Table,
+        from: BrokerId,
+        response: Option<Response>,
+    ) {
         if let Some(Response::Overruled(tenures)) = response {
-            let lost = tenures.iter().filter_map(|(id, stamp)| table.get(id.as_str()).filter(|it| it.stamp == *stamp));
+            let lost = tenures
+                .iter()
+                .filter_map(|(id, stamp)| table.get(id.as_str()).filter(|it| it.stamp == *stamp));
             lost.for_each(|rivals| rivals.tell_holders(&mut cx.outbox, ClientIdEvent::Evicted));
         } else if response.is_none() && self.outdated.insert(from) {
-            cx.set_timer(Service::ClientIds, UPDATE, Some(cx.now.mono_ms() + RESEND_MS));
+            cx.set_timer(
+                Service::ClientIds,
+                UPDATE,
+                Some(cx.now.mono_ms() + RESEND_MS),
+            );
         }
     }
 
@@ -250,13 +338,20 @@ impl Arbiter {
         from: BrokerId,
         response: Option<&Response>,
     ) {
-        let Some(candidate) = self.candidates.get_mut(&stamp) else { return };
+        let Some(candidate) = self.candidates.get_mut(&stamp) else {
+            return;
+        };
         let id = candidate.id.clone();
-        let Some(rivals) = table.get_mut(&id) else { return };
+        let Some(rivals) = table.get_mut(&id) else {
+            return;
+        };
         candidate.awaited -= 1;
-        response.iter().for_each(|_| self.nodes.renew(from, candidate.asked_ms));
+        response
+            .iter()
+            .for_each(|_| self.nodes.renew(from, candidate.asked_ms));
         // A slow round would leave too little of the lease.
-        let is_stale = rivals.is_exclusive() && cx.now.mono_ms() > candidate.asked_ms + STALE_ROUND_MS;
+        let is_stale =
+            rivals.is_exclusive() && cx.now.mono_ms() > candidate.asked_ms + STALE_ROUND_MS;
         candidate.must_repeat |= is_stale || response != Some(&Response::Agreed);
         if response == Some(&Response::InUse) {
             candidate.is_in_use = true;
@@ -266,18 +361,30 @@ impl Arbiter {
         }
     }
 
-    fn serve(&mut self, cx: &mut Context, table: &Table, caller: Caller, request: Request) -> Response {
+    fn serve(
+        &mut self,
+        cx: &mut Context,
+        table: &Table,
+        caller: Caller,
+        request: Request,
+    ) -> Response {
         match request {
             // The caller may not have heard of the holder.
             Request::Claim(theirs)
-                if !is_generated(&theirs.id) && self.nodes.is_reserved(&theirs.id, cx.now.mono_ms()) =>
+                if !is_generated(&theirs.id)
+                    && self.nodes.is_reserved(&theirs.id, cx.now.mono_ms()) =>
             {
                 return Response::Busy;
             }
             Request::Claim(theirs) => match self.meet(cx, table, caller.node, &theirs) {
                 Some((own, _)) if own.is_granted() => {
-                    let evicts = own.contest(&mut cx.outbox, theirs.user.as_deref(), theirs.closes_old);
-                    return if evicts { Response::Busy } else { Response::InUse };
+                    let evicts =
+                        own.contest(&mut cx.outbox, theirs.user.as_deref(), theirs.closes_old);
+                    return if evicts {
+                        Response::Busy
+                    } else {
+                        Response::InUse
+                    };
                 }
                 Some((_, true)) => return Response::Busy,
                 Some((own, false)) => self.repeat_round(own),
@@ -285,7 +392,12 @@ impl Arbiter {
             },
             Request::Hold(mut tenures) => {
                 tenures.retain(|theirs| self.overrules(cx, table, caller.node, theirs));
-                return Response::Overruled(tenures.into_iter().map(|tenure| (tenure.id, tenure.stamp)).collect());
+                return Response::Overruled(
+                    tenures
+                        .into_iter()
+                        .map(|tenure| (tenure.id, tenure.stamp))
+                        .collect(),
+                );
             }
             Request::Release(id) => self.nodes.remove(caller.node, &id),
             Request::Reset => self.nodes.reset(caller),
@@ -306,17 +418,32 @@ impl Arbiter {
         if theirs.is_exclusive {
             self.nodes.insert(node, &theirs.id);
         }
-        let own = table.get(theirs.id.as_str()).filter(|own| own.is_exclusive() || theirs.is_exclusive)?;
-        Some((own, (own.stamp, cx.storage.broker_id()) < (theirs.stamp, node)))
+        let own = table
+            .get(theirs.id.as_str())
+            .filter(|own| own.is_exclusive() || theirs.is_exclusive)?;
+        Some((
+            own,
+            (own.stamp, cx.storage.broker_id()) < (theirs.stamp, node),
+        ))
     }
 
     fn repeat_round(&mut self, own: &Rivals) {
-        self.candidates.entry(own.stamp).and_modify(|candidate| candidate.must_repeat = true);
+        self.candidates
+            .entry(own.stamp)
+            .and_modify(|candidate| candidate.must_repeat = true);
     }
 
     /// Returns whether another node's holder must close in favor of this node's. Both nodes reach the same result.
-    fn overrules(&mut self, cx: &mut Context, table: &Table, node: BrokerId, theirs: &Tenure) -> bool {
-        let Some((own, is_older)) = self.meet(cx, table, node, theirs) else { return false };
+    fn overrules(
+        &mut self,
+        cx: &mut Context,
+        table: &Table,
+        node: BrokerId,
+        theirs: &Tenure,
+    ) -> bool {
+        let Some((own, is_older)) = self.meet(cx, table, node, theirs) else {
+            return false;
+        };
         if !own.is_granted() {
             self.repeat_round(own);
             return false;

@@ -40,8 +40,18 @@ impl Nodes {
     /// Follows the members, and returns those with a new path.
     pub(super) fn update(&mut self, cx: &Context) -> Vec<BrokerId> {
         let (now_ms, mut connected) = (cx.now.mono_ms(), Vec::new());
-        self.nodes.retain(|id, _| cx.members.others.get(id).is_some_and(|member| !member.is_legacy));
-        for (id, member) in cx.members.others.iter().filter(|(_, member)| !member.is_legacy) {
+        self.nodes.retain(|id, _| {
+            cx.members
+                .others
+                .get(id)
+                .is_some_and(|member| !member.is_legacy)
+        });
+        for (id, member) in cx
+            .members
+            .others
+            .iter()
+            .filter(|(_, member)| !member.is_legacy)
+        {
             let node = self.nodes.entry(*id).or_insert_with(|| Node {
                 since_ms: now_ms,
                 renewed_ms: now_ms,
@@ -57,14 +67,20 @@ impl Nodes {
             self.fence_at_ms.get_or_insert(now_ms + FENCE_MS);
         } else if self.fence_at_ms.take().is_some() {
             // The nodes that are still unreachable may have had the majority until now.
-            self.nodes.values_mut().for_each(|node| node.since_ms = now_ms);
+            self.nodes
+                .values_mut()
+                .for_each(|node| node.since_ms = now_ms);
         }
         connected
     }
 
     /// Returns the number of nodes on this side, less that of the others.
     fn margin(&self) -> isize {
-        1 + self.nodes.values().map(|node| if node.path.is_some() { 1 } else { -1 }).sum::<isize>()
+        1 + self
+            .nodes
+            .values()
+            .map(|node| if node.path.is_some() { 1 } else { -1 })
+            .sum::<isize>()
     }
 
     /// In a minority, returns the monotonic time at which the holders must close.
@@ -81,52 +97,79 @@ impl Nodes {
     }
 
     pub(super) fn reachable(&self) -> impl Iterator<Item = BrokerId> {
-        self.nodes.iter().filter(|(_, node)| node.path.is_some()).map(|(id, _)| *id)
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.path.is_some())
+            .map(|(id, _)| *id)
     }
 
     pub(super) fn has(&self, node: BrokerId, id: &str) -> bool {
-        self.nodes.get(&node).is_some_and(|node| node.ids.contains(id))
+        self.nodes
+            .get(&node)
+            .is_some_and(|node| node.ids.contains(id))
     }
 
     /// Returns whether this node may grant exclusive ids with the consent of the reachable nodes alone.
     pub(super) fn has_quorum(&self, now_ms: u64) -> bool {
-        self.prevails() && self.nodes.values().all(|node| node.was_reached || now_ms >= node.since_ms + LEASE_MS)
+        self.prevails()
+            && self
+                .nodes
+                .values()
+                .all(|node| node.was_reached || now_ms >= node.since_ms + LEASE_MS)
     }
 
     pub(super) fn renew(&mut self, node: BrokerId, asked_ms: u64) {
-        self.nodes.entry(node).and_modify(|node| node.renewed_ms = node.renewed_ms.max(asked_ms));
+        self.nodes
+            .entry(node)
+            .and_modify(|node| node.renewed_ms = node.renewed_ms.max(asked_ms));
     }
 
     /// Returns the monotonic time after which a majority may have given this node up, even if its connections seem to be
     /// open. With two nodes there is no such majority.
     pub(super) fn lease_end_ms(&self) -> Option<u64> {
         let times = || self.nodes.values().map(|node| node.renewed_ms);
-        let is_majority = |at_ms: &u64| times().filter(|other| other <= at_ms).count() * 2 > self.nodes.len() + 1;
-        times().filter(is_majority).min().map(|at_ms| at_ms + RENEWED_MS)
+        let is_majority =
+            |at_ms: &u64| times().filter(|other| other <= at_ms).count() * 2 > self.nodes.len() + 1;
+        times()
+            .filter(is_majority)
+            .min()
+            .map(|at_ms| at_ms + RENEWED_MS)
     }
 
     /// Returns whether the unreachable nodes cannot grant ids. A stopped node that starts again is a half at most, and
     /// has seen no node stop.
     fn prevails(&self) -> bool {
         let margin = self.margin();
-        margin > 0 || margin == 0 && self.nodes.values().all(|node| node.path.is_some() || node.has_stopped)
+        margin > 0
+            || margin == 0
+                && self
+                    .nodes
+                    .values()
+                    .all(|node| node.path.is_some() || node.has_stopped)
     }
 
     /// Returns whether an unreachable node may still have a holder of the id.
     pub(super) fn is_reserved(&self, id: &str, now_ms: u64) -> bool {
-        let mut lost = self.nodes.values().filter(|node| node.path.is_none() && node.ids.contains(id));
+        let mut lost = self
+            .nodes
+            .values()
+            .filter(|node| node.path.is_none() && node.ids.contains(id));
         // Neither half of a cluster closes its holders.
         lost.any(|node| now_ms < node.since_ms + LEASE_MS || !self.prevails())
     }
 
     pub(super) fn note_stop(&mut self, node: BrokerId) {
-        self.nodes.entry(node).and_modify(|node| node.has_stopped = true);
+        self.nodes
+            .entry(node)
+            .and_modify(|node| node.has_stopped = true);
     }
 
     /// Returns whether a request took an old path, and was overtaken by a reset.
     pub(super) fn is_stale(&self, caller: Caller) -> bool {
         let reset = self.nodes.get(&caller.node).map(|node| node.reset);
-        reset.is_some_and(|(incarnation, number)| incarnation == caller.incarnation && caller.number < number)
+        reset.is_some_and(|(incarnation, number)| {
+            incarnation == caller.incarnation && caller.number < number
+        })
     }
 
     pub(super) fn reset(&mut self, caller: Caller) {
@@ -135,12 +178,18 @@ impl Nodes {
     }
 
     pub(super) fn insert(&mut self, node: BrokerId, id: &str) {
-        if let Some(node) = self.nodes.get_mut(&node).filter(|node| node.ids.len() < MAX_IDS_PER_NODE) {
+        if let Some(node) = self
+            .nodes
+            .get_mut(&node)
+            .filter(|node| node.ids.len() < MAX_IDS_PER_NODE)
+        {
             node.ids.insert(id.into());
         }
     }
 
     pub(super) fn remove(&mut self, node: BrokerId, id: &str) {
-        self.nodes.entry(node).and_modify(|node| _ = node.ids.remove(id));
+        self.nodes
+            .entry(node)
+            .and_modify(|node| _ = node.ids.remove(id));
     }
 }

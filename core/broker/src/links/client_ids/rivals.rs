@@ -20,8 +20,17 @@ pub(super) struct Rivals {
 
 impl Rivals {
     pub(super) fn new(claim: ClientIdClaim, stamp: u64) -> Rivals {
-        let (exclusivity, holders) = (claim.exclusivity, SortedMap::from_iter([(claim.connection, claim)]));
-        Rivals { holders, waiting: VecDeque::new(), exclusivity, is_granted: false, stamp }
+        let (exclusivity, holders) = (
+            claim.exclusivity,
+            SortedMap::from_iter([(claim.connection, claim)]),
+        );
+        Rivals {
+            holders,
+            waiting: VecDeque::new(),
+            exclusivity,
+            is_granted: false,
+            stamp,
+        }
     }
 
     pub(super) fn is_exclusive(&self) -> bool {
@@ -33,14 +42,21 @@ impl Rivals {
     }
 
     pub(super) fn belongs_to(&self, user: Option<&str>) -> bool {
-        self.holders.values().all(|holder| holder.user.as_deref() == user)
+        self.holders
+            .values()
+            .all(|holder| holder.user.as_deref() == user)
     }
 
     pub(super) fn tenure(&self, id: &str) -> Tenure {
         Tenure {
             id: id.into(),
             stamp: self.stamp,
-            user: self.holders.values().next().and_then(|holder| holder.user.as_deref()).map(Into::into),
+            user: self
+                .holders
+                .values()
+                .next()
+                .and_then(|holder| holder.user.as_deref())
+                .map(Into::into),
             is_exclusive: self.is_exclusive(),
             closes_old: self.exclusivity == Some(Exclusivity::CloseOld),
         }
@@ -53,7 +69,11 @@ impl Rivals {
 
     pub(super) fn add(&mut self, outbox: &mut Outbox, claim: ClientIdClaim) {
         if self.is_exclusive() || claim.exclusivity.is_some() {
-            if !self.contest(outbox, claim.user.as_deref(), claim.exclusivity == Some(Exclusivity::CloseOld)) {
+            if !self.contest(
+                outbox,
+                claim.user.as_deref(),
+                claim.exclusivity == Some(Exclusivity::CloseOld),
+            ) {
                 tell(outbox, &claim, ClientIdEvent::InUse);
             }
             return self.waiting.push_back(claim);
@@ -65,13 +85,24 @@ impl Rivals {
     }
 
     /// Confronts the holders with a conflicting claim, and returns whether they must close.
-    pub(super) fn contest(&self, outbox: &mut Outbox, user: Option<&str>, closes_old: bool) -> bool {
+    pub(super) fn contest(
+        &self,
+        outbox: &mut Outbox,
+        user: Option<&str>,
+        closes_old: bool,
+    ) -> bool {
         // The policy of a holder that has asked for one prevails. Nobody may close another user's connection.
-        let evicts = self.exclusivity.map_or(closes_old, |own| own == Exclusivity::CloseOld) && self.belongs_to(user);
+        let evicts = self
+            .exclusivity
+            .map_or(closes_old, |own| own == Exclusivity::CloseOld)
+            && self.belongs_to(user);
         if evicts {
             self.tell_holders(outbox, ClientIdEvent::Evicted);
         } else if self.is_granted {
-            self.holders.values().take(1).for_each(|holder| tell(outbox, holder, ClientIdEvent::Contested));
+            self.holders
+                .values()
+                .take(1)
+                .for_each(|holder| tell(outbox, holder, ClientIdEvent::Contested));
         }
         evicts
     }
@@ -81,14 +112,24 @@ impl Rivals {
         if self.holders.remove(&connection).is_none() {
             self.waiting.retain(|claim| claim.connection != connection);
         }
-        self.holders.is_empty().then(|| std::mem::take(&mut self.waiting))
+        self.holders
+            .is_empty()
+            .then(|| std::mem::take(&mut self.waiting))
     }
 
     pub(super) fn tell_holders(&self, outbox: &mut Outbox, event: ClientIdEvent) {
-        self.holders.values().for_each(|holder| tell(outbox, holder, event));
+        self.holders
+            .values()
+            .for_each(|holder| tell(outbox, holder, event));
     }
 }
 
 fn tell(outbox: &mut Outbox, to: &ClientIdClaim, event: ClientIdEvent) {
-    outbox.send(to.shard, Body::Links(LinksMail::ClientId { connection: to.connection, event }));
+    outbox.send(
+        to.shard,
+        Body::Links(LinksMail::ClientId {
+            connection: to.connection,
+            event,
+        }),
+    );
 }

@@ -26,7 +26,11 @@ impl ClusterXa<'_> {
         }
 
         let mut search = Search::new(request, Page::default(), true);
-        search.note(self.branches.cx.storage.broker_id(), standing, self.state.sightings.nodes(&xid));
+        search.note(
+            self.branches.cx.storage.broker_id(),
+            standing,
+            self.state.sightings.nodes(&xid),
+        );
         *self.state.doomed.entry(xid).or_default() += 1;
         self.enter(search, Phase::Survey);
     }
@@ -34,7 +38,9 @@ impl ClusterXa<'_> {
 
 impl Searches {
     pub(super) fn end_report(&mut self, xid: &Xid) {
-        let Some(reports) = self.doomed.get_mut(xid) else { return };
+        let Some(reports) = self.doomed.get_mut(xid) else {
+            return;
+        };
         *reports -= 1;
         if *reports == 0 {
             self.doomed.remove(xid);
@@ -51,8 +57,12 @@ impl Branches<'_> {
             _ => !self.is_foreign(user, &xid),
         };
         if is_allowed {
-            self.transactions.submit(self.cx, self.queues, Input::WorkDropped { xid });
+            self.transactions
+                .submit(self.cx, self.queues, Input::WorkDropped { xid });
         }
-        self.cx.outbox.answer_txn(TxnAnswer::Reply { to, reply: Reply::Code(Code::Ok) });
+        self.cx.outbox.answer_txn(TxnAnswer::Reply {
+            to,
+            reply: Reply::Code(Code::Ok),
+        });
     }
 }

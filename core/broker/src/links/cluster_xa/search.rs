@@ -62,11 +62,29 @@ impl Search {
     pub(super) fn new(request: XaRequest, page: Page, is_doomed: bool) -> Search {
         let (awaited, answered, found, begun_at, cursors, answer) = Default::default();
         let phase = Phase::Survey;
-        Search { request, phase, deadline_ms: 0, awaited, answered, found, begun_at, page, cursors, answer, is_doomed }
+        Search {
+            request,
+            phase,
+            deadline_ms: 0,
+            awaited,
+            answered,
+            found,
+            begun_at,
+            page,
+            cursors,
+            answer,
+            is_doomed,
+        }
     }
 
     pub(super) fn begins(&self) -> bool {
-        matches!(self.request.query, XaQuery::Branch { verb: Verb::Start, .. })
+        matches!(
+            self.request.query,
+            XaQuery::Branch {
+                verb: Verb::Start,
+                ..
+            }
+        )
     }
 
     fn reports_dropped_work(&self) -> bool {
@@ -74,7 +92,8 @@ impl Search {
     }
 
     pub(super) fn note(&mut self, node: BrokerId, standing: Standing, begun_at: Vec<BrokerId>) {
-        self.found.extend((standing != Standing::Unknown).then_some((standing, node)));
+        self.found
+            .extend((standing != Standing::Unknown).then_some((standing, node)));
         self.begun_at.extend(begun_at);
     }
 
@@ -92,29 +111,45 @@ impl Search {
 
     /// Returns the nodes that this phase concerns and that have not answered.
     fn missing(&self, cx: &Context) -> impl Iterator<Item = BrokerId> {
-        cx.members.others.keys().copied().filter(|node| !self.answered.contains(node)).filter(|node| match self.phase {
-            Phase::Survey => true,
-            Phase::Run(owner) => *node == owner,
-            Phase::Erase => self.found.iter().any(|(_, found)| found == node),
-        })
+        cx.members
+            .others
+            .keys()
+            .copied()
+            .filter(|node| !self.answered.contains(node))
+            .filter(|node| match self.phase {
+                Phase::Survey => true,
+                Phase::Run(owner) => *node == owner,
+                Phase::Erase => self.found.iter().any(|(_, found)| found == node),
+            })
     }
 
     /// Calls the nodes that have neither answered nor a call in progress.
     pub(super) fn ask(&mut self, cx: &mut Context, token: u64) {
         let left_ms = self.deadline_ms.saturating_sub(cx.now.mono_ms());
-        for node in Vec::from_iter(self.missing(cx).filter(|node| left_ms > 0 && !self.awaited.contains(node))) {
+        for node in Vec::from_iter(
+            self.missing(cx)
+                .filter(|node| left_ms > 0 && !self.awaited.contains(node)),
+        ) {
             let timeout_ms = match self.phase {
                 Phase::Survey if self.begins() || self.reports_dropped_work() => START_TIMEOUT_MS,
                 Phase::Survey => left_ms,
                 _ => RUN_TIMEOUT_MS,
             };
             self.awaited.insert(node);
-            cx.call(node, Service::Transactions, token, timeout_ms, self.question(cx, node).encode());
+            cx.call(
+                node,
+                Service::Transactions,
+                token,
+                timeout_ms,
+                self.question(cx, node).encode(),
+            );
         }
     }
 
     fn question(&self, cx: &Context, node: BrokerId) -> Request {
-        let XaRequest { user, mode, query, .. } = &self.request;
+        let XaRequest {
+            user, mode, query, ..
+        } = &self.request;
         let client = Client {
             user: user.for_other_node(),
             is_admin: cx.access.role(user) == Some(Role::Admin),
@@ -122,22 +157,46 @@ impl Search {
         };
         // An owner fails an open branch when a replay wants to begin it elsewhere.
         let fail = |client, xid: &Xid| Request::Locate {
-            client: Client { replays: true, ..client },
+            client: Client {
+                replays: true,
+                ..client
+            },
             xid: WireXid(xid.clone()),
             begins: true,
         };
         match query {
             XaQuery::WorkDropped(xid) => fail(client, xid),
-            XaQuery::Branch { xid, .. } if self.is_doomed && self.phase == Phase::Survey => fail(client, xid),
-            XaQuery::Status(token) => Request::Status { session: token.session.0, counter: token.counter },
+            XaQuery::Branch { xid, .. } if self.is_doomed && self.phase == Phase::Survey => {
+                fail(client, xid)
+            }
+            XaQuery::Status(token) => Request::Status {
+                session: token.session.0,
+                counter: token.counter,
+            },
             XaQuery::Recover { after, max } => {
-                let after = self.cursors.get(&node).or(after.as_ref()).cloned().map(WireXid);
-                Request::Recover { client, after, max: *max }
+                let after = self
+                    .cursors
+                    .get(&node)
+                    .or(after.as_ref())
+                    .cloned()
+                    .map(WireXid);
+                Request::Recover {
+                    client,
+                    after,
+                    max: *max,
+                }
             }
             XaQuery::Branch { xid, verb, .. } => {
-                let (xid, verb) = (WireXid(xid.clone()), VERBS.iter().take_while(|it| *it != verb).count() as u8);
+                let (xid, verb) = (
+                    WireXid(xid.clone()),
+                    VERBS.iter().take_while(|it| *it != verb).count() as u8,
+                );
                 match self.phase {
-                    Phase::Survey => Request::Locate { client, xid, begins: self.begins() },
+                    Phase::Survey => Request::Locate {
+                        client,
+                        xid,
+                        begins: self.begins(),
+                    },
                     Phase::Run(_) => Request::Run { client, xid, verb },
                     Phase::Erase => Request::Erase(xid),
                 }
@@ -149,7 +208,14 @@ impl Search {
         self.awaited.remove(&from);
         match (response, self.phase, &self.request.query) {
             // The node is asked again, until it has begun the branch.
-            (Response::Located { standing: Standing::Beginning, .. }, _, XaQuery::WorkDropped(_)) => {
+            (
+                Response::Located {
+                    standing: Standing::Beginning,
+                    ..
+                },
+                _,
+                XaQuery::WorkDropped(_),
+            ) => {
                 self.begun_at.insert(from);
                 return;
             }
@@ -160,10 +226,16 @@ impl Search {
             ) => self.note(from, standing, begun_at),
             (Response::Page { xids, more }, _, &XaQuery::Recover { max, .. }) => {
                 let last = xids.last().filter(|_| more).map(|xid| xid.0.clone());
-                merge_page(&mut self.page, xids.into_iter().map(|xid| xid.0).collect(), max);
+                merge_page(
+                    &mut self.page,
+                    xids.into_iter().map(|xid| xid.0).collect(),
+                    max,
+                );
                 // The node's next xids matter unless the page is full of lower ones.
                 let Page { xids, .. } = &self.page;
-                if let Some(last) = last.filter(|last| xids.len() < max as usize || Some(last) < xids.last()) {
+                if let Some(last) =
+                    last.filter(|last| xids.len() < max as usize || Some(last) < xids.last())
+                {
                     self.cursors.insert(from, last);
                     self.deadline_ms = cx.now.mono_ms() + WAIT_MS;
                     return;
@@ -181,17 +253,28 @@ impl Search {
 
     /// Returns whether a missing answer may still come. With a shared database, the connection asks that instead.
     fn may_wait(&self, cx: &Context) -> bool {
-        let is_legacy = |node| cx.members.others[&node].is_legacy && cx.members.others[&node].path.is_some();
-        let retries = self.begins() || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
-        !self.awaited.is_empty() || (retries || !self.cursors.is_empty()) && cx.now.mono_ms() < self.deadline_ms
+        let is_legacy =
+            |node| cx.members.others[&node].is_legacy && cx.members.others[&node].path.is_some();
+        let retries =
+            self.begins() || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
+        !self.awaited.is_empty()
+            || (retries || !self.cursors.is_empty()) && cx.now.mono_ms() < self.deadline_ms
     }
 
     fn code(&self, code: Code) -> Step {
-        Step::Answer(TxnAnswer::Reply { to: self.request.to, reply: Reply::Code(code) })
+        Step::Answer(TxnAnswer::Reply {
+            to: self.request.to,
+            reply: Reply::Code(code),
+        })
     }
 
     /// A start does not wait for the `unresponsive` nodes, unless one of them has begun the branch.
-    pub(super) fn next_step(&self, cx: &Context, sightings: &Sightings, unresponsive: &SortedSet<BrokerId>) -> Step {
+    pub(super) fn next_step(
+        &self,
+        cx: &Context,
+        sightings: &Sightings,
+        unresponsive: &SortedSet<BrokerId>,
+    ) -> Step {
         let (to, has_all) = (self.request.to, self.missing(cx).next().is_none());
         let is_complete = has_all && (cx.members.is_complete || self.phase != Phase::Survey);
         let best = self.found.iter().next_back().copied();
@@ -202,33 +285,71 @@ impl Search {
         match (self.phase, &self.request.query, best) {
             (_, XaQuery::WorkDropped(_), _) => self.next_report_step(cx, awaits_responsive),
             (_, XaQuery::Branch { xid, .. }, Some((Standing::Foreign, _))) => {
-                Step::Answer(TxnAnswer::Denied { to, error: not_owner(&self.request.user, xid) })
+                Step::Answer(TxnAnswer::Denied {
+                    to,
+                    error: not_owner(&self.request.user, xid),
+                })
             }
-            (_, XaQuery::Branch { start: Some(_), .. }, Some((standing, _))) if standing >= Standing::Beginning => {
+            (_, XaQuery::Branch { start: Some(_), .. }, Some((standing, _)))
+                if standing >= Standing::Beginning =>
+            {
                 // A replay takes XAER_DUPID as leave to discard its work, which is safe only if the branch takes no more.
-                let is_duplicate = self.request.mode == XaMode::Explicit || standing == Standing::Closed;
-                self.code(if self.begins() && is_duplicate { Code::Duplicate } else { Code::Protocol })
+                let is_duplicate =
+                    self.request.mode == XaMode::Explicit || standing == Standing::Closed;
+                self.code(if self.begins() && is_duplicate {
+                    Code::Duplicate
+                } else {
+                    Code::Protocol
+                })
             }
-            (Phase::Survey, XaQuery::Branch { xid, verb: Verb::Start, .. }, _) => {
+            (
+                Phase::Survey,
+                XaQuery::Branch {
+                    xid,
+                    verb: Verb::Start,
+                    ..
+                },
+                _,
+            ) => {
                 if self.missing(cx).any(|node| self.begun_at.contains(&node)) {
-                    if self.may_wait(cx) { Step::Wait } else { self.code(Code::ResourceFailure) }
+                    if self.may_wait(cx) {
+                        Step::Wait
+                    } else {
+                        self.code(Code::ResourceFailure)
+                    }
                 } else if awaits_responsive {
                     Step::Wait
                 } else {
-                    self.start(best.map(|(standing, _)| standing), sightings.predates_restart(cx, xid))
+                    self.start(
+                        best.map(|(standing, _)| standing),
+                        sightings.predates_restart(cx, xid),
+                    )
                 }
             }
-            (Phase::Survey, _, Some((Standing::Open | Standing::Closed, owner))) => Step::Enter(Phase::Run(owner)),
+            (Phase::Survey, _, Some((Standing::Open | Standing::Closed, owner))) => {
+                Step::Enter(Phase::Run(owner))
+            }
             _ if !is_complete && !is_settled && self.may_wait(cx) => Step::Wait,
             (Phase::Erase, ..) if has_all => Step::RunHere,
             (Phase::Erase, ..) => self.code(Code::ResourceFailure),
-            (_, XaQuery::Status(_), _) => Step::Answer(decode_answer(to, true, self.answer.as_deref())),
+            (_, XaQuery::Status(_), _) => {
+                Step::Answer(decode_answer(to, true, self.answer.as_deref()))
+            }
             (Phase::Run(_), ..) => Step::Answer(decode_answer(to, false, self.answer.as_deref())),
             (_, XaQuery::Recover { .. }, _) if is_complete || cx.network.shares_database => {
-                Step::Answer(TxnAnswer::Reply { to, reply: Reply::Xids(Box::new(self.page.clone())) })
+                Step::Answer(TxnAnswer::Reply {
+                    to,
+                    reply: Reply::Xids(Box::new(self.page.clone())),
+                })
             }
-            (_, XaQuery::Branch { start: None, .. }, Some((_, node))) if is_complete || is_settled => {
-                if node == cx.storage.broker_id() { Step::RunHere } else { Step::Enter(Phase::Run(node)) }
+            (_, XaQuery::Branch { start: None, .. }, Some((_, node)))
+                if is_complete || is_settled =>
+            {
+                if node == cx.storage.broker_id() {
+                    Step::RunHere
+                } else {
+                    Step::Enter(Phase::Run(node))
+                }
             }
             _ if is_complete => Step::RunHere,
             _ => self.code(Code::ResourceFailure),
@@ -237,7 +358,10 @@ impl Search {
 
     /// A report of dropped work ends when the owner has it, or when no node can be the owner.
     fn next_report_step(&self, cx: &Context, awaits_responsive: bool) -> Step {
-        let is_owner_found = self.found.iter().any(|(standing, _)| *standing >= Standing::Open);
+        let is_owner_found = self
+            .found
+            .iter()
+            .any(|(standing, _)| *standing >= Standing::Open);
         if is_owner_found {
             return self.code(Code::Ok);
         }
@@ -259,7 +383,9 @@ impl Search {
         match (self.request.mode, outcome) {
             (XaMode::Replaying, Some(_)) => self.code(Code::Duplicate),
             // These may be joins. A second branch of the name would commit only the rest of the work.
-            (XaMode::Implicit, Some(Standing::RolledBack(Some(code)))) => self.code(rollback_code(code)),
+            (XaMode::Implicit, Some(Standing::RolledBack(Some(code)))) => {
+                self.code(rollback_code(code))
+            }
             (XaMode::Implicit, None) if predates_restart => self.code(Cause::Lost.code()),
             (_, Some(_)) => Step::Enter(Phase::Erase),
             (_, None) => Step::RunHere,
@@ -272,6 +398,9 @@ fn confirms(outcome: Standing, verb: Verb, mode: XaMode) -> bool {
     matches!(
         (outcome, verb),
         (Standing::Committed, Verb::Commit | Verb::CommitOnePhase)
-            | (Standing::RolledBack(_), Verb::Prepare | Verb::CommitOnePhase | Verb::Rollback)
+            | (
+                Standing::RolledBack(_),
+                Verb::Prepare | Verb::CommitOnePhase | Verb::Rollback
+            )
     ) || (verb, mode) == (Verb::Prepare, XaMode::Replaying)
 }

@@ -34,15 +34,24 @@ impl Sightings {
         if current.len() >= GENERATION {
             *previous = std::mem::take(current);
         }
-        current.insert(hash, Sighting { incarnation: caller.incarnation, at_ms: cx.now.mono_ms() });
+        current.insert(
+            hash,
+            Sighting {
+                incarnation: caller.incarnation,
+                at_ms: cx.now.mono_ms(),
+            },
+        );
     }
 
     pub(super) fn retain_members(&mut self, cx: &Context) {
-        self.0.retain(|node, _| cx.members.others.contains_key(node));
+        self.0
+            .retain(|node, _| cx.members.others.contains_key(node));
     }
 
     fn find(&self, hash: u64) -> impl Iterator<Item = (BrokerId, Sighting)> {
-        self.0.iter().filter_map(move |(node, both)| Some((*node, *both.iter().find_map(|seen| seen.get(&hash))?)))
+        self.0.iter().filter_map(move |(node, both)| {
+            Some((*node, *both.iter().find_map(|seen| seen.get(&hash))?))
+        })
     }
 
     pub(super) fn nodes(&self, xid: &Xid) -> Vec<BrokerId> {
@@ -53,7 +62,8 @@ impl Sightings {
     pub(super) fn predates_restart(&self, cx: &Context, xid: &Xid) -> bool {
         self.find(hash(xid)).any(|(node, seen)| {
             let path = cx.members.others.get(&node).and_then(|member| member.path);
-            path.is_some_and(|path| path.incarnation != seen.incarnation) && cx.now.mono_ms() < seen.at_ms + LOST_MS
+            path.is_some_and(|path| path.incarnation != seen.incarnation)
+                && cx.now.mono_ms() < seen.at_ms + LOST_MS
         })
     }
 }

@@ -23,12 +23,18 @@ pub(super) struct WireXid(pub(super) Xid);
 
 impl<'a> Wire<'a> for WireXid {
     fn put(&self, out: &mut Vec<u8>) {
-        (self.0.format_id().to_be_bytes(), (self.0.global(), self.0.qualifier())).put(out);
+        (
+            self.0.format_id().to_be_bytes(),
+            (self.0.global(), self.0.qualifier()),
+        )
+            .put(out);
     }
 
     fn get(input: &mut &'a [u8]) -> Result<Self, Malformed> {
         let (format, (global, qualifier)): ([u8; 4], (&[u8], &[u8])) = Wire::get(input)?;
-        Xid::new(i32::from_be_bytes(format), global, qualifier).map(WireXid).map_err(|_| Malformed("xid"))
+        Xid::new(i32::from_be_bytes(format), global, qualifier)
+            .map(WireXid)
+            .map_err(|_| Malformed("xid"))
     }
 }
 
@@ -87,5 +93,8 @@ wire_enum! {
 }
 
 pub(super) fn rollback_code(number: u32) -> Code {
-    Code::ALL.into_iter().find(|code| code.wire() == number.cast_signed()).unwrap_or(Code::ResourceFailure)
+    Code::ALL
+        .into_iter()
+        .find(|code| code.wire() == number.cast_signed())
+        .unwrap_or(Code::ResourceFailure)
 }

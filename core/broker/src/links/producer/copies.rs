@@ -12,7 +12,9 @@ use crate::links::agent::{Job, parse_request};
 use crate::links::relay::{Addressee, Recipient};
 use crate::links::tallies::CREDIT_TAG;
 use crate::links::{Broker, TxnWork};
-use crate::mail::{Answer, LinkRef, Pacing, Payload, Principal, Receipt, Request, STORE_OUTBOX, TxnHandle};
+use crate::mail::{
+    Answer, LinkRef, Pacing, Payload, Principal, Receipt, Request, STORE_OUTBOX, TxnHandle,
+};
 use crate::topology::Route;
 use packhorse_model::{Address, DuplicateId, Identity, LargeId, is_system_queue};
 use packhorse_txn::Cause;
@@ -45,7 +47,13 @@ pub(super) struct Copies {
 
 impl Copies {
     fn routes(&self) -> impl Iterator<Item = Route> {
-        self.targets.iter().filter_map(|(to, _)| if let Recipient::Found(route) = to { Some(*route) } else { None })
+        self.targets.iter().filter_map(|(to, _)| {
+            if let Recipient::Found(route) = to {
+                Some(*route)
+            } else {
+                None
+            }
+        })
     }
 
     fn exist(&self) -> bool {
@@ -62,7 +70,11 @@ impl Copies {
     }
 
     pub(super) fn on_created(&mut self, error: Option<Box<Error>>) {
-        if let Some((to, _)) = self.targets.iter_mut().find(|(to, _)| matches!(to, Recipient::Creating(_))) {
+        if let Some((to, _)) = self
+            .targets
+            .iter_mut()
+            .find(|(to, _)| matches!(to, Recipient::Creating(_)))
+        {
             to.on_created(error);
         }
     }
@@ -70,7 +82,11 @@ impl Copies {
 
 impl Backlogged {
     fn copies(&mut self) -> Option<&mut Copies> {
-        if let Plan::Copies(copies) = &mut self.to { Some(copies) } else { None }
+        if let Plan::Copies(copies) = &mut self.to {
+            Some(copies)
+        } else {
+            None
+        }
     }
 
     /// A failed transaction discards its files, so a large message shares none.
@@ -83,10 +99,19 @@ impl Backlogged {
 
 pub(super) fn on_committed(backlog: &mut VecDeque<Backlogged>, error: Option<Box<Error>>) {
     let result = error.map_or(Ok(()), |error| Err(*error));
-    let batch = backlog.iter_mut().map_while(Backlogged::copies).take_while(|it| it.state == State::Committing);
+    let batch = backlog
+        .iter_mut()
+        .map_while(Backlogged::copies)
+        .take_while(|it| it.state == State::Committing);
     let batch = Vec::from_iter(batch);
     let is_final = result.is_ok() || batch.len() == 1;
-    batch.into_iter().for_each(|it| it.state = if is_final { State::Ended(result.clone()) } else { State::Alone });
+    batch.into_iter().for_each(|it| {
+        it.state = if is_final {
+            State::Ended(result.clone())
+        } else {
+            State::Alone
+        }
+    });
 }
 
 impl Broker<'_> {
@@ -103,16 +128,22 @@ impl Broker<'_> {
             Addressee::One(to) => Vec::from_iter(self.address_of(to)),
             Addressee::Several(addresses) => addresses.clone(),
             Addressee::Service(_) => Vec::new(),
-            Addressee::Routed(routes) => {
-                routes.iter().filter_map(|route| self.topology.address_of(route.queue)).collect()
-            }
+            Addressee::Routed(routes) => routes
+                .iter()
+                .filter_map(|route| self.topology.address_of(route.queue))
+                .collect(),
             Addressee::Delayed(delayed) => delayed.addresses(self),
             Addressee::Exchange(to) => self.addresses().possible_queues(&to.0, &to.1),
         }
     }
 
     /// Returns the result for a backlogged message that no queue has stored.
-    pub(super) fn refuse_copies(&mut self, link: LinkRef, confirm: Option<u64>, error: Error) -> Published {
+    pub(super) fn refuse_copies(
+        &mut self,
+        link: LinkRef,
+        confirm: Option<u64>,
+        error: Error,
+    ) -> Published {
         let Some(tag) = confirm.filter(|tag| self.links.tallies.awaits(link, *tag)) else {
             return Published::Refused(error);
         };
@@ -126,9 +157,20 @@ impl Producer {
     pub(super) fn most_copies(&self, broker: &Broker<'_>) -> usize {
         let own = Addressee::One(Recipient::Found(self.route));
         let sources = broker.addresses_of(
-            self.relay.as_ref().and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref())).unwrap_or(&own),
+            self.relay
+                .as_ref()
+                .and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref()))
+                .unwrap_or(&own),
         );
-        if sources.is_empty() { 1 } else { broker.topology.forwarding().expand(&sources, |_| None).len() }
+        if sources.is_empty() {
+            1
+        } else {
+            broker
+                .topology
+                .forwarding()
+                .expand(&sources, |_| None)
+                .len()
+        }
     }
 
     /// Decides where a message goes.
@@ -138,8 +180,11 @@ impl Producer {
         to: Addressee,
         message: &mut Publish<'_>,
     ) -> Result<Plan, Error> {
-        if let Some(schedule) = Schedule::repeating(&message.head, self.fields_of(message), broker.cx.now.wall_ms)
-            && let sources = broker.addresses_of(&to)
+        if let Some(schedule) = Schedule::repeating(
+            &message.head,
+            self.fields_of(message),
+            broker.cx.now.wall_ms,
+        ) && let sources = broker.addresses_of(&to)
             && !sources.is_empty()
             && !sources.contains(&delay_queue())
         {
@@ -151,16 +196,27 @@ impl Producer {
         let rules = broker.topology.forwarding();
         let sources = match to {
             Addressee::Service(address) => {
-                return Ok(Plan::Request(Some(parse_request(broker, &self.user, &address, message)?.into())));
+                return Ok(Plan::Request(Some(
+                    parse_request(broker, &self.user, &address, message)?.into(),
+                )));
             }
-            Addressee::One(to) if broker.address_of(&to).is_none_or(|it| rules.of(&it).next().is_none()) => {
+            Addressee::One(to)
+                if broker
+                    .address_of(&to)
+                    .is_none_or(|it| rules.of(&it).next().is_none()) =>
+            {
                 return Ok(Plan::Direct(to));
             }
             to => broker.addresses_of(&to),
         };
         let targets = {
-            let fields =
-                LazyCell::new(|| MessageFields::new(&message.head, self.fields_of(message), message.payload.length()));
+            let fields = LazyCell::new(|| {
+                MessageFields::new(
+                    &message.head,
+                    self.fields_of(message),
+                    message.payload.length(),
+                )
+            });
             rules.expand(&sources, |selector| Some(selector.matches(&*fields)))
         };
         self.plan_copies(broker, &sources, targets, message)
@@ -175,15 +231,36 @@ impl Producer {
     ) -> Result<Plan, Error> {
         let find = |address: Address| {
             let is_named = sources.contains(&address) && !is_system_queue(address.name().as_str());
-            Ok((broker.topology.resolve(&address)?.map_or(Recipient::Missing(address), Recipient::Found), is_named))
+            Ok((
+                broker
+                    .topology
+                    .resolve(&address)?
+                    .map_or(Recipient::Missing(address), Recipient::Found),
+                is_named,
+            ))
         };
-        let targets: Vec<_> = targets.into_iter().map(find).collect::<Result<_, Error>>()?;
+        let targets: Vec<_> = targets
+            .into_iter()
+            .map(find)
+            .collect::<Result<_, Error>>()?;
         let mut files = Vec::new();
         if let Some(upload) = &mut self.upload {
-            let changed =
-                || Error::new(ErrorKind::RolledBack, "the routes changed while the message arrived; send it again");
-            files = upload.files.split_off(upload.files.len().checked_sub(targets.len() - 1).ok_or_else(changed)?);
-            files.iter().for_each(|file| broker.cx.storage.large().finish(*file));
+            let changed = || {
+                Error::new(
+                    ErrorKind::RolledBack,
+                    "the routes changed while the message arrived; send it again",
+                )
+            };
+            files = upload.files.split_off(
+                upload
+                    .files
+                    .len()
+                    .checked_sub(targets.len() - 1)
+                    .ok_or_else(changed)?,
+            );
+            files
+                .iter()
+                .for_each(|file| broker.cx.storage.large().finish(*file));
         }
         message.identity = self.identify_copies(broker, &sources[0], message);
         if message.pacing == Pacing::Credit {
@@ -191,7 +268,12 @@ impl Producer {
             message.pacing = Pacing::Refusable;
         }
         let has_delayed_copy = message.head.due_ms().is_some() && sources.contains(&delay_queue());
-        Ok(Plan::Copies(Box::new(Copies { targets, files, state: State::New, has_delayed_copy })))
+        Ok(Plan::Copies(Box::new(Copies {
+            targets,
+            files,
+            state: State::New,
+            has_delayed_copy,
+        })))
     }
 
     /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
@@ -212,12 +294,28 @@ impl Producer {
             }
             None => return None,
         };
-        Some(Identity::Id(DuplicateId::of(&[&id[..], &number.to_be_bytes(), source.qualified().as_bytes()].concat())))
+        Some(Identity::Id(DuplicateId::of(
+            &[
+                &id[..],
+                &number.to_be_bytes(),
+                source.qualified().as_bytes(),
+            ]
+            .concat(),
+        )))
     }
 
     /// Advances the first message of the backlog, until its copies are stored or ready.
-    pub(super) fn poll_copies(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork) -> Poll<Result<(), Error>> {
-        let Some(Backlogged { message, to: Plan::Copies(copies), .. }) = self.backlog.front_mut() else {
+    pub(super) fn poll_copies(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+    ) -> Poll<Result<(), Error>> {
+        let Some(Backlogged {
+            message,
+            to: Plan::Copies(copies),
+            ..
+        }) = self.backlog.front_mut()
+        else {
             unreachable!("the first message has copies")
         };
         match &copies.state {
@@ -226,15 +324,26 @@ impl Producer {
             State::New | State::Alone => {}
         }
         for (to, is_named) in &mut copies.targets {
-            let creator = if *is_named { &self.user } else { &Principal::System };
+            let creator = if *is_named {
+                &self.user
+            } else {
+                &Principal::System
+            };
             *to = Recipient::Found(ready!(broker.poll_recipient(self.link, creator, to))?);
         }
         if copies.are_ready(message) && copies.state == State::New {
             return Poll::Ready(Ok(()));
         }
-        let (handle, mut backlog) =
-            (broker.begin_own(txns, "packhorse.forwarding")?, std::mem::take(&mut self.backlog));
-        let count = backlog.iter().take(BATCH).take_while(|waiting| waiting.may_share_txn()).count().max(1);
+        let (handle, mut backlog) = (
+            broker.begin_own(txns, "packhorse.forwarding")?,
+            std::mem::take(&mut self.backlog),
+        );
+        let count = backlog
+            .iter()
+            .take(BATCH)
+            .take_while(|waiting| waiting.may_share_txn())
+            .count()
+            .max(1);
         for Backlogged { message, to, .. } in backlog.iter_mut().take(count) {
             let Plan::Copies(copies) = to else { continue };
             if std::mem::replace(&mut copies.state, State::Committing) == State::New {
@@ -252,8 +361,16 @@ impl Producer {
     }
 
     /// Makes the confirm wait for the destinations that are full, as it would for the link's own.
-    fn withhold_confirm(&self, broker: &mut Broker<'_>, copies: &Copies, txns: &mut TxnWork, message: &Publish<'_>) {
-        if let Some(tag) = message.confirm.filter(|_| message.pacing == Pacing::Refusable)
+    fn withhold_confirm(
+        &self,
+        broker: &mut Broker<'_>,
+        copies: &Copies,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+    ) {
+        if let Some(tag) = message
+            .confirm
+            .filter(|_| message.pacing == Pacing::Refusable)
             && self.await_capacity(broker, copies, txns, tag)
         {
             broker.links.tallies.expect(self.link, tag, 1);
@@ -261,13 +378,25 @@ impl Producer {
     }
 
     /// Returns whether any answer follows.
-    fn await_capacity(&self, broker: &mut Broker<'_>, copies: &Copies, txns: &mut TxnWork, tag: u64) -> bool {
+    fn await_capacity(
+        &self,
+        broker: &mut Broker<'_>,
+        copies: &Copies,
+        txns: &mut TxnWork,
+        tag: u64,
+    ) -> bool {
         // Any confirm deletes a row of the outbox.
         let may_wait = !self.closed && self.link.connection != STORE_OUTBOX;
         for route in copies.routes().filter(|route| route.limited && may_wait) {
             txns.may_be_blocked = true;
             broker.links.tallies.expect(self.link, tag, 1);
-            broker.request(route.queue, Request::AwaitCapacity(Receipt { link: self.link, tag }));
+            broker.request(
+                route.queue,
+                Request::AwaitCapacity(Receipt {
+                    link: self.link,
+                    tag,
+                }),
+            );
         }
         broker.links.tallies.awaits(self.link, tag)
     }
@@ -293,15 +422,30 @@ impl Producer {
         let (mut files, mut result) = (std::mem::take(&mut copies.files), Published::Pending);
         for route in copies.routes() {
             let length = message.payload.length();
-            let payload = files.pop().map_or_else(|| message.payload.clone(), |id| Payload::Large { id, length });
+            let payload = files.pop().map_or_else(
+                || message.payload.clone(),
+                |id| Payload::Large { id, length },
+            );
             txns.may_be_blocked |= route.limited;
 
             let mut head = message.head;
-            if copies.has_delayed_copy && broker.topology.address_of(route.queue) != Some(delay_queue()) {
+            if copies.has_delayed_copy
+                && broker.topology.address_of(route.queue) != Some(delay_queue())
+            {
                 head = without_delay(head, broker.cx.broker_ms());
             }
 
-            let next = broker.publish_now(self, route, txns, Publish { head, payload, txn, ..*message });
+            let next = broker.publish_now(
+                self,
+                route,
+                txns,
+                Publish {
+                    head,
+                    payload,
+                    txn,
+                    ..*message
+                },
+            );
             if !matches!(result, Published::Refused(_)) {
                 result = next;
             }
@@ -309,7 +453,10 @@ impl Producer {
         if let (Published::Refused(_), Some(handle)) = (&result, txn) {
             txns.fail_txn(broker, handle, Cause::OperationFailed);
         }
-        if self.uses_credit && self.relay.is_none() && !broker.links.tallies.awaits(self.link, CREDIT_TAG) {
+        if self.uses_credit
+            && self.relay.is_none()
+            && !broker.links.tallies.awaits(self.link, CREDIT_TAG)
+        {
             self.await_capacity(broker, copies, txns, CREDIT_TAG);
         }
         result
@@ -317,6 +464,10 @@ impl Producer {
 
     /// Returns at least the part of the arriving message that precedes its body.
     pub(super) fn fields_of<'a>(&'a self, message: &'a Publish<'_>) -> &'a [u8] {
-        message.payload.bytes().or(self.upload.as_ref().map(|upload| &*upload.fields)).unwrap_or_default()
+        message
+            .payload
+            .bytes()
+            .or(self.upload.as_ref().map(|upload| &*upload.fields))
+            .unwrap_or_default()
     }
 }

@@ -1,7 +1,9 @@
 //! Brings a spooled body into its stored form, chunk by chunk, while its message waits in the producer's backlog.
 
 use super::upload::{Sending, Upload};
-use super::{BUFFERED_BYTES, Backlogged, LARGE_FROM_BYTES, Plan, Producer, Publish, Published, Resumed};
+use super::{
+    BUFFERED_BYTES, Backlogged, LARGE_FROM_BYTES, Plan, Producer, Publish, Published, Resumed,
+};
 use crate::content::stream::{ImportStep, Importer};
 use crate::error::{Error, ErrorKind};
 use crate::links::relay::Addressee;
@@ -60,7 +62,8 @@ impl Import {
             return Poll::Ready(Ok(()));
         }
 
-        let is_store_behind = matches!(&self.output, Output::Files(upload) if upload.unwritten() > BUFFERED_BYTES);
+        let is_store_behind =
+            matches!(&self.output, Output::Files(upload) if upload.unwritten() > BUFFERED_BYTES);
         if matches!(self.read, Read::Idle) && !is_store_behind {
             self.body.read(broker, link, self.importer.next_read());
             self.read = Read::Pending;
@@ -70,14 +73,21 @@ impl Import {
 
     fn convert(&mut self, broker: &mut Broker<'_>, chunk: Option<Bytes>) -> Result<(), Error> {
         let range = self.importer.next_read();
-        let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start) else {
-            let text = format!("the message's temporary file is unreadable at byte {}; send it again", range.start);
+        let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start)
+        else {
+            let text = format!(
+                "the message's temporary file is unreadable at byte {}; send it again",
+                range.start
+            );
             return Err(Error::new(ErrorKind::RolledBack, text));
         };
 
         let bytes = match self.importer.push(chunk)? {
             ImportStep::Measuring => return Ok(()),
-            ImportStep::Front { bytes, stored_length } if stored_length > LARGE_FROM_BYTES as u64 => {
+            ImportStep::Front {
+                bytes,
+                stored_length,
+            } if stored_length > LARGE_FROM_BYTES as u64 => {
                 let (upload, start) = Upload::create(broker, &self.sending, bytes);
                 self.output = Output::Files(upload);
                 start
@@ -111,23 +121,48 @@ impl Broker<'_> {
     ) -> Published {
         let sending = from.sending(self);
         let addressee = from.relay.as_mut().and_then(|relay| relay.next.take());
-        let import =
-            Import { addressee, sending, body, importer, read: Read::Idle, output: Output::Memory(Vec::new()) };
+        let import = Import {
+            addressee,
+            sending,
+            body,
+            importer,
+            read: Read::Idle,
+            output: Output::Memory(Vec::new()),
+        };
 
         if from.backlog.is_empty() {
-            self.cx.outbox.answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
+            self.cx
+                .outbox
+                .answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
         }
         txns.count_backlog(message.txn, 1);
-        from.backlog.push_back(Backlogged { message, to: Plan::Import(Box::new(import)), unsynced: Vec::new() });
+        from.backlog.push_back(Backlogged {
+            message,
+            to: Plan::Import(Box::new(import)),
+            unsynced: Vec::new(),
+        });
         Published::Pending
     }
 
     /// Advances the import at the front of the backlog. Returns the result of its message once it has one.
-    pub(super) fn continue_import(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
-        let Plan::Import(import) = &mut from.backlog.front_mut()?.to else { return None };
-        let Poll::Ready(converted) = import.poll(self, from.link) else { return None };
+    pub(super) fn continue_import(
+        &mut self,
+        from: &mut Producer,
+        txns: &mut TxnWork,
+    ) -> Option<Resumed> {
+        let Plan::Import(import) = &mut from.backlog.front_mut()?.to else {
+            return None;
+        };
+        let Poll::Ready(converted) = import.poll(self, from.link) else {
+            return None;
+        };
 
-        let Some(Backlogged { message, to: Plan::Import(import), .. }) = from.backlog.pop_front() else {
+        let Some(Backlogged {
+            message,
+            to: Plan::Import(import),
+            ..
+        }) = from.backlog.pop_front()
+        else {
             unreachable!("the first message is being imported")
         };
         let Publish { confirm, txn, .. } = message;
@@ -135,7 +170,11 @@ impl Broker<'_> {
         if let Err(error) = converted {
             import.abort(self);
             self.discard(txns, &message);
-            return Some(Resumed { confirm, txn, result: Published::Refused(error) });
+            return Some(Resumed {
+                confirm,
+                txn,
+                result: Published::Refused(error),
+            });
         }
 
         // The message may have to wait again, and must then stay ahead of the rest.
@@ -144,7 +183,15 @@ impl Broker<'_> {
         let is_backlogged = !from.backlog.is_empty();
         from.backlog.append(&mut rest);
 
-        if is_backlogged { self.publish_backlog(from, txns) } else { Some(Resumed { confirm, txn, result }) }
+        if is_backlogged {
+            self.publish_backlog(from, txns)
+        } else {
+            Some(Resumed {
+                confirm,
+                txn,
+                result,
+            })
+        }
     }
 
     fn publish_imported(
@@ -162,7 +209,10 @@ impl Broker<'_> {
         let payload = match import.output {
             Output::Memory(content) => Payload::Shared(content.into()),
             Output::Files(upload) => {
-                assert!(from.upload.is_none(), "no message arrives while an earlier one is being imported");
+                assert!(
+                    from.upload.is_none(),
+                    "no message arrives while an earlier one is being imported"
+                );
                 from.upload = Some(Box::new(upload));
                 self.finish_large(from)
             }

@@ -18,7 +18,9 @@ use crate::mail::{LinkRef, Pacing, Payload, Principal};
 use crate::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
 use packhorse_access::Right;
 use packhorse_amqp091::Table;
-use packhorse_model::{Address, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host};
+use packhorse_model::{
+    Address, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host,
+};
 use std::sync::Arc;
 
 /// The most that the copies of one message add to a batch outside a transaction.
@@ -70,8 +72,14 @@ fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
     if broker.cx.network.cluster.is_none() {
         return Ok(());
     }
-    let error = broker.cx.not_found("there is no route for the message".into());
-    if error.kind == ErrorKind::NotJoined { Err(error) } else { Ok(()) }
+    let error = broker
+        .cx
+        .not_found("there is no route for the message".into());
+    if error.kind == ErrorKind::NotJoined {
+        Err(error)
+    } else {
+        Ok(())
+    }
 }
 
 impl Addresses<'_> {
@@ -82,10 +90,13 @@ impl Addresses<'_> {
         user: &Principal,
         text: &str,
     ) -> Result<Option<Addressee>, Error> {
-        let Some(to) = exchange_address(text).filter(|_| self.topology.directory().by_name(text).is_none()) else {
+        let Some(to) =
+            exchange_address(text).filter(|_| self.topology.directory().by_name(text).is_none())
+        else {
             return Ok(None);
         };
-        self.check_exchange(user, &to.0).map(|()| Some(Addressee::Exchange(to.into())))
+        self.check_exchange(user, &to.0)
+            .map(|()| Some(Addressee::Exchange(to.into())))
     }
 
     /// The default exchange needs a right on each queue instead.
@@ -94,7 +105,14 @@ impl Addresses<'_> {
             return Ok(());
         }
         self.cx.access.authorize_route(user, name)?;
-        if self.topology.exchanges().all().get(name).ok_or_else(|| missing("exchange", name))?.internal {
+        if self
+            .topology
+            .exchanges()
+            .all()
+            .get(name)
+            .ok_or_else(|| missing("exchange", name))?
+            .internal
+        {
             return Err(Error::new(
                 ErrorKind::Unauthorized,
                 format!("cannot publish to internal exchange {}", located(name)),
@@ -103,12 +121,29 @@ impl Addresses<'_> {
         Ok(())
     }
 
-    pub(in crate::links) fn check_not_exclusive(&self, link: LinkRef, queue: &str) -> Result<(), Error> {
-        let asker = (self.cx.storage.broker_id(), (self.cx.incarnation, link.connection.0));
-        if self.topology.exchanges().queues().get(queue).and_then(|it| it.owner).is_some_and(|owner| owner != asker) {
+    pub(in crate::links) fn check_not_exclusive(
+        &self,
+        link: LinkRef,
+        queue: &str,
+    ) -> Result<(), Error> {
+        let asker = (
+            self.cx.storage.broker_id(),
+            (self.cx.incarnation, link.connection.0),
+        );
+        if self
+            .topology
+            .exchanges()
+            .queues()
+            .get(queue)
+            .and_then(|it| it.owner)
+            .is_some_and(|owner| owner != asker)
+        {
             return Err(Error::new(
                 ErrorKind::Locked,
-                format!("cannot obtain exclusive access to locked queue {}", located(queue)),
+                format!(
+                    "cannot obtain exclusive access to locked queue {}",
+                    located(queue)
+                ),
             ));
         }
         Ok(())
@@ -116,17 +151,23 @@ impl Addresses<'_> {
 
     fn route_to(&self, queue: &str) -> Option<Route> {
         let id = self.topology.directory().by_name(queue)?.id;
-        self.topology.route(id).filter(|_| id.kind() == QueueKind::Queue && !is_system_queue(queue))
+        self.topology
+            .route(id)
+            .filter(|_| id.kind() == QueueKind::Queue && !is_system_queue(queue))
     }
 
     /// Returns the queues that a message can reach, whatever its headers are.
     pub(super) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
         let mut names = Vec::from_iter(
-            QueueName::new(&[exchange, key].concat()).ok().filter(|_| split_host(exchange).1.is_empty()),
+            QueueName::new(&[exchange, key].concat())
+                .ok()
+                .filter(|_| split_host(exchange).1.is_empty()),
         );
         self.topology
             .exchanges()
-            .route(exchange, &[key], None, &mut Search::default(), |name| names.extend(QueueName::new(name)));
+            .route(exchange, &[key], None, &mut Search::default(), |name| {
+                names.extend(QueueName::new(name))
+            });
         names.into_iter().map(Address::Queue).collect()
     }
 }
@@ -142,19 +183,31 @@ impl Relay {
         avoided: &[&str],
     ) -> Result<Addressee, Error> {
         let addresses = broker.addresses();
-        let Relay { search, routes, full_name, .. } = self;
+        let Relay {
+            search,
+            routes,
+            full_name,
+            ..
+        } = self;
         let exchange = qualify(prefix, to.exchange, full_name);
         addresses.check_exchange(user, exchange)?;
 
         let mut all_keys = Vec::from_iter(routing_keys(headers));
         if all_keys.len() >= MAX_KEYS {
-            let text = format!("CC and BCC must have fewer than {MAX_KEYS} routing keys, got {}", all_keys.len());
+            let text = format!(
+                "CC and BCC must have fewer than {MAX_KEYS} routing keys, got {}",
+                all_keys.len()
+            );
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         if !all_keys.is_empty() {
             all_keys.push(to.key);
         }
-        let keys = if all_keys.is_empty() { &[to.key] } else { &all_keys[..] };
+        let keys = if all_keys.is_empty() {
+            &[to.key]
+        } else {
+            &all_keys[..]
+        };
 
         routes.clear();
         let mut add = |queue: &str| {
@@ -166,7 +219,10 @@ impl Relay {
 
         if to.exchange.is_empty() && Temporary::parse(queue_of(to.key)).is_some() {
             return match addresses.find_addressee(user, queue_of(to.key), false) {
-                Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(Addressee::Routed(Vec::new())),
+                Err(Error {
+                    kind: ErrorKind::NotFound,
+                    ..
+                }) => Ok(Addressee::Routed(Vec::new())),
                 found => found,
             };
         }
@@ -187,7 +243,14 @@ impl Relay {
             }
             is_delayed
         };
-        addresses.topology.exchanges().route_until(exchange, keys, Some(headers), search, add, holds);
+        addresses.topology.exchanges().route_until(
+            exchange,
+            keys,
+            Some(headers),
+            search,
+            add,
+            holds,
+        );
         if holders.is_empty() {
             return Ok(take_routes(routes));
         }
@@ -200,7 +263,10 @@ impl Relay {
         };
         routes.sort_unstable_by_key(|route| route.queue);
         routes.dedup_by_key(|route| route.queue);
-        Ok(Addressee::Delayed(Arc::new(Delayed { route, undelayed: std::mem::take(routes) })))
+        Ok(Addressee::Delayed(Arc::new(Delayed {
+            route,
+            undelayed: std::mem::take(routes),
+        })))
     }
 }
 
@@ -235,7 +301,9 @@ impl Producer {
             // The agent keeps a dead letter that has no route.
             if self.link.connection != crate::mail::AGENT || self.user != Principal::System {
                 let exchange = qualify(prefix, to.exchange, &mut self.relay_mut().full_name);
-                broker.cx.record_unrouted(exchange, "no queue matches at the exchange");
+                broker
+                    .cx
+                    .record_unrouted(exchange, "no queue matches at the exchange");
             }
             check_unroutable(broker)?;
         }
@@ -254,20 +322,34 @@ impl Producer {
         let mut routes = self.routes_after_delay(broker, route, headers);
         if routes.is_empty() {
             check_unroutable(broker)?;
-            broker.cx.record_unrouted(&route.exchanges.join(", "), "no queue matches at the delayed exchange");
+            broker.cx.record_unrouted(
+                &route.exchanges.join(", "),
+                "no queue matches at the delayed exchange",
+            );
         }
         self.address_next(take_routes(&mut routes));
         Ok(())
     }
 
-    fn routes_after_delay(&mut self, broker: &Broker<'_>, route: &DelayedRoute, headers: Table<'_>) -> Vec<Route> {
+    fn routes_after_delay(
+        &mut self,
+        broker: &Broker<'_>,
+        route: &DelayedRoute,
+        headers: Table<'_>,
+    ) -> Vec<Route> {
         let addresses = broker.addresses();
         let keys = Vec::from_iter(route.keys.iter().map(String::as_str));
 
         let mut routes = Vec::new();
         for exchange in &route.exchanges {
             let add = |queue: &str| routes.extend(addresses.route_to(queue));
-            addresses.topology.exchanges().route(exchange, &keys, Some(headers), &mut self.relay_mut().search, add);
+            addresses.topology.exchanges().route(
+                exchange,
+                &keys,
+                Some(headers),
+                &mut self.relay_mut().search,
+                add,
+            );
         }
         routes
     }
@@ -279,17 +361,23 @@ impl Producer {
         to: Addressee,
         message: &mut Publish<'_>,
     ) -> Result<Addressee, Error> {
-        let delayed_upload = self.upload.as_mut().and_then(|upload| upload.delayed.take());
+        let delayed_upload = self
+            .upload
+            .as_mut()
+            .and_then(|upload| upload.delayed.take());
         let is_unmarked_file = message.payload.file().is_some() && delayed_upload.is_none();
 
         let to = match to {
-            Addressee::Exchange(address) => self.route_foreign(broker, &address, delayed_upload, message)?,
+            Addressee::Exchange(address) => {
+                self.route_foreign(broker, &address, delayed_upload, message)?
+            }
             to => to,
         };
         match to {
-            Addressee::Delayed(_) if is_unmarked_file => {
-                Err(Error::new(ErrorKind::RolledBack, "the routes changed while the message arrived; send it again"))
-            }
+            Addressee::Delayed(_) if is_unmarked_file => Err(Error::new(
+                ErrorKind::RolledBack,
+                "the routes changed while the message arrived; send it again",
+            )),
             Addressee::Delayed(delayed) => self.hold_back(broker, delayed, message),
             to => Ok(to),
         }
@@ -305,9 +393,10 @@ impl Producer {
     ) -> Result<Addressee, Error> {
         let (prefix, to) = envelope_of(address);
 
-        if let (Some(Identity::Number(_)), Ok(name)) =
-            (message.identity, QueueName::new(&format!("/{:.60}", to.exchange)))
-        {
+        if let (Some(Identity::Number(_)), Ok(name)) = (
+            message.identity,
+            QueueName::new(&format!("/{:.60}", to.exchange)),
+        ) {
             message.identity = self.identify_copies(broker, &Address::Queue(name), message);
         }
         if message.pacing == Pacing::Credit {
@@ -321,9 +410,16 @@ impl Producer {
 
         let headers = headers_of(&message.head, self.fields_of(message));
         let routing = self.address_exchange(broker, (prefix, to), Table(&headers), &[])?;
-        let routed = self.relay_mut().next.take().expect("the message was just addressed");
+        let routed = self
+            .relay_mut()
+            .next
+            .take()
+            .expect("the message was just addressed");
         if routing.copies == 0 {
-            let text = format!("exchange {:?} has no queue for the routing key {:?}", to.exchange, to.key);
+            let text = format!(
+                "exchange {:?} has no queue for the routing key {:?}",
+                to.exchange, to.key
+            );
             return Err(Error::new(ErrorKind::NotFound, text));
         }
 
@@ -339,9 +435,18 @@ impl Producer {
         Ok(routed)
     }
 
-    pub(super) fn may_fan_out(&self, broker: &Broker<'_>, routes: &[Route], message: &Publish<'_>) -> bool {
-        routes.iter().all(|route| broker.topology.route(route.queue).is_none())
-            || !routes.iter().any(|route| broker.topology.is_forwarded(route.queue))
+    pub(super) fn may_fan_out(
+        &self,
+        broker: &Broker<'_>,
+        routes: &[Route],
+        message: &Publish<'_>,
+    ) -> bool {
+        routes
+            .iter()
+            .all(|route| broker.topology.route(route.queue).is_none())
+            || !routes
+                .iter()
+                .any(|route| broker.topology.is_forwarded(route.queue))
                 && broker.may_publish_now(self, message)
                 && message.payload.length() * routes.len() as u64 <= MAX_FAN_OUT_BYTES
     }
@@ -363,7 +468,15 @@ impl Producer {
             broker.links.tallies.expect(self.link, tag, routes.len());
         }
         for route in &routes {
-            result = broker.publish_now(self, *route, txns, Publish { payload: message.payload.clone(), ..*message });
+            result = broker.publish_now(
+                self,
+                *route,
+                txns,
+                Publish {
+                    payload: message.payload.clone(),
+                    ..*message
+                },
+            );
             if let Published::Refused(_) = result {
                 broker.discard(txns, message);
                 break;

@@ -25,8 +25,16 @@ pub(super) struct Sending {
 impl Producer {
     /// Describes the message that is arriving.
     pub(super) fn sending(&self, broker: &Broker<'_>) -> Sending {
-        let to = self.relay.as_ref().and_then(|relay| relay.next.clone().or_else(|| relay.fixed.clone()));
-        Sending { link: self.link, user: self.user.clone(), to, copies: self.most_copies(broker) }
+        let to = self
+            .relay
+            .as_ref()
+            .and_then(|relay| relay.next.clone().or_else(|| relay.fixed.clone()));
+        Sending {
+            link: self.link,
+            user: self.user.clone(),
+            to,
+            copies: self.most_copies(broker),
+        }
     }
 }
 
@@ -45,20 +53,43 @@ pub(super) struct Upload {
 impl Upload {
     /// Creates the files. `start` is the first piece of the message, with all of its fields. Returns what must be
     /// appended in its place.
-    pub(super) fn create(broker: &mut Broker<'_>, sending: &Sending, start: Bytes) -> (Upload, Bytes) {
+    pub(super) fn create(
+        broker: &mut Broker<'_>,
+        sending: &Sending,
+        start: Bytes,
+    ) -> (Upload, Bytes) {
         let (start, delayed) = mark_start(broker, &sending.user, sending.to.as_ref(), start);
         let copies = match &delayed {
-            Some(delayed) => broker.topology.forwarding().expand(&delayed.addresses(broker), |_| None).len(),
+            Some(delayed) => broker
+                .topology
+                .forwarding()
+                .expand(&delayed.addresses(broker), |_| None)
+                .len(),
             None => sending.copies,
         };
 
-        let files = (0..copies).map(|_| broker.cx.storage.large().create(sending.link)).collect();
+        let files = (0..copies)
+            .map(|_| broker.cx.storage.large().create(sending.link))
+            .collect();
         let fields = Bytes::copy_from_slice(&start[..fields_length(&start).unwrap_or(start.len())]);
-        (Upload { files, fields, delayed, submitted: 0, written: 0 }, start)
+        (
+            Upload {
+                files,
+                fields,
+                delayed,
+                submitted: 0,
+                written: 0,
+            },
+            start,
+        )
     }
 
     pub(super) fn append(&mut self, broker: &mut Broker<'_>, bytes: Bytes) -> Result<(), Error> {
-        if !broker.cx.storage.can_store((bytes.len() * self.files.len()) as u64) {
+        if !broker
+            .cx
+            .storage
+            .can_store((bytes.len() * self.files.len()) as u64)
+        {
             return Err(Error::disk_full());
         }
         if bytes.is_empty() {
@@ -107,7 +138,10 @@ impl Broker<'_> {
         let upload = from.upload.as_mut().expect("a large message was begun");
         let id = upload.files.pop().expect("a large message has a file");
         self.cx.storage.large().finish(id);
-        Payload::Large { id, length: upload.submitted }
+        Payload::Large {
+            id,
+            length: upload.submitted,
+        }
     }
 
     /// Discards the producer's incomplete files, if there are any.

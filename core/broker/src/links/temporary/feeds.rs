@@ -54,16 +54,25 @@ impl Feeds {
 
     pub(super) fn on_changed(&mut self, cx: &mut Context, name: &QueueName) {
         self.version += 1;
-        self.feeds.values_mut().for_each(|feed| _ = feed.unsent.insert(name.clone()));
+        self.feeds
+            .values_mut()
+            .for_each(|feed| _ = feed.unsent.insert(name.clone()));
         schedule(cx, 0);
     }
 
     /// Responds when the reachable nodes have all changes so far.
     pub(super) fn respond_when_sent(&mut self, cx: &mut Context, caller: Caller, response: bool) {
         // The caller is alive, and needs the changes before the response.
-        self.feeds.entry(caller.node).and_modify(|feed| feed.is_late = false);
+        self.feeds
+            .entry(caller.node)
+            .and_modify(|feed| feed.is_late = false);
         let deadline_ms = cx.now.mono_ms() + ACKNOWLEDGE_MS;
-        self.waiters.push_back(Waiter { caller, response, version: None, deadline_ms });
+        self.waiters.push_back(Waiter {
+            caller,
+            response,
+            version: None,
+            deadline_ms,
+        });
         schedule(cx, 0);
     }
 
@@ -71,7 +80,10 @@ impl Feeds {
         self.asked.remove(&node);
         match self.feeds.get_mut(&node) {
             Some(feed) if is_ok => (feed.acknowledged, feed.is_late) = (feed.sent, false),
-            Some(feed) if feed.has_begun && cx.members.others.get(&node).and_then(|it| it.path) == Some(feed.path) => {
+            Some(feed)
+                if feed.has_begun
+                    && cx.members.others.get(&node).and_then(|it| it.path) == Some(feed.path) =>
+            {
                 self.feeds.remove(&node);
                 return schedule(cx, RETRY_MS);
             }
@@ -83,22 +95,60 @@ impl Feeds {
     /// Sends what is due, and answers the waiters.
     pub(super) fn run(&mut self, cx: &mut Context, index: &Index) {
         let members = cx.members.clone();
-        let path_to = |node: &BrokerId| members.others.get(node).filter(|member| !member.is_legacy)?.path;
-        self.feeds.retain(|node, feed| path_to(node) == Some(feed.path));
-        for (node, path) in members.others.keys().filter_map(|node| Some((*node, path_to(node)?))) {
+        let path_to = |node: &BrokerId| {
+            members
+                .others
+                .get(node)
+                .filter(|member| !member.is_legacy)?
+                .path
+        };
+        self.feeds
+            .retain(|node, feed| path_to(node) == Some(feed.path));
+        for (node, path) in members
+            .others
+            .keys()
+            .filter_map(|node| Some((*node, path_to(node)?)))
+        {
             let feed = self.feeds.entry(node).or_insert_with(|| {
                 let unsent = index.names_at(cx.storage.broker_id());
-                Feed { path, unsent, has_begun: false, sent: 0, acknowledged: 0, is_late: false }
+                Feed {
+                    path,
+                    unsent,
+                    has_begun: false,
+                    sent: 0,
+                    acknowledged: 0,
+                    is_late: false,
+                }
             });
             if !(feed.has_begun && feed.unsent.is_empty()) && self.asked.insert(node) {
                 let update = Request::Update(feed.next_update(index, self.version));
-                cx.call(node, Service::Temporary, FEED, UPDATE_TIMEOUT_MS, update.encode());
+                cx.call(
+                    node,
+                    Service::Temporary,
+                    FEED,
+                    UPDATE_TIMEOUT_MS,
+                    update.encode(),
+                );
             }
         }
-        let new = self.waiters.iter_mut().rev().take_while(|waiter| waiter.version.is_none());
+        let new = self
+            .waiters
+            .iter_mut()
+            .rev()
+            .take_while(|waiter| waiter.version.is_none());
         new.for_each(|waiter| waiter.version = Some(self.version));
-        while let Some(&Waiter { caller, response, version, deadline_ms }) = self.waiters.front() {
-            for feed in self.feeds.values_mut().filter(|feed| !feed.is_late && Some(feed.acknowledged) < version) {
+        while let Some(&Waiter {
+            caller,
+            response,
+            version,
+            deadline_ms,
+        }) = self.waiters.front()
+        {
+            for feed in self
+                .feeds
+                .values_mut()
+                .filter(|feed| !feed.is_late && Some(feed.acknowledged) < version)
+            {
                 if cx.now.mono_ms() < deadline_ms {
                     return cx.set_timer(Service::Temporary, FEED, Some(deadline_ms));
                 }
@@ -133,6 +183,10 @@ impl Feed {
         if is_last {
             self.sent = version;
         }
-        Update { is_first: !std::mem::replace(&mut self.has_begun, true), is_last, changes }
+        Update {
+            is_first: !std::mem::replace(&mut self.has_begun, true),
+            is_last,
+            changes,
+        }
     }
 }

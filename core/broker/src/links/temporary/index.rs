@@ -15,8 +15,14 @@ const MAX_ENDED: usize = 4096;
 type Key = (bool, u128);
 
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
-    let (parts, (_, nonce)) = (Temporary::parse(name.as_str())?, name.as_str().rsplit_once('.')?);
-    Some(((parts.is_topic, u128::from_str_radix(nonce, 16).ok()?), parts.home))
+    let (parts, (_, nonce)) = (
+        Temporary::parse(name.as_str())?,
+        name.as_str().rsplit_once('.')?,
+    );
+    Some((
+        (parts.is_topic, u128::from_str_radix(nonce, 16).ok()?),
+        parts.home,
+    ))
 }
 
 pub(super) fn home_of(name: &QueueName) -> Option<BrokerId> {
@@ -41,24 +47,44 @@ impl Index {
     }
 
     pub(in crate::links) fn except(&self, node: BrokerId) -> impl Iterator<Item = &TemporaryInfo> {
-        self.known.iter().filter(move |((_, home), _)| *home != node).map(|(_, info)| info)
+        self.known
+            .iter()
+            .filter(move |((_, home), _)| *home != node)
+            .map(|(_, info)| info)
     }
 
     pub(super) fn names_at(&self, node: BrokerId) -> SortedSet<QueueName> {
-        self.known.iter().filter(|((_, home), _)| *home == node).map(|(_, info)| info.name.clone()).collect()
+        self.known
+            .iter()
+            .filter(|((_, home), _)| *home == node)
+            .map(|(_, info)| info.name.clone())
+            .collect()
     }
 
     /// Returns the destinations that differ from `name` at most in their home. There are several after a client has
     /// reconnected to another node, until its first node reports the end.
-    pub(in crate::links) fn namesakes(&self, name: &QueueName) -> impl Iterator<Item = &TemporaryInfo> {
-        let with_key = |(key, _)| self.known.range((key, BrokerId([0; 16]))..=(key, BrokerId([u8::MAX; 16])));
-        split(name).into_iter().flat_map(with_key).map(|(_, info)| info)
+    pub(in crate::links) fn namesakes(
+        &self,
+        name: &QueueName,
+    ) -> impl Iterator<Item = &TemporaryInfo> {
+        let with_key = |(key, _)| {
+            self.known
+                .range((key, BrokerId([0; 16]))..=(key, BrokerId([u8::MAX; 16])))
+        };
+        split(name)
+            .into_iter()
+            .flat_map(with_key)
+            .map(|(_, info)| info)
     }
 
     /// Returns the destination that `name` leads to: the newest of its user, or else of the first user who had one.
     pub(super) fn current(&self, name: &QueueName) -> Option<&TemporaryInfo> {
-        let first = self.get(name).or_else(|| self.namesakes(name).min_by_key(|info| info.created_ms))?;
-        self.namesakes(name).filter(|info| info.creator == first.creator).max_by_key(|info| info.created_ms)
+        let first = self
+            .get(name)
+            .or_else(|| self.namesakes(name).min_by_key(|info| info.created_ms))?;
+        self.namesakes(name)
+            .filter(|info| info.creator == first.creator)
+            .max_by_key(|info| info.created_ms)
     }
 
     /// Returns whether the destination is new.
@@ -75,7 +101,11 @@ impl Index {
     }
 
     pub(super) fn note_ended(&mut self, name: &QueueName) {
-        self.ended_order.extend(split(name).map(|(key, _)| key).filter(|key| self.ended.insert(*key)));
+        self.ended_order.extend(
+            split(name)
+                .map(|(key, _)| key)
+                .filter(|key| self.ended.insert(*key)),
+        );
         if self.ended_order.len() > MAX_ENDED
             && let Some(oldest) = self.ended_order.pop_front()
         {

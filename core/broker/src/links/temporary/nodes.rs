@@ -9,7 +9,8 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, DirectoryEvent, Event, TemporaryInfo};
 use crate::mail::{
-    Answer, Body, Caller, LinkRef, LinksMail, OpenStep, Principal, QueuesMail, REGISTRY, Receipt, Service, ServiceEvent,
+    Answer, Body, Caller, LinkRef, LinksMail, OpenStep, Principal, QueuesMail, REGISTRY, Receipt,
+    Service, ServiceEvent,
 };
 use crate::topology::Waiter;
 use bytes::Bytes;
@@ -43,7 +44,12 @@ pub(super) struct Question {
 /// Returns the nodes that may have a destination. A name that a client has chosen seems to have this node as its home.
 pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
     let (home, own) = (home_of(name), cx.storage.broker_id());
-    let current = cx.members.others.iter().filter(|(_, member)| !member.is_legacy).map(|(node, _)| *node);
+    let current = cx
+        .members
+        .others
+        .iter()
+        .filter(|(_, member)| !member.is_legacy)
+        .map(|(node, _)| *node);
     current.filter(move |node| home == Some(own) || home == Some(*node))
 }
 
@@ -52,10 +58,27 @@ pub(crate) struct TemporaryService<'a, 'b>(pub(crate) &'a mut Broker<'b>);
 
 impl TemporaryService<'_, '_> {
     /// Begins to create a missing queue, topic or proxy for a link, unless other nodes must be asked first.
-    pub(in crate::links) fn require(self, user: &Principal, address: Address, link: LinkRef, is_relay: bool) {
-        let (asker, waiter) =
-            if is_relay { (Asker::Relay(link), Waiter::Relay(link)) } else { (Asker::Link(link), Waiter::Link(link)) };
-        let (Broker { cx, topology, links, .. }, name) = (&mut *self.0, address.name());
+    pub(in crate::links) fn require(
+        self,
+        user: &Principal,
+        address: Address,
+        link: LinkRef,
+        is_relay: bool,
+    ) {
+        let (asker, waiter) = if is_relay {
+            (Asker::Relay(link), Waiter::Relay(link))
+        } else {
+            (Asker::Link(link), Waiter::Link(link))
+        };
+        let (
+            Broker {
+                cx,
+                topology,
+                links,
+                ..
+            },
+            name,
+        ) = (&mut *self.0, address.name());
         let homes = Vec::from_iter(possible_homes(cx, name));
         if links.temporaries.index.get(name).is_some() {
             // The proxy holds the replies of all users, so it does not belong to the first of them.
@@ -63,7 +86,12 @@ impl TemporaryService<'_, '_> {
         } else if !homes.is_empty() {
             self.ask(&homes, name.clone(), asker);
         } else if name.is_temporary() && is_joining(cx) {
-            self.conclude(Question { name: name.clone(), asker, unanswered: 0, doubt: None });
+            self.conclude(Question {
+                name: name.clone(),
+                asker,
+                unanswered: 0,
+                doubt: None,
+            });
         } else {
             topology.require_address(cx, user, address, waiter);
         }
@@ -78,23 +106,50 @@ impl TemporaryService<'_, '_> {
     fn ask(self, nodes: &[BrokerId], name: QueueName, asker: Asker) {
         let (state, request) = (&mut self.0.links.temporaries, Request::Find(name.clone()));
         state.last_question += 1;
-        state.questions.insert(state.last_question, Question { name, asker, unanswered: nodes.len(), doubt: None });
+        state.questions.insert(
+            state.last_question,
+            Question {
+                name,
+                asker,
+                unanswered: nodes.len(),
+                doubt: None,
+            },
+        );
         for node in nodes {
-            self.0.cx.call(*node, Service::Temporary, state.last_question, FIND_TIMEOUT_MS, request.encode());
+            self.0.cx.call(
+                *node,
+                Service::Temporary,
+                state.last_question,
+                FIND_TIMEOUT_MS,
+                request.encode(),
+            );
         }
     }
 
-    fn conclude(self, Question { name, asker, doubt, .. }: Question) {
-        let error = self.0.addresses().locate_temporary(&name).is_none().then(|| missing(self.0.cx, &name, doubt));
+    fn conclude(
+        self,
+        Question {
+            name, asker, doubt, ..
+        }: Question,
+    ) {
+        let error = self
+            .0
+            .addresses()
+            .locate_temporary(&name)
+            .is_none()
+            .then(|| missing(self.0.cx, &name, doubt));
         let outbox = &mut self.0.cx.outbox;
         match (asker, error) {
             (Asker::Creator(link), _) => self.0.claim_name(link),
-            (Asker::Barrier(Receipt { link, tag }), _) => outbox.answer(link, Answer::Settled { tag }),
+            (Asker::Barrier(Receipt { link, tag }), _) => {
+                outbox.answer(link, Answer::Settled { tag })
+            }
             (Asker::Link(link), None) => outbox.post(OpenStep::Resolve.of(link)),
             (Asker::Link(link), Some(error)) => outbox.answer(link, Answer::Ended(error)),
-            (Asker::Relay(link), error) => {
-                outbox.post(Body::Links(LinksMail::DestinationCreated(link, error.map(Box::new))))
-            }
+            (Asker::Relay(link), error) => outbox.post(Body::Links(LinksMail::DestinationCreated(
+                link,
+                error.map(Box::new),
+            ))),
         }
     }
 
@@ -107,9 +162,19 @@ impl TemporaryService<'_, '_> {
         let (cx, state, mut news) = (&mut *self.0.cx, &mut self.0.links.temporaries, Vec::new());
         match event {
             ServiceEvent::Request(caller, payload) => self.on_request(caller, payload, &mut news),
-            ServiceEvent::Response { token: FEED, from, result } => state.feeds.on_response(cx, from, result.is_ok()),
-            ServiceEvent::Response { token, from, result } => {
-                let Some(mut question) = state.questions.remove(&token) else { return };
+            ServiceEvent::Response {
+                token: FEED,
+                from,
+                result,
+            } => state.feeds.on_response(cx, from, result.is_ok()),
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } => {
+                let Some(mut question) = state.questions.remove(&token) else {
+                    return;
+                };
                 question.unanswered -= 1;
                 if !result.is_ok_and(|response| bool::decode(&response) == Ok(false)) {
                     question.doubt = Some(from);
@@ -124,15 +189,26 @@ impl TemporaryService<'_, '_> {
                 if cx.shard() == REGISTRY {
                     feeds::schedule(cx, 0);
                 }
-                let has_left = |node: &&BrokerId| cx.members.others.get(*node).is_none_or(|member| member.is_legacy);
-                for name in Vec::from_iter(before.others.keys().filter(has_left).flat_map(|it| state.index.forget(*it)))
-                {
+                let has_left = |node: &&BrokerId| {
+                    cx.members
+                        .others
+                        .get(*node)
+                        .is_none_or(|member| member.is_legacy)
+                };
+                for name in Vec::from_iter(
+                    before
+                        .others
+                        .keys()
+                        .filter(has_left)
+                        .flat_map(|it| state.index.forget(*it)),
+                ) {
                     news.extend(self.remove(&name));
                 }
             }
             ServiceEvent::Started | ServiceEvent::Defined(..) => {}
         }
-        news.into_iter().for_each(|event| self.0.announce(Some(event), &mut deliver));
+        news.into_iter()
+            .for_each(|event| self.0.announce(Some(event), &mut deliver));
     }
 
     fn on_request(&mut self, caller: Caller, payload: Bytes, news: &mut Vec<DirectoryEvent>) {
@@ -140,7 +216,10 @@ impl TemporaryService<'_, '_> {
         let own = cx.storage.broker_id();
         match Request::decode(&payload) {
             Ok(Request::Find(name)) => {
-                let exists = state.index.namesakes(&name).any(|info| home_of(&info.name) == Some(own));
+                let exists = state
+                    .index
+                    .namesakes(&name)
+                    .any(|info| home_of(&info.name) == Some(own));
                 if exists || caller.node == own {
                     state.feeds.respond_when_sent(cx, caller, exists);
                 } else {
@@ -151,9 +230,10 @@ impl TemporaryService<'_, '_> {
                 // The update visits each shard in turn.
                 match cx.shard().0 + 1 {
                     next if next == cx.config.shards => cx.respond(caller, Vec::new()),
-                    next => {
-                        cx.outbox.send(ShardId(next), Service::Temporary.event(ServiceEvent::Request(caller, payload)))
-                    }
+                    next => cx.outbox.send(
+                        ShardId(next),
+                        Service::Temporary.event(ServiceEvent::Request(caller, payload)),
+                    ),
                 }
                 self.apply(caller.node, update, news);
             }
@@ -164,8 +244,16 @@ impl TemporaryService<'_, '_> {
     fn apply(&mut self, node: BrokerId, update: Update, news: &mut Vec<DirectoryEvent>) {
         let index = &mut self.0.links.temporaries.index;
         let earlier = index.unconfirmed.remove(&node).unwrap_or_default();
-        let mut unconfirmed = if update.is_first { index.names_at(node) } else { earlier };
-        for (name, details) in update.changes.into_iter().filter(|(name, _)| home_of(name) == Some(node)) {
+        let mut unconfirmed = if update.is_first {
+            index.names_at(node)
+        } else {
+            earlier
+        };
+        for (name, details) in update
+            .changes
+            .into_iter()
+            .filter(|(name, _)| home_of(name) == Some(node))
+        {
             unconfirmed.remove(&name);
             news.extend(match details {
                 Some(details) => self.insert(name, details),
@@ -175,20 +263,46 @@ impl TemporaryService<'_, '_> {
         if update.is_last {
             news.extend(unconfirmed.iter().filter_map(|name| self.remove(name)));
         } else {
-            self.0.links.temporaries.index.unconfirmed.insert(node, unconfirmed);
+            self.0
+                .links
+                .temporaries
+                .index
+                .unconfirmed
+                .insert(node, unconfirmed);
         }
     }
 
-    fn insert(&mut self, name: QueueName, Details { alias, creator, created_ms }: Details) -> Option<DirectoryEvent> {
-        let Broker { cx, queues, links, .. } = &mut *self.0;
-        let is_topic = Temporary::parse(name.as_str()).filter(|_| !links.temporaries.index.is_full())?.is_topic;
-        let about = TemporaryInfo { is_topic, alias: alias.into(), name, creator: creator.map(Into::into), created_ms };
+    fn insert(
+        &mut self,
+        name: QueueName,
+        Details {
+            alias,
+            creator,
+            created_ms,
+        }: Details,
+    ) -> Option<DirectoryEvent> {
+        let Broker {
+            cx, queues, links, ..
+        } = &mut *self.0;
+        let is_topic = Temporary::parse(name.as_str())
+            .filter(|_| !links.temporaries.index.is_full())?
+            .is_topic;
+        let about = TemporaryInfo {
+            is_topic,
+            alias: alias.into(),
+            name,
+            creator: creator.map(Into::into),
+            created_ms,
+        };
         if cx.shard() == REGISTRY && *about.alias != *about.name.as_str() {
             queues.reserve_alias(cx, &about.alias, about.creator.as_ref());
         }
         let is_new = links.temporaries.index.insert(about.clone());
         self.end_replaced_proxies(&about.name);
-        is_new.then_some(DirectoryEvent::Temporary { about, exists: true })
+        is_new.then_some(DirectoryEvent::Temporary {
+            about,
+            exists: true,
+        })
     }
 
     fn remove(&mut self, name: &QueueName) -> Option<DirectoryEvent> {
@@ -196,15 +310,27 @@ impl TemporaryService<'_, '_> {
         let index = &mut self.0.links.temporaries.index;
         index.note_ended(name);
         let about = index.remove(name)?;
-        let has_moved = index.namesakes(name).any(|other| other.creator == about.creator);
-        (!has_moved).then_some(DirectoryEvent::Temporary { about, exists: false })
+        let has_moved = index
+            .namesakes(name)
+            .any(|other| other.creator == about.creator);
+        (!has_moved).then_some(DirectoryEvent::Temporary {
+            about,
+            exists: false,
+        })
     }
 
     /// Detaches the producers from a destination whose client has created it again on another node.
     fn end_replaced_proxies(&mut self, name: &QueueName) {
         let index = &self.0.links.temporaries.index;
-        let is_replaced = |old: &&TemporaryInfo| index.current(&old.name).is_some_and(|new| new.name != old.name);
-        index.namesakes(name).filter(is_replaced).for_each(|old| end_proxy(self.0.cx, &old.name));
+        let is_replaced = |old: &&TemporaryInfo| {
+            index
+                .current(&old.name)
+                .is_some_and(|new| new.name != old.name)
+        };
+        index
+            .namesakes(name)
+            .filter(is_replaced)
+            .for_each(|old| end_proxy(self.0.cx, &old.name));
     }
 
     /// Handles the creation or the end of one of this node's destinations, which the index already shows.
@@ -225,7 +351,10 @@ impl TemporaryService<'_, '_> {
 
 fn end_proxy(cx: &mut Context, name: &QueueName) {
     if cx.shard() == REGISTRY && home_of(name) != Some(cx.storage.broker_id()) {
-        cx.outbox.post(Body::Queues(QueuesMail::DeleteTemporary(name.clone(), None)));
+        cx.outbox.post(Body::Queues(QueuesMail::DeleteTemporary(
+            name.clone(),
+            None,
+        )));
     }
 }
 
@@ -241,5 +370,8 @@ pub(super) fn missing(cx: &Context, name: &QueueName, doubt: Option<BrokerId>) -
         None if is_joining(cx) => "this node has not joined its cluster yet".into(),
         None => return Error::temporary_missing(name),
     };
-    Error::new(ErrorKind::NotJoined, format!("cannot look up the temporary destination \"{name}\": {why}; retry later"))
+    Error::new(
+        ErrorKind::NotJoined,
+        format!("cannot look up the temporary destination \"{name}\": {why}; retry later"),
+    )
 }

@@ -42,7 +42,9 @@ fn describe(kind: Kind, name: &str, difference: &str) -> String {
 impl Overlap {
     pub(super) fn extend(&mut self, cx: &Context, page: Vec<Definition>) {
         for record in page {
-            let Some(kind) = Kind::from_number(record.kind) else { continue };
+            let Some(kind) = Kind::from_number(record.kind) else {
+                continue;
+            };
             let has = |kind, name: &str| cx.catalog.get(kind, name).is_some();
             let is_relevant = match kind {
                 Kind::Node => true,
@@ -74,16 +76,27 @@ impl Overlap {
                 conflicts.push(describe(*kind, name, difference));
             }
             if *kind == Kind::Queue && self.is_declared_differently(cx, theirs) {
-                conflicts.push(describe(Kind::DeclaredQueue, name, "has other flags or arguments in the cluster"));
+                conflicts.push(describe(
+                    Kind::DeclaredQueue,
+                    name,
+                    "has other flags or arguments in the cluster",
+                ));
             }
         }
 
         // A backup from before the join has the users that were removed in between.
         let own = cx.storage.broker_id();
-        if self.get(Kind::User, IMPORTERS).is_some_and(|record| record.values.iter().any(|(node, _)| *node == own)) {
+        if self
+            .get(Kind::User, IMPORTERS)
+            .is_some_and(|record| record.values.iter().any(|(node, _)| *node == own))
+        {
             for account in records::accounts(cx).filter(|account| !is_tombstone(account)) {
                 if self.get(Kind::User, &account.name).is_none() {
-                    conflicts.push(describe(Kind::User, &account.name, "was not there when this broker first joined"));
+                    conflicts.push(describe(
+                        Kind::User,
+                        &account.name,
+                        "was not there when this broker first joined",
+                    ));
                 }
             }
         }
@@ -97,16 +110,29 @@ impl Overlap {
             match self.judge(cx, *kind, theirs) {
                 Verdict::TakeTheirs => {
                     cx.catalog.forget(&mut cx.storage, theirs.kind, name);
-                    cx.catalog.merge(&mut cx.storage, wall_ms, theirs.clone(), Some(node));
+                    cx.catalog
+                        .merge(&mut cx.storage, wall_ms, theirs.clone(), Some(node));
                     if *kind == Kind::User {
                         for amendment in self.amendments(name) {
-                            cx.catalog.merge(&mut cx.storage, wall_ms, amendment.clone(), Some(node));
+                            cx.catalog.merge(
+                                &mut cx.storage,
+                                wall_ms,
+                                amendment.clone(),
+                                Some(node),
+                            );
                         }
                     }
                 }
                 Verdict::KeepOwn => {
-                    let values = vec![(cx.storage.broker_id(), cx.catalog.value(*kind, name).cloned())];
-                    let revived = Definition { version: theirs.version.saturating_add(1), values, ..theirs.clone() };
+                    let values = vec![(
+                        cx.storage.broker_id(),
+                        cx.catalog.value(*kind, name).cloned(),
+                    )];
+                    let revived = Definition {
+                        version: theirs.version.saturating_add(1),
+                        values,
+                        ..theirs.clone()
+                    };
                     cx.catalog.merge(&mut cx.storage, wall_ms, revived, None);
                 }
                 Verdict::Merge | Verdict::Conflict(_) => {}
@@ -119,21 +145,30 @@ impl Overlap {
         if is_amendment || matches!(kind, Kind::Node | Kind::Home) {
             return Verdict::Merge;
         }
-        let Some(own) = cx.catalog.get(kind, &theirs.name) else { return Verdict::Merge };
+        let Some(own) = cx.catalog.get(kind, &theirs.name) else {
+            return Verdict::Merge;
+        };
 
-        let their_values = Vec::from_iter(theirs.values.iter().filter_map(|(_, value)| value.as_ref()));
+        let their_values =
+            Vec::from_iter(theirs.values.iter().filter_map(|(_, value)| value.as_ref()));
         match (cx.catalog.value_of(own), &their_values[..]) {
             (None, []) => Verdict::Merge,
             (None, _) => Verdict::TakeTheirs,
-            (Some(_), []) if kind == Kind::User => Verdict::Conflict("was removed from the cluster"),
+            (Some(_), []) if kind == Kind::User => {
+                Verdict::Conflict("was removed from the cluster")
+            }
             (Some(_), []) => Verdict::KeepOwn,
             (Some(account), [their_account, ..]) if kind == Kind::User => {
                 self.judge_user(cx, [own, theirs], account, their_account)
             }
             // Each node then keeps its own value, until `cluster resolve`.
-            _ if is_imported(own) && is_imported(theirs) && self.has_value_of_each_node(theirs) => Verdict::Merge,
+            _ if is_imported(own) && is_imported(theirs) && self.has_value_of_each_node(theirs) => {
+                Verdict::Merge
+            }
             (Some(value), _) => {
-                let found = their_values.iter().find_map(|their_value| difference(kind, value, their_value));
+                let found = their_values
+                    .iter()
+                    .find_map(|their_value| difference(kind, value, their_value));
                 found.map_or(Verdict::Merge, Verdict::Conflict)
             }
         }
@@ -146,16 +181,26 @@ impl Overlap {
         account: &Bytes,
         their_account: &Bytes,
     ) -> Verdict {
-        const DIFFERS: Verdict = Verdict::Conflict("has other credentials or rights in the cluster");
+        const DIFFERS: Verdict =
+            Verdict::Conflict("has other credentials or rights in the cluster");
         if is_imported(theirs) {
             // An imported account applies only on its own node, and replaces no other.
-            let earlier = theirs.values.iter().find(|(node, _)| *node == cx.storage.broker_id());
+            let earlier = theirs
+                .values
+                .iter()
+                .find(|(node, _)| *node == cx.storage.broker_id());
             let is_unchanged = earlier.is_none_or(|(_, earlier)| earlier.as_ref() == Some(account));
-            return if is_imported(own) && is_unchanged { Verdict::Merge } else { DIFFERS };
+            return if is_imported(own) && is_unchanged {
+                Verdict::Merge
+            } else {
+                DIFFERS
+            };
         }
 
         let name = &theirs.name;
-        if account == their_account || records::is_equivalent(cx, name, account, their_account, self.amendments(name)) {
+        if account == their_account
+            || records::is_equivalent(cx, name, account, their_account, self.amendments(name))
+        {
             Verdict::TakeTheirs
         } else {
             DIFFERS
@@ -163,8 +208,12 @@ impl Overlap {
     }
 
     fn has_value_of_each_node(&self, record: &Definition) -> bool {
-        let nodes = self.0.range((Kind::Node, String::new())..(Kind::User, String::new()));
-        let mut members = nodes.filter(|(_, node)| !is_tombstone(node)).filter_map(|((_, id), _)| parse_hex(id));
+        let nodes = self
+            .0
+            .range((Kind::Node, String::new())..(Kind::User, String::new()));
+        let mut members = nodes
+            .filter(|(_, node)| !is_tombstone(node))
+            .filter_map(|((_, id), _)| parse_hex(id));
         members.all(|member| record.values.iter().any(|(node, _)| *node == member))
     }
 
@@ -176,7 +225,9 @@ impl Overlap {
         }
 
         let own = cx.catalog.value(Kind::DeclaredQueue, name);
-        let theirs = self.get(Kind::DeclaredQueue, name).and_then(|record| cx.catalog.value_of(record));
+        let theirs = self
+            .get(Kind::DeclaredQueue, name)
+            .and_then(|record| cx.catalog.value_of(record));
         declaration(own) != declaration(theirs)
     }
 }
@@ -184,8 +235,14 @@ impl Overlap {
 /// Returns a declaration without its creator. A queue that has none counts as durable and without arguments.
 fn declaration(value: Option<&Bytes>) -> DeclaredQueue {
     match value.and_then(|value| DeclaredQueue::decode(value).ok()) {
-        Some(declared) => DeclaredQueue { creator: None, ..declared },
-        None => DeclaredQueue { durable: true, ..DeclaredQueue::default() },
+        Some(declared) => DeclaredQueue {
+            creator: None,
+            ..declared
+        },
+        None => DeclaredQueue {
+            durable: true,
+            ..DeclaredQueue::default()
+        },
     }
 }
 
@@ -195,14 +252,26 @@ fn difference(kind: Kind, own: &[u8], theirs: &[u8]) -> Option<&'static str> {
         Kind::Queue | Kind::Topic | Kind::Subscription => {
             let own = Record::decode(own).unwrap_or_default();
             let theirs = Record::decode(theirs).unwrap_or_default();
-            if own.binding.as_ref().is_some_and(|binding| !theirs.has_filters_of(binding)) {
+            if own
+                .binding
+                .as_ref()
+                .is_some_and(|binding| !theirs.has_filters_of(binding))
+            {
                 return Some("has another topic or filter in the cluster");
             }
             (settings(&own) != settings(&theirs)).then_some("has other settings in the cluster")
         }
         Kind::Exchange => {
-            let read = |value| Exchange::decode(value).map(|exchange| Exchange { creator: None, ..exchange }).ok();
-            (read(own) != read(theirs)).then_some("has another type or other arguments in the cluster")
+            let read = |value| {
+                Exchange::decode(value)
+                    .map(|exchange| Exchange {
+                        creator: None,
+                        ..exchange
+                    })
+                    .ok()
+            };
+            (read(own) != read(theirs))
+                .then_some("has another type or other arguments in the cluster")
         }
         // It is compared together with its queue.
         Kind::DeclaredQueue => None,

@@ -18,20 +18,40 @@ pub(super) fn is_credential(field: &str) -> bool {
 
 pub(super) fn split(user: &User) -> Fields {
     let mut fields = Fields::new();
-    let mut set = |name: &str, value: Option<Vec<u8>>| fields.extend(value.map(|value| (name.into(), value.into())));
+    let mut set = |name: &str, value: Option<Vec<u8>>| {
+        fields.extend(value.map(|value| (name.into(), value.into())))
+    };
     set(ID, Some(user.id.encode()));
     set("role", Some(user.role.to_string().encode()));
-    set(PASSWORD, user.password.as_ref().map(|hash| (hash.argon2id.clone(), hash.scram.encode()).encode()));
-    set("max_connections", user.limits.connections.map(|limit| limit.encode()));
+    set(
+        PASSWORD,
+        user.password
+            .as_ref()
+            .map(|hash| (hash.argon2id.clone(), hash.scram.encode()).encode()),
+    );
+    set(
+        "max_connections",
+        user.limits.connections.map(|limit| limit.encode()),
+    );
     set("max_links", user.limits.links.map(|limit| limit.encode()));
     set("max_queues", user.limits.queues.map(|limit| limit.encode()));
     set("default", user.permissions.is_none().then(Vec::new));
     // The default rights are listed too, so that revoking one of them does not grant the others anew.
-    for (pattern, rights) in user.permissions.clone().unwrap_or_else(|| User::default().effective_permissions()) {
-        rights.names().iter().for_each(|right| set(&format!("{right}:{}", pattern.as_str()), Some(Vec::new())));
+    for (pattern, rights) in user
+        .permissions
+        .clone()
+        .unwrap_or_else(|| User::default().effective_permissions())
+    {
+        rights
+            .names()
+            .iter()
+            .for_each(|right| set(&format!("{right}:{}", pattern.as_str()), Some(Vec::new())));
     }
     for (name, token) in &user.tokens {
-        set(&format!("token:{name}"), Some((token.digest, token.expires_ms.map(i64::cast_unsigned)).encode()));
+        set(
+            &format!("token:{name}"),
+            Some((token.digest, token.expires_ms.map(i64::cast_unsigned)).encode()),
+        );
     }
     fields
 }
@@ -45,7 +65,10 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             (ID, _) => user.id = Wire::decode(value).ok()?,
             (PASSWORD, _) => {
                 let (argon2id, scram) = Wire::decode(value).ok()?;
-                user.password = Some(PasswordHash { argon2id, scram: Verifier::decode(scram)? });
+                user.password = Some(PasswordHash {
+                    argon2id,
+                    scram: Verifier::decode(scram)?,
+                });
             }
             ("max_connections", _) => user.limits.connections = Some(Wire::decode(value).ok()?),
             ("max_links", _) => user.limits.links = Some(Wire::decode(value).ok()?),
@@ -53,7 +76,13 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             ("token", name) => {
                 let (digest, expires_ms): (_, Option<u64>) = Wire::decode(value).ok()?;
                 // Concurrent additions can exceed the limit on tokens. Every node then leaves out the same ones.
-                let _ = user.add_token(name, Token { digest, expires_ms: expires_ms.map(u64::cast_signed) });
+                let _ = user.add_token(
+                    name,
+                    Token {
+                        digest,
+                        expires_ms: expires_ms.map(u64::cast_signed),
+                    },
+                );
             }
             (right, pattern) => {
                 if let (Ok(right), Ok(pattern)) = (right.parse(), Pattern::new(pattern)) {
@@ -62,7 +91,9 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             }
         }
     }
-    user.permissions.take_if(|all| fields.contains_key("default") && *all == User::default().effective_permissions());
+    user.permissions.take_if(|all| {
+        fields.contains_key("default") && *all == User::default().effective_permissions()
+    });
     user.role = <&str>::decode(fields.get("role")?).ok()?.parse().ok()?;
     Some(user)
 }

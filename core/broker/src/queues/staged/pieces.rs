@@ -28,7 +28,11 @@ pub(super) enum Kind {
 
 impl Kind {
     pub(super) fn of(head: &Head) -> Kind {
-        if head.persistent() { Kind::Persistent } else { Kind::Volatile }
+        if head.persistent() {
+            Kind::Persistent
+        } else {
+            Kind::Volatile
+        }
     }
 }
 
@@ -115,7 +119,11 @@ impl Pieces {
                 let length = bytes.len() as u32;
                 let piece = self.open(kind, Bodies::Sealed(bytes));
                 piece.unwritten = 1;
-                Resident { buffer: piece.number, offset: 0, length }
+                Resident {
+                    buffer: piece.number,
+                    offset: 0,
+                    length,
+                }
             }
         };
         self.bytes += u64::from(content.length);
@@ -137,25 +145,44 @@ impl Pieces {
                 // The first piece fits exactly one body, because many transactions have no more. Each later piece is
                 // twice as large as the previous one.
                 let previous = last.map(|at| self.pieces[at].bytes.len());
-                let capacity = previous.map_or(0, |length| (2 * length).clamp(MIN_CAPACITY, MAX_CAPACITY));
-                self.open(kind, Bodies::Growing(Vec::with_capacity(capacity.max(bytes.len()))))
+                let capacity =
+                    previous.map_or(0, |length| (2 * length).clamp(MIN_CAPACITY, MAX_CAPACITY));
+                self.open(
+                    kind,
+                    Bodies::Growing(Vec::with_capacity(capacity.max(bytes.len()))),
+                )
             }
         };
         piece.unwritten += 1;
-        let Bodies::Growing(buffer) = &mut piece.bytes else { unreachable!("the piece can grow") };
+        let Bodies::Growing(buffer) = &mut piece.bytes else {
+            unreachable!("the piece can grow")
+        };
         let offset = buffer.len() as u32;
         buffer.extend_from_slice(bytes);
-        Resident { buffer: piece.number, offset, length: bytes.len() as u32 }
+        Resident {
+            buffer: piece.number,
+            offset,
+            length: bytes.len() as u32,
+        }
     }
 
     fn open(&mut self, kind: Kind, bytes: Bodies) -> &mut Piece {
         self.last_number += 1;
-        self.pieces.push(Piece { number: self.last_number, kind, bytes, unwritten: 0, adds: Vec::new() });
+        self.pieces.push(Piece {
+            number: self.last_number,
+            kind,
+            bytes,
+            unwritten: 0,
+            adds: Vec::new(),
+        });
         self.pieces.last_mut().expect("a piece was just pushed")
     }
 
     fn find(&mut self, number: u64) -> Option<&mut Piece> {
-        let at = self.pieces.binary_search_by_key(&number, |piece| piece.number).ok()?;
+        let at = self
+            .pieces
+            .binary_search_by_key(&number, |piece| piece.number)
+            .ok()?;
         self.pieces.get_mut(at)
     }
 
@@ -163,7 +190,12 @@ impl Pieces {
     pub(super) fn remove_last(&mut self, kind: Kind, content: Content) {
         self.adds -= 1;
         let Content::Body(body) = content else { return };
-        let Ok(at) = self.pieces.binary_search_by_key(&body.buffer, |piece| piece.number) else { return };
+        let Ok(at) = self
+            .pieces
+            .binary_search_by_key(&body.buffer, |piece| piece.number)
+        else {
+            return;
+        };
         let piece = &mut self.pieces[at];
         if let Bodies::Growing(buffer) = &mut piece.bytes {
             buffer.truncate(body.offset as usize);
@@ -185,7 +217,9 @@ impl Pieces {
         for body in bodies(ops) {
             let number = u64::from(body.piece);
             if last != Some(number) {
-                let piece = self.find(number).expect("the queue refers only to existing pieces");
+                let piece = self
+                    .find(number)
+                    .expect("the queue refers only to existing pieces");
                 shared.push(piece.seal());
                 last = Some(number);
             }
@@ -199,7 +233,9 @@ impl Pieces {
         let mut last = None;
         for body in bodies(ops) {
             let number = u64::from(body.piece);
-            let piece = self.find(number).expect("the queue refers only to existing pieces");
+            let piece = self
+                .find(number)
+                .expect("the queue refers only to existing pieces");
             piece.unwritten -= 1;
             body.piece = match last {
                 Some((previous, index)) if previous == number => index,
@@ -213,8 +249,14 @@ impl Pieces {
 
     /// Removes and returns the pieces of persistent messages.
     pub(super) fn take_persistent(&mut self) -> Vec<Piece> {
-        let taken: Vec<Piece> = self.pieces.extract_if(.., |piece| piece.kind == Kind::Persistent).collect();
-        self.bytes -= taken.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
+        let taken: Vec<Piece> = self
+            .pieces
+            .extract_if(.., |piece| piece.kind == Kind::Persistent)
+            .collect();
+        self.bytes -= taken
+            .iter()
+            .map(|piece| piece.bytes.len() as u64)
+            .sum::<u64>();
         taken
     }
 
@@ -226,7 +268,13 @@ impl Pieces {
 /// Returns the bodies that `ops` refer to. Within a part, they are ordered by piece.
 fn bodies(ops: &mut [TxnOp]) -> impl Iterator<Item = &mut Body> {
     ops.iter_mut().filter_map(|op| match op {
-        TxnOp::Enqueue { content: Stored::Body(body), .. } => Some(body),
-        TxnOp::Enqueue { .. } | TxnOp::Acknowledge { .. } | TxnOp::Number { .. } | TxnOp::DuplicateId(_) => None,
+        TxnOp::Enqueue {
+            content: Stored::Body(body),
+            ..
+        } => Some(body),
+        TxnOp::Enqueue { .. }
+        | TxnOp::Acknowledge { .. }
+        | TxnOp::Number { .. }
+        | TxnOp::DuplicateId(_) => None,
     })
 }

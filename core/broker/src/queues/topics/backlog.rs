@@ -50,17 +50,27 @@ impl TopicsMut<'_> {
         if queue.id().kind() == QueueKind::Topic {
             queue.release_submitted(&mut cx.storage.turn(cx.now));
         }
-        while !cx.storage.pressure().pauses_reading && self.may_fan_out(cx) && self.pass_on_next(cx, slot).is_some() {}
+        while !cx.storage.pressure().pauses_reading
+            && self.may_fan_out(cx)
+            && self.pass_on_next(cx, slot).is_some()
+        {}
     }
 
     fn pass_on_next(&mut self, cx: &mut Context, slot: usize) -> Option<()> {
-        let (sequence, head, content) =
-            self.driver.lend(cx, slot, |queue, turn, out| queue.next_to_pass_on(turn, out))?;
+        let (sequence, head, content) = self.driver.lend(cx, slot, |queue, turn, out| {
+            queue.next_to_pass_on(turn, out)
+        })?;
         let (payload, prefix) = match content {
             Content::Body(place) => (Payload::Shared(cx.storage.cache().get(place)?), Vec::new()),
             Content::Large { id, length } if self.source_mut(slot).has_selectors() => {
-                let key = EntryKey { queue: self.driver.slots[slot].id(), sequence };
-                (Payload::Large { id, length }, self.driver.prefixes.fetch(cx, key, id, length)?.to_vec())
+                let key = EntryKey {
+                    queue: self.driver.slots[slot].id(),
+                    sequence,
+                };
+                (
+                    Payload::Large { id, length },
+                    self.driver.prefixes.fetch(cx, key, id, length)?.to_vec(),
+                )
             }
             Content::Large { id, length } => (Payload::Large { id, length }, Vec::new()),
         };
@@ -68,13 +78,29 @@ impl TopicsMut<'_> {
             return None;
         }
         let publisher = self.source_mut(slot).publishers.of(sequence);
-        self.fan_out(cx, slot, &Publication { head, payload, prefix: &prefix, publisher, sequence });
-        self.driver.lend(cx, slot, |queue, turn, _| queue.remove_passed_on(head.level(), sequence, turn));
+        self.fan_out(
+            cx,
+            slot,
+            &Publication {
+                head,
+                payload,
+                prefix: &prefix,
+                publisher,
+                sequence,
+            },
+        );
+        self.driver.lend(cx, slot, |queue, turn, _| {
+            queue.remove_passed_on(head.level(), sequence, turn)
+        });
         Some(())
     }
 
     /// Mails the copies and reports of this turn. The turn's batch must be submitted next.
-    pub(in crate::queues) fn send_to_shards(&mut self, cx: &mut Context, count_blocked: impl Fn(usize) -> u64) {
+    pub(in crate::queues) fn send_to_shards(
+        &mut self,
+        cx: &mut Context,
+        count_blocked: impl Fn(usize) -> u64,
+    ) {
         self.topics.rounds.send(cx);
         self.topics.hosted.intake.send_report(cx);
         self.report_blocked(cx, count_blocked);
@@ -82,20 +108,26 @@ impl TopicsMut<'_> {
             if self.topics.has_backlog_for(id) && cx.now.mono_ms() < since_ms + POLL_WAIT_MS {
                 self.topics.polls.push((id, since_ms));
             } else {
-                cx.outbox.send(cx.outbox.owner(id), TargetMail::Polled(id).into());
+                cx.outbox
+                    .send(cx.outbox.owner(id), TargetMail::Polled(id).into());
             }
         }
     }
 
     pub(super) fn on_report(&mut self, cx: &mut Context, report: Report) {
         self.topics.rounds.on_report(cx, &report);
-        report.fills.iter().for_each(|(id, _)| self.wake_limited_sources(*id));
+        report
+            .fills
+            .iter()
+            .for_each(|(id, _)| self.wake_limited_sources(*id));
     }
 }
 
 impl Topics {
     fn has_backlog_for(&self, target: QueueId) -> bool {
-        self.feeds.get(&target).is_some_and(|sources| !sources.is_disjoint(&self.backlogged))
+        self.feeds
+            .get(&target)
+            .is_some_and(|sources| !sources.is_disjoint(&self.backlogged))
     }
 }
 

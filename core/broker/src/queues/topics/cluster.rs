@@ -27,25 +27,42 @@ struct Names {
 
 impl Elsewhere {
     pub(super) fn no_local(&self, definition: u64) -> Option<ClientKey> {
-        self.0.values().find_map(|names| names.no_local.get(&definition).copied())
+        self.0
+            .values()
+            .find_map(|names| names.no_local.get(&definition).copied())
     }
 
     fn with_key_of(&self, binding: &Binding) -> impl Iterator<Item = &NamedSubscription> {
-        let key = binding.key.as_ref().filter(|_| !self.0.is_empty()).map(|key| key.digest());
-        self.0.values().filter_map(move |names| names.by_key.get(&key?))
+        let key = binding
+            .key
+            .as_ref()
+            .filter(|_| !self.0.is_empty())
+            .map(|key| key.digest());
+        self.0
+            .values()
+            .filter_map(move |names| names.by_key.get(&key?))
     }
 
     /// Returns the nodes on which the name of this subscription has another definition.
     pub(super) fn differing(&self, binding: &Binding) -> impl Iterator<Item = BrokerId> {
-        let key = binding.key.as_ref().filter(|_| !self.0.is_empty()).map(|key| key.digest());
+        let key = binding
+            .key
+            .as_ref()
+            .filter(|_| !self.0.is_empty())
+            .map(|key| key.digest());
         let differs = move |names: &Names| {
-            key.and_then(|key| names.by_key.get(&key)).is_some_and(|other| Some(other.definition) != binding.digest())
+            key.and_then(|key| names.by_key.get(&key))
+                .is_some_and(|other| Some(other.definition) != binding.digest())
         };
-        self.0.iter().filter(move |(_, names)| differs(names)).map(|(node, _)| *node)
+        self.0
+            .iter()
+            .filter(move |(_, names)| differs(names))
+            .map(|(node, _)| *node)
     }
 
     fn is_active(&self, binding: &Binding) -> bool {
-        self.with_key_of(binding).any(|other| other.active && Some(other.definition) == binding.digest())
+        self.with_key_of(binding)
+            .any(|other| other.active && Some(other.definition) == binding.digest())
     }
 }
 
@@ -66,7 +83,9 @@ impl TopicView<'_> {
                 active: self.consumers(id) > 0,
             })
         };
-        let listed = self.bindings().filter(|(id, binding)| self.consumers(*id) > 0 || !is_known(binding));
+        let listed = self
+            .bindings()
+            .filter(|(id, binding)| self.consumers(*id) > 0 || !is_known(binding));
         let (mut names, mut bytes): (Vec<_>, _) = (listed.filter_map(describe).collect(), 0);
         sort_by(&mut names, |a, b| b.active.cmp(&a.active));
         names.retain(|name| {
@@ -78,55 +97,100 @@ impl TopicView<'_> {
 
     /// Tells the other nodes that a subscription has gained its first consumer or lost its last.
     pub(super) fn announce_activity(self, cx: &mut Context, id: QueueId) {
-        if let Some(binding) = self.binding(id).filter(|it| it.key.is_some() && cx.network.cluster.is_some()) {
+        if let Some(binding) = self
+            .binding(id)
+            .filter(|it| it.key.is_some() && cx.network.cluster.is_some())
+        {
             announce(cx, binding.topic.clone());
         }
     }
 
     pub(crate) fn is_propagated(self, id: QueueId) -> bool {
-        self.topics.bound.get(&id).is_some_and(|queue| queue.is_propagated)
+        self.topics
+            .bound
+            .get(&id)
+            .is_some_and(|queue| queue.is_propagated)
     }
 
     pub(crate) fn is_active_elsewhere(self, id: QueueId) -> bool {
-        self.binding(id).is_some_and(|binding| self.topics.elsewhere.is_active(binding))
+        self.binding(id)
+            .is_some_and(|binding| self.topics.elsewhere.is_active(binding))
     }
 
     /// Returns whether a message for a topic would now reach all its subscriptions that other nodes have stored.
-    pub(crate) fn reaches_all(self, topology: &Topology, topic: QueueId, nodes: &[OtherNode]) -> bool {
-        let Some(slot) = self.driver.slots.find(topic) else { return false };
-        let targets = self.driver.sources.get(slot).into_iter().flat_map(|source| source.targets.keys());
-        let key_of = |target| self.topics.stand_ins.get(target).copied().or_else(|| self.binding(*target)?.digest());
+    pub(crate) fn reaches_all(
+        self,
+        topology: &Topology,
+        topic: QueueId,
+        nodes: &[OtherNode],
+    ) -> bool {
+        let Some(slot) = self.driver.slots.find(topic) else {
+            return false;
+        };
+        let targets = self
+            .driver
+            .sources
+            .get(slot)
+            .into_iter()
+            .flat_map(|source| source.targets.keys());
+        let key_of = |target| {
+            self.topics
+                .stand_ins
+                .get(target)
+                .copied()
+                .or_else(|| self.binding(*target)?.digest())
+        };
         let keys = LazyCell::new(|| SortedSet::from_iter(targets.filter_map(key_of)));
         let matches = |pattern| subscribes_to(&pattern, self.driver.slots[slot].name());
-        let is_missed =
-            |binding: Binding| binding.digest().is_some_and(|key| !keys.contains(&key)) && matches(binding.topic);
+        let is_missed = |binding: Binding| {
+            binding.digest().is_some_and(|key| !keys.contains(&key)) && matches(binding.topic)
+        };
         let is_missing = |name: QueueName| {
-            virtual_topic_of(&name).is_some_and(matches) && topology.directory().by_name(name.as_str()).is_none()
+            virtual_topic_of(&name).is_some_and(matches)
+                && topology.directory().by_name(name.as_str()).is_none()
         };
         !nodes.iter().any(|node| {
-            node.subscriptions.iter().filter_map(|stored| Binding::decode(stored).ok()).any(is_missed)
-                || node.virtual_queues.iter().filter_map(|name| QueueName::new(name).ok()).any(is_missing)
+            node.subscriptions
+                .iter()
+                .filter_map(|stored| Binding::decode(stored).ok())
+                .any(is_missed)
+                || node
+                    .virtual_queues
+                    .iter()
+                    .filter_map(|name| QueueName::new(name).ok())
+                    .any(is_missing)
         })
     }
 
     /// Returns whether a subscription may exchange messages with the one of its name on a node.
     pub(crate) fn may_pair(self, id: QueueId, node: BrokerId) -> bool {
         match self.binding(id) {
-            Some(binding) => binding.key.is_some() && self.topics.elsewhere.differing(binding).all(|it| it != node),
+            Some(binding) => {
+                binding.key.is_some()
+                    && self
+                        .topics
+                        .elsewhere
+                        .differing(binding)
+                        .all(|it| it != node)
+            }
             None => self.topics.hosted.may_pair(id, node),
         }
     }
 
     /// Applies the rules for joining, replacing and removing a subscription to its parts on other nodes.
     pub(super) fn check_other_nodes(self, cx: &Context, join: &Join) -> Result<(), Error> {
-        let Some(key) = &join.binding.key else { return Ok(()) };
+        let Some(key) = &join.binding.key else {
+            return Ok(());
+        };
         for other in self.topics.elsewhere.with_key_of(&join.binding) {
             let differs = Some(other.definition) != join.binding.digest();
             if differs {
-                cx.access.authorize(&join.user, Right::Receive, other.topic.as_str())?;
+                cx.access
+                    .authorize(&join.user, Right::Receive, other.topic.as_str())?;
             }
             if other.active && (join.is_lookup || differs && join.binding.shared) {
-                let text = format!("{key} has an active consumer on another node, which must close first");
+                let text =
+                    format!("{key} has an active consumer on another node, which must close first");
                 return Err(Error::new(ErrorKind::Locked, text));
             }
         }
@@ -136,7 +200,10 @@ impl TopicView<'_> {
 
 impl TopicsMut<'_> {
     pub(crate) fn set_propagated(&mut self, id: QueueId) {
-        self.topics.bound.entry(id).and_modify(|queue| queue.is_propagated = true);
+        self.topics
+            .bound
+            .entry(id)
+            .and_modify(|queue| queue.is_propagated = true);
     }
 }
 
@@ -148,16 +215,33 @@ impl Subscriptions<'_> {
         is_legacy: bool,
         list: Vec<NamedSubscription>,
     ) -> Vec<QueueId> {
-        let old = self.queues.topics_mut().topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
-        let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
+        let old = self
+            .queues
+            .topics_mut()
+            .topics
+            .elsewhere
+            .0
+            .remove(&node)
+            .unwrap_or_default()
+            .by_key;
+        let no_local = list
+            .iter()
+            .filter_map(|name| Some((name.definition, ClientKey(name.no_local?))))
+            .collect();
         let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
         let (mut replaced, mut changed) = (Vec::new(), Vec::new());
         let mut differing = vec![SortedSet::new(); self.cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
-            let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
+            let Some((key, definition)) = binding
+                .key
+                .as_ref()
+                .map(|key| key.digest())
+                .zip(binding.digest())
+            else {
                 continue;
             };
-            let [before, now] = [&old, &new].map(|names| names.get(&key).filter(|name| name.definition != definition));
+            let [before, now] = [&old, &new]
+                .map(|names| names.get(&key).filter(|name| name.definition != definition));
             // Only a consumer that has just attached is known to be newer than the definition on this node.
             if (is_legacy || !binding.is_durable())
                 && now.is_some_and(|name| name.active)
@@ -170,11 +254,27 @@ impl Subscriptions<'_> {
             }
             differing[usize::from(self.cx.outbox.owner(id).0)].extend(now.map(|_| id));
         }
-        for (differing, shard) in differing.into_iter().zip(0..).filter(|(_, shard)| ShardId(*shard) != REGISTRY) {
-            self.cx.outbox.send(ShardId(shard), TargetMail::NodeList(node, Some(differing)).into());
+        for (differing, shard) in differing
+            .into_iter()
+            .zip(0..)
+            .filter(|(_, shard)| ShardId(*shard) != REGISTRY)
+        {
+            self.cx.outbox.send(
+                ShardId(shard),
+                TargetMail::NodeList(node, Some(differing)).into(),
+            );
         }
-        self.queues.topics_mut().topics.elsewhere.0.insert(node, Names { is_connected: true, by_key: new, no_local });
-        replaced.into_iter().for_each(|id| self.end_subscription(id, DiscardReason::SubscriptionReplaced));
+        self.queues.topics_mut().topics.elsewhere.0.insert(
+            node,
+            Names {
+                is_connected: true,
+                by_key: new,
+                no_local,
+            },
+        );
+        replaced
+            .into_iter()
+            .for_each(|id| self.end_subscription(id, DiscardReason::SubscriptionReplaced));
         self.end_abandoned();
         changed
     }
@@ -182,13 +282,20 @@ impl Subscriptions<'_> {
     /// Forgets the consumers of the nodes that are not connected any more.
     pub(crate) fn retain_nodes(&mut self, connected: &SortedSet<BrokerId>) {
         let mut has_changed = false;
-        self.queues.topics_mut().topics.elsewhere.0.retain(|node, names| {
-            if !connected.contains(node) && std::mem::take(&mut names.is_connected) {
-                has_changed |= !std::mem::take(&mut names.by_key).is_empty();
-                self.cx.outbox.send_to_others(|| TargetMail::NodeList(*node, None).into());
-            }
-            names.is_connected || !names.no_local.is_empty()
-        });
+        self.queues
+            .topics_mut()
+            .topics
+            .elsewhere
+            .0
+            .retain(|node, names| {
+                if !connected.contains(node) && std::mem::take(&mut names.is_connected) {
+                    has_changed |= !std::mem::take(&mut names.by_key).is_empty();
+                    self.cx
+                        .outbox
+                        .send_to_others(|| TargetMail::NodeList(*node, None).into());
+                }
+                names.is_connected || !names.no_local.is_empty()
+            });
         if has_changed {
             self.end_abandoned();
         }
@@ -196,11 +303,15 @@ impl Subscriptions<'_> {
 
     /// Ends the non-durable subscriptions that only held messages for consumers on other nodes, once those have left.
     fn end_abandoned(&mut self) {
-        let shared =
-            self.queues.topics().bindings().filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
-        let unused = shared
-            .map(|(id, _)| id)
-            .filter(|id| self.queues.topics().consumers(*id) == 0 && !self.queues.topics().is_active_elsewhere(*id));
+        let shared = self
+            .queues
+            .topics()
+            .bindings()
+            .filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
+        let unused = shared.map(|(id, _)| id).filter(|id| {
+            self.queues.topics().consumers(*id) == 0
+                && !self.queues.topics().is_active_elsewhere(*id)
+        });
         for id in unused.collect::<Vec<_>>() {
             self.end_subscription(id, DiscardReason::SubscriberLeft);
         }

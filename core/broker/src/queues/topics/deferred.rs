@@ -38,7 +38,11 @@ impl Topics {
     /// Returns whether a queue is a topic whose messages cannot be routed yet. A temporary topic needs no other node.
     #[inline]
     pub(in crate::queues) fn awaits_routes(&self, id: QueueId) -> bool {
-        let Deferred { routing, without_forwarder, .. } = &self.deferred;
+        let Deferred {
+            routing,
+            without_forwarder,
+            ..
+        } = &self.deferred;
         id.kind() == QueueKind::Topic
             && (*routing != Routing::Open && !id.is_transient() || without_forwarder.contains(&id))
     }
@@ -77,7 +81,9 @@ impl Publisher<'_> {
         for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);
         }
-        messages.into_iter().for_each(|(id, message)| self.publish(cx, id, message));
+        messages
+            .into_iter()
+            .for_each(|(id, message)| self.publish(cx, id, message));
     }
 
     /// Keeps further topic messages in their topic's queue if they need another shard, and defers none.
@@ -96,9 +102,10 @@ impl Publisher<'_> {
     pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let (id, deferred) = (self.driver.slots[slot].id(), &mut self.topics.deferred);
         let (link, may_refuse) = match message.completion {
-            Completion::Enqueue { from, confirm } => {
-                (Some(from), confirm.is_some() && !message.pacing.is_unrefusable())
-            }
+            Completion::Enqueue { from, confirm } => (
+                Some(from),
+                confirm.is_some() && !message.pacing.is_unrefusable(),
+            ),
             Completion::Stage(_) => (None, true),
         };
         let must_follow = link.is_some_and(|link| deferred.links.contains(&link));
@@ -111,7 +118,11 @@ impl Publisher<'_> {
             }
         } else if may_refuse {
             let error = describe(deferred.routing, self.driver.slots[slot].name());
-            Rejection { error, cause: Cause::OperationFailed }.send(cx, self.driver, id, &message);
+            Rejection {
+                error,
+                cause: Cause::OperationFailed,
+            }
+            .send(cx, self.driver, id, &message);
         } else {
             self.publish_to(cx, slot, message);
         }

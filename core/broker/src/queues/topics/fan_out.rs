@@ -28,33 +28,66 @@ pub(super) struct Publication<'a> {
 
 impl Source {
     pub(super) fn has_selectors(&self) -> bool {
-        self.targets.values().any(|target| !target.selectors.is_empty())
+        self.targets
+            .values()
+            .any(|target| !target.selectors.is_empty())
     }
 }
 
 impl TopicsMut<'_> {
     /// Publishes to a topic outside a transaction. Returns whether the confirm must wait for durability.
-    pub(in crate::queues) fn publish_to_topic(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) -> bool {
+    pub(in crate::queues) fn publish_to_topic(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        message: Message<'_>,
+    ) -> bool {
         if self.driver.slots[slot].has_backlog() {
             self.pass_on_backlog(cx, slot);
         }
         // An entry in the topic keeps a file while a selector reads it, and while another shard may delete a target.
-        let needs_entry =
-            message.payload.file().is_some() && (cx.config.shards > 1 || self.source_mut(slot).has_selectors());
+        let needs_entry = message.payload.file().is_some()
+            && (cx.config.shards > 1 || self.source_mut(slot).has_selectors());
         let queue = &self.driver.slots[slot];
         let (id, sequence) = (queue.id(), queue.next_sequence());
-        if needs_entry || queue.has_backlog() || !self.may_fan_out(cx) || self.topics.awaits_routes(id) {
-            let entry = Messages::Entries { first: sequence, end: sequence + 1 };
+        if needs_entry
+            || queue.has_backlog()
+            || !self.may_fan_out(cx)
+            || self.topics.awaits_routes(id)
+        {
+            let entry = Messages::Entries {
+                first: sequence,
+                end: sequence + 1,
+            };
             self.source_mut(slot).note(cx, id, entry, message.publisher);
             return enqueue(cx, self.driver, slot, message);
         }
-        let Message { head, payload, identity, publisher, .. } = message;
-        let publication = Publication { head, payload, prefix: &[], publisher, sequence };
+        let Message {
+            head,
+            payload,
+            identity,
+            publisher,
+            ..
+        } = message;
+        let publication = Publication {
+            head,
+            payload,
+            prefix: &[],
+            publisher,
+            sequence,
+        };
         if !self.fan_out(cx, slot, &publication) {
             cx.storage.discard(&publication.payload);
         }
         if let Some(identity) = identity {
-            self.driver.apply(cx, slot, Input::Identify { identity, persistent: head.persistent() });
+            self.driver.apply(
+                cx,
+                slot,
+                Input::Identify {
+                    identity,
+                    persistent: head.persistent(),
+                },
+            );
         }
         if self.driver.slots[slot].limited() {
             self.measure_targets(cx, slot);
@@ -63,22 +96,39 @@ impl TopicsMut<'_> {
     }
 
     pub(super) fn may_fan_out(&self, cx: &Context) -> bool {
-        self.topics.work < WORK_PER_TURN && !cx.storage.is_batch_full() && self.topics.rounds.has_capacity()
+        self.topics.work < WORK_PER_TURN
+            && !cx.storage.is_batch_full()
+            && self.topics.rounds.has_capacity()
     }
 
     /// Returns whether any target took the message.
-    pub(super) fn fan_out(&mut self, cx: &mut Context, slot: usize, message: &Publication<'_>) -> bool {
-        let mut source = self.driver.sources.remove(slot).expect("the queue fans out");
+    pub(super) fn fan_out(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        message: &Publication<'_>,
+    ) -> bool {
+        let mut source = self
+            .driver
+            .sources
+            .remove(slot)
+            .expect("the queue fans out");
         let is_routed = self.copy_to_targets(cx, slot, &source, message);
         if let limit @ 1.. = self.driver.slots[slot].policy().retroactive_messages
             && !matches!(source.audience, Some(Audience::Subscription { .. }))
         {
-            self.topics.retained.add(cx, slot, self.topics.serial, message, limit);
+            self.topics
+                .retained
+                .add(cx, slot, self.topics.serial, message, limit);
         }
         source.published += 1;
         if !is_routed {
             if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.audience.is_none() {
-                cx.advise_no_consumer(&self.driver.slots[slot], message.head, message.payload.bytes());
+                cx.advise_no_consumer(
+                    &self.driver.slots[slot],
+                    message.head,
+                    message.payload.bytes(),
+                );
             }
             source.unrouted += 1;
             source.unreported += 1;
@@ -97,20 +147,39 @@ impl TopicsMut<'_> {
         source: &Source,
         message: &Publication<'_>,
     ) -> bool {
-        let Publication { head, ref payload, prefix, publisher, sequence } = *message;
-        let (start, topic) = (payload.bytes().unwrap_or(prefix), self.driver.slots[slot].name().clone());
+        let Publication {
+            head,
+            ref payload,
+            prefix,
+            publisher,
+            sequence,
+        } = *message;
+        let (start, topic) = (
+            payload.bytes().unwrap_or(prefix),
+            self.driver.slots[slot].name().clone(),
+        );
         let location = Location {
             broker: cx.storage.broker_id(),
-            entry: EntryKey { queue: self.driver.slots[slot].id(), sequence },
+            entry: EntryKey {
+                queue: self.driver.slots[slot].id(),
+                sequence,
+            },
             queue: &topic,
             wall_offset_ms: cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms()),
         };
-        let fields = LazyCell::new(|| MessageFields::new(&head, start, payload.length()).at(location));
+        let fields =
+            LazyCell::new(|| MessageFields::new(&head, start, payload.length()).at(location));
         let annotation = LazyCell::new(|| topic_annotation(&head, start, &topic));
-        let takes = |Target { selectors, no_local, since, .. }: &Target| {
+        let takes = |Target {
+                         selectors,
+                         no_local,
+                         since,
+                         ..
+                     }: &Target| {
             sequence >= *since
                 && *no_local != Some(publisher)
-                && (selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&*fields)))
+                && (selectors.is_empty()
+                    || selectors.iter().any(|selector| selector.matches(&*fields)))
         };
         // A forwarded message has served its delay at the publisher's broker.
         let applies_defaults = source.audience.is_none();
@@ -118,16 +187,32 @@ impl TopicsMut<'_> {
         self.topics.serial += 1;
         for (&id, target) in source.targets.iter().filter(|(_, target)| takes(target)) {
             is_routed = true;
-            let annotations = if target.is_annotated { annotation.as_ref() } else { None };
+            let annotations = if target.is_annotated {
+                annotation.as_ref()
+            } else {
+                None
+            };
             let mut keep = |cx: &mut Context, persistent| {
-                let kept = if persistent { &mut in_store } else { &mut in_memory };
+                let kept = if persistent {
+                    &mut in_store
+                } else {
+                    &mut in_memory
+                };
                 *kept.get_or_insert_with(|| cx.storage.keep(payload.clone(), persistent))
             };
             let to = match target.place {
                 Place::Slot(to) => to,
                 Place::Remote(to) => {
-                    let copy = RemoteCopy { serial: self.topics.serial, head, payload, applies_defaults, annotations };
-                    self.topics.rounds.add(cx, to, &copy, |cx| keep(cx, true).1.expect("the body is in the batch"));
+                    let copy = RemoteCopy {
+                        serial: self.topics.serial,
+                        head,
+                        payload,
+                        applies_defaults,
+                        annotations,
+                    };
+                    self.topics.rounds.add(cx, to, &copy, |cx| {
+                        keep(cx, true).1.expect("the body is in the batch")
+                    });
                     continue;
                 }
             };
@@ -136,15 +221,44 @@ impl TopicsMut<'_> {
                 self.driver.slots[to].apply_default_times(&mut head);
             }
             let (content, stored) = keep(cx, head.persistent());
-            let overlay = annotations.cloned().map(|annotations| Box::new(Overlay { annotations, dead_letter: None }));
+            let overlay = annotations.cloned().map(|annotations| {
+                Box::new(Overlay {
+                    annotations,
+                    dead_letter: None,
+                })
+            });
             let to_store = overlay.clone().filter(|_| head.persistent());
-            let entered = self.driver.apply(cx, to, Input::Enqueue(Enqueue { head, content, stored, overlay }));
+            let entered = self.driver.apply(
+                cx,
+                to,
+                Input::Enqueue(Enqueue {
+                    head,
+                    content,
+                    stored,
+                    overlay,
+                }),
+            );
             if let (Some(_), Some(sequence)) = (&to_store, entered.sequence()) {
-                let entry = EntryKey { queue: id, sequence };
-                cx.storage.batch().push(Op::Redeliver { entry, deliveries: 0, attempts: 0, overlay: to_store });
+                let entry = EntryKey {
+                    queue: id,
+                    sequence,
+                };
+                cx.storage.batch().push(Op::Redeliver {
+                    entry,
+                    deliveries: 0,
+                    attempts: 0,
+                    overlay: to_store,
+                });
             }
             if let (None, Some(sequence)) = (stored, entered.sequence()) {
-                cx.storage.register_volatile(content, head.level(), EntryKey { queue: id, sequence });
+                cx.storage.register_volatile(
+                    content,
+                    head.level(),
+                    EntryKey {
+                        queue: id,
+                        sequence,
+                    },
+                );
             }
         }
         is_routed

@@ -3,7 +3,9 @@
 use super::{Subscriptions, Topics, TopicsMut, is_bindable};
 use crate::context::Context;
 use crate::error::Error;
-use crate::mail::{Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail};
+use crate::mail::{
+    Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail,
+};
 use crate::publish::{Intake, Targets};
 use crate::queues::driver::Driver;
 use crate::topology::FIRST_RESERVE;
@@ -29,7 +31,11 @@ pub(in crate::queues) struct Hosted {
 
 impl Hosted {
     pub(super) fn may_pair(&self, id: QueueId, node: BrokerId) -> bool {
-        self.named.contains(&id) && self.differing.get(&node).is_some_and(|differing| !differing.contains(&id))
+        self.named.contains(&id)
+            && self
+                .differing
+                .get(&node)
+                .is_some_and(|differing| !differing.contains(&id))
     }
 
     /// Deletes an ended subscription's queue after the dispatch that has completed its work.
@@ -48,7 +54,9 @@ impl Hosted {
         for differing in self.differing.values_mut() {
             differing.remove(&id);
         }
-        self.blocked.extract_if((id, QueueId(0))..=(id, QueueId(u64::MAX)), |_, _| true).for_each(drop);
+        self.blocked
+            .extract_if((id, QueueId(0))..=(id, QueueId(u64::MAX)), |_, _| true)
+            .for_each(drop);
     }
 
     pub(super) fn transient_len(&self) -> usize {
@@ -59,18 +67,29 @@ impl Hosted {
 impl Topics {
     /// Counts the producers on the registry that wait for a queue of this shard, if that is another.
     pub(in crate::queues) fn count_blocked_elsewhere(&self, id: QueueId) -> u64 {
-        self.hosted.blocked.range((id, QueueId(0))..=(id, QueueId(u64::MAX))).map(|(_, producers)| producers).sum()
+        self.hosted
+            .blocked
+            .range((id, QueueId(0))..=(id, QueueId(u64::MAX)))
+            .map(|(_, producers)| producers)
+            .sum()
     }
 }
 
 impl Targets for Driver {
     #[inline]
     fn find(&mut self, id: QueueId) -> Option<(usize, &mut Queue)> {
-        self.slots.find(id).map(|slot| (slot, &mut self.slots[slot]))
+        self.slots
+            .find(id)
+            .map(|slot| (slot, &mut self.slots[slot]))
     }
 
     #[inline]
-    fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> packhorse_queue::Answer {
+    fn apply(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        input: Input<'_>,
+    ) -> packhorse_queue::Answer {
         Driver::apply(self, cx, slot, input)
     }
 }
@@ -78,42 +97,70 @@ impl Targets for Driver {
 /// Carries out the registry's decisions on the shard that owns the queue.
 impl Subscriptions<'_> {
     pub(in crate::queues) fn on_target_mail(&mut self, mail: TargetMail) {
-        let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
+        let TopicsMut {
+            topics: Topics { hosted, .. },
+            driver,
+            ..
+        } = self.queues.topics_mut();
         match mail {
             TargetMail::Create(queue) => self.create_hosted(queue),
             TargetMail::Announce(queue) => {
                 self.topology.announce(self.cx, &queue);
                 if driver.slots.find(queue.id).is_none() {
                     // It was deleted as unused while the flush stalled, before any other shard knew of it.
-                    self.cx.send_when_durable(self.cx.shard(), Body::Topology(TopologyMail::Deleted(queue.id)));
+                    self.cx.send_when_durable(
+                        self.cx.shard(),
+                        Body::Topology(TopologyMail::Deleted(queue.id)),
+                    );
                 } else if self.cx.shard() != REGISTRY {
                     hosted.named.insert(queue.id);
-                    self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![queue.id])));
+                    self.cx
+                        .outbox
+                        .post(Body::Lanes(LanesMail::PairingsChanged(vec![queue.id])));
                 }
             }
             TargetMail::Pair(id, differing) => {
-                hosted.named.extend(driver.slots.find(id).filter(|_| id.is_transient()).map(|_| id));
+                hosted.named.extend(
+                    driver
+                        .slots
+                        .find(id)
+                        .filter(|_| id.is_transient())
+                        .map(|_| id),
+                );
                 for node in differing {
                     hosted.differing.entry(node).or_default().insert(id);
                 }
-                self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
+                self.cx
+                    .outbox
+                    .post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
             }
             TargetMail::NodeList(node, differing) => {
                 let before = hosted.differing.remove(&node);
                 let changed = match (&before, &differing) {
-                    (Some(before), Some(now)) => {
-                        before.difference(now).chain(now.difference(before)).copied().collect()
-                    }
+                    (Some(before), Some(now)) => before
+                        .difference(now)
+                        .chain(now.difference(before))
+                        .copied()
+                        .collect(),
                     _ => hosted.named.iter().copied().collect(),
                 };
                 if let Some(differing) = differing {
                     hosted.differing.insert(node, differing);
                 }
-                self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(changed)));
+                self.cx
+                    .outbox
+                    .post(Body::Lanes(LanesMail::PairingsChanged(changed)));
             }
             TargetMail::Subscribe(id, join) => {
-                let Join { from, subscription, options, .. } = *join;
-                self.queues.consumers(self.cx).subscribe(id, from, subscription, options);
+                let Join {
+                    from,
+                    subscription,
+                    options,
+                    ..
+                } = *join;
+                self.queues
+                    .consumers(self.cx)
+                    .subscribe(id, from, subscription, options);
             }
             TargetMail::End(id, reason) => self.end_hosted(id, reason),
             TargetMail::Round(round) => hosted.intake.on_round(self.cx, driver, *round),
@@ -123,7 +170,11 @@ impl Subscriptions<'_> {
                     hosted.intake.on_polled(self.cx, slot, id);
                 }
             }
-            TargetMail::Blocked { target, source, producers } => {
+            TargetMail::Blocked {
+                target,
+                source,
+                producers,
+            } => {
                 hosted.blocked.remove(&(target, source));
                 if producers > 0 && driver.slots.find(target).is_some() {
                     hosted.blocked.insert((target, source), producers);
@@ -135,13 +186,21 @@ impl Subscriptions<'_> {
 
     /// Deletes the recovered queues of subscriptions that had ended, and reports on the others.
     pub(super) fn restore_hosted(&mut self) {
-        let ids = self.queues.iter().map(Queue::id).filter(|id| is_bindable(*id));
+        let ids = self
+            .queues
+            .iter()
+            .map(Queue::id)
+            .filter(|id| is_bindable(*id));
         for id in ids.collect::<Vec<_>>() {
             let is_defined = self.topology.subscriptions().by_id(id).is_some();
             if id.kind() == QueueKind::Subscription && !is_defined {
                 self.end_hosted(id, DiscardReason::Unsubscribed);
             } else if self.cx.shard() != REGISTRY {
-                let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
+                let TopicsMut {
+                    topics: Topics { hosted, .. },
+                    driver,
+                    ..
+                } = self.queues.topics_mut();
                 let slot = driver.slots.find(id).expect("the queue was just listed");
                 hosted.named.extend(is_defined.then_some(id));
                 hosted.intake.report(self.cx);
@@ -151,25 +210,44 @@ impl Subscriptions<'_> {
     }
 
     fn create_hosted(&mut self, queue: QueueDefinition) {
-        let QueueDefinition { id, ref name, ref settings } = queue;
+        let QueueDefinition {
+            id,
+            ref name,
+            ref settings,
+        } = queue;
         if id.kind() != QueueKind::Subscription || id.is_transient() {
             return self.queues.create(self.cx, self.topology, queue);
         }
         // This shard writes the record, so that it precedes all else that the shard writes about the queue.
         let (name, settings) = (name.clone(), (**settings).clone());
-        self.cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
-        self.queues.insert(self.cx, self.topology, queue, 1, FIRST_RESERVE);
+        self.cx.storage.batch().push(Op::QueueCreate {
+            id,
+            name,
+            settings,
+            reserved: FIRST_RESERVE,
+        });
+        self.queues
+            .insert(self.cx, self.topology, queue, 1, FIRST_RESERVE);
     }
 
     fn end_hosted(&mut self, id: QueueId, reason: DiscardReason) {
-        let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
-        let Some(slot) = driver.slots.find(id) else { return };
+        let TopicsMut {
+            topics: Topics { hosted, .. },
+            driver,
+            ..
+        } = self.queues.topics_mut();
+        let Some(slot) = driver.slots.find(id) else {
+            return;
+        };
         if !driver.slots[slot].has_work_in_progress() {
             return self.queues.delete(self.cx, id, reason);
         }
         hosted.named.remove(&id);
         hosted.ended.insert(id, reason);
-        driver.subscribers.links_of(slot).for_each(|link| self.cx.outbox.answer(link, Answer::Ended(Error::deleted())));
+        driver
+            .subscribers
+            .links_of(slot)
+            .for_each(|link| self.cx.outbox.answer(link, Answer::Ended(Error::deleted())));
     }
 }
 
@@ -179,12 +257,26 @@ mod tests {
 
     #[test]
     fn a_deleted_subscription_leaves_the_lists_of_all_nodes() {
-        let (deleted, kept, nodes) = (QueueId(1), QueueId(2), [BrokerId([1; 16]), BrokerId([2; 16])]);
+        let (deleted, kept, nodes) = (
+            QueueId(1),
+            QueueId(2),
+            [BrokerId([1; 16]), BrokerId([2; 16])],
+        );
         let set = |ids: &[QueueId]| SortedSet::from_iter(ids.iter().copied());
-        let differing = SortedMap::from_iter([(nodes[0], set(&[deleted, kept])), (nodes[1], set(&[deleted]))]);
-        let mut hosted = Hosted { named: set(&[deleted, kept]), differing, ..Hosted::default() };
+        let differing = SortedMap::from_iter([
+            (nodes[0], set(&[deleted, kept])),
+            (nodes[1], set(&[deleted])),
+        ]);
+        let mut hosted = Hosted {
+            named: set(&[deleted, kept]),
+            differing,
+            ..Hosted::default()
+        };
         hosted.remove_queue(0, deleted);
-        assert_eq!(hosted.differing, SortedMap::from_iter([(nodes[0], set(&[kept])), (nodes[1], set(&[]))]));
+        assert_eq!(
+            hosted.differing,
+            SortedMap::from_iter([(nodes[0], set(&[kept])), (nodes[1], set(&[]))])
+        );
         assert_eq!(nodes.map(|node| hosted.may_pair(kept, node)), [false, true]);
     }
 }

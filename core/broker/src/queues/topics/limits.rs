@@ -22,14 +22,34 @@ impl LimitedSources {
         self.report(cx, slot, id, SortedMap::new());
     }
 
-    fn report(&mut self, cx: &mut Context, slot: usize, source: QueueId, blocked: SortedMap<QueueId, u64>) {
+    fn report(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        source: QueueId,
+        blocked: SortedMap<QueueId, u64>,
+    ) {
         let before = self.reported.remove(&slot).unwrap_or_default();
-        let ended = before.keys().filter(|target| !blocked.contains_key(target)).map(|target| (target, &0));
-        let changed = blocked.iter().filter(|(target, producers)| before.get(target) != Some(producers));
+        let ended = before
+            .keys()
+            .filter(|target| !blocked.contains_key(target))
+            .map(|target| (target, &0));
+        let changed = blocked
+            .iter()
+            .filter(|(target, producers)| before.get(target) != Some(producers));
         for (&target, &producers) in ended.chain(changed) {
-            cx.outbox.send(cx.outbox.owner(target), TargetMail::Blocked { target, source, producers }.into());
+            cx.outbox.send(
+                cx.outbox.owner(target),
+                TargetMail::Blocked {
+                    target,
+                    source,
+                    producers,
+                }
+                .into(),
+            );
         }
-        self.reported.extend((!blocked.is_empty()).then_some((slot, blocked)));
+        self.reported
+            .extend((!blocked.is_empty()).then_some((slot, blocked)));
     }
 }
 
@@ -49,7 +69,12 @@ impl TopicView<'_> {
     }
 
     fn targets(self, slot: usize) -> impl Iterator<Item = (QueueId, Place)> {
-        self.driver.sources.get(slot).into_iter().flat_map(|source| &source.targets).map(|(id, to)| (*id, to.place))
+        self.driver
+            .sources
+            .get(slot)
+            .into_iter()
+            .flat_map(|source| &source.targets)
+            .map(|(id, to)| (*id, to.place))
     }
 }
 
@@ -65,10 +90,15 @@ impl TopicsMut<'_> {
         let fullest = (view.targets(slot))
             .filter(|(_, place)| !view.drops_oldest(*place))
             .map(|(_, place)| view.occupancy(place))
-            .fold((0, 0), |most, next| (next.0.max(most.0), next.1.max(most.1)));
+            .fold((0, 0), |most, next| {
+                (next.0.max(most.0), next.1.max(most.1))
+            });
         self.driver.slots[slot].set_downstream(fullest);
         self.topics.limited.slots.insert(slot);
-        self.topics.limited.measured.extend((cx.config.shards > 1).then_some(slot));
+        self.topics
+            .limited
+            .measured
+            .extend((cx.config.shards > 1).then_some(slot));
     }
 
     pub(super) fn wake_limited_sources(&mut self, target: QueueId) {
@@ -82,14 +112,22 @@ impl TopicsMut<'_> {
     }
 
     /// Tells the other shards how many producers wait for their queues. `count_blocked` counts those of a source.
-    pub(super) fn report_blocked(&mut self, cx: &mut Context, count_blocked: impl Fn(usize) -> u64) {
+    pub(super) fn report_blocked(
+        &mut self,
+        cx: &mut Context,
+        count_blocked: impl Fn(usize) -> u64,
+    ) {
         while let Some(slot) = self.topics.limited.measured.pop_first() {
-            let (view, source, mut blocked) = (self.view(), &self.driver.slots[slot], SortedMap::new());
+            let (view, source, mut blocked) =
+                (self.view(), &self.driver.slots[slot], SortedMap::new());
             if source.full().is_some()
                 && let producers @ 1.. = count_blocked(slot)
             {
-                let remote = view.targets(slot).filter(|(_, place)| matches!(place, Place::Remote(_)));
-                let targets = remote.filter(|(_, place)| source.is_filled_by(view.occupancy(*place)));
+                let remote = view
+                    .targets(slot)
+                    .filter(|(_, place)| matches!(place, Place::Remote(_)));
+                let targets =
+                    remote.filter(|(_, place)| source.is_filled_by(view.occupancy(*place)));
                 blocked.extend(targets.map(|(id, _)| (id, producers)));
             }
             self.topics.limited.report(cx, slot, source.id(), blocked);

@@ -10,25 +10,50 @@ use packhorse_model::{Pattern, QueueId};
 impl TopicsMut<'_> {
     /// Sets the patterns of the members that precede a subscription.
     pub(super) fn set_preceding(&mut self, id: QueueId, patterns: Vec<Pattern>) {
-        let queue = self.topics.bound.get_mut(&id).expect("the subscription is bound");
+        let queue = self
+            .topics
+            .bound
+            .get_mut(&id)
+            .expect("the subscription is bound");
         if queue.preceding == patterns {
             return;
         }
         queue.preceding = patterns;
         for source in self.topics.sources.matching(&queue.binding.topic) {
-            let since = self.source_mut(source).targets.remove(&id).map(|target| target.since);
+            let since = self
+                .source_mut(source)
+                .targets
+                .remove(&id)
+                .map(|target| target.since);
             self.topics.feeds.entry(id).or_default().remove(&source);
-            self.connect_subscription(source, id, since.unwrap_or(self.driver.slots[source].next_sequence()));
+            self.connect_subscription(
+                source,
+                id,
+                since.unwrap_or(self.driver.slots[source].next_sequence()),
+            );
         }
     }
 
     /// Derives the preceding members throughout the composite of a subscription that another node has defined.
     pub(super) fn derive_overlaps(&mut self, topology: &Topology, id: QueueId) {
         let subscriptions = topology.subscriptions();
-        let Some(key) = subscriptions.by_id(id).and_then(|binding| binding.key.as_ref()) else { return };
-        let first = key.preceding_members().next().unwrap_or_else(|| key.clone());
-        let member =
-            |index| subscriptions.by_key(&SubscriptionKey::of_member(first.client_id.as_deref(), &first.name, index));
+        let Some(key) = subscriptions
+            .by_id(id)
+            .and_then(|binding| binding.key.as_ref())
+        else {
+            return;
+        };
+        let first = key
+            .preceding_members()
+            .next()
+            .unwrap_or_else(|| key.clone());
+        let member = |index| {
+            subscriptions.by_key(&SubscriptionKey::of_member(
+                first.client_id.as_deref(),
+                &first.name,
+                index,
+            ))
+        };
         let mut preceding = Vec::new();
         for (id, binding) in (0..MAX_MEMBERS).map_while(member) {
             if self.topics.bound.contains_key(&id) {
@@ -41,9 +66,17 @@ impl TopicsMut<'_> {
     /// Derives the preceding members of the recovered subscriptions from their names.
     pub(super) fn restore_overlaps(&mut self, topology: &Topology) {
         let subscriptions = topology.subscriptions();
-        for (id, key) in subscriptions.iter().filter_map(|(id, binding)| Some((id, binding.key.as_ref()?))) {
-            let members = key.preceding_members().filter_map(|key| subscriptions.by_key(&key));
-            self.set_preceding(id, members.map(|(_, binding)| binding.topic.clone()).collect());
+        for (id, key) in subscriptions
+            .iter()
+            .filter_map(|(id, binding)| Some((id, binding.key.as_ref()?)))
+        {
+            let members = key
+                .preceding_members()
+                .filter_map(|key| subscriptions.by_key(&key));
+            self.set_preceding(
+                id,
+                members.map(|(_, binding)| binding.topic.clone()).collect(),
+            );
         }
     }
 }

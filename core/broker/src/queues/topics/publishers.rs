@@ -27,8 +27,17 @@ impl Messages {
 
     fn from_key(mut key: &[u8]) -> Option<(QueueId, Messages)> {
         let topic = QueueId::get(&mut key).ok()?;
-        let entries = || Wire::decode(key).ok().map(|(first, end)| Messages::Entries { first, end });
-        Some((topic, TxnId::from_bytes(key).map(Messages::Branch).or_else(entries)?))
+        let entries = || {
+            Wire::decode(key)
+                .ok()
+                .map(|(first, end)| Messages::Entries { first, end })
+        };
+        Some((
+            topic,
+            TxnId::from_bytes(key)
+                .map(Messages::Branch)
+                .or_else(entries)?,
+        ))
     }
 }
 
@@ -43,21 +52,42 @@ pub(super) struct Publishers(SortedMap<Messages, Note>);
 
 impl Publishers {
     pub(super) fn of(&self, sequence: Sequence) -> ClientKey {
-        match self.0.range(..=Messages::Entries { first: sequence, end: Sequence::MAX }).next_back() {
+        match self
+            .0
+            .range(
+                ..=Messages::Entries {
+                    first: sequence,
+                    end: Sequence::MAX,
+                },
+            )
+            .next_back()
+        {
             Some((Messages::Entries { end, .. }, note)) if sequence < *end => note.publisher,
             _ => ClientKey::NONE,
         }
     }
 
-    pub(super) fn retain(&mut self, cx: &mut Context, topic: QueueId, keep: impl Fn(Messages) -> bool) {
-        for messages in self.0.keys().copied().filter(|messages| !keep(*messages)).collect::<Vec<_>>() {
+    pub(super) fn retain(
+        &mut self,
+        cx: &mut Context,
+        topic: QueueId,
+        keep: impl Fn(Messages) -> bool,
+    ) {
+        for messages in self
+            .0
+            .keys()
+            .copied()
+            .filter(|messages| !keep(*messages))
+            .collect::<Vec<_>>()
+        {
             self.remove(cx, topic, messages);
         }
     }
 
     fn remove(&mut self, cx: &mut Context, topic: QueueId, messages: Messages) {
         if self.0.remove(&messages).is_some_and(|note| note.is_stored) {
-            cx.storage.set_meta(MetaKind::Publisher, messages.key(topic), None);
+            cx.storage
+                .set_meta(MetaKind::Publisher, messages.key(topic), None);
         }
     }
 }
@@ -72,21 +102,49 @@ impl Source {
         numbers: Option<Numbers>,
         by: ClientKey,
     ) {
-        let by = self.publishers.0.get(&Messages::Branch(txn)).map_or(by, |note| note.publisher);
+        let by = self
+            .publishers
+            .0
+            .get(&Messages::Branch(txn))
+            .map_or(by, |note| note.publisher);
         let messages = match numbers {
-            Some(Numbers { first, count }) => Messages::Entries { first, end: first + u64::from(count) },
+            Some(Numbers { first, count }) => Messages::Entries {
+                first,
+                end: first + u64::from(count),
+            },
             None => Messages::Branch(txn),
         };
         self.note(cx, topic, messages, by);
     }
 
-    pub(super) fn note(&mut self, cx: &mut Context, topic: QueueId, messages: Messages, publisher: ClientKey) {
-        let concerned = self.targets.iter().filter(|(_, target)| target.no_local == Some(publisher));
-        let Some(is_stored) = concerned.map(|(id, _)| !id.is_transient()).max() else { return };
+    pub(super) fn note(
+        &mut self,
+        cx: &mut Context,
+        topic: QueueId,
+        messages: Messages,
+        publisher: ClientKey,
+    ) {
+        let concerned = self
+            .targets
+            .iter()
+            .filter(|(_, target)| target.no_local == Some(publisher));
+        let Some(is_stored) = concerned.map(|(id, _)| !id.is_transient()).max() else {
+            return;
+        };
         if is_stored {
-            cx.storage.set_meta(MetaKind::Publisher, messages.key(topic), Some(publisher.0.encode()));
+            cx.storage.set_meta(
+                MetaKind::Publisher,
+                messages.key(topic),
+                Some(publisher.0.encode()),
+            );
         }
-        self.publishers.0.insert(messages, Note { publisher, is_stored });
+        self.publishers.0.insert(
+            messages,
+            Note {
+                publisher,
+                is_stored,
+            },
+        );
     }
 }
 
@@ -96,22 +154,35 @@ impl TopicsMut<'_> {
             && let Some(slot) = self.driver.slots.find(topic)
             && let Ok(client) = u64::decode(meta.value.as_deref().unwrap_or_default())
         {
-            self.source_mut(slot).publishers.0.insert(messages, Note { publisher: ClientKey(client), is_stored: true });
+            self.source_mut(slot).publishers.0.insert(
+                messages,
+                Note {
+                    publisher: ClientKey(client),
+                    is_stored: true,
+                },
+            );
         }
     }
 
     pub(super) fn forget_passed_publishers(&mut self, cx: &mut Context, slot: usize) {
-        let (queue, Some(source)) = (&mut self.driver.slots[slot], self.driver.sources.get_mut(slot)) else { return };
+        let (queue, Some(source)) = (
+            &mut self.driver.slots[slot],
+            self.driver.sources.get_mut(slot),
+        ) else {
+            return;
+        };
         let (topic, floor) = (queue.id(), queue.backlog_floor());
-        while let Some(passed @ Messages::Entries { end, .. }) = source.publishers.0.keys().next().copied()
+        while let Some(passed @ Messages::Entries { end, .. }) =
+            source.publishers.0.keys().next().copied()
             && end <= floor
         {
             source.publishers.remove(cx, topic, passed);
         }
         if !queue.has_backlog() {
-            let is_decided =
-                |messages| matches!(messages, Messages::Branch(txn) if !self.driver.staged.contains(topic, txn));
-            source.publishers.retain(cx, topic, |messages| !is_decided(messages));
+            let is_decided = |messages| matches!(messages, Messages::Branch(txn) if !self.driver.staged.contains(topic, txn));
+            source
+                .publishers
+                .retain(cx, topic, |messages| !is_decided(messages));
         }
     }
 }

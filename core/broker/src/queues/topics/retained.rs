@@ -34,11 +34,25 @@ pub(super) struct Retained {
 impl Retained {
     /// Adds a message unless it is large. `serial` must ascend.
     #[cold]
-    pub(super) fn add(&mut self, cx: &Context, slot: usize, serial: u64, message: &Publication<'_>, limit: u32) {
-        let Some(content) = message.payload.bytes().map(Bytes::copy_from_slice) else { return };
+    pub(super) fn add(
+        &mut self,
+        cx: &Context,
+        slot: usize,
+        serial: u64,
+        message: &Publication<'_>,
+        limit: u32,
+    ) {
+        let Some(content) = message.payload.bytes().map(Bytes::copy_from_slice) else {
+            return;
+        };
         self.bytes += content.len() as u64 + OVERHEAD_BYTES;
         self.by_age.insert(serial, slot);
-        let kept = Message { serial, head: message.head, content, publisher: message.publisher };
+        let kept = Message {
+            serial,
+            head: message.head,
+            content,
+            publisher: message.publisher,
+        };
         self.messages.entry(slot).or_default().push_back(kept);
         self.truncate(slot, limit as usize);
         while self.bytes > MAX_BYTES.min(cx.config.memory_bytes / MEMORY_DIVISOR)
@@ -50,7 +64,9 @@ impl Retained {
 
     /// Keeps only the latest `count` messages of a topic.
     pub(super) fn truncate(&mut self, slot: usize, count: usize) {
-        let Some(messages) = self.messages.get_mut(&slot) else { return };
+        let Some(messages) = self.messages.get_mut(&slot) else {
+            return;
+        };
         for message in messages.drain(..messages.len().saturating_sub(count)) {
             self.by_age.remove(&message.serial);
             self.bytes -= message.content.len() as u64 + OVERHEAD_BYTES;
@@ -68,25 +84,58 @@ impl TopicsMut<'_> {
         for slot in Vec::from_iter(self.topics.sources_feeding(subscription)) {
             let limit = self.driver.slots[slot].policy().retroactive_messages;
             self.topics.retained.truncate(slot, limit as usize);
-            all.extend(self.topics.retained.messages.get(&slot).into_iter().flatten().map(|it| (slot, it.clone())));
+            all.extend(
+                self.topics
+                    .retained
+                    .messages
+                    .get(&slot)
+                    .into_iter()
+                    .flatten()
+                    .map(|it| (slot, it.clone())),
+            );
             if limit > 0 {
                 // What still waits in the topic is newer than these messages.
-                self.source_mut(slot).targets.entry(subscription).and_modify(|target| target.since = 0);
+                self.source_mut(slot)
+                    .targets
+                    .entry(subscription)
+                    .and_modify(|target| target.since = 0);
             }
         }
         sort_by(&mut all, |a, b| a.1.serial.cmp(&b.1.serial));
-        for (slot, Message { mut head, content, publisher, .. }) in all {
+        for (
+            slot,
+            Message {
+                mut head,
+                content,
+                publisher,
+                ..
+            },
+        ) in all
+        {
             // Nothing was promised for these copies, so they need not exceed what one batch may store.
             if cx.storage.is_batch_full() {
                 head.flags = head.flags.without(HeadFlags::PERSISTENT);
             }
             let payload = Payload::Shared(content);
-            if head.expires_ms().is_none_or(|at_ms| at_ms > cx.broker_ms()) && cx.storage.has_space_for(&head, &payload)
+            if head.expires_ms().is_none_or(|at_ms| at_ms > cx.broker_ms())
+                && cx.storage.has_space_for(&head, &payload)
             {
-                let Source { audience, targets, .. } = self.source_mut(slot);
+                let Source {
+                    audience, targets, ..
+                } = self.source_mut(slot);
                 let only = SortedMap::from_iter([(subscription, targets[&subscription].clone())]);
-                let source = Source { audience: *audience, targets: only, ..Source::default() };
-                let message = Publication { head, payload, prefix: &[], publisher, sequence: Sequence::MIN };
+                let source = Source {
+                    audience: *audience,
+                    targets: only,
+                    ..Source::default()
+                };
+                let message = Publication {
+                    head,
+                    payload,
+                    prefix: &[],
+                    publisher,
+                    sequence: Sequence::MIN,
+                };
                 self.copy_to_targets(cx, slot, &source, &message);
             }
         }

@@ -6,8 +6,8 @@ use super::TopicView;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TargetMail,
-    TopicsMail,
+    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY,
+    SubscriptionKey, TargetMail, TopicsMail,
 };
 use crate::queues::QueueSet;
 use crate::storage::Due;
@@ -35,7 +35,9 @@ impl TopicView<'_> {
     fn subject(self, request: &TopicsMail) -> Option<(SubscriptionKey, ShardId)> {
         let (key, link) = match request {
             TopicsMail::Join(join) => (join.binding.key.as_ref()?, join.from),
-            TopicsMail::EndUnused(id, _, receipt) => (self.binding(*id)?.key.as_ref()?, receipt.link),
+            TopicsMail::EndUnused(id, _, receipt) => {
+                (self.binding(*id)?.key.as_ref()?, receipt.link)
+            }
             TopicsMail::Remove(key, _, receipt) => (&**key, receipt.link),
             _ => return None,
         };
@@ -52,23 +54,43 @@ pub(crate) struct Subscriptions<'a> {
 
 impl Subscriptions<'_> {
     pub(in crate::queues) fn on_topics_mail(&mut self, mail: TopicsMail) {
-        let Some((key, from)) = self.queues.topics().subject(&mail) else { return self.handle(mail) };
+        let Some((key, from)) = self.queues.topics().subject(&mail) else {
+            return self.handle(mail);
+        };
         let topics = self.queues.topics_mut().topics;
         if let Some(later) = topics.detours.get_mut(&key) {
             return later.push(mail);
         }
-        let id = self.topology.subscriptions().by_key(&key).map(|(id, _)| id).filter(|id| !self.cx.owns(*id));
-        let Some((id, queue)) = id.and_then(|id| Some((id, topics.bound.get(&id).filter(|it| it.consumers > 0)?)))
+        let id = self
+            .topology
+            .subscriptions()
+            .by_key(&key)
+            .map(|(id, _)| id)
+            .filter(|id| !self.cx.owns(*id));
+        let Some((id, queue)) =
+            id.and_then(|id| Some((id, topics.bound.get(&id).filter(|it| it.consumers > 0)?)))
         else {
             return self.handle(mail);
         };
         // A consumer may have closed just before, on this connection or on one whose client id it has taken over. The
         // request takes the way of that news, from the link's shard over the queue's, and so arrives behind it.
-        let shares = matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
-        let others = queue.consumer_shards.iter().copied().filter(|shard| !shares && *shard != from);
-        let way = others.chain([from]).flat_map(|shard| [self.cx.outbox.owner(id), shard]);
-        let arrival = (REGISTRY, TopicsMail::Synchronized(Box::new((key.clone(), mail))).into());
-        let (first, body) = way.fold(arrival, |(to, body), via| (via, TargetMail::Forward(to, Box::new(body)).into()));
+        let shares =
+            matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
+        let others = queue
+            .consumer_shards
+            .iter()
+            .copied()
+            .filter(|shard| !shares && *shard != from);
+        let way = others
+            .chain([from])
+            .flat_map(|shard| [self.cx.outbox.owner(id), shard]);
+        let arrival = (
+            REGISTRY,
+            TopicsMail::Synchronized(Box::new((key.clone(), mail))).into(),
+        );
+        let (first, body) = way.fold(arrival, |(to, body), via| {
+            (via, TargetMail::Forward(to, Box::new(body)).into())
+        });
         self.cx.outbox.send(first, body);
         topics.detours.insert(key, Vec::new());
     }
@@ -78,7 +100,9 @@ impl Subscriptions<'_> {
             TopicsMail::Join(mut join) => match self.subscription_for(&mut join) {
                 Ok(id) => {
                     if !join.is_lookup {
-                        self.queues.topics_mut().set_preceding(id, std::mem::take(&mut join.preceding));
+                        self.queues
+                            .topics_mut()
+                            .set_preceding(id, std::mem::take(&mut join.preceding));
                     }
                     self.count_consumer(id, Some(join.from.shard));
                     self.tell_owner(id, TargetMail::Subscribe(id, join));
@@ -99,22 +123,36 @@ impl Subscriptions<'_> {
                     self.end_subscription(id, DiscardReason::Unsubscribed);
                 }
 
-                let answer = LinksMail::Answer { to: receipt.link, answer: Answer::Unsubscribed };
-                self.cx.when_defined(Due::mail(receipt.link.shard, Body::Links(answer)));
+                let answer = LinksMail::Answer {
+                    to: receipt.link,
+                    answer: Answer::Unsubscribed,
+                };
+                self.cx
+                    .when_defined(Due::mail(receipt.link.shard, Body::Links(answer)));
             }
-            TopicsMail::Remove(key, user, receipt) => match self.removable_subscription(&user, &key) {
-                Ok(id) => {
-                    self.end_subscription(id, DiscardReason::Unsubscribed);
-                    self.cx.when_defined(Due::Settled(receipt));
+            TopicsMail::Remove(key, user, receipt) => {
+                match self.removable_subscription(&user, &key) {
+                    Ok(id) => {
+                        self.end_subscription(id, DiscardReason::Unsubscribed);
+                        self.cx.when_defined(Due::Settled(receipt));
+                    }
+                    Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
                 }
-                Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
-            },
+            }
             TopicsMail::End(id, reason) => self.delete_subscription(id, reason),
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
-                let later = self.queues.topics_mut().topics.detours.remove(&key).unwrap_or_default();
+                let later = self
+                    .queues
+                    .topics_mut()
+                    .topics
+                    .detours
+                    .remove(&key)
+                    .unwrap_or_default();
                 self.handle(request);
-                later.into_iter().for_each(|request| self.on_topics_mail(request));
+                later
+                    .into_iter()
+                    .for_each(|request| self.on_topics_mail(request));
             }
             TopicsMail::CreateVirtual(queue) => {
                 let (id, name) = (queue.id, queue.name.clone());
@@ -122,7 +160,12 @@ impl Subscriptions<'_> {
                 self.queues.topics_mut().bind_virtual(self.cx, id, name);
             }
             TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(self.cx, id),
-            TopicsMail::Poll(id) => self.queues.topics_mut().topics.polls.push((id, self.cx.now.mono_ms())),
+            TopicsMail::Poll(id) => self
+                .queues
+                .topics_mut()
+                .topics
+                .polls
+                .push((id, self.cx.now.mono_ms())),
             TopicsMail::Report(report) => self.queues.topics_mut().on_report(self.cx, *report),
         }
     }
@@ -136,31 +179,52 @@ impl Subscriptions<'_> {
 
     /// Checks the right that a client needs to remove an operator's subscription.
     fn check_removal(&self, user: &Principal, id: QueueId) -> Result<(), Error> {
-        if let Some(Binding { key: Some(key), topic, .. }) = self.queues.topics().binding(id)
+        if let Some(Binding {
+            key: Some(key),
+            topic,
+            ..
+        }) = self.queues.topics().binding(id)
             && self.topology.is_configured(self.cx, id, user)
-            && let Err(error) = self.cx.access.authorize(user, Right::Delete, topic.as_str())
+            && let Err(error) = self
+                .cx
+                .access
+                .authorize(user, Right::Delete, topic.as_str())
         {
             let error = Error::from(error);
             return Err(Error::new(
                 error.kind,
-                format!("{key} stays, because an operator has defined it: {}", error.text),
+                format!(
+                    "{key} stays, because an operator has defined it: {}",
+                    error.text
+                ),
             ));
         }
         Ok(())
     }
 
-    fn removable_subscription(&self, user: &Principal, key: &SubscriptionKey) -> Result<QueueId, Error> {
+    fn removable_subscription(
+        &self,
+        user: &Principal,
+        key: &SubscriptionKey,
+    ) -> Result<QueueId, Error> {
         let topics = self.queues.topics();
         let missing = || self.cx.not_found(format!("there is no durable {key}"));
-        let (id, binding) = topics.find_subscription(self.topology, key).ok_or_else(missing)?;
+        let (id, binding) = topics
+            .find_subscription(self.topology, key)
+            .ok_or_else(missing)?;
         if self.cx.hides(user, binding.topic.as_str()) {
             return Err(missing());
         }
 
-        self.cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
+        self.cx
+            .access
+            .authorize(user, Right::Receive, binding.topic.as_str())?;
         self.check_removal(user, id)?;
         if topics.consumers(id) > 0 || topics.is_active_elsewhere(id) {
-            return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
+            return Err(Error::new(
+                ErrorKind::Locked,
+                format!("{key} has an active consumer, which must close first"),
+            ));
         }
         Ok(id)
     }
@@ -170,7 +234,8 @@ impl Subscriptions<'_> {
         if self.cx.owns(id) {
             self.on_target_mail(mail);
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
-            self.cx.send_when_durable(self.cx.outbox.owner(id), mail.into());
+            self.cx
+                .send_when_durable(self.cx.outbox.owner(id), mail.into());
         } else {
             self.cx.outbox.send(self.cx.outbox.owner(id), mail.into());
         }
@@ -178,9 +243,15 @@ impl Subscriptions<'_> {
 
     /// Counts a consumer that joins from a shard, or with `None` one that has left.
     fn count_consumer(&mut self, id: QueueId, from: Option<ShardId>) {
-        let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else { return };
+        let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else {
+            return;
+        };
         let before = queue.consumers;
-        queue.consumers = if from.is_some() { before + 1 } else { before.saturating_sub(1) };
+        queue.consumers = if from.is_some() {
+            before + 1
+        } else {
+            before.saturating_sub(1)
+        };
         queue.consumer_shards.retain(|_| queue.consumers > 0);
         if let Some(shard) = from {
             queue.consumer_shards.insert(shard);
@@ -197,16 +268,31 @@ impl Subscriptions<'_> {
             return;
         }
         let directory = self.topology.directory();
-        let defined = self.topology.subscriptions().iter().filter_map(|(id, _)| directory.by_id(id));
+        let defined = self
+            .topology
+            .subscriptions()
+            .iter()
+            .filter_map(|(id, _)| directory.by_id(id));
         for &QueueDefinition { id, ref name, .. } in
             defined.chain(directory.queues().filter(|it| it.id.has_virtual_topic()))
         {
             match self.topology.subscriptions().by_id(id) {
-                Some(binding) => self.queues.topics_mut().bind(self.cx, id, name.clone(), binding.clone(), true),
-                None => self.queues.topics_mut().bind_virtual(self.cx, id, name.clone()),
+                Some(binding) => {
+                    self.queues
+                        .topics_mut()
+                        .bind(self.cx, id, name.clone(), binding.clone(), true)
+                }
+                None => self
+                    .queues
+                    .topics_mut()
+                    .bind_virtual(self.cx, id, name.clone()),
             }
             if !self.cx.owns(id) {
-                self.queues.topics_mut().topics.rounds.expect_report(self.cx.outbox.owner(id));
+                self.queues
+                    .topics_mut()
+                    .topics
+                    .rounds
+                    .expect_report(self.cx.outbox.owner(id));
             }
         }
         self.queues.topics_mut().restore_overlaps(self.topology);
@@ -215,9 +301,17 @@ impl Subscriptions<'_> {
     /// Gives a request the filters of the existing subscription, unless it is meant to replace that and discard its
     /// messages.
     fn adopt_filters(&mut self, join: &mut Join) -> Result<(), Error> {
-        let Join { user, binding: wanted, .. } = join;
-        let Some(key) = &wanted.key else { return Ok(()) };
-        let Some((id, current)) = self.queues.topics().find_subscription(self.topology, key) else { return Ok(()) };
+        let Join {
+            user,
+            binding: wanted,
+            ..
+        } = join;
+        let Some(key) = &wanted.key else {
+            return Ok(());
+        };
+        let Some((id, current)) = self.queues.topics().find_subscription(self.topology, key) else {
+            return Ok(());
+        };
         if join.is_lookup {
             // JMS clients ignore an error in the reply to the close that follows.
             self.check_removal(user, id)?;
@@ -234,45 +328,84 @@ impl Subscriptions<'_> {
                 return Ok(());
             }
             if current.topic != wanted.topic {
-                self.cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
-                let text = format!("{key} belongs to the topic \"{}\"; remove it, or use another name", current.topic);
+                self.cx
+                    .access
+                    .authorize(user, Right::Receive, current.topic.as_str())?;
+                let text = format!(
+                    "{key} belongs to the topic \"{}\"; remove it, or use another name",
+                    current.topic
+                );
                 return Err(Error::new(ErrorKind::Locked, text));
             }
-            self.cx.outbox.info(format!("{key} keeps its filters, although a consumer has asked for others"));
+            self.cx.outbox.info(format!(
+                "{key} keeps its filters, although a consumer has asked for others"
+            ));
         }
 
-        *wanted = Binding { shared: wanted.shared, ..Binding::clone(&current) };
+        *wanted = Binding {
+            shared: wanted.shared,
+            ..Binding::clone(&current)
+        };
         Ok(())
     }
 
     fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
         self.adopt_filters(join)?;
 
-        let join @ Join { user, binding: wanted, is_lookup, .. } = &*join;
+        let join @ Join {
+            user,
+            binding: wanted,
+            is_lookup,
+            ..
+        } = &*join;
         let topic = self.topology.directory().topic(wanted.topic.as_str());
-        if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
-            return Err(Error::new(ErrorKind::NotFound, format!("topic \"{}\" was deleted", wanted.topic)));
+        if !wanted.topic.has_wildcards()
+            && topic.is_none_or(|topic| self.queues.get(topic.id).is_none())
+        {
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("topic \"{}\" was deleted", wanted.topic),
+            ));
         }
-        let Some(key) = &wanted.key else { return self.create_for(join) };
+        let Some(key) = &wanted.key else {
+            return self.create_for(join);
+        };
         let existing = self.queues.topics().find_subscription(self.topology, key);
-        if *is_lookup && existing.as_ref().is_none_or(|(_, current)| **current != *wanted) {
-            return Err(Error::new(ErrorKind::NotFound, format!("there is no durable {key}")));
+        if *is_lookup
+            && existing
+                .as_ref()
+                .is_none_or(|(_, current)| **current != *wanted)
+        {
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("there is no durable {key}"),
+            ));
         }
         self.queues.topics().check_other_nodes(self.cx, join)?;
         let Some((id, current)) = existing else {
             return self.create_for(join);
         };
         // Knowing the name must not be enough to destroy a subscription to another topic.
-        if current.topic != wanted.topic || !self.cx.may_use_temporary(user, current.topic.as_name()) {
-            self.cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
+        if current.topic != wanted.topic
+            || !self.cx.may_use_temporary(user, current.topic.as_name())
+        {
+            self.cx
+                .access
+                .authorize(user, Right::Receive, current.topic.as_str())?;
         }
-        if let Some(problem) = conflict(&current, join).filter(|_| self.queues.topics().consumers(id) > 0) {
-            return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, {problem}")));
+        if let Some(problem) =
+            conflict(&current, join).filter(|_| self.queues.topics().consumers(id) > 0)
+        {
+            return Err(Error::new(
+                ErrorKind::Locked,
+                format!("{key} has an active consumer, {problem}"),
+            ));
         }
         if !current.takes_same_messages(wanted) {
             return self.create_for(join);
         }
-        self.topology.define_subscription(self.cx, id, Some(wanted.clone().into()));
+        self.topology
+            .define_subscription(self.cx, id, Some(wanted.clone().into()));
         self.topology.record_subscription(self.cx, id);
         Ok(id)
     }
@@ -280,7 +413,9 @@ impl Subscriptions<'_> {
     fn create_for(&mut self, join: &Join) -> Result<QueueId, Error> {
         let id = self.create_subscription(&join.user, &join.binding, join.from.shard)?;
         if join.is_retroactive {
-            self.queues.topics_mut().set_preceding(id, join.preceding.clone());
+            self.queues
+                .topics_mut()
+                .set_preceding(id, join.preceding.clone());
             self.queues.topics_mut().replay(self.cx, id);
         }
         Ok(id)
@@ -300,16 +435,27 @@ impl Subscriptions<'_> {
 
     /// Records that an operator has asked for a subscription that exists.
     pub(crate) fn update_origin(&mut self, id: QueueId, origin: &Origin) {
-        let Some(current) = self.topology.subscriptions().by_id(id) else { return };
-        let binding = Binding { origin: origin.clone(), ..Binding::clone(current) };
-        self.topology.define_subscription(self.cx, id, Some(binding.into()));
+        let Some(current) = self.topology.subscriptions().by_id(id) else {
+            return;
+        };
+        let binding = Binding {
+            origin: origin.clone(),
+            ..Binding::clone(current)
+        };
+        self.topology
+            .define_subscription(self.cx, id, Some(binding.into()));
         self.topology.record_subscription(self.cx, id);
     }
 
     /// Creates a missing subscription of the catalog. The node that defined it has checked the limits.
     pub(crate) fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
-        let (creator, binding) = (record.creator.as_deref().map(Arc::from), record.binding.as_ref()?);
-        let id = self.create(creator.as_ref(), false, binding, REGISTRY).ok()?;
+        let (creator, binding) = (
+            record.creator.as_deref().map(Arc::from),
+            record.binding.as_ref()?,
+        );
+        let id = self
+            .create(creator.as_ref(), false, binding, REGISTRY)
+            .ok()?;
         self.queues.topics_mut().derive_overlaps(self.topology, id);
         Some(id)
     }
@@ -323,10 +469,24 @@ impl Subscriptions<'_> {
     ) -> Result<QueueId, Error> {
         binding.key.iter().try_for_each(check_key)?;
         if binding.is_durable() && binding.topic.as_name().is_temporary() {
-            return Err(Error::new(ErrorKind::Invalid, "a temporary topic cannot have a durable subscription"));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "a temporary topic cannot have a durable subscription",
+            ));
         }
-        let replaced = binding.key.as_ref().and_then(|key| self.topology.subscriptions().by_key(key)).map(|(id, _)| id);
-        let queue = self.topology.new_subscription(self.cx, creator, is_limited, binding, replaced, consumer_shard)?;
+        let replaced = binding
+            .key
+            .as_ref()
+            .and_then(|key| self.topology.subscriptions().by_key(key))
+            .map(|(id, _)| id);
+        let queue = self.topology.new_subscription(
+            self.cx,
+            creator,
+            is_limited,
+            binding,
+            replaced,
+            consumer_shard,
+        )?;
         if let Some(replaced) = replaced {
             self.end_subscription(replaced, DiscardReason::SubscriptionReplaced);
         }
@@ -335,23 +495,40 @@ impl Subscriptions<'_> {
         if self.cx.owns(id) {
             self.on_target_mail(TargetMail::Create(queue.clone()));
         } else {
-            self.cx.outbox.send(owner, TargetMail::Create(queue.clone()).into());
+            self.cx
+                .outbox
+                .send(owner, TargetMail::Create(queue.clone()).into());
         }
-        self.topology.define_subscription(self.cx, id, Some(binding.clone()));
+        self.topology
+            .define_subscription(self.cx, id, Some(binding.clone()));
         if binding.is_durable() {
             // A queue without a definition is deleted at the next start, so only copies may reach it before that.
             self.tell_owner(id, TargetMail::Announce(queue.clone()));
             if !self.cx.owns(id) {
-                self.queues.topics_mut().topics.rounds.write_after(self.cx, owner);
+                self.queues
+                    .topics_mut()
+                    .topics
+                    .rounds
+                    .write_after(self.cx, owner);
             }
         }
         if binding.key.is_some() && !self.cx.owns(id) {
-            let differing = self.queues.topics().topics.elsewhere.differing(&binding).collect();
-            self.cx.outbox.send(owner, TargetMail::Pair(id, differing).into());
+            let differing = self
+                .queues
+                .topics()
+                .topics
+                .elsewhere
+                .differing(&binding)
+                .collect();
+            self.cx
+                .outbox
+                .send(owner, TargetMail::Pair(id, differing).into());
         }
         // In a cluster, the subscription may be older on another node, which stops getting this node's messages now.
         let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
-        self.queues.topics_mut().bind(self.cx, id, queue.name, binding, gets_backlog);
+        self.queues
+            .topics_mut()
+            .bind(self.cx, id, queue.name, binding, gets_backlog);
         Ok(id)
     }
 
@@ -376,17 +553,23 @@ fn conflict(current: &Binding, join: &Join) -> Option<&'static str> {
     } else if !(current.shared && join.binding.shared) {
         Some("and can have several only if all ask to share it")
     } else {
-        (!current.takes_same_messages(&join.binding)).then_some("so its topic and filters cannot change")
+        (!current.takes_same_messages(&join.binding))
+            .then_some("so its topic and filters cannot change")
     }
 }
 
 fn check_key(key: &SubscriptionKey) -> Result<(), Error> {
-    let text = match (key.name.len(), key.client_id.as_ref().map_or(0, String::len)) {
+    let text = match (
+        key.name.len(),
+        key.client_id.as_ref().map_or(0, String::len),
+    ) {
         (1..=MAX_KEY_BYTES, ..=MAX_KEY_BYTES) => return Ok(()),
         (1..=MAX_KEY_BYTES, bytes) => {
             format!("a subscriber's client id must have at most {MAX_KEY_BYTES} bytes, got {bytes}")
         }
-        (bytes, _) => format!("a subscription name must have 1 to {MAX_KEY_BYTES} bytes, got {bytes}"),
+        (bytes, _) => {
+            format!("a subscription name must have 1 to {MAX_KEY_BYTES} bytes, got {bytes}")
+        }
     };
     Err(Error::new(ErrorKind::Invalid, text))
 }

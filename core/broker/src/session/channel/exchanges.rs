@@ -2,7 +2,9 @@
 
 use crate::error::Error;
 use crate::links::{Broker, ConsumerSpec};
-use crate::mail::{Declaration, DeclaredQueue, ExchangeBinding, ExchangeChange, LinkRef, QueueAction};
+use crate::mail::{
+    Declaration, DeclaredQueue, ExchangeBinding, ExchangeChange, LinkRef, QueueAction,
+};
 use crate::topology::arguments;
 use packhorse_model::{QueueName, split_host};
 
@@ -23,8 +25,15 @@ impl Unbound {
     ) -> Result<Unbound, Error> {
         let (prefix, nonce) = (split_host(&source).0, u128::from_be_bytes(broker.nonce()));
         let queue = QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?;
-        let owner = Some((broker.env().id, (broker.env().incarnation, origin.connection.0)));
-        let declared = DeclaredQueue { auto_delete: true, owner, ..DeclaredQueue::default() };
+        let owner = Some((
+            broker.env().id,
+            (broker.env().incarnation, origin.connection.0),
+        ));
+        let declared = DeclaredQueue {
+            auto_delete: true,
+            owner,
+            ..DeclaredQueue::default()
+        };
         let steps = [
             Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
             Declaration::Queue(
@@ -38,6 +47,10 @@ impl Unbound {
                 ..Default::default()
             })),
         ];
-        Ok(Unbound { steps: steps.into_iter(), queue, spec })
+        Ok(Unbound {
+            steps: steps.into_iter(),
+            queue,
+            spec,
+        })
     }
 }

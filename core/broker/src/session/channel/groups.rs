@@ -36,10 +36,23 @@ pub(super) struct Group {
 
 impl Group {
     fn member_for<E: Encoder>(&self, queue: &QueueName) -> Option<Member> {
-        let Sources { members, patterns, options } = &self.sources;
-        let destination = patterns.iter().any(|it| it.matches(queue.as_str())).then(|| E::queue_destination(queue))?;
-        let is_new = members.iter().all(|member| member.destination != destination);
-        is_new.then(|| Member { address: format!("queue://{queue}{options}"), destination, has_wildcards: false })
+        let Sources {
+            members,
+            patterns,
+            options,
+        } = &self.sources;
+        let destination = patterns
+            .iter()
+            .any(|it| it.matches(queue.as_str()))
+            .then(|| E::queue_destination(queue))?;
+        let is_new = members
+            .iter()
+            .all(|member| member.destination != destination);
+        is_new.then(|| Member {
+            address: format!("queue://{queue}{options}"),
+            destination,
+            has_wildcards: false,
+        })
     }
 }
 
@@ -72,9 +85,22 @@ impl Groups {
 
     /// Returns the terms and the receipt of a link that has opened, if it is a member.
     pub(super) fn on_opened(&mut self, generation: u32) -> Option<(Box<Terms>, u64)> {
-        let (Member { destination, has_wildcards, .. }, group) =
-            (self.opening.remove(&generation)?, self.of_link(generation)?);
-        Some((Box::new(Terms { destination, has_wildcards, ..group.terms.clone() }), group.receipt))
+        let (
+            Member {
+                destination,
+                has_wildcards,
+                ..
+            },
+            group,
+        ) = (self.opening.remove(&generation)?, self.of_link(generation)?);
+        Some((
+            Box::new(Terms {
+                destination,
+                has_wildcards,
+                ..group.terms.clone()
+            }),
+            group.receipt,
+        ))
     }
 
     pub(super) fn is_opening(&self) -> bool {
@@ -93,28 +119,61 @@ impl<E: Encoder> Channel<E> {
     ) -> Result<(), Error> {
         self.check_link_limit(broker)?;
         let (number, mut members) = (self.next_link()?.generation, sources.members.clone());
-        let (group, peer) = (Group { terms, spec, sources, receipt, links: SortedSet::new() }, &self.session.peer);
+        let (group, peer) = (
+            Group {
+                terms,
+                spec,
+                sources,
+                receipt,
+                links: SortedSet::new(),
+            },
+            &self.session.peer,
+        );
         if !group.sources.patterns.is_empty() {
-            let watch = Watch::Queues { patterns: &group.sources.patterns, browses: false };
+            let watch = Watch::Queues {
+                patterns: &group.sources.patterns,
+                browses: false,
+            };
             for event in broker.watch_directory(peer.origin.connection, &peer.user, watch)? {
                 if let DirectoryEvent::Ordinary { name, .. } = event {
                     members.extend(group.member_for::<E>(&name));
                 }
             }
         }
-        self.subscriptions.by_name.insert(group.terms.name.clone(), number);
+        self.subscriptions
+            .by_name
+            .insert(group.terms.name.clone(), number);
         self.groups.all.insert(number, group);
         self.wait = (!members.is_empty()).then_some(Wait::Group(number));
-        members.into_iter().try_for_each(|member| self.open_member(broker, number, member))
+        members
+            .into_iter()
+            .try_for_each(|member| self.open_member(broker, number, member))
     }
 
-    fn open_member(&mut self, broker: &mut Broker<'_>, number: u32, member: Member) -> Result<(), Error> {
+    fn open_member(
+        &mut self,
+        broker: &mut Broker<'_>,
+        number: u32,
+        member: Member,
+    ) -> Result<(), Error> {
         let (link, spec) = (self.next_link()?, self.groups.all[&number].spec.clone());
-        self.begin_open(broker, link, Some(&member.address), LinkSpec::Consumer(spec))?;
+        self.begin_open(
+            broker,
+            link,
+            Some(&member.address),
+            LinkSpec::Consumer(spec),
+        )?;
         let group = self.groups.all.get_mut(&number).expect("the group is open");
         // Overlapping topics give a message once.
-        let topic = member.address.strip_prefix("topic://").and_then(|name| QueueName::new(name).ok());
-        group.spec.topic.preceding.extend(topic.as_ref().map(Pattern::of_topic));
+        let topic = member
+            .address
+            .strip_prefix("topic://")
+            .and_then(|name| QueueName::new(name).ok());
+        group
+            .spec
+            .topic
+            .preceding
+            .extend(topic.as_ref().map(Pattern::of_topic));
         group.links.insert(link.generation);
         self.groups.links.insert(link.generation, number);
         self.groups.opening.insert(link.generation, member);
@@ -122,7 +181,10 @@ impl<E: Encoder> Channel<E> {
     }
 
     pub(super) fn extend_groups(&mut self, broker: &mut Broker<'_>, queue: &QueueName) {
-        let members = self.groups.iter().filter_map(|(number, group)| Some((*number, group.member_for::<E>(queue)?)));
+        let members = self
+            .groups
+            .iter()
+            .filter_map(|(number, group)| Some((*number, group.member_for::<E>(queue)?)));
         for (number, member) in Vec::from_iter(members) {
             if let Err(error) = self.open_member(broker, number, member) {
                 self.refuse(broker, None, &error);
@@ -132,33 +194,65 @@ impl<E: Encoder> Channel<E> {
 
     /// Returns whether the subscription continues without a link that has ended, because its pattern had found the queue.
     pub(super) fn drop_member(&mut self, broker: &mut Broker<'_>, generation: u32) -> bool {
-        let Some(group) = self.groups.of_link(generation) else { return false };
-        let opening = self.groups.opening.get(&generation).map(|member| &member.destination);
-        let destination = opening.or(self.subscriptions.terms(generation).map(|terms| &terms.destination));
-        if group.sources.members.iter().any(|it| Some(&it.destination) == destination)
+        let Some(group) = self.groups.of_link(generation) else {
+            return false;
+        };
+        let opening = self
+            .groups
+            .opening
+            .get(&generation)
+            .map(|member| &member.destination);
+        let destination = opening.or(self
+            .subscriptions
+            .terms(generation)
+            .map(|terms| &terms.destination));
+        if group
+            .sources
+            .members
+            .iter()
+            .any(|it| Some(&it.destination) == destination)
             || self.subscriptions.is_streamed(generation)
         {
             return false;
         }
         self.close_member(broker, generation, CloseReason::Stolen);
-        self.wait.take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
+        self.wait
+            .take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
         true
     }
 
     fn close_member(&mut self, broker: &mut Broker<'_>, generation: u32, reason: CloseReason) {
         match self.groups.opening.remove(&generation) {
-            Some(_) => broker.cancel_open(LinkRef { generation, ..self.session.peer.origin }),
+            Some(_) => broker.cancel_open(LinkRef {
+                generation,
+                ..self.session.peer.origin
+            }),
             None => self.close_subscriber(broker, generation, reason),
         }
-        if let Some(group) = self.groups.links.remove(&generation).and_then(|number| self.groups.all.get_mut(&number)) {
+        if let Some(group) = self
+            .groups
+            .links
+            .remove(&generation)
+            .and_then(|number| self.groups.all.get_mut(&number))
+        {
             group.links.remove(&generation);
         }
     }
 
     /// Closes a group or a single subscriber.
-    pub(super) fn close_subscription(&mut self, broker: &mut Broker<'_>, number: u32, reason: CloseReason) {
-        let Some(group) = self.groups.all.remove(&number) else { return self.close_subscriber(broker, number, reason) };
+    pub(super) fn close_subscription(
+        &mut self,
+        broker: &mut Broker<'_>,
+        number: u32,
+        reason: CloseReason,
+    ) {
+        let Some(group) = self.groups.all.remove(&number) else {
+            return self.close_subscriber(broker, number, reason);
+        };
         self.subscriptions.by_name.remove(&group.terms.name);
-        group.links.into_iter().for_each(|generation| self.close_member(broker, generation, reason));
+        group
+            .links
+            .into_iter()
+            .for_each(|generation| self.close_member(broker, generation, reason));
     }
 }

@@ -9,7 +9,10 @@ use std::sync::Arc;
 pub(crate) struct Producers {
     pub(super) relay: Option<Box<Producer>>,
     /// An idle link for each temporary destination.
-    #[expect(clippy::vec_box, reason = "the link layer hands out and takes back boxes")]
+    #[expect(
+        clippy::vec_box,
+        reason = "the link layer hands out and takes back boxes"
+    )]
     pub(super) owners: Vec<Box<Producer>>,
     /// The client's name and the real one of the latest destination to be created.
     pub(super) creating: Option<(Arc<str>, QueueName)>,
@@ -31,7 +34,9 @@ impl Producers {
     }
 
     pub(super) fn relay(&mut self) -> &mut Producer {
-        self.relay.as_mut().expect("the relay opens before the first message")
+        self.relay
+            .as_mut()
+            .expect("the relay opens before the first message")
     }
 
     pub(super) fn add(&mut self, producer: Box<Producer>, temporaries: &mut Temporaries) {
@@ -39,7 +44,10 @@ impl Producers {
             self.relay = Some(producer);
             return;
         }
-        let (alias, name) = self.creating.take().expect("only a temporary destination has an owner");
+        let (alias, name) = self
+            .creating
+            .take()
+            .expect("only a temporary destination has an owner");
         temporaries.aliases.insert(name.clone(), alias.clone());
         temporaries.names.insert(alias, name);
         self.owners.push(producer);

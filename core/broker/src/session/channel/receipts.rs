@@ -21,7 +21,9 @@ pub(crate) struct Reply {
 
 impl Reply {
     fn bytes(&self) -> usize {
-        OVERHEAD_BYTES + self.receipt.as_deref().map_or(0, str::len) + self.error.as_deref().map_or(0, str::len)
+        OVERHEAD_BYTES
+            + self.receipt.as_deref().map_or(0, str::len)
+            + self.error.as_deref().map_or(0, str::len)
     }
 }
 
@@ -45,18 +47,42 @@ impl Receipts {
     pub(super) fn add(&mut self, command: u64, id: &str) {
         self.cancel(command);
         self.bytes += id.len() + OVERHEAD_BYTES;
-        self.waiting.insert(command, Entry { reply: Reply { receipt: Some(id.into()), error: None }, unanswered: 0 });
+        self.waiting.insert(
+            command,
+            Entry {
+                reply: Reply {
+                    receipt: Some(id.into()),
+                    error: None,
+                },
+                unanswered: 0,
+            },
+        );
     }
 
     /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes all waiting receipts.
     pub(super) fn fail(&mut self, command: Option<u64>, text: &str) {
         let receipt = command.and_then(|command| self.cancel(command)?.receipt);
-        let reply = Reply { receipt, error: Some(text.into()) };
+        let reply = Reply {
+            receipt,
+            error: Some(text.into()),
+        };
         self.bytes += reply.bytes();
-        let must_wait =
-            |command: &u64| self.waiting.range(..command).next_back().is_some_and(|(at, _)| *at > self.durable);
+        let must_wait = |command: &u64| {
+            self.waiting
+                .range(..command)
+                .next_back()
+                .is_some_and(|(at, _)| *at > self.durable)
+        };
         match command.filter(must_wait) {
-            Some(command) => _ = self.waiting.insert(command, Entry { reply, unanswered: 0 }),
+            Some(command) => {
+                _ = self.waiting.insert(
+                    command,
+                    Entry {
+                        reply,
+                        unanswered: 0,
+                    },
+                )
+            }
             None => self.due.push_back(reply),
         }
     }
@@ -68,33 +94,57 @@ impl Receipts {
     }
 
     pub(super) fn on_answer(&mut self, command: u64) {
-        let Some(entry) = self.waiting.get_mut(&command).filter(|entry| entry.unanswered > 0) else { return };
+        let Some(entry) = self
+            .waiting
+            .get_mut(&command)
+            .filter(|entry| entry.unanswered > 0)
+        else {
+            return;
+        };
         entry.unanswered -= 1;
         if entry.unanswered == 0 && command <= self.durable {
-            self.due.extend(self.waiting.remove(&command).map(|entry| entry.reply));
+            self.due
+                .extend(self.waiting.remove(&command).map(|entry| entry.reply));
         }
     }
 
     /// Puts a barrier behind the commands up to `last`, if one of them has a receipt that needs it.
     pub(super) fn request_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
-        let covered = self.barriers.back().map_or(self.durable, |(command, _)| *command);
-        if self.waiting.range(..=last).next_back().is_some_and(|(command, _)| *command > covered) {
+        let covered = self
+            .barriers
+            .back()
+            .map_or(self.durable, |(command, _)| *command);
+        if self
+            .waiting
+            .range(..=last)
+            .next_back()
+            .is_some_and(|(command, _)| *command > covered)
+        {
             self.force_barrier(broker, link, last);
         }
     }
 
     /// Puts a barrier behind the commands up to `last`, whether or not they have receipts.
     pub(super) fn force_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
-        self.barriers.push_back((last, broker.barrier(Receipt { link, tag: last })));
+        self.barriers
+            .push_back((last, broker.barrier(Receipt { link, tag: last })));
     }
 
     pub(super) fn on_barrier(&mut self, last: u64) {
-        if let Ok(index) = self.barriers.binary_search_by_key(&last, |(command, _)| *command) {
+        if let Ok(index) = self
+            .barriers
+            .binary_search_by_key(&last, |(command, _)| *command)
+        {
             self.barriers[index].1 -= 1;
         }
-        while let Some((command, _)) = self.barriers.pop_front_if(|(_, unanswered)| *unanswered == 0) {
+        while let Some((command, _)) = self
+            .barriers
+            .pop_front_if(|(_, unanswered)| *unanswered == 0)
+        {
             let first = std::mem::replace(&mut self.durable, command) + 1;
-            let answered = self.waiting.extract_if(first..=self.durable, |_, entry| entry.unanswered == 0);
+            let answered = self
+                .waiting
+                .extract_if(first..=self.durable, |_, entry| entry.unanswered == 0);
             self.due.extend(answered.map(|(_, entry)| entry.reply));
         }
     }
@@ -112,11 +162,16 @@ impl Receipts {
     }
 
     pub(super) fn pop_due(&mut self) -> Option<Reply> {
-        self.due.pop_front().inspect(|reply| self.bytes -= reply.bytes())
+        self.due
+            .pop_front()
+            .inspect(|reply| self.bytes -= reply.bytes())
     }
 
     /// Withdraws the reply to a command.
     pub(super) fn cancel(&mut self, command: u64) -> Option<Reply> {
-        self.waiting.remove(&command).map(|entry| entry.reply).inspect(|reply| self.bytes -= reply.bytes())
+        self.waiting
+            .remove(&command)
+            .map(|entry| entry.reply)
+            .inspect(|reply| self.bytes -= reply.bytes())
     }
 }

@@ -11,7 +11,9 @@ use crate::command::ClientKind;
 use crate::content::stream::{Outline, Target};
 use crate::links::{Broker, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
-use crate::session::{Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip};
+use crate::session::{
+    Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip,
+};
 use bytes::Bytes;
 use packhorse_model::{Outcome, QueueName, SortedMap};
 use std::collections::VecDeque;
@@ -53,7 +55,10 @@ pub(crate) enum SubscriberTarget<'a> {
 /// How a client names a delivery.
 pub(crate) enum AckTarget<'a> {
     Id(AckId),
-    Message { id: &'a str, subscription: Option<&'a str> },
+    Message {
+        id: &'a str,
+        subscription: Option<&'a str>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +86,13 @@ pub(crate) trait Encoder {
     const TARGET: Target;
 
     /// Writes a message, or opens its frame if the body follows. Returns the `stable_hash` of its id and its length.
-    fn message(&self, broker: &Broker<'_>, output: &mut Output, heading: Heading<'_>, stored: Stored<'_>)
-    -> (u64, u64);
+    fn message(
+        &self,
+        broker: &Broker<'_>,
+        output: &mut Output,
+        heading: Heading<'_>,
+        stored: Stored<'_>,
+    ) -> (u64, u64);
 
     /// Returns how a client names a queue.
     fn queue_destination(queue: &QueueName) -> Box<str>;
@@ -109,7 +119,10 @@ impl Prefetch {
             None => 1,
         };
         let credit = by_size.min(self.terms.prefetch.saturating_sub(self.unacked).into()) as u32;
-        Window { credit, drain: self.terms.browses && credit > 0 }
+        Window {
+            credit,
+            drain: self.terms.browses && credit > 0,
+        }
     }
 
     fn charge(&mut self, bytes: u64) {
@@ -142,7 +155,9 @@ pub(super) struct Subscriptions {
 
 impl Subscriptions {
     pub(super) fn terms(&self, subscriber: u32) -> Option<&Terms> {
-        self.subscribers.get(&subscriber).map(|subscriber| &*subscriber.prefetch.terms)
+        self.subscribers
+            .get(&subscriber)
+            .map(|subscriber| &*subscriber.prefetch.terms)
     }
 
     pub(super) fn is_streaming(&self) -> bool {
@@ -170,17 +185,41 @@ impl<E: Encoder> Channel<E> {
     /// Lists the channel or its links for operators. It has no sessions.
     pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         let relay = self.producers.relay.iter().map(|relay| {
-            let link = LinkPart { end: LinkEnd::Producer(relay, 0), session: 0, name: String::new(), credit: 0 };
-            Part { number: relay.producer_state().link.generation, links: 0, link: Some(link) }
+            let link = LinkPart {
+                end: LinkEnd::Producer(relay, 0),
+                session: 0,
+                name: String::new(),
+                credit: 0,
+            };
+            Part {
+                number: relay.producer_state().link.generation,
+                links: 0,
+                link: Some(link),
+            }
         });
-        let subscribers = self.subscriptions.subscribers.iter().map(|(number, Subscriber { pump, prefetch, .. })| {
-            let (name, credit) = (clip(&prefetch.terms.name).into(), prefetch.window().credit);
-            let link = LinkPart { end: LinkEnd::Consumer(pump), session: 0, name, credit };
-            Part { number: *number, links: 0, link: Some(link) }
-        });
+        let subscribers = self.subscriptions.subscribers.iter().map(
+            |(number, Subscriber { pump, prefetch, .. })| {
+                let (name, credit) = (clip(&prefetch.terms.name).into(), prefetch.window().credit);
+                let link = LinkPart {
+                    end: LinkEnd::Consumer(pump),
+                    session: 0,
+                    name,
+                    credit,
+                };
+                Part {
+                    number: *number,
+                    links: 0,
+                    link: Some(link),
+                }
+            },
+        );
         match kind {
             ClientKind::Connection if !self.is_closing => {
-                vec![Part { number: 0, links: self.count_links(), link: None }]
+                vec![Part {
+                    number: 0,
+                    links: self.count_links(),
+                    link: None,
+                }]
             }
             ClientKind::Link => subscribers.chain(relay).collect(),
             _ => Vec::new(),
@@ -195,7 +234,10 @@ impl<E: Encoder> Channel<E> {
 
     pub(crate) fn free_spare(&mut self) {
         self.output.free_spare();
-        self.subscriptions.subscribers.values_mut().for_each(|subscriber| subscriber.pump.consumer.free_spare());
+        self.subscriptions
+            .subscribers
+            .values_mut()
+            .for_each(|subscriber| subscriber.pump.consumer.free_spare());
     }
 
     pub(crate) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
@@ -203,8 +245,11 @@ impl<E: Encoder> Channel<E> {
         match by {
             SubscriberTarget::Name(name) => by_name.get(name).copied(),
             SubscriberTarget::Destination(texts) => {
-                let terms =
-                    |number| self.subscriptions.terms(number).or(self.groups.get(number).map(|group| &group.terms));
+                let terms = |number| {
+                    self.subscriptions
+                        .terms(number)
+                        .or(self.groups.get(number).map(|group| &group.terms))
+                };
                 by_name
                     .values()
                     .copied()
@@ -215,43 +260,94 @@ impl<E: Encoder> Channel<E> {
     }
 
     pub(crate) fn find_delivery(&self, target: AckTarget<'_>) -> Found {
-        let Subscriptions { unacked, by_name, .. } = &self.subscriptions;
+        let Subscriptions {
+            unacked, by_name, ..
+        } = &self.subscriptions;
         let (found, could_be_late) = match target {
-            AckTarget::Id(id) => (unacked.contains(id).then_some(id), id.number <= unacked.last_number()),
+            AckTarget::Id(id) => (
+                unacked.contains(id).then_some(id),
+                id.number <= unacked.last_number(),
+            ),
             AckTarget::Message { id, subscription } => {
                 // No subscriber has the generation 0.
                 let named = subscription.map(|name| by_name.get(name).copied().unwrap_or(0));
                 let terms = named.and_then(|named| self.subscriptions.terms(named));
-                let is_exact = terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
+                let is_exact =
+                    terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
                 let found = match named.and_then(|number| self.groups.get(number)) {
-                    Some(group) => unacked.find_all(id, None).find(|found| group.links.contains(&found.subscriber)),
+                    Some(group) => unacked
+                        .find_all(id, None)
+                        .find(|found| group.links.contains(&found.subscriber)),
                     None => unacked.find_all(id, named).next(),
                 };
                 (found, !is_exact && unacked.last_number() > 0)
             }
         };
-        found.map_or(if could_be_late { Found::PossiblyLate } else { Found::Unknown }, Found::Unacknowledged)
+        found.map_or(
+            if could_be_late {
+                Found::PossiblyLate
+            } else {
+                Found::Unknown
+            },
+            Found::Unacknowledged,
+        )
     }
 
     pub(super) fn add_subscriber(&mut self, broker: &mut Broker<'_>, pump: Pump) {
         let generation = pump.consumer.state().link.generation;
         let (terms, receipt) = self.groups.on_opened(generation).unwrap_or_else(|| {
-            let opening = self.subscriptions.opening.take().expect("a subscription is opening");
-            self.subscriptions.by_name.insert(opening.0.name.clone(), generation);
+            let opening = self
+                .subscriptions
+                .opening
+                .take()
+                .expect("a subscription is opening");
+            self.subscriptions
+                .by_name
+                .insert(opening.0.name.clone(), generation);
             self.wait = None;
             opening
         });
-        self.wait.take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
-        let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
-        self.subscriptions.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
+        self.wait
+            .take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
+        let prefetch = Prefetch {
+            terms,
+            unacked: 0,
+            unacked_bytes: 0,
+        };
+        self.subscriptions.subscribers.insert(
+            generation,
+            Subscriber {
+                pump,
+                prefetch,
+                receipt,
+                awaits_turn: false,
+            },
+        );
         self.serve(broker, generation, None);
     }
 
     /// Runs a subscriber's pump. If the subscriber may not write afterwards, it waits for its turn.
-    pub(super) fn serve(&mut self, broker: &mut Broker<'_>, generation: u32, answer: Option<Answer>) {
-        let Subscriptions { subscribers, unacked, streaming, turns, .. } = &mut self.subscriptions;
+    pub(super) fn serve(
+        &mut self,
+        broker: &mut Broker<'_>,
+        generation: u32,
+        answer: Option<Answer>,
+    ) {
+        let Subscriptions {
+            subscribers,
+            unacked,
+            streaming,
+            turns,
+            ..
+        } = &mut self.subscriptions;
         // The queue takes back the deliveries of a closed link.
-        let Some(Subscriber { pump, prefetch, receipt, awaits_turn }) = subscribers.get_mut(&generation) else {
+        let Some(Subscriber {
+            pump,
+            prefetch,
+            receipt,
+            awaits_turn,
+        }) = subscribers.get_mut(&generation)
+        else {
             return;
         };
         let mut writer = Writer {
@@ -278,8 +374,14 @@ impl<E: Encoder> Channel<E> {
         }
         for _ in 0..self.subscriptions.turns.len() {
             let has_space = self.output.fill().is_ready && self.subscriptions.streaming.is_none();
-            let Some(generation) = self.subscriptions.turns.pop_front_if(|_| has_space) else { break };
-            self.subscriptions.subscribers.get_mut(&generation).expect(OPEN).awaits_turn = false;
+            let Some(generation) = self.subscriptions.turns.pop_front_if(|_| has_space) else {
+                break;
+            };
+            self.subscriptions
+                .subscribers
+                .get_mut(&generation)
+                .expect(OPEN)
+                .awaits_turn = false;
             self.serve(broker, generation, None);
         }
     }
@@ -292,11 +394,18 @@ impl<E: Encoder> Channel<E> {
         failure: Option<Outcome>,
         txn: Option<TxnHandle>,
     ) {
-        match self.groups.of_link(last.subscriber).filter(|group| group.terms.ack == AckMode::Cumulative) {
+        match self
+            .groups
+            .of_link(last.subscriber)
+            .filter(|group| group.terms.ack == AckMode::Cumulative)
+        {
             Some(group) => {
-                for subscriber in
-                    Vec::from_iter(self.subscriptions.unacked.subscribers().filter(|it| group.links.contains(it)))
-                {
+                for subscriber in Vec::from_iter(
+                    self.subscriptions
+                        .unacked
+                        .subscribers()
+                        .filter(|it| group.links.contains(it)),
+                ) {
                     self.settle_with(broker, AckId { subscriber, ..last }, &failure, txn);
                 }
             }
@@ -304,57 +413,129 @@ impl<E: Encoder> Channel<E> {
         }
     }
 
-    fn settle_with(&mut self, broker: &mut Broker<'_>, last: AckId, failure: &Option<Outcome>, txn: Option<TxnHandle>) {
-        let Subscriber { pump, prefetch, .. } = self.subscriptions.subscribers.get_mut(&last.subscriber).expect(OPEN);
-        let first = if prefetch.terms.ack == AckMode::Cumulative { AckId { number: 0, ..last } } else { last };
+    fn settle_with(
+        &mut self,
+        broker: &mut Broker<'_>,
+        last: AckId,
+        failure: &Option<Outcome>,
+        txn: Option<TxnHandle>,
+    ) {
+        let Subscriber { pump, prefetch, .. } = self
+            .subscriptions
+            .subscribers
+            .get_mut(&last.subscriber)
+            .expect(OPEN);
+        let first = if prefetch.terms.ack == AckMode::Cumulative {
+            AckId { number: 0, ..last }
+        } else {
+            last
+        };
         while let Some((id, sent)) = self.subscriptions.unacked.pop(first..=last) {
             prefetch.unacked -= 1;
             prefetch.unacked_bytes -= sent.bytes;
             if let Some(txn) = txn {
-                self.subscriptions.unacked.defer(txn, id, sent, failure.clone());
+                self.subscriptions
+                    .unacked
+                    .defer(txn, id, sent, failure.clone());
                 continue;
             }
             // A barrier does not cover the move to the dead-letter queue.
-            let confirm = failure.as_ref().and_then(|_| self.receipts.expect_answer(self.command));
-            let settlement = Settlement { delivery: sent.delivery, outcome: failure.clone(), confirm, txn: None };
-            pump.consumer.settle(broker, &mut self.session.txns, settlement);
+            let confirm = failure
+                .as_ref()
+                .and_then(|_| self.receipts.expect_answer(self.command));
+            let settlement = Settlement {
+                delivery: sent.delivery,
+                outcome: failure.clone(),
+                confirm,
+                txn: None,
+            };
+            pump.consumer
+                .settle(broker, &mut self.session.txns, settlement);
         }
         self.serve(broker, last.subscriber, None);
     }
 
     /// Passes a transaction's settlements on to their queues, or makes their messages unacknowledged again.
-    pub(super) fn end_transaction(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, commits: bool) {
+    pub(super) fn end_transaction(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txn: TxnHandle,
+        commits: bool,
+    ) {
         if commits {
             return self.stage(broker, txn, None);
         }
-        let mut restored = self.subscriptions.unacked.take_deferred(txn, None).into_iter().peekable();
+        let mut restored = self
+            .subscriptions
+            .unacked
+            .take_deferred(txn, None)
+            .into_iter()
+            .peekable();
         while let Some((id, sent, _)) = restored.next() {
-            self.subscriptions.subscribers.get_mut(&id.subscriber).expect(OPEN).prefetch.charge(sent.bytes);
+            self.subscriptions
+                .subscribers
+                .get_mut(&id.subscriber)
+                .expect(OPEN)
+                .prefetch
+                .charge(sent.bytes);
             self.subscriptions.unacked.put(id, sent);
             // The window has shrunk. With its former credit, the queue would assign messages that cannot be sent.
-            if restored.peek().is_none_or(|(next, ..)| next.subscriber != id.subscriber) {
+            if restored
+                .peek()
+                .is_none_or(|(next, ..)| next.subscriber != id.subscriber)
+            {
                 self.serve(broker, id.subscriber, None);
             }
         }
     }
 
     fn stage(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, of: Option<u32>) {
-        for (id, Sent { delivery, .. }, outcome) in self.subscriptions.unacked.take_deferred(txn, of) {
-            let settlement = Settlement { delivery, outcome, confirm: None, txn: Some(txn) };
-            let subscriber = self.subscriptions.subscribers.get_mut(&id.subscriber).expect(OPEN);
-            subscriber.pump.consumer.settle(broker, &mut self.session.txns, settlement);
+        for (id, Sent { delivery, .. }, outcome) in
+            self.subscriptions.unacked.take_deferred(txn, of)
+        {
+            let settlement = Settlement {
+                delivery,
+                outcome,
+                confirm: None,
+                txn: Some(txn),
+            };
+            let subscriber = self
+                .subscriptions
+                .subscribers
+                .get_mut(&id.subscriber)
+                .expect(OPEN);
+            subscriber
+                .pump
+                .consumer
+                .settle(broker, &mut self.session.txns, settlement);
         }
     }
 
     /// Open transactions keep what they have settled.
-    pub(super) fn close_subscriber(&mut self, broker: &mut Broker<'_>, generation: u32, reason: CloseReason) {
+    pub(super) fn close_subscriber(
+        &mut self,
+        broker: &mut Broker<'_>,
+        generation: u32,
+        reason: CloseReason,
+    ) {
         let mut previous = None;
         while let Some(txn) = self.subscriptions.unacked.next_transaction(previous) {
             self.stage(broker, txn, Some(generation));
             previous = Some(txn);
         }
-        let Subscriptions { subscribers, by_name, unacked, turns, .. } = &mut self.subscriptions;
-        let Subscriber { pump, prefetch, awaits_turn, .. } = subscribers.remove(&generation).expect(OPEN);
+        let Subscriptions {
+            subscribers,
+            by_name,
+            unacked,
+            turns,
+            ..
+        } = &mut self.subscriptions;
+        let Subscriber {
+            pump,
+            prefetch,
+            awaits_turn,
+            ..
+        } = subscribers.remove(&generation).expect(OPEN);
         if by_name.get(&prefetch.terms.name) == Some(&generation) {
             by_name.remove(&prefetch.terms.name);
         }
@@ -398,13 +579,28 @@ impl<E: Encoder> Writer<'_, E> {
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
         let id = self.unacked.next_id(self.generation);
         let is_outstanding = &|message_id: &str| {
-            self.unacked.find_all(message_id, (!self.is_member).then_some(id.subscriber)).next().is_some()
+            self.unacked
+                .find_all(message_id, (!self.is_member).then_some(id.subscriber))
+                .next()
+                .is_some()
         };
-        let heading =
-            Heading { id, terms: &self.prefetch.terms, delivery, temporaries: self.temporaries, is_outstanding };
+        let heading = Heading {
+            id,
+            terms: &self.prefetch.terms,
+            delivery,
+            temporaries: self.temporaries,
+            is_outstanding,
+        };
         let (message, bytes) = self.encoder.message(broker, self.output, heading, stored);
         if let Some(delivery) = delivery.id.filter(|_| !self.settles_when_written()) {
-            self.unacked.put(id, Sent { delivery, bytes, message });
+            self.unacked.put(
+                id,
+                Sent {
+                    delivery,
+                    bytes,
+                    message,
+                },
+            );
             self.prefetch.charge(bytes);
         }
     }
@@ -440,7 +636,12 @@ impl<E: Encoder> Sink for Writer<'_, E> {
         self.prefetch.terms.ack == AckMode::Auto || self.prefetch.terms.browses
     }
 
-    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+    fn send(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
         self.write(broker, delivery, Stored::Whole(content));
         Ok(())
     }
@@ -450,13 +651,21 @@ impl<E: Encoder> Sink for Writer<'_, E> {
         Ok(())
     }
 
-    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+    fn begin(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
         self.write(broker, delivery, Stored::Outline(outline));
         Ok(false)
     }
 
     fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
-        self.output.stream(Piece::Chunk { bytes: &chunk, is_last });
+        self.output.stream(Piece::Chunk {
+            bytes: &chunk,
+            is_last,
+        });
         if is_last {
             self.end_streaming();
         }
@@ -469,6 +678,7 @@ impl<E: Encoder> Sink for Writer<'_, E> {
 
     fn drained(&mut self) {
         self.prefetch.terms.prefetch = 0;
-        self.encoder.end_of_browse(self.output, &self.prefetch.terms);
+        self.encoder
+            .end_of_browse(self.output, &self.prefetch.terms);
     }
 }

@@ -15,7 +15,13 @@ pub(crate) struct AckId {
 /// Returns the ids of one subscriber, or of all.
 pub(super) fn all_of(subscriber: Option<u32>) -> RangeInclusive<AckId> {
     let (first, last) = (subscriber.unwrap_or(0), subscriber.unwrap_or(u32::MAX));
-    AckId { subscriber: first, number: 0 }..=AckId { subscriber: last, number: u64::MAX }
+    AckId {
+        subscriber: first,
+        number: 0,
+    }..=AckId {
+        subscriber: last,
+        number: u64::MAX,
+    }
 }
 
 pub(super) struct Sent {
@@ -37,7 +43,10 @@ pub(super) struct Unacked {
 impl Unacked {
     pub(super) fn next_id(&mut self, subscriber: u32) -> AckId {
         self.last_number += 1;
-        AckId { subscriber, number: self.last_number }
+        AckId {
+            subscriber,
+            number: self.last_number,
+        }
     }
 
     pub(super) fn last_number(&self) -> u64 {
@@ -54,14 +63,33 @@ impl Unacked {
     }
 
     /// Returns the deliveries of a message, to one subscriber or to any.
-    pub(super) fn find_all(&self, message_id: &str, subscriber: Option<u32>) -> impl Iterator<Item = AckId> {
-        let (message, (first, last)) = (stable_hash(message_id.as_bytes()), all_of(subscriber).into_inner());
-        self.by_message.range((message, first)..=(message, last)).map(|(_, id)| *id)
+    pub(super) fn find_all(
+        &self,
+        message_id: &str,
+        subscriber: Option<u32>,
+    ) -> impl Iterator<Item = AckId> {
+        let (message, (first, last)) = (
+            stable_hash(message_id.as_bytes()),
+            all_of(subscriber).into_inner(),
+        );
+        self.by_message
+            .range((message, first)..=(message, last))
+            .map(|(_, id)| *id)
     }
 
     /// Returns the subscribers that have unacknowledged deliveries.
     pub(super) fn subscribers(&self) -> impl Iterator<Item = u32> {
-        let from = |subscriber| self.sent.range(AckId { subscriber, number: 0 }..).next().map(|(id, _)| id.subscriber);
+        let from = |subscriber| {
+            self.sent
+                .range(
+                    AckId {
+                        subscriber,
+                        number: 0,
+                    }..,
+                )
+                .next()
+                .map(|(id, _)| id.subscriber)
+        };
         std::iter::successors(from(0), move |previous| from(previous.checked_add(1)?))
     }
 
@@ -71,20 +99,39 @@ impl Unacked {
         Some((id, sent))
     }
 
-    pub(super) fn defer(&mut self, txn: TxnHandle, id: AckId, sent: Sent, failure: Option<Outcome>) {
+    pub(super) fn defer(
+        &mut self,
+        txn: TxnHandle,
+        id: AckId,
+        sent: Sent,
+        failure: Option<Outcome>,
+    ) {
         self.deferred.insert((txn, id), (sent, failure));
     }
 
     /// Takes what a transaction has settled, for one subscriber or for all.
-    pub(super) fn take_deferred(&mut self, txn: TxnHandle, of: Option<u32>) -> Vec<(AckId, Sent, Option<Outcome>)> {
+    pub(super) fn take_deferred(
+        &mut self,
+        txn: TxnHandle,
+        of: Option<u32>,
+    ) -> Vec<(AckId, Sent, Option<Outcome>)> {
         let (first, last) = all_of(of).into_inner();
-        let taken = self.deferred.extract_if((txn, first)..=(txn, last), |_, _| true);
-        taken.map(|((_, id), (sent, failure))| (id, sent, failure)).collect()
+        let taken = self
+            .deferred
+            .extract_if((txn, first)..=(txn, last), |_, _| true);
+        taken
+            .map(|((_, id), (sent, failure))| (id, sent, failure))
+            .collect()
     }
 
     /// Returns the first transaction after `previous` that has settled a delivery.
     pub(super) fn next_transaction(&self, previous: Option<TxnHandle>) -> Option<TxnHandle> {
-        let from = previous.map_or(Bound::Unbounded, |txn| Bound::Excluded((txn, *all_of(None).end())));
-        self.deferred.range((from, Bound::Unbounded)).next().map(|((txn, _), _)| *txn)
+        let from = previous.map_or(Bound::Unbounded, |txn| {
+            Bound::Excluded((txn, *all_of(None).end()))
+        });
+        self.deferred
+            .range((from, Bound::Unbounded))
+            .next()
+            .map(|((txn, _), _)| *txn)
     }
 }

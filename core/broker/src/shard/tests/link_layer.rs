@@ -10,7 +10,10 @@ fn each(test: impl Fn(&mut Rig, ConnectionId)) {
         let mut rig = Rig::new(shards);
         let connection = rig.connect(at);
         assert_eq!(rig.say(connection, "login ann"), ["hello ann"]);
-        assert!(rig.say(connection, "produce q\nconsume /queues/q").is_empty());
+        assert!(
+            rig.say(connection, "produce q\nconsume /queues/q")
+                .is_empty()
+        );
         test(&mut rig, connection);
         rig.leave(connection);
         let sizes = rig.shards.iter().flat_map(|shard| shard.table_sizes());
@@ -19,7 +22,11 @@ fn each(test: impl Fn(&mut Rig, ConnectionId)) {
 }
 
 fn received(rig: &mut Rig, connection: ConnectionId) -> Vec<String> {
-    rig.frontend(connection).got.iter().map(|got| got.text.clone()).collect()
+    rig.frontend(connection)
+        .got
+        .iter()
+        .map(|got| got.text.clone())
+        .collect()
 }
 
 fn flush(rig: &mut Rig, connection: ConnectionId) -> Vec<String> {
@@ -49,7 +56,10 @@ fn a_settlement_that_writes_nothing_waits_for_earlier_batches() {
         rig.memory.set_auto(false);
         let key = rig.frontend(connection).got[0].key;
         rig.acknowledge(queue, key);
-        assert!(rig.say(connection, "ack 0").is_empty(), "a crash would still bring the message back");
+        assert!(
+            rig.say(connection, "ack 0").is_empty(),
+            "a crash would still bring the message back"
+        );
         assert_eq!(flush(rig, connection), ["settled 0"]);
     });
 }
@@ -58,7 +68,10 @@ fn a_settlement_that_writes_nothing_waits_for_earlier_batches() {
 fn a_large_message_streams_in_and_out_and_keeps_its_place() {
     each(|rig, connection| {
         let (a, b) = ("a".repeat(700_000), "b".repeat(700_000));
-        let answers = rig.say(connection, &format!("send before\nchunk {a}\nchunk {b}\nfinish\nsend after"));
+        let answers = rig.say(
+            connection,
+            &format!("send before\nchunk {a}\nchunk {b}\nfinish\nsend after"),
+        );
         assert_eq!(answers, ["confirmed 1", "confirmed 2", "confirmed 3"]);
         assert!(received(rig, connection) == ["before", &(a + &b), "after"]);
         assert_eq!(rig.say(connection, "ack 1"), ["settled 1"]);
@@ -68,10 +81,16 @@ fn a_large_message_streams_in_and_out_and_keeps_its_place() {
 
 #[test]
 fn a_transaction_commits_or_rolls_back_as_a_whole() {
-    for (end, expected) in [("commit", &["old", "new", "large"][..]), ("rollback", &["old", "old"])] {
+    for (end, expected) in [
+        ("commit", &["old", "new", "large"][..]),
+        ("rollback", &["old", "old"]),
+    ] {
         each(|rig, connection| {
             rig.say(connection, "send old\nbegin");
-            assert_eq!(rig.say(connection, "ack 0\nsend new\nchunk large\nfinish"), ["staged 2", "staged 3"]);
+            assert_eq!(
+                rig.say(connection, "ack 0\nsend new\nchunk large\nfinish"),
+                ["staged 2", "staged 3"]
+            );
             assert_eq!(received(rig, connection), ["old"]);
             assert_eq!(rig.say(connection, end), ["Discharged"]);
             assert_eq!(received(rig, connection), expected);
@@ -84,7 +103,11 @@ fn a_deletion_reaches_only_the_links_of_its_queue() {
     each(|rig, connection| {
         let other = rig.connect(0);
         rig.say(other, "produce other\nconsume other");
-        rig.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+        rig.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        });
         assert_eq!(rig.say(connection, ""), ["ended Deleted"; 2]);
         assert!(rig.say(other, "").is_empty());
         rig.leave(other);

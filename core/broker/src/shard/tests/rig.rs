@@ -41,18 +41,33 @@ pub(super) struct Rig {
 
 impl Rig {
     pub(super) fn new(shards: u16) -> Rig {
-        Rig::with(Config { shards, ..Config::default() })
+        Rig::with(Config {
+            shards,
+            ..Config::default()
+        })
     }
 
     pub(super) fn with(config: Config) -> Rig {
         let memory = Memory::new(config.shards, true);
-        Rig::over(config, memory, Now { mono_us: 1_000_000, wall_ms: 1_700_000_000_000 })
+        Rig::over(
+            config,
+            memory,
+            Now {
+                mono_us: 1_000_000,
+                wall_ms: 1_700_000_000_000,
+            },
+        )
     }
 
     fn over(config: Config, memory: Memory, now: Now) -> Rig {
         let shared = Arc::new(config.clone());
         let shards = (0..config.shards).map(|index| {
-            let mut shard = Shard::new(shared.clone(), ShardId(index), Seed::fixed(3), memory.handle(ShardId(index)));
+            let mut shard = Shard::new(
+                shared.clone(),
+                ShardId(index),
+                Seed::fixed(3),
+                memory.handle(ShardId(index)),
+            );
             while !shard.recover_step(now).done {}
             shard
         });
@@ -91,13 +106,21 @@ impl Rig {
 
     fn stamp(&self) {
         let started_at_ms = self.memory.handle(ShardId(0)).started_at_ms();
-        self.memory.set_broker_time_ms(started_at_ms + self.now.mono_ms());
+        self.memory
+            .set_broker_time_ms(started_at_ms + self.now.mono_ms());
     }
 
     fn replace(&mut self, memory: Memory) {
         memory.set_auto(true);
         let (commands, questions) = (self.commands, self.questions);
-        *self = Rig::over(self.config.clone(), memory, Now { mono_us: 0, ..self.now });
+        *self = Rig::over(
+            self.config.clone(),
+            memory,
+            Now {
+                mono_us: 0,
+                ..self.now
+            },
+        );
         (self.commands, self.questions) = (commands, questions);
         self.run();
     }
@@ -124,7 +147,9 @@ impl Rig {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let frontend = self.frontend(connection);
             received += frontend.got.iter().map(|got| got.text.len()).sum::<usize>();
-            std::mem::take(&mut frontend.foreign_answers).into_iter().for_each(|answer| self.hear(answer));
+            std::mem::take(&mut frontend.foreign_answers)
+                .into_iter()
+                .for_each(|answer| self.hear(answer));
         }
         self.heard = received + self.replies.len() + self.statuses.len() + self.refused.len();
         for shard in &self.shards {
@@ -135,7 +160,9 @@ impl Rig {
     fn take_in(&mut self, from: usize, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Mail { to, mail } if self.slow == Some((from, usize::from(to.0))) => self.late.push_back(mail),
+                Effect::Mail { to, mail } if self.slow == Some((from, usize::from(to.0))) => {
+                    self.late.push_back(mail)
+                }
                 Effect::Mail { to, mail } => self.mail[usize::from(to.0)].push_back(mail),
                 Effect::AdminReply { id, reply } => {
                     let before = self.admin.insert(id, *reply);
@@ -168,7 +195,8 @@ impl Rig {
     }
 
     fn busy(&self) -> bool {
-        self.mail.iter().any(|mail| !mail.is_empty()) || self.shards.iter().any(|s| s.next_deadline() == Some(0))
+        self.mail.iter().any(|mail| !mail.is_empty())
+            || self.shards.iter().any(|s| s.next_deadline() == Some(0))
     }
 
     /// Turns until nothing happens any more.
@@ -178,7 +206,11 @@ impl Rig {
             let before = self.heard;
             self.turn();
             // The store's word comes without a call; a transaction over two shards takes a few of them.
-            quiet = if self.busy() || self.heard != before { 0 } else { quiet + 1 };
+            quiet = if self.busy() || self.heard != before {
+                0
+            } else {
+                quiet + 1
+            };
             if quiet == 4 {
                 return;
             }
@@ -214,7 +246,10 @@ impl Rig {
     }
 
     pub(super) fn declare_with(&mut self, name: &str, patch: QueuePatch) -> QueueId {
-        match self.ask(Command::QueuePut { name: name.into(), patch }) {
+        match self.ask(Command::QueuePut {
+            name: name.into(),
+            patch,
+        }) {
             Reply::Created { queue, .. } => queue.id,
             other => panic!("{other:?}"),
         }
@@ -225,15 +260,22 @@ impl Rig {
     pub(super) fn connect(&mut self, shard: usize) -> ConnectionId {
         self.last_connection += 1;
         let id = ConnectionId(self.last_connection);
-        let Shard { owners, connections, .. } = &mut self.shards[shard];
+        let Shard {
+            owners,
+            connections,
+            ..
+        } = &mut self.shards[shard];
         let broker = owners.broker();
-        connections.insert(id, |origin, _| Frontend::Test(Box::new(test::Connection::new(&broker, origin))));
+        connections.insert(id, |origin, _| {
+            Frontend::Test(Box::new(test::Connection::new(&broker, origin)))
+        });
         self.connections.insert(id, shard);
         id
     }
 
     pub(super) fn frontend(&mut self, id: ConnectionId) -> &mut test::Connection {
-        let Frontend::Test(frontend) = self.shards[self.connections[&id]].connections.inspect(id) else {
+        let Frontend::Test(frontend) = self.shards[self.connections[&id]].connections.inspect(id)
+        else {
             panic!("not a test connection")
         };
         frontend
@@ -249,14 +291,34 @@ impl Rig {
     /// Sends commands to a test front end, and returns the lines that it has answered since the last call.
     pub(super) fn say(&mut self, connection: ConnectionId, commands: &str) -> Vec<String> {
         let shard = self.connections[&connection];
-        self.input(shard, Input::Received { connection, bytes: commands.as_bytes() });
-        let output = self.shards[shard].output(connection).collect::<Vec<_>>().concat();
+        self.input(
+            shard,
+            Input::Received {
+                connection,
+                bytes: commands.as_bytes(),
+            },
+        );
+        let output = self.shards[shard]
+            .output(connection)
+            .collect::<Vec<_>>()
+            .concat();
         self.shards[shard].written(connection, output.len());
-        String::from_utf8(output).unwrap().lines().map(String::from).collect()
+        String::from_utf8(output)
+            .unwrap()
+            .lines()
+            .map(String::from)
+            .collect()
     }
 
     fn open(&mut self, verb: &str, queue: QueueId) -> ConnectionId {
-        let name = self.owners(ShardId(0)).topology.directory().by_id(queue).unwrap().name.clone();
+        let name = self
+            .owners(ShardId(0))
+            .topology
+            .directory()
+            .by_id(queue)
+            .unwrap()
+            .name
+            .clone();
         let connection = self.connect(0);
         self.say(connection, &format!("{verb} {name}"));
         connection
@@ -274,12 +336,26 @@ impl Rig {
 
     pub(super) fn leave(&mut self, connection: ConnectionId) {
         let shard = self.connections.remove(&connection).unwrap();
-        self.input(shard, Input::Lost { connection, how: Lost::Eof });
+        self.input(
+            shard,
+            Input::Lost {
+                connection,
+                how: Lost::Eof,
+            },
+        );
     }
 
     pub(super) fn acknowledge(&mut self, queue: QueueId, key: DeliveryKey) {
         let Owners { cx, queues, .. } = self.owners(ShardId(0));
-        queues.request(cx, queue, Request::Settle { key, outcome: Outcome::Acknowledge, receipt: None });
+        queues.request(
+            cx,
+            queue,
+            Request::Settle {
+                key,
+                outcome: Outcome::Acknowledge,
+                receipt: None,
+            },
+        );
         self.run();
     }
 
@@ -293,23 +369,35 @@ impl Rig {
         let consumer = self.consumer(queue);
         let got = self.got(consumer);
         self.leave(consumer);
-        got.into_iter().map(|got| (got.text, got.deliveries)).collect()
+        got.into_iter()
+            .map(|got| (got.text, got.deliveries))
+            .collect()
     }
 
     pub(super) fn texts(&mut self, queue: QueueId) -> Vec<String> {
-        self.ready(queue).into_iter().map(|(text, _)| text).collect()
+        self.ready(queue)
+            .into_iter()
+            .map(|(text, _)| text)
+            .collect()
     }
 
     // ---- transactions ----
 
     /// A control on a connection of its own, of this shard.
     pub(super) fn control(&mut self, shard: usize) -> Control {
-        Control { connection: self.connect(shard % self.shards.len()), number: 1, shard: ShardId(shard as u16) }
+        Control {
+            connection: self.connect(shard % self.shards.len()),
+            number: 1,
+            shard: ShardId(shard as u16),
+        }
     }
 
     pub(super) fn question(&mut self, control: Control) -> ReplyTo {
         self.questions += 1;
-        ReplyTo { control, question: self.questions }
+        ReplyTo {
+            control,
+            question: self.questions,
+        }
     }
 
     pub(super) fn transact(
@@ -318,13 +406,21 @@ impl Rig {
         input: impl FnOnce(ReplyTo) -> packhorse_txn::Input<TxnPart>,
     ) -> u32 {
         let to = self.question(control);
-        let Owners { cx, queues, transactions, .. } = self.owners(control.shard);
+        let Owners {
+            cx,
+            queues,
+            transactions,
+            ..
+        } = self.owners(control.shard);
         transactions.submit(cx, queues, input(to));
         to.question
     }
 
     pub(super) fn begin(&mut self, control: Control) -> TxnId {
-        let question = self.transact(control, |to| packhorse_txn::Input::Declare { to, client: "c".into() });
+        let question = self.transact(control, |to| packhorse_txn::Input::Declare {
+            to,
+            client: "c".into(),
+        });
         self.run();
         match self.replies.remove(&question) {
             Some(packhorse_txn::Reply::Declared(txn)) => txn,
@@ -334,8 +430,17 @@ impl Rig {
 
     pub(super) fn xa(&mut self, control: Control, xid: &Xid, verb: Verb) -> u32 {
         let starts = matches!(verb, Verb::Start | Verb::Join | Verb::Resume);
-        let start = starts.then(|| Start { timeout_ms: 0, local_work: false, client: "c".into() });
-        self.transact(control, |to| packhorse_txn::Input::Xa { to, xid: xid.clone(), verb, start })
+        let start = starts.then(|| Start {
+            timeout_ms: 0,
+            local_work: false,
+            client: "c".into(),
+        });
+        self.transact(control, |to| packhorse_txn::Input::Xa {
+            to,
+            xid: xid.clone(),
+            verb,
+            start,
+        })
     }
 
     pub(super) fn start(&mut self, control: Control, xid: &Xid) -> TxnId {
@@ -350,26 +455,43 @@ impl Rig {
     pub(super) fn code(&mut self, control: Control, xid: &Xid, verb: Verb) -> Code {
         let question = self.xa(control, xid, verb);
         self.run();
-        self.replies.remove(&question).expect("a verb is answered").code()
+        self.replies
+            .remove(&question)
+            .expect("a verb is answered")
+            .code()
     }
 
     /// Ends the work in the branch and prepares it.
     pub(super) fn prepare(&mut self, control: Control, xid: &Xid) {
-        assert_eq!([self.code(control, xid, Verb::End), self.code(control, xid, Verb::Prepare)], [Code::Ok; 2]);
+        assert_eq!(
+            [
+                self.code(control, xid, Verb::End),
+                self.code(control, xid, Verb::Prepare)
+            ],
+            [Code::Ok; 2]
+        );
     }
 
     pub(super) fn discharge(&mut self, control: Control, txn: TxnId, fail: bool) -> u32 {
-        self.transact(control, |to| packhorse_txn::Input::Discharge { to, txn, fail, token: None })
+        self.transact(control, |to| packhorse_txn::Input::Discharge {
+            to,
+            txn,
+            fail,
+            token: None,
+        })
     }
 
     pub(super) fn commit(&mut self, control: Control, txn: TxnId) -> packhorse_txn::Reply {
         let question = self.discharge(control, txn, false);
         self.run();
-        self.replies.remove(&question).expect("a discharge is answered")
+        self.replies
+            .remove(&question)
+            .expect("a discharge is answered")
     }
 
     pub(super) fn add(&mut self, control: Control, txn: TxnId, queue: QueueId, text: &str) {
-        self.add_as(control, txn, queue, text, true).expect("the work is taken");
+        self.add_as(control, txn, queue, text, true)
+            .expect("the work is taken");
     }
 
     pub(super) fn add_as(
@@ -380,7 +502,13 @@ impl Rig {
         text: &str,
         persistent: bool,
     ) -> Result<(), NoWork> {
-        self.stage(control, txn, queue, Payload::Slice(text.as_bytes()), persistent)
+        self.stage(
+            control,
+            txn,
+            queue,
+            Payload::Slice(text.as_bytes()),
+            persistent,
+        )
     }
 
     fn stage(
@@ -391,14 +519,23 @@ impl Rig {
         payload: Payload<'_>,
         persistent: bool,
     ) -> Result<(), NoWork> {
-        let Owners { cx, queues, transactions, .. } = self.owners(control.shard);
+        let Owners {
+            cx,
+            queues,
+            transactions,
+            ..
+        } = self.owners(control.shard);
         transactions.add_work(
             cx,
             queues,
             txn,
             control,
             queue,
-            Part { adds: 1, bytes: payload.length(), ..Part::default() },
+            Part {
+                adds: 1,
+                bytes: payload.length(),
+                ..Part::default()
+            },
         )?;
         queues.publish(
             cx,
@@ -417,7 +554,13 @@ impl Rig {
     }
 
     /// Adds a message whose content is in a file.
-    pub(super) fn add_large(&mut self, control: Control, txn: TxnId, queue: QueueId, persistent: bool) {
+    pub(super) fn add_large(
+        &mut self,
+        control: Control,
+        txn: TxnId,
+        queue: QueueId,
+        persistent: bool,
+    ) {
         let files = self.owners(control.shard).cx.storage.large();
         let id = files.create(LinkRef {
             shard: control.shard,
@@ -431,31 +574,77 @@ impl Rig {
         files.append(id, bytes);
         files.finish(id);
         self.run();
-        self.stage(control, txn, queue, Payload::Large { id, length }, persistent).expect("the work is taken");
+        self.stage(
+            control,
+            txn,
+            queue,
+            Payload::Large { id, length },
+            persistent,
+        )
+        .expect("the work is taken");
     }
 
-    pub(super) fn remove(&mut self, control: Control, txn: TxnId, queue: QueueId, key: DeliveryKey) {
-        let Owners { cx, queues, transactions, .. } = self.owners(control.shard);
+    pub(super) fn remove(
+        &mut self,
+        control: Control,
+        txn: TxnId,
+        queue: QueueId,
+        key: DeliveryKey,
+    ) {
+        let Owners {
+            cx,
+            queues,
+            transactions,
+            ..
+        } = self.owners(control.shard);
         transactions
-            .add_work(cx, queues, txn, control, queue, Part { removes: 1, ..Part::default() })
+            .add_work(
+                cx,
+                queues,
+                txn,
+                control,
+                queue,
+                Part {
+                    removes: 1,
+                    ..Part::default()
+                },
+            )
             .expect("the work is taken");
-        queues.request(cx, queue, Request::StageSettle { txn, key, outcome: Outcome::Acknowledge });
+        queues.request(
+            cx,
+            queue,
+            Request::StageSettle {
+                txn,
+                key,
+                outcome: Outcome::Acknowledge,
+            },
+        );
     }
 
     pub(super) fn lose(&mut self, control: Control) {
-        let Owners { cx, queues, transactions, .. } = self.owners(control.shard);
+        let Owners {
+            cx,
+            queues,
+            transactions,
+            ..
+        } = self.owners(control.shard);
         transactions.on_connection_closed(cx, queues, control.connection);
         self.run();
     }
 
     pub(super) fn tell_sessions(&mut self, shard: usize, input: SessionInput) {
-        let Owners { cx, transactions, .. } = self.owners(ShardId(shard as u16));
+        let Owners {
+            cx, transactions, ..
+        } = self.owners(ShardId(shard as u16));
         transactions.tell_sessions(cx, input);
     }
 
     /// Memory of bodies, all shards.
     pub(super) fn pinned(&self) -> u64 {
-        self.shards.iter().map(|shard| shard.owners.cx.storage.cache().pinned()).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.owners.cx.storage.cache().pinned())
+            .sum()
     }
 }
 

@@ -4,7 +4,9 @@ mod ahead;
 mod refused;
 
 use super::rig::{Rig, xid};
-use crate::{By, Command, Config, Level, QueuePatch, Refusal, Reply, TransactionConfig, TxAct, TxState};
+use crate::{
+    By, Command, Config, Level, QueuePatch, Refusal, Reply, TransactionConfig, TxAct, TxState,
+};
 use packhorse_model::{ClientSession, OnFull, QueueId, QueueLimits, ShardId, Token, TxnId};
 use packhorse_store::Store;
 use packhorse_txn::state::Verb;
@@ -17,7 +19,10 @@ fn each(test: impl Fn(&mut Rig, usize)) {
 
 fn each_with(settings: impl Fn(&mut Config), test: impl Fn(&mut Rig, usize)) {
     for (shards, at) in [(1, 0), (2, 0), (2, 1)] {
-        let mut config = Config { shards, ..Config::default() };
+        let mut config = Config {
+            shards,
+            ..Config::default()
+        };
         settings(&mut config);
         test(&mut Rig::with(config), at);
     }
@@ -31,11 +36,18 @@ fn refusal(reply: Reply) -> Refusal {
 }
 
 fn by() -> By {
-    By { who: "ann".into(), reason: "the manager is gone".into() }
+    By {
+        who: "ann".into(),
+        reason: "the manager is gone".into(),
+    }
 }
 
 fn decide(rig: &mut Rig, name: &str, act: TxAct) -> Reply {
-    rig.ask(Command::TxDecide { xid: xid(name), act, by: by() })
+    rig.ask(Command::TxDecide {
+        xid: xid(name),
+        act,
+        by: by(),
+    })
 }
 
 #[test]
@@ -56,7 +68,13 @@ fn what_is_committed_is_seen_and_nothing_before() {
         assert!(rig.texts(b).is_empty());
         assert_eq!(rig.pinned(), 11);
         assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::Committed);
-        assert_eq!(rig.got(consumer).iter().map(|got| got.text.as_str()).collect::<Vec<_>>(), ["one"]);
+        assert_eq!(
+            rig.got(consumer)
+                .iter()
+                .map(|got| got.text.as_str())
+                .collect::<Vec<_>>(),
+            ["one"]
+        );
         rig.leave(consumer);
         assert_eq!(rig.texts(b), ["two", "three"]);
         assert_eq!(rig.pinned(), 0);
@@ -105,14 +123,28 @@ fn crash_after(flushes: usize, seed: u64, at: usize, large: bool) -> Option<()> 
     let committed = rig.replies.get(&question).cloned();
     rig.crash(seed);
     let (in_a, in_b) = (rig.texts(a), rig.texts(b));
-    let short = |texts: &[String]| texts.iter().map(|text| text[..1].to_string()).collect::<String>();
-    let all = if large { ("ffffff", "ffffff") } else { ("f", "f") };
+    let short = |texts: &[String]| {
+        texts
+            .iter()
+            .map(|text| text[..1].to_string())
+            .collect::<String>()
+    };
+    let all = if large {
+        ("ffffff", "ffffff")
+    } else {
+        ("f", "f")
+    };
     let all = (format!("{}l", all.0), format!("{}l", all.1));
     let found = (short(&in_a), short(&in_b));
     let happened = found == all;
-    assert!(happened || found == ("o".into(), String::new()), "{found:?} after {flushes} flushes, {at}, {seed}");
+    assert!(
+        happened || found == ("o".into(), String::new()),
+        "{found:?} after {flushes} flushes, {at}, {seed}"
+    );
     match committed {
-        Some(packhorse_txn::Reply::Committed) => assert!(happened, "after {flushes} flushes, {at}, {seed}"),
+        Some(packhorse_txn::Reply::Committed) => {
+            assert!(happened, "after {flushes} flushes, {at}, {seed}")
+        }
         None => {}
         other => panic!("{other:?}"),
     }
@@ -150,7 +182,10 @@ fn a_lost_connection_rolls_back_and_what_it_acknowledged_comes_back_in_its_place
         rig.leave(consumer);
         assert_eq!(rig.ready(a), [("one".into(), 0), ("three".into(), 0)]);
         rig.lose(control);
-        assert_eq!(rig.ready(a), [("one".into(), 0), ("two".into(), 1), ("three".into(), 0)]);
+        assert_eq!(
+            rig.ready(a),
+            [("one".into(), 0), ("two".into(), 1), ("three".into(), 0)]
+        );
         assert!(rig.texts(b).is_empty());
         assert_eq!(rig.pinned(), 0);
         assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::Unknown);
@@ -196,7 +231,13 @@ fn a_prepared_branch_survives_its_connection_and_a_crash_and_is_committed() {
             if crashes {
                 rig.crash(1);
             }
-            assert_eq!(rig.ready(a), [("older".into(), u32::from(crashes)), ("young".into(), u32::from(crashes))]);
+            assert_eq!(
+                rig.ready(a),
+                [
+                    ("older".into(), u32::from(crashes)),
+                    ("young".into(), u32::from(crashes))
+                ]
+            );
             assert!(rig.texts(b).is_empty());
             assert_eq!(counts(rig, "a"), (3, 2, 1, 1));
             assert_eq!(counts(rig, "b"), (0, 0, if crashes { 1 } else { 2 }, 0));
@@ -205,12 +246,18 @@ fn a_prepared_branch_survives_its_connection_and_a_crash_and_is_committed() {
             let control = rig.control(at);
             assert_eq!(rig.code(control, &xid("x"), Verb::Commit), Code::Ok);
             assert_eq!(rig.texts(a), ["older", "young", "new"]);
-            assert_eq!(rig.texts(b), if crashes { vec!["new"] } else { vec!["new", "fleeting"] });
+            assert_eq!(
+                rig.texts(b),
+                if crashes {
+                    vec!["new"]
+                } else {
+                    vec!["new", "fleeting"]
+                }
+            );
             assert_eq!((counts(rig, "a"), rig.pinned()), ((3, 3, 0, 0), 0));
-            let lost = rig
-                .logs
-                .iter()
-                .any(|(level, text)| *level == Level::Warn && text.contains("without 1 of its operations"));
+            let lost = rig.logs.iter().any(|(level, text)| {
+                *level == Level::Warn && text.contains("without 1 of its operations")
+            });
             assert_eq!(lost, crashes, "{:?}", rig.logs);
             // A commit that is asked again is answered as before, after another crash too.
             rig.crash(2);
@@ -233,7 +280,14 @@ fn a_prepared_branch_is_rolled_back_and_everything_is_in_its_place() {
             let control = rig.control(at);
             assert_eq!(rig.code(control, &xid("x"), Verb::Rollback), Code::Ok);
             let seen = u32::from(crashes);
-            assert_eq!(rig.ready(a), [("older".into(), seen), ("old".into(), 1), ("young".into(), seen)]);
+            assert_eq!(
+                rig.ready(a),
+                [
+                    ("older".into(), seen),
+                    ("old".into(), 1),
+                    ("young".into(), seen)
+                ]
+            );
             assert!(rig.texts(b).is_empty());
             assert_eq!((counts(rig, "b"), rig.pinned()), ((0, 0, 0, 0), 0));
         });
@@ -252,12 +306,18 @@ fn a_stale_acknowledgement_poisons() {
         let txn = rig.begin(control);
         rig.add(control, txn, b, "new");
         rig.remove(control, txn, a, old.key);
-        assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::RolledBack(Cause::Stale));
+        assert_eq!(
+            rig.commit(control, txn),
+            packhorse_txn::Reply::RolledBack(Cause::Stale)
+        );
         let branch = rig.start(control, &xid("x"));
         rig.add(control, branch, b, "new");
         rig.remove(control, branch, a, old.key);
         assert_eq!(rig.code(control, &xid("x"), Verb::End), Code::Ok);
-        assert_eq!(rig.code(control, &xid("x"), Verb::Prepare), Code::RolledBackIntegrity);
+        assert_eq!(
+            rig.code(control, &xid("x"), Verb::Prepare),
+            Code::RolledBackIntegrity
+        );
         assert!(rig.texts(b).is_empty());
         assert_eq!(rig.pinned(), 0);
     });
@@ -266,15 +326,25 @@ fn a_stale_acknowledgement_poisons() {
 #[test]
 fn a_full_queue_that_rejects_poisons() {
     each(|rig, at| {
-        let limits = QueueLimits { max_messages: Some(2), max_bytes: None, on_full: OnFull::Reject };
-        let patch = QueuePatch { limits: Some(limits), ..QueuePatch::default() };
+        let limits = QueueLimits {
+            max_messages: Some(2),
+            max_bytes: None,
+            on_full: OnFull::Reject,
+        };
+        let patch = QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        };
         let a = rig.declare_with("a", patch);
         rig.send(a, "old");
         let control = rig.control(at);
         let txn = rig.begin(control);
         rig.add(control, txn, a, "one");
         rig.add(control, txn, a, "two");
-        assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::RolledBack(Cause::Full));
+        assert_eq!(
+            rig.commit(control, txn),
+            packhorse_txn::Reply::RolledBack(Cause::Full)
+        );
         let txn = rig.begin(control);
         rig.add(control, txn, a, "one");
         assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::Committed);
@@ -286,7 +356,10 @@ fn a_full_queue_that_rejects_poisons() {
 #[test]
 fn work_that_crosses_a_timeout_is_refused_and_leaves_nothing() {
     let settings = |config: &mut Config| {
-        config.transactions = TransactionConfig { branch_timeout_ms: 1_000, ..TransactionConfig::default() };
+        config.transactions = TransactionConfig {
+            branch_timeout_ms: 1_000,
+            ..TransactionConfig::default()
+        };
     };
     let test = |rig: &mut Rig, at: usize| {
         let (a, b) = (rig.declare("a"), rig.declare("b"));
@@ -304,16 +377,30 @@ fn work_that_crosses_a_timeout_is_refused_and_leaves_nothing() {
             refused += u32::from(rig.add_as(control, txn, queue, "after", true).is_err());
         }
         rig.run();
-        let told = rig.refused.iter().filter(|(_, of, why)| *of == txn && *why == NoWork::RolledBack(Cause::Timeout));
-        assert_eq!((refused, told.count()), if at == 0 { (2, 0) } else { (0, 2) }, "{:?}", rig.refused);
+        let told = rig
+            .refused
+            .iter()
+            .filter(|(_, of, why)| *of == txn && *why == NoWork::RolledBack(Cause::Timeout));
+        assert_eq!(
+            (refused, told.count()),
+            if at == 0 { (2, 0) } else { (0, 2) },
+            "{:?}",
+            rig.refused
+        );
         assert_eq!(rig.pinned(), 0);
-        assert_eq!(rig.code(control, &xid("x"), Verb::End), Code::RolledBackTimeout);
+        assert_eq!(
+            rig.code(control, &xid("x"), Verb::End),
+            Code::RolledBackTimeout
+        );
         assert!(rig.texts(a).is_empty() && rig.texts(b).is_empty());
         assert_eq!(counts(rig, "a"), (0, 0, 0, 0));
     };
     each_with(settings, test);
     // Home, connection and queue in three shards: the rollback overtakes the message.
-    let mut config = Config { shards: 3, ..Config::default() };
+    let mut config = Config {
+        shards: 3,
+        ..Config::default()
+    };
     settings(&mut config);
     test(&mut Rig::with(config), 1);
 }
@@ -347,7 +434,10 @@ fn a_message_that_comes_after_the_rollback_is_dropped() {
 #[test]
 fn a_local_transaction_times_out_by_itself() {
     let settings = |config: &mut Config| {
-        config.transactions = TransactionConfig { local_timeout_ms: 1_000, ..TransactionConfig::default() };
+        config.transactions = TransactionConfig {
+            local_timeout_ms: 1_000,
+            ..TransactionConfig::default()
+        };
     };
     each_with(settings, |rig, at| {
         let a = rig.declare("a");
@@ -355,17 +445,27 @@ fn a_local_transaction_times_out_by_itself() {
         let txn = rig.begin(control);
         rig.add(control, txn, a, "new");
         rig.run();
-        assert!(rig.shards[at].next_deadline().is_some_and(|at| at <= rig.now.mono_us + 1_000_000));
+        assert!(
+            rig.shards[at]
+                .next_deadline()
+                .is_some_and(|at| at <= rig.now.mono_us + 1_000_000)
+        );
         rig.later(1_001);
         assert_eq!(rig.pinned(), 0);
-        assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::RolledBack(Cause::Timeout));
+        assert_eq!(
+            rig.commit(control, txn),
+            packhorse_txn::Reply::RolledBack(Cause::Timeout)
+        );
     });
 }
 
 #[test]
 fn staged_bytes_have_a_limit() {
     let settings = |config: &mut Config| {
-        config.transactions = TransactionConfig { max_staged_bytes: 100_000, ..TransactionConfig::default() };
+        config.transactions = TransactionConfig {
+            max_staged_bytes: 100_000,
+            ..TransactionConfig::default()
+        };
     };
     each_with(settings, |rig, at| {
         let a = rig.declare("a");
@@ -375,20 +475,27 @@ fn staged_bytes_have_a_limit() {
         rig.add(control, txn, a, &text);
         match rig.add_as(control, txn, a, &text, true) {
             Err(NoWork::Limit(refusal)) => {
-                assert_eq!((refusal.limit, refusal.value, refusal.wanted), (Limit::StagedBytes, 100_000, 120_000));
+                assert_eq!(
+                    (refusal.limit, refusal.value, refusal.wanted),
+                    (Limit::StagedBytes, 100_000, 120_000)
+                );
             }
             other => panic!("{other:?}"),
         }
         rig.run();
         assert_eq!(rig.pinned(), 0);
         let cause = Cause::Limit(Limit::StagedBytes);
-        assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::RolledBack(cause));
+        assert_eq!(
+            rig.commit(control, txn),
+            packhorse_txn::Reply::RolledBack(cause)
+        );
     });
 }
 
 #[test]
 fn bodies_that_wait_in_many_transactions_have_a_limit_in_sum() {
-    let settings = |config: &mut Config| config.transactions.max_memory_bytes = u64::from(config.shards) << 20;
+    let settings =
+        |config: &mut Config| config.transactions.max_memory_bytes = u64::from(config.shards) << 20;
     each_with(settings, |rig, at| {
         let a = rig.declare("a");
         let text = "t".repeat(10_000);
@@ -407,12 +514,19 @@ fn bodies_that_wait_in_many_transactions_have_a_limit_in_sum() {
             rig.add(control, *txn, a, &text);
         }
         rig.run();
-        assert_eq!(rig.pinned(), 600_000, "what can be written went ahead, of each transaction that went on");
+        assert_eq!(
+            rig.pinned(),
+            600_000,
+            "what can be written went ahead, of each transaction that went on"
+        );
         all.extend((0..44).map(|n| begin(rig, n % 2 == 0)));
         for persistent in [false, true] {
             let one_too_many = begin(rig, persistent);
             assert_eq!(rig.pinned(), 1_040_000, "what is refused takes nothing");
-            assert_eq!(rig.commit(control, one_too_many), packhorse_txn::Reply::RolledBack(Cause::Memory));
+            assert_eq!(
+                rig.commit(control, one_too_many),
+                packhorse_txn::Reply::RolledBack(Cause::Memory)
+            );
         }
         assert_eq!(rig.commit(control, all[0]), packhorse_txn::Reply::Committed);
         all[0] = begin(rig, false);
@@ -433,15 +547,25 @@ fn a_queue_that_is_deleted_rolls_back_what_is_open_in_it() {
         rig.add(control, txn, b, "two");
         rig.run();
         assert!(matches!(
-            rig.ask(Command::QueueDelete { name: "a".into(), force: true, by: None }),
+            rig.ask(Command::QueueDelete {
+                name: "a".into(),
+                force: true,
+                by: None
+            }),
             Reply::Deleted { messages: 1 }
         ));
-        assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::RolledBack(Cause::QueueGone));
+        assert_eq!(
+            rig.commit(control, txn),
+            packhorse_txn::Reply::RolledBack(Cause::QueueGone)
+        );
         assert!(rig.texts(b).is_empty());
         let txn = rig.begin(control);
         rig.add(control, txn, a, "late");
         rig.add(control, txn, b, "two");
-        assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::RolledBack(Cause::QueueGone));
+        assert_eq!(
+            rig.commit(control, txn),
+            packhorse_txn::Reply::RolledBack(Cause::QueueGone)
+        );
         assert_eq!(rig.pinned(), 0);
     });
 }
@@ -451,25 +575,46 @@ fn a_queue_with_work_in_doubt_is_deleted_only_with_a_name_and_a_reason() {
     each(|rig, at| {
         let control = rig.control(at);
         let (_, b) = prepared(rig, control, "x");
-        let delete = |force, by| Command::QueueDelete { name: "a".into(), force, by };
-        for command in [delete(false, None), delete(true, None), delete(false, Some(by()))] {
+        let delete = |force, by| Command::QueueDelete {
+            name: "a".into(),
+            force,
+            by,
+        };
+        for command in [
+            delete(false, None),
+            delete(true, None),
+            delete(false, Some(by())),
+        ] {
             let refusal = refusal(rig.ask(command));
             assert_eq!(refusal.code, "queue-in-doubt");
-            assert!(refusal.detail.contains(&xid("x").to_string()), "{}", refusal.detail);
+            assert!(
+                refusal.detail.contains(&xid("x").to_string()),
+                "{}",
+                refusal.detail
+            );
         }
-        assert!(matches!(rig.ask(delete(true, Some(by()))), Reply::Deleted { .. }));
+        assert!(matches!(
+            rig.ask(delete(true, Some(by()))),
+            Reply::Deleted { .. }
+        ));
         match rig.ask(Command::TxShow { xid: xid("x") }) {
             Reply::Transaction(report) => {
                 assert_eq!(report.view.state, TxState::Prepared);
                 assert_eq!(report.lost.len(), 1);
                 let By { who, reason } = &report.lost[0].by;
-                assert!(who == "ann" && reason.contains("the manager is gone"), "{reason}");
+                assert!(
+                    who == "ann" && reason.contains("the manager is gone"),
+                    "{reason}"
+                );
             }
             other => panic!("{other:?}"),
         }
         rig.crash(1);
         let control = rig.control(at);
-        assert_eq!(rig.code(control, &xid("x"), Verb::Commit), Code::HeuristicMixed);
+        assert_eq!(
+            rig.code(control, &xid("x"), Verb::Commit),
+            Code::HeuristicMixed
+        );
         assert_eq!(rig.texts(b), ["new"]);
         assert_eq!(rig.code(control, &xid("x"), Verb::Forget), Code::Ok);
         assert_eq!(rig.code(control, &xid("x"), Verb::Forget), Code::NotThere);
@@ -489,14 +634,27 @@ fn a_queue_is_deleted_behind_the_record_of_a_commit_with_work_in_it() {
         rig.memory.set_auto(false);
         let question = rig.discharge(control, txn, false);
         rig.run();
-        let delete = rig.command(0, Command::QueueDelete { name: "a".into(), force: true, by: None });
+        let delete = rig.command(
+            0,
+            Command::QueueDelete {
+                name: "a".into(),
+                force: true,
+                by: None,
+            },
+        );
         rig.run();
         assert!(rig.admin.is_empty() && rig.replies.is_empty());
         rig.memory.set_auto(true);
         rig.memory.flush_all();
         rig.run();
-        assert_eq!(rig.replies.remove(&question), Some(packhorse_txn::Reply::Committed));
-        assert!(matches!(rig.admin.remove(&delete), Some(Reply::Deleted { messages: 1 })));
+        assert_eq!(
+            rig.replies.remove(&question),
+            Some(packhorse_txn::Reply::Committed)
+        );
+        assert!(matches!(
+            rig.admin.remove(&delete),
+            Some(Reply::Deleted { messages: 1 })
+        ));
         assert_eq!(rig.texts(b), ["two"]);
         rig.crash(1);
         assert_eq!(rig.texts(b), ["two"]);
@@ -516,16 +674,32 @@ fn a_queue_is_not_deleted_while_a_prepare_is_on_its_way() {
         rig.memory.set_auto(false);
         let question = rig.xa(control, &xid("x"), Verb::Prepare);
         rig.run();
-        let delete = rig.command(0, Command::QueueDelete { name: "a".into(), force: true, by: None });
+        let delete = rig.command(
+            0,
+            Command::QueueDelete {
+                name: "a".into(),
+                force: true,
+                by: None,
+            },
+        );
         rig.run();
         assert!(rig.admin.is_empty() && rig.replies.is_empty());
         rig.memory.set_auto(true);
         rig.memory.flush_all();
         rig.run();
-        assert_eq!(rig.replies.remove(&question).map(|reply| reply.code()), Some(Code::Ok));
-        assert_eq!(refusal(rig.admin.remove(&delete).unwrap()).code, "queue-in-doubt");
+        assert_eq!(
+            rig.replies.remove(&question).map(|reply| reply.code()),
+            Some(Code::Ok)
+        );
+        assert_eq!(
+            refusal(rig.admin.remove(&delete).unwrap()).code,
+            "queue-in-doubt"
+        );
         assert_eq!(rig.code(control, &xid("x"), Verb::Commit), Code::Ok);
-        assert_eq!((rig.texts(a), rig.texts(b)), (vec!["one".to_string()], vec!["two".to_string()]));
+        assert_eq!(
+            (rig.texts(a), rig.texts(b)),
+            (vec!["one".to_string()], vec!["two".to_string()])
+        );
     }
 }
 
@@ -534,7 +708,10 @@ fn a_queue_with_work_in_doubt_is_purged_only_with_a_name_and_a_reason() {
     each(|rig, at| {
         let control = rig.control(at);
         let (a, b) = prepared(rig, control, "x");
-        let purge = |by| Command::QueuePurge { name: "a".into(), by };
+        let purge = |by| Command::QueuePurge {
+            name: "a".into(),
+            by,
+        };
         assert_eq!(refusal(rig.ask(purge(None))).code, "queue-in-doubt");
         assert_eq!(counts(rig, "a"), (3, 2, 1, 1));
         assert_eq!(rig.ask(purge(Some(by()))), Reply::Purged { messages: 3 });
@@ -542,7 +719,10 @@ fn a_queue_with_work_in_doubt_is_purged_only_with_a_name_and_a_reason() {
         rig.crash(1);
         assert_eq!(counts(rig, "a"), (0, 0, 0, 0));
         let control = rig.control(at);
-        assert_eq!(rig.code(control, &xid("x"), Verb::Commit), Code::HeuristicMixed);
+        assert_eq!(
+            rig.code(control, &xid("x"), Verb::Commit),
+            Code::HeuristicMixed
+        );
         assert!(rig.texts(a).is_empty());
         assert_eq!(rig.texts(b), ["new"]);
     });
@@ -555,7 +735,11 @@ fn operators_see_and_decide_what_is_in_doubt() {
         let (a, b) = prepared(rig, control, "x");
         let other = rig.control(at);
         let _ = rig.start(other, &xid("y"));
-        let page = |rig: &mut Rig, states| match rig.ask(Command::TxList { after: None, states, limit: 1 }) {
+        let page = |rig: &mut Rig, states| match rig.ask(Command::TxList {
+            after: None,
+            states,
+            limit: 1,
+        }) {
             Reply::Transactions(page) => page,
             other => panic!("{other:?}"),
         };
@@ -564,12 +748,21 @@ fn operators_see_and_decide_what_is_in_doubt() {
         let doubtful = page(rig, vec![TxState::Prepared]);
         assert_eq!((doubtful.transactions.len(), doubtful.next), (1, None));
         let txn = doubtful.transactions[0].view.txn;
-        let names: Vec<_> = doubtful.transactions[0].parts.iter().map(|part| part.name.clone().unwrap()).collect();
+        let names: Vec<_> = doubtful.transactions[0]
+            .parts
+            .iter()
+            .map(|part| part.name.clone().unwrap())
+            .collect();
         assert_eq!(names, ["a", "b"]);
         let mut seen = Vec::new();
         loop {
             let from = seen.len() as u64;
-            match rig.ask(Command::TxPart { txn, queue: a, from, limit: 1 }) {
+            match rig.ask(Command::TxPart {
+                txn,
+                queue: a,
+                from,
+                limit: 1,
+            }) {
                 Reply::TxContents(contents) => {
                     seen.extend(contents.messages);
                     if !contents.more {
@@ -579,35 +772,67 @@ fn operators_see_and_decide_what_is_in_doubt() {
                 other => panic!("{other:?}"),
             }
         }
-        let seen: Vec<_> = seen.iter().map(|message| (message.removes.is_some(), message.length)).collect();
+        let seen: Vec<_> = seen
+            .iter()
+            .map(|message| (message.removes.is_some(), message.length))
+            .collect();
         assert_eq!(seen, [(false, 3), (true, 3)]);
-        let nobody = By { who: " ".into(), reason: "x".into() };
-        let refused = rig.ask(Command::TxDecide { xid: xid("x"), act: TxAct::Commit, by: nobody });
+        let nobody = By {
+            who: " ".into(),
+            reason: "x".into(),
+        };
+        let refused = rig.ask(Command::TxDecide {
+            xid: xid("x"),
+            act: TxAct::Commit,
+            by: nobody,
+        });
         assert_eq!(refusal(refused).code, "reason-missing");
-        assert_eq!(refusal(decide(rig, "z", TxAct::Commit)).code, "branch-not-found");
-        assert_eq!(refusal(decide(rig, "y", TxAct::Commit)).code, "branch-not-in-doubt");
+        assert_eq!(
+            refusal(decide(rig, "z", TxAct::Commit)).code,
+            "branch-not-found"
+        );
+        assert_eq!(
+            refusal(decide(rig, "y", TxAct::Commit)).code,
+            "branch-not-in-doubt"
+        );
         match decide(rig, "x", TxAct::Commit) {
-            Reply::Decided { branch: Some(report) } => {
+            Reply::Decided {
+                branch: Some(report),
+            } => {
                 assert_eq!(report.view.state, TxState::HeuristicCommitted);
-                assert_eq!(report.decided().map(|audit| audit.who.as_str()), Some("ann"));
+                assert_eq!(
+                    report.decided().map(|audit| audit.who.as_str()),
+                    Some("ann")
+                );
             }
             other => panic!("{other:?}"),
         }
         assert!(
-            rig.logs.iter().any(|(_, text)| text.contains("ann") && text.contains("the manager is gone")),
+            rig.logs
+                .iter()
+                .any(|(_, text)| text.contains("ann") && text.contains("the manager is gone")),
             "{:?}",
             rig.logs
         );
         assert_eq!(rig.texts(b), ["new", "fleeting"]);
         rig.crash(1);
-        assert_eq!(refusal(decide(rig, "x", TxAct::Rollback)).code, "branch-decided");
+        assert_eq!(
+            refusal(decide(rig, "x", TxAct::Rollback)).code,
+            "branch-decided"
+        );
         let control = rig.control(at);
-        assert_eq!(rig.code(control, &xid("x"), Verb::Commit), Code::HeuristicCommitted);
+        assert_eq!(
+            rig.code(control, &xid("x"), Verb::Commit),
+            Code::HeuristicCommitted
+        );
         assert_eq!(
             rig.ask(Command::TxDecide {
                 xid: xid("x"),
                 act: TxAct::Forget,
-                by: By { who: "ann".into(), reason: String::new() },
+                by: By {
+                    who: "ann".into(),
+                    reason: String::new()
+                },
             }),
             Reply::Decided { branch: None }
         );
@@ -634,7 +859,10 @@ fn a_branch_in_doubt_for_long_is_an_alarm() {
         rig.crash(1);
         rig.later(1_000);
         assert_eq!(alarms(rig), (1, vec!["transactions-in-doubt"]));
-        assert!(matches!(decide(rig, "x", TxAct::Rollback), Reply::Decided { .. }));
+        assert!(matches!(
+            decide(rig, "x", TxAct::Rollback),
+            Reply::Decided { .. }
+        ));
         assert_eq!(alarms(rig), (0, vec![]));
     });
 }
@@ -645,13 +873,23 @@ fn a_lost_commit_reply_is_resolved() {
         let a = rig.declare("a");
         let broker = rig.memory.handle(ShardId(0)).broker();
         let session = ClientSession([7; 16]);
-        let token = |counter| Token { broker, session, counter };
+        let token = |counter| Token {
+            broker,
+            session,
+            counter,
+        };
         let control = rig.control(at);
         rig.tell_sessions(at, SessionInput::Open { session, next: 1 });
         let status = |rig: &mut Rig, counter| {
             let control = rig.control(at);
             let to = rig.question(control);
-            rig.tell_sessions(at, SessionInput::Status { to, token: token(counter) });
+            rig.tell_sessions(
+                at,
+                SessionInput::Status {
+                    to,
+                    token: token(counter),
+                },
+            );
             rig.run();
             rig.statuses.remove(&to.question)
         };
@@ -665,7 +903,10 @@ fn a_lost_commit_reply_is_resolved() {
                 token: Some(token(counter)),
             });
             rig.run();
-            assert_eq!(rig.replies.remove(&question), Some(packhorse_txn::Reply::Committed));
+            assert_eq!(
+                rig.replies.remove(&question),
+                Some(packhorse_txn::Reply::Committed)
+            );
             if counter == 1 {
                 // The next one is fenced if it is asked for before.
                 assert_eq!(status(rig, 1), Some(TxStatus::Committed));
@@ -674,12 +915,22 @@ fn a_lost_commit_reply_is_resolved() {
         let txn = rig.begin(control);
         rig.add(control, txn, a, "never");
         assert_eq!(status(rig, 3), Some(TxStatus::RolledBack));
-        let question =
-            rig.transact(control, |to| packhorse_txn::Input::Discharge { to, txn, fail: false, token: Some(token(3)) });
+        let question = rig.transact(control, |to| packhorse_txn::Input::Discharge {
+            to,
+            txn,
+            fail: false,
+            token: Some(token(3)),
+        });
         rig.run();
-        assert_eq!(rig.replies.remove(&question), Some(packhorse_txn::Reply::RolledBack(Cause::Fenced)));
+        assert_eq!(
+            rig.replies.remove(&question),
+            Some(packhorse_txn::Reply::RolledBack(Cause::Fenced))
+        );
         rig.crash(1);
-        assert_eq!([status(rig, 2), status(rig, 3)], [Some(TxStatus::Committed), Some(TxStatus::RolledBack)]);
+        assert_eq!(
+            [status(rig, 2), status(rig, 3)],
+            [Some(TxStatus::Committed), Some(TxStatus::RolledBack)]
+        );
         assert_eq!(rig.texts(a), ["new", "new"]);
     });
 }
@@ -704,13 +955,24 @@ fn what_is_large_goes_ahead_and_does_not_stay_in_memory() {
             }
             assert_eq!(rig.pinned(), 0);
         }
-        let numbers = |texts: Vec<String>| texts.iter().map(|text| text[..3].parse().unwrap()).collect::<Vec<usize>>();
+        let numbers = |texts: Vec<String>| {
+            texts
+                .iter()
+                .map(|text| text[..3].parse().unwrap())
+                .collect::<Vec<usize>>()
+        };
         for crashes in [false, true] {
             if crashes {
                 rig.crash(1);
             }
-            assert_eq!(numbers(rig.texts(a)), (0..100).step_by(2).collect::<Vec<_>>());
-            assert_eq!(numbers(rig.texts(b)), (1..100).step_by(2).collect::<Vec<_>>());
+            assert_eq!(
+                numbers(rig.texts(a)),
+                (0..100).step_by(2).collect::<Vec<_>>()
+            );
+            assert_eq!(
+                numbers(rig.texts(b)),
+                (1..100).step_by(2).collect::<Vec<_>>()
+            );
         }
     });
 }
@@ -746,15 +1008,27 @@ fn the_file_of_a_large_message_lives_as_long_as_the_message_may() {
                     rig.crash(1);
                     assert_eq!(rig.memory.large_files(), usize::from(persistent));
                     let control = rig.control(at);
-                    let verb = if commits { Verb::Commit } else { Verb::Rollback };
+                    let verb = if commits {
+                        Verb::Commit
+                    } else {
+                        Verb::Rollback
+                    };
                     assert_eq!(rig.code(control, &xid("x"), verb), Code::Ok);
                     assert_eq!(rig.memory.large_files(), usize::from(commits && persistent));
                     assert_eq!(rig.texts(queue).len(), usize::from(commits && persistent));
                     assert_eq!(
-                        rig.ask(Command::QueuePurge { name: "a".into(), by: None }),
-                        Reply::Purged { messages: u64::from(commits && persistent && queue == a) }
+                        rig.ask(Command::QueuePurge {
+                            name: "a".into(),
+                            by: None
+                        }),
+                        Reply::Purged {
+                            messages: u64::from(commits && persistent && queue == a)
+                        }
                     );
-                    rig.ask(Command::QueuePurge { name: "b".into(), by: None });
+                    rig.ask(Command::QueuePurge {
+                        name: "b".into(),
+                        by: None,
+                    });
                     rig.run();
                     assert_eq!(rig.memory.large_files(), 0);
                 }
@@ -773,18 +1047,30 @@ fn what_is_not_persistent_is_whole_after_the_commit_though_memory_is_short() {
             let text = |n: usize| format!("{n:03}{}", "x".repeat(2_000));
             let txn = rig.begin(control);
             for n in 0..200 {
-                rig.add_as(control, txn, [a, b][n % 2], &text(n), n % 3 == 0).unwrap();
+                rig.add_as(control, txn, [a, b][n % 2], &text(n), n % 3 == 0)
+                    .unwrap();
             }
             assert_eq!(rig.commit(control, txn), packhorse_txn::Reply::Committed);
             assert_eq!(rig.pinned(), 0);
             rig.run();
-            assert_eq!(rig.texts(a), (0..200).step_by(2).map(text).collect::<Vec<_>>());
-            assert_eq!(rig.texts(b), (1..200).step_by(2).map(text).collect::<Vec<_>>());
+            assert_eq!(
+                rig.texts(a),
+                (0..200).step_by(2).map(text).collect::<Vec<_>>()
+            );
+            assert_eq!(
+                rig.texts(b),
+                (1..200).step_by(2).map(text).collect::<Vec<_>>()
+            );
             // Staged bodies count as memory.
             let txn = rig.begin(control);
-            rig.add_as(control, txn, a, &"y".repeat(100_000), false).unwrap();
+            rig.add_as(control, txn, a, &"y".repeat(100_000), false)
+                .unwrap();
             rig.run();
-            assert!(rig.shards.iter().any(|shard| shard.owners.cx.storage.cache().is_short()));
+            assert!(
+                rig.shards
+                    .iter()
+                    .any(|shard| shard.owners.cx.storage.cache().is_short())
+            );
             assert_eq!(rig.texts(a).len(), 100, "loads go on, one at a time");
         },
     );
@@ -795,13 +1081,22 @@ fn a_question_waits_for_the_commit_that_is_on_its_way() {
     each(|rig, at| {
         let a = rig.declare("a");
         let broker = rig.memory.handle(ShardId(0)).broker();
-        let token = Token { broker, session: ClientSession([7; 16]), counter: 1 };
+        let token = Token {
+            broker,
+            session: ClientSession([7; 16]),
+            counter: 1,
+        };
         let control = rig.control(at);
         let txn = rig.begin(control);
         rig.add(control, txn, a, "new");
         rig.run();
         rig.memory.set_auto(false);
-        rig.transact(control, |to| packhorse_txn::Input::Discharge { to, txn, fail: false, token: Some(token) });
+        rig.transact(control, |to| packhorse_txn::Input::Discharge {
+            to,
+            txn,
+            fail: false,
+            token: Some(token),
+        });
         rig.run();
         let other = rig.control(at);
         let to = rig.question(other);

@@ -15,23 +15,52 @@ struct ProtocolDefault {
 }
 
 const DEFAULTS: [ProtocolDefault; 6] = [
-    ProtocolDefault { setting: "max_deliveries", argument: "x-delivery-limit", classic: "0", quorum: "21" },
-    ProtocolDefault { setting: "prioritized", argument: "x-max-priority", classic: "false", quorum: "true" },
-    ProtocolDefault { setting: "discard_expired", argument: DEAD_LETTER_EXCHANGE, classic: "true", quorum: "true" },
+    ProtocolDefault {
+        setting: "max_deliveries",
+        argument: "x-delivery-limit",
+        classic: "0",
+        quorum: "21",
+    },
+    ProtocolDefault {
+        setting: "prioritized",
+        argument: "x-max-priority",
+        classic: "false",
+        quorum: "true",
+    },
+    ProtocolDefault {
+        setting: "discard_expired",
+        argument: DEAD_LETTER_EXCHANGE,
+        classic: "true",
+        quorum: "true",
+    },
     ProtocolDefault {
         setting: "dead_letter",
         argument: DEAD_LETTER_EXCHANGE,
         classic: REROUTING_QUEUE,
         quorum: REROUTING_QUEUE,
     },
-    ProtocolDefault { setting: "full", argument: "x-overflow", classic: "drop-oldest", quorum: "drop-oldest" },
-    ProtocolDefault { setting: "limit_ready_only", argument: "", classic: "true", quorum: "true" },
+    ProtocolDefault {
+        setting: "full",
+        argument: "x-overflow",
+        classic: "drop-oldest",
+        quorum: "drop-oldest",
+    },
+    ProtocolDefault {
+        setting: "limit_ready_only",
+        argument: "",
+        classic: "true",
+        quorum: "true",
+    },
 ];
 
 const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
 
 pub(super) fn queue_type(declaration: &DeclaredQueue) -> QueueType {
-    if declaration.effective("x-queue-type") == Some("quorum") { QueueType::Quorum } else { QueueType::Classic }
+    if declaration.effective("x-queue-type") == Some("quorum") {
+        QueueType::Quorum
+    } else {
+        QueueType::Classic
+    }
 }
 
 /// Returns whether a setting needs a chooser to tell an operator's value from the default. A target always has one.
@@ -46,13 +75,29 @@ pub(super) fn remove_overridden(
     declaration: &DeclaredQueue,
     rules: &[&AddressRule],
 ) {
-    let ruled = |setting| rules.iter().rev().find_map(|rule| rule.settings.get(setting));
+    let ruled = |setting| {
+        rules
+            .iter()
+            .rev()
+            .find_map(|rule| rule.settings.get(setting))
+    };
     let mut has_ruled_limit = false;
 
-    for &ProtocolDefault { setting, argument, classic, quorum } in &DEFAULTS {
-        let value = if queue_type(declaration) == QueueType::Quorum { quorum } else { classic };
+    for &ProtocolDefault {
+        setting,
+        argument,
+        classic,
+        quorum,
+    } in &DEFAULTS
+    {
+        let value = if queue_type(declaration) == QueueType::Quorum {
+            quorum
+        } else {
+            classic
+        };
         let is_chosen = needs_chooser(setting) && choosers.get(setting).is_some();
-        if own.get(setting) != Some(value) || is_chosen || declaration.effective(argument).is_some() {
+        if own.get(setting) != Some(value) || is_chosen || declaration.effective(argument).is_some()
+        {
             continue;
         }
 

@@ -28,7 +28,11 @@ fn a_waiting_consumer_gets_all_of_a_commit() {
             consumer.expect(world, &format!("queue q {arguments}; consume q"), "");
 
             // This is more than a queue dispatches ahead of a link.
-            producer.expect(world, &format!("transacted; send - q {}; commit", bodies(0..600)), "");
+            producer.expect(
+                world,
+                &format!("transacted; send - q {}; commit", bodies(0..600)),
+                "",
+            );
             consumer.expect(world, "", &bodies(0..600));
         });
     }
@@ -55,14 +59,22 @@ fn a_waiting_consumer_gets_a_burst_of_dead_letters() {
     each(|world| {
         let (mut consumer, mut worker) = (Rabbit::connect(world), Rabbit::connect(world));
         consumer.expect(world, "queue dead x-max-length=2; consume dead", "");
-        worker.expect(world, "queue q x-message-ttl=500 x-dead-letter-exchange= x-dead-letter-routing-key=dead", "");
+        worker.expect(
+            world,
+            "queue q x-message-ttl=500 x-dead-letter-exchange= x-dead-letter-routing-key=dead",
+            "",
+        );
 
         worker.expect(world, &format!("send - q {}", bodies(0..50)), "");
         world.pass(1_000);
 
         // A paged queue expires the messages that are in memory first.
         let received = consumer.exchange(world, "");
-        let mut numbers = Vec::from_iter(received.split(' ').map(|body| body[1..].parse::<u32>().unwrap()));
+        let mut numbers = Vec::from_iter(
+            received
+                .split(' ')
+                .map(|body| body[1..].parse::<u32>().unwrap()),
+        );
         numbers.sort_unstable();
         assert_eq!(numbers, Vec::from_iter(0..50));
     });
@@ -74,7 +86,11 @@ fn the_oldest_messages_go_to_the_consumer_before_any_is_dropped() {
         let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
         consumer.expect(world, "queue q x-max-length=3; qos 2; consume q", "");
 
-        producer.expect(world, &format!("transacted; send - q {}; commit", bodies(0..20)), "");
+        producer.expect(
+            world,
+            &format!("transacted; send - q {}; commit", bodies(0..20)),
+            "",
+        );
         consumer.expect(world, "", "m0 m1");
         producer.drain(world, "q", "m17 m18 m19");
     });
@@ -118,7 +134,8 @@ fn a_consumer_that_cannot_get_the_messages_does_not_lift_the_limit() {
     for (overflow, kept) in [("drop-head", "d e"), ("reject-publish", "b c")] {
         each(|world| {
             let (mut active, mut standby) = (Rabbit::connect(world), Rabbit::connect(world));
-            let arguments = format!("x-max-length=2 x-overflow={overflow} x-single-active-consumer=true");
+            let arguments =
+                format!("x-max-length=2 x-overflow={overflow} x-single-active-consumer=true");
             active.expect(world, &format!("queue q {arguments}; qos 1; consume q"), "");
             standby.expect(world, "consume q", "");
 
@@ -153,13 +170,24 @@ fn a_waiting_consumer_gets_all_scheduled_messages_of_a_ring() {
 
 #[test]
 fn delayed_messages_are_no_backlog() {
-    for arguments in ["x-max-length-bytes=4", "x-max-length=2 x-overflow=reject-publish"] {
+    for arguments in [
+        "x-max-length-bytes=4",
+        "x-max-length=2 x-overflow=reject-publish",
+    ] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, "exchange later x-delayed-message x-delayed-type=fanout", "");
+            c.expect(
+                world,
+                "exchange later x-delayed-message x-delayed-type=fanout",
+                "",
+            );
             c.expect(world, &format!("queue q {arguments}; bind later q -"), "");
 
-            c.expect(world, "send later - 500 500 x-delay=60000; send - q aa bb", "");
+            c.expect(
+                world,
+                "send later - 500 500 x-delay=60000; send - q aa bb",
+                "",
+            );
             c.drain(world, "q", "aa bb");
         });
     }
@@ -169,7 +197,11 @@ fn delayed_messages_are_no_backlog() {
 fn uncommitted_messages_do_not_keep_others_out() {
     each(|world| {
         let (mut transacted, mut c) = (Rabbit::connect(world), Rabbit::connect(world));
-        transacted.expect(world, "queue q x-max-length=2 x-overflow=reject-publish; transacted; send - q a b", "");
+        transacted.expect(
+            world,
+            "queue q x-max-length=2 x-overflow=reject-publish; transacted; send - q a b",
+            "",
+        );
 
         c.expect(world, "confirms; send - q c", "ack:1");
     });
@@ -180,10 +212,21 @@ fn the_byte_limit_is_exact_although_the_headers_differ() {
     for (overflow, kept) in [("drop-head", "gg hh ii"), ("reject-publish", "aa bb cc")] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, &format!("queue q x-max-length-bytes=6 x-overflow={overflow}"), "");
+            c.expect(
+                world,
+                &format!("queue q x-max-length-bytes=6 x-overflow={overflow}"),
+                "",
+            );
 
-            for (index, body) in ["aa", "bb", "cc", "dd", "ee", "ff", "gg", "hh", "ii"].into_iter().enumerate() {
-                c.expect(world, &format!("send - q {body} trace=t{}", "x".repeat(index * 20)), "");
+            for (index, body) in ["aa", "bb", "cc", "dd", "ee", "ff", "gg", "hh", "ii"]
+                .into_iter()
+                .enumerate()
+            {
+                c.expect(
+                    world,
+                    &format!("send - q {body} trace=t{}", "x".repeat(index * 20)),
+                    "",
+                );
             }
             c.drain(world, "q", kept);
         });
@@ -192,9 +235,11 @@ fn the_byte_limit_is_exact_although_the_headers_differ() {
 
 #[test]
 fn a_limit_of_zero_keeps_only_what_a_consumer_waits_for() {
-    for (arguments, delivered) in
-        [("x-max-length=0", "b c"), ("x-max-length-bytes=0", "b c"), ("x-max-length=0 x-overflow=reject-publish", "")]
-    {
+    for (arguments, delivered) in [
+        ("x-max-length=0", "b c"),
+        ("x-max-length-bytes=0", "b c"),
+        ("x-max-length=0 x-overflow=reject-publish", ""),
+    ] {
         each(|world| {
             let mut c = Rabbit::connect(world);
             c.expect(world, &format!("queue q {arguments}; send - q a"), "");

@@ -9,7 +9,11 @@ use packhorse_broker::OnFull;
 fn a_confirm_follows_the_flush_of_every_copy() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue a; queue b; bind amq.fanout a -; bind amq.fanout b -; confirms", "");
+        c.expect(
+            world,
+            "queue a; queue b; bind amq.fanout a -; bind amq.fanout b -; confirms",
+            "",
+        );
         world.hold_store();
         c.expect(world, "send amq.fanout - x", "");
         world.free_store();
@@ -26,7 +30,11 @@ fn a_full_queue_withholds_only_its_own_confirms() {
     each(|world| {
         let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
         limit(world, "full", OnFull::Block);
-        c.expect(world, "queue q; send - full a b; confirms; send - full c; send - q d", "ack:2");
+        c.expect(
+            world,
+            "queue q; send - full a b; confirms; send - full c; send - q d",
+            "ack:2",
+        );
         other.drain(world, "full", "a b c");
         c.expect(world, "", "ack:1");
     });
@@ -48,7 +56,11 @@ fn deliveries_outlive_their_consumer_but_not_their_channel() {
 fn a_global_prefetch_spans_the_consumers() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue a; queue b; send - a a; send - b b c; qos 2 +global; consume a", "a");
+        c.expect(
+            world,
+            "queue a; queue b; send - a a; send - b b c; qos 2 +global; consume a",
+            "a",
+        );
         c.expect(world, "consume b", "b");
         c.expect(world, "ack 1", "c");
     });
@@ -56,7 +68,11 @@ fn a_global_prefetch_spans_the_consumers() {
 
 #[test]
 fn assigned_but_unsent_messages_return_flagged_after_an_error() {
-    for (command, code, expected) in [("close", "", "b"), ("ack 9", "406", "*b"), ("open", "504", "*b")] {
+    for (command, code, expected) in [
+        ("close", "", "b"),
+        ("ack 9", "406", "*b"),
+        ("open", "504", "*b"),
+    ] {
         each(|world| {
             let mut c = Rabbit::connect(world);
             c.expect(world, "queue q; consume q", "");
@@ -96,7 +112,11 @@ fn a_transaction_spans_queues_and_a_rollback_keeps_the_deliveries() {
             "queue q; queue a; queue b; bind amq.fanout a -; bind amq.fanout b -; send - q x; consume q",
             "x",
         );
-        c.expect(world, "transacted; ack 1; send amq.fanout - y; rollback", "");
+        c.expect(
+            world,
+            "transacted; ack 1; send amq.fanout - y; rollback",
+            "",
+        );
         c.expect(world, "ack 1; send amq.fanout - z 2000000; count a", "0/0");
         c.expect(world, "commit", "");
         c.expect(world, "send amq.fanout - lost", "");
@@ -113,7 +133,11 @@ fn direct_replies_reach_the_requester() {
     each(|world| {
         let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
         other.expect(world, "queue q; consume q +no-ack", "");
-        c.expect(world, "consume amq.rabbitmq.reply-to +no-ack; send - q ping reply-to=amq.rabbitmq.reply-to", "");
+        c.expect(
+            world,
+            "consume amq.rabbitmq.reply-to +no-ack; send - q ping reply-to=amq.rabbitmq.reply-to",
+            "",
+        );
         other.expect(world, "", "ping");
         let reply = format!("send - {} pong +mandatory", other.reply_to);
         other.expect(world, &reply, "");
@@ -145,7 +169,10 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
         ] {
             c.expect(world, commands, code);
         }
-        for (bytes, code) in [(&b"\x08\0\0\0\0\0\0x"[..], "501"), (b"\x03\0\x01\0\0\0\0\xce", "505")] {
+        for (bytes, code) in [
+            (&b"\x08\0\0\0\0\0\0x"[..], "501"),
+            (b"\x03\0\x01\0\0\0\0\xce", "505"),
+        ] {
             c = Rabbit::connect(world);
             world.pipes[c.pipe].to_broker.extend(bytes);
             c.expect(world, "", code);
@@ -159,8 +186,16 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
 fn a_transaction_returns_messages_without_a_queue_while_it_can_still_roll_back() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "transacted; send - absent a +mandatory", "returned:a");
-        c.expect(world, "rollback; send - absent b c +mandatory", "returned:b returned:c");
+        c.expect(
+            world,
+            "transacted; send - absent a +mandatory",
+            "returned:a",
+        );
+        c.expect(
+            world,
+            "rollback; send - absent b c +mandatory",
+            "returned:b returned:c",
+        );
         c.expect(world, "commit", "");
     });
 }

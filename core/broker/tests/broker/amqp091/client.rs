@@ -24,10 +24,23 @@ impl Rabbit {
     }
 
     #[track_caller]
-    pub(crate) fn enter(world: &mut World, user: &str, virtual_host: &str, expected: &str) -> Rabbit {
+    pub(crate) fn enter(
+        world: &mut World,
+        user: &str,
+        virtual_host: &str,
+        expected: &str,
+    ) -> Rabbit {
         let pipe = world.pipe(world.next_shard(), true);
-        let mut client = Rabbit { pipe, headers: Vec::new(), reply_to: String::new(), key: String::new() };
-        let (out, response) = (&mut world.pipes[pipe].to_broker, format!("\0{user}\0secret"));
+        let mut client = Rabbit {
+            pipe,
+            headers: Vec::new(),
+            reply_to: String::new(),
+            key: String::new(),
+        };
+        let (out, response) = (
+            &mut world.pipes[pipe].to_broker,
+            format!("\0{user}\0secret"),
+        );
         let capabilities = Table::encode([("consumer_cancel_notify", Value::Bool(true))]);
         let properties = Table::encode([("capabilities", Value::Table(Table(&capabilities)))]);
         out.extend(PROTOCOL_HEADER);
@@ -38,8 +51,16 @@ impl Rabbit {
                 response: response.as_bytes(),
                 locale: "",
             },
-            Method::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 },
-            Method::Open { virtual_host, capabilities: "", insist: false },
+            Method::TuneOk {
+                channel_max: 0,
+                frame_max: 0,
+                heartbeat: 0,
+            },
+            Method::Open {
+                virtual_host,
+                capabilities: "",
+                insist: false,
+            },
         ] {
             Frame::Method(method).encode(0, out);
         }
@@ -48,39 +69,65 @@ impl Rabbit {
     }
 
     pub(crate) fn write(&self, world: &mut World, commands: &str) {
-        commands.split_terminator(';').for_each(|command| encode(command, &mut world.pipes[self.pipe].to_broker));
+        commands
+            .split_terminator(';')
+            .for_each(|command| encode(command, &mut world.pipes[self.pipe].to_broker));
     }
 
     /// Returns the bodies, confirms, counts and errors that arrive. A redelivery has a star, and a long body is its length.
     pub(crate) fn exchange(&mut self, world: &mut World, commands: &str) -> String {
         self.write(world, commands);
         world.run();
-        let (bytes, mut events, mut length) =
-            (std::mem::take(&mut world.pipes[self.pipe].from_broker), String::new(), (0, 0));
+        let (bytes, mut events, mut length) = (
+            std::mem::take(&mut world.pipes[self.pipe].from_broker),
+            String::new(),
+            (0, 0),
+        );
         let mut input = &bytes[..];
         while let Some((_, frame)) = Frame::decode(&mut input, FRAME_BYTES).unwrap() {
             events += &match frame {
-                Frame::Method(Method::Deliver { redelivered, key, .. } | Method::GetOk { redelivered, key, .. }) => {
+                Frame::Method(
+                    Method::Deliver {
+                        redelivered, key, ..
+                    }
+                    | Method::GetOk {
+                        redelivered, key, ..
+                    },
+                ) => {
                     self.key = key.into();
                     if redelivered { " *" } else { " " }.into()
                 }
                 Frame::Header(size, properties) => {
-                    (length, self.headers) = ((0, size as usize), properties.headers.unwrap_or_default().0.into());
-                    self.reply_to = String::from_utf8_lossy(properties.reply_to.unwrap_or_default()).into();
+                    (length, self.headers) = (
+                        (0, size as usize),
+                        properties.headers.unwrap_or_default().0.into(),
+                    );
+                    self.reply_to =
+                        String::from_utf8_lossy(properties.reply_to.unwrap_or_default()).into();
                     continue;
                 }
                 Frame::Body(body) if length.1 < 100 => String::from_utf8_lossy(body).into(),
                 Frame::Body(part) => {
                     length.0 += part.iter().filter(|byte| **byte == b'x').count();
-                    if length.0 == length.1 { length.0.to_string() } else { continue }
+                    if length.0 == length.1 {
+                        length.0.to_string()
+                    } else {
+                        continue;
+                    }
                 }
                 Frame::Method(Method::Return { .. }) => " returned:".into(),
                 Frame::Method(Method::Ack { tag, .. }) => format!(" ack:{tag}"),
                 Frame::Method(Method::Nack { tag, .. }) => format!(" nack:{tag}"),
                 Frame::Method(Method::GetEmpty) => " empty".into(),
                 Frame::Method(Method::Cancel { .. }) => " cancelled".into(),
-                Frame::Method(Method::QueueDeclareOk { messages, consumers, .. }) => format!(" {messages}/{consumers}"),
-                Frame::Method(Method::Close { code, text, .. } | Method::ChannelClose { code, text, .. }) => {
+                Frame::Method(Method::QueueDeclareOk {
+                    messages,
+                    consumers,
+                    ..
+                }) => format!(" {messages}/{consumers}"),
+                Frame::Method(
+                    Method::Close { code, text, .. } | Method::ChannelClose { code, text, .. },
+                ) => {
                     println!("{text}");
                     self.write(world, "closed; open");
                     format!(" {code}")
@@ -105,19 +152,37 @@ impl Rabbit {
 }
 
 fn encode(command: &str, out: &mut Vec<u8>) {
-    let has = |flag: &str| command.split(' ').any(|word| word.strip_prefix('+') == Some(flag));
+    let has = |flag: &str| {
+        command
+            .split(' ')
+            .any(|word| word.strip_prefix('+') == Some(flag))
+    };
     let pairs = || command.split(' ').filter_map(|word| word.split_once('='));
-    let get = |name| pairs().find(|(key, _)| *key == name).map(|(_, value)| value);
+    let get = |name| {
+        pairs()
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value)
+    };
     let table = Table::encode(pairs().map(|(name, text)| (name, argument(text))));
     let words = command
         .split_whitespace()
         .filter(|word| !word.contains(['+', '=']))
         .map(|word| if word == "-" { "" } else { word });
-    let (arguments, no_wait, no_ack, exclusive, auto_delete) =
-        (Table(&table), true, has("no-ack"), has("exclusive"), has("auto-delete"));
+    let (arguments, no_wait, no_ack, exclusive, auto_delete) = (
+        Table(&table),
+        true,
+        has("no-ack"),
+        has("exclusive"),
+        has("auto-delete"),
+    );
     let method = match words.collect::<Vec<_>>()[..] {
         ["open"] => Method::ChannelOpen,
-        ["close"] => Method::ChannelClose { code: 200, text: "", class: 0, method: 0 },
+        ["close"] => Method::ChannelClose {
+            code: 200,
+            text: "",
+            class: 0,
+            method: 0,
+        },
         ["closed"] => Method::ChannelCloseOk,
         ["exchange", exchange, kind] => Method::ExchangeDeclare {
             exchange,
@@ -138,22 +203,51 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             no_wait: verb == "queue",
             arguments,
         },
-        ["bind", exchange, queue, key] => Method::QueueBind { queue, exchange, key, no_wait, arguments },
-        ["chain", source, destination, key] => Method::ExchangeBind { destination, source, key, no_wait, arguments },
+        ["bind", exchange, queue, key] => Method::QueueBind {
+            queue,
+            exchange,
+            key,
+            no_wait,
+            arguments,
+        },
+        ["chain", source, destination, key] => Method::ExchangeBind {
+            destination,
+            source,
+            key,
+            no_wait,
+            arguments,
+        },
         ["purge", queue] => Method::QueuePurge { queue, no_wait },
-        ["delete", queue] => {
-            Method::QueueDelete { queue, if_unused: has("if-unused"), if_empty: has("if-empty"), no_wait }
-        }
-        ["qos", count] => {
-            Method::Qos { prefetch_size: 0, prefetch_count: count.parse().unwrap(), global: has("global") }
-        }
-        ["consume", queue] => {
-            Method::Consume { queue, consumer: queue, no_local: false, no_ack, exclusive, no_wait, arguments }
-        }
+        ["delete", queue] => Method::QueueDelete {
+            queue,
+            if_unused: has("if-unused"),
+            if_empty: has("if-empty"),
+            no_wait,
+        },
+        ["qos", count] => Method::Qos {
+            prefetch_size: 0,
+            prefetch_count: count.parse().unwrap(),
+            global: has("global"),
+        },
+        ["consume", queue] => Method::Consume {
+            queue,
+            consumer: queue,
+            no_local: false,
+            no_ack,
+            exclusive,
+            no_wait,
+            arguments,
+        },
         ["cancel", consumer] => Method::Cancel { consumer, no_wait },
         ["get", queue] => Method::Get { queue, no_ack },
-        ["ack", tag] => Method::Ack { tag: tag.parse().unwrap(), multiple: has("multiple") },
-        ["reject", tag] => Method::Reject { tag: tag.parse().unwrap(), requeue: has("requeue") },
+        ["ack", tag] => Method::Ack {
+            tag: tag.parse().unwrap(),
+            multiple: has("multiple"),
+        },
+        ["reject", tag] => Method::Reject {
+            tag: tag.parse().unwrap(),
+            requeue: has("requeue"),
+        },
         ["confirms"] => Method::ConfirmSelect { no_wait },
         ["transacted"] => Method::TxSelect,
         ["commit"] => Method::TxCommit,
@@ -171,9 +265,17 @@ fn encode(command: &str, out: &mut Vec<u8>) {
                 user_id,
                 ..Properties::default()
             };
-            for body in bodies.iter().map(|text| text.parse().map_or(text.to_string(), |length| "x".repeat(length))) {
-                Frame::Method(Method::Publish { exchange, key, mandatory: has("mandatory"), immediate: false })
-                    .encode(1, out);
+            for body in bodies.iter().map(|text| {
+                text.parse()
+                    .map_or(text.to_string(), |length| "x".repeat(length))
+            }) {
+                Frame::Method(Method::Publish {
+                    exchange,
+                    key,
+                    mandatory: has("mandatory"),
+                    immediate: false,
+                })
+                .encode(1, out);
                 Frame::Header(body.len() as u64, properties).encode(1, out);
                 Frame::encode_body(body.as_bytes(), FRAME_BYTES, 1, out);
             }
@@ -185,5 +287,9 @@ fn encode(command: &str, out: &mut Vec<u8>) {
 }
 
 fn argument(text: &str) -> Value<'_> {
-    if text == "true" { Value::Bool(true) } else { text.parse().map_or(text.into(), Value::I32) }
+    if text == "true" {
+        Value::Bool(true)
+    } else {
+        text.parse().map_or(text.into(), Value::I32)
+    }
 }

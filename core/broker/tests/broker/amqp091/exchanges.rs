@@ -11,12 +11,28 @@ use crate::world::each;
 fn each_kind_routes_after_a_restart_and_loops_end() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "exchange e topic alternate-exchange=amq.headers; queue t; queue d; queue h", "");
-        c.expect(world, "bind e t a.#; bind e t *.b; chain e amq.direct a.*; chain amq.direct e a.b", "");
-        c.expect(world, "bind amq.direct d a.b; bind amq.headers h - x-match=any n=1 color=red", "");
+        c.expect(
+            world,
+            "exchange e topic alternate-exchange=amq.headers; queue t; queue d; queue h",
+            "",
+        );
+        c.expect(
+            world,
+            "bind e t a.#; bind e t *.b; chain e amq.direct a.*; chain amq.direct e a.b",
+            "",
+        );
+        c.expect(
+            world,
+            "bind amq.direct d a.b; bind amq.headers h - x-match=any n=1 color=red",
+            "",
+        );
         world.restart();
         c = Rabbit::connect(world);
-        c.expect(world, "send e a.b ab; send e a a; send e z one n=1; send e z two n=2 +mandatory", "returned:two");
+        c.expect(
+            world,
+            "send e a.b ab; send e a a; send e z one n=1; send e z two n=2 +mandatory",
+            "returned:two",
+        );
         c.drain(world, "t", "ab a");
         c.drain(world, "d", "ab");
         c.drain(world, "h", "one");
@@ -27,8 +43,16 @@ fn each_kind_routes_after_a_restart_and_loops_end() {
 fn bindings_and_auto_delete_exchanges_end_with_their_queue() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "exchange e fanout +auto-delete; queue q; bind e q -; bind amq.fanout q -; consume q", "");
-        c.expect(world, "delete q; queue q; send amq.fanout - x +mandatory", "cancelled returned:x");
+        c.expect(
+            world,
+            "exchange e fanout +auto-delete; queue q; bind e q -; bind amq.fanout q -; consume q",
+            "",
+        );
+        c.expect(
+            world,
+            "delete q; queue q; send amq.fanout - x +mandatory",
+            "cancelled returned:x",
+        );
         c.expect(world, "send e - x", "404");
     });
 }
@@ -37,7 +61,11 @@ fn bindings_and_auto_delete_exchanges_end_with_their_queue() {
 fn a_delay_survives_a_crash() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "exchange e x-delayed-message x-delayed-type=fanout; queue q; bind e q -", "");
+        c.expect(
+            world,
+            "exchange e x-delayed-message x-delayed-type=fanout; queue q; bind e q -",
+            "",
+        );
         c.expect(world, "confirms; send e - x x-delay=5000", "ack:1");
         world.crash(1);
         c = Rabbit::connect(world);
@@ -51,10 +79,22 @@ fn a_delay_survives_a_crash() {
 fn other_protocols_publish_to_exchanges_and_share_the_queues() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue a; queue b; bind amq.topic a k.*; bind amq.topic b #", "");
+        c.expect(
+            world,
+            "queue a; queue b; bind amq.topic a k.*; bind amq.topic b #",
+            "",
+        );
         let stomp = world.stomp("");
-        stomp.expect(world, "SEND destination:/exchange/amq.topic/k.1 receipt:1|x", "RECEIPT 1");
-        stomp.expect_refusal(world, "SEND destination:/exchange/amq.direct/k", "no queue for the routing key");
+        stomp.expect(
+            world,
+            "SEND destination:/exchange/amq.topic/k.1 receipt:1|x",
+            "RECEIPT 1",
+        );
+        stomp.expect_refusal(
+            world,
+            "SEND destination:/exchange/amq.direct/k",
+            "no queue for the routing key",
+        );
         c.drain(world, "a", "x");
         assert_eq!(c.key, "k.1");
         c.expect(world, "send - b y n=7", "");
@@ -67,10 +107,24 @@ fn other_protocols_publish_to_exchanges_and_share_the_queues() {
 #[test]
 fn no_route_bypasses_a_permission() {
     each(|world| {
-        world.set_users(users(&[("ann", "a.#=send,receive,create"), ("root", "admin")]));
-        let (mut root, mut ann) = (Rabbit::connect_as(world, "root"), Rabbit::connect_as(world, "ann"));
-        root.expect(world, "queue secret; exchange private fanout; queue a.shared", "");
-        ann.expect(world, "exchange a.e fanout; queue a.q x-dead-letter-exchange=; bind a.e a.q -", "");
+        world.set_users(users(&[
+            ("ann", "a.#=send,receive,create"),
+            ("root", "admin"),
+        ]));
+        let (mut root, mut ann) = (
+            Rabbit::connect_as(world, "root"),
+            Rabbit::connect_as(world, "ann"),
+        );
+        root.expect(
+            world,
+            "queue secret; exchange private fanout; queue a.shared",
+            "",
+        );
+        ann.expect(
+            world,
+            "exchange a.e fanout; queue a.q x-dead-letter-exchange=; bind a.e a.q -",
+            "",
+        );
         for commands in [
             "send - secret x",
             "send private - x",
@@ -99,10 +153,22 @@ fn no_route_bypasses_a_permission() {
 fn a_stomp_subscription_is_bound_while_it_lasts() {
     each(|world| {
         let (mut c, stomp) = (Rabbit::connect(world), world.stomp(""));
-        stomp.expect_refusal(world, "SUBSCRIBE id:0 destination:/exchange/none", "no exchange");
+        stomp.expect_refusal(
+            world,
+            "SUBSCRIBE id:0 destination:/exchange/none",
+            "no exchange",
+        );
         for end in ["UNSUBSCRIBE id:0", "DISCONNECT"] {
-            stomp.expect(world, "SUBSCRIBE id:0 destination:/exchange/amq.topic/k.* receipt:1", "RECEIPT 1");
-            c.expect(world, "send amq.topic k.1 x +mandatory; send amq.topic j y", "");
+            stomp.expect(
+                world,
+                "SUBSCRIBE id:0 destination:/exchange/amq.topic/k.* receipt:1",
+                "RECEIPT 1",
+            );
+            c.expect(
+                world,
+                "send amq.topic k.1 x +mandatory; send amq.topic j y",
+                "",
+            );
             stomp.expect(world, "", "x");
             stomp.expect(world, end, "");
             c.expect(world, "send amq.topic k.1 z +mandatory", "returned:z");
@@ -115,7 +181,11 @@ fn a_commit_fails_if_one_of_its_queues_was_deleted() {
     for body in ["x", "2000000"] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, "queue gone; queue kept; bind amq.fanout gone -; bind amq.fanout kept -", "");
+            c.expect(
+                world,
+                "queue gone; queue kept; bind amq.fanout gone -; bind amq.fanout kept -",
+                "",
+            );
             c.expect(world, &format!("transacted; send amq.fanout - {body}"), "");
 
             Rabbit::connect(world).expect(world, "delete gone", "");

@@ -9,15 +9,22 @@ use crate::world::{Msg, each, paged};
 use packhorse_amqp10::transaction::flags;
 
 /// The arguments of a queue and of its messages, each pair for a time to live of two seconds.
-const SOURCES: [(&str, &str); 3] =
-    [("x-message-ttl=2000", ""), ("", "expiration=2000"), ("x-message-ttl=2000", "expiration=9000 mode=1")];
+const SOURCES: [(&str, &str); 3] = [
+    ("x-message-ttl=2000", ""),
+    ("", "expiration=2000"),
+    ("x-message-ttl=2000", "expiration=9000 mode=1"),
+];
 
 #[test]
 fn the_time_to_live_counts_from_the_commit() {
     for (queue, message) in SOURCES {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, &format!("queue q {queue}; transacted; send - q a b {message}"), "");
+            c.expect(
+                world,
+                &format!("queue q {queue}; transacted; send - q a b {message}"),
+                "",
+            );
             world.pass(3_000);
             c.expect(world, "commit", "");
 
@@ -48,14 +55,21 @@ fn the_time_of_the_commit_survives_a_crash() {
     for messages in ["a", "600000 600000 a"] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, &format!("queue q x-message-ttl=2000; transacted; send - q {messages}"), "");
+            c.expect(
+                world,
+                &format!("queue q x-message-ttl=2000; transacted; send - q {messages}"),
+                "",
+            );
             world.pass(3_000);
             c.expect(world, "commit", "");
 
             for seed in 0..2 {
                 world.crash(seed);
                 world.pass(900);
-                assert_eq!(world.queue("q").counters.depth, messages.split(' ').count() as u64);
+                assert_eq!(
+                    world.queue("q").counters.depth,
+                    messages.split(' ').count() as u64
+                );
             }
             world.pass(300);
             assert_eq!(world.queue("q").counters.depth, 0);
@@ -71,7 +85,11 @@ fn the_time_of_the_commit_applies_to_paged_messages() {
             world.keep_resident(16);
             let mut c = Rabbit::connect(world);
             let messages = ["1000"; 2_000].join(" ");
-            c.expect(world, &format!("queue q x-message-ttl=2000; transacted; send - q {messages}"), "");
+            c.expect(
+                world,
+                &format!("queue q x-message-ttl=2000; transacted; send - q {messages}"),
+                "",
+            );
             world.pass(3_000);
             c.expect(world, "commit", "");
 
@@ -106,13 +124,20 @@ fn a_queues_time_to_live_counts_from_the_commit_of_a_prepared_branch() {
         world.crash(2);
         world.pass(1_000);
 
-        assert_eq!((take(world, "q"), take(world, "Expiry")), (vec![1], vec![2]));
+        assert_eq!(
+            (take(world, "q"), take(world, "Expiry")),
+            (vec![1], vec![2])
+        );
     });
 }
 
 #[test]
 fn a_waiting_consumer_gets_a_message_however_long_the_flush_takes() {
-    for (queue, message) in [("x-message-ttl=0", ""), ("", "expiration=0"), ("x-queue-type=quorum", "expiration=5")] {
+    for (queue, message) in [
+        ("x-message-ttl=0", ""),
+        ("", "expiration=0"),
+        ("x-queue-type=quorum", "expiration=5"),
+    ] {
         each(|world| {
             let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
             consumer.expect(world, &format!("queue q {queue}; qos 300; consume q"), "");

@@ -7,7 +7,10 @@ use crate::world::each;
 #[test]
 fn a_full_channel_leaves_the_messages_of_its_other_queues_to_other_workers() {
     // The limit may come before or after the consumers.
-    for start in ["qos 1 +global; consume a; consume b", "consume a; consume b; qos 1 +global"] {
+    for start in [
+        "qos 1 +global; consume a; consume b",
+        "consume a; consume b; qos 1 +global",
+    ] {
         each(|world| {
             let (mut busy, mut idle) = (Rabbit::connect(world), Rabbit::connect(world));
             busy.expect(world, &format!("queue a; queue b; {start}"), "");
@@ -25,16 +28,29 @@ fn the_queues_of_a_channel_take_turns_and_keep_their_order() {
     for limit in [1, 3] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, &format!("queue a; queue b; send - a {}; send - b {}", bodies(0..20), bodies(20..40)), "");
+            c.expect(
+                world,
+                &format!(
+                    "queue a; queue b; send - a {}; send - b {}",
+                    bodies(0..20),
+                    bodies(20..40)
+                ),
+                "",
+            );
 
-            let mut received = c.exchange(world, &format!("qos {limit} +global; consume a; consume b"));
+            let mut received =
+                c.exchange(world, &format!("qos {limit} +global; consume a; consume b"));
             for tag in 1..=40 - limit {
                 let next = c.exchange(world, &format!("ack {tag}"));
                 assert_eq!(next.split_whitespace().count(), 1, "after {received}");
                 received = format!("{received} {next}");
             }
 
-            let numbers = Vec::from_iter(received.split(' ').map(|body| body[1..].parse::<u32>().unwrap()));
+            let numbers = Vec::from_iter(
+                received
+                    .split(' ')
+                    .map(|body| body[1..].parse::<u32>().unwrap()),
+            );
             let (a, b): (Vec<u32>, Vec<u32>) = numbers.iter().partition(|number| **number < 20);
             assert_eq!((a, b), (Vec::from_iter(0..20), Vec::from_iter(20..40)));
             let early_from_a = numbers[..20].iter().filter(|number| **number < 20).count();
@@ -47,7 +63,11 @@ fn the_queues_of_a_channel_take_turns_and_keep_their_order() {
 fn a_turn_passes_on_when_another_worker_has_emptied_the_queue() {
     each(|world| {
         let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
-        c.expect(world, "queue a; queue b; qos 1 +global; consume a; consume b; send - a a b", "a");
+        c.expect(
+            world,
+            "queue a; queue b; qos 1 +global; consume a; consume b; send - a a b",
+            "a",
+        );
         other.expect(world, "send - b x", "");
         other.drain(world, "b", "x");
 
@@ -70,7 +90,11 @@ fn the_limit_counts_only_what_consumers_hold() {
 fn a_count_for_each_consumer_replaces_the_limit() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue q; send - q a b c d; qos 1 +global; qos 3; consume q", "a b c");
+        c.expect(
+            world,
+            "queue q; send - q a b c d; qos 1 +global; qos 3; consume q",
+            "a b c",
+        );
     });
 }
 

@@ -14,7 +14,9 @@ fn an_exclusive_queue_ends_with_its_connection_or_the_process() {
         c.expect(world, "queue a +exclusive; send - a x; get a", "x");
         c.expect(world, "reject 1", "");
         other.expect(world, "queue b +exclusive; consume a", "405");
-        world.stomp("").expect_refusal(world, "SUBSCRIBE id:0 destination:a", "exclusive");
+        world
+            .stomp("")
+            .expect_refusal(world, "SUBSCRIBE id:0 destination:a", "exclusive");
         world.cut_pipe(c.pipe, Lost::Eof);
         world.run();
         assert_eq!([world.exists("a"), world.exists("b")], [false, true]);
@@ -28,7 +30,11 @@ fn an_exclusive_queue_ends_with_its_connection_or_the_process() {
 fn an_auto_delete_queue_ends_with_its_last_consumer() {
     each(|world| {
         let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
-        c.expect(world, "queue q +auto-delete; send - q x; get q +no-ack", "x");
+        c.expect(
+            world,
+            "queue q +auto-delete; send - q x; get q +no-ack",
+            "x",
+        );
         c.expect(world, "consume q", "");
         other.expect(world, "consume q +exclusive", "403");
         other.expect(world, "consume q; cancel q; count q", "0/1");
@@ -62,7 +68,11 @@ fn priorities_and_limits_follow_the_arguments() {
             ("x-max-length=2 x-overflow=reject-publish", "a b"),
         ] {
             c.expect(world, &format!("delete q; queue q {arguments}"), "");
-            c.expect(world, "send - q a; send - q b priority=1; send - q c priority=9; send - q d priority=10", "");
+            c.expect(
+                world,
+                "send - q a; send - q b priority=1; send - q c priority=9; send - q d priority=10",
+                "",
+            );
             c.drain(world, "q", expected);
         }
         assert!(!world.exists("DLQ"));
@@ -73,22 +83,43 @@ fn priorities_and_limits_follow_the_arguments() {
 fn a_retry_cycle_counts_its_deaths() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue q x-dead-letter-exchange= x-dead-letter-routing-key=wait", "");
-        c.expect(world, "queue wait x-message-ttl=500 x-dead-letter-exchange=amq.fanout; bind amq.fanout q -", "");
+        c.expect(
+            world,
+            "queue q x-dead-letter-exchange= x-dead-letter-routing-key=wait",
+            "",
+        );
+        c.expect(
+            world,
+            "queue wait x-message-ttl=500 x-dead-letter-exchange=amq.fanout; bind amq.fanout q -",
+            "",
+        );
         for body in ["x", "2500000"] {
-            c.expect(world, &format!("close; open; send - q {body} expiration=60000; consume q"), body);
+            c.expect(
+                world,
+                &format!("close; open; send - q {body} expiration=60000; consume q"),
+                body,
+            );
             for count in 1..=2 {
                 c.expect(world, &format!("reject {count}"), "");
                 world.pass(1_000);
                 c.expect(world, "", body);
-                let deaths = Table(&c.headers).get("x-death").unwrap().items().map(|death| {
-                    let Value::Table(death) = death else { panic!("{death:?}") };
-                    ["queue", "reason", "count"].map(|name| death.get(name).unwrap())
-                });
+                let deaths = Table(&c.headers)
+                    .get("x-death")
+                    .unwrap()
+                    .items()
+                    .map(|death| {
+                        let Value::Table(death) = death else {
+                            panic!("{death:?}")
+                        };
+                        ["queue", "reason", "count"].map(|name| death.get(name).unwrap())
+                    });
                 let count = Value::I64(count);
                 assert_eq!(
                     Vec::from_iter(deaths),
-                    [["wait".into(), "expired".into(), count], ["q".into(), "rejected".into(), count]]
+                    [
+                        ["wait".into(), "expired".into(), count],
+                        ["q".into(), "rejected".into(), count]
+                    ]
                 );
             }
             c.expect(world, "ack 3", "");
@@ -105,8 +136,16 @@ fn a_dead_letter_waits_for_a_full_queue_and_leaves_an_endless_cycle() {
             "queue q x-dead-letter-exchange=amq.fanout; queue a; queue b x-max-length=1 x-overflow=reject-publish",
             "",
         );
-        c.expect(world, "bind amq.fanout a -; bind amq.fanout b -; send - q x y expiration=10", "");
-        c.expect(world, "queue cycle x-message-ttl=10 x-dead-letter-exchange=; send - cycle z", "");
+        c.expect(
+            world,
+            "bind amq.fanout a -; bind amq.fanout b -; send - q x y expiration=10",
+            "",
+        );
+        c.expect(
+            world,
+            "queue cycle x-message-ttl=10 x-dead-letter-exchange=; send - cycle z",
+            "",
+        );
         for (queue, expected) in [("b", "x"), ("b", "y"), ("a", "x y"), ("DLQ", "z")] {
             world.pass(5_000);
             c.drain(world, queue, expected);
@@ -132,7 +171,11 @@ fn a_dead_letter_reaches_each_queue_once_across_crashes() {
             world.free_store();
             world.pass(3_000);
             c = Rabbit::connect(world);
-            c.expect(world, "count q; count a; count b; purge a; purge b", "0/0 1/0 1/0");
+            c.expect(
+                world,
+                "count q; count a; count b; purge a; purge b",
+                "0/0 1/0 1/0",
+            );
         }
     });
 }
@@ -141,7 +184,11 @@ fn a_dead_letter_reaches_each_queue_once_across_crashes() {
 fn unacknowledged_messages_do_not_push_others_out() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue q x-max-length=2; send - q a b; qos 2; consume q", "a b");
+        c.expect(
+            world,
+            "queue q x-max-length=2; send - q a b; qos 2; consume q",
+            "a b",
+        );
         c.expect(world, "send - q c d e", "");
         c.expect(world, "ack 2 +multiple", "d e");
     });
@@ -152,11 +199,26 @@ fn limits_count_only_the_bodies_of_ready_messages() {
     for (overflow, kept) in [("drop-head", "ddd eee"), ("reject-publish", "ccc ddd")] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, &format!("queue q x-max-length-bytes=6 x-overflow={overflow}; send - q aaa bbb h=1"), "");
+            c.expect(
+                world,
+                &format!(
+                    "queue q x-max-length-bytes=6 x-overflow={overflow}; send - q aaa bbb h=1"
+                ),
+                "",
+            );
             c.expect(world, "qos 2; consume q", "aaa bbb");
-            c.expect(world, "send - q ccc ddd eee h=1; cancel q; ack 2 +multiple; count q", "2/0");
+            c.expect(
+                world,
+                "send - q ccc ddd eee h=1; cancel q; ack 2 +multiple; count q",
+                "2/0",
+            );
             world.restart();
-            assert_eq!(Rabbit::connect(world).exchange(world, "consume q").replace('*', ""), kept);
+            assert_eq!(
+                Rabbit::connect(world)
+                    .exchange(world, "consume q")
+                    .replace('*', ""),
+                kept
+            );
         });
     }
 }
@@ -197,7 +259,11 @@ fn a_queue_with_only_unacknowledged_messages_counts_as_empty() {
 fn only_the_broker_chooses_a_generated_name() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue amq.gen-of-a-client-that-is-away +exclusive", "403");
+        c.expect(
+            world,
+            "queue amq.gen-of-a-client-that-is-away +exclusive",
+            "403",
+        );
         c.expect(world, "queue - +exclusive; count -", "0/0");
     });
 }
@@ -206,8 +272,16 @@ fn only_the_broker_chooses_a_generated_name() {
 fn an_applications_own_arguments_are_ignored() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue q x-owner=billing; exchange e fanout x-owner=billing; bind e q -", "");
-        c.expect(world, "queue q x-owner=shipping; queue q; exchange e fanout", "");
+        c.expect(
+            world,
+            "queue q x-owner=billing; exchange e fanout x-owner=billing; bind e q -",
+            "",
+        );
+        c.expect(
+            world,
+            "queue q x-owner=shipping; queue q; exchange e fanout",
+            "",
+        );
         c.expect(world, "send e - x; consume q x-owner=billing", "x");
     });
 }

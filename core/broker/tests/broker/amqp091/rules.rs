@@ -63,14 +63,20 @@ fn a_rule_overrides_each_default_but_no_argument() {
     let rule = "max_deliveries=2 prioritized=true full=reject";
     for (arguments, deliveries, order) in [
         ("x-max-length=2", 2, "b a"),
-        ("x-max-length=2 x-overflow=drop-head x-max-priority=0 x-delivery-limit=6", 7, "b c"),
+        (
+            "x-max-length=2 x-overflow=drop-head x-max-priority=0 x-delivery-limit=6",
+            7,
+            "b c",
+        ),
     ] {
         each(|world| {
             set_rules(world, &[("#", rule)]);
             let mut c = Rabbit::connect(world);
             c.expect(
                 world,
-                &format!("queue q {arguments}; send - q a; send - q b priority=8; send - q c priority=9"),
+                &format!(
+                    "queue q {arguments}; send - q a; send - q b priority=8; send - q c priority=9"
+                ),
                 "",
             );
 

@@ -5,7 +5,9 @@ use crate::forwarding::rule;
 use crate::permissions::users;
 use crate::schedules::ACTION;
 use crate::world::{World, each};
-use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost};
+use packhorse_broker::{
+    Command, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
+};
 use packhorse_model::{REROUTING_QUEUE, SCHEDULER_QUEUE};
 
 pub(crate) fn put_host(name: &str, limit: Option<u32>) -> Command {
@@ -21,9 +23,21 @@ fn equal_names_stay_apart_with_their_dead_letters() {
         for (host, body) in [("/", "x"), ("a", "y"), ("a.b", "z")] {
             world.ask(put_host(host, None));
             let mut c = Rabbit::enter(world, "guest", host, "");
-            c.expect(world, "exchange e direct alternate-exchange=amq.fanout; queue q; bind amq.fanout q -", "");
-            c.expect(world, "queue b.q x-message-ttl=10 x-dead-letter-exchange=e", "");
-            c.expect(world, "queue lost x-message-ttl=10 x-dead-letter-exchange=none", "");
+            c.expect(
+                world,
+                "exchange e direct alternate-exchange=amq.fanout; queue q; bind amq.fanout q -",
+                "",
+            );
+            c.expect(
+                world,
+                "queue b.q x-message-ttl=10 x-dead-letter-exchange=e",
+                "",
+            );
+            c.expect(
+                world,
+                "queue lost x-message-ttl=10 x-dead-letter-exchange=none",
+                "",
+            );
             c.expect(world, &format!("send - b.q {body}; send - lost {body}"), "");
         }
         world.restart();
@@ -42,15 +56,31 @@ fn no_wildcard_or_default_right_reaches_into_a_host() {
     each(|world| {
         world.ask(put_host("a", None));
         Rabbit::enter(world, "guest", "a", "").expect(world, "queue q; send - q x", "");
-        world.stomp("").expect(world, "SUBSCRIBE id:0 destination:/queue/>", "");
-        world.set_users(users(&[("ann", "vhost:a.#=all"), ("bob", ""), ("cy", "#=all"), ("root", "admin")]));
+        world
+            .stomp("")
+            .expect(world, "SUBSCRIBE id:0 destination:/queue/>", "");
+        world.set_users(users(&[
+            ("ann", "vhost:a.#=all"),
+            ("bob", ""),
+            ("cy", "#=all"),
+            ("root", "admin"),
+        ]));
         for (user, host) in [("ann", "/"), ("bob", "a"), ("cy", "a")] {
             Rabbit::enter(world, user, host, "530");
         }
-        for commands in ["get vhost:a.q", "send - vhost:a.q x", "send vhost:a.amq.fanout - x", "send vhost:a. q x"] {
+        for commands in [
+            "get vhost:a.q",
+            "send - vhost:a.q x",
+            "send vhost:a.amq.fanout - x",
+            "send vhost:a. q x",
+        ] {
             Rabbit::connect_as(world, "bob").expect(world, commands, "403");
         }
-        Rabbit::connect_as(world, "root").expect(world, "send - vhost:a.q y +mandatory", "returned:y");
+        Rabbit::connect_as(world, "root").expect(
+            world,
+            "send - vhost:a.q y +mandatory",
+            "returned:y",
+        );
         Rabbit::enter(world, "ann", "a", "").drain(world, "q", "x");
     });
 }
@@ -63,8 +93,14 @@ fn a_host_has_limits_and_its_deletion_ends_its_connections() {
         Rabbit::enter(world, "guest", "a", "530");
         c.expect(world, "exchange e fanout; queue q; queue r", "406");
         Rabbit::connect(world).expect(world, "queue q; queue r", "");
-        let delete = || Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete("a".into())));
-        assert!(matches!(world.ask(delete()), Reply::Refused(refusal) if refusal.code == "vhost-in-use"));
+        let delete = || {
+            Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
+                "a".into(),
+            )))
+        };
+        assert!(
+            matches!(world.ask(delete()), Reply::Refused(refusal) if refusal.code == "vhost-in-use")
+        );
         c.expect(world, "delete q; queue r; delete r", "");
         world.ask(delete());
         c.expect(world, "", "320");
@@ -74,17 +110,35 @@ fn a_host_has_limits_and_its_deletion_ends_its_connections() {
 }
 
 fn delete_host(name: &str) -> Command {
-    Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(name.into())))
+    Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
+        name.into(),
+    )))
 }
 
 /// Gives a host a dead letter that waits for a full queue, a delayed message and a repeating schedule.
 fn leave_work(world: &mut World, host: &str) -> Rabbit {
     world.ask(put_host(host, None));
     let mut c = Rabbit::enter(world, "guest", host, "");
-    c.expect(world, "queue q x-max-length=1 x-overflow=reject-publish; send - q full; queue jobs", "");
-    c.expect(world, "queue source x-message-ttl=1 x-dead-letter-exchange= x-dead-letter-routing-key=q", "");
-    c.expect(world, "exchange later x-delayed-message x-delayed-type=fanout; bind later jobs -", "");
-    c.expect(world, "send - source letter; send later - delayed x-delay=5000", "");
+    c.expect(
+        world,
+        "queue q x-max-length=1 x-overflow=reject-publish; send - q full; queue jobs",
+        "",
+    );
+    c.expect(
+        world,
+        "queue source x-message-ttl=1 x-dead-letter-exchange= x-dead-letter-routing-key=q",
+        "",
+    );
+    c.expect(
+        world,
+        "exchange later x-delayed-message x-delayed-type=fanout; bind later jobs -",
+        "",
+    );
+    c.expect(
+        world,
+        "send - source letter; send later - delayed x-delay=5000",
+        "",
+    );
 
     let schedule = "persistent:true AMQ_SCHEDULED_DELAY:6000 AMQ_SCHEDULED_PERIOD:60000 AMQ_SCHEDULED_REPEAT:3";
     let send = format!("SEND destination:vhost:{host}.jobs {schedule} receipt:1|job");
@@ -112,11 +166,19 @@ fn waiting_messages_end_with_their_host() {
             world.free_store();
             world.run();
             if !crashes {
-                assert_eq!([REROUTING_QUEUE, SCHEDULER_QUEUE].map(|queue| world.queue(queue).counters.depth), [1, 1]);
+                assert_eq!(
+                    [REROUTING_QUEUE, SCHEDULER_QUEUE]
+                        .map(|queue| world.queue(queue).counters.depth),
+                    [1, 1]
+                );
             }
 
             let mut tenant = Rabbit::enter(world, "guest", "a", "");
-            tenant.expect(world, "exchange later x-delayed-message x-delayed-type=fanout; queue q; queue jobs", "");
+            tenant.expect(
+                world,
+                "exchange later x-delayed-message x-delayed-type=fanout; queue q; queue jobs",
+                "",
+            );
             tenant.expect(world, "bind later jobs -; consume q; consume jobs", "");
             let browse = format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r");
             world.stomp("").expect(world, &browse, "job");
@@ -156,14 +218,29 @@ fn a_host_that_is_created_again_has_waiting_messages_of_its_own() {
 fn forwarding_rules_end_with_their_host() {
     each(|world| {
         world.ask(put_host("a", None));
-        for text in ["vhost:a.# + copies", "in > vhost:a.q", "both + kept vhost:a.r"] {
-            assert!(!matches!(world.ask(rule(text)), Reply::Refused(_)), "{text}");
+        for text in [
+            "vhost:a.# + copies",
+            "in > vhost:a.q",
+            "both + kept vhost:a.r",
+        ] {
+            assert!(
+                !matches!(world.ask(rule(text)), Reply::Refused(_)),
+                "{text}"
+            );
         }
         world.ask(delete_host("a"));
 
-        let reply = world.ask(Command::Topics(TopicCommand::Routing(RoutingCommand::RuleList)));
-        let Reply::Topics(TopicReply::Routing(RoutingReply::Rules(rules))) = reply else { panic!("{reply:?}") };
-        let routes = Vec::from_iter(rules.iter().map(|rule| format!("{} {}", rule.from, rule.to.join(" "))));
+        let reply = world.ask(Command::Topics(TopicCommand::Routing(
+            RoutingCommand::RuleList,
+        )));
+        let Reply::Topics(TopicReply::Routing(RoutingReply::Rules(rules))) = reply else {
+            panic!("{reply:?}")
+        };
+        let routes = Vec::from_iter(
+            rules
+                .iter()
+                .map(|rule| format!("{} {}", rule.from, rule.to.join(" "))),
+        );
         assert_eq!(routes, ["queue://both queue://kept"]);
     });
 }

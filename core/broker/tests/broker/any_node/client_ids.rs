@@ -55,7 +55,11 @@ fn shared_holders_keep_out_a_stomp_client() {
         stomp.write(&mut mesh[C], "CONNECT client-id:app accept-version:1.2");
         mesh.pass(1_000);
         stomp.expect_error(&mut mesh[C], "", "in use");
-        assert!(holders.iter().all(|&(node, c)| mesh[node][c].closed.is_none()));
+        assert!(
+            holders
+                .iter()
+                .all(|&(node, c)| mesh[node][c].closed.is_none())
+        );
     });
 }
 
@@ -77,12 +81,16 @@ fn one_of_simultaneous_claims_wins() {
 #[test]
 fn only_the_same_user_closes_an_old_holder() {
     clusters(2, |mesh| {
-        [A, B].into_iter().for_each(|node| mesh[node].set_users(users(&[("ann", ""), ("eve", "")])));
-        let [old, ..] = [(A, "ann", OPENED), (B, "eve", IN_USE), (B, "ann", OPENED)].map(|(node, user, expected)| {
-            let connection = (node, dial_as(&mut mesh[node], "app", user, 1));
-            assert_eq!(after(mesh, 1_000, connection), expected);
-            connection
-        });
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh[node].set_users(users(&[("ann", ""), ("eve", "")])));
+        let [old, ..] = [(A, "ann", OPENED), (B, "eve", IN_USE), (B, "ann", OPENED)].map(
+            |(node, user, expected)| {
+                let connection = (node, dial_as(&mut mesh[node], "app", user, 1));
+                assert_eq!(after(mesh, 1_000, connection), expected);
+                connection
+            },
+        );
         assert_eq!(after(mesh, 0, old), EVICTED);
     });
 }
@@ -90,8 +98,8 @@ fn only_the_same_user_closes_an_old_holder() {
 #[test]
 fn after_a_kill_only_the_chosen_ids_of_that_node_wait_for_the_lease() {
     clusters(3, |mesh| {
-        let [bystander, ..] =
-            [(B, "other"), (A, "app"), (A, GENERATED)].map(|(node, id)| expect(mesh, node, id, 0, OPENED));
+        let [bystander, ..] = [(B, "other"), (A, "app"), (A, GENERATED)]
+            .map(|(node, id)| expect(mesh, node, id, 0, OPENED));
         mesh.isolated.push(A);
         mesh.crash(A);
         expect(mesh, B, GENERATED, 0, OPENED);
@@ -99,7 +107,10 @@ fn after_a_kill_only_the_chosen_ids_of_that_node_wait_for_the_lease() {
         let moved = expect(mesh, B, "app", 4_000, "");
         assert_eq!(after(mesh, 1_100, moved), OPENED);
         heal(mesh);
-        assert_eq!([moved, bystander].map(|connection| after(mesh, 0, connection)), ["", ""]);
+        assert_eq!(
+            [moved, bystander].map(|connection| after(mesh, 0, connection)),
+            ["", ""]
+        );
     });
 }
 
@@ -115,7 +126,10 @@ fn a_minority_closes_its_holder_before_the_majority_grants_the_id() {
         assert_eq!(after(mesh, 0, new), OPENED);
         assert!(mesh[A].alarms().contains(&ALARM));
         heal(mesh);
-        assert_eq!([new, generated].map(|connection| after(mesh, 0, connection)), ["", ""]);
+        assert_eq!(
+            [new, generated].map(|connection| after(mesh, 0, connection)),
+            ["", ""]
+        );
         assert!(!mesh[A].alarms().contains(&ALARM));
     });
 }
@@ -153,7 +167,10 @@ fn neither_half_of_a_cluster_grants_a_chosen_id() {
             let [older, newer] = [B, A].map(|node| expect(mesh, node, GENERATED, 100, OPENED));
             [A, B].into_iter().for_each(|node| mesh.cut(node));
             heal(mesh);
-            assert_eq!([holder, older, newer].map(|connection| after(mesh, 0, connection)), ["", EVICTED, ""]);
+            assert_eq!(
+                [holder, older, newer].map(|connection| after(mesh, 0, connection)),
+                ["", EVICTED, ""]
+            );
         });
     }
 }

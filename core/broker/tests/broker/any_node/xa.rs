@@ -5,7 +5,8 @@ use crate::coordinator::{answer, controlled, declare};
 use crate::permissions::users;
 use crate::world::{self, Mesh, mesh, meshes, number};
 use packhorse_amqp10::transaction::{
-    Request, TxCommit, TxStatus, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaRollback, XaStart, XaXid, flags,
+    Request, TxCommit, TxStatus, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaRollback,
+    XaStart, XaXid, flags,
 };
 
 const OK: &str = "xa 0";
@@ -46,18 +47,50 @@ struct Manager {
 
 fn request<'a>(verb: &str, name: &'a str) -> Request<'a> {
     let (format_id, global_id, branch_qualifier) = (1, name.as_bytes(), &b"b"[..]);
-    let start = |flags| Request::Start(XaStart { format_id, global_id, branch_qualifier, flags, timeout: 0 });
-    let commit = |one_phase| Request::Commit(XaCommit { format_id, global_id, branch_qualifier, one_phase });
+    let start = |flags| {
+        Request::Start(XaStart {
+            format_id,
+            global_id,
+            branch_qualifier,
+            flags,
+            timeout: 0,
+        })
+    };
+    let commit = |one_phase| {
+        Request::Commit(XaCommit {
+            format_id,
+            global_id,
+            branch_qualifier,
+            one_phase,
+        })
+    };
     match verb {
         "start" => start(flags::NONE),
         "join" => start(flags::JOIN),
         "resume" => start(flags::RESUME),
-        "end" => Request::End(XaEnd { format_id, global_id, branch_qualifier, flags: flags::SUCCESS }),
-        "prepare" => Request::Prepare(XaPrepare { format_id, global_id, branch_qualifier }),
+        "end" => Request::End(XaEnd {
+            format_id,
+            global_id,
+            branch_qualifier,
+            flags: flags::SUCCESS,
+        }),
+        "prepare" => Request::Prepare(XaPrepare {
+            format_id,
+            global_id,
+            branch_qualifier,
+        }),
         "commit" => commit(false),
         "one-phase" => commit(true),
-        "rollback" => Request::Rollback(XaRollback { format_id, global_id, branch_qualifier }),
-        "forget" => Request::Forget(XaForget { format_id, global_id, branch_qualifier }),
+        "rollback" => Request::Rollback(XaRollback {
+            format_id,
+            global_id,
+            branch_qualifier,
+        }),
+        "forget" => Request::Forget(XaForget {
+            format_id,
+            global_id,
+            branch_qualifier,
+        }),
         _ => panic!("no verb {verb}"),
     }
 }
@@ -109,7 +142,11 @@ impl Manager {
     }
 
     fn recover(self, mesh: &mut Mesh, after: Option<&str>, max: u32) -> String {
-        let after = after.map(|name| XaXid { format_id: 1, global_id: name.as_bytes(), branch_qualifier: b"b" });
+        let after = after.map(|name| XaXid {
+            format_id: 1,
+            global_id: name.as_bytes(),
+            branch_qualifier: b"b",
+        });
         let result = self.ask(mesh, &Request::Recover(XaRecover { after, max }));
         let listed = std::mem::take(&mut mesh[self.node][self.c].links[self.control].listed);
         result.replace(OK, &String::from_utf8(listed.concat()).unwrap())
@@ -129,11 +166,26 @@ fn recover_pages_through_all_nodes_and_decisions_reach_the_owner() {
         }
         mesh.separated.push([A, C]);
         mesh.crash(A);
-        assert_eq!([None, Some("2"), Some("4")].map(|after| c.recover(mesh, after, 2)), ["12 more", "34 more", "5"]);
-        assert_eq!(["forget", "commit", "commit"].map(|verb| c.xa(mesh, verb, "1")), [PROTO, OK, OK]);
-        assert_eq!(["rollback", "rollback", "commit"].map(|verb| b.xa(mesh, verb, "2")), [OK, OK, NOTA]);
-        assert_eq!(["3", "4", "5", "6"].map(|name| b.xa(mesh, "commit", name)), [OK, OK, OK, NOTA]);
-        assert_eq!((c.recover(mesh, None, 9), mesh.depths("q")), (String::new(), vec![2, 1, 1]));
+        assert_eq!(
+            [None, Some("2"), Some("4")].map(|after| c.recover(mesh, after, 2)),
+            ["12 more", "34 more", "5"]
+        );
+        assert_eq!(
+            ["forget", "commit", "commit"].map(|verb| c.xa(mesh, verb, "1")),
+            [PROTO, OK, OK]
+        );
+        assert_eq!(
+            ["rollback", "rollback", "commit"].map(|verb| b.xa(mesh, verb, "2")),
+            [OK, OK, NOTA]
+        );
+        assert_eq!(
+            ["3", "4", "5", "6"].map(|name| b.xa(mesh, "commit", name)),
+            [OK, OK, OK, NOTA]
+        );
+        assert_eq!(
+            (c.recover(mesh, None, 9), mesh.depths("q")),
+            (String::new(), vec![2, 1, 1])
+        );
     });
 }
 
@@ -141,8 +193,15 @@ fn recover_pages_through_all_nodes_and_decisions_reach_the_owner() {
 fn pipelined_verbs_reach_an_unprepared_branch_in_order() {
     clusters(3, |mesh| {
         let [a, b, _] = managers(mesh);
-        ["1", "2", "3"].into_iter().for_each(|name| a.work(mesh, name));
-        let verbs = [("prepare", "1"), ("commit", "1"), ("one-phase", "2"), ("rollback", "3")];
+        ["1", "2", "3"]
+            .into_iter()
+            .for_each(|name| a.work(mesh, name));
+        let verbs = [
+            ("prepare", "1"),
+            ("commit", "1"),
+            ("one-phase", "2"),
+            ("rollback", "3"),
+        ];
         let tokens = verbs.map(|(verb, name)| b.send(mesh, &request(verb, name)));
         assert_eq!(tokens.map(|token| b.answer(mesh, token)), [OK; 4]);
         assert_eq!(mesh.depths("q"), [2, 0, 0]);
@@ -162,10 +221,21 @@ fn an_unreachable_node_gives_rmfail_and_does_not_delay_new_branches() {
         // Now only B knows where the branch began.
         mesh.crash(C);
         let c = Manager::at(mesh, C);
-        for verb in ["start", "join", "prepare", "commit", "one-phase", "rollback", "forget"] {
+        for verb in [
+            "start",
+            "join",
+            "prepare",
+            "commit",
+            "one-phase",
+            "rollback",
+            "forget",
+        ] {
             assert_eq!(c.xa(mesh, verb, "1"), RMFAIL, "{verb}");
         }
-        assert_eq!([b.recover(mesh, None, 9), b.xa(mesh, "commit", "unknown")], [RMFAIL; 2]);
+        assert_eq!(
+            [b.recover(mesh, None, 9), b.xa(mesh, "commit", "unknown")],
+            [RMFAIL; 2]
+        );
         heal(mesh);
         assert_eq!(b.xa(mesh, "commit", "1"), OK);
     });
@@ -208,9 +278,14 @@ fn a_branch_begun_on_both_sides_of_a_partition_rolls_back() {
         let [a, b, _] = managers(mesh);
         a.work(mesh, "0");
         isolate(mesh, A);
-        [a, b].into_iter().for_each(|manager| manager.work(mesh, "1"));
+        [a, b]
+            .into_iter()
+            .for_each(|manager| manager.work(mesh, "1"));
         heal(mesh);
-        assert_eq!([a, b].map(|manager| manager.xa(mesh, "one-phase", "1")), ["xa 101"; 2]);
+        assert_eq!(
+            [a, b].map(|manager| manager.xa(mesh, "one-phase", "1")),
+            ["xa 101"; 2]
+        );
     });
 }
 
@@ -242,16 +317,34 @@ fn a_start_that_outlasts_its_connection_begins_nothing() {
 #[test]
 fn the_owning_node_applies_the_rules_of_ownership() {
     clusters(2, |mesh| {
-        let all = [("ann", ""), ("eve", ""), ("max", "q=manage"), ("root", "admin")];
-        [A, B].into_iter().for_each(|node| mesh[node].set_users(users(&all)));
-        let [owner, others @ ..] = [(A, "ann"), (B, "ann"), (B, "eve"), (B, "max"), (B, "root")].map(|(node, user)| {
-            let c = mesh[node].client_as(0, user, Some(user));
-            Manager { node, c, control: mesh[node][c].controller(0, "control") }
-        });
+        let all = [
+            ("ann", ""),
+            ("eve", ""),
+            ("max", "q=manage"),
+            ("root", "admin"),
+        ];
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh[node].set_users(users(&all)));
+        let [owner, others @ ..] = [(A, "ann"), (B, "ann"), (B, "eve"), (B, "max"), (B, "root")]
+            .map(|(node, user)| {
+                let c = mesh[node].client_as(0, user, Some(user));
+                Manager {
+                    node,
+                    c,
+                    control: mesh[node][c].controller(0, "control"),
+                }
+            });
         owner.prepare(mesh, "1");
-        assert_eq!(others.map(|manager| manager.recover(mesh, None, 9)), ["1", "", "1", "1"]);
+        assert_eq!(
+            others.map(|manager| manager.recover(mesh, None, 9)),
+            ["1", "", "1", "1"]
+        );
         for verb in ["start", "rollback"] {
-            assert_eq!(others[1].xa(mesh, verb, "1"), "rejected amqp:unauthorized-access");
+            assert_eq!(
+                others[1].xa(mesh, verb, "1"),
+                "rejected amqp:unauthorized-access"
+            );
         }
         assert_eq!(others[0].xa(mesh, "commit", "1"), OK);
     });
@@ -262,9 +355,29 @@ fn the_status_of_a_commit_comes_from_its_node() {
     clusters(3, |mesh| {
         let ([a, b, _], broker, session) = (managers(mesh), [1; 16], [7; 16]);
         let txn = declare(&mut mesh[A], a.c, a.control);
-        assert_eq!(a.ask(mesh, &Request::TxCommit(TxCommit { txn_id: &txn, broker, session, counter: 1 })), "accepted");
-        let status = |counter| Request::TxStatus(TxStatus { broker, session, counter });
-        assert_eq!([1, 2].map(|counter| b.ask(mesh, &status(counter))), ["committed", "rolledback"]);
+        assert_eq!(
+            a.ask(
+                mesh,
+                &Request::TxCommit(TxCommit {
+                    txn_id: &txn,
+                    broker,
+                    session,
+                    counter: 1
+                })
+            ),
+            "accepted"
+        );
+        let status = |counter| {
+            Request::TxStatus(TxStatus {
+                broker,
+                session,
+                counter,
+            })
+        };
+        assert_eq!(
+            [1, 2].map(|counter| b.ask(mesh, &status(counter))),
+            ["committed", "rolledback"]
+        );
         isolate(mesh, A);
         assert_eq!(b.ask(mesh, &status(1)), "notmine");
     });
@@ -282,7 +395,10 @@ fn beside_a_node_that_takes_no_calls_only_own_branches_are_decided() {
             let a = Manager::at(mesh, A);
             a.prepare(mesh, "1");
             assert_eq!(a.recover(mesh, None, 9), RMFAIL);
-            assert_eq!(["1", "1", "2"].map(|name| a.xa(mesh, "commit", name)), [OK, OK, RMFAIL]);
+            assert_eq!(
+                ["1", "1", "2"].map(|name| a.xa(mesh, "commit", name)),
+                [OK, OK, RMFAIL]
+            );
         },
     );
 }
@@ -297,9 +413,18 @@ fn a_message_rolled_back_on_another_node_keeps_its_place_for_the_next_consumer()
             mesh.pass(500);
             assert_eq!(b.xa(mesh, "start", "1"), "declared");
             let txn = mesh[B][b.c].links[b.control].declared[0].clone();
-            mesh[B][b.c].decide_in(&txn, r, 0, Some(packhorse_amqp10::codec::Outcome::Accepted), true);
+            mesh[B][b.c].decide_in(
+                &txn,
+                r,
+                0,
+                Some(packhorse_amqp10::codec::Outcome::Accepted),
+                true,
+            );
             mesh.run();
-            assert_eq!(["end", "prepare"].map(|verb| b.xa(mesh, verb, "1")), [OK; 2]);
+            assert_eq!(
+                ["end", "prepare"].map(|verb| b.xa(mesh, verb, "1")),
+                [OK; 2]
+            );
             if crashes {
                 mesh.crash(B)
             } else {

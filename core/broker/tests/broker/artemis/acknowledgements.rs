@@ -16,7 +16,13 @@ fn receiving(world: &mut World, mode: Mode) -> Core {
 /// Reports that a listener of an auto-acknowledge session has thrown an exception.
 fn throw(world: &mut World, core: &mut Core) {
     core.call(world, Packet::Stop).ok();
-    core.call(world, Packet::Rollback { has_seen_next: true }).ok();
+    core.call(
+        world,
+        Packet::Rollback {
+            has_seen_next: true,
+        },
+    )
+    .ok();
 
     // The client has emptied its buffers.
     core.deliveries.clear();
@@ -59,7 +65,10 @@ fn two_listeners_that_throw_in_one_session_dead_letter_both_messages() {
             world.fill("b", [3, 4]);
 
             let seen = run_listeners(world, &[1, 3]);
-            assert_eq!([1, 2, 3, 4].map(|number| count(&seen, number)), [3, 1, 3, 1]);
+            assert_eq!(
+                [1, 2, 3, 4].map(|number| count(&seen, number)),
+                [3, 1, 3, 1]
+            );
             let mut dead = Vec::from_iter(world.take("DLQ").into_iter().map(|(number, _)| number));
             dead.sort_unstable();
             assert_eq!(dead, [1, 3]);
@@ -77,7 +86,10 @@ fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
                 world.fill("b", [2, 3]);
 
                 let seen = run_listeners(world, &[1]);
-                assert_eq!([1, 2, 3].map(|number| count(&seen, number)), [limit as usize, 1, 1]);
+                assert_eq!(
+                    [1, 2, 3].map(|number| count(&seen, number)),
+                    [limit as usize, 1, 1]
+                );
                 assert_eq!(peek(world, "DLQ"), "1");
             },
         );
@@ -145,7 +157,13 @@ fn recover_flags_only_the_messages_that_the_application_has_received() {
     each(|world| {
         let mut core = receiving(world, Mode::ClientAcknowledge);
         core.acknowledge(world, 2).ok();
-        core.call(world, Packet::Rollback { has_seen_next: true }).ok();
+        core.call(
+            world,
+            Packet::Rollback {
+                has_seen_next: true,
+            },
+        )
+        .ok();
         assert_eq!(core.events(world), "1* 2* 3");
     });
 }
@@ -197,8 +215,15 @@ fn an_acknowledgement_from_before_a_rollback_is_refused_and_removes_nothing() {
         let stale = core.delivery(world, 3).id;
         core.roll_back(world).ok();
 
-        core.call(world, Packet::Acknowledge { consumer: 1, id: stale, responds: true })
-            .fails(ILLEGAL_STATE, "returned");
+        core.call(
+            world,
+            Packet::Acknowledge {
+                consumer: 1,
+                id: stale,
+                responds: true,
+            },
+        )
+        .fails(ILLEGAL_STATE, "returned");
         assert_eq!(world.queue("q").counters.depth, 3);
     });
 }
@@ -207,7 +232,10 @@ fn an_acknowledgement_from_before_a_rollback_is_refused_and_removes_nothing() {
 fn a_message_that_expires_in_the_clients_buffer_moves_to_the_expiry_queue() {
     each(|world| {
         let mut core = Core::connect(world);
-        let expiring = CoreMessage { expiration: world.now.wall_ms + 100, ..message("q", 1) };
+        let expiring = CoreMessage {
+            expiration: world.now.wall_ms + 100,
+            ..message("q", 1)
+        };
         core.send(world, &expiring).ok();
         let consumer = core.consume(world, "q");
         world.pass(200);
@@ -215,7 +243,13 @@ fn a_message_that_expires_in_the_clients_buffer_moves_to_the_expiry_queue() {
         let id = core.delivery(world, 1).id;
         core.tell(world, Packet::Expired { consumer, id });
         world.pass(2_000);
-        assert_eq!([world.queue("q").counters.depth, world.queue("Expiry").counters.depth], [0, 1]);
+        assert_eq!(
+            [
+                world.queue("q").counters.depth,
+                world.queue("Expiry").counters.depth
+            ],
+            [0, 1]
+        );
     });
 }
 

@@ -88,7 +88,10 @@ fn a_prepared_branch_is_recovered_and_decided_after_a_crash() {
             assert_eq!([peek(world, "in"), peek(world, "out")], ["", ""]);
 
             let mut core = Core::connect_in(world, Mode::Xa);
-            assert_eq!(core.call(world, Packet::XaRecover), Response::Xids(vec!["x".into()]));
+            assert_eq!(
+                core.call(world, Packet::XaRecover),
+                Response::Xids(vec!["x".into()])
+            );
             if commits {
                 core.xa_commit(world, "x", false).ok();
                 assert_eq!(depths(world), [0, 1]);
@@ -96,7 +99,10 @@ fn a_prepared_branch_is_recovered_and_decided_after_a_crash() {
                 core.xa_roll_back(world, "x").ok();
                 assert_eq!(depths(world), [1, 0]);
             }
-            assert_eq!(core.call(world, Packet::XaRecover), Response::Xids(Vec::new()));
+            assert_eq!(
+                core.call(world, Packet::XaRecover),
+                Response::Xids(Vec::new())
+            );
         });
     }
 }
@@ -105,7 +111,9 @@ fn a_prepared_branch_is_recovered_and_decided_after_a_crash() {
 fn another_connection_decides_a_prepared_branch_whose_connection_is_lost() {
     each(|world| {
         prepared(world).cut(world);
-        Core::connect_in(world, Mode::Xa).xa_commit(world, "x", false).ok();
+        Core::connect_in(world, Mode::Xa)
+            .xa_commit(world, "x", false)
+            .ok();
         assert_eq!(depths(world), [0, 1]);
     });
 }
@@ -115,7 +123,10 @@ fn an_active_branch_is_rolled_back_when_its_connection_is_lost() {
     each(|world| {
         working(world).cut(world);
         assert_eq!([peek(world, "in"), peek(world, "out")], ["1*", ""]);
-        assert_ne!(Core::connect_in(world, Mode::Xa).xa_prepare(world, "x"), Response::Done);
+        assert_ne!(
+            Core::connect_in(world, Mode::Xa).xa_prepare(world, "x"),
+            Response::Done
+        );
     });
 }
 
@@ -123,7 +134,13 @@ fn an_active_branch_is_rolled_back_when_its_connection_is_lost() {
 fn a_branch_that_has_ended_with_a_failure_cannot_prepare() {
     each(|world| {
         let mut core = working(world);
-        core.call(world, Packet::XaEnd { xid: xid("x"), fails: true });
+        core.call(
+            world,
+            Packet::XaEnd {
+                xid: xid("x"),
+                fails: true,
+            },
+        );
         assert_rolled_back(core.xa_prepare(world, "x"));
         assert_eq!(depths(world), [1, 0]);
     });
@@ -179,7 +196,10 @@ fn requests_out_of_order_get_the_codes_of_the_standard() {
         assert_eq!(core.xa_start(world, "y"), result(Code::Protocol));
         assert_eq!(core.xa_prepare(world, "x"), result(Code::Protocol));
         assert_eq!(core.xa_commit(world, "unknown", false), Response::Xa(-4));
-        assert_eq!(core.xa_prepare(world, &"x".repeat(65)), result(Code::Invalid));
+        assert_eq!(
+            core.xa_prepare(world, &"x".repeat(65)),
+            result(Code::Invalid)
+        );
 
         core.xa_end(world, "x").ok();
         assert_eq!(core.xa_commit(world, "x", false), result(Code::Protocol));
@@ -190,8 +210,13 @@ fn requests_out_of_order_get_the_codes_of_the_standard() {
 #[test]
 fn local_transactions_and_branches_do_not_mix() {
     each(|world| {
-        assert_eq!(Core::connect_in(world, Mode::Transacted).xa_start(world, "y"), result(Code::Outside));
-        working(world).commit(world).fails(ILLEGAL_STATE, "XA branch");
+        assert_eq!(
+            Core::connect_in(world, Mode::Transacted).xa_start(world, "y"),
+            result(Code::Outside)
+        );
+        working(world)
+            .commit(world)
+            .fails(ILLEGAL_STATE, "XA branch");
     });
 }
 
@@ -200,7 +225,10 @@ fn a_branch_is_rolled_back_after_the_timeout_of_its_session() {
     each(|world| {
         let mut core = Core::connect_in(world, Mode::Xa);
         core.call(world, Packet::XaSetTimeout { seconds: 2 });
-        assert_eq!(core.call(world, Packet::XaGetTimeout), Response::Other("XaTimeout { seconds: 2 }".into()));
+        assert_eq!(
+            core.call(world, Packet::XaGetTimeout),
+            Response::Other("XaTimeout { seconds: 2 }".into())
+        );
         core.xa_start(world, "x").ok();
         core.fill(world, "q", [1]);
         core.xa_end(world, "x").ok();
@@ -221,8 +249,12 @@ fn work_in_a_branch_that_a_reconnect_has_interrupted_takes_no_effect() {
         core.tell(world, Packet::XaInterrupted { xid: xid("x") });
 
         core.acknowledge(world, 1).ok();
-        core.send(world, &message("out", 2)).fails(ROLLED_BACK, "connection was lost");
-        assert_eq!(core.xa_end(world, "x"), result(Code::RolledBackCommunication));
+        core.send(world, &message("out", 2))
+            .fails(ROLLED_BACK, "connection was lost");
+        assert_eq!(
+            core.xa_end(world, "x"),
+            result(Code::RolledBackCommunication)
+        );
         assert_eq!(depths(world), [1, 0]);
     });
 }

@@ -60,7 +60,10 @@ impl Response {
     /// Asserts that the request has succeeded.
     #[track_caller]
     pub(crate) fn ok(self) {
-        assert!(matches!(self, Response::Done | Response::Queue(_)), "expected success, got {self:?}");
+        assert!(
+            matches!(self, Response::Done | Response::Queue(_)),
+            "expected success, got {self:?}"
+        );
     }
 
     /// Returns the exception's type, if the response is an exception.
@@ -74,9 +77,11 @@ impl Response {
     /// Asserts that the response is an exception of this type whose text contains `words`.
     #[track_caller]
     pub(crate) fn fails(self, expected: i32, words: &str) {
-        let is_expected =
-            matches!(&self, Response::Exception { code, text } if *code == expected && text.contains(words));
-        assert!(is_expected, "expected exception {expected} with {words:?}, got {self:?}");
+        let is_expected = matches!(&self, Response::Exception { code, text } if *code == expected && text.contains(words));
+        assert!(
+            is_expected,
+            "expected exception {expected} with {words:?}, got {self:?}"
+        );
     }
 }
 
@@ -114,20 +119,38 @@ pub(crate) struct QueueSpec<'a> {
 
 impl<'a> QueueSpec<'a> {
     pub(crate) const fn anycast(name: &'a str) -> QueueSpec<'a> {
-        QueueSpec { address: name, name, filter: None, routing: ANYCAST, durable: true, temporary: false }
+        QueueSpec {
+            address: name,
+            name,
+            filter: None,
+            routing: ANYCAST,
+            durable: true,
+            temporary: false,
+        }
     }
 
     /// A durable subscription. JMS names it `CLIENT.NAME`.
     pub(crate) const fn subscription(topic: &'a str, name: &'a str) -> QueueSpec<'a> {
-        QueueSpec { address: topic, routing: MULTICAST, ..QueueSpec::anycast(name) }
+        QueueSpec {
+            address: topic,
+            routing: MULTICAST,
+            ..QueueSpec::anycast(name)
+        }
     }
 
     pub(crate) fn temporary(self) -> QueueSpec<'a> {
-        QueueSpec { durable: false, temporary: true, ..self }
+        QueueSpec {
+            durable: false,
+            temporary: true,
+            ..self
+        }
     }
 
     pub(crate) fn filter(self, filter: &'a str) -> QueueSpec<'a> {
-        QueueSpec { filter: Some(filter), ..self }
+        QueueSpec {
+            filter: Some(filter),
+            ..self
+        }
     }
 
     fn encode<'b>(&self, [address, name, filter]: &'b mut [Vec<u8>; 3]) -> NewQueue<'b> {
@@ -188,13 +211,25 @@ pub(crate) struct Core {
 }
 
 pub(crate) fn xid(name: &str) -> Xid<'_> {
-    Xid { format: 1, qualifier: b"b", global: name.as_bytes() }
+    Xid {
+        format: 1,
+        qualifier: b"b",
+        global: name.as_bytes(),
+    }
 }
 
 /// Returns what a browser sees in a queue or subscription.
 pub(crate) fn peek(world: &mut World, queue: &str) -> String {
     let mut core = Core::connect(world);
-    core.create_consumer(world, ConsumerSpec { queue, browses: true, ..ConsumerSpec::default() }).ok();
+    core.create_consumer(
+        world,
+        ConsumerSpec {
+            queue,
+            browses: true,
+            ..ConsumerSpec::default()
+        },
+    )
+    .ok();
     core.credit(world, 0, UNLIMITED);
 
     let seen = core.events(world);
@@ -285,11 +320,26 @@ impl Core {
 
     /// Says that this is the JMS client, as that does on its first session.
     pub(crate) fn announce_jms(&mut self, world: &mut World) {
-        self.call(world, Packet::Metadata { key: "jms-session".into(), value: String::new(), responds: true }).ok();
+        self.call(
+            world,
+            Packet::Metadata {
+                key: "jms-session".into(),
+                value: String::new(),
+                responds: true,
+            },
+        )
+        .ok();
     }
 
     pub(crate) fn set_client_id(&mut self, world: &mut World, id: &str) -> Response {
-        self.call(world, Packet::UniqueMetadata { key: "jms-client-id".into(), value: id.into(), responds: true })
+        self.call(
+            world,
+            Packet::UniqueMetadata {
+                key: "jms-client-id".into(),
+                value: id.into(),
+                responds: true,
+            },
+        )
     }
 
     /// Closes the current session, and then the socket.
@@ -330,7 +380,11 @@ impl Core {
     }
 
     /// Creates or joins a shared JMS subscription.
-    pub(crate) fn create_shared_queue(&mut self, world: &mut World, spec: QueueSpec<'_>) -> Response {
+    pub(crate) fn create_shared_queue(
+        &mut self,
+        world: &mut World,
+        spec: QueueSpec<'_>,
+    ) -> Response {
         let mut buffers = Default::default();
         let packet = Packet::CreateSharedQueue {
             queue: spec.encode(&mut buffers),
@@ -344,12 +398,22 @@ impl Core {
     }
 
     pub(crate) fn delete_queue(&mut self, world: &mut World, name: &str) -> Response {
-        self.call(world, Packet::DeleteQueue { name: Text::new(name, &mut Vec::new()) })
+        self.call(
+            world,
+            Packet::DeleteQueue {
+                name: Text::new(name, &mut Vec::new()),
+            },
+        )
     }
 
     #[track_caller]
     pub(crate) fn query_queue(&mut self, world: &mut World, name: &str) -> QueueDescription {
-        match self.call(world, Packet::QueryQueue { name: Text::new(name, &mut Vec::new()) }) {
+        match self.call(
+            world,
+            Packet::QueryQueue {
+                name: Text::new(name, &mut Vec::new()),
+            },
+        ) {
             Response::Queue(description) => description,
             other => panic!("expected a description of the queue {name}, got {other:?}"),
         }
@@ -357,7 +421,12 @@ impl Core {
 
     #[track_caller]
     pub(crate) fn query_address(&mut self, world: &mut World, address: &str) -> AddressDescription {
-        match self.call(world, Packet::QueryAddress { address: Text::new(address, &mut Vec::new()) }) {
+        match self.call(
+            world,
+            Packet::QueryAddress {
+                address: Text::new(address, &mut Vec::new()),
+            },
+        ) {
             Response::Address(description) => description,
             other => panic!("expected a description of the address {address}, got {other:?}"),
         }
@@ -373,23 +442,48 @@ impl Core {
     }
 
     /// Writes a message without running the world. `responds` says whether the client wants a response.
-    pub(crate) fn write_message(&mut self, world: &mut World, message: &CoreMessage, responds: bool) {
+    pub(crate) fn write_message(
+        &mut self,
+        world: &mut World,
+        message: &CoreMessage,
+        responds: bool,
+    ) {
         let correlation = self.next_correlation();
         message.with_header(|header| {
-            let message = Message { body: &message.body, header };
-            self.tell(world, Packet::Send { message, responds, correlation });
+            let message = Message {
+                body: &message.body,
+                header,
+            };
+            self.tell(
+                world,
+                Packet::Send {
+                    message,
+                    responds,
+                    correlation,
+                },
+            );
         });
     }
 
     #[track_caller]
-    pub(crate) fn fill(&mut self, world: &mut World, to: &str, numbers: impl IntoIterator<Item = u64>) {
+    pub(crate) fn fill(
+        &mut self,
+        world: &mut World,
+        to: &str,
+        numbers: impl IntoIterator<Item = u64>,
+    ) {
         for number in numbers {
             self.send(world, &message(to, number)).ok();
         }
     }
 
     /// Sends a message in chunks of `chunk_bytes`, and waits for the response.
-    pub(crate) fn send_large(&mut self, world: &mut World, message: &CoreMessage, chunk_bytes: usize) -> Response {
+    pub(crate) fn send_large(
+        &mut self,
+        world: &mut World,
+        message: &CoreMessage,
+        chunk_bytes: usize,
+    ) -> Response {
         self.begin_large(world, message);
 
         let mut chunks = message.body.chunks(chunk_bytes);
@@ -407,15 +501,34 @@ impl Core {
     }
 
     /// Writes a chunk. The last one has the length of the whole body, and asks for a response.
-    pub(crate) fn write_chunk(&mut self, world: &mut World, bytes: &[u8], body_length: Option<usize>) {
+    pub(crate) fn write_chunk(
+        &mut self,
+        world: &mut World,
+        bytes: &[u8],
+        body_length: Option<usize>,
+    ) {
         let end = BodyEnd(body_length.map(|length| length as i64));
         let correlation = self.next_correlation();
-        self.tell(world, Packet::SendChunk { bytes, end, responds: body_length.is_some(), correlation });
+        self.tell(
+            world,
+            Packet::SendChunk {
+                bytes,
+                end,
+                responds: body_length.is_some(),
+                correlation,
+            },
+        );
     }
 
     /// Asks for producer credit, which arrives in [`Core::producer_credit`].
     pub(crate) fn request_credit(&mut self, world: &mut World, address: &str, bytes: i32) {
-        self.tell(world, Packet::RequestCredit { bytes, address: Text::new(address, &mut Vec::new()) });
+        self.tell(
+            world,
+            Packet::RequestCredit {
+                bytes,
+                address: Text::new(address, &mut Vec::new()),
+            },
+        );
         self.read(world);
     }
 
@@ -428,7 +541,11 @@ impl Core {
 /// Consuming and transactions.
 impl Core {
     /// Creates a consumer without credit.
-    pub(crate) fn create_consumer(&mut self, world: &mut World, spec: ConsumerSpec<'_>) -> Response {
+    pub(crate) fn create_consumer(
+        &mut self,
+        world: &mut World,
+        spec: ConsumerSpec<'_>,
+    ) -> Response {
         if spec.browses {
             self.browsers.insert((self.channel, spec.id));
         }
@@ -450,7 +567,15 @@ impl Core {
     pub(crate) fn consume(&mut self, world: &mut World, queue: &str) -> i64 {
         self.last_consumer += 1;
         let id = self.last_consumer;
-        self.create_consumer(world, ConsumerSpec { id, queue, ..ConsumerSpec::default() }).ok();
+        self.create_consumer(
+            world,
+            ConsumerSpec {
+                id,
+                queue,
+                ..ConsumerSpec::default()
+            },
+        )
+        .ok();
         self.credit(world, id, UNLIMITED);
         id
     }
@@ -468,14 +593,28 @@ impl Core {
     #[track_caller]
     pub(crate) fn acknowledge(&mut self, world: &mut World, number: u64) -> Response {
         let Delivery { consumer, id, .. } = *self.delivery(world, number);
-        self.call(world, Packet::Acknowledge { consumer, id, responds: true })
+        self.call(
+            world,
+            Packet::Acknowledge {
+                consumer,
+                id,
+                responds: true,
+            },
+        )
     }
 
     /// Acknowledges only the latest delivery of the message with this number.
     #[track_caller]
     pub(crate) fn acknowledge_one(&mut self, world: &mut World, number: u64) -> Response {
         let Delivery { consumer, id, .. } = *self.delivery(world, number);
-        self.call(world, Packet::AcknowledgeOne { consumer, id, responds: true })
+        self.call(
+            world,
+            Packet::AcknowledgeOne {
+                consumer,
+                id,
+                responds: true,
+            },
+        )
     }
 
     /// Returns the latest delivery of the message with this number.
@@ -483,7 +622,10 @@ impl Core {
     pub(crate) fn delivery(&mut self, world: &mut World, number: u64) -> &Delivery {
         self.read(world);
         let label = number.to_string();
-        self.deliveries.iter().rfind(|delivery| delivery.message.label() == label).expect("the message has arrived")
+        self.deliveries
+            .iter()
+            .rfind(|delivery| delivery.message.label() == label)
+            .expect("the message has arrived")
     }
 
     pub(crate) fn commit(&mut self, world: &mut World) -> Response {
@@ -492,7 +634,12 @@ impl Core {
     }
 
     pub(crate) fn roll_back(&mut self, world: &mut World) -> Response {
-        self.call(world, Packet::Rollback { has_seen_next: false })
+        self.call(
+            world,
+            Packet::Rollback {
+                has_seen_next: false,
+            },
+        )
     }
 
     pub(crate) fn xa_start(&mut self, world: &mut World, branch: &str) -> Response {
@@ -500,15 +647,32 @@ impl Core {
     }
 
     pub(crate) fn xa_end(&mut self, world: &mut World, branch: &str) -> Response {
-        self.call(world, Packet::XaEnd { xid: xid(branch), fails: false })
+        self.call(
+            world,
+            Packet::XaEnd {
+                xid: xid(branch),
+                fails: false,
+            },
+        )
     }
 
     pub(crate) fn xa_prepare(&mut self, world: &mut World, branch: &str) -> Response {
         self.call(world, Packet::XaPrepare { xid: xid(branch) })
     }
 
-    pub(crate) fn xa_commit(&mut self, world: &mut World, branch: &str, is_one_phase: bool) -> Response {
-        self.call(world, Packet::XaCommit { xid: xid(branch), is_one_phase })
+    pub(crate) fn xa_commit(
+        &mut self,
+        world: &mut World,
+        branch: &str,
+        is_one_phase: bool,
+    ) -> Response {
+        self.call(
+            world,
+            Packet::XaCommit {
+                xid: xid(branch),
+                is_one_phase,
+            },
+        )
     }
 
     pub(crate) fn xa_roll_back(&mut self, world: &mut World, branch: &str) -> Response {
@@ -531,7 +695,11 @@ impl Core {
     /// Returns the session's oldest response that the test has not looked at.
     pub(crate) fn response(&mut self, world: &mut World) -> Response {
         self.read(world);
-        self.responses.entry(self.channel).or_default().pop_front().unwrap_or(Response::Pending)
+        self.responses
+            .entry(self.channel)
+            .or_default()
+            .pop_front()
+            .unwrap_or(Response::Pending)
     }
 
     /// Returns the new events of all sessions. A delivery is its [label](CoreMessage::label) with a star per earlier
@@ -561,17 +729,46 @@ impl Core {
             Packet::Confirmed { command } => self.confirmed = Some(command),
             Packet::ProducerCredit { bytes, .. } => self.producer_credit += i64::from(bytes),
             Packet::ConsumerEnded { .. } => self.events.push("ended".into()),
-            Packet::Deliver { message: Message { body, header }, consumer, count } => {
+            Packet::Deliver {
+                message: Message { body, header },
+                consumer,
+                count,
+            } => {
                 let message = CoreMessage::decode(&header, body);
-                self.on_delivery(channel, Delivery { consumer, id: header.id, count, message });
+                self.on_delivery(
+                    channel,
+                    Delivery {
+                        consumer,
+                        id: header.id,
+                        count,
+                        message,
+                    },
+                );
             }
-            Packet::DeliverLarge { consumer, count, header, .. } => {
+            Packet::DeliverLarge {
+                consumer,
+                count,
+                header,
+                ..
+            } => {
                 let message = CoreMessage::decode(&header, &[]);
-                let delivery = Delivery { consumer, id: header.id, count, message };
+                let delivery = Delivery {
+                    consumer,
+                    id: header.id,
+                    count,
+                    message,
+                };
                 self.unfinished.insert((channel, consumer), delivery);
             }
-            Packet::DeliverChunk { bytes, continues, consumer } => {
-                let mut delivery = self.unfinished.remove(&(channel, consumer)).expect("a chunk follows its header");
+            Packet::DeliverChunk {
+                bytes,
+                continues,
+                consumer,
+            } => {
+                let mut delivery = self
+                    .unfinished
+                    .remove(&(channel, consumer))
+                    .expect("a chunk follows its header");
                 delivery.message.body.extend(bytes);
                 if continues {
                     self.unfinished.insert((channel, consumer), delivery);
@@ -579,31 +776,51 @@ impl Core {
                     self.on_delivery(channel, delivery);
                 }
             }
-            other => self.responses.entry(channel).or_default().push_back(response_of(other)),
+            other => self
+                .responses
+                .entry(channel)
+                .or_default()
+                .push_back(response_of(other)),
         }
     }
 
     fn on_delivery(&mut self, channel: i64, delivery: Delivery) {
-        if delivery.message.property(property::FORCED_DELIVERY).is_some() {
+        if delivery
+            .message
+            .property(property::FORCED_DELIVERY)
+            .is_some()
+        {
             return self.events.push("empty".into());
         }
 
         let is_browsed = self.browsers.contains(&(channel, delivery.consumer));
-        let earlier = if is_browsed { delivery.count } else { delivery.count - 1 };
+        let earlier = if is_browsed {
+            delivery.count
+        } else {
+            delivery.count - 1
+        };
         let stars = "*".repeat(earlier as usize);
-        self.events.push(format!("{}{stars}", delivery.message.label()));
+        self.events
+            .push(format!("{}{stars}", delivery.message.label()));
         self.deliveries.push(delivery);
     }
 }
 
 fn response_of(packet: Packet<'_>) -> Response {
     match packet {
-        Packet::Done { .. } | Packet::SessionCreated { .. } | Packet::XaResult { code: 0, .. } => Response::Done,
-        Packet::Exception { code, text, .. } => Response::Exception { code, text: text.unwrap_or_default() },
-        Packet::XaResult { code, .. } => Response::Xa(code),
-        Packet::XaRecovered { xids } => {
-            Response::Xids(xids.iter().map(|xid| String::from_utf8_lossy(xid.global).into()).collect())
+        Packet::Done { .. } | Packet::SessionCreated { .. } | Packet::XaResult { code: 0, .. } => {
+            Response::Done
         }
+        Packet::Exception { code, text, .. } => Response::Exception {
+            code,
+            text: text.unwrap_or_default(),
+        },
+        Packet::XaResult { code, .. } => Response::Xa(code),
+        Packet::XaRecovered { xids } => Response::Xids(
+            xids.iter()
+                .map(|xid| String::from_utf8_lossy(xid.global).into())
+                .collect(),
+        ),
         Packet::QueueInfo { info } => Response::Queue(QueueDescription {
             exists: info.exists,
             address: info.address.unwrap_or_default().to_string(),

@@ -39,8 +39,12 @@ fn a_connection_can_log_in_after_a_refusal() {
     each(|world| {
         world.set_users(users(&[("ann", "")]));
         let mut core = Core::dial(world);
-        assert_eq!(log_in(world, &mut core, Some(("ann", "wrong"))).code(), Some(DENIED));
-        core.send(world, &message("q", 1)).fails(ILLEGAL_STATE, "no session");
+        assert_eq!(
+            log_in(world, &mut core, Some(("ann", "wrong"))).code(),
+            Some(DENIED)
+        );
+        core.send(world, &message("q", 1))
+            .fails(ILLEGAL_STATE, "no session");
 
         log_in(world, &mut core, Some(("ann", "secret"))).ok();
         core.fill(world, "q", [2]);
@@ -65,7 +69,10 @@ fn packets_behind_a_login_wait_for_its_result() {
         world.set_users(users(&[("ann", "")]));
         world.held_logins = Some(Vec::new());
         let mut core = Core::dial(world);
-        assert_eq!(log_in(world, &mut core, Some(("ann", "secret"))), Response::Pending);
+        assert_eq!(
+            log_in(world, &mut core, Some(("ann", "secret"))),
+            Response::Pending
+        );
         assert_eq!(core.send(world, &message("q", 1)), Response::Pending);
 
         for (shard, check) in world.held_logins.take().unwrap() {
@@ -79,8 +86,12 @@ fn packets_behind_a_login_wait_for_its_result() {
 fn a_client_that_is_too_old_is_told_the_minimum_version() {
     each(|world| {
         let mut core = Core::dial(world);
-        let session = NewSession { version: MIN_VERSION - 1, ..core.new_session(Mode::AutoCommit) };
-        core.create_session(world, session).fails(INCOMPATIBLE_VERSION, "at least 131");
+        let session = NewSession {
+            version: MIN_VERSION - 1,
+            ..core.new_session(Mode::AutoCommit)
+        };
+        core.create_session(world, session)
+            .fails(INCOMPATIBLE_VERSION, "at least 131");
     });
 }
 
@@ -89,11 +100,20 @@ fn a_newer_client_is_told_the_brokers_version_and_no_address() {
     each(|world| {
         let mut core = Core::dial(world);
         core.channel = PING_CHANNEL;
-        core.tell(world, Packet::SubscribeTopology { is_server: false, version: VERSION + 5 });
+        core.tell(
+            world,
+            Packet::SubscribeTopology {
+                is_server: false,
+                version: VERSION + 5,
+            },
+        );
         core.read(world);
 
         let topology = core.topology.unwrap();
-        assert_eq!((topology.version, topology.primary, topology.is_last), (VERSION, None, true));
+        assert_eq!(
+            (topology.version, topology.primary, topology.is_last),
+            (VERSION, None, true)
+        );
     });
 }
 
@@ -201,8 +221,12 @@ fn a_channel_takes_only_one_session() {
     each(|world| {
         let mut core = Core::connect(world);
         for channel in [core.channel, CONTROL_CHANNEL, -5, i64::MAX] {
-            let session = NewSession { channel, ..core.new_session(Mode::AutoCommit) };
-            core.create_session(world, session).fails(GENERIC, "cannot take a new session");
+            let session = NewSession {
+                channel,
+                ..core.new_session(Mode::AutoCommit)
+            };
+            core.create_session(world, session)
+                .fails(GENERIC, "cannot take a new session");
         }
     });
 }
@@ -217,7 +241,8 @@ fn closing_one_session_leaves_the_others_working() {
 
         core.open_session(world, Mode::AutoCommit);
         core.call(world, Packet::Close).ok();
-        core.send(world, &message("q", 1)).fails(ILLEGAL_STATE, "no session");
+        core.send(world, &message("q", 1))
+            .fails(ILLEGAL_STATE, "no session");
 
         core.channel = first;
         core.fill(world, "q", [2]);
@@ -229,8 +254,17 @@ fn closing_one_session_leaves_the_others_working() {
 fn a_reattach_is_refused_so_that_the_client_creates_its_session_again() {
     each(|world| {
         let mut core = Core::dial(world);
-        let response = core.call(world, Packet::Reattach { name: "old".into(), last_confirmed: 7 });
-        assert_eq!(response, Response::Other("Reattached { last_confirmed: -1, is_ok: false }".into()));
+        let response = core.call(
+            world,
+            Packet::Reattach {
+                name: "old".into(),
+                last_confirmed: 7,
+            },
+        );
+        assert_eq!(
+            response,
+            Response::Other("Reattached { last_confirmed: -1, is_ok: false }".into())
+        );
 
         core.open_session(world, Mode::AutoCommit);
         core.fill(world, "q", [1]);
@@ -245,7 +279,13 @@ fn a_client_that_keeps_reconnecting_uses_no_attempts() {
             world.fill("q", [1]);
             for _ in 0..3 {
                 let mut core = Core::dial(world);
-                core.call(world, Packet::Reattach { name: "old".into(), last_confirmed: -1 });
+                core.call(
+                    world,
+                    Packet::Reattach {
+                        name: "old".into(),
+                        last_confirmed: -1,
+                    },
+                );
                 core.open_session(world, Mode::AutoCommit);
                 core.consume(world, "q");
                 assert_eq!(core.deliveries.len(), 1);

@@ -5,8 +5,17 @@ use crate::world::{World, each, each_with};
 use packhorse_artemis::{Packet, Value, property};
 use packhorse_broker::Command;
 
-const CONSUMER: ConsumerSpec<'_> = ConsumerSpec { id: 0, queue: "q", filter: None, browses: false, priority: 0 };
-const BROWSER: ConsumerSpec<'_> = ConsumerSpec { browses: true, ..CONSUMER };
+const CONSUMER: ConsumerSpec<'_> = ConsumerSpec {
+    id: 0,
+    queue: "q",
+    filter: None,
+    browses: false,
+    priority: 0,
+};
+const BROWSER: ConsumerSpec<'_> = ConsumerSpec {
+    browses: true,
+    ..CONSUMER
+};
 
 fn open(world: &mut World, spec: ConsumerSpec<'_>, credit: i32) -> Core {
     let mut core = Core::connect(world);
@@ -16,7 +25,13 @@ fn open(world: &mut World, spec: ConsumerSpec<'_>, credit: i32) -> Core {
 }
 
 fn force(world: &mut World, core: &mut Core) -> String {
-    core.tell(world, Packet::ForceDelivery { consumer: 0, sequence: 1 });
+    core.tell(
+        world,
+        Packet::ForceDelivery {
+            consumer: 0,
+            sequence: 1,
+        },
+    );
     core.events(world)
 }
 
@@ -94,7 +109,13 @@ fn a_forced_delivery_is_answered_by_a_message_or_by_the_news_that_there_is_none(
         world.fill("q", [1]);
         let mut core = Core::connect(world);
         core.create_consumer(world, CONSUMER).ok();
-        core.tell(world, Packet::ConsumerCredit { consumer: 0, bytes: 1 });
+        core.tell(
+            world,
+            Packet::ConsumerCredit {
+                consumer: 0,
+                bytes: 1,
+            },
+        );
         assert!(force(world, &mut core).starts_with('1'));
     });
 }
@@ -114,7 +135,9 @@ fn a_forced_delivery_in_a_stopped_session_is_answered_at_once() {
 fn closing_a_consumer_returns_its_buffer_unchanged() {
     each(|world| {
         world.fill("q", 1..=3);
-        open(world, CONSUMER, UNLIMITED).close_consumer(world, 0).ok();
+        open(world, CONSUMER, UNLIMITED)
+            .close_consumer(world, 0)
+            .ok();
         assert_eq!(world.take("q"), [(1, 0), (2, 0), (3, 0)]);
     });
 }
@@ -124,7 +147,14 @@ fn the_consumer_with_the_higher_priority_gets_the_messages() {
     each(|world| {
         world.declare("q");
         let mut low = open(world, CONSUMER, UNLIMITED);
-        let mut high = open(world, ConsumerSpec { priority: 5, ..CONSUMER }, UNLIMITED);
+        let mut high = open(
+            world,
+            ConsumerSpec {
+                priority: 5,
+                ..CONSUMER
+            },
+            UNLIMITED,
+        );
         Core::connect(world).fill(world, "q", 1..=3);
         assert_eq!([low.events(world), high.events(world)], ["", "1 2 3"]);
     });
@@ -134,10 +164,15 @@ fn the_consumer_with_the_higher_priority_gets_the_messages() {
 fn the_messages_of_a_group_stay_with_one_consumer() {
     each(|world| {
         world.declare("q");
-        let mut consumers = [open(world, CONSUMER, UNLIMITED), open(world, CONSUMER, UNLIMITED)];
+        let mut consumers = [
+            open(world, CONSUMER, UNLIMITED),
+            open(world, CONSUMER, UNLIMITED),
+        ];
         let mut sender = Core::connect(world);
         for (number, group) in [(1, "a"), (2, "b"), (3, "b"), (4, "a")] {
-            sender.send(world, &message("q", number).with(property::GROUP_ID, group)).ok();
+            sender
+                .send(world, &message("q", number).with(property::GROUP_ID, group))
+                .ok();
         }
 
         let mut received = consumers.each_mut().map(|core| core.events(world));
@@ -161,16 +196,36 @@ fn a_filter_sees_properties_and_headers_under_their_core_names() {
     ];
     each(|world| {
         let first = message("q", 1).non_durable().with("color", "red");
-        let first = first.with(property::CORRELATION_ID, "c").with(property::TYPE, "order");
-        let second = message("q", 2).with("size", Value::Int(7)).with(property::GROUP_ID, "g");
-        let second = CoreMessage { priority: 6, timestamp: 1234, uuid: Some(7), ..second };
+        let first = first
+            .with(property::CORRELATION_ID, "c")
+            .with(property::TYPE, "order");
+        let second = message("q", 2)
+            .with("size", Value::Int(7))
+            .with(property::GROUP_ID, "g");
+        let second = CoreMessage {
+            priority: 6,
+            timestamp: 1234,
+            uuid: Some(7),
+            ..second
+        };
         let mut sender = Core::connect(world);
         sender.send(world, &first).ok();
         sender.send(world, &second).ok();
 
         for (filter, expected) in cases {
-            let mut core = open(world, ConsumerSpec { filter: Some(filter), ..CONSUMER }, UNLIMITED);
-            let mut received = Vec::from_iter(core.deliveries.iter().map(|delivery| delivery.message.label()));
+            let mut core = open(
+                world,
+                ConsumerSpec {
+                    filter: Some(filter),
+                    ..CONSUMER
+                },
+                UNLIMITED,
+            );
+            let mut received = Vec::from_iter(
+                core.deliveries
+                    .iter()
+                    .map(|delivery| delivery.message.label()),
+            );
             received.sort();
             assert_eq!(received.join(" "), expected, "{filter}");
             core.close(world);
@@ -184,8 +239,16 @@ fn an_invalid_or_unsupported_filter_is_refused_and_creates_nothing() {
         world.declare("q");
         let mut core = Core::connect(world);
         for (filter, words) in [("color = ", "expected"), ("AMQSize > 10", "AMQSize")] {
-            core.create_consumer(world, ConsumerSpec { filter: Some(filter), ..CONSUMER }).fails(INVALID_FILTER, words);
-            core.create_queue(world, QueueSpec::subscription("t", "s").filter(filter)).fails(INVALID_FILTER, words);
+            core.create_consumer(
+                world,
+                ConsumerSpec {
+                    filter: Some(filter),
+                    ..CONSUMER
+                },
+            )
+            .fails(INVALID_FILTER, words);
+            core.create_queue(world, QueueSpec::subscription("t", "s").filter(filter))
+                .fails(INVALID_FILTER, words);
         }
         assert!(!core.query_queue(world, "s").exists);
         assert_eq!(world.queue("q").counters.consumers, 0);
@@ -214,7 +277,14 @@ fn a_browser_works_in_a_stopped_session_and_applies_its_filter() {
         core.send(world, &message("q", 2).with("color", "red")).ok();
         core.call(world, Packet::Stop).ok();
 
-        core.create_consumer(world, ConsumerSpec { filter: Some("color = 'red'"), ..BROWSER }).ok();
+        core.create_consumer(
+            world,
+            ConsumerSpec {
+                filter: Some("color = 'red'"),
+                ..BROWSER
+            },
+        )
+        .ok();
         core.credit(world, 0, UNLIMITED);
         assert_eq!(core.events(world), "2");
     });
@@ -264,7 +334,11 @@ fn a_consumer_is_told_when_an_operator_deletes_its_queue() {
     each(|world| {
         world.declare("q");
         let mut core = open(world, CONSUMER, UNLIMITED);
-        world.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+        world.ask(Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        });
         assert_eq!(core.events(world), "ended");
         core.close_consumer(world, 0).ok();
     });
@@ -280,12 +354,19 @@ fn a_client_that_does_not_read_gets_all_messages_in_order_once_it_does() {
             world.pipes[core.pipe].room = 0;
             let mut sender = Core::connect(world);
             for number in 1..=40 {
-                sender.send(world, &message("q", number).length(20_000)).ok();
+                sender
+                    .send(world, &message("q", number).length(20_000))
+                    .ok();
             }
 
             world.pipes[core.pipe].room = usize::MAX;
             core.read(world);
-            assert!(core.deliveries.iter().map(|delivery| delivery.message.number()).eq(1..=40));
+            assert!(
+                core.deliveries
+                    .iter()
+                    .map(|delivery| delivery.message.number())
+                    .eq(1..=40)
+            );
         },
     );
 }

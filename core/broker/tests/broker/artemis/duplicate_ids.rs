@@ -27,7 +27,11 @@ fn dead_letter(world: &mut World) {
 
     let worker = world.stomp("");
     let received = worker.exchange(world, "SUBSCRIBE id:0 destination:q ack:client");
-    worker.expect(world, &format!("NACK id:{}; UNSUBSCRIBE id:0", received[0].get("ack")), "");
+    worker.expect(
+        world,
+        &format!("NACK id:{}; UNSUBSCRIBE id:0", received[0].get("ack")),
+        "",
+    );
 }
 
 #[test]
@@ -46,12 +50,14 @@ fn one_duplicate_fails_a_repeated_transaction() {
     for (to, queue) in [("q", "q"), ("topic://t", "s")] {
         each(|world| {
             let mut core = Core::connect_in(world, Mode::Transacted);
-            core.create_queue(world, QueueSpec::subscription("t", "s")).ok();
+            core.create_queue(world, QueueSpec::subscription("t", "s"))
+                .ok();
             write_batch(world, &mut core, to);
             core.commit(world).ok();
 
             write_batch(world, &mut core, to);
-            core.commit(world).fails(DUPLICATE_ID_REJECTED, "duplicate id");
+            core.commit(world)
+                .fails(DUPLICATE_ID_REJECTED, "duplicate id");
 
             core.write_message(world, &message(to, 4), false);
             core.commit(world).ok();
@@ -64,7 +70,10 @@ fn one_duplicate_fails_a_repeated_transaction() {
 fn one_duplicate_fails_a_repeated_branch() {
     each(|world| {
         let mut core = Core::connect_in(world, Mode::Xa);
-        for (branch, expected) in [("first", Response::Done), ("second", Response::Xa(XA_RBOTHER))] {
+        for (branch, expected) in [
+            ("first", Response::Done),
+            ("second", Response::Xa(XA_RBOTHER)),
+        ] {
             core.xa_start(world, branch).ok();
             write_batch(world, &mut core, "q");
             core.xa_end(world, branch);
@@ -82,7 +91,8 @@ fn an_id_that_is_repeated_within_a_transaction_fails_it_and_stays_free() {
         let mut core = Core::connect_in(world, Mode::Transacted);
         core.write_message(world, &with_id("q", 1, "x"), false);
         core.write_message(world, &with_id("q", 2, "x"), false);
-        core.commit(world).fails(DUPLICATE_ID_REJECTED, "duplicate id");
+        core.commit(world)
+            .fails(DUPLICATE_ID_REJECTED, "duplicate id");
 
         core.write_message(world, &with_id("q", 3, "x"), false);
         core.commit(world).ok();
@@ -97,13 +107,23 @@ fn a_transaction_that_sends_a_dead_letter_back_fails_and_leaves_it() {
         let mut core = Core::connect_in(world, Mode::Transacted);
         core.consume(world, "DLQ");
 
-        let letter = CoreMessage { address: "q".into(), ..core.delivery(world, 1).message.clone() };
+        let letter = CoreMessage {
+            address: "q".into(),
+            ..core.delivery(world, 1).message.clone()
+        };
         core.acknowledge(world, 1).ok();
         core.write_message(world, &letter, false);
-        core.commit(world).fails(DUPLICATE_ID_REJECTED, "duplicate id");
+        core.commit(world)
+            .fails(DUPLICATE_ID_REJECTED, "duplicate id");
         core.close(world);
 
-        assert_eq!([world.queue("q").counters.depth, world.queue("DLQ").counters.depth], [0, 1]);
+        assert_eq!(
+            [
+                world.queue("q").counters.depth,
+                world.queue("DLQ").counters.depth
+            ],
+            [0, 1]
+        );
     });
 }
 
@@ -114,7 +134,10 @@ fn a_dead_letter_that_is_sent_back_outside_a_transaction_is_stored() {
         let mut core = Core::connect(world);
         core.consume(world, "DLQ");
 
-        let letter = CoreMessage { address: "q".into(), ..core.delivery(world, 1).message.clone() };
+        let letter = CoreMessage {
+            address: "q".into(),
+            ..core.delivery(world, 1).message.clone()
+        };
         core.send(world, &letter).ok();
 
         assert_eq!(peek(world, "q"), "1");

@@ -1,7 +1,9 @@
 //! The messages of the scripted Core client.
 
 use crate::world::Msg;
-use packhorse_artemis::{ANYCAST, Header, MULTICAST, PropertyWriter, Text, Value, Wire, kind, property};
+use packhorse_artemis::{
+    ANYCAST, Header, MULTICAST, PropertyWriter, Text, Value, Wire, kind, property,
+};
 
 /// The owned form of a property's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,7 +81,10 @@ impl CoreMessage {
     }
 
     pub(crate) fn non_durable(self) -> CoreMessage {
-        CoreMessage { durable: false, ..self }
+        CoreMessage {
+            durable: false,
+            ..self
+        }
     }
 
     /// Extends the body to `length` bytes that depend on its number.
@@ -93,15 +98,27 @@ impl CoreMessage {
     pub(crate) fn text(self, text: &str) -> CoreMessage {
         let mut body = Vec::new();
         Some(Text::new(text, &mut Vec::new())).put(&mut body);
-        CoreMessage { kind: kind::TEXT, body, ..self }
+        CoreMessage {
+            kind: kind::TEXT,
+            body,
+            ..self
+        }
     }
 
     pub(crate) fn property(&self, name: &str) -> Option<&Property> {
-        self.properties.iter().find(|(existing, _)| existing == name).map(|(_, value)| value)
+        self.properties
+            .iter()
+            .find(|(existing, _)| existing == name)
+            .map(|(_, value)| value)
     }
 
     pub(crate) fn number(&self) -> u64 {
-        u64::from_be_bytes(*self.body.first_chunk().expect("the body starts with a number"))
+        u64::from_be_bytes(
+            *self
+                .body
+                .first_chunk()
+                .expect("the body starts with a number"),
+        )
     }
 
     /// Returns the text of a text message, and the number of any other.
@@ -150,7 +167,11 @@ impl CoreMessage {
             expiration: header.expiration,
             timestamp: header.timestamp,
             priority: header.priority,
-            properties: header.properties.iter().map(|(name, value)| (name.to_string(), value.into())).collect(),
+            properties: header
+                .properties
+                .iter()
+                .map(|(name, value)| (name.to_string(), value.into()))
+                .collect(),
             body: body.into(),
         }
     }

@@ -20,9 +20,21 @@ fn round_trip(world: &mut World, sent: &CoreMessage) -> CoreMessage {
 fn headers_come_back_unchanged() {
     each(|world| {
         let expiration = world.now.wall_ms + 3_600_000;
-        let sent = CoreMessage { uuid: Some(u128::MAX - 5), priority: 9, timestamp: 42, expiration, ..message("q", 1) };
+        let sent = CoreMessage {
+            uuid: Some(u128::MAX - 5),
+            priority: 9,
+            timestamp: 42,
+            expiration,
+            ..message("q", 1)
+        };
         let received = round_trip(world, &sent);
-        assert_eq!(CoreMessage { properties: sent.properties.clone(), ..received }, sent);
+        assert_eq!(
+            CoreMessage {
+                properties: sent.properties.clone(),
+                ..received
+            },
+            sent
+        );
     });
 }
 
@@ -68,13 +80,23 @@ fn bodies_come_back_unchanged_even_if_they_do_not_fit_their_kind() {
         (kind::TEXT, &[0]),
         (kind::TEXT, &[1, 0, 0, 0, 2, 0x00, 0xd8]),
         (kind::OBJECT, &[0, 0, 0, 2, 0xac, 0xed]),
-        (kind::MAP, &[1, 0, 0, 0, 1, 0, 0, 0, 2, b'k', 0, 6, 0, 0, 0, 7]),
+        (
+            kind::MAP,
+            &[1, 0, 0, 0, 1, 0, 0, 0, 2, b'k', 0, 6, 0, 0, 0, 7],
+        ),
         (kind::STREAM, &[2, 1, 6, 0, 0, 0, 7]),
         (kind::MAP, b"truncated"),
     ];
     each(|world| {
         for (kind, body) in bodies {
-            let received = round_trip(world, &CoreMessage { kind, body: body.into(), ..message("q", 0) });
+            let received = round_trip(
+                world,
+                &CoreMessage {
+                    kind,
+                    body: body.into(),
+                    ..message("q", 0)
+                },
+            );
             assert_eq!((received.kind, &received.body[..]), (kind, body));
         }
     });
@@ -84,14 +106,25 @@ fn bodies_come_back_unchanged_even_if_they_do_not_fit_their_kind() {
 fn text_passes_between_core_and_stomp() {
     each(|world| {
         let stomp = world.stomp("");
-        stomp.expect(world, "SUBSCRIBE id:0 destination:out; SEND destination:in color:red|grüße", "");
+        stomp.expect(
+            world,
+            "SUBSCRIBE id:0 destination:out; SEND destination:in color:red|grüße",
+            "",
+        );
 
         let mut core = Core::connect(world);
         core.consume(world, "in");
         assert_eq!(core.events(world), "grüße");
-        assert_eq!(core.deliveries[0].message.property("color"), Some(&"red".into()));
+        assert_eq!(
+            core.deliveries[0].message.property("color"),
+            Some(&"red".into())
+        );
 
-        core.send(world, &message("out", 0).text("😀").with("size", Value::Int(7))).ok();
+        core.send(
+            world,
+            &message("out", 0).text("😀").with("size", Value::Int(7)),
+        )
+        .ok();
         assert_eq!(stomp.expect(world, "", "😀")[0].get("size"), "7");
     });
 }
@@ -102,16 +135,32 @@ fn bytes_and_priorities_pass_between_core_and_amqp() {
         let c = world.client("amqp");
         let (sender, receiver) = (world[c].sender("in"), world[c].receiver("out", 1));
         world.run();
-        world[c].send(sender, Msg::new(1).durable(true).priority(7).length(500).bytes());
+        world[c].send(
+            sender,
+            Msg::new(1).durable(true).priority(7).length(500).bytes(),
+        );
 
         let mut core = Core::connect(world);
         core.consume(world, "in");
         let received = core.delivery(world, 1).message.clone();
-        assert_eq!((received.kind, received.durable, received.priority), (kind::BYTES, true, 7));
+        assert_eq!(
+            (received.kind, received.durable, received.priority),
+            (kind::BYTES, true, 7)
+        );
 
-        core.send(world, &CoreMessage { address: "out".into(), ..received }).ok();
+        core.send(
+            world,
+            &CoreMessage {
+                address: "out".into(),
+                ..received
+            },
+        )
+        .ok();
         let returned = &world[c].links[receiver].got[0];
-        assert_eq!((returned.number(), returned.header().priority), (1, Some(7)));
+        assert_eq!(
+            (returned.number(), returned.header().priority),
+            (1, Some(7))
+        );
     });
 }
 
@@ -127,7 +176,11 @@ fn a_message_from_amqp_0_9_1_reaches_a_core_consumer() {
 #[test]
 fn a_producer_cannot_make_a_message_pass_for_the_end_of_a_forced_delivery() {
     each(|world| {
-        world.stomp("").expect(world, &format!("SEND destination:q {}:1|text", property::FORCED_DELIVERY), "");
+        world.stomp("").expect(
+            world,
+            &format!("SEND destination:q {}:1|text", property::FORCED_DELIVERY),
+            "",
+        );
         assert_eq!(peek(world, "q"), "text");
     });
 }

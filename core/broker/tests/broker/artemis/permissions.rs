@@ -22,17 +22,40 @@ fn each_request_needs_exactly_its_right() {
     for right in ["send", "receive", "browse", "create", "delete"] {
         each(|world| {
             let mut core = connect_with(world, right);
-            let consumer = ConsumerSpec { queue: "q", ..ConsumerSpec::default() };
+            let consumer = ConsumerSpec {
+                queue: "q",
+                ..ConsumerSpec::default()
+            };
             let results = [
                 ("send", core.send(world, &message("q", 2))),
                 ("receive", core.create_consumer(world, consumer)),
-                ("browse", core.create_consumer(world, ConsumerSpec { id: 1, browses: true, ..consumer })),
-                ("create", core.create_queue(world, QueueSpec::anycast("new"))),
-                ("receive", core.create_queue(world, QueueSpec::subscription("t", "s"))),
+                (
+                    "browse",
+                    core.create_consumer(
+                        world,
+                        ConsumerSpec {
+                            id: 1,
+                            browses: true,
+                            ..consumer
+                        },
+                    ),
+                ),
+                (
+                    "create",
+                    core.create_queue(world, QueueSpec::anycast("new")),
+                ),
+                (
+                    "receive",
+                    core.create_queue(world, QueueSpec::subscription("t", "s")),
+                ),
                 ("delete", core.delete_queue(world, "unused")),
             ];
             for (needed, response) in results {
-                assert_eq!(response.code(), (needed != right).then_some(DENIED), "{right} for {needed}: {response:?}");
+                assert_eq!(
+                    response.code(),
+                    (needed != right).then_some(DENIED),
+                    "{right} for {needed}: {response:?}"
+                );
             }
         });
     }
@@ -41,7 +64,9 @@ fn each_request_needs_exactly_its_right() {
 #[test]
 fn sending_creates_a_queue_only_with_the_create_right() {
     each(|world| {
-        connect_with(world, "send").send(world, &message("new", 1)).fails(DENIED, "create permission");
+        connect_with(world, "send")
+            .send(world, &message("new", 1))
+            .fails(DENIED, "create permission");
         assert!(!world.exists("new"));
     });
 }
@@ -53,22 +78,37 @@ fn a_qualified_name_needs_the_right_on_its_queue() {
         world.set_users(users(&[("ann", "open=send,receive")]));
         let mut core = Core::connect_as(world, "ann");
 
-        core.send(world, &message("open::closed", 1)).fails(DENIED, "closed");
-        let consumer = ConsumerSpec { queue: "open::closed", ..ConsumerSpec::default() };
-        core.create_consumer(world, consumer).fails(DENIED, "closed");
+        core.send(world, &message("open::closed", 1))
+            .fails(DENIED, "closed");
+        let consumer = ConsumerSpec {
+            queue: "open::closed",
+            ..ConsumerSpec::default()
+        };
+        core.create_consumer(world, consumer)
+            .fails(DENIED, "closed");
     });
 }
 
 #[test]
 fn a_subscription_needs_the_right_on_its_topic_whatever_its_name() {
     each(|world| {
-        Core::connect(world).create_queue(world, QueueSpec::subscription("closed", "open")).ok();
+        Core::connect(world)
+            .create_queue(world, QueueSpec::subscription("closed", "open"))
+            .ok();
         world.set_users(users(&[("ann", "open=receive,delete,create")]));
         let mut core = Core::connect_as(world, "ann");
 
-        core.create_consumer(world, ConsumerSpec { queue: "open", ..ConsumerSpec::default() }).fails(DENIED, "receive");
+        core.create_consumer(
+            world,
+            ConsumerSpec {
+                queue: "open",
+                ..ConsumerSpec::default()
+            },
+        )
+        .fails(DENIED, "receive");
         core.delete_queue(world, "open").fails(DENIED, "receive");
-        core.create_shared_queue(world, QueueSpec::subscription("open", "open")).fails(DENIED, "receive");
+        core.create_shared_queue(world, QueueSpec::subscription("open", "open"))
+            .fails(DENIED, "receive");
     });
 }
 
@@ -76,8 +116,13 @@ fn a_subscription_needs_the_right_on_its_topic_whatever_its_name() {
 fn a_user_can_name_only_itself_as_the_sender() {
     each(|world| {
         let mut core = connect_with(world, "send");
-        core.send(world, &message("q", 2).with(property::USER_ID, "ann")).ok();
-        assert_eq!(core.send(world, &message("q", 3).with(property::USER_ID, "root")).code(), Some(DENIED));
+        core.send(world, &message("q", 2).with(property::USER_ID, "ann"))
+            .ok();
+        assert_eq!(
+            core.send(world, &message("q", 3).with(property::USER_ID, "root"))
+                .code(),
+            Some(DENIED)
+        );
     });
 }
 
@@ -90,7 +135,8 @@ fn revoking_a_right_ends_the_consumer_and_refuses_further_sends() {
 
         world.set_users(users(&[("ann", "other=send")]));
         assert_eq!(core.events(world), "1 2 ended");
-        core.send(world, &message("q", 3)).fails(DENIED, "send permission");
+        core.send(world, &message("q", 3))
+            .fails(DENIED, "send permission");
         assert_eq!(world.queue("q").counters.ready, 2);
     });
 }

@@ -71,7 +71,15 @@ fn a_response_never_overtakes_an_earlier_one_of_its_session() {
         core.fill(world, "q", [1]);
         world.hold_store();
         core.write_message(world, &message("q", 2), true);
-        assert_eq!(core.call(world, Packet::QueryQueue { name: Text::new("q", &mut Vec::new()) }), Response::Pending);
+        assert_eq!(
+            core.call(
+                world,
+                Packet::QueryQueue {
+                    name: Text::new("q", &mut Vec::new())
+                }
+            ),
+            Response::Pending
+        );
 
         world.free_store();
         assert_eq!(core.response(world), Response::Done);
@@ -83,7 +91,10 @@ fn a_response_never_overtakes_an_earlier_one_of_its_session() {
 fn a_confirmation_window_covers_a_send_only_when_it_is_durable() {
     each(|world| {
         let mut core = Core::dial(world);
-        let session = NewSession { confirmation_window: 0, ..core.new_session(Mode::AutoCommit) };
+        let session = NewSession {
+            confirmation_window: 0,
+            ..core.new_session(Mode::AutoCommit)
+        };
         core.create_session(world, session).ok();
         core.fill(world, "q", [1]);
         assert_eq!(core.confirmed, Some(0));
@@ -119,7 +130,10 @@ fn a_queue_that_rejects_fails_a_blocking_send() {
         declare(world, "q", "max_messages=1 full=reject");
         let mut core = Core::connect(world);
         core.fill(world, "q", [1]);
-        assert_eq!(core.send(world, &message("q", 2)).code(), Some(ADDRESS_FULL));
+        assert_eq!(
+            core.send(world, &message("q", 2)).code(),
+            Some(ADDRESS_FULL)
+        );
         assert_eq!(peek(world, "q"), "1");
     });
 }
@@ -128,7 +142,9 @@ fn a_queue_that_rejects_fails_a_blocking_send() {
 fn a_scheduled_message_waits_until_it_is_due_also_across_a_restart() {
     each(|world| {
         let due = Value::Long(world.now.wall_ms + 5_000);
-        Core::connect(world).send(world, &message("q", 1).with(property::DELIVERY_TIME, due)).ok();
+        Core::connect(world)
+            .send(world, &message("q", 1).with(property::DELIVERY_TIME, due))
+            .ok();
         world.restart();
 
         let mut core = Core::connect(world);
@@ -145,7 +161,14 @@ fn a_message_with_a_higher_priority_overtakes_those_that_wait() {
     each(|world| {
         let mut core = Core::connect(world);
         core.fill(world, "q", [1]);
-        core.send(world, &CoreMessage { priority: 9, ..message("q", 2) }).ok();
+        core.send(
+            world,
+            &CoreMessage {
+                priority: 9,
+                ..message("q", 2)
+            },
+        )
+        .ok();
         core.consume(world, "q");
         assert_eq!(core.events(world), "2 1");
     });

@@ -11,7 +11,10 @@ fn a_created_queue_is_durable_when_the_request_is_answered() {
     each(|world| {
         let mut core = Core::connect(world);
         world.hold_store();
-        assert_eq!(core.create_queue(world, QueueSpec::anycast("q")), Response::Pending);
+        assert_eq!(
+            core.create_queue(world, QueueSpec::anycast("q")),
+            Response::Pending
+        );
         world.free_store();
         core.response(world).ok();
 
@@ -24,7 +27,10 @@ fn a_created_queue_is_durable_when_the_request_is_answered() {
 fn creating_a_queue_again_fails_and_keeps_its_messages() {
     each(|world| {
         let mut core = Core::connect(world);
-        for (spec, to) in [(QueueSpec::anycast("q"), "q"), (QueueSpec::subscription("t", "s"), "topic://t")] {
+        for (spec, to) in [
+            (QueueSpec::anycast("q"), "q"),
+            (QueueSpec::subscription("t", "s"), "topic://t"),
+        ] {
             core.create_queue(world, spec).ok();
             core.fill(world, to, [1]);
             core.create_queue(world, spec).fails(QUEUE_EXISTS, "exists");
@@ -58,12 +64,17 @@ fn a_query_describes_a_queue_and_counts_the_connections_consumers() {
 #[test]
 fn a_query_describes_a_subscription_as_a_multicast_queue_of_its_topic() {
     each(|world| {
-        Core::connect(world).create_queue(world, QueueSpec::subscription("t", "my\\.app.s")).ok();
+        Core::connect(world)
+            .create_queue(world, QueueSpec::subscription("t", "my\\.app.s"))
+            .ok();
         let mut core = Core::connect(world);
 
         for name in ["my\\.app.s", "t::my\\.app.s"] {
             let found = core.query_queue(world, name);
-            assert_eq!((&*found.address, &*found.name, found.is_anycast), ("t", "my\\.app.s", false));
+            assert_eq!(
+                (&*found.address, &*found.name, found.is_anycast),
+                ("t", "my\\.app.s", false)
+            );
         }
         assert!(!core.query_queue(world, "s").exists);
     });
@@ -87,8 +98,10 @@ fn without_creation_on_first_use_a_missing_queue_stays_missing() {
         |world| {
             let mut core = Core::connect(world);
             assert!(!core.query_address(world, "q").auto_create);
-            core.send(world, &message("q", 1)).fails(NO_QUEUE, "no queue");
-            core.create_queue(world, QueueSpec::anycast("q")).fails(NO_QUEUE, "no queue");
+            core.send(world, &message("q", 1))
+                .fails(NO_QUEUE, "no queue");
+            core.create_queue(world, QueueSpec::anycast("q"))
+                .fails(NO_QUEUE, "no queue");
             assert!(!world.exists("q"));
         },
     );
@@ -102,7 +115,12 @@ fn a_multicast_address_is_a_topic() {
         let address = Text::new("t", &mut buffer);
         core.call(
             world,
-            Packet::CreateAddress { address, routing: vec![MULTICAST], responds: true, auto_created: true },
+            Packet::CreateAddress {
+                address,
+                routing: vec![MULTICAST],
+                responds: true,
+                auto_created: true,
+            },
         )
         .ok();
 
@@ -117,7 +135,8 @@ fn the_routing_type_of_a_message_chooses_between_a_queue_and_a_topic_of_one_name
     each(|world| {
         let mut core = Core::connect(world);
         core.create_queue(world, QueueSpec::anycast("both")).ok();
-        core.create_queue(world, QueueSpec::subscription("both", "s")).ok();
+        core.create_queue(world, QueueSpec::subscription("both", "s"))
+            .ok();
         core.fill(world, "both", [1]);
         core.fill(world, "topic://both", [2]);
         assert_eq!([peek(world, "both"), peek(world, "s")], ["1", "2"]);
@@ -128,9 +147,17 @@ fn the_routing_type_of_a_message_chooses_between_a_queue_and_a_topic_of_one_name
 fn a_message_without_a_routing_type_goes_to_what_exists() {
     each(|world| {
         let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec::subscription("t", "s")).ok();
+        core.create_queue(world, QueueSpec::subscription("t", "s"))
+            .ok();
         for (address, number) in [("t", 1), ("new", 2)] {
-            core.send(world, &CoreMessage { properties: Vec::new(), ..message(address, number) }).ok();
+            core.send(
+                world,
+                &CoreMessage {
+                    properties: Vec::new(),
+                    ..message(address, number)
+                },
+            )
+            .ok();
         }
         assert_eq!([peek(world, "s"), peek(world, "new")], ["1", "2"]);
     });
@@ -151,8 +178,10 @@ fn a_qualified_name_reaches_its_queue() {
 fn a_subscription_is_not_found_under_another_topic() {
     each(|world| {
         let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec::subscription("t", "s")).ok();
-        core.delete_queue(world, "other::s").fails(ILLEGAL_STATE, "another topic");
+        core.create_queue(world, QueueSpec::subscription("t", "s"))
+            .ok();
+        core.delete_queue(world, "other::s")
+            .fails(ILLEGAL_STATE, "another topic");
         assert!(core.query_queue(world, "s").exists);
     });
 }
@@ -162,7 +191,8 @@ fn a_queue_and_a_subscription_cannot_share_a_name() {
     each(|world| {
         world.fill("name", [1]);
         let mut core = Core::connect(world);
-        core.create_shared_queue(world, QueueSpec::subscription("t", "name")).fails(ILLEGAL_STATE, "cannot both");
+        core.create_shared_queue(world, QueueSpec::subscription("t", "name"))
+            .fails(ILLEGAL_STATE, "cannot both");
         assert_eq!(peek(world, "name"), "1");
     });
 }
@@ -173,7 +203,8 @@ fn the_core_api_deletes_a_queue_unless_it_has_a_consumer() {
         world.fill("q", [1]);
         let [mut consumer, mut core] = [Core::connect(world), Core::connect(world)];
         consumer.consume(world, "q");
-        core.delete_queue(world, "q").fails(ILLEGAL_STATE, "consumers");
+        core.delete_queue(world, "q")
+            .fails(ILLEGAL_STATE, "consumers");
 
         consumer.close(world);
         core.delete_queue(world, "q").ok();
@@ -187,7 +218,8 @@ fn a_jms_client_that_takes_a_queue_for_its_subscription_cannot_delete_it() {
         world.fill("app.s", [1]);
         let mut core = Core::connect(world);
         core.announce_jms(world);
-        core.delete_queue(world, "app.s").fails(NO_QUEUE, "neither a subscription");
+        core.delete_queue(world, "app.s")
+            .fails(NO_QUEUE, "neither a subscription");
         assert_eq!(peek(world, "app.s"), "1");
     });
 }

@@ -2,13 +2,20 @@
 
 use super::client::*;
 use crate::world::{World, each, each_with};
-use packhorse_artemis::{ANYCAST, CONTROL_CHANNEL, NewQueue, Packet, QueueAttributes, Text, Value, property};
+use packhorse_artemis::{
+    ANYCAST, CONTROL_CHANNEL, NewQueue, Packet, QueueAttributes, Text, Value, property,
+};
 
 fn create_with(world: &mut World, attributes: QueueAttributes<'_>, max_consumers: i32) -> Response {
     let mut buffer = Vec::new();
     let name = Text::new("q", &mut buffer);
     let packet = Packet::CreateQueue {
-        queue: NewQueue { address: name, name, filter: None, durable: true },
+        queue: NewQueue {
+            address: name,
+            name,
+            filter: None,
+            durable: true,
+        },
         temporary: false,
         responds: true,
         auto_created: false,
@@ -24,12 +31,37 @@ fn create_with(world: &mut World, attributes: QueueAttributes<'_>, max_consumers
 fn a_queue_attribute_is_refused_by_name() {
     each(|world| {
         let plain = QueueAttributes::default;
-        create_with(world, QueueAttributes { ring_size: Some(5), ..plain() }, -1).fails(UNSUPPORTED, "ring-size");
-        create_with(world, QueueAttributes { exclusive: Some(true), ..plain() }, -1).fails(UNSUPPORTED, "exclusive");
+        create_with(
+            world,
+            QueueAttributes {
+                ring_size: Some(5),
+                ..plain()
+            },
+            -1,
+        )
+        .fails(UNSUPPORTED, "ring-size");
+        create_with(
+            world,
+            QueueAttributes {
+                exclusive: Some(true),
+                ..plain()
+            },
+            -1,
+        )
+        .fails(UNSUPPORTED, "exclusive");
         create_with(world, plain(), 1).fails(UNSUPPORTED, "max-consumers");
         assert!(!world.exists("q"));
 
-        create_with(world, QueueAttributes { exclusive: Some(false), ring_size: Some(-1), ..plain() }, -1).ok();
+        create_with(
+            world,
+            QueueAttributes {
+                exclusive: Some(false),
+                ring_size: Some(-1),
+                ..plain()
+            },
+            -1,
+        )
+        .ok();
     });
 }
 
@@ -37,8 +69,13 @@ fn a_queue_attribute_is_refused_by_name() {
 fn the_management_addresses_are_refused_with_the_alternative() {
     each(|world| {
         let mut core = Core::connect(world);
-        core.send(world, &message("activemq.management", 1)).fails(UNSUPPORTED, "HTTP API");
-        core.create_queue(world, QueueSpec::subscription("activemq.notifications", "s")).fails(UNSUPPORTED, "HTTP API");
+        core.send(world, &message("activemq.management", 1))
+            .fails(UNSUPPORTED, "HTTP API");
+        core.create_queue(
+            world,
+            QueueSpec::subscription("activemq.notifications", "s"),
+        )
+        .fails(UNSUPPORTED, "HTTP API");
     });
 }
 
@@ -46,11 +83,19 @@ fn the_management_addresses_are_refused_with_the_alternative() {
 fn an_unknown_packet_is_refused_and_the_session_goes_on() {
     each(|world| {
         let mut core = Core::connect(world);
-        core.call(world, Packet::Unknown(111)).fails(UNSUPPORTED, "111");
+        core.call(world, Packet::Unknown(111))
+            .fails(UNSUPPORTED, "111");
         core.fill(world, "q", [1]);
 
         core.channel = CONTROL_CHANNEL;
-        core.call(world, Packet::SubscribeTopology { is_server: true, version: 132 }).fails(UNSUPPORTED, "clusters");
+        core.call(
+            world,
+            Packet::SubscribeTopology {
+                is_server: true,
+                version: 132,
+            },
+        )
+        .fails(UNSUPPORTED, "clusters");
     });
 }
 
@@ -63,7 +108,9 @@ fn a_malformed_packet_closes_only_its_connection() {
         other.consume(world, "q");
 
         // An acknowledgement that ends after its channel.
-        world.pipes[broken.pipe].to_broker.extend([0, 0, 0, 9, 41, 0, 0, 0, 0, 0, 0, 0, 10]);
+        world.pipes[broken.pipe]
+            .to_broker
+            .extend([0, 0, 0, 9, 41, 0, 0, 0, 0, 0, 0, 0, 10]);
         assert!(broken.is_closed(world) && world.logged("invalid Core data"));
         assert_eq!(other.events(world), "1*");
     });
@@ -73,7 +120,9 @@ fn a_malformed_packet_closes_only_its_connection() {
 fn a_long_packet_before_the_login_closes_the_connection_at_once() {
     each(|world| {
         let mut core = Core::dial(world);
-        world.pipes[core.pipe].to_broker.extend(1_000_000u32.to_be_bytes());
+        world.pipes[core.pipe]
+            .to_broker
+            .extend(1_000_000u32.to_be_bytes());
         assert!(core.is_closed(world) && world.logged("got 1000000"));
     });
 }
@@ -84,7 +133,8 @@ fn an_oversized_message_is_refused_with_the_limit_and_the_session_goes_on() {
         |config| config.max_message_bytes = 10_000,
         |world| {
             let mut core = Core::connect(world);
-            core.send(world, &message("q", 1).length(10_001)).fails(GENERIC, "limits.max_message_bytes");
+            core.send(world, &message("q", 1).length(10_001))
+                .fails(GENERIC, "limits.max_message_bytes");
             core.fill(world, "q", [2]);
             assert_eq!(peek(world, "q"), "2");
         },
@@ -95,9 +145,13 @@ fn an_oversized_message_is_refused_with_the_limit_and_the_session_goes_on() {
 fn a_reserved_property_of_the_wrong_type_is_refused_by_name() {
     each(|world| {
         let mut core = Core::connect(world);
-        let cases = [(property::GROUP_ID, Property::from(Value::Int(1))), (property::DELIVERY_TIME, "soon".into())];
+        let cases = [
+            (property::GROUP_ID, Property::from(Value::Int(1))),
+            (property::DELIVERY_TIME, "soon".into()),
+        ];
         for (name, value) in cases {
-            core.send(world, &message("q", 1).with(name, value)).fails(GENERIC, name);
+            core.send(world, &message("q", 1).with(name, value))
+                .fails(GENERIC, name);
         }
     });
 }
@@ -107,10 +161,19 @@ fn an_invalid_name_is_refused() {
     each(|world| {
         let mut core = Core::connect(world);
         for name in ["", "line\nbreak", &"x".repeat(256)] {
-            assert!(core.send(world, &message(name, 1)).code().is_some(), "{name:?}");
-            assert!(core.create_queue(world, QueueSpec::anycast(name)).code().is_some(), "{name:?}");
+            assert!(
+                core.send(world, &message(name, 1)).code().is_some(),
+                "{name:?}"
+            );
+            assert!(
+                core.create_queue(world, QueueSpec::anycast(name))
+                    .code()
+                    .is_some(),
+                "{name:?}"
+            );
         }
-        core.create_queue(world, QueueSpec::subscription("t", &"x".repeat(1025))).fails(GENERIC, "1024 bytes");
+        core.create_queue(world, QueueSpec::subscription("t", &"x".repeat(1025)))
+            .fails(GENERIC, "1024 bytes");
     });
 }
 
@@ -118,12 +181,17 @@ fn an_invalid_name_is_refused() {
 fn a_consumer_needs_an_existing_queue_and_an_unused_id() {
     each(|world| {
         let mut core = Core::connect(world);
-        let spec = ConsumerSpec { queue: "q", ..ConsumerSpec::default() };
-        core.create_consumer(world, spec).fails(NO_QUEUE, "no queue");
+        let spec = ConsumerSpec {
+            queue: "q",
+            ..ConsumerSpec::default()
+        };
+        core.create_consumer(world, spec)
+            .fails(NO_QUEUE, "no queue");
 
         world.declare("q");
         core.create_consumer(world, spec).ok();
-        core.create_consumer(world, spec).fails(ILLEGAL_STATE, "already has");
+        core.create_consumer(world, spec)
+            .fails(ILLEGAL_STATE, "already has");
     });
 }
 
@@ -139,7 +207,15 @@ fn packets_for_an_unknown_consumer_change_nothing() {
         core.tell(world, Packet::Expired { consumer: 7, id });
         core.close_consumer(world, 7).ok();
         assert_eq!(
-            core.call(world, Packet::Acknowledge { consumer: 7, id, responds: true }).code(),
+            core.call(
+                world,
+                Packet::Acknowledge {
+                    consumer: 7,
+                    id,
+                    responds: true
+                }
+            )
+            .code(),
             Some(ILLEGAL_STATE)
         );
         assert_eq!(world.queue("q").counters.acquired, 1);
@@ -156,8 +232,12 @@ fn a_connection_has_a_limited_number_of_consumers() {
             let first = core.consume(world, "q");
             core.consume(world, "q");
 
-            let third = ConsumerSpec { queue: "q", ..ConsumerSpec::default() };
-            core.create_consumer(world, third).fails(GENERIC, "limits.max_links");
+            let third = ConsumerSpec {
+                queue: "q",
+                ..ConsumerSpec::default()
+            };
+            core.create_consumer(world, third)
+                .fails(GENERIC, "limits.max_links");
             core.close_consumer(world, first).ok();
             core.create_consumer(world, third).ok();
         },

@@ -5,8 +5,18 @@ use crate::world::{World, each};
 use packhorse_broker::{OnFull, QueueLimits, QueuePatch};
 
 fn declare_rejecting(world: &mut World, max_messages: Option<u64>, max_bytes: Option<u64>) {
-    let limits = QueueLimits { max_messages, max_bytes, on_full: OnFull::Reject };
-    world.put("q", QueuePatch { limits: Some(limits), ..QueuePatch::default() });
+    let limits = QueueLimits {
+        max_messages,
+        max_bytes,
+        on_full: OnFull::Reject,
+    };
+    world.put(
+        "q",
+        QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        },
+    );
 }
 
 /// Returns whether the broker refuses credit, after which the client's next send throws.
@@ -15,7 +25,11 @@ fn is_refused(world: &mut World, core: &mut Core, address: &str) -> bool {
     core.request_credit(world, address, 500);
 
     let is_refused = matches!(core.response(world), Response::Other(packet) if packet.contains("Refused { bytes: 500"));
-    assert_ne!(is_refused, core.producer_credit > before, "a request has exactly one answer");
+    assert_ne!(
+        is_refused,
+        core.producer_credit > before,
+        "a request has exactly one answer"
+    );
     is_refused
 }
 
@@ -33,7 +47,11 @@ fn credit_is_refused_while_a_queue_has_no_capacity_for_the_messages_that_it_drop
         assert!(!is_refused(world, &mut core, "q"));
 
         for number in 1..=5 {
-            core.write_message(world, &message("q", number).length(3000).non_durable(), false);
+            core.write_message(
+                world,
+                &message("q", number).length(3000).non_durable(),
+                false,
+            );
         }
         assert!(is_refused(world, &mut core, "q"));
         assert!(is_refused(world, &mut core, "q"));

@@ -137,7 +137,11 @@ fn a_failed_send_that_nobody_waited_for_fails_the_commit() {
 fn a_commit_fails_if_the_queue_of_a_received_message_was_deleted() {
     each(|world| {
         let mut core = working(world);
-        world.ask(Command::QueueDelete { name: "in".into(), force: true, by: None });
+        world.ask(Command::QueueDelete {
+            name: "in".into(),
+            force: true,
+            by: None,
+        });
         assert_eq!(core.commit(world).code(), Some(ROLLED_BACK));
         assert_eq!(world.queue("out").counters.depth, 0);
     });
@@ -186,7 +190,8 @@ fn an_empty_transaction_commits_and_rolls_back_without_a_write() {
 fn a_transacted_message_reaches_the_subscriptions_at_the_commit() {
     each(|world| {
         let mut core = Core::connect_in(world, Mode::Transacted);
-        core.create_queue(world, QueueSpec::subscription("t", "s")).ok();
+        core.create_queue(world, QueueSpec::subscription("t", "s"))
+            .ok();
         core.consume(world, "s");
         core.fill(world, "topic://t", [1]);
         assert_eq!(core.events(world), "");
@@ -200,11 +205,20 @@ fn a_transacted_message_reaches_the_subscriptions_at_the_commit() {
 fn the_commit_of_the_oldest_client_version_is_answered_without_asking() {
     each(|world| {
         let mut core = Core::dial(world);
-        let session = NewSession { version: MIN_VERSION, ..core.new_session(Mode::Transacted) };
+        let session = NewSession {
+            version: MIN_VERSION,
+            ..core.new_session(Mode::Transacted)
+        };
         core.create_session(world, session).ok();
         core.fill(world, "q", [1]);
 
-        core.call(world, Packet::Commit { correlation: Trailing(None) }).ok();
+        core.call(
+            world,
+            Packet::Commit {
+                correlation: Trailing(None),
+            },
+        )
+        .ok();
         assert_eq!(peek(world, "q"), "1");
     });
 }

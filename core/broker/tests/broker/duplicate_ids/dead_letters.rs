@@ -22,10 +22,16 @@ fn reject(world: &mut World) {
 /// Sends a message with the id `x` to `q`, dead-letters it, and subscribes to the dead letters.
 fn stomp_with_letter(world: &mut World, body: &str) -> (Stomp, Received) {
     let client = world.stomp("");
-    client.expect(world, &format!("SEND destination:q _AMQ_DUPL_ID:x persistent:true|{body}"), "");
+    client.expect(
+        world,
+        &format!("SEND destination:q _AMQ_DUPL_ID:x persistent:true|{body}"),
+        "",
+    );
     reject(world);
 
-    let letter = client.exchange(world, "SUBSCRIBE id:0 destination:DLQ ack:client").remove(0);
+    let letter = client
+        .exchange(world, "SUBSCRIBE id:0 destination:DLQ ack:client")
+        .remove(0);
     (client, letter)
 }
 
@@ -76,7 +82,11 @@ fn another_connection_sends_it_back_each_time_that_it_dies() {
         }
 
         assert_eq!(sent(world, link, &with_id(1, "x")), "accepted");
-        assert_eq!(numbers(world, "q"), [1], "the first producer's retry is still a duplicate");
+        assert_eq!(
+            numbers(world, "q"),
+            [1],
+            "the first producer's retry is still a duplicate"
+        );
     });
 }
 
@@ -87,8 +97,14 @@ fn a_stomp_client_rebuilds_it_in_a_transaction() {
             let (client, letter) = stomp_with_letter(world, &body);
 
             client.write(world, "BEGIN transaction:t");
-            client.write(world, &format!("SEND destination:q transaction:t _AMQ_DUPL_ID:x|{body}"));
-            client.write(world, &format!("ACK transaction:t id:{}", letter.get("ack")));
+            client.write(
+                world,
+                &format!("SEND destination:q transaction:t _AMQ_DUPL_ID:x|{body}"),
+            );
+            client.write(
+                world,
+                &format!("ACK transaction:t id:{}", letter.get("ack")),
+            );
             client.expect(world, "COMMIT transaction:t receipt:r", "RECEIPT r");
 
             assert_eq!(depths(world), [1, 0]);
@@ -103,7 +119,11 @@ fn another_stomp_client_copies_its_headers() {
         assert_ne!(letter.get("dlqDeliveryFailureCause"), "absent");
 
         let sender = world.stomp("");
-        sender.expect(world, "SEND destination:q _AMQ_DUPL_ID:x dlqDeliveryFailureCause:failed|order", "");
+        sender.expect(
+            world,
+            "SEND destination:q _AMQ_DUPL_ID:x dlqDeliveryFailureCause:failed|order",
+            "",
+        );
 
         assert_eq!(depths(world), [1, 1]);
     });
@@ -117,8 +137,16 @@ fn an_amqp091_client_sends_it_back_in_a_transaction() {
         client.expect(world, "send - q order _AMQ_DUPL_ID=x", "");
         reject(world);
 
-        assert!(client.exchange(world, "transacted; get DLQ").ends_with("order"));
-        assert_eq!(Table(&client.headers).get("_AMQ_DUPL_ID"), None, "another connection could send it back too");
+        assert!(
+            client
+                .exchange(world, "transacted; get DLQ")
+                .ends_with("order")
+        );
+        assert_eq!(
+            Table(&client.headers).get("_AMQ_DUPL_ID"),
+            None,
+            "another connection could send it back too"
+        );
         client.expect(world, "send - q order _AMQ_DUPL_ID=x; ack 1; commit", "");
 
         assert_eq!(depths(world), [1, 0]);

@@ -1,5 +1,8 @@
 //! Measures the memory of a test. A test has its own thread, and its world runs on that.
-#![expect(unsafe_code, reason = "only an implementation of GlobalAlloc can measure memory")]
+#![expect(
+    unsafe_code,
+    reason = "only an implementation of GlobalAlloc can measure memory"
+)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -66,9 +66,21 @@ fn a_large_return_waits_for_a_large_delivery_and_ends_with_its_connection() {
 fn a_large_body_reaches_every_queue_of_a_transaction_and_then_a_dead_letter_exchange() {
     each(|world| {
         let mut client = Rabbit::connect(world);
-        client.expect(world, "queue dead; queue a x-dead-letter-exchange= x-dead-letter-routing-key=dead; queue b", "");
-        client.expect(world, "exchange e fanout; bind e a -; bind e b -; transacted", "");
-        client.expect(world, "send e - 1500000; rollback; send e - 2000000 after; commit", "");
+        client.expect(
+            world,
+            "queue dead; queue a x-dead-letter-exchange= x-dead-letter-routing-key=dead; queue b",
+            "",
+        );
+        client.expect(
+            world,
+            "exchange e fanout; bind e a -; bind e b -; transacted",
+            "",
+        );
+        client.expect(
+            world,
+            "send e - 1500000; rollback; send e - 2000000 after; commit",
+            "",
+        );
         world.pass(1000);
         assert_eq!(world.memory.large_files(), 2);
 

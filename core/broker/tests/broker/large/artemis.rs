@@ -13,7 +13,11 @@ const CHUNK_BYTES: usize = 100 << 10;
 
 fn compressed(message: &CoreMessage) -> CoreMessage {
     let body = miniz_oxide::deflate::compress_to_vec_zlib(&message.body, 1);
-    CoreMessage { body, ..message.clone() }.with(property::COMPRESSED, Value::Boolean(true))
+    CoreMessage {
+        body,
+        ..message.clone()
+    }
+    .with(property::COMPRESSED, Value::Boolean(true))
 }
 
 /// Takes the only message of a queue.
@@ -56,7 +60,11 @@ fn stream_body(text: &str) -> Vec<u8> {
 /// Returns a message of each kind, and two that no AMQP value holds exactly.
 fn messages_of_all_kinds() -> Vec<CoreMessage> {
     let text = "aé€😀".repeat(120_000);
-    let of_kind = |kind, body| CoreMessage { kind, body, ..message("q", 1) };
+    let of_kind = |kind, body| CoreMessage {
+        kind,
+        body,
+        ..message("q", 1)
+    };
     let mut object = Vec::new();
     text.as_bytes().put(&mut object);
     let mut unpaired = Vec::new();
@@ -90,7 +98,9 @@ fn senders_that_stop_within_a_message_have_it_on_disk_and_delay_nobody() {
         // A client with a high `minLargeMessageSize` sends one packet.
         second.write_message(world, &long, true);
         stall(world, second.pipe);
-        third.send_large(world, &message("q", 2).length(3 << 20), CHUNK_BYTES).ok();
+        third
+            .send_large(world, &message("q", 2).length(3 << 20), CHUNK_BYTES)
+            .ok();
         assert_eq!(world.memory.large_files(), 3);
 
         second.cut(world);
@@ -116,8 +126,14 @@ fn every_kind_of_body_arrives_unchanged_however_it_is_sent() {
                             None => core.send(world, &encoded).ok(),
                         }
                         let received = receive(world, "q");
-                        assert_eq!(received.kind, sent.kind, "message {index} in chunks of {chunk_bytes:?}");
-                        assert!(received.body == sent.body, "message {index} in chunks of {chunk_bytes:?}");
+                        assert_eq!(
+                            received.kind, sent.kind,
+                            "message {index} in chunks of {chunk_bytes:?}"
+                        );
+                        assert!(
+                            received.body == sent.body,
+                            "message {index} in chunks of {chunk_bytes:?}"
+                        );
                     }
                 }
                 world.pass(1000);
@@ -129,12 +145,18 @@ fn every_kind_of_body_arrives_unchanged_however_it_is_sent() {
 
 #[test]
 fn a_compressed_body_is_inflated_in_bounded_steps() {
-    let bomb = compressed(&CoreMessage { body: vec![0; 48 << 20], ..message("q", 1) });
+    let bomb = compressed(&CoreMessage {
+        body: vec![0; 48 << 20],
+        ..message("q", 1)
+    });
     in_one(
         |config| config.max_message_bytes = 20 << 20,
         |world| {
             let mut core = Core::connect(world);
-            let peak = peak_bytes(|| core.send(world, &bomb).fails(GENERIC, "after decompression"));
+            let peak = peak_bytes(|| {
+                core.send(world, &bomb)
+                    .fails(GENERIC, "after decompression")
+            });
             assert!(peak < 8 << 20, "inflating took {peak} bytes");
         },
     );
@@ -151,10 +173,14 @@ fn a_large_message_that_is_refused_leaves_no_file_and_fails_its_transaction() {
             for (refused, words) in [
                 (&truncated, "zlib"),
                 (&message("q", 1).length(6 << 20), "limits.max_message_bytes"),
-                (&message("q", 1).length(11 << 20), "twice limits.max_message_bytes"),
+                (
+                    &message("q", 1).length(11 << 20),
+                    "twice limits.max_message_bytes",
+                ),
             ] {
                 core.send(world, &message("q", 2)).ok();
-                core.send_large(world, refused, CHUNK_BYTES).fails(GENERIC, words);
+                core.send_large(world, refused, CHUNK_BYTES)
+                    .fails(GENERIC, words);
                 assert_ne!(core.commit(world), Response::Done);
                 assert_eq!(world.memory.large_files(), 0);
             }
@@ -169,7 +195,8 @@ fn a_large_message_keeps_its_place_in_a_transaction_for_a_topic() {
     each(|world| {
         let mut core = Core::connect_in(world, Mode::Transacted);
         for name in ["a", "b"] {
-            core.create_queue(world, QueueSpec::subscription("t", name)).ok();
+            core.create_queue(world, QueueSpec::subscription("t", name))
+                .ok();
         }
         core.send_large(world, &large, CHUNK_BYTES).ok();
         core.roll_back(world).ok();
@@ -199,8 +226,15 @@ fn a_complete_message_is_stored_although_its_connection_fails_during_the_convers
 #[test]
 fn a_slow_consumer_holds_little_of_a_large_map_or_stream() {
     let text = "x".repeat(4 << 20);
-    for (kind, body) in [(kind::MAP, map_body(&text)), (kind::STREAM, stream_body(&text))] {
-        let sent = CoreMessage { kind, body, ..message("q", 1) };
+    for (kind, body) in [
+        (kind::MAP, map_body(&text)),
+        (kind::STREAM, stream_body(&text)),
+    ] {
+        let sent = CoreMessage {
+            kind,
+            body,
+            ..message("q", 1)
+        };
         in_one(
             |_| {},
             |world| {
@@ -208,11 +242,22 @@ fn a_slow_consumer_holds_little_of_a_large_map_or_stream() {
                 core.send_large(world, &sent, CHUNK_BYTES).ok();
 
                 let consumer = 1;
-                core.create_consumer(world, ConsumerSpec { id: consumer, queue: "q", ..ConsumerSpec::default() }).ok();
+                core.create_consumer(
+                    world,
+                    ConsumerSpec {
+                        id: consumer,
+                        queue: "q",
+                        ..ConsumerSpec::default()
+                    },
+                )
+                .ok();
                 let before = allocated_bytes();
                 core.credit(world, consumer, 100_000);
                 let held = allocated_bytes() - before;
-                assert!(held < 3 << 20, "a consumer without credit holds {held} bytes");
+                assert!(
+                    held < 3 << 20,
+                    "a consumer without credit holds {held} bytes"
+                );
 
                 core.credit(world, consumer, UNLIMITED);
                 assert!(core.deliveries[0].message.body == sent.body);

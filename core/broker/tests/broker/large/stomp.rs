@@ -13,7 +13,11 @@ fn senders_that_stop_within_a_text_have_it_on_disk_and_delay_nobody() {
             client.write(world, &format!("SEND destination:slow receipt:1|{long}"));
             stall(world, client.pipe)
         });
-        third.expect(world, &format!("SEND destination:q receipt:1|{short}"), "RECEIPT 1");
+        third.expect(
+            world,
+            &format!("SEND destination:q receipt:1|{short}"),
+            "RECEIPT 1",
+        );
         assert_eq!(world.memory.large_files(), 3);
 
         world.cut_pipe(second.pipe, Lost::Eof);
@@ -33,7 +37,9 @@ fn a_large_text_that_is_not_utf8_arrives_intact_as_bytes() {
     body.push(0xff);
     each(|world| {
         let client = world.stomp("");
-        world.pipes[client.pipe].to_broker.extend([b"SEND\ndestination:q\n\n", &body[..], b"\0"].concat());
+        world.pipes[client.pipe]
+            .to_broker
+            .extend([b"SEND\ndestination:q\n\n", &body[..], b"\0"].concat());
 
         let received = client.exchange(world, "SUBSCRIBE id:1 destination:q");
         assert_eq!(received[0].get("amq-msg-type"), "absent");

@@ -8,8 +8,21 @@ fn groups_are_spread_over_consumers_and_a_slow_owner_holds_up_only_its_own() {
     each(|world| {
         let c = world.client("c");
         let [slow, fast] = [1, 100].map(|credit| select(world, c, "", credit));
-        send(world, [grouped(1, "a"), grouped(2, "a"), grouped(3, "b"), Msg::new(4), grouped(5, "a"), grouped(6, "b")]);
-        assert_eq!((world[c].numbers(slow), world[c].numbers(fast)), (vec![1], vec![3, 4, 6]));
+        send(
+            world,
+            [
+                grouped(1, "a"),
+                grouped(2, "a"),
+                grouped(3, "b"),
+                Msg::new(4),
+                grouped(5, "a"),
+                grouped(6, "b"),
+            ],
+        );
+        assert_eq!(
+            (world[c].numbers(slow), world[c].numbers(fast)),
+            (vec![1], vec![3, 4, 6])
+        );
         world[c].drain(fast);
         world.run();
         assert_eq!(world[c].links[fast].drained, 1);
@@ -41,9 +54,20 @@ fn a_sequence_of_minus_one_closes_the_group() {
     each(|world| {
         let c = world.client("c");
         let [first, second] = [1, 9].map(|credit| select(world, c, "", credit));
-        send(world, [grouped(1, "a"), closing(2, "a"), grouped(3, "a"), grouped(4, "a")]);
+        send(
+            world,
+            [
+                grouped(1, "a"),
+                closing(2, "a"),
+                grouped(3, "a"),
+                grouped(4, "a"),
+            ],
+        );
         world[c].credit(first, 1);
         world.run();
-        assert_eq!([world[c].numbers(first), world[c].numbers(second)], [[1, 2], [3, 4]]);
+        assert_eq!(
+            [world[c].numbers(first), world[c].numbers(second)],
+            [[1, 2], [3, 4]]
+        );
     });
 }

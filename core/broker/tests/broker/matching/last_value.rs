@@ -5,7 +5,11 @@ use crate::coordinator::{controlled, declare, discharge};
 use crate::world::{Msg, World, each};
 
 fn take(world: &mut World) -> Vec<u64> {
-    world.take("q").into_iter().map(|(number, _)| number).collect()
+    world
+        .take("q")
+        .into_iter()
+        .map(|(number, _)| number)
+        .collect()
 }
 
 #[test]
@@ -14,7 +18,17 @@ fn only_the_newest_message_of_each_key_stays_through_a_crash() {
     let (a, b) = (1 << 40, (1 << 40) + 1);
     each(|world| {
         configure(world, "last_value_key", "x");
-        send(world, [tagged(1, a).priority(9), Msg::new(2), tagged(3, b), Msg::new(4), tagged(5, a), tagged(6, 0)]);
+        send(
+            world,
+            [
+                tagged(1, a).priority(9),
+                Msg::new(2),
+                tagged(3, b),
+                Msg::new(4),
+                tagged(5, a),
+                tagged(6, 0),
+            ],
+        );
         assert_eq!(world.counts("q").0, 5);
         world.crash(1);
         send(world, [tagged(7, 0)]);
@@ -69,7 +83,13 @@ fn dead_letters_are_never_superseded() {
     each(|world| {
         configure(world, "last_value_key", "x");
         let dead_letter = Some("q".into());
-        world.put("source", packhorse_broker::QueuePatch { dead_letter, ..Default::default() });
+        world.put(
+            "source",
+            packhorse_broker::QueuePatch {
+                dead_letter,
+                ..Default::default()
+            },
+        );
         send(world, [tagged(1, 0), tagged(2, 0)]);
         assert_eq!(take(world), [1, 2]);
     });
@@ -77,9 +97,12 @@ fn dead_letters_are_never_superseded() {
 
 #[test]
 fn a_waiting_consumer_gets_every_value_that_it_has_credit_for() {
-    for (selector, credit, delivered, left) in
-        [("", 1_000, 400, vec![]), ("", 2, 2, vec![399]), ("x = 0", 1_000, 400, vec![]), ("x = 1", 1_000, 0, vec![399])]
-    {
+    for (selector, credit, delivered, left) in [
+        ("", 1_000, 400, vec![]),
+        ("", 2, 2, vec![399]),
+        ("x = 0", 1_000, 400, vec![]),
+        ("x = 1", 1_000, 0, vec![399]),
+    ] {
         each(|world| {
             configure(world, "last_value_key", "x");
             let c = world.client("c");

@@ -14,7 +14,9 @@ const SELECTORS: [(&str, Predicate); 10] = [
     ("", |_| true),
     (" ", |_| true),
     ("x = 0", |m| m.x == 0),
-    ("x = 1 AND JMSPriority > 4", |m| m.x == 1 && m.priority.0 > 4),
+    ("x = 1 AND JMSPriority > 4", |m| {
+        m.x == 1 && m.priority.0 > 4
+    }),
     ("x > 1", |m| m.x > 1),
     ("x <> 2", |m| m.x != 2),
     ("JMSPriority = 5", |m| m.priority.0 == 5),
@@ -52,49 +54,110 @@ struct Model {
 
 impl Model {
     fn below(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         (self.random >> 33) % bound
     }
 
     fn may_take(&self, link: usize, message: &Message) -> bool {
-        let (consumer, owner) = (&self.consumers[&link], message.group.and_then(|group| self.owners.get(&group)));
-        (consumer.matches)(message) && !consumer.refused.contains(message) && owner.is_none_or(|owner| *owner == link)
+        let (consumer, owner) = (
+            &self.consumers[&link],
+            message.group.and_then(|group| self.owners.get(&group)),
+        );
+        (consumer.matches)(message)
+            && !consumer.refused.contains(message)
+            && owner.is_none_or(|owner| *owner == link)
     }
 
     fn send(&mut self, world: &mut World) {
-        let (count, priority) = (if self.below(12) == 0 { 150 } else { 3 }, 4 + self.below(2) as u8);
+        let (count, priority) = (
+            if self.below(12) == 0 { 150 } else { 3 },
+            4 + self.below(2) as u8,
+        );
         let messages = (0..count).map(|_| {
-            let (number, x, group) = (self.sent.len() as u64, self.below(4), Some(self.below(8)).filter(|g| *g < 4));
-            let (message, name) =
-                (Message { priority: Reverse(priority), number, x, group }, group.map(|g| g.to_string()));
+            let (number, x, group) = (
+                self.sent.len() as u64,
+                self.below(4),
+                Some(self.below(8)).filter(|g| *g < 4),
+            );
+            let (message, name) = (
+                Message {
+                    priority: Reverse(priority),
+                    number,
+                    x,
+                    group,
+                },
+                group.map(|g| g.to_string()),
+            );
             self.sent.push(message);
             self.ready.insert(message);
-            let properties = Properties { group_id: name.as_deref(), ..Properties::default() };
-            described(number, x, properties).priority(priority).durable(self.below(4) > 0)
+            let properties = Properties {
+                group_id: name.as_deref(),
+                ..Properties::default()
+            };
+            described(number, x, properties)
+                .priority(priority)
+                .durable(self.below(4) > 0)
         });
         send(world, messages);
     }
 
     fn subscribe(&mut self, world: &mut World, c: C) {
-        let ((selector, matches), priority) = (SELECTORS[self.below(10) as usize], self.below(4) / 3);
-        let (address, credit) = (format!("q?consumer-priority={priority}"), self.below(9) as u32);
-        let link = attach(world, c, Source { address: Some(&address), ..Source::default() }, selector, None, credit);
-        self.consumers
-            .insert(link, Consumer { matches, priority, credit, seen: 0, held: Vec::new(), refused: BTreeSet::new() });
+        let ((selector, matches), priority) =
+            (SELECTORS[self.below(10) as usize], self.below(4) / 3);
+        let (address, credit) = (
+            format!("q?consumer-priority={priority}"),
+            self.below(9) as u32,
+        );
+        let link = attach(
+            world,
+            c,
+            Source {
+                address: Some(&address),
+                ..Source::default()
+            },
+            selector,
+            None,
+            credit,
+        );
+        self.consumers.insert(
+            link,
+            Consumer {
+                matches,
+                priority,
+                credit,
+                seen: 0,
+                held: Vec::new(),
+                refused: BTreeSet::new(),
+            },
+        );
     }
 
     fn step(&mut self, world: &mut World, c: C) {
-        let (action, at, amount) = (self.below(9), self.below(7) as usize, self.below(10).pow(2) as u32);
-        let Some((&link, consumer)) = self.consumers.iter_mut().nth(at) else { return self.subscribe(world, c) };
+        let (action, at, amount) = (
+            self.below(9),
+            self.below(7) as usize,
+            self.below(10).pow(2) as u32,
+        );
+        let Some((&link, consumer)) = self.consumers.iter_mut().nth(at) else {
+            return self.subscribe(world, c);
+        };
         match action {
             0 | 1 => self.send(world),
             2 | 3 => {
                 consumer.credit = amount;
                 world[c].credit(link, amount);
             }
-            4 => consumer.held.drain(..).for_each(|(at, _)| world[c].accept(link, at)),
+            4 => consumer
+                .held
+                .drain(..)
+                .for_each(|(at, _)| world[c].accept(link, at)),
             5 | 6 => {
-                let Some((at, message)) = consumer.held.pop() else { return };
+                let Some((at, message)) = consumer.held.pop() else {
+                    return;
+                };
                 world[c].modify(link, at, false, action == 6, &[]);
                 consumer.refused.extend((action == 6).then_some(message));
                 self.ready.insert(message);
@@ -107,7 +170,8 @@ impl Model {
                 assert_eq!(world[c].links[link].drained, before + 1);
             }
             _ => {
-                self.ready.extend(consumer.held.iter().map(|(_, message)| *message));
+                self.ready
+                    .extend(consumer.held.iter().map(|(_, message)| *message));
                 self.consumers.remove(&link);
                 self.owners.retain(|_, owner| *owner != link);
                 world[c].detach(link, true);
@@ -118,7 +182,12 @@ impl Model {
     fn check(&mut self, world: &World, c: C) {
         let mut delivered = Vec::new();
         for (&link, consumer) in &mut self.consumers {
-            for (at, got) in world[c].links[link].got.iter().enumerate().skip(consumer.seen) {
+            for (at, got) in world[c].links[link]
+                .got
+                .iter()
+                .enumerate()
+                .skip(consumer.seen)
+            {
                 let message = self.sent[got.number() as usize];
                 assert!(self.ready.remove(&message), "{message:?} was not ready");
                 (consumer.seen, consumer.credit) = (at + 1, consumer.credit - 1);
@@ -132,12 +201,31 @@ impl Model {
         assert!(delivered.is_sorted(), "{delivered:?}");
         for (link, message) in &delivered {
             assert!(self.may_take(*link, message), "{link} got {message:?}");
-            assert_eq!(self.ready.range(..message).find(|earlier| self.may_take(*link, earlier)), None, "overtaken");
+            assert_eq!(
+                self.ready
+                    .range(..message)
+                    .find(|earlier| self.may_take(*link, earlier)),
+                None,
+                "overtaken"
+            );
         }
-        for (&link, consumer) in self.consumers.iter().filter(|(_, consumer)| consumer.credit > 0) {
-            let to_lower = delivered.iter().filter(|(other, _)| self.consumers[other].priority < consumer.priority);
-            let mut missed = self.ready.iter().chain(to_lower.map(|(_, message)| message));
-            assert_eq!(missed.find(|message| self.may_take(link, message)), None, "{link} has credit");
+        for (&link, consumer) in self
+            .consumers
+            .iter()
+            .filter(|(_, consumer)| consumer.credit > 0)
+        {
+            let to_lower = delivered
+                .iter()
+                .filter(|(other, _)| self.consumers[other].priority < consumer.priority);
+            let mut missed = self
+                .ready
+                .iter()
+                .chain(to_lower.map(|(_, message)| message));
+            assert_eq!(
+                missed.find(|message| self.may_take(link, message)),
+                None,
+                "{link} has credit"
+            );
         }
     }
 }
@@ -149,8 +237,13 @@ fn every_consumer_with_credit_gets_the_first_message_that_it_may_have() {
         each_with(
             |config| config.memory_bytes = memory_bytes,
             |world| {
-                let (c, mut model) =
-                    (world.client("c"), Model { random: seed.replace(seed.get() + 1), ..Model::default() });
+                let (c, mut model) = (
+                    world.client("c"),
+                    Model {
+                        random: seed.replace(seed.get() + 1),
+                        ..Model::default()
+                    },
+                );
                 for _ in 0..300 {
                     model.step(world, c);
                     // A turn that only loads bodies looks idle to the world.

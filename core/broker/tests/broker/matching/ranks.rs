@@ -6,7 +6,17 @@ use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, Map, Source, ValueWriter};
 
 fn receiver(world: &mut World, c: C, address: &str, credit: u32) -> usize {
-    attach(world, c, Source { address: Some(address), ..Source::default() }, "", None, credit)
+    attach(
+        world,
+        c,
+        Source {
+            address: Some(address),
+            ..Source::default()
+        },
+        "",
+        None,
+        credit,
+    )
 }
 
 #[test]
@@ -19,9 +29,22 @@ fn a_lower_priority_gets_only_what_exceeds_the_credit_of_the_higher() {
                 codec::put_uint(map.next(), 5);
             });
             let properties = Map::from_encoded(&encoded, &Limits::default()).ok();
-            let (low, middle) = (receiver(world, c, "q?consumer-priority=-1", 99), receiver(world, c, "q", 10));
+            let (low, middle) = (
+                receiver(world, c, "q?consumer-priority=-1", 99),
+                receiver(world, c, "q", 10),
+            );
             // More credit than a link passes to its queue at once.
-            let high = attach(world, c, Source { address: Some("q"), ..Source::default() }, "", properties, 600);
+            let high = attach(
+                world,
+                c,
+                Source {
+                    address: Some("q"),
+                    ..Source::default()
+                },
+                "",
+                properties,
+                600,
+            );
             world.fill("q", 0..620);
             assert_eq!(
                 [high, middle, low].map(|r| world[c].numbers(r)),
@@ -37,9 +60,13 @@ fn an_exclusive_consumer_gets_everything_until_it_leaves() {
         let c = world.client("c");
         let plain = select(world, c, "", 99);
         send(world, [grouped(0, "a")]);
-        let [first, second] = ["q?exclusive=true", "q?consumer.exclusive=true"].map(|to| receiver(world, c, to, 2));
+        let [first, second] =
+            ["q?exclusive=true", "q?consumer.exclusive=true"].map(|to| receiver(world, c, to, 2));
         send(world, (1..4).map(|n| grouped(n, "a")));
-        assert_eq!([plain, first, second].map(|r| world[c].numbers(r)), [vec![0], vec![1, 2], vec![]]);
+        assert_eq!(
+            [plain, first, second].map(|r| world[c].numbers(r)),
+            [vec![0], vec![1, 2], vec![]]
+        );
         world[c].accept(first, 0);
         world[c].detach(first, true);
         world.run();
@@ -56,12 +83,16 @@ fn an_exclusive_queue_has_one_active_consumer_while_the_setting_lasts() {
         configure(world, "exclusive", "true");
         world.restart();
         let c = world.client("c");
-        let [first, second, third] = ["q", "q", "q?consumer.priority=1"].map(|to| receiver(world, c, to, 2));
+        let [first, second, third] =
+            ["q", "q", "q?consumer.priority=1"].map(|to| receiver(world, c, to, 2));
         world.fill("q", 0..4);
         world[c].drain(second);
         world[c].detach(first, true);
         world.run();
-        assert_eq!([first, second, third].map(|r| world[c].numbers(r)), [vec![0, 1], vec![], vec![0, 1]]);
+        assert_eq!(
+            [first, second, third].map(|r| world[c].numbers(r)),
+            [vec![0, 1], vec![], vec![0, 1]]
+        );
         assert_eq!(world[c].links[second].drained, 1);
         let fourth = select(world, c, "", 9);
         configure(world, "exclusive", "false");
@@ -75,7 +106,11 @@ fn bad_options_are_refused_and_other_question_marks_belong_to_the_name() {
         let c = world.client("c");
         for option in ["consumer-priority=high", "exclusive=1", "prefetch=3"] {
             let r = receiver(world, c, &format!("q?exclusive=true&{option}"), 1);
-            assert!(world[c].links[r].why.contains(option), "{}", world[c].links[r].why);
+            assert!(
+                world[c].links[r].why.contains(option),
+                "{}",
+                world[c].links[r].why
+            );
         }
         world.fill("what?why", [1]);
         world.fill("q?exclusive=true", [1]);

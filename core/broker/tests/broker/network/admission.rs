@@ -32,12 +32,19 @@ fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
 
 #[track_caller]
 fn assert_stays_out(mesh: &mut Mesh, conflict: &str) {
-    assert_eq!([A, B, C].map(|node| readiness(mesh, node)), ["ready", "ready", "definition-conflict"]);
+    assert_eq!(
+        [A, B, C].map(|node| readiness(mesh, node)),
+        ["ready", "ready", "definition-conflict"]
+    );
     assert!(mesh[C].alarms().contains(&"definition-conflict") && mesh[C].logged(conflict));
 
     let stall = mesh.cluster(C).peers.remove(0).stall.unwrap();
     assert!(stall.text.contains(conflict), "{}", stall.text);
-    assert_eq!(mesh.cluster(A).peers.len(), 1, "the cluster does not count it as a node that is down");
+    assert_eq!(
+        mesh.cluster(A).peers.len(),
+        1,
+        "the cluster does not count it as a node that is down"
+    );
 }
 
 #[track_caller]
@@ -52,7 +59,10 @@ fn another_selector_keeps_a_broker_out_and_its_unsubscription_does_not_reach_the
     clusters(|mesh| {
         GLOBAL.take_at(mesh, A, "x");
         mesh[A].fill(TOPIC, 0..2);
-        let own = Sub { selector: Some("JMSPriority < 9"), ..GLOBAL };
+        let own = Sub {
+            selector: Some("JMSPriority < 9"),
+            ..GLOBAL
+        };
         own.take(&mut mesh[C], "x");
         mesh[C].fill(TOPIC, 2..5);
 
@@ -121,12 +131,20 @@ fn a_declaration_that_would_delete_the_other_sides_queue_keeps_a_broker_out() {
 fn what_one_side_has_deleted_earlier_stays_for_the_other() {
     clusters(|mesh| {
         run(mesh, A, "queue theirs; bind amq.direct theirs theirs");
-        run(mesh, C, "queue own; bind amq.direct own own; queue theirs; bind amq.direct theirs theirs; delete theirs");
+        run(
+            mesh,
+            C,
+            "queue own; bind amq.direct own own; queue theirs; bind amq.direct theirs theirs; delete theirs",
+        );
         run(mesh, A, "queue own; bind amq.direct own own; delete own");
         GLOBAL.take(&mut mesh[C], "x");
         mesh[C].fill(TOPIC, 0..3);
         mesh.pass(1_000);
-        Sub { selector: URGENT, ..GLOBAL }.take_at(mesh, A, "x");
+        Sub {
+            selector: URGENT,
+            ..GLOBAL
+        }
+        .take_at(mesh, A, "x");
         let c = mesh[A].client("remover");
         unsubscribe_at(mesh, A, c, GLOBAL.name);
 
@@ -134,7 +152,14 @@ fn what_one_side_has_deleted_earlier_stays_for_the_other() {
         assert_joins(mesh);
 
         assert_eq!(GLOBAL.take_at(mesh, B, "x"), [0, 1, 2]);
-        assert_eq!(run(mesh, B, "send amq.direct own x +mandatory; send amq.direct theirs y +mandatory"), "");
+        assert_eq!(
+            run(
+                mesh,
+                B,
+                "send amq.direct own x +mandatory; send amq.direct theirs y +mandatory"
+            ),
+            ""
+        );
     });
 }
 
@@ -155,7 +180,14 @@ fn a_new_node_does_not_carry_the_definitions_of_a_refused_broker_into_the_cluste
         assert_eq!(mesh.depths("q"), [50, 0, 0]);
         assert_stays_out(mesh, "queue \"q\"");
 
-        mesh.execute(C, Command::QueueDelete { name: "q".into(), force: false, by: None });
+        mesh.execute(
+            C,
+            Command::QueueDelete {
+                name: "q".into(),
+                force: false,
+                by: None,
+            },
+        );
         assert_joins(mesh);
         assert_eq!(mesh.depths("q"), [50, 0, 0]);
     });

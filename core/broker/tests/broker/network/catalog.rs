@@ -9,7 +9,9 @@ use packhorse_broker::{CatalogReport, Command, NetworkCommand, NetworkReply, Rep
 const NODES: [usize; 3] = [A, B, C];
 
 fn join(mesh: &mut Mesh) {
-    NODES.into_iter().for_each(|node| mesh.join(node, "main", "secret"));
+    NODES
+        .into_iter()
+        .for_each(|node| mesh.join(node, "main", "secret"));
     mesh.pass(5_000);
 }
 
@@ -24,11 +26,16 @@ fn heal(mesh: &mut Mesh) {
     mesh.pass(1_000);
     mesh.isolated.clear();
     mesh.pass(15_000);
-    assert_eq!(NODES.map(|node| catalog(mesh, node).digest), [catalog(mesh, A).digest; 3]);
+    assert_eq!(
+        NODES.map(|node| catalog(mesh, node).digest),
+        [catalog(mesh, A).digest; 3]
+    );
 }
 
 fn catalog(mesh: &mut Mesh, node: usize) -> CatalogReport {
-    let Ok(NetworkReply::Catalog(report)) = mesh.ask(node, NetworkCommand::Catalog) else { panic!("no report") };
+    let Ok(NetworkReply::Catalog(report)) = mesh.ask(node, NetworkCommand::Catalog) else {
+        panic!("no report")
+    };
     *report
 }
 
@@ -41,7 +48,14 @@ fn exists(mesh: &mut Mesh, queue: &str) -> [bool; 3] {
 }
 
 fn delete(mesh: &mut Mesh, node: usize, queue: &str) -> Reply {
-    mesh.execute(node, Command::QueueDelete { name: queue.into(), force: true, by: None })
+    mesh.execute(
+        node,
+        Command::QueueDelete {
+            name: queue.into(),
+            force: true,
+            by: None,
+        },
+    )
 }
 
 fn unsubscribe(mesh: &mut Mesh, node: usize) -> String {
@@ -53,7 +67,10 @@ fn unsubscribe(mesh: &mut Mesh, node: usize) -> String {
 fn the_delivery_limit_and_dead_letter_queue_apply_on_the_consumers_node() {
     meshes(3, |mesh| {
         join(mesh);
-        mesh.execute(A, declaration("orders", "max_deliveries=2 dead_letter=orders.dead"));
+        mesh.execute(
+            A,
+            declaration("orders", "max_deliveries=2 dead_letter=orders.dead"),
+        );
         mesh[A].fill("orders", [1]);
         let c = mesh[B].client("consumer");
         let r = mesh[B][c].receiver("orders", 10);
@@ -62,7 +79,10 @@ fn the_delivery_limit_and_dead_letter_queue_apply_on_the_consumers_node() {
             mesh[B][c].modify(r, delivery, true, false, &[]);
         }
         mesh.pass(2_000);
-        assert_eq!((mesh[B][c].numbers(r), mesh.depths("orders.dead")), (vec![1, 1], vec![0, 1, 0]));
+        assert_eq!(
+            (mesh[B][c].numbers(r), mesh.depths("orders.dead")),
+            (vec![1, 1], vec![0, 1, 0])
+        );
     });
 }
 
@@ -71,7 +91,10 @@ fn a_change_is_acknowledged_when_every_reachable_node_has_stored_it() {
     meshes(3, |mesh| {
         mesh.separated.push([B, C]);
         join(mesh);
-        for (command, limit) in [(declaration("q", "max_deliveries=2"), 2), (change("q", "max_deliveries=3"), 3)] {
+        for (command, limit) in [
+            (declaration("q", "max_deliveries=2"), 2),
+            (change("q", "max_deliveries=3"), 3),
+        ] {
             mesh[C].hold_store();
             let id = mesh[B].command(0, command);
             mesh.pass(1_000);
@@ -94,12 +117,17 @@ fn the_later_change_wins_and_creation_on_first_use_displaces_no_settings() {
     meshes(3, |mesh| {
         join(mesh);
         isolate(mesh, C);
-        ["used", "declared"].into_iter().for_each(|name| drop(mesh.execute(A, declaration(name, "max_deliveries=2"))));
+        ["used", "declared"]
+            .into_iter()
+            .for_each(|name| drop(mesh.execute(A, declaration(name, "max_deliveries=2"))));
         mesh.pass(100);
         mesh[C].fill("used", [1]);
         mesh.execute(C, declaration("declared", "max_deliveries=3"));
         heal(mesh);
-        assert_eq!((limits(mesh, "used"), limits(mesh, "declared")), ([2; 3], [3; 3]));
+        assert_eq!(
+            (limits(mesh, "used"), limits(mesh, "declared")),
+            ([2; 3], [3; 3])
+        );
     });
 }
 
@@ -108,15 +136,24 @@ fn a_deletion_spreads_but_removes_no_message_on_another_node() {
     for is_late in [false, true] {
         meshes(3, |mesh| {
             join(mesh);
-            ["empty", "q"].into_iter().for_each(|name| drop(mesh.execute(A, declaration(name, "max_deliveries=2"))));
+            ["empty", "q"]
+                .into_iter()
+                .for_each(|name| drop(mesh.execute(A, declaration(name, "max_deliveries=2"))));
             if is_late {
                 isolate(mesh, C);
             }
-            [A, C].into_iter().for_each(|node| mesh[node].fill("q", [node as u64]));
+            [A, C]
+                .into_iter()
+                .for_each(|node| mesh[node].fill("q", [node as u64]));
             assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 1 });
-            [A, B].into_iter().for_each(|node| assert_eq!(delete(mesh, node, "empty"), Reply::Deleted { messages: 0 }));
+            [A, B].into_iter().for_each(|node| {
+                assert_eq!(delete(mesh, node, "empty"), Reply::Deleted { messages: 0 })
+            });
             heal(mesh);
-            assert_eq!((exists(mesh, "empty"), limits(mesh, "q")), ([false; 3], [2; 3]));
+            assert_eq!(
+                (exists(mesh, "empty"), limits(mesh, "q")),
+                ([false; 3], [2; 3])
+            );
             assert_eq!(mesh.consume(B, "q", 1_000), fresh([2]));
         });
     }
@@ -126,7 +163,10 @@ fn a_deletion_spreads_but_removes_no_message_on_another_node() {
 fn a_queue_is_deleted_automatically_only_when_no_node_uses_it() {
     meshes(3, |mesh| {
         join(mesh);
-        mesh.execute(A, declaration("q", "auto_delete=true auto_delete_delay_ms=5000"));
+        mesh.execute(
+            A,
+            declaration("q", "auto_delete=true auto_delete_delay_ms=5000"),
+        );
         let c = mesh[B].client("producer");
         mesh[B][c].sender("q");
         mesh.pass(30_000);
@@ -142,18 +182,35 @@ fn a_queue_is_deleted_automatically_only_when_no_node_uses_it() {
 #[test]
 fn definitions_from_before_the_catalog_stay_until_an_operator_chooses() {
     meshes(3, |mesh| {
-        NODES.into_iter().for_each(|node| declare(&mut mesh[node], "q", &format!("max_deliveries={}", 2 + node / 2)));
+        NODES.into_iter().for_each(|node| {
+            declare(
+                &mut mesh[node],
+                "q",
+                &format!("max_deliveries={}", 2 + node / 2),
+            )
+        });
         declare(&mut mesh[B], "only", "max_deliveries=7");
         mesh[A].declare("same");
         mesh[B].fill("same", [1]);
         join(mesh);
         mesh.crash(C);
         heal(mesh);
-        assert_eq!((limits(mesh, "q"), limits(mesh, "only")), ([2, 2, 3], [7; 3]));
+        assert_eq!(
+            (limits(mesh, "q"), limits(mesh, "only")),
+            ([2, 2, 3], [7; 3])
+        );
         let conflicts = catalog(mesh, B).conflicts;
-        assert_eq!((conflicts.len(), &conflicts[0].nodes[1][..]), (1, &["c".to_owned()][..]));
+        assert_eq!(
+            (conflicts.len(), &conflicts[0].nodes[1][..]),
+            (1, &["c".to_owned()][..])
+        );
         assert!(mesh[A].alarms().contains(&"catalog-conflict"));
-        let resolve = |from: &str| Command::Network(NetworkCommand::ResolveConflicts { from: from.into(), name: None });
+        let resolve = |from: &str| {
+            Command::Network(NetworkCommand::ResolveConflicts {
+                from: from.into(),
+                name: None,
+            })
+        };
         assert_eq!(mesh[A].refused(resolve("z")), "node-not-found");
         mesh.execute(A, resolve("c"));
         assert_eq!((limits(mesh, "q"), mesh[B].alarms()), ([3; 3], vec![]));
@@ -163,15 +220,33 @@ fn definitions_from_before_the_catalog_stay_until_an_operator_chooses() {
 #[test]
 fn subscriptions_whose_filters_differed_before_the_catalog_both_keep_getting_messages() {
     meshes(3, |mesh| {
-        Sub { selector: Some("JMSPriority < 9"), ..GLOBAL }.take(&mut mesh[A], "x");
+        Sub {
+            selector: Some("JMSPriority < 9"),
+            ..GLOBAL
+        }
+        .take(&mut mesh[A], "x");
         GLOBAL.take(&mut mesh[B], "x");
         join(mesh);
-        NODES.into_iter().for_each(|node| mesh[node].fill(TOPIC, [node as u64]));
-        mesh.execute(A, Command::Network(NetworkCommand::ResolveConflicts { from: "a".into(), name: None }));
+        NODES
+            .into_iter()
+            .for_each(|node| mesh[node].fill(TOPIC, [node as u64]));
+        mesh.execute(
+            A,
+            Command::Network(NetworkCommand::ResolveConflicts {
+                from: "a".into(),
+                name: None,
+            }),
+        );
         mesh.pass(1_000);
         let depths = mesh.depths("t::s");
         assert_eq!((depths[A] + depths[C], depths[B]), (3, 3));
-        assert_eq!((GLOBAL.take_at(mesh, B, "x").len(), catalog(mesh, C).conflicts), (3, vec![]));
+        assert_eq!(
+            (
+                GLOBAL.take_at(mesh, B, "x").len(),
+                catalog(mesh, C).conflicts
+            ),
+            (3, vec![])
+        );
     });
 }
 
@@ -184,23 +259,39 @@ fn any_node_unsubscribes_and_a_late_node_keeps_only_what_it_confirmed_meanwhile(
             mesh[A].fill(TOPIC, [0]);
             mesh[C].fill(TOPIC, [1]);
             isolate(mesh, C);
-            assert_eq!((unsubscribe(mesh, B), topic(&mut mesh[A]).subscriptions), (String::new(), 0));
+            assert_eq!(
+                (unsubscribe(mesh, B), topic(&mut mesh[A]).subscriptions),
+                (String::new(), 0)
+            );
             mesh.pass(100);
             if publishes {
                 mesh[C].fill(TOPIC, [2]);
             }
             heal(mesh);
             assert_eq!(exists(mesh, "t::s"), [publishes; 3]);
-            assert_eq!(GLOBAL.take_at(mesh, A, "x"), if publishes { &[1, 2][..] } else { &[] });
+            assert_eq!(
+                GLOBAL.take_at(mesh, A, "x"),
+                if publishes { &[1, 2][..] } else { &[] }
+            );
         });
     }
 }
 
 #[test]
 fn an_operator_who_deletes_a_subscription_removes_no_message_on_another_node() {
-    let of_subscription = || TopicCommand::SubscriptionDelete { name: "s".into(), force: true };
-    let of_topic = || TopicCommand::Delete { name: TOPIC.into(), force: true };
-    for (deletion, is_late) in [(of_subscription as fn() -> _, false), (of_subscription, true), (of_topic, false)] {
+    let of_subscription = || TopicCommand::SubscriptionDelete {
+        name: "s".into(),
+        force: true,
+    };
+    let of_topic = || TopicCommand::Delete {
+        name: TOPIC.into(),
+        force: true,
+    };
+    for (deletion, is_late) in [
+        (of_subscription as fn() -> _, false),
+        (of_subscription, true),
+        (of_topic, false),
+    ] {
         meshes(3, |mesh| {
             join(mesh);
             GLOBAL.take_at(mesh, A, "x");
@@ -224,7 +315,10 @@ fn a_late_replacement_destroys_no_message_that_was_confirmed_meanwhile() {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
         isolate(mesh, C);
-        let urgent = Sub { selector: URGENT, ..GLOBAL };
+        let urgent = Sub {
+            selector: URGENT,
+            ..GLOBAL
+        };
         urgent.take_at(mesh, A, "x");
         mesh[C].fill(TOPIC, 0..300);
         heal(mesh);
@@ -238,9 +332,10 @@ fn nothing_is_said_not_to_exist_while_a_node_is_unreachable() {
     meshes(3, |mesh| {
         join(mesh);
         set_rules(&mut mesh[A], &[("q", "auto_create=false")]);
-        for (expected, code) in
-            [("amqp:not-found", "queue-not-found"), ("amqp:precondition-failed", "node-unavailable")]
-        {
+        for (expected, code) in [
+            ("amqp:not-found", "queue-not-found"),
+            ("amqp:precondition-failed", "node-unavailable"),
+        ] {
             assert_eq!(mesh[A].refused(change("q", "max_deliveries=3")), code);
             let c = mesh[A].client("producer");
             let s = mesh[A][c].sender("q");
@@ -287,10 +382,20 @@ fn a_reconnect_carries_only_what_has_changed_and_old_tombstones_are_dropped() {
             mesh.crash(B);
             mesh.isolated.clear();
             mesh.pass(5_000);
-            assert_eq!((catalog(mesh, B).received_total, catalog(mesh, B).sent_total), (1, 0));
+            assert_eq!(
+                (catalog(mesh, B).received_total, catalog(mesh, B).sent_total),
+                (1, 0)
+            );
 
             for name in names() {
-                mesh[A].command(0, Command::QueueDelete { name, force: false, by: None });
+                mesh[A].command(
+                    0,
+                    Command::QueueDelete {
+                        name,
+                        force: false,
+                        by: None,
+                    },
+                );
             }
             mesh.pass(601_000);
             mesh.execute(A, declaration("q0", ""));
@@ -312,7 +417,11 @@ fn the_guest_of_a_node_that_has_not_joined_cannot_replace_a_subscription() {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
         mesh[A].fill(TOPIC, [0]);
-        Sub { selector: URGENT, ..GLOBAL }.take_at(mesh, C, "guest");
+        Sub {
+            selector: URGENT,
+            ..GLOBAL
+        }
+        .take_at(mesh, C, "guest");
         heal(mesh);
         assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0]);
     });

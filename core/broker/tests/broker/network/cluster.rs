@@ -8,7 +8,9 @@ const SECRET: &str = "correct horse battery";
 
 fn clusters(test: impl Fn(&mut Mesh)) {
     meshes(3, |mesh| {
-        [A, B, C].into_iter().for_each(|node| mesh.join(node, "main", SECRET));
+        [A, B, C]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", SECRET));
         test(mesh);
     });
 }
@@ -26,16 +28,30 @@ fn connected(mesh: &mut Mesh, node: usize) -> String {
 fn nodes_find_each_other_through_one_seed_and_then_without_it() {
     clusters(|mesh| {
         mesh.pass(5_000);
-        assert_eq!([A, B, C].map(|node| connected(mesh, node)), ["bc", "ac", "ab"]);
         assert_eq!(
-            [A, B, C].map(|node| (mesh[node].table_sizes()["connections"], mesh[node].alarms().len())),
+            [A, B, C].map(|node| connected(mesh, node)),
+            ["bc", "ac", "ab"]
+        );
+        assert_eq!(
+            [A, B, C].map(|node| (
+                mesh[node].table_sizes()["connections"],
+                mesh[node].alarms().len()
+            )),
             [(2, 0); 3]
         );
-        assert!(!mesh.traffic.windows(SECRET.len()).any(|bytes| bytes == SECRET.as_bytes()));
+        assert!(
+            !mesh
+                .traffic
+                .windows(SECRET.len())
+                .any(|bytes| bytes == SECRET.as_bytes())
+        );
         mesh.isolated = vec![A];
         [B, C].into_iter().for_each(|node| mesh.crash(node));
         mesh.pass(1_000);
-        assert_eq!((connected(mesh, B), mesh[B].alarms()), ("c".into(), vec!["peer-down"]));
+        assert_eq!(
+            (connected(mesh, B), mesh[B].alarms()),
+            ("c".into(), vec!["peer-down"])
+        );
     });
 }
 
@@ -63,11 +79,17 @@ fn a_wrong_secret_or_cluster_is_named_and_moves_nothing() {
     meshes(2, |mesh| {
         mesh.join(A, "main", SECRET);
         mesh[A].fill("q", 0..3);
-        for (name, secret, code) in [("main", "guess", "wrong-secret"), ("other", SECRET, "wrong-cluster")] {
+        for (name, secret, code) in [
+            ("main", "guess", "wrong-secret"),
+            ("other", SECRET, "wrong-cluster"),
+        ] {
             mesh.join(B, name, secret);
             assert_eq!(mesh.consume(B, "q", 1_000), []);
             let seed = mesh.cluster(B).peers.remove(0);
-            assert_eq!((seed.state, seed.stall.unwrap().code), (LinkState::Refused, code));
+            assert_eq!(
+                (seed.state, seed.stall.unwrap().code),
+                (LinkState::Refused, code)
+            );
         }
         assert!(mesh[A].logged("wrong cluster secret"));
         mesh.join(B, "main", SECRET);
@@ -88,9 +110,15 @@ fn shares_follow_credit_and_local_consumers_come_first() {
         assert_eq!(mesh.depths("q"), [10, 0, 0]);
         mesh[A].fill("q", 10..1_000);
         mesh.pass(10_000);
-        assert_eq!(consumers.map(|(node, c, r)| mesh[node][c].numbers(r).len()), [10, 600, 7]);
+        assert_eq!(
+            consumers.map(|(node, c, r)| mesh[node][c].numbers(r).len()),
+            [10, 600, 7]
+        );
         assert_eq!(mesh.depths("q"), [393, 600, 7]);
-        assert_eq!([A, B, C].map(|node| mesh.cluster(node).traffic.sent_total), [607, 0, 0]);
+        assert_eq!(
+            [A, B, C].map(|node| mesh.cluster(node).traffic.sent_total),
+            [607, 0, 0]
+        );
     });
 }
 
@@ -124,7 +152,10 @@ fn poll(mesh: &mut Mesh, node: usize) -> Vec<u64> {
 fn every_poll_finds_a_message_of_another_node() {
     clusters(|mesh| {
         mesh[A].fill("q", 0..3);
-        assert_eq!([B, C, B, C].map(|node| poll(mesh, node)), [vec![0], vec![1], vec![2], vec![]]);
+        assert_eq!(
+            [B, C, B, C].map(|node| poll(mesh, node)),
+            [vec![0], vec![1], vec![2], vec![]]
+        );
         mesh[A].fill("q", 3..4);
         assert_eq!(poll(mesh, C), [3]);
     });
@@ -152,7 +183,13 @@ fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
             mesh.pass(1_500);
             mesh[node][c].close();
         }
-        assert!([A, B].map(|node| mesh.cluster(node).traffic.sent_total).iter().sum::<u64>() <= 10);
+        assert!(
+            [A, B]
+                .map(|node| mesh.cluster(node).traffic.sent_total)
+                .iter()
+                .sum::<u64>()
+                <= 10
+        );
         assert_eq!(mesh[A].alarms(), ["messages-bouncing"]);
         let other = if mesh.depths("q")[A] == 1 { B } else { A };
         assert_eq!(mesh.consume(other, "q", 61_000), fresh([0]));
@@ -162,13 +199,21 @@ fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
 #[test]
 fn a_drain_empties_the_node_in_order_and_closes_its_lanes() {
     clusters(|mesh| {
-        crate::address_settings::set_rules(&mut mesh[A], &[("limited", "max_messages=4 full=reject")]);
+        crate::address_settings::set_rules(
+            &mut mesh[A],
+            &[("limited", "max_messages=4 full=reject")],
+        );
         mesh[A].fill("visiting", 0..5);
         let c = mesh[B].client("holder");
         mesh[B][c].receiver("visiting", 3);
-        ["q", "limited"].into_iter().for_each(|queue| mesh[B].fill(queue, 0..50));
+        ["q", "limited"]
+            .into_iter()
+            .for_each(|queue| mesh[B].fill(queue, 0..50));
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
-        assert_eq!((mesh.cluster(B).drained, mesh.cluster(B).messages), (false, 3));
+        assert_eq!(
+            (mesh.cluster(B).drained, mesh.cluster(B).messages),
+            (false, 3)
+        );
         mesh[B][c].close();
         assert!(mesh.cluster(B).drained);
         assert_eq!(mesh.depths("limited"), [4, 0, 46]);
@@ -182,13 +227,19 @@ fn a_drain_empties_the_node_in_order_and_closes_its_lanes() {
 #[test]
 fn an_idle_lane_of_a_removed_bridge_does_not_hold_up_a_drain() {
     meshes(3, |mesh| {
-        [A, B].into_iter().for_each(|node| mesh.join(node, "main", SECRET));
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", SECRET));
         mesh[C].fill("q", 0..3);
         mesh.bridge(B, C, |bridge| bridge.direction = BridgeDirection::Pull);
         mesh.crash(B);
-        mesh.ask(B, NetworkCommand::BridgeRemove("c".into())).unwrap();
+        mesh.ask(B, NetworkCommand::BridgeRemove("c".into()))
+            .unwrap();
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
-        assert_eq!((mesh.cluster(B).drained, mesh.depths("q")), (true, vec![3, 0, 0]));
+        assert_eq!(
+            (mesh.cluster(B).drained, mesh.depths("q")),
+            (true, vec![3, 0, 0])
+        );
     });
 }
 
@@ -212,23 +263,39 @@ fn a_message_that_is_undeliverable_here_moves_on_and_blocks_no_other() {
 fn a_drain_waits_for_a_configured_bridge_that_the_other_nodes_lack() {
     for adds_bridge in [false, true] {
         meshes(3, |mesh| {
-            [A, B].into_iter().for_each(|node| mesh.join(node, "main", SECRET));
+            [A, B]
+                .into_iter()
+                .for_each(|node| mesh.join(node, "main", SECRET));
             mesh.isolated.push(C);
-            let mut bridge = packhorse_broker::Bridge::new("c", packhorse_broker::HostPort::new("c", 5672));
+            let mut bridge =
+                packhorse_broker::Bridge::new("c", packhorse_broker::HostPort::new("c", 5672));
             bridge.include = vec!["q".into()];
             mesh.options[B].network.bridges = vec![bridge];
             mesh.configure(B);
-            ["q", "other"].into_iter().for_each(|queue| mesh[B].fill(queue, 0..5));
+            ["q", "other"]
+                .into_iter()
+                .for_each(|queue| mesh[B].fill(queue, 0..5));
             mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
-            assert_eq!([mesh.depths("q"), mesh.depths("other")], [[0, 5, 0], [5, 0, 0]]);
-            assert!(mesh.cluster(B).drain_obstacle.unwrap().contains("5 messages wait for bridge \"c\""));
+            assert_eq!(
+                [mesh.depths("q"), mesh.depths("other")],
+                [[0, 5, 0], [5, 0, 0]]
+            );
+            assert!(
+                mesh.cluster(B)
+                    .drain_obstacle
+                    .unwrap()
+                    .contains("5 messages wait for bridge \"c\"")
+            );
             if adds_bridge {
                 mesh.bridge(A, C, |bridge| bridge.include = vec!["q".into()]);
                 assert_eq!(mesh.depths("q"), [5, 0, 0]);
             }
             mesh.isolated.clear();
             mesh.pass(5_000);
-            assert_eq!((mesh.depths("q"), mesh.cluster(B).drained), (vec![0, 0, 5], true));
+            assert_eq!(
+                (mesh.depths("q"), mesh.cluster(B).drained),
+                (vec![0, 0, 5], true)
+            );
         });
     }
 }

@@ -18,15 +18,30 @@ fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
 }
 
 fn delete_on_one_node(mesh: &mut Mesh, node: usize) {
-    mesh.execute(node, Command::QueueDelete { name: "q".into(), force: true, by: None });
+    mesh.execute(
+        node,
+        Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        },
+    );
 }
 
 #[test]
 fn a_queue_that_another_node_keeps_has_its_bindings_and_arguments() {
     for (is_cut_off, crashes) in [(false, false), (true, false), (false, true)] {
         clusters(|mesh| {
-            run(mesh, A, "exchange outer fanout +auto-delete; exchange e direct +auto-delete; chain outer e -");
-            run(mesh, A, "queue q x-max-length=50; bind e q k; bind amq.direct q k");
+            run(
+                mesh,
+                A,
+                "exchange outer fanout +auto-delete; exchange e direct +auto-delete; chain outer e -",
+            );
+            run(
+                mesh,
+                A,
+                "queue q x-max-length=50; bind e q k; bind amq.direct q k",
+            );
             run(mesh, B, "send e k old");
             if is_cut_off {
                 mesh.isolated = vec![B];
@@ -40,8 +55,18 @@ fn a_queue_that_another_node_keeps_has_its_bindings_and_arguments() {
             mesh.isolated.clear();
             mesh.pass(15_000);
 
-            assert_eq!(run(mesh, A, "send e k 1 +mandatory; send outer k 1 +mandatory"), "");
-            assert_eq!(run(mesh, C, "send amq.direct k 1 +mandatory; queue q x-max-length=50"), "");
+            assert_eq!(
+                run(mesh, A, "send e k 1 +mandatory; send outer k 1 +mandatory"),
+                ""
+            );
+            assert_eq!(
+                run(
+                    mesh,
+                    C,
+                    "send amq.direct k 1 +mandatory; queue q x-max-length=50"
+                ),
+                ""
+            );
             assert_eq!(mesh.depths("q").iter().sum::<u64>(), 4);
         });
     }
@@ -58,7 +83,10 @@ fn the_bindings_of_a_deleted_queue_do_not_return_with_its_successor() {
         delete_on_one_node(mesh, A);
         mesh.pass(5_000);
 
-        assert_eq!(run(mesh, C, "send amq.direct k x +mandatory; count q"), "returned:x 1/0");
+        assert_eq!(
+            run(mesh, C, "send amq.direct k x +mandatory; count q"),
+            "returned:x 1/0"
+        );
     });
 }
 
@@ -73,33 +101,71 @@ fn a_deletion_that_one_node_must_refuse_changes_nothing_on_the_others() {
             mesh.run();
         };
         let sender = mesh[B][c].sender("q");
-        ask(mesh, Request::Start(XaStart { format_id, global_id, branch_qualifier, flags: flags::NONE, timeout: 0 }));
+        ask(
+            mesh,
+            Request::Start(XaStart {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags: flags::NONE,
+                timeout: 0,
+            }),
+        );
         let txn = mesh[B][c].links[control].declared[0].clone();
         mesh[B][c].send_in(&txn, sender, number(1), false);
         mesh.run();
-        ask(mesh, Request::End(XaEnd { format_id, global_id, branch_qualifier, flags: flags::SUCCESS }));
-        ask(mesh, Request::Prepare(XaPrepare { format_id, global_id, branch_qualifier }));
+        ask(
+            mesh,
+            Request::End(XaEnd {
+                format_id,
+                global_id,
+                branch_qualifier,
+                flags: flags::SUCCESS,
+            }),
+        );
+        ask(
+            mesh,
+            Request::Prepare(XaPrepare {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
+        );
 
         assert_eq!(run(mesh, A, "delete q"), "406");
         assert_eq!(mesh.depths("q"), [1, 0, 0]);
 
         assert_eq!(run(mesh, C, "send amq.direct k y +mandatory"), "");
         assert_eq!(mesh.depths("q"), [1, 0, 1]);
-        ask(mesh, Request::Rollback(XaRollback { format_id, global_id, branch_qualifier }));
+        ask(
+            mesh,
+            Request::Rollback(XaRollback {
+                format_id,
+                global_id,
+                branch_qualifier,
+            }),
+        );
     });
 }
 
 #[test]
 fn a_virtual_host_is_not_deleted_while_a_node_may_hold_its_messages() {
     clusters(|mesh| {
-        let delete = || Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete("shop".into())));
+        let delete = || {
+            Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
+                "shop".into(),
+            )))
+        };
         mesh.execute(A, put_host("shop", None));
         mesh.isolated = vec![C];
         mesh.cut(C);
         mesh.pass(15_000);
 
         let reply = mesh.execute(A, delete());
-        assert!(matches!(&reply, Reply::Refused(refusal) if refusal.code == "node-unreachable"), "{reply:?}");
+        assert!(
+            matches!(&reply, Reply::Refused(refusal) if refusal.code == "node-unreachable"),
+            "{reply:?}"
+        );
 
         mesh.isolated.clear();
         mesh.pass(15_000);

@@ -11,7 +11,11 @@ fn play(steps: &[(usize, &str, &str)]) {
         for &(node, commands, expected) in steps {
             clients[node].write(&mut mesh[node], commands);
             mesh.pass(1_000);
-            assert_eq!(clients[node].exchange(&mut mesh[node], ""), expected, "{commands}");
+            assert_eq!(
+                clients[node].exchange(&mut mesh[node], ""),
+                expected,
+                "{commands}"
+            );
         }
     });
 }
@@ -19,14 +23,22 @@ fn play(steps: &[(usize, &str, &str)]) {
 #[test]
 fn bindings_counts_and_dead_letters_span_the_nodes() {
     play(&[
-        (A, "exchange e topic; queue q x-dead-letter-exchange=e x-dead-letter-routing-key=dead; bind e q a.*", ""),
+        (
+            A,
+            "exchange e topic; queue q x-dead-letter-exchange=e x-dead-letter-routing-key=dead; bind e q a.*",
+            "",
+        ),
         (B, "queue dead; bind e dead dead; send e a.1 x y z", ""),
         (C, "count q; get q", "3/0 x"),
         (C, "reject 1; purge q", ""),
         (A, "count q; consume dead", "0/0 x"),
         (B, "delete dead +if-unused", "406"),
         (B, "delete q; queue q; bind e q b", ""),
-        (C, "send e a.1 old +mandatory; send e b new; consume q", "returned:old new"),
+        (
+            C,
+            "send e a.1 old +mandatory; send e b new; consume q",
+            "returned:old new",
+        ),
     ]);
 }
 
@@ -48,7 +60,12 @@ fn a_consumer_on_any_node_keeps_a_queue() {
 fn a_queue_expires_only_if_no_node_uses_it() {
     let used = [(B, "get q", "empty"); 4];
     play(
-        &[&[(A, "queue q x-expires=1500", "")], &used[..], &[(A, "", ""), (A, "", ""), (C, "count q", "404")]].concat(),
+        &[
+            &[(A, "queue q x-expires=1500", "")],
+            &used[..],
+            &[(A, "", ""), (A, "", ""), (C, "count q", "404")],
+        ]
+        .concat(),
     );
 }
 
@@ -92,9 +109,11 @@ fn a_virtual_host_spans_the_nodes() {
     clusters(|mesh| {
         mesh[A].command(0, crate::amqp091::virtual_hosts::put_host("v", None));
         mesh.pass(1_000);
-        for (node, commands, expected) in
-            [(B, "queue q; bind amq.fanout q -", ""), (C, "send amq.fanout - x", ""), (A, "consume q", "x")]
-        {
+        for (node, commands, expected) in [
+            (B, "queue q; bind amq.fanout q -", ""),
+            (C, "send amq.fanout - x", ""),
+            (A, "consume q", "x"),
+        ] {
             let mut c = Rabbit::enter(&mut mesh[node], "guest", "v", "");
             c.write(&mut mesh[node], commands);
             mesh.pass(1_000);
@@ -105,7 +124,11 @@ fn a_virtual_host_spans_the_nodes() {
 
 #[test]
 fn a_consumer_on_another_node_gets_a_burst_that_exceeds_the_limits() {
-    for arguments in ["x-max-length=2", "x-max-length=2 x-overflow=reject-publish", "x-message-ttl=0"] {
+    for arguments in [
+        "x-max-length=2",
+        "x-max-length=2 x-overflow=reject-publish",
+        "x-message-ttl=0",
+    ] {
         play(&[
             (A, &format!("queue q {arguments}"), ""),
             (B, "consume q", ""),
@@ -142,7 +165,11 @@ fn a_delayed_message_follows_the_bindings_that_other_nodes_make_meanwhile() {
 #[test]
 fn letters_that_are_rejected_just_before_their_queue_ends_on_any_node_arrive() {
     play(&[
-        (A, "queue dead; queue q +auto-delete x-dead-letter-exchange= x-dead-letter-routing-key=dead", ""),
+        (
+            A,
+            "queue dead; queue q +auto-delete x-dead-letter-exchange= x-dead-letter-routing-key=dead",
+            "",
+        ),
         (B, "send - q x y", ""),
         (C, "consume q", "x y"),
         (C, "reject 1; reject 2; close", ""),

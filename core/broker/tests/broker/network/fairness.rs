@@ -8,7 +8,9 @@ use packhorse_broker::{Command, NetworkCommand};
 
 pub(super) fn clusters(test: impl Fn(&mut Mesh)) {
     meshes(3, |mesh| {
-        [A, B, C].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        [A, B, C]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", "correct horse battery"));
         mesh.pass(1_000);
         test(mesh);
         mesh.isolated = vec![A, B, C];
@@ -25,14 +27,24 @@ fn messages_of_a_node_without_consumers_pass_the_backlog_of_another() {
             let c = mesh[B].client("busy");
             let r = select(&mut mesh[B], c, selector, 1);
             mesh.pass(500);
-            send(mesh, A, "q", (0..12).map(|n| tagged(n, 1).priority(priority)));
+            send(
+                mesh,
+                A,
+                "q",
+                (0..12).map(|n| tagged(n, 1).priority(priority)),
+            );
             for _ in 0..40 {
                 mesh[B][c].accept_all(r);
                 mesh[B][c].credit(r, 1);
                 mesh.pass(25);
             }
-            let (moved, local): (Vec<_>, Vec<_>) = mesh[B][c].numbers(r).into_iter().partition(|n| *n < 100);
-            assert_eq!((moved, local), ((0..12).collect(), (100..129).collect()), "{priority} {selector}");
+            let (moved, local): (Vec<_>, Vec<_>) =
+                mesh[B][c].numbers(r).into_iter().partition(|n| *n < 100);
+            assert_eq!(
+                (moved, local),
+                ((0..12).collect(), (100..129).collect()),
+                "{priority} {selector}"
+            );
         });
     }
 }
@@ -57,9 +69,13 @@ fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
 fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
     let faults: [fn(&mut Mesh); 4] = [|_| {}, |it| it.cut(B), |it| it.crash(B), |it| it.crash(A)];
     meshes(2, |mesh| {
-        [A, B].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", "correct horse battery"));
         mesh.pass(1_000);
-        for (fault, turns) in (0..faults.len()).flat_map(|fault| (0..24).step_by(2).map(move |turns| (fault, turns))) {
+        for (fault, turns) in
+            (0..faults.len()).flat_map(|fault| (0..24).step_by(2).map(move |turns| (fault, turns)))
+        {
             mesh[A].fill("q", 0..6);
             let c = mesh[B].client("first");
             let r = mesh[B][c].receiver("q", 4);
@@ -70,8 +86,15 @@ fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
             mesh[B].now.mono_us += 1_000;
             (0..turns).for_each(|_| _ = mesh.turn());
             faults[fault](mesh);
-            let numbers = mesh.consume(B, "q", 3_000).into_iter().map(|(number, _)| number);
-            assert_eq!(Vec::from_iter(numbers), Vec::from_iter(0..6), "fault {fault} after {turns} turns");
+            let numbers = mesh
+                .consume(B, "q", 3_000)
+                .into_iter()
+                .map(|(number, _)| number);
+            assert_eq!(
+                Vec::from_iter(numbers),
+                Vec::from_iter(0..6),
+                "fault {fault} after {turns} turns"
+            );
         }
     });
 }
@@ -83,9 +106,15 @@ fn messages_go_round_a_broken_link() {
         mesh.cut(C);
         mesh[A].fill("q", 0..20);
         assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..20));
-        assert_eq!([A, B, C].map(|node| mesh.cluster(node).traffic.sent_total), [20, 0, 0]);
+        assert_eq!(
+            [A, B, C].map(|node| mesh.cluster(node).traffic.sent_total),
+            [20, 0, 0]
+        );
         let peer = mesh.cluster(A).peers.remove(1);
-        assert_eq!((peer.stall.unwrap().code, mesh[A].alarms()), ("relayed", vec!["peer-down"]));
+        assert_eq!(
+            (peer.stall.unwrap().code, mesh[A].alarms()),
+            ("relayed", vec!["peer-down"])
+        );
         mesh.separated.clear();
         mesh.pass(5_000);
         assert_eq!((mesh[A].alarms(), mesh[C].alarms()), (vec![], vec![]));
@@ -94,20 +123,36 @@ fn messages_go_round_a_broken_link() {
 
 #[test]
 fn queues_and_topics_keep_their_order_while_a_link_breaks_and_returns_and_the_relay_crashes() {
-    for (address, turns) in ["q", "topic://t"].into_iter().flat_map(|it| [(it, 3), (it, 6), (it, 9)]) {
+    for (address, turns) in ["q", "topic://t"]
+        .into_iter()
+        .flat_map(|it| [(it, 3), (it, 6), (it, 9)])
+    {
         clusters(|mesh| {
             let c = mesh[C].client("consumer");
             let r = mesh[C][c].receiver(address, 100);
             mesh.pass(500);
-            let faults: [fn(&mut Mesh); 4] =
-                [|it| it.separate([A, C]), |it| it.crash(B), |it| it.separated.clear(), |it| _ = it.pass(4_000)];
+            let faults: [fn(&mut Mesh); 4] = [
+                |it| it.separate([A, C]),
+                |it| it.crash(B),
+                |it| it.separated.clear(),
+                |it| _ = it.pass(4_000),
+            ];
             for (first, fault) in (0..).step_by(4).zip(faults) {
-                send(mesh, A, address, [Msg::new(first), Msg::new(first + 1).length(300_000)]);
+                send(
+                    mesh,
+                    A,
+                    address,
+                    [Msg::new(first), Msg::new(first + 1).length(300_000)],
+                );
                 (0..turns).for_each(|_| _ = mesh.turn());
                 fault(mesh);
                 mesh[A].fill(address, first + 2..first + 4);
                 mesh.pass(1_000);
-                assert_eq!(mesh[C][c].numbers(r), Vec::from_iter(0..first + 4), "{address} {turns}");
+                assert_eq!(
+                    mesh[C][c].numbers(r),
+                    Vec::from_iter(0..first + 4),
+                    "{address} {turns}"
+                );
                 mesh[C][c].accept_all(r);
             }
         });
@@ -119,19 +164,31 @@ fn messages_pass_along_a_chain_of_nodes() {
     meshes(4, |mesh| {
         (0..4).for_each(|node| mesh.join(node, "main", "correct horse battery"));
         mesh.pass(1_000);
-        [[A, C], [A, 3], [B, 3]].into_iter().for_each(|pair| mesh.separate(pair));
-        send(mesh, A, "q", [Msg::new(0), Msg::new(1).length(2_000_000), Msg::new(2)]);
+        [[A, C], [A, 3], [B, 3]]
+            .into_iter()
+            .for_each(|pair| mesh.separate(pair));
+        send(
+            mesh,
+            A,
+            "q",
+            [Msg::new(0), Msg::new(1).length(2_000_000), Msg::new(2)],
+        );
         assert_eq!(mesh.consume(3, "q", 2_000), fresh(0..3));
         mesh.separate([B, C]);
         mesh[A].fill("q", 3..4);
-        assert_eq!((mesh.consume(3, "q", 2_000), mesh.consume(B, "q", 500)), (vec![], fresh([3])));
+        assert_eq!(
+            (mesh.consume(3, "q", 2_000), mesh.consume(B, "q", 500)),
+            (vec![], fresh([3]))
+        );
     });
 }
 
 #[test]
 fn messages_go_round_a_broken_link_by_way_of_a_node_that_joined_later() {
     meshes(3, |mesh| {
-        [A, C].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        [A, C]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", "correct horse battery"));
         mesh.pass(1_000);
         let c = mesh[C].client("consumer");
         let r = mesh[C][c].receiver("q", 100);
@@ -168,7 +225,16 @@ fn messages_that_go_round_a_broken_link_pass_a_backlog() {
 fn a_drain_moves_delayed_messages_with_their_due_time_even_if_it_is_interrupted() {
     for turns in [0, 4, 6, 8, 10, 12, 16] {
         clusters(|mesh| {
-            send(mesh, B, "q", [delayed(0, 30_000), delayed(1, 20_000), delayed(2, 30 * 86_400_000)]);
+            send(
+                mesh,
+                B,
+                "q",
+                [
+                    delayed(0, 30_000),
+                    delayed(1, 20_000),
+                    delayed(2, 30 * 86_400_000),
+                ],
+            );
             mesh.run();
             mesh[B].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
             (0..turns).for_each(|_| _ = mesh.turn());

@@ -42,13 +42,25 @@ fn ask(mesh: &mut Mesh, node: usize, command: Command) {
     let id = mesh[node].command(0, command);
     mesh.pass(100);
     let reply = mesh[node].reply(id);
-    assert!(!matches!(reply, None | Some(Reply::Refused(_))), "{reply:?}");
+    assert!(
+        !matches!(reply, None | Some(Reply::Refused(_))),
+        "{reply:?}"
+    );
 }
 
 fn declare(mesh: &mut Mesh, settings: &[(&str, &str)]) {
     let mut own = PolicyPatch::default();
-    settings.iter().for_each(|(name, value)| own.set(name, value).unwrap());
-    ask(mesh, A, Command::Settings(SettingsCommand::Declare { name: "q".into(), own }));
+    settings
+        .iter()
+        .for_each(|(name, value)| own.set(name, value).unwrap());
+    ask(
+        mesh,
+        A,
+        Command::Settings(SettingsCommand::Declare {
+            name: "q".into(),
+            own,
+        }),
+    );
 }
 
 fn fill(mesh: &mut Mesh, node: usize, numbers: impl IntoIterator<Item = u64>) {
@@ -70,7 +82,9 @@ fn identified(number: u64, id: &str) -> Msg {
     let mut sections = Vec::new();
     codec::put_descriptor(&mut sections, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut sections, |map| {
-        ["_AMQ_DUPL_ID", id].iter().for_each(|text| codec::put_string(map.next(), text))
+        ["_AMQ_DUPL_ID", id]
+            .iter()
+            .for_each(|text| codec::put_string(map.next(), text))
     });
     Msg::new(number).sections(&sections)
 }
@@ -80,12 +94,15 @@ fn one_exclusive_consumer_gets_everything_and_its_successor_continues_in_order()
     for home in ["", "a", "c"] {
         clusters(|mesh| {
             declare(mesh, &[("home", home)]);
-            let [first, second] =
-                [(B, 60), (C, 500)].map(|(node, credit)| Consumer::new(mesh, node, EXCLUSIVE, credit));
+            let [first, second] = [(B, 60), (C, 500)]
+                .map(|(node, credit)| Consumer::new(mesh, node, EXCLUSIVE, credit));
             let plain = [A, B].map(|node| Consumer::new(mesh, node, "q", 99));
             fill(mesh, A, 0..100);
             mesh.pass(3_000);
-            assert_eq!([first.numbers(mesh), second.numbers(mesh)], [Vec::from_iter(0..60), vec![]]);
+            assert_eq!(
+                [first.numbers(mesh), second.numbers(mesh)],
+                [Vec::from_iter(0..60), vec![]]
+            );
             (0..10).for_each(|at| mesh[B][first.c].accept(first.link, at));
             mesh[B][first.c].close();
             mesh.pass(500);
@@ -97,7 +114,13 @@ fn one_exclusive_consumer_gets_everything_and_its_successor_continues_in_order()
 
 #[test]
 fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
-    for (home, address) in [("", "q"), ("a", "q"), ("c", "q"), ("", EXCLUSIVE), ("a", EXCLUSIVE)] {
+    for (home, address) in [
+        ("", "q"),
+        ("a", "q"),
+        ("c", "q"),
+        ("", EXCLUSIVE),
+        ("a", EXCLUSIVE),
+    ] {
         clusters(|mesh| {
             declare(mesh, &[("home", home)]);
             let owner = Consumer::new(mesh, C, address, 10);
@@ -106,9 +129,17 @@ fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
             mesh.separate([A, C]);
             send(mesh, A, "q", (5..15).map(|n| grouped(n, "g")));
             mesh.pass(1_000);
-            assert_eq!(owner.numbers(mesh), Vec::from_iter(0..10), "{home} {address}");
+            assert_eq!(
+                owner.numbers(mesh),
+                Vec::from_iter(0..10),
+                "{home} {address}"
+            );
             mesh[C][owner.c].close();
-            assert_eq!(mesh.consume(B, address, 2_000), fresh(0..15), "{home} {address}");
+            assert_eq!(
+                mesh.consume(B, address, 2_000),
+                fresh(0..15),
+                "{home} {address}"
+            );
         });
     }
 }
@@ -126,7 +157,11 @@ fn a_lent_message_that_is_damaged_holds_back_no_later_one() {
             mesh[B].memory.cut_large_files(300_000);
             mesh[B][owner.c].close();
             send(mesh, A, "q", (1..5).map(|n| grouped(n, "g")));
-            assert_eq!(mesh.consume(C, address, 2_000), fresh(1..5), "{home} {address}");
+            assert_eq!(
+                mesh.consume(C, address, 2_000),
+                fresh(1..5),
+                "{home} {address}"
+            );
             assert_eq!(mesh[B].queue("q").counters.damaged, 1);
         });
     }
@@ -152,26 +187,48 @@ fn a_partition_makes_no_second_owner() {
     clusters(|mesh| {
         declare(mesh, &[]);
         isolate(mesh, C);
-        [(B, 0..5), (C, 5..10)].into_iter().for_each(|(node, numbers)| fill(mesh, node, numbers));
+        [(B, 0..5), (C, 5..10)]
+            .into_iter()
+            .for_each(|(node, numbers)| fill(mesh, node, numbers));
         let [cut_off, owner] = [C, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 99));
         mesh.pass(5_000);
-        assert_eq!([owner.numbers(mesh), cut_off.numbers(mesh)], [Vec::from_iter(0..5), vec![]]);
+        assert_eq!(
+            [owner.numbers(mesh), cut_off.numbers(mesh)],
+            [Vec::from_iter(0..5), vec![]]
+        );
         assert!(mesh[C].alarms().contains(&"home-unreachable"));
         heal(mesh);
-        assert_eq!([owner.numbers(mesh), cut_off.numbers(mesh)], [Vec::from_iter(0..10), vec![]]);
+        assert_eq!(
+            [owner.numbers(mesh), cut_off.numbers(mesh)],
+            [Vec::from_iter(0..10), vec![]]
+        );
         assert_eq!(mesh[C].alarms(), [""; 0]);
     });
 }
 
 #[test]
 fn later_messages_wait_for_those_on_a_node_that_is_down() {
-    for (home, address, restarts_sender) in
-        [("", "q", false), ("", "q", true), ("a", "q", true), ("a", EXCLUSIVE, true)]
-    {
+    for (home, address, restarts_sender) in [
+        ("", "q", false),
+        ("", "q", true),
+        ("a", "q", true),
+        ("a", EXCLUSIVE, true),
+    ] {
         clusters(|mesh| {
             declare(mesh, &[("home", home)]);
             let owner = Consumer::new(mesh, B, address, 5);
-            send(mesh, A, "q", (0..10).map(|n| if address == "q" { grouped(n, "g") } else { Msg::new(n) }));
+            send(
+                mesh,
+                A,
+                "q",
+                (0..10).map(|n| {
+                    if address == "q" {
+                        grouped(n, "g")
+                    } else {
+                        Msg::new(n)
+                    }
+                }),
+            );
             mesh.pass(500);
             let next = Consumer::new(mesh, C, address, 99);
             assert_eq!(owner.numbers(mesh), [0, 1, 2, 3, 4]);
@@ -191,7 +248,10 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
 
 #[test]
 fn a_group_keeps_its_order_if_a_node_crashes_while_it_returns() {
-    for (turns, node) in (0..20).step_by(3).flat_map(|turns| [(turns, A), (turns, B)]) {
+    for (turns, node) in (0..20)
+        .step_by(3)
+        .flat_map(|turns| [(turns, A), (turns, B)])
+    {
         clusters(|mesh| {
             let owner = Consumer::new(mesh, B, "q", 5);
             send(mesh, A, "q", (0..10).map(|n| grouped(n, "g")));
@@ -216,7 +276,10 @@ fn a_drain_sends_a_group_after_its_first_messages() {
         mesh.pass(500);
         let next = Consumer::new(mesh, B, "q", 99);
         mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
-        assert_eq!((mesh.cluster(A).drained, mesh.depths("q")), (true, vec![0, 0, 10]));
+        assert_eq!(
+            (mesh.cluster(A).drained, mesh.depths("q")),
+            (true, vec![0, 0, 10])
+        );
         isolate(mesh, A);
         mesh[C].kill(owner.c);
         mesh.pass(1_000);
@@ -281,7 +344,10 @@ fn a_drain_moves_no_group_while_its_own_consumer_has_a_part_of_it() {
         let next = Consumer::new(mesh, B, "q", 99);
         mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
         mesh.pass(1_000);
-        assert_eq!((owner.numbers(mesh), next.numbers(mesh)), (vec![0, 1], vec![]));
+        assert_eq!(
+            (owner.numbers(mesh), next.numbers(mesh)),
+            (vec![0, 1], vec![])
+        );
         owner.accept_all(mesh);
         assert_eq!(next.numbers(mesh), Vec::from_iter(2..10));
     });
@@ -315,10 +381,23 @@ fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
                 let txn = coordinator::declare(&mut mesh[node], c, control);
                 mesh[node][c].send_in(&txn, s, Msg::new(number).bytes(), true);
                 mesh[node].run();
-                (control, mesh[node][c].request(control, &Request::Discharge(Discharge { txn_id: &txn, fail: false })))
+                (
+                    control,
+                    mesh[node][c].request(
+                        control,
+                        &Request::Discharge(Discharge {
+                            txn_id: &txn,
+                            fail: false,
+                        }),
+                    ),
+                )
             };
             mesh[node].run();
-            assert!((0..1_000).any(|_| mesh[node][c].confirmed(link).contains(&token) || (mesh.turn(), false).1));
+            assert!(
+                (0..1_000)
+                    .any(|_| mesh[node][c].confirmed(link).contains(&token)
+                        || (mesh.turn(), false).1)
+            );
         }
         assert_eq!(mesh.consume(B, "q", 1_500), fresh(0..8));
     });
@@ -342,14 +421,30 @@ fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
     clusters(|mesh| {
         declare(mesh, &[("home", "b")]);
         for (number, node) in (0..).zip([A, B, C]) {
-            send(mesh, node, "q", [identified(number, "small"), identified(10 + number, "large").length(1_100_000)]);
+            send(
+                mesh,
+                node,
+                "q",
+                [
+                    identified(number, "small"),
+                    identified(10 + number, "large").length(1_100_000),
+                ],
+            );
             mesh.run();
         }
         let brief = Consumer::new(mesh, C, "q", 9);
         mesh[C][brief.c].close();
         send(mesh, C, "parked", [identified(20, "small")]);
         mesh.pass(100);
-        ask(mesh, C, Command::QueueMove { from: "parked".into(), to: "q".into(), limit: 1 });
+        ask(
+            mesh,
+            C,
+            Command::QueueMove {
+                from: "parked".into(),
+                to: "q".into(),
+                limit: 1,
+            },
+        );
         assert_eq!(mesh.consume(A, "q", 500), fresh([0, 10, 20]));
     });
 }
@@ -370,10 +465,19 @@ fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
             isolate(mesh, A);
             mesh.crash(B);
             for node in [B, C] {
-                send(mesh, node, "q", ["consumed", "waiting", "late"].map(|id| identified(9, id)));
+                send(
+                    mesh,
+                    node,
+                    "q",
+                    ["consumed", "waiting", "late"].map(|id| identified(9, id)),
+                );
             }
             send(mesh, C, "q", [identified(3, "new")]);
-            assert_eq!(Vec::from_iter(mesh.consume(C, "q", 3_000).iter().map(|got| got.0)), [1, 2, 3], "{turns}");
+            assert_eq!(
+                Vec::from_iter(mesh.consume(C, "q", 3_000).iter().map(|got| got.0)),
+                [1, 2, 3],
+                "{turns}"
+            );
         });
     }
 }
@@ -381,7 +485,10 @@ fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
 #[test]
 fn a_full_home_takes_its_messages_back() {
     clusters(|mesh| {
-        declare(mesh, &[("home", "a"), ("max_messages", "5"), ("exclusive", "true")]);
+        declare(
+            mesh,
+            &[("home", "a"), ("max_messages", "5"), ("exclusive", "true")],
+        );
         let first = Consumer::new(mesh, B, "q", 5);
         for (node, numbers) in [(A, 0..5), (C, 5..10), (C, 10..15)] {
             fill(mesh, node, numbers);
@@ -403,17 +510,27 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
         assert!(!mesh.cluster(A).drained);
         mesh[A][local.c].close();
         mesh.pass(500);
-        assert_eq!((mesh.cluster(A).drained, mesh.depths("q")), (true, vec![0, 20, 0]));
+        assert_eq!(
+            (mesh.cluster(A).drained, mesh.depths("q")),
+            (true, vec![0, 20, 0])
+        );
         isolate(mesh, A);
         let remote = Consumer::new(mesh, C, "q", 12);
         remote.accept_all(mesh);
         assert_eq!(remote.numbers(mesh), Vec::from_iter(0..12));
         remote.accept_all(mesh);
         mesh[B].fill("other", 0..1);
-        assert_eq!(mesh.consume(C, "other?exclusive=true", 500), fresh([0]), "the arbiter has moved too");
+        assert_eq!(
+            mesh.consume(C, "other?exclusive=true", 500),
+            fresh([0]),
+            "the arbiter has moved too"
+        );
         mesh.crash(A);
         heal(mesh);
-        assert_eq!((mesh.depths("q"), mesh.consume(B, "q", 500)), (vec![8, 0, 0], fresh(12..20)));
+        assert_eq!(
+            (mesh.depths("q"), mesh.consume(B, "q", 500)),
+            (vec![8, 0, 0], fresh(12..20))
+        );
     });
 }
 
@@ -425,20 +542,33 @@ fn what_a_consumer_hands_back_after_a_handover_keeps_its_order() {
             let local = Consumer::new(mesh, A, "q", 1);
             fill(mesh, B, 0..10);
             mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
-            [B, C].into_iter().for_each(|node| fill(mesh, node, (10..20).map(|n| n + 100 * node as u64)));
+            [B, C]
+                .into_iter()
+                .for_each(|node| fill(mesh, node, (10..20).map(|n| n + 100 * node as u64)));
             mesh[A][local.c].close();
             mesh.pass(500);
             let first = Consumer::new(mesh, node, EXCLUSIVE, credit);
             mesh[node][first.c].close();
-            let numbers = Vec::from_iter(mesh.consume(C, EXCLUSIVE, 3_000).into_iter().map(|(number, _)| number));
-            assert_eq!((&numbers[..10], numbers.len()), (&Vec::from_iter(0..10)[..], 30), "{node} {credit}");
+            let numbers = Vec::from_iter(
+                mesh.consume(C, EXCLUSIVE, 3_000)
+                    .into_iter()
+                    .map(|(number, _)| number),
+            );
+            assert_eq!(
+                (&numbers[..10], numbers.len()),
+                (&Vec::from_iter(0..10)[..], 30),
+                "{node} {credit}"
+            );
         });
     }
 }
 
 #[test]
 fn a_crash_during_a_handover_keeps_the_order() {
-    for (turns, node) in (2..40).step_by(5).flat_map(|turns| [(turns, A), (turns, B)]) {
+    for (turns, node) in (2..40)
+        .step_by(5)
+        .flat_map(|turns| [(turns, A), (turns, B)])
+    {
         clusters(|mesh| {
             declare(mesh, &[("home", "a")]);
             fill(mesh, B, 0..10);
@@ -460,7 +590,11 @@ fn nodes_hold_messages_for_an_unreachable_home_until_it_is_abandoned() {
         fill(mesh, B, 0..5);
         assert_eq!(mesh.consume(B, "q", 5_000), []);
         assert!(mesh[B].alarms().contains(&"home-unreachable"));
-        ask(mesh, B, Command::Network(NetworkCommand::AbandonPeer("a".into())));
+        ask(
+            mesh,
+            B,
+            Command::Network(NetworkCommand::AbandonPeer("a".into())),
+        );
         assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..5));
     });
 }
@@ -485,7 +619,10 @@ fn a_home_ends_after_its_exclusive_consumer() {
     clusters(|mesh| {
         assert_eq!(mesh.consume(B, EXCLUSIVE, 500), []);
         fill(mesh, A, 0..1);
-        assert_eq!((mesh.depths("q"), mesh.consume(C, "q", 31_000)), (vec![0, 1, 0], fresh([0])));
+        assert_eq!(
+            (mesh.depths("q"), mesh.consume(C, "q", 31_000)),
+            (vec![0, 1, 0], fresh([0]))
+        );
         fill(mesh, A, 1..2);
         assert_eq!(mesh.depths("q"), [1, 0, 0]);
     });
@@ -495,9 +632,13 @@ fn a_home_ends_after_its_exclusive_consumer() {
 fn beside_an_older_version_each_node_decides_for_itself() {
     meshes(2, |mesh| {
         mesh.lane_version = Some(3);
-        [A, B].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", "correct horse battery"));
         let consumers = [A, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 9));
-        [A, B].into_iter().for_each(|node| fill(mesh, node, [node as u64]));
+        [A, B]
+            .into_iter()
+            .for_each(|node| fill(mesh, node, [node as u64]));
         mesh.pass(500);
         assert_eq!(consumers.map(|it| it.numbers(mesh)), [[0], [1]]);
     });

@@ -10,7 +10,10 @@ use packhorse_store::OtherNode;
 
 fn join(mesh: &mut Mesh, node: usize, seeds: &[usize]) {
     let mut cluster = Cluster::new("main", Secret::new("secret"));
-    (cluster.seeds, cluster.advertise) = (seeds.iter().copied().map(address).collect(), Some(address(node)));
+    (cluster.seeds, cluster.advertise) = (
+        seeds.iter().copied().map(address).collect(),
+        Some(address(node)),
+    );
     mesh.options[node].network.cluster = Some(cluster);
     mesh.configure(node);
 }
@@ -40,7 +43,11 @@ fn a_node_that_has_never_joined_is_not_ready_and_confirms_no_topic_message() {
             mesh[B][c].send(s, number(90));
             mesh.pass(3_000);
             assert_eq!(mesh[B][c].confirmed(s), NOTHING);
-            assert!(mesh[B][c].links[s].outcomes[0].1.contains("amqp:precondition-failed"));
+            assert!(
+                mesh[B][c].links[s].outcomes[0]
+                    .1
+                    .contains("amqp:precondition-failed")
+            );
             assert!(!is_ready(mesh, B) && mesh[B].alarms().contains(&"not-joined"));
 
             let world = &mut mesh[B];
@@ -48,7 +55,11 @@ fn a_node_that_has_never_joined_is_not_ready_and_confirms_no_topic_message() {
             world[c].send_in(&txn, s, number(91), false);
             world.run();
             assert_ne!(discharge(world, c, control, &txn, false), "accepted");
-            world.stomp("").expect_refusal(world, "SEND destination:/topic/t receipt:1|92;", "not joined");
+            world.stomp("").expect_refusal(
+                world,
+                "SEND destination:/topic/t receipt:1|92;",
+                "not joined",
+            );
             // A producer that cannot be told has its message kept, and queues need no other node.
             world[c].send_as(s, number(run), true, 0);
             world.fill("q", [run]);
@@ -83,7 +94,10 @@ fn a_message_waits_for_a_slow_node_at_the_first_start_and_at_later_ones() {
             mesh[B][c].send_as(s, number(1), true, 0);
             mesh.pass(4_000);
             assert!(mesh[B][c].links[s].outcomes.is_empty() && !is_ready(mesh, B));
-            assert_eq!((received(mesh), mesh[B][c].confirmed(s).len()), (vec![0, 1], 1));
+            assert_eq!(
+                (received(mesh), mesh[B][c].confirmed(s).len()),
+                (vec![0, 1], 1)
+            );
         });
     }
 }
@@ -111,14 +125,18 @@ fn new_nodes_start_a_cluster_only_with_their_first_seed_or_with_all_seeds() {
     for seeds in [[&[A, B, C][..]; 3], [&[], &[A], &[B]]] {
         meshes(3, |mesh| {
             mesh.isolated.push(A);
-            [A, B, C].into_iter().for_each(|node| join(mesh, node, seeds[node]));
+            [A, B, C]
+                .into_iter()
+                .for_each(|node| join(mesh, node, seeds[node]));
             assert_eq!(ready(mesh), [true, false, false]);
             mesh.isolated.clear();
             assert_eq!(ready(mesh), [true; 3]);
         });
     }
     meshes(3, |mesh| {
-        [(A, B), (B, C), (C, A)].into_iter().for_each(|(node, seed)| join(mesh, node, &[seed]));
+        [(A, B), (B, C), (C, A)]
+            .into_iter()
+            .for_each(|(node, seed)| join(mesh, node, &[seed]));
         assert_eq!(ready(mesh), [true; 3]);
     });
 }
@@ -148,14 +166,32 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
     meshes(3, |mesh| {
         join(mesh, A, &[]);
         join(mesh, B, &[A]);
-        let id = mesh[A].command(0, Command::QueuePut { name: QUEUE.into(), patch: QueuePatch::default() });
+        let id = mesh[A].command(
+            0,
+            Command::QueuePut {
+                name: QUEUE.into(),
+                patch: QueuePatch::default(),
+            },
+        );
         mesh.pass(10);
-        assert!(matches!(mesh[A].reply(id), Some(Reply::Created { new: true, .. })));
+        assert!(matches!(
+            mesh[A].reply(id),
+            Some(Reply::Created { new: true, .. })
+        ));
         join(mesh, C, &[B]);
-        [B, C].into_iter().for_each(|node| mesh[node].fill("topic://VirtualTopic.T", [node as u64]));
+        [B, C]
+            .into_iter()
+            .for_each(|node| mesh[node].fill("topic://VirtualTopic.T", [node as u64]));
         assert_eq!(mesh.consume(A, QUEUE, 2_000).len(), 2);
         for node in [A, B, C] {
-            mesh.execute(node, Command::QueueDelete { name: QUEUE.into(), force: true, by: None });
+            mesh.execute(
+                node,
+                Command::QueueDelete {
+                    name: QUEUE.into(),
+                    force: true,
+                    by: None,
+                },
+            );
             mesh.pass(10);
         }
         assert_eq!([A, B, C].map(|node| mesh[node].exists(QUEUE)), [false; 3]);
@@ -166,7 +202,14 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
 fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
     let node = |number: u128, name: u8| OtherNode {
         broker: BrokerId((number << 64 | number).to_be_bytes()),
-        subscriptions: vec![[&b"\x01\0\0\0\0\x01"[..], &[name], b"\x01\x01\0\0\0\x01t\0\0"].concat()],
+        subscriptions: vec![
+            [
+                &b"\x01\0\0\0\0\x01"[..],
+                &[name],
+                b"\x01\x01\0\0\0\x01t\0\0",
+            ]
+            .concat(),
+        ],
         virtual_queues: Vec::new(),
     };
     mesh(
@@ -176,27 +219,50 @@ fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
         |mesh| {
             join(mesh, A, &[]);
             let mut network = mesh.options[A].network.clone();
-            network.other_nodes = (1..4096).map(|number| node(number, b'x')).chain([node(4096, b'y')]).collect();
-            mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone()))).unwrap();
+            network.other_nodes = (1..4096)
+                .map(|number| node(number, b'x'))
+                .chain([node(4096, b'y')])
+                .collect();
+            mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone())))
+                .unwrap();
             mesh[A].fill(TOPIC, [0]);
             assert_eq!(topic(&mut mesh[A]).forwarding, 2);
             network.other_nodes.push(node(4097, b'z'));
-            mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone()))).unwrap();
+            mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone())))
+                .unwrap();
             let c = mesh[A].client("late");
             let s = mesh[A][c].sender(TOPIC);
             mesh[A][c].send(s, crate::world::number(1));
             mesh.run();
-            assert_eq!((mesh[A][c].confirmed(s).len(), topic(&mut mesh[A]).forwarding), (0, 2));
-            assert!(mesh[A].logs.iter().any(|(_, line)| line.contains("4096 brokers")));
+            assert_eq!(
+                (
+                    mesh[A][c].confirmed(s).len(),
+                    topic(&mut mesh[A]).forwarding
+                ),
+                (0, 2)
+            );
+            assert!(
+                mesh[A]
+                    .logs
+                    .iter()
+                    .any(|(_, line)| line.contains("4096 brokers"))
+            );
 
             // So many nodes do not fit that not even all their ids are kept. Then they leave the database.
             for (last, is_refused) in [(8200, true), (4097, true), (4096, false)] {
                 network.other_nodes.truncate(4096);
-                network.other_nodes.extend((4097..=last).map(|number| node(number, b'z')));
-                mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone()))).unwrap();
+                network
+                    .other_nodes
+                    .extend((4097..=last).map(|number| node(number, b'z')));
+                mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone())))
+                    .unwrap();
                 mesh[A][c].send(s, crate::world::number(2));
                 mesh.run();
-                assert_eq!(mesh[A][c].confirmed(s).is_empty(), is_refused, "{last} nodes");
+                assert_eq!(
+                    mesh[A][c].confirmed(s).is_empty(),
+                    is_refused,
+                    "{last} nodes"
+                );
             }
         },
     );

@@ -4,15 +4,21 @@ use super::{A, B, C, fresh};
 use crate::permissions::users;
 use crate::world::{Mesh, meshes};
 use packhorse_access::Users;
-use packhorse_broker::{BridgeDirection, LinkState, NetworkCommand, NetworkReply, StoredUsers, UserCommand};
+use packhorse_broker::{
+    BridgeDirection, LinkState, NetworkCommand, NetworkReply, StoredUsers, UserCommand,
+};
 
 fn join(mesh: &mut Mesh, nodes: &[usize]) {
-    nodes.iter().for_each(|node| mesh.join(*node, "main", "secret"));
+    nodes
+        .iter()
+        .for_each(|node| mesh.join(*node, "main", "secret"));
     mesh.pass(1_000);
 }
 
 pub(super) fn readiness(mesh: &mut Mesh, node: usize) -> &'static str {
-    mesh.ask(node, NetworkCommand::CheckReady).err().unwrap_or("ready")
+    mesh.ask(node, NetworkCommand::CheckReady)
+        .err()
+        .unwrap_or("ready")
 }
 
 /// Returns the obstacle.
@@ -30,11 +36,17 @@ fn only_the_node_that_drains_or_has_the_wrong_secret_is_not_ready() {
     meshes(2, |mesh| {
         join(mesh, &[A, B]);
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
-        assert_eq!([A, B].map(|node| readiness(mesh, node)), ["ready", "draining"]);
+        assert_eq!(
+            [A, B].map(|node| readiness(mesh, node)),
+            ["ready", "draining"]
+        );
         mesh.join(B, "main", "mistyped");
         [A, B].into_iter().for_each(|node| mesh.crash(node));
         mesh.pass(1_000);
-        assert_eq!([A, B].map(|node| readiness(mesh, node)), ["ready", "wrong-secret"]);
+        assert_eq!(
+            [A, B].map(|node| readiness(mesh, node)),
+            ["ready", "wrong-secret"]
+        );
     });
 }
 
@@ -44,11 +56,15 @@ fn a_copy_stays_closed_until_the_other_nodes_accept_it() {
         join(mesh, &[A, B]);
         mesh.start_on(C, mesh.snapshot(B, C));
         join(mesh, &[C]);
-        assert_eq!([A, B, C].map(|node| readiness(mesh, node)), ["ready", "ready", "copied-directory"]);
+        assert_eq!(
+            [A, B, C].map(|node| readiness(mesh, node)),
+            ["ready", "ready", "copied-directory"]
+        );
         mesh.isolated = vec![B, C];
         [B, C].into_iter().for_each(|node| mesh.crash(node));
         assert_eq!(readiness(mesh, C), "copied-directory");
-        mesh.ask(A, NetworkCommand::AbandonPeer("b".into())).unwrap();
+        mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
+            .unwrap();
         mesh.isolated = vec![B];
         mesh.pass(15_000);
         assert_eq!(readiness(mesh, C), "ready");
@@ -68,13 +84,22 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
                 ["c", "x", "b"].map(|node| remove(mesh, at, node)),
                 [Err("node-unreachable"), Err("node-not-found"), Ok(None)]
             );
-            assert_eq!((readiness(mesh, B), remove(mesh, A, "a")), ("node-removed", Err("node-needed")));
+            assert_eq!(
+                (readiness(mesh, B), remove(mesh, A, "a")),
+                ("node-removed", Err("node-needed"))
+            );
             mesh.isolated = vec![B];
             mesh.pass(5_000);
             mesh.isolated.clear();
             mesh.start_on(B, backup);
-            assert_eq!((mesh.consume(C, "q", 5_000), readiness(mesh, B)), (fresh(0..5), "node-removed"));
-            assert_eq!([A, C].map(|node| (mesh.cluster(node).peers.len(), mesh[node].alarms().len())), [(1, 0); 2]);
+            assert_eq!(
+                (mesh.consume(C, "q", 5_000), readiness(mesh, B)),
+                (fresh(0..5), "node-removed")
+            );
+            assert_eq!(
+                [A, C].map(|node| (mesh.cluster(node).peers.len(), mesh[node].alarms().len())),
+                [(1, 0); 2]
+            );
         });
     }
 }
@@ -89,10 +114,18 @@ fn a_removal_is_complete_only_when_another_node_knows_of_it() {
         mesh.isolated = vec![B];
         mesh.cut(B);
         mesh.muted.clear();
-        assert!(remove(mesh, B, "b").unwrap().unwrap().contains("must keep running"));
+        assert!(
+            remove(mesh, B, "b")
+                .unwrap()
+                .unwrap()
+                .contains("must keep running")
+        );
         mesh.isolated.clear();
         mesh.pass(15_000);
-        assert_eq!((remove(mesh, B, "b"), mesh.cluster(A).peers.len()), (Ok(None), 0));
+        assert_eq!(
+            (remove(mesh, B, "b"), mesh.cluster(A).peers.len()),
+            (Ok(None), 0)
+        );
     });
 }
 
@@ -101,9 +134,14 @@ fn a_removal_names_its_obstacle_and_can_be_canceled() {
     meshes(2, |mesh| {
         join(mesh, &[A, B]);
         super::limit(mesh, A, "q", 3);
-        [A, B].into_iter().for_each(|node| mesh[node].fill("q", 0..3));
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh[node].fill("q", 0..3));
         let obstacle = remove(mesh, A, "b").unwrap().unwrap();
-        assert!(obstacle.starts_with("3 messages") && obstacle.contains("node \"a\""), "{obstacle}");
+        assert!(
+            obstacle.starts_with("3 messages") && obstacle.contains("node \"a\""),
+            "{obstacle}"
+        );
         assert_eq!(readiness(mesh, B), "node-leaving");
         mesh.ask(B, NetworkCommand::ClusterDrain(false)).unwrap();
         mesh.pass(1_000);
@@ -119,7 +157,10 @@ fn a_static_bridge_delivers_the_messages_of_all_nodes_also_after_its_own_has_lef
             join(mesh, if is_older_than_cluster { &[] } else { &[A, B] });
             mesh.bridge(B, C, |_| {});
             join(mesh, &[A, B]);
-            assert_eq!(mesh.bridges(A)[0].node.as_deref(), is_older_than_cluster.then_some("b"));
+            assert_eq!(
+                mesh.bridges(A)[0].node.as_deref(),
+                is_older_than_cluster.then_some("b")
+            );
             mesh[A].fill("q", 0..2);
             mesh[B].fill("q", 2..7);
             assert_eq!(remove(mesh, A, "b"), Ok(None));
@@ -135,15 +176,26 @@ fn a_bridge_is_managed_on_any_node_and_moves_with_a_drain() {
         join(mesh, &[A, B]);
         mesh.bridge(B, C, |bridge| bridge.direction = BridgeDirection::Pull);
         for (enabled, state) in [(false, LinkState::Disabled), (true, LinkState::Up)] {
-            mesh.ask(A, NetworkCommand::BridgeEnable { name: "c".into(), enabled }).unwrap();
+            mesh.ask(
+                A,
+                NetworkCommand::BridgeEnable {
+                    name: "c".into(),
+                    enabled,
+                },
+            )
+            .unwrap();
             assert_eq!([A, B].map(|node| mesh.bridges(node)[0].state), [state; 2]);
         }
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
         mesh.crash(B);
         mesh[C].fill("q", 0..3);
         mesh.pass(1_000);
-        assert_eq!((mesh.depths("q"), mesh.bridges(B).remove(0).node), (vec![3, 0, 0], Some("a".into())));
-        mesh.ask(B, NetworkCommand::BridgeRemove("c".into())).unwrap();
+        assert_eq!(
+            (mesh.depths("q"), mesh.bridges(B).remove(0).node),
+            (vec![3, 0, 0], Some("a".into()))
+        );
+        mesh.ask(B, NetworkCommand::BridgeRemove("c".into()))
+            .unwrap();
         assert_eq!([A, B].map(|node| mesh.bridges(node).len()), [0; 2]);
     });
 }
@@ -163,23 +215,44 @@ fn bridges_of_one_name_from_before_the_catalog_keep_running_on_their_nodes() {
 
 /// Does the shell's part, and returns the new content of the users file.
 pub(super) fn exchange(mesh: &mut Mesh, node: usize, file: Option<&StoredUsers>) -> StoredUsers {
-    let reply = mesh.ask(node, NetworkCommand::Users(UserCommand::Exchange(file.cloned().map(Box::new))));
-    mesh[node].command(0, packhorse_broker::Command::Network(NetworkCommand::Users(UserCommand::Watch)));
+    let reply = mesh.ask(
+        node,
+        NetworkCommand::Users(UserCommand::Exchange(file.cloned().map(Box::new))),
+    );
+    mesh[node].command(
+        0,
+        packhorse_broker::Command::Network(NetworkCommand::Users(UserCommand::Watch)),
+    );
     mesh.pass(1_000);
-    let Ok(NetworkReply::Users(users)) = reply else { panic!("{reply:?}") };
+    let Ok(NetworkReply::Users(users)) = reply else {
+        panic!("{reply:?}")
+    };
     *users
 }
 
 #[test]
 fn neither_a_concurrent_change_nor_a_crash_undoes_a_revocation() {
     let revoke = |users: &mut Users, right: &str| {
-        users.get_mut("ann").unwrap().revoke(&"#".parse().unwrap(), right.parse().unwrap()).unwrap();
+        users
+            .get_mut("ann")
+            .unwrap()
+            .revoke(&"#".parse().unwrap(), right.parse().unwrap())
+            .unwrap();
     };
     meshes(2, |mesh| {
-        mesh.options.iter_mut().for_each(|options| options.network.shares_users = true);
+        mesh.options
+            .iter_mut()
+            .for_each(|options| options.network.shares_users = true);
         join(mesh, &[A, B]);
         let first = users(&[("ann", ""), ("bob", "q=send")]);
-        let mut a = exchange(mesh, A, Some(&StoredUsers { users: first.clone(), revision: None }));
+        let mut a = exchange(
+            mesh,
+            A,
+            Some(&StoredUsers {
+                users: first.clone(),
+                revision: None,
+            }),
+        );
         let mut b = exchange(mesh, B, None);
         assert_eq!(b.users, first);
         mesh.isolated = vec![B];
@@ -196,7 +269,10 @@ fn neither_a_concurrent_change_nor_a_crash_undoes_a_revocation() {
         exchange(mesh, B, Some(&b));
         mesh.crash(B);
         for (node, file) in [(B, b), (A, a)] {
-            assert_eq!(exchange(mesh, node, Some(&file)).users, users(&[("ann", "#=browse,create")]));
+            assert_eq!(
+                exchange(mesh, node, Some(&file)).users,
+                users(&[("ann", "#=browse,create")])
+            );
         }
     });
 }

@@ -7,7 +7,8 @@ use packhorse_broker::{BridgeDirection, BridgeMode};
 
 fn bridge(mesh: &mut Mesh, from: usize, to: usize) {
     mesh.bridge(from, to, |bridge| {
-        (bridge.mode, bridge.direction, bridge.max_hops) = (BridgeMode::Dynamic, BridgeDirection::Both, 2);
+        (bridge.mode, bridge.direction, bridge.max_hops) =
+            (BridgeMode::Dynamic, BridgeDirection::Both, 2);
     });
 }
 
@@ -16,7 +17,9 @@ fn networks(test: impl Fn(&mut Mesh)) {
     for is_cluster in [true, false] {
         meshes(3, |mesh| {
             if is_cluster {
-                [A, B, C].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+                [A, B, C]
+                    .into_iter()
+                    .for_each(|node| mesh.join(node, "main", "correct horse battery"));
             } else {
                 [B, C].into_iter().for_each(|node| bridge(mesh, A, node));
             }
@@ -55,15 +58,25 @@ impl Consumer {
 }
 
 fn sent(mesh: &mut Mesh, node: usize) -> u64 {
-    mesh.lanes(node).iter().map(|lane| lane.traffic.sent_total).sum()
+    mesh.lanes(node)
+        .iter()
+        .map(|lane| lane.traffic.sent_total)
+        .sum()
 }
 
 #[test]
 fn fs_16_each_broker_gets_the_messages_that_its_consumer_selects() {
     networks(|mesh| {
-        let (local, remote) = (Consumer::new(mesh, A, "x = 1", 500), Consumer::new(mesh, B, "x = 2", 500));
+        let (local, remote) = (
+            Consumer::new(mesh, A, "x = 1", 500),
+            Consumer::new(mesh, B, "x = 2", 500),
+        );
         send(&mut mesh[A], (0..200).map(|n| tagged(n, 1 + n % 2)));
-        assert_eq!(local.numbers(mesh), Vec::from_iter((0..200).step_by(2)), "no time has passed");
+        assert_eq!(
+            local.numbers(mesh),
+            Vec::from_iter((0..200).step_by(2)),
+            "no time has passed"
+        );
         mesh.pass(5_000);
         assert_eq!(remote.numbers(mesh), Vec::from_iter((1..200).step_by(2)));
         assert_eq!([sent(mesh, A), sent(mesh, B)], [100, 0]);
@@ -77,7 +90,10 @@ fn fs_83_messages_that_nobody_selects_never_leave() {
         mesh.crash(A);
         let remote = Consumer::new(mesh, B, "x > 1", 500);
         mesh.pass(5_000);
-        assert_eq!((remote.numbers(mesh), sent(mesh, A)), (Vec::from_iter((1..200).step_by(2)), 100));
+        assert_eq!(
+            (remote.numbers(mesh), sent(mesh, A)),
+            (Vec::from_iter((1..200).step_by(2)), 100)
+        );
         assert_eq!(mesh[A].counts("q").0, 100);
     });
 }
@@ -88,7 +104,10 @@ fn fs_98_a_local_consumer_that_matches_nothing_does_not_keep_messages() {
         let local = Consumer::new(mesh, A, "x = 9", 500);
         send(&mut mesh[A], (0..6).map(|n| tagged(n, n % 2)));
         let remote = Consumer::new(mesh, B, "x = 1", 500);
-        assert_eq!((local.numbers(mesh), remote.numbers(mesh)), (vec![], vec![1, 3, 5]));
+        assert_eq!(
+            (local.numbers(mesh), remote.numbers(mesh)),
+            (vec![], vec![1, 3, 5])
+        );
         assert_eq!((mesh[A].counts("q").0, sent(mesh, A)), (3, 3));
     });
 }
@@ -105,11 +124,17 @@ fn fs_22_a_group_stays_with_its_owner_and_then_moves_whole() {
         mesh.pass(1_000);
         // Later messages follow the group, until it is closed.
         let newcomer = Consumer::new(mesh, A, "", 500);
-        send(&mut mesh[A], [grouped(50, "g"), closing(51, "g"), grouped(52, "g")]);
+        send(
+            &mut mesh[A],
+            [grouped(50, "g"), closing(51, "g"), grouped(52, "g")],
+        );
         mesh.pass(1_000);
         let mut received = others.map(|other| other.numbers(mesh));
         received.sort();
-        assert_eq!((received, newcomer.numbers(mesh)), ([vec![], Vec::from_iter(0..52)], vec![52]));
+        assert_eq!(
+            (received, newcomer.numbers(mesh)),
+            ([vec![], Vec::from_iter(0..52)], vec![52])
+        );
     });
 }
 
@@ -120,7 +145,10 @@ fn a_group_returns_in_order_when_its_remote_owner_dies() {
         send(&mut mesh[A], (0..30).map(|n| grouped(n, "g")));
         mesh.pass(500);
         let local = Consumer::new(mesh, A, "", 100);
-        assert_eq!((owner.numbers(mesh).len(), local.numbers(mesh).len()), (10, 0));
+        assert_eq!(
+            (owner.numbers(mesh).len(), local.numbers(mesh).len()),
+            (10, 0)
+        );
         mesh[B].kill(owner.c);
         mesh.pass(5_000);
         assert_eq!(local.numbers(mesh), Vec::from_iter(0..30));
@@ -130,20 +158,29 @@ fn a_group_returns_in_order_when_its_remote_owner_dies() {
 #[test]
 fn a_group_that_a_peer_gives_back_does_not_circle() {
     networks(|mesh| {
-        let (owner, _other) = (Consumer::new(mesh, B, "", 10), Consumer::new(mesh, B, "x = 9", 1));
+        let (owner, _other) = (
+            Consumer::new(mesh, B, "", 10),
+            Consumer::new(mesh, B, "x = 9", 1),
+        );
         send(&mut mesh[A], (0..5).map(|n| grouped(n, "g")));
         mesh.pass(500);
         let local = Consumer::new(mesh, A, "", 100);
         mesh[B].kill(owner.c);
         mesh.pass(5_000);
-        assert_eq!((local.numbers(mesh), sent(mesh, A)), (Vec::from_iter(0..5), 5));
+        assert_eq!(
+            (local.numbers(mesh), sent(mesh, A)),
+            (Vec::from_iter(0..5), 5)
+        );
     });
 }
 
 #[test]
 fn a_group_leaves_a_peer_whose_remaining_consumers_do_not_select_it() {
     networks(|mesh| {
-        let (owner, _other) = (Consumer::new(mesh, B, "", 10), Consumer::new(mesh, B, "x = 9", 1));
+        let (owner, _other) = (
+            Consumer::new(mesh, B, "", 10),
+            Consumer::new(mesh, B, "x = 9", 1),
+        );
         send(&mut mesh[A], [grouped(0, "g")]);
         mesh.pass(500);
         mesh[B][owner.c].accept(owner.link, 0);
@@ -174,7 +211,10 @@ fn a_group_leaves_a_relay_when_a_shorter_route_appears() {
 #[test]
 fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
     networks(|mesh| {
-        mesh.execute(A, crate::address_settings::declaration("q", "exclusive=true"));
+        mesh.execute(
+            A,
+            crate::address_settings::declaration("q", "exclusive=true"),
+        );
         let remote = Consumer::new(mesh, B, "", 100);
         send(&mut mesh[A], [grouped(0, "g")]);
         mesh.pass(500);
@@ -183,7 +223,11 @@ fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
         mesh.pass(5_000);
         // In a cluster the first consumer keeps its role, as on one broker.
         let is_cluster = mesh.options[A].network.cluster.is_some();
-        let expected = if is_cluster { [vec![0, 1], vec![]] } else { [vec![0], vec![1]] };
+        let expected = if is_cluster {
+            [vec![0, 1], vec![]]
+        } else {
+            [vec![0], vec![1]]
+        };
         assert_eq!([remote.numbers(mesh), local.numbers(mesh)], expected);
     });
 }
@@ -191,7 +235,10 @@ fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
 #[test]
 fn credit_is_counted_per_selector() {
     networks(|mesh| {
-        let (slow, _idle) = (Consumer::new(mesh, B, "x = 1", 2), Consumer::new(mesh, B, "x = 2", 1000));
+        let (slow, _idle) = (
+            Consumer::new(mesh, B, "x = 1", 2),
+            Consumer::new(mesh, B, "x = 2", 1000),
+        );
         send(&mut mesh[A], (0..100).map(|n| tagged(n, 1)));
         mesh.pass(5_000);
         assert_eq!(slow.numbers(mesh), [0, 1]);
@@ -211,10 +258,14 @@ fn several_selectors_are_served_from_a_cache_that_holds_one_load() {
         |mesh| {
             send(&mut mesh[A], (0..600).map(|n| tagged(n, n)));
             mesh.crash(A);
-            let consumers = ["x = 599", "x = 300", "x < 1"].map(|selector| Consumer::new(mesh, B, selector, 9));
+            let consumers =
+                ["x = 599", "x = 300", "x < 1"].map(|selector| Consumer::new(mesh, B, selector, 9));
             bridge(mesh, A, B);
             (0..10).for_each(|_| _ = mesh.pass(100));
-            assert_eq!(consumers.map(|consumer| consumer.numbers(mesh)), [[599], [300], [0]]);
+            assert_eq!(
+                consumers.map(|consumer| consumer.numbers(mesh)),
+                [[599], [300], [0]]
+            );
         },
     );
 }
@@ -223,12 +274,20 @@ fn several_selectors_are_served_from_a_cache_that_holds_one_load() {
 fn a_poll_finds_its_match_at_another_broker_or_ends_at_once() {
     networks(|mesh| {
         send(&mut mesh[A], (0..300).map(|n| tagged(n, n)));
-        for (selector, expected) in [("x = 299", vec![299]), ("x > 297", vec![298]), ("x = 300", vec![])] {
+        for (selector, expected) in [
+            ("x = 299", vec![299]),
+            ("x > 297", vec![298]),
+            ("x = 300", vec![]),
+        ] {
             let Consumer { c, link, .. } = Consumer::new(mesh, B, selector, 0);
             mesh[B][c].credit(link, 2);
             mesh[B][c].drain(link);
             mesh.pass(300);
-            assert_eq!((mesh[B][c].numbers(link), mesh[B][c].links[link].drained), (expected, 1), "{selector}");
+            assert_eq!(
+                (mesh[B][c].numbers(link), mesh[B][c].links[link].drained),
+                (expected, 1),
+                "{selector}"
+            );
         }
     });
 }
@@ -237,10 +296,14 @@ fn a_poll_finds_its_match_at_another_broker_or_ends_at_once() {
 fn selectors_are_relayed_through_a_broker_with_a_selector_of_its_own() {
     meshes(4, |mesh| {
         [A, C, 3].into_iter().for_each(|node| bridge(mesh, B, node));
-        let consumers = [B, C, 3].map(|node| Consumer::new(mesh, node, &format!("x = {node}"), 100));
+        let consumers =
+            [B, C, 3].map(|node| Consumer::new(mesh, node, &format!("x = {node}"), 100));
         send(&mut mesh[A], (0..8).map(|n| tagged(n, n % 4)));
         mesh.pass(5_000);
-        assert_eq!(consumers.map(|consumer| consumer.numbers(mesh)), [[1, 5], [2, 6], [3, 7]]);
+        assert_eq!(
+            consumers.map(|consumer| consumer.numbers(mesh)),
+            [[1, 5], [2, 6], [3, 7]]
+        );
         assert_eq!(sent(mesh, A), 6);
     });
 }
@@ -248,13 +311,20 @@ fn selectors_are_relayed_through_a_broker_with_a_selector_of_its_own() {
 #[test]
 fn an_exclusive_queue_serves_its_local_consumer_or_else_one_peer() {
     networks(|mesh| {
-        mesh.execute(A, crate::address_settings::declaration("q", "exclusive=true"));
-        let [local, first, second] = [(A, 1), (B, 99), (C, 99)].map(|(at, credit)| Consumer::new(mesh, at, "", credit));
+        mesh.execute(
+            A,
+            crate::address_settings::declaration("q", "exclusive=true"),
+        );
+        let [local, first, second] =
+            [(A, 1), (B, 99), (C, 99)].map(|(at, credit)| Consumer::new(mesh, at, "", credit));
         mesh[A].fill("q", 0..20);
         mesh.pass(2_000);
         assert_eq!(sent(mesh, A), 0);
         mesh[A].kill(local.c);
         mesh.pass(2_000);
-        assert_eq!([first.numbers(mesh), second.numbers(mesh)], [Vec::from_iter(0..20), vec![]]);
+        assert_eq!(
+            [first.numbers(mesh), second.numbers(mesh)],
+            [Vec::from_iter(0..20), vec![]]
+        );
     });
 }

@@ -19,11 +19,17 @@ fn a_resent_message_has_the_same_duplicate_id_and_uses_no_attempt() {
         mesh.run();
         mesh.muted = vec![B];
         mesh[A].fill("q", 1..50);
-        assert_eq!((mesh.depths("q"), mesh.bridges(A)[0].traffic.moving), (vec![49, 21], 20));
+        assert_eq!(
+            (mesh.depths("q"), mesh.bridges(A)[0].traffic.moving),
+            (vec![49, 21], 20)
+        );
         mesh.cut(B);
         assert_eq!(mesh.consume(B, "q", 1_000), fresh(0..50));
         assert_eq!(
-            (mesh[B].queue("q").counters.duplicates_total, mesh.bridges(A)[0].traffic.confirmed_total),
+            (
+                mesh[B].queue("q").counters.duplicates_total,
+                mesh.bridges(A)[0].traffic.confirmed_total
+            ),
             (20, 50)
         );
     });
@@ -34,10 +40,19 @@ fn a_queue_that_rejects_clients_makes_a_bridge_wait() {
     for (direction, from, to) in [(BridgeDirection::Push, A, B), (BridgeDirection::Pull, B, A)] {
         meshes(2, |mesh| {
             limit(mesh, to, "q", 5);
-            ["q", "other"].into_iter().for_each(|queue| mesh[from].fill(queue, 0..30));
+            ["q", "other"]
+                .into_iter()
+                .for_each(|queue| mesh[from].fill(queue, 0..30));
             bridge(mesh, direction);
             mesh.pass(20_000);
-            assert_eq!([mesh.depths("q")[to], mesh.depths("q")[from], mesh.depths("other")[to]], [5, 25, 30]);
+            assert_eq!(
+                [
+                    mesh.depths("q")[to],
+                    mesh.depths("q")[from],
+                    mesh.depths("other")[to]
+                ],
+                [5, 25, 30]
+            );
             assert_eq!(mesh.consume(to, "q", 6_000), fresh(0..30));
         });
     }
@@ -51,15 +66,22 @@ fn a_refused_link_is_retried_while_the_others_work() {
         |node, config| config.auto_create = node == A,
         |mesh| {
             mesh[B].declare("other");
-            ["q", "other"]
-                .into_iter()
-                .for_each(|queue| send(mesh, A, queue, [Msg::new(0).length(1_100_000), Msg::new(1)]));
+            ["q", "other"].into_iter().for_each(|queue| {
+                send(mesh, A, queue, [Msg::new(0).length(1_100_000), Msg::new(1)])
+            });
             bridge(mesh, BridgeDirection::Push);
             mesh.pass(3_000);
-            assert_eq!((mesh.stall(A), mesh.depths("other")), (Some("link-refused"), vec![0, 2]));
+            assert_eq!(
+                (mesh.stall(A), mesh.depths("other")),
+                (Some("link-refused"), vec![0, 2])
+            );
             mesh[B].declare("q");
             assert_eq!(mesh.consume(B, "q", 6_000), fresh(0..2));
-            mesh[A].ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+            mesh[A].ask(Command::QueueDelete {
+                name: "q".into(),
+                force: true,
+                by: None,
+            });
             mesh.pass(6_000);
             assert_eq!((mesh.stall(A), mesh[A].exists("q")), (None, false));
         },

@@ -8,7 +8,9 @@ use packhorse_broker::{Command, QueuePatch, SubscriptionDefinition, TopicCommand
 const VIRTUAL_QUEUE: &str = "Consumer.A.VirtualTopic.T";
 
 fn cluster(mesh: &mut Mesh, nodes: &[usize]) {
-    nodes.iter().for_each(|node| mesh.join(*node, "main", "secret"));
+    nodes
+        .iter()
+        .for_each(|node| mesh.join(*node, "main", "secret"));
     mesh.pass(5_000);
 }
 
@@ -20,7 +22,11 @@ fn subscribe(mesh: &mut Mesh, node: usize) -> impl Fn(&Mesh) -> bool + use<> {
 }
 
 /// Checks that a request at `a` is answered only when `b` has stored it, so that a crash of `b` does not undo it.
-fn assert_waits_for_b(mesh: &mut Mesh, topic: &str, mut is_answered: impl FnMut(&mut Mesh) -> bool) {
+fn assert_waits_for_b(
+    mesh: &mut Mesh,
+    topic: &str,
+    mut is_answered: impl FnMut(&mut Mesh) -> bool,
+) {
     mesh[B].hold_store();
     mesh.pass(1_000);
     assert!(!is_answered(mesh));
@@ -63,7 +69,10 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
                 let mut definition = SubscriptionDefinition::default();
                 (definition.topic, definition.name) = ("t".into(), Some("s".into()));
                 definition.client_id = Some("a".into());
-                let id = mesh[A].command(0, Command::Topics(TopicCommand::SubscriptionPut(definition)));
+                let id = mesh[A].command(
+                    0,
+                    Command::Topics(TopicCommand::SubscriptionPut(definition)),
+                );
                 assert_waits_for_b(mesh, TOPIC, |mesh| mesh[A].reply(id).is_some());
             }
             assert_eq!(mesh.depths("t::a/s").iter().sum::<u64>(), 1, "{way}");
@@ -77,13 +86,22 @@ fn the_queue_of_a_virtual_topic_exists_on_the_other_node_when_it_is_acknowledged
         meshes(2, |mesh| {
             cluster(mesh, &[A, B]);
             if is_declared {
-                let id =
-                    mesh[A].command(0, Command::QueuePut { name: VIRTUAL_QUEUE.into(), patch: QueuePatch::default() });
-                assert_waits_for_b(mesh, "topic://VirtualTopic.T", |mesh| mesh[A].reply(id).is_some());
+                let id = mesh[A].command(
+                    0,
+                    Command::QueuePut {
+                        name: VIRTUAL_QUEUE.into(),
+                        patch: QueuePatch::default(),
+                    },
+                );
+                assert_waits_for_b(mesh, "topic://VirtualTopic.T", |mesh| {
+                    mesh[A].reply(id).is_some()
+                });
             } else {
                 let c = mesh[A].client("a");
                 let link = mesh[A][c].receiver(VIRTUAL_QUEUE, 0);
-                assert_waits_for_b(mesh, "topic://VirtualTopic.T", |mesh| mesh[A][c].links[link].attached);
+                assert_waits_for_b(mesh, "topic://VirtualTopic.T", |mesh| {
+                    mesh[A][c].links[link].attached
+                });
             }
             assert_eq!(mesh.depths(VIRTUAL_QUEUE).iter().sum::<u64>(), 1);
         });
@@ -140,7 +158,13 @@ fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
             }
             mesh.pass(if disconnects { 0 } else { 1_000 });
             assert!(is_attached(mesh));
-            assert_eq!(mesh[A].logs.iter().any(|(_, line)| line.contains("has not confirmed")), !disconnects);
+            assert_eq!(
+                mesh[A]
+                    .logs
+                    .iter()
+                    .any(|(_, line)| line.contains("has not confirmed")),
+                !disconnects
+            );
             mesh[B].free_store();
             mesh.run();
         });

@@ -36,14 +36,20 @@ fn replies_return_against_the_direction_of_bridges_without_a_write() {
         meshes(4, |mesh| {
             chain(mesh, 4);
             let (c, r, address) = requester(mesh, kind);
-            assert!(!mesh[B].exists(&address), "nothing is advertised before a reply");
+            assert!(
+                !mesh[B].exists(&address),
+                "nothing is advertised before a reply"
+            );
             let batches = [0, 1, 2, 3].map(|node| mesh[node].memory.submitted());
             send(mesh, 3, &address, (0..20).map(Msg::new));
             mesh.run();
             assert_eq!(mesh[A][c].numbers(r), Vec::from_iter(0..20));
             mesh[A][c].close();
             assert_gone(mesh, 4, &address);
-            assert_eq!([0, 1, 2, 3].map(|node| mesh[node].memory.submitted()), batches);
+            assert_eq!(
+                [0, 1, 2, 3].map(|node| mesh[node].memory.submitted()),
+                batches
+            );
         });
     }
 }
@@ -59,7 +65,12 @@ fn many_and_large_replies_cross_a_cluster_and_a_bridge() {
             mesh.bridge(B, 3, |bridge| bridge.window = 10);
             mesh.pass(5_000);
             let (c, r, address) = requester(mesh, QUEUE);
-            send(mesh, 3, &address, (0..2_500).map(|n| Msg::new(n).length(if n == 7 { 3 << 19 } else { 16 })));
+            send(
+                mesh,
+                3,
+                &address,
+                (0..2_500).map(|n| Msg::new(n).length(if n == 7 { 3 << 19 } else { 16 })),
+            );
             mesh.run();
             assert_eq!(mesh[A][c].numbers(r), Vec::from_iter(0..2_500));
             assert!(!mesh[C].exists(&address));
@@ -85,7 +96,8 @@ fn replies_wait_for_a_broker_on_the_way_but_not_forever() {
         send(mesh, C, &address, [Msg::new(9)]);
         mesh.pass(70_000);
         assert!(
-            mesh[C].logged("undelivered messages were dropped") || mesh[B].logged("undelivered messages were dropped")
+            mesh[C].logged("undelivered messages were dropped")
+                || mesh[B].logged("undelivered messages were dropped")
         );
         mesh[A][c].close();
         assert_gone(mesh, 3, &address);
@@ -102,7 +114,10 @@ fn a_late_reply_is_dropped_with_a_reason_even_in_a_ring() {
         mesh.run();
         let service = mesh[4].client("service");
         let s = relay(&mut mesh[4], service);
-        assert_eq!(relay::send(&mut mesh[4], service, s, to(&address, 1)), "accepted");
+        assert_eq!(
+            relay::send(&mut mesh[4], service, s, to(&address, 1)),
+            "accepted"
+        );
         assert_gone(mesh, 5, &address);
         assert!(mesh[4].logged("no longer exists at its broker"));
     });
@@ -128,15 +143,26 @@ fn fs_81_a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() 
         |mesh| {
             chain(mesh, 3);
             let service = mesh[C].client("service");
-            let (requests, s) = (mesh[C][service].receiver("rpc", 1_000), relay(&mut mesh[C], service));
+            let (requests, s) = (
+                mesh[C][service].receiver("rpc", 1_000),
+                relay(&mut mesh[C], service),
+            );
             for wave in (0..1_000).step_by(50) {
-                let clients: Vec<_> = (wave..).zip(request(&mut mesh[A], wave..wave + 50)).collect();
+                let clients: Vec<_> = (wave..)
+                    .zip(request(&mut mesh[A], wave..wave + 50))
+                    .collect();
                 // A third leave before the reply is sent, a third while it travels, and the rest wait for it.
-                clients.iter().filter(|(n, _)| n % 3 == 0).for_each(|(_, (c, ..))| mesh[A][*c].close());
+                clients
+                    .iter()
+                    .filter(|(n, _)| n % 3 == 0)
+                    .for_each(|(_, (c, ..))| mesh[A][*c].close());
                 mesh.run();
                 let received = mesh[C][service].links[requests].got[wave as usize..].to_vec();
                 for got in received {
-                    mesh[C][service].send(s, to(got.view().properties().reply_to.unwrap(), got.number()).bytes());
+                    mesh[C][service].send(
+                        s,
+                        to(got.view().properties().reply_to.unwrap(), got.number()).bytes(),
+                    );
                 }
                 for (_, (c, ..)) in clients.iter().filter(|(n, _)| n % 3 == 1) {
                     mesh.turn();
@@ -148,7 +174,11 @@ fn fs_81_a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() 
                         assert_eq!(mesh[A][*c].numbers(*r), [*n]);
                         mesh[A][*c].close();
                     } else if n % 3 == 0 {
-                        assert!(mesh[C].logged(&format!("{address}\": undelivered messages were dropped")), "{n}");
+                        assert!(
+                            mesh[C]
+                                .logged(&format!("{address}\": undelivered messages were dropped")),
+                            "{n}"
+                        );
                     }
                 }
                 mesh.pass(11_000);
@@ -156,7 +186,10 @@ fn fs_81_a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() 
             assert_eq!(mesh[C][service].confirmed(s).len(), 1_000);
             assert_eq!([A, B].map(|node| mesh.stall(node)), [None; 2]);
             assert_eq!([A, B, C].map(|node| mesh.lanes(node).len()), [1, 2, 1]);
-            assert_eq!([A, B, C].map(|node| mesh[node].table_sizes()["paired queues"]), [1, 2, 1]);
+            assert_eq!(
+                [A, B, C].map(|node| mesh[node].table_sizes()["paired queues"]),
+                [1, 2, 1]
+            );
         },
     );
 }
@@ -165,12 +198,27 @@ fn fs_81_a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() 
 fn request(world: &mut World, numbers: std::ops::Range<u64>) -> Vec<(world::C, usize, String)> {
     let clients = world.clients(numbers.clone().map(|n| format!("requester {n}")));
     for c in &clients {
-        attach_target(world, *c, Target { dynamic: true, ..Target::default() });
+        attach_target(
+            world,
+            *c,
+            Target {
+                dynamic: true,
+                ..Target::default()
+            },
+        );
     }
     world.run();
     let send = |(c, n): (world::C, u64)| {
-        let (address, s, mut properties) = (world[c].links[0].address.clone(), world[c].sender("rpc"), Vec::new());
-        Properties { reply_to: Some(&address), ..Properties::default() }.encode(&mut properties);
+        let (address, s, mut properties) = (
+            world[c].links[0].address.clone(),
+            world[c].sender("rpc"),
+            Vec::new(),
+        );
+        Properties {
+            reply_to: Some(&address),
+            ..Properties::default()
+        }
+        .encode(&mut properties);
         world[c].send(s, Msg::new(n).sections(&properties).bytes());
         (c, world[c].receiver(&address, 1), address)
     };

@@ -11,8 +11,15 @@ use packhorse_broker::{NetworkCommand, StoredUsers};
 type Files = [StoredUsers; 2];
 
 fn add_token(users: &mut Users, user: &str, label: &str) {
-    let token = Token { digest: Token::digest(label), expires_ms: None };
-    users.get_mut(user).unwrap().add_token(label, token).unwrap();
+    let token = Token {
+        digest: Token::digest(label),
+        expires_ms: None,
+    };
+    users
+        .get_mut(user)
+        .unwrap()
+        .add_token(label, token)
+        .unwrap();
 }
 
 fn synchronize(mesh: &mut Mesh, files: &mut Files) {
@@ -33,18 +40,42 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Mesh, &
         2,
         |_, _| {},
         |mesh| {
-            mesh.options.iter_mut().for_each(|options| options.network.shares_users = true);
-            [A, B].into_iter().for_each(|node| mesh.join(node, "main", "secret"));
+            mesh.options
+                .iter_mut()
+                .for_each(|options| options.network.shares_users = true);
+            [A, B]
+                .into_iter()
+                .for_each(|node| mesh.join(node, "main", "secret"));
             mesh.pass(1_000);
-            let first = users(&[("root", "admin"), ("ann", "q=send"), ("bob", ""), ("busy", "")]);
-            let mut files =
-                [exchange(mesh, A, Some(&StoredUsers { users: first, revision: None })), exchange(mesh, B, None)];
+            let first = users(&[
+                ("root", "admin"),
+                ("ann", "q=send"),
+                ("bob", ""),
+                ("busy", ""),
+            ]);
+            let mut files = [
+                exchange(
+                    mesh,
+                    A,
+                    Some(&StoredUsers {
+                        users: first,
+                        revision: None,
+                    }),
+                ),
+                exchange(mesh, B, None),
+            ];
 
             // In the name of its record, this grant looks like a token.
             let (pattern, right) = ("token:q".parse().unwrap(), "receive".parse().unwrap());
             edit(mesh, &mut files, A, |users| {
-                ["stolen", "kept"].into_iter().for_each(|label| add_token(users, "root", label));
-                users.get_mut("ann").unwrap().grant(Clone::clone(&pattern), right).unwrap();
+                ["stolen", "kept"]
+                    .into_iter()
+                    .for_each(|label| add_token(users, "root", label));
+                users
+                    .get_mut("ann")
+                    .unwrap()
+                    .grant(Clone::clone(&pattern), right)
+                    .unwrap();
             });
             let (backup, backup_file) = (mesh.snapshot(B, B), files[B].clone());
             if restarts {
@@ -55,8 +86,18 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Mesh, &
 
             edit(mesh, &mut files, revoker, |users| {
                 users.get_mut("root").unwrap().tokens.remove("stolen");
-                users.get_mut("ann").unwrap().revoke(&pattern, right).unwrap();
-                users.get_mut("ann").unwrap().password.as_mut().unwrap().argon2id = "changed".into();
+                users
+                    .get_mut("ann")
+                    .unwrap()
+                    .revoke(&pattern, right)
+                    .unwrap();
+                users
+                    .get_mut("ann")
+                    .unwrap()
+                    .password
+                    .as_mut()
+                    .unwrap()
+                    .argon2id = "changed".into();
                 users.remove("bob").unwrap();
             });
             meanwhile(mesh, &mut files);
@@ -66,14 +107,18 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Mesh, &
             mesh.start_on(B, backup);
             files[B] = backup_file;
             if restarts {
-                mesh.ask(A, NetworkCommand::AbandonPeer("b".into())).unwrap();
+                mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
+                    .unwrap();
             }
             mesh.isolated.clear();
             mesh.pass(15_000);
             synchronize(mesh, &mut files);
 
             for StoredUsers { users, .. } in &files {
-                assert_eq!(Vec::from_iter(users.get("root").unwrap().tokens.keys()), ["kept"]);
+                assert_eq!(
+                    Vec::from_iter(users.get("root").unwrap().tokens.keys()),
+                    ["kept"]
+                );
                 assert!(*users == expected, "{users:?}");
             }
         },
@@ -82,18 +127,26 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Mesh, &
 
 #[test]
 fn a_restored_node_learns_of_the_revocations_that_it_made_itself() {
-    [false, true].into_iter().for_each(|restarts| check_restore(B, restarts, |_, _| {}));
+    [false, true]
+        .into_iter()
+        .for_each(|restarts| check_restore(B, restarts, |_, _| {}));
 }
 
 #[test]
 fn revocations_outlast_their_tombstones() {
     let churn = |mesh: &mut Mesh, files: &mut Files| {
         for round in 0..11 {
-            edit(mesh, files, A, |users| (0..100).for_each(|at| add_token(users, "busy", &format!("t{round}-{at}"))));
-            edit(mesh, files, A, |users| users.get_mut("busy").unwrap().tokens.clear());
+            edit(mesh, files, A, |users| {
+                (0..100).for_each(|at| add_token(users, "busy", &format!("t{round}-{at}")))
+            });
+            edit(mesh, files, A, |users| {
+                users.get_mut("busy").unwrap().tokens.clear()
+            });
         }
         mesh.pass(660_000);
         edit(mesh, files, A, |users| add_token(users, "busy", "last"));
     };
-    [false, true].into_iter().for_each(|restarts| check_restore(A, restarts, churn));
+    [false, true]
+        .into_iter()
+        .for_each(|restarts| check_restore(A, restarts, churn));
 }

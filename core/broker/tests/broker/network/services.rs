@@ -19,7 +19,10 @@ fn a_rule_applies_once_on_whichever_node_a_message_arrives() {
 #[test]
 fn any_node_removes_a_schedule() {
     clusters(|mesh| {
-        for (node, frame) in [(A, format!("SEND destination:q {FIVE_TIMES}")), (B, format!("{ACTION}:REMOVEALL"))] {
+        for (node, frame) in [
+            (A, format!("SEND destination:q {FIVE_TIMES}")),
+            (B, format!("{ACTION}:REMOVEALL")),
+        ] {
             let c = mesh[node].stomp("");
             c.write(&mut mesh[node], &format!("{frame} receipt:1"));
             mesh.pass(2_000);

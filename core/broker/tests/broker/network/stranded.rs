@@ -21,7 +21,11 @@ fn bridge(name: &str) -> Bridge {
 
 fn reload(mesh: &mut Mesh, bridges: &[&str]) {
     mesh.options[A].network.bridges = bridges.iter().copied().map(bridge).collect();
-    mesh.ask(A, NetworkCommand::Configure(Box::new(mesh.options[A].network.clone()))).unwrap();
+    mesh.ask(
+        A,
+        NetworkCommand::Configure(Box::new(mesh.options[A].network.clone())),
+    )
+    .unwrap();
 }
 
 /// Leaves three messages on `a` for a subscription on a node that is down.
@@ -36,7 +40,10 @@ fn backlog_for(mesh: &mut Mesh, subscriber: usize) {
 fn assert_stranded(mesh: &mut Mesh, messages: u64) {
     mesh.pass(LONG_MS);
     assert_eq!(topic(&mut mesh[A]).forwarding, messages);
-    assert_eq!(mesh[A].alarms().contains(&"messages-stranded"), messages > 0);
+    assert_eq!(
+        mesh[A].alarms().contains(&"messages-stranded"),
+        messages > 0
+    );
 }
 
 fn received(mesh: &mut Mesh, node: usize) -> Vec<u64> {
@@ -50,9 +57,18 @@ fn removing_a_bridge_with_waiting_topic_messages_needs_force_and_reports_their_n
     meshes(2, |mesh| {
         mesh.bridge(A, B, |_| {});
         backlog_for(mesh, B);
-        assert_eq!(mesh.ask(A, NetworkCommand::BridgeRemove("b".into())), Err("bridge-in-use"));
-        assert_eq!((mesh.bridges(A).len(), topic(&mut mesh[A]).forwarding), (1, 3));
-        assert_eq!(mesh.ask(A, NetworkCommand::BridgeForceRemove("b".into())), Ok(NetworkReply::Discarded(3)));
+        assert_eq!(
+            mesh.ask(A, NetworkCommand::BridgeRemove("b".into())),
+            Err("bridge-in-use")
+        );
+        assert_eq!(
+            (mesh.bridges(A).len(), topic(&mut mesh[A]).forwarding),
+            (1, 3)
+        );
+        assert_eq!(
+            mesh.ask(A, NetworkCommand::BridgeForceRemove("b".into())),
+            Ok(NetworkReply::Discarded(3))
+        );
         mesh.crash(A);
         assert_stranded(mesh, 0);
         assert!(mesh.bridges(A).is_empty());
@@ -90,7 +106,10 @@ fn messages_stay_when_a_reload_removes_their_bridge_until_it_returns_or_they_are
             mesh.crash(A);
             assert_stranded(mesh, 3);
             if discards {
-                assert_eq!(mesh.ask(A, NetworkCommand::DiscardStranded), Ok(NetworkReply::Discarded(3)));
+                assert_eq!(
+                    mesh.ask(A, NetworkCommand::DiscardStranded),
+                    Ok(NetworkReply::Discarded(3))
+                );
                 assert_stranded(mesh, 0);
             }
             reload(mesh, &["b"]);
@@ -112,9 +131,12 @@ fn messages_stay_when_their_bridge_is_narrowed_or_their_node_is_abandoned() {
     });
     once(2, |mesh| {
         mesh.lane_version = Some(4);
-        [A, B].into_iter().for_each(|node| mesh.join(node, "main", "secret"));
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", "secret"));
         backlog_for(mesh, B);
-        mesh.ask(A, NetworkCommand::AbandonPeer("b".into())).unwrap();
+        mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
+            .unwrap();
         assert_stranded(mesh, 3);
         assert_eq!(received(mesh, B), [0, 1, 2]);
     });
@@ -123,9 +145,12 @@ fn messages_stay_when_their_bridge_is_narrowed_or_their_node_is_abandoned() {
 #[test]
 fn messages_stay_when_a_broker_on_their_way_removes_its_bridge() {
     once(3, |mesh| {
-        [(A, B), (B, C)].into_iter().for_each(|(from, to)| mesh.bridge(from, to, |_| {}));
+        [(A, B), (B, C)]
+            .into_iter()
+            .for_each(|(from, to)| mesh.bridge(from, to, |_| {}));
         backlog_for(mesh, C);
-        mesh.ask(B, NetworkCommand::BridgeRemove("c".into())).unwrap();
+        mesh.ask(B, NetworkCommand::BridgeRemove("c".into()))
+            .unwrap();
         mesh.isolated.clear();
         mesh.pass(LONG_MS);
         assert!(mesh[B].alarms().contains(&"messages-stranded"));
@@ -139,7 +164,9 @@ fn a_renamed_cluster_delivers_what_waited_in_order() {
     for (publishes_early, version) in [(false, Some(4)), (true, Some(4)), (true, None)] {
         meshes(2, |mesh| {
             mesh.lane_version = version;
-            [A, B].into_iter().for_each(|node| mesh.join(node, "shop", "secret"));
+            [A, B]
+                .into_iter()
+                .for_each(|node| mesh.join(node, "shop", "secret"));
             backlog_for(mesh, B);
             for node in [A, B] {
                 mesh.options[node].network.cluster.as_mut().unwrap().name = "postgres".into();
@@ -160,19 +187,30 @@ fn a_topic_that_can_have_no_forwarder_refuses_messages() {
     once(2, |mesh| {
         // Nodes that share a catalog need no forwarders for durable subscriptions.
         mesh.lane_version = Some(4);
-        [A, B].into_iter().for_each(|node| mesh.join(node, "main", "secret"));
+        [A, B]
+            .into_iter()
+            .for_each(|node| mesh.join(node, "main", "secret"));
         mesh.options[A].max_queues = 1;
         mesh.configure(A);
-        ["a", "b"].into_iter().for_each(|client| drop(DURABLE.take_at(mesh, B, client)));
+        ["a", "b"]
+            .into_iter()
+            .for_each(|client| drop(DURABLE.take_at(mesh, B, client)));
         mesh.pass(10);
         mesh[A].errors_expected = true;
         let c = mesh[A].client("publisher");
         let s = mesh[A][c].sender(TOPIC);
         mesh[A][c].send(s, number(0));
         mesh.pass(10);
-        assert!(mesh[A][c].links[s].outcomes[0].1.contains("amqp:resource-limit-exceeded"));
+        assert!(
+            mesh[A][c].links[s].outcomes[0]
+                .1
+                .contains("amqp:resource-limit-exceeded")
+        );
 
-        let delete = packhorse_broker::TopicCommand::SubscriptionDelete { name: "b/s".into(), force: true };
+        let delete = packhorse_broker::TopicCommand::SubscriptionDelete {
+            name: "b/s".into(),
+            force: true,
+        };
         mesh[B].ask(Command::Topics(delete));
         mesh.pass(LONG_MS);
         mesh[A].fill(TOPIC, [1]);

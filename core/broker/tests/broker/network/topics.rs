@@ -1,7 +1,9 @@
 //! Topics across bridges and in a cluster.
 
 use super::{A, B, C};
-use crate::topics::{DURABLE, GLOBAL, NOTHING, PLAIN, Sub, TOPIC, URGENT, publish, topic, unsubscribe};
+use crate::topics::{
+    DURABLE, GLOBAL, NOTHING, PLAIN, Sub, TOPIC, URGENT, publish, topic, unsubscribe,
+};
 use crate::world::{Mesh, Msg, mesh, meshes};
 use packhorse_broker::{BridgeDirection, BridgeMode, NetworkCommand};
 
@@ -10,7 +12,8 @@ const LONG_MS: u64 = 200_000;
 
 fn connect(mesh: &mut Mesh, from: usize, to: usize, max_hops: u8) {
     mesh.bridge(from, to, |bridge| {
-        (bridge.mode, bridge.direction, bridge.max_hops) = (BridgeMode::Dynamic, BridgeDirection::Both, max_hops);
+        (bridge.mode, bridge.direction, bridge.max_hops) =
+            (BridgeMode::Dynamic, BridgeDirection::Both, max_hops);
     });
 }
 
@@ -21,24 +24,46 @@ fn send(mesh: &mut Mesh, node: usize, numbers: std::ops::Range<u64>) {
 }
 
 fn cluster(mesh: &mut Mesh) {
-    [A, B, C].into_iter().for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
+    [A, B, C]
+        .into_iter()
+        .for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
     mesh.pass(5_000);
 }
 
 #[test]
 fn a_ring_delivers_once_and_routes_around_a_stopped_bridge() {
     meshes(3, |mesh| {
-        [(A, B), (B, C), (C, A)].into_iter().for_each(|(from, to)| connect(mesh, from, to, 3));
+        [(A, B), (B, C), (C, A)]
+            .into_iter()
+            .for_each(|(from, to)| connect(mesh, from, to, 3));
         let links = [A, B, C].map(|node| PLAIN.listen(&mut mesh[node], "a"));
         send(mesh, A, 0..20);
-        mesh.ask(A, NetworkCommand::BridgeEnable { name: "b".into(), enabled: false }).unwrap();
+        mesh.ask(
+            A,
+            NetworkCommand::BridgeEnable {
+                name: "b".into(),
+                enabled: false,
+            },
+        )
+        .unwrap();
         send(mesh, A, 20..40);
         send(mesh, B, 40..60);
         for (node, (c, link)) in links.into_iter().enumerate() {
-            assert_eq!(mesh[node][c].numbers(link), Vec::from_iter(0..60), "node {node}");
+            assert_eq!(
+                mesh[node][c].numbers(link),
+                Vec::from_iter(0..60),
+                "node {node}"
+            );
             mesh[node][c].close();
         }
-        mesh.ask(A, NetworkCommand::BridgeEnable { name: "b".into(), enabled: true }).unwrap();
+        mesh.ask(
+            A,
+            NetworkCommand::BridgeEnable {
+                name: "b".into(),
+                enabled: true,
+            },
+        )
+        .unwrap();
         mesh.pass(LONG_MS);
         assert_eq!([A, B, C].map(|node| mesh.lanes(node).len()), [0; 3]);
     });
@@ -51,15 +76,41 @@ fn only_what_is_wanted_and_in_reach_crosses_a_bridge() {
         3,
         |_, _| {},
         |mesh| {
-            [(A, B), (B, C)].into_iter().for_each(|(from, to)| connect(mesh, from, to, 1));
-            let selective = Sub { topic: "*", selector: URGENT, ..DURABLE };
-            assert!(["a", "b"].iter().all(|client| selective.take(&mut mesh[B], client).is_empty()));
+            [(A, B), (B, C)]
+                .into_iter()
+                .for_each(|(from, to)| connect(mesh, from, to, 1));
+            let selective = Sub {
+                topic: "*",
+                selector: URGENT,
+                ..DURABLE
+            };
+            assert!(
+                ["a", "b"]
+                    .iter()
+                    .all(|client| selective.take(&mut mesh[B], client).is_empty())
+            );
             DURABLE.take(&mut mesh[C], "c");
             mesh.pass(10);
-            publish(&mut mesh[A], [Msg::new(0).priority(9).length(1_100_000), Msg::new(1), Msg::new(2).priority(9)]);
+            publish(
+                &mut mesh[A],
+                [
+                    Msg::new(0).priority(9).length(1_100_000),
+                    Msg::new(1),
+                    Msg::new(2).priority(9),
+                ],
+            );
             mesh.pass(10);
-            assert_eq!(["a", "b"].map(|client| selective.take(&mut mesh[B], client)), [[0, 2]; 2]);
-            assert_eq!((mesh.bridges(A)[0].traffic.sent_total, DURABLE.take(&mut mesh[C], "c")), (2, vec![]));
+            assert_eq!(
+                ["a", "b"].map(|client| selective.take(&mut mesh[B], client)),
+                [[0, 2]; 2]
+            );
+            assert_eq!(
+                (
+                    mesh.bridges(A)[0].traffic.sent_total,
+                    DURABLE.take(&mut mesh[C], "c")
+                ),
+                (2, vec![])
+            );
         },
     );
 }
@@ -67,7 +118,9 @@ fn only_what_is_wanted_and_in_reach_crosses_a_bridge() {
 #[test]
 fn messages_wait_for_a_durable_subscription_behind_a_broker_that_is_down() {
     meshes(3, |mesh| {
-        [(A, B), (B, C)].into_iter().for_each(|(from, to)| mesh.bridge(from, to, |bridge| bridge.max_hops = 2));
+        [(A, B), (B, C)]
+            .into_iter()
+            .for_each(|(from, to)| mesh.bridge(from, to, |bridge| bridge.max_hops = 2));
         DURABLE.take(&mut mesh[C], "a");
         mesh.pass(10);
         mesh.isolated.push(B);
@@ -86,9 +139,14 @@ fn messages_wait_for_a_durable_subscription_behind_a_broker_that_is_down() {
 fn a_removed_bridge_keeps_nothing_at_either_end() {
     meshes(2, |mesh| {
         connect(mesh, A, B, 1);
-        assert!([A, B].iter().all(|node| DURABLE.take(&mut mesh[*node], "a").is_empty()));
+        assert!(
+            [A, B]
+                .iter()
+                .all(|node| DURABLE.take(&mut mesh[*node], "a").is_empty())
+        );
         mesh.pass(10);
-        mesh.ask(A, NetworkCommand::BridgeRemove("b".into())).unwrap();
+        mesh.ask(A, NetworkCommand::BridgeRemove("b".into()))
+            .unwrap();
         for node in [A, B] {
             send(mesh, node, 0..1);
             assert_eq!(topic(&mut mesh[node]).forwarding, 0);
@@ -99,15 +157,26 @@ fn a_removed_bridge_keeps_nothing_at_either_end() {
 
 #[test]
 fn a_shared_subscription_gets_each_message_once_in_a_cluster() {
-    for sub in [GLOBAL, Sub { durable: false, ..GLOBAL }] {
+    for sub in [
+        GLOBAL,
+        Sub {
+            durable: false,
+            ..GLOBAL
+        },
+    ] {
         meshes(3, |mesh| {
             cluster(mesh);
             let (plain, all) = PLAIN.listen_at(mesh, B, "plain");
             let sharers = [B, C].map(|node| (node, sub.listen_at(mesh, node, "sharer")));
             (0..3).for_each(|node| send(mesh, node as usize, node * 10..node * 10 + 10));
-            let mut shared = sharers.map(|(node, (c, link))| mesh[node][c].numbers(link)).concat();
+            let mut shared = sharers
+                .map(|(node, (c, link))| mesh[node][c].numbers(link))
+                .concat();
             shared.sort_unstable();
-            assert_eq!([shared, mesh[B][plain].numbers(all)], [(); 2].map(|()| Vec::from_iter(0..30)));
+            assert_eq!(
+                [shared, mesh[B][plain].numbers(all)],
+                [(); 2].map(|()| Vec::from_iter(0..30))
+            );
         });
     }
 }
@@ -126,7 +195,13 @@ fn a_durable_subscription_follows_its_client_to_another_node() {
         mesh.run();
         assert_eq!(super::unsubscribe_at(mesh, C, c, "s"), "");
         send(mesh, A, 10..11);
-        assert_eq!((topic(&mut mesh[B]).subscriptions, topic(&mut mesh[A]).unrouted_total), (0, 1));
+        assert_eq!(
+            (
+                topic(&mut mesh[B]).subscriptions,
+                topic(&mut mesh[A]).unrouted_total
+            ),
+            (0, 1)
+        );
         assert_eq!(DURABLE.take_at(mesh, B, "a"), NOTHING);
     });
 }
@@ -154,7 +229,10 @@ fn a_bridge_carries_only_its_topics_and_waits_for_a_full_subscription() {
     meshes(2, |mesh| {
         crate::address_settings::set_rules(&mut mesh[B], &[("t", "max_messages=3")]);
         mesh.bridge(A, B, |bridge| bridge.exclude = vec!["private".into()]);
-        let all = Sub { topic: "#", ..DURABLE };
+        let all = Sub {
+            topic: "#",
+            ..DURABLE
+        };
         all.take(&mut mesh[B], "a");
         send(mesh, A, 0..8);
         mesh[A].fill("topic://private", [99]);
@@ -183,7 +261,16 @@ fn the_queue_of_a_virtual_topic_gets_one_copy_from_every_node() {
 
 #[test]
 fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
-    let (old, new) = (Sub { selector: URGENT, ..DURABLE }, Sub { selector: Some("JMSPriority < 5"), ..DURABLE });
+    let (old, new) = (
+        Sub {
+            selector: URGENT,
+            ..DURABLE
+        },
+        Sub {
+            selector: Some("JMSPriority < 5"),
+            ..DURABLE
+        },
+    );
     for is_reachable in [true, false] {
         meshes(3, |mesh| {
             cluster(mesh);
@@ -204,25 +291,47 @@ fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
             mesh.pass(1_000);
             let (c, link) = new.listen_at(mesh, A, "a");
             mesh.pass(1_000);
-            assert_eq!((mesh[A][c].numbers(link), topic(&mut mesh[B]).subscriptions), (vec![2], 1));
+            assert_eq!(
+                (mesh[A][c].numbers(link), topic(&mut mesh[B]).subscriptions),
+                (vec![2], 1)
+            );
         });
     }
 }
 
 #[test]
 fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
-    for sub in [GLOBAL, Sub { durable: false, ..GLOBAL }] {
+    for sub in [
+        GLOBAL,
+        Sub {
+            durable: false,
+            ..GLOBAL
+        },
+    ] {
         meshes(3, |mesh| {
             cluster(mesh);
             let (near, far) = (mesh[A].client("near"), mesh[B].client("far"));
-            let (local, remote) = (sub.attach(&mut mesh[A], near, 0), sub.attach(&mut mesh[B], far, 0));
+            let (local, remote) = (
+                sub.attach(&mut mesh[A], near, 0),
+                sub.attach(&mut mesh[B], far, 0),
+            );
             send(mesh, A, 0..3);
             mesh[A][near].detach(local, true);
             mesh.pass(10);
-            let other = Sub { selector: URGENT, ..sub }.attach(&mut mesh[A], near, 0);
-            assert_eq!(mesh[A][near].links[other].ended.as_deref(), Some("amqp:resource-locked"));
+            let other = Sub {
+                selector: URGENT,
+                ..sub
+            }
+            .attach(&mut mesh[A], near, 0);
+            assert_eq!(
+                mesh[A][near].links[other].ended.as_deref(),
+                Some("amqp:resource-locked")
+            );
             if sub.durable {
-                assert_eq!(unsubscribe(&mut mesh[A], near, sub.name), "amqp:resource-locked");
+                assert_eq!(
+                    unsubscribe(&mut mesh[A], near, sub.name),
+                    "amqp:resource-locked"
+                );
             }
             mesh[B][far].credit(remote, 10);
             mesh.pass(1_000);
@@ -230,7 +339,10 @@ fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
             mesh[B][far].accept_all(remote);
             mesh[B][far].detach(remote, true);
             mesh.pass(1_000);
-            assert_eq!([A, B].map(|node| topic(&mut mesh[node]).subscriptions), [0, 0]);
+            assert_eq!(
+                [A, B].map(|node| topic(&mut mesh[node]).subscriptions),
+                [0, 0]
+            );
         });
     }
 }
@@ -239,7 +351,10 @@ fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
 fn no_local_leaves_out_what_the_client_publishes_on_another_node() {
     meshes(3, |mesh| {
         cluster(mesh);
-        let sub = Sub { no_local: true, ..DURABLE };
+        let sub = Sub {
+            no_local: true,
+            ..DURABLE
+        };
         sub.take_at(mesh, B, "publisher");
         mesh.pass(10);
         publish(&mut mesh[A], [Msg::new(0)]);

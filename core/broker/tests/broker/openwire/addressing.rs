@@ -12,10 +12,25 @@ fn a_browser_of_any_protocol_sees_what_a_consumer_has_prefetched() {
         idle.ok(world, consume("q", 10));
         assert_eq!(idle.events(world), "1 2 3 4 5");
         idle.ok(world, ack(AckKind::Individual, 2, 2));
-        browser.ok(world, ConsumerInfo { browser: true, ..consume("q", 10) });
+        browser.ok(
+            world,
+            ConsumerInfo {
+                browser: true,
+                ..consume("q", 10)
+            },
+        );
         assert_eq!(browser.events(world), "1 3 4 5 end");
-        assert_eq!(world.stomp("").exchange(world, "SUBSCRIBE id:0 destination:q browser:true").len(), 4 + 1);
-        assert_eq!((idle.events(world), world.queue("q").counters.acquired), (String::new(), 4));
+        assert_eq!(
+            world
+                .stomp("")
+                .exchange(world, "SUBSCRIBE id:0 destination:q browser:true")
+                .len(),
+            4 + 1
+        );
+        assert_eq!(
+            (idle.events(world), world.queue("q").counters.acquired),
+            (String::new(), 4)
+        );
     });
 }
 
@@ -23,7 +38,10 @@ fn a_browser_of_any_protocol_sees_what_a_consumer_has_prefetched() {
 fn requests_to_the_services_of_artemis_are_refused_by_name() {
     each(|world| {
         let mut jms = Jms::connect(world, "c");
-        for (to, text) in [("topic://activemq.notifications", "Artemis"), ("q,activemq.management", "Artemis")] {
+        for (to, text) in [
+            ("topic://activemq.notifications", "Artemis"),
+            ("q,activemq.management", "Artemis"),
+        ] {
             let info = ProducerInfo {
                 producer_id: producer(2),
                 destination: Some(destination(to)),
@@ -42,16 +60,26 @@ fn requests_to_the_services_of_artemis_are_refused_by_name() {
 fn overlapping_members_of_a_composite_deliver_one_copy() {
     for subscription_name in [None, Some("s".into())] {
         each(|world| {
-            let subscribe = |topics| ConsumerInfo { subscription_name, ..consume(topics, 99) };
+            let subscribe = |topics| ConsumerInfo {
+                subscription_name,
+                ..consume(topics, 99)
+            };
             let publish = |world: &mut World, first: i64| {
                 let mut jms = Jms::connect(world, "publisher");
-                for (topic, number) in ["topic://t.a.b", "topic://t.a.x", "topic://t.x.b"].into_iter().zip(first..) {
+                for (topic, number) in ["topic://t.a.b", "topic://t.a.x", "topic://t.x.b"]
+                    .into_iter()
+                    .zip(first..)
+                {
                     jms.fill(world, topic, [number]);
                 }
                 jms.close(world);
             };
             let received = |world: &mut World, jms: &mut Jms| {
-                let mut numbers: Vec<_> = jms.events(world).split_whitespace().map(String::from).collect();
+                let mut numbers: Vec<_> = jms
+                    .events(world)
+                    .split_whitespace()
+                    .map(String::from)
+                    .collect();
                 numbers.sort();
                 numbers.join(" ")
             };

@@ -10,14 +10,24 @@ use packhorse_openwire::{ConnectionInfo, Secret};
 fn clients_of_any_protocol_are_announced_at_their_start_and_end() {
     each(|world| {
         let mut watcher = Jms::connect(world, "c");
-        watcher.ok(world, consume("topic://ActiveMQ.Advisory.Connection,ActiveMQ.Advisory.*.Queue.q", 1));
+        watcher.ok(
+            world,
+            consume(
+                "topic://ActiveMQ.Advisory.Connection,ActiveMQ.Advisory.*.Queue.q",
+                1,
+            ),
+        );
         assert_eq!(watcher.events(world), "Connection");
         let c = world.client("amqp");
         world.declare("q");
         world[c].sender("q");
         assert_eq!(watcher.events(world), "Connection Producer.Queue.q");
         let stomp = world.stomp("");
-        stomp.expect(world, "SUBSCRIBE id:0 destination:q; SUBSCRIBE id:1 destination:other", "");
+        stomp.expect(
+            world,
+            "SUBSCRIBE id:0 destination:q; SUBSCRIBE id:1 destination:other",
+            "",
+        );
         assert_eq!(watcher.events(world), "Connection Consumer.Queue.q");
         stomp.hang_up(world, "");
         assert_eq!(watcher.events(world), "Consumer.Queue.q Connection");
@@ -28,8 +38,16 @@ fn clients_of_any_protocol_are_announced_at_their_start_and_end() {
 fn expired_and_dead_messages_are_announced() {
     each(|world| {
         let mut watcher = Jms::connect(world, "c");
-        watcher.ok(world, consume("topic://ActiveMQ.Advisory.Expired.>,ActiveMQ.Advisory.MessageDLQd.Queue.q", 1));
-        world.stomp("").expect(world, "SEND destination:e expires:1700000001000|x", "");
+        watcher.ok(
+            world,
+            consume(
+                "topic://ActiveMQ.Advisory.Expired.>,ActiveMQ.Advisory.MessageDLQd.Queue.q",
+                1,
+            ),
+        );
+        world
+            .stomp("")
+            .expect(world, "SEND destination:e expires:1700000001000|x", "");
         world.pass(2_000);
         assert_eq!(watcher.events(world), "Expired.Queue.e");
         world.fill("q", [1]);
@@ -41,12 +59,31 @@ fn expired_and_dead_messages_are_announced() {
 #[test]
 fn a_user_hears_nothing_about_hidden_destinations() {
     each(|world| {
-        world.set_users(users(&[("ann", "ActiveMQ.Advisory.#=receive a=receive,browse"), ("root", "admin")]));
-        let info =
-            ConnectionInfo { user_name: Some("ann".into()), password: Some(Secret("secret".into())), ..login("c") };
-        let (mut ann, root) = (Jms::connect_with(world, "c", info), world.stomp("login:root passcode:secret"));
-        ann.ok(world, consume("topic://ActiveMQ.Advisory.Consumer.>,ActiveMQ.Advisory.NoConsumer.>", 1));
-        root.expect(world, "SUBSCRIBE id:0 destination:hidden; SUBSCRIBE id:1 destination:a", "");
+        world.set_users(users(&[
+            ("ann", "ActiveMQ.Advisory.#=receive a=receive,browse"),
+            ("root", "admin"),
+        ]));
+        let info = ConnectionInfo {
+            user_name: Some("ann".into()),
+            password: Some(Secret("secret".into())),
+            ..login("c")
+        };
+        let (mut ann, root) = (
+            Jms::connect_with(world, "c", info),
+            world.stomp("login:root passcode:secret"),
+        );
+        ann.ok(
+            world,
+            consume(
+                "topic://ActiveMQ.Advisory.Consumer.>,ActiveMQ.Advisory.NoConsumer.>",
+                1,
+            ),
+        );
+        root.expect(
+            world,
+            "SUBSCRIBE id:0 destination:hidden; SUBSCRIBE id:1 destination:a",
+            "",
+        );
         assert_eq!(ann.events(world), "Consumer.Queue.a");
         root.expect(
             world,
@@ -54,9 +91,16 @@ fn a_user_hears_nothing_about_hidden_destinations() {
             "",
         );
         ann.events(world);
-        let topics = Vec::from_iter(ann.messages().iter().map(|message| message.destination.to_string()));
+        let topics = Vec::from_iter(
+            ann.messages()
+                .iter()
+                .map(|message| message.destination.to_string()),
+        );
         assert_eq!(topics, ["topic://ActiveMQ.Advisory.NoConsumer.Topic.a"]);
-        world.set_users(users(&[("ann", "ActiveMQ.Advisory.#=receive"), ("root", "admin")]));
+        world.set_users(users(&[
+            ("ann", "ActiveMQ.Advisory.#=receive"),
+            ("root", "admin"),
+        ]));
         root.expect(world, "SUBSCRIBE id:2 destination:a", "");
         assert_eq!(ann.events(world), "");
     });

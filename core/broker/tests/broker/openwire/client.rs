@@ -35,15 +35,26 @@ pub(super) fn destination(text: &str) -> Destination<'_> {
         Some(("temp-topic", name)) => (DestinationKind::TempTopic, name),
         _ => (DestinationKind::Queue, text),
     };
-    Destination { kind, name: name.into() }
+    Destination {
+        kind,
+        name: name.into(),
+    }
 }
 
 pub(super) fn producer(value: i64) -> ProducerId<'static> {
-    ProducerId { connection_id: "ID:test".into(), session_id: 1, value }
+    ProducerId {
+        connection_id: "ID:test".into(),
+        session_id: 1,
+        value,
+    }
 }
 
 pub(super) fn consumer(value: i64) -> ConsumerId<'static> {
-    ConsumerId { connection_id: "ID:test".into(), session_id: 1, value }
+    ConsumerId {
+        connection_id: "ID:test".into(),
+        session_id: 1,
+        value,
+    }
 }
 
 pub(super) fn message(to: &str, number: i64) -> Message<'_> {
@@ -51,7 +62,11 @@ pub(super) fn message(to: &str, number: i64) -> Message<'_> {
         kind: MessageKind::Bytes,
         producer_id: producer(1),
         destination: destination(to),
-        message_id: MessageId { producer_id: producer(1), producer_sequence_id: number, ..MessageId::default() },
+        message_id: MessageId {
+            producer_id: producer(1),
+            producer_sequence_id: number,
+            ..MessageId::default()
+        },
         persistent: true,
         priority: 4,
         ..Message::default()
@@ -59,16 +74,31 @@ pub(super) fn message(to: &str, number: i64) -> Message<'_> {
 }
 
 pub(super) fn consume(from: &str, prefetch_size: i32) -> ConsumerInfo<'_> {
-    ConsumerInfo { consumer_id: consumer(1), destination: destination(from), prefetch_size, ..ConsumerInfo::default() }
+    ConsumerInfo {
+        consumer_id: consumer(1),
+        destination: destination(from),
+        prefetch_size,
+        ..ConsumerInfo::default()
+    }
 }
 
 pub(super) fn close_consumer(last_delivered_sequence_id: i64) -> RemoveInfo<'static> {
-    RemoveInfo { object_id: ObjectId::Consumer(consumer(1)), last_delivered_sequence_id }
+    RemoveInfo {
+        object_id: ObjectId::Consumer(consumer(1)),
+        last_delivered_sequence_id,
+    }
 }
 
 pub(super) fn ack(kind: AckKind, first: i64, last: i64) -> MessageAck<'static> {
-    let [first_message_id, last_message_id] = [first, last].map(|number| Some(message("", number).message_id));
-    MessageAck { consumer_id: consumer(1), kind, first_message_id, last_message_id, ..MessageAck::default() }
+    let [first_message_id, last_message_id] =
+        [first, last].map(|number| Some(message("", number).message_id));
+    MessageAck {
+        consumer_id: consumer(1),
+        kind,
+        first_message_id,
+        last_message_id,
+        ..MessageAck::default()
+    }
 }
 
 pub(super) fn login(name: &str) -> ConnectionInfo<'_> {
@@ -80,16 +110,30 @@ pub(super) fn login(name: &str) -> ConnectionInfo<'_> {
 }
 
 pub(super) fn local(value: i64) -> Option<TransactionId<'static>> {
-    Some(TransactionId::Local(LocalTransactionId { value, ..LocalTransactionId::default() }))
+    Some(TransactionId::Local(LocalTransactionId {
+        value,
+        ..LocalTransactionId::default()
+    }))
 }
 
 pub(super) fn branch(name: &str) -> Option<TransactionId<'_>> {
-    let id = XaTransactionId { format_id: 1, global_transaction_id: name.as_bytes(), branch_qualifier: b"b" };
+    let id = XaTransactionId {
+        format_id: 1,
+        global_transaction_id: name.as_bytes(),
+        branch_qualifier: b"b",
+    };
     Some(TransactionId::Xa(id))
 }
 
-pub(super) fn txn(operation: TransactionOperation, transaction_id: Option<TransactionId<'_>>) -> TransactionInfo<'_> {
-    TransactionInfo { connection_id: None, transaction_id, operation }
+pub(super) fn txn(
+    operation: TransactionOperation,
+    transaction_id: Option<TransactionId<'_>>,
+) -> TransactionInfo<'_> {
+    TransactionInfo {
+        connection_id: None,
+        transaction_id,
+        operation,
+    }
 }
 
 /// Returns what a new consumer gets from a queue, and leaves it there.
@@ -104,13 +148,29 @@ impl Jms {
     pub(super) fn dial(world: &mut World, name: &'static str, format: WireFormatInfo<'_>) -> Jms {
         let pipe = world.pipe_for(Protocol::OpenWire);
         let (results, events, frames, error) = Default::default();
-        let mut jms = Jms { pipe, name, last_command: 0, results, events, frames, error, probes: 0 };
+        let mut jms = Jms {
+            pipe,
+            name,
+            last_command: 0,
+            results,
+            events,
+            frames,
+            error,
+            probes: 0,
+        };
         jms.tell(world, format);
         jms
     }
 
     pub(super) fn negotiated(world: &mut World, name: &'static str) -> Jms {
-        Jms::dial(world, name, WireFormatInfo { version: 12, ..WireFormatInfo::default() })
+        Jms::dial(
+            world,
+            name,
+            WireFormatInfo {
+                version: 12,
+                ..WireFormatInfo::default()
+            },
+        )
     }
 
     pub(super) fn connect(world: &mut World, name: &'static str) -> Jms {
@@ -118,11 +178,29 @@ impl Jms {
     }
 
     /// Logs in, and opens session 1 with the anonymous producer 1.
-    pub(super) fn connect_with(world: &mut World, name: &'static str, info: ConnectionInfo<'_>) -> Jms {
+    pub(super) fn connect_with(
+        world: &mut World,
+        name: &'static str,
+        info: ConnectionInfo<'_>,
+    ) -> Jms {
         let mut jms = Jms::negotiated(world, name);
         jms.tell(world, info);
-        jms.tell(world, SessionInfo { session_id: SessionId { connection_id: name.into(), value: 1 } });
-        jms.ok(world, ProducerInfo { producer_id: producer(1), ..ProducerInfo::default() });
+        jms.tell(
+            world,
+            SessionInfo {
+                session_id: SessionId {
+                    connection_id: name.into(),
+                    value: 1,
+                },
+            },
+        );
+        jms.ok(
+            world,
+            ProducerInfo {
+                producer_id: producer(1),
+                ..ProducerInfo::default()
+            },
+        );
         jms
     }
 
@@ -131,7 +209,11 @@ impl Jms {
         Frame::new(command).encode(&mut world.pipes[self.pipe].to_broker);
     }
 
-    pub(super) fn request<'a>(&mut self, world: &mut World, command: impl Into<Command<'a>>) -> i32 {
+    pub(super) fn request<'a>(
+        &mut self,
+        world: &mut World,
+        command: impl Into<Command<'a>>,
+    ) -> i32 {
         self.last_command += 1;
         Frame::request(self.last_command, command).encode(&mut world.pipes[self.pipe].to_broker);
         self.last_command
@@ -142,7 +224,11 @@ impl Jms {
         self.results.get(&command).map_or(PENDING, String::as_str)
     }
 
-    pub(super) fn call<'a>(&mut self, world: &mut World, command: impl Into<Command<'a>>) -> String {
+    pub(super) fn call<'a>(
+        &mut self,
+        world: &mut World,
+        command: impl Into<Command<'a>>,
+    ) -> String {
         let id = self.request(world, command);
         self.result(world, id).into()
     }
@@ -152,13 +238,26 @@ impl Jms {
         assert_eq!(self.call(world, command), OK, "{}", self.error);
     }
 
-    pub(super) fn fill(&mut self, world: &mut World, to: &str, numbers: impl IntoIterator<Item = i64>) {
-        numbers.into_iter().for_each(|number| self.ok(world, message(to, number)));
+    pub(super) fn fill(
+        &mut self,
+        world: &mut World,
+        to: &str,
+        numbers: impl IntoIterator<Item = i64>,
+    ) {
+        numbers
+            .into_iter()
+            .for_each(|number| self.ok(world, message(to, number)));
     }
 
     pub(super) fn close(&mut self, world: &mut World) {
         let object_id = ObjectId::Connection(login(self.name).connection_id);
-        self.ok(world, RemoveInfo { object_id, last_delivered_sequence_id: -1 });
+        self.ok(
+            world,
+            RemoveInfo {
+                object_id,
+                last_delivered_sequence_id: -1,
+            },
+        );
     }
 
     pub(super) fn cut(&mut self, world: &mut World) {
@@ -179,14 +278,26 @@ impl Jms {
     }
 
     pub(super) fn messages(&self) -> Vec<Message<'_>> {
-        let message = |frame| if let Command::MessageDispatch(dispatch) = frame { dispatch.message } else { None };
-        self.frames.iter().filter_map(|bytes| message(Frame::decode(bytes).unwrap().command)).collect()
+        let message = |frame| {
+            if let Command::MessageDispatch(dispatch) = frame {
+                dispatch.message
+            } else {
+                None
+            }
+        };
+        self.frames
+            .iter()
+            .filter_map(|bytes| message(Frame::decode(bytes).unwrap().command))
+            .collect()
     }
 
     fn read(&mut self, world: &mut World) {
         world.run();
         let input = &mut world.pipes[self.pipe].from_broker;
-        while let Some(length) = frame_length(input).unwrap().filter(|length| *length <= input.len()) {
+        while let Some(length) = frame_length(input)
+            .unwrap()
+            .filter(|length| *length <= input.len())
+        {
             let bytes: Vec<u8> = input.drain(..length).collect();
             let Ok(frame) = Frame::decode(&bytes) else {
                 self.events.push(advisory_topic(&bytes));
@@ -197,7 +308,9 @@ impl Jms {
                 continue;
             }
             match self.describe(&frame.command) {
-                Some((Some(id), result)) => assert!(self.results.insert(id, result).is_none(), "two responses"),
+                Some((Some(id), result)) => {
+                    assert!(self.results.insert(id, result).is_none(), "two responses")
+                }
                 event => self.events.extend(event.map(|(_, text)| text)),
             }
             self.frames.push(bytes);
@@ -207,20 +320,36 @@ impl Jms {
     fn describe(&mut self, command: &Command<'_>) -> Option<(Option<i32>, String)> {
         Some(match command {
             Command::Response(response) => (Some(response.correlation_id), OK.into()),
-            Command::IntegerResponse(response) => (Some(response.correlation_id), format!("vote {}", response.result)),
-            Command::DataArrayResponse(scan) => {
-                (Some(scan.correlation_id), format!("{} xids", scan.data.iter().count()))
-            }
-            Command::ExceptionResponse(response) => (Some(response.correlation_id), self.catch(response.exception)),
+            Command::IntegerResponse(response) => (
+                Some(response.correlation_id),
+                format!("vote {}", response.result),
+            ),
+            Command::DataArrayResponse(scan) => (
+                Some(scan.correlation_id),
+                format!("{} xids", scan.data.iter().count()),
+            ),
+            Command::ExceptionResponse(response) => (
+                Some(response.correlation_id),
+                self.catch(response.exception),
+            ),
             Command::ConnectionError(error) => (None, self.catch(error.exception?)),
             Command::ProducerAck(ack) => (None, format!("window+{}", ack.size)),
-            Command::ConsumerControl(ConsumerControl { close: true, .. }) => (None, "closed".into()),
+            Command::ConsumerControl(ConsumerControl { close: true, .. }) => {
+                (None, "closed".into())
+            }
             Command::KeepAliveInfo => (None, "heartbeat".into()),
-            Command::MessageDispatch(MessageDispatch { message, redelivery_counter, .. }) => (
+            Command::MessageDispatch(MessageDispatch {
+                message,
+                redelivery_counter,
+                ..
+            }) => (
                 None,
                 match message {
                     None => "end".into(),
-                    Some(Message { data_structure: Some(info), .. }) => {
+                    Some(Message {
+                        data_structure: Some(info),
+                        ..
+                    }) => {
                         format!("{:?}:{}", info.operation, info.destination)
                     }
                     Some(message) => format!(
@@ -237,7 +366,9 @@ impl Jms {
     fn catch(&mut self, exception: Throwable<'_>) -> String {
         self.error = exception.message.unwrap().to_string();
         match self.error.rsplit_once("xaErrorCode:") {
-            Some((_, code)) if exception.class == "javax.transaction.xa.XAException" => format!("xa {code}"),
+            Some((_, code)) if exception.class == "javax.transaction.xa.XAException" => {
+                format!("xa {code}")
+            }
             _ => exception.class.to_string(),
         }
     }
@@ -247,6 +378,9 @@ impl Jms {
 /// follows that of the consumer.
 fn advisory_topic(frame: &[u8]) -> String {
     let prefix = b"ActiveMQ.Advisory.";
-    let at = frame.windows(prefix.len()).rposition(|it| it == prefix).expect("other frames can be decoded");
+    let at = frame
+        .windows(prefix.len())
+        .rposition(|it| it == prefix)
+        .expect("other frames can be decoded");
     String::from_utf8_lossy(&frame[at + prefix.len()..at + usize::from(frame[at - 1])]).into()
 }

@@ -12,7 +12,9 @@ const B: usize = 1;
 const C: usize = 2;
 
 fn form(mesh: &mut Mesh) {
-    [A, B, C].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+    [A, B, C]
+        .into_iter()
+        .for_each(|node| mesh.join(node, "main", "correct horse battery"));
     mesh.pass(5_000);
 }
 
@@ -50,7 +52,8 @@ fn amqp(mesh: &mut Mesh, node: usize, name: &str) -> world::C {
 #[test]
 fn what_a_closed_consumer_had_prefetched_reaches_its_successor_on_any_node_at_once() {
     clusters(|mesh| {
-        let mut clients = [(A, "a"), (B, "b"), (C, "c")].map(|(node, name)| Client::connect(mesh, node, name, None));
+        let mut clients = [(A, "a"), (B, "b"), (C, "c")]
+            .map(|(node, name)| Client::connect(mesh, node, name, None));
         clients[A].ok(mesh, message("q", 1));
         for node in [B, C, A, B] {
             clients[node].ok(mesh, consume("q", 10));
@@ -71,14 +74,46 @@ struct Client {
 impl Client {
     /// Logs in and consumes advisories, as activemq-client does.
     fn connect(mesh: &mut Mesh, node: usize, name: &'static str, user: Option<&str>) -> Client {
-        let mut client = Client { node, jms: Jms::negotiated(&mut mesh[node], name) };
+        let mut client = Client {
+            node,
+            jms: Jms::negotiated(&mut mesh[node], name),
+        };
         let (user_name, password) = (user.map(Into::into), user.map(|_| Secret("secret".into())));
-        client.ok(mesh, ConnectionInfo { user_name, password, ..login(name) });
-        client.ok(mesh, SessionInfo { session_id: SessionId { connection_id: name.into(), value: 1 } });
-        client.ok(mesh, ProducerInfo { producer_id: producer(1), ..ProducerInfo::default() });
+        client.ok(
+            mesh,
+            ConnectionInfo {
+                user_name,
+                password,
+                ..login(name)
+            },
+        );
+        client.ok(
+            mesh,
+            SessionInfo {
+                session_id: SessionId {
+                    connection_id: name.into(),
+                    value: 1,
+                },
+            },
+        );
+        client.ok(
+            mesh,
+            ProducerInfo {
+                producer_id: producer(1),
+                ..ProducerInfo::default()
+            },
+        );
         let topics = "topic://ActiveMQ.Advisory.TempQueue,ActiveMQ.Advisory.TempTopic";
-        client
-            .ok(mesh, ConsumerInfo { consumer_id: ConsumerId { session_id: -1, ..consumer(1) }, ..consume(topics, 1) });
+        client.ok(
+            mesh,
+            ConsumerInfo {
+                consumer_id: ConsumerId {
+                    session_id: -1,
+                    ..consumer(1)
+                },
+                ..consume(topics, 1)
+            },
+        );
         client
     }
 

@@ -8,29 +8,57 @@ use packhorse_openwire::DestinationOperation::{Add, Remove};
 use packhorse_openwire::*;
 
 fn change(operation: DestinationOperation, name: &str) -> DestinationInfo<'_> {
-    DestinationInfo { destination: destination(name), operation, ..DestinationInfo::default() }
+    DestinationInfo {
+        destination: destination(name),
+        operation,
+        ..DestinationInfo::default()
+    }
 }
 
 fn advised(world: &mut World, name: &'static str) -> Jms {
-    let (mut jms, consumer_id) = (Jms::connect(world, name), ConsumerId { session_id: -1, ..consumer(1) });
+    let (mut jms, consumer_id) = (
+        Jms::connect(world, name),
+        ConsumerId {
+            session_id: -1,
+            ..consumer(1)
+        },
+    );
     jms.ok(
         world,
-        ConsumerInfo { consumer_id, ..consume("topic://ActiveMQ.Advisory.TempQueue,ActiveMQ.Advisory.TempTopic", 1) },
+        ConsumerInfo {
+            consumer_id,
+            ..consume(
+                "topic://ActiveMQ.Advisory.TempQueue,ActiveMQ.Advisory.TempTopic",
+                1,
+            )
+        },
     );
     jms
 }
 
 fn durable(topics: &str) -> ConsumerInfo<'_> {
-    ConsumerInfo { subscription_name: Some("s".into()), ..consume(topics, 9) }
+    ConsumerInfo {
+        subscription_name: Some("s".into()),
+        ..consume(topics, 9)
+    }
 }
 
 #[test]
 fn artemis_1419_advisories_ignore_credit_and_store_nothing() {
     each(|world| {
-        let (mut owner, amqp, batches) = (Jms::connect(world, "c"), world.client("amqp"), world.memory.submitted());
+        let (mut owner, amqp, batches) = (
+            Jms::connect(world, "c"),
+            world.client("amqp"),
+            world.memory.submitted(),
+        );
         owner.ok(world, change(Add, "temp-queue://c:1"));
         let mut watcher = advised(world, "d");
-        assert!(matches!(Frame::decode(watcher.frames.last().unwrap()).unwrap().command, Command::Response(_)));
+        assert!(matches!(
+            Frame::decode(watcher.frames.last().unwrap())
+                .unwrap()
+                .command,
+            Command::Response(_)
+        ));
         watcher.ok(world, consume("topic://ActiveMQ.Advisory.Expired.>", 1));
         owner.ok(world, change(Add, "temp-topic://c:2"));
         owner.ok(world, change(Remove, "temp-queue://c:1"));
@@ -42,7 +70,10 @@ fn artemis_1419_advisories_ignore_credit_and_store_nothing() {
         let (_, name) = temporary::create(world, amqp, temporary::QUEUE);
         assert_eq!(watcher.events(world), format!("Add:temp-queue://{name}"));
         watcher.fill(world, &format!("temp-queue://{name}"), [1]);
-        assert_eq!((world.counts(&name).0, world.memory.submitted()), (1, batches));
+        assert_eq!(
+            (world.counts(&name).0, world.memory.submitted()),
+            (1, batches)
+        );
     });
 }
 
@@ -52,15 +83,29 @@ fn a_temporary_destination_belongs_to_its_connection_even_after_a_failover() {
         each(|world| {
             let (mut owner, mut server) = (Jms::connect(world, "c"), advised(world, "d"));
             assert_eq!(server.call(world, message(name, 1)), NO_DESTINATION);
-            server.ok(world, ConsumerInfo { consumer_id: consumer(2), ..consume("requests", 1) });
+            server.ok(
+                world,
+                ConsumerInfo {
+                    consumer_id: consumer(2),
+                    ..consume("requests", 1)
+                },
+            );
             owner.tell(world, change(Add, name));
             owner.tell(
                 world,
-                Message { reply_to: Some(destination(name)), persistent: false, ..message("requests", 2) },
+                Message {
+                    reply_to: Some(destination(name)),
+                    persistent: false,
+                    ..message("requests", 2)
+                },
             );
             assert_eq!(server.events(world), format!("Add:{name} 2"));
             assert_eq!(server.messages()[1].reply_to, Some(destination(name)));
-            for command in [Command::from(consume(name, 1)), change(Add, name).into(), change(Remove, name).into()] {
+            for command in [
+                Command::from(consume(name, 1)),
+                change(Add, name).into(),
+                change(Remove, name).into(),
+            ] {
                 assert_eq!(server.call(world, command), DENIED);
             }
             let mut owner = super::failover::reconnect(world);
@@ -99,8 +144,17 @@ fn a_composite_send_is_atomic_across_a_crash_and_keeps_its_place() {
             let mut jms = Jms::connect(world, "c");
             jms.ok(world, consume("topic://t", 9));
             jms.tell(world, message("a, queue://b,topic://t,a", 1));
-            jms.ok(world, Message { persistent: false, ..message("b", 2) });
-            assert_eq!([jms.events(world), peek(world, "a"), peek(world, "b")], ["1", "1", "1 2"]);
+            jms.ok(
+                world,
+                Message {
+                    persistent: false,
+                    ..message("b", 2)
+                },
+            );
+            assert_eq!(
+                [jms.events(world), peek(world, "a"), peek(world, "b")],
+                ["1", "1", "1 2"]
+            );
             world.hold_store();
             assert_eq!(jms.call(world, message("a,b", 3)), PENDING);
             world.crash(seed);
@@ -116,19 +170,43 @@ fn a_composite_consumer_has_one_prefetch_and_keeps_the_order_of_each_queue() {
         jms.fill(world, "a,b,c", 1..=4);
         jms.ok(world, consume("a,b,c", 2));
         world.pass(100);
-        assert_eq!(["a", "b", "c"].map(|queue| world.counts(queue).0).iter().sum::<u64>(), 10);
+        assert_eq!(
+            ["a", "b", "c"]
+                .map(|queue| world.counts(queue).0)
+                .iter()
+                .sum::<u64>(),
+            10
+        );
         for index in 0..12 {
             assert_eq!(jms.messages().len(), (index + 2).min(12));
-            let MessageId { producer_sequence_id, broker_sequence_id, .. } = jms.messages()[index].message_id;
-            let last_message_id =
-                Some(MessageId { broker_sequence_id, ..message("", producer_sequence_id).message_id });
-            jms.ok(world, MessageAck { last_message_id, ..ack(AckKind::Individual, 0, 0) });
+            let MessageId {
+                producer_sequence_id,
+                broker_sequence_id,
+                ..
+            } = jms.messages()[index].message_id;
+            let last_message_id = Some(MessageId {
+                broker_sequence_id,
+                ..message("", producer_sequence_id).message_id
+            });
+            jms.ok(
+                world,
+                MessageAck {
+                    last_message_id,
+                    ..ack(AckKind::Individual, 0, 0)
+                },
+            );
         }
         for queue in ["a", "b", "c"] {
-            let own = jms.messages().into_iter().filter(|message| message.destination == destination(queue));
+            let own = jms
+                .messages()
+                .into_iter()
+                .filter(|message| message.destination == destination(queue));
             assert!(
-                own.map(|message| (message.message_id.producer_sequence_id, message.redelivery_counter))
-                    .eq((1..=4).zip([0; 4]))
+                own.map(|message| (
+                    message.message_id.producer_sequence_id,
+                    message.redelivery_counter
+                ))
+                .eq((1..=4).zip([0; 4]))
             );
             assert_eq!(world.queue(queue).counters.depth, 0);
         }
@@ -138,15 +216,20 @@ fn a_composite_consumer_has_one_prefetch_and_keeps_the_order_of_each_queue() {
 #[test]
 fn artemis_2013_durable_subscriptions_can_be_composite() {
     each(|world| {
-        let unsubscribe =
-            RemoveSubscriptionInfo { subscription_name: Some("s".into()), ..RemoveSubscriptionInfo::default() };
+        let unsubscribe = RemoveSubscriptionInfo {
+            subscription_name: Some("s".into()),
+            ..RemoveSubscriptionInfo::default()
+        };
         Jms::connect(world, "c").ok(world, durable("topic://a,b"));
         world.crash(1);
         let mut jms = Jms::connect(world, "c");
         jms.fill(world, "topic://b", [1]);
         jms.ok(world, durable("topic://b,a"));
         jms.fill(world, "topic://a", [2]);
-        assert_eq!([jms.events(world), jms.call(world, unsubscribe)], ["1 2", FAILED]);
+        assert_eq!(
+            [jms.events(world), jms.call(world, unsubscribe)],
+            ["1 2", FAILED]
+        );
         for topics in ["topic://c", "topic://a,b"] {
             jms.tell(world, close_consumer(-1));
             jms.ok(world, durable(topics));
@@ -154,8 +237,17 @@ fn artemis_2013_durable_subscriptions_can_be_composite() {
         }
         jms.tell(world, close_consumer(-1));
         jms.fill(world, "topic://a,b", [3]);
-        assert_eq!([jms.call(world, unsubscribe), jms.call(world, unsubscribe)], [OK, NO_DESTINATION]);
-        jms.ok(world, ConsumerInfo { no_local: true, ..durable("topic://a,b") });
+        assert_eq!(
+            [jms.call(world, unsubscribe), jms.call(world, unsubscribe)],
+            [OK, NO_DESTINATION]
+        );
+        jms.ok(
+            world,
+            ConsumerInfo {
+                no_local: true,
+                ..durable("topic://a,b")
+            },
+        );
         jms.fill(world, "topic://a", [4]);
         assert_eq!(jms.events(world), "");
     });
@@ -164,7 +256,11 @@ fn artemis_2013_durable_subscriptions_can_be_composite() {
 #[test]
 fn wildcards_match_present_and_later_destinations() {
     for scheme in ["", "topic://"] {
-        for (pattern, expected) in [("a.*", "1 3"), ("a.>", "1 2 3 4"), ("a.b,a.*,*.b.c", "1 3 4")] {
+        for (pattern, expected) in [
+            ("a.*", "1 3"),
+            ("a.>", "1 2 3 4"),
+            ("a.b,a.*,*.b.c", "1 3 4"),
+        ] {
             each(|world| {
                 let mut jms = Jms::connect(world, "c");
                 world.declare("a.b");
@@ -173,11 +269,21 @@ fn wildcards_match_present_and_later_destinations() {
                     jms.fill(world, &format!("{scheme}{name}"), [number]);
                 }
                 assert_eq!(jms.events(world), expected);
-                assert_eq!(jms.messages()[0].destination, destination(&format!("{scheme}a.b")));
-                world.ask(broker::Command::QueueDelete { name: "a.b".into(), force: true, by: None });
+                assert_eq!(
+                    jms.messages()[0].destination,
+                    destination(&format!("{scheme}a.b"))
+                );
+                world.ask(broker::Command::QueueDelete {
+                    name: "a.b".into(),
+                    force: true,
+                    by: None,
+                });
                 jms.fill(world, &format!("{scheme}a.b"), [6]);
                 assert_eq!(jms.events(world), "6");
-                assert_eq!(jms.call(world, message(&format!("{scheme}{pattern}"), 7)), NO_DESTINATION);
+                assert_eq!(
+                    jms.call(world, message(&format!("{scheme}{pattern}"), 7)),
+                    NO_DESTINATION
+                );
             });
         }
     }
@@ -186,13 +292,18 @@ fn wildcards_match_present_and_later_destinations() {
 #[test]
 fn a_virtual_topic_is_delivered_under_the_name_of_each_queue() {
     each(|world| {
-        let (mut jms, queues) = (Jms::connect(world, "c"), ["Consumer.A.VirtualTopic.T", "Consumer.B.VirtualTopic.T"]);
+        let (mut jms, queues) = (
+            Jms::connect(world, "c"),
+            ["Consumer.A.VirtualTopic.T", "Consumer.B.VirtualTopic.T"],
+        );
         jms.ok(world, consume(&queues.join(","), 9));
         jms.fill(world, "topic://VirtualTopic.T", [1]);
         assert_eq!(jms.events(world), "1 1");
-        assert!(
-            queues.iter().all(|queue| jms.messages().iter().any(|message| message.destination == destination(queue)))
-        );
+        assert!(queues.iter().all(|queue| {
+            jms.messages()
+                .iter()
+                .any(|message| message.destination == destination(queue))
+        }));
     });
 }
 
@@ -209,7 +320,10 @@ fn a_wildcard_in_the_topic_of_a_virtual_topics_queue_names_one_queue() {
             jms.fill(world, "topic://VirtualTopic.U", [2]);
             // A network connector forwards the queue's backlog under this name.
             jms.fill(world, queue, [3]);
-            assert_eq!([peek(world, queue), peek(world, "Consumer.*.VirtualTopic.T")], ["1 2 3", "1"]);
+            assert_eq!(
+                [peek(world, queue), peek(world, "Consumer.*.VirtualTopic.T")],
+                ["1 2 3", "1"]
+            );
         });
     }
 }

@@ -10,7 +10,15 @@ use packhorse_openwire::TransactionOperation::*;
 use packhorse_openwire::*;
 
 pub(super) fn reconnect(world: &mut World) -> Jms {
-    Jms::connect_with(world, "c", ConnectionInfo { fault_tolerant: true, failover_reconnect: true, ..login("c") })
+    Jms::connect_with(
+        world,
+        "c",
+        ConnectionInfo {
+            fault_tolerant: true,
+            failover_reconnect: true,
+            ..login("c")
+        },
+    )
 }
 
 #[test]
@@ -22,7 +30,14 @@ fn artemis_4523_a_reconnect_fences_the_old_socket() {
         let mut new = reconnect(world);
         new.ok(world, consume("q", 0));
         assert!(old.is_closed(world) && new.events(world).is_empty());
-        new.tell(world, ConsumerControl { consumer_id: consumer(1), prefetch: 9, ..ConsumerControl::default() });
+        new.tell(
+            world,
+            ConsumerControl {
+                consumer_id: consumer(1),
+                prefetch: 9,
+                ..ConsumerControl::default()
+            },
+        );
         assert_eq!(new.events(world), "1* 2*");
         work(world, &mut new, local(1));
         new.ok(world, txn(CommitOnePhase, local(1)));
@@ -34,7 +49,14 @@ fn artemis_4523_a_reconnect_fences_the_old_socket() {
 #[test]
 fn a_resent_message_is_confirmed_and_not_stored_again() {
     each(|world| {
-        let mut jms = Jms::connect_with(world, "c", ConnectionInfo { fault_tolerant: true, ..login("c") });
+        let mut jms = Jms::connect_with(
+            world,
+            "c",
+            ConnectionInfo {
+                fault_tolerant: true,
+                ..login("c")
+            },
+        );
         jms.fill(world, "a", [1]);
         jms.fill(world, "a,b", [2]);
         world.crash(1);
@@ -48,21 +70,46 @@ fn a_resent_message_is_confirmed_and_not_stored_again() {
 #[test]
 fn a_replayed_branch_is_answered_from_what_the_broker_knows() {
     let steps = [End, Prepare, CommitTwoPhase];
-    for (done, crashes) in [(0, false), (1, false), (2, false), (2, true), (3, false), (3, true)] {
+    for (done, crashes) in [
+        (0, false),
+        (1, false),
+        (2, false),
+        (2, true),
+        (3, false),
+        (3, true),
+    ] {
         each(|world| {
             let mut old = consuming(world, 1, 9);
             work(world, &mut old, branch("x"));
-            steps[..done].iter().for_each(|step| old.tell(world, txn(*step, branch("x"))));
+            steps[..done]
+                .iter()
+                .for_each(|step| old.tell(world, txn(*step, branch("x"))));
             world.run();
             if crashes {
                 world.crash(1);
             }
             let mut new = reconnect(world);
             new.tell(world, txn(Begin, branch("x")));
-            new.tell(world, Message { transaction_id: branch("x"), ..message("out", 9) });
-            let results = steps.map(|step| new.call(world, txn(step, branch("x")))).join(", ");
-            let expected = if done < 2 { ["ok, xa 101, xa -4", "1*", ""] } else { ["ok, vote 0, ok", "", "9"] };
-            assert_eq!([results, peek(world, "q"), peek(world, "out")], expected, "after {done} steps");
+            new.tell(
+                world,
+                Message {
+                    transaction_id: branch("x"),
+                    ..message("out", 9)
+                },
+            );
+            let results = steps
+                .map(|step| new.call(world, txn(step, branch("x"))))
+                .join(", ");
+            let expected = if done < 2 {
+                ["ok, xa 101, xa -4", "1*", ""]
+            } else {
+                ["ok, vote 0, ok", "", "9"]
+            };
+            assert_eq!(
+                [results, peek(world, "q"), peek(world, "out")],
+                expected,
+                "after {done} steps"
+            );
         });
     }
 }
@@ -78,8 +125,15 @@ fn a_replay_during_the_commits_flush_begins_no_second_branch() {
         assert_eq!(old.call(world, txn(CommitTwoPhase, branch("x"))), PENDING);
         let mut new = reconnect(world);
         new.tell(world, txn(Begin, branch("x")));
-        new.tell(world, Message { transaction_id: branch("x"), ..message("out", 9) });
-        let [.., commit] = [End, Prepare, CommitTwoPhase].map(|step| new.request(world, txn(step, branch("x"))));
+        new.tell(
+            world,
+            Message {
+                transaction_id: branch("x"),
+                ..message("out", 9)
+            },
+        );
+        let [.., commit] =
+            [End, Prepare, CommitTwoPhase].map(|step| new.request(world, txn(step, branch("x"))));
         assert_eq!(new.result(world, commit), PENDING);
         world.free_store();
         assert_eq!(new.result(world, commit), OK);
@@ -104,6 +158,12 @@ fn artemis_3323_and_3776_converted_messages_have_distinct_stable_and_small_ids()
             jms.messages().iter().map(id).collect::<Vec<_>>()
         });
         assert_eq!(before, after[..2]);
-        assert_eq!(after.iter().collect::<std::collections::BTreeSet<_>>().len(), 4);
+        assert_eq!(
+            after
+                .iter()
+                .collect::<std::collections::BTreeSet<_>>()
+                .len(),
+            4
+        );
     });
 }

@@ -19,7 +19,13 @@ fn sends_and_commits_fail_before_the_node_has_joined_and_asynchronous_sends_are_
         let mut jms = Jms::connect(world, "c");
         assert_eq!(jms.call(world, message(TOPIC, 1)), FAILED);
         jms.tell(world, txn(Begin, local(1)));
-        jms.tell(world, Message { transaction_id: local(1), ..message(TOPIC, 2) });
+        jms.tell(
+            world,
+            Message {
+                transaction_id: local(1),
+                ..message(TOPIC, 2)
+            },
+        );
         assert_eq!(jms.call(world, txn(CommitOnePhase, local(1))), ROLLED_BACK);
         jms.tell(world, message(TOPIC, 3));
         jms.close(world);
@@ -35,7 +41,10 @@ fn a_durable_consumer_is_acknowledged_when_the_other_node_knows_it() {
         (0..2).for_each(|node| mesh.join(node, "main", "secret"));
         mesh.pass(5_000);
         let mut jms = connect_at(mesh, 0, "c");
-        let durable = ConsumerInfo { subscription_name: Some("s".into()), ..consume(TOPIC, 9) };
+        let durable = ConsumerInfo {
+            subscription_name: Some("s".into()),
+            ..consume(TOPIC, 9)
+        };
         let id = jms.request(&mut mesh[0], durable);
         assert_eq!(jms.result(&mut mesh[0], id), PENDING);
         mesh.run();

@@ -51,7 +51,13 @@ fn losing_a_transacted_consumer_between_transactions_charges_nothing() {
             let mut jms = Jms::connect(world, "c");
             jms.ok(world, consume("q", 9));
             jms.tell(world, txn(Begin, local(1)));
-            jms.tell(world, MessageAck { transaction_id: local(1), ..ack(AckKind::Standard, number, number) });
+            jms.tell(
+                world,
+                MessageAck {
+                    transaction_id: local(1),
+                    ..ack(AckKind::Standard, number, number)
+                },
+            );
             jms.ok(world, txn(CommitOnePhase, local(1)));
             jms.cut(world);
         }
@@ -67,7 +73,13 @@ fn a_transaction_that_the_brokers_stop_rolls_back_charges_nothing() {
             let mut jms = Jms::connect(world, "c");
             jms.ok(world, consume("q", 9));
             jms.tell(world, txn(Begin, local(1)));
-            jms.ok(world, MessageAck { transaction_id: local(1), ..ack(AckKind::Standard, 1, 1) });
+            jms.ok(
+                world,
+                MessageAck {
+                    transaction_id: local(1),
+                    ..ack(AckKind::Standard, 1, 1)
+                },
+            );
             world.stop();
             world.pass(3_000);
             world.restart();
@@ -104,6 +116,9 @@ fn an_unsent_delivery_of_a_lost_consumer_is_charged_no_attempt() {
         jms.ok(world, consume("a,b", 1));
         let is_unsent = jms.events(world) == "1";
         jms.cut(world);
-        assert_eq!([peek(world, "b"), peek(world, "DLQ")], if is_unsent { ["2*", ""] } else { ["", "2"] });
+        assert_eq!(
+            [peek(world, "b"), peek(world, "DLQ")],
+            if is_unsent { ["2*", ""] } else { ["", "2"] }
+        );
     });
 }

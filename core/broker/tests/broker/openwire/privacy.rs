@@ -7,10 +7,26 @@ use packhorse_openwire::*;
 
 /// Logs in and consumes advisories, as activemq-client does.
 fn connect(world: &mut World, name: &'static str, user: &str) -> Jms {
-    let info = ConnectionInfo { user_name: Some(user.into()), password: Some(Secret("secret".into())), ..login(name) };
-    let (mut jms, consumer_id) = (Jms::connect_with(world, name, info), ConsumerId { session_id: -1, ..consumer(1) });
+    let info = ConnectionInfo {
+        user_name: Some(user.into()),
+        password: Some(Secret("secret".into())),
+        ..login(name)
+    };
+    let (mut jms, consumer_id) = (
+        Jms::connect_with(world, name, info),
+        ConsumerId {
+            session_id: -1,
+            ..consumer(1)
+        },
+    );
     let topics = "topic://ActiveMQ.Advisory.TempQueue,ActiveMQ.Advisory.TempTopic";
-    jms.ok(world, ConsumerInfo { consumer_id, ..consume(topics, 1) });
+    jms.ok(
+        world,
+        ConsumerInfo {
+            consumer_id,
+            ..consume(topics, 1)
+        },
+    );
     jms
 }
 
@@ -19,19 +35,35 @@ fn advisories_omit_the_destinations_of_other_users_who_can_still_reply() {
     for (name, scheme) in [("temp-queue://c:1", ""), ("temp-topic://c:1", "topic://")] {
         each(|world| {
             world.set_users(users(&[("ann", ""), ("service", ""), ("root", "admin")]));
-            let (mut owner, mut service) = (connect(world, "c", "ann"), connect(world, "s", "service"));
+            let (mut owner, mut service) =
+                (connect(world, "c", "ann"), connect(world, "s", "service"));
             let operation = DestinationOperation::Add;
-            owner
-                .ok(world, DestinationInfo { destination: destination(name), operation, ..DestinationInfo::default() });
+            owner.ok(
+                world,
+                DestinationInfo {
+                    destination: destination(name),
+                    operation,
+                    ..DestinationInfo::default()
+                },
+            );
             owner.ok(world, consume(name, 1));
             let mut replier = connect(world, "r", "service");
             assert_eq!([service.events(world), replier.events(world)], ["", ""]);
             for (id, user) in [("d", "ann"), ("e", "root")] {
-                assert_eq!(connect(world, id, user).events(world), format!("Add:{name}"));
+                assert_eq!(
+                    connect(world, id, user).events(world),
+                    format!("Add:{name}")
+                );
             }
 
             service.ok(world, consume("requests", 1));
-            owner.ok(world, Message { reply_to: Some(destination(name)), ..message("requests", 2) });
+            owner.ok(
+                world,
+                Message {
+                    reply_to: Some(destination(name)),
+                    ..message("requests", 2)
+                },
+            );
             assert_eq!(service.events(world), "2");
             let reply_to = service.messages()[0].reply_to.unwrap();
             let address = format!("{scheme}{}", reply_to.name.to_str());
@@ -40,36 +72,76 @@ fn advisories_omit_the_destinations_of_other_users_who_can_still_reply() {
             assert_eq!(owner.events(world), format!("Add:{name} 3"));
 
             // The creator's own consumers get the destination that they know, even in a forwarded request.
-            owner.ok(world, ConsumerInfo { consumer_id: consumer(2), ..consume("forwarded", 1) });
-            replier.ok(world, Message { reply_to: Some(destination(&address)), ..message("forwarded", 4) });
+            owner.ok(
+                world,
+                ConsumerInfo {
+                    consumer_id: consumer(2),
+                    ..consume("forwarded", 1)
+                },
+            );
+            replier.ok(
+                world,
+                Message {
+                    reply_to: Some(destination(&address)),
+                    ..message("forwarded", 4)
+                },
+            );
             assert_eq!(owner.events(world), "4");
-            assert_eq!(owner.messages().last().unwrap().reply_to, Some(destination(name)));
+            assert_eq!(
+                owner.messages().last().unwrap().reply_to,
+                Some(destination(name))
+            );
         });
     }
 }
 
 fn change(name: &str, operation: DestinationOperation) -> DestinationInfo<'_> {
-    DestinationInfo { destination: destination(name), operation, ..DestinationInfo::default() }
+    DestinationInfo {
+        destination: destination(name),
+        operation,
+        ..DestinationInfo::default()
+    }
 }
 
 #[test]
 fn another_user_who_knows_the_name_can_neither_read_nor_delete_a_temporary_destination() {
     for (name, scheme) in [("temp-queue://c:1", ""), ("temp-topic://c:1", "topic://")] {
         each(|world| {
-            world.set_users(users(&[("ann", ""), ("service", "#=send,receive,browse,create,delete")]));
-            let (mut owner, mut service) = (connect(world, "c", "ann"), connect(world, "s", "service"));
+            world.set_users(users(&[
+                ("ann", ""),
+                ("service", "#=send,receive,browse,create,delete"),
+            ]));
+            let (mut owner, mut service) =
+                (connect(world, "c", "ann"), connect(world, "s", "service"));
             owner.ok(world, change(name, DestinationOperation::Add));
             service.ok(world, consume("requests", 1));
-            owner.ok(world, Message { reply_to: Some(destination(name)), ..message("requests", 1) });
+            owner.ok(
+                world,
+                Message {
+                    reply_to: Some(destination(name)),
+                    ..message("requests", 1)
+                },
+            );
             assert_eq!(service.events(world), "1");
-            let address = format!("{scheme}{}", service.messages()[0].reply_to.unwrap().name.to_str());
+            let address = format!(
+                "{scheme}{}",
+                service.messages()[0].reply_to.unwrap().name.to_str()
+            );
 
             for known in [name, address.as_str()] {
                 for browser in [false, true] {
-                    let info = ConsumerInfo { consumer_id: consumer(2), browser, ..consume(known, 1) };
+                    let info = ConsumerInfo {
+                        consumer_id: consumer(2),
+                        browser,
+                        ..consume(known, 1)
+                    };
                     assert_eq!(service.call(world, info), DENIED, "{known}");
                 }
-                assert_eq!(service.call(world, change(known, DestinationOperation::Remove)), DENIED, "{known}");
+                assert_eq!(
+                    service.call(world, change(known, DestinationOperation::Remove)),
+                    DENIED,
+                    "{known}"
+                );
             }
             owner.ok(world, consume(name, 1));
             service.fill(world, &address, [2]);
@@ -89,7 +161,10 @@ fn another_user_cannot_create_the_temporary_destination_of_a_client_that_is_away
 
         let mut intruder = connect(world, "c", "eve");
         for guess in [name, "temp-queue://c:2"] {
-            assert_eq!(intruder.call(world, change(guess, DestinationOperation::Add)), DENIED);
+            assert_eq!(
+                intruder.call(world, change(guess, DestinationOperation::Add)),
+                DENIED
+            );
         }
         intruder.cut(world);
 
@@ -112,7 +187,10 @@ fn a_connection_id_stays_with_its_user_across_a_crash() {
         world.set_users(all());
 
         let mut intruder = connect(world, "c", "eve");
-        assert_eq!(intruder.call(world, change(name, DestinationOperation::Add)), DENIED);
+        assert_eq!(
+            intruder.call(world, change(name, DestinationOperation::Add)),
+            DENIED
+        );
         intruder.cut(world);
 
         connect(world, "c", "ann").ok(world, change(name, DestinationOperation::Add));
@@ -126,10 +204,20 @@ fn a_start_of_another_users_branch_is_denied_in_every_state() {
         world.set_users(users(&[("ann", ""), ("eve", "other=send")]));
         let (mut owner, mut other) = (connect(world, "c", "ann"), connect(world, "s", "eve"));
         owner.ok(world, txn(Begin, branch("x")));
-        owner.ok(world, Message { transaction_id: branch("x"), ..message("q", 1) });
+        owner.ok(
+            world,
+            Message {
+                transaction_id: branch("x"),
+                ..message("q", 1)
+            },
+        );
         for step in [End, Prepare] {
             owner.call(world, txn(step, branch("x")));
-            assert_eq!(other.call(world, txn(Begin, branch("x"))), DENIED, "after {step:?}");
+            assert_eq!(
+                other.call(world, txn(Begin, branch("x"))),
+                DENIED,
+                "after {step:?}"
+            );
         }
     });
 }
@@ -154,7 +242,10 @@ fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
         ] {
             root.ok(world, change(name, operation));
         }
-        assert_eq!(ann.events(world), "Add:topic://a.new Remove:queue://a.old Remove:topic://a.old");
+        assert_eq!(
+            ann.events(world),
+            "Add:topic://a.new Remove:queue://a.old Remove:topic://a.old"
+        );
         assert_eq!(root.events(world), "");
     });
 }
@@ -169,8 +260,18 @@ fn a_populated_user_id_replaces_that_of_a_forwarded_message() {
         let mut ann = connect(world, "c", "ann");
         ann.ok(world, consume("q", 2));
         ann.ok(world, message("q", 1));
-        ann.ok(world, Message { user_id: Some("root".into()), ..message("q", 2) });
+        ann.ok(
+            world,
+            Message {
+                user_id: Some("root".into()),
+                ..message("q", 2)
+            },
+        );
         assert_eq!(ann.events(world), "1 2");
-        assert!(ann.messages().iter().all(|message| message.user_id == Some("ann".into())));
+        assert!(
+            ann.messages()
+                .iter()
+                .all(|message| message.user_id == Some("ann".into()))
+        );
     });
 }

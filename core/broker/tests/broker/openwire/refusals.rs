@@ -14,7 +14,14 @@ fn an_expired_or_poison_ack_without_a_first_id_removes_only_the_named_message() 
     for (kind, target) in [(AckKind::Expired, "Expiry"), (AckKind::Poison, "DLQ")] {
         each(|world| {
             let mut jms = consuming(world, 3, 9);
-            jms.ok(world, MessageAck { first_message_id: None, message_count: 1, ..ack(kind, 2, 2) });
+            jms.ok(
+                world,
+                MessageAck {
+                    first_message_id: None,
+                    message_count: 1,
+                    ..ack(kind, 2, 2)
+                },
+            );
             jms.close(world);
             assert_eq!([peek(world, "q"), peek(world, target)], ["1 3", "2"]);
         });
@@ -22,22 +29,42 @@ fn an_expired_or_poison_ack_without_a_first_id_removes_only_the_named_message() 
 }
 
 fn poison(number: i64, text: &'static str) -> MessageAck<'static> {
-    let cause = Throwable { class: "java.lang.Throwable".into(), message: Some(text.into()) };
-    MessageAck { poison_cause: Some(cause), ..ack(AckKind::Poison, number, number) }
+    let cause = Throwable {
+        class: "java.lang.Throwable".into(),
+        message: Some(text.into()),
+    };
+    MessageAck {
+        poison_cause: Some(cause),
+        ..ack(AckKind::Poison, number, number)
+    }
 }
 
 fn duplicate(number: i64) -> MessageAck<'static> {
-    poison(number, "Suppressing duplicate delivery on connection, consumer ID:test:1:1")
+    poison(
+        number,
+        "Suppressing duplicate delivery on connection, consumer ID:test:1:1",
+    )
 }
 
 fn roll_back(world: &mut World, jms: &mut Jms) {
     jms.tell(world, txn(Begin, local(1)));
-    jms.tell(world, MessageAck { transaction_id: local(1), ..ack(AckKind::Standard, 1, 1) });
+    jms.tell(
+        world,
+        MessageAck {
+            transaction_id: local(1),
+            ..ack(AckKind::Standard, 1, 1)
+        },
+    );
     jms.ok(world, txn(Rollback, local(1)));
 }
 
 fn latest_property<'a>(jms: &'a Jms, name: &str) -> Option<Primitive<'a>> {
-    jms.messages().last().unwrap().properties().unwrap().get(name)
+    jms.messages()
+        .last()
+        .unwrap()
+        .properties()
+        .unwrap()
+        .get(name)
 }
 
 #[test]
@@ -56,10 +83,22 @@ fn a_queue_with_a_redelivery_delay_retries_what_the_client_gives_up() {
                 assert_eq!(jms.events(world), "");
                 world.pass(20);
                 assert_eq!(jms.events(world), expected);
-                assert_eq!(latest_property(&jms, "redeliveryDelay"), Some(Primitive::Long(2000)));
+                assert_eq!(
+                    latest_property(&jms, "redeliveryDelay"),
+                    Some(Primitive::Long(2000))
+                );
             }
-            jms.ok(world, ConsumerInfo { consumer_id: consumer(2), ..consume("DLQ", 1) });
-            assert_eq!(latest_property(&jms, "dlqDeliveryFailureCause"), Some(Primitive::String("bad order".into())));
+            jms.ok(
+                world,
+                ConsumerInfo {
+                    consumer_id: consumer(2),
+                    ..consume("DLQ", 1)
+                },
+            );
+            assert_eq!(
+                latest_property(&jms, "dlqDeliveryFailureCause"),
+                Some(Primitive::String("bad order".into()))
+            );
         });
     }
 }
@@ -88,7 +127,10 @@ fn the_clients_limit_is_lifted_only_for_a_message_that_never_failed() {
         world.crash(1);
         let mut jms = consuming(world, 0, 9);
         assert_eq!(jms.events(world), "1*");
-        assert_eq!(latest_property(&jms, "redeliveryDelay"), Some(Primitive::Long(0)));
+        assert_eq!(
+            latest_property(&jms, "redeliveryDelay"),
+            Some(Primitive::Long(0))
+        );
         roll_back(world, &mut jms);
         jms.close(world);
         let mut jms = consuming(world, 0, 9);
@@ -157,12 +199,25 @@ fn a_message_that_a_transacted_session_hides_is_delivered_again() {
             assert_eq!(jms.events(world), "1* 2* 3*");
             jms.ok(world, duplicate(2));
             jms.tell(world, txn(Begin, local(1)));
-            jms.tell(world, MessageAck { transaction_id: local(1), ..ack(AckKind::Standard, first, 3) });
+            jms.tell(
+                world,
+                MessageAck {
+                    transaction_id: local(1),
+                    ..ack(AckKind::Standard, first, 3)
+                },
+            );
             jms.ok(world, txn(CommitOnePhase, local(1)));
             assert_eq!(jms.events(world), "2*");
-            let ids: Vec<_> = jms.messages().iter().map(|message| message.message_id).collect();
+            let ids: Vec<_> = jms
+                .messages()
+                .iter()
+                .map(|message| message.message_id)
+                .collect();
             assert_eq!(ids[3].to_string(), ids[1].to_string());
-            assert_ne!(ids[3].producer_id, ids[1].producer_id, "the client does not know the new number");
+            assert_ne!(
+                ids[3].producer_id, ids[1].producer_id,
+                "the client does not know the new number"
+            );
             jms.close(world);
             assert_eq!(peek(world, "q").replace('*', ""), left);
         });
@@ -187,18 +242,37 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
     each(|world| {
         let mut jms = consuming(world, 1, 9);
         jms.ok(world, ack(AckKind::Expired, 1, 1));
-        let removal = Removal::Retry { to: "q".into(), edited: None };
-        let retry = MessageCommand::Remove { queue: world.queue("Expiry").id, sequences: vec![1], removal };
+        let removal = Removal::Retry {
+            to: "q".into(),
+            edited: None,
+        };
+        let retry = MessageCommand::Remove {
+            queue: world.queue("Expiry").id,
+            sequences: vec![1],
+            removal,
+        };
         world.ask(crate::repair::on("Expiry", retry));
         assert_eq!(jms.events(world), "1 1");
         jms.ok(world, duplicate(1));
         assert_eq!(jms.events(world), "2");
-        let ids: Vec<_> = jms.messages().iter().map(|message| message.message_id).collect();
-        assert_eq!(ids[2].to_string(), ids[0].to_string(), "the application sees the same id");
+        let ids: Vec<_> = jms
+            .messages()
+            .iter()
+            .map(|message| message.message_id)
+            .collect();
+        assert_eq!(
+            ids[2].to_string(),
+            ids[0].to_string(),
+            "the application sees the same id"
+        );
         assert_ne!(ids[2].producer_id, ids[0].producer_id);
         world.crash(1);
         let jms = consuming(world, 0, 9);
-        assert_eq!(jms.messages()[0].message_id.producer_id, ids[2].producer_id, "the new number is durable");
+        assert_eq!(
+            jms.messages()[0].message_id.producer_id,
+            ids[2].producer_id,
+            "the new number is durable"
+        );
         assert_eq!(peek(world, "DLQ"), "");
     });
 }

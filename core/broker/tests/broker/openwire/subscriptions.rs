@@ -10,7 +10,13 @@ fn a_subscriber_without_a_selector_keeps_the_operators_filter_and_the_backlog() 
     each(|world| {
         define(world);
         let mut jms = Jms::connect(world, "app");
-        jms.ok(world, ConsumerInfo { subscription_name: Some("s".into()), ..consume("topic://t", 10) });
+        jms.ok(
+            world,
+            ConsumerInfo {
+                subscription_name: Some("s".into()),
+                ..consume("topic://t", 10)
+            },
+        );
         assert_eq!(jms.messages().len(), 1);
         assert_intact(world);
     });
@@ -26,7 +32,13 @@ fn unsubscribe_as(world: &mut World, user: &str) -> String {
     let mut jms = Jms::negotiated(world, "app");
     jms.ok(world, info);
 
-    let result = jms.call(world, RemoveSubscriptionInfo { subscription_name: Some("s".into()), ..Default::default() });
+    let result = jms.call(
+        world,
+        RemoveSubscriptionInfo {
+            subscription_name: Some("s".into()),
+            ..Default::default()
+        },
+    );
     jms.cut(world);
     result
 }

@@ -12,23 +12,49 @@ use packhorse_openwire::*;
 /// Begins a transaction that consumes message 1 and sends message 9 to `out`.
 pub(super) fn work(world: &mut World, jms: &mut Jms, transaction_id: Option<TransactionId<'_>>) {
     jms.tell(world, txn(Begin, transaction_id));
-    jms.tell(world, Message { transaction_id, ..message("out", 9) });
-    jms.tell(world, MessageAck { transaction_id, ..ack(Standard, 1, 1) });
+    jms.tell(
+        world,
+        Message {
+            transaction_id,
+            ..message("out", 9)
+        },
+    );
+    jms.tell(
+        world,
+        MessageAck {
+            transaction_id,
+            ..ack(Standard, 1, 1)
+        },
+    );
 }
 
-fn roll_back(world: &mut World, jms: &mut Jms, id: Option<TransactionId<'_>>, steps: &[TransactionOperation]) {
+fn roll_back(
+    world: &mut World,
+    jms: &mut Jms,
+    id: Option<TransactionId<'_>>,
+    steps: &[TransactionOperation],
+) {
     work(world, jms, id);
-    steps.iter().for_each(|step| jms.tell(world, txn(*step, id)));
+    steps
+        .iter()
+        .for_each(|step| jms.tell(world, txn(*step, id)));
     jms.ok(world, txn(Rollback, id));
 }
 
 #[test]
 fn a_rollback_leaves_the_message_with_its_consumer() {
-    for (id, steps) in [(local(1), &[][..]), (branch("x"), &[End]), (branch("x"), &[End, Prepare])] {
+    for (id, steps) in [
+        (local(1), &[][..]),
+        (branch("x"), &[End]),
+        (branch("x"), &[End, Prepare]),
+    ] {
         each(|world| {
             let mut jms = consuming(world, 2, 9);
             roll_back(world, &mut jms, id, steps);
-            assert_eq!([jms.events(world), peek(world, "q"), peek(world, "out")], ["1 2", "", ""]);
+            assert_eq!(
+                [jms.events(world), peek(world, "q"), peek(world, "out")],
+                ["1 2", "", ""]
+            );
             work(world, &mut jms, local(2));
             jms.ok(world, txn(CommitOnePhase, local(2)));
             jms.tell(world, close_consumer(1));
@@ -89,12 +115,24 @@ fn a_timeout_or_an_operator_closes_the_connection_that_holds_the_copies() {
         each(|world| {
             let mut jms = consuming(world, 1, 9);
             work(world, &mut jms, branch("x"));
-            steps.iter().for_each(|step| jms.tell(world, txn(*step, branch("x"))));
+            steps
+                .iter()
+                .for_each(|step| jms.tell(world, txn(*step, branch("x"))));
             world.run();
             world.pass(300_000);
             assert_eq!(jms.is_closed(world), !steps.contains(&Prepare));
-            let (xid, by) = (Xid::new(1, b"x", b"b").unwrap(), By { who: "ann".into(), reason: "stuck".into() });
-            world.ask(broker::Command::TxDecide { xid, act: TxAct::Rollback, by });
+            let (xid, by) = (
+                Xid::new(1, b"x", b"b").unwrap(),
+                By {
+                    who: "ann".into(),
+                    reason: "stuck".into(),
+                },
+            );
+            world.ask(broker::Command::TxDecide {
+                xid,
+                act: TxAct::Rollback,
+                by,
+            });
             assert!(jms.is_closed(world));
             assert_eq!([peek(world, "q"), peek(world, "out")], ["1*", ""]);
         });
@@ -107,7 +145,13 @@ fn acks_for_a_branch_that_has_timed_out_return_their_messages() {
         let mut jms = consuming(world, 1, 9);
         jms.ok(world, txn(Begin, branch("x")));
         world.pass(300_000);
-        jms.tell(world, MessageAck { transaction_id: branch("x"), ..ack(Standard, 1, 1) });
+        jms.tell(
+            world,
+            MessageAck {
+                transaction_id: branch("x"),
+                ..ack(Standard, 1, 1)
+            },
+        );
         assert_eq!(jms.call(world, txn(End, branch("x"))), "xa 106");
         assert!(jms.is_closed(world) && peek(world, "q").starts_with("1*"));
     });
@@ -118,12 +162,39 @@ fn artemis_5851_and_5895_unknown_transactions_and_stale_acks_fail() {
     each(|world| {
         let mut jms = consuming(world, 1, 9);
         for (transaction_id, failure) in [(local(1), ROLLED_BACK), (branch("x"), "xa -4")] {
-            assert_eq!(jms.call(world, Message { transaction_id, ..message("out", 9) }), ROLLED_BACK);
-            assert_eq!(jms.call(world, MessageAck { transaction_id, ..ack(Standard, 1, 1) }), ROLLED_BACK);
-            assert_eq!(jms.call(world, txn(CommitOnePhase, transaction_id)), failure);
+            assert_eq!(
+                jms.call(
+                    world,
+                    Message {
+                        transaction_id,
+                        ..message("out", 9)
+                    }
+                ),
+                ROLLED_BACK
+            );
+            assert_eq!(
+                jms.call(
+                    world,
+                    MessageAck {
+                        transaction_id,
+                        ..ack(Standard, 1, 1)
+                    }
+                ),
+                ROLLED_BACK
+            );
+            assert_eq!(
+                jms.call(world, txn(CommitOnePhase, transaction_id)),
+                failure
+            );
         }
         work(world, &mut jms, local(2));
-        jms.tell(world, MessageAck { transaction_id: local(2), ..ack(Standard, 5, 5) });
+        jms.tell(
+            world,
+            MessageAck {
+                transaction_id: local(2),
+                ..ack(Standard, 5, 5)
+            },
+        );
         assert_eq!(jms.call(world, txn(CommitOnePhase, local(2))), ROLLED_BACK);
         assert_eq!((world.counts("q").1, world.counts("out").0), (1, 0));
     });
@@ -133,12 +204,24 @@ fn artemis_5851_and_5895_unknown_transactions_and_stale_acks_fail() {
 fn artemis_1985_only_a_branch_without_work_votes_read_only() {
     each(|world| {
         let mut jms = consuming(world, 1, 9);
-        for (kind, vote, listed) in [(Delivered, "vote 3", "0 xids"), (Standard, "vote 0", "1 xids")] {
+        for (kind, vote, listed) in [
+            (Delivered, "vote 3", "0 xids"),
+            (Standard, "vote 0", "1 xids"),
+        ] {
             jms.tell(world, txn(Begin, branch("x")));
-            jms.tell(world, MessageAck { transaction_id: branch("x"), ..ack(kind, 1, 1) });
+            jms.tell(
+                world,
+                MessageAck {
+                    transaction_id: branch("x"),
+                    ..ack(kind, 1, 1)
+                },
+            );
             jms.ok(world, txn(End, branch("x")));
             assert_eq!(
-                [jms.call(world, txn(Prepare, branch("x"))), jms.call(world, txn(Recover, None))],
+                [
+                    jms.call(world, txn(Prepare, branch("x"))),
+                    jms.call(world, txn(Recover, None))
+                ],
                 [vote, listed]
             );
         }
@@ -156,7 +239,13 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
         second.ok(world, txn(Begin, branch("x")));
         second.ok(world, txn(Begin, branch("x")));
         second.ok(world, txn(End, branch("x")));
-        second.ok(world, Message { transaction_id: branch("x"), ..message("out", 8) });
+        second.ok(
+            world,
+            Message {
+                transaction_id: branch("x"),
+                ..message("out", 8)
+            },
+        );
         second.ok(world, txn(End, branch("x")));
         first.ok(world, txn(End, branch("x")));
         work(world, &mut first, branch("x"));
@@ -164,11 +253,20 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
         assert_eq!(second.call(world, txn(Prepare, branch("x"))), "vote 0");
         for (id, failure) in [(branch("x"), "xa -8"), (branch(&"x".repeat(65)), "xa -5")] {
             second.tell(world, txn(Begin, id));
-            second.tell(world, Message { transaction_id: id, ..message("out", 7) });
+            second.tell(
+                world,
+                Message {
+                    transaction_id: id,
+                    ..message("out", 7)
+                },
+            );
             assert_eq!(second.call(world, txn(End, id)), failure);
         }
         second.ok(world, txn(CommitTwoPhase, branch("x")));
-        assert_eq!((peek(world, "out").as_str(), world.queue("q").counters.depth), ("9 8 9", 0));
+        assert_eq!(
+            (peek(world, "out").as_str(), world.queue("q").counters.depth),
+            ("9 8 9", 0)
+        );
     });
 }
 
@@ -177,14 +275,29 @@ fn a_begin_does_not_restart_a_branch_that_a_lost_connection_has_rolled_back() {
     each(|world| {
         let (mut first, mut second) = (consuming(world, 1, 9), Jms::connect(world, "d"));
         first.ok(world, txn(Begin, branch("x")));
-        first.ok(world, Message { transaction_id: branch("x"), ..message("out", 6) });
+        first.ok(
+            world,
+            Message {
+                transaction_id: branch("x"),
+                ..message("out", 6)
+            },
+        );
         second.ok(world, txn(Begin, branch("x")));
         first.ok(world, txn(End, branch("x")));
         second.cut(world);
         first.tell(world, txn(Begin, branch("x")));
-        first.tell(world, Message { transaction_id: branch("x"), ..message("out", 7) });
+        first.tell(
+            world,
+            Message {
+                transaction_id: branch("x"),
+                ..message("out", 7)
+            },
+        );
         assert_eq!(first.call(world, txn(End, branch("x"))), "xa 101");
-        assert_eq!(first.call(world, txn(CommitOnePhase, branch("x"))), "xa 101");
+        assert_eq!(
+            first.call(world, txn(CommitOnePhase, branch("x"))),
+            "xa 101"
+        );
         assert_eq!(peek(world, "out"), "");
     });
 }
@@ -192,7 +305,13 @@ fn a_begin_does_not_restart_a_branch_that_a_lost_connection_has_rolled_back() {
 /// Commits the receipt of these messages.
 fn commit(world: &mut World, jms: &mut Jms, first: i64, last: i64) {
     jms.tell(world, txn(Begin, local(last)));
-    jms.tell(world, MessageAck { transaction_id: local(last), ..ack(Standard, first, last) });
+    jms.tell(
+        world,
+        MessageAck {
+            transaction_id: local(last),
+            ..ack(Standard, first, last)
+        },
+    );
     jms.ok(world, txn(CommitOnePhase, local(last)));
 }
 
@@ -228,7 +347,13 @@ fn a_batch_is_limited_in_time_and_size() {
         assert_eq!(jms.events(world), "19");
         jms.fill(world, "q", [20]);
         assert_eq!(jms.events(world), "");
-        jms.ok(world, Message { content: Some(&[0; 64 << 10]), ..message("q", 21) });
+        jms.ok(
+            world,
+            Message {
+                content: Some(&[0; 64 << 10]),
+                ..message("q", 21)
+            },
+        );
         assert_eq!(jms.events(world), "20 21");
     });
 }
@@ -255,14 +380,21 @@ fn a_batched_message_returns_in_order_when_its_consumer_closes() {
     each(|world| {
         let mut jms = with_backlog(world);
         jms.ok(world, close_consumer(1));
-        assert_eq!(peek(world, "q"), Vec::from_iter((2..20).map(|n| n.to_string())).join(" "));
+        assert_eq!(
+            peek(world, "q"),
+            Vec::from_iter((2..20).map(|n| n.to_string())).join(" ")
+        );
     });
 }
 
 #[test]
 fn a_dead_letter_with_a_duplicate_id_can_be_sent_back() {
     each(|world| {
-        world.stomp("").expect(world, "SEND destination:q _AMQ_DUPL_ID:x persistent:true|order", "");
+        world.stomp("").expect(
+            world,
+            "SEND destination:q _AMQ_DUPL_ID:x persistent:true|order",
+            "",
+        );
         let worker = world.client("worker");
         let link = world[worker].receiver("q", 1);
         world.run();
@@ -271,8 +403,19 @@ fn a_dead_letter_with_a_duplicate_id_can_be_sent_back() {
 
         let mut reader = Jms::connect(world, "reader");
         reader.ok(world, consume("DLQ", 1));
-        let Message { producer_id, destination, message_id, .. } = message("q", 9);
-        let letter = Message { producer_id, destination, message_id, transaction_id: local(1), ..reader.messages()[0] };
+        let Message {
+            producer_id,
+            destination,
+            message_id,
+            ..
+        } = message("q", 9);
+        let letter = Message {
+            producer_id,
+            destination,
+            message_id,
+            transaction_id: local(1),
+            ..reader.messages()[0]
+        };
 
         let mut sender = Jms::connect(world, "sender");
         sender.tell(world, txn(Begin, local(1)));

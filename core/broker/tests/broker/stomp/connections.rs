@@ -32,7 +32,9 @@ fn frames_run_even_if_the_client_hangs_up_at_once() {
         let frames = "CONNECT login:app passcode:secret; SEND destination:q|1; BEGIN transaction:t; \
                       SEND destination:q transaction:t|2; COMMIT transaction:t; SEND destination:q|3; \
                       BEGIN transaction:t; SEND destination:q transaction:t|4";
-        world.stomp_socket(true, Security::default()).hang_up(world, frames);
+        world
+            .stomp_socket(true, Security::default())
+            .hang_up(world, frames);
         world.restart();
         drain(world, "q", "1, 2, 3");
     });
@@ -43,7 +45,8 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
     in_one(
         |config| config.max_message_bytes = 10,
         |world| {
-            let frames = "SEND destination:q receipt:1|x; MESSAGE receipt:2; SEND destination:q receipt:3|y";
+            let frames =
+                "SEND destination:q receipt:1|x; MESSAGE receipt:2; SEND destination:q receipt:3|y";
             world.stomp("").expect(world, frames, "RECEIPT 1, ERROR 2");
             for (frames, text) in [
                 ("HELLO", "not a STOMP command"),
@@ -51,7 +54,10 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 ("MESSAGE", "only a server"),
                 ("SEND destination:q|12345678901", "limits.max_message_bytes"),
                 ("SEND destination:q priority:high", "header priority"),
-                ("SEND destination:q AMQ_SCHEDULED_CRON:x", "AMQ_SCHEDULED_CRON"),
+                (
+                    "SEND destination:q AMQ_SCHEDULED_CRON:x",
+                    "AMQ_SCHEDULED_CRON",
+                ),
             ] {
                 world.stomp("").expect_error(world, frames, text);
             }
@@ -67,19 +73,34 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 ("SUBSCRIBE destination:e", "header id"),
                 ("SUBSCRIBE id:0 destination:e ack:manual", "header ack"),
                 ("SUBSCRIBE id:0 destination:e selector:a=", "selector"),
-                ("SUBSCRIBE id:0 destination:e; SUBSCRIBE id:0 destination:f", "already is"),
-                ("SUBSCRIBE id:0 destination:/topic/t durable-subscription-name:s", "client-id"),
+                (
+                    "SUBSCRIBE id:0 destination:e; SUBSCRIBE id:0 destination:f",
+                    "already is",
+                ),
+                (
+                    "SUBSCRIBE id:0 destination:/topic/t durable-subscription-name:s",
+                    "client-id",
+                ),
                 ("UNSUBSCRIBE id:0", "no subscription"),
                 ("ACK id:ack-1-1", "not an unacknowledged"),
             ] {
                 world.stomp("").expect_refusal(world, frames, text);
             }
-            world.stomp("accept-version:1.0").expect_refusal(world, "NACK id:1", "1.1");
-            for (frames, text) in [("SEND destination:q", "first frame"), ("STOMP accept-version:2.0", "1.2")] {
-                world.stomp_socket(true, Security::default()).expect_error(world, frames, text);
+            world
+                .stomp("accept-version:1.0")
+                .expect_refusal(world, "NACK id:1", "1.1");
+            for (frames, text) in [
+                ("SEND destination:q", "first frame"),
+                ("STOMP accept-version:2.0", "1.2"),
+            ] {
+                world
+                    .stomp_socket(true, Security::default())
+                    .expect_error(world, frames, text);
             }
             drain(world, "q", "x");
-            world.stomp("").expect(world, "SEND destination:queue://a,b receipt:1", "RECEIPT 1");
+            world
+                .stomp("")
+                .expect(world, "SEND destination:queue://a,b receipt:1", "RECEIPT 1");
         },
     );
 }
@@ -88,7 +109,11 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
 fn logins_and_permissions_follow_the_rules_of_amqp() {
     each(|world| {
         const APP: &str = "login:app passcode:secret";
-        world.stomp_socket(false, Security::default()).expect_error(world, "CONNECT", "authentication failed");
+        world.stomp_socket(false, Security::default()).expect_error(
+            world,
+            "CONNECT",
+            "authentication failed",
+        );
         world.declare("q");
         world.set_users(users(&[("app", "q=receive")]));
         for (security, headers, answer) in [
@@ -99,9 +124,15 @@ fn logins_and_permissions_follow_the_rules_of_amqp() {
             (Security::tls(Some("app".into())), "", "CONNECTED"),
             (Security::tls(Some("stranger".into())), "", "ERROR"),
         ] {
-            world.stomp_socket(false, security).expect(world, &format!("CONNECT {headers}"), answer);
+            world.stomp_socket(false, security).expect(
+                world,
+                &format!("CONNECT {headers}"),
+                answer,
+            );
         }
-        world.stomp(APP).expect_refusal(world, "SEND destination:q", "send");
+        world
+            .stomp(APP)
+            .expect_refusal(world, "SEND destination:q", "send");
         let [reader, idle] = [world.stomp(APP), world.stomp(APP)];
         reader.expect(world, "SUBSCRIBE id:0 destination:q", "");
         world.set_users(users(&[("app", "q=send")]));
@@ -114,8 +145,8 @@ fn logins_and_permissions_follow_the_rules_of_amqp() {
 #[test]
 fn two_missed_heart_beats_close_the_connection() {
     each(|world| {
-        let [c, old] =
-            ["", "accept-version:1.0"].map(|version| world.stomp(&format!("heart-beat:1000,1000 {version}")));
+        let [c, old] = ["", "accept-version:1.0"]
+            .map(|version| world.stomp(&format!("heart-beat:1000,1000 {version}")));
         let silent = world.stomp_socket(true, Security::default());
         world.pass(2000);
         assert_eq!(world.pipes[c.pipe].from_broker, b"\n\n");
@@ -170,19 +201,27 @@ fn random_frames_leave_nothing_behind() {
     each(|world| {
         let mut state = 1u64;
         let mut below = |bound: usize| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
             (state >> 33) as usize % bound
         };
         for _ in 0..60 {
             let c = world.stomp("");
-            c.write(world, "BEGIN transaction:t; SUBSCRIBE id:0 destination:q ack:client");
+            c.write(
+                world,
+                "BEGIN transaction:t; SUBSCRIBE id:0 destination:q ack:client",
+            );
             for _ in 0..below(20) {
                 c.write(world, FRAMES[below(FRAMES.len())]);
                 (0..below(4)).for_each(|_| _ = world.turn());
             }
             world.cut_pipe(c.pipe, packhorse_broker::Lost::Eof);
             world.run();
-            assert_eq!(world.table_sizes().into_iter().find(|(_, size)| *size > 0), None);
+            assert_eq!(
+                world.table_sizes().into_iter().find(|(_, size)| *size > 0),
+                None
+            );
         }
     });
 }

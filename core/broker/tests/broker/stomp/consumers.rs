@@ -16,12 +16,26 @@ fn acknowledgements_follow_the_mode_and_the_version() {
         ] {
             let c = world.stomp(&format!("accept-version:{version}"));
             c.expect(world, &sends("destination:q", "123"), "");
-            let got =
-                c.expect(world, &format!("SUBSCRIBE id:0 destination:q ack:{mode} receipt:s"), "RECEIPT s, 1, 2, 3");
-            let (name, source) = if version == "1.2" { ("id", "ack") } else { ("message-id", "message-id") };
-            c.expect(world, &format!("ACK {name}:{}; DISCONNECT receipt:d", got[2].get(source)), "RECEIPT d");
+            let got = c.expect(
+                world,
+                &format!("SUBSCRIBE id:0 destination:q ack:{mode} receipt:s"),
+                "RECEIPT s, 1, 2, 3",
+            );
+            let (name, source) = if version == "1.2" {
+                ("id", "ack")
+            } else {
+                ("message-id", "message-id")
+            };
+            c.expect(
+                world,
+                &format!("ACK {name}:{}; DISCONNECT receipt:d", got[2].get(source)),
+                "RECEIPT d",
+            );
             let again = drain(world, "q", left).pop().unwrap();
-            assert_eq!((again.get("redelivered"), again.get("message-id")), ("true", got[3].get("message-id")));
+            assert_eq!(
+                (again.get("redelivered"), again.get("message-id")),
+                ("true", got[3].get("message-id"))
+            );
         }
     });
 }
@@ -30,10 +44,18 @@ fn acknowledgements_follow_the_mode_and_the_version() {
 fn an_unsent_delivery_of_a_lost_subscriber_returns_flagged() {
     each(|world| {
         let (c, producer) = (world.stomp(""), world.stomp(""));
-        c.expect(world, "SUBSCRIBE id:0 destination:a ack:client; SUBSCRIBE id:1 destination:b ack:client", "");
+        c.expect(
+            world,
+            "SUBSCRIBE id:0 destination:a ack:client; SUBSCRIBE id:1 destination:b ack:client",
+            "",
+        );
         c.stop_reading(world);
         // The second message waits behind the first, which fills the output.
-        producer.expect(world, &format!("SEND destination:a|{}", "x".repeat(8 << 20)), "");
+        producer.expect(
+            world,
+            &format!("SEND destination:a|{}", "x".repeat(8 << 20)),
+            "",
+        );
         producer.expect(world, "SEND destination:b|2", "");
         c.hang_up(world, "");
         assert_eq!(drain(world, "b", "2")[0].get("redelivered"), "true");
@@ -44,17 +66,28 @@ fn an_unsent_delivery_of_a_lost_subscriber_returns_flagged() {
 fn a_transaction_covers_acknowledgements_and_nack_dead_letters() {
     each(|world| {
         let c = world.stomp("");
-        let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client; SEND destination:q|1", "1");
+        let got = c.expect(
+            world,
+            "SUBSCRIBE id:0 destination:q ack:client; SEND destination:q|1",
+            "1",
+        );
         let work = format!(
             "BEGIN transaction:t; ACK transaction:t id:{}; SEND transaction:t destination:q|2",
             got[0].get("ack")
         );
         c.expect(world, &format!("{work}; ABORT transaction:t"), "");
         let got = c.expect(world, &format!("{work}; COMMIT transaction:t"), "2");
-        c.expect(world, &format!("NACK id:{} receipt:n", got[0].get("ack")), "RECEIPT n");
+        c.expect(
+            world,
+            &format!("NACK id:{} receipt:n", got[0].get("ack")),
+            "RECEIPT n",
+        );
         world.crash(1);
         drain(world, "q", "");
-        assert_eq!(drain(world, "DLQ", "2")[0].get("original-destination"), "/queue/q");
+        assert_eq!(
+            drain(world, "DLQ", "2")[0].get("original-destination"),
+            "/queue/q"
+        );
     });
 }
 
@@ -65,11 +98,37 @@ fn aborted_acknowledgements_leave_the_messages_with_the_client_in_their_order() 
             let c = world.stomp(&format!("accept-version:{version}"));
             c.write(world, &sends("destination:q", "12345"));
             let ack = |got: &Received| format!("ACK transaction:t {name}:{};", got.get(source));
-            let first = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2", "1, 2");
-            let second = c.expect(world, &format!("BEGIN transaction:t; {}", ack(&first[1])), "3, 4");
-            c.expect(world, &format!("ABORT transaction:t; BEGIN transaction:t; {}", ack(&first[1])), "");
-            c.expect(world, &format!("COMMIT transaction:t; BEGIN transaction:t; {}", ack(&second[0])), "5");
-            c.expect(world, "ABORT transaction:t; DISCONNECT receipt:d", "RECEIPT d");
+            let first = c.expect(
+                world,
+                "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2",
+                "1, 2",
+            );
+            let second = c.expect(
+                world,
+                &format!("BEGIN transaction:t; {}", ack(&first[1])),
+                "3, 4",
+            );
+            c.expect(
+                world,
+                &format!(
+                    "ABORT transaction:t; BEGIN transaction:t; {}",
+                    ack(&first[1])
+                ),
+                "",
+            );
+            c.expect(
+                world,
+                &format!(
+                    "COMMIT transaction:t; BEGIN transaction:t; {}",
+                    ack(&second[0])
+                ),
+                "5",
+            );
+            c.expect(
+                world,
+                "ABORT transaction:t; DISCONNECT receipt:d",
+                "RECEIPT d",
+            );
             assert_eq!(drain(world, "q", "3, 4, 5")[0].get("redelivered"), "true");
         }
     });
@@ -80,8 +139,19 @@ fn a_window_that_an_abort_has_filled_again_leaves_new_messages_to_others() {
     each(|world| {
         let c = world.stomp("");
         c.write(world, &sends("destination:q", "12"));
-        let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2", "1, 2");
-        c.expect(world, &format!("BEGIN transaction:t; ACK transaction:t id:{}", got[1].get("ack")), "");
+        let got = c.expect(
+            world,
+            "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2",
+            "1, 2",
+        );
+        c.expect(
+            world,
+            &format!(
+                "BEGIN transaction:t; ACK transaction:t id:{}",
+                got[1].get("ack")
+            ),
+            "",
+        );
         c.expect(world, "ABORT transaction:t", "");
         c.expect(world, &sends("destination:q", "34"), "");
         drain(world, "q", "3, 4");
@@ -91,15 +161,35 @@ fn a_window_that_an_abort_has_filled_again_leaves_new_messages_to_others() {
 #[test]
 fn a_transaction_keeps_its_acknowledgements_when_their_subscription_ends() {
     each(|world| {
-        for (end, left) in [("COMMIT transaction:a; ABORT transaction:b; COMMIT transaction:c;", "2"), ("", "1, 2, 3")]
-        {
+        for (end, left) in [
+            (
+                "COMMIT transaction:a; ABORT transaction:b; COMMIT transaction:c;",
+                "2",
+            ),
+            ("", "1, 2, 3"),
+        ] {
             let c = world.stomp("");
             c.write(world, &sends("destination:q", "123"));
-            let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client-individual", "1, 2, 3");
-            for (got, (command, txn)) in got.iter().zip([("ACK", "a"), ("ACK", "b"), ("NACK", "c")]) {
-                c.write(world, &format!("BEGIN transaction:{txn}; {command} transaction:{txn} id:{}", got.get("ack")));
+            let got = c.expect(
+                world,
+                "SUBSCRIBE id:0 destination:q ack:client-individual",
+                "1, 2, 3",
+            );
+            for (got, (command, txn)) in got.iter().zip([("ACK", "a"), ("ACK", "b"), ("NACK", "c")])
+            {
+                c.write(
+                    world,
+                    &format!(
+                        "BEGIN transaction:{txn}; {command} transaction:{txn} id:{}",
+                        got.get("ack")
+                    ),
+                );
             }
-            c.expect(world, &format!("UNSUBSCRIBE id:0; {end} DISCONNECT receipt:d"), "RECEIPT d");
+            c.expect(
+                world,
+                &format!("UNSUBSCRIBE id:0; {end} DISCONNECT receipt:d"),
+                "RECEIPT d",
+            );
             assert_eq!(drain(world, "q", left)[0].get("redelivered"), "true");
         }
         drain(world, "DLQ", "3");
@@ -113,14 +203,29 @@ fn an_acknowledgement_finds_its_message_although_the_producer_repeats_ids() {
         let s = world[amqp].sender("q");
         for body in ["1", "2", "3"] {
             let mut content = Vec::new();
-            Properties { message_id: Some(MessageId::String("same")), ..Properties::default() }.encode(&mut content);
+            Properties {
+                message_id: Some(MessageId::String("same")),
+                ..Properties::default()
+            }
+            .encode(&mut content);
             write_data(&mut content, body.as_bytes());
             world[amqp].send(s, content);
         }
         world.run();
         let c = world.stomp("accept-version:1.1");
-        let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client-individual", "1, 2, 3");
-        c.expect(world, &format!("ACK subscription:0 message-id:{}; DISCONNECT", got[2].get("message-id")), "");
+        let got = c.expect(
+            world,
+            "SUBSCRIBE id:0 destination:q ack:client-individual",
+            "1, 2, 3",
+        );
+        c.expect(
+            world,
+            &format!(
+                "ACK subscription:0 message-id:{}; DISCONNECT",
+                got[2].get("message-id")
+            ),
+            "",
+        );
         drain(world, "q", "1, 2");
     });
 }
@@ -135,7 +240,11 @@ fn prefetch_counts_messages_or_bytes() {
         ] {
             let c = world.stomp("");
             c.write(world, &sends("destination:/temp-queue/q", "12345"));
-            let got = c.expect(world, &format!("SUBSCRIBE id:0 destination:/temp-queue/q ack:client {limit}"), first);
+            let got = c.expect(
+                world,
+                &format!("SUBSCRIBE id:0 destination:/temp-queue/q ack:client {limit}"),
+                first,
+            );
             c.expect(world, &format!("ACK id:{}", got[0].get("ack")), next);
         }
     });
@@ -149,7 +258,11 @@ fn a_browser_sees_all_matches_and_then_the_end() {
         c.expect(world, "SEND destination:q color:red|x", "");
         let got = c.exchange(world, "SUBSCRIBE id:0 destination:q browser:true");
         assert_eq!((got.len(), got[1101].get("browser")), (1102, "end"));
-        c.expect(world, "SUBSCRIBE id:1 destination:q browser:true selector:color='red'", "x, ");
+        c.expect(
+            world,
+            "SUBSCRIBE id:1 destination:q browser:true selector:color='red'",
+            "x, ",
+        );
         c.expect(world, "SEND destination:q color:red|y", "");
         assert_eq!(world.counts("q").0, 1102);
     });
@@ -159,16 +272,25 @@ fn a_browser_sees_all_matches_and_then_the_end() {
 fn a_durable_subscription_lasts_until_it_is_removed_by_name() {
     each(|world| {
         for header in ["activemq.subscriptionName:s", "durable-subscription-name:s"] {
-            let subscribe = format!("SUBSCRIBE id:0 destination:t.> subscription-type:MULTICAST {header}");
-            let frames =
-                format!("{subscribe}; UNSUBSCRIBE id:0; SEND destination:t.a destination-type:MULTICAST receipt:1|x");
-            world.stomp("client-id:c").expect(world, &frames, "RECEIPT 1");
+            let subscribe =
+                format!("SUBSCRIBE id:0 destination:t.> subscription-type:MULTICAST {header}");
+            let frames = format!(
+                "{subscribe}; UNSUBSCRIBE id:0; SEND destination:t.a destination-type:MULTICAST receipt:1|x"
+            );
+            world
+                .stomp("client-id:c")
+                .expect(world, &frames, "RECEIPT 1");
             world.crash(1);
             let c = world.stomp("client-id:c");
-            assert_eq!(c.expect(world, &subscribe, "x")[0].get("destination"), "/topic/t.a");
+            assert_eq!(
+                c.expect(world, &subscribe, "x")[0].get("destination"),
+                "/topic/t.a"
+            );
             c.expect(
                 world,
-                &format!("UNSUBSCRIBE id:0 {header} receipt:2; SEND destination:/topic/t.a|y; DISCONNECT"),
+                &format!(
+                    "UNSUBSCRIBE id:0 {header} receipt:2; SEND destination:/topic/t.a|y; DISCONNECT"
+                ),
                 "RECEIPT 2",
             );
         }
@@ -185,10 +307,25 @@ fn a_temporary_queue_is_private_and_takes_replies() {
             "",
         );
         let reply_to = drain(world, "q", "ping")[0].get("reply-to").to_owned();
-        server.expect(world, &format!("SEND destination:/temp-queue/r|own; SEND destination:{reply_to}|pong"), "");
-        assert_eq!(client.expect(world, "", "pong")[0].get("destination"), "/temp-queue/r");
-        world.stomp("").expect_refusal(world, &format!("SUBSCRIBE id:0 destination:{reply_to}"), "only the connection");
+        server.expect(
+            world,
+            &format!("SEND destination:/temp-queue/r|own; SEND destination:{reply_to}|pong"),
+            "",
+        );
+        assert_eq!(
+            client.expect(world, "", "pong")[0].get("destination"),
+            "/temp-queue/r"
+        );
+        world.stomp("").expect_refusal(
+            world,
+            &format!("SUBSCRIBE id:0 destination:{reply_to}"),
+            "only the connection",
+        );
         client.hang_up(world, "");
-        server.expect_refusal(world, &format!("SEND destination:{reply_to}"), "does not exist");
+        server.expect_refusal(
+            world,
+            &format!("SEND destination:{reply_to}"),
+            "does not exist",
+        );
     });
 }

@@ -10,14 +10,24 @@ fn headers_survive_and_map_to_amqp() {
     const HEADERS: &str = "persistent:false priority:7 expires:1800000000000 reply-to:/topic/r correlation-id:c type:t \
                            JMSXGroupID:g JMSXGroupSeq:-1 content-type:text/xml color:red";
     each(|world| {
-        world.stomp("").expect(world, &format!("SEND destination:/queue/q {HEADERS} color:blue JMSXUserID:root|é"), "");
+        world.stomp("").expect(
+            world,
+            &format!("SEND destination:/queue/q {HEADERS} color:blue JMSXUserID:root|é"),
+            "",
+        );
         let c = world.client("c");
         let r = world[c].browser("q", 1);
         world.run();
         let view = world[c].links[r].got[0].view();
         let (header, properties) = (view.header(), view.properties());
-        assert_eq!((header.durable, header.priority, view.layout().body_kind()), (None, Some(7), Some(Section::Value)));
-        assert_eq!([properties.subject, properties.reply_to, properties.group_id], ["t", "topic://r", "g"].map(Some));
+        assert_eq!(
+            (header.durable, header.priority, view.layout().body_kind()),
+            (None, Some(7), Some(Section::Value))
+        );
+        assert_eq!(
+            [properties.subject, properties.reply_to, properties.group_id],
+            ["t", "topic://r", "g"].map(Some)
+        );
         assert_eq!(view.application_properties().unwrap().iter().count(), 1);
         let got = drain(world, "q", "é");
         for (name, value) in HEADERS
@@ -37,14 +47,27 @@ fn a_correlation_id_gets_its_amqp_type_back() {
         for (text, id) in [
             ("ID:AMQP_ULONG:7", MessageId::Ulong(7)),
             ("ID:AMQP_BINARY:0AFF", MessageId::Binary(&[10, 255])),
-            ("ID:AMQP_UUID:11111111-1111-1111-1111-111111111111", MessageId::Uuid([0x11; 16])),
+            (
+                "ID:AMQP_UUID:11111111-1111-1111-1111-111111111111",
+                MessageId::Uuid([0x11; 16]),
+            ),
             ("ID:AMQP_ULONG:007", MessageId::String("ID:AMQP_ULONG:007")),
-            ("ID:AMQP_NO_PREFIX:a", MessageId::String("ID:AMQP_NO_PREFIX:a")),
+            (
+                "ID:AMQP_NO_PREFIX:a",
+                MessageId::String("ID:AMQP_NO_PREFIX:a"),
+            ),
         ] {
-            world.stomp("").expect(world, &format!("SEND destination:q correlation-id:{text}|x"), "");
+            world.stomp("").expect(
+                world,
+                &format!("SEND destination:q correlation-id:{text}|x"),
+                "",
+            );
             let r = world[c].browser("q", 1);
             world.run();
-            assert_eq!(world[c].links[r].got[0].view().properties().correlation_id, Some(id));
+            assert_eq!(
+                world[c].links[r].got[0].view().properties().correlation_id,
+                Some(id)
+            );
             assert_eq!(drain(world, "q", "x")[0].get("correlation-id"), text);
         }
     });
@@ -56,12 +79,21 @@ fn content_length_means_bytes_unless_overridden() {
         for (headers, body, expected) in [
             ("content-length:2", "\0a", ["2", "absent"]),
             ("amq-msg-type:bytes", "a", ["1", "absent"]),
-            ("content-length:1 amq-msg-type:text", "a", ["absent", "absent"]),
+            (
+                "content-length:1 amq-msg-type:text",
+                "a",
+                ["absent", "absent"],
+            ),
             ("content-length:2 amq-msg-type:text", "\0a", ["2", "text"]),
         ] {
-            world.stomp("").expect(world, &format!("SEND destination:q {headers}|{body}"), "");
+            world
+                .stomp("")
+                .expect(world, &format!("SEND destination:q {headers}|{body}"), "");
             let got = drain(world, "q", body);
-            assert_eq!(["content-length", "amq-msg-type"].map(|name| got[0].get(name)), expected);
+            assert_eq!(
+                ["content-length", "amq-msg-type"].map(|name| got[0].get(name)),
+                expected
+            );
         }
     });
 }
@@ -83,7 +115,9 @@ fn delays_expiry_and_duplicate_ids_apply() {
 fn large_messages_reach_a_slow_reader_whole_and_in_order() {
     let body = "0123456789é".repeat(100_000);
     let (mut sections, mut sequence) = (Vec::new(), Vec::new());
-    body.as_bytes().chunks(500_000).for_each(|chunk| write_data(&mut sections, chunk));
+    body.as_bytes()
+        .chunks(500_000)
+        .for_each(|chunk| write_data(&mut sections, chunk));
     write_sequence(&mut sequence, |_| {});
     each_with(
         |config| config.max_output_bytes = 64 << 10,
@@ -113,10 +147,20 @@ fn large_messages_reach_a_slow_reader_whole_and_in_order() {
             (0..3).for_each(|_| world.run());
             let got = c.exchange(world, "");
             let large = body.as_bytes();
-            assert!(got.iter().map(|got| &got.body[..]).eq([large, b"", b"", large, b"x", large, &sequence]));
-            assert_eq!([got[3].get("amq-msg-type"), got[6].get("content-type")], ["text", "application/amqp"]);
+            assert!(
+                got.iter()
+                    .map(|got| &got.body[..])
+                    .eq([large, b"", b"", large, b"x", large, &sequence])
+            );
+            assert_eq!(
+                [got[3].get("amq-msg-type"), got[6].get("content-type")],
+                ["text", "application/amqp"]
+            );
             c.hang_up(world, "SEND destination:q content-length:2000000|cut short");
-            assert_eq!((world.counts("q"), world.memory.large_files()), ((0, 0, 5, 5), 0));
+            assert_eq!(
+                (world.counts("q"), world.memory.large_files()),
+                ((0, 0, 5, 5), 0)
+            );
         },
     );
 }

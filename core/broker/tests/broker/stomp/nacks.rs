@@ -6,7 +6,10 @@ use crate::world::each;
 
 #[test]
 fn a_nack_is_retried_after_the_redelivery_delay_up_to_the_limit() {
-    for nack in ["NACK id:ID", "BEGIN transaction:t; NACK id:ID transaction:t; COMMIT transaction:t"] {
+    for nack in [
+        "NACK id:ID",
+        "BEGIN transaction:t; NACK id:ID transaction:t; COMMIT transaction:t",
+    ] {
         each(|world| {
             declare(world, "q", "redelivery_delay_ms=2000 max_deliveries=2");
             let c = world.stomp("");

@@ -6,7 +6,11 @@ use packhorse_broker::Options;
 
 /// Leaves a request in the queue `q`, from a client that has disconnected since.
 fn abandon_request(world: &mut World) {
-    world.stomp("").expect(world, "SEND destination:q reply-to:/temp-queue/r|ping; DISCONNECT", "");
+    world.stomp("").expect(
+        world,
+        "SEND destination:q reply-to:/temp-queue/r|ping; DISCONNECT",
+        "",
+    );
 }
 
 #[test]
@@ -16,7 +20,11 @@ fn a_service_outlives_a_vanished_requester_and_a_repeated_unsubscribe() {
         let service = world.stomp("");
         let got = service.expect(world, "SUBSCRIBE id:0 destination:q", "ping");
         let reply = format!("SEND destination:{}", got[0].get("reply-to"));
-        service.expect(world, &format!("{reply}|pong; {reply} receipt:1|pong"), "ERROR, ERROR 1");
+        service.expect(
+            world,
+            &format!("{reply}|pong; {reply} receipt:1|pong"),
+            "ERROR, ERROR 1",
+        );
         service.expect(world, "SEND destination:q|next", "next");
         let frames = "UNSUBSCRIBE id:0 receipt:2; UNSUBSCRIBE id:0 receipt:3; SUBSCRIBE id:0 destination:q receipt:4";
         service.expect(world, frames, "RECEIPT 2, ERROR 3, RECEIPT 4");
@@ -43,7 +51,9 @@ fn a_failed_frame_fails_its_transaction_unless_it_replies_to_a_vanished_requeste
     each(|world| {
         abandon_request(world);
         let c = world.stomp("");
-        let mut got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client", "ping").remove(0);
+        let mut got = c
+            .expect(world, "SUBSCRIBE id:0 destination:q ack:client", "ping")
+            .remove(0);
         let work = |ack: &str, to: &str| {
             format!(
                 "BEGIN transaction:t; ACK transaction:t id:{ack}; SEND transaction:t destination:log|done; \
@@ -51,10 +61,23 @@ fn a_failed_frame_fails_its_transaction_unless_it_replies_to_a_vanished_requeste
             )
         };
         let mut answers = c.exchange(world, &work(got.get("ack"), "/topic/a.*"));
-        got = answers.extract_if(.., |frame| frame.summary() == "ping").next().expect("the request returns");
-        assert_eq!(answers.iter().map(|frame| frame.summary()).collect::<Vec<_>>(), ["ERROR", "ERROR commit"]);
+        got = answers
+            .extract_if(.., |frame| frame.summary() == "ping")
+            .next()
+            .expect("the request returns");
+        assert_eq!(
+            answers
+                .iter()
+                .map(|frame| frame.summary())
+                .collect::<Vec<_>>(),
+            ["ERROR", "ERROR commit"]
+        );
         drain(world, "log", "");
-        c.expect(world, &work(got.get("ack"), got.get("reply-to")), "ERROR, RECEIPT commit");
+        c.expect(
+            world,
+            &work(got.get("ack"), got.get("reply-to")),
+            "ERROR, RECEIPT commit",
+        );
         drain(world, "log", "done");
         assert_eq!(world.queue("q").counters.depth, 0);
     });
@@ -66,7 +89,10 @@ fn the_body_of_a_failed_send_is_skipped() {
         |_| {},
         |world| {
             let (c, large) = (world.stomp(""), "x".repeat(2 << 20));
-            for (headers, body) in [("destination:/topic/*", "small"), ("destination:q transaction:none", &large)] {
+            for (headers, body) in [
+                ("destination:/topic/*", "small"),
+                ("destination:q transaction:none", &large),
+            ] {
                 for length in [String::new(), format!("content-length:{}", body.len())] {
                     c.expect(
                         world,
@@ -92,6 +118,10 @@ fn a_refused_creation_can_be_repeated() {
         world.set_options(&Options::default());
         let got = c.expect(world, frames, "x");
         assert_eq!(got[0].get("reply-to"), "/temp-queue/r");
-        c.expect(world, "SUBSCRIBE id:1 destination:/temp-queue/r; SEND destination:/temp-queue/r|y", "y");
+        c.expect(
+            world,
+            "SUBSCRIBE id:1 destination:/temp-queue/r; SEND destination:/temp-queue/r|y",
+            "y",
+        );
     });
 }

@@ -24,8 +24,10 @@ fn definition() -> Command {
 /// Publishes `number`, which matches the filter, and one message that does not.
 fn publish(world: &mut World, number: u64) {
     let mut core = Core::connect(world);
-    core.send(world, &message("topic://t", number).with("region", "eu")).ok();
-    core.send(world, &message("topic://t", 99).with("region", "us")).ok();
+    core.send(world, &message("topic://t", number).with("region", "eu"))
+        .ok();
+    core.send(world, &message("topic://t", 99).with("region", "us"))
+        .ok();
     core.close(world);
 }
 
@@ -38,10 +40,13 @@ pub(crate) fn define(world: &mut World) {
 
 /// Returns the selector and the number of messages of that subscription.
 fn report(world: &mut World) -> Option<(Option<String>, u64)> {
-    match world.ask(Command::Topics(TopicCommand::SubscriptionGet("app/s".into()))) {
-        Reply::Topics(TopicReply::Subscription(report, _)) => {
-            Some((report.definition.selector, world.queue(&report.queue).counters.depth))
-        }
+    match world.ask(Command::Topics(TopicCommand::SubscriptionGet(
+        "app/s".into(),
+    ))) {
+        Reply::Topics(TopicReply::Subscription(report, _)) => Some((
+            report.definition.selector,
+            world.queue(&report.queue).counters.depth,
+        )),
         _ => None,
     }
 }
@@ -58,7 +63,10 @@ pub(crate) fn assert_removed(world: &mut World) {
 
 /// Adds `reader`, who may only receive, and `owner`, who may also delete.
 pub(crate) fn add_users(world: &mut World) {
-    world.set_users(users(&[("reader", "t=receive"), ("owner", "t=receive,delete")]));
+    world.set_users(users(&[
+        ("reader", "t=receive"),
+        ("owner", "t=receive,delete"),
+    ]));
 }
 
 #[test]
@@ -89,7 +97,14 @@ fn a_resource_adapter_with_another_selector_keeps_the_filter_and_the_backlog() {
 fn an_amqp_subscriber_with_other_filters_keeps_the_filter_and_the_backlog() {
     each(|world| {
         define(world);
-        for sub in [DURABLE, Sub { selector: Some("region='us'"), no_local: true, ..DURABLE }] {
+        for sub in [
+            DURABLE,
+            Sub {
+                selector: Some("region='us'"),
+                no_local: true,
+                ..DURABLE
+            },
+        ] {
             let (c, link) = sub.listen(world, "app");
             assert_eq!(world[c].numbers(link), [1]);
             world[c].close();
@@ -104,8 +119,10 @@ fn a_stomp_subscriber_without_a_selector_keeps_the_filter_and_the_backlog() {
     each(|world| {
         define(world);
         let client = world.stomp("client-id:app");
-        let received =
-            client.exchange(world, "SUBSCRIBE id:0 destination:/topic/t activemq.subscriptionName:s ack:client");
+        let received = client.exchange(
+            world,
+            "SUBSCRIBE id:0 destination:/topic/t activemq.subscriptionName:s ack:client",
+        );
         assert_eq!(received.len(), 1);
         assert_intact(world);
     });
@@ -116,11 +133,17 @@ fn a_subscriber_of_another_topic_is_refused() {
     each(|world| {
         define(world);
         let c = world.client("app");
-        let link = Sub { topic: "other", ..DURABLE }.attach(world, c, 0);
+        let link = Sub {
+            topic: "other",
+            ..DURABLE
+        }
+        .attach(world, c, 0);
         assert_eq!(state(world, c, link), "amqp:resource-locked");
 
         let other = QueueSpec::subscription("other", "app.s");
-        Core::connect(world).create_shared_queue(world, other).fails(SUBSCRIPTION_DIFFERS, "topic \"t\"");
+        Core::connect(world)
+            .create_shared_queue(world, other)
+            .fails(SUBSCRIPTION_DIFFERS, "topic \"t\"");
         assert_intact(world);
     });
 }
@@ -130,10 +153,14 @@ fn unsubscribing_over_core_needs_the_delete_right() {
     each(|world| {
         define(world);
         add_users(world);
-        Core::connect_as(world, "reader").delete_queue(world, "app.s").fails(DENIED, "delete permission");
+        Core::connect_as(world, "reader")
+            .delete_queue(world, "app.s")
+            .fails(DENIED, "delete permission");
         assert_intact(world);
 
-        Core::connect_as(world, "owner").delete_queue(world, "app.s").ok();
+        Core::connect_as(world, "owner")
+            .delete_queue(world, "app.s")
+            .ok();
         assert_removed(world);
     });
 }
@@ -148,7 +175,11 @@ fn unsubscribing_over_amqp_needs_the_delete_right() {
         assert_intact(world);
 
         // Closing an ordinary link unsubscribes too.
-        let link = Sub { selector: Some(FILTER), ..DURABLE }.attach(world, reader, 0);
+        let link = Sub {
+            selector: Some(FILTER),
+            ..DURABLE
+        }
+        .attach(world, reader, 0);
         world[reader].detach(link, true);
         assert_eq!(state(world, reader, link), "amqp:unauthorized-access");
         assert_intact(world);
@@ -166,11 +197,17 @@ fn unsubscribing_over_stomp_needs_the_delete_right() {
         add_users(world);
         let frame = "UNSUBSCRIBE id:0 durable-subscription-name:s receipt:r";
         let reader = world.stomp("client-id:app login:reader passcode:secret");
-        assert!(reader.exchange(world, frame)[0].get("message").contains("delete permission"));
+        assert!(
+            reader.exchange(world, frame)[0]
+                .get("message")
+                .contains("delete permission")
+        );
         reader.hang_up(world, "");
         assert_intact(world);
 
-        world.stomp("client-id:app login:owner passcode:secret").expect(world, frame, "RECEIPT r");
+        world
+            .stomp("client-id:app login:owner passcode:secret")
+            .expect(world, frame, "RECEIPT r");
         assert_removed(world);
     });
 }
@@ -190,7 +227,8 @@ fn an_operator_takes_over_a_clients_subscription_by_defining_it() {
 
 #[test]
 fn a_stored_subscription_without_an_origin_is_an_operators_if_an_administrator_created_it() {
-    const STORED: &[u8] = b"\x01\x01\0\0\0\x03app\0\0\0\x01s\x01\0\0\0\0\x01t\x01\0\0\0\x0bregion='eu'\0";
+    const STORED: &[u8] =
+        b"\x01\x01\0\0\0\x03app\0\0\0\x01s\x01\0\0\0\0\x01t\x01\0\0\0\x0bregion='eu'\0";
     let accounts = || users(&[("root", "admin"), ("ann", ""), ("bob", "")]);
 
     for (creator, is_configured) in [("root", true), ("ann", false)] {
@@ -200,15 +238,28 @@ fn a_stored_subscription_without_an_origin_is_an_operators_if_an_administrator_c
             let id = world.queue("t::app/s").id;
 
             let mut batch = Batch::default();
-            batch.push(Op::meta(MetaKind::Subscription, id.0.to_be_bytes().to_vec().into(), Some(STORED.into())));
+            batch.push(Op::meta(
+                MetaKind::Subscription,
+                id.0.to_be_bytes().to_vec().into(),
+                Some(STORED.into()),
+            ));
             world.memory.handle(ShardId(0)).submit(batch);
             world.restart();
             publish(world, 1);
             assert_intact(world);
 
             world.set_users(accounts());
-            assert!(!Core::connect_as(world, creator).query_queue(world, "app.s").configured);
-            assert_eq!(Core::connect_as(world, "bob").query_queue(world, "app.s").configured, is_configured);
+            assert!(
+                !Core::connect_as(world, creator)
+                    .query_queue(world, "app.s")
+                    .configured
+            );
+            assert_eq!(
+                Core::connect_as(world, "bob")
+                    .query_queue(world, "app.s")
+                    .configured,
+                is_configured
+            );
         });
     }
 }
@@ -233,7 +284,11 @@ fn a_node_with_a_consumer_learns_that_an_operator_has_taken_the_subscription_ove
         mesh.pass(5_000);
         let c = mesh[1].client("app");
         mesh.run();
-        let link = Sub { selector: Some(FILTER), ..DURABLE }.attach(&mut mesh[1], c, 0);
+        let link = Sub {
+            selector: Some(FILTER),
+            ..DURABLE
+        }
+        .attach(&mut mesh[1], c, 0);
         mesh.pass(1_000);
         assert!(mesh[1][c].links[link].attached);
 

@@ -14,7 +14,11 @@ const CLIENTS: [&str; 3] = ["a", "b", "c"];
 #[test]
 fn a_crash_keeps_a_message_for_all_subscriptions_or_for_none() {
     each(|world| {
-        assert!(CLIENTS.iter().all(|client| DURABLE.take(world, client).is_empty()));
+        assert!(
+            CLIENTS
+                .iter()
+                .all(|client| DURABLE.take(world, client).is_empty())
+        );
         for seed in 0..6 {
             let c = world.client("publisher");
             let s = world[c].sender(TOPIC);
@@ -29,7 +33,10 @@ fn a_crash_keeps_a_message_for_all_subscriptions_or_for_none() {
             world.crash(seed);
             world.free_store();
             let kept = CLIENTS.map(|client| DURABLE.take(world, client));
-            assert!(kept[0].starts_with(&[0]) && kept.iter().all(|numbers| *numbers == kept[0]), "{kept:?}");
+            assert!(
+                kept[0].starts_with(&[0]) && kept.iter().all(|numbers| *numbers == kept[0]),
+                "{kept:?}"
+            );
         }
     });
 }
@@ -43,7 +50,9 @@ fn a_body_is_stored_once() {
             let message = Msg::new(0).length(10_000);
             let length = message.bytes().len() as u64;
             publish(world, [message]);
-            assert!((10_000..=length).contains(&world.memory.handle(ShardId(0)).status().content_bytes));
+            assert!(
+                (10_000..=length).contains(&world.memory.handle(ShardId(0)).status().content_bytes)
+            );
             world.crash(0);
             assert!((0..50).all(|client| DURABLE.take(world, &client.to_string()) == [0]));
         },
@@ -60,13 +69,25 @@ fn a_large_message_is_selected_and_its_file_lasts_until_the_last_copy_is_gone() 
             DURABLE.take(world, "a");
             let (c, link) = PLAIN.listen(world, "c");
             publish(world, [large(1).priority(7)]);
-            let selective = Sub { selector: URGENT, ..DURABLE };
+            let selective = Sub {
+                selector: URGENT,
+                ..DURABLE
+            };
             selective.take(world, "b");
             publish(world, [large(2).priority(7), large(3), Msg::new(4)]);
-            assert_eq!((world[c].numbers(link), world.memory.large_files()), (vec![1, 2, 3, 4], 3));
+            assert_eq!(
+                (world[c].numbers(link), world.memory.large_files()),
+                (vec![1, 2, 3, 4], 3)
+            );
             world.crash(0);
-            assert_eq!((DURABLE.take(world, "a"), world.memory.large_files()), (vec![1, 2, 3, 4], 1));
-            assert_eq!((selective.take(world, "b"), world.memory.large_files()), (vec![2], 0));
+            assert_eq!(
+                (DURABLE.take(world, "a"), world.memory.large_files()),
+                (vec![1, 2, 3, 4], 1)
+            );
+            assert_eq!(
+                (selective.take(world, "b"), world.memory.large_files()),
+                (vec![2], 0)
+            );
         },
     );
 }
@@ -88,7 +109,14 @@ fn a_repeated_publish_is_recognized_after_a_crash() {
 fn a_transaction_reaches_the_subscriptions_that_exist_at_its_commit() {
     each(|world| {
         let (c, control) = controlled(world, "publisher");
-        let (s, own) = (world[c].sender(TOPIC), Sub { no_local: true, ..PLAIN }.attach(world, c, 10));
+        let (s, own) = (
+            world[c].sender(TOPIC),
+            Sub {
+                no_local: true,
+                ..PLAIN
+            }
+            .attach(world, c, 10),
+        );
         for fails in [true, false] {
             let (leaving, link) = DURABLE.listen(world, "leaving");
             let txn = declare(world, c, control);
@@ -100,7 +128,10 @@ fn a_transaction_reaches_the_subscriptions_that_exist_at_its_commit() {
             world.run();
             assert_eq!(discharge(world, c, control, &txn, fails), "accepted");
         }
-        assert_eq!((DURABLE.take(world, "a"), DURABLE.take(world, "late")), (vec![0, 1, 2], vec![]));
+        assert_eq!(
+            (DURABLE.take(world, "a"), DURABLE.take(world, "late")),
+            (vec![0, 1, 2], vec![])
+        );
         assert_eq!(world[c].numbers(own), NOTHING);
     });
 }
@@ -122,14 +153,21 @@ fn a_drain_after_a_commit_waits_for_the_copies() {
         world.run();
         world.free_store();
         world.run();
-        assert_eq!((world[c].numbers(link), world[c].links[link].drained), (vec![1], 1));
+        assert_eq!(
+            (world[c].numbers(link), world[c].links[link].drained),
+            (vec![1], 1)
+        );
     });
 }
 
 #[test]
 fn a_prepared_branch_outlasts_crashes_and_the_subscription_that_it_consumed_from() {
     each(|world| {
-        let own = Sub { name: "own", no_local: true, ..DURABLE };
+        let own = Sub {
+            name: "own",
+            no_local: true,
+            ..DURABLE
+        };
         let (c, control) = controlled(world, "x");
         let (s, link) = (world[c].sender(TOPIC), DURABLE.attach(world, c, 1));
         world.fill(TOPIC, [0]);
@@ -140,14 +178,34 @@ fn a_prepared_branch_outlasts_crashes_and_the_subscription_that_it_consumed_from
         world[c].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
         world[c].send_in(&txn, s, number(1), false);
         world.run();
-        assert_eq!([end(world, c, control, b"X", flags::SUCCESS), prepare(world, c, control, b"X")], ["xa 0"; 2]);
+        assert_eq!(
+            [
+                end(world, c, control, b"X", flags::SUCCESS),
+                prepare(world, c, control, b"X")
+            ],
+            ["xa 0"; 2]
+        );
         world.crash(0);
         let c = world.client("x");
         assert_eq!(unsubscribe(world, c, "s"), "");
         world.crash(0);
-        assert_eq!((DURABLE.take(world, "a"), topic(world).pending, world.exists("t::x/s")), (vec![], 1, true));
+        assert_eq!(
+            (
+                DURABLE.take(world, "a"),
+                topic(world).pending,
+                world.exists("t::x/s")
+            ),
+            (vec![], 1, true)
+        );
         let (manager, control) = controlled(world, "manager");
         assert_eq!(commit(world, manager, control, b"X", false), "xa 0");
-        assert_eq!((DURABLE.take(world, "a"), own.take(world, "x"), world.exists("t::x/s")), (vec![1], vec![], false));
+        assert_eq!(
+            (
+                DURABLE.take(world, "a"),
+                own.take(world, "x"),
+                world.exists("t::x/s")
+            ),
+            (vec![1], vec![], false)
+        );
     });
 }

@@ -7,8 +7,13 @@ use packhorse_model::{AddressRule, PolicyPatch};
 
 fn limit(world: &mut World, full: &str) {
     let (mut options, mut settings) = (Options::default(), PolicyPatch::default());
-    settings.set("max_messages", "3").and(settings.set("full", full)).unwrap();
-    options.addresses.push(AddressRule::new("t".parse().unwrap(), settings));
+    settings
+        .set("max_messages", "3")
+        .and(settings.set("full", full))
+        .unwrap();
+    options
+        .addresses
+        .push(AddressRule::new("t".parse().unwrap(), settings));
     world.set_options(&options);
 }
 
@@ -22,7 +27,9 @@ fn a_stalled_subscriber_holds_neither_memory_nor_the_others() {
             let (fast, link) = PLAIN.listen(world, "fast");
             publish(world, (0..100).map(|n| Msg::new(n).length(30_000)));
             assert!(world[fast].numbers(link).into_iter().eq(0..100));
-            let Reply::Shard(report) = world.ask_at(0, Command::Status) else { panic!("no status") };
+            let Reply::Shard(report) = world.ask_at(0, Command::Status) else {
+                panic!("no status")
+            };
             assert!(report.memory_bytes <= 1 << 20, "{}", report.memory_bytes);
             for link in stalled {
                 world[slow].credit(link, 100);
@@ -40,7 +47,12 @@ fn a_fan_out_that_takes_several_turns_keeps_the_order_and_skips_later_subscriber
         |world| {
             let c = world.client("many");
             for name in 0..200 {
-                Sub { name: &name.to_string(), no_local: true, ..PLAIN }.attach(world, c, 0);
+                Sub {
+                    name: &name.to_string(),
+                    no_local: true,
+                    ..PLAIN
+                }
+                .attach(world, c, 0);
             }
             DURABLE.take(world, "early");
             let s = world[c].sender(TOPIC);
@@ -52,7 +64,10 @@ fn a_fan_out_that_takes_several_turns_keeps_the_order_and_skips_later_subscriber
             world.fill(TOPIC, [2_000]);
             world.pass(100);
             assert!(DURABLE.take(world, "early").into_iter().eq(0..=2_000));
-            assert_eq!((world[late].numbers(link), topic(world).pending), (vec![2_000], 0));
+            assert_eq!(
+                (world[late].numbers(link), topic(world).pending),
+                (vec![2_000], 0)
+            );
         },
     );
 }

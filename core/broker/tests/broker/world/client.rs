@@ -4,11 +4,13 @@
 use super::{Pipe, number_of};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    Attach, AttachTarget, Coordinator, DeliveryState, Map, Modified, Open, Outcome, ReceiverSettleMode, Rejected, Role,
-    SaslCode, SenderSettleMode, Source, Symbols, Target, TerminusDurability, TerminusExpiryPolicy, TransactionalState,
+    Attach, AttachTarget, Coordinator, DeliveryState, Map, Modified, Open, Outcome,
+    ReceiverSettleMode, Rejected, Role, SaslCode, SenderSettleMode, Source, Symbols, Target,
+    TerminusDurability, TerminusExpiryPolicy, TransactionalState,
 };
 use packhorse_amqp10::engine::{
-    ClientConfig, Connection, Decision, DeliveryOutcome, Event, Input, LinkId, Piece, SendParams, SessionId,
+    ClientConfig, Connection, Decision, DeliveryOutcome, Event, Input, LinkId, Piece, SendParams,
+    SessionId,
 };
 use packhorse_amqp10::message::MessageView;
 use packhorse_amqp10::producer::{self, Opening};
@@ -57,7 +59,11 @@ impl Got {
         let view = self.view();
         let value = view.message_annotation(key)?;
         Some(
-            value.as_text().map(String::from).or_else(|| value.as_integer().map(|n| n.to_string())).unwrap_or_default(),
+            value
+                .as_text()
+                .map(String::from)
+                .or_else(|| value.as_integer().map(|n| n.to_string()))
+                .unwrap_or_default(),
         )
     }
 }
@@ -118,7 +124,10 @@ pub(crate) struct SenderTerms {
 
 impl Default for SenderTerms {
     fn default() -> SenderTerms {
-        SenderTerms { snd: SenderSettleMode::Mixed, rcv: ReceiverSettleMode::First }
+        SenderTerms {
+            snd: SenderSettleMode::Mixed,
+            rcv: ReceiverSettleMode::First,
+        }
     }
 }
 
@@ -208,7 +217,10 @@ impl Client {
 
     /// One more session; its number among ours.
     pub(crate) fn begin(&mut self) -> usize {
-        let session = self.engine.begin(self.sessions.len() as u64).expect("a session can be begun");
+        let session = self
+            .engine
+            .begin(self.sessions.len() as u64)
+            .expect("a session can be begun");
         self.sessions.push(session);
         self.sessions.len() - 1
     }
@@ -219,14 +231,23 @@ impl Client {
         self.sender_with(0, &name, address, SenderTerms::default())
     }
 
-    pub(crate) fn sender_with(&mut self, session: usize, name: &str, address: &str, terms: SenderTerms) -> usize {
+    pub(crate) fn sender_with(
+        &mut self,
+        session: usize,
+        name: &str,
+        address: &str,
+        terms: SenderTerms,
+    ) -> usize {
         let attach = Attach {
             name,
             role: Role::Sender,
             snd_settle_mode: terms.snd,
             rcv_settle_mode: terms.rcv,
             source: Some(Source::default()),
-            target: Some(AttachTarget::Target(Target { address: Some(address), ..Target::default() })),
+            target: Some(AttachTarget::Target(Target {
+                address: Some(address),
+                ..Target::default()
+            })),
             ..Attach::default()
         };
         self.attach(session, &attach)
@@ -235,13 +256,30 @@ impl Client {
     /// Attaches a receiver in the first session.
     pub(crate) fn receiver(&mut self, address: &str, credit: u32) -> usize {
         let name = format!("r{}", self.links.len());
-        self.receiver_with(0, &name, address, ReceiverTerms { credit, ..ReceiverTerms::default() })
+        self.receiver_with(
+            0,
+            &name,
+            address,
+            ReceiverTerms {
+                credit,
+                ..ReceiverTerms::default()
+            },
+        )
     }
 
     /// Attaches a browser in the first session.
     pub(crate) fn browser(&mut self, address: &str, credit: u32) -> usize {
         let name = format!("b{}", self.links.len());
-        self.receiver_with(0, &name, address, ReceiverTerms { credit, browses: true, ..ReceiverTerms::default() })
+        self.receiver_with(
+            0,
+            &name,
+            address,
+            ReceiverTerms {
+                credit,
+                browses: true,
+                ..ReceiverTerms::default()
+            },
+        )
     }
 
     pub(crate) fn receiver_with(
@@ -256,8 +294,16 @@ impl Client {
             outcomes: Symbols::from_slice(&OUTCOMES),
             default_outcome: terms.default_outcome,
             distribution_mode: terms.browses.then_some("copy"),
-            durable: if terms.durable { TerminusDurability::UnsettledState } else { TerminusDurability::None },
-            expiry_policy: if terms.durable { TerminusExpiryPolicy::Never } else { TerminusExpiryPolicy::SessionEnd },
+            durable: if terms.durable {
+                TerminusDurability::UnsettledState
+            } else {
+                TerminusDurability::None
+            },
+            expiry_policy: if terms.durable {
+                TerminusExpiryPolicy::Never
+            } else {
+                TerminusExpiryPolicy::SessionEnd
+            },
             ..Source::default()
         };
         let attach = Attach {
@@ -279,7 +325,10 @@ impl Client {
 
     pub(crate) fn attach(&mut self, session: usize, attach: &Attach<'_>) -> usize {
         let token = self.links.len();
-        let id = self.engine.attach(self.sessions[session], attach, token as u64).expect("a link can be attached");
+        let id = self
+            .engine
+            .attach(self.sessions[session], attach, token as u64)
+            .expect("a link can be attached");
         self.links.push(Diary {
             id,
             name: attach.name.into(),
@@ -308,9 +357,27 @@ impl Client {
         self.send_as(link, bytes, false, 0)
     }
 
-    pub(crate) fn send_as(&mut self, link: usize, bytes: Vec<u8>, settled: bool, format: u32) -> u64 {
+    pub(crate) fn send_as(
+        &mut self,
+        link: usize,
+        bytes: Vec<u8>,
+        settled: bool,
+        format: u32,
+    ) -> u64 {
         let (txn, tag) = (Vec::new(), Vec::new());
-        self.put_out(link, Out { token: 0, settled, format, bytes, txn, tag, sent: 0, begun: false })
+        self.put_out(
+            link,
+            Out {
+                token: 0,
+                settled,
+                format,
+                bytes,
+                txn,
+                tag,
+                sent: 0,
+                begun: false,
+            },
+        )
     }
 
     /// Attaches a sender that numbers its messages, in the first session.
@@ -320,7 +387,10 @@ impl Client {
             name: &name,
             role: Role::Sender,
             source: Some(Source::default()),
-            target: Some(AttachTarget::Target(Target { address: Some(address), ..Target::default() })),
+            target: Some(AttachTarget::Target(Target {
+                address: Some(address),
+                ..Target::default()
+            })),
             properties: Some(Map::from_encoded(&properties, &Limits::default()).expect("a map")),
             ..Attach::default()
         };
@@ -328,25 +398,76 @@ impl Client {
     }
 
     /// Puts a message with a number into a sender's outbox; its token.
-    pub(crate) fn send_numbered(&mut self, link: usize, bytes: Vec<u8>, number: u64, lowest: u64) -> u64 {
+    pub(crate) fn send_numbered(
+        &mut self,
+        link: usize,
+        bytes: Vec<u8>,
+        number: u64,
+        lowest: u64,
+    ) -> u64 {
         // As it is, sense or not.
         let tag = [number.to_be_bytes(), lowest.to_be_bytes()].concat();
         let txn = Vec::new();
-        self.put_out(link, Out { token: 0, settled: false, format: 0, bytes, txn, tag, sent: 0, begun: false })
+        self.put_out(
+            link,
+            Out {
+                token: 0,
+                settled: false,
+                format: 0,
+                bytes,
+                txn,
+                tag,
+                sent: 0,
+                begun: false,
+            },
+        )
     }
 
     /// Puts a message in a transaction into a sender's outbox; its token.
-    pub(crate) fn send_in(&mut self, txn: &[u8], link: usize, bytes: Vec<u8>, settled: bool) -> u64 {
+    pub(crate) fn send_in(
+        &mut self,
+        txn: &[u8],
+        link: usize,
+        bytes: Vec<u8>,
+        settled: bool,
+    ) -> u64 {
         let (txn, tag) = (txn.into(), Vec::new());
-        self.put_out(link, Out { token: 0, settled, format: 0, bytes, txn, tag, sent: 0, begun: false })
+        self.put_out(
+            link,
+            Out {
+                token: 0,
+                settled,
+                format: 0,
+                bytes,
+                txn,
+                tag,
+                sent: 0,
+                begun: false,
+            },
+        )
     }
 
     /// The same with a number.
-    pub(crate) fn send_numbered_in(&mut self, txn: &[u8], link: usize, bytes: Vec<u8>, number: u64) -> u64 {
+    pub(crate) fn send_numbered_in(
+        &mut self,
+        txn: &[u8],
+        link: usize,
+        bytes: Vec<u8>,
+        number: u64,
+    ) -> u64 {
         let tag = [number.to_be_bytes(), 0u64.to_be_bytes()].concat();
         self.put_out(
             link,
-            Out { token: 0, settled: false, format: 0, bytes, txn: txn.into(), tag, sent: 0, begun: false },
+            Out {
+                token: 0,
+                settled: false,
+                format: 0,
+                bytes,
+                txn: txn.into(),
+                tag,
+                sent: 0,
+                begun: false,
+            },
         )
     }
 
@@ -360,13 +481,25 @@ impl Client {
 
     /// Attaches a link to the coordinator, in this session.
     pub(crate) fn controller(&mut self, session: usize, name: &str) -> usize {
-        let outcomes = ["amqp:accepted:list", "amqp:rejected:list", "amqp:declared:list"];
+        let outcomes = [
+            "amqp:accepted:list",
+            "amqp:rejected:list",
+            "amqp:declared:list",
+        ];
         let attach = Attach {
             name,
             role: Role::Sender,
             snd_settle_mode: SenderSettleMode::Unsettled,
-            source: Some(Source { outcomes: Symbols::from_slice(&outcomes), ..Source::default() }),
-            target: Some(Coordinator { capabilities: Symbols::one("amqp:local-transactions") }.into()),
+            source: Some(Source {
+                outcomes: Symbols::from_slice(&outcomes),
+                ..Source::default()
+            }),
+            target: Some(
+                Coordinator {
+                    capabilities: Symbols::one("amqp:local-transactions"),
+                }
+                .into(),
+            ),
             ..Attach::default()
         };
         self.attach(session, &attach)
@@ -388,7 +521,10 @@ impl Client {
         outcome: Option<Outcome<'_>>,
         settled: bool,
     ) {
-        let state = DeliveryState::Transactional(TransactionalState { txn_id: txn, outcome });
+        let state = DeliveryState::Transactional(TransactionalState {
+            txn_id: txn,
+            outcome,
+        });
         self.decide(link, at, Some(state), settled);
     }
 
@@ -398,15 +534,25 @@ impl Client {
     }
 
     pub(crate) fn credit(&mut self, link: usize, credit: u32) {
-        self.engine.grant(self.links[link].id, credit).expect("credit can be granted");
+        self.engine
+            .grant(self.links[link].id, credit)
+            .expect("credit can be granted");
     }
 
     pub(crate) fn drain(&mut self, link: usize) {
-        self.engine.drain(self.links[link].id).expect("a receiver can be drained");
+        self.engine
+            .drain(self.links[link].id)
+            .expect("a receiver can be drained");
     }
 
     /// Says what becomes of the message at this place of the diary.
-    pub(crate) fn decide(&mut self, link: usize, at: usize, state: Option<DeliveryState<'_>>, settled: bool) {
+    pub(crate) fn decide(
+        &mut self,
+        link: usize,
+        at: usize,
+        state: Option<DeliveryState<'_>>,
+        settled: bool,
+    ) {
         let diary = &mut self.links[link];
         let got = &mut diary.got[at];
         got.decided = true;
@@ -424,8 +570,17 @@ impl Client {
     }
 
     pub(crate) fn reject(&mut self, link: usize, at: usize, condition: &str, description: &str) {
-        let error = packhorse_amqp10::codec::Error { condition, description: Some(description), info: None };
-        self.decide(link, at, Some(DeliveryState::Rejected(Rejected { error: Some(error) })), true);
+        let error = packhorse_amqp10::codec::Error {
+            condition,
+            description: Some(description),
+            info: None,
+        };
+        self.decide(
+            link,
+            at,
+            Some(DeliveryState::Rejected(Rejected { error: Some(error) })),
+            true,
+        );
     }
 
     pub(crate) fn modify(
@@ -454,7 +609,9 @@ impl Client {
 
     /// Accepts all that came on a link and was not decided; how many that were.
     pub(crate) fn accept_all(&mut self, link: usize) -> usize {
-        let open: Vec<usize> = (0..self.links[link].got.len()).filter(|at| self.links[link].got[*at].open()).collect();
+        let open: Vec<usize> = (0..self.links[link].got.len())
+            .filter(|at| self.links[link].got[*at].open())
+            .collect();
         for at in &open {
             self.accept(link, *at);
         }
@@ -462,27 +619,43 @@ impl Client {
     }
 
     pub(crate) fn detach(&mut self, link: usize, closed: bool) {
-        self.engine.detach(self.links[link].id, closed, None).expect("a link can be detached");
+        self.engine
+            .detach(self.links[link].id, closed, None)
+            .expect("a link can be detached");
     }
 
     pub(crate) fn end(&mut self, session: usize) {
-        self.engine.end(self.sessions[session], None).expect("a session can be ended");
+        self.engine
+            .end(self.sessions[session], None)
+            .expect("a session can be ended");
     }
 
     pub(crate) fn close(&mut self) {
-        self.engine.close(None, self.now_ms).expect("a connection can be closed");
+        self.engine
+            .close(None, self.now_ms)
+            .expect("a connection can be closed");
     }
 
     // ---- questions ----
 
     /// Numbers of what came on a link, in order.
     pub(crate) fn numbers(&self, link: usize) -> Vec<u64> {
-        self.links[link].got.iter().filter(|got| got.whole && !got.aborted).map(Got::number).collect()
+        self.links[link]
+            .got
+            .iter()
+            .filter(|got| got.whole && !got.aborted)
+            .map(Got::number)
+            .collect()
     }
 
     /// Tokens of what was accepted on a sender, in the order it was told.
     pub(crate) fn confirmed(&self, link: usize) -> Vec<u64> {
-        self.links[link].outcomes.iter().filter(|(_, state)| state == "accepted").map(|(token, _)| *token).collect()
+        self.links[link]
+            .outcomes
+            .iter()
+            .filter(|(_, state)| state == "accepted")
+            .map(|(token, _)| *token)
+            .collect()
     }
 
     // ---- the pump ----
@@ -496,7 +669,10 @@ impl Client {
         self.now_ms = now_ms;
         let fresh = std::mem::take(&mut pipe.from_broker);
         let mut partial = std::mem::take(&mut self.partial);
-        let mut input = Input { partial: &mut partial, fresh: &fresh };
+        let mut input = Input {
+            partial: &mut partial,
+            fresh: &fresh,
+        };
         loop {
             match self.engine.next(&mut input, now_ms) {
                 Ok(Some(event)) => self.on(event, now_ms),
@@ -529,24 +705,43 @@ impl Client {
     fn write_out(&mut self, link: usize) {
         let diary = &mut self.links[link];
         while let Some(out) = diary.outbox.front_mut() {
-            let state = DeliveryState::Transactional(TransactionalState { txn_id: &out.txn, outcome: None });
+            let state = DeliveryState::Transactional(TransactionalState {
+                txn_id: &out.txn,
+                outcome: None,
+            });
             let state = (!out.txn.is_empty()).then_some(&state);
             let (token, settled, format) = (out.token, out.settled, out.format);
             let tag = (!out.tag.is_empty()).then_some(&out.tag[..]);
-            let params = SendParams { token, settled, format, state, tag, ..SendParams::default() };
+            let params = SendParams {
+                token,
+                settled,
+                format,
+                state,
+                tag,
+                ..SendParams::default()
+            };
             if !out.begun {
                 if !self.engine.sendable(diary.id) {
                     return;
                 }
                 if self.engine.fits(diary.id, out.bytes.len()) && out.bytes.len() < 256 << 10 {
-                    self.engine.send(diary.id, &params, &[Piece::Copy(&out.bytes)]).expect("it is sendable");
+                    self.engine
+                        .send(diary.id, &params, &[Piece::Copy(&out.bytes)])
+                        .expect("it is sendable");
                     diary.outbox.pop_front();
                     continue;
                 }
-                self.engine.begin_delivery(diary.id, &params).expect("it is sendable");
+                self.engine
+                    .begin_delivery(diary.id, &params)
+                    .expect("it is sendable");
                 out.begun = true;
             }
-            let Ok(sent) = self.engine.send_chunk(diary.id, Piece::Copy(&out.bytes[out.sent..]), true) else { return };
+            let Ok(sent) =
+                self.engine
+                    .send_chunk(diary.id, Piece::Copy(&out.bytes[out.sent..]), true)
+            else {
+                return;
+            };
             out.sent += sent.consumed;
             if !sent.done {
                 return;
@@ -557,18 +752,28 @@ impl Client {
 
     /// Begins a message that goes in parts.
     pub(crate) fn begin_parts(&mut self, link: usize) {
-        let params = SendParams { token: u64::MAX, ..SendParams::default() };
-        self.engine.begin_delivery(self.links[link].id, &params).expect("there is credit");
+        let params = SendParams {
+            token: u64::MAX,
+            ..SendParams::default()
+        };
+        self.engine
+            .begin_delivery(self.links[link].id, &params)
+            .expect("there is credit");
     }
 
     /// Sends one of its parts, which is not the last one.
     pub(crate) fn send_part(&mut self, link: usize, bytes: &[u8]) {
-        let sent = self.engine.send_chunk(self.links[link].id, Piece::Copy(bytes), false).expect("it was begun");
+        let sent = self
+            .engine
+            .send_chunk(self.links[link].id, Piece::Copy(bytes), false)
+            .expect("it was begun");
         assert_eq!(sent.consumed, bytes.len(), "the part fits the window");
     }
 
     pub(crate) fn abort(&mut self, link: usize) {
-        self.engine.abort_delivery(self.links[link].id).expect("it was begun");
+        self.engine
+            .abort_delivery(self.links[link].id)
+            .expect("it was begun");
     }
 
     fn on(&mut self, event: Event<'_>, now_ms: u64) {
@@ -578,18 +783,31 @@ impl Client {
                     Some(user) => ("PLAIN", format!("\0{user}\0secret")),
                     None => ("ANONYMOUS", String::new()),
                 };
-                self.engine.sasl_init(mechanism, Some(response.as_bytes()), None).expect("it was asked for");
+                self.engine
+                    .sasl_init(mechanism, Some(response.as_bytes()), None)
+                    .expect("it was asked for");
             }
-            Event::SaslOutcome { code: SaslCode::Ok, .. } => {
-                let open = Open { container_id: &self.container, ..Open::default() };
+            Event::SaslOutcome {
+                code: SaslCode::Ok, ..
+            } => {
+                let open = Open {
+                    container_id: &self.container,
+                    ..Open::default()
+                };
                 self.engine.open(&open, now_ms).expect("the login is done");
             }
             Event::Opened(frame) => {
                 self.opened = true;
                 self.open_answer = format!("{frame:?}");
             }
-            Event::SessionEnded { session, token, error, answered } => {
-                self.session_ends.push((token, error.map_or("", |e| e.condition).into()));
+            Event::SessionEnded {
+                session,
+                token,
+                error,
+                answered,
+            } => {
+                self.session_ends
+                    .push((token, error.map_or("", |e| e.condition).into()));
                 if !answered {
                     self.engine.end(session, None).expect("the end is owed");
                 }
@@ -610,20 +828,36 @@ impl Client {
                 diary.address = address.unwrap_or_default().into();
                 diary.answer = format!("{:?}", attach.frame);
             }
-            Event::Detached { link, token, closed, error, answered, .. } => {
+            Event::Detached {
+                link,
+                token,
+                closed,
+                error,
+                answered,
+                ..
+            } => {
                 let diary = &mut self.links[token as usize];
                 diary.ended = Some(error.map_or("", |e| e.condition).into());
                 diary.why = error.and_then(|e| e.description).unwrap_or_default().into();
                 diary.attached = false;
                 if !answered {
-                    self.engine.detach(link, closed, None).expect("the detach is owed");
+                    self.engine
+                        .detach(link, closed, None)
+                        .expect("the detach is owed");
                 }
             }
             Event::Credit { drain, .. } => assert!(!drain, "the broker does not drain"),
-            Event::SenderFlow { token, drained, .. } => self.links[token as usize].drained += u32::from(drained),
+            Event::SenderFlow { token, drained, .. } => {
+                self.links[token as usize].drained += u32::from(drained)
+            }
             Event::Drained { token, .. } => self.links[token as usize].drained += 1,
             Event::Transfer(transfer) => self.on_transfer(&transfer),
-            Event::Disposition { session, ours, state, .. } => self.on_disposition(session, ours, state.as_ref()),
+            Event::Disposition {
+                session,
+                ours,
+                state,
+                ..
+            } => self.on_disposition(session, ours, state.as_ref()),
             Event::Closed { error, answered } => {
                 self.closed = Some(error.map_or("", |e| e.condition).into());
                 if !answered {
@@ -648,20 +882,31 @@ impl Client {
                 settled_later: false,
             });
         }
-        let last = got.last_mut().expect("a delivery begins with its first frame");
+        let last = got
+            .last_mut()
+            .expect("a delivery begins with its first frame");
         last.bytes.extend_from_slice(transfer.payload);
         last.settled |= transfer.settled;
         last.whole = transfer.last;
         last.aborted = transfer.aborted;
     }
 
-    fn on_disposition(&mut self, session: SessionId, ours: bool, state: Option<&DeliveryState<'_>>) {
+    fn on_disposition(
+        &mut self,
+        session: SessionId,
+        ours: bool,
+        state: Option<&DeliveryState<'_>>,
+    ) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
         self.engine.take_outcomes(&mut outcomes);
         for outcome in &outcomes {
             let diary = &mut self.links[outcome.link_token as usize];
             if !ours {
-                let got = diary.got.iter_mut().rev().find(|got| got.delivery == outcome.delivery_id);
+                let got = diary
+                    .got
+                    .iter_mut()
+                    .rev()
+                    .find(|got| got.delivery == outcome.delivery_id);
                 got.expect("a delivery that came").settled_later = true;
                 continue;
             }
@@ -669,7 +914,9 @@ impl Client {
             if outcome.settled {
                 diary.settled.push(outcome.token);
             } else if outcome.state != Decision::Transactional {
-                self.engine.settle_outgoing(session, outcome.delivery_id).expect("it was decided");
+                self.engine
+                    .settle_outgoing(session, outcome.delivery_id)
+                    .expect("it was decided");
             }
             if !outcome.repeated {
                 let text = diary.words(outcome.state, state);
@@ -693,21 +940,39 @@ impl Diary {
         match state {
             DeliveryState::Accepted => "accepted".into(),
             DeliveryState::Rejected(Rejected { error }) => {
-                self.why = error.and_then(|error| error.description).unwrap_or_default().into();
+                self.why = error
+                    .and_then(|error| error.description)
+                    .unwrap_or_default()
+                    .into();
                 format!("rejected {}", error.map_or("", |error| error.condition))
             }
             DeliveryState::Declared(declared) => {
                 self.declared.push(declared.txn_id.into());
                 "declared".into()
             }
-            DeliveryState::Transactional(TransactionalState { outcome: Some(outcome), .. }) => {
-                format!("in transaction {}", self.words(Decision::Other, Some(&(*outcome).into())))
+            DeliveryState::Transactional(TransactionalState {
+                outcome: Some(outcome),
+                ..
+            }) => {
+                format!(
+                    "in transaction {}",
+                    self.words(Decision::Other, Some(&(*outcome).into()))
+                )
             }
-            state => match Response::read(state, &Limits::default()).expect("the broker's outcomes decode") {
+            state => match Response::read(state, &Limits::default())
+                .expect("the broker's outcomes decode")
+            {
                 Response::Result(result) => {
-                    let xids = result.xids(&Limits::default()).expect("the broker's pages decode");
-                    self.listed.extend(xids.iter().map(|xid| xid.global_id.to_vec()));
-                    format!("xa {}{}", result.code, if result.more { " more" } else { "" })
+                    let xids = result
+                        .xids(&Limits::default())
+                        .expect("the broker's pages decode");
+                    self.listed
+                        .extend(xids.iter().map(|xid| xid.global_id.to_vec()));
+                    format!(
+                        "xa {}{}",
+                        result.code,
+                        if result.more { " more" } else { "" }
+                    )
                 }
                 Response::Status(status) => format!("{status:?}").to_lowercase(),
                 _ => format!("{decision:?}"),
@@ -723,4 +988,9 @@ impl Got {
     }
 }
 
-const OUTCOMES: [&str; 4] = ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
+const OUTCOMES: [&str; 4] = [
+    "amqp:accepted:list",
+    "amqp:rejected:list",
+    "amqp:released:list",
+    "amqp:modified:list",
+];

@@ -1,7 +1,9 @@
 //! Several worlds whose brokers dial each other. Node 0 is called `a`, node 1 `b`, and so on.
 
 use super::{Feed, KINDS, World};
-use packhorse_broker::{Bridge, Cluster, Command, Config, HostPort, Lost, NetworkCommand, NetworkReply, Options};
+use packhorse_broker::{
+    Bridge, Cluster, Command, Config, HostPort, Lost, NetworkCommand, NetworkReply, Options,
+};
 use packhorse_broker::{BridgeReport, ClusterReport, LaneFilter, LaneReport, Reply, Secret};
 use packhorse_model::{BrokerId, Now, Seed};
 use packhorse_store::Memory;
@@ -34,15 +36,30 @@ pub(crate) fn meshes(nodes: usize, test: impl Fn(&mut Mesh)) {
 }
 
 /// Runs a test once, with the given kind of world for node 0 and the following kinds for the others.
-pub(crate) fn mesh(kind: usize, count: usize, settings: impl Fn(usize, &mut Config), test: impl Fn(&mut Mesh)) {
+pub(crate) fn mesh(
+    kind: usize,
+    count: usize,
+    settings: impl Fn(usize, &mut Config),
+    test: impl Fn(&mut Mesh),
+) {
     let nodes = (0..count).map(|node| {
         let kind = KINDS[(kind + node) % KINDS.len()];
         eprintln!("node {node} in {kind:?}");
-        let mut config = Config { broker_name: address(node).host, shards: kind.shards, ..Config::default() };
+        let mut config = Config {
+            broker_name: address(node).host,
+            shards: kind.shards,
+            ..Config::default()
+        };
         settings(node, &mut config);
         let memory = Memory::new(kind.shards, true);
         memory.set_broker(BrokerId([node as u8 + 1; 16]));
-        World::over(kind, config, memory, Now::default(), Seed::fixed(node as u64))
+        World::over(
+            kind,
+            config,
+            memory,
+            Now::default(),
+            Seed::fixed(node as u64),
+        )
     });
     let options = vec![Options::default(); count];
     let mut mesh = Mesh {
@@ -62,7 +79,13 @@ pub(crate) fn mesh(kind: usize, count: usize, settings: impl Fn(usize, &mut Conf
 impl Drop for Mesh {
     fn drop(&mut self) {
         for world in self.nodes.iter().filter(|_| std::thread::panicking()) {
-            world.logs.iter().rev().take(12).rev().for_each(|line| eprintln!("{}: {line:?}", world.config.broker_name));
+            world
+                .logs
+                .iter()
+                .rev()
+                .take(12)
+                .rev()
+                .for_each(|line| eprintln!("{}: {line:?}", world.config.broker_name));
         }
     }
 }
@@ -97,14 +120,25 @@ impl Mesh {
     fn connect(&mut self, from: usize, token: u64, to: &HostPort) {
         let is_reachable = |node: &usize| {
             ![from, *node].iter().any(|end| self.isolated.contains(end))
-                && !self.separated.iter().any(|pair| [[from, *node], [*node, from]].contains(pair))
+                && !self
+                    .separated
+                    .iter()
+                    .any(|pair| [[from, *node], [*node, from]].contains(pair))
         };
-        let Some(to) = (0..self.nodes.len()).find(|node| address(*node) == *to).filter(is_reachable) else {
+        let Some(to) = (0..self.nodes.len())
+            .find(|node| address(*node) == *to)
+            .filter(is_reachable)
+        else {
             return self[from].feeds[0].push_back(Feed::ConnectFailed(token));
         };
         let shard = self[to].next_shard();
-        let wire = [(to, self[to].pipe(shard, true)), (from, self[from].pipe(0, true))];
-        let Some(Feed::Accepted(id, endpoint)) = self[from].feeds[0].pop_back() else { unreachable!("just added") };
+        let wire = [
+            (to, self[to].pipe(shard, true)),
+            (from, self[from].pipe(0, true)),
+        ];
+        let Some(Feed::Accepted(id, endpoint)) = self[from].feeds[0].pop_back() else {
+            unreachable!("just added")
+        };
         self[from].feeds[0].push_back(Feed::Connected(token, id, endpoint));
         self.wires.push(wire);
     }
@@ -115,8 +149,16 @@ impl Mesh {
         }
         let mut bytes = std::mem::take(&mut self[from].pipes[output].from_broker);
         if let Some(version) = self.lane_version {
-            let hello = [&[1, 1][..], &packhorse_lane::wire::VERSION.to_be_bytes(), &[from as u8 + 1; 16]].concat();
-            if let Some(at) = bytes.windows(hello.len()).position(|window| window == hello) {
+            let hello = [
+                &[1, 1][..],
+                &packhorse_lane::wire::VERSION.to_be_bytes(),
+                &[from as u8 + 1; 16],
+            ]
+            .concat();
+            if let Some(at) = bytes
+                .windows(hello.len())
+                .position(|window| window == hello)
+            {
                 bytes[at + 3] = version;
             }
         }
@@ -133,8 +175,10 @@ impl Mesh {
         let (mut left_us, mut wakeups) = (ms * 1000, 0);
         self.run();
         while left_us > 0 {
-            let waits =
-                self.nodes.iter_mut().filter_map(|node| Some(node.next_deadline()?.saturating_sub(node.now.mono_us)));
+            let waits = self
+                .nodes
+                .iter_mut()
+                .filter_map(|node| Some(node.next_deadline()?.saturating_sub(node.now.mono_us)));
             let step_us = waits.fold(left_us, u64::min);
             assert!(step_us > 0, "a deadline stays in the past");
             self.nodes.iter_mut().for_each(|World { now, .. }| {
@@ -149,7 +193,11 @@ impl Mesh {
 
     /// Breaks a node's connections to other nodes. Bytes on the way are lost.
     pub(crate) fn cut(&mut self, node: usize) {
-        for (end, pipe) in self.wires.extract_if(.., |wire| wire.iter().any(|(end, _)| *end == node)).flatten() {
+        for (end, pipe) in self
+            .wires
+            .extract_if(.., |wire| wire.iter().any(|(end, _)| *end == node))
+            .flatten()
+        {
             self.nodes[end].cut_pipe(pipe, Lost::Eof);
         }
         self.muted.retain(|muted| *muted != node);
@@ -157,14 +205,22 @@ impl Mesh {
 
     /// Ends a node's connections at their far ends, while the node itself takes them to be open.
     pub(crate) fn cut_unnoticed(&mut self, node: usize) {
-        let ends = self.wires.extract_if(.., |wire| wire.iter().any(|(end, _)| *end == node)).flatten();
-        ends.filter(|(end, _)| *end != node).for_each(|(end, pipe)| self.nodes[end].cut_pipe(pipe, Lost::Eof));
+        let ends = self
+            .wires
+            .extract_if(.., |wire| wire.iter().any(|(end, _)| *end == node))
+            .flatten();
+        ends.filter(|(end, _)| *end != node)
+            .for_each(|(end, pipe)| self.nodes[end].cut_pipe(pipe, Lost::Eof));
     }
 
     /// Breaks the link between two nodes, and keeps it down.
     pub(crate) fn separate(&mut self, pair: [usize; 2]) {
         self.separated.push(pair);
-        for (end, pipe) in self.wires.extract_if(.., |wire| wire.iter().all(|(end, _)| pair.contains(end))).flatten() {
+        for (end, pipe) in self
+            .wires
+            .extract_if(.., |wire| wire.iter().all(|(end, _)| pair.contains(end)))
+            .flatten()
+        {
             self.nodes[end].cut_pipe(pipe, Lost::Eof);
         }
     }
@@ -177,7 +233,9 @@ impl Mesh {
     /// Copies a node's store as a crash would leave it, for the node `to`.
     pub(crate) fn snapshot(&self, node: usize, to: usize) -> Memory {
         self[node].stamp();
-        self[node].memory.crash(self[to].config.shards, self[node].random)
+        self[node]
+            .memory
+            .crash(self[to].config.shards, self[node].random)
     }
 
     pub(crate) fn start_on(&mut self, node: usize, memory: Memory) {
@@ -200,7 +258,11 @@ impl Mesh {
         self.configure(node);
     }
 
-    pub(crate) fn ask(&mut self, node: usize, command: NetworkCommand) -> Result<NetworkReply, &'static str> {
+    pub(crate) fn ask(
+        &mut self,
+        node: usize,
+        command: NetworkCommand,
+    ) -> Result<NetworkReply, &'static str> {
         self.run();
         let reply = self.execute(node, Command::Network(command));
         match reply {
@@ -223,11 +285,13 @@ impl Mesh {
         let mut bridge = Bridge::new(address(to).host, address(to));
         bridge.include = vec!["#".into()];
         change(&mut bridge);
-        self.ask(from, NetworkCommand::BridgePut(Box::new(bridge))).unwrap();
+        self.ask(from, NetworkCommand::BridgePut(Box::new(bridge)))
+            .unwrap();
     }
 
     pub(crate) fn bridges(&mut self, node: usize) -> Vec<BridgeReport> {
-        let Ok(NetworkReply::Bridges(bridges)) = self.ask(node, NetworkCommand::ClusterBridges) else {
+        let Ok(NetworkReply::Bridges(bridges)) = self.ask(node, NetworkCommand::ClusterBridges)
+        else {
             panic!("no list")
         };
         bridges
@@ -240,12 +304,15 @@ impl Mesh {
 
     pub(crate) fn lanes(&mut self, node: usize) -> Vec<LaneReport> {
         let list = NetworkCommand::LaneList(LaneFilter::default());
-        let Ok(NetworkReply::Lanes { lanes, .. }) = self.ask(node, list) else { panic!("no list") };
+        let Ok(NetworkReply::Lanes { lanes, .. }) = self.ask(node, list) else {
+            panic!("no list")
+        };
         lanes
     }
 
     pub(crate) fn cluster(&mut self, node: usize) -> ClusterReport {
-        let Ok(NetworkReply::Cluster(report)) = self.ask(node, NetworkCommand::ClusterStatus) else {
+        let Ok(NetworkReply::Cluster(report)) = self.ask(node, NetworkCommand::ClusterStatus)
+        else {
             panic!("no report")
         };
         *report
@@ -256,7 +323,13 @@ impl Mesh {
         self.run();
         self.nodes
             .iter_mut()
-            .map(|node| if node.exists(queue) { node.queue(queue).counters.depth } else { 0 })
+            .map(|node| {
+                if node.exists(queue) {
+                    node.queue(queue).counters.depth
+                } else {
+                    0
+                }
+            })
             .collect()
     }
 
@@ -270,7 +343,11 @@ impl Mesh {
         }
         self[node][c].close();
         self.run();
-        self[node][c].links[r].got.iter().map(|got| (got.number(), got.deliveries())).collect()
+        self[node][c].links[r]
+            .got
+            .iter()
+            .map(|got| (got.number(), got.deliveries()))
+            .collect()
     }
 }
 

@@ -17,7 +17,14 @@ pub(crate) struct Msg {
 impl Msg {
     /// Without a word on durability: queues keep it, by default.
     pub(crate) fn new(number: u64) -> Msg {
-        Msg { number, length: 16, durable: None, priority: None, ttl: None, annotations: Vec::new() }
+        Msg {
+            number,
+            length: 16,
+            durable: None,
+            priority: None,
+            ttl: None,
+            annotations: Vec::new(),
+        }
     }
 
     pub(crate) fn durable(mut self, durable: bool) -> Msg {
@@ -59,7 +66,8 @@ impl Msg {
 
 /// The number, followed by bytes that depend on it and on their position. They repeat after 64 KiB.
 fn body(number: u64, length: usize) -> Vec<u8> {
-    let period = Vec::from_iter((0..length.min(1 << 16) as u64).map(|at| (at ^ number ^ (at >> 8)) as u8));
+    let period =
+        Vec::from_iter((0..length.min(1 << 16) as u64).map(|at| (at ^ number ^ (at >> 8)) as u8));
     let mut body = period.repeat(length.div_ceil(period.len()));
     body.truncate(length);
     body[..8].copy_from_slice(&number.to_be_bytes());
@@ -76,8 +84,16 @@ pub(crate) fn number_of(bytes: &[u8]) -> u64 {
     };
     let number = u64::from_be_bytes(data[..8].try_into().expect("eight bytes"));
     let expected = body(number, data.len());
-    let difference = || data.iter().zip(&expected).position(|(found, expected)| found != expected);
-    assert!(data == expected, "message {number} differs at byte {:?}", difference());
+    let difference = || {
+        data.iter()
+            .zip(&expected)
+            .position(|(found, expected)| found != expected)
+    };
+    assert!(
+        data == expected,
+        "message {number} differs at byte {:?}",
+        difference()
+    );
     number
 }
 

@@ -16,8 +16,8 @@ pub(crate) use peer::{P, Peer};
 pub(crate) use stomp::{Received, Stomp};
 
 use packhorse_broker::{
-    Command, Config, Effect, Endpoint, HostPort, Input, Level, LoginCheck, Lost, Mail, Node, QueuePatch, QueueReport,
-    Reply, Security, Shard,
+    Command, Config, Effect, Endpoint, HostPort, Input, Level, LoginCheck, Lost, Mail, Node,
+    QueuePatch, QueueReport, Reply, Security, Shard,
 };
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_store::{Memory, MemoryStore, Store};
@@ -60,19 +60,36 @@ enum Feed {
 impl Feed {
     fn input(&mut self) -> Input<'_> {
         match self {
-            Feed::Accepted(connection, endpoint) => {
-                Input::Accepted { connection: *connection, endpoint: endpoint.clone() }
-            }
-            Feed::Connected(token, connection, endpoint) => {
-                Input::Connected { token: *token, connection: *connection, endpoint: endpoint.clone() }
-            }
-            Feed::ConnectFailed(token) => Input::ConnectFailed { token: *token, error: "connection refused".into() },
-            Feed::Bytes(connection, bytes) => Input::Received { connection: *connection, bytes },
-            Feed::Lost(connection, how) => Input::Lost { connection: *connection, how: how.clone() },
-            Feed::Admin(id, command) => Input::Admin { id: *id, command: command.clone() },
-            Feed::Established(connection, endpoint, security) => {
-                Input::Established { connection: *connection, endpoint: endpoint.clone(), security: security.clone() }
-            }
+            Feed::Accepted(connection, endpoint) => Input::Accepted {
+                connection: *connection,
+                endpoint: endpoint.clone(),
+            },
+            Feed::Connected(token, connection, endpoint) => Input::Connected {
+                token: *token,
+                connection: *connection,
+                endpoint: endpoint.clone(),
+            },
+            Feed::ConnectFailed(token) => Input::ConnectFailed {
+                token: *token,
+                error: "connection refused".into(),
+            },
+            Feed::Bytes(connection, bytes) => Input::Received {
+                connection: *connection,
+                bytes,
+            },
+            Feed::Lost(connection, how) => Input::Lost {
+                connection: *connection,
+                how: how.clone(),
+            },
+            Feed::Admin(id, command) => Input::Admin {
+                id: *id,
+                command: command.clone(),
+            },
+            Feed::Established(connection, endpoint, security) => Input::Established {
+                connection: *connection,
+                endpoint: endpoint.clone(),
+                security: security.clone(),
+            },
             Feed::Mail(mail) => Input::Mail(mail.take().expect("mail is delivered once")),
             Feed::Stop => Input::Stop,
         }
@@ -111,12 +128,48 @@ pub(crate) struct Kind {
 }
 
 const KINDS: [Kind; 6] = [
-    Kind { shards: 1, first: 0, node: false, cut: false, paged: false },
-    Kind { shards: 1, first: 0, node: true, cut: true, paged: false },
-    Kind { shards: 2, first: 0, node: true, cut: false, paged: false },
-    Kind { shards: 2, first: 0, node: false, cut: true, paged: false },
-    Kind { shards: 2, first: 1, node: false, cut: false, paged: false },
-    Kind { shards: 2, first: 0, node: false, cut: false, paged: true },
+    Kind {
+        shards: 1,
+        first: 0,
+        node: false,
+        cut: false,
+        paged: false,
+    },
+    Kind {
+        shards: 1,
+        first: 0,
+        node: true,
+        cut: true,
+        paged: false,
+    },
+    Kind {
+        shards: 2,
+        first: 0,
+        node: true,
+        cut: false,
+        paged: false,
+    },
+    Kind {
+        shards: 2,
+        first: 0,
+        node: false,
+        cut: true,
+        paged: false,
+    },
+    Kind {
+        shards: 2,
+        first: 1,
+        node: false,
+        cut: false,
+        paged: false,
+    },
+    Kind {
+        shards: 2,
+        first: 0,
+        node: false,
+        cut: false,
+        paged: true,
+    },
 ];
 
 /// Runs a test in every kind of world, and looks at each world when it is done.
@@ -143,17 +196,30 @@ pub(crate) fn paged(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
 
 /// Runs a test on four shards, whose mail waits for the receiver's next turn.
 pub(crate) fn four_shards(test: impl Fn(&mut World)) {
-    run_in(Kind { shards: 4, ..KINDS[4] }, &|_| {}, &test);
+    run_in(
+        Kind {
+            shards: 4,
+            ..KINDS[4]
+        },
+        &|_| {},
+        &test,
+    );
 }
 
 fn with_small_window(mut options: packhorse_broker::Options) -> packhorse_broker::Options {
-    options.window = options.window.or(Some(packhorse_broker::Window::new(2, 16)));
+    options.window = options
+        .window
+        .or(Some(packhorse_broker::Window::new(2, 16)));
     options
 }
 
 fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World)) {
     eprintln!("in {kind:?}");
-    let mut config = Config { broker_name: "broker".into(), shards: kind.shards, ..Config::default() };
+    let mut config = Config {
+        broker_name: "broker".into(),
+        shards: kind.shards,
+        ..Config::default()
+    };
     settings(&mut config);
     let mut world = World::new(kind, config);
     test(&mut world);
@@ -194,14 +260,25 @@ pub(crate) struct World {
 impl World {
     fn new(kind: Kind, config: Config) -> World {
         let memory = Memory::new(config.shards, true);
-        World::over(kind, config, memory, Now { mono_us: 5_000_000, wall_ms: 1_700_000_000_000 }, Seed::fixed(7))
+        World::over(
+            kind,
+            config,
+            memory,
+            Now {
+                mono_us: 5_000_000,
+                wall_ms: 1_700_000_000_000,
+            },
+            Seed::fixed(7),
+        )
     }
 
     fn over(kind: Kind, config: Config, memory: Memory, now: Now, seed: Seed) -> World {
         if kind.paged {
             memory.set_paged(5);
         }
-        let stores: Vec<_> = (0..config.shards).map(|shard| memory.handle(ShardId(shard))).collect();
+        let stores: Vec<_> = (0..config.shards)
+            .map(|shard| memory.handle(ShardId(shard)))
+            .collect();
         let driver = if kind.node {
             Driver::Node(Node::new(config.clone(), seed, stores, now))
         } else {
@@ -280,7 +357,8 @@ impl World {
     /// Tells the store what time it is.
     fn stamp(&self) {
         let started_at_ms = self.memory.handle(ShardId(0)).started_at_ms();
-        self.memory.set_broker_time_ms(started_at_ms + self.now.mono_ms());
+        self.memory
+            .set_broker_time_ms(started_at_ms + self.now.mono_ms());
     }
 
     fn replace(&mut self, memory: Memory) {
@@ -291,7 +369,16 @@ impl World {
     /// Starts on another store without running a turn, so that options can be set first.
     fn recover(&mut self, memory: Memory) {
         memory.set_auto(self.auto);
-        let mut world = World::over(self.kind, self.config.clone(), memory, Now { mono_us: 0, ..self.now }, self.seed);
+        let mut world = World::over(
+            self.kind,
+            self.config.clone(),
+            memory,
+            Now {
+                mono_us: 0,
+                ..self.now
+            },
+            self.seed,
+        );
         std::mem::swap(self, &mut world);
         self.logs = world.logs;
         self.next_command = world.next_command;
@@ -305,7 +392,11 @@ impl World {
     pub(crate) fn pipe(&mut self, shard: usize, loopback: bool) -> usize {
         self.connections += 1;
         let id = ConnectionId(self.connections as u64);
-        let endpoint = Endpoint { peer: format!("peer:{}", id.0), local: "here:5672".into(), loopback };
+        let endpoint = Endpoint {
+            peer: format!("peer:{}", id.0),
+            local: "here:5672".into(),
+            loopback,
+        };
         self.feeds[shard].push_back(Feed::Accepted(id, endpoint));
         self.pipes.push(Pipe {
             id,
@@ -357,10 +448,19 @@ impl World {
         let first = self.clients.len();
         for container in containers {
             let pipe = self.pipe(self.next_shard(), true);
-            self.clients.push(Client::new(pipe, &container, None, self.now.mono_ms(), Default::default(), 2048));
+            self.clients.push(Client::new(
+                pipe,
+                &container,
+                None,
+                self.now.mono_ms(),
+                Default::default(),
+                2048,
+            ));
         }
         self.run();
-        self.clients[first..].iter_mut().for_each(|client| _ = client.begin());
+        self.clients[first..]
+            .iter_mut()
+            .for_each(|client| _ = client.begin());
         (first..self.clients.len()).map(C).collect()
     }
 
@@ -368,15 +468,29 @@ impl World {
     pub(crate) fn narrow_client(&mut self, container: &str, window: u32, frame_bytes: u32) -> C {
         let shard = self.next_shard();
         let pipe = self.pipe(shard, true);
-        let limits = packhorse_amqp10::Limits { frame_bytes, ..packhorse_amqp10::Limits::default() };
-        self.clients.push(Client::new(pipe, container, None, self.now.mono_ms(), limits, window));
+        let limits = packhorse_amqp10::Limits {
+            frame_bytes,
+            ..packhorse_amqp10::Limits::default()
+        };
+        self.clients.push(Client::new(
+            pipe,
+            container,
+            None,
+            self.now.mono_ms(),
+            limits,
+            window,
+        ));
         let c = C(self.clients.len() - 1);
         self.open(c)
     }
 
     fn open(&mut self, c: C) -> C {
         self.run();
-        assert!(self[c].opened, "a client's connection opens: {:?}", self.logs);
+        assert!(
+            self[c].opened,
+            "a client's connection opens: {:?}",
+            self.logs
+        );
         self[c].begin();
         self.run();
         c
@@ -459,8 +573,14 @@ impl World {
             Driver::Node(node) => node.next_deadline(),
             Driver::Shards(shards) => shards.iter().filter_map(Shard::next_deadline).min(),
         };
-        let clients = self.clients.iter().filter(|c| !self.pipes[c.pipe].gone && !self.pipes[c.pipe].closed);
-        let clients = clients.filter_map(|c| c.engine.next_deadline()).map(|ms| ms * 1000).min();
+        let clients = self
+            .clients
+            .iter()
+            .filter(|c| !self.pipes[c.pipe].gone && !self.pipes[c.pipe].closed);
+        let clients = clients
+            .filter_map(|c| c.engine.next_deadline())
+            .map(|ms| ms * 1000)
+            .min();
         [broker, clients].into_iter().flatten().min()
     }
 
@@ -470,7 +590,11 @@ impl World {
         let mut turns = 0;
         while quiet < 4 {
             turns += 1;
-            assert!(turns < 200_000, "the world comes to rest; last log lines: {:?}", self.logs.last());
+            assert!(
+                turns < 200_000,
+                "the world comes to rest; last log lines: {:?}",
+                self.logs.last()
+            );
             quiet = if self.turn() { 0 } else { quiet + 1 };
         }
     }
@@ -514,7 +638,10 @@ impl World {
         }
         let most = waiting.min(256 << 10);
         let count = if self.kind.cut {
-            self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            self.random = self
+                .random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             1 + (self.random >> 33) as usize % most
         } else {
             most
@@ -537,7 +664,11 @@ impl World {
                 for (shard, waiting) in self.feeds.iter_mut().enumerate() {
                     feeds.extend(waiting.drain(..).map(|feed| (ShardId(shard as u16), feed)));
                 }
-                node.turn(feeds.iter_mut().map(|(shard, feed)| (*shard, feed.input())), now, &mut out);
+                node.turn(
+                    feeds.iter_mut().map(|(shard, feed)| (*shard, feed.input())),
+                    now,
+                    &mut out,
+                );
             }
             Driver::Shards(shards) => {
                 let mut effects = Vec::new();
@@ -583,11 +714,18 @@ impl World {
     }
 
     fn pipe_at(&mut self, id: ConnectionId) -> &mut Pipe {
-        self.pipes.iter_mut().find(|pipe| pipe.id == id).expect("a known connection")
+        self.pipes
+            .iter_mut()
+            .find(|pipe| pipe.id == id)
+            .expect("a known connection")
     }
 
     fn take_output(&mut self, connection: ConnectionId) -> bool {
-        let pipe = self.pipes.iter_mut().find(|pipe| pipe.id == connection).expect("a known connection");
+        let pipe = self
+            .pipes
+            .iter_mut()
+            .find(|pipe| pipe.id == connection)
+            .expect("a known connection");
         if pipe.closed || pipe.gone {
             return false;
         }
@@ -650,13 +788,19 @@ impl World {
     }
 
     pub(crate) fn put(&mut self, name: &str, patch: QueuePatch) -> Reply {
-        self.ask(Command::QueuePut { name: name.into(), patch })
+        self.ask(Command::QueuePut {
+            name: name.into(),
+            patch,
+        })
     }
 
     /// A queue with these settings, so that it exists before anything else happens.
     pub(crate) fn declare(&mut self, name: &str) {
         let reply = self.put(name, QueuePatch::default());
-        assert!(matches!(reply, Reply::Created { new: true, .. }), "{reply:?}");
+        assert!(
+            matches!(reply, Reply::Created { new: true, .. }),
+            "{reply:?}"
+        );
     }
 
     /// The report on a queue that exists.
@@ -672,7 +816,10 @@ impl World {
         let c = self.client("filler");
         let s = self[c].sender(queue);
         self.run();
-        let sent = numbers.into_iter().map(|n| self[c].send(s, number(n))).count();
+        let sent = numbers
+            .into_iter()
+            .map(|n| self[c].send(s, number(n)))
+            .count();
         self.run();
         assert_eq!(self[c].confirmed(s).len(), sent);
         self[c].close();
@@ -684,7 +831,11 @@ impl World {
         let c = self.client("taker");
         let r = self[c].receiver(queue, 100_000);
         self.run();
-        let got = self[c].links[r].got.iter().map(|got| (got.number(), got.deliveries())).collect();
+        let got = self[c].links[r]
+            .got
+            .iter()
+            .map(|got| (got.number(), got.deliveries()))
+            .collect();
         self[c].accept_all(r);
         self.run();
         self[c].close();
@@ -701,13 +852,21 @@ impl World {
     }
 
     pub(crate) fn exists(&mut self, name: &str) -> bool {
-        matches!(self.ask(Command::QueueGet { name: name.into() }), Reply::Queue(_))
+        matches!(
+            self.ask(Command::QueueGet { name: name.into() }),
+            Reply::Queue(_)
+        )
     }
 
     /// `ready`, `acquired`, `enqueued_total`, `acknowledged_total` of a queue that exists.
     pub(crate) fn counts(&mut self, name: &str) -> (u64, u64, u64, u64) {
         let counters = self.queue(name).counters;
-        (counters.ready, counters.acquired, counters.enqueued_total, counters.acknowledged_total)
+        (
+            counters.ready,
+            counters.acquired,
+            counters.enqueued_total,
+            counters.acknowledged_total,
+        )
     }
 
     pub(crate) fn stop(&mut self) {
@@ -730,19 +889,28 @@ impl World {
     fn finish(&mut self) {
         self.run();
         self.audit();
-        let errors: Vec<_> = self.logs.iter().filter(|(level, _)| *level >= Level::Error).collect();
-        assert!(self.errors_expected || errors.is_empty(), "the broker is in no trouble: {errors:?}");
+        let errors: Vec<_> = self
+            .logs
+            .iter()
+            .filter(|(level, _)| *level >= Level::Error)
+            .collect();
+        assert!(
+            self.errors_expected || errors.is_empty(),
+            "the broker is in no trouble: {errors:?}"
+        );
         if self.failed.is_none() {
             (0..self.pipes.len()).for_each(|pipe| self.cut_pipe(pipe, Lost::Eof));
             self.free_store();
             let mut leaks = self.table_sizes();
             // Prepared branches outlive their connections.
-            let in_doubt =
-                matches!(self.ask_at(0, Command::Status), Reply::Shard(report) if report.transactions.0.in_doubt > 0);
+            let in_doubt = matches!(self.ask_at(0, Command::Status), Reply::Shard(report) if report.transactions.0.in_doubt > 0);
             leaks.retain(|table, size| {
                 *size > 0 && !(in_doubt && matches!(*table, "staged parts" | "watched branches"))
             });
-            assert!(leaks.is_empty(), "tables are empty once all connections are gone: {leaks:?}");
+            assert!(
+                leaks.is_empty(),
+                "tables are empty once all connections are gone: {leaks:?}"
+            );
         }
     }
 
@@ -762,9 +930,12 @@ impl World {
         let options = with_small_window(options.clone());
         self.driver = match std::mem::replace(&mut self.driver, Driver::Shards(Vec::new())) {
             Driver::Node(node) => Driver::Node(node.with_options(options.clone())),
-            Driver::Shards(shards) => {
-                Driver::Shards(shards.into_iter().map(|shard| shard.with_options(options.clone())).collect())
-            }
+            Driver::Shards(shards) => Driver::Shards(
+                shards
+                    .into_iter()
+                    .map(|shard| shard.with_options(options.clone()))
+                    .collect(),
+            ),
         };
     }
 
@@ -777,7 +948,9 @@ impl World {
 
     /// The waiting entries that all queues have in memory.
     pub(crate) fn resident_entries(&mut self) -> u64 {
-        (0..usize::from(self.kind.shards)).map(|shard| self.driver.shard(shard).resident_entries()).sum()
+        (0..usize::from(self.kind.shards))
+            .map(|shard| self.driver.shard(shard).resident_entries())
+            .sum()
     }
 
     /// The codes of all shards' alarms.

@@ -4,9 +4,10 @@
 use super::Pipe;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    Attach, AttachTarget, Begin, Close, Coordinator, DeliveryState, Detach, Disposition, Error, Flow, FrameHeader,
-    FrameKind, Map, Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER, SaslInit, SaslPerformative,
-    Source, Target, Transfer, ValueWriter, put_binary, put_symbol,
+    Attach, AttachTarget, Begin, Close, Coordinator, DeliveryState, Detach, Disposition, Error,
+    Flow, FrameHeader, FrameKind, Map, Open, PROTOCOL_HEADER, Performative, Role,
+    SASL_PROTOCOL_HEADER, SaslInit, SaslPerformative, Source, Target, Transfer, ValueWriter,
+    put_binary, put_symbol,
 };
 use packhorse_amqp10::transaction::Request;
 
@@ -26,7 +27,13 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(super) fn new(pipe: usize) -> Peer {
-        Peer { pipe, writing: Vec::new(), held: Vec::new(), said: Vec::new(), frames: Vec::new() }
+        Peer {
+            pipe,
+            writing: Vec::new(),
+            held: Vec::new(),
+            said: Vec::new(),
+            frames: Vec::new(),
+        }
     }
 
     pub(super) fn pump(&mut self, pipe: &mut Pipe) -> bool {
@@ -72,7 +79,11 @@ impl Peer {
 
     pub(crate) fn login(&mut self, mechanism: &str, response: Option<&[u8]>) {
         self.raw(&SASL_PROTOCOL_HEADER);
-        let init = SaslInit { mechanism, initial_response: response, hostname: None };
+        let init = SaslInit {
+            mechanism,
+            initial_response: response,
+            hostname: None,
+        };
         self.sasl(|out| init.encode(out));
     }
 
@@ -80,13 +91,20 @@ impl Peer {
     pub(crate) fn hello(&mut self, container: &str) {
         self.login("ANONYMOUS", Some(b""));
         self.raw(&PROTOCOL_HEADER);
-        let open = Open { container_id: container, ..Open::default() };
+        let open = Open {
+            container_id: container,
+            ..Open::default()
+        };
         self.frame(0, |out| open.encode(out));
         self.begin(u32::MAX >> 1);
     }
 
     pub(crate) fn begin(&mut self, incoming_window: u32) {
-        let begin = Begin { incoming_window, outgoing_window: 1 << 20, ..Begin::default() };
+        let begin = Begin {
+            incoming_window,
+            outgoing_window: 1 << 20,
+            ..Begin::default()
+        };
         self.frame(0, |out| begin.encode(out));
     }
 
@@ -101,7 +119,10 @@ impl Peer {
             handle,
             role: Role::Sender,
             source: Some(Source::default()),
-            target: Some(AttachTarget::Target(Target { address: Some(address), ..Target::default() })),
+            target: Some(AttachTarget::Target(Target {
+                address: Some(address),
+                ..Target::default()
+            })),
             initial_delivery_count: Some(0),
             ..Attach::default()
         });
@@ -133,7 +154,10 @@ impl Peer {
             name,
             handle,
             role: Role::Receiver,
-            source: Some(Source { address: Some(address), ..Source::default() }),
+            source: Some(Source {
+                address: Some(address),
+                ..Source::default()
+            }),
             target: Some(AttachTarget::Target(Target::default())),
             ..Attach::default()
         });
@@ -155,7 +179,13 @@ impl Peer {
     }
 
     /// Credit for a transaction.
-    pub(crate) fn flow_in(&mut self, txn: &[u8], handle: u32, delivery_count: u32, link_credit: u32) {
+    pub(crate) fn flow_in(
+        &mut self,
+        txn: &[u8],
+        handle: u32,
+        delivery_count: u32,
+        link_credit: u32,
+    ) {
         let mut properties = Vec::new();
         ValueWriter::map(&mut properties, |map| {
             put_symbol(map.next(), "txn-id");
@@ -176,8 +206,12 @@ impl Peer {
     /// A whole unsettled message.
     pub(crate) fn transfer(&mut self, handle: u32, delivery: u32, payload: &[u8]) {
         let tag = delivery.to_be_bytes();
-        let transfer =
-            Transfer { handle, delivery_id: Some(delivery), delivery_tag: Some(&tag), ..Transfer::default() };
+        let transfer = Transfer {
+            handle,
+            delivery_id: Some(delivery),
+            delivery_tag: Some(&tag),
+            ..Transfer::default()
+        };
         self.transfer_as(&transfer, payload);
     }
 
@@ -189,18 +223,39 @@ impl Peer {
     }
 
     /// We receive: what became of these deliveries.
-    pub(crate) fn dispose(&mut self, first: u32, last: u32, state: Option<DeliveryState<'_>>, settled: bool) {
-        let disposition =
-            Disposition { role: Role::Receiver, first, last: Some(last), settled, state, batchable: false };
+    pub(crate) fn dispose(
+        &mut self,
+        first: u32,
+        last: u32,
+        state: Option<DeliveryState<'_>>,
+        settled: bool,
+    ) {
+        let disposition = Disposition {
+            role: Role::Receiver,
+            first,
+            last: Some(last),
+            settled,
+            state,
+            batchable: false,
+        };
         self.frame(0, |out| disposition.encode(out));
     }
 
     pub(crate) fn detach(&mut self, handle: u32, closed: bool) {
-        self.frame(0, |out| Detach { handle, closed, error: None }.encode(out));
+        self.frame(0, |out| {
+            Detach {
+                handle,
+                closed,
+                error: None,
+            }
+            .encode(out)
+        });
     }
 
     pub(crate) fn end(&mut self) {
-        self.frame(0, |out| packhorse_amqp10::codec::End { error: None }.encode(out));
+        self.frame(0, |out| {
+            packhorse_amqp10::codec::End { error: None }.encode(out)
+        });
     }
 
     pub(crate) fn close(&mut self) {
@@ -213,7 +268,11 @@ fn unit(bytes: &[u8]) -> Option<usize> {
     if bytes.len() < 8 {
         return None;
     }
-    let size = if bytes.starts_with(b"AMQP") { 8 } else { u32::from_be_bytes(bytes[..4].try_into().ok()?) as usize };
+    let size = if bytes.starts_with(b"AMQP") {
+        8
+    } else {
+        u32::from_be_bytes(bytes[..4].try_into().ok()?) as usize
+    };
     (bytes.len() >= size).then_some(size)
 }
 
@@ -226,13 +285,23 @@ fn text(frame: &[u8]) -> String {
     if frame[5] == 1 {
         return match SaslPerformative::decode(body, &limits).expect("the broker's frames decode") {
             SaslPerformative::SaslMechanisms(m) => {
-                format!("mechanisms {}", m.sasl_server_mechanisms.iter().collect::<Vec<_>>().join(" "))
+                format!(
+                    "mechanisms {}",
+                    m.sasl_server_mechanisms
+                        .iter()
+                        .collect::<Vec<_>>()
+                        .join(" ")
+                )
             }
-            SaslPerformative::SaslOutcome(outcome) => format!("outcome {:?}", outcome.code).to_lowercase(),
+            SaslPerformative::SaslOutcome(outcome) => {
+                format!("outcome {:?}", outcome.code).to_lowercase()
+            }
             other => format!("{other:?}"),
         };
     }
-    let Some((performative, payload)) = Performative::decode(body, &limits).expect("the broker's frames decode") else {
+    let Some((performative, payload)) =
+        Performative::decode(body, &limits).expect("the broker's frames decode")
+    else {
         return "empty".into();
     };
     match performative {
@@ -241,8 +310,16 @@ fn text(frame: &[u8]) -> String {
         Performative::Attach(attach) => {
             let there = |there: bool| if there { "" } else { " null" };
             match attach.role {
-                Role::Sender => format!("attach {} sender{}", attach.name, there(attach.source.is_some())),
-                Role::Receiver => format!("attach {} receiver{}", attach.name, there(attach.target.is_some())),
+                Role::Sender => format!(
+                    "attach {} sender{}",
+                    attach.name,
+                    there(attach.source.is_some())
+                ),
+                Role::Receiver => format!(
+                    "attach {} receiver{}",
+                    attach.name,
+                    there(attach.target.is_some())
+                ),
             }
         }
         Performative::Flow(flow) => match flow.handle {
@@ -257,16 +334,35 @@ fn text(frame: &[u8]) -> String {
         },
         Performative::Transfer(t) => {
             let id = t.delivery_id.map_or("-".into(), |id| id.to_string());
-            let marks = [(t.more, " more"), (t.settled == Some(true), " settled"), (t.aborted, " aborted")];
-            let marks: String = marks.iter().filter(|(there, _)| *there).map(|(_, word)| *word).collect();
+            let marks = [
+                (t.more, " more"),
+                (t.settled == Some(true), " settled"),
+                (t.aborted, " aborted"),
+            ];
+            let marks: String = marks
+                .iter()
+                .filter(|(there, _)| *there)
+                .map(|(_, word)| *word)
+                .collect();
             format!("transfer {}:{id}{marks} [{}]", t.handle, payload.len())
         }
         Performative::Disposition(d) => {
-            let range =
-                d.last.filter(|last| *last != d.first).map_or(d.first.to_string(), |l| format!("{}-{l}", d.first));
-            let state = d.state.map_or(String::new(), |state| format!(", {}", state_text(&state)));
-            let role = if d.role == Role::Receiver { "" } else { "sender's " };
-            format!("{role}disp({range}{state}{})", if d.settled { ", settled" } else { "" })
+            let range = d
+                .last
+                .filter(|last| *last != d.first)
+                .map_or(d.first.to_string(), |l| format!("{}-{l}", d.first));
+            let state = d
+                .state
+                .map_or(String::new(), |state| format!(", {}", state_text(&state)));
+            let role = if d.role == Role::Receiver {
+                ""
+            } else {
+                "sender's "
+            };
+            format!(
+                "{role}disp({range}{state}{})",
+                if d.settled { ", settled" } else { "" }
+            )
         }
         Performative::Detach(d) => {
             let closed = if d.closed { " closed" } else { "" };

@@ -34,7 +34,9 @@ impl World {
     pub(crate) fn stomp_socket(&mut self, loopback: bool, mut security: Security) -> Stomp {
         let shard = self.next_shard();
         let pipe = self.pipe(shard, loopback);
-        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else { unreachable!("just added") };
+        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else {
+            unreachable!("just added")
+        };
         security.protocol = Protocol::Stomp;
         self.feeds[shard].push_back(Feed::Established(id, endpoint, security));
         Stomp { pipe }
@@ -43,7 +45,11 @@ impl World {
     /// Connects with version 1.2, unless `headers` ask for another.
     pub(crate) fn stomp(&mut self, headers: &str) -> Stomp {
         let client = self.stomp_socket(true, Security::default());
-        client.expect(self, &format!("CONNECT {headers} accept-version:1.2"), "CONNECTED");
+        client.expect(
+            self,
+            &format!("CONNECT {headers} accept-version:1.2"),
+            "CONNECTED",
+        );
         client
     }
 }
@@ -54,7 +60,9 @@ impl Stomp {
         for frame in frames.split_terminator(';') {
             let (head, body) = frame.split_once('|').unwrap_or((frame, ""));
             let head = head.split_whitespace().collect::<Vec<_>>().join("\n");
-            world.pipes[self.pipe].to_broker.extend_from_slice(format!("{head}\n\n{body}\0").as_bytes());
+            world.pipes[self.pipe]
+                .to_broker
+                .extend_from_slice(format!("{head}\n\n{body}\0").as_bytes());
         }
     }
 
@@ -63,8 +71,12 @@ impl Stomp {
         self.write(world, frames);
         world.run();
         let bytes = std::mem::take(&mut world.pipes[self.pipe].from_broker);
-        let (mut input, mut decoder, mut next, mut all) =
-            (&bytes[..], Decoder::default(), Received::default(), Vec::new());
+        let (mut input, mut decoder, mut next, mut all) = (
+            &bytes[..],
+            Decoder::default(),
+            Received::default(),
+            Vec::new(),
+        );
         decoder.version = Version::V1_2;
         while let Some(event) = decoder.next(&mut input, &mut next.frame).unwrap() {
             match event {
@@ -80,7 +92,15 @@ impl Stomp {
     #[track_caller]
     pub(crate) fn expect(self, world: &mut World, frames: &str, expected: &str) -> Vec<Received> {
         let received = self.exchange(world, frames);
-        assert_eq!(received.iter().map(Received::summary).collect::<Vec<_>>().join(", "), expected, "{received:?}");
+        assert_eq!(
+            received
+                .iter()
+                .map(Received::summary)
+                .collect::<Vec<_>>()
+                .join(", "),
+            expected,
+            "{received:?}"
+        );
         received
     }
 
@@ -88,15 +108,27 @@ impl Stomp {
     #[track_caller]
     pub(crate) fn expect_error(self, world: &mut World, frames: &str, text: &str) {
         let last = self.exchange(world, frames).pop().unwrap_or_default();
-        assert!(last.get("message").contains(text) && world.pipes[self.pipe].closed, "{text}: {:?}", last.frame);
+        assert!(
+            last.get("message").contains(text) && world.pipes[self.pipe].closed,
+            "{text}: {:?}",
+            last.frame
+        );
     }
 
     /// Checks that the frames get an error that contains `text`, and that the connection still works.
     #[track_caller]
     pub(crate) fn expect_refusal(self, world: &mut World, frames: &str, text: &str) {
         let last = self.exchange(world, frames).pop().unwrap_or_default();
-        assert!(last.get("message").contains(text), "{text}: {:?}", last.frame);
-        self.expect(world, "BEGIN transaction:alive; ABORT transaction:alive receipt:alive", "RECEIPT alive");
+        assert!(
+            last.get("message").contains(text),
+            "{text}: {:?}",
+            last.frame
+        );
+        self.expect(
+            world,
+            "BEGIN transaction:alive; ABORT transaction:alive receipt:alive",
+            "RECEIPT alive",
+        );
     }
 
     pub(crate) fn stop_reading(self, world: &mut World) {
@@ -107,7 +139,8 @@ impl Stomp {
     pub(crate) fn hang_up(self, world: &mut World, frames: &str) {
         self.write(world, frames);
         let pipe = &mut world.pipes[self.pipe];
-        world.feeds[pipe.shard].push_back(Feed::Bytes(pipe.id, std::mem::take(&mut pipe.to_broker)));
+        world.feeds[pipe.shard]
+            .push_back(Feed::Bytes(pipe.id, std::mem::take(&mut pipe.to_broker)));
         world.cut_pipe(self.pipe, Lost::Eof);
         world.run();
     }

@@ -23,7 +23,9 @@ impl World {
         if let Some(held) = &mut self.held_logins {
             return held.push((shard, check));
         }
-        let Some(attempt) = check.attempt.upgrade() else { return };
+        let Some(attempt) = check.attempt.upgrade() else {
+            return;
+        };
         let verdict = match &attempt.proof {
             Proof::Password(password) if *password == attempt.hash.argon2id => Verdict::Right,
             Proof::Checked(true) => Verdict::Right,
@@ -35,7 +37,9 @@ impl World {
     pub(crate) fn remote_peer(&mut self, security: Security) -> P {
         let shard = self.next_shard();
         let p = self.peer_at(shard, false);
-        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else { unreachable!("just added") };
+        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else {
+            unreachable!("just added")
+        };
         self.feeds[shard].push_back(Feed::Established(id, endpoint, security));
         p
     }
@@ -45,7 +49,9 @@ impl World {
         let (shard, mut security) = (self.next_shard(), Security::default());
         security.protocol = protocol;
         let pipe = self.pipe(shard, true);
-        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else { unreachable!("just added") };
+        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else {
+            unreachable!("just added")
+        };
         self.feeds[shard].push_back(Feed::Established(id, endpoint, security));
         pipe
     }
@@ -53,7 +59,14 @@ impl World {
     /// Returns a client that has tried to open its connection.
     pub(crate) fn unopened_client(&mut self, user: &str) -> C {
         let pipe = self.pipe(self.next_shard(), true);
-        self.clients.push(Client::new(pipe, "app", Some(user), self.now.mono_ms(), Default::default(), 2048));
+        self.clients.push(Client::new(
+            pipe,
+            "app",
+            Some(user),
+            self.now.mono_ms(),
+            Default::default(),
+            2048,
+        ));
         self.run();
         C(self.clients.len() - 1)
     }

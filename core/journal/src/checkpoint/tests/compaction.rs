@@ -9,31 +9,51 @@ use crate::page::{Encoder, Extent};
 const SEGMENT_SHIFT: u32 = 24;
 
 fn copy_of(place: Place) -> Place {
-    Place { segment: 1, offset: place.segment << SEGMENT_SHIFT | place.offset }
+    Place {
+        segment: 1,
+        offset: place.segment << SEGMENT_SHIFT | place.offset,
+    }
 }
 
 pub(super) fn with_original_places(mut entries: Vec<Entry>) -> Vec<Entry> {
-    for Entry { place, .. } in entries.iter_mut().filter(|entry| entry.place.offset >> SEGMENT_SHIFT > 0) {
-        *place = Place { segment: place.offset >> SEGMENT_SHIFT, offset: place.offset % (1 << SEGMENT_SHIFT) };
+    for Entry { place, .. } in entries
+        .iter_mut()
+        .filter(|entry| entry.place.offset >> SEGMENT_SHIFT > 0)
+    {
+        *place = Place {
+            segment: place.offset >> SEGMENT_SHIFT,
+            offset: place.offset % (1 << SEGMENT_SHIFT),
+        };
     }
     entries
 }
 
 /// Moves everything out of a segment, searching in slices of `looks`. Returns how much there was.
-pub(super) fn empty_segment(index: &mut Index, file: &mut PageFile, segment: u32, looks: usize) -> u64 {
+pub(super) fn empty_segment(
+    index: &mut Index,
+    file: &mut PageFile,
+    segment: u32,
+    looks: usize,
+) -> u64 {
     let (before, mut cursor) = (index.live_in(segment), Cursor::default());
     while !cursor.is_done() {
         for pinned in index.find_pinned(&mut cursor, &[segment].into_iter().collect(), looks) {
             match pinned {
-                Pinned::Body(reference) => index.move_body(&reference, copy_of(reference.entry.place)),
+                Pinned::Body(reference) => {
+                    index.move_body(&reference, copy_of(reference.entry.place))
+                }
                 Pinned::Page { queue, key, .. } => {
                     let page = index.page(queue, key).unwrap();
                     let old = page.extent;
                     let mut entries = page.read_stored(&file.read(old).unwrap()).unwrap();
-                    let moved = entries.iter_mut().filter(|paged| paged.entry.place.segment == segment);
+                    let moved = entries
+                        .iter_mut()
+                        .filter(|paged| paged.entry.place.segment == segment);
                     moved.for_each(|paged| paged.entry.place = copy_of(paged.entry.place));
                     let mut encoder = Encoder::default();
-                    entries.iter().for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+                    entries
+                        .iter()
+                        .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
                     let (length, crc) = (encoder.bytes.len() as u32, crc(0, &encoder.bytes));
                     let place = file.insert(1, encoder.bytes.clone().into());
                     index.pager.cache(place, encoder.bytes.into());
@@ -42,6 +62,10 @@ pub(super) fn empty_segment(index: &mut Index, file: &mut PageFile, segment: u32
             }
         }
     }
-    assert_eq!(index.live_in(segment), 0, "the search finds everything that is counted");
+    assert_eq!(
+        index.live_in(segment),
+        0,
+        "the search finds everything that is counted"
+    );
     before
 }

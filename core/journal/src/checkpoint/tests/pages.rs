@@ -16,7 +16,10 @@ impl PageFile {
     }
 
     pub(super) fn insert(&mut self, segment: u32, bytes: Bytes) -> Place {
-        let place = Place { segment, offset: self.0.len() as u32 };
+        let place = Place {
+            segment,
+            offset: self.0.len() as u32,
+        };
         self.0.insert(place, bytes);
         place
     }
@@ -35,13 +38,18 @@ impl PageFile {
             && let Some((queue, key)) = index.pager.stale.pop()
             && let Some(extent) = index.stale_extent(queue, key)
         {
-            index.refresh_page(queue, key, &self.0[&extent.place]).unwrap();
+            index
+                .refresh_page(queue, key, &self.0[&extent.place])
+                .unwrap();
         }
         self.write(index, content.segment);
         let mut records = Records::new(meta);
         while let Some(record) = records.next().unwrap() {
             if let Record::Relocate { from, .. } = record {
-                assert!(index.resolve_sources(&[from]).is_empty(), "the cache is never trimmed");
+                assert!(
+                    index.resolve_sources(&[from]).is_empty(),
+                    "the cache is never trimmed"
+                );
             }
         }
         index.apply(meta, content, &mut Vec::new()).unwrap();
@@ -50,7 +58,9 @@ impl PageFile {
     pub(super) fn find(&self, index: &Index, load: Load) -> Vec<Entry> {
         let mut lookup = Lookup::new(Request::Bodies(load));
         while let Some(extent) = index.search(&mut lookup, |_| false) {
-            lookup.pages.push((extent.place, self.0[&extent.place].clone()));
+            lookup
+                .pages
+                .push((extent.place, self.0[&extent.place].clone()));
         }
         lookup.found.into_iter().map(|paged| paged.entry).collect()
     }

@@ -2,11 +2,12 @@
 
 use super::History;
 use packhorse_model::{
-    BrokerId, ClientSession, DuplicateId, EntryKey, LargeId, ProducerId, QueueId, Sequence, ShardId, Token, TxnId, Xid,
+    BrokerId, ClientSession, DuplicateId, EntryKey, LargeId, ProducerId, QueueId, Sequence,
+    ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Batch, Commit, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Prepare, Redelivery, Stored,
-    TxOps, TxnOp, TxnPart,
+    Ahead, Batch, Commit, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Prepare,
+    Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,8 +55,12 @@ impl History {
     fn come_back(&mut self, parts: Parts, committed: bool) {
         for (queue, part) in parts {
             if self.next.contains_key(&queue.0) {
-                let back = part.removes.into_iter().filter(|(_, returned)| *returned || !committed);
-                self.live.extend(back.map(|(sequence, _)| EntryKey { queue, sequence }));
+                let back = part
+                    .removes
+                    .into_iter()
+                    .filter(|(_, returned)| *returned || !committed);
+                self.live
+                    .extend(back.map(|(sequence, _)| EntryKey { queue, sequence }));
             }
         }
     }
@@ -71,7 +76,11 @@ impl History {
                 let EntryKey { sequence, .. } = self.live.remove(at);
                 let redelivery = (self.below(3) == 0).then(|| {
                     let overlay = (self.below(2) == 0).then(|| self.overlay());
-                    Arc::new(Redelivery { deliveries: 7, attempts: 4, overlay })
+                    Arc::new(Redelivery {
+                        deliveries: 7,
+                        attempts: 4,
+                        overlay,
+                    })
                 });
                 part.removes.push((sequence, redelivery.is_some()));
                 ops.push(TxnOp::Acknowledge {
@@ -87,15 +96,26 @@ impl History {
             let content = match self.below(8) {
                 0 => {
                     self.transactions.large += 1;
-                    Stored::Large { id: LargeId(self.draw.next()), length: 6 }
+                    Stored::Large {
+                        id: LargeId(self.draw.next()),
+                        length: 6,
+                    }
                 }
                 n => Stored::Body(batch.copy_body(&vec![n as u8; n as usize])),
             };
-            ops.push(TxnOp::Enqueue { index: part.adds, head: self.head(), content });
+            ops.push(TxnOp::Enqueue {
+                index: part.adds,
+                head: self.head(),
+                content,
+            });
             part.adds += 1;
             if self.below(3) == 0 {
                 let (producer, number) = (ProducerId([self.below(2) as u8; 16]), self.below(50));
-                ops.push(TxnOp::Number { producer, number, floor: self.below(9) });
+                ops.push(TxnOp::Number {
+                    producer,
+                    number,
+                    floor: self.below(9),
+                });
             } else if self.below(3) == 0 {
                 ops.push(TxnOp::DuplicateId(DuplicateId([self.below(9) as u8; 16])));
             }
@@ -111,7 +131,12 @@ impl History {
         part.ahead.records += 1;
         part.ahead.ops += ops.iter().filter(|op| op.counts()).count() as u64;
         part.ahead.bytes += (batch.content_bytes() - before) as u64;
-        batch.push(Op::TxOps(Box::new(TxOps { txn, queue, record, ops })));
+        batch.push(Op::TxOps(Box::new(TxOps {
+            txn,
+            queue,
+            record,
+            ops,
+        })));
     }
 
     /// Takes an open transaction, or begins a new one.
@@ -124,18 +149,38 @@ impl History {
         self.transactions.count += 1;
         let number = self.transactions.count;
         // Use several homes, so that ids are not ordered by number.
-        (TxnId { run: 1, number, home: ShardId((number % 3) as u16) }, Parts::new())
+        (
+            TxnId {
+                run: 1,
+                number,
+                home: ShardId((number % 3) as u16),
+            },
+            Parts::new(),
+        )
     }
 
     /// Builds the parts of a commit or prepare record, with additional random operations.
-    fn told(&mut self, batch: &mut Batch, parts: &mut Parts, numbers: bool) -> Vec<(QueueId, TxnPart)> {
+    fn told(
+        &mut self,
+        batch: &mut Batch,
+        parts: &mut Parts,
+        numbers: bool,
+    ) -> Vec<(QueueId, TxnPart)> {
         if self.below(2) == 0 {
             parts.entry(self.some_queue()).or_default();
         }
         let told = parts.iter_mut().map(|(queue, part)| {
             let ops = self.some_ops(batch, *queue, part);
             let numbers = (numbers && part.adds > 0).then(|| self.numbers(*queue, part.adds));
-            (*queue, TxnPart { ops, ahead: part.ahead, numbers, ..TxnPart::default() })
+            (
+                *queue,
+                TxnPart {
+                    ops,
+                    ahead: part.ahead,
+                    numbers,
+                    ..TxnPart::default()
+                },
+            )
         });
         told.collect()
     }
@@ -146,7 +191,8 @@ impl History {
             Some(next) => {
                 let first = *next + 1;
                 *next += u64::from(count);
-                self.live.extend((first..=*next).map(|sequence| EntryKey { queue, sequence }));
+                self.live
+                    .extend((first..=*next).map(|sequence| EntryKey { queue, sequence }));
                 first
             }
             None => 7,
@@ -156,11 +202,16 @@ impl History {
 
     fn numbers_of(&mut self, parts: &Parts) -> Vec<(QueueId, Numbers)> {
         let adds = parts.iter().filter(|(_, part)| part.adds > 0);
-        adds.map(|(queue, part)| (*queue, self.numbers(*queue, part.adds))).collect()
+        adds.map(|(queue, part)| (*queue, self.numbers(*queue, part.adds)))
+            .collect()
     }
 
     fn some_xid(&mut self) -> Xid {
-        let again = self.transactions.ended.iter().position(|(_, completed)| *completed);
+        let again = self
+            .transactions
+            .ended
+            .iter()
+            .position(|(_, completed)| *completed);
         if let Some(at) = again
             && self.below(4) == 0
         {
@@ -178,10 +229,22 @@ impl History {
     pub(super) fn numbered(&mut self, batch: &mut Batch) {
         let (queue, producer) = (self.some_queue(), ProducerId([self.below(4) as u8; 16]));
         if self.below(4) > 0 {
-            batch.push(Op::Producer { queue, producer, floor: self.below(20), stored: None, at_ms: self.at_ms() });
+            batch.push(Op::Producer {
+                queue,
+                producer,
+                floor: self.below(20),
+                stored: None,
+                at_ms: self.at_ms(),
+            });
         }
         let (floor, stored) = (self.below(20), Some(self.below(40)));
-        batch.push(Op::Producer { queue, producer, floor, stored, at_ms: self.at_ms() });
+        batch.push(Op::Producer {
+            queue,
+            producer,
+            floor,
+            stored,
+            at_ms: self.at_ms(),
+        });
         let (id, at_ms) = (DuplicateId([self.below(9) as u8; 16]), self.at_ms());
         batch.push(Op::DuplicateId { queue, id, at_ms });
     }
@@ -199,28 +262,61 @@ impl History {
                     // A commit without parts discards what was written ahead.
                     let (parts, at_ms) = (std::mem::take(&mut parts), self.at_ms());
                     self.back(parts);
-                    batch.push(Op::Commit(Box::new(Commit { txn, parts: Vec::new(), token: None, xid: None, at_ms })));
+                    batch.push(Op::Commit(Box::new(Commit {
+                        txn,
+                        parts: Vec::new(),
+                        token: None,
+                        xid: None,
+                        at_ms,
+                    })));
                     return;
                 }
                 let told = self.told(batch, &mut parts, true);
                 self.come_back(parts, true);
                 let session = ClientSession([self.below(3) as u8; 16]);
                 let counter = self.transactions.count * 2 / (1 + self.below(3));
-                let token = (self.below(2) == 0).then_some(Token { broker: BrokerId([1; 16]), session, counter });
+                let token = (self.below(2) == 0).then_some(Token {
+                    broker: BrokerId([1; 16]),
+                    session,
+                    counter,
+                });
                 let xid = (self.below(4) == 0).then(|| self.some_xid());
-                self.transactions.ended.extend(xid.clone().map(|xid| (xid, true)));
-                batch.push(Op::Commit(Box::new(Commit { txn, parts: told, token, xid, at_ms: self.at_ms() })));
+                self.transactions
+                    .ended
+                    .extend(xid.clone().map(|xid| (xid, true)));
+                batch.push(Op::Commit(Box::new(Commit {
+                    txn,
+                    parts: told,
+                    token,
+                    xid,
+                    at_ms: self.at_ms(),
+                })));
             }
             10..14 => {
                 let ((txn, mut parts), xid) = (self.some_transaction(), self.some_xid());
                 let told = self.told(batch, &mut parts, false);
                 let told = told.into_iter().map(|(queue, part)| {
                     let Staged { adds, removes, .. } = &parts[&queue];
-                    (queue, part, Figures { adds: u64::from(*adds), removes: removes.len() as u64, bytes: 9 })
+                    (
+                        queue,
+                        part,
+                        Figures {
+                            adds: u64::from(*adds),
+                            removes: removes.len() as u64,
+                            bytes: 9,
+                        },
+                    )
                 });
                 let (parts_told, at_ms) = (told.collect(), self.at_ms());
                 let (client, wall_ms) = ("client".into(), -7);
-                let prepare = Prepare { txn, xid: xid.clone(), client, parts: parts_told, wall_ms, at_ms };
+                let prepare = Prepare {
+                    txn,
+                    xid: xid.clone(),
+                    client,
+                    parts: parts_told,
+                    wall_ms,
+                    at_ms,
+                };
                 batch.push(Op::Prepare(Box::new(prepare)));
                 self.transactions.branches.push((xid, parts));
             }
@@ -229,20 +325,42 @@ impl History {
                 let at = self.below(self.transactions.branches.len() as u64) as usize;
                 let (xid, mut parts) = self.transactions.branches.remove(at);
                 let (commit, at_ms) = (self.below(2) == 0, self.at_ms());
-                let numbers = if commit { self.numbers_of(&parts) } else { Vec::new() };
+                let numbers = if commit {
+                    self.numbers_of(&parts)
+                } else {
+                    Vec::new()
+                };
                 if what < 17 {
                     self.come_back(parts, commit);
-                    batch.push(Op::Decide(Box::new(Decide { xid: xid.clone(), commit, numbers, at_ms })));
+                    batch.push(Op::Decide(Box::new(Decide {
+                        xid: xid.clone(),
+                        commit,
+                        numbers,
+                        at_ms,
+                    })));
                     self.transactions.ended.push((xid, true));
                 } else if what < 19 {
-                    let some = parts.keys().next().copied().filter(|_| !commit && self.below(2) == 0);
+                    let some = parts
+                        .keys()
+                        .next()
+                        .copied()
+                        .filter(|_| !commit && self.below(2) == 0);
                     let outcome = match some {
                         Some(queue) => HeuristicOutcome::PartRolledBack(queue),
                         None if commit => HeuristicOutcome::Committed,
                         None => HeuristicOutcome::Mixed,
                     };
                     let (who, reason, wall_ms) = ("ann".into(), "old".into(), 8);
-                    let told = Heuristic { xid: xid.clone(), outcome, commit, numbers, who, reason, wall_ms, at_ms };
+                    let told = Heuristic {
+                        xid: xid.clone(),
+                        outcome,
+                        commit,
+                        numbers,
+                        who,
+                        reason,
+                        wall_ms,
+                        at_ms,
+                    };
                     batch.push(Op::Heuristic(Box::new(told)));
                     if let Some(queue) = some {
                         let part = parts.remove(&queue).map(|part| (queue, part));

@@ -21,16 +21,32 @@ struct Backup {
 
 impl Backup {
     fn begin(player: &Player) -> Backup {
-        let snapshot = player.sim.with_log(|log| log.begin_snapshot()).expect("the last backup has ended");
-        let files = snapshot.files(&mut player.sim.disk()).expect("the newest checkpoint is intact").into();
+        let snapshot = player
+            .sim
+            .with_log(|log| log.begin_snapshot())
+            .expect("the last backup has ended");
+        let files = snapshot
+            .files(&mut player.sim.disk())
+            .expect("the newest checkpoint is intact")
+            .into();
         let mut target = SimDisk::new(0);
         begin_copy(&mut target).expect("the disk works");
-        Backup { files, target, confirmed: player.confirmed }
+        Backup {
+            files,
+            target,
+            confirmed: player.confirmed,
+        }
     }
 
     /// Copies one file. Returns false once there is none left.
     fn step(&mut self, player: &Player) -> bool {
-        let Some(SnapshotFile { name, copied_bytes, suffix, .. }) = self.files.pop_front() else {
+        let Some(SnapshotFile {
+            name,
+            copied_bytes,
+            suffix,
+            ..
+        }) = self.files.pop_front()
+        else {
             player.sim.with_log(|log| log.end_snapshot());
             finish_copy(&mut self.target).expect("the disk works");
             return false;
@@ -38,10 +54,16 @@ impl Backup {
         player.sim.with_disk(|disk| {
             let content = disk.content(name).unwrap_or_default();
             let copied = &content[..content.len().min(copied_bytes as usize)];
-            assert!(copied.len() as u64 == copied_bytes || matches!(name, FileName::Large(_)), "{name} was not kept");
+            assert!(
+                copied.len() as u64 == copied_bytes || matches!(name, FileName::Large(_)),
+                "{name} was not kept"
+            );
             self.target.plant(name, Some([copied, &suffix].concat()));
         });
-        assert!(player.sim.with_log(|log| log.release_snapshot_file(name)), "the disk is never full");
+        assert!(
+            player.sim.with_log(|log| log.release_snapshot_file(name)),
+            "the disk is never full"
+        );
         true
     }
 }
@@ -49,7 +71,10 @@ impl Backup {
 /// Takes backups throughout each workload and restores them.
 pub fn back_up_under_load(seed: u64) -> Tally {
     let (mut tally, mut draw) = (Tally::default(), Draw::new(seed));
-    for n in (1..2 * workloads().len() as u64).step_by(2).chain([0, 2, 4, 6, 10]) {
+    for n in (1..2 * workloads().len() as u64)
+        .step_by(2)
+        .chain([0, 2, 4, 6, 10])
+    {
         let (workload, seed) = (workload(n), seed + n * 1000);
         let (mut running, mut finished, mut false_alarms) = (None, Vec::new(), Vec::new());
         let (mut cursor, mut scrubbing) = (ScrubCursor::default(), VecDeque::<ScrubStep>::new());
@@ -60,11 +85,22 @@ pub fn back_up_under_load(seed: u64) -> Tally {
                 finished.extend(running.take());
             }
             let step = player.sim.with_log(|log| log.next_scrub_step(&mut cursor));
-            cursor = if step.is_some() { cursor } else { ScrubCursor::default() };
+            cursor = if step.is_some() {
+                cursor
+            } else {
+                ScrubCursor::default()
+            };
             scrubbing.extend(step);
             if scrubbing.len() > 40 {
-                let found = scrubbing.pop_front().expect("it is not empty").check(&mut player.sim.disk());
-                false_alarms.extend(found.into_iter().filter(|d| player.sim.with_log(|log| log.is_still_stored(d))));
+                let found = scrubbing
+                    .pop_front()
+                    .expect("it is not empty")
+                    .check(&mut player.sim.disk());
+                false_alarms.extend(
+                    found
+                        .into_iter()
+                        .filter(|d| player.sim.with_log(|log| log.is_still_stored(d))),
+                );
             }
         });
         tally.compacted += player.sim.compaction().segments;
@@ -73,22 +109,39 @@ pub fn back_up_under_load(seed: u64) -> Tally {
             finished.push(backup);
         }
         tally.failures.extend(
-            false_alarms.iter().map(|damage| format!("{} seed {seed}: the scrub found {damage:?}", workload.name)),
+            false_alarms
+                .iter()
+                .map(|damage| format!("{} seed {seed}: the scrub found {damage:?}", workload.name)),
         );
-        for Backup { mut target, confirmed, .. } in finished {
+        for Backup {
+            mut target,
+            confirmed,
+            ..
+        } in finished
+        {
             let findings = Inspection::open(&mut target, &mut |_| {}).and_then(Inspection::verify);
-            let point = Point { workload: &workload, seed, n: 0, states: &player.states, confirmed };
+            let point = Point {
+                workload: &workload,
+                seed,
+                n: 0,
+                states: &player.states,
+                confirmed,
+            };
             let result = match findings {
-                Ok(findings) if !findings.is_damaged() && findings.warnings.is_empty() => {
-                    Case { point: &point, draw: Draw::new(draw.next()), tally: &mut tally }.check(target)
+                Ok(findings) if !findings.is_damaged() && findings.warnings.is_empty() => Case {
+                    point: &point,
+                    draw: Draw::new(draw.next()),
+                    tally: &mut tally,
                 }
+                .check(target),
                 other => Err(format!("verify reports {other:?}")),
             };
             match result {
                 Ok(()) => tally.passed += 1,
-                Err(error) => tally
-                    .failures
-                    .push(format!("{} seed {seed}: a backup after {confirmed} batches: {error}", workload.name)),
+                Err(error) => tally.failures.push(format!(
+                    "{} seed {seed}: a backup after {confirmed} batches: {error}",
+                    workload.name
+                )),
             }
         }
     }

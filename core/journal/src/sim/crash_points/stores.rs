@@ -15,28 +15,55 @@ pub(in crate::sim) type History = BTreeMap<EntryKey, Vec<Bytes>>;
 pub(in crate::sim) fn workload(n: u64) -> Workload {
     let all = workloads();
     let base = all[(n / 2) as usize % all.len()];
-    let paging = *all.iter().find(|workload| workload.name == "paging").expect("it exists");
-    let compacting: Vec<&Workload> = all.iter().filter(|workload| workload.name.starts_with("compaction")).collect();
+    let paging = *all
+        .iter()
+        .find(|workload| workload.name == "paging")
+        .expect("it exists");
+    let compacting: Vec<&Workload> = all
+        .iter()
+        .filter(|workload| workload.name.starts_with("compaction"))
+        .collect();
     match n % 4 {
-        0 => Workload { name: "mixed", shards: 2, turns: 36, turn: mixed, ..paging },
+        0 => Workload {
+            name: "mixed",
+            shards: 2,
+            turns: 36,
+            turn: mixed,
+            ..paging
+        },
         2 => *compacting[(n / 4) as usize % compacting.len()],
         _ => base,
     }
 }
 
 fn mixed(player: &mut Player, turn: u64) {
-    const PARTS: [&str; 6] = ["paging", "branches", "large-messages", "paging", "branches-of-earlier-lives", "lanes"];
+    const PARTS: [&str; 6] = [
+        "paging",
+        "branches",
+        "large-messages",
+        "paging",
+        "branches-of-earlier-lives",
+        "lanes",
+    ];
     let (all, name) = (workloads(), PARTS[turn as usize % PARTS.len()]);
-    let part = all.iter().find(|workload| workload.name == name).expect("it exists");
+    let part = all
+        .iter()
+        .find(|workload| workload.name == name)
+        .expect("it exists");
     (part.turn)(player, turn / PARTS.len() as u64);
 }
 
 /// Runs a workload until all its batches are durable. `after_step` runs between disk operations.
-pub(super) fn play(workload: &Workload, seed: u64, after_step: &mut dyn FnMut(&Player)) -> (Player, History) {
+pub(super) fn play(
+    workload: &Workload,
+    seed: u64,
+    after_step: &mut dyn FnMut(&Player),
+) -> (Player, History) {
     let mut history = History::new();
     let mut disk = SimDisk::new(seed);
     disk.set_slow(workload.slow);
-    let mut player = Player::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
+    let mut player =
+        Player::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
     for earlier_run in 0..workload.earlier {
         (0..EARLIER_TURNS).for_each(|turn| (workload.turn)(&mut player, turn));
         player.sim.settle();
@@ -44,13 +71,17 @@ pub(super) fn play(workload: &Workload, seed: u64, after_step: &mut dyn FnMut(&P
         let mut state = player.state().clone();
         state.start();
         let disk = player.sim.disk().crash(CrashMode::Kill, 0);
-        player = Player::open(disk, workload, seed + earlier_run + 1, state).expect("a killed store opens");
+        player = Player::open(disk, workload, seed + earlier_run + 1, state)
+            .expect("a killed store opens");
     }
     for turn in 0..workload.turns {
         (workload.turn)(&mut player, turn);
         for _ in 0..player.below(12) + 1 {
             // The model knows no expiry, so an idle log must not let minutes pass.
-            let is_idle = player.sim.next_event_us().is_some_and(|at_us| at_us > player.sim.now().mono_us + 500_000);
+            let is_idle = player
+                .sim
+                .next_event_us()
+                .is_some_and(|at_us| at_us > player.sim.now().mono_us + 500_000);
             if is_idle {
                 player.sim.advance(player.sim.now().mono_us + 100_000);
             } else {
@@ -66,10 +97,22 @@ pub(super) fn play(workload: &Workload, seed: u64, after_step: &mut dyn FnMut(&P
 }
 
 /// Returns the disk of a store that was killed or stopped, its history, and whether its last run has compacted a segment.
-pub(in crate::sim) fn store(workload: &Workload, seed: u64, is_killed: bool) -> (SimDisk, History, bool) {
+pub(in crate::sim) fn store(
+    workload: &Workload,
+    seed: u64,
+    is_killed: bool,
+) -> (SimDisk, History, bool) {
     let (player, history) = play(workload, seed, &mut |_| {});
     let is_compacted = player.sim.compaction().segments > 0;
-    (if is_killed { player.sim.disk().crash(CrashMode::Kill, 0) } else { player.sim.stop() }, history, is_compacted)
+    (
+        if is_killed {
+            player.sim.disk().crash(CrashMode::Kill, 0)
+        } else {
+            player.sim.stop()
+        },
+        history,
+        is_compacted,
+    )
 }
 
 fn record(history: &mut History, player: &Player) {

@@ -6,14 +6,27 @@ use packhorse_store::{LaneOp, OriginRun, Recovered};
 use std::collections::BTreeMap;
 
 fn expand(run: &OriginRun) -> impl Iterator<Item = (u64, Origin)> {
-    run.keys().map(|sequence| (sequence, Origin { route: run.tag.clone(), sequence: run.value_of(sequence) }))
+    run.keys().map(|sequence| {
+        (
+            sequence,
+            Origin {
+                route: run.tag.clone(),
+                sequence: run.value_of(sequence),
+            },
+        )
+    })
 }
 
 impl Model {
     pub(super) fn apply_lane(&mut self, id: LaneId, op: LaneOp) {
         for (sequence, origin) in self.lanes.apply(id, op).iter().flat_map(expand) {
-            let entry = self.entries.get_mut(&EntryKey { queue: id.queue, sequence });
-            entry.expect("the workload gives origins to entries that exist").origin = Some(origin);
+            let entry = self.entries.get_mut(&EntryKey {
+                queue: id.queue,
+                sequence,
+            });
+            entry
+                .expect("the workload gives origins to entries that exist")
+                .origin = Some(origin);
         }
     }
 
@@ -23,8 +36,15 @@ impl Model {
             match item {
                 Recovered::Lane(lane) => lanes.push((**lane).clone()),
                 Recovered::Origins { queue, run } => {
-                    origins
-                        .extend(expand(run).map(|(sequence, origin)| (EntryKey { queue: *queue, sequence }, origin)));
+                    origins.extend(expand(run).map(|(sequence, origin)| {
+                        (
+                            EntryKey {
+                                queue: *queue,
+                                sequence,
+                            },
+                            origin,
+                        )
+                    }));
                 }
                 Recovered::Meta(meta) => values.push(&**meta),
                 _ => {}
@@ -34,9 +54,16 @@ impl Model {
         let found = (lanes, origins, values);
         let expected: (Vec<_>, BTreeMap<_, _>, Vec<_>) = (
             self.lanes.iter_after(None).collect(),
-            self.entries.iter().filter_map(|(key, entry)| Some((*key, entry.origin.clone()?))).collect(),
-            recovered.iter().flat_map(|_| self.values.iter_after(None)).collect(),
+            self.entries
+                .iter()
+                .filter_map(|(key, entry)| Some((*key, entry.origin.clone()?)))
+                .collect(),
+            recovered
+                .iter()
+                .flat_map(|_| self.values.iter_after(None))
+                .collect(),
         );
-        (found != expected).then(|| format!("lanes, origins and values are {found:?} and not {expected:?}"))
+        (found != expected)
+            .then(|| format!("lanes, origins and values are {found:?} and not {expected:?}"))
     }
 }

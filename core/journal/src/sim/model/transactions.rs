@@ -2,10 +2,12 @@
 
 use super::{Entry, Model, Payload, payload, same};
 use bytes::Bytes;
-use packhorse_model::{ClientSession, DuplicateId, EntryKey, Head, ProducerId, QueueId, Sequence, TxnId, Xid};
+use packhorse_model::{
+    ClientSession, DuplicateId, EntryKey, Head, ProducerId, QueueId, Sequence, TxnId, Xid,
+};
 use packhorse_store::{
-    Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, Recovered, RecoveredBranch, RecoveredWork, Redelivery,
-    TxnOp, TxnPart,
+    Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, Recovered, RecoveredBranch,
+    RecoveredWork, Redelivery, TxnOp, TxnPart,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +50,9 @@ pub(crate) struct Transactions {
 impl Transactions {
     pub(super) fn on_queue_deleted(&mut self, id: QueueId) {
         self.ahead.retain(|(_, queue), _| *queue != id);
-        self.branches.values_mut().for_each(|branch| drop(branch.parts.remove(&id)));
+        self.branches
+            .values_mut()
+            .for_each(|branch| drop(branch.parts.remove(&id)));
     }
 
     fn complete(&mut self, xid: &Xid, committed: bool, at_ms: u64) {
@@ -60,11 +64,22 @@ impl Transactions {
 
 fn works(ops: &[TxnOp], pieces: &[Bytes]) -> Vec<Work> {
     let works = ops.iter().map(|op| match op.clone() {
-        TxnOp::Enqueue { index, head, content } => Work::Add(index, head, payload(content, pieces)),
-        TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery } => {
-            Work::Remove(sequence, deliveries, attempts, redelivery)
-        }
-        TxnOp::Number { producer, number, floor } => Work::Number(producer, number, floor),
+        TxnOp::Enqueue {
+            index,
+            head,
+            content,
+        } => Work::Add(index, head, payload(content, pieces)),
+        TxnOp::Acknowledge {
+            sequence,
+            deliveries,
+            attempts,
+            redelivery,
+        } => Work::Remove(sequence, deliveries, attempts, redelivery),
+        TxnOp::Number {
+            producer,
+            number,
+            floor,
+        } => Work::Number(producer, number, floor),
         TxnOp::DuplicateId(id) => Work::Id(id),
     });
     works.collect()
@@ -74,7 +89,11 @@ impl Model {
     pub(super) fn transaction(&mut self, op: &Op, pieces: &[Bytes]) {
         match op {
             Op::TxOps(ops) => {
-                let (records, ahead) = self.transactions.ahead.entry((ops.txn, ops.queue)).or_default();
+                let (records, ahead) = self
+                    .transactions
+                    .ahead
+                    .entry((ops.txn, ops.queue))
+                    .or_default();
                 assert_eq!(*records, ops.record, "the workload counts its records");
                 *records += 1;
                 ahead.extend(works(&ops.ops, pieces));
@@ -85,13 +104,18 @@ impl Model {
                     let works = self.take_all_ops(commit.txn, *queue, part, pieces);
                     self.commit_part(*queue, works, part.numbers, commit.at_ms);
                 }
-                self.transactions.ahead.retain(|(txn, _), _| *txn != commit.txn);
+                self.transactions
+                    .ahead
+                    .retain(|(txn, _), _| *txn != commit.txn);
                 if let Some(xid) = &commit.xid {
                     self.transactions.complete(xid, true, commit.at_ms);
                 }
                 if let Some(token) = &commit.token {
-                    let (_, numbers, used) =
-                        self.transactions.sessions.entry(token.session).or_insert((token.counter, BTreeSet::new(), 0));
+                    let (_, numbers, used) = self
+                        .transactions
+                        .sessions
+                        .entry(token.session)
+                        .or_insert((token.counter, BTreeSet::new(), 0));
                     numbers.insert(token.counter);
                     *used = commit.at_ms.max(*used);
                 }
@@ -103,31 +127,70 @@ impl Model {
                     volatile += figures.adds + figures.removes - messages(&works);
                     for work in &works {
                         if let Work::Remove(sequence, ..) = *work
-                            && let Some(entry) = self.entries.get_mut(&EntryKey { queue: *queue, sequence })
+                            && let Some(entry) = self.entries.get_mut(&EntryKey {
+                                queue: *queue,
+                                sequence,
+                            })
                         {
                             (entry.held, entry.suspect) = (true, None);
                         }
                     }
                     parts.insert(*queue, works);
                 }
-                let (txn, client, times) = (prepare.txn, prepare.client.to_string(), (prepare.wall_ms, prepare.at_ms));
-                let branch = Branch { txn, client, times, parts, lost: Vec::new(), volatile, decided: None };
-                let before = self.transactions.branches.insert(prepare.xid.clone(), branch);
+                let (txn, client, times) = (
+                    prepare.txn,
+                    prepare.client.to_string(),
+                    (prepare.wall_ms, prepare.at_ms),
+                );
+                let branch = Branch {
+                    txn,
+                    client,
+                    times,
+                    parts,
+                    lost: Vec::new(),
+                    volatile,
+                    decided: None,
+                };
+                let before = self
+                    .transactions
+                    .branches
+                    .insert(prepare.xid.clone(), branch);
                 assert!(before.is_none(), "the workload prepares a branch once");
             }
             Op::Decide(decide) => {
-                let branch =
-                    self.transactions.branches.remove(&decide.xid).expect("the workload decides what is there");
+                let branch = self
+                    .transactions
+                    .branches
+                    .remove(&decide.xid)
+                    .expect("the workload decides what is there");
                 self.end(branch.parts, decide.commit, &decide.numbers, decide.at_ms);
-                self.transactions.complete(&decide.xid, decide.commit, decide.at_ms);
+                self.transactions
+                    .complete(&decide.xid, decide.commit, decide.at_ms);
             }
             Op::Heuristic(heuristic) => {
                 let branches = &mut self.transactions.branches;
-                let branch = branches.get_mut(&heuristic.xid).expect("the workload decides what is there");
+                let branch = branches
+                    .get_mut(&heuristic.xid)
+                    .expect("the workload decides what is there");
                 let parts = if let HeuristicOutcome::PartRolledBack(queue) = heuristic.outcome {
-                    let Heuristic { who, reason, wall_ms, .. } = (**heuristic).clone();
-                    branch.lost.push(LostPart { queue, who, reason, wall_ms });
-                    branch.parts.remove(&queue).map(|works| (queue, works)).into_iter().collect()
+                    let Heuristic {
+                        who,
+                        reason,
+                        wall_ms,
+                        ..
+                    } = (**heuristic).clone();
+                    branch.lost.push(LostPart {
+                        queue,
+                        who,
+                        reason,
+                        wall_ms,
+                    });
+                    branch
+                        .parts
+                        .remove(&queue)
+                        .map(|works| (queue, works))
+                        .into_iter()
+                        .collect()
                 } else {
                     branch.decided = Some((**heuristic).clone());
                     std::mem::take(&mut branch.parts)
@@ -142,39 +205,77 @@ impl Model {
         }
     }
 
-    fn take_all_ops(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Vec<Work> {
-        let (records, mut whole) = self.transactions.ahead.remove(&(txn, queue)).unwrap_or_default();
-        assert_eq!((records, messages(&whole)), (part.ahead.records, part.ahead.ops), "the workload counts");
+    fn take_all_ops(
+        &mut self,
+        txn: TxnId,
+        queue: QueueId,
+        part: &TxnPart,
+        pieces: &[Bytes],
+    ) -> Vec<Work> {
+        let (records, mut whole) = self
+            .transactions
+            .ahead
+            .remove(&(txn, queue))
+            .unwrap_or_default();
+        assert_eq!(
+            (records, messages(&whole)),
+            (part.ahead.records, part.ahead.ops),
+            "the workload counts"
+        );
         whole.extend(works(&part.ops, pieces));
         whole
     }
 
-    fn commit_part(&mut self, queue: QueueId, works: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
+    fn commit_part(
+        &mut self,
+        queue: QueueId,
+        works: Vec<Work>,
+        numbers: Option<Numbers>,
+        at_ms: u64,
+    ) {
         for work in works {
             match work {
                 Work::Add(index, head, content) => {
                     let first = numbers.expect("the workload draws numbers").first;
-                    let key = EntryKey { queue, sequence: first + u64::from(index) };
+                    let key = EntryKey {
+                        queue,
+                        sequence: first + u64::from(index),
+                    };
                     let before = self.entries.insert(key, Entry::new(head, content, false));
                     assert!(before.is_none(), "the workload draws each number once");
                 }
-                Work::Remove(sequence, .., None) => drop(self.entries.remove(&EntryKey { queue, sequence })),
+                Work::Remove(sequence, .., None) => {
+                    drop(self.entries.remove(&EntryKey { queue, sequence }))
+                }
                 Work::Remove(sequence, .., Some(back)) => {
                     if let Some(entry) = self.entries.get_mut(&EntryKey { queue, sequence }) {
-                        (entry.deliveries, entry.attempts, entry.held) = (back.deliveries, back.attempts, false);
-                        (entry.suspect, entry.overlay) = (None, back.overlay.clone().or(entry.overlay.take()));
+                        (entry.deliveries, entry.attempts, entry.held) =
+                            (back.deliveries, back.attempts, false);
+                        (entry.suspect, entry.overlay) =
+                            (None, back.overlay.clone().or(entry.overlay.take()));
                     }
                 }
-                Work::Number(producer, number, floor) => self.numbered(queue, producer, floor, Some(number), at_ms),
+                Work::Number(producer, number, floor) => {
+                    self.numbered(queue, producer, floor, Some(number), at_ms)
+                }
                 Work::Id(id) => drop(self.ids.insert((queue, id), at_ms)),
             }
         }
     }
 
-    fn end(&mut self, parts: BTreeMap<QueueId, Vec<Work>>, commit: bool, numbers: &[(QueueId, Numbers)], at_ms: u64) {
+    fn end(
+        &mut self,
+        parts: BTreeMap<QueueId, Vec<Work>>,
+        commit: bool,
+        numbers: &[(QueueId, Numbers)],
+        at_ms: u64,
+    ) {
         for (queue, works) in parts {
             if commit {
-                let numbers = numbers.iter().find(|(id, _)| *id == queue).map(|(_, numbers)| *numbers);
+                let numbers = numbers
+                    .iter()
+                    .find(|(id, _)| *id == queue)
+                    .map(|(_, numbers)| *numbers);
                 self.commit_part(queue, works, numbers, at_ms);
                 continue;
             }
@@ -196,7 +297,10 @@ impl Model {
                 let before = works.len();
                 works.retain(|work| match *work {
                     Work::Add(..) | Work::Number(..) | Work::Id(_) => true,
-                    Work::Remove(sequence, ..) => self.entries.contains_key(&EntryKey { queue: *queue, sequence }),
+                    Work::Remove(sequence, ..) => self.entries.contains_key(&EntryKey {
+                        queue: *queue,
+                        sequence,
+                    }),
                 });
                 branch.volatile += (before - works.len()) as u64;
             }
@@ -205,74 +309,143 @@ impl Model {
 
     /// Compares the recovered transaction state with this model, and describes the first difference.
     pub(super) fn transactions_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
-        let (mut parts, mut branches) = (BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new(), BTreeMap::new());
+        let (mut parts, mut branches) = (
+            BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new(),
+            BTreeMap::new(),
+        );
         let (mut completed, mut sessions) = (Vec::new(), Vec::new());
-        for (shard, item) in recovered.iter().enumerate().flat_map(|(shard, own)| own.iter().map(move |t| (shard, t))) {
+        for (shard, item) in recovered
+            .iter()
+            .enumerate()
+            .flat_map(|(shard, own)| own.iter().map(move |t| (shard, t)))
+        {
             match item {
-                Recovered::BranchOp(op) if usize::from(op.queue.owner(recovered.len() as u16).0) != shard => {
+                Recovered::BranchOp(op)
+                    if usize::from(op.queue.owner(recovered.len() as u16).0) != shard =>
+                {
                     return Some(format!("shard {shard} is told of {op:?}"));
                 }
-                Recovered::BranchOp(op) => parts.entry((op.txn, op.queue)).or_default().push(&op.op),
+                Recovered::BranchOp(op) => {
+                    parts.entry((op.txn, op.queue)).or_default().push(&op.op)
+                }
                 Recovered::Branch(branch) => drop(branches.insert(branch.xid.clone(), &**branch)),
-                Recovered::Completed { xid, committed, at_ms } => completed.push((xid.clone(), *committed, *at_ms)),
+                Recovered::Completed {
+                    xid,
+                    committed,
+                    at_ms,
+                } => completed.push((xid.clone(), *committed, *at_ms)),
                 Recovered::Session(session) => sessions.push(&**session),
                 _ => {}
             }
         }
         if completed != self.transactions.completed {
-            return Some(format!("completed branches are {completed:?} and not {:?}", self.transactions.completed));
+            return Some(format!(
+                "completed branches are {completed:?} and not {:?}",
+                self.transactions.completed
+            ));
         }
         if sessions.len() != self.transactions.sessions.len() {
             return Some(format!("{} sessions came", sessions.len()));
         }
         for session in sessions {
-            let Some((floor, numbers, used)) = self.transactions.sessions.get(&session.session) else {
+            let Some((floor, numbers, used)) = self.transactions.sessions.get(&session.session)
+            else {
                 return Some(format!("a session that is not there: {session:?}"));
             };
-            let found: BTreeSet<u64> = session.runs.iter().flat_map(|(first, last)| *first..=*last).collect();
+            let found: BTreeSet<u64> = session
+                .runs
+                .iter()
+                .flat_map(|(first, last)| *first..=*last)
+                .collect();
             if (session.floor, &found, session.used_ms) != (*floor, numbers, *used) {
                 return Some(format!("{session:?} is not {numbers:?} from {floor} on"));
             }
         }
         if branches.len() != self.transactions.branches.len() {
-            return Some(format!("{} branches came, and not {}", branches.len(), self.transactions.branches.len()));
+            return Some(format!(
+                "{} branches came, and not {}",
+                branches.len(),
+                self.transactions.branches.len()
+            ));
         }
         for (xid, expected) in &self.transactions.branches {
-            let Some(found) = branches.get(xid) else { return Some(format!("branch {xid} is missing")) };
+            let Some(found) = branches.get(xid) else {
+                return Some(format!("branch {xid} is missing"));
+            };
             let mut figures = Vec::new();
             for (queue, works) in expected.parts.iter().filter(|(_, works)| !works.is_empty()) {
                 let found = parts.remove(&(expected.txn, *queue)).unwrap_or_default();
-                if found.len() != works.len() || !works.iter().zip(&found).all(|(work, found)| work.is(found)) {
-                    return Some(format!("branch {xid} has {found:?} in queue {queue}, and not {works:?}"));
+                if found.len() != works.len()
+                    || !works.iter().zip(&found).all(|(work, found)| work.is(found))
+                {
+                    return Some(format!(
+                        "branch {xid} has {found:?} in queue {queue}, and not {works:?}"
+                    ));
                 }
                 figures.push((*queue, counted(works)));
             }
-            let Branch { txn, client, times: (wall_ms, at_ms), lost, volatile, decided, .. } = expected.clone();
+            let Branch {
+                txn,
+                client,
+                times: (wall_ms, at_ms),
+                lost,
+                volatile,
+                decided,
+                ..
+            } = expected.clone();
             let (xid, decided) = (xid.clone(), decided.map(Box::new));
             let client = client.as_str().into();
-            let expected =
-                RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts: figures, lost, volatile, decided };
+            let expected = RecoveredBranch {
+                txn,
+                xid,
+                client,
+                wall_ms,
+                at_ms,
+                parts: figures,
+                lost,
+                volatile,
+                decided,
+            };
             if **found != expected {
                 return Some(format!("{found:?} and not {expected:?}"));
             }
         }
-        parts.keys().next().map(|part| format!("operations that are no branch's: {part:?}"))
+        parts
+            .keys()
+            .next()
+            .map(|part| format!("operations that are no branch's: {part:?}"))
     }
 }
 
 impl Work {
     fn is(&self, found: &RecoveredWork) -> bool {
         match (self, found) {
-            (Work::Add(n, expected, payload), RecoveredWork::Enqueue { index, head, content }) => {
-                (n, expected) == (index, head) && same(payload, content)
-            }
-            (Work::Remove(n, d, a, r), RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery }) => {
-                (n, d, a, r) == (sequence, deliveries, attempts, redelivery)
-            }
+            (
+                Work::Add(n, expected, payload),
+                RecoveredWork::Enqueue {
+                    index,
+                    head,
+                    content,
+                },
+            ) => (n, expected) == (index, head) && same(payload, content),
+            (
+                Work::Remove(n, d, a, r),
+                RecoveredWork::Acknowledge {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery,
+                },
+            ) => (n, d, a, r) == (sequence, deliveries, attempts, redelivery),
             (Work::Id(expected), RecoveredWork::DuplicateId(id)) => expected == id,
-            (Work::Number(p, n, f), RecoveredWork::Number { producer, number, floor }) => {
-                (p, n, f) == (producer, number, floor)
-            }
+            (
+                Work::Number(p, n, f),
+                RecoveredWork::Number {
+                    producer,
+                    number,
+                    floor,
+                },
+            ) => (p, n, f) == (producer, number, floor),
             _ => false,
         }
     }
@@ -280,7 +453,10 @@ impl Work {
 
 /// Counts the operations that add or remove a message.
 pub(crate) fn messages(works: &[Work]) -> u64 {
-    works.iter().filter(|work| !matches!(work, Work::Number(..) | Work::Id(_))).count() as u64
+    works
+        .iter()
+        .filter(|work| !matches!(work, Work::Number(..) | Work::Id(_)))
+        .count() as u64
 }
 
 fn counted(works: &[Work]) -> Figures {

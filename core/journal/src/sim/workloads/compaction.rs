@@ -9,12 +9,36 @@ use packhorse_store::{Batch, Op, Stored};
 const PERIOD: u64 = 12;
 
 pub(super) fn workloads(base: Workload) -> Vec<Workload> {
-    let checkpoints = Checkpoints { every_bytes: 48 * 1024, slice_entries: 64, ..base.checkpoints };
-    let base = Workload { segment_bytes: 32 * 1024, checkpoints, turns: 96, ..base };
+    let checkpoints = Checkpoints {
+        every_bytes: 48 * 1024,
+        slice_entries: 64,
+        ..base.checkpoints
+    };
+    let base = Workload {
+        segment_bytes: 32 * 1024,
+        checkpoints,
+        turns: 96,
+        ..base
+    };
     vec![
-        Workload { name: "compaction-shared-bodies", turn: shared_bodies, ..base },
-        Workload { name: "compaction-of-pages", earlier: 1, turn: paged, ..base },
-        Workload { name: "compaction-of-branches", shards: 2, earlier: 1, turn: branches, ..base },
+        Workload {
+            name: "compaction-shared-bodies",
+            turn: shared_bodies,
+            ..base
+        },
+        Workload {
+            name: "compaction-of-pages",
+            earlier: 1,
+            turn: paged,
+            ..base
+        },
+        Workload {
+            name: "compaction-of-branches",
+            shards: 2,
+            earlier: 1,
+            turn: branches,
+            ..base
+        },
     ]
 }
 
@@ -28,7 +52,13 @@ fn pass_through(player: &mut Player, turn: u64) -> bool {
     let queue = known.unwrap_or_else(|| create(player, &mut batch, 0, 1));
     let sequence = player.draw_sequence(queue);
     let content = Stored::Body(batch.copy_body(&[turn as u8; 7_000]));
-    batch.push(Op::Enqueue { queue, sequence, head: head(4, true), content, volatile: false });
+    batch.push(Op::Enqueue {
+        queue,
+        sequence,
+        head: head(4, true),
+        content,
+        volatile: false,
+    });
     batch.acknowledge(queue, sequence);
     player.submit(0, batch);
     true
@@ -48,7 +78,13 @@ fn shared_bodies(player: &mut Player, turn: u64) {
     let body = batch.copy_body(&vec![turn as u8; length]);
     for &queue in &queues {
         let (sequence, content) = (player.draw_sequence(queue), Stored::Body(body));
-        batch.push(Op::Enqueue { queue, sequence, head: head(4, true), content, volatile: false });
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head: head(4, true),
+            content,
+            volatile: false,
+        });
     }
     let volatile = player.below(2) == 0;
     enqueue(player, &mut batch, queues[0], 100, volatile);

@@ -7,7 +7,11 @@ use packhorse_store::{Batch, Load, Op};
 pub(super) fn turn(player: &mut Player, _turn: u64) {
     let mut batch = Batch::default();
     let is_new = player.state().queues().count() < 3;
-    let queue = if is_new { create(player, &mut batch, 0, 1) } else { queue_of(player, &mut batch, 0, 1) };
+    let queue = if is_new {
+        create(player, &mut batch, 0, 1)
+    } else {
+        queue_of(player, &mut batch, 0, 1)
+    };
     for _ in 0..8 {
         let volatile = player.below(4) == 0;
         enqueue(player, &mut batch, queue, 30, volatile);
@@ -15,7 +19,9 @@ pub(super) fn turn(player: &mut Player, _turn: u64) {
     player.submit(0, batch);
     for _ in 0..3 {
         let mut batch = Batch::default();
-        let Some(entry) = some_entry(player, queue) else { return };
+        let Some(entry) = some_entry(player, queue) else {
+            return;
+        };
         let first = entry.sequence;
         match player.below(8) {
             0 | 1 => {
@@ -24,11 +30,33 @@ pub(super) fn turn(player: &mut Player, _turn: u64) {
             }
             2 => {
                 let overlay = (player.below(2) == 0).then(|| letter(first));
-                batch.push(Op::Redeliver { entry, deliveries: 2, attempts: 1, overlay });
+                batch.push(Op::Redeliver {
+                    entry,
+                    deliveries: 2,
+                    attempts: 1,
+                    overlay,
+                });
             }
-            3 => batch.push(Op::DispatchMark { queue, first, count: 2 }),
-            4 => player.load(0, Load { queue, level: 4, from: first, count: 10, bytes: 200 }),
-            5 => batch.push(Op::Acknowledge { queue, first, last: first + player.below(20) }),
+            3 => batch.push(Op::DispatchMark {
+                queue,
+                first,
+                count: 2,
+            }),
+            4 => player.load(
+                0,
+                Load {
+                    queue,
+                    level: 4,
+                    from: first,
+                    count: 10,
+                    bytes: 200,
+                },
+            ),
+            5 => batch.push(Op::Acknowledge {
+                queue,
+                first,
+                last: first + player.below(20),
+            }),
             _ => batch.acknowledge(queue, first),
         }
         player.submit(0, batch);

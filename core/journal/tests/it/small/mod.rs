@@ -16,13 +16,28 @@ pub(crate) const HEAD: Head = Head {
 };
 
 pub(crate) fn options() -> Options {
-    let checkpoints =
-        Checkpoints { every_bytes: 40 * 1024, at_stop: false, slice_entries: 7, ..Checkpoints::default() };
+    let checkpoints = Checkpoints {
+        every_bytes: 40 * 1024,
+        at_stop: false,
+        slice_entries: 7,
+        ..Checkpoints::default()
+    };
     // Use tiny slices, so that the index applies a branch's operations in several.
-    Options { segment_bytes: SEGMENT, spare_segments: 1, checkpoints, slice_operations: 2, ..Options::new(1, 31) }
+    Options {
+        segment_bytes: SEGMENT,
+        spare_segments: 1,
+        checkpoints,
+        slice_operations: 2,
+        ..Options::new(1, 31)
+    }
 }
 
 pub(crate) fn make_queue(batch: &mut Batch) {
     let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
-    batch.push(Op::QueueCreate { id: QUEUE, name, settings, reserved: RESERVE });
+    batch.push(Op::QueueCreate {
+        id: QUEUE,
+        name,
+        settings,
+        reserved: RESERVE,
+    });
 }

@@ -3,10 +3,27 @@
 use super::*;
 
 impl World {
-    pub(crate) fn new(start: u64, reserved: u64, dead_letters: bool, unstored: bool, limits: QueueLimits) -> World {
-        let settings = QueueSettings { delivery_limit: LIMIT, limits, ..QueueSettings::default() };
+    pub(crate) fn new(
+        start: u64,
+        reserved: u64,
+        dead_letters: bool,
+        unstored: bool,
+        limits: QueueLimits,
+    ) -> World {
+        let settings = QueueSettings {
+            delivery_limit: LIMIT,
+            limits,
+            ..QueueSettings::default()
+        };
         World {
-            queue: Queue::new(ID, QueueName::new("q").unwrap(), settings, start, reserved, dead_letters),
+            queue: Queue::new(
+                ID,
+                QueueName::new("q").unwrap(),
+                settings,
+                start,
+                reserved,
+                dead_letters,
+            ),
             dead_letters,
             unstored,
             entries: BTreeMap::new(),
@@ -53,19 +70,31 @@ impl World {
         let first = self.next - before.len() as u64;
         for (sequence, what) in (first..).zip(before.iter().copied()) {
             let level = [4, 4, 9][usize::from(what) % 3];
-            let crashes = [None, Some(0), Some(1), Some(1), Some(2), Some(3)][usize::from(what / 3) % 6];
-            let suspect = crashes.map(|crashes| (crashes, [0, 0, 1, 2][usize::from(what / 54) % 4]));
+            let crashes =
+                [None, Some(0), Some(1), Some(1), Some(2), Some(3)][usize::from(what / 3) % 6];
+            let suspect =
+                crashes.map(|crashes| (crashes, [0, 0, 1, 2][usize::from(what / 54) % 4]));
             let deliveries = u32::from(what / 18 % 3) + crashes.map_or(0, |crashes| crashes + 1);
             self.add(sequence, level, true, Is::Ready, 5);
             // It was there before, and is in no buffer.
             self.totals.enqueued -= 1;
             let entry = self.entries.get_mut(&sequence).unwrap();
             (entry.buffer, entry.suspect, entry.deliveries) = (0, suspect, deliveries);
-            let head = Head { arrived_ms: 1_000 + sequence, ..self.head(level, true) };
+            let head = Head {
+                arrived_ms: 1_000 + sequence,
+                ..self.head(level, true)
+            };
             self.handle(Input::Recovered(Box::new(RecoveredEntry {
-                key: EntryKey { queue: ID, sequence },
+                key: EntryKey {
+                    queue: ID,
+                    sequence,
+                },
                 head,
-                content: Content::Body(Resident { buffer: 0, offset: 0, length: 5 }),
+                content: Content::Body(Resident {
+                    buffer: 0,
+                    offset: 0,
+                    length: 5,
+                }),
                 deliveries,
                 attempts: 0,
                 suspect: suspect.map(|(crashes, passed)| Blame(crashes | passed << 16)),
@@ -74,9 +103,15 @@ impl World {
         }
     }
 
-    pub(crate) fn with<T>(&mut self, act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> T) -> T {
+    pub(crate) fn with<T>(
+        &mut self,
+        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> T,
+    ) -> T {
         let mut turn = Turn {
-            now: Now { mono_us: self.now_us, wall_ms: 0 },
+            now: Now {
+                mono_us: self.now_us,
+                wall_ms: 0,
+            },
             broker_ms: STARTED_MS + self.now_us / 1000,
             ticket: Ticket(self.ticket),
             batch: &mut self.batch,
@@ -94,7 +129,10 @@ impl World {
     pub(crate) fn step(&mut self, choice: u32) {
         let [what, a, b, c] = choice.to_le_bytes().map(u32::from);
         self.input(what % 35, a, b);
-        assert!(!self.out.iter().any(|e| matches!(e, Effect::Deliver(_))), "only dispatch delivers");
+        assert!(
+            !self.out.iter().any(|e| matches!(e, Effect::Deliver(_))),
+            "only dispatch delivers"
+        );
         self.dispatch([1, 2, 5, 1000, 1000, 1000][c as usize % 6]);
         self.still_waiting();
         self.end_turn();
@@ -110,25 +148,50 @@ impl World {
                     let consumer = self.consumers.get_mut(&id).unwrap();
                     consumer.limit = (consumer.given + u64::from(b % 8)).saturating_sub(1);
                     let limit = consumer.limit;
-                    self.handle(Input::Credit { consumer: ConsumerId(id), limit });
+                    self.handle(Input::Credit {
+                        consumer: ConsumerId(id),
+                        limit,
+                    });
                 }
             }
             7 if self.consumers.len() < 4 => {
                 let (id, pre_settled) = (self.next_consumer, a.is_multiple_of(5));
                 self.next_consumer += 1;
                 let limit = u64::from(b % 6);
-                self.consumers.insert(id, Consumer { pre_settled, limit, ..Consumer::default() });
-                self.handle(Input::Subscribe { consumer: ConsumerId(id), pre_settled });
-                self.handle(Input::Credit { consumer: ConsumerId(id), limit });
+                self.consumers.insert(
+                    id,
+                    Consumer {
+                        pre_settled,
+                        limit,
+                        ..Consumer::default()
+                    },
+                );
+                self.handle(Input::Subscribe {
+                    consumer: ConsumerId(id),
+                    pre_settled,
+                });
+                self.handle(Input::Credit {
+                    consumer: ConsumerId(id),
+                    limit,
+                });
             }
             8 => {
                 if let Some(id) = nth(self.consumers.keys().copied().collect(), a) {
                     let Consumer { held, choosy, .. } = self.consumers.remove(&id).unwrap();
                     let lost = b.is_multiple_of(2);
                     if choosy || !held.is_empty() {
-                        self.leaving.push_back(Leaving { id, lost, oldest_is_back: false, held, choosy });
+                        self.leaving.push_back(Leaving {
+                            id,
+                            lost,
+                            oldest_is_back: false,
+                            held,
+                            choosy,
+                        });
                     }
-                    self.handle(Input::Unsubscribe { consumer: ConsumerId(id), lost });
+                    self.handle(Input::Unsubscribe {
+                        consumer: ConsumerId(id),
+                        lost,
+                    });
                 }
             }
             9..=12 => {
@@ -153,7 +216,9 @@ impl World {
             20 => self.reservation(a, b),
             21 if b.is_multiple_of(8) && !self.unstored => {
                 self.purges.push_back((u64::from(a), self.next, 0));
-                self.handle(Input::Purge { token: u64::from(a) });
+                self.handle(Input::Purge {
+                    token: u64::from(a),
+                });
             }
             22 => self.begin_move(a, b),
             23 | 24 => self.browse(a, b),
@@ -165,9 +230,17 @@ impl World {
     }
 
     pub(crate) fn head(&self, priority: u8, persistent: bool) -> Head {
-        let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+        let flags = if persistent {
+            HeadFlags::PERSISTENT
+        } else {
+            HeadFlags::default()
+        };
         // Only a producer states a priority above 9.
-        let flags = if priority > 9 { flags.with(HeadFlags::PRIORITY_SAID) } else { flags };
+        let flags = if priority > 9 {
+            flags.with(HeadFlags::PRIORITY_SAID)
+        } else {
+            flags
+        };
         // The time of arrival tells the number, so that the oldest can be checked.
         Head {
             arrived_ms: 1_000 + self.next,
@@ -184,32 +257,68 @@ impl World {
         let head = self.head(priority, persistent);
         let sequence = self.next;
         self.next += 1;
-        let waits = self.entries.values().rev().filter(|e| e.level == level).find_map(|e| match e.state {
-            Is::Staged(until) => until,
-            _ => None,
-        });
+        let waits = self
+            .entries
+            .values()
+            .rev()
+            .filter(|e| e.level == level)
+            .find_map(|e| match e.state {
+                Is::Staged(until) => until,
+                _ => None,
+            });
         let reservation = self.reserving.map_or(self.ticket, |(ticket, _)| ticket);
         let reservation = (sequence >= self.reserved).then_some(reservation);
-        let until = if persistent { Some(self.ticket) } else { waits.max(reservation) };
-        let state = if until.is_some() { Is::Staged(until) } else { Is::Ready };
+        let until = if persistent {
+            Some(self.ticket)
+        } else {
+            waits.max(reservation)
+        };
+        let state = if until.is_some() {
+            Is::Staged(until)
+        } else {
+            Is::Ready
+        };
         self.add(sequence, level, persistent, state, u64::from(length));
         let stored = persistent || !self.unstored || length.is_multiple_of(2);
         self.entries.get_mut(&sequence).unwrap().stored = stored;
         if stored {
             self.expected.enqueued.push((sequence, !persistent));
-            self.volatile = if persistent { self.volatile } else { self.ticket };
+            self.volatile = if persistent {
+                self.volatile
+            } else {
+                self.ticket
+            };
         }
         let answer = self.handle(Input::Enqueue(Enqueue {
             head,
-            content: Content::Body(Resident { buffer: self.buffer, offset: 0, length }),
-            stored: stored.then_some(Stored::Body(Body { piece: 0, offset: 0, length })),
+            content: Content::Body(Resident {
+                buffer: self.buffer,
+                offset: 0,
+                length,
+            }),
+            stored: stored.then_some(Stored::Body(Body {
+                piece: 0,
+                offset: 0,
+                length,
+            })),
             overlay: None,
         }));
-        assert_eq!(answer, Answer::Entered(sequence), "numbers are drawn one by one");
+        assert_eq!(
+            answer,
+            Answer::Entered(sequence),
+            "numbers are drawn one by one"
+        );
         self.buffer += 1;
     }
 
-    pub(crate) fn add(&mut self, sequence: u64, level: u8, persistent: bool, state: Is, length: u64) {
+    pub(crate) fn add(
+        &mut self,
+        sequence: u64,
+        level: u8,
+        persistent: bool,
+        state: Is,
+        length: u64,
+    ) {
         let entry = Entry {
             level,
             persistent,
@@ -237,31 +346,65 @@ impl World {
         let oldest = (self.oldest_resident + count).min(self.buffer);
         for (sequence, entry) in &mut self.entries {
             let wanted = !entry.stored && entry.buffer < oldest;
-            assert_eq!(self.queue.spill(entry.level, *sequence, entry.buffer + 1), None, "it is in another buffer");
+            assert_eq!(
+                self.queue.spill(entry.level, *sequence, entry.buffer + 1),
+                None,
+                "it is in another buffer"
+            );
             if entry.buffer >= oldest {
                 continue;
             }
             let spilled = self.queue.spill(entry.level, *sequence, entry.buffer);
-            assert_eq!(spilled.is_some(), wanted, "only what lives and is in memory only is spilled");
-            assert_eq!(self.queue.spill(entry.level, *sequence, entry.buffer), None, "once");
-            let Some((head, place)) = spilled else { continue };
-            assert_eq!((head.arrived_ms, u64::from(place.length)), (entry.arrived, entry.length));
-            let content = Stored::Body(Body { piece: 0, offset: 0, length: place.length });
-            self.batch.push(Op::Enqueue { queue: ID, sequence: *sequence, head, content, volatile: true });
+            assert_eq!(
+                spilled.is_some(),
+                wanted,
+                "only what lives and is in memory only is spilled"
+            );
+            assert_eq!(
+                self.queue.spill(entry.level, *sequence, entry.buffer),
+                None,
+                "once"
+            );
+            let Some((head, place)) = spilled else {
+                continue;
+            };
+            assert_eq!(
+                (head.arrived_ms, u64::from(place.length)),
+                (entry.arrived, entry.length)
+            );
+            let content = Stored::Body(Body {
+                piece: 0,
+                offset: 0,
+                length: place.length,
+            });
+            self.batch.push(Op::Enqueue {
+                queue: ID,
+                sequence: *sequence,
+                head,
+                content,
+                volatile: true,
+            });
             self.expected.enqueued.push((*sequence, true));
             entry.stored = true;
         }
         self.spill_ending(oldest);
         for gone in &self.keys {
             if !self.entries.contains_key(&gone.sequence) {
-                assert_eq!(self.queue.spill(gone.level, gone.sequence, 1), None, "what is gone is not spilled");
+                assert_eq!(
+                    self.queue.spill(gone.level, gone.sequence, 1),
+                    None,
+                    "what is gone is not spilled"
+                );
             }
         }
         self.oldest_resident = oldest;
     }
 
     pub(crate) fn reservation(&mut self, a: u32, b: u32) {
-        let staged = self.entries.iter().filter(|(_, e)| e.state == Is::Staged(None));
+        let staged = self
+            .entries
+            .iter()
+            .filter(|(_, e)| e.state == Is::Staged(None));
         let staged: Vec<(u64, u8)> = staged.map(|(s, e)| (*s, e.level)).collect();
         let Some((sequence, level)) = nth(staged, a).filter(|_| !b.is_multiple_of(3)) else {
             let sequence = self.next;
@@ -272,15 +415,30 @@ impl World {
             let (deliveries, told) = (b % 4, !b.is_multiple_of(2));
             let entry = self.entries.get_mut(&sequence).unwrap();
             (entry.deliveries, entry.overlay) = (deliveries, told.then(|| b"there".to_vec()));
-            let annotations = if told { Bytes::from_static(b"there") } else { Bytes::new() };
+            let annotations = if told {
+                Bytes::from_static(b"there")
+            } else {
+                Bytes::new()
+            };
             let answer = self.handle(Input::Reserve {
                 head,
-                content: Content::Body(Resident { buffer: self.buffer, offset: 0, length: 7 }),
+                content: Content::Body(Resident {
+                    buffer: self.buffer,
+                    offset: 0,
+                    length: 7,
+                }),
                 stored: true,
                 deliveries,
-                overlay: Box::new(Overlay { annotations, dead_letter: None }),
+                overlay: Box::new(Overlay {
+                    annotations,
+                    dead_letter: None,
+                }),
             });
-            assert_eq!(answer, Answer::Entered(sequence), "numbers are drawn one by one");
+            assert_eq!(
+                answer,
+                Answer::Entered(sequence),
+                "numbers are drawn one by one"
+            );
             self.buffer += 1;
             return;
         };
@@ -309,7 +467,12 @@ impl World {
                 entry.marked_us = Some(self.now_us);
             }
         }
-        self.marks.extend(self.marking.iter().filter(|(ticket, _)| durable(*ticket)).map(|(_, range)| *range));
+        self.marks.extend(
+            self.marking
+                .iter()
+                .filter(|(ticket, _)| durable(*ticket))
+                .map(|(_, range)| *range),
+        );
         self.marking.retain(|(ticket, _)| *ticket > self.durable);
         if let Some((ticket, up_to)) = self.reserving
             && durable(ticket)
@@ -326,10 +489,17 @@ impl World {
     }
 
     pub(crate) fn load_answer(&mut self, a: u32, b: u32) {
-        let Some(load) = nth(self.loads.clone(), a) else { return };
+        let Some(load) = nth(self.loads.clone(), a) else {
+            return;
+        };
         self.loads.retain(|l| *l != load);
-        let there = self.entries.range(load.from..).filter(|(_, e)| e.level == load.level);
-        let there = there.filter(|(_, e)| !matches!(e.state, Is::Staged(_))).map(|(s, _)| *s);
+        let there = self
+            .entries
+            .range(load.from..)
+            .filter(|(_, e)| e.level == load.level);
+        let there = there
+            .filter(|(_, e)| !matches!(e.state, Is::Staged(_)))
+            .map(|(s, _)| *s);
         let forgets_head = b % 16 == 15;
         let mut bodies: Vec<LoadedBody> = Vec::new();
         for sequence in there.take(1 + b as usize % 4) {
@@ -337,7 +507,10 @@ impl World {
                 continue;
             }
             let unreadable = (b / 16 + bodies.len() as u32).is_multiple_of(8);
-            bodies.push(LoadedBody { sequence, range: (!unreadable).then_some((0, self.length(sequence))) });
+            bodies.push(LoadedBody {
+                sequence,
+                range: (!unreadable).then_some((0, self.length(sequence))),
+            });
         }
         let buffer = self.buffer;
         self.buffer += 1;
@@ -355,7 +528,9 @@ impl World {
                 self.skip_unreadable(body.sequence);
             }
         }
-        if bodies.first().is_none_or(|body| body.sequence != load.from) && self.volatile <= self.durable {
+        if bodies.first().is_none_or(|body| body.sequence != load.from)
+            && self.volatile <= self.durable
+        {
             self.skip_unreadable(load.from);
         }
         if bodies.first().is_none_or(|body| body.sequence != load.from)
@@ -366,8 +541,15 @@ impl World {
             self.entries.get_mut(&load.from).unwrap().state = Is::Damaged;
             self.expected.damaged.push(load.from);
         }
-        let loaded = Loaded { load, buffer: Bytes::new(), bodies };
-        self.handle(Input::Loaded { buffer, loaded: &loaded });
+        let loaded = Loaded {
+            load,
+            buffer: Bytes::new(),
+            bodies,
+        };
+        self.handle(Input::Loaded {
+            buffer,
+            loaded: &loaded,
+        });
     }
 
     pub(crate) fn length(&self, sequence: u64) -> u32 {

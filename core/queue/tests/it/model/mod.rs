@@ -11,11 +11,15 @@ mod turn;
 use admin::{Browser, Mover};
 use bytes::Bytes;
 use packhorse_model::{
-    Content, ContentFormat, EntryKey, Head, HeadFlags, Now, OnFull, Outcome, Overlay, QueueId, QueueLimits, QueueName,
-    QueueSettings, Reason, Resident,
+    Content, ContentFormat, EntryKey, Head, HeadFlags, Now, OnFull, Outcome, Overlay, QueueId,
+    QueueLimits, QueueName, QueueSettings, Reason, Resident,
 };
-use packhorse_queue::{Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Limit, Queue, Relocation, Turn};
-use packhorse_store::{Batch, Blame, Body, Load, Loaded, LoadedBody, Op, PASSED, RecoveredEntry, Stored, Ticket};
+use packhorse_queue::{
+    Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Limit, Queue, Relocation, Turn,
+};
+use packhorse_store::{
+    Batch, Blame, Body, Load, Loaded, LoadedBody, Op, PASSED, RecoveredEntry, Stored, Ticket,
+};
 use parts::{Ending, Part};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -196,7 +200,11 @@ fn limits((any, a, b): (bool, u8, u8)) -> QueueLimits {
     let limit = |n: u8| (!n.is_multiple_of(3)).then(|| u64::from(n));
     let on_full = [OnFull::Block, OnFull::Reject, OnFull::DropOldest][usize::from(a) % 3];
     if any {
-        QueueLimits { max_messages: limit(a / 3 % 12), max_bytes: limit(b), on_full }
+        QueueLimits {
+            max_messages: limit(a / 3 % 12),
+            max_bytes: limit(b),
+            on_full,
+        }
     } else {
         QueueLimits::default()
     }

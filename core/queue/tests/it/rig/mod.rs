@@ -6,13 +6,15 @@ pub(crate) mod transactions;
 
 use bytes::Bytes;
 use packhorse_model::{
-    Content, ContentFormat, EntryKey, Head, HeadFlags, LargeId, Now, Outcome, QueueId, QueueName, QueueSettings,
-    Resident, ShardId, TxnId,
+    Content, ContentFormat, EntryKey, Head, HeadFlags, LargeId, Now, Outcome, QueueId, QueueName,
+    QueueSettings, Resident, ShardId, TxnId,
 };
-use packhorse_queue::{Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Relocation, Turn, Window};
+use packhorse_queue::{
+    Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Relocation, Turn, Window,
+};
 use packhorse_store::{
-    Batch, Event, LargeOp, Load, LoadEntries, Memory, MemoryStore, Op, RESERVE, Recovered, RecoveredEntry, Store,
-    Stored, Ticket,
+    Batch, Event, LargeOp, Load, LoadEntries, Memory, MemoryStore, Op, RESERVE, Recovered,
+    RecoveredEntry, Store, Stored, Ticket,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,7 +35,10 @@ pub(crate) struct Got {
 impl Got {
     /// The number that the body tells.
     pub(crate) fn number(&self) -> u64 {
-        String::from_utf8(self.body.clone()).unwrap().parse().unwrap()
+        String::from_utf8(self.body.clone())
+            .unwrap()
+            .parse()
+            .unwrap()
     }
 }
 
@@ -78,11 +83,20 @@ impl Rig {
         let memory = Memory::new(1, false);
         let mut rig = Rig::over(memory);
         for (id, name) in [(Q, "q"), (DLQ, "DLQ")] {
-            let settings = QueueSettings { delivery_limit, ..QueueSettings::default() };
+            let settings = QueueSettings {
+                delivery_limit,
+                ..QueueSettings::default()
+            };
             let name = QueueName::new(name).unwrap();
-            let op = Op::QueueCreate { id, name: name.clone(), settings: settings.clone(), reserved: RESERVE };
+            let op = Op::QueueCreate {
+                id,
+                name: name.clone(),
+                settings: settings.clone(),
+                reserved: RESERVE,
+            };
             rig.batch.push(op);
-            rig.queues.insert(id, Queue::new(id, name, settings, 0, RESERVE, id == DLQ));
+            rig.queues
+                .insert(id, Queue::new(id, name, settings, 0, RESERVE, id == DLQ));
         }
         rig.end_turn();
         rig.flush();
@@ -140,16 +154,35 @@ impl Rig {
         while rig.store.recover(100, &mut all) {}
         for thing in all {
             match thing {
-                Recovered::Queue { id, name, settings, next, reserved } => {
-                    rig.queues.insert(id, Queue::new(id, name, settings, next, reserved, id == DLQ));
+                Recovered::Queue {
+                    id,
+                    name,
+                    settings,
+                    next,
+                    reserved,
+                } => {
+                    rig.queues.insert(
+                        id,
+                        Queue::new(id, name, settings, next, reserved, id == DLQ),
+                    );
                 }
-                Recovered::NextQueueId(_) | Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
-                Recovered::Page(page) => {
-                    rig.lend(page.queue, |queue, turn, _| queue.recover_joined_page(*page, 8, turn))
+                Recovered::NextQueueId(_)
+                | Recovered::Origins { .. }
+                | Recovered::Lane(_)
+                | Recovered::Meta(_) => {}
+                Recovered::Page(page) => rig.lend(page.queue, |queue, turn, _| {
+                    queue.recover_joined_page(*page, 8, turn)
+                }),
+                Recovered::Producer(told) => {
+                    drop(rig.handle(told.queue, Input::RecoveredProducer(told)))
                 }
-                Recovered::Producer(told) => drop(rig.handle(told.queue, Input::RecoveredProducer(told))),
-                Recovered::DuplicateId { queue, id, at_ms } => drop(rig.handle(queue, Input::RecoveredId(id, at_ms))),
-                Recovered::BranchOp(_) | Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
+                Recovered::DuplicateId { queue, id, at_ms } => {
+                    drop(rig.handle(queue, Input::RecoveredId(id, at_ms)))
+                }
+                Recovered::BranchOp(_)
+                | Recovered::Branch(_)
+                | Recovered::Completed { .. }
+                | Recovered::Session(_) => {
                     rig.recovered_of_transactions(thing);
                 }
                 Recovered::Entry(mut entry) => {
@@ -205,10 +238,17 @@ impl Rig {
         self.lend(id, |queue, turn, out| queue.handle(input, turn, out))
     }
 
-    fn lend<R>(&mut self, id: QueueId, act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R) -> R {
+    fn lend<R>(
+        &mut self,
+        id: QueueId,
+        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> R {
         let oldest_resident = self.ring.keys().next().copied().unwrap_or(self.open);
         let mut turn = Turn {
-            now: Now { mono_us: self.now_us, wall_ms: 0 },
+            now: Now {
+                mono_us: self.now_us,
+                wall_ms: 0,
+            },
             broker_ms: self.broker_ms(),
             ticket: self.store.next_ticket(),
             batch: &mut self.batch,
@@ -241,15 +281,24 @@ impl Rig {
             match effect {
                 Effect::Deliver(d) => {
                     let body = match d.content() {
-                        Content::Body(Resident { buffer, offset, length }) if buffer != self.open => {
+                        Content::Body(Resident {
+                            buffer,
+                            offset,
+                            length,
+                        }) if buffer != self.open => {
                             self.ring[&buffer][offset as usize..(offset + length) as usize].to_vec()
                         }
                         // Of this very turn.
                         _ => Vec::new(),
                     };
                     *self.given.entry(d.consumer).or_default() += 1;
-                    let got =
-                        Got { queue: id, key: d.key(), body, deliveries: d.deliveries, has_overlay: d.has_overlay() };
+                    let got = Got {
+                        queue: id,
+                        key: d.key(),
+                        body,
+                        deliveries: d.deliveries,
+                        has_overlay: d.has_overlay(),
+                    };
                     self.got.entry(d.consumer).or_default().push_back(got);
                 }
                 Effect::Load(load) => {
@@ -258,30 +307,66 @@ impl Rig {
                 }
                 Effect::Relocate(relocation) => {
                     self.relocations.push((*relocation).clone());
-                    let Relocation { key, head, content, stored, deliveries, overlay, .. } = *relocation;
+                    let Relocation {
+                        key,
+                        head,
+                        content,
+                        stored,
+                        deliveries,
+                        overlay,
+                        ..
+                    } = *relocation;
                     if self.dead_letter_queue_full {
                         self.handle(id, Input::RelocateFailed { key });
                         continue;
                     }
                     let to = self
-                        .handle(DLQ, Input::Reserve { head, content, stored, deliveries, overlay })
+                        .handle(
+                            DLQ,
+                            Input::Reserve {
+                                head,
+                                content,
+                                stored,
+                                deliveries,
+                                overlay,
+                            },
+                        )
                         .sequence()
                         .unwrap();
-                    let moved =
-                        self.handle(id, Input::Relocate { key, to: EntryKey { queue: DLQ, sequence: to }, stored });
+                    let moved = self.handle(
+                        id,
+                        Input::Relocate {
+                            key,
+                            to: EntryKey {
+                                queue: DLQ,
+                                sequence: to,
+                            },
+                            stored,
+                        },
+                    );
                     assert!(moved.settled());
                     if stored {
-                        self.arriving.push((self.store.next_ticket(), head.level(), to));
+                        self.arriving
+                            .push((self.store.next_ticket(), head.level(), to));
                     } else {
                         // No record says it, so there is no flush to wait for.
-                        self.handle(DLQ, Input::Arrived { level: head.level(), sequence: to });
+                        self.handle(
+                            DLQ,
+                            Input::Arrived {
+                                level: head.level(),
+                                sequence: to,
+                            },
+                        );
                     }
                 }
                 Effect::Damaged { sequence, .. } => self.damaged.push(sequence),
                 Effect::Ahead(ops) => self.go_ahead(*ops),
                 Effect::Gathered(gathered) => {
                     let side = self.side(gathered.txn);
-                    assert!(side.gathered.replace(*gathered).is_none(), "one answer to a question");
+                    assert!(
+                        side.gathered.replace(*gathered).is_none(),
+                        "one answer to a question"
+                    );
                 }
                 Effect::Discard(id) => {
                     self.discarded.push(id);
@@ -298,7 +383,11 @@ impl Rig {
         if batch.is_empty() {
             return;
         }
-        self.drops += batch.ops().iter().filter(|op| matches!(op, Op::TxDrop { .. })).count();
+        self.drops += batch
+            .ops()
+            .iter()
+            .filter(|op| matches!(op, Op::TxDrop { .. }))
+            .count();
         let body = batch.seal()[0].clone();
         self.ring.insert(self.open, body);
         self.open = self.next_buffer;
@@ -325,11 +414,18 @@ impl Rig {
                     Event::Durable { up_to } => {
                         self.durable = up_to;
                         for id in [Q, DLQ] {
-                            if self.queues.get(&id).is_some_and(|q| q.awaits().is_some_and(|t| t <= up_to)) {
+                            if self
+                                .queues
+                                .get(&id)
+                                .is_some_and(|q| q.awaits().is_some_and(|t| t <= up_to))
+                            {
                                 self.handle(id, Input::Durable { up_to });
                             }
                         }
-                        let (come, wait) = self.arriving.iter().partition(|(ticket, ..)| *ticket <= up_to);
+                        let (come, wait) = self
+                            .arriving
+                            .iter()
+                            .partition(|(ticket, ..)| *ticket <= up_to);
                         self.arriving = wait;
                         let come: Vec<(Ticket, u8, u64)> = come;
                         for (_, level, sequence) in come {
@@ -340,11 +436,18 @@ impl Rig {
                         let buffer = self.next_buffer;
                         self.next_buffer += 1;
                         self.ring.insert(buffer, loaded.buffer.clone());
-                        self.handle(loaded.load.queue, Input::Loaded { buffer, loaded: &loaded });
+                        self.handle(
+                            loaded.load.queue,
+                            Input::Loaded {
+                                buffer,
+                                loaded: &loaded,
+                            },
+                        );
                     }
                     Event::EntriesLoaded(loaded) => {
                         assert_eq!(
-                            self.lend(loaded.load.queue, |queue, turn, _| queue.on_page_loaded(*loaded, turn)),
+                            self.lend(loaded.load.queue, |queue, turn, _| queue
+                                .on_page_loaded(*loaded, turn)),
                             0
                         );
                     }
@@ -387,13 +490,24 @@ impl Rig {
 
     /// All that the queues and the store are, for whoever compares.
     pub(crate) fn write_all(&self, out: &mut dyn std::fmt::Write) -> std::fmt::Result {
-        write!(out, "{:?} {:?} {:?} {:?}", self.queues, self.memory, self.ring.keys(), self.given)
+        write!(
+            out,
+            "{:?} {:?} {:?} {:?}",
+            self.queues,
+            self.memory,
+            self.ring.keys(),
+            self.given
+        )
     }
 
     /// A producer sends a number.
     pub(crate) fn send(&mut self, id: QueueId, number: u64, priority: u8, persistent: bool) -> u64 {
         let body = self.batch.copy_body(number.to_string().as_bytes());
-        let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+        let flags = if persistent {
+            HeadFlags::PERSISTENT
+        } else {
+            HeadFlags::default()
+        };
         let mut head = Head {
             arrived_ms: self.now_us / 1_000,
             ttl_ms: 60_000,
@@ -403,7 +517,11 @@ impl Rig {
             format: ContentFormat::Amqp10,
         };
         head.delay_by(self.delay_ms);
-        let place = Resident { buffer: self.open, offset: body.offset, length: body.length };
+        let place = Resident {
+            buffer: self.open,
+            offset: body.offset,
+            length: body.length,
+        };
         let input = Input::Enqueue(Enqueue {
             head,
             content: Content::Body(place),
@@ -418,7 +536,10 @@ impl Rig {
         self.files += 1;
         let file = LargeId(self.store.run() << 40 | self.files);
         self.store.large(LargeOp::Begin { id: file });
-        self.store.large(LargeOp::Chunk { id: file, bytes: Bytes::from(vec![7; length]) });
+        self.store.large(LargeOp::Chunk {
+            id: file,
+            bytes: Bytes::from(vec![7; length]),
+        });
         self.store.large(LargeOp::End { id: file });
         file
     }
@@ -437,12 +558,24 @@ impl Rig {
         let length = length as u64;
         let content = Content::Large { id: file, length };
         let stored = Some(Stored::Large { id: file, length });
-        self.handle(id, Input::Enqueue(Enqueue { head, content, stored, overlay: None })).sequence().unwrap()
+        self.handle(
+            id,
+            Input::Enqueue(Enqueue {
+                head,
+                content,
+                stored,
+                overlay: None,
+            }),
+        )
+        .sequence()
+        .unwrap()
     }
 
     /// The content of a delivery could not be read.
     pub(crate) fn unreadable(&mut self, got: &Got) -> bool {
-        let done = self.handle(got.queue, Input::Unreadable { key: got.key }).settled();
+        let done = self
+            .handle(got.queue, Input::Unreadable { key: got.key })
+            .settled();
         self.run_effects(got.queue);
         done
     }
@@ -457,7 +590,13 @@ impl Rig {
 
     pub(crate) fn subscribe(&mut self, id: QueueId, consumer: u64) -> ConsumerId {
         let consumer = ConsumerId(consumer);
-        self.handle(id, Input::Subscribe { consumer, pre_settled: false });
+        self.handle(
+            id,
+            Input::Subscribe {
+                consumer,
+                pre_settled: false,
+            },
+        );
         consumer
     }
 
@@ -480,7 +619,15 @@ impl Rig {
     }
 
     pub(crate) fn settle(&mut self, got: &Got, outcome: Outcome) -> bool {
-        let settled = self.handle(got.queue, Input::Settle { key: got.key, outcome }).settled();
+        let settled = self
+            .handle(
+                got.queue,
+                Input::Settle {
+                    key: got.key,
+                    outcome,
+                },
+            )
+            .settled();
         self.run_effects(got.queue);
         settled
     }
@@ -498,5 +645,8 @@ impl Rig {
 }
 
 pub(crate) fn seen() -> Outcome {
-    Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::new() }
+    Outcome::ReturnSeen {
+        undeliverable_here: false,
+        annotations: Bytes::new(),
+    }
 }

@@ -3,16 +3,22 @@
 use super::{Got, Q, Rig};
 use bytes::Bytes;
 use packhorse_model::{
-    Content, ContentFormat, Head, HeadFlags, Identity, LargeId, Outcome, Purpose, QueueId, Resident, Resolution,
-    ShardId, TxnId, Xid,
+    Content, ContentFormat, Head, HeadFlags, Identity, LargeId, Outcome, Purpose, QueueId,
+    Resident, Resolution, ShardId, TxnId, Xid,
 };
 use packhorse_queue::{Answer, Gathered, IdBounds, Input, Known};
-use packhorse_store::{Body, Commit, Decide, Figures, Numbers, Op, Prepare, Recovered, Stored, TxOps, TxnOp, TxnPart};
+use packhorse_store::{
+    Body, Commit, Decide, Figures, Numbers, Op, Prepare, Recovered, Stored, TxOps, TxnOp, TxnPart,
+};
 use std::collections::BTreeMap;
 
 /// A transaction, by number.
 pub(crate) fn txn(number: u64) -> TxnId {
-    TxnId { run: 1, number, home: ShardId(0) }
+    TxnId {
+        run: 1,
+        number,
+        home: ShardId(0),
+    }
 }
 
 fn xid(txn: TxnId) -> Xid {
@@ -43,9 +49,20 @@ impl Rig {
     }
 
     fn head(&self, priority: u8, persistent: bool) -> Head {
-        let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+        let flags = if persistent {
+            HeadFlags::PERSISTENT
+        } else {
+            HeadFlags::default()
+        };
         let (ttl_ms, message_format, format) = (60_000, 0, ContentFormat::Amqp10);
-        Head { arrived_ms: self.now_us / 1_000, ttl_ms, message_format, priority, flags, format }
+        Head {
+            arrived_ms: self.now_us / 1_000,
+            ttl_ms,
+            message_format,
+            priority,
+            flags,
+            format,
+        }
     }
 
     /// A transaction sends these bytes.
@@ -53,7 +70,14 @@ impl Rig {
         self.stage_as(id, bytes, priority, persistent, None);
     }
 
-    fn stage_as(&mut self, id: TxnId, bytes: &[u8], priority: u8, persistent: bool, identity: Option<&Identity>) {
+    fn stage_as(
+        &mut self,
+        id: TxnId,
+        bytes: &[u8],
+        priority: u8,
+        persistent: bool,
+        identity: Option<&Identity>,
+    ) {
         let head = self.head(priority, persistent);
         let side = self.side(id);
         let piece = side.next_piece;
@@ -64,8 +88,20 @@ impl Rig {
         if !persistent {
             side.volatile_pieces.push(piece);
         }
-        let content = Content::Body(Resident { buffer: piece, offset: 0, length: bytes.len() as u32 });
-        self.handle(Q, Input::StageEnqueue { txn: id, head, content, identity });
+        let content = Content::Body(Resident {
+            buffer: piece,
+            offset: 0,
+            length: bytes.len() as u32,
+        });
+        self.handle(
+            Q,
+            Input::StageEnqueue {
+                txn: id,
+                head,
+                content,
+                identity,
+            },
+        );
         self.run_effects(Q);
     }
 
@@ -87,13 +123,25 @@ impl Rig {
         let known = self.look(identity, None);
         if known == Known::New {
             self.send(Q, number, 4, persistent);
-            self.handle(Q, Input::Identify { identity, persistent });
+            self.handle(
+                Q,
+                Input::Identify {
+                    identity,
+                    persistent,
+                },
+            );
         }
         known
     }
 
     /// The same in a transaction, which is not to be committed if it is not known what to do.
-    pub(crate) fn stage_identified(&mut self, id: TxnId, identity: Identity, number: u64, persistent: bool) -> Known {
+    pub(crate) fn stage_identified(
+        &mut self,
+        id: TxnId,
+        identity: Identity,
+        number: u64,
+        persistent: bool,
+    ) -> Known {
         let known = self.look(identity, Some(id));
         let text = number.to_string();
         match known {
@@ -103,9 +151,18 @@ impl Rig {
             }
             Known::Stored => {
                 let bytes = text.len() as u64;
-                self.handle(Q, Input::StageDuplicate { txn: id, identity, bytes });
+                self.handle(
+                    Q,
+                    Input::StageDuplicate {
+                        txn: id,
+                        identity,
+                        bytes,
+                    },
+                );
             }
-            Known::Lost | Known::Undecided(_) => drop(self.handle(Q, Input::StageRefused { txn: id })),
+            Known::Lost | Known::Undecided(_) => {
+                drop(self.handle(Q, Input::StageRefused { txn: id }))
+            }
         }
         self.side(id).figures.adds += 1;
         self.run_effects(Q);
@@ -122,8 +179,19 @@ impl Rig {
         let file = self.large_file(length);
         let head = self.head(4, persistent);
         self.side(id).figures.adds += 1;
-        let content = Content::Large { id: file, length: length as u64 };
-        self.handle(Q, Input::StageEnqueue { txn: id, head, content, identity: None });
+        let content = Content::Large {
+            id: file,
+            length: length as u64,
+        };
+        self.handle(
+            Q,
+            Input::StageEnqueue {
+                txn: id,
+                head,
+                content,
+                identity: None,
+            },
+        );
         self.run_effects(Q);
         file
     }
@@ -136,7 +204,16 @@ impl Rig {
     /// A delivery ends in a transaction.
     pub(crate) fn settle_in(&mut self, id: TxnId, got: &Got, outcome: Outcome) -> bool {
         self.side(id).figures.removes += 1;
-        let done = self.handle(Q, Input::StageSettle { txn: id, key: got.key, outcome }).settled();
+        let done = self
+            .handle(
+                Q,
+                Input::StageSettle {
+                    txn: id,
+                    key: got.key,
+                    outcome,
+                },
+            )
+            .settled();
         self.run_effects(Q);
         done
     }
@@ -144,7 +221,14 @@ impl Rig {
     /// The home asks for the part; true: the answer is there.
     pub(crate) fn gather(&mut self, id: TxnId, purpose: Purpose) -> bool {
         let operations = self.side(id).operations();
-        self.handle(Q, Input::Gather { txn: id, operations, purpose });
+        self.handle(
+            Q,
+            Input::Gather {
+                txn: id,
+                operations,
+                purpose,
+            },
+        );
         self.run_effects(Q);
         self.side(id).gathered.is_some()
     }
@@ -154,7 +238,10 @@ impl Rig {
         if self.side(id).gathered.is_none() && !self.gather(id, purpose) {
             self.flush();
         }
-        self.side(id).gathered.take().expect("a part is handed over when all is durable")
+        self.side(id)
+            .gathered
+            .take()
+            .expect("a part is handed over when all is durable")
     }
 
     /// The answer, which waits for nothing.
@@ -168,9 +255,26 @@ impl Rig {
         let Rig { sides, batch, .. } = self;
         let pieces = &sides[&id].pieces;
         let over = |op: TxnOp| match op {
-            TxnOp::Enqueue { index, head, content: Stored::Body(Body { piece, offset, length }) } => {
+            TxnOp::Enqueue {
+                index,
+                head,
+                content:
+                    Stored::Body(Body {
+                        piece,
+                        offset,
+                        length,
+                    }),
+            } => {
                 let piece = batch.share_piece(pieces[&u64::from(piece)].clone());
-                TxnOp::Enqueue { index, head, content: Stored::Body(Body { piece, offset, length }) }
+                TxnOp::Enqueue {
+                    index,
+                    head,
+                    content: Stored::Body(Body {
+                        piece,
+                        offset,
+                        length,
+                    }),
+                }
             }
             op => op,
         };
@@ -184,13 +288,18 @@ impl Rig {
             .ops
             .iter()
             .filter_map(|op| match op {
-                TxnOp::Enqueue { content: Stored::Body(body), .. } => Some(u64::from(body.piece)),
+                TxnOp::Enqueue {
+                    content: Stored::Body(body),
+                    ..
+                } => Some(u64::from(body.piece)),
                 _ => None,
             })
             .collect();
         self.side(id).ahead.push(ops.ops.len() as u64);
         ops.ops = self.hand_over(id, ops.ops);
-        self.side(id).pieces.retain(|piece, _| !named.contains(piece));
+        self.side(id)
+            .pieces
+            .retain(|piece, _| !named.contains(piece));
         self.batch.push(Op::TxOps(Box::new(ops)));
     }
 
@@ -221,24 +330,43 @@ impl Rig {
 
     fn record(&mut self, gathered: Gathered) -> TxnPart {
         let ops = self.hand_over(gathered.txn, gathered.part.ops.clone());
-        TxnPart { ops, ..gathered.part }
+        TxnPart {
+            ops,
+            ..gathered.part
+        }
     }
 
     /// Tells the queue, with the buffers of the pieces that go into the ring.
     pub(crate) fn apply(&mut self, id: TxnId, resolution: Resolution) {
         let side = self.sides.entry(id).or_default();
         let operations = side.operations();
-        let keep = |piece: &u64| resolution == Resolution::Prepared && side.volatile_pieces.contains(piece);
+        let keep = |piece: &u64| {
+            resolution == Resolution::Prepared && side.volatile_pieces.contains(piece)
+        };
         let mut pieces = std::mem::take(&mut side.pieces);
-        let left = pieces.extract_if(.., |piece, _| !keep(piece)).map(|(_, bytes)| bytes).collect::<Vec<_>>();
+        let left = pieces
+            .extract_if(.., |piece, _| !keep(piece))
+            .map(|(_, bytes)| bytes)
+            .collect::<Vec<_>>();
         side.pieces = pieces;
         let mut buffers = Vec::new();
-        for bytes in left.into_iter().filter(|_| resolution != Resolution::Rollback) {
+        for bytes in left
+            .into_iter()
+            .filter(|_| resolution != Resolution::Rollback)
+        {
             self.ring.insert(self.next_buffer, bytes);
             buffers.push(self.next_buffer);
             self.next_buffer += 1;
         }
-        self.handle(Q, Input::Apply { txn: id, operations, resolution, buffers: &buffers });
+        self.handle(
+            Q,
+            Input::Apply {
+                txn: id,
+                operations,
+                resolution,
+                buffers: &buffers,
+            },
+        );
         if resolution == Resolution::Prepared {
             self.side(id).prepared = true;
         } else {
@@ -251,7 +379,13 @@ impl Rig {
         let gathered = self.gathered(id, Purpose::Commit);
         let part = self.record(gathered);
         let (parts, at_ms) = (vec![(Q, part)], self.broker_ms());
-        self.batch.push(Op::Commit(Box::new(Commit { txn: id, parts, token: None, xid: None, at_ms })));
+        self.batch.push(Op::Commit(Box::new(Commit {
+            txn: id,
+            parts,
+            token: None,
+            xid: None,
+            at_ms,
+        })));
         self.end_turn();
     }
 
@@ -266,7 +400,10 @@ impl Rig {
         let gathered = self.gathered(id, Purpose::Prepare);
         let part = self.record(gathered);
         let figures = self.side(id).figures;
-        let figures = Figures { adds: figures.adds - part.duplicates.adds, ..figures };
+        let figures = Figures {
+            adds: figures.adds - part.duplicates.adds,
+            ..figures
+        };
         let at_ms = self.broker_ms();
         self.batch.push(Op::Prepare(Box::new(Prepare {
             txn: id,
@@ -285,19 +422,36 @@ impl Rig {
     pub(crate) fn decide(&mut self, id: TxnId, commit: bool) {
         self.write_decision(id, commit);
         self.flush();
-        self.apply(id, if commit { Resolution::Commit } else { Resolution::Rollback });
+        self.apply(
+            id,
+            if commit {
+                Resolution::Commit
+            } else {
+                Resolution::Rollback
+            },
+        );
         self.turns();
     }
 
     /// The record of a decision is written and not durable.
     pub(crate) fn write_decision(&mut self, id: TxnId, commit: bool) {
         let numbers: Vec<(QueueId, Numbers)> = if commit {
-            self.gathered(id, Purpose::Decide).part.numbers.map(|numbers| (Q, numbers)).into_iter().collect()
+            self.gathered(id, Purpose::Decide)
+                .part
+                .numbers
+                .map(|numbers| (Q, numbers))
+                .into_iter()
+                .collect()
         } else {
             Vec::new()
         };
         let at_ms = self.broker_ms();
-        self.batch.push(Op::Decide(Box::new(Decide { xid: xid(id), commit, numbers, at_ms })));
+        self.batch.push(Op::Decide(Box::new(Decide {
+            xid: xid(id),
+            commit,
+            numbers,
+            at_ms,
+        })));
         self.end_turn();
     }
 
@@ -313,7 +467,11 @@ impl Rig {
             Recovered::Branch(branch) if branch.decided.is_none() => {
                 let side = self.side(branch.txn);
                 side.prepared = true;
-                side.figures = branch.parts.first().map(|(_, figures)| *figures).unwrap_or_default();
+                side.figures = branch
+                    .parts
+                    .first()
+                    .map(|(_, figures)| *figures)
+                    .unwrap_or_default();
             }
             _ => {}
         }

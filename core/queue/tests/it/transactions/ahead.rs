@@ -5,7 +5,12 @@ use super::*;
 const BIG: usize = 600_000;
 
 fn rollback(number: u64, operations: u64) -> Input<'static> {
-    Input::Apply { txn: txn(number), operations, resolution: Resolution::Rollback, buffers: &[] }
+    Input::Apply {
+        txn: txn(number),
+        operations,
+        resolution: Resolution::Rollback,
+        buffers: &[],
+    }
 }
 
 /// A transaction stages so much that some of it goes ahead.
@@ -37,7 +42,12 @@ fn what_went_ahead_is_dropped_when_the_rest_is_rolled_back() {
     rig.decide(txn(3), false);
     rig.flush();
     assert_eq!(rig.drops, 1, "what is decided is dropped by nobody");
-    assert!(rig.receive(Q, consumer, 10).iter().map(|got| got.body.clone()).eq((0..3).map(|n| vec![n; BIG])));
+    assert!(
+        rig.receive(Q, consumer, 10)
+            .iter()
+            .map(|got| got.body.clone())
+            .eq((0..3).map(|n| vec![n; BIG]))
+    );
     let stats = rig.queue(Q).stats();
     assert_eq!((stats.staged, stats.ready, stats.acquired), (0, 0, 3));
 }
@@ -49,7 +59,11 @@ fn what_was_asked_for_is_dropped_if_it_is_rolled_back_all_the_same() {
         much(&mut rig, number);
         rig.gathered(txn(number), purpose);
         rig.handle(Q, rollback(number, 3));
-        assert_eq!(rig.dropped(), [txn(number)], "another queue had no part to give");
+        assert_eq!(
+            rig.dropped(),
+            [txn(number)],
+            "another queue had no part to give"
+        );
         rig.flush();
     }
     assert_eq!(rig.queue(Q).stats().staged, 0);
@@ -67,7 +81,10 @@ fn what_went_ahead_is_dropped_by_each_rollback_whatever_is_missing() {
         rig.stage(txn(1), &vec![9; 2 * BIG], 4, true);
     }
     assert_eq!(
-        (rig.side(txn(1)).ahead.len(), rig.queue(Q).transactions().count()),
+        (
+            rig.side(txn(1)).ahead.len(),
+            rig.queue(Q).transactions().count()
+        ),
         (1, 0),
         "they are dropped as they come"
     );
@@ -104,7 +121,11 @@ fn files_that_went_ahead_go_with_the_drop_and_others_are_given_back() {
     assert_eq!(rig.large_files(), 3);
     rig.handle(Q, rollback(1, 4));
     rig.turns();
-    assert_eq!(rig.discarded, [volatile, behind], "{ahead:?} is the store's");
+    assert_eq!(
+        rig.discarded,
+        [volatile, behind],
+        "{ahead:?} is the store's"
+    );
     assert_eq!(rig.large_files(), 1);
     rig.flush();
     assert_eq!(rig.large_files(), 0);

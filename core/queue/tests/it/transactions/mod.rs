@@ -25,7 +25,13 @@ enum Fault {
     Stop,
 }
 
-const FAULTS: [Fault; 5] = [Fault::None, Fault::Kill(0), Fault::Kill(1), Fault::Kill(2), Fault::Stop];
+const FAULTS: [Fault; 5] = [
+    Fault::None,
+    Fault::Kill(0),
+    Fault::Kill(1),
+    Fault::Kill(2),
+    Fault::Stop,
+];
 
 fn after(rig: Rig, fault: Fault) -> Rig {
     match fault {
@@ -50,8 +56,16 @@ fn prepared(fault: Fault) -> Rig {
     rig.flush();
     let rig = after(rig, fault);
     let stats = rig.queue(Q).stats();
-    assert_eq!((stats.depth, stats.removing, stats.ready), (4, 2, 2), "{fault:?}");
-    assert_eq!((stats.staged, stats.prepared_in, stats.prepared_out), (2, 2, 2), "{fault:?}");
+    assert_eq!(
+        (stats.depth, stats.removing, stats.ready),
+        (4, 2, 2),
+        "{fault:?}"
+    );
+    assert_eq!(
+        (stats.staged, stats.prepared_in, stats.prepared_out),
+        (2, 2, 2),
+        "{fault:?}"
+    );
     assert!(rig.queue(Q).in_doubt());
     rig
 }
@@ -67,10 +81,22 @@ fn what_is_prepared_is_invisible_until_it_is_decided_and_then_wholly_visible() {
         rig.decide(txn(1), true);
         rig.flush();
         let stats = rig.queue(Q).stats();
-        assert_eq!((stats.depth, stats.removing, stats.staged, stats.prepared_in, stats.prepared_out), (4, 0, 0, 0, 0));
+        assert_eq!(
+            (
+                stats.depth,
+                stats.removing,
+                stats.staged,
+                stats.prepared_in,
+                stats.prepared_out
+            ),
+            (4, 0, 0, 0, 0)
+        );
         assert!(!rig.queue(Q).in_doubt());
         for again in FAULTS {
-            assert_eq!(rig.drain(Q, 3).iter().map(|(n, _)| *n).collect::<Vec<_>>(), [2, 3, 100, 101]);
+            assert_eq!(
+                rig.drain(Q, 3).iter().map(|(n, _)| *n).collect::<Vec<_>>(),
+                [2, 3, 100, 101]
+            );
             rig.unsubscribe(Q, ConsumerId(3), false);
             rig.flush();
             rig = after(rig, again);
@@ -89,7 +115,10 @@ fn fs_32_a_rollback_restores_order_before_what_was_sent_later() {
         rig.decide(txn(1), false);
         for again in FAULTS {
             let all = rig.drain(Q, 3);
-            assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (0..24).collect::<Vec<_>>());
+            assert_eq!(
+                all.iter().map(|(number, _)| *number).collect::<Vec<_>>(),
+                (0..24).collect::<Vec<_>>()
+            );
             if again == Fault::None {
                 assert_eq!(
                     (all[0].1, all[1].1),
@@ -116,7 +145,10 @@ fn fs_33_two_branches_interleaved_end_each_as_they_were_decided() {
         rig.prepare(txn(1));
         rig.prepare(txn(2));
         rig = after(rig, fault);
-        assert_eq!(rig.queue(Q).prepared().collect::<Vec<_>>(), [txn(1), txn(2)]);
+        assert_eq!(
+            rig.queue(Q).prepared().collect::<Vec<_>>(),
+            [txn(1), txn(2)]
+        );
         rig.decide(txn(2), true);
         rig.decide(txn(1), false);
         assert_eq!(rig.drain(Q, 3), [(0, 1), (2, 1)]);
@@ -132,14 +164,27 @@ fn fs_34_an_acknowledgement_of_what_another_branch_removes_is_stale_and_changes_
     assert!(rig.remove(txn(1), &got[0]));
     assert!(!rig.remove(txn(1), &got[0]), "by the same");
     assert!(!rig.remove(txn(2), &got[0]), "by another");
-    assert!(!rig.settle(&got[0], Outcome::Acknowledge) && !rig.settle(&got[0], seen()), "outside of transactions");
-    assert!(!rig.handle(Q, Input::Unreadable { key: got[0].key }).settled());
+    assert!(
+        !rig.settle(&got[0], Outcome::Acknowledge) && !rig.settle(&got[0], seen()),
+        "outside of transactions"
+    );
+    assert!(
+        !rig.handle(Q, Input::Unreadable { key: got[0].key })
+            .settled()
+    );
     rig.prepare(txn(1));
     assert!(!rig.remove(txn(2), &got[0]), "when it is prepared");
     assert_eq!(rig.queue(Q).stats().prepared_out, 1);
     // A stale one counts as one that has come, so the part of the other is handed over.
     let gathered = rig.gathered(txn(2), Purpose::Prepare);
-    assert_eq!((gathered.part.ops.len(), gathered.persistent, gathered.volatile), (0, false, 0));
+    assert_eq!(
+        (
+            gathered.part.ops.len(),
+            gathered.persistent,
+            gathered.volatile
+        ),
+        (0, false, 0)
+    );
     rig.roll_back(txn(2));
     assert_eq!(rig.queue(Q).stats().removing, 1);
     rig.decide(txn(1), true);
@@ -178,7 +223,14 @@ fn what_was_neither_prepared_nor_committed_is_as_if_it_had_never_been() {
     rig.stage_number(txn(1), 100);
     rig.flush();
     let mut crashed = rig.crash(3);
-    assert_eq!(crashed.drain(Q, 1).iter().map(|(n, _)| *n).collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(
+        crashed
+            .drain(Q, 1)
+            .iter()
+            .map(|(n, _)| *n)
+            .collect::<Vec<_>>(),
+        [0, 1]
+    );
 }
 
 #[test]
@@ -218,10 +270,25 @@ fn a_rollback_too_many_goes_to_the_dead_letter_queue() {
             rig.flush();
         }
         let letter = rig.relocations[0].overlay.dead_letter.clone().unwrap();
-        assert_eq!((letter.reason, letter.deliveries), (packhorse_model::Reason::DeliveryLimit, 2));
-        assert_eq!((rig.queue(Q).stats().depth, rig.queue(rig::DLQ).stats().ready), (0, 1));
+        assert_eq!(
+            (letter.reason, letter.deliveries),
+            (packhorse_model::Reason::DeliveryLimit, 2)
+        );
+        assert_eq!(
+            (
+                rig.queue(Q).stats().depth,
+                rig.queue(rig::DLQ).stats().ready
+            ),
+            (0, 1)
+        );
         let rig = rig.crash(0);
-        assert_eq!((rig.queue(Q).stats().depth, rig.queue(rig::DLQ).stats().ready), (0, 1));
+        assert_eq!(
+            (
+                rig.queue(Q).stats().depth,
+                rig.queue(rig::DLQ).stats().ready
+            ),
+            (0, 1)
+        );
     }
 }
 
@@ -232,17 +299,36 @@ fn operators_see_what_a_transaction_does_here() {
         let queue = rig.queue(Q);
         assert_eq!(queue.transactions().collect::<Vec<_>>(), [txn(1)]);
         let told = |item: &PartItem| match item {
-            PartItem::Add { head, length } => (None, head.flags.has(HeadFlags::PERSISTENT), *length),
-            PartItem::Remove { sequence, head, length } => {
-                (Some(*sequence), head.flags.has(HeadFlags::PERSISTENT), *length)
+            PartItem::Add { head, length } => {
+                (None, head.flags.has(HeadFlags::PERSISTENT), *length)
             }
+            PartItem::Remove {
+                sequence,
+                head,
+                length,
+            } => (
+                Some(*sequence),
+                head.flags.has(HeadFlags::PERSISTENT),
+                *length,
+            ),
         };
         let all: Vec<_> = queue.part(txn(1), 0, 100).iter().map(told).collect();
-        assert_eq!(all, [(None, true, 3), (None, true, 3), (Some(0), true, 1), (Some(1), true, 1)]);
+        assert_eq!(
+            all,
+            [
+                (None, true, 3),
+                (None, true, 3),
+                (Some(0), true, 1),
+                (Some(1), true, 1)
+            ]
+        );
         for from in 0..6 {
             for max in 0..6 {
                 let page: Vec<_> = queue.part(txn(1), from, max).iter().map(told).collect();
-                assert_eq!(page, all.iter().skip(from).take(max).copied().collect::<Vec<_>>());
+                assert_eq!(
+                    page,
+                    all.iter().skip(from).take(max).copied().collect::<Vec<_>>()
+                );
             }
         }
         assert_eq!(queue.part(txn(2), 0, 10), []);
@@ -256,7 +342,12 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
     let consumer = rig.subscribe(Q, 1);
     let got = rig.receive(Q, consumer, 3);
     let id = txn(1);
-    let rollback = |operations| Input::Apply { txn: id, operations, resolution: Resolution::Rollback, buffers: &[] };
+    let rollback = |operations| Input::Apply {
+        txn: id,
+        operations,
+        resolution: Resolution::Rollback,
+        buffers: &[],
+    };
     assert!(rig.remove(id, &got[0]));
     rig.handle(Q, rollback(4));
     assert!(!rig.remove(id, &got[1]), "it comes too late");
@@ -270,7 +361,10 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
     rig.handle(Q, Input::StageRefused { txn: id });
     rig.flush();
     let stats = rig.queue(Q).stats();
-    assert_eq!((stats.ready, stats.acquired, stats.removing, stats.staged), (1, 2, 0, 0));
+    assert_eq!(
+        (stats.ready, stats.acquired, stats.removing, stats.staged),
+        (1, 2, 0, 0)
+    );
     // All that was named has come: the next one is a part again, until it is rolled back too.
     assert!(rig.remove(id, &got[2]));
     rig.handle(Q, rollback(1));
@@ -283,7 +377,12 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
 fn more_operations_than_the_first_rollback_names_are_those_of_the_next() {
     let mut rig = Rig::new(10);
     let id = txn(1);
-    let rollback = |operations| Input::Apply { txn: id, operations, resolution: Resolution::Rollback, buffers: &[] };
+    let rollback = |operations| Input::Apply {
+        txn: id,
+        operations,
+        resolution: Resolution::Rollback,
+        buffers: &[],
+    };
     for number in 0..5 {
         rig.stage_number(id, number);
     }
@@ -291,7 +390,13 @@ fn more_operations_than_the_first_rollback_names_are_those_of_the_next() {
     rig.handle(Q, rollback(3));
     rig.stage_number(id, 5);
     rig.flush();
-    assert_eq!((rig.queue(Q).stats().staged, rig.queue(Q).transactions().count()), (0, 0));
+    assert_eq!(
+        (
+            rig.queue(Q).stats().staged,
+            rig.queue(Q).transactions().count()
+        ),
+        (0, 0)
+    );
     rig.stage_number(id, 6);
     assert_eq!(rig.queue(Q).stats().staged, 1, "nothing is owed any more");
 }
@@ -307,7 +412,10 @@ fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_par
         rig.stage_number(id, 100);
         assert!(rig.remove(id, &got[0]));
         rig.prepare(id);
-        let refused = Input::DropRefused { txn: id, operations: 3 };
+        let refused = Input::DropRefused {
+            txn: id,
+            operations: 3,
+        };
         let come = |rig: &mut Rig| {
             assert!(!rig.remove(id, &got[1]), "it stays with its consumer");
             let file = rig.stage_large(id, 1 << 21, true);
@@ -325,7 +433,10 @@ fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_par
         assert_eq!((stats.acquired, stats.removing, stats.staged), (1, 1, 1));
         rig.decide(id, true);
         let stats = rig.queue(Q).stats();
-        assert_eq!((stats.ready, stats.acquired, stats.removing, stats.staged), (1, 1, 0, 0));
+        assert_eq!(
+            (stats.ready, stats.acquired, stats.removing, stats.staged),
+            (1, 1, 0, 0)
+        );
         // All has come that was named: nothing is owed.
         rig.stage_number(id, 101);
         assert_eq!(rig.queue(Q).stats().staged, 1);
@@ -342,16 +453,44 @@ fn what_the_home_refused_is_a_part_of_its_own_where_there_is_none() {
     // Some of it is there when the refusal comes, some comes later.
     assert!(rig.remove(id, &got[0]));
     rig.stage_number(id, 100);
-    assert!(rig.handle(Q, Input::DropRefused { txn: id, operations: 3 }).settled(), "it is rolled back");
+    assert!(
+        rig.handle(
+            Q,
+            Input::DropRefused {
+                txn: id,
+                operations: 3
+            }
+        )
+        .settled(),
+        "it is rolled back"
+    );
     rig.flush();
     rig.stage_number(id, 101);
     let stats = rig.queue(Q).stats();
-    assert_eq!((stats.ready + stats.acquired, stats.removing, stats.staged), (1, 0, 0));
+    assert_eq!(
+        (stats.ready + stats.acquired, stats.removing, stats.staged),
+        (1, 0, 0)
+    );
     assert_eq!(rig.queue(Q).transactions().count(), 0);
     // Nothing of it is there yet.
-    assert!(!rig.handle(Q, Input::DropRefused { txn: id, operations: 1 }).settled());
+    assert!(
+        !rig.handle(
+            Q,
+            Input::DropRefused {
+                txn: id,
+                operations: 1
+            }
+        )
+        .settled()
+    );
     rig.stage_number(id, 102);
-    assert_eq!((rig.queue(Q).stats().staged, rig.queue(Q).transactions().count()), (0, 0));
+    assert_eq!(
+        (
+            rig.queue(Q).stats().staged,
+            rig.queue(Q).transactions().count()
+        ),
+        (0, 0)
+    );
 }
 
 #[test]

@@ -10,9 +10,17 @@ fn outcomes() -> [Outcome; 6] {
     [
         Outcome::ReturnUnseen,
         seen(),
-        Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::from_static(b"note") },
-        Outcome::Reject { detail: "why".into() },
-        Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::from_static(b"seen") },
+        Outcome::ReturnModified {
+            undeliverable_here: true,
+            annotations: Bytes::from_static(b"note"),
+        },
+        Outcome::Reject {
+            detail: "why".into(),
+        },
+        Outcome::ReturnSeen {
+            undeliverable_here: false,
+            annotations: Bytes::from_static(b"seen"),
+        },
         Outcome::Acknowledge,
     ]
 }
@@ -29,12 +37,20 @@ fn ended() -> Rig {
     rig.roll_back(txn(2));
     rig.flush();
     let stats = rig.queue(Q).stats();
-    assert_eq!((stats.depth, stats.removing, stats.ready), (7, 6, 1), "nobody else gets them");
+    assert_eq!(
+        (stats.depth, stats.removing, stats.ready),
+        (7, 6, 1),
+        "nobody else gets them"
+    );
     rig
 }
 
 fn annotations(rig: &Rig) -> [Option<&[u8]>; 2] {
-    [2, 4].map(|sequence| rig.queue(Q).overlay(4, sequence).map(|overlay| &overlay.annotations[..]))
+    [2, 4].map(|sequence| {
+        rig.queue(Q)
+            .overlay(4, sequence)
+            .map(|overlay| &overlay.annotations[..])
+    })
 }
 
 /// What is there after a commit, and what letter.
@@ -45,7 +61,13 @@ fn is_committed(rig: &mut Rig, consumer: u64, again: u32) {
     assert_eq!(all[..4], expected);
     assert_eq!(all[4].0, 6);
     let letters = rig.drain(DLQ, consumer);
-    assert_eq!(letters.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [3]);
+    assert_eq!(
+        letters
+            .iter()
+            .map(|(number, _)| *number)
+            .collect::<Vec<_>>(),
+        [3]
+    );
     for queue in [Q, DLQ] {
         rig.unsubscribe(queue, ConsumerId(consumer), false);
     }
@@ -53,9 +75,17 @@ fn is_committed(rig: &mut Rig, consumer: u64, again: u32) {
 }
 
 fn letter(rig: &Rig) {
-    let [relocation] = &rig.relocations[..] else { panic!("one letter: {:?}", rig.relocations) };
+    let [relocation] = &rig.relocations[..] else {
+        panic!("one letter: {:?}", rig.relocations)
+    };
     let letter = relocation.overlay.dead_letter.as_ref().unwrap();
-    let told = (letter.reason, &*letter.detail, letter.sequence, letter.deliveries, letter.leaving);
+    let told = (
+        letter.reason,
+        &*letter.detail,
+        letter.sequence,
+        letter.deliveries,
+        letter.leaving,
+    );
     assert_eq!(told, (Reason::Rejected, "why", 3, 1, false));
 }
 
@@ -68,9 +98,16 @@ fn a_commit_carries_them_out() {
                 rig.prepare(txn(1));
                 rig = after(rig, fault);
                 let stats = rig.queue(Q).stats();
-                assert_eq!((stats.depth, stats.removing, stats.prepared_out), (7, 6, 6), "{fault:?}");
+                assert_eq!(
+                    (stats.depth, stats.removing, stats.prepared_out),
+                    (7, 6, 6),
+                    "{fault:?}"
+                );
                 assert_eq!(rig.drain(Q, 8).len(), 1);
-                assert!(rig.relocations.is_empty() && annotations(&rig) == [None; 2], "nothing has happened");
+                assert!(
+                    rig.relocations.is_empty() && annotations(&rig) == [None; 2],
+                    "nothing has happened"
+                );
                 rig.unsubscribe(Q, ConsumerId(8), false);
                 rig.decide(txn(1), true);
             } else {
@@ -88,7 +125,10 @@ fn a_redelivery_carries_the_annotations_of_a_committed_outcome() {
     let mut rig = ended();
     rig.commit(txn(1));
     let consumer = rig.subscribe(Q, 2);
-    let annotated = rig.receive(Q, consumer, 7).into_iter().filter(|got| got.has_overlay);
+    let annotated = rig
+        .receive(Q, consumer, 7)
+        .into_iter()
+        .filter(|got| got.has_overlay);
     assert_eq!(numbers(&annotated.collect::<Vec<_>>()), [2, 4]);
 }
 
@@ -102,7 +142,13 @@ fn a_delivery_limit_of_one_allows_no_second_attempt() {
     assert!(rig.settle_in(txn(1), &got[1], seen()));
     rig.commit(txn(1));
     assert_eq!(rig.drain(Q, 2), []);
-    assert_eq!(rig.drain(DLQ, 3).iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(
+        rig.drain(DLQ, 3)
+            .iter()
+            .map(|(number, _)| *number)
+            .collect::<Vec<_>>(),
+        [0, 1]
+    );
 }
 
 #[test]
@@ -137,7 +183,11 @@ fn a_commit_is_carried_out_by_the_next_start_if_the_broker_dies_right_after_it()
                 rig.flush();
             }
             let got = rig.drain(Q, 7);
-            assert!(got.iter().all(|(number, _)| [0, 1, 2, 4, 6].contains(number)), "{got:?}");
+            assert!(
+                got.iter()
+                    .all(|(number, _)| [0, 1, 2, 4, 6].contains(number)),
+                "{got:?}"
+            );
         }
     }
 }
@@ -156,10 +206,17 @@ fn a_rollback_brings_all_back_as_seen() {
         for again in FAULTS {
             assert!(rig.relocations.is_empty() && annotations(&rig) == [None; 2]);
             let all = rig.drain(Q, 9);
-            assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (0..7).collect::<Vec<_>>());
+            assert_eq!(
+                all.iter().map(|(number, _)| *number).collect::<Vec<_>>(),
+                (0..7).collect::<Vec<_>>()
+            );
             if again == Fault::None {
                 let counts: Vec<u32> = all.iter().map(|(_, deliveries)| *deliveries).collect();
-                assert_eq!(counts, [1, 1, 1, 1, 1, 1, 0], "raised by the delivery that ended, and by nothing else");
+                assert_eq!(
+                    counts,
+                    [1, 1, 1, 1, 1, 1, 0],
+                    "raised by the delivery that ended, and by nothing else"
+                );
             }
             rig.unsubscribe(Q, ConsumerId(9), false);
             rig.flush();
@@ -177,8 +234,14 @@ fn who_declined_it_in_a_transaction_does_not_get_it_again() {
         let got = rig.receive(Q, consumer, 1);
         let annotations = Bytes::new();
         let outcome = match seen_by_it {
-            false => Outcome::ReturnModified { undeliverable_here: true, annotations },
-            true => Outcome::ReturnSeen { undeliverable_here: true, annotations },
+            false => Outcome::ReturnModified {
+                undeliverable_here: true,
+                annotations,
+            },
+            true => Outcome::ReturnSeen {
+                undeliverable_here: true,
+                annotations,
+            },
         };
         assert!(rig.settle_in(txn(number), &got[0], outcome));
         rig.roll_back(txn(number));
@@ -186,7 +249,10 @@ fn who_declined_it_in_a_transaction_does_not_get_it_again() {
     }
     let got = rig.receive(Q, consumer, 1);
     assert_eq!(got[0].deliveries, 2, "rolled back, it never declined");
-    let outcome = Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::new() };
+    let outcome = Outcome::ReturnModified {
+        undeliverable_here: true,
+        annotations: Bytes::new(),
+    };
     assert!(rig.settle_in(txn(3), &got[0], outcome));
     rig.commit(txn(3));
     rig.flush();
@@ -206,7 +272,11 @@ fn an_attempt_too_many_sends_it_on_at_the_commit() {
         rig.commit(txn(number));
         rig.flush();
     }
-    let reasons: Vec<Reason> = rig.relocations.iter().map(|r| r.overlay.dead_letter.as_ref().unwrap().reason).collect();
+    let reasons: Vec<Reason> = rig
+        .relocations
+        .iter()
+        .map(|r| r.overlay.dead_letter.as_ref().unwrap().reason)
+        .collect();
     assert_eq!(reasons, [Reason::DeliveryLimit]);
     assert_eq!((rig.drain(Q, 2), rig.drain(DLQ, 2)), (vec![], vec![(0, 0)]));
 }
@@ -215,8 +285,14 @@ fn an_attempt_too_many_sends_it_on_at_the_commit() {
 #[test]
 fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
     let id = |n: u64| Identity::Id(DuplicateId::of(&n.to_be_bytes()));
-    let bounds = IdBounds { max: 100, keep_ms: 60_000 };
-    for (fault, commit) in FAULTS.into_iter().flat_map(|fault| [(fault, true), (fault, false)]) {
+    let bounds = IdBounds {
+        max: 100,
+        keep_ms: 60_000,
+    };
+    for (fault, commit) in FAULTS
+        .into_iter()
+        .flat_map(|fault| [(fault, true), (fault, false)])
+    {
         for prepares in [true, false] {
             let mut rig = Rig::new(10);
             rig.remember_ids(bounds);
@@ -225,10 +301,22 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
             let consumer = rig.subscribe(Q, 1);
             let got = rig.receive(Q, consumer, 2);
             let again = [Known::Stored, Known::Stored, Known::New];
-            assert_eq!([0, 1, 2].map(|n| rig.stage_identified(txn(1), id(n), n, true)), again);
+            assert_eq!(
+                [0, 1, 2].map(|n| rig.stage_identified(txn(1), id(n), n, true)),
+                again
+            );
             assert!(rig.settle_in(txn(1), &got[0], Outcome::ReturnUnseen));
-            assert!(rig.settle_in(txn(1), &got[1], Outcome::Reject { detail: "why".into() }));
-            assert_eq!([0, 1, 2].map(|n| rig.stage_identified(txn(1), id(n), n, true)), [Known::Stored; 3]);
+            assert!(rig.settle_in(
+                txn(1),
+                &got[1],
+                Outcome::Reject {
+                    detail: "why".into()
+                }
+            ));
+            assert_eq!(
+                [0, 1, 2].map(|n| rig.stage_identified(txn(1), id(n), n, true)),
+                [Known::Stored; 3]
+            );
             if prepares {
                 rig.prepare(txn(1));
                 rig = after(rig, fault);
@@ -242,12 +330,37 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
             rig.flush();
             let mut rig = after(rig, fault);
             rig.remember_ids(bounds);
-            let now = [Known::Stored, Known::Stored, if commit { Known::Stored } else { Known::New }];
-            assert_eq!([0, 1, 2].map(|n| rig.look(id(n), None)), now, "{fault:?}, {prepares}, {commit}");
-            let numbers = |rig: &mut Rig, queue| rig.drain(queue, 9).into_iter().map(|(n, _)| n).collect::<Vec<_>>();
-            let (there, letters) = if commit { (vec![0, 2], vec![1]) } else { (vec![0, 1], vec![]) };
-            assert_eq!(numbers(&mut rig, Q), there, "{fault:?}, {prepares}, {commit}");
-            assert_eq!(numbers(&mut rig, DLQ), letters, "{fault:?}, {prepares}, {commit}");
+            let now = [
+                Known::Stored,
+                Known::Stored,
+                if commit { Known::Stored } else { Known::New },
+            ];
+            assert_eq!(
+                [0, 1, 2].map(|n| rig.look(id(n), None)),
+                now,
+                "{fault:?}, {prepares}, {commit}"
+            );
+            let numbers = |rig: &mut Rig, queue| {
+                rig.drain(queue, 9)
+                    .into_iter()
+                    .map(|(n, _)| n)
+                    .collect::<Vec<_>>()
+            };
+            let (there, letters) = if commit {
+                (vec![0, 2], vec![1])
+            } else {
+                (vec![0, 1], vec![])
+            };
+            assert_eq!(
+                numbers(&mut rig, Q),
+                there,
+                "{fault:?}, {prepares}, {commit}"
+            );
+            assert_eq!(
+                numbers(&mut rig, DLQ),
+                letters,
+                "{fault:?}, {prepares}, {commit}"
+            );
         }
     }
 }

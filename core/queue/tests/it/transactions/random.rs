@@ -64,7 +64,12 @@ impl World {
 
     /// One that is open, perhaps a new one.
     fn open(&mut self, pick: u32) -> u64 {
-        let open: Vec<u64> = self.parts.iter().filter(|(_, p)| !p.prepared).map(|(n, _)| *n).collect();
+        let open: Vec<u64> = self
+            .parts
+            .iter()
+            .filter(|(_, p)| !p.prepared)
+            .map(|(n, _)| *n)
+            .collect();
         match open.get(pick as usize % 4) {
             Some(number) => *number,
             None => {
@@ -76,7 +81,12 @@ impl World {
     }
 
     fn nth(&self, prepared: bool, pick: u32) -> Option<u64> {
-        let all: Vec<u64> = self.parts.iter().filter(|(_, p)| p.prepared == prepared).map(|(n, _)| *n).collect();
+        let all: Vec<u64> = self
+            .parts
+            .iter()
+            .filter(|(_, p)| p.prepared == prepared)
+            .map(|(n, _)| *n)
+            .collect();
         all.get(pick as usize % all.len().max(1)).copied()
     }
 
@@ -84,7 +94,8 @@ impl World {
         let part = self.parts.remove(&number).unwrap();
         if commit {
             self.there.extend(part.adds);
-            self.there.retain(|n| !part.removes.contains(n) || part.returned.contains(n));
+            self.there
+                .retain(|n| !part.removes.contains(n) || part.returned.contains(n));
             self.letters.extend(part.rejected);
         }
     }
@@ -95,7 +106,8 @@ impl World {
         match what % 16 {
             0 | 1 => {
                 let number = self.number(persistent);
-                self.rig.send(Q, number, [4, 4, 9][a as usize % 3], persistent);
+                self.rig
+                    .send(Q, number, [4, 4, 9][a as usize % 3], persistent);
                 self.there.insert(number);
                 self.rig.flush();
             }
@@ -103,15 +115,26 @@ impl World {
                 for got in self.rig.receive(Q, CONSUMER, u64::from(a % 4)) {
                     let number = got.number();
                     assert!(self.there.contains(&number), "{number} is not there");
-                    assert!(self.parts.values().all(|part| !part.removes.contains(&number)), "{number} is not visible");
+                    assert!(
+                        self.parts
+                            .values()
+                            .all(|part| !part.removes.contains(&number)),
+                        "{number} is not visible"
+                    );
                     assert!(self.held.insert(number, got).is_none());
                 }
                 self.rig.credit(Q, CONSUMER, 0);
             }
             5 => {
-                if let Some((number, got)) = self.held.iter().nth(a as usize % self.held.len().max(1)) {
+                if let Some((number, got)) =
+                    self.held.iter().nth(a as usize % self.held.len().max(1))
+                {
                     let (number, got) = (*number, got.clone());
-                    let outcome = if b.is_multiple_of(2) { Outcome::Acknowledge } else { seen() };
+                    let outcome = if b.is_multiple_of(2) {
+                        Outcome::Acknowledge
+                    } else {
+                        seen()
+                    };
                     if b.is_multiple_of(2) {
                         self.there.remove(&number);
                     }
@@ -127,19 +150,32 @@ impl World {
                 // Now and then so much that some goes ahead, of which it takes less while memory is short: leading zeros.
                 self.rig.short = c.is_multiple_of(5);
                 if b.is_multiple_of(8) {
-                    body = [vec![b'0'; if self.rig.short { 9_000 } else { 600_000 }], body].concat();
+                    body = [
+                        vec![b'0'; if self.rig.short { 9_000 } else { 600_000 }],
+                        body,
+                    ]
+                    .concat();
                 }
-                self.rig.stage(txn(txn_number), &body, [4, 4, 9][b as usize % 3], persistent);
+                self.rig.stage(
+                    txn(txn_number),
+                    &body,
+                    [4, 4, 9][b as usize % 3],
+                    persistent,
+                );
                 self.parts.get_mut(&txn_number).unwrap().adds.insert(number);
             }
             8 | 9 => {
-                if let Some((number, got)) = self.held.iter().nth(a as usize % self.held.len().max(1)) {
+                if let Some((number, got)) =
+                    self.held.iter().nth(a as usize % self.held.len().max(1))
+                {
                     let (number, got) = (*number, got.clone());
                     let txn_number = self.open(b);
                     let outcome = match c % 6 {
                         0 => Outcome::ReturnUnseen,
                         1 => seen(),
-                        2 => Outcome::Reject { detail: "why".into() },
+                        2 => Outcome::Reject {
+                            detail: "why".into(),
+                        },
                         _ => Outcome::Acknowledge,
                     };
                     assert!(self.rig.settle_in(txn(txn_number), &got, outcome));
@@ -205,7 +241,11 @@ impl World {
             self.rig.pass(10_000);
         }
         let rig = std::mem::replace(&mut self.rig, Rig::new(0));
-        self.rig = if stops { rig.restart() } else { rig.crash(u64::from(b)) };
+        self.rig = if stops {
+            rig.restart()
+        } else {
+            rig.crash(u64::from(b))
+        };
         self.rig.subscribe(Q, CONSUMER.0);
         self.held.clear();
         self.late.clear();
@@ -223,7 +263,11 @@ impl World {
         let left: BTreeSet<_> = self.rig.queue(Q).prepared().collect();
         self.parts.retain(|number, part| {
             let empty = part.adds.is_empty() && part.removes.is_empty();
-            assert_eq!(left.contains(&txn(*number)), !empty, "{number} is in doubt if it has anything");
+            assert_eq!(
+                left.contains(&txn(*number)),
+                !empty,
+                "{number} is in doubt if it has anything"
+            );
             !empty
         });
         assert_eq!(left.len(), self.parts.len());
@@ -232,12 +276,25 @@ impl World {
     fn check(&self) {
         let stats = self.rig.queue(Q).stats();
         let sum = |which: fn(&Part) -> usize, prepared: bool| {
-            self.parts.values().filter(|p| p.prepared || !prepared).map(which).sum::<usize>() as u64
+            self.parts
+                .values()
+                .filter(|p| p.prepared || !prepared)
+                .map(which)
+                .sum::<usize>() as u64
         };
         let (adds, removes) = (|p: &Part| p.adds.len(), |p: &Part| p.removes.len());
-        assert_eq!((stats.depth, stats.acquired), (self.there.len() as u64, self.held.len() as u64));
-        assert_eq!((stats.staged, stats.removing), (sum(adds, false), sum(removes, false)));
-        assert_eq!((stats.prepared_in, stats.prepared_out), (sum(adds, true), sum(removes, true)));
+        assert_eq!(
+            (stats.depth, stats.acquired),
+            (self.there.len() as u64, self.held.len() as u64)
+        );
+        assert_eq!(
+            (stats.staged, stats.removing),
+            (sum(adds, false), sum(removes, false))
+        );
+        assert_eq!(
+            (stats.prepared_in, stats.prepared_out),
+            (sum(adds, true), sum(removes, true))
+        );
         assert_eq!(stats.ready, stats.depth - stats.acquired - stats.removing);
     }
 
@@ -262,13 +319,25 @@ impl World {
             self.rig.pass(500);
             got.extend(self.rig.take(last));
         }
-        assert!(got.is_sorted_by_key(|g| (9 - g.key.level, g.key.sequence)), "in the order of their numbers");
-        assert_eq!(got.iter().map(Got::number).collect::<BTreeSet<_>>(), self.there);
+        assert!(
+            got.is_sorted_by_key(|g| (9 - g.key.level, g.key.sequence)),
+            "in the order of their numbers"
+        );
+        assert_eq!(
+            got.iter().map(Got::number).collect::<BTreeSet<_>>(),
+            self.there
+        );
         assert_eq!(got.len(), self.there.len(), "once each");
         assert_eq!(self.rig.damaged, [0_u64; 0]);
         let letters = self.rig.drain(DLQ, 3);
         assert_eq!(letters.len(), self.letters.len(), "a letter each");
-        assert_eq!(letters.into_iter().map(|(number, _)| number).collect::<BTreeSet<_>>(), self.letters);
+        assert_eq!(
+            letters
+                .into_iter()
+                .map(|(number, _)| number)
+                .collect::<BTreeSet<_>>(),
+            self.letters
+        );
     }
 }
 

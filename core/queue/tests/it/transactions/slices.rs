@@ -1,7 +1,8 @@
 //! Long transactions: no dispatch does more than it was allowed to, and nobody sees half of one.
 
 use packhorse_model::{
-    Content, ContentFormat, Head, HeadFlags, Now, Purpose, QueueId, QueueName, QueueSettings, Resident, Resolution,
+    Content, ContentFormat, Head, HeadFlags, Now, Purpose, QueueId, QueueName, QueueSettings,
+    Resident, Resolution,
 };
 use packhorse_queue::{ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Stats, Turn};
 use packhorse_store::{Batch, RESERVE, Ticket};
@@ -19,23 +20,48 @@ struct Slices {
 
 impl Slices {
     fn new() -> Slices {
-        let settings = QueueSettings { delivery_limit: 10, ..QueueSettings::default() };
-        let queue = Queue::new(QueueId(1), QueueName::new("q").unwrap(), settings, 0, 4 * RESERVE, false);
-        Slices { queue, out: Vec::new(), batch: Batch::default() }
+        let settings = QueueSettings {
+            delivery_limit: 10,
+            ..QueueSettings::default()
+        };
+        let queue = Queue::new(
+            QueueId(1),
+            QueueName::new("q").unwrap(),
+            settings,
+            0,
+            4 * RESERVE,
+            false,
+        );
+        Slices {
+            queue,
+            out: Vec::new(),
+            batch: Batch::default(),
+        }
     }
 
     fn with<T>(&mut self, act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> T) -> T {
-        let now = Now { mono_us: 0, wall_ms: 0 };
+        let now = Now {
+            mono_us: 0,
+            wall_ms: 0,
+        };
         let (ticket, batch) = (Ticket(1), &mut self.batch);
         act(
             &mut self.queue,
-            &mut Turn { now, broker_ms: 0, ticket, batch, oldest_resident: 1, short: false },
+            &mut Turn {
+                now,
+                broker_ms: 0,
+                ticket,
+                batch,
+                oldest_resident: 1,
+                short: false,
+            },
             &mut self.out,
         )
     }
 
     fn handle(&mut self, input: Input<'_>) -> bool {
-        self.with(|queue, turn, out| queue.handle(input, turn, out)).settled()
+        self.with(|queue, turn, out| queue.handle(input, turn, out))
+            .settled()
     }
 
     fn dispatch(&mut self) -> bool {
@@ -45,7 +71,12 @@ impl Slices {
     /// Carries out the end of a transaction; each slice is looked at.
     fn end(&mut self, resolution: Resolution, moved: fn(&Stats) -> u64) {
         let operations = ALL;
-        self.handle(Input::Apply { txn: txn(1), operations, resolution, buffers: &[1] });
+        self.handle(Input::Apply {
+            txn: txn(1),
+            operations,
+            resolution,
+            buffers: &[1],
+        });
         let before = self.queue.stats();
         let mut left = moved(&before);
         assert_eq!(left, ALL, "an input carries out nothing");
@@ -53,10 +84,17 @@ impl Slices {
         self.handle(Input::Purge { token: 1 });
         while left > 0 {
             assert!(self.dispatch(), "there is more to do");
-            assert!(self.out.is_empty(), "nothing is given, shown or purged before all is done");
+            assert!(
+                self.out.is_empty(),
+                "nothing is given, shown or purged before all is done"
+            );
             let stats = self.queue.stats();
             let now = moved(&stats);
-            assert!(left - now <= u64::from(BUDGET), "{} in one slice", left - now);
+            assert!(
+                left - now <= u64::from(BUDGET),
+                "{} in one slice",
+                left - now
+            );
             (left, slices) = (now, slices + 1);
         }
         assert!(slices >= ALL / u64::from(BUDGET));
@@ -66,11 +104,22 @@ impl Slices {
 
 fn head() -> Head {
     let flags = HeadFlags::default();
-    Head { arrived_ms: 0, ttl_ms: 0, message_format: 0, priority: 4, flags, format: ContentFormat::Amqp10 }
+    Head {
+        arrived_ms: 0,
+        ttl_ms: 0,
+        message_format: 0,
+        priority: 4,
+        flags,
+        format: ContentFormat::Amqp10,
+    }
 }
 
 fn content(buffer: u64) -> Content {
-    Content::Body(Resident { buffer, offset: 0, length: 1 })
+    Content::Body(Resident {
+        buffer,
+        offset: 0,
+        length: 1,
+    })
 }
 
 #[test]
@@ -79,10 +128,21 @@ fn a_million_removes_come_back_in_slices() {
     let consumer = ConsumerId(1);
     for _ in 0..ALL {
         let (head, content) = (head(), content(1));
-        slices.handle(Input::Enqueue(Enqueue { head, content, stored: None, overlay: None }));
+        slices.handle(Input::Enqueue(Enqueue {
+            head,
+            content,
+            stored: None,
+            overlay: None,
+        }));
     }
-    slices.handle(Input::Subscribe { consumer, pre_settled: false });
-    slices.handle(Input::Credit { consumer, limit: ALL });
+    slices.handle(Input::Subscribe {
+        consumer,
+        pre_settled: false,
+    });
+    slices.handle(Input::Credit {
+        consumer,
+        limit: ALL,
+    });
     let mut keys: Vec<DeliveryKey> = Vec::new();
     while (keys.len() as u64) < ALL {
         slices.dispatch();
@@ -92,12 +152,27 @@ fn a_million_removes_come_back_in_slices() {
         }));
     }
     for key in keys {
-        assert!(slices.handle(Input::StageSettle { txn: txn(1), key, outcome: packhorse_model::Outcome::Acknowledge }));
+        assert!(slices.handle(Input::StageSettle {
+            txn: txn(1),
+            key,
+            outcome: packhorse_model::Outcome::Acknowledge
+        }));
     }
-    assert!(slices.out.is_empty(), "what does not survive a crash needs no operation");
-    slices.handle(Input::Browse { consumer: ConsumerId(2) });
-    slices.handle(Input::Credit { consumer: ConsumerId(2), limit: 1 });
-    slices.handle(Input::Credit { consumer, limit: ALL + 1 });
+    assert!(
+        slices.out.is_empty(),
+        "what does not survive a crash needs no operation"
+    );
+    slices.handle(Input::Browse {
+        consumer: ConsumerId(2),
+    });
+    slices.handle(Input::Credit {
+        consumer: ConsumerId(2),
+        limit: 1,
+    });
+    slices.handle(Input::Credit {
+        consumer,
+        limit: ALL + 1,
+    });
     slices.end(Resolution::Rollback, |stats| stats.removing);
 }
 
@@ -105,20 +180,43 @@ fn a_million_removes_come_back_in_slices() {
 fn a_million_adds_appear_in_slices_among_others() {
     let mut slices = Slices::new();
     for _ in 0..ALL {
-        slices.handle(Input::StageEnqueue { txn: txn(1), head: head(), content: content(0), identity: None });
+        slices.handle(Input::StageEnqueue {
+            txn: txn(1),
+            head: head(),
+            content: content(0),
+            identity: None,
+        });
     }
-    slices.handle(Input::Gather { txn: txn(1), operations: ALL, purpose: Purpose::Commit });
+    slices.handle(Input::Gather {
+        txn: txn(1),
+        operations: ALL,
+        purpose: Purpose::Commit,
+    });
     assert!(matches!(slices.out.pop(), Some(Effect::Gathered(_))));
     let consumer = ConsumerId(1);
     for _ in 0..1000 {
         let (head, content) = (head(), content(1));
-        slices.handle(Input::Enqueue(Enqueue { head, content, stored: None, overlay: None }));
+        slices.handle(Input::Enqueue(Enqueue {
+            head,
+            content,
+            stored: None,
+            overlay: None,
+        }));
     }
-    slices.handle(Input::Subscribe { consumer, pre_settled: false });
-    slices.handle(Input::Credit { consumer, limit: 500 });
+    slices.handle(Input::Subscribe {
+        consumer,
+        pre_settled: false,
+    });
+    slices.handle(Input::Credit {
+        consumer,
+        limit: 500,
+    });
     while slices.dispatch() {}
     assert_eq!(slices.out.drain(..).count(), 500);
-    slices.handle(Input::Credit { consumer, limit: 501 });
+    slices.handle(Input::Credit {
+        consumer,
+        limit: 501,
+    });
     slices.end(Resolution::Commit, |stats| stats.staged);
     // The purge removes one after the other; whoever comes later gets what is left, the consumer nothing of what is gone.
     while slices.dispatch() {}

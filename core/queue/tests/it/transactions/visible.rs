@@ -19,12 +19,18 @@ fn what_is_committed_stands_where_its_numbers_were_drawn() {
     assert_eq!(numbers(&early), [300, 301, 302, 303]);
     rig.apply(txn(1), Resolution::Commit);
     let got = rig.receive(Q, consumer, 302);
-    assert_eq!(numbers(&got), (0..300).chain([304, 305]).collect::<Vec<_>>());
+    assert_eq!(
+        numbers(&got),
+        (0..300).chain([304, 305]).collect::<Vec<_>>()
+    );
     for got in early.iter().chain(&got).rev() {
         assert!(rig.settle(got, Outcome::ReturnUnseen));
     }
     rig.flush();
-    assert_eq!(numbers(&rig.receive(Q, consumer, 400)), (0..310).collect::<Vec<_>>());
+    assert_eq!(
+        numbers(&rig.receive(Q, consumer, 400)),
+        (0..310).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -40,7 +46,11 @@ fn a_commit_waits_for_what_was_sent_before_it() {
     assert!(!gathered.persistent && gathered.volatile == 1 && gathered.part.ops.is_empty());
     rig.apply(txn(1), Resolution::Commit);
     rig.turns();
-    assert_eq!(rig.take(consumer), [], "what is before it waits for its flush");
+    assert_eq!(
+        rig.take(consumer),
+        [],
+        "what is before it waits for its flush"
+    );
     assert!(!rig.queue(Q).quiet_for(consumer), "something is to come");
     rig.flush();
     assert_eq!(numbers(&rig.take(consumer)), [0, 1]);
@@ -69,7 +79,11 @@ fn a_browser_waits_for_numbers_that_are_drawn() {
 
 #[test]
 fn bodies_are_found_wherever_they_are() {
-    for (is_prepared, fault) in [(false, Fault::None), (true, Fault::None), (true, Fault::Kill(0))] {
+    for (is_prepared, fault) in [
+        (false, Fault::None),
+        (true, Fault::None),
+        (true, Fault::Kill(0)),
+    ] {
         let mut rig = Rig::new(10);
         let consumer = rig.subscribe(Q, 1);
         let body = |n: u64| vec![n as u8; if n.is_multiple_of(5) { 400_000 } else { 3 }];
@@ -83,20 +97,41 @@ fn bodies_are_found_wherever_they_are() {
             rig.prepare(txn(1));
             rig = after(rig, fault);
             if fault != Fault::None {
-                rig.handle(Q, Input::Subscribe { consumer, pre_settled: false });
+                rig.handle(
+                    Q,
+                    Input::Subscribe {
+                        consumer,
+                        pre_settled: false,
+                    },
+                );
             }
             rig.decide(txn(1), true);
         } else {
             rig.commit(txn(1));
         }
         let got = rig.receive(Q, consumer, 100);
-        let expected = (0..40).filter(|n| fault == Fault::None || persistent(*n)).map(body);
-        assert!(got.iter().map(|g| g.body.clone()).eq(expected), "{is_prepared} {fault:?}");
+        let expected = (0..40)
+            .filter(|n| fault == Fault::None || persistent(*n))
+            .map(body);
+        assert!(
+            got.iter().map(|g| g.body.clone()).eq(expected),
+            "{is_prepared} {fault:?}"
+        );
         assert_eq!(rig.damaged, [0_u64; 0]);
         let mut rig = rig.crash(0);
-        rig.handle(Q, Input::Subscribe { consumer, pre_settled: false });
+        rig.handle(
+            Q,
+            Input::Subscribe {
+                consumer,
+                pre_settled: false,
+            },
+        );
         let got = rig.receive(Q, consumer, 100);
-        assert!(got.iter().map(|g| g.body.clone()).eq((0..40).filter(|n| persistent(*n)).map(body)));
+        assert!(
+            got.iter()
+                .map(|g| g.body.clone())
+                .eq((0..40).filter(|n| persistent(*n)).map(body))
+        );
     }
 }
 
@@ -115,13 +150,23 @@ fn a_part_is_handed_over_when_all_has_come_and_what_went_ahead_is_durable() {
     rig.handle(Q, Input::StageRefused { txn: txn(1) });
     rig.turns();
     let gathered = rig.side(txn(1)).gathered.take().expect("all has come");
-    let ahead = packhorse_store::Ahead { records: 1, ops: 4, bytes: 1_200_000 };
+    let ahead = packhorse_store::Ahead {
+        records: 1,
+        ops: 4,
+        bytes: 1_200_000,
+    };
     assert_eq!((gathered.part.ops.len(), gathered.part.ahead), (1, ahead));
-    assert_eq!(gathered.part.numbers, Some(packhorse_store::Numbers { first: 0, count: 5 }));
+    assert_eq!(
+        gathered.part.numbers,
+        Some(packhorse_store::Numbers { first: 0, count: 5 })
+    );
     for n in 0..4 {
         rig.stage(txn(2), &vec![n; 300_000], 4, true);
     }
-    assert!(!rig.gather(txn(2), Purpose::Prepare), "what went ahead is not durable");
+    assert!(
+        !rig.gather(txn(2), Purpose::Prepare),
+        "what went ahead is not durable"
+    );
     rig.turns();
     assert!(rig.side(txn(2)).gathered.is_none());
     rig.flush();
@@ -153,7 +198,11 @@ fn what_is_not_persistent_has_no_operation_and_goes_with_the_process() {
             _ => None,
         })
         .collect();
-    assert_eq!((indexes, gathered.part.ops.len()), (vec![1], 2), "those that survive, with their indexes");
+    assert_eq!(
+        (indexes, gathered.part.ops.len()),
+        (vec![1], 2),
+        "those that survive, with their indexes"
+    );
     assert_eq!(gathered.part.numbers.unwrap().count, 3);
     rig.side(txn(1)).gathered = Some(gathered);
     rig.commit(txn(1));
@@ -164,9 +213,15 @@ fn what_is_not_persistent_has_no_operation_and_goes_with_the_process() {
     // Its file goes with it, as that of any other.
     assert!(rig.settle(&got[2], Outcome::Acknowledge));
     rig.flush();
-    assert_eq!((rig.large_files(), rig.discarded.contains(&file)), (0, false));
+    assert_eq!(
+        (rig.large_files(), rig.discarded.contains(&file)),
+        (0, false)
+    );
     let mut rig = rig.crash(0);
-    assert_eq!(rig.drain(Q, 1).iter().map(|(n, _)| *n).collect::<Vec<_>>(), [3]);
+    assert_eq!(
+        rig.drain(Q, 1).iter().map(|(n, _)| *n).collect::<Vec<_>>(),
+        [3]
+    );
 }
 
 #[test]

@@ -9,7 +9,9 @@ use super::super::remembered::session;
 use super::super::transactions::{Do, Part, ahead, figures, messages, unnamed, xid};
 use super::super::{Build, Found, dead_letter, overlay};
 use super::{QUEUES, Random, State};
-use crate::{Ahead, Commit, Figures, Heuristic, HeuristicOutcome, Numbers, Op, RecoveredWork, Redelivery};
+use crate::{
+    Ahead, Commit, Figures, Heuristic, HeuristicOutcome, Numbers, Op, RecoveredWork, Redelivery,
+};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -55,7 +57,10 @@ pub(super) struct Transactor {
 }
 
 fn shard_of(queue: QueueId) -> usize {
-    QUEUES.iter().position(|ids| ids.contains(&queue)).expect("the history knows its queues")
+    QUEUES
+        .iter()
+        .position(|ids| ids.contains(&queue))
+        .expect("the history knows its queues")
 }
 
 impl Transactor {
@@ -68,13 +73,19 @@ impl Transactor {
 impl State {
     fn slot(&mut self, queue: QueueId) -> &mut Vec<Sequence> {
         let shard = shard_of(queue);
-        let at = QUEUES[shard].iter().position(|id| *id == queue).expect("it is one of these");
+        let at = QUEUES[shard]
+            .iter()
+            .position(|id| *id == queue)
+            .expect("it is one of these");
         &mut self.alive[shard][at]
     }
 
     fn assign_sequences(&mut self, queue: QueueId, count: u32) -> Sequence {
         let shard = shard_of(queue);
-        let at = QUEUES[shard].iter().position(|id| *id == queue).expect("it is one of these");
+        let at = QUEUES[shard]
+            .iter()
+            .position(|id| *id == queue)
+            .expect("it is one of these");
         self.next[shard][at] += u64::from(count);
         self.next[shard][at] - u64::from(count)
     }
@@ -96,7 +107,10 @@ impl State {
         for key in core::mem::take(&mut self.later) {
             self.slot(key.queue).push(key.sequence);
         }
-        self.transactor.open.iter_mut().for_each(|open| open.unsettled.clear());
+        self.transactor
+            .open
+            .iter_mut()
+            .for_each(|open| open.unsettled.clear());
     }
 }
 
@@ -108,15 +122,28 @@ fn redelivery(random: &mut Random, deliveries: u32) -> Arc<Redelivery> {
         1 => Some(overlay("returned")),
         _ => {
             let mut letter = dead_letter(u64::from(deliveries));
-            letter.dead_letter.iter_mut().for_each(|letter| letter.leaving = true);
+            letter
+                .dead_letter
+                .iter_mut()
+                .for_each(|letter| letter.leaving = true);
             Some(letter)
         }
     };
-    Arc::new(Redelivery { deliveries: deliveries + 7, attempts: deliveries, overlay })
+    Arc::new(Redelivery {
+        deliveries: deliveries + 7,
+        attempts: deliveries,
+        overlay,
+    })
 }
 
 /// Generates random operations in one queue, for a record that `shard` writes.
-fn stage(random: &mut Random, state: &mut State, shard: usize, queue: QueueId, share: &mut QueuePart) -> Vec<Do> {
+fn stage(
+    random: &mut Random,
+    state: &mut State,
+    shard: usize,
+    queue: QueueId,
+    share: &mut QueuePart,
+) -> Vec<Do> {
     let mut work = Vec::new();
     for _ in 0..random.below(4) {
         if random.below(2) == 0 {
@@ -129,7 +156,11 @@ fn stage(random: &mut Random, state: &mut State, shard: usize, queue: QueueId, s
                 share.stored.push(share.adds - 1);
                 work.push(add);
                 if random.below(3) == 0 {
-                    work.push(Do::Number(producer(random.below(3)), random.below(24), random.below(8)));
+                    work.push(Do::Number(
+                        producer(random.below(3)),
+                        random.below(24),
+                        random.below(8),
+                    ));
                 } else if random.below(3) == 0 {
                     work.push(Do::Id(duplicate(random.below(40))));
                 }
@@ -138,21 +169,36 @@ fn stage(random: &mut Random, state: &mut State, shard: usize, queue: QueueId, s
             let own = shard_of(queue) == shard;
             let fresh = state.fresh.clone();
             let alive = state.slot(queue);
-            let may = |sequence: &Sequence| own || !fresh.contains(&EntryKey { queue, sequence: *sequence });
+            let may = |sequence: &Sequence| {
+                own || !fresh.contains(&EntryKey {
+                    queue,
+                    sequence: *sequence,
+                })
+            };
             let candidates: Vec<usize> = (0..alive.len()).filter(|at| may(&alive[*at])).collect();
             if !candidates.is_empty() {
-                let sequence = alive.remove(candidates[random.below(candidates.len() as u64) as usize]);
+                let sequence =
+                    alive.remove(candidates[random.below(candidates.len() as u64) as usize]);
                 let deliveries = 1 + random.below(5) as u32;
                 let returns = random.below(3) == 0;
                 share.removes.push((sequence, returns));
                 work.push(match returns {
                     false => Do::Remove(sequence, deliveries, deliveries / 2),
-                    true => Do::Return(sequence, deliveries, deliveries / 2, redelivery(random, deliveries)),
+                    true => Do::Return(
+                        sequence,
+                        deliveries,
+                        deliveries / 2,
+                        redelivery(random, deliveries),
+                    ),
                 });
             }
         }
     }
-    let Figures { adds, removes, bytes } = figures(&work);
+    let Figures {
+        adds,
+        removes,
+        bytes,
+    } = figures(&work);
     let f = &mut share.figures;
     (f.adds, f.removes, f.bytes) = (f.adds + adds, f.removes + removes, f.bytes + bytes);
     work
@@ -161,8 +207,12 @@ fn stage(random: &mut Random, state: &mut State, shard: usize, queue: QueueId, s
 impl Transactor {
     /// Creates the state for a new run from what was recovered.
     pub(super) fn new(found: &Found, run: u64, now_ms: u64, before: &Transactor) -> Transactor {
-        let mut this =
-            Transactor { run, drawn: before.drawn, now_ms: now_ms.max(before.now_ms), ..Transactor::default() };
+        let mut this = Transactor {
+            run,
+            drawn: before.drawn,
+            now_ms: now_ms.max(before.now_ms),
+            ..Transactor::default()
+        };
         for (xid, branch) in &found.branches {
             if branch.decided.is_some() {
                 this.ended_xids.push(xid.clone());
@@ -177,16 +227,22 @@ impl Transactor {
                             share.stored.push(*index);
                             share.adds = index + 1;
                         }
-                        RecoveredWork::Acknowledge { sequence, redelivery, .. } => {
+                        RecoveredWork::Acknowledge {
+                            sequence,
+                            redelivery,
+                            ..
+                        } => {
                             share.removes.push((*sequence, redelivery.is_some()));
                         }
                         RecoveredWork::Number { .. } | RecoveredWork::DuplicateId(_) => {}
                     }
                 }
             }
-            this.in_doubt.push((xid.clone(), shares, !branch.lost.is_empty()));
+            this.in_doubt
+                .push((xid.clone(), shares, !branch.lost.is_empty()));
         }
-        this.ended_xids.extend(found.completed.iter().map(|(xid, ..)| xid.clone()));
+        this.ended_xids
+            .extend(found.completed.iter().map(|(xid, ..)| xid.clone()));
         this
     }
 
@@ -200,15 +256,27 @@ impl Transactor {
     }
 
     fn now(&mut self, random: &mut Random) -> u64 {
-        self.now_ms += if random.below(20) == 0 { 200_000 } else { random.below(3) };
+        self.now_ms += if random.below(20) == 0 {
+            200_000
+        } else {
+            random.below(3)
+        };
         self.now_ms
     }
 }
 
 /// Adds a random transaction step to a batch of `shard`. Only shard 0 handles branches.
-pub(super) fn transact(random: &mut Random, state: &mut State, shard: usize, mut build: Build) -> Build {
+pub(super) fn transact(
+    random: &mut Random,
+    state: &mut State,
+    shard: usize,
+    mut build: Build,
+) -> Build {
     if random.below(3) > 0 {
-        let own = state.transactor.dropping.extract_if(.., |(_, queue)| shard_of(*queue) == shard);
+        let own = state
+            .transactor
+            .dropping
+            .extract_if(.., |(_, queue)| shard_of(*queue) == shard);
         build = own.fold(build, |build, (txn, queue)| build.drop_ahead(txn, queue));
     }
     match random.below(if shard == 0 { 9 } else { 5 }) {
@@ -224,13 +292,23 @@ pub(super) fn transact(random: &mut Random, state: &mut State, shard: usize, mut
 /// Takes an open transaction that `shard` may write a record for, or begins a new one.
 fn take_open(random: &mut Random, state: &mut State, shard: usize) -> Open {
     let open = &mut state.transactor.open;
-    let may: Vec<usize> = (0..open.len()).filter(|at| open[*at].unsettled.iter().all(|s| *s == shard)).collect();
+    let may: Vec<usize> = (0..open.len())
+        .filter(|at| open[*at].unsettled.iter().all(|s| *s == shard))
+        .collect();
     match may.len() as u64 {
         n if n > 0 && random.below(4) > 0 => open.remove(may[random.below(n) as usize]),
         _ => {
             let number = state.transactor.number();
-            let txn = TxnId { run: state.transactor.run, number, home: ShardId(shard as u16) };
-            Open { txn, shares: BTreeMap::new(), unsettled: BTreeSet::new() }
+            let txn = TxnId {
+                run: state.transactor.run,
+                number,
+                home: ShardId(shard as u16),
+            };
+            Open {
+                txn,
+                shares: BTreeMap::new(),
+                unsettled: BTreeSet::new(),
+            }
         }
     }
 }
@@ -253,8 +331,11 @@ fn write_ahead(random: &mut Random, state: &mut State, shard: usize, mut build: 
 
 /// Writes a commit or, on shard 0, possibly a prepare.
 fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Build) -> Build {
-    let Open { txn, mut shares, .. } = take_open(random, state, shard);
-    let mut parts: BTreeMap<QueueId, Vec<Do>> = shares.keys().map(|queue| (*queue, Vec::new())).collect();
+    let Open {
+        txn, mut shares, ..
+    } = take_open(random, state, shard);
+    let mut parts: BTreeMap<QueueId, Vec<Do>> =
+        shares.keys().map(|queue| (*queue, Vec::new())).collect();
     for queue in QUEUES.iter().flat_map(|ids| &ids[..2]) {
         if random.below(2) == 0 {
             let share = shares.entry(*queue).or_default();
@@ -262,12 +343,24 @@ fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Bui
         }
     }
     let prepares = shard == 0 && random.below(2) == 0;
-    let numbers = if prepares { BTreeMap::new() } else { assign_sequences(state, &shares) };
+    let numbers = if prepares {
+        BTreeMap::new()
+    } else {
+        assign_sequences(state, &shares)
+    };
     let parts: Vec<(QueueId, Part)> = parts
         .into_iter()
         .map(|(queue, work)| {
             let QueuePart { ahead, figures, .. } = shares[&queue];
-            (queue, Part { ahead, work, numbers: numbers.get(&queue).copied(), figures })
+            (
+                queue,
+                Part {
+                    ahead,
+                    work,
+                    numbers: numbers.get(&queue).copied(),
+                    figures,
+                },
+            )
         })
         .collect();
     let at_ms = state.transactor.now(random);
@@ -289,7 +382,11 @@ fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Bui
             let many = random.below(2) == 0;
             let session = session(random.below(if many { 60 } else { 2 }));
             let counter = (state.transactor.drawn + 3).saturating_sub(random.below(9));
-            commit.token = Some(Token { broker: BrokerId([3; 16]), session, counter });
+            commit.token = Some(Token {
+                broker: BrokerId([3; 16]),
+                session,
+                counter,
+            });
         }
         _ => {}
     }
@@ -297,10 +394,21 @@ fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Bui
 }
 
 /// Assigns sequence numbers to the added messages.
-fn assign_sequences(state: &mut State, shares: &BTreeMap<QueueId, QueuePart>) -> BTreeMap<QueueId, Numbers> {
+fn assign_sequences(
+    state: &mut State,
+    shares: &BTreeMap<QueueId, QueuePart>,
+) -> BTreeMap<QueueId, Numbers> {
     let with_adds = shares.iter().filter(|(_, share)| share.adds > 0);
     with_adds
-        .map(|(queue, s)| (*queue, Numbers { first: state.assign_sequences(*queue, s.adds), count: s.adds }))
+        .map(|(queue, s)| {
+            (
+                *queue,
+                Numbers {
+                    first: state.assign_sequences(*queue, s.adds),
+                    count: s.adds,
+                },
+            )
+        })
         .collect()
 }
 
@@ -338,7 +446,9 @@ fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Bu
     let mut open = state.transactor.open.remove(random.below(count) as usize);
     let mut later = false;
     for (queue, share) in core::mem::take(&mut open.shares) {
-        state.slot(queue).extend(share.removes.iter().map(|(sequence, _)| sequence));
+        state
+            .slot(queue)
+            .extend(share.removes.iter().map(|(sequence, _)| sequence));
         if shard_of(queue) == shard {
             build = build.drop_ahead(open.txn, queue);
         } else if share.ahead.records > 0 {
@@ -354,11 +464,16 @@ fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Bu
 }
 
 fn decide(random: &mut Random, state: &mut State, build: Build) -> Build {
-    let may: Vec<usize> = (0..state.transactor.in_doubt.len()).filter(|at| !state.transactor.in_doubt[*at].2).collect();
+    let may: Vec<usize> = (0..state.transactor.in_doubt.len())
+        .filter(|at| !state.transactor.in_doubt[*at].2)
+        .collect();
     if may.is_empty() {
         return build;
     }
-    let (xid, shares, _) = state.transactor.in_doubt.remove(may[random.below(may.len() as u64) as usize]);
+    let (xid, shares, _) = state
+        .transactor
+        .in_doubt
+        .remove(may[random.below(may.len() as u64) as usize]);
     let at_ms = state.transactor.now(random);
     let commit = random.below(2) == 0;
     let numbers = end(state, &shares, commit);
@@ -367,7 +482,11 @@ fn decide(random: &mut Random, state: &mut State, build: Build) -> Build {
 }
 
 /// Commits or rolls back all parts of a branch, as a record of shard 0 does.
-fn end(state: &mut State, shares: &BTreeMap<QueueId, QueuePart>, commit: bool) -> Vec<(QueueId, Numbers)> {
+fn end(
+    state: &mut State,
+    shares: &BTreeMap<QueueId, QueuePart>,
+    commit: bool,
+) -> Vec<(QueueId, Numbers)> {
     if !commit {
         undo(state, 0, shares);
         return Vec::new();
@@ -413,7 +532,16 @@ fn operate(random: &mut Random, state: &mut State, build: Build) -> Build {
         (false, false) => HeuristicOutcome::RolledBack,
     };
     state.transactor.ended_xids.push(xid.clone());
-    build.heuristic(&Heuristic { xid, outcome, commit, numbers, who, reason, wall_ms, at_ms })
+    build.heuristic(&Heuristic {
+        xid,
+        outcome,
+        commit,
+        numbers,
+        who,
+        reason,
+        wall_ms,
+        at_ms,
+    })
 }
 
 fn forget(random: &mut Random, state: &mut State, build: Build) -> Build {
@@ -421,7 +549,10 @@ fn forget(random: &mut Random, state: &mut State, build: Build) -> Build {
     if count == 0 {
         return build;
     }
-    let xid = state.transactor.ended_xids.remove(random.below(count) as usize);
+    let xid = state
+        .transactor
+        .ended_xids
+        .remove(random.below(count) as usize);
     state.transactor.free.push(xid.clone());
     build.op(Op::Forget { xid })
 }

@@ -3,15 +3,17 @@
 
 use super::super::{Build, head, not_in_memory};
 use crate::{
-    Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, Prepare, RecoveredWork,
-    Redelivery, Stored, TxOps, TxnOp, TxnPart,
+    Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, Prepare,
+    RecoveredWork, Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use packhorse_model::{Content, DuplicateId, LargeId, ProducerId, QueueId, Sequence, ShardId, TxnId, Xid};
+use packhorse_model::{
+    Content, DuplicateId, LargeId, ProducerId, QueueId, Sequence, ShardId, TxnId, Xid,
+};
 
 /// A transaction operation in the short form that the rules use.
 #[derive(Clone, Debug)]
@@ -45,18 +47,34 @@ pub(in crate::contract) fn xid(n: u64) -> Xid {
 }
 
 pub(in crate::contract) fn txn(number: u64) -> TxnId {
-    TxnId { run: 1, number, home: ShardId(0) }
+    TxnId {
+        run: 1,
+        number,
+        home: ShardId(0),
+    }
 }
 
 /// Returns the totals for `work` written ahead in a single record.
 pub(in crate::contract) fn ahead(work: &[Do]) -> Ahead {
-    let bytes = work.iter().map(|work| if let Do::Add(_, _, body) = work { body.len() as u64 } else { 0 });
-    Ahead { records: 1, ops: messages(work), bytes: bytes.sum() }
+    let bytes = work.iter().map(|work| {
+        if let Do::Add(_, _, body) = work {
+            body.len() as u64
+        } else {
+            0
+        }
+    });
+    Ahead {
+        records: 1,
+        ops: messages(work),
+        bytes: bytes.sum(),
+    }
 }
 
 /// Counts the operations that add or remove a message.
 pub(in crate::contract) fn messages(work: &[Do]) -> u64 {
-    work.iter().filter(|work| !matches!(work, Do::Number(..) | Do::Id(_))).count() as u64
+    work.iter()
+        .filter(|work| !matches!(work, Do::Number(..) | Do::Id(_)))
+        .count() as u64
 }
 
 pub(in crate::contract) fn figures(work: &[Do]) -> Figures {
@@ -64,9 +82,12 @@ pub(in crate::contract) fn figures(work: &[Do]) -> Figures {
     for work in work {
         match work {
             Do::Add(_, _, body) => {
-                (figures.adds, figures.bytes) = (figures.adds + 1, figures.bytes + body.len() as u64)
+                (figures.adds, figures.bytes) =
+                    (figures.adds + 1, figures.bytes + body.len() as u64)
             }
-            Do::Large(_, _, length) => (figures.adds, figures.bytes) = (figures.adds + 1, figures.bytes + length),
+            Do::Large(_, _, length) => {
+                (figures.adds, figures.bytes) = (figures.adds + 1, figures.bytes + length)
+            }
             Do::Remove(..) | Do::Return(..) => figures.removes += 1,
             Do::Number(..) | Do::Id(_) => {}
         }
@@ -79,23 +100,46 @@ pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
     let one = |work: &Do| match work {
         Do::Add(index, priority, body) => {
             let content = not_in_memory(body.len());
-            RecoveredWork::Enqueue { index: *index, head: head(*priority), content }
+            RecoveredWork::Enqueue {
+                index: *index,
+                head: head(*priority),
+                content,
+            }
         }
         Do::Large(index, id, length) => {
-            let content = Content::Large { id: *id, length: *length };
-            RecoveredWork::Enqueue { index: *index, head: head(4), content }
+            let content = Content::Large {
+                id: *id,
+                length: *length,
+            };
+            RecoveredWork::Enqueue {
+                index: *index,
+                head: head(4),
+                content,
+            }
         }
         Do::Remove(sequence, deliveries, attempts) => {
             let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
-            RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery: None }
+            RecoveredWork::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery: None,
+            }
         }
         Do::Return(sequence, deliveries, attempts, redelivery) => {
             let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
-            RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery: Some(redelivery.clone()) }
+            RecoveredWork::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery: Some(redelivery.clone()),
+            }
         }
-        Do::Number(producer, number, floor) => {
-            RecoveredWork::Number { producer: *producer, number: *number, floor: *floor }
-        }
+        Do::Number(producer, number, floor) => RecoveredWork::Number {
+            producer: *producer,
+            number: *number,
+            floor: *floor,
+        },
         Do::Id(id) => RecoveredWork::DuplicateId(*id),
     };
     work.iter().map(one).collect()
@@ -113,12 +157,19 @@ pub(in crate::contract) struct Part {
 
 /// Returns a part with nothing written ahead.
 pub(in crate::contract) fn part(work: &[Do]) -> Part {
-    Part { work: work.to_vec(), figures: figures(work), ..Part::default() }
+    Part {
+        work: work.to_vec(),
+        figures: figures(work),
+        ..Part::default()
+    }
 }
 
 /// Like `part`, with `count` sequence numbers from `first` on for the added messages.
 pub(in crate::contract) fn numbered(work: &[Do], first: Sequence, count: u32) -> Part {
-    Part { numbers: Some(Numbers { first, count }), ..part(work) }
+    Part {
+        numbers: Some(Numbers { first, count }),
+        ..part(work)
+    }
 }
 
 impl Build {
@@ -131,46 +182,109 @@ impl Build {
                 } else {
                     self.0.share_body(Bytes::copy_from_slice(body))
                 });
-                TxnOp::Enqueue { index: *index, head: head(*priority), content }
+                TxnOp::Enqueue {
+                    index: *index,
+                    head: head(*priority),
+                    content,
+                }
             }
             Do::Large(index, id, length) => {
-                let content = Stored::Large { id: *id, length: *length };
-                TxnOp::Enqueue { index: *index, head: head(4), content }
+                let content = Stored::Large {
+                    id: *id,
+                    length: *length,
+                };
+                TxnOp::Enqueue {
+                    index: *index,
+                    head: head(4),
+                    content,
+                }
             }
             Do::Remove(sequence, deliveries, attempts) => {
                 let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
-                TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery: None }
+                TxnOp::Acknowledge {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery: None,
+                }
             }
             Do::Return(sequence, deliveries, attempts, redelivery) => {
                 let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
-                TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery: Some(redelivery.clone()) }
+                TxnOp::Acknowledge {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery: Some(redelivery.clone()),
+                }
             }
-            Do::Number(producer, number, floor) => {
-                TxnOp::Number { producer: *producer, number: *number, floor: *floor }
-            }
+            Do::Number(producer, number, floor) => TxnOp::Number {
+                producer: *producer,
+                number: *number,
+                floor: *floor,
+            },
             Do::Id(id) => TxnOp::DuplicateId(*id),
         };
         work.iter().map(one).collect()
     }
 
     fn txn_part(&mut self, part: &Part) -> TxnPart {
-        TxnPart { ops: self.txn_ops(&part.work), ahead: part.ahead, numbers: part.numbers, ..TxnPart::default() }
+        TxnPart {
+            ops: self.txn_ops(&part.work),
+            ahead: part.ahead,
+            numbers: part.numbers,
+            ..TxnPart::default()
+        }
     }
 
-    pub(in crate::contract) fn ahead(mut self, txn: TxnId, queue: QueueId, record: u32, work: &[Do]) -> Build {
+    pub(in crate::contract) fn ahead(
+        mut self,
+        txn: TxnId,
+        queue: QueueId,
+        record: u32,
+        work: &[Do],
+    ) -> Build {
         let ops = self.txn_ops(work);
-        self.op(Op::TxOps(Box::new(TxOps { txn, queue, record, ops })))
+        self.op(Op::TxOps(Box::new(TxOps {
+            txn,
+            queue,
+            record,
+            ops,
+        })))
     }
 
-    pub(in crate::contract) fn commit(mut self, txn: TxnId, parts: &[(QueueId, Part)], more: Commit) -> Build {
-        let parts = parts.iter().map(|(queue, part)| (*queue, self.txn_part(part))).collect();
+    pub(in crate::contract) fn commit(
+        mut self,
+        txn: TxnId,
+        parts: &[(QueueId, Part)],
+        more: Commit,
+    ) -> Build {
+        let parts = parts
+            .iter()
+            .map(|(queue, part)| (*queue, self.txn_part(part)))
+            .collect();
         self.op(Op::Commit(Box::new(Commit { txn, parts, ..more })))
     }
 
-    pub(in crate::contract) fn prepare(mut self, txn: TxnId, xid: Xid, parts: &[(QueueId, Part)], at_ms: u64) -> Build {
-        let parts = parts.iter().map(|(queue, part)| (*queue, self.txn_part(part), part.figures)).collect();
+    pub(in crate::contract) fn prepare(
+        mut self,
+        txn: TxnId,
+        xid: Xid,
+        parts: &[(QueueId, Part)],
+        at_ms: u64,
+    ) -> Build {
+        let parts = parts
+            .iter()
+            .map(|(queue, part)| (*queue, self.txn_part(part), part.figures))
+            .collect();
         let (client, wall_ms) = ("ann".into(), at_ms as i64 - 5);
-        self.op(Op::Prepare(Box::new(Prepare { txn, xid, client, parts, wall_ms, at_ms })))
+        self.op(Op::Prepare(Box::new(Prepare {
+            txn,
+            xid,
+            client,
+            parts,
+            wall_ms,
+            at_ms,
+        })))
     }
 
     pub(in crate::contract) fn decide(
@@ -180,7 +294,12 @@ impl Build {
         numbers: &[(QueueId, Numbers)],
         at_ms: u64,
     ) -> Build {
-        self.op(Op::Decide(Box::new(Decide { xid, commit, numbers: numbers.to_vec(), at_ms })))
+        self.op(Op::Decide(Box::new(Decide {
+            xid,
+            commit,
+            numbers: numbers.to_vec(),
+            at_ms,
+        })))
     }
 
     pub(in crate::contract) fn heuristic(self, heuristic: &Heuristic) -> Build {
@@ -198,7 +317,13 @@ impl Build {
 
 /// Returns a commit at broker time `at_ms`, without a token or xid.
 pub(in crate::contract) fn unnamed(at_ms: u64) -> Commit {
-    Commit { txn: txn(0), parts: Vec::new(), token: None, xid: None, at_ms }
+    Commit {
+        txn: txn(0),
+        parts: Vec::new(),
+        token: None,
+        xid: None,
+        at_ms,
+    }
 }
 
 pub(in crate::contract) fn from(first: Sequence, count: u32) -> Numbers {
@@ -216,10 +341,29 @@ pub(in crate::contract) fn operator(
 ) -> Heuristic {
     let (who, reason) = (String::from("joe"), String::from("stuck: \u{20ac}"));
     let commit = !numbers.is_empty() || outcome == HeuristicOutcome::Committed;
-    Heuristic { xid: xid(number), outcome, commit, numbers: numbers.to_vec(), who, reason, wall_ms: -3, at_ms: 2_000 }
+    Heuristic {
+        xid: xid(number),
+        outcome,
+        commit,
+        numbers: numbers.to_vec(),
+        who,
+        reason,
+        wall_ms: -3,
+        at_ms: 2_000,
+    }
 }
 
 pub(in crate::contract) fn lost(queue: QueueId) -> LostPart {
-    let Heuristic { who, reason, wall_ms, .. } = force(0, queue);
-    LostPart { queue, who, reason, wall_ms }
+    let Heuristic {
+        who,
+        reason,
+        wall_ms,
+        ..
+    } = force(0, queue);
+    LostPart {
+        queue,
+        who,
+        reason,
+        wall_ms,
+    }
 }

@@ -6,7 +6,12 @@ use axum::http::Method;
 use packhorse_api::field;
 use packhorse_api::transactions::DecisionArguments;
 
-pub(super) fn on_branch(query: &Fields, verb: &str, button: &'static str, done: &'static str) -> Action {
+pub(super) fn on_branch(
+    query: &Fields,
+    verb: &str,
+    button: &'static str,
+    done: &'static str,
+) -> Action {
     Action {
         title: format!("{button} the branch {}?", query.get("xid")),
         consequence: "This cannot be undone. If the transaction manager decided otherwise, messages are lost or \
@@ -38,7 +43,14 @@ pub(super) fn on_bridge(query: &Fields, button: &'static str, done: &'static str
     Action {
         title: format!("{button} the bridge {}?", query.get("name")),
         button,
-        request: (Method::POST, format!("/bridges/{}/{}", encode(query.get("name")), button.to_lowercase())),
+        request: (
+            Method::POST,
+            format!(
+                "/bridges/{}/{}",
+                encode(query.get("name")),
+                button.to_lowercase()
+            ),
+        ),
         done,
         back: "/console/network".into(),
         ..Action::default()
@@ -47,18 +59,29 @@ pub(super) fn on_bridge(query: &Fields, button: &'static str, done: &'static str
 
 pub(super) fn stop_bridge(query: &Fields) -> Action {
     let consequence = "Messages wait in their queues until the bridge is started again.".into();
-    Action { consequence, destructive: true, ..on_bridge(query, "Stop", "Bridge stopped") }
+    Action {
+        consequence,
+        destructive: true,
+        ..on_bridge(query, "Stop", "Bridge stopped")
+    }
 }
 
 /// `kind` is `connection` or `link`.
 pub(super) fn close(kind: &str, query: &Fields, form: &Fields) -> Action {
     Action {
         title: format!("Close {kind} {}?", query.get("id")),
-        consequence: "Its unacknowledged messages return to their queues. The client may reconnect.".into(),
+        consequence:
+            "Its unacknowledged messages return to their queues. The client may reconnect.".into(),
         button: "Close",
         destructive: true,
         inputs: vec![Input::new("reason", "Reason", Kind::Parameter).hint("Sent to the client.")],
-        request: (Method::DELETE, form.forward(&format!("/{kind}s/{}", encode(query.get("id"))), &["reason"])),
+        request: (
+            Method::DELETE,
+            form.forward(
+                &format!("/{kind}s/{}", encode(query.get("id"))),
+                &["reason"],
+            ),
+        ),
         done: "Closed",
         back: "/console/connections".into(),
         ..Action::default()
@@ -70,7 +93,10 @@ pub(super) fn cancel(query: &Fields) -> Action {
         title: format!("Stop operation {}?", query.get("id")),
         consequence: "What it has already done is not reverted.".into(),
         button: "Stop",
-        request: (Method::DELETE, format!("/operations/{}", encode(query.get("id")))),
+        request: (
+            Method::DELETE,
+            format!("/operations/{}", encode(query.get("id"))),
+        ),
         done: "The operation had already finished",
         back: "/console/operations".into(),
         ..Action::default()

@@ -23,10 +23,13 @@ pub(super) struct Preview {
 pub(super) fn import() -> Action {
     Action {
         title: "Import definitions".into(),
-        consequence: "An import creates what is missing, updates what differs, and deletes nothing.".into(),
+        consequence:
+            "An import creates what is missing, updates what differs, and deletes nothing.".into(),
         button: "Preview",
         inputs: vec![
-            Input::new("document", "Definitions", Kind::Document).required().hint("TOML, as an export has it."),
+            Input::new("document", "Definitions", Kind::Document)
+                .required()
+                .hint("TOML, as an export has it."),
         ],
         back: "/console/settings".into(),
         ..Action::default()
@@ -36,16 +39,35 @@ pub(super) fn import() -> Action {
 /// Returns what the document has changed or, with `false`, what it would change.
 pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Preview), Problem> {
     let document = form.get("document").replace("\r\n", "\n");
-    let digest = format!("{:x}", u128::from_be_bytes(DuplicateId::of(document.as_bytes()).0));
+    let digest = format!(
+        "{:x}",
+        u128::from_be_bytes(DuplicateId::of(document.as_bytes()).0)
+    );
     let applies = form.get("previewed") == digest;
-    let answer =
-        visit.call_raw(Method::POST, &format!("/definitions?wait=2000&dry_run={}", !applies), &document).await?;
-    Ok((applies, Preview { changes: serde_json::from_slice(&answer).map_err(unreadable)?, digest }))
+    let answer = visit
+        .call_raw(
+            Method::POST,
+            &format!("/definitions?wait=2000&dry_run={}", !applies),
+            &document,
+        )
+        .await?;
+    Ok((
+        applies,
+        Preview {
+            changes: serde_json::from_slice(&answer).map_err(unreadable)?,
+            digest,
+        },
+    ))
 }
 
 impl Preview {
     pub(super) fn summary(&self) -> String {
-        let Imported { created, updated, unchanged, .. } = &self.changes;
+        let Imported {
+            created,
+            updated,
+            unchanged,
+            ..
+        } = &self.changes;
         let [created, updated, unchanged] =
             [created.len() as u64, updated.len() as u64, *unchanged].map(|n| n.grouped());
         format!("{created} new, {updated} changed, {unchanged} unchanged")

@@ -10,7 +10,11 @@ const DIFF_TIME: Duration = Duration::from_millis(500);
 fn characters(mut text: &str) -> (Vec<char>, Vec<&str>) {
     let next = || {
         let first = text.chars().next()?;
-        let (spelling, rest) = text.split_at(if text.starts_with("\r\n") { 2 } else { first.len_utf8() });
+        let (spelling, rest) = text.split_at(if text.starts_with("\r\n") {
+            2
+        } else {
+            first.len_utf8()
+        });
         text = rest;
         let shown = match first {
             '\r' => '\n',
@@ -25,10 +29,23 @@ fn characters(mut text: &str) -> (Vec<char>, Vec<&str>) {
 /// Returns `typed` with the bytes of `original` wherever it was not edited. New lines get the most frequent ending.
 pub(super) fn restore(original: &str, typed: &str) -> String {
     let ((old, spellings), (new, _)) = (characters(original), characters(typed));
-    let frequency = |ending: &&str| spellings.iter().filter(|spelling| *spelling == ending).count();
-    let ending = ["\r", "\r\n", "\n"].into_iter().max_by_key(frequency).unwrap_or("\n");
+    let frequency = |ending: &&str| {
+        spellings
+            .iter()
+            .filter(|spelling| *spelling == ending)
+            .count()
+    };
+    let ending = ["\r", "\r\n", "\n"]
+        .into_iter()
+        .max_by_key(frequency)
+        .unwrap_or("\n");
     let mut restored = String::with_capacity(typed.len());
-    for operation in capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(Instant::now() + DIFF_TIME)) {
+    for operation in capture_diff_slices_deadline(
+        Algorithm::Myers,
+        &old,
+        &new,
+        Some(Instant::now() + DIFF_TIME),
+    ) {
         match operation.as_tag_tuple() {
             (DiffTag::Equal, kept, _) => restored.extend(spellings[kept].iter().copied()),
             (_, _, added) => restored += &String::from_iter(&new[added]).replace('\n', ending),
@@ -44,8 +61,16 @@ mod tests {
     #[test]
     fn an_edit_keeps_the_bytes_that_it_does_not_touch() {
         for (original, typed, expected) in [
-            ("MSH|a\rPID|b\r", "MSH|x\r\nPID|b\r\nOBX|c\r\n", "MSH|x\rPID|b\rOBX|c\r"),
-            ("one\rtwo\n\0three\r\nfour", "1\r\ntwo\r\n\u{fffd}three\r\n4", "1\rtwo\n\0three\r\n4"),
+            (
+                "MSH|a\rPID|b\r",
+                "MSH|x\r\nPID|b\r\nOBX|c\r\n",
+                "MSH|x\rPID|b\rOBX|c\r",
+            ),
+            (
+                "one\rtwo\n\0three\r\nfour",
+                "1\r\ntwo\r\n\u{fffd}three\r\n4",
+                "1\rtwo\n\0three\r\n4",
+            ),
             ("one\rtwo\nthree\r\n", "one\r\nthree\r\n", "one\rthree\r\n"),
             ("", "a\r\nb", "a\nb"),
         ] {

@@ -48,15 +48,29 @@ pub(super) struct Input {
 
 impl Input {
     pub(super) fn new(name: &'static str, label: &'static str, kind: Kind) -> Input {
-        Input { name, label, kind, hint: "", required: false, advanced: false, value: String::new() }
+        Input {
+            name,
+            label,
+            kind,
+            hint: "",
+            required: false,
+            advanced: false,
+            value: String::new(),
+        }
     }
 
     pub(super) fn required(self) -> Input {
-        Input { required: true, ..self }
+        Input {
+            required: true,
+            ..self
+        }
     }
 
     pub(super) fn advanced(self) -> Input {
-        Input { advanced: true, ..self }
+        Input {
+            advanced: true,
+            ..self
+        }
     }
 
     pub(super) fn hint(self, hint: &'static str) -> Input {
@@ -64,7 +78,10 @@ impl Input {
     }
 
     pub(super) fn value(self, value: impl Into<String>) -> Input {
-        Input { value: value.into(), ..self }
+        Input {
+            value: value.into(),
+            ..self
+        }
     }
 
     /// Returns `None` for an optional field that is unchanged. The error completes "… must".
@@ -77,11 +94,19 @@ impl Input {
         Ok(Some(match self.kind {
             _ if self.required && word.is_empty() => return Err("not be empty".into()),
             Kind::Parameter | Kind::Document => return Ok(None),
-            Kind::Text | Kind::Choice(_) | Kind::Count | Kind::Size | Kind::Duration if word.is_empty() => Value::Null,
-            Kind::Duration => {
-                crate::values::parse_millis(word).map_err(|_| format!("be a time such as 30s, got {word:?}"))?.into()
+            Kind::Text | Kind::Choice(_) | Kind::Count | Kind::Size | Kind::Duration
+                if word.is_empty() =>
+            {
+                Value::Null
             }
-            Kind::List => word.lines().map(str::trim).filter(|line| !line.is_empty()).collect(),
+            Kind::Duration => crate::values::parse_millis(word)
+                .map_err(|_| format!("be a time such as 30s, got {word:?}"))?
+                .into(),
+            Kind::List => word
+                .lines()
+                .map(str::trim)
+                .filter(|line| !line.is_empty())
+                .collect(),
             Kind::Text | Kind::Choice(_) => word.into(),
             Kind::Password | Kind::TextBody => text.into(),
             Kind::Count => word
@@ -89,25 +114,33 @@ impl Input {
                 .parse::<u64>()
                 .map_err(|_| format!("be a whole number, got {word:?}"))?
                 .into(),
-            Kind::Size => {
-                crate::values::parse_size(word).map_err(|_| format!("be a size such as 10 MiB, got {word:?}"))?.into()
-            }
+            Kind::Size => crate::values::parse_size(word)
+                .map_err(|_| format!("be a size such as 10 MiB, got {word:?}"))?
+                .into(),
             Kind::Properties if !word.starts_with('{') => assignments(word)?.into(),
             Kind::Properties | Kind::JsonBody => {
                 serde_json::from_str(word).map_err(|error| format!("be JSON: {error}"))?
             }
-            Kind::Utf8Body => to_json(&Binary { base64: STANDARD.encode(&text) }),
-            Kind::Base64Body => to_json(&Binary { base64: String::from_iter(text.split_whitespace()) }),
+            Kind::Utf8Body => to_json(&Binary {
+                base64: STANDARD.encode(&text),
+            }),
+            Kind::Base64Body => to_json(&Binary {
+                base64: String::from_iter(text.split_whitespace()),
+            }),
         }))
     }
 }
 
 fn assignments(text: &str) -> Result<Map<String, Value>, String> {
-    let pairs = text.lines().filter(|line| !line.trim().is_empty()).map(|line| {
-        let (name, value) =
-            line.split_once('=').ok_or_else(|| format!("have name=value on each line, got {line:?}"))?;
-        Ok((name.trim().into(), value.trim().into()))
-    });
+    let pairs = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(|line| {
+            let (name, value) = line
+                .split_once('=')
+                .ok_or_else(|| format!("have name=value on each line, got {line:?}"))?;
+            Ok((name.trim().into(), value.trim().into()))
+        });
     pairs.collect()
 }
 
@@ -118,7 +151,12 @@ mod tests {
 
     #[test]
     fn editing_keeps_line_endings_and_sends_only_changes() {
-        let edit = |before: &str, typed| Input::new("body", "Body", Kind::TextBody).value(before).parse(typed).unwrap();
+        let edit = |before: &str, typed| {
+            Input::new("body", "Body", Kind::TextBody)
+                .value(before)
+                .parse(typed)
+                .unwrap()
+        };
         assert_eq!(edit("a\nb\r\0", "a\r\nb\r\n\u{fffd}"), None);
         assert_eq!(edit("a\nb", "a\r\nc"), Some(json!("a\nc")));
         assert_eq!(edit("a\r\nb", "a\r\nc"), Some(json!("a\r\nc")));

@@ -17,25 +17,42 @@ use serde_json::Value;
 const WAIT_MS: u32 = 2000;
 
 fn properties() -> Input {
-    Input::new(field!(MessageFields.properties), "Properties", Kind::Properties)
-        .hint("A JSON object, or one name=value per line.")
+    Input::new(
+        field!(MessageFields.properties),
+        "Properties",
+        Kind::Properties,
+    )
+    .hint("A JSON object, or one name=value per line.")
 }
 
 pub(super) fn send(query: &Fields) -> Action {
     Action {
         title: format!("Send a message to {}", query.get("name")),
-        consequence: "It goes straight into this queue, past forwarding rules and duplicate detection.".into(),
+        consequence:
+            "It goes straight into this queue, past forwarding rules and duplicate detection."
+                .into(),
         button: "Send",
         inputs: vec![
             Input::new(field!(MessageFields.body), "Body", Kind::TextBody),
             properties(),
             Input::new(field!(MessageFields.reply_to), "Reply to", Kind::Text),
-            Input::new(field!(MessageFields.correlation_id), "Correlation ID", Kind::Text),
-            Input::new(field!(MessageFields.ttl_ms), "Time to live", Kind::Duration).hint("Such as 30s or 2h."),
-            Input::new(field!(MessageFields.delay_ms), "Delay", Kind::Duration).hint("Such as 30s or 2h."),
+            Input::new(
+                field!(MessageFields.correlation_id),
+                "Correlation ID",
+                Kind::Text,
+            ),
+            Input::new(field!(MessageFields.ttl_ms), "Time to live", Kind::Duration)
+                .hint("Such as 30s or 2h."),
+            Input::new(field!(MessageFields.delay_ms), "Delay", Kind::Duration)
+                .hint("Such as 30s or 2h."),
             Input::new(field!(MessageFields.group_id), "Group", Kind::Text).advanced(),
             Input::new(field!(MessageFields.message_id), "Message ID", Kind::Text).advanced(),
-            Input::new(field!(MessageFields.content_type), "Content type", Kind::Text).advanced(),
+            Input::new(
+                field!(MessageFields.content_type),
+                "Content type",
+                Kind::Text,
+            )
+            .advanced(),
             Input::new(field!(MessageFields.priority), "Priority", Kind::Count)
                 .hint("0 to 9. The default is 4.")
                 .advanced(),
@@ -51,7 +68,10 @@ fn publish(query: &Fields, address: &str, page: &str) -> Action {
         title: format!("Publish a message to {}", query.get("name")),
         consequence: String::new(),
         button: "Publish",
-        request: (Method::POST, format!("/addresses/{}/messages", encode(address))),
+        request: (
+            Method::POST,
+            format!("/addresses/{}/messages", encode(address)),
+        ),
         done: "Published",
         back: query.forward(page, &["name"]),
         ..send(query)
@@ -59,13 +79,23 @@ fn publish(query: &Fields, address: &str, page: &str) -> Action {
 }
 
 pub(super) fn publish_to_topic(query: &Fields) -> Action {
-    publish(query, &format!("/topics/{}", encode(query.get("name"))), "/console/topic")
+    publish(
+        query,
+        &format!("/topics/{}", encode(query.get("name"))),
+        "/console/topic",
+    )
 }
 
 pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action {
-    let address = format!("/exchanges/{}/{}", encode(query.get("name")), encode(form.get("key")));
+    let address = format!(
+        "/exchanges/{}/{}",
+        encode(query.get("name")),
+        encode(form.get("key"))
+    );
     let mut action = publish(query, &address, "/console/exchange");
-    action.inputs.insert(0, Input::new("key", "Routing key", Kind::Parameter));
+    action
+        .inputs
+        .insert(0, Input::new("key", "Routing key", Kind::Parameter));
     action
 }
 
@@ -73,34 +103,61 @@ pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action {
 pub(super) async fn count(visit: &Visit) -> Result<String, Problem> {
     let queue = format!("/queues/{}", encode(visit.query.get("name")));
     let filters = visit.query.forward("", FILTERS);
-    let (path, figure) =
-        if filters.is_empty() { (queue, "depth") } else { (format!("{queue}/count{filters}"), "messages") };
+    let (path, figure) = if filters.is_empty() {
+        (queue, "depth")
+    } else {
+        (format!("{queue}/count{filters}"), "messages")
+    };
     let answer = visit.call(Method::GET, &path, &Value::Null).await?;
-    let least = if answer[field!(MessageCount.partial)] == true { "at least " } else { "" };
-    let shares = if visit.is_cluster() { format!(" ({})", by_node(&answer, figure)) } else { String::new() };
-    Ok(format!("This selects {least}{}{shares}. ", answer[figure].as_u64().unwrap_or(0).of("message")))
+    let least = if answer[field!(MessageCount.partial)] == true {
+        "at least "
+    } else {
+        ""
+    };
+    let shares = if visit.is_cluster() {
+        format!(" ({})", by_node(&answer, figure))
+    } else {
+        String::new()
+    };
+    Ok(format!(
+        "This selects {least}{}{shares}. ",
+        answer[figure].as_u64().unwrap_or(0).of("message")
+    ))
 }
 
 pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
     let message = message::get(visit).await?;
     let fields = message.content();
-    let origin = fields.dead_letter.as_ref().map_or("its original queue", |letter| &letter.origin);
+    let origin = fields
+        .dead_letter
+        .as_ref()
+        .map_or("its original queue", |letter| &letter.origin);
     let (note, inputs) = if message.truncated {
         ("It is too large to edit.", Vec::new())
     } else {
         let current = Value::Object(fields.properties.clone().unwrap_or_default());
         (
             "Edits replace the original.",
-            vec![body(&Body::new(&message, &fields)), properties().value(format!("{current:#}"))],
+            vec![
+                body(&Body::new(&message, &fields)),
+                properties().value(format!("{current:#}")),
+            ],
         )
     };
     Ok(Action {
         title: format!("Edit and retry message {}", message.sequence),
-        consequence: format!("The message leaves {} and goes to the end of {origin}. {note}", visit.query.get("name")),
+        consequence: format!(
+            "The message leaves {} and goes to the end of {origin}. {note}",
+            visit.query.get("name")
+        ),
         button: "Retry",
         inputs,
         done: "Retried",
-        ..on_queue(&visit.query, Method::POST, &format!("/messages/{}/retry", encode(&message.sequence)))
+        ..on_queue(
+            &visit.query,
+            Method::POST,
+            &format!("/messages/{}/retry", encode(&message.sequence)),
+        )
     })
 }
 
@@ -109,32 +166,56 @@ fn body(body: &Body<'_>) -> Input {
     let input = |kind| Input::new(field!(MessageFields.body), "Body", kind);
     match (body.value, body.text()) {
         (Value::String(text), _) => input(Kind::TextBody).value(text),
-        (value, _) if body.is_structured() => {
-            input(Kind::JsonBody).value(format!("{value:#}")).hint("An AMQP value as JSON.")
-        }
+        (value, _) if body.is_structured() => input(Kind::JsonBody)
+            .value(format!("{value:#}"))
+            .hint("An AMQP value as JSON."),
         (_, Some(text)) => input(Kind::Utf8Body).value(text),
-        (_, None) => input(Kind::Base64Body).value(body.base64).hint("Binary data in Base64."),
+        (_, None) => input(Kind::Base64Body)
+            .value(body.base64)
+            .hint("Binary data in Base64."),
     }
 }
 
 /// Begins a bulk action on one message, or on those that the query's filters select.
 fn bulk(query: &Fields, verb: &'static str) -> Action {
-    let filters = FILTERS.iter().map(|name| (*name, query.get(name))).filter(|(_, value)| !value.is_empty());
-    let conditions =
-        Vec::from_iter(filters.clone().map(|(name, value)| format!(" with {name} “{value}”"))).join(" and");
-    let (number, node) = packhorse_api::nodes::split_id(query.get("sequence")).unwrap_or((query.get("sequence"), ""));
+    let filters = FILTERS
+        .iter()
+        .map(|name| (*name, query.get(name)))
+        .filter(|(_, value)| !value.is_empty());
+    let conditions = Vec::from_iter(
+        filters
+            .clone()
+            .map(|(name, value)| format!(" with {name} “{value}”")),
+    )
+    .join(" and");
+    let (number, node) = packhorse_api::nodes::split_id(query.get("sequence"))
+        .unwrap_or((query.get("sequence"), ""));
     let (subject, body) = match (query.get("sequence"), query.get("name")) {
-        ("", queue) => (format!("all messages in {queue}{conditions}"), Value::from_iter(filters)),
+        ("", queue) => (
+            format!("all messages in {queue}{conditions}"),
+            Value::from_iter(filters),
+        ),
         (sequence, queue) => {
             let sequences = Some(vec![SequenceNumber::Text(number.into())]);
             (
                 format!("message {sequence} in {queue}"),
-                to_json(&BulkArguments { sequences, ..BulkArguments::default() }),
+                to_json(&BulkArguments {
+                    sequences,
+                    ..BulkArguments::default()
+                }),
             )
         }
     };
-    let path = url(&format!("/messages/{}?wait={WAIT_MS}", verb.to_lowercase()), &[("node", node)]);
-    Action { title: format!("{verb} {subject}?"), button: verb, body, ..on_queue(query, Method::POST, &path) }
+    let path = url(
+        &format!("/messages/{}?wait={WAIT_MS}", verb.to_lowercase()),
+        &[("node", node)],
+    );
+    Action {
+        title: format!("{verb} {subject}?"),
+        button: verb,
+        body,
+        ..on_queue(query, Method::POST, &path)
+    }
 }
 
 pub(super) fn retry(query: &Fields) -> Action {
@@ -158,7 +239,8 @@ pub(super) fn relocate(query: &Fields) -> Action {
 
 pub(super) fn delete(query: &Fields) -> Action {
     Action {
-        consequence: "This cannot be undone. Messages that a consumer or transaction holds stay.".into(),
+        consequence: "This cannot be undone. Messages that a consumer or transaction holds stay."
+            .into(),
         destructive: true,
         done: "Deleted",
         ..bulk(query, "Delete")

@@ -12,17 +12,25 @@ use packhorse_api::settings::{AddressSettings, Settings};
 use packhorse_api::topics::SubscriptionArguments;
 use packhorse_model::{PolicySetting, SettingKind};
 
-const SETTINGS_HINT: &str =
-    "An empty setting follows the address patterns or the default. Sizes and times take units, as in 500 MiB or 30s.";
+const SETTINGS_HINT: &str = "An empty setting follows the address patterns or the default. Sizes and times take units, as in 500 MiB or 30s.";
 
 /// Begins an action on the queue that the query names. `path` is relative to the queue.
 pub(super) fn on_queue(query: &Fields, method: Method, path: &str) -> Action {
-    let request = (method, format!("/queues/{}{path}", encode(query.get("name"))));
-    Action { request, back: query.forward("/console/queue", &["name"]), ..Action::default() }
+    let request = (
+        method,
+        format!("/queues/{}{path}", encode(query.get("name"))),
+    );
+    Action {
+        request,
+        back: query.forward("/console/queue", &["name"]),
+        ..Action::default()
+    }
 }
 
 async fn current(visit: &Visit) -> Result<Queue, Problem> {
-    visit.get(&format!("/queues/{}", encode(visit.query.get("name")))).await
+    visit
+        .get(&format!("/queues/{}", encode(visit.query.get("name"))))
+        .await
 }
 
 fn name() -> Input {
@@ -31,7 +39,14 @@ fn name() -> Input {
 
 /// Returns a field for each setting of a queue. Those that are neither common nor set are folded away.
 fn settings(own: &Settings) -> impl Iterator<Item = Input> {
-    const COMMON: [&str; 6] = ["max_messages", "max_bytes", "full", "max_deliveries", "dead_letter", "ttl_ms"];
+    const COMMON: [&str; 6] = [
+        "max_messages",
+        "max_bytes",
+        "full",
+        "max_deliveries",
+        "dead_letter",
+        "ttl_ms",
+    ];
     PolicySetting::ALL.iter().map(|setting| {
         let kind = match setting.kind {
             SettingKind::Flag => Kind::Choice(&["", "true", "false"]),
@@ -40,13 +55,19 @@ fn settings(own: &Settings) -> impl Iterator<Item = Input> {
         };
         let value = own.0.get(setting.name).unwrap_or_default().plain();
         let advanced = value.is_empty() && !COMMON.contains(&setting.name);
-        Input { advanced, ..Input::new(setting.name, setting.name, kind).hint(setting.help).value(value) }
+        Input {
+            advanced,
+            ..Input::new(setting.name, setting.name, kind)
+                .hint(setting.help)
+                .value(value)
+        }
     })
 }
 
 pub(super) async fn configure(visit: &Visit) -> Result<Action, Problem> {
-    let AddressSettings { name, own, .. } =
-        visit.get(&format!("/addresses/{}", encode(visit.query.get("name")))).await?;
+    let AddressSettings { name, own, .. } = visit
+        .get(&format!("/addresses/{}", encode(visit.query.get("name"))))
+        .await?;
     Ok(Action {
         title: format!("Change the settings of {name}"),
         consequence: SETTINGS_HINT.into(),
@@ -62,8 +83,14 @@ pub(super) fn create(form: &Fields) -> Action {
         title: "Create a queue".into(),
         consequence: SETTINGS_HINT.into(),
         button: "Create",
-        inputs: [name()].into_iter().chain(settings(&Settings::default())).collect(),
-        request: (Method::PUT, format!("/queues/{}", encode(form.get("name").trim()))),
+        inputs: [name()]
+            .into_iter()
+            .chain(settings(&Settings::default()))
+            .collect(),
+        request: (
+            Method::PUT,
+            format!("/queues/{}", encode(form.get("name").trim())),
+        ),
         done: "The queue is ready",
         back: url("/console/queues", &[("search", form.get("name").trim())]),
         ..Action::default()
@@ -72,17 +99,23 @@ pub(super) fn create(form: &Fields) -> Action {
 
 pub(super) async fn limit(visit: &Visit) -> Result<Action, Problem> {
     let Queue { name, settings, .. } = current(visit).await?;
-    let input =
-        |name, label, kind| Input::new(name, label, kind).value(settings.0.get(name).unwrap_or_default().plain());
+    let input = |name, label, kind| {
+        Input::new(name, label, kind).value(settings.0.get(name).unwrap_or_default().plain())
+    };
     Ok(Action {
         title: format!("Change the limits of {name}"),
         button: "Save",
         inputs: vec![
             input("max_messages", "Maximum messages", Kind::Count)
                 .hint("Empty for the default. With 0, the queue is always full."),
-            input("max_bytes", "Maximum size", Kind::Size).hint("Such as 500 MiB. Empty for the default."),
-            input("full", "When full", Kind::Choice(&["block", "reject", "drop-oldest"]))
-                .hint("With drop-oldest, messages above a limit leave the queue at once."),
+            input("max_bytes", "Maximum size", Kind::Size)
+                .hint("Such as 500 MiB. Empty for the default."),
+            input(
+                "full",
+                "When full",
+                Kind::Choice(&["block", "reject", "drop-oldest"]),
+            )
+            .hint("With drop-oldest, messages above a limit leave the queue at once."),
         ],
         done: "Limits changed",
         ..on_queue(&visit.query, Method::PATCH, "")
@@ -102,11 +135,20 @@ pub(super) fn pause(query: &Fields) -> Action {
 
 pub(super) fn resume(query: &Fields) -> Action {
     let title = format!("Resume deliveries from {}?", query.get("name"));
-    Action { title, button: "Resume", done: "Queue resumed", ..on_queue(query, Method::POST, "/resume") }
+    Action {
+        title,
+        button: "Resume",
+        done: "Queue resumed",
+        ..on_queue(query, Method::POST, "/resume")
+    }
 }
 
 pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
-    let Queue { name, counts: Counts { depth, .. }, .. } = current(visit).await?;
+    let Queue {
+        name,
+        counts: Counts { depth, .. },
+        ..
+    } = current(visit).await?;
     Ok(Action {
         title: format!("Purge {name}?"),
         consequence: format!(
@@ -121,7 +163,13 @@ pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Action, Problem> {
-    let Queue { name, counts: Counts { depth, consumers, .. }, .. } = current(visit).await?;
+    let Queue {
+        name,
+        counts: Counts {
+            depth, consumers, ..
+        },
+        ..
+    } = current(visit).await?;
     let (messages, consumers) = (depth.of("message"), consumers.of("consumer"));
     Ok(Action {
         title: format!("Delete the queue {name}?"),
@@ -139,7 +187,10 @@ pub(super) fn create_topic(form: &Fields) -> Action {
         title: "Create a topic".into(),
         button: "Create",
         inputs: vec![name()],
-        request: (Method::PUT, format!("/topics/{}", encode(form.get("name").trim()))),
+        request: (
+            Method::PUT,
+            format!("/topics/{}", encode(form.get("name").trim())),
+        ),
         done: "The topic is ready",
         back: url("/console/topics", &[("search", form.get("name").trim())]),
         ..Action::default()
@@ -152,7 +203,10 @@ pub(super) fn delete_topic(query: &Fields) -> Action {
         consequence: "Its subscriptions and their messages are deleted permanently.".into(),
         button: "Delete",
         destructive: true,
-        request: (Method::DELETE, format!("/topics/{}?force", encode(query.get("name")))),
+        request: (
+            Method::DELETE,
+            format!("/topics/{}?force", encode(query.get("name"))),
+        ),
         done: "Topic deleted",
         back: "/console/topics".into(),
         ..Action::default()
@@ -162,7 +216,8 @@ pub(super) fn delete_topic(query: &Fields) -> Action {
 pub(super) fn create_subscription(query: &Fields) -> Action {
     Action {
         title: "Create a durable subscription".into(),
-        consequence: "It collects the topic's messages from now on, also while it has no consumer.".into(),
+        consequence: "It collects the topic's messages from now on, also while it has no consumer."
+            .into(),
         button: "Create",
         inputs: vec![
             Input::new(field!(SubscriptionArguments.topic), "Topic", Kind::Text)
@@ -170,11 +225,29 @@ pub(super) fn create_subscription(query: &Fields) -> Action {
                 .value(query.get("name"))
                 .hint("A name, or a pattern such as prices.#"),
             Input::new(field!(SubscriptionArguments.name), "Name", Kind::Text).required(),
-            Input::new(field!(SubscriptionArguments.client_id), "Client ID", Kind::Text)
-                .hint("Empty to share it among the clients that set none."),
-            Input::new(field!(SubscriptionArguments.selector), "Selector", Kind::Text),
-            Input::new(field!(SubscriptionArguments.shared), "Shared", Kind::Choice(&["", "no", "yes"])).advanced(),
-            Input::new(field!(SubscriptionArguments.no_local), "Skip the client's own messages", FLAG).advanced(),
+            Input::new(
+                field!(SubscriptionArguments.client_id),
+                "Client ID",
+                Kind::Text,
+            )
+            .hint("Empty to share it among the clients that set none."),
+            Input::new(
+                field!(SubscriptionArguments.selector),
+                "Selector",
+                Kind::Text,
+            ),
+            Input::new(
+                field!(SubscriptionArguments.shared),
+                "Shared",
+                Kind::Choice(&["", "no", "yes"]),
+            )
+            .advanced(),
+            Input::new(
+                field!(SubscriptionArguments.no_local),
+                "Skip the client's own messages",
+                FLAG,
+            )
+            .advanced(),
         ],
         request: (Method::POST, "/subscriptions".into()),
         done: "Subscription created",
@@ -187,7 +260,10 @@ pub(super) fn delete_subscription(query: &Fields) -> Action {
     Action {
         title: format!("Delete the subscription {}?", query.get("name")),
         consequence: "Its messages are deleted permanently, and its consumers are detached.".into(),
-        request: (Method::DELETE, format!("/subscriptions/{}?force", encode(query.get("name")))),
+        request: (
+            Method::DELETE,
+            format!("/subscriptions/{}?force", encode(query.get("name"))),
+        ),
         done: "Subscription deleted",
         ..delete_topic(query)
     }

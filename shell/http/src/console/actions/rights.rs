@@ -18,21 +18,35 @@ pub(super) struct Grid(pub(super) Vec<Row>);
 
 impl Grid {
     pub(super) fn new(permissions: Vec<Permission>) -> Grid {
-        let row =
-            |Permission { pattern, rights }| Row { pattern, granted: RIGHTS.map(|it| rights.contains(&it.into())) };
-        Grid(permissions.into_iter().map(row).chain((0..BLANK_ROWS).map(|_| Row::default())).collect())
+        let row = |Permission { pattern, rights }| Row {
+            pattern,
+            granted: RIGHTS.map(|it| rights.contains(&it.into())),
+        };
+        Grid(
+            permissions
+                .into_iter()
+                .map(row)
+                .chain((0..BLANK_ROWS).map(|_| Row::default()))
+                .collect(),
+        )
     }
 
     /// Returns the permissions of a user for whom none are given.
     pub(super) fn of_new_user() -> Grid {
-        Grid::new(vec![Permission { pattern: "#".into(), rights: RIGHTS[..4].iter().map(|it| (*it).into()).collect() }])
+        Grid::new(vec![Permission {
+            pattern: "#".into(),
+            rights: RIGHTS[..4].iter().map(|it| (*it).into()).collect(),
+        }])
     }
 
     /// Returns `None` if the form has no grid.
     pub(super) fn read(form: &Fields) -> Option<Grid> {
         let row = |n: usize| {
             let granted = RIGHTS.map(|right| form.find(&format!("{right}-{n}")).is_some());
-            Some(Row { pattern: form.find(&format!("pattern-{n}"))?.trim().into(), granted })
+            Some(Row {
+                pattern: form.find(&format!("pattern-{n}"))?.trim().into(),
+                granted,
+            })
         };
         Some(Grid((1..).map_while(row).collect())).filter(|grid| !grid.0.is_empty())
     }
@@ -48,6 +62,10 @@ impl Grid {
                 .map(|(right, _)| right.into())
                 .collect(),
         };
-        self.0.iter().map(permission).filter(|it| !it.pattern.is_empty() && !it.rights.is_empty()).collect()
+        self.0
+            .iter()
+            .map(permission)
+            .filter(|it| !it.pattern.is_empty() && !it.rights.is_empty())
+            .collect()
     }
 }

@@ -7,15 +7,28 @@ use crate::problem::Problem;
 use axum::http::Method;
 use packhorse_api::field;
 use packhorse_api::network::{Bridge, BridgeArguments};
-use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, ForwardPage, VhostArguments};
+use packhorse_api::routing::{
+    Binding, ExchangeArguments, ForwardArguments, ForwardPage, VhostArguments,
+};
 use serde_json::Value;
 
-fn create(what: &str, list: &str, form: &Fields, inputs: impl IntoIterator<Item = Input>) -> Action {
+fn create(
+    what: &str,
+    list: &str,
+    form: &Fields,
+    inputs: impl IntoIterator<Item = Input>,
+) -> Action {
     Action {
         title: format!("Create {what}"),
         button: "Create",
-        inputs: [Input::new("name", "Name", Kind::Parameter).required()].into_iter().chain(inputs).collect(),
-        request: (Method::PUT, format!("{list}/{}", encode(form.get("name").trim()))),
+        inputs: [Input::new("name", "Name", Kind::Parameter).required()]
+            .into_iter()
+            .chain(inputs)
+            .collect(),
+        request: (
+            Method::PUT,
+            format!("{list}/{}", encode(form.get("name").trim())),
+        ),
         back: "/console/exchanges".into(),
         ..Action::default()
     }
@@ -29,13 +42,23 @@ fn edit(what: &str, mut action: Action, current: &Value) -> Action {
             Value::Null => continue,
             Value::Bool(flag) => if *flag { "yes" } else { "no" }.into(),
             Value::String(text) => text.clone(),
-            Value::Array(items) => Vec::from_iter(items.iter().filter_map(Value::as_str)).join("\n"),
+            Value::Array(items) => {
+                Vec::from_iter(items.iter().filter_map(Value::as_str)).join("\n")
+            }
             number => number.to_string(),
         };
         action.body[input.name] = current[input.name].clone();
     }
-    let title = format!("Edit the {what} {}", current["name"].as_str().unwrap_or_default());
-    Action { title, consequence: String::new(), button: "Save", ..action }
+    let title = format!(
+        "Edit the {what} {}",
+        current["name"].as_str().unwrap_or_default()
+    );
+    Action {
+        title,
+        consequence: String::new(),
+        button: "Save",
+        ..action
+    }
 }
 
 fn delete(what: &str, list: &str, query: &Fields, consequence: &str) -> Action {
@@ -44,7 +67,10 @@ fn delete(what: &str, list: &str, query: &Fields, consequence: &str) -> Action {
         consequence: consequence.into(),
         button: "Delete",
         destructive: true,
-        request: (Method::DELETE, format!("{list}/{}", encode(query.get("name")))),
+        request: (
+            Method::DELETE,
+            format!("{list}/{}", encode(query.get("name"))),
+        ),
         back: "/console/exchanges".into(),
         ..Action::default()
     }
@@ -52,42 +78,88 @@ fn delete(what: &str, list: &str, query: &Fields, consequence: &str) -> Action {
 
 pub(super) fn create_vhost(form: &Fields) -> Action {
     let inputs = [
-        Input::new(field!(VhostArguments.max_connections), "Connection limit", Kind::Count)
-            .hint("On each node. Empty for none."),
-        Input::new(field!(VhostArguments.max_queues), "Queue limit", Kind::Count).hint("Empty for none."),
+        Input::new(
+            field!(VhostArguments.max_connections),
+            "Connection limit",
+            Kind::Count,
+        )
+        .hint("On each node. Empty for none."),
+        Input::new(
+            field!(VhostArguments.max_queues),
+            "Queue limit",
+            Kind::Count,
+        )
+        .hint("Empty for none."),
     ];
-    Action { done: "Virtual host saved", ..create("a virtual host", "/vhosts", form, inputs) }
+    Action {
+        done: "Virtual host saved",
+        ..create("a virtual host", "/vhosts", form, inputs)
+    }
 }
 
 pub(super) fn delete_vhost(query: &Fields) -> Action {
-    let consequence = "Its connections, exchanges and permissions end. Its queues must be deleted first.";
-    Action { done: "Virtual host deleted", ..delete("virtual host", "/vhosts", query, consequence) }
+    let consequence =
+        "Its connections, exchanges and permissions end. Its queues must be deleted first.";
+    Action {
+        done: "Virtual host deleted",
+        ..delete("virtual host", "/vhosts", query, consequence)
+    }
 }
 
 pub(super) fn create_exchange(form: &Fields) -> Action {
     let inputs = [
-        Input::new("type", "Type", Kind::Choice(&["direct", "fanout", "topic", "headers"])),
-        Input::new(field!(ExchangeArguments.alternate), "Alternate exchange", Kind::Text)
-            .hint("Gets what matches no binding."),
-        Input::new(field!(ExchangeArguments.delayed), "Delayed", FLAG).hint("Honors the header x-delay."),
-        Input::new(field!(ExchangeArguments.internal), "Internal", FLAG).hint("Only other exchanges can reach it."),
-        Input::new(field!(ExchangeArguments.auto_delete), "Auto-delete", FLAG).hint("Ends with its last binding."),
-        Input::new(field!(ExchangeArguments.durable), "Durable", Kind::Choice(&["yes", "no"]))
-            .hint("What clients must declare. Every exchange is stored."),
+        Input::new(
+            "type",
+            "Type",
+            Kind::Choice(&["direct", "fanout", "topic", "headers"]),
+        ),
+        Input::new(
+            field!(ExchangeArguments.alternate),
+            "Alternate exchange",
+            Kind::Text,
+        )
+        .hint("Gets what matches no binding."),
+        Input::new(field!(ExchangeArguments.delayed), "Delayed", FLAG)
+            .hint("Honors the header x-delay."),
+        Input::new(field!(ExchangeArguments.internal), "Internal", FLAG)
+            .hint("Only other exchanges can reach it."),
+        Input::new(field!(ExchangeArguments.auto_delete), "Auto-delete", FLAG)
+            .hint("Ends with its last binding."),
+        Input::new(
+            field!(ExchangeArguments.durable),
+            "Durable",
+            Kind::Choice(&["yes", "no"]),
+        )
+        .hint("What clients must declare. Every exchange is stored."),
     ];
-    Action { done: "Exchange created", ..create("an exchange", "/exchanges", form, inputs) }
+    Action {
+        done: "Exchange created",
+        ..create("an exchange", "/exchanges", form, inputs)
+    }
 }
 
 pub(super) fn delete_exchange(query: &Fields) -> Action {
     Action {
         done: "Exchange deleted",
-        ..delete("exchange", "/exchanges", query, "Its bindings end, and its publishers get errors.")
+        ..delete(
+            "exchange",
+            "/exchanges",
+            query,
+            "Its bindings end, and its publishers get errors.",
+        )
     }
 }
 
 fn on_binding(query: &Fields, verb: &str) -> Action {
-    let request = (Method::POST, format!("/exchanges/{}/{verb}", encode(query.get("name"))));
-    Action { request, back: query.forward("/console/exchange", &["name"]), ..Action::default() }
+    let request = (
+        Method::POST,
+        format!("/exchanges/{}/{verb}", encode(query.get("name"))),
+    );
+    Action {
+        request,
+        back: query.forward("/console/exchange", &["name"]),
+        ..Action::default()
+    }
 }
 
 pub(super) fn bind(query: &Fields) -> Action {
@@ -128,9 +200,13 @@ pub(super) fn create_forward(form: &Fields) -> Action {
         Input::new(field!(ForwardArguments.from), "From", Kind::Text)
             .required()
             .hint("A queue, or topic://NAME. It may have wildcards."),
-        Input::new(field!(ForwardArguments.to), "To", Kind::List).required().hint("One queue or topic per line."),
-        Input::new(field!(ForwardArguments.selector), "Selector", Kind::Text).hint("Empty for all messages."),
-        Input::new(field!(ForwardArguments.redirect), "Redirect", FLAG).hint("With no, the source keeps a copy."),
+        Input::new(field!(ForwardArguments.to), "To", Kind::List)
+            .required()
+            .hint("One queue or topic per line."),
+        Input::new(field!(ForwardArguments.selector), "Selector", Kind::Text)
+            .hint("Empty for all messages."),
+        Input::new(field!(ForwardArguments.redirect), "Redirect", FLAG)
+            .hint("With no, the source keeps a copy."),
     ];
     Action {
         consequence: "It replaces a rule of the same name.".into(),
@@ -141,16 +217,45 @@ pub(super) fn create_forward(form: &Fields) -> Action {
 }
 
 pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
-    let (name, rules) = (visit.query.get("name"), visit.list_all::<ForwardPage>("/forwards?limit=1000").await?);
-    let missing = || Problem::not_found("unknown-path", format!("there is no forwarding rule {name:?}"));
-    let rule = rules.iter().find(|rule| rule.name == name).ok_or_else(missing)?;
+    let (name, rules) = (
+        visit.query.get("name"),
+        visit
+            .list_all::<ForwardPage>("/forwards?limit=1000")
+            .await?,
+    );
+    let missing = || {
+        Problem::not_found(
+            "unknown-path",
+            format!("there is no forwarding rule {name:?}"),
+        )
+    };
+    let rule = rules
+        .iter()
+        .find(|rule| rule.name == name)
+        .ok_or_else(missing)?;
     let request = (Method::PUT, format!("/forwards/{}", encode(name)));
-    Ok(edit("forwarding rule", Action { request, ..create_forward(&visit.query) }, &packhorse_api::to_json(rule)))
+    Ok(edit(
+        "forwarding rule",
+        Action {
+            request,
+            ..create_forward(&visit.query)
+        },
+        &packhorse_api::to_json(rule),
+    ))
 }
 
 pub(super) fn delete_forward(query: &Fields) -> Action {
-    let action = delete("forwarding rule", "/forwards", query, "Messages that it has forwarded stay where they are.");
-    Action { done: "Rule deleted", back: "/console/forwards".into(), ..action }
+    let action = delete(
+        "forwarding rule",
+        "/forwards",
+        query,
+        "Messages that it has forwarded stay where they are.",
+    );
+    Action {
+        done: "Rule deleted",
+        back: "/console/forwards".into(),
+        ..action
+    }
 }
 
 pub(super) fn create_bridge(form: &Fields) -> Action {
@@ -162,39 +267,95 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
         Input::new(field!(BridgeArguments.include), "Include", Kind::List)
             .required()
             .hint("One queue or pattern per line."),
-        Input::new(field!(BridgeArguments.direction), "Direction", Kind::Choice(&["push", "pull", "both"])),
-        Input::new(field!(BridgeArguments.mode), "Mode", Kind::Choice(&["static", "dynamic"]))
-            .hint("A dynamic bridge moves messages only to consumers."),
+        Input::new(
+            field!(BridgeArguments.direction),
+            "Direction",
+            Kind::Choice(&["push", "pull", "both"]),
+        ),
+        Input::new(
+            field!(BridgeArguments.mode),
+            "Mode",
+            Kind::Choice(&["static", "dynamic"]),
+        )
+        .hint("A dynamic bridge moves messages only to consumers."),
         Input::new(field!(BridgeArguments.user), "User", Kind::Text),
         Input::new(field!(BridgeArguments.password), "Password", Kind::Password),
     ];
     let advanced = [
         Input::new(field!(BridgeArguments.exclude), "Exclude", Kind::List),
-        Input::new(field!(BridgeArguments.protocol), "Protocol", Kind::Choice(&["auto", "lanes", "amqp"])),
-        Input::new(field!(BridgeArguments.max_hops), "Maximum hops", Kind::Count),
-        Input::new(field!(BridgeArguments.window), "Window", Kind::Count).hint("Unconfirmed messages per queue."),
-        Input::new(field!(BridgeArguments.prefer_local), "Prefer local consumers", Kind::Choice(&["", "no", "yes"])),
-        Input::new(field!(BridgeArguments.ca_file), "Trusted authorities", Kind::Text).hint(FILE),
-        Input::new(field!(BridgeArguments.cert_file), "Client certificate", Kind::Text).hint(FILE),
+        Input::new(
+            field!(BridgeArguments.protocol),
+            "Protocol",
+            Kind::Choice(&["auto", "lanes", "amqp"]),
+        ),
+        Input::new(
+            field!(BridgeArguments.max_hops),
+            "Maximum hops",
+            Kind::Count,
+        ),
+        Input::new(field!(BridgeArguments.window), "Window", Kind::Count)
+            .hint("Unconfirmed messages per queue."),
+        Input::new(
+            field!(BridgeArguments.prefer_local),
+            "Prefer local consumers",
+            Kind::Choice(&["", "no", "yes"]),
+        ),
+        Input::new(
+            field!(BridgeArguments.ca_file),
+            "Trusted authorities",
+            Kind::Text,
+        )
+        .hint(FILE),
+        Input::new(
+            field!(BridgeArguments.cert_file),
+            "Client certificate",
+            Kind::Text,
+        )
+        .hint(FILE),
         Input::new(field!(BridgeArguments.key_file), "Client key", Kind::Text).hint(FILE),
-        Input::new(field!(BridgeArguments.address_prefix), "Address prefix", Kind::Text).hint("For a plain AMQP peer."),
-        Input::new(field!(BridgeArguments.hostname), "Host name in the open frame", Kind::Text),
-        Input::new(field!(BridgeArguments.enabled), "Enabled", Kind::Choice(&["yes", "no"])),
+        Input::new(
+            field!(BridgeArguments.address_prefix),
+            "Address prefix",
+            Kind::Text,
+        )
+        .hint("For a plain AMQP peer."),
+        Input::new(
+            field!(BridgeArguments.hostname),
+            "Host name in the open frame",
+            Kind::Text,
+        ),
+        Input::new(
+            field!(BridgeArguments.enabled),
+            "Enabled",
+            Kind::Choice(&["yes", "no"]),
+        ),
     ];
     Action {
         consequence: "It replaces a bridge of the same name.".into(),
         done: "Bridge saved",
         back: "/console/network".into(),
-        ..create("a bridge", "/bridges", form, common.into_iter().chain(advanced.map(Input::advanced)))
+        ..create(
+            "a bridge",
+            "/bridges",
+            form,
+            common.into_iter().chain(advanced.map(Input::advanced)),
+        )
     }
 }
 
 pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
     let path = format!("/bridges/{}", encode(visit.query.get("name")));
     let bridge: Bridge = visit.get(&path).await?;
-    let mut action = Action { request: (Method::PUT, path), ..create_bridge(&visit.query) };
+    let mut action = Action {
+        request: (Method::PUT, path),
+        ..create_bridge(&visit.query)
+    };
     // Reusing the stored password would send it to any peer that the form names.
-    for password in action.inputs.iter_mut().filter(|input| input.kind == Kind::Password) {
+    for password in action
+        .inputs
+        .iter_mut()
+        .filter(|input| input.kind == Kind::Password)
+    {
         password.hint = "With a user, enter it again.";
         password.required = !form.get(field!(BridgeArguments.user)).trim().is_empty();
     }
@@ -202,6 +363,15 @@ pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, 
 }
 
 pub(super) fn delete_bridge(query: &Fields) -> Action {
-    let action = delete("bridge", "/bridges", query, "Messages that have not left stay in their queues.");
-    Action { done: "Bridge deleted", back: "/console/network".into(), ..action }
+    let action = delete(
+        "bridge",
+        "/bridges",
+        query,
+        "Messages that have not left stay in their queues.",
+    );
+    Action {
+        done: "Bridge deleted",
+        back: "/console/network".into(),
+        ..action
+    }
 }

@@ -12,13 +12,26 @@ pub(super) const FIELD: &str = "scope";
 const CHOICES: &[&str] = &["this node only", "all nodes"];
 
 /// Adds the choice to an action that has one, and applies it to the request.
-pub(super) async fn offer(visit: &Visit, name: &str, form: &Fields, action: &mut Action) -> Result<(), Problem> {
-    let has_choice = matches!(name.split_once('-'), Some(("pause" | "resume" | "purge", "queue") | (_, "messages")))
-        && visit.query.get("sequence").is_empty();
-    if has_choice && !Nodes::list(&visit.console.app, &visit.principal).await?.is_alone() {
+pub(super) async fn offer(
+    visit: &Visit,
+    name: &str,
+    form: &Fields,
+    action: &mut Action,
+) -> Result<(), Problem> {
+    let has_choice = matches!(
+        name.split_once('-'),
+        Some(("pause" | "resume" | "purge", "queue") | (_, "messages"))
+    ) && visit.query.get("sequence").is_empty();
+    if has_choice
+        && !Nodes::list(&visit.console.app, &visit.principal)
+            .await?
+            .is_alone()
+    {
         action.consequence += &format!(" This is node {}.", visit.console.app.node.name);
         let hint = "Figures cover the whole cluster. On one node, the action affects only that node's part.";
-        action.inputs.push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
+        action
+            .inputs
+            .push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
         if form.get(FIELD) == CHOICES[1] {
             action.request.1 = url(&action.request.1, &[(CLUSTER, "true")]);
         }

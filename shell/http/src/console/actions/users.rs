@@ -13,12 +13,18 @@ const ROLES: &[&str] = &["user", "viewer", "admin"];
 
 fn on_user(method: Method, name: &str, query: &str) -> Action {
     let request = (method, format!("/users/{}{query}", encode(name)));
-    Action { request, back: "/console/users".into(), ..Action::default() }
+    Action {
+        request,
+        back: "/console/users".into(),
+        ..Action::default()
+    }
 }
 
 /// Adds the fields for the limits and rights of a user, who may be new.
 fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action {
-    let current = user.as_ref().map_or([None; 3], |user| [user.max_connections, user.max_links, user.max_queues]);
+    let current = user.as_ref().map_or([None; 3], |user| {
+        [user.max_connections, user.max_links, user.max_queues]
+    });
     let limits = [
         (field!(UserArguments.max_connections), "Connection limit"),
         (field!(UserArguments.max_links), "Link limit"),
@@ -26,18 +32,31 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
     ];
     for ((name, label), limit) in limits.into_iter().zip(current) {
         let value = limit.map(|limit| limit.to_string()).unwrap_or_default();
-        action.inputs.push(Input::new(name, label, Kind::Count).value(value).hint("Empty for none.").advanced());
+        action.inputs.push(
+            Input::new(name, label, Kind::Count)
+                .value(value)
+                .hint("Empty for none.")
+                .advanced(),
+        );
     }
     let is_new = user.is_none();
-    let (stored, typed) =
-        (user.filter(|user| user.role == "user").map(|user| Grid::new(user.permissions)), Grid::read(form));
+    let (stored, typed) = (
+        user.filter(|user| user.role == "user")
+            .map(|user| Grid::new(user.permissions)),
+        Grid::read(form),
+    );
     // Default permissions stay the default, which a later grant replaces, unless the grid changes them.
     let is_default = is_new && typed == Some(Grid::of_new_user());
     if form.get(field!(UserArguments.role)) == "user" && typed != stored && !is_default {
-        action.body =
-            to_json(&UserArguments { permissions: typed.as_ref().map(Grid::permissions), ..UserArguments::default() });
+        action.body = to_json(&UserArguments {
+            permissions: typed.as_ref().map(Grid::permissions),
+            ..UserArguments::default()
+        });
     }
-    Action { rights: typed.or(stored).unwrap_or_else(Grid::of_new_user), ..action }
+    Action {
+        rights: typed.or(stored).unwrap_or_else(Grid::of_new_user),
+        ..action
+    }
 }
 
 pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
@@ -49,7 +68,10 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
             "Once a user exists, the console and all clients must log in. Clients without an account are disconnected.",
         )
     } else {
-        (ROLES, "A user sends and receives, a viewer can only look, and an admin can change everything.")
+        (
+            ROLES,
+            "A user sends and receives, a viewer can only look, and an admin can change everything.",
+        )
     };
     let password = Input::new(field!(UserArguments.password), "Password", Kind::Password);
     let action = Action {
@@ -68,7 +90,11 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
         done: "User added",
         ..on_user(Method::PUT, form.get("name").trim(), "?exists=false")
     };
-    if is_first { action } else { with_access(action, None, form) }
+    if is_first {
+        action
+    } else {
+        with_access(action, None, form)
+    }
 }
 
 pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
@@ -79,8 +105,12 @@ pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action, Problem
         button: "Save",
         inputs: vec![
             Input::new(field!(UserArguments.role), "Role", Kind::Choice(ROLES)).value(&user.role),
-            Input::new(field!(UserArguments.password), "New password", Kind::Password)
-                .hint("Empty to keep the password."),
+            Input::new(
+                field!(UserArguments.password),
+                "New password",
+                Kind::Password,
+            )
+            .hint("Empty to keep the password."),
         ],
         done: "User changed",
         ..on_user(Method::PUT, name, "?exists=true")
@@ -102,10 +132,12 @@ pub(super) fn remove(query: &Fields) -> Action {
 pub(super) fn create_token(query: &Fields) -> Action {
     Action {
         title: format!("Create a token for {}", query.get("name")),
-        consequence: "A token gives access to the management API with the rights of its user.".into(),
+        consequence: "A token gives access to the management API with the rights of its user."
+            .into(),
         button: "Create",
         inputs: vec![
-            Input::new(field!(TokenArguments.name), "Name", Kind::Text).hint("Empty for a generated one."),
+            Input::new(field!(TokenArguments.name), "Name", Kind::Text)
+                .hint("Empty for a generated one."),
             Input::new(field!(TokenArguments.ttl_ms), "Lifetime", Kind::Duration)
                 .hint("Such as 30d. Empty for no limit."),
         ],
@@ -115,10 +147,18 @@ pub(super) fn create_token(query: &Fields) -> Action {
 
 pub(super) fn revoke_token(query: &Fields) -> Action {
     Action {
-        title: format!("Revoke the token {} of {}?", query.get("token"), query.get("name")),
+        title: format!(
+            "Revoke the token {} of {}?",
+            query.get("token"),
+            query.get("name")
+        ),
         button: "Revoke",
         destructive: true,
         done: "Token revoked",
-        ..on_user(Method::DELETE, query.get("name"), &format!("/tokens/{}", encode(query.get("token"))))
+        ..on_user(
+            Method::DELETE,
+            query.get("name"),
+            &format!("/tokens/{}", encode(query.get("token"))),
+        )
     }
 }

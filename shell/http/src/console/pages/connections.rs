@@ -33,39 +33,83 @@ struct Detail<'a> {
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
-    let mut all = visit.list_all::<ConnectionPage>("/connections?limit=1000").await?;
-    all.retain(|one| table.matches(&[&one.client.container, &one.client.peer, &one.client.user, &one.protocol]));
+    let mut all = visit
+        .list_all::<ConnectionPage>("/connections?limit=1000")
+        .await?;
+    all.retain(|one| {
+        table.matches(&[
+            &one.client.container,
+            &one.client.peer,
+            &one.client.user,
+            &one.protocol,
+        ])
+    });
     if table.sort == "name" {
         sort_by(&mut all, |a, b| a.client.container.cmp(&b.client.container));
     }
     let rates = Vec::from_iter(all.iter().map(|one| rates(visit, one)));
-    let connections = table.sorted_page(all.into_iter().zip(rates).collect(), |(one, rates), column| match column {
-        "" => one.blocked.blocked.into(),
-        "links" => one.links,
-        "age" => one.age_ms,
-        _ => meters::rank(*rates, column),
-    });
-    Ok(Page::new("Connections", &Connections { visit, connections, table }))
+    let connections = table.sorted_page(
+        all.into_iter().zip(rates).collect(),
+        |(one, rates), column| match column {
+            "" => one.blocked.blocked.into(),
+            "links" => one.links,
+            "age" => one.age_ms,
+            _ => meters::rank(*rates, column),
+        },
+    );
+    Ok(Page::new(
+        "Connections",
+        &Connections {
+            visit,
+            connections,
+            table,
+        },
+    ))
 }
 
 fn rates(visit: &Visit, of: &Connection) -> Rates {
-    visit.console.connection_meters.read(of.id.clone(), [of.published_total, of.delivered_total], Instant::now())
+    visit.console.connection_meters.read(
+        of.id.clone(),
+        [of.published_total, of.delivered_total],
+        Instant::now(),
+    )
 }
 
 /// Returns a page of the links that a filter of the API selects.
-pub(super) async fn links(visit: &Visit, table: &mut Table<'_>, filter: (&str, &str)) -> Result<List<Link>, Problem> {
-    let all = visit.list_all::<LinkPage>(&url("/links?limit=1000", &[filter])).await?;
+pub(super) async fn links(
+    visit: &Visit,
+    table: &mut Table<'_>,
+    filter: (&str, &str),
+) -> Result<List<Link>, Problem> {
+    let all = visit
+        .list_all::<LinkPage>(&url("/links?limit=1000", &[filter]))
+        .await?;
     let items = table.sorted_page(all, |link, column| match column {
         "credit" => link.credit,
         "unacknowledged" => link.unsettled,
         _ => link.blocked.blocked.into(),
     });
-    Ok(List { items, next: table.next() })
+    Ok(List {
+        items,
+        next: table.next(),
+    })
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let (id, mut table) = (visit.query.get("id"), Table::new(visit));
     let connection = visit.get(&format!("/connections/{}", encode(id))).await?;
-    let (rates, links) = (amounts(&rates(visit, &connection)), links(visit, &mut table, ("connection", id)).await?);
-    Ok(Page::new(&format!("Connection {id}"), &Detail { visit, connection, rates, links, table }))
+    let (rates, links) = (
+        amounts(&rates(visit, &connection)),
+        links(visit, &mut table, ("connection", id)).await?,
+    );
+    Ok(Page::new(
+        &format!("Connection {id}"),
+        &Detail {
+            visit,
+            connection,
+            rates,
+            links,
+            table,
+        },
+    ))
 }

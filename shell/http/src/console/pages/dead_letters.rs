@@ -22,7 +22,14 @@ struct Reason {
 
 impl Reason {
     fn url(&self, page: &str, origin: &str) -> String {
-        url(&format!("/console/{page}"), &[("name", &self.queue), ("reason", &self.name), ("origin", origin)])
+        url(
+            &format!("/console/{page}"),
+            &[
+                ("name", &self.queue),
+                ("reason", &self.name),
+                ("origin", origin),
+            ],
+        )
     }
 }
 
@@ -37,7 +44,9 @@ struct DeadLetters<'a> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (mut table, mut reasons) = (Table::new(visit), Vec::new());
     for queue in table.page(visit.get::<DeadLetterQueues>("/dead-letters").await?.queues) {
-        let groups = visit.list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue))).await?;
+        let groups = visit
+            .list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue)))
+            .await?;
         reasons.extend(by_reason(&queue, groups));
     }
     for reason in &mut reasons {
@@ -49,7 +58,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         }
     }
     sort_by_key(&mut reasons, |reason| Reverse(reason.messages));
-    Ok(Page::new("Dead letters", &DeadLetters { visit, table, reasons }))
+    Ok(Page::new(
+        "Dead letters",
+        &DeadLetters {
+            visit,
+            table,
+            reasons,
+        },
+    ))
 }
 
 /// Each page of the API counts a part of the queue, so a group can occur several times.
@@ -60,11 +76,21 @@ fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
             sum.messages += group.messages;
             sum.oldest_age_ms = sum.oldest_age_ms.max(group.oldest_age_ms);
         };
-        reasons.entry(group.reason.clone()).or_default().entry(group.origin.clone()).and_modify(merge).or_insert(group);
+        reasons
+            .entry(group.reason.clone())
+            .or_default()
+            .entry(group.origin.clone())
+            .and_modify(merge)
+            .or_insert(group);
     }
     reasons.into_iter().map(move |(name, origins)| {
         let mut origins = Vec::from_iter(origins.into_values());
         sort_by_key(&mut origins, |group| Reverse(group.messages));
-        Reason { queue: queue.into(), name, messages: origins.iter().map(|group| group.messages).sum(), origins }
+        Reason {
+            queue: queue.into(),
+            name,
+            messages: origins.iter().map(|group| group.messages).sum(),
+            origins,
+        }
     })
 }

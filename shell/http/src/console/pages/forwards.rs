@@ -16,7 +16,21 @@ struct Forwards<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (mut table, mut rules) = (Table::new(visit), visit.list_all::<ForwardPage>("/forwards?limit=1000").await?);
-    rules.retain(|rule| table.matches(&[&rule.name, &rule.from]) || rule.to.iter().any(|to| table.matches(&[to])));
-    Ok(Page::new("Forwarding", &Forwards { visit, rules: table.page(rules), table }))
+    let (mut table, mut rules) = (
+        Table::new(visit),
+        visit
+            .list_all::<ForwardPage>("/forwards?limit=1000")
+            .await?,
+    );
+    rules.retain(|rule| {
+        table.matches(&[&rule.name, &rule.from]) || rule.to.iter().any(|to| table.matches(&[to]))
+    });
+    Ok(Page::new(
+        "Forwarding",
+        &Forwards {
+            visit,
+            rules: table.page(rules),
+            table,
+        },
+    ))
 }

@@ -18,7 +18,11 @@ pub(crate) const FILTERS: &[&str] = &["state", "search", "selector", "reason", "
 const HEX_BYTES: usize = 64 << 10;
 
 pub(in crate::console) fn path(visit: &Visit) -> String {
-    format!("/queues/{}/messages/{}", encode(visit.query.get("name")), encode(visit.query.get("sequence")))
+    format!(
+        "/queues/{}/messages/{}",
+        encode(visit.query.get("name")),
+        encode(visit.query.get("sequence"))
+    )
 }
 
 /// Gets the message that the query names.
@@ -42,7 +46,9 @@ impl<'a> Body<'a> {
 
     /// Returns whether the body is an AMQP value other than a string or binary.
     pub(crate) fn is_structured(&self) -> bool {
-        !(self.value.is_null() || self.value.is_string() || self.value[field!(Binary.base64)] == self.base64)
+        !(self.value.is_null()
+            || self.value.is_string()
+            || self.value[field!(Binary.base64)] == self.base64)
     }
 
     pub(crate) fn raw(&self) -> Vec<u8> {
@@ -54,7 +60,9 @@ impl<'a> Body<'a> {
         if self.value.is_string() || self.is_structured() {
             return Some(self.value.plain());
         }
-        String::from_utf8(self.raw()).ok().filter(|text| text.chars().all(|c| c.is_whitespace() || !c.is_control()))
+        String::from_utf8(self.raw())
+            .ok()
+            .filter(|text| text.chars().all(|c| c.is_whitespace() || !c.is_control()))
     }
 }
 
@@ -67,9 +75,15 @@ fn facts(message: &Message) -> Map<String, Value> {
         field!(MessageFields.delivery_count),
         field!(MessageFields.properties),
     ];
-    let others = message.fields.iter().filter(|(name, _)| !SHOWN_ELSEWHERE.contains(&name.as_str()));
+    let others = message
+        .fields
+        .iter()
+        .filter(|(name, _)| !SHOWN_ELSEWHERE.contains(&name.as_str()));
     let attempts = (field!(Message.attempts).into(), message.attempts.into());
-    others.map(|(name, value)| (name.clone(), value.clone())).chain([attempts]).collect()
+    others
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .chain([attempts])
+        .collect()
 }
 
 #[derive(Template)]
@@ -101,6 +115,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let is_partial = message.truncated || (view == "hex" && raw.len() > HEX_BYTES);
     Ok(Page::new(
         &format!("Message {}", message.sequence),
-        &Detail { visit, message: &message, fields: &fields, why, view, content, is_partial },
+        &Detail {
+            visit,
+            message: &message,
+            fields: &fields,
+            why,
+            view,
+            content,
+            is_partial,
+        },
     ))
 }

@@ -71,30 +71,64 @@ struct Network<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let cluster: Cluster = visit.get("/cluster").await?;
-    let bridges = visit.list_all::<BridgePage>("/bridges?limit=1000&cluster=false").await?;
-    let mut all = visit.call(axum::http::Method::GET, "/bridges?limit=1000", &serde_json::Value::Null).await?;
+    let bridges = visit
+        .list_all::<BridgePage>("/bridges?limit=1000&cluster=false")
+        .await?;
+    let mut all = visit
+        .call(
+            axum::http::Method::GET,
+            "/bridges?limit=1000",
+            &serde_json::Value::Null,
+        )
+        .await?;
     let mut elsewhere = Vec::new();
     for bridge in items(&all["bridges"].take()) {
-        let node = bridge[NODE].as_str().filter(|node| *node != visit.console.app.node.name);
+        let node = bridge[NODE]
+            .as_str()
+            .filter(|node| *node != visit.console.app.node.name);
         elsewhere.extend(node.map(String::from).zip(Bridge::from_json(bridge).ok()));
     }
     let mut lanes = visit.list_all::<LanePage>("/lanes?limit=1000").await?;
     sort_by_key(&mut lanes, |lane| lane.progress.label() == "up");
     let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
-    let matching = lanes.iter().filter(|lane| table.matches(&[&lane.queue, &lane.peer])).collect();
-    let lanes = table.sorted_page(matching, |Lane { progress, .. }: &&Lane, column| match column {
-        "backlog" => progress.backlog,
-        "moving" => progress.moving,
-        "sent" => progress.confirmed_total,
-        "received" => progress.received_total,
-        _ => 0,
-    });
-    Ok(Page::new("Network", &Network { visit, cluster: &cluster, elsewhere, neighbors, lanes, table }))
+    let matching = lanes
+        .iter()
+        .filter(|lane| table.matches(&[&lane.queue, &lane.peer]))
+        .collect();
+    let lanes = table.sorted_page(
+        matching,
+        |Lane { progress, .. }: &&Lane, column| match column {
+            "backlog" => progress.backlog,
+            "moving" => progress.moving,
+            "sent" => progress.confirmed_total,
+            "received" => progress.received_total,
+            _ => 0,
+        },
+    );
+    Ok(Page::new(
+        "Network",
+        &Network {
+            visit,
+            cluster: &cluster,
+            elsewhere,
+            neighbors,
+            lanes,
+            table,
+        },
+    ))
 }
 
-fn neighbors<'a>(cluster: &'a Cluster, bridges: &'a [Bridge], lanes: &'a [Lane]) -> Vec<Neighbor<'a>> {
+fn neighbors<'a>(
+    cluster: &'a Cluster,
+    bridges: &'a [Bridge],
+    lanes: &'a [Lane],
+) -> Vec<Neighbor<'a>> {
     let nodes = cluster.peers.iter().map(|node| Neighbor {
-        name: node.node.as_deref().or(node.address.as_deref()).unwrap_or("unknown"),
+        name: node
+            .node
+            .as_deref()
+            .or(node.address.as_deref())
+            .unwrap_or("unknown"),
         connection: "cluster node".into(),
         bridge: None,
         progress: node.progress.clone(),
@@ -108,18 +142,24 @@ fn neighbors<'a>(cluster: &'a Cluster, bridges: &'a [Bridge], lanes: &'a [Lane])
     // Bridges that other brokers define are known only through their lanes.
     let mut foreign: SortedMap<(&str, &str), Progress> = SortedMap::new();
     for lane in lanes {
-        if let Some(name) = lane.bridge.as_deref().filter(|name| bridges.iter().all(|own| own.name != *name)) {
+        if let Some(name) = lane
+            .bridge
+            .as_deref()
+            .filter(|name| bridges.iter().all(|own| own.name != *name))
+        {
             foreign
                 .entry((&lane.peer, name))
                 .and_modify(|sum| add(sum, &lane.progress))
                 .or_insert_with(|| lane.progress.clone());
         }
     }
-    let foreign = foreign.into_iter().map(|((name, bridge), progress)| Neighbor {
-        name,
-        connection: format!("its bridge {bridge}"),
-        bridge: None,
-        progress,
-    });
+    let foreign = foreign
+        .into_iter()
+        .map(|((name, bridge), progress)| Neighbor {
+            name,
+            connection: format!("its bridge {bridge}"),
+            bridge: None,
+            progress,
+        });
     nodes.chain(own).chain(foreign).collect()
 }

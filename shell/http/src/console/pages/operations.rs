@@ -26,5 +26,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         "time" => operation.elapsed_ms,
         _ => 0,
     });
-    Ok(Page::new("Operations", &Operations { visit, operations, table }))
+    Ok(Page::new(
+        "Operations",
+        &Operations {
+            visit,
+            operations,
+            table,
+        },
+    ))
 }

@@ -63,7 +63,11 @@ struct Overview<'a> {
 impl Overview<'_> {
     /// Returns the cluster's statistic at this JSON pointer, or else this node's.
     fn total(&self, pointer: &str, own: &u64) -> u64 {
-        self.snapshot.cluster.pointer(pointer).and_then(serde_json::Value::as_u64).unwrap_or(*own)
+        self.snapshot
+            .cluster
+            .pointer(pointer)
+            .and_then(serde_json::Value::as_u64)
+            .unwrap_or(*own)
     }
 
     fn unknown_nodes(&self) -> usize {
@@ -76,33 +80,56 @@ impl Overview<'_> {
 
     /// Returns a tone and one line.
     fn verdict(&self) -> (&'static str, String) {
-        let stuck = self.findings.iter().filter(|(it, _)| it.worst.symptom != Some(OFFLINE)).map(|(it, _)| it.queues);
+        let stuck = self
+            .findings
+            .iter()
+            .filter(|(it, _)| it.worst.symptom != Some(OFFLINE))
+            .map(|(it, _)| it.queues);
         let counts = [
             (self.blocked_producers(), "producer", " blocked", "bad"),
-            (self.alarms.iter().map(|alarms| alarms.count).sum(), "alarm", "", "bad"),
+            (
+                self.alarms.iter().map(|alarms| alarms.count).sum(),
+                "alarm",
+                "",
+                "bad",
+            ),
             (self.unknown_nodes() as u64, "node", " unknown", "bad"),
             (stuck.sum(), "queue", " stuck", "warn"),
         ];
         let concerns = counts.iter().filter(|(count, ..)| *count > 0);
         match concerns.clone().next() {
-            Some((.., tone)) => {
-                (tone, Vec::from_iter(concerns.map(|(count, noun, how, _)| count.of(noun) + how)).join(", "))
-            }
+            Some((.., tone)) => (
+                tone,
+                Vec::from_iter(concerns.map(|(count, noun, how, _)| count.of(noun) + how))
+                    .join(", "),
+            ),
             None => ("good", "No alarm is active and no queue is stuck".into()),
         }
     }
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (node, snapshot) = (&visit.console.app.node, &*visit.console.snapshots.get(visit).await?);
-    let (nodes, findings, config) = (parts(&snapshot.cluster), findings(snapshot), node.current_config());
+    let (node, snapshot) = (
+        &visit.console.app.node,
+        &*visit.console.snapshots.get(visit).await?,
+    );
+    let (nodes, findings, config) = (
+        parts(&snapshot.cluster),
+        findings(snapshot),
+        node.current_config(),
+    );
     let explanations = join_all(findings.iter().map(|finding| explain(visit, finding.worst))).await;
     let (mut blocked, mut alarms) = (blocked(snapshot, &nodes), alarms(snapshot, &nodes));
     if !visit.is_admin {
-        let texts = alarms.iter_mut().map(|alarms| &mut alarms.text).chain(blocked.iter_mut().map(|(full, _)| full));
+        let texts = alarms
+            .iter_mut()
+            .map(|alarms| &mut alarms.text)
+            .chain(blocked.iter_mut().map(|(full, _)| full));
         texts.for_each(|text| *text = hide_temporary_names(text));
     }
-    let budget = items(&config["settings"]).iter().find(|setting| setting["name"] == "limits.memory_bytes");
+    let budget = items(&config["settings"])
+        .iter()
+        .find(|setting| setting["name"] == "limits.memory_bytes");
     let overview = Overview {
         visit,
         snapshot,
@@ -125,7 +152,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 fn findings(snapshot: &Snapshot) -> Vec<Finding<'_>> {
     let mut by_harm = SortedMap::new();
     for queue in snapshot.queues.iter().filter(|queue| queue.harm > 0) {
-        let finding = by_harm.entry(Reverse(queue.harm)).or_insert(Finding { worst: queue, queues: 0, messages: 0 });
+        let finding = by_harm.entry(Reverse(queue.harm)).or_insert(Finding {
+            worst: queue,
+            queues: 0,
+            messages: 0,
+        });
         finding.queues += 1;
         finding.messages += queue.figures.counters.depth;
         if queue.figures.oldest_age_ms > finding.worst.figures.oldest_age_ms {
@@ -138,10 +169,15 @@ fn findings(snapshot: &Snapshot) -> Vec<Finding<'_>> {
 fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {
     const DISK: &str = "the data disk";
     let own = crate::clients::blocked_producers(&snapshot.status.blocked).into_iter();
-    let mut all = Vec::from_iter(own.map(|cause| (cause.address.unwrap_or(DISK.into()), cause.producers)));
+    let mut all =
+        Vec::from_iter(own.map(|cause| (cause.address.unwrap_or(DISK.into()), cause.producers)));
     for node in nodes.iter().skip(1) {
         for cause in items(&node.json["blocked"]) {
-            let full = format!("{} on node {}", cause["address"].as_str().unwrap_or(DISK), node.name);
+            let full = format!(
+                "{} on node {}",
+                cause["address"].as_str().unwrap_or(DISK),
+                node.name
+            );
             all.push((full, cause["producers"].as_u64().unwrap_or(0)));
         }
     }
@@ -151,14 +187,25 @@ fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {
 
 fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>> {
     let mut all: Vec<Alarms<'_>> = Vec::new();
-    let mut add = |node, code: &'a str, text: &str| match all.iter_mut().find(|alarms| alarms.code == code) {
-        Some(alarms) => alarms.count += 1,
-        None => all.push(Alarms { code, text: text.into(), node, count: 1 }),
-    };
-    snapshot.status.alarms.iter().for_each(|alarm| add(None, alarm.code, &alarm.text));
+    let mut add =
+        |node, code: &'a str, text: &str| match all.iter_mut().find(|alarms| alarms.code == code) {
+            Some(alarms) => alarms.count += 1,
+            None => all.push(Alarms {
+                code,
+                text: text.into(),
+                node,
+                count: 1,
+            }),
+        };
+    snapshot
+        .status
+        .alarms
+        .iter()
+        .for_each(|alarm| add(None, alarm.code, &alarm.text));
     for node in nodes.iter().skip(1) {
         for alarm in items(&node.json["alarms"]) {
-            let [code, text] = ["code", "text"].map(|field| alarm[field].as_str().unwrap_or_default());
+            let [code, text] =
+                ["code", "text"].map(|field| alarm[field].as_str().unwrap_or_default());
             add(Some(node.name), code, text);
         }
     }

@@ -34,9 +34,21 @@ const STATES: [(&str, &str); 7] = [
 
 /// Stands in for an explanation that failed, so that the rest of the page is still shown.
 pub(super) fn unexplained(problem: &Problem) -> Explanation {
-    let explanation = format!("the queue cannot be explained now: {}", problem.detail.replace('`', "'"));
-    let main = Finding { cause: "unknown".into(), stuck: true, explanation };
-    Explanation { queue: String::new(), main, also: Vec::new(), message: None }
+    let explanation = format!(
+        "the queue cannot be explained now: {}",
+        problem.detail.replace('`', "'")
+    );
+    let main = Finding {
+        cause: "unknown".into(),
+        stuck: true,
+        explanation,
+    };
+    Explanation {
+        queue: String::new(),
+        main,
+        also: Vec::new(),
+        message: None,
+    }
 }
 
 #[derive(Template)]
@@ -57,12 +69,17 @@ struct Queue<'a> {
 
 impl Queue<'_> {
     fn is_filtered(&self) -> bool {
-        FILTERS.iter().any(|name| !self.visit.query.get(name).is_empty())
+        FILTERS
+            .iter()
+            .any(|name| !self.visit.query.get(name).is_empty())
     }
 
     /// Returns the URL of an action on the messages that the filters select.
     fn bulk_url(&self, verb: &str) -> String {
-        let action = url(&format!("/console/actions/{verb}-messages"), &[("name", &self.queue.name)]);
+        let action = url(
+            &format!("/console/actions/{verb}-messages"),
+            &[("name", &self.queue.name)],
+        );
         self.visit.query.forward(&action, FILTERS)
     }
 }
@@ -70,15 +87,25 @@ impl Queue<'_> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (console, query) = (&visit.console, &visit.query);
     let path = format!("/queues/{}", encode(query.get("name")));
-    let json = visit.call(axum::http::Method::GET, &path, &Value::Null).await?;
-    let queues::Queue { name, settings, .. } = Response::from_json(&json).map_err(|_| Problem::unexpected_reply())?;
+    let json = visit
+        .call(axum::http::Method::GET, &path, &Value::Null)
+        .await?;
+    let queues::Queue { name, settings, .. } =
+        Response::from_json(&json).map_err(|_| Problem::unexpected_reply())?;
     let (rows, _) = visit.survey(QueueFilter::Named(name.clone())).await?;
     let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
     let queue = rows.first().ok_or_else(deleted)?;
-    let browse = query.forward(&format!("{path}/messages?limit={MESSAGES}"), &[FILTERS, &["after"]].concat());
+    let browse = query.forward(
+        &format!("{path}/messages?limit={MESSAGES}"),
+        &[FILTERS, &["after"]].concat(),
+    );
     let (node, explain) = (&console.app.node, format!("{path}/explain"));
     let (why, messages) = tokio::join!(unless_unavailable(node, visit.get(&explain)), async {
-        if visit.is_refresh { None } else { Some(unless_unavailable(node, visit.list::<MessagePage>(&browse)).await) }
+        if visit.is_refresh {
+            None
+        } else {
+            Some(unless_unavailable(node, visit.list::<MessagePage>(&browse)).await)
+        }
     });
     // The parameter `after` pages the messages.
     let mut table = Table::new(visit);

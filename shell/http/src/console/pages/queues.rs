@@ -21,8 +21,9 @@ struct Queues<'a> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (mut table, snapshot) = (Table::new(visit), visit.console.snapshots.get(visit).await?);
     let symptom = visit.query.get("symptom");
-    let is_listed =
-        |queue: &&QueueRow| (symptom.is_empty() || queue.symptom == Some(symptom)) && table.matches(&[&queue.name]);
+    let is_listed = |queue: &&QueueRow| {
+        (symptom.is_empty() || queue.symptom == Some(symptom)) && table.matches(&[&queue.name])
+    };
     let listed = snapshot.queues.iter().filter(is_listed).collect();
     // Chosen once, because there may be very many rows.
     let figure: fn(&QueueRow) -> u64 = match table.sort {
@@ -39,5 +40,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         _ => |_| 0,
     };
     let queues = table.sorted_page(listed, |queue, _| figure(queue));
-    Ok(Page::new("Queues", &Queues { visit, table, snapshot: &snapshot, queues }))
+    Ok(Page::new(
+        "Queues",
+        &Queues {
+            visit,
+            table,
+            snapshot: &snapshot,
+            queues,
+        },
+    ))
 }

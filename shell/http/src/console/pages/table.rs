@@ -45,41 +45,68 @@ impl Table<'_> {
     }
 
     /// Returns this page of rows that are in name order. `figure` gives the value of a row in a column.
-    pub(super) fn sorted_page<T>(&mut self, rows: Vec<T>, figure: impl Fn(&T, &str) -> u64) -> Vec<T> {
+    pub(super) fn sorted_page<T>(
+        &mut self,
+        rows: Vec<T>,
+        figure: impl Fn(&T, &str) -> u64,
+    ) -> Vec<T> {
         let positions = self.positions(rows.iter().map(|row| figure(row, self.sort)).collect());
         let mut rows = Vec::from_iter(rows.into_iter().map(Some));
-        positions.into_iter().filter_map(|at| rows[at].take()).collect()
+        positions
+            .into_iter()
+            .filter_map(|at| rows[at].take())
+            .collect()
     }
 
     /// Sorts only as many rows as lead up to this page.
     fn positions(&mut self, figures: Vec<u64>) -> Vec<usize> {
         self.total = figures.len() as u64;
         let flip = if self.reverse { u64::MAX } else { 0 };
-        let mut keys =
-            Vec::from_iter(figures.into_iter().zip(0..).map(|(figure, at)| (Reverse(figure ^ flip), at ^ flip)));
+        let mut keys = Vec::from_iter(
+            figures
+                .into_iter()
+                .zip(0..)
+                .map(|(figure, at)| (Reverse(figure ^ flip), at ^ flip)),
+        );
         if keys.len() > self.skip + ROWS {
             keys.select_nth_unstable(self.skip + ROWS);
             keys.truncate(self.skip + ROWS);
         }
         keys.sort_unstable();
-        keys.into_iter().skip(self.skip).map(|(_, at): (_, u64)| (at ^ flip) as usize).collect()
+        keys.into_iter()
+            .skip(self.skip)
+            .map(|(_, at): (_, u64)| (at ^ flip) as usize)
+            .collect()
     }
 
     /// Returns the `after` value of the next page.
     pub(super) fn next(&self) -> Option<String> {
-        Some(self.skip + ROWS).filter(|next| (*next as u64) < self.total).map(|next| next.to_string())
+        Some(self.skip + ROWS)
+            .filter(|next| (*next as u64) < self.total)
+            .map(|next| next.to_string())
     }
 
     pub(super) fn sort_url(&self, column: &str) -> String {
-        let reverse = if self.sort == column && !self.reverse { "1" } else { "" };
+        let reverse = if self.sort == column && !self.reverse {
+            "1"
+        } else {
+            ""
+        };
         url(
-            &self.visit.query.forward(self.visit.uri.path(), &["name", "id", "search", "symptom", "show"]),
+            &self.visit.query.forward(
+                self.visit.uri.path(),
+                &["name", "id", "search", "symptom", "show"],
+            ),
             &[("sort", column), ("reverse", reverse)],
         )
     }
 
     /// Returns the column's `aria-sort`.
     pub(super) fn direction(&self, column: &str) -> Option<&'static str> {
-        (self.sort == column).then_some(if (column == "name") == self.reverse { "descending" } else { "ascending" })
+        (self.sort == column).then_some(if (column == "name") == self.reverse {
+            "descending"
+        } else {
+            "ascending"
+        })
     }
 }

@@ -37,12 +37,24 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         "pending" => topic.pending,
         _ => 0,
     });
-    Ok(Page::new("Topics", &Topics { visit, topics, table }))
+    Ok(Page::new(
+        "Topics",
+        &Topics {
+            visit,
+            topics,
+            table,
+        },
+    ))
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
-    let topic: Topic = visit.get(&format!("/topics/{}", encode(visit.query.get("name")))).await?;
-    let (mut table, path) = (Table::new(visit), url("/subscriptions?limit=1000", &[("topic", &topic.name)]));
+    let topic: Topic = visit
+        .get(&format!("/topics/{}", encode(visit.query.get("name"))))
+        .await?;
+    let (mut table, path) = (
+        Table::new(visit),
+        url("/subscriptions?limit=1000", &[("topic", &topic.name)]),
+    );
     let mut all = visit.list_all::<SubscriptionPage>(&path).await?;
     all.retain(|subscription| table.matches(&[&subscription.queue]));
     let subscriptions = table.sorted_page(all, |subscription, column| match column {
@@ -50,5 +62,13 @@ pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
         "messages" => subscription.messages,
         _ => 0,
     });
-    Ok(Page::new(&topic.name, &Detail { visit, topic: &topic, subscriptions, table }))
+    Ok(Page::new(
+        &topic.name,
+        &Detail {
+            visit,
+            topic: &topic,
+            subscriptions,
+            table,
+        },
+    ))
 }

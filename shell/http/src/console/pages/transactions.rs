@@ -23,13 +23,21 @@ impl Transactions<'_> {
         let is_complete = self.branches.unavailable_nodes.is_none()
             && self.branches.other_nodes_error.is_none()
             && self.visit.unknown_nodes().is_empty();
-        if is_complete { "No branch is in doubt." } else { "No branch is in doubt on the nodes that answered." }
+        if is_complete {
+            "No branch is in doubt."
+        } else {
+            "No branch is in doubt on the nodes that answered."
+        }
     }
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let shows_all = visit.query.get("show") == "all";
-    let path = if shows_all { "/transactions?limit=1000" } else { "/transactions?limit=1000&state=in-doubt" };
+    let path = if shows_all {
+        "/transactions?limit=1000"
+    } else {
+        "/transactions?limit=1000&state=in-doubt"
+    };
     let mut branches: TransactionPage = visit.get(path).await?;
     while let Some(after) = branches.next {
         let page: TransactionPage = visit.get(&url(path, &[("after", &after)])).await?;
@@ -41,12 +49,24 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     branches.transactions.retain(|branch| {
         let queues = branch.queues.iter().flat_map(|part| &part.queue);
-        queues.chain(&branch.xid).chain([&branch.client]).any(|text| table.matches(&[text]))
+        queues
+            .chain(&branch.xid)
+            .chain([&branch.client])
+            .any(|text| table.matches(&[text]))
     });
-    branches.transactions = table.sorted_page(branches.transactions, |branch, column| match column {
-        "age" => branch.age_ms,
-        "work" => branch.adds + branch.removes,
-        _ => 0,
-    });
-    Ok(Page::new("Transactions", &Transactions { visit, shows_all, branches, table }))
+    branches.transactions =
+        table.sorted_page(branches.transactions, |branch, column| match column {
+            "age" => branch.age_ms,
+            "work" => branch.adds + branch.removes,
+            _ => 0,
+        });
+    Ok(Page::new(
+        "Transactions",
+        &Transactions {
+            visit,
+            shows_all,
+            branches,
+            table,
+        },
+    ))
 }

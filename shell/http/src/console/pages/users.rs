@@ -16,9 +16,19 @@ struct Users<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (mut table, mut users) = (Table::new(visit), visit.list_all::<UserPage>("/users?limit=1000").await?);
+    let (mut table, mut users) = (
+        Table::new(visit),
+        visit.list_all::<UserPage>("/users?limit=1000").await?,
+    );
     users.retain(|user| table.matches(&[&user.name]));
-    Ok(Page::new("Users", &Users { visit, users: table.page(users), table }))
+    Ok(Page::new(
+        "Users",
+        &Users {
+            visit,
+            users: table.page(users),
+            table,
+        },
+    ))
 }
 
 fn date(ms: &i64) -> String {

@@ -17,7 +17,10 @@ pub fn document(encoded: &[u8]) -> Object {
 /// Returns the body of an encoded message: data sections and a string as they are, and other values as JSON.
 pub fn body_line(encoded: &[u8]) -> Vec<u8> {
     let parsed = MessageView::parse(encoded, &lenient_limits());
-    parsed.map_or_else(|_| encoded.to_vec(), |view| join_body(&view, |value| value.as_str().map(str::as_bytes)))
+    parsed.map_or_else(
+        |_| encoded.to_vec(),
+        |view| join_body(&view, |value| value.as_str().map(str::as_bytes)),
+    )
 }
 
 /// Like [`body_line`], but also unwraps a symbol, a binary value and null.
@@ -27,12 +30,15 @@ pub fn body_raw(encoded: &[u8]) -> Vec<u8> {
 
 /// Returns the body that a dump previews, which is empty for content that would need a conversion.
 pub fn dumped_body(head: &Head, content: &[u8]) -> Vec<u8> {
-    parse_stored(head, content).map(|parsed| raw(content, parsed)).unwrap_or_default()
+    parse_stored(head, content)
+        .map(|parsed| raw(content, parsed))
+        .unwrap_or_default()
 }
 
 /// Returns stored content as a dump shows it.
 pub fn dumped_fields(head: &Head, content: &[u8]) -> Object {
-    let mut fields = parse_stored(head, content).map_or_else(|| opaque(content), |parsed| fields(content, parsed));
+    let mut fields = parse_stored(head, content)
+        .map_or_else(|| opaque(content), |parsed| fields(content, parsed));
     // The header is not stored with the content, so these would only show its defaults.
     fields.retain(|name, _| !["delivery_count", "durable", "priority"].contains(&name.as_str()));
     fields
@@ -41,12 +47,17 @@ pub fn dumped_fields(head: &Head, content: &[u8]) -> Object {
 fn fields(bytes: &[u8], parsed: Parsed<'_>) -> Object {
     match parsed {
         Ok(view) => message_json(&view),
-        Err(error) => opaque(bytes).into_iter().chain([("not_a_message".into(), error.to_string().into())]).collect(),
+        Err(error) => opaque(bytes)
+            .into_iter()
+            .chain([("not_a_message".into(), error.to_string().into())])
+            .collect(),
     }
 }
 
 fn raw(bytes: &[u8], parsed: Parsed<'_>) -> Vec<u8> {
-    let Ok(view) = parsed else { return bytes.to_vec() };
+    let Ok(view) = parsed else {
+        return bytes.to_vec();
+    };
     join_body(&view, |value| match value.data() {
         Data::String(text) | Data::Symbol(text) => Some(text.as_bytes()),
         Data::Binary(bytes) => Some(bytes),

@@ -21,8 +21,7 @@ const INSERT_PIECES: &str = "
     WITH piece (id, start, crc, bytes) AS (SELECT * FROM unnest($2, $3, $4, $5)),
     bodies AS (INSERT INTO packhorse.body (node, id, crc, bytes) SELECT $1, id, crc, bytes FROM piece WHERE start IS NULL)
     INSERT INTO packhorse.chunk (node, body, start, crc, bytes) SELECT $1, * FROM piece WHERE start IS NOT NULL";
-const INSERT_WORK: &str =
-    "INSERT INTO packhorse.work SELECT * FROM jsonb_populate_recordset(NULL::packhorse.work, $2::jsonb)";
+const INSERT_WORK: &str = "INSERT INTO packhorse.work SELECT * FROM jsonb_populate_recordset(NULL::packhorse.work, $2::jsonb)";
 pub(in crate::store) const INSERT_REFS: &str = "
     INSERT INTO packhorse.ref (node, queue, sequence, head, level, volatile, length, body, crc, bytes)
     SELECT $1, unnest($2), unnest($3), unnest($4), unnest($5), unnest($6), unnest($7), unnest($8), unnest($9), unnest($10)";
@@ -64,14 +63,21 @@ fn groups<T>(mut items: &[T], weight: impl Fn(&T) -> u64) -> impl Iterator<Item 
 /// Splits closed ranges into lists that cover at most [`STEP_ROWS`] numbers each.
 fn range_groups(ranges: &[(u64, u64)]) -> Vec<Vec<(u64, u64)>> {
     let split = |&(first, last): &(u64, u64)| {
-        (first..=last).step_by(STEP_ROWS).map(move |start| (start, last.min(start + STEP_ROWS as u64 - 1)))
+        (first..=last)
+            .step_by(STEP_ROWS)
+            .map(move |start| (start, last.min(start + STEP_ROWS as u64 - 1)))
     };
     let short = Vec::from_iter(ranges.iter().flat_map(split));
-    groups(&short, |(first, last)| last - first + 1).map(<[_]>::to_vec).collect()
+    groups(&short, |(first, last)| last - first + 1)
+        .map(<[_]>::to_vec)
+        .collect()
 }
 
 /// Calls `send` with the parameters of [`INSERT_REFS`], from `$2` on.
-pub(in crate::store) async fn with_insert_params<T>(rows: &[&Insert], send: impl AsyncFnOnce(&[Param<'_>]) -> T) -> T {
+pub(in crate::store) async fn with_insert_params<T>(
+    rows: &[&Insert],
+    send: impl AsyncFnOnce(&[Param<'_>]) -> T,
+) -> T {
     let params: [Param<'_>; _] = [
         (&column(rows, |row| row.queue), Type::INT8_ARRAY),
         (&column(rows, |row| row.sequence), Type::INT8_ARRAY),
@@ -80,7 +86,10 @@ pub(in crate::store) async fn with_insert_params<T>(rows: &[&Insert], send: impl
         (&column(rows, |row| row.volatile), Type::BOOL_ARRAY),
         (&column(rows, |row| row.length), Type::INT8_ARRAY),
         (&column(rows, |row| row.body), Type::INT8_ARRAY),
-        (&column(rows, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+        (
+            &column(rows, |row| row.bytes.as_deref().map(checksum)),
+            Type::INT4_ARRAY,
+        ),
         (&column(rows, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
     ];
     send(&params).await
@@ -89,35 +98,72 @@ pub(in crate::store) async fn with_insert_params<T>(rows: &[&Insert], send: impl
 impl Block {
     /// Returns the inserts from position `from` on that follow no other change, if the block fits into one statement.
     pub(in crate::store) fn independent_inserts(&self, from: usize) -> Vec<&Insert> {
-        let rows = if self.needs_steps() { &[] } else { &self.inserts[from..] };
+        let rows = if self.needs_steps() {
+            &[]
+        } else {
+            &self.inserts[from..]
+        };
         rows.iter().take_while(|row| row.round == 0).collect()
     }
 
     /// Returns whether the block is too much work for one statement.
     pub(in crate::store) fn needs_steps(&self) -> bool {
         let more = &self.more;
-        let contents = self.inserts.iter().map(|row| &row.bytes).chain(self.pieces.iter().map(|row| &row.bytes));
+        let contents = self
+            .inserts
+            .iter()
+            .map(|row| &row.bytes)
+            .chain(self.pieces.iter().map(|row| &row.bytes));
         let content: usize = contents.flatten().map(Bytes::len).sum();
-        let dropped_work: u64 = more.dropped_work.as_slice().iter().map(|(first, last)| last - first + 1).sum();
+        let dropped_work: u64 = more
+            .dropped_work
+            .as_slice()
+            .iter()
+            .map(|(first, last)| last - first + 1)
+            .sum();
         let pages = more.pages.as_ref().map_or(0, |pages| pages.dropped.len());
-        let others = more.table_rows + more.work.len() + more.released.len() + more.deleted_queues.len() + pages;
-        [self.rows, dropped_work, others as u64, (content / ROW_BYTES) as u64]
-            .into_iter()
-            .any(|rows| rows > SINGLE_STATEMENT_ROWS)
+        let others = more.table_rows
+            + more.work.len()
+            + more.released.len()
+            + more.deleted_queues.len()
+            + pages;
+        [
+            self.rows,
+            dropped_work,
+            others as u64,
+            (content / ROW_BYTES) as u64,
+        ]
+        .into_iter()
+        .any(|rows| rows > SINGLE_STATEMENT_ROWS)
             || more.outbox.needs_steps()
     }
 
-    pub(super) async fn apply_in_steps(&self, transaction: &mut Transaction<'_>, broker_ms: u64) -> Result<(), Error> {
+    pub(super) async fn apply_in_steps(
+        &self,
+        transaction: &mut Transaction<'_>,
+        broker_ms: u64,
+    ) -> Result<(), Error> {
         transaction.pass_fence(broker_ms as i64).await?;
         // Bodies are released last, because a later step may refer to one again.
-        let mut steps = Steps { transaction, block: self, released: self.more.released.clone() };
+        let mut steps = Steps {
+            transaction,
+            block: self,
+            released: self.more.released.clone(),
+        };
         steps.insert_pieces().await?;
         for rows in self.more.work.chunks(STEP_ROWS) {
             steps.send_json(INSERT_WORK, &rows).await?;
         }
         for round in 0..self.rounds {
             steps.insert_refs(round).await?;
-            steps.change_refs(self.more.changes.get(round as usize).map_or(&[], Vec::as_slice)).await?;
+            steps
+                .change_refs(
+                    self.more
+                        .changes
+                        .get(round as usize)
+                        .map_or(&[], Vec::as_slice),
+                )
+                .await?;
             steps.delete_refs(round).await?;
         }
         steps.finish().await
@@ -132,12 +178,22 @@ struct Steps<'a, 'b> {
 }
 
 impl Steps<'_, '_> {
-    async fn send_json(&mut self, sql: &str, value: &impl serde::Serialize) -> Result<Vec<Row>, Error> {
-        self.transaction.query(sql, &[(&json(value).get(), Type::TEXT)]).await
+    async fn send_json(
+        &mut self,
+        sql: &str,
+        value: &impl serde::Serialize,
+    ) -> Result<Vec<Row>, Error> {
+        self.transaction
+            .query(sql, &[(&json(value).get(), Type::TEXT)])
+            .await
     }
 
     fn note_released(&mut self, rows: &[Row]) {
-        self.released.extend(rows.iter().filter_map(|row| row.get::<_, Option<Vec<i64>>>(0)).flatten());
+        self.released.extend(
+            rows.iter()
+                .filter_map(|row| row.get::<_, Option<Vec<i64>>>(0))
+                .flatten(),
+        );
     }
 
     async fn insert_pieces(&mut self) -> Result<(), Error> {
@@ -145,7 +201,10 @@ impl Steps<'_, '_> {
             let params: [Param<'_>; _] = [
                 (&column(rows, |row| row.body), Type::INT8_ARRAY),
                 (&column(rows, |row| row.start), Type::INT8_ARRAY),
-                (&column(rows, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+                (
+                    &column(rows, |row| row.bytes.as_deref().map(checksum)),
+                    Type::INT4_ARRAY,
+                ),
                 (&column(rows, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
             ];
             self.transaction.query(INSERT_PIECES, &params).await?;
@@ -156,7 +215,10 @@ impl Steps<'_, '_> {
     async fn insert_refs(&mut self, round: i32) -> Result<(), Error> {
         let of_round = Vec::from_iter(self.block.inserts.iter().filter(|row| row.round == round));
         for rows in groups(&of_round, |row| weight(&row.bytes)) {
-            with_insert_params(rows, async |params| self.transaction.query(INSERT_REFS, params).await).await?;
+            with_insert_params(rows, async |params| {
+                self.transaction.query(INSERT_REFS, params).await
+            })
+            .await?;
         }
         Ok(())
     }
@@ -165,12 +227,23 @@ impl Steps<'_, '_> {
     async fn narrow(&mut self, mut rest: Span) -> Result<Vec<Span>, Error> {
         let mut spans = Vec::new();
         while rest.rows() > STEP_ROWS as u64 {
-            let [queue, first, last] = [rest.queue, rest.first, rest.last].map(|number| number as i64);
-            let params: [Param<'_>; _] = [(&queue, Type::INT8), (&first, Type::INT8), (&last, Type::INT8)];
-            let Some(row) = self.transaction.query(NEXT_SEQUENCE, &params).await?.pop() else { return Ok(spans) };
+            let [queue, first, last] =
+                [rest.queue, rest.first, rest.last].map(|number| number as i64);
+            let params: [Param<'_>; _] = [
+                (&queue, Type::INT8),
+                (&first, Type::INT8),
+                (&last, Type::INT8),
+            ];
+            let Some(row) = self.transaction.query(NEXT_SEQUENCE, &params).await?.pop() else {
+                return Ok(spans);
+            };
             let first = row.get::<_, i64>(0) as u64;
             let last = rest.last.min(first + STEP_ROWS as u64 - 1);
-            spans.push(Span { first, last, ..rest });
+            spans.push(Span {
+                first,
+                last,
+                ..rest
+            });
             rest.first = last + 1;
         }
         spans.extend((rest.rows() > 0).then_some(rest));
@@ -188,12 +261,17 @@ impl Steps<'_, '_> {
                 }));
             } else {
                 let spans = self.narrow(*span).await?;
-                small.extend(spans.into_iter().map(|span| (span.rows(), json(&SpanChange { span, change }))));
+                small.extend(
+                    spans
+                        .into_iter()
+                        .map(|span| (span.rows(), json(&SpanChange { span, change }))),
+                );
             }
         }
         for group in groups(&small, |(rows, _)| *rows) {
             let changes = Vec::from_iter(group.iter().map(|(_, change)| change));
-            self.send_json("SELECT packhorse.change_refs($1, $2::jsonb)", &changes).await?;
+            self.send_json("SELECT packhorse.change_refs($1, $2::jsonb)", &changes)
+                .await?;
         }
         Ok(())
     }
@@ -204,10 +282,15 @@ impl Steps<'_, '_> {
             spans.extend(self.narrow(*span).await?);
         }
         for group in groups(&spans, Span::rows) {
-            let (queue, first, last): (Vec<i64>, Vec<i64>, Vec<i64>) =
-                group.iter().map(|span| (span.queue as i64, span.first as i64, span.last as i64)).collect();
-            let params: [Param<'_>; _] =
-                [(&queue, Type::INT8_ARRAY), (&first, Type::INT8_ARRAY), (&last, Type::INT8_ARRAY)];
+            let (queue, first, last): (Vec<i64>, Vec<i64>, Vec<i64>) = group
+                .iter()
+                .map(|span| (span.queue as i64, span.first as i64, span.last as i64))
+                .collect();
+            let params: [Param<'_>; _] = [
+                (&queue, Type::INT8_ARRAY),
+                (&first, Type::INT8_ARRAY),
+                (&last, Type::INT8_ARRAY),
+            ];
             let rows = self.transaction.query(DELETE_REFS, &params).await?;
             self.note_released(&rows);
         }
@@ -217,22 +300,47 @@ impl Steps<'_, '_> {
     async fn finish(mut self) -> Result<(), Error> {
         let more = &self.block.more;
         let tables = more.tables.iter().map(|table| json!({ "tables": [table] }));
-        let work = range_groups(more.dropped_work.as_slice()).into_iter().map(|rows| json!({ "dropped_work": rows }));
-        let queues = more.deleted_queues.chunks(STEP_ROWS).map(|queues| json!({ "deleted_queues": queues }));
-        let others =
-            [more.next_queue.map(|id| json!({ "next_queue": id })), more.sweep.then(|| json!({ "sweep": true }))];
-        for part in tables.chain(work).chain(queues).chain(others.into_iter().flatten()) {
+        let work = range_groups(more.dropped_work.as_slice())
+            .into_iter()
+            .map(|rows| json!({ "dropped_work": rows }));
+        let queues = more
+            .deleted_queues
+            .chunks(STEP_ROWS)
+            .map(|queues| json!({ "deleted_queues": queues }));
+        let others = [
+            more.next_queue.map(|id| json!({ "next_queue": id })),
+            more.sweep.then(|| json!({ "sweep": true })),
+        ];
+        for part in tables
+            .chain(work)
+            .chain(queues)
+            .chain(others.into_iter().flatten())
+        {
             let rows = self.send_json(FINISH, &part).await?;
             self.note_released(&rows);
         }
         more.outbox.apply_in_steps(self.transaction).await?;
         for ids in self.released.chunks(STEP_ROWS) {
-            self.transaction.query("SELECT packhorse.release_bodies($1, $2)", &[(&ids, Type::INT8_ARRAY)]).await?;
+            self.transaction
+                .query(
+                    "SELECT packhorse.release_bodies($1, $2)",
+                    &[(&ids, Type::INT8_ARRAY)],
+                )
+                .await?;
         }
-        let Some(pages) = &more.pages else { return Ok(()) };
-        let dropped = pages.dropped.chunks(STEP_ROWS).map(|keys| json!({ "dropped": keys }));
-        for part in [json!({ "span": pages.span, "added": pages.added })].into_iter().chain(dropped) {
-            self.send_json("SELECT packhorse.update_pages($1, $2::jsonb)", &part).await?;
+        let Some(pages) = &more.pages else {
+            return Ok(());
+        };
+        let dropped = pages
+            .dropped
+            .chunks(STEP_ROWS)
+            .map(|keys| json!({ "dropped": keys }));
+        for part in [json!({ "span": pages.span, "added": pages.added })]
+            .into_iter()
+            .chain(dropped)
+        {
+            self.send_json("SELECT packhorse.update_pages($1, $2::jsonb)", &part)
+                .await?;
         }
         Ok(())
     }

@@ -21,18 +21,27 @@ pub(super) struct Bodies {
 
 impl Bodies {
     pub(super) fn new(lowest_id: i64) -> Bodies {
-        Bodies { lowest_id, pieces: Vec::new(), shared: SortedMap::new() }
+        Bodies {
+            lowest_id,
+            pieces: Vec::new(),
+            shared: SortedMap::new(),
+        }
     }
 
     pub(super) fn begin_batch(&mut self, ops: &[Op], pieces: Vec<Bytes>) {
         self.pieces = pieces;
         let mut addresses = Vec::new();
         for_each_content(ops, |content| match content {
-            Stored::Body(body) if body.length >= SHARE_FROM_BYTES => addresses.push(self.address(body)),
+            Stored::Body(body) if body.length >= SHARE_FROM_BYTES => {
+                addresses.push(self.address(body))
+            }
             _ => {}
         });
         addresses.sort_unstable();
-        self.shared = addresses.chunk_by(|a, b| a == b).filter_map(|uses| Some((*uses.get(1)?, None))).collect();
+        self.shared = addresses
+            .chunk_by(|a, b| a == b)
+            .filter_map(|uses| Some((*uses.get(1)?, None)))
+            .collect();
     }
 
     pub(super) fn end_batch(&mut self) {
@@ -40,16 +49,22 @@ impl Bodies {
     }
 
     fn address(&self, body: Body) -> Address {
-        (self.pieces[body.piece as usize].as_ptr().addr() + body.offset as usize, body.length)
+        (
+            self.pieces[body.piece as usize].as_ptr().addr() + body.offset as usize,
+            body.length,
+        )
     }
 
     fn bytes(&self, body: Body) -> Bytes {
-        self.pieces[body.piece as usize].slice(body.offset as usize..(body.offset + body.length) as usize)
+        self.pieces[body.piece as usize]
+            .slice(body.offset as usize..(body.offset + body.length) as usize)
     }
 
     pub(super) fn locate(&mut self, content: Stored, block: &mut Block) -> Location {
         match content {
-            Stored::Body(body) if !self.shared.contains_key(&self.address(body)) => Location::Inline(self.bytes(body)),
+            Stored::Body(body) if !self.shared.contains_key(&self.address(body)) => {
+                Location::Inline(self.bytes(body))
+            }
             _ => {
                 let (id, length) = self.store(content, block);
                 Location::Body { id, length }
@@ -64,11 +79,15 @@ impl Bodies {
             Stored::Large { id, length } => return (id.0 as i64, length),
         };
         let (address, bytes) = (self.address(body), self.bytes(body));
-        let id = *self.shared.get_mut(&address).unwrap_or(&mut None).get_or_insert_with(|| {
-            self.lowest_id -= 1;
-            block.add_body(self.lowest_id, Some(bytes));
-            self.lowest_id
-        });
+        let id = *self
+            .shared
+            .get_mut(&address)
+            .unwrap_or(&mut None)
+            .get_or_insert_with(|| {
+                self.lowest_id -= 1;
+                block.add_body(self.lowest_id, Some(bytes));
+                self.lowest_id
+            });
         (id, body.length.into())
     }
 }
@@ -82,7 +101,13 @@ pub(super) fn discard(content: Stored, block: &mut Block) {
 
 /// The contents that a transaction's operations add.
 pub(super) fn added(ops: &[TxnOp]) -> impl Iterator<Item = Stored> {
-    ops.iter().filter_map(|op| if let TxnOp::Enqueue { content, .. } = op { Some(*content) } else { None })
+    ops.iter().filter_map(|op| {
+        if let TxnOp::Enqueue { content, .. } = op {
+            Some(*content)
+        } else {
+            None
+        }
+    })
 }
 
 fn for_each_content(ops: &[Op], mut visit: impl FnMut(Stored)) {
@@ -90,8 +115,16 @@ fn for_each_content(ops: &[Op], mut visit: impl FnMut(Stored)) {
         match op {
             Op::Enqueue { content, .. } | Op::Reinsert { content, .. } => visit(*content),
             Op::TxOps(ahead) => added(&ahead.ops).for_each(&mut visit),
-            Op::Commit(commit) => commit.parts.iter().flat_map(|part| added(&part.1.ops)).for_each(&mut visit),
-            Op::Prepare(prepare) => prepare.parts.iter().flat_map(|part| added(&part.1.ops)).for_each(&mut visit),
+            Op::Commit(commit) => commit
+                .parts
+                .iter()
+                .flat_map(|part| added(&part.1.ops))
+                .for_each(&mut visit),
+            Op::Prepare(prepare) => prepare
+                .parts
+                .iter()
+                .flat_map(|part| added(&part.1.ops))
+                .for_each(&mut visit),
             _ => {}
         }
     }

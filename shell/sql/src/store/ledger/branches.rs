@@ -7,8 +7,8 @@ use crate::store::block::{Change, Span};
 use crate::store::table::Row;
 use packhorse_model::{EntryKey, QueueId, TxnId, Xid};
 use packhorse_store::{
-    Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered, RecoveredBranch,
-    Redelivery, TxnOp,
+    Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered,
+    RecoveredBranch, Redelivery, TxnOp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,20 +40,68 @@ enum StoredOutcome {
 struct StoredQueueId(u64);
 
 impl Decision {
-    fn new(Heuristic { outcome, commit, numbers, who, reason, wall_ms, at_ms, .. }: Heuristic) -> Decision {
-        let numbers = numbers.iter().map(|(queue, numbers)| (queue.0, numbers.first, numbers.count)).collect();
-        Decision { outcome, commit, numbers, who: Hex(who), reason: Hex(reason), wall_ms, at_ms }
+    fn new(
+        Heuristic {
+            outcome,
+            commit,
+            numbers,
+            who,
+            reason,
+            wall_ms,
+            at_ms,
+            ..
+        }: Heuristic,
+    ) -> Decision {
+        let numbers = numbers
+            .iter()
+            .map(|(queue, numbers)| (queue.0, numbers.first, numbers.count))
+            .collect();
+        Decision {
+            outcome,
+            commit,
+            numbers,
+            who: Hex(who),
+            reason: Hex(reason),
+            wall_ms,
+            at_ms,
+        }
     }
 
     fn recover(self, xid: Xid) -> Box<Heuristic> {
-        let Decision { outcome, commit, numbers, who: Hex(who), reason: Hex(reason), wall_ms, at_ms } = self;
-        let numbers = numbers.into_iter().map(|(queue, first, count)| (QueueId(queue), Numbers { first, count }));
-        Box::new(Heuristic { xid, outcome, commit, numbers: numbers.collect(), who, reason, wall_ms, at_ms })
+        let Decision {
+            outcome,
+            commit,
+            numbers,
+            who: Hex(who),
+            reason: Hex(reason),
+            wall_ms,
+            at_ms,
+        } = self;
+        let numbers = numbers
+            .into_iter()
+            .map(|(queue, first, count)| (QueueId(queue), Numbers { first, count }));
+        Box::new(Heuristic {
+            xid,
+            outcome,
+            commit,
+            numbers: numbers.collect(),
+            who,
+            reason,
+            wall_ms,
+            at_ms,
+        })
     }
 
     fn lost_part(self) -> Option<LostPart> {
-        let HeuristicOutcome::PartRolledBack(queue) = self.outcome else { return None };
-        Some(LostPart { queue, who: self.who.0, reason: self.reason.0, wall_ms: self.wall_ms })
+        let HeuristicOutcome::PartRolledBack(queue) = self.outcome else {
+            return None;
+        };
+        Some(LostPart {
+            queue,
+            who: self.who.0,
+            reason: self.reason.0,
+            wall_ms: self.wall_ms,
+        })
     }
 }
 
@@ -88,9 +136,17 @@ impl Branch {
             wall_ms: self.wall_ms,
             at_ms: self.at_ms,
             parts,
-            lost: self.lost.iter().cloned().filter_map(Decision::lost_part).collect(),
+            lost: self
+                .lost
+                .iter()
+                .cloned()
+                .filter_map(Decision::lost_part)
+                .collect(),
             volatile: self.volatile,
-            decided: self.decision.clone().map(|decision| decision.recover(self.key())),
+            decided: self
+                .decision
+                .clone()
+                .map(|decision| decision.recover(self.key())),
         }))
     }
 }
@@ -109,25 +165,53 @@ impl Ledger {
         if self.accepts(queue, &ops) {
             for op in ops {
                 let work = Work::new(op, &mut self.bodies, &mut self.block);
-                self.parts.add(WorkRow { txn: Hex(txn), queue: queue.0, work }, &mut self.block);
+                self.parts.add(
+                    WorkRow {
+                        txn: Hex(txn),
+                        queue: queue.0,
+                        work,
+                    },
+                    &mut self.block,
+                );
             }
         }
     }
 
     /// Operations that come with the commit bypass the table `work`.
-    pub(super) fn commit(&mut self, Commit { txn, parts, token, xid, at_ms }: Commit) {
+    pub(super) fn commit(
+        &mut self,
+        Commit {
+            txn,
+            parts,
+            token,
+            xid,
+            at_ms,
+        }: Commit,
+    ) {
         for (queue, part) in parts {
             if !self.accepts(queue, &part.ops) {
                 continue;
             }
             let mut stored = self.parts.take(txn, queue, &mut self.block);
-            assert_eq!(stored.messages(), part.ahead.ops, "everything that {txn} wrote ahead is stored");
+            assert_eq!(
+                stored.messages(),
+                part.ahead.ops,
+                "everything that {txn} wrote ahead is stored"
+            );
             for op in part.ops {
-                if let TxnOp::Enqueue { index, head, content } = op {
-                    let sequence = part.numbers.expect("a commit numbers its adds").first + u64::from(index);
+                if let TxnOp::Enqueue {
+                    index,
+                    head,
+                    content,
+                } = op
+                {
+                    let sequence =
+                        part.numbers.expect("a commit numbers its adds").first + u64::from(index);
                     self.enqueue(EntryKey { queue, sequence }, &head, content, false);
                 } else {
-                    stored.others.push(Work::new(op, &mut self.bodies, &mut self.block));
+                    stored
+                        .others
+                        .push(Work::new(op, &mut self.bodies, &mut self.block));
                 }
             }
             self.commit_part(queue, stored, part.numbers, at_ms);
@@ -141,43 +225,90 @@ impl Ledger {
         }
     }
 
-    pub(super) fn prepare(&mut self, Prepare { txn, xid, client, parts, wall_ms, at_ms }: Prepare) {
+    pub(super) fn prepare(
+        &mut self,
+        Prepare {
+            txn,
+            xid,
+            client,
+            parts,
+            wall_ms,
+            at_ms,
+        }: Prepare,
+    ) {
         let mut volatile = 0;
         for (queue, part, figures) in parts {
             if !self.accepts(queue, &part.ops) {
                 continue;
             }
-            let ahead = self.parts.get_mut(txn, queue).map_or(0, |stored| stored.messages());
-            assert_eq!(ahead, part.ahead.ops, "everything that {txn} wrote ahead is stored");
+            let ahead = self
+                .parts
+                .get_mut(txn, queue)
+                .map_or(0, |stored| stored.messages());
+            assert_eq!(
+                ahead, part.ahead.ops,
+                "everything that {txn} wrote ahead is stored"
+            );
             self.write_work(txn, queue, part.ops);
             volatile += figures.adds + figures.removes;
-            let Some(stored) = self.parts.get_mut(txn, queue) else { continue };
+            let Some(stored) = self.parts.get_mut(txn, queue) else {
+                continue;
+            };
             volatile -= stored.messages();
             stored.prepared = true;
             for work in &stored.others {
                 if let Work::Remove { sequence, .. } = *work {
-                    self.block.change(EntryKey { queue, sequence }, Change::Hold);
+                    self.block
+                        .change(EntryKey { queue, sequence }, Change::Hold);
                 }
             }
         }
         self.parts.drop_open(txn, ALL_QUEUES, &mut self.block);
         let (xid, txn, client) = (Hex(xid), Hex(txn), Hex(client.to_string()));
-        self.branches.insert(Branch { xid, txn, client, wall_ms, at_ms, volatile, lost: Vec::new(), decision: None });
+        self.branches.insert(Branch {
+            xid,
+            txn,
+            client,
+            wall_ms,
+            at_ms,
+            volatile,
+            lost: Vec::new(),
+            decision: None,
+        });
     }
 
-    pub(super) fn decide(&mut self, Decide { xid, commit, numbers, at_ms }: Decide) {
-        let branch = self.branches.remove(&xid).expect("a decided branch was prepared");
+    pub(super) fn decide(
+        &mut self,
+        Decide {
+            xid,
+            commit,
+            numbers,
+            at_ms,
+        }: Decide,
+    ) {
+        let branch = self
+            .branches
+            .remove(&xid)
+            .expect("a decided branch was prepared");
         self.end_branch(branch.txn.0, commit, &numbers, at_ms);
         self.history.record_outcome(xid, commit, at_ms);
     }
 
     pub(super) fn decide_heuristically(&mut self, heuristic: Heuristic) {
-        let mut branch = self.branches.remove(&heuristic.xid).expect("a decided branch was prepared");
+        let mut branch = self
+            .branches
+            .remove(&heuristic.xid)
+            .expect("a decided branch was prepared");
         if let HeuristicOutcome::PartRolledBack(queue) = heuristic.outcome {
             self.roll_back_part(branch.txn.0, queue);
             branch.lost.push(Decision::new(heuristic));
         } else {
-            self.end_branch(branch.txn.0, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
+            self.end_branch(
+                branch.txn.0,
+                heuristic.commit,
+                &heuristic.numbers,
+                heuristic.at_ms,
+            );
             branch.decision = Some(Decision::new(heuristic));
         }
         self.branches.insert(branch);
@@ -190,7 +321,10 @@ impl Ledger {
                 self.commit_part(
                     queue,
                     part,
-                    numbers.iter().find(|drawn| drawn.0 == queue).map(|drawn| drawn.1),
+                    numbers
+                        .iter()
+                        .find(|drawn| drawn.0 == queue)
+                        .map(|drawn| drawn.1),
                     at_ms,
                 );
             } else {
@@ -201,17 +335,33 @@ impl Ledger {
 
     fn commit_part(&mut self, queue: QueueId, part: Part, numbers: Option<Numbers>, at_ms: u64) {
         if part.figures.adds > 0 {
-            let span = numbers.and_then(|Numbers { first, count }| Span::counted(queue, first, count.into()));
-            self.block.change(span.expect("a commit numbers its adds"), Change::Commit { versions: part.versions });
+            let span = numbers
+                .and_then(|Numbers { first, count }| Span::counted(queue, first, count.into()));
+            self.block.change(
+                span.expect("a commit numbers its adds"),
+                Change::Commit {
+                    versions: part.versions,
+                },
+            );
         }
         for work in part.others {
             match work {
-                Work::Remove { sequence, redelivery: None, .. } => self.block.delete(EntryKey { queue, sequence }),
-                Work::Remove { sequence, redelivery: Some(redelivery), .. } => {
-                    self.block.change(EntryKey { queue, sequence }, Change::Redeliver(redelivery));
+                Work::Remove {
+                    sequence,
+                    redelivery: None,
+                    ..
+                } => self.block.delete(EntryKey { queue, sequence }),
+                Work::Remove {
+                    sequence,
+                    redelivery: Some(redelivery),
+                    ..
+                } => {
+                    self.block
+                        .change(EntryKey { queue, sequence }, Change::Redeliver(redelivery));
                 }
                 Work::Number { id, number, floor } => {
-                    self.history.record_number(queue, id.0, floor, Some(number), at_ms)
+                    self.history
+                        .record_number(queue, id.0, floor, Some(number), at_ms)
                 }
                 Work::Id { id } => self.history.record_id(queue, id.0, at_ms),
                 Work::Add { .. } => unreachable!("adds are not kept in memory"),
@@ -221,9 +371,20 @@ impl Ledger {
 
     fn roll_back_part(&mut self, txn: TxnId, queue: QueueId) {
         for work in self.parts.take(txn, queue, &mut self.block).others {
-            if let Work::Remove { sequence, deliveries, attempts, .. } = work {
-                let redelivery = StoredRedelivery::new(Redelivery { deliveries, attempts, overlay: None });
-                self.block.change(EntryKey { queue, sequence }, Change::Redeliver(redelivery));
+            if let Work::Remove {
+                sequence,
+                deliveries,
+                attempts,
+                ..
+            } = work
+            {
+                let redelivery = StoredRedelivery::new(Redelivery {
+                    deliveries,
+                    attempts,
+                    overlay: None,
+                });
+                self.block
+                    .change(EntryKey { queue, sequence }, Change::Redeliver(redelivery));
             }
         }
     }

@@ -106,9 +106,17 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) async fn read(reader: &mut Reader, bounds: Remember, now_ms: u64) -> Result<History, Error> {
+    pub(super) async fn read(
+        reader: &mut Reader,
+        bounds: Remember,
+        now_ms: u64,
+    ) -> Result<History, Error> {
         let completed: Table<Completed> = Table::read(reader).await?;
-        let last_ordinal = completed.range(..).map(|row| row.ordinal).max().unwrap_or(0);
+        let last_ordinal = completed
+            .range(..)
+            .map(|row| row.ordinal)
+            .max()
+            .unwrap_or(0);
         let mut history = History {
             bounds,
             producers: Table::read(reader).await?,
@@ -131,11 +139,27 @@ impl History {
         self.completed.write(block);
     }
 
-    pub(super) fn record_number(&mut self, queue: QueueId, id: Id, floor: u64, stored: Option<u64>, at_ms: u64) {
+    pub(super) fn record_number(
+        &mut self,
+        queue: QueueId,
+        id: Id,
+        floor: u64,
+        stored: Option<u64>,
+        at_ms: u64,
+    ) {
         self.producers.expire(at_ms, self.bounds.producers_ms);
-        let new = || Producer { queue: queue.0, id: Hex(id), floor, numbers: Ranges::default(), used_ms: at_ms };
+        let new = || Producer {
+            queue: queue.0,
+            id: Hex(id),
+            floor,
+            numbers: Ranges::default(),
+            used_ms: at_ms,
+        };
         // One number of a forgotten producer says nothing about its other numbers.
-        let known = self.producers.remove(&(queue.0, id)).or_else(|| stored.is_none().then(new));
+        let known = self
+            .producers
+            .remove(&(queue.0, id))
+            .or_else(|| stored.is_none().then(new));
         let Some(mut producer) = known else { return };
         if let Some(number) = stored {
             producer.numbers.insert(number, number);
@@ -150,16 +174,35 @@ impl History {
 
     pub(super) fn record_id(&mut self, queue: QueueId, id: Id, at_ms: u64) {
         self.duplicates.expire(at_ms, self.bounds.ids_ms);
-        self.duplicates.insert(Duplicate { queue: queue.0, id: Hex(id), at_ms });
+        self.duplicates.insert(Duplicate {
+            queue: queue.0,
+            id: Hex(id),
+            at_ms,
+        });
         self.duplicates.truncate(self.bounds.ids_max);
     }
 
-    pub(super) fn record_commit(&mut self, Token { session: ClientSession(id), counter, .. }: Token, at_ms: u64) {
+    pub(super) fn record_commit(
+        &mut self,
+        Token {
+            session: ClientSession(id),
+            counter,
+            ..
+        }: Token,
+        at_ms: u64,
+    ) {
         self.expire_outcomes(at_ms);
-        let new = Session { id: Hex(id), floor: counter, numbers: Ranges::default(), used_ms: at_ms };
+        let new = Session {
+            id: Hex(id),
+            floor: counter,
+            numbers: Ranges::default(),
+            used_ms: at_ms,
+        };
         let mut session = self.sessions.remove(&id).unwrap_or(new);
         session.numbers.insert(counter, counter);
-        session.floor = session.floor.max(session.numbers.limit_gaps(self.bounds.gaps_max));
+        session.floor = session
+            .floor
+            .max(session.numbers.limit_gaps(self.bounds.gaps_max));
         session.used_ms = session.used_ms.max(at_ms);
         self.sessions.insert(session);
         self.sessions.truncate(self.bounds.sessions_max);
@@ -167,7 +210,12 @@ impl History {
 
     pub(super) fn record_outcome(&mut self, xid: Xid, committed: bool, at_ms: u64) {
         self.last_ordinal += 1;
-        self.completed.insert(Completed { xid: Hex(xid), committed, at_ms, ordinal: self.last_ordinal });
+        self.completed.insert(Completed {
+            xid: Hex(xid),
+            committed,
+            at_ms,
+            ordinal: self.last_ordinal,
+        });
         self.completed.truncate(self.bounds.branches_max);
         self.expire_outcomes(at_ms);
     }
@@ -189,25 +237,62 @@ impl History {
 
     /// Producers, then duplicate ids.
     pub(super) fn recover_identities(&self) -> impl Iterator<Item = Recovered> {
-        let producers = self.producers.range(..).map(|&Producer { queue, id, floor, ref numbers, used_ms }| {
-            let (queue, producer, runs) = (QueueId(queue), ProducerId(id.0), numbers.as_slice().to_vec());
-            Recovered::Producer(Box::new(RecoveredProducer { queue, producer, floor, runs, used_ms }))
-        });
-        producers.chain(self.duplicates.range(..).map(|&Duplicate { queue, id, at_ms }| Recovered::DuplicateId {
-            queue: QueueId(queue),
-            id: DuplicateId(id.0),
-            at_ms,
-        }))
+        let producers = self.producers.range(..).map(
+            |&Producer {
+                 queue,
+                 id,
+                 floor,
+                 ref numbers,
+                 used_ms,
+             }| {
+                let (queue, producer, runs) = (
+                    QueueId(queue),
+                    ProducerId(id.0),
+                    numbers.as_slice().to_vec(),
+                );
+                Recovered::Producer(Box::new(RecoveredProducer {
+                    queue,
+                    producer,
+                    floor,
+                    runs,
+                    used_ms,
+                }))
+            },
+        );
+        producers.chain(
+            self.duplicates
+                .range(..)
+                .map(|&Duplicate { queue, id, at_ms }| Recovered::DuplicateId {
+                    queue: QueueId(queue),
+                    id: DuplicateId(id.0),
+                    at_ms,
+                }),
+        )
     }
 
     /// Completed branches, then client sessions.
     pub(super) fn recover_outcomes(&self) -> impl Iterator<Item = Recovered> {
         let completed = self.completed.oldest_first();
-        let completed =
-            completed.map(|row| Recovered::Completed { xid: row.key(), committed: row.committed, at_ms: row.at_ms });
-        completed.chain(self.sessions.range(..).map(|&Session { id, floor, ref numbers, used_ms }| {
-            let (session, runs) = (ClientSession(id.0), numbers.as_slice().to_vec());
-            Recovered::Session(Box::new(RecoveredSession { session, floor, runs, used_ms }))
-        }))
+        let completed = completed.map(|row| Recovered::Completed {
+            xid: row.key(),
+            committed: row.committed,
+            at_ms: row.at_ms,
+        });
+        completed.chain(self.sessions.range(..).map(
+            |&Session {
+                 id,
+                 floor,
+                 ref numbers,
+                 used_ms,
+             }| {
+                let (session, runs) = (ClientSession(id.0), numbers.as_slice().to_vec());
+                Recovered::Session(Box::new(RecoveredSession {
+                    session,
+                    floor,
+                    runs,
+                    used_ms,
+                }))
+            },
+        ))
     }
 }

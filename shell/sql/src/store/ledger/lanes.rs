@@ -7,7 +7,9 @@ use crate::store::reader::Reader;
 use crate::store::table::{Row, Table};
 use bytes::Bytes;
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueId};
-use packhorse_store::{Handover, HandoverRun, LaneOp, Recovered, RecoveredEpoch, RecoveredLane, Run, Runs};
+use packhorse_store::{
+    Handover, HandoverRun, LaneOp, Recovered, RecoveredEpoch, RecoveredLane, Run, Runs,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +25,16 @@ impl From<Vec<StoredRun>> for Handovers {
     fn from(stored: Vec<StoredRun>) -> Handovers {
         let mut runs = Runs::default();
         for (first, count, value, moving) in stored {
-            runs.insert(Run { first, count, value, tag: if moving { Handover::Moving } else { Handover::InDoubt } });
+            runs.insert(Run {
+                first,
+                count,
+                value,
+                tag: if moving {
+                    Handover::Moving
+                } else {
+                    Handover::InDoubt
+                },
+            });
         }
         Handovers(runs)
     }
@@ -31,7 +42,9 @@ impl From<Vec<StoredRun>> for Handovers {
 
 impl From<Handovers> for Vec<StoredRun> {
     fn from(Handovers(runs): Handovers) -> Vec<StoredRun> {
-        runs.iter_from(0).map(|run| (run.first, run.count, run.value, run.tag == Handover::Moving)).collect()
+        runs.iter_from(0)
+            .map(|run| (run.first, run.count, run.value, run.tag == Handover::Moving))
+            .collect()
     }
 }
 
@@ -57,7 +70,12 @@ impl Epoch {
 
 fn set_state(states: &mut Runs<char>, run: &HandoverRun, state: char) {
     if run.tag == Handover::Moving {
-        states.insert(Run { first: run.value, count: run.count, value: run.value, tag: state });
+        states.insert(Run {
+            first: run.value,
+            count: run.count,
+            value: run.value,
+            tag: state,
+        });
     }
 }
 
@@ -77,8 +95,17 @@ impl Row for Lane {
     type Key = LaneId;
 
     fn key(&self) -> LaneId {
-        let role = if self.outgoing { LaneRole::Source } else { LaneRole::Target };
-        LaneId { queue: QueueId(self.queue), role, peer: BrokerId(self.peer.0), peer_queue: QueueId(self.peer_queue) }
+        let role = if self.outgoing {
+            LaneRole::Source
+        } else {
+            LaneRole::Target
+        };
+        LaneId {
+            queue: QueueId(self.queue),
+            role,
+            peer: BrokerId(self.peer.0),
+            peer_queue: QueueId(self.peer_queue),
+        }
     }
 }
 
@@ -91,7 +118,9 @@ impl Lane {
     }
 
     fn close(&mut self, up_to: u64, states: &mut Runs<char>) {
-        self.epochs.extract_if(..=up_to, |_, _| true).for_each(|(_, mut epoch)| epoch.release(0..u64::MAX, states));
+        self.epochs
+            .extract_if(..=up_to, |_, _| true)
+            .for_each(|(_, mut epoch)| epoch.release(0..u64::MAX, states));
     }
 }
 
@@ -103,14 +132,20 @@ pub(super) struct Lanes {
 
 impl Lanes {
     pub(super) async fn read(reader: &mut Reader) -> Result<Lanes, Error> {
-        Ok(Lanes { lanes: Table::read(reader).await?, states: BTreeMap::new() })
+        Ok(Lanes {
+            lanes: Table::read(reader).await?,
+            states: BTreeMap::new(),
+        })
     }
 
     pub(super) fn write(&mut self, block: &mut Block) {
         self.lanes.write(block);
         for (queue, states) in std::mem::take(&mut self.states) {
             for run in states.iter_from(0) {
-                block.change(Span::new(queue, run.first, run.keys().end - 1), Change::State { state: run.tag });
+                block.change(
+                    Span::new(queue, run.first, run.keys().end - 1),
+                    Change::State { state: run.tag },
+                );
             }
         }
     }
@@ -119,25 +154,67 @@ impl Lanes {
         let states = self.states.entry(id.queue).or_default();
         match op {
             LaneOp::Open { epoch, label } => {
-                let mut epochs = self.lanes.remove(&id).map(|lane| lane.epochs).unwrap_or_default();
+                let mut epochs = self
+                    .lanes
+                    .remove(&id)
+                    .map(|lane| lane.epochs)
+                    .unwrap_or_default();
                 epochs.entry(epoch).or_default();
-                let LaneId { queue: QueueId(queue), role, peer, peer_queue: QueueId(peer_queue) } = id;
+                let LaneId {
+                    queue: QueueId(queue),
+                    role,
+                    peer,
+                    peer_queue: QueueId(peer_queue),
+                } = id;
                 let (outgoing, peer, label) = (role == LaneRole::Source, Hex(peer.0), Hex(label));
-                self.lanes.insert(Lane { queue, outgoing, peer, peer_queue, epoch, label, epochs });
+                self.lanes.insert(Lane {
+                    queue,
+                    outgoing,
+                    peer,
+                    peer_queue,
+                    epoch,
+                    label,
+                    epochs,
+                });
             }
-            LaneOp::Leave { epoch, floor, handovers } => self.lanes.update(&id, |lane| {
+            LaneOp::Leave {
+                epoch,
+                floor,
+                handovers,
+            } => self.lanes.update(&id, |lane| {
                 let open = lane.raise(epoch, floor);
-                handovers.into_iter().for_each(|run| open.hand_over(run, states));
+                handovers
+                    .into_iter()
+                    .for_each(|run| open.hand_over(run, states));
             }),
             LaneOp::Release { epoch, numbers } => {
-                self.lanes.update(&id, |lane| lane.raise(epoch, 0).release(numbers, states));
+                self.lanes
+                    .update(&id, |lane| lane.raise(epoch, 0).release(numbers, states));
             }
-            LaneOp::Arrive { epoch, floor, origins } => {
+            LaneOp::Arrive {
+                epoch,
+                floor,
+                origins,
+            } => {
                 self.lanes.update(&id, |lane| _ = lane.raise(epoch, floor));
-                for Run { first, count, value, tag } in origins {
-                    let Some(span) = Span::counted(id.queue, first, count) else { continue };
+                for Run {
+                    first,
+                    count,
+                    value,
+                    tag,
+                } in origins
+                {
+                    let Some(span) = Span::counted(id.queue, first, count) else {
+                        continue;
+                    };
                     let origin_offset = value.wrapping_sub(first).cast_signed();
-                    block.change(span, Change::Origin { route: Hex(tag), origin_offset });
+                    block.change(
+                        span,
+                        Change::Origin {
+                            route: Hex(tag),
+                            origin_offset,
+                        },
+                    );
                 }
             }
             LaneOp::Close { up_to } => self.lanes.update(&id, |lane| lane.close(up_to, states)),
@@ -151,8 +228,13 @@ impl Lanes {
 
     /// Ends the queue's handovers. Its lanes keep their epochs and floors.
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId) {
-        for mut lane in self.lanes.remove_range(LaneId::first_of(queue)..LaneId::first_of(QueueId(queue.0 + 1))) {
-            lane.epochs.values_mut().for_each(|epoch| epoch.handovers = Handovers::default());
+        for mut lane in self
+            .lanes
+            .remove_range(LaneId::first_of(queue)..LaneId::first_of(QueueId(queue.0 + 1)))
+        {
+            lane.epochs
+                .values_mut()
+                .for_each(|epoch| epoch.handovers = Handovers::default());
             self.lanes.insert(lane);
         }
     }
@@ -165,7 +247,12 @@ impl Lanes {
                 handovers: open.handovers.0.iter_from(0).cloned().collect(),
             });
             let label = lane.label.0.clone();
-            Recovered::Lane(Box::new(RecoveredLane { id: lane.key(), epoch: lane.epoch, label, open: open.collect() }))
+            Recovered::Lane(Box::new(RecoveredLane {
+                id: lane.key(),
+                epoch: lane.epoch,
+                label,
+                open: open.collect(),
+            }))
         })
     }
 }

@@ -27,7 +27,8 @@ pub(super) struct Scan {
 
 impl Scan {
     fn add_origins(&mut self, queue: QueueId, runs: impl IntoIterator<Item = OriginRun>) {
-        runs.into_iter().for_each(|run| run.append_to(self.origins.entry(queue).or_default()));
+        runs.into_iter()
+            .for_each(|run| run.append_to(self.origins.entry(queue).or_default()));
     }
 }
 
@@ -38,20 +39,44 @@ impl Ledger {
         start: &Start,
         out: &mut Recovery,
     ) -> Result<Scan, Error> {
-        let is_usable = |queue, range| self.queues.contains(queue) && !self.queues.is_marked(queue, range);
+        let is_usable =
+            |queue, range| self.queues.contains(queue) && !self.queues.is_marked(queue, range);
         let summaries = match &mut self.pages {
             Some(pages) => pages.recover(reader, is_usable).await?,
             None => Vec::new(),
         };
-        let (mut scan, mut from) = (Scan::default(), EntryKey { queue: QueueId(0), sequence: 0 });
+        let (mut scan, mut from) = (
+            Scan::default(),
+            EntryKey {
+                queue: QueueId(0),
+                sequence: 0,
+            },
+        );
         for summary in summaries {
-            let first = EntryKey { queue: QueueId(summary.key.0), sequence: summary.key.1 };
-            self.scan_rows(reader, from..first, start, &mut scan, out).await?;
+            let first = EntryKey {
+                queue: QueueId(summary.key.0),
+                sequence: summary.key.1,
+            };
+            self.scan_rows(reader, from..first, start, &mut scan, out)
+                .await?;
             scan.add_origins(first.queue, summary.origins());
             out.extend([Recovered::Page(Box::new(summary.into_page()))]);
-            from = EntryKey { sequence: first.sequence + self.page_span(), ..first };
+            from = EntryKey {
+                sequence: first.sequence + self.page_span(),
+                ..first
+            };
         }
-        self.scan_rows(reader, from..EntryKey { queue: QueueId(u64::MAX), sequence: 0 }, start, &mut scan, out).await?;
+        self.scan_rows(
+            reader,
+            from..EntryKey {
+                queue: QueueId(u64::MAX),
+                sequence: 0,
+            },
+            start,
+            &mut scan,
+            out,
+        )
+        .await?;
         Ok(scan)
     }
 
@@ -62,24 +87,38 @@ impl Ledger {
     async fn scan_rows(
         &mut self,
         reader: &mut Reader,
-        Range { start: mut next, end }: Range<EntryKey>,
+        Range {
+            start: mut next,
+            end,
+        }: Range<EntryKey>,
         start: &Start,
         scan: &mut Scan,
         out: &mut Recovery,
     ) -> Result<(), Error> {
         let mut count = FIRST_ROWS;
         while next < end {
-            let params: [Param<'_>; _] =
-                [(&(next.queue.0 as i64), Type::INT8), (&(next.sequence as i64), Type::INT8), (&count, Type::INT8)];
-            let rows = reader.query("SELECT * FROM packhorse.scan($1, $4, $5, $6)", &params).await?;
+            let params: [Param<'_>; _] = [
+                (&(next.queue.0 as i64), Type::INT8),
+                (&(next.sequence as i64), Type::INT8),
+                (&count, Type::INT8),
+            ];
+            let rows = reader
+                .query("SELECT * FROM packhorse.scan($1, $4, $5, $6)", &params)
+                .await?;
             for row in &rows {
                 let key = Message::key_of(row);
                 if key < end && self.queues.contains(key.queue) {
-                    next = EntryKey { sequence: key.sequence + 1, ..key };
+                    next = EntryKey {
+                        sequence: key.sequence + 1,
+                        ..key
+                    };
                     self.restart_message(Message::parse(row)?, start, scan, out);
                 } else {
                     // The rest of a deleted queue is left to the sweeper.
-                    next = EntryKey { queue: QueueId(key.queue.0 + 1), sequence: 0 };
+                    next = EntryKey {
+                        queue: QueueId(key.queue.0 + 1),
+                        sequence: 0,
+                    };
                 }
             }
             if rows.len() < count as usize {
@@ -91,20 +130,32 @@ impl Ledger {
         Ok(())
     }
 
-    fn restart_message(&mut self, mut message: Message, start: &Start, scan: &mut Scan, out: &mut Recovery) {
+    fn restart_message(
+        &mut self,
+        mut message: Message,
+        start: &Start,
+        scan: &mut Scan,
+        out: &mut Recovery,
+    ) {
         let key = message.entry.key;
         if message.is_volatile() {
             return self.block.delete(key);
         }
-        if let Some(change) =
-            message.restart(self.queues.is_marked(key.queue, key.sequence..=key.sequence), start.crashed_ms)
-        {
+        if let Some(change) = message.restart(
+            self.queues
+                .is_marked(key.queue, key.sequence..=key.sequence),
+            start.crashed_ms,
+        ) {
             self.block.change(key, change);
         }
         scan.held.extend(message.is_held().then_some(key));
         scan.add_origins(key.queue, message.origin());
         let page = |key: EntryKey| (key.queue, key.sequence / self.page_span());
-        if scan.page.first().is_some_and(|first| page(first.entry.key) != page(key)) {
+        if scan
+            .page
+            .first()
+            .is_some_and(|first| page(first.entry.key) != page(key))
+        {
             self.finish_page(&mut scan.page, out);
         }
         scan.page.push(message);
@@ -120,6 +171,8 @@ impl Ledger {
             messages.retain(|message| !message.is_pageable());
             out.extend([Recovered::Page(Box::new(page))]);
         }
-        messages.drain(..).for_each(|message| out.push_entry(message.entry));
+        messages
+            .drain(..)
+            .for_each(|message| out.push_entry(message.entry));
     }
 }

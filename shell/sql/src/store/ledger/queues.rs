@@ -34,8 +34,19 @@ struct Settings {
 }
 
 impl Settings {
-    fn new(QueueSettings { default_durable, delivery_limit, dead_letter, limits }: QueueSettings) -> Settings {
-        let QueueLimits { max_messages, max_bytes, on_full } = limits;
+    fn new(
+        QueueSettings {
+            default_durable,
+            delivery_limit,
+            dead_letter,
+            limits,
+        }: QueueSettings,
+    ) -> Settings {
+        let QueueLimits {
+            max_messages,
+            max_bytes,
+            on_full,
+        } = limits;
         Settings {
             default_durable,
             delivery_limit,
@@ -47,9 +58,25 @@ impl Settings {
     }
 
     fn recover(self) -> QueueSettings {
-        let Settings { default_durable, delivery_limit, dead_letter, max_messages, max_bytes, on_full } = self;
-        let limits = QueueLimits { max_messages, max_bytes, on_full };
-        QueueSettings { default_durable, delivery_limit, dead_letter: dead_letter.map(|name| name.0), limits }
+        let Settings {
+            default_durable,
+            delivery_limit,
+            dead_letter,
+            max_messages,
+            max_bytes,
+            on_full,
+        } = self;
+        let limits = QueueLimits {
+            max_messages,
+            max_bytes,
+            on_full,
+        };
+        QueueSettings {
+            default_durable,
+            delivery_limit,
+            dead_letter: dead_letter.map(|name| name.0),
+            limits,
+        }
     }
 }
 
@@ -92,7 +119,10 @@ pub(super) struct Queues {
 
 impl Queues {
     pub(super) async fn read(reader: &mut Reader) -> Result<Queues, Error> {
-        Ok(Queues { queues: Table::read(reader).await?, marks: Table::read(reader).await? })
+        Ok(Queues {
+            queues: Table::read(reader).await?,
+            marks: Table::read(reader).await?,
+        })
     }
 
     pub(super) fn write(&mut self, block: &mut Block) {
@@ -104,16 +134,29 @@ impl Queues {
         self.queues.get(&id).is_some()
     }
 
-    pub(super) fn create(&mut self, id: QueueId, name: QueueName, settings: QueueSettings, reserved: Sequence) {
-        self.queues.insert(Queue { id: id.0, name: Name(name), settings: Settings::new(settings), reserved });
+    pub(super) fn create(
+        &mut self,
+        id: QueueId,
+        name: QueueName,
+        settings: QueueSettings,
+        reserved: Sequence,
+    ) {
+        self.queues.insert(Queue {
+            id: id.0,
+            name: Name(name),
+            settings: Settings::new(settings),
+            reserved,
+        });
     }
 
     pub(super) fn change(&mut self, id: QueueId, settings: QueueSettings) {
-        self.queues.update(&id, |queue| queue.settings = Settings::new(settings));
+        self.queues
+            .update(&id, |queue| queue.settings = Settings::new(settings));
     }
 
     pub(super) fn reserve(&mut self, id: QueueId, up_to: Sequence) {
-        self.queues.update(&id, |queue| queue.reserved = queue.reserved.max(up_to));
+        self.queues
+            .update(&id, |queue| queue.reserved = queue.reserved.max(up_to));
     }
 
     /// Returns whether the queue existed.
@@ -126,12 +169,19 @@ impl Queues {
         if count == 0 || !self.contains(id) {
             return;
         }
-        let mut ranges = self.marks.remove(&id).map(|marks| marks.ranges).unwrap_or_default();
+        let mut ranges = self
+            .marks
+            .remove(&id)
+            .map(|marks| marks.ranges)
+            .unwrap_or_default();
         ranges.insert(first, first.saturating_add(u64::from(count) - 1));
         if ranges.as_slice().len() > MAX_MARKS {
             ranges.insert(ranges.as_slice()[0].1, ranges.as_slice()[1].0);
         }
-        self.marks.insert(Marks { queue: id.0, ranges });
+        self.marks.insert(Marks {
+            queue: id.0,
+            ranges,
+        });
     }
 
     pub(super) fn clear_marks(&mut self, id: QueueId) {
@@ -139,7 +189,9 @@ impl Queues {
     }
 
     pub(super) fn is_marked(&self, queue: QueueId, range: RangeInclusive<Sequence>) -> bool {
-        self.marks.get(&queue).is_some_and(|marks| marks.ranges.overlaps(*range.start(), *range.end()))
+        self.marks
+            .get(&queue)
+            .is_some_and(|marks| marks.ranges.overlaps(*range.start(), *range.end()))
     }
 
     /// Begins a run: clears the marks and reserves new sequence numbers for every queue.
@@ -147,8 +199,17 @@ impl Queues {
         self.marks.remove_range(..);
         let queues = self.queues.remove_range(..).into_iter().map(|queue| {
             let (next, reserved) = (queue.reserved, queue.reserved + RESERVE);
-            self.queues.insert(Queue { reserved, ..queue.clone() });
-            Recovered::Queue { id: queue.key(), name: queue.name.0, settings: queue.settings.recover(), next, reserved }
+            self.queues.insert(Queue {
+                reserved,
+                ..queue.clone()
+            });
+            Recovered::Queue {
+                id: queue.key(),
+                name: queue.name.0,
+                settings: queue.settings.recover(),
+                next,
+                reserved,
+            }
         });
         queues.collect()
     }

@@ -32,7 +32,11 @@ impl Ledger {
         start: &Start,
         out: &mut Recovery,
     ) -> Result<Ledger, Error> {
-        let lowest_body = reader.query("SELECT least(min(id), 0) FROM packhorse.body", &[]).await?.remove(0).get(0);
+        let lowest_body = reader
+            .query("SELECT least(min(id), 0) FROM packhorse.body", &[])
+            .await?
+            .remove(0)
+            .get(0);
         let mut ledger = Ledger {
             block: Block::default(),
             pages: start.page_entries.map(Pages::new),
@@ -51,14 +55,26 @@ impl Ledger {
         out.extend([Recovered::NextQueueId(start.next_queue)]);
         ledger.recover_work(reader, &held, out).await?;
         out.extend(ledger.history.recover_identities());
-        out.extend(ledger.branches.range(..).map(|branch| branch.recover(ledger.parts.figures(branch.txn.0))));
+        out.extend(
+            ledger
+                .branches
+                .range(..)
+                .map(|branch| branch.recover(ledger.parts.figures(branch.txn.0))),
+        );
         out.extend(ledger.history.recover_outcomes());
         for (queue, runs) in origins {
-            out.extend(runs.into_iter().map(|run| Recovered::Origins { queue, run }));
+            out.extend(
+                runs.into_iter()
+                    .map(|run| Recovered::Origins { queue, run }),
+            );
         }
         out.extend(ledger.lanes.recover());
         out.extend(ledger.definitions.range(..).map(|row| {
-            Recovered::Meta(Box::new(Meta { kind: row.kind, key: row.key.0.clone(), value: Some(row.value.0.clone()) }))
+            Recovered::Meta(Box::new(Meta {
+                kind: row.kind,
+                key: row.key.0.clone(),
+                value: Some(row.value.0.clone()),
+            }))
         }));
         Ok(ledger)
     }
@@ -70,17 +86,27 @@ impl Ledger {
         held: &SortedSet<EntryKey>,
         out: &mut Recovery,
     ) -> Result<(), Error> {
-        let xids: SortedMap<TxnId, Xid> = self.branches.range(..).map(|branch| (branch.txn.0, branch.key())).collect();
+        let xids: SortedMap<TxnId, Xid> = self
+            .branches
+            .range(..)
+            .map(|branch| (branch.txn.0, branch.key()))
+            .collect();
         let recover = |version, row: WorkRow| {
             let (txn, queue) = (row.txn.0, QueueId(row.queue));
             match (xids.get(&txn), &row.work) {
                 (None, _) => self.block.more.dropped_work.insert(version, version),
-                (Some(xid), &Work::Remove { sequence, .. }) if !held.contains(&EntryKey { queue, sequence }) => {
+                (Some(xid), &Work::Remove { sequence, .. })
+                    if !held.contains(&EntryKey { queue, sequence }) =>
+                {
                     self.block.more.dropped_work.insert(version, version);
                     self.branches.update(xid, |branch| branch.volatile += 1);
                 }
                 (Some(_), work) => {
-                    out.extend([Recovered::BranchOp(Box::new(RecoveredOp { txn, queue, op: work.clone().recover() }))]);
+                    out.extend([Recovered::BranchOp(Box::new(RecoveredOp {
+                        txn,
+                        queue,
+                        op: work.clone().recover(),
+                    }))]);
                     self.parts.track(version, row).prepared = true;
                 }
             }
@@ -95,7 +121,9 @@ async fn large_bodies(reader: &mut Reader) -> Result<Vec<i64>, Error> {
     let mut ids: Vec<i64> = Vec::new();
     loop {
         let after = ids.last().copied().unwrap_or(-1);
-        let rows = reader.query(sql, &[(&after, Type::INT8), (&PAGE_ROWS, Type::INT8)]).await?;
+        let rows = reader
+            .query(sql, &[(&after, Type::INT8), (&PAGE_ROWS, Type::INT8)])
+            .await?;
         ids.extend(rows.iter().map(|row| row.get::<_, i64>(0)));
         if rows.len() < PAGE_ROWS as usize {
             return Ok(ids);

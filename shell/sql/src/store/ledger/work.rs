@@ -17,39 +17,108 @@ pub(super) const ALL_QUEUES: RangeInclusive<QueueId> = QueueId(0)..=QueueId(u64:
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(tag = "mark", rename_all = "snake_case")]
 pub(super) enum Work {
-    Add { index: u32, head: Hex<Head>, level: u8, length: u64, body: i64 },
-    Remove { sequence: Sequence, deliveries: u32, attempts: u32, redelivery: Option<StoredRedelivery> },
-    Number { id: Hex<[u8; 16]>, number: u64, floor: u64 },
-    Id { id: Hex<[u8; 16]> },
+    Add {
+        index: u32,
+        head: Hex<Head>,
+        level: u8,
+        length: u64,
+        body: i64,
+    },
+    Remove {
+        sequence: Sequence,
+        deliveries: u32,
+        attempts: u32,
+        redelivery: Option<StoredRedelivery>,
+    },
+    Number {
+        id: Hex<[u8; 16]>,
+        number: u64,
+        floor: u64,
+    },
+    Id {
+        id: Hex<[u8; 16]>,
+    },
 }
 
 impl Work {
     /// Converts an operation, and stores the content that it adds.
     pub(super) fn new(op: TxnOp, bodies: &mut Bodies, block: &mut Block) -> Work {
         match op {
-            TxnOp::Enqueue { index, head, content } => {
+            TxnOp::Enqueue {
+                index,
+                head,
+                content,
+            } => {
                 let (body, length) = bodies.store(content, block);
-                Work::Add { index, head: Hex(head), level: head.level(), length, body }
+                Work::Add {
+                    index,
+                    head: Hex(head),
+                    level: head.level(),
+                    length,
+                    body,
+                }
             }
-            TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery } => {
-                let redelivery = redelivery.map(Arc::unwrap_or_clone).map(StoredRedelivery::new);
-                Work::Remove { sequence, deliveries, attempts, redelivery }
+            TxnOp::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            } => {
+                let redelivery = redelivery
+                    .map(Arc::unwrap_or_clone)
+                    .map(StoredRedelivery::new);
+                Work::Remove {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery,
+                }
             }
-            TxnOp::Number { producer, number, floor } => Work::Number { id: Hex(producer.0), number, floor },
+            TxnOp::Number {
+                producer,
+                number,
+                floor,
+            } => Work::Number {
+                id: Hex(producer.0),
+                number,
+                floor,
+            },
             TxnOp::DuplicateId(id) => Work::Id { id: Hex(id.0) },
         }
     }
 
     pub(super) fn recover(self) -> RecoveredWork {
         match self {
-            Work::Add { index, head, length, body, .. } => {
-                RecoveredWork::Enqueue { index, head: head.0, content: content(Some(body), length) }
-            }
-            Work::Remove { sequence, deliveries, attempts, redelivery } => {
+            Work::Add {
+                index,
+                head,
+                length,
+                body,
+                ..
+            } => RecoveredWork::Enqueue {
+                index,
+                head: head.0,
+                content: content(Some(body), length),
+            },
+            Work::Remove {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            } => {
                 let redelivery = redelivery.map(|stored| Arc::new(stored.recover()));
-                RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery }
+                RecoveredWork::Acknowledge {
+                    sequence,
+                    deliveries,
+                    attempts,
+                    redelivery,
+                }
             }
-            Work::Number { id, number, floor } => RecoveredWork::Number { producer: ProducerId(id.0), number, floor },
+            Work::Number { id, number, floor } => RecoveredWork::Number {
+                producer: ProducerId(id.0),
+                number,
+                floor,
+            },
             Work::Id { id } => RecoveredWork::DuplicateId(DuplicateId(id.0)),
         }
     }
@@ -79,7 +148,10 @@ impl Part {
     }
 
     fn delete_rows(&self, block: &mut Block) {
-        self.versions.as_slice().iter().for_each(|&(first, last)| block.more.dropped_work.insert(first, last));
+        self.versions
+            .as_slice()
+            .iter()
+            .for_each(|&(first, last)| block.more.dropped_work.insert(first, last));
     }
 }
 
@@ -91,11 +163,19 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn new(node: i32) -> Parts {
-        Parts { node, parts: SortedMap::new(), last_version: 0 }
+        Parts {
+            node,
+            parts: SortedMap::new(),
+            last_version: 0,
+        }
     }
 
     /// Records a row that the database has, or is about to get. Versions must ascend.
-    pub(super) fn track(&mut self, version: u64, WorkRow { txn, queue, work }: WorkRow) -> &mut Part {
+    pub(super) fn track(
+        &mut self,
+        version: u64,
+        WorkRow { txn, queue, work }: WorkRow,
+    ) -> &mut Part {
         self.last_version = version;
         let part = self.parts.entry((txn.0, QueueId(queue))).or_default();
         part.versions.insert(version, version);
@@ -111,7 +191,11 @@ impl Parts {
 
     pub(super) fn add(&mut self, row: WorkRow, block: &mut Block) {
         let version = self.last_version + 1;
-        block.more.work.push(json(&Versioned { node: self.node, version, row: &row }));
+        block.more.work.push(json(&Versioned {
+            node: self.node,
+            version,
+            row: &row,
+        }));
         self.track(version, row);
     }
 
@@ -120,7 +204,10 @@ impl Parts {
     }
 
     pub(super) fn figures(&self, txn: TxnId) -> Vec<(QueueId, Figures)> {
-        self.parts.range(keys(txn, ALL_QUEUES)).map(|((_, queue), part)| (*queue, part.figures)).collect()
+        self.parts
+            .range(keys(txn, ALL_QUEUES))
+            .map(|((_, queue), part)| (*queue, part.figures))
+            .collect()
     }
 
     /// Removes a part. Its rows are deleted at the end of the block.
@@ -131,14 +218,21 @@ impl Parts {
     }
 
     /// Discards parts that are not prepared.
-    pub(super) fn drop_open(&mut self, txn: TxnId, queues: RangeInclusive<QueueId>, block: &mut Block) {
+    pub(super) fn drop_open(
+        &mut self,
+        txn: TxnId,
+        queues: RangeInclusive<QueueId>,
+        block: &mut Block,
+    ) {
         self.parts
             .extract_if(keys(txn, queues), |_, part| !part.prepared)
             .for_each(|(_, part)| part.delete_rows(block));
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, block: &mut Block) {
-        self.parts.extract_if(.., |key, _| key.1 == queue).for_each(|(_, part)| part.delete_rows(block));
+        self.parts
+            .extract_if(.., |key, _| key.1 == queue)
+            .for_each(|(_, part)| part.delete_rows(block));
     }
 }
 

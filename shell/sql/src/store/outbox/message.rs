@@ -8,13 +8,22 @@ use uuid::Uuid;
 
 /// Takes a row of `packhorse.read_outbox`.
 pub(super) fn encode(row: &Row) -> Result<Vec<u8>, String> {
-    let properties: Map<String, Value> =
-        serde_json::from_str(row.get("properties")).map_err(|error| format!("invalid properties: {error}"))?;
+    let properties: Map<String, Value> = serde_json::from_str(row.get("properties"))
+        .map_err(|error| format!("invalid properties: {error}"))?;
     let (id, body): (String, &[u8]) = (row.get::<_, Uuid>("uuid").to_string(), row.get("body"));
     let mut out = Vec::with_capacity(row.raw_size_bytes() + 64);
-    Header { durable: Some(true), ..Header::default() }.encode(&mut out);
+    Header {
+        durable: Some(true),
+        ..Header::default()
+    }
+    .encode(&mut out);
     let (message_id, creation_time) = (Some(MessageId::String(&id)), row.get("created_ms"));
-    Properties { message_id, creation_time, ..Properties::default() }.encode(&mut out);
+    Properties {
+        message_id,
+        creation_time,
+        ..Properties::default()
+    }
+    .encode(&mut out);
     if !properties.is_empty() {
         codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
         ValueWriter::map(&mut out, |map| {

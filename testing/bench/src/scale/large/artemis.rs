@@ -2,8 +2,8 @@
 
 use super::{Result, Socket, TIMEOUT, compare, read_sized_frame};
 use packhorse_artemis::{
-    ANYCAST, BodyEnd, CONTROL_CHANNEL, Frame, HANDSHAKE, Header, NewConsumer, NewSession, PING_CHANNEL, Packet,
-    PropertyWriter, Text, VERSION, Value, kind, property, put_text,
+    ANYCAST, BodyEnd, CONTROL_CHANNEL, Frame, HANDSHAKE, Header, NewConsumer, NewSession,
+    PING_CHANNEL, Packet, PropertyWriter, Text, VERSION, Value, kind, property, put_text,
 };
 use std::io::Write;
 
@@ -24,7 +24,10 @@ fn open(socket: &mut Socket) -> Result<()> {
     };
     let mut out = HANDSHAKE.to_vec();
     Packet::CreateSession { session }.encode(CONTROL_CHANNEL, &mut out);
-    Packet::Ping { ttl_ms: TIMEOUT.as_millis() as i64 }.encode(PING_CHANNEL, &mut out);
+    Packet::Ping {
+        ttl_ms: TIMEOUT.as_millis() as i64,
+    }
+    .encode(PING_CHANNEL, &mut out);
     Ok(socket.get_mut().write_all(&out)?)
 }
 
@@ -36,13 +39,22 @@ fn write(socket: &mut Socket, packet: &Packet<'_>) -> Result<()> {
 
 fn read<'a>(socket: &mut Socket, buffer: &'a mut Vec<u8>) -> Result<Packet<'a>> {
     *buffer = read_sized_frame(socket)?;
-    match Frame::decode(buffer, usize::MAX)?.ok_or("the broker closed the connection")?.packet {
+    match Frame::decode(buffer, usize::MAX)?
+        .ok_or("the broker closed the connection")?
+        .packet
+    {
         Packet::Exception { text, .. } => Err(text.unwrap_or_default().into()),
         packet => Ok(packet),
     }
 }
 
-fn send(socket: &mut Socket, queue: &str, kind: u8, is_compressed: bool, body: &[u8]) -> Result<()> {
+fn send(
+    socket: &mut Socket,
+    queue: &str,
+    kind: u8,
+    is_compressed: bool,
+    body: &[u8],
+) -> Result<()> {
     let mut address = Vec::new();
     let mut buffer = Vec::new();
     let mut properties = PropertyWriter::new(&mut buffer);
@@ -58,10 +70,26 @@ fn send(socket: &mut Socket, queue: &str, kind: u8, is_compressed: bool, body: &
     write(socket, &Packet::SendLarge { header })?;
 
     for bytes in body.chunks(CHUNK_BYTES) {
-        write(socket, &Packet::SendChunk { bytes, end: BodyEnd(None), responds: false, correlation: 0 })?;
+        write(
+            socket,
+            &Packet::SendChunk {
+                bytes,
+                end: BodyEnd(None),
+                responds: false,
+                correlation: 0,
+            },
+        )?;
     }
     let end = BodyEnd(Some(body.len() as i64));
-    write(socket, &Packet::SendChunk { bytes: &[], end, responds: true, correlation: 1 })?;
+    write(
+        socket,
+        &Packet::SendChunk {
+            bytes: &[],
+            end,
+            responds: true,
+            correlation: 1,
+        },
+    )?;
 
     while !matches!(read(socket, &mut buffer)?, Packet::Done { .. }) {}
     Ok(())
@@ -85,21 +113,40 @@ pub(super) fn send_text(socket: &mut Socket, queue: &str, letters: &[u8]) -> Res
 
 pub(super) fn send_compressed(socket: &mut Socket, queue: &str, body: &[u8]) -> Result<()> {
     open(socket)?;
-    send(socket, queue, kind::BYTES, true, &miniz_oxide::deflate::compress_to_vec_zlib(body, 6))
+    send(
+        socket,
+        queue,
+        kind::BYTES,
+        true,
+        &miniz_oxide::deflate::compress_to_vec_zlib(body, 6),
+    )
 }
 
 fn receive(socket: &mut Socket, queue: &str) -> Result<Vec<u8>> {
     open(socket)?;
 
     let mut buffer = Vec::new();
-    let consumer = NewConsumer { queue: Text::new(queue, &mut buffer), responds: true, ..NewConsumer::default() };
+    let consumer = NewConsumer {
+        queue: Text::new(queue, &mut buffer),
+        responds: true,
+        ..NewConsumer::default()
+    };
     write(socket, &Packet::CreateConsumer { consumer })?;
-    write(socket, &Packet::ConsumerCredit { consumer: 0, bytes: -1 })?;
+    write(
+        socket,
+        &Packet::ConsumerCredit {
+            consumer: 0,
+            bytes: -1,
+        },
+    )?;
     write(socket, &Packet::Start)?;
 
     let mut body = Vec::new();
     loop {
-        if let Packet::DeliverChunk { bytes, continues, .. } = read(socket, &mut buffer)? {
+        if let Packet::DeliverChunk {
+            bytes, continues, ..
+        } = read(socket, &mut buffer)?
+        {
             body.extend_from_slice(bytes);
             if !continues {
                 return Ok(body);

@@ -10,7 +10,10 @@ fn expect_frame(socket: &mut Socket, command: &str) -> Result<Vec<u8>> {
     socket.read_until(0, &mut frame)?;
     frame.pop();
 
-    let head_length = frame.windows(2).position(|pair| pair == b"\n\n").ok_or("the broker closed the connection")?;
+    let head_length = frame
+        .windows(2)
+        .position(|pair| pair == b"\n\n")
+        .ok_or("the broker closed the connection")?;
     let head = String::from_utf8_lossy(&frame[..head_length]);
     if !head.trim_start().starts_with(command) {
         return Err(format!("expected {command}, got {head}").into());
@@ -19,7 +22,10 @@ fn expect_frame(socket: &mut Socket, command: &str) -> Result<Vec<u8>> {
 }
 
 pub(super) fn send(socket: &mut Socket, queue: &str, letters: &[u8]) -> Result<()> {
-    write!(socket.get_mut(), "{STOMP_LOGIN}SEND\ndestination:{queue}\npersistent:true\nreceipt:1\n\n")?;
+    write!(
+        socket.get_mut(),
+        "{STOMP_LOGIN}SEND\ndestination:{queue}\npersistent:true\nreceipt:1\n\n"
+    )?;
     socket.get_mut().write_all(letters)?;
     socket.get_mut().write_all(b"\0")?;
 
@@ -28,7 +34,10 @@ pub(super) fn send(socket: &mut Socket, queue: &str, letters: &[u8]) -> Result<(
 }
 
 pub(super) fn receive(socket: &mut Socket, queue: &str, letters: &[u8]) -> Result<()> {
-    write!(socket.get_mut(), "{STOMP_LOGIN}SUBSCRIBE\nid:1\ndestination:{queue}\n\n\0")?;
+    write!(
+        socket.get_mut(),
+        "{STOMP_LOGIN}SUBSCRIBE\nid:1\ndestination:{queue}\n\n\0"
+    )?;
 
     expect_frame(socket, "CONNECTED")?;
     compare(&expect_frame(socket, "MESSAGE")?, letters)

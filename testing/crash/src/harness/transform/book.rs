@@ -33,14 +33,28 @@ impl Book {
     /// Replays what earlier processes wrote, and opens the file for appending.
     pub(super) fn open(path: &Path) -> Result<Book, String> {
         let wrong = |e: std::io::Error| format!("{}: {e}", path.display());
-        let text = if path.exists() { std::fs::read_to_string(path).map_err(wrong)? } else { String::new() };
+        let text = if path.exists() {
+            std::fs::read_to_string(path).map_err(wrong)?
+        } else {
+            String::new()
+        };
         // Discard an incomplete last line. The worker had not yet acted on it.
         let whole = text.rfind('\n').map_or(0, |end| end + 1);
-        let file = File::options().create(true).append(true).open(path).map_err(wrong)?;
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map_err(wrong)?;
         file.set_len(whole as u64).map_err(wrong)?;
-        let mut book = Book { file, next: 1, committed: None, open: None };
+        let mut book = Book {
+            file,
+            next: 1,
+            committed: None,
+            open: None,
+        };
         for line in text[..whole].lines() {
-            book.read(line).ok_or_else(|| format!("{}: {line:?} is no line of a book", path.display()))?;
+            book.read(line)
+                .ok_or_else(|| format!("{}: {line:?} is no line of a book", path.display()))?;
         }
         Ok(book)
     }
@@ -49,8 +63,16 @@ impl Book {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
             ["ask", counter, tx, origins] => {
-                let tx = if tx == "-" { None } else { Some(tx.parse().ok()?) };
-                let asked = Commit { counter: counter.parse().ok()?, tx, origins: origins.parse().ok()? };
+                let tx = if tx == "-" {
+                    None
+                } else {
+                    Some(tx.parse().ok()?)
+                };
+                let asked = Commit {
+                    counter: counter.parse().ok()?,
+                    tx,
+                    origins: origins.parse().ok()?,
+                };
                 (self.next, self.open) = (asked.counter + 1, Some(asked));
             }
             ["yes"] => self.committed = self.open.take(),
@@ -61,12 +83,18 @@ impl Book {
     }
 
     fn put(&mut self, line: &str) -> Result<(), String> {
-        self.file.write_all(line.as_bytes()).map_err(|e| format!("cannot write a book: {e}"))
+        self.file
+            .write_all(line.as_bytes())
+            .map_err(|e| format!("cannot write a book: {e}"))
     }
 
     /// Logs a commit that is about to be requested, and returns its number.
     pub(super) fn ask(&mut self, tx: Option<u64>, origins: u64) -> Result<u64, String> {
-        let asked = Commit { counter: self.next, tx, origins };
+        let asked = Commit {
+            counter: self.next,
+            tx,
+            origins,
+        };
         let tx = tx.map_or("-".to_owned(), |tx| tx.to_string());
         self.put(&format!("ask {} {tx} {origins}\n", asked.counter))?;
         (self.next, self.open) = (self.next + 1, Some(asked));
@@ -103,7 +131,11 @@ mod tests {
         book.learn(true).unwrap();
         book.ask(Some(7), 50).unwrap();
         let mut book = Book::open(&path).unwrap();
-        let open = Commit { counter: 2, tx: Some(7), origins: 50 };
+        let open = Commit {
+            counter: 2,
+            tx: Some(7),
+            origins: 50,
+        };
         assert_eq!((book.next, book.open, book.origins()), (3, Some(open), 0));
         book.learn(false).unwrap();
         book.ask(Some(8), 50).unwrap();
@@ -111,6 +143,9 @@ mod tests {
         book.put("ask 4 9 9").unwrap();
         let book = Book::open(&path).unwrap();
         assert_eq!((book.next, book.open, book.origins()), (4, None, 50));
-        assert!(Book::open(&path).unwrap().open.is_none(), "the line in part is gone");
+        assert!(
+            Book::open(&path).unwrap().open.is_none(),
+            "the line in part is gone"
+        );
     }
 }

@@ -80,7 +80,10 @@ pub fn run(plan: &Plan) -> Result<Figures, String> {
         bin: plan.bin.clone(),
         data: plan.dir.join("data"),
         dir: plan.dir.clone(),
-        settings: SETTINGS.iter().map(|setting| (*setting).to_owned()).collect(),
+        settings: SETTINGS
+            .iter()
+            .map(|setting| (*setting).to_owned())
+            .collect(),
         shards: 1,
         environment: plan.environment.clone(),
         amqp,
@@ -105,7 +108,9 @@ pub fn run(plan: &Plan) -> Result<Figures, String> {
     for kind in ["the broker killed", "a client killed"] {
         let kills = run.figures.of(kind);
         if plan.messages >= LONG && kills < KILLS {
-            run.figures.found.push(format!("blind: {kills} times {kind}"));
+            run.figures
+                .found
+                .push(format!("blind: {kills} times {kind}"));
         }
     }
     Ok(std::mem::take(&mut run.figures))
@@ -115,7 +120,12 @@ impl Run<'_> {
     fn start(&mut self) -> Result<Broker, String> {
         self.setup.shards = 1 + self.random.below(2) as u16;
         let broker = Broker::start(&self.setup, &mut KillNine)?;
-        self.writer.put(broker.ready_ns, &Event::Broker { change: BrokerChange::Start })?;
+        self.writer.put(
+            broker.ready_ns,
+            &Event::Broker {
+                change: BrokerChange::Start,
+            },
+        )?;
         self.writer.flush()?;
         Ok(broker)
     }
@@ -125,23 +135,57 @@ impl Run<'_> {
         let log = self.plan.dir.join(format!("{name}.log"));
         let stderr = File::options().create(true).append(true).open(&log);
         let stderr = stderr.map_err(|e| format!("{}: {e}", log.display()))?;
-        let history = self.plan.dir.join("history").join(format!("{name}-{life}.jsonl"));
+        let history = self
+            .plan
+            .dir
+            .join("history")
+            .join(format!("{name}-{life}.jsonl"));
         let mut command = Command::new(&self.plan.program);
-        command.arg("worker").args(["--role", &format!("{role:?}").to_lowercase()]);
+        command
+            .arg("worker")
+            .args(["--role", &format!("{role:?}").to_lowercase()]);
         command.args(["--number", &number.to_string(), "--life", &life.to_string()]);
-        command.args(["--to", &self.setup.amqp.to_string(), "--run", &self.run.to_string()]);
-        command.args(["--seed", &self.random.number().to_string(), "--origins", &self.plan.messages.to_string()]);
-        command.arg("--history").arg(history).arg("--book").arg(self.plan.dir.join(format!("{name}.book")));
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(stderr);
-        let child = command.spawn().map_err(|e| format!("cannot run a worker: {e}"))?;
-        Ok(Worker { role, number, life, child })
+        command.args([
+            "--to",
+            &self.setup.amqp.to_string(),
+            "--run",
+            &self.run.to_string(),
+        ]);
+        command.args([
+            "--seed",
+            &self.random.number().to_string(),
+            "--origins",
+            &self.plan.messages.to_string(),
+        ]);
+        command
+            .arg("--history")
+            .arg(history)
+            .arg("--book")
+            .arg(self.plan.dir.join(format!("{name}.book")));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(stderr);
+        let child = command
+            .spawn()
+            .map_err(|e| format!("cannot run a worker: {e}"))?;
+        Ok(Worker {
+            role,
+            number,
+            life,
+            child,
+        })
     }
 
     /// Runs and kills processes until all messages are forwarded. Returns the broker that is then running.
     fn work(&mut self) -> Result<Broker, String> {
         let mut broker = self.start()?;
         for number in 0..=TRANSFORMERS {
-            let role = if number == 0 { Role::Feeder } else { Role::Transformer };
+            let role = if number == 0 {
+                Role::Feeder
+            } else {
+                Role::Transformer
+            };
             let worker = self.spawn(role, number, 0)?;
             self.workers.push(worker);
         }
@@ -162,13 +206,17 @@ impl Run<'_> {
                 }
                 if seen.elapsed() > TIMEOUT {
                     let log = tail(&self.setup.log());
-                    return Err(format!("{out} messages are sent on, and no more for {TIMEOUT:?}: {log}"));
+                    return Err(format!(
+                        "{out} messages are sent on, and no more for {TIMEOUT:?}: {log}"
+                    ));
                 }
                 // Keep waiting. The last messages may be fewer than `PROGRESS`, and then no further kill happens.
                 pause(Duration::from_millis(2));
             }
             if self.random.below(2) == 0 {
-                self.writer.record(&Event::Broker { change: BrokerChange::Kill })?;
+                self.writer.record(&Event::Broker {
+                    change: BrokerChange::Kill,
+                })?;
                 broker.kill(&mut KillNine)?;
                 self.figures.fault("the broker killed");
                 broker = self.start()?;
@@ -180,13 +228,20 @@ impl Run<'_> {
     }
 
     fn depth(&self, broker: &Broker, queue: &str) -> Result<u64, String> {
-        let Some(found) = broker.queue(queue)? else { return Ok(0) };
-        found["depth"].as_u64().ok_or_else(|| format!("no depth in {found}"))
+        let Some(found) = broker.queue(queue)? else {
+            return Ok(0);
+        };
+        found["depth"]
+            .as_u64()
+            .ok_or_else(|| format!("no depth in {found}"))
     }
 
     /// Returns whether the feeder has sent everything and exited.
     fn is_fed(&mut self) -> Result<bool, String> {
-        let status = self.workers[0].child.try_wait().map_err(|e| e.to_string())?;
+        let status = self.workers[0]
+            .child
+            .try_wait()
+            .map_err(|e| e.to_string())?;
         Ok(status.is_some_and(|status| status.success()))
     }
 
@@ -198,7 +253,10 @@ impl Run<'_> {
                 }
                 let name = format!("{:?}-{}", worker.role, worker.number).to_lowercase();
                 let log = tail(&self.plan.dir.join(format!("{name}.log")));
-                return Err(format!("{name} ended ({status}): {log}; broker: {}", tail(&self.setup.log())));
+                return Err(format!(
+                    "{name} ended ({status}): {log}; broker: {}",
+                    tail(&self.setup.log())
+                ));
             }
         }
         Ok(())
@@ -206,22 +264,39 @@ impl Run<'_> {
 
     /// Kills a worker with `SIGKILL`, and starts it again.
     fn kill(&mut self, which: usize) -> Result<(), String> {
-        let Worker { role, number, life, child } = &mut self.workers[which];
+        let Worker {
+            role,
+            number,
+            life,
+            child,
+        } = &mut self.workers[which];
         let (role, number, life) = (*role, *number, *life + 1);
         if child.try_wait().is_ok_and(|ended| ended.is_some()) {
             return Ok(());
         }
-        child.kill().and_then(|()| child.wait()).map_err(|e| format!("cannot kill a worker: {e}"))?;
+        child
+            .kill()
+            .and_then(|()| child.wait())
+            .map_err(|e| format!("cannot kill a worker: {e}"))?;
         self.figures.fault("a client killed");
         self.workers[which] = self.spawn(role, number, life)?;
         Ok(())
     }
 
     /// Stops the workers and drains the output queue. Returns how often each origin was received.
-    fn finish(&mut self, mut broker: Broker) -> Result<std::collections::HashMap<u64, u32>, String> {
+    fn finish(
+        &mut self,
+        mut broker: Broker,
+    ) -> Result<std::collections::HashMap<u64, u32>, String> {
         for worker in &mut self.workers[1..] {
-            let stdin = worker.child.stdin.as_mut().ok_or("a worker's input is not piped")?;
-            let written = stdin.write_all(format!("{}\n", Order::End.word()).as_bytes()).and_then(|()| stdin.flush());
+            let stdin = worker
+                .child
+                .stdin
+                .as_mut()
+                .ok_or("a worker's input is not piped")?;
+            let written = stdin
+                .write_all(format!("{}\n", Order::End.word()).as_bytes())
+                .and_then(|()| stdin.flush());
             written.map_err(|e| format!("a worker takes no orders: {e}"))?;
         }
         let until = Instant::now() + TIMEOUT;
@@ -243,12 +318,16 @@ impl Run<'_> {
                 break;
             }
             if Instant::now() > until {
-                self.figures.found.push(format!("{out} messages are in {OUT} before the last kill"));
+                self.figures
+                    .found
+                    .push(format!("{out} messages are in {OUT} before the last kill"));
                 break;
             }
             pause(Duration::from_millis(2));
         }
-        self.writer.record(&Event::Broker { change: BrokerChange::Kill })?;
+        self.writer.record(&Event::Broker {
+            change: BrokerChange::Kill,
+        })?;
         broker.kill(&mut KillNine)?;
         self.figures.fault("the broker killed");
         broker = self.start()?;
@@ -258,18 +337,33 @@ impl Run<'_> {
             let at = now_ns();
             match self.depth(&broker, queue)? {
                 0 => self.writer.put(at, &Event::Drained { queue })?,
-                left => self.figures.found.push(format!("{left} messages are left in {queue}")),
+                left => self
+                    .figures
+                    .found
+                    .push(format!("{left} messages are left in {queue}")),
             }
         }
-        let dead =
-            dead_letters::read(dead_letters::NAME, self.setup.amqp, &broker, self.run, &mut self.writer, TIMEOUT)?;
+        let dead = dead_letters::read(
+            dead_letters::NAME,
+            self.setup.amqp,
+            &broker,
+            self.run,
+            &mut self.writer,
+            TIMEOUT,
+        )?;
         for letter in dead {
-            self.figures.found.push(format!("a healthy message was dead-lettered: {letter:?}"));
+            self.figures
+                .found
+                .push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
-        self.writer.record(&Event::Broker { change: BrokerChange::Exit(None) })?;
+        self.writer.record(&Event::Broker {
+            change: BrokerChange::Exit(None),
+        })?;
         let status = broker.stop()?;
         if !status.success() {
-            self.figures.found.push(format!("a stop in order ended with {status}"));
+            self.figures
+                .found
+                .push(format!("a stop in order ended with {status}"));
         }
         self.writer.record(&Event::End)?;
         Ok(origins)
@@ -278,12 +372,20 @@ impl Run<'_> {
     /// Checks that each origin was received exactly once.
     fn count(&mut self, origins: &std::collections::HashMap<u64, u32>) {
         let all = 0..self.plan.messages;
-        let missing = all.clone().filter(|origin| !origins.contains_key(origin)).count();
+        let missing = all
+            .clone()
+            .filter(|origin| !origins.contains_key(origin))
+            .count();
         let more: u64 = origins.values().map(|count| u64::from(*count) - 1).sum();
-        let strange = origins.keys().filter(|origin| !all.contains(origin)).count();
+        let strange = origins
+            .keys()
+            .filter(|origin| !all.contains(origin))
+            .count();
         if missing + strange > 0 || more > 0 {
-            let text =
-                format!("of {} messages {missing} are missing, {more} came again, {strange} are strange", all.end);
+            let text = format!(
+                "of {} messages {missing} are missing, {more} came again, {strange} are strange",
+                all.end
+            );
             self.figures.found.push(text);
         }
         self.figures.count("messages", self.plan.messages);
@@ -295,25 +397,35 @@ impl Run<'_> {
             self.tally(path)?;
         }
         let sources = files.iter().map(|path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let name = path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
             File::open(path).map(|file| (name, BufReader::with_capacity(1 << 16, file)))
         });
-        let sources = sources.collect::<Result<Vec<_>, _>>().map_err(|e| format!("cannot read a history: {e}"))?;
-        let report: Report = check_files(sources, &Options::default()).map_err(|e| format!("not to be judged: {e}"))?;
+        let sources = sources
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|e| format!("cannot read a history: {e}"))?;
+        let report: Report = check_files(sources, &Options::default())
+            .map_err(|e| format!("not to be judged: {e}"))?;
         for violation in report.violations().iter().take(10) {
             self.figures.found.push(violation.to_string());
         }
         for invariant in packhorse_history::Invariant::ALL {
             let judged = report.judged(invariant);
             if judged > 0 {
-                self.figures.count(&format!("judged by {}", invariant.code()), judged);
+                self.figures
+                    .count(&format!("judged by {}", invariant.code()), judged);
             }
         }
         let log = fs::read(self.setup.log()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let bad = |line: &&str| line.contains(" ERROR ") || line.contains("assertion failed");
         if let Some(line) = log.lines().find(bad) {
-            self.figures.found.push(format!("the broker's log says: {line}"));
+            self.figures
+                .found
+                .push(format!("the broker's log says: {line}"));
         }
         Ok(())
     }
@@ -324,7 +436,9 @@ impl Run<'_> {
         let file = File::open(path).map_err(|e| format!("{name}: {e}"))?;
         let mut counts = [0; 3];
         let read = || -> Result<(), packhorse_history::HistoryError> {
-            let Some(mut source) = Source::open(name.clone(), BufReader::new(file))? else { return Ok(()) };
+            let Some(mut source) = Source::open(name.clone(), BufReader::new(file))? else {
+                return Ok(());
+            };
             while source.advance()? {
                 match source.event()? {
                     Event::CommitOk { .. } => counts[0] += 1,
@@ -336,7 +450,10 @@ impl Run<'_> {
             Ok(())
         };
         read().map_err(|e| e.to_string())?;
-        for (what, count) in ["committed", "rolled back", "commits without an answer"].iter().zip(counts) {
+        for (what, count) in ["committed", "rolled back", "commits without an answer"]
+            .iter()
+            .zip(counts)
+        {
             self.figures.count(what, count);
         }
         Ok(())

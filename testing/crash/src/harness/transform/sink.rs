@@ -22,8 +22,10 @@ pub(super) fn take(
     depth: u64,
     writer: &mut HistoryWriter,
 ) -> Result<HashMap<u64, u32>, String> {
-    client::run(to, "sink", async |connection| drain(connection, run, consumer, depth, writer).await)
-        .map_err(|broken| format!("taking what is in {OUT}: {broken:?}"))
+    client::run(to, "sink", async |connection| {
+        drain(connection, run, consumer, depth, writer).await
+    })
+    .map_err(|broken| format!("taking what is in {OUT}: {broken:?}"))
 }
 
 async fn drain(
@@ -34,30 +36,57 @@ async fn drain(
     writer: &mut HistoryWriter,
 ) -> Result<HashMap<u64, u32>, Broken> {
     let mut record = |event: Event<'_>| writer.record(&event).map_err(Broken::Refused);
-    record(Event::Attach { consumer, queue: OUT, presettled: false, filtered: false })?;
+    record(Event::Attach {
+        consumer,
+        queue: OUT,
+        presettled: false,
+        filtered: false,
+    })?;
     let link = client::consumer(connection, OUT, client::exact_credit()).await?;
     let (mut origins, mut confirmed, mut last_progress) = (HashMap::new(), 0, Instant::now());
     while confirmed < depth {
         if last_progress.elapsed() > TIMEOUT {
-            return Err(Broken::Refused(format!("{confirmed} of {depth} came, and no more for a minute")));
+            return Err(Broken::Refused(format!(
+                "{confirmed} of {depth} came, and no more for a minute"
+            )));
         }
-        record(Event::Credit { consumer, credit: CREDIT })?;
+        record(Event::Credit {
+            consumer,
+            credit: CREDIT,
+        })?;
         let mut confirms = Vec::new();
         for delivery in client::fetch(&link, CREDIT).await? {
-            let seen @ Seen { message, origin, .. } = Seen::of(run, delivery.encoded());
+            let seen @ Seen {
+                message, origin, ..
+            } = Seen::of(run, delivery.encoded());
             record(seen.event(consumer, OUT))?;
-            let origin = origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
+            let origin =
+                origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
             *origins.entry(origin).or_default() += 1;
-            record(Event::Ack { message, consumer, confirmed: false, tx: None })?;
+            record(Event::Ack {
+                message,
+                consumer,
+                confirmed: false,
+                tx: None,
+            })?;
             confirms.push((message, delivery.settle_confirmed(Outcome::Accept)?));
         }
         for (message, confirm) in confirms {
             confirm.await?;
-            record(Event::Ack { message, consumer, confirmed: true, tx: None })?;
+            record(Event::Ack {
+                message,
+                consumer,
+                confirmed: true,
+                tx: None,
+            })?;
             (confirmed, last_progress) = (confirmed + 1, Instant::now());
         }
     }
-    record(Event::Detach { consumer, orderly: true, confirmed: false })?;
+    record(Event::Detach {
+        consumer,
+        orderly: true,
+        confirmed: false,
+    })?;
     connection.close().await?;
     Ok(origins)
 }

@@ -15,8 +15,9 @@ use crate::wire::{Broken, Wire, misuse};
 use packhorse_client_core::codec::Discharge;
 use packhorse_client_core::transaction::{Request, Response, TxCommit, TxOutcome, TxStatus};
 use packhorse_client_core::{
-    Client, Commits, ControllerOptions, Decision, Event as ClientEvent, Joiner, LinkId, Options, Piece,
-    ReceiverOptions, SenderOptions, SenderSettleMode, SessionId, Verdict, broker_id, response,
+    Client, Commits, ControllerOptions, Decision, Event as ClientEvent, Joiner, LinkId, Options,
+    Piece, ReceiverOptions, SenderOptions, SenderSettleMode, SessionId, Verdict, broker_id,
+    response,
 };
 use packhorse_history::{Event, MessageId};
 use std::collections::VecDeque;
@@ -135,14 +136,30 @@ enum Reply {
 }
 
 impl Inbox {
-    fn take(&mut self, client: &Client, event: ClientEvent<'_>, writer: &mut HistoryWriter) -> Result<(), Broken> {
+    fn take(
+        &mut self,
+        client: &Client,
+        event: ClientEvent<'_>,
+        writer: &mut HistoryWriter,
+    ) -> Result<(), Broken> {
         match event {
             ClientEvent::Message(transfer) => {
-                let Some(bytes) = self.joiner.push(&transfer) else { return Ok(()) };
-                let seen @ Seen { message, origin, .. } = Seen::of(self.run, bytes);
-                writer.put(now_ns(), &seen.event(self.consumer, IN)).map_err(Broken::Refused)?;
-                let origin = origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
-                self.got.push_back(Got { delivery: transfer.delivery_id, message, origin });
+                let Some(bytes) = self.joiner.push(&transfer) else {
+                    return Ok(());
+                };
+                let seen @ Seen {
+                    message, origin, ..
+                } = Seen::of(self.run, bytes);
+                writer
+                    .put(now_ns(), &seen.event(self.consumer, IN))
+                    .map_err(Broken::Refused)?;
+                let origin =
+                    origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
+                self.got.push_back(Got {
+                    delivery: transfer.delivery_id,
+                    message,
+                    origin,
+                });
             }
             ClientEvent::Outcomes { state } => {
                 for outcome in client.outcomes() {
@@ -150,14 +167,16 @@ impl Inbox {
                         self.answer = Some(match response(state.as_ref()) {
                             Response::Declared(id) => Reply::Declared(id.to_vec()),
                             Response::Accepted => Reply::Accepted,
-                            Response::Rejected(error) => {
-                                Reply::Rejected(error.map_or(String::new(), |error| error.condition.to_owned()))
-                            }
+                            Response::Rejected(error) => Reply::Rejected(
+                                error.map_or(String::new(), |error| error.condition.to_owned()),
+                            ),
                             Response::Status(outcome) => Reply::Status(outcome),
                             Response::Result(_) | Response::Other => Reply::Other,
                         });
                     } else if outcome.state == Decision::Rejected {
-                        return Err(Broken::Refused(format!("a message in a transaction is refused: {state:?}")));
+                        return Err(Broken::Refused(format!(
+                            "a message in a transaction is refused: {state:?}"
+                        )));
                     }
                 }
             }
@@ -202,7 +221,10 @@ struct Open {
 /// Runs a worker until its work is done or it is told to exit. Returns an error if it cannot continue.
 pub fn work(options: &WorkerOptions) -> Result<(), String> {
     if options.life >= MAX_INCARNATIONS {
-        return Err(format!("worker {} has no life {}", options.number, options.life));
+        return Err(format!(
+            "worker {} has no life {}",
+            options.number, options.life
+        ));
     }
     let name = format!("{:?}-{}-{}", options.role, options.number, options.life).to_lowercase();
     let mut worker = Worker {
@@ -224,7 +246,11 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
         match worker.connection(&name) {
             Err(End::Lost) => {
                 if let Some(consumer) = worker.consumer.take() {
-                    let gone = Event::Detach { consumer, orderly: false, confirmed: false };
+                    let gone = Event::Detach {
+                        consumer,
+                        orderly: false,
+                        confirmed: false,
+                    };
                     worker.writer.record(&gone)?;
                 }
                 // Record the unknown outcome only once, however many attempts to connect fail.
@@ -271,19 +297,56 @@ impl Worker<'_> {
     }
 
     fn connection(&mut self, name: &str) -> Result<(), End> {
-        let commits = Some(Commits { session: self.session(), next: self.book.next });
-        let options = Options { container_id: name.into(), commits, ..Options::default() };
+        let commits = Some(Commits {
+            session: self.session(),
+            next: self.book.next,
+        });
+        let options = Options {
+            container_id: name.into(),
+            commits,
+            ..Options::default()
+        };
         let mut broker = None;
-        let (mut wire, session) = Wire::open_with(self.options.to, options, |open| broker = broker_id(open))?;
-        let broker = broker.ok_or_else(|| End::Failed("the broker does not say which one it is".into()))?;
-        let control = wire.client.controller(session, &ControllerOptions { name: "control", xa: false, token: 0 });
-        let address = if self.options.role == Role::Feeder { IN } else { OUT };
-        let sender =
-            SenderOptions { name: "out", address: Some(address), settle: SenderSettleMode::Unsettled, token: 1 };
+        let (mut wire, session) =
+            Wire::open_with(self.options.to, options, |open| broker = broker_id(open))?;
+        let broker =
+            broker.ok_or_else(|| End::Failed("the broker does not say which one it is".into()))?;
+        let control = wire.client.controller(
+            session,
+            &ControllerOptions {
+                name: "control",
+                xa: false,
+                token: 0,
+            },
+        );
+        let address = if self.options.role == Role::Feeder {
+            IN
+        } else {
+            OUT
+        };
+        let sender = SenderOptions {
+            name: "out",
+            address: Some(address),
+            settle: SenderSettleMode::Unsettled,
+            token: 1,
+        };
         let out = wire.client.sender(session, &sender).map_err(misuse)?;
         let (producer, control) = (self.link_number(), control.map_err(misuse)?);
-        let inbox = Inbox { run: self.options.run, ..Inbox::default() };
-        let mut open = Open { wire, session, control, out, producer, sequence: 0, broker, inbox, tokens: 0 };
+        let inbox = Inbox {
+            run: self.options.run,
+            ..Inbox::default()
+        };
+        let mut open = Open {
+            wire,
+            session,
+            control,
+            out,
+            producer,
+            sequence: 0,
+            broker,
+            inbox,
+            tokens: 0,
+        };
         self.resolve(&mut open)?;
         if self.book.committed.is_none() {
             // Register the session with an empty commit, before any real commit depends on it.
@@ -302,7 +365,8 @@ impl Worker<'_> {
     fn turn(&mut self, open: &mut Open) -> Result<(), End> {
         self.writer.flush()?;
         let (inbox, writer) = (&mut open.inbox, &mut self.writer);
-        open.wire.turn(TURN, |client, event| inbox.take(client, event, writer))?;
+        open.wire
+            .turn(TURN, |client, event| inbox.take(client, event, writer))?;
         Ok(())
     }
 
@@ -311,20 +375,27 @@ impl Worker<'_> {
         while !open.wire.client.sendable(open.control) {
             self.turn(open)?;
             if Instant::now() > until {
-                return Err(End::Failed("no credit from the coordinator for a minute".into()));
+                return Err(End::Failed(
+                    "no credit from the coordinator for a minute".into(),
+                ));
             }
         }
         open.tokens += 1;
         // Requests use even tokens, and messages use odd ones.
         open.inbox.waits = open.tokens * 2;
         open.inbox.answer = None;
-        open.wire.client.request(open.control, open.inbox.waits, request).map_err(misuse)?;
+        open.wire
+            .client
+            .request(open.control, open.inbox.waits, request)
+            .map_err(misuse)?;
         loop {
             if let Some(reply) = open.inbox.answer.take() {
                 return Ok(reply);
             }
             if Instant::now() > until {
-                return Err(End::Failed(format!("no answer to {request:?} for a minute")));
+                return Err(End::Failed(format!(
+                    "no answer to {request:?} for a minute"
+                )));
             }
             self.turn(open)?;
         }
@@ -332,9 +403,18 @@ impl Worker<'_> {
 
     /// Queries and logs the outcome of the commit whose reply was lost, if there is one.
     fn resolve(&mut self, open: &mut Open) -> Result<(), End> {
-        let Some(asked) = self.book.open else { return Ok(()) };
+        let Some(asked) = self.book.open else {
+            return Ok(());
+        };
         let (broker, session) = (open.broker, self.session());
-        let reply = self.ask(open, &Request::TxStatus(TxStatus { broker, session, counter: asked.counter }))?;
+        let reply = self.ask(
+            open,
+            &Request::TxStatus(TxStatus {
+                broker,
+                session,
+                counter: asked.counter,
+            }),
+        )?;
         let committed = match (reply, asked.tx) {
             (Reply::Status(TxOutcome::Committed), _) => true,
             (Reply::Status(TxOutcome::RolledBack), _) => false,
@@ -348,7 +428,11 @@ impl Worker<'_> {
 
     fn record_outcome(&mut self, committed: bool) -> Result<(), String> {
         if let Some(tx) = self.book.open.and_then(|asked| asked.tx) {
-            let event = if committed { Event::CommitOk { tx } } else { Event::RollbackOk { tx } };
+            let event = if committed {
+                Event::CommitOk { tx }
+            } else {
+                Event::RollbackOk { tx }
+            };
             self.writer.record(&event)?;
         }
         self.book.learn(committed)
@@ -356,10 +440,22 @@ impl Worker<'_> {
 
     /// Runs one transaction that sends `origins` and acknowledges the messages in `took`, which arrived on the given
     /// link.
-    fn transaction(&mut self, open: &mut Open, origins: &[u64], took: Option<(LinkId, &[Got])>) -> Result<(), End> {
+    fn transaction(
+        &mut self,
+        open: &mut Open,
+        origins: &[u64],
+        took: Option<(LinkId, &[Got])>,
+    ) -> Result<(), End> {
         let tx = (!origins.is_empty()).then(|| self.tx_number());
         if let Some(tx) = tx {
-            self.writer.put(now_ns(), &Event::TxBegin { tx, xid: None, broker: None })?;
+            self.writer.put(
+                now_ns(),
+                &Event::TxBegin {
+                    tx,
+                    xid: None,
+                    broker: None,
+                },
+            )?;
         }
         let txn = match self.ask(open, &Request::Declare)? {
             Reply::Declared(txn) => txn,
@@ -367,8 +463,19 @@ impl Worker<'_> {
         };
         if let (Some((link, all)), Some(consumer)) = (took, self.consumer) {
             for got in all {
-                self.writer.put(now_ns(), &Event::Ack { message: got.message, consumer, confirmed: false, tx })?;
-                open.wire.client.settle_in(&txn, link, got.delivery, Verdict::Accept).map_err(misuse)?;
+                self.writer.put(
+                    now_ns(),
+                    &Event::Ack {
+                        message: got.message,
+                        consumer,
+                        confirmed: false,
+                        tx,
+                    },
+                )?;
+                open.wire
+                    .client
+                    .settle_in(&txn, link, got.delivery, Verdict::Accept)
+                    .map_err(misuse)?;
             }
         }
         for origin in origins {
@@ -377,35 +484,71 @@ impl Worker<'_> {
         if let Some(tx) = tx
             && self.random.below(ROLLBACK_ONE_IN) == 0
         {
-            let reply = self.ask(open, &Request::Discharge(Discharge { txn_id: &txn, fail: true }))?;
+            let reply = self.ask(
+                open,
+                &Request::Discharge(Discharge {
+                    txn_id: &txn,
+                    fail: true,
+                }),
+            )?;
             if reply != Reply::Accepted {
                 return Err(End::Failed(format!("{reply:?} to a rollback")));
             }
             self.writer.put(now_ns(), &Event::RollbackOk { tx })?;
             return Ok(());
         }
-        let counter = self.book.ask(tx, origins.last().map_or(self.book.origins(), |last| last + 1))?;
+        let counter = self.book.ask(
+            tx,
+            origins.last().map_or(self.book.origins(), |last| last + 1),
+        )?;
         if let Some(tx) = tx {
             self.writer.put(now_ns(), &Event::CommitSent { tx })?;
         }
         let (broker, session) = (open.broker, self.session());
-        match self.ask(open, &Request::TxCommit(TxCommit { txn_id: &txn, broker, session, counter }))? {
+        match self.ask(
+            open,
+            &Request::TxCommit(TxCommit {
+                txn_id: &txn,
+                broker,
+                session,
+                counter,
+            }),
+        )? {
             Reply::Accepted => self.record_outcome(true)?,
-            Reply::Rejected(why) if why.starts_with("amqp:transaction:") => self.record_outcome(false)?,
+            Reply::Rejected(why) if why.starts_with("amqp:transaction:") => {
+                self.record_outcome(false)?
+            }
             reply => return Err(End::Failed(format!("{reply:?} to a commit"))),
         }
         Ok(())
     }
 
-    fn send(&mut self, open: &mut Open, txn: &[u8], tx: Option<u64>, origin: u64) -> Result<(), End> {
+    fn send(
+        &mut self,
+        open: &mut Open,
+        txn: &[u8],
+        tx: Option<u64>,
+        origin: u64,
+    ) -> Result<(), End> {
         let message = MessageId::new(open.producer, open.sequence);
         open.sequence += 1;
-        let kind = Kind { size: 40 + self.random.below(400), persistent: true, priority: 4 };
-        let queue = if self.options.role == Role::Feeder { IN } else { OUT };
-        let (bytes, crc) = self.encoder.encode_about(self.options.run, message, kind, Some(origin));
+        let kind = Kind {
+            size: 40 + self.random.below(400),
+            persistent: true,
+            priority: 4,
+        };
+        let queue = if self.options.role == Role::Feeder {
+            IN
+        } else {
+            OUT
+        };
+        let (bytes, crc) = self
+            .encoder
+            .encode_about(self.options.run, message, kind, Some(origin));
         let bytes = bytes.to_vec();
         let until = Instant::now() + TIMEOUT;
-        while !open.wire.client.sendable(open.out) || !open.wire.client.fits(open.out, bytes.len()) {
+        while !open.wire.client.sendable(open.out) || !open.wire.client.fits(open.out, bytes.len())
+        {
             self.turn(open)?;
             if Instant::now() > until {
                 return Err(End::Failed(format!("no credit from {queue} for a minute")));
@@ -424,7 +567,10 @@ impl Worker<'_> {
         };
         self.writer.put(now_ns(), &event)?;
         let token = message.sequence * 2 + 1;
-        open.wire.client.send_in(txn, open.out, token, false, &[Piece::Copy(&bytes)]).map_err(misuse)?;
+        open.wire
+            .client
+            .send_in(txn, open.out, token, false, &[Piece::Copy(&bytes)])
+            .map_err(misuse)?;
         Ok(())
     }
 
@@ -432,7 +578,8 @@ impl Worker<'_> {
         while self.book.origins() < self.options.origins {
             self.listen()?;
             let first = self.book.origins();
-            let last = (first + 1 + self.random.below(4 * MAX_BATCH) as u64).min(self.options.origins);
+            let last =
+                (first + 1 + self.random.below(4 * MAX_BATCH) as u64).min(self.options.origins);
             let origins: Vec<u64> = (first..last).collect();
             self.transaction(open, &origins, None)?;
         }
@@ -442,10 +589,34 @@ impl Worker<'_> {
     fn transform(&mut self, open: &mut Open) -> Result<(), End> {
         let consumer = self.link_number();
         let at = now_ns();
-        self.writer.put(at, &Event::Attach { consumer, queue: IN, presettled: false, filtered: false })?;
-        self.writer.put(at, &Event::Credit { consumer, credit: CREDIT })?;
-        let receiver = ReceiverOptions { name: "in", address: IN, presettled: false, credit: CREDIT, token: 2 };
-        let link = open.wire.client.receiver(open.session, &receiver).map_err(misuse)?;
+        self.writer.put(
+            at,
+            &Event::Attach {
+                consumer,
+                queue: IN,
+                presettled: false,
+                filtered: false,
+            },
+        )?;
+        self.writer.put(
+            at,
+            &Event::Credit {
+                consumer,
+                credit: CREDIT,
+            },
+        )?;
+        let receiver = ReceiverOptions {
+            name: "in",
+            address: IN,
+            presettled: false,
+            credit: CREDIT,
+            token: 2,
+        };
+        let link = open
+            .wire
+            .client
+            .receiver(open.session, &receiver)
+            .map_err(misuse)?;
         (self.consumer, open.inbox.consumer) = (Some(consumer), consumer);
         loop {
             self.listen()?;
@@ -456,7 +627,11 @@ impl Worker<'_> {
             }
             if open.inbox.got.is_empty() {
                 if self.must_exit {
-                    self.writer.record(&Event::Detach { consumer, orderly: true, confirmed: false })?;
+                    self.writer.record(&Event::Detach {
+                        consumer,
+                        orderly: true,
+                        confirmed: false,
+                    })?;
                     self.consumer = None;
                     return Ok(());
                 }
@@ -468,7 +643,13 @@ impl Worker<'_> {
                 self.transaction(open, &origins, Some((link, &took)))?;
             }
             if open.wire.client.credit(link) <= CREDIT / 2 {
-                self.writer.put(now_ns(), &Event::Credit { consumer, credit: CREDIT })?;
+                self.writer.put(
+                    now_ns(),
+                    &Event::Credit {
+                        consumer,
+                        credit: CREDIT,
+                    },
+                )?;
                 open.wire.client.grant(link, CREDIT).map_err(misuse)?;
             }
         }

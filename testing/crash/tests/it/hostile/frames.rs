@@ -9,14 +9,29 @@ use packhorse_crash::frames::{self, Case, Owed};
 use packhorse_crash::{Heard, OPEN, Peer};
 
 fn check(case: &Case, all: &[Heard], when: &str) {
-    let last = all.last().unwrap_or_else(|| panic!("{} {when}: not a word", case.name));
+    let last = all
+        .last()
+        .unwrap_or_else(|| panic!("{} {when}: not a word", case.name));
     match case.owed {
         Owed::Close(condition) => {
-            assert_eq!((last.what, last.condition()), ("close", condition), "{} {when}: {all:?}", case.name);
+            assert_eq!(
+                (last.what, last.condition()),
+                ("close", condition),
+                "{} {when}: {all:?}",
+                case.name
+            );
             let (_, sentence) = last.error.as_ref().unwrap();
-            assert!(sentence.len() > 10, "{} {when}: a sentence for people: {sentence:?}", case.name);
+            assert!(
+                sentence.len() > 10,
+                "{} {when}: a sentence for people: {sentence:?}",
+                case.name
+            );
         }
-        Owed::Fine => assert!(all.iter().all(|heard| heard.error.is_none()), "{} {when}: {all:?}", case.name),
+        Owed::Fine => assert!(
+            all.iter().all(|heard| heard.error.is_none()),
+            "{} {when}: {all:?}",
+            case.name
+        ),
         Owed::Reject(_) => unreachable!("messages are looked at where they are sent"),
     }
 }
@@ -52,16 +67,29 @@ pub(crate) fn frames_after_login(run: &Run) {
 }
 
 pub(crate) fn frames_before_login(run: &Run) {
-    for case in frames::connection_cases().iter().chain(&frames::open_cases()).chain(&frames::message_cases()) {
+    for case in frames::connection_cases()
+        .iter()
+        .chain(&frames::open_cases())
+        .chain(&frames::message_cases())
+    {
         // As the first bytes of a connection: the broker sends at most its protocol header, and closes.
         let mut peer = Peer::connect(run.to);
         let all = peer.say(&case.bytes).hang_up().rest();
-        assert!(all.len() <= 1 && all.iter().all(|heard| heard.what == "header"), "{}: {all:?}", case.name);
+        assert!(
+            all.len() <= 1 && all.iter().all(|heard| heard.what == "header"),
+            "{}: {all:?}",
+            case.name
+        );
         // In place of `sasl-init`: the broker sends its mechanisms, and closes without a login.
         let mut peer = Peer::connect(run.to);
-        let all = peer.say(&SASL_PROTOCOL_HEADER).say(&case.bytes).hang_up().rest();
+        let all = peer
+            .say(&SASL_PROTOCOL_HEADER)
+            .say(&case.bytes)
+            .hang_up()
+            .rest();
         assert!(
-            all.iter().all(|heard| ["header", "sasl-mechanisms"].contains(&heard.what)),
+            all.iter()
+                .all(|heard| ["header", "sasl-mechanisms"].contains(&heard.what)),
             "{} in the login: {all:?}",
             case.name
         );
@@ -69,32 +97,63 @@ pub(crate) fn frames_before_login(run: &Run) {
         let mut peer = Peer::connect(run.to);
         peer.say(&SASL_PROTOCOL_HEADER);
         let body = case.bytes.get(8..).unwrap_or_default().to_vec();
-        let all = peer.sasl(|out| out.extend_from_slice(&body)).hang_up().rest();
-        assert!(all.iter().all(|heard| heard.what != "open"), "{} as a SASL frame: {all:?}", case.name);
+        let all = peer
+            .sasl(|out| out.extend_from_slice(&body))
+            .hang_up()
+            .rest();
+        assert!(
+            all.iter().all(|heard| heard.what != "open"),
+            "{} as a SASL frame: {all:?}",
+            case.name
+        );
     }
 }
 
 pub(crate) fn openings(run: &Run) {
     for case in frames::open_cases() {
         let mut peer = Peer::connect(run.to);
-        check(&case, &peer.log_in().say(&case.bytes).hang_up().rest(), "in place of open");
+        check(
+            &case,
+            &peer.log_in().say(&case.bytes).hang_up().rest(),
+            "in place of open",
+        );
         // Without SASL.
         let mut peer = Peer::connect(run.to);
-        check(&case, &peer.say(&PROTOCOL_HEADER).say(&case.bytes).hang_up().rest(), "in place of open, no SASL");
+        check(
+            &case,
+            &peer.say(&PROTOCOL_HEADER).say(&case.bytes).hang_up().rest(),
+            "in place of open, no SASL",
+        );
     }
 }
 
 pub(crate) fn tiny_frame_sizes(run: &Run) {
     for size in 0..512 {
         let mut peer = Peer::connect(run.to);
-        let reply = peer.log_in().open(&Open { max_frame_size: size, ..OPEN }).closed();
+        let reply = peer
+            .log_in()
+            .open(&Open {
+                max_frame_size: size,
+                ..OPEN
+            })
+            .closed();
         let (condition, sentence) = reply.error.unwrap_or_default();
         assert_eq!(condition, "amqp:connection:framing-error", "{size}");
-        assert!(sentence.contains("512") && sentence.contains(&size.to_string()), "limit and value: {sentence}");
+        assert!(
+            sentence.contains("512") && sentence.contains(&size.to_string()),
+            "limit and value: {sentence}"
+        );
     }
     // The minimum of 512 bytes is accepted, and the broker's frames fit in it.
     let mut peer = Peer::connect(run.to);
-    peer.log_in().open(&Open { max_frame_size: 512, ..OPEN }).begin(0).sender(0, "hostile").until_credit();
+    peer.log_in()
+        .open(&Open {
+            max_frame_size: 512,
+            ..OPEN
+        })
+        .begin(0)
+        .sender(0, "hostile")
+        .until_credit();
 }
 
 pub(crate) fn messages(run: &Run) {
@@ -107,19 +166,35 @@ pub(crate) fn messages(run: &Run) {
         assert_eq!(reply.delivery, Some(delivery as u32), "{}", case.name);
         match case.owed {
             Owed::Reject(condition) => {
-                assert_eq!((&*reply.state, reply.condition()), ("rejected", condition), "{}: {reply:?}", case.name);
+                assert_eq!(
+                    (&*reply.state, reply.condition()),
+                    ("rejected", condition),
+                    "{}: {reply:?}",
+                    case.name
+                );
             }
             _ => assert_eq!(reply.state, "accepted", "{}: {reply:?}", case.name),
         }
     }
-    assert_eq!(run.broker.queue("hostile-messages")["ready"], 1, "only the legal one is there");
+    assert_eq!(
+        run.broker.queue("hostile-messages")["ready"],
+        1,
+        "only the legal one is there"
+    );
 }
 
 pub(crate) fn foreign_protocols(run: &Run) {
     for (name, hello) in frames::foreign_hellos() {
         let all = Peer::connect(run.to).say(&hello).rest();
-        assert_eq!(all.iter().map(|heard| heard.what).collect::<Vec<_>>(), ["header"], "{name}");
-        assert_eq!(all[0].channel, 3, "{name}: the header of SASL is what we want");
+        assert_eq!(
+            all.iter().map(|heard| heard.what).collect::<Vec<_>>(),
+            ["header"],
+            "{name}"
+        );
+        assert_eq!(
+            all[0].channel, 3,
+            "{name}: the header of SASL is what we want"
+        );
     }
     run.broker.logged(&["speaks TLS to a port without TLS"]);
     // Connections that close without sending anything.
@@ -128,9 +203,19 @@ pub(crate) fn foreign_protocols(run: &Run) {
         assert!(Peer::connect(run.to).hang_up().ends());
     }
     // Garbage on the HTTP port.
-    for garbage in [&b"\x16\x03\x01\x02\x00\x01"[..], b"AMQP\x00\x01\x00\x00", &[0xff; 70_000], b"GET /\r\n", b"POST "]
-    {
-        assert!(Peer::connect(run.broker.http()).say(garbage).hang_up().ends());
+    for garbage in [
+        &b"\x16\x03\x01\x02\x00\x01"[..],
+        b"AMQP\x00\x01\x00\x00",
+        &[0xff; 70_000],
+        b"GET /\r\n",
+        b"POST ",
+    ] {
+        assert!(
+            Peer::connect(run.broker.http())
+                .say(garbage)
+                .hang_up()
+                .ends()
+        );
     }
 }
 
@@ -155,10 +240,18 @@ pub(crate) fn bad_logins(run: &Run) {
     for (mechanism, response) in plain {
         let mut peer = Peer::connect(run.to);
         peer.say(&SASL_PROTOCOL_HEADER).sasl(|out| {
-            SaslInit { mechanism, initial_response: Some(response), hostname: None }.encode(out);
+            SaslInit {
+                mechanism,
+                initial_response: Some(response),
+                hostname: None,
+            }
+            .encode(out);
         });
-        let name =
-            format!("{} {}", &mechanism[..mechanism.len().min(20)], response[..response.len().min(20)].escape_ascii());
+        let name = format!(
+            "{} {}",
+            &mechanism[..mechanism.len().min(20)],
+            response[..response.len().min(20)].escape_ascii()
+        );
         let all = peer.rest();
         assert_eq!(
             all.last().map(|heard| (heard.what, &*heard.state)),
@@ -169,25 +262,45 @@ pub(crate) fn bad_logins(run: &Run) {
     // An oversized SASL frame, responses without a challenge, repeated inits and headers, and AMQP before the login.
     let mut over = SASL_PROTOCOL_HEADER.to_vec();
     FrameHeader::encode(&mut over, FrameKind::Sasl, 0, |out| {
-        SaslInit { mechanism: "PLAIN", initial_response: Some(&[b'x'; 17 << 10]), hostname: None }.encode(out);
+        SaslInit {
+            mechanism: "PLAIN",
+            initial_response: Some(&[b'x'; 17 << 10]),
+            hostname: None,
+        }
+        .encode(out);
     });
     let mut responses = SASL_PROTOCOL_HEADER.to_vec();
     for _ in 0..100 {
-        FrameHeader::encode(&mut responses, FrameKind::Sasl, 0, |out| SaslResponse { response: b"x" }.encode(out));
+        FrameHeader::encode(&mut responses, FrameKind::Sasl, 0, |out| {
+            SaslResponse { response: b"x" }.encode(out)
+        });
     }
     let mut inits = SASL_PROTOCOL_HEADER.to_vec();
     for _ in 0..100 {
         FrameHeader::encode(&mut inits, FrameKind::Sasl, 0, |out| {
-            SaslInit { mechanism: "ANONYMOUS", initial_response: None, hostname: None }.encode(out);
+            SaslInit {
+                mechanism: "ANONYMOUS",
+                initial_response: None,
+                hostname: None,
+            }
+            .encode(out);
         });
     }
     let headers = SASL_PROTOCOL_HEADER.repeat(100);
     let amqp = [SASL_PROTOCOL_HEADER, PROTOCOL_HEADER].concat();
-    for (name, bytes) in
-        [("over", over), ("responses", responses), ("inits", inits), ("headers", headers), ("no login", amqp)]
-    {
+    for (name, bytes) in [
+        ("over", over),
+        ("responses", responses),
+        ("inits", inits),
+        ("headers", headers),
+        ("no login", amqp),
+    ] {
         let all = Peer::connect(run.to).say(&bytes).rest();
-        assert!(all.iter().all(|heard| heard.what != "open"), "{name}: {all:?}");
+        assert!(
+            all.iter().all(|heard| heard.what != "open"),
+            "{name}: {all:?}"
+        );
     }
-    run.broker.logged(&["a PLAIN response must have exactly 2 NUL bytes"]);
+    run.broker
+        .logged(&["a PLAIN response must have exactly 2 NUL bytes"]);
 }

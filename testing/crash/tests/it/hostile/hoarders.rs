@@ -23,7 +23,10 @@ pub(crate) fn memory_before_login(run: &Run) {
     let grown = run.broker.resident_kib().saturating_sub(before);
     let there = run.broker.status()["connections"].as_u64().unwrap();
     println!("{there} peers before login: {grown} KiB more");
-    assert!(grown <= 32 * PEERS as u64, "{grown} KiB for {PEERS} connections: at most 32 each");
+    assert!(
+        grown <= 32 * PEERS as u64,
+        "{grown} KiB for {PEERS} connections: at most 32 each"
+    );
     for peer in &mut peers {
         peer.say(&[0; 16 << 10]);
     }
@@ -39,8 +42,15 @@ pub(crate) fn never_reads(run: &Run) {
     let mut peers: Vec<Peer> = ["a", "b", "c"]
         .map(|name| {
             let mut peer = Peer::connect(run.to);
-            let open = Open { container_id: name, ..OPEN };
-            peer.log_in().open(&open).begin(0).receiver(0, "unread").flow(0, 0, u32::MAX);
+            let open = Open {
+                container_id: name,
+                ..OPEN
+            };
+            peer.log_in()
+                .open(&open)
+                .begin(0)
+                .receiver(0, "unread")
+                .flow(0, 0, u32::MAX);
             peer
         })
         .into();
@@ -49,7 +59,11 @@ pub(crate) fn never_reads(run: &Run) {
     let mut same = 0;
     run.broker.until("the queue stops giving", |broker| {
         let now = broker.queue("unread")["acquired"].as_u64().unwrap();
-        same = if now == acquired && now > 0 { same + 1 } else { 0 };
+        same = if now == acquired && now > 0 {
+            same + 1
+        } else {
+            0
+        };
         acquired = now;
         same > 20
     });
@@ -62,7 +76,9 @@ pub(crate) fn never_reads(run: &Run) {
         peer.hang_up();
     }
     drop(peers);
-    run.broker.until("everything comes back", |broker| broker.queue("unread")["ready"] == COUNT);
+    run.broker.until("everything comes back", |broker| {
+        broker.queue("unread")["ready"] == COUNT
+    });
 }
 
 pub(crate) fn never_settles(run: &Run) {
@@ -76,7 +92,9 @@ pub(crate) fn never_settles(run: &Run) {
     assert_eq!(run.broker.queue("hoard")["acquired"], COUNT);
     run.pair.goes_on().unwrap();
     drop(peer);
-    run.broker.until("everything comes back", |broker| broker.queue("hoard")["ready"] == COUNT);
+    run.broker.until("everything comes back", |broker| {
+        broker.queue("hoard")["ready"] == COUNT
+    });
 }
 
 pub(crate) fn endless_message(run: &Run) {
@@ -85,12 +103,23 @@ pub(crate) fn endless_message(run: &Run) {
     let mut first = Vec::new();
     let mut next = Vec::new();
     FrameHeader::encode(&mut first, FrameKind::Amqp, 0, |out| {
-        Transfer { handle: 0, delivery_id: Some(0), delivery_tag: Some(b"e"), more: true, ..Transfer::default() }
-            .encode(out);
+        Transfer {
+            handle: 0,
+            delivery_id: Some(0),
+            delivery_tag: Some(b"e"),
+            more: true,
+            ..Transfer::default()
+        }
+        .encode(out);
         out.extend_from_slice(&[0x00, 0x53, 0x75, 0xb0, 0x7f, 0xff, 0xff, 0xff]);
     });
     FrameHeader::encode(&mut next, FrameKind::Amqp, 0, |out| {
-        Transfer { handle: 0, more: true, ..Transfer::default() }.encode(out);
+        Transfer {
+            handle: 0,
+            more: true,
+            ..Transfer::default()
+        }
+        .encode(out);
         out.extend_from_slice(&[7; 16 << 10]);
     });
     peer.say(&first);
@@ -98,9 +127,15 @@ pub(crate) fn endless_message(run: &Run) {
         peer.say(&next);
     }
     let reply = peer.until_any(&["detach", "end", "close"]);
-    assert_eq!((reply.what, reply.condition()), ("detach", "amqp:link:message-size-exceeded"));
+    assert_eq!(
+        (reply.what, reply.condition()),
+        ("detach", "amqp:link:message-size-exceeded")
+    );
     let (_, sentence) = reply.error.unwrap();
-    assert!(sentence.contains(&MAX_MESSAGE.to_string()), "the limit is named: {sentence}");
+    assert!(
+        sentence.contains(&MAX_MESSAGE.to_string()),
+        "the limit is named: {sentence}"
+    );
     // The session survives, and the partial message is discarded.
     peer.sender(1, "endless").until_credit();
     peer.transfer(1, 1, &text());
@@ -116,9 +151,15 @@ pub(crate) fn endless_message(run: &Run) {
         }
     }
     run.pair.goes_on().unwrap();
-    run.broker.until("they are on disk, not in memory", |broker| broker.large_files() == 4);
+    run.broker
+        .until("they are on disk, not in memory", |broker| {
+            broker.large_files() == 4
+        });
     drop(peers);
-    run.broker.until("files of what never came whole are gone", |broker| broker.large_files() == 0);
+    run.broker
+        .until("files of what never came whole are gone", |broker| {
+            broker.large_files() == 0
+        });
     assert_eq!(run.broker.queue("endless")["depth"], 1);
 }
 
@@ -143,7 +184,12 @@ pub(crate) fn aborted_floods(run: &Run) {
                 out.extend_from_slice(&text());
             });
             FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
-                Transfer { handle: 0, aborted: true, ..Transfer::default() }.encode(out);
+                Transfer {
+                    handle: 0,
+                    aborted: true,
+                    ..Transfer::default()
+                }
+                .encode(out);
             });
             id += 1;
         }
@@ -151,7 +197,11 @@ pub(crate) fn aborted_floods(run: &Run) {
         // Aborted transfers use up credit, which the broker must renew.
         peer.transfer(0, id, &text());
         let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
-        assert_eq!((reply.what, reply.delivery), ("disposition", Some(id)), "{reply:?}");
+        assert_eq!(
+            (reply.what, reply.delivery),
+            ("disposition", Some(id)),
+            "{reply:?}"
+        );
         id += 1;
     }
     assert_eq!(run.broker.queue("aborted")["ready"], 100);
@@ -160,20 +210,45 @@ pub(crate) fn aborted_floods(run: &Run) {
         let tag = id.to_be_bytes();
         for part in 0..2 {
             peer.frame(0, |out| {
-                let (delivery_id, delivery_tag) = if part == 0 { (Some(id), Some(&tag[..])) } else { (None, None) };
-                Transfer { handle: 0, delivery_id, delivery_tag, more: true, ..Transfer::default() }.encode(out);
+                let (delivery_id, delivery_tag) = if part == 0 {
+                    (Some(id), Some(&tag[..]))
+                } else {
+                    (None, None)
+                };
+                Transfer {
+                    handle: 0,
+                    delivery_id,
+                    delivery_tag,
+                    more: true,
+                    ..Transfer::default()
+                }
+                .encode(out);
                 let head = [0x00, 0x53, 0x75, 0xb0, 0x7f, 0xff, 0xff, 0xff];
                 out.extend_from_slice(if part == 0 { &head } else { &[] });
                 out.extend_from_slice(&[7; 1_000_000]);
             });
         }
-        peer.frame(0, |out| Transfer { handle: 0, aborted: true, ..Transfer::default() }.encode(out));
+        peer.frame(0, |out| {
+            Transfer {
+                handle: 0,
+                aborted: true,
+                ..Transfer::default()
+            }
+            .encode(out)
+        });
         id += 1;
         peer.transfer(0, id, &text());
         let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
-        assert_eq!((reply.what, reply.delivery), ("disposition", Some(id)), "{reply:?}");
+        assert_eq!(
+            (reply.what, reply.delivery),
+            ("disposition", Some(id)),
+            "{reply:?}"
+        );
         id += 1;
     }
     assert_eq!(run.broker.queue("aborted")["ready"], 120);
-    run.broker.until("files of what was taken back are gone", |broker| broker.large_files() == 0);
+    run.broker
+        .until("files of what was taken back are gone", |broker| {
+            broker.large_files() == 0
+        });
 }

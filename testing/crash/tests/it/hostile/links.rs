@@ -2,8 +2,8 @@
 
 use super::{CREDIT, MAX_GROWTH_KIB, Run, fill, text};
 use packhorse_client_core::codec::{
-    Attach, AttachTarget, Begin, DeliveryState, Detach, Disposition, End, Flow, FrameHeader, FrameKind, Role, Source,
-    Symbols, Target, Transfer,
+    Attach, AttachTarget, Begin, DeliveryState, Detach, Disposition, End, Flow, FrameHeader,
+    FrameKind, Role, Source, Symbols, Target, Transfer,
 };
 use packhorse_crash::{OPEN, Peer};
 use std::time::Instant;
@@ -13,7 +13,10 @@ fn attach(peer: &mut Peer, channel: u16, name: &str, handle: u32) {
         name,
         handle,
         role: Role::Receiver,
-        source: Some(Source { address: Some("hostile-links"), ..Source::default() }),
+        source: Some(Source {
+            address: Some("hostile-links"),
+            ..Source::default()
+        }),
         target: Some(AttachTarget::Target(Default::default())),
         ..Attach::default()
     };
@@ -30,19 +33,34 @@ pub(crate) fn too_many_sessions(run: &Run) {
     }
     assert!(run.broker.status()["sessions"].as_u64().unwrap() >= 1024);
     let all = peer.begin(1024).hang_up().rest();
-    assert_eq!(all.last().unwrap().condition(), "amqp:connection:framing-error", "{all:?}");
+    assert_eq!(
+        all.last().unwrap().condition(),
+        "amqp:connection:framing-error",
+        "{all:?}"
+    );
     // Begin the same channel twice.
     let mut peer = Peer::opened(run.to);
     let all = peer.begin(7).begin(7).hang_up().rest();
-    assert_eq!(all.last().unwrap().condition(), "amqp:illegal-state", "{all:?}");
+    assert_eq!(
+        all.last().unwrap().condition(),
+        "amqp:illegal-state",
+        "{all:?}"
+    );
     // Begin and end sessions continuously. Their channels must become free again.
     let mut peer = Peer::opened(run.to);
     let mut bytes = Vec::new();
     for channel in 0..64 {
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, channel, |out| {
-            Begin { incoming_window: 1, outgoing_window: 1, ..Begin::default() }.encode(out)
+            Begin {
+                incoming_window: 1,
+                outgoing_window: 1,
+                ..Begin::default()
+            }
+            .encode(out)
         });
-        FrameHeader::encode(&mut bytes, FrameKind::Amqp, channel, |out| End { error: None }.encode(out));
+        FrameHeader::encode(&mut bytes, FrameKind::Amqp, channel, |out| {
+            End { error: None }.encode(out)
+        });
     }
     for _ in 0..100 {
         peer.say(&bytes);
@@ -57,7 +75,11 @@ pub(crate) fn too_many_links(run: &Run) {
     // The highest handle is accepted, and the next one is a framing error.
     peer.sender(65_535, "hostile").until_credit();
     let all = peer.sender(65_536, "hostile").hang_up().rest();
-    assert_eq!(all.last().unwrap().condition(), "amqp:connection:framing-error", "{all:?}");
+    assert_eq!(
+        all.last().unwrap().condition(),
+        "amqp:connection:framing-error",
+        "{all:?}"
+    );
     // The limit on links applies per connection, across its sessions.
     let begin = Instant::now();
     let mut peer = Peer::opened(run.to);
@@ -79,16 +101,25 @@ pub(crate) fn too_many_links(run: &Run) {
     assert!(run.broker.status()["links"].as_u64().unwrap() >= 65_536);
     let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
     println!("{grown} KiB more with all links attached");
-    assert!(grown <= MAX_GROWTH_KIB, "{grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed");
+    assert!(
+        grown <= MAX_GROWTH_KIB,
+        "{grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed"
+    );
     peer.begin(SESSIONS).until("begin");
     attach(&mut peer, SESSIONS, "one too many", 0);
     let reply = peer.until_any(&["detach", "end", "close"]);
-    assert_eq!(reply.condition(), "amqp:resource-limit-exceeded", "{reply:?}");
+    assert_eq!(
+        reply.condition(),
+        "amqp:resource-limit-exceeded",
+        "{reply:?}"
+    );
     run.pair.goes_on().unwrap();
     println!("{:.2} s to attach them", begin.elapsed().as_secs_f64());
     // Dropping the connection removes all links at once.
     drop(peer);
-    run.broker.until("links go", |broker| broker.status()["links"].as_u64().unwrap() < 100);
+    run.broker.until("links go", |broker| {
+        broker.status()["links"].as_u64().unwrap() < 100
+    });
 }
 
 /// Peers that send requests endlessly and read no reply. The broker must stop reading before its output grows without
@@ -104,12 +135,19 @@ pub(crate) fn storms_unread(run: &Run) {
             desired_capabilities: Symbols::from_slice(&padding),
             ..Begin::default()
         };
-        FrameHeader::encode(&mut sessions, FrameKind::Amqp, channel, |out| begin.encode(out));
-        FrameHeader::encode(&mut sessions, FrameKind::Amqp, channel, |out| End { error: None }.encode(out));
+        FrameHeader::encode(&mut sessions, FrameKind::Amqp, channel, |out| {
+            begin.encode(out)
+        });
+        FrameHeader::encode(&mut sessions, FrameKind::Amqp, channel, |out| {
+            End { error: None }.encode(out)
+        });
     }
     for handle in 0..30_000 {
         let name = format!("storm-{handle}");
-        let target = Target { address: Some("hostile"), ..Target::default() };
+        let target = Target {
+            address: Some("hostile"),
+            ..Target::default()
+        };
         let attach = Attach {
             name: &name,
             handle,
@@ -119,25 +157,46 @@ pub(crate) fn storms_unread(run: &Run) {
             initial_delivery_count: Some(0),
             ..Attach::default()
         };
-        let detach = Detach { handle, closed: true, error: None };
+        let detach = Detach {
+            handle,
+            closed: true,
+            error: None,
+        };
         FrameHeader::encode(&mut links, FrameKind::Amqp, 0, |out| attach.encode(out));
         FrameHeader::encode(&mut links, FrameKind::Amqp, 0, |out| detach.encode(out));
     }
     let mut echoes = Vec::new();
     FrameHeader::encode(&mut echoes, FrameKind::Amqp, 0, |out| {
-        Flow { next_incoming_id: Some(0), incoming_window: 10, outgoing_window: 10, echo: true, ..Flow::default() }
-            .encode(out);
+        Flow {
+            next_incoming_id: Some(0),
+            incoming_window: 10,
+            outgoing_window: 10,
+            echo: true,
+            ..Flow::default()
+        }
+        .encode(out);
     });
-    for (name, storm) in [("sessions", sessions), ("links", links), ("echoes", echoes.repeat(1000))] {
+    for (name, storm) in [
+        ("sessions", sessions),
+        ("links", links),
+        ("echoes", echoes.repeat(1000)),
+    ] {
         let before = run.broker.resident_kib();
         let mut peer = Peer::begun(run.to);
         // Send 64 MiB of requests, or less if the broker stops reading.
         let taken = peer.flood(&storm, (64 << 20) / storm.len());
         let grown = run.broker.resident_kib().saturating_sub(before);
         println!("{name}: {} KiB taken, {grown} KiB more", taken >> 10);
-        assert!(grown < 24 << 10, "{name} without reading: {grown} KiB more for {} KiB", taken >> 10);
+        assert!(
+            grown < 24 << 10,
+            "{name} without reading: {grown} KiB more for {} KiB",
+            taken >> 10
+        );
         // The broker must have served the peer until then, and not have closed the connection.
-        let heard: Vec<_> = (0..100).map_while(|_| peer.hear()).filter(|heard| heard.what == "close").collect();
+        let heard: Vec<_> = (0..100)
+            .map_while(|_| peer.hear())
+            .filter(|heard| heard.what == "close")
+            .collect();
         assert!(heard.is_empty(), "{name}: {heard:?}");
         run.pair.goes_on().unwrap();
     }
@@ -166,11 +225,19 @@ pub(crate) fn dispositions_over_everything(run: &Run) {
         });
     }
     peer.say(&bytes).flow(0, 50, 1).until("transfer");
-    run.broker.until("50 are acknowledged", |broker| broker.queue("ranges")["acknowledged_total"] == 50);
+    run.broker.until("50 are acknowledged", |broker| {
+        broker.queue("ranges")["acknowledged_total"] == 50
+    });
     // A range whose last id precedes its first is an error.
     let all = peer.settle(10, 9, DeliveryState::Accepted).hang_up().rest();
-    assert!(all.iter().any(|heard| heard.what == "end" && heard.condition() == "amqp:invalid-field"), "{all:?}");
-    run.broker.until("the rest is there", |broker| broker.queue("ranges")["ready"] == 50);
+    assert!(
+        all.iter()
+            .any(|heard| heard.what == "end" && heard.condition() == "amqp:invalid-field"),
+        "{all:?}"
+    );
+    run.broker.until("the rest is there", |broker| {
+        broker.queue("ranges")["ready"] == 50
+    });
 }
 
 pub(crate) fn flow_storms(run: &Run) {
@@ -198,7 +265,9 @@ pub(crate) fn flow_storms(run: &Run) {
         }
     }
     let end = End { error: None };
-    peer.say(&bytes).frame(0, |out| end.encode(out)).until("end");
+    peer.say(&bytes)
+        .frame(0, |out| end.encode(out))
+        .until("end");
     // A flow for an unknown link ends the session, but not the connection.
     let mut peer = Peer::begun(run.to);
     let reply = peer.flow(9, 0, 1).until("end");
@@ -214,13 +283,23 @@ pub(crate) fn transfers_without_credit(run: &Run) {
     for id in 0..20 * CREDIT {
         let tag = id.to_be_bytes();
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
-            Transfer { handle: 0, delivery_id: Some(id), delivery_tag: Some(&tag), ..Transfer::default() }.encode(out);
+            Transfer {
+                handle: 0,
+                delivery_id: Some(id),
+                delivery_tag: Some(&tag),
+                ..Transfer::default()
+            }
+            .encode(out);
             out.extend_from_slice(&text());
         });
     }
     let reply = peer.say(&bytes).until_any(&["detach", "end"]);
     assert!(
-        ["amqp:link:transfer-limit-exceeded", "amqp:session:window-violation"].contains(&reply.condition()),
+        [
+            "amqp:link:transfer-limit-exceeded",
+            "amqp:session:window-violation"
+        ]
+        .contains(&reply.condition()),
         "{reply:?}"
     );
     // Attach a link that is refused, and send on a handle that was never attached.
@@ -250,10 +329,13 @@ pub(crate) fn one_name_for_many(run: &Run) {
         for peer in &mut peers {
             peer.until("attach");
         }
-        run.broker.until(&format!("round {round}: one of {PEERS} has the link"), |broker| {
-            broker.queue("contested")["consumers"] == 1
-        });
+        run.broker.until(
+            &format!("round {round}: one of {PEERS} has the link"),
+            |broker| broker.queue("contested")["consumers"] == 1,
+        );
         drop(peers);
-        run.broker.until("nobody has it", |broker| broker.queue("contested")["consumers"] == 0);
+        run.broker.until("nobody has it", |broker| {
+            broker.queue("contested")["consumers"] == 0
+        });
     }
 }

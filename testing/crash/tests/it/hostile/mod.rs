@@ -58,7 +58,10 @@ const ATTACKS: &[Attack] = &[
     ("too_many_links", links::too_many_links),
     ("one_name_for_many", links::one_name_for_many),
     ("storms_unread", links::storms_unread),
-    ("dispositions_over_everything", links::dispositions_over_everything),
+    (
+        "dispositions_over_everything",
+        links::dispositions_over_everything,
+    ),
     ("flow_storms", links::flow_storms),
     ("transfers_without_credit", links::transfers_without_credit),
     ("endless_message", hoarders::endless_message),
@@ -79,7 +82,10 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
         format!("limits.link_credit_max={CREDIT}"),
         "broker.shards=2".into(),
     ];
-    let flags: Vec<&str> = settings.iter().flat_map(|setting| ["--set", setting]).collect();
+    let flags: Vec<&str> = settings
+        .iter()
+        .flat_map(|setting| ["--set", setting])
+        .collect();
     let mut command = serve(dir.path(), &flags);
     // By default the allocator returns freed pages after a delay and uses huge pages, so resident memory depends on
     // timing.
@@ -88,17 +94,34 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     let to = broker.amqp();
     let pair = Pair::start(to);
     pair.goes_on().unwrap();
-    let mut run = Run { baseline_kib: broker.resident_kib(), broker, pair, to };
+    let mut run = Run {
+        baseline_kib: broker.resident_kib(),
+        broker,
+        pair,
+        to,
+    };
     let baseline_descriptors = run.broker.descriptors();
     let slow = Slow::start(to);
     let only = std::env::var("PACKHORSE_CRASH_ONLY").ok();
-    for (name, attack) in ATTACKS.iter().filter(|(name, _)| only.as_deref().is_none_or(|only| only == *name)) {
+    for (name, attack) in ATTACKS
+        .iter()
+        .filter(|(name, _)| only.as_deref().is_none_or(|only| only == *name))
+    {
         let begin = Instant::now();
         attack(&run);
-        run.pair.goes_on().unwrap_or_else(|why| panic!("after {name}: {why}\n{}", run.broker.log_tail()));
-        assert!(run.broker.alive(), "the broker is dead after {name}:\n{}", run.broker.log_tail());
+        run.pair
+            .goes_on()
+            .unwrap_or_else(|why| panic!("after {name}: {why}\n{}", run.broker.log_tail()));
+        assert!(
+            run.broker.alive(),
+            "the broker is dead after {name}:\n{}",
+            run.broker.log_tail()
+        );
         let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
-        println!("{name:<32} {:>6.2} s  {grown:>7} KiB more", begin.elapsed().as_secs_f64());
+        println!(
+            "{name:<32} {:>6.2} s  {grown:>7} KiB more",
+            begin.elapsed().as_secs_f64()
+        );
         assert!(
             grown <= MAX_GROWTH_KIB,
             "{name}: {grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed"
@@ -108,17 +131,39 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
 
     assert_eq!(run.broker.get("/healthz").0, 200);
     // Only the pair's connections and descriptors may remain.
-    run.broker.until("connections go back to the pair's two", |broker| broker.status()["connections"] == 2);
-    run.broker.until("descriptors go back", |broker| broker.descriptors() <= baseline_descriptors + 8);
-    let books = run.pair.finish().unwrap_or_else(|why| panic!("{why}\n{}", run.broker.log_tail()));
+    run.broker
+        .until("connections go back to the pair's two", |broker| {
+            broker.status()["connections"] == 2
+        });
+    run.broker.until("descriptors go back", |broker| {
+        broker.descriptors() <= baseline_descriptors + 8
+    });
+    let books = run
+        .pair
+        .finish()
+        .unwrap_or_else(|why| panic!("{why}\n{}", run.broker.log_tail()));
     assert_eq!(books.judge(), Vec::<String>::new());
-    assert_eq!(books.confirmed(), books.received.len(), "nothing twice, nothing missing");
-    assert!(books.received.iter().all(|receipt| receipt.deliveries == 0 && receipt.acknowledged));
-    println!("the pair sent and received {} messages meanwhile", books.confirmed());
+    assert_eq!(
+        books.confirmed(),
+        books.received.len(),
+        "nothing twice, nothing missing"
+    );
+    assert!(
+        books
+            .received
+            .iter()
+            .all(|receipt| receipt.deliveries == 0 && receipt.acknowledged)
+    );
+    println!(
+        "the pair sent and received {} messages meanwhile",
+        books.confirmed()
+    );
     let log = run.broker.log();
     // Every line must begin with a time and a level, so that text from a peer can appear only after them.
     let bad = |line: &&str| {
-        line.contains("panicked") || line.split_whitespace().nth(1) == Some("ERROR") || !line.starts_with("20")
+        line.contains("panicked")
+            || line.split_whitespace().nth(1) == Some("ERROR")
+            || !line.starts_with("20")
     };
     let bad: Vec<&str> = log.lines().filter(bad).collect();
     assert!(bad.is_empty(), "lines that must not be in the log: {bad:?}");
@@ -142,9 +187,16 @@ fn a_peer_that_stalls_within_a_frame_is_closed_and_one_that_sends_heartbeats_is_
         quiet.sender(0, "quiet").until_credit()
     });
     let close = silent.until("close");
-    assert_eq!(close.condition(), "amqp:resource-limit-exceeded", "{close:?}");
+    assert_eq!(
+        close.condition(),
+        "amqp:resource-limit-exceeded",
+        "{close:?}"
+    );
     assert!(silent.hang_up().rest().is_empty());
-    assert!(alive.join().unwrap() > 0, "who says that it lives is left alone");
+    assert!(
+        alive.join().unwrap() > 0,
+        "who says that it lives is left alone"
+    );
 }
 
 /// Returns a small encoded message.
@@ -154,7 +206,10 @@ fn text() -> Vec<u8> {
 
 /// Sends `count` messages of `size` bytes and waits for their confirms.
 fn fill(run: &Run, queue: &'static str, count: usize, size: usize) {
-    let mut producer = Producer { most: count, ..Producer::new(99, queue, 500, size) };
+    let mut producer = Producer {
+        most: count,
+        ..Producer::new(99, queue, 500, size)
+    };
     let end = producer.run(run.to, &AtomicBool::new(false), &AtomicU64::new(0));
     end.unwrap_or_else(|broken| panic!("{queue}: {broken:?}"));
     assert_eq!(run.broker.queue(queue)["ready"], count);

@@ -6,7 +6,9 @@ use packhorse_crash::{OPEN, Peer, Random, mutate};
 pub(crate) fn damaged_sessions(run: &Run) {
     const CASES: u64 = 10_000;
     let (_, seed) = Random::from_environment(0x5eed_0001);
-    let one: Option<u64> = std::env::var("PACKHORSE_CRASH_CASE").ok().map(|text| text.parse().unwrap());
+    let one: Option<u64> = std::env::var("PACKHORSE_CRASH_CASE")
+        .ok()
+        .map(|text| text.parse().unwrap());
     for case in one.map_or(0..CASES, |case| case..case + 1) {
         let mut random = Random::new(seed ^ case.wrapping_mul(0x2545_f491_4f6c_dd1d));
         let bytes = mutate::damaged(&mut random);
@@ -26,10 +28,15 @@ pub(crate) fn damaged_sessions(run: &Run) {
             peer.say(&bytes);
         }
         if random.below(8) > 0 {
-            assert!(peer.hang_up().ends(), "the connection does not end; {replay}");
+            assert!(
+                peer.hang_up().ends(),
+                "the connection does not end; {replay}"
+            );
         }
         if case % 500 == 499 {
-            run.pair.goes_on().unwrap_or_else(|why| panic!("{why}; about {replay}\n{}", run.broker.log_tail()));
+            run.pair
+                .goes_on()
+                .unwrap_or_else(|why| panic!("{why}; about {replay}\n{}", run.broker.log_tail()));
         }
     }
 }
@@ -45,11 +52,27 @@ pub(crate) fn churn(run: &Run) {
             match n % 4 {
                 0 => {}
                 1 => drop(peer.log_in().open(&OPEN)),
-                2 => drop(peer.log_in().open(&OPEN).begin(0).sender(0, "churn").hang_up().ends()),
-                _ => drop(peer.log_in().open(&OPEN).begin(0).receiver(0, "churn").flow(0, 0, 10).until("begin")),
+                2 => drop(
+                    peer.log_in()
+                        .open(&OPEN)
+                        .begin(0)
+                        .sender(0, "churn")
+                        .hang_up()
+                        .ends(),
+                ),
+                _ => drop(
+                    peer.log_in()
+                        .open(&OPEN)
+                        .begin(0)
+                        .receiver(0, "churn")
+                        .flow(0, 0, 10)
+                        .until("begin"),
+                ),
             }
         }
-        run.broker.until("they are gone", |broker| broker.descriptors() <= descriptors + 8);
+        run.broker.until("they are gone", |broker| {
+            broker.descriptors() <= descriptors + 8
+        });
         resident.push(run.broker.resident_kib());
     }
     println!("resident after each {EACH} connections: {resident:?} KiB");
@@ -58,5 +81,8 @@ pub(crate) fn churn(run: &Run) {
     let lowest = |rounds: &[u64]| rounds.iter().copied().min().unwrap_or(0);
     let (first, last) = (lowest(&resident[..3]), lowest(&resident[ROUNDS - 3..]));
     let most = 2 * (EACH * (ROUNDS - 3)) as u64;
-    assert!(last <= first + most, "{resident:?} KiB: memory grows with connections that are gone");
+    assert!(
+        last <= first + most,
+        "{resident:?} KiB: memory grows with connections that are gone"
+    );
 }

@@ -10,9 +10,19 @@ fn campaign(database: Option<&Postgres>) {
     // The simulator checks the real limit, in virtual time.
     let figures = run(
         dir.path(),
-        Plan { kills: 2, database, wait_limit: Duration::from_secs(90), seed, amqp091: false, alone: false },
+        Plan {
+            kills: 2,
+            database,
+            wait_limit: Duration::from_secs(90),
+            seed,
+            amqp091: false,
+            alone: false,
+        },
     );
-    assert!(figures.is_clean() && figures.of("topic messages") > 0, "{figures}");
+    assert!(
+        figures.is_clean() && figures.of("topic messages") > 0,
+        "{figures}"
+    );
 }
 
 #[test]
@@ -22,6 +32,8 @@ fn clients_use_any_node_of_a_journal_cluster_through_faults() {
 
 #[test]
 fn clients_use_any_node_of_a_postgres_cluster_through_faults() {
-    let Some(server) = Postgres::start() else { return };
+    let Some(server) = Postgres::start() else {
+        return;
+    };
     campaign(Some(&server));
 }

@@ -15,7 +15,10 @@ fn a_bridge_is_changed_live_and_kept_over_restarts() {
     a.bridge_to(&b, "--include orders.* --exclude #.local");
     assert_eq!(judge([&eu], b.take(eu.queue, 50)), NONE);
     a.await_depth(eu.queue, 0);
-    assert_eq!([a.count(local.queue, "ready"), a.count(other.queue, "ready")], [50, 50]);
+    assert_eq!(
+        [a.count(local.queue, "ready"), a.count(other.queue, "ready")],
+        [50, 50]
+    );
     assert_eq!(a.get("bridges/link")["confirmed_total"], 50);
     assert!(b.cli("lane show orders.eu").contains("link"));
 
@@ -40,11 +43,21 @@ fn a_bridge_is_changed_live_and_kept_over_restarts() {
 #[test]
 fn a_reload_applies_the_bridges_of_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, b) = (dir.path().join("a.toml"), Node::new(dir.path(), "b").started());
-    let write =
-        |rest| std::fs::write(&file, format!("[[bridge]]\nname = 'f'\npeer = '{}'\n{rest}", b.address())).unwrap();
+    let (file, b) = (
+        dir.path().join("a.toml"),
+        Node::new(dir.path(), "b").started(),
+    );
+    let write = |rest| {
+        std::fs::write(
+            &file,
+            format!("[[bridge]]\nname = 'f'\npeer = '{}'\n{rest}", b.address()),
+        )
+        .unwrap()
+    };
     write("include = ['one']");
-    let a = Node::new(dir.path(), "a").with(&["--config", file.to_str().unwrap()]).started();
+    let a = Node::new(dir.path(), "a")
+        .with(&["--config", file.to_str().unwrap()])
+        .started();
     let reload = || a.broker().request("POST", "/api/v1/config/reload", "{}").0;
     assert_eq!(a.try_cli("bridge remove f").status.code(), Some(1));
 
@@ -68,7 +81,10 @@ fn a_reload_applies_the_bridges_of_the_file() {
     remove();
     for replaces in [false, true] {
         if replaces {
-            a.cli(&format!("bridge add f --include old --peer {}", b.address()));
+            a.cli(&format!(
+                "bridge add f --include old --peer {}",
+                b.address()
+            ));
         }
         write("include = 'one'");
         assert_eq!(reload(), 200);
@@ -84,7 +100,11 @@ fn fs_75_messages_follow_the_consumer_back_over_one_connection() {
     a.fill("q", 10);
     b.cli("receive q --count 10 --no-ack --timeout 90s");
     b.cli("receive q --count 5");
-    let numbers: Vec<u64> = a.take("q", 5).iter().map(|receipt| receipt.number).collect();
+    let numbers: Vec<u64> = a
+        .take("q", 5)
+        .iter()
+        .map(|receipt| receipt.number)
+        .collect();
     assert_eq!(numbers, [5, 6, 7, 8, 9]);
     b.await_depth("q", 0);
 }
@@ -95,9 +115,17 @@ fn a_reversed_migration_keeps_a_message_with_a_duplicate_id() {
     b.cli("send q x --property _AMQ_DUPL_ID=mine");
     a.bridge_to(&b, "--include q --protocol amqp --direction pull");
     b.await_depth("q", 0);
-    a.cli(&format!("bridge add back --include q --protocol amqp --peer {}", b.address()));
-    a.until("the message to rest", || (a.count("q", "depth"), b.count("q", "ready")) == (0, 1));
-    assert!(b.cli("receive q --count 1 --timeout 90s --json").contains(r#""_PACKHORSE_ORIG_DUPL_ID":"mine""#));
+    a.cli(&format!(
+        "bridge add back --include q --protocol amqp --peer {}",
+        b.address()
+    ));
+    a.until("the message to rest", || {
+        (a.count("q", "depth"), b.count("q", "ready")) == (0, 1)
+    });
+    assert!(
+        b.cli("receive q --count 1 --timeout 90s --json")
+            .contains(r#""_PACKHORSE_ORIG_DUPL_ID":"mine""#)
+    );
 }
 
 #[test]
@@ -109,7 +137,10 @@ fn fs_65_a_full_queue_stalls_only_its_own_lane() {
     assert_eq!(judge([&free], b.take("free", 1000)), NONE);
     a.await_depth("full", 500);
     a.await_output("lane show full", "target-full");
-    assert_eq!((b.count("full", "depth"), &a.get("lanes/full")["backlog"]), (500, &500.into()));
+    assert_eq!(
+        (b.count("full", "depth"), &a.get("lanes/full")["backlog"]),
+        (500, &500.into())
+    );
     assert_eq!(judge([&full], b.take("full", 1000)), NONE);
 }
 
@@ -125,14 +156,21 @@ fn fs_71_cuts_lose_and_double_nothing() {
     for bytes in [50, 30_000, 200_000, 1_500_000] {
         let cut = b.proxy.cut_next(0, Way::ToBroker, bytes, true);
         b.heal();
-        a.until("the cut", || cut.try_recv().is_ok() || a.get("status")["totals"]["depth"] == 0);
+        a.until("the cut", || {
+            cut.try_recv().is_ok() || a.get("status")["totals"]["depth"] == 0
+        });
         b.isolate();
     }
     b.heal();
-    ["q", "volatile", "large"].iter().for_each(|queue| a.await_depth(queue, 0));
+    ["q", "volatile", "large"]
+        .iter()
+        .for_each(|queue| a.await_depth(queue, 0));
     assert_eq!(judge([&sent], b.take("q", 5000)), NONE);
     assert_eq!(b.count("volatile", "depth"), 2000);
-    assert!(b.cli("receive large --json") == large, "the large message has changed");
+    assert!(
+        b.cli("receive large --json") == large,
+        "the large message has changed"
+    );
 }
 
 #[test]
@@ -143,7 +181,12 @@ fn fs_79_a_peer_that_fails_the_handshake_is_reported_and_retried() {
     let sent = a.fill("q", 20);
     a.bridge_to(&b, "--include q");
     for answer in ["HTTP/1.1 400 Bad Request\r\n\r\n", ""] {
-        other.accept().unwrap().0.write_all(answer.as_bytes()).unwrap();
+        other
+            .accept()
+            .unwrap()
+            .0
+            .write_all(answer.as_bytes())
+            .unwrap();
     }
     b.isolate();
     a.until("a reason", || a.get("bridges/link")["reason"].is_string());
@@ -159,9 +202,15 @@ fn an_unreachable_peer_and_a_bridge_to_itself_are_reported() {
     // The local port of a connection is reserved, and nothing listens on it.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let closed = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    for (peer, code) in [(closed.local_addr().unwrap().to_string(), "unreachable"), (a.address(), "self-connection")] {
+    for (peer, code) in [
+        (closed.local_addr().unwrap().to_string(), "unreachable"),
+        (a.address(), "self-connection"),
+    ] {
         let output = a.try_cli(&format!("bridge add link --peer {peer} --include #"));
-        assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("not up"), "{output:?}");
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stderr).contains("not up"),
+            "{output:?}"
+        );
         a.await_output("bridge show link", code);
         assert_eq!(a.get("bridges/link")["backlog"], 20);
     }
@@ -177,7 +226,15 @@ fn fs_21_a_copied_data_directory_is_refused() {
     let sent = a.fill("q", 20);
     a.kill();
     let mut copy = Node::new(dir.path(), "copy");
-    assert!(Command::new("cp").arg("-a").arg(a.dir.join("data")).arg(&copy.dir).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(a.dir.join("data"))
+            .arg(&copy.dir)
+            .status()
+            .unwrap()
+            .success()
+    );
     b.heal();
     a.start();
     a.await_depth("q", 0);

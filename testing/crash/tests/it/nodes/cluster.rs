@@ -7,7 +7,10 @@ use tempfile::TempDir;
 
 fn cluster() -> (TempDir, Node, Node) {
     let dir = tempfile::tempdir().unwrap();
-    let a = Node::new(dir.path(), "a").member(None).with(&["--shards", "2"]).started();
+    let a = Node::new(dir.path(), "a")
+        .member(None)
+        .with(&["--shards", "2"])
+        .started();
     let b = Node::new(dir.path(), "b").member(Some(&a)).started();
     a.await_output("cluster status", " up ");
     (dir, a, b)
@@ -29,15 +32,29 @@ fn nodes_find_each_other_through_a_seed_and_outlive_it() {
 #[test]
 fn a_wrong_secret_is_reported_and_moves_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let a = Node::new(dir.path(), "a").member(None).with(&["--log-level", "debug"]).started();
-    let mut b = Node::new(dir.path(), "b").member(Some(&a)).with(&["--set=cluster.secret=mistyped"]).started();
+    let a = Node::new(dir.path(), "a")
+        .member(None)
+        .with(&["--log-level", "debug"])
+        .started();
+    let mut b = Node::new(dir.path(), "b")
+        .member(Some(&a))
+        .with(&["--set=cluster.secret=mistyped"])
+        .started();
     let sent = a.fill("q", 20);
     b.await_output("cluster status --json", "wrong-secret");
     b.await_output("status", "ALARM");
     assert_eq!((&*b.cli("receive q"), a.count("q", "ready")), ("", 20));
     for node in [&a, &b] {
-        let shown = format!("{}{}{}", node.get("config"), node.cli("config show"), node.broker().log());
-        assert!(!shown.contains(SECRET) && !shown.contains("mistyped"), "{shown}");
+        let shown = format!(
+            "{}{}{}",
+            node.get("config"),
+            node.cli("config show"),
+            node.broker().log()
+        );
+        assert!(
+            !shown.contains(SECRET) && !shown.contains("mistyped"),
+            "{shown}"
+        );
     }
     b.kill();
     b.flags.pop();
@@ -50,10 +67,20 @@ fn a_drained_node_can_be_removed() {
     let (_dir, mut a, b) = cluster();
     let [sent, small] = [("q", 500), ("small", 8)].map(|(queue, count)| a.fill(queue, count));
     b.cli("queue update small --max-messages 5");
-    assert_eq!(a.try_cli("cluster drain --timeout 100ms").status.code(), Some(1));
+    assert_eq!(
+        a.try_cli("cluster drain --timeout 100ms").status.code(),
+        Some(1)
+    );
     assert_eq!(judge_unordered([&small], b.take("small", 8)), NONE);
-    assert!(a.cli("cluster drain --timeout 90s").contains("is drained and holds 0 messages"));
-    assert_eq!(b.try_cli("cluster abandon-peer a").status.code(), Some(1), "the peer is connected");
+    assert!(
+        a.cli("cluster drain --timeout 90s")
+            .contains("is drained and holds 0 messages")
+    );
+    assert_eq!(
+        b.try_cli("cluster abandon-peer a").status.code(),
+        Some(1),
+        "the peer is connected"
+    );
     a.kill();
     assert_eq!(judge([&sent], b.take("q", 500)), NONE);
 }
@@ -62,9 +89,18 @@ fn a_drained_node_can_be_removed() {
 fn leaving_the_cluster_by_reload_ends_a_drain() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a.toml");
-    std::fs::write(&file, format!("[cluster]\nname = 'test'\nsecret = '{SECRET}'")).unwrap();
-    let a = Node::new(dir.path(), "a").with(&["--config", file.to_str().unwrap()]).started();
-    assert!(a.cli("cluster drain --no-wait --json").contains(r#""draining":true"#));
+    std::fs::write(
+        &file,
+        format!("[cluster]\nname = 'test'\nsecret = '{SECRET}'"),
+    )
+    .unwrap();
+    let a = Node::new(dir.path(), "a")
+        .with(&["--config", file.to_str().unwrap()])
+        .started();
+    assert!(
+        a.cli("cluster drain --no-wait --json")
+            .contains(r#""draining":true"#)
+    );
     std::fs::write(&file, "").unwrap();
     a.cli("config reload");
     a.await_output("cluster status --json", r#""draining":false"#);
@@ -77,12 +113,20 @@ fn fs_19_a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
     const MAX_RESIDENT_KIB: u64 = 160 << 10;
     let dir = tempfile::tempdir().unwrap();
     let small = ["--set", "limits.memory_bytes=16MiB"];
-    let a = Node::new(dir.path(), "a").member(None).with(&small).started();
-    let b = Node::new(dir.path(), "b").member(Some(&a)).with(&small).started();
+    let a = Node::new(dir.path(), "a")
+        .member(None)
+        .with(&small)
+        .started();
+    let b = Node::new(dir.path(), "b")
+        .member(Some(&a))
+        .with(&small)
+        .started();
     let sent = a.fill("q", COUNT);
     let consumer = b.consume(Consumer::new("q", 5_000));
     for share in 1..=10 {
-        b.until("another tenth of the messages", || consumer.count() >= (COUNT / 10 * share) as u64);
+        b.until("another tenth of the messages", || {
+            consumer.count() >= (COUNT / 10 * share) as u64
+        });
     }
     assert_eq!(judge([&sent], consumer.stop().received), NONE);
     for node in [&a, &b] {
@@ -97,12 +141,18 @@ fn fs_100_returned_messages_keep_their_position_over_a_restart() {
     for number in 0..10 {
         a.cli(&format!("send q {number}"));
     }
-    assert_eq!(b.cli("receive q --count 5 --no-ack --timeout 90s"), "0\n1\n2\n3\n4\n");
+    assert_eq!(
+        b.cli("receive q --count 5 --no-ack --timeout 90s"),
+        "0\n1\n2\n3\n4\n"
+    );
     assert_eq!(b.cli("receive q --count 2"), "0\n1\n");
     a.cli("receive q --count 8 --no-ack --timeout 90s");
     b.await_depth("q", 0);
     for _ in 0..2 {
-        assert_eq!(a.cli("receive q --count 8 --no-ack --timeout 90s"), "2\n3\n4\n5\n6\n7\n8\n9\n");
+        assert_eq!(
+            a.cli("receive q --count 8 --no-ack --timeout 90s"),
+            "2\n3\n4\n5\n6\n7\n8\n9\n"
+        );
         a.kill();
         a.start();
     }

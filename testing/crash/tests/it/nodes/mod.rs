@@ -14,15 +14,28 @@ const NONE: [&str; 0] = [];
 /// Starts two unconnected brokers with different numbers of shards.
 fn pair() -> (TempDir, Node, Node) {
     let dir = tempfile::tempdir().unwrap();
-    let [a, b] = [("a", "2"), ("b", "3")].map(|(name, n)| Node::new(dir.path(), name).with(&["--shards", n]).started());
+    let [a, b] = [("a", "2"), ("b", "3")]
+        .map(|(name, n)| Node::new(dir.path(), name).with(&["--shards", n]).started());
     (dir, a, b)
 }
 
 /// Runs a small version of `cargo xtask crash --nodes`.
 fn campaign(topology: Topology, nodes: usize) {
     let (dir, (_, seed)) = (tempfile::tempdir().unwrap(), Random::from_environment(1));
-    let figures = run(dir.path(), Plan { topology, nodes, kills: 5, messages: 15_000, seed });
-    assert!(figures.is_clean() && figures.of("confirmed") >= 15_000, "{figures}");
+    let figures = run(
+        dir.path(),
+        Plan {
+            topology,
+            nodes,
+            kills: 5,
+            messages: 15_000,
+            seed,
+        },
+    );
+    assert!(
+        figures.is_clean() && figures.of("confirmed") >= 15_000,
+        "{figures}"
+    );
 }
 
 #[test]

@@ -4,7 +4,9 @@ use super::{Site, is_full_size, verify};
 use packhorse_client::{ConnectOptions, ErrorKind, Xid};
 use packhorse_client_core::transaction::{Request, TxStatus};
 use packhorse_crash::postgres::Process;
-use packhorse_crash::transact::{Answer, Commits, Manager, QUEUE, TxOutcome, X, fill, flags, worked};
+use packhorse_crash::transact::{
+    Answer, Commits, Manager, QUEUE, TxOutcome, X, fill, flags, worked,
+};
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -13,11 +15,18 @@ const XAER_RMFAIL: i32 = -7;
 
 fn survivor(site: &Site, node: &str) -> Process {
     let process = site.process(node);
-    if is_full_size() { process } else { process.set("store.adopt_after_ms=3s") }.started_as("ready")
+    if is_full_size() {
+        process
+    } else {
+        process.set("store.adopt_after_ms=3s")
+    }
+    .started_as("ready")
 }
 
 fn await_adoption(site: &Site, node: &str) {
-    site.server.until(&format!("SELECT adopted AND holder IS NOT NULL FROM packhorse.node WHERE name = '{node}'"));
+    site.server.until(&format!(
+        "SELECT adopted AND holder IS NOT NULL FROM packhorse.node WHERE name = '{node}'"
+    ));
 }
 
 fn receive(client: &mut Manager, count: u32) -> Vec<u64> {
@@ -40,7 +49,12 @@ fn retry(at: &Process, mut request: impl FnMut() -> i32) -> i32 {
 #[test]
 fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
     let Some(site) = Site::new() else { return };
-    let (mut a, b) = (site.process("a").set("store.adopt_after_ms=0").started_as("ready"), survivor(&site, "b"));
+    let (mut a, b) = (
+        site.process("a")
+            .set("store.adopt_after_ms=0")
+            .started_as("ready"),
+        survivor(&site, "b"),
+    );
     let load = is_full_size().then(|| site.load(&[&b]));
     // Node a cannot record that its messages have arrived, so they stay in state S.
     site.server.query(
@@ -50,7 +64,8 @@ fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
     fill(&mut a.client(), 0..40);
     let mut client = b.client();
     let mut received = receive(&mut client, 1);
-    site.server.until("SELECT count(*) > 0 FROM packhorse.ref WHERE state = 'S'");
+    site.server
+        .until("SELECT count(*) > 0 FROM packhorse.ref WHERE state = 'S'");
     a.kill();
     site.server
         .query("CREATE OR REPLACE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN OLD; END $$");
@@ -72,7 +87,11 @@ fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
 #[test]
 fn pg_12_branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die() {
     let Some(site) = Site::new() else { return };
-    let [mut a, c] = ["a", "c"].map(|node| site.process(node).set("store.adopt_after_ms=0").started_as("ready"));
+    let [mut a, c] = ["a", "c"].map(|node| {
+        site.process(node)
+            .set("store.adopt_after_ms=0")
+            .started_as("ready")
+    });
     let load = is_full_size().then(|| site.load(&[&c]));
     let mut client = a.client();
     worked(&mut client);
@@ -80,30 +99,61 @@ fn pg_12_branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter
     for (branch, number) in [("Y", 20), ("Z", 30)] {
         let txn = client.begin(branch).unwrap();
         client.send(Some(&txn), QUEUE, number).unwrap();
-        assert_eq!((client.end(branch, flags::SUCCESS).unwrap(), client.prepare(branch).unwrap()), (0, 0));
+        assert_eq!(
+            (
+                client.end(branch, flags::SUCCESS).unwrap(),
+                client.prepare(branch).unwrap()
+            ),
+            (0, 0)
+        );
     }
     a.kill();
     site.shorten_lease("a");
-    let in_doubt = || Vec::from_iter(c.client().recover().unwrap().into_iter().filter(|branch| branch.len() == 1));
+    let in_doubt = || {
+        Vec::from_iter(
+            c.client()
+                .recover()
+                .unwrap()
+                .into_iter()
+                .filter(|branch| branch.len() == 1),
+        )
+    };
     assert_eq!(in_doubt(), [X, "Y", "Z"]);
-    assert_eq!(["X", "unknown"].map(|branch| c.client().commit(branch, false).unwrap()), [XAER_RMFAIL, XAER_NOTA]);
-    assert!(c.cli("tx show 1:58:62").unwrap_err().contains("node \"a\" has the branch"));
+    assert_eq!(
+        ["X", "unknown"].map(|branch| c.client().commit(branch, false).unwrap()),
+        [XAER_RMFAIL, XAER_NOTA]
+    );
+    assert!(
+        c.cli("tx show 1:58:62")
+            .unwrap_err()
+            .contains("node \"a\" has the branch")
+    );
 
     let mut b = survivor(&site, "b");
     await_adoption(&site, "a");
     assert_eq!(retry(&c, || c.client().rollback("Y").unwrap()), 0);
     b.kill();
-    site.server.until("SELECT holder IS NULL FROM packhorse.node WHERE name = 'a'");
+    site.server
+        .until("SELECT holder IS NULL FROM packhorse.node WHERE name = 'a'");
     assert_eq!(c.client().rollback("Y").unwrap(), XAER_RMFAIL);
 
     let d = survivor(&site, "d");
     await_adoption(&site, "a");
-    assert_eq!([&d, &c].map(|node| retry(node, || node.client().commit(X, false).unwrap())), [0, 0]);
+    assert_eq!(
+        [&d, &c].map(|node| retry(node, || node.client().commit(X, false).unwrap())),
+        [0, 0]
+    );
     c.until("the operator's decision", |_| {
         let _ = c.cli("tx commit 1:5a:62 --reason test");
-        c.cli("tx list --state heuristic").unwrap().contains("1:5a:62")
+        c.cli("tx list --state heuristic")
+            .unwrap()
+            .contains("1:5a:62")
     });
-    assert_eq!(retry(&c, || c.client().rollback("Z").unwrap()), 7, "XA_HEURCOM");
+    assert_eq!(
+        retry(&c, || c.client().rollback("Z").unwrap()),
+        7,
+        "XA_HEURCOM"
+    );
     assert_eq!(in_doubt(), ["Z"]);
     assert_eq!(receive(&mut c.client(), 5), [2, 3, 10, 11, 30]);
     load.into_iter().for_each(|load| verify(load, &c));
@@ -114,41 +164,63 @@ fn a_node_answers_for_the_commits_of_another_and_takes_its_outbox_when_it_drains
     let Some(site) = Site::new() else { return };
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let standby = site.process("a").started_as("standby");
-    assert_eq!(a.await_failover_list(2), [&standby, &b].map(|process| process.amqp().port()));
+    assert_eq!(
+        a.await_failover_list(2),
+        [&standby, &b].map(|process| process.amqp().port())
+    );
     standby.signal(Signal::TERM);
 
     let session = [7; 16];
-    let mut client = Manager::open_as(a.amqp(), "client", Some(Commits { session, next: 1 })).unwrap();
+    let mut client =
+        Manager::open_as(a.amqp(), "client", Some(Commits { session, next: 1 })).unwrap();
     let txn = client.declare().unwrap();
     client.send(Some(&txn), QUEUE, 1).unwrap();
     assert_eq!(client.commit_as(&txn, 1).unwrap(), Answer::Accepted);
     let mut other = b.client();
     for (counter, outcome) in [(1, TxOutcome::Committed), (2, TxOutcome::RolledBack)] {
         b.until("the outcome", |_| {
-            let question =
-                other.ask(&Request::TxStatus(TxStatus { broker: client.broker(), session, counter })).unwrap();
+            let question = other
+                .ask(&Request::TxStatus(TxStatus {
+                    broker: client.broker(),
+                    session,
+                    counter,
+                }))
+                .unwrap();
             other.answer(question).unwrap() == Answer::Status(outcome)
         });
     }
 
     a.cli("cluster drain --timeout 2m").unwrap();
-    site.server.until("SELECT name = 'b' FROM packhorse.meta JOIN packhorse.node ON id = outbox_node");
+    site.server
+        .until("SELECT name = 'b' FROM packhorse.meta JOIN packhorse.node ON id = outbox_node");
     assert_eq!(receive(&mut other, 1), [1]);
 }
 
 #[tokio::test]
-async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhorse_client::Result<()> {
-    let Some(site) = Site::new() else { return Ok(()) };
+async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhorse_client::Result<()>
+{
+    let Some(site) = Site::new() else {
+        return Ok(());
+    };
     let password = site.server.write("password", "a-password");
     for user in ["ann", "bob"] {
         site.process("a")
-            .cli(&format!("user add {user} --password-file {} --store {}", password.display(), site.url))
+            .cli(&format!(
+                "user add {user} --password-file {} --store {}",
+                password.display(),
+                site.url
+            ))
             .unwrap();
     }
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let session = async |user, node: &Process| {
         let options = ConnectOptions::new(format!("amqp://{user}:a-password@{}", node.amqp()))?;
-        options.connect_timeout(Duration::from_secs(120)).connect().await?.xa_session().await
+        options
+            .connect_timeout(Duration::from_secs(120))
+            .connect()
+            .await?
+            .xa_session()
+            .await
     };
     let (first, xid) = (session("ann", &a).await?, Xid::new(-7, "order", "")?);
     first.start(&xid).await?;

@@ -6,16 +6,19 @@ use packhorse_crash::transact::{Answer, QUEUE, fill};
 use packhorse_postgres::{Postgres, url_at};
 use std::time::{Duration, Instant};
 
-const WAITING_WRITERS: &str =
-    "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'packhorse writer%'";
+const WAITING_WRITERS: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'packhorse writer%'";
 
 pub(super) fn await_replay(site: &Site, replica: &Postgres) {
-    let position = site.server.query("SELECT pg_current_wal_flush_lsn()").remove(0);
+    let position = site
+        .server
+        .query("SELECT pg_current_wal_flush_lsn()")
+        .remove(0);
     replica.until(&format!("SELECT pg_last_wal_replay_lsn() >= '{position}'"));
 }
 
 pub(super) fn add_replica(site: &mut Site, synchronous_names: &str) -> Postgres {
-    site.server.set("synchronous_standby_names", synchronous_names);
+    site.server
+        .set("synchronous_standby_names", synchronous_names);
     let replica = site.server.replica();
     site.url = url_at(&[replica.port(), site.server.port()]);
     replica
@@ -23,7 +26,8 @@ pub(super) fn add_replica(site: &mut Site, synchronous_names: &str) -> Postgres 
 
 /// Returns false if clients were closed in an outage that was meant to be short, but lasted half of the lease or more.
 pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
-    let [holder, _standby] = ["ready", "standby"].map(|state| site.process_at(url, "a").started_as(state));
+    let [holder, _standby] =
+        ["ready", "standby"].map(|state| site.process_at(url, "a").started_as(state));
     let (load, mut client) = (site.load(&[&holder]), holder.client());
     let began = Instant::now();
     site.server.crash();
@@ -37,7 +41,12 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
         verify(load, &holder);
         return false;
     }
-    assert_eq!(is_closed, outlasts_lease, "after {lasted:?}: {}", holder.log_tail());
+    assert_eq!(
+        is_closed,
+        outlasts_lease,
+        "after {lasted:?}: {}",
+        holder.log_tail()
+    );
     verify(load, &holder);
     assert_eq!(site.claims(), 1);
     true
@@ -47,7 +56,9 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
 fn pg_06_clients_stay_through_a_short_outage_behind_pgbouncer() {
     for _ in 0..3 {
         let Some(site) = Site::new() else { return };
-        let Some(pooler) = site.server.pgbouncer() else { return };
+        let Some(pooler) = site.server.pgbouncer() else {
+            return;
+        };
         if outage(&site, &pooler.url(), 3) {
             return;
         }
@@ -59,26 +70,41 @@ fn pg_06_clients_stay_through_a_short_outage_behind_pgbouncer() {
 fn pg_08_nothing_is_confirmed_until_it_is_replicated() {
     let Some(mut site) = Site::new() else { return };
     let replica = add_replica(&mut site, "*");
-    let holder = site.process("a").set("store.lease_ms=1h").started_as("ready");
+    let holder = site
+        .process("a")
+        .set("store.lease_ms=1h")
+        .started_as("ready");
     let (load, mut client) = (site.load(&[&holder]), holder.client());
     fill(&mut client, 0..1);
     replica.crash();
     let sending = std::thread::spawn(move || client.send(None, QUEUE, 1));
     let await_commit = || {
-        site.server.until(&format!("SELECT count(*) > 0 {WAITING_WRITERS}"));
-        site.server.query("SELECT block FROM packhorse.tip").remove(0)
+        site.server
+            .until(&format!("SELECT count(*) > 0 {WAITING_WRITERS}"));
+        site.server
+            .query("SELECT block FROM packhorse.tip")
+            .remove(0)
     };
-    let (mut visible, confirmed) = (await_commit(), holder.status()["store"]["last_durable_block"].take());
+    let (mut visible, confirmed) = (
+        await_commit(),
+        holder.status()["store"]["last_durable_block"].take(),
+    );
     for interruption in ["pg_cancel_backend", "pg_terminate_backend", "restart"] {
         if interruption == "restart" {
             site.server.crash();
             site.server.launch();
         } else {
-            site.server.query(&format!("SELECT {interruption}(pid) {WAITING_WRITERS}"));
+            site.server
+                .query(&format!("SELECT {interruption}(pid) {WAITING_WRITERS}"));
         }
-        site.server.until(&format!("SELECT block > {visible} FROM packhorse.tip"));
+        site.server
+            .until(&format!("SELECT block > {visible} FROM packhorse.tip"));
         visible = await_commit();
-        assert_eq!(holder.status()["store"]["last_durable_block"], confirmed, "after {interruption}");
+        assert_eq!(
+            holder.status()["store"]["last_durable_block"],
+            confirmed,
+            "after {interruption}"
+        );
     }
     assert!(!sending.is_finished());
     replica.launch();
@@ -97,7 +123,9 @@ fn pg_09_a_synchronous_failover_loses_nothing() {
     replica.set("synchronous_standby_names", "");
     replica.promote();
     holder.until("the alarm", |broker| {
-        broker.status()["alarms"].to_string().contains("synchronous_standby_names is empty")
+        broker.status()["alarms"]
+            .to_string()
+            .contains("synchronous_standby_names is empty")
     });
     replica.set("synchronous_standby_names", "*");
     site.server.follow(&replica);
@@ -108,7 +136,8 @@ fn pg_09_a_synchronous_failover_loses_nothing() {
 fn pg_10_a_rewound_database_stops_all_nodes_until_it_is_accepted() {
     let Some(mut site) = Site::new() else { return };
     let replica = add_replica(&mut site, "");
-    let ([mut holder, mut standby], mut other) = (site.pair(), site.process("b").started_as("ready"));
+    let ([mut holder, mut standby], mut other) =
+        (site.pair(), site.process("b").started_as("ready"));
     fill(&mut holder.client(), 0..3);
     await_replay(&site, &replica);
     replica.stop();
@@ -120,13 +149,23 @@ fn pg_10_a_rewound_database_stops_all_nodes_until_it_is_accepted() {
     holder.start();
     ends.push(holder.end());
     for ended in ends {
-        assert!(ended.code == Some(65) && ended.log.contains("has lost its confirmed blocks"), "{ended:?}");
+        assert!(
+            ended.code == Some(65) && ended.log.contains("has lost its confirmed blocks"),
+            "{ended:?}"
+        );
     }
 
-    holder.cli(&format!("store accept-rewind --store {}", site.url)).unwrap();
+    holder
+        .cli(&format!("store accept-rewind --store {}", site.url))
+        .unwrap();
     let holder = holder.started_as("ready");
     let mut client = holder.client();
     fill(&mut client, 9..10);
-    let taken: Vec<_> = client.take(QUEUE).unwrap().into_iter().map(|(number, count)| (number, count > 0)).collect();
+    let taken: Vec<_> = client
+        .take(QUEUE)
+        .unwrap()
+        .into_iter()
+        .map(|(number, count)| (number, count > 0))
+        .collect();
     assert_eq!(taken, [(0, true), (1, true), (2, true), (9, false)]);
 }

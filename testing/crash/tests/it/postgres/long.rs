@@ -12,15 +12,20 @@ use std::time::{Duration, Instant};
 const CLAIM: &str = "FROM packhorse.claim";
 
 fn site() -> Option<Site> {
-    Some(Site { lease_ms: DEFAULT_LEASE_MS, ..Site::new()? })
+    Some(Site {
+        lease_ms: DEFAULT_LEASE_MS,
+        ..Site::new()?
+    })
 }
 
 #[test]
 fn pg_03_a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing() {
     let Some(site) = site() else { return };
     let proxy = site.server.proxy();
-    let (holder, standby) =
-        (site.process_at(&proxy.url(), "a").started_as("ready"), site.process("a").started_as("standby"));
+    let (holder, standby) = (
+        site.process_at(&proxy.url(), "a").started_as("ready"),
+        site.process("a").started_as("standby"),
+    );
     let mut load = site.load(&[&holder, &standby]);
     proxy.withhold(Withheld::Sync, BLOCK);
     holder.until("a block", |_| proxy.has_struck());
@@ -28,7 +33,11 @@ fn pg_03_a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing()
     let paused = Instant::now();
     standby.await_state("ready");
     check_time(paused, &standby, 15);
-    assert!(site.server.log().contains("terminating connection due to administrator command"));
+    assert!(
+        site.server
+            .log()
+            .contains("terminating connection due to administrator command")
+    );
     load.await_progress();
     proxy.release();
     holder.signal(Signal::CONT);
@@ -58,12 +67,18 @@ fn pg_04_a_lost_or_late_block_or_claim_is_applied_once() {
 fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
     let Some(site) = site() else { return };
     let proxy = site.server.proxy();
-    let (holder, standby) =
-        (site.process_at(&proxy.url(), "a").started_as("ready"), site.process("a").started_as("standby"));
+    let (holder, standby) = (
+        site.process_at(&proxy.url(), "a").started_as("ready"),
+        site.process("a").started_as("standby"),
+    );
     let (load, mut client) = (site.load(&[&holder, &standby]), holder.client());
     proxy.set_cut(true);
-    holder.until("the client is closed", |_| client.turn(Duration::from_millis(10)).is_err());
-    holder.until("the listener is closed", |broker| TcpStream::connect(broker.amqp()).is_err());
+    holder.until("the client is closed", |_| {
+        client.turn(Duration::from_millis(10)).is_err()
+    });
+    holder.until("the listener is closed", |broker| {
+        TcpStream::connect(broker.amqp()).is_err()
+    });
     assert_eq!(site.claims(), 1);
     standby.await_state("ready");
     assert!(holder.is("suspended"));
@@ -76,20 +91,30 @@ fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
 fn pg_06_the_holder_stays_through_outages() {
     for seconds in [3, 60] {
         let Some(site) = site() else { return };
-        assert!(outage(&site, &site.url, seconds), "the database restarted too slowly");
+        assert!(
+            outage(&site, &site.url, seconds),
+            "the database restarted too slowly"
+        );
     }
 }
 
 #[test]
 fn pg_06_the_holder_stays_through_a_long_outage_behind_pgbouncer() {
     let Some(site) = site() else { return };
-    let Some(pooler) = site.server.pgbouncer() else { return };
-    assert!(outage(&site, &pooler.url(), 60), "the database restarted too slowly");
+    let Some(pooler) = site.server.pgbouncer() else {
+        return;
+    };
+    assert!(
+        outage(&site, &pooler.url(), 60),
+        "the database restarted too slowly"
+    );
 }
 
 #[test]
 fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
-    let Some((site, library)) = site().zip(packhorse_postgres::libfaketime()) else { return };
+    let Some((site, library)) = site().zip(packhorse_postgres::libfaketime()) else {
+        return;
+    };
     let step = |clock: &str, offset: &str| {
         let file = site.server.dir().join(clock);
         std::fs::rename(site.server.write("offset", offset), &file).unwrap();
@@ -98,7 +123,12 @@ fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
     let files = ["database", "first", "second"].map(|clock| step(clock, "+0"));
     let [database, first, second] = files.each_ref().map(|file| {
         let file = ("FAKETIME_TIMESTAMP_FILE", file.as_str());
-        [("LD_PRELOAD", &*library), file, ("FAKETIME_CACHE_DURATION", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]
+        [
+            ("LD_PRELOAD", &*library),
+            file,
+            ("FAKETIME_CACHE_DURATION", "1"),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ]
     });
     site.server.stop();
     site.server.launch_with(&database);
@@ -117,12 +147,19 @@ fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
         holder.kill();
         let killed = Instant::now();
         step("database", "+0");
-        site.server.until("SELECT abs(extract(epoch FROM expires - now())) > 3000 FROM packhorse.node");
+        site.server
+            .until("SELECT abs(extract(epoch FROM expires - now())) > 3000 FROM packhorse.node");
         standby.await_state("ready");
         check_time(killed, &standby, 12);
         (holder, standby) = (standby, holder.started_as("standby"));
     }
-    assert_eq!(holder.cli("receive timed --count 1 --timeout 1m").unwrap().trim(), "text");
+    assert_eq!(
+        holder
+            .cli("receive timed --count 1 --timeout 1m")
+            .unwrap()
+            .trim(),
+        "text"
+    );
     verify(load, &holder);
 }
 
@@ -148,14 +185,18 @@ fn pg_10_a_standby_notices_a_rewind_without_the_holder() {
     await_replay(&site, &replica);
     replica.stop();
     holder.client().send(None, "q", 1).unwrap();
-    site.server.until("SELECT confirmed = block FROM packhorse.node, packhorse.tip");
+    site.server
+        .until("SELECT confirmed = block FROM packhorse.node, packhorse.tip");
     let mut standby = site.process("a").started_as("standby");
     holder.kill();
     site.server.crash();
     replica.launch();
     replica.promote();
     let ended = standby.end();
-    assert!(ended.code == Some(65) && ended.last().contains("has lost its confirmed blocks"), "{ended:?}");
+    assert!(
+        ended.code == Some(65) && ended.last().contains("has lost its confirmed blocks"),
+        "{ended:?}"
+    );
 }
 
 #[test]
@@ -168,16 +209,36 @@ fn pg_12_the_branches_of_all_nodes_are_listed_in_pages() {
         let client = &mut clients[usize::from(number % 3 == 0)];
         let txn = client.begin(branch).unwrap();
         client.send(Some(&txn), "q", 0).unwrap();
-        assert_eq!((client.end(branch, flags::SUCCESS).unwrap(), client.prepare(branch).unwrap()), (0, 0));
+        assert_eq!(
+            (
+                client.end(branch, flags::SUCCESS).unwrap(),
+                client.prepare(branch).unwrap()
+            ),
+            (0, 0)
+        );
     }
     for node in &nodes {
-        assert_eq!(node.client().recover().unwrap(), branches.iter().cloned().collect());
+        assert_eq!(
+            node.client().recover().unwrap(),
+            branches.iter().cloned().collect()
+        );
         let (mut listed, mut after) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = after {
-            let page = node.get(&format!("/api/v1/transactions?limit=40&after={cursor}")).1;
-            listed.extend(page["transactions"].as_array().unwrap().iter().map(|branch| branch["xid"].clone()));
+            let page = node
+                .get(&format!("/api/v1/transactions?limit=40&after={cursor}"))
+                .1;
+            listed.extend(
+                page["transactions"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|branch| branch["xid"].clone()),
+            );
             after = page["next"].as_str().map(String::from);
         }
-        assert_eq!(listed, Vec::from_iter(branches.iter().map(|branch| xid_in_history(branch))));
+        assert_eq!(
+            listed,
+            Vec::from_iter(branches.iter().map(|branch| xid_in_history(branch)))
+        );
     }
 }

@@ -33,8 +33,20 @@ struct Site {
 
 impl Site {
     fn new() -> Option<Site> {
-        let (server, lease_ms) = (Postgres::start()?, if is_full_size() { DEFAULT_LEASE_MS } else { 3_600_000 });
-        Some(Site { url: server.url(), server, dir: tempfile::tempdir().unwrap(), lease_ms })
+        let (server, lease_ms) = (
+            Postgres::start()?,
+            if is_full_size() {
+                DEFAULT_LEASE_MS
+            } else {
+                3_600_000
+            },
+        );
+        Some(Site {
+            url: server.url(),
+            server,
+            dir: tempfile::tempdir().unwrap(),
+            lease_ms,
+        })
     }
 
     fn process(&self, node: &str) -> Process {
@@ -42,8 +54,13 @@ impl Site {
     }
 
     fn process_at(&self, url: &str, node: &str) -> Process {
-        let timeout = if self.lease_ms > DEFAULT_LEASE_MS { "60" } else { "" };
-        Process::new(self.dir.path(), url, node, self.lease_ms).envs(&[("PGCONNECT_TIMEOUT", timeout)])
+        let timeout = if self.lease_ms > DEFAULT_LEASE_MS {
+            "60"
+        } else {
+            ""
+        };
+        Process::new(self.dir.path(), url, node, self.lease_ms)
+            .envs(&[("PGCONNECT_TIMEOUT", timeout)])
     }
 
     /// Starts the holder of node `a`, and a standby.
@@ -54,15 +71,20 @@ impl Site {
     /// Shortens the endless lease of a holder that was killed or paused.
     fn shorten_lease(&self, node: &str) {
         if self.lease_ms > DEFAULT_LEASE_MS {
-            self.server
-                .query(&format!("UPDATE packhorse.node SET lease_ms = 500, expires = now() WHERE name = '{node}'"));
+            self.server.query(&format!(
+                "UPDATE packhorse.node SET lease_ms = 500, expires = now() WHERE name = '{node}'"
+            ));
         }
     }
 
     /// Starts clients that are given the addresses of these processes.
     fn load(&self, processes: &[&Process]) -> Workload {
         let addresses: Vec<_> = processes.iter().map(|process| process.amqp()).collect();
-        Workload::start(&addresses, Duration::from_millis(self.lease_ms.min(120_000)), 1)
+        Workload::start(
+            &addresses,
+            Duration::from_millis(self.lease_ms.min(120_000)),
+            1,
+        )
     }
 
     /// Returns how often a node was claimed.
@@ -75,14 +97,25 @@ impl Site {
 fn verify(mut load: Workload, holder: &Process) {
     load.await_progress();
     let figures = load.finish(holder);
-    assert!(figures.is_clean() && figures.of("XA commits") > 0, "{figures}");
+    assert!(
+        figures.is_clean() && figures.of("XA commits") > 0,
+        "{figures}"
+    );
 }
 
 /// Prints the time of a take-over, and at full size checks it.
 fn check_time(since: Instant, holder: &Process, limit_s: u64) {
     let elapsed = since.elapsed();
     holder.logged(&["recovery_ms="]);
-    let recovery = holder.log().rsplit("recovery_ms=").next().unwrap().split_whitespace().next().unwrap().parse();
+    let recovery = holder
+        .log()
+        .rsplit("recovery_ms=")
+        .next()
+        .unwrap()
+        .split_whitespace()
+        .next()
+        .unwrap()
+        .parse();
     let recovery = Duration::from_millis(recovery.unwrap());
     println!("take-over in {elapsed:.2?}, including {recovery:?} of recovery");
     assert!(!is_full_size() || elapsed <= Duration::from_secs(limit_s) + recovery);

@@ -5,12 +5,16 @@ use packhorse_crash::harness::pause;
 use rustix::process::Signal;
 use std::time::Duration;
 
-const HOLDER_SESSIONS: &str = "FROM pg_stat_activity, packhorse.node WHERE application_name ~ left(holder::text, 8)";
+const HOLDER_SESSIONS: &str =
+    "FROM pg_stat_activity, packhorse.node WHERE application_name ~ left(holder::text, 8)";
 /// Several times `store.session_grace_ms`.
 const LONG: Duration = Duration::from_secs(2);
 
 fn site() -> Option<Site> {
-    Some(Site { lease_ms: 3_600_000, ..Site::new()? })
+    Some(Site {
+        lease_ms: 3_600_000,
+        ..Site::new()?
+    })
 }
 
 #[test]
@@ -29,7 +33,9 @@ fn a_holder_that_only_loses_its_sessions_stays() {
     let [holder, standby] = site.pair();
     let load = site.load(&[&holder]);
     holder.signal(Signal::STOP);
-    site.server.until(&format!("SELECT count(pg_terminate_backend(pid)) = 0 {HOLDER_SESSIONS}"));
+    site.server.until(&format!(
+        "SELECT count(pg_terminate_backend(pid)) = 0 {HOLDER_SESSIONS}"
+    ));
     standby.logged(&["has no database session but is running"]);
     site.server.crash();
     site.server.launch();
@@ -42,10 +48,16 @@ fn a_holder_that_only_loses_its_sessions_stays() {
 #[test]
 fn the_sessions_of_a_pooler_say_nothing_about_the_holder() {
     let Some(site) = site() else { return };
-    let Some(pooler) = site.server.pgbouncer() else { return };
+    let Some(pooler) = site.server.pgbouncer() else {
+        return;
+    };
     let mut holder = site.process_at(&pooler.url(), "a").started_as("ready");
     let standby = site.process("a").started_as("standby");
-    assert_eq!(site.server.query(&format!("SELECT count(*) {HOLDER_SESSIONS}")), ["0"]);
+    assert_eq!(
+        site.server
+            .query(&format!("SELECT count(*) {HOLDER_SESSIONS}")),
+        ["0"]
+    );
     holder.kill();
     drop(pooler);
     pause(LONG);

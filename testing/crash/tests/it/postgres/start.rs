@@ -9,57 +9,119 @@ use packhorse_postgres::{PASSWORD, ReservedPort, url_at};
 fn refused(mut process: Process, code: i32, sentence: &str) {
     process.start();
     let ended = process.end();
-    assert!(ended.code == Some(code) && ended.last().contains(sentence) && !ended.log.contains(PASSWORD), "{ended:?}");
+    assert!(
+        ended.code == Some(code)
+            && ended.last().contains(sentence)
+            && !ended.log.contains(PASSWORD),
+        "{ended:?}"
+    );
 }
 
 #[test]
 fn each_mistake_gets_a_sentence_and_its_exit_code_without_the_password() {
     let Some(site) = Site::new() else { return };
-    let (url, at, closed) = (&site.url, |url: String| site.process_at(&url, "a"), ReservedPort::any());
-    refused(at(url.replace("postgres:", "mysql:")), 64, "must look like postgres://");
-    refused(at(format!("{url}?ssl_mode=disable")), 64, "\"ssl_mode\" is unknown");
-    refused(at(url.replace('@', "x@")), 64, "password authentication failed");
+    let (url, at, closed) = (
+        &site.url,
+        |url: String| site.process_at(&url, "a"),
+        ReservedPort::any(),
+    );
+    refused(
+        at(url.replace("postgres:", "mysql:")),
+        64,
+        "must look like postgres://",
+    );
+    refused(
+        at(format!("{url}?ssl_mode=disable")),
+        64,
+        "\"ssl_mode\" is unknown",
+    );
+    refused(
+        at(url.replace('@', "x@")),
+        64,
+        "password authentication failed",
+    );
     refused(at(format!("{url}x")), 64, "\"packhorsex\" does not exist");
-    refused(at(format!("{url}?sslmode=require")), 64, "does not support TLS");
-    refused(at(format!("{url}?dbname=postgres")), 64, "GRANT CREATE ON DATABASE postgres TO packhorse");
+    refused(
+        at(format!("{url}?sslmode=require")),
+        64,
+        "does not support TLS",
+    );
+    refused(
+        at(format!("{url}?dbname=postgres")),
+        64,
+        "GRANT CREATE ON DATABASE postgres TO packhorse",
+    );
     refused(
         at(url_at(&[closed.address().port()])).set("store.start_timeout_ms=0"),
         70,
         "cannot connect to postgres://",
     );
-    refused(site.process("a").set("amqp.listen=0.0.0.0:0"), 64, "user add admin --role admin --store URL");
-    site.server.query("UPDATE packhorse.meta SET version = 999, min_version = 999");
+    refused(
+        site.process("a").set("amqp.listen=0.0.0.0:0"),
+        64,
+        "user add admin --role admin --store URL",
+    );
+    site.server
+        .query("UPDATE packhorse.meta SET version = 999, min_version = 999");
     refused(site.process("a"), 65, "newer schema");
     site.server.set("fsync", "off");
     refused(site.process("a"), 64, "fsync=off");
-    assert!(!site.process("a").cli(&format!("config show --store {url}")).unwrap().contains(PASSWORD));
+    assert!(
+        !site
+            .process("a")
+            .cli(&format!("config show --store {url}"))
+            .unwrap()
+            .contains(PASSWORD)
+    );
 }
 
 #[test]
 fn tls_is_verified_as_sslmode_says() {
     let Some(site) = Site::new() else { return };
-    let [ours, other] = [(); 2].map(|()| Authority::new(tempfile::tempdir_in(&site.dir).unwrap().keep()));
+    let [ours, other] =
+        [(); 2].map(|()| Authority::new(tempfile::tempdir_in(&site.dir).unwrap().keep()));
     let (server, client) = (ours.server(&["localhost"]), ours.client("packhorse"));
-    for (name, source) in [("server.crt", &server.cert), ("server.key", &server.key), ("ca.crt", &ours.cert)] {
-        site.server.write(&format!("data/{name}"), &std::fs::read_to_string(source).unwrap());
+    for (name, source) in [
+        ("server.crt", &server.cert),
+        ("server.key", &server.key),
+        ("ca.crt", &ours.cert),
+    ] {
+        site.server.write(
+            &format!("data/{name}"),
+            &std::fs::read_to_string(source).unwrap(),
+        );
     }
-    let rules = "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-full\n";
+    let rules =
+        "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-full\n";
     site.server.write("data/pg_hba.conf", rules);
     site.server.set("ssl_ca_file", "ca.crt");
     site.server.set("ssl", "on");
-    let url = format!("{}?sslcert={}&sslkey={}", site.url, client.cert.display(), client.key.display());
-    let [ours, other] = [ours, other].map(|authority| format!("sslrootcert={}", authority.cert.display()));
+    let url = format!(
+        "{}?sslcert={}&sslkey={}",
+        site.url,
+        client.cert.display(),
+        client.key.display()
+    );
+    let [ours, other] =
+        [ours, other].map(|authority| format!("sslrootcert={}", authority.cert.display()));
     for (options, error) in [
         ("channel_binding=require".into(), None),
         ("sslmode=require".into(), None),
         (format!("sslmode=verify-ca&{ours}"), None),
         (format!("sslmode=verify-full&{ours}&host=localhost"), None),
-        (format!("sslmode=verify-full&{ours}"), Some("another host name")),
+        (
+            format!("sslmode=verify-full&{ours}"),
+            Some("another host name"),
+        ),
         (format!("sslmode=verify-ca&{other}"), Some("not trusted")),
         (format!("sslmode=require&{other}"), Some("not trusted")),
         ("sslmode=disable".into(), Some("pg_hba.conf")),
     ] {
-        match (site.process("a").cli(&format!("user list --store {url}&{options}")), error) {
+        match (
+            site.process("a")
+                .cli(&format!("user list --store {url}&{options}")),
+            error,
+        ) {
             (Ok(_), None) => {}
             (Err(text), Some(expected)) if text.contains(expected) => {}
             (result, _) => panic!("{options}: {result:?}"),
@@ -70,16 +132,43 @@ fn tls_is_verified_as_sslmode_says() {
 #[test]
 fn all_processes_share_the_users() {
     let Some(site) = Site::new() else { return };
-    let passfile = site.server.write("pgpass", &format!("*:*:*:packhorse:{PASSWORD}")).display().to_string();
+    let passfile = site
+        .server
+        .write("pgpass", &format!("*:*:*:packhorse:{PASSWORD}"))
+        .display()
+        .to_string();
     let port = site.server.port().to_string();
-    let libpq = [("PGHOST", "127.0.0.1"), ("PGPORT", &port), ("PGUSER", "packhorse"), ("PGPASSFILE", &passfile)];
-    let a = site.process_at("postgres://", "a").envs(&libpq).started_as("ready");
-    let b = site.process("b").set("auth.admin_password=first-password").started_as("ready");
-    let send = |at: &Process| at.cli(&format!("send q text --amqp amqp://admin:first-password@{}", at.amqp()));
-    a.until("logins are required", |broker| broker.get("/api/v1/status").0 == 401);
+    let libpq = [
+        ("PGHOST", "127.0.0.1"),
+        ("PGPORT", &port),
+        ("PGUSER", "packhorse"),
+        ("PGPASSFILE", &passfile),
+    ];
+    let a = site
+        .process_at("postgres://", "a")
+        .envs(&libpq)
+        .started_as("ready");
+    let b = site
+        .process("b")
+        .set("auth.admin_password=first-password")
+        .started_as("ready");
+    let send = |at: &Process| {
+        at.cli(&format!(
+            "send q text --amqp amqp://admin:first-password@{}",
+            at.amqp()
+        ))
+    };
+    a.until("logins are required", |broker| {
+        broker.get("/api/v1/status").0 == 401
+    });
     assert_eq!([&a, &b].map(|node| send(node).err()), [None, None]);
 
-    a.cli(&format!("user add ops --role admin --no-password --store {}", site.url)).unwrap();
-    a.cli(&format!("user remove admin --store {}", site.url)).unwrap();
+    a.cli(&format!(
+        "user add ops --role admin --no-password --store {}",
+        site.url
+    ))
+    .unwrap();
+    a.cli(&format!("user remove admin --store {}", site.url))
+        .unwrap();
     b.until("the removal", |_| send(&b).is_err());
 }

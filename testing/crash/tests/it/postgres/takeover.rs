@@ -28,25 +28,53 @@ fn pg_01_one_of_three_standbys_replaces_a_killed_holder() {
         jms.finish(&mut figures);
         assert!(figures.is_clean(), "{figures}");
     }
-    assert_eq!((site.claims(), standbys.iter().filter(|process| process.is("standby")).count()), (2, 2));
+    assert_eq!(
+        (
+            site.claims(),
+            standbys
+                .iter()
+                .filter(|process| process.is("standby"))
+                .count()
+        ),
+        (2, 2)
+    );
 }
 
 #[test]
 fn pg_02_sigterm_hands_the_node_over_at_once() {
     let Some(site) = Site::new() else { return };
     let [mut holder, standby] = site.pair();
-    assert_eq!(["/healthz", "/readyz", "/readyz?standby=ok"].map(|path| standby.get(path).0), [200, 503, 200]);
+    assert_eq!(
+        ["/healthz", "/readyz", "/readyz?standby=ok"].map(|path| standby.get(path).0),
+        [200, 503, 200]
+    );
     assert_eq!(standby.status()["state"], "standby");
     assert!(TcpStream::connect(standby.amqp()).is_err());
-    assert!(holder.cli("status").unwrap().contains("failover can lose confirmed messages"));
-    let (load, port, id) = (site.load(&[&holder, &standby]), holder.amqp().port(), holder.status()["broker_id"].take());
+    assert!(
+        holder
+            .cli("status")
+            .unwrap()
+            .contains("failover can lose confirmed messages")
+    );
+    let (load, port, id) = (
+        site.load(&[&holder, &standby]),
+        holder.amqp().port(),
+        holder.status()["broker_id"].take(),
+    );
 
     holder.signal(Signal::TERM);
     let stopped = Instant::now();
     standby.await_state("ready");
     check_time(stopped, &standby, 1);
-    assert_eq!((holder.end().code, &standby.status()["broker_id"]), (Some(0), &id));
-    assert_eq!(standby.await_failover_list(1), [port], "an absent process stays listed");
+    assert_eq!(
+        (holder.end().code, &standby.status()["broker_id"]),
+        (Some(0), &id)
+    );
+    assert_eq!(
+        standby.await_failover_list(1),
+        [port],
+        "an absent process stays listed"
+    );
     verify(load, &standby);
 }
 

@@ -94,16 +94,24 @@ impl Client {
         match text(command, "do") {
             "connect" => {
                 let connection = timeout(SHORT, connect::open(command)).await??;
-                self.connections.insert(text(command, "connection").to_owned(), connection);
+                self.connections
+                    .insert(text(command, "connection").to_owned(), connection);
             }
             "session" => {
-                let connection = self.connections.get_mut(text(command, "connection")).ok_or("no such connection")?;
+                let connection = self
+                    .connections
+                    .get_mut(text(command, "connection"))
+                    .ok_or("no such connection")?;
                 let session = timeout(SHORT, Session::begin(connection)).await??;
                 let name = text(command, "connection").to_owned();
-                self.sessions.insert(text(command, "session").to_owned(), (name, session));
+                self.sessions
+                    .insert(text(command, "session").to_owned(), (name, session));
             }
             "sender" => {
-                let (connection, session) = self.sessions.get_mut(text(command, "session")).ok_or("no such session")?;
+                let (connection, session) = self
+                    .sessions
+                    .get_mut(text(command, "session"))
+                    .ok_or("no such session")?;
                 let connection = connection.clone();
                 let attach = Sender::builder()
                     .name(link)
@@ -111,11 +119,20 @@ impl Client {
                     .sender_settle_mode(settle_mode(command))
                     .attach(session);
                 let settled = text(command, "settle") == "settled";
-                self.senders
-                    .insert(link.to_owned(), Outbound { link: timeout(SHORT, attach).await??, settled, connection });
+                self.senders.insert(
+                    link.to_owned(),
+                    Outbound {
+                        link: timeout(SHORT, attach).await??,
+                        settled,
+                        connection,
+                    },
+                );
             }
             "receiver" => {
-                let (_, session) = self.sessions.get_mut(text(command, "session")).ok_or("no such session")?;
+                let (_, session) = self
+                    .sessions
+                    .get_mut(text(command, "session"))
+                    .ok_or("no such session")?;
                 let credit = match number(command, "prefetch") {
                     0 => CreditMode::Manual,
                     credit => CreditMode::Auto(credit as u32),
@@ -134,27 +151,54 @@ impl Client {
                 let settled = text(command, "settle") == "settled";
                 let receiver = timeout(SHORT, attach).await??;
                 // The library has put the broker's answer in the place of what was asked for.
-                let mode = receiver.source().as_ref().and_then(|source| source.distribution_mode.as_ref());
+                let mode = receiver
+                    .source()
+                    .as_ref()
+                    .and_then(|source| source.distribution_mode.as_ref());
                 let told = mode.map(|mode| match mode {
                     DistributionMode::Copy => "copy",
                     DistributionMode::Move => "move",
                 });
-                self.receivers.insert(link.to_owned(), Inbound { link: receiver, settled, held: Vec::new() });
+                self.receivers.insert(
+                    link.to_owned(),
+                    Inbound {
+                        link: receiver,
+                        settled,
+                        held: Vec::new(),
+                    },
+                );
                 if browses {
                     return Ok(json!({ "distribution_mode": told }));
                 }
             }
             "send" => {
                 let sender = self.senders.get_mut(link).ok_or("no such link")?;
-                let (from, count, size) =
-                    (number(command, "from"), number(command, "count"), number(command, "size") as usize);
-                let window = if number(command, "window") == 0 { count } else { number(command, "window") };
-                let (durable, ids) = (command["durable"].as_bool(), command["ids"].as_bool() == Some(true));
-                let messages = (from..from + count).map(|n| Ok((n, messages::numbered(n, size, durable, ids))));
-                let connection = self.connections.get(&sender.connection).ok_or("no such connection")?;
+                let (from, count, size) = (
+                    number(command, "from"),
+                    number(command, "count"),
+                    number(command, "size") as usize,
+                );
+                let window = if number(command, "window") == 0 {
+                    count
+                } else {
+                    number(command, "window")
+                };
+                let (durable, ids) = (
+                    command["durable"].as_bool(),
+                    command["ids"].as_bool() == Some(true),
+                );
+                let messages = (from..from + count)
+                    .map(|n| Ok((n, messages::numbered(n, size, durable, ids))));
+                let connection = self
+                    .connections
+                    .get(&sender.connection)
+                    .ok_or("no such connection")?;
                 if let Some(transaction) = self.transactions.get(text(command, "txn")) {
-                    let numbered = (from..from + count).map(|n| (n, messages::numbered(n, size, durable, ids)));
-                    return transaction.post(&mut sender.link, connection, numbered).await;
+                    let numbered = (from..from + count)
+                        .map(|n| (n, messages::numbered(n, size, durable, ids)));
+                    return transaction
+                        .post(&mut sender.link, connection, numbered)
+                        .await;
                 }
                 let progress = number(command, "progress") as usize;
                 return send_all(sender, connection, messages, window as usize, progress).await;
@@ -162,8 +206,14 @@ impl Client {
             "send_specs" => {
                 let sender = self.senders.get_mut(link).ok_or("no such link")?;
                 let specs = command["messages"].as_array().ok_or("no messages")?;
-                let messages = specs.iter().enumerate().map(|(n, spec)| Ok((n as u64, messages::composed(spec)?)));
-                let connection = self.connections.get(&sender.connection).ok_or("no such connection")?;
+                let messages = specs
+                    .iter()
+                    .enumerate()
+                    .map(|(n, spec)| Ok((n as u64, messages::composed(spec)?)));
+                let connection = self
+                    .connections
+                    .get(&sender.connection)
+                    .ok_or("no such connection")?;
                 return send_all(sender, connection, messages, 100, 0).await;
             }
             "credit" => {
@@ -176,45 +226,85 @@ impl Client {
             }
             "receive" => {
                 let transaction = self.transactions.get(text(command, "txn"));
-                return receive(self.receivers.get_mut(link).ok_or("no such link")?, command, transaction).await;
+                return receive(
+                    self.receivers.get_mut(link).ok_or("no such link")?,
+                    command,
+                    transaction,
+                )
+                .await;
             }
             "settle" => {
                 let receiver = self.receivers.get_mut(link).ok_or("no such link")?;
                 for delivery in std::mem::take(&mut receiver.held) {
                     match self.transactions.get(text(command, "txn")) {
                         Some(transaction) => {
-                            transaction.settle(&mut receiver.link, delivery, text(command, "outcome")).await?
+                            transaction
+                                .settle(&mut receiver.link, delivery, text(command, "outcome"))
+                                .await?
                         }
                         None => settle(&receiver.link, delivery, text(command, "outcome")).await?,
                     }
                 }
             }
             "coordinator" => {
-                let (connection, session) = self.sessions.get_mut(text(command, "session")).ok_or("no such session")?;
+                let (connection, session) = self
+                    .sessions
+                    .get_mut(text(command, "session"))
+                    .ok_or("no such session")?;
                 let controller = timeout(SHORT, coordinator(session, link)).await??;
-                self.coordinators.insert(link.to_owned(), (connection.clone(), controller));
+                self.coordinators
+                    .insert(link.to_owned(), (connection.clone(), controller));
             }
             "declare" => {
-                let (connection, controller) = self.coordinators.get(link).ok_or("no such coordinator")?;
-                let declared = timeout(SHORT, Named::declare(controller, connection.clone())).await??;
-                self.transactions.insert(text(command, "txn").to_owned(), declared);
+                let (connection, controller) =
+                    self.coordinators.get(link).ok_or("no such coordinator")?;
+                let declared =
+                    timeout(SHORT, Named::declare(controller, connection.clone())).await??;
+                self.transactions
+                    .insert(text(command, "txn").to_owned(), declared);
             }
             "forge" => {
                 let (connection, _) = self.coordinators.get(link).ok_or("no such coordinator")?;
-                self.transactions.insert(text(command, "txn").to_owned(), Named::forged(connection.clone()));
+                self.transactions.insert(
+                    text(command, "txn").to_owned(),
+                    Named::forged(connection.clone()),
+                );
             }
             "discharge" => {
-                let transaction = self.transactions.get_mut(text(command, "txn")).ok_or("no such transaction")?;
-                let connection = self.connections.get(&transaction.connection).ok_or("no such connection")?;
-                transaction.discharge(connection, command["fail"] == true).await?;
+                let transaction = self
+                    .transactions
+                    .get_mut(text(command, "txn"))
+                    .ok_or("no such transaction")?;
+                let connection = self
+                    .connections
+                    .get(&transaction.connection)
+                    .ok_or("no such connection")?;
+                transaction
+                    .discharge(connection, command["fail"] == true)
+                    .await?;
             }
             "acquire" => {
                 let receiver = self.receivers.remove(link).ok_or("no such link")?.link;
-                let transaction = self.transactions.get_mut(text(command, "txn")).ok_or("no such transaction")?;
-                let (count, accept) = (number(command, "count") as u32, number(command, "accept") as usize);
-                return Ok(json!({ "messages": transaction.acquire(receiver, count, accept).await? }));
+                let transaction = self
+                    .transactions
+                    .get_mut(text(command, "txn"))
+                    .ok_or("no such transaction")?;
+                let (count, accept) = (
+                    number(command, "count") as u32,
+                    number(command, "accept") as usize,
+                );
+                return Ok(
+                    json!({ "messages": transaction.acquire(receiver, count, accept).await? }),
+                );
             }
-            "drain" => self.receivers.get_mut(link).ok_or("no such link")?.link.drain().await?,
+            "drain" => {
+                self.receivers
+                    .get_mut(link)
+                    .ok_or("no such link")?
+                    .link
+                    .drain()
+                    .await?
+            }
             "detach" => {
                 if let Some(sender) = self.senders.remove(link) {
                     timeout(SHORT, sender.link.close()).await??;
@@ -224,13 +314,23 @@ impl Client {
                 }
             }
             "end" => {
-                timeout(SHORT, self.sessions.remove(text(command, "session")).ok_or("no such session")?.1.end())
-                    .await??
+                timeout(
+                    SHORT,
+                    self.sessions
+                        .remove(text(command, "session"))
+                        .ok_or("no such session")?
+                        .1
+                        .end(),
+                )
+                .await??
             }
             "close" => {
                 timeout(
                     SHORT,
-                    self.connections.remove(text(command, "connection")).ok_or("no such connection")?.close(),
+                    self.connections
+                        .remove(text(command, "connection"))
+                        .ok_or("no such connection")?
+                        .close(),
                 )
                 .await??
             }
@@ -242,7 +342,8 @@ impl Client {
                 self.coordinators.clear();
                 self.sessions.clear();
                 for (_, mut connection) in self.connections.drain() {
-                    if let Ok(Err(late)) = timeout(Duration::from_secs(5), connection.close()).await {
+                    if let Ok(Err(late)) = timeout(Duration::from_secs(5), connection.close()).await
+                    {
                         eprintln!("{late}");
                     }
                 }
@@ -281,7 +382,10 @@ impl Tally {
 }
 
 /// Waits for `work` until the connection is gone: fe2o3 leaves sends and outcomes of a lost connection waiting.
-async fn answered<F: Future>(connection: &ConnectionHandle<()>, work: F) -> Result<F::Output, Trouble> {
+async fn answered<F: Future>(
+    connection: &ConnectionHandle<()>,
+    work: F,
+) -> Result<F::Output, Trouble> {
     let gone = async {
         while !connection.is_closed() {
             sleep(Duration::from_millis(50)).await;
@@ -304,7 +408,10 @@ async fn send_all(
     progress: usize,
 ) -> Result<Json, Trouble> {
     let mut open: VecDeque<Posted> = VecDeque::new();
-    let mut tally = Tally { progress, ..Tally::default() };
+    let mut tally = Tally {
+        progress,
+        ..Tally::default()
+    };
     let mut high = 0;
     let sent = async {
         for message in messages {
@@ -347,8 +454,11 @@ async fn settle(link: &Receiver, delivery: DeliveryInfo, outcome: &str) -> Resul
         "accept" => link.accept(delivery).await?,
         "reject" => {
             let condition = ErrorCondition::Custom(Symbol::from("packhorse:interop"));
-            link.reject(delivery, definitions::Error::new(condition, Some("rejected by the test".to_owned()), None))
-                .await?;
+            link.reject(
+                delivery,
+                definitions::Error::new(condition, Some("rejected by the test".to_owned()), None),
+            )
+            .await?;
         }
         "release" => link.release(delivery).await?,
         _ => {
@@ -363,7 +473,11 @@ async fn settle(link: &Receiver, delivery: DeliveryInfo, outcome: &str) -> Resul
     Ok(())
 }
 
-async fn receive(receiver: &mut Inbound, command: &Json, transaction: Option<&Named>) -> Result<Json, Trouble> {
+async fn receive(
+    receiver: &mut Inbound,
+    command: &Json,
+    transaction: Option<&Named>,
+) -> Result<Json, Trouble> {
     let outcome = match text(command, "settle") {
         "" => "accept",
         told => told,
@@ -371,7 +485,9 @@ async fn receive(receiver: &mut Inbound, command: &Json, transaction: Option<&Na
     let wait = Duration::from_millis(number(command, "timeout_ms"));
     let mut messages = Vec::new();
     while (messages.len() as u64) < number(command, "count") {
-        let Ok(delivery) = timeout(wait, receiver.link.recv::<Body<Value>>()).await else { break };
+        let Ok(delivery) = timeout(wait, receiver.link.recv::<Body<Value>>()).await else {
+            break;
+        };
         let delivery = delivery.map_err(told)?;
         messages.push(if command["detail"] == true {
             messages::view(delivery.message())
@@ -385,7 +501,9 @@ async fn receive(receiver: &mut Inbound, command: &Json, transaction: Option<&Na
         if outcome == "hold" {
             receiver.held.push(info);
         } else if let Some(transaction) = transaction {
-            transaction.settle(&mut receiver.link, info, outcome).await?;
+            transaction
+                .settle(&mut receiver.link, info, outcome)
+                .await?;
         } else {
             settle(&receiver.link, info, outcome).await?;
         }

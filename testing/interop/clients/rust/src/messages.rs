@@ -2,8 +2,8 @@
 
 use fe2o3_amqp::types::{
     messaging::{
-        AmqpSequence, AmqpValue, ApplicationProperties, Batch, Body, Data, DeliveryAnnotations, Footer, Header,
-        Message, MessageAnnotations, MessageId, Priority, Properties,
+        AmqpSequence, AmqpValue, ApplicationProperties, Batch, Body, Data, DeliveryAnnotations,
+        Footer, Header, Message, MessageAnnotations, MessageId, Priority, Properties,
         annotations::{Annotations, OwnedKey},
     },
     primitives::{SimpleValue, Symbol, Timestamp, Value},
@@ -21,7 +21,9 @@ pub(crate) type Any = Message<Body<Value>>;
 
 /// The body of message `number`; the driver knows the same rule.
 fn filling(number: u64, size: usize) -> Vec<u8> {
-    let block: Vec<u8> = (0..251).map(|k| (((k + 31 * number) * 7 + 13) % 251) as u8).collect();
+    let block: Vec<u8> = (0..251)
+        .map(|k| (((k + 31 * number) * 7 + 13) % 251) as u8)
+        .collect();
     let mut out = Vec::with_capacity(size + block.len());
     while out.len() < size {
         out.extend_from_slice(&block);
@@ -31,14 +33,26 @@ fn filling(number: u64, size: usize) -> Vec<u8> {
 }
 
 pub(crate) fn numbered(number: u64, size: usize, durable: Option<bool>, ids: bool) -> Any {
-    let id = ids.then(|| ("_AMQ_DUPL_ID".to_owned(), SimpleValue::String(format!("message {number}"))));
+    let id = ids.then(|| {
+        (
+            "_AMQ_DUPL_ID".to_owned(),
+            SimpleValue::String(format!("message {number}")),
+        )
+    });
     Message {
-        header: durable.map(|durable| Header { durable, priority: Priority(4), ..Default::default() }),
+        header: durable.map(|durable| Header {
+            durable,
+            priority: Priority(4),
+            ..Default::default()
+        }),
         delivery_annotations: None,
         message_annotations: None,
         properties: None,
         application_properties: Some(ApplicationProperties(
-            [("n".to_owned(), SimpleValue::Long(number as i64))].into_iter().chain(id).collect(),
+            [("n".to_owned(), SimpleValue::Long(number as i64))]
+                .into_iter()
+                .chain(id)
+                .collect(),
         )),
         body: Body::Data(Batch::new(vec![Data::from(filling(number, size))])),
         footer: None,
@@ -65,19 +79,30 @@ fn told_id(id: &MessageId) -> Json {
 }
 
 fn annotations(section: &Json) -> Result<Option<Annotations>, Trouble> {
-    let Some(items) = section.as_object() else { return Ok(None) };
+    let Some(items) = section.as_object() else {
+        return Ok(None);
+    };
     let mut out = Annotations::new();
     for (key, value) in items {
-        out.insert(OwnedKey::Symbol(Symbol::from(key.as_str())), to_native(value)?);
+        out.insert(
+            OwnedKey::Symbol(Symbol::from(key.as_str())),
+            to_native(value)?,
+        );
     }
     Ok(Some(out))
 }
 
 pub(crate) fn composed(spec: &Json) -> Result<Any, Trouble> {
     let header = spec["header"].as_object().map(|header| Header {
-        durable: header.get("durable").and_then(Json::as_bool).unwrap_or(false),
+        durable: header
+            .get("durable")
+            .and_then(Json::as_bool)
+            .unwrap_or(false),
         priority: Priority(header.get("priority").and_then(Json::as_u64).unwrap_or(4) as u8),
-        ttl: header.get("ttl").and_then(Json::as_u64).map(|ttl| ttl as u32),
+        ttl: header
+            .get("ttl")
+            .and_then(Json::as_u64)
+            .map(|ttl| ttl as u32),
         ..Default::default()
     });
     let properties = match spec["properties"].as_object() {
@@ -98,7 +123,9 @@ pub(crate) fn composed(spec: &Json) -> Result<Any, Trouble> {
                     .map_err(|_| format!("{value} is no application property"))?;
                 Ok((key.clone(), value))
             });
-            Some(ApplicationProperties(pairs.collect::<Result<_, Trouble>>()?))
+            Some(ApplicationProperties(
+                pairs.collect::<Result<_, Trouble>>()?,
+            ))
         }
     };
     let body = &spec["body"];
@@ -117,7 +144,10 @@ pub(crate) fn composed(spec: &Json) -> Result<Any, Trouble> {
                 .collect::<Result<Vec<_>, _>>()
         };
         Body::Sequence(Batch::new(
-            lists.iter().map(|items| list(items).map(AmqpSequence)).collect::<Result<Vec<_>, _>>()?,
+            lists
+                .iter()
+                .map(|items| list(items).map(AmqpSequence))
+                .collect::<Result<Vec<_>, _>>()?,
         ))
     } else {
         Body::Value(AmqpValue(to_native(&body["value"])?))
@@ -176,11 +206,18 @@ pub(crate) fn view(message: &Any) -> Json {
         let text = |value: &Option<String>| value.as_ref().map(|v| json!({"string": v}));
         let symbol = |value: &Option<Symbol>| value.as_ref().map(|v| json!({"symbol": v.0}));
         let moment = |value: &Option<Timestamp>| {
-            value.as_ref().map(|v| json!({"timestamp": v.clone().into_inner().to_string()}))
+            value
+                .as_ref()
+                .map(|v| json!({"timestamp": v.clone().into_inner().to_string()}))
         };
         put("message_id", p.message_id.as_ref().map(told_id));
         put("correlation_id", p.correlation_id.as_ref().map(told_id));
-        put("user_id", p.user_id.as_ref().map(|v: &ByteBuf| json!({"binary": hex(v)})));
+        put(
+            "user_id",
+            p.user_id
+                .as_ref()
+                .map(|v: &ByteBuf| json!({"binary": hex(v)})),
+        );
         put("to", text(&p.to));
         put("subject", text(&p.subject));
         put("reply_to", text(&p.reply_to));
@@ -189,7 +226,10 @@ pub(crate) fn view(message: &Any) -> Json {
         put("absolute_expiry_time", moment(&p.absolute_expiry_time));
         put("creation_time", moment(&p.creation_time));
         put("group_id", text(&p.group_id));
-        put("group_sequence", p.group_sequence.map(|v| json!({"uint": v.to_string()})));
+        put(
+            "group_sequence",
+            p.group_sequence.map(|v| json!({"uint": v.to_string()})),
+        );
         put("reply_to_group_id", text(&p.reply_to_group_id));
     }
     let application: Map<String, Json> = message
@@ -199,7 +239,9 @@ pub(crate) fn view(message: &Any) -> Json {
         .map(|(key, value)| (key.clone(), from_native(&Value::from(value.clone()))))
         .collect();
     let body = match &message.body {
-        Body::Data(parts) => json!({"data": parts.iter().map(|part| hex(&part.0)).collect::<Vec<_>>()}),
+        Body::Data(parts) => {
+            json!({"data": parts.iter().map(|part| hex(&part.0)).collect::<Vec<_>>()})
+        }
         Body::Sequence(lists) => {
             json!({"sequence": lists.iter().map(|list| list.0.iter().map(from_native).collect::<Vec<_>>()).collect::<Vec<_>>()})
         }
@@ -218,7 +260,12 @@ pub(crate) fn view(message: &Any) -> Json {
 
 fn header(message: &Any) -> (bool, u8, u32, u32) {
     message.header.as_ref().map_or((false, 4, 0, 0), |header| {
-        (header.durable, header.priority.0, header.ttl.unwrap_or(0), header.delivery_count)
+        (
+            header.durable,
+            header.priority.0,
+            header.ttl.unwrap_or(0),
+            header.delivery_count,
+        )
     })
 }
 
@@ -227,7 +274,11 @@ pub(crate) fn summary(message: &Any) -> Json {
         Body::Data(parts) => parts.iter().next().map_or(&[], |part| &part.0),
         _ => &[],
     };
-    let number = match message.application_properties.as_ref().and_then(|section| section.0.get("n")) {
+    let number = match message
+        .application_properties
+        .as_ref()
+        .and_then(|section| section.0.get("n"))
+    {
         Some(SimpleValue::Long(number)) => *number,
         _ => -1,
     };

@@ -10,8 +10,8 @@ use fe2o3_amqp::{
     },
     session::SessionHandle,
     transaction::{
-        Controller, Transaction, TransactionAcquisition, TransactionBase, TransactionDischarge, TransactionPosting,
-        TransactionRetirement, TxnAcquisition,
+        Controller, Transaction, TransactionAcquisition, TransactionBase, TransactionDischarge,
+        TransactionPosting, TransactionRetirement, TxnAcquisition,
     },
     types::{
         messaging::{Accepted, Body, Modified, Outcome, Rejected, Released},
@@ -28,8 +28,13 @@ use crate::{SHORT, Trouble, answered, messages};
 const UNKNOWN: (&str, &str) = ("TransactionError(UnknownId)", "amqp:transaction:unknown-id");
 
 /// A controller lives until the program ends, for its transactions borrow it; its link goes with its session.
-pub(crate) async fn coordinator(session: &mut SessionHandle<()>, link: &str) -> Result<&'static Controller, Trouble> {
-    Ok(Box::leak(Box::new(Controller::attach(session, link).await?)))
+pub(crate) async fn coordinator(
+    session: &mut SessionHandle<()>,
+    link: &str,
+) -> Result<&'static Controller, Trouble> {
+    Ok(Box::leak(Box::new(
+        Controller::attach(session, link).await?,
+    )))
 }
 
 /// The id that work goes by.
@@ -57,23 +62,51 @@ pub(crate) struct Named {
 }
 
 impl Named {
-    pub(crate) async fn declare(controller: &'static Controller, connection: String) -> Result<Named, Trouble> {
+    pub(crate) async fn declare(
+        controller: &'static Controller,
+        connection: String,
+    ) -> Result<Named, Trouble> {
         let declared = Transaction::declare(controller, None).await.map_err(told)?;
-        Ok(Named { id: Id(declared.txn_id().clone()), declared: Some(declared), acquired: None, connection })
+        Ok(Named {
+            id: Id(declared.txn_id().clone()),
+            declared: Some(declared),
+            acquired: None,
+            connection,
+        })
     }
 
     /// One that no broker gave an id.
     pub(crate) fn forged(connection: String) -> Named {
-        Named { id: Id(TransactionId::from(b"nobody's".to_vec())), declared: None, acquired: None, connection }
+        Named {
+            id: Id(TransactionId::from(b"nobody's".to_vec())),
+            declared: None,
+            acquired: None,
+            connection,
+        }
     }
 
-    pub(crate) async fn discharge(&mut self, connection: &ConnectionHandle<()>, fail: bool) -> Result<(), Trouble> {
+    pub(crate) async fn discharge(
+        &mut self,
+        connection: &ConnectionHandle<()>,
+        fail: bool,
+    ) -> Result<(), Trouble> {
         if let Some(acquisition) = self.acquired.take() {
-            let ended = async { if fail { acquisition.rollback().await } else { acquisition.commit().await } };
+            let ended = async {
+                if fail {
+                    acquisition.rollback().await
+                } else {
+                    acquisition.commit().await
+                }
+            };
             return Ok(answered(connection, ended).await?.map_err(told)?);
         }
-        let declared = self.declared.as_mut().ok_or("fe2o3 discharges what it has declared")?;
-        Ok(answered(connection, declared.discharge(fail)).await?.map_err(told)?)
+        let declared = self
+            .declared
+            .as_mut()
+            .ok_or("fe2o3 discharges what it has declared")?;
+        Ok(answered(connection, declared.discharge(fail))
+            .await?
+            .map_err(told)?)
     }
 
     pub(crate) async fn settle(
@@ -96,13 +129,25 @@ impl Named {
     }
 
     /// Grants credit under the transaction, receives as many, and accepts the first of them.
-    pub(crate) async fn acquire(&mut self, link: Receiver, count: u32, accept: usize) -> Result<Vec<Json>, Trouble> {
-        let declared = self.declared.take().ok_or("a transaction that was declared, and has acquired nothing yet")?;
+    pub(crate) async fn acquire(
+        &mut self,
+        link: Receiver,
+        count: u32,
+        accept: usize,
+    ) -> Result<Vec<Json>, Trouble> {
+        let declared = self
+            .declared
+            .take()
+            .ok_or("a transaction that was declared, and has acquired nothing yet")?;
         // An acquisition borrows its link, which goes with the session, as the controller's does.
-        let mut acquisition = declared.acquire(Box::leak(Box::new(link)), count).await.map_err(told)?;
+        let mut acquisition = declared
+            .acquire(Box::leak(Box::new(link)), count)
+            .await
+            .map_err(told)?;
         let mut summaries = Vec::new();
         for number in 0..count as usize {
-            let delivery: Delivery<Body<Value>> = timeout(SHORT, acquisition.recv()).await?.map_err(told)?;
+            let delivery: Delivery<Body<Value>> =
+                timeout(SHORT, acquisition.recv()).await?.map_err(told)?;
             summaries.push(messages::summary(delivery.message()));
             if number < accept {
                 acquisition.accept(&delivery).await?;
@@ -121,7 +166,12 @@ impl Named {
     ) -> Result<Json, Trouble> {
         let mut open = Vec::new();
         for (number, message) in numbered {
-            open.push((number, answered(connection, self.id.post_batchable(link, message)).await?.map_err(told)?));
+            open.push((
+                number,
+                answered(connection, self.id.post_batchable(link, message))
+                    .await?
+                    .map_err(told)?,
+            ));
         }
         let (mut accepted, mut others) = (0, Vec::new());
         for (number, outcome) in open {

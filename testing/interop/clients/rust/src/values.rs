@@ -8,7 +8,9 @@ use serde_json::{Value as Json, json};
 use crate::Trouble;
 
 pub(crate) fn unhex(text: &str) -> Result<Vec<u8>, Trouble> {
-    (0..text.len() / 2).map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(Trouble::from)).collect()
+    (0..text.len() / 2)
+        .map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(Trouble::from))
+        .collect()
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
@@ -16,14 +18,26 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 fn exactly<const N: usize>(text: &str) -> Result<[u8; N], Trouble> {
-    unhex(text)?.try_into().map_err(|_| format!("{text} is not {N} bytes").into())
+    unhex(text)?
+        .try_into()
+        .map_err(|_| format!("{text} is not {N} bytes").into())
 }
 
 pub(crate) fn to_native(typed: &Json) -> Result<Value, Trouble> {
-    let (kind, raw) = typed.as_object().and_then(|object| object.iter().next()).ok_or("not a typed value")?;
+    let (kind, raw) = typed
+        .as_object()
+        .and_then(|object| object.iter().next())
+        .ok_or("not a typed value")?;
     let items = |raw: &Json| raw.as_array().cloned().ok_or(Trouble::from("not a list"));
     match kind.as_str() {
-        "list" => return Ok(Value::List(items(raw)?.iter().map(to_native).collect::<Result<_, _>>()?)),
+        "list" => {
+            return Ok(Value::List(
+                items(raw)?
+                    .iter()
+                    .map(to_native)
+                    .collect::<Result<_, _>>()?,
+            ));
+        }
         "map" => {
             let mut map = OrderedMap::new();
             for pair in items(raw)? {
@@ -33,8 +47,10 @@ pub(crate) fn to_native(typed: &Json) -> Result<Value, Trouble> {
         }
         "array" => {
             let of = raw[0].as_str().ok_or("an array names its type")?;
-            let values =
-                items(&raw[1])?.iter().map(|item| to_native(&json!({ of: item }))).collect::<Result<_, _>>()?;
+            let values = items(&raw[1])?
+                .iter()
+                .map(|item| to_native(&json!({ of: item })))
+                .collect::<Result<_, _>>()?;
             return Ok(Value::Array(Array(values)));
         }
         _ => {}
@@ -87,7 +103,14 @@ pub(crate) fn from_native(value: &Value) -> Json {
         Value::Timestamp(v) => json!({"timestamp": v.clone().into_inner().to_string()}),
         Value::Uuid(v) => {
             let text = hex(&v.clone().into_inner());
-            let dashed = [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]].join("-");
+            let dashed = [
+                &text[..8],
+                &text[8..12],
+                &text[12..16],
+                &text[16..20],
+                &text[20..],
+            ]
+            .join("-");
             json!({ "uuid": dashed })
         }
         Value::Binary(v) => json!({"binary": hex(v)}),

@@ -170,7 +170,9 @@ impl Generator {
             return Generator::consume;
         }
 
-        let mut remaining = self.rng.u32(..ACTIONS.iter().map(|(weight, _)| weight).sum::<u32>());
+        let mut remaining = self
+            .rng
+            .u32(..ACTIONS.iter().map(|(weight, _)| weight).sum::<u32>());
         for (weight, action) in ACTIONS {
             if remaining < *weight {
                 return *action;
@@ -210,9 +212,14 @@ impl Generator {
 
     fn any_destination(&mut self) -> Option<String> {
         if !self.temporaries.is_empty() && self.percent(60) {
-            return self.rng.choice(&self.temporaries).map(|temporary| temporary.name.clone());
+            return self
+                .rng
+                .choice(&self.temporaries)
+                .map(|temporary| temporary.name.clone());
         }
-        self.rng.choice(&self.profile.destinations).map(|name| (*name).to_owned())
+        self.rng
+            .choice(&self.profile.destinations)
+            .map(|name| (*name).to_owned())
     }
 
     fn connect(&mut self) -> Option<()> {
@@ -220,12 +227,23 @@ impl Generator {
             return None;
         }
 
-        let client_id = self.rng.choice([Some("app1"), Some("app1"), Some("app1"), Some("app2"), None, None])?;
+        let client_id = self.rng.choice([
+            Some("app1"),
+            Some("app1"),
+            Some("app1"),
+            Some("app2"),
+            None,
+            None,
+        ])?;
         let name = self.new_name("connection");
         let prefetch = self.profile.prefetches;
         self.push(json!({"do": "connect", "connection": name, "clientId": client_id, "prefetch": prefetch}));
 
-        let is_taken = client_id.is_some() && self.connections.iter().any(|other| other.client_id == client_id);
+        let is_taken = client_id.is_some()
+            && self
+                .connections
+                .iter()
+                .any(|other| other.client_id == client_id);
         if is_taken {
             return None;
         }
@@ -239,8 +257,10 @@ impl Generator {
         let name = self.rng.choice(&self.connections)?.name.clone();
         self.push(json!({"do": "disconnect", "connection": name}));
 
-        self.connections.retain(|connection| connection.name != name);
-        self.temporaries.retain(|temporary| temporary.connection != name);
+        self.connections
+            .retain(|connection| connection.name != name);
+        self.temporaries
+            .retain(|temporary| temporary.connection != name);
         self.forget_unprepared(|branch| branch.session.connection.name == name);
         self.forget_sessions(|session| session.connection.name == name);
         Some(())
@@ -284,7 +304,11 @@ impl Generator {
         let mode = *self.rng.choice(&self.profile.modes)?;
         let name = self.new_name("session");
         self.push(json!({"do": "open-session", "session": name, "connection": connection.name, "mode": mode.name()}));
-        self.sessions.push(Session { name, connection, mode });
+        self.sessions.push(Session {
+            name,
+            connection,
+            mode,
+        });
         Some(())
     }
 
@@ -299,7 +323,10 @@ impl Generator {
     fn forget_sessions(&mut self, is_closed: impl Fn(&Session) -> bool) {
         self.forget_consumers(|consumer| is_closed(&consumer.session));
 
-        let closed: Vec<Session> = self.sessions.extract_if(.., |session| is_closed(session)).collect();
+        let closed: Vec<Session> = self
+            .sessions
+            .extract_if(.., |session| is_closed(session))
+            .collect();
         for session in closed {
             self.release_batches(&session.name);
         }
@@ -312,7 +339,10 @@ impl Generator {
     }
 
     fn forget_consumers(&mut self, is_closed: impl Fn(&Consumer) -> bool) {
-        let closed: Vec<Consumer> = self.consumers.extract_if(.., |consumer| is_closed(consumer)).collect();
+        let closed: Vec<Consumer> = self
+            .consumers
+            .extract_if(.., |consumer| is_closed(consumer))
+            .collect();
         for consumer in closed.iter().filter(|consumer| consumer.is_transient) {
             self.forget_batches(&consumer.from);
         }
@@ -341,10 +371,17 @@ impl Generator {
 
         if self.temporaries.is_empty() {
             let session = self.any_session()?;
-            let kind = if self.percent(70) { "temporary-queue" } else { "temporary-topic" };
+            let kind = if self.percent(70) {
+                "temporary-queue"
+            } else {
+                "temporary-topic"
+            };
             let name = self.new_name(kind);
             self.push(json!({"do": "create-temporary", "session": session.name, "name": name}));
-            self.temporaries.push(Temporary { name, connection: session.connection.name });
+            self.temporaries.push(Temporary {
+                name,
+                connection: session.connection.name,
+            });
         } else if self.percent(25) {
             let name = self.temporaries[0].name.clone();
             self.push(json!({"do": "delete-temporary", "name": name}));
@@ -371,10 +408,13 @@ impl Generator {
 
         let name = self.new_name("consumer");
         let selector = self.any_selector();
-        let mut step =
-            json!({"do": "consume", "consumer": name, "session": session.name, "from": from, "selector": selector});
+        let mut step = json!({"do": "consume", "consumer": name, "session": session.name, "from": from, "selector": selector});
 
-        let source = if is_queue(&from) { from.clone() } else { self.add_subscription(&mut step, &session)? };
+        let source = if is_queue(&from) {
+            from.clone()
+        } else {
+            self.add_subscription(&mut step, &session)?
+        };
         let has_rival = self.consumers.iter().any(|other| other.source == source);
         let is_exclusive = step["durable"] == true && step["shared"] == false;
         if has_rival && (self.profile.prefetches || is_exclusive && self.percent(70)) {
@@ -387,7 +427,13 @@ impl Generator {
 
         let is_transient = !is_queue(&from) && step["durable"] != true;
         self.push(step);
-        self.consumers.push(Consumer { name, session, from, source, is_transient });
+        self.consumers.push(Consumer {
+            name,
+            session,
+            from,
+            source,
+            is_transient,
+        });
         Some(())
     }
 
@@ -403,7 +449,9 @@ impl Generator {
         step["shared"] = kind.is_shared.into();
 
         // The client appends `noLocal` to the selector with AND, so Artemis applies it only to the last operand of an OR.
-        let has_or = step["selector"].as_str().is_some_and(|text| text.to_uppercase().contains(" OR "));
+        let has_or = step["selector"]
+            .as_str()
+            .is_some_and(|text| text.to_uppercase().contains(" OR "));
         step["noLocal"] = (!kind.is_shared && self.percent(20) && !has_or).into();
         if !kind.is_durable && !kind.is_shared {
             return Some(step["consumer"].to_string());
@@ -441,9 +489,16 @@ impl Generator {
         }
 
         // A temporary destination may have ended by the time of a repetition.
-        let has_temporary = sends.iter().filter_map(|send| send["to"].as_str()).any(is_temporary);
+        let has_temporary = sends
+            .iter()
+            .filter_map(|send| send["to"].as_str())
+            .any(is_temporary);
         let is_repeatable = !has_temporary && sends.iter().any(|send| send["id"].is_string());
-        self.batches.push(Batch { sends, pending_in: None, is_repeatable });
+        self.batches.push(Batch {
+            sends,
+            pending_in: None,
+            is_repeatable,
+        });
         self.send(self.batches.len() - 1)
     }
 
@@ -458,7 +513,10 @@ impl Generator {
     }
 
     fn new_send(&mut self, to: &str) -> Json {
-        let color = self.rng.choice([Some("red"), Some("red"), Some("green"), Some("blue"), None]).flatten();
+        let color = self
+            .rng
+            .choice([Some("red"), Some("red"), Some("green"), Some("blue"), None])
+            .flatten();
         let mut step = json!({"do": "send", "to": to});
 
         if !self.profile.selectors.is_empty() {
@@ -512,10 +570,17 @@ impl Generator {
         let consumer = self.rng.choice(&self.consumers)?.clone();
 
         // A subscription has only messages that were sent after its creation.
-        let creates_subscription = |step: &Json| step["do"] == "consume" && step["from"] == consumer.from;
-        let start = if is_queue(&consumer.from) { 0 } else { self.steps.iter().position(creates_subscription)? };
+        let creates_subscription =
+            |step: &Json| step["do"] == "consume" && step["from"] == consumer.from;
+        let start = if is_queue(&consumer.from) {
+            0
+        } else {
+            self.steps.iter().position(creates_subscription)?
+        };
 
-        let has_messages = self.steps[start..].iter().any(|step| step["to"] == consumer.from);
+        let has_messages = self.steps[start..]
+            .iter()
+            .any(|step| step["to"] == consumer.from);
         has_messages.then_some(consumer)
     }
 
@@ -553,7 +618,11 @@ impl Generator {
         let pending_in = self.transaction_of(&session);
         let keeps_id = pending_in.is_some() && is_queue(&to);
         let step = json!({"do": "retry-dead-letter", "session": session.name, "to": to, "keepId": keeps_id});
-        self.batches.push(Batch { sends: vec![step.clone()], pending_in, is_repeatable: false });
+        self.batches.push(Batch {
+            sends: vec![step.clone()],
+            pending_in,
+            is_repeatable: false,
+        });
         self.push(step);
 
         let succeeds = self.percent(85);
@@ -571,7 +640,9 @@ impl Generator {
             return None;
         }
 
-        self.push(json!({"do": "browse", "session": session.name, "from": from, "selector": selector}));
+        self.push(
+            json!({"do": "browse", "session": session.name, "from": from, "selector": selector}),
+        );
         Some(())
     }
 
@@ -592,7 +663,9 @@ impl Generator {
                 self.push(json!({"do": "acknowledge", "session": name, "index": index}));
             }
             (Mode::Transacted, _) => {
-                self.push(json!({"do": if succeeds { "commit" } else { "rollback" }, "session": name}));
+                self.push(
+                    json!({"do": if succeeds { "commit" } else { "rollback" }, "session": name}),
+                );
                 self.release_batches(name);
             }
             (Mode::Xa, _) => self.complete_branch(session, succeeds),
@@ -604,7 +677,9 @@ impl Generator {
     fn transaction_of(&self, session: &Session) -> Option<String> {
         match session.mode {
             Mode::Transacted => Some(session.name.clone()),
-            _ => self.active_branch(session).map(|index| self.branches[index].name.clone()),
+            _ => self
+                .active_branch(session)
+                .map(|index| self.branches[index].name.clone()),
         }
     }
 
@@ -627,13 +702,15 @@ impl Generator {
     }
 
     fn active_branch(&self, session: &Session) -> Option<usize> {
-        self.branches
-            .iter()
-            .position(|branch| branch.session.name == session.name && branch.state == BranchState::Active)
+        self.branches.iter().position(|branch| {
+            branch.session.name == session.name && branch.state == BranchState::Active
+        })
     }
 
     fn push_xa(&mut self, verb: &str, session: &Session, index: usize) {
-        self.push(json!({"do": verb, "session": session.name, "branch": self.branches[index].name}));
+        self.push(
+            json!({"do": verb, "session": session.name, "branch": self.branches[index].name}),
+        );
     }
 
     /// Usually starts a branch for an XA session that has none. Outside a branch, the session is not transacted.
@@ -643,13 +720,19 @@ impl Generator {
         }
 
         let name = self.new_name("branch");
-        self.branches.push(Branch { name, session: session.clone(), state: BranchState::Active });
+        self.branches.push(Branch {
+            name,
+            session: session.clone(),
+            state: BranchState::Active,
+        });
         self.push_xa("xa-start", session, self.branches.len() - 1);
     }
 
     /// Takes the session's branch towards its outcome. Some branches stop on the way, for `continue_branch`.
     fn complete_branch(&mut self, session: &Session, commits: bool) {
-        let Some(index) = self.active_branch(session) else { return };
+        let Some(index) = self.active_branch(session) else {
+            return;
+        };
 
         if self.percent(8) {
             self.push_xa("xa-suspend", session, index);
@@ -671,7 +754,11 @@ impl Generator {
     }
 
     fn decide_branch(&mut self, session: &Session, index: usize, commits: bool) {
-        self.push_xa(if commits { "xa-commit" } else { "xa-rollback" }, session, index);
+        self.push_xa(
+            if commits { "xa-commit" } else { "xa-rollback" },
+            session,
+            index,
+        );
         let branch = self.branches.remove(index);
         self.release_batches(&branch.name);
     }
@@ -679,14 +766,17 @@ impl Generator {
     /// Resumes, joins, recovers or decides a branch that was left open, perhaps through another session.
     fn continue_branch(&mut self) -> Option<()> {
         let index = self.rng.choice(0..self.branches.len())?;
-        let session = self.any_session().filter(|session| session.mode == Mode::Xa)?;
+        let session = self
+            .any_session()
+            .filter(|session| session.mode == Mode::Xa)?;
         let state = self.branches[index].state;
 
         let may_start = self.active_branch(&session).is_none();
         let worker = &self.branches[index].session;
         let resumes = state == BranchState::Suspended && worker.name == session.name;
-        let joins =
-            state == BranchState::Ended && worker.connection.name == session.connection.name && self.percent(40);
+        let joins = state == BranchState::Ended
+            && worker.connection.name == session.connection.name
+            && self.percent(40);
         if may_start && (resumes || joins) {
             self.push_xa("xa-start", &session, index);
             self.branches[index].session = session;

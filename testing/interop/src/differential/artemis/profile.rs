@@ -85,12 +85,27 @@ impl Profile {
             _ => vec![QUEUES[0], TOPICS[0]],
         };
 
-        let modes = [Auto, Auto, DupsOk, Client, Client, Individual, Transacted, Transacted, Transacted, Xa, Xa];
+        let modes = [
+            Auto, Auto, DupsOk, Client, Client, Individual, Transacted, Transacted, Transacted, Xa,
+            Xa,
+        ];
         let subscription_kinds = [
-            SubscriptionKind { is_durable: false, is_shared: false },
-            SubscriptionKind { is_durable: false, is_shared: true },
-            SubscriptionKind { is_durable: true, is_shared: false },
-            SubscriptionKind { is_durable: true, is_shared: true },
+            SubscriptionKind {
+                is_durable: false,
+                is_shared: false,
+            },
+            SubscriptionKind {
+                is_durable: false,
+                is_shared: true,
+            },
+            SubscriptionKind {
+                is_durable: true,
+                is_shared: false,
+            },
+            SubscriptionKind {
+                is_durable: true,
+                is_shared: true,
+            },
         ];
         let selector_count = rng.usize(..3);
 
@@ -105,7 +120,11 @@ impl Profile {
             destinations,
             modes: sample(rng, &modes, 3),
             subscription_kinds: sample(rng, &subscription_kinds, 2),
-            subscription_names: if percent(rng, 70) { &["sub1"] } else { &["sub1", "sub2"] },
+            subscription_names: if percent(rng, 70) {
+                &["sub1"]
+            } else {
+                &["sub1", "sub2"]
+            },
             selectors: sample(rng, &SELECTORS, selector_count),
         }
     }
@@ -118,5 +137,7 @@ pub(super) fn percent(rng: &mut Rng, share: u8) -> bool {
 
 /// Draws `count` items, which may repeat.
 fn sample<T: Copy>(rng: &mut Rng, items: &[T], count: usize) -> Vec<T> {
-    (0..count).map(|_| items[rng.usize(..items.len())]).collect()
+    (0..count)
+        .map(|_| items[rng.usize(..items.len())])
+        .collect()
 }

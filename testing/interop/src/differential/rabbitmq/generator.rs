@@ -73,7 +73,15 @@ pub(super) fn generate(seed: u64) -> Script {
     let mut rng = Rng::with_seed(seed);
     let topology = Topology::draw(&mut rng);
     let expiration_ms = chance(&mut rng, 12).then(|| pick(&mut rng, &[SHORT_TTL_MS, LONG_TTL_MS]));
-    let delivery_modes = pick(&mut rng, &[&[None][..], &[Some(2)], &[Some(2)], &[None, Some(1), Some(2), Some(2)]]);
+    let delivery_modes = pick(
+        &mut rng,
+        &[
+            &[None][..],
+            &[Some(2)],
+            &[Some(2)],
+            &[None, Some(1), Some(2), Some(2)],
+        ],
+    );
     let priorities = topology.comparable_priorities();
     let has_restart = chance(&mut rng, 30);
 
@@ -148,7 +156,11 @@ impl Generator {
     fn worker(&mut self, queue: &Queue) -> &'static str {
         // A queue that drops requeued messages has one channel, so that none return while its consumer waits.
         let is_fixed = queue.drops_requeued() || (queue.is_exclusive() && self.chance(90));
-        let channel = if is_fixed { WORKERS[0] } else { self.pick(&WORKERS) };
+        let channel = if is_fixed {
+            WORKERS[0]
+        } else {
+            self.pick(&WORKERS)
+        };
         self.open(channel);
         channel
     }
@@ -158,7 +170,10 @@ impl Generator {
     }
 
     fn may_requeue(&self, channel: &str) -> bool {
-        !self.consumers_on(channel).iter().any(|consumer| consumer.queue.drops_requeued())
+        !self
+            .consumers_on(channel)
+            .iter()
+            .any(|consumer| consumer.queue.drops_requeued())
     }
 
     /// Chooses the mode of a channel that is not open yet.
@@ -167,14 +182,23 @@ impl Generator {
             return;
         }
 
-        let is_transacted =
-            if channel == PUBLISHER { !self.has_rejecting_queue() && self.chance(25) } else { self.chance(15) };
+        let is_transacted = if channel == PUBLISHER {
+            !self.has_rejecting_queue() && self.chance(25)
+        } else {
+            self.chance(15)
+        };
         if is_transacted {
             self.steps.push(json!({"do": "select_tx", "on": channel}));
         } else if channel == PUBLISHER && self.chance(70) {
             self.steps.push(json!({"do": "confirm", "on": channel}));
         }
-        self.channels.insert(channel, Channel { is_transacted, ..Channel::default() });
+        self.channels.insert(
+            channel,
+            Channel {
+                is_transacted,
+                ..Channel::default()
+            },
+        );
     }
 
     fn forget_channels(&mut self, prefix: &str) {
@@ -184,7 +208,10 @@ impl Generator {
 
     /// Forgets consumers, and usually declares their auto-delete queues again.
     fn stop_consumers(&mut self, has_stopped: impl Fn(&Consumer) -> bool) {
-        let stopped: Vec<Consumer> = self.consumers.extract_if(.., |consumer| has_stopped(consumer)).collect();
+        let stopped: Vec<Consumer> = self
+            .consumers
+            .extract_if(.., |consumer| has_stopped(consumer))
+            .collect();
 
         for consumer in stopped {
             if consumer.queue.declaration["auto_delete"] == true && self.chance(85) {
@@ -209,13 +236,21 @@ impl Generator {
 
     fn maybe_end_transaction(&mut self, channel: &'static str) {
         if self.channels[channel].is_transacted && self.chance(70) {
-            let verb = if self.chance(75) { "commit" } else { "rollback" };
+            let verb = if self.chance(75) {
+                "commit"
+            } else {
+                "rollback"
+            };
             self.steps.push(json!({"do": verb, "on": channel}));
         }
     }
 
     fn publish(&mut self) {
-        let channel = if self.chance(90) || self.has_rejecting_queue() { PUBLISHER } else { self.pick(&WORKERS) };
+        let channel = if self.chance(90) || self.has_rejecting_queue() {
+            PUBLISHER
+        } else {
+            self.pick(&WORKERS)
+        };
         self.open(channel);
 
         let count = self.pick(&[1, 1, 1, 2, 2, 3, 3, 4, 6, 12, 25]);
@@ -258,7 +293,11 @@ impl Generator {
             properties["expiration"] = expiration_ms.into();
         }
 
-        let routes_by_headers = self.topology.exchanges.iter().any(|it| it.declaration["type"] == "headers");
+        let routes_by_headers = self
+            .topology
+            .exchanges
+            .iter()
+            .any(|it| it.declaration["type"] == "headers");
         if self.chance(if routes_by_headers { 85 } else { 10 }) {
             properties["headers"] = headers(&mut self.rng);
         }
@@ -271,12 +310,18 @@ impl Generator {
     }
 
     fn consumers_on(&self, channel: &str) -> Vec<&Consumer> {
-        self.consumers.iter().filter(|consumer| consumer.channel == channel).collect()
+        self.consumers
+            .iter()
+            .filter(|consumer| consumer.channel == channel)
+            .collect()
     }
 
     fn consume(&mut self) {
         let queue = self.any_queue();
-        let rivals = self.consumers.iter().filter(|consumer| consumer.queue.name == queue.name);
+        let rivals = self
+            .consumers
+            .iter()
+            .filter(|consumer| consumer.queue.name == queue.name);
         let rival_priorities: Vec<i8> = rivals.map(|consumer| consumer.priority).collect();
         if !rival_priorities.is_empty() && self.chance(40) {
             return;
@@ -285,7 +330,10 @@ impl Generator {
         // Under a global prefetch count, RabbitMQ's queues race for the channel's capacity. Two consumers of one queue
         // would race with the close of their channel.
         let channel = self.worker(&queue);
-        let is_repeated = self.consumers_on(channel).iter().any(|consumer| consumer.queue.name == queue.name);
+        let is_repeated = self
+            .consumers_on(channel)
+            .iter()
+            .any(|consumer| consumer.queue.name == queue.name);
         if is_repeated || self.channels[channel].has_global_prefetch {
             return;
         }
@@ -293,12 +341,14 @@ impl Generator {
             self.set_global_prefetch(channel);
         } else if self.consumers_on(channel).is_empty() && self.chance(60) {
             let count = self.pick(&[1, 1, 2, 3, 5, 0]);
-            self.steps.push(json!({"do": "qos", "on": channel, "count": count}));
+            self.steps
+                .push(json!({"do": "qos", "on": channel, "count": count}));
         }
 
         self.consumers_started += 1;
         let tag = format!("c{}", self.consumers_started);
-        let mut step = json!({"do": "consume", "on": channel, "queue": queue.name, "consumer": tag});
+        let mut step =
+            json!({"do": "consume", "on": channel, "queue": queue.name, "consumer": tag});
         self.maybe_set(&mut step, "no_ack", 12);
         if !queue.is_quorum() && !queue.has_single_active_consumer() {
             self.maybe_set(&mut step, "exclusive", 8);
@@ -313,14 +363,23 @@ impl Generator {
         }
 
         self.steps.push(step);
-        self.consumers.push(Consumer { tag, channel, queue, priority });
+        self.consumers.push(Consumer {
+            tag,
+            channel,
+            queue,
+            priority,
+        });
         self.channels.entry(channel).or_default().may_hold_messages = true;
     }
 
     /// Returns a priority with which the queue's consumers have a definite rank.
     fn consumer_priority(&mut self, queue: &Queue, rivals: &[i8]) -> i8 {
         if queue.has_single_active_consumer() {
-            return if queue.is_quorum() { 0 } else { self.pick(&[0, 0, 0, 1]) };
+            return if queue.is_quorum() {
+                0
+            } else {
+                self.pick(&[0, 0, 0, 1])
+            };
         }
 
         match (rivals.iter().min(), rivals.iter().max()) {
@@ -349,7 +408,10 @@ impl Generator {
 
     /// Returns a channel that may have unacknowledged messages.
     fn holder(&mut self) -> Option<&'static str> {
-        let holders = self.channels.iter().filter(|(_, channel)| channel.may_hold_messages);
+        let holders = self
+            .channels
+            .iter()
+            .filter(|(_, channel)| channel.may_hold_messages);
         let names: Vec<&'static str> = holders.map(|(name, _)| *name).collect();
 
         if names.is_empty() || self.messages_published == 0 {
@@ -362,7 +424,8 @@ impl Generator {
         let Some(channel) = self.holder() else { return };
 
         let verb = self.pick(&["ack", "ack", "nack", "nack", "nack", "reject"]);
-        let mut step = json!({"do": verb, "on": channel, "index": self.pick(&[0, 0, 1, 2, -1, -1])});
+        let mut step =
+            json!({"do": verb, "on": channel, "index": self.pick(&[0, 0, 1, 2, -1, -1])});
         if verb != "reject" {
             self.maybe_set(&mut step, "multiple", 45);
         }
@@ -387,7 +450,8 @@ impl Generator {
         }
 
         let Consumer { tag, channel, .. } = pick(&mut self.rng, &self.consumers);
-        self.steps.push(json!({"do": "cancel", "on": channel, "consumer": tag}));
+        self.steps
+            .push(json!({"do": "cancel", "on": channel, "consumer": tag}));
         self.stop_consumers(|consumer| consumer.tag == tag);
     }
 
@@ -400,8 +464,12 @@ impl Generator {
     }
 
     fn set_global_prefetch(&mut self, channel: &'static str) {
-        self.steps.push(json!({"do": "qos", "on": channel, "count": self.rng.u8(1..=4), "global": true}));
-        self.channels.entry(channel).or_default().has_global_prefetch = true;
+        self.steps
+            .push(json!({"do": "qos", "on": channel, "count": self.rng.u8(1..=4), "global": true}));
+        self.channels
+            .entry(channel)
+            .or_default()
+            .has_global_prefetch = true;
     }
 
     /// Changes the limit of a running consumer, as Celery does.
@@ -414,7 +482,11 @@ impl Generator {
     }
 
     fn close_channel(&mut self) {
-        let channel = if self.chance(25) { Some(PUBLISHER) } else { self.holder() };
+        let channel = if self.chance(25) {
+            Some(PUBLISHER)
+        } else {
+            self.holder()
+        };
 
         if let Some(channel) = channel {
             self.steps.push(json!({"do": "close", "on": channel}));
@@ -439,7 +511,9 @@ impl Generator {
         self.forget_channels("");
 
         for exchange in self.topology.exchanges.clone() {
-            if exchange.declaration["durable"] == false || exchange.declaration["auto_delete"] == true {
+            if exchange.declaration["durable"] == false
+                || exchange.declaration["auto_delete"] == true
+            {
                 self.steps.push(exchange.declaration);
             }
         }
@@ -465,7 +539,11 @@ impl Generator {
                 let (name, value) = self.pick(&[
                     ("x-max-length", json!(7)),
                     ("x-message-ttl", json!(LONG_TTL_MS)),
-                    if queue.is_quorum() { ("x-delivery-limit", json!(9)) } else { ("x-max-priority", json!(4)) },
+                    if queue.is_quorum() {
+                        ("x-delivery-limit", json!(9))
+                    } else {
+                        ("x-max-priority", json!(4))
+                    },
                     ("x-queue-type", json!("classic")),
                     ("x-queue-type", json!("quorum")),
                     ("x-overflow", json!("drop-head")),
@@ -481,7 +559,8 @@ impl Generator {
 
     fn purge(&mut self) {
         let queue = self.any_queue();
-        self.steps.push(json!({"do": "purge", "on": "a1", "queue": queue.name}));
+        self.steps
+            .push(json!({"do": "purge", "on": "a1", "queue": queue.name}));
     }
 
     fn delete_queue(&mut self) {
@@ -520,7 +599,9 @@ impl Generator {
         let mut step = pick(&mut self.rng, &self.topology.exchanges).binding(&mut self.rng);
         match self.rng.u8(..10) {
             0 => step["queue"] = "$missing".into(),
-            1 | 2 => step["destination"] = pick(&mut self.rng, &self.topology.exchanges).name.into(),
+            1 | 2 => {
+                step["destination"] = pick(&mut self.rng, &self.topology.exchanges).name.into()
+            }
             _ => step["queue"] = queue.name.into(),
         }
         if self.chance(15) {

@@ -67,7 +67,11 @@ impl Queue {
 
     fn plain(name: String) -> Queue {
         let declaration = json!({"do": "declare", "on": "a1", "queue": name, "durable": true});
-        Queue { name, declaration, bindings: Vec::new() }
+        Queue {
+            name,
+            declaration,
+            bindings: Vec::new(),
+        }
     }
 
     fn set(&mut self, argument: &str, value: impl Into<Json>) {
@@ -75,7 +79,9 @@ impl Queue {
     }
 
     fn bind(&mut self, exchange: &str, key: &str) {
-        self.bindings.push(json!({"do": "bind", "on": "a1", "queue": self.name, "exchange": exchange, "key": key}));
+        self.bindings.push(
+            json!({"do": "bind", "on": "a1", "queue": self.name, "exchange": exchange, "key": key}),
+        );
     }
 }
 
@@ -87,8 +93,7 @@ pub(super) struct Exchange {
 
 impl Exchange {
     fn new(name: String, kind: &str) -> Exchange {
-        let declaration =
-            json!({"do": "declare_exchange", "on": "a1", "exchange": name, "type": kind, "durable": true});
+        let declaration = json!({"do": "declare_exchange", "on": "a1", "exchange": name, "type": kind, "durable": true});
         Exchange { name, declaration }
     }
 
@@ -101,7 +106,8 @@ impl Exchange {
         } else if self.declaration["type"] == "headers" {
             step["arguments"] = headers(rng);
             if chance(rng, 80) {
-                step["arguments"]["x-match"] = pick(rng, &["all", "any", "any", "all-with-x", "any-with-x"]).into();
+                step["arguments"]["x-match"] =
+                    pick(rng, &["all", "any", "any", "all-with-x", "any-with-x"]).into();
             }
         }
         step
@@ -173,7 +179,11 @@ impl Topology {
     /// Returns the priorities of messages that both brokers order alike in all queues.
     pub(super) fn comparable_priorities(&self) -> RangeInclusive<u8> {
         let mut queues = self.queues.iter().chain(&self.side_queues);
-        if queues.any(Queue::is_quorum) { 0..=4 } else { 0..=11 }
+        if queues.any(Queue::is_quorum) {
+            0..=4
+        } else {
+            0..=11
+        }
     }
 
     fn add_exchange(&mut self, rng: &mut Rng, number: u32) {
@@ -313,6 +323,12 @@ fn draw_limits(rng: &mut Rng, queue: &mut Queue) {
     }
 
     if chance(rng, 20) {
-        queue.set("x-message-ttl", pick(rng, &[0, SHORT_TTL_MS, SHORT_TTL_MS, SHORT_TTL_MS, LONG_TTL_MS]));
+        queue.set(
+            "x-message-ttl",
+            pick(
+                rng,
+                &[0, SHORT_TTL_MS, SHORT_TTL_MS, SHORT_TTL_MS, LONG_TTL_MS],
+            ),
+        );
     }
 }

@@ -27,7 +27,10 @@ pub(super) struct Replacement {
 
 impl Replacement {
     pub(super) fn new(host: usize) -> Replacement {
-        Replacement { host, step: Step::Waiting }
+        Replacement {
+            host,
+            step: Step::Waiting,
+        }
     }
 
     /// Returns whether the node has been taken out of the load balancer.
@@ -39,7 +42,9 @@ impl Replacement {
     pub(super) fn advance(&mut self, world: &mut World) -> bool {
         let (host, count) = (self.host, world.hosts.len());
         match &self.step {
-            Step::Waiting if world.hosts[count - 1].setup.joins_at_us <= world.now_us && is_meshed(world) => {
+            Step::Waiting
+                if world.hosts[count - 1].setup.joins_at_us <= world.now_us && is_meshed(world) =>
+            {
                 world.note(|_| format!("node {host} is being drained"));
                 world.record_fault("replacement", host, true);
                 self.step = if world.draw.chance(70) {
@@ -50,7 +55,8 @@ impl Replacement {
                 };
             }
             Step::Removing(None) => {
-                let command = Command::Network(NetworkCommand::RemoveNode(world.hosts[host].name.clone()));
+                let command =
+                    Command::Network(NetworkCommand::RemoveNode(world.hosts[host].name.clone()));
                 let asked = world.draw.below(count);
                 self.step = Step::Removing(Some(Request::send(world, asked, command)));
             }
@@ -72,13 +78,19 @@ impl Replacement {
                 return true;
             }
             Step::Forgetting(distance, None) => {
-                let command = Command::Network(NetworkCommand::AbandonPeer(world.hosts[host].name.clone()));
-                self.step = Step::Forgetting(*distance, Some(Request::send(world, (host + distance) % count, command)));
+                let command =
+                    Command::Network(NetworkCommand::AbandonPeer(world.hosts[host].name.clone()));
+                self.step = Step::Forgetting(
+                    *distance,
+                    Some(Request::send(world, (host + distance) % count, command)),
+                );
             }
             Step::Forgetting(distance, Some(request)) => {
                 let is_done = match request.poll(world) {
                     Poll::Pending => return false,
-                    Poll::Ready(Some(Reply::Refused(refusal))) => refusal.kind == RefusalKind::NotFound,
+                    Poll::Ready(Some(Reply::Refused(refusal))) => {
+                        refusal.kind == RefusalKind::NotFound
+                    }
                     Poll::Ready(reply) => reply.is_some(),
                 };
                 self.step = Step::Forgetting(distance + usize::from(is_done), None);
@@ -96,12 +108,25 @@ fn retire(world: &mut World, host: usize) {
     world.die(host, crate::seam::Death::Kill);
     let machine = &mut world.hosts[host];
     (machine.starts_at, machine.disk) = (None, Some(SimDisk::new(world.draw.number())));
-    let seeds: Vec<_> = (0..count).filter(|other| *other != host).map(address_of).collect();
-    machine.setup.node.network.cluster.iter_mut().for_each(|cluster| cluster.seeds.clone_from(&seeds));
+    let seeds: Vec<_> = (0..count)
+        .filter(|other| *other != host)
+        .map(address_of)
+        .collect();
+    machine
+        .setup
+        .node
+        .network
+        .cluster
+        .iter_mut()
+        .for_each(|cluster| cluster.seeds.clone_from(&seeds));
 }
 
 /// Asks for a drain, which a restart may have ended, and returns whether it is complete.
 fn drain(world: &mut World, host: usize) -> bool {
-    let reply = query(world, host, Command::Network(NetworkCommand::ClusterDrain(true)));
+    let reply = query(
+        world,
+        host,
+        Command::Network(NetworkCommand::ClusterDrain(true)),
+    );
     matches!(reply, Some(Reply::Network(NetworkReply::Cluster(report))) if report.drained)
 }

@@ -31,13 +31,20 @@ pub struct Branch(pub(super) Subject);
 impl Branch {
     /// Returns a branch id that is not recorded in the history. It must never be prepared.
     pub fn unrecorded(format: i32, global: &[u8], qualifier: &[u8]) -> Branch {
-        let name = Name { format, global: global.to_vec(), qualifier: qualifier.to_vec() };
+        let name = Name {
+            format,
+            global: global.to_vec(),
+            qualifier: qualifier.to_vec(),
+        };
         Branch(Subject { name, tx: None })
     }
 
     /// Returns the same XID for a further use that is not recorded in the history.
     pub fn again(&self) -> Branch {
-        Branch(Subject { tx: None, ..self.0.clone() })
+        Branch(Subject {
+            tx: None,
+            ..self.0.clone()
+        })
     }
 }
 
@@ -50,7 +57,14 @@ impl Script {
         let name = Name::new(tx, self.host);
         let (xid, broker) = (name.name(), host_name(self.host));
         let book = self.world.book;
-        self.world.books.put(book, &Event::TxBegin { tx, xid: Some(&xid), broker: Some(&broker) });
+        self.world.books.put(
+            book,
+            &Event::TxBegin {
+                tx,
+                xid: Some(&xid),
+                broker: Some(&broker),
+            },
+        );
         Branch(Subject { name, tx: Some(tx) })
     }
 
@@ -63,7 +77,8 @@ impl Script {
 
     /// Attaches a client's link to the coordinator.
     pub fn control(&mut self, who: Who) -> Control {
-        let at = self.orders(who, |order| matches!(order, Order::Control)) + self.scripted(who).desks.len();
+        let at = self.orders(who, |order| matches!(order, Order::Control))
+            + self.scripted(who).desks.len();
         self.order(who, Order::Control);
         Control { who, at }
     }
@@ -90,23 +105,51 @@ impl Script {
 
     /// Sends a message of this shape in a transaction.
     pub fn send_shaped_in(&mut self, tx: &Tx, sender: Sender, shape: Shape) {
-        self.order(sender.who, Order::Send { out: sender.out, shape, tx: Some(tx.clone()) });
+        self.order(
+            sender.who,
+            Order::Send {
+                out: sender.out,
+                shape,
+                tx: Some(tx.clone()),
+            },
+        );
     }
 
     /// Sends a malformed message in a transaction.
     pub fn spoil(&mut self, tx: &Tx, sender: Sender) {
-        self.order(sender.who, Order::Spoil { out: sender.out, tx: tx.clone() });
+        self.order(
+            sender.who,
+            Order::Spoil {
+                out: sender.out,
+                tx: tx.clone(),
+            },
+        );
     }
 
     /// Acknowledges a delivery in a transaction.
     pub fn accept_in(&mut self, tx: &Tx, receiver: Receiver, delivery: u32) {
         let (tx, verdict) = (Some(tx.clone()), Verdict::Accept);
-        self.order(receiver.who, Order::Decide { input: receiver.input, delivery, verdict, tx });
+        self.order(
+            receiver.who,
+            Order::Decide {
+                input: receiver.input,
+                delivery,
+                verdict,
+                tx,
+            },
+        );
     }
 
     /// Accepts a delivery id in a transaction, even one that the client does not hold.
     pub fn claim_in(&mut self, tx: &Tx, who: Who, delivery: u32) {
-        self.order(who, Order::Claim { delivery, accept: true, tx: Some(tx.clone()) });
+        self.order(
+            who,
+            Order::Claim {
+                delivery,
+                accept: true,
+                tx: Some(tx.clone()),
+            },
+        );
     }
 
     // ---- queue contents ----
@@ -124,14 +167,21 @@ impl Script {
 
     /// Returns the producer number of a link, as used in the history and in [`crate::Got`]. The link must be attached.
     pub fn number_of(&self, sender: Sender) -> u32 {
-        self.scripted(sender.who).producer(sender.out).expect("the link stands")
+        self.scripted(sender.who)
+            .producer(sender.out)
+            .expect("the link stands")
     }
 
     /// Returns a queue's `ready`, `prepared_in`, `prepared_out` and `depth` counters, or zeros if it does not exist.
     pub fn counts(&mut self, queue: &str) -> [u64; 4] {
         self.queue(queue).map_or([0; 4], |queue| {
             let counters = queue.counters;
-            [counters.ready, counters.prepared_in, counters.prepared_out, counters.depth]
+            [
+                counters.ready,
+                counters.prepared_in,
+                counters.prepared_out,
+                counters.depth,
+            ]
         })
     }
 
@@ -141,15 +191,26 @@ impl Script {
     pub fn operate(&mut self, command: Command) -> Option<Reply> {
         // The reply arrives only once the command is durable.
         self.world.asked += 1;
-        let (id, now) = (self.world.asked, self.world.hosts[self.host].now(self.world.now_us));
+        let (id, now) = (
+            self.world.asked,
+            self.world.hosts[self.host].now(self.world.now_us),
+        );
         let (mut effects, starts) = (Vec::new(), self.machine().starts());
-        let Some(process) = &mut self.world.hosts[self.host].process else { self.fail("the broker does not run") };
-        process.node.turn([(ShardId(0), Input::Admin { id, command })], now, &mut effects);
+        let Some(process) = &mut self.world.hosts[self.host].process else {
+            self.fail("the broker does not run")
+        };
+        process.node.turn(
+            [(ShardId(0), Input::Admin { id, command })],
+            now,
+            &mut effects,
+        );
         self.world.apply_effects(self.host, &mut effects);
         self.world.advance(self.host);
         let answer = |script: &Script| script.world.replies.iter().position(|(of, _)| *of == id);
         self.until("an operator is answered", |script| {
-            answer(script).is_some() || script.machine().starts() > starts || !script.machine().is_running()
+            answer(script).is_some()
+                || script.machine().starts() > starts
+                || !script.machine().is_running()
         });
         answer(self).map(|at| self.world.replies.swap_remove(at).1)
     }
@@ -158,13 +219,35 @@ impl Script {
     /// before the reply.
     pub fn decide_by_operator(&mut self, branch: &Branch, commit: bool) -> Option<bool> {
         let (xid, book) = (branch.0.name.name(), self.world.book);
-        self.world.books.put(book, &Event::Decide { xid: &xid, commit, code: None });
-        let act = if commit { TxAct::Commit } else { TxAct::Rollback };
+        self.world.books.put(
+            book,
+            &Event::Decide {
+                xid: &xid,
+                commit,
+                code: None,
+            },
+        );
+        let act = if commit {
+            TxAct::Commit
+        } else {
+            TxAct::Rollback
+        };
         let name = Xid::parse(&xid).expect("it is one");
-        let reply = self.operate(Command::TxDecide { xid: name, act, by: by_operator() })?;
+        let reply = self.operate(Command::TxDecide {
+            xid: name,
+            act,
+            by: by_operator(),
+        })?;
         let done = matches!(reply, Reply::Decided { .. });
         let code = Some(if done { 0 } else { -6 });
-        self.world.books.put(book, &Event::Decide { xid: &xid, commit, code });
+        self.world.books.put(
+            book,
+            &Event::Decide {
+                xid: &xid,
+                commit,
+                code,
+            },
+        );
         if done {
             self.log.record_heuristic(&branch.0.name);
         }
@@ -175,21 +258,39 @@ impl Script {
     /// work in the queue. Returns the number of deleted messages, or the code of the refusal.
     pub fn delete(&mut self, queue: &str, by_force: bool) -> Result<u64, &'static str> {
         self.operations += 1;
-        let (operation, full, book) = (self.operations, queue_name(self.host, queue), self.world.book);
-        let event = |messages| Event::Purge { operation, queue: &full, deletes: true, messages };
+        let (operation, full, book) = (
+            self.operations,
+            queue_name(self.host, queue),
+            self.world.book,
+        );
+        let event = |messages| Event::Purge {
+            operation,
+            queue: &full,
+            deletes: true,
+            messages,
+        };
         self.world.books.put(book, &event(None));
         let by = by_force.then(by_operator);
-        let reply = self.operate(Command::QueueDelete { name: queue.to_owned(), force: by_force, by });
+        let reply = self.operate(Command::QueueDelete {
+            name: queue.to_owned(),
+            force: by_force,
+            by,
+        });
         let answer = match reply {
             Some(Reply::Deleted { messages }) => Ok(messages),
             Some(Reply::Refused(refusal)) => Err(refusal.code),
             other => self.fail(&format!("a deletion is answered with {other:?}")),
         };
-        self.world.books.put(book, &event(Some(answer.unwrap_or(0))));
+        self.world
+            .books
+            .put(book, &event(Some(answer.unwrap_or(0))));
         answer
     }
 }
 
 fn by_operator() -> By {
-    By { who: "operator".into(), reason: "as the script says".into() }
+    By {
+        who: "operator".into(),
+        reason: "as the script says".into(),
+    }
 }

@@ -42,9 +42,14 @@ impl Log {
 
     fn record_request(&mut self, name: &Name, verb: Verb) {
         let heard = match verb {
-            Verb::Prepare if self.0.get(name).is_none_or(|heard| *heard == Heard::Gone) => Heard::Asked,
+            Verb::Prepare if self.0.get(name).is_none_or(|heard| *heard == Heard::Gone) => {
+                Heard::Asked
+            }
             Verb::Commit { one_phase: false } | Verb::Rollback
-                if matches!(self.0.get(name), Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_))) =>
+                if matches!(
+                    self.0.get(name),
+                    Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_))
+                ) =>
             {
                 Heard::Deciding(verb != Verb::Rollback)
             }
@@ -59,8 +64,12 @@ impl Log {
         let heard = match (verb, code, known) {
             (Verb::Prepare, 0, Some(Heard::Asked)) => Heard::Prepared,
             (Verb::Prepare, 3 | -4 | 100..=107, Some(Heard::Asked)) => Heard::Gone,
-            (Verb::Commit { .. } | Verb::Rollback, 0, Some(Heard::Deciding(commit))) => Heard::Decided(commit),
-            (Verb::Commit { .. } | Verb::Rollback, -4 | 100..=107, Some(Heard::Deciding(_))) => Heard::Gone,
+            (Verb::Commit { .. } | Verb::Rollback, 0, Some(Heard::Deciding(commit))) => {
+                Heard::Decided(commit)
+            }
+            (Verb::Commit { .. } | Verb::Rollback, -4 | 100..=107, Some(Heard::Deciding(_))) => {
+                Heard::Gone
+            }
             (Verb::Commit { .. } | Verb::Rollback, 5..=8, Some(_)) => Heard::Heuristic,
             // The decision failed, so the branch is still prepared.
             (Verb::Commit { .. } | Verb::Rollback, _, Some(Heard::Deciding(_))) => Heard::Prepared,
@@ -73,13 +82,21 @@ impl Log {
     /// Compares the log with the branches that a broker lists, and returns one line per difference.
     fn judge(&self, listed: &[Name]) -> Vec<String> {
         let must_be_listed = |heard: &Heard| matches!(heard, Heard::Prepared | Heard::Heuristic);
-        let missing = self.0.iter().filter(|(name, heard)| must_be_listed(heard) && !listed.contains(name));
-        let mut wrong: Vec<String> =
-            missing.map(|(name, heard)| format!("{} is {heard:?}, and is not listed", name.name())).collect();
+        let missing = self
+            .0
+            .iter()
+            .filter(|(name, heard)| must_be_listed(heard) && !listed.contains(name));
+        let mut wrong: Vec<String> = missing
+            .map(|(name, heard)| format!("{} is {heard:?}, and is not listed", name.name()))
+            .collect();
         for name in listed {
             match self.0.get(name) {
                 Some(Heard::Decided(_) | Heard::Gone) | None => {
-                    wrong.push(format!("{} is listed, and is {:?}", name.name(), self.0.get(name)));
+                    wrong.push(format!(
+                        "{} is listed, and is {:?}",
+                        name.name(),
+                        self.0.get(name)
+                    ));
                 }
                 Some(_) => {}
             }
@@ -100,7 +117,10 @@ pub struct Coordinator<'a> {
 impl Script {
     /// Returns the coordinator behind a link.
     pub fn coordinator(&mut self, control: Control) -> Coordinator<'_> {
-        Coordinator { script: self, control }
+        Coordinator {
+            script: self,
+            control,
+        }
     }
 }
 
@@ -115,7 +135,13 @@ fn replies(script: &Script, control: Control) -> &[Said] {
 
 impl Coordinator<'_> {
     fn send(&mut self, question: Question) {
-        self.script.order(self.control.client(), Order::Ask { control: self.control.at, question });
+        self.script.order(
+            self.control.client(),
+            Order::Ask {
+                control: self.control.at,
+                question,
+            },
+        );
     }
 
     /// Waits for the link's reply with this index. Returns `None` if the connection ends first.
@@ -139,7 +165,9 @@ impl Coordinator<'_> {
         let code = match self.await_reply(before)? {
             Said::Declared(_) => 0,
             Said::Code(code, ..) => code,
-            other => self.script.fail(&format!("a coordinator says {other:?} to {verb:?}")),
+            other => self
+                .script
+                .fail(&format!("a coordinator says {other:?} to {verb:?}")),
         };
         self.script.log.record_reply(&branch.0.name, verb, code);
         Some(code)
@@ -153,12 +181,24 @@ impl Coordinator<'_> {
 
     /// Calls `xa_start` with these flags. On success, [`Coordinator::tx`] returns the transaction.
     pub fn start(&mut self, branch: &Branch, flags: u32) -> Option<i32> {
-        self.verb(branch, Verb::Start { flags, timeout_ms: 0 })
+        self.verb(
+            branch,
+            Verb::Start {
+                flags,
+                timeout_ms: 0,
+            },
+        )
     }
 
     /// Calls `xa_start` with a timeout.
     pub fn start_for(&mut self, branch: &Branch, timeout_ms: u64) -> Option<i32> {
-        self.verb(branch, Verb::Start { flags: flags::NONE, timeout_ms })
+        self.verb(
+            branch,
+            Verb::Start {
+                flags: flags::NONE,
+                timeout_ms,
+            },
+        )
     }
 
     /// Starts a new branch, which must succeed, and returns its transaction.
@@ -169,7 +209,10 @@ impl Coordinator<'_> {
 
     /// Returns the transaction that was most recently started or declared on this link.
     pub fn tx(&self) -> Tx {
-        desk(self.script, self.control).and_then(|desk| desk.txs.last()).expect("something was started").clone()
+        desk(self.script, self.control)
+            .and_then(|desk| desk.txs.last())
+            .expect("something was started")
+            .clone()
     }
 
     /// Calls `xa_end` with these flags.
@@ -184,7 +227,11 @@ impl Coordinator<'_> {
 
     /// Calls the two-phase `xa_commit` if `commit` is set, and `xa_rollback` otherwise.
     pub fn decide(&mut self, branch: &Branch, commit: bool) -> Option<i32> {
-        if commit { self.commit(branch) } else { self.rollback(branch) }
+        if commit {
+            self.commit(branch)
+        } else {
+            self.rollback(branch)
+        }
     }
 
     /// Calls `xa_commit` as the second of two phases.
@@ -214,19 +261,38 @@ impl Coordinator<'_> {
     pub fn recover(&mut self) -> Vec<Branch> {
         let said = self.request(Question::Recover { page: PAGE });
         let Some(Said::Code(0, listed, _)) = said else {
-            self.script.fail(&format!("recover is answered with {said:?}"))
+            self.script
+                .fail(&format!("recover is answered with {said:?}"))
         };
         let wrong = self.script.log.judge(&listed);
         if !wrong.is_empty() {
             self.script.fail(&format!("recover: {wrong:#?}"));
         }
-        let tx = |name: &Name| <[u8; 8]>::try_from(name.global.as_slice()).ok().map(u64::from_be_bytes);
-        listed.into_iter().map(|name| Branch(Subject { tx: tx(&name), name })).collect()
+        let tx = |name: &Name| {
+            <[u8; 8]>::try_from(name.global.as_slice())
+                .ok()
+                .map(u64::from_be_bytes)
+        };
+        listed
+            .into_iter()
+            .map(|name| {
+                Branch(Subject {
+                    tx: tx(&name),
+                    name,
+                })
+            })
+            .collect()
     }
 
     /// Sends `xa_start` without waiting.
     pub fn post_start(&mut self, branch: &Branch) {
-        self.post(branch, Verb::Start { flags: flags::NONE, timeout_ms: 0 });
+        self.post(
+            branch,
+            Verb::Start {
+                flags: flags::NONE,
+                timeout_ms: 0,
+            },
+        );
     }
 
     /// Sends `xa_end(TMSUCCESS)` without waiting.
@@ -241,7 +307,14 @@ impl Coordinator<'_> {
 
     /// Sends the two-phase `xa_commit`, or `xa_rollback`, without waiting.
     pub fn post_decision(&mut self, branch: &Branch, commit: bool) {
-        self.post(branch, if commit { Verb::Commit { one_phase: false } } else { Verb::Rollback });
+        self.post(
+            branch,
+            if commit {
+                Verb::Commit { one_phase: false }
+            } else {
+                Verb::Rollback
+            },
+        );
     }
 
     /// Sends `xa_forget` without waiting.
@@ -266,9 +339,14 @@ impl Coordinator<'_> {
 
     /// Asks for the outcome of the commit of `tx` that was numbered `counter`.
     pub fn status(&mut self, tx: &Tx, counter: u64) -> TxOutcome {
-        match self.request(Question::Status { tx: tx.number, counter }) {
+        match self.request(Question::Status {
+            tx: tx.number,
+            counter,
+        }) {
             Some(Said::Became(outcome)) => outcome,
-            other => self.script.fail(&format!("the status of a commit is {other:?}")),
+            other => self
+                .script
+                .fail(&format!("the status of a commit is {other:?}")),
         }
     }
 }

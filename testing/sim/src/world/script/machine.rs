@@ -19,7 +19,11 @@ pub struct Machine<'a> {
 
 impl<'a> Machine<'a> {
     pub(super) fn new(host: &'a mut Host, random: &'a mut Draw, now_us: u64) -> Machine<'a> {
-        Machine { host, random, now_us }
+        Machine {
+            host,
+            random,
+            now_us,
+        }
     }
 
     /// Returns whether the broker is up and not suspended.
@@ -38,15 +42,25 @@ impl<'a> Machine<'a> {
     /// If the broker is down or has no such table.
     pub fn table_size(&self, name: &str) -> usize {
         let process = self.host.process.as_ref().expect("the broker runs");
-        let tables = (0..self.host.setup.shards).flat_map(|shard| process.node.shard(ShardId(shard)).table_sizes());
-        let sizes = tables.filter(|(table, _)| *table == name).map(|(_, size)| size);
-        sizes.reduce(|sum, size| sum + size).expect("the table exists")
+        let tables = (0..self.host.setup.shards)
+            .flat_map(|shard| process.node.shard(ShardId(shard)).table_sizes());
+        let sizes = tables
+            .filter(|(table, _)| *table == name)
+            .map(|(_, size)| size);
+        sizes
+            .reduce(|sum, size| sum + size)
+            .expect("the table exists")
     }
 
     /// Returns the number of the last block that the store has reported as durable.
     pub fn durable_block(&self) -> u64 {
         let process = self.host.process.as_ref().expect("the broker runs");
-        process.node.shard(ShardId(0)).store().status().durable_block
+        process
+            .node
+            .shard(ShardId(0))
+            .store()
+            .status()
+            .durable_block
     }
 
     /// Returns the number of segments that compaction has emptied, across restarts.
@@ -85,7 +99,8 @@ impl<'a> Machine<'a> {
     /// Gives the disk a size, of which another process uses `foreign_bytes`. The broker monitors free space only if the
     /// disk had a size when it started.
     pub fn set_volume(&mut self, total_bytes: u64, foreign_bytes: u64) {
-        self.host.with_disk(|disk| disk.set_volume(total_bytes, foreign_bytes));
+        self.host
+            .with_disk(|disk| disk.set_volume(total_bytes, foreign_bytes));
     }
 
     /// Terminates the next start at its `n`-th disk operation. The process must be down.
@@ -98,14 +113,17 @@ impl<'a> Machine<'a> {
     /// such block. The process must be down.
     pub fn flip_tail(&mut self, durable: u64) -> bool {
         self.host.with_disk(damage::forget_flushes);
-        self.host.with_disk(|disk| damage::flip_tail(disk, durable, false, self.random)).is_some()
+        self.host
+            .with_disk(|disk| damage::flip_tail(disk, durable, false, self.random))
+            .is_some()
     }
 
     /// Zeroes the end of the last block, like a torn write. Returns false if that block is not above `durable`. The
     /// process must be down.
     pub fn tear_tail(&mut self, durable: u64) -> bool {
         self.host.with_disk(damage::forget_flushes);
-        self.host.with_disk(|disk| damage::tear_tail(disk, durable, self.random))
+        self.host
+            .with_disk(|disk| damage::tear_tail(disk, durable, self.random))
     }
 
     /// Returns a copy of the broker's data directory.

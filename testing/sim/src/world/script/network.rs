@@ -19,7 +19,11 @@ impl Script {
         let mut draw = Draw::new(seed, 2);
         let setups = nodes.iter().map(|node| {
             let drawn = Setup::draw(&mut draw, shards);
-            Setup { node: node.clone(), memory_bytes: node.memory_bytes.unwrap_or(drawn.memory_bytes), ..drawn }
+            Setup {
+                node: node.clone(),
+                memory_bytes: node.memory_bytes.unwrap_or(drawn.memory_bytes),
+                ..drawn
+            }
         });
         Script::start_brokers(seed, shards, queues, setups.collect())
     }
@@ -68,10 +72,20 @@ impl Script {
 
     /// Holds back what one broker sends to another on their present connections.
     pub fn hold(&mut self, from: usize, to: usize) -> Held {
-        let streams = self.world.net.peer_streams(from).into_iter().filter(|(_, peer)| *peer == to);
+        let streams = self
+            .world
+            .net
+            .peer_streams(from)
+            .into_iter()
+            .filter(|(_, peer)| *peer == to);
         let held = Held(streams.map(|(stream, _)| stream).collect());
-        assert!(!held.0.is_empty(), "broker {from} is not connected to broker {to}");
-        held.0.iter().for_each(|stream| self.world.net.pause(*stream, Way::ToClient, true));
+        assert!(
+            !held.0.is_empty(),
+            "broker {from} is not connected to broker {to}"
+        );
+        held.0
+            .iter()
+            .for_each(|stream| self.world.net.pause(*stream, Way::ToClient, true));
         held
     }
 
@@ -80,7 +94,9 @@ impl Script {
     /// # Panics
     /// If the client is not connected.
     pub fn hold_client(&mut self, who: Who) -> Held {
-        let stream = self.world.people[who.0].stream.expect("the client is connected");
+        let stream = self.world.people[who.0]
+            .stream
+            .expect("the client is connected");
         self.world.net.pause(stream, Way::ToClient, true);
         Held(vec![stream])
     }
@@ -97,20 +113,29 @@ impl Script {
     pub fn release(&mut self, held: Held) {
         for stream in held.0 {
             self.world.net.pause(stream, Way::ToClient, false);
-            self.world.arm_net(Some(self.world.now_us), stream, Way::ToClient);
+            self.world
+                .arm_net(Some(self.world.now_us), stream, Way::ToClient);
         }
     }
 
     /// Waits for the selected broker's next connection to a peer, and answers it with these bytes in the peer's place.
     pub fn impersonate_peer(&mut self, bytes: &[u8], then_close: bool) {
         let known = self.world.net.count();
-        let newest =
-            |script: &Script| script.world.net.peer_streams(script.host).pop().filter(|(stream, _)| *stream >= known);
+        let newest = |script: &Script| {
+            script
+                .world
+                .net
+                .peer_streams(script.host)
+                .pop()
+                .filter(|(stream, _)| *stream >= known)
+        };
         self.until("the broker dials", |script| newest(script).is_some());
         let (stream, _) = newest(self).expect("it has dialed");
         let (net, now_us) = (&mut self.world.net, self.world.now_us);
         let sent = net.send(now_us, stream, Way::ToBroker, bytes.to_vec());
-        let ended = then_close.then(|| net.end(now_us, stream, Way::ToBroker)).flatten();
+        let ended = then_close
+            .then(|| net.end(now_us, stream, Way::ToBroker))
+            .flatten();
         net.vanish(stream, Way::ToClient, false);
         self.world.arm_net(sent.or(ended), stream, Way::ToBroker);
     }
@@ -121,7 +146,8 @@ impl Script {
         let first = first % self.shards;
         self.world.stop_shards(self.host, [first]);
         self.wait(20_000);
-        self.world.stop_shards(self.host, (0..self.shards).filter(|shard| *shard != first));
+        self.world
+            .stop_shards(self.host, (0..self.shards).filter(|shard| *shard != first));
     }
 
     /// Restarts the selected broker on another data directory.

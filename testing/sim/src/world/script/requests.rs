@@ -20,7 +20,9 @@ impl Script {
     /// # Panics
     /// If the client is neither.
     pub fn exchanged(&self, who: Who) -> (usize, usize) {
-        let Role::Rpc(rpc) = &self.world.people[who.0].role else { panic!("{who:?} does not use request/reply") };
+        let Role::Rpc(rpc) = &self.world.people[who.0].role else {
+            panic!("{who:?} does not use request/reply")
+        };
         (rpc.sent, rpc.received)
     }
 }

@@ -12,10 +12,18 @@ impl Script {
     /// Creates a subscription, and returns its index. Its client acknowledges everything.
     pub fn subscribe(&mut self, is_durable: bool) -> (usize, Who) {
         let reached_from = (0..self.world.hosts.len()).collect();
-        let listener = Listener { host: self.host, address: TOPIC, is_durable, reached_from, ..Listener::default() };
+        let listener = Listener {
+            host: self.host,
+            address: TOPIC,
+            is_durable,
+            reached_from,
+            ..Listener::default()
+        };
         let index = self.world.books.topics.add(listener);
         let who = self.resume(index);
-        self.until("a subscription exists", |script| script.world.books.topics.are_subscribed());
+        self.until("a subscription exists", |script| {
+            script.world.books.topics.are_subscribed()
+        });
         (index, who)
     }
 
@@ -27,18 +35,31 @@ impl Script {
     /// Publishes messages as a new client, and waits for their answers.
     pub fn publish(&mut self, count: u64) {
         let who = self.publisher(count);
-        self.until("the messages are published", |script| script.world.people[who.0].is_done());
+        self.until("the messages are published", |script| {
+            script.world.people[who.0].is_done()
+        });
         self.dismiss(who);
     }
 
     /// Starts a publisher of probe messages, which the oracle ignores, until they reach all subscriptions.
     pub fn probe(&mut self) -> Who {
-        self.world.books.topics.listeners.iter_mut().for_each(|listener| listener.reached_from.clear());
+        self.world
+            .books
+            .topics
+            .listeners
+            .iter_mut()
+            .for_each(|listener| listener.reached_from.clear());
         self.publisher(1)
     }
 
     fn publisher(&mut self, count: u64) -> Who {
-        self.enter(Role::Publish(Box::new(Publisher::new(self.host, Draw::new(self.world.seed, 65), count, 0, 100))))
+        self.enter(Role::Publish(Box::new(Publisher::new(
+            self.host,
+            Draw::new(self.world.seed, 65),
+            count,
+            0,
+            100,
+        ))))
     }
 
     /// Makes a subscriber or publisher close its connection.

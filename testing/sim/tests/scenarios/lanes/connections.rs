@@ -60,11 +60,22 @@ fn fs_12_abandoning_a_peer_returns_its_messages_in_place_and_flagged() {
         script.wait(40 * SECOND);
         assert_eq!(counts(script.at(A), Q), (10, 50));
         let reply = script.network_command(NetworkCommand::AbandonPeer("n1".into()));
-        assert!(matches!(reply, NetworkReply::Abandoned { messages: 50, .. }), "{reply:?}");
-        assert!(script.notes().any(|note| note.contains("50 messages") && note.contains("sequence numbers")));
+        assert!(
+            matches!(reply, NetworkReply::Abandoned { messages: 50, .. }),
+            "{reply:?}"
+        );
+        assert!(
+            script
+                .notes()
+                .any(|note| note.contains("50 messages") && note.contains("sequence numbers"))
+        );
         script.kill(Death::ALL[1]);
         let got = consume(script, Q, 60, 60);
-        assert!(got.iter().map(|got| (got.number, got.deliveries)).eq((1..61).map(|n| (n, u32::from(n <= 50)))));
+        assert!(
+            got.iter()
+                .map(|got| (got.number, got.deliveries))
+                .eq((1..61).map(|n| (n, u32::from(n <= 50))))
+        );
     });
 }
 
@@ -89,18 +100,24 @@ fn a_copy_that_was_reclaimed_after_a_timeout_is_removed_when_the_peer_has_it() {
 
 #[test]
 fn fs_21_a_copied_data_directory_is_refused() {
-    run(21, &[node([bridge_to(B)]), node([]), node([bridge_to(B)])], |script| {
-        let (sender, _, receiver) = open_lane(script, 5);
-        let copy = script.machine().copy_disk();
-        script.at(C).replace_disk(copy);
-        fill(script, Q, 3);
-        eventually(script, "the copy is refused", |script| bridge(script).state == LinkState::Refused);
-        assert_eq!(bridge(script).stall.unwrap().code, "duplicate-broker");
-        send(script, sender, 5);
-        assert_fresh(&accept(script, receiver, 6), 0..6);
-        assert_eq!((counts(script, Q), traffic(script).sent_total), ((3, 0), 0));
-        assert_eq!(bridge(script.at(A)).connects_total, 1);
-    });
+    run(
+        21,
+        &[node([bridge_to(B)]), node([]), node([bridge_to(B)])],
+        |script| {
+            let (sender, _, receiver) = open_lane(script, 5);
+            let copy = script.machine().copy_disk();
+            script.at(C).replace_disk(copy);
+            fill(script, Q, 3);
+            eventually(script, "the copy is refused", |script| {
+                bridge(script).state == LinkState::Refused
+            });
+            assert_eq!(bridge(script).stall.unwrap().code, "duplicate-broker");
+            send(script, sender, 5);
+            assert_fresh(&accept(script, receiver, 6), 0..6);
+            assert_eq!((counts(script, Q), traffic(script).sent_total), ((3, 0), 0));
+            assert_eq!(bridge(script.at(A)).connects_total, 1);
+        },
+    );
 }
 
 /// Moves messages through `cuts`. Half are silent, so that only a timeout detects them, and half are connection resets.
@@ -109,8 +126,19 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
     run(seed, &bridged(8), |script| {
         let sender = producer(script, Q);
         for cut in 0..cuts {
-            let (sent, stored) = (traffic(script.at(A)).sent_total, cut * PER_CUT + script.draw(0, PER_CUT - 1));
-            (0..PER_CUT).for_each(|_| script.send_shaped(sender, Shape { persistent, ..Shape::default() }));
+            let (sent, stored) = (
+                traffic(script.at(A)).sent_total,
+                cut * PER_CUT + script.draw(0, PER_CUT - 1),
+            );
+            (0..PER_CUT).for_each(|_| {
+                script.send_shaped(
+                    sender,
+                    Shape {
+                        persistent,
+                        ..Shape::default()
+                    },
+                )
+            });
             eventually(script, "the lane reaches the next cut", |script| {
                 counts(script.at(B), Q).0 >= stored && traffic(script.at(A)).sent_total > sent
             });
@@ -130,7 +158,10 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
             });
         }
         await_counts(script, Q, (0, 0));
-        let (connects, reclaimed) = (bridge(script).connects_total, traffic(script).reclaimed_total);
+        let (connects, reclaimed) = (
+            bridge(script).connects_total,
+            traffic(script).reclaimed_total,
+        );
         println!("{connects} connections, {reclaimed} messages reclaimed and sent again");
         assert!(reclaimed >= cuts / 2, "the cuts hit transfers");
         assert_fresh(&script.at(B).drain(Q), 0..cuts * PER_CUT);
@@ -149,11 +180,18 @@ fn fs_79_a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
         script.partition(A, B);
         fill(script, Q, 5);
         script.reconnect(A, B);
-        let answers: [(&[u8], bool); 3] = [(b"", false), (b"HTTP/1.1 400 Bad Request\r\n\r\n", false), (b"", true)];
+        let answers: [(&[u8], bool); 3] = [
+            (b"", false),
+            (b"HTTP/1.1 400 Bad Request\r\n\r\n", false),
+            (b"", true),
+        ];
         for (bytes, then_close) in answers.repeat(3) {
             script.impersonate_peer(bytes, then_close);
             let report = bridge(script);
-            assert!(report.state != LinkState::Up && report.stall.is_some(), "{report:?}");
+            assert!(
+                report.state != LinkState::Up && report.stall.is_some(),
+                "{report:?}"
+            );
         }
         let recovered_us = script.now_us();
         await_counts(script.at(B), Q, (5, 0));
@@ -165,7 +203,10 @@ fn fs_79_a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
 #[test]
 fn fs_80_a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
     let enable = |script: &mut Script, enabled| {
-        script.at(A).network_command(NetworkCommand::BridgeEnable { name: bridge_to(B).name, enabled });
+        script.at(A).network_command(NetworkCommand::BridgeEnable {
+            name: bridge_to(B).name,
+            enabled,
+        });
     };
     for (silence_us, left_moving) in [(500 * MS, 0), (15 * SECOND, 100)] {
         run(80, &bridged(100), |script| {
@@ -177,7 +218,10 @@ fn fs_80_a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
             script.wait(silence_us);
             script.release(held);
             script.wait(SECOND);
-            assert_eq!((counts(script, Q), bridge(script).state), ((50, left_moving), LinkState::Disabled));
+            assert_eq!(
+                (counts(script, Q), bridge(script).state),
+                ((50, left_moving), LinkState::Disabled)
+            );
             enable(script, true);
             await_counts(script, Q, (0, 0));
             assert_fresh(&script.at(B).drain(Q), 1..151);

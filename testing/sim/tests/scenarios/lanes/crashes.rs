@@ -42,7 +42,10 @@ fn fs_03_a_source_that_dies_before_sending_holds_its_messages_until_the_reconcil
         backlog(script, 50);
         crash_at(script.at(A), BatchKind::Leave, Point::AfterSync, death);
         script.wait(5 * SECOND);
-        assert_eq!((counts(script.at(A), Q), counts(script.at(B), Q)), ((30, 20), (0, 0)));
+        assert_eq!(
+            (counts(script.at(A), Q), counts(script.at(B), Q)),
+            ((30, 20), (0, 0))
+        );
         assert_all_arrive(script, 50);
     });
 }
@@ -80,7 +83,10 @@ fn fs_06_messages_that_the_target_had_stored_are_not_sent_again() {
     each_death(60, &bridged(1), |script, death| {
         backlog(script, 10);
         crash_at(script.at(B), BatchKind::Arrive, Point::AfterSync, death);
-        assert_eq!((counts(script.at(A), Q), counts(script.at(B), Q)), ((9, 1), (1, 0)));
+        assert_eq!(
+            (counts(script.at(A), Q), counts(script.at(B), Q)),
+            ((9, 1), (1, 0))
+        );
         assert_all_arrive(script, 10);
         assert_eq!(traffic(script.at(A)).sent_total, 10);
     });
@@ -96,7 +102,14 @@ fn fs_07_the_floor_outlives_the_messages_and_their_segments() {
         script.partition(A, B);
         let churn = producer(script.at(B), OTHER);
         for _ in 0..4 {
-            send_all(script, churn, [Shape { size: 50_000, ..Shape::default() }; 8]);
+            send_all(
+                script,
+                churn,
+                [Shape {
+                    size: 50_000,
+                    ..Shape::default()
+                }; 8],
+            );
             consume(script, OTHER, 8, 8);
             script.wait(SECOND);
         }
@@ -131,7 +144,8 @@ fn fs_09_both_brokers_die_at_two_hundred_random_points() {
             let mut order = [A, B];
             script.shuffle(&mut order);
             for host in order {
-                let (delay_us, death) = (script.draw(0, MS), Death::ALL[script.draw(0, 4) as usize]);
+                let (delay_us, death) =
+                    (script.draw(0, MS), Death::ALL[script.draw(0, 4) as usize]);
                 script.wait(delay_us);
                 script.at(host).kill(death);
             }
@@ -149,7 +163,9 @@ fn fs_72_either_broker_or_both_die_at_each_durable_step() {
         (B, BatchKind::Arrive),
         (A, BatchKind::Release),
     ];
-    let cases = steps.into_iter().flat_map(|step| crash_points().map(move |place| (step, place)));
+    let cases = steps
+        .into_iter()
+        .flat_map(|step| crash_points().map(move |place| (step, place)));
     for (((host, kind), (point, death)), seed) in cases.zip(7_200..) {
         let mut script = start(seed, &bridged(4));
         backlog(&mut script, 10);
@@ -167,7 +183,10 @@ fn a_large_message_arrives_once_if_a_broker_dies_while_it_streams() {
     for (host, seed) in [(A, 1), (B, 2)] {
         run(seed, &bridged(10), |script| {
             let sender = producer(script, Q);
-            let large = Shape { size: 5 << 20, ..Shape::default() };
+            let large = Shape {
+                size: 5 << 20,
+                ..Shape::default()
+            };
             send_all(script, sender, [Shape::default(), large]);
             script.wait(3 * MS);
             assert_eq!(counts(script, Q), (0, 1));
@@ -189,6 +208,10 @@ fn deliveries_that_a_shutdown_interrupts_reach_the_peer_flagged() {
         fill(script, Q, 1);
         consume(script.at(B), Q, 1, 1);
         script.at(A).stop_from(1);
-        assert!(consume(script.at(B), Q, 10, 10).iter().all(|got| got.deliveries == 1));
+        assert!(
+            consume(script.at(B), Q, 10, 10)
+                .iter()
+                .all(|got| got.deliveries == 1)
+        );
     });
 }

@@ -8,29 +8,58 @@ const KINDS: [(bool, bool); 4] = [(true, false), (true, true), (false, false), (
 const MESSAGES_PER_TRANSACTION: usize = 2_000;
 
 /// Sends `count` messages to each queue, round-robin over one connection.
-fn publish(script: &mut Script, queues: &[&str], count: u64, size: usize, (persistent, transacted): (bool, bool)) {
+fn publish(
+    script: &mut Script,
+    queues: &[&str],
+    count: u64,
+    size: usize,
+    (persistent, transacted): (bool, bool),
+) {
     let session = u128::from(script.now_us()).to_be_bytes();
-    let (who, shape) = (script.client_of(session, 1), Shape { size, persistent, ..Shape::default() });
-    let senders: Vec<Sender> = queues.iter().map(|queue| script.producer(who, queue)).collect();
+    let (who, shape) = (
+        script.client_of(session, 1),
+        Shape {
+            size,
+            persistent,
+            ..Shape::default()
+        },
+    );
+    let senders: Vec<Sender> = queues
+        .iter()
+        .map(|queue| script.producer(who, queue))
+        .collect();
     let messages = (0..count).flat_map(|_| senders.iter().copied());
     if transacted {
         let control = script.control(who);
-        for (batch, number) in Vec::from_iter(messages).chunks(MESSAGES_PER_TRANSACTION).zip(1..) {
+        for (batch, number) in Vec::from_iter(messages)
+            .chunks(MESSAGES_PER_TRANSACTION)
+            .zip(1..)
+        {
             let tx = script.coordinator(control).declare();
-            batch.iter().for_each(|sender| script.send_shaped_in(&tx, *sender, shape));
-            assert_eq!(script.coordinator(control).commit_as(&tx, number), Some(true));
+            batch
+                .iter()
+                .for_each(|sender| script.send_shaped_in(&tx, *sender, shape));
+            assert_eq!(
+                script.coordinator(control).commit_as(&tx, number),
+                Some(true)
+            );
         }
     } else {
         messages.for_each(|sender| script.send_shaped(sender, shape));
         eventually(script, "all is confirmed", |script| {
-            senders.iter().all(|sender| script.confirmed(*sender).len() as u64 == count)
+            senders
+                .iter()
+                .all(|sender| script.confirmed(*sender).len() as u64 == count)
         });
     }
 }
 
 /// Limits the queues at even positions to half of `count` at B.
 fn limit_half(script: &mut Script, queues: &[&str], count: u64) {
-    queues.iter().step_by(2).for_each(|queue| limit(script.at(B), queue, max_messages(count / 2)));
+    queues
+        .iter()
+        .step_by(2)
+        .for_each(|queue| limit(script.at(B), queue, max_messages(count / 2)));
 }
 
 /// Waits until A has sent all but `kept` messages of a queue.
@@ -49,13 +78,25 @@ fn await_lane(script: &mut Script, queue: &str, kept: u64, window: u32) {
 fn assert_half_are_full(script: &mut Script, queues: &[&str], count: u64, window: u32) {
     for (queue, kept) in queues.iter().zip([count / 2, 0].into_iter().cycle()) {
         await_lane(script, queue, kept, window);
-        assert_eq!(script.queue(queue).unwrap().counters.moved_total, count - kept);
+        assert_eq!(
+            script.queue(queue).unwrap().counters.moved_total,
+            count - kept
+        );
         assert_eq!(counts(script.at(B), queue), (count - kept, 0));
     }
-    queues.iter().rev().for_each(|queue| assert_fresh(&consume(script, queue, count as usize, 10), 0..count));
+    queues
+        .iter()
+        .rev()
+        .for_each(|queue| assert_fresh(&consume(script, queue, count as usize, 10), 0..count));
 }
 
-fn half_are_full(script: &mut Script, queues: &[&str], count: u64, window: u32, kind: (bool, bool)) {
+fn half_are_full(
+    script: &mut Script,
+    queues: &[&str],
+    count: u64,
+    window: u32,
+    kind: (bool, bool),
+) {
     limit_half(script, queues, count);
     publish(script.at(A), queues, count, 1_024, kind);
     assert_half_are_full(script, queues, count, window);
@@ -63,15 +104,21 @@ fn half_are_full(script: &mut Script, queues: &[&str], count: u64, window: u32, 
 
 #[test]
 fn fs_65_a_full_queue_does_not_block_the_bridge() {
-    run(65, &bridged(1), |script| half_are_full(script, &[Q, OTHER], 1_000, 1, KINDS[0]));
+    run(65, &bridged(1), |script| {
+        half_are_full(script, &[Q, OTHER], 1_000, 1, KINDS[0])
+    });
 }
 
 /// Calls `scenario` with a seed and a hundred queue names, for each kind of message and each window.
 fn for_each_setting(mut scenario: impl FnMut(u64, &[&str], (bool, bool), u32)) {
     let names: Vec<String> = (0..100).map(|n| format!("net.{n}")).collect();
     let queues: Vec<&str> = names.iter().map(String::as_str).collect();
-    let settings = KINDS.into_iter().flat_map(|kind| [1, 10, 1_000].map(|window| (kind, window)));
-    settings.zip(660..).for_each(|((kind, window), seed)| scenario(seed, &queues, kind, window));
+    let settings = KINDS
+        .into_iter()
+        .flat_map(|kind| [1, 10, 1_000].map(|window| (kind, window)));
+    settings
+        .zip(660..)
+        .for_each(|((kind, window), seed)| scenario(seed, &queues, kind, window));
 }
 
 #[test]
@@ -93,11 +140,15 @@ fn fs_67_a_slow_consumer_does_not_slow_another_queue() {
             publish(script.at(A), &[Q, OTHER], 100, 5 << 10, kind);
             for taken in 1..=100 {
                 script.wait(100 * MS);
-                fast_us = fast_us.or((script.got(fast).len() == 100).then(|| script.now_us() - began_us));
+                fast_us =
+                    fast_us.or((script.got(fast).len() == 100).then(|| script.now_us() - began_us));
                 accept(script, slow, taken);
                 script.grant(slow, 1);
             }
-            assert!(fast_us.unwrap() < (script.now_us() - began_us) / 20, "{fast_us:?}");
+            assert!(
+                fast_us.unwrap() < (script.now_us() - began_us) / 20,
+                "{fast_us:?}"
+            );
         });
     }
 }
@@ -109,12 +160,22 @@ fn fs_68_a_queue_that_toggles_between_full_and_free_keeps_the_order() {
         await_counts(script.at(B), Q, (1, 0));
         for round in 0..1_200 {
             script.send(sender, 3);
-            let limits = if round % 2 == 0 { max_messages(1) } else { QueueLimits::default() };
-            let reply = script.operate(Command::QueueChange { name: Q.into(), limits });
+            let limits = if round % 2 == 0 {
+                max_messages(1)
+            } else {
+                QueueLimits::default()
+            };
+            let reply = script.operate(Command::QueueChange {
+                name: Q.into(),
+                limits,
+            });
             assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
             script.wait(50 * MS);
         }
-        assert!(traffic(script).refused_total > 0, "some messages met a queue that had just become full");
+        assert!(
+            traffic(script).refused_total > 0,
+            "some messages met a queue that had just become full"
+        );
         assert_fresh(&consume(script, Q, 3_601, 500), 0..3_601);
     });
 }
@@ -122,13 +183,24 @@ fn fs_68_a_queue_that_toggles_between_full_and_free_keeps_the_order() {
 #[test]
 fn fs_69_the_reject_policy_applies_to_clients_and_not_to_bridges() {
     run(69, &bridged(10), |script| {
-        limit(script.at(B), Q, QueueLimits { on_full: OnFull::Reject, ..max_messages(10) });
+        limit(
+            script.at(B),
+            Q,
+            QueueLimits {
+                on_full: OnFull::Reject,
+                ..max_messages(10)
+            },
+        );
         fill(script.at(A), Q, 30);
         await_counts(script, Q, (20, 0));
         let local = producer(script.at(B), Q);
         script.send(local, 1);
         script.rest();
-        assert_eq!(script.confirmed(local), [0; 0], "it was answered, and not accepted");
+        assert_eq!(
+            script.confirmed(local),
+            [0; 0],
+            "it was answered, and not accepted"
+        );
         assert_fresh(&consume(script, Q, 30, 1), 0..30);
     });
 }
@@ -146,7 +218,10 @@ fn fs_70_producers_are_blocked_only_by_their_own_broker() {
         await_counts(script.at(B), OTHER, (50, 0));
         script.send(limited, 200);
         script.wait(SECOND);
-        assert!(script.confirmed(limited).len() < 210, "A is at its own limit");
+        assert!(
+            script.confirmed(limited).len() < 210,
+            "A is at its own limit"
+        );
         assert_fresh(&consume(script, Q, 310, 10), 0..310);
     });
 }
@@ -163,9 +238,15 @@ fn fs_17_a_full_target_leaves_the_rest_ready_at_the_source() {
         script.wait(SECOND);
         let notes = script.notes().count();
         script.wait(15 * SECOND);
-        assert!(script.notes().count() <= notes + 2, "a full queue does not flood the log");
+        assert!(
+            script.notes().count() <= notes + 2,
+            "a full queue does not flood the log"
+        );
         assert_eq!(script.queue(Q).unwrap().counters.depth, 10);
-        assert_eq!((counts(script.at(A), Q), stall(script, Q)), ((87, 0), Some("target-full")));
+        assert_eq!(
+            (counts(script.at(A), Q), stall(script, Q)),
+            ((87, 0), Some("target-full"))
+        );
         (13..=100).for_each(|count| _ = accept(script, receiver, count));
         assert_fresh(script.got(receiver), 0..100);
     });
@@ -176,7 +257,17 @@ fn fs_19_a_backlog_twenty_times_the_memory_moves_in_order() {
     // These brokers have no more than 1 MiB for bodies, and the checker enforces that.
     run(19, &cluster(2), |script| {
         let sender = producer(script, Q);
-        send_all(script, sender, vec![Shape { size: 2_100, ..Shape::default() }; 10_000]);
+        send_all(
+            script,
+            sender,
+            vec![
+                Shape {
+                    size: 2_100,
+                    ..Shape::default()
+                };
+                10_000
+            ],
+        );
         assert_fresh(&consume(script.at(B), Q, 10_000, 2_000), 0..10_000);
     });
 }
@@ -192,7 +283,10 @@ fn fs_82_data_flows_within_its_credit_while_control_frames_are_not_read() {
             wait_until(script, due_us);
             // A receives no heartbeats either, so it replaces the connection 10 s after the last frame that it read.
             if number <= 98 {
-                assert_eq!((bridge(script).connects_total, counts(script, Q)), (1, (0, number as u64 - 1)));
+                assert_eq!(
+                    (bridge(script).connects_total, counts(script, Q)),
+                    (1, (0, number as u64 - 1))
+                );
             }
             script.send(sender, 1);
             accept(script, receiver, number + 1);
@@ -219,10 +313,21 @@ mod long {
     const MEMORY_BYTES: u64 = 256 << 20;
 
     /// Sends to every second queue, and returns the virtual time until A has sent all but `kept` messages of each.
-    fn time_lanes(script: &mut Script, queues: &[&str], kept: u64, kind: (bool, bool), window: u32) -> u64 {
-        let (queues, began_us) = (Vec::from_iter(queues.iter().copied().step_by(2)), script.now_us());
+    fn time_lanes(
+        script: &mut Script,
+        queues: &[&str],
+        kept: u64,
+        kind: (bool, bool),
+        window: u32,
+    ) -> u64 {
+        let (queues, began_us) = (
+            Vec::from_iter(queues.iter().copied().step_by(2)),
+            script.now_us(),
+        );
         publish(script.at(A), &queues, COUNT, SIZE, kind);
-        queues.iter().for_each(|queue| await_lane(script, queue, kept, window));
+        queues
+            .iter()
+            .for_each(|queue| await_lane(script, queue, kept, window));
         script.now_us() - began_us
     }
 
@@ -231,14 +336,17 @@ mod long {
         let mut percentages = Vec::new();
         for_each_setting(|seed, queues, kind, window| {
             let (mut alone_us, mut beside_full_us, mut nodes) = (0, 0, bridged(window));
-            nodes.iter_mut().for_each(|node| node.memory_bytes = Some(MEMORY_BYTES));
+            nodes
+                .iter_mut()
+                .for_each(|node| node.memory_bytes = Some(MEMORY_BYTES));
             // A few slow flushes distort a short run, so it is repeated with other seeds.
             for run in 0.. {
                 if alone_us >= 3 * SECOND {
                     break;
                 }
                 let start = || {
-                    let mut script = Script::network(seed + 100 * run, 1 + (seed % 2) as u16, queues, &nodes);
+                    let mut script =
+                        Script::network(seed + 100 * run, 1 + (seed % 2) as u16, queues, &nodes);
                     script.fix_latency(MS);
                     script.wait(SECOND);
                     script
@@ -259,6 +367,9 @@ mod long {
             );
             percentages.push(percent);
         });
-        assert!(percentages.iter().all(|percent| *percent >= 90), "{percentages:?}");
+        assert!(
+            percentages.iter().all(|percent| *percent >= 90),
+            "{percentages:?}"
+        );
     }
 }

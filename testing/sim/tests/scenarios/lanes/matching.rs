@@ -1,6 +1,8 @@
 //! Selectors and groups across brokers. Even messages are red, and odd ones green.
 
-use super::{A, B, MS, Q, SECOND, accept, assert_fresh, consumer, counts, fill, run_on_demand, traffic};
+use super::{
+    A, B, MS, Q, SECOND, accept, assert_fresh, consumer, counts, fill, run_on_demand, traffic,
+};
 use crate::numbers;
 use packhorse_sim::{Receiver, Script};
 
@@ -20,7 +22,10 @@ fn sent(script: &mut Script) -> [u64; 2] {
 fn fs_16_each_broker_gets_the_half_that_its_consumer_selects() {
     run_on_demand(16, |script| {
         script.color_messages(false);
-        let (remote, local) = (selecting(script.at(B), "green"), selecting(script.at(A), "red"));
+        let (remote, local) = (
+            selecting(script.at(B), "green"),
+            selecting(script.at(A), "red"),
+        );
         // The local half does not wait for the peer.
         let held = script.hold(B, A);
         fill(script, Q, 200);
@@ -39,7 +44,10 @@ fn fs_83_the_half_that_nobody_selects_never_leaves() {
         fill(script.at(A), Q, 200);
         assert_fresh(&accept(script, remote, 100), (1..200).step_by(2));
         assert_eq!(sent(script), [100, 0]);
-        assert_eq!([A, B].map(|host| counts(script.at(host), Q)), [(100, 0), (0, 0)]);
+        assert_eq!(
+            [A, B].map(|host| counts(script.at(host), Q)),
+            [(100, 0), (0, 0)]
+        );
     });
 }
 

@@ -6,7 +6,10 @@ use packhorse_sim::Death;
 
 /// Returns `count` message shapes: 20 kB where `is_big` is true, and 100 bytes otherwise.
 fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape> {
-    (0..count).map(move |n| Shape { size: if is_big(n) { 20_000 } else { 100 }, ..Shape::default() })
+    (0..count).map(move |n| Shape {
+        size: if is_big(n) { 20_000 } else { 100 },
+        ..Shape::default()
+    })
 }
 
 #[test]
@@ -15,13 +18,23 @@ fn fs_01_a_busy_target_gets_every_message_in_order_without_a_reconnect() {
         let sender = producer(script.at(A), Q);
         send_all(script, sender, mixed(300, |n| n % 5 == 4));
         // B sizes its credit by the small messages, so the big ones find the queue full.
-        limit(script.at(B), Q, QueueLimits { max_bytes: Some(15_000), ..QueueLimits::default() });
+        limit(
+            script.at(B),
+            Q,
+            QueueLimits {
+                max_bytes: Some(15_000),
+                ..QueueLimits::default()
+            },
+        );
         let began_us = script.now_us();
         assert_fresh(&consume(script.at(B), Q, 300, 10), 0..300);
         assert!(script.now_us() - began_us < 10 * SECOND);
         await_counts(script.at(A), Q, (0, 0));
         let lane = outgoing_lane(script, Q).unwrap();
-        assert!(lane.traffic.refused_total >= 20 && lane.epoch == 1, "{lane:?}");
+        assert!(
+            lane.traffic.refused_total >= 20 && lane.epoch == 1,
+            "{lane:?}"
+        );
     });
 }
 
@@ -53,8 +66,15 @@ fn fs_73_a_static_bridge_dead_letters_a_message_that_is_too_large() {
         send_all(script, sender, mixed(6, |n| n == 4));
         assert_fresh(&accept(script, receiver, 6), [0, 1, 2, 3, 4, 6]);
         assert!(script.now_us() - began_us < 100 * MS);
-        let letters: Vec<_> = script.drain("DLQ").into_iter().map(|got| (got.number, got.reason)).collect();
-        assert_eq!((letters, bridge(script).connects_total), (vec![(5, Some("refused".into()))], 1));
+        let letters: Vec<_> = script
+            .drain("DLQ")
+            .into_iter()
+            .map(|got| (got.number, got.reason))
+            .collect();
+        assert_eq!(
+            (letters, bridge(script).connects_total),
+            (vec![(5, Some("refused".into()))], 1)
+        );
     });
 }
 
@@ -63,10 +83,17 @@ fn fs_73_a_refused_lane_keeps_its_messages_while_others_go_on() {
     let mut nodes = bridged(1);
     nodes[B].auto_create = false;
     run(73, &nodes, |script| {
-        ["DLQ", OTHER].into_iter().for_each(|queue| script.at(B).create(queue, 0));
-        [Q, OTHER].into_iter().for_each(|queue| _ = fill(script.at(A), queue, 10));
+        ["DLQ", OTHER]
+            .into_iter()
+            .for_each(|queue| script.at(B).create(queue, 0));
+        [Q, OTHER]
+            .into_iter()
+            .for_each(|queue| _ = fill(script.at(A), queue, 10));
         await_counts(script, OTHER, (0, 0));
-        assert_eq!((counts(script, Q), stall(script, Q)), ((10, 0), Some("not-found")));
+        assert_eq!(
+            (counts(script, Q), stall(script, Q)),
+            ((10, 0), Some("not-found"))
+        );
         assert_eq!(outgoing_lane(script, Q).unwrap().state, LinkState::Refused);
         script.at(B).create(Q, 0);
         assert_fresh(&consume(script, Q, 10, 10), 0..10);
@@ -78,7 +105,9 @@ fn fs_74_the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored()
     let mut nodes = bridged(100);
     nodes[B].auto_create = false;
     run(74, &nodes, |script| {
-        ["DLQ", Q, OTHER].into_iter().for_each(|queue| script.at(B).create(queue, 0));
+        ["DLQ", Q, OTHER]
+            .into_iter()
+            .for_each(|queue| script.at(B).create(queue, 0));
         let (sender, who, receiver) = open_lane(script, 10);
         script.hold(B, A);
         send(script, sender, 10);
@@ -93,7 +122,11 @@ fn fs_74_the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored()
         script.reconnect(A, B);
         await_counts(script.at(A), Q, (5, 0));
         let has_alarm = |script: &mut Script| {
-            script.reports().iter().flat_map(|report| &report.alarms).any(|alarm| alarm.code == "lane-stalled")
+            script
+                .reports()
+                .iter()
+                .flat_map(|report| &report.alarms)
+                .any(|alarm| alarm.code == "lane-stalled")
         };
         eventually(script, "the lane raises an alarm", has_alarm);
         assert_eq!(bridge(script).state, LinkState::Up);

@@ -4,7 +4,12 @@ use super::*;
 use packhorse_sim::{Death, backoff_rule};
 
 fn expired(script: &mut Script) -> [u64; 2] {
-    [A, B].map(|host| script.at(host).queue(Q).map_or(0, |queue| queue.counters.expired_total))
+    [A, B].map(|host| {
+        script
+            .at(host)
+            .queue(Q)
+            .map_or(0, |queue| queue.counters.expired_total)
+    })
 }
 
 #[test]
@@ -20,15 +25,25 @@ fn fs_18_a_message_that_expires_while_it_moves_expires_exactly_once() {
             script.wait(100 * MS);
             script.partition(A, B);
             script.wait(5 * SECOND);
-            assert_eq!(counts(script.at(A), Q), (0, 1), "a moving message does not expire");
+            assert_eq!(
+                counts(script.at(A), Q),
+                (0, 1),
+                "a moving message does not expire"
+            );
             let (_, receiver) = consumer(script.at(B), Q, 10);
             script.reconnect(A, B);
             await_counts(script.at(A), Q, (0, 0));
             script.wait(SECOND);
             assert_eq!(script.got(receiver), []);
-            assert_eq!(expired(script), [A, B].map(|host| u64::from(host == expires_at)));
+            assert_eq!(
+                expired(script),
+                [A, B].map(|host| u64::from(host == expires_at))
+            );
             let letter = &consume(script.at(expires_at), "DLQ", 1, 1)[0];
-            assert_eq!((letter.number, letter.reason.as_deref()), (1, Some("expired")));
+            assert_eq!(
+                (letter.number, letter.reason.as_deref()),
+                (1, Some("expired"))
+            );
         });
     }
 }
@@ -58,9 +73,14 @@ fn fs_59_a_rolled_back_message_returns_to_its_position_after_the_delay() {
             fill(script, Q, 5);
             let (who, receiver) = consumer(script, Q, 1);
             let (control, branch) = (script.control(who), script.branch());
-            let (tx, first) = (script.coordinator(control).begin(&branch), script.receive(receiver, 0, 1));
+            let (tx, first) = (
+                script.coordinator(control).begin(&branch),
+                script.receive(receiver, 0, 1),
+            );
             script.accept_in(&tx, receiver, first[0].delivery);
-            script.coordinator(control).end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
+            script
+                .coordinator(control)
+                .end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
             let due = script.now_us() + 500 * MS;
             assert_eq!(script.coordinator(control).rollback(&branch), Some(0));
             leave(script, who);
@@ -98,7 +118,12 @@ fn a_clock_step_on_an_idle_broker_is_not_taken_for_downtime() {
 fn stored_times_do_not_depend_on_how_long_starts_take() {
     let mut setup = NodeSetup::default();
     setup.addresses.push(backoff_rule(10_000));
-    for starts in [[(0, 3_300), (0, 200)], [(0, 200), (0, 3_300)], [(2_000, 0), (100, 0)], [(100, 0), (2_000, 0)]] {
+    for starts in [
+        [(0, 3_300), (0, 200)],
+        [(0, 200), (0, 3_300)],
+        [(2_000, 0), (100, 0)],
+        [(100, 0), (2_000, 0)],
+    ] {
         run(3, std::slice::from_ref(&setup), |script| {
             let restart = |script: &mut Script, (launch_ms, recovery_ms)| {
                 script.kill(Death::Kill);
@@ -110,9 +135,14 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
             fill(script, Q, 1);
             let (who, receiver) = consumer(script, Q, 1);
             let (control, branch) = (script.control(who), script.branch());
-            let (tx, first) = (script.coordinator(control).begin(&branch), script.receive(receiver, 0, 1));
+            let (tx, first) = (
+                script.coordinator(control).begin(&branch),
+                script.receive(receiver, 0, 1),
+            );
             script.accept_in(&tx, receiver, first[0].delivery);
-            script.coordinator(control).end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
+            script
+                .coordinator(control)
+                .end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
             assert_eq!(script.coordinator(control).rollback(&branch), Some(0));
             leave(script, who);
             for (ttl_ms, delay_ms) in [(0, 10_000), (10_000, 0)] {
@@ -122,9 +152,17 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
             restart(script, starts[1]);
 
             script.wait(due - MS - script.now_us());
-            assert_eq!((counts(script, Q).0, counts(script, "DLQ").0), (1, 0), "{starts:?}");
+            assert_eq!(
+                (counts(script, Q).0, counts(script, "DLQ").0),
+                (1, 0),
+                "{starts:?}"
+            );
             script.wait(150 * MS);
-            assert_eq!((counts(script, Q).0, counts(script, "DLQ").0), (2, 1), "{starts:?}");
+            assert_eq!(
+                (counts(script, Q).0, counts(script, "DLQ").0),
+                (2, 1),
+                "{starts:?}"
+            );
         });
     }
 }

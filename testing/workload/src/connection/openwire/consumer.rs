@@ -59,7 +59,9 @@ pub(super) enum Poison {
 impl Poison {
     pub(super) fn cause(self) -> &'static str {
         match self {
-            Poison::Duplicate => "Suppressing duplicate delivery on connection, consumer ID:workload",
+            Poison::Duplicate => {
+                "Suppressing duplicate delivery on connection, consumer ID:workload"
+            }
             Poison::RedeliveryLimit => {
                 "Dispatch[7] to ID:workload exceeds redelivery policy limit:RedeliveryPolicy {maximumRedeliveries = 6}"
             }
@@ -69,7 +71,14 @@ impl Poison {
 
 impl Consumer {
     pub(super) fn new(value: i64, receiver: &Receiver<'_>) -> Consumer {
-        let Receiver { address, credit: prefetch, confirms, browses, transacted, .. } = *receiver;
+        let Receiver {
+            address,
+            credit: prefetch,
+            confirms,
+            browses,
+            transacted,
+            ..
+        } = *receiver;
         let (wants_message, unsettled, prefetched, last_number) = Default::default();
         let address = address.into();
         Consumer {
@@ -87,7 +96,11 @@ impl Consumer {
     }
 
     pub(super) fn id<'a>(&self, connection: &'a str) -> ConsumerId<'a> {
-        ConsumerId { connection_id: connection.into(), session_id: SESSION, value: self.value }
+        ConsumerId {
+            connection_id: connection.into(),
+            session_id: SESSION,
+            value: self.value,
+        }
     }
 
     pub(super) fn credit(&self) -> u32 {
@@ -95,14 +108,32 @@ impl Consumer {
     }
 
     /// Buffers a dispatched message.
-    pub(super) fn receive(&mut self, link: u64, id: &MessageId<'_>, redeliveries: u32, body: &[u8]) -> Delivery {
+    pub(super) fn receive(
+        &mut self,
+        link: u64,
+        id: &MessageId<'_>,
+        redeliveries: u32,
+        body: &[u8],
+    ) -> Delivery {
         self.last_number += 1;
-        let ProducerId { connection_id, session_id: session, value: producer } = id.producer_id;
-        let identity =
-            Identity { connection: connection_id.to_string(), session, producer, sequence: id.producer_sequence_id };
+        let ProducerId {
+            connection_id,
+            session_id: session,
+            value: producer,
+        } = id.producer_id;
+        let identity = Identity {
+            connection: connection_id.to_string(),
+            session,
+            producer,
+            sequence: id.producer_sequence_id,
+        };
         let copy = Delivery::with_body(link, self.last_number, redeliveries, body);
-        let unsettled =
-            Unsettled { identity, broker_sequence: id.broker_sequence_id, copy: copy.clone(), redeliveries };
+        let unsettled = Unsettled {
+            identity,
+            broker_sequence: id.broker_sequence_id,
+            copy: copy.clone(),
+            redeliveries,
+        };
         self.unsettled.insert(copy.number, unsettled);
         self.prefetched.insert(copy.number);
         copy
@@ -110,8 +141,15 @@ impl Consumer {
 
     /// Returns why the library withholds a buffered delivery from the application.
     pub(super) fn check(&self, number: u32, audit: Option<&Audit>) -> Option<Poison> {
-        let Unsettled { identity, redeliveries, .. } = self.unsettled.get(&number).filter(|_| !self.browses)?;
-        if audit.and_then(|audit| audit.get(&self.address)).is_some_and(|consumed| consumed.contains(identity)) {
+        let Unsettled {
+            identity,
+            redeliveries,
+            ..
+        } = self.unsettled.get(&number).filter(|_| !self.browses)?;
+        if audit
+            .and_then(|audit| audit.get(&self.address))
+            .is_some_and(|consumed| consumed.contains(identity))
+        {
             return Some(Poison::Duplicate);
         }
         (self.transacted && *redeliveries > MAXIMUM_REDELIVERIES).then_some(Poison::RedeliveryLimit)
@@ -125,10 +163,20 @@ impl Consumer {
         first: u32,
         last: u32,
     ) -> Option<MessageAck<'a>> {
-        self.prefetched.retain(|number| !(first..=last).contains(number));
+        self.prefetched
+            .retain(|number| !(first..=last).contains(number));
         let id = |number| {
-            let Unsettled { identity, broker_sequence, .. } = self.unsettled.get(&number)?;
-            let Identity { connection, session, producer, sequence } = identity;
+            let Unsettled {
+                identity,
+                broker_sequence,
+                ..
+            } = self.unsettled.get(&number)?;
+            let Identity {
+                connection,
+                session,
+                producer,
+                sequence,
+            } = identity;
             Some(MessageId {
                 text_view: None,
                 producer_id: ProducerId {
@@ -156,13 +204,23 @@ impl Consumer {
     }
 
     pub(super) fn broker_sequence(&self, number: u32) -> Option<i64> {
-        self.unsettled.get(&number).map(|unsettled| unsettled.broker_sequence)
+        self.unsettled
+            .get(&number)
+            .map(|unsettled| unsettled.broker_sequence)
     }
 
     /// Forgets a settled delivery. With an `audit`, it is remembered as consumed.
     pub(super) fn remove(&mut self, number: u32, audit: Option<&mut Audit>) {
-        if let Some((unsettled, audit)) = self.unsettled.remove(&number).zip(audit).filter(|_| !self.browses) {
-            audit.entry(self.address.clone()).or_default().insert(unsettled.identity);
+        if let Some((unsettled, audit)) = self
+            .unsettled
+            .remove(&number)
+            .zip(audit)
+            .filter(|_| !self.browses)
+        {
+            audit
+                .entry(self.address.clone())
+                .or_default()
+                .insert(unsettled.identity);
         }
     }
 
@@ -176,7 +234,10 @@ impl Consumer {
 }
 
 pub(super) fn throwable(text: &str) -> Throwable<'_> {
-    Throwable { class: "java.lang.Throwable".into(), message: Some(text.into()) }
+    Throwable {
+        class: "java.lang.Throwable".into(),
+        message: Some(text.into()),
+    }
 }
 
 #[cfg(test)]
@@ -184,19 +245,32 @@ mod tests {
     use super::*;
 
     fn consumer(transacted: bool) -> Consumer {
-        Consumer::new(1, &Receiver { address: "q", credit: 10, transacted, ..Receiver::default() })
+        Consumer::new(
+            1,
+            &Receiver {
+                address: "q",
+                credit: 10,
+                transacted,
+                ..Receiver::default()
+            },
+        )
     }
 
     fn receive(consumer: &mut Consumer, sequence: i64, redeliveries: u32) -> u32 {
-        let id = MessageId { producer_sequence_id: sequence, ..MessageId::default() };
+        let id = MessageId {
+            producer_sequence_id: sequence,
+            ..MessageId::default()
+        };
         consumer.receive(0, &id, redeliveries, b"").number
     }
 
     #[test]
     fn only_a_transacted_consumer_refuses_more_than_six_redeliveries() {
-        for (transacted, redeliveries, expected) in
-            [(true, 6, None), (true, 7, Some(Poison::RedeliveryLimit)), (false, 7, None)]
-        {
+        for (transacted, redeliveries, expected) in [
+            (true, 6, None),
+            (true, 7, Some(Poison::RedeliveryLimit)),
+            (false, 7, None),
+        ] {
             let mut consumer = consumer(transacted);
             let number = receive(&mut consumer, 1, redeliveries);
             assert_eq!(consumer.check(number, None), expected);
@@ -207,7 +281,11 @@ mod tests {
     fn local_redeliveries_count_toward_the_limit() {
         let mut consumer = consumer(true);
         let number = receive(&mut consumer, 1, 5);
-        let checks = [(); 2].map(|()| consumer.roll_back(number).and_then(|_| consumer.check(number, None)));
+        let checks = [(); 2].map(|()| {
+            consumer
+                .roll_back(number)
+                .and_then(|_| consumer.check(number, None))
+        });
         assert_eq!(checks, [None, Some(Poison::RedeliveryLimit)]);
     }
 
@@ -218,6 +296,9 @@ mod tests {
         receive(&mut before, 2, 0);
         before.remove(consumed, Some(&mut audit));
         let again = [1, 2].map(|sequence| receive(&mut after, sequence, 1));
-        assert_eq!(again.map(|number| after.check(number, Some(&audit))), [Some(Poison::Duplicate), None]);
+        assert_eq!(
+            again.map(|number| after.check(number, Some(&audit))),
+            [Some(Poison::Duplicate), None]
+        );
     }
 }

@@ -29,15 +29,27 @@ pub(crate) struct BridgeLink {
 
 impl BridgeLink {
     /// Records the peer's answer to a pushed message. Returns its outcome, or `None` if it is to be sent again.
-    pub(super) fn on_answer(&mut self, answer: Result<Outcome, Stall>, now_ms: u64) -> Option<Outcome> {
+    pub(super) fn on_answer(
+        &mut self,
+        answer: Result<Outcome, Stall>,
+        now_ms: u64,
+    ) -> Option<Outcome> {
         let is_accepted = matches!(answer, Ok(Outcome::Acknowledge));
         self.traffic.sent_total += 1;
-        *(if is_accepted { &mut self.traffic.confirmed_total } else { &mut self.traffic.refused_total }) += 1;
+        *(if is_accepted {
+            &mut self.traffic.confirmed_total
+        } else {
+            &mut self.traffic.refused_total
+        }) += 1;
         let outcome = answer.map_err(|why| self.back_off(why, now_ms)).ok()?;
         if now_ms < self.retry_at_ms {
             return is_accepted.then_some(outcome);
         }
-        self.rejections = if is_accepted { 0 } else { self.rejections.saturating_add(1) };
+        self.rejections = if is_accepted {
+            0
+        } else {
+            self.rejections.saturating_add(1)
+        };
         if self.rejections < MAX_REJECTIONS {
             (self.stall, self.retry_delay_ms) = (None, 0);
         } else {
@@ -58,7 +70,11 @@ impl BridgeLink {
 
     /// After a failure, one message at a time probes the peer.
     pub(super) fn current_window(&self, now_ms: u64) -> u32 {
-        if self.retry_delay_ms > 0 { self.window.min((now_ms >= self.retry_at_ms).into()) } else { self.window }
+        if self.retry_delay_ms > 0 {
+            self.window.min((now_ms >= self.retry_at_ms).into())
+        } else {
+            self.window
+        }
     }
 }
 
@@ -70,9 +86,18 @@ mod tests {
 
     #[test]
     fn a_peer_that_rejects_everything_does_not_empty_the_queue() {
-        let mut link = BridgeLink { window: 1000, ..BridgeLink::default() };
-        let rejected = || Ok(outcome_of(&DeliveryState::Rejected(Rejected { error: None })).unwrap());
-        assert_eq!((0..1000).filter_map(|_| link.on_answer(rejected(), 0)).count(), 10);
+        let mut link = BridgeLink {
+            window: 1000,
+            ..BridgeLink::default()
+        };
+        let rejected =
+            || Ok(outcome_of(&DeliveryState::Rejected(Rejected { error: None })).unwrap());
+        assert_eq!(
+            (0..1000)
+                .filter_map(|_| link.on_answer(rejected(), 0))
+                .count(),
+            10
+        );
         assert_eq!([0, 100].map(|now_ms| link.current_window(now_ms)), [0, 1]);
         assert!(link.on_answer(rejected(), 100).is_some() && link.stall.is_some());
         link.on_answer(Ok(Outcome::Acknowledge), 300);

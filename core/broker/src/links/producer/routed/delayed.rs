@@ -13,18 +13,25 @@ use crate::topology::DelayedRoute;
 use bytes::Bytes;
 use packhorse_amqp091::{Table, Value};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, DELAY_QUEUE, DuplicateId, Head, HeadFlags, Identity, MAX_DURATION_MS, QueueName};
+use packhorse_model::{
+    Address, DELAY_QUEUE, DuplicateId, Head, HeadFlags, Identity, MAX_DURATION_MS, QueueName,
+};
 use std::sync::Arc;
 
 impl Delayed {
     /// Returns the queues that store the message at once.
     pub(in crate::links) fn addresses(&self, broker: &Broker<'_>) -> Vec<Address> {
-        let undelayed = self.undelayed.iter().filter_map(|route| broker.topology.address_of(route.queue));
+        let undelayed = self
+            .undelayed
+            .iter()
+            .filter_map(|route| broker.topology.address_of(route.queue));
         undelayed.chain([delay_queue()]).collect()
     }
 
     fn mark(&self, content: &[u8]) -> Bytes {
-        Mark::DelayedRoute.replace(content, Some(&self.route.encode())).into()
+        Mark::DelayedRoute
+            .replace(content, Some(&self.route.encode()))
+            .into()
     }
 }
 
@@ -37,7 +44,10 @@ pub(super) fn requested_delay_ms(headers: Table<'_>) -> u64 {
     let delay_ms = match headers.get(DELAY_HEADER) {
         Some(Value::F64(ms)) => ms as i64,
         Some(Value::F32(ms)) => ms as i64,
-        Some(other) => other.as_integer().or_else(|| other.as_text()?.parse().ok()).unwrap_or(0),
+        Some(other) => other
+            .as_integer()
+            .or_else(|| other.as_text()?.parse().ok())
+            .unwrap_or(0),
         None => 0,
     };
     u64::try_from(delay_ms).unwrap_or(0).min(MAX_DURATION_MS)
@@ -45,7 +55,11 @@ pub(super) fn requested_delay_ms(headers: Table<'_>) -> u64 {
 
 /// Returns the head of a delayed message's copy in a queue that it reaches without a delay.
 pub(in crate::links) fn without_delay(head: Head, now_ms: u64) -> Head {
-    Head { arrived_ms: now_ms, flags: head.flags.without(HeadFlags::DELAYED), ..head }
+    Head {
+        arrived_ms: now_ms,
+        flags: head.flags.without(HeadFlags::DELAYED),
+        ..head
+    }
 }
 
 /// Returns what is stored for the first piece of a large message, and the route if an exchange delays the message.
@@ -58,7 +72,9 @@ pub(in crate::links) fn mark_start(
 ) -> (Bytes, Option<Arc<Delayed>>) {
     match to {
         Some(Addressee::Delayed(delayed)) => (delayed.mark(&start), Some(delayed.clone())),
-        Some(Addressee::Exchange(address)) if let Some(delayed) = find_delay(broker, user, address, &start) => {
+        Some(Addressee::Exchange(address))
+            if let Some(delayed) = find_delay(broker, user, address, &start) =>
+        {
             let (_, envelope) = super::envelope_of(address);
             (delayed.mark(&readdress(&start, envelope)), Some(delayed))
         }
@@ -67,12 +83,18 @@ pub(in crate::links) fn mark_start(
 }
 
 /// Routes a message of another protocol on trial, and returns the result if an exchange delays the message.
-fn find_delay(broker: &Broker<'_>, user: &Principal, to: &(String, String), start: &[u8]) -> Option<Arc<Delayed>> {
+fn find_delay(
+    broker: &Broker<'_>,
+    user: &Principal,
+    to: &(String, String),
+    start: &[u8],
+) -> Option<Arc<Delayed>> {
     let headers = super::headers_of(&opaque_head(0, true, 0), start);
     if requested_delay_ms(Table(&headers)) == 0 {
         return None;
     }
-    match Relay::default().choose_queues(broker, user, super::envelope_of(to), Table(&headers), &[]) {
+    match Relay::default().choose_queues(broker, user, super::envelope_of(to), Table(&headers), &[])
+    {
         Ok(Addressee::Delayed(delayed)) => Some(delayed),
         _ => None,
     }
@@ -86,9 +108,16 @@ impl Producer {
         delayed: Arc<Delayed>,
         message: &mut Publish<'_>,
     ) -> Result<Addressee, Error> {
-        if Schedule::repeating(&message.head, self.fields_of(message), broker.cx.now.wall_ms).is_some() {
-            let text =
-                format!("a message with a repeating schedule must not have {DELAY_HEADER} at a delayed exchange");
+        if Schedule::repeating(
+            &message.head,
+            self.fields_of(message),
+            broker.cx.now.wall_ms,
+        )
+        .is_some()
+        {
+            let text = format!(
+                "a message with a repeating schedule must not have {DELAY_HEADER} at a delayed exchange"
+            );
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         if let Some(content) = message.payload.bytes() {
@@ -97,11 +126,20 @@ impl Producer {
 
         // As in RabbitMQ's plugin, every waiting message survives a restart, and its time to live begins afterwards.
         message.head.arrived_ms += delayed.route.delay_ms;
-        message.head.flags = message.head.flags.with(HeadFlags::DELAYED).with(HeadFlags::PERSISTENT);
+        message.head.flags = message
+            .head
+            .flags
+            .with(HeadFlags::DELAYED)
+            .with(HeadFlags::PERSISTENT);
 
         // All exchanges share one queue, where equal ids of unrelated messages must not meet.
         if let Some(Identity::Id(id)) = message.identity {
-            let DelayedRoute { host_generation, exchanges, keys, .. } = delayed.route.clone();
+            let DelayedRoute {
+                host_generation,
+                exchanges,
+                keys,
+                ..
+            } = delayed.route.clone();
             let scoped = ((id.0, host_generation), (exchanges, keys)).encode();
             message.identity = Some(Identity::Id(DuplicateId::of(&scoped)));
         }

@@ -12,7 +12,13 @@ enum Ends {
     QueueGone,
 }
 
-const ALL: [Ends; 5] = [Ends::RolledBack, Ends::Lost, Ends::TimedOut, Ends::TooMuch, Ends::QueueGone];
+const ALL: [Ends; 5] = [
+    Ends::RolledBack,
+    Ends::Lost,
+    Ends::TimedOut,
+    Ends::TooMuch,
+    Ends::QueueGone,
+];
 
 /// Large messages, and so many others that some go ahead in each queue.
 fn fill(rig: &mut Rig, control: Control, txn: TxnId, queues: [QueueId; 2]) {
@@ -27,8 +33,14 @@ fn fill(rig: &mut Rig, control: Control, txn: TxnId, queues: [QueueId; 2]) {
 #[test]
 fn nothing_that_went_ahead_of_a_rollback_is_kept() {
     let settings = |config: &mut Config| {
-        let transactions = TransactionConfig { max_staged_bytes: 20 << 20, ..TransactionConfig::default() };
-        config.transactions = TransactionConfig { local_timeout_ms: 1_000, ..transactions };
+        let transactions = TransactionConfig {
+            max_staged_bytes: 20 << 20,
+            ..TransactionConfig::default()
+        };
+        config.transactions = TransactionConfig {
+            local_timeout_ms: 1_000,
+            ..transactions
+        };
     };
     for ends in ALL {
         each_with(settings, |rig, at| {
@@ -38,7 +50,11 @@ fn nothing_that_went_ahead_of_a_rollback_is_kept() {
                 let txn = rig.begin(control);
                 fill(rig, control, txn, [a, b]);
                 let deleted = ends == Ends::QueueGone && again == 1;
-                assert_eq!(rig.memory.parts_ahead(), 2 - usize::from(deleted), "{ends:?}");
+                assert_eq!(
+                    rig.memory.parts_ahead(),
+                    2 - usize::from(deleted),
+                    "{ends:?}"
+                );
                 match ends {
                     Ends::RolledBack => drop(rig.discharge(control, txn, true)),
                     Ends::Lost => rig.lose(control),
@@ -46,14 +62,20 @@ fn nothing_that_went_ahead_of_a_rollback_is_kept() {
                     Ends::TooMuch => {
                         // What is on its way to a home elsewhere when that is so comes to the queues all the same.
                         let text = "x".repeat(40_000);
-                        let refused = (0..600).filter(|_| rig.add_as(control, txn, b, &text, true).is_err()).count();
+                        let refused = (0..600)
+                            .filter(|_| rig.add_as(control, txn, b, &text, true).is_err())
+                            .count();
                         rig.run();
                         assert_eq!(refused > 0, rig.refused.is_empty(), "{refused}");
                         rig.refused.clear();
                     }
                     Ends::QueueGone => {
                         if !deleted {
-                            rig.ask(Command::QueueDelete { name: "a".into(), force: true, by: None });
+                            rig.ask(Command::QueueDelete {
+                                name: "a".into(),
+                                force: true,
+                                by: None,
+                            });
                             assert_eq!(rig.memory.parts_ahead(), 1);
                         }
                         let gone = packhorse_txn::Reply::RolledBack(Cause::QueueGone);
@@ -61,7 +83,15 @@ fn nothing_that_went_ahead_of_a_rollback_is_kept() {
                     }
                 }
                 rig.run();
-                assert_eq!((rig.memory.parts_ahead(), rig.memory.large_files(), rig.pinned()), (0, 0, 0), "{ends:?}");
+                assert_eq!(
+                    (
+                        rig.memory.parts_ahead(),
+                        rig.memory.large_files(),
+                        rig.pinned()
+                    ),
+                    (0, 0, 0),
+                    "{ends:?}"
+                );
             }
             assert!(rig.texts(b).is_empty());
         });
@@ -83,7 +113,14 @@ fn nothing_that_went_ahead_is_kept_when_the_rollback_overtakes_the_rest() {
         assert_eq!(rig.memory.parts_ahead(), 0);
         rig.slow(None);
         rig.run();
-        assert_eq!((rig.memory.parts_ahead(), rig.memory.large_files(), rig.pinned()), (0, 0, 0));
+        assert_eq!(
+            (
+                rig.memory.parts_ahead(),
+                rig.memory.large_files(),
+                rig.pinned()
+            ),
+            (0, 0, 0)
+        );
         assert_eq!(rig.code(control, &xid("x"), Verb::Rollback), Code::Ok);
     }
     assert!(rig.texts(a).is_empty() && rig.texts(b).is_empty());

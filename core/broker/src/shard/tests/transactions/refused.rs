@@ -31,16 +31,27 @@ fn prepared(rig: &mut Rig, late: Option<(usize, usize)>) {
     rig.run();
     rig.slow(None);
     rig.run();
-    assert!(rig.refused.iter().all(|refused| *refused == (other, txn, NoWork::Unknown)));
+    assert!(
+        rig.refused
+            .iter()
+            .all(|refused| *refused == (other, txn, NoWork::Unknown))
+    );
     assert!(rig.refused.len() >= 3, "of each queue: {:?}", rig.refused);
     assert_eq!(rig.pinned(), pinned, "nothing of what was refused stays");
-    for (name, wanted) in [("a", (1, 0, 1, 1)), ("b", (0, 0, 1, 0)), ("c", (0, 0, 0, 0))] {
+    for (name, wanted) in [
+        ("a", (1, 0, 1, 1)),
+        ("b", (0, 0, 1, 0)),
+        ("c", (0, 0, 0, 0)),
+    ] {
         assert_eq!(counts(rig, name), wanted, "{name}: what is prepared stays");
     }
 
     assert_eq!(rig.code(control, &xid("x"), Verb::Commit), Code::Ok);
     rig.leave(consumer);
-    assert_eq!((rig.texts(a), rig.texts(b)), (vec!["one".to_string()], vec!["two".to_string()]));
+    assert_eq!(
+        (rig.texts(a), rig.texts(b)),
+        (vec!["one".to_string()], vec!["two".to_string()])
+    );
     assert!(rig.texts(c).is_empty());
     assert_eq!(rig.pinned(), 0);
 }

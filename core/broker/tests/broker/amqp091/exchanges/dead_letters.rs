@@ -12,7 +12,10 @@ const TO_TARGET: &str = "x-dead-letter-exchange= x-dead-letter-routing-key=targe
 /// Makes dead letters wait on their way to their exchanges, or lets them go on.
 fn pause_rerouting(world: &mut World, is_paused: bool) {
     let command = MessageCommand::Pause(is_paused);
-    world.ask(Command::Messages { queue: REROUTING_QUEUE.into(), command });
+    world.ask(Command::Messages {
+        queue: REROUTING_QUEUE.into(),
+        command,
+    });
 }
 
 /// Has the broker create its queue for dead letters, and pauses that.
@@ -26,17 +29,31 @@ fn hold_dead_letters(world: &mut World, client: &mut Rabbit) {
 fn deaths(client: &Rabbit) -> Vec<(String, i64)> {
     let entries = Table(&client.headers).get("x-death").unwrap().items();
     Vec::from_iter(entries.map(|entry| {
-        let Value::Table(entry) = entry else { panic!("{entry:?}") };
+        let Value::Table(entry) = entry else {
+            panic!("{entry:?}")
+        };
         let queue = entry.get("queue").unwrap().as_text().unwrap();
-        (queue.to_owned(), entry.get("count").unwrap().as_integer().unwrap())
+        (
+            queue.to_owned(),
+            entry.get("count").unwrap().as_integer().unwrap(),
+        )
     }))
 }
 
 /// Publishes the body `x` with the headers of the latest message.
 fn publish_again(world: &mut World, client: &Rabbit, key: &str) {
-    let properties = Properties { headers: Some(Table(&client.headers)), ..Properties::default() };
+    let properties = Properties {
+        headers: Some(Table(&client.headers)),
+        ..Properties::default()
+    };
     let out = &mut world.pipes[client.pipe].to_broker;
-    Frame::Method(Method::Publish { exchange: "", key, mandatory: false, immediate: false }).encode(1, out);
+    Frame::Method(Method::Publish {
+        exchange: "",
+        key,
+        mandatory: false,
+        immediate: false,
+    })
+    .encode(1, out);
     Frame::Header(1, properties).encode(1, out);
     Frame::encode_body(b"x", 4096, 1, out);
 }
@@ -46,22 +63,39 @@ fn letters_that_are_rejected_just_before_their_queue_ends_arrive() {
     let rejections = String::from_iter((1..=200).map(|tag| format!("reject {tag};")));
     let bodies = ["x"; 200].join(" ");
 
-    for (flag, end) in [("+auto-delete", "close"), ("", "delete q"), ("+exclusive", "")] {
+    for (flag, end) in [
+        ("+auto-delete", "close"),
+        ("", "delete q"),
+        ("+exclusive", ""),
+    ] {
         let scenario = |world: &mut World| {
             Rabbit::connect(world).expect(world, "queue target", "");
 
             // The first round has the broker's first dead letters. Later ones meet on other shards.
             for round in 1..=4 {
                 let mut c = Rabbit::connect(world);
-                c.expect(world, &format!("queue q {flag} {TO_TARGET}; send - q {bodies}; consume q"), &bodies);
+                c.expect(
+                    world,
+                    &format!("queue q {flag} {TO_TARGET}; send - q {bodies}; consume q"),
+                    &bodies,
+                );
                 c.write(world, &format!("{rejections}{end}"));
                 if end.is_empty() {
-                    let close = Method::Close { code: 200, text: "", class: 0, method: 0 };
+                    let close = Method::Close {
+                        code: 200,
+                        text: "",
+                        class: 0,
+                        method: 0,
+                    };
                     Frame::Method(close).encode(0, &mut world.pipes[c.pipe].to_broker);
                 }
                 world.run();
 
-                assert_eq!([world.exists("q"), world.exists("DLQ")], [false, false], "{flag} {end}");
+                assert_eq!(
+                    [world.exists("q"), world.exists("DLQ")],
+                    [false, false],
+                    "{flag} {end}"
+                );
                 assert_eq!(world.counts("target").0, round * 200, "{flag} {end}");
                 world.cut_pipe(c.pipe, Lost::Eof);
             }
@@ -74,13 +108,21 @@ fn letters_that_are_rejected_just_before_their_queue_ends_arrive() {
 #[test]
 fn a_waiting_letter_keeps_its_route_whatever_becomes_of_its_queue() {
     let other_route = "delete q; queue q x-dead-letter-exchange= x-dead-letter-routing-key=other";
-    for (arguments, change) in
-        [("", "delete q"), ("", "delete q; queue q"), ("", other_route), ("x-expires=500", ""), ("+exclusive", "")]
-    {
+    for (arguments, change) in [
+        ("", "delete q"),
+        ("", "delete q; queue q"),
+        ("", other_route),
+        ("x-expires=500", ""),
+        ("+exclusive", ""),
+    ] {
         each(|world| {
             let mut c = Rabbit::connect(world);
             hold_dead_letters(world, &mut c);
-            c.expect(world, &format!("queue target; queue other; queue q {arguments} {TO_TARGET}"), "");
+            c.expect(
+                world,
+                &format!("queue target; queue other; queue q {arguments} {TO_TARGET}"),
+                "",
+            );
             c.expect(world, "send - q x 1500000 expiration=10", "");
             world.pass(2_000);
 
@@ -97,7 +139,11 @@ fn a_waiting_letter_keeps_its_route_whatever_becomes_of_its_queue() {
 fn messages_that_expire_just_before_their_queue_arrive() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("queue target; queue q x-message-ttl=999 x-expires=1000 {TO_TARGET}"), "");
+        c.expect(
+            world,
+            &format!("queue target; queue q x-message-ttl=999 x-expires=1000 {TO_TARGET}"),
+            "",
+        );
         c.expect(world, &format!("send - q {}", ["x"; 12].join(" ")), "");
 
         world.pass(3_000);
@@ -108,13 +154,26 @@ fn messages_that_expire_just_before_their_queue_arrive() {
 #[test]
 fn a_route_outlives_the_user_who_declared_it() {
     // Without a routing key of its own, the default exchange takes the one that the message has.
-    for route in ["x-dead-letter-exchange=work", TO_TARGET, "x-dead-letter-exchange="] {
-        for (is_declared_again, old) in [(true, None), (false, None), (true, Some(("old", "none=all")))] {
+    for route in [
+        "x-dead-letter-exchange=work",
+        TO_TARGET,
+        "x-dead-letter-exchange=",
+    ] {
+        for (is_declared_again, old) in [
+            (true, None),
+            (false, None),
+            (true, Some(("old", "none=all"))),
+        ] {
             each(|world| {
-                let declaration = format!("queue retry x-message-ttl=10 {route}; bind amq.fanout retry -");
+                let declaration =
+                    format!("queue retry x-message-ttl=10 {route}; bind amq.fanout retry -");
                 world.set_users(users(&[("old", ""), ("new", "")]));
                 let mut c = Rabbit::connect_as(world, "old");
-                c.expect(world, "exchange work fanout; queue target; bind work target -", "");
+                c.expect(
+                    world,
+                    "exchange work fanout; queue target; bind work target -",
+                    "",
+                );
                 c.expect(world, &declaration, "");
                 if is_declared_again {
                     Rabbit::connect_as(world, "new").expect(world, &declaration, "");
@@ -138,13 +197,24 @@ fn the_removal_of_a_user_does_not_widen_its_routes() {
         world.set_users(users(&[("ann", "a.#=all"), ("root", "admin")]));
         Rabbit::connect_as(world, "root").expect(world, "queue secret", "");
         let mut ann = Rabbit::connect_as(world, "ann");
-        ann.expect(world, "exchange a.e fanout; queue a.own; queue a.q x-dead-letter-exchange=; bind a.e a.q -", "");
-        ann.expect(world, "send a.e secret x expiration=1000; send a.e a.own y expiration=1000", "");
+        ann.expect(
+            world,
+            "exchange a.e fanout; queue a.own; queue a.q x-dead-letter-exchange=; bind a.e a.q -",
+            "",
+        );
+        ann.expect(
+            world,
+            "send a.e secret x expiration=1000; send a.e a.own y expiration=1000",
+            "",
+        );
 
         world.set_users(users(&[("root", "admin")]));
         world.pass(2_000);
 
-        assert_eq!(["secret", "DLQ", "a.own"].map(|queue| world.counts(queue).0), [0, 1, 1]);
+        assert_eq!(
+            ["secret", "DLQ", "a.own"].map(|queue| world.counts(queue).0),
+            [0, 1, 1]
+        );
     });
 }
 
@@ -154,7 +224,11 @@ fn a_revoked_right_stops_only_later_letters() {
         world.set_users(users(&[("ann", "")]));
         let mut c = Rabbit::connect_as(world, "ann");
         hold_dead_letters(world, &mut c);
-        c.expect(world, &format!("queue target; queue q x-message-ttl=10 {TO_TARGET}; send - q early"), "");
+        c.expect(
+            world,
+            &format!("queue target; queue q x-message-ttl=10 {TO_TARGET}; send - q early"),
+            "",
+        );
         world.pass(100);
 
         world.set_users(users(&[("ann", "q=all target=receive DLQ=receive")]));
@@ -171,8 +245,16 @@ fn a_revoked_right_stops_only_later_letters() {
 fn a_message_that_a_client_publishes_again_begins_a_new_history() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "queue a x-message-ttl=10 x-dead-letter-exchange= x-dead-letter-routing-key=b", "");
-        c.expect(world, &format!("queue b x-message-ttl=10 {TO_TARGET}; queue target; send - a x"), "");
+        c.expect(
+            world,
+            "queue a x-message-ttl=10 x-dead-letter-exchange= x-dead-letter-routing-key=b",
+            "",
+        );
+        c.expect(
+            world,
+            &format!("queue b x-message-ttl=10 {TO_TARGET}; queue target; send - a x"),
+            "",
+        );
 
         for _ in 0..3 {
             world.pass(100);
@@ -200,20 +282,35 @@ fn a_message_that_a_client_publishes_again_begins_a_new_history() {
 fn a_routing_key_in_the_declaration_replaces_all_keys_of_the_message() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("queue target; queue other; queue q x-message-ttl=10 {TO_TARGET}"), "");
+        c.expect(
+            world,
+            &format!("queue target; queue other; queue q x-message-ttl=10 {TO_TARGET}"),
+            "",
+        );
         c.expect(world, "bind amq.fanout q -", "");
 
         let mut keys = Vec::new();
         Value::from("other").put(&mut keys);
         c.headers = Table::encode([("CC", Value::Array(packhorse_amqp091::Array(&keys)))]);
-        let properties = Properties { headers: Some(Table(&c.headers)), ..Properties::default() };
-        let publish = Method::Publish { exchange: "amq.fanout", key: "target", mandatory: false, immediate: false };
+        let properties = Properties {
+            headers: Some(Table(&c.headers)),
+            ..Properties::default()
+        };
+        let publish = Method::Publish {
+            exchange: "amq.fanout",
+            key: "target",
+            mandatory: false,
+            immediate: false,
+        };
         Frame::Method(publish).encode(1, &mut world.pipes[c.pipe].to_broker);
         Frame::Header(0, properties).encode(1, &mut world.pipes[c.pipe].to_broker);
         world.run();
         world.pass(100);
 
-        assert_eq!(["target", "other"].map(|queue| world.counts(queue).0), [1, 0]);
+        assert_eq!(
+            ["target", "other"].map(|queue| world.counts(queue).0),
+            [1, 0]
+        );
     });
 }
 
@@ -221,7 +318,11 @@ fn a_routing_key_in_the_declaration_replaces_all_keys_of_the_message() {
 fn transient_letters_do_not_overtake_persistent_ones() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("queue target; queue q {TO_TARGET}; consume q"), "");
+        c.expect(
+            world,
+            &format!("queue target; queue q {TO_TARGET}; consume q"),
+            "",
+        );
 
         // In the second round, the broker's queue for dead letters exists.
         for first_tag in [1, 5] {
@@ -231,7 +332,11 @@ fn transient_letters_do_not_overtake_persistent_ones() {
             c.expect(world, "", "p x");
 
             world.hold_store();
-            c.expect(world, &format!("reject {first_tag}; reject {}", first_tag + 1), "");
+            c.expect(
+                world,
+                &format!("reject {first_tag}; reject {}", first_tag + 1),
+                "",
+            );
             world.free_store();
             c.drain(world, "target", "p x");
         }

@@ -11,7 +11,11 @@ const EXCHANGE: &str = "exchange later x-delayed-message x-delayed-type=direct";
 fn a_delayed_message_goes_to_the_queues_that_are_bound_when_it_is_due() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("{EXCHANGE}; queue q +auto-delete; bind later q k; consume q"), "");
+        c.expect(
+            world,
+            &format!("{EXCHANGE}; queue q +auto-delete; bind later q k; consume q"),
+            "",
+        );
         c.expect(world, "queue unbound; bind later unbound k; confirms", "");
         c.expect(world, "send later k x x-delay=5000 priority=3", "ack:1");
         c.expect(world, "send later k 1500000 x-delay=4000", "ack:2");
@@ -20,14 +24,24 @@ fn a_delayed_message_goes_to_the_queues_that_are_bound_when_it_is_due() {
 
         world.crash(1);
         c = Rabbit::connect(world);
-        c.expect(world, "queue q +auto-delete; bind later q k; consume q; queue new; bind later new k", "");
+        c.expect(
+            world,
+            "queue q +auto-delete; bind later q k; consume q; queue new; bind later new k",
+            "",
+        );
         world.pass(3_900);
         c.expect(world, "", "");
         world.pass(2_200);
 
         c.expect(world, "", "1500000 x y");
-        assert_eq!((&*c.key, Table(&c.headers).get("x-delay")), ("k", Some(Value::I32(-6000))));
-        assert_eq!(["new", "unbound"].map(|queue| world.counts(queue).0), [3, 0]);
+        assert_eq!(
+            (&*c.key, Table(&c.headers).get("x-delay")),
+            ("k", Some(Value::I32(-6000)))
+        );
+        assert_eq!(
+            ["new", "unbound"].map(|queue| world.counts(queue).0),
+            [3, 0]
+        );
     });
 }
 
@@ -35,7 +49,11 @@ fn a_delayed_message_goes_to_the_queues_that_are_bound_when_it_is_due() {
 fn a_delayed_message_reaches_each_queue_once_across_crashes() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("{EXCHANGE}; queue a; queue b; bind later a k; bind later b k"), "");
+        c.expect(
+            world,
+            &format!("{EXCHANGE}; queue a; queue b; bind later a k; bind later b k"),
+            "",
+        );
         for seed in 0..12 {
             c.expect(world, "confirms; send later k x x-delay=100", "ack:1");
             world.hold_store();
@@ -55,7 +73,11 @@ fn a_delayed_message_reaches_each_queue_once_across_crashes() {
 fn a_waiting_message_is_in_no_queue_and_does_not_expire() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("{EXCHANGE}; queue q x-max-length=1; bind later q k"), "");
+        c.expect(
+            world,
+            &format!("{EXCHANGE}; queue q x-max-length=1; bind later q k"),
+            "",
+        );
         c.expect(world, "send later k x x-delay=5000 expiration=1000; send later k y x-delay=8000 expiration=1000", "");
         c.expect(world, "purge q", "");
 
@@ -72,7 +94,11 @@ fn a_waiting_message_is_in_no_queue_and_does_not_expire() {
 fn only_the_routes_through_the_delayed_exchange_wait() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("{EXCHANGE}; queue q; bind later q k; chain amq.fanout later -"), "");
+        c.expect(
+            world,
+            &format!("{EXCHANGE}; queue q; bind later q k; chain amq.fanout later -"),
+            "",
+        );
         c.expect(world, "queue now; bind amq.fanout now -", "");
 
         for body in ["x", "y", "1500000"] {
@@ -90,8 +116,16 @@ fn only_the_routes_through_the_delayed_exchange_wait() {
 fn a_transaction_decides_about_a_delayed_message() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("{EXCHANGE}; transacted; send later k x x-delay=1000; rollback"), "");
-        c.expect(world, "send later k y x-delay=1000; commit; queue q; bind later q k", "");
+        c.expect(
+            world,
+            &format!("{EXCHANGE}; transacted; send later k x x-delay=1000; rollback"),
+            "",
+        );
+        c.expect(
+            world,
+            "send later k y x-delay=1000; commit; queue q; bind later q k",
+            "",
+        );
         world.pass(1_100);
         c.drain(world, "q", "y");
     });
@@ -101,7 +135,11 @@ fn a_transaction_decides_about_a_delayed_message() {
 fn a_dead_letter_is_delayed_once() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, &format!("{EXCHANGE}; queue q x-dead-letter-exchange=later; bind later q q; consume q"), "");
+        c.expect(
+            world,
+            &format!("{EXCHANGE}; queue q x-dead-letter-exchange=later; bind later q q; consume q"),
+            "",
+        );
         c.expect(world, "send - q x x-delay=1000", "x");
         c.expect(world, "reject 1", "");
         world.pass(1_100);
@@ -133,9 +171,17 @@ fn a_delay_needs_only_the_right_to_send_and_no_client_reaches_the_waiting_messag
     each(|world| {
         Rabbit::connect(world).expect(world, &format!("{EXCHANGE}; queue q; bind later q k"), "");
         world.set_users(users(&[("ann", "later=send"), ("bob", "")]));
-        Rabbit::connect_as(world, "ann").expect(world, "confirms; send later k x x-delay=1000", "ack:1");
+        Rabbit::connect_as(world, "ann").expect(
+            world,
+            "confirms; send later k x x-delay=1000",
+            "ack:1",
+        );
 
-        for commands in ["get amq.packhorse.delayed", "purge amq.packhorse.delayed", "send - amq.packhorse.delayed y"] {
+        for commands in [
+            "get amq.packhorse.delayed",
+            "purge amq.packhorse.delayed",
+            "send - amq.packhorse.delayed y",
+        ] {
             Rabbit::connect_as(world, "bob").expect(world, commands, "403");
         }
 
@@ -151,7 +197,11 @@ fn a_message_that_its_route_makes_large_is_delayed_too() {
         |_| {},
         |world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, &format!("{EXCHANGE}; queue q; bind later q k; consume q"), "");
+            c.expect(
+                world,
+                &format!("{EXCHANGE}; queue q; bind later q k; consume q"),
+                "",
+            );
             for length in [1_048_376, 1_048_426, 1_048_476] {
                 c.expect(world, &format!("send later k {length} x-delay=1000"), "");
                 world.pass(1_100);

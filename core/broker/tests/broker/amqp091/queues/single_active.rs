@@ -47,7 +47,11 @@ fn get_takes_a_message_beside_the_active_consumer() {
 fn a_cancelled_exclusive_consumer_lets_the_next_one_in() {
     each(|world| {
         let mut first = Rabbit::connect(world);
-        first.expect(world, "queue q; send - q a b; qos 1; consume q +exclusive", "a");
+        first.expect(
+            world,
+            "queue q; send - q a b; qos 1; consume q +exclusive",
+            "a",
+        );
         first.expect(world, "cancel q", "");
 
         Rabbit::connect(world).expect(world, "consume q", "b");

@@ -14,7 +14,11 @@ pub(crate) fn subscribe(world: &mut World, spec: QueueSpec<'_>) -> Core {
 /// Attaches as a message-driven bean does. The adapter passes its selector on unchanged.
 pub(crate) fn deploy(world: &mut World, spec: QueueSpec<'_>) -> Core {
     let mut core = Core::connect(world);
-    let metadata = Packet::Metadata { key: "resource-adapter".into(), value: "inbound".into(), responds: true };
+    let metadata = Packet::Metadata {
+        key: "resource-adapter".into(),
+        value: "inbound".into(),
+        responds: true,
+    };
     core.call(world, metadata).ok();
     core.announce_jms(world);
     attach(world, core, spec, false)

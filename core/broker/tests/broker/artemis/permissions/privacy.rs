@@ -15,8 +15,14 @@ fn set_up_hosts(world: &mut World) {
     world.ask(put_host("shop", None));
     world.declare("orders");
     world.declare("vhost:shop.orders");
-    Core::connect(world).create_queue(world, QueueSpec::subscription("secret", "app.s")).ok();
-    world.set_users(users(&[("ann", ""), ("bob", "vhost:shop.#=send,receive,create"), ("root", "admin")]));
+    Core::connect(world)
+        .create_queue(world, QueueSpec::subscription("secret", "app.s"))
+        .ok();
+    world.set_users(users(&[
+        ("ann", ""),
+        ("bob", "vhost:shop.#=send,receive,create"),
+        ("root", "admin"),
+    ]));
 }
 
 /// Returns all that a user can learn about a name, with the name itself left out.
@@ -27,9 +33,23 @@ fn probe(world: &mut World, user: &str, name: &str) -> String {
     let responses = [
         core.call(world, Packet::QueryQueue { name: address }),
         core.call(world, Packet::QueryAddress { address }),
-        core.call(world, Packet::CreateAddress { address, routing: vec![0], responds: true, auto_created: true }),
+        core.call(
+            world,
+            Packet::CreateAddress {
+                address,
+                routing: vec![0],
+                responds: true,
+                auto_created: true,
+            },
+        ),
         core.create_queue(world, QueueSpec::anycast(name)),
-        core.create_consumer(world, ConsumerSpec { queue: name, ..ConsumerSpec::default() }),
+        core.create_consumer(
+            world,
+            ConsumerSpec {
+                queue: name,
+                ..ConsumerSpec::default()
+            },
+        ),
         core.delete_queue(world, name),
         core.send(world, &message(name, 1)),
     ];
@@ -40,11 +60,18 @@ fn probe(world: &mut World, user: &str, name: &str) -> String {
 fn a_queue_of_another_host_looks_like_one_that_does_not_exist() {
     each(|world| {
         set_up_hosts(world);
-        assert_eq!(probe(world, "ann", "vhost:shop.orders"), probe(world, "ann", "vhost:shop.absent"));
+        assert_eq!(
+            probe(world, "ann", "vhost:shop.orders"),
+            probe(world, "ann", "vhost:shop.absent")
+        );
         assert_eq!(probe(world, "bob", "orders"), probe(world, "bob", "absent"));
 
         for user in ["bob", "root"] {
-            assert!(Core::connect_as(world, user).query_queue(world, "vhost:shop.orders").exists);
+            assert!(
+                Core::connect_as(world, user)
+                    .query_queue(world, "vhost:shop.orders")
+                    .exists
+            );
         }
     });
 }
@@ -63,18 +90,29 @@ fn unsubscribing_over_other_protocols_does_not_name_a_topic_of_another_host() {
     each(|world| {
         set_up_hosts(world);
         let stomp = world.stomp("client-id:app login:bob passcode:secret");
-        let error = stomp.exchange(world, "UNSUBSCRIBE id:0 durable-subscription-name:s").remove(0);
-        assert!(error.get("message").contains("there is no durable"), "{error:?}");
+        let error = stomp
+            .exchange(world, "UNSUBSCRIBE id:0 durable-subscription-name:s")
+            .remove(0);
+        assert!(
+            error.get("message").contains("there is no durable"),
+            "{error:?}"
+        );
         stomp.hang_up(world, "");
 
         let (c, _) = connect(world, "bob");
         let link = attach(world, c, "s", None);
-        assert_eq!(world[c].links[link].ended.as_deref(), Some("amqp:not-found"));
+        assert_eq!(
+            world[c].links[link].ended.as_deref(),
+            Some("amqp:not-found")
+        );
     });
 }
 
 fn expiring(world: &World, to: &str, number: u64) -> CoreMessage {
-    CoreMessage { expiration: world.now.wall_ms + 100, ..message(to, number) }
+    CoreMessage {
+        expiration: world.now.wall_ms + 100,
+        ..message(to, number)
+    }
 }
 
 /// Lets reply 1 expire and reply 2 use up its attempts. Reply 3 must still arrive.
@@ -85,13 +123,23 @@ fn fail_replies(world: &mut World, core: &mut Core, to: &str, queue: &str) {
 
     core.fill(world, to, [2]);
     core.consume(world, queue);
-    core.call(world, Packet::Rollback { has_seen_next: true }).ok();
+    core.call(
+        world,
+        Packet::Rollback {
+            has_seen_next: true,
+        },
+    )
+    .ok();
     core.fill(world, to, [3]);
     assert_eq!(core.events(world), "2 3");
 }
 
 fn depth(world: &mut World, queue: &str) -> u64 {
-    if world.exists(queue) { world.queue(queue).counters.depth } else { 0 }
+    if world.exists(queue) {
+        world.queue(queue).counters.depth
+    } else {
+        0
+    }
 }
 
 #[test]
@@ -100,10 +148,15 @@ fn failed_replies_do_not_reach_the_shared_expiry_and_dead_letter_queues() {
         |config| config.delivery_limit = 1,
         |world| {
             let mut core = Core::connect(world);
-            core.create_queue(world, QueueSpec::anycast(REPLIES).temporary()).ok();
+            core.create_queue(world, QueueSpec::anycast(REPLIES).temporary())
+                .ok();
             fail_replies(world, &mut core, REPLIES, REPLIES);
             assert_eq!([depth(world, "Expiry"), depth(world, "DLQ")], [0, 0]);
-            assert!(world.logged("reason expired") && world.logged("reason private-reply"), "{:?}", world.logs);
+            assert!(
+                world.logged("reason expired") && world.logged("reason private-reply"),
+                "{:?}",
+                world.logs
+            );
         },
     );
 }
@@ -111,10 +164,18 @@ fn failed_replies_do_not_reach_the_shared_expiry_and_dead_letter_queues() {
 #[test]
 fn a_rule_for_all_addresses_does_not_expose_the_messages_of_a_temporary_topic() {
     each(|world| {
-        set_rules(world, &[("#", "dead_letter=dead expiry=late max_deliveries=1")]);
+        set_rules(
+            world,
+            &[("#", "dead_letter=dead expiry=late max_deliveries=1")],
+        );
         let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec::anycast(REPLIES).temporary().filter("_AMQX=-1")).ok();
-        core.create_queue(world, QueueSpec::subscription(REPLIES, "s").temporary()).ok();
+        core.create_queue(
+            world,
+            QueueSpec::anycast(REPLIES).temporary().filter("_AMQX=-1"),
+        )
+        .ok();
+        core.create_queue(world, QueueSpec::subscription(REPLIES, "s").temporary())
+            .ok();
 
         fail_replies(world, &mut core, &format!("topic://{REPLIES}"), "s");
         assert_eq!([depth(world, "late"), depth(world, "dead")], [0, 0]);
@@ -124,9 +185,13 @@ fn a_rule_for_all_addresses_does_not_expose_the_messages_of_a_temporary_topic() 
 #[test]
 fn a_rule_for_temporary_destinations_can_collect_failed_replies() {
     each(|world| {
-        set_rules(world, &[("$temp.#", "dead_letter=dead expiry=late max_deliveries=1")]);
+        set_rules(
+            world,
+            &[("$temp.#", "dead_letter=dead expiry=late max_deliveries=1")],
+        );
         let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec::anycast(REPLIES).temporary()).ok();
+        core.create_queue(world, QueueSpec::anycast(REPLIES).temporary())
+            .ok();
 
         fail_replies(world, &mut core, REPLIES, REPLIES);
         assert_eq!([peek(world, "late"), peek(world, "dead")], ["1", "2"]);
@@ -138,18 +203,38 @@ fn another_user_can_reply_to_a_temporary_queue_but_neither_find_nor_read_it() {
     each(|world| {
         world.set_users(users(&[("ann", ""), ("service", "")]));
         let mut requester = Core::connect_as(world, "ann");
-        requester.create_queue(world, QueueSpec::anycast(REPLIES).temporary()).ok();
+        requester
+            .create_queue(world, QueueSpec::anycast(REPLIES).temporary())
+            .ok();
         requester.consume(world, REPLIES);
-        requester.send(world, &message("requests", 1).with("JMSReplyTo", &*format!("temp-queue://{REPLIES}"))).ok();
+        requester
+            .send(
+                world,
+                &message("requests", 1).with("JMSReplyTo", &*format!("temp-queue://{REPLIES}")),
+            )
+            .ok();
 
         let mut service = Core::connect_as(world, "service");
         assert!(!service.query_queue(world, REPLIES).exists);
         service.consume(world, "requests");
-        let Some(Property::Text(reply_to)) = service.delivery(world, 1).message.property("JMSReplyTo").cloned() else {
+        let Some(Property::Text(reply_to)) = service
+            .delivery(world, 1)
+            .message
+            .property("JMSReplyTo")
+            .cloned()
+        else {
             panic!("the request has no reply address");
         };
         let queue = reply_to.strip_prefix("temp-queue://").unwrap();
-        service.create_consumer(world, ConsumerSpec { queue, ..ConsumerSpec::default() }).fails(DENIED, "created");
+        service
+            .create_consumer(
+                world,
+                ConsumerSpec {
+                    queue,
+                    ..ConsumerSpec::default()
+                },
+            )
+            .fails(DENIED, "created");
 
         service.fill(world, queue, [2]);
         assert_eq!(requester.events(world), "2");

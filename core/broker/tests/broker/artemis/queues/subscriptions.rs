@@ -9,13 +9,17 @@ use packhorse_artemis::{Packet, property};
 
 const SUBSCRIPTION: QueueSpec<'_> = QueueSpec::subscription("t", "app.s");
 const SHARED: QueueSpec<'_> = QueueSpec::subscription("t", "s");
-const SHARED_NON_DURABLE: QueueSpec<'_> = QueueSpec { durable: false, ..QueueSpec::subscription("t", "nonDurable.s") };
+const SHARED_NON_DURABLE: QueueSpec<'_> = QueueSpec {
+    durable: false,
+    ..QueueSpec::subscription("t", "nonDurable.s")
+};
 
 /// Publishes messages with the property `kind` set to `order`.
 fn publish(world: &mut World, numbers: impl IntoIterator<Item = u64>) {
     let mut core = Core::connect(world);
     for number in numbers {
-        core.send(world, &message("topic://t", number).with("kind", "order")).ok();
+        core.send(world, &message("topic://t", number).with("kind", "order"))
+            .ok();
     }
     core.close(world);
 }
@@ -41,11 +45,16 @@ fn a_filter_comes_back_as_the_client_wrote_it() {
     ];
     each(|world| {
         for filter in filters {
-            Core::connect(world).create_queue(world, SUBSCRIPTION.filter(filter)).ok();
+            Core::connect(world)
+                .create_queue(world, SUBSCRIPTION.filter(filter))
+                .ok();
             world.restart();
 
             let mut core = Core::connect(world);
-            assert_eq!(core.query_queue(world, "app.s").filter.as_deref(), Some(filter));
+            assert_eq!(
+                core.query_queue(world, "app.s").filter.as_deref(),
+                Some(filter)
+            );
             core.delete_queue(world, "app.s").ok();
         }
     });
@@ -67,7 +76,11 @@ fn redeploying_a_bean_keeps_its_backlog() {
 #[test]
 fn a_selector_from_another_protocol_is_described_in_the_spelling_of_the_client_that_asks() {
     each(|world| {
-        Sub { selector: Some("JMSPriority > 3"), ..DURABLE }.take(world, "app");
+        Sub {
+            selector: Some("JMSPriority > 3"),
+            ..DURABLE
+        }
+        .take(world, "app");
         publish(world, [1]);
 
         let bean = deploy(world, SUBSCRIPTION.filter("JMSPriority > 3"));
@@ -80,13 +93,27 @@ fn a_selector_from_another_protocol_is_described_in_the_spelling_of_the_client_t
 #[test]
 fn a_visit_over_another_protocol_keeps_the_backlog_and_the_spelling() {
     each(|world| {
-        let spec = SUBSCRIPTION.filter("AMQPriority > 3 AND JMSTimestamp IS NOT NULL OR kind='order'");
+        let spec =
+            SUBSCRIPTION.filter("AMQPriority > 3 AND JMSTimestamp IS NOT NULL OR kind='order'");
         Core::connect(world).create_queue(world, spec).ok();
         publish(world, [1]);
 
         let selector = Some("JMSPriority > 3 AND JMSTimestamp IS NOT NULL OR kind='order'");
-        assert_eq!(Sub { selector, ..DURABLE }.take(world, "app"), [1]);
-        assert_eq!(Core::connect(world).query_queue(world, "app.s").filter.as_deref(), spec.filter);
+        assert_eq!(
+            Sub {
+                selector,
+                ..DURABLE
+            }
+            .take(world, "app"),
+            [1]
+        );
+        assert_eq!(
+            Core::connect(world)
+                .query_queue(world, "app.s")
+                .filter
+                .as_deref(),
+            spec.filter
+        );
     });
 }
 
@@ -106,7 +133,10 @@ fn a_subscription_from_stomp_keeps_its_backlog_for_a_core_subscriber_with_the_sa
 #[test]
 fn a_blank_selector_is_the_same_as_none() {
     each(|world| {
-        let blank = Sub { selector: Some(" "), ..DURABLE };
+        let blank = Sub {
+            selector: Some(" "),
+            ..DURABLE
+        };
         DURABLE.take(world, "app");
         publish(world, [1]);
         assert_eq!(blank.take(world, "app"), [1]);
@@ -122,11 +152,16 @@ fn a_blank_selector_is_the_same_as_none() {
 #[test]
 fn a_stomp_subscriber_with_the_header_of_artemis_never_replaces_a_subscription() {
     each(|world| {
-        Core::connect(world).create_queue(world, SUBSCRIPTION.filter("kind='order'")).ok();
+        Core::connect(world)
+            .create_queue(world, SUBSCRIPTION.filter("kind='order'"))
+            .ok();
         publish(world, [1]);
 
         let client = world.stomp("client-id:app");
-        let received = client.exchange(world, "SUBSCRIBE id:0 destination:/topic/t durable-subscription-name:s");
+        let received = client.exchange(
+            world,
+            "SUBSCRIBE id:0 destination:/topic/t durable-subscription-name:s",
+        );
         assert_eq!(received.len(), 1);
     });
 }
@@ -151,8 +186,16 @@ fn a_shared_durable_subscription_refuses_another_filter_or_topic_and_keeps_its_b
         core.create_shared_queue(world, spec).ok();
         publish(world, [1]);
 
-        for changed in [SHARED, SHARED.filter("kind='refund'"), QueueSpec { address: "other", ..spec }] {
-            core.create_shared_queue(world, changed).fails(SUBSCRIPTION_DIFFERS, "unsubscribe");
+        for changed in [
+            SHARED,
+            SHARED.filter("kind='refund'"),
+            QueueSpec {
+                address: "other",
+                ..spec
+            },
+        ] {
+            core.create_shared_queue(world, changed)
+                .fails(SUBSCRIPTION_DIFFERS, "unsubscribe");
         }
         core.create_shared_queue(world, spec).ok();
         assert_eq!(backlog(world, "s"), "1");
@@ -175,8 +218,13 @@ fn a_durable_subscription_collects_messages_across_a_crash() {
 fn each_subscription_gets_the_messages_that_match_its_filter() {
     each(|world| {
         let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec::subscription("t", "all")).ok();
-        core.create_queue(world, QueueSpec::subscription("t", "orders").filter("kind='order'")).ok();
+        core.create_queue(world, QueueSpec::subscription("t", "all"))
+            .ok();
+        core.create_queue(
+            world,
+            QueueSpec::subscription("t", "orders").filter("kind='order'"),
+        )
+        .ok();
         publish(world, [1]);
         core.fill(world, "topic://t", [2]);
 
@@ -197,7 +245,11 @@ fn the_consumers_of_a_shared_subscription_get_each_message_once_whatever_their_p
         core.read(world);
         let mut numbers = world[c].numbers(link);
         assert!(!numbers.is_empty() && !core.deliveries.is_empty());
-        numbers.extend(core.deliveries.iter().map(|delivery| delivery.message.number()));
+        numbers.extend(
+            core.deliveries
+                .iter()
+                .map(|delivery| delivery.message.number()),
+        );
         numbers.sort_unstable();
         assert_eq!(numbers, [1, 2, 3, 4, 5, 6]);
     });
@@ -257,7 +309,14 @@ fn a_temporary_subscription_ends_with_its_connection() {
 fn a_queue_that_is_neither_durable_nor_temporary_outlives_its_connection() {
     each(|world| {
         let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec { durable: false, ..SHARED }).ok();
+        core.create_queue(
+            world,
+            QueueSpec {
+                durable: false,
+                ..SHARED
+            },
+        )
+        .ok();
         core.close(world);
 
         publish(world, [1]);
@@ -269,11 +328,22 @@ fn a_queue_that_is_neither_durable_nor_temporary_outlives_its_connection() {
 fn no_local_leaves_out_the_messages_of_the_subscribers_own_client_id() {
     each(|world| {
         let mut core = subscribe(world, SUBSCRIPTION.filter("__AMQ_CID<>'app'"));
-        core.send(world, &message("topic://t", 1).with(property::CONNECTION_ID, "app")).ok();
+        core.send(
+            world,
+            &message("topic://t", 1).with(property::CONNECTION_ID, "app"),
+        )
+        .ok();
         publish(world, [2]);
         assert_eq!(leave(world, core), "2");
 
-        assert_eq!(Sub { no_local: true, ..DURABLE }.take(world, "app"), [2]);
+        assert_eq!(
+            Sub {
+                no_local: true,
+                ..DURABLE
+            }
+            .take(world, "app"),
+            [2]
+        );
     });
 }
 
@@ -294,8 +364,12 @@ fn a_subscription_with_a_consumer_cannot_be_deleted_from_any_connection() {
     each(|world| {
         let mut subscriber = subscribe(world, SUBSCRIPTION);
         let mut other = Core::connect(world);
-        subscriber.delete_queue(world, "app.s").fails(ILLEGAL_STATE, "consumer");
-        other.delete_queue(world, "app.s").fails(ILLEGAL_STATE, "consumer");
+        subscriber
+            .delete_queue(world, "app.s")
+            .fails(ILLEGAL_STATE, "consumer");
+        other
+            .delete_queue(world, "app.s")
+            .fails(ILLEGAL_STATE, "consumer");
 
         subscriber.call(world, Packet::Close).ok();
         other.delete_queue(world, "app.s").ok();
@@ -336,7 +410,9 @@ fn an_oversized_filter_is_refused_even_if_it_is_blank() {
     each(|world| {
         let filter = " ".repeat(140_000);
         let spec = QueueSpec::subscription("t", "s").filter(&filter);
-        Core::connect(world).create_queue(world, spec).fails(INVALID_FILTER, "got 140000");
+        Core::connect(world)
+            .create_queue(world, spec)
+            .fails(INVALID_FILTER, "got 140000");
     });
 }
 
@@ -348,9 +424,13 @@ fn a_shared_non_durable_subscription_refuses_another_topic_or_filter() {
         first.consume(world, SHARED_NON_DURABLE.name);
 
         let mut second = Core::connect(world);
-        let other_topic = QueueSpec { address: "other", ..SHARED_NON_DURABLE };
+        let other_topic = QueueSpec {
+            address: "other",
+            ..SHARED_NON_DURABLE
+        };
         for core in [&mut first, &mut second] {
-            core.create_shared_queue(world, other_topic).fails(SUBSCRIPTION_DIFFERS, "topic");
+            core.create_shared_queue(world, other_topic)
+                .fails(SUBSCRIPTION_DIFFERS, "topic");
             core.create_shared_queue(world, SHARED_NON_DURABLE.filter("size > 1"))
                 .fails(SUBSCRIPTION_DIFFERS, "filter");
             core.create_shared_queue(world, SHARED_NON_DURABLE).ok();

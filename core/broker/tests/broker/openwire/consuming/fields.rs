@@ -6,10 +6,15 @@ use crate::openwire::client::*;
 use crate::world::{World, in_one};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
-    self, Attach, AttachTarget, Data, MessageId, Outcome, Properties, Role, Source, Symbols, Target, ValueWriter,
+    self, Attach, AttachTarget, Data, MessageId, Outcome, Properties, Role, Source, Symbols,
+    Target, ValueWriter,
 };
-use packhorse_amqp10::message::{MessageView, Section, write_annotations, write_data, write_header};
-use packhorse_openwire::{ConsumerInfo, MapWriter, Message, Primitive, SessionId, SessionInfo, WireFormatInfo};
+use packhorse_amqp10::message::{
+    MessageView, Section, write_annotations, write_data, write_header,
+};
+use packhorse_openwire::{
+    ConsumerInfo, MapWriter, Message, Primitive, SessionId, SessionInfo, WireFormatInfo,
+};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +85,9 @@ fn display(value: Primitive<'_>) -> String {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
+    bytes
+        .iter()
+        .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
 }
 
 fn put_amqp(out: &mut Vec<u8>, value: Primitive<'_>) {
@@ -102,8 +109,18 @@ fn put_amqp(out: &mut Vec<u8>, value: Primitive<'_>) {
 /// An AMQP message has neither an id nor `to`, and names its reply-to as the JMS mapping does.
 fn amqp_message(sent: Sent<'_>, fields: Properties<'_>) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut fields = Properties { absolute_expiry_time: Some(sent.expiration).filter(|at| *at > 0), ..fields };
-    write_header(&mut out, Some(!sent.has_headers), sent.has_headers.then_some(7), None, None, None);
+    let mut fields = Properties {
+        absolute_expiry_time: Some(sent.expiration).filter(|at| *at > 0),
+        ..fields
+    };
+    write_header(
+        &mut out,
+        Some(!sent.has_headers),
+        sent.has_headers.then_some(7),
+        None,
+        None,
+        None,
+    );
     if sent.has_headers {
         write_annotations(&mut out, |map| {
             codec::put_symbol(map.next(), "x-opt-jms-reply-to");
@@ -144,7 +161,9 @@ fn send(world: &mut World, via: Via, sent: Sent<'_>) -> bool {
         Via::OpenWire => {
             let mut properties = Vec::new();
             let mut map = MapWriter::new(&mut properties);
-            sent.properties.iter().for_each(|(name, value)| map.put(*name, *value));
+            sent.properties
+                .iter()
+                .for_each(|(name, value)| map.put(*name, *value));
             let mut message = Message {
                 expiration: sent.expiration,
                 content: Some(b"body"),
@@ -152,21 +171,33 @@ fn send(world: &mut World, via: Via, sent: Sent<'_>) -> bool {
             };
             if sent.has_headers {
                 map.put("content-type", Primitive::String("text/xml".into()));
-                (message.correlation_id, message.reply_to) = (Some("c-1".into()), Some(destination("topic://t.a")));
+                (message.correlation_id, message.reply_to) =
+                    (Some("c-1".into()), Some(destination("topic://t.a")));
                 (message.jms_type, message.timestamp) = (Some("order".into()), TIMESTAMP);
                 (message.group_id, message.group_sequence) = (Some("g".into()), 3);
                 (message.priority, message.persistent) = (7, false);
             }
             let mut jms = Jms::connect(world, "sender");
-            let result = jms.call(world, Message { marshalled_properties: Some(&properties), ..message });
+            let result = jms.call(
+                world,
+                Message {
+                    marshalled_properties: Some(&properties),
+                    ..message
+                },
+            );
             jms.close(world);
             result == OK
         }
         Via::Stomp => {
-            let mut frame = format!("SEND receipt:1 destination:{} expires:{}", sent.to, sent.expiration);
+            let mut frame = format!(
+                "SEND receipt:1 destination:{} expires:{}",
+                sent.to, sent.expiration
+            );
             if sent.has_headers {
                 frame += " correlation-id:c-1 reply-to:/topic/t.a type:order priority:7 persistent:false";
-                frame += &format!(" timestamp:{TIMESTAMP} JMSXGroupID:g JMSXGroupSeq:3 content-type:text/xml");
+                frame += &format!(
+                    " timestamp:{TIMESTAMP} JMSXGroupID:g JMSXGroupSeq:3 content-type:text/xml"
+                );
             }
             for (name, value) in sent.properties {
                 frame += &format!(" {name}:{}", display(*value));
@@ -177,7 +208,10 @@ fn send(world: &mut World, via: Via, sent: Sent<'_>) -> bool {
 }
 
 fn seen<'a>(fields: impl IntoIterator<Item = (&'a str, Option<String>)>) -> Seen {
-    fields.into_iter().filter_map(|(name, value)| Some((name.into(), value?))).collect()
+    fields
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.into(), value?)))
+        .collect()
 }
 
 fn text(value: impl ToString) -> Option<String> {
@@ -185,12 +219,22 @@ fn text(value: impl ToString) -> Option<String> {
 }
 
 fn delivery_mode(is_persistent: bool) -> Option<String> {
-    text(if is_persistent { "PERSISTENT" } else { "NON_PERSISTENT" })
+    text(if is_persistent {
+        "PERSISTENT"
+    } else {
+        "NON_PERSISTENT"
+    })
 }
 
 fn seen_over_amqp(view: &MessageView<'_>) -> Seen {
     let (header, fields) = (view.header(), view.properties());
-    let id = |id| if let MessageId::String(id) = id { text(id) } else { None };
+    let id = |id| {
+        if let MessageId::String(id) = id {
+            text(id)
+        } else {
+            None
+        }
+    };
     let annotation = |name| view.message_annotation(name)?.as_text().map(String::from);
     let count = header.delivery_count.unwrap_or(0);
     let mut all = seen([
@@ -199,18 +243,37 @@ fn seen_over_amqp(view: &MessageView<'_>) -> Seen {
         ("JMSReplyTo", fields.reply_to.and_then(text)),
         ("JMSType", fields.subject.and_then(text)),
         ("JMSPriority", text(header.priority.unwrap_or(4))),
-        ("JMSDeliveryMode", delivery_mode(header.durable == Some(true))),
+        (
+            "JMSDeliveryMode",
+            delivery_mode(header.durable == Some(true)),
+        ),
         ("JMSTimestamp", text(fields.creation_time.unwrap_or(0))),
-        ("JMSExpiration", text(fields.absolute_expiry_time.unwrap_or(0))),
-        ("JMSDeliveryTime", view.message_annotation("x-opt-delivery-time").and_then(|at| text(at.as_integer()?))),
+        (
+            "JMSExpiration",
+            text(fields.absolute_expiry_time.unwrap_or(0)),
+        ),
+        (
+            "JMSDeliveryTime",
+            view.message_annotation("x-opt-delivery-time")
+                .and_then(|at| text(at.as_integer()?)),
+        ),
         ("JMSRedelivered", text(count > 0)),
         ("JMSXDeliveryCount", text(count + 1)),
         ("JMSXGroupID", fields.group_id.and_then(text)),
         ("JMSXGroupSeq", text(fields.group_sequence.unwrap_or(0))),
-        ("JMSXUserID", fields.user_id.map(|id| String::from_utf8_lossy(id).into())),
+        (
+            "JMSXUserID",
+            fields.user_id.map(|id| String::from_utf8_lossy(id).into()),
+        ),
         ("content-type", fields.content_type.and_then(text)),
-        ("topic", annotation("x-opt-packhorse-topic").or(fields.to.and_then(text))),
-        ("dlqDeliveryFailureCause", annotation("x-opt-packhorse-detail").or(annotation("x-opt-packhorse-reason"))),
+        (
+            "topic",
+            annotation("x-opt-packhorse-topic").or(fields.to.and_then(text)),
+        ),
+        (
+            "dlqDeliveryFailureCause",
+            annotation("x-opt-packhorse-detail").or(annotation("x-opt-packhorse-reason")),
+        ),
     ]);
     for (name, value) in view.application_properties().unwrap_or_default().iter() {
         let value = match value.data() {
@@ -243,23 +306,45 @@ fn seen_over_openwire(message: &Message<'_>) -> Seen {
         ("JMSXGroupSeq", text(message.group_sequence)),
         ("JMSXUserID", message.user_id.and_then(text)),
         ("destination", text(message.destination)),
-        ("original-destination", message.original_destination.and_then(text)),
+        (
+            "original-destination",
+            message.original_destination.and_then(text),
+        ),
     ]);
-    all.extend(message.properties().unwrap().iter().map(|(name, value)| (name.to_string(), display(value))));
+    all.extend(
+        message
+            .properties()
+            .unwrap()
+            .iter()
+            .map(|(name, value)| (name.to_string(), display(value))),
+    );
     all
 }
 
 fn seen_over_stomp(frame: &packhorse_stomp::Frame) -> Seen {
     let header = |name| frame.get(name).and_then(text);
-    let address = |name| Some(frame.get(name)?.replace("/queue/", "queue://").replace("/topic/", "topic://"));
-    let mut all: Seen = frame.headers().map(|(name, value)| (name.into(), value.into())).collect();
+    let address = |name| {
+        Some(
+            frame
+                .get(name)?
+                .replace("/queue/", "queue://")
+                .replace("/topic/", "topic://"),
+        )
+    };
+    let mut all: Seen = frame
+        .headers()
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect();
     all.extend(seen([
         ("JMSMessageID", header("message-id")),
         ("JMSCorrelationID", header("correlation-id")),
         ("JMSReplyTo", address("reply-to")),
         ("JMSType", header("type")),
         ("JMSPriority", header("priority")),
-        ("JMSDeliveryMode", delivery_mode(frame.get("persistent") == Some("true"))),
+        (
+            "JMSDeliveryMode",
+            delivery_mode(frame.get("persistent") == Some("true")),
+        ),
         ("JMSTimestamp", header("timestamp")),
         ("JMSExpiration", header("expires")),
         ("JMSRedelivered", header("redelivered").or(text(false))),
@@ -277,7 +362,10 @@ type Reader = Box<dyn FnOnce(&mut World) -> Vec<Seen>>;
 fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &str) -> Reader {
     let reader: Reader = match via {
         Via::Amqp => {
-            let (client, mut filter) = (world.client(&format!("reader-{}", world.pipes.len())), Vec::new());
+            let (client, mut filter) = (
+                world.client(&format!("reader-{}", world.pipes.len())),
+                Vec::new(),
+            );
             ValueWriter::map(&mut filter, |map| {
                 codec::put_symbol(map.next(), "jms-selector");
                 let value = map.next();
@@ -286,16 +374,40 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
             });
             let filter = codec::Map::from_encoded(&filter, &Limits::default()).ok();
             let distribution_mode = browses.then_some("copy");
-            let source = Some(Source { address: Some(from), filter, distribution_mode, ..Source::default() });
+            let source = Some(Source {
+                address: Some(from),
+                filter,
+                distribution_mode,
+                ..Source::default()
+            });
             let target = Some(AttachTarget::Target(Target::default()));
-            let attach = Attach { name: "r", role: Role::Receiver, source, target, ..Attach::default() };
+            let attach = Attach {
+                name: "r",
+                role: Role::Receiver,
+                source,
+                target,
+                ..Attach::default()
+            };
             let link = world[client].attach(0, &attach);
             world[client].credit(link, 10);
-            Box::new(move |world| world[client].links[link].got.iter().map(|got| seen_over_amqp(&got.view())).collect())
+            Box::new(move |world| {
+                world[client].links[link]
+                    .got
+                    .iter()
+                    .map(|got| seen_over_amqp(&got.view()))
+                    .collect()
+            })
         }
         Via::OpenWire => {
             let mut jms = Jms::connect(world, format!("reader-{}", world.pipes.len()).leak());
-            jms.ok(world, ConsumerInfo { browser: browses, selector: Some(selector.into()), ..consume(from, 10) });
+            jms.ok(
+                world,
+                ConsumerInfo {
+                    browser: browses,
+                    selector: Some(selector.into()),
+                    ..consume(from, 10)
+                },
+            );
             Box::new(move |world| {
                 jms.events(world);
                 jms.messages().iter().map(seen_over_openwire).collect()
@@ -303,11 +415,20 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
         }
         Via::Stomp => {
             let stomp = world.stomp("");
-            let selector = if selector.is_empty() { String::new() } else { format!("selector:{selector}\n") };
-            let frame = format!("SUBSCRIBE\nid:1\nack:client\ndestination:{from}\nbrowser:{browses}\n{selector}\n\0");
+            let selector = if selector.is_empty() {
+                String::new()
+            } else {
+                format!("selector:{selector}\n")
+            };
+            let frame = format!(
+                "SUBSCRIBE\nid:1\nack:client\ndestination:{from}\nbrowser:{browses}\n{selector}\n\0"
+            );
             world.pipes[stomp.pipe].to_broker.extend(frame.as_bytes());
             Box::new(move |world| {
-                let frames = stomp.exchange(world, "").into_iter().filter(|got| got.get("browser") != "end");
+                let frames = stomp
+                    .exchange(world, "")
+                    .into_iter()
+                    .filter(|got| got.get("browser") != "end");
                 frames.map(|got| seen_over_stomp(&got.frame)).collect()
             })
         }
@@ -338,8 +459,16 @@ fn check(messages: &[Seen], expected: &[(&str, &str)], context: &str) {
 }
 
 fn condition((name, literal): &(&str, &str)) -> String {
-    let name = if name.contains('-') { format!("\"{name}\"") } else { (*name).into() };
-    if *literal == "null" { format!("{name} IS NULL") } else { format!("{name} = {literal}") }
+    let name = if name.contains('-') {
+        format!("\"{name}\"")
+    } else {
+        (*name).into()
+    };
+    if *literal == "null" {
+        format!("{name} IS NULL")
+    } else {
+        format!("{name} = {literal}")
+    }
 }
 
 /// Checks the queue's only message with each protocol's browser, and with one selector per field.
@@ -347,10 +476,18 @@ fn condition((name, literal): &(&str, &str)) -> String {
 fn check_browsers(world: &mut World, queue: &str, expected: &[(&str, &str)], from: Via) {
     let all: Vec<_> = expected.iter().map(condition).collect();
     for selector in &all {
-        assert_eq!(browse(world, Via::Amqp, queue, selector).len(), 1, "{selector}, sent over {from:?}");
+        assert_eq!(
+            browse(world, Via::Amqp, queue, selector).len(),
+            1,
+            "{selector}, sent over {from:?}"
+        );
     }
     for to in ALL {
-        check(&browse(world, to, queue, &all.join(" AND ")), expected, &format!("{from:?} to a browser over {to:?}"));
+        check(
+            &browse(world, to, queue, &all.join(" AND ")),
+            expected,
+            &format!("{from:?} to a browser over {to:?}"),
+        );
     }
 }
 
@@ -381,14 +518,32 @@ fn headers_and_properties_are_the_same_for_every_pair_of_protocols() {
             _ => literal.into(),
         });
         let mut expected = [HEADERS, &[("JMSExpiration", "4000000000000")]].concat();
-        expected.extend(properties.iter().zip(&literals).map(|((name, ..), literal)| (*name, literal.as_str())));
+        expected.extend(
+            properties
+                .iter()
+                .zip(&literals)
+                .map(|((name, ..), literal)| (*name, literal.as_str())),
+        );
         let properties = &properties.map(|(name, value, _)| (name, value));
         for (to, queue) in ALL.into_iter().zip(["a", "b", "c"]) {
-            assert!(send(world, from, Sent { to: queue, has_headers: true, expiration: FAR, properties }));
+            assert!(send(
+                world,
+                from,
+                Sent {
+                    to: queue,
+                    has_headers: true,
+                    expiration: FAR,
+                    properties
+                }
+            ));
             if queue == "a" {
                 check_browsers(world, queue, &expected, from);
             }
-            check(&subscribe(world, to, queue, false, "")(world), &expected, &format!("{from:?} to {to:?}"));
+            check(
+                &subscribe(world, to, queue, false, "")(world),
+                &expected,
+                &format!("{from:?} to {to:?}"),
+            );
         }
     });
 }
@@ -396,7 +551,14 @@ fn headers_and_properties_are_the_same_for_every_pair_of_protocols() {
 #[test]
 fn absent_headers_have_the_same_defaults_and_redeliveries_the_same_count() {
     for_each_sender(|world, from| {
-        assert!(send(world, from, Sent { to: "q", ..Sent::default() }));
+        assert!(send(
+            world,
+            from,
+            Sent {
+                to: "q",
+                ..Sent::default()
+            }
+        ));
         check_browsers(world, "q", DEFAULTS, from);
         let timestamp = browse(world, Via::Amqp, "q", "")[0]["JMSTimestamp"].clone();
         check_browsers(world, "q", &[("JMSTimestamp", &timestamp)], from);
@@ -405,7 +567,11 @@ fn absent_headers_have_the_same_defaults_and_redeliveries_the_same_count() {
             let (count, flag) = ((earlier + 1).to_string(), (earlier > 0).to_string());
             let expected = [("JMSXDeliveryCount", &*count), ("JMSRedelivered", &*flag)];
             check_browsers(world, "q", &expected, from);
-            check(&subscribe(world, to, "q", false, selector)(world), &expected, &format!("{from:?} to {to:?}"));
+            check(
+                &subscribe(world, to, "q", false, selector)(world),
+                &expected,
+                &format!("{from:?} to {to:?}"),
+            );
         }
     });
 }
@@ -413,18 +579,50 @@ fn absent_headers_have_the_same_defaults_and_redeliveries_the_same_count() {
 #[test]
 fn the_id_that_a_browser_shows_selects_the_message() {
     for_each_sender(|world, from| {
-        assert!(send(world, from, Sent { to: "q", ..Sent::default() }));
-        for id in [MessageId::String("order-1"), MessageId::String("ID:1"), MessageId::Ulong(7)] {
-            let fields = Properties { message_id: Some(id), ..Properties::default() };
+        assert!(send(
+            world,
+            from,
+            Sent {
+                to: "q",
+                ..Sent::default()
+            }
+        ));
+        for id in [
+            MessageId::String("order-1"),
+            MessageId::String("ID:1"),
+            MessageId::Ulong(7),
+        ] {
+            let fields = Properties {
+                message_id: Some(id),
+                ..Properties::default()
+            };
             assert!(send_amqp(world, "q", amqp_message(Sent::default(), fields)));
         }
-        let ids =
-            ALL.map(|to| Vec::from_iter(browse(world, to, "q", "").iter().map(|m| m.get("JMSMessageID").cloned())));
-        assert!(ids[1][0].is_some() && ids[1][0] == ids[2][0] && (from == Via::Amqp || ids[0][0] == ids[1][0]));
-        for (to, id) in ALL.into_iter().zip(&ids).flat_map(|(to, ids)| ids.iter().flatten().map(move |id| (to, id))) {
+        let ids = ALL.map(|to| {
+            Vec::from_iter(
+                browse(world, to, "q", "")
+                    .iter()
+                    .map(|m| m.get("JMSMessageID").cloned()),
+            )
+        });
+        assert!(
+            ids[1][0].is_some()
+                && ids[1][0] == ids[2][0]
+                && (from == Via::Amqp || ids[0][0] == ids[1][0])
+        );
+        for (to, id) in ALL
+            .into_iter()
+            .zip(&ids)
+            .flat_map(|(to, ids)| ids.iter().flatten().map(move |id| (to, id)))
+        {
             // Escapes the colons of a STOMP header.
-            let selector = format!("JMSMessageID = '{id}'").replace(':', if to == Via::Stomp { "\\c" } else { ":" });
-            check(&browse(world, to, "q", &selector), &[("JMSMessageID", id)], &format!("{from:?} to {to:?}"));
+            let selector = format!("JMSMessageID = '{id}'")
+                .replace(':', if to == Via::Stomp { "\\c" } else { ":" });
+            check(
+                &browse(world, to, "q", &selector),
+                &[("JMSMessageID", id)],
+                &format!("{from:?} to {to:?}"),
+            );
         }
     });
 }
@@ -436,10 +634,19 @@ fn the_user_id_is_the_same_for_every_reader() {
             |_| {},
             |world| {
                 if from == Via::Amqp {
-                    let fields = Properties { user_id: Some(b"ann"), ..Properties::default() };
+                    let fields = Properties {
+                        user_id: Some(b"ann"),
+                        ..Properties::default()
+                    };
                     assert!(send_amqp(world, "q", amqp_message(Sent::default(), fields)));
                 } else {
-                    Jms::connect(world, "ann").ok(world, Message { user_id: Some("ann".into()), ..message("q", 1) });
+                    Jms::connect(world, "ann").ok(
+                        world,
+                        Message {
+                            user_id: Some("ann".into()),
+                            ..message("q", 1)
+                        },
+                    );
                 }
                 check_browsers(world, "q", &[("JMSXUserID", "'ann'")], from);
             },
@@ -451,12 +658,27 @@ fn the_user_id_is_the_same_for_every_reader() {
 fn a_time_to_live_shows_as_an_expiration_unless_it_is_the_default_of_the_queue() {
     for_each_sender(|world, from| {
         crate::matching::configure(world, "ttl_ms", "60000");
-        assert!(send(world, from, Sent { to: "q", ..Sent::default() }));
+        assert!(send(
+            world,
+            from,
+            Sent {
+                to: "q",
+                ..Sent::default()
+            }
+        ));
         check_browsers(world, "q", &[("JMSExpiration", "0")], from);
         let at_ms = (world.now.wall_ms + 5000).to_string();
-        assert!(send_amqp(world, "other", crate::world::Msg::new(1).ttl(5000).bytes()));
+        assert!(send_amqp(
+            world,
+            "other",
+            crate::world::Msg::new(1).ttl(5000).bytes()
+        ));
         for to in [Via::OpenWire, Via::Stomp] {
-            check(&browse(world, to, "other", &format!("JMSExpiration = {at_ms}")), &[("JMSExpiration", &at_ms)], "");
+            check(
+                &browse(world, to, "other", &format!("JMSExpiration = {at_ms}")),
+                &[("JMSExpiration", &at_ms)],
+                "",
+            );
         }
     });
 }
@@ -464,11 +686,28 @@ fn a_time_to_live_shows_as_an_expiration_unless_it_is_the_default_of_the_queue()
 #[test]
 fn a_wildcard_subscriber_sees_the_topic_of_each_message() {
     for_each_sender(|world, from| {
-        let selector = |to| if to == Via::Stomp { "" } else { "JMSDestination = 'topic://t.eu'" };
+        let selector = |to| {
+            if to == Via::Stomp {
+                ""
+            } else {
+                "JMSDestination = 'topic://t.eu'"
+            }
+        };
         let readers = ALL.map(|to| subscribe(world, to, "topic://t.>", false, selector(to)));
-        assert!(send(world, from, Sent { to: "topic://t.eu", ..Sent::default() }));
+        assert!(send(
+            world,
+            from,
+            Sent {
+                to: "topic://t.eu",
+                ..Sent::default()
+            }
+        ));
         for (to, reader) in ALL.into_iter().zip(readers) {
-            let expected = if to == Via::Amqp { ("topic", "t.eu") } else { ("destination", "topic://t.eu") };
+            let expected = if to == Via::Amqp {
+                ("topic", "t.eu")
+            } else {
+                ("destination", "topic://t.eu")
+            };
             check(&reader(world), &[expected], &format!("{from:?} to {to:?}"));
         }
     });
@@ -476,7 +715,13 @@ fn a_wildcard_subscriber_sees_the_topic_of_each_message() {
 
 fn subscribe_durably(world: &mut World, topic: &str) -> Jms {
     let mut jms = Jms::connect(world, "durable");
-    jms.ok(world, ConsumerInfo { subscription_name: Some("all".into()), ..consume(topic, 10) });
+    jms.ok(
+        world,
+        ConsumerInfo {
+            subscription_name: Some("all".into()),
+            ..consume(topic, 10)
+        },
+    );
     jms
 }
 
@@ -486,14 +731,28 @@ fn the_topic_survives_a_restart_and_overrides_a_wrong_to() {
         |_| {},
         |world| {
             subscribe_durably(world, "topic://t.>").close(world);
-            let wrong = amqp_message(Sent::default(), Properties { to: Some("t.us"), ..Properties::default() });
+            let wrong = amqp_message(
+                Sent::default(),
+                Properties {
+                    to: Some("t.us"),
+                    ..Properties::default()
+                },
+            );
             assert!(send_amqp(world, "topic://t.eu", wrong));
-            assert!(send_amqp(world, "topic://t.uk", crate::world::Msg::new(1).length(1_100_000).bytes()));
+            assert!(send_amqp(
+                world,
+                "topic://t.uk",
+                crate::world::Msg::new(1).length(1_100_000).bytes()
+            ));
             world.crash(1);
             let mut jms = subscribe_durably(world, "topic://t.>");
             world.pass(0);
             jms.events(world);
-            let topics: Vec<_> = jms.messages().iter().map(|message| message.destination.to_string()).collect();
+            let topics: Vec<_> = jms
+                .messages()
+                .iter()
+                .map(|message| message.destination.to_string())
+                .collect();
             assert_eq!(topics, ["topic://t.eu", "topic://t.uk"]);
         },
     );
@@ -501,57 +760,115 @@ fn the_topic_survives_a_restart_and_overrides_a_wrong_to() {
 
 #[test]
 fn a_dead_letter_names_its_cause_and_the_queue_or_topic_that_it_was_sent_to() {
-    for (to, subscription) in
-        [("queue://q", None), ("topic://t", Some("topic://t")), ("topic://t.eu", Some("topic://t.>"))]
-    {
+    for (to, subscription) in [
+        ("queue://q", None),
+        ("topic://t", Some("topic://t")),
+        ("topic://t.eu", Some("topic://t.>")),
+    ] {
         for_each_sender(|world, from| {
             if let Some(topic) = subscription {
                 subscribe_durably(world, topic).close(world);
             }
             let expiration = world.now.wall_ms + 1000;
-            assert!(send(world, from, Sent { to, expiration, ..Sent::default() }));
+            assert!(send(
+                world,
+                from,
+                Sent {
+                    to,
+                    expiration,
+                    ..Sent::default()
+                }
+            ));
             world.pass(5000);
-            check_browsers(world, "Expiry", &[("dlqDeliveryFailureCause", "'expired'"), ("JMSExpiration", "0")], from);
-            let expected = [("original-destination", to), ("originalExpiration", &expiration.to_string())];
+            check_browsers(
+                world,
+                "Expiry",
+                &[
+                    ("dlqDeliveryFailureCause", "'expired'"),
+                    ("JMSExpiration", "0"),
+                ],
+                from,
+            );
+            let expected = [
+                ("original-destination", to),
+                ("originalExpiration", &expiration.to_string()),
+            ];
             for via in [Via::OpenWire, Via::Stomp] {
-                check(&browse(world, via, "Expiry", ""), &expected, &format!("{from:?} to {via:?}"));
+                check(
+                    &browse(world, via, "Expiry", ""),
+                    &expected,
+                    &format!("{from:?} to {via:?}"),
+                );
             }
             let selector = format!(
                 "dlqDeliveryFailureCause IS NOT NULL AND originalExpiration = {expiration} AND JMSDestination = '{to}' \
                  AND \"x-opt-packhorse-reason\" = 'expired'"
             );
-            assert_eq!(browse(world, Via::Amqp, "Expiry", &selector).len(), 1, "{from:?} to {to}");
+            assert_eq!(
+                browse(world, Via::Amqp, "Expiry", &selector).len(),
+                1,
+                "{from:?} to {to}"
+            );
         });
     }
 }
 
 #[test]
 fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
-    let [period, repeat, cron] = ["AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"];
+    let [period, repeat, cron] = [
+        "AMQ_SCHEDULED_PERIOD",
+        "AMQ_SCHEDULED_REPEAT",
+        "AMQ_SCHEDULED_CRON",
+    ];
     let (zero, five) = (Primitive::Int(0), Primitive::Long(5));
     let cases: [(&[_], _); 6] = [
         (&[], true),
         (&[(repeat, zero)], true),
         (&[(period, zero)], true),
-        (&[(period, five), (repeat, zero), (cron, Primitive::String("".into()))], true),
+        (
+            &[
+                (period, five),
+                (repeat, zero),
+                (cron, Primitive::String("".into())),
+            ],
+            true,
+        ),
         (&[(period, five)], true),
         (&[(cron, Primitive::String("*".into()))], false),
     ];
     for_each_sender(|world, from| {
         for (number, (others, is_accepted)) in cases.into_iter().enumerate() {
-            let (to, properties) =
-                (&format!("q{number}"), &[&[("AMQ_SCHEDULED_DELAY", Primitive::Long(2500))], others].concat());
+            let (to, properties) = (
+                &format!("q{number}"),
+                &[&[("AMQ_SCHEDULED_DELAY", Primitive::Long(2500))], others].concat(),
+            );
             assert_eq!(
-                send(world, from, Sent { to, properties, ..Sent::default() }),
+                send(
+                    world,
+                    from,
+                    Sent {
+                        to,
+                        properties,
+                        ..Sent::default()
+                    }
+                ),
                 is_accepted,
                 "{from:?} {others:?}"
             );
             if is_accepted {
                 world.pass(2400);
-                assert_eq!(subscribe(world, Via::Amqp, to, false, "")(world).len(), 0, "{from:?} {others:?}");
+                assert_eq!(
+                    subscribe(world, Via::Amqp, to, false, "")(world).len(),
+                    0,
+                    "{from:?} {others:?}"
+                );
                 world.pass(200);
                 let selector = "JMSDeliveryTime = JMSTimestamp + 2500";
-                assert_eq!(subscribe(world, Via::Amqp, to, false, selector)(world).len(), 1, "{from:?} {others:?}");
+                assert_eq!(
+                    subscribe(world, Via::Amqp, to, false, selector)(world).len(),
+                    1,
+                    "{from:?} {others:?}"
+                );
             }
         }
     });
@@ -562,15 +879,48 @@ fn each_openwire_client_gets_strings_in_the_encoding_that_it_reads() {
     const MODIFIED: &[u8] = b"\xed\xa0\xbd\xed\xb8\x80";
     for_each_sender(|world, from| {
         let properties = &[("mood", Primitive::String("😀".into()))];
-        assert!(send(world, from, Sent { to: "q", properties, ..Sent::default() }));
-        for (name, provider, expected) in [("java", Some("ActiveMQ"), "😀".as_bytes()), ("dotnet", None, MODIFIED)] {
-            let format = WireFormatInfo { version: 12, provider_name: provider.map(Into::into), ..Default::default() };
+        assert!(send(
+            world,
+            from,
+            Sent {
+                to: "q",
+                properties,
+                ..Sent::default()
+            }
+        ));
+        for (name, provider, expected) in [
+            ("java", Some("ActiveMQ"), "😀".as_bytes()),
+            ("dotnet", None, MODIFIED),
+        ] {
+            let format = WireFormatInfo {
+                version: 12,
+                provider_name: provider.map(Into::into),
+                ..Default::default()
+            };
             let mut jms = Jms::dial(world, name, format);
             jms.tell(world, login(name));
-            jms.tell(world, SessionInfo { session_id: SessionId { connection_id: name.into(), value: 1 } });
-            jms.ok(world, ConsumerInfo { browser: true, ..consume("q", 10) });
+            jms.tell(
+                world,
+                SessionInfo {
+                    session_id: SessionId {
+                        connection_id: name.into(),
+                        value: 1,
+                    },
+                },
+            );
+            jms.ok(
+                world,
+                ConsumerInfo {
+                    browser: true,
+                    ..consume("q", 10)
+                },
+            );
             let mood = jms.messages()[0].properties().unwrap().get("mood").unwrap();
-            assert_eq!(mood.as_text().unwrap().as_bytes(), expected, "{from:?} to {name}");
+            assert_eq!(
+                mood.as_text().unwrap().as_bytes(),
+                expected,
+                "{from:?} to {name}"
+            );
         }
     });
 }
@@ -578,14 +928,45 @@ fn each_openwire_client_gets_strings_in_the_encoding_that_it_reads() {
 #[test]
 fn a_jms_client_over_amqp_gets_a_reply_topic_without_a_prefix() {
     for_each_sender(|world, from| {
-        assert!(send(world, from, Sent { to: "q", has_headers: true, ..Sent::default() }));
+        assert!(send(
+            world,
+            from,
+            Sent {
+                to: "q",
+                has_headers: true,
+                ..Sent::default()
+            }
+        ));
         let (capabilities, default_outcome) = (Symbols::one("queue"), Some(Outcome::Released));
-        let source = Some(Source { address: Some("q"), capabilities, default_outcome, ..Source::default() });
-        let (client, target) = (world.client("jms"), Some(AttachTarget::Target(Target::default())));
-        let link =
-            world[client].attach(0, &Attach { name: "r", role: Role::Receiver, source, target, ..Attach::default() });
+        let source = Some(Source {
+            address: Some("q"),
+            capabilities,
+            default_outcome,
+            ..Source::default()
+        });
+        let (client, target) = (
+            world.client("jms"),
+            Some(AttachTarget::Target(Target::default())),
+        );
+        let link = world[client].attach(
+            0,
+            &Attach {
+                name: "r",
+                role: Role::Receiver,
+                source,
+                target,
+                ..Attach::default()
+            },
+        );
         world[client].credit(link, 1);
         world.run();
-        assert_eq!(world[client].links[link].got[0].view().properties().reply_to, Some("t.a"), "{from:?}");
+        assert_eq!(
+            world[client].links[link].got[0]
+                .view()
+                .properties()
+                .reply_to,
+            Some("t.a"),
+            "{from:?}"
+        );
     });
 }

@@ -5,7 +5,9 @@ use crate::large::stalling::{SMALL_MEMORY, stall};
 use crate::openwire::client::*;
 use crate::world::{World, each, each_with, in_one};
 use packhorse_amqp10::message::{BodySection, write_data};
-use packhorse_openwire::{AckKind, ConsumerInfo, MapWriter, Message, MessageKind, Primitive, TransactionOperation};
+use packhorse_openwire::{
+    AckKind, ConsumerInfo, MapWriter, Message, MessageKind, Primitive, TransactionOperation,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Via {
@@ -37,13 +39,22 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
                 deflated.extend(miniz_oxide::deflate::compress_to_vec_zlib(body, 1));
             }
             let content = Some(if compressed { &deflated } else { body });
-            jms.ok(world, Message { content, compressed, ..message(to, 1) });
+            jms.ok(
+                world,
+                Message {
+                    content,
+                    compressed,
+                    ..message(to, 1)
+                },
+            );
             jms.close(world);
         }
         Via::Stomp => {
             let (stomp, length) = (world.stomp(""), body.len());
             let head = format!("SEND\ndestination:{to}\ncontent-length:{length}\n\n");
-            world.pipes[stomp.pipe].to_broker.extend([head.as_bytes(), body, b"\0"].concat());
+            world.pipes[stomp.pipe]
+                .to_broker
+                .extend([head.as_bytes(), body, b"\0"].concat());
         }
     }
     world.pass(0);
@@ -53,25 +64,45 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
 type Bodies = Box<dyn FnOnce(&mut World) -> Vec<Vec<u8>>>;
 
 /// Subscribes with credit for one message. The consumer reads `room` bytes of it, until its bodies are asked for.
-fn subscribe(world: &mut World, via: Via, name: &'static str, from: &str, browses: bool, room: usize) -> Bodies {
+fn subscribe(
+    world: &mut World,
+    via: Via,
+    name: &'static str,
+    from: &str,
+    browses: bool,
+    room: usize,
+) -> Bodies {
     let bodies: Bodies = match via {
         Via::Amqp => {
             let client = world.client(name);
-            let link = if browses { world[client].browser(from, 1) } else { world[client].receiver(from, 1) };
+            let link = if browses {
+                world[client].browser(from, 1)
+            } else {
+                world[client].receiver(from, 1)
+            };
             Box::new(move |world| {
-                let bodies = world[client].links[link].got.iter().map(|got| match got.view().body().next() {
-                    Some(BodySection::Data(bytes)) => bytes.to_vec(),
-                    _ => panic!("the body is not a data section"),
+                let bodies = world[client].links[link].got.iter().map(|got| {
+                    match got.view().body().next() {
+                        Some(BodySection::Data(bytes)) => bytes.to_vec(),
+                        _ => panic!("the body is not a data section"),
+                    }
                 });
                 bodies.collect()
             })
         }
         Via::OpenWire | Via::Compressed => {
             let mut jms = Jms::connect(world, name);
-            jms.tell(world, ConsumerInfo { browser: browses, ..consume(from, 1) });
+            jms.tell(
+                world,
+                ConsumerInfo {
+                    browser: browses,
+                    ..consume(from, 1)
+                },
+            );
             Box::new(move |world| {
                 jms.events(world);
-                let inflate = |message: Message<'_>| match message.body(&mut Vec::new(), usize::MAX) {
+                let inflate = |message: Message<'_>| match message.body(&mut Vec::new(), usize::MAX)
+                {
                     Ok(packhorse_openwire::Body::Bytes(bytes)) => bytes.to_vec(),
                     _ => panic!("the body is not bytes"),
                 };
@@ -83,7 +114,12 @@ fn subscribe(world: &mut World, via: Via, name: &'static str, from: &str, browse
             let terms = format!("ack:client activemq.prefetchSize:1 browser:{browses}");
             stomp.write(world, &format!("SUBSCRIBE id:1 destination:{from} {terms}"));
             Box::new(move |world| {
-                stomp.exchange(world, "").into_iter().map(|frame| frame.body).filter(|body| !body.is_empty()).collect()
+                stomp
+                    .exchange(world, "")
+                    .into_iter()
+                    .map(|frame| frame.body)
+                    .filter(|body| !body.is_empty())
+                    .collect()
             })
         }
     };
@@ -113,7 +149,10 @@ fn slow_consumers_hold_little_memory_and_delay_nobody_for_every_pair_of_protocol
                     let browser = subscribe(world, to, "browser", "q", true, 4096);
                     let consumer = subscribe(world, to, "consumer", "q", false, 4096);
                     let held = allocated_bytes() - before;
-                    assert!(held < 9 << 20, "{from:?} to {to:?}: two stalled consumers hold {held} bytes");
+                    assert!(
+                        held < 9 << 20,
+                        "{from:?} to {to:?}: two stalled consumers hold {held} bytes"
+                    );
                     send(world, from, "topic://t", &body);
                     for bodies in [fast, subscriber, browser, consumer] {
                         assert!(bodies(world) == [&body[..]], "{from:?} to {to:?}");
@@ -133,7 +172,10 @@ fn a_slow_consumer_with_credit_for_one_message_leaves_the_next_to_others() {
             |world| {
                 (0..2).for_each(|_| send(world, Via::Stomp, "q", &body));
                 let _slow = subscribe(world, via, "slow", "q", false, 4096);
-                assert!(subscribe(world, via, "fast", "q", false, usize::MAX)(world) == [&body[..]], "{via:?}");
+                assert!(
+                    subscribe(world, via, "fast", "q", false, usize::MAX)(world) == [&body[..]],
+                    "{via:?}"
+                );
             },
         );
     }
@@ -142,9 +184,21 @@ fn a_slow_consumer_with_credit_for_one_message_leaves_the_next_to_others() {
 /// Returns a client whose consumer of `q` has read the start of message 1.
 fn mid_frame(world: &mut World, browser: bool) -> Jms {
     let mut jms = Jms::connect(world, "slow");
-    jms.ok(world, Message { content: Some(&body(3 << 20)), ..message("q", 1) });
+    jms.ok(
+        world,
+        Message {
+            content: Some(&body(3 << 20)),
+            ..message("q", 1)
+        },
+    );
     world.pipes[jms.pipe].room = 4096;
-    jms.tell(world, ConsumerInfo { browser, ..consume("q", 10) });
+    jms.tell(
+        world,
+        ConsumerInfo {
+            browser,
+            ..consume("q", 10)
+        },
+    );
     world.pass(0);
     jms
 }
@@ -159,11 +213,20 @@ fn other_frames_and_a_close_wait_for_the_end_of_a_large_message() {
     each(|world| {
         let mut jms = mid_frame(world, false);
         let sent = jms.request(world, message("other", 2));
-        jms.tell(world, ConsumerInfo { consumer_id: consumer(2), ..consume("other", 10) });
+        jms.tell(
+            world,
+            ConsumerInfo {
+                consumer_id: consumer(2),
+                ..consume("other", 10)
+            },
+        );
         let closed = jms.request(world, close_consumer(-1));
         assert_eq!(jms.result(world, sent), PENDING);
         read_on(world, &jms);
-        assert_eq!([sent, closed].map(|command| jms.result(world, command) == OK), [true; 2]);
+        assert_eq!(
+            [sent, closed].map(|command| jms.result(world, command) == OK),
+            [true; 2]
+        );
         assert_eq!(jms.events(world), "1 2");
         assert!(jms.messages()[0].content == Some(&body(3 << 20)));
     });
@@ -173,8 +236,21 @@ fn other_frames_and_a_close_wait_for_the_end_of_a_large_message() {
 fn consumers_of_one_connection_take_turns_with_large_messages() {
     each(|world| {
         let mut jms = mid_frame(world, false);
-        jms.tell(world, Message { kind: MessageKind::Object, content: Some(&body(2 << 20)), ..message("other", 2) });
-        jms.tell(world, ConsumerInfo { consumer_id: consumer(2), ..consume("other", 10) });
+        jms.tell(
+            world,
+            Message {
+                kind: MessageKind::Object,
+                content: Some(&body(2 << 20)),
+                ..message("other", 2)
+            },
+        );
+        jms.tell(
+            world,
+            ConsumerInfo {
+                consumer_id: consumer(2),
+                ..consume("other", 10)
+            },
+        );
         world.pass(0);
         read_on(world, &jms);
         assert_eq!(jms.events(world), "1 2");
@@ -188,7 +264,10 @@ fn a_message_returns_if_its_connection_is_lost_while_a_close_waits() {
         let mut jms = mid_frame(world, false);
         jms.tell(world, close_consumer(-1));
         jms.cut(world);
-        assert_eq!(subscribe(world, Via::Stomp, "next", "q", false, usize::MAX)(world).len(), 1);
+        assert_eq!(
+            subscribe(world, Via::Stomp, "next", "q", false, usize::MAX)(world).len(),
+            1
+        );
     });
 }
 
@@ -226,11 +305,23 @@ fn senders_that_stop_within_a_frame_have_it_on_disk_and_delay_nobody() {
     each_with(SMALL_MEMORY, |world| {
         let stalled = ["first", "second"].map(|name| {
             let mut jms = Jms::connect(world, name);
-            let command = jms.request(world, Message { content: Some(&long), ..message("slow", 1) });
+            let command = jms.request(
+                world,
+                Message {
+                    content: Some(&long),
+                    ..message("slow", 1)
+                },
+            );
             let rest = stall(world, jms.pipe);
             (jms, command, rest)
         });
-        Jms::connect(world, "third").ok(world, Message { content: Some(&short), ..message("q", 1) });
+        Jms::connect(world, "third").ok(
+            world,
+            Message {
+                content: Some(&short),
+                ..message("q", 1)
+            },
+        );
         assert_eq!(world.memory.large_files(), 3);
 
         let [(mut first, command, rest), (mut second, ..)] = stalled;
@@ -238,7 +329,10 @@ fn senders_that_stop_within_a_frame_have_it_on_disk_and_delay_nobody() {
         world.pipes[first.pipe].to_broker.extend(rest);
         assert_eq!(first.result(world, command), OK);
         assert_eq!(world.memory.large_files(), 2);
-        assert!(subscribe(world, Via::OpenWire, "reader", "slow", false, usize::MAX)(world) == [&long[..]]);
+        assert!(
+            subscribe(world, Via::OpenWire, "reader", "slow", false, usize::MAX)(world)
+                == [&long[..]]
+        );
     });
 }
 
@@ -249,13 +343,35 @@ fn the_properties_behind_a_large_body_apply_in_a_transaction_with_several_destin
     each(|world| {
         let mut jms = Jms::connect(world, "sender");
         jms.ok(world, txn(TransactionOperation::Begin, local(1)));
-        let large = Message { content: Some(&body), marshalled_properties: Some(&properties), ..message("a,b", 1) };
-        jms.tell(world, Message { transaction_id: local(1), ..large });
-        jms.tell(world, Message { transaction_id: local(1), ..message("a", 2) });
+        let large = Message {
+            content: Some(&body),
+            marshalled_properties: Some(&properties),
+            ..message("a,b", 1)
+        };
+        jms.tell(
+            world,
+            Message {
+                transaction_id: local(1),
+                ..large
+            },
+        );
+        jms.tell(
+            world,
+            Message {
+                transaction_id: local(1),
+                ..message("a", 2)
+            },
+        );
         jms.ok(world, txn(TransactionOperation::CommitOnePhase, local(1)));
         assert_eq!(world.memory.large_files(), 2);
 
-        jms.ok(world, ConsumerInfo { selector: Some("size = 2".into()), ..consume("b", 1) });
+        jms.ok(
+            world,
+            ConsumerInfo {
+                selector: Some("size = 2".into()),
+                ..consume("b", 1)
+            },
+        );
         world.pass(0);
         assert_eq!(jms.events(world), "1");
         assert!(jms.messages()[0].content == Some(&body));
